@@ -41,7 +41,12 @@ func metricsIn(text string) []string {
 	return slices.Compact(found)
 }
 
-// documentedMetrics returns the metrics in docs/reference/metrics.md by heading.
+// withLabels spells a metric so that the order of its labels does not matter.
+func withLabels(name string, labels []string) string {
+	return name + "{" + strings.Join(slices.Sorted(slices.Values(labels)), ", ") + "}"
+}
+
+// documentedMetrics returns the metrics in docs/reference/metrics.md by heading, with their labels.
 func documentedMetrics(t testing.TB) map[string][]string {
 	t.Helper()
 	out := map[string][]string{}
@@ -50,10 +55,8 @@ func documentedMetrics(t testing.TB) map[string][]string {
 		if h, ok := strings.CutPrefix(line, "## "); ok {
 			heading = strings.TrimSpace(h)
 		}
-		if cells := strings.Split(line, "|"); len(cells) > 2 {
-			for _, m := range regexp.MustCompile("`(unibus_[a-z0-9_]+)`").FindAllStringSubmatch(cells[1], -1) {
-				out[heading] = append(out[heading], m[1])
-			}
+		for _, m := range regexp.MustCompile("`(unibus_[a-z0-9_]+)(?:{(.*?)})?`").FindAllStringSubmatch(line, -1) {
+			out[heading] = append(out[heading], withLabels(m[1], strings.Split(m[2], ", ")))
 		}
 	}
 	return out
@@ -83,7 +86,9 @@ func TestMetricsAreDocumented(t *testing.T) {
 	made = slices.Compact(made)
 	var rows []string
 	for _, names := range documentedMetrics(t) {
-		rows = append(rows, names...)
+		for _, name := range names {
+			rows = append(rows, metricWord.FindString(name))
+		}
 	}
 	slices.Sort(rows)
 	if twice := len(rows) - len(slices.Compact(slices.Clone(rows))); twice != 0 {
@@ -91,7 +96,7 @@ func TestMetricsAreDocumented(t *testing.T) {
 	}
 	for _, name := range made {
 		if !slices.Contains(rows, name) {
-			t.Errorf("%s has no row in docs/reference/metrics.md", name)
+			t.Errorf("%s is missing in docs/reference/metrics.md", name)
 		}
 	}
 	for _, name := range rows {
@@ -275,12 +280,16 @@ func (m *monitored) exposition(t testing.TB, i int, s cluster.Service) string {
 	return string(body)
 }
 
-// shown returns the names of the metrics in an exposition.
+// shown returns the metrics in an exposition, with the labels of their first series.
 func shown(exposition string) (names []string) {
-	for line := range strings.Lines(exposition) {
-		if f := strings.Fields(line); len(f) == 4 && f[0] == "#" && f[1] == "TYPE" {
-			names = append(names, f[2])
+	for _, m := range regexp.MustCompile(`(?m)^# TYPE (\w+) .*\n(.*)`).FindAllStringSubmatch(exposition, -1) {
+		var labels []string
+		for _, l := range regexp.MustCompile(`[{,](\w+)="`).FindAllStringSubmatch(m[2], -1) {
+			if l[1] != "le" { // a bucket of a histogram
+				labels = append(labels, l[1])
+			}
 		}
+		names = append(names, withLabels(m[1], labels))
 	}
 	return names
 }

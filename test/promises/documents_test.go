@@ -1,6 +1,8 @@
 package promises
 
 import (
+	"encoding/json"
+	"iter"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -17,7 +19,7 @@ func TestPages(t *testing.T) {
 	for _, x := range []struct {
 		was, is string
 		read    func(string) facts
-	}{{"metrics.md", "reference/metrics.md", metrics}, {"cli-json.md", "reference/json.md", fields}} {
+	}{{"metrics.md", "reference/metrics.md", metrics}, {"cli-json.md", "reference/json.md", todaysSchemas(t).fields}} {
 		in := func(tree, page string) facts {
 			text, err := os.ReadFile(filepath.Join(tree, "docs", page))
 			if err != nil {
@@ -30,66 +32,124 @@ func TestPages(t *testing.T) {
 }
 
 var (
-	quoted = regexp.MustCompile("`([a-z_]+)`")
+	metric = regexp.MustCompile("`(unibus_[a-z_]+){(.*?)}`|`(unibus_[a-z_]+)`")
 	// A field is "name": in an example, "name" in a list of fields, or `name`: in an
 	// explanation.
-	field = regexp.MustCompile("\"([a-z_0-9]+)\" *:|[{,]\"([a-z_]+)\"|^- .*?`([a-z_0-9]+)`.*?:")
+	field = regexp.MustCompile("(?m)\"([a-z_0-9]+)\" *:|[{,]\"([a-z_]+)\"|^- .*?`([a-z_0-9]+)`.*?:")
+	// An outline names fields and types of the API: `{user: UserInfo, rooms: [{room}]}`.
+	outline = regexp.MustCompile("`({[a-z][^`]*}|[A-Z][a-z]\\w+)`")
+	noun    = regexp.MustCompile(`[\w-]+`)
 )
 
-// metrics reads the tables of metrics.md: name, labels, meaning.
+// sections yields the headings of a page, each with its text.
+func sections(page string) iter.Seq2[string, string] {
+	return func(yield func(string, string) bool) {
+		for _, section := range strings.Split("\n"+page, "\n## ")[1:] {
+			if heading, text, _ := strings.Cut(section, "\n"); !yield(heading, text) {
+				return
+			}
+		}
+	}
+}
+
+// metrics reads metrics.md: `name{label, label}`, or as the first commit has it, tables of
+// name, labels and meaning.
 func metrics(page string) facts {
 	f := newFacts()
-	service := ""
-	for line := range strings.Lines(page) {
-		if heading, ok := strings.CutPrefix(line, "## "); ok {
-			service = strings.TrimSpace(heading)
-		}
-		cells := strings.Split(line, "|")
-		if len(cells) < 4 {
-			continue
-		}
-		for _, m := range quoted.FindAllStringSubmatch(cells[1], -1) {
-			metric := f.promise("%s: %s", service, m[1])
-			for _, l := range quoted.FindAllStringSubmatch(cells[2], -1) {
-				f.promise("%s has label %s", metric, l[1])
+	for service, text := range sections(page) {
+		for line := range strings.Lines(text) {
+			labels := ""
+			if cells := strings.Split(line, "|"); len(cells) > 3 {
+				line, labels = cells[1], cells[2]
+			}
+			for _, m := range metric.FindAllStringSubmatch(line, -1) {
+				name := f.promise("%s: %s", service, m[1]+m[3])
+				for _, label := range noun.FindAllString(labels+m[2], -1) {
+					f.promise("%s has label %s", name, label)
+				}
 			}
 		}
 	}
 	return f
 }
 
+// schemas has the JSON of each type in openapi.json.
+type schemas map[string]json.RawMessage
+
+func todaysSchemas(t *testing.T) schemas {
+	t.Helper()
+	var doc struct{ Components struct{ Schemas schemas } }
+	if err := json.Unmarshal([]byte(cluster.ReadRepositoryFile(t, "docs/reference/openapi.json")), &doc); err != nil {
+		t.Fatal(err)
+	}
+	return doc.Components.Schemas
+}
+
+// names returns the fields of a type, and of all types within it. Any other word is a
+// field itself.
+func (s schemas) names(word string) (names []string) {
+	var schema struct{ Properties map[string]json.RawMessage }
+	if json.Unmarshal(s[word], &schema) != nil {
+		return []string{word}
+	}
+	for name, property := range schema.Properties {
+		names = append(names, name)
+		for _, within := range regexp.MustCompile(`schemas/(\w+)`).FindAllSubmatch(property, -1) {
+			names = append(names, s.names(string(within[1]))...)
+		}
+	}
+	return names
+}
+
+// outlined returns the fields in the outlines of a text.
+func (s schemas) outlined(text string) (names []string) {
+	for _, word := range noun.FindAllString(strings.Join(outline.FindAllString(text, -1), " "), -1) {
+		names = append(names, s.names(word)...)
+	}
+	return names
+}
+
 // fields reads the JSON fields in json.md by the first command of their heading, so
 // that another command may join it.
-func fields(page string) facts {
+func (s schemas) fields(page string) facts {
 	f := newFacts()
-	command := ""
-	for line := range strings.Lines(page) {
-		if heading, ok := strings.CutPrefix(line, "## "); ok {
-			command, _, _ = strings.Cut(strings.TrimSpace(heading), " | ")
-			command, _, _ = strings.Cut(command, ", ")
-		}
-		for _, m := range field.FindAllStringSubmatch(line, -1) {
+	for heading, text := range sections(page) {
+		command, _, _ := strings.Cut(heading, " | ")
+		command, _, _ = strings.Cut(command, ", ")
+		for _, m := range field.FindAllStringSubmatch(text, -1) {
 			f.promise("%s prints %s", command, m[1]+m[2]+m[3])
+		}
+		for _, name := range s.outlined(text) {
+			f.promise("%s prints %s", command, name)
 		}
 	}
 	return f
 }
 
 func TestPagesAreRead(t *testing.T) {
-	const table = "## service\n| metric | labels | |\n|---|---|---|\n| `a_total`, `b_total` | `result` | what `c` is |\n"
+	const table = "## service\n| metric | labels | |\n|---|---|---|\n| `unibus_a`, `unibus_b` | `result` | what `c` is |\n"
 	const text = "## key show FILE | rm, keys\n```json\n{\"key\": 1, \"file\":\"x\"}\n```\n`{\"room\",\"seq\"}`\n- `waiting`: who waits\n"
+	const list, short = "## service\n- `unibus_a{result, why}`, `unibus_b`\n", "## keys\n`{at, keys: [Key]}`\n"
+	fields := schemas{
+		"Key":   []byte(`{"properties": {"owner": {"$ref": "#/components/schemas/User"}}}`),
+		"Other": []byte(`{"properties": {"owner": {}}}`),
+		"User":  []byte(`{"properties": {"handle": {}}}`),
+	}.fields
 	for what, c := range map[string]struct {
 		read             func(string) facts
 		page, change, to string
 		want             string
 	}{
-		"a new metric":     {metrics, table, "`a_total`", "`a_total`, `new_total`", ""},
-		"a removed metric": {metrics, table, "`b_total`", "", "gone: service: b_total"},
-		"a removed label":  {metrics, table, "`result`", "", "gone: service: a_total has label result"},
-		"one more command": {fields, text, "keys", "keys, key list", ""},
-		"a renamed field":  {fields, text, `"file"`, `"path"`, "gone: key show FILE prints file"},
-		"in a list":        {fields, text, `"seq"`, `"n"`, "gone: key show FILE prints seq"},
-		"in a sentence":    {fields, text, "`waiting`", "`left`", "gone: key show FILE prints waiting"},
+		"a new metric":      {metrics, table, "`unibus_a`", "`unibus_a`, `unibus_new`", ""},
+		"a removed metric":  {metrics, table, "`unibus_b`", "", "gone: service: unibus_b"},
+		"a removed label":   {metrics, table, "`result`", "", "gone: service: unibus_a has label result"},
+		"a label in a list": {metrics, list, ", why", "", "gone: service: unibus_a has label why"},
+		"in an outline":     {fields, short, "at,", "", "gone: keys prints at"},
+		"within a type":     {fields, short, "Key", "Other", "gone: keys prints handle"},
+		"one more command":  {fields, text, "keys", "keys, key list", ""},
+		"a renamed field":   {fields, text, `"file"`, `"path"`, "gone: key show FILE prints file"},
+		"in a list":         {fields, text, `"seq"`, `"n"`, "gone: key show FILE prints seq"},
+		"in a sentence":     {fields, text, "`waiting`", "`left`", "gone: key show FILE prints waiting"},
 	} {
 		got := broken(c.read(c.page), c.read(strings.Replace(c.page, c.change, c.to, 1)))
 		if first := strings.Join(got[:min(1, len(got))], ""); first != c.want {

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -81,7 +82,7 @@ func TestOutput(t *testing.T) {
 	w.AdminSeed(w.Admin)
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
 	old, now := printed(t, w, cluster.Released(t, first), "old"), printed(t, w, w.Bin, "new")
-	pages := cluster.ReadRepositoryFile(t, "docs/reference/json.md") + cluster.ReadRepositoryFile(t, "docs/reference/openapi.json") // answers of the API look the same
+	listed := todaysSchemas(t).outlined(cluster.ReadRepositoryFile(t, "docs/reference/json.md"))
 	for line, was := range old {
 		compare(t, "unibusctl "+line, broken(was, now[line]))
 		if strings.HasPrefix(line, "api ") || line == "access export" { // other pages have these
@@ -89,8 +90,8 @@ func TestOutput(t *testing.T) {
 		}
 		for fact := range now[line].promised {
 			name := fact[strings.LastIndex(fact, ".")+1:]
-			if !strings.Contains(name, " ") && !strings.Contains(pages, `"`+name+`"`) && !strings.Contains(pages, "`"+name+"`") {
-				t.Errorf("docs/reference/json.md and openapi.json lack %q, which unibusctl %s prints as %s", name, line, fact)
+			if !strings.Contains(name, " ") && !slices.Contains(listed, name) {
+				t.Errorf("docs/reference/json.md lacks %q, which unibusctl %s prints as %s", name, line, fact)
 			}
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -42,19 +43,29 @@ var setting = regexp.MustCompile(`"(UNIBUS_[A-Z_]+)"`)
 // the first commit had package guard.
 func (f facts) variables(t *testing.T, dir string) {
 	t.Helper()
-	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() || strings.Contains(path, "/bus/guard/") || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+	for _, v := range setting.FindAllStringSubmatch(source(t, dir, "guard/"), -1) {
+		f.promise("$%s", v[1])
+	}
+}
+
+// source returns the Go files below dir as one text, without tests, and without those
+// whose path begins with one of except.
+func source(t *testing.T, dir string, except ...string) string {
+	t.Helper()
+	var all strings.Builder
+	err := fs.WalkDir(os.DirFS(dir), ".", func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") ||
+			slices.ContainsFunc(except, func(e string) bool { return strings.HasPrefix(path, e) }) {
 			return err
 		}
-		source, err := os.ReadFile(path)
-		for _, v := range setting.FindAllSubmatch(source, -1) {
-			f.promise("$%s", v[1])
-		}
+		text, err := os.ReadFile(filepath.Join(dir, path))
+		all.Write(text)
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+	return all.String()
 }
 
 // An inventory with every key of the first commit still makes the same settings for

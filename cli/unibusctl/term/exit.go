@@ -19,6 +19,14 @@ const (
 	ExitInterrupted = 130
 )
 
+var exitMeanings = map[int]string{
+	ExitDone:        "done",
+	ExitFailed:      "refused or failed",
+	ExitUsage:       "wrong usage; nothing was done",
+	ExitNotProven:   "not ready or not proven: no quorum, no answer in time. The same line again makes sense",
+	ExitInterrupted: "interrupted",
+}
+
 // UsageError is a command line that cannot be run as written.
 type UsageError struct{ Problem, Next string }
 

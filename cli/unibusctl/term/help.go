@@ -95,6 +95,9 @@ func describe(f cli.Flag) (spelled, usage string) {
 		spelled += " " + name
 	}
 	usage = strings.ReplaceAll(usage, "`", "")
+	for _, variable := range d.GetEnvVars() {
+		usage += " ($" + variable + ")"
+	}
 	if r, ok := f.(cli.RequiredFlag); ok && r.IsRequired() {
 		usage += " (required)"
 	}

@@ -3,6 +3,9 @@ package term
 import (
 	"fmt"
 	"io"
+	"maps"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -86,14 +89,8 @@ func (r *roff) manual(root *cli.Command) {
 	r.section("COMMANDS")
 	r.commands(root.Name, root.Subcommands)
 	r.section("EXIT STATUS")
-	for _, s := range [][2]string{
-		{"0", "done"},
-		{"1", "refused or failed"},
-		{"2", "wrong usage; nothing was done"},
-		{"3", "not ready or not proven: no quorum, no answer in time. The same line again makes sense"},
-		{"130", "interrupted"},
-	} {
-		r.item(s[0], s[1])
+	for _, code := range slices.Sorted(maps.Keys(exitMeanings)) {
+		r.item(strconv.Itoa(code), exitMeanings[code])
 	}
 	r.text("Commands named check, and doctor, use 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.")
 	r.section("FILES")

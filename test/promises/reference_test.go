@@ -1,0 +1,125 @@
+package promises
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"unibus.internal/test/cluster"
+)
+
+// A page is a promise only as far as it is true. These tests compare the lists in the
+// manual with today's programs; test/operate does it for metrics.
+
+// same fails for everything that only the program or only the page has.
+func same(t *testing.T, what string, program, page []string) {
+	t.Helper()
+	if len(program) == 0 {
+		t.Errorf("%s: the program has none", what)
+	}
+	for _, x := range without(program, page) {
+		t.Errorf("%s: the page lacks %s", what, x)
+	}
+	for _, x := range without(page, program) {
+		t.Errorf("%s: only the page has %s", what, x)
+	}
+}
+
+func without(all, these []string) []string {
+	return slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(all))), func(x string) bool { return slices.Contains(these, x) })
+}
+
+// matches returns for each match in text what the groups of the pattern have found.
+func matches(pattern, text string) (found []string) {
+	for _, m := range regexp.MustCompile(pattern).FindAllStringSubmatch(text, -1) {
+		found = append(found, strings.Join(m[1:], ""))
+	}
+	return found
+}
+
+func section(t *testing.T, page, heading string) string {
+	t.Helper()
+	for h, text := range sections(cluster.ReadRepositoryFile(t, page)) {
+		if h == heading {
+			return text
+		}
+	}
+	t.Fatalf("%s has no section %q", page, heading)
+	return ""
+}
+
+// items returns the entries of the lists in a text, each as one line.
+func items(text string) []string {
+	return matches(`(?m)^- (.*)`, strings.ReplaceAll(text, "\n  ", " "))
+}
+
+func todaysManual(t *testing.T) string {
+	t.Helper()
+	return strings.ReplaceAll(run(t, cluster.Binaries(t), "unibusctl", "manual"), `\-`, "-")
+}
+
+// settings.md has each variable that sets a flag, with its default.
+func TestSettingsAreDocumented(t *testing.T) {
+	t.Parallel()
+	const page = "docs/operate/settings.md"
+	for _, program := range []string{"unibus-membership", "unibus-authcallout", "unibusctl"} {
+		help, text := todaysManual(t), section(t, page, program)
+		if program != "unibusctl" {
+			help, text = run(t, cluster.Binaries(t), program, "-h"), section(t, page, "Both services")+text
+		}
+		var has []string
+		for _, usage := range matches(`(\(\$[A-Z].*)`, help) {
+			variables := matches(`\$((?:UNIBUS|NATS)_\w+)`, usage)
+			if d := standard.FindStringSubmatch(usage); d != nil {
+				variables[0] += "=" + d[1]
+			}
+			has = append(has, variables...)
+		}
+		same(t, "settings of "+program, has, matches("`((?:UNIBUS|NATS)_.+?)`", strings.Join(items(text), "\n")))
+	}
+}
+
+func TestCommandsAreDocumented(t *testing.T) {
+	t.Parallel()
+	var listed []string
+	for _, item := range items(section(t, "docs/reference/json.md", "Commands")) {
+		names, noun := matches("`(.+?)`", item), ""
+		if strings.Contains(item, "`: ") {
+			names, noun = names[1:], names[0]+" "
+		}
+		for _, name := range names {
+			listed = append(listed, noun+name)
+		}
+	}
+	same(t, "commands", matches(`(?m)^\.SS "unibusctl (.*) \[flags\]`, todaysManual(t)), listed)
+}
+
+func TestExitCodesAreDocumented(t *testing.T) {
+	t.Parallel()
+	text := section(t, "docs/reference/json.md", "Exit codes")
+	same(t, "exit codes of unibusctl", matches(`(?m)^\.B "(\d+: .*)`, strings.ReplaceAll(todaysManual(t), "\"\n", ": ")), items(text))
+	_, services, _ := strings.Cut(text, "Services")
+	same(t, "exit codes of the services", append(matches(`\texit\w+ += (\d+)`, source(t, cluster.RepositoryFile("services"))), "0"), matches(`(\d+)`, services))
+}
+
+// json.md has each field in the source of unibusctl, and no other. Whether it stands under the
+// right command is known only of those that TestOutput and TestPages see.
+func TestFieldsAreDocumented(t *testing.T) {
+	t.Parallel()
+	others := []string{"ui/", "ntfy/", "forward/", "access/file.go", "access/sso.go", "backup/file.go", "join/context.go"} // the browser, and formats of files
+	own := source(t, cluster.RepositoryFile("cli/unibusctl"), others...) + source(t, cluster.RepositoryFile("bus/rescue")) + source(t, cluster.RepositoryFile("bus/replica"))
+	printed := matches(`json:"(\w+)`, own)
+	for _, literal := range matches(`(?:map\[string\]any|Print\(map\[string\]string){(.*)`, own) {
+		printed = append(printed, matches(`"([a-z_]+)":`, literal)...)
+	}
+	_, text, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/reference/json.md"), "\n## Changes")
+	listed := todaysSchemas(t).outlined(text)
+	all := source(t, cluster.RepositoryFile("cli/unibusctl")) + source(t, cluster.RepositoryFile("bus")) + source(t, cluster.RepositoryFile("services"))
+	for _, name := range without(printed, listed) {
+		t.Errorf("the page lacks %s", name)
+	}
+	for _, name := range without(listed, matches(`"([\w-]+)[",]`, all)) {
+		t.Errorf("only the page has %s", name)
+	}
+}
