@@ -421,7 +421,7 @@ tests:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
               summary: "users of c1 have replaced their own keys, and so does a thief: ask them"
-              runbook_url: docs/use/people.md#replace-a-users-key
+              runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 70m, alertname: UnibusKeysReplaced, exp_alerts: []}
   # Clients that push each other out; not a program that was started again beside itself.
   - interval: 15s
@@ -481,15 +481,15 @@ tests:
           - exp_labels: {cluster: c1, node: n1, job: unibus-authcallout, severity: critical}
             exp_annotations:
               summary: "entries of unibus-authcallout of n1 are missing in the audit"
-              runbook_url: docs/use/people.md#see-who-did-what
+              runbook_url: docs/operate/when-something-is-wrong.md#alerts
           - exp_labels: {cluster: c1, node: n1, job: unibus-membership, severity: critical}
             exp_annotations:
               summary: "entries of unibus-membership of n1 are missing in the audit"
-              runbook_url: docs/use/people.md#see-who-did-what
+              runbook_url: docs/operate/when-something-is-wrong.md#alerts
           - exp_labels: {cluster: c1, node: n2, job: unibus-authcallout, severity: critical}
             exp_annotations:
               summary: "entries of unibus-authcallout of n2 are missing in the audit"
-              runbook_url: docs/use/people.md#see-who-did-what
+              runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 80m, alertname: UnibusAuditIncomplete, exp_alerts: []}
   # An audit that was filled too fast.
   - interval: 15s
@@ -508,7 +508,7 @@ tests:
           - exp_labels: {cluster: c1, stream: UNIBUS_ACCESS, severity: critical}
             exp_annotations:
               summary: "UNIBUS_ACCESS does not go as far back as it must"
-              runbook_url: docs/use/people.md#see-who-did-what
+              runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # A record that cannot be read.
   - interval: 15s
     input_series:

@@ -247,7 +247,7 @@ groups:
           severity: critical
         annotations:
           summary: "entries of {{ $labels.job }} of {{ $labels.node }} are missing in the audit"
-          runbook_url: docs/use/people.md#see-who-did-what
+          runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # Somebody has filled it in less time than its entries are kept.
       - alert: UnibusAuditPushedOut
@@ -257,7 +257,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.stream }} does not go as far back as it must"
-          runbook_url: docs/use/people.md#see-who-did-what
+          runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusBrokenRecords
         expr: unibus_kv_broken_records > 0
@@ -283,7 +283,7 @@ groups:
           severity: warning
         annotations:
           summary: "users of {{ $labels.cluster }} have replaced their own keys, and so does a thief: ask them"
-          runbook_url: docs/use/people.md#replace-a-users-key
+          runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # Clients prolong access after a third of its time. At three thirds people are out.
       - alert: UnibusAccountsNotProlonged

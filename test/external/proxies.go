@@ -30,16 +30,16 @@ func Proxies(t testing.TB, c *cluster.Cluster) map[string]int {
 }
 
 // proxy starts caddy, nginx or traefik in front of the nodes, with the lines of
-// docs/operate/install.md. It returns its port.
+// docs/operate/load-balancer.md. It returns its port.
 func proxy(t testing.TB, c *cluster.Cluster, program string) (port int) {
 	t.Helper()
 	path, dir := find(program), t.TempDir()
 	port = cluster.FreePort(t)
 	api := func(i int) string { return strings.TrimPrefix(c.APIURL(i), "https://") }
 	lines := func(language, first string) string {
-		page := regexp.MustCompile("(?s)```" + language + "\n(" + first + ".*?)```").FindStringSubmatch(cluster.ReadRepositoryFile(t, "docs/operate/install.md"))
+		page := regexp.MustCompile("(?s)```" + language + "\n(" + first + ".*?)```").FindStringSubmatch(cluster.ReadRepositoryFile(t, "docs/operate/load-balancer.md"))
 		if page == nil {
-			t.Fatalf("docs/operate/install.md has no lines for %s", program)
+			t.Fatalf("docs/operate/load-balancer.md has no lines for %s", program)
 		}
 		return strings.NewReplacer(
 			"192.0.2.1:8470", api(1), "192.0.2.2:8470", api(2), "192.0.2.3:8470", api(3), "/etc/unibus/tls/client-ca.crt", c.CA(),

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # fleet.sh has the variables
 # An upgrade from the packages of an earlier commit, back, to its end, and the removal, under
-# load. Every command comes from docs/operate/upgrade.md as it stands there, and runs on the
+# load. Every command comes from docs/operate/upgrade.md or remove.md, and runs on the
 # machine that the page names. fleet.sh sources this file, and runs it instead of life if
 # FLEET_FROM names the commit.
 
@@ -28,11 +28,11 @@ older() {
 	echo "$dir"
 }
 
-# says HEADING WORDS: finds the lines of the page's commands below a heading that begin with
+# says HEADING WORDS [PAGE]: finds the lines of the page's commands below a heading that begin with
 # these words, and puts them into line.
 says() {
 	line=$(awk -v heading="## $1" -v words="$2" '/^## / { here = $0 == heading } here && /^ *```/ { open = !open; next }
-		here && open { sub(/^ +/, "") } here && open && substr($0, 1, length(words)) == words' "$repo/docs/operate/upgrade.md")
+		here && open { sub(/^ +/, "") } here && open && substr($0, 1, length(words)) == words' "$repo/${3:-docs/operate/upgrade.md}")
 	[[ -n $line ]] || fail "the page has no \"$2\" below \"$1\""
 }
 
@@ -86,10 +86,10 @@ back() {
 	step "every node runs the older release again"
 }
 
-# remove: the section "Remove".
+# remove: as docs/operate/remove.md says.
 remove() {
 	local n
-	says Remove ''
+	says 'From a node' '' docs/operate/remove.md
 	for n in 1 2 3; do
 		node "$n" 'rm ./*.deb'
 		node "$n" "$line"

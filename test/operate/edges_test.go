@@ -428,10 +428,10 @@ func (e *edges) wrongClock(t *testing.T) {
 }
 
 // nginx runs Debian's nginx in front of the API, with its default settings, with only
-// one of the two that docs/operate/install.md requires, and with both.
+// one of the two that docs/operate/load-balancer.md requires, and with both.
 func (e *edges) nginx(t *testing.T) {
 	const host, size = "proxy_set_header Host $http_host;", "client_max_body_size 0;"
-	if page := cluster.ReadRepositoryFile(t, "docs/operate/install.md"); !strings.Contains(page, host) || !strings.Contains(page, size) {
+	if page := cluster.ReadRepositoryFile(t, "docs/operate/load-balancer.md"); !strings.Contains(page, host) || !strings.Contains(page, size) {
 		t.Errorf("docs do not say %s %s", host, size)
 	}
 	dir, servers := t.TempDir(), ""
@@ -568,7 +568,7 @@ func (e *edges) deadNode(t *testing.T) {
 	e.WaitHealthy(time.Minute)
 }
 
-// A node can move to another address as docs/operate/install.md says: it restarts
+// A node can move to another address as docs/operate/maintenance.md says: it restarts
 // first, and the others after it. The cluster must not count it as a fourth node, and
 // two nodes must be up all the time.
 func (e *edges) moves(t *testing.T) {

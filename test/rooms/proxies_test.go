@@ -16,7 +16,7 @@ import (
 	"unibus.internal/test/team"
 )
 
-// Each proxy of docs/operate/install.md hands on an upload while it comes: a node has its first part
+// Each proxy of docs/operate/load-balancer.md hands on an upload while it comes: a node has its first part
 // before the client sends the rest. At full numbers this takes longer than a minute, for which a
 // signature is valid. While a node is down, no request fails.
 func (b *blobWorld) behindProxies(t *testing.T) {
