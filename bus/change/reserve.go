@@ -12,7 +12,7 @@ import (
 // one limit for all writers. If members could fill a bucket, it would accept no
 // barrier and no revoke, and nobody could connect.
 // docs/security/decisions/limits.md#members-can-fill-a-bucket-to-80- explains the size of the
-// reserve and lists its users.
+// reserve.
 
 const (
 	// memberShare is the part of a bucket that members may fill.

@@ -105,7 +105,7 @@
 // user joins the room with Client.AcceptRoom.
 //
 // Requests and answers are types of package bus. Methods accept a user's handle, key
-// in 64 hex digits, or nkey. docs/reference/protocol.md lists who may call each route.
+// in 64 hex digits, or nkey. docs/reference/openapi.json says who may call each route.
 //
 // # Errors
 //

@@ -29,7 +29,7 @@ import (
 )
 
 // TestInsiders checks what members, operators and thieves of a service's key cannot do
-// on a live cluster: rows T22, T41, T43 to T46, T52 to T54 and T64 of the threat
+// on a live cluster: T22, T41, T43 to T46, T52 to T54 and T64 of the threat
 // model.
 func TestInsiders(t *testing.T) {
 	t.Parallel()

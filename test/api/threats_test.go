@@ -29,7 +29,7 @@ import (
 	"unibus.internal/test/team"
 )
 
-// TestThreats attacks the API of a live cluster. Each subtest is a row of
+// TestThreats attacks the API of a live cluster. Each subtest is a threat of
 // docs/security/threat-model.md, and independent of the others.
 func TestThreats(t *testing.T) {
 	t.Parallel()
