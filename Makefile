@@ -184,8 +184,8 @@ fuzz: ## Fuzz every fuzz target for FUZZTIME, then a cluster by its own OpenAPI 
 			go test -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 10x $$p; done; done) || exit; done
 	$(IN_TEST) $(RACE) -count=1 -v -timeout 30m -run 'SchemaFuzz' ./api
 
-.PHONY: check check-needs check-tools check-format check-lint check-modules check-config check-shell check-units check-monitoring check-package check-tree
-check: check-tree check-format check-lint check-modules check-shell check-units check-monitoring check-package check-config ## Everything that must be clean before a commit, except the tests
+.PHONY: check check-needs check-tools check-format check-lint check-modules check-config check-shell check-units check-monitoring check-package check-tree check-docs
+check: check-tree check-docs check-format check-lint check-modules check-shell check-units check-monitoring check-package check-config ## Everything that must be clean before a commit, except the tests
 	@echo "check: all clean"
 
 check-needs:
@@ -227,6 +227,9 @@ check-monitoring: tools
 
 check-package: check-needs package
 	@deploy/package/check.sh $(BIN)/package
+
+check-docs:
+	@cd cli/unibusctl && go test -count=1 -run 'TestLinksLeadSomewhere|TestDocumentedCommandsAreUnderstood' .
 
 check-tree: check-needs
 	@! git grep -nIE '(^|[^[:alnum:]_.<>-])/(work|root|home/[a-z]+|Users)/' -- ':!Makefile' || { echo "paths of a machine in the tree"; exit 1; }
