@@ -43,6 +43,16 @@ func TestHelpOfEveryCommand(t *testing.T) {
 		if len(c.Subcommands) == 0 && !strings.Contains(c.Description, term.Program+" ") {
 			t.Errorf("%s: no example in its help", name)
 		}
+		for line := range strings.Lines(strings.ReplaceAll(c.Description, "\\\n", "")) {
+			if !strings.HasPrefix(line, "  ") {
+				continue
+			}
+			for _, example := range commandsIn(line) {
+				if why := misunderstood(example, false); why != "" {
+					t.Errorf("%s: %s: %s", name, strings.TrimSpace(line), why)
+				}
+			}
+		}
 		for _, s := range c.Subcommands {
 			walk(append(slices.Clone(path), s.Name), s)
 		}

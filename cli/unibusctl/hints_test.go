@@ -1,10 +1,11 @@
 package main
 
 import (
-	"go/ast"
-	"go/parser"
+	"fmt"
+	"go/scanner"
 	"go/token"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -12,74 +13,108 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/urfave/cli/v2"
+
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// hintEnds matches the punctuation that may stand behind a command in a message.
-var hintEnds = regexp.MustCompile(`[;,:.)]( |$)| \(|\)|\.\.| >|%v`)
-
-// prose matches a word of a sentence.
-var prose = regexp.MustCompile(`^[A-Za-z]+$`)
-
-// Every command that a message proposes exists, with its flags and as many arguments as it
-// needs, in all programs.
-func TestHintsCanBeFollowed(t *testing.T) {
-	checked := 0
-	files := token.NewFileSet()
-	for _, dir := range []string{"../../bus", "../../services", "."} {
-		err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-			if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+// messages calls see with each text that a person may get to read: the strings of all
+// programs, and the lines of alerts and units.
+func messages(t *testing.T, see func(where, text string)) {
+	t.Helper()
+	for _, dir := range []string{"../../bus", "../../services", "../../deploy", "."} {
+		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+			if err != nil || !slices.Contains([]string{".go", ".yml", ".service"}, filepath.Ext(path)) || strings.HasSuffix(path, "_test.go") {
 				return err //nolint:wrapcheck // of the test's own tree
 			}
-			tree, err := parser.ParseFile(files, path, nil, 0)
-			if err != nil {
+			source, err := os.ReadFile(path)
+			if filepath.Ext(path) != ".go" {
+				for n, line := range strings.Split(strings.ReplaceAll(string(source), "\\\n", ""), "\n") {
+					if !strings.HasPrefix(line, "#") {
+						see(fmt.Sprintf("%s:%d", path, n+1), line)
+					}
+				}
 				return err //nolint:wrapcheck // as above
 			}
-			ast.Inspect(tree, func(n ast.Node) bool {
-				literal, ok := n.(*ast.BasicLit)
-				if !ok || literal.Kind != token.STRING {
-					return true
+			var s scanner.Scanner
+			file := token.NewFileSet().AddFile(path, -1, len(source))
+			s.Init(file, source, nil, 0)
+			for at, kind, literal := s.Scan(); kind != token.EOF; at, kind, literal = s.Scan() {
+				// Several lines, or an indented one, are the help of a command: TestHelpOfEveryCommand.
+				if text, _ := strconv.Unquote(literal); kind == token.STRING && !strings.Contains(text, "\n") && !strings.HasPrefix(text, "  ") {
+					see(file.Position(at).String(), text)
 				}
-				text, _ := strconv.Unquote(literal.Value)
-				if strings.Contains(text, "\n") { // the help of a command: TestDocumentedCommands
-					return true
-				}
-				for text != "" {
-					_, after, found := strings.Cut(text, term.Program+" ")
-					if text = after; !found {
-						break
-					}
-					command := after
-					if end := hintEnds.FindStringIndex(after); end != nil {
-						command = after[:end[0]]
-					}
-					value := regexp.MustCompile(`%[a-z.0-9]+`)
-					words := strings.Fields(value.ReplaceAllString(command, "1"))
-					if len(words) == 0 || !regexp.MustCompile(`^(--)?[a-z]`).MatchString(words[0]) || slices.Contains([]string{"and", "with"}, words[0]) || words[0] == "drill" || strings.Contains(command, "'") {
-						continue
-					}
-					checked++
-					why := misunderstood(words, true)
-					for last := len(words) - 1; last > 0 && strings.Contains(why, "argument") && prose.MatchString(words[last]); last-- { // the sentence goes on
-						words = words[:last]
-						why = misunderstood(words, true)
-					}
-					if why != "" { // a value may also be a list of flags
-						why = misunderstood(strings.Fields(value.ReplaceAllString(command, "")), true)
-					}
-					if why != "" {
-						t.Errorf("%s: unibusctl %s: %s", files.Position(literal.Pos()), command, why)
-					}
-				}
-				return true
-			})
-			return nil
+			}
+			return err //nolint:wrapcheck // as above
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+}
+
+var (
+	// hintEnds matches the punctuation that may stand behind a command in a message.
+	hintEnds = regexp.MustCompile("[;,:.)]( |$)| \\(|\\)|\\.\\.| >|%v|[`\"]| &&")
+	// filledIn matches a value that a program, Prometheus or systemd puts into a text.
+	filledIn = regexp.MustCompile(`%[a-z.0-9]+|{{.*?}}|\$\{?\w+\}?`)
+	// prose matches a word of a sentence.
+	prose = regexp.MustCompile(`^[A-Za-z]+$`)
+)
+
+// Every command that a message proposes exists, with its flags and as many arguments as it
+// needs. TestDocs in test/operate follows the hints of common mistakes on a cluster.
+func TestHintsCanBeFollowed(t *testing.T) {
+	checked := 0
+	messages(t, func(where, text string) {
+		for _, command := range strings.Split(text, term.Program+" ")[1:] {
+			if end := hintEnds.FindStringIndex(command); end != nil {
+				command = command[:end[0]]
+			}
+			words := strings.Fields(filledIn.ReplaceAllString(command, "1"))
+			if len(words) == 0 || !regexp.MustCompile(`^(--)?[a-z]`).MatchString(words[0]) || slices.Contains([]string{"and", "with", "drill"}, words[0]) {
+				continue
+			}
+			checked++
+			why := misunderstood(words, true)
+			for last := len(words) - 1; last > 0 && strings.Contains(why, "argument") && prose.MatchString(words[last]); last-- { // the sentence goes on
+				words = words[:last]
+				why = misunderstood(words, true)
+			}
+			if why != "" { // a value may also be a list of flags
+				why = misunderstood(strings.Fields(filledIn.ReplaceAllString(command, "")), true)
+			}
+			if why != "" {
+				t.Errorf("%s: unibusctl %s: %s", where, command, why)
+			}
+		}
+	})
 	if checked < 100 {
 		t.Errorf("only %d hints were checked", checked)
 	}
+}
+
+// A flag that a sentence names, as in "the same command with --force", is one of some command.
+func TestMessagesNameRealFlags(t *testing.T) {
+	flags := []string{"help", "version"}
+	var collect func(c *cli.Command)
+	collect = func(c *cli.Command) {
+		for _, f := range c.Flags {
+			flags = append(flags, f.Names()...)
+		}
+		for _, s := range c.Subcommands {
+			collect(s)
+		}
+	}
+	a, _, _ := testApp()
+	collect(a.root())
+	foreign := regexp.MustCompile(`\b(nats|nats-server|curl|systemctl|journalctl) .*`)
+	flag := regexp.MustCompile(`[a-z,;:] --([a-z][a-z-]*)`)
+	messages(t, func(where, text string) {
+		for _, m := range flag.FindAllStringSubmatch(foreign.ReplaceAllString(text, ""), -1) {
+			if !slices.Contains(flags, m[1]) {
+				t.Errorf("%s: no command has --%s: %s", where, m[1], text)
+			}
+		}
+	})
 }
