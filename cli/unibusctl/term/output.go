@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
-	"github.com/jedib0t/go-pretty/v6/text"
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
@@ -96,77 +95,6 @@ func (c *Console) Note(line string) {
 
 // Text prints lines of text, such as a diff.
 func (c *Console) Text(s string) error { return c.Out.print(s) }
-
-// rows is a table that keeps each row on one line, because a second line in a cell
-// would look like the next row.
-type rows struct{ table.Writer }
-
-// NewTable returns an empty table for Render.
-func NewTable() table.Writer { return rows{table.NewWriter()} }
-
-func (t rows) AppendRow(row table.Row, config ...table.RowConfig) {
-	for i, cell := range row {
-		if s := fmt.Sprint(cell); strings.ContainsAny(s, "\n\t") {
-			row[i] = OneLine(s)
-		}
-	}
-	t.Writer.AppendRow(row, config...)
-}
-
-func (t rows) AppendRows(all []table.Row, config ...table.RowConfig) {
-	for _, row := range all {
-		t.AppendRow(row, config...)
-	}
-}
-
-// Render returns a table as text. It draws borders on a terminal that is wide enough,
-// and plain columns for pipes, narrow windows and NO_COLOR.
-func (c *Console) Render(t table.Writer) string {
-	if width, ok := c.decorate(); ok {
-		t.SetStyle(table.StyleRounded)
-		s := Printable(t.Render())
-		if width == 0 || longestLine(s) <= width {
-			return s
-		}
-	}
-	t.SetStyle(plainStyle())
-	width, _ := c.Out.size()
-	lines := strings.Split(Printable(t.Render()), "\n")
-	for i, line := range lines {
-		var b strings.Builder
-		fold(&b, strings.TrimRight(line, " "), 0, width) // the terminal would continue a long row at the edge, where it looks like the next one
-		lines[i] = b.String()
-	}
-	return strings.Join(lines, "\n")
-}
-
-// decorate reports whether tables on stdout get borders. width is that of the window,
-// or 0 if there is none.
-func (c *Console) decorate() (width int, ok bool) {
-	width, tty := c.Out.size()
-	switch {
-	case c.Color == "always":
-		return width, true
-	case c.Color == "never", c.Getenv("NO_COLOR") != "":
-		return 0, false
-	}
-	return width, tty
-}
-
-func plainStyle() table.Style {
-	s := table.StyleDefault
-	s.Options = table.OptionsNoBordersAndSeparators
-	s.Box.PaddingLeft, s.Box.PaddingRight = "", "  "
-	return s
-}
-
-func longestLine(s string) int {
-	most := 0
-	for l := range strings.SplitSeq(s, "\n") {
-		most = max(most, text.StringWidthWithoutEscSequences(l))
-	}
-	return most
-}
 
 // OneLine makes text printable, and replaces its line breaks and tabs by spaces.
 func OneLine(s string) string {

@@ -47,6 +47,26 @@ func TestTables(t *testing.T) {
 	}
 }
 
+// In a window of 60 columns each value of a wide table has the name of its column. A table
+// that fits, and every table in a pipe, keeps its columns.
+func TestTablesFitANarrowWindow(t *testing.T) {
+	key := "U" + strings.Repeat("K", 55)
+	w := NewTable()
+	w.AppendHeader(table.Row{"handle", "role", "expires", "key", "why"})
+	w.AppendRow(table.Row{"alice", "admin", "-", key, ""})
+	w.AppendRow(table.Row{"bob", "member", "2027-01-01", "", "left the company, and the provider names none of the groups any more"})
+	want := "HANDLE alice  ROLE admin\n  KEY\n  " + key + "\n" +
+		"HANDLE bob  ROLE member  EXPIRES 2027-01-01\n  WHY left the company, and the provider names none of the\n  groups any more"
+	if got := w.plain(60); got != want {
+		t.Errorf("got\n%s", got)
+	}
+	for _, width := range []int{0, 200} {
+		if got := w.plain(width); !strings.HasPrefix(got, "HANDLE  ROLE    EXPIRES     KEY ") || strings.Count(got, "\n") != 2 {
+			t.Errorf("width %d:\n%s", width, got)
+		}
+	}
+}
+
 // The topic or file name that a member chooses must not control the operator's
 // terminal.
 func TestTablesHoldNoEscapes(t *testing.T) {

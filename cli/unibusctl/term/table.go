@@ -1,0 +1,126 @@
+package term
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/jedib0t/go-pretty/v6/text"
+)
+
+// Table keeps each row on one line, because a second line in a cell would look like the
+// next row.
+type Table struct {
+	table.Writer
+	header table.Row
+	rows   []table.Row
+}
+
+// NewTable returns an empty table for Render.
+func NewTable() *Table { return &Table{Writer: table.NewWriter()} }
+
+func (t *Table) AppendHeader(row table.Row, config ...table.RowConfig) {
+	t.header = row
+	t.Writer.AppendHeader(row, config...)
+}
+
+func (t *Table) AppendRow(row table.Row, config ...table.RowConfig) {
+	for i, cell := range row {
+		if s := fmt.Sprint(cell); strings.ContainsAny(s, "\n\t") {
+			row[i] = OneLine(s)
+		}
+	}
+	t.rows = append(t.rows, row)
+	t.Writer.AppendRow(row, config...)
+}
+
+func (t *Table) AppendRows(all []table.Row, config ...table.RowConfig) {
+	for _, row := range all {
+		t.AppendRow(row, config...)
+	}
+}
+
+// Render returns a table as text. It draws borders on a terminal that is wide enough,
+// and plain columns for pipes, narrow windows and NO_COLOR.
+func (c *Console) Render(t *Table) string {
+	if width, ok := c.decorate(); ok {
+		t.SetStyle(table.StyleRounded)
+		s := Printable(t.Render())
+		if width == 0 || longestLine(s) <= width {
+			return s
+		}
+	}
+	width, _ := c.Out.size()
+	return t.plain(width)
+}
+
+// plain returns the table for a window of this width; 0 is a pipe.
+func (t *Table) plain(width int) string {
+	t.SetStyle(plainStyle())
+	lines := strings.Split(Printable(t.Render()), "\n")
+	for i, line := range lines {
+		lines[i] = strings.TrimRight(line, " ")
+	}
+	if width > 0 && t.header != nil && len(t.rows) > 0 && longestLine(strings.Join(lines, "\n")) >= width {
+		lines = t.labelled(width)
+	}
+	for i, line := range lines {
+		var b strings.Builder
+		fold(&b, line, 0, width) // the terminal would continue a long row at the edge, where it looks like the next one
+		lines[i] = b.String()
+	}
+	return strings.Join(lines, "\n")
+}
+
+// labelled writes each value behind the name of its column, because folded columns would
+// stand below the wrong names. Only the beginning of a row is at the edge.
+func (t *Table) labelled(width int) (lines []string) {
+	for _, row := range t.rows {
+		line := ""
+		for i, cell := range row[:min(len(row), len(t.header))] {
+			value := OneLine(fmt.Sprint(cell))
+			if value == "" || value == "-" {
+				continue
+			}
+			value = strings.TrimSpace(strings.ToUpper(OneLine(fmt.Sprint(t.header[i]))) + " " + value)
+			switch {
+			case line == "":
+				line = value
+			case length(line+"  "+value) < width:
+				line += "  " + value
+			default:
+				lines, line = append(lines, line), indent+value
+			}
+		}
+		lines = append(lines, line)
+	}
+	return lines
+}
+
+// decorate reports whether tables on stdout get borders. width is that of the window,
+// or 0 if there is none.
+func (c *Console) decorate() (width int, ok bool) {
+	width, tty := c.Out.size()
+	switch {
+	case c.Color == "always":
+		return width, true
+	case c.Color == "never", c.Getenv("NO_COLOR") != "":
+		return 0, false
+	}
+	return width, tty
+}
+
+func plainStyle() table.Style {
+	s := table.StyleDefault
+	s.Options = table.OptionsNoBordersAndSeparators
+	s.Box.PaddingLeft, s.Box.PaddingRight = "", "  "
+	return s
+}
+
+func longestLine(s string) int {
+	most := 0
+	for l := range strings.SplitSeq(s, "\n") {
+		most = max(most, text.StringWidthWithoutEscSequences(l))
+	}
+	return most
+}
