@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -61,8 +60,8 @@ func allCommands(a *app) []*cli.Command {
 // run executes one command line and returns the exit code, as listed in main.go.
 func (a *app) run(ctx context.Context, argv []string) int {
 	a.First, a.Guide = firstCommands, showGuide
-	a.Interrupted, a.Propose = ctx.Done(), func(ctx context.Context, noun string, before []string) []string {
-		return proposeNames(ctx, a, noun, before)
+	a.Interrupted, a.Propose = ctx.Done(), func(ctx context.Context, command, noun string, before []string) []string {
+		return proposeNames(ctx, a, command, noun, before)
 	}
 	err := a.Run(ctx, a.root(), argv, func(c *cli.Context) error { return a.configure(c) })
 	if err != nil && ctx.Err() != nil {
@@ -110,46 +109,4 @@ func completeHint(a *app, err error) error {
 		hint = term.Program + " --direct " + rest
 	}
 	return bus.E(e.Code, "%w", err).WithHint("%s", bus.Typed(hint))
-}
-
-// proposeWithin is how long completion in a shell waits for the names of users and
-// rooms, even if the cluster does not answer.
-const proposeWithin = time.Second
-
-// proposeNames completes the names of the users and rooms that the caller may see. It
-// leaves out revoked users and archived rooms.
-func proposeNames(ctx context.Context, a *app, noun string, before []string) (words []string) {
-	if noun != "USER" && noun != "ROOM" {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, proposeWithin)
-	defer cancel()
-	b, err := a.open(ctx)
-	if err != nil {
-		return nil
-	}
-	defer b.Close()
-	if noun == "ROOM" {
-		rooms, _, _ := visibleRooms(ctx, a, b)
-		for _, r := range rooms {
-			if r.Status == bus.RoomActive {
-				words = append(words, string(r.Room))
-			}
-		}
-		return words
-	}
-	if me, _ := b.Me(ctx); a.set.direct || me.Role == bus.Admin { // a member who asks for all users leaves a denial in the audit
-		users, _ := b.AllUsers(ctx, bus.UserQuery{})
-		for _, u := range users {
-			if u.Status != bus.Revoked {
-				words = append(words, string(u.Handle))
-			}
-		}
-	} else if room, err := bus.ParseRoomID(strings.Join(before, " ")); err == nil {
-		members, _ := b.Members(ctx, room, false)
-		for _, m := range members {
-			words = append(words, string(m.Handle))
-		}
-	}
-	return words
 }

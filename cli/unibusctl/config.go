@@ -123,7 +123,7 @@ func configRenderCommand(a *app) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env", Action: into(&n.Inventory, nodes.ReadInventory)},
 			secretsFlag(&n.Secrets), issuedFlag(&n.PKI),
-			&cli.StringFlag{Name: "node", Required: true, Usage: "name of the node", Destination: &n.Name},
+			&cli.StringFlag{Name: "node", Required: true, Usage: "name of the `NODE`", Destination: &n.Name},
 			&cli.StringFlag{Name: "out", Required: true, Usage: "directory to write", Destination: &out},
 			&cli.StringFlag{Name: "etc", Usage: "the directory's path on the node, written into the files (default: --out)", Destination: &n.Etc},
 			&cli.StringFlag{Name: "state", Value: "/var/lib/unibus", Usage: "where the node keeps its data", Destination: &n.State},

@@ -50,7 +50,7 @@ func deployCommand(a *app) *cli.Command {
 func deployFlags(o *deploy.Options) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env", Destination: &o.Inventory},
-		&cli.StringSliceFlag{Name: "node", Usage: "only this node; may be repeated (default: all)", Action: intoList(&o.Only, asTyped)},
+		&cli.StringSliceFlag{Name: "node", Usage: "only this `NODE`; may be repeated (default: all)", Action: intoList(&o.Only, asTyped)},
 		&cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &o.SSHConfig},
 	}
 }

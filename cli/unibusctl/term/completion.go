@@ -111,7 +111,7 @@ func (c *Console) values(ctx context.Context, line *commandLine, name string, be
 		case c.Propose != nil:
 			settings := commandLine{path: line.path[:1], flags: line.flags[:1]}
 			settings.path[0].Action = func(*cli.Context) error {
-				words = append(words, c.Propose(ctx, noun, line.args)...)
+				words = append(words, c.Propose(ctx, line.name(), noun, line.args)...)
 				return nil
 			}
 			_ = c.act(ctx, &settings, before) // if the global flags are wrong, there are no candidates

@@ -41,10 +41,10 @@ type Console struct {
 	// It may be nil.
 	Guide func(name string, width int) (text string, ok bool)
 
-	// Propose returns words that complete an argument. noun is the name of the
+	// Propose returns words that complete an argument of a command. noun is the name of the
 	// argument in the usage, such as USER, and before has the arguments before it.
 	// Propose must return quickly. It may be nil.
-	Propose func(ctx context.Context, noun string, before []string) []string
+	Propose func(ctx context.Context, command, noun string, before []string) []string
 
 	Command     string          // as typed, "unibusctl user revoke"; for hints
 	Args        []string        // its arguments, without flags
