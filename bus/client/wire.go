@@ -10,7 +10,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"strings"
 	"sync"
 	"time"
@@ -51,8 +50,7 @@ var errNoWire = errors.New("no line from there")
 // for the first attempt of a message. Whatever goes wrong there, the next attempt goes over
 // the subjects, with the same message id, and decides.
 type wires struct {
-	conn   *Conn
-	wanted bool // UNIBUS_LINES=1
+	conn *Conn
 
 	mu      sync.Mutex
 	open    map[string]*wire // by the name of the node
@@ -70,14 +68,14 @@ type pause struct {
 }
 
 func newWires(c *Conn) *wires {
-	return &wires{conn: c, wanted: os.Getenv("UNIBUS_LINES") == "1", open: map[string]*wire{}, at: map[string]int{}, pauses: map[string]pause{}}
+	return &wires{conn: c, open: map[string]*wire{}, at: map[string]int{}, pauses: map[string]pause{}}
 }
 
 // to returns the line to a node, or nil. If many messages could use one, it opens it for the
 // later ones.
 func (s *wires) to(node string) *wire {
 	api := s.conn.cfg.API
-	if !s.wanted || node == "" || api == nil || api.Key() != s.conn.key { // the line speaks for who signs its request
+	if node == "" || api == nil || api.Key() != s.conn.key { // the line speaks for who signs its request
 		return nil
 	}
 	now := time.Now()

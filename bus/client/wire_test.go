@@ -18,7 +18,6 @@ import (
 // Messages take the line to the leader's node when there are many. Whatever happens to the
 // line, each message is stored, and none is stored twice: a repetition has the same id.
 func TestTheSubjectsServeWhateverALineDoes(t *testing.T) {
-	t.Setenv("UNIBUS_LINES", "1")
 	for name, c := range map[string]struct {
 		status int // instead of a line
 		answer func(conn net.Conn, out *lines.Outbox, n int64, m lines.Message, store func(id string) uint64)
@@ -45,6 +44,7 @@ func TestTheSubjectsServeWhateverALineDoes(t *testing.T) {
 		"a load balancer": {status: http.StatusConflict},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			var mu sync.Mutex
 			stored := map[string]uint64{}
 			store := func(id string) uint64 {
@@ -136,7 +136,6 @@ func TestTheSubjectsServeWhateverALineDoes(t *testing.T) {
 
 // A line speaks for who signs its request, so a Conn whose API has another identity has none.
 func TestALineNeedsTheSameIdentity(t *testing.T) {
-	t.Setenv("UNIBUS_LINES", "1")
 	f := newFake(t, nil)
 	api := f.client(t, newIdentity(t))
 	defer api.Close()

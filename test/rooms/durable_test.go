@@ -65,6 +65,12 @@ func TestDurable(t *testing.T) {
 	for _, s := range d.speakers {
 		d.background.Go(func() { s.speak(t, speaking, every*time.Duration(len(d.speakers))) })
 	}
+	cluster.WaitFor(t, 30*time.Second, "a line of each speaker", func() error { // the faults make them change ways
+		if open := d.Metric(cluster.Membership, "unibus_recorder_lines"); int(open) < people {
+			return fmt.Errorf("%.0f are open", open)
+		}
+		return nil
+	})
 	d.faults(t, length)
 	stop()
 	d.background.Wait()

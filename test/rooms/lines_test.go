@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
 	"sync"
@@ -67,7 +66,6 @@ func (r *rooms) lineOf(t *testing.T, f *flooder) (cid uint64, err error) {
 
 // A change that takes a right away returns when the lines of the user are closed.
 func (r *rooms) lineEnds(t *testing.T) {
-	noError(t, os.Setenv("UNIBUS_LINES", "1")) // t.Setenv refuses parallel tests; the others may have lines too
 	r.Root.Want(t, 201, "POST", "/v1/rooms", dict{"room": "ended", "durable": true, "retention": dict{"max_bytes": 256 << 20, "max_age_seconds": 0, "max_messages": 0}})
 	f := &flooder{Person: r.AddUser("turned")}
 	r.Join("ended", f.Person, bus.Writer)
@@ -88,7 +86,6 @@ func (r *rooms) lineEnds(t *testing.T) {
 // closes lines like connections, and nothing is lost, repeated or reordered by that. After a
 // removal has returned during a flood over lines, nothing more is stored.
 func (r *rooms) lined(t *testing.T) {
-	noError(t, os.Setenv("UNIBUS_LINES", "1")) // as in lineEnds
 	r.Root.Want(t, 201, "POST", "/v1/rooms", dict{"room": "lined", "durable": true, "retention": dict{"max_bytes": 256 << 20, "max_age_seconds": 0, "max_messages": 0}})
 	r.Root.Changes(t, "PUT", "/v1/rooms/lined/members/bob", dict{"role": "reader"})
 	l := &roomListener{heard: map[bus.UserKey][]uint64{}}
