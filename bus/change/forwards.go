@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"slices"
+	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
@@ -87,18 +88,25 @@ func Forwards(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
 	return all, err
 }
 
-// allForwards reads also those that were removed.
+// allForwards reads also those that were removed. Every node asks all day, so it makes no
+// consumer: that is a write on all servers, which a few reads are not.
 func allForwards(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
-	out := []bus.ForwardInfo{}
 	ctx, cancel := within(ctx)
 	defer cancel()
-	for m, err := range s.hub.newest(ctx, stream.Forwards) {
+	out := []bus.ForwardInfo{}
+	subjects, err := stream.Subjects(ctx, s.hub.conn, stream.Name(stream.Forwards), stream.Subject(stream.Forwards, ">"))
+	if err != nil {
+		return out, bus.E(bus.Unavailable, "read the forwards: %w", err)
+	}
+	for _, subject := range subjects {
+		key := strings.TrimPrefix(subject, stream.Subject(stream.Forwards, ""))
+		m, err := s.Last(ctx, stream.Forwards, key)
 		if err != nil {
 			return out, bus.E(bus.Unavailable, "read the forwards: %w", err)
 		}
 		var f bus.Forward
-		if json.Unmarshal(m.Data, &f) == nil && m.Subject == stream.Subject(stream.Forwards, forwardKey(f)) && f.Validate() == nil {
-			out = append(out, forwardInfo(s, f, m))
+		if m != nil && json.Unmarshal(m.Data, &f) == nil && key == forwardKey(f) && f.Validate() == nil {
+			out = append(out, forwardInfo(s, f, *m))
 		}
 	}
 	return out, nil
