@@ -44,6 +44,9 @@ type Keep struct {
 // later.
 type index[V any] = *btree.Map[string, V]
 
+// newIndex returns an index with small nodes, because each change copies those on its way.
+func newIndex[V any]() index[V] { return btree.NewMap[string, V](8) }
+
 // entry is the newest record of a key. Of its contents at most one is set: none if the
 // record was deleted or is unreadable.
 type entry struct {
@@ -70,8 +73,8 @@ type Broken struct {
 // NewTable returns an empty Table.
 func NewTable(keep Keep) *Table {
 	return &Table{
-		keep: keep, last: &entry{}, records: new(btree.Map[string, *entry]), rooms: new(btree.Map[string, *entry]), names: new(btree.Map[string, *entry]),
-		hooks: new(btree.Map[string, *entry]), secrets: new(btree.Map[string, bus.UserKey]), shifts: new(btree.Map[string, *entry]), broken: new(btree.Map[string, *entry]),
+		keep: keep, last: &entry{}, records: newIndex[*entry](), rooms: newIndex[*entry](), names: newIndex[*entry](),
+		hooks: newIndex[*entry](), secrets: newIndex[bus.UserKey](), shifts: newIndex[*entry](), broken: newIndex[*entry](),
 	}
 }
 

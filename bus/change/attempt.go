@@ -164,10 +164,10 @@ func (a *Attempt) memberships(ctx context.Context, id bus.RoomID, k bus.UserKey)
 func (h *hub) allFollow(now access.State) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.follow.IsZero() {
+	if now.Level >= 7 && h.follow.IsZero() {
 		h.follow = now.Now.Add(lease.Longest + 2*stream.WriteTimeout)
 	}
-	return now.Now.After(h.follow)
+	return now.Level >= 7 && now.Now.After(h.follow)
 }
 
 // change writes one record of stream.Users and waits until no lease holder decides on
@@ -341,10 +341,13 @@ func within(ctx context.Context) (context.Context, context.CancelFunc) {
 // current makes sure that the View contains every change that has returned, by the
 // lease or else by a barrier.
 func (h *hub) current(ctx context.Context) error {
-	if _, held := h.view.Lease(); held {
-		return nil
+	if _, held := h.view.Lease(); !held {
+		if err := h.barrier(ctx); err != nil {
+			return err
+		}
 	}
-	return h.barrier(ctx)
+	h.allFollow(h.State()) // the wait begins with any change: a new team has its users first
+	return nil
 }
 
 // barrier makes a barrier for a change, within its deadline.
