@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -69,10 +68,7 @@ func runBenchAPI(t testing.TB, s apiScale) {
 	b.ours = newAPISite(t, s.clients, cluster.Binaries(t))
 	b.open = newAPISite(t, s.clients, cluster.Binaries(t, controls.Without("request-signature", "nonce-once")...))
 	b.ops = b.ours.Ops()
-	fmt.Fprintf(b, "\n%s, %d CPUs (%s), %s. %d rounds; %d requests of one client, %d of %d clients.\n\n",
-		time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), cpuModel(), runtime.Version(), s.rounds, s.alone, s.crowd, s.clients)
-	b.row("measure", "aim", "result")
-	b.row("---", "---", "---")
+	b.head("%d rounds; %d requests of one client, %d of %d clients.", s.rounds, s.alone, s.crowd, s.clients)
 	for range s.rounds {
 		b.put1 = append(b.put1, loading(t, 1, s.alone, b.put))
 		b.putAll = append(b.putAll, loading(t, s.clients, s.crowd, b.put))

@@ -71,7 +71,7 @@ func runBench(t testing.TB, s scale) {
 	b.seedRooms()
 	b.users = b.seedUsers(0, s.users, roomsPerUser)
 	b.rival = startRival(t, b.users)
-	b.head()
+	b.head("%d rounds of %d users in %d rooms each, %d at a time.", s.rounds, s.users, roomsPerUser, benchConcurrency)
 	b.storms()
 	b.refusals()
 	b.barriers()

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -22,34 +21,29 @@ type size struct{ users, rooms, members int }
 func (s size) times(n int) size { return size{n * s.users, n * s.rooms, n * s.members} }
 
 // BenchmarkFirstHour measures how long unibusctl apply and unibusctl import take for a
-// new team, beside the programs of an earlier commit. Both clusters run all the time, and
-// are measured in turn. The processor time counts all processes of a cluster, and
-// unibusctl. UNIBUS_BENCH_TENFOLD also measures a team of ten times that size.
+// new team in a new cluster, beside the programs of an earlier commit, and for a team of ten
+// times that size. The processor time counts all processes of a cluster, and unibusctl.
 func BenchmarkFirstHour(b *testing.B) {
 	one := size{500, 200, 4000}
 	t := table{os.Stdout}
-	ours, old := newWorld(b, cluster.Options{}), newWorld(b, cluster.Options{Bin: cluster.Released(b, earlier)})
-	for _, w := range []*world{ours, old} {
-		w.AdminSeed(w.Admin)
-		w.WaitHealthy(time.Minute)
-	}
-	fmt.Fprintf(t, "\n%s, %d CPUs (%s), %s. %d users, %d rooms, %d memberships.\n\n",
-		time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), cpuModel(), runtime.Version(), one.users, one.rooms, one.members)
-	t.row("measure", "", "result")
-	t.row("---", "---", "---")
+	t.head("%d users, %d rooms, %d memberships.", one.users, one.rooms, one.members)
 	for _, way := range []struct {
 		name  string
-		moves func(w *world, name string, s size) moved
+		moves func(w *world, s size) moved
 	}{{"apply", (*world).applies}, {"import", (*world).imports}} {
-		before, now := way.moves(old, "one", one), way.moves(ours, "one", one)
-		t.row(way.name+", this build", "", "%s", now)
-		t.row(way.name+", "+earlier, "", "%s", before)
-		t.row("  this / "+earlier+": time, processor time", "<= 0.33", "%.2f, %.2f", now.took.Seconds()/before.took.Seconds(), now.cpu/before.cpu)
-		if os.Getenv("UNIBUS_BENCH_TENFOLD") != "" {
-			ten := way.moves(ours, "ten", one.times(10))
-			t.row(way.name+", ten times that, this build", "", "%s", ten)
-			t.row("  ten times / once: time, processor time", "<= 10", "%.1f, %.1f", ten.took.Seconds()/now.took.Seconds(), ten.cpu/now.cpu)
+		in := func(name, programs string, s size) (m moved) {
+			b.Run(way.name+"/"+name, func(b *testing.B) { // its cluster ends with it
+				w := newWorld(b, cluster.Options{Bin: programs})
+				w.AdminSeed(w.Admin)
+				w.WaitHealthy(time.Minute)
+				m = way.moves(w, s)
+			})
+			t.row(way.name+", "+name, "", "%s", m)
+			return m
 		}
+		before, now, ten := in(earlier, cluster.Released(b, earlier), one), in("this", "", one), in("tenfold", "", one.times(10))
+		t.row("  this / "+earlier+": time, processor time", "<= 0.33", "%s", now.beside(before))
+		t.row("  tenfold / this: time, processor time", "<= 10", "%s", ten.beside(now))
 	}
 }
 
@@ -61,6 +55,10 @@ type moved struct {
 
 func (m moved) String() string {
 	return fmt.Sprintf("%.1f s, %.1f s CPU", m.took.Seconds(), m.cpu/1000)
+}
+
+func (m moved) beside(other moved) string {
+	return fmt.Sprintf("%.2f, %.2f", m.took.Seconds()/other.took.Seconds(), m.cpu/other.cpu)
 }
 
 // measured runs unibusctl, which must succeed.
@@ -104,30 +102,30 @@ func (w *world) write(name, text string) string {
 }
 
 // applies applies an access file of a new team.
-func (w *world) applies(name string, s size) moved {
+func (w *world) applies(s size) moved {
 	var text strings.Builder
 	text.WriteString("users:\n")
 	for u := range s.users {
-		fmt.Fprintf(&text, "  %s-%d: {key: %s}\n", name, u, team.NewPerson(w.T, "x").Key().NKey())
+		fmt.Fprintf(&text, "  user-%d: {key: %s}\n", u, team.NewPerson(w.T, "x").Key().NKey())
 	}
 	text.WriteString("rooms:\n")
-	s.each(func(r int) { fmt.Fprintf(&text, "  %s-%d:\n    members:\n", name, r) },
-		func(_, u int, role string) { fmt.Fprintf(&text, "      %s-%d: %s\n", name, u, role) })
+	s.each(func(r int) { fmt.Fprintf(&text, "  room-%d:\n    members:\n", r) },
+		func(_, u int, role string) { fmt.Fprintf(&text, "      user-%d: %s\n", u, role) })
 	return w.measured("apply", w.write("access.yaml", text.String()), "--yes")
 }
 
 // imports imports the same team from another system.
-func (w *world) imports(name string, s size) moved {
+func (w *world) imports(s size) moved {
 	var text strings.Builder
 	keys := make([]string, s.users)
 	for u := range keys {
 		keys[u] = team.NewPerson(w.T, "x").Key().Hex()
-		fmt.Fprintf(&text, `{"kind":"user","sign_pub":%q,"handle":"i%s-%d","role":"member","status":"active","expires_at":null}`+"\n", keys[u], name, u)
+		fmt.Fprintf(&text, `{"kind":"user","sign_pub":%q,"handle":"user-%d","role":"member","status":"active","expires_at":null}`+"\n", keys[u], u)
 	}
 	s.each(func(r int) {
-		fmt.Fprintf(&text, `{"kind":"room","room":"i%s-%d","creator":%q,"status":"active","durable":false,"encrypted":false,"description":""}`+"\n", name, r, keys[0])
+		fmt.Fprintf(&text, `{"kind":"room","room":"room-%d","creator":%q,"status":"active","durable":false,"encrypted":false,"description":""}`+"\n", r, keys[0])
 	}, func(r, u int, role string) {
-		fmt.Fprintf(&text, `{"kind":"member","room":"i%s-%d","sign_pub":%q,"role":%q,"status":"present"}`+"\n", name, r, keys[u], role)
+		fmt.Fprintf(&text, `{"kind":"member","room":"room-%d","sign_pub":%q,"role":%q,"status":"present"}`+"\n", r, keys[u], role)
 	})
 	counts := fmt.Sprintf("users=%d,rooms=%d,members=%d", s.users, s.rooms, s.rooms*(s.members/s.rooms))
 	return w.measured("--direct", "import", w.write("old.ndjson", text.String()), "--expect", counts, "--yes")

@@ -2,9 +2,11 @@ package bench
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -16,65 +18,88 @@ import (
 // idleFor is the length of each measurement of a cluster at rest.
 const idleFor = 30 * time.Second
 
-// BenchmarkIdle compares a cluster at rest with its nats-servers alone. It stops and
-// starts the services five times. In both cases the servers have the streams of the
-// durable rooms.
+// BenchmarkIdle compares a cluster at rest with one of an earlier commit, and with its
+// nats-servers alone. Both clusters are measured at the same time, because what a wakeup
+// costs depends on what else the machine does.
 func BenchmarkIdle(b *testing.B) {
+	t := table{os.Stdout}
+	ours, old := newWorld(b, cluster.Options{}), newWorld(b, cluster.Options{Bin: cluster.Released(b, earlier)})
+	t.head("At rest, %s in each round.", idleFor)
+	made := 0
 	for _, rooms := range []int{0, 160} {
-		b.Run(fmt.Sprintf("%d durable rooms", rooms), func(b *testing.B) {
-			w := newWorld(b, cluster.Options{})
-			for i := range rooms {
-				w.AddRoom(bus.RoomID(fmt.Sprintf("room-%d", i)), w.Admin, bus.RoomOptions{Durable: true})
+		for ; made < rooms; made++ {
+			for _, w := range []*world{ours, old} {
+				w.AddRoom(bus.RoomID(fmt.Sprintf("room-%d", made)), w.Admin, bus.RoomOptions{Durable: true})
 			}
-			var all, bare, written []float64
-			for range 5 {
-				cluster.Wait(b.Context(), 10*time.Second) // until the work after a start is done
-				cpu, disk := w.spent(idleFor)
-				all, written = append(all, cpu), append(written, disk)
-				for _, i := range w.Nodes() {
-					w.Term(i, cluster.Authcallout, cluster.Membership)
-				}
-				cluster.Wait(b.Context(), 10*time.Second)
-				cpu, _ = w.spent(idleFor)
-				bare = append(bare, cpu)
-				for _, i := range w.Nodes() {
-					w.StartNode(i)
-				}
-				w.WaitHealthy(time.Minute)
-			}
-			b.Logf("all: %.1f ms/s %v; bare servers: %.1f ms/s %v; %.1fx; %.1f KiB/s written %v",
-				median(all), all, median(bare), bare, median(all)/median(bare), median(written), written)
-			b.ReportMetric(median(all)/median(bare), "x-servers")
-			b.ReportMetric(median(written), "KiB/s")
-		})
+		}
+		cluster.Wait(b.Context(), idleFor) // until the work after a start is done
+		var is, was []rest
+		var ratios []float64
+		for range 3 {
+			both := resting(idleFor, ours, old)
+			is, was, ratios = append(is, both[0]), append(was, both[1]), append(ratios, both[0].cpu()/both[1].cpu())
+		}
+		name := fmt.Sprintf("at rest with %d durable rooms", rooms)
+		t.row(name+": this / "+earlier, "<= 1.05", "%.2f (%.2f to %.2f)", median(ratios), slices.Min(ratios), slices.Max(ratios))
+		t.row("  this build: servers / membership / auth services", "", "%s", medianRest(is))
+		t.row("  "+earlier, "", "%s", medianRest(was))
+		for _, i := range ours.Nodes() {
+			ours.Term(i, cluster.Authcallout, cluster.Membership)
+		}
+		cluster.Wait(b.Context(), 10*time.Second)
+		t.row("  the servers alone", "", "%.0f ms/s", resting(idleFor/2, ours)[0].cpu())
+		for _, i := range ours.Nodes() {
+			ours.StartNode(i)
+		}
+		ours.WaitHealthy(time.Minute)
 	}
 }
 
-// spent measures all processes for the given time. It returns the processor time in
-// ms, and the KiB written to disks, both per second.
-func (w *world) spent(d time.Duration) (cpu, disk float64) {
-	w.T.Helper()
-	look := func() (cpu, disk float64) {
-		for _, s := range cluster.Services() {
-			for _, i := range w.Nodes() {
-				if !w.Alive(i, s) {
-					continue
-				}
-				ms, err := processCPU(w.PID(i, s))
-				if err != nil {
-					w.T.Fatal(err)
-				}
-				cpu, disk = cpu+ms, disk+kibWritten(w.PID(i, s))
-			}
-		}
-		return cpu, disk
-	}
+// rest is what all nodes of a cluster use in a second: ms of processor time, and KiB written to
+// disks.
+type rest struct{ servers, membership, callouts, written float64 }
+
+func (r rest) cpu() float64 { return r.servers + r.membership + r.callouts }
+
+func (r rest) String() string {
+	return fmt.Sprintf("%.1f / %.1f / %.1f ms/s, %.0f KiB/s", r.servers, r.membership, r.callouts, r.written)
+}
+
+func medianRest(all []rest) rest {
+	return slices.SortedFunc(slices.Values(all), func(a, b rest) int { return cmp.Compare(a.cpu(), b.cpu()) })[len(all)/2]
+}
+
+// resting measures clusters for the same time.
+func resting(d time.Duration, worlds ...*world) (out []rest) {
 	began := time.Now()
-	cpu, disk = look()
-	cluster.Wait(w.T.Context(), d)
-	after, wrote := look()
-	s := time.Since(began).Seconds()
-	return (after - cpu) / s, (wrote - disk) / s
+	for _, w := range worlds {
+		out = append(out, w.used())
+	}
+	cluster.Wait(worlds[0].T.Context(), d)
+	for i, w := range worlds {
+		is, was, s := w.used(), out[i], time.Since(began).Seconds()
+		out[i] = rest{(is.servers - was.servers) / s, (is.membership - was.membership) / s, (is.callouts - was.callouts) / s, (is.written - was.written) / s}
+	}
+	return out
+}
+
+// used returns what the running processes have used since their start.
+func (w *world) used() (r rest) {
+	w.T.Helper()
+	for s, sum := range map[cluster.Service]*float64{cluster.NATS: &r.servers, cluster.Membership: &r.membership, cluster.Authcallout: &r.callouts} {
+		for _, i := range w.Nodes() {
+			if !w.Alive(i, s) {
+				continue
+			}
+			ms, err := processCPU(w.PID(i, s))
+			if err != nil {
+				w.T.Fatal(err)
+			}
+			*sum += ms
+			r.written += kibWritten(w.PID(i, s))
+		}
+	}
+	return r
 }
 
 // kibWritten returns how many KiB a process has written to disks, or 0 if it has

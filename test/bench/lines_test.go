@@ -3,10 +3,8 @@ package bench
 import (
 	"fmt"
 	"os"
-	"runtime"
 	"strconv"
 	"testing"
-	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
@@ -16,7 +14,6 @@ import (
 // many messages are stored, and how many one subscriber hears. It takes a few minutes, and
 // runs once, regardless of b.N.
 func BenchmarkLines(b *testing.B) {
-	b.Setenv("UNIBUS_LINES", "1")
 	runBenchLines(b, roomScale{rounds: 7, clients: 32, crowd: 6400})
 }
 
@@ -29,10 +26,7 @@ func runBenchLines(t testing.TB, s roomScale) {
 	}
 	b.room(b.kept, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 256 << 20, MinAgeSeconds: 1}})
 	b.bareEar = b.dialBare(2, b.ear)
-	fmt.Fprintf(b, "\n%s, %d CPUs (%s), %s. %d rounds of %d messages of 256 bytes.\n\n",
-		time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), cpuModel(), runtime.Version(), s.rounds, s.crowd)
-	b.row("measure", "aim", "result")
-	b.row("---", "---", "---")
+	b.head("%d rounds of %d messages of 256 bytes.", s.rounds, s.crowd)
 	payload := make([]byte, 256)
 	bare := func(_, c int) error { return b.storeBare(c%b.clients, payload) }
 	room := func(_, c int) error {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -73,10 +72,7 @@ func runBenchRooms(t testing.TB, s roomScale) {
 	w := newWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{cluster.Membership: {"UNIBUS_RATE_ROOM": "1000000:1000000", "UNIBUS_RATE_SENDER": "1000000:1000000"}}})
 	b := &roomBench{roomScale: s, table: table{os.Stdout}, t: t, w: w}
 	b.open()
-	fmt.Fprintf(b, "\n%s, %d CPUs (%s), %s. %d rounds; %d messages of 256 bytes one after the other, %d of %d clients.\n\n",
-		time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), cpuModel(), runtime.Version(), s.rounds, s.alone, s.crowd, s.clients)
-	b.row("measure", "aim", "result")
-	b.row("---", "---", "---")
+	b.head("%d rounds; %d messages of 256 bytes one after the other, %d of %d clients.", s.rounds, s.alone, s.crowd, s.clients)
 	b.received()
 	b.stored()
 	b.repeated()

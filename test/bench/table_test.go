@@ -46,12 +46,11 @@ func (w *world) boundOf(do func()) string {
 	return bound((now[0]-before[0])/s, (now[1]-before[1])/s, (now[2]-before[2])/s)
 }
 
-// head prints the conditions of the measurements.
-func (b *bench) head() {
-	fmt.Fprintf(b, "\n%s, %d CPUs (%s), %s. %d rounds of %d users in %d rooms each, %d at a time.\n\n",
-		time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), cpuModel(), runtime.Version(), b.rounds, b.scale.users, roomsPerUser, benchConcurrency)
-	b.row("measure", "aim", "result")
-	b.row("---", "---", "---")
+// head prints the conditions of the measurements, and begins the table.
+func (t table) head(format string, values ...any) {
+	fmt.Fprintf(t, "\n%s, %d CPUs (%s), %s. %s\n\n", time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), cpuModel(), runtime.Version(), fmt.Sprintf(format, values...))
+	t.row("measure", "aim", "result")
+	t.row("---", "---", "---")
 }
 
 func cpuModel() string {

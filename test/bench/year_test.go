@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -97,10 +96,7 @@ func TestYear(t *testing.T) {
 		o.Bin = cluster.Released(t, commit)
 	}
 	y := &year{world: newWorld(t, o), table: table{os.Stdout}, released: commit != "", days: days, refused: map[string]int{}, why: map[string]error{}}
-	fmt.Fprintf(y, "\n%s, %d CPUs (%s), %s. %d of %d days of the programs of %s.\n\n",
-		time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), cpuModel(), runtime.Version(), days, yearDays, cmp.Or(commit, "this build"))
-	y.row("measure", "limit", "result")
-	y.row("---", "---", "---")
+	y.head("%d of %d days of the programs of %s.", days, yearDays, cmp.Or(commit, "this build"))
 
 	t.Run("live", func(t *testing.T) { y.in(t).live() })
 	if t.Failed() {
@@ -561,10 +557,9 @@ func (y *year) restsAsANewOne(o cluster.Options) {
 	}
 	var cpu, cpuFresh, memory, memoryFresh []float64
 	cluster.Wait(y.T.Context(), time.Minute) // until the work is done, and its memory is given back
-	for range 5 {
-		a, _ := y.spent(idleFor)
-		b, _ := fresh.spent(idleFor)
-		cpu, cpuFresh = append(cpu, a), append(cpuFresh, b)
+	for range 3 {
+		both := resting(idleFor, y.world, fresh)
+		cpu, cpuFresh = append(cpu, both[0].cpu()), append(cpuFresh, both[1].cpu())
 		memory, memoryFresh = append(memory, size(y.world)), append(memoryFresh, size(fresh))
 	}
 	for _, of := range []struct {

@@ -26,6 +26,9 @@ import (
 // client without an answer after this time would have waited for ever.
 const patience = time.Minute
 
+// crowdWithin is the time after which the clients give up.
+const crowdWithin = 5 * time.Minute
+
 // Crowd is the output with --people: how long many clients need that connect at once. Each try
 // ends with a connection, with an answer of the server, or unanswered.
 type Crowd struct {
@@ -89,12 +92,14 @@ func printPeople(w io.Writer, keys []nkeys.KeyPair) error {
 }
 
 // crowd connects n clients at the same moment, spread over the servers, until all are
-// connected or ctx ends.
+// connected or the time is over.
 func crowd(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n int) (*Crowd, error) {
 	roots, err := bus.Roots(ca)
 	if err != nil {
 		return nil, err
 	}
+	ctx, cancel := context.WithTimeout(ctx, crowdWithin)
+	defer cancel()
 	servers := strings.Split(urls, ",")
 	c := &Crowd{Clients: n}
 	var mu sync.Mutex
