@@ -158,6 +158,10 @@ ui: tools ## The page of unibusctl ui in a real Chromium on a live cluster; take
 	@test/tools.sh modules $(TOOLS)/axe $(AXE)
 	$(IN_TEST) UNIBUS_PICTURES=$(CURDIR)/docs/use $(RACE) -count=1 -v -timeout 10m -run 'TestUI$$' ./operate
 
+.PHONY: docs
+docs: tools ## The command lines of the manual on a live cluster; test/manual says which it leaves out, and why
+	$(IN_TEST) go test -count=1 -v -timeout 10m ./manual
+
 .PHONY: sso
 sso: tools ## Sign in with company accounts at two real providers, in a real Chromium
 	$(call want,chromium curl node npm)

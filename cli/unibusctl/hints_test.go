@@ -63,7 +63,7 @@ var (
 )
 
 // Every command that a message proposes exists, with its flags and as many arguments as it
-// needs. TestDocs in test/operate follows the hints of common mistakes on a cluster.
+// needs. TestDocs in test/manual follows the hints of common mistakes on a cluster.
 func TestHintsCanBeFollowed(t *testing.T) {
 	checked := 0
 	messages(t, func(where, text string) {

@@ -1,0 +1,413 @@
+// Package manual runs each command line of the manual, unless notRun says why not. A
+// command line is a line of a code block, or a call of unibusctl within a sentence.
+package manual
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+	"unicode/utf8"
+
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+)
+
+// A rule says something about the command lines that match its pattern.
+type rule struct{ pattern, text string }
+
+func (r rule) matches(line string) bool { return regexp.MustCompile(r.pattern).MatchString(line) }
+
+// notRun has the reasons. "As it stands": the named test takes the line from the page.
+var notRun = []rule{
+	{`^unibusctl (pki|room (call|appoint|verify)|user verify|hook renew)$|^unibus-backup 1`, "only names a command, or shows a file"},
+	{`^make |^export PATH=|^cp deploy/`, "needs this repository; TestLocalCluster runs what make up does"},
+	{`hello|^go (mod tidy|run)|^export GOWORK`, "builds a program; TestLocalCluster runs it as it stands"},
+	{`^go (install|get|mod edit)|^export GO(PROXY|PRIVATE)|^ssh-keygen`, "needs a signed release; make elsewhere installs one"},
+	{`unibusctl (deploy|config rotate|pki (renew|rotate-ca|status .*--nodes)|cluster rollout (upgrade|reload|restart))`, "needs ssh to three machines; make fleet does the same"},
+	{`unibusctl config recover`, "needs ssh to a node"},
+	{`^(systemctl|apt-get|install|chown|runuser|rm -rf|find /|for user) |/var/l(ib|og)/|(>|--dir|doctor .*) /etc/unibus`, "needs root on a node; make fleet runs those of upgrade.md and remove.md as they stand"},
+	{`systemctl reboot`, "reboots the machine"},
+	{`ntfy\.example\.org`, "needs a service that gets the messages; test/rooms gives forwards and calls a real one"},
+	{`^#!/bin/sh`, "is a job for cron; TestHooks runs it as it stands"},
+	{`^(sqlite3|jq|for file|old\(\))|--direct import`, "needs another system; TestImport runs it as it stands"},
+	{`unibusctl join( \S+ --ca-pin \S+)?$|--no-account`, "needs a provider of company accounts; make sso does the same"},
+	{`--direct bootstrap|restore .*(backup\.key --dry-run|--revoked)`, "needs an empty cluster; make fleet and TestBackup do the same"},
+	{`cluster (accept|repair|forget)|kv revert`, "needs a damaged cluster; test/operate and test/access damage one for each"},
+	{`cluster convert`, "needs data from before the first release; make convert does the same"},
+	{`--appointment`, "needs a room whose owners are all lost; TestSealed does the same"},
+	{`--duration 10m`, "takes ten minutes; the same command runs without these flags"},
+}
+
+// scenes have what a reader has done before a line, and who runs it. % is the line.
+var scenes = []rule{
+	{`invite create`, `% >invite`},
+	{`join .*ubi_`, "[ -e invite ] || unibusctl invite create --handle alice --room ops:writer >invite\n%"},
+	{`sub 'room\.dev`, "! % 2>said\ngrep 'permissions violation' said"},
+	{`^nats --server`, "export UNIBUS_NATS_URL=@NATS UNIBUS_CA=client-ca.crt UNIBUS_IDENTITY=admin.nk ME=$(key admin.nk)\nfollow ping said %"},
+	{`room sub|^nats .* sub `, `follow ping said %`},
+	{`room forward ops`, "follow ping said %\nunibusctl room forwards ops --remove forward"},
+	{`unibusctl ui`, `follow http said %`},
+	{`audit export`, `follow user.add audit.jsonl %`},
+	{`--sign-pub U`, "mkdir -p ~/.config/unibus/alice\n[ -e *-new.nk ] || unibusctl identity new --out a-new.nk\n%"},
+	{`profile save alice`, "[ -e alice.nk ]\n%"},
+	{`identity new --out alice\.nk`, "rm alice.nk\n%"},
+	{`room inherit`, "unibusctl room pub vault before\nunibusctl identity new --out a-new.nk\nunibusctl --direct user rotate admin --sign-pub U... --yes\nUNIBUS_IDENTITY=a-new.nk %"},
+	{`room request `, "UNIBUS_IDENTITY=bob.nk %"},
+	{`room accept`, "UNIBUS_IDENTITY=bob.nk unibusctl room create ops\nUNIBUS_IDENTITY=bob.nk unibusctl room add ops admin\n%"},
+	{`room add vault`, "UNIBUS_IDENTITY=bob.nk unibusctl room check\n%"},
+	{`room appoint`, "UNIBUS_IDENTITY=bob.nk unibusctl room check\nunibusctl room add vault bob --role owner\n%"},
+	{`room hide`, "unibusctl room pub log secret\n%"},
+	{`room ack`, "unibusctl room pub alerts failed --topic alert\n%"},
+	{`room put`, "echo >runbook.pdf\n%"},
+	{`--remove forward`, "follow ping said unibusctl room forward ops --exec COMMAND\n%"},
+	{`apply access`, "[ -e access.yaml ] || unibusctl access export >access.yaml\n%"},
+	{`(config|pki) init`, "(mkdir -p fresh && cp nodes.env fresh && cd fresh && %)"},
+	{`config check --dir new`, "cp -a old new\n%"},
+	{`cluster refill`, "UNIBUS_LOCAL=$CLUSTER %"},
+	{`backup create --dir`, "mkdir -p backups\n[ -e backup.key ] || unibusctl backup key --out backup.key\n%"},
+	{`restore today`, "unibusctl room pub ops kept\nunibusctl backup key --out backup.key\nunibusctl --direct backup create --out today.backup --recipients-file backup.key.pub\n% --yes"},
+	{`audit verify.* audit\.jsonl`, "unibusctl audit export audit.jsonl --once\ntouch audit.jsonl.1 audit.jsonl.2\n%"},
+	{`^HOST=`, "cp client-ca.crt ca.crt\n(%) >answer\ngrep alice answer"},
+	{`context unibus-ops`, "unibusctl user context ops\n%"},
+}
+
+// blanks fill in what the pages leave to the reader. @API and the like are addresses of the
+// test's cluster.
+var blanks = []rule{
+	{`https://(n\d|127\.0\.0\.1):8470(,\S+)?`, "@API"},
+	{`tls://HOST:4250`, "@NATS"},
+	{`http://127\.0\.0\.1:(94\d0)`, "@ADMIN$1"},
+	{`HOST=n1\.example\.org:8470(.*) KEY=U\.\.\.`, "HOST=@HOST$1 KEY=$$(key alice.nk)"},
+	{`:8470`, ":@PORT"},
+	{`127\.0\.0\.1:8499`, "127.0.0.1:0"},
+	{`ubi_\.\.\. --ca-pin 5f2c\.\.\.`, `$$(cut -d' ' -f4- invite)`},
+	{`--sign-pub U\.\.\.`, `--sign-pub $$(key *-new.nk)`},
+	{`(audit verify.* --signer) UA?\.\.\.`, `$1 $$(key secrets/membership-ctrl.nk)`},
+	{`--signer U\.\.\.`, `--signer $$(key secrets/ops.nk)`},
+	{`--since \.\.\.`, "--since 1h"},
+	{`log 4711`, "log 1"},
+	{`from=42`, "from=1&wait=0"},
+	{`IDENTITY=identity\.nk`, "IDENTITY=admin.nk"},
+	{`=ca\.crt`, "=client-ca.crt"},
+	{`export FILE`, "export audit.jsonl"},
+	{`\b(OLD-KEY-)?FILE\b`, "admin.nk"},
+	{`\bROOM\b`, "vault"},
+	{`\b(USER|HANDLE)\b`, "admin"},
+	{` KEY$`, " $$(key admin.nk sign_pub)"},
+	{`\bNAME\b`, "local"},
+	{`\bNODE$`, "n3"},
+	{`'?COMMAND'?`, "'cat >>said'"},
+}
+
+// everyExample is the beginning of each script: a new admin on their own machine.
+const everyExample = `
+key() { unibusctl identity show "$1" --json | jq -r ".${2:-nkey}"; }
+# follow WORD FILE COMMAND...: runs a command that does not end, and talks in all rooms until the file has the word.
+follow() {
+	"${@:3}" >>said 2>&1 &
+	until grep -qs "$1" "$2"; do
+		kill -0 $! || { cat said; return 1; }
+		for room in $(unibusctl whoami --json | jq -r '.user.rooms[].room'); do unibusctl room pub "$room" ping >/dev/null; done
+	done
+	kill $!
+	wait $! || true # it was interrupted
+	rm said
+}
+cp -a "$CLUSTER"/{nodes.env,secrets,pki,pki/client-ca.crt} .
+unibusctl identity new --out admin.nk
+unibusctl profile save local --api-url @APIS --nats-url @NATSS --ca client-ca.crt --identity admin.nk --ops-seed secrets/ops.nk
+unibusctl profile use local
+UNIBUS_IDENTITY=$FIRST unibusctl user add --handle admin --role admin --sign-pub $(key admin.nk)
+`
+
+var (
+	people = []string{"alice", "bob", "ann", "ada", "contractor", "mallory", "caller"}
+	rooms  = map[string]string{"ops": "", "oncall": "", "alerts": "--durable", "log": "--durable", "vault": "--durable --encrypted"}
+	// names finds these and the admin, and first the same words where they are no names.
+	names = regexp.MustCompile(`context (unibus-)?ops|ops-seed|ops\.nk|role admin|\b(admin|alice|bob|ann|ada|contractor|mallory|caller|ops|oncall|alerts|log|vault)\b`)
+)
+
+// An example is the command lines of one code block, or one within a sentence.
+type example struct {
+	where string
+	lines []string
+}
+
+var (
+	codeBlock   = regexp.MustCompile("(?ms)^ *```(\\w*)\n(.*?)^ *```$")
+	inSentence  = regexp.MustCompile("`((?:[^`]*\\|\\s)?unibusctl\\s[a-z-][^`]*)`|`[^`]*`")
+	commandLine = regexp.MustCompile(`(?m)^(?:[a-z][\w-]*(?: +[^{ ]|=)|\d.* unibusctl |.*bin/unibusctl ).*`)
+	prompted    = regexp.MustCompile(`(?m)^\$ .*`)
+	noCommand   = regexp.MustCompile(`^\$ |\s+# .*| &$`)
+)
+
+func examples(t *testing.T) (all []example) {
+	t.Helper()
+	var pages []string
+	for _, pattern := range []string{"README.md", "deploy/*/*.md", "docs/*/*.md", "docs/*/*/*.md"} {
+		found, _ := filepath.Glob(cluster.RepositoryFile(pattern))
+		pages = append(pages, found...)
+	}
+	seen := map[string]bool{}
+	for _, page := range pages {
+		page, _ = filepath.Rel(cluster.RepositoryFile("."), page)
+		text := cluster.ReadRepositoryFile(t, page)
+		add := func(lines ...string) {
+			if len(lines) == 0 {
+				return
+			}
+			e := example{where: fmt.Sprintf("%s:%d", page, 1+strings.Count(text[:strings.Index(text, lines[0])], "\n"))}
+			for _, line := range lines {
+				if line = noCommand.ReplaceAllString(line, ""); strings.Count(line, "\n") < 2 { // no script; a sentence may break it
+					line = strings.Join(strings.Fields(line), " ")
+				}
+				e.lines = append(e.lines, line)
+			}
+			if same := strings.Join(e.lines, "\n"); !seen[same] {
+				all, seen[same] = append(all, e), true
+			}
+		}
+		for _, block := range codeBlock.FindAllStringSubmatch(text, -1) {
+			switch lines := prompted.FindAllString(block[2], -1); {
+			case lines != nil: // the rest is output
+				add(lines...)
+			case block[1] == "sh": // a script counts as one line
+				add(block[2])
+			case block[1] == "":
+				add(commandLine.FindAllString(block[2], -1)...)
+			}
+		}
+		for _, m := range inSentence.FindAllStringSubmatch(codeBlock.ReplaceAllString(text, ""), -1) {
+			if m[1] != "" {
+				add(m[1])
+			}
+		}
+	}
+	return all
+}
+
+func listed(line string) bool {
+	return slices.ContainsFunc(notRun, func(r rule) bool { return r.matches(line) })
+}
+
+func filled(line string) string {
+	for _, b := range blanks {
+		line = regexp.MustCompile(b.pattern).ReplaceAllString(line, b.text)
+	}
+	return line
+}
+
+var (
+	harmless = regexp.MustCompile(`^(unibusctl|nats|curl|mkdir|export|df) |^(api|HOST)=`)
+	// outside matches an address or a path that is not the test's, and a blank that is left.
+	outside = regexp.MustCompile(`://[\w[]|[ =]/|\.\./|\.\.\.| [A-Z]{2,}( |$)`)
+	// seeming matches what only looks so. config render writes the name of its --etc into files.
+	seeming = regexp.MustCompile(` (GET|DER) |/v1/|config render .*--etc /etc/unibus`)
+)
+
+// runnable reports whether TestDocs can run a line, and stays within its own directory and
+// cluster.
+func runnable(line string) bool {
+	return harmless.MatchString(line) && !outside.MatchString(seeming.ReplaceAllString(filled(line), " "))
+}
+
+// Each command line of the manual is run by TestDocs, or notRun says why not. No rule is
+// left over from a line that is gone.
+func TestDocsAreRunOrListed(t *testing.T) {
+	var run, left []string
+	for _, e := range examples(t) {
+		for _, line := range e.lines {
+			switch {
+			case listed(line):
+				left = append(left, line)
+			case runnable(line):
+				run = append(run, line)
+			default:
+				t.Errorf("%s: TestDocs cannot run this line; add to blanks, or say in notRun why not: %s", e.where, line)
+			}
+		}
+	}
+	for _, r := range notRun {
+		if !slices.ContainsFunc(left, r.matches) {
+			t.Errorf("no line is left out because it %s", r.text)
+		}
+	}
+	for _, r := range scenes {
+		if !slices.ContainsFunc(run, r.matches) {
+			t.Errorf("no line needs the scene for %s", r.pattern)
+		}
+	}
+	t.Logf("%d lines are run, %d are not", len(run), len(left))
+	if len(run) < len(left) {
+		t.Error("most lines are not run")
+	}
+}
+
+// script returns the lines, each in its scene.
+func script(lines []string) string {
+	var text string
+	for _, line := range lines {
+		scene := "%"
+		if i := slices.IndexFunc(scenes, func(r rule) bool { return r.matches(line) }); i >= 0 {
+			scene = scenes[i].text
+		}
+		for step := range strings.SplitSeq(scene, "\n") {
+			text += strings.Replace(filled(step), "%", filled(line), 1) + " || exit\n" // set -e overlooks the first half of a && b
+		}
+	}
+	return given(text) + text
+}
+
+// given returns commands that make the people and rooms which a script names, and does not
+// make itself.
+func given(text string) (commands string) {
+	named := names.FindAllString(text, -1)
+	for _, p := range people {
+		if slices.Contains(named, p) && !strings.Contains(text, "--handle "+p) {
+			commands += fmt.Sprintf("unibusctl identity new --out %[1]s.nk\nunibusctl user add --handle %[1]s --sign-pub $(key %[1]s.nk)\n", p)
+		}
+	}
+	for room, flags := range rooms {
+		if regexp.MustCompile(`room forward|today\.backup`).MatchString(text) { // these need stored messages
+			flags = cmp.Or(flags, "--durable")
+		}
+		if slices.Contains(named, room) && !strings.Contains(text, "room create "+room) {
+			commands += fmt.Sprintf("unibusctl room create %s %s\n", room, flags)
+		}
+	}
+	return commands
+}
+
+// reader runs scripts on one cluster.
+type reader struct {
+	*team.World
+	path    string
+	scripts int
+}
+
+// run runs a script in a directory and a home of its own, and returns what it has printed.
+// Names get the number of the script, because they are never free again.
+func (r *reader) run(t *testing.T, script string) string {
+	t.Helper()
+	r.scripts++
+	script = names.ReplaceAllStringFunc(everyExample+script, func(name string) string {
+		if strings.ContainsAny(name, " -.") {
+			return name
+		}
+		return name + strconv.Itoa(r.scripts)
+	})
+	script = strings.NewReplacer(
+		"@APIS", r.URLs(r.APIURL), "@API", r.APIURL(1), "@NATSS", r.URLs(r.NATSURL), "@NATS", r.NATSURL(1), "@PORT", strconv.Itoa(r.Ports[0].API),
+		"@HOST", strings.TrimPrefix(r.APIURL(1), "https://"), "@ADMIN9470", r.AdminURL(1, cluster.Membership), "@ADMIN9480", r.AdminURL(1, cluster.Authcallout),
+	).Replace(script)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", script)
+	cmd.Dir = t.TempDir()
+	cmd.Env = []string{"HOME=" + cmd.Dir, "LC_ALL=C.UTF-8", "PATH=" + r.path, "CLUSTER=" + r.Dir, "FIRST=" + filepath.Join(r.Dir, "admin.nk")}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		_, own, _ := strings.Cut(script, "$FIRST")
+		t.Fatalf("%v\nunibusctl%s\n%s", err, strings.TrimPrefix(own, " unibusctl"), out)
+	}
+	return string(out)
+}
+
+// The lines of the manual end with exit code 0, and the program itself teaches what is true.
+func TestDocs(t *testing.T) {
+	if !cluster.Full {
+		t.Skip("UNIBUS_FULL is not set: make docs")
+	}
+	t.Parallel()
+	r := &reader{World: team.Start(t, cluster.Options{Long: true})}
+	r.AdminSeed(r.Admin)
+	tools := t.TempDir()
+	if err := os.Symlink(cluster.NatsCLI(t), filepath.Join(tools, "nats")); err != nil {
+		t.Fatal(err)
+	}
+	r.path = r.Bin + ":" + tools + ":" + os.Getenv("PATH")
+	t.Run("hints", r.hintsWork)
+	t.Run("completion", r.namesAreCompleted)
+	t.Run("tables", r.tablesFit)
+	for _, e := range examples(t) {
+		if lines := slices.DeleteFunc(e.lines, func(line string) bool { return listed(line) || !runnable(line) }); len(lines) > 0 {
+			t.Run(filepath.Base(e.where), func(t *testing.T) {
+				if slices.ContainsFunc(lines, rule{pattern: `audit verify.*--signer`}.matches) {
+					r.waitForCheckpoint(t)
+				}
+				r.run(t, script(lines))
+			})
+		}
+	}
+}
+
+// A cluster signs its audit for the first time when it is a minute old.
+func (r *reader) waitForCheckpoint(t *testing.T) {
+	cluster.WaitFor(t, 2*time.Minute, "a checkpoint", func() error {
+		if out := r.In(t).CLI("audit", "verify", "--json").Stdout; !regexp.MustCompile(`"checkpoints": [1-9]`).MatchString(out) {
+			return errors.New(out)
+		}
+		return nil
+	})
+}
+
+// After each of these mistakes, the command behind "Try:" works as it is printed.
+func (r *reader) hintsWork(t *testing.T) {
+	for _, mistake := range []string{
+		"user show nobody", "room show nowhere", "room add ops nobody", "room create --durable alerts", "room get ops nothing",
+		"hook revoke alerts nothing --yes", "hook create ops --name backup", "invite withdraw 0123456789abcdef --yes", "invite create --handle admin",
+		"room admit ops bob", "conn list --server n9", "profile use nothing", "user revoke bob", "room frobnicate",
+	} {
+		t.Run(mistake, func(t *testing.T) {
+			r.run(t, given(mistake)+"! unibusctl "+mistake+` 2>said || exit
+				cat said
+				next=$(grep -oP '^Try: \Kunibusctl [^;:,]*' said)
+				$next`)
+		})
+	}
+}
+
+func (r *reader) namesAreCompleted(t *testing.T) {
+	r.run(t, script([]string{
+		"unibusctl hook create alerts --name backup",
+		`proposes() { unibusctl "${@:2}" '' --generate-bash-completion | cut -f1 | grep -x "$1"; }`,
+		"proposes alerts hook revoke",
+		"proposes backup hook revoke alerts",
+		"! proposes backup room get alerts",
+		"proposes bob room add alerts",
+		"rm nodes.env",
+		"proposes n3 cluster forget",
+		"export UNIBUS_IDENTITY=bob.nk",
+		"! proposes n3 cluster forget",
+	}))
+}
+
+// Tables fit a terminal of 60 columns.
+func (r *reader) tablesFit(t *testing.T) {
+	lines := []string{"unibusctl hook create alerts --name backup", "unibusctl invite create --room alerts", "unibusctl room put alerts nodes.env", "echo tables:"}
+	for _, table := range []string{
+		"whoami", "user list", "user show admin", "invite list", "room list", "room show alerts", "room members alerts", "room files alerts", "hook list",
+		"acl explain admin", "audit list --limit 5", "--direct cluster status", "profile list", "env",
+	} {
+		lines = append(lines, "script -qec 'stty cols 60; unibusctl "+table+" 2>/dev/null' /dev/null")
+	}
+	_, tables, _ := strings.Cut(r.run(t, script(lines)), "tables:")
+	for line := range strings.Lines(tables) {
+		if utf8.RuneCountInString(strings.TrimRight(line, "\r\n")) > 60 && !strings.HasPrefix(line, "  https://") { // a link stays whole, to be copied
+			t.Errorf("too long: %s", line)
+		}
+	}
+}
