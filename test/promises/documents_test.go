@@ -19,7 +19,7 @@ func TestPages(t *testing.T) {
 	for _, x := range []struct {
 		was, is string
 		read    func(string) facts
-	}{{"metrics.md", "reference/metrics.md", metrics}, {"cli-json.md", "reference/json.md", todaysSchemas(t).fields}} {
+	}{{"metrics.md", "reference/metrics.md", metrics}, {"cli-json.md", "reference/commands.md", todaysSchemas(t).fields}} {
 		in := func(tree, page string) facts {
 			text, err := os.ReadFile(filepath.Join(tree, "docs", page))
 			if err != nil {
@@ -109,7 +109,7 @@ func (s schemas) outlined(text string) (names []string) {
 	return names
 }
 
-// fields reads the JSON fields in json.md by the first command of their heading, so
+// fields reads the JSON fields in commands.md by the first command of their heading, so
 // that another command may join it.
 func (s schemas) fields(page string) facts {
 	f := newFacts()

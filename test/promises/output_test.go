@@ -82,7 +82,7 @@ func TestOutput(t *testing.T) {
 	w.AdminSeed(w.Admin)
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
 	old, now := printed(t, w, cluster.Released(t, first), "old"), printed(t, w, w.Bin, "new")
-	listed := todaysSchemas(t).outlined(cluster.ReadRepositoryFile(t, "docs/reference/json.md"))
+	listed := todaysSchemas(t).outlined(cluster.ReadRepositoryFile(t, "docs/reference/commands.md"))
 	for line, was := range old {
 		compare(t, "unibusctl "+line, broken(was, now[line]))
 		if strings.HasPrefix(line, "api ") || line == "access export" { // other pages have these
@@ -91,7 +91,7 @@ func TestOutput(t *testing.T) {
 		for fact := range now[line].promised {
 			name := fact[strings.LastIndex(fact, ".")+1:]
 			if !strings.Contains(name, " ") && !slices.Contains(listed, name) {
-				t.Errorf("docs/reference/json.md lacks %q, which unibusctl %s prints as %s", name, line, fact)
+				t.Errorf("docs/reference/commands.md lacks %q, which unibusctl %s prints as %s", name, line, fact)
 			}
 		}
 	}

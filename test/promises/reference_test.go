@@ -83,7 +83,7 @@ func TestSettingsAreDocumented(t *testing.T) {
 func TestCommandsAreDocumented(t *testing.T) {
 	t.Parallel()
 	var listed []string
-	for _, item := range items(section(t, "docs/reference/json.md", "Commands")) {
+	for _, item := range items(section(t, "docs/reference/commands.md", "Commands")) {
 		names, noun := matches("`(.+?)`", item), ""
 		if strings.Contains(item, "`: ") {
 			names, noun = names[1:], names[0]+" "
@@ -97,13 +97,13 @@ func TestCommandsAreDocumented(t *testing.T) {
 
 func TestExitCodesAreDocumented(t *testing.T) {
 	t.Parallel()
-	text := section(t, "docs/reference/json.md", "Exit codes")
+	text := section(t, "docs/reference/commands.md", "Exit codes")
 	same(t, "exit codes of unibusctl", matches(`(?m)^\.B "(\d+: .*)`, strings.ReplaceAll(todaysManual(t), "\"\n", ": ")), items(text))
 	_, services, _ := strings.Cut(text, "Services")
 	same(t, "exit codes of the services", append(matches(`\texit\w+ += (\d+)`, source(t, cluster.RepositoryFile("services"))), "0"), matches(`(\d+)`, services))
 }
 
-// json.md has each field in the source of unibusctl, and no other. Whether it stands under the
+// commands.md has each field in the source of unibusctl, and no other. Whether it stands under the
 // right command is known only of those that TestOutput and TestPages see.
 func TestFieldsAreDocumented(t *testing.T) {
 	t.Parallel()
@@ -113,7 +113,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 	for _, literal := range matches(`(?:map\[string\]any|Print\(map\[string\]string){(.*)`, own) {
 		printed = append(printed, matches(`"([a-z_]+)":`, literal)...)
 	}
-	_, text, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/reference/json.md"), "\n## Changes")
+	_, text, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/reference/commands.md"), "\n## Changes")
 	listed := todaysSchemas(t).outlined(text)
 	all := source(t, cluster.RepositoryFile("cli/unibusctl")) + source(t, cluster.RepositoryFile("bus")) + source(t, cluster.RepositoryFile("services"))
 	for _, name := range without(printed, listed) {
