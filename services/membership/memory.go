@@ -20,6 +20,9 @@ import (
 const (
 	memoryFile    = "newest.json"
 	rememberEvery = 10 * time.Second
+	// barriersEvery is the interval while only barriers are new. To lose those changes nobody's
+	// access, and a cluster at rest has no reason to write more.
+	barriersEvery = 5 * time.Minute
 )
 
 // recall returns what this node had seen before its last stop. Without a directory, or a
@@ -47,7 +50,8 @@ func remember(ctx context.Context, dir string, log *slog.Logger, memory func() l
 	said := ""
 	keep := func() {
 		m := memory()
-		if m == kept || m.Newest.Seq == 0 {
+		resting := ctx.Err() == nil && m.Record == kept.Record && m.Newest.At.Sub(kept.Newest.At).Abs() < barriersEvery
+		if m == kept || m.Newest.Seq == 0 || resting {
 			return
 		}
 		err := replace(filepath.Join(dir, memoryFile), m)
