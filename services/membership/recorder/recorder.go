@@ -641,12 +641,10 @@ func (r *Recorder) exit(token string) *pending {
 
 // pubAck is the answer of a stream to a message.
 type pubAck struct {
-	Stream    string `json:"stream"`
-	Seq       uint64 `json:"seq"`
-	Duplicate bool   `json:"duplicate"`
-	Error     *struct {
-		Code int `json:"err_code"`
-	} `json:"error"`
+	Stream    string              `json:"stream"`
+	Seq       uint64              `json:"seq"`
+	Duplicate bool                `json:"duplicate"`
+	Error     *jetstream.APIError `json:"error"`
 }
 
 // stored handles the answer of a stream.
@@ -666,7 +664,9 @@ func (r *Recorder) stored(m *nats.Msg) {
 		r.mu.Unlock()
 	case err != nil || ack.Error != nil || ack.Stream != bus.RoomStream(p.room.id) || ack.Seq == 0:
 		r.giveBack(p)
-		r.cfg.Log.Warn("a message is not stored", "room", p.room.id, "answer", string(m.Data[:min(len(m.Data), 200)]))
+		if ack.Error == nil || !stream.IsTaken(ack.Error) { // a slow stream gets each message again while it stores it
+			r.cfg.Log.Warn("a message is not stored", "room", p.room.id, "answer", string(m.Data[:min(len(m.Data), 200)]))
+		}
 		p.tell(*r.refuse("not_stored", bus.Unavailable, "not stored; try again"))
 	default:
 		r.metrics.recorded.Inc()
