@@ -51,6 +51,7 @@ func TestQuorum(t *testing.T) {
 		{"two servers killed", func(t *testing.T, c *cluster.Cluster) { twoServersKilled(t, c, old) }},
 	}
 	if cluster.Full { // nats-server can need minutes to fill the third node after this
+		parts = append(parts, part{"two disks lost", func(t *testing.T, c *cluster.Cluster) { twoDisksLost(t, c, w, alice) }})
 		parts = append(parts, part{"two nodes from old snapshots", func(t *testing.T, c *cluster.Cluster) { twoNodesFromSnapshots(t, c, w, alice, old) }})
 	}
 	inOrder(t, w.Cluster, parts)
@@ -86,7 +87,15 @@ func firstStartWaits(t *testing.T, c *cluster.Cluster) {
 		return errors.Join(unavailable(c, 1, waiting), unavailable(c, 2, waiting))
 	})
 	c.StartNode(3)
-	c.WaitHealthy(startFinished)
+	cluster.WaitFor(t, startFinished, "all nodes to serve", func() (err error) {
+		for _, i := range c.Nodes() {
+			if unavailable(c, i, "does not exist any more") == nil {
+				t.Errorf("n%d calls a stream lost that it has yet to make", i)
+			}
+			err = errors.Join(err, c.Healthy(t.Context(), i))
+		}
+		return err
+	})
 }
 
 // oneNodeKilled kills the node that leads both the cluster and the bucket of users. At
@@ -189,6 +198,20 @@ func twoServersKilled(t *testing.T, c *cluster.Cluster, old string) {
 // store returns the directory with the streams of node i.
 func store(c *cluster.Cluster, i int) string {
 	return filepath.Join(c.NodeDir(i), "state", "jetstream")
+}
+
+// twoDisksLost starts two nodes empty. Although they are a majority, the third one fills them.
+func twoDisksLost(t *testing.T, c *cluster.Cluster, w *world, alice *team.Person) {
+	for _, i := range []int{1, 2} {
+		c.Kill(i)
+		if err := errors.Join(os.RemoveAll(store(c, i)), os.RemoveAll(filepath.Join(c.NodeDir(i), "newest.json"))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.StartNode(1)
+	c.StartNode(2)
+	c.WaitHealthy(10 * time.Minute)
+	w.WaitAdmits(alice, c.Nodes()...)
 }
 
 // twoNodesFromSnapshots revokes alice, and brings two machines back to an older state. As a

@@ -180,6 +180,7 @@ func (h *Health) followLink(ctx context.Context) {
 func (h *Health) probeStreams(ctx context.Context) {
 	pctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	began := h.cfg.Now()
+	started, _ := h.proven() // before that a stream may not be there yet
 	nctx, stop := context.WithTimeout(pctx, probeTimeout/3)
 	near, _ := h.cfg.Monitor.Streams(nctx, "CTRL") // without an answer all streams are asked
 	stop()
@@ -197,7 +198,7 @@ func (h *Health) probeStreams(ctx context.Context) {
 		switch {
 		case r.Err == nil && r.Leader != "":
 			s = sighting{at: now}
-		case r.Replicas != 0, r.Absent: // the stream answered, but its definition is wrong; or it was deleted
+		case r.Replicas != 0, r.Absent && started: // the stream answered, but its definition is wrong; or it was deleted
 			s.err = r.Err
 		}
 		h.streams[r.Stream] = s
