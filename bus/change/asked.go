@@ -27,7 +27,7 @@ func AskForAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessRequ
 		asks := slices.DeleteFunc(slices.Clone(u.Requests()), func(old bus.AccessRequest) bool { return now.Now.Sub(old.At) >= bus.AccessRequestLasts })
 		if r.At = *stampOf(now); len(asks) > 0 {
 			last := asks[len(asks)-1]
-			if again := r; now.Now.Sub(last.At) < askedAgain { // the answer was lost
+			if again := r; now.Now.Sub(last.At) < askedAgain && !joinedSince(now, k, last) { // the answer was lost
 				if again.At = last.At; again == last {
 					return false, nil
 				}
@@ -47,6 +47,16 @@ func AskForAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessRequ
 
 // askedAgain is how long the same request counts as a repeated one.
 const askedAgain = 30 * time.Second
+
+// joinedSince reports whether a user has come into another room since a request. That room may
+// let them in, but only for a later request.
+func joinedSince(now access.State, k bus.UserKey, r bus.AccessRequest) bool {
+	a, _ := now.Access(k) // nil after an error
+	return a != nil && slices.ContainsFunc(a.Rooms, func(g access.Grant) bool {
+		m, _, _ := now.Membership(g.Room, k)
+		return g.Room != r.Room && m.AddedAt.After(r.At)
+	})
+}
 
 // RefuseAccess ends a user's request for access to a room. They do not learn it, because then
 // they would know that there is such a room.

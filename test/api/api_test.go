@@ -427,6 +427,7 @@ func (a *apiWorld) requests(t *testing.T) {
 
 	alice.Want(t, http.StatusNotFound, "PATCH", "/v1/rooms/restored", dict{"grant_to": "nothing"})
 	alice.Changes(t, "PATCH", "/v1/rooms/restored", dict{"grant_to": "on-call"})
+	ask("restored") // too early; he asks again when he is on call
 	a.Root.Changes(t, "PUT", "/v1/rooms/on-call/members/carl", dict{"role": "reader", "expires_at": soon})
 	if what := ask("restored"); !strings.HasPrefix(what, "carl is writer until ") {
 		t.Errorf("a member of the other room: %q", what)
@@ -450,7 +451,6 @@ func (a *apiWorld) requests(t *testing.T) {
 	asks.Changes(t, "DELETE", "/v1/rooms/nothing/requests/carl", nil)
 	alice.Changes(t, "DELETE", "/v1/rooms/restored/requests/carl", nil)
 	ask("a")
-	ask("b")
 	if r := asks.Want(t, http.StatusConflict, "POST", "/v1/requests", dict{"room": "restored", "role": "writer", "seconds": 60}); !strings.Contains(r.String(), "5 times within 12 hours") {
 		t.Error(r)
 	}
