@@ -171,6 +171,8 @@ type MemberInfo struct {
 	RemovedAt  *time.Time       `json:"removed_at"`
 	ExpiresAt  *time.Time       `json:"expires_at,omitempty"` // end of a shift; absent if the role has no end
 	Afterwards RoomRole         `json:"afterwards,omitempty"` // role after ExpiresAt; absent if the member then leaves the room
+	Through    RoomID           `json:"through,omitempty"`    // the shift ends with their membership in that room
+	ByGroup    bool             `json:"by_group,omitempty"`   // the role ends with a group of their company account
 	Revision   uint64           `json:"revision"`
 }
 

@@ -26,6 +26,22 @@ func roomMoveCommand(a *app) *cli.Command {
 	}
 }
 
+// moving returns what a member gets in the new room, or why they get nothing. A role that ends
+// with something else would outlive it there.
+func moving(m bus.MemberInfo) (grant bus.MemberGrant, stays string) {
+	switch {
+	case m.Hook != "":
+		return grant, "a hook belongs to its room"
+	case m.ByGroup:
+		return grant, "they are here through a group of their company account"
+	case m.Afterwards != "":
+		return bus.MemberGrant{Role: m.Afterwards}, ""
+	case m.Through != "":
+		return grant, fmt.Sprintf("they are here only as a member of room %s", m.Through)
+	}
+	return bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt}, ""
+}
+
 // runRoomMove puts up the sign last, so that whoever follows it is in the new room.
 func runRoomMove(ctx context.Context, a *app, from, to bus.RoomID) error {
 	var old, is bus.RoomDetail
@@ -38,15 +54,20 @@ func runRoomMove(ctx context.Context, a *app, from, to bus.RoomID) error {
 		return err
 	}
 	for _, m := range old.Members {
-		if m.Hook != "" || m.UserStatus != bus.Active || grantOf(is.Members, m.NKey).Role.Rank() >= m.Role.Rank() {
+		grant, stays := moving(m)
+		if stays != "" {
+			a.Say("WARNING: %s is not taken along: %s", m.Called(), stays)
+		}
+		if m.UserStatus != bus.Active || grantOf(is.Members, m.NKey).Role.Rank() >= grant.Role.Rank() {
 			continue
 		}
 		if err := changeMembers(ctx, a, to, []string{m.NKey}, func(ctx context.Context, b backend, user string) (bus.Change, error) {
-			return admitMember(ctx, a, b, to, user, bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt})
+			return admitMember(ctx, a, b, to, user, grant)
 		}); err != nil {
 			return err
 		}
 	}
+	a.Say("room %s stays open until: %s", from, bus.Command("unibusctl room archive %s", from))
 	sign := fmt.Sprintf("moved to room %s", to)
 	if strings.HasPrefix(old.Description, sign) {
 		return nil
@@ -64,7 +85,7 @@ func runRoomMove(ctx context.Context, a *app, from, to bus.RoomID) error {
 	}
 	said := talks(a, func(t *talk.Talk) error {
 		text := fmt.Sprintf("this room has moved to room %s. If you are not in it yet: %s", to, bus.Command("unibusctl room accept %s", to))
-		return t.Publish(ctx, from, client.Outgoing{Topic: "moved", Data: []byte(text)})
+		return t.Tell(ctx, from, client.Outgoing{Topic: "moved", Data: []byte(text)})
 	})
 	return cmp.Or(said, describe(from, strings.TrimSuffix(sign+": "+old.Description, ": ")))
 }

@@ -78,6 +78,7 @@ func TestDurable(t *testing.T) {
 }
 
 func (d *durable) seed(t *testing.T, rooms, people int) {
+	d.AdminSeed(d.Admin)
 	for n := range rooms {
 		id := bus.RoomID(fmt.Sprintf("d-%d", n))
 		d.AddRoom(id, d.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 256 << 20}})
@@ -175,7 +176,17 @@ func (d *durable) faults(t *testing.T, length time.Duration) {
 			cluster.Wait(t.Context(), 4*time.Second)
 			d.Resume(i, cluster.Membership)
 		}},
-		{"kill the node", func(i int) { d.Kill(i); cluster.Wait(t.Context(), 2*time.Second); d.StartNode(i) }},
+		{"kill the node that leads the nonces", func(i int) {
+			cluster.WaitFor(t, 30*time.Second, "their leader", func() (err error) {
+				i, err = team.StreamLeader(t.Context(), d.Cluster, "KV_UNIBUS_nonces")
+				return err
+			})
+			d.Kill(i)
+			if r := d.CLI("room", "pub", string(d.rooms[0]), "a node has died"); r.Code != 0 {
+				t.Errorf("a command that begins right after that: %+v", r)
+			}
+			d.StartNode(i)
+		}},
 	}
 	lameDuck := func(i int) { // takes half a minute
 		if err := syscall.Kill(d.PID(i, cluster.NATS), syscall.SIGUSR2); err != nil {
@@ -198,7 +209,7 @@ func (d *durable) faults(t *testing.T, length time.Duration) {
 	begun := time.Now()
 	for n := 0; n < len(ways) || time.Since(begun) < length; n++ {
 		way, node := ways[n%len(ways)], 1+rand.IntN(3)
-		t.Logf("%s: %s on n%d", time.Since(begun).Round(time.Second), way.name, node)
+		t.Logf("%s: %s, n%d by lot", time.Since(begun).Round(time.Second), way.name, node)
 		way.fail(node)
 		d.WaitHealthy(90*time.Second, d.Nodes()...)
 	}

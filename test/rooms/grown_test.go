@@ -245,13 +245,24 @@ func (w *world) sdkGrown(t *testing.T) {
 }
 
 // moved takes the members and the description of a room into an encrypted one. Whoever is still in
-// the old room is told, and the command can be repeated.
+// the old room is told, and the command can be repeated. Nobody gets more than they have for good.
 func (w *world) moved(t *testing.T) {
 	w.AdminSeed(w.Admin)
 	w.AddRoom("crew", w.Admin, bus.RoomOptions{Description: "who sails"})
 	mate, guest := w.AddUser("mate"), w.AddUser("guest")
 	w.Join("crew", mate, bus.Writer)
 	w.Join("crew", guest, bus.Reader)
+	passer := w.AddUser("passer")
+	w.AddRoom("watch", w.Admin, bus.RoomOptions{})
+	w.Join("watch", passer, bus.Reader)
+	for _, args := range [][]string{{"set", "crew", "--grant-to", "watch"}, {"add", "crew", "guest", "--role", "writer", "--expires", "1h"}} {
+		if r := w.CLI(append([]string{"room"}, args...)...); r.Code != 0 {
+			t.Fatalf("%v: %+v", args, r)
+		}
+	}
+	if c := w.API(1, passer).Want(t, 200, "POST", "/v1/requests", dict{"room": "crew", "role": "writer", "seconds": 3600}).Change(t); !strings.HasPrefix(c.What, "passer is writer") {
+		t.Fatal(c.What)
+	}
 	heard := newTally("a member of the old room")
 	_, err := w.Enter(t, guest, "crew").Subscribe(soon(t), sdk.Hear{}, func(m sdk.Message) { heard.hear(m.Topic) })
 	noError(t, err)
@@ -266,8 +277,11 @@ func (w *world) moved(t *testing.T) {
 		vault, _, _ := now.Room("vault")
 		m, _, _ := now.Membership("vault", mate.Key())
 		g, _, _ := now.Membership("vault", guest.Key())
-		if old.Description != "moved to room vault: who sails" || vault.Description != "who sails" || m.Role != bus.Writer || m.Status != bus.Present || g.Role != bus.Reader {
+		if old.Description != "moved to room vault: who sails" || vault.Description != "who sails" || m.Role != bus.Writer || m.Status != bus.Present || g.Role != bus.Reader || g.ExpiresAt != nil {
 			return fmt.Errorf("%q, %q, %+v, %+v", old.Description, vault.Description, m, g)
+		}
+		if p, _, there := now.Membership("vault", passer.Key()); there {
+			return fmt.Errorf("access through another room outlives it: %+v", p)
 		}
 		if wrong := heard.lacks([]string{"moved"}, nil); len(wrong) > 0 {
 			return fmt.Errorf("heard: %v", wrong)

@@ -167,6 +167,11 @@ func MetaLeader(ctx context.Context, c *cluster.Cluster) (int, error) {
 
 // UsersLeader returns the node that leads the bucket of users.
 func UsersLeader(ctx context.Context, c *cluster.Cluster) (int, error) {
+	return StreamLeader(ctx, c, "KV_UNIBUS_users")
+}
+
+// StreamLeader returns the node that leads a stream of account CTRL.
+func StreamLeader(ctx context.Context, c *cluster.Cluster, name string) (int, error) {
 	return agreed(ctx, c, "/jsz?acc=CTRL&streams=true", func(body []byte) (string, error) {
 		var j struct {
 			Accounts []struct {
@@ -181,7 +186,7 @@ func UsersLeader(ctx context.Context, c *cluster.Cluster) (int, error) {
 		err := json.Unmarshal(body, &j)
 		for _, a := range j.Accounts {
 			for _, s := range a.Streams {
-				if s.Name == "KV_UNIBUS_users" {
+				if s.Name == name {
 					return s.Cluster.Leader, err
 				}
 			}

@@ -38,13 +38,27 @@ func (t *Talk) inRoom(ctx context.Context, id bus.RoomID, do func(ctx context.Co
 		return err
 	}
 	defer conn.Close()
-	finding, cancel := t.Within(ctx, term.ReadWithin)
-	r, err := conn.Room(finding, id)
-	cancel()
+	r, err := t.find(ctx, conn, id)
 	if err != nil {
 		return err
 	}
 	return ended(ctx, do(ctx, r, o))
+}
+
+// find asks for a room until the time for a read is over. The first request of a program needs
+// a write, so it fails for some seconds after a node has died: just when an alert is sent.
+func (t *Talk) find(ctx context.Context, conn *client.Conn, id bus.RoomID) (*client.Room, error) {
+	finding, cancel := t.Within(ctx, term.ReadWithin)
+	defer cancel()
+	r, err := conn.Room(finding, id)
+	for why := err; bus.CodeOf(err) == bus.Unavailable; r, err = conn.Room(finding, id) {
+		select {
+		case <-finding.Done():
+			return nil, why // it says more than that the time is over
+		case <-time.After(time.Second / 2):
+		}
+	}
+	return r, err
 }
 
 // ended returns why a command was ended, if the connection is the reason.
@@ -98,7 +112,7 @@ func (o *outages) status(s client.Status) {
 			o.Say("connected again after %s", gone)
 		}
 	case client.Revoked:
-		o.end(bus.E(bus.Unauthenticated, "your key is revoked, for good").WithHint("use the new key, if you have replaced it. Otherwise ask an admin for an invite: unibusctl join --help"))
+		o.end(bus.E(bus.Unauthenticated, "your key is revoked, for good").WithHint("use the new key, if you have replaced it. Otherwise make one for an admin, who gives it your name and rooms: unibusctl user rotate --help"))
 	case client.Closed:
 		o.stopWarning()
 	}
@@ -171,6 +185,16 @@ func (t *Talk) Publish(ctx context.Context, id bus.RoomID, o client.Outgoing) er
 		ctx, cancel := t.Within(ctx, term.ChangeWithin)
 		defer cancel()
 		return t.awaitAnswer(ctx, r, r.Send(ctx, o))
+	})
+}
+
+// Tell is Publish for a command that has another result: it prints nothing.
+func (t *Talk) Tell(ctx context.Context, id bus.RoomID, o client.Outgoing) error {
+	return t.inRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outages) error {
+		ctx, cancel := t.Within(ctx, term.ChangeWithin)
+		defer cancel()
+		_, err := r.Send(ctx, o).Wait(ctx)
+		return err
 	})
 }
 
