@@ -227,7 +227,8 @@ func auditExportCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "export", ArgsUsage: "FILE", Usage: "write the audit into a file until interrupted, for log collectors and auditors",
 		Description: "FILE gets a line of JSON for each entry, and one for each block, with which audit verify FILE proves\n" +
-			"it without the cluster. The next run goes on where this one stopped, also after logrotate.\n\n" +
+			"it without the cluster. The next run goes on where this one stopped, also after logrotate. The\n" +
+			"nodes sign once a minute, so only the next run proves the newest lines.\n\n" +
 			"   unibusctl audit export /var/log/unibus/audit.jsonl",
 		Flags:  []cli.Flag{&cli.BoolFlag{Name: "once", Usage: "end with the newest entry, for cron", Destination: &once}},
 		Before: parseArgs(text(&file)),
@@ -301,8 +302,12 @@ func runAuditVerifyFiles(a *app, files, signers []string) error {
 	}
 	r := proof.Report()
 	rest := "nothing"
-	if r.UnprovenFrom > 0 {
-		rest = fmt.Sprintf("sequence %d and later, which no checkpoint covers yet: verify again in a few minutes", r.UnprovenFrom)
+	switch {
+	case !r.OK:
+		rest = "all that a finding concerns"
+	case r.UnprovenFrom > 0:
+		rest = fmt.Sprintf("sequence %d and later, which no checkpoint covers yet", r.UnprovenFrom)
+		a.Say("WARNING: a change of the newest lines would not be noticed. The nodes sign once a minute; then: unibusctl audit export --once FILE")
 	}
 	if r.Unfinished > 0 {
 		rest += fmt.Sprintf("; the last %d lines are of a block that is not whole", r.Unfinished)

@@ -164,7 +164,13 @@ func roomHistoryCommand(a *app) *cli.Command {
 			if limit < 0 {
 				return term.Usagef("--limit is 0 or more")
 			}
-			return talks(a, func(t *talk.Talk) error { return t.History(c.Context, id, from, want, limit) })
+			return talks(a, func(t *talk.Talk) error {
+				printed, err := t.History(c.Context, id, from, want, limit)
+				if printed == limit && !c.IsSet("limit") {
+					a.Say("these are %d messages, and there may be more: --limit 0 prints all", limit)
+				}
+				return err
+			})
 		},
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -177,6 +178,9 @@ func (r *rooms) lined(t *testing.T) {
 			}
 			return nil
 		})
+	}
+	if cut := r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": r.Bob.SeedFile(t)}, nil, "room", "history", "lined"); !strings.Contains(cut.Stderr, "--limit 0 prints all") {
+		t.Errorf("the history does not say that it is cut: %s", cut.Stderr)
 	}
 	t.Logf("%d, %d, %d and %d messages; the removal returned after %d, and nothing came within %s", people[0].stored.Load(), people[1].stored.Load(),
 		people[2].stored.Load(), people[3].stored.Load(), then, time.Since(returned).Round(time.Second))

@@ -67,7 +67,8 @@ func (t *Talk) hear(ctx context.Context, h Hearing) (begun bool, err error) {
 		}
 		names := &members{Talk: t, room: r}
 		if f == nil && h.From.text != "now" && !h.Follow {
-			return t.printHistory(ctx, names, from.query, Wanted{Topic: h.Topic}, h.Count)
+			_, err := t.printHistory(ctx, names, from.query, Wanted{Topic: h.Topic}, h.Count)
+			return err
 		}
 		handle := func(m client.Message) error { return t.printMessage(m, names.who(ctx, m.Sender)) }
 		if f != nil {
@@ -182,8 +183,9 @@ func (w Wanted) Has(m client.Message, sender bus.MemberInfo) bool {
 
 // History prints stored messages of a room: those from a place on, or the newest without
 // one. most limits their number; 0: all.
-func (t *Talk) History(ctx context.Context, id bus.RoomID, from *From, want Wanted, most int) error {
-	return t.inRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outages) error {
+// It returns their number.
+func (t *Talk) History(ctx context.Context, id bus.RoomID, from *From, want Wanted, most int) (printed int, err error) {
+	err = t.inRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outages) (err error) {
 		q := client.MessageQuery{Newest: most > 0, Since: want.Since}
 		if from != nil {
 			begin, err := t.orDate(ctx, r, *from)
@@ -192,41 +194,42 @@ func (t *Talk) History(ctx context.Context, id bus.RoomID, from *From, want Want
 			}
 			q = begin.query
 		}
-		return t.printHistory(ctx, &members{Talk: t, room: r}, q, want, most)
+		printed, err = t.printHistory(ctx, &members{Talk: t, room: r}, q, want, most)
+		return err
 	})
+	return printed, err
 }
 
-func (t *Talk) printHistory(ctx context.Context, names *members, q client.MessageQuery, want Wanted, most int) error {
+func (t *Talk) printHistory(ctx context.Context, names *members, q client.MessageQuery, want Wanted, most int) (printed int, err error) {
 	has := func(m client.Message) bool { return want.Has(m, names.who(ctx, m.Sender)) }
 	show := func(m client.Message) error { return t.printMessage(m, names.who(ctx, m.Sender)) }
 	if q.Newest {
 		found, err := t.Newest(ctx, names.room, want, has, most)
 		if err != nil {
-			return err
+			return printed, err
 		}
 		for _, m := range client.Ordered(found) {
 			if err := show(m); err != nil {
-				return err
+				return printed, err
 			}
 		}
-		return nil
+		return len(found), nil
 	}
-	printed := 0
 	for m, err := range client.InOrder(t.readStored(ctx, names.room, q, math.MaxUint64)) {
 		if err != nil {
-			return err
+			return printed, err
 		}
 		if !has(m) {
 			continue
 		}
 		if err := show(m); err != nil {
-			return err
+			return printed, err
 		}
 		if printed++; printed == most {
-			return nil
+			return printed, nil
 		}
 	}
-	return nil
+	return printed, nil
 }
 
 // Newest returns the newest messages that has wants, as the room has stored them, at most so
