@@ -143,7 +143,7 @@ func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldest uint
 		case !ok:
 			return Result{}, NoRoom(id)
 		case !r.Durable:
-			return Result{}, bus.E(bus.Conflict, "room %s is not durable: it has stored nothing", id)
+			return Result{}, NotDurable(id)
 		}
 		most := bus.MaxSequences
 		if now.Level >= 7 {
@@ -256,6 +256,11 @@ func roomExists(r bus.Room) *bus.Error {
 // NoRoom returns the error for a room that does not exist.
 func NoRoom(id bus.RoomID) *bus.Error {
 	return bus.E(bus.NotFound, "no room %s", id).WithHint("unibusctl room list")
+}
+
+// NotDurable returns the error for whoever wants a stored message of a plain room.
+func NotDurable(id bus.RoomID) *bus.Error {
+	return bus.E(bus.Conflict, "room %s is not durable: it has stored nothing", id).WithHint("unibusctl room set %s --durable", id)
 }
 
 func mustBeOpen(now access.State, id bus.RoomID) error {

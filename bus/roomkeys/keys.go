@@ -206,7 +206,7 @@ func Read(ctx context.Context, from records, room bus.RoomID, user, to bus.UserK
 }
 
 func notEncrypted(room bus.RoomID) *bus.Error {
-	return bus.E(bus.Conflict, "room %s is not encrypted; that is fixed when a room is made", room)
+	return bus.E(bus.Conflict, "room %s is not encrypted; that is fixed when a room is made", room).WithHint("unibusctl room move --help")
 }
 
 // compareRoster compares the newest roster with the records of members and users. It

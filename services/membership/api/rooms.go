@@ -217,7 +217,7 @@ func (a *api) messages(ctx context.Context, c *caller, in *listMessages) (messag
 	case !ok:
 		return out, noRoom(in.Room)
 	case !r.Durable:
-		return out, bus.E(bus.Conflict, "room %s is not durable: it has stored nothing", in.Room)
+		return out, change.NotDurable(in.Room)
 	case r.Purged:
 		return out, nil
 	}
