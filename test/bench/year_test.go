@@ -37,6 +37,8 @@ const (
 	// keyDays is how long a key stays in a room that keeps its messages for a month, in days of
 	// the calendar.
 	keyDays = 37
+	// givenBack is the time of rest before memory is measured.
+	givenBack = 10 * time.Minute
 	// vault is the encrypted room of the whole team.
 	vault = bus.RoomID("vault")
 )
@@ -49,7 +51,7 @@ type year struct {
 	days     int
 	began    time.Time
 
-	lead    *colleague // owns the encrypted room
+	lead    *colleague // has made the encrypted room
 	crew    []*colleague
 	writers []*sdk.Conn
 	stays   []bus.RoomID
@@ -191,13 +193,17 @@ func (y *year) open(w *world, crew []*colleague) (rooms []bus.RoomID) {
 	return rooms
 }
 
-// encrypted makes an encrypted room of the whole team, which the first one owns.
+// encrypted makes an encrypted room of the whole team, which the keepers own.
 func (y *year) encrypted(w *world, id bus.RoomID, crew []*colleague) {
 	w.AddRoom(id, crew[0].Person, bus.RoomOptions{Durable: true, Encrypted: true, Retention: bus.Retention{MinAgeSeconds: 1}})
 	var admit []sdk.Admission
-	for _, c := range crew[1:] {
-		w.Join(id, c.Person, bus.Writer)
-		admit = append(admit, sdk.Admission{User: c.Key(), Role: bus.Writer})
+	for i, c := range crew[1:] {
+		role := bus.Writer
+		if slices.Contains(keepers, i+1) {
+			role = bus.Owner
+		}
+		w.Join(id, c.Person, role)
+		admit = append(admit, sdk.Admission{User: c.Key(), Role: role})
 	}
 	if done, err := crew[0].keys.Rekey(w.T.Context(), id, sdk.RekeyOptions{Admit: admit}); err != nil || done.Members != len(crew) {
 		w.T.Fatalf("the key of room %s: %+v %v", id, done, err)
@@ -252,8 +258,13 @@ func (y *year) incident(day int) {
 		_, err := owner.api.CreateHook(ctx, id, bus.NewHook{Name: "alerts"})
 		return err
 	})
-	for i := range 4 {
-		y.joins(id, owner, y.crew[20+(day+i)%20])
+	// Nobody may invite the same person more than three times in ten minutes, which here are
+	// most of the year. So each day somebody else leads the incident, and calls three others.
+	others, nth := y.crew[20:], day/90*3+day%3
+	leads := day / 3 % len(others)
+	y.joins(id, owner, others[leads], bus.Owner)
+	for i := range 3 {
+		y.joins(id, others[leads], others[(leads+1+3*nth+i)%len(others)], bus.Writer)
 	}
 	conn := y.Connect(y.T, owner.Person, func(cfg *sdk.DialConfig) { cfg.API, cfg.Keys = owner.api, owner.keys })
 	defer conn.Close()
@@ -261,10 +272,10 @@ func (y *year) incident(day int) {
 }
 
 // joins has a member invite another one, who accepts.
-func (y *year) joins(id bus.RoomID, by, who *colleague) {
+func (y *year) joins(id bus.RoomID, by, who *colleague, role bus.RoomRole) {
 	invited := false
 	if y.does("invite to a room", func(ctx context.Context) error {
-		change, err := by.api.AdmitMember(ctx, id, who.Key().NKey(), bus.MemberGrant{Role: bus.Writer})
+		change, err := by.api.AdmitMember(ctx, id, who.Key().NKey(), bus.MemberGrant{Role: role})
 		invited = invited || change.Invited
 		return err
 	}) && invited {
@@ -272,21 +283,26 @@ func (y *year) joins(id bus.RoomID, by, who *colleague) {
 	}
 }
 
-// shift takes one of the team out of the encrypted room, and lets them in again.
+// keepers are those of the team who own the encrypted rooms.
+var keepers = []int{0, 9, 13, 14}
+
+// shift takes one of the team out of the encrypted room, and lets them in again. The owners
+// take turns, for the reason in incident.
 func (y *year) shift(n int) {
-	who := y.crew[40+n%10]
+	crew := y.crew[15:]
+	who, by := crew[n%len(crew)], y.crew[keepers[n/len(crew)%len(keepers)]]
 	if y.does("remove from the encrypted room", func(ctx context.Context) error {
-		_, err := y.lead.api.RemoveMember(ctx, vault, who.Key().NKey())
+		_, err := by.api.RemoveMember(ctx, vault, who.Key().NKey())
 		return err
 	}) && y.does("make another key", func(ctx context.Context) error {
-		_, err := y.lead.keys.Rekey(ctx, vault, sdk.RekeyOptions{})
+		_, err := by.keys.Rekey(ctx, vault, sdk.RekeyOptions{})
 		return err
 	}) {
 		y.changes++
 	}
 	invited := false
 	if !y.does("invite to the encrypted room", func(ctx context.Context) error {
-		change, _, err := y.lead.keys.AddMember(ctx, vault, who.Key().NKey(), bus.Writer)
+		change, _, err := by.keys.AddMember(ctx, vault, who.Key().NKey(), bus.Writer)
 		invited = invited || change.Invited
 		return err
 	}) {
@@ -295,7 +311,7 @@ func (y *year) shift(n int) {
 	if invited {
 		y.does("join the encrypted room", func(ctx context.Context) error { _, err := who.keys.Accept(ctx, vault); return err })
 		y.does("make another key", func(ctx context.Context) error {
-			_, err := y.lead.keys.Rekey(ctx, vault, sdk.RekeyOptions{})
+			_, err := by.keys.Rekey(ctx, vault, sdk.RekeyOptions{})
 			return err
 		})
 	}
@@ -556,7 +572,12 @@ func (y *year) restsAsANewOne(o cluster.Options) {
 		return w.memory(cluster.NATS) + w.memory(cluster.Membership) + w.memory(cluster.Authcallout)
 	}
 	var cpu, cpuFresh, memory, memoryFresh []float64
-	cluster.Wait(y.T.Context(), time.Minute) // until the work is done, and its memory is given back
+	// The servers have just had the messages of a year. At rest Go collects every two minutes, and
+	// it takes several rounds until the memory of that work is given back.
+	for end := time.Now().Add(givenBack); size(y.world) > size(fresh) && time.Now().Before(end); {
+		y.T.Logf("nats-server, membership, auth service: %.0f, %.0f, %.0f MiB; new: %.0f", y.memory(cluster.NATS), y.memory(cluster.Membership), y.memory(cluster.Authcallout), size(fresh))
+		cluster.Wait(y.T.Context(), time.Minute)
+	}
 	for range 3 {
 		both := resting(idleFor, y.world, fresh)
 		cpu, cpuFresh = append(cpu, both[0].cpu()), append(cpuFresh, both[1].cpu())
