@@ -67,6 +67,8 @@ var scenes = []rule{
 	{`room accept`, "UNIBUS_IDENTITY=bob.nk unibusctl room create ops\nUNIBUS_IDENTITY=bob.nk unibusctl room add ops admin\n%"},
 	{`room add vault`, "UNIBUS_IDENTITY=bob.nk unibusctl room check\n%"},
 	{`room appoint`, "UNIBUS_IDENTITY=bob.nk unibusctl room check\nunibusctl room add vault bob --role owner\n%"},
+	{`room remove oncall`, "unibusctl room add oncall ann\n%"},
+	{`hook revoke`, "unibusctl hook create alerts --name backup\n%"},
 	{`room hide`, "unibusctl room pub log secret\n%"},
 	{`room ack`, "unibusctl room pub alerts failed --topic alert\n%"},
 	{`room put`, "echo >runbook.pdf\n%"},
@@ -315,7 +317,10 @@ func (r *reader) run(t *testing.T, script string) string {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", script)
 	cmd.Dir = t.TempDir()
-	cmd.Env = []string{"HOME=" + cmd.Dir, "LC_ALL=C.UTF-8", "PATH=" + r.path, "CLUSTER=" + r.Dir, "FIRST=" + filepath.Join(r.Dir, "admin.nk")}
+	cmd.Env = []string{
+		"HOME=" + cmd.Dir, "XDG_CONFIG_HOME=" + filepath.Join(cmd.Dir, ".config"), // nats does not look at HOME
+		"LC_ALL=C.UTF-8", "PATH=" + r.path, "CLUSTER=" + r.Dir, "FIRST=" + filepath.Join(r.Dir, "admin.nk"),
+	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
 	out, err := cmd.CombinedOutput()
@@ -370,6 +375,7 @@ func (r *reader) hintsWork(t *testing.T) {
 		"user show nobody", "room show nowhere", "room add ops nobody", "room create --durable alerts", "room get ops nothing",
 		"hook revoke alerts nothing --yes", "hook create ops --name backup", "invite withdraw 0123456789abcdef --yes", "invite create --handle admin",
 		"room admit ops bob", "conn list --server n9", "profile use nothing", "user revoke bob", "room frobnicate",
+		"room history ops", "room rekey ops",
 	} {
 		t.Run(mistake, func(t *testing.T) {
 			r.run(t, given(mistake)+"! unibusctl "+mistake+` 2>said || exit
