@@ -3,10 +3,7 @@ package ui
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"io"
 	"net/http"
-	"os"
 	"slices"
 	"time"
 
@@ -303,11 +300,11 @@ func ofFile(do func(http.ResponseWriter, *http.Request, bus.RoomID, bus.BlobName
 
 // upload stores a file in a room, and publishes a message about it.
 func (s *server) upload(w http.ResponseWriter, r *http.Request, id bus.RoomID, name bus.BlobName) error {
-	f, err := spool(r.Body)
+	f, err := spool(r.Body, s.random(secretSize))
 	if err != nil {
 		return err
 	}
-	defer f.Close() //nolint:errcheck // the file is not needed any more
+	defer f.close()
 	done, err := s.API.PutBlob(r.Context(), id, name, f, client.BlobOptions{Keys: s.keysOf(id), Replace: r.URL.Query().Has("replace")})
 	if err != nil {
 		return err
@@ -329,27 +326,6 @@ func (s *server) keysOf(id bus.RoomID) *client.Keys {
 		return s.Bus.Keys
 	}
 	return nil
-}
-
-// spool copies a request body to a deleted temporary file, because its digest must be
-// signed before the first byte is sent.
-func spool(body io.Reader) (*os.File, error) {
-	f, err := os.CreateTemp("", "unibus-*")
-	if err != nil {
-		return nil, fmt.Errorf("keep the file: %w", err)
-	}
-	err = os.Remove(f.Name())
-	if err == nil {
-		_, err = io.Copy(f, body)
-	}
-	if err == nil {
-		_, err = f.Seek(0, io.SeekStart)
-	}
-	if err != nil {
-		_ = f.Close()
-		return nil, fmt.Errorf("keep the file: %w", err)
-	}
-	return f, nil
 }
 
 // download sends a file of a room. If the file breaks off, it aborts the connection,

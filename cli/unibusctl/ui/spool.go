@@ -1,0 +1,57 @@
+package ui
+
+import (
+	"crypto/aes"
+	"crypto/cipher"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+)
+
+// spooled is the body of a request in a temporary file, because its digest must be signed before
+// the first byte is sent. It may be meant for an encrypted room, so the disk gets it under a key
+// that only this process has.
+type spooled struct {
+	cipher.StreamReader
+	file *os.File
+	key  cipher.Block
+}
+
+func spool(body io.Reader, key []byte) (*spooled, error) {
+	block, err := aes.NewCipher(key)
+	if err != nil {
+		return nil, fmt.Errorf("keep the file: %w", err)
+	}
+	f, err := os.CreateTemp("", "unibus-*")
+	if err != nil {
+		return nil, fmt.Errorf("keep the file: %w", err)
+	}
+	_ = os.Remove(f.Name()) // Windows refuses it while the file is open
+	s := &spooled{file: f, key: block}
+	if _, err = io.Copy(cipher.StreamWriter{S: s.stream(), W: f}, body); err == nil {
+		_, err = s.Seek(0, io.SeekStart)
+	}
+	if err != nil {
+		s.close()
+		return nil, fmt.Errorf("keep the file: %w", err)
+	}
+	return s, nil
+}
+
+// stream needs no nonce, because each file has a key of its own.
+func (s *spooled) stream() cipher.Stream { return cipher.NewCTR(s.key, make([]byte, aes.BlockSize)) }
+
+// Seek can only begin again, which is all that an upload does.
+func (s *spooled) Seek(offset int64, whence int) (int64, error) {
+	if offset != 0 || whence != io.SeekStart {
+		return 0, errors.ErrUnsupported
+	}
+	s.StreamReader = cipher.StreamReader{S: s.stream(), R: s.file}
+	return s.file.Seek(0, io.SeekStart) //nolint:wrapcheck // as io.Seeker wants it
+}
+
+func (s *spooled) close() {
+	_ = s.file.Close()
+	_ = os.Remove(s.file.Name())
+}

@@ -1,0 +1,28 @@
+package ui
+
+import (
+	"io"
+	"strings"
+	"testing"
+)
+
+// A file on its way to a room can be read again and again, but not from the disk.
+func TestTheDiskCannotReadAnUpload(t *testing.T) {
+	text := strings.Repeat("hunter2 ", 10_000)
+	s, err := spool(strings.NewReader(text), make([]byte, secretSize))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.close()
+	if disk, err := io.ReadAll(s.file); err != nil || len(disk) != len(text) || strings.Contains(string(disk), "hunter2") {
+		t.Errorf("the disk has %.40q: %v", disk, err)
+	}
+	for range 2 {
+		if _, err := s.Seek(0, io.SeekStart); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := io.ReadAll(s); err != nil || string(got) != text {
+			t.Errorf("the room gets %.40q: %v", got, err)
+		}
+	}
+}
