@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/alerts"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -44,11 +45,22 @@ func named(text, handle string) bool {
 	return handle != "" && slices.ContainsFunc(words, func(w string) bool { return strings.Trim(w, ".-") == strings.ToLower(handle) })
 }
 
+// unjudged is a message that may call the person, or say something about an alert. It waits
+// until its sender is known.
+type unjudged struct {
+	client.Message
+	place uint64
+	names bool // the person
+}
+
 // hears lets the alerts of a room know a message, and notes whether it calls the person.
-func (r *room) hears(m client.Message) {
-	before := len(r.state.Waiting())
-	r.state.Hear(m, r.people[m.Sender])
-	if len(r.state.Waiting()) > before {
-		r.called = callOf(r, m, m.Seq, true)
+func (r *room) hears(m unjudged) {
+	alarm := false
+	if m.Seq > r.judged {
+		r.state.Hear(m.Message, r.people[m.Sender])
+		alarm = slices.ContainsFunc(r.state.Waiting(), func(a alerts.Alert) bool { return a.Seq == m.Seq })
+	}
+	if alarm || m.names {
+		r.called = callOf(r, m.Message, m.place, alarm)
 	}
 }

@@ -201,19 +201,16 @@ func (t *talk) judge(ctx context.Context) {
 			t.mu.Lock()
 			fresh := r.fresh
 			r.fresh = nil
-			unknown := slices.ContainsFunc(fresh, func(m client.Message) bool { return r.people[m.Sender].SignPub == (bus.UserKey{}) })
 			t.mu.Unlock()
 			if len(fresh) == 0 {
 				continue
 			}
-			if unknown {
-				t.meet(ctx, r)
+			for _, m := range fresh {
+				t.know(ctx, r, m.Sender)
 			}
 			t.mu.Lock()
 			for _, m := range fresh {
-				if m.Seq > r.judged {
-					r.hears(m)
-				}
+				r.hears(m)
 			}
 			t.mu.Unlock()
 			t.server.dataChanged.ring()

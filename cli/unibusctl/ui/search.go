@@ -42,27 +42,28 @@ func (s *server) search(ctx context.Context, in request) (found, error) {
 		want.Since = *in.Since
 	}
 	s.talk.mu.Lock()
-	var rooms []*room
-	for id, r := range s.talk.rooms {
-		if r.Durable() && (in.Room == "" || in.Room == id) {
-			rooms = append(rooms, r)
-		}
-	}
+	me := s.talk.me
 	s.talk.mu.Unlock()
+	if me == nil {
+		return found{}, bus.E(bus.Unavailable, "your rooms are not known yet")
+	}
 	out := found{Hits: []hit{}, Wrong: []bus.RoomID{}}
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	free := make(chan struct{}, mostHear)
-	for _, r := range rooms {
+	for _, g := range me.Rooms {
+		if in.Room != "" && in.Room != g.Room {
+			continue
+		}
 		free <- struct{}{}
 		all.Go(func() {
 			defer func() { <-free }()
-			hits, err := s.searchRoom(ctx, r, want)
+			hits, err := s.searchRoom(ctx, g.Room, want)
 			mu.Lock()
 			defer mu.Unlock()
 			out.Hits = append(out.Hits, hits...)
 			if err != nil {
-				out.Wrong = append(out.Wrong, r.ID())
+				out.Wrong = append(out.Wrong, g.Room)
 			}
 		})
 	}
@@ -75,9 +76,13 @@ func (s *server) search(ctx context.Context, in request) (found, error) {
 	return out, nil
 }
 
-func (s *server) searchRoom(ctx context.Context, r *room, want stored.Wanted) ([]hit, error) {
-	s.talk.meet(ctx, r)
+func (s *server) searchRoom(ctx context.Context, id bus.RoomID, want stored.Wanted) ([]hit, error) {
+	r, err := s.talk.await(ctx, id) // right after the start, "nothing was found" would be untrue
+	if err != nil || !r.Durable() {
+		return nil, err
+	}
 	who := func(k bus.UserKey) bus.MemberInfo {
+		s.talk.know(ctx, r, k)
 		s.talk.mu.Lock()
 		defer s.talk.mu.Unlock()
 		return r.people[k]

@@ -49,6 +49,7 @@ type message struct {
 	Whole bool      `json:"whole"` // Text is the whole message
 
 	Alerts []group `json:"alerts,omitempty"` // that the message reports
+	Order  string  `json:"order,omitempty"`  // see bus.OrderHeader
 
 	sender bus.UserKey
 }
@@ -87,12 +88,13 @@ type room struct {
 	hidden []uint64  // sequences of messages that somebody has hidden since the subscription
 	called *call     // the newest message that calls the person; nil: none since the subscription
 
-	people map[bus.UserKey]bus.MemberInfo // present and former members
-	asked  time.Time                      // when people was last requested
+	people  map[bus.UserKey]bus.MemberInfo // present and former members
+	asked   map[bus.UserKey]time.Time      // when people was last requested because it lacks a sender
+	meeting sync.Mutex                     // guards asked, and lets others wait for the answer
 
 	state  alerts.State
-	judged uint64           // state knows all messages up to this one
-	fresh  []client.Message // later ones, which it does not know yet
+	judged uint64     // state knows all messages up to this one
+	fresh  []unjudged // later ones, which it does not know yet
 }
 
 // unread returns the number of messages that the person has not seen.
@@ -228,7 +230,7 @@ func (t *talk) hear(ctx context.Context, conn *client.Conn, g bus.RoomGrant) {
 	if err != nil {
 		return
 	}
-	r := &room{Room: c, people: map[bus.UserKey]bus.MemberInfo{bus.Nodes(): {Handle: bus.NodesHandle}}}
+	r := &room{Room: c, people: map[bus.UserKey]bus.MemberInfo{bus.Nodes(): {Handle: bus.NodesHandle}}, asked: map[bus.UserKey]time.Time{}}
 	hearing, err := c.Subscribe(ctx, client.Hear{OnHidden: func(seq uint64) { t.hide(r, seq) }}, func(m client.Message) { t.heard(r, m) })
 	if err != nil {
 		return
@@ -266,11 +268,9 @@ func (t *talk) heard(r *room, m client.Message) {
 			r.lost, r.news = r.lost+1, r.news[1:]
 		}
 	}
-	if !shown.Mine && t.me != nil && named(shown.Text, string(t.me.Handle)) {
-		r.called = callOf(r, m, shown.place(), false)
-	}
-	if r.Durable() && alerts.Matters(m.Topic, r.people[m.Sender]) {
-		r.fresh = append(r.fresh, m)
+	names := !shown.Mine && t.me != nil && named(shown.Text, string(t.me.Handle))
+	if names || r.Durable() && alerts.Matters(m.Topic, r.people[m.Sender]) {
+		r.fresh = append(r.fresh, unjudged{m, shown.place(), names})
 		t.told.ring()
 	}
 }
@@ -307,7 +307,7 @@ func (t *talk) shown(m client.Message) message {
 	said, document := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	s := message{
 		Seq: m.Seq, At: m.Time, sender: m.Sender, By: m.Sender.NKey(), Mine: m.Sender == t.server.API.Key(),
-		Topic: m.Topic, Size: len(said), Whole: len(said) <= mostText, Alerts: reported(m, said, document),
+		Topic: m.Topic, Size: len(said), Whole: len(said) <= mostText, Alerts: reported(m, said, document), Order: m.Header.Get(bus.OrderHeader),
 	}
 	if s.At.IsZero() {
 		s.At = t.server.now()
@@ -463,11 +463,8 @@ func earlier(ctx context.Context, r *client.Room, before uint64) (found []client
 
 // name sets the names of the senders, also of those who have left the room.
 func (t *talk) name(ctx context.Context, r *room, messages []message) {
-	t.mu.Lock()
-	unknown := slices.ContainsFunc(messages, func(m message) bool { return r.people[m.sender].Called() == "" })
-	t.mu.Unlock()
-	if unknown {
-		t.meet(ctx, r)
+	for _, m := range messages {
+		t.know(ctx, r, m.sender)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -476,17 +473,28 @@ func (t *talk) name(ctx context.Context, r *room, messages []message) {
 	}
 }
 
-// meet asks who is in the room, at most every five seconds.
-func (t *talk) meet(ctx context.Context, r *room) {
+// know returns when a sender is known, or cannot be now: it asks for each at most every five
+// seconds. A limit for the whole room would leave the second of two newcomers without a name,
+// and what they take with nobody.
+func (t *talk) know(ctx context.Context, r *room, sender bus.UserKey) {
 	t.mu.Lock()
-	ask := t.server.now().Sub(r.asked) > 5*time.Second
-	if ask {
-		r.asked = t.server.now()
-	}
+	_, known := r.people[sender]
 	t.mu.Unlock()
-	if !ask {
+	if known {
 		return
 	}
+	r.meeting.Lock()
+	defer r.meeting.Unlock()
+	if t.server.now().Sub(r.asked[sender]) > 5*time.Second {
+		t.meet(ctx, r)
+		r.asked[sender] = t.server.now()
+	}
+}
+
+// meet asks who is in the room.
+func (t *talk) meet(ctx context.Context, r *room) {
+	ctx, cancel := context.WithTimeout(ctx, askWithin)
+	defer cancel()
 	if members, err := t.server.API.Members(ctx, r.ID(), true); err == nil {
 		t.call(r, members)
 	}
