@@ -22,6 +22,7 @@ const (
 	mostStreams = 4
 	beat        = time.Second            // an idle stream sends an event this often
 	breath      = 100 * time.Millisecond // shortest time between two events of one part
+	mostAtOnce  = 30                     // new messages in one event
 	writeWithin = 10 * time.Second
 )
 
@@ -227,6 +228,7 @@ type said struct {
 	Again    bool      `json:"again,omitempty"`  // with Fresh: the page has the room already, and has missed messages
 	Later    bool      `json:"later,omitempty"`  // with Fresh: there are newer messages, after these
 	At       uint64    `json:"at,omitempty"`     // with Fresh: the message to show first; 0: the newest
+	Unseen   uint64    `json:"unseen,omitempty"` // with Fresh: the first unread message
 	Draft    string    `json:"draft,omitempty"`  // with Fresh: what the person has begun to write
 	Missed   string    `json:"missed,omitempty"` // why messages before these are missing
 	Hidden   []uint64  `json:"hidden,omitempty"` // sequences of earlier messages that were hidden since
@@ -272,7 +274,7 @@ func (st *stream) listen(id bus.RoomID, place uint64) {
 			}
 			out.Hidden = st.talk.hiddenSince(r, hidden)
 			hidden += len(out.Hidden)
-			if (out.Fresh || len(out.Messages) > 0 || len(out.Hidden) > 0 || out.Missed != "") && !st.send(event{Is: "said", Data: out}) {
+			if (out.Fresh || len(out.Messages) > 0 || len(out.Hidden) > 0 || out.Missed != "") && !st.say(out) {
 				return
 			}
 		}
@@ -292,6 +294,16 @@ func (st *stream) listen(id bus.RoomID, place uint64) {
 	}
 }
 
+// say sends new messages in small parts, because the page cannot draw while it takes one.
+func (st *stream) say(out said) bool {
+	for ; !out.Fresh && len(out.Messages) > mostAtOnce; out.Messages = out.Messages[mostAtOnce:] {
+		if !st.send(event{Is: "said", Data: said{Messages: out.Messages[:mostAtOnce]}}) {
+			return false
+		}
+	}
+	return st.send(event{Is: "said", Data: out})
+}
+
 // begin returns the messages that a page shows first, or the newest ones if it shows the room
 // again. n is the number of the newest message that this process had received before.
 func (st *stream) begin(r *room, missed string, place uint64, again bool) (out said, n uint64, err error) {
@@ -300,7 +312,7 @@ func (st *stream) begin(r *room, missed string, place uint64, again bool) (out s
 	n, read, news := st.talk.standing(r)
 	out = said{Fresh: true, Again: again, Read: read, Missed: missed, Draft: st.places.draft(r.ID())}
 	if !again {
-		out.At = cmp.Or(place, news)
+		out.At, out.Unseen = cmp.Or(place, news), news
 	}
 	if !r.Durable() {
 		out.Messages, _, _ = st.talk.since(r, 0)

@@ -147,6 +147,9 @@ func draw(health []nodes.Health, known *bus.Cluster, now time.Time, local bool) 
 	}
 	if answer == 0 && len(all) > 0 && !local { // then nothing is known about them
 		p.Say, p.Short = "This machine reaches no node.", "no connection"
+		for i := range p.Stations {
+			p.Stations[i].Word = "not reached"
+		}
 		p.Wrong = []trouble{{
 			At: names(all), What: "No node answers this machine", Then: "Its network, VPN or name service may be gone. Ask from another machine before you wake anybody.",
 			Next: []string{"unibusctl cluster status"},

@@ -124,6 +124,9 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 	}
 	parts.Go(func() {
 		<-ctx.Done()
+		if bus.CodeOf(context.Cause(ctx)) == bus.Unauthenticated {
+			<-time.After(time.Second) // a page that is between two streams shall hear why, too
+		}
 		bound, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // time to send the pages their last event
 		defer cancel()
 		_ = h.Shutdown(bound)

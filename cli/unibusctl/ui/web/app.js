@@ -8,6 +8,7 @@ import * as people from "./people.js";
 import * as happened from "./happened.js";
 import * as search from "./search.js";
 import * as notes from "./notes.js";
+import { watched } from "./said.js";
 
 const pages = { rooms, cluster, people, happened, search };
 const names = { rooms: "Rooms", cluster: "Cluster", people: "People", happened: "What happened", search: "Search" };
@@ -50,7 +51,8 @@ function lend() {
 // closed replaces the content if the link or the session is not valid.
 function closed() {
   over = true; forget();
-  for (const id of ["nav", "me", "glance"]) document.getElementById(id).replaceChildren();
+  for (const id of ["nav", "me", "glance", "to-search", "fires", "allow"]) document.getElementById(id).replaceChildren();
+  $("#fires").hidden = true;
   $("#main").className = "page";
   $("#main").replaceChildren(el("section", { class: "empty" }, el("h1", {}, "This page needs a new link."),
     el("p", {}, "A link works once, within a minute. Press Enter in the terminal where unibusctl ui runs, and it prints another one. If it does not run, start it:"), cmd("unibusctl ui")));
@@ -80,7 +82,10 @@ async function listen() {
         if (done) break;
         const all = (rest + value).split("\n");
         rest = all.pop();
-        for (const line of all) if (!mine.signal.aborted) try { heard(JSON.parse(line)); } catch (bug) { console.error(bug); }
+        for (const line of all) {
+          if (!mine.signal.aborted) try { heard(JSON.parse(line)); } catch (bug) { console.error(bug); }
+          await breathe();
+        }
       }
     } catch (why) {
       if (mine.signal.aborted) return;
@@ -92,6 +97,15 @@ async function listen() {
   }
 }
 
+// breathe lets the browser draw before events that have piled up keep it from that. A tab in the
+// background draws nothing, and its timers are slow.
+let worked = 0;
+async function breathe() {
+  if (document.hidden) return;
+  if (!worked) { worked = performance.now(); return requestAnimationFrame(() => worked = 0); }
+  if (performance.now() - worked > 16) await new Promise(done => { requestAnimationFrame(() => setTimeout(done)); setTimeout(done, 100); });
+}
+
 function heard(e) {
   beat();
   if (e.is === "end") return ended(e.fault);
@@ -101,14 +115,18 @@ function heard(e) {
   }
   if (e.is === "top" && e.data) {
     top = e.data;
+    const room = watched();
+    for (const r of top.rooms) if (r.room === room) r.unread = 0; // or its number would flicker
     const [page] = place();
     frame();
     if (admin !== undefined && admin !== top.admin) return listen(); // the role was unknown or different when the stream began
     admin = top.admin;
-    notes.heard(top, page === "rooms" && place()[1].split("/")[0]);
     if (top.me && pages[page].forbidden?.(top)) return location.replace("#/rooms");
   }
   fires.heard(e);
+  if (e.is === "fires") frame();
+  put(notes.allow(top));
+  notes.heard(top, place()[0] === "rooms" && place()[1].split("/")[0]); // also at a beat: a call may have had to wait
   if (e.is !== "beat") pages[place()[0]]?.heard(e, top);
 }
 
@@ -142,9 +160,10 @@ function frame() {
     links[top.link] && [" ", el("span", { class: "plate warn" }, links[top.link])]));
   // the title and icon of the tab show the state too, for a person who looks at
   // another tab
-  document.title = [top.short, unread > 0 && `(${unread})`, place()[1].split("/")[0] || names[at], "unibus"].filter(Boolean).join(" - ").replace(" - ", top.short || unread ? " " : " - ");
-  const colour = !top.short ? "%235bb9dd" : bad ? "%23e5483b" : "%23f3ba4a";
-  $("link[rel=icon]").href = `data:image/svg+xml,<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 16 16"><circle cx="8" cy="8" r="5.5" fill="none" stroke="${colour}" stroke-width="5"/></svg>`;
+  const view = at !== "happened" && place()[1].split("/")[0] || names[at];
+  document.title = [fires.count() > 0 && fires.count() + " firing", top.short, (unread ? `(${unread}) ` : "") + view, "unibus"].filter(Boolean).join(" - ");
+  const colour = top.short && bad || fires.worst() === "bad" ? "%23e5483b" : top.short || fires.worst() ? "%23f3ba4a" : "%235bb9dd", icon = $("link[rel=icon]");
+  if (!icon.href.includes(colour)) icon.href = `data:image/svg+xml,<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 16 16"><circle cx="8" cy="8" r="5.5" fill="none" stroke="${colour}" stroke-width="5"/></svg>`;
   off.checked = top.keys === "off";
 }
 
@@ -164,9 +183,11 @@ function go() {
   open = page;
   pages[page].show($("#main"), about, top);
   if (top.me) frame();
-  if (matchMedia("(max-width: 760px)").matches) fires.fold(page !== "rooms" || about !== "");
+  if (narrow.matches) narrow.onchange();
   listen();
 }
+const narrow = matchMedia("(max-width: 760px)");
+narrow.onchange = () => fires.fold(narrow.matches && place().join("") !== "rooms");
 addEventListener("hashchange", () => link.test(location.hash) ? location.reload() : go());
 $(".skip").onclick = e => { e.preventDefault(); $("#main").focus(); };
 
@@ -174,22 +195,22 @@ $(".skip").onclick = e => { e.preventDefault(); $("#main").focus(); };
 
 const say = el("p", { class: "sr", role: "status" });
 async function copy(button) {
-  const code = $("code", button.parentNode);
+  const code = $("code, pre", button.parentNode);
   await navigator.clipboard.writeText(code.textContent).catch(() => getSelection().selectAllChildren(code));
   button.textContent = "Copied"; say.textContent = "Copied: " + code.textContent;
   setTimeout(() => button.textContent = "Copy", 1500);
 }
-document.addEventListener("click", e => { const b = e.target.closest("[data-copy]"); if (b) copy(b); });
+document.addEventListener("click", e => { const b = e.target.closest("[data-copy], .fixed > button"); if (b) copy(b); });
 
 // -- Jump: find a room, person or page by a few letters --
 
-const find = el("input", { type: "search", placeholder: "Room, person, page, or words to search", "aria-label": "Jump to" });
+const find = el("input", { type: "search", placeholder: "Room, person, page, or words to search", "aria-label": "Jump to", autocomplete: "off" });
 const found = el("ul"), jump = el("dialog", {}, find, found);
 function list() {
   const places = [...top.rooms.map(r => [r.room, "room", "#/rooms/" + r.room]), ...may().flatMap(p => pages[p].places?.() ?? []), ...may().map(p => [names[p], "page", "#/" + p])];
   const hits = places.filter(([name]) => name.toLowerCase().includes(find.value.toLowerCase())).slice(0, 8);
   found.replaceChildren(...hits.map(([name, kind, href]) => el("li", {}, el("a", { href, onclick: () => jump.close() }, el("bdi", {}, name), el("small", {}, kind)))));
-  if (find.value.trim()) found.append(el("li", {}, el("a", { href: "#/search/" + encodeURIComponent(find.value.trim()), onclick: () => jump.close() }, el("bdi", {}, find.value), el("small", {}, "search in all rooms"))));
+  if (find.value.trim()) found.append(el("li", {}, el("a", { href: "#/search", onclick: () => { jump.close(); search.seek(find.value.trim()); } }, el("bdi", {}, find.value), el("small", {}, "search in all rooms"))));
 }
 find.oninput = list;
 
@@ -215,14 +236,14 @@ document.addEventListener("keydown", e => {
     const stops = [find, ...$$("a", found)], i = stops.indexOf(document.activeElement) + (e.key === "ArrowDown" ? 1 : -1);
     e.preventDefault(); return stops[Math.max(0, Math.min(stops.length - 1, i))].focus();
   }
-  if (e.target === find && e.key === "Enter") return $("a", found)?.click();
+  if (e.target === find && e.key === "Enter") { e.preventDefault(); return $("a", found)?.click(); }
   if (typing || off.checked || $("dialog[open]")) return;
   if (may()[e.key - 1]) return location.assign("#/" + may()[e.key - 1]);
   if (acts[e.key]) { e.preventDefault(); acts[e.key](); }
 });
 
 document.body.append(say, jump, help);
-$("#me").before(el("a", { class: "wide", href: "#/search" }, "Search"), el("button", { class: "btn add wide", onclick: () => help.showModal() }, "Keys ", el("kbd", {}, "?")));
+$("#me").before(el("a", { id: "to-search", href: "#/search" }, "Search"), el("button", { class: "btn add wide", onclick: () => help.showModal() }, "Keys ", el("kbd", {}, "?")));
 const linked = link.test(location.hash);
 await enter().catch(() => {});
 if (!linked) await join();

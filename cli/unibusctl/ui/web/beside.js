@@ -10,7 +10,7 @@ const right = m => el("small", {}, does[m.role], m.expires_at && ` until ${when(
 
 // A hook that has expired is missed where its messages would be.
 const expired = h => h.expires_at && new Date(h.expires_at) < Date.now();
-export const silent = hooks => hooks.filter(expired).map(h => el("div", { class: "fault" }, el("p", {}, `The hook ${h.name} has expired ${when(h.expires_at)}. Nothing comes from it.`), cmd(`unibusctl hook renew ${h.room} ${h.name} --expires 365d`)));
+export const silent = hooks => hooks.filter(expired).map(h => el("div", { class: "fault" }, el("p", {}, `The hook ${h.name} has expired: nothing can come from it since ${when(h.expires_at)}.`), cmd(`unibusctl hook renew ${h.room} ${h.name} --expires 365d`)));
 
 export function beside() {
   const { about, room, top } = here;
@@ -58,11 +58,10 @@ const ends = at => field("Ends", choice("for", { 0: "never", 8: "in 8 hours", 24
 
 function add() {
   const { room, top } = here;
-  const user = el("input", { name: "user", required: true, autocomplete: "off" });
-  suggest(user, act("people").catch(() => []));
+  const user = suggest(el("input", { name: "user", required: true, autocomplete: "off" }), act("people").catch(() => []));
   ask({
     title: "Add somebody to " + room, yes: "Add", text: !top.admin && "They are asked first.",
-    fields: [field("Name", el("div", {}, user)), field("They may", choice("role", { reader: "read", writer: "read and write", owner: "all, as an owner" }, "writer")), ends()],
+    fields: [field("Name", user), field("They may", choice("role", { reader: "read", writer: "read and write", owner: "all, as an owner" }, "writer")), ends()],
     act: async (form, out) => {
       const change = await act("add", { room, user: form.elements.user.value.trim(), role: form.elements.role.value, for: +form.elements.for.value });
       if (change.invited) { out.replaceChildren(el("p", {}, "They are asked, and are in the room once they accept.")); return true; }

@@ -14,7 +14,7 @@ export function heard(e, top) {
   e.is === "on" ? clients = e.data : seen = e.data;
   if (!seen) return;
   const p = seen;
-  put(el("div", { id: "verdict", role: "status" }, el("header", { class: "verdict" }, el("h1", {}, p.say), el("p", { class: "soft" }, "Heard ", el("time", { data: { heard: "" } }, "just now")))));
+  put(el("div", { id: "verdict", role: "status" }, el("header", { class: "verdict" }, el("h1", {}, p.say), el("p", { class: "soft" }, "Asked ", el("time", { data: { heard: "" } }, "just now")))));
   bus(p, top);
   figures(p, top);
 }
@@ -38,14 +38,14 @@ function bus(p, top) {
 
 function figures(p, top) {
   const names = p.stations.map(s => s.name), parts = [];
+  if (p.saved && top.admin && !p.off) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Backups"), p.saved.say ?
+    el("p", {}, p.saved.old && el("span", { class: "plate warn" }, "old"), ` The newest was made ${when(p.saved.at)}: ${p.saved.say}.`) :
+    [el("p", {}, el("span", { class: "plate warn" }, "none"), " No backup is on record. On a node:"), cmd("systemctl list-timers unibus-backup")]));
   if (p.rate.length > 1) parts.push(rate(p.rate));
-  else if (top.admin) parts.push(el("section", { class: "part" }, el("h2", {}, "Messages a second"), el("p", { class: "soft" }, "The servers have just begun to count.")));
+  else if (top.admin && !p.off) parts.push(el("section", { class: "part" }, el("h2", {}, "Messages a second"), el("p", { class: "soft" }, "The servers have just begun to count.")));
   if (p.ends.length && top.admin) parts.push(el("section", { class: "part" }, el("h2", {}, "Certificates ", el("small", {}, "days left")),
     el("table", { class: "num" }, el("thead", {}, el("tr", {}, el("th", {}, "Shown to"), names.map(n => el("th", {}, n)))),
       el("tbody", {}, p.ends.map(c => el("tr", {}, el("th", {}, c.for), names.map(n => el("td", {}, c.days[n] === undefined ? "?" : c.days[n] < 30 ? el("span", { class: "plate warn" }, c.days[n]) : c.days[n]))))))));
-  if (p.saved && top.admin) parts.push(el("section", { class: "part" }, el("h2", {}, "Backups"), p.saved.say ?
-    el("p", {}, p.saved.old && el("span", { class: "plate warn" }, "old"), ` The newest was made ${when(p.saved.at)}: ${p.saved.say}.`) :
-    [el("p", {}, el("span", { class: "plate warn" }, "none"), " No backup is on record. On a node:"), cmd("systemctl list-timers unibus-backup")]));
   const place = led => { const e = dots(names.map(n => n === led ? "leads" : "ok"), true); e.setAttribute("aria-label", led); e.setAttribute("role", "img"); return e; };
   if (p.streams.length) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "How full ", el("small", {}, "the full dot leads")),
     el("table", { class: "stores" }, el("thead", {}, el("tr", {}, el("th", {}, "Holds"), el("th", {}, "Led by"), el("th", {}, "Full"), el("th", {}, "Size"), el("th", { class: "wide" }, "When full"))),

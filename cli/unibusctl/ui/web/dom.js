@@ -41,20 +41,36 @@ export const tick = (within = document) => { for (const t of $$("[data-past]", w
 // put replaces the element with the same id if it differs, and keeps the keyboard
 // focus. It finds the focused control again by its id or link, because another control
 // at the same position may do something else. Only a control without both is found by
-// its position.
+// its position. A field in which somebody types stays the same element, with its caret.
+const scrolled = new WeakSet(); // to ask an element would lay out the page
+addEventListener("scroll", e => scrolled.add(e.target), true);
 const controls = within => $$("a, button, input, select, textarea, summary", within);
 export function put(fresh) {
   const old = document.getElementById(fresh.id);
   if (!old) return old;
+  if (old.contains(pressed)) { held.set(old, fresh); return old; }
+  held.delete(old);
   tick(old);
   if (old.isEqualNode(fresh)) return old;
   const at = document.activeElement, inside = old.contains(at), id = at?.id, href = at?.getAttribute("href"), i = controls(old).indexOf(at);
-  const scroll = old.scrollTop;
+  const scroll = scrolled.has(old) && old.scrollTop;
   old.replaceWith(fresh);
-  fresh.scrollTop = scroll;
-  if (inside) (id ? document.getElementById(id) : href ? $$("a", fresh).find(a => a.getAttribute("href") === href) : controls(fresh)[i])?.focus();
+  if (inside && id && at.matches("input")) document.getElementById(id)?.replaceWith(at);
+  if (scroll) { fresh.scrollTop = scroll; scrolled.add(fresh); }
+  if (inside) (id ? document.getElementById(id) : href ? $$("a", fresh).find(a => a.getAttribute("href") === href) : controls(fresh)[i])?.focus({ preventScroll: true });
   return fresh;
 }
+
+// What is replaced between the press of a button and its release gets no click, and beside a busy
+// room the list of rooms changes ten times a second. So put waits for the release.
+let pressed = null;
+const held = new Map();
+addEventListener("pointerdown", e => { pressed = e.target.closest("a, button"); }, true);
+for (const end of ["click", "auxclick", "pointercancel", "contextmenu", "pointerup"]) addEventListener(end, e => {
+  if (e.type === "pointerup" && pressed?.contains(e.target) && !pressed.disabled) return; // a click follows
+  pressed = null;
+  setTimeout(() => { for (const [old, fresh] of [...held]) { held.delete(old); if (old.isConnected) put(fresh); } });
+}, true);
 
 // cmd shows a command with a button that copies it. Options are not broken at their
 // hyphens.
@@ -108,11 +124,11 @@ export function ask({ title, text, fields = [], yes, bad, keep = "Cancel", act }
 }
 
 // suggest lets an input offer names as the person types.
-export async function suggest(input, names) {
+export function suggest(input, names) {
   const list = el("datalist", { id: "names-" + input.name });
   input.setAttribute("list", list.id);
-  input.after(list);
-  list.append(...(await names).map(value => el("option", { value })));
+  names.then(all => list.append(...all.map(value => el("option", { value }))));
+  return [input, list];
 }
 
 export const field = (label, control) => el("label", { class: "field" }, el("span", {}, label), control);

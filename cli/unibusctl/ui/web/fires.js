@@ -25,7 +25,7 @@ export function heard(e) {
   for (const box of $$(".alert")) still(box);
 }
 
-// summary is what the title of the tab says.
+// These are for the title and the icon of the tab.
 export const worst = () => groups.some(g => g.rank === 0 && g.waiting) ? "bad" : groups.some(g => g.waiting) ? "warn" : "";
 export const count = () => groups.reduce((n, g) => n + g.n, 0);
 
@@ -36,7 +36,7 @@ export function fold(yes) { if (yes !== hidden) { hidden = yes; draw(); } }
 
 function draw() {
   const n = count(), waiting = groups.reduce((n, g) => n + g.waiting, 0);
-  const says = plural(n, "alert") + (n === 1 ? " fires. " : " fire. ") + (waiting === 0 ? "Somebody has " + (n === 1 ? "it." : "each.") : waiting === n ? "Nobody has " + (n === 1 ? "it." : "one.") : `Nobody has ${waiting}.`);
+  const says = plural(n, "alert") + (n === 1 ? " fires. " : " fire. ") + (waiting === 0 ? "Somebody has " + (n === 1 ? "it." : "each.") : waiting === n ? "Nobody has " + (n === 1 ? "it." : "them.") : `${waiting} need${waiting === 1 ? "s" : ""} somebody.`);
   const rows = all ? groups : groups.slice(0, mostRows);
   put(el("section", { id: "fires", class: "fires " + worst(), hidden: !groups.length, "aria-label": "What fires now" },
     el("header", {}, el("h2", {}, el("span", { role: "status" }, says)), !known && el("small", {}, "Some rooms are still being read."),
@@ -52,9 +52,9 @@ function row(g) {
   return el("li", {}, el("span", { class: looks[g.rank] }, plates[g.rank]),
     el("button", { id: "group-" + id, class: "what", "aria-expanded": String(open), onclick: () => { open ? opened.delete(id) : opened.add(id); draw(); } },
       el("b", {}, el("bdi", {}, g.says)), " ", el("small", {}, g.n > 1 && el("b", {}, g.n + " times "), g.says !== g.name && [el("bdi", {}, g.name), " "], "in " + g.room)),
-    el("span", { class: "since" }, el("time", { dateTime: g.since, title: "Last heard of " + when(g.heard) }, "since " + when(g.since))),
+    el("span", { class: "since" }, el("time", { dateTime: g.since }, "since " + when(g.since)), el("span", { class: "soft wide" }, ", heard ", past(g.heard), " ago")),
     el("span", { class: "has" + (g.waiting ? "" : " soft") }, has(g)),
-    g.take && el("button", { id: "take-" + id, class: "btn", onclick: e => take(e.target, g) }, "I have " + (g.n === 1 ? "it" : "them")),
+    g.take && el("button", { id: "take-" + id, class: "btn", onclick: e => e.detail > 1 || take(e.target, g) }, "I have " + (g.n === 1 ? "it" : "them")),
     failed.has(id) && trouble(failed.get(id)),
     open && el("div", { class: "more-about" }, el("p", {}, "Last heard of ", past(g.heard), " ago. ", el("a", { href: `#/rooms/${g.room}/${g.seq}` }, "See it in " + g.room)), details(g)));
 }
@@ -67,6 +67,7 @@ function details(g) {
     g.alarms.length < g.n && el("p", { class: "soft" }, `and ${g.n - g.alarms.length} more`)];
 }
 
+// The second click of a double one is ignored: by then another alert has moved under the pointer.
 async function take(button, g) {
   button.disabled = true;
   failed.delete(nameOf(g));
@@ -88,7 +89,7 @@ const fact = (name, what) => el("div", {}, el("dt", {}, name), el("dd", {}, what
 function still(box) {
   const g = box.group, now = !g.over && g.alarms.some(a => firing.has(a.id)), head = $(".plate", box);
   box.classList.toggle("bad", now && g.rank === 0);
-  box.classList.toggle("warn", now && g.rank > 0);
+  box.classList.toggle("warn", now && g.rank === 1);
   head.className = now ? looks[g.rank] : "plate";
   head.textContent = g.over ? "Resolved" : now ? "Firing" : "It was firing";
   return box;

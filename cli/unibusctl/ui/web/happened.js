@@ -29,12 +29,12 @@ export function heard(e, top) {
 }
 
 function filter() {
-  const go = () => { location.hash = "#/happened/" + [days() || since.value, who.value.trim(), room.value.trim()].map(encodeURIComponent).join("/"); };
+  const go = () => { if (days()) since.value = ""; else since.value ||= "24"; location.hash = "#/happened/" + [days() || since.value, who.value.trim(), room.value.trim()].map(encodeURIComponent).join("/"); };
   const [begin, end] = at[0].includes("~") ? at[0].split("~").map(s => new Date(s * 1000)) : [], date = d => new Date(d - d.getTimezoneOffset() * 6e4).toISOString().slice(0, 10);
   const first = el("input", { type: "date", id: "first-day", onchange: go, value: begin ? date(begin) : "" }), last = el("input", { type: "date", id: "last-day", onchange: go, value: end ? date(new Date(end - 1)) : "" });
   const midnight = (day, more) => { const d = new Date(day + "T00:00"); d.setDate(d.getDate() + more); return d / 1000; };
   const days = () => (first.value || last.value) && midnight(first.value || last.value, 0) + "~" + midnight(last.value || first.value, 1);
-  const since = el("select", { onchange: () => { first.value = last.value = ""; go(); } }, [["1", "an hour ago"], ["24", "yesterday"], ["168", "a week ago"], ["744", "a month ago"], ...(begin ? [[at[0], "the days below"]] : [])].map(([v, t]) => el("option", { value: v, selected: v === at[0] }, t)));
+  const since = el("select", { onchange: () => { first.value = last.value = ""; go(); } }, [["1", "an hour ago"], ["24", "yesterday"], ["168", "a week ago"], ["744", "a month ago"], ["", "these days"]].map(([v, t]) => el("option", { value: v, disabled: !v, selected: v === (begin ? "" : at[0]) }, t)));
   const who = el("input", { value: at[1], onchange: go, autocomplete: "off" }), room = el("input", { value: at[2], onchange: go, autocomplete: "off" });
   const form = el("form", { id: "filter", class: "filter", role: "search", onsubmit: e => { e.preventDefault(); go(); } },
     Object.entries(kinds).map(([k, text]) => el("button", { type: "button", id: "kind-" + k, class: "btn add", "aria-pressed": String(k === kind), onclick: () => {

@@ -5,17 +5,18 @@ import { act } from "./call.js";
 
 const rest = 5000; // shortest time between two notifications of a room
 const open = new Map(), known = new Map(); // by room: its notification; the place of the last call, and when
-let sound;
+let sound, may; // Notification.permission would wait for the browser each time
+navigator.permissions?.query({ name: "notifications" }).then(status => may = status, () => {});
 
 // heard shows what is new. It says nothing about a room that the person looks at.
 export function heard(top, looksAt) {
   for (const r of top.rooms) {
     const before = known.get(r.room), c = r.called;
-    if (!r.calls || !r.unread) close(r.room);
+    if (!r.calls || !r.unread || !c) close(r.room);
     if (!before) { known.set(r.room, { place: c?.place ?? 0, at: 0 }); continue; } // the page has just begun
     if (!c || c.place <= before.place || Date.now() - before.at < rest) continue;
     before.place = c.place;
-    if (!r.calls || !document.hidden && document.hasFocus() && looksAt === r.room) continue;
+    if (!r.calls || !r.unread && !c.alarm || !document.hidden && document.hasFocus() && looksAt === r.room) continue;
     before.at = Date.now();
     notify(r, c);
   }
@@ -26,7 +27,7 @@ function notify(r, c) {
   if (c.alarm) ring();
   if (window.Notification?.permission !== "granted") return;
   close(r.room);
-  const n = r.encrypted ? new Notification("New message in " + r.room, { tag: r.room }) : new Notification(`${c.by} in ${r.room}`, { body: c.says, tag: r.room });
+  const n = r.encrypted ? new Notification("New message in " + r.room, { tag: r.room }) : new Notification(`${c.by ?? "Somebody"} in ${r.room}`, { body: c.says, tag: r.room });
   n.onclick = () => { window.focus(); location.hash = "#/rooms/" + r.room; n.close(); };
   open.set(r.room, n);
 }
@@ -49,14 +50,25 @@ function ring() {
   }
 }
 
+// The browser wants a click for the permission and for the sound.
+const permit = () => { sound ??= new AudioContext(); return window.Notification?.requestPermission(); };
+
+// allow asks for that click where rooms may call since an earlier run. Without it they would seem
+// to call, and be silent.
+export function allow(top) {
+  const asks = may?.state === "prompt" && top.rooms.some(r => r.calls);
+  return el("aside", { id: "allow", "aria-label": "Calls", hidden: !asks }, asks && ["Your rooms cannot call you yet: the browser asks at each start.",
+    el("button", { class: "btn add", onclick: permit }, "Allow calls")]);
+}
+
 // bell is the switch of a room.
 export function bell(r) {
   const refused = window.Notification?.permission === "denied";
   return el("button", { id: "bell", class: "btn add", "aria-pressed": String(!!r.calls), title: "A notification and a sound for new alerts, and for messages that name you", onclick: async e => {
     const box = e.target.parentNode;
     try {
-      if (!r.calls) { sound ??= new AudioContext(); await window.Notification?.requestPermission(); }
+      if (!r.calls) await permit();
       await act("calls", { room: r.room, on: !r.calls });
     } catch (fault) { box.append(trouble(fault)); }
-  } }, !r.calls ? "Call me" : refused ? "Calls you by sound: the browser refuses notifications" : "Calls you");
+  } }, !r.calls ? "Call me" : refused ? "Calls you by sound only" : "Calls you");
 }

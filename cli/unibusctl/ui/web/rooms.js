@@ -16,7 +16,6 @@ export function show(main, at, head) {
   }
   delete main.dataset.about;
   if (id !== here.room || !$("#said") && id) {
-    if (here.room) said.seen();
     here.room = id; here.about = here.grant = undefined;
     talk();
     put(el("aside", { id: "about", class: "side" }));
@@ -42,23 +41,33 @@ function list() {
   if (!room && top.rooms.length && matchMedia("(min-width: 761px)").matches) {
     return location.replace("#/rooms/" + (top.rooms.find(r => r.unread) ?? top.rooms[0]).room);
   }
-  const entry = r => el("li", {}, el("a", { class: r.unread ? "new" : "", href: "#/rooms/" + r.room, "aria-current": r.room === room && "page", data: { row: "" } },
-    el("span", {}, r.room, r.encrypted && [" ", lock()]), r.unread > 0 && el("span", { class: "count", "aria-label": r.unread + " unread" }, r.unread > 99999 ? "99,999+" : r.unread)));
-  const group = (title, rooms) => rooms.length ? [el("h2", {}, title), el("ul", {}, rooms.map(entry))] : [];
-  const asked = top.invited.map(i => el("li", { class: "asked" }, el("span", {}, el("b", {}, i.room), el("small", {}, " from ", el("bdi", {}, i.by_handle))),
-    el("span", { class: "row" }, el("button", { id: "accept-" + i.room, class: "btn", onclick: e => answer(e, "accept", i) }, "Accept"), el("button", { id: "decline-" + i.room, class: "btn add", onclick: e => answer(e, "remove", i) }, "Decline"))));
-  const rooms = top.rooms.filter(r => r.room.includes(sought.trim().toLowerCase())), news = r => r.unread && r.room !== room;
-  put(el("nav", { id: "list", class: "side", "aria-label": "Rooms" },
-    top.rooms.length > manyRooms && el("input", { id: "seek", type: "search", placeholder: "Find a room", "aria-label": "Find a room", autocomplete: "off", value: sought, oninput: e => { sought = e.target.value; list(); } }),
-    asked.length ? [el("h2", {}, "You are asked into"), el("ul", {}, asked)] : [],
-    group("Unread", rooms.filter(news)), group(rooms.some(news) ? "Read" : "Rooms", rooms.filter(r => !news(r))),
-    !rooms.length && sought && el("p", { class: "soft" }, "No room has that name."),
-    top.me && top.rooms.length > 0 && el("button", { id: "make", class: "btn add", onclick: make }, "Make a room")));
+  const rooms = top.rooms.filter(r => r.room.includes(sought.trim().toLowerCase()));
+  // Beside a busy room only a number changes, ten times a second, and there may be 500 rooms.
+  const shape = JSON.stringify([room, sought, top.me, top.invited, top.rooms.length, rooms.map(r => [r.room, r.encrypted, news(r)])]);
+  if ($("#list").shape !== shape) put(all(rooms)).shape = shape;
+  for (const r of rooms) if (document.getElementById("room-" + r.room)?.dataset.unread != r.unread) put(entry(r));
   const now = top.rooms.find(r => r.room === room), { grant } = here;
   here.grant = now;
   if (now?.role !== grant?.role || !!now !== !!grant) writing();
   if (now?.calls !== grant?.calls || !!now !== !!grant) title();
   if (!room) talk();
+}
+
+const news = r => r.unread > 0 && r.room !== here.room;
+const entry = r => el("li", { id: "room-" + r.room, data: { unread: r.unread } }, el("a", { class: r.unread ? "new" : "", href: "#/rooms/" + r.room, "aria-current": r.room === here.room && "page", data: { row: "" } },
+  el("span", {}, r.room, r.encrypted && [" ", lock()]), r.unread > 0 && el("span", { class: "count", "aria-label": r.unread + " unread" }, r.unread > 99999 ? "99,999+" : r.unread)));
+
+function all(rooms) {
+  const { top } = here;
+  const group = (title, rooms) => rooms.length ? [el("h2", {}, title), el("ul", {}, rooms.map(entry))] : [];
+  const asked = top.invited.map(i => el("li", { class: "asked" }, el("span", {}, el("b", {}, i.room), el("small", {}, " from ", el("bdi", {}, i.by_handle))),
+    el("span", { class: "row" }, el("button", { id: "accept-" + i.room, class: "btn", onclick: e => answer(e, "accept", i) }, "Accept"), el("button", { id: "decline-" + i.room, class: "btn add", onclick: e => answer(e, "remove", i) }, "Decline"))));
+  return el("nav", { id: "list", class: "side", "aria-label": "Rooms" },
+    top.rooms.length > manyRooms && el("input", { id: "seek", type: "search", placeholder: "Find a room", "aria-label": "Find a room", autocomplete: "off", value: sought, oninput: e => { sought = e.target.value; list(); } }),
+    asked.length ? [el("h2", {}, "You are asked into"), el("ul", {}, asked)] : [],
+    group("Unread", rooms.filter(news)), group(rooms.some(news) ? "Read" : "Rooms", rooms.filter(r => !news(r))),
+    !rooms.length && sought && el("p", { class: "soft" }, "No room has that name."),
+    top.me && top.rooms.length > 0 && el("button", { id: "make", class: "btn add", onclick: make }, "Make a room"));
 }
 
 async function answer(e, how, i) {

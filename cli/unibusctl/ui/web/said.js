@@ -8,6 +8,7 @@ import { written } from "./text.js";
 import { own, file } from "./write.js";
 
 const mostShown = 500;  // messages in the page while its end is seen
+const mostStored = 100; // if those before can be loaded again
 const mostKept = 2000;  // and while somebody reads above it
 const mostAhead = 300;  // new messages that are kept until those before them are loaded
 
@@ -16,27 +17,36 @@ let more, later;        // there are older messages, and newer ones, than those 
 let ahead = [], lost;   // newer messages that came meanwhile, and the place of the last one that was dropped
 let edge = 0;           // shown has all messages from this sequence on
 let mark = 0;           // later messages are new
-let loading = false, told = 0, resting = 0;
+let unseen = 0;         // the first unread message, until it was on the screen
+let linked = 0;         // the message that the address names
+let loading = false, told = 0;
 let home = false;       // the person has written here, and wants to see it
 const marks = new Map(); // of each room, and when it was opened: the line stays for a while
 
-const placeOf = m => m.seq || m.n;
+const idOf = m => m.seq || m.n;
+const placeOf = m => m.place ?? idOf(m); // see tidy
 const last = () => placeOf(shown[shown.length - 1]);
 const bottom = box => box.scrollHeight - box.scrollTop - box.clientHeight < 60;
 export const note = what => $("#note")?.replaceChildren(what);
 
 // begin makes the empty box for a room.
 export function begin() {
-  clearTimeout(resting); resting = told = 0;
-  shown = []; ahead = []; lost = 0; more = later = loading = home = false; mark = 0;
-  return el("div", { id: "said", class: "said", tabIndex: 0, role: "log", "aria-label": "Messages", onscroll: scrolled },
+  told = 0;
+  shown = []; ahead = []; lost = 0; more = later = loading = home = false; mark = unseen = linked = 0;
+  const box = el("div", { id: "said", class: "said", tabIndex: 0, role: "log", "aria-label": "Messages", onscroll: scrolled },
     el("div", { id: "lines" }, el("p", { class: "soft", id: "note" }), own));
+  follows = true; sizes.disconnect(); sizes.observe(box);
+  return box;
 }
+
+// Whoever is at the end stays there when an alert or a long draft takes space from the box.
+let follows;
+const sizes = new ResizeObserver(([{ target }]) => { if (follows) target.scrollTop = target.scrollHeight; seen(); });
 
 export function heard(s) {
   const box = $("#said");
   if (!box) return;
-  if (s.again && shown[0]?.seq && !bottom(box)) { // somebody reads here: they stay where they are
+  if (s.again && shown[0]?.seq && (document.hidden || !bottom(box))) { // somebody reads here: they stay where they are
     later = true; ahead = s.messages; lost = lowest(ahead) - 1;
     return jump();
   }
@@ -45,6 +55,7 @@ export function heard(s) {
   if (hidden.size) for (const m of shown.filter(m => hidden.has(m.seq))) drop(m);
   let come = unknown(s.messages ?? []).filter(m => !hidden.has(m.seq));
   const low = bottom(box);
+  if (!document.hidden && come.some(m => m.mine)) unseen = 0; // whoever answers here has seen enough
   if (!later && !low && come.length && shown.length > mostKept && shown[0].seq) later = true;
   if (later) {
     ahead.push(...come);
@@ -53,11 +64,26 @@ export function heard(s) {
     if (home) load(newest);
     return jump();
   }
-  add(come, true);
+  if (low && document.hidden && !unseen && come.some(m => !m.mine)) away();
+  add(come, come.length < 3); // a stream of them is not animated
+  if (come.length && (!low || document.hidden)) tidy(box);
   if (s.missed) own.before(el("p", { class: "day" }, sentence(s.missed)));
-  trim(low ? mostShown : mostKept + mostShown);
+  trim(!low ? mostKept + mostShown : shown[0]?.seq && !unseen ? mostStored : mostShown);
   if (low) box.scrollTop = box.scrollHeight;
+  if (low && document.hidden) raise(box, unseen && shown.find(m => placeOf(m) >= unseen));
+  follows = bottom(box);
   seen();
+}
+
+// away notes where the room is when messages come while the tab is in the background: it stays there.
+function away() {
+  mark = Math.max(0, ...shown.map(idOf)); unseen = mark + 1;
+  $(".unread")?.remove();
+}
+
+// raise scrolls a message to the top, as far as there is enough below it.
+function raise(box, m) {
+  if (m) box.scrollTop += m.nodes[0].getBoundingClientRect().top - box.getBoundingClientRect().top - 8;
 }
 
 // fresh shows a room from the beginning: at its first new message, or at the one that a link
@@ -69,13 +95,16 @@ function fresh(box, s) {
   if (!s.again) mark = s.at && !place || !kept || Date.now() - kept.at > 18e5 ? s.read ?? 0 : kept.mark;
   if (s.at && !place) marks.set(here.room, { mark, at: Date.now() });
   $("#lines").replaceChildren(el("p", { class: "soft", id: "note" }), own);
+  linked = place;
   add(s.messages, false);
+  tidy(box);
   begins();
   if (s.missed) own.before(el("p", { class: "day" }, sentence(s.missed)));
-  const first = s.at && shown.find(m => placeOf(m) >= s.at && (place || !m.mine));
-  if (first) box.scrollTop += first.nodes[0].getBoundingClientRect().top - box.getBoundingClientRect().top - 8;
-  else box.scrollTop = box.scrollHeight;
-  if (place && first) first.nodes.at(-1).classList.add("found");
+  const first = s.at && (shown.find(m => idOf(m) === place) ?? shown.find(m => placeOf(m) >= s.at && (place || !m.mine)));
+  box.scrollTop = box.scrollHeight;
+  raise(box, first);
+  follows = bottom(box);
+  unseen = place ? s.unseen ?? 0 : first ? placeOf(first) : 0;
   jump();
   seen();
   fill();
@@ -83,8 +112,8 @@ function fresh(box, s) {
 
 const lowest = messages => Math.min(...messages.map(placeOf));
 function unknown(messages) {
-  const known = new Set(shown.map(placeOf));
-  return messages.filter(m => !known.has(placeOf(m)));
+  const known = new Set(shown.map(idOf));
+  return messages.filter(m => !known.has(idOf(m)));
 }
 const begins = () => note(!shown.length ? "No messages yet." : more || here.about && !here.about.durable ? "" : "The room begins here.");
 
@@ -118,12 +147,28 @@ function drop(m) {
   redo(i);
 }
 
-// trim removes the oldest messages.
+// The messages that a sender has under way together are stored in any order, and a load may end
+// among them. tidy gives them the order of their sender, in the places that they have.
+function tidy(box) {
+  const changed = [];
+  for (const [session, run] of Map.groupBy(shown.keys(), i => shown[i].seq && shown[i].order && shown[i].by + shown[i].order.split(" ")[0])) {
+    if (!session) continue;
+    const nodes = run.map(i => shown[i].nodes), places = run.map(i => shown[i].seq).sort((a, b) => a - b);
+    for (const [k, m] of run.map(i => shown[i]).sort((a, b) => a.order.split(" ")[1] - b.order.split(" ")[1]).entries()) {
+      if (m !== shown[run[k]] || placeOf(m) !== places[k]) changed.push(run[k]);
+      shown[run[k]] = Object.assign(m, { nodes: nodes[k], place: places[k] });
+    }
+  }
+  changed.forEach(redo);
+  raise(box, changed.map(i => shown[i]).find(m => m.seq === linked));
+}
+
+// trim removes the oldest messages, not each time: all others move then, and are painted again.
 function trim(most) {
-  if (shown.length <= most) return;
+  if (shown.length <= most + 50) return;
   const gone = shown.splice(0, shown.length - most);
   for (const m of gone) for (const node of m.nodes) node.remove();
-  if (gone[0].seq) { more = true; edge = Math.max(...gone.map(placeOf)) + 1; }
+  if (gone[0].seq) { more = true; edge = Math.max(...gone.map(idOf)) + 1; }
   redo(0);
   begins();
 }
@@ -138,7 +183,7 @@ function lines(m, before, arrived) {
   }
   const again = before?.by === m.by && new Date(m.at) - new Date(before.at) < 6e5;
   const may = m.seq > 0 && (m.mine || here.top.admin || here.grant?.role === "owner");
-  out.push(el("article", { class: "msg" + (arrived ? " arrived" : "") }, !again && el("b", { title: `${m.name}, ${m.by}` }, who(m.name)),
+  out.push(el("article", { class: "msg" + (arrived ? " arrived" : "") + (idOf(m) === linked ? " found" : "") }, !again && el("b", { title: `${m.name}, ${m.by}` }, who(m.name)),
     el("time", { dateTime: m.at, title: when(m.at) }, time(m.at)), body(m),
     may && el("button", { class: "btn add hide", "aria-label": "Delete this message", onclick: () => hide(m) }, "Delete")));
   return out;
@@ -149,7 +194,9 @@ function body(m) {
   if (m.alerts && m.name.endsWith(" (hook)")) return boxes(m);
   if (!m.text && m.size) return el("p", { class: "soft" }, `${size(m.size)} that are no text`);
   const end = m.open ? m.text.length : fold(m.text), parts = written(m.text.slice(0, end));
-  if (m.topic !== "text" && m.name !== m.topic + " (hook)") parts.unshift(el("small", { class: "topic" }, el("bdi", {}, m.topic)));
+  const taken = !m.name.endsWith(" (hook)") && /^ack\.(\d+)/.exec(m.topic);
+  if (taken) parts.push(el("small", {}, el("a", { href: `#/rooms/${here.room}/${taken[1]}` }, "See the alert")));
+  else if (m.topic !== "text" && m.name !== m.topic + " (hook)") parts.unshift(el("small", { class: "topic" }, el("bdi", {}, m.topic)));
   if (end < m.text.length) parts.push(el("button", { class: "btn add all", type: "button", onclick: () => { m.open = true; redo(shown.indexOf(m)); } }, `Show all ${m.text.trimEnd().split("\n").length} lines`));
   else if (!m.whole) parts.push(el("small", {}, `${size(m.size)} in all: unibusctl room history ${here.room}`));
   return el("div", { class: "body" }, parts);
@@ -176,15 +223,17 @@ function hide(m) {
 // -- Scrolling loads what is before and after; what is on the screen stays where it is --
 
 function scrolled(e) {
-  const box = e.target;
+  follows = bottom(e.target);
   seen();
-  if (box.scrollTop < 200) load(older);
-  else if (later && box.scrollHeight - box.scrollTop - box.clientHeight < 400) load(newer);
+  fill();
 }
-// fill loads more until the box is full, because a box that is not full cannot be scrolled.
+// fill loads until there is some way to scroll on both sides. Far enough ahead, so that messages
+// are in order before they are seen.
 function fill() {
   const box = $("#said");
-  if (box?.clientHeight && box.scrollHeight <= box.clientHeight) load(later ? newer : older);
+  if (!box?.clientHeight) return;
+  if (later && box.scrollHeight - box.scrollTop - box.clientHeight < 3000) load(newer);
+  else if (box.scrollTop < 200) load(older);
 }
 async function load(what) {
   if (loading || !shown.length || what === older && !more) return;
@@ -213,6 +262,7 @@ async function older(room, box) {
   redo(come.length);
   begins();
   box.scrollTop = box.scrollHeight - below;
+  tidy(box);
 }
 async function newer(room, box) {
   const s = await act("newer", { room, place: last() });
@@ -223,6 +273,7 @@ async function newer(room, box) {
     add(unknown(ahead), false);
     ahead = []; lost = 0;
   }
+  tidy(box);
   const at = box.scrollHeight - box.scrollTop;
   trim(mostKept);
   if (shown.length === mostKept) box.scrollTop = box.scrollHeight - at;
@@ -239,7 +290,7 @@ async function newest(room, box) {
   const s = await act("older", { room, before: 0 });
   if (room !== here.room) return;
   const come = s.messages, end = Math.max(...come.map(placeOf));
-  shown = [];
+  shown = []; unseen = 0;
   more = !!s.more; later = false; edge = lowest(come);
   $("#lines").replaceChildren(el("p", { class: "soft", id: "note" }), own);
   add([...come, ...ahead.filter(m => placeOf(m) > end)], false);
@@ -250,21 +301,36 @@ async function newest(room, box) {
 
 // -- What was seen is read --
 
-// seen tells up to which message the person has seen the room, while the tab is visible.
-export function seen() {
+// seen notes up to which message the person has seen the room, while the tab is visible.
+function seen() {
   const box = $("#said");
-  if (resting || !box || document.hidden || !shown.length || !box.clientHeight) return;
-  const end = box.getBoundingClientRect().bottom + 4;
+  if (!box || document.hidden || !shown.length || !box.clientHeight) return;
+  const { top, bottom: end } = box.getBoundingClientRect();
+  // The place is one number, so a link to a later message must not move it over what is unread.
+  if (unseen && (more && edge > unseen || shown.find(m => placeOf(m) >= unseen)?.nodes.at(-1).getBoundingClientRect().bottom < top)) return;
+  unseen = 0;
   let low = 0, high = shown.length; // the first message that ends below the box
   while (low < high) {
     const mid = low + high >> 1;
-    if (shown[mid].nodes.at(-1).getBoundingClientRect().bottom <= end) low = mid + 1; else high = mid;
+    if (shown[mid].nodes.at(-1).getBoundingClientRect().bottom <= end + 4) low = mid + 1; else high = mid;
   }
   if (!low) return;
   const place = Math.max(...shown.slice(Math.max(0, low - 50), low).map(placeOf));
   if (place <= told) return;
   told = place;
-  resting = setTimeout(() => { resting = 0; seen(); }, 400);
-  act("read", { room: here.room, place }).catch(() => {});
+  owed.set(here.room, place);
+  if (!resting) tell();
+}
+// watched is the room whose new messages are read as they come, if there is one.
+export const watched = () => $("#said") && shown.length && follows && !later && !unseen && !document.hidden && here.room;
+
+// tell tells unibusctl what was read, at most every 400 ms, also for a room that the person has left meanwhile.
+const owed = new Map();
+let resting = false;
+function tell() {
+  resting = owed.size > 0;
+  if (resting) setTimeout(tell, 400);
+  for (const [room, place] of owed) act("read", { room, place }).catch(() => {});
+  owed.clear();
 }
 document.addEventListener("visibilitychange", seen);

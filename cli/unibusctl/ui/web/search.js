@@ -1,41 +1,40 @@
 // The search page: what was said in all rooms, also in encrypted ones. unibusctl reads the rooms,
 // so the servers need no index and learn nothing.
-import { $, el, put, field, trouble, who, when } from "./dom.js";
+import { el, field, trouble, who, when } from "./dom.js";
 import { act } from "./call.js";
 import { links } from "./text.js";
 
-export const hidden = true; // there is no link to it at the top: / leads here
+export const hidden = true; // it has a link of its own at the top, and / leads here
 
-let asked, round = 0;
+// What is sought is in no address and no title, because a browser keeps those on its disk, and the
+// words may be from an encrypted room.
+const input = (name, props) => el("input", { name, autocomplete: "off", ...props });
+const form = el("form", { id: "search", role: "search", onsubmit: e => { e.preventDefault(); search(); } },
+  field("Words", input("words", { type: "search" })), field("By", input("by")), field("Room", input("room")),
+  field("From", input("since", { type: "date" })), field("To", input("until", { type: "date" })), el("button", { class: "btn main" }, "Search"));
+const names = el("datalist", { id: "room-names" }), hits = el("section", { id: "hits", class: "part", role: "status" });
+form.elements.room.setAttribute("list", names.id);
+let round = 0;
 
-export function show(main, about, top) {
-  const [words, by, room, since, until] = about.split("/");
-  if (!main.classList.contains("search")) {
-    main.className = "page search";
-    const input = (name, props) => el("input", { name, autocomplete: "off", ...props });
-    const form = el("form", { id: "search", role: "search", onsubmit: e => {
-      e.preventDefault();
-      location.hash = "#/search/" + ["words", "by", "room", "since", "until"].map(f => encodeURIComponent(form.elements[f].value.trim())).join("/");
-    } }, field("Words", input("words", { type: "search" })), field("By", input("by")), field("Room", input("room", { "list": undefined })),
-    field("From", input("since", { type: "date" })), field("To", input("until", { type: "date" })), el("button", { class: "btn main" }, "Search"));
-    const names = el("datalist", { id: "room-names" }, top.rooms.map(r => el("option", { value: r.room })));
-    form.elements.room.setAttribute("list", "room-names");
-    main.replaceChildren(el("h1", { class: "sr" }, "Search"), form, names, el("section", { id: "hits" }));
-    asked = undefined;
-  }
-  const form = $("#search"), want = { words, by, room, since, until };
-  for (const [name, value] of Object.entries(want)) form.elements[name].value = value ?? "";
-  if (asked !== about) { asked = about; search(want); }
-  if (!about) form.elements.words.focus();
+export function show(main) {
+  main.className = "page search";
+  main.replaceChildren(el("h1", { class: "sr" }, "Search"), form, names, hits);
+  form.elements.words.focus();
+  if (!round) search();
 }
 
-export function heard() {}
+export function seek(words) { form.reset(); form.elements.words.value = words; search(); }
+
+export function heard(e, top) {
+  if (e.is === "top" && names.children.length !== top.rooms.length) names.replaceChildren(...top.rooms.map(r => el("option", { value: r.room })));
+}
 
 // midnight returns when a day begins here, or the next one.
 const midnight = (day, days) => { const d = new Date(day + "T00:00"); d.setDate(d.getDate() + days); return d; };
 
-async function search({ words, by, room, since, until }) {
-  const mine = ++round, say = (...what) => mine === round && put(el("section", { id: "hits", class: "part", role: "status" }, what));
+async function search() {
+  const { words, by, room, since, until } = Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, value.trim() || undefined]));
+  const mine = ++round, say = (...what) => mine === round && hits.replaceChildren(...what.filter(Boolean));
   if (!words && !by && !room && !since && !until) return say(el("p", { class: "soft" }, "All words that you name must be in a message. By and Room can be empty."));
   say(el("p", { class: "soft" }, "Reading what your rooms have stored."));
   try {

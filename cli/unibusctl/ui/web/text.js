@@ -2,7 +2,7 @@
 // what came from a terminal or stands between fences. Foreign text only becomes text nodes.
 import { el, ask } from "./dom.js";
 
-const mostLinks = 50; // in one text
+const mostLinks = 50; // in one message
 
 // A link ends at white space, at control and direction characters, and at the sign that stands
 // for them.
@@ -20,13 +20,9 @@ function parse(text) {
 
 // Punctuation at the end belongs to the sentence, and a bracket to the one before the link.
 function ends(s) {
+  const foreign = ".,;:!?'*_" + (s.includes("(") ? "" : ")") + (s.includes("[") ? "" : "]");
   let end = s.length;
-  for (; end > 0; end--) {
-    const c = s[end - 1];
-    if (/[.,;:!?'*_]/.test(c)) continue;
-    if (c === ")" && !s.slice(0, end).includes("(") || c === "]" && !s.slice(0, end).includes("[")) continue;
-    break;
-  }
+  while (foreign.includes(s[end - 1])) end--;
   return s.slice(0, end);
 }
 
@@ -43,11 +39,11 @@ export function anchor(text, says = text) {
 }
 
 // links returns a text in which links can be clicked.
-export function links(text) {
+export function links(text, left = { n: mostLinks }) {
   const out = [];
-  let at = 0, n = 0;
+  let at = 0;
   for (const m of text.matchAll(link)) {
-    if (n++ === mostLinks) break;
+    if (left.n-- <= 0) break;
     const found = ends(m[0]);
     out.push(text.slice(at, m.index), anchor(found));
     at = m.index + found.length;
@@ -60,13 +56,15 @@ export function links(text) {
 // indented, and are no list.
 const fixed = text => text.split("\n").filter(line => / {2}|\t/.test(line) && !/^\s*([-*•]|\d+\.) /.test(line)).length > 1;
 
-const terminal = text => el("div", { class: "fixed" }, el("pre", { tabIndex: 0 }, links(text)), el("button", { type: "button", class: "btn add", data: { copies: "" } }, "Copy"));
+const terminal = parts => el("div", { class: "fixed" }, el("pre", { tabIndex: 0 }, parts), el("button", { type: "button", class: "btn add" }, "Copy"));
+const prose = parts => el("p", { dir: "auto" }, parts);
 
 // written returns the paragraphs of a text.
 export function written(text) {
-  if (!text.includes("```")) return [fixed(text) ? terminal(text) : el("p", { dir: "auto" }, links(text))];
+  if (!text.includes("```")) return [(fixed(text) ? terminal : prose)(links(text))];
+  const left = { n: mostLinks };
   return text.split(/^```.*\n?/m).map((part, i) => {
     part = part.replace(/\n$/, "");
-    return part && (i % 2 ? terminal(part) : el("p", { dir: "auto" }, links(part)));
+    return part && (i % 2 ? terminal : prose)(links(part, left));
   }).filter(Boolean);
 }

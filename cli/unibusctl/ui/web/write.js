@@ -8,7 +8,8 @@ export function writing() {
   if (!at) return;
   if (!grant) return at.replaceChildren(top.me ? el("p", { class: "soft" }, "You are not in this room.") : "");
   if (grant.role === "reader") return at.replaceChildren(el("p", { class: "soft" }, "You read here. An owner can let you write."));
-  const text = el("textarea", { id: "write", rows: 1, "aria-label": "Write to " + room, placeholder: "Write to " + room, maxLength: 1e6, value: drafts.get(room) ?? "", oninput: () => draft(room, text.value) });
+  // a browser keeps fields on its disk for a restart, unless autocomplete is off
+  const text = el("textarea", { id: "write", rows: 1, "aria-label": "Write to " + room, placeholder: "Write to " + room, maxLength: 1e6, autocomplete: "off", value: drafts.get(room) ?? "", oninput: () => draft(room, text.value) });
   const pick = el("input", { type: "file", hidden: true, id: "pick", multiple: true, onchange: async () => { await uploads(pick.files); pick.value = ""; } });
   const form = el("form", {}, el("div", {}, el("button", { type: "button", class: "btn", onclick: () => pick.click() }, "File"), pick, text,
     el("button", { class: "btn main" }, grant.encrypted ? "Send encrypted" : "Send")), el("p", { class: "soft" }, "Enter sends, Shift Enter begins a line"));
@@ -38,9 +39,9 @@ addEventListener("pagehide", () => keep({ keepalive: true }));
 
 // begun shows what another page of the person has begun to write.
 export function begun(text) {
-  const at = $("#write");
-  if (!text || drafts.has(here.room) || !at || at.value) return;
-  drafts.set(here.room, at.value = text);
+  if (!text || drafts.has(here.room)) return;
+  drafts.set(here.room, text);
+  writing();
 }
 
 // -- Sending --
