@@ -153,10 +153,13 @@ tools: ## Install what tests need, and put prometheus, the proxies and ntfy into
 	@test/tools.sh forge $(TOOLS) $(FORGE)
 
 .PHONY: ui
-ui: tools ## The page of unibusctl ui in a real Chromium on a live cluster; takes the pictures in docs/
-	$(call need,chromium)
+ui: ## The page of unibusctl ui in a real Chromium and Firefox on live clusters; pictures in bin/pictures/ and docs/
+	$(call need,gcc chromium firefox-esr node npm)
+	$(call want,certificates ip curl)
 	@test/tools.sh modules $(TOOLS)/axe $(AXE)
-	$(IN_TEST) UNIBUS_PICTURES=$(CURDIR)/docs/use $(RACE) -count=1 -v -timeout 10m -run 'TestUI$$' ./operate
+	@mkdir -p $(BIN)/pictures
+	$(IN_TEST) UNIBUS_PICTURES=$(BIN)/pictures $(RACE) -count=1 -v -timeout 20m -run '^TestUI' ./operate
+	cp $(BIN)/pictures/ui-{rooms,cluster}{,-dark}.png docs/use/
 
 .PHONY: docs
 docs: tools ## The command lines of the manual on a live cluster; test/manual says which it leaves out, and why

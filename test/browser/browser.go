@@ -1,5 +1,5 @@
-// Package browser controls a real Chromium for tests. It uses the debugging pipe of
-// Chromium, so it needs neither a port nor a library.
+// Package browser controls a real Chromium or Firefox for tests, without a library: the one by
+// its debugging pipe, the other by Marionette. Neither resolves a name outside this machine.
 package browser
 
 import (
@@ -18,6 +18,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"unibus.internal/test/cluster"
 )
 
 // Browser is a Chromium that ends with its test.
@@ -66,33 +68,23 @@ func Start(t *testing.T) *Browser {
 	if err != nil {
 		t.Fatal(err)
 	}
-	home, err := os.MkdirTemp("", "chromium-*")
-	if err != nil {
-		t.Fatal(err)
+	home := newHome(t)
+	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), program, "--headless=new", "--disable-gpu", "--hide-scrollbars", "--disable-dev-shm-usage",
+		"--no-first-run", "--disable-extensions", "--disable-component-update", "--disable-background-networking", "--disable-sync", "--disable-quic", "--disable-breakpad",
+		"--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE *.localhost, EXCLUDE 127.0.0.1",
+		"--user-data-dir="+home, "--remote-debugging-pipe", "about:blank")
+	if os.Geteuid() == 0 { // it refuses to start otherwise
+		cmd.Args = append(cmd.Args, "--no-sandbox")
 	}
-	// The sandbox is off, because it does not work as root. Chromium opens only our
-	// own page.
-	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), program, "--headless=new", "--no-sandbox", "--disable-gpu", "--hide-scrollbars", "--disable-dev-shm-usage",
-		"--no-first-run", "--disable-extensions", "--disable-component-update", "--disable-background-networking", "--user-data-dir="+home, "--remote-debugging-pipe", "about:blank")
 	cmd.ExtraFiles = []*os.File{read, write}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	launch(t, cmd, home)
 	b := &Browser{T: t, out: out, waiting: map[int]chan reply{}, asked: map[string]bool{}}
 	var reading sync.WaitGroup
 	reading.Go(func() { b.read(in) })
 	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
 		_ = errors.Join(read.Close(), write.Close(), out.Close())
 		reading.Wait()
 		_ = in.Close()
-		for range 50 { // its child processes write for another moment
-			if os.RemoveAll(home) == nil {
-				break
-			}
-			<-time.After(20 * time.Millisecond)
-		}
 	})
 	return b
 }
@@ -183,6 +175,7 @@ func (b *Browser) call(session, method string, params, into any) error {
 
 // Page is one tab with its own storage.
 type Page struct {
+	Tab
 	b                *Browser
 	session, context string
 }
@@ -191,6 +184,7 @@ type Page struct {
 type Look struct {
 	Width, Height int
 	Dark          bool
+	Moves         bool // with animations, which most people have
 }
 
 // Open opens an address in a new tab that shares nothing with the others.
@@ -203,10 +197,33 @@ func (b *Browser) Open(url string, look Look) *Page {
 	return b.open(context.BrowserContextID, url, look)
 }
 
-// Another opens an address in a new tab of the same browser window, as a Ctrl-click does.
-func (p *Page) Another(url string, look Look) *Page {
+// Opens returns the tab that something opens, such as a click with Ctrl.
+func (p *Page) Opens(something func()) *Page {
 	p.b.T.Helper()
-	return p.b.open(p.context, url, look)
+	tabs := func() (all []string) {
+		var out struct {
+			TargetInfos []struct{ TargetID, Type, BrowserContextID string }
+		}
+		if err := p.b.call("", "Target.getTargets", map[string]any{}, &out); err != nil {
+			p.b.T.Fatal(err)
+		}
+		for _, t := range out.TargetInfos {
+			if t.Type == "page" && t.BrowserContextID == p.context {
+				all = append(all, t.TargetID)
+			}
+		}
+		return all
+	}
+	var fresh []string
+	before := tabs()
+	something()
+	cluster.WaitFor(p.b.T, 10*time.Second, "another tab", func() error {
+		if fresh = slices.DeleteFunc(tabs(), func(id string) bool { return slices.Contains(before, id) }); len(fresh) == 0 {
+			return errors.New("there is none")
+		}
+		return nil
+	})
+	return p.b.attach(p.context, fresh[0])
 }
 
 // Allow grants permissions, such as notifications, to all tabs of the page's window.
@@ -220,20 +237,30 @@ func (p *Page) Allow(permissions ...string) {
 func (b *Browser) open(context, url string, look Look) *Page {
 	b.T.Helper()
 	var target struct{ TargetID string }
-	var attached struct{ SessionID string }
-	err := b.call("", "Target.createTarget", map[string]any{"url": "about:blank", "browserContextId": context}, &target)
-	if err == nil {
-		err = b.call("", "Target.attachToTarget", map[string]any{"targetId": target.TargetID, "flatten": true}, &attached)
-	}
-	if err != nil {
+	if err := b.call("", "Target.createTarget", map[string]any{"url": "about:blank", "browserContextId": context}, &target); err != nil {
 		b.T.Fatal(err)
 	}
-	p := &Page{b, attached.SessionID, context}
+	p := b.attach(context, target.TargetID)
+	p.Show(look)
+	p.Do("Page.navigate", map[string]any{"url": url})
+	return p
+}
+
+func (b *Browser) attach(context, target string) *Page {
+	b.T.Helper()
+	var attached struct{ SessionID string }
+	if err := b.call("", "Target.attachToTarget", map[string]any{"targetId": target, "flatten": true}, &attached); err != nil {
+		b.T.Fatal(err)
+	}
+	p := &Page{b: b, session: attached.SessionID, context: context}
+	p.Tab = Tab{
+		t: &b.T, eval: p.evaluate,
+		another: func(url string) Tab { return b.open(context, url, Look{Width: 1400, Height: 800}).Tab },
+		close:   func() error { return b.call("", "Target.closeTarget", map[string]any{"targetId": target}, nil) },
+	}
 	p.Do("Network.enable", nil)
 	p.Do("Page.enable", nil)
 	p.Do("Runtime.enable", nil)
-	p.Show(look)
-	p.Do("Page.navigate", map[string]any{"url": url})
 	return p
 }
 
@@ -260,28 +287,6 @@ func (p *Page) Heap() int {
 	return int(out.UsedSize)
 }
 
-// Busy returns how long a processor has worked for the page, since Performance.enable with the
-// time domain threadTicks.
-func (p *Page) Busy() time.Duration {
-	p.b.T.Helper()
-	var out struct {
-		Metrics []struct {
-			Name  string
-			Value float64
-		}
-	}
-	if err := p.b.call(p.session, "Performance.getMetrics", map[string]any{}, &out); err != nil {
-		p.b.T.Fatal(err)
-	}
-	for _, m := range out.Metrics {
-		if m.Name == "TaskDuration" {
-			return time.Duration(m.Value * float64(time.Second))
-		}
-	}
-	p.b.T.Fatal("the browser does not measure")
-	return 0
-}
-
 // Paint loads the page again, and returns when something was on the screen.
 func (p *Page) Paint() time.Duration {
 	p.b.T.Helper()
@@ -305,22 +310,12 @@ func (p *Page) Downloads(dir string) {
 func (p *Page) Show(l Look) {
 	p.b.T.Helper()
 	scheme := map[bool]string{false: "light", true: "dark"}[l.Dark]
+	motion := map[bool]string{false: "reduce", true: "no-preference"}[l.Moves]
 	p.Do("Emulation.setDeviceMetricsOverride", map[string]any{"width": l.Width, "height": l.Height, "deviceScaleFactor": 1, "mobile": false})
-	p.Do("Emulation.setEmulatedMedia", map[string]any{"features": []map[string]string{{"name": "prefers-color-scheme", "value": scheme}, {"name": "prefers-reduced-motion", "value": "reduce"}}})
+	p.Do("Emulation.setEmulatedMedia", map[string]any{"features": []map[string]string{{"name": "prefers-color-scheme", "value": scheme}, {"name": "prefers-reduced-motion", "value": motion}}})
 }
 
-// Eval returns the value of an expression, which may be a promise. It fails the test
-// if the expression throws an exception.
-func (p *Page) Eval(expression string) any {
-	p.b.T.Helper()
-	v, err := p.eval(expression)
-	if err != nil {
-		p.b.T.Fatal(err)
-	}
-	return v
-}
-
-func (p *Page) eval(expression string) (any, error) {
+func (p *Page) evaluate(expression string) (any, error) {
 	var out struct {
 		Result           struct{ Value any }
 		ExceptionDetails *struct {
@@ -333,30 +328,6 @@ func (p *Page) eval(expression string) (any, error) {
 		err = fmt.Errorf("%s: %s %s", expression, out.ExceptionDetails.Text, out.ExceptionDetails.Exception.Description)
 	}
 	return out.Result.Value, err
-}
-
-// Wait waits until an expression is true, and returns how long that took.
-func (p *Page) Wait(within time.Duration, expression string) time.Duration {
-	p.b.T.Helper()
-	began := time.Now()
-	for {
-		v, err := p.eval(expression)
-		if v == true {
-			return time.Since(began)
-		}
-		if time.Since(began) > within {
-			text, _ := p.eval("document.body?.innerText")
-			p.b.T.Fatalf("after %s it is not so: %s (%v, %v)\n%v", within, expression, v, err, text)
-		}
-		<-time.After(50 * time.Millisecond)
-	}
-}
-
-// See waits until the page shows a text.
-func (p *Page) See(within time.Duration, text string) time.Duration {
-	p.b.T.Helper()
-	quoted, _ := json.Marshal(text)
-	return p.Wait(within, fmt.Sprintf("!!document.body?.innerText.includes(%s)", quoted))
 }
 
 // Type types text into the element that has the focus.
@@ -386,8 +357,8 @@ func (p *Page) Press(keys ...string) {
 	}
 }
 
-// Click clicks on the first element that a selector finds, as a mouse does.
-func (p *Page) Click(css string) {
+// middle returns where the first element is that a selector finds.
+func (p *Page) middle(css string) (x, y any) {
 	p.b.T.Helper()
 	quoted, _ := json.Marshal(css)
 	p.Wait(5*time.Second, fmt.Sprintf("!!document.querySelector(%s)", quoted))
@@ -395,14 +366,45 @@ func (p *Page) Click(css string) {
 	if !ok || len(at) != 2 {
 		p.b.T.Fatalf("%s is nowhere", css)
 	}
-	for _, kind := range []string{"mousePressed", "mouseReleased"} {
-		p.Do("Input.dispatchMouseEvent", map[string]any{"type": kind, "x": at[0], "y": at[1], "button": "left", "clickCount": 1})
+	return at[0], at[1]
+}
+
+// Ctrl is a key that is held during a click.
+const Ctrl = 2
+
+// Hold presses the button of the mouse on an element, with some keys or 0, until release.
+func (p *Page) Hold(css string, keys int) (release func()) {
+	p.b.T.Helper()
+	x, y := p.middle(css)
+	mouse := func(kind string) {
+		p.Do("Input.dispatchMouseEvent", map[string]any{"type": kind, "x": x, "y": y, "button": "left", "clickCount": 1, "modifiers": keys})
 	}
+	mouse("mousePressed")
+	return func() { mouse("mouseReleased") }
+}
+
+// Click clicks on an element, as a mouse does.
+func (p *Page) Click(css string) {
+	p.b.T.Helper()
+	p.Hold(css, 0)()
+}
+
+// Tap touches the screen where an element is, as a finger does. again touches the same spot.
+func (p *Page) Tap(css string) (again func()) {
+	p.b.T.Helper()
+	x, y := p.middle(css)
+	again = func() {
+		p.Do("Input.dispatchTouchEvent", map[string]any{"type": "touchStart", "touchPoints": []map[string]any{{"x": x, "y": y}}})
+		p.Do("Input.dispatchTouchEvent", map[string]any{"type": "touchEnd", "touchPoints": []any{}})
+	}
+	again()
+	return again
 }
 
 // Picture saves a screenshot as a PNG.
 func (p *Page) Picture(path string) {
 	p.b.T.Helper()
+	p.Eval("new Promise(drawn => requestAnimationFrame(() => requestAnimationFrame(drawn)))")
 	var out struct{ Data string }
 	err := p.b.call(p.session, "Page.captureScreenshot", map[string]any{"format": "png", "optimizeForSpeed": false}, &out)
 	if err == nil {

@@ -7,12 +7,14 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"unibus.internal/bus"
+	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -53,17 +55,19 @@ func filled(document any, n int) []byte {
 // night is the month on the cluster, and the page that somebody opens when they wake up.
 type night struct {
 	*faces
-	t       *testing.T
+	t       *testing.T // of the row
 	month   month
 	people  map[string]*team.Person
 	secrets map[string]string // of hooks
 	seed    string            // file with her identity
-	early   *browser.Page     // that she has had open since the evening
 	page    *browser.Page
 }
 
-func (f *faces) month(t *testing.T) {
-	n := &night{faces: f, t: t, people: map[string]*team.Person{"alice": f.alice, "bob": f.bob, "carol": f.cast["carol"], "dave": f.cast["dave"]}, secrets: map[string]string{}, seed: f.alice.SeedFile(t)}
+// TestUIMonth does what people do with the page when something is broken, after a month of a team.
+// Each row logs what it takes now, beside what it took with a page that was made for talking only.
+func TestUIMonth(t *testing.T) {
+	f := newFaces(t, cluster.Options{})
+	n := &night{faces: f, t: t, people: map[string]*team.Person{"alice": f.alice, "bob": f.bob}, secrets: map[string]string{}, seed: f.alice.SeedFile(t)}
 	data, err := os.ReadFile("testdata/month.json")
 	if err == nil {
 		err = json.Unmarshal(data, &n.month)
@@ -72,18 +76,74 @@ func (f *faces) month(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.live()
-	n.fires()
-	n.missed()
-	n.writes()
-	n.finds()
-	n.reads()
-	n.calls()
-	n.touches()
-	n.busy()
-	n.over()
+	for _, row := range []struct {
+		name, before string
+		now          func() string
+	}{
+		{"at night", "7.5 screens of labels, db1 nine screens up", n.fires},
+		{"a weekend", "7 loads up, and 87 unread of 429", n.missed},
+		{"a search", "none, 18 times Home", n.finds},
+		{"links and traces", "dead, and wrapped", n.reads},
+		{"a draft", "gone", n.writes},
+		{"who changed access", "a week at most, and nothing for owners", n.changed},
+		{"backups and hooks", "not shown", n.lacks},
+		{"all views", "Cluster and People overflow at 320 pixels", n.wellMade},
+		{"an empty corner", "asks to delete", n.taps},
+		{"drop, paste, Ctrl", "ignored, ignored, needs a new link", n.hands},
+		{"in the background", "no notification, no sound", n.calls},
+		{"a crowd", "exact names, the first 20 rooms", n.crowd},
+		{"a busy room", "frozen for 13 s, once 69 s", n.busy},
+		{"it is over", "boxes say Firing for ever", n.over},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			n.t, f.T = t, t
+			n.page.Do("Page.bringToFront", nil)
+			n.page.Show(desk)
+			t.Logf("before: %s. Now: %s", row.before, row.now())
+		})
+	}
 }
 
-// live puts the month on the cluster. Its first page has read all of it.
+// TestUIOffline checks that somebody who loses their own network is not told to wake the team.
+func TestUIOffline(t *testing.T) {
+	f := newFaces(t, cluster.Options{Networks: true})
+	page, _ := f.page(t, f.alice)
+	at(page, "cluster")
+	page.See(20*time.Second, "All three nodes serve.")
+	for _, i := range f.Nodes() {
+		f.Cut(i, cluster.CutBoth)
+	}
+	took := page.See(30*time.Second, "This machine reaches no node.")
+	if page.Eval(`/systemctl|down/.test(document.body.innerText)`) != false {
+		t.Error("the page blames the nodes")
+	}
+	f.picture(page, "offline", 510)
+	t.Logf("before: Three of three nodes down. Now: This machine reaches no node, after %s", took.Round(time.Millisecond))
+}
+
+func since(began time.Time) string { return time.Since(began).Round(time.Millisecond).String() }
+
+// pipe lets somebody of the team write in a room.
+func (n *night) pipe(by string, room bus.RoomID, texts ...string) {
+	n.t.Helper()
+	if by != "alice" {
+		n.Join(room, n.people[by], bus.Writer)
+	}
+	var lines strings.Builder
+	for _, text := range texts {
+		lines.WriteString(encoded(dict{"room": room, "text": text}) + "\n")
+	}
+	if r := n.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": n.people[by].SeedFile(n.t)}, strings.NewReader(lines.String()), "room", "pipe", "--json", string(room)); r.Code != 0 {
+		n.t.Fatalf("%+v", r)
+	}
+}
+
+// act does in a page what one of its buttons does.
+func act(p *browser.Page, what string, about dict) {
+	p.Eval(fmt.Sprintf(`import("/call.js").then(c => c.act(%q, %s)).catch(fault => { throw Error(fault.say); })`, what, encoded(about)))
+}
+
+// live puts the month on the cluster. She has read all of it before the weekend.
 func (n *night) live() {
 	for _, name := range n.month.People {
 		if n.people[name] == nil {
@@ -93,25 +153,11 @@ func (n *night) live() {
 	for room, about := range n.month.Rooms {
 		n.AddRoom(room, n.alice, bus.RoomOptions{Durable: true, Description: about})
 	}
-	joined := map[string]bool{}
-	pipe := func(by string, room bus.RoomID, texts ...string) {
-		if !joined[string(room)+by] && by != "alice" {
-			n.Join(room, n.people[by], bus.Writer)
-		}
-		joined[string(room)+by] = true
-		var lines strings.Builder
-		for _, text := range texts {
-			lines.WriteString(encoded(dict{"room": room, "text": text}) + "\n")
-		}
-		if r := n.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": n.people[by].SeedFile(n.t)}, strings.NewReader(lines.String()), "room", "pipe", "--json", string(room)); r.Code != 0 {
-			n.t.Fatalf("%+v", r)
-		}
-	}
 	for _, s := range n.month.Said {
-		pipe(s.By, s.Room, s.Text)
+		n.pipe(s.By, s.Room, s.Text)
 	}
-	n.early, _ = n.pageOf(n.t, n.alice, n.seed)
-	cluster.WaitFor(n.t, 60*time.Second, "her places", func() error {
+	friday := n.serve(n.t, n.seed)
+	cluster.WaitFor(n.t, 30*time.Second, "her places", func() error {
 		data, err := os.ReadFile(n.seed + ".read")
 		for room := range n.month.Rooms {
 			if err == nil && !strings.Contains(string(data), strconv.Quote(string(room))) {
@@ -120,29 +166,51 @@ func (n *night) live() {
 		}
 		return err
 	})
+	friday.stop()
 	for room, fill := range n.month.Fill {
 		var texts []string
 		for i := range fill.Times {
 			texts = append(texts, strings.ReplaceAll(fill.Text, "$N", strconv.Itoa(i+1)))
 		}
-		pipe(fill.By, room, texts...)
+		n.pipe(fill.By, room, texts...)
 	}
 	for _, h := range n.month.Hooks {
-		var made bus.HookCreated
 		hook := dict{"name": h.Hook}
 		if h.Template != "" {
-			text, err := os.ReadFile("../../deploy/hooks/" + h.Template + ".tmpl")
-			if err != nil {
-				n.t.Fatal(err)
-			}
-			hook["template"] = string(text)
+			hook["template"] = cluster.ReadRepositoryFile(n.t, "deploy/hooks/"+h.Template+".tmpl")
 		}
 		if n.secrets[h.Hook] == "" {
-			n.API(1, n.alice).Want(n.t, http.StatusCreated, "POST", "/v1/rooms/"+h.Room+"/hooks", hook).Decode(n.t, &made)
-			n.secrets[h.Hook] = made.Secret
+			n.secrets[h.Hook] = n.hookIn(h.Room, hook)
 		}
 	}
 	n.send("firing", "")
+
+	n.his, _ = n.faces.page(n.t, n.bob) // which has his key for encrypted rooms
+	n.page, _ = n.pageOf(n.t, n.alice, n.seed)
+	n.serves = n.last
+	n.page.Allow("notifications", "clipboardReadWrite", "clipboardSanitizedWrite")
+	act(n.page, "make", dict{"room": "vault", "durable": true, "encrypted": true})
+	act(n.page, "add", dict{"room": "vault", "user": "bob", "role": "writer"})
+	n.his.See(20*time.Second, "vault")
+	act(n.his, "say", dict{"room": "vault", "text": "The key of the certificate is in /etc/ssl/shop."})
+}
+
+// hookIn makes a hook, and returns its secret.
+func (n *night) hookIn(room string, hook dict) string {
+	var made bus.HookCreated
+	n.API(1, n.alice).Want(n.t, http.StatusCreated, "POST", "/v1/rooms/"+room+"/hooks", hook).Decode(n.t, &made)
+	return made.Secret
+}
+
+// post sends something to a hook, and repeats it after 503 as senders do.
+func (n *night) post(secret, query, body string) {
+	cluster.WaitFor(n.t, 20*time.Second, "a document to be taken", func() error {
+		r, err := n.API(1, nil).Send(n.t.Context(), team.Request{Method: "POST", Path: "/hooks" + query, Body: []byte(body), Header: http.Header{"Authorization": {"Bearer " + secret}}})
+		if err == nil && r.Status != http.StatusOK {
+			err = fmt.Errorf("%s", r)
+		}
+		return err
+	})
 }
 
 // send sends the documents that contain a text.
@@ -162,76 +230,180 @@ func (n *night) send(status, with string) {
 		if status == "resolved" {
 			body = strings.ReplaceAll(body, `"status":0`, `"status":1`) // Uptime Kuma
 		}
-		if !strings.Contains(body, with) {
-			continue
+		if strings.Contains(body, with) {
+			n.post(n.secrets[h.Hook], "", body)
 		}
-		cluster.WaitFor(n.t, 20*time.Second, "a document to be taken", func() error { // a sender repeats it after 503
-			r, err := n.API(1, nil).Send(n.t.Context(), team.Request{Method: "POST", Path: "/hooks", Body: []byte(body), Header: http.Header{"Authorization": {"Bearer " + n.secrets[h.Hook]}}})
-			if err == nil && r.Status != http.StatusOK {
-				err = fmt.Errorf("%s", r)
-			}
-			return err
-		})
 	}
 }
 
 func (n *night) at(place, ready string) {
+	n.t.Helper()
 	at(n.page, place)
-	n.page.Wait(30*time.Second, ready)
+	n.page.Wait(10*time.Second, ready)
+}
+
+// enter shows a room in which she can write, with its messages.
+func (n *night) enter(room string) {
+	n.t.Helper()
+	n.at("rooms/"+room, fmt.Sprintf(`document.querySelector("#title h1")?.textContent.trim() === %q && !!document.querySelector("#write") && !!document.querySelector("#lines > article") && !!document.querySelector("#add")`, room))
+}
+
+const firing = `[...document.querySelectorAll("#fires li:has(> .what)")]`
+
+func unreadIn(room string) string {
+	return fmt.Sprintf(`+(document.querySelector("#list a[href='#/rooms/%s'] .count")?.textContent ?? 0)`, room)
 }
 
 // fires: from the link it takes one screen to know what is broken, on a desk and on a phone.
-func (n *night) fires() {
-	began := time.Now()
-	n.page, _ = n.pageOf(n.t, n.alice, n.seed)
-	rows := `[...document.querySelectorAll("#fires li")]`
-	n.page.Wait(30*time.Second, rows+".length === 6")
-	n.t.Logf("what fires is known %s after the command", time.Since(began).Round(10*time.Millisecond))
-	if first := fmt.Sprint(n.page.Eval(rows + `.map(l => l.innerText.split("\n")[0]).join()`)); first != "Critical,Critical,Critical,Warning,Warning,Info" {
-		n.t.Errorf("the order is %s", first)
-	}
-	n.page.See(time.Second, "30 times")
-	phone := browser.Look{Width: 380, Height: 800}
+func (n *night) fires() string {
+	var took []any
 	for _, look := range []browser.Look{desk, phone} {
-		n.page.Show(look)
-		at(n.page, "rooms")
-		n.page.Wait(10*time.Second, rows+`.length === 6 && `+rows+`.every(l => l.getBoundingClientRect().bottom <= innerHeight && l.getBoundingClientRect().right <= innerWidth && l.querySelector("b").checkVisibility())`)
+		s, began := n.serve(n.t, n.seed), time.Now()
+		page := n.Open(s.link, look)
+		page.Wait(20*time.Second, firing+".length === 6")
+		took = append(took, since(began))
+		if first := fmt.Sprint(page.Eval(firing + `.map(l => l.querySelector(".plate").innerText).join()`)); first != "Critical,Critical,Critical,Warning,Warning,Info" {
+			n.t.Errorf("the order is %s", first)
+		}
+		page.See(time.Second, "30 times")
+		if look == phone && n.pictures != "" {
+			page.Picture(filepath.Join(n.pictures, "ui-night-380.png"))
+		}
+		page.Wait(time.Second, `document.title.startsWith("35 firing") && `+firing+`[0].innerText.includes("db1 does not answer")`)
+		page.Wait(time.Second, firing+`.flatMap(l => [...l.querySelectorAll(".plate, .what, .since, .btn")]).every(e => (r => e.contains(document.elementFromPoint(r.right - 3, r.bottom - 3)))(e.getBoundingClientRect()))`)
+		page.Close()
+		s.stop()
 	}
-	n.page.Show(desk)
-	n.at("rooms/alerts", `!!document.querySelector("#said .alert.bad")`)
-	n.page.Eval(`[...document.querySelectorAll("#fires li")].find(l => l.innerText.includes("db1 does not answer")).querySelector(".btn").click()`)
-	n.page.See(20*time.Second, "alice has it")
-	n.early.See(20*time.Second, "alice has it") // her other page
+	n.enter("alerts")
+	n.page.Click("#fires li .btn")
+	n.page.See(10*time.Second, "alice has it")
+	n.Join("alerts", n.bob, bus.Writer)
+	n.his.See(20*time.Second, "alice has it")
+	n.his.Eval(firing + `.find(l => l.innerText.includes("30 times")).querySelector(".btn").click()`) // right after he has come
+	n.page.See(10*time.Second, "bob has them")
+	n.enter("databases")
+	n.picture(n.page, "rooms", 860)
+	n.page.Click("#fires li:nth-child(5) .what")
+	n.page.Wait(5*time.Second, `!!document.querySelector("#fires a[href$='/kubepodcrashlooping']")`)
+	n.picture(n.page, "group", 800)
+	n.page.Click("#fires li:nth-child(5) .what")
+	n.enter("alerts")
 	n.send("resolved", "db1 does not answer")
-	n.page.Wait(20*time.Second, rows+`.length === 5 && /It was firing\s*db1 does not answer/.test(document.querySelector("#said").innerText)`)
+	n.page.Wait(10*time.Second, firing+`.length === 5 && /It was firing\s*db1 does not answer/.test(document.querySelector("#said").innerText)`)
+	return fmt.Sprintf("35 alerts in 6 lines, without scrolling or a click, %s after the link, and %s on a phone", took...)
 }
 
 // missed: a room opens at the first message that she has not seen, and only what was on the
 // screen is read.
-func (n *night) missed() {
-	count := `document.querySelector("#list a[href='#/rooms/deploys'] .count")?.textContent`
-	n.page.Wait(20*time.Second, count+" === '429'")
+func (n *night) missed() string {
+	count := unreadIn("deploys")
+	n.page.Wait(10*time.Second, count+" === 429")
+	n.at("rooms/deploys/400", `!!document.querySelector(".found")`)
+	cluster.Hold(n.t, time.Second, "a link into the middle reads nothing before it", func() error {
+		if left := n.page.Eval(count); left != 429.0 {
+			return fmt.Errorf("%v are unread", left)
+		}
+		return nil
+	})
+	n.enter("office")
+	began := time.Now()
 	n.at("rooms/deploys", `document.querySelector(".unread + article")?.innerText.includes("1.4.1 ")`)
-	n.page.Wait(10*time.Second, fmt.Sprintf(`(u => u > 0 && u < 100)(document.querySelector(".unread").getBoundingClientRect().top - document.querySelector("#said").getBoundingClientRect().top) && +%s < 429`, count))
-	if left, ok := n.page.Eval("+" + count).(float64); !ok || left < 380 {
+	took := since(began)
+	n.page.Wait(10*time.Second, fmt.Sprintf(`(u => u > 0 && u < 100)(document.querySelector(".unread").getBoundingClientRect().top - document.querySelector("#said").getBoundingClientRect().top) && %s < 429`, count))
+	if left, ok := n.page.Eval(count).(float64); !ok || left < 400 {
 		n.t.Errorf("after the first screen %v are left", left)
 	}
-	n.page.Wait(60*time.Second, `(document.querySelector("#said").scrollTop = 1e9, !document.querySelector("#newest") && !`+count+`)`)
-	if all := n.page.Eval(`new Set([...document.querySelectorAll("#said article")].map(a => a.innerText.match(/web 1\.4\.(\d+) /)?.[1]).filter(Boolean)).size`); all != 429.0 {
-		n.t.Errorf("scrolling down has shown %v messages", all)
+	n.enter("office")
+	n.enter("deploys")
+	n.page.Wait(time.Second, `!!document.querySelector(".unread")`) // also after a look elsewhere
+	n.picture(n.page, "weekend", 800)
+	n.page.Wait(30*time.Second, `(document.querySelector("#said").scrollTop = 1e9, !document.querySelector("#newest") && !`+count+`)`)
+	if all := n.page.Eval(`[...document.querySelectorAll("#said article")].slice(1).filter((a, i) => a.innerText.includes("web 1.4." + (i + 1) + " ")).length`); all != 429.0 {
+		n.t.Errorf("scrolling down has shown %v messages in their order", all)
 	}
+	return "429 unread, and the first of them on top after " + took
+}
+
+// finds: words, sender, room and days lead to the message, also in an encrypted room. The browser
+// gets nothing of it for its history.
+func (n *night) finds() string {
+	hits := func(want int) {
+		n.t.Helper()
+		n.page.Wait(10*time.Second, fmt.Sprintf(`!!document.querySelector("#hits h2") && document.querySelectorAll("#hits li").length === %d`, want))
+	}
+	narrow := func(field, value string, want int) {
+		n.t.Helper()
+		n.page.Eval(fmt.Sprintf(`document.querySelector("#search").elements.%s.value = %s`, field, value))
+		n.page.Click("#search .main")
+		hits(want)
+	}
+	day := func(from int) string {
+		return fmt.Sprintf(`new Date(Date.now() + %d * 864e5).toLocaleDateString("sv")`, from)
+	}
+	n.page.Eval("document.activeElement.blur()")
+	n.page.Press("/")
+	n.page.Type("certificate")
+	began := time.Now()
+	n.page.Press("Enter")
+	hits(3) // of a person, a hook, and the vault
+	took := since(began)
+	if n.page.Eval(`(location.href + document.title).includes("certificate")`) != false {
+		n.t.Error("the browser keeps what was sought")
+	}
+	narrow("words", `"/etc/ssl"`, 1)
+	narrow("room", `"certs"`, 0)
+	narrow("words", `""`, 3)
+	narrow("by", `"heidi"`, 2)
+	narrow("until", day(-2), 0)
+	narrow("until", day(0), 2)
+	narrow("since", day(1), 0)
+	narrow("since", day(-1), 2)
+	n.page.Click("#hits li:last-child a")
+	n.page.Wait(10*time.Second, `document.querySelector(".found")?.innerText.includes("ends on the 14th")`)
+	r := n.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": n.seed}, nil, "room", "history", "certs", "--grep", "CERTIFICATE 14th", "--by", "heidi", "--since", "1h")
+	if r.Code != 0 || strings.Count(r.Stdout, "\n") != 1 || !strings.Contains(r.Stdout, "shop.example.org") {
+		n.t.Errorf("%+v", r)
+	}
+	return "all 11 rooms in " + took
+}
+
+// reads: a link leads where it says, a trace keeps its columns and can be copied, and a copied
+// passage has no text of buttons.
+func (n *night) reads() string {
+	text := "see https://wiki.example.org/a_(b), http://localhost:1/x http://127.1/ http://u:p@example.org/ http://2130706433/ javascript:alert(1) https://xn--pple-43d.example/ https://аpple.example/ https://a.example/\u202ex."
+	n.enter("duty")
+	say(n.page, text)
+	last := `[...document.querySelectorAll("#lines > article")].at(-1)`
+	n.page.Wait(10*time.Second, last+`.innerText.includes("wiki.example.org")`)
+	links := fmt.Sprint(n.page.Eval(`[...` + last + `.querySelectorAll("a")].map(a => a.href + " " + a.rel).join(" ")`))
+	if links != "https://wiki.example.org/a_(b) noopener noreferrer https://a.example/ noopener noreferrer" {
+		n.t.Errorf("the links are %s", links)
+	}
+	if asks := fmt.Sprint(n.page.Eval(`[...` + last + `.querySelectorAll("button.link small")].map(s => s.textContent).join()`)); asks != " (xn--pple-43d.example), (xn--pple-43d.example)" {
+		n.t.Errorf("it asks before %s", asks)
+	}
+	n.enter("databases")
+	n.page.Wait(time.Second, `["https://wiki.example.org/runbooks/lag", "https://grafana.example.org/d/pg"].every(to => document.querySelector("#said a[href='" + to + "']"))`)
+	n.enter("ops")
+	began := time.Now()
+	n.page.Click("#said .fixed button")
+	n.page.Wait(5*time.Second, `navigator.clipboard.readText().then(text => text.startsWith("Traceback") && text.endsWith("after 30 s"))`)
+	took := since(began)
+	if copied := fmt.Sprint(n.page.Eval(`(getSelection().selectAllChildren(document.querySelector("#lines")), getSelection().toString())`)); strings.Contains(copied, "Delete") || strings.Contains(copied, "Copied") || !strings.Contains(copied, "  File \"/srv/report/run.py\"") {
+		n.t.Errorf("copied: %s", copied)
+	}
+	n.page.Eval("getSelection().removeAllRanges()")
+	return "links to runbook and dashboard, and a trace in the clipboard after " + took
 }
 
 // writes: a draft stays in its room and over a restart. That for an encrypted room never
 // reaches the disk.
-func (n *night) writes() {
-	draft := func(room, text string) {
-		n.at("rooms/"+room, fmt.Sprintf(`document.querySelector("#title h1")?.textContent.trim() === %q && !!document.querySelector("#write")`, room))
+func (n *night) writes() string {
+	for _, draft := range [][2]string{{"vault", "only for members"}, {"ops", "half a message"}} {
+		n.enter(draft[0])
 		n.page.Click("#write")
-		n.page.Type(text)
+		n.page.Type(draft[1])
 	}
-	draft("vault", "only for members")
-	draft("ops", "half a message")
 	n.at("rooms/vault", `document.querySelector("#write")?.value === "only for members"`)
 	var kept string
 	cluster.WaitFor(n.t, 10*time.Second, "the draft on disk", func() error {
@@ -245,156 +417,254 @@ func (n *night) writes() {
 		n.t.Error("what was written in an encrypted room is on disk")
 	}
 	again, _ := n.pageOf(n.t, n.alice, n.seed)
+	began := time.Now()
 	at(again, "rooms/ops")
 	again.Wait(20*time.Second, `document.querySelector("#write")?.value === "half a message"`)
+	return "there in the next run, after " + since(began)
 }
 
-// finds: words, also from an encrypted room, lead to the message.
-func (n *night) finds() {
-	n.at("search/hear vault", `document.querySelectorAll("#hits li").length === 1`)
-	n.at("search/certificate/heidi", `document.querySelectorAll("#hits li").length === 1`)
-	n.page.Click("#hits li a")
-	n.page.Wait(20*time.Second, `document.querySelector(".found")?.innerText.includes("ends on the 14th")`)
-	r := n.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": n.seed}, nil, "room", "history", "certs", "--grep", "CERTIFICATE 14th", "--by", "heidi", "--since", "1h")
-	if r.Code != 0 || strings.Count(r.Stdout, "\n") != 1 || !strings.Contains(r.Stdout, "shop.example.org") {
-		n.t.Errorf("%+v", r)
+// changed: an owner sees who came into her room, on the days that she names.
+func (n *night) changed() string {
+	n.Does(n.t, "POST", "/v1/rooms", dict{"room": "payroll", "owner": "carol"})
+	n.Does(n.t, "PUT", "/v1/rooms/payroll/members/"+n.people["dave"].Key().NKey(), dict{"role": bus.Reader})
+	n.at("happened", `document.body.innerText.includes("put dave into payroll")`)
+	hers, _ := n.faces.page(n.t, n.people["carol"])
+	hers.See(10*time.Second, "payroll")
+	hers.Click("#nav a[href='#/happened']")
+	hers.See(40*time.Second, "put dave into payroll")
+	day := func(id string, from int) {
+		hers.Eval(fmt.Sprintf(`(e => { e.value = new Date(Date.now() + %d * 864e5).toLocaleDateString("sv"); e.dispatchEvent(new Event("change")); })(document.getElementById(%q))`, from, id))
 	}
+	day("first-day", -10)
+	day("last-day", -8)
+	hers.See(10*time.Second, "Nothing is on record for that.")
+	began := time.Now()
+	day("last-day", 0)
+	hers.See(10*time.Second, "put dave into payroll")
+	return "an owner has eleven days after " + since(began)
 }
 
-// reads: a link leads where it says, and a copied passage has no text of buttons.
-func (n *night) reads() {
-	text := "see https://wiki.example.org/a_(b), http://localhost:1/x http://127.1/ http://u:p@example.org/ http://2130706433/ javascript:alert(1) https://xn--pple-43d.example/ https://аpple.example/ https://a.example/\u202ex."
-	n.at("rooms/office", `!!document.querySelector("#write") && document.querySelectorAll("#said article").length > 1`)
-	say(n.page, text)
-	last := `[...document.querySelectorAll("#lines > article")].at(-1)`
-	n.page.Wait(20*time.Second, last+`.innerText.includes("wiki.example.org")`)
-	links := fmt.Sprint(n.page.Eval(last + `.querySelectorAll("a").length + " " + [...` + last + `.querySelectorAll("a")].map(a => a.href + " " + a.rel).join(" ")`))
-	if links != "2 https://wiki.example.org/a_(b) noopener noreferrer https://a.example/ noopener noreferrer" {
-		n.t.Errorf("the links are %s", links)
+// lacks: Cluster says whether there is a backup, and a room says that its hook has expired.
+func (n *night) lacks() string {
+	n.hookIn("backups", dict{"name": "restic", "expires_in_seconds": 1})
+	n.at("cluster", `document.body.innerText.includes("No backup is on record.")`)
+	key := filepath.Join(n.t.TempDir(), "key")
+	for _, line := range [][]string{{"backup", "key", "--out", key}, {"--direct", "backup", "create", "--out", key + ".backup", "--recipients-file", key + ".pub"}} {
+		if r := n.CLI(line...); r.Code != 0 {
+			n.t.Fatalf("%+v", r)
+		}
 	}
-	if asks := fmt.Sprint(n.page.Eval(`[...` + last + `.querySelectorAll("button.link small")].map(s => s.textContent).join()`)); asks != " (xn--pple-43d.example), (xn--pple-43d.example)" {
-		n.t.Errorf("it asks before %s", asks)
-	}
-	n.at("rooms/ops", `!!document.querySelector("#said .fixed")`)
-	if copied := fmt.Sprint(n.page.Eval(`(getSelection().selectAllChildren(document.querySelector("#lines")), getSelection().toString())`)); strings.Contains(copied, "Delete") || strings.Contains(copied, "Copy") || !strings.Contains(copied, "  File \"/srv/report/run.py\"") {
-		n.t.Errorf("copied: %s", copied)
-	}
-	n.page.Eval("getSelection().removeAllRanges()")
-	n.wellMade()
+	n.at("happened", `document.body.innerText.includes("A backup was made")`)
+	n.enter("backups")
+	n.page.See(15*time.Second, "The hook restic has expired")
+	n.picture(n.page, "expired", 800)
+	morning, _ := n.pageOf(n.t, n.alice, n.seed)
+	began := time.Now()
+	at(morning, "cluster")
+	morning.See(10*time.Second, "The newest was made")
+	return "the backup on Cluster after " + since(began) + ", and the expired hook in its room"
 }
 
-// wellMade checks all pages with axe-core, if make has installed it, and that no page is
-// wider than a small phone.
-func (n *night) wellMade() {
-	axe, err := os.ReadFile(cluster.RepositoryFile(filepath.Join("bin", "tools", "axe", "node_modules", "axe-core", "axe.min.js")))
-	if err != nil {
-		n.t.Logf("SKIP axe-core: %v", err)
-	} else {
-		n.page.Eval(string(axe) + ";1")
+// wellMade: axe-core finds nothing in any view, size or colours, and no view is wider than a
+// small phone.
+func (n *night) wellMade() string {
+	n.page.Eval(cluster.ReadRepositoryFile(n.t, "bin/tools/axe/node_modules/axe-core/axe.min.js") + ";1")
+	views := [][3]string{
+		{"alerts", "rooms/alerts", "#said .alert"},
+		{"trace", "rooms/ops", "#said .fixed"},
+		{"figures", "cluster", ".stores"},
+		{"people", "people", "#users table"},
+		{"person", "people/bob", "#acts"},
+		{"happened", "happened", ".ev"},
+		{"search", "search", "#search"},
 	}
-	for place, ready := range map[string]string{
-		"rooms/alerts": `!!document.querySelector("#said .alert") && !!document.querySelector("#add")`, "cluster": `!!document.querySelector(".stores")`, "people/bob": `!!document.querySelector("#acts")`,
-		"happened": `!!document.querySelector(".ev")`, "search/certificate": `!!document.querySelector("#hits li")`,
-	} {
-		n.at(place, ready)
-		if axe != nil {
-			if found := n.page.Eval(`axe.run(document, {resultTypes: ["violations"]}).then(r => r.violations.map(v => v.id + ": " + v.nodes[0].html).join("\n"))`); found != "" {
-				n.t.Errorf("%s: %v", place, found)
+	for _, v := range views {
+		n.at(v[1], fmt.Sprintf("!!document.querySelector(%q)", v[2]))
+		if v[0] == "search" {
+			n.page.Eval(`import("/search.js").then(s => s.seek("certificate"))`)
+			n.page.See(10*time.Second, "3 messages")
+		}
+		n.picture(n.page, v[0], 800)
+		for _, look := range []browser.Look{desk, {Width: 1024, Height: 700, Dark: true}, {Width: 320, Height: 700}} {
+			n.page.Show(look)
+			if found := n.page.Eval(`axe.run(document, {resultTypes: ["violations"]}).then(r => r.violations.map(v => v.id + ": " + v.nodes[0].html.slice(0, 200)).join("\n"))`); found != "" {
+				n.t.Errorf("%s at %d pixels: %v", v[1], look.Width, found)
+			}
+			if wide := n.page.Eval("document.documentElement.scrollWidth"); wide != float64(look.Width) {
+				n.t.Errorf("%s is %v pixels wide on a screen of %d", v[1], wide, look.Width)
 			}
 		}
-		n.page.Show(browser.Look{Width: 320, Height: 700})
-		if wide := n.page.Eval("document.documentElement.scrollWidth"); wide != 320.0 {
-			n.t.Errorf("%s is %v pixels wide on a phone of 320", place, wide)
-		}
-		n.page.Show(desk)
 	}
+	return fmt.Sprintf("%d views at 1400, 1024 and 320 pixels, checked with axe-core", len(views))
 }
 
-// calls: a room that may call her does so for what names her, and is quiet for the rest. A
-// notification about an encrypted room says nothing else.
-func (n *night) calls() {
-	n.page.Allow("notifications")
-	n.page.Eval("window.told = []; window.Notification = class extends Notification { constructor(title, how) { super(title, how); told.push(title + ': ' + (how.body ?? '')); } }; true")
-	for _, room := range []string{"ops", "vault"} {
-		n.at("rooms/"+room, fmt.Sprintf(`document.querySelector("#title h1")?.textContent.trim() === %q && !!document.querySelector("#bell")`, room))
+// taps: a button acts only after it could be seen.
+func (n *night) taps() string {
+	n.enter("office")
+	n.page.Show(phone)
+	n.page.Wait(5*time.Second, firing+".length === 0") // it is folded there
+	n.page.Do("Emulation.setTouchEmulationEnabled", dict{"enabled": true})
+	defer n.page.Do("Emulation.setTouchEmulationEnabled", dict{"enabled": false})
+	const seen = `(e => e.offsetWidth > 0 && getComputedStyle(e).opacity === "1")(document.querySelector("#said .hide"))`
+	n.page.Tap("#said article")
+	n.page.Wait(5*time.Second, seen)
+	corner := n.page.Tap("#said .hide")
+	n.page.See(5*time.Second, "Delete this message for good?")
+	n.page.Press("Escape")
+	n.page.Tap("#title h1")
+	n.page.Wait(5*time.Second, "!"+seen)
+	began := time.Now()
+	corner()
+	n.page.Wait(5*time.Second, seen+` && !document.querySelector("dialog[open]")`)
+	took := since(began)
+	return "the first tap only shows the button, after " + took
+}
+
+// hands: a file can be dropped, a picture pasted, and a room opens in another tab.
+func (n *night) hands() string {
+	const with = `(d => { d.items.add(new File(["x"], %q)); document.querySelector(%q).dispatchEvent(new %s(%q, {%s: d, bubbles: true, cancelable: true})); })(new DataTransfer())`
+	n.enter("vault")
+	n.page.Eval(fmt.Sprintf(with, "dropped.txt", "#said", "DragEvent", "drop", "dataTransfer"))
+	drop := n.page.Wait(20*time.Second, `document.querySelector("#lines > article:last-of-type .file")?.innerText.includes("dropped.txt")`)
+	n.page.Eval(fmt.Sprintf(with, "image.png", "#write", "ClipboardEvent", "paste", "clipboardData"))
+	paste := n.page.Wait(20*time.Second, `/picture .*png/.test(document.querySelector("#lines > article:last-of-type .file")?.innerText)`)
+	began := time.Now()
+	another := n.page.Opens(func() { n.page.Hold("#list a[href='#/rooms/web']", browser.Ctrl)() })
+	defer another.Close()
+	another.See(20*time.Second, "I suspect the new fonts")
+	return fmt.Sprintf("%s, %s, %s", drop.Round(time.Millisecond), paste.Round(time.Millisecond), since(began))
+}
+
+// calls: a room that may call her does so for an alert and for what names her, and is quiet for
+// the rest. A notification about an encrypted room says nothing else. What comes while the tab is in
+// the background is not read.
+func (n *night) calls() string {
+	n.page.Eval(`window.told = []; window.tones = 0;
+		window.Notification = class extends Notification { constructor(title, how) { super(title, how); told.push(title + ": " + (how.body ?? "")); } };
+		OscillatorNode.prototype.start = new Proxy(OscillatorNode.prototype.start, {apply: (...call) => (tones++, Reflect.apply(...call))}); true`)
+	for _, room := range []string{"backups", "vault", "ops"} {
+		n.enter(room)
 		n.page.Click("#bell")
-		n.page.Wait(20*time.Second, `document.querySelector("#bell").textContent === "Calls you"`)
+		n.page.Wait(10*time.Second, `document.querySelector("#bell").textContent === "Calls you"`)
 	}
-	n.at("rooms/office", `document.querySelector("#title h1")?.textContent === "office"`)
-	conn := n.Connect(n.t, n.bob, nil)
-	defer conn.Close()
-	at(n.his, "rooms/vault") // he has its key there
-	n.his.Wait(20*time.Second, `document.querySelector("#title h1")?.textContent.trim() === "vault" && !!document.querySelector("#write")`)
-	say(n.his, "alice, the password is hunter3")
-	n.page.Wait(20*time.Second, "told.length === 1")
-	n.Join("ops", n.bob, bus.Writer)
-	room, err := conn.Room(n.t.Context(), "ops")
-	for _, text := range []string{"nobody has to know", "Alice, the report is broken"} {
-		if err == nil {
-			_, err = room.Publish(n.t.Context(), "text", []byte(text))
-		}
-	}
-	if err != nil {
-		n.t.Fatal(err)
-	}
-	n.page.Wait(20*time.Second, "told.length === 2")
-	if told := n.page.Eval("told.join(' | ')"); told != "New message in vault:  | bob in ops: Alice, the report is broken" {
+	n.page.Wait(10*time.Second, `(document.querySelector("#said").scrollTop = 1e9, !`+unreadIn("ops")+")")
+	front := n.page.Another("about:blank")
+	n.page.Wait(5*time.Second, "document.hidden")
+	act(n.his, "say", dict{"room": "vault", "text": "alice, the password is hunter3"})
+	n.page.Wait(10*time.Second, "told.length === 1")
+	n.pipe("bob", "office", "alice, there is cake")
+	n.pipe("bob", "ops", slices.Repeat([]string{"nobody has to know"}, 99)...)
+	n.pipe("judy", "ops", "Alice, the report is broken")
+	n.page.Wait(10*time.Second, "told.length === 2 && tones === 0")
+	secret, began := n.hookIn("backups", dict{"name": "healthchecks"}), time.Now()
+	n.post(secret, "?topic=alert", "dump of db1 is down")
+	n.page.Wait(10*time.Second, "told.length === 3 && tones > 0")
+	took := since(began)
+	if told := n.page.Eval("told.join(' | ')"); told != "New message in vault:  | judy in ops: Alice, the report is broken | healthchecks (hook) in backups: dump of db1 is down" {
 		n.t.Errorf("she is told %v", told)
 	}
-}
-
-// touches: a file can be dropped, a room opens in another tab, and a button acts only after it
-// could be seen.
-func (n *night) touches() {
-	n.at("rooms/office", `!!document.querySelector("#write") && document.querySelectorAll("#said article").length > 1`)
-	n.page.Eval(`(() => { const d = new DataTransfer(); d.items.add(new File(["x"], "dropped.txt")); document.querySelector("#said").dispatchEvent(new DragEvent("drop", {dataTransfer: d, bubbles: true, cancelable: true})); })()`)
-	n.page.Wait(30*time.Second, `document.querySelector("#said").innerText.includes("dropped.txt")`)
-	another := n.page.Another(fmt.Sprint(n.page.Eval("location.origin"))+"/#/rooms/web", desk)
-	another.Wait(30*time.Second, `document.querySelectorAll("#said article").length > 1`)
+	n.page.See(5*time.Second, "dump of db1 is down")
+	n.post(secret, "", "dump of db1 is up")
+	n.page.Wait(10*time.Second, `!document.querySelector("#fires").innerText.includes("dump of db1") && `+unreadIn("ops")+" === 100")
+	front.Close()
 	n.page.Do("Page.bringToFront", nil)
-	n.page.Click("#said article .hide")
-	if n.page.Eval(`!!document.querySelector("dialog[open]")`) == true {
-		n.t.Error("a button that nobody could see asks to delete a message")
+	n.page.Wait(10*time.Second, unreadIn("ops")+" < 100")
+	if left, ok := n.page.Eval(unreadIn("ops")).(float64); !ok || left < 70 {
+		n.t.Errorf("one look has left %v of 100 messages unread", left)
 	}
-	n.page.Wait(10*time.Second, `getComputedStyle(document.querySelector("#said article .hide")).pointerEvents === "auto"`)
-	n.page.Click("#said article .hide")
-	n.page.See(10*time.Second, "Delete this message for good?")
-	n.page.Press("Escape")
+	cluster.WaitFor(n.t, 10*time.Second, "the rooms that call on disk", func() error {
+		if data, err := os.ReadFile(n.seed + ".read"); err != nil || !strings.Contains(string(data), `"ops":true`) {
+			return fmt.Errorf("%s: %w", data, err)
+		}
+		return nil
+	})
+	next, _ := n.pageOf(n.t, n.alice, n.seed) // to the browser it is another site
+	next.See(10*time.Second, "Allow calls")
+	n.picture(next, "allow", 800)
+	return "a notification and a sound " + took + " after the alert was sent"
 }
 
-// busy: the page follows a busy room, and each message costs it little. What counts is the
-// time of its processor, which other programs do not change.
-func (n *night) busy() {
-	n.at("rooms/office", `!!document.querySelector("#write") && document.querySelectorAll("#said article").length > 1`)
-	n.page.Do("Performance.enable", map[string]any{"timeDomain": "threadTicks"})
-	conn := n.Connect(n.t, n.bob, nil)
-	defer conn.Close()
-	room, err := conn.Room(n.t.Context(), "office")
-	if err != nil {
-		n.t.Fatal(err)
+// crowd: among 500 people and 215 rooms she finds one as she types. A room takes a click while
+// its list changes.
+func (n *night) crowd() string {
+	n.AddUsers(487, "user", "")
+	n.AddRooms(204, "team", n.alice)
+	n.enter("office")
+	n.page.Wait(60*time.Second, `document.querySelectorAll("#list a").length === 215 && !document.querySelector("#fires header small")`)
+	var slowest time.Duration
+	find := func(field, text, found string) {
+		n.t.Helper()
+		n.page.Click(field)
+		n.page.Press(strings.Split(text, "")...)
+		slowest = max(slowest, n.page.Wait(10*time.Second, found))
 	}
-	const all, pace = 2800, 140 // a second
-	before, tick := n.page.Busy(), time.NewTicker(time.Second/pace)
-	defer tick.Stop()
-	for i := range all {
-		if _, err := room.Publish(n.t.Context(), "text", fmt.Appendf(nil, "line %d of a log", i+1)); err != nil {
+	release := n.page.Hold("#list a[href='#/rooms/duty']", 0)
+	title := n.page.Eval("document.title")
+	n.pipe("bob", "certs", "one more")
+	n.page.Wait(10*time.Second, fmt.Sprintf("document.title !== %q", title))
+	release()
+	n.page.Wait(5*time.Second, `location.hash === "#/rooms/duty"`)
+	n.enter("duty")
+	find("#seek", "m203", `[...document.querySelectorAll("#list a")].map(a => a.innerText).join() === "team203"`)
+	n.page.Eval(`(e => { e.value = ""; e.dispatchEvent(new Event("input")); })(document.querySelector("#seek"))`)
+	n.page.Click("#add")
+	find("dialog [name=user]", "r-486", `[...document.activeElement.list.options].some(o => o.value === "user-486")`)
+	n.page.Press("Escape")
+	n.at("people", `document.querySelectorAll("#users tbody tr").length >= 500`)
+	find("#seek", "r-486", `[...document.querySelectorAll("#users td a")].map(a => a.innerText).join() === "user-486"`)
+	n.page.Click("#invite")
+	find(".ask [type=search]", "m203", `document.querySelector("dialog fieldset").innerText.match(/team\d+/g).join() === "team203"`)
+	n.picture(n.page, "invite", 800)
+	n.page.Eval(`document.querySelector("dialog[open]").close()`)
+	return "found at most " + slowest.Round(time.Millisecond).String() + " after the last key"
+}
+
+// busy: beside a busy room the page draws at least every 100 ms, and neither it nor its unibusctl
+// grows with what is said.
+func (n *night) busy() string {
+	const all, first, pace = 20_000, 2_000, 140 // a second
+	at(n.his, "people")                         // his browser would be on another machine
+	n.enter("office")
+	n.page.Show(browser.Look{Width: desk.Width, Height: desk.Height, Moves: true})
+	room := n.Enter(n.t, n.bob, "office")
+	n.page.Eval(`(function frame() { const now = performance.now(); window.longest = Math.max(window.longest, now - window.drawn); window.drawn = now; requestAnimationFrame(frame); })()`)
+	var longest float64
+	var took time.Duration
+	var heap, resident [2]int
+	for i, part := range [][2]int{{0, first}, {first, all}} {
+		n.page.Eval("window.drawn = performance.now(), window.longest = 0") // to collect the garbage stops the page
+		began := time.Now()
+		for sent := part[0]; sent < part[1]; sent++ {
+			cluster.Wait(n.t.Context(), time.Until(began.Add(time.Duration(sent-part[0])*time.Second/pace)))
+			room.Send(n.t.Context(), sdk.Outgoing{Topic: "text", Data: fmt.Appendf(nil, "GET /checkout 200 in 41 ms, request %d, see https://logs.example.org/%[1]d", sent+1)})
+		}
+		n.page.Wait(2*time.Second, fmt.Sprintf(`document.querySelector("#lines > article:last-of-type").textContent.includes("request %d,")`, part[1]))
+		took += time.Since(began)
+		frozen, _ := n.page.Eval("Math.max(longest, performance.now() - drawn)").(float64)
+		kB, err := cluster.MemoryOf(n.serves.Pid, "VmRSS")
+		if err != nil {
 			n.t.Fatal(err)
 		}
-		<-tick.C
+		longest, heap[i], resident[i] = max(longest, frozen), n.page.Heap(), int(kB)<<10
 	}
-	n.page.Wait(60*time.Second, fmt.Sprintf(`document.querySelector("#said").innerText.includes("line %d of a log")`, all))
-	each := (n.page.Busy() - before) / all
-	n.t.Logf("a message costs the page %s", each)
-	if each > 5*time.Millisecond { // 14 come together, ten times a second
+	if longest > 100 {
 		n.t.Error("a busy room freezes the page")
 	}
-	if kept, ok := n.page.Eval(`document.querySelectorAll("#said article").length`).(float64); !ok || kept > 600 {
-		n.t.Errorf("the page holds %v messages", kept)
+	if kept, ok := n.page.Eval(`document.querySelectorAll("#said article").length`).(float64); !ok || kept > 600 || heap[1] > heap[0]+1<<20 || resident[1] > resident[0]+16<<20 {
+		n.t.Errorf("memory grows with what is said: the page has %v messages", kept)
 	}
+	return fmt.Sprintf("%d messages in %s, at most %.0f ms between two frames. After %d and after all, the page holds %d and %d KB, its unibusctl %d and %d MB",
+		all, took.Round(time.Second), longest, first, heap[0]>>10, heap[1]>>10, resident[0]>>20, resident[1]>>20)
 }
 
-// over: when all is over, nothing is left above the pages.
-func (n *night) over() {
+// over: each sender ends its alerts, and then nothing is left above the pages.
+func (n *night) over() string {
+	const advisory = `{"action":%q,"alert":{"state":%q,"html_url":"https://github.com/example/shop/security/dependabot/7","security_advisory":{"summary":"Path traversal in tar","severity":"high"}},"repository":{"full_name":"example/shop"},"sender":{"login":"github"}}`
+	n.post(n.secrets["github"], "", fmt.Sprintf(advisory, "created", "open"))
+	n.page.Wait(10*time.Second, `document.querySelector("#fires").innerText.includes("Path traversal in tar")`)
+	began := time.Now()
+	n.post(n.secrets["github"], "", fmt.Sprintf(advisory, "fixed", "fixed"))
 	n.send("resolved", "")
-	n.page.Wait(20*time.Second, `document.querySelector("#fires").hidden`)
+	n.page.Wait(10*time.Second, `document.querySelector("#fires").hidden`)
+	return "all is gone after " + since(began)
 }

@@ -1,7 +1,6 @@
 package operate
 
 import (
-	"bufio"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -15,6 +14,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -27,22 +27,14 @@ import (
 )
 
 // TestUI uses the page of unibusctl ui in a real Chromium, as an admin and as a
-// member, while a node dies and a user is revoked. With UNIBUS_PICTURES it also takes
-// the pictures of the documentation.
+// member, while a node dies and a user is revoked.
 func TestUI(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make ui")
-	}
-	w := newWorld(t, cluster.Options{})
-	w.AdminSeed(w.Admin)
-	w.WaitHealthy(30 * time.Second)
-	f := &faces{world: w, Browser: browser.Start(t), pictures: os.Getenv("UNIBUS_PICTURES"), cast: map[string]*team.Person{}}
-	f.alice, f.bob = w.Registers(t, "alice", bus.Admin), w.Registers(t, "bob", bus.Member)
+	f := newFaces(t, cluster.Options{})
 	for _, name := range []string{"carol", "dave", "backup", "db1", "db2", "web1", "grafana"} {
-		f.cast[name] = w.Registers(t, name, bus.Member)
-		w.Connect(t, f.cast[name], nil)
+		f.cast[name] = f.Registers(t, name, bus.Member)
+		f.Connect(t, f.cast[name], nil)
 	}
-	f.hers, f.link = f.page(t, f.alice)
+	f.hers, _ = f.page(t, f.alice)
 	f.serves = f.last
 	f.his, _ = f.page(t, f.bob)
 	for _, s := range []struct {
@@ -60,11 +52,8 @@ func TestUI(t *testing.T) {
 		{"a busy room", (*faces).busy},
 		{"an outage", (*faces).waiting},
 		{"an incident", (*faces).incident},
-		{"a month and a night", (*faces).month},
 		{"an account", (*faces).account},
 		{"a member", (*faces).member},
-		{"strangers", (*faces).strangers},
-		{"a browser", (*faces).opens},
 		{"a refused connect", (*faces).refused},
 		{"a revoke", (*faces).revoke},
 		{"a dead node", (*faces).deadNode},
@@ -73,14 +62,32 @@ func TestUI(t *testing.T) {
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			f.T = t
-			defer func() { f.T = w.T }()
 			s.test(f, t)
 		})
 	}
+}
+
+// newFaces starts a cluster with an admin and a member, and a Chromium. When the test ends, no page
+// must have failed, or asked anybody but its unibusctl.
+func newFaces(t *testing.T, o cluster.Options) *faces {
+	t.Helper()
+	if !cluster.Full {
+		t.Skip("UNIBUS_FULL is not set: make ui")
+	}
+	w := newWorld(t, o)
+	w.AdminSeed(w.Admin)
+	w.WaitHealthy(30 * time.Second)
+	f := &faces{world: w, Browser: browser.Start(t), pictures: os.Getenv("UNIBUS_PICTURES"), cast: map[string]*team.Person{}}
+	f.alice, f.bob = w.Registers(t, "alice", bus.Admin), w.Registers(t, "bob", bus.Member)
+	t.Cleanup(func() { f.behaved(t) })
+	return f
+}
+
+func (f *faces) behaved(t *testing.T) {
 	for _, fault := range f.Faults() {
 		t.Errorf("a page has failed: %s", fault)
 	}
-	own := regexp.MustCompile(`^(data:|(blob:)?http://(127\.0\.0\.1|unibus-[0-9a-f]+\.localhost|` + regexp.QuoteMeta(rebound) + `):|file://` + regexp.QuoteMeta(f.Dir) + `)`)
+	own := regexp.MustCompile(`^(data:|(blob:)?http://(127\.0\.0\.1|([\w-]+\.)?localhost):|file://` + regexp.QuoteMeta(f.Dir) + `)`)
 	for _, url := range f.Asked() {
 		if !own.MatchString(url) {
 			t.Errorf("a page has asked %s", url)
@@ -95,16 +102,12 @@ type faces struct {
 	alice, bob *team.Person
 	cast       map[string]*team.Person // other connected users, by name
 	hers, his  *browser.Page
-	link       string      // that opened hers
 	last       *os.Process // behind the newest page
 	serves     *os.Process // behind hers
 	pictures   string      // directory; empty: none are taken
 }
 
-var desk = browser.Look{Width: 1400, Height: 800}
-
-// rebound is a foreign name that leads to this machine.
-const rebound = "rebound.localhost"
+var desk, phone = browser.Look{Width: 1400, Height: 800}, browser.Look{Width: 380, Height: 740}
 
 // page runs unibusctl ui for a user, and opens the link that it prints.
 func (f *faces) page(t *testing.T, p *team.Person) (*browser.Page, string) {
@@ -115,43 +118,60 @@ func (f *faces) page(t *testing.T, p *team.Person) (*browser.Page, string) {
 // pageOf does it with an identity in a file, beside which the page keeps what has to last.
 func (f *faces) pageOf(t *testing.T, p *team.Person, seed string) (*browser.Page, string) {
 	t.Helper()
-	cmd := f.CLICommand(map[string]string{"UNIBUS_IDENTITY": seed}, "ui", "--no-open")
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	f.last = cmd.Process
-	t.Cleanup(func() {
-		_ = cmd.Process.Signal(syscall.SIGINT)
-		_ = cmd.Wait()
-	})
-	link, err := bufio.NewReader(out).ReadString('\n')
-	if err != nil {
-		t.Fatal(err)
-	}
-	link = strings.TrimSpace(link)
-	page := f.Open(link, desk)
+	s := f.serve(t, seed)
+	f.last = s.Process
+	page := f.Open(s.link, desk)
+	t.Cleanup(func() { f.T = t; page.Close() })
 	page.See(10*time.Second, p.Name)
-	if page.Eval("location.href") == link {
+	if page.Eval("location.href") == s.link {
 		t.Error("the secret is still in the address")
 	}
-	return page, link
+	return page, s.link
 }
 
-// picture takes a picture of a page in light and in dark colours.
+// served is a run of unibusctl ui.
+type served struct {
+	*exec.Cmd
+	link string
+	says cluster.Buffer // in the terminal
+	stop func()
+}
+
+// serve runs unibusctl ui with an identity, at most until the test ends.
+func (f *faces) serve(t *testing.T, seed string, options ...string) *served {
+	t.Helper()
+	s := &served{Cmd: f.CLICommand(map[string]string{"UNIBUS_IDENTITY": seed}, append([]string{"ui", "--no-open"}, options...)...)}
+	s.Stderr = &s.says
+	s.Cancel = func() error { return s.Process.Signal(syscall.SIGINT) }
+	out, err := s.StdoutPipe()
+	if err == nil {
+		err = s.Start()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.stop = sync.OnceFunc(func() {
+		_ = s.Cancel()
+		_ = s.Wait()
+	})
+	t.Cleanup(s.stop)
+	if _, err := fmt.Fscanln(out, &s.link); err != nil {
+		t.Fatalf("%v: %s", err, &s.says)
+	}
+	return s
+}
+
+// picture takes pictures of a page with UNIBUS_PICTURES: on a desk and on a phone, light and dark.
 func (f *faces) picture(p *browser.Page, name string, height int) {
 	if f.pictures == "" {
 		return
 	}
-	look := browser.Look{Width: 1200, Height: height}
-	for _, suffix := range []string{"", "-dark"} {
-		look.Dark = suffix != ""
-		p.Show(look)
-		<-time.After(200 * time.Millisecond) // until the browser has drawn it
-		p.Picture(filepath.Join(f.pictures, "ui-"+name+suffix+".png"))
+	for size, look := range map[string]browser.Look{"": {Width: desk.Width, Height: height}, "-380": phone} {
+		for _, colours := range []string{"", "-dark"} {
+			look.Dark = colours != ""
+			p.Show(look)
+			p.Picture(filepath.Join(f.pictures, "ui-"+name+size+colours+".png"))
+		}
 	}
 	p.Show(desk)
 }
@@ -450,7 +470,7 @@ func (f *faces) keyboard(t *testing.T) {
 	p.Press("4")
 	p.See(10*time.Second, "alice suspended grafana")
 	p.Press("1")
-	p.Wait(10*time.Second, "!!document.querySelector('#list')")
+	p.Wait(10*time.Second, "!!document.querySelector('#said')")
 	p.Press("?")
 	p.Wait(5*time.Second, "!!document.querySelector('dialog[open]')")
 	p.Press("Escape")
@@ -564,7 +584,7 @@ func (f *faces) incident(t *testing.T) {
 	at(f.hers, "rooms/db")
 	f.hers.Wait(15*time.Second, "/It was firing\\s*Disk of db1 is 91 %[^]*Resolved\\s*Disk of db1 is 64 %[^]*after\\s*7 min/.test(document.querySelector('#said').innerText) && !document.querySelector('#said .alert.bad')")
 	f.hers.See(15*time.Second, "New since")
-	f.picture(f.hers, "rooms", 700)
+	f.picture(f.hers, "incident", 700)
 }
 
 // account checks that an admin sees who came by a company account, and from which groups.
@@ -594,69 +614,6 @@ func (f *faces) member(t *testing.T) {
 		}
 	}
 	at(f.his, "rooms/oncall")
-}
-
-// strangers checks that nobody gets in with a wrong or used link, from the same
-// machine, from a page of another origin, or through a foreign name for this machine.
-func (f *faces) strangers(t *testing.T) {
-	address := f.link[:strings.Index(f.link, "#")]
-	for _, link := range []string{f.link, address + "#" + strings.Repeat("A", 43)} {
-		f.Open(link, desk).See(10*time.Second, "This page needs a new link.")
-	}
-	name, port, _ := strings.Cut(strings.Trim(strings.TrimPrefix(address, "http:"), "/"), ":")
-	for _, path := range []string{"events?at=rooms/oncall", "rooms/oncall/files/db1-largest.txt"} {
-		ask, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://127.0.0.1:"+port+"/"+path, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		ask.Host = name + ":" + port
-		r, err := http.DefaultClient.Do(ask)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _ = r.Body.Close(); r.StatusCode != http.StatusUnauthorized {
-			t.Errorf("another user of this machine gets %s for %s", r.Status, path)
-		}
-	}
-	foreign := f.Open("about:blank", desk)
-	if got := foreign.Eval(fmt.Sprintf("fetch(%q, {method: 'POST', headers: {Authorization: 'Bearer x'}}).then(r => 'an answer', () => 'nothing')", address+"do/keys")); got != "nothing" {
-		t.Errorf("a page of another origin gets %v", got)
-	}
-	foreign = f.Open(strings.Replace(f.link, name, rebound, 1), desk)
-	foreign.See(10*time.Second, "This page is only at "+address)
-	if got := foreign.Eval("fetch('/enter', {method: 'POST', body: '{}'}).then(r => r.status)"); got != 403.0 {
-		t.Errorf("a foreign name for this machine gets %v", got)
-	}
-}
-
-// opens checks that the browser gets the link from a file that only the user can read.
-func (f *faces) opens(t *testing.T) {
-	home, err := os.MkdirTemp(f.Dir, "home-*")
-	if err == nil {
-		err = os.WriteFile(filepath.Join(home, "xdg-open"), []byte("#!/bin/sh\necho \"$@\" >$HOME/new && mv $HOME/new $HOME/opened\n"), 0o700)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd := f.CLICommand(map[string]string{"UNIBUS_IDENTITY": f.alice.SeedFile(t), "HOME": home, "DISPLAY": ":0", "PATH": home + ":" + os.Getenv("PATH")}, "ui")
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	var way string
-	cluster.WaitFor(t, 10*time.Second, "a browser", func() error {
-		said, err := os.ReadFile(filepath.Join(home, "opened"))
-		way = strings.TrimSpace(string(said))
-		return err
-	})
-	if info, err := os.Stat(way); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("%v %v", info, err)
-	}
-	f.Open("file://"+way, desk).See(10*time.Second, "alice")
-	_ = cmd.Process.Signal(syscall.SIGINT)
-	_ = cmd.Wait()
-	if _, err := os.Stat(way); err == nil {
-		t.Error("the file is still there")
-	}
 }
 
 // refused checks that three clicks lead to the reason why a user could not connect.
@@ -696,6 +653,7 @@ func (f *faces) revoke(t *testing.T) {
 	f.asks("frank")
 	f.hers.Press("Shift+Tab", "Enter")
 	f.hers.See(15*time.Second, "Proven on every node")
+	f.picture(f.hers, "revoke", 800)
 	f.hers.See(time.Second, "unibusctl hook renew franks cron")
 	if sent := fmt.Sprint(f.hers.Eval("sent")); !strings.Contains(sent, fmt.Sprintf(`{"user":%q}`, frank.Key().NKey())) {
 		t.Errorf("the page has sent %s", sent)
@@ -765,7 +723,7 @@ func (f *faces) end(t *testing.T) {
 		say(page, "between us")
 		page.See(8*time.Second, "unibusctl ui has ended.")
 		say(page, "still between us")
-		<-time.After(200 * time.Millisecond)
+		page.Wait(5*time.Second, "document.querySelectorAll('#own .fault').length === 2") // so both attempts are over
 		for len(heard) > 0 {
 			if got := <-heard; strings.Contains(got, "between us") {
 				t.Errorf("after %v somebody else hears %s", how, got)

@@ -1,0 +1,102 @@
+package browser
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"runtime"
+	"syscall"
+	"testing"
+	"time"
+
+	"unibus.internal/test/cluster"
+)
+
+// Tab is what a test can do with a page in either browser.
+type Tab struct {
+	t       *testing.TB
+	eval    func(expression string) (any, error)
+	another func(url string) Tab
+	close   func() error
+}
+
+// Another opens an address in a tab in front of this one, with the same cache and storage.
+func (p Tab) Another(url string) Tab {
+	(*p.t).Helper()
+	return p.another(url)
+}
+
+// Close closes the tab.
+func (p Tab) Close() {
+	(*p.t).Helper()
+	if err := p.close(); err != nil {
+		(*p.t).Fatal(err)
+	}
+}
+
+// Eval returns the value of an expression, which may be a promise. It fails the test
+// if the expression throws an exception.
+func (p Tab) Eval(expression string) any {
+	(*p.t).Helper()
+	v, err := p.eval(expression)
+	if err != nil {
+		(*p.t).Fatal(err)
+	}
+	return v
+}
+
+// Wait waits until an expression is true, and returns how long that took.
+func (p Tab) Wait(within time.Duration, expression string) time.Duration {
+	(*p.t).Helper()
+	began := time.Now()
+	for {
+		v, err := p.eval(expression)
+		if v == true {
+			return time.Since(began)
+		}
+		if time.Since(began) > within {
+			text, _ := p.eval("document.body?.innerText.slice(0, 3000)")
+			(*p.t).Fatalf("after %s it is not so: %s (%v, %v)\n%v", within, expression, v, err, text)
+		}
+		<-time.After(20 * time.Millisecond)
+	}
+}
+
+// See waits until the page shows a text.
+func (p Tab) See(within time.Duration, text string) time.Duration {
+	(*p.t).Helper()
+	quoted, _ := json.Marshal(text)
+	return p.Wait(within, fmt.Sprintf("!!document.body?.innerText.includes(%s)", quoted))
+}
+
+// newHome returns a directory for all that a browser writes.
+func newHome(t *testing.T) string {
+	t.Helper()
+	home, err := os.MkdirTemp("", "browser-*") // a short one, because it has sockets
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { // its child processes write for another moment
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), 10*time.Second)
+		defer cancel()
+		_ = cluster.Poll(ctx, func(context.Context) error { return os.RemoveAll(home) })
+	})
+	return home
+}
+
+// launch starts a browser, which ends with the test, together with its child processes.
+func launch(t *testing.T, cmd *exec.Cmd, home string) {
+	t.Helper()
+	cmd.Env = append(cmd.Env, "PATH="+os.Getenv("PATH"), "HOME="+home, "TMPDIR="+home)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	runtime.LockOSThread() // the signal comes when this thread ends
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
+		_ = cmd.Wait()
+	})
+}

@@ -1,0 +1,228 @@
+package operate
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/test/browser"
+	"unibus.internal/test/cluster"
+)
+
+// TestUIDoor checks in Chromium and in Firefox that the page opens for its person, and for nobody
+// else. What no browser has a part in, such as the end of unused sessions, is tested in package ui.
+func TestUIDoor(t *testing.T) {
+	f := newFaces(t, cluster.Options{})
+	for _, room := range []bus.RoomID{"one", "two"} {
+		f.AddRoom(room, f.alice, bus.RoomOptions{Durable: true})
+		f.Join(room, f.bob, bus.Writer)
+		if _, err := f.Enter(t, f.bob, room).Publish(t.Context(), "text", []byte("news in "+room)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, b := range []struct {
+		name  string
+		start func(*testing.T) browser.Tab
+	}{
+		{"Chromium", func(t *testing.T) browser.Tab { f.T = t; return f.Open("about:blank", desk).Tab }},
+		{"Firefox", browser.Firefox},
+	} {
+		t.Run(b.name, func(t *testing.T) {
+			d := &door{faces: f, t: t, first: b.start(t)}
+			d.earlier()
+			d.strangers()
+			d.twoPages()
+			d.opens()
+		})
+	}
+}
+
+// door is one profile of a browser.
+type door struct {
+	*faces
+	t     *testing.T
+	first browser.Tab
+}
+
+// visit opens an address, and waits for a text.
+func (d *door) visit(address, text string) browser.Tab {
+	d.t.Helper()
+	tab := d.first.Another(address)
+	tab.See(20*time.Second, text)
+	return tab
+}
+
+func (d *door) address(link string) *url.URL {
+	d.t.Helper()
+	u, err := url.Parse(link)
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	u.Fragment = ""
+	return u
+}
+
+// left is a page that stays in the browser when its server has gone: in the cache, or by a
+// service worker.
+func left(w http.ResponseWriter, r *http.Request) {
+	const page = "<!doctype html><title>earlier</title><p>Somebody was here before."
+	w.Header().Set("Cache-Control", "max-age=31536000, immutable")
+	if r.URL.Path == "/worker.js" {
+		w.Header().Set("Content-Type", "text/javascript")
+		_, _ = fmt.Fprintf(w, `onfetch = e => e.request.mode === "navigate" && e.respondWith(new Response(%q, {headers: {"Content-Type": "text/html"}}))`, page)
+		return
+	}
+	_, _ = io.WriteString(w, page)
+}
+
+// earlier: what an earlier user of the port has left in the browser gets neither the link nor
+// the session, also if it was left at the name of an earlier run.
+func (d *door) earlier() {
+	seed := d.alice.SeedFile(d.t)
+	before := d.serve(d.t, seed)
+	before.stop()
+	other := httptest.NewServer(http.HandlerFunc(left))
+	defer other.Close()
+	port := ":" + d.address(other.URL).Port()
+	kept := []string{other.URL + "/", "http://localhost" + port + "/", "http://" + d.address(before.link).Hostname() + port + "/"}
+	for i, address := range kept {
+		tab := d.visit(address, "Somebody was here before.")
+		if i != 1 { // that one has only the cache
+			tab.Eval(`navigator.serviceWorker.register("/worker.js").then(() => navigator.serviceWorker.ready).then(() => true)`)
+		}
+		tab.Close()
+	}
+	other.Close()
+
+	s := d.serve(d.t, seed, "--listen", "127.0.0.1"+port)
+	hers := d.visit(s.link, "alice")
+	defer hers.Close()
+	for _, address := range kept {
+		old := d.visit(address, "Somebody was here before.") // or this browser would prove nothing
+		if got := old.Eval(`new Promise(done => { const c = new BroadcastChannel("session"); c.onmessage = () => done("the session"); c.postMessage({ask: true}); setTimeout(done, 1000, "nothing"); })`); got != "nothing" {
+			d.t.Errorf("the page at %s gets %v", address, got)
+		}
+		old.Close()
+	}
+	second := d.visit(d.address(s.link).String()+"#/rooms/two", "alice") // as a tab of her own does
+	second.Eval(`location.hash = "#/rooms/%"`)
+	second.See(10*time.Second, "You are not in this room.")
+	second.Close()
+}
+
+// strangers: nobody gets in with a wrong or used link, from a page of another origin, in a frame,
+// or through a foreign name for this machine. The terminal reports each who tries a link.
+func (d *door) strangers() {
+	s := d.serve(d.t, d.alice.SeedFile(d.t))
+	own := d.address(s.link)
+	reported := func(what string, times int) {
+		d.t.Helper()
+		cluster.WaitFor(d.t, 5*time.Second, "the terminal", func() error {
+			if strings.Count(s.says.String(), what) != times {
+				return errors.New(s.says.String())
+			}
+			return nil
+		})
+	}
+	hers := d.visit(s.link, "alice")
+	defer hers.Close()
+	reported("the page is open in a browser", 1)
+	for _, link := range []string{s.link, own.String() + "#" + strings.Repeat("A", 43)} {
+		d.visit(link, "This page needs a new link.").Close()
+	}
+	reported("somebody has tried to open the page", 2)
+	for _, path := range []string{"/events?at=rooms/one", "/rooms/one/files/a.txt"} {
+		if status := hers.Eval(fmt.Sprintf("fetch(%q).then(r => r.status)", path)); status != 401.0 {
+			d.t.Errorf("without the session %s answers %v", path, status)
+		}
+	}
+
+	other := httptest.NewServer(http.HandlerFunc(left))
+	defer other.Close()
+	foreign := d.visit(other.URL, "Somebody was here before.")
+	ask := fmt.Sprintf(`fetch(%q, {method: "POST", body: "{}", headers: {Authorization: "Bearer %s"}}).then(() => "an answer", () => "nothing")`, own.String()+"do/keys", hers.Eval("sessionStorage.session"))
+	if here, there := hers.Eval(ask), foreign.Eval(ask); here != "an answer" || there != "nothing" {
+		d.t.Errorf("with the session the page gets %v, and one of another origin %v", here, there)
+	}
+	// Inside a frame the page would try this link, and the terminal would say so.
+	foreign.Eval(fmt.Sprintf(`new Promise(done => { document.body.append(Object.assign(document.createElement("iframe"), {src: %q, onload: () => done(true)})); setTimeout(done, 2000, true); })`, s.link))
+	cluster.Hold(d.t, time.Second, "no frame shows the page", func() error {
+		if strings.Count(s.says.String(), "somebody has tried") != 2 {
+			return errors.New(s.says.String())
+		}
+		return nil
+	})
+	foreign.Close()
+
+	foreign = d.visit("http://rebound.localhost:"+own.Port()+"/", "This page is only at "+own.String())
+	defer foreign.Close()
+	if got := foreign.Eval("fetch('/enter', {method: 'POST', body: '{}'}).then(r => r.status)"); got != 403.0 {
+		d.t.Errorf("a foreign name for this machine gets %v", got)
+	}
+}
+
+// twoPages: what was read in either of two runs with one identity is kept for the next one.
+func (d *door) twoPages() {
+	seed, rooms := d.alice.SeedFile(d.t), []bus.RoomID{"one", "two"}
+	if err := os.WriteFile(seed+".read", []byte("{}"), 0o600); err != nil { // she has used the page before, and read nothing
+		d.t.Fatal(err)
+	}
+	unread := func(room bus.RoomID) string {
+		return fmt.Sprintf(`!!document.querySelector("#list a[href='#/rooms/%s'] .count")`, room)
+	}
+	runs := []*served{d.serve(d.t, seed), d.serve(d.t, seed)}
+	for i, room := range rooms {
+		tab := d.visit(runs[i].link, "alice")
+		tab.Eval(fmt.Sprintf(`location.hash = "#/rooms/%s"`, room))
+		tab.See(10*time.Second, "news in "+string(room))
+		tab.Wait(10*time.Second, "!"+unread(room))
+		tab.Close()
+	}
+	for _, s := range runs {
+		s.stop()
+	}
+	if data, err := os.ReadFile(seed + ".read"); err != nil || !strings.Contains(string(data), `"read":{"one":1,"two":1}`) {
+		d.t.Errorf("she has read %s: %v", data, err)
+	}
+}
+
+// opens: the browser gets the link from a file that only the user can read.
+func (d *door) opens() {
+	t := d.t
+	home, err := os.MkdirTemp(d.Dir, "home-*")
+	if err == nil {
+		err = os.WriteFile(filepath.Join(home, "xdg-open"), []byte("#!/bin/sh\necho \"$@\" >$HOME/new && mv $HOME/new $HOME/opened\n"), 0o700)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := d.CLICommand(map[string]string{"UNIBUS_IDENTITY": d.alice.SeedFile(t), "HOME": home, "DISPLAY": ":0", "PATH": home + ":" + os.Getenv("PATH")}, "ui")
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	var way string
+	cluster.WaitFor(t, 10*time.Second, "a browser", func() error {
+		said, err := os.ReadFile(filepath.Join(home, "opened"))
+		way = strings.TrimSpace(string(said))
+		return err
+	})
+	if info, err := os.Stat(way); err != nil || info.Mode().Perm() != 0o600 {
+		t.Errorf("%v %v", info, err)
+	}
+	d.visit("file://"+way, "alice").Close()
+	_ = cmd.Process.Signal(syscall.SIGINT)
+	_ = cmd.Wait()
+	if _, err := os.Stat(way); err == nil {
+		t.Error("the file is still there")
+	}
+}
