@@ -257,10 +257,7 @@ func (t *Table) Since(old *Table) (changes []Change) {
 	return changes
 }
 
-// UserKey returns the key of a user's record in the bucket of the users.
-func UserKey(k bus.UserKey) string { return k.Hex() }
-
-// RoomKey returns the key of a room's record there.
+// RoomKey returns the key of a room's record in the bucket of the users.
 func RoomKey(id bus.RoomID) string {
 	_, key := stream.Join(stream.Rooms, string(id))
 	return key

@@ -54,9 +54,6 @@ func (s *Store) begin() *Attempt {
 	return a
 }
 
-// store returns a Store for the same caller.
-func (a *Attempt) store() *Store { return &Store{a.hub, a.caller, a.onWait} }
-
 // Caller returns the caller on whose behalf the Attempt decides.
 func (a *Attempt) Caller() Caller { return a.caller }
 
@@ -305,12 +302,12 @@ func (a *Attempt) publish(ctx context.Context, bucket, key string, m *nats.Msg, 
 func (h *hub) Last(ctx context.Context, bucket, key string) (*stream.Message, error) {
 	ctx, cancel := within(ctx)
 	defer cancel()
-	st, err := h.js.Stream(ctx, stream.Name(bucket))
+	js, err := h.conn.JetStream() // package jetstream would ask for the stream's state first, each time
 	if err != nil {
 		return nil, err
 	}
-	m, err := st.GetLastMsgForSubject(ctx, stream.Subject(bucket, key))
-	if errors.Is(err, jetstream.ErrMsgNotFound) {
+	m, err := js.GetLastMsg(stream.Name(bucket), stream.Subject(bucket, key), nats.Context(ctx))
+	if errors.Is(err, nats.ErrMsgNotFound) {
 		return replica.Last(ctx, h.conn, stream.Name(bucket), stream.Subject(bucket, key))
 	}
 	if err != nil {
