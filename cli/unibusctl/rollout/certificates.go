@@ -35,7 +35,7 @@ type CertificateOptions struct {
 // that the nodes use them.
 type carrier struct {
 	*gate
-	pki.Dir
+	dir    pki.Dir
 	minter pki.Minter
 	hosts  []*nodes.Host
 }
@@ -64,7 +64,7 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []st
 			return err
 		}
 	}
-	cas, err := r.Signers(r.Now())
+	cas, err := r.dir.Signers(r.Now())
 	if err != nil {
 		return err
 	}
@@ -73,7 +73,7 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []st
 		return err
 	}
 	for _, role := range pki.CAs() {
-		now, err := r.Rotation(role)
+		now, err := r.dir.Rotation(role)
 		if err != nil {
 			return err
 		}
@@ -83,10 +83,10 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []st
 		}
 	}
 	due := func(n nodes.Node, role pki.Leaf, cert *x509.Certificate) bool {
-		return (len(only) == 0 || slices.Contains(only, n.Name)) && (all || r.Due(r.Now(), r.inv.Path, n, role, cert, cas))
+		return (len(only) == 0 || slices.Contains(only, n.Name)) && (all || r.dir.Due(r.Now(), r.inv.Path, n, role, cert, cas))
 	}
-	return r.change(ctx, certificateRun{}, states, func(i int, _ *pki.State) []string { return r.DueFiles(r.inv.Nodes[i], due) }, func() error {
-		return r.IssueAll(r.minter, r.inv.Nodes, cas, due)
+	return r.change(ctx, certificateRun{}, states, func(i int, _ *pki.State) []string { return r.dir.DueFiles(r.inv.Nodes[i], due) }, func() error {
+		return r.dir.IssueAll(r.minter, r.inv.Nodes, cas, due)
 	})
 }
 
@@ -160,11 +160,11 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	if err != nil {
 		return err
 	}
-	cas, err := r.Signers(r.Now()) // fails if verify finds an error in one of the CAs
+	cas, err := r.dir.Signers(r.Now()) // fails if verify finds an error in one of the CAs
 	if err != nil {
 		return err
 	}
-	now, err := r.Rotation(role)
+	now, err := r.dir.Rotation(role)
 	if err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	}
 	run := certificateRun{Authority: role.Name(), Stage: stage}
 	err = r.change(ctx, run, states, func(_ int, s *pki.State) []string { return now.Files(stage, s) }, func() error {
-		return r.Turn(r.minter, r.inv.Nodes, now, stage, cas)
+		return r.dir.Turn(r.minter, r.inv.Nodes, now, stage, cas)
 	})
 	if err != nil || !r.Yes {
 		return err
@@ -217,7 +217,7 @@ func (r *carrier) look(ctx context.Context) ([]*pki.State, error) {
 
 // compare returns the files in which a node differs from the PKI directory.
 func (r *carrier) compare(ctx context.Context, h *nodes.Host) ([]nodes.Change, error) {
-	files, err := r.NodeFiles(r.inv.Path, h.Name)
+	files, err := r.dir.NodeFiles(r.inv.Path, h.Name)
 	if err != nil {
 		return nil, err
 	}

@@ -45,7 +45,7 @@ type Calling struct {
 func (t *Talk) Call(ctx context.Context, c Calling) error {
 	return t.hold(ctx, c.Shared, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
 		return (&caller{
-			Talk: t, Calling: c, room: r, pressed: make(chan ntfy.Press, 100),
+			Console: t.Console, API: t.API, Calling: c, room: r, pressed: make(chan ntfy.Press, 100),
 			state: alerts.State{Caller: t.API.Key(), Name: c.Name}, duty: map[bus.RoomID][]bus.Handle{}, shown: map[string]string{}, done: map[ntfy.Press]bool{},
 			requests: make(chan []bus.AccessRequestInfo), told: map[string]bool{}, owners: map[bus.RoomID][]string{},
 		}).run(ctx, next, at)
@@ -54,7 +54,8 @@ func (t *Talk) Call(ctx context.Context, c Calling) error {
 
 // caller is one run of Call. Only one goroutine uses it.
 type caller struct {
-	*Talk
+	*term.Console
+	API *client.Client
 	Calling
 	room  *client.Room
 	state alerts.State

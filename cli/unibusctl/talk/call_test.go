@@ -29,7 +29,7 @@ func TestRefusedButtonsLeaveRoomForCalls(t *testing.T) {
 	}
 	out := term.To(&bytes.Buffer{})
 	c := &caller{
-		Talk:    &Talk{Console: &term.Console{Out: out, Err: out, Now: time.Now, Getenv: func(string) string { return "" }}},
+		Console: &term.Console{Out: out, Err: out, Now: time.Now, Getenv: func(string) string { return "" }},
 		Calling: Calling{Ntfy: &ntfy.Server{URL: u, Secret: []byte("secret")}},
 		people:  map[bus.UserKey]bus.MemberInfo{{1}: {Handle: "ann", Role: bus.Writer, Status: bus.Present, UserStatus: bus.Active}},
 		deaf:    func() {},

@@ -124,7 +124,7 @@ func FuzzParseLine(f *testing.F) {
 			}
 			return nil
 		}
-		if err := new(Console).act(t.Context(), l, nil); err == nil && !ran {
+		if err := act(t.Context(), new(Console), l, nil); err == nil && !ran {
 			t.Errorf("%q succeeds, and its command never ran", s)
 		}
 	})

@@ -31,7 +31,7 @@ func completionRequest(argv []string) ([]string, bool) {
 }
 
 // complete prints the candidates for the last word.
-func (c *Console) complete(ctx context.Context, root *cli.Command, words []string, before cli.BeforeFunc) error {
+func complete(ctx context.Context, c *Console, root *cli.Command, words []string, before cli.BeforeFunc) error {
 	done, partial := words[:len(words)-1], words[len(words)-1]
 	if slices.Contains(done, "--") { // the shell ignores the error, which is for a person whose text ends like this
 		return Usagef("%s at the end of a line asks for completions: nothing else was done", completionFlag)
@@ -46,7 +46,7 @@ func (c *Console) complete(ctx context.Context, root *cli.Command, words []strin
 		out = line.candidates(partial)
 	}
 	if flag != nil || !strings.HasPrefix(partial, "-") {
-		for _, word := range c.values(ctx, line, line.expects(flag), before) {
+		for _, word := range valuesOf(ctx, c, line, line.expects(flag), before) {
 			out = append(out, candidate{word, ""})
 		}
 	}
@@ -96,9 +96,9 @@ func (l *commandLine) expects(flag cli.Flag) string {
 	return strings.Trim(want[n], "[].")
 }
 
-// values lists the candidates for a placeholder. If it is a choice ("reader|writer"),
+// valuesOf lists the candidates for a placeholder. If it is a choice ("reader|writer"),
 // they are its words. If it is a noun in capitals, Propose supplies them.
-func (c *Console) values(ctx context.Context, line *commandLine, name string, before cli.BeforeFunc) (words []string) {
+func valuesOf(ctx context.Context, c *Console, line *commandLine, name string, before cli.BeforeFunc) (words []string) {
 	choices := strings.Split(name, "|")
 	for _, choice := range choices {
 		noun, _, _ := strings.Cut(strings.TrimRight(choice, "]"), "[") // USER[:ROLE]
@@ -114,7 +114,7 @@ func (c *Console) values(ctx context.Context, line *commandLine, name string, be
 				words = append(words, c.Propose(ctx, line.name(), noun, line.args)...)
 				return nil
 			}
-			_ = c.act(ctx, &settings, before) // if the global flags are wrong, there are no candidates
+			_ = act(ctx, c, &settings, before) // if the global flags are wrong, there are no candidates
 		}
 	}
 	return words

@@ -74,9 +74,9 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 	c.Command = root.Name
 	c.Out.interrupted, c.Err.interrupted = c.Interrupted, c.Interrupted
 	if words, ok := completionRequest(argv); ok {
-		return c.complete(ctx, root, words, before)
+		return complete(ctx, c, root, words, before)
 	}
-	if text, ok := c.guide(root, argv); ok {
+	if text, ok := guideFor(c, root, argv); ok {
 		return c.Out.print(text)
 	}
 	line, err := parseLine(root, argv)
@@ -88,18 +88,18 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 	case err != nil:
 		return err
 	case line.help:
-		return c.printHelp(line)
+		return printHelp(c, line)
 	case line.version:
 		return c.Line("%s %s", root.Name, cmp.Or(c.Version, version()))
 	}
-	return c.act(ctx, line, before)
+	return act(ctx, c, line, before)
 }
 
 // act runs the command that the line names.
-func (c *Console) act(ctx context.Context, line *commandLine, before cli.BeforeFunc) error {
+func act(ctx context.Context, c *Console, line *commandLine, before cli.BeforeFunc) error {
 	values, err := read(ctx, line)
 	for i := 0; err == nil && i < len(values); i++ {
-		err = c.readStdin(line.path[i], values[i])
+		err = readStdin(c, line.path[i], values[i])
 	}
 	if err == nil && before != nil {
 		err = before(values[0])

@@ -13,7 +13,7 @@ import (
 
 // printHelp writes help to stdout if the user has asked for it. After a mistake
 // unibusctl prints one line and a hint instead.
-func (c *Console) printHelp(l *commandLine) error {
+func printHelp(c *Console, l *commandLine) error {
 	var b strings.Builder
 	if err := writeHelp(&b, l); err != nil {
 		return err
@@ -24,8 +24,8 @@ func (c *Console) printHelp(l *commandLine) error {
 // guideWidth is the width of a guide where no window sets one.
 const guideWidth = 100
 
-// guide returns the page that "help NAME" asks for. The help of a command wins.
-func (c *Console) guide(root *cli.Command, argv []string) (text string, ok bool) {
+// guideFor returns the page that "help NAME" asks for. The help of a command wins.
+func guideFor(c *Console, root *cli.Command, argv []string) (text string, ok bool) {
 	if c.Guide == nil || len(argv) != 2 || argv[0] != "help" || root.Command(argv[1]) != nil {
 		return "", false
 	}

@@ -123,7 +123,7 @@ var (
 )
 
 // readStdin replaces the - of a flag that names a file to read by the file of Input.
-func (c *Console) readStdin(command *cli.Command, values *cli.Context) error {
+func readStdin(c *Console, command *cli.Command, values *cli.Context) error {
 	for _, f := range command.Flags {
 		s, ok := f.(*cli.StringFlag)
 		switch {
