@@ -37,8 +37,11 @@ const (
 	// keyDays is how long a key stays in a room that keeps its messages for a month, in days of
 	// the calendar.
 	keyDays = 37
-	// givenBack is the time of rest before memory is measured.
-	givenBack = 10 * time.Minute
+	// dayLasts spreads the work: a server keeps the marks of its busiest minutes in memory.
+	dayLasts = 6 * time.Second
+	// givenBack is the time of rest before memory is measured. At rest Go collects every two
+	// minutes, and needs several rounds to give back what the work has taken.
+	givenBack = 7 * time.Minute
 	// vault is the encrypted room of the whole team.
 	vault = bus.RoomID("vault")
 )
@@ -124,6 +127,7 @@ func (y *year) live() {
 	y.began = time.Now()
 	y.moved = y.records()
 	for day := range y.days {
+		cluster.Wait(y.T.Context(), time.Until(y.began.Add(time.Duration(day)*dayLasts)))
 		y.incident(day)
 		for n := part(yearShifts, day-1); n < part(yearShifts, day); n++ {
 			y.shift(n)
@@ -572,12 +576,7 @@ func (y *year) restsAsANewOne(o cluster.Options) {
 		return w.memory(cluster.NATS) + w.memory(cluster.Membership) + w.memory(cluster.Authcallout)
 	}
 	var cpu, cpuFresh, memory, memoryFresh []float64
-	// The servers have just had the messages of a year. At rest Go collects every two minutes, and
-	// it takes several rounds until the memory of that work is given back.
-	for end := time.Now().Add(givenBack); size(y.world) > size(fresh) && time.Now().Before(end); {
-		y.T.Logf("nats-server, membership, auth service: %.0f, %.0f, %.0f MiB; new: %.0f", y.memory(cluster.NATS), y.memory(cluster.Membership), y.memory(cluster.Authcallout), size(fresh))
-		cluster.Wait(y.T.Context(), time.Minute)
-	}
+	cluster.Wait(y.T.Context(), givenBack)
 	for range 3 {
 		both := resting(idleFor, y.world, fresh)
 		cpu, cpuFresh = append(cpu, both[0].cpu()), append(cpuFresh, both[1].cpu())
@@ -593,4 +592,11 @@ func (y *year) restsAsANewOne(o cluster.Options) {
 			y.T.Errorf("%s is %.1f times that of a new cluster: %.0f, %.0f", of.what, ratio, of.is, of.was)
 		}
 	}
+	for _, i := range y.Nodes() { // what is left then is the cost of the data
+		y.Term(i, cluster.NATS)
+		y.StartNode(i, cluster.NATS)
+		y.WaitHealthy(2 * time.Minute)
+	}
+	cluster.Wait(y.T.Context(), givenBack/2)
+	y.row("  after a restart of the servers", "", "%.0f, %.0f MiB: %.1fx", size(y.world), size(fresh), size(y.world)/size(fresh))
 }
