@@ -183,7 +183,7 @@ function lines(m, before, arrived) {
   }
   const again = before?.by === m.by && new Date(m.at) - new Date(before.at) < 6e5;
   const may = m.seq > 0 && (m.mine || here.top.admin || here.grant?.role === "owner");
-  out.push(el("article", { class: "msg" + (arrived ? " arrived" : "") + (idOf(m) === linked ? " found" : "") }, !again && el("b", { title: `${m.name}, ${m.by}` }, who(m.name)),
+  out.push(el("article", { class: "msg" + (arrived ? " arrived" : "") + (idOf(m) === linked ? " found" : ""), tabIndex: -1 }, !again && el("b", { title: `${m.name}, ${m.by}` }, who(m.name)),
     el("time", { dateTime: m.at, title: when(m.at) }, time(m.at)), body(m),
     may && el("button", { class: "btn add hide", "aria-label": "Delete this message", onclick: () => hide(m) }, "Delete")));
   return out;
