@@ -108,12 +108,12 @@ controls: ## Prove that the tests notice: take one protection away at a time
 	$(IN_TEST) go test -count=1 -v -parallel 8 -timeout 90m -run 'TestControls' .
 
 # The build that make bench measures beside this one, by its own benchmarks.
-OLDER ?= 3fdae2c
+OLDER ?= a62de10
 BENCH := go test -count=1 -timeout 90m -run '^$$' -benchtime 1x
 bench: ## Measure a real cluster beside static users, bare servers and an older build, for docs/reference/performance.md
 	@mkdir -p $(BIN)
 	@older=$$(mktemp -d); trap 'rm -rf $$older' EXIT; git archive $(OLDER) | tar -x -C $$older; \
-		(cd $$older/test; $(CLEAN_ENV) GOFLAGS= $(BENCH) -bench 'Unibus|API|Rooms' . | tee $(BIN)/bench-older.txt) || echo 'a benchmark of the older build failed; its other figures count'
+		(cd $$older/test; $(CLEAN_ENV) GOFLAGS= $(BENCH) -bench 'Unibus|API|Rooms' ./bench | tee $(BIN)/bench-older.txt) || echo 'a benchmark of the older build failed; its other figures count'
 	$(IN_TEST) $(BENCH) -bench . ./bench | tee $(BIN)/bench.txt
 	@cd test && go run ./cmd/beside $(BIN)/bench-older.txt $(BIN)/bench.txt
 

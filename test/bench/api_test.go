@@ -203,7 +203,9 @@ func (b *benchAPI) measure(name string, write bool, ask func(*apiSite, int, int)
 		n1, nAll = max(1, b.alone/2), b.crowd/2
 	}
 	var alone, node, all pair
+	var raw []load // in the same rounds: the speed of a disk changes
 	for range b.rounds {
+		raw = append(raw, loading(b.t, 1, n1, b.put))
 		for _, w := range []struct {
 			pair       *pair
 			clients, n int
@@ -228,7 +230,7 @@ func (b *benchAPI) measure(name string, write bool, ask func(*apiSite, int, int)
 	b.row(name+", 1 client: p50 / p99", aimLatency, "%.1f / %.1f ms", p50of(alone.ours), p99of(alone.ours))
 	b.row(boundBy, "", "%s", alone.bound)
 	b.row("  without authentication", "", "%.1f / %.1f ms", p50of(alone.open), p99of(alone.open))
-	b.row("  p50 in raw puts", "", "%.1fx", p50of(alone.ours)/p50of(b.put1))
+	b.row("  p50 in raw puts", "", "%.1fx", medianRatio(alone.ours, raw, func(l load) float64 { return l.p50.Seconds() }))
 	b.row(fmt.Sprintf("%s, %d clients, one node: a second", name, b.clients), "", "%.0f", rateOf(node.ours))
 	b.row("  without authentication; ratio", "", "%.0f; %.2f", rateOf(node.open), rateOf(node.ours)/rateOf(node.open))
 	b.row(fmt.Sprintf("%s, %d clients, three nodes: a second", name, b.clients), aimRate, "%.0f", rateOf(all.ours))

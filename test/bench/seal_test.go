@@ -23,10 +23,8 @@ import (
 // regardless of b.N.
 func BenchmarkRekey(b *testing.B) {
 	w, out := newWorld(b, cluster.Options{}), table{os.Stdout}
-	fmt.Fprintf(out, "\n%s, %d CPUs (%s), %s.\n\n", time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), cpuModel(), runtime.Version())
-	out.row("measure", "aim", "result")
-	out.row("---", "---", "---")
 	few, many := 100, 1000
+	out.head("Rooms of %d and %d members.", few, many)
 	first, another := w.measureRekey(b, out, few)
 	first2, another2 := w.measureRekey(b, out, many)
 	each := func(less, more time.Duration) float64 { return (more - less).Seconds() * 1000 / float64(many-few) }

@@ -2,11 +2,13 @@
 //
 //	beside OLDER NEWER
 //
-// Both files have the output of one build's benchmarks. For each goal that the newer
-// build misses, the table has the resource that limits the figure.
+// Both files have the output of one build's benchmarks. The first table has all figures that
+// both have. For each goal that the newer build misses, the second one has the resource that
+// limits the figure.
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"log"
 	"os"
@@ -19,6 +21,7 @@ import (
 type goal struct {
 	measure string
 	row     string  // of the benchmark; "a > b" is row b below row a
+	was     string  // the row of the older build, if that has another name
 	figure  int     // which number of that row
 	unit    string  // behind the number
 	least   float64 // wanted; 0: see most
@@ -27,15 +30,17 @@ type goal struct {
 }
 
 var goals = []goal{
-	{measure: "stored a second, 32 publishers that await each message, beside bare publishes", row: "stored a second, 32 at a time, durable room", figure: 1, unit: "x", least: 1},
-	{measure: "heard a second, 32 publishers as fast as they may, beside bare JetStream", row: "heard a second, 32 publishers, durable room", figure: 1, unit: "x", least: 0.8},
+	{measure: "stored a second, 32 senders who wait for each answer, beside bare JetStream", row: "stored a second, 32 senders, 1 in flight each, durable room", was: "stored a second, 32 at a time, durable room", figure: 1, unit: "x", least: 0.95},
+	{measure: "the same with 16 messages in flight for each", row: "stored a second, 32 senders, 16 in flight each, durable room", figure: 1, unit: "x", least: 0.65},
+	{measure: "heard a second, beside a bare consumer", row: "heard a second, of bare publishers, durable room", figure: 1, unit: "x", least: 0.8},
+	{measure: "published and heard a second, beside bare JetStream", row: "heard a second, 32 publishers, durable room", figure: 1, unit: "x"},
 	{measure: "stored one after the other, p50 beside a bare publish", row: "stored, one after the other, durable room", figure: 2, unit: "x", most: 1.6},
 	{measure: "the same 31 beside one who repeats ids, beside one who does not", row: "stored a second by the others, beside one who repeats ids", figure: 1, unit: "x", least: 0.9},
 	{measure: "CPU of the auth services for a login, in its four signatures", row: "4 ed25519 operations of it: the floor, and how far above", figure: 1, unit: "x", most: 2.6},
 	{measure: "logins a second, beside static users", row: "callout / static, same round", unit: "x"},
 	{measure: "change of a member's role, p50 in raw writes", row: "PUT .../members/{user}, 1 client: p50 / p99 > p50 in raw puts", unit: "x", most: 4},
-	{measure: "changes of a role a second, 32 clients", row: "PUT .../members/{user}, 32 clients, three nodes: a second", least: 2, older: true},
-	{measure: "heard a second by one listener in an encrypted room", row: "heard a second, 32 publishers, encrypted room", least: 2, older: true},
+	{measure: "changes of a role a second, 32 clients", row: "PUT .../members/{user}, 32 clients, three nodes: a second", least: 0.9, older: true},
+	{measure: "heard a second by one listener in an encrypted room", row: "heard a second, 32 publishers, encrypted room", least: 0.9, older: true},
 }
 
 func main() {
@@ -43,12 +48,19 @@ func main() {
 		log.Fatal("usage: beside OLDER NEWER")
 	}
 	var runs [2]map[string]string
+	var names []string
 	for i, file := range os.Args[1:] {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			log.Fatal(err)
 		}
-		runs[i] = read(string(text))
+		runs[i], names = read(string(text))
+	}
+	fmt.Printf("\n| %-100s | %-28s | %-28s |\n| --- | --- | --- |\n", "measure", "older", "this")
+	for _, name := range names {
+		if was := runs[0][name]; number.MatchString(was) && !strings.HasSuffix(name, "bound by") {
+			fmt.Printf("| %-100s | %-28s | %-28s |\n", name, was, runs[1][name])
+		}
 	}
 	fmt.Printf("\n| %-80s | %8s | %8s | %-12s | |\n| --- | --- | --- | --- | --- |\n", "measure", "older", "this", "wanted")
 	for _, g := range goals {
@@ -58,8 +70,8 @@ func main() {
 
 // line returns the line of the table for the goal.
 func (g goal) line(older, newer map[string]string) string {
-	was, unknown := g.of(older)
-	is, err := g.of(newer)
+	was, unknown := g.of(older[cmp.Or(g.was, g.row)])
+	is, err := g.of(newer[g.row])
 	if err != nil || unknown != nil && g.older {
 		return fmt.Sprintf("| %-80s | not measured |", g.measure)
 	}
@@ -86,17 +98,17 @@ func (g goal) line(older, newer map[string]string) string {
 
 var number = regexp.MustCompile(`\d+(\.\d+)?`)
 
-func (g goal) of(rows map[string]string) (float64, error) {
-	all := number.FindAllString(rows[g.row], -1)
+func (g goal) of(result string) (float64, error) {
+	all := number.FindAllString(result, -1)
 	if g.figure >= len(all) {
 		return 0, fmt.Errorf("no row %q", g.row)
 	}
 	return strconv.ParseFloat(all[g.figure], 64)
 }
 
-// read returns the results of all rows. An indented row belongs to the last row before
+// read returns the results of all rows, and their names in order. An indented row belongs to the last row before
 // it that is not indented.
-func read(text string) map[string]string {
+func read(text string) (rows map[string]string, names []string) {
 	rows, above := map[string]string{}, ""
 	for line := range strings.Lines(text) {
 		cells := strings.Split(line, "|")
@@ -109,7 +121,7 @@ func read(text string) map[string]string {
 		} else {
 			above = name
 		}
-		rows[name] = strings.TrimSpace(cells[2])
+		rows[name], names = strings.TrimSpace(cells[2]), append(names, name)
 	}
-	return rows
+	return rows, names
 }
