@@ -175,7 +175,7 @@ all_stopped() { [[ $(on "$1" 'systemctl is-active unibus-nats unibus-authcallout
 # alice_talks N: a stock client, connected only to that node, may publish into one
 # room and not into another.
 alice_talks() {
-	local to=(operator env -i HOME="$work" "$bin/nats" --server "tls://10.77.0.$1:4250" --tlsca "$work/pki/client-ca.crt" --nkey "$work/alice.nk" --inbox-prefix "_INBOX_$alice")
+	local to=(operator env -i XDG_CONFIG_HOME="$work/.config" "$bin/nats" --server "tls://10.77.0.$1:4250" --tlsca "$work/pki/client-ca.crt" --nkey "$work/alice.nk" --inbox-prefix "_INBOX_$alice")
 	"${to[@]}" pub "room.ops.$alice.hello" hello >/dev/null 2>&1 || return 1
 	! "${to[@]}" pub "room.other.$alice.hello" hello >/dev/null 2>&1
 }
@@ -242,7 +242,7 @@ began_all() { for n in 1 2 3; do started "$n" "$1"; done; }
 rollouts() {
 	local before after lines
 	ctl cluster gate --inventory "$work/nodes.env" --sys-seed "$work/secrets/sys.nk" >/dev/null || fail "the gate is closed"
-	ip netns exec "$id-op" env -i HOME="$work" "$bin/nats" --server "$nats" --tlsca "$work/pki/client-ca.crt" --nkey "$work/alice.nk" \
+	ip netns exec "$id-op" env -i XDG_CONFIG_HOME="$work/.config" "$bin/nats" --server "$nats" --tlsca "$work/pki/client-ca.crt" --nkey "$work/alice.nk" \
 		--inbox-prefix "_INBOX_$alice" sub 'room.ops.>' >"$work/heard" 2>&1 &
 	listener=$!
 
@@ -373,7 +373,7 @@ stops() {
 	# A client that knows only the name of one node moves to the others. It has
 	# learned their addresses, and it expects that name in their certificates.
 	echo '10.77.0.3 n3' >"$work/hosts"
-	ip netns exec "$id-op" sh -c 'mount --bind "$0/hosts" /etc/hosts && exec env -i HOME="$0" "$@"' "$work" "$bin/nats" --server tls://n3:4250 \
+	ip netns exec "$id-op" sh -c 'mount --bind "$0/hosts" /etc/hosts && exec env -i XDG_CONFIG_HOME="$0/.config" "$@"' "$work" "$bin/nats" --server tls://n3:4250 \
 		--tlsca "$work/pki/client-ca.crt" --nkey "$work/alice.nk" --inbox-prefix "_INBOX_$alice" sub 'room.ops.>' >"$work/heard" 2>&1 &
 	listener=$!
 	within 20 alice_is_heard
@@ -435,7 +435,7 @@ partition() {
 	bob=$(ctl identity show "$work/bob.nk" --json | grep -o 'U[A-Z2-7]\{55\}')
 	ctl user add --handle bob --sign-pub "$bob" --role member >/dev/null
 	ctl room add ops bob --role reader >/dev/null
-	ip netns exec "$id-n3" env -i HOME="$work" "$bin/nats" --server tls://10.77.0.3:4250 --tlsca "$work/pki/client-ca.crt" --nkey "$work/bob.nk" \
+	ip netns exec "$id-n3" env -i XDG_CONFIG_HOME="$work/.config" "$bin/nats" --server tls://10.77.0.3:4250 --tlsca "$work/pki/client-ca.crt" --nkey "$work/bob.nk" \
 		--inbox-prefix "_INBOX_$bob" sub 'room.ops.>' >"$work/bob" 2>&1 &
 	listener=$!
 	within 20 grep -q Subscribing "$work/bob"

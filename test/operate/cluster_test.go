@@ -278,6 +278,13 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *world, alice *te
 		}
 		refill(c.Nodes()[behind])
 	}
+	for _, i := range c.Nodes() { // the ops seed does not see the streams of rooms and files
+		ctx, cancel := context.WithTimeout(t.Context(), backUnaided)
+		if cluster.Poll(ctx, func(ctx context.Context) error { return c.NATSHealthy(ctx, i) }) != nil {
+			refill(i)
+		}
+		cancel()
+	}
 	c.WaitHealthy(backUnaided)
 	for i, v := range w.Everywhere(alice) {
 		if v != team.Refused {
