@@ -256,6 +256,9 @@ func (l *Lines) take(q *queued, id bus.RoomID) {
 	r := l.r
 	r.mu.Lock()
 	n := r.rooms[id]
+	if n != nil && n.grown {
+		n = nil
+	}
 	waits := n != nil && (n.group.last != nil || n.group.leaving)
 	full := waits && l.bytes+len(q.Data) > allBytes
 	if waits && !full {
@@ -266,7 +269,7 @@ func (l *Lines) take(q *queued, id bus.RoomID) {
 	switch {
 	case n == nil:
 		l.leaves(q, func() {
-			q.answer(bus.Recorded{Code: bus.Unavailable, Detail: "this node does not record the room now"})
+			q.answer(bus.Recorded{Code: bus.Unavailable, Detail: "this node takes nothing for the room over a line now"})
 		})
 	case full:
 		l.leaves(q, func() { q.answer(*r.refuse("quota", bus.Unavailable, tooMuchInRoom)) })

@@ -101,6 +101,7 @@ type room struct {
 	keep     bus.Retention
 	level    stream.Level // whose settings the stream has
 	expected time.Time    // until then the room may still become durable; see Expect
+	grown    bool         // it was plain once: some hear it on its subjects, which a line passes by
 	doubtful bool         // the stream may be missing, so keep checks it again
 	loss     loss
 	sub      *nats.Subscription
@@ -316,7 +317,7 @@ func (r *Recorder) record(ctx context.Context, rec bus.Room) bool {
 		r.mu.Unlock()
 		return !lost
 	}
-	n := &room{id: id, keep: keep, level: level, limit: rate.NewLimiter(nodes*r.cfg.Rate, nodes*r.cfg.Burst)}
+	n := &room{id: id, keep: keep, level: level, grown: !rec.Durable || rec.DurableSince != nil, limit: rate.NewLimiter(nodes*r.cfg.Rate, nodes*r.cfg.Burst)}
 	if !rec.Durable {
 		n.expected = r.cfg.Now().Add(expectedFor)
 	}

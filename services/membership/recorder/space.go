@@ -260,7 +260,7 @@ func (r *Recorder) measure(n *room) {
 	}
 	state := s.CachedInfo().State
 	n.space = space{at: at, bytes: int64(state.Bytes), oldest: state.FirstTime} //nolint:gosec // it fits
-	if of := s.CachedInfo().Cluster; of != nil {
+	if of := s.CachedInfo().Cluster; of != nil && !n.grown {                    // senders open a line to it
 		n.space.leader = of.Leader
 	}
 }
