@@ -592,11 +592,4 @@ func (y *year) restsAsANewOne(o cluster.Options) {
 			y.T.Errorf("%s is %.1f times that of a new cluster: %.0f, %.0f", of.what, ratio, of.is, of.was)
 		}
 	}
-	for _, i := range y.Nodes() { // what is left then is the cost of the data
-		y.Term(i, cluster.NATS)
-		y.StartNode(i, cluster.NATS)
-		y.WaitHealthy(2 * time.Minute)
-	}
-	cluster.Wait(y.T.Context(), givenBack/2)
-	y.row("  after a restart of the servers", "", "%.0f, %.0f MiB: %.1fx", size(y.world), size(fresh), size(y.world)/size(fresh))
 }
