@@ -68,7 +68,7 @@ var scenes = []rule{
 	{`room add vault`, "UNIBUS_IDENTITY=bob.nk unibusctl room check\n%"},
 	{`room appoint`, "UNIBUS_IDENTITY=bob.nk unibusctl room check\nunibusctl room add vault bob --role owner\n%"},
 	{`room remove oncall`, "unibusctl room add oncall ann\n%"},
-	{`hook revoke`, "unibusctl hook create alerts --name backup\n%"},
+	{`unibusctl hook revoke`, "unibusctl hook create alerts --name backup\n%"},
 	{`room hide`, "unibusctl room pub log secret\n%"},
 	{`room ack`, "unibusctl room pub alerts failed --topic alert\n%"},
 	{`room put`, "echo >runbook.pdf\n%"},
