@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/alerts"
+	stored "unibus.internal/cli/unibusctl/talk"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -115,7 +116,7 @@ func (t *talk) run(ctx context.Context, cfg client.DialConfig) error {
 		t.server.dataChanged.ring()
 		t.again.ring()
 		if s == client.Revoked {
-			end(bus.E(bus.Unauthenticated, "your key is revoked, for good").WithHint("use the new key, if you have replaced it. Otherwise ask an admin for an invite: unibusctl join --help"))
+			end(stored.Revoked())
 		}
 	}
 	cfg.OnRooms = func([]bus.RoomGrant) { t.server.accessChanged.ring(); t.again.ring() }
