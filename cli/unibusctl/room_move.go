@@ -18,8 +18,9 @@ func roomMoveCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "move", ArgsUsage: "ROOM NEW", Usage: "take the members and the description of a room into another one",
 		Description: "For what a room cannot become, such as an encrypted one. Make NEW first. Its members get the roles that\n" +
-			"they have in ROOM, as with room add, and ROOM tells everybody where to go. It stays open until you archive\n" +
-			"it. Repeat an interrupted command.\n\n" +
+			"they have in ROOM, as with room add. Hooks stay behind, and so does whoever is there through a company\n" +
+			"group or --grant-to. ROOM tells everybody where to go, and stays open until you archive it.\n" +
+			"Repeat an interrupted command.\n\n" +
 			"   unibusctl room create vault --durable --encrypted\n   unibusctl room move ops vault",
 		Before: parseArgs(into(&from, bus.ParseRoomID), into(&to, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error { return runRoomMove(c.Context, a, from, to) },

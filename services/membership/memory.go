@@ -20,8 +20,8 @@ import (
 const (
 	memoryFile    = "newest.json"
 	rememberEvery = 10 * time.Second
-	// barriersEvery is the interval while only barriers are new. To lose those changes nobody's
-	// access, and a cluster at rest has no reason to write more.
+	// barriersEvery is the interval while only barriers are new. Nobody's access depends on
+	// them, and a cluster at rest has no reason to write more.
 	barriersEvery = 5 * time.Minute
 )
 
