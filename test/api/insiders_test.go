@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -188,14 +189,15 @@ func (n *insiders) slowReader(t *testing.T) {
 }
 
 // everything returns the configuration of each stream in the control account, and the
-// newest message of each subject. It omits barriers, nonces and the audit, because the
-// services write them all the time.
+// newest message of each subject. It omits what the services write unasked: barriers,
+// nonces, the audit and the usage of the day.
 func (n *insiders) everything(t *testing.T) map[string]string {
 	t.Helper()
 	js, err := jetstream.New(n.Ops())
 	if err != nil {
 		t.Fatal(err)
 	}
+	unasked := []string{"." + stream.BarrierPrefix, "unibus.audit.", "unibus.access.", stream.Subject(stream.Nonces, ""), stream.Subject(stream.Usage, "")}
 	out := map[string]string{}
 	for _, def := range stream.Definitions() {
 		s, err := js.Stream(t.Context(), def.Name)
@@ -212,7 +214,7 @@ func (n *insiders) everything(t *testing.T) map[string]string {
 		}
 		out[def.Name] = fmt.Sprintf("made %s: %s", info.Created, config)
 		for subject := range info.State.Subjects {
-			if strings.Contains(subject, "._barrier.") || strings.HasPrefix(subject, "unibus.audit.") || strings.HasPrefix(subject, "unibus.access.") || strings.HasPrefix(subject, "$KV.UNIBUS_nonces.") {
+			if slices.ContainsFunc(unasked, func(part string) bool { return strings.Contains(subject, part) }) {
 				continue
 			}
 			m, err := s.GetLastMsgForSubject(t.Context(), subject)
