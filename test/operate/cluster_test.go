@@ -42,7 +42,8 @@ func TestStart(t *testing.T) {
 // clusters on the same machine would use up that second.
 func TestQuorum(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, cluster.Options{Long: true, Quiet: true})
+	// keepAdmitting logs one user in 80 times a second, which the usual pace would stop.
+	w := newWorld(t, cluster.Options{Long: true, Quiet: true, Env: map[cluster.Service]map[string]string{cluster.Authcallout: {"UNIBUS_USER_CONNECTS": "1000:1000"}}})
 	alice := w.AddUser("alice")
 	w.WaitAdmits(alice, w.Nodes()...)
 	old := t.TempDir()
@@ -139,6 +140,11 @@ func oneNodeKilled(t *testing.T, c *cluster.Cluster, w *world, p *team.Person) {
 		c.StartNode(lost)
 		c.WaitHealthy(backUnaided)
 		stop()
+		for _, s := range []cluster.Service{cluster.Authcallout, cluster.Membership} {
+			if log := c.LogTail(lost, s, 1000); strings.Contains(log, "has lost records") {
+				t.Errorf("%s of n%d blames a replica that only had to catch up:\n%s", s, lost, log)
+			}
+		}
 	}
 }
 
