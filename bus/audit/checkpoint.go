@@ -67,6 +67,12 @@ func (a *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due 
 	if err != nil {
 		return nil, false, fmt.Errorf("stream %s: %w", a.book.stream, err)
 	}
+	// For each head the server loads megabytes of an old audit, so it is not asked in vain.
+	is := s.CachedInfo()
+	extent := stream.Extent{Messages: is.State.Msgs, FirstSeq: is.State.FirstSeq, LastSeq: is.State.LastSeq}
+	if extent == a.signed && is.State.LastTime.Equal(a.signedAt) {
+		return nil, false, nil
+	}
 	info, err := s.Info(rctx, jetstream.WithSubjectFilter(a.book.blocks()))
 	if err != nil {
 		return nil, false, fmt.Errorf("stream %s: %w", a.book.stream, err)
@@ -115,6 +121,9 @@ func (a *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due 
 	for name, h := range heads {
 		a.covered[name] = max(a.covered[name], covered[name])
 		due = due || h.N > a.covered[name]
+	}
+	if !due {
+		a.signed, a.signedAt = extent, is.State.LastTime
 	}
 	return heads, due, nil
 }

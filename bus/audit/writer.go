@@ -76,6 +76,9 @@ type Writer struct {
 	read   bool     // head and last are read from the stream
 	flight *flight
 	seen   map[string]blockRef // newest head ever read of each chain; keepCheckpoints uses it until it ends
+	// The stream when checkpoints last covered all of it; only for keepCheckpoints.
+	signed   stream.Extent
+	signedAt time.Time
 }
 
 // queued is an entry that waits for its block.
