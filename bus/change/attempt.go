@@ -208,12 +208,8 @@ func (a *Attempt) Write(ctx context.Context, bucket, key string, record any, rev
 	return a.write(ctx, bucket, key, record, expectation{revision: revision})
 }
 
-// Put stores a record in a bucket that no View follows, whatever was there.
-func (a *Attempt) Put(ctx context.Context, bucket, key string, record any) error {
-	value, err := json.Marshal(record)
-	if err != nil {
-		return bus.E(bus.Internal, "encode %s: %w", key, err)
-	}
+// Put stores a value in a bucket that no View follows, whatever was there.
+func (a *Attempt) Put(ctx context.Context, bucket, key string, value []byte) error {
 	if err := a.caller.Allowed(a.view); err != nil {
 		return err
 	}
@@ -221,7 +217,7 @@ func (a *Attempt) Put(ctx context.Context, bucket, key string, record any) error
 	m.Data = value
 	ctx, cancel := within(ctx)
 	defer cancel()
-	_, err = a.js.PublishMsg(ctx, m, jetstream.WithExpectStream(stream.Name(bucket)), jetstream.WithRetryAttempts(0))
+	_, err := a.js.PublishMsg(ctx, m, jetstream.WithExpectStream(stream.Name(bucket)), jetstream.WithRetryAttempts(0))
 	return err
 }
 

@@ -475,7 +475,9 @@ var errMoved = errors.New("another program knows more")
 // refreshAfter reads the epochs after the given one and verifies them. If one is not
 // valid, it changes nothing and returns the reason.
 //
-// A new program begins with what the user's programs remember, and not with epoch 1.
+// A new program begins with what the user's programs remember, and not with epoch 1. If they
+// remember nothing, it has to believe the first roster that it is shown, whichever that is. So it
+// skips a long history as far as the servers say.
 func (r *roomKeys) refreshAfter(ctx context.Context, after uint64) error {
 	for {
 		// What the servers show is judged by what was known before they were asked: they
@@ -500,6 +502,9 @@ func (r *roomKeys) readAfter(ctx context.Context, after uint64, known TrustedRoo
 	for answer, err = range r.pages(ctx, bus.UserKey{}, after) {
 		if err != nil {
 			return err
+		}
+		if len(chain) == 0 && known.Epoch == 0 && after == 0 && answer.Next > 0 && answer.Begin > answer.Next {
+			return r.readAfter(ctx, answer.Begin-1, known)
 		}
 		for _, e := range answer.Epochs {
 			if chain, err = r.believe(chain, answer.Creator, e, after); err != nil {
@@ -566,7 +571,8 @@ func (r *roomKeys) parse(e bus.RoomEpoch) (*seal.Roster, error) {
 }
 
 // believe verifies the next member list and appends it to the chain. The first one after an
-// epoch of which the chain has none is proven by pin, which knows its successor or itself.
+// epoch of which the chain has none is proven by pin, which knows its successor or itself, or is
+// the first that this user sees.
 func (r *roomKeys) believe(chain chain, creator bus.UserKey, e bus.RoomEpoch, after uint64) (chain, error) {
 	roster, err := r.parse(e)
 	if err != nil {

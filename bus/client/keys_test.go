@@ -908,6 +908,40 @@ func TestKeysAppointment(t *testing.T) {
 	}
 }
 
+// A user who does not know a room begins where the servers say, and goes back for an older
+// message. One who knows it cannot be made to skip anything.
+func TestKeysOfALongHistory(t *testing.T) {
+	v, alice, bob, carol := company(t)
+	old, err := carol.seal(t, "of the first day")
+	fine(t, err)
+	for len(v.raw) < 3*leap {
+		fine(t, alice.rekey(t, RekeyOptions{Force: true}))
+	}
+	v.set(func() {
+		v.lie = func(_ bus.UserKey, k *bus.RoomKeys) {
+			if k.Begin = k.Epoch; len(k.Epochs) > leap {
+				k.Epochs, k.Next = k.Epochs[:leap], k.Epochs[leap-1].Epoch
+			}
+		}
+	})
+	fine(t, carol.keys.trust(func(t *Trust) { r := t.Rooms["ops"]; r.Appointed = 0; t.Rooms["ops"] = r })) // as an earlier release has left it
+	carol.start(t, v)
+	for who, want := range map[*sealed]int{bob: 1, carol: 3 * leap} {
+		_, err = who.seal(t, "x")
+		if fine(t, err); len(who.keys.of("ops").chain) != want {
+			t.Errorf("%s has read %d rosters, want %d", who.name, len(who.keys.of("ops").chain), want)
+		}
+	}
+	epoch, err := seal.MessageEpoch(old)
+	fine(t, err)
+	e, err := bob.keys.of("ops").epoch(t.Context(), carol.Key(), epoch)
+	fine(t, err)
+	_, err = e.Open(carol.Key(), "disk", old, nil)
+	if fine(t, err); bob.alarms() > 0 {
+		t.Errorf("%+v", bob.alerts)
+	}
+}
+
 // An admin can appoint an owner beside living ones. Every member's client says so, in each
 // new program, until the user confirms the room. The new owner's own client does not.
 func TestKeysAppointmentBesideOwners(t *testing.T) {

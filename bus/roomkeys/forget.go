@@ -69,9 +69,10 @@ func epochOf(key string) uint64 {
 // can both be too late: a conversion of old data writes messages again, and a member can name
 // any epoch. So the earlier one counts.
 func firstUsed(ctx context.Context, from records, room bus.RoomID, stored Oldest) (uint64, error) {
-	newest, err := newestEpoch(ctx, from, room)
+	epochs := shelfOf(from, room)
+	newest, err := epochs.newest(ctx)
 	for err == nil && newest != nil && !newest.Complete { // until the next epoch, members use the one before it
-		newest, err = readEpoch(ctx, from, room, newest.Epoch-1)
+		newest, err = epochs.epoch(ctx, newest.Epoch-1)
 	}
 	if err != nil || newest == nil {
 		return 0, err
@@ -79,10 +80,7 @@ func firstUsed(ctx context.Context, from records, room bus.RoomID, stored Oldest
 	begun := func(epoch uint64) (at time.Time) {
 		var e *epochRecord
 		if err == nil {
-			e, err = readEpoch(ctx, from, room, epoch)
-		}
-		if err == nil && e == nil {
-			err = bus.E(bus.Internal, "room %s has no epoch %d", room, epoch)
+			e, err = epochs.earlier(ctx, epoch)
 		}
 		if err == nil {
 			at = e.CreatedAt

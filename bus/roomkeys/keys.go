@@ -5,11 +5,9 @@ import (
 	"cmp"
 	"context"
 	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -24,7 +22,7 @@ const (
 	// epochUploads is the time for storing the envelopes of an epoch. After it an
 	// incomplete epoch counts as abandoned, and the room needs another one.
 	epochUploads = 10 * time.Second
-	// envelopeWriters is the number of envelopes that are written at once.
+	// envelopeWriters is the number of records with envelopes that are written at once.
 	envelopeWriters = 64
 	// epochLife is the longest time for which a room key is used. A stolen key
 	// reveals no later messages.
@@ -34,94 +32,6 @@ const (
 	// as returned after it, so the room needs a new key.
 	clockDoubt = 5 * time.Second
 )
-
-// epochRecord is the record <room>.<epoch> in KV_UNIBUS_room_keys. Creating it
-// creates the epoch. It is written again when all envelopes are stored.
-type epochRecord struct {
-	V         int        `json:"v"`
-	Room      bus.RoomID `json:"room"`
-	Epoch     uint64     `json:"epoch"`
-	Roster    []byte     `json:"roster"`
-	CreatedAt time.Time  `json:"created_at"` // by the clock of the service
-	Members   uint64     `json:"members"`    // revision of the room's newest membership when the epoch was made
-	Complete  bool       `json:"complete"`   // every envelope is stored
-
-	roster *seal.Roster
-	rev    uint64
-}
-
-// Finishes says that NewEpoch has checked the space for the whole epoch.
-func (*epochRecord) Finishes() {}
-
-// envelopeRecord is the record <room>.<epoch>.<user hex>.
-type envelopeRecord struct {
-	V        int    `json:"v"`
-	Envelope []byte `json:"envelope"`
-}
-
-func epochKey(room bus.RoomID, epoch uint64) string {
-	return string(room) + "." + strconv.FormatUint(epoch, 10)
-}
-
-// records reads the buckets. It is a change.Store or one of its attempts.
-type records interface {
-	State() access.State
-	Last(ctx context.Context, bucket, key string) (*stream.Message, error)
-}
-
-func readEpoch(ctx context.Context, from records, room bus.RoomID, epoch uint64) (*epochRecord, error) {
-	return epochAt(ctx, from, epochKey(room, epoch), room)
-}
-
-// epochAt reads the newest record under a key, which may contain a wildcard. It
-// returns nil if there is none.
-func epochAt(ctx context.Context, from records, key string, room bus.RoomID) (*epochRecord, error) {
-	m, err := from.Last(ctx, stream.RoomKeys, key)
-	if err != nil {
-		return nil, bus.E(bus.Unavailable, "no quorum: read of the keys of room %s: %w", room, err)
-	}
-	if m == nil || change.Gone(m) {
-		return nil, nil
-	}
-	r := &epochRecord{rev: m.Sequence}
-	if err := json.Unmarshal(m.Data, r); err != nil || r.V != 1 || r.Room != room || m.Subject != stream.Subject(stream.RoomKeys, epochKey(room, r.Epoch)) {
-		return nil, bus.E(bus.Internal, "the record of an epoch of room %s cannot be read: %w", room, err)
-	}
-	if r.roster, err = seal.ParseRoster(r.Roster); err != nil {
-		return nil, bus.E(bus.Internal, "the roster of epoch %d of room %s cannot be read: %w", r.Epoch, room, err)
-	}
-	return r, nil
-}
-
-// newestEpoch returns the newest epoch, or nil if the room has no key yet. A complete
-// epoch is written a second time, so the newest record may belong to an earlier
-// epoch.
-func newestEpoch(ctx context.Context, from records, room bus.RoomID) (*epochRecord, error) {
-	r, err := epochAt(ctx, from, string(room)+".*", room)
-	for err == nil && r != nil {
-		var next *epochRecord
-		if next, err = readEpoch(ctx, from, room, r.Epoch+1); next == nil {
-			break
-		}
-		r = next
-	}
-	return r, err
-}
-
-func readEnvelope(ctx context.Context, from records, room bus.RoomID, epoch uint64, user bus.UserKey) ([]byte, error) {
-	m, err := from.Last(ctx, stream.RoomKeys, epochKey(room, epoch)+"."+user.Hex())
-	if err != nil {
-		return nil, bus.E(bus.Unavailable, "no quorum: read of the keys of room %s: %w", room, err)
-	}
-	if m == nil || change.Gone(m) {
-		return nil, nil
-	}
-	var e envelopeRecord
-	if err := json.Unmarshal(m.Data, &e); err != nil || e.V != 1 {
-		return nil, bus.E(bus.Internal, "an envelope of epoch %d of room %s cannot be read: %w", epoch, room, err)
-	}
-	return e.Envelope, nil
-}
 
 // MaxEpochs is the largest number of epochs in one page of Read. pageBytes limits
 // the size of its rosters.
@@ -148,7 +58,8 @@ func Read(ctx context.Context, from records, room bus.RoomID, user, to bus.UserK
 	if !r.Encrypted {
 		return out, notEncrypted(room)
 	}
-	newest, err := newestEpoch(ctx, from, room)
+	stored := shelfOf(from, room)
+	newest, err := stored.newest(ctx)
 	if err == nil && newest == nil && r.Purged { // clients would take a room without epochs for an old state
 		err = bus.E(bus.Conflict, "room %s was archived, and what it stored was taken away", room)
 	}
@@ -169,7 +80,7 @@ func Read(ctx context.Context, from records, room bus.RoomID, user, to bus.UserK
 	// their client would take the answer for an old state.
 	if m.Role != bus.Owner && !appoints {
 		for newest != nil && !newest.Complete && (after == 0 || newest.Epoch != after+1) {
-			if newest, err = readEpoch(ctx, from, room, newest.Epoch-1); err != nil {
+			if newest, err = stored.epoch(ctx, newest.Epoch-1); err != nil {
 				return out, err
 			}
 		}
@@ -177,30 +88,26 @@ func Read(ctx context.Context, from records, room bus.RoomID, user, to bus.UserK
 	if newest == nil {
 		return out, nil
 	}
-	out.Epoch = newest.Epoch
+	out.Epoch, out.Begin = newest.Epoch, newest.Ordinary
 	size := 0
 	for epoch := after + 1; epoch <= newest.Epoch; epoch++ {
 		if len(out.Epochs) == limit || size > pageBytes {
 			out.Next = epoch - 1
 			break
 		}
-		e := newest
-		if epoch != newest.Epoch {
-			if e, err = readEpoch(ctx, from, room, epoch); err != nil {
-				return out, err
-			}
-			if e == nil {
-				return out, bus.E(bus.Internal, "room %s has no epoch %d, and has %d", room, epoch, newest.Epoch)
-			}
+		e, err := stored.earlier(ctx, epoch)
+		if err != nil {
+			return out, err
 		}
 		var envelope []byte
 		if epoch < newest.Epoch || newest.Complete { // otherwise others might never be able to read what this user sends
-			if envelope, err = readEnvelope(ctx, from, room, epoch, to); err != nil {
+			if envelope, err = stored.envelope(ctx, e, to); err != nil {
 				return out, err
 			}
 		}
-		out.Epochs = append(out.Epochs, bus.RoomEpoch{Epoch: epoch, Roster: e.Roster, Envelope: envelope, CreatedAt: e.CreatedAt})
-		size += len(e.Roster)
+		roster := e.roster.Bytes()
+		out.Epochs = append(out.Epochs, bus.RoomEpoch{Epoch: epoch, Roster: roster, Envelope: envelope, CreatedAt: e.CreatedAt})
+		size += len(roster)
 	}
 	return out, nil
 }
@@ -276,17 +183,19 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 		return change.Result{}, err
 	}
 	defer a.End()
-	now := a.State()
-	newest, err := newestEpoch(ctx, a, room)
+	now, stored := a.State(), shelfOf(a, room)
+	newest, err := stored.newest(ctx)
 	if err != nil {
 		return change.Result{}, err
 	}
-	rec := &epochRecord{V: 1, Room: room, Epoch: roster.Epoch, Roster: roster.Bytes(), CreatedAt: now.Now.UTC().Truncate(time.Millisecond), roster: roster}
-	again := newest != nil && newest.Epoch == roster.Epoch && bytes.Equal(newest.Roster, rec.Roster)
-	if again {
-		rec = newest
-	} else if err := mayFollow(now, roster, newest); err != nil {
-		return change.Result{}, err
+	rec, again := newest, newest != nil && bytes.Equal(newest.roster.Bytes(), roster.Bytes())
+	if !again {
+		if err = mayFollow(now, roster, newest); err == nil {
+			rec, err = stored.record(ctx, roster, newest)
+		}
+		if err != nil {
+			return change.Result{}, err
+		}
 	}
 	res := change.Result{What: fmt.Sprintf("room %s has epoch %d, of %d members", room, roster.Epoch, len(roster.Members)), Revision: rec.rev, Already: again && rec.Complete}
 	if rec.Members, err = checkEpoch(now, a.Caller().Key, roster, envelopes, res.Already); err != nil {
@@ -296,11 +205,11 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 		res.What = "already_so: " + res.What
 		return res, nil
 	}
-	size := 2 * base64.StdEncoding.EncodedLen(len(rec.Roster))
-	for _, e := range envelopes {
-		size += base64.StdEncoding.EncodedLen(len(e))
+	entries, size := rec.entries(envelopes), 2*base64.StdEncoding.EncodedLen(len(rec.Roster)+len(rec.Delta))
+	for _, e := range entries {
+		size += len(e.value)
 	}
-	if err := a.Fill(stream.RoomKeys, 2+len(envelopes), size); err != nil {
+	if err := a.Fill(stream.RoomKeys, 2+len(entries), size); err != nil {
 		return change.Result{}, err
 	}
 	if !again {
@@ -311,7 +220,7 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 			return change.Result{}, err
 		}
 	}
-	if err := writeEnvelopes(ctx, a, roster, envelopes); err != nil {
+	if err := writeEnvelopes(ctx, a, roster, entries); err != nil {
 		return change.Result{}, err
 	}
 	rec.Complete = true
@@ -397,23 +306,23 @@ func maySend(now access.State, user bus.UserKey, r *seal.Roster) bool {
 
 // writeEnvelopes writes many records at once. In sequence a thousand envelopes would
 // take seconds.
-func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, envelopes [][]byte) error {
+func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, entries []entry) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var writers sync.WaitGroup
-	next := make(chan int)
-	for range min(envelopeWriters, len(envelopes)) {
+	next := make(chan entry)
+	for range min(envelopeWriters, len(entries)) {
 		writers.Go(func() {
-			for i := range next {
-				if err := writeEnvelope(ctx, a, r.Room, r.Epoch, r.Members[i].User, envelopes[i]); err != nil {
+			for e := range next {
+				if err := put(ctx, a, r.Room, e); err != nil {
 					cancel(err)
 				}
 			}
 		})
 	}
-	for i := range envelopes {
+	for _, e := range entries {
 		select {
-		case next <- i:
+		case next <- e:
 		case <-ctx.Done():
 		}
 	}
@@ -428,11 +337,11 @@ func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, enve
 	return nil
 }
 
-// writeEnvelope replaces an existing envelope. If an interrupted epoch is finished
-// later, it has the same recipients and the same key, encrypted into other bytes.
-func writeEnvelope(ctx context.Context, a *change.Attempt, room bus.RoomID, epoch uint64, user bus.UserKey, envelope []byte) error {
-	err := a.Put(ctx, stream.RoomKeys, epochKey(room, epoch)+"."+user.Hex(), envelopeRecord{V: 1, Envelope: envelope})
-	if e := new(bus.Error); err != nil && !errors.As(err, &e) {
+// put replaces existing envelopes. If an interrupted epoch is finished later, it has the
+// same recipients and the same key, encrypted into other bytes.
+func put(ctx context.Context, a *change.Attempt, room bus.RoomID, e entry) error {
+	err := a.Put(ctx, stream.RoomKeys, e.key, e.value)
+	if known := new(bus.Error); err != nil && !errors.As(err, &known) {
 		return bus.E(bus.Unavailable, "no quorum: an envelope of room %s was not stored: %w", room, err)
 	}
 	return err
@@ -461,7 +370,8 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 	if !ok || m.Status != bus.Present || !known || !u.ActiveAt(now.Now) || u.EncryptionKey == nil {
 		return change.Result{}, bus.E(bus.Conflict, "%s is no active member of room %s with an encryption key", user, room).WithHint("unibusctl room members %s", room)
 	}
-	newest, err := newestEpoch(ctx, a, room)
+	stored := shelfOf(a, room)
+	newest, err := stored.newest(ctx)
 	if err != nil {
 		return change.Result{}, err
 	}
@@ -473,7 +383,7 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 		if err := a.Fill(stream.RoomKeys, 1, base64.StdEncoding.EncodedLen(len(g.Envelope))); err != nil {
 			return change.Result{}, err
 		}
-		e, err := readEpoch(ctx, a, room, g.Epoch)
+		e, err := stored.epoch(ctx, g.Epoch)
 		if err != nil {
 			return change.Result{}, err
 		}
@@ -489,7 +399,7 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 			}
 			return change.Result{}, bus.E(bus.Invalid, "the envelope for epoch %d is refused: %w", g.Epoch, err)
 		}
-		if err := writeEnvelope(ctx, a, room, g.Epoch, user, g.Envelope); err != nil {
+		if err := put(ctx, a, room, e.single(user, g.Envelope)); err != nil {
 			return change.Result{}, err
 		}
 	}

@@ -50,6 +50,9 @@ func TestRaisedSettings(t *testing.T) {
 			t.Errorf("%s has lost what an operator chose: %+v", is.Name, next)
 		}
 	}
+	if got := raise(FirstLevel.Definition(Name(RoomKeys)), NewestLevel); got.MaxBytes != 640<<20 {
+		t.Errorf("the keys of rooms, whose size nobody has chosen, get %d MiB", got.MaxBytes>>20)
+	}
 	if got := raise(jetstream.StreamConfig{Name: "KV_UNIBUS_handles"}, NewestLevel); got.Metadata["unibus-layout"] != "7" {
 		t.Errorf("a stream without metadata gets %v", got.Metadata)
 	}

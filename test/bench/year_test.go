@@ -108,7 +108,7 @@ func TestYear(t *testing.T) {
 		return
 	}
 	t.Run("refused", func(t *testing.T) { y.in(t).nobodyIsRefused() })
-	t.Run("growth", func(t *testing.T) { y.in(t).foretells() })
+	t.Run("growth", func(t *testing.T) { y.in(t).foretells(t, o) })
 	t.Run("commands", func(t *testing.T) { y.in(t).commandsAreQuick() })
 	t.Run("rest", func(t *testing.T) { y.in(t).restsAsANewOne(o) })
 }
@@ -144,7 +144,7 @@ func (y *year) live() {
 
 // settle makes the team and the rooms that stay.
 func (y *year) settle() {
-	y.crew = y.team(y.world)
+	y.crew = y.team(y.world, yearPeople)
 	y.lead = y.crew[0]
 	y.stays = y.open(y.world, y.crew)
 	for _, c := range y.crew[1:9] {
@@ -158,8 +158,8 @@ func (y *year) settle() {
 }
 
 // team registers the people of the team in a cluster.
-func (y *year) team(w *world) (crew []*colleague) {
-	for i := range yearPeople {
+func (y *year) team(w *world, people int) (crew []*colleague) {
+	for i := range people {
 		c := &colleague{Person: w.AddUser(fmt.Sprintf("person-%d", i))}
 		c.api = w.SDK(w.T, c.Person)
 		var err error
@@ -412,19 +412,21 @@ func (y *year) nobodyIsRefused() {
 	}
 }
 
+// timed runs a command, and returns its seconds.
+func (y *year) timed(args ...string) float64 {
+	y.T.Helper()
+	began := time.Now()
+	if r := y.CLI(args...); r.Code != 0 {
+		y.T.Errorf("unibusctl %v: %+v", args, r)
+	}
+	return time.Since(began).Seconds()
+}
+
 // commandsAreQuick compares commands in the cluster's old age with those in a new room.
 func (y *year) commandsAreQuick() {
 	y.AdminSeed(y.lead.Person)
 	y.encrypted(y.world, "fresh", y.crew)
-	timed := func(args ...string) float64 {
-		y.T.Helper()
-		began := time.Now()
-		if r := y.CLI(args...); r.Code != 0 {
-			y.T.Errorf("unibusctl %v: %+v", args, r)
-		}
-		return time.Since(began).Seconds()
-	}
-	pub := func(id bus.RoomID) float64 { return timed("room", "pub", string(id), "hello") }
+	pub := func(id bus.RoomID) float64 { return y.timed("room", "pub", string(id), "hello") }
 	y.row("room pub in the encrypted room, by a new program", "", "%.2f s", pub(vault))
 	pub("fresh")
 	var old, fresh []float64
@@ -440,7 +442,7 @@ func (y *year) commandsAreQuick() {
 	y.AdminSeed(y.Admin)
 	var listed, whoami []float64
 	for range 9 {
-		listed, whoami = append(listed, timed("audit", "list", "--limit", "20")), append(whoami, timed("whoami"))
+		listed, whoami = append(listed, y.timed("audit", "list", "--limit", "20")), append(whoami, y.timed("whoami"))
 	}
 	limit := max(0.3, 2*median(whoami)) // on a busy machine each program takes longer
 	y.row("audit list --limit 20, and whoami", fmt.Sprintf("%.1f s", limit), "%.2f s, %.2f s", median(listed), median(whoami))
@@ -499,77 +501,101 @@ func (y *year) added() (bytes float64) {
 
 // foretells computes from the growth of the records when they will be full, for teams with ten
 // times as many people and events too. Members may fill 80 % of each bucket.
-func (y *year) foretells() {
+func (y *year) foretells(t *testing.T, o cluster.Options) {
 	const mib = 1 << 20
-	stored, limitKeys := y.filled(stream.RoomKeys)
-	epochs := y.epochs()
-	each, passing := stored/epochs, 0.0 // bytes of a change of members, and the part that goes later
-	if !y.released {
-		passing = (yearPeople - 0.5) * y.forgets(stored) // each second one is without who has left
-	}
-	y.row("each change of members in the encrypted room stores", "", "%.1f KiB", each/1024)
-	y.row("  of that, what nobody ever removes", "", "%.1f KiB", (each-passing)/1024)
-	lists, keys := (each-passing)*2*yearShifts, passing*2*yearShifts*keyDays/365
+	_, limitKeys := y.filled(stream.RoomKeys)
 	_, limitUsers := y.filled(stream.Users)
+	lists, keys := y.keysOfAYear()
 	users := y.added() * yearDays / float64(y.days)
+	var crowdLists, crowdKeys float64
+	t.Run("crowd", func(t *testing.T) { crowdLists, crowdKeys = y.crowd(t, o).keysOfAYear() })
 	for _, of := range []struct {
 		what                string
 		yearly, once, limit float64 // bytes: more each year, what is there at any time, and the size of the bucket
-		check               bool
 	}{
-		{"keys of encrypted rooms, 50 people", lists, keys, limitKeys, true},
-		{"  500 people in ten such rooms", 10 * lists, 10 * keys, limitKeys, true},
-		{"  500 people in one room, with all changes of the ten", 100 * lists, 100 * keys, limitKeys, false},
-		{"records of users and rooms, 50 people", users, 0, limitUsers, true},
-		{"  500 people", 10 * users, 0, limitUsers, true},
+		{"keys of encrypted rooms, 50 people", lists, keys, limitKeys},
+		{"  500 people in ten such rooms", 10 * lists, 10 * keys, limitKeys},
+		{"  500 people in one room, with all changes of the ten", 10 * crowdLists, 10 * crowdKeys, limitKeys},
+		{"records of users and rooms, 50 people", users, 0, limitUsers},
+		{"  500 people", 10 * users, 0, limitUsers},
 	} {
-		full, limit := max(0, (0.8*of.limit-of.once)/of.yearly), ""
-		if of.check {
-			limit = "5 years"
-		}
-		y.row(of.what, limit, "%.0f MiB in 5 years", (5*of.yearly+of.once)/mib)
-		y.row("  full, computed", limit, "after %.1f years", full)
-		if of.check && full < 5 {
+		full := max(0, (0.8*of.limit-of.once)/of.yearly)
+		y.row(of.what, "", "%.0f MiB in 5 years", (5*of.yearly+of.once)/mib)
+		y.row("  full, computed", "5 years", "after %.1f years", full)
+		if full < 5 {
 			y.T.Errorf("%s: full after %.1f years", of.what, full)
 		}
 	}
 }
 
-// epochs returns how many keys the encrypted room has had.
-func (y *year) epochs() float64 {
+// crowd returns another cluster, in whose encrypted room of 500 people strangers have taken the
+// places of others for 256 changes. That is a whole round of the ways to store a roster.
+func (y *year) crowd(t *testing.T, o cluster.Options) *year {
+	const people, shifts = 10 * yearPeople, 128
+	c := &year{world: newWorld(t, o), table: y.table, released: y.released}
+	c.crew = y.team(c.world, people+shifts)
+	c.lead = c.crew[0]
+	y.encrypted(c.world, vault, c.crew[:people])
+	rekey := func(admit ...sdk.Admission) {
+		if _, err := c.lead.keys.Rekey(t.Context(), vault, sdk.RekeyOptions{Admit: admit}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	began := time.Now()
+	for n, who := range c.crew[people:] {
+		if _, err := c.lead.api.RemoveMember(t.Context(), vault, c.crew[people-1-n].Key().NKey()); err != nil {
+			t.Fatal(err)
+		}
+		rekey()
+		c.Join(vault, who.Person, bus.Writer)
+		rekey(sdk.Admission{User: who.Key(), Role: bus.Writer})
+	}
+	y.row("a change of members in a room of 500", "", "%.2f s", time.Since(began).Seconds()/(2*shifts))
+	c.AdminSeed(c.crew[len(c.crew)-1].Person)
+	y.row("  room pub by the last who has joined", "", "%.2f s", c.timed("room", "pub", string(vault), "hello"))
+	return c
+}
+
+// keysOfAYear returns the bytes that a year of changes in the encrypted room adds for good, and
+// those that are there at any time. To tell them apart, it removes the keys that a service removes
+// after some time.
+func (y *year) keysOfAYear() (lists, keys float64) {
 	y.T.Helper()
 	is, err := y.lead.keys.Room(y.T.Context(), vault)
 	if err != nil {
 		y.T.Fatal(err)
 	}
-	return float64(is.Epoch)
-}
-
-// forgets removes the keys that a service removes after some time, and returns how many bytes
-// each of them took. stored is the size of all records before.
-func (y *year) forgets(stored float64) float64 {
-	y.T.Helper()
-	newest := uint64(y.epochs())
-	y.AgeEpochs(vault, func(epoch uint64) time.Duration {
-		if epoch == newest {
-			return 0
+	stored, _ := y.filled(stream.RoomKeys)
+	left := stored
+	if !y.released {
+		y.AgeEpochs(vault, func(epoch uint64) time.Duration {
+			if epoch == is.Epoch {
+				return 0
+			}
+			return 365 * 24 * time.Hour
+		})
+		room, _, _ := y.Store.State().Room(vault)
+		n, err := roomkeys.Forget(y.T.Context(), y.Store, room, func(context.Context) (roomkeys.Oldest, error) { return roomkeys.Oldest{}, nil })
+		if err != nil || n == 0 {
+			y.T.Fatalf("%d keys of %d epochs are removed: %v", n, is.Epoch, err)
 		}
-		return 365 * 24 * time.Hour
-	})
-	room, _, _ := y.Store.State().Room(vault)
-	n, err := roomkeys.Forget(y.T.Context(), y.Store, room, func(context.Context) (roomkeys.Oldest, error) { return roomkeys.Oldest{}, nil })
-	if err != nil || n == 0 {
-		y.T.Fatalf("%d keys of %d epochs are removed: %v", n, newest, err)
+		cluster.Wait(y.T.Context(), 15*time.Second) // their last revisions expire
+		left, _ = y.filled(stream.RoomKeys)
 	}
-	cluster.Wait(y.T.Context(), 15*time.Second) // their last revisions expire
-	left, _ := y.filled(stream.RoomKeys)
-	return (stored - left) / float64(n)
+	passing := 0.0
+	if left < stored {
+		passing = (stored - left) / float64(is.Epoch-2) // the keys of two epochs have stayed
+	}
+	staying := stored/float64(is.Epoch) - passing
+	y.row(fmt.Sprintf("each change of %d members stores", is.Members), "", "%.1f KiB", (staying+passing)/1024)
+	y.row("  of that, what nobody ever removes", "", "%.1f KiB", staying/1024)
+	return staying * 2 * yearShifts, passing * 2 * yearShifts * keyDays / 365
 }
 
 // restsAsANewOne compares the cluster at rest with a new one that has the same open rooms.
 func (y *year) restsAsANewOne(o cluster.Options) {
 	fresh := newWorld(y.T, o)
-	crew := y.team(fresh)
+	crew := y.team(fresh, yearPeople)
 	y.open(fresh, crew)
 	y.encrypted(fresh, "fresh", crew)
 	size := func(w *world) float64 {
@@ -591,5 +617,8 @@ func (y *year) restsAsANewOne(o cluster.Options) {
 		if ratio > 1.5 {
 			y.T.Errorf("%s is %.1f times that of a new cluster: %.0f, %.0f", of.what, ratio, of.is, of.was)
 		}
+	}
+	for _, s := range []cluster.Service{cluster.NATS, cluster.Membership, cluster.Authcallout} {
+		y.row("  of that, "+string(s), "", "%.0f, %.0f MiB", y.memory(s), fresh.memory(s))
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/test/team"
 )
 
 // Keys that nothing in the room needs go after some time. Members still read all that is
@@ -69,8 +70,11 @@ func (s *sealedWorld) forgotten(t *testing.T) {
 	if n := forget(); n != 0 {
 		t.Errorf("%d keys are forgotten in a cluster of an earlier level", n)
 	}
+	users := stream.Name(stream.Users)
+	was := team.Shrink(t, s.Ops(), users, 704<<20) // an operator has given all free space to another bucket
 	_, err = stream.RaiseLevel(t.Context(), js, stream.Name(stream.RoomKeys), stream.NewestLevel)
 	noError(t, err)
+	team.Shrink(t, s.Ops(), users, was)
 	if forget() == 0 {
 		t.Fatal("no keys are forgotten")
 	}
@@ -80,6 +84,12 @@ func (s *sealedWorld) forgotten(t *testing.T) {
 		if wanted := e.Epoch >= used-1; e.Epoch != 1 && (e.Envelope != nil) != wanted || len(e.Roster) == 0 { // bob was not there in epoch 1
 			t.Errorf("epoch %d: the key of bob is there %v, want %v", e.Epoch, e.Envelope != nil, wanted)
 		}
+	}
+	for range roomkeys.MaxEpochs { // more than a page, so that a new client begins at the end
+		newest = rekey()
+	}
+	if page, err := s.bob.api.RoomKeys(t.Context(), "aged", 0); err != nil || page.Begin != newest {
+		t.Errorf("a new client begins at %d of %d epochs: %v", page.Begin, newest, err)
 	}
 	again := s.keyed(t, s.bob.Person)
 	again.hears(t, "aged", sdk.FromStart())

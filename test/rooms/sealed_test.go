@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/klauspost/compress/zstd"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -487,33 +488,44 @@ func (s *sealedWorld) bucket(t *testing.T, room bus.RoomID) (rosters map[uint64]
 	if err != nil {
 		t.Fatal(err)
 	}
-	rosters = map[uint64]*seal.Roster{}
+	whole, deltas := map[uint64][]byte{}, map[uint64][]byte{}
 	for {
 		m, err := c.Next(jetstream.FetchMaxWait(10 * time.Second))
 		if err != nil {
 			t.Fatal(err)
 		}
-		var r struct{ Roster, Envelope []byte }
-		if err := json.Unmarshal(m.Data(), &r); err != nil {
-			t.Fatal(err)
+		var r struct {
+			Epoch                   uint64
+			Roster, Delta, Envelope []byte
 		}
-		if r.Roster != nil {
-			roster, err := seal.ParseRoster(r.Roster)
-			if err != nil {
-				t.Fatal(err)
-			}
-			rosters[roster.Epoch] = roster
-		} else {
+		if strings.HasPrefix(m.Subject()[strings.LastIndex(m.Subject(), "."):], ".p") {
+			envelopes = slices.AppendSeq(envelopes, slices.Chunk(m.Data(), seal.EnvelopeSize))
+		} else if noError(t, json.Unmarshal(m.Data(), &r)); r.Envelope != nil {
 			envelopes = append(envelopes, r.Envelope)
+		} else {
+			whole[r.Epoch], deltas[r.Epoch] = r.Roster, r.Delta
 		}
 		md, err := m.Metadata()
 		if err != nil {
 			t.Fatal(err)
 		}
 		if md.NumPending == 0 {
-			return rosters, envelopes
+			break
 		}
 	}
+	rosters = map[uint64]*seal.Roster{}
+	for epoch := uint64(1); epoch <= uint64(len(whole)); epoch++ {
+		if whole[epoch] == nil { // as storage.md says
+			z, err := zstd.NewReader(nil, zstd.WithDecoderDictRaw(0, whole[(epoch-1)&(epoch-2)+1]))
+			noError(t, err)
+			whole[epoch], err = z.DecodeAll(deltas[epoch], nil)
+			noError(t, err)
+			z.Close()
+		}
+		rosters[epoch], err = seal.ParseRoster(whole[epoch])
+		noError(t, err)
+	}
+	return rosters, envelopes
 }
 
 // commands does the same with unibusctl: it creates a room, adds a member, compares

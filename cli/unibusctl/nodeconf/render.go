@@ -150,7 +150,7 @@ type caps struct {
 // divide gives the accounts their parts of a node's storage. Both together are less
 // than 70 %, so that full rooms never prevent a revoke.
 func divide(store int) caps {
-	ctrl := store / 8 // the streams reserve 1.75, and store is at least 16
+	ctrl := store / 8 // the streams reserve 1.875, and store is at least 16
 	bus := (7*store-1)/10 - ctrl
 	return caps{Store: store, Ctrl: stream.Replicas * ctrl, Bus: stream.Replicas * bus, CtrlNode: ctrl, BusNode: bus}
 }

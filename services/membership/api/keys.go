@@ -120,7 +120,7 @@ func keyOperations() []operation {
 			id: "roomKeys", method: http.MethodGet, path: "/v1/rooms/{room}/keys", tag: "keys", summary: "Show the rosters of a room and the caller's envelopes",
 			detail: "Members and admins. The oldest epoch comes first. For the next page, send next as after. On the last page next is 0. docs/reference/encryption.md says how a client must check the answer. " + noOracle,
 			answer: roomKeysAnswer{bus.RoomKeys{
-				Room: "ops", Creator: exampleAlice, Epoch: 1, RekeyRequired: true, Why: []bus.RekeyReason{{Why: bus.RekeyDeparted, User: new(exampleAlice)}},
+				Room: "ops", Creator: exampleAlice, Epoch: 1, Begin: 1, RekeyRequired: true, Why: []bus.RekeyReason{{Why: bus.RekeyDeparted, User: new(exampleAlice)}},
 				Waiting: []bus.WaitingMember{{User: exampleAlice, Handle: "alice", Role: bus.Writer, Key: true}},
 				Epochs:  []bus.RoomEpoch{{Epoch: 1, Roster: []byte{}, Envelope: []byte{}, CreatedAt: exampleTime}},
 			}}, errors: []int{http.StatusNotFound, http.StatusConflict},
