@@ -66,11 +66,11 @@ type caller struct {
 
 	people   map[bus.UserKey]bus.MemberInfo // of the room, former ones too, as last known
 	duty     map[bus.RoomID][]bus.Handle    // who is called at each step, as last known
-	asked    time.Time                      // when an unknown sender was last asked for
-	shown    map[string]string              // what the notification of a person says, as far as this process knows
-	retry    time.Time                      // nobody could be called before
-	last     alerts.Call                    // the newest step of this process
-	missed   []string                       // who could not be reached then
+	asked    strangers
+	shown    map[string]string // what the notification of a person says, as far as this process knows
+	retry    time.Time         // nobody could be called before
+	last     alerts.Call       // the newest step of this process
+	missed   []string          // who could not be reached then
 	missedAt time.Time
 	calm     time.Time // no silent changes before
 	pressed  chan ntfy.Press
@@ -196,8 +196,7 @@ func (c *caller) mayNow(handle string) bool {
 
 // who returns the sender of a message.
 func (c *caller) who(ctx context.Context, k bus.UserKey) bus.MemberInfo {
-	if _, known := c.people[k]; !known && time.Since(c.asked) > calm {
-		c.asked = time.Now()
+	if _, known := c.people[k]; !known && c.asked.due(k, time.Now(), calm) {
 		if err := c.ask(ctx); err != nil {
 			c.Say("WARNING: who is in room %s is not known now: %v", c.Room, err)
 		}

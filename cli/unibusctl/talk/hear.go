@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -290,13 +291,32 @@ type members struct {
 	*Talk
 	room  *client.Room
 	names map[bus.UserKey]bus.MemberInfo
-	asked time.Time
+	asked strangers
 	told  map[bus.UserKey]bool // members of whom warnGiven has warned
 }
 
-// askAgain is the shortest time between two requests for the members. An unknown
-// sender may have joined since the last one.
+// askAgain is the shortest time between two requests for the members because of one sender.
 const askAgain = time.Minute
+
+// strangers are the unknown senders for whom the members were just requested, and when. Another
+// one may have joined since.
+type strangers map[bus.UserKey]time.Time
+
+// mostStrangers limits the requests in one pause: a history can be full of people who have left.
+const mostStrangers = 8
+
+// due reports whether to request the members because of an unknown sender, and notes it.
+func (s *strangers) due(k bus.UserKey, now time.Time, pause time.Duration) bool {
+	maps.DeleteFunc(*s, func(_ bus.UserKey, at time.Time) bool { return now.Sub(at) >= pause })
+	if _, asked := (*s)[k]; asked || len(*s) == mostStrangers {
+		return false
+	}
+	if *s == nil {
+		*s = strangers{}
+	}
+	(*s)[k] = now
+	return true
+}
 
 // who returns the member with that key. The result is empty if the key belongs to no
 // member.
@@ -305,10 +325,9 @@ func (m *members) who(ctx context.Context, k bus.UserKey) bus.MemberInfo {
 		return bus.MemberInfo{Handle: bus.NodesHandle}
 	}
 	who, known := m.names[k]
-	if known || !m.asked.IsZero() && m.Now().Sub(m.asked) < askAgain {
+	if known || !m.asked.due(k, m.Now(), askAgain) {
 		return who
 	}
-	m.asked = m.Now()
 	ctx, cancel := m.Within(ctx, term.ReadWithin)
 	defer cancel()
 	now, err := m.room.Members(ctx)
