@@ -1,0 +1,37 @@
+package recorder
+
+import (
+	"bufio"
+	"net"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/line"
+)
+
+// A room that was plain once takes nothing over a line, whatever the client: programs from
+// before would not hear it.
+func TestNoLineIntoARoomThatWasPlain(t *testing.T) {
+	node, client := net.Pipe()
+	defer client.Close()
+	busy := group{leaving: true} // so that an accepted message waits
+	r := &Recorder{rooms: map[bus.RoomID]*room{"born": {group: busy}, "grown": {group: busy, grown: true}}}
+	lines, o := newLines(r), &open{out: line.NewOutbox(node, unreadAnswers), places: make(chan struct{}, 2)}
+	for n, id := range []bus.RoomID{"born", "grown"} {
+		o.places <- struct{}{}
+		o.waiting.Add(1)
+		lines.take(&queued{from: o, id: uint64(n)}, id)
+	}
+	if born, grown := len(r.rooms["born"].group.waiting), len(r.rooms["grown"].group.waiting); born != 1 || grown != 0 {
+		t.Fatalf("%d and %d messages are accepted, want 1 and 0", born, grown)
+	}
+	_ = client.SetReadDeadline(time.Now().Add(time.Minute))
+	frame, err := line.Read(bufio.NewReader(client), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if said, err := line.ReadAnswer(frame); err != nil || said.ID != 1 || said.Code != bus.Unavailable { // so the client takes the subjects
+		t.Errorf("%+v, %v", said, err)
+	}
+}
