@@ -262,7 +262,7 @@ func (v *View) consume(ctx context.Context, f following, s jetstream.Stream, bef
 	if f.tail.Node == f.server || v.cfg.Brief { // the server may stop at a damaged record that another node still has
 		f.tail.Silence = hurried
 	}
-	loading, incomplete, behind := true, false, time.Time{}
+	loading, catchesUp, behind := true, false, time.Time{}
 	ready := func() error {
 		// If no replica is complete, a missing record denies its own key only.
 		lost := d.lost(before.State, func() (jetstream.StreamState, error) {
@@ -276,12 +276,12 @@ func (v *View) consume(ctx context.Context, f following, s jetstream.Stream, bef
 		})
 		// A replica that has just returned lacks what it has yet to catch up with. To blame it
 		// would leave this process on another node for minutes, and so depend on two.
-		catchesUp := lost && f.holes == 0 && d.lastSeq < before.State.LastSeq
+		catchesUp = lost && f.holes == 0 && d.lastSeq < before.State.LastSeq
 		if lost && !catchesUp && (f.holes < stream.Replicas || !d.deny(ctx, v.cfg.Conn)) {
 			return fmt.Errorf("%s: %w", f.tail.Node, errLost)
 		}
-		incomplete = catchesUp || f.holes < stream.Replicas && d.forgets(v.Memory().Record) // else no replica has the record
-		if loading = incomplete || !v.install(d, f); !loading {
+		forgotten := f.holes < stream.Replicas && d.forgets(v.Memory().Record) // else no replica has the record
+		if loading = catchesUp || forgotten || !v.install(d, f); !loading {
 			f.tail.Silence = patience // watchFeed notices a fault earlier
 			return nil
 		}
@@ -291,7 +291,7 @@ func (v *View) consume(ctx context.Context, f following, s jetstream.Stream, bef
 		switch {
 		case v.cfg.Now().Sub(behind) <= loadSilence:
 			return nil
-		case incomplete && !catchesUp:
+		case forgotten:
 			return fmt.Errorf("%s: %w", f.tail.Node, errLost)
 		}
 		return errBehind
@@ -304,7 +304,7 @@ func (v *View) consume(ctx context.Context, f following, s jetstream.Stream, bef
 		switch {
 		case errors.Is(err, stream.ErrForeign):
 			return fmt.Errorf("%w: stream %s: %w", errUntrusted, followed, err)
-		case incomplete && errors.Is(err, nats.ErrTimeout): // nothing more comes, so it was not late
+		case catchesUp && errors.Is(err, nats.ErrTimeout): // nothing more comes, so it was not late
 			return fmt.Errorf("%s: %w", f.tail.Node, errLost)
 		case err != nil:
 			return fmt.Errorf("stream %s: %w", followed, err)
