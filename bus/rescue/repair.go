@@ -215,6 +215,10 @@ func RemakeStream(ctx context.Context, nc *nats.Conn, name string, from Copy) (s
 	if err != nil {
 		return stream.Extent{}, err
 	}
+	needed, err := sizeOf(from, keep)
+	if err != nil {
+		return stream.Extent{}, err
+	}
 	js := stream.JetStream(nc)
 	if err := clearPlace(ctx, js, nc, name); err != nil {
 		return stream.Extent{}, err
@@ -224,7 +228,8 @@ func RemakeStream(ctx context.Context, nc *nats.Conn, name string, from Copy) (s
 		return stream.Extent{}, err
 	}
 	want := level.Definition(name)
-	want.FirstSeq = first
+	// An operator may have enlarged this stream, or given its space to another one.
+	want.FirstSeq, want.MaxBytes = first, min(max(want.MaxBytes, needed), stream.SpaceFor(ctx, js, name))
 	loading := want
 	loading.Subjects = []string{loadPrefix + want.Subjects[0]}
 	loading.SubjectTransform = &jetstream.SubjectTransformConfig{Source: loading.Subjects[0], Destination: want.Subjects[0]}
@@ -254,6 +259,18 @@ func RemakeStream(ctx context.Context, nc *nats.Conn, name string, from Copy) (s
 		return out, err
 	}
 	return out, readBack(ctx, nc, name, out, sum)
+}
+
+// sizeOf returns a limit under which a stream holds these messages of a copy, and takes some more.
+func sizeOf(from Copy, keep map[uint64]bool) (size int64, err error) {
+	const frame = 30 // what a server adds to a message
+	err = from(func(r stream.Record) error {
+		if keep[r.Revision] {
+			size += int64(len(r.Key) + len(r.Value) + frame)
+		}
+		return nil
+	})
+	return size + 1<<20, err
 }
 
 // chosen returns the messages of a copy to keep, by sequence, and the sequence of the

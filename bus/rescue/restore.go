@@ -95,9 +95,8 @@ func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snap
 	if err != nil {
 		return RestoreReport{}, err
 	}
-	if level := v.Level(); snap.Level > level { // older services could not read the records
-		return RestoreReport{}, bus.E(bus.Conflict, "the backup has records of level %d, and this cluster is at level %d", snap.Level, level).
-			WithHint("unibusctl cluster rollout finish")
+	if err := snap.ReadableAt(v.Level()); err != nil {
+		return RestoreReport{}, err
 	}
 	plan, err := planRestore(snap, here, o, store.State().Now.UTC().Truncate(time.Millisecond))
 	if err != nil || o.DryRun {

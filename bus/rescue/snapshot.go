@@ -334,3 +334,12 @@ func (s *Snapshot) Users() access.State {
 	}
 	return t.At(s.At, s.Level)
 }
+
+// ReadableAt returns an error unless every service of a cluster at that level can read the records.
+func (s *Snapshot) ReadableAt(level stream.Level) error {
+	if s.Level > level {
+		return bus.E(bus.Conflict, "the backup has records of level %d, and this cluster is at level %d", s.Level, level).
+			WithHint("unibusctl cluster rollout finish")
+	}
+	return nil
+}

@@ -65,16 +65,21 @@ func (s *sealedWorld) forgotten(t *testing.T) {
 	}
 	js, err := jetstream.New(s.Ops())
 	noError(t, err)
-	_, err = js.UpdateStream(t.Context(), stream.FirstLevel.Definition(stream.Name(stream.RoomKeys)))
-	noError(t, err)
-	if n := forget(); n != 0 {
-		t.Errorf("%d keys are forgotten in a cluster of an earlier level", n)
+	keys, users := stream.Name(stream.RoomKeys), stream.Name(stream.Users)
+	for _, mib := range [][2]int64{{576, 512}, {448, 640}} { // the keys grow only if an operator has not taken the space
+		_, err = js.UpdateStream(t.Context(), stream.FirstLevel.Definition(keys))
+		noError(t, err)
+		if n := forget(); n != 0 {
+			t.Errorf("%d keys are forgotten in a cluster of an earlier level", n)
+		}
+		team.Shrink(t, s.Ops(), users, mib[0]<<20)
+		_, err = stream.RaiseLevel(t.Context(), js, keys, stream.NewestLevel)
+		noError(t, err)
+		raised, err := js.Stream(t.Context(), keys)
+		if noError(t, err); raised.CachedInfo().Config.MaxBytes != mib[1]<<20 {
+			t.Errorf("beside %d MiB of users, the keys get %d bytes", mib[0], raised.CachedInfo().Config.MaxBytes)
+		}
 	}
-	users := stream.Name(stream.Users)
-	was := team.Shrink(t, s.Ops(), users, 704<<20) // an operator has given all free space to another bucket
-	_, err = stream.RaiseLevel(t.Context(), js, stream.Name(stream.RoomKeys), stream.NewestLevel)
-	noError(t, err)
-	team.Shrink(t, s.Ops(), users, was)
 	if forget() == 0 {
 		t.Fatal("no keys are forgotten")
 	}

@@ -46,8 +46,8 @@ const (
 	// MiB, and base64 makes a message longer.
 	mostLine = 96 << 20
 	// mostSnapshot limits the memory that a restore needs for records. The
-	// MaxBytes of all buckets together are less.
-	mostSnapshot = 1 << 30
+	// MaxBytes of all buckets together are less, also if an operator has trebled them.
+	mostSnapshot int64 = 4 << 30
 )
 
 type Head struct {
@@ -444,7 +444,7 @@ func readLines(r io.Reader) (*inside, error) {
 	known := map[string]bool{
 		rescue.PartUsers: true, rescue.PartRooms: true, rescue.PartMembers: true, rescue.PartHandles: true, rescue.PartRoomKeys: true, rescue.PartAudit: true,
 	}
-	in, size := &inside{snap: &rescue.Snapshot{}}, 0
+	in, size := &inside{snap: &rescue.Snapshot{}}, int64(0)
 	contents := roomCheck{byRoom: map[bus.RoomID]*RoomContents{}}
 	from, counts, err := scanLines(r, lineHandler{
 		begin: func(p rescue.Part) error {
@@ -459,7 +459,7 @@ func readLines(r io.Reader) (*inside, error) {
 			if !known[part] {
 				return contents.each(r)
 			}
-			if size += len(r.Key) + len(r.Value); size > mostSnapshot {
+			if size += int64(len(r.Key) + len(r.Value)); size > mostSnapshot {
 				return fmt.Errorf("its records are more than %d MiB", mostSnapshot>>20)
 			}
 			p := &in.snap.Parts[len(in.snap.Parts)-1]

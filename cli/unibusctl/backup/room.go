@@ -52,6 +52,9 @@ func (r *Restorable) RestoreRoom(ctx context.Context, live *admin.Live, rooms *R
 	if !known {
 		return out, bus.E(bus.NotFound, "the cluster has no room %s, and its members are not known", id).WithHint("the whole backup, without --room: it adds what is missing with --merge")
 	}
+	if err := r.snap.ReadableAt(live.View.Level()); err != nil && here.Purged && here.Encrypted { // its keys are records
+		return out, err
+	}
 	if err := rooms.files.Bootstrap(ctx); err != nil {
 		return out, err
 	}

@@ -287,7 +287,7 @@ func (v *examination) bucket(h stream.Health) {
 	case h.FollowersCurrent < stream.Replicas-1:
 		v.add(term.Warning, "cluster", check, next, "%s", said)
 	case h.Filled() >= stream.NearLimit:
-		next = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, h.LimitBytes>>20+min(h.LimitBytes>>20/4, 128)) // what the smallest account has free
+		next = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, h.LimitBytes>>20+min(h.LimitBytes>>20/4, 96)) // the smallest account then keeps space for a revoke
 		v.add(term.Warning, "cluster", check, next, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.Filled())
 	default:
 		v.add(term.OK, "cluster", check, "", "%s, defined as it must be", said)
