@@ -92,10 +92,10 @@ type RoomKeys struct {
 	Epoch         uint64          `json:"epoch"`          // newest epoch, or 0 if the room has no key yet; only owners, and admins who can appoint one, see an incomplete one
 	RekeyRequired bool            `json:"rekey_required"` // an owner must create the next epoch
 	Why           []RekeyReason   `json:"why"`
-	Waiting       []WaitingMember `json:"waiting"` // members who are missing from the newest signed member list, or have a lower role there
-	Epochs        []RoomEpoch     `json:"epochs"`  // in ascending order
-	Next          uint64          `json:"next"`    // cursor for the next page, which begins after this epoch; 0 on the last page
-	Begin         uint64          `json:"begin"`   // a client that does not know the room may begin at this epoch, since none up to it has an appointment; 0: at the first
+	Waiting       []WaitingMember `json:"waiting"`         // members who are missing from the newest signed member list, or have a lower role there
+	Epochs        []RoomEpoch     `json:"epochs"`          // in ascending order
+	Next          uint64          `json:"next"`            // cursor for the next page, which begins after this epoch; 0 on the last page
+	Begin         uint64          `json:"begin,omitempty"` // a client that does not know the room may begin at this epoch, since none up to it has an appointment; 0: at the first
 }
 
 // RoomEpoch is one epoch of a room: its signed member list, and the room's key

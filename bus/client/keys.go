@@ -326,13 +326,17 @@ type RoomStanding struct {
 }
 
 // Room reads the keys of a room from the servers, verifies them, and returns the state
-// of the room.
+// of the room. A user's first call reads the room's whole history. If ctx ends before, the next
+// call goes on.
 func (k *Keys) Room(ctx context.Context, id bus.RoomID) (RoomStanding, error) {
 	r, err := k.open(ctx, id)
 	if err != nil {
 		return RoomStanding{}, err
 	}
 	defer r.leave()
+	if err := r.checkSkipped(ctx); err != nil {
+		return RoomStanding{}, err
+	}
 	return r.standing(ctx)
 }
 
@@ -477,7 +481,7 @@ var errMoved = errors.New("another program knows more")
 //
 // A new program begins with what the user's programs remember, and not with epoch 1. If they
 // remember nothing, it has to believe the first roster that it is shown, whichever that is. So it
-// skips a long history as far as the servers say.
+// skips a long history as far as the servers say, until checkSkipped.
 func (r *roomKeys) refreshAfter(ctx context.Context, after uint64) error {
 	for {
 		// What the servers show is judged by what was known before they were asked: they
@@ -634,8 +638,12 @@ func (r *roomKeys) pin(chain chain, epochs uint64, known TrustedRoom, now time.T
 		if was.Epoch != newest.Epoch {
 			next.Epoch, next.Roster, next.Seen = newest.Epoch, newest.Hash(), now.UTC().Truncate(time.Second)
 		}
-		if len(appointments(chain, was.Appointed)) == 0 {
-			next.Appointed = max(was.Appointed, newest.Epoch)
+		next.Appointed = max(was.Appointed, newest.Epoch)
+		if untold := appointments(chain, was.Appointed); len(untold) > 0 {
+			next.Appointed = untold[0].Epoch - 1
+		}
+		if first := chain[0]; was.Epoch == 0 && first.Epoch > 1 {
+			next.Skipped = Skipped{first.Epoch, first.Hash()}
 		}
 		t.Rooms[r.id] = next
 		return nil
@@ -1180,7 +1188,12 @@ func (r *roomKeys) whoIsIn(before *seal.Roster, listed []bus.MemberKey, o RekeyO
 // The Conn of an owner calls it. Of the new members, it admits only those whom an
 // owner has admitted in advance.
 func (k *Keys) Duty(ctx context.Context, id bus.RoomID) error {
-	s, err := k.Room(ctx, id)
+	r, err := k.open(ctx, id)
+	if err != nil {
+		return err
+	}
+	s, err := r.standing(ctx)
+	r.leave()
 	if err != nil || !s.Owner || s.HasKey && !s.RekeyRequired && s.Promised == 0 {
 		return err
 	}

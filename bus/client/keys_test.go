@@ -908,6 +908,27 @@ func TestKeysAppointment(t *testing.T) {
 	}
 }
 
+// skips makes the servers answer in pages, and tell newcomers to begin at an epoch.
+func (v *villain) skips(begin int) {
+	v.set(func() {
+		v.lie = func(_ bus.UserKey, k *bus.RoomKeys) {
+			if k.Begin = uint64(begin); len(k.Epochs) > leap {
+				k.Epochs, k.Next = k.Epochs[:leap], k.Epochs[leap-1].Epoch
+			}
+		}
+	})
+}
+
+// begins starts a new program that sends a message, and checks how many rosters it has read.
+func (s *sealed) begins(t *testing.T, v *villain, rosters int) {
+	t.Helper()
+	s.start(t, v)
+	_, err := s.seal(t, "x")
+	if fine(t, err); len(s.keys.of("ops").chain) != rosters {
+		t.Errorf("%s has read %d rosters, want %d", s.name, len(s.keys.of("ops").chain), rosters)
+	}
+}
+
 // A user who does not know a room begins where the servers say, and goes back for an older
 // message. One who knows it cannot be made to skip anything.
 func TestKeysOfALongHistory(t *testing.T) {
@@ -917,19 +938,15 @@ func TestKeysOfALongHistory(t *testing.T) {
 	for len(v.raw) < 3*leap {
 		fine(t, alice.rekey(t, RekeyOptions{Force: true}))
 	}
-	v.set(func() {
-		v.lie = func(_ bus.UserKey, k *bus.RoomKeys) {
-			if k.Begin = k.Epoch; len(k.Epochs) > leap {
-				k.Epochs, k.Next = k.Epochs[:leap], k.Epochs[leap-1].Epoch
-			}
-		}
-	})
+	v.skips(3 * leap)
 	fine(t, carol.keys.trust(func(t *Trust) { r := t.Rooms["ops"]; r.Appointed = 0; t.Rooms["ops"] = r })) // as an earlier release has left it
-	carol.start(t, v)
-	for who, want := range map[*sealed]int{bob: 1, carol: 3 * leap} {
-		_, err = who.seal(t, "x")
-		if fine(t, err); len(who.keys.of("ops").chain) != want {
-			t.Errorf("%s has read %d rosters, want %d", who.name, len(who.keys.of("ops").chain), want)
+	carol.begins(t, v, 3*leap)
+	bob.begins(t, v, 1)
+	for _, most := range []int64{5, 1} { // the number needs the whole history, once
+		before := v.asked.Load()
+		_, err = bob.keys.Room(t.Context(), "ops")
+		if fine(t, err); v.asked.Load()-before != most || len(bob.keys.of("ops").chain) != 1 {
+			t.Errorf("%d requests, want %d; %d rosters are kept", v.asked.Load()-before, most, len(bob.keys.of("ops").chain))
 		}
 	}
 	epoch, err := seal.MessageEpoch(old)
@@ -940,6 +957,37 @@ func TestKeysOfALongHistory(t *testing.T) {
 	if fine(t, err); bob.alarms() > 0 {
 		t.Errorf("%+v", bob.alerts)
 	}
+}
+
+// Each program of a newcomer begins just before an appointment. Servers that skip one show the true
+// rosters, and so the true number: the newcomer must not get it.
+func TestKeysAppointmentInALongHistory(t *testing.T) {
+	v, alice, bob, carol := company(t)
+	root := v.user(t, "root")
+	for len(v.raw) < 2*leap {
+		fine(t, alice.rekey(t, RekeyOptions{Force: true}))
+	}
+	v.set(func() { v.members[bob.Key()] = bus.Owner })
+	text, err := root.keys.Appoint(t.Context(), "ops", bob.Key())
+	fine(t, err)
+	a, err := ParseAppointment(text)
+	fine(t, err)
+	fine(t, bob.keys.TrustAdmin(root.Key()))
+	fine(t, bob.rekey(t, RekeyOptions{Appointment: a}))
+	fine(t, bob.rekey(t, RekeyOptions{Force: true}))
+
+	v.skips(2 * leap)
+	fine(t, carol.keys.TrustAdmin(root.Key()))
+	for programs := 1; programs <= 2; programs++ {
+		if carol.begins(t, v, 3); carol.alarms() != programs {
+			t.Errorf("%d programs have raised %d alerts", programs, carol.alarms())
+		}
+	}
+	v.skips(2*leap + 2)
+	carol.trust = MemoryTrust()
+	carol.begins(t, v, 1)
+	_, err = carol.keys.Room(t.Context(), "ops")
+	refused(t, err, bus.Forbidden, "the servers have hidden that admin")
 }
 
 // An admin can appoint an owner beside living ones. Every member's client says so, in each

@@ -43,7 +43,15 @@ type TrustedRoom struct {
 	Seen     time.Time  `json:"seen"`
 	Verified *time.Time `json:"verified,omitempty"` // when members compared the room's number, in this epoch or an earlier one
 
-	Appointed uint64 `json:"appointed,omitempty"` // the user knows of the appointments up to this epoch
+	Appointed uint64  `json:"appointed,omitempty"` // the user knows of the appointments up to this epoch
+	Skipped   Skipped `json:"skipped,omitzero"`
+}
+
+// Skipped names the oldest member list of a room that the client has verified, if there are older
+// ones.
+type Skipped struct {
+	Epoch  uint64    `json:"epoch"`
+	Roster seal.Hash `json:"roster"`
 }
 
 // begin returns the epoch with which a new program begins. It needs the newest one, and all

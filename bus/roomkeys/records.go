@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/klauspost/compress/zstd"
@@ -162,7 +163,11 @@ func (s *shelf) epoch(ctx context.Context, epoch uint64) (*epochRecord, error) {
 	if e, known := s.read[epoch]; known {
 		return e, nil
 	}
-	return s.epochAt(ctx, epochKey(s.room, epoch))
+	m, err := s.last(ctx, epochKey(s.room, epoch))
+	if m == nil {
+		return nil, err
+	}
+	return s.decode(ctx, m)
 }
 
 // earlier returns an epoch that must exist, because a later one does.
@@ -174,11 +179,7 @@ func (s *shelf) earlier(ctx context.Context, epoch uint64) (*epochRecord, error)
 	return e, err
 }
 
-func (s *shelf) epochAt(ctx context.Context, key string) (*epochRecord, error) {
-	m, err := s.last(ctx, key)
-	if m == nil {
-		return nil, err
-	}
+func (s *shelf) decode(ctx context.Context, m *stream.Message) (_ *epochRecord, err error) {
 	e := &epochRecord{rev: m.Sequence}
 	if err := json.Unmarshal(m.Data, e); err != nil || e.V != plain && e.V != compact || e.Room != s.room || m.Subject != stream.Subject(stream.RoomKeys, epochKey(s.room, e.Epoch)) {
 		return nil, bus.E(bus.Internal, "the record of an epoch of room %s cannot be read: %w", s.room, err)
@@ -201,19 +202,30 @@ func (s *shelf) epochAt(ctx context.Context, key string) (*epochRecord, error) {
 	return e, nil
 }
 
-// newest returns the newest epoch, or nil if the room has no key yet. A complete
-// epoch is written a second time, so the newest record may belong to an earlier
-// epoch.
+// newest returns the newest epoch, or nil if the room has no key yet. The newest record may belong
+// to an earlier one: a complete epoch is written a second time, and a restore writes them in any
+// order. So it leaps ahead until it finds none, and then halves its steps.
 func (s *shelf) newest(ctx context.Context) (*epochRecord, error) {
-	e, err := s.epochAt(ctx, string(s.room)+".*")
-	for err == nil && e != nil {
-		var next *epochRecord
-		if next, err = s.epoch(ctx, e.Epoch+1); next == nil {
-			break
-		}
-		e = next
+	m, err := s.last(ctx, string(s.room)+".*")
+	if m == nil {
+		return nil, err
 	}
-	return e, err
+	at, err := strconv.ParseUint(strings.TrimPrefix(m.Subject, stream.Subject(stream.RoomKeys, string(s.room)+".")), 10, 63)
+	for step, leaps := uint64(1), true; err == nil && step > 0; {
+		next, err := s.last(ctx, epochKey(s.room, at+step))
+		if err != nil {
+			return nil, err
+		}
+		if next != nil {
+			m, at = next, at+step
+		}
+		if leaps = leaps && next != nil; leaps {
+			step *= 2
+		} else {
+			step /= 2
+		}
+	}
+	return s.decode(ctx, m) // it refuses a key without a number
 }
 
 // envelope returns a user's envelope of an epoch, or nil.

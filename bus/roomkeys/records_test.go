@@ -2,6 +2,7 @@ package roomkeys
 
 import (
 	"bytes"
+	"context"
 	"crypto/ed25519"
 	"encoding/json"
 	"math/rand/v2"
@@ -105,6 +106,34 @@ func TestRostersAreStoredAsDifferences(t *testing.T) {
 	delete(p.bucket, epochKey("vault", 9))
 	if _, err := shelfOf(p, "vault").epoch(t.Context(), 11); bus.CodeOf(err) != bus.Internal {
 		t.Errorf("epoch 11 without its base: %v", err)
+	}
+}
+
+// counted counts the reads of records.
+type counted struct {
+	member
+	reads int
+}
+
+func (c *counted) Last(ctx context.Context, bucket, key string) (*stream.Message, error) {
+	c.reads++
+	return c.member.Last(ctx, bucket, key)
+}
+
+// A restore writes epochs in any order. The newest one is found in a few steps from each.
+func TestNewestAfterARestore(t *testing.T) {
+	p := newPast(t, 1)
+	for range 100 {
+		p.next(false)
+	}
+	for last := uint64(1); last <= 100; last++ {
+		m := p.bucket[epochKey("vault", last)]
+		m.Sequence = 1000 + last
+		p.bucket[epochKey("vault", last)] = m
+		from := &counted{member: p.member}
+		if e, err := shelfOf(from, "vault").newest(t.Context()); err != nil || e.Epoch != 100 || from.reads > 20 {
+			t.Fatalf("from epoch %d, %d reads find %+v: %v", last, from.reads, e, err)
+		}
 	}
 }
 

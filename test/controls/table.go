@@ -740,6 +740,11 @@ var Table = []Control{
 		[]Test{{Dir: "bus/roomkeys", Name: "TestFirstUsed"}},
 	},
 	{
+		"skipped-history", "the servers hide an appointment from a newcomer, whose number of the room is still right",
+		[]Edit{{"bus/client/keys.go", "err := r.checkSkipped(ctx); err != nil", "false"}},
+		[]Test{{Dir: "bus/client", Name: "TestKeysAppointmentInALongHistory"}},
+	},
+	{
 		"envelope-context", "the servers pass off a key of one room or epoch as that of another",
 		[]Edit{before("bus/seal/envelope.go", "b := appendU64(appendRoom(nil, r.Room), r.Epoch)", "return nil")},
 		[]Test{{Dir: "bus/seal", Name: "TestEnvelopeMoved"}},
