@@ -51,7 +51,10 @@ func Alerts(text, document []byte) (out []Alert) {
 }
 
 func (a alert) about() About {
-	b := About{Name: a.name(), Summary: a.summary(), Labels: map[string]string{}, Since: a.StartsAt, Links: a.links()}
+	b := About{Name: a.name(), Summary: a.summary(), Labels: map[string]string{}, Since: a.StartsAt.UTC(), Links: a.links()}
+	if year := b.Since.Year(); year < 1970 || year > 9999 { // Go reads times that it cannot write again
+		b.Since = time.Time{}
+	}
 	for k, v := range a.Labels {
 		if k != "alertname" {
 			b.Labels[flat(k)] = flat(v)

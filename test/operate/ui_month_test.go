@@ -2,6 +2,7 @@ package operate
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -82,6 +84,7 @@ func TestUIMonth(t *testing.T) {
 	}{
 		{"at night", "7.5 screens of labels, db1 nine screens up", n.fires},
 		{"a weekend", "7 loads up, and 87 unread of 429", n.missed},
+		{"a closed lid", "what came meanwhile was read", n.sleeps},
 		{"a search", "none, 18 times Home", n.finds},
 		{"links and traces", "dead, and wrapped", n.reads},
 		{"a draft", "gone", n.writes},
@@ -317,11 +320,59 @@ func (n *night) missed() string {
 	n.enter("deploys")
 	n.page.Wait(time.Second, `!!document.querySelector(".unread")`) // also after a look elsewhere
 	n.picture(n.page, "weekend", 800)
+	n.pipe("alice", "deploys", "from her terminal, as when she takes an alert")
+	n.unread("deploys", 350)
 	n.page.Wait(30*time.Second, `(document.querySelector("#said").scrollTop = 1e9, !document.querySelector("#newest") && !`+count+`)`)
 	if all := n.page.Eval(`[...document.querySelectorAll("#said article")].slice(1).filter((a, i) => a.innerText.includes("web 1.4." + (i + 1) + " ")).length`); all != 429.0 {
 		n.t.Errorf("scrolling down has shown %v messages in their order", all)
 	}
 	return "429 unread, and the first of them on top after " + took
+}
+
+// unread checks that at least so many messages of a room stay unread.
+func (n *night) unread(room string, least float64) {
+	n.t.Helper()
+	n.page.Wait(20*time.Second, fmt.Sprintf("%s >= %v", unreadIn(room), least))
+	cluster.Hold(n.t, 2*time.Second, "only what was seen is read", func() error {
+		if left, _ := n.page.Eval(unreadIn(room)).(float64); left < least {
+			return fmt.Errorf("%v are unread", left)
+		}
+		return nil
+	})
+}
+
+// sleeps: what comes while her machine sleeps with the room open is not read, and all of it is
+// there, although long messages make short pages. What is deleted meanwhile does not appear.
+func (n *night) sleeps() string {
+	const end = `(document.querySelector("#said").scrollTop = 1e9, !document.querySelector("#newest") && !%s)`
+	n.enter("duty")
+	n.page.Wait(10*time.Second, fmt.Sprintf(end, unreadIn("duty")))
+	n.Join("duty", n.bob, bus.Writer)
+	stopped := n.serves.Signal(syscall.SIGSTOP)
+	kicked := n.CLI("conn", "kick", "alice", "--yes")
+	n.pipe("bob", "duty", slices.Repeat([]string{"while she slept"}, 100)...)
+	if err := errors.Join(stopped, n.serves.Signal(syscall.SIGCONT)); err != nil || kicked.Code != 0 {
+		n.t.Fatalf("%+v: %v", kicked, err)
+	}
+	n.unread("duty", 85)
+
+	n.enter("office")
+	n.pipe("bob", "duty", slices.Repeat([]string{"a long one " + strings.Repeat("of many words ", 2500)}, 100)...)
+	n.enter("duty")
+	secret, err := n.Enter(n.t, n.bob, "duty").Publish(n.t.Context(), "text", []byte("the password is hunter4"))
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	n.unread("duty", 170)
+	act(n.page, "hide", dict{"room": "duty", "seq": secret})
+	n.page.Wait(60*time.Second, fmt.Sprintf(end, unreadIn("duty")))
+	if long := n.page.Eval(`document.querySelector("#said").textContent.split("a long one").length - 1`); long != 100.0 {
+		n.t.Errorf("scrolling down has shown %v of 100 long messages", long)
+	}
+	if n.page.Eval(`document.querySelector("#said").textContent.includes("hunter4")`) != false {
+		n.t.Error("a deleted message is shown")
+	}
+	return "it stays unread"
 }
 
 // finds: words, sender, room and days lead to the message, also in an encrypted room. The browser
@@ -382,6 +433,10 @@ func (n *night) reads() string {
 	if asks := fmt.Sprint(n.page.Eval(`[...` + last + `.querySelectorAll("button.link small")].map(s => s.textContent).join()`)); asks != " (xn--pple-43d.example), (xn--pple-43d.example)" {
 		n.t.Errorf("it asks before %s", asks)
 	}
+	say(n.page, "do NOT run\n```rm -rf /var```\nbut this\n```sh\n"+strings.Repeat("sync\n", 30)+"reboot\n```")
+	n.page.Wait(10*time.Second, last+`.innerText.includes("rm -rf /var")`)
+	n.page.Click("#lines > article:last-of-type .fixed button")
+	n.page.Wait(5*time.Second, `navigator.clipboard.readText().then(text => text === "sync\n".repeat(30) + "reboot")`) // also what is folded
 	n.enter("databases")
 	n.page.Wait(time.Second, `["https://wiki.example.org/runbooks/lag", "https://grafana.example.org/d/pg"].every(to => document.querySelector("#said a[href='" + to + "']"))`)
 	n.enter("ops")
@@ -436,12 +491,16 @@ func (n *night) changed() string {
 		hers.Eval(fmt.Sprintf(`(e => { e.value = new Date(Date.now() + %d * 864e5).toLocaleDateString("sv"); e.dispatchEvent(new Event("change")); })(document.getElementById(%q))`, from, id))
 	}
 	day("first-day", -10)
+	hers.Wait(10*time.Second, `(([from, to]) => to - from > 10 * 86400)(location.hash.match(/\d+/g))`) // until today
 	day("last-day", -8)
 	hers.See(10*time.Second, "Nothing is on record for that.")
 	began := time.Now()
 	day("last-day", 0)
 	hers.See(10*time.Second, "put dave into payroll")
-	return "an owner has eleven days after " + since(began)
+	took := since(began)
+	hers.Eval("history.back()")
+	hers.Wait(10*time.Second, `document.getElementById("last-day").value === new Date(Date.now() - 8 * 864e5).toLocaleDateString("sv")`)
+	return "an owner has eleven days after " + took
 }
 
 // lacks: Cluster says whether there is a backup, and a room says that its hook has expired.

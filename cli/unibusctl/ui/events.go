@@ -135,7 +135,10 @@ func (st *stream) show(at string) {
 }
 
 func encoded(e event) []byte {
-	line, _ := json.Marshal(e) // the types of this package always have a form in JSON
+	line, err := json.Marshal(e)
+	if err != nil { // the page must not take that for nothing new
+		line, _ = json.Marshal(event{Is: e.Is, Fault: faultOf(bus.E(bus.Internal, "this cannot be shown: %w", err))})
+	}
 	return append(line, '\n')
 }
 

@@ -3,6 +3,7 @@ package ui
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -53,5 +54,16 @@ func TestWhatCallsSomebody(t *testing.T) {
 	c := callOf(r, client.Message{Sender: bob, Data: []byte("alice,\n" + string(slices.Repeat([]byte("ü"), 300)))}, 4, false)
 	if c.By != "bob" || len([]rune(c.Says)) != mostCalled || c.Place != 4 {
 		t.Errorf("%+v", c)
+	}
+}
+
+// A time that Go reads and cannot write does not take the messages beside it from the page.
+func TestAnAlertWithAnOddTime(t *testing.T) {
+	for _, at := range []string{"2026-12-17T10:00:00+24:00", "9999-12-31T23:00:00-10:00", "0000-01-01T00:00:00+10:00"} {
+		document := fmt.Appendf(nil, `{"groupKey":"g","status":"firing","alerts":[{"status":"firing","labels":{"alertname":"Down"},"startsAt":%q}]}`, at)
+		found := reported(client.Message{Topic: "alert", Time: time.Now()}, document, document)
+		if line := string(encoded(event{Is: "said", Data: found})); len(found) != 1 || !strings.Contains(line, "Down") {
+			t.Errorf("%s: %s", at, line)
+		}
 	}
 }

@@ -125,8 +125,8 @@ func (s *server) story(ctx context.Context, when span, user string, room bus.Roo
 	}
 	q := bus.AuditQuery{Since: begin, Until: end, User: user, Room: room, Limit: 500}
 	if !s.talk.admin() {
-		records, names, err := s.owned(ctx, q)
-		return past{Say: "What was changed in your rooms.", Since: begin, Until: now, Events: tell(records, names)}, err
+		records, names, cut, err := s.owned(ctx, q)
+		return past{Say: "What was changed in your rooms.", Since: begin, Until: now, Events: tell(records, names), Cut: cut}, err
 	}
 	users, err := s.API.AllUsers(ctx, bus.UserQuery{})
 	if err != nil {
@@ -155,8 +155,8 @@ func (s *server) story(ctx context.Context, when span, user string, room bus.Roo
 }
 
 // owned returns the newest changes in the rooms that the person owns, and the names of those who
-// are there.
-func (s *server) owned(ctx context.Context, q bus.AuditQuery) (all []bus.AuditRecord, names map[string]string, err error) {
+// are there. cut is true if there may be more.
+func (s *server) owned(ctx context.Context, q bus.AuditQuery) (all []bus.AuditRecord, names map[string]string, cut bool, err error) {
 	var rooms []*room
 	s.talk.mu.Lock()
 	if s.talk.me != nil {
@@ -167,13 +167,13 @@ func (s *server) owned(ctx context.Context, q bus.AuditQuery) (all []bus.AuditRe
 		}
 	}
 	s.talk.mu.Unlock()
-	names, q.Newest = map[string]string{}, true
+	names, q.Newest, cut = map[string]string{}, true, len(rooms) > mostRooms
 	for _, r := range rooms[:min(len(rooms), mostRooms)] {
 		page, _, err := client.RoomAudit(ctx, s.API, r.ID(), q)
 		if err != nil {
-			return nil, nil, err
+			return nil, nil, false, err
 		}
-		all = append(all, page...)
+		all, cut = append(all, page...), cut || len(page) == q.Limit
 		s.talk.meet(ctx, r)
 		s.talk.mu.Lock()
 		for _, m := range r.people {
@@ -183,7 +183,7 @@ func (s *server) owned(ctx context.Context, q bus.AuditQuery) (all []bus.AuditRe
 	}
 	return slices.DeleteFunc(all, func(r bus.AuditRecord) bool {
 		return q.User != "" && !strings.EqualFold(names[r.User], q.User) && !strings.EqualFold(names[r.Actor], q.User)
-	}), names, nil
+	}), names, cut, nil
 }
 
 // newest reads the audit log backwards from now, or q.Until, to q.Since, or until it has read
@@ -230,7 +230,6 @@ func newest(ctx context.Context, read func(context.Context, bus.AuditQuery) ([]b
 					break
 				}
 			}
-			pages++
 		}
 	}
 	return all, back, nil

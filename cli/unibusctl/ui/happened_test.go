@@ -61,6 +61,16 @@ func TestTheNewestIsRead(t *testing.T) {
 	}
 }
 
+// Spans without records cost nothing: a person's month is read to its beginning.
+func TestAQuietMonthOfTheAudit(t *testing.T) {
+	now := time.Date(2026, 12, 15, 0, 0, 0, 0, time.UTC)
+	q := bus.AuditQuery{Since: now.AddDate(0, -1, 0), User: "bob", Limit: 500}
+	_, back, err := newest(t.Context(), func(context.Context, bus.AuditQuery) ([]bus.AuditRecord, string, error) { return nil, "", nil }, q, now)
+	if err != nil || !back.Equal(q.Since) {
+		t.Errorf("back to %s: %v", back, err)
+	}
+}
+
 // A day in the past has its own entries, and no others.
 func TestADayOfTheAudit(t *testing.T) {
 	end := time.Date(2026, 12, 15, 0, 0, 0, 0, time.UTC)

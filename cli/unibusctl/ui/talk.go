@@ -46,8 +46,9 @@ type message struct {
 	Mine  bool      `json:"mine"`
 	Topic string    `json:"topic"`
 	Text  string    `json:"text"`
-	Size  int       `json:"size"`  // bytes of the whole message
-	Whole bool      `json:"whole"` // Text is the whole message
+	Size  int       `json:"size"`           // bytes of the whole message
+	Whole bool      `json:"whole"`          // Text is the whole message
+	Late  bool      `json:"late,omitempty"` // it was stored while this process had no connection
 
 	Alerts []group `json:"alerts,omitempty"` // that the message reports
 	Order  string  `json:"order,omitempty"`  // see bus.OrderHeader
@@ -69,6 +70,7 @@ type talk struct {
 	mu     sync.Mutex
 	conn   *client.Conn // nil until the first connection
 	status client.Status
+	turned time.Time       // when the status has changed
 	me     *bus.UserDetail // nil until the API has answered
 	failed error           // error of the last request for me
 	rooms  map[bus.RoomID]*room
@@ -111,7 +113,7 @@ func (t *talk) run(ctx context.Context, cfg client.DialConfig) error {
 	ctx, end := context.WithCancelCause(ctx)
 	cfg.OnStatus = func(s client.Status) {
 		t.mu.Lock()
-		t.status = s
+		t.status, t.turned = s, t.server.now()
 		t.mu.Unlock()
 		t.server.dataChanged.ring()
 		t.again.ring()
@@ -257,7 +259,7 @@ func (t *talk) heard(r *room, m client.Message) {
 	defer t.mu.Unlock()
 	r.n++
 	shown := t.shown(m)
-	shown.N = r.n
+	shown.N, shown.Late = r.n, m.Seq > 0 && (t.status == client.Disconnected || m.Time.Before(t.turned))
 	r.heard, r.size = append(r.heard, shown), r.size+len(shown.Text)
 	for len(r.heard) > keptHeard || r.size > keptBytes && len(r.heard) > 1 {
 		r.size -= len(r.heard[0].Text)
@@ -430,7 +432,10 @@ func (t *talk) around(ctx context.Context, r *room, place, before uint64) (page 
 		page = append(page, t.shown(m))
 	}
 	t.name(ctx, r, page)
-	return page, len(found) == pageSize, nil
+	if n := len(found); n > 0 && n < pageSize { // a page also ends at a size, and lacks what cannot be decrypted
+		found, err = r.History(ctx, client.MessageQuery{After: found[n-1].Seq, Limit: 1})
+	}
+	return page, len(found) > 0, err
 }
 
 // earlier reads the messages right before a sequence. Hidden and expired messages
@@ -536,7 +541,7 @@ func (t *talk) standing(r *room) (heard, read, news uint64) {
 	case r.lost > 0:
 		news = r.read + 1
 	case len(r.news) > 0:
-		news = r.news[0]
+		news = slices.Min(r.news) // they come in the order of their sender
 	}
 	return r.n, r.read, news
 }

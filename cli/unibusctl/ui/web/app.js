@@ -196,7 +196,7 @@ $(".skip").onclick = e => { e.preventDefault(); $("#main").focus(); };
 const say = el("p", { class: "sr", role: "status" });
 async function copy(button) {
   const code = $("code, pre", button.parentNode);
-  await navigator.clipboard.writeText(code.textContent).catch(() => getSelection().selectAllChildren(code));
+  await navigator.clipboard.writeText(button.parentNode.whole?.() ?? code.textContent).catch(() => getSelection().selectAllChildren(code));
   button.textContent = "Copied"; say.textContent = "Copied: " + code.textContent;
   setTimeout(() => button.textContent = "Copy", 1500);
 }

@@ -157,3 +157,6 @@ export function size(n) {
   for (; n >= 1000 && i < 4; i++) n /= 1024;
   return (i && n < 10 ? n.toFixed(1) : Math.round(n)) + " " + ["B", "KB", "MB", "GB", "TB"][i];
 }
+
+// midnight returns when a day such as 2026-12-24 begins here, or one so many days later.
+export const midnight = (date, later = 0) => { const [y, m, d] = date.split("-"); return new Date(y, m - 1, +d + later); };

@@ -1,5 +1,5 @@
 // The history page: the audit log as a list of events, the newest first. Admins see all of it.
-import { $, el, svg, put, cmd, ask, field, trouble, sentence, time, day, dayOf, when } from "./dom.js";
+import { $, el, svg, put, cmd, ask, field, trouble, sentence, time, day, dayOf, when, midnight } from "./dom.js";
 import { act } from "./call.js";
 
 // Owners see what was changed in their rooms.
@@ -7,6 +7,7 @@ export const forbidden = top => !top.admin && !top.rooms.some(r => r.role === "o
 
 const kinds = { all: "All", no: "Refused", change: "Changes", connect: "Connections" };
 let kind = "all", data, at = ["24", "", ""];
+let chosen; // what the form says
 
 export function show(main, about) {
   at = [...about.split("/"), "", ""].slice(0, 3);
@@ -14,7 +15,7 @@ export function show(main, about) {
   if (!main.classList.contains("past")) {
     main.className = "page past";
     main.replaceChildren(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, "Reading what is on record.")), filter(), el("section", { id: "story", class: "story" }));
-  }
+  } else if (chosen !== at.join("/")) $("#filter").replaceWith(filter()); // after Back
 }
 
 export function heard(e, top) {
@@ -29,11 +30,16 @@ export function heard(e, top) {
 }
 
 function filter() {
-  const go = () => { if (days()) since.value = ""; else since.value ||= "24"; location.hash = "#/happened/" + [days() || since.value, who.value.trim(), room.value.trim()].map(encodeURIComponent).join("/"); };
+  chosen = at.join("/");
+  const go = () => {
+    if (days()) since.value = ""; else since.value ||= "24";
+    const parts = [days() || since.value, who.value.trim(), room.value.trim()];
+    chosen = parts.join("/");
+    location.hash = "#/happened/" + parts.map(encodeURIComponent).join("/");
+  };
   const [begin, end] = at[0].includes("~") ? at[0].split("~").map(s => new Date(s * 1000)) : [], date = d => new Date(d - d.getTimezoneOffset() * 6e4).toISOString().slice(0, 10);
   const first = el("input", { type: "date", id: "first-day", onchange: go, value: begin ? date(begin) : "" }), last = el("input", { type: "date", id: "last-day", onchange: go, value: end ? date(new Date(end - 1)) : "" });
-  const midnight = (day, more) => { const d = new Date(day + "T00:00"); d.setDate(d.getDate() + more); return d / 1000; };
-  const days = () => (first.value || last.value) && midnight(first.value || last.value, 0) + "~" + midnight(last.value || first.value, 1);
+  const days = () => (first.value || last.value) && midnight(first.value || last.value) / 1000 + "~" + midnight(last.value || date(new Date()), 1) / 1000;
   const since = el("select", { onchange: () => { first.value = last.value = ""; go(); } }, [["1", "an hour ago"], ["24", "yesterday"], ["168", "a week ago"], ["744", "a month ago"], ["", "these days"]].map(([v, t]) => el("option", { value: v, disabled: !v, selected: v === (begin ? "" : at[0]) }, t)));
   const who = el("input", { value: at[1], onchange: go, autocomplete: "off" }), room = el("input", { value: at[2], onchange: go, autocomplete: "off" });
   const form = el("form", { id: "filter", class: "filter", role: "search", onsubmit: e => { e.preventDefault(); go(); } },

@@ -5,7 +5,7 @@ import { act } from "./call.js";
 import { here } from "./here.js";
 import { boxes } from "./fires.js";
 import { written } from "./text.js";
-import { own, file } from "./write.js";
+import { own, file, answered } from "./write.js";
 
 const mostShown = 500;  // messages in the page while its end is seen
 const mostStored = 100; // if those before can be loaded again
@@ -20,6 +20,7 @@ let mark = 0;           // later messages are new
 let unseen = 0;         // the first unread message, until it was on the screen
 let linked = 0;         // the message that the address names
 let loading = false, told = 0;
+let settling = 0;       // a timer while missed messages come: their places are known when all are there
 let home = false;       // the person has written here, and wants to see it
 const marks = new Map(); // of each room, and when it was opened: the line stays for a while
 
@@ -31,7 +32,7 @@ export const note = what => $("#note")?.replaceChildren(what);
 
 // begin makes the empty box for a room.
 export function begin() {
-  told = 0;
+  told = 0; answered.clear();
   shown = []; ahead = []; lost = 0; more = later = loading = home = false; mark = unseen = linked = 0;
   const box = el("div", { id: "said", class: "said", tabIndex: 0, role: "log", "aria-label": "Messages", onscroll: scrolled },
     el("div", { id: "lines" }, el("p", { class: "soft", id: "note" }), own));
@@ -46,36 +47,41 @@ const sizes = new ResizeObserver(([{ target }]) => { if (follows) target.scrollT
 export function heard(s) {
   const box = $("#said");
   if (!box) return;
-  if (s.again && shown[0]?.seq && (document.hidden || !bottom(box))) { // somebody reads here: they stay where they are
+  const hidden = new Set(s.hidden), stays = m => !hidden.has(m.seq);
+  if (hidden.size) { shown.filter(m => !stays(m)).forEach(drop); ahead = ahead.filter(stays); }
+  if (s.again && shown[0]?.seq) { // nobody has seen what was missed, so they stay where they are
     later = true; ahead = s.messages; lost = lowest(ahead) - 1;
-    return jump();
+    jump();
+    return fill();
   }
   if (s.fresh) return fresh(box, s);
-  const hidden = new Set(s.hidden);
-  if (hidden.size) for (const m of shown.filter(m => hidden.has(m.seq))) drop(m);
-  let come = unknown(s.messages ?? []).filter(m => !hidden.has(m.seq));
-  const low = bottom(box);
-  if (!document.hidden && come.some(m => m.mine)) unseen = 0; // whoever answers here has seen enough
+  let come = unknown(s.messages ?? []).filter(stays);
+  const low = bottom(box), late = come.some(m => m.late), absent = document.hidden || late;
+  if (late) { clearTimeout(settling); settling = setTimeout(() => { settling = 0; seen(); }, 500); }
+  // Whoever answers here has seen enough. To take an alert, or to write elsewhere, says nothing of that.
+  const answers = come.some(m => m.mine) && answered.delete(here.room);
+  if (answers && !document.hidden) unseen = 0;
   if (!later && !low && come.length && shown.length > mostKept && shown[0].seq) later = true;
   if (later) {
     ahead.push(...come);
     if (ahead.length > mostAhead) lost = Math.max(...ahead.splice(0, ahead.length - mostAhead).map(placeOf));
-    home ||= come.some(m => m.mine);
+    home ||= answers;
     if (home) load(newest);
     return jump();
   }
-  if (low && document.hidden && !unseen && come.some(m => !m.mine)) away();
+  if (low && absent && !unseen && come.some(m => !m.mine)) away();
   add(come, come.length < 3); // a stream of them is not animated
-  if (come.length && (!low || document.hidden)) tidy(box);
+  if (come.length && (!low || absent)) tidy(box);
   if (s.missed) own.before(el("p", { class: "day" }, sentence(s.missed)));
   trim(!low ? mostKept + mostShown : shown[0]?.seq && !unseen ? mostStored : mostShown);
   if (low) box.scrollTop = box.scrollHeight;
-  if (low && document.hidden) raise(box, unseen && shown.find(m => placeOf(m) >= unseen));
+  if (low && absent) raise(box, unseen && shown.find(m => placeOf(m) >= unseen));
   follows = bottom(box);
   seen();
 }
 
-// away notes where the room is when messages come while the tab is in the background: it stays there.
+// away notes where the room is when messages come while the tab is in the background, or after an
+// outage: it stays there.
 function away() {
   mark = Math.max(0, ...shown.map(idOf)); unseen = mark + 1;
   $(".unread")?.remove();
@@ -194,6 +200,8 @@ function body(m) {
   if (m.alerts && m.name.endsWith(" (hook)")) return boxes(m);
   if (!m.text && m.size) return el("p", { class: "soft" }, `${size(m.size)} that are no text`);
   const end = m.open ? m.text.length : fold(m.text), parts = written(m.text.slice(0, end));
+  const cut = parts.length - 1;
+  if (end < m.text.length && cut >= 0) parts[cut].whole = () => (all => all.querySelector("pre") ?? all)(written(m.text)[cut]).textContent; // for Copy
   const taken = !m.name.endsWith(" (hook)") && /^ack\.(\d+)/.exec(m.topic);
   if (taken) parts.push(el("small", {}, el("a", { href: `#/rooms/${here.room}/${taken[1]}` }, "See the alert")));
   else if (m.topic !== "text" && m.name !== m.topic + " (hook)") parts.unshift(el("small", { class: "topic" }, el("bdi", {}, m.topic)));
@@ -304,7 +312,7 @@ async function newest(room, box) {
 // seen notes up to which message the person has seen the room, while the tab is visible.
 function seen() {
   const box = $("#said");
-  if (!box || document.hidden || !shown.length || !box.clientHeight) return;
+  if (!box || settling || document.hidden || !shown.length || !box.clientHeight) return;
   const { top, bottom: end } = box.getBoundingClientRect();
   // The place is one number, so a link to a later message must not move it over what is unread.
   if (unseen && (more && edge > unseen || shown.find(m => placeOf(m) >= unseen)?.nodes.at(-1).getBoundingClientRect().bottom < top)) return;

@@ -1,6 +1,6 @@
 // The search page: what was said in all rooms, also in encrypted ones. unibusctl reads the rooms,
 // so the servers need no index and learn nothing.
-import { el, field, trouble, who, when } from "./dom.js";
+import { el, field, trouble, who, when, midnight } from "./dom.js";
 import { act } from "./call.js";
 import { links } from "./text.js";
 
@@ -29,16 +29,13 @@ export function heard(e, top) {
   if (e.is === "top" && names.children.length !== top.rooms.length) names.replaceChildren(...top.rooms.map(r => el("option", { value: r.room })));
 }
 
-// midnight returns when a day begins here, or the next one.
-const midnight = (day, days) => { const d = new Date(day + "T00:00"); d.setDate(d.getDate() + days); return d; };
-
 async function search() {
   const { words, by, room, since, until } = Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, value.trim() || undefined]));
   const mine = ++round, say = (...what) => mine === round && hits.replaceChildren(...what.filter(Boolean));
   if (!words && !by && !room && !since && !until) return say(el("p", { class: "soft" }, "All words that you name must be in a message. By and Room can be empty."));
   say(el("p", { class: "soft" }, "Reading what your rooms have stored."));
   try {
-    const found = await act("search", { text: words, user: by, room, since: since && midnight(since, 0), until: until && midnight(until, 1) });
+    const found = await act("search", { text: words, user: by, room, since: since && midnight(since), until: until && midnight(until, 1) });
     say(el("h2", {}, found.hits.length ? `${found.hits.length}${found.more ? " newest" : ""} message${found.hits.length === 1 ? "" : "s"}` : "Nothing was found."),
       found.wrong.length > 0 && el("p", { class: "fault" }, `Not read to the end: ${found.wrong.join(", ")}. Search there alone, or from a later day.`),
       el("ol", {}, found.hits.map(h => el("li", {}, el("a", { href: `#/rooms/${h.room}/${h.seq}`, data: { row: "" } }, h.room, ", ", el("time", { dateTime: h.at }, when(h.at))), " ", el("b", {}, who(h.name)),

@@ -63,7 +63,7 @@ const prose = parts => el("p", { dir: "auto" }, parts);
 export function written(text) {
   if (!text.includes("```")) return [(fixed(text) ? terminal : prose)(links(text))];
   const left = { n: mostLinks };
-  return text.split(/^```.*\n?/m).map((part, i) => {
+  return text.split(/^```[\w+-]*[ \t\r]*(?:\n|$)/m).map((part, i) => {
     part = part.replace(/\n$/, "");
     return part && (i % 2 ? terminal : prose)(links(part, left));
   }).filter(Boolean);

@@ -24,7 +24,7 @@ export function writing() {
 // -- Drafts: unibusctl keeps them, because the browser forgets this page --
 
 const drafts = new Map(), unsaved = new Set();
-let soon;
+let soon, stuck; // stuck: unibusctl has not taken a draft
 function draft(room, text) {
   drafts.set(room, text);
   unsaved.add(room);
@@ -32,10 +32,12 @@ function draft(room, text) {
   soon = setTimeout(keep, 400);
 }
 function keep(how) {
-  for (const room of unsaved) call("/do/draft", { method: "POST", body: JSON.stringify({ room, text: drafts.get(room) }), ...how }).catch(() => {});
+  stuck = false;
+  for (const room of unsaved) call("/do/draft", { method: "POST", body: JSON.stringify({ room, text: drafts.get(room) }), ...how }).catch(() => { unsaved.add(room); stuck ||= !!drafts.get(room); });
   unsaved.clear();
 }
 addEventListener("pagehide", () => keep({ keepalive: true }));
+addEventListener("beforeunload", e => { if (stuck || waits.size) e.preventDefault(); }); // only this tab has them
 
 // begun shows what another page of the person has begun to write.
 export function begun(text) {
@@ -49,6 +51,7 @@ export function begun(text) {
 // The person's own messages that the room does not have yet are shown below all others. They
 // stay when the person visits another room.
 const waits = new Map(); // articles and their rooms
+export const answered = new Set(); // rooms in which this tab has sent something that has not come back yet
 export const own = el("div", { id: "own" });
 export function pending() { own.replaceChildren(...[...waits].filter(([, where]) => where === here.room).map(([article]) => article)); }
 function wait(article, where) {
@@ -61,6 +64,7 @@ function wait(article, where) {
 // waiting shows a message or file until the room has it. If sending fails, it stays
 // with a button to try again, and with what instead returns for the fault.
 async function waiting(what, late, doing, room = here.room, instead = () => {}) {
+  answered.add(room);
   const state = el("span", { class: "late" });
   const article = el("article", { class: "msg" }, el("b", {}, el("bdi", {}, here.top.me)), el("time", {}, time(Date.now())), el("p", {}, what, "\n", state));
   const soon = setTimeout(() => { state.textContent = late; wait(article, room); }, 700);
