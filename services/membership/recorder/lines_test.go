@@ -14,7 +14,7 @@ import (
 // before would not hear it.
 func TestNoLineIntoARoomThatWasPlain(t *testing.T) {
 	node, client := net.Pipe()
-	defer client.Close()
+	defer line.Shut(client)
 	busy := group{leaving: true} // so that an accepted message waits
 	r := &Recorder{rooms: map[bus.RoomID]*room{"born": {group: busy}, "grown": {group: busy, grown: true}}}
 	lines, o := newLines(r), &open{out: line.NewOutbox(node, unreadAnswers), places: make(chan struct{}, 2)}
