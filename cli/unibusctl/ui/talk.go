@@ -519,7 +519,7 @@ func (t *talk) call(r *room, members []bus.MemberInfo) {
 func (t *talk) readUpTo(r *room, place uint64) {
 	t.mu.Lock()
 	if place > r.read {
-		if r.lost -= int(place - r.read); r.lost < 0 || len(r.news) > 0 && place >= r.news[0] { //nolint:gosec // no room has so many
+		if r.lost -= int(place - r.read); r.lost < 0 || len(r.news) > 0 && place >= slices.Min(r.news) { //nolint:gosec // no room has so many
 			r.lost = 0
 		}
 		r.read = place

@@ -32,7 +32,7 @@ export const note = what => $("#note")?.replaceChildren(what);
 
 // begin makes the empty box for a room.
 export function begin() {
-  told = 0; answered.clear();
+  clearTimeout(settling); told = settling = 0; answered.clear();
   shown = []; ahead = []; lost = 0; more = later = loading = home = false; mark = unseen = linked = 0;
   const box = el("div", { id: "said", class: "said", tabIndex: 0, role: "log", "aria-label": "Messages", onscroll: scrolled },
     el("div", { id: "lines" }, el("p", { class: "soft", id: "note" }), own));
@@ -98,7 +98,7 @@ function fresh(box, s) {
   const kept = marks.get(here.room), place = +location.hash.split("/")[3] || 0;
   shown = []; ahead = []; lost = 0; more = !!s.more; later = !!s.later;
   edge = lowest(s.messages);
-  if (!s.again) mark = s.at && !place || !kept || Date.now() - kept.at > 18e5 ? s.read ?? 0 : kept.mark;
+  if (!s.again) mark = s.at && !place || !kept || Date.now() - kept.at > 18e5 ? Math.max(s.read ?? 0, owed.get(here.room) ?? 0) : kept.mark;
   if (s.at && !place) marks.set(here.room, { mark, at: Date.now() });
   $("#lines").replaceChildren(el("p", { class: "soft", id: "note" }), own);
   linked = place;
