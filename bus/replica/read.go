@@ -252,13 +252,14 @@ func (r *reading) open(ctx context.Context, from uint64) error {
 	if r.filter != "" {
 		start = nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: r.filter}
 	}
-	for began := time.Now(); ; {
-		missing := slices.IndexFunc(r.nodes, func(node string) bool { return r.sources[node] == nil })
-		if missing < 0 || len(r.sources) > 1 && time.Since(began) > thirdTimeout {
+	for began, failed := time.Now(), 0; ; {
+		missing := slices.DeleteFunc(slices.Clone(r.nodes), func(node string) bool { return r.sources[node] != nil })
+		if len(missing) == 0 || len(r.sources) > 1 && time.Since(began) > thirdTimeout {
 			return nil
 		}
+		node := missing[failed%len(missing)] // in turn: one that lacks the stream must not keep us from the next
 		octx, cancel := context.WithTimeout(ctx, stream.APITimeout)
-		t, err := stream.Open(octx, r.nc, r.name, r.nodes[missing], start)
+		t, err := stream.Open(octx, r.nc, r.name, node, start)
 		cancel()
 		if err == nil && r.sources[t.Node] == nil {
 			r.sources[t.Node] = newSource(ctx, t)
@@ -266,9 +267,9 @@ func (r *reading) open(ctx context.Context, from uint64) error {
 		}
 		if err == nil {
 			t.Close()
-			err = fmt.Errorf("the replica on %s cannot be read", r.nodes[missing])
+			err = fmt.Errorf("the replica on %s cannot be read", node)
 		}
-		if time.Since(began) > stallTimeout {
+		if failed++; time.Since(began) > stallTimeout {
 			return r.unavailable(fmt.Errorf("two replicas are needed to compare: %w", err))
 		}
 		if ended := stream.Pause(ctx, retryPause); ended != nil {

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -73,4 +74,30 @@ func TestLargeAnswersAndSlowRestores(t *testing.T) {
 	if err := restore.Finish(ctx); err != nil { // which reads everything back
 		t.Fatal(err)
 	}
+}
+
+// A restore that is given up leaves an empty stream on two servers, and none on the third. The
+// next restore, and every backup, must be able to read the two, whichever they are.
+func TestBackupAfterAbandonedRestores(t *testing.T) {
+	if !cluster.Full {
+		t.Skip("UNIBUS_FULL is not set: make chaos")
+	}
+	t.Parallel()
+	nc := start(t, 3, "").connect(t, 0, "bus")
+	replicated(t, stream.JetStream(nc), jetstream.StreamConfig{Name: "ready"})
+	var all sync.WaitGroup
+	for i := range 8 { // the servers choose which one lacks it
+		all.Go(func() {
+			id := bus.RoomID(fmt.Sprint("r", i))
+			restore, err := history.BeginRestore(t.Context(), nc, id, bus.Retention{}, stream.Extent{Messages: 2, FirstSeq: 1, LastSeq: 2}, stream.NewestLevel)
+			if err == nil {
+				restore.Abandon()
+				_, err = history.Read(t.Context(), nc, id, func(stream.Record) error { return nil })
+			}
+			if err != nil {
+				t.Errorf("room %s: %v", id, err)
+			}
+		})
+	}
+	all.Wait()
 }
