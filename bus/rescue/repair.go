@@ -215,9 +215,9 @@ func RemakeStream(ctx context.Context, nc *nats.Conn, name string, from Copy) (s
 	if err != nil {
 		return stream.Extent{}, err
 	}
-	needed, err := sizeOf(from, keep)
-	if err != nil {
-		return stream.Extent{}, err
+	needed := int64(1 << 20) // so that it takes some more
+	for _, size := range keep {
+		needed += size
 	}
 	js := stream.JetStream(nc)
 	if err := clearPlace(ctx, js, nc, name); err != nil {
@@ -261,23 +261,11 @@ func RemakeStream(ctx context.Context, nc *nats.Conn, name string, from Copy) (s
 	return out, readBack(ctx, nc, name, out, sum)
 }
 
-// sizeOf returns a limit under which a stream holds these messages of a copy, and takes some more.
-func sizeOf(from Copy, keep map[uint64]bool) (size int64, err error) {
-	const frame = 30 // what a server adds to a message
-	err = from(func(r stream.Record) error {
-		if keep[r.Revision] {
-			size += int64(len(r.Key) + len(r.Value) + frame)
-		}
-		return nil
-	})
-	return size + 1<<20, err
-}
-
-// chosen returns the messages of a copy to keep, by sequence, and the sequence of the
-// first message in the new stream.
-func chosen(name string, from Copy) (keep map[uint64]bool, first uint64, err error) {
+// chosen returns the messages of a copy to keep, by sequence, with the bytes that each takes in a
+// stream, and the sequence of the first message in the new stream.
+func chosen(name string, from Copy) (keep map[uint64]int64, first uint64, err error) {
 	newest, last := map[string]uint64{}, uint64(0)
-	keep = map[uint64]bool{}
+	keep = map[uint64]int64{}
 	prefix, ofAudit := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">"), name == stream.Audit || name == stream.Access
 	err = from(func(r stream.Record) error {
 		key, ours := strings.CutPrefix(r.Key, prefix)
@@ -287,12 +275,13 @@ func chosen(name string, from Copy) (keep map[uint64]bool, first uint64, err err
 		if first == 0 {
 			first = r.Revision
 		}
+		size := int64(len(r.Key) + len(r.Value) + stream.Frame)
 		switch last = r.Revision; {
 		case ofAudit:
-			keep[r.Revision] = true
+			keep[r.Revision] = size
 		case !strings.HasPrefix(key, stream.BarrierPrefix):
 			delete(keep, newest[key])
-			newest[key], keep[r.Revision] = r.Revision, true
+			newest[key], keep[r.Revision] = r.Revision, size
 		}
 		return nil
 	})
@@ -332,7 +321,7 @@ func clearPlace(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, name
 const loadAhead = 256
 
 // load publishes the chosen messages in order, and returns a digest of them.
-func load(ctx context.Context, nc *nats.Conn, name string, first uint64, keep map[uint64]bool, from Copy) (sum [sha256.Size]byte, out stream.Extent, err error) {
+func load(ctx context.Context, nc *nats.Conn, name string, first uint64, keep map[uint64]int64, from Copy) (sum [sha256.Size]byte, out stream.Extent, err error) {
 	js, err := jetstream.New(nc, jetstream.WithPublishAsyncMaxPending(loadAhead), jetstream.WithDefaultTimeout(stream.APITimeout))
 	if err != nil {
 		return sum, out, err
@@ -357,7 +346,7 @@ func load(ctx context.Context, nc *nats.Conn, name string, first uint64, keep ma
 		return nil
 	}
 	err = from(func(r stream.Record) error {
-		if !keep[r.Revision] {
+		if _, kept := keep[r.Revision]; !kept {
 			return nil
 		}
 		m := nats.NewMsg(loadPrefix + r.Key)
