@@ -104,6 +104,10 @@ chaos: tools ## Long tests with killed and paused processes, at full numbers
 	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 90m -run 'Edges|TestRooms$$|TestCLI$$|TestEnforce$$|Currency|NoClientIsLost|Quorum|TestStart$$|Linearizable|EnforceMany|Threats|Interrupted|Proof|Connections|SDK|ClusterReload|DoctorServers|EnforceFaults|EnforceRaceMany|Partition|Storm|Durable$$|CalloutKeyRotation|Authorities|Gate$$|Blobs|Backup|Sick|Damage|Churn' ./...
 	$(IN_TEST) go test -count=1 -v -timeout 60m -run 'HeavyMember' ./access # it measures times, and its clients share the processors
 
+.PHONY: upstream
+upstream: tools ## What unibus relies on in nats-server, on bare servers; run it for each new version
+	$(IN_TEST) $(RACE) -count=1 -v -timeout 10m ./upstream
+
 controls: ## Prove that the tests notice: take one protection away at a time
 	$(IN_TEST) go test -count=1 -v -parallel 8 -timeout 90m -run 'TestControls' .
 

@@ -2,6 +2,7 @@ package upstream
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -80,7 +81,7 @@ func TestLargeAnswersAndSlowRestores(t *testing.T) {
 // next restore, and every backup, must be able to read the two, whichever they are.
 func TestBackupAfterAbandonedRestores(t *testing.T) {
 	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make chaos")
+		t.Skip("UNIBUS_FULL is not set: make upstream")
 	}
 	t.Parallel()
 	nc := start(t, 3, "").connect(t, 0, "bus")
@@ -100,4 +101,27 @@ func TestBackupAfterAbandonedRestores(t *testing.T) {
 		})
 	}
 	all.Wait()
+}
+
+// The limit of an account counts the limit of each stream once for each replica, and a message
+// takes a fixed frame. Otherwise a repair, or the raise of the level, would ask for a size that the
+// servers refuse, or for one that does not hold the records.
+func TestSpaceOfStreams(t *testing.T) {
+	t.Parallel()
+	js := stream.JetStream(start(t, 3, "").connect(t, 0, "small"))
+	first := replicated(t, js, jetstream.StreamConfig{Name: "first", MaxBytes: 1 << 20})
+	if free := stream.SpaceFor(t.Context(), js, "second"); free != 3<<20 {
+		t.Errorf("%d bytes are free, want 3 MiB", free)
+	}
+	var refused *jetstream.APIError
+	if _, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "second", Replicas: 3, MaxBytes: 3<<20 + 1}); !errors.As(err, &refused) {
+		t.Errorf("a byte more than is free: %v", err)
+	}
+	replicated(t, js, jetstream.StreamConfig{Name: "second", MaxBytes: 3 << 20})
+	if _, err := js.Publish(t.Context(), "first", []byte("four")); err != nil {
+		t.Fatal(err)
+	}
+	if info, err := first.Info(t.Context()); err != nil || info.State.Bytes != 5+4+stream.Frame {
+		t.Errorf("one message: %+v, %v", info, err)
+	}
 }

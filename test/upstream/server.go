@@ -48,6 +48,7 @@ jetstream { store_dir: %q }
 accounts {
   SYS { users: [ { user: sys, password: sys } ] }
   BUS { jetstream: enabled, users: [ { user: bus, password: bus } ] }
+  SMALL { jetstream: { max_file: 12MB }, users: [ { user: small, password: small } ] }
 }
 system_account: SYS
 `, i, s.address(i), filepath.Join(s.dir, fmt.Sprint("store", i)))+strings.ReplaceAll(extra, "$CERT", cert))
