@@ -107,7 +107,8 @@ func (r *roomKeys) checkSkipped(ctx context.Context) error {
 		var before *seal.Roster
 		for _, roster := range older {
 			if roster.Appointed != nil {
-				return r.alarmed(bus.E(bus.Forbidden, "the servers have hidden that admin %s appointed %s as an owner of room %s", roster.Appointed.Admin.NKey(), roster.Signer.NKey(), r.id))
+				return r.alarmed(bus.E(bus.Forbidden, "the servers have hidden that admin %s appointed %s as an owner of room %s", roster.Appointed.Admin.NKey(), roster.Signer.NKey(), r.id).
+					WithHint("find out who controls the servers; unibusctl room members %s shows who is in the room", r.id))
 			}
 			if before != nil || roster.Epoch == 1 { // or the next leap comes to it
 				if err := roster.Follows(before, r.id, r.answer.Creator, nil); err != nil {

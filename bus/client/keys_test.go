@@ -957,6 +957,11 @@ func TestKeysOfALongHistory(t *testing.T) {
 	if fine(t, err); bob.alarms() > 0 {
 		t.Errorf("%+v", bob.alerts)
 	}
+	v.set(func() { v.creator = carol.Key() }) // who has not signed the first roster
+	bob.trust = MemoryTrust()
+	bob.begins(t, v, 1)
+	_, err = bob.keys.Room(t.Context(), "ops")
+	refused(t, err, bus.Forbidden, "was not an owner")
 }
 
 // Each program of a newcomer begins just before an appointment. Servers that skip one show the true

@@ -189,5 +189,9 @@ func TestEnvelopesFindTheirMembers(t *testing.T) {
 			has(m.User, envelope(m.User))
 		}
 		has(p.stranger().User, nil)
+		p.put(entry{entries[0].key, entries[0].value[:9]})
+		if _, err := shelfOf(p, "vault").envelope(t.Context(), e, e.roster.Members[0].User); bus.CodeOf(err) != bus.Internal {
+			t.Errorf("level %d: a record that is cut off: %v", level, err)
+		}
 	}
 }
