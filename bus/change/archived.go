@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
 )
 
 // HoldRoom notes what the stream of an archived room reserves, after it was reduced to that.
@@ -44,7 +45,7 @@ func mayKeep(now access.State, keep bus.Retention) error {
 	if keep.ArchivedSeconds == 0 {
 		return nil
 	}
-	return needsLevel7(now, "rooms that are purged by themselves need")
+	return requireLevel(now, stream.Level7, "rooms that are purged by themselves need")
 }
 
 // MayGrow refuses to make a plain room durable that cannot become it.

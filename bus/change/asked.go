@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
 )
 
 // AskForAccess notes that a user wants to be in a room for a time. It takes the same way whether
@@ -18,7 +19,7 @@ func AskForAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessRequ
 		return Result{}, err
 	}
 	res, err := s.alter(ctx, k, "asked", func(now access.State, u *bus.User) (bool, error) {
-		if err := needsLevel7(now, "requests for access need"); err != nil {
+		if err := requireLevel(now, stream.Level7, "requests for access need"); err != nil {
 			return false, err
 		}
 		if err := changeable(*u); err != nil {
@@ -83,7 +84,7 @@ func mayTrust(now access.State, c Caller, id, trusted bus.RoomID) error {
 	if trusted == "" {
 		return nil
 	}
-	if err := needsLevel7(now, "a room that lets the members of another one in needs"); err != nil {
+	if err := requireLevel(now, stream.Level7, "a room that lets the members of another one in needs"); err != nil {
 		return err
 	}
 	u, _, _ := now.User(c.Key)

@@ -353,11 +353,11 @@ func (h *hub) barrier(ctx context.Context) error {
 // stamp returns the current time in the precision of records.
 func (h *hub) stamp() time.Time { return h.now().UTC().Truncate(time.Millisecond) }
 
-// needsLevel7 refuses what services of an earlier release would not understand. what begins the
+// requireLevel refuses what services of an earlier release would not understand. what begins the
 // sentence, and ends with its verb.
-func needsLevel7(now access.State, what string) error {
-	if now.Level >= 7 {
+func requireLevel(state access.State, level stream.Level, what string) error {
+	if state.Level >= level {
 		return nil
 	}
-	return bus.E(bus.Conflict, "%s a cluster of level 7, and this one has level %d", what, now.Level).WithHint("unibusctl cluster status")
+	return bus.E(bus.Conflict, "%s a cluster of level %d, and this one has level %d", what, level, state.Level).WithHint("unibusctl cluster status")
 }

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
 )
 
 // CreateHook creates a hook with its first secret. key is a public key without a known
@@ -24,10 +25,10 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 		if err := takesHooks(now, id, h.Name); err != nil {
 			return Result{}, err
 		}
-		if err := needsLevel7(now, "hooks that verify signatures need"); h.Signed && err != nil {
+		if err := requireLevel(now, stream.Level7, "hooks that verify signatures need"); h.Signed && err != nil {
 			return Result{}, err
 		}
-		if err := needsLevel7(now, "hooks that read need"); h.Reads && err != nil {
+		if err := requireLevel(now, stream.Level7, "hooks that read need"); h.Reads && err != nil {
 			return Result{}, err
 		}
 		u := a.newUser(key, bus.HookHandle(key), bus.Member)
