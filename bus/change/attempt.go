@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"iter"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -14,7 +13,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/lease"
-	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 )
 
@@ -290,40 +288,6 @@ func (a *Attempt) publish(ctx context.Context, bucket, key string, m *nats.Msg, 
 	}
 	return 0, bus.E(bus.Unavailable, "no quorum: the write of %s was not confirmed and may or may not have landed: %w", key, err).
 		WithHint("repeat the command when unibusctl cluster status shows a quorum")
-}
-
-// Last asks a bucket's leader for the newest record of a key, which may contain a wildcard.
-// It returns nil if there is none. The answer may be stale: the compare-and-set after it
-// decides.
-func (h *hub) Last(ctx context.Context, bucket, key string) (*stream.Message, error) {
-	ctx, cancel := within(ctx)
-	defer cancel()
-	js, err := h.conn.JetStream() // package jetstream would ask for the stream's state first, each time
-	if err != nil {
-		return nil, err
-	}
-	m, err := js.GetLastMsg(stream.Name(bucket), stream.Subject(bucket, key), nats.Context(ctx))
-	if errors.Is(err, nats.ErrMsgNotFound) {
-		return replica.Last(ctx, h.conn, stream.Name(bucket), stream.Subject(bucket, key))
-	}
-	if err != nil {
-		return nil, err
-	}
-	return &stream.Message{Subject: m.Subject, Sequence: m.Sequence, Header: m.Header, Data: m.Data, At: m.Time}, nil
-}
-
-// newest yields the newest record of each key of a bucket that no View follows. An error is
-// the last value.
-func (h *hub) newest(ctx context.Context, bucket string) iter.Seq2[stream.Message, error] {
-	return func(yield func(stream.Message, error) bool) {
-		t, err := stream.Open(ctx, h.conn, stream.Name(bucket), "", stream.Newest(bucket))
-		if err != nil {
-			yield(stream.Message{}, err)
-			return
-		}
-		defer t.Close()
-		t.Stored(ctx)(yield)
-	}
 }
 
 // within returns a context with the deadline for the part of a change before its commit.

@@ -38,6 +38,7 @@ type Store struct {
 
 // hub is the part of a Store that all callers share.
 type hub struct {
+	buckets
 	view    records
 	proofs  interface{ Of(key string) lease.Proof }
 	conn    *nats.Conn
@@ -118,7 +119,7 @@ func New(cfg Config) (*Store, error) {
 		cfg.OnWait = func(lease.Holder, time.Duration) {}
 	}
 	h := &hub{
-		view: cfg.View, proofs: proofs, conn: of.Conn, js: js, log: of.Log, now: of.Now,
+		buckets: leaders{of.Conn}, view: cfg.View, proofs: proofs, conn: of.Conn, js: js, log: of.Log, now: of.Now,
 		servers: &servers{all: cfg.View.Nodes, holders: cfg.View.Holders, conn: of.Conn, log: of.Log, now: of.Now}, keys: map[string]chan struct{}{}, filled: map[string]measured{},
 	}
 	return &Store{hub: h, caller: Caller{Name: cfg.Actor}, onWait: cfg.OnWait}, nil
