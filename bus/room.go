@@ -105,6 +105,11 @@ type Room struct {
 	Begun       bool       `json:"begun,omitempty"`    // from level 7 on: the stream of the room was there first, so a missing one is lost
 	GrantTo     RoomID     `json:"grant_to,omitempty"` // the members of this room need no answer when they ask for access; from level 7 on
 
+	// GrantToBy is who has set GrantTo, an nkey or "direct", and GrantToAt when. GrantTo lets people
+	// in only while they have owned the room, or been an admin, ever since. From level 8 on.
+	GrantToBy string     `json:"grant_to_by,omitempty"`
+	GrantToAt *time.Time `json:"grant_to_at,omitempty"`
+
 	// DurableSince is when a room became durable that was plain before. Programs that have not
 	// noticed it may use it as a plain one for ever. From level 7 on; nil: it never changed.
 	DurableSince *time.Time `json:"durable_since,omitempty"`
@@ -186,6 +191,10 @@ type Membership struct {
 	// Afterwards. If that is empty, the member has left the room: see At.
 	ExpiresAt  *time.Time `json:"expires_at,omitempty"`
 	Afterwards RoomRole   `json:"afterwards,omitempty"`
+
+	// OwnerSince is when a member was last promoted to owner. Invitations from before that stay
+	// invalid. From level 8 on; nil: never, or at an earlier level.
+	OwnerSince *time.Time `json:"owner_since,omitempty"`
 
 	// Answers is the time of the newest request for access that this record answers. Through is
 	// the room whose members need no answer: the shift ends with the membership there. Both from

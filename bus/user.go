@@ -105,8 +105,13 @@ type User struct {
 
 	// InterruptedAt is the time at which the user was last suspended, or got a new
 	// expiry after the old one had passed. In encrypted rooms, the user cannot read
-	// the messages from the time without access.
+	// the messages from the time without access. Their read tokens and invitations from
+	// before that time stay invalid.
 	InterruptedAt *time.Time `json:"interrupted_at,omitempty"`
+
+	// AdminSince is when a member was last promoted to admin. What they left behind before that
+	// stays invalid. From level 8 on; nil: never, or at an earlier level.
+	AdminSince *time.Time `json:"admin_since,omitempty"`
 
 	EncryptionKey *EncryptionKey `json:"encryption_key,omitempty"`
 

@@ -286,7 +286,7 @@ func GroupRooms(s State, u bus.User, takes bool) (out []bus.Membership) {
 			continue
 		}
 		old, _, known := s.Membership(id, u.Key)
-		if !known && keptOut(s, u.Key, id) {
+		if !known && RemovedBy(s, id, u.Key) != "" {
 			continue
 		}
 		if is, less := byGroups(old, roles[id], s.Now); is != nil && less == takes {
@@ -297,23 +297,13 @@ func GroupRooms(s State, u bus.User, takes bool) (out []bus.Membership) {
 	return out
 }
 
-// keptOut reports whether somebody has removed an earlier key of a person from a room.
-func keptOut(s State, k bus.UserKey, id bus.RoomID) bool {
-	for former := range s.Person(k).keys {
-		if m, _, _ := s.Membership(id, former); m.Status == bus.Removed && m.RemovedBy != "" {
-			return true
-		}
-	}
-	return false
-}
-
 // byGroups returns a membership as the groups want it, or nil if it stays. role is empty if no
 // group opens the room. less reports that a right is lost.
 func byGroups(m bus.Membership, role bus.RoomRole, at time.Time) (is *bus.Membership, less bool) {
 	now := at.UTC().Truncate(time.Millisecond)
 	switch {
 	case m.Status != bus.Present:
-		if role == "" || m.Status == bus.Removed && m.RemovedBy != "" {
+		if role == "" || m.RemovedBy != "" {
 			return nil, false
 		}
 		return &bus.Membership{Role: role, Status: bus.Present, AddedAt: now, AddedBy: bus.BySSO, Adds: m.Adds}, false

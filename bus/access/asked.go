@@ -16,6 +16,7 @@ type asked struct {
 	in      bus.Membership // of who asks, in that room
 	own     bool           // who asks also answers: then only the room itself can let them in
 	behind  bus.Membership // of who asks, in the room whose members need no answer
+	limit   *time.Time     // the end of the access of whoever has made the room trust that one
 }
 
 // gives decides what a request for access gives at most. Nobody gets more than a writer, and
@@ -37,6 +38,7 @@ func (a asked) gives(now time.Time) (g bus.MemberGrant, through bus.RoomID, err 
 		if through = a.room.GrantTo; a.behind.ExpiresAt != nil && a.behind.Lasting() == "" && a.behind.ExpiresAt.Before(end) {
 			end = *a.behind.ExpiresAt
 		}
+		end = *earlier(&end, a.limit)
 	}
 	return bus.MemberGrant{Role: r.Role, ExpiresAt: &end}, through, nil
 }
@@ -66,11 +68,30 @@ func requestOf(s State, id bus.RoomID, who bus.UserKey) (a asked) {
 		}
 	}
 	a.room, _, _ = s.Room(id)
+	a.room.GrantTo, a.limit, _ = GrantTo(s, a.room)
 	a.in, _, _ = s.Membership(id, who)
+	if !a.request.At.IsZero() && !RequestStands(s, who, a.request) {
+		a.request.Refused = true
+	}
 	if r, _, _ := s.Room(a.room.GrantTo); r.Status == bus.RoomActive {
 		a.behind, _, _ = s.Membership(a.room.GrantTo, who)
 	}
 	return a
+}
+
+// RequestStands reports whether a user has had access ever since a request of theirs, and no former
+// key of theirs got an answer to it.
+func RequestStands(s State, who bus.UserKey, r bus.AccessRequest) bool {
+	maker, _, _ := s.User(who)
+	for seen := map[bus.UserKey]bool{}; maker.Rotates != nil && maker.CreatedAt.After(r.At) && !seen[maker.Key]; {
+		seen[maker.Key] = true // damaged records may refer to each other in a circle
+		maker, _, _ = s.User(*maker.Rotates)
+		if m, _, _ := s.Membership(r.Room, maker.Key); m.Answers != nil && !r.At.After(*m.Answers) {
+			return false
+		}
+	}
+	held, _ := HeldSince(s, maker.Key, Right{}, r.At)
+	return held
 }
 
 // AccessRequests returns the requests for access that wait for an answer, and those that needed

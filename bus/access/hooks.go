@@ -41,10 +41,12 @@ func Hears(s State, hash string) *Access {
 // keepsRoom reports whether who has seen a secret has been in the room without a break since
 // then. An operator and an admin who is no member have never been.
 func keepsRoom(s State, id bus.RoomID, secret bus.HookSecret) bool {
-	by, ok := s.inviterOf(bus.Membership{Room: id, AddedBy: secret.SeenBy})
-	lost := by.user.InterruptedAt
-	return ok && by.user.ActiveAt(s.Now) && (lost == nil || !lost.After(secret.MadeAt)) &&
-		by.in.Status == bus.Present && (by.rotated || !by.in.AddedAt.After(secret.MadeAt))
+	k, err := bus.ParseUserKey(secret.SeenBy)
+	if err != nil {
+		return false
+	}
+	held, _ := HeldSince(s, k, Right{Room: id}, secret.MadeAt)
+	return held
 }
 
 // SecretOf returns the hook to which the hash of a secret belongs, or nil. The secret may

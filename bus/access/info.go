@@ -66,6 +66,7 @@ func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 		filled := r.Retention.Filled()
 		keep = &filled
 	}
+	grantTo, _, _ := GrantTo(s, r.Room)
 	members := 0
 	for _, m := range s.Members(r.ID) {
 		if m.Status == bus.Present {
@@ -75,7 +76,7 @@ func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 	return bus.RoomInfo{
 		Room: r.ID, Status: r.Status, Durable: r.Durable, Encrypted: r.Encrypted, Description: r.Description,
 		Creator: r.Creator, CreatedAt: r.CreatedAt, ArchivedAt: r.ArchivedAt,
-		Retention: keep, Purged: r.Purged, Reserved: r.Reserves(), PurgeAt: r.PurgeAt(), GrantTo: r.GrantTo, Members: members, Revision: r.Revision,
+		Retention: keep, Purged: r.Purged, Reserved: r.Reserves(), PurgeAt: r.PurgeAt(), GrantTo: grantTo, Members: members, Revision: r.Revision,
 		DurableSince: r.DurableSince,
 	}
 }

@@ -206,6 +206,11 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 		was, _ := access.SSO(now)
 		is := bus.SSO{V: bus.SSOVersion, SSOSettings: to, ChangedAt: a.stamp(), ChangedBy: a.caller.Name}
 		already := reflect.DeepEqual(was.SSOSettings, to)
+		if !already && to.Issuer != "" { // the provider lets people in without an end
+			if err := access.MayDelegate(now, a.caller.Name, access.Delegation{}); err != nil {
+				return Result{}, err
+			}
+		}
 		if already && was.V != 0 {
 			is = was
 		}

@@ -26,9 +26,9 @@ func AskForAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessRequ
 			return false, err
 		}
 		asks := slices.DeleteFunc(slices.Clone(u.Requests()), func(old bus.AccessRequest) bool { return now.Now.Sub(old.At) >= bus.AccessRequestLasts })
-		if r.At = *stampOf(now); len(asks) > 0 {
+		if r.At = access.MadeAt(now, k, ""); len(asks) > 0 {
 			last := asks[len(asks)-1]
-			if again := r; now.Now.Sub(last.At) < askedAgain && !joinedSince(now, k, last) { // the answer was lost
+			if again := r; now.Now.Sub(last.At) < askedAgain && !joinedSince(now, k, last) && access.RequestStands(now, k, last) { // the answer was lost
 				if again.At = last.At; again == last {
 					return false, nil
 				}
@@ -78,13 +78,32 @@ func RefuseAccess(ctx context.Context, s *Store, id bus.RoomID, k bus.UserKey) (
 	return res, err
 }
 
+// withGrantTo returns a room whose GrantTo the caller has just set, with who answers for it from now on.
+func withGrantTo(state access.State, c Caller, was, r bus.Room) (bus.Room, error) {
+	if valid, _, _ := access.GrantTo(state, was); valid == r.GrantTo && was.GrantTo == r.GrantTo && was.GrantToBy == c.Name {
+		return r, nil
+	}
+	if err := mayTrust(state, c, r.ID, r.GrantTo); err != nil {
+		return r, err
+	}
+	r.GrantToBy, r.GrantToAt = "", nil
+	if r.GrantTo != "" && state.Level >= stream.Level8 {
+		r.GrantToBy, r.GrantToAt = c.Name, new(access.MadeAt(state, c.Key, r.ID))
+	}
+	return r, nil
+}
+
 // mayTrust refuses a room whose members would need no answer, unless the caller is in it:
-// nobody learns in this way which rooms there are.
+// nobody learns in this way which rooms there are. The setting has no end, so the caller's right
+// must have none.
 func mayTrust(now access.State, c Caller, id, trusted bus.RoomID) error {
 	if trusted == "" {
 		return nil
 	}
 	if err := requireLevel(now, stream.Level7, "a room that lets the members of another one in needs"); err != nil {
+		return err
+	}
+	if err := access.MayDelegate(now, c.Name, access.Delegation{Room: id, Control: true}); err != nil {
 		return err
 	}
 	u, _, _ := now.User(c.Key)

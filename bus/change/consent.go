@@ -83,6 +83,9 @@ func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, k bus.UserKey) (R
 				return Result{}, err
 			}
 			m.Status, m.AddedAt, m.RemovedAt = bus.Present, a.stamp(), nil
+			if m.ExpiresAt == nil {
+				m.RemovedBy = ""
+			}
 		}
 		res, err := a.putMembership(ctx, m, want, release)
 		res.Already, res.What = already, fmt.Sprintf("%s is %s of room %s", now.NameOf(k), m.Role, id)

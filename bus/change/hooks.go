@@ -51,10 +51,7 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 // every few days, so only an end that an admin has set counts; when the account lapses, the room
 // is told.
 func endsWith(maker bus.User, asked *time.Time) *time.Time {
-	end := maker.ExpiresAt
-	if maker.Account != nil {
-		end = maker.Account.Until
-	}
+	end := access.FixedEnd(maker)
 	if end != nil && (asked == nil || end.Before(*asked)) {
 		return end
 	}
@@ -67,18 +64,19 @@ func giveSecret(state access.State, by Caller, u *bus.User, secret string, ttl t
 	now := *stampOf(state)
 	made := bus.HookSecret{SHA256: bus.HashHookSecret(secret), MadeAt: now, SeenBy: by.Name}
 	if u.Hook.Reads {
-		since, err := ownsAsMember(state, by, u.Hook.Room)
-		if err != nil {
+		if err := ownsAsMember(state, by, u.Hook.Room); err != nil {
 			return err
 		}
-		if since.After(now) { // by the clock of another node
-			made.MadeAt = since
-		}
+		k, _ := bus.ParseUserKey(by.Name) // a member has a key
+		made.MadeAt = access.MadeAt(state, k, u.Hook.Room)
 	}
 	if u.Hook.Signed {
 		made.Signing = bus.HookSigningKey(secret)
 	}
 	h := u.Hook.WithSecret(made, !u.ActiveAt(now))
+	for i := range h.Secrets[1:] {
+		limitOverlap(state, *u, &h.Secrets[i+1])
+	}
 	u.Hook, u.ExpiresAt = &h, nil
 	if ttl != 0 {
 		until := now.Add(ttl)
@@ -88,19 +86,31 @@ func giveSecret(state access.State, by Caller, u *bus.User, secret string, ttl t
 		maker, _, _ := state.User(k)
 		u.ExpiresAt = endsWith(maker, u.ExpiresAt)
 	}
-	return withinShift(state, by, h.Room, u.ExpiresAt)
+	return access.MayDelegate(state, by.Name, access.Delegation{Room: h.Room, Until: u.ExpiresAt})
+}
+
+// limitOverlap keeps a renewal from prolonging an old secret beyond what the user who has seen it
+// could grant. hook is the record before the renewal.
+func limitOverlap(state access.State, hook bus.User, old *bus.HookSecret) {
+	k, err := bus.ParseUserKey(old.SeenBy)
+	if err != nil || hook.ExpiresAt == nil || !hook.ExpiresAt.Before(*old.Until) {
+		return
+	}
+	seer := state.Person(k).User
+	if !seer.ActiveAt(state.Now) || access.MayDelegate(state, seer.Key.NKey(), access.Delegation{Room: hook.Hook.Room, Until: old.Until}) != nil {
+		old.Until = hook.ExpiresAt
+	}
 }
 
 // ownsAsMember refuses whoever could not read the room themselves, and so may let no program
-// read it: operators, and admins who have not joined. The others see who has. It returns since
-// when the caller is a member.
-func ownsAsMember(now access.State, by Caller, id bus.RoomID) (since time.Time, err error) {
+// read it: operators, and admins who have not joined. The others see who has.
+func ownsAsMember(now access.State, by Caller, id bus.RoomID) error {
 	k, err := bus.ParseUserKey(by.Name)
 	own, _, _ := now.Membership(id, k)
 	if err != nil || own.Status != bus.Present || own.Role != bus.Owner {
-		return since, bus.E(bus.Forbidden, "only an owner who is a member of room %s may let a program read it", id).WithHint("unibusctl room members %s", id)
+		return bus.E(bus.Forbidden, "only an owner who is a member of room %s may let a program read it", id).WithHint("unibusctl room members %s", id)
 	}
-	return own.AddedAt, nil
+	return nil
 }
 
 // takesHooks returns an error if a room cannot have a new hook with that name.

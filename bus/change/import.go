@@ -122,7 +122,9 @@ func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, k bus.UserKey, 
 			return Result{}, bus.E(bus.Conflict, "%s is or was a member of room %s already: %s, %s", now.NameOf(k), id, m.Role, m.Status).
 				WithHint("unibusctl room members %s --all", id)
 		}
-		if err := roomForOneMore(now, k); err != nil {
+		to, _, _ := now.User(k)
+		gain, _ := access.MemberGain(bus.Membership{}, id, to, bus.MemberGrant{Role: role})
+		if err := cmp.Or(access.MayDelegate(now, a.caller.Name, gain), roomForOneMore(now, k)); err != nil {
 			return Result{}, err
 		}
 		res, err := a.putMembership(ctx, a.newMembership(id, k, role), want)

@@ -99,7 +99,11 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 	token := inviteToken{id: hex.EncodeToString(raw[:8]), secret: secretText.EncodeToString(raw[8:])}
 	i := invite{
 		V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen, Role: r.Role, Handle: r.Handle, Rooms: r.Rooms,
-		ExpiresAt: a.stamp().Add(cmp.Or(r.TTL, bus.DefaultInvite)), Access: int64(r.Access / time.Second), CreatedAt: a.stamp(), CreatedBy: a.caller.Name,
+		ExpiresAt: a.stamp().Add(cmp.Or(r.TTL, bus.DefaultInvite)), Access: int64(r.Access / time.Second), CreatedBy: a.caller.Name,
+		CreatedAt: access.MadeAt(now, a.caller.Key, ""),
+	}
+	if r.Until == nil && r.Access == 0 {
+		r.Until = newcomerEnd(now, a.caller, r.Role, nil)
 	}
 	if r.Until != nil {
 		until := r.Until.UTC().Truncate(time.Millisecond)
@@ -115,7 +119,7 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 		end := i.ExpiresAt.Add(time.Duration(i.Access) * time.Second)
 		newcomer.ExpiresAt = &end
 	}
-	if err := withinOwnEnd(now, a.caller, bus.User{}, newcomer); err != nil {
+	if err := access.MayDelegate(now, a.caller.Name, access.Delegation{Until: newcomer.ExpiresAt, Control: i.Role == bus.Admin}); err != nil {
 		return bus.InviteCreated{}, err
 	}
 	rev, err := a.write(ctx, stream.Invites, i.ID, i, expectation{})
@@ -138,7 +142,7 @@ func (h *hub) liveInvites(ctx context.Context) ([]bus.InviteInfo, error) {
 		if i.Status != bus.InviteOpen {
 			continue
 		}
-		if out[n].Dead = InviterGone(now, i.CreatedBy); out[n].Dead == "" && i.Handle != "" {
+		if out[n].Dead = AdminGoneSince(now, i.CreatedBy, i.CreatedAt); out[n].Dead == "" && i.Handle != "" {
 			if _, _, taken := now.UserByHandle(i.Handle); taken {
 				out[n].Dead = fmt.Sprintf("somebody else is called %s", i.Handle)
 			}
@@ -250,7 +254,7 @@ func (h *hub) redeemable(ctx context.Context, token string, key bus.UserKey) (in
 // inviterStands refuses an invite whose creator is no longer an active admin.
 // Otherwise a revoked admin could still let people in.
 func inviterStands(now access.State, i invite) error {
-	if why := InviterGone(now, i.CreatedBy); why != "" {
+	if why := AdminGoneSince(now, i.CreatedBy, i.CreatedAt); why != "" {
 		return notRedeemable(why)
 	}
 	return nil
@@ -267,6 +271,19 @@ func InviterGone(now access.State, createdBy string) string {
 		return "the record of who made it cannot be read"
 	}
 	return notInviting(u, now.Now)
+}
+
+// AdminGoneSince is InviterGone for something that an admin made at that time: it also has a reason
+// if they are an admin again.
+func AdminGoneSince(state access.State, createdBy string, since time.Time) string {
+	k, err := bus.ParseUserKey(createdBy)
+	if why := InviterGone(state, createdBy); why != "" || err != nil {
+		return why
+	}
+	if held, why := access.HeldSince(state, k, access.Right{Admin: true}, since); !held {
+		return fmt.Sprintf("%s, who made it, %s", state.NameOf(k), why)
+	}
+	return ""
 }
 
 // notInviting returns why the invites of a user admit nobody, or "" if they do: only an

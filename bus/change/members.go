@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
 )
 
 func (a *Attempt) newMembership(id bus.RoomID, k bus.UserKey, role bus.RoomRole) bus.Membership {
@@ -19,6 +20,12 @@ func (a *Attempt) newMembership(id bus.RoomID, k bus.UserKey, role bus.RoomRole)
 // putMembership writes a membership. The error is Conflict if another key has replaced
 // the user's key, because the rotation may have copied the previous membership.
 func (a *Attempt) putMembership(ctx context.Context, m bus.Membership, want expectation, others ...func()) (Result, error) {
+	state := a.State()
+	was, _, _ := state.Membership(m.Room, m.User)
+	promoted := was.Status == bus.Present && was.Role != bus.Owner && m.Role == bus.Owner
+	if promoted && state.Level >= stream.Level8 {
+		m.OwnerSince = stampOf(state)
+	}
 	res, err := a.change(ctx, access.MemberKey(m.Room, m.User), m, want, others...)
 	if u, _, _ := a.State().User(m.User); err == nil && u.RotatedTo != nil {
 		return res, changeable(u)
@@ -37,7 +44,8 @@ func (s *Store) SetMember(ctx context.Context, id bus.RoomID, k bus.UserKey, rol
 // they have consented in advance: see AcceptRoom. Result.Invited reports this.
 //
 // A shift takes nothing away: a member who has the same rights without an end date
-// keeps them. A repeated shift moves its end.
+// keeps them. A repeated shift moves its end. A role without an end replaces one that a
+// single sign-on group has given, and no group takes it away.
 func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, grant bus.MemberGrant) (Result, error) {
 	if err := grant.Validate(s.hub.now()); err != nil {
 		return Result{}, err
@@ -60,6 +68,9 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 		present := ok && old.Status == bus.Present
 		m := a.newMembership(id, k, g.Role)
 		m.Answers = old.Answers
+		if g.ExpiresAt != nil && now.Level >= stream.Level8 { // or a group would let them in again afterwards
+			m.RemovedBy = access.RemovedBy(now, id, k)
+		}
 		release := func() {}
 		if g.Asked {
 			release = a.view.Hold(k) // whoever withdraws their request waits for this decision
@@ -69,13 +80,15 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 			}
 			asks = false
 		}
-		if present && g.ExpiresAt != nil && (old.Lasting().Rank() >= g.Role.Rank() || g.Asked && outlives(old, g)) {
+		user, _, _ := now.User(k)
+		gain, gains := access.MemberGain(old, id, user, g)
+		refusal := access.MayDelegate(now, a.caller.Name, gain)
+		keeps := present && g.ExpiresAt != nil && (old.Lasting().Rank() >= g.Role.Rank() || g.Asked && outlives(old, g))
+		switch {
+		case keeps:
 			g.Role, g.ExpiresAt, m.Through = old.Role, old.ExpiresAt, old.Through
-		}
-		if m.Through == "" { // otherwise the room itself lets them in
-			if err := mayGive(now, a.caller, old, id, g); err != nil {
-				return Result{}, err
-			}
+		case gains && refusal != nil && m.Through == "": // with Through the room itself lets them in
+			return Result{}, refusal
 		}
 		m.Role, m.Adds, m.Admission, m.ExpiresAt = g.Role, recentAdds(old.Adds, now.Now), g.Admission, g.ExpiresAt
 		if asks && (!present || old.Role.Rank() < g.Role.Rank()) {
@@ -91,15 +104,26 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 			already := old.Role == g.Role && sameTime(old.ExpiresAt, g.ExpiresAt)
 			if m.ExpiresAt != nil {
 				m.Afterwards = old.Lasting()
-			} else if old.AddedBy == bus.BySSO { // from now on no group takes this role away
+			}
+			switch grouped := old.AddedBy == bus.BySSO; {
+			case keeps:
+			case grouped && g.ExpiresAt == nil: // from now on no group takes this role away
+				old.AddedBy, already = a.caller.Name, false
+			case !grouped && refusal == nil && by != k && m.Afterwards == "": // the caller answers for all of it now
 				old.AddedBy = a.caller.Name
+			}
+			if m.ExpiresAt == nil {
+				old.RemovedBy = ""
 			}
 			old.Role, old.ExpiresAt, old.Afterwards, old.Adds = g.Role, m.ExpiresAt, m.Afterwards, m.Adds
 			old.Answers, old.Through = m.Answers, m.Through
 			return a.changeRole(ctx, old, want, already, release)
 		}
-		if u, _, _ := now.User(k); asks && !now.Person(by).CoveredBy(u.Consent, id) {
-			m.Status, m.RemovedAt = bus.Invited, old.RemovedAt
+		if u := user; asks && !now.Person(by).CoveredBy(u.Consent, id) {
+			m.Status, m.RemovedAt, m.AddedAt = bus.Invited, old.RemovedAt, access.MadeAt(now, by, id)
+			if now.Level >= stream.Level8 { // the invitation may come to nothing
+				m.RemovedBy = access.RemovedBy(now, id, k)
+			}
 			res, err := a.putMembership(ctx, m, want)
 			res.Invited, res.What = true, fmt.Sprintf("%s is invited to room %s as %s, and in it once they accept", u.Handle, id, spelledRole(m))
 			return res, err
@@ -111,30 +135,6 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 		res.What = fmt.Sprintf("%s is %s of room %s", now.NameOf(k), spelledRole(m), id)
 		return res, err
 	})
-}
-
-// mayGive checks the role that a caller gives to somebody, or to themselves.
-func mayGive(now access.State, c Caller, old bus.Membership, id bus.RoomID, g bus.MemberGrant) error {
-	if old.Status == bus.Present && old.Lasting().Rank() >= g.Role.Rank() {
-		return nil // it takes rights away
-	}
-	return withinShift(now, c, id, g.ExpiresAt)
-}
-
-// withinShift refuses a right in a room that lasts until then (nil: for ever), if the
-// caller is an owner only for a shift, which ends before.
-func withinShift(now access.State, c Caller, id bus.RoomID, until *time.Time) error {
-	by, err := bus.ParseUserKey(c.Name)
-	if err != nil {
-		return nil //nolint:nilerr // an operator, or a service
-	}
-	u, _, _ := now.User(by)
-	own, _, _ := now.Membership(id, by)
-	if u.Role == bus.Admin || own.ExpiresAt == nil || until != nil && !until.After(*own.ExpiresAt) {
-		return nil
-	}
-	return bus.E(bus.Forbidden, "you are %s of room %s until %s, and give nothing beyond that", own.Role, id, spelled(own.ExpiresAt)).
-		WithHint("the same command with --expires TIME, before that")
 }
 
 // spelledRole returns a member's role for the text of a result.

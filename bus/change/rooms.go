@@ -84,8 +84,8 @@ func (s *Store) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (
 		if err = cmp.Or(err, matches(p.Revision, rev, string(id)), mayKeep(now, r.Retention)); err != nil {
 			return Result{}, err
 		}
-		if r.GrantTo != was.GrantTo {
-			if err := mayTrust(now, a.caller, id, r.GrantTo); err != nil {
+		if p.GrantTo != nil && r.Status == bus.RoomActive {
+			if r, err = withGrantTo(now, a.caller, was, r); err != nil {
 				return Result{}, err
 			}
 		}

@@ -1,10 +1,11 @@
 package change
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
@@ -102,19 +103,41 @@ func (a *Attempt) succeed(ctx context.Context, from, to bus.UserKey) (already bo
 	if old.Becomes != "" || old.Hook != nil {
 		return false, changeable(old)
 	}
+	u := successor(old, to, a.caller.Name, a.stamp())
 	if a.caller.Key == from {
-		if err := mayRotateThemselves(now, old); err != nil {
-			return false, err
-		}
+		err = mayRotateThemselves(now, old)
+	} else { // the caller may hold the new key, and so gets all that the user has
+		err = mayChangeUser(now, a.caller, bus.User{}, u)
 	}
-	u := a.newUser(to, old.Handle, old.Role)
-	u.Status, u.Rotates, u.Becomes, u.ExpiresAt = bus.Suspended, &from, bus.Active, old.ExpiresAt
-	u.Budget, u.Consent, u.Account, u.Asks = old.Budget, old.Consent, old.Account, old.Asks
-	if old.Status == bus.Suspended {
-		u.Becomes = bus.Suspended // a suspended user stays suspended with the new key
+	if err != nil {
+		return false, err
 	}
 	_, err = a.change(ctx, to.Hex(), u, want)
 	return false, raced(err)
+}
+
+// successor returns the first record of a new key. It copies the whole record, so that a new field
+// stays with the person unless it is cleared here.
+func successor(old bus.User, to bus.UserKey, by string, at time.Time) bus.User {
+	u := old
+	u.Key, u.CreatedAt, u.CreatedBy = to, at, by
+	u.EncryptionKey, u.RevokedAt, u.RotatedTo = nil, nil, nil
+	u.Status, u.Rotates, u.Becomes = bus.Suspended, &old.Key, bus.Active
+	if old.Status == bus.Suspended {
+		u.Becomes = bus.Suspended // a suspended user stays suspended with the new key
+	}
+	// Only the order of these two times says that the revoke came first, and clocks differ.
+	if old.RevokedAt != nil && !old.RevokedAt.Before(at) {
+		u.CreatedAt = old.RevokedAt.Add(time.Millisecond)
+	}
+	return u
+}
+
+// movedMembership returns a membership for the new key. Like successor, it copies the whole record.
+// An admission names a key, so the new one needs another.
+func movedMembership(m bus.Membership, to bus.UserKey, admission []byte) bus.Membership {
+	m.User, m.Admission = to, admission
+	return m
 }
 
 // moveRooms is step 2. It returns the number of memberships that it wrote. After step 3
@@ -151,19 +174,13 @@ func (a *Attempt) moveRooms(ctx context.Context, from, to bus.UserKey, admission
 		}
 		now, want := a.memberships(ctx, m.Room, to)
 		has, copied, ok := now.Membership(m.Room, to)
-		word := admissions[m.Room]
-		if stays(now, m.Revision, copied) || ok && has.Status == m.Status && has.Role == m.Role && has.Afterwards == m.Afterwards &&
-			sameTime(has.ExpiresAt, m.ExpiresAt) && (word == nil || bytes.Equal(has.Admission, word)) {
+		is := movedMembership(m.Membership, to, admissions[m.Room])
+		if is.Admission == nil && in(has) { // the reconciler has none
+			is.Admission = has.Admission
+		}
+		if stays(now, m.Revision, copied) || ok && reflect.DeepEqual(has, is) {
 			continue
 		}
-		is := a.newMembership(m.Room, to, m.Role)
-		if m.Status == bus.Invited {
-			is.Status, is.AddedBy = bus.Invited, m.AddedBy
-		}
-		if m.AddedBy == bus.BySSO {
-			is.AddedBy = bus.BySSO
-		}
-		is.Adds, is.ExpiresAt, is.Afterwards, is.Admission, is.Answers = m.Adds, m.ExpiresAt, m.Afterwards, word, m.Answers
 		if _, err := a.putMembership(ctx, is, want); err != nil {
 			return moved, err
 		}

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
 )
 
 // Bootstrap creates the first admin. It succeeds once in the life of a cluster,
@@ -47,6 +48,7 @@ func (a *Attempt) newUser(key bus.UserKey, handle bus.Handle, role bus.Role) bus
 // AddUser registers a key. It first reserves the handle, which grants nothing. Then
 // it writes the user record, on condition that no user record has changed since the
 // check. If the key was ever registered, the error is Conflict and nothing changes.
+// A member's access ends with that of the admin who adds them, at the latest.
 func (s *Store) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (Result, error) {
 	return s.addUser(ctx, key, handle, false, role, func(time.Time) *time.Time { return nil })
 }
@@ -55,13 +57,28 @@ func (s *Store) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle,
 // names the handle. end receives the time at which the access begins, and returns its
 // end, or nil if there is none.
 func (s *Store) addUser(ctx context.Context, key bus.UserKey, handle bus.Handle, invited bool, role bus.Role, end func(time.Time) *time.Time) (Result, error) {
+	note := ""
 	res, err := s.register(ctx, func(a *Attempt) (bus.User, error) {
 		u := a.newUser(key, handle, role)
-		u.ExpiresAt = end(u.CreatedAt)
+		asked := end(u.CreatedAt)
+		if u.ExpiresAt = newcomerEnd(a.State(), a.caller, role, asked); u.ExpiresAt != asked {
+			note = fmt.Sprintf(", until %s like the admin who let them in", spelled(u.ExpiresAt))
+		}
 		return u, nil
 	}, key, handle, invited)
-	res.What = fmt.Sprintf("registered %s as %s, %s", key, handle, role)
+	res.What = fmt.Sprintf("registered %s as %s, %s%s", key, handle, role, note)
 	return res, err
+}
+
+// newcomerEnd returns the end of a new user's access. That of a member is shortened to the
+// caller's, because AddUser cannot name one. That of an admin is not: MayDelegate refuses it.
+func newcomerEnd(state access.State, c Caller, role bus.Role, asked *time.Time) *time.Time {
+	k, err := bus.ParseUserKey(c.Name)
+	if err != nil || role == bus.Admin {
+		return asked
+	}
+	by, _, _ := state.User(k)
+	return endsWith(by, asked)
 }
 
 // register writes the first record of a user. The function record makes it after the
@@ -89,7 +106,7 @@ func (s *Store) register(ctx context.Context, record func(*Attempt) (bus.User, e
 		}
 		u, err := record(a)
 		if err == nil {
-			err = withinOwnEnd(now, a.caller, bus.User{}, u)
+			err = mayChangeUser(now, a.caller, bus.User{}, u)
 		}
 		if err != nil {
 			return Result{}, err
@@ -233,6 +250,9 @@ func patched(u bus.User, p bus.UserPatch, now access.State) bus.User {
 		u.Account = nil
 	}
 	if p.Role != nil {
+		if u.Role != bus.Admin && *p.Role == bus.Admin && now.Level >= stream.Level8 {
+			u.AdminSince = stampOf(now)
+		}
 		u.Role = *p.Role
 	}
 	if p.Expires {
@@ -330,7 +350,7 @@ func (a *Attempt) sweptIfOut(ctx context.Context, res Result, err error, u bus.U
 // mayBecome refuses a change of a user that breaks a rule about all users. An admin who
 // becomes active again gets none of their earlier invites back: see endInvites.
 func (a *Attempt) mayBecome(ctx context.Context, now access.State, was, is bus.User) error {
-	if err := cmp.Or(keepsAnAdmin(now, was, is), withinOwnEnd(now, a.caller, was, is)); err != nil {
+	if err := cmp.Or(keepsAnAdmin(now, was, is), mayChangeUser(now, a.caller, was, is)); err != nil {
 		return err
 	}
 	if notInviting(was, now.Now) != "" && notInviting(is, now.Now) == "" {
@@ -339,28 +359,13 @@ func (a *Attempt) mayBecome(ctx context.Context, now access.State, was, is bus.U
 	return nil
 }
 
-// withinOwnEnd refuses a change by an admin whose access ends, if it gives the rights of
-// an admin beyond that end, to themselves or to anybody else.
-func withinOwnEnd(now access.State, c Caller, was, is bus.User) error {
-	by, _, ok := now.User(c.Key)
-	if !ok || !outlasts(by, was, is) {
-		return nil
+// mayChangeUser refuses a change of a user's record that grants more than the caller holds. was is
+// zero for a new user or key.
+func mayChangeUser(state access.State, c Caller, was, is bus.User) error {
+	if d, gains := access.UserGain(was, is, c.Key); gains {
+		return access.MayDelegate(state, c.Name, d)
 	}
-	return bus.E(bus.Forbidden, "your own access ends at %s, and you give nobody the rights of an admin beyond that", spelled(by.ExpiresAt)).
-		WithHint("an admin without an expiry can do it")
-}
-
-// outlasts reports whether a change by an admin whose access ends lets themselves, or an
-// admin, stay longer than that.
-func outlasts(by, was, is bus.User) bool {
-	longer := func(a, b *time.Time) bool { return b != nil && (a == nil || a.After(*b)) }
-	switch {
-	case by.ExpiresAt == nil || !longer(is.ExpiresAt, by.ExpiresAt):
-		return false
-	case is.Key == by.Key:
-		return true
-	}
-	return is.Role == bus.Admin && (was.Role != bus.Admin || longer(is.ExpiresAt, was.ExpiresAt))
+	return nil
 }
 
 // keepsAnAdmin refuses a change that leaves no active admin without an expiry.

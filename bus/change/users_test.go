@@ -5,9 +5,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/access/accesstest"
 )
 
-// An admin whose access ends makes neither themselves nor an admin stay longer.
+// An admin whose access ends lets nobody stay longer, not even themselves.
 func TestOutlasts(t *testing.T) {
 	me, other := newKey(t), newKey(t)
 	now := time.Now()
@@ -19,6 +20,13 @@ func TestOutlasts(t *testing.T) {
 	}
 	soon, later, never := at(time.Hour), at(2*time.Hour), (*time.Time)(nil)
 	guest := user(me, bus.Admin, soon)
+	suspended := user(other, bus.Admin, never)
+	suspended.Status = bus.Suspended
+	account := func(k bus.UserKey, role bus.Role) bus.User {
+		u := user(k, role, soon)
+		u.Account = &bus.Account{Issuer: "https://id.example", Client: "unibus", Subject: k.Hex(), SignedInAt: now, SeenAt: now}
+		return u
+	}
 	for name, c := range map[string]struct {
 		by, was, is bus.User
 		want        bool
@@ -31,14 +39,24 @@ func TestOutlasts(t *testing.T) {
 		"themselves, nothing new":           {guest, guest, guest, false},
 		"a new admin":                       {guest, bus.User{}, user(other, bus.Admin, never), true},
 		"a new admin, until then":           {guest, bus.User{}, user(other, bus.Admin, soon), false},
-		"a new member":                      {guest, bus.User{}, user(other, bus.Member, never), false},
+		"a new member":                      {guest, bus.User{}, user(other, bus.Member, never), true},
 		"a member becomes admin":            {guest, user(other, bus.Member, never), user(other, bus.Admin, never), true},
 		"an admin stays longer":             {guest, user(other, bus.Admin, soon), user(other, bus.Admin, later), true},
 		"an admin as before":                {guest, user(other, bus.Admin, never), user(other, bus.Admin, never), false},
-		"a member stays longer":             {guest, user(other, bus.Member, soon), user(other, bus.Member, never), false},
+		"a member stays longer":             {guest, user(other, bus.Member, soon), user(other, bus.Member, never), true},
+		"a member stays until then":         {guest, user(other, bus.Member, at(time.Minute)), user(other, bus.Member, soon), false},
+		"an admin is resumed":               {guest, suspended, user(other, bus.Admin, never), true},
+		"an admin is suspended":             {guest, user(other, bus.Admin, never), suspended, false},
+		"an account becomes admin":          {guest, account(other, bus.Member), account(other, bus.Admin), true},
+		"an account makes another admin":    {account(me, bus.Admin), account(other, bus.Member), account(other, bus.Admin), false},
+		"an account adds a member":          {account(me, bus.Admin), bus.User{}, user(other, bus.Member, never), false},
+		"an account adds an admin":          {account(me, bus.Admin), bus.User{}, user(other, bus.Admin, never), true},
+		"an account frees itself":           {account(me, bus.Admin), account(me, bus.Admin), user(me, bus.Member, never), true},
 	} {
-		if got := outlasts(c.by, c.was, c.is); got != c.want {
-			t.Errorf("%s: %t", name, got)
+		v := accesstest.New(t)
+		v.Put(1, me.Hex(), encode(t, c.by))
+		if err := mayChangeUser(v.State(), Caller{Name: me.NKey(), Key: me}, c.was, c.is); (bus.CodeOf(err) == bus.Forbidden) != c.want {
+			t.Errorf("%s: %v", name, err)
 		}
 	}
 }

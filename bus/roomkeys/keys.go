@@ -256,11 +256,31 @@ func mayFollow(now access.State, r *seal.Roster, newest *epochRecord) error {
 		if gone := change.InviterGone(now, a.Admin.NKey()); gone != "" {
 			return bus.E(bus.Forbidden, "this appointment is void: %s", gone).WithHint("another admin runs: unibusctl room appoint %s USER", r.Room)
 		}
+		if gone := change.AdminGoneSince(now, a.Admin.NKey(), appointedAfter(now, r, newest)); gone != "" {
+			return bus.E(bus.Forbidden, "this appointment may be void: %s", gone).
+				WithHint("if it is wanted, an admin runs unibusctl room remove %s %s, and adds them as owner again", r.Room, now.NameOf(r.Signer))
+		}
 	}
 	return r.Follows(before, r.Room, room.Creator, func(k bus.UserKey) bool {
 		u, _, ok := now.User(k)
 		return ok && u.Role == bus.Admin && u.ActiveAt(now.Now)
 	})
+}
+
+// appointedAfter returns the time from which the admin of an appointment must have been one. An
+// appointment has no date. It is younger than the admin's key and the epoch that it names, and
+// whoever makes its holder an owner confirms it.
+func appointedAfter(state access.State, r *seal.Roster, newest *epochRecord) time.Time {
+	admin, _, _ := state.User(r.Appointed.Admin)
+	m, _, _ := state.Membership(r.Room, r.Signer)
+	times := []time.Time{admin.CreatedAt, m.AddedAt}
+	if m.OwnerSince != nil {
+		times = append(times, *m.OwnerSince)
+	}
+	if newest != nil {
+		times = append(times, newest.CreatedAt)
+	}
+	return slices.MaxFunc(times, time.Time.Compare)
 }
 
 // checkEpoch compares a roster and its envelopes with the records, and returns the

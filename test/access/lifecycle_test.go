@@ -407,7 +407,7 @@ func deadInvites(w *world) {
 	}
 }
 
-// An admin whose access ends lets nobody stay longer as an admin.
+// An admin whose access ends lets nobody stay longer.
 func guestAdmin(w *world) {
 	ctx := w.T.Context()
 	guest := team.NewPerson(w.T, "guest-admin")
@@ -423,7 +423,11 @@ func guestAdmin(w *world) {
 	if _, err := s.CreateInvite(ctx, bus.NewInvite{Role: bus.Admin}); bus.CodeOf(err) != bus.Forbidden {
 		w.T.Errorf("an invite for a lasting admin: %v", err)
 	}
-	w.Must(s.AddUser(ctx, team.NewPerson(w.T, "guests-friend").Key(), "guests-friend", bus.Member))
+	friend := team.NewPerson(w.T, "guests-friend").Key()
+	w.Must(s.AddUser(ctx, friend, "guests-friend", bus.Member))
+	if u, _, _ := w.Proven().State().User(friend); u.ExpiresAt == nil || u.ExpiresAt.After(end) {
+		w.T.Errorf("the access of the guest ends at %s, and that of their friend at %v", end, u.ExpiresAt)
+	}
 }
 
 func leftBehind(w *world) {

@@ -358,7 +358,7 @@ var Table = []Control{
 	},
 	{
 		"own-end", "an admin whose access ends makes it last for ever",
-		[]Edit{{"bus/change/users.go", "case by.ExpiresAt == nil ||", "case true || by.ExpiresAt == nil ||"}},
+		[]Edit{{"bus/access/delegation.go", "case outlasts(earlier(", "case false && outlasts(earlier("}},
 		[]Test{{Dir: "bus/change", Name: "TestOutlasts"}},
 	},
 	{
