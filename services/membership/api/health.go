@@ -59,15 +59,17 @@ type Health struct {
 	cfg     HealthConfig
 	changed chan struct{} // makes Run measure at once
 
-	mu       sync.Mutex
-	at       time.Time // time of the last finished measurement
-	streams  map[string]sighting
-	reports  []stream.Health
-	peered   time.Time // last time at which a stream had a current follower
-	posture  posture
-	linked   bool // connected to the node's own nats-server
-	draining bool
-	starting string // the step for which the start waits; "" after the start
+	mu      sync.Mutex
+	at      time.Time // time of the last finished measurement
+	streams map[string]sighting
+	reports []stream.Health
+	peered  time.Time // last time at which a stream had a current follower
+	posture posture
+	// listeners is why the server may have a way in besides the auth callout; "": it has none.
+	listeners string
+	linked    bool // connected to the node's own nats-server
+	draining  bool
+	starting  string // the step for which the start waits; "" after the start
 }
 
 // sighting is the time at which a stream was last seen with a leader and the
@@ -80,7 +82,7 @@ type sighting struct {
 
 // posture is the result of the security checks of the node's own server.
 type posture struct {
-	enforce bool // the server refused a connection without credentials
+	enforce bool // the server refused a connection without credentials, and has no foreign listener
 	acl     bool // permissions confine our own connection to account CTRL
 	tls     bool
 	cluster bool
@@ -88,7 +90,7 @@ type posture struct {
 
 // NewHealth makes a Health. It answers 503 until Run has measured.
 func NewHealth(cfg HealthConfig) *Health {
-	return &Health{cfg: cfg, changed: make(chan struct{}, 1), streams: map[string]sighting{}, starting: "starting"}
+	return &Health{cfg: cfg, changed: make(chan struct{}, 1), streams: map[string]sighting{}, starting: "starting", listeners: listenersUnknown}
 }
 
 // Starting sets the step for which the start waits. "" ends the start.
@@ -216,7 +218,8 @@ func (h *Health) probePosture(ctx context.Context) {
 	}
 	p.cluster = h.cfg.Conn.ConnectedClusterName() != "" && h.peersSeen()
 	p.acl = h.confined(ctx)
-	p.enforce = h.strangerRefused()
+	bypass := h.probeListeners(ctx)
+	p.enforce = h.strangerRefused() && bypass == ""
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.posture = p
@@ -324,7 +327,7 @@ func (h *Health) checks() []check {
 		{"users", h.usersFault(users)},
 		{"certificate", h.cfg.Certs.fault(now)},
 		{"probe", when(now.Sub(h.at) > probeStale, "the last measurement is too old")},
-		{"enforce", when(!h.posture.enforce, "not proven that strangers are refused")},
+		{"enforce", when(!h.posture.enforce, cmp.Or(h.listeners, "not proven that strangers are refused"))},
 		{"acl", when(!h.posture.acl, "not proven that permissions are enforced")},
 		{"tls", when(!h.posture.tls, "the connection to the own nats-server is not TLS")},
 		{"cluster", when(!h.posture.cluster, "no other server seen in the cluster")},

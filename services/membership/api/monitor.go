@@ -60,6 +60,9 @@ func collectVarz(v *sys.Varz, to series) {
 			to.gauge(float64(at.Unix()), "unibus_nats_certificate_not_after_timestamp_seconds", "Expiry of the nats-server's certificates, for clients (server) and for routes (route).", "role", role)
 		}
 	}
+	for _, l := range v.ForeignListeners() {
+		to.gauge(number(l.Open), "unibus_nats_foreign_listener", "1 if the node's nats-server has a listener of this kind, which bypasses access control.", "kind", l.Kind)
+	}
 	to.gauge(float64(v.Connections), "unibus_nats_connections", "Open connections to the node's nats-server, including services.")
 	to.gauge(float64(v.Subscriptions), "unibus_nats_subscriptions", "Subscriptions on the node's nats-server.")
 	to.gauge(float64(v.Mem), "unibus_nats_resident_memory_bytes", "Memory of the node's nats-server.")
