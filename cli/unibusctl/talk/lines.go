@@ -121,7 +121,13 @@ func (s *sent[T]) UnmarshalJSON(b []byte) error {
 	return json.Unmarshal(b, &s.value)
 }
 
-// outgoing parses one line of JSON. The room is empty if the line names none.
+// errNoText refuses a line that would send an empty message without saying so.
+var errNoText = bus.E(bus.Invalid, "a line of stdin has neither text nor data").
+	WithHint(`{"room":"ops","text":"disk full"}, or "text":"" for an empty message`)
+
+// outgoing parses one line of JSON. The room is empty if the line names none, and o.Data is nil if
+// it has neither text nor data. Such a line must at least name a topic: programs use room pipe to
+// send signals that have no content.
 func outgoing(line string, o *client.Outgoing) (bus.RoomID, error) {
 	var in outgoingLine
 	d := json.NewDecoder(strings.NewReader(line))
@@ -140,6 +146,9 @@ func outgoing(line string, o *client.Outgoing) (bus.RoomID, error) {
 	}
 	if err != nil {
 		return in.Room, bus.E(bus.Invalid, "a line of stdin is no message: %w", err).WithHint(`{"room":"ops","topic":"log.n1","text":"disk full"}`)
+	}
+	if !in.Text.given && !in.Data.given && in.Topic == "" {
+		return in.Room, errNoText
 	}
 	if in.Topic != "" {
 		o.Topic = in.Topic

@@ -268,19 +268,21 @@ func (p *publishing) run(ctx context.Context) error {
 // send sends the message in a line. It leaves out blank lines.
 func (p *publishing) send(ctx context.Context, line stdinLine) error {
 	o, err := client.Outgoing{Topic: p.topic, Data: []byte(line.text)}, line.err
+	if err == nil && strings.TrimSpace(line.text) == "" {
+		return nil
+	}
 	if err == nil && p.asJSON {
 		var room bus.RoomID
 		if room, err = outgoing(line.text, &o); err == nil && room != "" && room != p.room.ID() {
 			err = bus.E(bus.Invalid, "a line of stdin is for room %s, not for %s", room, p.room.ID()).WithHint("unibusctl room pipe --json speaks in any room")
+		} else if err == nil && o.Data == nil {
+			err = errNoText
 		}
 	}
 	if err != nil {
 		err = errors.Join(p.settle(ctx, 0), err)
 		p.Say("%d messages before this line were sent, and nothing after it", p.sent)
 		return err
-	}
-	if !p.asJSON && strings.TrimSpace(line.text) == "" {
-		return nil
 	}
 	p.underWay = append(p.underWay, p.room.Send(ctx, o))
 	if !p.room.Durable() && p.sent > 0 {
