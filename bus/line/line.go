@@ -30,6 +30,9 @@ const (
 	MaxPayload = 64 << 10
 	// maxFrame leaves room for the topic and the headers.
 	maxFrame = MaxPayload + 8<<10
+	// maxSkippedFrame is the largest frame that gets an answer. A larger length is no mistake about
+	// the limit but a broken stream.
+	maxSkippedFrame = 64 << 20
 	// writeTimeout is how long the other side may take nothing.
 	writeTimeout = 10 * time.Second
 	// keptBuffer is the largest buffer that an idle line keeps.
@@ -151,6 +154,53 @@ func Read(in *bufio.Reader, buf []byte) ([]byte, error) {
 	return buf[:size], err
 }
 
+// LimitError says that a message exceeds a limit of lines. The line itself is intact, and the sender
+// should get Reason as the answer to the message with this ID.
+type LimitError struct {
+	ID     uint64
+	Reason string
+}
+
+func (e *LimitError) Error() string { return e.Reason }
+
+const (
+	reasonPayload = "the payload is larger than 64 KiB: publish it on the subject of the room"
+	reasonFrame   = "the message is larger than 64 KiB of payload and 4 KiB of headers: publish it on the subject of the room"
+	reasonHeaders = "the message has more than 16 headers"
+)
+
+// NextMessage reads the next message from a sender, and returns it with the size of its frame.
+// After a *LimitError the caller can go on with the next one. An oversized frame is skipped
+// without taking memory.
+func NextMessage(in *bufio.Reader) (m Message, size int, err error) {
+	frame, err := Read(in, nil)
+	if errors.Is(err, errFrame) { // Read has left the frame in the buffer
+		return Message{}, 0, skipFrame(in)
+	}
+	if err != nil {
+		return Message{}, 0, err
+	}
+	m, err = ReadMessage(frame)
+	return m, len(frame), err
+}
+
+// skipFrame discards a frame that is larger than maxFrame, and returns its LimitError.
+func skipFrame(in *bufio.Reader) error {
+	head, err := in.Peek(4 + binary.MaxVarintLen64)
+	if err != nil {
+		return err
+	}
+	size := int64(binary.BigEndian.Uint32(head))
+	id, n := binary.Uvarint(head[4:])
+	if n <= 0 || size > maxSkippedFrame {
+		return errFrame
+	}
+	if _, err := io.CopyN(io.Discard, in, 4+size); err != nil {
+		return err
+	}
+	return &LimitError{id, reasonFrame}
+}
+
 // Waits reports whether the next frame has arrived already.
 func Waits(in *bufio.Reader) bool {
 	if in.Buffered() < 4 {
@@ -209,21 +259,24 @@ func (r *reader) text() string {
 }
 
 // ReadMessage reads a frame from a sender. Nothing in it is checked but its form. Data is a
-// part of the frame.
+// part of the frame. The error is a *LimitError if the form is right but the message too large.
 func ReadMessage(frame []byte) (Message, error) {
 	r := reader{left: frame}
 	m := Message{ID: r.number(), Room: bus.RoomID(r.text()), Topic: r.text()}
 	n := r.number()
 	if n > bus.MaxHeaders {
-		return Message{}, errFrame
+		return Message{}, &LimitError{m.ID, reasonHeaders}
 	}
 	m.Header = make(map[string][]string, n)
 	for range n {
 		name := r.text()
 		m.Header[name] = []string{r.text()}
 	}
-	if m.Data = r.left; r.bad || len(m.Data) > MaxPayload {
+	if r.bad {
 		return Message{}, errFrame
+	}
+	if m.Data = r.left; len(m.Data) > MaxPayload {
+		return Message{}, &LimitError{m.ID, reasonPayload}
 	}
 	return m, nil
 }

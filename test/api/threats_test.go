@@ -719,7 +719,7 @@ func (th *threats) greedyClients(t *testing.T) {
 	if !strings.HasPrefix(huge, "HTTP/1.1 431") {
 		t.Errorf("a header of 64 KiB: %.60q", huge)
 	}
-	for size, want := range map[int]int{sig.MaxBody: 400, sig.MaxBody + 1: 401} {
+	for size, want := range map[int]int{sig.MaxBody: 400, sig.MaxBody + 1: 413} {
 		r := team.Request{Method: "POST", Path: "/v1/users", Body: bytes.Repeat([]byte(" "), min(size, sig.MaxBody))}
 		if size > sig.MaxBody { // Sign refuses such a body
 			r.Edit = func(q *http.Request) {

@@ -60,6 +60,9 @@ type exchange struct {
 	w    http.ResponseWriter
 	r    *http.Request
 	body []byte
+	// tooLarge says that the body exceeds sig.MaxBody. Only the signature of the headers is
+	// verified then, and no operation runs.
+	tooLarge bool
 	// digest is that of the signature. If the operation reads the body itself, nobody has
 	// compared it yet.
 	digest sig.Digest
@@ -124,14 +127,15 @@ func (g *gate) handler(a *api, o *operation) http.HandlerFunc {
 		w.Header().Set("X-Request-Id", x.id)
 		defer x.end()
 		leave, err := g.admit(x)
-		defer leave()
 		if err != nil {
+			leave() // first, because fail waits for the rest of the body
 			if name := misnamed(r, g.cfg.Authorities); name != "" && bus.CodeOf(err) == bus.Unauthenticated {
 				w.Header().Set(bus.NameHeader, name)
 			}
 			x.fail(x.untouched(err)) // the client may ask another node
 			return
 		}
+		defer leave()
 		w.Header().Set(bus.RunHeader, g.run)
 		x.serve(a)
 	}
@@ -156,6 +160,10 @@ func (g *gate) admit(x *exchange) (leave func(), err error) {
 	}
 	if err := g.authenticate(x); err != nil {
 		return slot, err
+	}
+	if x.tooLarge { // only now, so that unknown callers get the same answer as always
+		x.reason = "body"
+		return slot, bodyTooLarge(sig.MaxBody)
 	}
 	if x.caller != nil && !g.door.proven(x.r.Context(), x.key) {
 		x.w.Header().Set("Connection", "close")
@@ -189,11 +197,13 @@ func (g *gate) readBody(x *exchange) error {
 		return err
 	}
 	defer leave()
-	body, err := io.ReadAll(http.MaxBytesReader(x.w, x.r.Body, sig.MaxBody))
+	body, err := io.ReadAll(io.LimitReader(x.r.Body, sig.MaxBody+1))
 	if err != nil {
 		return x.refuse("body", err)
 	}
-	x.body = body
+	if x.tooLarge = len(body) > sig.MaxBody; !x.tooLarge {
+		x.body = body
+	}
 	return nil
 }
 
@@ -246,7 +256,7 @@ func (g *gate) authenticate(x *exchange) error {
 }
 
 func (g *gate) verify(x *exchange) (v sig.Verified, err error) {
-	if !x.op.ownBody() {
+	if !x.op.ownBody() && !x.tooLarge {
 		return sig.Verify(x.r, x.body, g.cfg.Authorities, g.cfg.Now())
 	}
 	v, x.digest, err = sig.VerifyStream(x.r, g.cfg.Authorities, g.cfg.Now())
@@ -304,10 +314,13 @@ func standing(a *access.Access, err error, now time.Time) string {
 // that this node has a quorum, which some requests need.
 func (g *gate) consume(ctx context.Context, x *exchange, v sig.Verified) error {
 	var err error
-	if v.Run != "" {
+	// A request for a publish stream is valid on one TLS connection only. Clients open one to get
+	// around a frozen node, so it must not wait for a bucket which that node may lead.
+	local := x.op.path == linePath && bound(x.r.TLS, x.r.URL.Query().Get("binding"))
+	if v.Run != "" || local {
 		err = g.spent.consume(v.Key, v.Nonce, g.cfg.Now())
 	}
-	if err == nil && (v.Run == "" || !x.op.leased) {
+	if err == nil && !local && (v.Run == "" || !x.op.leased) {
 		err = g.cfg.Store.ConsumeNonce(ctx, v.Key, v.Nonce)
 	}
 	switch bus.CodeOf(err) {
@@ -427,6 +440,7 @@ func newID() string {
 
 // fail sends a problem document.
 func (x *exchange) fail(err error) {
+	x.discardBody()
 	p, header := problemOf(err, x.id)
 	x.code = bus.Code(p.Type[len(bus.ProblemType):])
 	if x.code == bus.Internal {
@@ -442,6 +456,7 @@ func (x *exchange) fail(err error) {
 
 // send sends a JSON document.
 func (x *exchange) send(status int, v any) {
+	x.discardBody()
 	x.status = status
 	writeJSON(x.w, status, v)
 }

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/files"
+	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
 )
 
@@ -113,7 +114,8 @@ func (a *api) receive(x *exchange, in *putBlob, info bus.BlobInfo, who change.Ca
 	if err != nil {
 		return bus.BlobInfo{}, err
 	}
-	err = a.pump(x, up, who, info.Size)
+	room, _, _ := a.view.State().Room(in.Room)
+	err = a.pump(x, up, who, info.Size, room.Encrypted)
 	// The cleanup must finish even if the client has closed the connection.
 	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.patrol)
 	defer cancel()
@@ -131,14 +133,21 @@ func (a *api) receive(x *exchange, in *putBlob, info bus.BlobInfo, who change.Ca
 	return stored, err
 }
 
-// pump reads the whole body piece by piece, and checks its length and digest.
-func (a *api) pump(x *exchange, up *files.Upload, who change.Caller, size int64) error {
+var errClearFile = bus.E(bus.Invalid, "the room is encrypted, and the file is not: nothing was stored").
+	WithHint("unibusctl room put ROOM FILE encrypts it")
+
+// pump reads the whole body piece by piece, and checks its length and digest. If the file must be
+// encrypted, pump checks that before the first piece reaches a disk.
+func (a *api) pump(x *exchange, up *files.Upload, who change.Caller, size int64, encrypted bool) error {
 	sum := sha256.New()
 	for left := size; left > 0; {
 		buf := a.blobs.Buffer()
 		n := int(min(left, int64(len(buf))))
 		if _, err := x.readPiece(buf[:n], pieceTimeout); err != nil {
 			return bus.E(bus.Invalid, "the file ends before it is complete, or comes too slowly: %w", err)
+		}
+		if encrypted && left == size && !seal.IsFile(buf[:n], size) {
+			return errClearFile
 		}
 		sum.Write(buf[:n])
 		a.metrics.transferred.WithLabelValues(transferIn).Add(float64(n))

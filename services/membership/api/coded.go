@@ -7,7 +7,6 @@ import (
 	"errors"
 	"io"
 	"mime"
-	"mime/multipart"
 	"net/http"
 	"net/url"
 	"strings"
@@ -20,6 +19,56 @@ import (
 
 // Senders of webhooks wrap their text in many ways: compressed, in another character set,
 // or as a field of a form. This file takes the text out, or says why it cannot.
+
+// hookBody is what a webhook keeps of a request body.
+type hookBody struct {
+	data      []byte
+	truncated bool
+	fromForm  bool  // data is the message field of a multipart form
+	formErr   error // why the form has no such field
+}
+
+// readHookBody keeps at most maxSpoken bytes of a body, and reads it to its end, because a
+// signature covers all of it. Of a form that is not compressed it keeps only the message field.
+// The error is that of the connection.
+func readHookBody(h http.Header, body io.Reader) (b hookBody, err error) {
+	source := &stickyReader{r: body}
+	if boundary, ok := formBoundary(h); ok && h.Get("Content-Encoding") == "" {
+		field, err := readFormField(source, boundary, false)
+		b = hookBody{data: field.value, truncated: field.truncated, fromForm: true, formErr: err}
+	} else {
+		b.data, _ = io.ReadAll(io.LimitReader(source, maxSpoken)) // the copy below returns the error
+	}
+	more, err := io.Copy(io.Discard, source)
+	b.truncated = b.truncated || more > 0 && !b.fromForm
+	return b, err
+}
+
+// stickyReader repeats the first error of r, so that a parser cannot hide a broken connection.
+type stickyReader struct {
+	r   io.Reader
+	err error
+}
+
+func (s *stickyReader) Read(p []byte) (n int, err error) {
+	if s.err == nil {
+		n, s.err = s.r.Read(p)
+	}
+	return n, s.err
+}
+
+// text returns the message in the body, like uncoded.
+func (b hookBody) text(h http.Header) (text []byte, truncated bool, err error) {
+	switch {
+	case !b.fromForm:
+		return uncoded(h, b.data, b.truncated)
+	case b.formErr != nil:
+		return nil, false, b.formErr
+	}
+	_, params, _ := mime.ParseMediaType(h.Get("Content-Type")) // formBoundary has parsed it
+	text, err = inUTF8(params["charset"], b.data)
+	return text, b.truncated, err
+}
 
 // uncoded returns the text of a body, at most maxSpoken bytes. cut reports whether there was
 // more; before is the same about the body. The error is Invalid and names the cause.
@@ -37,8 +86,13 @@ func uncoded(h http.Header, body []byte, before bool) (text []byte, cut bool, er
 	case err != nil:
 		return nil, false, err
 	case kind == "multipart/form-data":
-		text, err = fieldOf(text, params["boundary"])
+		var field formField
+		field, err = readFormField(bytes.NewReader(text), params["boundary"], cut)
+		text, cut = field.value, field.truncated
 	case kind == "application/x-www-form-urlencoded" && bytes.HasPrefix(text, []byte("payload=")): // GitHub and Slack; curl gives this type to every text
+		if i := bytes.LastIndexByte(text, '%'); cut && i >= len(text)-2 { // the cut has split an escape
+			text = text[:i]
+		}
 		var form url.Values
 		if form, err = url.ParseQuery(string(text)); err != nil {
 			err = bus.E(bus.Invalid, "the form in the body cannot be read: %w", err)
@@ -89,34 +143,4 @@ func inUTF8(charset string, text []byte) ([]byte, error) {
 		return nil, bus.E(bus.Invalid, "the body is not in its charset %.20q: %w", charset, err)
 	}
 	return text, nil
-}
-
-// fieldOf returns the field of a form that has the message: payload, text, message, or the
-// only one.
-func fieldOf(body []byte, boundary string) ([]byte, error) {
-	parts, only := map[string][]byte{}, ""
-	for form := multipart.NewReader(bytes.NewReader(body), boundary); ; {
-		part, err := form.NextPart()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		var value []byte
-		if err == nil {
-			value, err = io.ReadAll(part)
-		}
-		if err != nil {
-			return nil, bus.E(bus.Invalid, "the form in the body cannot be read: %w", err)
-		}
-		only = part.FormName()
-		parts[only] = value
-	}
-	for _, name := range []string{"payload", "text", "message"} {
-		if value, ok := parts[name]; ok {
-			return value, nil
-		}
-	}
-	if len(parts) == 1 {
-		return parts[only], nil
-	}
-	return nil, bus.E(bus.Invalid, "the form in the body has %d fields, and none is called payload, text or message", len(parts))
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"net/http"
 	"time"
 
 	"unibus.internal/bus"
@@ -126,6 +127,10 @@ func exampleProblem(status int) bus.Problem {
 			p, _ := problemOf(bus.E(code, "in words for people"), "5f0c1f2e3d4c5b6a")
 			return p
 		}
+	}
+	if status == http.StatusRequestEntityTooLarge {
+		p, _ := problemOf(bodyTooLarge(64<<10), "5f0c1f2e3d4c5b6a")
+		return p
 	}
 	p, _ := problemOf(tooOften(time.Second, "key", Rate{50, 200}, "UNIBUS_RATE_KEY"), "5f0c1f2e3d4c5b6a") // no code has the status 429
 	return p

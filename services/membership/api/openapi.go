@@ -19,7 +19,7 @@ func operations() []operation {
 
 // always lists the errors that every operation can return.
 var always = []int{
-	http.StatusBadRequest, http.StatusUnauthorized, http.StatusTooManyRequests,
+	http.StatusBadRequest, http.StatusUnauthorized, http.StatusRequestEntityTooLarge, http.StatusTooManyRequests,
 	http.StatusInternalServerError, http.StatusServiceUnavailable,
 }
 
@@ -34,6 +34,7 @@ var meaning = map[int]string{
 	http.StatusPartialContent:               "A range of the file.",
 	http.StatusRequestedRangeNotSatisfiable: "The file has no such range. Content-Range contains its size.",
 	http.StatusConflict:                     "The state has changed, or does not allow this.",
+	http.StatusRequestEntityTooLarge:        "The body is larger than the route takes: 64 KiB for most.",
 	http.StatusTooManyRequests:              "Too many requests from this key or address.",
 	http.StatusInternalServerError:          "An error of the service. The log has the details.",
 	http.StatusServiceUnavailable:           "The node cannot answer now: it has no quorum, no lease, or too much to do. If Unibus-Effect is none, nothing was changed.",

@@ -144,9 +144,12 @@ func (a *api) readLarge(x *exchange, act action) error {
 	}
 	defer leave()
 	_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(bodyTimeout))
-	body, err := io.ReadAll(http.MaxBytesReader(x.w, x.r.Body, x.op.large))
+	body, err := io.ReadAll(io.LimitReader(x.r.Body, x.op.large+1))
 	if err != nil {
-		return invalid("the body did not come whole, or is larger than %d bytes", x.op.large)
+		return invalid("the body did not arrive completely, or too slowly")
+	}
+	if int64(len(body)) > x.op.large {
+		return bodyTooLarge(x.op.large)
 	}
 	if sig.DigestOf(body) != x.digest || len(x.r.Trailer) > 0 {
 		return x.refuse("signature", nil)

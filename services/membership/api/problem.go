@@ -19,6 +19,16 @@ var statusOf = map[bus.Code]int{
 // errMethod is the error for a known path with a wrong method.
 var errMethod = bus.E(bus.Invalid, "this route has no such method").WithHint("GET /openapi.json lists them")
 
+// tooLargeError is the error for a request body above the limit of its route. Its code is invalid,
+// and its status 413.
+type tooLargeError struct{ error }
+
+func (e tooLargeError) Unwrap() error { return e.error }
+
+func bodyTooLarge(limit int64) error {
+	return tooLargeError{bus.E(bus.Invalid, "the body is larger than %d KiB", limit>>10)}
+}
+
 // retryAfter is sent with every 503. An election takes some seconds, a short
 // overload less.
 const retryAfter = 2 * time.Second
@@ -67,6 +77,9 @@ func problemOf(err error, requestID string) (bus.Problem, http.Header) {
 	}
 	if errors.Is(err, errRange) {
 		p.Status, p.Title = http.StatusRequestedRangeNotSatisfiable, http.StatusText(http.StatusRequestedRangeNotSatisfiable)
+	}
+	if errors.As(err, new(tooLargeError)) {
+		p.Status, p.Title = http.StatusRequestEntityTooLarge, http.StatusText(http.StatusRequestEntityTooLarge)
 	}
 	if code == bus.Unavailable {
 		retry := retryAfter

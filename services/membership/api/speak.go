@@ -84,6 +84,7 @@ func (s *speaker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		x.route, answer = tellPath, s.tell
 	}
 	said := answer(x)
+	x.discardBody()
 	x.status = said.status
 	switch {
 	case said.lines != nil:
@@ -104,7 +105,7 @@ func (s *speaker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// hear checks the secret before it reads the body, so that a stranger causes no I/O.
+// hear checks the secret before it keeps any of the body, so that a stranger takes no memory.
 // The answer to every invalid secret is the same, and costs one lookup in a table.
 func (s *speaker) hear(x *exchange) spoken {
 	g := s.gate
@@ -175,7 +176,19 @@ func (s *speaker) unknown(x *exchange) spoken {
 
 func (s *speaker) refused(x *exchange, reason string) spoken {
 	x.reason = reason
+	x.w.Header().Set(reasonHeader, cmp.Or(reasonTexts[reason], reason))
 	return later
+}
+
+// reasonHeader names the cause of a 503. That answer has no body, because curl --retry does not
+// always retry one that has.
+const reasonHeader = "Unibus-Reason"
+
+var reasonTexts = map[string]string{
+	"rate_address": "too many requests from this address",
+	"no_lease":     "this node has no quorum",
+	"concurrency":  "too many requests at once",
+	"body":         "the body did not arrive completely, or too slowly",
 }
 
 // secretOf returns the secret in the path or in a header; "" if there is none.
@@ -219,7 +232,7 @@ func (s *speaker) speak(x *exchange, a *access.Access, topic string) spoken {
 	if err != nil {
 		return s.refused(x, "concurrency")
 	}
-	body, cut, err := readSpoken(x)
+	received, err := readHookBody(x.r.Header, x.r.Body)
 	read()
 	if err != nil {
 		return s.refused(x, "body")
@@ -235,7 +248,7 @@ func (s *speaker) speak(x *exchange, a *access.Access, topic string) spoken {
 		return s.refused(x, "concurrency")
 	}
 	defer done()
-	body, cut, err = uncoded(x.r.Header, body, cut)
+	body, cut, err := received.text(x.r.Header)
 	if err != nil {
 		return spoken{status: http.StatusBadRequest, text: err.Error()}
 	}
@@ -279,19 +292,9 @@ func (s *speaker) speak(x *exchange, a *access.Access, topic string) spoken {
 	case stored.Code == bus.Invalid:
 		return spoken{status: http.StatusBadRequest, text: stored.Detail}
 	}
-	return s.refused(x, "not_stored")
-}
-
-// readSpoken returns the first maxSpoken bytes of a body. It reads the body to its
-// end, because many programs take an earlier answer for a failure. cut reports whether
-// there was more.
-func readSpoken(x *exchange) (body []byte, cut bool, err error) {
-	body, err = io.ReadAll(io.LimitReader(x.r.Body, maxSpoken))
-	if err != nil {
-		return nil, false, err
-	}
-	more, err := io.Copy(io.Discard, x.r.Body)
-	return body, more > 0, err
+	answer := s.refused(x, "not_stored")
+	x.w.Header().Set(reasonHeader, stored.Detail)
+	return answer
 }
 
 // read makes a message from a body. Only a few bodies are parsed at the same time. It

@@ -2,6 +2,7 @@ package recorder
 
 import (
 	"bufio"
+	"errors"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -191,10 +192,10 @@ func (l *Lines) read(o *open) {
 			until = now.Add(lineIdle)
 			_ = o.conn.SetReadDeadline(until) // fails only if it is closed
 		}
-		frame, err := line.Read(in, nil)
-		var m line.Message
-		if err == nil {
-			m, err = line.ReadMessage(frame)
+		m, size, err := line.NextMessage(in)
+		if limit, ok := errors.AsType[*line.LimitError](err); ok {
+			(&queued{from: o, id: limit.ID}).answer(*l.r.refuse("malformed", bus.Invalid, limit.Reason))
+			continue
 		}
 		if err != nil {
 			o.waiting.Wait() // a client that ends has got no answer, and wants its messages stored
@@ -209,7 +210,8 @@ func (l *Lines) read(o *open) {
 		o.messages.Add(1)
 		o.bytes.Add(int64(len(m.Data)))
 		o.waiting.Add(1)
-		l.take(&queued{from: o, id: m.ID, at: now, Speech: Speech{Sender: o.who.Key, Pace: o.who.Key, Topic: m.Topic, Header: m.Header, Data: m.Data, line: true}}, m.Room)
+		message := Speech{Sender: o.who.Key, Pace: o.who.Key, Topic: m.Topic, Header: m.Header, Data: m.Data, line: true, received: size}
+		l.take(&queued{from: o, id: m.ID, at: now, Speech: message}, m.Room)
 	}
 }
 
@@ -260,10 +262,10 @@ func (l *Lines) take(q *queued, id bus.RoomID) {
 		n = nil
 	}
 	waits := n != nil && (n.group.last != nil || n.group.leaving)
-	full := waits && l.bytes+len(q.Data) > allBytes
+	full := waits && l.bytes+q.size() > allBytes
 	if waits && !full {
 		n.group.waiting = append(n.group.waiting, q)
-		l.bytes += len(q.Data)
+		l.bytes += q.size()
 	}
 	r.mu.Unlock()
 	switch {
@@ -294,7 +296,7 @@ func (l *Lines) depart(n *room) {
 		next := n.group.waiting
 		n.group.waiting = nil
 		for _, q := range next {
-			l.bytes -= len(q.Data)
+			l.bytes -= q.size()
 		}
 		r.mu.Unlock()
 		for i, q := range next {
@@ -320,7 +322,7 @@ func (l *Lines) send(n *room, q *queued, full *time.Time, more func() bool) {
 		q.answer(*r.refuse("malformed", bus.Invalid, err.Error()))
 		return
 	}
-	r.awaitPlace(n, len(q.Data), full, more)
+	r.awaitPlace(n, q.size(), full, more)
 	if r.cfg.Now().Sub(q.at) > queuePatience { // the sender has repeated it already
 		q.answer(*r.refuse("quota", bus.Unavailable, tooMuchInRoom))
 		return

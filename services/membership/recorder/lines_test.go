@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"unibus.internal/bus"
 	"unibus.internal/bus/line"
 )
@@ -33,5 +35,23 @@ func TestNoLineIntoARoomThatWasPlain(t *testing.T) {
 	}
 	if said, err := line.ReadAnswer(frame); err != nil || said.ID != 1 || said.Code != bus.Unavailable { // so the client takes the subjects
 		t.Errorf("%+v, %v", said, err)
+	}
+}
+
+// Waiting messages count against the memory limit with their whole frame, also without a payload.
+func TestWholeFramesCountAgainstTheMemoryLimit(t *testing.T) {
+	node, client := net.Pipe()
+	defer line.Shut(client)
+	const frame, fit = 64 << 10, allBytes / (64 << 10)
+	busy := &room{group: group{leaving: true}} // so that an accepted message waits
+	r := &Recorder{rooms: map[bus.RoomID]*room{"ops": busy}, metrics: newMetrics(prometheus.NewRegistry())}
+	lines, o := newLines(r), &open{out: line.NewOutbox(node, unreadAnswers), places: make(chan struct{}, 2*fit)}
+	for range fit + 10 {
+		o.places <- struct{}{}
+		o.waiting.Add(1)
+		lines.take(&queued{from: o, Speech: Speech{received: frame}}, "ops")
+	}
+	if got := len(busy.group.waiting); got != fit {
+		t.Errorf("%d frames of 64 KiB wait, want %d", got, fit)
 	}
 }

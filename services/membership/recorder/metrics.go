@@ -44,7 +44,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2},
 		}),
 	}
-	for _, why := range []string{"malformed", "forbidden", "unavailable", "quota", "full", "share", "rate", "not_sent", "no_leader", "not_stored", "lost", "unknown"} {
+	for _, why := range []string{"malformed", "clear_text", "forbidden", "unavailable", "quota", "full", "share", "rate", "not_sent", "no_leader", "not_stored", "lost", "unknown"} {
 		m.refused.WithLabelValues(why) // start at zero, so that a monitor sees the first one as an increase
 	}
 	return m

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/lease"
+	"unibus.internal/bus/seal"
 	"unibus.internal/bus/stream"
 )
 
@@ -103,10 +104,12 @@ type room struct {
 	expected time.Time    // until then the room may still become durable; see Expect
 	grown    bool         // it was plain once: some hear it on its subjects, which a line passes by
 	doubtful bool         // the stream may be missing, so keep checks it again
-	loss     loss
-	sub      *nats.Subscription
-	limit    *rate.Limiter
-	space    space
+	// encrypted says that the room stores only what has the form of an encrypted message.
+	encrypted bool
+	loss      loss
+	sub       *nats.Subscription
+	limit     *rate.Limiter
+	space     space
 	// measuring is closed when the measurement that runs now has ended; nil: none does.
 	measuring chan struct{}
 	group     group
@@ -124,7 +127,7 @@ type pending struct {
 	room    *room
 	release func()
 	tell    func(bus.Recorded)
-	size    int   // of the payload
+	size    int   // see Speech.size
 	space   int64 // that it takes in the stream; see spaceOf
 	share   *share
 	begun   time.Time
@@ -318,6 +321,7 @@ func (r *Recorder) record(ctx context.Context, rec bus.Room) bool {
 		return !lost
 	}
 	n := &room{id: id, keep: keep, level: level, grown: !rec.Durable || rec.DurableSince != nil, limit: rate.NewLimiter(nodes*r.cfg.Rate, nodes*r.cfg.Burst)}
+	n.encrypted = rec.Encrypted
 	if !rec.Durable {
 		n.expected = r.cfg.Now().Add(expectedFor)
 	}
@@ -394,11 +398,12 @@ func (r *Recorder) take(n *room, m *nats.Msg) {
 		r.answer(m.Reply, who, *r.refuse("malformed", bus.Invalid, err.Error()))
 		return
 	}
-	r.awaitPlace(n, len(m.Data), &n.full, func() bool {
+	message := Speech{Sender: who, Pace: who, Topic: topic, Header: m.Header, Data: m.Data, received: m.Size()}
+	r.awaitPlace(n, message.size(), &n.full, func() bool {
 		queued, _, err := m.Sub.Pending()
 		return err == nil && queued > 1 // the number includes m
 	})
-	r.store(n, Speech{Sender: who, Pace: who, Topic: topic, Header: m.Header, Data: m.Data}, func(said bus.Recorded) { r.answer(m.Reply, who, said) })
+	r.store(n, message, func(said bus.Recorded) { r.answer(m.Reply, who, said) })
 }
 
 // Speech is a message that is to be stored.
@@ -410,7 +415,12 @@ type Speech struct {
 	Data   []byte
 	own    bool // the nodes themselves say it; only Announce sets this
 	line   bool // it came over a line
+	// received is the size in which the message arrived, with its topic and all headers; 0: unknown.
+	received int
 }
+
+// size returns the memory that a message holds while it waits.
+func (m Speech) size() int { return max(m.received, len(m.Data)) }
 
 // may reports whether a message may be stored in a room.
 func may(view *lease.View, now access.State, id bus.RoomID, m Speech) bool {
@@ -443,6 +453,9 @@ func (r *Recorder) store(n *room, m Speech, tell func(bus.Recorded)) {
 
 // send returns nil if the message is on its way. Then others call tell.
 func (r *Recorder) send(n *room, m Speech, tell func(bus.Recorded)) (refusal *bus.Recorded) {
+	if n.encrypted && !seal.IsMessage(m.Data) {
+		return r.refuse("clear_text", bus.Invalid, "the room is encrypted, and the message is not: send it with unibusctl room pub or the Go SDK")
+	}
 	out := nats.NewMsg(bus.StoreSubject(n.id, m.Sender, m.Topic))
 	out.Data = m.Data
 	if err := r.dress(out, m.Sender, m.Header); err != nil {
@@ -465,7 +478,7 @@ func (r *Recorder) send(n *room, m Speech, tell func(bus.Recorded)) (refusal *bu
 	case err != nil:
 		return r.refuse("unavailable", bus.Unavailable, "this node cannot decide now")
 	}
-	token, refusal := r.enter(&pending{room: n, release: release, tell: tell, size: len(m.Data), space: space, begun: r.cfg.Now()}, m)
+	token, refusal := r.enter(&pending{room: n, release: release, tell: tell, size: m.size(), space: space, begun: r.cfg.Now()}, m)
 	if refusal != nil {
 		release()
 		return refusal

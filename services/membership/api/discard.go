@@ -1,0 +1,45 @@
+package api
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+)
+
+const (
+	// maxDiscard limits how much of an unread body the server reads before it answers.
+	maxDiscard = 32 << 20
+	// discardIdleTimeout ends that early, so that a stalled client gets its answer too.
+	discardIdleTimeout = time.Second
+)
+
+// discardBody reads and drops what is left of the request body. Call it before writing an answer.
+//
+// An answer that overtakes the body resets the stream (HTTP/2) or the connection (HTTP/1.1).
+// Many clients then report a transport error instead of the status, and curl --retry does not
+// retry that. Discarding takes no memory, and no longer than reading a body may take anyway.
+func (x *exchange) discardBody() {
+	r := x.r
+	// A client that waits for 100 Continue has sent nothing, and a read would make it begin.
+	waits := strings.EqualFold(r.Header.Get("Expect"), "100-continue")
+	if r.ContentLength == 0 || r.ContentLength > maxDiscard || waits {
+		return
+	}
+	control := http.NewResponseController(x.w)
+	timeLeft := x.gate.patience - x.gate.cfg.Now().Sub(x.start)
+	deadline := time.Now().Add(timeLeft)
+	for left := int64(maxDiscard); left >= 0 && timeLeft > 0; timeLeft = time.Until(deadline) {
+		_ = control.SetReadDeadline(time.Now().Add(min(timeLeft, discardIdleTimeout)))
+		n, err := io.CopyN(io.Discard, r.Body, 8<<10)
+		if errors.Is(err, io.EOF) {
+			// On HTTP/1.1, an expired deadline would cancel later requests of this connection.
+			_ = control.SetReadDeadline(time.Time{})
+		}
+		if err != nil {
+			return
+		}
+		left -= n
+	}
+}

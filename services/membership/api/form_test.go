@@ -1,0 +1,60 @@
+package api
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/iotest"
+)
+
+// A form that is larger than a webhook keeps still delivers its text, or is refused with the cause.
+func TestLargeFormKeepsItsText(t *testing.T) {
+	const multipart, end = "multipart/form-data; boundary=x", "--x--\r\n"
+	part := func(name, value string) string {
+		return "--x\r\nContent-Disposition: form-data; name=\"" + name + "\"\r\n\r\n" + value + "\r\n"
+	}
+	large := strings.Repeat("x", maxSpoken+1)
+	text, file := part("text", "disk full"), part("file", large)
+	for name, tt := range map[string]struct {
+		coding, kind, body string
+		want, refused      string
+		truncated          bool
+	}{
+		"text first":            {kind: multipart, body: text + file + end, want: "disk full"},
+		"text last":             {kind: multipart, body: file + text + end, want: "disk full"},
+		"payload wins":          {kind: multipart, body: part("payload", "p") + file + text + end, want: "p"},
+		"long text":             {kind: multipart, body: part("text", large) + end, want: large[:maxSpoken], truncated: true},
+		"only a file":           {kind: multipart, body: file + end, want: large[:maxSpoken], truncated: true},
+		"no text":               {kind: multipart, body: file + part("a", "b") + end, refused: "2 fields"},
+		"no end":                {kind: multipart, body: text[:len(text)-2], refused: "cannot be read"},
+		"compressed":            {coding: "gzip", kind: multipart, body: zipped(t, text+file+end), want: "disk full"},
+		"compressed, text last": {coding: "gzip", kind: multipart, body: zipped(t, file+text+end), refused: "send that field first"},
+		"URL-encoded, cut in an escape": {
+			kind: "application/x-www-form-urlencoded", body: "payload=" + large[:maxSpoken-10] + "%20more",
+			want: large[:maxSpoken-10], truncated: true,
+		},
+	} {
+		h := http.Header{"Content-Type": {tt.kind}, "Content-Encoding": {tt.coding}}
+		source := strings.NewReader(tt.body)
+		body, err := readHookBody(h, source)
+		if err != nil || source.Len() != 0 {
+			t.Fatalf("%s: %d bytes are unread: %v", name, source.Len(), err)
+		}
+		got, truncated, err := body.text(h)
+		if string(got) != tt.want || truncated != tt.truncated || (err == nil) != (tt.refused == "") ||
+			err != nil && !strings.Contains(err.Error(), tt.refused) {
+			t.Errorf("%s: %.20q of %d bytes, truncated %t, %v", name, got, len(got), truncated, err)
+		}
+	}
+}
+
+// A connection that breaks inside a form is a reason to retry, and no fault of the form.
+func TestBrokenConnectionIsNoBadForm(t *testing.T) {
+	broken := errors.New("reset")
+	body := io.MultiReader(strings.NewReader("--x\r\nContent-Disposition: form-data; name=text\r\n\r\ndisk"), iotest.ErrReader(broken))
+	if _, err := readHookBody(http.Header{"Content-Type": {"multipart/form-data; boundary=x"}}, body); !errors.Is(err, broken) {
+		t.Errorf("got %v, want the error of the connection", err)
+	}
+}
