@@ -10,7 +10,6 @@ import (
 	"crypto/sha256"
 	"crypto/subtle"
 	"encoding/binary"
-	"errors"
 	"hash"
 	"io"
 	"math"
@@ -129,6 +128,7 @@ type fileReader struct {
 	buf   []byte
 	i     uint64
 	ended bool
+	err   error // of content. It stays: another Read would sign a file that lacks a part
 }
 
 func (r *fileReader) Read(p []byte) (int, error) {
@@ -136,8 +136,11 @@ func (r *fileReader) Read(p []byte) (int, error) {
 		if r.ended {
 			return 0, io.EOF
 		}
-		if err := r.chunk(); err != nil {
-			return 0, err
+		if r.err == nil {
+			r.err = r.chunk()
+		}
+		if r.err != nil {
+			return 0, r.err
 		}
 	}
 	n := copy(p, r.out)
@@ -146,16 +149,21 @@ func (r *fileReader) Read(p []byte) (int, error) {
 }
 
 func (r *fileReader) chunk() error {
-	n, err := io.ReadFull(r.in, r.plain[:])
-	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
-		return err //nolint:wrapcheck // the error of content, unchanged as in io.Reader
+	// Not io.ReadFull: it reports a short last chunk as io.ErrUnexpectedEOF, which is also how a
+	// source says that it was cut off.
+	var n int
+	var err error
+	for n < FileChunk && err == nil {
+		var more int
+		more, err = r.in.Read(r.plain[n:])
+		n += more
 	}
-	last := n < FileChunk
-	if !last {
+	if err == nil {
 		_, err = r.in.Peek(1)
-		if last = errors.Is(err, io.EOF); err != nil && !last {
-			return err //nolint:wrapcheck // the error of content, unchanged as in io.Reader
-		}
+	}
+	last := err == io.EOF //nolint:errorlint // an error that wraps io.EOF is a failure, as for io.Copy
+	if err != nil && !last {
+		return err //nolint:wrapcheck // the error of content, unchanged as in io.Reader
 	}
 	position := filePosition(r.i, last)
 	r.buf = append(r.buf[:0], fileNonce(r.file.mac, position, r.plain[:n])...)

@@ -44,6 +44,9 @@ type window struct {
 	highest uint64
 	bits    [windowSize / 64]uint64
 	last    time.Time // the newest SentAt
+	// forgotten is that of sessions when the window was made. The session may have had a
+	// window before, so its messages up to this time may have been accepted.
+	forgotten time.Time
 }
 
 // NewTracker returns an empty Tracker.
@@ -64,11 +67,14 @@ func (t *Tracker) See(sender bus.UserKey, m Message) (Order, error) {
 		if !m.SentAt.After(s.forgotten) {
 			return Order{}, replayed(sender, m)
 		}
+		w = &window{highest: m.Counter, last: m.SentAt, forgotten: s.forgotten}
 		s.makeRoom()
-		w = &window{highest: m.Counter, last: m.SentAt}
 		w.mark(m.Counter)
 		s.seen[m.Session] = w
 		return Order{}, nil
+	}
+	if !m.SentAt.After(w.forgotten) {
+		return Order{}, replayed(sender, m)
 	}
 	if m.SentAt.After(w.last) {
 		w.last = m.SentAt
