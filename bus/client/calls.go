@@ -404,7 +404,8 @@ func (c *Client) Messages(ctx context.Context, id bus.RoomID, q MessageQuery) (m
 // messagePage is one page of messages, as the API returns it.
 type messagePage struct {
 	Messages []bus.StoredMessage
-	Hidden   []uint64 // sequences of hidden messages in this page, and after it if no messages follow
+	Hidden   []uint64   // sequences of hidden messages in this page, and after it if no messages follow
+	Lost     []seqRange // gaps that neither retention nor a deletion explains; older nodes do not say
 	Last     uint64
 }
 

@@ -94,6 +94,7 @@ type DialConfig struct {
 	//   - Unavailable: messages were dropped, because they arrived faster than the
 	//     handler took them, or they wait for a key that no node has returned yet.
 	//   - Conflict: an older state of the room was restored.
+	//   - NotFound: a durable room no longer stores messages: see Hear.OnGap.
 	//   - Invalid: messages of an encrypted room cannot be decrypted.
 	//
 	// A room that is not durable also loses the messages that are sent between
@@ -812,6 +813,7 @@ func (c *Conn) asking(ctx context.Context) {
 			tell(c, c.cfg.OnRooms, slices.Clone(me.Rooms))
 		}
 		c.members(asked)
+		c.confirmInDurableRooms()
 		invited := map[bus.RoomID]time.Time{}
 		for _, i := range me.Invitations {
 			if invited[i.Room] = i.At; !c.invited[i.Room].Equal(i.At) {

@@ -104,6 +104,11 @@ type Hear struct {
 	// to be delivered. first and last are their sequence numbers. It is never called
 	// while the handler runs. May be nil.
 	OnLost func(first, last uint64)
+	// OnGap is called for all messages of a durable room that the subscription passes without
+	// delivering them, with the reason, before the handler gets a later one. It is never called
+	// while the handler runs. If it is nil, DialConfig.OnMissed is called instead, except for
+	// expired messages if OnLost is set.
+	OnGap func(Gap)
 	// OnHidden is called when somebody has hidden a message of a durable room. A program
 	// that still shows the message, or works on it, should stop. The call can come while
 	// the handler runs, more than once, and for messages that were never delivered. It is
@@ -142,6 +147,8 @@ type Hearing struct {
 	turns chan func()
 	rest  time.Time // see opened
 
+	backlog backlog
+
 	feed *inbox
 
 	finish   func()        // closes last, which asks run to end after the newest message
@@ -156,7 +163,8 @@ type Hearing struct {
 // message at a time. ctx limits only the call of Subscribe, not the subscription.
 //
 // In a durable room, every message from hear.From on is delivered once, unless the
-// room deletes it before: then Hear.OnLost is called. The messages of one sender arrive
+// room no longer stores it or it cannot be decrypted: see Hear.OnGap. If its key cannot be
+// fetched, delivery waits, and DialConfig.OnMissed says why. The messages of one sender arrive
 // in the order in which their Room sent them. The sequence numbers show whether a
 // message is missing, and the client then reads it from the API. While the handler
 // works or no node can be reached, messages wait in the room.
@@ -356,6 +364,7 @@ func (h *Hearing) receive(m *nats.Msg) {
 	if !h.feed.put(out) {
 		h.feed.tip(seq)
 	}
+	h.backlog.saw(at)
 }
 
 // assembly puts the messages of a durable room in order. Only one goroutine uses it.
@@ -370,6 +379,19 @@ type assembly struct {
 	doubt int                // how many more times to check whether the room was restored
 	stats HearingStats
 	busy  time.Duration // time spent in the handler
+
+	// These are next and heard from when the doubt arose. Messages that are delivered
+	// meanwhile may belong to the restored room, and must not hide those before them.
+	doubtNext  uint64
+	doubtHeard time.Time
+}
+
+// suspectRestore asks for so many checks whether an older state of the room was restored.
+func (a *assembly) suspectRestore(checks int) {
+	if a.doubt == 0 {
+		a.doubtNext, a.doubtHeard = a.next, a.heard
+	}
+	a.doubt = max(a.doubt, checks)
 }
 
 // now returns a clock that stops while the handler works. Otherwise a message that
@@ -396,12 +418,15 @@ func (h *Hearing) find(ctx, run context.Context) (*assembly, error) {
 	switch from.kind {
 	case fromStart:
 		a.next = 1
-		page, _, err := api.Messages(ctx, room, MessageQuery{Limit: 1})
+		page, err := api.messages(ctx, room, MessageQuery{Limit: 1})
 		if err != nil {
 			return nil, err
 		}
-		if len(page) > 0 {
-			a.next = page[0].Seq // earlier messages are no longer stored
+		if len(page.Messages) > 0 {
+			a.next = page.Messages[0].Seq // earlier messages are no longer stored
+			if len(page.Lost) > 0 {
+				a.next = max(1, min(a.next, page.Lost[0].First))
+			}
 		}
 	case fromSequence:
 		before := func() ([]bus.StoredMessage, error) {
@@ -413,6 +438,7 @@ func (h *Hearing) find(ctx, run context.Context) (*assembly, error) {
 		// If the last message of the place is still there, nothing was restored. Times
 		// alone do not prove a restore, because the clocks of two leaders differ.
 		if err == nil && !from.at.IsZero() && !slices.ContainsFunc(page, func(m bus.StoredMessage) bool { return m.Time.Equal(from.at) }) {
+			a.suspectRestore(1)
 			if _, err = a.restored(ctx); err == nil && a.next != from.seq {
 				from.seq = a.next
 				page, err = before()
@@ -448,11 +474,11 @@ func (a *assembly) restored(ctx context.Context) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	room := a.h.room
-	page, _, err := room.conn.cfg.API.Messages(ctx, room.id, MessageQuery{Since: a.heard.Add(1), Limit: 1})
+	page, _, err := room.conn.cfg.API.Messages(ctx, room.id, MessageQuery{Since: a.doubtHeard.Add(1), Limit: 1})
 	if err != nil {
 		return false, err
 	}
-	if len(page) == 0 || page[0].Seq >= a.next {
+	if len(page) == 0 || page[0].Seq >= a.doubtNext {
 		a.doubt = max(0, a.doubt-1)
 		return false, nil
 	}
@@ -484,7 +510,8 @@ func (h *Hearing) run(ctx context.Context, a *assembly) {
 	for {
 		now := h.room.conn.state()
 		if now.times > came { // messages of the outage may be the newest, so no later one would reveal the gap
-			came, want, a.doubt = now.times, true, max(a.doubt, 1)
+			came, want = now.times, true
+			a.suspectRestore(1)
 		}
 		a.drain()
 		if (want || a.missing() || a.doubt > 0) && again == nil {
@@ -554,8 +581,11 @@ func (a *assembly) feed(m Message) {
 		a.h.feed.release(m)
 		a.stats.Duplicates++
 		if m.Time.After(a.heard) {
-			a.doubt = restoredTries
+			a.suspectRestore(restoredTries)
 		}
+	case m.Seq == a.next && a.doubt == restoredTries: // probably others come before it: wait for the first check
+		a.drop(m.Seq)
+		a.ahead[m.Seq] = m
 	case m.Seq == a.next:
 		a.h.feed.release(m)
 		a.deliver(m)
@@ -617,6 +647,9 @@ func (a *assembly) fetch(all bool, doubted *uint64) (complete bool, err error) {
 		ctx, cancel := context.WithTimeout(a.ctx, fetchTimeout)
 		page, err := a.h.room.conn.cfg.API.messages(ctx, a.h.room.id, MessageQuery{After: a.next - 1, Limit: fetchPage})
 		cancel()
+		if len(page.Messages) > 0 && a.next > 1 { // the feed has not brought them, and may have missed a restore too
+			a.suspectRestore(1)
+		}
 		if err == nil && a.doubt > 0 { // check this before accepting messages, because others may have to come before them
 			var restored bool
 			if restored, err = a.restored(a.ctx); restored {
@@ -627,6 +660,9 @@ func (a *assembly) fetch(all bool, doubted *uint64) (complete bool, err error) {
 			return false, err
 		}
 		before := a.next
+		if n := len(page.Messages); n > 0 {
+			a.h.backlog.saw(page.Messages[n-1].Time)
+		}
 		for _, s := range page.Messages {
 			if a.pass(&page.Hidden); s.Seq < a.next {
 				continue
@@ -641,7 +677,10 @@ func (a *assembly) fetch(all bool, doubted *uint64) (complete bool, err error) {
 					if len(page.Hidden) > 0 {
 						last = min(last, page.Hidden[0]-1)
 					}
-					a.lost(a.next, last)
+					for _, g := range page.gaps(a.h.room.id, a.next, last) {
+						a.lost(g)
+					}
+					a.next = last + 1
 					a.pass(&page.Hidden)
 				}
 				if s.Seq < a.next { // pass has delivered it from the feed
@@ -686,17 +725,14 @@ func (a *assembly) pass(hidden *[]uint64) {
 	a.catchUp()
 }
 
-func (a *assembly) lost(first, last uint64) {
-	a.stats.Lost += last - first + 1
+func (a *assembly) lost(g Gap) {
+	a.stats.Lost += g.Last - g.First + 1
 	for seq := range a.ahead {
-		if seq <= last {
+		if seq <= g.Last {
 			a.drop(seq)
 		}
 	}
-	a.next = last + 1
-	if a.h.hear.OnLost != nil {
-		a.h.inTurn(a.ctx, func() { a.h.hear.OnLost(first, last) })
-	}
+	a.h.reportGap(a.ctx, g)
 }
 
 // hand passes a message to the handler if its topic is selected.
@@ -728,7 +764,7 @@ func (h *Hearing) hand(ctx context.Context, m Message) {
 		case <-ctx.Done(): // it comes again with the next subscription
 			return
 		}
-		if errors.Is(err, errNoKey) {
+		if errors.Is(err, errNoKey) || err != nil && h.room.durable {
 			opened, err = h.opened(ctx, m)
 		}
 		if ctx.Err() != nil {
@@ -739,6 +775,9 @@ func (h *Hearing) hand(ctx context.Context, m Message) {
 			h.room.conn.log.Warn("a message cannot be opened", "room", h.room.id, "sender", m.Sender, "seq", m.Seq, "err", err)
 			h.unopened.Add(1)
 			h.sub.notOpened()
+			if h.room.durable && h.hear.OnGap != nil && asked {
+				h.hear.OnGap(Gap{h.room.id, m.Seq, m.Seq, GapUndecryptable})
+			}
 			return
 		}
 		if m.Data = data; asked {
@@ -766,7 +805,7 @@ func (h *Hearing) inTurn(ctx context.Context, do func()) {
 }
 
 // opened decrypts a message whose key has to be requested first. In a durable room,
-// the message waits until a node answers, however long that takes. If it were left
+// the message waits until the keys can be fetched, however long that takes. If it were left
 // out, a program that stores its position would never get it.
 //
 // In other rooms a message waits for liveWait at most. After that, no message waits
@@ -777,21 +816,47 @@ func (h *Hearing) opened(ctx context.Context, m Message) (seal.Message, error) {
 	if began.Before(h.rest) {
 		return seal.Message{}, errNoKey
 	}
+	existed, reported := h.backlog.existed(m.Time), bus.Code("")
 	for n := 0; ; n++ {
-		opened, err := h.ears.decrypt(m.Sender, m.Topic, m.Data, func(epoch uint64) (seal.Epoch, error) { return h.ears.keys.ask(ctx, m.Sender, epoch) })
-		if bus.CodeOf(err) != bus.Unavailable {
+		opened, err := h.ears.fetchAndDecrypt(ctx, m.Sender, m.Topic, m.Data, existed)
+		refused := bus.CodeOf(err) != bus.Unavailable
+		if !mayDecryptLater(err) || refused && (!h.room.durable || h.finishing()) {
 			return opened, err
 		}
 		if waited := time.Since(began); !h.room.durable && waited > liveWait {
 			h.rest = time.Now().Add(waited)
 			return opened, err
 		}
-		if n == openTries {
-			h.room.conn.miss(h.room.id, bus.E(bus.Unavailable, "messages of room %s wait for their key: %w", h.room.id, err))
+		if (n >= openTries || refused) && reported != bus.CodeOf(err) {
+			reported = bus.CodeOf(err)
+			h.room.conn.miss(h.room.id, errWaitsForKey(h.room.id, err))
 		}
-		if !rest(ctx, delay(min(n, 6))) { // longer than askAgain, so that the next question is allowed
+		rounds := min(n, 6) // longer than askAgain, so that the next question is allowed
+		if refused {
+			rounds = n // the audit log records each refused request
+		}
+		if !rest(ctx, delay(rounds)) {
 			return opened, err
 		}
+	}
+}
+
+// errWaitsForKey says why delivery has stalled, with the next command of the cause.
+func errWaitsForKey(room bus.RoomID, why error) error {
+	e := bus.E(bus.Unavailable, "messages of room %s wait for their key: %w", room, why)
+	if cause := new(bus.Error); errors.As(why, &cause) {
+		e.Hint = cause.Hint
+	}
+	return e
+}
+
+// finishing reports whether Finish was called.
+func (h *Hearing) finishing() bool {
+	select {
+	case <-h.last:
+		return true
+	default:
+		return false
 	}
 }
 

@@ -29,7 +29,7 @@ const (
 	keysAgain = 10 * time.Second
 	keysStale = 5 * time.Minute
 	// A message under an unknown epoch makes the client ask the servers. For each
-	// sender, the client may ask askBurst times at once, and then once per askAgain. A
+	// sender, it may ask in vain askBurst times at once, and then once per askAgain. A
 	// member who sends invalid messages can therefore neither make all clients ask for
 	// each of them, nor use up the questions for other senders.
 	askBurst = 8
@@ -381,6 +381,9 @@ type roomKeys struct {
 	moved   time.Time // when the newest epoch was first seen
 	told    uint64    // this program has told its user of the appointments up to this epoch
 	sender  *seal.Sender
+
+	rechecked      time.Time // when the last successful request of recheck began, by the real clock
+	recheckedAfter uint64    // it has read the epochs after this one
 
 	known atomic.Pointer[knownEpochs]
 }
@@ -778,7 +781,7 @@ func (k *Keys) encrypted(id bus.RoomID, said bool) (bool, error) {
 // attack.
 func (r *roomKeys) epoch(ctx context.Context, sender bus.UserKey, epoch uint64) (seal.Epoch, error) {
 	if err := r.reach(ctx, epoch); err != nil {
-		return seal.Epoch{}, err
+		return seal.Epoch{}, keyLookupError{err}
 	}
 	key, ok := r.secrets[epoch]
 	// An existing epoch without a key for this user is not the fault of the sender.
@@ -792,9 +795,11 @@ func (r *roomKeys) epoch(ctx context.Context, sender bus.UserKey, epoch uint64) 
 		}
 		if err != nil {
 			r.asks[sender].left++ // the sender did not cause this failure, so it does not count
-			return seal.Epoch{}, err
+			return seal.Epoch{}, keyLookupError{err}
 		}
-		key, ok = r.secrets[epoch]
+		if key, ok = r.secrets[epoch]; ok {
+			r.asks[sender].left++ // the epoch exists: only requests in vain count
+		}
 	}
 	if ok {
 		return seal.Epoch{Roster: r.chain.at(epoch), Key: key}, nil
@@ -844,20 +849,31 @@ type listener struct {
 	live    bool // the room is not durable, so messages must be recent
 	partial bool // it gets only some messages, so gaps mean nothing
 
+	created time.Time // the stored messages that open gets have existed at this time
+
 	// hidden is how many messages are hidden, according to the servers, beyond those
 	// gaps in the senders' counts that it has explained.
 	hidden uint64
 }
 
 func (r *roomKeys) listen(live bool) *listener {
-	return &listener{keys: r, tracker: seal.NewTracker(), live: live}
+	return &listener{keys: r, tracker: seal.NewTracker(), live: live, created: time.Now()}
 }
 
 // open decrypts a message, and refuses one that has arrived before. It raises an alert
 // if a message is missing or late.
 func (l *listener) open(ctx context.Context, sender bus.UserKey, topic string, raw []byte) ([]byte, error) {
-	m, err := l.decrypt(sender, topic, raw, func(epoch uint64) (seal.Epoch, error) { return l.keys.ask(ctx, sender, epoch) })
+	m, err := l.fetchAndDecrypt(ctx, sender, topic, raw, l.created)
 	return l.accept(sender, m, err)
+}
+
+// fetchAndDecrypt is decrypt for a message whose key may have to be requested. See decryptStored
+// for existed.
+func (l *listener) fetchAndDecrypt(ctx context.Context, sender bus.UserKey, topic string, raw []byte, existed time.Time) (seal.Message, error) {
+	if !l.live {
+		return l.decryptStored(ctx, sender, topic, raw, existed)
+	}
+	return l.decrypt(sender, topic, raw, func(epoch uint64) (seal.Epoch, error) { return l.keys.ask(ctx, sender, epoch) })
 }
 
 // accept is the second half of open. It needs the messages in the order in which they
@@ -872,7 +888,7 @@ func (l *listener) accept(sender bus.UserKey, m seal.Message, err error) ([]byte
 	}
 	k := l.keys.keys
 	if err != nil {
-		if bus.CodeOf(err) != bus.Unavailable { // otherwise the message may still be decrypted later
+		if bus.CodeOf(err) != bus.Unavailable && (l.live || !mayDecryptLater(err)) { // otherwise it is tried again
 			k.alert(l.keys.id, sender, err)
 		}
 		return nil, err

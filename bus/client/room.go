@@ -50,6 +50,9 @@ type Room struct {
 	encrypted bool
 	keys      *roomKeys // of an encrypted room; else nil
 
+	// madeDurable sends in place of this Room once the room has become durable; nil before.
+	madeDurable atomic.Pointer[Room]
+
 	session   string
 	window    chan struct{} // a place for each message in flight; see enter
 	gathering chan struct{} // has a value while a message takes all places
@@ -91,11 +94,7 @@ func (c *Conn) Room(ctx context.Context, id bus.RoomID) (*Room, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Room{
-		conn: c, id: id, durable: info.Durable, encrypted: encrypted, session: nuid.Next(), window: make(chan struct{}, roomWindow),
-		gathering: make(chan struct{}, 1),
-		undone:    map[uint64]struct{}{}, base: 1, decided: 1, asked: questions[Message]{waiting: map[string]chan Message{}},
-	}
+	r := c.newRoom(id, info.Durable, encrypted)
 	if encrypted {
 		if c.cfg.Keys == nil {
 			return nil, bus.E(bus.Invalid, "room %s is encrypted, and this client holds no keys: see DialConfig.Keys", id)
@@ -106,10 +105,20 @@ func (c *Conn) Room(ctx context.Context, id bus.RoomID) (*Room, error) {
 	return known.(*Room), nil
 }
 
+func (c *Conn) newRoom(id bus.RoomID, durable, encrypted bool) *Room {
+	return &Room{
+		conn: c, id: id, durable: durable, encrypted: encrypted, session: nuid.Next(), window: make(chan struct{}, roomWindow),
+		gathering: make(chan struct{}, 1),
+		undone:    map[uint64]struct{}{}, base: 1, decided: 1, asked: questions[Message]{waiting: map[string]chan Message{}},
+	}
+}
+
 // ID returns the id of the room.
 func (r *Room) ID() bus.RoomID { return r.id }
 
-// Durable reports whether the room stores its messages.
+// Durable reports whether the room stored its messages when Conn.Room first returned it. If it
+// becomes durable later, Publish and Send wait for confirmations from then on, and
+// subscriptions stay those of a plain room.
 func (r *Room) Durable() bool { return r.durable }
 
 // Encrypted reports whether only members can read the messages.
@@ -214,6 +223,9 @@ func (s *Sending) because(end error) error {
 // In an encrypted room, messages that are sent in quick succession share a signature,
 // which makes them much faster.
 func (r *Room) Send(ctx context.Context, o Outgoing) *Sending {
+	if durable := r.madeDurable.Load(); durable != nil {
+		return durable.Send(ctx, o)
+	}
 	s := &Sending{room: r, named: o.ID != "", done: make(chan struct{})}
 	topic, m, err := r.message(o)
 	if err != nil {
@@ -843,26 +855,16 @@ func (r *Room) Reply(ctx context.Context, to Message, data []byte) error {
 // messages of an encrypted room that cannot be decrypted, and calls
 // DialConfig.OnMissed with their number. If it would omit a whole page, it reads the
 // next one, so that an empty result means that no message follows. If a key may still
-// arrive, it omits nothing, and the error is Unavailable.
+// arrive, it omits nothing, and the error is Unavailable. If the keys cannot be fetched, it
+// returns that error. It also calls OnMissed for messages that the cluster has lost.
 func (r *Room) History(ctx context.Context, q MessageQuery) ([]Message, error) {
-	for omitted := 0; ; {
-		page, err := r.conn.cfg.API.messages(ctx, r.id, q)
-		if err != nil {
-			return nil, err
+	messages, gaps, err := r.HistoryPage(ctx, q)
+	for _, g := range gaps {
+		if g.Reason == GapLost {
+			r.conn.miss(r.id, g.Err())
 		}
-		out, err := r.readable(ctx, page)
-		if err != nil {
-			return nil, err
-		}
-		omitted += len(page.Messages) - len(out)
-		if len(out) > 0 || len(page.Messages) == 0 || q.Newest {
-			if omitted > 0 {
-				r.conn.miss(r.id, errUnopened(r.id, uint64(omitted))) //nolint:gosec // not negative
-			}
-			return out, nil
-		}
-		q = MessageQuery{After: page.Messages[len(page.Messages)-1].Seq, Limit: q.Limit}
 	}
+	return messages, err
 }
 
 // readable returns the messages of a page that can be decrypted.
@@ -877,7 +879,7 @@ func (r *Room) readable(ctx context.Context, page messagePage) ([]Message, error
 		m := messageOf(r.id, s)
 		if r.encrypted {
 			var err error
-			if m.Data, err = ears.open(ctx, m.Sender, m.Topic, m.Data); bus.CodeOf(err) == bus.Unavailable {
+			if m.Data, err = ears.open(ctx, m.Sender, m.Topic, m.Data); mayDecryptLater(err) {
 				return nil, err
 			} else if err != nil {
 				continue

@@ -1,0 +1,297 @@
+package client
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// durableOps plays the stored messages and the feed of room ops.
+type durableOps struct {
+	t      *testing.T
+	room   *Room
+	missed chan error
+	events chan string // what the subscription reports, in order
+
+	mu       sync.Mutex
+	messages []bus.StoredMessage
+	lost     []seqRange
+	down     bool // the API answers 503
+	feed     func(bus.StoredMessage)
+}
+
+// newDurableOps opens the room for a reader. It is encrypted if the reader has keys.
+func newDurableOps(t *testing.T, reader *sealed) *durableOps {
+	d := &durableOps{t: t, missed: make(chan error, 999), events: make(chan string, 9999)}
+	url, trust := scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		if line == "PING" {
+			say("PONG")
+		}
+		if words := strings.Fields(line); strings.HasPrefix(line, "SUB feed.ops.") {
+			d.feed = func(m bus.StoredMessage) {
+				header := fmt.Sprintf("NATS/1.0\r\n%s: %d\r\n%s: %s\r\n\r\n", bus.SequenceHeader, m.Seq, bus.TimeHeader, m.Time.Format(time.RFC3339Nano))
+				say(fmt.Sprintf("HMSG feed.ops.%s.disk %s %d %d\r\n%s%s", m.Sender.NKey(), words[len(words)-1], len(header), len(header)+len(m.Data), header, m.Data))
+			}
+		}
+		return true
+	})
+	api := newFake(t, d.serve).client(t, reader.Identity)
+	t.Cleanup(api.Close)
+	conn, err := Dial(t.Context(), DialConfig{URLs: []string{url}, TLS: trust, Identity: reader.Identity, API: api, OnMissed: func(_ bus.RoomID, why error) { d.missed <- why }})
+	fine(t, err)
+	t.Cleanup(conn.Close)
+	d.room = &Room{conn: conn, id: "ops", durable: true, encrypted: reader.keys != nil}
+	if d.room.encrypted {
+		d.room.keys = reader.keys.of("ops")
+	}
+	return d
+}
+
+func (d *durableOps) serve(w http.ResponseWriter, r *http.Request) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch {
+	case r.URL.Path != "/v1/rooms/ops/messages":
+		_ = json.NewEncoder(w).Encode(map[string]any{"user": bus.UserDetail{Rooms: []bus.RoomGrant{{Room: "ops", Durable: true}}}})
+		return
+	case d.down:
+		writeProblem(w, http.StatusServiceUnavailable, bus.Unavailable, "no leader", "")
+		return
+	}
+	q := r.URL.Query()
+	after, _ := strconv.ParseUint(q.Get("after"), 10, 64)
+	since, _ := time.Parse(time.RFC3339Nano, q.Get("since"))
+	limit, _ := strconv.Atoi(q.Get("limit"))
+	page := messagePage{Lost: d.lost}
+	for _, m := range d.messages {
+		if m.Seq > after && !m.Time.Before(since) && (limit == 0 || len(page.Messages) < limit) {
+			page.Messages = append(page.Messages, m)
+		}
+	}
+	_ = json.NewEncoder(w).Encode(page)
+}
+
+func (d *durableOps) set(f func()) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	f()
+}
+
+func (d *durableOps) store(from bus.UserKey, data []byte) {
+	d.set(func() {
+		m := bus.StoredMessage{Seq: 1, Time: time.Now().UTC(), Sender: from, Topic: "disk", Data: data}
+		if n := len(d.messages); n > 0 {
+			m.Seq = d.messages[n-1].Seq + 1
+		}
+		if d.messages = append(d.messages, m); d.feed != nil {
+			d.feed(m)
+		}
+	})
+}
+
+// send stores a message under the newest epoch.
+func (d *durableOps) send(from *sealed, text string) {
+	d.t.Helper()
+	raw, err := from.seal(d.t, text)
+	fine(d.t, err)
+	d.store(from.Key(), raw)
+}
+
+func (d *durableOps) onGap(g Gap) { d.events <- fmt.Sprintf("%s %d-%d", g.Reason, g.First, g.Last) }
+
+func (d *durableOps) subscribe(hear Hear) *Hearing {
+	d.t.Helper()
+	h, err := d.room.Subscribe(d.t.Context(), hear, func(m Message) { d.events <- string(m.Data) })
+	fine(d.t, err)
+	d.t.Cleanup(h.Unsubscribe)
+	return h
+}
+
+func (d *durableOps) expect(events ...string) {
+	d.t.Helper()
+	for _, want := range events {
+		if got := receive(d.t, d.events, want); got != want {
+			d.t.Fatalf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func receive[T any](t *testing.T, from <-chan T, what string) (got T) {
+	t.Helper()
+	select {
+	case got = <-from:
+	case <-time.After(time.Minute):
+		t.Fatalf("%s does not come", what)
+	}
+	return got
+}
+
+// Keys that change faster than the rate limit of key requests cost no message, even if the
+// sender has used up that limit before.
+func TestSubscriptionFollowsRapidKeyChanges(t *testing.T) {
+	_, alice, bob, _ := company(t)
+	bob.later(0) // the clock stands still, so the limit never recovers
+	d := newDurableOps(t, bob)
+	d.subscribe(Hear{From: FromStart()})
+	for n := range 3 * askBurst {
+		fine(t, alice.rekey(t, RekeyOptions{Force: true}))
+		d.send(alice, fmt.Sprint(n))
+		d.expect(fmt.Sprint(n))
+	}
+	raw, err := alice.seal(t, "x")
+	fine(t, err)
+	for range 2 * askBurst {
+		d.store(alice.Key(), under(999, raw))
+	}
+	refused(t, receive(t, d.missed, "the report"), bus.Invalid, "cannot be opened")
+	fine(t, alice.rekey(t, RekeyOptions{Force: true}))
+	d.send(alice, "after the limit")
+	d.expect("after the limit")
+}
+
+// Invalid messages are reported one by one. They do not cost a request or a wait each.
+func TestInvalidMessagesDoNotStallASubscription(t *testing.T) {
+	v, alice, bob, carol := company(t)
+	d := newDurableOps(t, bob)
+	raw, err := carol.seal(t, "x")
+	fine(t, err)
+	var want []string
+	for n := range uint64(500) {
+		d.store(carol.Key(), under(100+n, raw))
+		want = append(want, fmt.Sprintf("undecryptable %d-%d", n+1, n+1))
+	}
+	d.send(alice, "fire")
+	before := v.asked.Load()
+	d.subscribe(Hear{From: FromStart(), OnGap: d.onGap})
+	d.expect(append(want, "fire")...)
+	if n := v.asked.Load() - before; n > 100 {
+		t.Errorf("%d key requests for 500 invalid messages", n)
+	}
+}
+
+// unwritableTrust fails while broken is set, like a file on a full disk.
+type unwritableTrust struct {
+	TrustStore
+	broken atomic.Bool
+}
+
+func (u *unwritableTrust) Update(f func(*Trust) error) error {
+	if u.broken.Load() {
+		return bus.E(bus.Invalid, "the file cannot be written: %w", os.ErrPermission).WithHint("chmod")
+	}
+	return u.TrustStore.Update(f)
+}
+
+// A key request that fails for any reason skips nothing: the subscription says why it waits,
+// and History fails.
+func TestFailedKeyRequestIsRetried(t *testing.T) {
+	v, alice, bob, _ := company(t)
+	trust := &unwritableTrust{TrustStore: bob.trust}
+	bob.trust = trust
+	bob.start(t, v)
+	trust.broken.Store(true)
+	d := newDurableOps(t, bob)
+	d.send(alice, "fire")
+	_, err := d.room.History(t.Context(), MessageQuery{})
+	refused(t, err, bus.Invalid, "cannot be written")
+	d.subscribe(Hear{From: FromStart()})
+	refused(t, receive(t, d.missed, "the report"), bus.Unavailable, "wait for their key: the file cannot be written")
+	trust.broken.Store(false)
+	d.expect("fire")
+}
+
+// After a restore, an epoch can have another key than the one that a reader has cached. Its
+// messages wait until the user accepts the restored state.
+func TestMessagesUnderAReplacedEpochWait(t *testing.T) {
+	v, alice, bob, _ := company(t)
+	d := newDurableOps(t, bob)
+	d.subscribe(Hear{From: FromStart()})
+	fine(t, alice.rekey(t, RekeyOptions{Force: true}))
+	d.send(alice, "before")
+	d.expect("before")
+	v.set(func() { v.rosters, v.raw = v.rosters[:len(v.raw)-1], v.raw[:len(v.raw)-1] })
+	fine(t, alice.keys.ForgetRoom(t.Context(), "ops"))
+	fine(t, alice.rekey(t, RekeyOptions{Force: true}))
+	d.send(alice, "after")
+	refused(t, receive(t, d.missed, "the report"), bus.Unavailable, "another roster")
+	fine(t, bob.keys.ForgetRoom(t.Context(), "ops"))
+	d.expect("after")
+}
+
+// Each way to subscribe or read learns of expired and of lost messages.
+func TestGapsAreReported(t *testing.T) {
+	reader := &sealed{Identity: newIdentity(t)}
+	d := newDurableOps(t, reader)
+	for n := range 9 {
+		d.store(reader.Key(), []byte(fmt.Sprint(n+1)))
+	}
+	d.set(func() {
+		d.messages, d.lost = slices.Delete(d.messages[3:], 1, 4), []seqRange{{5, 7}}
+	})
+	const expired, lost = "messages 2 to 3 of room ops are no longer stored", "messages 5 to 7 of room ops are lost"
+
+	d.subscribe(Hear{From: FromSequence(2), OnGap: d.onGap})
+	d.expect("expired 2-3", "4", "lost 5-7", "8", "9")
+
+	d.subscribe(Hear{From: FromSequence(2)})
+	d.expect("4", "8", "9")
+	refused(t, receive(t, d.missed, expired), bus.NotFound, expired)
+	refused(t, receive(t, d.missed, lost), bus.NotFound, lost)
+
+	d.subscribe(Hear{From: FromSequence(2), OnLost: func(first, last uint64) { d.events <- fmt.Sprint(first, "-", last) }})
+	d.expect("2-3", "4", "5-7", "8", "9")
+	refused(t, receive(t, d.missed, lost), bus.NotFound, lost)
+
+	_, err := d.room.History(t.Context(), MessageQuery{})
+	fine(t, err)
+	refused(t, receive(t, d.missed, lost), bus.NotFound, lost)
+
+	_, gaps, err := d.room.HistoryPage(t.Context(), MessageQuery{After: 1})
+	if want := []Gap{{"ops", 2, 3, GapExpired}, {"ops", 5, 7, GapLost}}; err != nil || !slices.Equal(gaps, want) {
+		t.Errorf("gaps of a page: %v, %v, want %v", gaps, err, want)
+	}
+}
+
+// A range of absent messages is split by reason, and hidden messages are no gap.
+func TestGapReasons(t *testing.T) {
+	page := messagePage{Hidden: []uint64{1, 3, 8}, Lost: []seqRange{{6, 7}, {9, 20}}}
+	want := []Gap{{"r", 2, 2, GapExpired}, {"r", 4, 5, GapExpired}, {"r", 6, 7, GapLost}, {"r", 9, 12, GapLost}}
+	if got := page.gaps("r", 1, 12); !slices.Equal(got, want) {
+		t.Errorf("%v, want %v", got, want)
+	}
+}
+
+// A restored room can reach the subscription's cursor before any node confirms the restore.
+// The message with the expected number must not hide those before it.
+func TestRestoreIsNoticedInABurst(t *testing.T) {
+	reader := &sealed{Identity: newIdentity(t)}
+	d := newDurableOps(t, reader)
+	h := d.subscribe(Hear{From: FromStart()})
+	for _, text := range []string{"1", "2", "3"} {
+		d.store(reader.Key(), []byte(text))
+	}
+	d.expect("1", "2", "3")
+	d.set(func() { d.messages, d.down = d.messages[:1], true })
+	for _, text := range []string{"new 2", "new 3", "new 4"} {
+		d.store(reader.Key(), []byte(text))
+	}
+	for h.backlog.newest.Load() < d.messages[3].Time.UnixNano() { // until the feed has brought them
+		runtime.Gosched()
+	}
+	d.set(func() { d.down = false })
+	d.expect("new 2", "new 3", "new 4")
+	refused(t, receive(t, d.missed, "the report"), bus.Conflict, "was restored")
+}

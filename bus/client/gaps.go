@@ -1,0 +1,132 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"unibus.internal/bus"
+)
+
+// GapReason says why a reader does not get messages of a durable room.
+type GapReason string
+
+// The reasons of a Gap. A message that somebody has hidden is no gap.
+const (
+	// GapExpired: the room no longer stores them, usually because of its retention.
+	GapExpired GapReason = "expired"
+	// GapLost: neither retention nor a deletion explains their absence. The cluster has lost data.
+	GapLost GapReason = "lost"
+	// GapUndecryptable: they are invalid or replayed, or were encrypted without this user.
+	GapUndecryptable GapReason = "undecryptable"
+)
+
+// Gap is a range of messages of a durable room that a reader does not get.
+type Gap struct {
+	Room        bus.RoomID
+	First, Last uint64 // sequence numbers, both included
+	Reason      GapReason
+}
+
+// Err describes the gap as a *bus.Error with the next command. Its code is Invalid for
+// GapUndecryptable, and otherwise NotFound.
+func (g Gap) Err() error {
+	which := fmt.Sprintf("messages %d to %d of room %s are", g.First, g.Last, g.Room)
+	if g.First == g.Last {
+		which = fmt.Sprintf("message %d of room %s is", g.First, g.Room)
+	}
+	switch g.Reason {
+	case GapLost:
+		return bus.E(bus.NotFound, "%s lost: neither retention nor a deletion explains the gap", which).
+			WithHint("an admin runs: unibusctl --direct cluster check --deep")
+	case GapUndecryptable:
+		return bus.E(bus.Invalid, "%s skipped: decryption has failed", which).WithHint("unibusctl room check %s", g.Room)
+	default:
+		return bus.E(bus.NotFound, "%s no longer stored", which).WithHint("unibusctl room show %s", g.Room)
+	}
+}
+
+// seqRange is a range of sequence numbers, both included.
+type seqRange struct{ First, Last uint64 }
+
+// gaps splits a range of absent messages by their reason, and leaves out the hidden ones.
+func (p messagePage) gaps(room bus.RoomID, first, last uint64) (out []Gap) {
+	for first <= last {
+		i, hidden := slices.BinarySearch(p.Hidden, first)
+		if hidden {
+			first++
+			continue
+		}
+		g := Gap{room, first, last, GapExpired}
+		if i < len(p.Hidden) {
+			g.Last = min(last, p.Hidden[i]-1)
+		}
+		for _, lost := range p.Lost {
+			switch {
+			case lost.First > first:
+				g.Last = min(g.Last, lost.First-1)
+			case lost.Last >= first:
+				g.Last, g.Reason = min(g.Last, lost.Last), GapLost
+			}
+		}
+		out, first = append(out, g), g.Last+1
+	}
+	return out
+}
+
+// gapsOf returns the gaps in the answer to a query. What retention has removed is a gap only
+// for a query that continues behind a message.
+func (p messagePage) gapsOf(room bus.RoomID, q MessageQuery) (out []Gap) {
+	if !q.Newest && q.Since.IsZero() && q.After > 0 && len(p.Messages) > 0 {
+		out = slices.DeleteFunc(p.gaps(room, q.After+1, p.Messages[0].Seq-1), func(g Gap) bool { return g.Reason == GapLost })
+	}
+	for _, lost := range p.Lost {
+		out = append(out, Gap{room, lost.First, lost.Last, GapLost})
+	}
+	return out
+}
+
+// HistoryPage is History, and returns the expired and the lost messages of the page as gaps,
+// instead of calling DialConfig.OnMissed for the lost ones.
+func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Message, gaps []Gap, err error) {
+	for omitted := 0; ; {
+		page, err := r.conn.cfg.API.messages(ctx, r.id, q)
+		if err != nil {
+			return nil, nil, err
+		}
+		if messages, err = r.readable(ctx, page); err != nil {
+			return nil, nil, err
+		}
+		omitted += len(page.Messages) - len(messages)
+		for _, g := range page.gapsOf(r.id, q) {
+			if !slices.Contains(gaps, g) { // one at the end of the room comes with the next page too
+				gaps = append(gaps, g)
+			}
+		}
+		if len(messages) > 0 || len(page.Messages) == 0 || q.Newest {
+			if omitted > 0 {
+				r.conn.miss(r.id, errUnopened(r.id, uint64(omitted))) //nolint:gosec // not negative
+			}
+			return messages, gaps, nil
+		}
+		q = MessageQuery{After: page.Messages[len(page.Messages)-1].Seq, Limit: q.Limit}
+	}
+}
+
+// reportGap tells the owner of a subscription about messages that the room no longer stores,
+// before any later message is delivered.
+func (h *Hearing) reportGap(ctx context.Context, g Gap) {
+	h.inTurn(ctx, func() {
+		if h.hear.OnLost != nil {
+			h.hear.OnLost(g.First, g.Last)
+		}
+		switch {
+		case h.hear.OnGap != nil:
+			h.hear.OnGap(g)
+		case h.hear.OnLost == nil || g.Reason == GapLost:
+			h.sub.mu.Lock()
+			defer h.sub.mu.Unlock()
+			h.sub.miss(g.Err())
+		}
+	})
+}
