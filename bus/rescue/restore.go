@@ -38,6 +38,7 @@ type RestoreReport struct {
 	Skipped  []SkippedRecord `json:"skipped"`
 	Verified int             `json:"verified"` // records that were compared successfully after the last write; 0 in a dry run
 	Hooks    []RestoredHook  `json:"hooks"`
+	Wider    []WiderAccess   `json:"wider,omitempty"` // only with Merge
 }
 
 // RestoredHook is a hook that was not here. Its secret works again if KnownTo is empty.
@@ -158,13 +159,14 @@ type restorePlan struct {
 	skipped []SkippedRecord
 	leftOut map[string]bool // users who are not here and are not restored, by hex key
 	hooks   []RestoredHook
+	wider   []WiderAccess
 
 	mu       sync.Mutex // guards skipped and parts while parts are written
 	verified int
 }
 
 func (p *restorePlan) report() RestoreReport {
-	r := RestoreReport{Parts: []PartReport{}, Revoked: p.revoke, Archived: p.archive, Skipped: p.skipped, Verified: p.verified}
+	r := RestoreReport{Parts: []PartReport{}, Revoked: p.revoke, Archived: p.archive, Skipped: p.skipped, Verified: p.verified, Wider: p.wider}
 	for _, name := range []string{PartUsers, PartRooms, PartMembers, PartHandles, PartRoomKeys} {
 		if c := p.parts[name]; c != nil {
 			r.Parts = append(r.Parts, *c)
@@ -224,6 +226,7 @@ func planRestore(snap *Snapshot, here records, o RestoreOptions, now time.Time) 
 	p.planMembers(snap, here, foreign)
 	p.planHandles(snap, here)
 	p.planRoomKeys(snap, here, foreign)
+	p.wider = widerAccess(snap, here, p)
 	return p, nil
 }
 

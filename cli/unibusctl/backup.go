@@ -42,7 +42,7 @@ func backupCommand(a *app) *cli.Command {
 		Description: "Users, handles, rooms, members, sealed room keys and the heads of the audit, as they were at one\n" +
 			"moment, and after them the messages of durable rooms, and files. The backup is signed by the key\n" +
 			"that made it, and encrypted to the given recipients: docs/reference/backup.md.",
-		Subcommands: []*cli.Command{backupCreateCommand(a), backupVerifyCommand(a), backupExtractCommand(a), backupDrillCommand(a), backupKeyCommand(a)},
+		Subcommands: []*cli.Command{backupCreateCommand(a), backupStateCommand(a), backupVerifyCommand(a), backupExtractCommand(a), backupDrillCommand(a), backupKeyCommand(a)},
 	}
 }
 
@@ -76,6 +76,8 @@ func backupCreateCommand(a *app) *cli.Command {
 			switch {
 			case (o.out == "") == (o.dir == ""):
 				return term.Usagef("set either --out or --dir")
+			case o.dir == "-":
+				return term.Usagef("--dir needs a directory; for stdout use --out -")
 			case c.IsSet("keep") && (o.dir == "" || o.keep < 1):
 				return term.Usagef("--keep is a number from 1, and needs --dir")
 			}
@@ -204,6 +206,8 @@ type backupSource struct {
 	path   string // as it was typed
 	signer string
 	keys   []age.Identity // nil: only the signature is checked
+
+	statePath, stateSigner string // of a state backup whose records replace those of the backup
 }
 
 func backupReadFlags(o *backupSource) []cli.Flag {
@@ -253,10 +257,14 @@ func openReadable(a *app, o backupSource) (*backup.Restorable, error) {
 		return nil, err
 	}
 	r, err := backup.Read(o.path, f, o.keys)
+	if err == nil && o.statePath != "" {
+		err = overlayState(a, r, o)
+	}
 	if err != nil {
 		f.Close()
+		return nil, err
 	}
-	return r, err
+	return r, nil
 }
 
 func backupVerifyCommand(a *app) *cli.Command {
@@ -334,10 +342,11 @@ func restoreCommand(a *app) *cli.Command {
 		Description: "Overwrites nothing. A user who is revoked, here or in the backup, stays revoked, and a handle stays\n" +
 			"with its present owner. Changes after the backup are lost: name the users who were revoked since\n" +
 			"with --revoked. After an interruption, repeat the command to continue.\n\n" +
+			"With --state-backup, users, rooms, members and room keys come from that newer file of backup state.\n" +
 			"With --room it brings back only what one room held, also if that was purged, into a cluster that runs.\n\n" +
 			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --dry-run\n" +
 			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --room ops",
-		Flags: slices.Concat(backupReadFlags(&from), contentFlags(&o.Contents), []cli.Flag{
+		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&o.Contents), []cli.Flag{
 			busSeedFlag(&busSeed),
 			&cli.BoolFlag{Name: "merge", Usage: "the cluster need not be empty: write only what is missing", Destination: &o.Merge},
 			&cli.StringSliceFlag{Name: "revoked", Usage: "`USER` (handle or key) who was revoked after the backup was made (repeat)", Action: intoList(&o.Revoked, asTyped)},
@@ -349,6 +358,8 @@ func restoreCommand(a *app) *cli.Command {
 			switch {
 			case c.IsSet("room") && (o.Merge || len(o.Revoked) > 0):
 				return term.Usagef("--room restores no users: leave out --merge and --revoked")
+			case c.IsSet("room") && from.statePath != "":
+				return term.Usagef("--room restores no users: leave out --state-backup")
 			case c.IsSet("room"):
 				return runRestoreRoom(c.Context, a, from, room, o, busSeed)
 			}
@@ -378,7 +389,7 @@ func runRestore(ctx context.Context, a *app, from backupSource, o backup.Options
 		a.Say("WARNING: archived rooms get no stream without the key %s, and later backups need one: --bus-seed FILE", membershipBus)
 	}
 	if !o.DryRun {
-		if err := a.Confirm(fmt.Sprintf("restore the state of %s? Users who were revoked since are active again unless --revoked names them", r.CreatedAt.UTC().Format(time.RFC3339))); err != nil {
+		if err := a.Confirm(fmt.Sprintf("restore the state of %s? Users who were revoked since are active again unless --revoked names them", r.StateAt().UTC().Format(time.RFC3339))); err != nil {
 			return err
 		}
 	}
@@ -442,6 +453,9 @@ func backupExtractCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "out", Required: true, TakesFile: true, Usage: "new `DIR`", Destination: &out}),
 		Before: parseArgs(text(&from.path)),
 		Action: func(*cli.Context) error {
+			if out == "-" {
+				return term.Usagef("--out needs the name of a new directory: several files cannot go to stdout")
+			}
 			r, err := openReadable(a, from)
 			if err != nil {
 				return err
@@ -467,7 +481,7 @@ func backupDrillCommand(a *app) *cli.Command {
 		Description: "Starts three nats-servers on this machine's loopback, restores, reads everything back, and\n" +
 			"removes them. The live cluster is not touched, and not needed.\n\n" +
 			"   unibusctl backup drill unibus.backup --signer U... --age-identity backup.key",
-		Flags: slices.Concat(backupReadFlags(&from), contentFlags(&want), []cli.Flag{&cli.StringFlag{
+		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&want), []cli.Flag{&cli.StringFlag{
 			Name: "nats-server", TakesFile: true, Usage: "the server's `PROGRAM`; default: beside this one, /usr/lib/unibus, the PATH", Destination: &server,
 		}}),
 		Before: parseArgs(text(&from.path)),
@@ -539,6 +553,7 @@ func dialMembership(a *app, seed string) func(context.Context) (*nats.Conn, erro
 }
 
 func printRestore(a *app, v backup.Report) error {
+	defer warnOfWiderAccess(a, v.Wider) // last, so that it does not scroll away
 	if a.JSON {
 		return a.Print(v, nil)
 	}
@@ -571,9 +586,28 @@ func printRestore(a *app, v backup.Report) error {
 	default:
 		a.Line("restored the backup of %s: %d records written, %d read back as they must be, in %d ms",
 			v.CreatedAt.UTC().Format(time.RFC3339), v.Written(), v.Verified, v.ElapsedMS)
-		a.Say("changes after %s are lost; check the users: unibusctl user list", v.CreatedAt.UTC().Format(time.RFC3339))
+		until := v.CreatedAt
+		if s := v.StateBackup; s != nil {
+			a.Line("users, rooms, members and room keys are those of %s, taken %s", s.File, s.CreatedAt.UTC().Format(time.RFC3339))
+			a.Say("messages and files after %s are lost", until.UTC().Format(time.RFC3339))
+			until = s.CreatedAt
+		}
+		a.Say("changes after %s are lost; check the users: unibusctl user list", until.UTC().Format(time.RFC3339))
 	}
 	return err
+}
+
+// warnOfWiderAccess lists what --merge has left although the backup ends it. A job that keeps a
+// standby current must see this even with --quiet.
+func warnOfWiderAccess(a *app, wider []rescue.WiderAccess) {
+	if len(wider) == 0 {
+		return
+	}
+	a.WarnAlways("--merge changes no existing record, so this cluster grants more than the backup in %d places. "+
+		"If the backup is the newer one, run these commands, or restore it into an empty cluster:", len(wider))
+	for _, w := range wider {
+		a.WarnAlways("%s: %s", w.What, w.Next)
+	}
 }
 
 func printContents(a *app, v backup.Report) {

@@ -97,10 +97,13 @@ func printExamination(a *app, r doctor.Report, took time.Duration) error {
 		for _, what := range r.Unasked {
 			a.Say("not asked: %s", what)
 		}
+		for _, what := range r.Recommended {
+			a.Say("recommended: %s", what)
+		}
 	}
 	line := fmt.Sprintf("DOCTOR OK - %d checks on %d nodes in %s", len(r.Checks), r.Nodes, took.Round(100*time.Millisecond))
 	if worst != term.OK {
 		line = fmt.Sprintf("DOCTOR %s - %d of %d checks: %s", strings.ToUpper(worst.String()), len(bad), len(r.Checks), strings.Join(bad, ", "))
 	}
-	return a.Judge(map[string]any{"status": worst, "code": int(worst), "elapsed_ms": took.Milliseconds(), "checks": r.Checks, "unasked": r.Unasked}, int(worst), line)
+	return a.Judge(map[string]any{"status": worst, "code": int(worst), "elapsed_ms": took.Milliseconds(), "checks": r.Checks, "unasked": r.Unasked, "recommended": r.Recommended}, int(worst), line)
 }

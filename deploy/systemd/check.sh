@@ -25,7 +25,7 @@ cp tmpfiles.d/*.conf "$root/usr/lib/tmpfiles.d"
 for d in /usr/lib/systemd/system /lib/systemd/system; do
 	cp -n "$d"/*.{target,slice} "$d"/systemd-journald* "$units" 2>/dev/null || true
 done
-touch "$root/etc/unibus/authcallout.env" "$root/etc/unibus/membership.env" "$root/etc/unibus/node.env"
+touch "$root"/etc/unibus/{authcallout,membership,node,backup-state}.env
 for program in bin/sh usr/bin/unibusctl usr/sbin/unibus-authcallout usr/sbin/unibus-membership usr/lib/unibus/nats-server usr/lib/systemd/systemd-journald; do
 	mkdir -p "$(dirname "$root/$program")"
 	printf '#!/bin/sh\n' >"$root/$program"
@@ -47,6 +47,11 @@ if grep -H MemoryDenyWriteExecute "$units"/unibus-{forward,call}@*.service; then
 	echo "these units run commands in any language, and node and java die with it" >&2
 	bad=1
 fi
+
+# It runs a command of the operator's next to a key of the node, so it gets no weaker sandbox.
+sandbox() { sed -n '/^NoNewPrivileges=/,$p' "$1"; }
+diff <(sandbox unibus-backup.service) <(sandbox unibus-backup-state.service) >&2 ||
+	{ echo "the two backup units differ in their sandbox" >&2; bad=1; }
 
 # Without this section enable says so, ends with 0, and nothing starts after a boot.
 while read -r unit; do

@@ -109,6 +109,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p parts) int {
 	background.Go(func() { p.recorder.Run(work) })
 	background.Go(func() { keepBlobs(work, log, p) })
 	background.Go(func() { forgetKeys(work, log, p) })
+	background.Go(func() { watchStateBackups(work, p) })
 	records.Go(func() { p.audit.Run(record) })
 	log.Info("serving", "node", c.node, "api", p.ln.Addr(), "admin", p.admin.Addr(), "version", version)
 

@@ -540,7 +540,7 @@ func (r *roomsRestore) write(ctx context.Context) error {
 			if err := change.HoldRoom(ctx, r.live.Store, now.Room, keep.MaxBytes); err != nil {
 				return err
 			}
-			room, err = history.BeginRestore(ctx, r.link.nc, now.Room, keep, behindHidden(now.extent, now.room.Hidden), r.link.view.Level())
+			room, err = history.BeginRestore(ctx, r.link.nc, now.Room, r.from.fitting(now.Room, keep), behindHidden(now.extent, now.room.Hidden), r.link.view.Level())
 			return err
 		},
 		each: func(_ string, m stream.Record) error {
@@ -562,6 +562,11 @@ func (r *roomsRestore) write(ctx context.Context) error {
 				if err := room.Finish(ctx); err != nil {
 					return err
 				}
+				if keep := r.keep(now.room); r.from.fitting(now.Room, keep) != keep {
+					if err := history.Ensure(ctx, r.link.nc, now.Room, keep, now.room.Hidden, r.link.view.Level()); err != nil {
+						return err
+					}
+				}
 			}
 			now.Verified = true
 			return nil
@@ -576,7 +581,7 @@ func (r *roomsRestore) makeStreams(ctx context.Context) error {
 	if r.link == nil {
 		return nil
 	}
-	for _, room := range r.from.archived() {
+	for _, room := range r.from.needStreams() {
 		if _, known, _ := r.from.snap.Restorable(r.live.View.State(), room.ID); known {
 			continue
 		}

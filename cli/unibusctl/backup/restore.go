@@ -25,6 +25,7 @@ type Restorable struct {
 	path string
 	keys []age.Identity
 	inside
+	state *stateOverlay // nil without a state backup
 }
 
 // Read decrypts a backup and checks every record of it.
@@ -41,7 +42,16 @@ func Read(path string, f *File, keys []age.Identity) (*Restorable, error) {
 
 // HoldsRooms reports whether a restore writes into account BUS: messages, files, or the
 // streams of archived rooms.
-func (r *Restorable) HoldsRooms() bool { return len(r.rooms) > 0 || len(r.archived()) > 0 }
+func (r *Restorable) HoldsRooms() bool { return len(r.rooms) > 0 || len(r.needStreams()) > 0 }
+
+// needStreams returns the rooms whose streams a restore creates even if it has no messages for them.
+// With a state backup these are all durable rooms, because the backup does not know the newest ones.
+func (r *Restorable) needStreams() []bus.Room {
+	if r.state == nil {
+		return r.archived()
+	}
+	return slices.DeleteFunc(r.snap.Kept(), func(room bus.Room) bool { return !room.Durable })
+}
 
 // archived returns the archived rooms that have a stream.
 func (r *Restorable) archived() []bus.Room {
@@ -73,6 +83,8 @@ type Report struct {
 	Contents  []*RoomReport `json:"contents"`
 	Unknown   []PartCount   `json:"unknown"` // parts that this version does not know; a restore skips them
 	ElapsedMS int64         `json:"elapsed_ms"`
+
+	StateBackup *StateFile `json:"state_backup,omitempty"` // the file from which the records are, if it is another one
 }
 
 // Written returns the number of written records.
@@ -116,11 +128,15 @@ func (r *Restorable) Restore(ctx context.Context, live *admin.Live, rooms *Rooms
 		}
 		out.Contents = append(out.Contents, contents.report...)
 	}
+	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
+	if r.state != nil {
+		out.StateBackup, out.Contents = &r.state.StateFile, append(out.Contents, r.state.skipped...)
+		detail += fmt.Sprintf(", state of %s sha256 %.32s", r.state.CreatedAt.UTC().Format(time.RFC3339), r.state.SHA256)
+	}
 	if o.DryRun {
 		return out, nil
 	}
 	records.DryRun = false
-	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
 	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
 		err := contents.write(ctx)
 		if err == nil {

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"unibus.internal/bus"
@@ -38,12 +39,16 @@ var programs = map[string]string{
 	"nats-server":        "/usr/lib/unibus/nats-server",
 }
 
+// stateBackupDropins belongs to a unit that the first releases do not have.
+const stateBackupDropins = "/usr/lib/systemd/system/unibus-backup-state.service.d"
+
 // units maps patterns in Units to directories on a node.
 var units = []struct{ pattern, dir string }{
 	{"*.service", "/usr/lib/systemd/system"},
 	{"unibus-authcallout.service.d/*.conf", "/usr/lib/systemd/system/unibus-authcallout.service.d"},
 	{"unibus-membership.service.d/*.conf", "/usr/lib/systemd/system/unibus-membership.service.d"},
 	{"unibus-backup.service.d/*.conf", "/usr/lib/systemd/system/unibus-backup.service.d"},
+	{"unibus-backup-state.service.d/*.conf", stateBackupDropins},
 	{"*.path", "/usr/lib/systemd/system"},
 	{"*.target", "/usr/lib/systemd/system"},
 	{"*.timer", "/usr/lib/systemd/system"},
@@ -96,7 +101,8 @@ func (d Content) common() (files []nodes.File, arch string, err error) {
 		if err != nil {
 			return nil, "", fmt.Errorf("find the units: %w", err)
 		}
-		if len(names) == 0 {
+		hasUnit := func(f nodes.File) bool { return f.Name+".d" == u.dir }
+		if len(names) == 0 && (u.dir != stateBackupDropins || slices.ContainsFunc(files, hasUnit)) {
 			return nil, "", bus.E(bus.NotFound, "there is no %s", filepath.Join(dir, pattern)).WithHint("--units DIR: deploy/systemd of the repository; or install the package here")
 		}
 		for _, name := range names {

@@ -67,6 +67,7 @@ func promises() map[string]string {
 		"bucket":           "the state survives the loss of a node",
 		"connections":      "the clients of one user do not close each other's connections",
 		"forwards":         "messages reach the programs outside that wait for them",
+		"backup.state":     "a lost site undoes at most five minutes of access changes",
 		"write":            "a revoke can be stored",
 		"records":          "every record can be read",
 		"probe":            "the checks with doctor's own users can run",
@@ -91,6 +92,8 @@ type Report struct {
 	Checks  []Check  // sorted by node and name
 	Nodes   int      // number of examined nodes
 	Unasked []string // questions that doctor could not ask, and the missing option
+
+	Recommended []string // what a healthy cluster should also have; it does not affect Worst
 }
 
 // Worst returns the worst severity of all checks.
@@ -123,7 +126,7 @@ func Examine(ctx context.Context, o Options) Report {
 	})
 	unasked := slices.AppendSeq([]string{}, maps.Keys(v.unasked))
 	slices.Sort(unasked)
-	return Report{Checks: v.found, Nodes: len(v.nodes), Unasked: unasked}
+	return Report{Checks: v.found, Nodes: len(v.nodes), Unasked: unasked, Recommended: append([]string{}, v.recommended...)}
 }
 
 // examination is one run of Examine. Its methods are safe for concurrent use.
@@ -133,6 +136,8 @@ type examination struct {
 	mu      sync.Mutex
 	found   []Check
 	unasked map[string]bool
+
+	recommended []string
 }
 
 // node is a node, with its known addresses.

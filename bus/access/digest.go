@@ -1,0 +1,67 @@
+package access
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"regexp"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// Digest returns a hash of all records. It is the same for two States that differ only by routine
+// writes, which nobody decided and which take no access away: see withoutRoutine. A record that is
+// written again with the same content does not change it either. The Table must keep encryption keys.
+func Digest(s State) string {
+	sso, _ := SSO(s)
+	hash := sha256.New()
+	out := json.NewEncoder(hash)
+	s.table.records.Scan(func(key string, e *entry) bool {
+		var content any = e.revision // unreadable, deleted, or of a kind that is not listed here: every write counts
+		switch {
+		case e.user != nil:
+			content = withoutRoutine(*e.user, sso.SSOSettings)
+		case e.room != nil:
+			room := *e.room
+			room.Holds = 0 // measured every hour
+			content = room
+		case e.member != nil:
+			content = e.member
+		case e.sso != nil:
+			content = e.sso
+		}
+		fmt.Fprintln(hash, key)
+		if out.Encode(content) != nil {
+			fmt.Fprintln(hash, e.revision)
+		}
+		return true
+	})
+	return hex.EncodeToString(hash.Sum(nil))
+}
+
+// doctorProbe matches the test users whose expiry each run of unibusctl doctor extends. Only the ops
+// seed can create such a handle.
+var doctorProbe = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
+
+// withoutRoutine clears the fields that doctor and the refresh of a single sign-on rewrite all day.
+// Both only move an expiry forward, so an older copy of the record never grants more.
+func withoutRoutine(u bus.User, sso bus.SSOSettings) bus.User {
+	if u.ExpiresAt != nil && doctorProbe.MatchString(string(u.Handle)) {
+		return bus.User{Key: u.Key, Handle: u.Handle, Role: u.Role, Status: u.Status}
+	}
+	if u.Account == nil {
+		return u
+	}
+	account := *u.Account
+	if u.ExpiresAt != nil && u.ExpiresAt.Equal(account.End(sso)) {
+		u.ExpiresAt = &time.Time{} // it follows from the account; any other expiry is a decision
+	}
+	account.SeenAt, account.SignedInAt = time.Time{}, time.Time{}
+	if account.LacksAt != nil {
+		account.LacksAt = &time.Time{}
+	}
+	u.Account = &account
+	return u
+}

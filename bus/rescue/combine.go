@@ -1,0 +1,88 @@
+package rescue
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// Combine returns the records to restore with the messages and files of a full backup: those of state,
+// a later snapshot of the same cluster. Both must have passed Check. The error is Invalid if state is
+// from another cluster or older, because it could bring back access that full has ended.
+func Combine(full, state *Snapshot) (*Snapshot, error) {
+	if !sameCluster(full, state) {
+		return nil, bus.E(bus.Invalid, "the state backup is from another cluster than the backup; a restored cluster is another one too").
+			WithHint("a state backup and a backup of one cluster; or restore the newer file alone, and then the older one with --merge")
+	}
+	if older(state, full) {
+		return nil, bus.E(bus.Invalid, "the state backup of %s is older than the backup of %s",
+			state.At.UTC().Format(time.RFC3339), full.At.UTC().Format(time.RFC3339)).
+			WithHint("a newer state backup; if there is none, nothing has changed since the backup: leave out --state-backup")
+	}
+	out := *state
+	out.Parts = slices.Clone(state.Parts)
+	out.Part(PartRoomKeys).Records = withOutdatedEnvelopes(state, full)
+	return &out, nil
+}
+
+// sameCluster compares the creation times of the streams. One match is enough, because a repair
+// creates a single stream again. The signer proves nothing: copies of a cluster share their keys.
+func sameCluster(a, b *Snapshot) bool {
+	return slices.ContainsFunc(a.Parts, func(p Part) bool {
+		other := b.Part(p.Name)
+		return other != nil && !p.Created.IsZero() && p.Created.Equal(other.Created)
+	})
+}
+
+// older reports whether a lacks anything that b knows. Revisions decide, because the two snapshots
+// have their times from different clocks. Users, rooms and members are never removed, so a later
+// snapshot has each of them at the same revision or a higher one.
+func older(a, b *Snapshot) bool {
+	advanced := false
+	for _, name := range []string{PartUsers, PartRooms, PartMembers} {
+		ours, theirs := byKey(a.Part(name)), byKey(b.Part(name))
+		for key, r := range theirs {
+			if have := ours[key]; r.Value != nil && (have.Revision < r.Revision || have.Revision == r.Revision && !same(have, r)) {
+				return true
+			}
+		}
+		for key, r := range ours {
+			advanced = advanced || r.Revision > theirs[key].Revision
+		}
+	}
+	return !advanced && a.At.Before(b.At)
+}
+
+func byKey(p *Part) map[string]stream.Record {
+	out := make(map[string]stream.Record, len(p.Records))
+	for _, r := range p.Records {
+		out[r.Key] = r
+	}
+	return out
+}
+
+// withOutdatedEnvelopes returns the room keys of state, and the envelopes that only full has. The
+// cluster has removed those with the last message of their epoch, but the restore brings such
+// messages back. An envelope opens nothing that its member could not read at the time.
+func withOutdatedEnvelopes(state, full *Snapshot) []stream.Record {
+	kept := map[bus.RoomID]bool{}
+	for _, room := range state.Kept() {
+		kept[room.ID] = true
+	}
+	keys := byKey(state.Part(PartRoomKeys))
+	for _, r := range full.Part(PartRoomKeys).Records {
+		room, _, _ := strings.Cut(r.Key, ".")
+		if envelope := strings.Count(r.Key, ".") == 2; envelope && kept[bus.RoomID(room)] && keys[r.Key].Value == nil {
+			keys[r.Key] = r
+		}
+	}
+	out := make([]stream.Record, 0, len(keys))
+	for _, r := range keys {
+		out = append(out, r)
+	}
+	sortRecords(out)
+	return out
+}

@@ -1,0 +1,195 @@
+package rescue
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// A state backup is a backup of the control-plane state alone, which a timer copies off the site
+// whenever that state has changed. This file finds the changes that no such copy has yet.
+
+// cursorSubject is in the bucket of invites, which no backup contains: a restored cluster has copied
+// nothing yet. Its key has two tokens, so older builds do not take it for an invite.
+var cursorSubject = stream.Subject(stream.Invites, "backup.state")
+
+// Position is a sequence in one stream. It means nothing in a stream that was created again.
+type Position struct {
+	Created  time.Time `json:"created"`
+	Sequence uint64    `json:"sequence"`
+}
+
+// StateCursor says what the newest state backup contains. No decision about access depends on it.
+type StateCursor struct {
+	V        int      `json:"v"`
+	Records  Position `json:"records"` // users, rooms and members are copied up to here
+	RoomKeys Position `json:"room_keys"`
+	Digest   string   `json:"digest"` // access.Digest of the copied records
+
+	Name    string    `json:"name,omitempty"`    // of the newest file
+	TakenAt time.Time `json:"taken_at,omitzero"` // the time in that name
+
+	// PendingSince is set before the operator's command runs, and cleared when it has succeeded. In
+	// between nobody knows which file is the newest one at the destination. It is the time of the
+	// oldest change that waits.
+	PendingSince time.Time `json:"pending_since,omitzero"`
+	Disabled     bool      `json:"disabled,omitempty"` // the operator makes no state backups any more
+
+	// Revision is that of the stored cursor, and 0 if there is none. StoredAt is its time.
+	Revision uint64    `json:"-"`
+	StoredAt time.Time `json:"-"`
+}
+
+// Enabled reports whether the operator has set up state backups.
+func (c StateCursor) Enabled() bool { return c.V != 0 && !c.Disabled }
+
+// LoadStateCursor reads the cursor of a cluster. It is not Enabled if there is none. The answer may be
+// a moment old; StoreStateCursor then fails. The error is Unavailable.
+func LoadStateCursor(ctx context.Context, nc *nats.Conn) (StateCursor, error) {
+	fail := func(err error) (StateCursor, error) {
+		return StateCursor{}, bus.E(bus.Unavailable, "read the cursor of state backups: %w", err).WithHint("unibusctl cluster status")
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*stream.APITimeout)
+	defer cancel()
+	name := stream.Name(stream.Invites)
+	// The server counts a request for a missing message as an error, and every node asks all day.
+	switch subjects, err := stream.Subjects(ctx, nc, name, cursorSubject); {
+	case err != nil:
+		return fail(err)
+	case len(subjects) == 0:
+		return StateCursor{}, nil
+	}
+	s, err := stream.JetStream(nc).Stream(ctx, name)
+	if err != nil {
+		return fail(err)
+	}
+	m, err := s.GetLastMsgForSubject(ctx, cursorSubject)
+	if err != nil {
+		return fail(err)
+	}
+	var c StateCursor
+	if json.Unmarshal(m.Data, &c) != nil || c.V != 1 {
+		c = StateCursor{V: 1, PendingSince: m.Time} // nothing is known to be copied; the next run replaces it
+	}
+	c.Revision, c.StoredAt = m.Sequence, m.Time
+	return c, nil
+}
+
+// StoreStateCursor replaces the cursor of a cluster of level 8 or later, and returns its new revision.
+// The error is Conflict if the stored one is not at c.Revision any more, and otherwise Unavailable.
+func StoreStateCursor(ctx context.Context, nc *nats.Conn, c StateCursor) (uint64, error) {
+	data, err := json.Marshal(c)
+	if err != nil {
+		return 0, bus.E(bus.Internal, "encode the cursor of state backups: %w", err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*stream.WriteTimeout)
+	defer cancel()
+	ack, err := stream.JetStream(nc).Publish(ctx, cursorSubject, data,
+		jetstream.WithExpectStream(stream.Name(stream.Invites)), jetstream.WithExpectLastSequencePerSubject(c.Revision))
+	switch {
+	case stream.IsConflict(err):
+		return 0, bus.E(bus.Conflict, "another node has moved the cursor of state backups")
+	case err != nil:
+		return 0, bus.E(bus.Unavailable, "store the cursor of state backups: %w", err).WithHint("unibusctl cluster status")
+	}
+	return ack.Sequence, nil
+}
+
+// Writes has the time of the first write after a cursor in each stream; zero: there is none.
+type Writes struct{ Records, RoomKeys time.Time }
+
+// WritesAfter looks for records that were written after those of the cursor. It takes a few small
+// requests, however large the cluster is. Barriers and the removal of outdated room keys are left
+// out. The error is Unavailable.
+func (c StateCursor) WritesAfter(ctx context.Context, nc *nats.Conn) (w Writes, err error) {
+	// The keys of barriers have three tokens, so these filters skip the many that are there.
+	if w.Records, err = firstWrite(ctx, nc, stream.Users, c.Records, "*", "*.*", "member.>"); err == nil {
+		w.RoomKeys, err = firstWrite(ctx, nc, stream.RoomKeys, c.RoomKeys, ">")
+	}
+	if err != nil {
+		return Writes{}, bus.E(bus.Unavailable, "look for changes since the last state backup: %w", err).WithHint("unibusctl cluster status")
+	}
+	return w, nil
+}
+
+func firstWrite(ctx context.Context, nc *nats.Conn, bucket string, after Position, filters ...string) (first time.Time, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 5*stream.APITimeout)
+	defer cancel()
+	s, err := stream.JetStream(nc).Stream(ctx, stream.Name(bucket))
+	if err != nil {
+		return first, err
+	}
+	info := s.CachedInfo()
+	if !info.Created.Equal(after.Created) || info.State.LastSeq < after.Sequence {
+		after.Sequence = 0
+	}
+	for _, filter := range filters {
+		for seq := after.Sequence; seq < info.State.LastSeq; {
+			m, err := s.GetMsg(ctx, seq+1, jetstream.WithGetMsgSubject(stream.Subject(bucket, filter)))
+			if errors.Is(err, jetstream.ErrMsgNotFound) {
+				break
+			}
+			if err != nil {
+				return first, err
+			}
+			barrier := strings.HasPrefix(m.Subject, stream.Subject(bucket, stream.BarrierPrefix))
+			outdatedKey := bucket == stream.RoomKeys && m.Header.Get("KV-Operation") != ""
+			if !barrier && !outdatedKey {
+				first = earlier(first, m.Time)
+				break
+			}
+			seq = m.Sequence
+		}
+	}
+	return first, nil
+}
+
+// earlier returns the earlier time. The zero time stands for none.
+func earlier(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
+}
+
+// OldestChange returns the time of the oldest change that is not copied, or the zero time. state must
+// keep encryption keys, and be read after w. If only routine writes have happened there is no change.
+// If one precedes a change, the result is its time, which is too early but never too late.
+func (c StateCursor) OldestChange(w Writes, state access.State) time.Time {
+	if !c.PendingSince.IsZero() {
+		return c.PendingSince
+	}
+	if !w.Records.IsZero() && access.Digest(state) != c.Digest {
+		return earlier(w.Records, w.RoomKeys)
+	}
+	return w.RoomKeys
+}
+
+// Cursor returns the cursor for a copy of the snapshot, without the name of that copy.
+func (s *Snapshot) Cursor() StateCursor {
+	c := StateCursor{V: 1, Records: Position{Created: s.Part(PartUsers).Created}, RoomKeys: Position{Created: s.Part(PartRoomKeys).Created}}
+	table := access.NewTable(access.Keep{EncryptionKeys: true})
+	for _, p := range s.Parts {
+		for _, r := range p.Records {
+			switch p.Stream {
+			case stream.Name(stream.Users):
+				_, r.Key = stream.Join(bucketOf[p.Name], r.Key)
+				table.Put(r)
+				c.Records.Sequence = max(c.Records.Sequence, r.Revision)
+			case stream.Name(stream.RoomKeys):
+				c.RoomKeys.Sequence = max(c.RoomKeys.Sequence, r.Revision)
+			}
+		}
+	}
+	c.Digest = access.Digest(table.At(s.At, s.Level))
+	return c
+}

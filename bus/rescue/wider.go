@@ -1,0 +1,133 @@
+package rescue
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// WiderAccess is access that the cluster grants and the snapshot does not. A merge leaves it as it is.
+// If the snapshot is the newer of the two, somebody has ended that access, and it lives on here.
+type WiderAccess struct {
+	Part string `json:"part"`
+	Key  string `json:"key"`
+	What string `json:"what"`
+	Next string `json:"next"` // the command that ends it
+}
+
+// widerAccess compares the records that both sides have. It cannot tell which side is newer: the times
+// and revisions of a standby are those of its last restore.
+func widerAccess(snap *Snapshot, here records, p *restorePlan) (out []WiderAccess) {
+	users := snap.Users()
+	for _, s := range p.skipped {
+		records := snap.Part(s.Part).Records
+		i, found := slices.BinarySearchFunc(records, s.Key, compareKey)
+		live, exists := here[s.Part][s.Key]
+		if !found || !exists {
+			continue
+		}
+		add := func(next, format string, args ...any) {
+			out = append(out, WiderAccess{s.Part, s.Key, fmt.Sprintf(format, args...), next})
+		}
+		switch saved := records[i]; {
+		case s.Part == PartUsers && s.Key == access.SSOKey:
+			add("unibusctl access export", "the settings of single sign-on differ from those in the backup")
+		case s.Part == PartUsers:
+			widerUser(saved, live, p.now, add)
+		case s.Part == PartRooms:
+			widerRoom(saved, live, add)
+		case s.Part == PartMembers:
+			widerMember(saved, live, users, p.now, add)
+		}
+	}
+	return out
+}
+
+func compareKey(r stream.Record, key string) int { return strings.Compare(r.Key, key) }
+
+// addWider adds one WiderAccess.
+type addWider func(next, format string, args ...any)
+
+func widerUser(savedRecord, liveRecord stream.Record, now time.Time, add addWider) {
+	saved, err1 := access.DecodeUser(savedRecord)
+	live, err2 := access.DecodeUser(liveRecord)
+	if err1 != nil || err2 != nil || live.Status == bus.Revoked || live.ExpiredAt(now) {
+		return
+	}
+	name := live.Handle
+	if hook := live.Hook; hook != nil && saved.Hook != nil {
+		if len(hook.Secrets) > 0 && len(saved.Hook.Secrets) > 0 && hook.Secrets[0].MadeAt.Before(saved.Hook.Secrets[0].MadeAt) {
+			add(bus.Command("unibusctl hook renew %s %s", hook.Room, hook.Name),
+				"hook %s of room %s has a secret here that is replaced in the backup", hook.Name, hook.Room)
+		}
+	}
+	if saved.Status == bus.Suspended && live.Status == bus.Active {
+		add(bus.Command("unibusctl user suspend %s", name), "%s is active here, and suspended in the backup", name)
+	}
+	if saved.Role != bus.Admin && live.Role == bus.Admin {
+		add(bus.Command("unibusctl user set %s --role %s", name, saved.Role), "%s is an admin here, and not in the backup", name)
+	}
+	savedEnd, liveEnd := saved.ExpiresAt, live.ExpiresAt
+	if saved.Account != nil && live.Account != nil { // each refresh moves ExpiresAt
+		savedEnd, liveEnd = saved.Account.Until, live.Account.Until
+	}
+	switch {
+	case !endsEarlier(savedEnd, liveEnd):
+	case savedEnd.After(now):
+		add(bus.Command("unibusctl user set %s --expires %s", name, stamp(savedEnd)), "%s expires at %s in the backup, and later or never here", name, stamp(savedEnd))
+	case live.Status == bus.Active:
+		add(bus.Command("unibusctl user suspend %s", name), "%s is active here, and expired in the backup", name)
+	}
+}
+
+func widerRoom(savedRecord, liveRecord stream.Record, add addWider) {
+	saved, err1 := access.DecodeRoom(savedRecord)
+	live, err2 := access.DecodeRoom(liveRecord)
+	if err1 != nil || err2 != nil || anotherRoom(*live, *saved) || live.Purged {
+		return
+	}
+	if live.GrantTo != "" && live.GrantTo != saved.GrantTo && live.Status == bus.RoomActive {
+		add(bus.Command("unibusctl room show %s", live.ID), "members of room %s can let themselves into room %s here, and not in the backup", live.GrantTo, live.ID)
+	}
+	if saved.Purged {
+		add(bus.Command("unibusctl room archive %s --messages purge", live.ID), "room %s has its messages and files here, and is purged in the backup", live.ID)
+		return
+	}
+	for _, seq := range slices.DeleteFunc(saved.Hidden.Between(1, math.MaxInt64, math.MaxInt), live.Hidden.Has) {
+		add(bus.Command("unibusctl room hide %s %d", live.ID, seq), "message %d of room %s is deleted in the backup, and not here", seq, live.ID)
+	}
+}
+
+func widerMember(savedRecord, liveRecord stream.Record, users access.State, now time.Time, add addWider) {
+	decoded, err1 := access.DecodeMember(savedRecord)
+	stored, err2 := access.DecodeMember(liveRecord)
+	if err1 != nil || err2 != nil {
+		return
+	}
+	saved, live := decoded.At(now), stored.At(now)
+	if u, _, _ := users.User(live.User); live.Status != bus.Present || u.Status == bus.Revoked {
+		return
+	}
+	name := users.NameOf(live.User)
+	switch {
+	case saved.Status != bus.Present:
+		add(bus.Command("unibusctl room remove %s %s", live.Room, name), "%s is a member of room %s here, and not in the backup", name, live.Room)
+	case saved.Role.Rank() < live.Role.Rank():
+		add(bus.Command("unibusctl room add %s %s --role %s", live.Room, name, saved.Role),
+			"%s is %s of room %s here, and %s in the backup", name, live.Role, live.Room, saved.Role)
+	case saved.Role == live.Role && endsEarlier(saved.ExpiresAt, live.ExpiresAt):
+		add(bus.Command("unibusctl room remove %s %s", live.Room, name),
+			"%s is %s of room %s until %s in the backup, and longer here", name, live.Role, live.Room, stamp(saved.ExpiresAt))
+	}
+}
+
+// endsEarlier compares two expiries; nil is never.
+func endsEarlier(a, b *time.Time) bool { return a != nil && (b == nil || a.Before(*b)) }
+
+func stamp(t *time.Time) string { return t.UTC().Format(time.RFC3339) }

@@ -1,0 +1,88 @@
+package backup
+
+import (
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/rescue"
+)
+
+// This file restores the messages and files of a backup with the records of a newer state backup.
+
+// StateFile describes the state backup of a restore.
+type StateFile struct {
+	File      string    `json:"file"`
+	CreatedAt time.Time `json:"created_at"`
+	SHA256    string    `json:"sha256"`
+}
+
+// stateOverlay is what Overlay has changed in a Restorable.
+type stateOverlay struct {
+	StateFile
+	replaced *rescue.Snapshot // the records of the backup itself
+	skipped  []*RoomReport    // contents of rooms that were purged between the two files
+}
+
+// Overlay replaces the records of the backup by those of a newer state backup, whose file is not
+// needed afterwards. Its errors are those of rescue.Combine.
+//
+// So everything that the records say holds for the restored contents too: a room that was purged
+// between the two files stays empty, and messages that were deleted stay away.
+func (r *Restorable) Overlay(state *Restorable) error {
+	snap, err := rescue.Combine(r.snap, state.snap)
+	if err != nil {
+		return err
+	}
+	r.state = &stateOverlay{StateFile: StateFile{state.path, state.CreatedAt, state.Digest}, replaced: r.snap}
+	r.snap = snap
+	kept := map[bus.RoomID]bool{}
+	for _, room := range snap.Kept() {
+		kept[room.ID] = true
+	}
+	const why = "the room is purged in the state backup, or its record there cannot be read"
+	r.rooms = slices.DeleteFunc(r.rooms, func(c *RoomContents) bool {
+		if kept[c.Room] {
+			return false
+		}
+		if c.LastSeq > 0 {
+			r.state.skipped = append(r.state.skipped, &RoomReport{Room: c.Room, What: "messages", Count: c.Messages, LastSeq: c.LastSeq, Done: Skip, Why: why})
+		}
+		if c.Files > 0 {
+			r.state.skipped = append(r.state.skipped, &RoomReport{Room: c.Room, What: "files", Count: uint64(c.Files), Bytes: c.Bytes, Done: Skip, Why: why})
+		}
+		return true
+	})
+	return nil
+}
+
+// StateAt returns the time of the records that a restore writes.
+func (r *Restorable) StateAt() time.Time {
+	if r.state != nil {
+		return r.state.CreatedAt
+	}
+	return r.CreatedAt
+}
+
+// fitting returns a retention that holds all messages that the backup has of a room. keep may have
+// been reduced since. The stream would then drop messages while it is filled, and the restore could
+// not read back what it has written.
+func (r *Restorable) fitting(id bus.RoomID, keep bus.Retention) bus.Retention {
+	own := r.snap
+	if r.state != nil {
+		own = r.state.replaced
+	}
+	rooms := own.Kept()
+	i := slices.IndexFunc(rooms, func(room bus.Room) bool { return room.ID == id })
+	if i < 0 {
+		return keep
+	}
+	was := rooms[i]
+	if size := was.Reserves(); size > keep.Filled().MaxBytes {
+		keep.MaxBytes = size
+	}
+	if limit := was.Retention.MaxMessages; keep.MaxMessages != 0 && (limit == 0 || limit > keep.MaxMessages) {
+		keep.MaxMessages = limit
+	}
+	return keep
+}

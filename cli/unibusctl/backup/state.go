@@ -1,0 +1,283 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"time"
+
+	"filippo.io/age"
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// This file makes state backups: the control-plane state without messages and files, whenever it has
+// changed, for a command of the operator's that copies it off the site.
+//
+// Every node runs this, and none waits for another, so a dead node or a hanging command delays nobody.
+// They share a cursor that says what is copied. Usually the first node to see a change copies it.
+
+const (
+	// refreshCursorAfter keeps the cursor of a quiet cluster alive: its bucket drops records after a month.
+	refreshCursorAfter = 24 * time.Hour
+	// maxCopies limits how often one run copies the state because other nodes did so at the same time.
+	maxCopies = 4
+)
+
+// StateName returns the name of a state backup. No pattern for full backups matches it, so neither
+// --keep nor a job that prunes *.backup at the destination counts it.
+func StateName(at time.Time) string {
+	return "unibus-" + at.UTC().Format("20060102T150405Z") + ".state"
+}
+
+// StateResult says what a run of StateCopier has done.
+type StateResult struct {
+	Copied    bool      `json:"copied"` // false: nothing has changed since the file Name
+	Name      string    `json:"name"`   // empty: the cluster has no users yet
+	CreatedAt time.Time `json:"created_at,omitzero"`
+	Bytes     int64     `json:"bytes,omitempty"`
+	SHA256    string    `json:"sha256,omitempty"`
+	Signer    string    `json:"signer,omitempty"`
+}
+
+// StateCopier copies the control-plane state if it has changed.
+type StateCopier struct {
+	Cursors CursorStore
+	// Writes is rescue.StateCursor.WritesAfter on the cluster.
+	Writes func(context.Context, rescue.StateCursor) (rescue.Writes, error)
+	// Source loads all records, which is costly in a large cluster. It is called at most once, and only
+	// if something was written.
+	Source func(context.Context) (StateSource, error)
+	// Upload hands a complete file to the operator's command.
+	Upload func(ctx context.Context, name string, file []byte) error
+
+	Recipients []age.Recipient
+	Signer     Signer
+	Always     bool // copy even if nothing has changed
+	Now        func() time.Time
+	Warn       func(format string, args ...any)
+}
+
+// StateSource has the records of a cluster.
+type StateSource interface {
+	Cut(context.Context) (lease.Cut, error)
+	Snapshot(context.Context) (*rescue.Snapshot, error)
+}
+
+// ViewSource is the StateSource of a raw View.
+type ViewSource struct{ *lease.View }
+
+// Snapshot refuses a cluster that knows that it has lost records: its state must not become the newest
+// file at the destination.
+func (v ViewSource) Snapshot(ctx context.Context) (*rescue.Snapshot, error) {
+	ctx, cancel := context.WithTimeout(ctx, cutWithin)
+	defer cancel()
+	snap, err := rescue.Take(ctx, v.View)
+	if lost, _ := v.Setback(); err == nil && lost != "" {
+		return nil, bus.E(bus.Conflict, "no state backup is made: %s", lost).WithHint("unibusctl cluster status")
+	}
+	return snap, err
+}
+
+// Run copies the state if it has changed. After an error the next run, on any node, copies it again.
+func (s StateCopier) Run(ctx context.Context) (StateResult, error) {
+	cursor, err := s.Cursors.Load(ctx)
+	if err != nil {
+		return StateResult{}, err
+	}
+	unchanged := StateResult{Name: cursor.Name}
+	due := s.Always || !cursor.Enabled() || !cursor.PendingSince.IsZero()
+	var writes rescue.Writes
+	if cursor.Enabled() && cursor.PendingSince.IsZero() {
+		if writes, err = s.Writes(ctx, cursor); err != nil {
+			return StateResult{}, err
+		}
+	}
+	if s.Now().Sub(cursor.StoredAt) > refreshCursorAfter && writes.Records.IsZero() {
+		writes.Records = s.Now() // compare the records themselves, and store the cursor again
+	}
+	if !due && writes == (rescue.Writes{}) {
+		return unchanged, nil
+	}
+	source, err := s.Source(ctx)
+	if err != nil {
+		return StateResult{}, err
+	}
+	cut, err := source.Cut(ctx)
+	if err != nil {
+		return StateResult{}, err
+	}
+	if cut.UserRecords() == 0 { // a new cluster that waits for its restore must not bury the newest file
+		return StateResult{}, nil
+	}
+	oldest := cursor.OldestChange(writes, cut.State)
+	if !due && oldest.IsZero() {
+		cursor.Records = rescue.Position{Created: cut.Created, Sequence: cut.LastSeq} // skip the routine writes
+		if _, err := s.Cursors.Store(ctx, cursor); bus.CodeOf(err) != bus.Conflict {
+			return unchanged, err
+		}
+		return unchanged, nil
+	}
+	if oldest.IsZero() {
+		oldest = s.Now()
+	}
+	return s.copyUntilNewest(ctx, source, cursor, oldest.UTC())
+}
+
+// copyUntilNewest copies the state, and again while it is unclear whether a file of another node with
+// other content has arrived later or has a later name. So the newest file is always the newest state.
+func (s StateCopier) copyUntilNewest(ctx context.Context, source StateSource, cursor rescue.StateCursor, oldest time.Time) (StateResult, error) {
+	var named time.Time // of our last file
+	for range maxCopies {
+		cursor = s.markPending(ctx, cursor, oldest)
+		snap, err := source.Snapshot(ctx)
+		if err != nil {
+			return StateResult{}, err
+		}
+		copied := snap.Cursor()
+		// The clocks of the nodes differ, and names must sort like their contents.
+		named = latest(snap.At.UTC().Truncate(time.Second), named.Add(time.Second), cursor.TakenAt.Add(time.Second))
+		copied.Name, copied.TakenAt = StateName(named), named
+		result, err := s.upload(ctx, copied.Name, snap)
+		if err != nil {
+			return StateResult{}, err
+		}
+		var newest bool
+		if cursor, newest, err = s.record(ctx, cursor, copied); err != nil {
+			return result, bus.E(bus.Unavailable, "%s is copied, but that is not recorded, so the next run copies it again: %w", copied.Name, err)
+		}
+		if newest {
+			return result, nil
+		}
+	}
+	return StateResult{}, bus.E(bus.Unavailable, "other nodes keep copying the state at the same time; the next run copies it again")
+}
+
+// markPending records that a copy has begun. The command may deliver the file and still fail, so from
+// now on the state counts as changed even if somebody reverts the change. The copy matters more than
+// this record, so a failure is only a warning.
+func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor, oldest time.Time) rescue.StateCursor {
+	if !cursor.PendingSince.IsZero() {
+		return cursor
+	}
+	pending := cursor
+	pending.V, pending.Disabled, pending.PendingSince = 1, false, oldest
+	revision, err := s.Cursors.Store(ctx, pending)
+	if err != nil {
+		if bus.CodeOf(err) != bus.Conflict {
+			s.Warn("%v", err)
+		}
+		return cursor
+	}
+	pending.Revision = revision
+	return pending
+}
+
+// record stores the cursor of our file. newest is false if another node has recorded a file with other
+// content since we read before; now is then the cursor of that node.
+func (s StateCopier) record(ctx context.Context, before, copied rescue.StateCursor) (now rescue.StateCursor, newest bool, err error) {
+	for now = before; ; {
+		copied.Revision = now.Revision
+		if _, err = s.Cursors.Store(ctx, copied); bus.CodeOf(err) != bus.Conflict {
+			return copied, true, err
+		}
+		if err = stream.Pause(ctx, 50*time.Millisecond); err == nil {
+			now, err = s.Cursors.Load(ctx)
+		}
+		if err != nil {
+			return now, false, err
+		}
+		if now.Name != before.Name {
+			return now, now.Digest == copied.Digest && now.RoomKeys.Sequence == copied.RoomKeys.Sequence, nil
+		}
+	}
+}
+
+// upload builds the file in memory, so that a full disk stops no state backup.
+func (s StateCopier) upload(ctx context.Context, name string, snap *rescue.Snapshot) (StateResult, error) {
+	if _, err := snap.Check(); err != nil {
+		return StateResult{}, err
+	}
+	for _, d := range snap.Differences {
+		s.Warn("%s: %s. The backup has it from another node: unibusctl cluster check --deep", d.Stream, d.Found)
+	}
+	var file bytes.Buffer
+	_, written, err := Target{Stdout: &file}.stream(origin{snap.At.UTC().Truncate(time.Millisecond), snap.Level}, sourcesOf(snap), s.Recipients, s.Signer)
+	if err == nil {
+		err = s.Upload(ctx, name, file.Bytes())
+	}
+	if err != nil {
+		return StateResult{}, err
+	}
+	return StateResult{Copied: true, Name: name, CreatedAt: written.CreatedAt, Bytes: written.Size, SHA256: written.Digest, Signer: written.Signer}, nil
+}
+
+func latest(first time.Time, others ...time.Time) time.Time {
+	for _, t := range others {
+		if t.After(first) {
+			first = t
+		}
+	}
+	return first
+}
+
+// CursorStore keeps the cursor of state backups. Store returns the new revision, or Conflict if the
+// stored cursor is not at the Revision of its argument.
+type CursorStore interface {
+	Load(context.Context) (rescue.StateCursor, error)
+	Store(context.Context, rescue.StateCursor) (uint64, error)
+}
+
+// ClusterCursor keeps the cursor in a cluster of level 8 or later, for all nodes and for the alert.
+type ClusterCursor struct{ Conn *nats.Conn }
+
+func (c ClusterCursor) Load(ctx context.Context) (rescue.StateCursor, error) {
+	return rescue.LoadStateCursor(ctx, c.Conn)
+}
+
+func (c ClusterCursor) Store(ctx context.Context, cursor rescue.StateCursor) (uint64, error) {
+	return rescue.StoreStateCursor(ctx, c.Conn, cursor)
+}
+
+// FileCursor is the path of a file that keeps the cursor of one node, because a cluster below level 8
+// stores none. Without a path nothing is kept, and each run copies.
+type FileCursor string
+
+func (path FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
+	if path == "" {
+		return c, nil
+	}
+	info, err := os.Stat(string(path))
+	if errors.Is(err, fs.ErrNotExist) {
+		return c, nil
+	}
+	data, readErr := os.ReadFile(string(path))
+	if err := cmp.Or(err, readErr); err != nil {
+		return c, bus.E(bus.Invalid, "read the cursor: %w", err)
+	}
+	if len(data) > 0 && (json.Unmarshal(data, &c) != nil || c.V != 1 || c.Digest == "" && c.PendingSince.IsZero()) {
+		return c, bus.E(bus.Invalid, "%s is not a cursor of state backups, and is not overwritten", path).WithHint("another --state")
+	}
+	c.StoredAt = info.ModTime()
+	return c, nil
+}
+
+func (path FileCursor) Store(_ context.Context, c rescue.StateCursor) (uint64, error) {
+	if path == "" {
+		return 0, nil
+	}
+	data, err := json.Marshal(c)
+	if err != nil {
+		return 0, err
+	}
+	return 0, term.WriteFile(string(path), append(data, '\n'), 0o600, true)
+}

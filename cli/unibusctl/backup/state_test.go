@@ -1,0 +1,204 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"filippo.io/age"
+	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access/accesstest"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
+)
+
+// oneUserCluster holds one user and the cursor in memory, so that a test decides how the runs of
+// several nodes interleave. test/operate has the real cluster.
+type oneUserCluster struct {
+	t       *testing.T
+	user    bus.User
+	written uint64 // revision of the user
+	cursor  rescue.StateCursor
+	now     time.Time
+	bucket  map[string]bus.Role // what the user is in each file at the destination
+	arrived []string            // their names, in the order of arrival
+}
+
+func newOneUserCluster(t *testing.T) *oneUserCluster {
+	return &oneUserCluster{t: t, user: accesstest.User(accesstest.Key(t), "ann"), written: 1, now: time.Unix(1_800_000_000, 0), bucket: map[string]bus.Role{}}
+}
+
+func (c *oneUserCluster) setRole(role bus.Role) { c.user.Role, c.written = role, c.written+1 }
+
+func (c *oneUserCluster) Load(context.Context) (rescue.StateCursor, error) { return c.cursor, nil }
+
+func (c *oneUserCluster) Store(_ context.Context, next rescue.StateCursor) (uint64, error) {
+	if next.Revision != c.cursor.Revision {
+		return 0, bus.E(bus.Conflict, "moved")
+	}
+	next.Revision, next.StoredAt = next.Revision+1, c.now
+	c.cursor = next
+	return next.Revision, nil
+}
+
+func (c *oneUserCluster) Snapshot(context.Context) (*rescue.Snapshot, error) {
+	snap := &rescue.Snapshot{At: c.now, Level: stream.Level8}
+	for _, name := range []string{rescue.PartUsers, rescue.PartRooms, rescue.PartMembers, rescue.PartHandles, rescue.PartRoomKeys} {
+		snap.Parts = append(snap.Parts, rescue.Part{Name: name})
+	}
+	snap.Parts[0].Stream = stream.Name(stream.Users)
+	snap.Parts[0].Records = []stream.Record{{Key: c.user.Key.Hex(), Revision: c.written, Value: accesstest.Encode(c.t, c.user)}}
+	return snap, nil
+}
+
+func (c *oneUserCluster) Cut(ctx context.Context) (lease.Cut, error) {
+	snap, err := c.Snapshot(ctx)
+	return lease.Cut{State: snap.Users(), LastSeq: c.written}, err
+}
+
+// run is one run of a node. during happens once while its command runs, and is the result of that
+// command; the file arrives in any case.
+func (c *oneUserCluster) run(during func() error) (StateResult, error) {
+	key, err := age.GenerateX25519Identity()
+	signer, err2 := nkeys.CreateUser()
+	if err := errors.Join(err, err2); err != nil {
+		c.t.Fatal(err)
+	}
+	return StateCopier{
+		Cursors: c, Recipients: []age.Recipient{key.Recipient()}, Signer: signer, Warn: c.t.Errorf,
+		Now:    func() time.Time { return c.now },
+		Source: func(context.Context) (StateSource, error) { return c, nil },
+		Writes: func(_ context.Context, cursor rescue.StateCursor) (w rescue.Writes, _ error) {
+			if c.written > cursor.Records.Sequence {
+				w.Records = c.now
+			}
+			return w, nil
+		},
+		Upload: func(_ context.Context, name string, _ []byte) (err error) {
+			role := c.user.Role
+			if during != nil {
+				first := during
+				during = nil
+				err = first()
+			}
+			c.bucket[name], c.arrived = role, append(c.arrived, name)
+			return err
+		},
+	}.Run(c.t.Context())
+}
+
+func (c *oneUserCluster) mustRun(copies bool, during func() error) {
+	c.t.Helper()
+	if r, err := c.run(during); err != nil || r.Copied != copies {
+		c.t.Fatalf("copied: %v, want %v: %v", r.Copied, copies, err)
+	}
+}
+
+// wantNewest checks the last file by name, and the last one to arrive, which a fixed name would hold.
+func (c *oneUserCluster) wantNewest(role bus.Role) {
+	c.t.Helper()
+	byName, byArrival := slices.Max(slices.Collect(maps.Keys(c.bucket))), c.arrived[len(c.arrived)-1]
+	if c.bucket[byName] != role || c.bucket[byArrival] != role {
+		c.t.Errorf("the newest file does not say %s: %v, arrived as %q", role, c.bucket, c.arrived)
+	}
+}
+
+func TestStateIsCopiedOnlyAfterAChange(t *testing.T) {
+	c := newOneUserCluster(t)
+	c.mustRun(true, nil)
+	c.mustRun(false, nil)
+	c.setRole(bus.Member) // as it was
+	c.mustRun(false, nil)
+	c.now = c.now.Add(25 * time.Hour)
+	if c.mustRun(false, nil); !c.cursor.StoredAt.Equal(c.now) {
+		t.Error("the cursor of a quiet cluster is not stored again, and would expire")
+	}
+	c.setRole(bus.Admin)
+	c.now = c.now.Add(-26 * time.Hour) // a node whose clock is behind
+	c.mustRun(true, nil)
+	c.wantNewest(bus.Admin)
+}
+
+func TestSlowCopyNeverBuriesANewerOne(t *testing.T) {
+	c := newOneUserCluster(t)
+	c.setRole(bus.Admin)
+	c.mustRun(true, func() error {
+		c.setRole(bus.Member)
+		c.mustRun(true, nil) // another node
+		return nil
+	})
+	c.wantNewest(bus.Member)
+	c.mustRun(false, nil)
+}
+
+func TestFailedCopyIsRepeatedAfterARevert(t *testing.T) {
+	c := newOneUserCluster(t)
+	c.mustRun(true, nil)
+	c.setRole(bus.Admin)
+	if _, err := c.run(func() error { return errors.New("timeout after the file has arrived") }); err == nil || c.cursor.PendingSince.IsZero() {
+		t.Fatalf("%v, pending since %s", err, c.cursor.PendingSince)
+	}
+	c.setRole(bus.Member)
+	c.mustRun(true, nil)
+	c.wantNewest(bus.Member)
+}
+
+func TestUploadCountsOnlyIfTheCommandStoredEverything(t *testing.T) {
+	for _, size := range []int{100, 1 << 20} { // smaller and larger than a pipe
+		file, dir := bytes.Repeat([]byte("x"), size), t.TempDir()
+		for line, want := range map[string]string{
+			`cat >"$DIR/$UNIBUS_BACKUP_NAME"`:     "",
+			`cat >/dev/null; echo denied; exit 4`: "exit status 4: denied",
+			`true`:                                "unread",
+			`dd bs=10 count=1 of=/dev/null`:       "unread",
+		} {
+			err := Command{Line: line, Environ: append(os.Environ(), "DIR="+dir), Timeout: time.Minute}.Upload(t.Context(), "a.state", file)
+			if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || bus.CodeOf(err) != bus.Unavailable) {
+				t.Errorf("%s with %d bytes: %v, want %q", line, size, err, want)
+			}
+		}
+		if got, err := os.ReadFile(filepath.Join(dir, "a.state")); err != nil || !bytes.Equal(got, file) {
+			t.Errorf("%d of %d bytes arrived: %v", len(got), size, err)
+		}
+	}
+}
+
+func TestUploadStopsAHangingCommand(t *testing.T) {
+	err := Command{Line: `trap '' TERM; sleep 600 | cat`, Environ: os.Environ(), Timeout: 200 * time.Millisecond}.Upload(t.Context(), "a.state", []byte("x"))
+	if err == nil || !strings.Contains(err.Error(), "stopped after 200ms") {
+		t.Error(err)
+	}
+}
+
+func TestFileCursorLeavesOtherFilesAlone(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "notes")
+	if err := os.WriteFile(path, []byte(`{"v":1,"room":"ops"}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := FileCursor(path).Load(t.Context()); bus.CodeOf(err) != bus.Invalid {
+		t.Errorf("another file is taken for a cursor: %v", err)
+	}
+}
+
+func TestStateBackupsDisplaceNoNightlyOnes(t *testing.T) {
+	dir, now := t.TempDir(), time.Now()
+	names := []string{Name(now.Add(-24 * time.Hour)), StateName(now.Add(-2 * time.Hour)), StateName(now.Add(-time.Hour)), Name(now)}
+	for _, name := range names {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(magic), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if removed, err := Prune(dir, 2, names[3], now); err != nil || len(removed) > 0 {
+		t.Errorf("removed %q: %v", removed, err)
+	}
+}

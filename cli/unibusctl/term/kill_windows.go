@@ -1,0 +1,5 @@
+package term
+
+import "os/exec"
+
+func KillGroup(cmd *exec.Cmd) error { return cmd.Process.Kill() }

@@ -1,0 +1,74 @@
+// Package statebackup watches whether changes of access reach the operator's off-site copy. The
+// copies are made by unibusctl backup state, so the alert also fires when no timer runs at all.
+package statebackup
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
+)
+
+// Monitor is a prometheus.Collector. It exports nothing unless state backups are set up.
+type Monitor struct {
+	view *lease.View
+
+	mu      sync.Mutex
+	enabled bool
+	name    string    // of the newest copy
+	oldest  time.Time // of the changes that this copy lacks; zero: none
+}
+
+// NewMonitor returns a Monitor. The View must keep encryption keys.
+func NewMonitor(view *lease.View) *Monitor { return &Monitor{view: view} }
+
+// Refresh looks for uncopied changes. Without an answer the last result stays, and goes on ageing.
+func (m *Monitor) Refresh(ctx context.Context) {
+	if _, held := m.view.Lease(); !held || m.view.Level() < stream.Level8 {
+		return
+	}
+	nc := m.view.Config().Conn
+	cursor, err := rescue.LoadStateCursor(ctx, nc)
+	var writes rescue.Writes
+	if err == nil && cursor.Enabled() && cursor.PendingSince.IsZero() {
+		writes, err = cursor.WritesAfter(ctx, nc)
+	}
+	if err != nil {
+		return
+	}
+	oldest := cursor.OldestChange(writes, m.view.State())
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	// The stream keeps only the last revisions of a key, so the first write may have been dropped.
+	if cursor.Name == m.name && !m.oldest.IsZero() && oldest.After(m.oldest) {
+		oldest = m.oldest
+	}
+	m.enabled, m.name, m.oldest = cursor.Enabled(), cursor.Name, oldest
+}
+
+func ageDesc() *prometheus.Desc {
+	return prometheus.NewDesc("unibus_backup_uncopied_change_age_seconds",
+		"Age of the oldest change of control-plane state that no state backup has copied; 0 if there is none. Missing unless state backups are set up.", nil, nil)
+}
+
+// Describe implements prometheus.Collector.
+func (*Monitor) Describe(to chan<- *prometheus.Desc) { to <- ageDesc() }
+
+// Collect implements prometheus.Collector. It makes no requests.
+func (m *Monitor) Collect(to chan<- prometheus.Metric) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.enabled {
+		return
+	}
+	age := time.Duration(0)
+	if !m.oldest.IsZero() {
+		age = max(time.Millisecond, m.view.Config().Now().Sub(m.oldest))
+	}
+	to <- prometheus.MustNewConstMetric(ageDesc(), prometheus.GaugeValue, age.Seconds())
+}
