@@ -42,9 +42,10 @@ func TestScripts(t *testing.T) {
 // If the terminal is closed, a command ends in order, and removes its temporary files
 // and processes. The shell and the kernel may both send the signal.
 func TestHangup(t *testing.T) {
-	if signal.Ignored(syscall.SIGHUP) {
-		t.Skip("runs under nohup")
-	}
+	// Under nohup the command would inherit that the signal is ignored. A handler is not inherited.
+	handled := make(chan os.Signal, 1)
+	signal.Notify(handled, syscall.SIGHUP)
+	defer signal.Stop(handled)
 	silent, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)

@@ -209,7 +209,10 @@ func (l *Layout) unibusctl(ctx context.Context, args ...string) error {
 // baseEnv returns the base environment of our programs. It has no UNIBUS_*
 // variables of the shell, so that these cannot change a test or a local cluster.
 func baseEnv(home string) []string {
-	return []string{"PATH=" + os.Getenv("PATH"), "HOME=" + home, "LC_ALL=C.UTF-8"}
+	return []string{
+		"PATH=" + os.Getenv("PATH"), "HOME=" + home, "LC_ALL=C.UTF-8",
+		"XDG_CONFIG_HOME=" + filepath.Join(home, ".config"), // contexts of the nats CLI do not follow HOME
+	}
 }
 
 // Command returns the command line and the environment of one service of node i.

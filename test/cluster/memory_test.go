@@ -14,7 +14,7 @@ import (
 func TestTempDirRemovesLeftovers(t *testing.T) {
 	dir := TempDir(t)
 	if filepath.Dir(dir) != memory {
-		t.Skipf("%s has too little room", memory)
+		t.Skipf("this machine has too little room in %s", memory)
 	}
 	dead := exec.Command("true")
 	if err := dead.Run(); err != nil {

@@ -1,21 +1,43 @@
 package cluster
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 )
 
-// Whoever has only a part of the history is told so, with the next command.
-func TestMissingCommit(t *testing.T) {
+// The first run on a machine unpacks a release, and no later one does.
+func TestReleasedTreeWithEmptyCache(t *testing.T) {
+	t.Setenv("XDG_CACHE_HOME", t.TempDir())
+	if _, err := os.Stat(filepath.Join(ReleasedTree(t, Release7), "go.work")); err != nil {
+		t.Error(err)
+	}
+}
+
+// A commit that a whole clone lacks is an error. It must not skip the comparison with a release.
+func TestUnknownCommitFails(t *testing.T) {
+	_, err := findCommit(t.Context(), Release6)
+	requireHistory(t, err)
 	for _, commit := range []string{"0123456789abcdef0123456789abcdef01234567", "--all"} {
 		if hash, err := findCommit(t.Context(), commit); err == nil || !strings.Contains(err.Error(), "whole history") {
 			t.Errorf("%s: %q, %v", commit, hash, err)
 		}
 	}
+}
+
+func TestSourceWithoutHistory(t *testing.T) {
+	archive := t.TempDir()
+	if err := os.WriteFile(filepath.Join(archive, "go.work"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(archive)
+	if _, err := findCommit(t.Context(), Release7); !errors.Is(err, errNoHistory) {
+		t.Errorf("in a source archive: %v", err)
+	}
 	t.Setenv("PATH", t.TempDir())
-	if _, err := findCommit(t.Context(), "HEAD"); err == nil || !strings.Contains(err.Error(), "needs git") {
+	if _, err := findCommit(t.Context(), Release7); !errors.Is(err, errNoHistory) || !strings.Contains(err.Error(), "no git") {
 		t.Errorf("without git: %v", err)
 	}
 }
