@@ -467,7 +467,7 @@ func (c *guests) outage(t *testing.T) {
 // former uses unibusctl of the first release over the API. With --direct it refuses a cluster of
 // this level.
 func (c *guests) former(t *testing.T) {
-	old := filepath.Join(cluster.Released(t, firstRelease), "unibusctl")
+	old := filepath.Join(cluster.Released(t, cluster.Release6), "unibusctl")
 	for _, x := range []struct {
 		code  int
 		words string

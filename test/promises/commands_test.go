@@ -6,15 +6,14 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-
-	"unibus.internal/test/cluster"
 )
 
 // Scripts find every command, flag, alias and exit code of unibusctl, and need not say
 // more than before.
 func TestCommands(t *testing.T) {
-	t.Parallel()
-	check(t, "unibusctl", commands(run(t, cluster.Released(t, first), "unibusctl", "manual")), commands(run(t, cluster.Binaries(t), "unibusctl", "manual")))
+	eachRelease(t, func(t *testing.T, r release) {
+		r.check(t, "unibusctl", commands(run(t, r.bin(t), "unibusctl", "manual")), commands(run(t, today.bin(t), "unibusctl", "manual")))
+	})
 }
 
 // run returns everything that a program prints.

@@ -3,32 +3,18 @@ package promises
 import (
 	"encoding/json"
 	"iter"
-	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
-
-	"unibus.internal/test/cluster"
 )
 
 // What the reference pages list stays, and under the same names. Other tests compare these
 // pages with what the programs print.
 func TestPages(t *testing.T) {
-	t.Parallel()
-	for _, x := range []struct {
-		was, is string
-		read    func(string) facts
-	}{{"metrics.md", "reference/metrics.md", metrics}, {"cli-json.md", "reference/commands.md", todaysSchemas(t).fields}} {
-		in := func(tree, page string) facts {
-			text, err := os.ReadFile(filepath.Join(tree, "docs", page))
-			if err != nil {
-				t.Fatal(err)
-			}
-			return x.read(string(text))
-		}
-		check(t, x.is, in(cluster.ReleasedTree(t, first), x.was), in(cluster.RepositoryFile("."), x.is))
-	}
+	eachRelease(t, func(t *testing.T, r release) {
+		r.check(t, "metrics.md", metrics(r.readFile(t, r.metrics)), metrics(today.readFile(t, today.metrics)))
+		r.check(t, "commands.md", r.schemas(t).fields(r.readFile(t, r.commands)), today.schemas(t).fields(today.readFile(t, today.commands)))
+	})
 }
 
 var (
@@ -76,10 +62,10 @@ func metrics(page string) facts {
 // schemas has the JSON of each type in openapi.json.
 type schemas map[string]json.RawMessage
 
-func todaysSchemas(t *testing.T) schemas {
+func (r release) schemas(t *testing.T) schemas {
 	t.Helper()
 	var doc struct{ Components struct{ Schemas schemas } }
-	if err := json.Unmarshal([]byte(cluster.ReadRepositoryFile(t, "docs/reference/openapi.json")), &doc); err != nil {
+	if err := json.Unmarshal([]byte(r.readFile(t, r.openAPI)), &doc); err != nil {
 		t.Fatal(err)
 	}
 	return doc.Components.Schemas

@@ -1,17 +1,28 @@
 package promises
 
-// ended lists what programs written for the first commit may not rely on any more,
-// because a corrected fault ended it, with the reason. The key is what the failed test
-// prints. An entry that is no longer needed fails.
-var ended = map[string]string{
-	"unibus.internal/bus: BlobNamePattern: another value": "files could not keep their names",
-	"unibus.internal/bus: MaxBlobName: another value":     "the same",
+import "unibus.internal/test/cluster"
+
+// ended lists what programs written for a release may not rely on any more, because a
+// corrected fault ended it, with the reason. The key is what the failed test prints. An
+// entry that is no longer needed fails.
+var ended = map[string]map[string]string{
+	cluster.Release6: {
+		"unibus.internal/bus: BlobNamePattern: another value": "files could not keep their names",
+		"unibus.internal/bus: MaxBlobName: another value":     "the same",
+	},
+	cluster.Release7: {
+		"unibus.internal/bus/stream: NewestLevel: another value": "it names the level of the build that it is part of",
+	},
 }
 
-// amendments change assertions in the tests and scripts of the first commit that
-// demanded a fault, which is corrected now. Each one must demand the corrected result,
-// and so fails when it is no longer true.
-var amendments = []amendment{
+// amendments change assertions in the tests and scripts of a release that demanded a
+// fault, which is corrected now. Each one must demand the corrected result, and so fails
+// when it is no longer true.
+var amendments = map[string][]amendment{cluster.Release6: amendments6, cluster.Release7: amendments7}
+
+var amendments7 = []amendment{}
+
+var amendments6 = []amendment{
 	{
 		"cli/unibusctl/testdata/script/completion.txtar",
 		"exec unibusctl identity show -- '' --generate-bash-completion",

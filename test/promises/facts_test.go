@@ -1,19 +1,75 @@
-// Package promises keeps what was promised to the users of an earlier commit: what
-// they wrote for it goes on working.
+// Package promises compares this commit with every release: programs that were written
+// for a release keep working.
 package promises
 
 import (
 	"fmt"
 	"maps"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+
+	"unibus.internal/bus/stream"
+	"unibus.internal/test/cluster"
 )
 
-// first is the oldest commit that is in use somewhere. All that it promised stays for
-// good.
-const first = "a62de10"
+// release is a commit that is in use somewhere. All that it promised stays.
+type release struct {
+	commit                     string
+	level                      stream.Level
+	openAPI, metrics, commands string // its reference pages
+}
+
+var (
+	// releases has every released commit, the oldest first.
+	releases = []release{
+		{cluster.Release6, stream.FirstLevel, "docs/openapi.json", "docs/metrics.md", "docs/cli-json.md"},
+		{cluster.Release7, stream.Level7, today.openAPI, today.metrics, today.commands},
+	}
+	today = release{"", stream.NewestLevel, "docs/reference/openapi.json", "docs/reference/metrics.md", "docs/reference/commands.md"}
+)
+
+// eachRelease runs a comparison for each release, as parallel subtests.
+func eachRelease(t *testing.T, test func(*testing.T, release)) {
+	t.Helper()
+	t.Parallel()
+	for _, r := range releases {
+		t.Run(r.commit, func(t *testing.T) {
+			t.Parallel()
+			test(t, r)
+		})
+	}
+}
+
+// tree returns the directory with the files of the release.
+func (r release) tree(t *testing.T) string {
+	t.Helper()
+	if r == today {
+		return cluster.RepositoryFile(".")
+	}
+	return cluster.ReleasedTree(t, r.commit)
+}
+
+// bin returns the directory with the programs of the release.
+func (r release) bin(t *testing.T) string {
+	t.Helper()
+	if r == today {
+		return cluster.Binaries(t)
+	}
+	return cluster.Released(t, r.commit)
+}
+
+func (r release) readFile(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(r.tree(t), name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
 
 // facts is what programs may rely on.
 type facts struct {
@@ -56,10 +112,10 @@ var word = regexp.MustCompile(`^[A-Za-z0-9_-]`)
 
 // compare fails the test for each broken promise that ended does not list, and for each
 // entry that is no longer needed. What begins the entries of this comparison.
-func compare(t *testing.T, what string, problems []string) {
+func (r release) compare(t *testing.T, what string, problems []string) {
 	t.Helper()
 	left := maps.Collect(func(yield func(string, string) bool) {
-		for problem, reason := range ended {
+		for problem, reason := range ended[r.commit] {
 			if p, ok := strings.CutPrefix(problem, what+": "); ok && !yield(p, reason) {
 				return
 			}
@@ -74,7 +130,7 @@ func compare(t *testing.T, what string, problems []string) {
 		delete(left, p)
 	}
 	if relied {
-		t.Logf("programs written for %s rely on this. If a corrected fault ends it, list it with its reason in ended_test.go", first)
+		t.Logf("programs written for %s rely on this. If a corrected fault ends it, list it with its reason in ended_test.go", r.commit)
 	}
 	for p := range left {
 		t.Errorf("ended_test.go lists %q, which still holds: remove the entry", what+": "+p)
@@ -82,12 +138,12 @@ func compare(t *testing.T, what string, problems []string) {
 }
 
 // check compares what a function reads in a tree of the repository.
-func check(t *testing.T, what string, old, now facts) {
+func (r release) check(t *testing.T, what string, old, now facts) {
 	t.Helper()
 	if len(old.promised) < 10 {
-		t.Fatalf("%s: only %d facts were found in %s", what, len(old.promised), first)
+		t.Fatalf("%s: only %d facts were found in %s", what, len(old.promised), r.commit)
 	}
-	compare(t, what, broken(old, now))
+	r.compare(t, what, broken(old, now))
 }
 
 func TestBroken(t *testing.T) {

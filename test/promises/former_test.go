@@ -2,6 +2,7 @@ package promises
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,48 +17,58 @@ import (
 	"unibus.internal/test/controls"
 )
 
-// The tests of the first commit pass with today's programs, in a cluster of the first
-// level: programs that were written and compiled with its SDK go on working.
+// The tests of each release pass with today's programs, in a cluster of that release's
+// level: programs that were written and compiled with its SDK keep working.
 // UNIBUS_FORMER selects others than TestSDK, as go test -run does.
-func TestFormerTests(t *testing.T) {
-	t.Parallel()
+func TestFormerTests(t *testing.T) { eachRelease(t, runFormerTests) }
+
+func runFormerTests(t *testing.T, r release) {
+	tree := r.tree(t)
 	folders, tests := []string{"./rooms"}, os.Getenv("UNIBUS_FORMER")
-	atFirstLevel := controls.Edit{File: "bus/stream/level.go", Old: "beginsAt = NewestLevel", New: "beginsAt = FirstLevel"} // they write its records
-	env := append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "UNIBUS_TODAY="+cluster.Binaries(t, atFirstLevel),
+	atItsLevel := controls.Edit{File: "bus/stream/level.go", Old: "beginsAt = NewestLevel", New: fmt.Sprintf("beginsAt = Level(%d)", r.level)} // they write its records
+	env := append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "UNIBUS_TODAY="+cluster.Binaries(t, atItsLevel),
+		"GIT_DIR="+cluster.RepositoryFile(".git"), // they build still older releases
 		"PATH="+cluster.RepositoryFile("bin/tools")+string(filepath.ListSeparator)+os.Getenv("PATH")) // of make tools
 	if tests == "" {
 		tests = "^TestSDK$"
 	} else {
 		folders = []string{"./access", "./api", "./rooms", "./operate"}
-		env = append(env, "UNIBUS_TODAYcontrols="+cluster.Binaries(t, append(controls.Points, atFirstLevel)...))
+		env = append(env, "UNIBUS_TODAYcontrols="+cluster.Binaries(t, append(controls.Points, atItsLevel)...))
 	}
-	tree := cluster.ReleasedTree(t, first)
-	// They find today's programs where they would have built their own.
-	const build = "\nfunc buildPrograms(tags, plain string) (string, error) {\n"
-	edits := append(amended(".go"), controls.Edit{
-		File: "test/cluster/binaries.go", Old: build,
-		New: build + "\tif dir := os.Getenv(\"UNIBUS_TODAY\" + tags); dir != \"\" {\n\t\treturn dir, nil\n\t}\n",
-	})
-	overlay, err := controls.Overlay(tree, t.TempDir(), edits)
+	overlay, err := controls.Overlay(tree, t.TempDir(), append(r.amended(".go"), useTodaysPrograms[r.commit]))
 	if err != nil {
-		t.Fatalf("ended_test.go: commit %s: %v", first, err)
+		t.Fatalf("ended_test.go: commit %s: %v", r.commit, err)
 	}
 	args := []string{"test", "-count=1", "-parallel=32", "-timeout=60m", "-overlay", overlay, "-run", tests}
-	if testing.Verbose() {
+	if os.Getenv("UNIBUS_FORMER") != "" {
 		args = append(args, "-v")
 	}
 	cmd := exec.CommandContext(t.Context(), "go", append(args, folders...)...)
 	cmd.Dir, cmd.Env = filepath.Join(tree, "test"), env
 	out, err := cmd.CombinedOutput()
 	if t.Logf("%s", out); err != nil {
-		t.Errorf("a test of %s fails with today's programs (%v). If a corrected fault ends the assertion, amend it in ended_test.go", first, err)
+		t.Errorf("a test of %s fails with today's programs (%v). If a corrected fault ends the assertion, amend it in ended_test.go", r.commit, err)
 	}
 }
 
+// useTodaysPrograms makes the tests of a release find today's programs where they would have
+// built their own.
+var useTodaysPrograms = map[string]controls.Edit{
+	cluster.Release6: {
+		File: "test/cluster/binaries.go", Old: "\nfunc buildPrograms(tags, plain string) (string, error) {\n",
+		New: "\nfunc buildPrograms(tags, plain string) (string, error) {\n" +
+			`if dir := os.Getenv("UNIBUS_TODAY" + tags); dir != "" { return dir, nil }` + "\n",
+	},
+	cluster.Release7: {
+		File: "test/cluster/binaries.go", Old: `if dir := os.Getenv(ProgramsEnv); dir != "" {`,
+		New: `if len(edits) > 0 { return os.Getenv("UNIBUS_TODAYcontrols") }; if dir := os.Getenv("UNIBUS_TODAY"); dir != "" {`,
+	},
+}
+
 // amended returns the amendments of files whose names end so.
-func amended(suffix string) []controls.Edit {
+func (r release) amended(suffix string) []controls.Edit {
 	var edits []controls.Edit
-	for _, a := range amendments {
+	for _, a := range amendments[r.commit] {
 		if strings.HasSuffix(a.file, suffix) {
 			edits = append(edits, controls.Edit{File: a.file, Old: a.was, New: a.is})
 		}
@@ -65,14 +76,15 @@ func amended(suffix string) []controls.Edit {
 	return edits
 }
 
-// The scripts of the first commit end with the same exit codes, and print the same for
+// The scripts of each release end with the same exit codes, and print the same for
 // programs. What stderr says to people may change.
-func TestFormerScripts(t *testing.T) {
-	t.Parallel()
-	tree := cluster.ReleasedTree(t, first)
-	changed, err := controls.Apply(tree, amended(".txtar"))
+func TestFormerScripts(t *testing.T) { eachRelease(t, runFormerScripts) }
+
+func runFormerScripts(t *testing.T, r release) {
+	tree := r.tree(t)
+	changed, err := controls.Apply(tree, r.amended(".txtar"))
 	if err != nil {
-		t.Fatalf("ended_test.go: commit %s: %v", first, err)
+		t.Fatalf("ended_test.go: commit %s: %v", r.commit, err)
 	}
 	scripts, err := filepath.Glob(filepath.Join(tree, "cli", "unibusctl", "testdata", "script", "*.txtar"))
 	if err != nil || len(scripts) < 10 {

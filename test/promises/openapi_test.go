@@ -3,27 +3,17 @@ package promises
 import (
 	"encoding/json"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-
-	"unibus.internal/test/cluster"
 )
 
 // Programs that use the API without our SDK find the same routes, may send the same
 // requests, and get the same fields.
 func TestAPI(t *testing.T) {
-	t.Parallel()
-	read := func(tree, page string) facts {
-		text, err := os.ReadFile(filepath.Join(tree, "docs", page))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return routes(t, text)
-	}
-	check(t, "openapi.json", read(cluster.ReleasedTree(t, first), "openapi.json"), read(cluster.RepositoryFile("."), "reference/openapi.json"))
+	eachRelease(t, func(t *testing.T, r release) {
+		r.check(t, "openapi.json", routes(t, []byte(r.readFile(t, r.openAPI))), routes(t, []byte(today.readFile(t, today.openAPI))))
+	})
 }
 
 // schema is the part of JSON Schema that openapi.json uses.

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/test/team"
 )
 
-// The first unibusctl works with today's cluster, and today's prints the same JSON
+// The unibusctl of each release works with today's cluster, and today's prints the same JSON
 // fields and ends with the same exit codes. Each runs this script, with its own names in
 // place of %, and the last value that was printed in a field in place of {FIELD}. A line
 // ends with its exit code if that is not 0.
@@ -78,13 +78,22 @@ profile list
 
 func TestOutput(t *testing.T) {
 	t.Parallel()
+	releases[0].bin(t) // skips before a cluster starts
 	w := team.Start(t, cluster.Options{})
 	w.AdminSeed(w.Admin)
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
-	old, now := printed(t, w, cluster.Released(t, first), "old"), printed(t, w, w.Bin, "new")
-	listed := todaysSchemas(t).outlined(cluster.ReadRepositoryFile(t, "docs/reference/commands.md"))
-	for line, was := range old {
-		compare(t, "unibusctl "+line, broken(was, now[line]))
+	old := map[release]map[string]facts{}
+	for _, r := range releases {
+		old[r] = printed(t, w, r.bin(t), fmt.Sprint("old", r.level))
+	}
+	now := printed(t, w, w.Bin, "new")
+	for r, lines := range old {
+		for line, was := range lines {
+			r.compare(t, "unibusctl "+line, broken(was, now[line]))
+		}
+	}
+	listed := today.schemas(t).outlined(today.readFile(t, today.commands))
+	for line := range now {
 		if strings.HasPrefix(line, "api ") || line == "access export" { // other pages have these
 			continue
 		}

@@ -114,7 +114,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		printed = append(printed, matches(`"([a-z_]+)":`, literal)...)
 	}
 	_, text, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/reference/commands.md"), "\n## Changes")
-	listed := todaysSchemas(t).outlined(text)
+	listed := today.schemas(t).outlined(text)
 	all := source(t, cluster.RepositoryFile("cli/unibusctl")) + source(t, cluster.RepositoryFile("bus")) + source(t, cluster.RepositoryFile("services"))
 	for _, name := range without(printed, listed) {
 		t.Errorf("the page lacks %s", name)

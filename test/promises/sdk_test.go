@@ -17,33 +17,43 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// Programs that import these packages compile against today's, and find the same
-// fields in JSON.
+// Programs that import any package of the module bus compile against today's, and find
+// the same fields in JSON.
 func TestPackages(t *testing.T) {
-	t.Parallel()
-	paths := []string{"unibus.internal/bus", "unibus.internal/bus/client", "unibus.internal/bus/sig", "unibus.internal/bus/seal"}
-	old := load(t, filepath.Join(cluster.ReleasedTree(t, first), "bus"), paths...)
-	now := load(t, cluster.RepositoryFile("bus"), paths...)
-	for _, path := range paths {
-		compare(t, path, incompatible(old[path], now[path]))
-	}
+	eachRelease(t, func(t *testing.T, r release) {
+		patterns := []string{"./..."}
+		if r.commit == cluster.Release6 { // NEWS.md says where the contents of its other packages went
+			patterns = []string{".", "./client", "./sig", "./seal"}
+		}
+		old, now := r.importable(t, patterns...), today.importable(t, patterns...)
+		for path, was := range old {
+			if is, ok := now[path]; ok {
+				r.compare(t, path, incompatible(was, is))
+			} else {
+				r.compare(t, path, []string{"the package is gone"})
+			}
+		}
+	})
 }
 
-func load(t *testing.T, module string, paths ...string) map[string]*types.Package {
+// importable returns those packages of the module bus that another module can import, by path.
+func (r release) importable(t *testing.T, patterns ...string) map[string]*types.Package {
 	t.Helper()
 	all, err := packages.Load(&packages.Config{
-		Context: t.Context(), Dir: module, Env: append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0"),
-		Mode: packages.NeedName | packages.NeedTypes | packages.NeedImports | packages.NeedDeps | packages.NeedExportFile,
-	}, paths...)
-	if err != nil || len(all) != len(paths) {
+		Context: t.Context(), Dir: filepath.Join(r.tree(t), "bus"), Env: append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0"),
+		Mode: packages.NeedName | packages.NeedTypes,
+	}, patterns...)
+	if err != nil || len(all) < 4 {
 		t.Fatalf("%d packages: %v", len(all), err)
 	}
 	out := map[string]*types.Package{}
 	for _, p := range all {
-		if len(p.Errors) > 0 || len(p.Types.Scope().Names()) == 0 {
+		if len(p.Errors) > 0 {
 			t.Fatalf("%s: %v", p.PkgPath, p.Errors)
 		}
-		out[p.PkgPath] = p.Types
+		if p.Name != "main" && !strings.Contains(p.PkgPath+"/", "/internal/") {
+			out[p.PkgPath] = p.Types
+		}
 	}
 	return out
 }

@@ -8,25 +8,22 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"unibus.internal/test/cluster"
 )
 
 // The flags, variables and defaults of the services stay, and every variable that any
 // program reads.
 func TestSettings(t *testing.T) {
-	t.Parallel()
-	read := func(bin, tree string) facts {
+	read := func(t *testing.T, r release) facts {
 		f := newFacts()
 		for _, s := range []string{"unibus-membership", "unibus-authcallout"} {
-			f.service(s, run(t, bin, s, "-h"))
+			f.service(s, run(t, r.bin(t), s, "-h"))
 		}
 		for _, module := range []string{"bus", "cli", "services"} {
-			f.variables(t, filepath.Join(tree, module))
+			f.variables(t, filepath.Join(r.tree(t), module))
 		}
 		return f
 	}
-	check(t, "settings", read(cluster.Released(t, first), cluster.ReleasedTree(t, first)), read(cluster.Binaries(t), cluster.RepositoryFile(".")))
+	eachRelease(t, func(t *testing.T, r release) { r.check(t, "settings", read(t, r), read(t, today)) })
 }
 
 // service reads what a service prints with -h.
@@ -68,12 +65,12 @@ func source(t *testing.T, dir string, except ...string) string {
 	return all.String()
 }
 
-// An inventory with every key of the first commit still makes the same settings for
+// An inventory with every released key still makes the same settings for
 // people, programs and services on the nodes.
 func TestInventory(t *testing.T) {
-	t.Parallel()
-	old, now := rendered(t, cluster.Released(t, first)), rendered(t, cluster.Binaries(t))
-	check(t, "config render", old, now)
+	eachRelease(t, func(t *testing.T, r release) {
+		r.check(t, "config render", rendered(t, r.bin(t)), rendered(t, today.bin(t)))
+	})
 }
 
 const inventory = `UNIBUS_CLUSTER=ours

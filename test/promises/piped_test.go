@@ -1,0 +1,201 @@
+package promises
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"unibus.internal/bus/stream"
+	"unibus.internal/test/cluster"
+)
+
+// Scripts read what commands print into a pipe, with or without --json. So the same command
+// lines print the same text on a cluster of a release and on one of today. What a terminal
+// shows, and stderr, may change. Releases promise this from level 7 on.
+func TestPipedOutput(t *testing.T) {
+	t.Parallel()
+	steps, _ := readPipedScript(t)
+	for _, r := range releases {
+		if r.level < stream.Level7 {
+			continue
+		}
+		old, now := runPiped(t, r, steps), runPiped(t, today, steps)
+		for i, s := range steps {
+			if os.Getenv("SHOW") != "" {
+				t.Logf("$ %s\n%s", s.line, strings.Join(old[i], "\n"))
+			}
+			if !s.json {
+				r.compare(t, fmt.Sprintf("stdout of unibusctl %s", s.line), missingLines(old[i], now[i], s.unordered))
+			}
+		}
+	}
+}
+
+func TestPipedScriptHasEveryCommand(t *testing.T) {
+	t.Parallel()
+	steps, skipped := readPipedScript(t)
+	manual := strings.ReplaceAll(run(t, releases[len(releases)-1].bin(t), "unibusctl", "manual"), `\-`, "-")
+	for _, command := range matches(`(?m)^\.SS "unibusctl (.*) \[flags\]`, manual) {
+		compared := slices.ContainsFunc(steps, func(s step) bool { return !s.json && strings.HasPrefix(s.line+" ", command+" ") })
+		if compared == slices.Contains(skipped, command) {
+			t.Errorf("testdata/piped.txt must either run or skip %q", command)
+		}
+	}
+}
+
+// step is a command line of testdata/piped.txt.
+type step struct {
+	line            string
+	code, head      int
+	json, unordered bool
+}
+
+func readPipedScript(t *testing.T) (steps []step, skipped []string) {
+	t.Helper()
+	for line := range strings.Lines(today.readFile(t, "test/promises/testdata/piped.txt")) {
+		line, note, _ := strings.Cut(strings.TrimSpace(line), " # ")
+		if line == "" || line[0] == '#' {
+			continue
+		}
+		if rest, ok := strings.CutPrefix(line, "skip "); ok {
+			command, _, _ := strings.Cut(rest, ":")
+			skipped = append(skipped, command)
+			continue
+		}
+		s := step{unordered: note == "unordered"}
+		s.line, s.json = strings.CutPrefix(line, "json ")
+		if head, ok := strings.CutPrefix(note, "head "); ok {
+			s.head, _ = strconv.Atoi(head)
+		} else {
+			s.code, _ = strconv.Atoi(note) // any other note leaves 0
+		}
+		steps = append(steps, s)
+	}
+	return steps, skipped
+}
+
+// pipedFiles are in the working directory of the script.
+var pipedFiles = map[string]string{
+	"nodes.txt":   "n1\nn2\n",
+	"access.yaml": "rooms:\n  planned:\n    members: {admin: owner}\n",
+	"users.json":  `{"kind":"user","handle":"imported","sign_pub":"3b6a27bcceb6a42d62a3a8d02a6f0d73653215771de243a63ac048a18b59da29","role":"member","status":"active","expires_at":null}` + "\n",
+}
+
+// runPiped runs the steps with the programs of a release on a new cluster, and returns the masked
+// lines that each has printed.
+func runPiped(t *testing.T, r release, steps []step) (printed [][]string) {
+	t.Helper()
+	c := cluster.Start(t, cluster.Options{Bin: r.bin(t), Authcallout: true, Membership: true, Long: true})
+	defer func() {
+		for _, i := range c.Nodes() {
+			c.Kill(i)
+		}
+	}()
+	dir := t.TempDir()
+	for name, text := range pipedFiles {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	values, paths := []string{"{dir}", c.Dir, "{api}", c.APIURL(1), "{nats}", c.NATSURL(1)}, strings.NewReplacer(c.Dir, "DIR", dir, "DIR")
+	for _, s := range steps {
+		args := append(strings.Fields(strings.NewReplacer(values...).Replace(s.line)), "--yes")
+		if s.json {
+			args = append(args, "--json")
+		}
+		cmd := c.CLICommand(nil, args...)
+		var stderr strings.Builder
+		cmd.Dir, cmd.Stderr = dir, &stderr
+		stdout, _ := cmd.Output() // the exit code tells
+		if code := cmd.ProcessState.ExitCode(); code != s.code {
+			t.Errorf("level %d: unibusctl %s: exit code %d, want %d\n%s%s", r.level, s.line, code, s.code, stdout, &stderr)
+		}
+		if v := any(nil); s.json && json.Unmarshal(stdout, &v) == nil {
+			newFacts().shape("", v, func(field, value string) { values = append([]string{"{" + field + "}", value}, values...) })
+		}
+		lines := maskedLines(paths.Replace(string(stdout)))
+		if s.head > 0 {
+			lines = lines[:min(s.head, len(lines))]
+		}
+		printed = append(printed, lines)
+	}
+	return printed
+}
+
+// masks replace what differs from run to run, in this order.
+var masks = []struct {
+	pattern *regexp.Regexp
+	with    string
+}{
+	{regexp.MustCompile(`\bub[a-z]_[\w-]+`), "SECRET"},
+	{regexp.MustCompile(`\bage1\w+`), "RECIPIENT"},
+	{regexp.MustCompile(`[UAXS][A-Z2-7]{55,}`), "NKEY"},
+	{regexp.MustCompile(`\bU[A-Z2-7]{7}\.\.\.`), "NKEY..."},
+	{regexp.MustCompile(`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z`), "TIME"},
+	{regexp.MustCompile(`\b[0-9a-f]{64}\b`), "HASH"},
+	{regexp.MustCompile(`\b[0-9a-f]{8,32}\b`), "ID"},
+	{regexp.MustCompile(`[+-]?\b\d+(\.\d+)? ?(µs|ms|s)\b`), "DURATION"},
+	{regexp.MustCompile(`\d+(\.\d+)? ?(B|KiB|MiB|GiB|kB|MB|GB)\b`), "SIZE"},
+	{regexp.MustCompile(`\d+`), "N"},
+	{regexp.MustCompile(` {2,}`), "  "}, // columns are as wide as their values
+}
+
+func maskedLines(stdout string) (lines []string) {
+	for _, m := range masks {
+		stdout = m.pattern.ReplaceAllString(stdout, m.with)
+	}
+	for line := range strings.Lines(stdout) {
+		lines = append(lines, strings.TrimRight(line, " \n"))
+	}
+	return lines
+}
+
+// missingLines returns what a script that reads the old output misses in the new one. An output of
+// at most one line is a value, and stays as it is. A longer one may gain lines, and columns at the end.
+func missingLines(old, now []string, unordered bool) (problems []string) {
+	if len(old) <= 1 {
+		if !slices.Equal(old, now) {
+			return []string{fmt.Sprintf("%q became %q", old, now)}
+		}
+		return nil
+	}
+	rest := now
+	for _, want := range old {
+		i := slices.IndexFunc(rest, func(line string) bool {
+			return line == want || strings.HasPrefix(line, want+"  ") || strings.HasPrefix(line, want+"\t")
+		})
+		switch {
+		case i < 0:
+			problems = append(problems, fmt.Sprintf("gone: %q", want))
+		case !unordered:
+			rest = rest[i+1:]
+		}
+	}
+	return problems
+}
+
+func TestMissingLines(t *testing.T) {
+	const table, value = "NAME  ROLE\nann   admin\nbobby  member\n", "added user \"ann\" in 7 ms\n"
+	for what, c := range map[string]struct{ old, now, want string }{
+		"other numbers":       {value, "added user \"ann\" in 1.2 s\n", ""},
+		"other widths":        {table, "NAME     ROLE\nann      admin\nbobby    member\n", ""},
+		"one more column":     {table, "NAME  ROLE  KEY\nann  admin  a\nbobby  member  b\n", ""},
+		"one more line":       {table, table + "2 users\n", ""},
+		"a column in between": {table, "NAME  KEY  ROLE\nann  admin\nbobby  member\n", `gone: "NAME  ROLE"`},
+		"a longer word":       {table, "NAME  ROLE\nann  administrator\nbobby  member\n", `gone: "ann  admin"`},
+		"another order":       {table, "NAME  ROLE\nbobby  member\nann  admin\n", `gone: "bobby  member"`},
+		"a reworded value":    {value, "Added ann\n", `["added user \"ann\" in DURATION"] became ["Added ann"]`},
+		"text beside a value": {"17\n", "stored as\n17\n", `["N"] became ["stored as" "N"]`},
+		"text for nothing":    {"", "no rooms\n", `[] became ["no rooms"]`},
+	} {
+		if got := strings.Join(missingLines(maskedLines(c.old), maskedLines(c.now), false), "; "); got != c.want {
+			t.Errorf("%s: %s", what, got)
+		}
+	}
+}
