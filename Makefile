@@ -42,7 +42,7 @@ want = $(call need,$(1)) || true
 
 .PHONY: help
 help: ## Show this list
-	@sed -nE 's/^([a-z]+):.*## (.*)/\1|\2/p' $(MAKEFILE_LIST) | awk -F'|' '{ printf "  make %-9s %s\n", $$1, $$2 }'
+	@sed -nE 's/^([a-z-]+):.*## (.*)/\1|\2/p' $(MAKEFILE_LIST) | awk -F'|' '{ printf "  make %-10s %s\n", $$1, $$2 }'
 
 .PHONY: build ours
 build: ours ## Build our programs, the pinned nats-server and nats into bin/
@@ -76,26 +76,44 @@ status: ## Show the processes of the local cluster; fails unless all are healthy
 demo: up ## Walk through the system on the local cluster
 	@test/demo.sh
 
-.PHONY: test test-clusters test-units upgrade convert chaos controls bench fuzz
-test: tools ## Unit tests of every module beside the tests on real clusters
-	@$(MAKE) --no-print-directory -kj2 test-clusters test-units || { echo "failed:"; \
+# make test leaves out exactly the tests that make test-slow runs.
+SLOW := ^(TestFormer.*|TestUpgrade.*|TestPipedOutput)$$
+# Behind go test -json: prints failures, and one line for each reason to skip.
+REPORT := $(BIN)/testreport
+
+.PHONY: test test-slow test-clusters test-units testreport fresh upgrade convert chaos controls bench fuzz
+test: tools testreport ## Unit tests of every module beside the tests on real clusters
+	@$(MAKE) --no-print-directory -kj2 -o testreport test-clusters test-units || { echo "failed:"; \
 		grep -hE '^ *--- FAIL|^FAIL[[:space:]]+[^[:space:]]|^panic:' $(BIN)/test-units.log $(BIN)/test-clusters.log; exit 1; }
+
+testreport:
+	@cd test && go build -o $(REPORT) ./cmd/testreport
 
 # These tests mostly wait: for a new cluster that is too young to prove a change,
 # for elections, leases and expiries. So all folders are tested at the same time.
 # How many tests have a cluster at once follows from the use of the processors,
 # test/cluster/busy.go. A test that hangs is named last, below the goroutines.
-test-clusters:
-	@cd test && $(CLEAN_ENV) $(RACE) -count=1 -p 8 -parallel 32 -timeout 20m ./... 2>&1 | tee $(BIN)/test-clusters.log || { \
-		sed -n '/^	running tests:/,/^$$/p' $(BIN)/test-clusters.log; exit 1; }
+# $(call clusters,FLAGS): the .json beside the log has the time of each test.
+clusters = @cd test && $(CLEAN_ENV) $(RACE) -json -count=1 -p 8 -parallel 32 -timeout 20m $(1) ./... 2>&1 | \
+	tee $(BIN)/$@.json | $(REPORT) | tee $(BIN)/$@.log || { sed -n '/^	running tests:/,/^$$/p' $(BIN)/$@.log; exit 1; }
+
+test-clusters: testreport
+	$(call clusters,-skip '$(SLOW)')
+
+test-slow: tools testreport ## What make test leaves to .ci/run: upgrades from the releases, and their test suites
+	$(call clusters,-run '$(SLOW)')
 
 # The unit tests take what the others leave idle.
-test-units:
-	@{ bad=0; for m in $(UNITS); do (cd $$m && nice $(CLEAN_ENV) $(RACE) ./...) || bad=1; done; exit $$bad; } 2>&1 | tee $(BIN)/test-units.log
+test-units: testreport
+	@{ bad=0; for m in $(UNITS); do (cd $$m && nice $(CLEAN_ENV) $(RACE) -json -count=1 ./...) || bad=1; done; exit $$bad; } 2>&1 | \
+		tee $(BIN)/$@.json | $(REPORT) | tee $(BIN)/$@.log
+
+fresh: ## make up, the README's example and make test in a new clone with an empty home (AS=nobody, FROM=archive)
+	@test/fresh.sh
 
 TESTS ?= .
-upgrade: tools ## The tests of the first commit in use, with the programs of today (TESTS=TestCLI for one)
-	cd test && $(CLEAN_ENV) UNIBUS_FORMER='$(TESTS)' go test -count=1 -v -timeout 70m -run 'TestFormer' ./promises
+upgrade: tools ## All tests of the releases, with the programs of today (TESTS=TestCLI for one)
+	cd test && $(CLEAN_ENV) UNIBUS_FORMER='$(TESTS)' go test -count=1 -v -timeout 140m -parallel 1 -run 'TestFormer' ./promises
 
 convert: build tools ## The data and the backup of the build before the first release, opened by today's programs
 	@test/convert.sh $(BIN)
@@ -151,8 +169,8 @@ monitoring: tools ## Each fault of deploy/monitoring on a live cluster, and the 
 	$(IN_TEST) $(RACE) -count=1 -v -p 1 -timeout 30m -run 'TestAlerts|TestMonitoring|TestHooks' ./api ./operate
 
 tools: ## Install what tests need, and put prometheus, the proxies and ntfy into bin/tools/
-	$(call need,gcc git)
-	$(call want,certificates ip ssh rsync sqlite3 jq curl aiosmtpd)
+	$(call need,gcc)
+	$(call want,git certificates ip ssh rsync sqlite3 jq curl aiosmtpd)
 	@test/tools.sh unpack $(TOOLS)
 	@test/tools.sh forge $(TOOLS) $(FORGE)
 
@@ -195,8 +213,8 @@ fuzz: ## Fuzz every fuzz target for FUZZTIME, then a cluster by its own OpenAPI 
 			go test -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 10x $$p; done; done) || exit; done
 	$(IN_TEST) $(RACE) -count=1 -v -timeout 30m -run 'SchemaFuzz' ./api
 
-.PHONY: check check-needs check-tools check-format check-lint check-modules check-config check-shell check-units check-monitoring check-package check-tree check-docs
-check: check-tree check-docs check-format check-lint check-modules check-shell check-units check-monitoring check-package check-config ## Everything that must be clean before a commit, except the tests
+.PHONY: check check-needs check-tools check-format check-lint check-modules check-config check-shell check-units check-monitoring check-package check-tree check-docs check-javascript
+check: check-tree check-docs check-format check-lint check-modules check-shell check-javascript check-units check-monitoring check-package check-config ## Everything that must be clean before a commit, except the tests
 	@echo "check: all clean"
 
 check-needs:
@@ -229,6 +247,10 @@ check-config: build
 
 check-shell: check-needs
 	@git grep -lzIE '^#!.*\b(ba)?sh$$' -- ':!*.md' | xargs -0 -r shellcheck
+
+check-javascript: check-needs
+	$(call want,node npm)
+	@test/javascript/check.sh $(TOOLS)/javascript
 
 check-units: check-needs
 	@deploy/systemd/check.sh

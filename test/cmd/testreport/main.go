@@ -1,0 +1,122 @@
+// Command testreport reads the output of go test -json, and prints what go test prints without
+// -v. At the end it adds one line for each reason why tests could not run on this machine,
+// which go test would hide. It exits with 1 if anything failed.
+package main
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+func main() {
+	if !report(os.Stdin, os.Stdout) {
+		os.Exit(1)
+	}
+}
+
+// event is a line of go test -json.
+type event struct{ Action, Package, Test, Output string }
+
+type testID struct{ pkg, name string }
+
+// reporter holds the output of each test until its result is known.
+type reporter struct {
+	out     io.Writer
+	pending map[testID][]string
+	skipped map[string][]string // names of tests, by reason
+	failed  bool
+}
+
+// report returns false if a test or a build failed.
+func report(in io.Reader, out io.Writer) bool {
+	r := reporter{out: out, pending: map[testID][]string{}, skipped: map[string][]string{}}
+	for lines := bufio.NewReader(in); ; {
+		line, err := lines.ReadBytes('\n')
+		if e := (event{}); json.Unmarshal(line, &e) == nil {
+			r.handle(e)
+		} else {
+			fmt.Fprintf(out, "%s", line)
+		}
+		if err != nil {
+			break
+		}
+	}
+	for _, reason := range slices.Sorted(maps.Keys(r.skipped)) {
+		fmt.Fprintf(out, "SKIP %s: %s\n", summarize(r.skipped[reason]), reason)
+	}
+	return !r.failed
+}
+
+func (r *reporter) handle(e event) {
+	id := testID{e.Package, e.Test}
+	switch e.Action {
+	case "build-output":
+		fmt.Fprint(r.out, e.Output)
+	case "output":
+		if !strings.HasPrefix(e.Output, "=== ") {
+			r.pending[id] = append(r.pending[id], e.Output)
+		}
+	case "fail":
+		r.failed = true
+		r.printFailure(id)
+	case "pass":
+		if lines := r.pending[id]; e.Test == "" && len(lines) > 0 {
+			fmt.Fprint(r.out, lines[len(lines)-1]) // ok, the package, and its time
+		}
+		delete(r.pending, id)
+	case "skip":
+		if reason := skipReason(r.pending[id]); e.Test != "" && !otherTarget.MatchString(reason) {
+			r.skipped[reason] = append(r.skipped[reason], e.Test)
+		}
+		delete(r.pending, id)
+	}
+}
+
+// printFailure prints the output of a test. For a package it first prints that of the tests
+// without a result, which a panic or a timeout has ended.
+func (r *reporter) printFailure(id testID) {
+	if id.name == "" {
+		for other := range r.pending {
+			if other.pkg == id.pkg && other != id {
+				r.printFailure(other)
+			}
+		}
+	}
+	if id.name != "" {
+		fmt.Fprintf(r.out, "=== %s\n", id.name)
+	}
+	fmt.Fprint(r.out, strings.Join(r.pending[id], ""))
+	delete(r.pending, id)
+}
+
+var (
+	// otherTarget matches the reason of a test that is too long for make test, and names the
+	// target that runs it. Any other skip is reported, so that none goes unnoticed.
+	otherTarget = regexp.MustCompile(`\bmake (chaos|clients|controls|docs|fuzz|monitoring|sso|ui|upstream|year|bench)\b`)
+	logLine     = regexp.MustCompile(`^\s+[\w.-]+\.go:\d+: (.*)`)
+)
+
+// skipReason returns the first line of what a test logged last.
+func skipReason(output []string) string {
+	for _, line := range slices.Backward(output) {
+		if m := logLine.FindStringSubmatch(line); m != nil {
+			return m[1]
+		}
+	}
+	return "no reason given"
+}
+
+func summarize(tests []string) string {
+	slices.Sort(tests)
+	if len(tests) > 2 {
+		return fmt.Sprintf("%s and %d more", tests[0], len(tests)-1)
+	}
+	return strings.Join(tests, ", ")
+}
