@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 
 	"github.com/urfave/cli/v2"
@@ -25,7 +26,7 @@ func applyCommand(a *app) *cli.Command {
 			"are. access export writes such a file.\n\n" +
 			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access.yaml --check",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "check", Usage: "change nothing; exit code 1 if there is something to change", Destination: &o.Check},
+			&cli.BoolFlag{Name: "check", Usage: "change nothing; exit code 1 if the state differs from the file", Destination: &o.Check},
 			&cli.GenericFlag{Name: "prune", Value: &p, Usage: "suspend users and remove members that the file does not name; if more than a tenth of the people would lose all access, allow it with =`N`, their number"},
 		},
 		Before: parseArgs(text(&file)),
@@ -133,6 +134,9 @@ func runAccessExport(ctx context.Context, a *app) error {
 		return err
 	}
 	f := access.Export(s)
+	if slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Account != nil && u.Status != bus.Revoked }) {
+		a.Say("users who sign in by SSO are not in the file, nor are roles that somebody gave them; a backup has them")
+	}
 	if a.JSON {
 		return a.Print(f, nil)
 	}

@@ -267,6 +267,9 @@ func (a *app) parseDeadline(s string) (d deadline, err error) {
 		d.in = 0
 		d.at, err = a.parseWhen(s, 1)
 	}
+	if err == nil && d.in == 0 && d.at.IsZero() { // what programs print for a time that was never set
+		err = bus.E(bus.Invalid, "%s is in the past", term.Quote(s))
+	}
 	return d, err
 }
 

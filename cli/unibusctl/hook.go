@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -14,6 +15,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/hook"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -43,7 +45,7 @@ func (o hookOptions) lifetime(ctx context.Context, a *app, b backend) (*time.Dur
 }
 
 func hookExpiresFlag(a *app, o *hookOptions) cli.Flag {
-	return &cli.StringFlag{Name: "expires", Usage: "`TIME` or duration after which the secret expires, or never", Action: orNone(intoNew(&o.expires, a.parseEnd))}
+	return &cli.StringFlag{Name: "expires", Usage: "`TIME` or duration after which the secret expires, or never", Action: intoNew(&o.expires, a.parseEnd)}
 }
 
 func hookOutFlag(o *hookOptions) cli.Flag {
@@ -68,6 +70,9 @@ func hookCreateCommand(a *app) *cli.Command {
 		Before: parseArgs(into(&o.room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			h.Name = o.name
+			if strings.HasPrefix(h.Template, "```") {
+				a.Say("WARNING: the template begins with a Markdown code fence, which will be part of every message")
+			}
 			return runHookCreate(c.Context, a, o, h)
 		},
 	}
@@ -80,6 +85,12 @@ func readTemplate(file string) (string, error) {
 	}
 	if err != nil {
 		return "", bus.E(bus.Invalid, "the template: %w", err)
+	}
+	if len(bytes.TrimSpace(text)) == 0 {
+		return "", bus.E(bus.Invalid, "the template %s is empty", file).WithHint("leave --template out for the usual text")
+	}
+	if _, err := hook.Parse(string(text)); err != nil {
+		return "", bus.E(bus.Invalid, "%s: %w", file, term.ExplainSyntax(string(text), err))
 	}
 	return string(text), nil
 }

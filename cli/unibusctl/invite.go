@@ -43,7 +43,7 @@ func inviteCreateCommand(a *app, name, usage string) *cli.Command {
 			&cli.StringFlag{Name: "handle", Usage: "`NAME` of the newcomer; default: they choose", Action: orNone(into(&i.Handle, bus.ParseHandle))},
 			&cli.StringSliceFlag{Name: "room", Usage: "`ROOM:ROLE` that the newcomer gets; reader, writer or owner (repeat)", Action: intoList(&i.Rooms, invitedRoom)},
 			&cli.StringFlag{Name: "expires", Value: "24h", Usage: "`DURATION` for which the invite is valid, 1m to 30d", Action: into(&i.TTL, parseInviteTTL)},
-			&cli.StringFlag{Name: "expires-after", Usage: "`DURATION` of the newcomer's access after joining, such as 30d; default: unlimited", Action: orNone(into(&i.Access, bus.ParseSeconds))},
+			&cli.StringFlag{Name: "expires-after", Usage: "`DURATION` of the newcomer's access after joining, such as 30d; default: unlimited", Action: into(&i.Access, bus.ParseSeconds)},
 		},
 		Action: func(c *cli.Context) error { return runInviteCreate(c.Context, a, i) },
 	}

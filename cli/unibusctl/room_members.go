@@ -171,6 +171,14 @@ func isCalled(m bus.MemberInfo, user string) bool {
 	return string(m.Handle) == user || m.SignPub.NKey() == user || m.SignPub.Hex() == user
 }
 
+// memberStatus is statusOf for a member.
+func memberStatus(m bus.MemberInfo) string {
+	if m.UserStatus == bus.Active && m.Expired {
+		return expired
+	}
+	return string(m.UserStatus)
+}
+
 // keepOwner asks for confirmation before a room loses its last owner. After that only
 // an admin can admit members, and in an encrypted room nobody can make a key.
 func keepOwner(a *app, members []bus.MemberInfo, id bus.RoomID, user string) error {

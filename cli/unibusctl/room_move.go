@@ -1,16 +1,18 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/access"
 	"unibus.internal/cli/unibusctl/talk"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 func roomMoveCommand(a *app) *cli.Command {
@@ -18,9 +20,10 @@ func roomMoveCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "move", ArgsUsage: "ROOM NEW", Usage: "take the members and the description of a room into another one",
 		Description: "For what a room cannot become, such as an encrypted one. Make NEW first. Its members get the roles that\n" +
-			"they have in ROOM, as with room add. Hooks stay behind, and so does whoever is there through a company\n" +
-			"group or --grant-to. ROOM tells everybody where to go, and stays open until you archive it.\n" +
-			"Repeat an interrupted command.\n\n" +
+			"they have in ROOM, as with room add. Hooks and open invitations stay behind, and so does whoever is there\n" +
+			"through a company group or --grant-to; the command names them. ROOM gets a description that says where\n" +
+			"to go, and a message if you may write there. It stays open until you archive it. Repeat an interrupted\n" +
+			"command.\n\n" +
 			"   unibusctl room create vault --durable --encrypted\n   unibusctl room move ops vault",
 		Before: parseArgs(into(&from, bus.ParseRoomID), into(&to, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error { return runRoomMove(c.Context, a, from, to) },
@@ -33,6 +36,8 @@ func moving(m bus.MemberInfo) (grant bus.MemberGrant, stays string) {
 	switch {
 	case m.Hook != "":
 		return grant, "a hook belongs to its room"
+	case m.Status == bus.Invited:
+		return grant, "they are invited, and have not accepted"
 	case m.ByGroup:
 		return grant, "they are here through a group of their company account"
 	case m.Afterwards != "":
@@ -43,23 +48,37 @@ func moving(m bus.MemberInfo) (grant bus.MemberGrant, stays string) {
 	return bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt}, ""
 }
 
-// runRoomMove puts up the sign last, so that whoever follows it is in the new room.
+// roomMove is the state of both rooms before a move. Their Members include invited and former ones.
+type roomMove struct {
+	from, to bus.RoomDetail
+	caller   bus.UserInfo // zero with --direct
+}
+
+// runRoomMove announces the move last, so that whoever follows the announcement is in the new room.
 func runRoomMove(ctx context.Context, a *app, from, to bus.RoomID) error {
-	var old, is bus.RoomDetail
+	if from == to {
+		return term.Usagef("ROOM and NEW are the same room")
+	}
+	var move roomMove
 	if err := a.readBackend(ctx, func(ctx context.Context, b backend) (err error) {
-		if old, err = b.Room(ctx, from); err == nil {
-			is, err = b.Room(ctx, to)
+		if move.from, err = roomWithAllMembers(ctx, b, from); err != nil {
+			return err
 		}
+		if move.to, err = roomWithAllMembers(ctx, b, to); err != nil || a.set.direct {
+			return err
+		}
+		me, err := b.Me(ctx)
+		move.caller = me.UserInfo
 		return err
 	}); err != nil {
 		return err
 	}
-	for _, m := range old.Members {
-		grant, stays := moving(m)
-		if stays != "" {
-			a.Say("WARNING: %s is not taken along: %s", m.Called(), stays)
+	for _, m := range move.from.Members {
+		grant, warning := move.memberGrant(m, a.set.direct)
+		if warning != "" {
+			a.Say("WARNING: %s", warning)
 		}
-		if m.UserStatus != bus.Active || grantOf(is.Members, m.NKey).Role.Rank() >= grant.Role.Rank() {
+		if grant.Role == "" {
 			continue
 		}
 		if err := changeMembers(ctx, a, to, []string{m.NKey}, func(ctx context.Context, b backend, user string) (bus.Change, error) {
@@ -68,25 +87,110 @@ func runRoomMove(ctx context.Context, a *app, from, to bus.RoomID) error {
 			return err
 		}
 	}
+	for _, setting := range move.settingsLeftBehind() {
+		a.Say("room %s keeps its own settings: %s", to, setting)
+	}
 	a.Say("room %s stays open until: %s", from, bus.Command("unibusctl room archive %s", from))
+	return move.announce(ctx, a)
+}
+
+func roomWithAllMembers(ctx context.Context, b backend, id bus.RoomID) (bus.RoomDetail, error) {
+	r, err := b.Room(ctx, id)
+	if err == nil {
+		r.Members, err = b.Members(ctx, id, true)
+	}
+	return r, err
+}
+
+// memberGrant returns the change for one member of the old room, which is zero if there is none to make, and a
+// warning about what they do not get.
+func (v roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGrant, warning string) {
+	if m.UserStatus == bus.Revoked || m.Status != bus.Present && m.Status != bus.Invited {
+		return grant, ""
+	}
+	var there bus.MemberInfo
+	if i := slices.IndexFunc(v.to.Members, func(o bus.MemberInfo) bool { return o.SignPub == m.SignPub }); i >= 0 {
+		there = v.to.Members[i]
+	}
+	grant, stays := moving(m)
+	switch status := memberStatus(m); {
+	case stays != "":
+	case coversGrant(there, grant):
+		return bus.MemberGrant{}, ""
+	case there.Status == bus.Removed || there.Status == bus.Declined: // a repeated move must not undo that
+		stays = fmt.Sprintf("they have left room %s, or were removed", v.to.Room)
+	case status != string(bus.Active) && (v.to.Encrypted || !direct && v.caller.Role != bus.Admin):
+		stays = "they are " + status // only an admin can add them, and nobody can give them a key
+	}
+	switch {
+	case stays == "" && m.Afterwards != "":
+		return grant, fmt.Sprintf("%s becomes %s: their temporary role %s stays behind", m.Called(), grant.Role, m.Role)
+	case stays == "":
+		return grant, ""
+	}
+	return bus.MemberGrant{}, fmt.Sprintf("%s is not taken along: %s", m.Called(), stays)
+}
+
+// coversGrant reports whether a member has, or is invited to, at least that role for at least as long.
+func coversGrant(m bus.MemberInfo, grant bus.MemberGrant) bool {
+	switch {
+	case m.Status != bus.Present && m.Status != bus.Invited:
+		return false
+	case m.ExpiresAt == nil || grant.ExpiresAt != nil && !m.ExpiresAt.Before(*grant.ExpiresAt):
+		return m.Role.Rank() >= grant.Role.Rank()
+	}
+	return m.Afterwards.Rank() >= grant.Role.Rank()
+}
+
+// settingsLeftBehind describes the settings in which the new room differs.
+func (v roomMove) settingsLeftBehind() (out []string) {
+	switch {
+	case v.from.Retention == nil:
+	case v.to.Retention == nil:
+		out = append(out, "it is not durable")
+	default:
+		out, _ = access.RetentionChanges(*v.from.Retention, *v.to.Retention)
+	}
+	if v.from.GrantTo != "" && v.from.GrantTo != v.to.GrantTo {
+		out = append(out, fmt.Sprintf("it does not let the members of room %s in (--grant-to)", v.from.GrantTo))
+	}
+	return out
+}
+
+// announce copies the description, and tells the old room where to go. The old room's new description marks the move
+// as finished, so it comes last.
+func (v roomMove) announce(ctx context.Context, a *app) error {
+	from, to, description := v.from.Room, v.to.Room, v.from.Description
 	sign := fmt.Sprintf("moved to room %s", to)
-	if strings.HasPrefix(old.Description, sign) {
+	if description == sign || strings.HasPrefix(description, sign+": ") {
 		return nil
 	}
 	describe := func(id bus.RoomID, text string) error {
-		text = string([]rune(text)[:min(200, len([]rune(text)))])
+		text = string([]rune(text)[:min(bus.MaxDescription, len([]rune(text)))])
 		return a.makeChange(ctx, func(ctx context.Context, b backend) (bus.Change, error) {
 			return b.PatchRoom(ctx, id, bus.RoomPatch{Description: &text})
 		})
 	}
-	if old.Description != "" && is.Description == "" {
-		if err := describe(to, old.Description); err != nil {
+	if description != "" && v.to.Description == "" {
+		if err := describe(to, description); err != nil {
 			return err
 		}
 	}
-	said := talks(a, func(t *talk.Talk) error {
-		text := fmt.Sprintf("this room has moved to room %s. If you are not in it yet: %s", to, bus.Command("unibusctl room accept %s", to))
-		return t.Tell(ctx, from, client.Outgoing{Topic: "moved", Data: []byte(text)})
+	text := fmt.Sprintf("this room has moved to room %s. If you are not in it yet: %s", to, bus.Command("unibusctl room accept %s", to))
+	var err error
+	writes := slices.ContainsFunc(v.from.Members, func(m bus.MemberInfo) bool {
+		return m.SignPub == v.caller.SignPub && m.Status == bus.Present && m.Role.MayPublish()
 	})
-	return cmp.Or(said, describe(from, strings.TrimSuffix(sign+": "+old.Description, ": ")))
+	if writes {
+		err = talks(a, func(t *talk.Talk) error {
+			return t.Tell(ctx, from, client.Outgoing{Topic: "moved", Data: []byte(text)})
+		})
+	} else {
+		a.Say("WARNING: room %s is not told by a message, because you cannot write there. A member runs: %s",
+			from, bus.Command("unibusctl room pub %s --topic moved %s", from, text))
+	}
+	if err != nil {
+		return err
+	}
+	return describe(from, strings.TrimSuffix(sign+": "+description, ": "))
 }

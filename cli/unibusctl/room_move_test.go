@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -25,6 +26,39 @@ func TestMoving(t *testing.T) {
 		x.edit(&m)
 		if got, stays := moving(m); got.Role != x.want.Role || got.ExpiresAt != x.want.ExpiresAt || (stays != "") != (x.want.Role == "") {
 			t.Errorf("%s gets %+v (%s), want %+v", name, got, stays, x.want)
+		}
+	}
+}
+
+// Whoever could use the old room, now or later, is taken along or named.
+func TestMoveNamesWhoStaysBehind(t *testing.T) {
+	end := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
+	for name, x := range map[string]struct {
+		edit    func(m *bus.MemberInfo, v *roomMove)
+		role    bus.RoomRole
+		warning string
+	}{
+		"suspended, by an admin": {func(m *bus.MemberInfo, _ *roomMove) { m.UserStatus = bus.Suspended }, bus.Writer, ""},
+		"expired, by an owner":   {func(m *bus.MemberInfo, v *roomMove) { m.Expired, v.caller.Role = true, bus.Member }, "", "they are expired"},
+		"suspended, encrypted":   {func(m *bus.MemberInfo, v *roomMove) { m.UserStatus, v.to.Encrypted = bus.Suspended, true }, "", "they are suspended"},
+		"invited":                {func(m *bus.MemberInfo, _ *roomMove) { m.Status = bus.Invited }, "", "they are invited"},
+		"revoked":                {func(m *bus.MemberInfo, _ *roomMove) { m.UserStatus = bus.Revoked }, "", ""},
+		"removed":                {func(m *bus.MemberInfo, _ *roomMove) { m.Status = bus.Removed }, "", ""},
+		"with a temporary role":  {func(m *bus.MemberInfo, _ *roomMove) { m.ExpiresAt, m.Afterwards = &end, bus.Reader }, bus.Reader, "temporary role writer"},
+		"there already":          {func(m *bus.MemberInfo, v *roomMove) { v.to.Members = []bus.MemberInfo{*m} }, "", ""},
+		"there only for a time": {func(_ *bus.MemberInfo, v *roomMove) {
+			v.to.Members = []bus.MemberInfo{{Role: bus.Writer, Status: bus.Present, ExpiresAt: &end}}
+		}, bus.Writer, ""},
+		"removed there": {func(_ *bus.MemberInfo, v *roomMove) {
+			v.to.Members = []bus.MemberInfo{{Role: bus.Writer, Status: bus.Removed}}
+		}, "", "or were removed"},
+	} {
+		m := bus.MemberInfo{Handle: "bob", Role: bus.Writer, Status: bus.Present, UserStatus: bus.Active}
+		move := roomMove{caller: bus.UserInfo{Role: bus.Admin}}
+		x.edit(&m, &move)
+		grant, warning := move.memberGrant(m, false)
+		if grant.Role != x.role || !strings.Contains(warning, x.warning) || x.warning == "" && warning != "" {
+			t.Errorf("%s: role %q, warning %q; want %q, %q", name, grant.Role, warning, x.role, x.warning)
 		}
 	}
 }

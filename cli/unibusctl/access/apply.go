@@ -66,6 +66,10 @@ type appliedHook struct {
 	Room   bus.RoomID   `json:"room"`
 	Name   bus.HookName `json:"name"`
 	Secret string       `json:"secret"`
+
+	// For a signed hook: the end of its URL, and the key with which the sender signs.
+	SignedPath    string `json:"signed_path,omitempty"`
+	SigningSecret string `json:"signing_secret,omitempty"`
 }
 
 type appliedJoins struct {
@@ -77,16 +81,17 @@ type appliedJoins struct {
 type applying struct {
 	*term.Console
 	ApplyOptions
-	cluster  Cluster
-	file     File
-	rooms    []bus.RoomID // named in the file
-	join     func(token string) string
-	out      Applied
-	doubtful []Step    // they may have taken access away, without a proof: see prove
-	unproven []Step    // the others without a proof, and those that prove has repeated
-	waits    bool      // see Plan
-	due      int       // steps of this run, with those that are made
-	told     time.Time // of the last line about the progress
+	cluster     Cluster
+	file        File
+	rooms       []bus.RoomID // named in the file
+	join        func(token string) string
+	out         Applied
+	doubtful    []Step    // they may have taken access away, without a proof: see prove
+	unproven    []Step    // the others without a proof, and those that prove has repeated
+	waits       bool      // see Plan
+	differences int       // see Plan
+	due         int       // steps of this run, with those that are made
+	told        time.Time // of the last line about the progress
 }
 
 // Apply shows the steps to the state in a file, and makes them with --yes. If one fails,
@@ -155,7 +160,7 @@ func (r *applying) recordStep(s Step) error {
 }
 
 func (r *applying) recordNotes(p Plan) {
-	r.waits = p.Waits
+	r.waits, r.differences = p.Waits, p.Differences
 	r.out.Notes, r.out.Lose = append([]string{}, p.Notes...), append([]string{}, p.Lose...)
 	for _, n := range p.Notes {
 		if !r.JSON {
@@ -177,6 +182,9 @@ func (r *applying) show(p Plan) error {
 		return err
 	}
 	switch {
+	case len(p.Steps) == 0 && r.Check && p.Differences > 0:
+		return bus.E(bus.Conflict, "the state differs from the file in %d places that apply cannot change", p.Differences).
+			WithHint("run the commands above, or correct the file")
 	case len(p.Steps) == 0:
 		return r.printNothing()
 	case r.Check:
@@ -187,6 +195,9 @@ func (r *applying) show(p Plan) error {
 }
 
 func (r *applying) printNothing() error {
+	if r.differences > 0 {
+		return r.print("nothing to change by apply, but the state differs from the file in %d places", r.differences)
+	}
 	if r.waits {
 		return r.print("nothing to change now: a part of the file waits until somebody has joined")
 	}
@@ -261,8 +272,13 @@ func (r *applying) tell(s Step, done Done) error {
 		r.told = now
 	}
 	if h := done.Hook; h != nil {
-		r.out.Hooks = append(r.out.Hooks, appliedHook{h.Hook.Room, h.Hook.Name, h.Secret})
-		if err := r.print("  its secret, which is not shown again: %s", h.Secret); err != nil {
+		made := appliedHook{Room: h.Hook.Room, Name: h.Hook.Name, Secret: h.Secret}
+		err := r.print("  its secret, which is not shown again: %s", h.Secret)
+		if h.Hook.Signed {
+			made.SignedPath, made.SigningSecret = "/hooks/"+string(h.Hook.Handle), bus.HookSigningKey(h.Secret)
+			err = errors.Join(err, r.print("  senders that sign post to %s, with the secret %s", made.SignedPath, made.SigningSecret))
+		}
+		if r.out.Hooks = append(r.out.Hooks, made); err != nil {
 			return err
 		}
 	}
@@ -431,7 +447,7 @@ func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
 		}
 	}
 	for id, r := range f.Rooms {
-		durable = durable || r.Durable && !stores[id]
+		durable = durable || r.Durable && (!stores[id] || r.Retention != nil)
 		for h := range r.Members {
 			in[h]++
 		}

@@ -16,14 +16,30 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // File is an access file. A missing line never gives access to anybody.
 type File struct {
+	// Version says what a missing setting means: see declared. A file without one has version 1.
+	Version int `yaml:"version,omitempty" json:"version,omitempty"`
+
 	SSO   *SSO                `yaml:"sso,omitempty" json:"sso,omitempty"`
 	Users map[bus.Handle]User `yaml:"users,omitempty" json:"users,omitempty"`
 	Rooms map[bus.RoomID]Room `yaml:"rooms,omitempty" json:"rooms,omitempty"`
 	Tests Tests               `yaml:"tests,omitempty" json:"-"`
+}
+
+// fileVersion is the version that Export writes.
+const fileVersion = 2
+
+// declared returns the value of a setting that version 1 did not export, and whether the file states it. There a
+// missing one stays as it is. From version 2 on it has its usual value, so that apply notices when somebody sets it.
+func declared[T any](f File, value *T, usual T) (_ T, stated bool) {
+	if value != nil {
+		return *value, true
+	}
+	return usual, f.Version >= 2
 }
 
 // User is the entry of one user.
@@ -32,6 +48,10 @@ type User struct {
 	Role    bus.Role   `yaml:"role,omitempty" json:"role,omitempty"`       // empty: member
 	Status  bus.Status `yaml:"status,omitempty" json:"status,omitempty"`   // empty: unchanged
 	Expires string     `yaml:"expires,omitempty" json:"expires,omitempty"` // a time, or never; empty: unchanged
+	Budget  *int       `yaml:"budget,omitempty" json:"budget,omitempty"`   // nil: see declared
+
+	// ExpiresAfter is for an invite: how long access lasts after the user has joined.
+	ExpiresAfter string `yaml:"expires_after,omitempty" json:"expires_after,omitempty"`
 }
 
 // Room is the entry of one room. Durable and Encrypted cannot change after its
@@ -40,28 +60,62 @@ type Room struct {
 	Description *Text                 `yaml:"description,omitempty" json:"description,omitempty"` // nil: unchanged
 	Durable     bool                  `yaml:"durable,omitempty" json:"durable,omitempty"`
 	Encrypted   bool                  `yaml:"encrypted,omitempty" json:"encrypted,omitempty"`
-	Members     map[bus.Handle]string `yaml:"members,omitempty" json:"members,omitempty"` // see membership
+	Retention   *Retention            `yaml:"retention,omitempty,flow" json:"retention,omitempty"` // nil: unchanged
+	GrantTo     *bus.RoomID           `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`        // empty: nobody; nil: see declared
+	Members     map[bus.Handle]string `yaml:"members,omitempty" json:"members,omitempty"`          // see membership
 	Hooks       map[bus.HookName]Hook `yaml:"hooks,omitempty" json:"hooks,omitempty"`
 }
 
-// Hook is the entry of one hook. Topic, Template and Reads cannot change after its creation.
+// Hook is the entry of one hook. Only Expires can change after its creation.
 type Hook struct {
 	Topic    string `yaml:"topic,omitempty" json:"topic,omitempty"`       // empty: its name
 	Template Text   `yaml:"template,omitempty" json:"template,omitempty"` // the text itself
+	Signed   *bool  `yaml:"signed,omitempty" json:"signed,omitempty"`     // nil: see declared
 	Reads    bool   `yaml:"reads,omitempty" json:"reads,omitempty"`       // programs read the room, and send nothing
 	Expires  string `yaml:"expires,omitempty" json:"expires,omitempty"`   // a time, or never; empty: unchanged, and never for a new one
 }
 
 // membership is the role of a user in a room. The file has it as ROLE, ROLE until
 // TIME, or ROLE until TIME then ROLE.
+//
+// Two more forms describe access that rests on another decision, and grant nothing: "invited as MEMBERSHIP" until the
+// user accepts, and "ROLE through ROOM" for somebody whom grant_to has let in.
 type membership struct {
 	role       bus.RoomRole
 	until      *time.Time
 	afterwards bus.RoomRole
+	invited    bool
+	through    bus.RoomID
+}
+
+// membershipOf returns the roles of a member, whatever they rest on.
+func membershipOf(m bus.MemberInfo) membership {
+	return membership{role: m.Role, until: m.ExpiresAt, afterwards: m.Afterwards}
+}
+
+// exportMembership returns the entry of a member. Applied later or elsewhere, it must not turn an invitation into a
+// membership, nor give a role that outlives the membership in the room through which it came.
+func exportMembership(m bus.MemberInfo) string {
+	out := membershipOf(m)
+	switch {
+	case m.Status == bus.Invited:
+		out.invited = true
+	case m.Through != "" && m.Afterwards != "":
+		out = membership{role: m.Afterwards}
+	case m.Through != "":
+		out = membership{role: m.Role, through: m.Through}
+	}
+	return out.String()
 }
 
 func (m membership) String() string {
 	s := string(m.role)
+	if m.invited {
+		s = "invited as " + s
+	}
+	if m.through != "" {
+		s += " through " + string(m.through)
+	}
 	if m.until != nil {
 		s += " until " + m.until.UTC().Format(time.RFC3339Nano)
 	}
@@ -73,7 +127,10 @@ func (m membership) String() string {
 
 // lasting returns the permanent role, or "" if there is none.
 func (m membership) lasting() bus.RoomRole {
-	if m.until != nil {
+	switch {
+	case m.invited || m.through != "":
+		return ""
+	case m.until != nil:
 		return m.afterwards
 	}
 	return m.role
@@ -158,14 +215,14 @@ func Parse(r io.Reader) (f File, err error) {
 	d := yaml.NewDecoder(bytes.NewReader(text))
 	d.KnownFields(true)
 	if err := d.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
-		return f, bus.E(bus.Invalid, "nothing was changed: %w", located(err))
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), located(err)))
 	}
 	var next yaml.Node
 	switch err := d.Decode(&next); {
 	case err == nil:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file holds more than one document: the second begins at line %d", next.Line)
 	case !errors.Is(err, io.EOF):
-		return f, bus.E(bus.Invalid, "nothing was changed: %w", located(err))
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), located(err)))
 	}
 	var whole yaml.Node
 	if err := yaml.Unmarshal(text, &whole); err != nil {
@@ -173,6 +230,13 @@ func Parse(r io.Reader) (f File, err error) {
 	}
 	if err := filled(&whole, nil); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
+	}
+	switch {
+	case f.Version < 0 || f.Version > fileVersion:
+		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, and this release reads 1 to %d", f.Version, fileVersion)
+	case f.SSO == nil && len(f.Users)+len(f.Rooms)+len(f.Tests) == 0: // it would match every cluster
+		return f, bus.E(bus.Invalid, "nothing was changed: the file is empty: it names no user, room, test or sso").
+			WithHint("check the command that wrote it, such as: unibusctl access export")
 	}
 	return f, nil
 }
@@ -211,7 +275,14 @@ func filled(n *yaml.Node, path []string) error {
 			return fmt.Errorf("line %d: a name is missing before the colon; if somebody is called null, write \"null\"", n.Content[i].Line)
 		}
 		at := append(slices.Clip(path), name.Value)
-		if value.ShortTag() == "!!null" && setting(at) {
+		if name.ShortTag() == "!!merge" { // its values belong to this mapping
+			at = path
+		}
+		if value.Kind == yaml.AliasNode {
+			value = value.Alias
+		}
+		blank := value.Kind == yaml.ScalarNode && value.Value == "" && !slices.Contains(mayBeBlank, name.Value)
+		if (value.ShortTag() == "!!null" || blank) && setting(at) {
 			return fmt.Errorf("line %d: %s has no value", name.Line, name.Value)
 		}
 		if err := filled(value, at); err != nil {
@@ -221,17 +292,23 @@ func filled(n *yaml.Node, path []string) error {
 	return nil
 }
 
+// mayBeBlank are the settings for which "" is a value. For any other it is an unset variable, and the default may be
+// access without an end.
+var mayBeBlank = []string{"description", "grant_to", "topic", "template", "claim", "scopes", "params", "redirect", "client_secret", "ca"}
+
 // setting reports whether a path leads to a single value. Everything else is a list of
 // names, which may be empty.
 func setting(path []string) bool {
-	if path[0] == "sso" { // sso issuer, sso groups NAME ROOM
+	if len(path) > 1 && path[0] == "sso" { // sso issuer, sso groups NAME ROOM
 		return len(path) == 2 && path[1] != "groups" || len(path) == 4
 	}
 	switch len(path) {
+	case 1:
+		return path[0] == "version"
 	case 3: // users NAME status, rooms NAME description
 		return path[0] == "users" || path[2] != "members" && path[2] != "hooks"
-	case 4: // rooms NAME members NAME
-		return path[2] == "members"
+	case 4: // rooms NAME members NAME, rooms NAME retention max_age
+		return path[2] != "hooks"
 	}
 	return len(path) == 5 // rooms NAME hooks NAME expires
 }
@@ -261,25 +338,25 @@ func (t Text) MarshalYAML() (any, error) {
 // Export returns the file that describes a state. Applying it to the same state
 // changes nothing.
 func Export(s State) File {
-	f := File{SSO: exportSSO(s), Users: map[bus.Handle]User{}, Rooms: map[bus.RoomID]Room{}}
+	f := File{Version: fileVersion, SSO: exportSSO(s), Users: map[bus.Handle]User{}, Rooms: map[bus.RoomID]Room{}}
 	for _, u := range s.Users {
 		if u.Status == bus.Revoked || program(u.Handle) || u.Account != nil {
 			continue
 		}
-		f.Users[u.Handle] = User{Key: u.SignPub.NKey(), Role: unless(u.Role, bus.Member), Status: unless(u.Status, bus.Active), Expires: stamp(u.ExpiresAt)}
+		entry := User{Key: u.SignPub.NKey(), Role: unless(u.Role, bus.Member), Status: unless(u.Status, bus.Active), Expires: stamp(u.ExpiresAt)}
+		if u.Budget > 1 {
+			entry.Budget = &u.Budget
+		}
+		f.Users[u.Handle] = entry
 	}
 	for _, r := range s.Rooms {
 		if r.Status != bus.RoomActive {
 			continue
 		}
-		out := Room{Durable: r.Durable, Encrypted: r.Encrypted, Members: map[bus.Handle]string{}}
-		if r.Description != "" {
-			said := Text(r.Description)
-			out.Description = &said
-		}
+		out := s.exportRoom(r.RoomInfo)
 		for _, m := range r.Members {
-			if _, named := f.Users[m.Handle]; named {
-				out.Members[m.Handle] = membership{m.Role, m.ExpiresAt, m.Afterwards}.String()
+			if _, named := f.Users[m.Handle]; named && m.UserStatus != bus.Revoked {
+				out.Members[m.Handle] = exportMembership(m)
 			}
 		}
 		f.Rooms[r.Room] = out
@@ -292,14 +369,22 @@ func Export(s State) File {
 		if room.Hooks == nil {
 			room.Hooks = map[bus.HookName]Hook{}
 		}
-		room.Hooks[h.Name] = Hook{Topic: unless(h.Topic, string(h.Name)), Template: Text(h.Template), Reads: h.Reads, Expires: stamp(h.ExpiresAt)}
+		entry := Hook{Topic: unless(h.Topic, string(h.Name)), Template: Text(h.Template), Reads: h.Reads, Expires: stamp(h.ExpiresAt)}
+		if h.Signed {
+			entry.Signed = new(true)
+		}
+		room.Hooks[h.Name] = entry
 		f.Rooms[h.Room] = room
 	}
 	for _, i := range s.Invites {
 		if _, named := f.Users[i.Handle]; i.Handle == "" || named || i.Status != bus.InviteOpen || !i.ExpiresAt.After(s.Now) || s.dead(i) {
 			continue
 		}
-		f.Users[i.Handle] = User{Role: unless(i.Role, bus.Member), Expires: stamp(i.Until)}
+		entry := User{Role: unless(i.Role, bus.Member), Expires: stamp(i.Until)}
+		if i.Access != 0 {
+			entry.ExpiresAfter = spelledSeconds(i.Access)
+		}
+		f.Users[i.Handle] = entry
 		for _, r := range i.Rooms {
 			if room, there := f.Rooms[r.Room]; there {
 				room.Members[i.Handle] = string(r.Role)
@@ -327,6 +412,14 @@ func stamp(t *time.Time) string {
 
 func parseMembership(s string) (m membership, err error) {
 	w := strings.Fields(s)
+	if m.invited = len(w) > 2 && w[0] == "invited" && w[1] == "as"; m.invited {
+		w = w[2:]
+	} else if len(w) == 3 && w[1] == "through" {
+		if m.through, err = bus.ParseRoomID(w[2]); err != nil {
+			return m, err
+		}
+		w = w[:1]
+	}
 	if len(w) != 1 && (len(w) != 3 || w[1] != "until") && (len(w) != 5 || w[1] != "until" || w[3] != "then") {
 		return m, bus.E(bus.Invalid, "%.80q is no membership: ROLE, ROLE until TIME, or ROLE until TIME then ROLE", s)
 	}

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/hook"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 const (
@@ -91,6 +92,8 @@ type Plan struct {
 	Notes []string // what a person has to do or to decide
 	Lose  []string // people who lose all their access, now or within a day
 	Waits bool     // a part of the file can become true only when somebody has joined
+	// Differences counts the Notes that say where the state differs from the file, and no step can change it.
+	Differences int
 }
 
 // planner collects a Plan. Its maps have the state after the steps so far.
@@ -108,13 +111,14 @@ type planner struct {
 	head  map[bus.Handle]bool // admins
 	until map[bus.Handle]bool // users whose access has an end
 	// invited has the handle of every open invite; false: the plan withdraws the invite
-	invited map[bus.Handle]bool
-	steps   []ranked
-	lose    []string
-	notes   []string
-	wrong   []string
-	waits   bool
-	streams int // new ones
+	invited     map[bus.Handle]bool
+	steps       []ranked
+	lose        []string
+	notes       []string
+	wrong       []string
+	waits       bool
+	streams     int // new ones
+	differences int
 
 	reserved int64               // bytes of them, on each node
 	doubted  map[bus.Handle]bool // see belongs
@@ -196,6 +200,7 @@ func Make(f File, s State, o Options) (Plan, error) {
 	for _, id := range slices.Sorted(maps.Keys(f.Rooms)) {
 		p.room(id, f.Rooms[id])
 	}
+	p.grants()
 	p.sso()
 	for _, h := range slices.Sorted(maps.Keys(f.Users)) {
 		p.invite(h, f.Users[h])
@@ -210,7 +215,7 @@ func Make(f File, s State, o Options) (Plan, error) {
 		return Plan{}, bus.E(bus.Invalid, "nothing was changed: %s", strings.Join(p.wrong, "; "))
 	}
 	slices.SortStableFunc(p.steps, func(a, b ranked) int { return cmp.Compare(a.rank, b.rank) })
-	out := Plan{Notes: p.notes, Lose: p.lose, Waits: p.waits}
+	out := Plan{Notes: p.notes, Lose: p.lose, Waits: p.waits, Differences: p.differences}
 	for _, s := range p.steps {
 		s.Stage, s.AtOnce = int(s.rank), admin.UsersAtOnce
 		if s.rank == givesRooms || s.rank == givesMembers {
@@ -231,6 +236,12 @@ func (p *planner) fail(format string, args ...any) {
 
 func (p *planner) note(format string, args ...any) {
 	p.notes = append(p.notes, fmt.Sprintf(format, args...))
+}
+
+// differs notes a difference between the state and the file that only a person can end.
+func (p *planner) differs(format string, args ...any) {
+	p.differences++
+	p.note(format, args...)
 }
 
 // add plans a step. about and proof are for Step.About and Step.Proof.
@@ -320,6 +331,14 @@ func (p *planner) user(h bus.Handle, want User) {
 		return
 	}
 	have, known := p.users[h]
+	if _, err := accessAfterJoin(want); err != nil {
+		p.fail("%s: %v", h, err)
+	} else if want.ExpiresAfter != "" && want.Key != "" && !known {
+		p.fail("%s: expires_after is for an invite; with a key, write expires: TIME", h)
+	}
+	if err := (bus.UserPatch{Budget: want.Budget}).Validate(p.Now); err != nil {
+		p.fail("%s: %v", h, err)
+	}
 	if want.Status == bus.Revoked {
 		if known && have.Status != bus.Revoked {
 			p.ends(h, "revoke", func(a admin.Admin, ctx context.Context, user string) (bus.Change, error) {
@@ -363,6 +382,7 @@ func (p *planner) user(h bus.Handle, want User) {
 			return a.PatchUser(ctx, who, bus.UserPatch{Role: &want.Role})
 		})
 	}
+	p.budget(have, want)
 	if want.Expires != "" && !p.expiry(h, have, want, end) {
 		return
 	}
@@ -378,6 +398,36 @@ func (p *planner) user(h bus.Handle, want User) {
 	case want.Status == "" && have.Status == bus.Suspended:
 		p.note("%s is suspended, and stays so unless the file says status: active", h)
 	}
+}
+
+// budget plans a user's multiple of the usual limits.
+func (p *planner) budget(have bus.UserInfo, want User) {
+	h := have.Handle
+	budget, stated := declared(p.file, want.Budget, 1)
+	if !stated || budget == max(have.Budget, 1) {
+		return
+	}
+	r := givesUsers
+	if budget < have.Budget {
+		r = p.taking(h)
+	} else if !p.belongs(h) {
+		return
+	}
+	proof := bus.Command("unibusctl user set %s --budget %s", h, fmt.Sprint(budget))
+	p.add(r, h, fmt.Sprintf("set the budget of %s to %d", h, budget), proof, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+		return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Budget: &budget})
+	})
+}
+
+// accessAfterJoin returns how long an invited user has access; 0: the entry does not say.
+func accessAfterJoin(u User) (time.Duration, error) {
+	switch {
+	case u.ExpiresAfter == "":
+		return 0, nil
+	case u.Expires != "":
+		return 0, bus.E(bus.Invalid, "write expires or expires_after, not both")
+	}
+	return bus.ParseSeconds(u.ExpiresAfter)
 }
 
 // newUser plans to add a user. It returns false if that is refused, or left to an invite.
@@ -488,6 +538,9 @@ func (p *planner) contradicts(i bus.InviteInfo) bool {
 	case want.Status == bus.Suspended || i.Role != cmp.Or(want.Role, bus.Member) || p.dead(i) || slices.Contains(p.o.Lost, inviteOf(i.Handle)):
 		return true
 	}
+	if lasts, _ := accessAfterJoin(want); lasts != 0 && lasts != time.Duration(i.Access)*time.Second { // user reports the error
+		return true
+	}
 	end, err := parseEnd(want.Expires)
 	if want.Expires != "" && (err != nil || i.Access != 0 || !sameEnd(i.Until, end)) {
 		return true
@@ -521,6 +574,9 @@ func (p *planner) room(id bus.RoomID, want Room) {
 	case known && (have.Encrypted != want.Encrypted || have.Encrypted && !have.Durable && want.Durable):
 		p.fail("room %s is durable: %t, encrypted: %t, and cannot become what the file says", id, have.Durable, have.Encrypted)
 		return
+	case !want.Durable && want.Retention != nil:
+		p.fail("room %s has a retention, and stores nothing: write durable: true", id)
+		return
 	case !known && !owned:
 		p.fail("room %s names no owner: NAME: owner, among its members", id)
 		return
@@ -534,17 +590,9 @@ func (p *planner) room(id bus.RoomID, want Room) {
 		have = p.newRoom(id, owner, want)
 	}
 	if want.Durable && !have.Durable {
-		have = p.grow(have)
+		have = p.grow(have, want)
 	}
-	if want.Description != nil && string(*want.Description) != have.Description {
-		said, err := bus.ParseDescription(string(*want.Description))
-		if err != nil {
-			p.fail("room %s: %v", id, err)
-		}
-		p.add(givesRooms, id, fmt.Sprintf("describe room %s", id), "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-			return a.PatchRoom(ctx, id, bus.RoomPatch{Description: &said})
-		})
-	}
+	p.roomSettings(have.RoomInfo, want)
 	for _, h := range slices.Sorted(maps.Keys(members)) {
 		if u := p.users[h]; u.Handle != "" && u.Status != bus.Revoked && p.file.Users[h].Status != bus.Revoked {
 			p.member(have, h, members[h])
@@ -574,13 +622,19 @@ func (p *planner) members(id bus.RoomID, want Room) (members map[bus.Handle]memb
 			continue
 		}
 		if m.until != nil && !m.until.After(p.Now) { // the shift is over
-			if m = (membership{role: m.afterwards}); m.role == "" {
+			if m = (membership{role: m.afterwards, invited: m.invited}); m.role == "" {
 				continue
 			}
 		}
 		if _, named := p.file.Users[h]; !named && p.users[h].Handle == "" {
 			p.fail("%s in %s: there is no such user, here or in the file", h, id)
 			continue
+		}
+		if m.invited || m.through != "" {
+			if !p.accepted(id, h, m) {
+				continue
+			}
+			m.invited = false
 		}
 		members[h] = m
 		if u := p.users[h]; m.lasting() == bus.Owner && u.Status != bus.Revoked && p.file.Users[h].Status != bus.Revoked {
@@ -593,12 +647,33 @@ func (p *planner) members(id bus.RoomID, want Room) (members map[bus.Handle]memb
 	return members, owner, owned
 }
 
+// accepted reports whether an entry that grants nothing by itself counts as an ordinary one, because the user has
+// accepted the invitation. Otherwise it notes how the state differs.
+func (p *planner) accepted(id bus.RoomID, h bus.Handle, want membership) bool {
+	var have bus.MemberInfo
+	for _, m := range p.rooms[id].Members {
+		if m.Handle == h && m.UserStatus != bus.Revoked {
+			have = m
+		}
+	}
+	switch {
+	case want.invited && have.Status == bus.Present && have.Through == "":
+		return true
+	case have.Status == "":
+		p.note("%s is not in room %s, and %q adds nobody: write only the role to add them", h, id, want)
+	case exportMembership(have) != want.String():
+		p.differs("%s is %s in room %s, and the file says %s: %s", h, exportMembership(have), id, want, bus.Command("unibusctl room remove %s %s", id, h))
+	}
+	return false
+}
+
 // newRoom plans to make a room.
 func (p *planner) newRoom(id bus.RoomID, owner bus.Handle, want Room) bus.RoomDetail {
 	r := bus.NewRoom{Room: id, Owner: p.users[owner].SignPub.NKey(), RoomOptions: bus.RoomOptions{Durable: want.Durable, Encrypted: want.Encrypted}}
 	if want.Description != nil {
 		r.Description = string(*want.Description)
 	}
+	r.Retention = p.retention(bus.RoomInfo{Room: id}, want)
 	if err := r.Validate(); err != nil {
 		p.fail("room %s: %v", id, err)
 	}
@@ -624,10 +699,15 @@ func (p *planner) nextStream() string {
 }
 
 // grow plans to make a plain room durable.
-func (p *planner) grow(have bus.RoomDetail) bus.RoomDetail {
-	id := have.Room
+func (p *planner) grow(have bus.RoomDetail, want Room) bus.RoomDetail {
+	id, keep := have.Room, p.retention(have.RoomInfo, want)
+	patch := bus.RoomPatch{Durable: true}
+	if want.Retention != nil {
+		patch.Retention = &keep
+	}
+	p.reserved += keep.Filled().MaxBytes
 	p.add(givesRooms, p.nextStream(), fmt.Sprintf("make room %s durable, for good", id), "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-		return a.PatchRoom(ctx, id, bus.RoomPatch{Durable: true})
+		return a.PatchRoom(ctx, id, patch)
 	})
 	have.Durable = true
 	p.rooms[id] = have
@@ -654,14 +734,19 @@ func (p *planner) hooks(id bus.RoomID, want Room) {
 	for _, name := range slices.Sorted(maps.Keys(want.Hooks)) {
 		w := want.Hooks[name]
 		h := bus.NewHook{Name: name, Topic: cmp.Or(w.Topic, string(name)), Template: string(w.Template), Reads: w.Reads}
+		var signedStated bool
+		h.Signed, signedStated = declared(p.file, w.Signed, false)
 		if w.Reads {
 			h.Topic = w.Topic // which is refused
 		}
 		end, err := parseEnd(w.Expires)
 		if err == nil && end != nil && end.After(p.Now) {
-			h.TTL = end.Sub(p.Now).Truncate(time.Second)
+			h.TTL = hookTTL(*end, p.Now)
 		}
 		_, unreadable := hook.Parse(h.Template)
+		if unreadable != nil {
+			unreadable = term.ExplainSyntax(h.Template, unreadable)
+		}
 		if err = cmp.Or(err, h.Validate(), unreadable); err != nil {
 			p.fail("hook %s of room %s: %v", name, id, err)
 			continue
@@ -676,17 +761,17 @@ func (p *planner) hooks(id bus.RoomID, want Room) {
 		switch {
 		case i >= 0:
 			have := p.Hooks[i]
-			if have.Topic != h.Topic || have.Template != h.Template || have.Reads != h.Reads {
-				p.note("hook %s of room %s has another topic or template, or reads instead of sending, which is fixed when a hook is made: %s", name, id, bus.Command("unibusctl hook revoke %s %s", id, name))
+			if have.Topic != h.Topic || have.Template != h.Template || have.Reads != h.Reads || signedStated && have.Signed != h.Signed {
+				p.differs("hook %s of room %s differs in topic, template, signed or reads, which are fixed when a hook is made: %s", name, id, bus.Command("unibusctl hook revoke %s %s", id, name))
 			}
 			if w.Expires != "" && !sameEnd(have.ExpiresAt, end) {
-				p.note("the end of hook %s of room %s changes with its secret: %s", name, id, bus.Command("unibusctl hook renew %s %s --expires %s", id, name, w.Expires))
+				p.differs("the end of hook %s of room %s changes with its secret: %s", name, id, bus.Command("unibusctl hook renew %s %s --expires %s", id, name, w.Expires))
 			}
 			continue
 		case end != nil && !end.After(p.Now):
 			continue // it is over
 		case w.Reads:
-			p.note("hook %s reads room %s, so an owner of the room makes it: %s", name, id, bus.Command("unibusctl hook create %s --name %s --read", id, name))
+			p.differs("hook %s reads room %s, so an owner of the room makes it: %s", name, id, bus.Command("unibusctl hook create %s --name %s --read", id, name))
 			continue
 		}
 		if standing++; standing > bus.HooksPerRoom {
@@ -697,7 +782,11 @@ func (p *planner) hooks(id bus.RoomID, want Room) {
 			what += ", until " + end.Format(time.RFC3339)
 			p.date(w.Expires)
 		}
+		planned := time.Now()
 		p.steps = append(p.steps, ranked{givesHooks, Step{What: what, About: secret, Secret: secret, Do: func(ctx context.Context, a admin.Admin) (Done, error) {
+			if end != nil { // the steps before this one may have taken minutes
+				h.TTL = hookTTL(*end, p.Now.Add(time.Since(planned)))
+			}
 			made, err := create(a, ctx, id, h)
 			return Done{Change: made.Change, Hook: &made}, err
 		}}})
@@ -711,9 +800,14 @@ func (p *planner) hooks(id bus.RoomID, want Room) {
 	}
 }
 
+// hookTTL returns the lifetime of a hook that ends at that time. It is never 0, which means for ever.
+func hookTTL(end, now time.Time) time.Duration {
+	return max(end.Sub(now).Truncate(time.Second), time.Second)
+}
+
 // sameEnd reports whether a hook or an invited user ends when the file says so. It
 // ignores differences below a minute: the lifetime of a hook has whole seconds and
-// starts when the hook is made, which may be late in a run.
+// starts when a node makes the hook.
 func sameEnd(a, b *time.Time) bool {
 	return a == nil && b == nil || a != nil && b != nil && a.Sub(*b).Abs() < time.Minute
 }
@@ -725,7 +819,10 @@ func (p *planner) member(r bus.RoomDetail, h bus.Handle, want membership) {
 	who := p.users[h].SignPub.NKey()
 	if i := slices.IndexFunc(r.Members, func(m bus.MemberInfo) bool { return m.Handle == h }); i >= 0 {
 		m := r.Members[i]
-		have = membership{m.Role, m.ExpiresAt, m.Afterwards}
+		have = membershipOf(m)
+		if m.Status == bus.Invited && have.String() == want.String() {
+			p.note("%s is invited to room %s, and has not accepted yet", h, r.Room)
+		}
 	}
 	admit := func(role bus.RoomRole, until *time.Time) {
 		rank := givesMembers
@@ -755,7 +852,7 @@ func (p *planner) member(r bus.RoomDetail, h bus.Handle, want membership) {
 	switch {
 	case want.until == nil:
 	case have.lasting().Rank() >= want.role.Rank():
-		p.note("%s is %s of room %s for good, which an end in the file does not change: %s", h, have.lasting(), r.Room, bus.Command("unibusctl room remove %s %s", r.Room, h))
+		p.differs("%s is %s of room %s for good, which an end in the file does not change: %s", h, have.lasting(), r.Room, bus.Command("unibusctl room remove %s %s", r.Room, h))
 	case have.role != want.role || have.until == nil || !have.until.Equal(*want.until):
 		admit(want.role, want.until)
 		p.roles[r.Room][h] = want.role
@@ -788,6 +885,7 @@ func (p *planner) invite(h bus.Handle, want User) {
 		p.date(want.Expires)
 	}
 	i := bus.NewInvite{Role: cmp.Or(want.Role, bus.Member), Handle: h, TTL: inviteFor, Until: end}
+	i.Access, _ = accessAfterJoin(want) // user reports the error
 	for _, id := range slices.Sorted(maps.Keys(p.file.Rooms)) {
 		m, err := parseMembership(p.file.Rooms[id].Members[h])
 		if _, there := p.rooms[id]; err == nil && there && m.lasting() != "" && len(i.Rooms) < bus.MaxInvitedRooms {
@@ -797,6 +895,9 @@ func (p *planner) invite(h bus.Handle, want User) {
 	what := fmt.Sprintf("invite %s, %s", h, i.Role)
 	if i.Until != nil {
 		what += " until " + i.Until.Format(time.RFC3339)
+	}
+	if i.Access != 0 {
+		what += " for " + want.ExpiresAfter
 	}
 	if err := i.Validate(); err != nil {
 		p.fail("%s: %v", h, err)

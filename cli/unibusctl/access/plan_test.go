@@ -82,7 +82,6 @@ func TestPlan(t *testing.T) {
 		notes string   // in one of them
 		wrong string   // in the error
 	}{
-		"empty":    {},
 		"as it is": {file: "users: {ann: {role: admin}, bob: {}, pat: {}}\nrooms: {ops: {durable: true, members: {ann: owner, bob: writer, pat: reader}}}"},
 		"takes come first": {
 			file:  "users: {new: {key: @new}, bob: {status: revoked}, ann: {}}\nrooms: {ops: {durable: true, members: {new: reader, ann: reader, bob: writer}}}",

@@ -97,7 +97,7 @@ func spelledSeconds(s int64) string {
 	if s%(24*3600) == 0 {
 		return fmt.Sprintf("%dd", s/(24*3600))
 	}
-	return (time.Duration(s) * time.Second).String()
+	return bus.BriefDuration(time.Duration(s) * time.Second)
 }
 
 // ReadSSO adds the provider to a state. Clusters of older releases have none.

@@ -64,6 +64,9 @@ func Read(con *term.Console, o Options) (*Documents, error) {
 		return nil, bus.E(bus.Invalid, "nothing was changed: %s has %s, and --expect says %s", docs.name, got, o.Expect).
 			WithHint("count in the other system, and write the file again")
 	}
+	if o.Expect == nil && len(docs.users)+len(docs.rooms)+len(docs.members) == 0 { // the report would show no conflict
+		return nil, bus.E(bus.Invalid, "nothing was changed: %s has no documents", docs.name).WithHint("check the command that wrote it")
+	}
 	docs.admins, err = docs.adminsOf(o.Admins)
 	return docs, err
 }

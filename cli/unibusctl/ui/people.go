@@ -85,7 +85,7 @@ func (s *server) handles(ctx context.Context) []string {
 	if s.talk.admin() {
 		all, _ := s.API.AllUsers(ctx, bus.UserQuery{}) // without an answer they type the name
 		for _, u := range all {
-			if u.Hook == "" && u.Status == bus.Active {
+			if u.Hook == "" && u.Status == bus.Active && !u.Expired {
 				known[string(u.Handle)] = true
 			}
 		}
@@ -94,7 +94,7 @@ func (s *server) handles(ctx context.Context) []string {
 	defer s.talk.mu.Unlock()
 	for _, r := range s.talk.rooms {
 		for _, m := range r.people {
-			if m.Hook == "" && m.UserStatus == bus.Active {
+			if m.Hook == "" && m.UserStatus == bus.Active && !m.Expired {
 				known[string(m.Handle)] = true
 			}
 		}

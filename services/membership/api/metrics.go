@@ -58,7 +58,11 @@ func (h *Health) collect(to series) {
 	to.gauge(float64(len(now.Broken())), "unibus_kv_broken_records", "Records that cannot be decoded. Each denies access to its own key.")
 	users, rooms := map[[2]string]int{}, map[[3]string]int{}
 	for _, u := range now.Users() {
-		users[[2]string{string(u.Role), string(u.Status)}]++
+		status := string(u.Status)
+		if u.Status == bus.Active && u.ExpiredAt(now.Now) {
+			status = "expired"
+		}
+		users[[2]string{string(u.Role), status}]++
 	}
 	for _, r := range now.Rooms() {
 		rooms[[3]string{string(r.Status), strconv.FormatBool(r.Durable), strconv.FormatBool(r.Encrypted)}]++

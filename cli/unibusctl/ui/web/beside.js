@@ -6,6 +6,7 @@ import { get } from "./write.js";
 
 const does = { reader: "reads", writer: "writes", owner: "owner" };
 const right = m => el("small", {}, does[m.role], m.expires_at && ` until ${when(m.expires_at)}`,
+  m.user_status === "suspended" ? ", suspended" : m.user_expired && ", expired",
   m.key_given && Date.now() - new Date(m.key_given.at) < 6048e5 && el("b", { class: "given" }, ` ${m.key_given.by_handle || (m.key_given.by === "sso" ? "a sign-in with their company account" : "an operator")} has given them another key, ${when(m.key_given.at)}: ask them`));
 
 // A hook that has expired is missed where its messages would be.

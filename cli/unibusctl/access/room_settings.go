@@ -1,0 +1,248 @@
+package access
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+)
+
+// This file exports and plans the settings of a room. accesstest.Fields lists those that a file must keep.
+
+// Retention is what a durable room stores. A missing value stays as it is, in every version of the file, because a
+// lower limit deletes messages.
+type Retention struct {
+	MaxBytes    string `yaml:"max_bytes,omitempty" json:"max_bytes,omitempty"`       // such as 64MiB
+	MaxAge      string `yaml:"max_age,omitempty" json:"max_age,omitempty"`           // a duration, or unlimited
+	MaxMessages string `yaml:"max_messages,omitempty" json:"max_messages,omitempty"` // a number, or unlimited
+	MinAge      string `yaml:"min_age,omitempty" json:"min_age,omitempty"`           // a duration
+	PurgeAfter  string `yaml:"purge_after,omitempty" json:"purge_after,omitempty"`   // a duration, or never
+}
+
+// retentionLimit connects one value of a file with the record.
+type retentionLimit struct {
+	name   string
+	text   *string
+	value  *int64
+	none   string // the word for 0, if that means no limit
+	parse  func(string) (int64, error)
+	format func(int64) string
+}
+
+func retentionLimits(file *Retention, record *bus.Retention) []retentionLimit {
+	formatCount := func(n int64) string { return strconv.FormatInt(n, 10) }
+	return []retentionLimit{
+		{"max_bytes", &file.MaxBytes, &record.MaxBytes, "", parseSize, formatSize},
+		{"max_age", &file.MaxAge, &record.MaxAgeSeconds, "unlimited", parseSeconds, spelledSeconds},
+		{"max_messages", &file.MaxMessages, &record.MaxMessages, "unlimited", parseCount, formatCount},
+		{"min_age", &file.MinAge, &record.MinAgeSeconds, "", parseSeconds, spelledSeconds},
+		{"purge_after", &file.PurgeAfter, &record.ArchivedSeconds, "never", parseSeconds, spelledSeconds},
+	}
+}
+
+func exportRetention(record bus.Retention) *Retention {
+	file := new(Retention)
+	record = record.Filled()
+	for _, l := range retentionLimits(file, &record) {
+		if *l.text = l.none; *l.value != 0 {
+			*l.text = l.format(*l.value)
+		}
+	}
+	return file
+}
+
+// over returns a retention with the values that the file has. r may be nil.
+func (r *Retention) over(record bus.Retention) (_ bus.Retention, err error) {
+	if r == nil {
+		return record, nil
+	}
+	for _, l := range retentionLimits(r, &record) {
+		switch {
+		case *l.text == "":
+		case l.none != "" && (*l.text == l.none || *l.text == "0"): // room set takes 0
+			*l.value = 0
+		default:
+			if *l.value, err = l.parse(*l.text); err != nil {
+				return record, fmt.Errorf("%s: %w", l.name, err)
+			}
+		}
+	}
+	return record, record.Validate()
+}
+
+// RetentionChanges describes how two retentions differ. deletes reports that the second one has a lower limit.
+func RetentionChanges(from, to bus.Retention) (changes []string, deletes bool) {
+	from, to = from.Filled(), to.Filled()
+	before, after := retentionLimits(exportRetention(from), &from), retentionLimits(exportRetention(to), &to)
+	for i, l := range after {
+		if was := before[i]; *was.value != *l.value {
+			changes = append(changes, fmt.Sprintf("%s %s instead of %s", l.name, *l.text, *was.text))
+			lower := *l.value != 0 && (*was.value == 0 || *l.value < *was.value)
+			deletes = deletes || lower && strings.HasPrefix(l.name, "max_")
+		}
+	}
+	return changes, deletes
+}
+
+func parseSeconds(s string) (int64, error) {
+	d, err := bus.ParseSeconds(s)
+	return int64(d / time.Second), err
+}
+
+func parseCount(s string) (int64, error) {
+	n, err := strconv.ParseInt(s, 10, 64)
+	if err != nil || n < 1 {
+		return 0, fmt.Errorf("%.40q is not a number, or unlimited", s)
+	}
+	return n, nil
+}
+
+var sizeUnits = []string{"KiB", "MiB", "GiB"}
+
+func parseSize(s string) (int64, error) {
+	digits, shift := s, 0
+	for i, unit := range sizeUnits {
+		if d, ok := strings.CutSuffix(s, unit); ok {
+			digits, shift = strings.TrimSpace(d), 10*(i+1)
+		}
+	}
+	n, err := strconv.ParseInt(digits, 10, 53-shift)
+	if err != nil || n < 1 {
+		return 0, fmt.Errorf("%.40q is not a size such as 64MiB", s)
+	}
+	return n << shift, nil
+}
+
+func formatSize(n int64) string {
+	unit := ""
+	for i := 0; i < len(sizeUnits) && n%1024 == 0; i++ {
+		n, unit = n/1024, sizeUnits[i]
+	}
+	return fmt.Sprint(n, unit)
+}
+
+// exportRoom returns the entry of a room, without its members and hooks.
+func (s State) exportRoom(r bus.RoomInfo) Room {
+	out := Room{Durable: r.Durable, Encrypted: r.Encrypted, Members: map[bus.Handle]string{}}
+	if r.Description != "" {
+		out.Description = new(Text(r.Description))
+	}
+	if r.Retention != nil {
+		out.Retention = exportRetention(*r.Retention)
+	}
+	if to := s.grantTo(r); to != "" {
+		out.GrantTo = &to
+	}
+	return out
+}
+
+// grantTo returns the room whose members get in without approval. An archived one lets nobody in, and no file may
+// name it.
+func (s State) grantTo(r bus.RoomInfo) bus.RoomID {
+	archived := func(other bus.RoomDetail) bool { return other.Room == r.GrantTo && other.Status != bus.RoomActive }
+	if r.GrantTo == "" || slices.ContainsFunc(s.Rooms, archived) {
+		return ""
+	}
+	return r.GrantTo
+}
+
+// retention returns the retention that a room is to have.
+func (p *planner) retention(have bus.RoomInfo, want Room) bus.Retention {
+	var current bus.Retention
+	if have.Retention != nil {
+		current = *have.Retention
+	}
+	next, err := want.Retention.over(current)
+	if err != nil {
+		p.fail("room %s: retention: %v", have.Room, err)
+		return current
+	}
+	return next
+}
+
+// roomSettings plans the settings of a room that exists, or that an earlier step makes.
+func (p *planner) roomSettings(have bus.RoomInfo, want Room) {
+	id := have.Room
+	if want.Description != nil && string(*want.Description) != have.Description {
+		said, err := bus.ParseDescription(string(*want.Description))
+		if err != nil {
+			p.fail("room %s: %v", id, err)
+		}
+		p.patchRoom(givesRooms, id, fmt.Sprintf("describe room %s", id), "", bus.RoomPatch{Description: &said})
+	}
+	if have.Retention == nil {
+		return
+	}
+	next := p.retention(have, want)
+	changes, deletes := RetentionChanges(*have.Retention, next)
+	if len(changes) == 0 {
+		return
+	}
+	what := fmt.Sprintf("change the retention of room %s: %s", id, strings.Join(changes, ", "))
+	if deletes {
+		what += "; this deletes the messages beyond the new limit"
+	}
+	p.reserved += max(0, next.Filled().MaxBytes-have.Retention.Filled().MaxBytes)
+	p.add(givesRooms, p.nextStream(), what, "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+		return a.PatchRoom(ctx, id, bus.RoomPatch{Retention: &next})
+	})
+}
+
+func (p *planner) patchRoom(r rank, id bus.RoomID, what, proof string, patch bus.RoomPatch) {
+	p.add(r, id, what, proof, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+		return a.PatchRoom(ctx, id, patch)
+	})
+}
+
+// grants plans grant_to. It runs after all rooms are planned, because the setting names another room.
+func (p *planner) grants() {
+	for _, id := range slices.Sorted(maps.Keys(p.file.Rooms)) {
+		room, exists := p.rooms[id]
+		if !exists {
+			continue // it waits for an owner
+		}
+		have := p.grantTo(room.RoomInfo)
+		want, stated := declared(p.file, p.file.Rooms[id].GrantTo, "")
+		if !stated && have != "" {
+			p.note("room %s lets the members of room %s in, which the file does not say: write grant_to: %s, or grant_to: \"\"",
+				id, have, have)
+		}
+		if !stated || want == have {
+			continue
+		}
+		if have != "" {
+			p.patchRoom(takes, id, fmt.Sprintf("stop letting the members of room %s into room %s", have, id),
+				bus.Command("unibusctl room set %s --grant-to ''", id), bus.RoomPatch{GrantTo: new(bus.RoomID(""))})
+		}
+		if want != "" && p.mayGrantTo(room, want) {
+			p.patchRoom(givesMembers, id, fmt.Sprintf("let the members of room %s into room %s when they ask", want, id),
+				"", bus.RoomPatch{GrantTo: &want})
+		}
+	}
+}
+
+// mayGrantTo refuses what the cluster would refuse in the middle of the run.
+func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
+	other, exists := p.rooms[to]
+	_, planned := p.file.Rooms[to]
+	switch {
+	case room.Encrypted:
+		p.fail("room %s is encrypted, and can have no grant_to: its owners admit people", room.Room)
+	case to == room.Room:
+		p.fail("room %s: grant_to names the room itself", room.Room)
+	case !exists && planned:
+		p.waits = true
+		p.note("grant_to of room %s waits until room %s is there", room.Room, to)
+	case other.Status != bus.RoomActive:
+		p.fail("room %s: grant_to names room %.40q, which is archived or not there", room.Room, to)
+	default:
+		return true
+	}
+	return false
+}

@@ -1,0 +1,72 @@
+package term
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"unicode"
+)
+
+// errorLine finds the line in an error of the YAML parser or of text/template.
+var errorLine = regexp.MustCompile(`(?:line |template: \w+:)(\d+):`)
+
+// ExplainSyntax adds the likely cause to a parser's error, if the text has what editors, chats and web pages leave
+// in pasted text. Such characters look right on the screen, so the parser's own message does not help.
+func ExplainSyntax(text string, err error) error {
+	near := 1 // the YAML parser omits the number of the first line
+	if m := errorLine.FindStringSubmatch(err.Error()); m != nil {
+		near, _ = strconv.Atoi(m[1])
+	}
+	lines := strings.Split(text, "\n")
+	// A parser often notices a mistake one line late, or names the line on which the block begins.
+	for _, n := range []int{near, near - 1, near + 1} {
+		if n < 1 || n > len(lines) {
+			continue
+		}
+		if cause := pasteDamage(lines[n-1]); cause != "" {
+			return fmt.Errorf("line %d has %s (%w)", n, cause, err)
+		}
+	}
+	for i, line := range lines {
+		if rest := strings.TrimLeft(line, " "); isFence(line) || rest != "" && oddCharacter([]rune(rest)[0]) != "" {
+			return fmt.Errorf("%w; line %d has %s", err, i+1, pasteDamage(line))
+		}
+	}
+	return err
+}
+
+func isFence(line string) bool {
+	return strings.HasPrefix(line, "```") || strings.HasPrefix(line, "~~~")
+}
+
+// pasteDamage describes the first suspicious thing in a line and its remedy, or returns "".
+func pasteDamage(line string) string {
+	if isFence(line) {
+		return "a Markdown code fence: delete this line and the other one of the pair"
+	}
+	for i, r := range []rune(line) {
+		if name := oddCharacter(r); name != "" {
+			what, remedy, _ := strings.Cut(name, ":")
+			return fmt.Sprintf("%s in column %d:%s", what, i+1, remedy)
+		}
+	}
+	return ""
+}
+
+// oddCharacter returns "NAME: REMEDY" for a character that looks like syntax and is none, or "".
+func oddCharacter(r rune) string {
+	switch {
+	case r == '\t':
+		return "a tab: use spaces"
+	case r == '\u00a0' || r == '\u202f':
+		return fmt.Sprintf("a no-break space (%U): use an ordinary space", r)
+	case r != ' ' && unicode.Is(unicode.Zs, r):
+		return fmt.Sprintf("a special space (%U): use an ordinary space", r)
+	case strings.ContainsRune("\u2018\u2019\u201c\u201d\u201e", r):
+		return fmt.Sprintf("a typographic quote (%U): use a straight one", r)
+	case unicode.In(r, unicode.Cc, unicode.Cf):
+		return fmt.Sprintf("an invisible character (%U): delete it", r)
+	}
+	return ""
+}
