@@ -75,6 +75,8 @@ type RoomInfo struct {
 	Revision    uint64     `json:"revision"`
 
 	DurableSince *time.Time `json:"durable_since,omitempty"` // a plain room became durable then; absent: it never changed
+
+	RestrictQueues bool `json:"restrict_queues,omitempty"` // readers may join only their own queue groups
 }
 
 // RoomDetail is a room with its members. The field members of its JSON form is their
@@ -347,6 +349,7 @@ type SubjectRule struct {
 	Subject string   `json:"subject"`
 	Room    RoomID   `json:"room,omitempty"`
 	Role    RoomRole `json:"role,omitempty"`
+	Queue   string   `json:"queue,omitempty"` // if rules for a subject name queue groups, only these are allowed there
 }
 
 // InviteStatus is the state of an invite.

@@ -64,6 +64,8 @@ type RoomOptions struct {
 	Description string
 	Retention   Retention // for a durable room
 
+	RestrictQueues bool // see Room.RestrictQueues
+
 	// Begun says that the stream of a durable room exists already. Only the services and
 	// unibusctl --direct know; a request to the API does not have it.
 	Begun bool
@@ -92,6 +94,8 @@ type RoomPatch struct {
 	Retention   *Retention // for a durable room; a lower limit deletes the oldest messages at once
 	GrantTo     *RoomID    // the members of this room need no answer when they ask for access; empty: everybody does
 	Revision    uint64     // revision of the record that the caller has read: Conflict if it has changed since; 0 accepts any
+
+	RestrictQueues *bool // see Room.RestrictQueues; true closes the connections of the room's readers
 }
 
 // Apply returns the room with these changes. The error is Invalid if the room cannot
@@ -122,6 +126,9 @@ func (p RoomPatch) Apply(r Room) (Room, error) {
 			return r, E(Invalid, "room %s is encrypted: only the client of an owner can let somebody in", r.ID)
 		}
 		r.GrantTo = *p.GrantTo
+	}
+	if p.RestrictQueues != nil {
+		r.RestrictQueues = *p.RestrictQueues
 	}
 	return r, nil
 }

@@ -114,6 +114,14 @@ type Room struct {
 	// noticed it may use it as a plain one for ever. From level 7 on; nil: it never changed.
 	DurableSince *time.Time `json:"durable_since,omitempty"`
 
+	// ReservedQueue says that the recorders use the reserved queue group: see RecorderQueue. It is
+	// set together with DurableSince, from level 8 on.
+	ReservedQueue bool `json:"reserved_queue,omitempty"`
+
+	// RestrictQueues lets readers join only their own queue groups, so that they cannot take
+	// messages away from workers: see OwnQueues. From level 8 on.
+	RestrictQueues bool `json:"restrict_queues,omitempty"`
+
 	// Holds is the space that the stream of an archived room reserves: what it stores, and no
 	// longer what it may store. From level 7 on; 0: not reduced yet.
 	Holds int64 `json:"holds,omitempty"`

@@ -77,7 +77,7 @@ func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 		Room: r.ID, Status: r.Status, Durable: r.Durable, Encrypted: r.Encrypted, Description: r.Description,
 		Creator: r.Creator, CreatedAt: r.CreatedAt, ArchivedAt: r.ArchivedAt,
 		Retention: keep, Purged: r.Purged, Reserved: r.Reserves(), PurgeAt: r.PurgeAt(), GrantTo: grantTo, Members: members, Revision: r.Revision,
-		DurableSince: r.DurableSince,
+		DurableSince: r.DurableSince, RestrictQueues: r.RestrictQueues,
 	}
 }
 

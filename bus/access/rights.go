@@ -27,6 +27,8 @@ type Grant struct {
 	Durable   bool
 	Encrypted bool
 	Grown     bool // the room is durable now and was plain once, so it can also be heard as a plain one
+
+	OwnQueuesOnly bool // the user may join no queue groups but bus.OwnQueues
 }
 
 // plain reports whether the user hears the room on the subjects of one that is not durable.
@@ -35,7 +37,8 @@ func (g Grant) plain() bool { return !g.Durable || g.Grown }
 // hears reports whether a grant lets its user hear all that the other one does. A room that
 // becomes durable is a gain for everybody in it.
 func (g Grant) hears(other Grant) bool {
-	return g.Role.Rank() > 0 && (g.Durable || !other.Durable) && (g.plain() || !other.plain())
+	return g.Role.Rank() > 0 && (g.Durable || !other.Durable) && (g.plain() || !other.plain()) &&
+		(!g.OwnQueuesOnly || other.OwnQueuesOnly)
 }
 
 // Access returns the data about a user. If both results are nil, the user has no
@@ -66,7 +69,10 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 		if m.ExpiresAt != nil && (a.ShiftEnd.IsZero() || m.ExpiresAt.Before(a.ShiftEnd)) {
 			a.ShiftEnd = *m.ExpiresAt
 		}
-		a.Rooms = append(a.Rooms, Grant{Room: m.Room, Role: m.Role, Durable: r.Durable, Encrypted: r.Encrypted, Grown: r.DurableSince != nil})
+		a.Rooms = append(a.Rooms, Grant{
+			Room: m.Room, Role: m.Role, Durable: r.Durable, Encrypted: r.Encrypted, Grown: r.DurableSince != nil,
+			OwnQueuesOnly: ownQueuesOnly(r, m.Role),
+		})
 	}
 	return a, nil
 }
@@ -102,9 +108,9 @@ func (a *Access) Waits(now time.Time) bool {
 }
 
 // Permissions returns exactly the subjects that an access grants, each with the room
-// and role behind it. This is the whole access policy of account BUS. publish is empty
-// for a user who may write in no room. The credential must then deny all subjects,
-// because nats-server reads an empty list as "everything is allowed".
+// and role behind it. With DeniedQueues, this is the whole access policy of account BUS.
+// publish is empty for a user who may write in no room. The credential must then deny all
+// subjects, because nats-server reads an empty list as "everything is allowed".
 func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 	publish = make([]bus.SubjectRule, 0, len(a.Rooms))
 	subscribe = make([]bus.SubjectRule, 0, len(a.Rooms)+2)
@@ -118,10 +124,10 @@ func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 			continue
 		}
 		if g.plain() {
-			subscribe = append(subscribe, bus.SubjectRule{Subject: bus.RoomSubscribe(g.Room), Room: g.Room, Role: g.Role})
+			subscribe = g.subscribeRules(subscribe, bus.RoomSubscribe(g.Room), a.User.Key)
 		}
 		if g.Durable {
-			subscribe = append(subscribe, bus.SubjectRule{Subject: bus.FeedSubscribe(g.Room), Room: g.Room, Role: g.Role})
+			subscribe = g.subscribeRules(subscribe, bus.FeedSubscribe(g.Room), a.User.Key)
 		}
 	}
 	return publish, subscribe

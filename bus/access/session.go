@@ -51,7 +51,8 @@ func (a *Access) Ends() (end int64) {
 
 // Tags returns the tags of a session that begins with this access: "@<newest record>:<end of
 // the credential>", and <room>=<r|w> for each room, with a d before the letter in a durable
-// one, or a g if it was plain once. They need no escapes in JSON.
+// one, or a g if it was plain once. From level 8 on, q stands for a reader who may join only their
+// own queue groups. They need no escapes in JSON.
 func (a *Access) Tags() []string {
 	tags := []string{fmt.Sprintf("@%d:%d", a.Newest, a.Ends())}
 	for _, g := range a.Rooms {
@@ -61,6 +62,8 @@ func (a *Access) Tags() []string {
 		right := "r"
 		if g.Role.MayPublish() {
 			right = "w"
+		} else if g.OwnQueuesOnly {
+			right = "q"
 		}
 		switch {
 		case g.Grown:
@@ -94,6 +97,8 @@ func ReadSession(tags []byte, start time.Time, waits bool) Session {
 		g.Durable = g.Grown || strings.HasPrefix(right, "d")
 		switch right {
 		case "r", "dr", "gr":
+		case "q", "dq", "gq":
+			g.OwnQueuesOnly = true
 		case "w", "dw", "gw":
 			g.Role = bus.Writer
 		default:

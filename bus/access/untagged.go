@@ -62,6 +62,8 @@ func (s State) NarrowedSince(k bus.UserKey, since time.Time) bool {
 		case m.Status != bus.Present: // removed before that moment, or never more than invited
 		case later(changed) && !m.Role.MayPublish():
 			return true // the user may have been a writer before
+		case room.room != nil && ownQueuesOnly(*room.room, m.Role) && later(room.at):
+			return true // the room may have restricted its queue groups
 		case room.room != nil && room.room.Status != bus.RoomActive && later(room.ended()):
 			return true
 		}

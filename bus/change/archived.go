@@ -63,15 +63,16 @@ func MayGrow(now access.State, was bus.Room, p bus.RoomPatch) error {
 // which its messages and files are deleted.
 func patchedRoom(now access.State, was bus.Room, p bus.RoomPatch) (bus.Room, error) {
 	r, err := p.Apply(was)
-	if err = cmp.Or(err, MayGrow(now, was, p)); err == nil && r.Durable && !was.Durable {
-		r.DurableSince = stampOf(now)
+	if err = cmp.Or(err, MayGrow(now, was, p), mayRestrictQueues(now, r.RestrictQueues)); err == nil && r.Durable && !was.Durable {
+		r.DurableSince, r.ReservedQueue = stampOf(now), now.Level >= stream.Level8
 	}
 	if err != nil || was.Status == bus.RoomActive {
 		return r, err
 	}
 	later, same := r.Retention, was.Retention.Filled()
 	same.ArchivedSeconds = later.ArchivedSeconds
-	if was.Purged || later.Filled() != same || r.Description != was.Description || r.GrantTo != was.GrantTo {
+	if was.Purged || later.Filled() != same || r.Description != was.Description || r.GrantTo != was.GrantTo ||
+		r.RestrictQueues != was.RestrictQueues {
 		return was, mustBeOpen(now, was.ID)
 	}
 	was.Retention.ArchivedSeconds = later.ArchivedSeconds

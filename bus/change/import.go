@@ -94,9 +94,13 @@ func (s *Store) ImportRoom(ctx context.Context, i ImportedRoom) (Result, error) 
 		if _, _, ok := now.User(i.Creator); !ok {
 			return Result{}, now.NoUser(i.Creator)
 		}
+		if err := mayRestrictQueues(now, i.RestrictQueues); err != nil {
+			return Result{}, err
+		}
 		r := bus.Room{
 			V: bus.RoomVersion, ID: i.ID, Status: bus.RoomActive, Durable: i.Durable, Encrypted: i.Encrypted,
 			Description: description, Creator: i.Creator, CreatedAt: *stampOf(now), Begun: i.Begun && now.Level >= 7,
+			RestrictQueues: i.RestrictQueues,
 		}
 		if i.Archived {
 			r.Status, r.ArchivedAt, r.Purged = bus.RoomArchived, stampOf(now), i.Durable // it holds nothing, and needs no stream

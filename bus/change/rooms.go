@@ -24,17 +24,19 @@ func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey
 	}
 	return s.retried(ctx, string(id), func(a *Attempt) (Result, error) {
 		now := a.State()
-		if err := cmp.Or(a.mayOwnRoom(now, owner), mayKeep(now, o.Retention)); err != nil {
+		if err := cmp.Or(a.mayOwnRoom(now, owner), mayKeep(now, o.Retention), mayRestrictQueues(now, o.RestrictQueues)); err != nil {
 			return Result{}, err
 		}
 		if r, _, ok := now.Room(id); ok {
-			same := r.Durable == o.Durable && r.Encrypted == o.Encrypted && r.Description == o.Description && r.Retention == o.Retention
+			same := r.Durable == o.Durable && r.Encrypted == o.Encrypted && r.Description == o.Description && r.Retention == o.Retention &&
+				r.RestrictQueues == o.RestrictQueues
 			if !same || r.Creator != owner || len(now.Members(id)) > 0 || r.Status != bus.RoomActive {
 				return Result{}, roomExists(r)
 			}
 		} else if _, err := a.newRoom(ctx, bus.Room{
 			V: bus.RoomVersion, ID: id, Status: bus.RoomActive, Durable: o.Durable, Encrypted: o.Encrypted,
 			Description: o.Description, Creator: owner, CreatedAt: a.stamp(), Retention: o.Retention, Begun: o.Begun && now.Level >= 7,
+			RestrictQueues: o.RestrictQueues,
 		}); err != nil {
 			return Result{}, err
 		}
@@ -72,7 +74,7 @@ func (a *Attempt) mayOwnRoom(now access.State, owner bus.UserKey) error {
 	return a.fill(a.caller.Key, stream.Users, false, 0, 0)
 }
 
-// PatchRoom changes the description and the retention of a room.
+// PatchRoom changes the settings of a room.
 func (s *Store) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (Result, error) {
 	return s.retried(ctx, string(id), func(a *Attempt) (Result, error) {
 		now := a.State()
@@ -97,6 +99,9 @@ func (s *Store) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (
 		res.What = fmt.Sprintf("changed room %s", id)
 		if res.Already {
 			res.What = fmt.Sprintf("already_so: room %s", id)
+		}
+		if p.RestrictQueues != nil && r.RestrictQueues { // also when repeated, so that an unproven change can be proven
+			return a.swept(ctx, res, raced(err), presentMembers(a.State(), id)...)
 		}
 		return res, raced(err)
 	})
@@ -123,13 +128,7 @@ func (s *Store) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (Res
 		if already {
 			res.What = fmt.Sprintf("already_archived room %s", id)
 		}
-		var who []bus.UserKey
-		for _, m := range a.State().Members(id) {
-			if m.Status == bus.Present {
-				who = append(who, m.User)
-			}
-		}
-		return a.swept(ctx, res, raced(err), who...)
+		return a.swept(ctx, res, raced(err), presentMembers(a.State(), id)...)
 	})
 }
 

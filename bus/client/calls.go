@@ -334,6 +334,9 @@ func (c *Client) RevokeHook(ctx context.Context, id bus.RoomID, name bus.HookNam
 func (c *Client) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error) {
 	in := given("owner", r.Owner, "durable", r.Durable, "encrypted", r.Encrypted, "description", r.Description, "retention", r.Retention)
 	in["room"] = r.Room
+	if r.RestrictQueues {
+		in["restrict_queues"] = true
+	}
 	return once[bus.Change](ctx, c, at("/v1/rooms"), in)
 }
 
@@ -364,7 +367,8 @@ func (c *Client) Room(ctx context.Context, id bus.RoomID) (bus.RoomDetail, error
 // it is to store less, the oldest messages are deleted at once. If p has a revision,
 // the change is retried, and a Conflict can mean that the first attempt has succeeded.
 func (c *Client) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (bus.Change, error) {
-	return patch(ctx, c, roomAt(id), given("description", p.Description, "durable", p.Durable, "retention", p.Retention, "grant_to", p.GrantTo), p.Revision)
+	in := given("description", p.Description, "durable", p.Durable, "retention", p.Retention, "grant_to", p.GrantTo, "restrict_queues", p.RestrictQueues)
+	return patch(ctx, c, roomAt(id), in, p.Revision)
 }
 
 // ArchiveRoom closes a room for good. If purge is true, its stored messages are

@@ -56,6 +56,9 @@ func because(r bus.SubjectRule) string {
 	if r.Room == "" {
 		return "every user"
 	}
+	if r.Queue != "" {
+		return fmt.Sprintf("%s of room %s, in queue group %s", r.Role, r.Room, r.Queue)
+	}
 	return fmt.Sprintf("%s of room %s", r.Role, r.Room)
 }
 

@@ -19,6 +19,7 @@ func importCommand(a *app) *cli.Command {
 			"   {\"kind\":\"user\",\"sign_pub\":KEY,\"handle\":NAME,\"role\":\"member|admin\",\"status\":\"active|suspended|revoked\",\"expires_at\":TIME or null}\n" +
 			"   {\"kind\":\"room\",\"room\":ID,\"creator\":KEY,\"status\":\"active|archived\",\"durable\":BOOL,\"encrypted\":BOOL,\"description\":TEXT}\n" +
 			"   {\"kind\":\"member\",\"room\":ID,\"sign_pub\":KEY,\"role\":\"reader|writer|owner\",\"status\":\"present|removed\"}\n\n" +
+			"A room may also have \"restrict_queues\":BOOL.\n\n" +
 			"Without --yes it only reports which records it would create, which exist already, and which are in\n" +
 			"conflict. Users, rooms and memberships that have ended here are not restored, and only users named\n" +
 			"by --admins become admins. After an interruption, repeat the command to continue.\n\n" +

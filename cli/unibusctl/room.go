@@ -46,6 +46,7 @@ func roomCreateCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "max-bytes", Usage: "of a durable room: keep at most this `SIZE`, such as 64MiB, on each node; default: 32MiB"},
 			&cli.Int64Flag{Name: "max-messages", Usage: "of a durable room: keep at most this `NUMBER`; default: any"},
 			purgeAfterFlag(),
+			restrictQueuesFlag(&r.RestrictQueues),
 		},
 		Before: parseArgs(into(&r.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
@@ -71,6 +72,10 @@ func parseOwner(s string) (string, error) {
 		return "", term.Usagef("--owner needs the name of a user")
 	}
 	return userName(s)
+}
+
+func restrictQueuesFlag(to *bool) cli.Flag {
+	return &cli.BoolFlag{Name: "restrict-queues", Usage: "keep readers out of the NATS queue groups of others; recommended", Destination: to}
 }
 
 // minAgeFlag is for the minimum age at which a full room may delete messages.
@@ -223,6 +228,9 @@ func roomShowCommand(a *app) *cli.Command {
 				if r.GrantTo != "" {
 					t.AppendRow(table.Row{"lets in", "members of " + string(r.GrantTo) + " who ask for access"})
 				}
+				if r.RestrictQueues {
+					t.AppendRow(table.Row{"queue groups", "restricted: readers can join only their own"})
+				}
 				if k := r.Retention; k != nil {
 					t.AppendRow(table.Row{"keeps", keeps(*k, r.RoomInfo)})
 				}
@@ -320,12 +328,14 @@ func roomSetCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var description string
 	var trusted bus.RoomID
-	var durable bool
+	var durable, restrictQueues bool
 	return &cli.Command{
 		Name: "set", ArgsUsage: "ROOM", Usage: "change the description or the retention of a room, who gets in without a question, or make it durable",
 		Description: "When a durable room is to keep less, the oldest messages go at once. With --grant-to oncall, members of the\n" +
 			"room oncall who ask for access are in at once, as writers at most, until they leave oncall.\n\n" +
 			"--durable makes a plain room store its messages from now on, while people talk. There is no way back.\n\n" +
+			"--restrict-queues lets readers join only queue groups named after their own key, and makes them\n" +
+			"reconnect. --restrict-queues=false undoes it.\n\n" +
 			"   unibusctl room set ops --description 'on call: alice'\n   unibusctl room set ops --max-age 720h --max-bytes 64MiB\n   unibusctl room set ops --grant-to oncall\n   unibusctl room set ops --durable",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "description", Usage: "one line `TEXT`, up to 200 characters; empty for none", Action: into(&description, bus.ParseDescription)},
@@ -336,18 +346,19 @@ func roomSetCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "max-bytes", Usage: "keep at most this `SIZE`, such as 64MiB, on each node"},
 			&cli.Int64Flag{Name: "max-messages", Usage: "keep at most this `NUMBER`; 0: any"},
 			purgeAfterFlag(),
+			restrictQueuesFlag(&restrictQueues),
 		},
 		Before: parseArgs(into(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			retains := c.IsSet("max-age") || c.IsSet("min-age") || c.IsSet("max-bytes") || c.IsSet("max-messages") || c.IsSet("purge-after")
 			kinds := 0
-			for _, given := range []bool{retains || durable, c.IsSet("description"), c.IsSet("grant-to")} {
+			for _, given := range []bool{retains || durable, c.IsSet("description"), c.IsSet("grant-to"), c.IsSet("restrict-queues")} {
 				if given {
 					kinds++
 				}
 			}
 			if kinds != 1 {
-				return &term.UsageError{Problem: "set --description, or --grant-to, or what the room keeps by --durable, --max-age, --min-age, --max-bytes, --max-messages and --purge-after", Next: bus.Command("unibusctl room show %s", id)}
+				return &term.UsageError{Problem: "set --description, or --grant-to, or what the room keeps by --durable, --max-age, --min-age, --max-bytes, --max-messages and --purge-after, or --restrict-queues", Next: bus.Command("unibusctl room show %s", id)}
 			}
 			if err := readRetention(c, new(bus.Retention)); err != nil { // a wrong value needs no cluster to be refused
 				return err
@@ -360,6 +371,8 @@ func roomSetCommand(a *app) *cli.Command {
 				switch {
 				case c.IsSet("grant-to"):
 					return b.PatchRoom(ctx, id, bus.RoomPatch{GrantTo: &trusted, Revision: r.Revision})
+				case c.IsSet("restrict-queues"):
+					return b.PatchRoom(ctx, id, bus.RoomPatch{RestrictQueues: &restrictQueues, Revision: r.Revision})
 				case c.IsSet("description"):
 					return b.PatchRoom(ctx, id, bus.RoomPatch{Description: &description, Revision: r.Revision})
 				}

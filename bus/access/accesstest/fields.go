@@ -66,6 +66,8 @@ var Fields = []Field{
 	{"Room.Begun", internal, internal, Kept, internal},
 	{"Room.GrantTo", Kept, noDocument, Kept, ownSetting},
 	{"Room.DurableSince", history, history, Kept, history},
+	{"Room.ReservedQueue", internal, internal, Kept, internal},
+	{"Room.RestrictQueues", Kept, Kept, Kept, ownSetting},
 	{"Room.Holds", internal, internal, Kept, internal},
 
 	{"Membership.V", Kept, Kept, Kept, Kept},

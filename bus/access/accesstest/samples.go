@@ -77,6 +77,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	ops, oncall, vault, purged := room("ops"), room("oncall"), room("vault"), room("purged")
 	ops.Durable, ops.Description, ops.GrantTo, ops.Payer, ops.DurableSince = true, "the machines", oncall.ID, owner.Key, &past
 	ops.Retention = bus.Retention{MinAgeSeconds: 180, MaxAgeSeconds: 7 * 86400, MaxBytes: 3<<20 + 1, MaxMessages: 500, ArchivedSeconds: 86400}
+	ops.ReservedQueue, ops.RestrictQueues = true, true
 	vault.Encrypted = true
 	purged.Status, purged.ArchivedAt, purged.Durable, purged.Begun = bus.RoomArchived, &past, true, true
 	purged.Purged, purged.Returns, purged.Holds, purged.Hidden, purged.Unerased = true, true, 1<<20, "7", &bus.Unerased{"n9": "7"}

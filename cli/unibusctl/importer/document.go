@@ -159,6 +159,9 @@ func (d *Documents) add(line []byte, n int) (once, wrong []string) {
 		r.Durable = f.flag("durable")
 		r.Encrypted = f.flag("encrypted")
 		r.Description = text(f, "description", bus.ParseDescription)
+		if _, given := f.left["restrict_queues"]; given { // optional, because older documents lack it
+			r.RestrictQueues = f.flag("restrict_queues")
+		}
 		d.rooms = append(d.rooms, r)
 		once = []string{"the room " + string(r.ID)}
 	case "member":

@@ -262,6 +262,8 @@ func knownRoom(r room, now bus.Room) Item {
 		return outcome(Conflict, "durable %v and encrypted %v here, durable %v and encrypted %v there, which cannot be changed", now.Durable, now.Encrypted, r.Durable, r.Encrypted)
 	case r.Durable && !now.Durable:
 		return outcome(Conflict, "durable there, and not here: unibusctl room set %s --durable", r.ID)
+	case r.RestrictQueues && !now.RestrictQueues:
+		return outcome(Conflict, "its queue groups are restricted there, and not here: unibusctl room set %s --restrict-queues", r.ID)
 	case now.Description != r.Description:
 		return outcome(Kept, "has another description here")
 	}

@@ -102,6 +102,7 @@ func TestMintedAdmissions(t *testing.T) {
 		return p
 	}
 	nowhere := jwt.Permission{Deny: []string{">"}}
+	reserved := []string{"room.> _unibus.>"}
 	var crowd []access.Grant
 	var crowdTo, crowdIn []string
 	for i := range bus.MaxRoomsPerUser {
@@ -115,31 +116,40 @@ func TestMintedAdmissions(t *testing.T) {
 		user  func(*bus.User)
 		pub   jwt.Permission
 		sub   []string
+		deny  []string  // of subscriptions
 		tags  string    // besides the first
 		ends  time.Time // zero: within the last tenth of the 12 hours of a session
 	}{
 		"no rooms":                 {pub: nowhere, sub: own},
-		"a reader":                 {rooms: []access.Grant{{Room: "ops", Role: bus.Reader}}, pub: nowhere, sub: in("room.ops.>"), tags: "ops=r"},
-		"a writer":                 {rooms: []access.Grant{{Room: "ops", Role: bus.Writer}}, pub: to("ops"), sub: in("room.ops.>"), tags: "ops=w"},
-		"an owner":                 {rooms: []access.Grant{{Room: "ops", Role: bus.Owner}}, pub: to("ops"), sub: in("room.ops.>"), tags: "ops=w"},
+		"a reader":                 {rooms: []access.Grant{{Room: "ops", Role: bus.Reader}}, pub: nowhere, sub: in("room.ops.>"), deny: reserved, tags: "ops=r"},
+		"a writer":                 {rooms: []access.Grant{{Room: "ops", Role: bus.Writer}}, pub: to("ops"), sub: in("room.ops.>"), deny: reserved, tags: "ops=w"},
+		"an owner":                 {rooms: []access.Grant{{Room: "ops", Role: bus.Owner}}, pub: to("ops"), sub: in("room.ops.>"), deny: reserved, tags: "ops=w"},
 		"a reader, durable":        {rooms: []access.Grant{{Room: "log", Role: bus.Reader, Durable: true}}, pub: nowhere, sub: in("feed.log.>"), tags: "log=dr"},
 		"a writer, durable":        {rooms: []access.Grant{{Room: "log", Role: bus.Writer, Durable: true}}, pub: to("log"), sub: in("feed.log.>"), tags: "log=dw"},
-		"a reader, encrypted":      {rooms: []access.Grant{{Room: "hr", Role: bus.Reader, Encrypted: true}}, pub: nowhere, sub: in("room.hr.>"), tags: "hr=r"},
-		"a writer, encrypted":      {rooms: []access.Grant{{Room: "hr", Role: bus.Writer, Encrypted: true}}, pub: to("hr"), sub: in("room.hr.>"), tags: "hr=w"},
+		"a reader, encrypted":      {rooms: []access.Grant{{Room: "hr", Role: bus.Reader, Encrypted: true}}, pub: nowhere, sub: in("room.hr.>"), deny: reserved, tags: "hr=r"},
+		"a writer, encrypted":      {rooms: []access.Grant{{Room: "hr", Role: bus.Writer, Encrypted: true}}, pub: to("hr"), sub: in("room.hr.>"), deny: reserved, tags: "hr=w"},
 		"an owner, both":           {rooms: []access.Grant{{Room: "hr", Role: bus.Owner, Durable: true, Encrypted: true}}, pub: to("hr"), sub: in("feed.hr.>"), tags: "hr=dw"},
 		"a role nobody knows":      {rooms: []access.Grant{{Room: "ops", Role: "god"}}, pub: nowhere, sub: own},
 		"no role":                  {rooms: []access.Grant{{Room: "ops"}}, pub: nowhere, sub: own},
 		"a role in the wrong case": {rooms: []access.Grant{{Room: "ops", Role: "Owner"}}, pub: nowhere, sub: own},
 		"a reader here, an owner there": {
 			rooms: []access.Grant{{Room: "a", Role: bus.Owner}, {Room: "b", Role: bus.Reader}, {Room: "c", Role: bus.Writer, Durable: true}},
-			pub:   to("a", "c"), sub: in("room.a.>", "room.b.>", "feed.c.>"), tags: "a=w b=r c=dw",
+			pub:   to("a", "c"), sub: in("room.a.>", "room.b.>", "feed.c.>"), deny: reserved, tags: "a=w b=r c=dw",
 		},
-		"as many rooms as allowed": {rooms: crowd, pub: to(crowdTo...), sub: in(crowdIn...), tags: strings.Join(crowdTo, "=w ") + "=w"},
+		"as many rooms as allowed": {rooms: crowd, pub: to(crowdTo...), sub: in(crowdIn...), deny: reserved, tags: strings.Join(crowdTo, "=w ") + "=w"},
 		"an administrator without rooms": {
 			user: func(u *bus.User) { u.Role = bus.Admin }, pub: nowhere, sub: own,
 		},
 		"an administrator in a room": {
-			user: func(u *bus.User) { u.Role = bus.Admin }, rooms: []access.Grant{{Room: "ops", Role: bus.Reader}}, pub: nowhere, sub: in("room.ops.>"), tags: "ops=r",
+			user: func(u *bus.User) { u.Role = bus.Admin }, rooms: []access.Grant{{Room: "ops", Role: bus.Reader}}, pub: nowhere, sub: in("room.ops.>"), deny: reserved, tags: "ops=r",
+		},
+		"a reader, once plain": {
+			rooms: []access.Grant{{Room: "ops", Role: bus.Reader, Durable: true, Grown: true}}, pub: nowhere,
+			sub: in("room.ops.>", "feed.ops.>"), deny: []string{"room.> _unibus.>", "room.ops.> recorder"}, tags: "ops=gr",
+		},
+		"a reader, restricted queues": {
+			rooms: []access.Grant{{Room: "log", Role: bus.Reader, Durable: true, OwnQueuesOnly: true}}, pub: nowhere,
+			sub: in("feed.log.>", "feed.log.> "+me, "feed.log.> "+me+".>"), tags: "log=dq",
 		},
 		"expires within the session": {user: func(u *bus.User) { u.ExpiresAt = &soon }, pub: nowhere, sub: own, ends: soon},
 		"expires long after it":      {user: func(u *bus.User) { u.ExpiresAt = &late }, pub: nowhere, sub: own},
@@ -183,7 +193,7 @@ func TestMintedAdmissions(t *testing.T) {
 					},
 					User: jwt.User{
 						UserPermissionLimits: jwt.UserPermissionLimits{
-							Permissions:            jwt.Permissions{Pub: tt.pub, Sub: jwt.Permission{Allow: tt.sub}},
+							Permissions:            jwt.Permissions{Pub: tt.pub, Sub: jwt.Permission{Allow: tt.sub, Deny: tt.deny}},
 							Limits:                 jwt.Limits{NatsLimits: jwt.NatsLimits{Subs: 512 + 7*int64(len(tt.rooms)), Data: -1, Payload: payload}},
 							AllowedConnectionTypes: jwt.StringList{"STANDARD"},
 						},

@@ -119,12 +119,23 @@ func permit(a *access.Access) jwt.Permissions {
 		p.Pub.Allow = append(p.Pub.Allow, r.Subject)
 	}
 	for _, r := range subscribe {
-		p.Sub.Allow = append(p.Sub.Allow, r.Subject)
+		p.Sub.Allow = append(p.Sub.Allow, withQueue(r))
+	}
+	for _, r := range a.DeniedQueues() {
+		p.Sub.Deny = append(p.Sub.Deny, withQueue(r))
 	}
 	if len(p.Pub.Allow) == 0 {
 		p.Pub.Deny = []string{">"}
 	}
 	return p
+}
+
+// withQueue returns a rule as nats-server reads it.
+func withQueue(r bus.SubjectRule) string {
+	if r.Queue == "" {
+		return r.Subject
+	}
+	return r.Subject + " " + r.Queue
 }
 
 // Limits of a connection: subscriptions for each room, and subscriptions for other
@@ -162,7 +173,12 @@ func check(p jwt.Permissions, user bus.UserKey) error {
 			return fmt.Errorf("publish %q is no right of %s", s, user)
 		}
 	}
-	for _, s := range p.Sub.Allow {
+	own := bus.OwnQueues(user)
+	for _, rule := range p.Sub.Allow {
+		s, queue, named := strings.Cut(rule, " ")
+		if named && queue != own[0] && queue != own[1] {
+			return fmt.Errorf("queue group %q is no right of %s", queue, user)
+		}
 		room, ok := roomOf(s)
 		inRoom := ok && (s == bus.RoomSubscribe(room) || s == bus.FeedSubscribe(room))
 		if !inRoom && s != bus.InboxSubscribe(user) && s != bus.NoticeSubscribe(user) {

@@ -95,6 +95,8 @@ type createRoomRequest struct {
 	Description string         `json:"description,omitempty" maxLength:"200"`
 	Retention   *bus.Retention `json:"retention,omitempty" doc:"how much a durable room stores; can be changed later"`
 	Owner       userName       `json:"owner,omitempty" doc:"the first owner, if not the caller; admins only"`
+
+	RestrictQueues bool `json:"restrict_queues,omitempty" doc:"readers may join only queue groups that begin with their own nkey"`
 }
 
 func (in *createRoomRequest) target(c *caller) target {
@@ -116,6 +118,7 @@ func (in *createRoomRequest) resolve(c *caller) error {
 
 func (a *api) createRoom(ctx context.Context, c *caller, in *createRoomRequest) (bus.Change, error) {
 	r := bus.NewRoom{Room: in.Room, Owner: string(in.Owner), RoomOptions: bus.RoomOptions{Durable: in.Durable, Encrypted: in.Encrypted, Description: in.Description}}
+	r.RestrictQueues = in.RestrictQueues
 	if in.Retention != nil {
 		r.Retention = *in.Retention
 	}
@@ -163,6 +166,8 @@ type patchRoomRequest struct {
 	Durable     bool           `json:"durable,omitempty" doc:"true: a plain room stores its messages from now on, for good; programs that run already go on as in a plain room"`
 	Retention   *bus.Retention `json:"retention,omitempty" doc:"only for a durable room; a lower limit deletes the oldest messages at once"`
 	GrantTo     *string        `json:"grant_to,omitempty" doc:"a room of the caller whose members need no answer when they ask for access; empty: everybody does"`
+
+	RestrictQueues *bool `json:"restrict_queues,omitempty" doc:"readers may join only queue groups that begin with their own nkey; true closes their connections"`
 }
 
 func (in *patchRoomRequest) check(*caller) error {
@@ -171,7 +176,7 @@ func (in *patchRoomRequest) check(*caller) error {
 			return err
 		}
 	}
-	if in.Description == nil && in.Retention == nil && in.GrantTo == nil && !in.Durable {
+	if in.Description == nil && in.Retention == nil && in.GrantTo == nil && in.RestrictQueues == nil && !in.Durable {
 		return invalid("there is nothing to change")
 	}
 	return nil
@@ -179,6 +184,7 @@ func (in *patchRoomRequest) check(*caller) error {
 
 func (a *api) patchRoom(ctx context.Context, c *caller, in *patchRoomRequest) (bus.Change, error) {
 	p := bus.RoomPatch{Description: in.Description, Durable: in.Durable, Retention: in.Retention, GrantTo: (*bus.RoomID)(in.GrantTo), Revision: in.IfMatch.revision()}
+	p.RestrictQueues = in.RestrictQueues
 	r, _, _ := a.view.State().Room(in.Room)
 	if next, err := p.Apply(r); err == nil && next.Reserves() != r.Reserves() && r.Status == bus.RoomActive {
 		leave, err := a.budgets.raise(ctx, c, r, next.Reserves())

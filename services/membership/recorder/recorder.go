@@ -25,8 +25,6 @@ import (
 )
 
 const (
-	// queue is the queue group of all recorders. Each message goes to one of them.
-	queue = "recorder"
 	// storeTimeout is the time after which a recorder gives up a message that the
 	// stream has not confirmed. Clients wait longer for their answer.
 	storeTimeout  = 2 * time.Second
@@ -218,8 +216,10 @@ func (r *Recorder) keep(parent context.Context) {
 	}
 	r.mu.Lock()
 	for id, known := range r.rooms {
-		if _, there := want[id]; there {
+		if rec, there := want[id]; there && known.sub.Queue == bus.RecorderQueue(rec) {
 			known.expected = time.Time{}
+		} else if there { // a restore has replaced the record, or the level rose while the room became durable
+			r.drop(known)
 		} else if !r.cfg.Now().Before(known.expected) {
 			r.drop(known)
 		}
@@ -324,8 +324,9 @@ func (r *Recorder) record(ctx context.Context, rec bus.Room) bool {
 	n.encrypted = rec.Encrypted
 	if !rec.Durable {
 		n.expected = r.cfg.Now().Add(expectedFor)
+		rec.ReservedQueue = level >= stream.Level8 // as its record will say
 	}
-	sub, err := r.cfg.Conn.QueueSubscribe(bus.RoomSubscribe(id), queue, func(m *nats.Msg) { r.take(n, m) })
+	sub, err := r.cfg.Conn.QueueSubscribe(bus.RoomSubscribe(id), bus.RecorderQueue(rec), func(m *nats.Msg) { r.take(n, m) })
 	if err == nil {
 		err = sub.SetPendingLimits(queuedMessages, queuedBytes)
 	}

@@ -1,0 +1,36 @@
+package access
+
+import "unibus.internal/bus"
+
+// ownQueuesOnly decides whether a member may join only their own queue groups in a room. Writers
+// stay free, because workers answer or report, and a writer can disturb them anyway.
+func ownQueuesOnly(room bus.Room, role bus.RoomRole) bool {
+	return room.RestrictQueues && !role.MayPublish()
+}
+
+// subscribeRules appends the right to subscribe to a subject of a room. To nats-server, a rule
+// without a queue allows every queue group, unless another rule for the subject names one.
+func (g Grant) subscribeRules(rules []bus.SubjectRule, subject string, user bus.UserKey) []bus.SubjectRule {
+	rule := bus.SubjectRule{Subject: subject, Room: g.Room, Role: g.Role}
+	rules = append(rules, rule)
+	if g.OwnQueuesOnly {
+		for _, rule.Queue = range bus.OwnQueues(user) {
+			rules = append(rules, rule)
+		}
+	}
+	return rules
+}
+
+// DeniedQueues returns the queue groups that a user must not join although Permissions allows the
+// subject: those of the recorder. See bus.RecorderQueue.
+func (a *Access) DeniedQueues() (denied []bus.SubjectRule) {
+	for _, g := range a.Rooms {
+		if g.Role.Rank() > 0 && g.plain() && denied == nil {
+			denied = append(denied, bus.SubjectRule{Subject: bus.AnyRoomSubscribe, Queue: bus.ServiceQueues})
+		}
+		if g.Grown {
+			denied = append(denied, bus.SubjectRule{Subject: bus.RoomSubscribe(g.Room), Queue: bus.RecorderQueue(bus.Room{}), Room: g.Room})
+		}
+	}
+	return denied
+}

@@ -1,0 +1,25 @@
+package change
+
+import (
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// mayRestrictQueues refuses the setting while auth services may run that would ignore it.
+func mayRestrictQueues(state access.State, restrict bool) error {
+	if !restrict {
+		return nil
+	}
+	return requireLevel(state, stream.Level8, "restricted queue groups need")
+}
+
+// presentMembers returns the users who are in a room.
+func presentMembers(state access.State, id bus.RoomID) (users []bus.UserKey) {
+	for _, m := range state.Members(id) {
+		if m.Status == bus.Present {
+			users = append(users, m.User)
+		}
+	}
+	return users
+}
