@@ -44,6 +44,26 @@ type SSOSettings struct {
 	ClientSecret string `json:"client_secret,omitempty" doc:"some providers give one to public clients too; every client gets it"`
 	CA           string `json:"ca,omitempty" maxLength:"16384" doc:"PEM; if absent, the CAs of the system"`
 	NoReplace    bool   `json:"no_replace,omitempty" doc:"nobody replaces a lost key by signing in"`
+
+	// Previous is stored from level 8 on. In a request, nil keeps the list unless Issuer or Client changes.
+	Previous []SSOProvider `json:"previous,omitzero" doc:"earlier values of issuer and client; if absent, the list stays unless these change"`
+}
+
+// SSOProvider is an issuer and client under which people got their accounts earlier.
+type SSOProvider struct {
+	Issuer string `json:"issuer"`
+	Client string `json:"client"`
+	Same   bool   `json:"same_provider" doc:"people have the same subjects as then, so their accounts, revokes and suspensions go on"`
+}
+
+// PreviousOf returns the entry of Previous for the issuer and client of an account.
+func (s SSOSettings) PreviousOf(a Account) (p SSOProvider, listed bool) {
+	for _, p := range s.Previous {
+		if p.Issuer == a.Issuer && p.Client == a.Client {
+			return p, true
+		}
+	}
+	return p, false
 }
 
 // SSOGroup is a group of the provider, and the rooms that it opens.
@@ -60,6 +80,7 @@ const (
 
 	minSSO, maxSSO = 10 * time.Second, 366 * 24 * time.Hour
 	maxSSOGroups   = 200
+	maxSSOPrevious = 20
 	maxSSORooms    = 500 // in all groups
 )
 
@@ -88,6 +109,16 @@ func (s SSOSettings) Validate() error {
 		return E(Invalid, "ca has no certificate: it is the text of a PEM file")
 	case len(s.Groups) > maxSSOGroups:
 		return E(Invalid, "at most %d groups have a meaning", maxSSOGroups)
+	case len(s.Previous) > maxSSOPrevious:
+		return E(Invalid, "previous has at most %d entries", maxSSOPrevious)
+	}
+	providers := map[[2]string]bool{{s.Issuer, s.Client}: true}
+	for _, p := range s.Previous {
+		key := [2]string{p.Issuer, p.Client}
+		if !webAddress(p.Issuer) || !isName(p.Client) || providers[key] {
+			return E(Invalid, "previous %s is refused: each entry has an earlier issuer and client, and is listed once", quoted(p.Issuer))
+		}
+		providers[key] = true
 	}
 	rooms, seen := 0, map[string]bool{}
 	for _, g := range s.Groups {
@@ -154,7 +185,7 @@ type Account struct {
 	SeenAt     time.Time `json:"seen_at"`      // when the provider made the newest token with one of these groups
 
 	// LacksAt is the time of a newer token without them. If Groups is not empty, that token
-	// did not say which groups there are, and access runs out.
+	// did not say which groups there are, the provider seemed misconfigured, and access runs out.
 	LacksAt *time.Time `json:"lacks_at,omitempty"`
 	// Until is an end that an admin has set. The account does not prolong access beyond it.
 	Until *time.Time `json:"until,omitempty"`
@@ -173,8 +204,12 @@ func (a Account) Same(b Account) bool {
 	return a.Issuer == b.Issuer && a.Client == b.Client && a.Subject == b.Subject
 }
 
-// Of reports whether this provider gives the account. Another one may have the same names.
-func (a Account) Of(s SSOSettings) bool { return a.Issuer == s.Issuer && a.Client == s.Client }
+// Of reports whether this provider gives the account, under its present issuer and client or under earlier ones.
+// Another provider may have the same subjects.
+func (a Account) Of(s SSOSettings) bool {
+	previous, _ := s.PreviousOf(a)
+	return a.Issuer == s.Issuer && a.Client == s.Client || previous.Same && s.Issuer != ""
+}
 
 // End returns the end of access. It depends only on the times in the record, so a token that
 // is sent again changes nothing.

@@ -39,10 +39,14 @@ func SSO(s State) (bus.SSO, uint64) {
 // issuer, client, expiry and nonce.
 type Token struct {
 	Issuer, Client, Subject string
-	Name                    string    // for the proposal of a handle, and for nothing else
+	Name                    string    // proposes a handle; it never proves who somebody is
 	At                      time.Time // when the provider made it
 	SignedIn                time.Time // a challenge proves a sign-in after this time; zero for a refreshed token
 	Groups                  []string  // nil: the token does not say; empty: the person is in none
+
+	// GroupsUnreadable means that Groups is nil although the person has groups: the claim has an unknown form, or
+	// refers to another source. Such a token takes no room away.
+	GroupsUnreadable bool
 }
 
 func (t Token) account() bus.Account {
@@ -66,7 +70,7 @@ type Admission struct {
 // changes nothing, so a stolen or repeated one brings back no group.
 func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 	sso, _ := SSO(s)
-	if account := t.account(); sso.Issuer == "" || !account.Of(sso.SSOSettings) {
+	if sso.Issuer == "" || t.Issuer != sso.Issuer || t.Client != sso.Client {
 		return Admission{}, bus.E(bus.Conflict, "the provider of accounts was changed a moment ago").WithHint("unibusctl join")
 	}
 	u, _, known := s.User(k)
@@ -74,7 +78,7 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 		return Admission{}, s.NoUser(k)
 	}
 	out := Admission{New: !known, User: u}
-	holder, held := holderOf(s, t.account())
+	holder, held := holderOf(s, sso.SSOSettings, t.account(), k)
 	if held && holder.Key != k {
 		if err := mayReplace(sso, t, holder, known && (u.Rotates == nil || *u.Rotates != holder.Key), replace); err != nil {
 			return Admission{}, err
@@ -88,13 +92,18 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 		}
 		out.Replaces = old.Key
 	}
-	if err := admissible(u, t); err != nil {
+	if err := admissible(sso, u, t); err != nil {
 		return Admission{}, err
 	}
-	a, lacks := vouched(sso, u, t)
+	if out.New {
+		if err := mayRegister(s, sso.SSOSettings, t); err != nil {
+			return Admission{}, err
+		}
+	}
+	a, lacks := vouched(s, sso, u, t)
 	end := a.End(sso.SSOSettings)
 	switch {
-	case lacks != nil && (u.Account == nil || !u.Account.Same(a) || out.Replaces != (bus.UserKey{})):
+	case lacks != nil && (u.Account == nil || !sameAccount(sso.SSOSettings, *u.Account, a) || out.Replaces != (bus.UserKey{})):
 		return Admission{}, lacks
 	case lacks != nil:
 		out.User.Account, out.Lacks = &a, lacks
@@ -117,13 +126,17 @@ func signInAgain() error { return bus.E(bus.Forbidden, "sign in again").WithHint
 
 // holderOf returns the user who has an account. During a rotation two keys have it, and the new
 // one counts when it has taken over. A revoked user counts in any case.
-func holderOf(s State, a bus.Account) (holder bus.User, ok bool) {
+//
+// Two users have one account if the person registered again before an admin said that the provider is the same.
+// Then a suspended one counts, and otherwise the one with key k.
+func holderOf(s State, sso bus.SSOSettings, a bus.Account, k bus.UserKey) (holder bus.User, ok bool) {
 	s.table.names.Scan(func(_ string, e *entry) bool {
 		u := e.user
-		if u.Account == nil || !u.Account.Same(a) || u.RotatedTo != nil {
+		if u.Account == nil || !sameAccount(sso, *u.Account, a) || u.RotatedTo != nil {
 			return true
 		}
-		if !ok || holder.Becomes != "" || u.Status == bus.Revoked {
+		preferred := holder.Status == bus.Active && u.Becomes == "" && (u.Status == bus.Suspended || u.Key == k)
+		if !ok || holder.Becomes != "" || u.Status == bus.Revoked || preferred {
 			holder, ok = *u, true
 		}
 		return true
@@ -136,7 +149,7 @@ func holderOf(s State, a bus.Account) (holder bus.User, ok bool) {
 func mayReplace(sso bus.SSO, t Token, holder bus.User, other, replace bool) error {
 	switch {
 	case holder.Status == bus.Revoked || holder.Status == bus.Suspended && holder.Becomes != bus.Active:
-		return admissible(holder, t)
+		return admissible(sso, holder, t)
 	case t.SignedIn.IsZero():
 		return signInAgain()
 	case other:
@@ -153,15 +166,16 @@ func mayReplace(sso bus.SSO, t Token, holder bus.User, other, replace bool) erro
 
 // admissible refuses a person whom an admin has put out, and whoever needs a sign-in at the
 // provider's page. u is zero for a newcomer.
-func admissible(u bus.User, t Token) error {
+func admissible(sso bus.SSO, u bus.User, t Token) error {
+	linked := u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, t.account())
 	switch {
 	case u.Status == bus.Revoked:
 		return bus.E(bus.Forbidden, "%s is revoked", u.Handle).WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", u.Handle)
 	case u.Status == bus.Suspended && u.Becomes != bus.Active:
 		return bus.E(bus.Forbidden, "%s is suspended", u.Handle).WithHint("an admin runs: unibusctl user resume %s", u.Handle)
-	case u.Account != nil && !u.Account.Same(t.account()) && u.Account.Issuer == t.Issuer && u.Account.Client == t.Client:
+	case u.Account != nil && !linked && u.Account.Of(sso.SSOSettings):
 		return bus.E(bus.Conflict, "%s has another account", u.Handle).WithHint("an admin runs: unibusctl user set %s --no-account", u.Handle)
-	case t.SignedIn.IsZero() && (u.Account == nil || !u.Account.Same(t.account())):
+	case t.SignedIn.IsZero() && !linked:
 		return signInAgain()
 	}
 	return nil
@@ -169,9 +183,10 @@ func admissible(u bus.User, t Token) error {
 
 // vouched returns the account of a user after a token. lacks says why the token does not
 // vouch for them.
-func vouched(sso bus.SSO, u bus.User, t Token) (a bus.Account, lacks error) {
-	if a = t.account(); u.Account != nil && u.Account.Same(a) {
+func vouched(s State, sso bus.SSO, u bus.User, t Token) (a bus.Account, lacks error) {
+	if a = t.account(); u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, a) {
 		a = *u.Account
+		a.Issuer, a.Client = t.Issuer, t.Client
 	} else if u.Account != nil {
 		a.Until = u.Account.Until
 	} else if u.ExpiresAt != nil { // of an invite, or set by an admin
@@ -182,7 +197,7 @@ func vouched(sso bus.SSO, u bus.User, t Token) (a bus.Account, lacks error) {
 		switch {
 		case len(ours) > 0:
 			a.Groups, a.SeenAt, a.LacksAt = ours, at, nil
-		case t.Groups == nil:
+		case t.Groups == nil && (t.GroupsUnreadable || !leftAllGroups(s, sso.SSOSettings, u.Key)):
 			a.LacksAt = &at
 		default:
 			a.Groups, a.LacksAt = []string{}, &at
@@ -200,7 +215,7 @@ func vouched(sso bus.SSO, u bus.User, t Token) (a bus.Account, lacks error) {
 func lacksGroups(claim string, groups []string) error {
 	if groups == nil {
 		return bus.E(bus.Forbidden, "the provider does not say in which groups your account is: its token has no claim %.60q", claim).
-			WithHint("ask an admin: it may need a scope or a setting at the provider")
+			WithHint("ask an admin: you may be in no group, or it needs a scope or a setting at the provider")
 	}
 	more := ""
 	if len(groups) > 10 {

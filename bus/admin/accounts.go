@@ -39,6 +39,9 @@ func (a LiveAccounts) SSO(context.Context) (bus.SSO, error) {
 // SetSSO changes the record of the provider.
 func (a LiveAccounts) SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Change, error) {
 	detail := fmt.Sprintf("issuer %s client %s groups %d", to.Issuer, to.Client, len(to.Groups))
+	for _, p := range to.Previous {
+		detail += fmt.Sprintf(", previous %s client %s same_provider %t", p.Issuer, p.Client, p.Same)
+	}
 	if to.Issuer == "" {
 		detail = "nobody signs in any more"
 	}

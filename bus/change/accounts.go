@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
 )
 
 // This file writes what company accounts cause. package access decides it.
@@ -59,8 +60,12 @@ func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle
 	if in.New {
 		return a.newcomer(ctx, t, k, cmp.Or(handle, bus.HandleFrom(t.Name)))
 	}
-	if err := a.settleRooms(ctx, k, in.User.Account, true); err != nil {
-		return Result{}, err
+	// Whether a token without the claim takes rooms away depends on the other users. Only the write of the record
+	// decides that one at a time, so here it comes first.
+	if t.Groups != nil {
+		if err := a.settleRooms(ctx, k, in.User.Account, true); err != nil {
+			return Result{}, err
+		}
 	}
 	var lacks error
 	regrouped := false
@@ -204,6 +209,15 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 			}
 		}
 		was, _ := access.SSO(now)
+		to := withPrevious(to, was.SSOSettings)
+		if to.Previous != nil {
+			if err := requireLevel(now, stream.Level8, "a list of previous providers needs"); err != nil {
+				return Result{}, err
+			}
+		}
+		if err := access.MayChangeProvider(now, to); err != nil {
+			return Result{}, err
+		}
 		is := bus.SSO{V: bus.SSOVersion, SSOSettings: to, ChangedAt: a.stamp(), ChangedBy: a.caller.Name}
 		already := reflect.DeepEqual(was.SSOSettings, to)
 		if !already && to.Issuer != "" { // the provider lets people in without an end
@@ -228,6 +242,18 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 		return res, halfway(err)
 	}
 	return res, halfway(accountsOf(s).settleAll(ctx))
+}
+
+// withPrevious returns new settings with the list of previous providers as it is stored. A program that does not know
+// the list must not lose it.
+func withPrevious(to, was bus.SSOSettings) bus.SSOSettings {
+	if to.Previous == nil && to.Issuer == was.Issuer && to.Client == was.Client {
+		to.Previous = was.Previous
+	}
+	if len(to.Previous) == 0 || to.Issuer == "" {
+		to.Previous = nil
+	}
+	return to
 }
 
 // halfway returns the error for a record that has not acted on everybody yet.

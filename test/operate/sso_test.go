@@ -243,6 +243,7 @@ func accounts(t *testing.T, w *world) {
 		w.sso(t, "  issuer: none\n")
 		w.newcomer(t).join(t, 1, "nobody signs in with a company account here")
 	})
+	t.Run("the provider moves", func(t *testing.T) { providerMoves(t, w, c) })
 }
 
 // prolonged checks that access goes on without a person, also for a program and for four

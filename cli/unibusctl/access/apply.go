@@ -106,7 +106,7 @@ func Apply(ctx context.Context, con *term.Console, b Cluster, f File, o ApplyOpt
 		if err != nil {
 			return r.stopped(err)
 		}
-		if r.Check || !r.Yes {
+		if r.Check || !r.Yes || plan.Refusal != nil && try == 1 {
 			return r.show(plan)
 		}
 		switch err := r.do(ctx, plan); {
@@ -182,6 +182,8 @@ func (r *applying) show(p Plan) error {
 		return err
 	}
 	switch {
+	case p.Refusal != nil:
+		return p.Refusal
 	case len(p.Steps) == 0 && r.Check && p.Differences > 0:
 		return bus.E(bus.Conflict, "the state differs from the file in %d places that apply cannot change", p.Differences).
 			WithHint("run the commands above, or correct the file")

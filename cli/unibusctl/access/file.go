@@ -300,7 +300,7 @@ var mayBeBlank = []string{"description", "grant_to", "topic", "template", "claim
 // names, which may be empty.
 func setting(path []string) bool {
 	if len(path) > 1 && path[0] == "sso" { // sso issuer, sso groups NAME ROOM
-		return len(path) == 2 && path[1] != "groups" || len(path) == 4
+		return len(path) == 2 && path[1] != "groups" && path[1] != "previous" || len(path) == 4
 	}
 	switch len(path) {
 	case 1:

@@ -94,6 +94,8 @@ type Plan struct {
 	Waits bool     // a part of the file can become true only when somebody has joined
 	// Differences counts the Notes that say where the state differs from the file, and no step can change it.
 	Differences int
+	// Refusal says why the Steps may be shown, and not made. The Notes have the details.
+	Refusal error
 }
 
 // planner collects a Plan. Its maps have the state after the steps so far.
@@ -119,6 +121,7 @@ type planner struct {
 	waits       bool
 	streams     int // new ones
 	differences int
+	refusal     error
 
 	reserved int64               // bytes of them, on each node
 	doubted  map[bus.Handle]bool // see belongs
@@ -215,7 +218,7 @@ func Make(f File, s State, o Options) (Plan, error) {
 		return Plan{}, bus.E(bus.Invalid, "nothing was changed: %s", strings.Join(p.wrong, "; "))
 	}
 	slices.SortStableFunc(p.steps, func(a, b ranked) int { return cmp.Compare(a.rank, b.rank) })
-	out := Plan{Notes: p.notes, Lose: p.lose, Waits: p.waits, Differences: p.differences}
+	out := Plan{Notes: p.notes, Lose: p.lose, Waits: p.waits, Differences: p.differences, Refusal: p.refusal}
 	for _, s := range p.steps {
 		s.Stage, s.AtOnce = int(s.rank), admin.UsersAtOnce
 		if s.rank == givesRooms || s.rank == givesMembers {

@@ -30,6 +30,8 @@ type SSO struct {
 	ClientSecret string `yaml:"client_secret,omitempty" json:"client_secret,omitempty"`
 	CA           Text   `yaml:"ca,omitempty" json:"ca,omitempty"`           // the text of a PEM file
 	Replace      *bool  `yaml:"replace,omitempty" json:"replace,omitempty"` // nil: people may replace their own key by signing in
+
+	Previous *[]PreviousProvider `yaml:"previous,omitempty" json:"previous,omitempty"` // nil: see declared
 }
 
 // noIssuer is the issuer of a provider that lets nobody in any more.
@@ -65,6 +67,14 @@ func (s SSO) settings() (out bus.SSOSettings, err error) {
 		}
 		out.Groups = append(out.Groups, g)
 	}
+	if s.Previous != nil {
+		for _, p := range *s.Previous {
+			if p.Same == nil {
+				return out, bus.E(bus.Invalid, "previous %.100q needs same_provider: true or false", p.Issuer)
+			}
+			out.Previous = append(out.Previous, bus.SSOProvider{Issuer: p.Issuer, Client: p.Client, Same: *p.Same})
+		}
+	}
 	return out, out.Validate()
 }
 
@@ -80,6 +90,13 @@ func exportSSO(s State) *SSO {
 	}
 	if is.Renews() {
 		out.Lasts = spelledSeconds(is.Lasts)
+	}
+	var previous []PreviousProvider
+	for _, p := range is.Previous {
+		previous = append(previous, PreviousProvider{p.Issuer, p.Client, &p.Same})
+	}
+	if previous != nil {
+		out.Previous = &previous
 	}
 	if is.NoReplace {
 		out.Replace = new(false)
@@ -142,8 +159,16 @@ func (p *planner) sso() {
 		}
 	}
 	have := p.openRooms()
+	moved := have.Issuer != want.Issuer || have.Client != want.Client
+	if _, stated := declared(p.file, p.file.SSO.Previous, nil); !stated && !moved {
+		want.Previous = have.Previous
+	}
 	if reflect.DeepEqual(have, want) {
 		return
+	}
+	p.providerChange(have, want)
+	if want.Previous == nil && have.Previous != nil {
+		want.Previous = []bus.SSOProvider{} // nil would keep the list
 	}
 	what := "let people in by their accounts at " + want.Issuer
 	switch want.Issuer {
@@ -151,6 +176,9 @@ func (p *planner) sso() {
 		what = "let nobody in by a company account any more"
 	case have.Issuer:
 		what = "change what company accounts open, and for how long"
+		if moved {
+			what = fmt.Sprintf("let people in by their accounts at %s, as client %s", want.Issuer, want.Client)
+		}
 	}
 	r := takes // people may lose rooms
 	if have.Issuer == "" || fresh {

@@ -119,7 +119,8 @@ func ssoOperations() []operation {
 		}),
 		write(spec{
 			id: "setSSO", method: http.MethodPut, path: "/v1/sso", tag: "sso", summary: "Change the provider of company accounts",
-			detail: "Admins only. Returns when the change has acted on everybody with an account. Repeat the request to finish an interrupted one.",
+			detail: "Admins only. Returns when the change has acted on everybody with an account. Repeat the request to finish an interrupted one. " +
+				"400 if a revoked, suspended or removed user could sign in under a new name because issuer or client changes: list the earlier ones in previous.",
 			body:   ssoRequest{example},
 		}, http.StatusOK, admin.SSOSet, func(_ *api, ctx context.Context, c *caller, in *ssoRequest) (bus.Change, error) {
 			return admin.LiveAccounts{Live: c.live}.SetSSO(ctx, in.SSO)

@@ -6,6 +6,7 @@
 package sso
 
 import (
+	"cmp"
 	"context"
 	"crypto/subtle"
 	"crypto/tls"
@@ -160,7 +161,7 @@ func (v *Verifier) Prove(ctx context.Context, of bus.SSO, revision uint64, k bus
 	}
 	return access.Token{
 		Issuer: of.Issuer, Client: of.Client, Subject: token.Subject, At: token.IssuedAt.UTC(), SignedIn: signedIn,
-		Name: nameIn(claims), Groups: groupsIn(claims, of.Claim),
+		Name: nameIn(claims), Groups: groupsIn(claims, of.Claim), GroupsUnreadable: groupsUnreadable(claims, of.Claim),
 	}, nil
 }
 
@@ -219,6 +220,17 @@ func groupsIn(claims map[string]json.RawMessage, claim string) []string {
 		return []string{one}
 	}
 	return nil
+}
+
+// groupsUnreadable reports whether a token shows that the person has groups, without a list of them: the claim has
+// another form, or there are too many for a token (distributed claims, and hasgroups of Entra ID).
+func groupsUnreadable(claims map[string]json.RawMessage, claim string) bool {
+	claim = cmp.Or(claim, bus.SSOClaim)
+	var elsewhere map[string]json.RawMessage
+	_ = json.Unmarshal(claims["_claim_names"], &elsewhere) // most tokens have none
+	raw, there := claims[claim]
+	return groupsIn(claims, claim) == nil &&
+		(there && string(raw) != "null" || elsewhere[claim] != nil || claim == bus.SSOClaim && claims["hasgroups"] != nil)
 }
 
 // nameIn returns how a person is called, for the proposal of a handle.

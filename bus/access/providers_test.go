@@ -1,0 +1,185 @@
+package access_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+)
+
+const oldIssuer, newIssuer = "https://id.example.org", "https://login.example.org"
+
+func previous(same bool) []bus.SSOProvider {
+	return []bus.SSOProvider{{Issuer: oldIssuer, Client: "unibus", Same: same}}
+}
+
+// restrictions are the decisions about ann that a new name must not undo.
+var restrictions = map[string]func(s *staff){
+	"revoked":                func(s *staff) { s.user(func(u *bus.User) { u.Status = bus.Revoked }) },
+	"suspended":              func(s *staff) { s.user(func(u *bus.User) { u.Status = bus.Suspended }) },
+	"limited by an end date": func(s *staff) { s.user(func(u *bus.User) { u.Account.Until = new(s.T.Add(time.Hour)) }) },
+	"removed from room ops": func(s *staff) {
+		s.set(access.MemberKey("ops", s.ann), bus.Membership{V: 1, Room: "ops", User: s.ann, Role: bus.Writer, Status: bus.Removed, RemovedBy: "direct"})
+	},
+}
+
+func TestMayChangeProvider(t *testing.T) {
+	for why, restrict := range restrictions {
+		for name, c := range map[string]struct {
+			off     bool // SSO was switched off in between
+			edit    func(to *bus.SSOSettings)
+			refused bool
+		}{
+			"another issuer":        {edit: func(to *bus.SSOSettings) { to.Issuer = newIssuer }, refused: true},
+			"another client":        {edit: func(to *bus.SSOSettings) { to.Client = "bus" }, refused: true},
+			"off, another issuer":   {off: true, edit: func(to *bus.SSOSettings) { to.Issuer = newIssuer }, refused: true},
+			"off, and on as before": {off: true, edit: func(*bus.SSOSettings) {}},
+			"off":                   {edit: func(to *bus.SSOSettings) { *to = bus.SSOSettings{} }},
+			"the same provider":     {edit: func(to *bus.SSOSettings) { to.Issuer, to.Previous = newIssuer, previous(true) }},
+			"another provider":      {edit: func(to *bus.SSOSettings) { to.Issuer, to.Previous = newIssuer, previous(false) }},
+		} {
+			s := newStaff(t)
+			to := s.sso.SSOSettings
+			c.edit(&to)
+			if c.off {
+				s.set(access.SSOKey, bus.SSO{V: 1})
+			}
+			if err := access.MayChangeProvider(s.State(), to); err != nil {
+				t.Errorf("%s, while nobody is restricted: %v", name, err)
+			}
+			restrict(s)
+			err := access.MayChangeProvider(s.State(), to)
+			if c.refused != (err != nil) || c.refused && !strings.HasPrefix(refusal(err), "invalid: ann ("+why+") could sign in") {
+				t.Errorf("%s, while ann is %s: %v", name, why, err)
+			}
+		}
+	}
+}
+
+func TestPreviousProviderCannotBeForgottenOrInherited(t *testing.T) {
+	s := newStaff(t)
+	s.sso.Issuer, s.sso.Previous = newIssuer, previous(true)
+	s.set(access.SSOKey, s.sso)
+	third := s.sso.SSOSettings
+	third.Issuer = "https://other.example.org"
+	if err := access.MayChangeProvider(s.State(), third); !strings.Contains(refusal(err), "which took it over") {
+		t.Errorf("another provider gets the accounts by an entry that was left over: %v", err)
+	}
+	third.Previous = append(previous(true), bus.SSOProvider{Issuer: newIssuer, Client: "unibus", Same: true})
+	if err := access.MayChangeProvider(s.State(), third); err != nil {
+		t.Errorf("a second move: %v", err)
+	}
+	restrictions["revoked"](s)
+	s.sso.Previous = nil
+	if err := access.MayChangeProvider(s.State(), s.sso.SSOSettings); !strings.Contains(refusal(err), "ann (revoked)") {
+		t.Errorf("without the entry: %v", err)
+	}
+}
+
+// After the issuer has changed, a restricted person tries a new key. Earlier releases changed it without an entry.
+func TestRestrictedUserIsNoNewcomerAtANewIssuer(t *testing.T) {
+	for why, restrict := range restrictions {
+		for name, c := range map[string]struct {
+			previous      []bus.SSOProvider
+			subject, name string
+			admitted      bool
+		}{
+			"the same provider":                  {previous(true), "8f3a", "renamed", false},
+			"no entry, the same subject":         {nil, "8f3a", "renamed", false},
+			"no entry, somebody else":            {nil, "77", "bob", true},
+			"another provider, the same name":    {previous(false), "77", "Ann@example.org", false},
+			"another provider, an equal subject": {previous(false), "8f3a", "bob", true},
+			"the same provider, another subject": {previous(true), "77", "bob", true},
+		} {
+			s := newStaff(t)
+			restrict(s)
+			s.sso.Issuer, s.sso.Previous = newIssuer, c.previous
+			s.set(access.SSOKey, s.sso)
+			s.T = s.T.Add(time.Minute)
+			token := s.token(true, "oncall")
+			token.Subject, token.Name = c.subject, c.name
+			got, err := access.Admit(s.State(), token, newKey(t), false)
+			if c.admitted != (err == nil) || got.New != c.admitted {
+				t.Errorf("%s, while ann is %s: new %t, %v", name, why, got.New, err)
+			}
+		}
+	}
+}
+
+func TestAccountGoesOnAtTheSameProvider(t *testing.T) {
+	s := newStaff(t)
+	s.sso.Issuer, s.sso.Previous = newIssuer, previous(true)
+	s.set(access.SSOKey, s.sso)
+	s.T = s.T.Add(day)
+	got, err := access.Admit(s.State(), s.token(false, "oncall"), s.ann, false)
+	if err != nil || got.User.Account.Issuer != newIssuer || !got.User.ExpiresAt.Equal(s.T.Add(3*day)) {
+		t.Fatalf("a refreshed token: %+v, %v", got.User.Account, err)
+	}
+	other := s.token(true, "oncall")
+	other.Subject = "77"
+	if _, err := access.Admit(s.State(), other, s.ann, false); !strings.Contains(refusal(err), "has another account") {
+		t.Errorf("another subject: %v", err)
+	}
+
+	// She has registered again before the entry was there. Each key goes on, until one is suspended.
+	second := goodUser(newKey(t), "ann-b")
+	second.Account = got.User.Account
+	s.set(second.Key.Hex(), second)
+	for _, k := range []bus.UserKey{s.ann, second.Key} {
+		if got, err := access.Admit(s.State(), s.token(true, "oncall"), k, false); err != nil || got.User.Key != k {
+			t.Errorf("one of two users: %s, %v", got.User.Handle, err)
+		}
+	}
+	restrictions["suspended"](s)
+	if _, err := access.Admit(s.State(), s.token(true, "oncall"), second.Key, false); refusal(err) != "forbidden: ann is suspended" {
+		t.Errorf("the second user of a suspended person: %v", err)
+	}
+}
+
+// Everybody sends a token without the claim, one after the other.
+func TestTokenWithoutClaim(t *testing.T) {
+	for people, want := range map[int]int{1: 1, 2: 1, 3: 1, 4: 2, 10: 3, 100: 10} {
+		s := newStaff(t)
+		ann, _, _ := s.State().User(s.ann)
+		keys := []bus.UserKey{s.ann}
+		for n := range people - 1 {
+			u, account := ann, *ann.Account
+			u.Key, u.Handle, u.Account, account.Subject = newKey(t), bus.Handle(fmt.Sprint("p", n)), &account, fmt.Sprint(n)
+			s.set(u.Key.Hex(), u)
+			keys = append(keys, u.Key)
+		}
+		// send reports whether the person is in no group afterwards.
+		send := func(k bus.UserKey, groups []string, unreadable bool) bool {
+			s.T = s.T.Add(time.Second)
+			u, _, _ := s.State().User(k)
+			token := s.token(false)
+			token.Subject, token.Groups, token.GroupsUnreadable = u.Account.Subject, groups, unreadable
+			got, err := access.Admit(s.State(), token, k, false)
+			if err != nil || groups == nil && (got.Lacks == nil || !got.User.ExpiresAt.Equal(*u.ExpiresAt)) {
+				t.Fatalf("%+v, %v", got, err)
+			}
+			s.set(k.Hex(), got.User)
+			return len(got.User.Account.Groups) == 0
+		}
+		if send(s.ann, nil, true) {
+			t.Errorf("of %d: groups in an unknown form count as none", people)
+		}
+		for round := range 2 { // clients try again
+			lost := 0
+			for _, k := range keys {
+				if send(k, nil, false) {
+					lost++
+				}
+			}
+			if lost != want {
+				t.Errorf("round %d: %d of %d people have lost their groups, want %d", round, lost, people, want)
+			}
+		}
+		if send(s.ann, []string{"oncall"}, false) || !send(keys[people-1], nil, false) {
+			t.Errorf("of %d: after a good token, somebody who has left their last group keeps it", people)
+		}
+	}
+}

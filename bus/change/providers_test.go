@@ -1,0 +1,57 @@
+package change
+
+import (
+	"slices"
+	"testing"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// No room may go before the user's record is written: many such tokens at once would each seem to be the first.
+func TestTokenWithoutClaimWritesTheUserFirst(t *testing.T) {
+	s, r, _ := newTestStore(t)
+	token := companyOf(t, s, r)
+	bob := newKey(t)
+	r.put(bob.Hex(), goodUser(bob, "bob"))
+	if _, err := SignIn(t.Context(), s, token("oncall"), bob, "", false); err != nil {
+		t.Fatal(err)
+	}
+	var keys []string
+	r.before = func(_ int, key string) error { keys = append(keys, key); return nil }
+	omitted := token()
+	omitted.Groups = nil
+	_, err := SignIn(t.Context(), s, omitted, bob, "", false)
+	if bus.CodeOf(err) != bus.Forbidden || roleIn(s, bob) != "removed sso" || !slices.Equal(keys, []string{bob.Hex(), access.MemberKey("ops", bob)}) {
+		t.Errorf("bob is %s, %v, by writes of %v", roleIn(s, bob), err, keys)
+	}
+}
+
+func TestSetSSOWithAnotherIssuer(t *testing.T) {
+	s, r, _ := newTestStore(t)
+	token := companyOf(t, s, r)
+	was, _ := access.SSO(s.State())
+	mal := goodUser(newKey(t), "mal")
+	mal.Status, mal.Account = bus.Revoked, &bus.Account{Issuer: was.Issuer, Client: was.Client, Subject: token().Subject, SignedInAt: r.T, SeenAt: r.T}
+	r.put(mal.Key.Hex(), mal)
+
+	to := was.SSOSettings
+	to.Issuer = "https://login.example.org"
+	if _, err := SetSSO(t.Context(), s, to); bus.CodeOf(err) != bus.Invalid || r.writes != 0 {
+		t.Errorf("without an entry: %v after %d writes", err, r.writes)
+	}
+	to.Previous = []bus.SSOProvider{{Issuer: was.Issuer, Client: was.Client, Same: true}}
+	if _, err := SetSSO(t.Context(), s, to); bus.CodeOf(err) != bus.Conflict || r.writes != 0 {
+		t.Errorf("at level 7: %v after %d writes", err, r.writes)
+	}
+	r.Level = stream.Level8
+	if _, err := SetSSO(t.Context(), s, to); err != nil {
+		t.Fatal(err)
+	}
+	to.Previous, to.Lasts = nil, 60 // as a program that does not know the list
+	_, err := SetSSO(t.Context(), s, to)
+	if is, _ := access.SSO(s.State()); err != nil || is.Lasts != 60 || len(is.Previous) != 1 {
+		t.Errorf("%+v, %v", is, err)
+	}
+}

@@ -1,0 +1,94 @@
+package access
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// PreviousProvider says what has become of an issuer and client under which people got their accounts.
+type PreviousProvider struct {
+	Issuer string `yaml:"issuer" json:"issuer"`
+	Client string `yaml:"client" json:"client"`
+	Same   *bool  `yaml:"same_provider" json:"same_provider"` // required: neither answer is safe as a default
+}
+
+// providerChange notes whom a new issuer or client affects. It refuses the plan if the cluster would refuse it, as far
+// as the state shows: see MayChangeProvider in package bus/access, which also knows who was removed from a room.
+func (p *planner) providerChange(have, want bus.SSOSettings) {
+	if have.Issuer == want.Issuer && have.Client == want.Client && slices.Equal(have.Previous, want.Previous) {
+		return
+	}
+	byProvider := map[[2]string][]bus.UserInfo{}
+	for _, h := range slices.Sorted(maps.Keys(p.users)) {
+		u := p.users[h]
+		renamed := slices.ContainsFunc(p.Former, func(f bus.FormerName) bool { return f.Handle == h }) // a replaced key
+		if a := u.Account; a != nil && !renamed && (a.Issuer != want.Issuer || a.Client != want.Client) {
+			key := [2]string{a.Issuer, a.Client}
+			byProvider[key] = append(byProvider[key], u)
+		}
+	}
+	for _, key := range slices.SortedFunc(maps.Keys(byProvider), func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }) {
+		p.affected(byProvider[key], have, want)
+	}
+}
+
+// affected notes what happens to the users of one earlier issuer and client.
+func (p *planner) affected(users []bus.UserInfo, have, want bus.SSOSettings) {
+	var active, restricted []string
+	for _, u := range users {
+		status := cmp.Or(p.file.Users[u.Handle].Status, u.Status)
+		switch {
+		case u.Status == bus.Revoked:
+			restricted = append(restricted, fmt.Sprintf("%s (revoked)", u.Handle))
+		case status != bus.Active:
+			restricted = append(restricted, fmt.Sprintf("%s (%s)", u.Handle, status))
+		case u.Account.Until != nil:
+			restricted = append(restricted, fmt.Sprintf("%s (limited by an end date)", u.Handle))
+		default:
+			active = append(active, string(u.Handle))
+		}
+	}
+	account := *users[0].Account
+	at := fmt.Sprintf("issuer %s, client %s", account.Issuer, account.Client)
+	_, listed := want.PreviousOf(account)
+	switch {
+	case want.Issuer == "":
+		if len(active) > 0 && account.Of(have) {
+			p.note("these people keep their access until it ends, and cannot renew it: %s", someOf(active))
+		}
+		return
+	case account.Of(want):
+		p.note("same provider as %s: these people keep their accounts, and whoever is out stays out: %s", at, someOf(append(restricted, active...)))
+		return
+	}
+	if len(active) > 0 {
+		p.note("the accounts of %s no longer count. These people keep their access until it ends, unless they run %s on their machine: %s",
+			at, "unibusctl join", someOf(active))
+	}
+	if len(restricted) > 0 {
+		p.note("WARNING: these people of %s could sign in under a new name, unless the provider refuses them: %s", at, someOf(restricted))
+	}
+	if listed {
+		return
+	}
+	p.note("if it is the same provider, and people keep their subjects, add this to the section sso; for another one, write false:")
+	p.note("  previous: [{issuer: %q, client: %q, same_provider: true}]", account.Issuer, account.Client)
+	if len(restricted) > 0 {
+		p.refusal = bus.E(bus.Invalid, "nothing was changed: %s could sign in under a new name, and the file does not say whether the provider is the same", someOf(restricted)).
+			WithHint("add the line previous to the section sso, as above")
+	}
+}
+
+// someOf lists names, up to what a person reads.
+func someOf(names []string) string {
+	const maxNames = 50
+	if more := len(names) - maxNames; more > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), more)
+	}
+	return strings.Join(names, ", ")
+}
