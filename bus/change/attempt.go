@@ -250,6 +250,9 @@ func (a *Attempt) write(ctx context.Context, bucket, key string, record any, wan
 	if err != nil {
 		return 0, bus.E(bus.Internal, "encode %s: %w", key, err)
 	}
+	if err := a.checkSharedBucket(bucket, record); err != nil {
+		return 0, err
+	}
 	if err := a.fill(a.caller.Key, bucket, ends(before(a.State(), record), record), 1, len(value)); err != nil {
 		return 0, err
 	}

@@ -21,6 +21,10 @@ func KeepForward(ctx context.Context, s *Store, f bus.Forward, revision uint64) 
 	if err := f.Validate(); err != nil {
 		return bus.ForwardInfo{}, err
 	}
+	f, err := fitForward(f)
+	if err != nil {
+		return bus.ForwardInfo{}, err
+	}
 	if revision == 0 {
 		if err := mayForward(ctx, s, f.User); err != nil {
 			return bus.ForwardInfo{}, err
@@ -28,7 +32,7 @@ func KeepForward(ctx context.Context, s *Store, f bus.Forward, revision uint64) 
 	}
 	a := s.begin()
 	defer a.End()
-	revision, err := a.Write(ctx, stream.Forwards, forwardKey(f), f, revision)
+	revision, err = a.Write(ctx, stream.Forwards, forwardKey(f), f, revision)
 	return forwardInfo(s, f, stream.Message{Sequence: revision, At: a.now()}), err
 }
 

@@ -60,7 +60,7 @@ func ends(was, is any) bool {
 		return is.Status != bus.InviteOpen
 	case Reservation:
 		return is.User == ""
-	case Finishes:
+	case Finishes, bus.Forward: // forwarders have limits of their own: see maxForwardBytes
 		return true
 	}
 	return false
