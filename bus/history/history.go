@@ -44,7 +44,7 @@ func Stream(room bus.RoomID, keep bus.Retention, level stream.Level) jetstream.S
 		MaxBytes: keep.MaxBytes, MaxMsgs: none(keep.MaxMessages), MaxAge: time.Duration(keep.MaxAgeSeconds) * time.Second,
 		Duplicates: bus.DuplicateWindow, DenyPurge: true, AllowDirect: true,
 		RePublish: &jetstream.RePublish{Source: bus.StoreSubscribe(room), Destination: bus.FeedSubscribe(room)},
-		Metadata:  level.Mark(),
+		Metadata:  metadata(level),
 	}
 }
 
@@ -157,6 +157,9 @@ func ensure(ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retent
 		return nil
 	}
 	want.FirstSeq = got.FirstSeq // an update must not move the beginning of the stream
+	if got.Metadata[originKey] == "" {
+		delete(want.Metadata, originKey)
+	}
 	if _, err := js.UpdateStream(ctx, want); err != nil {
 		return notMade(room, err)
 	}

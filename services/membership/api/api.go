@@ -129,6 +129,7 @@ func NewServer(cfg Config) *Server {
 			gate: g, rooms: cfg.Rooms, understand: make(chan struct{}, 2), larges: newPlaces("large messages of hooks", maxLarge, maxLargeOf),
 			busy:    newPlaces("messages of hooks in flight", max(1, cfg.MaxRequests/2), max(1, cfg.MaxRequests/4)),
 			waiting: newPlaces("programs that read by hooks", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/16)), stopping: make(chan struct{}),
+			polling: newPlaces("reads by hooks in flight", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/16)),
 		},
 	}
 	s.http = &http.Server{
@@ -188,6 +189,9 @@ func nowhere(answer func(x *exchange) error) *operation {
 }
 
 func (s *Server) route(w http.ResponseWriter, r *http.Request) {
+	// Here, so that no route can forget it. A cache ignores our secrets and signatures, and would
+	// give one caller's answer to the next.
+	w.Header().Set("Cache-Control", "no-store")
 	if isSpoken(r.URL.Path) {
 		s.spoken.ServeHTTP(w, r)
 		return

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/files"
+	"unibus.internal/bus/history"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/roomkeys"
 	"unibus.internal/bus/seal"
@@ -214,10 +215,11 @@ type messagesAnswer struct {
 	Messages []bus.StoredMessage `json:"messages"`
 	Hidden   []uint64            `json:"hidden"`
 	Last     uint64              `json:"last"`
+	Lost     []history.Gap       `json:"lost"`
 }
 
 func (a *api) messages(ctx context.Context, c *caller, in *listMessages) (messagesAnswer, error) {
-	out := messagesAnswer{Room: in.Room, Messages: []bus.StoredMessage{}, Hidden: []uint64{}}
+	out := messagesAnswer{Room: in.Room, Messages: []bus.StoredMessage{}, Hidden: []uint64{}, Lost: []history.Gap{}}
 	r, _, ok := c.now.Room(in.Room)
 	switch {
 	case !ok:
@@ -227,13 +229,14 @@ func (a *api) messages(ctx context.Context, c *caller, in *listMessages) (messag
 	case r.Purged:
 		return out, nil
 	}
+	var page recorder.Page
 	var err error
 	if in.Newest {
-		out.Messages, out.Hidden, out.Last, err = a.stored.Latest(ctx, in.Room, in.Limit)
+		page, err = a.stored.Latest(ctx, in.Room, in.Limit)
 	} else {
-		out.Messages, out.Hidden, err = a.stored.Messages(ctx, in.Room, in.After, in.Since, in.Limit)
+		page, err = a.stored.Messages(ctx, in.Room, in.After, in.Since, in.Limit)
 	}
-	return out, err
+	return messagesAnswer{in.Room, page.Messages, page.Hidden, page.Last, page.Lost}, err
 }
 
 type messagePath struct {
@@ -341,8 +344,8 @@ func roomOperations() []operation {
 		}),
 		consult(spec{
 			id: "listMessages", method: http.MethodGet, path: "/v1/rooms/{room}/messages", tag: "rooms", summary: "Read the stored messages of a durable room",
-			detail: "Members only; an admin has to join first. The last members can still read an archived room. The messages are sorted by sequence. For the next page, send the last sequence as after, until a page is empty. If a sequence is missing between two messages, that message is hidden (and listed in hidden) or no longer stored. The newest message may be missing for a moment. With newest=true, last is the sequence of the newest message, even if that is no longer stored. " + noOracle,
-			answer: messagesAnswer{"ops", []bus.StoredMessage{exampleMessage}, []uint64{}, 0}, errors: []int{http.StatusNotFound, http.StatusConflict},
+			detail: "Members only; an admin has to join first. The last members can still read an archived room. The messages are sorted by sequence. For the next page, send the last sequence as after, until a page is empty. If a sequence is missing between two messages, that message is hidden (and listed in hidden), was lost by the cluster (and is in a range of lost), or has expired. The newest message may be missing for a moment. With newest=true, last is the sequence of the newest message, even if that is no longer stored. " + noOracle,
+			answer: messagesAnswer{"ops", []bus.StoredMessage{exampleMessage}, []uint64{}, 0, []history.Gap{{First: 7, Last: 9}}}, errors: []int{http.StatusNotFound, http.StatusConflict},
 		}, roomMessages, (*api).messages),
 		newOperation[messagePath, bus.Change](spec{
 			id: "hideMessage", method: http.MethodDelete, path: "/v1/rooms/{room}/messages/{seq}", tag: "rooms", summary: "Hide a stored message of a durable room",

@@ -47,7 +47,8 @@ type speaker struct {
 	busy       *places // separate from the places of members, so that the owner of a busy hook can still revoke it
 	larges     *places
 	understand chan struct{} // held while a document is parsed, because that takes many times its size in memory
-	waiting    *places       // of programs that read: see tell
+	waiting    *places       // of readers that wait for messages, by hook: see tell
+	polling    *places       // of all other readers, by the creator of the hook
 	stopping   chan struct{} // closed when the server stops, so that nobody waits any longer
 
 	told map[string]bool // warnings that need no more look; only WarnOfHooks uses it

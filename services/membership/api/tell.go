@@ -5,16 +5,19 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"math"
 	"net/http"
+	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
+	"unicode"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/stream"
-	"unibus.internal/services/membership/recorder"
 )
 
 const (
@@ -32,16 +35,25 @@ const (
 // noReader is the answer to every secret that reads nothing.
 const noReader = "no such hook, or it does not read, has expired or was revoked, or whoever has seen its secret has lost the room: see unibusctl hook list"
 
-// asked is what a program wants to read.
-type asked struct {
-	after  uint64
-	newest bool // nothing but the place after the newest message
-	wait   time.Duration
+// warningHeader tells a reader what was not done as asked, in an answer that is valid all the same.
+const warningHeader = "Unibus-Warning"
+
+// readQuery is what a program wants to read.
+type readQuery struct {
+	after    uint64
+	resumes  bool      // from is a cursor, so messages that have expired since are missing
+	newest   bool      // nothing but the cursor after the newest message
+	at       time.Time // when the message before the cursor was stored; zero: not known
+	wantsAt  bool      // the answer has the time of its cursor
+	wait     time.Duration
+	warning  string // about parameters that are ignored
+	warnLine bool   // the warning is in the last line too
 }
 
-func parseAsked(r *http.Request) (q asked, err error) {
+// parseReadQuery ignores unknown parameters with a warning, because callers of earlier releases may
+// send some.
+func parseReadQuery(query url.Values) (q readQuery, err error) {
 	q.wait = tellWithin
-	query := r.URL.Query()
 	if s := query.Get("from"); s == "new" {
 		q.newest = true
 	} else if s != "" {
@@ -49,7 +61,7 @@ func parseAsked(r *http.Request) (q asked, err error) {
 		if err != nil {
 			return q, bus.E(bus.Invalid, "from is the number after \"next\" in the last line of the answer before, or new")
 		}
-		q.after = max(from, 1) - 1
+		q.after, q.resumes = max(from, 1)-1, from > 0
 	}
 	if s := query.Get("wait"); s != "" {
 		seconds, err := strconv.ParseUint(s, 10, 16)
@@ -57,8 +69,43 @@ func parseAsked(r *http.Request) (q asked, err error) {
 			return q, bus.E(bus.Invalid, "wait is 0 to %d seconds", int(tellLongest/time.Second))
 		}
 	}
+	var unreadable error
+	if s := query.Get("at"); s != "" {
+		q.at, unreadable = time.Parse(time.RFC3339Nano, strings.Replace(s, " ", "+", 1)) // an offset that was not escaped
+	}
+	q.wantsAt = query.Has("at") && unreadable == nil
+	var ignored []string
+	for _, name := range slices.Sorted(maps.Keys(query)) {
+		if name != "from" && name != "wait" && (name != "at" || !q.wantsAt) && len(ignored) < 5 {
+			ignored = append(ignored, lettersOnly(name))
+		}
+	}
+	if len(ignored) > 0 {
+		q.warning = "ignored: " + strings.Join(ignored, ", ") + ". The parameters are from, wait, and at with the time of the last answer"
+		q.warnLine = query.Get("from") == "" // its caller probably meant one of them as the cursor
+	}
 	return q, nil
 }
+
+// lettersOnly makes a name fit for a header and for the last line, of which scripts take all
+// digits as the cursor.
+func lettersOnly(name string) string {
+	return strings.Map(func(r rune) rune {
+		if r == '_' || r == '-' || r < unicode.MaxASCII && unicode.IsLetter(r) {
+			return r
+		}
+		return '?'
+	}, name[:min(len(name), 32)])
+}
+
+// retryLater refuses a read for a reason that passes. Unlike senders, readers get a text.
+func (s *speaker) retryLater(x *exchange, reason, text string) spoken {
+	x.reason = reason
+	x.w.Header().Set("Retry-After", strconv.Itoa(int(retryAfter/time.Second)))
+	return spoken{status: http.StatusServiceUnavailable, text: text + "; repeat the request, here or on another node"}
+}
+
+const noLeaseText = "this node has no quorum"
 
 // tell answers a program that reads a room: with the messages from a place on, as lines of
 // JSON, and the next place as the last line. If there are none, it waits for one. The program
@@ -73,67 +120,72 @@ func (s *speaker) tell(x *exchange) spoken {
 		return spoken{status: http.StatusMethodNotAllowed, text: "a hook that reads takes GET; messages go to POST " + speakPath}
 	}
 	if _, ok := g.addresses.take(budgetOf(x.from), g.cfg.Now()); !ok {
-		return s.refused(x, "rate_address")
+		return s.retryLater(x, "rate_address", "too many requests from this address")
 	}
 	hash := bus.HashHookSecret(headerSecret(x.r))
 	a, err := s.hears(hash, func(access.State) {})
 	if err != nil {
-		return s.refused(x, "no_lease")
+		return s.retryLater(x, "no_lease", noLeaseText)
 	}
 	if a == nil {
 		return s.unread(x)
 	}
 	s.proven(x, a)
-	q, err := parseAsked(x.r)
+	q, err := parseReadQuery(x.r.URL.Query())
 	if err != nil {
 		return spoken{status: http.StatusBadRequest, text: err.Error()}
 	}
-	maker, _ := bus.ParseUserKey(a.User.CreatedBy) // an owner
-	leave, err := s.waiting.take(maker)
-	if err != nil {
-		return s.refused(x, "concurrency")
+	if q.warning != "" {
+		x.w.Header().Add(warningHeader, q.warning)
 	}
-	defer leave()
 	conn := http.NewResponseController(x.w)
 	_ = conn.SetReadDeadline(time.Now().Add(q.wait + slowReader)) // the server's own would end the request while it waits
 	_ = conn.SetWriteDeadline(time.Now().Add(q.wait + slowReader))
-	return s.await(x, hash, a.User.Hook.Room, q)
+	if q.wait > 0 && !q.newest {
+		leave, err := s.waiting.take(a.User.Key)
+		if err == nil {
+			defer leave()
+			return s.await(x, hash, a.User, q)
+		}
+		// Waiting readers must not shut out others. These poll instead, and the pause is their rate limit.
+		x.w.Header().Add(warningHeader, "too many readers wait on this node, so this one has waited for a second only")
+		if q.wait = 0; stream.Pause(x.r.Context(), tellEvery) != nil {
+			return s.refused(x, "gone")
+		}
+	}
+	creator, _ := bus.ParseUserKey(a.User.CreatedBy) // an owner
+	leave, err := s.polling.take(creator)
+	if err != nil {
+		return s.retryLater(x, "concurrency", err.Error())
+	}
+	defer leave()
+	return s.await(x, hash, a.User, q)
 }
 
 // await looks for messages until there are some, or the time is over.
-func (s *speaker) await(x *exchange, hash string, room bus.RoomID, q asked) spoken {
-	ctx := x.r.Context()
+func (s *speaker) await(x *exchange, hash string, hook bus.User, q readQuery) spoken {
+	ctx, room := x.r.Context(), hook.Hook.Room
 	for until := time.Now().Add(q.wait); ; {
-		var page []bus.StoredMessage
-		var err error
-		if q.newest {
-			_, _, q.after, err = s.rooms.Latest(ctx, room, 1)
-		} else {
-			page, _, err = s.rooms.Messages(ctx, room, q.after, time.Time{}, recorder.MaxMessages)
-		}
 		over := q.newest || !time.Now().Add(tellEvery).Before(until)
 		select {
 		case <-s.stopping:
 			over = true
 		default:
 		}
-		last, back := uint64(0), false
-		if over && err == nil && len(page) == 0 && !q.newest {
-			last, back = s.wentBack(ctx, room, q.after)
-		}
+		found, err := s.readPage(ctx, hook, q, over)
 		var lines *bytes.Buffer
-		a, unleased := s.hears(hash, func(now access.State) { lines = told(now, room, q.after, page) })
+		a, unleased := s.hears(hash, func(now access.State) { lines = told(now, room, q, found) })
 		switch {
 		case unleased != nil:
-			return s.refused(x, "no_lease")
+			return s.retryLater(x, "no_lease", noLeaseText)
 		case a == nil:
 			return s.unread(x)
-		case back:
-			return spoken{status: http.StatusConflict, text: fmt.Sprintf("room %s has lost its newest messages, and ends with %d. What has come since may have numbers that you know: go on with from=%d", room, last, last+1)}
-		case err == nil && (over || len(page) > 0):
+		case err == nil && found.resume > 0:
+			return spoken{status: http.StatusConflict, text: fmt.Sprintf("room %s has lost its newest messages, those after %d. What has come since may have numbers that you know: go on with from=%d", room, found.resume-1, found.resume)}
+		case err == nil && (over || len(found.Messages) > 0):
 			return spoken{status: http.StatusOK, lines: lines}
 		case over:
-			return s.refused(x, "not_read")
+			return s.retryLater(x, "not_read", fmt.Sprintf("room %s cannot be read now", room))
 		}
 		if stream.Pause(ctx, tellEvery) != nil {
 			return s.refused(x, "gone")
@@ -163,7 +215,7 @@ func (s *speaker) unread(x *exchange) spoken {
 // may say so for a moment.
 func (s *speaker) wentBack(ctx context.Context, room bus.RoomID, after uint64) (last uint64, back bool) {
 	for range 3 {
-		_, _, end, err := s.rooms.Latest(ctx, room, 1)
+		_, end, err := s.rooms.StreamCreated(ctx, room)
 		if err != nil || end >= after || stream.Pause(ctx, tellEvery) != nil {
 			return 0, false
 		}
@@ -172,22 +224,49 @@ func (s *speaker) wentBack(ctx context.Context, room bus.RoomID, after uint64) (
 	return last, true
 }
 
-// told returns the lines of an answer: first how many messages after that place the room no
-// longer stores, then the messages, without those that were hidden a moment ago, and last the
-// next place.
-func told(now access.State, room bus.RoomID, after uint64, page []bus.StoredMessage) *bytes.Buffer {
-	r, _, _ := now.Room(room)
-	next := after + 1
-	if n := len(page); n > 0 {
-		next = page[n-1].Seq + 1
+// These are the lines of an answer other than messages.
+type (
+	restoredLine struct {
+		Restored uint64 `json:"restored"` // the room continues with this sequence
 	}
-	page = slices.DeleteFunc(page, func(m bus.StoredMessage) bool { return r.Hidden.Has(m.Seq) })
+	missingLine struct {
+		Missing uint64 `json:"missing"`
+		Lost    uint64 `json:"lost,omitempty"` // so many of them are explained by no retention
+	}
+	cursorLine struct {
+		Next    uint64  `json:"next"`
+		At      *string `json:"at,omitempty"`
+		Warning string  `json:"warning,omitempty"`
+	}
+)
+
+// told returns the lines of an answer: first whether the room was restored, and how many
+// messages after the cursor it no longer stores, then the messages, without those that were
+// hidden a moment ago, and last the next cursor.
+func told(now access.State, room bus.RoomID, q readQuery, found readResult) *bytes.Buffer {
+	r, _, _ := now.Room(room)
+	page, next, at := found.Messages, found.after+1, found.at
+	if n := len(page); n > 0 {
+		next, at = page[n-1].Seq+1, page[n-1].Time
+	}
+	page = slices.DeleteFunc(slices.Clone(page), func(m bus.StoredMessage) bool { return r.Hidden.Has(m.Seq) })
 	out := new(bytes.Buffer)
 	lines := json.NewEncoder(out)
 	lines.SetEscapeHTML(false)
-	hidden := r.Hidden.Between(after+1, next-1, math.MaxInt)
-	if gone := next - 1 - after - uint64(len(page)+len(hidden)); gone > 0 && after > 0 { // who begins anew takes what there is
-		_ = lines.Encode(map[string]uint64{"missing": gone})
+	if found.restored {
+		_ = lines.Encode(restoredLine{found.after + 1})
+	}
+	var gone missingLine
+	for _, g := range found.Lost {
+		if g.Last < next { // the cursor does not pass the others yet
+			gone.Lost += g.Last - g.First + 1
+		}
+	}
+	if gone.Missing = gone.Lost; q.resumes { // who begins anew takes what retention has left
+		gone.Missing = next - 1 - found.after - uint64(len(page)+len(r.Hidden.Between(found.after+1, next-1, math.MaxInt)))
+	}
+	if gone.Missing > 0 {
+		_ = lines.Encode(gone)
 	}
 	for _, m := range page {
 		var by bus.Handle
@@ -200,6 +279,15 @@ func told(now access.State, room bus.RoomID, after uint64, page []bus.StoredMess
 		}
 		_ = lines.Encode(m.Heard(room, by, hook, m.Seq+1)) // only valid documents
 	}
-	_ = lines.Encode(map[string]uint64{"next": next})
+	last := cursorLine{Next: next}
+	if q.wantsAt {
+		if last.At = new(""); !at.IsZero() {
+			*last.At = at.UTC().Format(time.RFC3339Nano)
+		}
+	}
+	if q.warnLine {
+		last.Warning = q.warning
+	}
+	_ = lines.Encode(last)
 	return out
 }

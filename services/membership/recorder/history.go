@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/history"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 )
@@ -20,45 +21,74 @@ const (
 	pageBytes   = 1 << 20
 )
 
-// Messages returns stored messages of a room, the oldest first: those with a sequence
-// above after, or, if since is not zero, those stored since that time. It returns at
-// most limit messages, and fewer if they are large. If there are no more messages, the
-// list is empty.
+// Page is a part of the history of a room. No list is nil.
+type Page struct {
+	Messages []bus.StoredMessage // the oldest first
+	Hidden   []uint64            // the hidden messages in the same range
+	Lost     []history.Gap       // what no replica has in that range, although it should
+	Last     uint64              // only from Latest: the newest sequence, even if that is no longer stored
+
+	full bool // more may follow
+}
+
+// Messages returns stored messages of a room: those with a sequence above after, or, if
+// since is not zero, those stored since that time. It returns at most limit messages, and
+// fewer if they are large. If there are no more messages, the page is empty.
 //
-// hidden has the sequences of hidden messages in the same range. Any other message
-// that is missing between two sequences is no longer stored. Any replica may answer;
+// A missing message that is neither hidden nor lost has expired. Any replica may answer;
 // if it lacks messages that the leader has, Messages reads them from the other
 // replicas. Its errors are Unavailable.
-func (r *Recorder) Messages(ctx context.Context, room bus.RoomID, after uint64, since time.Time, limit int) (messages []bus.StoredMessage, hidden []uint64, err error) {
-	rec, _, _ := r.cfg.View.State().Room(room)
-	page, full, err := r.page(ctx, room, after, since, limit, rec.Hidden)
+func (r *Recorder) Messages(ctx context.Context, room bus.RoomID, after uint64, since time.Time, limit int) (Page, error) {
+	page, err := r.page(ctx, room, after, since, limit)
 	if err != nil {
-		return nil, nil, err
+		return Page{}, err
 	}
-	messages, hidden = shown(rec, page, full, after, since)
-	return messages, hidden, nil
+	return r.withoutHidden(room, page, after, since), nil
 }
 
 // Latest returns the newest messages of a room, at most limit, and fewer if they are
-// large. The order, hidden and the errors are as for Messages. last is the sequence of
-// the newest message, even if that is no longer stored.
-func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (messages []bus.StoredMessage, hidden []uint64, last uint64, err error) {
-	if last, err = r.newest(ctx, room); err != nil {
-		return nil, nil, 0, err
+// large. Its errors are Unavailable.
+func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page, error) {
+	last, err := r.newest(ctx, room)
+	if err != nil {
+		return Page{}, err
 	}
-	rec, _, _ := r.cfg.View.State().Room(room)
 	for {
 		after := last - min(last, uint64(limit)) //nolint:gosec // a limit is positive
-		page, full, err := r.page(ctx, room, after, time.Time{}, limit, rec.Hidden)
+		page, err := r.page(ctx, room, after, time.Time{}, limit)
 		if err != nil {
-			return nil, nil, 0, err
+			return Page{}, err
 		}
-		if n := len(page); !full || limit == 1 || n > 0 && page[n-1].Seq >= last {
-			messages, hidden = shown(rec, page, full, after, time.Time{})
-			return messages, hidden, last, nil
+		n := len(page.Messages)
+		if !page.full || limit == 1 || n > 0 && page.Messages[n-1].Seq >= last {
+			page.Last = last
+			return r.withoutHidden(room, page, after, time.Time{}), nil
 		}
-		limit = max(1, min(len(page), limit/2)) // the page was full before it reached the newest message
+		limit = max(1, min(n, limit/2)) // the page was full before it reached the newest message
 	}
+}
+
+// StreamCreated returns history.Created for the stream of a room, and its newest sequence. Its
+// errors are Unavailable.
+func (r *Recorder) StreamCreated(ctx context.Context, room bus.RoomID) (created time.Time, last uint64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
+	defer cancel()
+	s, err := r.js.Stream(ctx, bus.RoomStream(room))
+	if err != nil {
+		return time.Time{}, 0, noHistory(room, err)
+	}
+	return history.Created(s.CachedInfo()), s.CachedInfo().State.LastSeq, nil
+}
+
+// withoutHidden completes a page by the record of its room as it is now: a message that was
+// hidden during the read is no gap.
+func (r *Recorder) withoutHidden(room bus.RoomID, page Page, after uint64, since time.Time) Page {
+	rec, _, _ := r.cfg.View.State().Room(room)
+	page.Messages, page.Hidden = shown(rec, page.Messages, page.full, after, since)
+	if page.Lost == nil {
+		page.Lost = []history.Gap{}
+	}
+	return page
 }
 
 // shown removes the hidden messages from a page, and returns their sequences.
@@ -78,8 +108,7 @@ func shown(rec bus.Room, page []bus.StoredMessage, full bool, after uint64, sinc
 }
 
 // page reads a page with all messages that are still stored, including hidden ones.
-// full reports whether more may follow.
-func (r *Recorder) page(ctx context.Context, room bus.RoomID, after uint64, since time.Time, limit int, hidden bus.Sequences) (page []bus.StoredMessage, full bool, err error) {
+func (r *Recorder) page(ctx context.Context, room bus.RoomID, after uint64, since time.Time, limit int) (Page, error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
 	type get struct {
@@ -95,17 +124,15 @@ func (r *Recorder) page(ctx context.Context, room bus.RoomID, after uint64, sinc
 	}
 	msgs, more, err := stream.Direct(ctx, r.cfg.Conn, bus.RoomStream(room), ask)
 	if err != nil {
-		return nil, false, noHistory(room, err)
+		return Page{}, noHistory(room, err)
 	}
 	out := make([]bus.StoredMessage, len(msgs))
 	for i, m := range msgs {
 		if out[i], err = r.storedMessage(room, m); err != nil {
-			return nil, false, err
+			return Page{}, err
 		}
 	}
-	full = more || len(out) == ask.Batch
-	out, err = r.whole(ctx, room, ask.Seq, full, ask.Batch, out, hidden)
-	return out, full, err
+	return r.whole(ctx, room, ask.Seq, ask.Batch, Page{Messages: out, full: more || len(out) == ask.Batch})
 }
 
 // errPageFull ends the reading of a page.
@@ -131,29 +158,29 @@ func lacks(page []bus.StoredMessage, first, last uint64, hidden bus.Sequences) b
 }
 
 // whole adds to a page the messages that the answering replica has lost. The page was
-// to begin at the sequence first (0: unknown), and full reports whether more may
-// follow.
+// to begin at the sequence first (0: unknown).
 //
 // Except for hidden messages, a room loses only its oldest ones. So a page without
-// another gap is complete. Only in a room that was restored from a copy with gaps,
-// whole searches for messages that do not exist.
-func (r *Recorder) whole(ctx context.Context, room bus.RoomID, first uint64, full bool, limit int, page []bus.StoredMessage, hidden bus.Sequences) ([]bus.StoredMessage, error) {
+// another gap is complete. What the other replicas lack too is lost.
+func (r *Recorder) whole(ctx context.Context, room bus.RoomID, first uint64, limit int, read Page) (Page, error) {
+	rec, _, _ := r.cfg.View.State().Room(room)
+	page, full, hidden := read.Messages, read.full, rec.Hidden
 	n := len(page)
 	if n > 0 && first == 0 {
 		first = page[0].Seq
 	}
 	dense := n == 0 || !lacks(page, page[0].Seq, page[n-1].Seq, hidden)
 	if first == 0 || dense && full && n > 0 && !lacks(page, first, page[0].Seq, hidden) {
-		return page, nil
+		return read, nil
 	}
 	s, err := r.js.Stream(ctx, bus.RoomStream(room))
 	switch {
 	case err != nil && dense && (n == 0 || first <= 1 || !lacks(page, first, page[0].Seq, hidden)):
 		// There is no leader, and its newest messages may be missing for a moment. But whoever goes
 		// on from a place must not pass over messages that only this replica has lost.
-		return page, nil
+		return read, nil
 	case err != nil:
-		return nil, noHistory(room, err)
+		return Page{}, noHistory(room, err)
 	}
 	state := s.CachedInfo().State
 	last := state.LastSeq
@@ -161,7 +188,7 @@ func (r *Recorder) whole(ctx context.Context, room bus.RoomID, first uint64, ful
 		last = page[n-1].Seq
 	}
 	if first = max(first, state.FirstSeq); state.Msgs == 0 || !lacks(page, first, last, hidden) {
-		return page, nil
+		return read, nil
 	}
 	out, size := []bus.StoredMessage{}, 0
 	err = replica.Between(ctx, r.cfg.Conn, bus.RoomStream(room), first, last, func(m stream.Message) error {
@@ -176,12 +203,37 @@ func (r *Recorder) whole(ctx context.Context, room bus.RoomID, first uint64, ful
 		return nil
 	})
 	if err != nil && !errors.Is(err, errPageFull) {
-		return nil, noHistory(room, err)
+		return Page{}, noHistory(room, err)
 	}
 	if !dense && len(out) > n {
 		r.cfg.Log.Warn("a node has lost messages of a room: unibusctl cluster check --deep", "room", room)
 	}
-	return out, nil
+	if err != nil { // the page is full
+		full, last = true, out[len(out)-1].Seq
+	}
+	lost, err := r.lostBetween(ctx, room, out, first, last)
+	return Page{Messages: out, Lost: lost, full: full}, err
+}
+
+// lostBetween returns the gaps from first to last that prove a loss. page has all messages that
+// any replica stores in that range.
+func (r *Recorder) lostBetween(ctx context.Context, room bus.RoomID, page []bus.StoredMessage, first, last uint64) (lost []history.Gap, err error) {
+	if rec, _, _ := r.cfg.View.State().Room(room); !lacks(page, first, last, rec.Hidden) {
+		return nil, nil
+	}
+	s, err := r.js.Stream(ctx, bus.RoomStream(room)) // again, because retention goes on during the read
+	if err != nil {
+		return nil, noHistory(room, err)
+	}
+	rec, _, _ := r.cfg.View.State().Room(room)
+	oldest := s.CachedInfo().State.FirstSeq
+	for _, m := range page {
+		if m.Seq > first {
+			lost = append(lost, history.Unexplained(history.Gap{First: first, Last: m.Seq - 1}, oldest, rec.Hidden)...)
+		}
+		first = m.Seq + 1
+	}
+	return append(lost, history.Unexplained(history.Gap{First: first, Last: last}, oldest, rec.Hidden)...), nil
 }
 
 // newest returns the sequence of the newest message of a room, even if that is no

@@ -1,0 +1,96 @@
+package api
+
+import (
+	"context"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/change"
+	"unibus.internal/services/membership/recorder"
+)
+
+// This file finds the cursors of /read that are from before a restore. A restored room gives the
+// sequence numbers of lost messages to new ones, which such a cursor would skip.
+
+// readResult is what one look into a room has found for a cursor.
+type readResult struct {
+	recorder.Page
+	after    uint64    // the page follows this sequence
+	at       time.Time // when that message was stored; zero: not known
+	restored bool      // the cursor was moved back to after
+	resume   uint64    // not 0: the cursor is refused, and its reader must continue here
+}
+
+// readPage reads the messages behind a cursor. It looks for a restore afterwards, so that none can
+// come in between. final: the result is the answer even if it is empty.
+func (s *speaker) readPage(ctx context.Context, hook bus.User, q readQuery, final bool) (out readResult, err error) {
+	room := hook.Hook.Room
+	out.after, out.at = q.after, q.at
+	if q.newest {
+		newest, err := s.rooms.Latest(ctx, room, 1)
+		if err != nil {
+			return out, err
+		}
+		if out.after, out.at = newest.Last, s.gate.cfg.Now(); len(newest.Messages) > 0 {
+			out.at = newest.Messages[0].Time
+		}
+	} else if out.Page, err = s.rooms.Messages(ctx, room, q.after, time.Time{}, recorder.MaxMessages); err != nil {
+		return out, err
+	}
+	switch {
+	case !q.at.IsZero() && !q.newest:
+		return s.rewindByTime(ctx, room, out)
+	case len(out.Messages) == 0 && !final:
+		return out, nil
+	}
+	if out.resume, err = s.checkNumber(ctx, hook, q); err != nil || out.resume > 0 {
+		return out, err
+	}
+	if len(out.Messages) == 0 && !q.newest {
+		if last, back := s.wentBack(ctx, room, q.after); back {
+			out.resume = last + 1
+		}
+	}
+	return out, nil
+}
+
+// rewindByTime moves a cursor back if a message before it is newer than the cursor.
+func (s *speaker) rewindByTime(ctx context.Context, room bus.RoomID, r readResult) (readResult, error) {
+	newer, err := s.rooms.Messages(ctx, room, 0, r.at.Add(1), 1)
+	switch {
+	case err != nil:
+		return r, err
+	case len(newer.Messages) == 0 && len(r.Messages) > 0 && r.Messages[0].Time.After(r.at):
+		return r, bus.E(bus.Unavailable, "a replica of room %s lags", room)
+	case len(newer.Messages) == 0 || newer.Messages[0].Seq > r.after:
+		return r, nil
+	}
+	r.after, r.restored = newer.Messages[0].Seq-1, true
+	r.Page, err = s.rooms.Messages(ctx, room, r.after, time.Time{}, recorder.MaxMessages)
+	return r, err
+}
+
+// checkNumber returns where a reader without a time in its cursor must continue, or 0 if its
+// cursor is valid. A number does not say whether it is from before a restore. So after one,
+// all numbers behind the backup are refused until the hook has once read from where it ends.
+func (s *speaker) checkNumber(ctx context.Context, hook bus.User, q readQuery) (resume uint64, err error) {
+	room, store := hook.Hook.Room, s.gate.cfg.Store
+	created, last, err := s.rooms.StreamCreated(ctx, room)
+	if err != nil || !created.After(hook.CreatedAt) || s.gate.cfg.Now().Sub(created) > change.RewindTTL {
+		return 0, err
+	}
+	if done, err := change.HasRewound(ctx, store, hook.Key, created); err != nil || done {
+		return 0, err
+	}
+	first, err := s.rooms.Messages(ctx, room, 0, created, 1)
+	if err != nil {
+		return 0, err
+	}
+	if resume = last + 1; len(first.Messages) > 0 {
+		resume = first.Messages[0].Seq
+	}
+	if q.after >= resume && !q.newest {
+		return resume, nil
+	}
+	return 0, change.Rewound(ctx, store, hook.Key, created)
+}

@@ -1,0 +1,52 @@
+package api
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-chi/chi/v5"
+)
+
+// Unknown parameters of /read are ignored with a warning, which has no digit: scripts take all
+// digits of the last line as the cursor.
+func TestReadQuery(t *testing.T) {
+	at := time.Date(2027, 1, 31, 12, 0, 0, 5, time.UTC)
+	for raw, want := range map[string]readQuery{
+		"":         {},
+		"from=0":   {},
+		"from=1":   {resumes: true},
+		"from=new": {newest: true},
+		"from=43&at=2027-01-31T12:00:00.000000005Z":      {after: 42, resumes: true, at: at, wantsAt: true},
+		"from=43&at=2027-01-31T13:00:00.000000005+01:00": {after: 42, resumes: true, at: at, wantsAt: true},
+		"from=new&at=":       {newest: true, wantsAt: true},
+		"from=43&at=noon":    {after: 42, resumes: true, warning: "ignored: at"},
+		"since=3&v2%0A=1":    {warning: "ignored: since, v??", warnLine: true},
+		"from=43&_=17000000": {after: 42, resumes: true, warning: "ignored: _"},
+	} {
+		query, _ := url.ParseQuery(raw)
+		got, err := parseReadQuery(query)
+		if strings.ContainsAny(got.warning, "0123456789") {
+			t.Errorf("%s: the warning has a digit: %s", raw, got.warning)
+		}
+		got.warning, _, _ = strings.Cut(got.warning, ".")
+		got.at, want.wait = got.at.UTC(), 30*time.Second
+		if err != nil || got != want {
+			t.Errorf("%s: %+v, %v, want %+v", raw, got, err, want)
+		}
+	}
+}
+
+// A route that says nothing about caching is not cached either.
+func TestNoRouteIsCacheable(t *testing.T) {
+	routes := chi.NewRouter()
+	routes.Get("/v1/new", func(http.ResponseWriter, *http.Request) {})
+	w := httptest.NewRecorder()
+	(&Server{routes: routes}).route(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/v1/new", nil))
+	if got := w.Header().Get("Cache-Control"); got != "no-store" {
+		t.Errorf("Cache-Control is %q", got)
+	}
+}
