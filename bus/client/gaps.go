@@ -74,10 +74,9 @@ func (p messagePage) gaps(room bus.RoomID, first, last uint64) (out []Gap) {
 	return out
 }
 
-// gapsOf returns the gaps in the answer to a query. What retention has removed is a gap only
-// for a query that continues behind a message.
+// gapsOf returns the gaps in the answer to a query.
 func (p messagePage) gapsOf(room bus.RoomID, q MessageQuery) (out []Gap) {
-	if !q.Newest && q.Since.IsZero() && q.After > 0 && len(p.Messages) > 0 {
+	if !q.Newest && q.Since.IsZero() && len(p.Messages) > 0 {
 		out = slices.DeleteFunc(p.gaps(room, q.After+1, p.Messages[0].Seq-1), func(g Gap) bool { return g.Reason == GapLost })
 	}
 	for _, lost := range p.Lost {
@@ -87,7 +86,8 @@ func (p messagePage) gapsOf(room bus.RoomID, q MessageQuery) (out []Gap) {
 }
 
 // HistoryPage is History, and returns the expired and the lost messages of the page as gaps,
-// instead of calling DialConfig.OnMissed for the lost ones.
+// instead of calling DialConfig.OnMissed for the lost ones. Expired ones are those between
+// q.After and the first message; a query by Since or Newest has none.
 func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Message, gaps []Gap, err error) {
 	for omitted := 0; ; {
 		page, err := r.conn.cfg.API.messages(ctx, r.id, q)

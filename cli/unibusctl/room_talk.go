@@ -123,7 +123,7 @@ func roomPipeCommand(a *app) *cli.Command {
 		Name: "pipe", ArgsUsage: "[ROOM[@FROM]...]", Usage: "send and receive messages as lines of JSON, for a program in any language",
 		Description: "Each line of JSON on stdin is a message to send, and gets a line with its number as the answer. Each\n" +
 			"received message is a line on stdout. Without ROOM it receives from all your rooms. It ends when\n" +
-			"stdin ends. FROM is that of room sub; continue from the field next of the last message.\n\n" +
+			"stdin ends. FROM is that of room sub; continue with ROOM@NEXT@TIME, fields of the last message.\n\n" +
 			"   echo '{\"room\":\"ops\",\"text\":\"hi\"}' | unibusctl room pipe --json\n   unibusctl room pipe --json ops@4711 dev",
 		Before: parseArgs(add(&rooms, func(s string) (r talk.PipeRoom, err error) {
 			name, from, _ := strings.Cut(s, "@")

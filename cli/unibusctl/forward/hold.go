@@ -23,6 +23,8 @@ const (
 	recovery = 3 * time.Second
 	// apart is the pause between two writes while many messages pass.
 	apart = 300 * time.Millisecond
+	// warnAgain is the time between two warnings that the record cannot be written.
+	warnAgain = 5 * time.Minute
 )
 
 // errTaken ends the work of a holder that another process has replaced.
@@ -31,8 +33,9 @@ var errTaken = errors.New("another process has taken over")
 // Hold keeps the place and the holder of a forward on the bus. Of all processes with the same
 // user, room and name one works.
 //
-// A holder that cannot write its record goes on: without a quorum nobody can replace it, and a
-// message twice is better than none.
+// A holder that cannot write its record goes on, and warns: without a quorum nobody can replace it,
+// and a message twice is better than none. For the same reason a process starts to work if it
+// can read that nobody else does, and cannot write.
 type Hold struct {
 	*term.Console
 	API  *client.Client
@@ -42,6 +45,12 @@ type Hold struct {
 
 	writing sync.Mutex // held while the record is written; before mu
 	end     context.CancelCauseFunc
+	failing time.Time // since when the record cannot be written; zero: it can
+	warned  time.Time // when that was last said
+
+	// Only the goroutine of Run uses these cursors.
+	last  bus.Forward // the newest one that this process has read or reached
+	first bus.Forward // of a new forward; "now" must not move while the record cannot be written
 
 	mu      sync.Mutex
 	f       bus.ForwardInfo
@@ -69,6 +78,7 @@ func (h *Hold) Run(ctx context.Context, begin func(context.Context) (uint64, tim
 		err := work(working, h.f.Next, h.f.At)
 		end(err)
 		<-kept
+		h.last = h.f.Forward
 		taken := errors.Is(context.Cause(working), errTaken)
 		if !taken {
 			h.release(context.WithoutCancel(ctx))
@@ -108,12 +118,13 @@ func (h *Hold) acquire(ctx context.Context, begin func(context.Context) (uint64,
 	var seen uint64      // the revision that the others have written last
 	var silent time.Time // since when it is that one, by our clock
 	var told string
+	var refused time.Time // since when the record can be read, and not written
 	for {
 		f, err := h.ask(ctx, h.record().Read)
 		switch code := bus.CodeOf(err); {
 		case err == nil:
 		case code == bus.Unavailable, code == bus.NotFound: // NotFound: all nodes are of an older build
-			silent = time.Now().Add(recovery - patience) // the holder could not write either
+			silent, refused = time.Now().Add(recovery-patience), time.Time{} // the holder could not write either
 			if told != string(code) {
 				told = string(code)
 				h.Say("WARNING: nobody says who works on forward %s: %v", h.Name, err)
@@ -122,17 +133,24 @@ func (h *Hold) acquire(ctx context.Context, begin func(context.Context) (uint64,
 			return err
 		}
 		if err == nil && f.Revision != seen {
-			seen = f.Revision
+			if seen, refused = f.Revision, (time.Time{}); f.Revision > 0 {
+				h.last = f.Forward
+			}
 			if silent = time.Now(); h.Time().Sub(f.Seen) > bus.ForwardSilence {
 				silent = time.Time{}
 			}
 		}
 		if err == nil && (f.Holder == "" || f.Holder == h.Me || time.Since(silent) >= patience) {
-			if err = h.take(ctx, f, begin); err == nil {
+			refused = cmp.Or(refused, time.Now())
+			if err = h.take(ctx, f, begin, time.Since(refused) >= patience); err == nil {
 				return nil
 			}
 			if code := bus.CodeOf(err); code != bus.Conflict && code != bus.Unavailable {
 				return err
+			}
+			if told != err.Error() && time.Since(refused) >= patience {
+				told = err.Error()
+				h.WarnAlways("forward %s cannot start yet: %v", h.Name, err)
 			}
 		} else if err == nil && told != f.Holder {
 			told = f.Holder
@@ -144,24 +162,39 @@ func (h *Hold) acquire(ctx context.Context, begin func(context.Context) (uint64,
 	}
 }
 
-// take makes this process the holder of a forward, if nobody was faster.
-func (h *Hold) take(ctx context.Context, f bus.ForwardInfo, begin func(context.Context) (uint64, time.Time, error)) (err error) {
+// take makes this process the holder of a forward, if nobody was faster. With anyway it also does
+// so if the record cannot be written now.
+func (h *Hold) take(ctx context.Context, f bus.ForwardInfo, begin func(context.Context) (uint64, time.Time, error), anyway bool) (err error) {
 	before := f.Holder
 	fresh := f.Revision == 0 || f.Ended
-	if fresh {
-		if f.Next, f.At, err = begin(ctx); err != nil {
+	vanished := f.Revision == 0 && h.last.Next > 0 && !h.last.Ended // backups have no cursors
+	if fresh && !vanished && h.first.Next == 0 {
+		if h.first.Next, h.first.At, err = begin(ctx); err != nil {
+			h.first.Next = 0
 			return err
 		}
 	}
+	switch {
+	case vanished:
+		f.Next, f.At = h.last.Next, h.last.At
+	case fresh:
+		f.Next, f.At = h.first.Next, h.first.At
+	}
 	f.V, f.Room, f.Name, f.Holder, f.Since, f.Ended = 1, h.Room, h.Name, h.Me, h.Time().UTC(), false
 	got, err := h.put(ctx, f)
-	if err != nil {
+	if err != nil && (!anyway || bus.CodeOf(err) != bus.Unavailable || ctx.Err() != nil) {
 		return err
 	}
+	if h.failing, h.first = (time.Time{}), (bus.Forward{}); err != nil {
+		got, h.failing = f, time.Now().Add(-patience)
+	}
+	h.noteWrite(err)
 	h.mu.Lock()
 	h.f = got
 	h.mu.Unlock()
 	switch {
+	case vanished:
+		h.WarnAlways("the cursor of forward %s is gone, as after a restore: this process continues with message %d, where it was", h.Name, f.Next)
 	case fresh:
 		h.Say("forward %s of room %s is new, and begins with message %d", h.Name, h.Room, f.Next)
 	case before != "" && before != h.Me:
@@ -224,10 +257,26 @@ func (h *Hold) write(ctx context.Context) {
 			return
 		}
 	}
-	if err == nil {
+	if h.noteWrite(err); err == nil {
 		h.mu.Lock()
 		h.f.Revision = got.Revision
 		h.mu.Unlock()
+	}
+}
+
+// noteWrite warns if the record cannot be written for longer than an election takes, and says
+// when it can again. The caller holds writing, or no write runs.
+func (h *Hold) noteWrite(err error) {
+	if err == nil {
+		if !h.warned.IsZero() {
+			h.Say("the cursor of forward %s is stored again", h.Name)
+		}
+		h.failing, h.warned = time.Time{}, time.Time{}
+		return
+	}
+	if h.failing = cmp.Or(h.failing, time.Now()); time.Since(h.failing) >= patience && time.Since(h.warned) >= warnAgain {
+		h.warned = time.Now()
+		h.WarnAlways("the cursor of forward %s cannot be stored: %v. Until it can, a restart does not continue here, and other processes may repeat messages", h.Name, err)
 	}
 }
 
@@ -278,5 +327,8 @@ func (h *Hold) change(do func(*bus.ForwardInfo) bool) {
 // release lets another process take over at once.
 func (h *Hold) release(ctx context.Context) {
 	h.change(func(f *bus.ForwardInfo) bool { f.Holder = ""; return false })
+	h.writing.Lock()
+	h.failing = cmp.Or(h.failing, time.Now()).Add(-patience) // no later write can warn
+	h.writing.Unlock()
 	h.write(ctx)
 }

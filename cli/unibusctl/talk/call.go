@@ -88,8 +88,8 @@ func (c *caller) run(ctx context.Context, next uint64, at time.Time) error {
 		return err
 	}
 	come := make(chan client.Message, 4096)
-	hearing, err := c.room.Subscribe(ctx, client.Hear{From: client.FromPlace(next, at), OnLost: func(first, last uint64) {
-		c.Say("WARNING: messages %d to %d are kept no more", first, last)
+	hearing, err := c.room.Subscribe(ctx, client.Hear{From: client.FromPlace(next, at), OnGap: func(g client.Gap) {
+		warnGap(c.Console, g)
 	}}, func(m client.Message) {
 		select {
 		case come <- m:

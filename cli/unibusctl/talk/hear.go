@@ -68,7 +68,7 @@ func (t *Talk) hear(ctx context.Context, h Hearing) (begun bool, err error) {
 		}
 		names := &members{Talk: t, room: r}
 		if f == nil && h.From.text != "now" && !h.Follow {
-			_, err := t.printHistory(ctx, names, from.query, Wanted{Topic: h.Topic}, h.Count)
+			_, err := t.printHistory(ctx, names, from, Wanted{Topic: h.Topic}, h.Count)
 			return err
 		}
 		handle := func(m client.Message) error { return t.printMessage(m, names.who(ctx, m.Sender)) }
@@ -103,7 +103,7 @@ func handing(ctx context.Context, r *client.Room, f *forward.Forward, names *mem
 // follow gives count messages to handle, or all if count is 0. It calls begun when it has
 // subscribed.
 func (t *Talk) follow(ctx context.Context, r *client.Room, h client.Hear, count int, handle func(client.Message) error, begun func()) error {
-	h.OnLost = func(first, last uint64) { t.Say("WARNING: messages %d to %d are kept no more", first, last) }
+	h.OnGap = func(g client.Gap) { warnGap(t.Console, g) }
 	taken, done := 0, false // only for the callback
 	over := make(chan error, 1)
 	starting, cancel := t.Within(ctx, term.ReadWithin)
@@ -187,21 +187,23 @@ func (w Wanted) Has(m client.Message, sender bus.MemberInfo) bool {
 // It returns their number.
 func (t *Talk) History(ctx context.Context, id bus.RoomID, from *From, want Wanted, most int) (printed int, err error) {
 	err = t.inRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outages) (err error) {
-		q := client.MessageQuery{Newest: most > 0, Since: want.Since}
+		begin := From{query: client.MessageQuery{Newest: most > 0, Since: want.Since}}
 		if from != nil {
-			begin, err := t.orDate(ctx, r, *from)
-			if err != nil {
+			if begin, err = t.orDate(ctx, r, *from); err != nil {
 				return err
 			}
-			q = begin.query
 		}
-		printed, err = t.printHistory(ctx, &members{Talk: t, room: r}, q, want, most)
+		printed, err = t.printHistory(ctx, &members{Talk: t, room: r}, begin, want, most)
 		return err
 	})
 	return printed, err
 }
 
-func (t *Talk) printHistory(ctx context.Context, names *members, q client.MessageQuery, want Wanted, most int) (printed int, err error) {
+func (t *Talk) printHistory(ctx context.Context, names *members, from From, want Wanted, most int) (printed int, err error) {
+	q, err := t.historyQuery(ctx, names.room.ID(), from)
+	if err != nil {
+		return 0, err
+	}
 	has := func(m client.Message) bool { return want.Has(m, names.who(ctx, m.Sender)) }
 	show := func(m client.Message) error { return t.printMessage(m, names.who(ctx, m.Sender)) }
 	if q.Newest {
@@ -216,7 +218,7 @@ func (t *Talk) printHistory(ctx context.Context, names *members, q client.Messag
 		}
 		return len(found), nil
 	}
-	for m, err := range client.InOrder(t.readStored(ctx, names.room, q, math.MaxUint64)) {
+	for m, err := range client.InOrder(t.readStored(ctx, names.room, q, math.MaxUint64, from.resumes)) {
 		if err != nil {
 			return printed, err
 		}
@@ -247,7 +249,7 @@ func (t *Talk) Newest(ctx context.Context, r *client.Room, want Wanted, has func
 	for step := uint64(most); err == nil && end > first && len(found) < most; step *= 4 { //nolint:gosec // not negative
 		begin := end - min(end-first, step)
 		var earlier []client.Message
-		for m, err := range t.readStored(ctx, r, client.MessageQuery{After: begin - 1}, end) {
+		for m, err := range t.readStored(ctx, r, client.MessageQuery{After: begin - 1}, end, false) {
 			if err != nil {
 				return append(earlier, found...), err
 			}
@@ -261,27 +263,37 @@ func (t *Talk) Newest(ctx context.Context, r *client.Room, want Wanted, has func
 }
 
 // readStored reads the messages of a room from q on that are before the sequence end, as
-// the room has stored them.
-func (t *Talk) readStored(ctx context.Context, r *client.Room, q client.MessageQuery, end uint64) iter.Seq2[client.Message, error] {
+// the room has stored them. It warns of each gap before it passes it; of expired messages before
+// the first one only if it resumes at a cursor.
+func (t *Talk) readStored(ctx context.Context, r *client.Room, q client.MessageQuery, end uint64, resumes bool) iter.Seq2[client.Message, error] {
 	return func(yield func(client.Message, error) bool) {
 		for q.After+1 < end {
 			q.Limit = int(min(1000, end-1-q.After)) //nolint:gosec // at most 1000
 			bound, cancel := t.Within(ctx, term.ReadWithin)
-			page, err := r.History(bound, q)
+			page, gaps, err := r.HistoryPage(bound, q)
 			cancel()
 			if err != nil {
 				yield(client.Message{}, err)
 				return
 			}
+			warnBefore := func(seq uint64) {
+				for ; len(gaps) > 0 && gaps[0].First < seq; gaps = gaps[1:] {
+					if g := gaps[0]; resumes || g.Reason == client.GapLost {
+						g.Last = min(g.Last, end-1)
+						warnGap(t.Console, g)
+					}
+				}
+			}
 			for _, m := range page {
-				if m.Seq >= end || !yield(m, nil) {
+				if warnBefore(min(m.Seq, end)); m.Seq >= end || !yield(m, nil) {
 					return
 				}
 			}
 			if len(page) == 0 {
+				warnBefore(end)
 				return
 			}
-			q = client.MessageQuery{After: page[len(page)-1].Seq}
+			q, resumes = client.MessageQuery{After: page[len(page)-1].Seq}, true
 		}
 	}
 }

@@ -5,11 +5,15 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/term"
 )
+
+// subscribeRetry is the pause before a pipe tries again to subscribe to a new room.
+const subscribeRetry = 2 * time.Second
 
 // PipeRoom is a room that a program wants to hear, and where to begin.
 type PipeRoom struct {
@@ -46,7 +50,7 @@ func (t *Talk) Pipe(ctx context.Context, named []PipeRoom) error {
 	rooms := make(chan []bus.RoomGrant, 1)
 	conn, err := t.Dial(ctx, func(cfg *client.DialConfig) {
 		cfg.OnStatus = o.status
-		cfg.OnMissed = func(_ bus.RoomID, why error) { t.Warn(why) }
+		cfg.OnMissed = func(_ bus.RoomID, why error) { warnMissed(t.Console, why) }
 		cfg.OnRooms = func(now []bus.RoomGrant) {
 			select {
 			case <-rooms: // only the newest list counts
@@ -131,10 +135,8 @@ func (p *pipe) hear(ctx context.Context, w PipeRoom) error {
 		return err
 	}
 	names := &members{Talk: p.Talk, room: r}
-	lost := func(first, last uint64) {
-		p.Say("WARNING: messages %d to %d of room %s are no longer stored", first, last, w.Room)
-	}
-	p.hears[w.Room], err = r.Subscribe(starting, client.Hear{From: from.start, OnLost: lost}, func(m client.Message) {
+	onGap := func(g client.Gap) { warnGap(p.Console, g) }
+	p.hears[w.Room], err = r.Subscribe(starting, client.Hear{From: from.start, OnGap: onGap}, func(m client.Message) {
 		if err := p.printMessage(m, names.who(ctx, m.Sender)); err != nil {
 			p.Warn(err)
 		}
@@ -148,14 +150,25 @@ func (p *pipe) speak(ctx context.Context, rooms <-chan []bus.RoomGrant) error {
 	lines, ended := p.stdinLines(ctx, maxJSONLine)
 	s := speech{pipe: p, last: map[bus.RoomID]chan struct{}{}, places: make(chan struct{}, linesUnderWay)}
 	defer s.answering.Wait()
+	var mine []bus.RoomGrant
+	var retry <-chan time.Time
+	subscribe := func() {
+		retry = nil
+		if err := p.hearAll(ctx, mine); err != nil {
+			p.Warn(err)
+			if bus.CodeOf(err) == bus.Unavailable { // after other errors, hearAll runs again when the rooms change
+				retry = time.After(subscribeRetry)
+			}
+		}
+	}
 	for n := 1; ; {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case now := <-rooms:
-			if err := p.hearAll(ctx, now); err != nil {
-				p.Warn(err) // hearAll runs again when the rooms change
-			}
+		case mine = <-rooms:
+			subscribe()
+		case <-retry:
+			subscribe()
 		case line, more := <-lines:
 			if !more {
 				if err := ended(); err != nil {

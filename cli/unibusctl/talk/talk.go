@@ -134,7 +134,7 @@ func (o *outages) missed(_ bus.RoomID, why error) {
 		o.end(why)
 		return
 	}
-	o.Warn(why)
+	warnMissed(o.Console, why)
 }
 
 // From is the value of --from: where to begin in a room.
@@ -142,21 +142,27 @@ type From struct {
 	text  string // as it was typed
 	start client.Start
 	query client.MessageQuery
+
+	resumes bool      // it is a cursor: messages that have expired behind it are missing
+	at      time.Time // of the message before the cursor; zero: not known
 }
 
-// ParseFrom parses now, start, a sequence, or what parseTime takes.
+// ParseFrom parses now, start, a sequence, a cursor with its time, or what parseTime takes.
 func ParseFrom(s string, parseTime func(string) (time.Time, error)) (From, error) {
 	switch s {
 	case "now":
-		return From{s, client.FromNow(), client.MessageQuery{}}, nil
+		return From{text: s, start: client.FromNow()}, nil
 	case "start":
-		return From{s, client.FromStart(), client.MessageQuery{}}, nil
+		return From{text: s, start: client.FromStart()}, nil
 	}
 	if seq, err := strconv.ParseUint(s, 10, 62); err == nil {
-		return From{s, client.FromSequence(seq), client.MessageQuery{After: max(seq, 1) - 1}}, nil
+		return From{text: s, start: client.FromSequence(seq), query: client.MessageQuery{After: max(seq, 1) - 1}, resumes: true}, nil
+	}
+	if next, at, ok := strings.Cut(s, "@"); ok && next != "" {
+		return parseCursor(s, next, at)
 	}
 	at, err := parseTime(s)
-	return From{s, client.FromTime(at), client.MessageQuery{Since: at}}, err
+	return From{text: s, start: client.FromTime(at), query: client.MessageQuery{Since: at}}, err
 }
 
 // orDate returns where to begin in a room. 20261224 is the sequence of a message if the
@@ -174,7 +180,7 @@ func (t *Talk) orDate(ctx context.Context, r *client.Room, from From) (From, err
 	}
 	if day, err := bus.ParseTime(from.text); err == nil {
 		t.Say("room %s has had %d messages, so %s is a date", r.ID(), next-1, from.text)
-		return From{from.text, client.FromTime(day), client.MessageQuery{Since: day}}, nil
+		return From{text: from.text, start: client.FromTime(day), query: client.MessageQuery{Since: day}}, nil
 	}
 	t.Say("WARNING: room %s ends with message %d, and has no message %d yet", r.ID(), next-1, seq)
 	return from, nil

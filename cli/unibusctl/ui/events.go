@@ -259,6 +259,10 @@ func (st *stream) listen(id bus.RoomID, place uint64) {
 			}
 		}
 		if err == nil && out.Fresh {
+			if now != r {
+				_, _, known = st.talk.since(now, 0)
+				out.Missed = known
+			}
 			out, n, err = st.begin(now, out.Missed, place, now == r)
 		}
 		if err != nil {

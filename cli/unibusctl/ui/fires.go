@@ -227,14 +227,17 @@ func (t *talk) judge(ctx context.Context) {
 // alerts last. It reads at most the newest mostPast messages.
 func (t *talk) past(ctx context.Context, r *room) error {
 	api, id := t.server.API, r.ID()
-	_, last, err := api.Messages(ctx, id, client.MessageQuery{Newest: true, Limit: 1})
+	newest, last, err := api.Messages(ctx, id, client.MessageQuery{Newest: true, Limit: 1})
 	if err != nil {
 		return err
 	}
-	read, known := t.server.places.of(id)
-	if !known {
-		read = last
-		t.server.places.move(id, last)
+	var lastAt time.Time
+	if len(newest) > 0 {
+		lastAt = newest[0].Time
+	}
+	read, err := t.readCursor(ctx, id, last, lastAt)
+	if err != nil {
+		return err
 	}
 	r.read, r.judged = read, last
 	first := last + 1
@@ -250,9 +253,14 @@ func (t *talk) past(ctx context.Context, r *room) error {
 	}
 	var news []uint64
 	for at := first; at <= last; {
-		page, err := r.History(ctx, client.MessageQuery{After: at - 1, Limit: 1000})
+		page, gaps, err := r.HistoryPage(ctx, client.MessageQuery{After: at - 1, Limit: 1000})
 		if err != nil {
 			return err
+		}
+		for _, g := range gaps {
+			if g.Reason == client.GapLost || read > 0 && g.Last > read { // a newcomer has missed nothing
+				t.noteMissed(id, g.Err())
+			}
 		}
 		if len(page) == 0 {
 			break

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/term"
@@ -29,6 +30,7 @@ type places struct {
 
 	drafted map[bus.RoomID]bool   // Drafts was set here, and is not saved yet
 	called  map[bus.RoomID]bool   // the same for Calls
+	rewound map[bus.RoomID]bool   // Read was moved back here, and is not saved yet
 	sealed  map[bus.RoomID]string // drafts for encrypted rooms, which no disk may have
 }
 
@@ -37,6 +39,9 @@ type marks struct {
 	Read  map[bus.RoomID]uint64 `json:"read"`  // sequence of the newest message that was read
 	Keys  string                `json:"keys"`  // "off" disables keyboard shortcuts of one key
 	Nodes map[string]string     `json:"nodes"` // names by API address, because a node that is down cannot report its name
+
+	// ReadAt is a time at which the room had stored all that was read. It reveals a restore.
+	ReadAt map[bus.RoomID]time.Time `json:"read_at,omitempty"`
 
 	Drafts map[bus.RoomID]string `json:"drafts,omitempty"` // what the person has begun to write
 	Calls  map[bus.RoomID]bool   `json:"calls,omitempty"`  // rooms that may call the person
@@ -48,6 +53,7 @@ const mostDraft = 64 << 10
 func openPlaces(path string) (*places, error) {
 	p := &places{path: path, marks: marks{Read: map[bus.RoomID]uint64{}, Nodes: map[string]string{}, Drafts: map[bus.RoomID]string{}, Calls: map[bus.RoomID]bool{}}, saved: true}
 	p.drafted, p.called, p.sealed = map[bus.RoomID]bool{}, map[bus.RoomID]bool{}, map[bus.RoomID]string{}
+	p.ReadAt, p.rewound = map[bus.RoomID]time.Time{}, map[bus.RoomID]bool{}
 	err := p.load()
 	if errors.Is(err, fs.ErrNotExist) {
 		return p, nil
@@ -70,7 +76,9 @@ func (p *places) load() error {
 		return err
 	}
 	for id, seq := range there.Read {
-		p.Read[id] = max(p.Read[id], seq)
+		if here, known := p.Read[id]; !p.rewound[id] && (!known || seq > here) {
+			p.Read[id], p.ReadAt[id] = seq, there.ReadAt[id]
+		}
 	}
 	for url, node := range there.Nodes {
 		if p.Nodes[url] == "" {
@@ -145,11 +153,25 @@ func (p *places) of(id bus.RoomID) (seq uint64, known bool) {
 	return seq, there || p.known
 }
 
-func (p *places) move(id bus.RoomID, seq uint64) {
+func (p *places) timeOf(id bus.RoomID) time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.ReadAt[id]
+}
+
+// rewind moves a read position back, after a restore.
+func (p *places) rewind(id bus.RoomID, seq uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.Read[id], p.rewound[id], p.saved = seq, true, false
+}
+
+// moveAt moves a read position forward. See marks.ReadAt for at.
+func (p *places) moveAt(id bus.RoomID, seq uint64, at time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if old, there := p.Read[id]; !there || seq > old {
-		p.Read[id], p.saved = seq, false
+		p.Read[id], p.ReadAt[id], p.saved = seq, at, false
 	}
 }
 
@@ -195,6 +217,7 @@ func (p *places) save() error {
 	if err != nil {
 		return fmt.Errorf("keep what was read: %w", err)
 	}
+	clear(p.rewound)
 	p.saved, p.keyed, p.drafted, p.called = true, false, map[bus.RoomID]bool{}, map[bus.RoomID]bool{}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"unibus.internal/bus"
 )
@@ -26,10 +27,10 @@ func TestPlacesOfTwoPages(t *testing.T) {
 	for who, p := range map[string]*places{"one": one, "two": two} {
 		both.Go(func() {
 			for n := range uint64(30) {
-				p.move(bus.RoomID(who), n+1)
-				p.move("ops", n+uint64(len(who)))
+				p.moveAt(bus.RoomID(who), n+1, time.Time{})
+				p.moveAt("ops", n+uint64(len(who)), time.Time{})
 				if who == "two" {
-					p.move("dev", 7)
+					p.moveAt("dev", 7, time.Time{})
 				}
 				if err := p.save(); err != nil {
 					t.Error(err)

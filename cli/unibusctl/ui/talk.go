@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -74,6 +75,7 @@ type talk struct {
 	me     *bus.UserDetail // nil until the API has answered
 	failed error           // error of the last request for me
 	rooms  map[bus.RoomID]*room
+	missed map[bus.RoomID]string // why messages were missed most recently
 }
 
 // room is a room to which talk is subscribed.
@@ -87,9 +89,10 @@ type room struct {
 	news   []uint64  // places of the unread messages
 	lost   int       // unread messages before them
 	read   uint64    // read position
-	missed string    // why messages were missed most recently
 	hidden []uint64  // sequences of messages that somebody has hidden since the subscription
 	called *call     // the newest message that calls the person; nil: none since the subscription
+
+	newestAt time.Time // when the newest message that a page may have shown was stored
 
 	people  map[bus.UserKey]bus.MemberInfo // present and former members
 	asked   map[bus.UserKey]time.Time      // when people was last requested because it lacks a sender
@@ -104,7 +107,7 @@ type room struct {
 func (r *room) unread() int { return r.lost + len(r.news) }
 
 func newTalk(s *server) *talk {
-	return &talk{server: s, status: client.Disconnected, rooms: map[bus.RoomID]*room{}}
+	return &talk{server: s, status: client.Disconnected, rooms: map[bus.RoomID]*room{}, missed: map[bus.RoomID]string{}}
 }
 
 // run connects to the bus and stays subscribed to the person's rooms until ctx ends.
@@ -124,12 +127,9 @@ func (t *talk) run(ctx context.Context, cfg client.DialConfig) error {
 	cfg.OnRooms = func([]bus.RoomGrant) { t.server.accessChanged.ring(); t.again.ring() }
 	cfg.OnInvited = func(bus.RoomInvitation) { t.again.ring() }
 	cfg.OnMissed = func(id bus.RoomID, why error) {
-		t.mu.Lock()
-		if r := t.rooms[id]; r != nil {
-			r.missed = why.Error()
+		if t.noteMissed(id, why); bus.CodeOf(why) == bus.Conflict {
+			t.reopen(id)
 		}
-		t.mu.Unlock()
-		t.server.dataChanged.ring()
 	}
 	var dialling sync.WaitGroup
 	defer dialling.Wait()
@@ -212,6 +212,9 @@ func (t *talk) forget(now []bus.RoomGrant) {
 			delete(t.rooms, id)
 		}
 	}
+	maps.DeleteFunc(t.missed, func(id bus.RoomID, _ string) bool {
+		return !slices.ContainsFunc(now, func(g bus.RoomGrant) bool { return g.Room == id })
+	})
 	t.mu.Unlock()
 	for _, h := range gone {
 		h.Unsubscribe()
@@ -258,6 +261,7 @@ func (t *talk) heard(r *room, m client.Message) {
 	defer t.server.dataChanged.ring()
 	defer t.mu.Unlock()
 	r.n++
+	r.sawLocked(m.Time)
 	shown := t.shown(m)
 	shown.N, shown.Late = r.n, m.Seq > 0 && (t.status == client.Disconnected || m.Time.Before(t.turned))
 	r.heard, r.size = append(r.heard, shown), r.size+len(shown.Text)
@@ -387,7 +391,7 @@ func (t *talk) since(r *room, n uint64) (heard []message, gap bool, missed strin
 	defer t.mu.Unlock()
 	first := r.n - uint64(len(r.heard)) + 1
 	gap = n+1 < first
-	return append([]message{}, r.heard[min(max(n+1, first)-first, uint64(len(r.heard))):]...), gap, r.missed
+	return append([]message{}, r.heard[min(max(n+1, first)-first, uint64(len(r.heard))):]...), gap, t.missed[r.ID()]
 }
 
 // history reads the messages of a durable room before a sequence, or the newest ones
@@ -475,6 +479,7 @@ func (t *talk) name(ctx context.Context, r *room, messages []message) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i, m := range messages {
+		r.sawLocked(m.At)
 		messages[i].Name = cmp.Or(r.people[m.sender].Called(), m.By[:8]) // the handle is not known
 	}
 }
@@ -525,9 +530,10 @@ func (t *talk) readUpTo(r *room, place uint64) {
 		r.read = place
 		r.news = slices.DeleteFunc(r.news, func(n uint64) bool { return n <= place })
 	}
+	at := r.newestAt
 	t.mu.Unlock()
 	if r.Durable() {
-		t.server.places.move(r.ID(), place)
+		t.server.places.moveAt(r.ID(), place, at)
 	}
 	t.server.dataChanged.ring()
 }

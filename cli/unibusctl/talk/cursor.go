@@ -1,0 +1,57 @@
+package talk
+
+import (
+	"context"
+	"strconv"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// warnGap tells the owner of a reader about messages that it does not get.
+func warnGap(c *term.Console, g client.Gap) {
+	if g.Reason == client.GapLost {
+		warnMissed(c, g.Err())
+		return
+	}
+	c.WarnAlways("%v", g.Err())
+}
+
+// warnMissed is Console.Warn that --quiet does not silence: nothing else shows that messages are
+// missing.
+func warnMissed(c *term.Console, why error) {
+	if c.Quiet {
+		c.WarnAlways("%v", why)
+		return
+	}
+	c.Warn(why)
+}
+
+// parseCursor parses NEXT@TIME: the fields next and time of the last message that a program has
+// processed. The time shows whether the room was restored since.
+func parseCursor(text, next, at string) (From, error) {
+	seq, err1 := strconv.ParseUint(next, 10, 62)
+	stored, err2 := time.Parse(time.RFC3339Nano, at)
+	if err1 != nil || err2 != nil || seq == 0 {
+		return From{}, bus.E(bus.Invalid, "a cursor is NEXT@TIME with the fields of the last message, such as 43@2027-01-31T12:00:00.123456789Z")
+	}
+	return From{text: text, start: client.FromPlace(seq, stored), query: client.MessageQuery{After: seq - 1}, resumes: true, at: stored}, nil
+}
+
+// historyQuery returns the first query for the stored messages behind a cursor. After a restore it
+// begins with the first message that has come since, as a subscription does.
+func (t *Talk) historyQuery(ctx context.Context, id bus.RoomID, from From) (client.MessageQuery, error) {
+	if from.at.IsZero() {
+		return from.query, nil
+	}
+	ctx, cancel := t.Within(ctx, term.ReadWithin)
+	defer cancel()
+	newer, _, err := t.API.Messages(ctx, id, client.MessageQuery{Since: from.at.Add(1), Limit: 1})
+	if err != nil || len(newer) == 0 || newer[0].Seq > from.query.After {
+		return from.query, err
+	}
+	t.WarnAlways("an older state of room %s was restored: newer messages are lost, and the next one has number %d again", id, newer[0].Seq)
+	return client.MessageQuery{After: newer[0].Seq - 1}, nil
+}

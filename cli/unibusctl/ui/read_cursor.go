@@ -1,0 +1,67 @@
+package ui
+
+import (
+	"context"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+)
+
+// This file keeps a person's read cursor from passing messages that they have not seen, and
+// tells them of those that they cannot see.
+
+// noteMissed keeps the newest reason why messages of a room are missed, for its page. The room
+// need not be subscribed yet.
+func (t *talk) noteMissed(id bus.RoomID, why error) {
+	t.mu.Lock()
+	t.missed[id] = why.Error()
+	t.mu.Unlock()
+	t.server.dataChanged.ring()
+}
+
+// reopen makes follow subscribe to a restored room again. Its sequence numbers are reused, so the
+// open pages would take new messages for known ones, and the alerts would ignore them.
+func (t *talk) reopen(id bus.RoomID) {
+	t.mu.Lock()
+	r := t.rooms[id]
+	delete(t.rooms, id)
+	t.mu.Unlock()
+	if r != nil {
+		r.hearing.Unsubscribe()
+	}
+	t.again.ring()
+}
+
+// sawLocked notes the time of a stored message that a page may show. The caller holds talk.mu.
+func (r *room) sawLocked(at time.Time) {
+	if at.After(r.newestAt) {
+		r.newestAt = at
+	}
+}
+
+// readCursor returns the newest message that the person has read in a durable room that ends
+// with last. After a restore it moves the cursor back before the messages that have come since.
+func (t *talk) readCursor(ctx context.Context, id bus.RoomID, last uint64, lastAt time.Time) (uint64, error) {
+	places := t.server.places
+	read, known := places.of(id)
+	if !known {
+		places.moveAt(id, last, lastAt)
+		return last, nil
+	}
+	back, at := min(read, last), places.timeOf(id)
+	if !at.IsZero() {
+		newer, _, err := t.server.API.Messages(ctx, id, client.MessageQuery{Since: at.Add(1), Limit: 1})
+		if err != nil {
+			return 0, err
+		}
+		if len(newer) > 0 {
+			back = min(back, newer[0].Seq-1)
+		}
+	}
+	if back < read {
+		places.rewind(id, back)
+		t.noteMissed(id, bus.E(bus.Conflict, "an older state of room %s was restored: newer messages are lost", id))
+	}
+	return back, nil
+}
