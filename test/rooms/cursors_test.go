@@ -1,0 +1,481 @@
+package rooms
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/history"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+)
+
+// TestCursors checks that no kind of reader passes a message of a durable room without
+// delivering it or telling its owner. Each subtest has rooms and users of its own.
+func TestCursors(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, cluster.Options{Long: true})
+	w.AdminSeed(w.Admin)
+	for _, s := range []struct {
+		name string
+		test func(*cursors, *testing.T)
+	}{
+		{"key changes", (*cursors).keyChanges},
+		{"restore", (*cursors).restore},
+		{"expired and lost messages", (*cursors).gaps},
+		{"waiting readers", (*cursors).waitingReaders},
+		{"full invites bucket", (*cursors).fullBucket},
+		{"made durable", (*cursors).madeDurable},
+	} {
+		t.Run(s.name, func(t *testing.T) { s.test(&cursors{&world{w.In(t)}}, t) })
+	}
+}
+
+type cursors struct{ *world }
+
+// output is what a reader has printed or delivered so far.
+type output struct {
+	name string
+	cluster.Buffer
+	stop func()
+}
+
+// shows waits until the output contains all texts.
+func (o *output) shows(t *testing.T, texts ...string) {
+	t.Helper()
+	cluster.WaitFor(t, 2*time.Minute, o.name, func() error {
+		got := o.String()
+		var absent []string
+		for _, text := range texts {
+			if !strings.Contains(got, text) {
+				absent = append(absent, text)
+			}
+		}
+		if len(absent) > 0 {
+			return fmt.Errorf("%d of %d are absent, first %q. It ends with:\n%s", len(absent), len(texts), absent[0], got[max(0, len(got)-2000):])
+		}
+		return nil
+	})
+}
+
+// start runs unibusctl with an identity until stop, or the end of the test.
+func (c *cursors) start(t *testing.T, seed string, args ...string) *output {
+	t.Helper()
+	o := &output{name: "unibusctl " + strings.Join(args, " ")}
+	cmd := c.CLICommand(map[string]string{"UNIBUS_IDENTITY": seed}, args...)
+	cmd.Stdout, cmd.Stderr, cmd.Cancel = &o.Buffer, &o.Buffer, nil
+	_, err := cmd.StdinPipe() // room pipe ends with its stdin
+	noError(t, err)
+	noError(t, cmd.Start())
+	o.stop = sync.OnceFunc(func() {
+		_ = cmd.Process.Signal(os.Interrupt)
+		_ = cmd.Wait()
+	})
+	t.Cleanup(o.stop)
+	return o
+}
+
+// webUI runs unibusctl ui, and returns the events of a page that shows the room.
+func (c *cursors) webUI(t *testing.T, seed string, room bus.RoomID) *output {
+	t.Helper()
+	ui := c.start(t, seed, "ui", "--no-open")
+	ui.shows(t, "/#", "\n")
+	printed := ui.String()
+	link, err := url.Parse(strings.Fields(printed[strings.Index(printed, "http://"):])[0])
+	noError(t, err)
+	origin, session := "http://127.0.0.1:"+link.Port(), ""
+	request := func(method, path, body string) io.ReadCloser {
+		r, err := http.NewRequestWithContext(t.Context(), method, origin+path, strings.NewReader(body))
+		noError(t, err)
+		r.Header = http.Header{"Origin": {origin}, "Authorization": {"Bearer " + session}}
+		resp, err := http.DefaultClient.Do(r) //nolint:bodyclose // the caller does
+		noError(t, err)
+		if resp.StatusCode != http.StatusOK || resp.Header.Get("Cache-Control") != "no-store" {
+			t.Fatalf("%s: %s %v", path, resp.Status, resp.Header)
+		}
+		return resp.Body
+	}
+	entered := request(http.MethodPost, "/enter", fmt.Sprintf(`{"secret":%q}`, link.Fragment))
+	raw, err := io.ReadAll(entered)
+	noError(t, err)
+	noError(t, entered.Close())
+	var in struct{ Session string }
+	(&team.Response{Body: raw}).Decode(t, &in)
+	session = in.Session
+	page, events := &output{name: "the web UI", stop: ui.stop}, request(http.MethodGet, "/events?at=rooms/"+string(room), "")
+	go func() {
+		_, _ = io.Copy(&page.Buffer, events)
+		_ = events.Close()
+	}()
+	page.shows(t, `"fresh":true`)
+	return page
+}
+
+// subscribe returns what a subscription of the SDK delivers and reports.
+func subscribe(t *testing.T, room *sdk.Room, from sdk.Start) *output {
+	t.Helper()
+	o := &output{name: "the SDK"}
+	h, err := room.Subscribe(soon(t), sdk.Hear{From: from, OnGap: func(g sdk.Gap) { _, _ = fmt.Fprintln(&o.Buffer, g.Err()) }}, func(m sdk.Message) { _, _ = o.Write(m.Data) })
+	noError(t, err)
+	t.Cleanup(h.Unsubscribe)
+	return o
+}
+
+// durableRoom creates a room of the admin, and returns it to publish in.
+func (c *cursors) durableRoom(t *testing.T, id bus.RoomID, flags ...string) *sdk.Room {
+	t.Helper()
+	c.run(t, append([]string{"room", "create", string(id), "--durable"}, flags...)...)
+	return c.Enter(t, c.Admin, id)
+}
+
+func (c *cursors) run(t *testing.T, args ...string) cluster.Result {
+	t.Helper()
+	r := team.Decided(func() cluster.Result { return c.CLI(args...) })
+	if r.Code != 0 {
+		t.Fatalf("unibusctl %s: exit %d: %s%s", strings.Join(args, " "), r.Code, r.Stdout, r.Stderr)
+	}
+	return r
+}
+
+// member adds a new writer to a room, and returns the file of their identity.
+func (c *cursors) member(t *testing.T, room bus.RoomID, name string) string {
+	t.Helper()
+	p := c.AddUser(string(room) + "-" + name)
+	c.Join(room, p, bus.Writer)
+	return p.SeedFile(t)
+}
+
+// publish sends the alerts "prefix-1;" and so on, and returns their texts.
+func publish(t *testing.T, room *sdk.Room, prefix string, n int) (texts []string) {
+	t.Helper()
+	for i := range n {
+		texts = append(texts, fmt.Sprintf("%s-%d;", prefix, i+1))
+		_, err := room.Publish(soon(t), "alert", []byte(texts[i]))
+		noError(t, err)
+	}
+	return texts
+}
+
+// serviceConn connects to the account of the rooms as the membership service does.
+func (c *cursors) serviceConn(t *testing.T) *nats.Conn {
+	t.Helper()
+	nc, err := sys.Connect(sys.Link{
+		URL: c.URLs(c.NATSURL), SeedFile: c.Seed("membership-bus"), CAFile: c.CA(), Name: "test-cursors", Inbox: "_INBOX_membership", Timeout: 20 * time.Second,
+	})
+	noError(t, err)
+	t.Cleanup(nc.Close)
+	return nc
+}
+
+func (c *cursors) readHook(t *testing.T, room bus.RoomID, name bus.HookName) string {
+	t.Helper()
+	made, err := c.SDK(t, c.Admin).CreateHook(soon(t), room, bus.NewHook{Name: name, Reads: true})
+	noError(t, err)
+	return made.Secret
+}
+
+// readOnce makes one request to /read of a node.
+func (c *cursors) readOnce(ctx context.Context, node int, secret, query string) (*team.Response, error) {
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, c.APIURL(node)+"/read?"+query, nil)
+	if err != nil {
+		return nil, err
+	}
+	r.Header.Set("Authorization", "Bearer "+secret)
+	return c.API(node, c.Admin).RoundTrip(r)
+}
+
+// read repeats a request to /read while the answer is 503, and checks its status and that it has
+// all texts. It returns the last line.
+func (c *cursors) read(t *testing.T, node int, secret, query string, status int, texts ...string) string {
+	t.Helper()
+	var resp *team.Response
+	cluster.WaitFor(t, time.Minute, "an answer of /read", func() (err error) {
+		if resp, err = c.readOnce(t.Context(), node, secret, query); err == nil && resp.Status == http.StatusServiceUnavailable {
+			err = fmt.Errorf("%s", resp)
+		}
+		return err
+	})
+	if resp.Status != status || resp.Header.Get("Cache-Control") != "no-store" {
+		t.Fatalf("/read?%s: %v %s, want status %d", query, resp.Header, resp, status)
+	}
+	for _, text := range texts {
+		if !strings.Contains(string(resp.Body), text) {
+			t.Errorf("/read?%s lacks %s: %s", query, text, resp)
+		}
+	}
+	lines := strings.Split(strings.TrimSpace(string(resp.Body)), "\n")
+	return lines[len(lines)-1]
+}
+
+const countAlerts = `echo "open=$UNIBUS_OPEN;"`
+
+// Members come and go as fast as possible, each time with a new key and a message under it.
+// Read hooks are not among the readers, because encrypted rooms refuse them.
+func (c *cursors) keyChanges(t *testing.T) {
+	const id = "vault"
+	changes := 24
+	if cluster.Full {
+		changes = 300
+	}
+	owner := c.keyed(t, c.Admin)
+	c.AddRoom(id, c.Admin, bus.RoomOptions{Encrypted: true, Durable: true})
+	_, err := owner.keys.Rekey(soon(t), id, sdk.RekeyOptions{})
+	noError(t, err)
+	admit := func(name string) *keyed {
+		k := c.keyed(t, c.AddUser("vault-"+name))
+		_, _, err := owner.keys.AddMember(soon(t), id, k.Name, bus.Writer)
+		noError(t, err)
+		return k
+	}
+	pager := c.start(t, admit("pager").SeedFile(t), "room", "call", id, "--from", "start", "--wait", "10s", "--exec", countAlerts)
+	readers := []*output{
+		subscribe(t, admit("sdk").room(t, id), sdk.FromStart()),
+		c.start(t, admit("sub").SeedFile(t), "room", "sub", id, "--from", "start", "--follow"),
+		c.start(t, admit("pipe").SeedFile(t), "room", "pipe", "--json", id+"@start"),
+		c.start(t, admit("forward").SeedFile(t), "room", "forward", id, "--from", "start", "--exec", "cat"),
+		c.webUI(t, admit("ui").SeedFile(t), id),
+	}
+	historian, guest := admit("history"), c.keyed(t, c.AddUser("vault-guest"))
+	room := owner.room(t, id)
+	texts := publish(t, room, "ready", 1)
+	for _, r := range readers {
+		r.shows(t, texts...)
+	}
+	began := time.Now()
+	for n := range changes {
+		if n%2 == 0 {
+			_, _, err = owner.keys.AddMember(soon(t), id, guest.Name, bus.Reader)
+		} else if _, err = owner.api.RemoveMember(soon(t), id, guest.Name); err == nil {
+			_, err = owner.keys.Rekey(soon(t), id, sdk.RekeyOptions{})
+		}
+		noError(t, err)
+		texts = append(texts, publish(t, room, fmt.Sprint("change-", n), 1)...)
+	}
+	took := time.Since(began)
+	for _, r := range readers {
+		r.shows(t, texts...)
+	}
+	t.Logf("%d membership changes in %s; all subscribers had every message %s later", changes, took.Round(time.Millisecond), (time.Since(began) - took).Round(time.Millisecond))
+	c.start(t, historian.SeedFile(t), "room", "history", id, "--limit", "0").shows(t, texts...)
+	pager.shows(t, fmt.Sprintf("open=%d;", len(texts)))
+}
+
+// A room is restored from a backup that ends with message 3, and grows beyond the cursor 7.
+func (c *cursors) restore(t *testing.T) {
+	const id, restored = "restored", "an older state of room restored was restored"
+	room, dir := c.durableRoom(t, id), t.TempDir()
+	byNumber, byTime, behind := c.readHook(t, id, "number"), c.readHook(t, id, "time"), c.readHook(t, id, "behind")
+	seed, closedSeed := c.member(t, id, "reader"), c.member(t, id, "closed")
+	publish(t, room, "kept", 3)
+	key, backup := filepath.Join(dir, "key"), filepath.Join(dir, "backup")
+	c.run(t, "backup", "key", "--out", key)
+	c.run(t, "--direct", "backup", "create", "--out", backup, "--recipients-file", key+".pub")
+	lost := publish(t, room, "lost", 3)
+	running := []*output{
+		c.start(t, seed, "room", "sub", id, "--from", "start", "--follow", "--quiet"),
+		c.start(t, seed, "room", "forward", id, "--from", "start", "--exec", "cat"),
+		c.webUI(t, seed, id),
+	}
+	for _, r := range running {
+		r.shows(t, lost...)
+	}
+	c.webUI(t, closedSeed, id).stop() // at its first run, everything counts as read
+	var cursor struct {
+		Next uint64
+		At   string
+	}
+	(&team.Response{Body: []byte(c.read(t, 1, byTime, "wait=0&from=1&at=", http.StatusOK, lost...))}).Decode(t, &cursor)
+	if last := c.read(t, 1, byNumber, "wait=0&from=1", http.StatusOK); last != `{"next":7}` || cursor.Next != 7 {
+		t.Fatalf("the cursors are %s and %+v", last, cursor)
+	}
+
+	noError(t, history.Drop(t.Context(), c.serviceConn(t), id))
+	c.run(t, "--direct", "restore", backup, "--age-identity", key, "--merge", "--yes")
+	c.read(t, 1, byNumber, "wait=0&from=7", http.StatusConflict, "from=4")
+	fresh := publish(t, room, "new", 6)
+
+	at := "7@" + cursor.At
+	for _, r := range append(running,
+		c.start(t, seed, "room", "history", id, "--from", at),
+		c.start(t, seed, "room", "pipe", "--json", id+"@"+at),
+		c.webUI(t, closedSeed, id),
+	) {
+		r.shows(t, append(fresh, restored)...)
+	}
+	c.read(t, 2, byTime, "wait=0&from=7&at="+cursor.At, http.StatusOK, append(fresh, `{"restored":4}`, `{"next":10,"at":"`)...)
+	for _, node := range c.Nodes() {
+		c.read(t, node, byNumber, "wait=0&from=7", http.StatusConflict, "has lost its newest messages", "from=4")
+	}
+	c.read(t, 2, byNumber, "wait=0&from=4", http.StatusOK, fresh...)
+	c.read(t, 3, byNumber, "wait=0&from=7", http.StatusOK, "new-4;")
+	c.read(t, 1, behind, "wait=0&from=2", http.StatusOK, fresh...) // it has missed nothing
+	c.read(t, 2, behind, "wait=0&from=10", http.StatusOK)
+	c.read(t, 3, c.readHook(t, id, "later"), "wait=0&from=7", http.StatusOK, "new-4;")
+}
+
+// Of 12 messages, retention removes 1 and 2, a member hides 5, and 7 and 8 vanish from all nodes.
+func (c *cursors) gaps(t *testing.T) {
+	const id = "holes"
+	const expired, lost = "messages 1 to 2 of room holes are no longer stored", "messages 7 to 8 of room holes are lost"
+	room := c.durableRoom(t, id, "--max-messages", "10")
+	secret, seed := c.readHook(t, id, "reader"), c.member(t, id, "reader")
+	if last := c.read(t, 1, secret, "from=new", http.StatusOK); last != `{"next":1}` {
+		t.Fatalf("a new room begins at %s", last)
+	}
+	publish(t, room, "m", 12)
+	c.run(t, "room", "hide", id, "5", "--yes")
+	service := c.serviceConn(t)
+	for _, seq := range []uint64{7, 8} {
+		noError(t, history.Remove(t.Context(), service, id, seq))
+	}
+	cluster.WaitFor(t, time.Minute, "every replica to have removed them", func() error {
+		found, err := history.Read(t.Context(), service, id, func(stream.Record) error { return nil })
+		if err == nil && found.Messages != 7 {
+			err = fmt.Errorf("%+v", found)
+		}
+		return err
+	})
+
+	c.read(t, 1, secret, "wait=0&from=1", http.StatusOK, `{"missing":4,"lost":2}`, "m-12;")
+	c.read(t, 2, secret, "wait=0", http.StatusOK, `{"missing":2,"lost":2}`, "m-3;")
+	for _, r := range []*output{
+		subscribe(t, room, sdk.FromSequence(1)),
+		c.start(t, seed, "room", "sub", id, "--from", "1", "--follow", "--quiet"),
+		c.start(t, seed, "room", "history", id, "--from", "1"),
+		c.start(t, seed, "room", "pipe", "--json", id+"@1"),
+		c.start(t, seed, "room", "forward", id, "--from", "1", "--exec", "cat"),
+	} {
+		if r.shows(t, expired, lost, "m-12;"); strings.Contains(r.String(), "message 5 ") {
+			t.Errorf("%s reports a hidden message: %s", r.name, r.String())
+		}
+	}
+	if r := c.run(t, "room", "history", id); !strings.Contains(r.Stderr, lost) || strings.Contains(r.Stderr, "no longer stored") || strings.Count(r.Stdout, "\n") != 7 {
+		t.Errorf("the newest messages: %s%s", r.Stdout, r.Stderr)
+	}
+	c.webUI(t, seed, id).shows(t, lost)
+	c.start(t, seed, "room", "call", id, "--from", "1", "--exec", countAlerts).shows(t, expired, lost, "open=7;")
+}
+
+// More readers wait on one hook than may. Neither they nor another hook of the same creator are
+// shut out.
+func (c *cursors) waitingReaders(t *testing.T) {
+	const id = "crowded"
+	room := c.durableRoom(t, id)
+	crowded, other := c.readHook(t, id, "crowded"), c.readHook(t, id, "other")
+	publish(t, room, "old", 1)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	answers := make(chan string, 17)
+	for range cap(answers) {
+		go func() {
+			resp, err := c.readOnce(ctx, 1, crowded, "wait=50&from=2")
+			if err != nil {
+				answers <- err.Error()
+				return
+			}
+			answers <- resp.Header.Get("Unibus-Warning") + " " + resp.String()
+		}()
+	}
+	if got := <-answers; !strings.Contains(got, "too many readers wait") || !strings.HasSuffix(got, "200 {\"next\":2}\n") {
+		t.Errorf("the reader beyond the limit: %s", got)
+	}
+	resp, err := c.readOnce(ctx, 1, other, "since=3")
+	noError(t, err)
+	if got := resp.String(); resp.Status != http.StatusOK || !strings.Contains(got, "old-1;") || !strings.Contains(got, `{"next":2,"warning":"ignored: since.`) {
+		t.Errorf("another hook: %s", got)
+	}
+	publish(t, room, "new", 1)
+	for range cap(answers) - 1 {
+		if got := <-answers; !strings.Contains(got, "new-1;") {
+			t.Errorf("a waiting reader: %s", got)
+		}
+	}
+}
+
+// Invites cannot take the space of cursors. If the bucket is full all the same, a new forwarder
+// delivers and warns.
+func (c *cursors) fullBucket(t *testing.T) {
+	const id = "forwarded"
+	room, name := c.durableRoom(t, id), stream.Name(stream.Invites)
+	seed := c.member(t, id, "reader")
+	js, err := jetstream.New(c.Ops())
+	noError(t, err)
+	used := func() int64 {
+		s, err := js.Stream(t.Context(), name)
+		noError(t, err)
+		return int64(s.CachedInfo().State.Bytes) //nolint:gosec // it is small
+	}
+	for n := range 20 { // in place of thousands of invites
+		_, err := js.Publish(t.Context(), stream.Subject(stream.Invites, fmt.Sprint("fill.", n)), make([]byte, 60<<10))
+		noError(t, err)
+	}
+	was := team.Shrink(t, c.Ops(), name, used()*100/82)
+	defer team.Shrink(t, c.Ops(), name, was)
+	for _, node := range c.Nodes() {
+		cluster.WaitFor(t, time.Minute, "new invites to be refused", func() error {
+			resp := c.API(node, c.Admin).Do(t, "POST", "/v1/invites", dict{"role": "member"})
+			if resp.Status != http.StatusForbidden || !strings.Contains(resp.String(), "the rest is for cursors") {
+				return fmt.Errorf("%s", resp)
+			}
+			return nil
+		})
+	}
+	first := c.start(t, seed, "room", "forward", id, "--name", "first", "--exec", "cat")
+	first.shows(t, "is new")
+	first.shows(t, publish(t, room, "a", 1)...)
+	first.stop()
+	if f := c.CLI("room", "forwards", id, "--json").Stdout; !strings.Contains(f, `"next": 2`) || strings.Contains(first.String(), "WARNING") {
+		t.Errorf("beside invites at their limit: %s%s", f, first.String())
+	}
+
+	team.Shrink(t, c.Ops(), name, used())
+	second := c.start(t, seed, "room", "forward", id, "--name", "second", "--from", "2", "--exec", "cat")
+	second.shows(t, append(publish(t, room, "b", 1), "the cursor of forward second cannot be stored", "maximum bytes")...)
+	team.Shrink(t, c.Ops(), name, was)
+	second.shows(t, "is stored again")
+}
+
+// A program that has opened a plain room gets confirmations once the room is durable, and so
+// loses nothing when the room's leader dies.
+func (c *cursors) madeDurable(t *testing.T) {
+	const id = "promoted"
+	c.AddRoom(id, c.Admin, bus.RoomOptions{})
+	writer := c.AddUser("promoted-writer")
+	c.Join(id, writer, bus.Writer)
+	room := c.Enter(t, writer, id)
+	publish(t, room, "plain", 1)
+	c.run(t, "room", "set", id, "--durable")
+	cluster.WaitFor(t, time.Minute, "a confirmation", func() error {
+		seq, err := room.Publish(soon(t), "text", []byte("stored?"))
+		if err == nil && seq == 0 {
+			err = fmt.Errorf("the message is sent as in a plain room")
+		}
+		return err
+	})
+	if cluster.Full {
+		var leader int
+		cluster.WaitFor(t, time.Minute, "the room's leader", func() (err error) {
+			leader, err = team.StreamLeader(t.Context(), c.Cluster, bus.RoomStream(id))
+			return err
+		})
+		c.Kill(leader)
+		defer c.StartNode(leader)
+	}
+	texts := publish(t, room, "m", 50)
+	subscribe(t, c.Enter(t, c.Admin, id), sdk.FromStart()).shows(t, texts...)
+}
