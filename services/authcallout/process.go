@@ -155,10 +155,13 @@ func (p *process) connect() (err error) {
 	}
 	p.audit = audit.NewWriter(audit.Config{Conn: p.ctrl, Instance: p.view.Instance(), Log: p.log})
 	p.service, err = callout.New(callout.Config{
-		View: p.view, Keys: p.keys, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewMetrics(p.reg), Audit: p.audit, Now: time.Now,
+		View: p.view, Node: p.cfg.node, Keys: p.keys, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewMetrics(p.reg), Audit: p.audit, Now: time.Now,
 		Swept: func(node string) bool { return p.enforce.Swept(node) }, Pace: p.cfg.pace,
 	})
 	if err != nil {
+		return err
+	}
+	if err := p.service.WatchClaims(p.ctrl); err != nil {
 		return err
 	}
 	if p.bus, err = sys.Connect(p.link(busSeed, "notices", rarely)); err != nil {
@@ -318,6 +321,17 @@ func (p *process) reportStatus(ctx context.Context) {
 // request for the unknown key must arrive here. A server that does not ask would
 // either refuse all members or admit anybody.
 func (p *process) provePath(ctx context.Context) error {
+	stranger, err := nkeys.CreateUser()
+	if err != nil {
+		return err
+	}
+	pub, _ := stranger.PublicKey()
+	key, err := bus.ParseUserKey(pub)
+	if err != nil {
+		return err
+	}
+	seen, forget := p.service.Expect(key)
+	defer forget()
 	for asked := 0; ctx.Err() == nil; {
 		if err := p.view.WaitLease(ctx); err != nil {
 			return nil // stopping
@@ -326,13 +340,16 @@ func (p *process) provePath(ctx context.Context) error {
 			_ = stream.Pause(ctx, 100*time.Millisecond)
 			continue
 		}
-		arrived, admitted, refused := p.probe()
-		switch {
-		case admitted:
+		admitted, refused := p.probe(pub, stranger)
+		if admitted {
 			return fmt.Errorf("%s admits strangers", p.cfg.natsURL)
-		case arrived:
+		}
+		select {
+		case <-seen:
 			return nil
-		case refused && p.service.Joined():
+		default:
+		}
+		if refused && p.service.Joined() {
 			if asked++; asked == probes {
 				return fmt.Errorf("%s refuses strangers without asking this service: see auth_callout in conf.d/accounts.conf", p.cfg.natsURL)
 			}
@@ -342,10 +359,9 @@ func (p *process) provePath(ctx context.Context) error {
 	return nil
 }
 
-// A server sends each request to a random instance of the queue group, and does
-// not prefer the one on its node. With three instances a third of the probes
-// arrives here. The chance that none of fifty does is 10^-9. Most instances need
-// only a few probes, so the first pauses are short. All fifty take 8 s.
+// The first probe usually arrives. But beside an older release this instance reads it only
+// when its turn has come, and on a busy machine another one may take it over. So the first
+// pauses are short, and all fifty take 8 s.
 const (
 	probes     = 50
 	probePause = 200 * time.Millisecond
@@ -370,33 +386,17 @@ func (p *process) listening() bool {
 
 // probe connects as two strangers. refused is about the one with a key, because only
 // that request can arrive here.
-func (p *process) probe() (arrived, admitted, refused bool) {
-	kp, err := nkeys.CreateUser()
-	if err != nil {
-		return false, false, false
-	}
-	pub, _ := kp.PublicKey()
-	key, err := bus.ParseUserKey(pub)
-	if err != nil {
-		return false, false, false
-	}
-	seen, forget := p.service.Expect(key)
-	defer forget()
+func (p *process) probe(pub string, kp nkeys.KeyPair) (admitted, refused bool) {
 	common := []nats.Option{nats.ClientTLSConfig(nil, p.roots), nats.NoReconnect(), nats.Timeout(2 * time.Second), nats.Name("unibus-authcallout probe")}
 	for _, opts := range [][]nats.Option{common, append(common, nats.Nkey(pub, kp.Sign))} {
 		nc, err := nats.Connect(p.cfg.natsURL, opts...)
 		if err == nil {
 			nc.Close()
-			return false, true, false
+			return true, false
 		}
 		refused = errors.Is(err, nats.ErrAuthorization)
 	}
-	select {
-	case <-seen:
-		return true, false, refused
-	default:
-		return false, false, refused
-	}
+	return false, refused
 }
 
 // startAdmin serves metrics and profiles on loopback. It tells systemd that the

@@ -62,9 +62,11 @@ func TestAProbeWithoutAnAnswerIsNotRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := &process{cfg: config{natsURL: "tls://" + ln.Addr().String(), ca: ca}, service: service}
+	stranger, _ := nkeys.CreateUser()
+	pub, _ := stranger.PublicKey()
 	for _, want := range []bool{false, true} {
-		if arrived, admitted, refused := p.probe(); arrived || admitted || refused != want {
-			t.Errorf("arrived %v, admitted %v, refused %v, want only refused %v", arrived, admitted, refused, want)
+		if admitted, refused := p.probe(pub, stranger); admitted || refused != want {
+			t.Errorf("admitted %v, refused %v, want only refused %v", admitted, refused, want)
 		}
 	}
 }

@@ -15,7 +15,8 @@
 // lease, no barrier, or too little time), it does not answer. The client then runs
 // into its own timeout and tries again. A refusal would be worse: after two
 // refusals by one server a default client gives up for good. An instance without
-// a lease leaves the queue group, so that the others answer for its node.
+// a lease unsubscribes, so that the others answer for its node. They also do if it
+// hangs (dispatch.go).
 //
 // The Service sets a hold on the user before it reads the View, and keeps it
 // until its answer can have no further effect. The hold delays the
@@ -55,7 +56,8 @@ const (
 	// Subject is the subject of the servers' requests (nats-server
 	// auth_callout.go).
 	Subject = "$SYS.REQ.USER.AUTH"
-	// Queue is the queue group. A server's request goes to any one instance.
+	// Queue begins the name of an instance's queue group, which ends with its node. So every
+	// instance gets each request, on one of its connections.
 	Queue = "unibus-authcallout"
 	// Deadline is the longest time from receipt to reply. Some clients wait only
 	// 2 s for a connection.
@@ -75,6 +77,7 @@ const (
 // Config configures a Service.
 type Config struct {
 	View    *lease.View
+	Node    string        // name of this node and of its nats-server
 	Keys    []Keys        // the current ones first; a second generation while keys are replaced
 	TTL     time.Duration // longest session of a user without an expiry
 	Log     *slog.Logger
@@ -108,6 +111,8 @@ type Service struct {
 	effects *effects
 	paced   *connects // nil: no limit
 
+	dispatch dispatcher
+
 	mu     sync.Mutex
 	conns  []*nats.Conn
 	subs   []*nats.Subscription
@@ -119,6 +124,7 @@ type job struct {
 	msg      *nats.Msg
 	respond  func([]byte) error
 	received time.Time
+	standby  bool // another instance had the first turn
 }
 
 // New makes a Service. Run does the work.
@@ -134,6 +140,10 @@ func New(cfg Config) (*Service, error) {
 	return &Service{
 		paced: paced, cfg: cfg, view: cfg.View, opener: newOpener(cfg.Keys, cfg.Now), minter: m,
 		jobs: make(chan job, queueLength), doubts: make(chan struct{}, queueLength), effects: newEffects(), probes: map[bus.UserKey]chan struct{}{},
+		dispatch: dispatcher{
+			holders: cfg.View.Holders, publish: func(string, []byte) error { return nil },
+			after: func(d time.Duration, f func()) { time.AfterFunc(d, f) },
+		},
 	}, nil
 }
 
@@ -154,7 +164,7 @@ func (s *Service) Join() error {
 		return nil
 	}
 	for _, nc := range s.conns {
-		sub, err := nc.QueueSubscribe(Subject, Queue, s.take)
+		sub, err := nc.QueueSubscribe(Subject, Queue+"-"+s.cfg.Node, s.handleRequest)
 		if err == nil {
 			err = sub.SetPendingLimits(queueLength, 64<<20)
 			s.subs = append(s.subs, sub)
@@ -192,15 +202,17 @@ func (s *Service) Joined() bool {
 	return s.joined
 }
 
-// take queues a request, or drops it if the queue is full. A request that waits
+// enqueue queues a request, or drops it if the queue is full. A request that waits
 // too long is worthless anyway, and a client without an answer waits for its
 // timeout before it sends the next request.
-func (s *Service) take(m *nats.Msg) {
+func (s *Service) enqueue(j job) (queued bool) {
 	select {
-	case s.jobs <- job{m, m.Respond, s.cfg.Now()}:
+	case s.jobs <- j:
 		s.cfg.Metrics.queue.Set(float64(len(s.jobs)))
+		return true
 	default:
 		s.cfg.Metrics.shed.Inc()
+		return false
 	}
 }
 
@@ -266,7 +278,9 @@ func (s *Service) work(ctx context.Context, stop <-chan struct{}) {
 // answer handles one request.
 func (s *Service) answer(ctx context.Context, j job) {
 	s.cfg.Metrics.queue.Set(float64(len(s.jobs)))
-	if s.cfg.Now().Sub(j.received) > Deadline {
+	now := s.cfg.Now()
+	s.dispatch.noteMoved(now)
+	if now.Sub(j.received) > Deadline {
 		s.cfg.Metrics.shed.Inc()
 		return
 	}
@@ -274,6 +288,12 @@ func (s *Service) answer(ctx context.Context, j job) {
 	if err != nil {
 		s.record(j, nil, silence("malformed", err), nil)
 		return
+	}
+	if j.standby {
+		if s.dispatch.opened.has(effectKey{c.serverID, c.clientID}) { // an older release has answered, or its claim is late
+			return
+		}
+		s.cfg.Metrics.takeovers.Inc()
 	}
 	req, why := c.prove()
 	if why != "" {

@@ -191,6 +191,7 @@ func (e *Enforcer) closed(id connID) {
 func (e *Enforcer) opened(s *server, seen sys.Connection, why string) *connection {
 	c := e.table.add(s, seen, e.cfg.Now())
 	e.renew(c)
+	e.cfg.Service.dispatch.opened.add(effectKey{s.id, seen.CID}, e.cfg.Now())
 	hold := e.cfg.Service.effects.take(effectKey{s.id, seen.CID}, nil)
 	_, held := e.view.Lease()
 	judged := held || hold != nil && e.whole()

@@ -12,6 +12,8 @@ type Metrics struct {
 	duration prometheus.Histogram
 	queue    prometheus.Gauge
 	shed     prometheus.Counter
+
+	takeovers prometheus.Counter
 }
 
 // NewMetrics registers the metrics of a Service.
@@ -26,13 +28,16 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		}),
 		queue: prometheus.NewGauge(prometheus.GaugeOpts{Name: "unibus_auth_queue_depth", Help: "Authorization requests that wait for a worker."}),
 		shed:  prometheus.NewCounter(prometheus.CounterOpts{Name: "unibus_auth_shed_total", Help: "Authorization requests dropped without an answer, because there were too many or they were too old."}),
+		takeovers: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "unibus_auth_takeovers_total", Help: "Authorization requests taken after a wait, because the auth service before this one did not claim them.",
+		}),
 	}
 	for result, reasons := range map[string][]string{"deny": {reasonUnknown}, "error": {"no_lease", "no_barrier", "lease_lost"}} {
 		for _, reason := range reasons { // start at zero, so that a monitor sees the first one as an increase
 			m.requests.WithLabelValues(result, reason)
 		}
 	}
-	reg.MustRegister(m.requests, m.duration, m.queue, m.shed)
+	reg.MustRegister(m.requests, m.duration, m.queue, m.shed, m.takeovers)
 	return m
 }
 

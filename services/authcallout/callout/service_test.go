@@ -77,7 +77,7 @@ func newStage(t testing.TB) *stage {
 	return g
 }
 
-func (g *stage) job(m *nats.Msg) job { return job{m, g.respond, moment} }
+func (g *stage) job(m *nats.Msg) job { return job{msg: m, respond: g.respond, received: moment} }
 
 func (g *stage) respond(b []byte) error {
 	if g.onReply != nil {
@@ -376,7 +376,7 @@ func TestAFullQueueSheds(t *testing.T) {
 	g := newStage(t)
 	m := g.parts(t).message(t)
 	for range queueLength + 3 {
-		g.service.take(m)
+		g.service.enqueue(g.job(m))
 	}
 	if n := g.count(t, "unibus_auth_shed_total"); n != 3 {
 		t.Errorf("%v shed, want 3", n)

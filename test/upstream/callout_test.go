@@ -1,0 +1,60 @@
+package upstream
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/jwt/v2"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus/sys"
+)
+
+// Every queue group gets each request of the auth callout, whose reply subject names the server,
+// and only the first answer counts. The auth services rely on it to stand in for a frozen one
+// (services/authcallout/callout/dispatch.go): without it, a late answer could close or change a
+// connection, and logins would wait for another node.
+func TestTheFirstAnswerToALoginCounts(t *testing.T) {
+	t.Parallel()
+	issuer, err := nkeys.CreateAccount()
+	if err != nil {
+		t.Fatal(err)
+	}
+	public, _ := issuer.PublicKey()
+	s := start(t, 1, fmt.Sprintf("authorization { auth_callout { issuer: %s, account: BUS, auth_users: [ bus, sys ] } }\n", public))
+	callout := s.connect(t, 0, "bus")
+	answer := func(m *nats.Msg, refusal string) error {
+		q, err := jwt.DecodeAuthorizationRequestClaims(string(m.Data))
+		if err != nil {
+			return err
+		}
+		user, response := jwt.NewUserClaims(q.UserNkey), jwt.NewAuthorizationResponseClaims(q.UserNkey)
+		user.Audience, response.Audience, response.Error = "BUS", q.Server.ID, refusal
+		if refusal == "" {
+			response.Jwt, _ = user.Encode(issuer)
+		}
+		text, err := response.Encode(issuer)
+		return errors.Join(err, m.Respond([]byte(text)))
+	}
+	answered := make(chan error, 1)
+	_, err1 := callout.QueueSubscribe("$SYS.REQ.USER.AUTH", "a", func(m *nats.Msg) { answered <- errors.Join(answer(m, ""), answer(m, "at once")) })
+	standby, err2 := callout.QueueSubscribeSync("$SYS.REQ.USER.AUTH", "b")
+	if err := errors.Join(err1, err2, callout.Flush()); err != nil {
+		t.Fatal(err)
+	}
+	nc := s.connect(t, 0, "alice", nats.NoReconnect())
+	m, err := standby.NextMsg(time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if want := "$SYS._INBOX." + sys.PeerID(nc.ConnectedServerName()) + "."; !strings.HasPrefix(m.Reply, want) {
+		t.Errorf("the reply subject is %s, want %s...", m.Reply, want)
+	}
+	if err := errors.Join(<-answered, answer(m, "later"), callout.Flush(), nc.Flush()); err != nil {
+		t.Errorf("after a second and a third answer: %v", err)
+	}
+}
