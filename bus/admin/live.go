@@ -92,6 +92,9 @@ type Link struct {
 	Conn *nats.Conn // in account CTRL; Close closes it, and so does a failed Open
 	Now  func() time.Time
 	By   time.Time // deadline for the first proof
+	// Loading, if not nil, lets Open wait beyond By while records arrive. It is called whenever
+	// that happens, with the numbers of lease.View.Loading.
+	Loading func(loaded, total uint64)
 	// Patience is the longest time for writing an attempt to the audit; 0: 1.5 s.
 	Patience time.Duration
 	Raw      bool // the View also keeps records as they are stored
@@ -140,7 +143,13 @@ func Open(ctx context.Context, link Link) (l *Live, err error) {
 	if link.Raised != nil {
 		raising.Go(func() { full = stream.Raise(proving, link.Conn, link.Raised) })
 	}
-	err = view.Barrier(proving)
+	loading := proving
+	if link.Loading != nil {
+		var cancel context.CancelFunc
+		loading, cancel = view.WithLoadDeadline(ctx, link.By, func() { link.Loading(view.Loading()) })
+		defer cancel()
+	}
+	err = view.Barrier(loading)
 	raising.Wait()
 	if err != nil && bus.CodeOf(full) == bus.Conflict {
 		err = full

@@ -28,8 +28,9 @@ const (
 	sweepPatience = 2 * time.Second
 	// kicksAtOnce is the largest number of simultaneous requests to close a connection.
 	kicksAtOnce = 64
-	// namesAge is the time for which the list of nodes is reused.
-	namesAge = 30 * time.Second
+	// namesAge is the time for which the list of nodes is reused. A node that is newer than the
+	// list and has admitted somebody is still a holder.
+	namesAge = lease.Longest
 )
 
 // servers asks the nats-servers for the connections of users, and closes them.
@@ -61,6 +62,19 @@ func (s *servers) names(ctx context.Context, fresh bool) ([]string, error) {
 	return nodes, nil
 }
 
+// withHolders adds the nodes of the services that have a lease.
+func (s *servers) withHolders(nodes []string) []string {
+	if s.holders == nil {
+		return nodes
+	}
+	for _, h := range s.holders() {
+		if h.OnNode() && !slices.Contains(nodes, h.Node) {
+			nodes = append(slices.Clip(nodes), h.Node)
+		}
+	}
+	return nodes
+}
+
 // list asks the servers for the connections of a user, or of all users if user is
 // zero. If node is not empty, it asks only that node.
 func (s *servers) list(ctx context.Context, user bus.UserKey, node string) (sys.Lists, error) {
@@ -68,6 +82,7 @@ func (s *servers) list(ctx context.Context, user bus.UserKey, node string) (sys.
 	if err != nil {
 		return sys.Lists{}, err
 	}
+	nodes = s.withHolders(nodes)
 	if slices.Contains(nodes, node) { // else the answers show whether such a server exists
 		nodes = []string{node}
 	}

@@ -279,7 +279,7 @@ func TestAReplicaThatIsBehind(t *testing.T) {
 	prove(t, v, "mine")
 	v.data.lastSeq = 50
 	known, behind := v.data, data{Table: access.NewTable(access.Keep{}), created: v.data.created, lastSeq: 49}
-	if v.install(behind, following{}) || v.data != known {
+	if v.install(behind, following{}) || v.data.Table != known.Table || v.data.lastSeq != known.lastSeq {
 		t.Fatal("a replica that is behind answers under the lease of a newer one")
 	}
 	c.t = c.t.Add(Longest)

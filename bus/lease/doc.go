@@ -41,6 +41,8 @@
 //     that has newer records. After a gap it keeps the lease, but cannot renew it until
 //     it has loaded the stream again.
 //  3. Absence is only ever reported from a View, never from a failed read.
+//  4. A View with proof that a newer record of a key existed never has a lease on the
+//     older one, until an operator has accepted the loss.
 //
 // If a feed falls silent because its server or consumer has died, the View loads the
 // stream again. Meanwhile it decides on the old data until the lease is over. It

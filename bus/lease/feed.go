@@ -30,6 +30,9 @@ const (
 	// withheld is the time after which a feed that does not deliver a stored barrier
 	// of ours is unreliable. For leases under 4 s it is half of the lease.
 	withheld = 2 * time.Second
+	// withheldRemote is that time for a feed from another node that has been silent for long.
+	// That node has probably died, and its election has used up most of the lease.
+	withheldRemote = 400 * time.Millisecond
 )
 
 // Run feeds the View and renews its lease until ctx ends. Then it releases the lease.
@@ -45,44 +48,54 @@ func (v *View) Run(ctx context.Context) {
 func (v *View) follow(ctx context.Context) {
 	pause := rebuildPause
 	var lost time.Time // time at which the last working feed ended
-	place := 0         // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
-	holes := 0         // replicas in a row that lacked a record
+	var p placement
+	defer func() {
+		if r := p.takeLocal(); r != nil {
+			r.Close()
+		}
+	}()
 	for next := hurried; ctx.Err() == nil; {
 		hurry := v.cfg.Now().Sub(lost) < v.cfg.Lease
 		patience := hurried
 		if !hurry { // at a start there may be no leader yet, so the timeout grows only after a failure
 			patience, next = next, min(2*next, stream.APITimeout)
 		}
-		opened, err := v.feed(ctx, patience, place, holes)
+		node, err := v.feed(ctx, patience, hurry, &p)
 		if ctx.Err() != nil {
 			return
 		}
 		v.mu.Lock()
-		switch {
-		case v.live: // the feed worked until now
+		lacking, atOnce := len(p.lacking), v.live && node != v.following.server && (errors.Is(err, errAway) || errors.Is(err, errWithheld))
+		if node != "" {
+			p.ended(node, v.following.server, v.live, v.live && v.following.proven, err)
+		}
+		if v.live { // the feed worked until now
 			pause, lost, next = rebuildPause, v.cfg.Now(), hurried
-			if place, holes = 0, 0; errors.Is(err, errWithheld) || errors.Is(err, errLost) {
-				place = 1
-			}
-		case opened:
-			place = (place + 1) % stream.Replicas
 		}
 		v.live = false
+		v.progress.loaded, v.progress.total = 0, 0
 		if errors.Is(err, errUntrusted) {
 			v.drop(err.Error())
+			v.progress.futile, v.progress.until = true, time.Time{}
 		}
 		if errors.Is(err, errLost) {
-			holes++
 			v.fault = err.Error()
 		}
 		v.wake()
 		v.mu.Unlock()
-		v.log.Warn("feed lost; reloading", "stream", followed, "err", err)
+		if errors.Is(err, errAway) {
+			v.log.Info("feed moves to the own node", "stream", followed, "from", node)
+		} else {
+			v.log.Warn("feed lost; reloading", "stream", followed, "err", err)
+		}
+		if atOnce {
+			continue
+		}
 		select {
 		case <-ctx.Done():
 		case <-time.After(pause/2 + mrand.N(pause)): // a random pause, so that not all Views reload at once
 		}
-		if opened || !hurry { // a repeated request costs the cluster little, a repeated load much
+		if (node != "" || !hurry) && len(p.lacking) <= lacking { // a repeated request costs the cluster little, a repeated load much
 			pause = min(2*pause, mostPause)
 		}
 	}
@@ -99,9 +112,9 @@ type following struct {
 	tail   *stream.Reader
 	stop   context.CancelCauseFunc
 	server string    // the node to which this process was connected when the feed began
-	since  time.Time // time at which the data were loaded
 	heard  time.Time // time of the last record
-	holes  int       // see follow
+	holes  int       // see placement.holes
+	proven bool      // it has delivered a barrier of ours
 }
 
 // feedHeartbeat is the interval of heartbeats. It is long, because the barriers that
@@ -111,10 +124,6 @@ const feedHeartbeat = 20 * time.Second
 // loadSilence is the timeout for messages while data are loaded.
 const loadSilence = 1500 * time.Millisecond
 
-// placeAgain is the time after which a feed that reads another node's replica tries
-// our own node again.
-const placeAgain = 30 * time.Second
-
 var (
 	errWithheld = errors.New("the consumer does not deliver a stored barrier")
 	errBehind   = errors.New("the replica is older than the data of this process")
@@ -122,26 +131,22 @@ var (
 	errLost     = errors.New("the replica has lost records: unibusctl cluster check --deep")
 	errUnread   = errors.New("no node can read the record")
 	errAway     = errors.New("the consumer is not on the node that this process is connected to")
+	errAccepted = errors.New("an operator has accepted a loss, so only what the servers have counts")
 )
 
 // watchFeed ends an unreliable feed. If a server can no longer read its disk, its
-// consumers send heartbeats but no records. And a feed from another node than our own
-// fails if either of the two nodes does. The caller holds mu.
+// consumers send heartbeats but no records. The caller holds mu.
 func (v *View) watchFeed(now time.Time, server string) {
 	f := &v.following
 	if !v.live || f.stop == nil {
 		return
 	}
-	_, held := v.leaseLocked()
-	calm := held && now.Sub(v.barriers.proven) < 2*renewEvery
 	var why error
 	switch {
 	case v.withholds(now):
 		why = errWithheld
 	case server != "" && f.server != server:
 		why = errMoved
-	case server != "" && f.tail.Node != server && calm && now.Sub(f.since) > placeAgain*time.Duration(1+20*f.holes): // a replica that lacked a record may have it by now
-		why = errAway
 	default:
 		return
 	}
@@ -161,14 +166,28 @@ func (v *View) withholds(now time.Time) bool {
 	if len(stored) == 0 || f.tail.Waiting() > 0 {
 		return false
 	}
+	if f.remoteSilent(now) {
+		patience = min(patience, withheldRemote)
+	}
 	late := now.Sub(stored[0].at)
 	return late > patience && (now.Sub(f.heard) > patience || late > Longest/2)
 }
 
-// feed follows the stream until an error occurs. patience is the timeout for creating
-// the consumer, and opened reports whether that succeeded. For place and holes, see
-// follow.
-func (v *View) feed(ctx context.Context, patience time.Duration, place, holes int) (opened bool, err error) {
+// remoteSilent reports whether the feed is on another node, and has missed two renewals.
+func (f *following) remoteSilent(now time.Time) bool {
+	return f.tail != nil && f.tail.Node != f.server && now.Sub(f.heard) > 3*renewEvery
+}
+
+// feed follows the stream until an error occurs. patience is the timeout of its requests, and
+// hurry reports whether a lease is running out. node is the one whose replica it has read; "":
+// it got no consumer.
+func (v *View) feed(ctx context.Context, patience time.Duration, hurry bool, p *placement) (node string, err error) {
+	tail := p.takeLocal()
+	defer func() {
+		if tail != nil {
+			tail.Close()
+		}
+	}()
 	actx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	if v.opened == nil { // a request less while the lease is running out
@@ -176,7 +195,7 @@ func (v *View) feed(ctx context.Context, patience time.Duration, place, holes in
 			v.setFault(faultAbsent)
 		}
 		if err != nil {
-			return false, fmt.Errorf("stream %s: %w", followed, err)
+			return "", fmt.Errorf("stream %s: %w", followed, err)
 		}
 	}
 	s := v.opened
@@ -186,57 +205,53 @@ func (v *View) feed(ctx context.Context, patience time.Duration, place, holes in
 		v.opened = nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("stream %s: %w", followed, err)
+		return "", fmt.Errorf("stream %s: %w", followed, err)
 	}
 	level, err := stream.LevelOf(info.Config)
 	if err == nil {
 		err = stream.Check(info.Config)
 	}
 	if err != nil {
-		return false, fmt.Errorf("%w: %w", errUntrusted, err)
+		return "", fmt.Errorf("%w: %w", errUntrusted, err)
 	}
 	v.setMark(level)
 	if err := v.checkIdentity(info.Created); err != nil {
-		return false, err
+		return "", err
 	}
 	own := v.cfg.Conn.ConnectedServerName()
-	near := own
-	if others := otherNodes(info.Cluster, own); place > 0 && len(others) > 0 {
-		near = others[(place-1)%len(others)]
-	} else if v.cfg.Brief && holes == 0 {
-		near = ""
-	}
-	start := stream.Newest(stream.Users)
-	start.Heartbeat = feedHeartbeat
-	tail, err := stream.Open(actx, v.cfg.Conn, followed, near, start)
-	if err != nil {
-		return false, fmt.Errorf("stream %s: %w", followed, err)
-	}
-	defer tail.Close()
-	ctx, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	err = v.consume(ctx, following{tail: tail, stop: stop, server: own, holes: holes}, s, info)
-	if errors.Is(err, errLost) && near != "" && tail.Node != near {
-		err = fmt.Errorf("%s, and no consumer could be made on %s", err.Error(), near) // not errLost: this replica is counted already
-	}
-	return true, err
-}
-
-// otherNodes returns the other nodes than our own with a replica of the stream, the
-// leader first.
-func otherNodes(c *jetstream.ClusterInfo, own string) (names []string) {
-	if c == nil {
-		return nil
-	}
-	if c.Leader != own {
-		names = append(names, c.Leader)
-	}
-	for _, r := range c.Replicas {
-		if r.Current && !r.Offline && r.Name != own {
-			names = append(names, r.Name)
+	near, holes := p.node(info.Cluster, own, v.cfg.Brief), p.holes(info.Cluster)
+	if tail == nil {
+		timeout := patience + time.Duration(info.State.NumSubjects)*openPerKey //nolint:gosec // a count of keys
+		if !hurry && near != "" {                                              // the right node is worth more time than a leader that does not answer
+			timeout += stream.APITimeout
+		}
+		v.mu.Lock()
+		if v.progress.until.IsZero() { // only once: a leader without a quorum answers too
+			v.progress.extend(timeout - patience + stream.APITimeout)
+		}
+		v.mu.Unlock()
+		octx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		if tail, err = stream.Open(octx, v.cfg.Conn, followed, near, feedConsumer()); err != nil {
+			return "", fmt.Errorf("stream %s: %w", followed, err)
 		}
 	}
-	return names
+	var moving sync.WaitGroup
+	defer moving.Wait()
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	if v.cfg.Lease != 0 && tail.Node != own && hasReplica(info.Cluster, own) {
+		wait := placeSoon
+		if near != own {
+			wait = placeAgain * time.Duration(1+20*holes) // a replica that lacked a record may have it by then
+		}
+		moving.Go(func() {
+			if p.local = v.openLocal(ctx, own, wait); p.local != nil {
+				stop(errAway)
+			}
+		})
+	}
+	return tail.Node, v.consume(ctx, following{tail: tail, stop: stop, server: own, holes: holes}, s, info, patience)
 }
 
 // checkIdentity deletes all data if the stream was recreated. No earlier revision
@@ -255,16 +270,23 @@ func (v *View) checkIdentity(created time.Time) error {
 	return fmt.Errorf("%w: stream %s was made again at %s", errUntrusted, followed, created.Format(time.RFC3339Nano))
 }
 
-func (v *View) consume(ctx context.Context, f following, s jetstream.Stream, before *jetstream.StreamInfo) error {
+func (v *View) consume(ctx context.Context, f following, s jetstream.Stream, before *jetstream.StreamInfo, timeout time.Duration) error {
 	d := data{Table: access.NewTable(v.cfg.Keep), created: before.Created}
 	patience := f.tail.Silence
 	f.tail.Silence = loadSilence
 	if f.tail.Node == f.server || v.cfg.Brief { // the server may stop at a damaged record that another node still has
 		f.tail.Silence = hurried
 	}
+	f.tail.Silence = max(f.tail.Silence, timeout) // it grows with each failure, or a busy cluster would never be loaded
+	loaded := uint64(0)
+	v.noteProgress(0, f.tail.Pending)
 	loading, catchesUp, behind := true, false, time.Time{}
 	ready := func() error {
-		// If no replica is complete, a missing record denies its own key only.
+		d.noteRegressions(&v.data) // only this goroutine changes them
+		v.mu.RLock()
+		d.noteCheckpoint(v.seen.Checkpoint)
+		v.mu.RUnlock()
+		// If no replica is complete, a missing record denies its own key, and install decides the rest.
 		lost := d.lost(before.State, func() (jetstream.StreamState, error) {
 			actx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 			defer cancel()
@@ -314,6 +336,8 @@ func (v *View) consume(ctx context.Context, f following, s jetstream.Stream, bef
 			if err := v.load(&d, r); err != nil {
 				return err
 			}
+			loaded++
+			v.noteProgress(loaded, m.Pending)
 			if m.Pending == 0 {
 				if err := ready(); err != nil {
 					return err
@@ -323,6 +347,9 @@ func (v *View) consume(ctx context.Context, f following, s jetstream.Stream, bef
 		}
 		if err := v.apply(r, m.Header.Get(WriterHeader)); err != nil {
 			return err
+		}
+		if v.data.superseded {
+			return errAccepted
 		}
 		v.readMark(ctx)
 	}
@@ -358,18 +385,6 @@ func (d *data) lost(before jetstream.StreamState, again func() (jetstream.Stream
 func (d *data) lacks(before jetstream.StreamState) bool {
 	return uint64(d.Len()+len(before.Subjects)) < before.NumSubjects || d.outdated() //nolint:gosec // not negative
 }
-
-// noteSum stores the sum of a barrier that the stream has delivered.
-func (d *data) noteSum(b barrierRecord) {
-	if b.Created.Equal(d.created) { // the writer may not know yet that the stream was recreated
-		d.barrierSum = max(d.barrierSum, b.Sum)
-	}
-}
-
-// outdated reports whether the data lack a revision that the writer of a barrier had.
-// The stream is ordered, so a complete replica delivers that revision before the
-// barrier. During a load the answer means nothing.
-func (d *data) outdated() bool { return d.Sum() < d.barrierSum }
 
 // deny marks the keys that the stream's leader counts and nobody delivers. It reports
 // whether the leader has named them.
@@ -428,8 +443,11 @@ func (v *View) install(d data, f following) bool {
 		v.barriers.proven = time.Time{}
 		clear(v.barriers.open) // these tokens are older than these data
 	}
-	f.since = v.cfg.Now()
-	f.heard = f.since
+	if d.outdated() { // before anybody can decide on the older record
+		v.loseRecords(&d)
+	}
+	f.heard = v.cfg.Now()
+	v.progress.loaded, v.progress.total = 0, 0
 	v.following, v.barriers.stored = f, nil
 	var changes []access.Change
 	if !v.data.created.IsZero() { // nobody waits for a boot without an earlier barrier
@@ -462,6 +480,8 @@ func (v *View) apply(r stream.Record, writer string) error {
 	v.following.heard = v.cfg.Now()
 	if r.Key == setbackKey {
 		v.readSetback(&v.data, r)
+		v.data.superseded = v.data.setback.Accepted && v.data.setback.revision == r.Revision
+		v.wake()
 		v.mu.Unlock()
 		return nil
 	}
@@ -473,6 +493,7 @@ func (v *View) apply(r stream.Record, writer string) error {
 		v.mu.Unlock()
 		return err
 	}
+	v.progress.extend(recordTimeout)
 	v.data.Table = v.data.Clone() // others may read the present one
 	v.data.Put(r)
 	v.seen.remember(&v.data)

@@ -2,7 +2,6 @@ package lease
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -107,33 +106,6 @@ func (v *View) Holders() []Holder {
 	defer v.mu.RUnlock()
 	now := v.cfg.Now()
 	return v.known.where(func(h *holder) bool { return h.leftAt(now) > 0 })
-}
-
-// Nodes returns the names of all nodes to which users may be connected, dead ones included.
-// In a cluster of more than three a node may have no replica of the users (stream.Peers). It
-// counts from its services' first barrier until the last one has expired.
-func (v *View) Nodes(ctx context.Context) ([]string, error) {
-	peers, err := stream.Peers(ctx, v.cfg.Conn)
-	if err != nil {
-		return nil, err
-	}
-	v.mu.RLock()
-	defer v.mu.RUnlock()
-	return v.known.beside(peers), nil
-}
-
-// beside adds the other nodes with services to those that have the replicas. If a replica has no
-// node, somebody has just removed the node, whose barriers are still there.
-func (hs holders) beside(peers []string) []string {
-	if len(peers) < stream.Replicas {
-		return peers
-	}
-	for _, h := range hs.where(func(*holder) bool { return true }) {
-		if (h.Service == "authcallout" || h.Service == "membership") && !slices.Contains(peers, h.Node) {
-			peers = append(peers, h.Node)
-		}
-	}
-	return peers
 }
 
 // sawHolders stores the boots that a barrier record names, and returns the decoded

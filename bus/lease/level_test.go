@@ -37,8 +37,8 @@ func TestLevelNeedsMarkAndBarrier(t *testing.T) {
 	if r := v.record(); r.V != 7 {
 		t.Errorf("our barriers have level %d", r.V)
 	}
-	later := encode(t, barrierRecord{V: 8, Claims: []claim{{Instance: "membership-n3", Boot: "later_8", Lease: Longest, Token: "t"}}})
-	if _, err := v.sawHolders(stream.Record{Key: sharedPrefix + "later_8-1", Revision: 2, At: c.t, Value: later}, false); err == nil {
+	later := encode(t, barrierRecord{V: stream.NewestLevel + 1, Claims: []claim{{Instance: "membership-n3", Boot: "later_9", Lease: Longest, Token: "t"}}})
+	if _, err := v.sawHolders(stream.Record{Key: sharedPrefix + "later_9-1", Revision: 2, At: c.t, Value: later}, false); err == nil {
 		t.Error("a service goes on beside one whose records it cannot read")
 	}
 }
@@ -47,7 +47,7 @@ func TestLevelNeedsMarkAndBarrier(t *testing.T) {
 // tells nothing.
 func TestUpgradeNamesOlderAndAway(t *testing.T) {
 	v, c := newTestView(t)
-	for boot, instance := range map[string]string{"a1_7": "membership-n1", "a2_7": "authcallout-n1", "a3": "membership-n2", "a4_7": "authcallout-n2"} {
+	for boot, instance := range map[string]string{"a1_8": "membership-n1", "a2_8": "authcallout-n1", "a3": "membership-n2", "a4_8": "authcallout-n2"} {
 		v.known[boot] = &holder{claim: claim{Instance: instance, Boot: boot, Lease: Longest}, at: c.t}
 	}
 	v.known["a5"] = &holder{claim: claim{Instance: "membership-n3", Boot: "a5", Lease: Longest}, at: c.t.Add(-time.Minute)}

@@ -37,8 +37,9 @@ type barrierRecord struct {
 	Released bool         `json:"released,omitempty"` // only in a boot's own record: nobody needs to wait for this boot
 	Claims   []claim      `json:"claims"`
 
-	Created time.Time `json:"created,omitzero"` // creation time of the stream
-	Sum     uint64    `json:"sum,omitempty"`    // access.Table.Sum of the writer
+	Created  time.Time `json:"created,omitzero"`   // creation time of the stream
+	Sum      uint64    `json:"sum,omitempty"`      // access.Table.Sum of the writer, or a larger one that it has proof of
+	Accepted uint64    `json:"accepted,omitempty"` // from level 8 on: see Checkpoint.Accepted
 }
 
 // ownKey returns the key under which a boot writes its own barriers.
@@ -46,7 +47,15 @@ func (c claim) ownKey() string { return stream.BarrierPrefix + c.Instance + "." 
 
 // record returns a record with these claims. The caller holds mu.
 func (v *View) record(claims ...claim) barrierRecord {
-	return barrierRecord{V: v.levels.marked, Claims: claims, Created: v.data.created, Sum: v.data.Sum()}
+	d := &v.data
+	b := barrierRecord{V: v.levels.marked, Claims: claims, Created: d.created}
+	if d.comparable() {
+		b.Sum = max(d.Sum(), d.barrierSum) // the proof of a loss must outlast the barrier that brought it
+		if b.V >= stream.Level8 {
+			b.Accepted = d.setback.revision
+		}
+	}
+	return b
 }
 
 // Barrier returns when the View provably holds all records that were committed before
@@ -132,10 +141,10 @@ func (v *View) keepLease(ctx context.Context) {
 		if v.live {
 			next = v.barriers.next(now)
 		}
-		var unstated *setback
-		if v.live {
-			unstated = v.seen.unstated(v.data.setback)
+		if len(v.barriers.stored) > 0 && v.following.remoteSilent(now) {
+			next.rest = min(next.rest, withheldRemote/4)
 		}
+		unstated := v.unstated()
 		until, holds := v.leaseLocked()
 		if holds {
 			next.rest = min(next.rest, until.Sub(now)+time.Millisecond)
@@ -274,9 +283,15 @@ func (v *View) sawBarrier(r stream.Record) (moved bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if v.data.noteSum(b); v.data.outdated() && v.following.holes < stream.Replicas { // else no replica is complete
+	v.data.noteSum(b)
+	v.data.noteCheckpoint(v.seen.Checkpoint)
+	switch {
+	case !v.data.outdated():
+	case v.following.holes < stream.Replicas:
 		v.drop(errLost.Error())
 		return false, errLost
+	default: // no replica is complete
+		v.loseRecords(&v.data)
 	}
 	now := v.cfg.Now()
 	for _, c := range b.Claims {
@@ -303,6 +318,7 @@ func (v *View) sawBarrier(r stream.Record) (moved bool, err error) {
 			return false, err
 		}
 		if proves {
+			v.following.proven = true
 			moved, v.fault = true, "no barrier within the lease"
 		}
 	}

@@ -47,6 +47,8 @@ type Memory struct {
 	// Record is the place of the newest record that is no barrier. None ever disappears, so if
 	// its key has an older revision, the stream has lost it, however far it has come since.
 	Record Place `json:"record"`
+	// Checkpoint shows the loss of earlier records too. View.Memory has it from level 8 on.
+	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
 }
 
 // setback states that the stream does not reach a place any more that a service has seen,
@@ -54,11 +56,15 @@ type Memory struct {
 type setback struct {
 	Seen     Place `json:"seen"`
 	Accepted bool  `json:"accepted,omitempty"`
+	Damage   bool  `json:"damage,omitempty"` // stored from level 8 on: the stream goes on, but lacks records before Seen
 
 	revision uint64
 }
 
 func (s *setback) String() string {
+	if s.Damage {
+		return damageText(s.Seen)
+	}
 	return fmt.Sprintf("two nodes have come back with old data: %s remembers records of %s that the cluster has lost: %s",
 		s.Seen.By, s.Seen.At.UTC().Format(time.RFC3339), AcceptCommand)
 }
@@ -78,6 +84,7 @@ func (d *data) forgets(r Place) bool { return r.Created.Equal(d.created) && !d.R
 
 // remember notes the newest record, unless the data have lost an earlier one.
 func (w *witness) remember(d *data) {
+	w.checkpoint(d)
 	if w.forgot = d.forgets(w.Record); !w.forgot {
 		key, revision, at := d.Newest()
 		w.Record = Place{d.created, revision, at, w.node, key}
@@ -127,18 +134,43 @@ func (w *witness) unstated(known setback) *setback {
 	return &s
 }
 
+// unstated returns the statement that this View has to write, or nil. The caller holds mu.
+func (v *View) unstated() *setback {
+	if !v.live || v.levels.proven < setbacksFrom {
+		return nil
+	}
+	s := v.seen.unstated(v.data.setback)
+	if s != nil && v.levels.proven < stream.Level8 {
+		s.Damage = false
+	}
+	return s
+}
+
 // Memory returns what must be kept until the next start, for Config.Memory.
 func (v *View) Memory() Memory {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return v.seen.Memory
+	m := v.seen.Memory
+	if v.levels.marked < stream.Level8 && !v.data.created.IsZero() { // before the first load the level is unknown
+		m.Checkpoint = Checkpoint{}
+	}
+	return m
+}
+
+// seenMessage is what a service without a lease tells the others. Older builds read only the Place.
+type seenMessage struct {
+	Place
+	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
 }
 
 // tellSeen tells all services what a View has seen. A service without a lease repeats it: it may
 // be the only one that remembers, and the others must hear it before their first lease. So an
 // error does not matter.
 func tellSeen(v *View) {
-	value, err := json.Marshal(v.Memory().Newest)
+	v.mu.RLock()
+	m := seenMessage{v.seen.Newest, v.seen.Checkpoint}
+	v.mu.RUnlock()
+	value, err := json.Marshal(m)
 	if err == nil && v.cfg.Lease != 0 {
 		_ = v.cfg.Conn.Publish(askPrefix+seenBy+"."+v.Instance(), value)
 	}
@@ -146,15 +178,16 @@ func tellSeen(v *View) {
 
 // seenHeard notes what another View has seen.
 func seenHeard(v *View, m *nats.Msg) {
-	var p Place
+	var p seenMessage
 	if json.Unmarshal(m.Data, &p) != nil {
 		return
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.seen.Newest.Created.IsZero() || v.seen.Newest.Created.Equal(p.Created) {
-		v.seen.saw(p)
+		v.seen.saw(p.Place)
 	}
+	v.seen.adopt(p.Checkpoint)
 }
 
 // lose ends the lease until an operator accepts the state of the servers. A command has no
@@ -177,7 +210,7 @@ func (v *View) readSetback(d *data, r stream.Record) {
 		v.log.Error("record cannot be decoded", "bucket", stream.Users, "key", r.Key, "revision", r.Revision, "err", err)
 		return
 	}
-	d.setback, d.barrierSum = s, 0 // barriers before it may be of services that remember more
+	d.setback, d.barrierSum, d.regressed = s, 0, nil // barriers before it may be of services that remember more
 	switch {
 	case !s.Accepted:
 		v.lose(s)
@@ -202,8 +235,8 @@ func state(nc *nats.Conn, s setback) error {
 	return nc.PublishMsg(m)
 }
 
-// Setback returns what the services say about a set-back that nobody has accepted, or "", and
-// the node that remembers more.
+// Setback returns what the services say about a set-back or another loss of records that nobody
+// has accepted, or "", and the node that has noticed it.
 func (v *View) Setback() (what, node string) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -216,6 +249,10 @@ func (v *View) Setback() (what, node string) {
 // AcceptSetback states that what the servers have now counts. Then the services decide
 // again. It needs the rights of ops.
 func (v *View) AcceptSetback(ctx context.Context) error {
+	// If this View has found the loss itself, its statement would win against the acceptance.
+	if err := v.waitUntil(ctx, func() bool { return v.unstated() == nil }); err != nil {
+		return err
+	}
 	v.mu.RLock()
 	lost, revision := v.seen.lost, v.data.setback.revision
 	v.mu.RUnlock()

@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -72,6 +73,7 @@ type View struct {
 	seen   witness
 
 	following following
+	progress  progress
 	barriers  barriers
 	holds     holds
 }
@@ -85,8 +87,10 @@ type data struct {
 	created    time.Time // of the stream, which identifies it
 	lastSeq    uint64
 	lastTime   time.Time
-	barrierSum uint64  // largest sum in a barrier of this stream: see outdated
-	setback    setback // the newest record under setbackKey
+	barrierSum uint64   // largest sum in a barrier or Checkpoint of this stream: see outdated
+	regressed  []string // keys of which the previous table had a newer record
+	superseded bool     // an operator has accepted a loss since the load, so they may hold more than the servers
+	setback    setback  // the newest record under setbackKey
 }
 
 const (
@@ -190,7 +194,7 @@ func (v *View) WaitSeen(ctx context.Context, seq uint64) error {
 func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 	for {
 		v.mu.Lock()
-		ok, woken, fault := cond(), v.woken, v.fault
+		ok, woken := cond(), v.woken
 		v.mu.Unlock()
 		if ok {
 			return nil
@@ -198,8 +202,12 @@ func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 		select {
 		case <-woken:
 		case <-ctx.Done():
-			if fault == "" {
-				fault = "no answer in time"
+			v.mu.RLock()
+			fault, load := cmp.Or(v.fault, "no answer in time"), v.progress
+			v.mu.RUnlock()
+			if load.loaded < load.total { // only a quorum creates a consumer
+				return bus.E(bus.Unavailable, "still loading, %d of %d records: %s", load.loaded, load.total, fault).
+					WithHint("repeat the command, with a longer --timeout or none")
 			}
 			if what, next, _ := strings.Cut(faultAbsent, ": "); fault == faultAbsent { // no lack of a quorum, and waiting does not help
 				return bus.E(bus.Unavailable, "%s", what).WithHint("%s", bus.Typed(next))

@@ -116,11 +116,12 @@ func Open(ctx context.Context, nc *nats.Conn, name, near string, start nats.Cons
 		if consumer.Cluster != nil {
 			r.Node = consumer.Cluster.Leader
 		}
-		r.remove = func() { _ = js.DeleteConsumer(name, consumer.Name, nats.MaxWait(100*time.Millisecond)) }
+		remove := func() { _ = js.DeleteConsumer(name, consumer.Name, nats.MaxWait(100*time.Millisecond)) }
+		r.remove = remove
 		if near == "" || r.Node == near || try == placements || time.Now().After(acceptAny) {
 			break
 		}
-		r.remove()
+		go remove() // waiting for it would halve the number of attempts
 	}
 	if r.sub, err = nc.SubscribeSync(start.DeliverSubject); err != nil {
 		r.remove()

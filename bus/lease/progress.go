@@ -1,0 +1,76 @@
+package lease
+
+import (
+	"context"
+	"time"
+
+	"unibus.internal/bus/stream"
+)
+
+// This file tells a View that is busy loading from one that has no quorum.
+
+const (
+	// recordTimeout is how long a command waits after a record has arrived. Only a quorum can
+	// create a consumer, so the cluster had one a moment ago.
+	recordTimeout = 5 * time.Second
+	// openPerKey is the time that a busy server may need for each key, before its consumer
+	// delivers the first record.
+	openPerKey = 20 * time.Microsecond
+	// maxLoads is the number of loads that count as progress. It is enough to try every replica.
+	maxLoads = 3 * stream.Replicas
+)
+
+// progress says how far the load of a View has come. View.mu guards it.
+type progress struct {
+	loads         int
+	loaded, total uint64    // records of the load that is under way; total is 0 if there is none
+	futile        bool      // another load will not help
+	until         time.Time // waiting is worthwhile until then, by the real clock
+}
+
+func (p *progress) extend(by time.Duration) {
+	if until := time.Now().Add(by); !p.futile && p.loads <= maxLoads && until.After(p.until) {
+		p.until = until
+	}
+}
+
+// Loading returns how many records the View has loaded, and of how many. Both are 0 unless it is
+// loading now.
+func (v *View) Loading() (loaded, total uint64) {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	return v.progress.loaded, v.progress.total
+}
+
+// noteProgress notes that a load has come this far.
+func (v *View) noteProgress(loaded, pending uint64) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if loaded == 0 {
+		v.progress.loads++
+	}
+	v.progress.loaded, v.progress.total = loaded, loaded+pending
+	v.progress.extend(recordTimeout)
+}
+
+// WithLoadDeadline is context.WithDeadline for the first proof of a View. The deadline moves while
+// records arrive, so a large or busy cluster gets the time that it needs, and one without a quorum
+// gets none. moved, if not nil, is called each time; never after cancel has returned.
+func (v *View) WithLoadDeadline(ctx context.Context, by time.Time, moved func()) (_ context.Context, cancel context.CancelFunc) {
+	ctx, end := context.WithCancelCause(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for stream.Pause(ctx, time.Until(by)) == nil {
+			v.mu.RLock()
+			by = v.progress.until
+			v.mu.RUnlock()
+			if time.Until(by) <= 0 {
+				end(context.DeadlineExceeded)
+			} else if moved != nil {
+				moved()
+			}
+		}
+	}()
+	return ctx, func() { end(nil); <-done }
+}

@@ -1,0 +1,90 @@
+package sys
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/nats-io/nats.go"
+)
+
+const (
+	// membersSubject asks all servers at once from account CTRL (accounts.conf maps it to
+	// $SYS.REQ.SERVER.PING.STATSZ). The services of every release may publish there, so with an
+	// older accounts.conf the request fails at once.
+	membersSubject = "unibus.ask.servers.statsz"
+	// membersTimeout is the longest wait for the answer of the cluster's leader.
+	membersTimeout = time.Second
+)
+
+// ErrNoMembers is the error of AskMembers if accounts.conf is that of an older release.
+var ErrNoMembers = errors.New("accounts.conf does not let the services ask for the members of the cluster")
+
+// Members are the servers of a cluster, dead ones included. A server is one from its first start
+// until an operator removes it (RemovePeer).
+type Members struct {
+	Size  int
+	Names []string // nil unless the leader has answered; no other server lists them
+}
+
+// AskMembers asks the servers for the members of the cluster, in account CTRL. If they are as
+// many as known, it does not wait for the leader.
+func AskMembers(ctx context.Context, nc *nats.Conn, known int) (Members, error) {
+	inbox := nc.NewInbox()
+	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, answersAtOnce))
+	if err != nil {
+		return Members{}, err
+	}
+	defer func() { _ = sub.Unsubscribe() }()
+	if err := nc.PublishRequest(membersSubject, inbox, nil); err != nil {
+		return Members{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
+	defer cancel()
+	var out Members
+	for {
+		m, err := sub.NextMsgWithContext(ctx)
+		switch {
+		case errors.Is(err, nats.ErrNoResponders):
+			return Members{}, ErrNoMembers
+		case err != nil && out.Size > 0: // an election
+			return out, nil
+		case err != nil:
+			return Members{}, err
+		}
+		said := parseMembers(m.Data)
+		if said.Names != nil || said.Size == known { // a server that is just starting may count fewer
+			return said, nil
+		}
+		out.Size = max(out.Size, said.Size)
+	}
+}
+
+// parseMembers reads one server's answer. It is zero if the server runs no JetStream.
+func parseMembers(data []byte) Members {
+	var a struct {
+		Server struct{ Name string }
+		Statsz struct {
+			JetStream struct {
+				Meta struct {
+					Leader   string
+					Size     int `json:"cluster_size"`
+					Replicas []struct{ Name string }
+				}
+			}
+		}
+	}
+	if json.Unmarshal(data, &a) != nil {
+		return Members{}
+	}
+	meta := a.Statsz.JetStream.Meta
+	out := Members{Size: meta.Size}
+	if meta.Leader != "" && meta.Leader == a.Server.Name && len(meta.Replicas) > 0 {
+		out.Names = []string{meta.Leader}
+		for _, r := range meta.Replicas {
+			out.Names = append(out.Names, r.Name)
+		}
+	}
+	return out
+}
