@@ -74,10 +74,10 @@ func runClusterReplicas(ctx context.Context, a *app) error {
 
 func clusterAcceptCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "accept", Usage: "go on with the old data with which two nodes have come back",
-		Description: "When two machines return to old snapshots, the cluster loses what is newer. The services that still\n" +
-			"remember it stop deciding, so that no revoked user comes in. First empty the store of the third node,\n" +
-			"which has another past, and repeat with --direct what took access away since the snapshots:\n" +
+		Name: "accept", Usage: "go on although access records are lost, to old snapshots or damaged disks",
+		Description: "When two machines return to old snapshots, or all replicas are damaged, the cluster loses records. The\n" +
+			"services then stop deciding, so that no revoked user comes in. After snapshots, first empty the store of\n" +
+			"the third node. Restore a backup with --merge, and repeat with --direct what took access away since:\n" +
 			"docs/operate/when-something-is-wrong.md. Then this command makes the services go on.\n\n" +
 			"   unibusctl --direct user revoke mallory --yes\n" +
 			"   unibusctl --direct cluster accept",
@@ -97,7 +97,7 @@ func runClusterAccept(ctx context.Context, a *app) error {
 			return bus.E(bus.Conflict, "%s does not follow the others in stream %s. If it was just started, repeat the command in a minute. Else its store has another past, and must be emptied first", node, in).
 				WithHint("systemctl stop unibus-nats; mv /var/lib/unibus/jetstream /var/lib/unibus/jetstream.lost; systemctl start unibus-nats, on %s", node)
 		}
-		if err := a.Confirm("let the services go on? Users who were revoked since the snapshots come in again, unless you have revoked them again"); err != nil {
+		if err := a.Confirm("let the services go on? Users whose revoke is lost come in again, unless you have revoked them again"); err != nil {
 			return err
 		}
 	}

@@ -158,6 +158,9 @@ func runConfigRender(a *app, r nodeconf.Node, out string, dryRun bool) error {
 	} else if !dryRun {
 		a.Say("Next: %s", bus.Command("unibusctl config check --dir %s", out))
 	}
+	if note := nodes.Surplus(len(r.Inventory.Nodes)); note != "" {
+		a.Say("%s", note)
+	}
 	if !a.JSON {
 		return nil
 	}

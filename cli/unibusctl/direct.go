@@ -21,7 +21,8 @@ import (
 )
 
 // decideWithin is how long a command may take to connect and to prove that its View is
-// current, unless --timeout says otherwise. Without a quorum it fails after this time.
+// current, unless --timeout says otherwise. Without a quorum it fails after this time. While
+// records arrive it waits longer.
 const decideWithin = 2200 * time.Millisecond
 
 // direct is the backend for --direct, the break-glass path. It connects to the live KV
@@ -69,8 +70,16 @@ func (a *app) openLive(ctx context.Context, l liveLink) (*direct, error) {
 		return nil, err
 	}
 	rooms := &contents{app: a, seed: filepath.Join(filepath.Dir(a.set.opsSeed), membershipBus)}
+	var loading func(loaded, total uint64)
+	if a.Timeout == 0 {
+		loading = func(loaded, total uint64) {
+			if loaded < total {
+				a.Say("loading: %d of %d records", loaded, total)
+			}
+		}
+	}
 	live, err := admin.Open(ctx, admin.Link{
-		Conn: nc, Now: a.Now, By: by, Raw: l.raw, Contents: rooms, Patience: a.Timeout,
+		Conn: nc, Now: a.Now, By: by, Loading: loading, Raw: l.raw, Contents: rooms, Patience: a.Timeout,
 		Waiting: func(h lease.Holder, left time.Duration) {
 			a.Say("waiting for the lease of %s, %s", h.Instance, left.Round(time.Second))
 		},

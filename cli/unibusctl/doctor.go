@@ -62,9 +62,16 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 			return term.Usagef("there is no node %s in %s", term.Quote(o.Node), inventory)
 		}
 	}
-	ctx, cancel := a.Within(ctx, doctor.Within)
+	limit := o.WithTimeout
+	if a.Timeout != 0 {
+		limit = func(ctx context.Context) (context.Context, context.CancelFunc) { return a.Within(ctx, a.Timeout) }
+	}
+	ctx, cancel := limit(ctx)
 	defer cancel()
 	r := doctor.Examine(ctx, o)
+	if note := nodes.Surplus(r.Nodes); note != "" && !a.JSON {
+		a.Say("%s", note)
+	}
 	return printExamination(a, r, a.Now().Sub(started))
 }
 

@@ -121,9 +121,10 @@ func (g *gate) wait(ctx context.Context, except string) error {
 // examine returns an error if doctor finds a failure that the node except does not
 // explain.
 func (g *gate) examine(ctx context.Context, except string) error {
-	ctx, cancel := context.WithTimeout(ctx, doctor.Within)
+	o := doctor.Options{Reach: g.reach, Inventory: g.inv, Live: g.Live, Now: g.Now}
+	ctx, cancel := o.WithTimeout(ctx)
 	defer cancel()
-	for _, c := range doctor.Examine(ctx, doctor.Options{Reach: g.reach, Inventory: g.inv, Live: g.Live, Now: g.Now}).Checks {
+	for _, c := range doctor.Examine(ctx, o).Checks {
 		switch {
 		case c.Status == term.OK, c.Status == term.Warning:
 		case except != "" && (c.Node == except || c.Name == "callouts"): // the auth service of that node is missing in the answers

@@ -1,0 +1,23 @@
+package doctor
+
+import (
+	"context"
+	"time"
+
+	"unibus.internal/bus/admin"
+	"unibus.internal/cli/unibusctl/nodes"
+)
+
+// WithTimeout returns a context for Examine that ends after Within, not counting the time in which
+// o.Live loads the records. That grows with the cluster, and has its own limit.
+func (o *Options) WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	end, timer, open := time.Now().Add(Within), time.AfterFunc(Within, cancel), o.Live
+	o.Live = func(ctx context.Context, reach nodes.Reach) (*admin.Live, error) {
+		if timer.Stop() {
+			defer timer.Reset(time.Until(end))
+		}
+		return open(ctx, reach)
+	}
+	return ctx, func() { timer.Stop(); cancel() }
+}
