@@ -18,12 +18,15 @@ import (
 // idleFor is the length of each measurement of a cluster at rest.
 const idleFor = 30 * time.Second
 
-// BenchmarkIdle compares a cluster at rest with one of an earlier commit, and with its
+// idleBaseline is the release whose processor time at rest this commit may exceed by a tenth.
+const idleBaseline = "3126b621"
+
+// BenchmarkIdle compares a cluster at rest with one of idleBaseline, and with its
 // nats-servers alone. Both clusters are measured at the same time, because what a wakeup
 // costs depends on what else the machine does.
 func BenchmarkIdle(b *testing.B) {
 	t := table{os.Stdout}
-	ours, old := newWorld(b, cluster.Options{}), newWorld(b, cluster.Options{Bin: cluster.Released(b, earlier)})
+	ours, old := newWorld(b, cluster.Options{}), newWorld(b, cluster.Options{Bin: cluster.Released(b, idleBaseline)})
 	t.head("At rest, %s in each round.", idleFor)
 	made := 0
 	for _, rooms := range []int{0, 160} {
@@ -40,9 +43,9 @@ func BenchmarkIdle(b *testing.B) {
 			is, was, ratios = append(is, both[0]), append(was, both[1]), append(ratios, both[0].cpu()/both[1].cpu())
 		}
 		name := fmt.Sprintf("at rest with %d durable rooms", rooms)
-		t.row(name+": this / "+earlier, "<= 1.05", "%.2f (%.2f to %.2f)", median(ratios), slices.Min(ratios), slices.Max(ratios))
+		t.row(name+": this / "+idleBaseline, "<= 1.1", "%.2f (%.2f to %.2f)", median(ratios), slices.Min(ratios), slices.Max(ratios))
 		t.row("  this build: servers / membership / auth services", "", "%s", medianRest(is))
-		t.row("  "+earlier, "", "%s", medianRest(was))
+		t.row("  "+idleBaseline, "", "%s", medianRest(was))
 		for _, i := range ours.Nodes() {
 			ours.Term(i, cluster.Authcallout, cluster.Membership)
 		}

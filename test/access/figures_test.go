@@ -1,0 +1,184 @@
+package access
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+)
+
+// figure is a time that the README or the manual promises, and what was measured in each round.
+type figure struct {
+	what     string
+	limit    time.Duration
+	measured []time.Duration
+}
+
+func (f *figure) add(d time.Duration) { f.measured = append(f.measured, d.Round(10*time.Millisecond)) }
+
+func (f *figure) report(t *testing.T) {
+	t.Helper()
+	if len(f.measured) == 0 {
+		return
+	}
+	held := len(slices.DeleteFunc(slices.Clone(f.measured), func(d time.Duration) bool { return d > f.limit }))
+	line := fmt.Sprintf("%s: %s to %s; within %s in %d of %d rounds", f.what, slices.Min(f.measured), slices.Max(f.measured), f.limit, held, len(f.measured))
+	if held < len(f.measured) {
+		t.Error(line)
+	} else {
+		t.Log(line)
+	}
+}
+
+// TestFigures measures what the README promises under "What you can rely on", in 20 rounds
+// (UNIBUS_ROUNDS) of about 35 s. In each the leader of the users dies, or in every other one
+// freezes, and then a second node. It needs a machine without other work.
+func TestFigures(t *testing.T) {
+	if !cluster.Full {
+		t.Skip("UNIBUS_FULL is not set: make chaos")
+	}
+	rounds, err := strconv.Atoi(os.Getenv("UNIBUS_ROUNDS"))
+	if err != nil {
+		rounds = 20
+	}
+	w := newWorld(t, cluster.Options{Long: true, Quiet: true})
+	w.AdminSeed(w.Admin)
+	w.AddRoom("log", w.Admin, bus.RoomOptions{Durable: true})
+	changes := &figure{what: "one node is lost, until a change has ended with exit code 0", limit: 15 * time.Second}
+	refusal := &figure{what: "two are lost, until --direct refuses a change", limit: 3 * time.Second}
+	refusalAPI := &figure{what: "two are lost, until the API refuses a change", limit: 3 * time.Second}
+	lastLogin := &figure{what: "two are lost, until the last login that succeeds", limit: 10 * time.Second}
+	unhealthy := &figure{what: "two are lost, until /healthz answers 503", limit: 11 * time.Second}
+	recovery := &figure{what: "they return, until all are healthy", limit: 30 * time.Second}
+	defer func() {
+		for _, f := range []*figure{changes, refusal, refusalAPI, lastLogin, unhealthy, recovery} {
+			f.report(t)
+		}
+	}()
+	var all logins
+	leasesLost := 0
+	for round := range rounds {
+		fail, mend := w.Kill, w.StartNode
+		if round%2 == 1 {
+			fail, mend = w.Pause, w.Resume
+		}
+		var first int
+		cluster.WaitFor(t, time.Minute, "a leader", func() (err error) { first, err = team.UsersLeader(t.Context(), w.Cluster); return err })
+		second, last := w.except(first)[0], w.except(first)[1]
+		w.store("log", fmt.Sprint("round ", round))
+
+		before := w.leasesLost(second, last)
+		fail(first)
+		began, stop := time.Now(), w.keepLoggingIn(w.Admin, second, last)
+		w.changeUntilDone(fmt.Sprint("room-", round), second, last)
+		changes.add(time.Since(began))
+		got := stop()
+		all.tried, all.failed, all.slowest = all.tried+got.tried, all.failed+got.failed, max(all.slowest, got.slowest)
+		lost := w.leasesLost(second, last) - before
+		leasesLost += lost
+		t.Logf("round %d: a change after %s; %s; %d leases lost", round+1, changes.measured[round], got, lost)
+
+		open := w.ConnectRaw(last, w.Admin)
+		open.KeepAlive()
+		fail(second)
+		began, stop = time.Now(), w.keepLoggingIn(w.Admin, last)
+		refusalAPI.add(w.refused(last, "room", "create", fmt.Sprint("api-", round)))
+		refusal.add(w.refused(last, "--direct", "room", "create", fmt.Sprint("direct-", round)))
+		cluster.WaitFor(t, time.Minute, "503", func() error {
+			if h, err := w.Healthz(t.Context(), last); h.Code != 503 {
+				return fmt.Errorf("%d: %w", h.Code, err)
+			}
+			return nil
+		})
+		unhealthy.add(time.Since(began))
+		cluster.Wait(t.Context(), 11*time.Second-time.Since(began))
+		if got = stop(); got.lastAdmitted.IsZero() {
+			got.lastAdmitted = began
+		}
+		lastLogin.add(got.lastAdmitted.Sub(began))
+		team.WantOpen(t, open)
+		open.Close()
+
+		mend(first)
+		mend(second)
+		began = time.Now()
+		w.WaitHealthy(2 * time.Minute)
+		recovery.add(time.Since(began))
+		w.WaitAdmits(w.Admin, w.Nodes()...)
+	}
+	if t.Logf("one node is lost: %s; the survivors lost %d leases", all, leasesLost); all.failed*50 > all.tried || leasesLost > 0 {
+		t.Error("the loss of one node interrupts the others")
+	}
+	r := team.Decided(func() cluster.Result { return w.CLI("room", "history", "log", "--limit", "1000") })
+	if stored := strings.Count(r.Stdout, "round "); stored != rounds {
+		t.Errorf("%d of %d confirmed messages are stored once:\n%s%s", stored, rounds, r.Stdout, r.Stderr)
+	}
+}
+
+// store sends a message to a durable room until it is confirmed.
+func (w *world) store(room bus.RoomID, text string) {
+	w.T.Helper()
+	nc := w.Plain(w.T, 1, w.Admin)
+	defer nc.Close()
+	cluster.WaitFor(w.T, time.Minute, "a confirmation", func() error {
+		said, err := team.Record(nc, room, w.Admin, "t", strings.ReplaceAll(text, " ", "-"), text, nil)
+		if err == nil && said.Seq == 0 {
+			err = fmt.Errorf("%+v", said)
+		}
+		return err
+	})
+}
+
+// at returns the settings with which unibusctl uses only these nodes.
+func (w *world) at(nodes ...int) map[string]string {
+	var apis, servers []string
+	for _, i := range nodes {
+		apis, servers = append(apis, w.APIURL(i)), append(servers, w.NATSURL(i))
+	}
+	return map[string]string{"UNIBUS_API_URL": strings.Join(apis, ","), "UNIBUS_NATS_URL": strings.Join(servers, ",")}
+}
+
+// changeUntilDone creates rooms until one command ends with exit code 0.
+func (w *world) changeUntilDone(prefix string, nodes ...int) {
+	w.T.Helper()
+	try := 0
+	cluster.WaitFor(w.T, time.Minute, "a change", func() error {
+		try++
+		if r := w.CLIEnvironment(w.at(nodes...), nil, "room", "create", fmt.Sprint(prefix, "-", try)); r.Code != 0 {
+			return fmt.Errorf("exit %d: %s", r.Code, r.Stderr)
+		}
+		return nil
+	})
+}
+
+// refused returns how long a command takes to end with exit code 3.
+func (w *world) refused(node int, args ...string) time.Duration {
+	w.T.Helper()
+	began := time.Now()
+	if r := w.CLIEnvironment(w.at(node), nil, args...); r.Code != 3 {
+		w.T.Errorf("unibusctl %v without a quorum: exit %d\n%s%s", args, r.Code, r.Stdout, r.Stderr)
+	}
+	return time.Since(began)
+}
+
+// leasesLost counts how often the services of the nodes have lost a lease.
+func (w *world) leasesLost(nodes ...int) (n int) {
+	w.T.Helper()
+	for _, i := range nodes {
+		for _, s := range []cluster.Service{cluster.Authcallout, cluster.Membership} {
+			log, err := os.ReadFile(w.LogFile(i, s))
+			if err != nil {
+				w.T.Fatal(err)
+			}
+			n += strings.Count(string(log), "msg=lease held=false")
+		}
+	}
+	return n
+}

@@ -1,0 +1,137 @@
+package access
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+)
+
+// logins is the outcome of attempts to connect.
+type logins struct {
+	tried, failed int
+	slowest       time.Duration
+	lastAdmitted  time.Time // when the last successful attempt began
+}
+
+func (l logins) String() string {
+	return fmt.Sprintf("%d of %d logins failed, the slowest of the others took %s", l.failed, l.tried, l.slowest.Round(time.Millisecond))
+}
+
+// keepLoggingIn connects to each of the nodes five times a second, whether or not earlier attempts
+// have ended. stop waits for those that are under way.
+func (w *world) keepLoggingIn(p *team.Person, nodes ...int) (stop func() logins) {
+	ctx, cancel := context.WithCancel(w.T.Context())
+	var mu sync.Mutex
+	var out logins
+	var work sync.WaitGroup
+	attempt := func(node int) {
+		began := time.Now()
+		v, _ := w.Attempt(node, p)
+		mu.Lock()
+		defer mu.Unlock()
+		if out.tried++; v != team.Admitted {
+			out.failed++
+			return
+		}
+		if out.slowest = max(out.slowest, time.Since(began)); began.After(out.lastAdmitted) {
+			out.lastAdmitted = began
+		}
+	}
+	work.Go(func() {
+		for ; ctx.Err() == nil; cluster.Wait(ctx, 200*time.Millisecond) {
+			for _, node := range nodes {
+				work.Go(func() { attempt(node) })
+			}
+		}
+	})
+	return func() logins { cancel(); work.Wait(); return out }
+}
+
+// loginsBesideFrozen freezes services of node 3, or all of it, and logs in at the nodes meanwhile.
+// At most 2 % may fail, or on a busy machine 10 %. One shared queue group would lose a third.
+func (w *world) loginsBesideFrozen(during time.Duration, nodes []int, services ...cluster.Service) {
+	w.T.Helper()
+	w.WaitHealthy(time.Minute)
+	w.WaitAdmits(w.Admin, w.Nodes()...)
+	w.Pause(3, services...)
+	stop := w.keepLoggingIn(w.Admin, nodes...)
+	cluster.Wait(w.T.Context(), during)
+	got := stop()
+	w.Resume(3, services...)
+	percent := 10
+	if cluster.Full {
+		percent = 2
+	}
+	if w.T.Log(got); 100*got.failed > percent*got.tried {
+		w.T.Errorf("logins wait for a frozen process: %s", got)
+	}
+}
+
+// frozenFor is the time of a freeze. In full mode it outlasts the lease and the pings of the servers.
+func frozenFor() time.Duration {
+	if cluster.Full {
+		return 20 * time.Second
+	}
+	return 5 * time.Second
+}
+
+// TestFrozenNodeAndLostRecords has the faults that give no error to anybody. Logins must go on while
+// one auth service is frozen, and on the other two nodes while its whole node is. They must stop
+// when records are lost.
+func TestFrozenNodeAndLostRecords(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t, cluster.Options{})
+	t.Run("frozen auth service", func(t *testing.T) {
+		w := &world{w.In(t)}
+		w.loginsBesideFrozen(frozenFor(), w.Nodes(), cluster.Authcallout)
+		if w.Metric(cluster.Authcallout, "unibus_auth_takeovers_total") == 0 {
+			t.Error("no takeover is counted")
+		}
+	})
+	t.Run("frozen node", func(t *testing.T) { (&world{w.In(t)}).loginsBesideFrozen(frozenFor(), []int{1, 2}) })
+	t.Run("lost revoke", func(t *testing.T) { lostRevokeStopsAllNodes(t, &world{w.In(t)}) })
+}
+
+// TestFrozenNodeDuringUpgrade freezes them after each step of a rolling upgrade, on the
+// configuration of the older release. No login may be answered twice while nothing is frozen.
+func TestFrozenNodeDuringUpgrade(t *testing.T) {
+	if !cluster.Full {
+		t.Skip("UNIBUS_FULL is not set: make chaos")
+	}
+	t.Parallel()
+	current := cluster.Binaries(t)
+	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
+	for _, node := range []int{1, 3, 2} { // so the frozen one is old, and then new
+		w.Term(node, cluster.Authcallout)
+		w.SetBinary(node, cluster.Authcallout, current+"/unibus-authcallout")
+		w.StartNode(node)
+		w.WaitHealthy(time.Minute)
+		p := w.AddUser(fmt.Sprint("user", node))
+		w.Answers(team.Admitted, p)
+		cluster.Hold(t, time.Second, "one answer to each login", func() error {
+			answers := 0
+			for _, i := range w.Nodes() {
+				answers += strings.Count(w.LogTail(i, cluster.Authcallout, 1000), "handle="+p.Name)
+			}
+			if answers > len(w.Nodes()) {
+				return fmt.Errorf("%d answers", answers)
+			}
+			return nil
+		})
+		t.Logf("n%d is upgraded", node)
+		w.loginsBesideFrozen(5*time.Second, w.Nodes(), cluster.Authcallout)
+		w.loginsBesideFrozen(5*time.Second, []int{1, 2})
+	}
+}
+
+// except returns the nodes of the cluster without these.
+func (w *world) except(nodes ...int) []int {
+	return slices.DeleteFunc(w.Nodes(), func(i int) bool { return slices.Contains(nodes, i) })
+}

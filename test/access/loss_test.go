@@ -1,0 +1,125 @@
+package access
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+)
+
+// wantCLI fails the test unless a command ends with this code and says these words. It repeats one
+// that has found no quorum.
+func (w *world) wantCLI(code int, words string, args ...string) {
+	w.T.Helper()
+	r := team.Decided(func() cluster.Result { return w.CLI(args...) })
+	if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, words) {
+		w.T.Fatalf("unibusctl %v: exit %d, want %d and %q\n%s%s", args, r.Code, code, words, r.Stdout, r.Stderr)
+	}
+}
+
+// loseRevoke revokes p, and makes all three replicas lose that record, so that the one before it
+// is the newest again. The servers do that for a record with a TTL, as after damage that has spread.
+func (w *world) loseRevoke(p *team.Person) {
+	w.T.Helper()
+	u, _, _ := w.Proven().State().User(p.Key())
+	now := time.Now().UTC().Truncate(time.Millisecond)
+	u.Status, u.RevokedAt = bus.Revoked, &now
+	value, err := json.Marshal(u)
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	js, subject := stream.JetStream(w.Ops()), stream.Subject(stream.Users, p.Key().Hex())
+	revoke, err := js.PublishMsg(w.T.Context(), &nats.Msg{Subject: subject, Data: value}, jetstream.WithMsgTTL(3*time.Second))
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	w.AddRoom("later", w.Admin, bus.RoomOptions{}) // so the revoke is not the newest record
+	w.Answers(team.Refused, p)
+	s, err := js.Stream(w.T.Context(), stream.Name(stream.Users))
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	cluster.WaitFor(w.T, time.Minute, "the revoke to be gone", func() error {
+		m, err := s.GetLastMsgForSubject(w.T.Context(), subject)
+		if err == nil && m.Sequence >= revoke.Sequence {
+			err = errors.New("it is there")
+		}
+		return err
+	})
+}
+
+// lostRevokeStopsAllNodes: all replicas have lost a revoke, and one auth service restarts. Every node must
+// stop deciding and say why, also after all services have restarted, until an operator has
+// taken the access away again and accepted the loss.
+func lostRevokeStopsAllNodes(t *testing.T, w *world) {
+	w.WaitHealthy(time.Minute)
+	w.AdminSeed(w.Admin)
+	mallory := w.AddUser("mallory")
+	w.loseRevoke(mallory)
+	stop := w.keepLoggingIn(mallory, w.Nodes()...)
+	restart := func(nodes []int, services ...cluster.Service) {
+		for _, i := range nodes {
+			w.Kill(i, services...)
+		}
+		for _, i := range nodes {
+			w.StartNode(i)
+		}
+		cluster.WaitFor(t, time.Minute, "all nodes to report the loss", func() error {
+			for _, i := range w.Nodes() {
+				if h, err := w.Healthz(t.Context(), i); h.Code != 503 || !strings.Contains(h.Error, "access records are lost") {
+					return fmt.Errorf("n%d answers %d %q: %w", i, h.Code, h.Error, err)
+				}
+			}
+			return nil
+		})
+	}
+	restart([]int{1}, cluster.Authcallout)
+	restart([]int{1, 2}, cluster.Authcallout, cluster.Membership) // those of n3 still have the revoke in memory
+	w.wantCLI(3, "Try: unibusctl --direct cluster accept", "cluster", "status")
+	if got := stop(); got.failed < got.tried {
+		t.Errorf("a revoked user is admitted: %s", got)
+	}
+	w.wantCLI(0, "WARNING: access records are lost", "--direct", "user", "suspend", "mallory")
+	w.wantCLI(0, "accepted", "--direct", "cluster", "accept", "--yes")
+	w.WaitHealthy(time.Minute)
+	w.Answers(team.Admitted, w.Admin)
+	w.Answers(team.Refused, mallory)
+}
+
+// TestDirectWithManyUsers: --direct and doctor load 20,000 users and their memberships, however
+// long that takes. With too short a --timeout they do not blame the quorum.
+func TestDirectWithManyUsers(t *testing.T) {
+	if !cluster.Full {
+		t.Skip("UNIBUS_FULL is not set: make chaos")
+	}
+	w := newWorld(t, cluster.Options{Long: true})
+	w.AddRoom("all", w.Admin, bus.RoomOptions{})
+	w.AddUsers(20_000, "p", "all")
+	for _, args := range [][]string{{"--direct", "user", "show", "admin"}, {"--direct", "user", "revoke", "p-7", "--yes"}, {"doctor"}} {
+		began := time.Now()
+		r := w.CLI(args...)
+		t.Logf("unibusctl %s: %s\n%s", strings.Join(args, " "), time.Since(began).Round(10*time.Millisecond), r.Stderr)
+		if r.Code != 0 && (r.Code != 1 || !strings.Contains(r.Stdout, "DOCTOR WARNING")) {
+			t.Errorf("exit %d\n%s", r.Code, r.Stdout)
+		}
+	}
+	for timeout := 200 * time.Millisecond; ; timeout += timeout / 2 {
+		r := w.CLI("--timeout", timeout.String(), "--direct", "user", "show", "admin")
+		if strings.Contains(r.Stderr, "still loading") && !strings.Contains(r.Stderr, "quorum") {
+			break
+		}
+		if r.Code == 0 {
+			t.Fatalf("no --timeout below %s ended with the advice to wait longer", timeout)
+		}
+	}
+}

@@ -1,0 +1,40 @@
+package controls
+
+// leases has the controls for lost records, for the nodes of a proof, and for frozen auth services.
+var leases = []Control{
+	{
+		"loss-at-load", "all replicas have lost a revoke, and a service that reloads admits the user under its old lease",
+		[]Edit{{"bus/lease/feed.go", "if d.outdated() { // before anybody", "if false { // before anybody"}},
+		[]Test{{Dir: "bus/lease", Name: "TestLostRecordsEndTheLease"}},
+	},
+	{
+		"loss-stops", "all replicas have lost a revoke, and the user is in again",
+		[]Edit{before("bus/lease/loss.go", "if v.seen.lost != nil {", "return")},
+		[]Test{{Dir: "bus/lease", Name: "TestLostRecordsEndTheLease"}},
+	},
+	{
+		"loss-checkpoint", "a restart makes a node forget that records are missing",
+		[]Edit{{"bus/lease/loss.go", "if d.applies(c) {\n", "if false {\n"}},
+		[]Test{{Dir: "bus/lease", Name: "TestLostRecordsEndTheLease"}},
+	},
+	{
+		"loss-regression", "later records hide a lost revoke",
+		[]Edit{{"bus/lease/loss.go", " || len(d.regressed) > 0 }", " }"}},
+		[]Test{{Dir: "bus/lease", Name: "TestLostRecordsEndTheLease"}},
+	},
+	{
+		"loss-majority", "one bad disk stops the whole cluster",
+		[]Edit{{"bus/lease/placement.go", "errors.Is(err, errLost) && !slices.Contains(p.lacking, node)", "errors.Is(err, errLost)"}},
+		[]Test{{Dir: "bus/lease", Name: "TestOneBadReplicaIsNoLoss"}},
+	},
+	{
+		"every-member", "a revoke calls itself proven while the user reads on a node without a replica",
+		[]Edit{{"bus/lease/nodes.go", "case errors.Is(err, sys.ErrNoMembers):", "case true || errors.Is(err, sys.ErrNoMembers):"}},
+		[]Test{{Dir: "test/access", Name: "TestFourthNodeCountsInProofs", Says: "calls itself proven while n4 is silent"}},
+	},
+	{
+		"standby", "a frozen auth service stops the logins of its node",
+		[]Edit{before("services/authcallout/callout/dispatch.go", "j.standby = true", "return")},
+		[]Test{{Dir: "test/access", Name: "TestFrozenNodeAndLostRecords/frozen_auth_service", Says: "logins wait for a frozen process"}},
+	},
+}
