@@ -280,6 +280,11 @@ func (s *Service) answer(ctx context.Context, j job) {
 	s.cfg.Metrics.queue.Set(float64(len(s.jobs)))
 	now := s.cfg.Now()
 	s.dispatch.noteMoved(now)
+	// On an overloaded cluster claims are late, and each request would be answered three times.
+	// Only the claim of the server's own node counts here, or two standbys could both give way.
+	if j.standby && s.dispatch.owned.has(j.msg.Reply) {
+		return
+	}
 	if now.Sub(j.received) > Deadline {
 		s.cfg.Metrics.shed.Inc()
 		return

@@ -36,6 +36,8 @@ const (
 	maxTurn = 3
 	// turnsTTL is the time for which the order of the instances is reused.
 	turnsTTL = 250 * time.Millisecond
+	// maxReply is longer than any reply subject of a server.
+	maxReply = 64
 	// maxRecent limits the memory of a recentSet.
 	maxRecent = 64 << 10
 )
@@ -71,11 +73,16 @@ func turnsOf(self string, holders []lease.Holder) turns {
 
 // of returns the turn for the request with this reply subject.
 func (t turns) of(reply string) int {
-	server, _, _ := strings.Cut(strings.TrimPrefix(reply, replyPrefix), ".")
-	if turn, ok := t.byServer[server]; ok {
+	if turn, ok := t.byServer[serverOf(reply)]; ok {
 		return turn
 	}
 	return t.other
+}
+
+// serverOf returns the sys.PeerID of the server that waits on a reply subject.
+func serverOf(reply string) string {
+	server, _, _ := strings.Cut(strings.TrimPrefix(reply, replyPrefix), ".")
+	return server
 }
 
 // dispatcher is the state of a Service that this file needs.
@@ -84,6 +91,7 @@ type dispatcher struct {
 	publish func(subject string, data []byte) error // in account CTRL
 	after   func(time.Duration, func())
 	claimed recentSet[string]    // reply subjects of requests that others have claimed
+	owned   recentSet[string]    // those of them that the instance on the server's node has claimed
 	opened  recentSet[effectKey] // connections that a server has admitted
 
 	mu      sync.Mutex
@@ -103,8 +111,14 @@ func (s *Service) WatchClaims(control *nats.Conn) error {
 }
 
 func (s *Service) handleClaim(m *nats.Msg) {
-	if m.Subject != claimPrefix+s.cfg.Node && len(m.Data) <= 64 {
-		s.dispatch.claimed.add(string(m.Data), s.cfg.Now())
+	node := strings.TrimPrefix(m.Subject, claimPrefix)
+	if node == s.cfg.Node || len(m.Data) > maxReply {
+		return
+	}
+	reply, now := string(m.Data), s.cfg.Now()
+	s.dispatch.claimed.add(reply, now)
+	if serverOf(reply) == sys.PeerID(node) {
+		s.dispatch.owned.add(reply, now)
 	}
 }
 

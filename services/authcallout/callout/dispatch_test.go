@@ -109,6 +109,18 @@ func TestAStandbySkipsAnAdmittedConnection(t *testing.T) {
 	}
 }
 
+func TestAQueuedStandbyGivesWayToTheServersOwnNodeOnly(t *testing.T) {
+	for claimant, answers := range map[string]int{"n3": 0, "n2": 1} {
+		g := newDispatchStage(t)
+		j := g.job(g.parts(t).message(t))
+		j.msg.Reply, j.standby = replyOf("n3", "x"), true
+		g.service.handleClaim(&nats.Msg{Subject: claimPrefix + claimant, Data: []byte(j.msg.Reply)})
+		if g.answer(t, j); len(g.replies) != answers {
+			t.Errorf("after a late claim of %s: %d answers, want %d", claimant, len(g.replies), answers)
+		}
+	}
+}
+
 func TestRecentSetForgetsOldKeys(t *testing.T) {
 	var r recentSet[int]
 	for n := range 3 {
