@@ -173,6 +173,9 @@ type Conn struct {
 
 	publishing sync.RWMutex // read-locked to publish; locked while a handover flushes
 	wires      *wires
+
+	began      time.Time // see elapsed
+	failedOver latest    // when the Conn last left a silent server
 }
 
 type state struct {
@@ -215,7 +218,7 @@ func Dial(ctx context.Context, cfg DialConfig) (*Conn, error) {
 		subs: map[*Subscription]struct{}{}, is: state{status: Disconnected, moved: make(chan struct{})}, tell: make(chan func(), 64),
 	}
 	c.valid, c.revoke = context.WithCancel(run)
-	c.wires = newWires(c)
+	c.wires, c.began = newWires(c), time.Now()
 	if cfg.API != nil {
 		cfg.API.renewal.ifDue(ctx) // a refusal by a server takes longer
 	}
@@ -251,7 +254,7 @@ func (c *Conn) first(ctx context.Context) (*line, error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		l, err = c.open(trying, "")
+		l, err = c.open(trying, "", false)
 	}()
 	select {
 	case <-done:
@@ -299,6 +302,10 @@ type line struct {
 
 	refusals refusals
 	receipts receipts
+
+	pinging atomic.Bool // see Conn.ping
+	silent  atomic.Bool // the last such ping has timed out
+	ponged  latest      // when the newest one that was answered was sent
 }
 
 // enter makes l the live connection. Nobody repeats a hint that came before, so enter
@@ -322,8 +329,8 @@ func (c *Conn) settled(l *line) {
 
 // open opens a connection. It tries all servers until one accepts the user or ctx
 // ends. It tries the server named before first, if there is one: messages that are
-// published through two servers may arrive in another order.
-func (c *Conn) open(ctx context.Context, before string) (_ *line, err error) {
+// published through two servers may arrive in another order. With avoid, it tries that one last.
+func (c *Conn) open(ctx context.Context, before string, avoid bool) (_ *line, err error) {
 	l := &line{refusals: refusals{rooms: map[bus.RoomID]chan struct{}{}, moved: make(chan struct{})}}
 	for n := 0; ctx.Err() == nil; n++ {
 		urls, opts := slices.Clone(c.cfg.URLs), c.options(l)
@@ -331,7 +338,11 @@ func (c *Conn) open(ctx context.Context, before string) (_ *line, err error) {
 		// others.
 		rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
 		if i := slices.Index(urls, before); n == 0 && i >= 0 {
-			urls[0], urls[i] = urls[i], urls[0]
+			place := 0
+			if avoid {
+				place = len(urls) - 1
+			}
+			urls[place], urls[i] = urls[i], urls[place]
 			opts = append(opts, nats.DontRandomize())
 		}
 		if l.nc, err = nats.Connect(strings.Join(urls, ","), opts...); err == nil {
@@ -690,7 +701,7 @@ func (c *Conn) handOver(ctx context.Context) error {
 	opening, cancel := context.WithTimeout(ctx, handoverTimeout)
 	defer cancel()
 	old := c.current()
-	next, err := c.open(opening, old.nc.ConnectedUrl())
+	next, err := c.open(opening, old.nc.ConnectedUrl(), old.silent.Load())
 	if err != nil {
 		return err
 	}
@@ -711,8 +722,12 @@ func (c *Conn) handOver(ctx context.Context) error {
 	}
 	// The old connection sends all published messages before the new one sends the
 	// first.
+	flushTimeout := handoverTimeout
+	if old.silent.Load() {
+		flushTimeout = silentFlushTimeout
+	}
 	c.publishing.Lock()
-	_ = old.nc.FlushTimeout(handoverTimeout) // if the connection is lost, there is nothing left to keep in order
+	_ = old.nc.FlushTimeout(flushTimeout) // if the connection is lost, there is nothing left to keep in order
 	c.mu.Lock()
 	c.enter(next)
 	if err := c.prepare(next); err != nil { // of those made meanwhile

@@ -94,8 +94,8 @@ func TestAnUnconfirmedMessageHasAReason(t *testing.T) {
 			say("PONG")
 		case strings.HasPrefix(line, "SUB "):
 			inboxes.add(line)
-		case strings.HasPrefix(line, "HPUB room.full."):
-			inboxes.answer(say, line, `{"code":"conflict","detail":"the room is full"}`)
+		case strings.HasPrefix(line, "HPUB room.leaderless."):
+			inboxes.answer(say, line, `{"code":"unavailable","detail":"the room has no leader"}`)
 		}
 		return true
 	})
@@ -104,7 +104,7 @@ func TestAnUnconfirmedMessageHasAReason(t *testing.T) {
 			_, _ = fmt.Fprintf(w, `{"room":{"room":%q,"durable":true}}`, id)
 			return
 		}
-		_, _ = io.WriteString(w, `{"user":{"rooms":[{"room":"full","role":"writer","durable":true},{"room":"silent","role":"writer","durable":true}]}}`)
+		_, _ = io.WriteString(w, `{"user":{"rooms":[{"room":"leaderless","role":"writer","durable":true},{"room":"silent","role":"writer","durable":true}]}}`)
 	})
 	id := newIdentity(t)
 	api := f.client(t, id)
@@ -114,7 +114,7 @@ func TestAnUnconfirmedMessageHasAReason(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	for name, why := range map[string]string{"full": "the room is full", "silent": "no node has confirmed it"} {
+	for name, why := range map[string]string{"leaderless": "the room has no leader", "silent": "no node has confirmed it"} {
 		room, err := c.Room(t.Context(), bus.RoomID(name))
 		if err != nil {
 			t.Fatal(err)

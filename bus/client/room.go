@@ -30,6 +30,9 @@ const (
 	roomWindow = 256
 	firstRetry = 50 * time.Millisecond
 	lastRetry  = time.Second
+	// maxConflicts is how often a message may be refused because the room, or the sender's share of
+	// it, is full. Each node counts the share by itself, so another one may still take it.
+	maxConflicts = 20
 	// takenTimeout is longer than nats.go needs to notice that a server does not
 	// respond.
 	takenTimeout = 20 * time.Second
@@ -57,6 +60,7 @@ type Room struct {
 	window    chan struct{} // a place for each message in flight; see enter
 	gathering chan struct{} // has a value while a message takes all places
 	leader    atomic.Value  // the name of the node that leads the room's stream; nil: unknown
+	confirmed latest        // when the newest confirmed message was sent over the subjects, or repeated
 
 	fresh   atomic.Bool             // the next message with an ID of the caller is no repetition
 	asked   questions[Message]      // of Request
@@ -142,7 +146,8 @@ type Outgoing struct {
 // Publish sends a message. In a durable room, it returns when a majority of the nodes
 // has stored the message, with its sequence number. It sends the message again until
 // it gets an answer or ctx ends. After that the message may or may not be stored, and
-// the error is Unavailable.
+// the error is Unavailable. The error is Conflict if the message is not stored because
+// the room or the sender's share of it is full, or the room has lost its messages.
 //
 // In other rooms Publish returns 0 when a server has received the message, and sends
 // nothing twice: see Conn.Publish. The error is Forbidden if the user may not write in
@@ -511,18 +516,27 @@ func (r *Room) message(o Outgoing) (topic string, m *nats.Msg, err error) {
 // keepAt sends a message again until it is stored or refused, or ctx ends.
 func (r *Room) keepAt(ctx context.Context, m *nats.Msg, q *question, s *Sending) (uint64, error) {
 	wait, begun := firstRetry, time.Now()
+	conflicts, unsure := 0, false // unsure: an attempt has had no answer, so the message may be stored
 	for {
-		said, err := q.await(ctx, r.conn)
+		repeats := repeater{room: r, message: m, number: s.n, attempt: q}
+		said, err := q.await(ctx, r.conn, &repeats)
+		unsure = repeats.stop() || unsure || err != nil && !errors.Is(err, errDenied)
 		why := err
 		switch {
 		case err == nil && said.Seq > 0:
 			s.known = said.Duplicate
+			r.confirmed.advance(q.sent)
 			if said.Leader != "" && said.Leader != r.leader.Load() {
 				r.leader.Store(said.Leader)
 			}
 			return said.Seq, nil
 		case err == nil && said.Code == bus.Forbidden && time.Since(begun) > denialPatience, err == nil && said.Code == bus.Invalid:
 			return 0, bus.E(said.Code, "room %s refuses the message: %s", r.id, said.Detail)
+		case err == nil && said.Code == bus.Conflict:
+			why, wait = bus.E(bus.Conflict, "room %s refuses the message: %s", r.id, said.Detail), firstRetry/2
+			if conflicts++; conflicts >= maxConflicts && !unsure {
+				return 0, why
+			}
 		case err == nil:
 			why = bus.E(bus.Unavailable, "%s", said.Detail)
 		}
@@ -553,7 +567,10 @@ func (r *Room) keepAt(ctx context.Context, m *nats.Msg, q *question, s *Sending)
 		if r.conn.Status() == Revoked {
 			return 0, errRevoked(r.conn.key)
 		}
-		if ctx.Err() != nil || r.conn.life.Err() != nil {
+		if ctx.Err() != nil || r.conn.life.Err() != nil || conflicts >= maxConflicts {
+			if said.Code == bus.Conflict && !unsure {
+				return 0, why
+			}
 			return 0, s.unconfirmed(ctx.Err())
 		}
 		if err := r.conn.holdLine(ctx); err != nil {
@@ -680,6 +697,10 @@ type question struct {
 	wire    *wire           // over which it was sent; nil: over the subjects
 	forget  func()
 	err     error
+
+	// Only over the subjects:
+	line *line         // the connection
+	sent time.Duration // see Conn.elapsed
 }
 
 // ask sends a message once, without waiting for the answer. The caller holds publishing.
@@ -690,11 +711,11 @@ func (c *Conn) ask(id bus.RoomID, m *nats.Msg) *question {
 	if l.mayNotWrite(err) {
 		err = errDenied
 	}
-	return &question{answer: answer, refused: l.refusals.room(id), forget: forget, err: err}
+	return &question{answer: answer, refused: l.refusals.room(id), forget: forget, err: err, line: l, sent: c.elapsed()}
 }
 
-// await waits for the answer of a recorder, at most attemptTimeout.
-func (q *question) await(ctx context.Context, c *Conn) (said bus.Recorded, err error) {
+// await waits for the answer of a recorder, at most attemptTimeout. repeats may be nil.
+func (q *question) await(ctx context.Context, c *Conn, repeats *repeater) (said bus.Recorded, err error) {
 	defer q.forget()
 	switch {
 	case errors.Is(q.err, nats.ErrMaxPayload):
@@ -702,9 +723,9 @@ func (q *question) await(ctx context.Context, c *Conn) (said bus.Recorded, err e
 	case q.err != nil:
 		return said, q.err
 	}
-	patience, begun := attemptTimeout, time.Time{}
+	patience, begun := overdueInterval, time.Now()
 	if q.wire != nil {
-		patience, begun = wireSilence, time.Now()
+		patience = wireSilence
 	}
 	for {
 		select {
@@ -712,8 +733,12 @@ func (q *question) await(ctx context.Context, c *Conn) (said bus.Recorded, err e
 			return r.said, r.err
 		case <-time.After(patience):
 			switch now := time.Now(); {
-			case q.wire == nil:
+			case q.wire == nil && now.Sub(begun) >= attemptTimeout:
 				return said, errNotAnswered
+			case q.wire == nil:
+				if repeats != nil {
+					repeats.step(ctx)
+				}
 			case q.wire.silent(now), now.Sub(begun) > attemptTimeout:
 				return said, errWireLost
 			}

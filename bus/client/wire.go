@@ -2,6 +2,7 @@ package client
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -28,6 +29,8 @@ const (
 	// Then the subjects serve until it speaks again. After wireDead the line is given up: on a
 	// busy machine new lines would add to the load.
 	wireSilence, wireDead = 500 * time.Millisecond, 5 * time.Second
+	// wireStagger is how long one address may take before the next one is tried beside it.
+	wireStagger = 150 * time.Millisecond
 	// wireIdle is the time after which an unused line ends.
 	wireIdle = time.Minute
 	// wireBytes is how much may wait for a node that does not read.
@@ -98,6 +101,14 @@ func (s *wires) to(node string) *wire {
 	return nil
 }
 
+// urgently is to for a message whose confirmation is overdue. It opens the line at once.
+func (s *wires) urgently(node string) *wire {
+	s.mu.Lock()
+	s.last, s.row = time.Now(), max(s.row, wireAfter)
+	s.mu.Unlock()
+	return s.to(node)
+}
+
 // serve opens a line to a node, and passes its answers on until it ends.
 func (s *wires) serve(node string) {
 	w, in, err := s.find(node)
@@ -128,34 +139,60 @@ func (s *wires) serve(node string) {
 }
 
 // find asks one address after the other for a line to a node, at first the one that has led
-// to it before.
+// to it before. It does not wait for a slow address, which may be that of a frozen node.
 func (s *wires) find(node string) (w *wire, in *bufio.Reader, err error) {
+	type result struct {
+		address int
+		w       *wire
+		in      *bufio.Reader
+		err     error
+	}
 	s.mu.Lock()
 	first := s.at[node]
 	s.mu.Unlock()
-	for n := range s.conn.cfg.API.cluster.urls {
-		i := (first + n) % len(s.conn.cfg.API.cluster.urls)
-		var one error
-		if w, in, one = s.dial(i, node); one == nil {
-			s.mu.Lock()
-			s.at[node] = i
-			s.mu.Unlock()
-			return w, in, nil
+	ctx, cancel := context.WithCancel(s.conn.valid)
+	defer cancel()
+	count := len(s.conn.cfg.API.cluster.urls)
+	results := make(chan result, count)
+	for started, ended := 0, 0; ended < started || started < count && ctx.Err() == nil; {
+		var next <-chan time.Time
+		if started < count && ctx.Err() == nil {
+			go func(i int) {
+				w, in, err := s.dial(ctx, i, node)
+				results <- result{i, w, in, err}
+			}((first + started) % count)
+			started++
+			next = time.After(wireStagger)
 		}
-		if err == nil || errors.Is(err, errNoWire) { // another error may pass
-			err = one
-		}
-		if s.conn.valid.Err() != nil {
-			break
+		select {
+		case <-next:
+			continue
+		case r := <-results:
+			ended++
+			switch {
+			case r.err == nil && w == nil:
+				w, in = r.w, r.in
+				cancel() // the others end at once
+				s.mu.Lock()
+				s.at[node] = r.address
+				s.mu.Unlock()
+			case r.err == nil:
+				lines.Shut(r.w.conn)
+			case err == nil || errors.Is(err, errNoWire): // another error may pass
+				err = r.err
+			}
 		}
 	}
-	return nil, nil, err
+	if w != nil {
+		return w, in, nil
+	}
+	return nil, nil, cmp.Or(err, ctx.Err())
 }
 
 // dial opens a line over an address of the API.
-func (s *wires) dial(i int, node string) (*wire, *bufio.Reader, error) {
+func (s *wires) dial(ctx context.Context, i int, node string) (*wire, *bufio.Reader, error) {
 	to := s.conn.cfg.API.cluster
-	ctx, cancel := context.WithTimeout(s.conn.valid, dialTimeout+tlsTimeout)
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout+tlsTimeout)
 	defer cancel()
 	for tries := 0; ; tries++ {
 		trust, err := to.trust()
