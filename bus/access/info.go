@@ -105,7 +105,7 @@ func MemberInfos(s State, id bus.RoomID, all bool) []bus.MemberInfo {
 		if status == bus.Present || all {
 			out = append(out, bus.MemberInfo{
 				SignPub: u.Key, NKey: u.Key.NKey(), Handle: u.Handle, Hook: u.Hook.Name, Role: u.Hook.Role(), Status: status, UserStatus: u.Status,
-				AddedAt: u.CreatedAt, RemovedAt: u.RevokedAt, Revision: u.Revision,
+				AddedAt: u.CreatedAt, RemovedAt: u.RevokedAt, Revision: u.Revision, Expired: u.ExpiredAt(s.Now),
 			})
 		}
 	}

@@ -293,7 +293,7 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, all bool) error 
 			if m.ExpiresAt != nil {
 				then = cmp.Or(string(m.Afterwards), "out")
 			}
-			row := table.Row{m.Called(), m.Role, m.Status, m.UserStatus, m.NKey, m.AddedAt.Format(time.DateOnly), term.Stamp(m.ExpiresAt), then}
+			row := table.Row{m.Called(), m.Role, m.Status, memberStatus(m), m.NKey, m.AddedAt.Format(time.DateOnly), term.Stamp(m.ExpiresAt), then}
 			if k := m.KeyGiven; k != nil {
 				row = append(row, fmt.Sprintf("given by %s, %s", k.Giver(), k.At.Format(time.DateOnly)))
 			}

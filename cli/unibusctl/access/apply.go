@@ -405,6 +405,7 @@ func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms
 		return s, err
 	}
 	s.Users = slices.DeleteFunc(s.Users, func(u bus.UserInfo) bool { return u.Hook != "" }) // hooks are managed with their room
+	s.Users = withoutPendingKeys(s.Users)
 	if s.Invites, err = b.Invites(ctx); err != nil {
 		return s, err
 	}
@@ -435,6 +436,19 @@ func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms
 		return nil
 	})
 	return s, err
+}
+
+// withoutPendingKeys drops the new key of an interrupted rotation. It is suspended and has the handle of the old key,
+// which still counts.
+func withoutPendingKeys(users []bus.UserInfo) []bus.UserInfo {
+	current := map[bus.Handle]bus.UserInfo{}
+	for _, u := range users {
+		other, seen := current[u.Handle]
+		if u.Status != bus.Revoked && (!seen || other.Status != bus.Active && (u.Status == bus.Active || u.CreatedAt.Before(other.CreatedAt))) {
+			current[u.Handle] = u
+		}
+	}
+	return slices.DeleteFunc(users, func(u bus.UserInfo) bool { return u.Status != bus.Revoked && u.SignPub != current[u.Handle].SignPub })
 }
 
 // readLimits adds to a state what only large files need to know.
