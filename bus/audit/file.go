@@ -29,6 +29,10 @@ type blockLine struct {
 	Raw     []byte `json:"raw,omitempty"`
 }
 
+// RestartLine stands in a file where the audit log of the cluster was replaced by another one, whose
+// sequences and chains begin again.
+const RestartLine = `{"seq":0,"notice":"a new audit log begins here, as after a restore"}` + "\n"
+
 // entryBegin is the beginning of the line of an entry.
 func entryBegin(seq uint64, index int, instance string) []byte {
 	return fmt.Appendf(nil, `{"seq":%d,"index":%d,"instance":"%s",`, seq, index, instance)
@@ -135,13 +139,28 @@ type File struct {
 	pending []byte // lines since the last whole message
 	from    int    // number of the first of them
 	name    string
+	signers []string
+	earlier *FileReport // of the audit logs before the last RestartLine
 }
 
 // NewFile returns a File that trusts only checkpoints of these keys.
 func NewFile(signers []string) *File {
-	f := &File{v: newVerifier(everything, 0, signers)}
+	f := &File{v: newVerifier(everything, 0, signers), signers: signers}
 	f.v.file = true
 	return f
+}
+
+// restart verifies what follows a RestartLine as an audit log of its own. That is a finding, unless
+// nothing came before: nobody signs that line, so it could hide that the end of the old log was cut off.
+func (f *File) restart(line int) {
+	f.cut()
+	if f.from = line + 1; f.v.report.LastSeq == 0 {
+		return
+	}
+	f.v.find(0, "", 0, "line %d of %s: a new audit log begins, as after a restore, and nothing proves that the old one ended at sequence %d. "+
+		"Verify the lines before and after it as two files", line, f.name, f.v.report.LastSeq)
+	report := f.Report()
+	f.earlier, f.v = &report, NewFile(f.signers).v
 }
 
 // maxLine is more than any line of a block has.
@@ -156,6 +175,10 @@ func (f *File) Read(name string, file io.Reader) error {
 	lines.Split(wholeLines)
 	for n := 1; lines.Scan(); n++ {
 		line := lines.Bytes()
+		if string(line) == RestartLine {
+			f.restart(n)
+			continue
+		}
 		before := bytes.Count(f.pending, []byte("\n"))
 		f.pending = append(f.pending, line...)
 		if !bytes.HasSuffix(line, []byte("\n")) {
@@ -215,6 +238,10 @@ func (f *File) Report() FileReport {
 		v.find(0, "", 0, "no checkpoint is signed by a trusted key, so nothing is proven")
 	}
 	out.AuditReport = v.finish()
+	if e := f.earlier; e != nil {
+		out.OK, out.Findings = false, slices.Concat(e.Findings, out.Findings)
+		out.Blocks, out.Entries, out.Dropped, out.Checkpoints = out.Blocks+e.Blocks, out.Entries+e.Entries, out.Dropped+e.Dropped, out.Checkpoints+e.Checkpoints
+	}
 	return out
 }
 

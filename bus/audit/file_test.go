@@ -198,3 +198,21 @@ func TestWhole(t *testing.T) {
 		}
 	}
 }
+
+// The audit logs before and after a restore are each verified. Together they are not whole, because the
+// line between them could hide a cut.
+func TestFileWithARestart(t *testing.T) {
+	m := usual(t)
+	file := asFile(m.stored)
+	r := proofOf(t, []string{m.public}, slices.Concat(file, []byte(RestartLine), file))
+	if r.OK || len(r.Findings) != 1 || !strings.Contains(r.Findings[0].Problem, "a new audit log begins") || r.Blocks != 26 {
+		t.Errorf("both in one file: %+v", r)
+	}
+	changed := bytes.Replace(file, []byte("connect.0"), []byte("connect.9"), 1)
+	if r := proofOf(t, []string{m.public}, changed, []byte(RestartLine), file); len(r.Findings) < 2 {
+		t.Errorf("a change before the restart: %+v", r.Findings)
+	}
+	if r := proofOf(t, []string{m.public}, slices.Concat([]byte(RestartLine), file)); !r.OK {
+		t.Errorf("the new one alone: %+v", r.Findings)
+	}
+}

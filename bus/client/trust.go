@@ -218,6 +218,9 @@ func replaceFile(path string, b []byte) error {
 	if is, err := bus.OverwriteMount(path, b); is {
 		return err //nolint:wrapcheck // the callers do
 	}
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // root could replace /dev/null
+		return errors.New("it is not a regular file, and is not replaced by one")
+	}
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
 	if err != nil {
 		return err

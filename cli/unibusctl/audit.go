@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"slices"
 	"strings"
@@ -167,8 +168,16 @@ func runAuditTail(ctx context.Context, a *app, q bus.AuditQuery) error {
 	}
 	defer b.Close()
 	called := namesOf(ctx, a, b)
+	var last bus.AuditRecord // printed
 	for failed := ""; ; {
-		next, err := printTail(ctx, a, b, &q, called)
+		var next bool
+		var err error
+		if failed != "" && last.Seq > 0 { // no cluster is restored without an outage
+			err = rewindIfReplaced(ctx, a, b, &q, &last)
+		}
+		if err == nil {
+			next, err = printTail(ctx, a, b, &q, &last, called)
+		}
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -180,6 +189,7 @@ func runAuditTail(ctx context.Context, a *app, q bus.AuditQuery) error {
 		case err != nil:
 			return err
 		case next:
+			failed = ""
 			continue
 		default:
 			failed = ""
@@ -190,9 +200,26 @@ func runAuditTail(ctx context.Context, a *app, q bus.AuditQuery) error {
 	}
 }
 
+// rewindIfReplaced resets the cursor of a tail if the entry that was printed last is not in the audit
+// any more. After a restore the sequences begin again, and the cursor would skip the first ones.
+func rewindIfReplaced(ctx context.Context, a *app, b backend, q *bus.AuditQuery, last *bus.AuditRecord) error {
+	ctx, cancel := a.Within(ctx, term.ReadWithin)
+	defer cancel()
+	page, _, err := b.Audit(ctx, bus.AuditQuery{Access: q.Access, Newest: true, Limit: 1, After: fmt.Sprintf("%d.%d", last.Seq, last.Index+1)})
+	if bus.CodeOf(err) == bus.Invalid { // a node of the first release cannot read backwards
+		return nil
+	}
+	if err != nil || len(page) == 1 && page[0].Seq == last.Seq && page[0].At.Equal(last.At) && page[0].Instance == last.Instance {
+		return err
+	}
+	a.WarnAlways("the audit log has lost the entry that was printed last, as after a restore: going on with all entries since %s", term.Stamp(&last.At))
+	q.After, q.Since, *last = "", last.At, bus.AuditRecord{}
+	return nil
+}
+
 // printTail prints one page and moves the cursor behind it. more reports that the next
 // page is ready.
-func printTail(ctx context.Context, a *app, b backend, q *bus.AuditQuery, called func(string) string) (more bool, err error) {
+func printTail(ctx context.Context, a *app, b backend, q *bus.AuditQuery, last *bus.AuditRecord, called func(string) string) (more bool, err error) {
 	ctx, cancel := a.Within(ctx, term.ReadWithin)
 	defer cancel()
 	page, next, err := b.Audit(ctx, *q)
@@ -200,6 +227,7 @@ func printTail(ctx context.Context, a *app, b backend, q *bus.AuditQuery, called
 		return false, err
 	}
 	for _, r := range page {
+		*last = r
 		if a.JSON {
 			if err := a.Record(r); err != nil {
 				return false, err
@@ -215,28 +243,38 @@ func printTail(ctx context.Context, a *app, b backend, q *bus.AuditQuery, called
 	case next != "":
 		q.After = next
 	case len(page) > 0:
-		last := page[len(page)-1]
 		q.After = fmt.Sprintf("%d.%d", last.Seq, last.Index)
 	}
 	return next != "", nil
 }
 
 func auditExportCommand(a *app) *cli.Command {
-	var file string
+	var file, cursor string
 	var once bool
 	return &cli.Command{
 		Name: "export", ArgsUsage: "FILE", Usage: "write the audit into a file until interrupted, for log collectors and auditors",
 		Description: "FILE gets a line of JSON for each entry, and one for each block, with which audit verify FILE proves\n" +
 			"it without the cluster. The next run goes on where this one stopped, also after logrotate. The\n" +
-			"nodes sign once a minute, so only the next run proves the newest lines.\n\n" +
-			"   unibusctl audit export /var/log/unibus/audit.jsonl",
-		Flags:  []cli.Flag{&cli.BoolFlag{Name: "once", Usage: "end with the newest entry, for cron", Destination: &once}},
+			"nodes sign once a minute, so only the next run proves the newest lines. - is stdout.\n\n" +
+			"   unibusctl audit export /var/log/unibus/audit.jsonl\n   unibusctl audit export - --state audit.place",
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "once", Usage: "end with the newest entry, for cron", Destination: &once},
+			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "with -: `FILE` for the cursor; without it each run begins with the oldest entry", Destination: &cursor},
+		},
 		Before: parseArgs(text(&file)),
-		Action: func(c *cli.Context) error { return runAuditExport(c.Context, a, file, once) },
+		Action: func(c *cli.Context) error {
+			switch {
+			case file == "":
+				return term.Usagef("FILE is empty: name a file, or - for stdout")
+			case c.IsSet("state") && (file != "-" || cursor == ""):
+				return term.Usagef("--state names the cursor of an export to stdout; that of FILE is FILE.place")
+			}
+			return runAuditExport(c.Context, a, file, cursor, once)
+		},
 	}
 }
 
-func runAuditExport(ctx context.Context, a *app, file string, once bool) error {
+func runAuditExport(ctx context.Context, a *app, file, cursor string, once bool) error {
 	b, err := a.open(ctx)
 	if err != nil {
 		return err
@@ -253,12 +291,23 @@ func runAuditExport(ctx context.Context, a *app, file string, once bool) error {
 			return client.AuditBlocks(ctx, b, after)
 		}
 	}
-	j, err := journal.Open(ctx, &a.Console, file)
+	j, err := openJournal(ctx, a, file, cursor)
 	if err != nil {
 		return err
 	}
 	defer j.Close()
 	return j.Follow(ctx, &a.Console, source, once)
+}
+
+func openJournal(ctx context.Context, a *app, file, cursor string) (*journal.Journal, error) {
+	if file != "-" {
+		return journal.Open(ctx, &a.Console, file)
+	}
+	out, err := a.Stdout()
+	if err != nil {
+		return nil, err
+	}
+	return journal.OpenStream(ctx, &a.Console, out, cursor)
 }
 
 func auditVerifyCommand(a *app) *cli.Command {
@@ -268,7 +317,7 @@ func auditVerifyCommand(a *app) *cli.Command {
 		Description: "Follows every chain and checks every signed checkpoint, on a node or, with --direct, on this\n" +
 			"machine. --signer names the keys whose checkpoints count: store these names outside of the cluster.\n\n" +
 			"With FILE it checks what audit export has written, and asks no cluster. Name rotated files in their\n" +
-			"order, the oldest first.\n\n" +
+			"order, the oldest first; they may be compressed by gzip.\n\n" +
 			"   unibusctl --direct audit verify --signer UA...\n   unibusctl audit verify --signer UA... audit.jsonl.1 audit.jsonl",
 		Flags:  []cli.Flag{&cli.StringSliceFlag{Name: "signer", Usage: "trust the checkpoints of that public `NKEY` only (repeat)", Action: intoList(&signers, parseNKey)}},
 		Before: parseArgs(add(&files, asTyped)),
@@ -294,7 +343,11 @@ func runAuditVerifyFiles(a *app, files, signers []string) error {
 		}
 		f, err := os.Open(path) //nolint:gosec // named on the command line
 		if err == nil {
-			err = errors.Join(proof.Read(name, f), f.Close())
+			var lines io.Reader
+			if lines, err = journal.Decode(f); err == nil {
+				err = proof.Read(name, lines)
+			}
+			err = errors.Join(err, f.Close())
 		}
 		if err != nil {
 			return bus.E(bus.Invalid, "%s cannot be read: %w", name, err)

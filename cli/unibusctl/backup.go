@@ -76,8 +76,6 @@ func backupCreateCommand(a *app) *cli.Command {
 			switch {
 			case (o.out == "") == (o.dir == ""):
 				return term.Usagef("set either --out or --dir")
-			case o.dir == "-":
-				return term.Usagef("--dir needs a directory; for stdout use --out -")
 			case c.IsSet("keep") && (o.dir == "" || o.keep < 1):
 				return term.Usagef("--keep is a number from 1, and needs --dir")
 			}

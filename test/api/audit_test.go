@@ -220,6 +220,14 @@ func (a *auditors) export(t *testing.T) {
 	if r := verify(files...); r.Code != 0 || !strings.Contains(r.Stdout, "whole") {
 		t.Errorf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
+	piped := a.CLIEnvironment(as, nil, "audit", "export", "--once", "-")
+	saved := filepath.Join(t.TempDir(), "saved.jsonl")
+	if err := os.WriteFile(saved, []byte("\uFEFF"+strings.ReplaceAll(piped.Stdout, "\n", "\r\n")+"\r\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if r := verify(saved); piped.Code != 0 || r.Code != 0 {
+		t.Errorf("an export to stdout, as Windows saves it: exit %d and %d: %s%s%s", piped.Code, r.Code, piped.Stderr, r.Stdout, r.Stderr)
+	}
 	var got, want []string
 	for _, name := range files {
 		text, err := os.ReadFile(name) //nolint:gosec // of this test

@@ -191,7 +191,7 @@ func (s *site) routineWrites(t *testing.T) {
 	s.tick(t, 1, true)
 	s.tick(t, 1, false)
 	s.backUpNightly(t)
-	s.want(t, 0, "already", "room", "add", "ops", "stays")
+	s.want(t, 0, "already", "user", "resume", "stays", "--yes")
 	if r := s.In(t).CLI("doctor"); !regexp.MustCompile(`(?m)^OK .*backup.state +every change is in unibus-`).MatchString(r.Stdout) || strings.Contains(r.Stderr, "recommended") {
 		t.Errorf("doctor: %s%s", r.Stdout, r.Stderr)
 	}
@@ -234,7 +234,7 @@ func (s *site) failingCommand(t *testing.T) {
 }
 
 func (s *site) newRoomKey(t *testing.T) {
-	s.want(t, 0, "", "room", "rekey", "vault", "--yes")
+	s.want(t, 0, "", "room", "rekey", "vault", "--force")
 	s.tick(t, 3, true)
 	s.tick(t, 3, false)
 }
@@ -264,16 +264,64 @@ func (s *site) loseSite(t *testing.T) {
 }
 
 func (s *site) restore(t *testing.T) {
+	exported := filepath.Join(s.dir, "audit.jsonl")
+	s.want(t, 0, "", "audit", "export", "--once", exported)
+	tail := s.tailAudit(t)
 	s.loseSite(t)
 	s.tick(t, 1, false) // the empty cluster must not write the newest file
 	state := s.newest(t)
 	s.want(t, 0, "room purged: 3 messages skipped", s.restoreArgs(state)...)
+	s.want(t, 0, " 0 records written", s.restoreArgs(state)...)
 	s.checkRestored(t)
 	s.want(t, 0, "the last change", "room", "show", "ops")
-	s.want(t, 0, " 0 records written", s.restoreArgs(state)...)
 
 	s.tick(t, 2, true)
 	s.want(t, 1, "from another cluster", s.restoreArgs(s.newest(t), "--merge")...)
+
+	// Whoever follows the audit log gets the new one from its start, and is told why.
+	cluster.WaitFor(t, time.Minute, "the export to notice the restore", func() error {
+		if r := s.In(t).CLI("audit", "export", "--once", "--quiet", exported); r.Code != 1 || !strings.Contains(r.Stderr, "as after a restore") {
+			return fmt.Errorf("exit %d: %s", r.Code, r.Stderr)
+		}
+		return nil
+	})
+	s.want(t, 0, "", "audit", "export", "--once", exported)
+	if text, err := os.ReadFile(exported); err != nil || bytes.Count(text, []byte(`"action":"cluster.restore"`)) != 4 {
+		t.Errorf("the export lacks attempt and outcome of both restores: %v", err)
+	}
+	if r := s.want(t, 1, "a new audit log begins", "audit", "verify", "--signer", s.signer, exported); strings.Contains(r.Stdout, "somebody") {
+		t.Errorf("verify accuses somebody: %s", r.Stdout)
+	}
+	waitForText(t, tail, "as after a restore")
+	waitForText(t, tail, "cluster.restore")
+}
+
+// tailAudit starts audit tail, and returns the file with its output once that has an entry.
+func (s *site) tailAudit(t *testing.T) string {
+	t.Helper()
+	out, err := os.Create(filepath.Join(s.dir, "tail.log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	env := s.In(t).CLICommand(nil)
+	cmd := exec.CommandContext(t.Context(), env.Path, "--direct", "--timeout", "10s", "audit", "tail", "--since", "1h") // it outlasts a command of CLICommand
+	cmd.Env, cmd.Stdout, cmd.Stderr = env.Env, out, out
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _ = cmd.Wait(), out.Close() })
+	waitForText(t, out.Name(), "room.set")
+	return out.Name()
+}
+
+func waitForText(t *testing.T, file, words string) {
+	t.Helper()
+	cluster.WaitFor(t, time.Minute, words, func() error {
+		if text, err := os.ReadFile(file); err != nil || !bytes.Contains(text, []byte(words)) {
+			return fmt.Errorf("%s ends with %s", file, cluster.Tail(file, 3))
+		}
+		return nil
+	})
 }
 
 // checkRestored expects the access of today, and the messages of last night.

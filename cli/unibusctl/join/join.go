@@ -3,6 +3,7 @@
 package join
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -63,6 +64,14 @@ func ParseInvite(s string) (string, error) {
 // unnamed is the prefix of a profile's name until the servers have sent the user's
 // handle.
 const unnamed = "joining-"
+
+// hasTemporaryProfile reports whether join has chosen the directory of the profile. It renames or
+// removes no other one, even if the user's name for it begins the same way.
+func (j *Joining) hasTemporaryProfile() bool {
+	id, prefixed := strings.CutPrefix(j.Profile.Name, unnamed)
+	_, err := hex.DecodeString(id)
+	return prefixed && len(id) == 16 && err == nil && filepath.Dir(j.Profile.Dir) == client.ProfilesDir(j.Getenv)
+}
 
 // FindProfile finds the profile that an interrupted run has begun, or else chooses the
 // directory of a new one. name is that of the profile, and file has the key; both may be
@@ -194,6 +203,12 @@ func (j *Joining) SaveCA(ctx context.Context) error {
 }
 
 func (j *Joining) writeCA(data []byte) error {
+	// --profile may name a directory of the user's, in which ca.crt is a common name.
+	if there, err := bus.ReadText(j.Profile.CA); err == nil && !bytes.Equal(there, data) && filepath.Dir(j.Profile.Dir) != client.ProfilesDir(j.Getenv) {
+		if _, err := client.OpenProfile(j.Getenv, j.Profile.Dir); err != nil {
+			return bus.E(bus.Conflict, "%s exists already, and is not the CA of this cluster", j.Profile.CA).WithHint("--profile DIR, with another directory")
+		}
+	}
 	if err := os.MkdirAll(j.Profile.Dir, 0o700); err != nil {
 		return bus.E(bus.Invalid, "the profile cannot be written: %w", err).WithHint("--profile DIR, with a directory that you can write to")
 	}
@@ -266,7 +281,7 @@ func (j *Joining) Redeem(ctx context.Context, api *client.Client) (r Joined, err
 	}
 	r.Change, err = api.Enroll(ctx, j.Token, j.Handle)
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" { // with a hint the invite is not the cause
-		if j.NewKey && strings.HasPrefix(j.Profile.Name, unnamed) {
+		if j.NewKey && j.hasTemporaryProfile() {
 			_ = os.RemoveAll(j.Profile.Dir) // the key was never registered
 		}
 		return r, bus.E(bus.Unauthenticated, "the invite is not accepted: it is mistyped, used, expired or withdrawn").
@@ -317,7 +332,7 @@ func (j *Joining) Connect(ctx context.Context, r *Joined) (err error) {
 // It then selects the profile. It does not if another one is selected and the user has
 // chosen the place of this one or of its key, because this one may be for a program.
 func (j *Joining) nameProfile(handle string) error {
-	own := strings.HasPrefix(j.Profile.Name, unnamed)
+	own := j.hasTemporaryProfile()
 	if own {
 		name := handle
 		dir := filepath.Dir(j.Profile.Dir)

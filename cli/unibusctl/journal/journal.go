@@ -3,18 +3,19 @@
 // Whatever ends the program, the next one goes on where it stopped. A file that ends within a
 // message is cut behind the last whole one. If somebody has rotated the file away, a new one
 // begins with the next message. So the files in their order have each message once.
+//
+// The cursor passes no message without a warning. If the cluster has another audit log than before,
+// as after a restore, the export starts again with the first message of that one.
 package journal
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -28,40 +29,76 @@ type Source func(ctx context.Context, after uint64) (bus.AuditBlocks, error)
 
 // Journal is an open file of the audit. Only one program at a time has it.
 type Journal struct {
-	path  string
-	file  *os.File
-	place *os.File // remembers last, for when nothing else here has it
-	last  uint64   // sequence of the newest message that is written
-}
+	path string
+	file *os.File
+	out  io.Writer // instead of a file
 
-// placeSuffix is that of the file with the place.
-const placeSuffix = ".place"
+	place, sums *os.File // the cursor, for when nothing else here has it; either may be nil
+
+	last    uint64    // sequence of the newest message that is written
+	lastSum string    // its fingerprint; empty if only an earlier release has seen it
+	lastAt  time.Time // when it was written, or later
+
+	restarted bool              // the audit log was replaced during this run
+	announce  bool              // the next lines begin with audit.RestartLine
+	resumed   uint64            // last, when this run began or passed a gap
+	chains    map[string]uint64 // sequence of the newest block of each writer since then
+}
 
 // Open opens or makes a file, and waits for another program that writes it.
 func Open(ctx context.Context, c *term.Console, path string) (*Journal, error) {
-	place, err := os.OpenFile(path+placeSuffix, os.O_RDWR|os.O_CREATE, 0o600) //nolint:gosec // named by the operator
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // its cursor would be a new file in /dev
+		return nil, bus.E(bus.Invalid, "%s is not a regular file", path).WithHint("for stdout: unibusctl audit export -")
+	}
+	j := &Journal{path: path}
+	err := j.lockCursor(ctx, c, path+placeSuffix)
 	if err != nil {
+		return nil, err
+	}
+	if err := j.resume(c.WarnAlways); err != nil {
+		j.Close()
 		return nil, notWritten(path, err)
 	}
-	j := &Journal{path: path, place: place}
+	j.resumed = j.last
+	return j, nil
+}
+
+// OpenStream returns a Journal that writes to out. Without the path of a cursor it begins with the
+// oldest message, and creates no file. After a kill the last messages may come again.
+func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor string) (*Journal, error) {
+	j := &Journal{path: "stdout", out: out}
+	if cursor != "" {
+		if err := j.lockCursor(ctx, c, cursor); err != nil {
+			return nil, err
+		}
+	}
+	j.resumed = j.last
+	return j, nil
+}
+
+// lockCursor waits until no other program has the cursor, and reads it.
+func (j *Journal) lockCursor(ctx context.Context, c *term.Console, name string) (err error) {
+	if j.place, err = os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600); err != nil { //nolint:gosec // named by the operator
+		return notWritten(j.path, err)
+	}
 	locked := make(chan error, 1)
-	go func() { locked <- term.Lock(place) }()
+	go func() { locked <- term.Lock(j.place) }()
 	for told := false; ; {
 		select {
 		case err = <-locked:
 			if err == nil {
-				err = j.resume()
+				err = j.loadCursor()
 			}
 			if err != nil {
 				j.Close()
-				return nil, notWritten(path, err)
+				return notWritten(j.path, err)
 			}
-			return j, nil
+			return nil
 		case <-ctx.Done():
-			return nil, ctx.Err() // the process ends, and with it the lock
+			return ctx.Err() // the process ends, and with it the lock
 		case <-time.After(time.Second):
 			if !told {
-				c.Say("another program writes %s: this one goes on when that ends", path)
+				c.Say("another program writes %s: this one goes on when that ends", j.path)
 				told = true
 			}
 		}
@@ -74,78 +111,11 @@ func notWritten(path string, err error) error {
 
 // Close ends the writing. The file is whole.
 func (j *Journal) Close() {
-	if j.file != nil {
-		_ = j.file.Close()
-	}
-	_ = j.place.Close()
-}
-
-// resume finds where the last program stopped: in the file, in one that was rotated away, or in
-// the place, which can be older than both.
-func (j *Journal) resume() error {
-	text, err := io.ReadAll(io.LimitReader(j.place, 32))
-	if err != nil {
-		return err
-	}
-	if said := strings.TrimSpace(string(text)); said != "" {
-		if j.last, err = strconv.ParseUint(said, 10, 64); err != nil {
-			return fmt.Errorf("%s has no number: %w", j.place.Name(), err)
+	for _, f := range []*os.File{j.file, j.sums, j.place} {
+		if f != nil {
+			_ = f.Close()
 		}
 	}
-	for _, pattern := range []string{j.path, j.path + ".*", j.path + "-*"} {
-		names, err := filepath.Glob(escaped(pattern, j.path))
-		if err != nil {
-			return err
-		}
-		for _, name := range names {
-			if name == j.place.Name() {
-				continue
-			}
-			seq, err := mend(name)
-			if err != nil {
-				return err
-			}
-			j.last = max(j.last, seq)
-		}
-	}
-	return j.reopen()
-}
-
-// escaped returns a pattern in which the characters of a path mean themselves.
-func escaped(pattern, path string) string {
-	return strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`).Replace(path) + strings.TrimPrefix(pattern, path)
-}
-
-// maxMessage is more than the lines of one message have, in bytes.
-const maxMessage = 1 << 20
-
-// mend cuts a file behind the last whole message, and returns the sequence of that. It leaves
-// files alone that have none, such as compressed ones.
-func mend(name string) (seq uint64, err error) {
-	f, err := os.OpenFile(name, os.O_RDWR, 0) //nolint:gosec // named by the operator
-	if errors.Is(err, fs.ErrNotExist) {
-		return 0, nil
-	}
-	if err != nil {
-		return 0, err
-	}
-	defer f.Close() //nolint:errcheck // Truncate has an error of its own
-	info, err := f.Stat()
-	if err != nil || !info.Mode().IsRegular() {
-		return 0, err
-	}
-	end := make([]byte, min(info.Size(), 2*maxMessage))
-	if _, err := f.ReadAt(end, info.Size()-int64(len(end))); err != nil && !errors.Is(err, io.EOF) {
-		return 0, err
-	}
-	seq, more := audit.Whole(end)
-	switch {
-	case seq == 0 && info.Size() < maxMessage && strings.HasPrefix(string(end), `{"seq":`): // it ends within its first message
-		return 0, f.Truncate(0)
-	case seq == 0 || more == 0:
-		return seq, nil
-	}
-	return seq, f.Truncate(info.Size() - int64(more))
 }
 
 // reopen opens the file under the path, unless it is the one that is open.
@@ -159,22 +129,45 @@ func (j *Journal) reopen() error {
 		_ = j.file.Close() // it was synced
 	}
 	var err error
-	j.file, err = os.OpenFile(j.path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o640) //nolint:gosec // log collectors read it as members of a group
+	j.file, err = os.OpenFile(j.path, os.O_RDWR|os.O_APPEND|os.O_CREATE, 0o640) //nolint:gosec // log collectors read it as members of a group
 	return err
 }
 
 // write adds messages to the file, all of them or none.
 func (j *Journal) write(blocks []bus.AuditBlock) error {
-	if err := j.reopen(); err != nil {
-		return err
-	}
 	var lines []byte
+	if j.announce {
+		lines = []byte(audit.RestartLine)
+	}
 	for _, b := range blocks {
 		lines = append(lines, audit.Lines(b)...)
+	}
+	if j.out != nil {
+		if _, err := j.out.Write(lines); err != nil { // a second attempt would follow half a line
+			return notWritten(j.path, err)
+		}
+	} else if err := j.appendToFile(lines); err != nil {
+		return bus.E(bus.Unavailable, "%s cannot be written: %w", j.path, err).WithHint("df -h %s", filepath.Dir(j.path))
+	}
+	j.last, j.lastSum, j.lastAt, j.announce = blocks[len(blocks)-1].Seq, fingerprint(lines), time.Now(), false
+	if err := j.saveCursor(); err != nil {
+		return bus.E(bus.Unavailable, "%s cannot be written: %w", j.place.Name(), err).WithHint("df -h %s", filepath.Dir(j.place.Name()))
+	}
+	return nil
+}
+
+func (j *Journal) appendToFile(lines []byte) error {
+	if err := j.reopen(); err != nil {
+		return err
 	}
 	info, err := j.file.Stat()
 	if err != nil {
 		return err
+	}
+	if last := make([]byte, 1); info.Size() > 0 { // somebody else's text may lack its line feed
+		if _, err := j.file.ReadAt(last, info.Size()-1); err == nil && last[0] != '\n' {
+			lines = append([]byte("\n"), lines...)
+		}
 	}
 	if _, err = j.file.Write(lines); err == nil {
 		err = j.file.Sync()
@@ -182,9 +175,7 @@ func (j *Journal) write(blocks []bus.AuditBlock) error {
 	if err != nil { // the disk is full
 		return errors.Join(err, j.file.Truncate(info.Size()))
 	}
-	j.last = blocks[len(blocks)-1].Seq
-	_, err = j.place.WriteAt(fmt.Appendf(nil, "%020d\n", j.last), 0)
-	return err
+	return nil
 }
 
 const (
@@ -195,7 +186,8 @@ const (
 )
 
 // Follow writes what the audit has, and then what comes. If once is set, it ends with the last
-// message that there is. It goes on after faults, and tells each of them once.
+// message that there is, and with Conflict if it has found another audit log than before. It goes on
+// after faults, and tells each of them once.
 func (j *Journal) Follow(ctx context.Context, c *term.Console, ask Source, once bool) error {
 	for told := ""; ; {
 		more, err := j.step(ctx, c, ask)
@@ -218,6 +210,10 @@ func (j *Journal) Follow(ctx context.Context, c *term.Console, ask Source, once 
 		if more {
 			continue
 		}
+		if once && j.restarted {
+			return bus.E(bus.Conflict, "the cluster has lost the audit log that was exported so far; %s now has the new one too", j.path).
+				WithHint("unibusctl audit list --action cluster.restore; the next run goes on as usual")
+		}
 		if once {
 			return nil
 		}
@@ -229,23 +225,95 @@ func (j *Journal) Follow(ctx context.Context, c *term.Console, ask Source, once 
 
 // step writes the next messages, and reports whether more may follow.
 func (j *Journal) step(ctx context.Context, c *term.Console, ask Source) (more bool, err error) {
-	actx, cancel := context.WithTimeout(ctx, answerWithin)
+	ctx, cancel := context.WithTimeout(ctx, 2*answerWithin)
 	defer cancel()
-	answer, err := ask(actx, j.last)
-	switch {
-	case err != nil:
+	answer, err := ask(ctx, j.last)
+	if err != nil || answer.Last >= j.last && len(answer.Blocks) == 0 {
 		return false, err
-	case answer.Last < j.last:
-		return false, bus.E(bus.Conflict, "the audit ends with sequence %d, and %s goes on until %d: the cluster has lost a part of its audit. Move %s and %s away to begin anew", answer.Last, j.path, j.last, j.path, j.place.Name()).
-			WithHint("unibusctl audit verify")
-	case len(answer.Blocks) == 0:
-		return false, nil
 	}
-	if j.last > 0 && answer.First > j.last+1 {
-		c.Say("WARNING: the audit has dropped what came after sequence %d: %s has a gap before %d", j.last, j.path, answer.Blocks[0].Seq)
+	if j.last > 0 {
+		// This comes second: if the audit log is still the same, it was when the messages were read.
+		check, err := ask(ctx, j.checkFrom(answer))
+		switch {
+		case err != nil:
+			return false, err
+		case j.replaced(check):
+			c.WarnAlways("the audit log is not the one that %s has up to sequence %d, as after a restore. "+
+				"What came after that is lost; the export starts again with the oldest entry of the new one", j.path, j.last)
+			j.last, j.lastSum, j.resumed, j.chains, j.restarted, j.announce = 0, "", 0, nil, true, true
+			return true, nil
+		case min(answer.Last, check.Last) < j.last:
+			return false, bus.E(bus.Conflict, "the audit ends with sequence %d, and %s goes on until %d: the cluster has lost a part of its audit, "+
+				"or a node lags. The export goes on when newer entries show which", answer.Last, j.path, j.last).WithHint("unibusctl audit verify")
+		case check.First > j.last+1 && answer.Blocks[0].Seq > j.last+1:
+			c.WarnAlways("the audit has dropped what came after sequence %d: %s has a gap before %d", j.last, j.path, answer.Blocks[0].Seq)
+			j.resumed = answer.Blocks[0].Seq
+		}
+	} else {
+		j.resumed = answer.Blocks[0].Seq
 	}
 	if err := j.write(answer.Blocks); err != nil {
-		return false, bus.E(bus.Unavailable, "%s cannot be written: %w", j.path, err).WithHint("df -h %s", filepath.Dir(j.path))
+		return false, err
 	}
+	j.followChains(c, answer.Blocks)
 	return true, nil
+}
+
+// checkFrom returns the sequence after which the last written message is, or else the newest ones.
+// Write probes take sequences too, so these are several.
+func (j *Journal) checkFrom(answer bus.AuditBlocks) uint64 {
+	const newest = 16
+	if answer.Last < j.last {
+		return answer.Last - min(answer.Last, newest)
+	}
+	return j.last - 1
+}
+
+// clockTolerance is more than the clocks of a node and its clients may differ.
+const clockTolerance = 10 * time.Second
+
+// replaced reports whether the audit log has other messages than those that were written. A shorter
+// one alone does not prove that, because a server that lags gives the same answer.
+func (j *Journal) replaced(check bus.AuditBlocks) bool {
+	found := false
+	for _, b := range check.Blocks {
+		switch {
+		case b.Seq > j.last:
+		case b.Seq == j.last && j.lastSum != "":
+			return fingerprint(audit.Lines(b)) != j.lastSum
+		case headOf(b).At.After(j.lastAt.Add(clockTolerance)): // it was made after we had passed its number
+			return true
+		case b.Seq == j.last:
+			found = true
+		}
+	}
+	return !found && check.First <= j.last && j.last <= check.Last
+}
+
+// followChains warns of blocks that the answering server has left out, as one with a damaged disk does.
+// A gap in the sequences says nothing, but each block names its predecessor.
+func (j *Journal) followChains(c *term.Console, blocks []bus.AuditBlock) {
+	if j.chains == nil {
+		j.chains = map[string]uint64{}
+	}
+	for _, b := range blocks {
+		head := headOf(b)
+		if head.PrevSeq > max(j.chains[b.Subject], j.resumed) {
+			c.WarnAlways("the cluster did not deliver sequence %d of the audit: %s has a gap before %d. unibusctl cluster check --deep",
+				head.PrevSeq, j.path, b.Seq)
+		}
+		j.chains[b.Subject] = b.Seq
+	}
+}
+
+// blockHead is the zero value for a message that is no block.
+type blockHead struct {
+	At      time.Time `json:"at"`
+	PrevSeq uint64    `json:"prev_seq"`
+}
+
+func headOf(b bus.AuditBlock) (head blockHead) {
+	line, _, _ := bytes.Cut(b.Data, []byte("\n"))
+	_ = json.Unmarshal(line, &head) // audit verify reports such a message
+	return head
 }

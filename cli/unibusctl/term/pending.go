@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 )
 
 // PendingFile is a file that has no name yet: see Place. It lies beside its later place.
@@ -13,6 +14,9 @@ type PendingFile struct{ *os.File }
 // NewPendingFile creates a file with exactly this mode. Call Cleanup when it has its name, or
 // will not get one.
 func NewPendingFile(path string, mode fs.FileMode) (*PendingFile, error) {
+	if isSpecialFile(path) {
+		return nil, errors.New("it is not a regular file, and is not replaced by one")
+	}
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"*")
 	if err != nil {
 		return nil, err
@@ -23,6 +27,16 @@ func NewPendingFile(path string, mode fs.FileMode) (*PendingFile, error) {
 		return nil, err
 	}
 	return p, nil
+}
+
+// isSpecialFile reports whether a path is a device, a pipe or a link such as /dev/stdout. A rename does not
+// write into these: it removes them, and root can do that to /dev/null.
+func isSpecialFile(path string) bool {
+	if target, err := os.Readlink(path); err == nil && (strings.HasPrefix(target, "/proc/") || strings.HasPrefix(target, "/dev/fd/")) {
+		return true
+	}
+	info, err := os.Stat(path)
+	return err == nil && !info.Mode().IsRegular() && !info.IsDir() // nothing can be renamed over a directory
 }
 
 // Cleanup removes what has got no name.

@@ -122,11 +122,19 @@ var (
 	kept    = []string{"save", "state", "trust"}    // files that the command reads again
 )
 
+// namesDirectory reports whether a flag names a directory that a command may write to. Such a flag
+// refuses a -, which would become a directory of that name.
+func namesDirectory(f *cli.StringFlag) bool {
+	return slices.Contains([]string{"dir", "secrets", "pki"}, f.Name) || f.Name == "out" && !f.TakesFile
+}
+
 // readStdin replaces the - of a flag that names a file to read by the file of Input.
 func readStdin(c *Console, command *cli.Command, values *cli.Context) error {
 	for _, f := range command.Flags {
 		s, ok := f.(*cli.StringFlag)
 		switch {
+		case ok && namesDirectory(s) && values.String(s.Name) == "-":
+			return Usagef("--%s needs the name of a directory; for one that is called -, write ./-", s.Name)
 		case !ok || !s.TakesFile || slices.Contains(written, s.Name) || values.String(s.Name) != "-":
 			continue
 		case slices.Contains(kept, s.Name):

@@ -1,0 +1,87 @@
+package journal
+
+import (
+	"bufio"
+	"bytes"
+	"compress/gzip"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+)
+
+// Decode returns an export as it was written, after logrotate has compressed it or Windows has saved
+// it: it undoes gzip, UTF-16, a byte order mark, CRLF and blank lines at the end. None of these changes
+// an entry, and what remains must still match the hashes byte for byte. Other formats are refused with
+// their cause, so that nobody is accused of having changed the file.
+func Decode(file io.Reader) (io.Reader, error) {
+	in := bufio.NewReader(file)
+	if startsWith(in, "\x1f\x8b") {
+		unzipped, err := gzip.NewReader(in)
+		if err != nil {
+			return nil, err
+		}
+		in = bufio.NewReader(unzipped)
+	}
+	for magic, program := range map[string]string{"\xfd7zXZ": "xzcat", "\x28\xb5\x2f\xfd": "zstdcat", "BZh": "bzcat", "PK\x03\x04": "unzip -p"} {
+		if startsWith(in, magic) {
+			return nil, fmt.Errorf("it is compressed, and not by gzip: unpack it with %s", program)
+		}
+	}
+	switch {
+	case startsWith(in, "\xff\xfe"), startsWith(in, "{\x00"):
+		in = bufio.NewReader(transform.NewReader(in, unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder()))
+	case startsWith(in, "\xfe\xff"), startsWith(in, "\x00{"):
+		in = bufio.NewReader(transform.NewReader(in, unicode.UTF16(unicode.BigEndian, unicode.UseBOM).NewDecoder()))
+	case startsWith(in, "\xef\xbb\xbf"):
+		_, _ = in.Discard(3) // they are buffered
+	}
+	if head, _ := in.Peek(21); len(head) == 21 && len(bytes.Trim(head[:20], "0123456789")) == 0 {
+		return nil, errors.New("it is the cursor of an export: name only the exported files")
+	}
+	lines := bufio.NewScanner(in)
+	lines.Buffer(nil, 2*maxMessage)
+	return &lineReader{lines: lines}, nil
+}
+
+func startsWith(in *bufio.Reader, magic string) bool {
+	head, _ := in.Peek(len(magic)) // the next read has the error
+	return string(head) == magic
+}
+
+// lineReader ends each line with a line feed, and leaves out blank lines at the end. An incomplete last
+// line gets none, because the export may be writing it.
+type lineReader struct {
+	lines   *bufio.Scanner
+	blank   int    // blank lines since held
+	held    []byte // the newest other line, which may be the last one
+	pending bytes.Buffer
+	done    bool
+}
+
+func (r *lineReader) Read(p []byte) (int, error) {
+	for r.pending.Len() == 0 && !r.done {
+		switch r.done = !r.lines.Scan(); {
+		case r.done:
+			r.pending.Write(r.held)
+			if json.Valid(r.held) {
+				r.pending.WriteByte('\n')
+			}
+		case len(bytes.TrimSpace(r.lines.Bytes())) == 0:
+			r.blank++
+		default:
+			if r.held != nil {
+				r.pending.Write(append(r.held, '\n'))
+			}
+			r.pending.Write(bytes.Repeat([]byte("\n"), r.blank))
+			r.held, r.blank = bytes.Clone(r.lines.Bytes()), 0
+		}
+	}
+	if err := r.lines.Err(); err != nil {
+		return 0, err
+	}
+	return r.pending.Read(p)
+}

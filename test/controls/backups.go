@@ -1,0 +1,60 @@
+package controls
+
+// backupControls guard state backups, the export of the audit log, and the files of others.
+var backupControls = []Control{
+	{
+		"state-older", "an older state backup brings back a user whom the backup has revoked",
+		[]Edit{{"bus/rescue/combine.go", "if older(state, full) {", "if false {"}},
+		[]Test{{Dir: "bus/rescue", Name: "TestCombineRefusesOlderState"}},
+	},
+	{
+		"state-cluster", "the users of another cluster get this one's messages",
+		[]Edit{{"bus/rescue/combine.go", "if !sameCluster(full, state) {", "if false {"}},
+		[]Test{{Dir: "bus/rescue", Name: "TestCombineRefusesAnotherCluster"}},
+	},
+	{
+		"state-expiry", "an expiry that an admin has shortened passes for a routine write, and is not copied",
+		[]Edit{{"bus/access/digest.go", "if u.ExpiresAt != nil && u.ExpiresAt.Equal(account.End(sso)) {", "if u.ExpiresAt != nil {"}},
+		[]Test{{Dir: "bus/access", Name: "TestDigestIgnoresOnlyRoutineWrites"}},
+	},
+	{
+		"state-newest", "a slow node's file buries a newer one with a revoke",
+		[]Edit{{"cli/unibusctl/backup/state.go", "if now.Name != before.Name {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestSlowCopyNeverBuriesANewerOne"}},
+	},
+	{
+		"state-pending", "a grant that a failed command has delivered stays in the newest file after it is taken back",
+		[]Edit{{"cli/unibusctl/backup/state.go", "cursor = s.markPending(ctx, cursor, oldest)", ""}},
+		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestFailedCopyIsRepeatedAfterARevert"}},
+	},
+	{
+		"state-unread", "a command that stores nothing silences the alert",
+		[]Edit{{"cli/unibusctl/backup/upload.go", "unread > 0 {", "unread < 0 {"}},
+		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestUploadCountsOnlyIfTheCommandStoredEverything"}},
+	},
+	{
+		"merge-warns", "a merge of a newer backup leaves a suspended user active without a word",
+		[]Edit{{"bus/rescue/restore.go", "p.wider = widerAccess(snap, here, p)", ""}},
+		[]Test{{Dir: "bus/rescue", Name: "TestMergeNamesWiderAccess"}},
+	},
+	{
+		"export-restore", "an export skips the start of the audit log of a restored cluster",
+		[]Edit{{"cli/unibusctl/journal/journal.go", "case j.replaced(check):", "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/journal", Name: "TestExportStartsAgainAfterARestore"}},
+	},
+	{
+		"export-restart", "a forged line hides that the end of an exported audit log was cut off",
+		[]Edit{{"bus/audit/file.go", "out.OK, out.Findings = false, slices.Concat(e.Findings, out.Findings)", ""}},
+		[]Test{{Dir: "bus/audit", Name: "TestFileWithARestart"}},
+	},
+	{
+		"export-neighbours", "an export cuts a file beside its own",
+		[]Edit{{"cli/unibusctl/journal/cursor.go", "!rotatedSuffix.MatchString(suffix) ||", `suffix == "" ||`}},
+		[]Test{{Dir: "cli/unibusctl/journal", Name: "TestExportLeavesNeighboursAlone"}},
+	},
+	{
+		"special-files", "root replaces /dev/null by a file with a secret",
+		[]Edit{{"cli/unibusctl/term/pending.go", "if isSpecialFile(path) {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/term", Name: "TestWriteFileReplacesNoPipeOrStream"}},
+	},
+}
