@@ -67,7 +67,7 @@ func (p *planner) affected(users []bus.UserInfo, have, want bus.SSOSettings) {
 		return
 	}
 	if len(active) > 0 {
-		p.note("the accounts of %s no longer count. These people keep their access until it ends, unless they run %s on their machine: %s",
+		p.note("the accounts of %s no longer count. The access of these people runs out unless they run %s on their machine: %s",
 			at, "unibusctl join", someOf(active))
 	}
 	if len(restricted) > 0 {
