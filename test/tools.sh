@@ -3,7 +3,7 @@
 #        tools.sh unpack DIR
 #        tools.sh forge DIR PROGRAM=VERSION...
 #        tools.sh modules DIR MODULE...
-#        tools.sh conda DIR PROGRAM VERSION
+#        tools.sh conda DIR PROGRAM VERSION [PACKAGE]
 # The programs of others that the Makefile's targets need, from Debian's packages.
 #
 # install: installs the packages of the programs that are missing, as root or by a
@@ -121,12 +121,12 @@ modules() {
 }
 
 conda() {
-	local dir=$1 program=$2 version=$3
+	local dir=$1 program=$2 version=$3 package=${4:-$2}
 	[[ ! -x $dir/conda-$program-$version/bin/$program ]] || return 0
 	command -v micromamba >/dev/null || { echo "SKIP $program: there is no micromamba"; return; }
 	echo "install $program $version"
 	mkdir -p "$dir"
-	micromamba create -y -q -p "$dir/conda-$program-$version" -c conda-forge --override-channels "$program=$version" >/dev/null
+	micromamba create -y -q -p "$dir/conda-$program-$version" -c conda-forge --override-channels "$package=$version" >/dev/null
 	ln -sfn "conda-$program-$version/bin/$program" "$dir/$program"
 }
 
