@@ -207,10 +207,10 @@ func TestFailedKeyRequestIsRetried(t *testing.T) {
 	d.send(alice, "fire")
 	_, err := d.room.History(t.Context(), MessageQuery{})
 	refused(t, err, bus.Invalid, "cannot be written")
-	d.subscribe(Hear{From: FromStart()})
+	d.subscribe(Hear{From: FromStart(), OnStall: func(why error) { d.events <- fmt.Sprint("stalled: ", why != nil) }})
 	refused(t, receive(t, d.missed, "the report"), bus.Unavailable, "wait for their key: the file cannot be written")
 	trust.broken.Store(false)
-	d.expect("fire")
+	d.expect("stalled: true", "stalled: false", "fire")
 }
 
 // After a restore, an epoch can have another key than the one that a reader has cached. Its

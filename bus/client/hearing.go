@@ -109,6 +109,10 @@ type Hear struct {
 	// while the handler runs. If it is nil, DialConfig.OnMissed is called instead, except for
 	// expired messages if OnLost is set.
 	OnGap func(Gap)
+	// OnStall is called with the reason when delivery in a durable room has stalled because
+	// a key cannot be fetched, and with nil when it continues. DialConfig.OnMissed gets the
+	// reason too. It is never called while the handler runs. May be nil.
+	OnStall func(why error)
 	// OnHidden is called when somebody has hidden a message of a durable room. A program
 	// that still shows the message, or works on it, should stop. The call can come while
 	// the handler runs, more than once, and for messages that were never delivered. It is
@@ -817,6 +821,11 @@ func (h *Hearing) opened(ctx context.Context, m Message) (seal.Message, error) {
 		return seal.Message{}, errNoKey
 	}
 	existed, reported := h.backlog.existed(m.Time), bus.Code("")
+	defer func() {
+		if reported != "" && h.hear.OnStall != nil && ctx.Err() == nil {
+			h.hear.OnStall(nil)
+		}
+	}()
 	for n := 0; ; n++ {
 		opened, err := h.ears.fetchAndDecrypt(ctx, m.Sender, m.Topic, m.Data, existed)
 		refused := bus.CodeOf(err) != bus.Unavailable
@@ -829,7 +838,10 @@ func (h *Hearing) opened(ctx context.Context, m Message) (seal.Message, error) {
 		}
 		if (n >= openTries || refused) && reported != bus.CodeOf(err) {
 			reported = bus.CodeOf(err)
-			h.room.conn.miss(h.room.id, errWaitsForKey(h.room.id, err))
+			why := errWaitsForKey(h.room.id, err)
+			if h.room.conn.miss(h.room.id, why); h.hear.OnStall != nil {
+				h.hear.OnStall(why)
+			}
 		}
 		rounds := min(n, 6) // longer than askAgain, so that the next question is allowed
 		if refused {

@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -228,7 +229,7 @@ const countAlerts = `echo "open=$UNIBUS_OPEN;"`
 // Read hooks are not among the readers, because encrypted rooms refuse them.
 func (c *cursors) keyChanges(t *testing.T) {
 	const id = "vault"
-	changes := 24
+	changes := 16 // twice the burst of the rate limit on key requests
 	if cluster.Full {
 		changes = 300
 	}
@@ -243,11 +244,12 @@ func (c *cursors) keyChanges(t *testing.T) {
 		return k
 	}
 	pager := c.start(t, admit("pager").SeedFile(t), "room", "call", id, "--from", "start", "--wait", "10s", "--exec", countAlerts)
+	forwarder := admit("forward").SeedFile(t)
 	readers := []*output{
+		c.start(t, forwarder, "room", "forward", id, "--from", "start", "--exec", "cat"),
 		subscribe(t, admit("sdk").room(t, id), sdk.FromStart()),
 		c.start(t, admit("sub").SeedFile(t), "room", "sub", id, "--from", "start", "--follow"),
 		c.start(t, admit("pipe").SeedFile(t), "room", "pipe", "--json", id+"@start"),
-		c.start(t, admit("forward").SeedFile(t), "room", "forward", id, "--from", "start", "--exec", "cat"),
 		c.webUI(t, admit("ui").SeedFile(t), id),
 	}
 	historian, guest := admit("history"), c.keyed(t, c.AddUser("vault-guest"))
@@ -273,6 +275,22 @@ func (c *cursors) keyChanges(t *testing.T) {
 	t.Logf("%d membership changes in %s; all subscribers had every message %s later", changes, took.Round(time.Millisecond), (time.Since(began) - took).Round(time.Millisecond))
 	c.start(t, historian.SeedFile(t), "room", "history", id, "--limit", "0").shows(t, texts...)
 	pager.shows(t, fmt.Sprintf("open=%d;", len(texts)))
+
+	// While the forwarder may not use its file of trusted keys, it is stuck, and skips nothing.
+	trust := forwarder + ".trust"
+	noError(t, os.Chmod(trust, 0o666)) //nolint:gosec // the fault
+	_, err = owner.keys.Rekey(soon(t), id, sdk.RekeyOptions{Force: true})
+	noError(t, err)
+	texts = publish(t, room, "stalled", 1)
+	cluster.WaitFor(t, time.Minute, "a stuck forwarder", func() error {
+		all, err := owner.api.Forwards(t.Context(), id)
+		if err == nil && !slices.ContainsFunc(all, func(f bus.ForwardInfo) bool { return f.Name == "forward" && f.Is == bus.ForwardStuck }) {
+			err = fmt.Errorf("%+v", all)
+		}
+		return err
+	})
+	noError(t, os.Chmod(trust, 0o600))
+	readers[0].shows(t, append(texts, "wait for their key", "chmod 600")...)
 }
 
 // A room is restored from a backup that ends with message 3, and grows beyond the cursor 7.
@@ -369,6 +387,18 @@ func (c *cursors) gaps(t *testing.T) {
 	}
 	c.webUI(t, seed, id).shows(t, lost)
 	c.start(t, seed, "room", "call", id, "--from", "1", "--exec", countAlerts).shows(t, expired, lost, "open=7;")
+
+	// The newest message vanishes too, so that no later one reveals the gap.
+	room = c.durableRoom(t, "tail")
+	publish(t, room, "m", 2)
+	noError(t, history.Remove(t.Context(), service, "tail", 2))
+	cluster.WaitFor(t, time.Minute, "a warning of the lost end", func() error {
+		if r := c.CLI("room", "history", "tail"); r.Code != 0 || !strings.Contains(r.Stdout, "m-1;") || !strings.Contains(r.Stderr, "message 2 of room tail is lost") {
+			return fmt.Errorf("%+v", r)
+		}
+		return nil
+	})
+	subscribe(t, room, sdk.FromStart()).shows(t, append(publish(t, room, "later", 1), "message 2 of room tail is lost")...)
 }
 
 // More readers wait on one hook than may. Neither they nor another hook of the same creator are

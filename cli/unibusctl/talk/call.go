@@ -88,7 +88,7 @@ func (c *caller) run(ctx context.Context, next uint64, at time.Time) error {
 		return err
 	}
 	come := make(chan client.Message, 4096)
-	hearing, err := c.room.Subscribe(ctx, client.Hear{From: client.FromPlace(next, at), OnGap: func(g client.Gap) {
+	hearing, err := c.room.Subscribe(ctx, client.Hear{From: client.FromPlace(next, at), OnStall: c.Forward.Hold.Trouble, OnGap: func(g client.Gap) {
 		warnGap(c.Console, g)
 	}}, func(m client.Message) {
 		select {

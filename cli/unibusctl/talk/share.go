@@ -25,7 +25,7 @@ type Shared struct {
 func (t *Talk) Share(ctx context.Context, s Shared) error {
 	return t.hold(ctx, s, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
 		names := &members{Talk: t, room: r}
-		return t.follow(ctx, r, client.Hear{From: client.FromPlace(next, at), Topic: s.Topic}, 0, handing(ctx, r, s.Forward, names), func() {})
+		return t.follow(ctx, r, client.Hear{From: client.FromPlace(next, at), Topic: s.Topic, OnStall: s.Forward.Hold.Trouble}, 0, handing(ctx, r, s.Forward, names), func() {})
 	})
 }
 

@@ -76,6 +76,7 @@ type talk struct {
 	failed error           // error of the last request for me
 	rooms  map[bus.RoomID]*room
 	missed map[bus.RoomID]string // why messages were missed most recently
+	broken map[bus.RoomID]error  // why the stored messages of a room that is not in rooms cannot be read
 }
 
 // room is a room to which talk is subscribed.
@@ -107,7 +108,7 @@ type room struct {
 func (r *room) unread() int { return r.lost + len(r.news) }
 
 func newTalk(s *server) *talk {
-	return &talk{server: s, status: client.Disconnected, rooms: map[bus.RoomID]*room{}, missed: map[bus.RoomID]string{}}
+	return &talk{server: s, status: client.Disconnected, rooms: map[bus.RoomID]*room{}, missed: map[bus.RoomID]string{}, broken: map[bus.RoomID]error{}}
 }
 
 // run connects to the bus and stays subscribed to the person's rooms until ctx ends.
@@ -244,10 +245,14 @@ func (t *talk) hear(ctx context.Context, conn *client.Conn, g bus.RoomGrant) {
 	if c.Durable() { // after the subscription, so that none misses a message that the other one has not
 		if err = t.past(ctx, r); err != nil {
 			hearing.Unsubscribe()
+			t.mu.Lock()
+			t.broken[g.Room] = err
+			t.mu.Unlock()
 			return
 		}
 	}
 	t.mu.Lock()
+	delete(t.broken, g.Room)
 	r.hearing = hearing
 	t.rooms[g.Room] = r // not earlier: a page could read the history before the subscription begins
 	t.mu.Unlock()
@@ -341,6 +346,11 @@ func (t *talk) find(id bus.RoomID) (*room, error) {
 	}
 	if t.me != nil && !slices.ContainsFunc(t.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }) {
 		return nil, bus.E(bus.NotFound, "you are in no room %s", id)
+	}
+	if why := new(bus.Error); errors.As(t.broken[id], &why) {
+		e := bus.E(bus.Unavailable, "room %s cannot be heard yet: %w", id, why)
+		e.Hint = why.Hint
+		return nil, e
 	}
 	return nil, bus.E(bus.Unavailable, "room %s cannot be heard yet", id)
 }

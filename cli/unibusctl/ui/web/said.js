@@ -65,6 +65,7 @@ export function heard(s) {
   if (later) {
     ahead.push(...come);
     if (ahead.length > mostAhead) lost = Math.max(...ahead.splice(0, ahead.length - mostAhead).map(placeOf));
+    if (s.missed) own.before(el("p", { class: "day" }, sentence(s.missed)));
     home ||= answers;
     if (home) load(newest);
     return jump();
