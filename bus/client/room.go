@@ -533,8 +533,10 @@ func (r *Room) keepAt(ctx context.Context, m *nats.Msg, q *question, s *Sending)
 		case err == nil && said.Code == bus.Forbidden && time.Since(begun) > denialPatience, err == nil && said.Code == bus.Invalid:
 			return 0, bus.E(said.Code, "room %s refuses the message: %s", r.id, said.Detail)
 		case err == nil && said.Code == bus.Conflict:
-			why, wait = bus.E(bus.Conflict, "room %s refuses the message: %s", r.id, said.Detail), firstRetry/2
-			if conflicts++; conflicts >= maxConflicts && !unsure {
+			why = bus.E(bus.Conflict, "room %s refuses the message: %s", r.id, said.Detail)
+			if conflicts++; conflicts < maxConflicts {
+				wait = firstRetry / 2
+			} else if !unsure {
 				return 0, why
 			}
 		case err == nil:
@@ -567,7 +569,8 @@ func (r *Room) keepAt(ctx context.Context, m *nats.Msg, q *question, s *Sending)
 		if r.conn.Status() == Revoked {
 			return 0, errRevoked(r.conn.key)
 		}
-		if ctx.Err() != nil || r.conn.life.Err() != nil || conflicts >= maxConflicts {
+		_, hurried := ctx.Deadline() // else it goes on until it knows whether the message is stored
+		if ctx.Err() != nil || r.conn.life.Err() != nil || hurried && conflicts >= maxConflicts {
 			if said.Code == bus.Conflict && !unsure {
 				return 0, why
 			}

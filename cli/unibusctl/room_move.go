@@ -151,6 +151,9 @@ func (v roomMove) settingsLeftBehind() (out []string) {
 	default:
 		out, _ = access.RetentionChanges(*v.from.Retention, *v.to.Retention)
 	}
+	if v.from.RestrictQueues && !v.to.RestrictQueues {
+		out = append(out, "its readers can join any queue group (--restrict-queues)")
+	}
 	if v.from.GrantTo != "" && v.from.GrantTo != v.to.GrantTo {
 		out = append(out, fmt.Sprintf("it does not let the members of room %s in (--grant-to)", v.from.GrantTo))
 	}

@@ -113,6 +113,21 @@ func (w *world) fullShareIsNamed(t *testing.T) {
 	if _, err = r.Publish(soon(t), "log", make([]byte, 200_000)); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("one more: %s: %v", bus.CodeOf(err), err)
 	}
+
+	// A pipe says why it waits, and goes on when there is space.
+	pub, stderr := w.CLICommand(nil, "room", "pub", room, "-"), new(cluster.Buffer)
+	pub.Stdin, pub.Stderr = strings.NewReader(strings.Repeat("x", 300_000)+"\n"), stderr
+	noError(t, pub.Start())
+	cluster.WaitFor(t, time.Minute, "a warning", func() error {
+		if said := stderr.String(); !strings.Contains(said, "--max-bytes SIZE; still trying") {
+			return fmt.Errorf("%q", said)
+		}
+		return nil
+	})
+	w.mustRun(t, "room", "set", room, "--max-bytes", "8MiB")
+	if err := pub.Wait(); err != nil {
+		t.Errorf("room pub: %v: %s", err, stderr)
+	}
 }
 
 // curl gets the status of a refused post over HTTP/2, and a large form delivers its text.

@@ -64,6 +64,9 @@ type Room struct {
 	GrantTo     *bus.RoomID           `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`        // empty: nobody; nil: see declared
 	Members     map[bus.Handle]string `yaml:"members,omitempty" json:"members,omitempty"`          // see membership
 	Hooks       map[bus.HookName]Hook `yaml:"hooks,omitempty" json:"hooks,omitempty"`
+
+	// RestrictQueues stays as it is if nil, in every version of the file, because switching it off gives access.
+	RestrictQueues *bool `yaml:"restrict_queues,omitempty" json:"restrict_queues,omitempty"`
 }
 
 // Hook is the entry of one hook. Only Expires can change after its creation.

@@ -677,6 +677,7 @@ func (p *planner) newRoom(id bus.RoomID, owner bus.Handle, want Room) bus.RoomDe
 		r.Description = string(*want.Description)
 	}
 	r.Retention = p.retention(bus.RoomInfo{Room: id}, want)
+	r.RestrictQueues = want.RestrictQueues != nil && *want.RestrictQueues
 	if err := r.Validate(); err != nil {
 		p.fail("room %s: %v", id, err)
 	}
@@ -687,6 +688,7 @@ func (p *planner) newRoom(id bus.RoomID, owner bus.Handle, want Room) bus.RoomDe
 	}
 	p.add(givesRooms, about, fmt.Sprintf("make room %s, owned by %s", id, owner), "", func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.CreateRoom(ctx, r) })
 	have := bus.RoomDetail{RoomInfo: bus.RoomInfo{Room: id, Status: bus.RoomActive, Durable: want.Durable, Encrypted: want.Encrypted, Description: r.Description}}
+	have.RestrictQueues = r.RestrictQueues
 	have.Members = []bus.MemberInfo{{Handle: owner, Role: bus.Owner, Status: bus.Present}}
 	p.rooms[id], p.roles[id] = have, map[bus.Handle]bus.RoomRole{owner: bus.Owner}
 	if want.Encrypted {

@@ -136,6 +136,9 @@ func (s State) exportRoom(r bus.RoomInfo) Room {
 	if r.Retention != nil {
 		out.Retention = exportRetention(*r.Retention)
 	}
+	if r.RestrictQueues {
+		out.RestrictQueues = new(true)
+	}
 	if to := s.grantTo(r); to != "" {
 		out.GrantTo = &to
 	}
@@ -176,6 +179,7 @@ func (p *planner) roomSettings(have bus.RoomInfo, want Room) {
 		}
 		p.patchRoom(givesRooms, id, fmt.Sprintf("describe room %s", id), "", bus.RoomPatch{Description: &said})
 	}
+	p.restrictQueues(have, want.RestrictQueues)
 	if have.Retention == nil {
 		return
 	}
@@ -192,6 +196,21 @@ func (p *planner) roomSettings(have bus.RoomInfo, want Room) {
 	p.add(givesRooms, p.nextStream(), what, "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 		return a.PatchRoom(ctx, id, bus.RoomPatch{Retention: &next})
 	})
+}
+
+// restrictQueues plans restrict_queues.
+func (p *planner) restrictQueues(have bus.RoomInfo, want *bool) {
+	id, patch := have.Room, bus.RoomPatch{RestrictQueues: want}
+	switch {
+	case want == nil && have.RestrictQueues:
+		p.note("room %s restricts its queue groups, which the file does not say: write restrict_queues: true", id)
+	case want == nil, *want == have.RestrictQueues:
+	case *want:
+		p.patchRoom(takes, id, fmt.Sprintf("restrict the queue groups of room %s; its readers reconnect", id),
+			bus.Command("unibusctl room set %s --restrict-queues", id), patch)
+	default:
+		p.patchRoom(givesMembers, id, fmt.Sprintf("let the readers of room %s join any queue group", id), "", patch)
+	}
 }
 
 func (p *planner) patchRoom(r rank, id bus.RoomID, what, proof string, patch bus.RoomPatch) {

@@ -290,24 +290,48 @@ func (p *publishing) send(ctx context.Context, line stdinLine) error {
 		p.Say("%d messages before this line were sent, and nothing after it", p.sent)
 		return err
 	}
-	p.underWay = append(p.underWay, p.room.Send(ctx, o))
-	if !p.room.Durable() && p.sent > 0 {
-		return p.settle(ctx, linesUnderWay)
+	for warned := false; ; warned = true {
+		p.underWay = append(p.underWay, p.room.Send(ctx, o))
+		if !p.room.Durable() && p.sent > 0 {
+			return p.settle(ctx, linesUnderWay)
+		}
+		// A full room gets space as its messages age. Ending here would lose the rest of the pipe.
+		if err = p.awaitAnswer(ctx, p.room, p.underWay[0]); bus.CodeOf(err) != bus.Conflict {
+			return p.answered(err)
+		}
+		if p.underWay = nil; !warned {
+			p.Say("WARNING: %v; still trying", err)
+		}
+		select {
+		case <-ctx.Done():
+			return p.answered(err)
+		case <-time.After(fullRoomPause):
+		}
 	}
-	return p.settle(ctx, 0)
+}
+
+// fullRoomPause is the time between two attempts to send a line to a full room.
+const fullRoomPause = 3 * time.Second
+
+// answered counts the oldest message as sent, unless err says why it is not.
+func (p *publishing) answered(err error) error {
+	if err != nil {
+		if p.sent > 0 {
+			p.Say("%d messages were sent before", p.sent)
+		}
+		return err
+	}
+	p.sent++
+	p.underWay = p.underWay[1:]
+	return nil
 }
 
 // settle waits until at most so many messages have no answer.
 func (p *publishing) settle(ctx context.Context, most int) error {
 	for len(p.underWay) > most {
-		if err := p.awaitAnswer(ctx, p.room, p.underWay[0]); err != nil {
-			if p.sent > 0 {
-				p.Say("%d messages were sent before", p.sent)
-			}
+		if err := p.answered(p.awaitAnswer(ctx, p.room, p.underWay[0])); err != nil {
 			return err
 		}
-		p.sent++
-		p.underWay = p.underWay[1:]
 	}
 	return nil
 }

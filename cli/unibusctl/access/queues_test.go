@@ -1,0 +1,28 @@
+package access
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// An export keeps restrict_queues, and only a file that says so switches it off.
+func TestPlanOfRestrictQueues(t *testing.T) {
+	s := clusterWithSettings(t)
+	s.Rooms[0].RestrictQueues = true // ops
+	exported, err := Export(s).Bytes()
+	if err != nil || strings.Count(string(exported), "restrict_queues: true") != 1 {
+		t.Fatalf("%s%v", exported, err)
+	}
+	for file, want := range map[string][]string{
+		string(exported): nil,
+		"version: 2\nrooms: {ops: {durable: true, grant_to: plain}}":   nil,
+		"rooms: {ops: {durable: true, restrict_queues: false}}":        {"let the readers of room ops join any queue group"},
+		"rooms: {plain: {restrict_queues: true}}":                      {"-restrict the queue groups of room plain; its readers reconnect"},
+		"rooms: {zoo: {restrict_queues: true, members: {ann: owner}}}": {"make room zoo, owned by ann"},
+	} {
+		if p, err := planOf(file, s, Options{}); err != nil || !slices.Equal(stepsOf(p), want) {
+			t.Errorf("%s:\n%q, %v, want %q", file, stepsOf(p), err, want)
+		}
+	}
+}
