@@ -35,7 +35,7 @@ func HeldSince(s State, k bus.UserKey, r Right, since time.Time) (held bool, why
 		u = keys[i]
 		m, _, _ = s.Membership(r.Room, u.Key)
 		interrupted = interrupted || after(u.InterruptedAt)
-		left = left || after(&m.AddedAt) && (i == 0 || !copiedFrom(keys[i-1], m))
+		left = left || after(&m.AddedAt) && (i == 0 || !s.copiedFrom(keys[i-1], m))
 		promoted = promoted || after(m.OwnerSince)
 		admin = u.Role == bus.Admin && !after(u.AdminSince)
 	}
@@ -81,9 +81,15 @@ func (s State) currentKey(k bus.UserKey) bus.User {
 }
 
 // copiedFrom reports whether a rotation has made a membership from that of the former key. It copies
-// them before it revokes that key, and nobody else can add the new key until then.
-func copiedFrom(former bus.User, m bus.Membership) bool {
-	return former.RevokedAt == nil || !m.AddedAt.After(*former.RevokedAt)
+// them before it revokes that key, and removes the originals afterwards. Nobody else can add the new
+// key until then.
+func (s State) copiedFrom(former bus.User, m bus.Membership) bool {
+	if former.RevokedAt == nil {
+		return true
+	}
+	was, _, ok := s.Membership(m.Room, former.Key)
+	endedBefore := was.Status == bus.Removed && was.RemovedAt != nil && was.RemovedAt.Before(*former.RevokedAt)
+	return ok && !endedBefore && !m.AddedAt.After(*former.RevokedAt)
 }
 
 // originals returns a membership and those of former keys from which rotations have copied it, the
@@ -98,7 +104,7 @@ func (s State) originals(m bus.Membership) []bus.Membership {
 		}
 		former, _, _ := s.User(*u.Rotates)
 		was, _, ok := s.Membership(m.Room, *u.Rotates)
-		if !ok || !copiedFrom(former, m) {
+		if !ok || !s.copiedFrom(former, m) {
 			break
 		}
 		m = was

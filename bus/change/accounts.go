@@ -282,7 +282,7 @@ func (c accounts) settleAll(ctx context.Context) error {
 		})
 	}
 	for _, u := range c.store.hub.State().Users() {
-		if u.Account != nil && u.Status != bus.Revoked && u.RotatedTo == nil {
+		if u.Account != nil && u.RotatedTo == nil {
 			users <- u.User
 		}
 	}
@@ -292,7 +292,8 @@ func (c accounts) settleAll(ctx context.Context) error {
 }
 
 func (c accounts) settle(ctx context.Context, u bus.User) error {
-	if err := c.settleRooms(ctx, u.Key, nil, true); err != nil {
+	// A revoked user loses rooms too, because an admin can give them a new key.
+	if err := c.settleRooms(ctx, u.Key, nil, true); err != nil || u.Status == bus.Revoked {
 		return err
 	}
 	if is := access.Settled(c.store.hub.State(), u); !sameTime(is.ExpiresAt, u.ExpiresAt) {

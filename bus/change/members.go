@@ -2,6 +2,7 @@ package change
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -26,6 +27,7 @@ func (a *Attempt) putMembership(ctx context.Context, m bus.Membership, want expe
 	if promoted && state.Level >= stream.Level8 {
 		m.OwnerSince = stampOf(state)
 	}
+	m.Answers = cmp.Or(m.Answers, was.Answers) // or the request would wait for an answer again
 	res, err := a.change(ctx, access.MemberKey(m.Room, m.User), m, want, others...)
 	if u, _, _ := a.State().User(m.User); err == nil && u.RotatedTo != nil {
 		return res, changeable(u)
@@ -67,7 +69,6 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 		old, rev, ok := now.Membership(id, k)
 		present := ok && old.Status == bus.Present
 		m := a.newMembership(id, k, g.Role)
-		m.Answers = old.Answers
 		if g.ExpiresAt != nil && now.Level >= stream.Level8 { // or a group would let them in again afterwards
 			m.RemovedBy = access.RemovedBy(now, id, k)
 		}

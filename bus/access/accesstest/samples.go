@@ -44,7 +44,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	}
 
 	owner, paused, guest, invited, staff := user("owner"), user("paused"), user("guest"), user("invited"), user("staff")
-	owner.Role = bus.Admin
+	owner.Role, owner.AdminSince = bus.Admin, &past
 	paused.Status, paused.InterruptedAt, paused.ExpiresAt, paused.Budget = bus.Suspended, &past, &future, 3
 	paused.Consent = &bus.Consent{Users: []bus.UserKey{owner.Key}, Rooms: []bus.RoomID{id("ops")}}
 	paused.EncryptionKey = &bus.EncryptionKey{N: 1, Public: []byte("public"), CreatedAt: past, Signature: []byte("signature")}
@@ -78,6 +78,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	ops.Durable, ops.Description, ops.GrantTo, ops.Payer, ops.DurableSince = true, "the machines", oncall.ID, owner.Key, &past
 	ops.Retention = bus.Retention{MinAgeSeconds: 180, MaxAgeSeconds: 7 * 86400, MaxBytes: 3<<20 + 1, MaxMessages: 500, ArchivedSeconds: 86400}
 	ops.ReservedQueue, ops.RestrictQueues = true, true
+	ops.GrantToBy, ops.GrantToAt = owner.Key.NKey(), &now
 	vault.Encrypted = true
 	purged.Status, purged.ArchivedAt, purged.Durable, purged.Begun = bus.RoomArchived, &past, true, true
 	purged.Purged, purged.Returns, purged.Holds, purged.Hidden, purged.Unerased = true, true, 1<<20, "7", &bus.Unerased{"n9": "7"}
@@ -86,7 +87,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 		return bus.Membership{V: bus.MembershipVersion, Room: r.ID, User: u.Key, Role: role, Status: bus.Present, AddedAt: past, AddedBy: "direct"}
 	}
 	temporary, through, open := member(ops, paused, bus.Writer), member(ops, guest, bus.Writer), member(ops, invited, bus.Reader)
-	temporary.ExpiresAt, temporary.Afterwards = &future, bus.Reader
+	temporary.ExpiresAt, temporary.Afterwards, temporary.OwnerSince = &future, bus.Reader, &past
 	through.ExpiresAt, through.Answers, through.Through = &future, &now, oncall.ID
 	open.Status, open.AddedAt, open.AddedBy, open.Adds = bus.Invited, now, owner.Key.NKey(), []bus.MemberAdd{{By: owner.Key, At: now}}
 	byGroup, removed := member(ops, staff, bus.Reader), member(vault, guest, bus.Reader)

@@ -1,0 +1,83 @@
+package change_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// Sequences that once gave somebody too much, or that random ones reach too seldom, agree with the model.
+func TestAccessCases(t *testing.T) {
+	const ann, bob, cat, dan, ops, lab = 1, 2, 3, 4, 0, 1
+	const staff, devs, leads, newKey = 0, 1, 2, 5 // values of step.n for "sign in"; a new key is in devs
+	do := func(name string, s step) step {
+		s.op = &operations[slices.IndexFunc(operations, func(op operation) bool { return op.name == name })]
+		return s
+	}
+	add := func(by, who, room int, r role, minutes moment) step {
+		return do("add member", step{by: by, who: who, room: room, role: r, minutes: minutes, n: 1})
+	}
+	remove := func(who, room int) step { return do("remove member", step{who: who, room: room}) }
+	change := func(name string, who int) step { return do(name, step{who: who}) }
+	expire := func(who int, minutes moment) step { return do("set expiry", step{who: who, minutes: minutes}) }
+	signIn := func(who, n int) step { return do("sign in", step{who: who, n: n}) }
+	grantTo := func(by, room, other int) step { return do("set grant_to", step{by: by, room: room, other: other}) }
+	ask := func(who, room int) step {
+		return do("request", step{who: who, room: room, role: writer, minutes: 3 * day})
+	}
+	approve := func(who, room int) step { return do("approve", step{who: who, room: room}) }
+	secret := func(by, room, kind int, minutes moment) step {
+		return do("hook secret", step{by: by, room: room, n: kind, minutes: minutes})
+	}
+	token, invitation := secret(ann, ops, readToken, never), add(ann, cat, ops, owner, never)
+	wait55, wait2h := do("wait", step{n: 1}), do("wait", step{n: 3})
+	suspend, resume, rotate := change("suspend", ann), change("resume", ann), change("rotate", ann)
+	guestAdmin := []step{change("set admin", bob), expire(bob, hour)}
+
+	for name, steps := range map[string][]step{
+		"temporary owner sets grant_to":     {add(root, bob, ops, owner, hour), grantTo(bob, ops, den), wait2h, ask(bob, ops)},
+		"temporary owner adds a member":     {add(root, bob, ops, owner, hour), add(bob, cat, ops, reader, 6*hour)},
+		"temporary owner pins a member":     {signIn(cat, devs), add(root, bob, ops, owner, hour), add(bob, cat, ops, writer, never)},
+		"temporary owner's secret":          {add(root, bob, ops, owner, hour), secret(bob, ops, 0, never), secret(bob, ops, 0, 58), wait55, secret(ann, ops, 0, never)},
+		"expiring owner adds a member":      {expire(ann, hour), invitation},
+		"inviter gets an expiry":            {invitation, expire(ann, hour)},
+		"expiring admin adds a user":        append(slices.Clone(guestAdmin), do("add user", step{by: bob, who: dan, n: 1})),
+		"expiring admin takes a key":        append(slices.Clone(guestAdmin), do("rotate", step{by: bob, who: ann})),
+		"expiring admin resumes":            append(slices.Clone(guestAdmin), suspend, do("resume", step{by: bob, who: ann})),
+		"expiring admin changes groups":     append(slices.Clone(guestAdmin), do("set groups", step{by: bob, room: lab, role: owner, n: 2})),
+		"single sign-on admin adds another": {change("set admin", bob), signIn(bob, staff), do("set admin", step{by: bob, who: ann})},
+		"group owner pins herself":          {signIn(cat, leads), add(cat, cat, lab, owner, never), signIn(cat, staff)},
+		"temporary role pins a member":      {signIn(cat, devs), add(root, cat, ops, writer, hour), signIn(cat, staff)},
+		"own request pins a member":         {signIn(bob, devs), grantTo(root, ops, den), ask(bob, ops), signIn(bob, staff)},
+		"temporary role undoes a removal":   {signIn(cat, devs), remove(cat, ops), add(root, cat, ops, reader, hour), wait2h, signIn(cat, devs)},
+		"invitation undoes a removal":       {signIn(cat, devs), remove(cat, ops), invitation, signIn(cat, devs)},
+		"suspend rotate resume":             {token, invitation, suspend, rotate, resume},
+		"revoke rotate":                     {token, invitation, change("revoke", ann), rotate},
+		"rotate alone":                      {token, invitation, rotate, rotate, do("accept", step{who: cat, room: ops})},
+		"remove add rotate":                 {token, invitation, remove(ann, ops), add(root, ann, ops, owner, never), rotate},
+		"rotate remove add":                 {token, invitation, rotate, remove(ann, ops), add(root, ann, ops, owner, never)},
+		"invited user rotates":              {invitation, suspend, resume, change("rotate", cat)},
+		"demote promote":                    {invitation, add(root, ann, ops, writer, never), add(root, ann, ops, owner, never)},
+		"remove and make admin":             {invitation, remove(ann, ops), change("set admin", ann)},
+		"grant_to of a suspended owner":     {add(root, ann, den, reader, never), grantTo(ann, ops, den), suspend, resume, ask(bob, ops)},
+		"grant_to of an expiring owner":     {add(root, ann, den, reader, never), grantTo(ann, ops, den), expire(ann, hour), ask(bob, ops), wait2h},
+		"request of a suspended user":       {ask(ann, lab), suspend, resume},
+		"answered request and a new key":    {ask(ann, lab), approve(ann, lab), remove(ann, lab), rotate},
+		"answered request and groups":       {ask(bob, ops), signIn(bob, leads), approve(bob, ops), signIn(bob, staff), signIn(bob, leads)},
+		"sign-in with a new key":            {signIn(bob, staff), signIn(bob, newKey)},
+		"groups return with a new key":      {signIn(cat, leads), secret(cat, lab, readToken, never), signIn(cat, staff), signIn(cat, newKey)},
+		"groups of a revoked user":          {signIn(cat, leads), change("revoke", cat), do("set groups", step{room: lab, n: 1}), change("rotate", cat)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRun(t)
+			for i, s := range steps {
+				if !r.take(s) {
+					t.Fatalf("step %d makes no sense after\n  %s", i+1, strings.Join(r.log, "\n  "))
+				}
+				if r.failure != "" {
+					t.Fatalf("\n  %s\n  => %s", strings.Join(r.log, "\n  "), r.failure)
+				}
+			}
+		})
+	}
+}

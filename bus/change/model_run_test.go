@@ -1,0 +1,253 @@
+package change_test
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/change"
+)
+
+const stepsPerSeed = 40
+
+// Random sequences of operations give everybody exactly the access that the model gives them, now
+// and later, and unibus refuses exactly what the model forbids. Each kind of failure is printed once,
+// as the shortest sequence found. UNIBUS_MODEL_SEED repeats one seed, and UNIBUS_FULL=1 runs many more.
+func TestAccessModel(t *testing.T) {
+	first, seeds := uint64(1), uint64(400)
+	if os.Getenv("UNIBUS_FULL") != "" {
+		seeds = 6000
+	}
+	if text := os.Getenv("UNIBUS_MODEL_SEED"); text != "" {
+		var err error
+		if first, err = strconv.ParseUint(text, 10, 64); err != nil {
+			t.Fatalf("UNIBUS_MODEL_SEED: %v", err)
+		}
+		seeds = 1
+	}
+	done, refused, reported := map[string]int{}, 0, map[string]bool{}
+	for seed := first; seed < first+seeds; seed++ {
+		r := newRun(t)
+		steps := r.explore(rand.New(rand.NewPCG(seed, 0))) //nolint:gosec // a seed must repeat a run
+		for _, name := range r.done {
+			done[name]++
+		}
+		if refused += len(steps) - len(r.done); r.failure == "" {
+			continue
+		}
+		if r = shrink(t, steps, r); !reported[r.kind()] {
+			reported[r.kind()] = true
+			t.Errorf("UNIBUS_MODEL_SEED=%d\n  %s\n  => %s", seed, strings.Join(r.log, "\n  "), r.failure)
+		}
+	}
+	t.Logf("refused %d steps, and made %v", refused, done)
+	for _, op := range operations {
+		if seeds > 1 && done[op.name] == 0 {
+			t.Errorf("%q never happened", op.name)
+		}
+	}
+}
+
+// A run is the model and a cluster, side by side.
+type run struct {
+	model
+	ctx      context.Context
+	cluster  *change.Memory
+	keys     [operator]bus.UserKey
+	replaced []bus.UserKey
+	backup   *backup
+
+	log, done []string // the texts of all steps, and the operations that were not refused
+	failure   string
+}
+
+// newRun begins with three durable rooms. Ann owns ops, and Bob owns den.
+func newRun(t *testing.T) *run {
+	r := &run{ctx: t.Context(), cluster: change.NewMemory(beginning)}
+	must := func(_ change.Result, err error) {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	store := r.cluster.Store
+	for who := range regulars {
+		r.people[who], r.keys[who] = person{exists: true, admin: who == root, end: never}, bus.UnheldKey()
+		must(store.AddUser(r.ctx, r.keys[who], bus.Handle(names[who]), busRole(who == root)))
+	}
+	for room, who := range [...]int{1, root, 2} {
+		r.rooms[room].grantTo = noRoom
+		r.give(who, room, owner, never, noRoom)
+		must(store.CreateRoom(r.ctx, rooms[room], r.keys[who], bus.RoomOptions{Durable: true}))
+	}
+	r.groups = [3][len(rooms)]role{{}, {writer, reader}, {owner, owner}}
+	must(change.SetSSO(r.ctx, store, ssoSettings(r.groups)))
+	return r
+}
+
+// as returns the Store of a caller. Operations ask the model who may send a request, which package
+// api decides in a cluster.
+func (r *run) as(who int) *change.Store {
+	if who == operator {
+		return r.cluster.Store
+	}
+	return r.cluster.Store.As(change.Caller{Name: r.keys[who].NKey(), Key: r.keys[who]})
+}
+
+// explore takes random steps until one fails. Each seed uses about half of the operations and
+// prefers one person and one room, because a fault needs several steps that concern each other.
+func (r *run) explore(random *rand.Rand) (steps []step) {
+	var choices []*operation
+	for i := range operations {
+		if i < 2 || random.IntN(2) == 0 {
+			choices = append(choices, slices.Repeat([]*operation{&operations[i]}, operations[i].weight)...)
+		}
+	}
+	favourite, favouriteRoom := 1+random.IntN(regulars-1), random.IntN(len(rooms))
+	prefer := func(favourite, other int) int { return []int{favourite, other}[random.IntN(2)] }
+	for len(steps) < stepsPerSeed && r.failure == "" {
+		op := choices[random.IntN(len(choices))]
+		for range 8 { // most arguments make no sense
+			s := step{
+				op: op, by: prefer(favourite, random.IntN(len(names))), who: prefer(favourite, 1+random.IntN(operator-1)),
+				room: prefer(favouriteRoom, random.IntN(len(rooms))), other: random.IntN(len(rooms)),
+				role:    [...]role{reader, writer, owner, owner}[random.IntN(4)],
+				minutes: [...]moment{hour, 6 * hour, 3 * day, never, never}[random.IntN(5)], n: random.IntN(6),
+			}
+			if r.take(s) {
+				steps = append(steps, s)
+				break
+			}
+		}
+	}
+	return steps
+}
+
+// take makes a step, and reports whether it made sense.
+func (r *run) take(s step) bool {
+	p := s.op.plan(r, s)
+	if p == nil {
+		return false
+	}
+	r.log = append(r.log, p.text)
+	switch err := p.do(); {
+	case err == nil && !p.allowed:
+		r.failure = "unibus did that, and the model forbids it"
+	case err == nil:
+		p.apply()
+		r.done = append(r.done, s.op.name)
+	case p.allowed && !isRateLimit(err):
+		r.failure = fmt.Sprintf("the model allows that, and unibus says: %v", err)
+	default:
+		r.log[len(r.log)-1] += " (refused)"
+	}
+	r.settle()
+	r.now++
+	r.settle()
+	r.cluster.SetTime(*r.now.time())
+	r.failure = cmp.Or(r.failure, r.compare(0), r.compare([...]moment{30, 59, 3 * hour, 13 * hour, 2 * day, 40 * day}[s.n]), r.compareInvites())
+	return true
+}
+
+func isRateLimit(err error) bool {
+	return strings.Contains(err.Error(), "which is the limit") || strings.Contains(err.Error(), "the most a user may")
+}
+
+// compare returns the first difference between unibus and the model, some time from now.
+func (r *run) compare(later moment) (difference string) {
+	m, state := r.clone(), r.cluster.State()
+	m.now += later
+	m.settle()
+	state.Now = *m.now.time()
+	check := func(got, want any, format string, args ...any) {
+		if got != want && difference == "" {
+			difference = fmt.Sprintf("%s: %v in unibus, %v in the model", fmt.Sprintf(format, args...), got, want)
+			if later > 0 {
+				difference += ", when time has passed " + later.span()
+			}
+		}
+	}
+	admitted := func(k bus.UserKey) (*access.Access, bool) {
+		a, _ := state.Access(k)
+		if a == nil {
+			return nil, false
+		}
+		in, _ := a.Admitted(state.Now)
+		return a, in
+	}
+	requests := access.AccessRequests(state)
+	for who, k := range r.keys {
+		a, in := admitted(k)
+		if check(in, m.active(who), "%s has access", names[who]); !in {
+			continue
+		}
+		check(a.User.Role == bus.Admin, m.people[who].admin, "%s is an admin", names[who])
+		invitations := state.Invitations(k)
+		for room, id := range rooms {
+			got := none
+			if slices.ContainsFunc(a.Rooms, func(g access.Grant) bool { return g.Room == id }) {
+				got = role(a.Rooms[slices.IndexFunc(a.Rooms, func(g access.Grant) bool { return g.Room == id })].Role.Rank())
+			}
+			check(got, m.roleOf(who, room), "%s in %s", names[who], id)
+			check(a.Writes(id, state.Now), m.roleOf(who, room) >= writer, "%s may write in %s", names[who], id)
+			invited := slices.ContainsFunc(invitations, func(i bus.RoomInvitation) bool { return i.Room == id })
+			check(invited, m.invited(who, room), "%s is invited to %s", names[who], id)
+			asks := slices.ContainsFunc(requests, func(q bus.AccessRequestInfo) bool { return q.Room == id && q.SignPub == k && q.Through == "" })
+			check(asks, m.asks(who, room), "%s waits for access to %s", names[who], id)
+		}
+	}
+	for _, k := range r.replaced {
+		_, in := admitted(k)
+		check(in, false, "a replaced key has access")
+	}
+	for room, id := range rooms {
+		info, _ := access.RoomInfo(state, id)
+		check(info.GrantTo != "", m.rooms[room].grantTo != noRoom, "%s has a grant_to", id)
+	}
+	for i, s := range m.secrets {
+		hash := bus.HashHookSecret(s.text)
+		check(access.Hears(state, hash) != nil, s.kind == readToken && m.works(s), "secret %d reads %s", i+1, rooms[s.room])
+		check(state.SecretOf(hash).Speaks(hash, state.Now), s.kind != readToken && m.works(s), "secret %d writes in %s", i+1, rooms[s.room])
+	}
+	return difference
+}
+
+func (r *run) compareInvites() string {
+	for n, i := range r.invites {
+		if got := r.cluster.Store.CheckInvite(r.ctx, i.token, bus.UserKey{}) == nil; got != r.redeemable(i) {
+			return fmt.Sprintf("invite %d can be redeemed: %v in unibus, %v in the model", n+1, got, !got)
+		}
+	}
+	return ""
+}
+
+// shrink leaves out every step that the failure does not need.
+func shrink(t *testing.T, steps []step, failed *run) *run {
+	for size := len(steps) / 2; size > 0; size /= 2 {
+		for at := len(steps) - size; at >= 0; at = min(at, len(steps)) - size {
+			fewer, r := slices.Delete(slices.Clone(steps), at, at+size), newRun(t)
+			for i, s := range fewer {
+				if r.take(s); r.failure != "" {
+					steps, failed = fewer[:i+1], r
+					break
+				}
+			}
+		}
+	}
+	return failed
+}
+
+// kind is the same for failures that need the same operations.
+func (r *run) kind() string {
+	anyone := strings.NewReplacer("ann", "", "bob", "", "cat", "", "dan", "", "eve", "", "ops", "", "lab", "", "den", "")
+	what, _, _ := strings.Cut(r.failure, ":")
+	last := strings.Fields(r.log[len(r.log)-1])[1]
+	return fmt.Sprint(slices.Compact(slices.Sorted(slices.Values(r.done))), last, anyone.Replace(what))
+}

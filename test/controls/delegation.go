@@ -1,0 +1,96 @@
+package controls
+
+// accessCase is a sequence of TestAccessCases, which compares unibus with a model of access.
+func accessCase(name string) []Test {
+	return []Test{{Dir: "bus/change", Name: "TestAccessCases", Says: "FAIL: TestAccessCases/" + name}}
+}
+
+// delegation has the controls of the two rules about grants: nobody grants more or for longer than
+// they hold, and what a person left behind stays invalid once their access was interrupted.
+var delegation = []Control{
+	{
+		"temporary-owner", "a temporary owner grants access beyond their own",
+		[]Edit{{"bus/access/delegation.go", "case asOwner && own.Lasting() != bus.Owner &&", "case false &&"}},
+		append(accessCase("temporary_owner_adds_a_member"), Test{Dir: "bus/change", Name: "TestAccessModel"}),
+	},
+	{
+		"grant-to-delegation", "a temporary owner opens a room to themselves for ever",
+		[]Edit{{"bus/change/asked.go", "Control: true}); err != nil {", "Control: true}); false {"}},
+		accessCase("temporary_owner_sets_grant_to"),
+	},
+	{
+		"group-owner", "an owner by a single sign-on group keeps the room after leaving the group",
+		[]Edit{{"bus/access/delegation.go", "case renewed && asOwner &&", "case false &&"}},
+		accessCase("group_owner_pins_herself"),
+	},
+	{
+		"sso-admin", "an admin whom the identity provider can lock out makes an admin whom it cannot",
+		[]Edit{{"bus/access/delegation.go", `case renewed && d.Room == "" &&`, "case false &&"}},
+		accessCase("single_sign-on_admin_adds_another"),
+	},
+	{
+		"no-accidental-pin", "a temporary role or a request makes a membership by a group permanent",
+		[]Edit{{"bus/change/members.go", "case keeps:\n\t\t\tcase grouped", "case grouped"}},
+		accessCase("temporary_role_pins_a_member"),
+	},
+	{
+		"removal-stays", "a temporary role lets a group bring back whom an owner has removed",
+		[]Edit{{"bus/change/members.go", "if g.ExpiresAt != nil && now.Level >= stream.Level8 {", "if false {"}},
+		accessCase("temporary_role_undoes_a_removal"),
+	},
+	{
+		"rotation-delegation", "an admin with an expiry takes the place of a permanent user",
+		[]Edit{{"bus/change/rotate.go", "err = mayChangeUser(now, a.caller, bus.User{}, u)", "err = nil"}},
+		accessCase("expiring_admin_takes_a_key"),
+	},
+	{
+		"provider-delegation", "an admin with an expiry comes back through a group or provider of their own",
+		[]Edit{{"bus/change/accounts.go", "access.Delegation{}); err != nil {", "access.Delegation{}); false {"}},
+		accessCase("expiring_admin_changes_groups"),
+	},
+	{
+		"hook-overlap", "a renewal prolongs the secret of a temporary owner",
+		[]Edit{{"bus/change/hooks.go", "old.Until = hook.ExpiresAt", "return"}},
+		accessCase("temporary_owner's_secret"),
+	},
+	{
+		"interruption", "what a thief left behind works again when the user is resumed",
+		[]Edit{{"bus/access/continuity.go", "case interrupted:", "case interrupted && false:"}},
+		append(accessCase("suspend_rotate_resume"), Test{Dir: "bus/change", Name: "TestAccessModel"}),
+	},
+	{
+		"return-to-room", "read tokens and invitations work again when their maker is back in the room",
+		[]Edit{{"bus/access/continuity.go", "case m.Status != bus.Present, left:", "case m.Status != bus.Present, left && false:"}},
+		accessCase("rotate_remove_add"),
+	},
+	{
+		"owner-since", "the invitations of a demoted owner work again when they are promoted",
+		[]Edit{{"bus/access/continuity.go", "case r.Owner && promoted:", "case false && promoted:"}},
+		accessCase("demote_promote"),
+	},
+	{
+		"admin-since", "the invitations of a removed owner work again when they become an admin",
+		[]Edit{{"bus/access/continuity.go", " && !after(u.AdminSince)", ""}},
+		accessCase("remove_and_make_admin"),
+	},
+	{
+		"grant-to-continuity", "the grant_to that a thief has set keeps a room open",
+		[]Edit{{"bus/access/continuity.go", "*r.GrantToAt); !held {", "*r.GrantToAt); !held && false {"}},
+		accessCase("grant_to_of_a_suspended_owner"),
+	},
+	{
+		"request-continuity", "a request for access outlives a suspension",
+		[]Edit{{"bus/access/asked.go", "a.request.Refused = true", "_ = a"}},
+		accessCase("request_of_a_suspended_user"),
+	},
+	{
+		"revoke-before-rotation", "a slower clock hides that a key was revoked before it was replaced",
+		[]Edit{{"bus/change/rotate.go", "if old.RevokedAt != nil && !old.RevokedAt.Before(at) {", "if false {"}},
+		[]Test{{Dir: "bus/change", Name: "TestRotationAfterRevokeOnASlowerClock"}},
+	},
+	{
+		"appointment-continuity", "an appointment that a thief has signed works again when the admin is resumed",
+		[]Edit{{"bus/roomkeys/keys.go", `appointedAfter(now, r, newest)); gone != ""`, "appointedAfter(now, r, newest)); false"}},
+		[]Test{{Dir: "bus/roomkeys", Name: "TestAppointmentEndsWithItsAdmin"}},
+	},
+}
