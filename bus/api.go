@@ -500,6 +500,14 @@ type Remains struct {
 	Invites     []InviteInfo     `json:"invites,omitempty"`             // open invites that they made: nobody can use them any more
 	Invitations []OpenInvitation `json:"invitations,omitempty"`         // people whom they invited into rooms, and who had not answered: these invitations are void
 	Rooms       []RoomID         `json:"rooms_without_owner,omitempty"` // rooms in which no owner is left who stays
+
+	GrantTo []EndedGrantTo `json:"grant_to,omitempty"` // settings that they made, and that let nobody in any more
+}
+
+// EndedGrantTo is the grant_to of a room, which has ended with the right of whoever set it.
+type EndedGrantTo struct {
+	Room    RoomID `json:"room"`
+	GrantTo RoomID `json:"grant_to"`
 }
 
 // OpenInvitation is an invitation to a room that its user had neither accepted nor

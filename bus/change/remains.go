@@ -52,8 +52,27 @@ func (s *Store) Remains(ctx context.Context, was bus.User, room bus.RoomID) *bus
 			out.Rooms = append(out.Rooms, m.Room)
 		}
 	}
-	if len(out.Invites)+len(out.Invitations)+len(out.Rooms) == 0 {
+	out.GrantTo = endedGrantTo(state, is.Key, room)
+	if len(out.Invites)+len(out.Invitations)+len(out.Rooms)+len(out.GrantTo) == 0 {
 		return nil
 	}
 	return &out
+}
+
+// endedGrantTo returns where the grant_to of a person has ended, in one room or in all.
+func endedGrantTo(state access.State, k bus.UserKey, only bus.RoomID) (out []bus.EndedGrantTo) {
+	rooms, p := []access.RoomRevision{{}}, state.Person(k)
+	if rooms[0].Room, _, _ = state.Room(only); only == "" {
+		rooms = state.Rooms()
+	}
+	for _, r := range rooms {
+		if r.GrantToBy == "" || r.Status != bus.RoomActive {
+			continue
+		}
+		by, _ := bus.ParseUserKey(r.GrantToBy) // that of an operator never ends
+		if _, _, why := access.GrantTo(state, r.Room); why != "" && p.Had(by) {
+			out = append(out, bus.EndedGrantTo{Room: r.ID, GrantTo: r.GrantTo})
+		}
+	}
+	return out
 }

@@ -352,6 +352,9 @@ func printRemains(a *app, c bus.Change) {
 	for _, i := range c.Remains.Invitations {
 		a.Line("their invitation of %s to room %s is void: %s", i.Handle, i.Room, bus.Command("unibusctl room add %s %s --role %s", i.Room, i.Handle, i.Role))
 	}
+	for _, g := range c.Remains.GrantTo {
+		a.Say("WARNING: room %s no longer lets the members of %s in by itself. To keep that: %s", g.Room, g.GrantTo, bus.Command("unibusctl room set %s --grant-to %s", g.Room, g.GrantTo))
+	}
 	for _, id := range c.Remains.Rooms {
 		a.Line("WARNING: room %s has no owner left who stays: %s", id, bus.Command("unibusctl room add %s USER --role owner", id))
 	}

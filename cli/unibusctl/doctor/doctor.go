@@ -68,6 +68,7 @@ func promises() map[string]string {
 		"connections":      "the clients of one user do not close each other's connections",
 		"forwards":         "messages reach the programs outside that wait for them",
 		"backup.state":     "a lost site undoes at most five minutes of access changes",
+		"grants":           "nobody has access for longer than whoever granted it could give",
 		"write":            "a revoke can be stored",
 		"records":          "every record can be read",
 		"probe":            "the checks with doctor's own users can run",

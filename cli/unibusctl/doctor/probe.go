@@ -89,6 +89,7 @@ func (v *examination) prepare(ctx context.Context) (*probes, []lease.Holder) {
 	v.test("cluster", "records", restore, "every record can be read", strings.Join(broken, "; "))
 	v.crowds(ctx, d)
 	v.forwards(ctx, d)
+	v.grants(ctx, d)
 	v.stateBackups(ctx, d)
 	if err := v.admit(ctx, d, p); err != nil {
 		v.add(term.Unknown, "cluster", "probe", "unibusctl --direct user list", "the probe users cannot be prepared: %v", err)

@@ -1,0 +1,79 @@
+package doctor
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/admin"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+const (
+	// maxGrants is the largest number of grants that one examination lists.
+	maxGrants = 50
+	// auditTimeout limits the search for who has set expiries and grant_to.
+	auditTimeout = 5 * time.Second
+)
+
+// grants lists what earlier releases have stored against the rules of delegation and continuity, and
+// each grant_to that has ended with its maker's right.
+func (v *examination) grants(ctx context.Context, d *admin.Live) {
+	state := d.View.State()
+	found := access.Violations(state, nil)
+	if len(found) > 0 || needsAudit(state) {
+		if changes, err := settingChanges(ctx, d); err == nil {
+			found = access.Violations(state, changes)
+		} else {
+			v.skip("who has set expiries and grant_to: the audit log was not read in time, so the check grants guesses")
+		}
+	}
+	for _, f := range found[:min(len(found), maxGrants)] {
+		v.add(term.Warning, "cluster", "grants", f.End, "%s", f.Found)
+	}
+	switch {
+	case len(found) == 0:
+		v.add(term.OK, "cluster", "grants", "", "none outlasts the right of whoever made it")
+	case len(found) > maxGrants:
+		v.add(term.Warning, "cluster", "grants", "unibusctl doctor, after those above", "and %d more", len(found)-maxGrants)
+	}
+}
+
+// needsAudit reports whether the audit log could show a violation that the records do not. Reading
+// it is slow, and most clusters have none of these.
+func needsAudit(state access.State) bool {
+	temporaryAdmin := func(u access.UserRevision) bool { return u.Role == bus.Admin && access.FixedEnd(u.User) != nil }
+	unsigned := func(r access.RoomRevision) bool { return r.GrantTo != "" && r.GrantToBy == "" }
+	through := func(m access.MembershipRevision) bool {
+		if m.Through == "" {
+			return false
+		}
+		r, _, _ := state.Room(m.Room)
+		return r.GrantToBy == ""
+	}
+	return slices.ContainsFunc(state.Users(), temporaryAdmin) || slices.ContainsFunc(state.Rooms(), unsigned) ||
+		slices.ContainsFunc(state.Memberships(), through)
+}
+
+// settingChanges returns the successful changes of the settings of users and rooms.
+func settingChanges(ctx context.Context, d *admin.Live) (changes []bus.AuditEntry, err error) {
+	ctx, cancel := context.WithTimeout(ctx, auditTimeout)
+	defer cancel()
+	for _, action := range []string{admin.UserSet, admin.RoomSet} {
+		q := bus.AuditQuery{Action: action, Kind: bus.AuditOutcome, Limit: 500}
+		for more := true; more; more = q.After != "" {
+			var page []bus.AuditRecord
+			if page, q.After, err = d.Audit(ctx, q); err != nil {
+				return nil, err
+			}
+			for _, r := range page {
+				if r.Code == "" {
+					changes = append(changes, r.AuditEntry)
+				}
+			}
+		}
+	}
+	return changes, nil
+}

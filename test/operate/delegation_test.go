@@ -1,0 +1,218 @@
+package operate
+
+import (
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/change"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+)
+
+// The release of level 7 stores grants against the rules of delegation and continuity. After the upgrade
+// what it revived is invalid, doctor lists all of it and nothing else, and doctor's commands end it. The
+// same steps then give nobody anything.
+func TestDelegationAcrossAnUpgrade(t *testing.T) {
+	t.Parallel()
+	old, now := cluster.Released(t, cluster.Release7), cluster.Binaries(t)
+	w := newWorld(t, cluster.Options{Bin: old, Long: true})
+	w.AdminSeed(w.Admin)
+	provider := httptest.NewServer(http.NotFoundHandler()) // the test hands in its tokens itself
+	defer provider.Close()
+
+	before := &overreach{world: w, t: t, issuer: provider.URL, prefix: "old"}
+	before.attempt(0)
+	if status := before.read(); status != http.StatusOK {
+		t.Fatalf("the old release does not revive the read token: %d", status)
+	}
+	before.run(0, w.Admin, "user set @leaver --expires 30d") // after their grants, which so are in order
+
+	w.Bin = now
+	for _, i := range w.Nodes() {
+		w.Term(i, cluster.Authcallout, cluster.Membership)
+		w.StartNode(i)
+		w.WaitHealthy(time.Minute)
+	}
+	before.staysDead()
+	commands := grantCommands(t, w)
+	if want := []string{
+		"unibusctl hook revoke old-log tickets",
+		"unibusctl room remove old-grouped old-gina",
+		"unibusctl room remove old-log old-eve",
+		"unibusctl room remove old-log old-mallory",
+		"unibusctl room remove old-prod old-bob",
+		"unibusctl room remove old-prod old-eve",
+		"unibusctl room set old-prod --grant-to ''",
+		"unibusctl user revoke old-boss",
+	}; !slices.Equal(commands, want) {
+		t.Errorf("doctor proposes\n%s\nwant\n%s", strings.Join(commands, "\n"), strings.Join(want, "\n"))
+	}
+	for _, command := range commands {
+		if strings.Contains(command, " revoke ") {
+			command += " --yes"
+		}
+		before.run(0, w.Admin, strings.TrimPrefix(command, "unibusctl "))
+	}
+
+	before.run(0, w.Admin, "cluster rollout finish --yes")
+	w.WaitHealthy(time.Minute)
+	after := &overreach{world: w, t: t, issuer: provider.URL, prefix: "new"}
+	after.attempt(1)
+	after.staysDead()
+	if left := grantCommands(t, w); len(left) > 0 {
+		t.Errorf("doctor still proposes %q", left)
+	}
+
+	// At level 8 grant_to ends with the access of whoever has set it, and stays so.
+	said := after.run(0, w.Admin, "user suspend @leaver --yes")
+	after.run(0, w.Admin, "user resume @leaver")
+	if !strings.Contains(said, "unibusctl room set new-fair --grant-to new-mine") {
+		t.Errorf("the suspension does not name the grant_to that it ends: %s", said)
+	}
+	after.run(0, after.bob, "room request @fair --for 1h")
+	after.run(1, after.bob, "room show @fair")
+	if left := grantCommands(t, w); !slices.Equal(left, []string{"unibusctl room set new-fair --grant-to ''"}) {
+		t.Errorf("doctor proposes %q", left)
+	}
+}
+
+// grantCommands returns the commands that doctor proposes for grants, sorted.
+func grantCommands(t *testing.T, w *world) (commands []string) {
+	t.Helper()
+	var report doctorReport
+	cluster.WaitFor(t, 2*time.Minute, "doctor to check the grants", func() error {
+		r := w.CLI("doctor", "--json")
+		if !strings.Contains(r.Stdout, `"grants"`) || strings.Contains(r.Stdout, "guesses") {
+			return bus.E(bus.Unavailable, "%+v", r)
+		}
+		return json.Unmarshal([]byte(r.Stdout), &report)
+	})
+	for _, c := range report.Checks {
+		if c.Check == "grants" && c.Status != "ok" {
+			t.Log(c.Found)
+			commands = append(commands, c.Next)
+		}
+	}
+	slices.Sort(commands)
+	return commands
+}
+
+// overreach has people who try to give more than they hold. All names begin with its prefix.
+type overreach struct {
+	*world
+	t              *testing.T
+	issuer, prefix string
+	bob, eve       *team.Person
+	token          string
+}
+
+// run runs a command, in which @ stands for the prefix, and returns its output.
+func (o *overreach) run(code int, as *team.Person, line string) string {
+	o.t.Helper()
+	args := []string{"--identity", as.SeedFile(o.t)}
+	for word := range strings.FieldsSeq(strings.ReplaceAll(line, "@", o.prefix+"-")) {
+		args = append(args, strings.Trim(word, "'"))
+	}
+	r := team.Decided(func() cluster.Result { return o.CLI(args...) })
+	if r.Code != code {
+		o.t.Fatalf("%s runs %s: want exit code %d: %+v", as.Name, line, code, r)
+	}
+	return r.Stdout + r.Stderr
+}
+
+func (o *overreach) register(name string, role bus.Role) *team.Person {
+	return o.Registers(o.t, o.prefix+"-"+name, role)
+}
+
+// attempt takes the steps. code is the exit code of those that break a rule.
+func (o *overreach) attempt(code int) {
+	admin, t := o.Admin, o.t
+	o.bob, o.eve = o.register("bob", bus.Member), o.register("eve", bus.Member)
+
+	// A temporary owner opens the room to a room of his own.
+	o.run(0, admin, "room create @prod")
+	o.run(0, o.bob, "room create @mine")
+	o.run(0, admin, "room add @prod @bob --role owner --expires 1h")
+	o.run(code, o.bob, "room set @prod --grant-to @mine")
+	o.run(0, admin, "room remove @prod @bob")
+	o.run(0, o.bob, "room request @prod --for 30d")
+	o.run(code, o.bob, "room show @prod")
+
+	// A thief leaves a read token and two invitations, and the owner gets a new key.
+	stolen, mallory := o.register("ann", bus.Member), o.register("mallory", bus.Member)
+	o.run(0, admin, "room create @log --durable")
+	o.run(0, admin, "room add @log @ann --role owner")
+	var made bus.HookCreated
+	o.API(1, stolen).Want(t, http.StatusCreated, "POST", "/v1/rooms/"+o.prefix+"-log/hooks", dict{"name": "tickets", "reads": true}).Decode(t, &made)
+	o.token = made.Secret
+	o.run(0, stolen, "room add @log @eve --role owner")
+	o.run(0, stolen, "room add @log @mallory")
+	o.run(0, admin, "user suspend @ann --yes")
+	o.run(0, admin, "user rotate @ann --yes --sign-pub "+bus.UnheldKey().NKey())
+	o.run(0, admin, "user resume @ann")
+	o.run(code, mallory, "room accept @log")
+
+	// An owner by a group makes herself permanent.
+	o.run(0, admin, "room create @grouped")
+	o.Must(change.SetSSO(t.Context(), o.Store, bus.SSOSettings{Issuer: o.issuer, Client: "unibus", Lasts: 86400, SignIn: 86400, Groups: []bus.SSOGroup{
+		{Group: "leads", Rooms: []bus.InvitedRoom{{Room: "old-grouped", Role: bus.Owner}, {Room: bus.RoomID(o.prefix + "-grouped"), Role: bus.Owner}}},
+	}}))
+	gina := team.NewPerson(t, o.prefix+"-gina")
+	token := access.Token{Issuer: o.issuer, Client: "unibus", Subject: gina.Name, Name: gina.Name, At: time.Now(), SignedIn: time.Now(), Groups: []string{"leads"}}
+	o.Must(change.SignIn(t.Context(), o.Store, token, gina.Key(), "", false))
+	o.run(code, gina, "room add @grouped @gina --role owner")
+
+	// An admin for an hour adds a permanent member, and takes the place of a permanent admin.
+	guest := o.register("guest", bus.Admin)
+	o.register("boss", bus.Admin)
+	o.run(0, admin, "user set @guest --expires 1h")
+	o.run(code, guest, "room add @prod @eve")
+	o.run(code, guest, "user rotate @boss --yes --sign-pub "+bus.UnheldKey().NKey())
+
+	// All this is in order.
+	leaver := o.register("leaver", bus.Admin)
+	o.run(0, guest, "room add @prod @mallory --expires 30m")
+	o.run(0, leaver, "room add @prod @ann")
+	o.run(0, leaver, "room create @fair")
+	setter := leaver
+	if code == 0 { // nothing stored says that the leaver had no expiry when they set it
+		setter = admin
+	}
+	o.run(0, setter, "room set @fair --grant-to @mine")
+}
+
+func (o *overreach) read() int {
+	o.t.Helper()
+	request, err := http.NewRequestWithContext(o.t.Context(), http.MethodGet, o.APIURL(1)+"/read?wait=0", http.NoBody)
+	if err != nil {
+		o.t.Fatal(err)
+	}
+	request.Header.Set("Authorization", "Bearer "+o.token)
+	status := 0
+	cluster.WaitFor(o.t, time.Minute, "an answer to the read token", func() error {
+		r, err := o.API(1, nil).RoundTrip(request)
+		if err != nil {
+			return err
+		}
+		if status = r.Status; status == http.StatusServiceUnavailable {
+			return bus.E(bus.Unavailable, "%s", r)
+		}
+		return nil
+	})
+	return status
+}
+
+func (o *overreach) staysDead() {
+	o.t.Helper()
+	if status := o.read(); status != http.StatusNotFound {
+		o.t.Errorf("the read token of the thief gets %d", status)
+	}
+	o.run(1, o.eve, "room accept @log")
+}
