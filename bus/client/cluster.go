@@ -348,6 +348,14 @@ func (c *cluster) attempt(ctx context.Context, i int, r call) (_ *answer, connec
 	}
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(r.within, limit))
 	defer cancel()
+	if r.reads() && len(c.urls) > 1 {
+		frozen := c.cancelIfFrozen(ctx, i, cancel)
+		defer func() {
+			if err != nil && frozen.Load() {
+				err = errFrozen
+			}
+		}()
+	}
 	var opened atomic.Int32
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { opened.Add(1) }})
 	req, run, err := c.request(ctx, i, r)

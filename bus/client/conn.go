@@ -252,22 +252,28 @@ func (c *Conn) first(ctx context.Context) (*line, error) {
 	var l *line
 	var err error
 	done := make(chan struct{})
+	asking, connected := context.WithCancel(ctx) // the search for a cause can wait for a frozen node
+	defer connected()
+	var succeeded atomic.Bool
 	go func() {
 		defer close(done)
-		l, err = c.open(trying, "", false)
+		if l, err = c.open(trying, "", false); err == nil {
+			succeeded.Store(true)
+			connected()
+		}
 	}()
 	select {
 	case <-done:
 		return l, err
 	case <-time.After(whyAfter):
 	}
-	why := c.unreached(ctx)
+	why := c.unreached(asking)
 	if why == nil && c.cfg.Once && c.cfg.API != nil {
-		if _, err := c.cfg.API.Me(ctx); bus.CodeOf(err) == bus.Unauthenticated {
+		if _, err := c.cfg.API.Me(asking); bus.CodeOf(err) == bus.Unauthenticated {
 			why = err
 		}
 	}
-	if why != nil && c.cfg.Once {
+	if why != nil && c.cfg.Once && !succeeded.Load() {
 		go func() { // nats.go may still connect
 			if <-done; l != nil {
 				l.nc.Close()
@@ -345,6 +351,11 @@ func (c *Conn) open(ctx context.Context, before string, avoid bool) (_ *line, er
 			urls[place], urls[i] = urls[i], urls[place]
 			opts = append(opts, nats.DontRandomize())
 		}
+		if n == 0 && before == "" && len(urls) > 1 { // the others get the usual time, and so does this one in the next round
+			hurry := new(atomic.Bool)
+			hurry.Store(true)
+			opts = append(opts, nats.SetCustomDialer(dialer{hurry}))
+		}
 		if l.nc, err = nats.Connect(strings.Join(urls, ","), opts...); err == nil {
 			if l.answers, err = hearAnswers(l.nc); err == nil {
 				_, err = l.nc.Subscribe(bus.NoticeSubscribe(c.key), c.noticed)
@@ -402,11 +413,17 @@ func (c *Conn) untilLost(ctx context.Context, nc *nats.Conn) {
 }
 
 // dialer opens the TCP connections to the servers.
-type dialer struct{}
+type dialer struct {
+	hurry *atomic.Bool // the next server has only greetingTimeout; may be nil
+}
 
 // Dial tries the addresses of a host in any order. They share connectTimeout, because
 // one of them may drop all packets.
-func (dialer) Dial(network, address string) (net.Conn, error) {
+func (d dialer) Dial(network, address string) (net.Conn, error) {
+	timeout, hurry := connectTimeout, d.hurry != nil && d.hurry.Swap(false)
+	if hurry {
+		timeout = greetingTimeout
+	}
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err
@@ -415,7 +432,10 @@ func (dialer) Dial(network, address string) (net.Conn, error) {
 	rand.Shuffle(len(ips), func(i, j int) { ips[i], ips[j] = ips[j], ips[i] })
 	for _, ip := range ips {
 		var c net.Conn
-		if c, err = net.DialTimeout(network, net.JoinHostPort(ip, port), connectTimeout/time.Duration(len(ips))); err == nil {
+		if c, err = net.DialTimeout(network, net.JoinHostPort(ip, port), timeout/time.Duration(len(ips))); err == nil {
+			if hurry {
+				c = expectGreeting(c, greetingTimeout)
+			}
 			return socket{c}, nil
 		}
 	}

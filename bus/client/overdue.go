@@ -32,9 +32,12 @@ const (
 
 // subjectCopies is how many copies of an overdue message go over the subjects at each step. Each
 // one reaches a frozen recorder with a chance of one in three, so the original and all copies do
-// for one message in 20,000. They begin late, because in a room that was once plain, subscribers
-// from that time receive every copy.
-var subjectCopies = [...]int{0, 0, 1, 3, 4}
+// for less than one message in 10,000. In a room that was once plain they begin later, because
+// subscribers from that time receive every copy.
+var (
+	subjectCopies      = [...]int{0, 2, 2, 3, 3}
+	subjectCopiesGrown = [...]int{0, 0, 1, 3, 4}
+)
 
 // elapsed returns the time since Dial. Unlike a time.Time, it fits into an atomic.
 func (c *Conn) elapsed() time.Duration { return time.Since(c.began) }
@@ -88,7 +91,10 @@ func (p *repeater) step(ctx context.Context) {
 			return
 		}
 	}
-	copies := subjectCopies[step]
+	copies := subjectCopiesGrown[step]
+	if r.alwaysDurable {
+		copies = subjectCopies[step]
+	}
 	if large {
 		copies = min(copies, 1)
 	}

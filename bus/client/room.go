@@ -53,6 +53,8 @@ type Room struct {
 	encrypted bool
 	keys      *roomKeys // of an encrypted room; else nil
 
+	alwaysDurable bool // it was never plain, so nobody subscribes to what senders publish
+
 	// madeDurable sends in place of this Room once the room has become durable; nil before.
 	madeDurable atomic.Pointer[Room]
 
@@ -99,6 +101,7 @@ func (c *Conn) Room(ctx context.Context, id bus.RoomID) (*Room, error) {
 		return nil, err
 	}
 	r := c.newRoom(id, info.Durable, encrypted)
+	r.alwaysDurable = info.Durable && info.DurableSince == nil
 	if encrypted {
 		if c.cfg.Keys == nil {
 			return nil, bus.E(bus.Invalid, "room %s is encrypted, and this client holds no keys: see DialConfig.Keys", id)

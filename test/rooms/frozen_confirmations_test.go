@@ -16,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
@@ -82,16 +83,22 @@ func (w *world) confirmsWhileFrozen(t *testing.T, name string, services []cluste
 	leaders := []int{w.roomLeader(t, born), w.roomLeader(t, grown)}
 	victim := slices.DeleteFunc(w.Nodes(), func(i int) bool { return slices.Contains(leaders, i) })[0]
 	healthy := victim%3 + 1
-	usersLeader, _ := team.UsersLeader(t.Context(), w.Cluster)
-	t.Logf("n%d freezes; the rooms' leaders are %v, that of the users is n%d", victim, leaders, usersLeader)
+	users, err := team.UsersLeader(t.Context(), w.Cluster)
+	noError(t, err)
+	nonces, err := team.StreamLeader(t.Context(), w.Cluster, stream.Name(stream.Nonces))
+	noError(t, err)
+	t.Logf("n%d freezes; the rooms' leaders are %v, that of the users is n%d, and of the nonces n%d", victim, leaders, users, nonces)
+	// A new program signs a request first, which waits for an election in these streams.
+	const oneShot = "room pub TEXT, with its login"
+	loginWaits := services == nil && (victim == users || victim == nonces)
 
 	ctx, stop := context.WithCancel(t.Context())
 	m := &pauseMeter{t: t, ctx: ctx, longest: map[string]time.Duration{}, confirmed: map[string]int{}}
 	defer func() { stop(); m.running.Wait() }()
-	users := 0
+	senders := 0
 	sdkOn := func(node int, id bus.RoomID) func(string) error {
-		users++
-		p := w.member(id, strconv.Itoa(users), bus.Writer)
+		senders++
+		p := w.member(id, strconv.Itoa(senders), bus.Writer)
 		var conn *sdk.Conn
 		cluster.WaitFor(t, time.Minute, "a connection to "+w.Node(node), func() error {
 			conn = w.Connect(t, p, nil)
@@ -112,7 +119,7 @@ func (w *world) confirmsWhileFrozen(t *testing.T, name string, services []cluste
 		m.run("SDK, room that was plain, on "+where, 5*fast, sdkOn(node, grown))
 	}
 	m.run("room pub -", 5*fast, w.pubFromStdin(t, born))
-	m.run("room pub TEXT, with its login", slow, func(text string) error {
+	m.run(oneShot, slow, func(text string) error {
 		if out, err := w.CLICommand(nil, "room", "pub", string(born), text).CombinedOutput(); err != nil {
 			return fmt.Errorf("%w: %s", err, out)
 		}
@@ -160,7 +167,7 @@ func (w *world) confirmsWhileFrozen(t *testing.T, name string, services []cluste
 	slices.Sort(names)
 	for _, name := range names {
 		t.Logf("%-45s longest pause %6s, %4d confirmed", name, m.longest[name].Round(10*time.Millisecond), m.confirmed[name])
-		if m.longest[name] > maxPause {
+		if m.longest[name] > maxPause && (name != oneShot || !loginWaits) {
 			t.Errorf("%s has paused for more than %s", name, maxPause)
 		}
 		for n := range m.confirmed[name] {
