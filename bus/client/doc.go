@@ -52,7 +52,7 @@
 // Room.History reads one page of stored messages. The following methods work in all
 // rooms: Room.Send publishes without waiting for the result, so that a program can
 // have many messages in flight. Room.Request asks the members a question, and
-// Room.Reply answers one.
+// Room.Reply answers one, always in the same room: it ignores NATS reply subjects.
 //
 // # Encrypted rooms
 //
