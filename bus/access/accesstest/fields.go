@@ -87,7 +87,7 @@ var Fields = []Field{
 	{"Membership.RemovedAt", ended, ended, Kept, ended, Kept},
 	{"Membership.RemovedBy", ended, ended, Kept, ended, Kept},
 	{"Membership.ExpiresAt", Kept, noDocument, Kept, Kept, Kept},
-	{"Membership.Afterwards", Kept, noDocument, Kept, Kept, Kept},
+	{"Membership.Afterwards", Kept, noDocument, Kept, "it becomes the role; room move names the temporary one", Kept},
 	{"Membership.OwnerSince", history, history, Kept, history, Kept},
 	{"Membership.Answers", history, history, Kept, history, Kept},
 	{"Membership.Through", noAccess, noAccess, Kept, noAccess, noAccess},
@@ -143,6 +143,7 @@ var Fields = []Field{
 	{"SSO.ClientSecret", Kept, noDocument, Kept, unaffected, Kept}, // of a public client: GET /sso gives it to anybody
 	{"SSO.CA", Kept, noDocument, Kept, unaffected, Kept},
 	{"SSO.NoReplace", Kept, noDocument, Kept, unaffected, Kept},
+	{"SSO.Previous", Kept, noDocument, Kept, unaffected, Kept},
 	{"SSO.ChangedAt", history, history, Kept, unaffected, Kept},
 	{"SSO.ChangedBy", history, history, Kept, unaffected, Kept},
 }

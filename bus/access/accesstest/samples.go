@@ -90,22 +90,26 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	temporary.ExpiresAt, temporary.Afterwards, temporary.OwnerSince = &future, bus.Reader, &past
 	through.ExpiresAt, through.Answers, through.Through = &future, &now, oncall.ID
 	open.Status, open.AddedAt, open.AddedBy, open.Adds = bus.Invited, now, owner.Key.NKey(), []bus.MemberAdd{{By: owner.Key, At: now}}
+	visitor := user("visitor")
+	visit := member(ops, visitor, bus.Reader)
+	visit.ExpiresAt = &future
 	byGroup, removed := member(ops, staff, bus.Reader), member(vault, guest, bus.Reader)
 	byGroup.AddedBy = bus.BySSO
 	removed.Status, removed.RemovedAt, removed.RemovedBy, removed.Admission = bus.Removed, &past, "direct", []byte("admission")
 
 	return Samples{
-		Users: []bus.User{owner, paused, guest, invited, staff, oldKey, newKey, nextKey, sender, reader},
+		Users: []bus.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader},
 		Rooms: []bus.Room{ops, oncall, vault, purged},
 		Members: []bus.Membership{
 			member(ops, owner, bus.Owner), member(oncall, owner, bus.Owner), member(vault, owner, bus.Owner),
-			member(oncall, guest, bus.Reader), temporary, through, open, byGroup, removed,
+			member(oncall, guest, bus.Reader), temporary, visit, through, open, byGroup, removed,
 		},
 		SSO: bus.SSO{V: bus.SSOVersion, ChangedAt: past, ChangedBy: "direct", SSOSettings: bus.SSOSettings{
 			Issuer: "https://id.example.org", Client: "unibus", Lasts: 10 * 86400, SignIn: 30 * 86400,
 			Groups: []bus.SSOGroup{{Group: "oncall", Rooms: []bus.InvitedRoom{{Room: ops.ID, Role: bus.Reader}}}},
 			Claim:  "roles", Scopes: "openid roles", Params: "prompt=consent", Redirect: "http://localhost/",
 			ClientSecret: "public", CA: ca, NoReplace: true,
+			Previous: []bus.SSOProvider{{Issuer: "https://id.example.org/auth", Client: "unibus", Same: true}},
 		}},
 	}
 }

@@ -1,0 +1,58 @@
+package controls
+
+// settings guard changes of the identity provider, access files, and empty values.
+var settings = []Control{
+	{
+		"sso-provider-change", "a new issuer lets a revoked person sign in under a new name, and nobody is warned",
+		[]Edit{{"bus/change/accounts.go", "access.MayChangeProvider(now, to); err != nil {", "access.MayChangeProvider(now, to); false {"}},
+		[]Test{{Dir: "bus/change", Name: "TestSetSSOWithAnotherIssuer"}},
+	},
+	{
+		"sso-previous-left-over", "a forgotten line hands people's accounts to the subjects of another provider",
+		[]Edit{{"bus/access/providers.go", "if p.Same && slices.Contains(to.Previous, p) {", "if false {"}},
+		[]Test{{Dir: "bus/access", Name: "TestPreviousProviderCannotBeForgottenOrInherited"}},
+	},
+	{
+		"sso-returning-user", "a revoked person of an earlier provider registers with the same subject or name",
+		[]Edit{{"bus/access/accounts.go", "mayRegister(s, sso.SSOSettings, t); err != nil {", "mayRegister(s, sso.SSOSettings, t); false {"}},
+		[]Test{{Dir: "bus/access", Name: "TestRestrictedUserIsNoNewcomerAtANewIssuer"}},
+	},
+	{
+		"sso-last-group", "whoever leaves their last group keeps all rooms",
+		[]Edit{{"bus/access/providers.go", "return lacking < maxWithoutClaim(active)", "return lacking < 0*active"}},
+		[]Test{{Dir: "bus/access", Name: "TestTokenWithoutClaim"}},
+	},
+	{
+		"sso-missing-claim", "a misconfigured provider empties all rooms",
+		[]Edit{{"bus/access/accounts.go", "!leftAllGroups(s, sso.SSOSettings, u.Key)", "false"}},
+		[]Test{{Dir: "bus/access", Name: "TestTokenWithoutClaim"}},
+	},
+	{
+		"sso-missing-claim-order", "tokens without the claim that arrive together empty all rooms",
+		[]Edit{{"bus/change/accounts.go", "if t.Groups != nil {", "if true {"}},
+		[]Test{{Dir: "bus/change", Name: "TestTokenWithoutClaimWritesTheUserFirst"}},
+	},
+	{
+		"empty-file", "a failed export passes apply --check",
+		[]Edit{{"cli/unibusctl/access/file.go", "case f.SSO == nil && len(f.Users)", "case false && len(f.Users)"}},
+		[]Test{{Dir: "cli/unibusctl/access", Name: "TestEmptyFilesAndValuesAreRefused"}},
+	},
+	{
+		"empty-value", "an unset variable in an access file gives access without an end",
+		[]Edit{{"cli/unibusctl/access/file.go", `blank := value.Kind == yaml.ScalarNode &&`, `blank := false &&`}},
+		[]Test{{Dir: "cli/unibusctl/access", Name: "TestEmptyFilesAndValuesAreRefused"}},
+	},
+	{
+		"empty-flag", "an unset variable in a script gives access without an end",
+		[]Edit{
+			{"cli/unibusctl/invite.go", "into(&i.Access, bus.ParseSeconds)", "orNone(into(&i.Access, bus.ParseSeconds))"},
+			{"cli/unibusctl/hook.go", "intoNew(&o.expires, a.parseEnd)", "orNone(intoNew(&o.expires, a.parseEnd))"},
+		},
+		[]Test{{Dir: "cli/unibusctl", Name: "TestScripts"}},
+	},
+	{
+		"export-grant-to", "apply --check does not notice that a room lets the members of another one in",
+		[]Edit{{"cli/unibusctl/access/plan.go", "\tp.grants()\n", ""}},
+		[]Test{{Dir: "cli/unibusctl/access", Name: "TestExportNoticesNewGrantTo"}},
+	},
+}
