@@ -15,7 +15,7 @@ import (
 
 func aclCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "acl", Category: "access", Usage: "show the NATS rights of a user, and where they come from",
+		Name: "acl", Usage: "show the NATS rights of a user, and where they come from",
 		Subcommands: []*cli.Command{aclExplainCommand(a), aclCanICommand(a)},
 	}
 }
@@ -23,7 +23,7 @@ func aclCommand(a *app) *cli.Command {
 func aclExplainCommand(a *app) *cli.Command {
 	var user string
 	return &cli.Command{
-		Name: "explain", ArgsUsage: "USER", Usage: "every subject that a user may publish or subscribe, and what grants it",
+		Name: "explain", ArgsUsage: "USER", Usage: "list the subjects that a user may use, and why",
 		Description: "Lists the subjects in the credential that the user would get by connecting now.\n\n" +
 			"   unibusctl acl explain alice",
 		Before: parseArgs(into(&user, userName)),
@@ -67,7 +67,7 @@ type aclCanIOptions struct{ user, verb, subject string }
 func aclCanICommand(a *app) *cli.Command {
 	var o aclCanIOptions
 	return &cli.Command{
-		Name: "can-i", ArgsUsage: "USER publish|subscribe SUBJECT", Usage: "check whether a user may publish or subscribe to a subject; exit code 0 yes, 1 no",
+		Name: "can-i", ArgsUsage: "USER publish|subscribe SUBJECT", Usage: "check if a user may use a subject; exit code 0 yes, 1 no",
 		Description: "A subject for subscribe may contain wildcards. The answer is yes only if every matching subject is\n" +
 			"allowed.\n\n" +
 			"   unibusctl acl can-i alice subscribe 'room.ops.>'",

@@ -95,9 +95,9 @@ type apiOptions struct{ method, path, data string }
 func apiCommand(a *app) *cli.Command {
 	var o apiOptions
 	return &cli.Command{
-		Name: "api", ArgsUsage: "METHOD PATH", Category: "tools", Usage: "send a signed request to the API and print the response",
+		Name: "api", ArgsUsage: "METHOD PATH", Usage: "send a signed request to the API and print the response",
 		Description: "Prints the response body unchanged, also after an error. Exit code 0 success, 1 refused, 3 for 202\n" +
-			"(committed, not proven), 429 and 503. GET /openapi.json describes the API. PUT and DELETE are\n" +
+			"(committed, not confirmed), 429 and 503. GET /openapi.json describes the API. PUT and DELETE are\n" +
 			"retried if a response is lost, POST and PATCH are not.\n\n" +
 			"   unibusctl api GET '/v1/users?status=suspended'\n" +
 			"   unibusctl api PATCH /v1/rooms/ops --data '{\"description\":\"on call\"}'\n" +

@@ -51,6 +51,7 @@ func allCommands(a *app) []*cli.Command {
 		deployCommand(a),
 		profileCommand(a),
 		envCommand(a),
+		versionCommand(a),
 		apiCommand(a),
 		a.CompletionCommand(),
 		a.ManualCommand(a.root),
@@ -59,11 +60,19 @@ func allCommands(a *app) []*cli.Command {
 
 // run executes one command line and returns the exit code, as listed in main.go.
 func (a *app) run(ctx context.Context, argv []string) int {
-	a.First, a.Guide = firstCommands, showGuide
+	a.First, a.Guide, a.Syntax = firstCommands, showGuide, commandSyntax()
+	if !a.Interactive() { // the scripts of the releases expect exit code 2 for this line
+		a.Syntax.Hints["user ls"] = term.UsageError{Problem: "did you mean list?", Next: "unibusctl user list"}
+	}
 	a.Interrupted, a.Propose = ctx.Done(), func(ctx context.Context, command, noun string, before []string) []string {
 		return proposeNames(ctx, a, command, noun, before)
 	}
-	err := a.Run(ctx, a.root(), argv, func(c *cli.Context) error { return a.configure(c) })
+	err := a.Run(ctx, a.root(), argv, func(c *cli.Context) error {
+		if err := a.configure(c); err != nil {
+			return err
+		}
+		return configureOutput(a, c)
+	})
 	if err != nil && ctx.Err() != nil {
 		if what := new(term.Outcome); errors.As(err, &what) {
 			a.Report(completeHint(a, err))
@@ -72,7 +81,7 @@ func (a *app) run(ctx context.Context, argv []string) int {
 		}
 		return term.ExitInterrupted
 	}
-	return a.Report(completeHint(a, err))
+	return a.Report(completeHint(a, explainError(ctx, a, err)))
 }
 
 // root returns the whole command tree as one command, for the parser, help and
@@ -82,11 +91,12 @@ func (a *app) root() *cli.Command {
 	parseFirst(commands)
 	return &cli.Command{
 		Name:        term.Program,
-		Usage:       "operate a unibus: its users, rooms, nodes and keys",
-		Flags:       globalFlags(a),
+		Usage:       "use and operate unibus, a secure message bus",
+		Flags:       append(outputFlags(), globalFlags(a)...),
 		Subcommands: commands,
-		Description: "Guides, as in: unibusctl help hooks\n" + listGuides() + "\n\n" +
-			"Example:\n  unibusctl identity new --out alice.nk\n  unibusctl user list --json",
+		Description: "Guides work offline, as in unibusctl help webhooks: " + listGuides() + ".\n\n" +
+			"  unibusctl room create ops --durable\n  unibusctl invite create bob --room ops\n" +
+			"  unibusctl pub ops 'deploy begins'\n  unibusctl user list -o json",
 	}
 }
 
@@ -102,7 +112,7 @@ func completeHint(a *app, err error) error {
 	if e.Code == bus.Unauthenticated && hint == "" && !a.set.direct { // the API never gives the reason
 		hint = bus.Command("unibusctl identity show %s: is this the key of an active user?", a.set.identity)
 		if term.Exists(a.set.profile.SignIn()) && a.from("identity") == "profile "+a.set.profile.Name {
-			hint = "unibusctl join: your sign-in with the company account has ended"
+			hint = "unibusctl join: your single sign-on session has expired"
 		}
 	}
 	if rest, ok := strings.CutPrefix(hint, term.Program+" "); ok && a.set.direct && !strings.HasPrefix(rest, "--direct") {

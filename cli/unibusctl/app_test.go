@@ -23,7 +23,7 @@ import (
 
 func testApp() (a *app, out, errw *bytes.Buffer) {
 	out, errw = new(bytes.Buffer), new(bytes.Buffer)
-	return &app{Console: term.Console{In: strings.NewReader(""), Out: term.To(out), Err: term.To(errw), Getenv: func(string) string { return "" }}}, out, errw
+	return &app{Console: term.Console{In: strings.NewReader(""), Out: term.To(out), Err: term.To(errw), Getenv: func(string) string { return "" }, Syntax: commandSyntax()}}, out, errw
 }
 
 // The help of every command has a usage line and an example, and the parser accepts
@@ -37,7 +37,7 @@ func TestHelpOfEveryCommand(t *testing.T) {
 		if code := a.run(context.Background(), append(slices.Clone(path), "--help")); code != term.ExitDone {
 			t.Errorf("%s --help exits %d", name, code)
 		}
-		if c.Usage == "" || !strings.Contains(out.String(), c.Usage) {
+		if c.Usage == "" || !strings.Contains(strings.Join(strings.Fields(out.String()), " "), c.Usage) {
 			t.Errorf("%s: no usage in its help", name)
 		}
 		if len(c.Subcommands) == 0 && !strings.Contains(c.Description, term.Program+" ") {

@@ -20,7 +20,7 @@ func applyCommand(a *app) *cli.Command {
 	var o access.ApplyOptions
 	var p prune
 	return &cli.Command{
-		Name: "apply", Category: "access", ArgsUsage: "FILE", Usage: "make users and rooms match a file",
+		Name: "apply", ArgsUsage: "FILE", Usage: "make users and rooms match a file",
 		Description: "Shows the changes, and makes them with --yes. Those that take access away come first. After an\n" +
 			"interruption, repeat the command to continue. Users and rooms that are not in the file stay as they\n" +
 			"are. access export writes such a file.\n\n" +
@@ -109,7 +109,7 @@ func openForMany(ctx context.Context, a *app) (backend, error) {
 
 func accessCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "access", Category: "access", Usage: "export users, rooms and their rights as a file",
+		Name: "access", Usage: "export users, rooms and their rights as a file",
 		Subcommands: []*cli.Command{{
 			Name: "export", Usage: "print the current state as a file for apply",
 			Description: "   unibusctl access export > access.yaml",

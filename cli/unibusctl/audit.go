@@ -25,8 +25,8 @@ import (
 
 func auditCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "audit", Category: "access", Usage: "list, export and verify the audit: changes, refusals and connections",
-		Description: "Every change leaves an attempt and an outcome, every refusal a denial.",
+		Name: "audit", Usage: "read, export and verify the audit log",
+		Description: "The audit log records changes, denials and connections. A change has an attempt and an outcome; a\nterminal shows both only with --verbose.",
 		Subcommands: []*cli.Command{auditListCommand(a), auditTailCommand(a), auditExportCommand(a), auditVerifyCommand(a)},
 	}
 }
@@ -86,6 +86,9 @@ func runAuditList(ctx context.Context, a *app, q bus.AuditQuery, limit int) erro
 			a.Say("no entries since %s", term.Stamp(&q.Since))
 		}
 		called := namesOf(ctx, a, b)
+		if a.Brief() {
+			return showAudit(a, records, called)
+		}
 		return term.Rows(&a.Console, map[string]any{"records": records}, records, table.Row{"at", "kind", "action", "result", "actor", "user", "room", "from", "detail"}, func(r bus.AuditRecord) table.Row {
 			return table.Row{term.Stamp(&r.At), r.Kind, r.Action, verdict(r), called(r.Actor), called(r.User), r.Room, r.From, r.Detail}
 		})
@@ -252,7 +255,7 @@ func auditExportCommand(a *app) *cli.Command {
 	var file, cursor string
 	var once bool
 	return &cli.Command{
-		Name: "export", ArgsUsage: "FILE", Usage: "write the audit into a file until interrupted, for log collectors and auditors",
+		Name: "export", ArgsUsage: "FILE", Usage: "stream the audit log to a file, for log collectors",
 		Description: "FILE gets a line of JSON for each entry, and one for each block, with which audit verify FILE proves\n" +
 			"it without the cluster. The next run goes on where this one stopped, also after logrotate. The\n" +
 			"nodes sign once a minute, so only the next run proves the newest lines. - is stdout.\n\n" +
@@ -313,8 +316,8 @@ func openJournal(ctx context.Context, a *app, file, cursor string) (*journal.Jou
 func auditVerifyCommand(a *app) *cli.Command {
 	var signers, files []string
 	return &cli.Command{
-		Name: "verify", ArgsUsage: "[FILE...]", Usage: "check that the audit is complete and unchanged; exit code 0 yes, 1 no",
-		Description: "Follows every chain and checks every signed checkpoint, on a node or, with --direct, on this\n" +
+		Name: "verify", ArgsUsage: "[FILE...]", Usage: "check that the audit log is complete and unchanged",
+		Description: "Exit code 0 if it is, else 1. Follows every chain and checks every signed checkpoint, on a node or, with --direct, on this\n" +
 			"machine. --signer names the keys whose checkpoints count: store these names outside of the cluster.\n\n" +
 			"With FILE it checks what audit export has written, and asks no cluster. Name rotated files in their\n" +
 			"order, the oldest first; they may be compressed by gzip.\n\n" +

@@ -94,7 +94,7 @@ func (a *app) proveChange(ctx context.Context, do func(ctx context.Context, b ba
 				return err
 			}
 		case change.Verified:
-			a.Line("%s", changeLine(change))
+			_ = printChange(a, change) // the change is made, whether or not somebody reads this
 		}
 		printSeenHooks(a, change)
 		printRemains(a, change)

@@ -38,8 +38,8 @@ const (
 
 func backupCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "backup", Category: "cluster", Usage: "make, check and test backups of users, rooms and their contents",
-		Description: "Users, handles, rooms, members, sealed room keys and the heads of the audit, as they were at one\n" +
+		Name: "backup", Usage: "make, check and test backups of users, rooms and their contents",
+		Description: "Users, handles, rooms, members, sealed room keys and the heads of the audit log, as they were at one\n" +
 			"moment, and after them the messages of durable rooms, and files. The backup is signed by the key\n" +
 			"that made it, and encrypted to the given recipients: docs/reference/backup.md.",
 		Subcommands: []*cli.Command{backupCreateCommand(a), backupStateCommand(a), backupVerifyCommand(a), backupExtractCommand(a), backupDrillCommand(a), backupKeyCommand(a)},
@@ -58,8 +58,8 @@ type backupCreateOptions struct {
 func backupCreateCommand(a *app) *cli.Command {
 	var o backupCreateOptions
 	return &cli.Command{
-		Name: "create", Usage: "write a backup; nothing is ever overwritten",
-		Description: "Reads the live KV with --direct and the ops seed, or on a node with the seed of membership.\n\n" +
+		Name: "create", Usage: "write a backup; never overwrites a file",
+		Description: "Reads the control-plane state with --direct and the ops seed, or on a node with the seed of membership.\n\n" +
 			"   unibusctl --direct backup create --out unibus.backup --recipients-file backup.recipients\n" +
 			"   unibusctl backup create --membership-seed FILE --dir DIR --keep 30 --recipients-file FILE",
 		Flags: slices.Concat([]cli.Flag{
@@ -336,7 +336,7 @@ func restoreCommand(a *app) *cli.Command {
 	var room bus.RoomID
 	var busSeed string
 	return &cli.Command{
-		Name: "restore", ArgsUsage: "FILE", Category: "cluster", Usage: "restore a backup into an empty cluster",
+		Name: "restore", ArgsUsage: "FILE", Usage: "restore a backup into an empty cluster",
 		Description: "Overwrites nothing. A user who is revoked, here or in the backup, stays revoked, and a handle stays\n" +
 			"with its present owner. Changes after the backup are lost: name the users who were revoked since\n" +
 			"with --revoked. After an interruption, repeat the command to continue.\n\n" +
@@ -442,7 +442,7 @@ func backupExtractCommand(a *app) *cli.Command {
 	var room bus.RoomID
 	var out string
 	return &cli.Command{
-		Name: "extract", ArgsUsage: "FILE", Usage: "write the messages and files of one room into a directory",
+		Name: "extract", ArgsUsage: "FILE", Usage: "extract one room's messages and files to a directory",
 		Description: "DIR gets messages.jsonl, with the lines of room history --json, and files/. It also has what somebody\n" +
 			"has deleted since. The cluster is not needed. Only members can read an encrypted room.\n\n" +
 			"   unibusctl backup extract unibus.backup --signer U... --age-identity backup.key --room ops --out ops",
@@ -475,7 +475,7 @@ func backupDrillCommand(a *app) *cli.Command {
 	var want backup.Contents
 	var server string
 	return &cli.Command{
-		Name: "drill", ArgsUsage: "FILE", Usage: "restore a backup into a temporary cluster on this machine",
+		Name: "drill", ArgsUsage: "FILE", Usage: "test a backup by restoring it into a temporary cluster",
 		Description: "Starts three nats-servers on this machine's loopback, restores, reads everything back, and\n" +
 			"removes them. The live cluster is not touched, and not needed.\n\n" +
 			"   unibusctl backup drill unibus.backup --signer U... --age-identity backup.key",
@@ -512,7 +512,7 @@ func contentFlags(want *backup.Contents) []cli.Flag {
 		return func(_ *cli.Context, without bool) error { *to = !without; return nil }
 	}
 	return []cli.Flag{
-		&cli.BoolFlag{Name: "without-messages", Usage: "leave out what durable rooms hold", Action: unless(&want.Messages)},
+		&cli.BoolFlag{Name: "without-messages", Usage: "leave out the messages of durable rooms", Action: unless(&want.Messages)},
 		&cli.BoolFlag{Name: "without-files", Usage: "leave out the files of rooms", Action: unless(&want.Files)},
 	}
 }

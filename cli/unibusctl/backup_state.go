@@ -35,7 +35,7 @@ type backupStateOptions struct {
 func backupStateCommand(a *app) *cli.Command {
 	var o backupStateOptions
 	return &cli.Command{
-		Name: "state", Usage: "copy users, rooms and members off the site if they have changed",
+		Name: "state", Usage: "copy the control-plane state off-site if it has changed",
 		Description: "Makes a small backup without messages and files, and pipes it into COMMAND, which gets its name in\n" +
 			"UNIBUS_BACKUP_NAME. unibus-backup-state.timer runs this every minute on each node, so that a lost\n" +
 			"site undoes at most five minutes of access changes. restore --state-backup takes the newest file.\n\n" +

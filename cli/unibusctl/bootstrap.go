@@ -17,7 +17,7 @@ type bootstrapOptions struct {
 func bootstrapCommand(a *app) *cli.Command {
 	var o bootstrapOptions
 	return &cli.Command{
-		Name: "bootstrap", Category: "access", Usage: "register the first admin, once in the life of a cluster",
+		Name: "bootstrap", Usage: "register the first admin of a new cluster",
 		Description: "Needs --direct and the ops seed. Refused if a user exists or has ever existed. If several\n" +
 			"run at once, exactly one succeeds.\n\n" +
 			"   unibusctl --direct bootstrap --handle admin --out admin.nk\n" +

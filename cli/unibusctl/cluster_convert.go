@@ -15,10 +15,10 @@ func clusterConvertCommand(a *app) *cli.Command {
 	var from backupSource
 	var busSeed string
 	return &cli.Command{
-		Name: "convert", ArgsUsage: "[FILE]", Usage: "open the data of a build before the first release (3fdae2c)",
+		Name: "convert", ArgsUsage: "[FILE]", Usage: "convert the data of a pre-release build (3fdae2c)",
 		Description: "Its services must have stopped; the servers of this release run on its data. Users, rooms, messages,\n" +
-			"files, invites and the audit stay. There is no way back but a copy of the data. With FILE, a backup\n" +
-			"of that build, they come into this cluster without invites and the older audit. After an\n" +
+			"files, invites and the audit log stay. There is no way back but a copy of the data. With FILE, a backup\n" +
+			"of that build, they come into this cluster without invites and the older audit log. After an\n" +
 			"interruption, repeat the command to continue.\n\n" +
 			"   unibusctl --direct cluster convert\n" +
 			"   unibusctl --direct cluster convert unibus.backup --signer U... --age-identity backup.key",

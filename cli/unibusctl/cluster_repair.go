@@ -29,7 +29,7 @@ const (
 func clusterReplicasCommand(a *app) *cli.Command {
 	var number string
 	return &cli.Command{
-		Name: "replicas", ArgsUsage: "3", Usage: "give every stream three replicas, in place, and prove it",
+		Name: "replicas", ArgsUsage: "3", Usage: "give every stream three replicas, and verify them",
 		Description: "Afterwards every stream has a leader and two current followers, and accepts writes. A stream that\n" +
 			"differs from its definition in anything else is refused, before any is changed.\n\n" +
 			"   unibusctl --direct cluster replicas 3",
@@ -74,11 +74,11 @@ func runClusterReplicas(ctx context.Context, a *app) error {
 
 func clusterAcceptCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "accept", Usage: "go on although access records are lost, to old snapshots or damaged disks",
+		Name: "accept", Usage: "resume after control-plane state was lost",
 		Description: "When two machines return to old snapshots, or all replicas are damaged, the cluster loses records. The\n" +
 			"services then stop deciding, so that no revoked user comes in. After snapshots, first empty the store of\n" +
 			"the third node. Restore a backup with --merge, and repeat with --direct what took access away since:\n" +
-			"docs/operate/when-something-is-wrong.md. Then this command makes the services go on.\n\n" +
+			"see unibusctl help troubleshooting. Then this command makes the services resume.\n\n" +
 			"   unibusctl --direct user revoke mallory --yes\n" +
 			"   unibusctl --direct cluster accept",
 		Action: func(c *cli.Context) error { return runClusterAccept(c.Context, a) },
@@ -140,7 +140,7 @@ type clusterRepairOptions struct {
 func clusterRepairCommand(a *app) *cli.Command {
 	var o clusterRepairOptions
 	return &cli.Command{
-		Name: "repair", ArgsUsage: "STREAM", Usage: "recreate a frozen stream from its own data, or a lost one",
+		Name: "repair", ArgsUsage: "STREAM", Usage: "recreate a frozen or lost stream",
 		Description: "A frozen stream can be read but accepts no writes. First the server that leads it must be restarted,\n" +
 			"which often helps. If not, the stream must be recreated. The command copies it to --save from its\n" +
 			"most complete replica, deletes it, recreates it from the copy, and compares. Meanwhile nobody new\n" +

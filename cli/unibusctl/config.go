@@ -22,7 +22,7 @@ import (
 
 func configCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "config", Category: "nodes", Usage: "make and check the configuration of the nodes",
+		Name: "config", Usage: "make and check the configuration of the nodes",
 		Description: "Keys are made once, on the machine that administers the cluster; each node's configuration is\n" +
 			"rendered from them, the inventory and the PKI, as often as needed and always to the same bytes.\n\n" +
 			"   unibusctl config init --dir secrets\n" +
@@ -35,7 +35,7 @@ func configInitCommand(a *app) *cli.Command {
 	var dir string
 	var force bool
 	return &cli.Command{
-		Name: "init", Usage: "make the keys of the services and of break glass, and the route password",
+		Name: "init", Usage: "create the service keys, break-glass keys and route password",
 		Description: "DIR gets one file per key, mode 0600, and is all that a cluster keeps secret besides the two CAs:\n" +
 			"back it up, and keep it off the nodes. Whoever holds issuer.nk owns the bus.\n" +
 			"If the keys of a cluster that runs are lost, use config recover instead.\n\n" +
@@ -63,9 +63,9 @@ func configRecoverCommand(a *app) *cli.Command {
 	var by nodes.Access
 	var force bool
 	return &cli.Command{
-		Name: "recover", Usage: "take lost keys and the route password back from a node",
+		Name: "recover", Usage: "recover lost keys and the route password from a node",
 		Description: "Completes DIR with what the node has. ops.nk and sys.nk are on no node: if they are missing, they are\n" +
-			"made anew, and the servers know them after a restart.\n\n" +
+			"recreated, and the servers know them after a restart.\n\n" +
 			"   unibusctl config recover --secrets secrets --inventory nodes.env --node n1",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "secrets", Required: true, Usage: "`DIR` to complete", Destination: &secrets},
@@ -232,11 +232,11 @@ type configRotateOptions struct {
 func configRotateCommand(a *app) *cli.Command {
 	var o configRotateOptions
 	return &cli.Command{
-		Name: "rotate", Usage: "replace the route password, the issuer, the xkey or the key of a service in three stages", ArgsUsage: "SECRET...",
-		Description: "        issuer, xkey                      a service, ops, sys           route-password\n" +
-			"trust   auth services accept both         servers accept both           routes need only their certificates\n" +
-			"issue   servers use the new one           the service uses the new one  every node sends the new one\n" +
-			"retire  auth services refuse the old one  servers refuse the old one    the new one is required\n\n" +
+		Name: "rotate", Usage: "rotate a key or the route password, in three stages", ArgsUsage: "SECRET...",
+		Description: "The stages, for issuer and xkey, for the key of a service, ops or sys, and for route-password:\n\n" +
+			"  trust   auth services or servers accept both; routes need only certificates\n" +
+			"  issue   servers, the service or all nodes use the new one\n" +
+			"  retire  the old one is refused; routes require the new password\n\n" +
 			"SECRET is one of: " + strings.Join(secretNames(), ", ") + ".\n" +
 			"Several secrets can go through a stage together. Changes only the secrets directory; `deploy stage`\n" +
 			"and the rollout that it names bring the stage to the nodes. The next stage is refused until every\n" +

@@ -16,7 +16,7 @@ import (
 
 func connCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "conn", Category: "access", Usage: "list and close connections to the bus",
+		Name: "conn", Usage: "list and close connections to the bus",
 		Subcommands: []*cli.Command{connListCommand(a), connKickCommand(a)},
 	}
 }
@@ -24,9 +24,9 @@ func connCommand(a *app) *cli.Command {
 func connListCommand(a *app) *cli.Command {
 	var q bus.ConnectionQuery
 	return &cli.Command{
-		Name: "list", Usage: "open connections of users, on all servers",
-		Description: "IN counts messages from the client, OUT those to it. A server that does not answer is named; its\n" +
-			"connections are missing, and the exit code is 3. A line carries only messages to durable rooms.\n\n" +
+		Name: "list", Usage: "list the open connections on all nodes",
+		Description: "With --verbose, IN counts messages from the client, OUT those to it. A server that does not answer is named; its\n" +
+			"connections are missing, and the exit code is 3. A publish stream carries only messages to durable rooms.\n\n" +
 			"   unibusctl conn list --user alice\n   unibusctl conn list --room ops --server n2",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: orNone(into(&q.User, userName))},
@@ -74,6 +74,9 @@ func printConnections(a *app, list bus.ConnectionList) error {
 	if len(list.Connections) == 0 && !a.JSON {
 		a.Say("no matching connections (servers %s)", list.Servers)
 	}
+	if a.Brief() {
+		return showConnections(a, list.Connections)
+	}
 	return term.Rows(&a.Console, list, list.Connections, table.Row{"user", "server", "cid", "since", "address", "client", "in", "out", "subs"}, func(c bus.ConnectionInfo) table.Row {
 		return table.Row{
 			shownHandle(c), c.Server, c.CID, term.Stamp(&c.Since), c.Address, programOf(c),
@@ -110,7 +113,7 @@ type connKickOptions struct {
 func connKickCommand(a *app) *cli.Command {
 	var o connKickOptions
 	return &cli.Command{
-		Name: "kick", ArgsUsage: "USER", Usage: "close a user's connections; their clients connect again",
+		Name: "kick", ArgsUsage: "USER", Usage: "close a user's connections; their clients reconnect",
 		Description: "The user keeps their access. user suspend, user revoke and room remove take it away, and also close\n" +
 			"connections.\n\n" +
 			"   unibusctl conn kick alice --yes\n   unibusctl conn kick alice --server n1 --cid 77 --yes",

@@ -11,7 +11,7 @@ import (
 
 func deployCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "deploy", Category: "nodes", Usage: "bring programs, units and configuration to the nodes, over your own ssh and rsync",
+		Name: "deploy", Usage: "install on the nodes, over your own ssh and rsync",
 		Description: "plan only shows the changes. The other commands do the same without --yes. A node is reached as its\n" +
 			"row in the inventory says (ssh=USER@HOST), by root or by a user who may sudo without a password.\n" +
 			"Only `deploy start` starts units, and it does not restart running ones.\n\n" +
@@ -20,12 +20,12 @@ func deployCommand(a *app) *cli.Command {
 			"   unibusctl deploy start --inventory nodes.env --yes",
 		Subcommands: []*cli.Command{
 			deployContentCommand(a, deploy.Plan, cli.Command{
-				Name: "plan", Usage: "what a stage would change on each node, as a diff",
-				Description: "Ends with 0 whether something would change or not. Secrets are named, never shown.\n\n" +
+				Name: "plan", Usage: "show what a stage would change on each node, as a diff",
+				Description: "Exit code 0 whether something would change or not. Secrets are named, never shown.\n\n" +
 					"   unibusctl deploy plan --inventory nodes.env --secrets secrets --pki pki",
 			}),
 			deployContentCommand(a, deploy.Stage, cli.Command{
-				Name: "stage", Usage: "put what differs in its place on each node, with a backup",
+				Name: "stage", Usage: "install the changed files on each node, with a backup",
 				Description: "All nodes are looked at first, and everything is sent and compared before the first file is replaced\n" +
 					"anywhere: a node out of reach, a full disk or a wrong configuration ends it with nothing done, and so do\n" +
 					"secrets that the nodes do not know, and a CA that they have replaced.\n" +
@@ -38,8 +38,8 @@ func deployCommand(a *app) *cli.Command {
 					"   unibusctl deploy start --inventory nodes.env --yes",
 			}),
 			deployNodesCommand(a, deploy.Status, cli.Command{
-				Name: "status", Usage: "show the state of each unit, what it waits for, and whether its files have changed since it started",
-				Description: "Ends with 0 when every unit of every node runs, else 3. Whether they serve is for cluster status.\n\n" +
+				Name: "status", Usage: "show each unit's state, and whether it needs a restart",
+				Description: "Exit code 0 when every unit of every node runs, else 3. Whether they serve is for cluster status.\n\n" +
 					"   unibusctl deploy status --inventory nodes.env",
 			}),
 			deployRollbackCommand(a),
@@ -86,7 +86,7 @@ func deployRollbackCommand(a *app) *cli.Command {
 	var to string
 	var uninstall bool
 	return &cli.Command{
-		Name: "rollback", Usage: "put back what the last stage replaced",
+		Name: "rollback", Usage: "undo the last stage",
 		Description: "If a stage was interrupted, its backup is restored first. A rollback makes a backup too, so a second\n" +
 			"rollback undoes the first. Nothing is restarted. If the nodes differ in their last stage, name them.\n" +
 			"If the last change was new certificates, name a backup. --to also undoes the stages after that backup.\n\n" +

@@ -20,10 +20,10 @@ func doctorCommand(a *app) *cli.Command {
 	var o doctor.Options
 	var inventory, sysSeed string
 	return &cli.Command{
-		Name: "doctor", Category: "cluster", Usage: "check access, certificates, replicas and configuration on all running nodes",
+		Name: "doctor", Usage: "check access, certificates, replicas and configuration",
 		Description: "Needs --ops-seed and --ca. The first run creates three test users, one of them revoked, and a test room.\n" +
 			"Later runs use them again. Their access ends a minute after each run. Exit code 0 all well, 1 warnings,\n" +
-			"2 something is broken, 3 a check got no answer.\n\n" +
+			"2 something is broken, 3 a check got no answer. A terminal lists the passed checks only with --verbose.\n\n" +
 			"   unibusctl doctor --inventory nodes.env --sys-seed sys.nk\n" +
 			"   unibusctl doctor --inventory nodes.env --node n1 --etc /etc/unibus --json",
 		Flags: []cli.Flag{
@@ -72,7 +72,15 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 	if note := nodes.Surplus(r.Nodes); note != "" && !a.JSON {
 		a.Say("%s", note)
 	}
-	return printExamination(a, r, a.Now().Sub(started))
+	took := a.Now().Sub(started)
+	if !a.Brief() {
+		return printExamination(a, r, took)
+	}
+	var names map[string]string
+	if r.Worst() != term.OK {
+		names = nodeNamesByAddress(context.WithoutCancel(ctx), a) // a dead node uses up the time of the checks
+	}
+	return showDoctor(a, r, took, names)
 }
 
 // openLiveAt connects to the live KV of the cluster at reach, for doctor and for

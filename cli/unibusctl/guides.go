@@ -1,7 +1,8 @@
 package main
 
 import (
-	"fmt"
+	"cmp"
+	"slices"
 	"strings"
 
 	"unibus.internal/cli/unibusctl/guide"
@@ -10,26 +11,51 @@ import (
 
 // firstCommands are those that people need first, by what they want to do. They fit into a
 // narrow window.
-const firstCommands = `get in      unibusctl join URL        the line of an invite
-            unibusctl whoami          who you are, your rooms
-talk        unibusctl ui              all of it, in a browser
-            unibusctl room sub ops    hear a room
-            unibusctl room pub ops hi
-let in      unibusctl room create ops
-            unibusctl invite create --room ops:writer
-end it      unibusctl user revoke bob
-look after  unibusctl cluster status  what is wrong, what next
-            unibusctl doctor          does all of it hold?
+const firstCommands = `Get started  unibusctl join URL         with the line of an invite
+             unibusctl whoami           your user and your rooms
+Messages     unibusctl pub ops hi       publish to a room
+             unibusctl sub ops          subscribe to it
+             unibusctl ui               open the web UI
+Access       unibusctl room create ops
+             unibusctl invite create bob --room ops
+             unibusctl user revoke bob
+Operate      unibusctl status           health, and the next step
+             unibusctl doctor           check everything
 
-Guides: unibusctl help hooks, help install, help wrong, ...
+Guides: unibusctl help webhooks, help install, help troubleshooting
 
 `
+
+// guideTopics has the words under which people look for a page. The help lists the first one in
+// place of the page's file name.
+var guideTopics = map[string][]string{
+	"calls":                   {"pager", "paging", "alerts", "alerting", "on-call", "oncall", "escalation"},
+	"certificates-and-keys":   {"certificates", "tls", "certs", "rotation"},
+	"clients":                 {"clients", "nats"},
+	"company-accounts":        {"sso", "oidc", "single-sign-on"},
+	"encrypted-rooms":         {"encryption", "e2e", "end-to-end"},
+	"hooks":                   {"webhooks", "webhook", "alertmanager"},
+	"load-balancer":           {"load-balancer", "failover"},
+	"monitoring":              {"monitoring", "metrics", "prometheus"},
+	"moving-in":               {"migration", "migrate"},
+	"page":                    {"web-ui", "web"},
+	"people":                  {"users", "invites"},
+	"programs":                {"programs", "sdk", "forwarders", "service-accounts"},
+	"remove":                  {"uninstall"},
+	"rooms":                   {"rooms", "retention"},
+	"when-something-is-wrong": {"troubleshooting", "quorum"},
+}
 
 // showGuide returns a page of the manual of this version.
 func showGuide(name string, width int) (text string, ok bool) {
 	pages, err := guide.Pages(docs.Guides)
 	if err != nil {
 		return "", false
+	}
+	for file, topics := range guideTopics {
+		if slices.Contains(topics, name) {
+			name = file
+		}
 	}
 	page, ok := guide.Find(pages, name)
 	if !ok {
@@ -40,9 +66,10 @@ func showGuide(name string, width int) (text string, ok bool) {
 
 func listGuides() string {
 	pages, _ := guide.Pages(docs.Guides) // its test reads them too
-	var b strings.Builder
-	for _, p := range pages {
-		fmt.Fprintf(&b, "\n  %-26s%s", p.Name, p.Title)
+	names := make([]string, len(pages))
+	for i, p := range pages {
+		names[i] = cmp.Or(append(slices.Clone(guideTopics[p.Name]), p.Name)...)
 	}
-	return b.String()
+	slices.Sort(names)
+	return strings.Join(names, ", ")
 }

@@ -108,11 +108,12 @@ func TestMessagesNameRealFlags(t *testing.T) {
 	}
 	a, _, _ := testApp()
 	collect(a.root())
+	guesses := commandSyntax().Hints
 	foreign := regexp.MustCompile(`\b(nats|nats-server|curl|systemctl|journalctl) .*`)
 	flag := regexp.MustCompile(`[a-z,;:] --([a-z][a-z-]*)`)
 	messages(t, func(where, text string) {
 		for _, m := range flag.FindAllStringSubmatch(foreign.ReplaceAllString(text, ""), -1) {
-			if !slices.Contains(flags, m[1]) {
+			if _, guess := guesses[text]; !guess && !slices.Contains(flags, m[1]) {
 				t.Errorf("%s: no command has --%s: %s", where, m[1], text)
 			}
 		}

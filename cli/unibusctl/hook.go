@@ -21,8 +21,8 @@ import (
 
 func hookCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "hook", Category: "access", Usage: "let programs send messages to a durable room, or read it, with curl or a webhook",
-		Description: "The secret of a hook gives the right to send messages to its room or, with --read, to read them,\nand no other right. It is shown once. Owners of the room make hooks, and admins those that send.",
+		Name: "hook", Usage: "manage webhooks: publish to a room or read it by HTTP",
+		Description: "A hook is a webhook of a durable room. Its secret gives the right to send messages to its room or, with --read, to read them,\nand no other right. It is shown once. Owners of the room make hooks, and admins those that send.",
 		Subcommands: []*cli.Command{hookCreateCommand(a), hookListCommand(a), hookRenewCommand(a), hookRevokeCommand(a)},
 	}
 }
@@ -56,14 +56,14 @@ func hookCreateCommand(a *app) *cli.Command {
 	var o hookOptions
 	var h bus.NewHook
 	return &cli.Command{
-		Name: "create", ArgsUsage: "ROOM", Usage: "make a hook; prints its URL, and a line for curl",
+		Name: "create", ArgsUsage: "ROOM", Usage: "create a hook, and print its URL and a curl command",
 		Description: "The URL holds the secret. For Alertmanager use --out and credentials_file.\n\n" +
-			"   unibusctl hook create alerts --name alertmanager --expires 365d --out hook\n   unibusctl hook create alerts --name tickets --read --out tickets",
+			"   unibusctl hook create alerts alertmanager --expires 365d --out hook\n   unibusctl hook create alerts tickets --read --out tickets",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "name", Required: true, Usage: "`NAME` of the sender, in this room", Action: into(&o.name, bus.ParseHookName)},
 			hookExpiresFlag(a, &o), hookOutFlag(&o),
 			&cli.BoolFlag{Name: "signed", Usage: "for GitHub, Gitea and others that sign: the URL has no secret, and their form gets one", Destination: &h.Signed},
-			&cli.BoolFlag{Name: "read", Usage: "programs read the room with curl, and send nothing", Destination: &h.Reads},
+			&cli.BoolFlag{Name: "read", Usage: "create a read token: it reads the room, and cannot publish", Destination: &h.Reads},
 			&cli.StringFlag{Name: "topic", Usage: "`TOPIC` of its messages; default: the name", Destination: &h.Topic},
 			&cli.StringFlag{Name: "template", TakesFile: true, Usage: "`FILE` with a template (Go's text/template) that turns a JSON document into text", Action: orNone(into(&h.Template, readTemplate))},
 		},
@@ -123,7 +123,7 @@ func runHookCreate(ctx context.Context, a *app, o hookOptions, h bus.NewHook) er
 func hookRenewCommand(a *app) *cli.Command {
 	var o hookOptions
 	return &cli.Command{
-		Name: "renew", ArgsUsage: "ROOM NAME", Usage: "give a hook another secret; the old one works for another hour",
+		Name: "renew", ArgsUsage: "ROOM NAME", Usage: "rotate a hook's secret; the old one works for an hour",
 		Description: "Without --expires the new secret has the lifetime of the old one.\n\n   unibusctl hook renew alerts alertmanager --out hook",
 		Flags:       []cli.Flag{hookExpiresFlag(a, &o), hookOutFlag(&o)},
 		Before:      parseArgs(into(&o.room, bus.ParseRoomID), into(&o.name, bus.ParseHookName)),
@@ -142,11 +142,11 @@ func hookRenewCommand(a *app) *cli.Command {
 func hookRevokeCommand(a *app) *cli.Command {
 	var o hookOptions
 	return &cli.Command{
-		Name: "revoke", ArgsUsage: "ROOM NAME", Usage: "end a hook for good; its name is free again",
+		Name: "revoke", ArgsUsage: "ROOM NAME", Usage: "revoke a hook permanently; its name can be reused",
 		Description: "Returns when no node accepts messages of the hook any more.\n\n   unibusctl hook revoke alerts alertmanager --yes",
 		Before:      parseArgs(into(&o.room, bus.ParseRoomID), into(&o.name, bus.ParseHookName)),
 		Action: func(c *cli.Context) error {
-			return a.confirmChange(c.Context, fmt.Sprintf("revoke hook %s of room %s for good?", o.name, o.room), func(ctx context.Context, b backend) (bus.Change, error) {
+			return a.confirmChange(c.Context, fmt.Sprintf("revoke hook %s of room %s permanently?", o.name, o.room), func(ctx context.Context, b backend) (bus.Change, error) {
 				return b.RevokeHook(ctx, o.room, o.name)
 			})
 		},
@@ -156,7 +156,7 @@ func hookRevokeCommand(a *app) *cli.Command {
 func hookListCommand(a *app) *cli.Command {
 	var q bus.HookQuery
 	return &cli.Command{
-		Name: "list", ArgsUsage: "[ROOM]", Usage: "hooks, when they expire, and who has seen their secrets",
+		Name: "list", ArgsUsage: "[ROOM]", Usage: "list hooks, their expiry and who has seen their secrets",
 		Description: "   unibusctl hook list alerts",
 		Before:      parseArgs(into(&q.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
@@ -166,6 +166,9 @@ func hookListCommand(a *app) *cli.Command {
 			}
 			if len(hooks) == 0 {
 				a.Say("no hooks; unibusctl hook create makes one")
+			}
+			if a.Brief() {
+				return showHooks(a, hooks)
 			}
 			return term.Rows(&a.Console, map[string]any{"hooks": hooks}, hooks, table.Row{"room", "name", "topic", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
 				seen, expires, topic := []string{}, term.Stamp(h.ExpiresAt), h.Topic
@@ -248,7 +251,7 @@ func printSecret(a *app, made bus.HookCreated, header string) (err error) {
 	case h.Reads:
 		a.Say("hook %s reads room %s, %s. Its secret is shown this once:", h.Name, h.Room, until(h.ExpiresAt))
 		err = a.Line("%s", curl)
-		a.Say("The last line of each answer has the next place: docs/use/hooks.md makes a job of it that misses nothing")
+		a.Say("The last line of each response has the next cursor. For a job that misses nothing: unibusctl help webhooks")
 	case h.Signed:
 		a.Say("hook %s of room %s, %s. For the form of GitHub, Gitea or Forgejo, the URL and the secret, shown this once:", h.Name, h.Room, until(h.ExpiresAt))
 		err = errors.Join(a.Line("%s", signedURL(url, made)), a.Line("%s", bus.HookSigningKey(made.Secret)))

@@ -13,7 +13,7 @@ import (
 
 func identityCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "identity", Category: "keys", Usage: "make and read the key of a user",
+		Name: "identity", Usage: "make and read the key of a user",
 		Description: "An identity is one ed25519 key. Its file holds the nkey seed SU... on one line, mode 0600,\n" +
 			"which is what `nats --nkey FILE` reads. Its public half has two spellings: 64 hex digits and U...",
 		Subcommands: []*cli.Command{identityNewCommand(a), identityShowCommand(a), identityConvertCommand(a)},
@@ -24,7 +24,7 @@ func identityNewCommand(a *app) *cli.Command {
 	var out string
 	var force bool
 	return &cli.Command{
-		Name: "new", Usage: "make an identity; the seed goes to the file and nowhere else",
+		Name: "new", Usage: "create a key pair, and write its seed to a file",
 		Description: "The file is created with mode 0600 and never replaced without --force:\n" +
 			"a lost seed cannot be restored.\n\n" +
 			"Example:\n  unibusctl identity new --out alice.nk",
@@ -48,7 +48,7 @@ func identityNewCommand(a *app) *cli.Command {
 func identityShowCommand(a *app) *cli.Command {
 	var path string
 	return &cli.Command{
-		Name: "show", Usage: "print the public key of a seed file, in both spellings", ArgsUsage: "FILE",
+		Name: "show", Usage: "print the public key of a seed file, as hex and nkey", ArgsUsage: "FILE",
 		Description: "The seed itself is never printed.\n\nExample:\n  unibusctl identity show alice.nk",
 		Before:      parseArgs(text(&path)),
 		Action: func(*cli.Context) error {
@@ -68,7 +68,7 @@ func identityShowCommand(a *app) *cli.Command {
 func identityConvertCommand(a *app) *cli.Command {
 	var key bus.UserKey
 	return &cli.Command{
-		Name: "convert", Usage: "print a public key in both spellings", ArgsUsage: "KEY",
+		Name: "convert", Usage: "print a public key as hex and as nkey", ArgsUsage: "KEY",
 		Description: "KEY is 64 hex digits or U...\n\nExample:\n  unibusctl identity convert UA...",
 		Before:      parseArgs(into(&key, pastedKey)),
 		Action:      func(*cli.Context) error { return printKey(a, key, "") },

@@ -13,12 +13,15 @@ func importCommand(a *app) *cli.Command {
 	var o importer.Options
 	var dryRun bool
 	return &cli.Command{
-		Name: "import", Category: "access", Usage: "import users, rooms and members from another system", ArgsUsage: "FILE",
+		Name: "import", Usage: "import users, rooms and members from another system", ArgsUsage: "FILE",
 		Description: "FILE has one JSON object a line, with all of these fields and no other; - is standard input. Recipes in\n" +
-			"docs/operate/moving-in.md write it with sqlite3, nats and jq:\n\n" +
-			"   {\"kind\":\"user\",\"sign_pub\":KEY,\"handle\":NAME,\"role\":\"member|admin\",\"status\":\"active|suspended|revoked\",\"expires_at\":TIME or null}\n" +
-			"   {\"kind\":\"room\",\"room\":ID,\"creator\":KEY,\"status\":\"active|archived\",\"durable\":BOOL,\"encrypted\":BOOL,\"description\":TEXT}\n" +
-			"   {\"kind\":\"member\",\"room\":ID,\"sign_pub\":KEY,\"role\":\"reader|writer|owner\",\"status\":\"present|removed\"}\n\n" +
+			"unibusctl help migration write it with sqlite3, nats and jq:\n\n" +
+			"   {\"kind\":\"user\",\"sign_pub\":KEY,\"handle\":NAME,\"role\":\"member|admin\",\n" +
+			"    \"status\":\"active|suspended|revoked\",\"expires_at\":TIME or null}\n" +
+			"   {\"kind\":\"room\",\"room\":ID,\"creator\":KEY,\"status\":\"active|archived\",\n" +
+			"    \"durable\":BOOL,\"encrypted\":BOOL,\"description\":TEXT}\n" +
+			"   {\"kind\":\"member\",\"room\":ID,\"sign_pub\":KEY,\"role\":\"reader|writer|owner\",\n" +
+			"    \"status\":\"present|removed\"}\n\n" +
 			"A room may also have \"restrict_queues\":BOOL.\n\n" +
 			"Without --yes it only reports which records it would create, which exist already, and which are in\n" +
 			"conflict. Users, rooms and memberships that have ended here are not restored, and only users named\n" +

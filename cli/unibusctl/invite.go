@@ -21,10 +21,10 @@ import (
 
 func inviteCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "invite", Category: "access", Usage: "let newcomers register a key of their own",
+		Name: "invite", Usage: "invite new users, who make their own key",
 		Description: "An invite works once and for a limited time. Anybody who has it can become a user: send it over\na channel that you trust.",
 		Subcommands: []*cli.Command{
-			inviteCreateCommand(a, "create", "make an invite and print the command that the newcomer runs"),
+			inviteCreateCommand(a, "create", "create an invite, and print the command to send"),
 			inviteListCommand(a),
 			inviteWithdrawCommand(a),
 		},
@@ -36,14 +36,14 @@ func inviteCreateCommand(a *app, name, usage string) *cli.Command {
 	return &cli.Command{
 		Name: name, Usage: usage,
 		Description: "The line on stdout is the whole command: API, invite, and the fingerprint of the CA, so that\n" +
-			"the newcomer needs nothing else.\n\n" +
-			"   unibusctl invite create --handle bob --room ops:writer --room dev:reader --expires 24h",
+			"the new user needs nothing else.\n\n" +
+			"   unibusctl invite create bob --room ops:writer --room dev:reader --expires 24h",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|admin`", Action: into(&i.Role, bus.ParseRole)},
-			&cli.StringFlag{Name: "handle", Usage: "`NAME` of the newcomer; default: they choose", Action: orNone(into(&i.Handle, bus.ParseHandle))},
-			&cli.StringSliceFlag{Name: "room", Usage: "`ROOM:ROLE` that the newcomer gets; reader, writer or owner (repeat)", Action: intoList(&i.Rooms, invitedRoom)},
+			&cli.StringFlag{Name: "handle", Usage: "`NAME` of the new user; default: they choose", Action: orNone(into(&i.Handle, bus.ParseHandle))},
+			&cli.StringSliceFlag{Name: "room", Usage: "`ROOM:ROLE` for the new user: reader, writer (the default) or owner (repeat)", Action: intoList(&i.Rooms, invitedRoom)},
 			&cli.StringFlag{Name: "expires", Value: "24h", Usage: "`DURATION` for which the invite is valid, 1m to 30d", Action: into(&i.TTL, parseInviteTTL)},
-			&cli.StringFlag{Name: "expires-after", Usage: "`DURATION` of the newcomer's access after joining, such as 30d; default: unlimited", Action: into(&i.Access, bus.ParseSeconds)},
+			&cli.StringFlag{Name: "expires-after", Usage: "`DURATION` of the user's access after joining, such as 30d; default: unlimited", Action: into(&i.Access, bus.ParseSeconds)},
 		},
 		Action: func(c *cli.Context) error { return runInviteCreate(c.Context, a, i) },
 	}
@@ -178,6 +178,9 @@ func runInviteList(ctx context.Context, a *app) error {
 	if len(invites) == 0 {
 		a.Say("no invites; unibusctl invite create makes one")
 	}
+	if a.Brief() {
+		return showInvites(a, invites, names)
+	}
 	now := clusterNow(a)
 	return term.Rows(&a.Console, map[string]any{"invites": invites}, invites, table.Row{"id", "status", "role", "handle", "rooms", "expires", "used by"}, func(i bus.InviteInfo) table.Row {
 		status, used, rooms := string(i.Status), "-", make([]string, len(i.Rooms))
@@ -216,7 +219,7 @@ func parseInviteID(s string) (string, error) {
 }
 
 func runInviteWithdraw(ctx context.Context, a *app, id string) error {
-	if err := a.Confirm(fmt.Sprintf("withdraw invite %s for good?", id)); err != nil {
+	if err := a.Confirm(fmt.Sprintf("withdraw invite %s permanently?", id)); err != nil {
 		return err
 	}
 	return a.finishChange(ctx, "unibusctl invite list shows it", func(ctx context.Context, b backend) error {
@@ -227,6 +230,9 @@ func runInviteWithdraw(ctx context.Context, a *app, id string) error {
 		what := "withdrawn invite " + info.ID
 		if already {
 			what = "already_" + what
+		}
+		if a.Pretty() {
+			what = describeChange(what) + "."
 		}
 		err = a.Result(map[string]any{"what": what, "already": already, "invite": info}, "%s", what)
 		a.Note(replicasOf(ctx, b))

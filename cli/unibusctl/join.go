@@ -24,13 +24,13 @@ func joinCommand(a *app) *cli.Command {
 	var out string
 	var dryRun bool
 	return &cli.Command{
-		Name: "join", ArgsUsage: "[URL] [INVITE]", Category: "access", Usage: "become a user with an invite or a company account",
+		Name: "join", ArgsUsage: "[URL] [INVITE]", Usage: "become a user with an invite, or by single sign-on",
 		Description: "URL is the API, or a comma list of the nodes' APIs; INVITE is what an admin's unibusctl invite\n" +
 			"create printed, or - to read it from stdin. It makes a key, redeems the invite with it, connects\n" +
 			"once, and keeps all that in a profile (unibusctl profile), which unibusctl and Go programs use from\n" +
 			"then on. The stock nats CLI gets a context. After an interruption, repeat the command. It ignores\n" +
 			"variables, which may be set for another cluster.\n\n" +
-			"Without INVITE, a browser (BROWSER) opens the page of the company's provider of accounts. Without\n" +
+			"Without INVITE, a browser (BROWSER) opens the login page for single sign-on (OIDC). Without\n" +
 			"URL too, the user of the profile signs in again, or for the first time.\n\n" +
 			"With --ca-pin no CA file is needed: the CA is taken from the API's own connection if it has that\n" +
 			"fingerprint (openssl x509 -in CA -noout -fingerprint -sha256).\n\n" +
@@ -43,7 +43,7 @@ func joinCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "admin", Usage: "`KEY` of the admin who invites you: you trust them to appoint an owner of an encrypted room that has none", Action: orNone(into(&j.Admin, pastedKey))},
 			&cli.StringFlag{Name: "name", Usage: "`NAME` of the nats context; default unibus-<handle>", Action: orNone(into(&j.Context, join.ParseContextName))},
 			&cli.BoolFlag{Name: "select", Usage: "make it the context that nats uses by default, also if there is one", Destination: &j.Selected},
-			&cli.BoolFlag{Name: "replace", Usage: "when you sign in: end the key that you have on another machine", Destination: &j.Replace},
+			&cli.BoolFlag{Name: "replace", Usage: "with single sign-on: revoke your key on another machine", Destination: &j.Replace},
 			term.DryRun(&dryRun),
 		},
 		Before: parseArgs(text(&j.URLs), into(&j.Token, func(s string) (string, error) { return readInvite(a, s) })),
@@ -184,6 +184,10 @@ func runJoin(asked context.Context, a *app, j *join.Joining) error {
 func printJoined(a *app, r join.Joined) error {
 	if a.JSON {
 		if err := a.Print(r, nil); err != nil {
+			return err
+		}
+	} else if a.Brief() {
+		if err := showJoined(a, r); err != nil {
 			return err
 		}
 	} else {

@@ -48,7 +48,7 @@ type pkiInitOptions struct {
 func pkiInitCommand(a *app) *cli.Command {
 	var o pkiInitOptions
 	return &cli.Command{
-		Name: "init", Usage: "make the two CAs and, with an inventory, the nodes' certificates",
+		Name: "init", Usage: "create the two CAs, and the nodes' certificates",
 		Description: "If you replace a CA, every certificate that it has signed becomes useless. The client CA can be an\n" +
 			"existing one: clients of an older bus then trust this one without a change.\n\n" +
 			"Example:\n  unibusctl pki init --dir pki --inventory nodes.env\n" +
@@ -198,7 +198,7 @@ type pkiStatusOptions struct {
 func pkiStatusCommand(a *app) *cli.Command {
 	var o pkiStatusOptions
 	return &cli.Command{
-		Name: "status", Usage: "list certificates and when they expire, in files and on live ports",
+		Name: "status", Usage: "list certificates and their expiry, in files and on ports",
 		Description: "Exit code 0 ok, 1 for less than 30 days left, 2 for less than 7 days or worse,\n" +
 			"3 if a port or a node does not answer. A route port also shows which CAs it trusts.\n\n" +
 			"Example:\n  unibusctl pki status --dir pki\n  unibusctl pki status --connect host:4250 --connect host:8470\n" +
@@ -338,10 +338,11 @@ func pkiRotateCommand(a *app) *cli.Command {
 	var stage string
 	return &cli.Command{
 		Name: "rotate-ca", Usage: "replace a CA in three stages, while everything runs",
-		Description: "trust   make a new CA, which every node trusts beside the old one\n" +
-			"issue   give every node certificates of the new CA\n" +
-			"retire  stop trusting the old CA\n\n" +
-			"Each stage is proven on all nodes before the next is allowed: by their files, by what their ports show,\n" +
+		Description: "The stages:\n\n" +
+			"  trust   make a new CA, which every node trusts beside the old one\n" +
+			"  issue   give every node certificates of the new CA\n" +
+			"  retire  stop trusting the old CA\n\n" +
+			"Each stage is confirmed on all nodes before the next is allowed: by their files, by what their ports show,\n" +
 			"and by the CAs that their route ports name. Nothing is restarted and no route is dropped.\n" +
 			"Of the client CA: between trust and issue give DIR/client-ca.crt, which holds both, to all users and\n" +
 			"load balancers; nobody can ask them whether they have it.\n" +

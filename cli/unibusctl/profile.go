@@ -17,7 +17,7 @@ import (
 
 func profileCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "profile", Category: "tools", Usage: "manage profiles: the addresses of a cluster, and your key",
+		Name: "profile", Usage: "switch between clusters and users",
 		Description: "A profile keeps the addresses of a cluster, its CA and your key together, in ~/.config/unibus/NAME.\n" +
 			"unibusctl join makes one. Flags have priority over it, and so have UNIBUS_ variables unless you set\n" +
 			"--profile NAME: unibusctl env shows the result.",
@@ -27,7 +27,7 @@ func profileCommand(a *app) *cli.Command {
 
 func profileListCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "list", Usage: "your profiles; * is the selected one",
+		Name: "list", Usage: "list your profiles; * marks the selected one",
 		Description: "   unibusctl profile list",
 		Action:      func(*cli.Context) error { return runProfileList(a) },
 	}
@@ -60,7 +60,7 @@ func profileUseCommand(a *app) *cli.Command {
 	var name string
 	return &cli.Command{
 		Name: "use", ArgsUsage: "NAME", Usage: "select the profile that is used from now on",
-		Description: "For one command say --profile NAME, for one shell export UNIBUS_PROFILE=NAME.\n\n   unibusctl profile use alice",
+		Description: "For one command use --profile NAME, for one shell export UNIBUS_PROFILE=NAME.\n\n   unibusctl profile use alice",
 		Before:      parseArgs(text(&name)),
 		Action: func(*cli.Context) error {
 			if err := client.SelectProfile(a.Getenv, name); err != nil {
@@ -75,7 +75,7 @@ func profileUseCommand(a *app) *cli.Command {
 func profileSaveCommand(a *app) *cli.Command {
 	var name string
 	return &cli.Command{
-		Name: "save", ArgsUsage: "NAME", Usage: "keep the settings of this command line as a profile",
+		Name: "save", ArgsUsage: "NAME", Usage: "save the settings of this command line as a profile",
 		Description: "What unibusctl env shows with the same flags and variables is kept. Files stay where they are.\n\n" +
 			"   unibusctl profile save admin --api-url https://n1:8470,https://n2:8470 --ca client-ca.crt --identity admin.nk",
 		Before: parseArgs(text(&name)),

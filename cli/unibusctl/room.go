@@ -18,8 +18,8 @@ import (
 
 func roomCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "room", Category: "access", Usage: "manage rooms and their members",
-		Description: "Every user may make rooms. Owners and admins change them; members see them; to everybody\nelse they do not exist.",
+		Name: "room", Usage: "manage rooms, their members, messages and files",
+		Description: "A room is a channel with its own members. Every user may create one. Owners and admins change it,\nmembers see it, and to everybody else it does not exist.",
 		Subcommands: []*cli.Command{
 			roomCreateCommand(a), roomListCommand(a), roomShowCommand(a), roomSetCommand(a), roomMoveCommand(a), roomArchiveCommand(a), roomHideCommand(a),
 			roomAddCommand(a), roomRemoveCommand(a), roomAcceptCommand(a), roomDeclineCommand(a), roomLeaveCommand(a), roomMembersCommand(a),
@@ -34,17 +34,19 @@ func roomCommand(a *app) *cli.Command {
 func roomCreateCommand(a *app) *cli.Command {
 	var r bus.NewRoom
 	return &cli.Command{
-		Name: "create", ArgsUsage: "ROOM", Usage: "make a room; its id is never used again",
-		Description: "The owner is the user of --identity, or --owner.\n\n   unibusctl room create ops --description 'what happens on the machines'",
+		Name: "create", ArgsUsage: "ROOM", Usage: "create a room: plain, durable or encrypted",
+		Description: "A plain room delivers messages to those who are connected, and stores nothing. A durable room stores\n" +
+			"them; the retention flags limit how much. You own the room, unless --owner is set. Its name is never reused.\n\n" +
+			"   unibusctl room create ops --description 'what happens on the machines'\n   unibusctl room create alerts --durable --retention 30d",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "owner", Usage: "`USER` who owns the room; default: the user of --identity", Action: into(&r.Owner, parseOwner)},
-			&cli.BoolFlag{Name: "durable", Usage: "keep messages on a quorum of nodes", Destination: &r.Durable},
-			&cli.BoolFlag{Name: "encrypted", Usage: "end-to-end; cannot be changed later", Destination: &r.Encrypted},
+			&cli.StringFlag{Name: "owner", Usage: "`USER` who owns the room; default: you", Action: into(&r.Owner, parseOwner)},
+			&cli.BoolFlag{Name: "durable", Usage: "store messages, replicated on three nodes", Destination: &r.Durable},
+			&cli.BoolFlag{Name: "encrypted", Usage: "encrypt end-to-end; cannot be changed later", Destination: &r.Encrypted},
 			&cli.StringFlag{Name: "description", Usage: "one line `TEXT`, up to 200 characters", Action: into(&r.Description, bus.ParseDescription)},
-			&cli.StringFlag{Name: "max-age", Usage: "of a durable room: keep messages for this `TIME`, such as 7d; default: for ever"},
+			&cli.StringFlag{Name: "max-age", Aliases: []string{"retention"}, Usage: "retention (also --retention): keep messages for this `TIME`, such as 7d; default: no limit"},
 			minAgeFlag(),
-			&cli.StringFlag{Name: "max-bytes", Usage: "of a durable room: keep at most this `SIZE`, such as 64MiB, on each node; default: 32MiB"},
-			&cli.Int64Flag{Name: "max-messages", Usage: "of a durable room: keep at most this `NUMBER`; default: any"},
+			&cli.StringFlag{Name: "max-bytes", Usage: "retention: keep at most this `SIZE`, such as 64MiB, on each node; default: 32MiB"},
+			&cli.Int64Flag{Name: "max-messages", Aliases: []string{"max-msgs"}, Usage: "retention: keep at most this `NUMBER` of messages; default: no limit"},
 			purgeAfterFlag(),
 			restrictQueuesFlag(&r.RestrictQueues),
 		},
@@ -58,6 +60,9 @@ func roomCreateCommand(a *app) *cli.Command {
 			}
 			return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) {
 				change, err := b.CreateRoom(ctx, r)
+				if a.Pretty() && change.Verified {
+					change.What = describeNewRoom(r)
+				}
 				if err == nil && r.Encrypted && r.Owner == "" {
 					makeDueKey(ctx, a, b, r.Room)
 				}
@@ -147,7 +152,7 @@ func ownKey(a *app) (bus.UserKey, error) {
 
 func roomListCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "list", Usage: "your rooms; all of them for an admin",
+		Name: "list", Usage: "list your rooms, or all rooms for an admin",
 		Description: "   unibusctl room list --json",
 		Action:      func(c *cli.Context) error { return runRoomList(c.Context, a) },
 	}
@@ -181,6 +186,9 @@ func runRoomList(ctx context.Context, a *app) error {
 	if over > 0 && !a.JSON {
 		defer a.Say("%d archived rooms still keep %d MiB of messages. To delete those of one: unibusctl room archive ROOM --messages purge; or, 365 days after it was archived: unibusctl room set ROOM --purge-after 365d", over, (held+1<<20-1)>>20)
 	}
+	if a.Brief() {
+		return showRooms(a, rooms)
+	}
 	return term.Rows(&a.Console, doc, rooms, table.Row{"room", "status", "durable", "encrypted", "members", "created", "description"}, func(r bus.RoomInfo) table.Row {
 		return table.Row{r.Room, r.Status, r.Durable, r.Encrypted, r.Members, r.CreatedAt.Format(time.DateOnly), r.Description}
 	})
@@ -204,7 +212,7 @@ func visibleRooms(ctx context.Context, a *app, b backend) (rooms []bus.RoomInfo,
 func roomShowCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	return &cli.Command{
-		Name: "show", ArgsUsage: "ROOM", Usage: "one room and its members",
+		Name: "show", ArgsUsage: "ROOM", Usage: "show a room, its retention and its members",
 		Description: "   unibusctl room show ops",
 		Before:      parseArgs(into(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
@@ -213,6 +221,9 @@ func roomShowCommand(a *app) *cli.Command {
 				return err
 			}
 			byHandle(r.Members)
+			if a.Brief() {
+				return showRoom(a, r)
+			}
 			return a.Print(map[string]any{"room": r}, func(t table.Writer) {
 				t.AppendRows([]table.Row{
 					{"room", r.Room},
@@ -266,7 +277,7 @@ func roomMembersCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var all bool
 	return &cli.Command{
-		Name: "members", ArgsUsage: "ROOM", Usage: "who is in a room",
+		Name: "members", ArgsUsage: "ROOM", Usage: "list the members of a room",
 		Description: "   unibusctl room members ops --json",
 		Flags:       []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "also those who left, declined or were removed", Destination: &all}},
 		Before:      parseArgs(into(&id, bus.ParseRoomID)),
@@ -282,7 +293,15 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, all bool) error 
 	members = slices.DeleteFunc(members, func(m bus.MemberInfo) bool { return !all && m.Status != bus.Present && m.Status != bus.Invited })
 	byHandle(members)
 	given := slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return m.KeyGiven == nil })
-	err = a.Print(map[string]any{"room": id, "members": members}, func(t table.Writer) {
+	defer func() {
+		for _, m := range given {
+			a.Say("whoever makes another person's key can read and write in their place: ask %s whether theirs is their own", m.Called())
+		}
+	}()
+	if a.Brief() {
+		return showMembers(a, members)
+	}
+	return a.Print(map[string]any{"room": id, "members": members}, func(t table.Writer) {
 		head := table.Row{"handle", "role", "status", "user", "nkey", "added", "until", "then"}
 		if len(given) > 0 {
 			head = append(head, "key")
@@ -300,10 +319,6 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, all bool) error 
 			t.AppendRow(row)
 		}
 	})
-	for _, m := range given {
-		a.Say("whoever makes another person's key can read and write in their place: ask %s whether theirs is their own", m.Called())
-	}
-	return err
 }
 
 // byHandle sorts members by handle.
@@ -330,21 +345,21 @@ func roomSetCommand(a *app) *cli.Command {
 	var trusted bus.RoomID
 	var durable, restrictQueues bool
 	return &cli.Command{
-		Name: "set", ArgsUsage: "ROOM", Usage: "change the description or the retention of a room, who gets in without a question, or make it durable",
-		Description: "When a durable room is to keep less, the oldest messages go at once. With --grant-to oncall, members of the\n" +
-			"room oncall who ask for access are in at once, as writers at most, until they leave oncall.\n\n" +
-			"--durable makes a plain room store its messages from now on, while people talk. There is no way back.\n\n" +
+		Name: "set", ArgsUsage: "ROOM", Usage: "change a room's description, retention or other settings",
+		Description: "A shorter retention deletes the oldest messages at once. With --grant-to oncall, members of the\n" +
+			"room oncall who request access are approved at once, as writers at most, until they leave oncall.\n\n" +
+			"--durable makes a plain room store its messages from now on, without downtime. It cannot be undone.\n\n" +
 			"--restrict-queues lets readers join only queue groups named after their own key, and makes them\n" +
 			"reconnect. --restrict-queues=false undoes it.\n\n" +
 			"   unibusctl room set ops --description 'on call: alice'\n   unibusctl room set ops --max-age 720h --max-bytes 64MiB\n   unibusctl room set ops --grant-to oncall\n   unibusctl room set ops --durable",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "description", Usage: "one line `TEXT`, up to 200 characters; empty for none", Action: into(&description, bus.ParseDescription)},
-			&cli.StringFlag{Name: "grant-to", Usage: "let the members of this other `ROOM` in when they ask for access; empty: nobody", Action: orNone(into(&trusted, bus.ParseRoomID))},
-			&cli.BoolFlag{Name: "durable", Usage: "keep the messages of a plain room from now on, on a quorum of nodes", Destination: &durable},
-			&cli.StringFlag{Name: "max-age", Usage: "keep messages for this `TIME`, such as 7d; 0: for ever"},
+			&cli.StringFlag{Name: "grant-to", Usage: "auto-approve access requests from the members of this other `ROOM`; empty: nobody", Action: orNone(into(&trusted, bus.ParseRoomID))},
+			&cli.BoolFlag{Name: "durable", Usage: "store the messages of a plain room from now on", Destination: &durable},
+			&cli.StringFlag{Name: "max-age", Aliases: []string{"retention"}, Usage: "retention (also --retention): keep messages for this `TIME`, such as 7d; 0: no limit"},
 			minAgeFlag(),
-			&cli.StringFlag{Name: "max-bytes", Usage: "keep at most this `SIZE`, such as 64MiB, on each node"},
-			&cli.Int64Flag{Name: "max-messages", Usage: "keep at most this `NUMBER`; 0: any"},
+			&cli.StringFlag{Name: "max-bytes", Usage: "retention: keep at most this `SIZE`, such as 64MiB, on each node"},
+			&cli.Int64Flag{Name: "max-messages", Aliases: []string{"max-msgs"}, Usage: "retention: keep at most this `NUMBER` of messages; 0: no limit"},
 			purgeAfterFlag(),
 			restrictQueuesFlag(&restrictQueues),
 		},
@@ -402,14 +417,14 @@ func roomArchiveCommand(a *app) *cli.Command {
 	var messages string
 	var dryRun bool
 	return &cli.Command{
-		Name: "archive", ArgsUsage: "ROOM", Usage: "close a room for good",
+		Name: "archive", ArgsUsage: "ROOM", Usage: "close a room permanently",
 		Description: "Nobody can send messages to it any more, and its id is never used again. The stored messages of a\ndurable room stay readable for its last members, unless --messages purge deletes them.\n\n   unibusctl room archive ops --yes",
-		Flags:       []cli.Flag{term.DryRun(&dryRun), &cli.StringFlag{Name: "messages", Value: "keep", Usage: "`keep|purge` what the room has stored", Action: into(&messages, oneOf("--messages", "keep", "purge"))}},
+		Flags:       []cli.Flag{term.DryRun(&dryRun), &cli.StringFlag{Name: "messages", Value: "keep", Usage: "`keep|purge`: what happens to the stored messages and files", Action: into(&messages, oneOf("--messages", "keep", "purge"))}},
 		Before:      parseArgs(into(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			question := fmt.Sprintf("archive room %s for good?", id)
+			question := fmt.Sprintf("archive room %s permanently?", id)
 			if messages == "purge" {
-				question = fmt.Sprintf("archive room %s for good, and take away all that it has stored?", id)
+				question = fmt.Sprintf("archive room %s permanently, and delete its messages and files?", id)
 			}
 			if dryRun {
 				return a.readBackend(c.Context, func(ctx context.Context, b backend) error { return planArchive(ctx, a, b, id) })
@@ -440,10 +455,10 @@ func roomHideCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var seq uint64
 	return &cli.Command{
-		Name: "hide", ArgsUsage: "ROOM SEQ", Usage: "delete one message of a durable room, such as a password",
+		Name: "delete-message", ArgsUsage: "ROOM SEQ", Usage: "delete one stored message, such as a pasted password",
 		Description: "For the sender, an owner or an admin. The message is no longer delivered, and the servers overwrite\n" +
 			"its data. Members who have received it, and older backups, still have it: change the password. room\n" +
-			"pub prints SEQ, and room history --json shows it.\n\n   unibusctl room hide ops 4711 --yes",
+			"pub and room history show SEQ, the sequence number.\n\n   unibusctl room delete-message ops 4711 --yes",
 		Before: parseArgs(into(&id, bus.ParseRoomID), func(_ *cli.Context, s string) (err error) {
 			if seq, err = strconv.ParseUint(s, 10, 62); err != nil || seq == 0 {
 				return &term.UsageError{Problem: fmt.Sprintf("%s is no sequence of a message", term.Quote(s)), Next: bus.Command("unibusctl room history %s --json", id)}
@@ -451,7 +466,7 @@ func roomHideCommand(a *app) *cli.Command {
 			return nil
 		}),
 		Action: func(c *cli.Context) error {
-			return a.confirmChange(c.Context, fmt.Sprintf("take message %d of room %s away for good?", seq, id), func(ctx context.Context, b backend) (bus.Change, error) {
+			return a.confirmChange(c.Context, fmt.Sprintf("delete message %d of room %s permanently?", seq, id), func(ctx context.Context, b backend) (bus.Change, error) {
 				change, err := b.HideMessage(ctx, id, seq)
 				for _, node := range change.UnerasedOn {
 					a.Say("%s was away, and may keep the data on its disk; when it is back: %s", node, bus.Command("unibusctl cluster refill %s --anyway", node))

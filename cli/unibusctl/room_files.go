@@ -43,7 +43,7 @@ type roomPutOptions struct {
 func roomPutCommand(a *app) *cli.Command {
 	var o roomPutOptions
 	return &cli.Command{
-		Name: "put", ArgsUsage: "ROOM FILE...", Usage: "store files in a room",
+		Name: "put", ArgsUsage: "ROOM FILE...", Usage: "upload files to a room",
 		Description: "Each file is stored under its own name, or under --name. It is signed, checked at both ends, and\n" +
 			"stored completely or not at all. - is stdin.\n\n" +
 			"   unibusctl room put ops runbook.pdf\n   unibusctl room put ops *.log\n   journalctl -b | unibusctl room put ops - --name boot.log",
@@ -141,6 +141,9 @@ func printFileChange(a *app, done bus.BlobChange, what, already string) error {
 		what = already
 	}
 	s := fmt.Sprintf("%s in room %s: %s", done.Blob.Name, done.Room, what)
+	if a.Brief() {
+		return a.Paragraph("%s.", s)
+	}
 	if done.Blob.SHA256 != "" {
 		s += fmt.Sprintf(", %s, sha256 %s", term.Size(done.Blob.Size), done.Blob.SHA256)
 	}
@@ -157,7 +160,7 @@ type roomGetOptions struct {
 func roomGetCommand(a *app) *cli.Command {
 	var o roomGetOptions
 	return &cli.Command{
-		Name: "get", ArgsUsage: "ROOM NAME [FILE]", Usage: "read a file of a room",
+		Name: "get", ArgsUsage: "ROOM NAME [FILE]", Usage: "download a file from a room",
 		Description: "FILE is NAME in the working directory unless given; - is stdout. The file appears only when it\nis complete and its digest is correct.\n\n   unibusctl room get ops runbook.pdf",
 		Flags:       []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "overwrite FILE", Destination: &o.force}},
 		Before:      parseArgs(into(&o.room, bus.ParseRoomID), into(&o.name, bus.ParseBlobName), text(&o.path)),
@@ -205,6 +208,9 @@ func getFile(ctx context.Context, a *app, m member, o roomGetOptions) error {
 	if err := term.Place(f, o.path, o.force); err != nil {
 		return err
 	}
+	if a.Brief() {
+		return a.Paragraph("Downloaded %s (%s).", o.path, term.Size(info.Size))
+	}
 	return a.Result(map[string]any{"room": o.room, "name": info.Name, "size": info.Size, "sha256": info.SHA256, "file": o.path},
 		"%s: %s, sha256 %s", o.path, term.Size(info.Size), info.SHA256)
 }
@@ -212,7 +218,7 @@ func getFile(ctx context.Context, a *app, m member, o roomGetOptions) error {
 func roomFilesCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	return &cli.Command{
-		Name: "files", ArgsUsage: "ROOM", Usage: "the files of a room",
+		Name: "files", ArgsUsage: "ROOM", Usage: "list the files of a room",
 		Description: "   unibusctl room files ops --json",
 		Before:      parseArgs(into(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
@@ -232,11 +238,13 @@ func listFiles(ctx context.Context, a *app, m member, id bus.RoomID) error {
 	if !a.JSON && len(list.Blobs) > 0 {
 		members, _ = m.api.Members(ctx, id, true) // without members the table shows keys
 	}
-	err = term.Rows(&a.Console, list, list.Blobs, table.Row{"name", "size", "stored", "by", "sha256"}, func(f bus.BlobInfo) table.Row {
+	defer a.Say("%d of %d files, %s of %s", len(list.Blobs), list.MaxCount, term.Size(list.Bytes), term.Size(list.MaxBytes))
+	if a.Brief() {
+		return showFiles(a, list.Blobs, members)
+	}
+	return term.Rows(&a.Console, list, list.Blobs, table.Row{"name", "size", "stored", "by", "sha256"}, func(f bus.BlobInfo) table.Row {
 		return table.Row{f.Name, term.Size(f.Size), term.Stamp(&f.CreatedAt), called(members, f.CreatedBy), f.SHA256}
 	})
-	a.Say("%d of %d files, %s of %s", len(list.Blobs), list.MaxCount, term.Size(list.Bytes), term.Size(list.MaxBytes))
-	return err
 }
 
 func roomRemoveFileCommand(a *app) *cli.Command {
@@ -244,7 +252,7 @@ func roomRemoveFileCommand(a *app) *cli.Command {
 	var name bus.BlobName
 	both := parseArgs(into(&id, bus.ParseRoomID), into(&name, bus.ParseBlobName))
 	return &cli.Command{
-		Name: "rm", ArgsUsage: "ROOM NAME", Usage: "delete a file of a room",
+		Name: "rm", ArgsUsage: "ROOM NAME", Usage: "delete a file from a room",
 		Description: "   unibusctl room rm ops runbook.pdf --yes",
 		Before: func(c *cli.Context) error {
 			if c.NArg() == 1 {

@@ -28,8 +28,8 @@ import (
 // sharedFlags are those of the commands that several machines run at once.
 func sharedFlags(a *app, s *talk.Shared, name string) []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "name", Value: name, Usage: "`NAME` of the place, if you run this twice for a room", Action: into(&s.Name, bus.ParseHookName)},
-		&cli.StringFlag{Name: "from", Value: "now", Usage: "where a new one begins: " + fromUsage, Action: into(&s.From, a.parseFrom)},
+		&cli.StringFlag{Name: "name", Value: name, Usage: "`NAME` of the cursor, if you run several for one room", Action: into(&s.Name, bus.ParseHookName)},
+		&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage + "; only on the first run", Action: into(&s.From, a.parseFrom)},
 	}
 }
 
@@ -48,14 +48,14 @@ func newShared(a *app, s *talk.Shared, within time.Duration) error {
 func roomForwardCommand(a *app) *cli.Command {
 	s := talk.Shared{Forward: &forward.Forward{Console: &a.Console, Environ: os.Environ()}}
 	return &cli.Command{
-		Name: "forward", ArgsUsage: "ROOM", Usage: "hand each message of a durable room to a command, from one of several machines",
-		Description: "Run the same line with the same identity on two machines: one works, and the other takes over when it\n" +
-			"is silent. The place in the room is on the bus. The command gets each message at least once, as with\n" +
+		Name: "forward", ArgsUsage: "ROOM", Usage: "run a forwarder: pipe each message to a command",
+		Description: "For failover, run the same line with the same identity on two machines: one works, and the other takes over when it\n" +
+			"stops. The cursor is stored in the cluster. The command gets each message at least once, as with\n" +
 			"room sub --exec.\n\n" +
 			"   unibusctl room forward ops --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
 		Flags: append(sharedFlags(a, &s, "forward"), topicFlag(&s.Topic),
-			&cli.StringFlag{Name: "exec", Required: true, Usage: "`COMMAND` of a shell, which gets each message again and again until it succeeds", Destination: &s.Forward.Command},
-			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "`FILE` of room sub --state: a new forward goes on there", Destination: &s.Forward.Place}),
+			&cli.StringFlag{Name: "exec", Required: true, Usage: "shell `COMMAND` that gets each message, retried until it succeeds", Destination: &s.Forward.Command},
+			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "`FILE` of room sub --state: a new forwarder continues from its cursor", Destination: &s.Forward.Place}),
 		Before: parseArgs(into(&s.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			if err := newShared(a, &s, commandWithin); err != nil {
@@ -70,17 +70,17 @@ func roomForwardsCommand(a *app) *cli.Command {
 	var room bus.RoomID
 	var remove bus.HookName
 	return &cli.Command{
-		Name: "forwards", ArgsUsage: "[ROOM]", Usage: "who forwards messages, and how far they are",
-		Description: "Exit code 1 if a target refuses, 2 if nobody works on a forward.\n\n   unibusctl room forwards alerts\n   unibusctl room forwards alerts --remove forward",
+		Name: "forwarders", ArgsUsage: "[ROOM]", Usage: "list forwarders, with their status and cursor",
+		Description: "Exit code 1 if one is stalled, 2 if one has no active worker.\n\n   unibusctl room forwarders alerts\n   unibusctl room forwarders alerts --remove forward",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "remove", Usage: "forget your forward `NAME` in ROOM, and its place; stop its machines before", Action: orNone(into(&remove, bus.ParseHookName))},
+			&cli.StringFlag{Name: "remove", Usage: "delete your forwarder `NAME` in ROOM, and its cursor; stop its workers first", Action: orNone(into(&remove, bus.ParseHookName))},
 		},
 		Before: parseArgs(into(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			if remove != "" && room == "" {
 				return term.Usagef("--remove needs the ROOM")
 			}
-			return asMember(a, "forwards belong to users", func(m member) error {
+			return asMember(a, "forwarders belong to users", func(m member) error {
 				ctx, cancel := a.Within(c.Context, term.ReadWithin)
 				defer cancel()
 				if remove != "" {
@@ -102,7 +102,7 @@ func removeForward(ctx context.Context, m member, room bus.RoomID, name bus.Hook
 	case err != nil:
 		return err
 	case f.Revision == 0 || f.Ended:
-		return bus.E(bus.NotFound, "you have no forward %s in room %s", name, room).WithHint("unibusctl room forwards %s", room)
+		return bus.E(bus.NotFound, "you have no forwarder %s in room %s", name, room).WithHint("unibusctl room forwarders %s", room)
 	case f.Is != bus.ForwardUnheld:
 		return bus.E(bus.Conflict, "%s works on forward %s, and would begin it anew: stop it there first", f.Holder, name)
 	}
@@ -112,6 +112,9 @@ func removeForward(ctx context.Context, m member, room bus.RoomID, name bus.Hook
 }
 
 func printForwards(a *app, all []bus.ForwardInfo) error {
+	if a.Pretty() {
+		return showForwarders(a, all)
+	}
 	stuck, unheld := 0, 0
 	for _, f := range all {
 		switch f.Is {
@@ -144,18 +147,18 @@ func roomCallCommand(a *app) *cli.Command {
 	var server *url.URL
 	var link bus.Handle
 	return &cli.Command{
-		Name: "call", ArgsUsage: "ROOM", Usage: "call people for the alerts of a room, until somebody has them",
+		Name: "pager", ArgsUsage: "ROOM", Usage: "run the pager: page people until an alert is acknowledged",
 		Description: "Alerts are what the hooks of Alertmanager, Grafana, Uptime Kuma and GitHub report, and messages under the\n" +
-			"topic alert. All who may write in ROOM are called, or if some are there for a shift, only those. Run the\n" +
+			"topic alert. All writers of ROOM are paged or, if some are on an on-call shift (room add --expires), only those. For failover, run the\n" +
 			"same line with the same identity on two machines: one works. --exec has the text on stdin, and UNIBUS_TO,\n" +
 			"UNIBUS_OPEN and UNIBUS_RINGS in the environment.\n\n" +
-			"   unibusctl room call alerts --ntfy https://ntfy.example.org --link ann\n   unibusctl room call alerts --ntfy https://ntfy.example.org",
+			"   unibusctl room pager alerts --ntfy https://ntfy.example.org --link ann\n   unibusctl room pager alerts --ntfy https://ntfy.example.org",
 		Flags: append(sharedFlags(a, &c.Shared, "call"),
-			&cli.StringFlag{Name: "ntfy", Usage: "call by the ntfy server at this `URL`", Action: orNone(into(&server, ntfy.Parse))},
-			&cli.StringFlag{Name: "link", Usage: "only print the link by which the phone of `USER` hears the calls", Action: orNone(into(&link, bus.ParseHandle))},
-			&cli.StringFlag{Name: "exec", Usage: "call by this `COMMAND` of a shell, which runs for each person", Destination: &c.Forward.Command},
-			&cli.StringFlag{Name: "first", Usage: "call the members of these `ROOMS` first, with commas between them, one after the other", Action: orNone(into(&c.Steps, parseRooms))},
-			&cli.DurationFlag{Name: "wait", Value: 5 * time.Minute, Usage: "`TIME` until the next are called", Destination: &c.Wait}),
+			&cli.StringFlag{Name: "ntfy", Usage: "page through the ntfy server at this `URL`", Action: orNone(into(&server, ntfy.Parse))},
+			&cli.StringFlag{Name: "link", Usage: "only print the link that subscribes the phone of `USER`", Action: orNone(into(&link, bus.ParseHandle))},
+			&cli.StringFlag{Name: "exec", Usage: "page through this shell `COMMAND`, which runs for each person", Destination: &c.Forward.Command},
+			&cli.StringFlag{Name: "first", Usage: "escalation steps: page the members of these `ROOMS` first, one room after the other (a comma list)", Action: orNone(into(&c.Steps, parseRooms))},
+			&cli.DurationFlag{Name: "wait", Value: 5 * time.Minute, Usage: "`TIME` until the next escalation step", Destination: &c.Wait}),
 		Before: parseArgs(into(&c.Room, bus.ParseRoomID)),
 		Action: func(ctx *cli.Context) error {
 			switch {
@@ -187,7 +190,7 @@ func runRoomCall(ctx context.Context, a *app, c talk.Calling, server *url.URL, l
 	if err := newShared(a, &c.Shared, 20*time.Second); err != nil {
 		return err
 	}
-	return asMember(a, "people are called in the name of a member", func(m member) error {
+	return asMember(a, "the pager runs as a member", func(m member) error {
 		if server != nil {
 			secret, err := m.id.Sign([]byte("unibus/v1/ntfy\x00")) // Ed25519 signs a text in the same way on each machine
 			if err != nil {
@@ -241,8 +244,8 @@ func roomAckCommand(a *app) *cli.Command {
 	var room bus.RoomID
 	var which string
 	return &cli.Command{
-		Name: "ack", ArgsUsage: "ROOM [NUMBER]", Usage: "tell everybody that you take care of an alert",
-		Description: "NUMBER is the sequence of its message; without it, you take all that nobody has. Then room call calls\nnobody else.\n\n   unibusctl room ack alerts 4711",
+		Name: "ack", ArgsUsage: "ROOM [NUMBER]", Usage: "acknowledge an alert, which stops the paging",
+		Description: "NUMBER is the sequence number of its message. Without it, all unacknowledged alerts are acknowledged.\n\n   unibusctl room ack alerts 4711",
 		Before: parseArgs(into(&room, bus.ParseRoomID), into(&which, func(s string) (string, error) {
 			if _, err := strconv.ParseUint(s, 10, 62); err != nil {
 				return "", term.Usagef("NUMBER is the sequence of the message with the alert")

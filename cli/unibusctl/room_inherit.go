@@ -31,7 +31,7 @@ const formerSuffix = ".former"
 func roomInheritCommand(a *app) *cli.Command {
 	var file string
 	return &cli.Command{
-		Name: "inherit", ArgsUsage: "FILE", Usage: "open your encrypted rooms with a key that you had before",
+		Name: "inherit", ArgsUsage: "FILE", Usage: "regain your encrypted rooms with your previous key",
 		Description: "FILE holds the seed of your old key. Afterwards it is not needed any more. After user rotate with the\n" +
 			"old key, the next command does this by itself.\n\n   unibusctl room inherit old-identity.nk",
 		Before: parseArgs(text(&file)),

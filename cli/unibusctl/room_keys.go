@@ -94,7 +94,7 @@ type roomRekeyOptions struct {
 func roomRekeyCommand(a *app) *cli.Command {
 	var o roomRekeyOptions
 	return &cli.Command{
-		Name: "rekey", ArgsUsage: "ROOM", Usage: "give an encrypted room another key, if it needs one",
+		Name: "rekey", ArgsUsage: "ROOM", Usage: "rotate the key of an encrypted room, if it is due",
 		Description: "For owners. Users who are members and in the room's signed member list get the new key. Others get\n" +
 			"it only if --admit names them, because the servers alone must not decide who gets a key.\n\n" +
 			"   unibusctl room rekey vault\n   unibusctl room rekey vault --admit bob --admit carol:reader",
@@ -171,7 +171,7 @@ func printRekeyed(a *app, done client.Rekeyed) error {
 func roomCheckCommand(a *app) *cli.Command {
 	var only bus.RoomID
 	return &cli.Command{
-		Name: "check", ArgsUsage: "[ROOM]", Usage: "find encrypted rooms that need another key",
+		Name: "check", ArgsUsage: "[ROOM]", Usage: "find encrypted rooms that need a new key",
 		Description: "Your encrypted rooms, or ROOM. Exit code for a monitoring system: 0 all is well, 1 somebody\n" +
 			"waits to be admitted, or an admin has appointed an owner (room verify), 2 a room needs another\n" +
 			"key, 3 it cannot be said.\n\n   unibusctl room check",
@@ -249,8 +249,8 @@ func roomVerifyCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var accept bool
 	return &cli.Command{
-		Name: "verify", ArgsUsage: "ROOM", Usage: "show the number by which members check that they have the same member list",
-		Description: "Compare the number with another member, by voice or in person. The same number means the same member\n" +
+		Name: "verify", ArgsUsage: "ROOM", Usage: "show the fingerprint of a room's member list",
+		Description: "Compare the fingerprint with another member, by voice or in person. The same fingerprint means the same member\n" +
 			"list with the same history. --yes records that you have compared.\n\n   unibusctl room verify vault",
 		Flags:  []cli.Flag{&cli.BoolFlag{Name: "accept", Usage: "after the restore of a backup: accept that the servers show an old state", Destination: &accept}},
 		Before: parseArgs(into(&id, bus.ParseRoomID)),
@@ -310,7 +310,7 @@ func roomGrantCommand(a *app) *cli.Command {
 	var name string
 	var first uint64
 	return &cli.Command{
-		Name: "grant", ArgsUsage: "ROOM USER", Usage: "let a member read the messages from before they joined",
+		Name: "grant", ArgsUsage: "ROOM USER", Usage: "let a member read messages from before they joined",
 		Description: "Owners. Gives the member the keys of all epochs they were not in, as far as you have them.\n\n" +
 			"   unibusctl room grant vault dave --from-epoch 3",
 		Flags:  []cli.Flag{&cli.Uint64Flag{Name: "from-epoch", Value: 1, Usage: "the first `EPOCH` that they may read", Destination: &first}},
@@ -331,7 +331,7 @@ func roomAppointCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var name string
 	return &cli.Command{
-		Name: "appoint", ArgsUsage: "ROOM USER", Usage: "as an admin, name an owner of an encrypted room whose owners are all lost",
+		Name: "appoint", ArgsUsage: "ROOM USER", Usage: "as an admin, appoint an owner when all owners are lost",
 		Description: "Prints an appointment for the new owner, who runs room rekey --appointment. You learn no key.\n" +
 			"Only members who trust you as an admin (join --admin, user verify --admin) accept it. All members\n" +
 			"are told of it.\n\n" +
@@ -372,8 +372,8 @@ type userVerifyOptions struct {
 func userVerifyCommand(a *app) *cli.Command {
 	var o userVerifyOptions
 	return &cli.Command{
-		Name: "verify", ArgsUsage: "USER", Usage: "show the number by which you and a user check each other's keys",
-		Description: "Both of you run it, each with the other's name, and compare the number by voice or in person.\n" +
+		Name: "verify", ArgsUsage: "USER", Usage: "compare key fingerprints with another user",
+		Description: "Both of you run it, each with the other's name, and compare the fingerprint by voice or in person.\n" +
 			"--yes records that you have. A name that meant another key before is refused everywhere until\n" +
 			"--accept says that the new one is right.\n\n   unibusctl user verify alice",
 		Flags: []cli.Flag{

@@ -29,12 +29,12 @@ func roomAddCommand(a *app) *cli.Command {
 		Description: "A user whom an admin adds is a member at once. A user whom an owner adds is invited, and becomes a\n" +
 			"member with room accept; of an encrypted room they then get the key from the first owner who is\n" +
 			"online. An owner adds the same user three times within ten minutes at most.\n\n" +
-			"--expires is for a shift. At its end the user has their permanent role again, or leaves the room. It\n" +
+			"--expires makes a temporary membership. When it expires, the user has their permanent role again, or leaves the room. It\n" +
 			"never lowers a permanent role. Without it the role is permanent.\n\n" +
 			"   unibusctl room add ops alice --role writer\n   unibusctl room add oncall bob --role writer --expires 8h",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "role", Value: string(bus.Writer), Usage: "`reader|writer|owner`; a member keeps the role they have unless it is given", Action: into(&o.role, bus.ParseRoomRole)},
-			&cli.StringFlag{Name: "expires", Usage: "end of the shift: a `TIME`, or a duration (8h, 3d)", Action: intoNew(&o.expires, a.parseDeadline)},
+			&cli.StringFlag{Name: "expires", Usage: "make the membership temporary: until this `TIME`, or for a duration (8h, 3d)", Action: intoNew(&o.expires, a.parseDeadline)},
 		},
 		Before: parseArgs(into(&o.room, bus.ParseRoomID), add(&o.users, userName)),
 		Action: func(c *cli.Context) error {
@@ -44,9 +44,22 @@ func roomAddCommand(a *app) *cli.Command {
 				if err != nil {
 					return bus.Change{}, err
 				}
-				return admitMember(ctx, a, b, o.room, user, grant)
+				change, err := admitMember(ctx, a, b, o.room, user, grant)
+				if err == nil && o.expires != nil && change.Already {
+					warnIfPermanent(ctx, a, b, o.room, user)
+				}
+				return change, err
 			})
 		},
+	}
+}
+
+// warnIfPermanent warns that --expires has had no effect, because it never lowers a permanent role.
+func warnIfPermanent(ctx context.Context, a *app, b backend, id bus.RoomID, user string) {
+	members, _ := b.Members(ctx, id, false) // the change has succeeded
+	if has := grantOf(members, user); has.Role != "" && has.ExpiresAt == nil {
+		a.WarnAlways("--expires has no effect: %s is a permanent %s, and stays one. For a temporary membership, first run: %s",
+			user, has.Role, bus.Command("unibusctl room remove %s %s", id, user))
 	}
 }
 
@@ -100,7 +113,7 @@ func roomRemoveCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var users []string
 	return &cli.Command{
-		Name: "remove", ArgsUsage: "ROOM USER...", Usage: "take a user out of a room",
+		Name: "remove", ArgsUsage: "ROOM USER...", Usage: "remove a user from a room",
 		Description: "   unibusctl room remove ops alice",
 		Before:      parseArgs(into(&id, bus.ParseRoomID), add(&users, userName)),
 		Action: func(c *cli.Context) error {
@@ -249,7 +262,7 @@ func roomAcceptCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var from string
 	return &cli.Command{
-		Name: "accept", ArgsUsage: "[ROOM]", Usage: "accept an invitation to a room, or choose whose invitations are accepted automatically",
+		Name: "accept", ArgsUsage: "[ROOM]", Usage: "accept an invitation to a room",
 		Description: "whoami and room list show your invitations. --auto-from names users and rooms whose invitations are\n" +
 			"accepted automatically. It replaces the earlier list; '' clears it.\n\n   unibusctl room accept ops\n   unibusctl room accept --auto-from alice,ops",
 		Flags:  []cli.Flag{&cli.StringFlag{Name: "auto-from", Usage: "`NAMES` of users and rooms, with commas; user:NAME or room:NAME where both are there", Destination: &from}},

@@ -18,10 +18,10 @@ import (
 func roomMoveCommand(a *app) *cli.Command {
 	var from, to bus.RoomID
 	return &cli.Command{
-		Name: "move", ArgsUsage: "ROOM NEW", Usage: "take the members and the description of a room into another one",
+		Name: "move", ArgsUsage: "ROOM NEW", Usage: "copy a room's members and settings to another room",
 		Description: "For what a room cannot become, such as an encrypted one. Make NEW first. Its members get the roles that\n" +
 			"they have in ROOM, as with room add. Hooks and open invitations stay behind, and so does whoever is there\n" +
-			"through a company group or --grant-to; the command names them. ROOM gets a description that says where\n" +
+			"through a single sign-on group or --grant-to; the command names them. ROOM gets a description that says where\n" +
 			"to go, and a message if you may write there. It stays open until you archive it. Repeat an interrupted\n" +
 			"command.\n\n" +
 			"   unibusctl room create vault --durable --encrypted\n   unibusctl room move ops vault",

@@ -15,14 +15,14 @@ import (
 func roomRequestCommand(a *app) *cli.Command {
 	r := bus.AccessRequest{Role: bus.Writer}
 	return &cli.Command{
-		Name: "request", ArgsUsage: "ROOM", Usage: "ask for access to a room for a time",
-		Description: "Its owners see it with room requests, and their phones ring if room call runs for them. The answer is\n" +
+		Name: "request", ArgsUsage: "ROOM", Usage: "request temporary access to a room",
+		Description: "Its owners see it with room requests, and are paged if room pager runs for them. The response is\n" +
 			"the same if there is no such room. A request waits for 12 hours, and you can make five in that time.\n" +
-			"Whoever lets you in needs no further answer of yours.\n\n" +
+			"Once it is approved, you are a member at once.\n\n" +
 			"   unibusctl room request ops --for 2h --why 'restore db1'",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "for", Required: true, Usage: "how long you need it, from the answer on: a `TIME` from 1m to 30d", Action: into(&r.Seconds, parseAge)},
-			&cli.StringFlag{Name: "why", Usage: "one line `TEXT` for whoever answers", Action: into(&r.Why, bus.ParseDescription)},
+			&cli.StringFlag{Name: "for", Required: true, Usage: "how long you need it, from the approval on: a `TIME` from 1m to 30d", Action: into(&r.Seconds, parseAge)},
+			&cli.StringFlag{Name: "why", Aliases: []string{"reason"}, Usage: "your reason, one line of `TEXT` for the approver", Action: into(&r.Why, bus.ParseDescription)},
 			&cli.StringFlag{Name: "role", Value: string(bus.Writer), Usage: "`reader|writer`", Action: into(&r.Role, bus.ParseRoomRole)},
 		},
 		Before: parseArgs(into(&r.Room, bus.ParseRoomID)),
@@ -48,8 +48,8 @@ func (a *app) changeByAPI(ctx context.Context, do func(context.Context, *client.
 func roomRequestsCommand(a *app) *cli.Command {
 	var room bus.RoomID
 	return &cli.Command{
-		Name: "requests", ArgsUsage: "[ROOM]", Usage: "who asks for access to your rooms",
-		Description: "   unibusctl room requests\n   unibusctl room admit ops bob",
+		Name: "requests", ArgsUsage: "[ROOM]", Usage: "list the pending access requests for your rooms",
+		Description: "   unibusctl room requests\n   unibusctl room approve ops bob",
 		Before:      parseArgs(into(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			return asMember(a, "requests for access are answered over the API", func(m member) error {
@@ -60,10 +60,13 @@ func roomRequestsCommand(a *app) *cli.Command {
 					return err
 				}
 				if len(all) == 0 && !a.JSON {
-					a.Say("nobody asks for access")
+					a.Say("no access requests")
+				}
+				if a.Pretty() {
+					return showRequests(a, all)
 				}
 				return term.Rows(&a.Console, map[string]any{"requests": all}, all, table.Row{"room", "user", "role", "for", "asked", "why", "next"}, func(r bus.AccessRequestInfo) table.Row {
-					next := bus.Command("unibusctl room admit %s %s", r.Room, r.Handle)
+					next := bus.Command("unibusctl room admit %s %s", r.Room, r.Handle) // as released
 					if r.Through != "" {
 						next = "is in until " + term.Stamp(&r.ExpiresAt) + ", as a member of " + string(r.Through)
 					}
@@ -78,9 +81,9 @@ func roomAdmitCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var user string
 	return &cli.Command{
-		Name: "admit", ArgsUsage: "ROOM USER", Usage: "give a user the access to a room that they have asked for",
-		Description: "For an owner of the room or an admin, but not for whoever has asked. The user is a member at once, and for\n" +
-			"as long as they have asked.\n\n   unibusctl room requests\n   unibusctl room admit ops bob",
+		Name: "approve", ArgsUsage: "ROOM USER", Usage: "approve an access request",
+		Description: "For an owner of the room or an admin, but not for the requester. The user is a member at once, and for\n" +
+			"as long as they have requested.\n\n   unibusctl room requests\n   unibusctl room approve ops bob",
 		Before: parseArgs(into(&id, bus.ParseRoomID), into(&user, userName)),
 		Action: func(c *cli.Context) error {
 			return a.changeByAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
@@ -98,8 +101,8 @@ func roomRefuseCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var user string
 	return &cli.Command{
-		Name: "refuse", ArgsUsage: "ROOM USER", Usage: "refuse the access that a user has asked for, or withdraw your own request",
-		Description: "The user does not learn of it.\n\n   unibusctl room refuse ops bob",
+		Name: "deny", ArgsUsage: "ROOM USER", Usage: "deny an access request, or withdraw your own",
+		Description: "The user is not notified.\n\n   unibusctl room deny ops bob",
 		Before:      parseArgs(into(&id, bus.ParseRoomID), into(&user, userName)),
 		Action: func(c *cli.Context) error {
 			return a.changeByAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {

@@ -18,10 +18,10 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-const fromUsage = "`now|start|SEQUENCE|TIME|DURATION`: 42, 2027-01-31T12:00:00Z, 10m ago"
+const fromUsage = "`now|start|SEQUENCE|TIME|DURATION`: where to start, such as 42, 2027-01-31T12:00Z, or 10m for ten minutes ago"
 
 func topicFlag(to *string) cli.Flag {
-	return &cli.StringFlag{Name: "topic", Usage: "only messages under this `TOPIC`; * is any token, > at the end any others", Destination: to}
+	return &cli.StringFlag{Name: "topic", Usage: "only messages with this `TOPIC`; * and > are wildcards, as in NATS", Destination: to}
 }
 
 // parseFrom parses the place at which to begin in a room.
@@ -37,10 +37,10 @@ type roomPubOptions struct {
 func roomPubCommand(a *app) *cli.Command {
 	var o roomPubOptions
 	return &cli.Command{
-		Name: "pub", ArgsUsage: "ROOM [TEXT|-]", Usage: "send messages to a room",
+		Name: "pub", ArgsUsage: "ROOM [TEXT|-]", Usage: "publish messages to a room",
 		Description: "Without TEXT, or with -, each line of stdin is a message; blank lines are left out. Returns when a\n" +
 			"server has received everything, or in a durable room when a quorum has stored it; it then prints the\n" +
-			"sequences. --lines all makes one message of all that stdin holds, --lines json reads objects with\n" +
+			"sequence numbers. --lines all makes one message of all that stdin holds, --lines json reads objects with\n" +
 			"data (base64) or text, and topic.\n\n" +
 			"   unibusctl room pub ops 'deploy begins' --topic deploy\n   journalctl -f | unibusctl room pub ops --topic log.n1\n" +
 			"   df -h | unibusctl room pub ops - --lines all",
@@ -85,7 +85,7 @@ func roomSubCommand(a *app) *cli.Command {
 	var h talk.Hearing
 	f := forward.Forward{Console: &a.Console, Environ: os.Environ()}
 	return &cli.Command{
-		Name: "sub", ArgsUsage: "ROOM", Usage: "print the messages of a room until interrupted",
+		Name: "sub", ArgsUsage: "ROOM", Usage: "subscribe to a room, and print its messages",
 		Description: "No message of a durable room is missed. With --from and without --follow it prints the stored\n" +
 			"messages and ends. With --json it prints one object per line. Exit code 1 if you are no longer a\n" +
 			"member, 3 if messages were dropped because the output was read too slowly.\n\n" +
@@ -93,14 +93,14 @@ func roomSubCommand(a *app) *cli.Command {
 			"_SENDER_KEY, _SEQ and _TIME in the environment. The next one waits until the command has succeeded.\n" +
 			"With --state a durable room is forwarded without a gap over restarts, each message at least once.\n\n" +
 			"   unibusctl room sub ops\n   unibusctl room sub ops --from 10m --follow --topic 'log.>'\n" +
-			"   unibusctl room sub ops --state ops.place --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
+			"   unibusctl room sub ops --state ops.cursor --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
 		Flags: []cli.Flag{
 			topicFlag(&h.Topic),
 			&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage, Action: into(&h.From, a.parseFrom)},
-			&cli.BoolFlag{Name: "follow", Usage: "continue with new messages", Destination: &h.Follow},
+			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "continue with new messages", Destination: &h.Follow},
 			&cli.IntFlag{Name: "count", Usage: "end after `N` messages", Destination: &h.Count},
-			&cli.StringFlag{Name: "exec", Usage: "hand each message to this `COMMAND` of a shell, again and again until it succeeds", Destination: &f.Command},
-			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "`FILE` that keeps the place in a durable room, for --exec", Destination: &f.Place},
+			&cli.StringFlag{Name: "exec", Usage: "pipe each message to this shell `COMMAND`, and retry until it succeeds", Destination: &f.Command},
+			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "`FILE` that stores the cursor in a durable room, for --exec", Destination: &f.Place},
 		},
 		Before: parseArgs(into(&h.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
@@ -110,7 +110,7 @@ func roomSubCommand(a *app) *cli.Command {
 			case f.Command != "":
 				h.Forward, f.Within = &f, cmp.Or(a.Timeout, commandWithin)
 			case f.Place != "":
-				return term.Usagef("--state keeps the place of --exec COMMAND")
+				return term.Usagef("--state stores the cursor of --exec COMMAND")
 			}
 			return talks(a, func(t *talk.Talk) error { return t.Hear(c.Context, h) })
 		},
@@ -120,8 +120,8 @@ func roomSubCommand(a *app) *cli.Command {
 func roomPipeCommand(a *app) *cli.Command {
 	var rooms []talk.PipeRoom
 	return &cli.Command{
-		Name: "pipe", ArgsUsage: "[ROOM[@FROM]...]", Usage: "send and receive messages as lines of JSON, for a program in any language",
-		Description: "Each line of JSON on stdin is a message to send, and gets a line with its number as the answer. Each\n" +
+		Name: "pipe", ArgsUsage: "[ROOM[@FROM]...]", Usage: "publish and subscribe with JSON lines, for programs",
+		Description: "Each line of JSON on stdin is a message to send, and is acknowledged by a line with its number. Each\n" +
 			"received message is a line on stdout. Without ROOM it receives from all your rooms. It ends when\n" +
 			"stdin ends. FROM is that of room sub; continue with ROOM@NEXT@TIME, fields of the last message.\n\n" +
 			"   echo '{\"room\":\"ops\",\"text\":\"hi\"}' | unibusctl room pipe --json\n   unibusctl room pipe --json ops@4711 dev",
@@ -179,12 +179,12 @@ func checkCommand(a *app) *cli.Command {
 	var o talk.Checking
 	var room string
 	return &cli.Command{
-		Name: "check", Category: "cluster", Usage: "publish and subscribe as a client would, on every node",
+		Name: "check", Usage: "test message delivery on every node, as a client",
 		Description: "Makes an encrypted durable room, sends numbered messages to it at --rate, subscribes on each node of\n" +
 			"--nats-url, and reports lost, doubled and reordered messages. You can stop nodes meanwhile, one at a\n" +
 			"time. At the end it archives and empties the room. The id of the room stays taken, so a regular job\n" +
 			"should always use the same --room.\n" +
-			"Exits as Nagios wants: 0 all well, 1 slow or a node away, 2 messages lost, doubled or out of order, 3 cannot tell.\n\n" +
+			"Exits as Nagios wants: 0 all well, 1 slow or a node down, 2 messages lost, doubled or out of order, 3 cannot tell.\n\n" +
 			"   unibusctl check\n   unibusctl check --duration 10m --rate 200 --json",
 		Flags: []cli.Flag{
 			&cli.DurationFlag{Name: "duration", Value: 10 * time.Second, Usage: "send for this `DURATION`", Destination: &o.Duration},

@@ -58,11 +58,11 @@ func globals(a *app) []global {
 	natsURLs, apiURLs := strings.Join(p.NATSURLs, ","), strings.Join(p.APIURLs, ",")
 	return []global{
 		{name: "profile", env: []string{"UNIBUS_PROFILE"}, usage: "`NAME` or directory of a profile, with your key and the addresses of a cluster", kept: &p.Name},
-		{name: "json", alias: "j", usage: "print data as JSON", on: &a.JSON},
+		{name: "json", alias: "j", usage: "print data as JSON (also -o json)", on: &a.JSON},
 		{name: "quiet", usage: "print only errors on stderr", on: &a.Quiet},
 		{name: "yes", alias: "y", usage: "do not ask for confirmation", on: &a.Yes},
 		{name: "no-input", usage: "never ask for confirmation: fail instead", on: &a.NoInput},
-		{name: "direct", usage: "work on the live KV with the ops seed, not over the API", on: &a.set.direct},
+		{name: "direct", usage: "bypass the API: change the control-plane state with the ops seed", on: &a.set.direct},
 		{
 			name: "color", value: "auto", usage: "`auto|always|never`; NO_COLOR means never",
 			parse: func(v string) (err error) { a.Color, err = choice("color", "auto", "always", "never")(v); return err },
@@ -90,7 +90,7 @@ func globals(a *app) []global {
 		{name: "ca", env: []string{"UNIBUS_CA", "NATS_CA"}, usage: "`FILE` with the CA that signs the servers' certificates", kept: &p.CA, to: &a.set.ca},
 		{name: "identity", env: []string{"UNIBUS_IDENTITY"}, usage: "`FILE` with your own seed (unibusctl identity new)", kept: &p.Identity, to: &a.set.identity},
 		{
-			name: "trust", env: []string{"UNIBUS_TRUST"}, usage: "`FILE` in which you remember whom you trust in encrypted rooms; default: IDENTITY.trust",
+			name: "trust", env: []string{"UNIBUS_TRUST"}, usage: "`FILE` with the keys that you trust in encrypted rooms; default: IDENTITY.trust",
 			kept: &p.Trust, to: &a.set.trust,
 		},
 		{name: "ops-seed", env: []string{"UNIBUS_OPS_SEED"}, usage: "`FILE` with the seed of the ops nkey, for --direct", kept: &p.OpsSeed, to: &a.set.opsSeed},
@@ -158,7 +158,7 @@ func (a *app) configure(c *cli.Context) error {
 	return nil
 }
 
-// warnOfEnd tells a person who has signed in with a company account when they have to do it
+// warnOfEnd tells a person who uses single sign-on when they have to do it
 // again. Otherwise the first sign would be a refusal.
 func warnOfEnd(a *app, p client.Profile) {
 	s, err := client.ReadSignIn(p.SignIn())
@@ -172,10 +172,10 @@ func warnOfEnd(a *app, p client.Profile) {
 	a.Say("WARNING: your access ends at %s%s: run unibusctl join", term.Stamp(&s.Ends), why)
 }
 
-// openProfile reads the profile. The commands join and profile work without one.
+// openProfile reads the profile. The commands join, profile and version work without one.
 func openProfile(a *app, name string) (err error) {
 	a.set.profile, err = client.OpenProfile(a.Getenv, name)
-	if words := strings.Fields(a.Command); len(words) > 1 && (words[1] == "join" || words[1] == "profile") {
+	if words := strings.Fields(a.Command); len(words) > 1 && (words[1] == "join" || words[1] == "profile" || words[1] == "version") {
 		return nil
 	}
 	return err

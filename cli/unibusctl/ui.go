@@ -20,8 +20,8 @@ func uiCommand(a *app) *cli.Command {
 	var listen string
 	var noOpen bool
 	return &cli.Command{
-		Name: "ui", Usage: "show the bus in your browser, served by this command to this machine only",
-		Description: "Rooms, the cluster, people, and what happened. The page works with your identity, which stays in this\n" +
+		Name: "ui", Usage: "open the web UI in your browser",
+		Description: "Rooms, the cluster, users and the audit log, served to this machine only. The web UI uses your identity, which stays in this\n" +
 			"process; it shows and does what you may. The first line on stdout is its address, good once and for a\n" +
 			"minute. It ends with this command.\n\n" +
 			"   unibusctl ui\n   unibusctl ui --no-open --listen 127.0.0.1:8499      # behind ssh -L 8499:127.0.0.1:8499",

@@ -18,15 +18,15 @@ import (
 
 func userCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "user", Category: "access", Usage: "manage the users of the bus",
-		Description: "USER is a handle, 64 hex digits or U... Only admins may use these commands, except for themselves.",
+		Name: "user", Usage: "list, add, suspend and revoke users",
+		Description: "USER is a handle (a user name) or a public key. Admins manage all users, and others only themselves.",
 		Subcommands: []*cli.Command{
 			userAddCommand(a),
 			userListCommand(a),
 			userShowCommand(a),
 			userSetCommand(a),
 			userChangeCommand(a, backend.SuspendUser, cli.Command{
-				Name: "suspend", Usage: "take a user's access away until resume",
+				Name: "suspend", Usage: "block a user until they are resumed",
 				Description: "After two refusals many client libraries stop reconnecting, so the user may have to restart their\n" +
 					"program after resume.\n\n" +
 					"   unibusctl user suspend alice",
@@ -39,14 +39,14 @@ func userCommand(a *app) *cli.Command {
 			userRotateCommand(a),
 			userVerifyCommand(a),
 			userContextCommand(a),
-			inviteCreateCommand(a, "invite", "the same as unibusctl invite create"),
+			inviteCreateCommand(a, "invite", "invite a new user (same as invite create)"),
 		},
 	}
 }
 
 func whoamiCommand(a *app) *cli.Command {
 	return &cli.Command{
-		Name: "whoami", Category: "access", Usage: "the user of --identity, as the cluster knows them",
+		Name: "whoami", Usage: "show your user, your rooms and your quota",
 		Description: "   unibusctl whoami --json",
 		Action: func(c *cli.Context) error {
 			return a.readBackend(c.Context, func(ctx context.Context, b backend) error {
@@ -73,9 +73,9 @@ func userAddCommand(a *app) *cli.Command {
 	var key bus.UserKey
 	var role bus.Role
 	return &cli.Command{
-		Name: "add", Usage: "register a public key under a handle",
-		Description: "A key is registered once and for ever: adding it again is refused and changes nothing.\n" +
-			"unibusctl invite create lets newcomers register their own key.\n\n" +
+		Name: "add", Usage: "add a user who already has a key",
+		Description: "A key can be registered only once: adding it again is refused and changes nothing.\n" +
+			"unibusctl invite create lets new users register their own key.\n\n" +
 			"   unibusctl user add --handle alice --sign-pub UA... --role member",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "handle", Required: true, Usage: "short `NAME`: a-z 0-9 _ -, starting with a letter", Action: into(&handle, bus.ParseHandle)},
@@ -97,10 +97,10 @@ type userListOptions struct {
 func userListCommand(a *app) *cli.Command {
 	var o userListOptions
 	return &cli.Command{
-		Name: "list", Usage: "all users with role and status",
+		Name: "list", Usage: "list users with their role and status",
 		Description: "   unibusctl user list --status suspended --json",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "names", Usage: "handles only, one a line", Destination: &o.names},
+			&cli.BoolFlag{Name: "names", Usage: "print only handles, one per line", Destination: &o.names},
 			&cli.StringFlag{Name: "status", Usage: "only `active|suspended|revoked|expired`", Action: orNone(into(&o.status, choice("status", string(bus.Active), string(bus.Suspended), string(bus.Revoked), expired)))},
 			&cli.StringFlag{Name: "role", Usage: "only `member|admin`", Action: orNone(into(&o.role, bus.ParseRole))},
 		},
@@ -129,6 +129,9 @@ func runUserList(ctx context.Context, a *app, o userListOptions) error {
 	}
 	if none {
 		a.Say("no users yet; unibusctl --direct bootstrap --handle NAME --sign-pub KEY makes the first admin")
+	}
+	if a.Brief() {
+		return showUsers(a, users)
 	}
 	head, accounts := table.Row{"handle", "role", "status", "nkey", "created"}, slices.ContainsFunc(users, func(u bus.UserInfo) bool { return u.Account != nil })
 	if accounts {
@@ -179,7 +182,7 @@ func roleShown(u bus.UserInfo) string {
 func userShowCommand(a *app) *cli.Command {
 	var user string
 	return &cli.Command{
-		Name: "show", ArgsUsage: "USER", Usage: "one user and their rooms",
+		Name: "show", ArgsUsage: "USER", Usage: "show a user and their rooms",
 		Description: "   unibusctl user show alice",
 		Before:      parseArgs(into(&user, userName)),
 		Action: func(c *cli.Context) error {
@@ -197,6 +200,9 @@ func readUser(ctx context.Context, a *app, user string) (bus.UserDetail, error) 
 }
 
 func printUser(a *app, u bus.UserDetail, b *bus.Budget) error {
+	if a.Brief() {
+		return showUser(a, u, b)
+	}
 	out := map[string]any{"user": u}
 	if b != nil {
 		out["budget"] = b
@@ -272,10 +278,10 @@ type userRevokeOptions struct {
 func userRevokeCommand(a *app) *cli.Command {
 	var o userRevokeOptions
 	return &cli.Command{
-		Name: "revoke", ArgsUsage: "USER", Usage: "end a user's access for good",
+		Name: "revoke", ArgsUsage: "USER", Usage: "end a user's access permanently",
 		Description: "With a handle, the command revokes the user's present key. With a key, it revokes that key and those\n" +
 			"that replaced it by the user's own rotation, so a thief cannot stay by rotating a stolen key. The\n" +
-			"record and the handle stay. Returns when no service admits the user any more; repeat it to prove\n" +
+			"record and the handle stay. Returns when no node accepts the user any more; repeat it to confirm\n" +
 			"that again.\n\n   unibusctl user revoke alice --yes",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "hooks", Usage: "also revoke the hooks whose secret the user has seen; otherwise only list them", Destination: &o.hooks},
@@ -290,7 +296,7 @@ func userRevokeCommand(a *app) *cli.Command {
 			if o.dryRun {
 				return a.readBackend(c.Context, func(ctx context.Context, b backend) error { return planRevoke(ctx, a, b, o) })
 			}
-			return a.confirmChange(c.Context, fmt.Sprintf("revoke %s for good?", o.user), func(ctx context.Context, b backend) (bus.Change, error) {
+			return a.confirmChange(c.Context, fmt.Sprintf("revoke %s permanently?", o.user), func(ctx context.Context, b backend) (bus.Change, error) {
 				done, err := b.RevokeUser(ctx, o.user, o.only)
 				if err == nil && o.hooks {
 					done, err = endHooks(ctx, b, done)
@@ -374,8 +380,8 @@ func userRotateCommand(a *app) *cli.Command {
 	var to bus.UserKey
 	var dryRun bool
 	return &cli.Command{
-		Name: "rotate", ArgsUsage: "USER", Usage: "give a user's handle, role and rooms to a new key, and revoke the old one",
-		Description: "For a lost or stolen key, also when it is revoked already. Repeating it finishes what was\n" +
+		Name: "rotate", ArgsUsage: "USER", Usage: "replace a user's key, and revoke the old one",
+		Description: "For a lost or stolen key, even a revoked one. Handle, role and rooms stay. Repeating it finishes what was\n" +
 			"interrupted. Users may rotate themselves, with the old key as --identity.\n\n" +
 			"   unibusctl user rotate alice --sign-pub UB... --yes",
 		Flags: []cli.Flag{
@@ -387,7 +393,7 @@ func userRotateCommand(a *app) *cli.Command {
 			if dryRun {
 				return a.readBackend(c.Context, func(ctx context.Context, b backend) error { return planRotate(ctx, a, b, user, to) })
 			}
-			return a.confirmChange(c.Context, fmt.Sprintf("rotate %s to the new key and revoke the old one for good?", user), func(ctx context.Context, b backend) (bus.Change, error) {
+			return a.confirmChange(c.Context, fmt.Sprintf("rotate %s to the new key and revoke the old one permanently?", user), func(ctx context.Context, b backend) (bus.Change, error) {
 				return rotateKey(ctx, a, b, user, to)
 			})
 		},
@@ -418,27 +424,27 @@ func userSetCommand(a *app) *cli.Command {
 	var o userSetOptions
 	var budget int
 	return &cli.Command{
-		Name: "set", ArgsUsage: "USER", Usage: "change a user's handle, role, expiry or budget",
+		Name: "set", ArgsUsage: "USER", Usage: "change a user's handle, role, expiry or quota",
 		Description: "Refused if somebody changes the user at the same moment. The last active admin stays one.\n\n" +
 			"   unibusctl user set alice --role admin\n" +
 			"   unibusctl user set contractor --expires 30d",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "handle", Usage: "new `NAME`; nobody else gets the old one", Action: intoNew(&o.patch.Handle, bus.ParseHandle)},
 			&cli.StringFlag{Name: "role", Usage: "`member|admin`", Action: intoNew(&o.patch.Role, bus.ParseRole)},
-			&cli.StringFlag{Name: "expires", Usage: "end of access: a `TIME`, a duration (24h, 30d) or never", Action: intoNew(&o.expires, a.parseEnd)},
-			&cli.IntFlag{Name: "budget", Usage: "`N` times the usual limits of a member, which whoami shows", Destination: &budget},
-			&cli.BoolFlag{Name: "no-account", Usage: "an ordinary user from now on: no company account ends or prolongs their access", Destination: &o.patch.NoAccount},
+			&cli.StringFlag{Name: "expires", Usage: "when access expires: a `TIME`, a duration (24h, 30d) or never", Action: intoNew(&o.expires, a.parseEnd)},
+			&cli.IntFlag{Name: "quota", Aliases: []string{"budget"}, Usage: "`N` times a member's default quota, which whoami shows", Destination: &budget},
+			&cli.BoolFlag{Name: "no-sso", Aliases: []string{"no-account"}, Usage: "unlink from single sign-on, which then neither refreshes nor ends their access", Destination: &o.patch.NoAccount},
 			term.DryRun(&o.dryRun),
 		},
 		Before: parseArgs(into(&o.user, userName)),
 		Action: func(c *cli.Context) error {
 			p := &o.patch
 			p.Expires = o.expires != nil
-			if c.IsSet("budget") {
+			if c.IsSet("quota") {
 				p.Budget = &budget
 			}
 			if p.Handle == nil && p.Role == nil && !p.Expires && p.Budget == nil && !p.NoAccount {
-				return term.Usagef("nothing to change: --handle, --role, --expires or --budget, or --no-account")
+				return term.Usagef("nothing to change: --handle, --role, --expires or --quota, or --no-sso")
 			}
 			return runUserSet(c.Context, a, o)
 		},

@@ -15,6 +15,7 @@ type commandLine struct {
 	given         map[cli.Flag]bool
 	args          []string
 	help, version bool
+	syntax        Syntax
 }
 
 // parseLine parses argv with the command tree.
@@ -24,13 +25,22 @@ type commandLine struct {
 // a command without subcommands is an argument, also if it is the name of a command or a
 // flag. On error the returned line still names the command.
 func parseLine(root *cli.Command, argv []string) (*commandLine, error) {
-	l := &commandLine{path: []*cli.Command{root}, flags: [][]string{nil}, given: map[cli.Flag]bool{}}
+	return Syntax{}.parse(root, argv)
+}
+
+// parse is parseLine with the other spellings of commands.
+func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
+	l := &commandLine{path: []*cli.Command{root}, flags: [][]string{nil}, given: map[cli.Flag]bool{}, syntax: s}
 	if len(argv) > 0 && argv[0] == "help" {
 		l.help, argv = true, argv[1:]
 	}
 	for len(argv) > 0 {
 		word := argv[0]
 		argv = argv[1:]
+		if expanded, ok := l.expand(word, argv); ok {
+			argv = expanded
+			continue
+		}
 		var err error
 		switch {
 		case word == "--":
@@ -57,6 +67,7 @@ func parseLine(root *cli.Command, argv []string) (*commandLine, error) {
 	if l.help || l.version {
 		return l, nil
 	}
+	l.moveOperands()
 	return l, l.complete()
 }
 
@@ -121,33 +132,29 @@ func (l *commandLine) pasted(words ...string) string {
 	return ""
 }
 
-// otherWords maps the words of other programs for a command to the commands here.
+// otherWords maps the verbs of other tools to commands that do something similar, and are only
+// suggested. See also synonyms.
 var otherWords = map[string][]string{
-	"ls": {"list", "files"}, "all": {"list"}, "get": {"show"}, "info": {"show"}, "describe": {"show"}, "status": {"show"},
-	"delete": {"revoke", "archive", "withdraw", "remove"}, "del": {"revoke", "archive", "withdraw"}, "rm": {"revoke", "withdraw"}, "remove": {"revoke", "archive", "withdraw"},
-	"destroy": {"revoke", "archive"}, "close": {"archive", "kick"}, "new": {"create", "add"}, "create": {"add", "new"}, "add": {"create"}, "make": {"create", "add"},
-	"edit": {"set"}, "update": {"set"}, "change": {"set"}, "modify": {"set"}, "rename": {"set"},
-	"disable": {"suspend"}, "lock": {"suspend"}, "block": {"suspend"}, "ban": {"revoke"}, "enable": {"resume"}, "unlock": {"resume"}, "activate": {"resume"},
-	"send": {"pub"}, "say": {"pub"}, "publish": {"pub"}, "post": {"pub"}, "subscribe": {"sub"}, "listen": {"sub"}, "tail": {"sub"}, "follow": {"sub"}, "read": {"history"}, "log": {"history", "audit"},
-	"upload": {"put"}, "download": {"get"}, "invite": {"add"}, "kick": {"remove"}, "login": {"join"}, "users": {"user"}, "rooms": {"room"},
+	"all": {"list"}, "status": {"show", "list"}, "show": {"list"}, "info": {"list"}, "describe": {"list"}, "make": {"create", "add"},
+	"delete": {"revoke", "archive", "withdraw"}, "del": {"revoke", "archive", "withdraw"}, "remove": {"revoke", "archive", "withdraw"},
+	"destroy": {"revoke", "archive"}, "cancel": {"withdraw"}, "close": {"archive", "kick"}, "disconnect": {"kick"},
+	"change": {"set"}, "modify": {"set"}, "rename": {"set"}, "promote": {"set"},
+	"lock": {"suspend"}, "block": {"suspend"}, "ban": {"revoke"}, "unlock": {"resume"}, "activate": {"resume"},
+	"say": {"pub"}, "post": {"pub"}, "listen": {"sub"}, "follow": {"sub", "tail"}, "watch": {"sub", "tail"},
+	"read": {"history"}, "search": {"history", "list"}, "messages": {"history"}, "log": {"list"}, "logs": {"list"},
+	"invite": {"add"}, "kick": {"remove"}, "users": {"members"},
 }
 
 func (l *commandLine) descend(word string) error {
 	next := l.leaf().Command(word)
-	if next == nil {
-		names := commandNames(l.leaf())
-		if word == "help" { // unibusctl user help revoke
-			l.help = true
-			return nil
-		}
-		for _, n := range otherWords[word] {
-			if slices.Contains(names, n) {
-				return &UsageError{Problem: "unknown command " + Quote(word) + ", did you mean " + n + "?", Next: l.name() + " " + n + " --help"}
-			}
-		}
-		return &UsageError{Problem: "unknown command " + Quote(word) + cmp.Or(l.pasted(word), DidYouMean(word, names))}
+	switch {
+	case next != nil:
+		l.path, l.flags = append(l.path, next), append(l.flags, nil)
+	case word == "help": // unibusctl user help revoke
+		l.help = true
+	default:
+		return l.unknownCommand(word)
 	}
-	l.path, l.flags = append(l.path, next), append(l.flags, nil)
 	return nil
 }
 
@@ -157,7 +164,7 @@ func (l *commandLine) addFlag(word string, rest []string) ([]string, error) {
 	spelled, value, joined := strings.Cut(word, "=")
 	level, flag := l.find(spelled)
 	if flag == nil {
-		return nil, Usagef("unknown flag %s%s", Quote(spelled), DidYouMean(strings.TrimLeft(spelled, "-"), l.flagNames()))
+		return nil, l.unknownFlag(spelled)
 	}
 	name := "--" + flag.Names()[0]
 	if l.given[flag] && !repeatable(flag) {
@@ -204,12 +211,16 @@ func (l *commandLine) complete() error {
 		return Usagef("%s needs a command: %s", l.name(), strings.Join(commandNames(leaf), ", "))
 	}
 	for _, f := range leaf.Flags {
-		if r, ok := f.(cli.RequiredFlag); ok && r.IsRequired() && !l.given[f] {
+		if isRequired(f) && !l.given[f] {
 			return Usagef("--%s is missing", f.Names()[0])
 		}
 	}
 	if leaf.ArgsUsage == "" && len(l.args) > 0 {
-		return Usagef("unexpected argument %s%s", Quote(l.args[0]), cmp.Or(l.pasted(l.args...), ": "+l.name()+" takes flags only"))
+		why := ": " + l.name() + " takes flags only"
+		if l.syntax.Operands[l.key()] != nil {
+			why = ""
+		}
+		return Usagef("unexpected argument %s%s", Quote(l.args[0]), cmp.Or(l.pasted(l.args...), why))
 	}
 	if most := len(strings.Fields(leaf.ArgsUsage)); len(l.args) > most && !strings.Contains(leaf.ArgsUsage, "...") {
 		why := l.pasted(l.args...)

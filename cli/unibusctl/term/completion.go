@@ -36,11 +36,11 @@ func complete(ctx context.Context, c *Console, root *cli.Command, words []string
 	if slices.Contains(done, "--") { // the shell ignores the error, which is for a person whose text ends like this
 		return Usagef("%s at the end of a line asks for completions: nothing else was done", completionFlag)
 	}
-	flag := awaited(root, done)
+	flag := awaited(c.Syntax, root, done)
 	if flag != nil {
 		done = done[:len(done)-1]
 	}
-	line, _ := parseLine(root, done) // the line is unfinished, so errors are normal
+	line, _ := c.Syntax.parse(root, done) // the line is unfinished, so errors are normal
 	var out []candidate
 	if flag == nil {
 		out = line.candidates(partial)
@@ -61,11 +61,11 @@ func complete(ctx context.Context, c *Console, root *cli.Command, words []string
 }
 
 // awaited returns the flag that still needs its value, or nil.
-func awaited(root *cli.Command, done []string) cli.Flag {
+func awaited(s Syntax, root *cli.Command, done []string) cli.Flag {
 	if len(done) == 0 || !isFlag(done[len(done)-1]) {
 		return nil
 	}
-	line, _ := parseLine(root, done[:len(done)-1])
+	line, _ := s.parse(root, done[:len(done)-1])
 	if _, flag := line.find(done[len(done)-1]); flag != nil && takesValue(flag) {
 		return flag
 	}
@@ -141,6 +141,13 @@ func (l *commandLine) candidates(partial string) []candidate {
 			out = append(out, candidate{c.Name, c.Usage})
 		}
 	}
+	for _, g := range l.syntax.Groups[l.key()] { // the aliases that the help lists
+		for _, name := range g.Commands {
+			if target := l.syntax.Aliases[l.key(name)]; target != "" {
+				out = append(out, candidate{name, lookup(l.path[0], target).Usage})
+			}
+		}
+	}
 	return out
 }
 
@@ -148,10 +155,9 @@ func (l *commandLine) candidates(partial string) []candidate {
 func (c *Console) CompletionCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "completion",
-		Category:  "tools",
 		Usage:     "print a completion script for a shell",
 		ArgsUsage: "bash|zsh|fish",
-		Description: "Example, to install it once:\n\n" +
+		Description: "Install it once, for your shell.\n\n" +
 			"   unibusctl completion bash > /usr/share/bash-completion/completions/unibusctl\n" +
 			"   unibusctl completion zsh  > /usr/share/zsh/vendor-completions/_unibusctl\n" +
 			"   unibusctl completion fish > /usr/share/fish/vendor_completions.d/unibusctl.fish",

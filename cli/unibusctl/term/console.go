@@ -28,6 +28,7 @@ type Console struct {
 	Now      func() time.Time    // for progress and elapsed times
 
 	JSON    bool          // print data as JSON
+	Verbose bool          // print details at a terminal too
 	Quiet   bool          // print only errors on Err
 	Yes     bool          // ask for no confirmation
 	NoInput bool          // refuse instead of asking
@@ -35,6 +36,8 @@ type Console struct {
 	Timeout time.Duration // limit of --timeout; 0: each command has its own
 	Version string        // of the program; empty: the version that the Go tool has recorded
 
+	// Syntax has the aliases of commands, and their order in the help.
+	Syntax Syntax
 	// First is what somebody reads who types the name of the program alone.
 	First string
 	// Guide returns a page of the manual for a window of this width; false: there is none.
@@ -79,7 +82,7 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 	if text, ok := guideFor(c, root, argv); ok {
 		return c.Out.print(text)
 	}
-	line, err := parseLine(root, argv)
+	line, err := c.Syntax.parse(root, argv)
 	c.Command, c.Args = line.name(), line.args
 	switch {
 	case len(argv) == 0 && c.First != "":
@@ -90,9 +93,15 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 	case line.help:
 		return printHelp(c, line)
 	case line.version:
-		return c.Line("%s %s", root.Name, cmp.Or(c.Version, version()))
+		return c.PrintVersion()
 	}
 	return act(ctx, c, line, before)
+}
+
+// PrintVersion prints the name and the version of the program.
+func (c *Console) PrintVersion() error {
+	v := cmp.Or(c.Version, version())
+	return c.Result(map[string]string{"version": v}, "%s %s", Program, v)
 }
 
 // act runs the command that the line names.

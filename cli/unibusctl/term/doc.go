@@ -6,6 +6,9 @@
 // All output goes through a [Screen], which replaces control characters, so that no
 // text from outside can control the terminal.
 //
+// What stdout carries into a pipe is a released interface. A command prints a shorter form
+// only where [Console.Pretty] reports a terminal.
+//
 // The package knows nothing about unibus except its errors. Besides package main it is
 // the only user of urfave/cli.
 package term

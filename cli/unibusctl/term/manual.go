@@ -26,7 +26,7 @@ func (c *Console) ManualCommand(root func() *cli.Command) *cli.Command {
 			}
 			var b strings.Builder
 			w := &roff{w: &b}
-			w.manual(root())
+			w.manual(root(), c.Syntax)
 			if w.err != nil {
 				return w.err
 			}
@@ -73,21 +73,22 @@ func (r *roff) asTyped(s string) {
 	r.line(".fi")
 }
 
-func (r *roff) manual(root *cli.Command) {
+func (r *roff) manual(root *cli.Command, syntax Syntax) {
 	r.line(`.TH %s 1 "" "unibus" "unibus"`, strings.ToUpper(root.Name))
 	r.section("NAME")
 	r.text(root.Name + " - " + root.Usage)
 	r.section("SYNOPSIS")
 	r.text(root.Name + " COMMAND [flags] [arguments]")
 	r.section("DESCRIPTION")
-	r.text("Works over the API of a cluster with an identity of your own, or with --direct on its live records with the ops " +
+	r.text("Works over the API of a cluster with an identity of your own, or with --direct on its control-plane state with the ops " +
 		"seed. Flags and arguments may come in any order. A - in place of a file is stdin or stdout, and ./- is a file of " +
-		"that name. Times are written 2027-01-31 or 2027-01-31T18:00Z, and durations 90m, 24h or 30d. What is printed for programs is on stdout, with --json as JSON; what is " +
-		"said to people is on stderr.")
+		"that name. Times are written 2027-01-31 or 2027-01-31T18:00Z, and durations 90m, 24h or 30d. Data goes to stdout, with --json as JSON, and " +
+		"messages go to stderr. A terminal gets a summary, and details with --verbose. A pipe gets a format that never changes.")
 	r.section("GLOBAL FLAGS")
 	r.flags(root.Flags)
 	r.section("COMMANDS")
 	r.commands(root.Name, root.Subcommands)
+	r.aliases(root, syntax)
 	r.section("EXIT STATUS")
 	for _, code := range slices.Sorted(maps.Keys(exitMeanings)) {
 		r.item(strconv.Itoa(code), exitMeanings[code])
@@ -110,6 +111,22 @@ func (r *roff) flags(flags []cli.Flag) {
 	for _, f := range flags {
 		spelled, usage := describe(f)
 		r.item(spelled, usage)
+	}
+}
+
+// aliases lists the other names of commands. A deprecated one has its own section, with its flags,
+// because scripts still use it.
+func (r *roff) aliases(root *cli.Command, syntax Syntax) {
+	r.section("ALIASES")
+	for _, name := range slices.Sorted(maps.Keys(syntax.Aliases)) {
+		r.item(name, syntax.Aliases[name])
+	}
+	r.section("DEPRECATED COMMANDS")
+	for _, name := range slices.Sorted(maps.Keys(syntax.Deprecated)) {
+		c := lookup(root, syntax.Deprecated[name])
+		r.line(`.SS "%s"`, roffText.Replace(strings.TrimSpace(root.Name+" "+name+" [flags] "+c.ArgsUsage)))
+		r.text("deprecated alias of " + root.Name + " " + syntax.Deprecated[name])
+		r.flags(c.Flags)
 	}
 }
 

@@ -134,7 +134,8 @@ func (c *Console) tell(format string, args ...any) {
 	if c.spooled != nil {
 		text = strings.ReplaceAll(text, c.spooledAs, "stdin")
 	}
-	_ = c.Err.print(OneLine(text) + "\n")
+	width, _ := c.Err.size()
+	_ = c.Err.print(wrapMessage(OneLine(text), width) + "\n")
 }
 
 // Stdin returns the input of a command. At a terminal it tells the user that the
@@ -199,7 +200,7 @@ func (c *Console) Report(err error) int {
 	}
 	var check *Verdict
 	if errors.As(err, &check) {
-		if !c.JSON {
+		if !c.JSON && check.Line != "" {
 			_ = c.Line("%s", check.Line) // the exit code has the same meaning
 		}
 		return code
@@ -242,7 +243,7 @@ func (c *Console) Plan(what string, details ...string) error {
 }
 
 func DryRun(to *bool) cli.Flag {
-	return &cli.BoolFlag{Name: "dry-run", Usage: "say what would change, and change nothing", Destination: to}
+	return &cli.BoolFlag{Name: "dry-run", Usage: "show what would change, without changing it", Destination: to}
 }
 
 // Rows prints a list as a table with a header, or with --json the document doc.

@@ -18,6 +18,7 @@ import (
 // and must not control the terminal of an operator.
 type Screen struct {
 	w           io.Writer
+	width       int             // of a Window; 0: ask the stream
 	interrupted <-chan struct{} // that of the Console; nil: never
 }
 
@@ -56,6 +57,9 @@ func (s Screen) Content(doc []byte) error {
 // size returns the width of a terminal's window, or 0 if it has none. tty reports
 // whether the stream is a terminal.
 func (s Screen) size() (width int, tty bool) {
+	if s.width > 0 {
+		return s.width, true
+	}
 	if !isTerminal(s.w) {
 		return 0, false
 	}

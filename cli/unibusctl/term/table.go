@@ -62,6 +62,9 @@ func (t *Table) plain(width int) string {
 		lines[i] = strings.TrimRight(line, " ")
 	}
 	if width > 0 && t.header != nil && len(t.rows) > 0 && longestLine(strings.Join(lines, "\n")) >= width {
+		if wrapped, ok := t.wrapLastColumn(lines, width); ok {
+			return strings.Join(wrapped, "\n")
+		}
 		lines = t.labelled(width)
 	}
 	for i, line := range lines {
@@ -70,6 +73,34 @@ func (t *Table) plain(width int) string {
 		lines[i] = b.String()
 	}
 	return strings.Join(lines, "\n")
+}
+
+// minWrapWidth is the width below which a wrapped column is harder to read than labels.
+const minWrapWidth = 20
+
+// wrapLastColumn continues the text of the last column below itself. lines are those of the
+// table in plain columns. ok is false if the other columns leave too little space.
+func (t *Table) wrapLastColumn(lines []string, width int) (wrapped []string, ok bool) {
+	last := len(t.header) - 1
+	start := strings.LastIndex(lines[0], strings.ToUpper(fmt.Sprint(t.header[last])))
+	if start <= 0 || width-start <= minWrapWidth || len(lines) != len(t.rows)+1 {
+		return nil, false
+	}
+	wrapped = lines[:1:1]
+	for i, row := range t.rows {
+		line, cell := lines[i+1], ""
+		if len(row) > last {
+			cell = OneLine(fmt.Sprint(row[last]))
+		}
+		left, found := strings.CutSuffix(line, cell)
+		if !found {
+			return nil, false
+		}
+		var b strings.Builder
+		fold(&b, cell, len(indent), width-start+len(indent))
+		wrapped = append(wrapped, left+strings.ReplaceAll(b.String(), "\n"+indent, "\n"+strings.Repeat(" ", start)))
+	}
+	return wrapped, longestLine(strings.Join(wrapped, "\n")) < width
 }
 
 // labelled writes each value behind the name of its column, because folded columns would

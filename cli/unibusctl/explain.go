@@ -1,0 +1,134 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// explainTimeout limits the queries that find the cause of an error.
+const explainTimeout = 3 * time.Second
+
+var (
+	noRoomMessage   = regexp.MustCompile(`^no room (\S+)$`)
+	makeDurableHint = regexp.MustCompile(`^unibusctl room set (\S+) --durable$`)
+)
+
+// explainError replaces an error whose cause the servers do not name, or whose hint does not fit
+// the command. The exit code stays the same. If the cause is not found, err is returned.
+func explainError(ctx context.Context, a *app, err error) error {
+	if usage := new(term.UsageError); errors.As(err, &usage) {
+		return explainUsage(a, usage, err)
+	}
+	e := new(bus.Error)
+	if !errors.As(err, &e) {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
+	defer cancel()
+	var better *bus.Error
+	switch {
+	case e.Code == bus.Unauthenticated && strings.Contains(e.Msg, "a signed request of an active user is needed"):
+		better = explainRefusedKey(ctx, a)
+	case e.Code == bus.NotFound && noRoomMessage.MatchString(e.Msg):
+		better = explainMissingRoom(ctx, a, bus.RoomID(noRoomMessage.FindStringSubmatch(e.Msg)[1]))
+	case e.Code == bus.Unavailable && strings.HasPrefix(e.Msg, "no server can be reached"):
+		better = explainUnreachable(ctx, a)
+	case makeDurableHint.MatchString(e.Hint):
+		if hint := durableHint(ctx, a, makeDurableHint.FindStringSubmatch(e.Hint)[1]); hint != "" {
+			return bus.E(e.Code, "%w", err).WithHint("%s", bus.Typed(hint))
+		}
+	}
+	if better == nil {
+		return err
+	}
+	if !a.BriefErrors() { // logs keep the server's words, which the troubleshooting guide lists
+		better.Msg += " (" + err.Error() + ")"
+	}
+	better.Code = e.Code
+	return better
+}
+
+// explainUsage recognises command lines that mean something else in nats or kubectl.
+func explainUsage(a *app, usage *term.UsageError, err error) error {
+	with := func(why, next string) error {
+		return &term.UsageError{Problem: usage.Problem + ": " + why, Next: next}
+	}
+	switch command := strings.TrimPrefix(a.Command, term.Program+" "); {
+	case command == "room add" && usage.Problem == "USER is missing":
+		return with("room add adds a member, and room create makes a room", bus.Command("unibusctl room create %s", a.Args[0]))
+	case command == "room get" && usage.Problem == "NAME is missing":
+		return with("room get downloads a file, and room show describes the room", bus.Command("unibusctl room show %s", a.Args[0]))
+	case command == "room list" && len(a.Args) == 1 && strings.HasPrefix(usage.Problem, "unexpected argument"):
+		return &term.UsageError{Problem: usage.Problem, Next: bus.Command("unibusctl room show %s", a.Args[0])}
+	case command == "user add" && usage.Problem == "--sign-pub is missing":
+		return with("user add registers an existing key; with an invite, the user makes their own", "unibusctl invite create --help")
+	}
+	return err
+}
+
+// explainRefusedKey finds out whether the user is suspended. The API never says why it refuses a
+// key, but the NATS servers tell a suspended user.
+func explainRefusedKey(ctx context.Context, a *app) *bus.Error {
+	refused := bus.E(bus.Unauthenticated, "the cluster does not accept your key: it is suspended, revoked, expired or not registered")
+	id, err := readSigner(a.set.identity)
+	if err != nil || !a.BriefErrors() { // a script that retries should not fill the audit log with connections
+		return refused
+	}
+	conn, err := client.Dial(ctx, client.DialConfig{
+		URLs: nodes.SplitURLs(a.set.natsURL), CAFile: a.set.ca, Identity: id, Name: term.Program, Once: true,
+	})
+	if err == nil {
+		conn.Close()
+	} else if strings.HasSuffix(err.Error(), " is suspended") {
+		return bus.E(bus.Unauthenticated, "you are suspended").WithHint("ask an admin to run: unibusctl user resume %s", id.Key())
+	}
+	return refused
+}
+
+// explainMissingRoom recognises a room to which the user is only invited.
+func explainMissingRoom(ctx context.Context, a *app, room bus.RoomID) *bus.Error {
+	if a.set.direct {
+		return nil
+	}
+	me, err := ask(ctx, a, func(ctx context.Context, b backend) (bus.UserDetail, error) { return b.Me(ctx) })
+	if err != nil || !slices.ContainsFunc(me.Invitations, func(i bus.RoomInvitation) bool { return i.Room == room }) {
+		return nil
+	}
+	return bus.E(bus.NotFound, "you are invited to room %s, but have not accepted yet", room).WithHint("unibusctl room accept %s", room)
+}
+
+// explainUnreachable recognises servers that run, and refuse connections for lack of a quorum.
+func explainUnreachable(ctx context.Context, a *app) *bus.Error {
+	health, err := a.reach().Health(ctx)
+	if err != nil || !lacksQuorum(health) {
+		return nil
+	}
+	return bus.E(bus.Unavailable, "%s", noQuorum(health)).WithHint("unibusctl status")
+}
+
+// durableHint returns how to get a room that stores messages, if "room set ROOM --durable" is not the way.
+func durableHint(ctx context.Context, a *app, room string) string {
+	switch {
+	case a.Command == term.Program+" room create":
+		return "the same command with --durable"
+	case room == "ROOM" && len(a.Args) > 0:
+		room = a.Args[0]
+	}
+	r, err := ask(ctx, a, func(ctx context.Context, b backend) (bus.RoomDetail, error) { return b.Room(ctx, bus.RoomID(room)) })
+	switch {
+	case err != nil:
+		return ""
+	case r.Encrypted:
+		return "unibusctl room move --help: an encrypted room cannot become durable, but its members can move to a new one"
+	}
+	return bus.Command("unibusctl room set %s --durable", room)
+}

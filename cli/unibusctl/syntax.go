@@ -1,0 +1,153 @@
+package main
+
+import (
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// commandSyntax returns what the command tree alone does not say: the other names of commands,
+// the answers to common guesses, and the order of the help.
+func commandSyntax() term.Syntax {
+	return term.Syntax{
+		Aliases: map[string]string{
+			"status": "cluster status", "health": "cluster status", "nodes": "cluster status",
+			"get nodes": "cluster status", "node": "cluster", "server": "cluster",
+			"pub": "room pub", "publish": "room pub", "send": "room pub",
+			"sub": "room sub", "subscribe": "room sub",
+			"history": "room history", "logs": "room history", "ack": "room ack",
+			"ls": "room list", "login": "join", "context": "profile", "ctx": "profile",
+			"webhook": "hook", "webhooks": "hook list", "connection": "conn", "connections": "conn list",
+			"backup restore": "restore", "cluster doctor": "doctor",
+			"room add-member": "room add", "room remove-member": "room remove", "room delete-file": "room rm",
+			"room rmm": "room delete-message", "room page": "room pager", "forwarders": "room forwarders",
+		},
+		// Scripts use these for ever: never remove one.
+		Deprecated: map[string]string{
+			"room admit": "room approve", "room refuse": "room deny", "room hide": "room delete-message",
+			"room forwards": "room forwarders", "room call": "room pager",
+		},
+		Operands: map[string][]string{
+			"bootstrap":     {"handle"},
+			"user add":      {"handle", "sign-pub"},
+			"user invite":   {"handle"},
+			"user rotate":   {"sign-pub"},
+			"invite create": {"handle"},
+			"hook create":   {"name"},
+			"conn list":     {"user"},
+			"identity new":  {"out"},
+			"backup create": {"out"},
+			"backup key":    {"out"},
+		},
+		Hints:  guessHints(),
+		Groups: commandGroups(),
+	}
+}
+
+func commandGroups() map[string][]term.Group {
+	group := func(title string, commands ...string) term.Group { return term.Group{Title: title, Commands: commands} }
+	return map[string][]term.Group{
+		"": {
+			group("Get started", "join", "whoami", "ui"),
+			group("Rooms and messages", "room", "pub", "sub", "history", "hook"),
+			group("Users and access", "user", "invite", "conn", "acl", "audit", "apply", "access"),
+			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
+			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import"),
+			group("Settings and tools", "profile", "identity", "env", "api", "completion", "version"),
+		},
+		"room": {
+			group("Rooms", "create", "list", "show", "set", "move", "archive"),
+			group("Messages", "pub", "sub", "history", "pipe", "delete-message"),
+			group("Members", "members", "add", "remove", "accept", "decline", "leave"),
+			group("Access requests", "request", "requests", "approve", "deny"),
+			group("Files", "put", "get", "files", "rm"),
+			group("Forwarding and paging", "forward", "forwarders", "pager", "ack"),
+			group("Encrypted rooms", "check", "rekey", "verify", "grant", "appoint", "inherit"),
+		},
+		"user": {
+			group("Users", "list", "show", "invite", "add", "set"),
+			group("Take access away", "suspend", "resume", "revoke"),
+			group("Keys", "rotate", "verify", "context"),
+		},
+		"cluster": {
+			group("Health", "status", "check", "wait", "gate"),
+			group("Maintenance", "rollout", "reload", "replicas", "convert"),
+			group("Recovery", "refill", "forget", "repair", "accept"),
+		},
+	}
+}
+
+// guessHints answers guesses for which no command does quite what the user means.
+func guessHints() map[string]term.UsageError {
+	hints := map[string]term.UsageError{}
+	add := func(problem, next string, guesses ...string) {
+		for _, guess := range guesses {
+			hints[guess] = term.UsageError{Problem: problem, Next: next}
+		}
+	}
+	add("there is no session to end: a profile holds your key, and you can switch to another one",
+		"unibusctl profile --help", "logout", "signout")
+	add("a profile is a directory in ~/.config/unibus. Removing it also removes the key that join has made",
+		"unibusctl profile list", "profile rm", "profile delete", "profile remove")
+	add("env shows the settings in use", "unibusctl env", "profile show", "profile info", "profile current", "config view", "config show")
+	add("profiles select the cluster and the user", "unibusctl profile list", "config use-context", "config get-contexts")
+	add("alerts are messages of a durable room, which you read with history and acknowledge with ack",
+		"unibusctl help pager", "alert", "alerts", "page", "oncall")
+	add("a durable room stores messages, as a stream does", "unibusctl room --help", "stream", "streams", "str", "channel", "channels")
+	add("topics need no setup: a message names its topic within a room", "unibusctl pub --help", "topic", "topics")
+	add("a subscriber that must miss nothing keeps a cursor in a durable room", "unibusctl help programs", "consumer", "consumers")
+	add("members belong to a room", "unibusctl room members --help", "member", "room member")
+	add("a hook has a token for HTTP; users have keys", "unibusctl hook create --help", "token", "tokens")
+	add("single sign-on is a setting of the nodes", "unibusctl help sso", "sso", "oidc")
+	add("the audit log records who did what", "unibusctl audit list", "events")
+	add("pki manages certificates", "unibusctl pki --help", "cert", "certs", "tls")
+	add("a rollout goes through the nodes one at a time", "unibusctl cluster rollout --help", "upgrade", "restart")
+	add("name what to show: users, rooms, hooks, invites, nodes", "unibusctl get rooms", "get", "list")
+	add("an owner adds you, or you request access", "unibusctl room request --help", "room join")
+	add("a room keeps its name, but its members can move to a new room", "unibusctl room move --help", "room rename")
+	add("retention limits what a room keeps, and archive --messages purge deletes all of it", "unibusctl room set --help", "room purge")
+	add("retention is a setting of a room", "unibusctl room set --help", "room retention")
+
+	add("profiles select the cluster and the user: --profile NAME", "unibusctl profile list", "--context")
+	add("the addresses are --nats-url and --api-url", "unibusctl env", "--server", "-s", "--url")
+	add("your key is --identity FILE", "unibusctl env", "--creds", "--nkey")
+	add("--yes skips the confirmation", "", "--force")
+	add("the format is -o json or -o wide", "", "--format")
+	add("--from 10m begins in the past, and --follow goes on with new messages", "", "room sub --since", "room sub --last", "room sub --all")
+	add("sub follows a room: --from 10m --follow", "unibusctl sub --help", "room history --follow", "room history -f")
+	add("tail follows the audit log", "unibusctl audit tail", "audit list --follow", "audit list -f")
+	add("--limit N prints the newest N", "", "room history --tail", "room history --last", "room history -n", "room history --count", "audit list -n")
+	add("--durable stores messages", "", "room create --persistent", "room create --storage")
+	add("--expires sets the lifetime", "", "invite create --ttl", "hook create --ttl", "room add --ttl", "room add --for")
+	add("the role is --role admin", "", "user add --admin", "user set --admin", "invite create --admin")
+	add("the name is an argument, or --handle", "", "user add --name", "invite create --name", "invite create --user")
+	return hints
+}
+
+// outputFlags choose how much a command prints. They are no settings, so env does not list them.
+func outputFlags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "`json|wide|table`: json is --json, and wide is --verbose"},
+		&cli.BoolFlag{Name: "verbose", Aliases: []string{"v"}, Usage: "show all details at a terminal"},
+	}
+}
+
+func configureOutput(a *app, c *cli.Context) error {
+	format := c.String("output")
+	if c.IsSet("output") {
+		if _, err := oneOf("--output", "json", "wide", "table")(format); err != nil {
+			return err
+		}
+	}
+	a.JSON = a.JSON || format == "json"
+	a.Verbose = c.Bool("verbose") || format == "wide"
+	return nil
+}
+
+func versionCommand(a *app) *cli.Command {
+	return &cli.Command{
+		Name: "version", Usage: "print the version of unibusctl",
+		Description: "For the versions of the nodes, see unibusctl status.\n\n   unibusctl version",
+		Action:      func(*cli.Context) error { return a.PrintVersion() },
+	}
+}

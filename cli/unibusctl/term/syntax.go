@@ -1,0 +1,205 @@
+package term
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+)
+
+// Syntax extends the command tree with other spellings, and groups it for the help. Commands are
+// written without the program's name, as in "room approve"; "" is the root.
+type Syntax struct {
+	// Aliases maps a command line to the one that it runs.
+	Aliases map[string]string
+	// Deprecated maps the former name of a command to today's. It still runs, and only the
+	// manual page lists it.
+	Deprecated map[string]string
+	// Operands names the flags of a command whose values may also follow its arguments.
+	Operands map[string][]string
+	// Hints explains a command or flag that does not exist, but that people guess. A key is a
+	// command, a command and a flag, or a flag alone.
+	Hints map[string]UsageError
+	// Groups orders the subcommands of a command by task.
+	Groups map[string][]Group
+}
+
+// Group is one section in a list of commands. It may also name aliases.
+type Group struct {
+	Title    string
+	Commands []string
+}
+
+// synonyms maps the verbs of other tools to commands that do the same. The first that exists runs.
+var synonyms = map[string][]string{
+	"ls": {"list", "status"}, "list": {"status"},
+	"info": {"show", "status"}, "describe": {"show", "status"}, "view": {"show"}, "show": {"status"}, "health": {"status"},
+	"new": {"create", "add"}, "create": {"add", "new", "save"}, "add": {"create", "save"}, "generate": {"new"},
+	"edit": {"set"}, "update": {"set"}, "disable": {"suspend"}, "enable": {"resume"}, "unsuspend": {"resume"},
+	"rm": {"revoke", "withdraw"}, "revoke": {"withdraw"}, "rotate": {"renew"}, "select": {"use"}, "switch": {"use"},
+	"publish": {"pub"}, "send": {"pub"}, "subscribe": {"sub"}, "tail": {"sub"}, "log": {"history"}, "logs": {"history"},
+	"upload": {"put"}, "download": {"get"}, "acknowledge": {"ack"}, "reject": {"deny"},
+}
+
+// key returns the name under which Syntax knows the current command, or a word behind it.
+func (l *commandLine) key(words ...string) string {
+	return strings.Join(append(strings.Fields(l.name())[1:], words...), " ")
+}
+
+// expand returns what to parse in place of a word that is no subcommand and of the words behind
+// it. ok is false if the word has no other meaning either.
+func (l *commandLine) expand(word string, rest []string) (argv []string, ok bool) {
+	at := l.leaf()
+	if len(at.Subcommands) == 0 || isFlag(word) || at.Command(word) != nil {
+		return nil, false
+	}
+	if _, refused := l.syntax.Hints[l.key(word)]; refused && len(l.path) > 1 {
+		return nil, false
+	}
+	if len(rest) > 0 && l.syntax.Aliases[l.key(word, rest[0])] != "" { // get nodes
+		word, rest = word+" "+rest[0], rest[1:]
+	}
+	if target := cmp.Or(l.syntax.Aliases[l.key(word)], l.syntax.Deprecated[l.key(word)]); target != "" {
+		l.path, l.flags = l.path[:1], l.flags[:1] // only the root and the last command have flags
+		return append(strings.Fields(target), rest...), true
+	}
+	if len(l.path) > 1 {
+		verb := resolveVerb(at, word, rest)
+		return append([]string{verb}, rest...), verb != ""
+	}
+	if noun := findNoun(at, word); noun != nil { // users, rooms create ops
+		if (len(rest) == 0 || isFlag(rest[0])) && noun.Command("list") != nil {
+			return append([]string{noun.Name, "list"}, rest...), true
+		}
+		return append([]string{noun.Name}, rest...), true
+	}
+	if len(rest) == 0 {
+		return nil, false
+	}
+	noun := findNoun(at, rest[0]) // the verb comes first, as in kubectl: get users, create room ops
+	if noun == nil {
+		return nil, false
+	}
+	verb := resolveVerb(noun, word, rest[1:])
+	if verb == "" && (noun.Command(word) != nil || otherWords[word] != nil) {
+		verb = word
+	}
+	return append([]string{noun.Name, verb}, rest[1:]...), verb != ""
+}
+
+// findNoun returns the command with subcommands that a word names, also in the plural.
+func findNoun(root *cli.Command, word string) *cli.Command {
+	noun := cmp.Or(root.Command(word), root.Command(strings.TrimSuffix(word, "s")))
+	if noun == nil || len(noun.Subcommands) == 0 {
+		return nil
+	}
+	return noun
+}
+
+// resolveVerb returns the subcommand for the verb of another tool, or "". As in kubectl, get
+// shows one thing if a name follows, and otherwise lists all.
+func resolveVerb(noun *cli.Command, verb string, rest []string) string {
+	candidates := synonyms[verb]
+	switch {
+	case verb == "get" && len(rest) > 0 && !isFlag(rest[0]):
+		candidates = []string{"show", "list"}
+	case verb == "get":
+		candidates = []string{"list", "status"}
+	case noun.Command(verb) != nil && verb != "add": // "add room ops" creates a room, and adds no member
+		return verb
+	}
+	for _, name := range candidates {
+		if noun.Command(name) != nil {
+			return name
+		}
+	}
+	return ""
+}
+
+// moveOperands turns surplus arguments into the values of the flags that Syntax.Operands names.
+func (l *commandLine) moveOperands() {
+	own := len(strings.Fields(l.leaf().ArgsUsage))
+	for _, name := range l.syntax.Operands[l.key()] {
+		level, flag := l.find("--" + name)
+		if len(l.args) <= own || l.given[flag] || l.pasted(l.args[own]) != "" {
+			continue
+		}
+		l.flags[level], l.given[flag] = append(l.flags[level], "--"+name+"="+l.args[own]), true
+		l.args = slices.Delete(l.args, own, own+1)
+	}
+}
+
+// unknownCommand explains a word that is no subcommand.
+func (l *commandLine) unknownCommand(word string) error {
+	problem, names := "unknown command "+Quote(word), commandNames(l.leaf())
+	if hint, ok := l.syntax.Hints[l.key(word)]; ok {
+		return &UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
+	}
+	for _, name := range otherWords[word] {
+		if slices.Contains(names, name) {
+			return &UsageError{Problem: problem + ", did you mean " + name + "?", Next: l.name() + " " + name + " --help"}
+		}
+	}
+	if found := l.findBelow(word); len(found) > 0 {
+		return &UsageError{Problem: problem + ", did you mean " + strings.Join(found, " or ") + "?", Next: l.name() + " " + found[0] + " --help"}
+	}
+	for alias := range l.syntax.Aliases {
+		if parent, name := splitCommand(alias); parent == l.key() {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return &UsageError{Problem: problem + cmp.Or(l.pasted(word), suggestTypo(word, names))}
+}
+
+// findBelow returns the commands with this verb one level down: "room ack" for ack.
+func (l *commandLine) findBelow(verb string) (found []string) {
+	for _, verbs := range [][]string{{verb}, synonyms[verb], otherWords[verb]} {
+		for _, noun := range l.leaf().Subcommands {
+			if i := slices.IndexFunc(verbs, func(v string) bool { return noun.Command(v) != nil }); i >= 0 {
+				found = append(found, noun.Name+" "+verbs[i])
+			}
+		}
+		if len(found) > 0 {
+			break
+		}
+	}
+	return found[:min(len(found), 3)]
+}
+
+// unknownFlag explains a flag that the command does not have.
+func (l *commandLine) unknownFlag(spelled string) error {
+	problem := "unknown flag " + Quote(spelled)
+	for _, key := range []string{l.key(spelled), spelled} {
+		if hint, ok := l.syntax.Hints[key]; ok {
+			return &UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
+		}
+	}
+	return &UsageError{Problem: problem + suggestTypo(strings.TrimLeft(spelled, "-"), l.flagNames())}
+}
+
+// suggestTypo is DidYouMean for short words, where two edits lead from any word to any other.
+func suggestTypo(word string, names []string) string {
+	maxEdits := (len(word) + 1) / 4
+	near := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		return distance(word, strings.TrimPrefix(name, "--")) > maxEdits
+	})
+	return DidYouMean(word, near)
+}
+
+// splitCommand splits "room approve" into its parent and its last word.
+func splitCommand(command string) (parent, name string) {
+	i := strings.LastIndex(command, " ")
+	return command[:max(i, 0)], command[i+1:]
+}
+
+// lookup returns the command with this name below root, or nil.
+func lookup(root *cli.Command, command string) *cli.Command {
+	for word := range strings.FieldsSeq(command) {
+		if root = root.Command(word); root == nil {
+			return nil
+		}
+	}
+	return root
+}

@@ -1,0 +1,118 @@
+package main
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// The files view_*.go hold what commands show at a terminal. A pipe and --json get the released
+// forms, which are beside the commands.
+
+// changeSentences translate Change.What, which scripts read and which therefore cannot be
+// reworded. The first match counts, and text behind it is kept.
+var changeSentences = []struct {
+	what     *regexp.Regexp
+	sentence string
+}{
+	{regexp.MustCompile(`^first admin (\S+) is \S+`), "Registered $1 as the first admin"},
+	{regexp.MustCompile(`^(?:already_)?registered \S+ as (\S+), (\w+)`), "Added user $1 as $2"},
+	{regexp.MustCompile(`^active (\S+)`), "Resumed $1"},
+	{regexp.MustCompile(`^already_(active|suspended|revoked) ([^ ,;]+)($|[,;])`), "No change: $2 is already $1$3"},
+	{regexp.MustCompile(`^rotated (\S+) from \S+ to \S+`), "Gave $1 the new key, and revoked the old one"},
+	{regexp.MustCompile(`^already_rotated (\S+) from \S+ to \S+`), "No change: $1 already has the new key"},
+	{regexp.MustCompile(`^changed (\S+): (\S+), (\w+), expires never`), "Updated $1: $2 is $3, without expiry"},
+	{regexp.MustCompile(`^changed (\S+): (\S+), (\w+), expires`), "Updated $1: $2 is $3 until"},
+	{regexp.MustCompile(`^changed room`), "Updated room"},
+	{regexp.MustCompile(`^changed the provider of accounts`), "Updated single sign-on"},
+	{regexp.MustCompile(`^already_so: room (\S+)$`), "No change: room $1 already has these settings"},
+	{regexp.MustCompile(`^already_so (\S+): .*`), "No change: $1 already has these settings"},
+	{regexp.MustCompile(`^room (\S+), owned by`), "Created room $1, owned by"},
+	{regexp.MustCompile(`^already_archived room (\S+)`), "No change: room $1 is already archived"},
+	{regexp.MustCompile(`^hidden message`), "Deleted message"},
+	{regexp.MustCompile(`^already_hidden (message .*)`), "No change: $1 is already deleted"},
+	{regexp.MustCompile(`^already_(reader|writer|owner) (\S+) in room`), "No change: $2 is already $1 in room"},
+	{regexp.MustCompile(`^(\S+) is (reader|writer|owner)(.*?),? of room (\S+)`), "$1 is now $2 in room $4$3"},
+	{regexp.MustCompile(`^(\S+) is invited to room (\S+) as (.*?),?, and in it once they accept`), "Invited $1 to room $2 as $3; they have to accept"},
+	{regexp.MustCompile(`^already_invited (\S+)`), "No change: $1 is already invited"},
+	{regexp.MustCompile(`^(\S+) is removed from`), "Removed $1 from"},
+	{regexp.MustCompile(`^already_removed (\S+) from`), "No change: $1 is not in"},
+	{regexp.MustCompile(`^asked to be (\w+) of room (\S+) for (\S+), once an owner agrees`), "Requested $3 as $1 in room $2; an owner has to approve"},
+	{regexp.MustCompile(`^(\S+) waits no more for access to room`), "Closed the request of $1 for room"},
+	{regexp.MustCompile(`^already_revoked (hook .*)`), "No change: $1 is already revoked"},
+	{regexp.MustCompile(`^closed (\d+) of`), "Closed $1 connection(s) of"},
+	{regexp.MustCompile(`^already_\w+:?`), "No change:"},
+}
+
+// pastTense matches the verbs with which the other results begin. Only they get a capital letter,
+// because a handle must keep its spelling.
+var pastTense = regexp.MustCompile(`^(suspended|revoked|archived|purged|withdrawn|the) `)
+
+// describeChange returns what a change did, in plain words.
+func describeChange(what string) string {
+	for _, s := range changeSentences {
+		if m := s.what.FindStringSubmatchIndex(what); m != nil {
+			return string(s.what.ExpandString(nil, s.sentence, what, m)) + what[m[1]:]
+		}
+	}
+	if pastTense.MatchString(what) {
+		return strings.ToUpper(what[:1]) + what[1:]
+	}
+	return what
+}
+
+// printChange prints a change that is confirmed.
+func printChange(a *app, c bus.Change) error {
+	if !a.Pretty() {
+		return a.Line("%s", changeLine(c))
+	}
+	line := describeChange(c.What)
+	if c.Closed > 0 && c.Holders > 0 {
+		line += ", and closed " + term.Count(c.Closed, "connection")
+	}
+	if !c.Already {
+		line += confirmation(c)
+	}
+	if err := a.Paragraph("%s.", line); err != nil || !a.Verbose {
+		return err
+	}
+	details := fmt.Sprintf("Revision %d, acknowledged by %d of %d services in %d ms", c.Revision, c.Holders-len(c.Expired), c.Holders, c.ElapsedMS)
+	if len(c.Expired) > 0 {
+		details += "; waited for the lease of " + strings.Join(c.Expired, ", ") + " to expire"
+	}
+	if c.Servers != "" {
+		details += "; connections checked on " + c.Servers + " servers"
+	}
+	if c.GoneBy != nil {
+		details += "; erased from disk by " + term.Stamp(c.GoneBy)
+	}
+	return a.Paragraph("%s.", details)
+}
+
+// confirmation says on how many nodes a change is in force. The others serve nobody until they have it.
+func confirmation(c bus.Change) string {
+	var confirmed, total int
+	if _, err := fmt.Sscanf(c.Callouts, "%d/%d", &confirmed, &total); err != nil || confirmed == 0 {
+		return ""
+	}
+	if total = max(total, stream.Replicas); confirmed < total {
+		return fmt.Sprintf(" (confirmed on %d of %d nodes)", confirmed, total)
+	}
+	return fmt.Sprintf(" (confirmed on all %d nodes)", total)
+}
+
+// describeNewRoom says which kind of room was created.
+func describeNewRoom(r bus.NewRoom) string {
+	s := "Created " + roomKind(r.Durable, r.Encrypted) + " room " + string(r.Room)
+	if r.Owner != "" {
+		s += " for " + r.Owner
+	}
+	if !r.Durable {
+		s += ": it stores no messages"
+	}
+	return s
+}

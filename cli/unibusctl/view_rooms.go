@@ -1,0 +1,167 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+func roomKind(durable, encrypted bool) string {
+	switch {
+	case durable && encrypted:
+		return "durable, encrypted"
+	case durable:
+		return "durable"
+	case encrypted:
+		return "encrypted"
+	}
+	return "plain"
+}
+
+// unless returns a status, or "" for the usual one. showList then leaves the column out if all is as usual.
+func unless[S ~string](status, usual S) string {
+	if status == usual {
+		return ""
+	}
+	return string(status)
+}
+
+func showRooms(a *app, rooms []bus.RoomInfo) error {
+	return showList(a, rooms, table.Row{"room", "kind", "status", "members", "description"}, func(r bus.RoomInfo) table.Row {
+		return table.Row{r.Room, roomKind(r.Durable, r.Encrypted), unless(r.Status, bus.RoomActive), r.Members, r.Description}
+	})
+}
+
+func showRoom(a *app, r bus.RoomDetail) error {
+	var f fields
+	f.add("Room", r.Room)
+	f.add("Kind", roomKind(r.Durable, r.Encrypted))
+	f.add("Status", r.Status)
+	f.add("Description", r.Description)
+	f.add("Created", term.Stamp(&r.CreatedAt)+" by "+shortKey(called(r.Members, r.Creator.NKey())))
+	if r.ArchivedAt != nil {
+		f.add("Archived", term.Stamp(r.ArchivedAt))
+	}
+	f.add("Retention", describeRetention(r.RoomInfo))
+	if r.GrantTo != "" {
+		f.add("Auto-approves", "access requests of the members of "+r.GrantTo)
+	}
+	if r.RestrictQueues {
+		f.add("Queue groups", "readers may join only their own")
+	}
+	f.add("Members", joinEach(r.Members, func(m bus.MemberInfo) string {
+		if m.Hook != "" {
+			return m.Called()
+		}
+		return fmt.Sprintf("%s (%s)", m.Handle, m.Role)
+	}))
+	return a.Fields(f)
+}
+
+func describeRetention(r bus.RoomInfo) string {
+	k := r.Retention
+	switch {
+	case k == nil:
+		return "none: messages are not stored"
+	case r.Status == bus.RoomArchived:
+		return "keeps " + keeps(*k, r)
+	}
+	limits := []string{fmt.Sprintf("%d MiB", k.MaxBytes>>20)}
+	if k.MaxAgeSeconds > 0 {
+		limits = append(limits, term.Span(time.Duration(k.MaxAgeSeconds)*time.Second))
+	}
+	if k.MaxMessages > 0 {
+		limits = append(limits, fmt.Sprintf("%d messages", k.MaxMessages))
+	}
+	return "at most " + strings.Join(limits, ", ")
+}
+
+func showMembers(a *app, members []bus.MemberInfo) error {
+	return showList(a, members, table.Row{"handle", "role", "status", "age", "expires", "key"}, func(m bus.MemberInfo) table.Row {
+		expires, key := expiresIn(a, m.ExpiresAt), ""
+		if m.Afterwards != "" {
+			expires += ", then " + string(m.Afterwards)
+		}
+		if m.KeyGiven != nil {
+			key = "replaced by " + m.KeyGiven.Giver()
+		}
+		status := cmp.Or(unless(m.Status, bus.Present), memberStatus(m))
+		return table.Row{m.Called(), m.Role, status, ageOf(a, m.AddedAt), expires, key}
+	})
+}
+
+func showFiles(a *app, files []bus.BlobInfo, members []bus.MemberInfo) error {
+	return showList(a, files, table.Row{"name", "size", "age", "uploaded by"}, func(f bus.BlobInfo) table.Row {
+		return table.Row{f.Name, term.Size(f.Size), ageOf(a, f.CreatedAt), shortKey(called(members, f.CreatedBy))}
+	})
+}
+
+func showRequests(a *app, requests []bus.AccessRequestInfo) error {
+	err := showList(a, requests, table.Row{"room", "user", "role", "for", "age", "status", "reason"}, func(r bus.AccessRequestInfo) table.Row {
+		status := "pending"
+		if r.Through != "" {
+			status = "approved by " + string(r.Through)
+		}
+		return table.Row{r.Room, r.Handle, r.Role, term.Span(time.Duration(r.Seconds) * time.Second), ageOf(a, r.At), status, r.Why}
+	})
+	if i := slices.IndexFunc(requests, func(r bus.AccessRequestInfo) bool { return r.Through == "" }); i >= 0 {
+		a.Say("Next: %s, or room deny", bus.Command("unibusctl room approve %s %s", requests[i].Room, requests[i].Handle))
+	}
+	return err
+}
+
+func showHooks(a *app, hooks []bus.HookInfo) error {
+	var next []string
+	err := showList(a, hooks, table.Row{"room", "name", "topic", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
+		topic, expires := h.Topic, cmp.Or(expiresIn(a, h.ExpiresAt), "never")
+		if h.Reads {
+			topic = "(read token)"
+		}
+		renew := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
+		switch {
+		case len(h.Secrets) == 0:
+			expires, next = expired, append(next, fmt.Sprintf("Hook %s has expired: %s", h.Name, renew))
+		case h.Stopped:
+			expires, next = "stopped", append(next, fmt.Sprintf("Hook %s is stopped, because a former member knows its secret: %s", h.Name, renew))
+		}
+		seen := joinEach(h.Secrets, func(s bus.HookSecretInfo) string { return cmp.Or(string(s.Handle), shortKey(s.SeenBy)) })
+		return table.Row{h.Room, h.Name, topic, expires, seen}
+	})
+	for _, line := range next {
+		a.Say("%s", line)
+	}
+	return err
+}
+
+// showForwarders prints the forwarders, and returns the exit code of a check.
+func showForwarders(a *app, all []bus.ForwardInfo) error {
+	count := map[string]int{}
+	err := showList(a, all, table.Row{"room", "name", "user", "status", "cursor", "worker"}, func(f bus.ForwardInfo) table.Row {
+		count[f.Is]++
+		status, worker := "running", f.Holder
+		switch f.Is {
+		case bus.ForwardStuck:
+			status, worker = "stalled", strings.TrimSuffix(worker+": "+f.Why, ": ")
+		case bus.ForwardUnheld:
+			status, worker = "no active worker", "last seen "+ageOf(a, f.Seen)+" ago"
+		}
+		return table.Row{f.Room, f.Name, f.Handle, status, f.Next, worker}
+	})
+	verdict := &term.Verdict{Line: "OK: " + term.Count(len(all), "forwarder") + " running."}
+	switch unheld, stuck := count[bus.ForwardUnheld], count[bus.ForwardStuck]; {
+	case unheld > 0:
+		verdict.Code, verdict.Line = int(term.Critical), "CRITICAL: "+term.Count(unheld, "forwarder")+" without an active worker."
+	case stuck > 0:
+		verdict.Code, verdict.Line = int(term.Warning), "WARNING: "+term.Count(stuck, "forwarder")+" stalled: the command fails."
+	case len(all) == 0:
+		verdict.Line = "No forwarders. To start one: unibusctl room forward --help"
+	}
+	return cmp.Or(err, error(verdict))
+}

@@ -1,0 +1,177 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/join"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// showList prints a table without the columns that are empty in every row. Without rows it prints
+// nothing: the command says on stderr how to get some.
+func showList[T any](a *app, list []T, header table.Row, row func(T) table.Row) error {
+	if len(list) == 0 {
+		return nil
+	}
+	rows := make([]table.Row, len(list))
+	for i, v := range list {
+		rows[i] = row(v)
+	}
+	for column := len(header) - 1; column >= 0; column-- {
+		if slices.ContainsFunc(rows, func(r table.Row) bool { return fmt.Sprint(r[column]) != "" }) {
+			continue
+		}
+		header = slices.Delete(header, column, column+1)
+		for i := range rows {
+			rows[i] = slices.Delete(rows[i], column, column+1)
+		}
+	}
+	return term.Rows(&a.Console, nil, rows, header, func(r table.Row) table.Row { return r })
+}
+
+// fields describes one thing, as names with values.
+type fields [][2]string
+
+// add leaves out an empty value.
+func (f *fields) add(name string, value any) {
+	if s := fmt.Sprint(value); s != "" {
+		*f = append(*f, [2]string{name, s})
+	}
+}
+
+// ageOf returns how long ago something happened.
+func ageOf(a *app, t time.Time) string { return term.Span(clusterNow(a).Sub(t)) }
+
+// expiresIn returns when something expires, or "" if it does not.
+func expiresIn(a *app, t *time.Time) string {
+	switch {
+	case t == nil:
+		return ""
+	case t.After(clusterNow(a)):
+		return "in " + term.Span(t.Sub(clusterNow(a)).Round(time.Minute))
+	}
+	return ageOf(a, *t) + " ago"
+}
+
+// shortKey abbreviates an nkey to what tells users apart. It returns a handle unchanged.
+func shortKey(s string) string {
+	if len(s) != 56 || s[0] != 'U' {
+		return s
+	}
+	return s[:8] + "..."
+}
+
+func showUsers(a *app, users []bus.UserInfo) error {
+	header := table.Row{"handle", "role", "status", "key", "age", "expires", "sso groups"}
+	return showList(a, users, header, func(u bus.UserInfo) table.Row {
+		return table.Row{u.Handle, roleShown(u), statusOf(a, u), shortKey(u.NKey), ageOf(a, u.CreatedAt), expiresIn(a, u.ExpiresAt), groupsShown(u.Account)}
+	})
+}
+
+func showUser(a *app, u bus.UserDetail, quota *bus.Budget) error {
+	var f fields
+	f.add("Handle", u.Handle)
+	f.add("Role", roleShown(u.UserInfo))
+	f.add("Status", statusOf(a, u.UserInfo))
+	f.add("Key", u.NKey)
+	f.add("Created", term.Stamp(&u.CreatedAt))
+	if u.ExpiresAt != nil {
+		f.add("Expires", term.Stamp(u.ExpiresAt)+" ("+expiresIn(a, u.ExpiresAt)+")")
+	}
+	if u.RevokedAt != nil {
+		f.add("Revoked", term.Stamp(u.RevokedAt))
+	}
+	if u.RotatedTo != nil {
+		f.add("Rotated to", u.RotatedTo.NKey())
+	}
+	if u.Account != nil {
+		f.add("Single sign-on", u.Account.Subject+" at "+u.Account.Issuer)
+		f.add("Groups", groupsShown(u.Account))
+	}
+	f.add("Rooms", joinEach(u.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("%s (%s)", g.Room, g.Role) }))
+	for _, i := range u.Invitations {
+		f.add("Invited", fmt.Sprintf("to %s as %s, by %s: unibusctl room accept %s", i.Room, i.Role, i.Handle, i.Room))
+	}
+	f.add("Auto-accepts", joinEach(u.Consent.Users, func(k bus.UserKey) string { return "user " + shortKey(k.NKey()) }))
+	f.add("Auto-accepts", joinEach(u.Consent.Rooms, func(id bus.RoomID) string { return "room " + string(id) }))
+	if quota != nil && quota.Rooms.Limit > 0 {
+		f.add("Room quota", formatShare(quota.Rooms, 0, "rooms")+", "+formatShare(quota.Reserved, 20, "MiB reserved"))
+		f.add("File quota", formatShare(quota.Stored, 20, "MiB"))
+		f.add("Rate limit", formatShare(quota.Changes, 0, "changes a day"))
+	}
+	return a.Fields(f)
+}
+
+func joinEach[T any](list []T, describe func(T) string) string {
+	parts := make([]string, len(list))
+	for i, v := range list {
+		parts[i] = describe(v)
+	}
+	return strings.Join(parts, ", ")
+}
+
+// showInvites prints invites. handles has the names of the users who have used one.
+func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.Handle) error {
+	return showList(a, invites, table.Row{"id", "status", "user", "role", "expires", "rooms"}, func(i bus.InviteInfo) table.Row {
+		status, user, expires := string(i.Status), string(i.Handle), ""
+		rooms := joinEach(i.Rooms, func(r bus.InvitedRoom) string { return fmt.Sprintf("%s:%s", r.Room, r.Role) })
+		switch {
+		case i.UsedBy != nil:
+			user = cmp.Or(string(handles[*i.UsedBy]), shortKey(i.UsedBy.NKey()))
+		case i.Status != bus.InviteOpen:
+		case !clusterNow(a).Before(i.ExpiresAt):
+			status = expired
+		case i.Dead != "":
+			status, rooms = "invalidated", strings.TrimSpace(rooms+" ("+i.Dead+")")
+		default:
+			expires = expiresIn(a, &i.ExpiresAt)
+		}
+		return table.Row{i.ID, status, user, i.Role, expires, rooms}
+	})
+}
+
+func showConnections(a *app, list []bus.ConnectionInfo) error {
+	return showList(a, list, table.Row{"user", "node", "cid", "age", "address", "client"}, func(c bus.ConnectionInfo) table.Row {
+		program := strings.Replace(programOf(c), "(line)", "(publish stream)", 1)
+		return table.Row{shortKey(shownHandle(c)), c.Server, c.CID, ageOf(a, c.Since), c.Address, program}
+	})
+}
+
+// showAudit prints each change once, by its outcome. An attempt without one stays, because that
+// change may have been made. name returns the handle of a key.
+func showAudit(a *app, records []bus.AuditRecord, name func(nkey string) string) error {
+	finished := map[string]bool{}
+	for _, r := range records {
+		if r.Kind == bus.AuditOutcome && r.Request != "" {
+			finished[r.Request+" "+r.Action] = true
+		}
+	}
+	records = slices.DeleteFunc(slices.Clone(records), func(r bus.AuditRecord) bool {
+		return r.Kind == bus.AuditAttempt && finished[r.Request+" "+r.Action]
+	})
+	return showList(a, records, table.Row{"time (utc)", "actor", "action", "result", "target"}, func(r bus.AuditRecord) table.Row {
+		target := shortKey(name(r.User))
+		if r.Room != "" {
+			target = strings.TrimPrefix(target+" in room "+string(r.Room), " in ")
+		}
+		if r.Detail != "" && (target == "" || r.Result != "ok" && r.Result != "allow" && r.Result != "already") {
+			target = strings.TrimPrefix(target+": "+r.Detail, ": ")
+		}
+		return table.Row{r.At.UTC().Format("01-02 15:04:05"), shortKey(name(r.Actor)), r.Action, cmp.Or(r.Result, string(r.Kind)), target}
+	})
+}
+
+func showJoined(a *app, r join.Joined) error {
+	line := fmt.Sprintf("Joined as %s (%s)", r.User.Handle, r.User.Role)
+	if len(r.User.Rooms) > 0 {
+		line += ", in " + joinEach(r.User.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("room %s as %s", g.Room, g.Role) })
+	}
+	return a.Paragraph("%s.", line)
+}
