@@ -1,0 +1,138 @@
+package storecheck
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/klauspost/compress/s2"
+)
+
+// ageMargin allows for a clock that was set back after the server had expired a message.
+const ageMargin = time.Minute
+
+// streamConfig is the part of a stream's meta.inf that says which messages the server may remove by itself.
+type streamConfig struct {
+	Replicas      int           `json:"num_replicas"`
+	MaxAge        time.Duration `json:"max_age"`
+	MaxBytes      int64         `json:"max_bytes"`
+	MaxMsgs       int64         `json:"max_msgs"`
+	MaxPerSubject int64         `json:"max_msgs_per_subject"`
+	Discard       string        `json:"discard"`
+	Retention     string        `json:"retention"`
+	AllowRollup   bool          `json:"allow_rollup_hdrs"`
+	Compression   string        `json:"compression"`
+}
+
+// aged reports whether the server may have expired a message by now.
+func (c streamConfig) aged(w witness, now time.Time) bool {
+	return c.MaxAge > 0 && now.Sub(time.Unix(0, w.Time)) > c.MaxAge-ageMargin
+}
+
+// logChanges sums up what the Raft log has done to a stream since the snapshot.
+type logChanges struct {
+	written         map[string]int64 // time of the newest message of each subject
+	messages, bytes int64
+	deleted         map[uint64]bool
+	purged          []string // filters
+	unknown         bool     // an entry may have removed anything
+}
+
+// add adds a record of the log.
+func (c *logChanges) add(r *record) {
+	const normalEntry, oldSnapshotEntry, snapshotEntry = 0, 1, 6
+	d := decoder{data: r.payload}
+	d.take(40) // leader, term, commit, previous term and index
+	for n := d.u16(); n > 0 && !d.failed; n-- {
+		entry := decoder{data: d.take(d.u32())}
+		switch entry.u8() {
+		case normalEntry:
+			c.addOperation(entry.u8(), entry.data)
+		case oldSnapshotEntry, snapshotEntry:
+			c.unknown = true
+		}
+	}
+	c.unknown = c.unknown || d.failed
+}
+
+func (c *logChanges) addOperation(op byte, data []byte) {
+	const messageOp, purgeOp, deleteOp, compressedMessageOp = 4, 5, 6, 14
+	var err error
+	var removal struct {
+		Seq     uint64 `json:"seq"`
+		Request struct {
+			Filter string `json:"filter"`
+		} `json:"request"`
+	}
+	switch op {
+	case compressedMessageOp:
+		data, err = s2.Decode(nil, data)
+		fallthrough
+	case messageOp:
+		d := decoder{data: data}
+		d.u64() // sequence
+		at := int64(d.u64())
+		subject := string(d.take(d.u16()))
+		c.written[subject] = max(c.written[subject], at)
+		c.messages, c.bytes = c.messages+1, c.bytes+int64(len(data)+recordHeaderLen)
+		c.unknown = c.unknown || d.failed
+	case purgeOp:
+		err = json.Unmarshal(data, &removal)
+		c.purged = append(c.purged, removal.Request.Filter)
+	case deleteOp:
+		err = json.Unmarshal(data, &removal)
+		c.deleted[removal.Seq] = true
+	default:
+		c.unknown = true
+	}
+	c.unknown = c.unknown || err != nil
+}
+
+// removal is all that is known about a witness that is no longer on the disk, and not removed in the snapshot.
+type removal struct {
+	witness
+	config       streamConfig
+	reconfigured bool // since the snapshot, so there may have been lower limits
+	log          *logChanges
+	oldest       bool  // no older message is left
+	newerBytes   int64 // of the blocks with newer messages
+	newerSeqs    int64 // the sequences after it, on the disk or in the snapshot
+}
+
+// explained reports whether the server can have removed the message on purpose. It does no I/O. After a power cut
+// the newest messages may be only in the log, so these count twice: in doubt it is no damage.
+func (r removal) explained() bool {
+	c, log := r.config, r.log
+	switch {
+	case log.unknown, log.deleted[r.Seq], c.Retention != "limits", c.AllowRollup && log.messages > 0:
+		return true
+	case slices.ContainsFunc(log.purged, func(filter string) bool { return matches(filter, r.Subject) }):
+		return true
+	case c.MaxPerSubject > 0 && (log.written[r.Subject] > r.Time || r.reconfigured):
+		return true
+	case !r.oldest:
+		return false
+	case r.reconfigured:
+		return true
+	}
+	return c.Discard == "old" &&
+		(c.MaxBytes > 0 && r.Size+r.newerBytes+log.bytes > c.MaxBytes || c.MaxMsgs > 0 && r.newerSeqs+log.messages >= c.MaxMsgs)
+}
+
+// matches reports whether a subject matches the filter of a purge. An empty filter matches all.
+func matches(filter, subject string) bool {
+	if filter == "" {
+		return true
+	}
+	want, got := strings.Split(filter, "."), strings.Split(subject, ".")
+	for i, token := range want {
+		if i == len(got) || token != ">" && token != "*" && token != got[i] {
+			return false
+		}
+		if token == ">" {
+			return true
+		}
+	}
+	return len(want) == len(got)
+}

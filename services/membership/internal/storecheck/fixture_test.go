@@ -1,0 +1,156 @@
+package storecheck
+
+import (
+	"encoding/binary"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+// These tests write the files of a server by hand. The tests on live clusters and test/upstream prove that a real
+// server writes the same.
+
+const (
+	testStream = "ROOM_ops"
+	testGroup  = "S-R3F-test"
+)
+
+// fixture is a store with one stream. Its blocks have the messages 1 to 10, 11 to 20 and 21 to 30. Its snapshot ends
+// with entry and message 25, and its log has the entries 26 to 30.
+type fixture struct {
+	t   *testing.T
+	dir string
+	now time.Time
+}
+
+func newFixture(t *testing.T, config string) *fixture {
+	f := &fixture{t: t, dir: t.TempDir(), now: time.Unix(1_000_000, 0)}
+	f.write(f.stream("meta.inf"), []byte(`{"num_replicas":3,"retention":"limits","discard":"old"`+config+`}`))
+	f.write(f.raft("meta.inf"), []byte(`{"metadata":{"type":"stream","account":"BUS","stream":"ROOM_ops"}}`))
+	f.write(f.raft("tav.idx"), le.AppendUint64(nil, 7))
+	f.write(f.raft("peers.idx"), append([]byte{3, 0, 0, 0, 3, 0, 0, 0}, make([]byte, 26)...))
+	for i := range uint64(3) {
+		f.block(int(i+1), 10*i+1, 10*i+10)
+	}
+	f.snapshot(25, 1, 25)
+	f.log()
+	return f
+}
+
+func (f *fixture) stream(name string) string {
+	return filepath.Join(f.dir, "jetstream/BUS/streams", testStream, name)
+}
+
+func (f *fixture) raft(name string) string {
+	return filepath.Join(f.dir, "jetstream/SYS/_js_", testGroup, name)
+}
+
+func (f *fixture) must(err error) {
+	f.t.Helper()
+	if err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+// write replaces a file by a new one, as the server does.
+func (f *fixture) write(path string, data []byte) {
+	f.must(os.MkdirAll(filepath.Dir(path), 0o700))
+	f.must(writeFile(path, data, 0o600, false))
+}
+
+// edit changes a file in place, and leaves its time as it was.
+func (f *fixture) edit(path string, change func([]byte) []byte) {
+	info, err := os.Stat(path)
+	f.must(err)
+	data, err := os.ReadFile(path)
+	f.must(err)
+	f.must(os.WriteFile(path, change(data), 0o600))
+	f.must(os.Chtimes(path, info.ModTime(), info.ModTime()))
+}
+
+func flip(data []byte) []byte { data[len(data)/2] ^= 1; return data }
+
+// keepRecords returns an edit that cuts a block of total equal records after n of them.
+func keepRecords(n, total int) func([]byte) []byte {
+	return func(data []byte) []byte { return data[:len(data)/total*n] }
+}
+
+func withChecksum(key string, data []byte) []byte {
+	h := newHash(key)
+	_, _ = h.Write(data)
+	return le.AppendUint64(data, h.Sum64())
+}
+
+func encodeRecord(key string, seq uint64, at int64, subject string, payload []byte) []byte {
+	out := le.AppendUint32(nil, uint32(recordHeaderLen+len(subject)+len(payload)+checksumLen))
+	out = le.AppendUint64(le.AppendUint64(out, seq), uint64(at))
+	h := newHash(key)
+	_, _ = h.Write(append(append(append([]byte{}, out[4:]...), subject...), payload...))
+	out = append(append(le.AppendUint16(out, uint16(len(subject))), subject...), payload...)
+	return le.AppendUint64(out, h.Sum64())
+}
+
+func subjectOf(seq uint64) string { return fmt.Sprintf("store.ops.%02d", seq) }
+
+// block writes a block with messages of 142 bytes each.
+func (f *fixture) block(index int, first, last uint64) {
+	var data []byte
+	for seq := first; seq <= last; seq++ {
+		data = append(data, encodeRecord(blockKey(testStream, index), seq, f.now.UnixNano(), subjectOf(seq), make([]byte, 100))...)
+	}
+	f.write(f.stream(fmt.Sprintf("msgs/%d.blk", index)), data)
+}
+
+func (f *fixture) snapshot(index, firstSeq, lastSeq uint64, deleted ...seqRange) {
+	data := append(le.AppendUint32(le.AppendUint64(le.AppendUint64(nil, 7), index), 0), 42, 1)
+	for _, n := range []uint64{0, 0, firstSeq, lastSeq, 0, uint64(len(deleted))} {
+		data = binary.AppendUvarint(data, n)
+	}
+	for _, r := range deleted {
+		data = binary.AppendUvarint(binary.AppendUvarint(append(data, 33), r.first), r.last-r.first+1)
+	}
+	f.must(os.RemoveAll(f.raft("snapshots")))
+	f.write(f.raft(fmt.Sprint("snapshots/snap.7.", index)), withChecksum(testGroup, data))
+}
+
+func (f *fixture) index(lastSeq uint64) {
+	f.write(f.stream("msgs/index.db"), withChecksum(testStream, binary.AppendUvarint([]byte{11, 4, 1, 1, 1, 1}, lastSeq)))
+}
+
+func messageOperation(subject string, at int64) []byte {
+	return append(le.AppendUint16(le.AppendUint64(le.AppendUint64([]byte{4}, 0), uint64(at)), uint16(len(subject))), subject...)
+}
+
+// log writes the entries 26 to 30, and then one for each operation.
+func (f *fixture) log(more ...[]byte) {
+	var operations [][]byte
+	for seq := uint64(26); seq <= 30; seq++ {
+		operations = append(operations, messageOperation(subjectOf(seq), f.now.UnixNano()))
+	}
+	var data []byte
+	for i, op := range append(operations, more...) {
+		index := uint64(26 + i)
+		entry := append(le.AppendUint64(make([]byte, 16), index-1), make([]byte, 16)...)
+		entry = append(append(le.AppendUint32(le.AppendUint16(entry, 1), uint32(1+len(op))), 0), op...)
+		data = append(data, encodeRecord(blockKey(testGroup, 1), index, 0, "", entry)...)
+	}
+	f.write(f.raft("msgs/1.blk"), data)
+}
+
+func (f *fixture) open() *Store {
+	return Open(f.dir, slog.New(slog.DiscardHandler), func() time.Time { return f.now })
+}
+
+// check runs a check as a new process does, and returns the notice of the stream.
+func (f *fixture) check() Notice {
+	f.t.Helper()
+	s := f.open()
+	_, err := s.Check(f.t.Context(), time.Minute)
+	f.must(err)
+	notices, err := s.notices()
+	f.must(err)
+	return notices[testStream]
+}

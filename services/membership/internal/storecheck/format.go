@@ -1,0 +1,293 @@
+package storecheck
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"slices"
+
+	"github.com/minio/highwayhash"
+)
+
+// This file reads the formats of nats-server: filestore.go, raft.go and store.go.
+
+var le = binary.LittleEndian
+
+const (
+	recordHeaderLen = 22 // length, sequence, time, length of the subject
+	checksumLen     = 8
+	maxRecordLen    = 32 << 20
+
+	hasHeadersBit = 1 << 31 // in the length
+	erasedBit     = 1 << 63 // in the sequence
+	tombstoneBit  = 1 << 62
+)
+
+var (
+	errTorn          = errors.New("the file ends inside a record")
+	errBadRecord     = errors.New("a record has a wrong checksum")
+	errBadChecksum   = errors.New("its checksum is wrong")
+	errUnknownFormat = errors.New("its format is unknown")
+)
+
+func newHash(key string) hash.Hash64 {
+	sum := sha256.Sum256([]byte(key))
+	h, _ := highwayhash.New64(sum[:]) // the key has the right length
+	return h
+}
+
+// blockKey returns the key of the checksums in a block file of a stream or of a Raft log.
+func blockKey(name string, index int) string { return fmt.Sprintf("%s-%d", name, index) }
+
+// verified returns data without the checksum at its end, and reports whether that is right.
+func verified(key string, data []byte) ([]byte, bool) {
+	if len(data) < checksumLen {
+		return nil, false
+	}
+	body := data[:len(data)-checksumLen]
+	h := newHash(key)
+	_, _ = h.Write(body)
+	return body, h.Sum64() == le.Uint64(data[len(body):])
+}
+
+// record is one record of a block file. Its slices are valid until the next one is read.
+type record struct {
+	seq                      uint64
+	time                     int64
+	message                  bool // not a tombstone, nor an erased message
+	subject, header, payload []byte
+	size                     int64
+	checksum                 uint64
+}
+
+// expires reports whether the message has a lifetime of its own.
+func (r *record) expires() bool { return bytes.Contains(r.header, []byte("Nats-TTL:")) }
+
+// readRecords calls each for the records of a block file. The error is errTorn, errBadRecord, or one of the disk.
+func readRecords(from io.Reader, key string, each func(*record)) error {
+	in, h := bufio.NewReaderSize(from, 32<<10), newHash(key)
+	var buf []byte
+	var r record
+	for {
+		head, err := in.Peek(recordHeaderLen)
+		switch {
+		case errors.Is(err, io.EOF) && len(head) == 0:
+			return nil
+		case errors.Is(err, io.EOF):
+			return errTorn
+		case err != nil:
+			return err
+		}
+		size := int(le.Uint32(head) &^ hasHeadersBit)
+		if size < recordHeaderLen+checksumLen || size > maxRecordLen {
+			return errBadRecord
+		}
+		buf = slices.Grow(buf[:0], size)[:size]
+		if _, err := io.ReadFull(in, buf); errors.Is(err, io.ErrUnexpectedEOF) {
+			return errTorn
+		} else if err != nil {
+			return err
+		}
+		if !r.parse(buf, h) {
+			return errBadRecord
+		}
+		each(&r)
+	}
+}
+
+func (r *record) parse(buf []byte, h hash.Hash64) bool {
+	body, subjectLen := buf[recordHeaderLen:len(buf)-checksumLen], int(le.Uint16(buf[20:]))
+	if subjectLen > len(body) {
+		return false
+	}
+	seq := le.Uint64(buf[4:])
+	*r = record{
+		seq: seq &^ (erasedBit | tombstoneBit), time: int64(le.Uint64(buf[12:])), message: seq != 0 && seq&(erasedBit|tombstoneBit) == 0,
+		subject: body[:subjectLen], size: int64(len(buf)), checksum: le.Uint64(buf[len(buf)-checksumLen:]),
+	}
+	body = body[subjectLen:]
+	headerLen := 0
+	if le.Uint32(buf)&hasHeadersBit != 0 {
+		if len(body) < 4 || int64(le.Uint32(body)) > int64(len(body)-4) {
+			return false
+		}
+		headerLen, body = int(le.Uint32(body)), body[4:]
+	}
+	r.header, r.payload = body[:headerLen], body[headerLen:]
+	h.Reset()
+	_, _ = h.Write(buf[4:20])
+	_, _ = h.Write(r.subject)
+	_, _ = h.Write(body)
+	return h.Sum64() == r.checksum
+}
+
+// decoder reads numbers from a buffer. After its end it returns zeros, and failed is set.
+type decoder struct {
+	data   []byte
+	failed bool
+}
+
+func (d *decoder) take(n uint64) []byte {
+	if d.failed || n > uint64(len(d.data)) {
+		d.failed = true
+		return make([]byte, 8)
+	}
+	out := d.data[:n]
+	d.data = d.data[n:]
+	return out
+}
+
+func (d *decoder) u8() byte    { return d.take(1)[0] }
+func (d *decoder) u16() uint64 { return uint64(le.Uint16(d.take(2))) }
+func (d *decoder) u32() uint64 { return uint64(le.Uint32(d.take(4))) }
+func (d *decoder) u64() uint64 { return le.Uint64(d.take(8)) }
+
+func (d *decoder) uvarint() uint64 {
+	v, n := binary.Uvarint(d.data)
+	if d.failed = d.failed || n <= 0; d.failed {
+		return 0
+	}
+	d.data = d.data[n:]
+	return v
+}
+
+// snapshot is a Raft snapshot. For a stream it says which messages the replica had at that entry of the log. The
+// server syncs them before it writes the snapshot. The zero value stands for no snapshot.
+type snapshot struct {
+	path  string
+	file  fileInfo
+	index uint64 // of the last entry that it replaces
+
+	firstSeq, lastSeq uint64
+	deleted           []seqRange // sorted
+}
+
+// seqRange includes both ends.
+type seqRange struct{ first, last uint64 }
+
+// removed reports whether the snapshot says that a message was removed.
+func (s *snapshot) removed(seq uint64) bool {
+	_, found := slices.BinarySearchFunc(s.deleted, seq, func(r seqRange, seq uint64) int {
+		switch {
+		case r.last < seq:
+			return -1
+		case r.first > seq:
+			return 1
+		}
+		return 0
+	})
+	return found || seq < s.firstSeq
+}
+
+// parseSnapshot parses the file of a snapshot. The error is errBadChecksum or errUnknownFormat.
+func parseSnapshot(group string, data []byte) (snapshot, error) {
+	body, ok := verified(group, data)
+	if !ok {
+		return snapshot{}, errBadChecksum
+	}
+	d := decoder{data: body}
+	d.u64() // term
+	s := snapshot{index: d.u64()}
+	d.take(d.u32()) // peers
+	if group != MetaGroup {
+		s.parseStreamState(&d)
+	}
+	if d.failed {
+		return snapshot{}, errUnknownFormat
+	}
+	return s, nil
+}
+
+func (s *snapshot) parseStreamState(d *decoder) {
+	const stateMagic, rangeMagic, setMagic, setVersion, setWords = 42, 33, 22, 2, 32
+	if d.u8() != stateMagic || d.u8() != 1 {
+		d.failed = true
+	}
+	d.uvarint() // messages
+	d.uvarint() // bytes
+	s.firstSeq, s.lastSeq = d.uvarint(), d.uvarint()
+	d.uvarint() // failed writes
+	d.uvarint() // deleted messages
+	for len(d.data) > 0 && !d.failed {
+		switch magic := d.u8(); {
+		case magic == rangeMagic:
+			if first, n := d.uvarint(), d.uvarint(); n > 0 {
+				s.addDeleted(first, first+n-1)
+			}
+		case magic == setMagic && d.u8() == setVersion:
+			nodes := d.u32()
+			d.u32() // size
+			for ; nodes > 0 && !d.failed; nodes-- {
+				base := d.u64()
+				for word := range uint64(setWords) {
+					for seq, bits := base+64*word, d.u64(); bits != 0; seq, bits = seq+1, bits>>1 {
+						if bits&1 != 0 {
+							s.addDeleted(seq, seq)
+						}
+					}
+				}
+				d.u16() // height
+			}
+		default:
+			d.failed = true
+		}
+	}
+	// The nodes of a set come in the order of their tree, and ranges may overlap them.
+	unsorted := s.deleted
+	slices.SortFunc(unsorted, func(a, b seqRange) int { return cmp.Compare(a.first, b.first) })
+	s.deleted = nil
+	for _, r := range unsorted {
+		s.addDeleted(r.first, r.last)
+	}
+}
+
+func (s *snapshot) addDeleted(first, last uint64) {
+	if n := len(s.deleted) - 1; n >= 0 && s.deleted[n].first <= first && first <= s.deleted[n].last+1 {
+		s.deleted[n].last = max(s.deleted[n].last, last)
+		return
+	}
+	s.deleted = append(s.deleted, seqRange{first, last})
+}
+
+// parseIndex returns the last sequence in an index.db, or 0 if it has none. The server writes this file in place and
+// without a sync, so a crash may leave it empty, cut at a sector, or with zeros in its last sector. That is no error.
+func parseIndex(name string, data []byte) (lastSeq uint64, err error) {
+	const sector, indexMagic = 512, 11
+	body, ok := verified(name, data)
+	if !ok {
+		if len(bytes.Trim(data[len(data)/sector*sector:], "\x00")) == 0 {
+			return 0, nil
+		}
+		return 0, errBadChecksum
+	}
+	d := decoder{data: body}
+	if magic, version := d.u8(), d.u8(); magic != indexMagic || version > 4 {
+		return 0, nil
+	}
+	for range 4 { // messages, bytes, first sequence and its time
+		d.uvarint()
+	}
+	return d.uvarint(), nil
+}
+
+// commitOf returns the index up to which the log was committed when this entry was written.
+func commitOf(r *record) uint64 {
+	d := decoder{data: r.payload}
+	d.take(16) // leader, term
+	return min(d.u64(), r.seq-1)
+}
+
+// validPeers reports whether data can be a peers.idx, which has no checksum.
+func validPeers(data []byte) bool {
+	const maxServers = 255
+	d := decoder{data: data}
+	size, known := d.u32(), d.u32()
+	d.take(8 * known)
+	return !d.failed && size >= 1 && size <= maxServers && len(d.data) <= 2
+}

@@ -1,0 +1,460 @@
+package storecheck
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+)
+
+// MetaGroup is the Raft group in which the servers agree on the list of streams. It has a log and no messages.
+const MetaGroup = "_meta_"
+
+// Part is the part of a replica that is damaged.
+type Part string
+
+// The parts of a replica.
+const (
+	Messages Part = "messages" // its block files or its settings
+	Log      Part = "log"      // its Raft log or snapshot
+	Index    Part = "index"    // an index.db, which the server makes anew
+	Term     Part = "term"     // the file with its Raft term and vote
+	Peers    Part = "peers"    // the file with the members of its Raft group, which the server makes anew
+)
+
+// damage is one finding.
+type damage struct {
+	part Part
+	file string // for Index, Term and Peers: its path
+	what string
+}
+
+// ledger is what the node knows about one replica. It is stored as JSON.
+type ledger struct {
+	Stream  string `json:"stream"`
+	Account string `json:"account"`
+	Group   string `json:"group"`
+
+	Term      uint64  `json:"term"`
+	Snapshot  uint64  `json:"snapshot"`  // index of the newest snapshot
+	Committed uint64  `json:"committed"` // the log never ends before this index again
+	Log       []block `json:"log"`
+
+	Synced   uint64  `json:"synced"`   // messages up to this sequence survive a power cut
+	Replayed uint64  `json:"replayed"` // up to this sequence the starting server may drop messages and store them again
+	Blocks   []block `json:"blocks"`
+
+	ConfigTime   int64  `json:"config_time"`  // of the file with the stream's settings
+	Reconfigured uint64 `json:"reconfigured"` // snapshots before this index do not know what the last change of them has removed
+}
+
+// replica is one stream with its Raft group, or the meta group.
+type replica struct {
+	ledger
+	streamDir, raftDir string // streamDir is "" for the meta group
+
+	// Files that are parsed again only when they have changed.
+	cachedAt time.Time
+	snapshot snapshot
+	config   cached[streamConfig]
+	indexes  [2]cached[uint64] // of the stream and of the log
+}
+
+// cached is the parsed content of a small file.
+type cached[T any] struct {
+	file  fileInfo
+	value T
+	err   error
+}
+
+// load returns the content of the file. The error is fs.ErrNotExist, one of the disk, or that of parse.
+func (c *cached[T]) load(path string, parse func([]byte) (T, error)) (value T, err error) {
+	info, err := stat(path)
+	if err != nil {
+		return value, err
+	}
+	if info != c.file {
+		data, err := os.ReadFile(path)
+		if err != nil {
+			return value, err
+		}
+		c.value, c.err = parse(data)
+		c.file = info
+	}
+	return c.value, c.err
+}
+
+func (r *replica) dropCaches() {
+	r.snapshot, r.config, r.indexes = snapshot{}, cached[streamConfig]{}, [2]cached[uint64]{}
+}
+
+// inspection is one comparison of a replica with its ledger.
+type inspection struct {
+	*replica
+	now     time.Time
+	stopped bool // the server does not run, and may have lost its power
+	reread  func(*block) bool
+
+	next  ledger
+	found []damage
+}
+
+// errBusy means that the server has written a snapshot during the inspection, whose findings prove nothing.
+var errBusy = errors.New("the server has changed the files meanwhile")
+
+func (in *inspection) report(part Part, file, format string, args ...any) {
+	in.found = append(in.found, damage{part, file, fmt.Sprintf(format, args...)})
+}
+
+// run fills next and found, and leaves the ledger as it is.
+//
+// The order matters beside a running server. Each file is read before the one that would explain its change: the
+// index before the blocks, the blocks before the log, and the log before the snapshot.
+func (in *inspection) run() error {
+	in.next = in.ledger
+	for _, dir := range []string{in.raftDir, in.streamDir} {
+		if dir != "" && exists(filepath.Join(dir, "meta.key")) {
+			return errors.New("its files are encrypted")
+		}
+	}
+	messages, err := in.readMessages()
+	if err != nil {
+		return err
+	}
+	if err := in.checkRaft(); err != nil || messages == nil || in.has(Log) {
+		return err
+	}
+	return in.checkMessages(messages)
+}
+
+func (in *inspection) has(part Part) bool {
+	return slices.ContainsFunc(in.found, func(d damage) bool { return d.part == part })
+}
+
+// readIndex returns the last sequence in the index of a directory, or 0.
+func (in *inspection) readIndex(c *cached[uint64], dir, name, of string) (uint64, error) {
+	path := filepath.Join(dir, "msgs", "index.db")
+	lastSeq, err := c.load(path, func(data []byte) (uint64, error) { return parseIndex(name, data) })
+	if errors.Is(err, errBadChecksum) {
+		in.report(Index, path, "the index of its %s has a wrong checksum", of)
+		return 0, nil
+	}
+	return lastSeq, ignoreMissing(err)
+}
+
+// checkRaft checks the log, the snapshot, the term and the peers.
+func (in *inspection) checkRaft() (err error) {
+	if _, err := in.readIndex(&in.indexes[1], in.raftDir, in.Group, "Raft log"); err != nil {
+		return err
+	}
+	in.next.Log, _, err = blockReader{
+		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, now: in.now, reread: in.reread,
+		visit: func(b *block, r *record) { b.Commit = max(b.Commit, commitOf(r)) },
+	}.update(in.Log)
+	if err != nil {
+		return err
+	}
+	switch err := in.loadSnapshot(); {
+	case errors.Is(err, errBadChecksum):
+		in.report(Log, "", "its Raft snapshot has a wrong checksum")
+	case err != nil:
+		return err
+	case in.snapshot.index < in.Snapshot:
+		in.report(Log, "", "its Raft snapshot is gone")
+	default:
+		in.checkLog()
+	}
+	return in.checkTermAndPeers()
+}
+
+func (in *inspection) checkLog() {
+	end, committed := in.snapshot.index, in.Committed
+	for i, b := range in.next.Log {
+		// The server syncs each entry, so a crash can spoil only the last one, which the node has not acknowledged.
+		last := i == len(in.next.Log)-1
+		switch {
+		case b.Fault != "" && (!last || !b.torn() && !in.mayBeUnsynced(b)):
+			in.report(Log, "", "%s of its Raft log: %s, at byte %d", b.name(), b.Fault, b.Valid)
+			return
+		case b.First > end+1:
+			in.report(Log, "", "its Raft log lacks the entries %d to %d", end+1, b.First-1)
+			return
+		}
+		end, committed = max(end, b.Last), max(committed, b.Commit)
+	}
+	if end < committed {
+		in.report(Log, "", "its Raft log ends at entry %d, and had reached %d", end, committed)
+	}
+	in.next.Snapshot, in.next.Committed = in.snapshot.index, committed
+}
+
+// mayBeUnsynced reports whether the bad end of the log's last block can be one entry that a power cut has spoiled.
+func (in *inspection) mayBeUnsynced(b block) bool {
+	if !in.stopped {
+		return in.acceptedFault(in.Log, b)
+	}
+	data, err := os.ReadFile(filepath.Join(in.raftDir, "msgs", b.name()))
+	if err != nil || int64(len(data)) <= b.Valid {
+		return false
+	}
+	// A valid record after the bad one proves that the bad one was synced.
+	rest, h := data[b.Valid:], newHash(blockKey(in.Group, b.Index))
+	for at := 1; at+recordHeaderLen+checksumLen <= len(rest); at++ {
+		size := int(le.Uint32(rest[at:]) &^ hasHeadersBit)
+		if size >= recordHeaderLen+checksumLen && size <= len(rest)-at && le.Uint16(rest[at+20:]) == 0 &&
+			le.Uint64(rest[at+4:])&^tombstoneBit < 1<<40 && new(record).parse(rest[at:at+size], h) {
+			return false
+		}
+	}
+	return true
+}
+
+// newestSnapshot returns the path of the snapshot that the server would load, or "".
+func (in *inspection) newestSnapshot() (path string, err error) {
+	dir := filepath.Join(in.raftDir, "snapshots")
+	names, err := listDir(dir)
+	var newest [2]uint64
+	for _, name := range names {
+		var at [2]uint64 // term and index
+		_, _ = fmt.Sscanf(name, "snap.%d.%d", &at[0], &at[1])
+		if name == fmt.Sprintf("snap.%d.%d", at[0], at[1]) && slices.Compare(at[:], newest[:]) > 0 {
+			newest, path = at, filepath.Join(dir, name)
+		}
+	}
+	return path, err
+}
+
+func (in *inspection) loadSnapshot() error {
+	path, err := in.newestSnapshot()
+	if path == "" || err != nil {
+		in.snapshot = snapshot{}
+		return err
+	}
+	info, err := stat(path)
+	if err == nil && path == in.snapshot.path && info == in.snapshot.file {
+		return nil
+	}
+	data, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return errBusy
+	} else if err != nil {
+		return err
+	}
+	if in.snapshot, err = parseSnapshot(in.Group, data); err != nil {
+		return fmt.Errorf("its Raft snapshot: %w", err)
+	}
+	in.snapshot.path, in.snapshot.file = path, info
+	return nil
+}
+
+// checkTermAndPeers checks the two files without a checksum. The server replaces them in one step.
+func (in *inspection) checkTermAndPeers() error {
+	path := filepath.Join(in.raftDir, "tav.idx")
+	data, err := os.ReadFile(path)
+	if ignoreMissing(err) != nil {
+		return err
+	}
+	d := decoder{data: data}
+	if term := d.u64(); term < in.Term || err == nil && len(data) != 8 && len(data) != 16 {
+		in.report(Term, path, "its Raft term is lost; it was %d", in.Term)
+	} else {
+		in.next.Term = term
+	}
+	path = filepath.Join(in.raftDir, "peers.idx")
+	if data, err = os.ReadFile(path); err == nil && !validPeers(data) {
+		in.report(Peers, path, "the list of its Raft peers cannot be read")
+	}
+	return ignoreMissing(err)
+}
+
+// messageFiles is the result of reading the directory of a stream.
+type messageFiles struct {
+	config   streamConfig
+	indexEnd uint64          // last sequence, as the index says
+	stale    []block         // known blocks that have gone or were read anew
+	seen     map[uint64]bool // for each known witness: whether it was read again
+}
+
+// errNotReplicated is the error for a stream with one replica. Nobody could fill it again.
+var errNotReplicated = errors.New("the stream has no other replica")
+
+// readMessages returns nil if there are no messages to check.
+func (in *inspection) readMessages() (*messageFiles, error) {
+	if in.streamDir == "" {
+		return nil, nil
+	}
+	config, err := in.config.load(filepath.Join(in.streamDir, "meta.inf"), func(data []byte) (c streamConfig, err error) {
+		if json.Unmarshal(data, &c) != nil {
+			err = errBadChecksum
+		}
+		return c, err
+	})
+	switch missing := errors.Is(err, fs.ErrNotExist); {
+	case missing && len(in.Blocks) == 0: // the server has not made the stream yet
+		return nil, nil
+	case missing, errors.Is(err, errBadChecksum):
+		in.report(Messages, "", "the file with its settings is gone or cannot be read")
+		return nil, nil
+	case err != nil:
+		return nil, err
+	case config.Replicas < 2:
+		return nil, errNotReplicated
+	case config.Compression != "" && config.Compression != "none":
+		return nil, errors.New("its files are compressed")
+	}
+	m := &messageFiles{config: config, seen: map[uint64]bool{}}
+	if m.indexEnd, err = in.readIndex(&in.indexes[0], in.streamDir, in.Stream, "messages"); err != nil {
+		return nil, err
+	}
+	for _, b := range in.Blocks {
+		for _, w := range b.Witnesses {
+			m.seen[w.Seq] = false
+		}
+	}
+	in.next.Blocks, m.stale, err = blockReader{
+		dir: filepath.Join(in.streamDir, "msgs"), name: in.Stream, now: in.now, reread: in.reread,
+		visit: func(b *block, r *record) {
+			if _, known := m.seen[r.seq]; known {
+				m.seen[r.seq] = true
+			}
+			if !r.expires() && !in.snapshot.removed(r.seq) {
+				b.addWitness(r)
+			}
+		},
+	}.update(in.Blocks)
+	return m, err
+}
+
+// replays reports whether the server stores this message again from its log, whatever the blocks have. A starting
+// server does that with all messages after its snapshot.
+func (in *inspection) replays(seq uint64) bool {
+	return seq > in.snapshot.lastSeq && (in.stopped || seq <= in.Replayed)
+}
+
+func (in *inspection) checkMessages(m *messageFiles) error {
+	if in.next.ConfigTime = in.config.file.ModTime; in.ConfigTime != 0 && in.ConfigTime != in.next.ConfigTime {
+		in.next.Reconfigured = in.snapshot.index + 1
+	}
+	highest := uint64(0)
+	for i, b := range in.next.Blocks {
+		// The server cuts a torn end off, and gets those messages again. If it had synced them, a witness is missing.
+		tornEnd := b.torn() && i == len(in.next.Blocks)-1
+		unsynced := in.stopped && b.Valid == 0 && b.File.ModTime > in.snapshot.file.ModTime
+		highest = max(highest, b.Highest)
+		if b.Fault != "" && !tornEnd && !unsynced && !in.replays(highest+1) && !in.acceptedFault(in.Blocks, b) {
+			in.report(Messages, "", "%s: %s, at byte %d", b.name(), b.Fault, b.Valid)
+			return nil
+		}
+	}
+	// The server would believe its index, and mark the missing end as deleted.
+	if end := min(max(m.indexEnd, in.Synced), in.snapshot.lastSeq); end > highest {
+		in.report(Messages, "", "its messages end at %d, and had reached %d", highest, end)
+		return nil
+	}
+	if highest >= in.snapshot.lastSeq { // otherwise the snapshot is the leader's, and the replica still catches up
+		in.next.Synced = in.snapshot.lastSeq
+	}
+	if in.stopped {
+		in.next.Replayed = highest
+	}
+	return in.checkWitnesses(m, highest)
+}
+
+// acceptedFault reports whether the check before the start has accepted the fault of a block, and the starting server
+// has not cut it off yet.
+func (in *inspection) acceptedFault(known []block, b block) bool {
+	return !in.stopped && slices.ContainsFunc(known, func(k block) bool { return k.Index == b.Index && k.Fault != "" && k.File == b.File })
+}
+
+func (in *inspection) checkWitnesses(m *messageFiles, highest uint64) error {
+	var log *logChanges
+	for _, b := range m.stale {
+		for _, w := range b.Witnesses {
+			if m.seen[w.Seq] || in.replays(w.Seq) && !in.lostSyncedPart(b) || in.stopped && w.Seq > max(highest, in.Synced) {
+				continue
+			}
+			// To remove messages the server writes a new file. It cuts a file only where it finds damage, and its
+			// next snapshot then calls the lost messages deleted.
+			if w.Seq <= in.Synced && in.cutInPlace(b) {
+				in.report(Messages, "", "%s was cut, and message %d is gone", b.name(), w.Seq)
+				return nil
+			}
+			if in.snapshot.removed(w.Seq) || m.config.aged(w, in.now) {
+				continue
+			}
+			if log == nil {
+				var err error
+				if log, err = in.readLog(); err != nil {
+					return err
+				}
+			}
+			if !in.removalOf(w, m.config, log, highest).explained() {
+				in.report(Messages, "", "message %d of %s is gone, and nothing has removed it", w.Seq, b.name())
+				return nil
+			}
+		}
+	}
+	return nil
+}
+
+// lostSyncedPart reports whether a block had the last message of the snapshot, and no longer reaches it. Its witnesses
+// then stand for the messages before them too, which the log does not have.
+func (in *inspection) lostSyncedPart(was block) bool {
+	lastSeq := in.snapshot.lastSeq
+	return in.stopped && was.First <= lastSeq && !slices.ContainsFunc(in.next.Blocks, func(b block) bool {
+		return b.Index == was.Index && b.Highest >= lastSeq
+	})
+}
+
+func (in *inspection) cutInPlace(was block) bool {
+	return was.File.Born != 0 && slices.ContainsFunc(in.next.Blocks, func(b block) bool {
+		return b.Index == was.Index && b.File.sameFile(was.File) && b.Valid < was.Valid
+	})
+}
+
+func (in *inspection) removalOf(w witness, config streamConfig, log *logChanges, highest uint64) removal {
+	r := removal{
+		witness: w, config: config, log: log, oldest: true, reconfigured: in.next.Reconfigured > in.snapshot.index,
+		newerSeqs: int64(max(highest, in.snapshot.lastSeq)) - int64(w.Seq),
+	}
+	for _, b := range in.next.Blocks {
+		if b.Last > w.Seq {
+			r.newerBytes += b.File.Size
+		}
+		// A block with tombstones may outlive its messages, so it proves nothing.
+		if b.Last != 0 && b.Last < w.Seq && !b.Tombstones {
+			r.oldest = false
+		}
+	}
+	return r
+}
+
+// readLog reads the entries after the snapshot.
+func (in *inspection) readLog() (*logChanges, error) {
+	log := &logChanges{written: map[string]int64{}, deleted: map[uint64]bool{}}
+	_, _, err := blockReader{
+		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, reread: func(*block) bool { return true },
+		visit: func(_ *block, r *record) {
+			if r.seq > in.snapshot.index {
+				log.add(r)
+			}
+		},
+	}.update(nil)
+	if err != nil {
+		return nil, err
+	}
+	path, err := in.newestSnapshot()
+	if err == nil && path != in.snapshot.path {
+		err = errBusy
+	}
+	return log, err
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}

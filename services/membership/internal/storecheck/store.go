@@ -1,0 +1,301 @@
+package storecheck
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"unibus.internal/bus/stream"
+)
+
+// Store is the store of one nats-server. Several processes may use it at once, but only one goroutine in each.
+type Store struct {
+	root string // the directory "jetstream" in the server's store_dir
+	own  string // ledgers and notices
+	log  *slog.Logger
+	now  func() time.Time
+
+	replicas map[string]*replica // by stream
+	ledgers  map[string]fileInfo // their files, as this process has last read or written them
+	groups   map[string]group    // by directory
+}
+
+// group is the meta.inf of a Raft group.
+type group struct {
+	Created  time.Time `json:"Created"`
+	Metadata struct {
+		Type, Account, Stream string
+	} `json:"metadata"`
+}
+
+// Open returns the store with this store_dir. It does no I/O.
+func Open(dir string, log *slog.Logger, now func() time.Time) *Store {
+	root := filepath.Join(dir, "jetstream")
+	return &Store{
+		root: root, own: filepath.Join(root, "_unibus"), log: log, now: now,
+		replicas: map[string]*replica{}, ledgers: map[string]fileInfo{}, groups: map[string]group{},
+	}
+}
+
+// lock excludes other processes. It needs no write, so it works on a full disk. The error is fs.ErrNotExist if the
+// server has never run.
+func (s *Store) lock(ctx context.Context) (unlock func(), err error) {
+	f, err := os.Open(s.root)
+	if err != nil {
+		return nil, err
+	}
+	for {
+		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+		if err == nil {
+			return func() { _ = f.Close() }, nil
+		}
+		if errors.Is(err, syscall.EWOULDBLOCK) {
+			err = stream.Pause(ctx, 20*time.Millisecond)
+		}
+		if err != nil {
+			_ = f.Close()
+			return nil, fmt.Errorf("lock %s: %w", s.root, err)
+		}
+	}
+}
+
+func (s *Store) ledgerPath(stream string) string {
+	return filepath.Join(s.own, "ledger", stream+".json")
+}
+
+// ledgerFile is the stored form of a ledger. The ledger is on the same disk, and a wrong one would accuse good files.
+type ledgerFile struct {
+	Version  int             `json:"version"`
+	Checksum uint64          `json:"checksum"`
+	Ledger   json.RawMessage `json:"ledger"`
+}
+
+func ledgerChecksum(data []byte) uint64 {
+	h := newHash("ledger")
+	_, _ = h.Write(data)
+	return h.Sum64()
+}
+
+func (s *Store) saveLedger(r *replica) error {
+	data, err := json.Marshal(r.ledger)
+	if err != nil {
+		return err
+	}
+	path := s.ledgerPath(r.Stream)
+	if err := s.mkdir(filepath.Dir(path)); err != nil {
+		return err
+	}
+	if err := writeJSON(path, ledgerFile{1, ledgerChecksum(data), data}, 0o600, true); err != nil {
+		return err
+	}
+	s.ledgers[r.Stream], err = stat(path)
+	return err
+}
+
+// loadLedgers reads the ledgers that another process has written. One that cannot be read counts as none.
+func (s *Store) loadLedgers() error {
+	files, err := listDir(filepath.Dir(s.ledgerPath("")))
+	if err != nil {
+		return err
+	}
+	for name := range s.ledgers {
+		if _, found := slices.BinarySearch(files, name+".json"); !found { // somebody has emptied the store
+			delete(s.ledgers, name)
+			delete(s.replicas, name)
+		}
+	}
+	for _, file := range files {
+		name, ok := strings.CutSuffix(file, ".json")
+		info, err := stat(s.ledgerPath(name))
+		if !ok || err != nil || info == s.ledgers[name] {
+			continue
+		}
+		s.ledgers[name] = info
+		var f ledgerFile
+		r := &replica{}
+		if readJSON(s.ledgerPath(name), &f) != nil || f.Version != 1 || f.Checksum != ledgerChecksum(f.Ledger) || json.Unmarshal(f.Ledger, &r.ledger) != nil {
+			s.log.Warn("a ledger cannot be read, and begins anew", "stream", name)
+			delete(s.replicas, name)
+			continue
+		}
+		s.replicas[name] = r
+	}
+	return nil
+}
+
+// findReplicas updates s.replicas: those that have a Raft group now, and known ones whose messages are still there.
+func (s *Store) findReplicas() error {
+	if err := s.loadLedgers(); err != nil {
+		return err
+	}
+	raftRoot := filepath.Join(s.root, "SYS", "_js_")
+	names, err := listDir(raftRoot)
+	if err != nil {
+		return err
+	}
+	maps.DeleteFunc(s.groups, func(name string, _ group) bool { _, found := slices.BinarySearch(names, name); return !found })
+	newest := map[string]string{} // the server may leave the group of a deleted stream behind
+	for _, name := range names {
+		g, known := s.groups[name]
+		if name == MetaGroup {
+			g.Metadata.Stream = MetaGroup
+		} else if !known && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &g) != nil || g.Metadata.Type != "stream" ||
+			!ValidName(g.Metadata.Stream) || !ValidName(g.Metadata.Account)) {
+			continue
+		}
+		s.groups[name] = g
+		if other, ok := newest[g.Metadata.Stream]; !ok || g.Created.After(s.groups[other].Created) {
+			newest[g.Metadata.Stream] = name
+		}
+	}
+	for stream, name := range newest {
+		if r := s.replicas[stream]; r == nil || r.Group != name {
+			s.replicas[stream] = &replica{ledger: ledger{Stream: stream, Account: s.groups[name].Metadata.Account, Group: name}}
+		}
+	}
+	for name, r := range s.replicas {
+		r.raftDir = filepath.Join(raftRoot, r.Group)
+		if name != MetaGroup {
+			r.streamDir = filepath.Join(s.root, r.Account, "streams", name)
+		}
+		if newest[name] == "" && !exists(r.raftDir) && !exists(r.streamDir) {
+			if err := s.forget(name); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (s *Store) forget(stream string) error {
+	delete(s.replicas, stream)
+	delete(s.ledgers, stream)
+	return ignoreMissing(os.Remove(s.ledgerPath(stream)))
+}
+
+// inspect compares a replica with its ledger.
+func (s *Store) inspect(r *replica, stopped bool, reread func(*block) bool) (*inspection, error) {
+	in := &inspection{replica: r, now: s.now(), stopped: stopped, reread: reread}
+	err := in.run()
+	if errors.Is(err, errNotReplicated) {
+		in.next, in.found, err = ledger{Stream: r.Stream, Account: r.Account, Group: r.Group}, nil, nil
+	}
+	return in, err
+}
+
+// advance stores what an inspection has learnt.
+func (s *Store) advance(in *inspection) error {
+	if _, stored := s.ledgers[in.Stream]; stored && reflect.DeepEqual(in.ledger, in.next) {
+		return nil
+	}
+	in.ledger = in.next
+	return s.saveLedger(in.replica)
+}
+
+// sorted returns the replicas, those that decide about access first.
+func (s *Store) sorted() []*replica {
+	all := slices.Collect(maps.Values(s.replicas))
+	slices.SortFunc(all, func(a, b *replica) int {
+		return cmp.Or(-strings.Compare(a.Account, b.Account), strings.Compare(a.Stream, b.Stream)) // CTRL before BUS
+	})
+	return all
+}
+
+func (s *Store) failurePath() string { return filepath.Join(s.own, "failure") }
+
+// Check checks the store while the server is stopped, and sets damaged replicas aside. It reads all that has changed
+// since the last check, and for the time given as thorough what has not. It returns the notices that it has made or
+// changed. After an error the server may start nevertheless: Watch reports the error until a Check has succeeded.
+func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []Notice, err error) {
+	unlock, err := s.lock(ctx)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err == nil {
+		defer unlock()
+		changed, err = s.checkAll(ctx, time.Now().Add(thorough))
+	}
+	if err == nil {
+		return changed, ignoreMissing(os.Remove(s.failurePath()))
+	}
+	if s.mkdir(s.own) == nil {
+		_ = writeFile(s.failurePath(), []byte(firstLine(err)), 0o600, false) // the caller logs it too
+	}
+	return changed, err
+}
+
+func (s *Store) checkAll(ctx context.Context, thoroughUntil time.Time) (changed []Notice, err error) {
+	if err := s.findReplicas(); err != nil {
+		return nil, err
+	}
+	notices, err := s.notices()
+	if err != nil {
+		return nil, err
+	}
+	var errs []error
+	for _, r := range s.sorted() {
+		if ctx.Err() != nil {
+			return changed, errors.Join(append(errs, context.Cause(ctx))...)
+		}
+		n, err := s.checkReplica(r, notices[r.Stream], func(*block) bool { return time.Now().Before(thoroughUntil) })
+		if n != notices[r.Stream] {
+			changed = append(changed, n)
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", r.Stream, err))
+		}
+	}
+	return changed, errors.Join(errs...)
+}
+
+func (s *Store) checkReplica(r *replica, n Notice, reread func(*block) bool) (Notice, error) {
+	in, err := s.inspect(r, true, func(b *block) bool { return n.State == InUse || reread(b) })
+	if err != nil && n.State != InUse || n.State == PutBack {
+		return n, err
+	}
+	if len(in.found) > 0 {
+		n = addFindings(n, r.Stream, in.found, in.now)
+	} else if n.State != InUse {
+		return n, s.advance(in)
+	}
+	if err := s.saveNotice(n); err != nil {
+		return n, err
+	}
+	for _, d := range in.found {
+		if err := r.replaceFile(d); err != nil {
+			return n, err
+		}
+	}
+	// A log that is whole now stays, although it was damaged: the server has replaced that part with a snapshot. But
+	// messages that seem whole may have lost some, which the server then has recorded as deleted.
+	log := in.has(Log) || n.Forced || err != nil && n.Part == Log
+	if log || n.State == InUse && n.Part == Messages {
+		if err := s.setAside(r, log); err != nil {
+			return n, err
+		}
+	} else {
+		r.ledger = in.next
+	}
+	if err := s.saveLedger(r); err != nil {
+		return n, err
+	}
+	n.State, n.Forced = SetAside, false
+	return n, s.saveNotice(n)
+}
+
+func firstLine(err error) string {
+	line, _, _ := strings.Cut(err.Error(), "\n")
+	return line
+}

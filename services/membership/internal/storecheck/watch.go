@@ -1,0 +1,242 @@
+package storecheck
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"unibus.internal/bus/stream"
+)
+
+const (
+	// WatchInterval is the time between two checks beside the server. With many streams it grows up to maxInterval,
+	// so that the checks take no more than one part in maxShare of the time.
+	WatchInterval = 5 * time.Second
+	maxInterval   = 30 * time.Second
+	maxShare      = 100
+
+	// confirmDelay is the time for which a finding must last. The server changes its files in several steps.
+	confirmDelay = time.Second
+
+	// Damage that changes neither the size nor the time of a file is found by reading it again. A block that grows
+	// is read again after grownInterval, any other after scrubInterval, each kind at most at its rate in bytes a second.
+	grownInterval, grownRate = 30 * time.Second, 512 << 10
+	scrubInterval, scrubRate = time.Hour, 256 << 10
+	burstTime                = time.Minute
+)
+
+// readBudget limits a rate of reading. One block may overdraw it.
+type readBudget struct {
+	rate, left float64
+}
+
+func (b *readBudget) refill(elapsed time.Duration) {
+	b.left = min(b.left+b.rate*elapsed.Seconds(), b.rate*burstTime.Seconds())
+}
+
+// spend adds to chosen the inodes of the blocks for which the budget suffices, those that were read longest ago first.
+func (b *readBudget) spend(due []*block, chosen map[uint64]bool) {
+	slices.SortFunc(due, func(x, y *block) int { return x.Read.Compare(y.Read) })
+	for _, block := range due {
+		if b.left <= 0 {
+			return
+		}
+		b.left -= float64(block.File.Size + 4096)
+		chosen[block.File.Inode] = true
+	}
+}
+
+// watcher is the state of Watch.
+type watcher struct {
+	*Store
+	grown, scrub readBudget
+	last         time.Time
+	unsaved      map[string]Notice // the disk has refused them
+}
+
+func newWatcher(s *Store) *watcher {
+	return &watcher{Store: s, grown: readBudget{rate: grownRate}, scrub: readBudget{rate: scrubRate}, last: s.now(), unsaved: map[string]Notice{}}
+}
+
+// Watch checks the store beside the running server until ctx ends, or until stop reports true. After each check it
+// writes a Report to a file, or renews the time of that file.
+func (s *Store) Watch(ctx context.Context, reportPath string, stop func() bool) {
+	w := newWatcher(s)
+	var written *Report
+	publish := func(r Report) {
+		if now := s.now(); written != nil && reflect.DeepEqual(r, *written) && os.Chtimes(reportPath, now, now) == nil {
+			return
+		}
+		if r.Problem != "" && (written == nil || written.Problem != r.Problem) {
+			s.log.Error("some files of the store are not checked", "why", r.Problem)
+		}
+		if err := writeJSON(reportPath, r, 0o644, false); err != nil {
+			s.log.Error("the report cannot be written", "err", err)
+			return
+		}
+		written = &r
+	}
+	notices, _ := s.notices() // at once, because the first check may take long; it reports an error too
+	publish(reportOf(notices, nil))
+	for !stop() {
+		began := cpuTime()
+		r := w.checkAll(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		publish(r)
+		if stream.Pause(ctx, min(max(WatchInterval, maxShare*(cpuTime()-began)), maxInterval)) != nil {
+			return
+		}
+	}
+}
+
+// cpuTime returns the processor time that this process has used.
+func cpuTime() time.Duration {
+	var u syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}
+
+func reportOf(notices map[string]Notice, err error) Report {
+	r := Report{Notices: slices.SortedFunc(maps.Values(notices), func(a, b Notice) int { return strings.Compare(a.Stream, b.Stream) })}
+	if err != nil {
+		r.Problem = firstLine(err)
+	}
+	return r
+}
+
+func (w *watcher) checkAll(ctx context.Context) Report {
+	unlock, err := w.lock(ctx)
+	if errors.Is(err, fs.ErrNotExist) {
+		return Report{}
+	}
+	if err == nil {
+		defer unlock()
+		err = w.findReplicas()
+	}
+	notices, unread := w.notices()
+	maps.Copy(notices, w.unsaved)
+	if err = errors.Join(err, unread); err != nil {
+		return reportOf(notices, err)
+	}
+	var errs []error
+	suspects := w.checkReplicas(w.sorted(), notices, w.chooseRereads(), &errs)
+	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.findReplicas() == nil {
+		var again []*replica
+		for _, in := range suspects {
+			if w.replicas[in.Stream] == in.replica { // not deleted or made anew meanwhile
+				in.dropCaches()
+				again = append(again, in.replica)
+			}
+		}
+		for _, in := range w.checkReplicas(again, notices, suspectBlocks(suspects), &errs) {
+			notices[in.Stream] = w.record(in, notices[in.Stream])
+		}
+	}
+	for name, n := range notices {
+		if w.replicas[name] == nil && n.State == InUse && !exists(filepath.Join(w.noticeDir(name), copies[0])) { // the stream was deleted
+			delete(notices, name)
+			errs = append(errs, os.RemoveAll(w.noticeDir(name)))
+			delete(w.unsaved, name)
+		}
+	}
+	for name, n := range w.unsaved {
+		if w.saveNotice(n) == nil {
+			delete(w.unsaved, name)
+		}
+	}
+	if failure, err := os.ReadFile(w.failurePath()); err == nil {
+		errs = append(errs, fmt.Errorf("the check before the server's start has failed: %s", failure))
+	}
+	return reportOf(notices, errors.Join(errs...))
+}
+
+// checkReplicas returns the inspections that have found something. Their ledgers stay as they were.
+func (w *watcher) checkReplicas(all []*replica, notices map[string]Notice, reread func(*block) bool, errs *[]error) (suspects []*inspection) {
+	for _, r := range all {
+		if n := notices[r.Stream]; n.State == PutBack || n.State == InUse && n.Part == Messages {
+			continue
+		}
+		in, err := w.inspect(r, false, reread)
+		switch {
+		case errors.Is(err, errBusy):
+			continue
+		case err == nil && len(in.found) == 0:
+			err = w.advance(in)
+		case err == nil && (notices[r.Stream].State != InUse || in.has(Messages)):
+			suspects = append(suspects, in)
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // somebody has just moved the store away
+			*errs = append(*errs, fmt.Errorf("%s: %w", r.Stream, err))
+		}
+	}
+	return suspects
+}
+
+// suspectBlocks chooses the blocks that these inspections have read from their beginning.
+func suspectBlocks(suspects []*inspection) func(*block) bool {
+	chosen := map[uint64]bool{}
+	for _, in := range suspects {
+		for _, b := range slices.Concat(in.next.Blocks, in.next.Log) {
+			if b.Read.Equal(in.now) {
+				chosen[b.File.Inode] = true
+			}
+		}
+	}
+	return func(b *block) bool { return chosen[b.File.Inode] }
+}
+
+// record makes the notice for a confirmed finding.
+func (w *watcher) record(in *inspection, old Notice) Notice {
+	n := addFindings(old, in.Stream, in.found, in.now)
+	for _, d := range in.found {
+		w.log.Error("a replica is damaged", "stream", in.Stream, "what", d.what)
+		if d.part == Index { // the server reads it only when it starts
+			_ = in.replaceFile(d) // or the next check finds it again
+		}
+	}
+	if n != old {
+		w.unsaved[n.Stream] = n
+	}
+	return n
+}
+
+// chooseRereads returns the choice of blocks to read again in this check.
+func (w *watcher) chooseRereads() func(*block) bool {
+	now := w.now()
+	elapsed := max(0, now.Sub(w.last))
+	w.last = now
+	var grown, old []*block
+	for _, r := range w.replicas {
+		for _, blocks := range [][]block{r.Blocks, r.Log} {
+			for i := range blocks {
+				switch age := now.Sub(blocks[i].Read).Abs(); {
+				case blocks[i].Grown && age >= grownInterval:
+					grown = append(grown, &blocks[i])
+				case age >= scrubInterval:
+					old = append(old, &blocks[i])
+				}
+			}
+		}
+		if now.Sub(r.cachedAt).Abs() >= scrubInterval {
+			r.dropCaches()
+			r.cachedAt = now
+		}
+	}
+	chosen := map[uint64]bool{}
+	w.grown.refill(elapsed)
+	w.grown.spend(grown, chosen)
+	w.scrub.refill(elapsed)
+	w.scrub.spend(old, chosen)
+	return func(b *block) bool { return chosen[b.File.Inode] }
+}

@@ -1,0 +1,114 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"runtime"
+	"syscall"
+	"time"
+
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+const storeUsage = `usage: unibus-membership store COMMAND [--dir DIR] [STREAM]
+
+These commands run as the user of nats-server.
+
+  check            check the store of a stopped server, and set damaged replicas aside
+  watch            check it beside the running server, and write a report for the service
+  mark STREAM      have this replica set aside at the next start of the server
+  clear STREAM     delete the notice of a repaired replica, and its files that were set aside
+  put-back STREAM  return these files to a stopped server, if no node has a better replica
+
+`
+
+const (
+	exitUsage = 64
+	exitIO    = 74
+
+	// storeTimeout ends a command before systemd does, which would not start the server then.
+	storeTimeout = 4 * time.Minute
+)
+
+// runStore runs the commands that work on the files of nats-server. They need no key and no network.
+func runStore(ctx context.Context, args []string, stderr io.Writer) int {
+	fs := flag.NewFlagSet("unibus-membership store", flag.ContinueOnError)
+	fs.SetOutput(stderr)
+	fs.Usage = func() { fmt.Fprint(stderr, storeUsage); fs.PrintDefaults() }
+	dir := fs.String("dir", "/var/lib/unibus/jetstream", "store_dir of nats-server")
+	report := fs.String("report", "/run/unibus-store/report.json", "watch: file for the report")
+	thorough := fs.Duration("thorough", 10*time.Second, "check: how long to read files that have not changed")
+	command := ""
+	if len(args) > 0 && args[0] != "-h" && args[0] != "--help" {
+		command, args = args[0], args[1:]
+	}
+	if err := fs.Parse(args); errors.Is(err, flag.ErrHelp) {
+		return 0
+	} else if err != nil {
+		return exitUsage
+	}
+	log := slog.New(slog.NewTextHandler(stderr, nil))
+	store := storecheck.Open(*dir, log, time.Now)
+	change := map[string]func(context.Context, string) error{"mark": store.Mark, "clear": store.Clear, "put-back": store.PutBack}[command]
+	if change == nil && (command != "check" && command != "watch" || fs.NArg() != 0) || change != nil && fs.NArg() != 1 {
+		fs.Usage()
+		return exitUsage
+	}
+	if err := runsAsOwner(*dir); err != nil {
+		log.Error("the store is left alone", "err", err)
+		return exitConfig
+	}
+	if command == "watch" {
+		runtime.GOMAXPROCS(1)
+		store.Watch(ctx, *report, programReplaced())
+		return 0
+	}
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	var err error
+	if change != nil {
+		err = change(ctx, fs.Arg(0))
+	} else {
+		var notices []storecheck.Notice
+		notices, err = store.Check(ctx, *thorough)
+		for _, n := range notices {
+			log.Error("a replica is damaged", "stream", n.Stream, "what", n.What, "state", n.State)
+		}
+	}
+	if err != nil {
+		log.Error("the command on the store has failed", "command", command, "err", err)
+		return exitIO
+	}
+	return 0
+}
+
+// runsAsOwner refuses another user than that of the store. The server could not use the files that root would make.
+func runsAsOwner(dir string) error {
+	info, err := os.Stat(dir)
+	if err != nil {
+		return nil //nolint:nilerr // before the first start there is no store; other errors show later
+	}
+	if s, ok := info.Sys().(*syscall.Stat_t); ok && int(s.Uid) != os.Geteuid() {
+		return fmt.Errorf("%s belongs to another user: runuser -u unibus-nats -- unibus-membership store ARGUMENTS", dir)
+	}
+	return nil
+}
+
+// programReplaced returns a function that reports whether an upgrade or a rollback has replaced this program. The
+// background check then ends, and systemd starts the new one.
+func programReplaced() func() bool {
+	path, err := os.Executable()
+	if err != nil {
+		return func() bool { return false }
+	}
+	was, _ := os.Stat(path)
+	return func() bool {
+		now, err := os.Stat(path)
+		return err == nil && was != nil && !os.SameFile(was, now)
+	}
+}
