@@ -19,8 +19,9 @@ const Reports = 3
 // Difference describes a stream whose replicas have different content.
 type Difference struct {
 	Stream string `json:"stream"`
-	Node   string `json:"node"`  // the node that lacks something, if two others agree; else ""
-	Found  string `json:"found"` // one line for people
+	Node   string `json:"node"`           // the node that lacks something, if two others agree; else ""
+	Found  string `json:"found"`          // one line for people
+	Lags   bool   `json:"lags,omitempty"` // Node has not received the newest messages, which is no proof of damage
 }
 
 // Compare finds replicas that differ from the others. reports holds the reports of
@@ -31,11 +32,12 @@ type Difference struct {
 // messages at its own time. So single counts of healthy replicas always differ. A
 // damaged replica differs permanently: over several reports the ranges of its counts
 // do not even touch those of the others. The counts of a bucket with barriers say
-// nothing, because a server that was killed keeps old barriers for ever.
+// nothing, because a server that was killed keeps old barriers for ever: see
+// CompareRecords.
 //
 // The caller must pass reports of the same period, at least a second apart, and omit
-// silent nodes. Compare ignores a node with fewer than Reports reports, and a replica
-// that lags.
+// silent nodes. Compare ignores a node with fewer than Reports reports. A replica lags
+// if its newest report is behind the oldest ones of two others.
 func Compare(reports map[string][]Report, servers int) []Difference {
 	nodes, streams := []string{}, map[string]bool{}
 	for node, all := range reports {
@@ -65,9 +67,38 @@ func Compare(reports map[string][]Report, servers int) []Difference {
 		if d, found := compare(holders, seen); found {
 			d.Stream = name
 			out = append(out, d)
+		} else if i := lagging(seen); i >= 0 {
+			other := (i + 1) % len(seen)
+			found := fmt.Sprintf("%s holds %s, %s holds %s", holders[i], seen[i], holders[other], seen[other])
+			out = append(out, Difference{Stream: name, Node: holders[i], Found: found, Lags: true})
 		}
 	}
 	return out
+}
+
+// UserRecords is the name, in a Report for CompareRecords, of the users bucket without its barriers.
+const UserRecords = "records"
+
+// CompareRecords is Compare for the records in the users bucket. The reports need not be recent, so it finds no lag.
+func CompareRecords(reports map[string][]Report) []Difference {
+	out := slices.DeleteFunc(Compare(reports, 0), func(d Difference) bool { return d.Lags })
+	for i := range out {
+		out[i].Stream = stream.Name(stream.Users)
+	}
+	return out
+}
+
+// lagging returns the index of a replica that is behind all others, of which there are at least two, or -1.
+func lagging(seen []summary) int {
+	return slices.IndexFunc(seen, func(s summary) bool {
+		ahead := 0
+		for _, o := range seen {
+			if s.reports == Reports && o.reports == Reports && s.last.high < o.last.low {
+				ahead++
+			}
+		}
+		return ahead >= 2 && ahead == len(seen)-1
+	})
 }
 
 // span is a range of counts, including both ends.

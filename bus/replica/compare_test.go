@@ -27,7 +27,8 @@ func TestCompare(t *testing.T) {
 		{"asked at other moments of a busy room", states{{10, 1, 10}, {20, 1, 20}, {30, 1, 30}}, states{{13, 1, 13}, {23, 1, 23}, {33, 1, 33}}, states{{17, 1, 17}, {27, 1, 27}, {37, 1, 37}}, "none"},
 		{"one lost in a busy room", states{{10, 1, 10}, {20, 1, 20}, {30, 1, 30}}, states{{12, 1, 13}, {22, 1, 23}, {32, 1, 33}}, states{{17, 1, 17}, {27, 1, 27}, {37, 1, 37}}, "n2"},
 		{"one lost in a bucket with barriers", states{{64, 7, 100}, {64, 7, 110}, {64, 7, 120}}, states{{64, 7, 103}, {64, 7, 113}, {64, 7, 123}}, states{{63, 7, 101}, {63, 7, 111}, {63, 7, 121}}, "n3"},
-		{"one lags", idle, idle, states{{3, 1, 3}, {4, 1, 4}, {5, 1, 5}}, "none"},
+		{"one lags", idle, idle, states{{3, 1, 3}, {4, 1, 4}, {5, 1, 5}}, "n3"},
+		{"one is a moment behind", idle, idle, states{{3, 1, 3}, {4, 1, 4}, {9, 1, 10}}, "none"},
 		{"a new node says little yet", idle, idle, states{{8, 1, 10}}, "none"},
 		{"the stream lost by the others", states{{8, 1, 10}, {8, 1, 10}, {8, 1, 10}}, nil, nil, ""},
 		{"lost by the others", idle, states{{8, 1, 10}, {8, 1, 10}, {8, 1, 10}}, states{{8, 1, 10}, {8, 1, 10}, {8, 1, 10}}, ""},
@@ -47,6 +48,9 @@ func TestCompare(t *testing.T) {
 		switch {
 		case c.node == "none" && len(got) == 0:
 		case len(got) == 1 && got[0].Node == c.node && got[0].Stream == "ROOM_ops" && strings.Contains(got[0].Found, "n1 holds "):
+			if got[0].Lags != (c.name == "one lags") {
+				t.Errorf("%s: %+v", c.name, got)
+			}
 		default:
 			t.Errorf("%s: %+v, want %q", c.name, got, c.node)
 		}
@@ -68,5 +72,23 @@ func TestCompare(t *testing.T) {
 	four["n3"] = []Report{less, less, less}
 	if got := Compare(four, 4); len(got) != 1 || got[0].Node != "n3" {
 		t.Errorf("four nodes, and n3 has lost a message: %+v", got)
+	}
+}
+
+// The records of the users bucket are compared, although its message counts say nothing.
+func TestCompareRecordsFindsOneLostRecord(t *testing.T) {
+	counts := func(records uint64, lastSeqs ...uint64) (out []Report) {
+		for _, last := range lastSeqs {
+			out = append(out, Report{UserRecords: {Messages: records, FirstSeq: last + 1 - records, LastSeq: last}})
+		}
+		return out
+	}
+	reports := map[string][]Report{"n1": counts(40, 100, 460, 820), "n2": counts(40, 130, 490, 850), "n3": counts(39, 200, 560, 920)}
+	if got := CompareRecords(reports); len(got) != 1 || got[0].Node != "n3" || got[0].Stream != "KV_UNIBUS_users" {
+		t.Errorf("n3 has lost a record: %+v", got)
+	}
+	reports["n3"] = counts(30, 50, 60, 70)
+	if got := CompareRecords(reports); len(got) != 0 {
+		t.Errorf("n3 has not counted for a while: %+v", got)
 	}
 }

@@ -35,6 +35,8 @@ const (
 	idleTimeout = 2 * stream.Heartbeat
 	// maxSequences is the number of sequences that are kept of each difference.
 	maxSequences = 1000
+	// maxGaps is more than the deletions of a room can cause.
+	maxGaps = 1 << 16
 )
 
 // Comparison is the result of Read.
@@ -44,6 +46,12 @@ type Comparison struct {
 	Nodes       []string     `json:"nodes"`   // nodes whose replicas were read to the end
 	Missing     []string     `json:"missing"` // the other nodes that should have a replica. Slow ones too, so this proves no loss
 	Differences []Difference `json:"differences"`
+
+	// Gaps has the ranges, after the first message, of which no replica stores a message: the
+	// first maxGaps of them. Only the caller can tell whether they were deleted on purpose.
+	Gaps [][2]uint64 `json:"-"`
+	// Lost is the caller's line about the gaps that nothing explains, or "".
+	Lost string `json:"lost,omitempty"`
 }
 
 // Read calls each with the messages of a stream, oldest first, up to the newest one
@@ -72,6 +80,8 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 	if out.LastSeq = max(out.LastSeq, r.newest); out.Messages == 0 {
 		out.FirstSeq = out.LastSeq + 1
 	}
+	r.addGapBefore(out.LastSeq + 1)
+	out.Gaps = r.gaps
 	for _, node := range slices.Sorted(slices.Values(slices.Concat(r.nodes, r.offline))) {
 		if r.sources[node] != nil {
 			out.Nodes = append(out.Nodes, node)
@@ -186,6 +196,7 @@ type reading struct {
 	sources                 map[string]*source // by node
 	reopened                int                // how often replicas that broke off were opened again
 	messages, first, newest uint64             // of the messages that each has received
+	gaps                    [][2]uint64
 }
 
 // source is the reading of one node's replica.
@@ -425,7 +436,15 @@ func (r *reading) next(ctx context.Context, from, to uint64) (uint64, error) {
 	}
 }
 
+// addGapBefore notes the sequences that are missing between the newest message so far and seq.
+func (r *reading) addGapBefore(seq uint64) {
+	if r.compares && r.messages > 0 && seq > r.newest+1 && len(r.gaps) < maxGaps {
+		r.gaps = append(r.gaps, [2]uint64{r.newest + 1, seq - 1})
+	}
+}
+
 func (r *reading) count(m stream.Message) {
+	r.addGapBefore(m.Sequence)
 	if r.messages++; r.messages == 1 {
 		r.first = m.Sequence
 	}

@@ -611,6 +611,30 @@ tests:
             exp_annotations:
               summary: "n2 will fail if nobody acts: unibusctl cluster status says what it is and what to do"
               runbook_url: docs/operate/when-something-is-wrong.md#a-faulty-node
+  # Two nodes with damaged replicas, of which one is repaired.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_node_damaged_replicas{cluster="c1",node="n1",peer="n1"}'
+        values: '0x60'
+      - series: 'unibus_node_damaged_replicas{cluster="c1",node="n1",peer="n2"}'
+        values: '0x7 1x52'
+      - series: 'unibus_node_damaged_replicas{cluster="c1",node="n3",peer="n3"}'
+        values: '0x7 2x12 0x40'
+    alert_rule_test:
+      - {eval_time: 1m, alertname: UnibusReplicaDamaged, exp_alerts: []}
+      - eval_time: 2m
+        alertname: UnibusReplicaDamaged
+        exp_alerts:
+          - &damaged
+            exp_labels: {cluster: c1, peer: n2, severity: critical}
+            exp_annotations:
+              summary: "1 replicas on n2 are damaged: unibusctl cluster status names the command that repairs them"
+              runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-damaged
+          - exp_labels: {cluster: c1, peer: n3, severity: critical}
+            exp_annotations:
+              summary: "2 replicas on n3 are damaged: unibusctl cluster status names the command that repairs them"
+              runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-damaged
+      - {eval_time: 10m, alertname: UnibusReplicaDamaged, exp_alerts: [*damaged]}
   # Forwards without a machine, and with a target that refuses.
   - interval: 15s
     input_series:

@@ -76,6 +76,15 @@ groups:
           summary: "a disk, a clock or the store of {{ $labels.peer }} does harm: unibusctl cluster status says what it is and what to do"
           runbook_url: docs/operate/when-something-is-wrong.md#a-faulty-node
 
+      # No delay: the node has confirmed the finding, and keeps it until an operator has repaired it.
+      - alert: UnibusReplicaDamaged
+        expr: max by (cluster, peer) (unibus_node_damaged_replicas) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.peer }} are damaged: unibusctl cluster status names the command that repairs them"
+          runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-damaged
+
       - alert: UnibusNodeAtRisk
         expr: max by (cluster, peer) (unibus_node_warnings) > 0
         for: 5m

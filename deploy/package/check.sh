@@ -25,6 +25,7 @@ want='/usr/bin/unibusctl 755
 /usr/lib/systemd/system/unibus-authcallout.service.d/zzzz-keys.conf 644
 /usr/lib/systemd/system/unibus-membership.service.d/zzzz-keys.conf 644
 /usr/lib/systemd/system/unibus-backup.service.d/zzzz-keys.conf 644
+/usr/lib/systemd/system/unibus-store.service 644
 /usr/lib/systemd/system/unibus-halt.service 644
 /usr/lib/systemd/system/unibus-halt.path 644
 /usr/lib/systemd/system/unibus-backup.service 644

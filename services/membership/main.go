@@ -3,6 +3,9 @@
 // the buckets of the cluster and records durable rooms. It runs on every node, stores
 // nothing itself and may crash at any time.
 //
+// "unibus-membership store" checks the files of the node's nats-server instead: see
+// store.go.
+//
 // The exit codes are those of sysexits(3), which systemd shows by name: 0 stopped, 69
 // cannot listen, 78 wrong configuration (do not restart).
 package main
@@ -61,6 +64,9 @@ const (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	if len(os.Args) > 1 && os.Args[1] == "store" {
+		os.Exit(runStore(ctx, os.Args[2:], os.Stderr))
+	}
 	bus.LeaveProcessors(os.Getenv)
 	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Stderr))
 }
@@ -82,7 +88,7 @@ type config struct {
 	member                   bus.MemberLimits
 	blobs                    bus.BlobLimits
 	stopServer               []string
-	state                    string
+	state, storeReport       string
 	logFormat                string
 	check                    bool
 }
@@ -133,6 +139,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	parsed("monitor-url", "UNIBUS_MONITOR_URL", "http://127.0.0.1:8222", "monitor listener of this node's nats-server, for metrics", into(&c.monitor, sys.NewMonitor))
 	parsed("blob-limits", "UNIBUS_BLOB_LIMITS", "2GiB:1000", "how much one room may store, SIZE:FILES; the same on every node", into(&c.blobs, bus.ParseBlobLimits))
 	text(&c.state, "state-dir", "UNIBUS_STATE_DIR", getenv("STATE_DIRECTORY"), "directory in which this node remembers how far the records of the cluster had come; it must not be that of nats-server")
+	text(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "", "file in which \"unibus-membership store watch\" reports damaged replicas; default: nobody checks the store")
 	text(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470", "metrics and profiles, loopback only")
 	if err := fs.Parse(args); err != nil {
 		return c, err
@@ -318,7 +325,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	roots := func() (*x509.CertPool, error) { return bus.Roots(c.ca) }
 	var health *api.Health
 	self := node.New(node.Config{
-		Node: c.node, Conn: nc, Monitor: c.monitor, Server: c.stopServer, API: c.authorities[0], Roots: roots, Expires: certs.NotAfter,
+		Node: c.node, Conn: nc, Rooms: rooms, StoreReport: c.storeReport, Monitor: c.monitor, Server: c.stopServer, API: c.authorities[0], Roots: roots, Expires: certs.NotAfter,
 		Able: func() bool { return health.Able() }, Ready: func() (bool, string) { return health.Ready() },
 		Closed: func(name string) bool {
 			room, _, known := view.State().Room(bus.RoomID(strings.TrimPrefix(name, bus.RoomStream(""))))
@@ -328,7 +335,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		Released: func(ctx context.Context) error { return view.WaitReleased(ctx, c.node) },
 	})
 	health = api.NewHealth(api.HealthConfig{
-		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs, Away: self.Away, Stays: self.Stays, Lost: func() string { return record.Lost() }, Measured: store.Measured, Log: log, Now: time.Now,
+		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs, Away: self.Away, Stays: self.Stays, Damaged: self.Damaged, Lost: func() string { return record.Lost() }, Measured: store.Measured, Log: log, Now: time.Now,
 	})
 	registry := newRegistry(health, c.monitor)
 	registry.MustRegister(self.Collector())

@@ -51,7 +51,7 @@ var (
 		"$KV.UNIBUS_other.x", "$JS.API.STREAM.NAMES", "$JS.API.STREAM.LIST", "$JS.API.STREAM.CREATE.x", "$JS.API.ACCOUNT.PURGE.CTRL",
 		"$JS.API.STREAM.DELETE.KV_UNIBUS_users", "$JS.API.STREAM.PURGE.KV_UNIBUS_users", "$JS.API.STREAM.MSG.DELETE.KV_UNIBUS_users",
 		"$JS.API.STREAM.RESTORE.KV_UNIBUS_users", "$JS.API.STREAM.SNAPSHOT.KV_UNIBUS_users", "$JS.API.STREAM.PEER.REMOVE.KV_UNIBUS_users",
-		"$JS.API.STREAM.LEADER.STEPDOWN.KV_UNIBUS_users", "$JS.API.META.LEADER.STEPDOWN", "$JS.API.SERVER.REMOVE",
+		"$JS.API.META.LEADER.STEPDOWN", "$JS.API.SERVER.REMOVE",
 		"$JS.API.DIRECT.GET.KV_UNIBUS_users", "$JS.API.DIRECT.GET.KV_UNIBUS_users.$KV.UNIBUS_users.x",
 		"$JS.API.CONSUMER.CREATE.KV_UNIBUS_users.name", "$JS.API.CONSUMER.CREATE.KV_UNIBUS_users.name.filter",
 		"$JS.API.CONSUMER.DURABLE.CREATE.KV_UNIBUS_users.x", "$JS.API.CONSUMER.MSG.NEXT.KV_UNIBUS_users.x", "$JS.ACK.KV_UNIBUS_users.x.1.1.1.1.0",
@@ -106,12 +106,13 @@ func staticUsers() []staticUser {
 			"$JS.API.STREAM.CREATE.ROOM_other", "$JS.API.STREAM.UPDATE.ROOM_other", "$JS.API.STREAM.INFO.ROOM_other", "$JS.API.STREAM.MSG.GET.ROOM_other",
 			"$JS.API.STREAM.DELETE.ROOM_other", "$JS.API.STREAM.PURGE.OBJ_UNIBUS_blobs", "$JS.API.DIRECT.GET.ROOM_other", "$JS.API.CONSUMER.CREATE.ROOM_other.x.store.other.U",
 			"$JS.API.STREAM.RESTORE.ROOM_other", "$JS.SNAPSHOT.RESTORE.ROOM_other.x", "$JS.API.STREAM.MSG.DELETE.ROOM_other",
+			"$JS.API.STREAM.LEADER.STEPDOWN.ROOM_other",
 		},
 		subscribe: []string{"_INBOX_membership.>", "room.ops.>", "room.*.>"},
 		cannotPub: []string{
 			"x", "room.ops.U.x", "feed.ops.U.x", "feed.ops._tip.x", "feed.ops.U", "store.ops.U", "notice.U.x", "_INBOX_UAAA.x", "_INBOX_membership.x", "sys.connz", "unibus.ack.a.b",
 			"$O.OTHER.x", "$KV.UNIBUS_users.x", "$JS.API.STREAM.NAMES", "$JS.API.STREAM.LIST", "$JS.API.STREAM.PURGE.ROOM_other",
-			"$JS.API.STREAM.SNAPSHOT.ROOM_other", "$JS.API.STREAM.PEER.REMOVE.ROOM_other", "$JS.API.STREAM.LEADER.STEPDOWN.ROOM_other",
+			"$JS.API.STREAM.SNAPSHOT.ROOM_other", "$JS.API.STREAM.PEER.REMOVE.ROOM_other",
 			"$JS.API.CONSUMER.DURABLE.CREATE.ROOM_other.x", "$JS.ACK.ROOM_other.x.1.1.1.1.0", "$SYS.REQ.USER.AUTH", "$SYS.REQ.ACCOUNT.PING.CONNZ", "$SYS.REQ.SERVER.PING",
 		},
 		cannotSub: []string{
@@ -124,6 +125,11 @@ func staticUsers() []staticUser {
 			"$JS.API.STREAM.INFO." + s.Name, "$JS.API.CONSUMER.CREATE." + s.Name, "$JS.API.CONSUMER.DELETE." + s.Name + ".x",
 		}
 		own := []string{"$JS.API.STREAM.CREATE." + s.Name, "$JS.API.STREAM.MSG.GET." + s.Name}
+		stepDown := "$JS.API.STREAM.LEADER.STEPDOWN." + s.Name // for a node whose replica is damaged
+		own = append(own, stepDown)
+		for _, u := range []*staticUser{&auth, &callout, &notices} {
+			u.cannotPub = append(u.cannotPub, stepDown)
+		}
 		if isBucket {
 			own = append(own, "$KV."+bucket+".x", "$KV."+bucket+".x.y")
 			callout.cannotPub = append(callout.cannotPub, "$KV."+bucket+".x", "$KV."+bucket+".x.y.z")

@@ -271,7 +271,7 @@ func (h thief) spoil(t *testing.T) {
 			fails("update "+def.Name, err)
 		})
 		for api, body := range map[string]string{
-			"STREAM.PURGE.": "", "STREAM.MSG.DELETE.": `{"seq":1}`, "STREAM.RESTORE.": "{}", "STREAM.SNAPSHOT.": "{}", "STREAM.LEADER.STEPDOWN.": "",
+			"STREAM.PURGE.": "", "STREAM.MSG.DELETE.": `{"seq":1}`, "STREAM.RESTORE.": "{}", "STREAM.SNAPSHOT.": "{}",
 		} {
 			wg.Go(func() {
 				m, err := h.nc.Request("$JS.API."+api+def.Name, []byte(body), patience)
@@ -330,6 +330,9 @@ func (n *insiders) stolenCallout(t *testing.T) {
 	before := n.everything(t)
 	h := n.thief(t, "authcallout-ctrl", "_INBOX_authcallout")
 	h.spoil(t)
+	if m, err := h.nc.Request("$JS.API.STREAM.LEADER.STEPDOWN.KV_UNIBUS_users", nil, patience); err == nil { // only membership may
+		t.Errorf("a step-down is answered: %s", m.Data)
+	}
 	subjects := []string{}
 	for subject := range before {
 		if strings.HasPrefix(subject, "$KV.") {

@@ -240,6 +240,9 @@ func (l *Layout) Command(i int, s Service) (Command, error) {
 		env["UNIBUS_STOP_SERVER"] = ""                             // in production the units do this
 		env["UNIBUS_STATE_DIR"] = l.NodeDir(i)                     // in production: StateDirectory of systemd
 	}
+	if s == Membership {
+		env["UNIBUS_STORE_REPORT"] = l.StoreReport(i) // in production: the unit
+	}
 	maps.Copy(env, l.Env[s])
 	for _, k := range slices.Sorted(maps.Keys(env)) {
 		c.Env = append(c.Env, k+"="+env[k])

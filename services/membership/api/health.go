@@ -48,6 +48,7 @@ type HealthConfig struct {
 	Away    func() string // the reason why the node has left service; "": it has not
 	Stays   func() string // a fault with which the node still serves; "": none
 	Lost    func() string // says that rooms have lost stored messages; "": none
+	Damaged func() int    // the number of this node's replicas that are damaged and not repaired; may be nil
 	// Measured gets the health of all streams after each measurement.
 	Measured func(at time.Time, reports []stream.Health)
 	Log      *slog.Logger
@@ -284,7 +285,8 @@ type Report struct {
 	Replicas int    `json:"replicas"`
 	Version  string `json:"version"`
 	Error    string `json:"error"`
-	Next     string `json:"next,omitempty"` // a command, if only one helps
+	Next     string `json:"next,omitempty"`    // a command, if only one helps
+	Damaged  int    `json:"damaged,omitempty"` // replicas of this node that were found damaged, until they are repaired
 }
 
 // check is one condition for serving. why is empty if it holds.
@@ -379,6 +381,9 @@ func (h *Health) bucketFault(now time.Time) string {
 
 // warning returns a problem that does not keep the node from serving, or "".
 func (h *Health) warning() string {
+	if n := h.damaged(); n > 0 { // without their names, because /healthz is public
+		return fmt.Sprintf("damage was found in %d of its replicas: unibusctl cluster status", n)
+	}
 	// Without a lease of its own, the View does not know who else has one.
 	if _, held := h.cfg.View.Lease(); held && !slices.ContainsFunc(h.cfg.View.Holders(), func(s lease.Holder) bool {
 		return s.Service == "authcallout" && s.Node == h.cfg.Node
@@ -398,7 +403,15 @@ func (h *Health) warning() string {
 	return ""
 }
 
+func (h *Health) damaged() int {
+	if h.cfg.Damaged == nil {
+		return 0
+	}
+	return h.cfg.Damaged()
+}
+
 func (h *Health) report() (Report, bool) {
+	damaged := h.damaged()
 	ok, why := h.Ready()
 	status := "ok"
 	switch stays := h.cfg.Stays(); {
@@ -417,7 +430,7 @@ func (h *Health) report() (Report, bool) {
 	defer h.mu.Unlock()
 	r := Report{
 		Status: status, Node: h.cfg.Node, Enforce: h.posture.enforce, ACL: h.posture.acl, TLS: h.posture.tls,
-		Cluster: h.posture.cluster, Store: "kv", Version: h.cfg.Version, Error: why, Next: next,
+		Cluster: h.posture.cluster, Store: "kv", Version: h.cfg.Version, Error: why, Next: next, Damaged: damaged,
 	}
 	for i, s := range h.reports {
 		if i == 0 || s.Replicas < r.Replicas {

@@ -42,6 +42,10 @@ func (n *Node) measure(ctx context.Context) {
 		began := time.Now()
 		n.learnMembers(ctx)
 		if out, err := m.measure(ctx, n.cfg.Now()); err == nil { // check reports a server that does not answer
+			n.mu.Lock()
+			out.Records, out.Damage = n.records, n.store.Notices[:min(len(n.store.Notices), maxNotices)]
+			out.Warnings = append(out.Warnings, storeWarnings(n.cfg.Node, n.store)...)
+			n.mu.Unlock()
 			if data, err := json.Marshal(out); err == nil {
 				_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node)+measuresSuffix, data) // this node receives the message too, through its server
 			}
@@ -75,7 +79,8 @@ func (n *Node) note(data []byte) (lacks []string) {
 	}
 	known.reports = append(known.reports, m.Replicas)
 	known.reports = known.reports[max(0, len(known.reports)-replica.Reports):]
-	for _, d := range n.differencesLocked() {
+	n.differences = n.differencesLocked()
+	for _, d := range n.differences {
 		if d.Node != n.cfg.Node {
 			continue
 		}
@@ -108,13 +113,14 @@ func (n *Node) Alike(name string) bool {
 // caller holds mu.
 func (n *Node) differencesLocked() []replica.Difference {
 	now := n.cfg.Now()
-	reports, servers := map[string][]replica.Report{}, 0
+	reports, records, servers := map[string][]replica.Report{}, map[string][]replica.Report{}, 0
 	for node, m := range n.measured {
 		if now.Sub(m.heard) < 2*measureEvery {
 			reports[node], servers = m.reports, max(servers, m.Servers)
+			records[node] = m.Records
 		}
 	}
-	return replica.Compare(reports, servers)
+	return append(replica.Compare(reports, servers), replica.CompareRecords(records)...)
 }
 
 // Cluster returns the state of all nodes, as far as this node knows it.
@@ -147,8 +153,8 @@ func (n *Node) Cluster() bus.Cluster {
 	}
 	for _, d := range n.differencesLocked() {
 		for i := range out.Nodes {
-			if c := &out.Nodes[i]; c.Node == d.Node {
-				c.Warnings = append(c.Warnings, bus.NodeFault{What: "its replica of " + d.Stream + " differs from the others: " + d.Found, Next: bus.Command("unibusctl cluster refill %s", d.Node)})
+			if c := &out.Nodes[i]; concerns(d, c.Node) {
+				c.Warnings = append(c.Warnings, differenceWarning(d))
 			}
 		}
 	}
@@ -156,11 +162,12 @@ func (n *Node) Cluster() bus.Cluster {
 }
 
 var (
-	descServes = prometheus.NewDesc("unibus_node_serves", "1 if the last report of a node says that it serves.", []string{"peer"}, nil)
-	descFaults = prometheus.NewDesc("unibus_node_faults", "Faults that a node reports about itself.", []string{"peer"}, nil)
-	descWarns  = prometheus.NewDesc("unibus_node_warnings", "Warnings that a node reports about itself.", []string{"peer"}, nil)
-	descAhead  = prometheus.NewDesc("unibus_node_clock_ahead_seconds", "Seconds by which the clock of a node is ahead of this node's clock.", []string{"peer"}, nil)
-	descFree   = prometheus.NewDesc("unibus_node_free_bytes", "Free space on the file system of a node's store.", []string{"peer"}, nil)
+	descServes  = prometheus.NewDesc("unibus_node_serves", "1 if the last report of a node says that it serves.", []string{"peer"}, nil)
+	descFaults  = prometheus.NewDesc("unibus_node_faults", "Faults that a node reports about itself.", []string{"peer"}, nil)
+	descWarns   = prometheus.NewDesc("unibus_node_warnings", "Warnings that a node reports about itself.", []string{"peer"}, nil)
+	descDamaged = prometheus.NewDesc("unibus_node_damaged_replicas", "Replicas of a node that are damaged or differ from the others, until they are repaired.", []string{"peer"}, nil)
+	descAhead   = prometheus.NewDesc("unibus_node_clock_ahead_seconds", "Seconds by which the clock of a node is ahead of this node's clock.", []string{"peer"}, nil)
+	descFree    = prometheus.NewDesc("unibus_node_free_bytes", "Free space on the file system of a node's store.", []string{"peer"}, nil)
 )
 
 // Collector returns metrics about all nodes. It does no I/O.
@@ -176,8 +183,12 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		if p.Status == bus.NodeServes {
 			serves = 1
 		}
+		c.n.mu.Lock()
+		damaged := c.n.damagedLocked(p.Node)
+		c.n.mu.Unlock()
 		for d, value := range map[*prometheus.Desc]float64{
-			descServes: serves, descFaults: float64(len(p.Faults)), descWarns: float64(len(p.Warnings)), descAhead: float64(p.AheadMS) / 1000, descFree: float64(p.Space.Free),
+			descDamaged: float64(damaged),
+			descServes:  serves, descFaults: float64(len(p.Faults)), descWarns: float64(len(p.Warnings)), descAhead: float64(p.AheadMS) / 1000, descFree: float64(p.Space.Free),
 		} {
 			ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, p.Node)
 		}

@@ -19,6 +19,10 @@
 // frozen for 20 s while two others serve, or a full disk has disabled JetStream and
 // has space again.
 //
+// A node with a damaged replica stays in service, and warns until an operator has
+// repaired it. It gives up the leadership of that stream at once. To set the files
+// aside it must restart its server, for which it needs the same agreement.
+//
 // Silence proves nothing: a silent node has not agreed, and counts as neither healthy
 // nor faulty.
 package node

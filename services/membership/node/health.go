@@ -28,9 +28,9 @@ const (
 	recoveryTime = 5 * time.Second
 )
 
-// storeAccount is the account whose streams are checked. The services write to it
+// storeAccount is the account whose streams are checked every two seconds. The services write to it
 // every second, so it shows first that a store accepts no writes. Its number of
-// streams does not grow with the number of rooms.
+// streams does not grow with the number of rooms. The meter asks about the other account.
 const storeAccount = "CTRL"
 
 // health derives the faults of the own server from its answers.

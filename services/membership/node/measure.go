@@ -13,6 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/storecheck"
 )
 
 const (
@@ -42,6 +43,10 @@ type measures struct {
 	Streams      []bus.NodeStream      `json:"streams"`
 	Certificates []bus.NodeCertificate `json:"certificates"`
 	Messages     []int64               `json:"messages"`
+
+	Records   []replica.Report    `json:"records,omitempty"` // its newest counts of the users' records
+	Damage    []storecheck.Notice `json:"damage,omitempty"`
+	CatchesUp bool                `json:"catches_up,omitempty"` // its server copies a stream from another one
 }
 
 // meter measures the own server.
@@ -55,6 +60,8 @@ type meter struct {
 	counted int64    // number of received messages at that time
 	at      time.Time
 	minutes []int64 // messages of each minute, oldest first
+
+	faulty map[string]time.Time // since when the server has called each stream of the users' account unhealthy
 }
 
 // measure reads the measurements from the own server.
@@ -108,7 +115,28 @@ func (m *meter) measure(ctx context.Context, now time.Time) (out measures, err e
 	size := uint64(0)
 	out.Space.Free, size = fileSystem(j.Config.Directory)
 	out.Warnings = warnings(m.node, out, size, now)
+	if faults, err := m.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // check reports a server that does not answer
+		out.CatchesUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.Copying })
+		out.Warnings = append(out.Warnings, m.lastingFaults(faults, now)...)
+	}
 	return out, nil
+}
+
+// lastingFaults returns warnings for the streams of rooms and files that have been unhealthy for missesFor. A fault in
+// one room does not take the node out of service.
+func (m *meter) lastingFaults(faults []sys.StoreFault, now time.Time) (out []bus.NodeFault) {
+	since := map[string]time.Time{}
+	for _, f := range faults {
+		if _, again := since[f.Stream]; again || f.Stream == "" || f.Kind == sys.Copying {
+			continue
+		}
+		since[f.Stream] = cmp.Or(m.faulty[f.Stream], now)
+		if now.Sub(since[f.Stream]) >= missesFor && len(out) < mostStreams {
+			out = append(out, bus.NodeFault{What: "its replica of " + f.Stream + " does not work: " + cause(f.Detail), Next: refillCommand(m.node, f.Stream)})
+		}
+	}
+	m.faulty = since
+	return out
 }
 
 // count keeps the number of messages of each minute, for an hour.

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/storecheck"
 )
 
 // silentAfter is the time without a report after which a node is called silent. A
@@ -29,6 +30,7 @@ const silentAfter = 12 * time.Second
 type Config struct {
 	Node    string
 	Conn    *nats.Conn // account CTRL
+	Rooms   *nats.Conn // account BUS
 	Monitor *sys.Monitor
 	Server  []string                       // command for the own nats-server, to which "stop" or "start" is appended; nil: none
 	API     string                         // host:port under which the other nodes reach the API of this one
@@ -39,6 +41,9 @@ type Config struct {
 	Closed  func(stream string) bool       // reports whether a stream is that of an archived room, which is as large as its content
 	Record  func(e bus.AuditEntry)         // writes to the audit; must not block
 	Changed func(away string)              // called when Away changes
+
+	// StoreReport is the file in which the background check of the store reports; "": there is no such check.
+	StoreReport string
 
 	// Released waits until no service of this node has a lease. Only then is the server
 	// stopped, because the services could not release their leases without it.
@@ -60,7 +65,8 @@ type Node struct {
 	sentAt     time.Time
 	recorded   map[string]bus.NodeStatus // status of the other nodes in the audit
 	supervisor *supervisor
-	stuck      time.Time // since when this node is faulty and may not leave
+	stuck      time.Time            // since when this node is faulty and may not leave
+	restarted  map[string]time.Time // by stream: Since of the notice for which the server was restarted
 
 	mu       sync.Mutex
 	away     string // why the node has left service; "" while it serves
@@ -68,6 +74,10 @@ type Node struct {
 	shown    []peer // all nodes, this one included
 	measured map[string]*measured
 	members  []string // nodes of the cluster, while one is silent; nil: unknown
+
+	differences []replica.Difference // between the replicas of all nodes, at the last measurement
+	store       storecheck.Report
+	records     []replica.Report // the newest counts of the users' records
 }
 
 // measured holds the newest measurements of a node.
@@ -81,7 +91,7 @@ type measured struct {
 func New(cfg Config) *Node {
 	return &Node{
 		cfg: cfg, health: health{node: cfg.Node}, peers: map[string]*peer{}, recorded: map[string]bus.NodeStatus{}, measured: map[string]*measured{},
-		supervisor: newSupervisor(cfg),
+		supervisor: newSupervisor(cfg), restarted: map[string]time.Time{},
 	}
 }
 
@@ -126,6 +136,8 @@ func (n *Node) Run(ctx context.Context) {
 	beside.Go(func() { n.check(ctx, checks) })
 	beside.Go(func() { n.measure(ctx) })
 	beside.Go(func() { n.supervisor.run(ctx) })
+	beside.Go(func() { n.watchStore(ctx) })
+	beside.Go(func() { n.countRecords(ctx) })
 	for {
 		if open := n.cfg.Now().Sub(n.verdict.disputed); open < disputeFor {
 			dispute.Reset(disputeFor - open)
@@ -228,6 +240,7 @@ func (n *Node) judge(due bool) {
 	for _, name := range slices.Sorted(maps.Keys(n.peers)) {
 		f.peers = append(f.peers, *n.peers[name])
 	}
+	f.faults = append(f.faults, n.restartFault(f)...)
 	v := judge(f)
 	n.apply(now, v)
 	ready, why := n.cfg.Ready()

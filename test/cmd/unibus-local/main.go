@@ -25,6 +25,8 @@ const usage = `usage: unibus-local up|down|status|render|kill NODE|empty NODE|se
   render   write keys, certificates and configuration only
   kill     end all processes of n1, n2 or n3 as a power cut would; up starts them again
   empty    stop a node, remove what its nats-server has stored, and start it again
+  replace  NODE STREAM: restart a node, and have it set one replica aside
+  clear    NODE STREAM: delete what a node keeps about a repaired replica
   server   what up gives to memberships as UNIBUS_STOP_SERVER: stop the nats-server of the
            node in UNIBUS_NODE, or start it again if its store takes writes
 
@@ -66,8 +68,8 @@ func run(ctx context.Context, args []string, getenv func(string) string, out, er
 		_, err := io.WriteString(out, usage)
 		return err
 	}
-	more := len(args) > 0 && (args[0] == "kill" || args[0] == "empty" || args[0] == "server")
-	if len(args) == 0 || len(args) != 1 && !more || len(args) != 2 && more {
+	operands := map[string]int{"kill": 1, "empty": 1, "server": 1, "replace": 2, "clear": 2}
+	if len(args) == 0 || len(args) != 1+operands[args[0]] {
 		return fmt.Errorf("%w: unibus-local up|down|status|render|kill NODE|empty NODE", errUsage)
 	}
 	l, err := newLocal(getenv, out, errw)
@@ -92,6 +94,10 @@ func run(ctx context.Context, args []string, getenv func(string) string, out, er
 		return l.exclusive(func() error { return l.kill(ctx, args[1]) })
 	case "empty":
 		return l.exclusive(func() error { return l.empty(ctx, args[1]) })
+	case "replace":
+		return l.exclusive(func() error { return l.replace(ctx, args[1], args[2]) })
+	case "clear":
+		return l.storeCommand(args[1], "clear", args[2])
 	}
 	return fmt.Errorf("%w: unknown command %q, not one of up, down, status, render, kill, empty", errUsage, args[0])
 }

@@ -59,6 +59,7 @@ func (l *local) stopServer(ctx context.Context, i int) error {
 			break
 		}
 	}
+	l.stopWatch(i)
 	l.say("stop %s", k) // a server that waits for a frozen disk ends when the disk answers
 	return errors.Join(l.save(), l.describe())
 }

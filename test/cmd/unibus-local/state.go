@@ -33,9 +33,10 @@ type local struct {
 // DIR/processes.json, and written at every start and stop, so that down also finds the
 // processes of an interrupted up.
 type state struct {
-	Ports     []cluster.Ports     `json:"ports"`
-	Processes map[string]*process `json:"processes"`        // by "n1/nats"
-	Halted    []string            `json:"halted,omitempty"` // servers that were stopped by their own node
+	Ports     []cluster.Ports         `json:"ports"`
+	Processes map[string]*process     `json:"processes"`          // by "n1/nats"
+	Halted    []string                `json:"halted,omitempty"`   // servers that were stopped by their own node
+	Watchers  map[int]cluster.Process `json:"watchers,omitempty"` // by node: the background check of its store
 }
 
 // process is a started service, with the digest of the configuration and the binary
@@ -103,7 +104,7 @@ func (l *local) exclusive(work func() error) error {
 }
 
 func (l *local) load() error {
-	l.state = state{Processes: map[string]*process{}}
+	l.state = state{Processes: map[string]*process{}, Watchers: map[int]cluster.Process{}}
 	b, err := os.ReadFile(l.file("processes.json"))
 	// A machine that loses its power may leave the file without its content. Then no process
 	// of the list runs any more.

@@ -114,6 +114,9 @@ func (l *local) start(i int, s cluster.Service) error {
 	if err != nil {
 		return err
 	}
+	if s == cluster.NATS {
+		l.checkStore(i)
+	}
 	p, err := cluster.Launch(cmd)
 	if err != nil {
 		return err
@@ -121,7 +124,7 @@ func (l *local) start(i int, s cluster.Service) error {
 	l.say("start %-14s pid %d", key(i, s), p.PID)
 	l.state.Processes[key(i, s)] = &process{Process: p, Digest: digest}
 	l.state.Halted = slices.DeleteFunc(l.state.Halted, func(k string) bool { return k == key(i, s) })
-	return l.save()
+	return errors.Join(l.watchStore(i, s), l.save())
 }
 
 // portsFree checks all ports before anything is started, so that no half of a cluster
@@ -300,6 +303,11 @@ func (l *local) stop(ctx context.Context, keys []string) error {
 	for _, k := range keys {
 		delete(l.state.Processes, k)
 	}
+	for i := 1; i <= nodes; i++ {
+		if slices.Contains(keys, key(i, cluster.NATS)) {
+			l.checkStore(i, "--thorough=0")
+		}
+	}
 	return l.save()
 }
 
@@ -328,6 +336,7 @@ func (l *local) kill(ctx context.Context, node string) error {
 	if err := l.waitGone(ctx, running); err != nil {
 		return err
 	}
+	l.stopWatch(l.number(node))
 	l.layout.Ports = l.state.Ports
 	return l.describe()
 }
@@ -336,14 +345,38 @@ func (l *local) kill(ctx context.Context, node string) error {
 // the old store away in one step before deleting it, so that the server never starts
 // with a part of it.
 func (l *local) empty(ctx context.Context, node string) error {
-	i := 0
-	for n := range l.state.Ports {
+	i, err := l.stopNode(ctx, node)
+	if err != nil {
+		return err
+	}
+	damaged := filepath.Join(l.layout.StoreDir(i), "damaged")
+	if err := os.RemoveAll(damaged); err != nil {
+		return err
+	}
+	if err := os.Rename(filepath.Join(l.layout.StoreDir(i), "jetstream"), damaged); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := l.startNode(i); err != nil {
+		return err
+	}
+	return os.RemoveAll(damaged)
+}
+
+// number returns the number of a node, or 0.
+func (l *local) number(node string) int {
+	for n := range nodes {
 		if l.layout.Node(n+1) == node {
-			i = n + 1
+			return n + 1
 		}
 	}
-	if i == 0 {
-		return fmt.Errorf("no node %q was started here: see unibus-local status", node)
+	return 0
+}
+
+// stopNode stops a node, the services first, and returns its number.
+func (l *local) stopNode(ctx context.Context, node string) (int, error) {
+	i := l.number(node)
+	if i == 0 || l.state.Ports == nil {
+		return 0, fmt.Errorf("no node %q was started here: see unibus-local status", node)
 	}
 	l.layout.Ports = l.state.Ports
 	for _, stop := range [][]cluster.Service{{cluster.Membership, cluster.Authcallout}, {cluster.NATS}} {
@@ -354,23 +387,19 @@ func (l *local) empty(ctx context.Context, node string) error {
 			}
 		}
 		if err := l.stop(ctx, running); err != nil {
-			return err
+			return 0, err
 		}
 	}
-	store := filepath.Join(l.layout.NodeDir(i), "state", "jetstream")
-	damaged := filepath.Join(store, "damaged")
-	if err := os.RemoveAll(damaged); err != nil {
-		return err
-	}
-	if err := os.Rename(filepath.Join(store, "jetstream"), damaged); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
+	return i, nil
+}
+
+func (l *local) startNode(i int) error {
 	for _, s := range cluster.Services() {
 		if err := l.start(i, s); err != nil {
 			return err
 		}
 	}
-	return errors.Join(l.describe(), os.RemoveAll(damaged))
+	return l.describe()
 }
 
 func (l *local) signal(keys []string, signals ...syscall.Signal) error {

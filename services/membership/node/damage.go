@@ -1,0 +1,242 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+const (
+	// reportTimeout is the age at which the report of the store check proves that the check does not run.
+	reportTimeout = 2 * time.Minute
+	// maxNotices is the number of damaged replicas that a node names to the others.
+	maxNotices = 100
+	// restartForDamage is the fault of a node that asks to restart its server. The other nodes know it by this text.
+	restartForDamage = "its nats-server must restart to set damaged files aside"
+)
+
+// readStoreReport reads the report of the background check. started is when this process began to read it.
+func (n *Node) readStoreReport(started time.Time) {
+	if n.cfg.StoreReport == "" {
+		return
+	}
+	r, checked, _ := storecheck.ReadReport(n.cfg.StoreReport) // a report that cannot be read becomes too old
+	if now := n.cfg.Now(); now.Sub(started) > reportTimeout && now.Sub(checked) > reportTimeout {
+		r.Problem = "the background check does not run"
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.store = r
+}
+
+// storeWarnings returns the warnings for the report of a node's store check.
+func storeWarnings(node string, r storecheck.Report) (out []bus.NodeFault) {
+	for _, d := range r.Notices[:min(len(r.Notices), maxNotices)] {
+		what := map[storecheck.State]string{
+			storecheck.InUse: "is damaged", storecheck.SetAside: "was damaged, and is replaced", storecheck.PutBack: "is damaged, and was put back",
+		}[d.State]
+		out = append(out, bus.NodeFault{What: fmt.Sprintf("its replica of %s %s: %s", d.Stream, what, d.What), Next: refillCommand(node, d.Stream)})
+	}
+	if more := len(r.Notices) - maxNotices; more > 0 {
+		out = append(out, bus.NodeFault{What: fmt.Sprintf("%d more of its replicas are damaged", more), Next: bus.Command("unibusctl cluster refill %s --anyway", node)})
+	}
+	if r.Problem != "" {
+		out = append(out, bus.NodeFault{What: "its store is not checked for damage: " + r.Problem, Next: "systemctl status unibus-store unibus-nats, on " + node})
+	}
+	return out
+}
+
+func refillCommand(node, stream string) string {
+	return bus.Command("unibusctl cluster refill %s --stream %s", node, stream)
+}
+
+// Damaged returns the number of replicas of this node that are damaged or that differ from the others, until an
+// operator has repaired them.
+func (n *Node) Damaged() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.damagedLocked(n.cfg.Node)
+}
+
+func (n *Node) damagedLocked(node string) int {
+	streams := map[string]bool{}
+	for _, d := range n.noticesLocked(node) {
+		streams[d.Stream] = true
+	}
+	for _, d := range n.differences {
+		if concerns(d, node) && !d.Lags {
+			streams[d.Stream] = true
+		}
+	}
+	return len(streams)
+}
+
+func (n *Node) noticesLocked(node string) []storecheck.Notice {
+	if node == n.cfg.Node {
+		return n.store.Notices
+	}
+	if m := n.measured[node]; m != nil {
+		return m.Damage
+	}
+	return nil
+}
+
+// concerns reports whether a node must warn of a difference. If no single node is to blame, two may be damaged, and
+// all warn. That does not hold for buckets in which a killed server keeps expired messages for ever.
+func concerns(d replica.Difference, node string) bool {
+	return d.Node == node || d.Node == "" && (d.Stream == stream.Name(stream.Users) || !strings.HasPrefix(d.Stream, "KV_"))
+}
+
+// differenceWarning returns the warning of a node for a difference that concerns it.
+func differenceWarning(d replica.Difference) bus.NodeFault {
+	switch {
+	case d.Node == "":
+		return bus.NodeFault{What: "the replicas of " + d.Stream + " differ: " + d.Found, Next: "unibusctl cluster check --deep"}
+	case d.Lags:
+		return bus.NodeFault{What: "its replica of " + d.Stream + " lags behind the others: " + d.Found, Next: "unibusctl cluster check --deep"}
+	}
+	return bus.NodeFault{What: "its replica of " + d.Stream + " differs from the others: " + d.Found, Next: refillCommand(d.Node, d.Stream)}
+}
+
+// unsafeLocked returns the streams of which a node must not be the source.
+func (n *Node) unsafeLocked(node string) (streams []string) {
+	for _, d := range n.noticesLocked(node) {
+		if d.State != storecheck.SetAside {
+			streams = append(streams, d.Stream)
+		}
+	}
+	for _, d := range n.differences {
+		if d.Node == node && !d.Lags {
+			streams = append(streams, d.Stream)
+		}
+	}
+	return streams
+}
+
+// betterNodeLocked returns another node that reports and whose replica of a stream is not known to be damaged, or "".
+func (n *Node) betterNodeLocked(name string) string {
+	now := n.cfg.Now()
+	for _, p := range n.shown {
+		if p.Node != n.cfg.Node && now.Sub(p.heard) < freshFor && !slices.Contains(n.unsafeLocked(p.Node), name) {
+			return p.Node
+		}
+	}
+	return ""
+}
+
+// stepDown gives up the leadership of damaged replicas. Only a leader is the source of a catch-up. The server has no
+// way to refuse the next election, so this repeats until the replica is replaced.
+func (n *Node) stepDown(ctx context.Context) {
+	successors := map[string]string{}
+	n.mu.Lock()
+	for _, name := range n.unsafeLocked(n.cfg.Node) {
+		if to := n.betterNodeLocked(name); to != "" {
+			successors[name] = to
+		}
+	}
+	n.mu.Unlock()
+	if len(successors) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	j, err := n.cfg.Monitor.JszStreams(ctx)
+	if err != nil {
+		return // check reports a server that does not answer
+	}
+	for _, a := range j.Accounts {
+		nc := n.cfg.Rooms
+		if a.Name == storeAccount {
+			nc = n.cfg.Conn
+		}
+		for _, s := range a.Streams {
+			to := successors[s.Name]
+			if to == "" || s.Cluster.Leader != n.cfg.Node {
+				continue
+			}
+			answer, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN."+s.Name, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, to))
+			if err == nil {
+				err = refusalIn(answer.Data)
+			}
+			if err != nil {
+				n.cfg.Log.Error("this node leads a damaged replica, and cannot step down", "stream", s.Name, "err", err)
+			} else {
+				n.cfg.Log.Warn("this node steps down as the leader of a damaged replica", "stream", s.Name, "to", to)
+			}
+		}
+	}
+}
+
+// refusalIn returns the error in an answer of the JetStream API.
+func refusalIn(answer []byte) error {
+	var a struct{ Error *struct{ Description string } }
+	if err := json.Unmarshal(answer, &a); err != nil || a.Error == nil {
+		return err
+	}
+	return errors.New(a.Error.Description)
+}
+
+// watchStore follows the report of the store check until ctx ends.
+func (n *Node) watchStore(ctx context.Context) {
+	for started := n.cfg.Now(); ; {
+		began := time.Now()
+		n.readStoreReport(started)
+		n.stepDown(ctx)
+		select {
+		case <-ctx.Done():
+			return
+		case <-bus.NextBeat(began, checkEvery):
+		}
+	}
+}
+
+// restartFault returns the fault with which this node asks the others to let it restart its server, if it should ask
+// now. The server gets one restart for each notice: if that does not help, another one would not either.
+func (n *Node) restartFault(f facts) []fault {
+	asking := slices.ContainsFunc(n.verdict.faults, func(f fault) bool { return f.What == restartForDamage })
+	stopped := !n.health.unreachable.IsZero() && strings.HasSuffix(n.supervisor.stopped, restartForDamage)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	needed, complete := false, true
+	for _, d := range n.store.Notices {
+		if stopped {
+			n.restarted[d.Stream] = d.Since
+		}
+		if d.State == storecheck.InUse && !n.restarted[d.Stream].Equal(d.Since) {
+			needed = needed || asking && n.verdict.away || n.betterNodeLocked(d.Stream) != ""
+		}
+	}
+	for node, m := range n.measured {
+		complete = complete && (node == n.cfg.Node || !m.CatchesUp || f.now.Sub(m.heard) > forgetAfter)
+	}
+	if !needed || len(n.cfg.Server) == 0 || !(asking && n.verdict.away || complete && f.mayAskForRestart()) {
+		return nil
+	}
+	return []fault{{bus.NodeFault{What: restartForDamage, Next: "unibusctl cluster status"}, true}}
+}
+
+// mayAskForRestart reports whether this node may treat its damage as a fault now. A faulty node lets no other one
+// leave. So it asks only while all others serve, and of two that ask at once, the later by name waits.
+func (f facts) mayAskForRestart() bool {
+	serve := 0
+	for _, p := range f.peers {
+		waits := p.Node > f.node && !p.Away && len(p.Faults) == 1 && p.Faults[0].What == restartForDamage
+		switch {
+		case f.now.Sub(p.heard) > forgetAfter:
+		case f.fresh(p) && p.Why == "" && (p.Able || waits):
+			serve++
+		default:
+			return false
+		}
+	}
+	return serve >= others
+}

@@ -1,0 +1,92 @@
+package node
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+func TestRestartForDamageWaitsForTheOthers(t *testing.T) {
+	now := time.Now()
+	asks := []bus.NodeFault{{What: restartForDamage}}
+	for name, c := range map[string]struct {
+		other bus.NodeReport
+		heard time.Duration
+		want  bool
+	}{
+		"it serves":                 {bus.NodeReport{Node: "n1", Able: true}, 0, true},
+		"it is silent":              {bus.NodeReport{Node: "n1", Able: true}, 10 * time.Second, false},
+		"it starts":                 {bus.NodeReport{Node: "n1", Able: true, Why: "no lease"}, 0, false},
+		"it has another fault":      {bus.NodeReport{Node: "n3", Faults: []bus.NodeFault{{What: "its clock"}}}, 0, false},
+		"it asks, and comes first":  {bus.NodeReport{Node: "n1", Faults: asks}, 0, false},
+		"it asks, and comes second": {bus.NodeReport{Node: "n3", Faults: asks}, 0, true},
+		"it restarts already":       {bus.NodeReport{Node: "n3", Faults: asks, Away: true}, 0, false},
+	} {
+		f := facts{now: now, node: "n2", peers: []peer{{NodeReport: c.other, heard: now.Add(-c.heard)}, {NodeReport: bus.NodeReport{Node: "n4", Able: true}, heard: now}}}
+		if got := f.mayAskForRestart(); got != c.want {
+			t.Errorf("%s: n2 asks: %v", name, got)
+		}
+	}
+}
+
+// A replica is not set aside if no other node has a better one.
+func TestLeadershipGoesToAnUndamagedNode(t *testing.T) {
+	now := time.Now()
+	damage := []storecheck.Notice{{Stream: "ROOM_ops", State: storecheck.InUse}}
+	n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return now }}, measured: map[string]*measured{"n2": {measures: measures{Damage: damage}}}}
+	for _, name := range []string{"n1", "n2", "n3"} {
+		n.shown = append(n.shown, peer{NodeReport: bus.NodeReport{Node: name}, heard: now})
+	}
+	if got := n.betterNodeLocked("ROOM_ops"); got != "n3" {
+		t.Errorf("n2 is damaged too, and %q gets the leadership", got)
+	}
+	n.differences = []replica.Difference{{Stream: "ROOM_ops", Node: "n3"}}
+	if got := n.betterNodeLocked("ROOM_ops"); got != "" {
+		t.Errorf("all are damaged, and %q gets the leadership", got)
+	}
+}
+
+// With two damaged nodes no single one is to blame, and the warning must not disappear.
+func TestAllNodesWarnOfTwoDamagedReplicas(t *testing.T) {
+	now := time.Now()
+	n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return now }}, measured: map[string]*measured{}}
+	for name, messages := range map[string]uint64{"n1": 10, "n2": 8, "n3": 5} {
+		r := replica.Report{"ROOM_ops": {Messages: messages, FirstSeq: 1, LastSeq: 10}}
+		n.measured[name] = &measured{heard: now, reports: []replica.Report{r, r, r}}
+		n.shown = append(n.shown, peer{NodeReport: bus.NodeReport{Node: name}, heard: now})
+	}
+	n.differences = n.differencesLocked()
+	for _, c := range n.Cluster().Nodes {
+		if len(c.Warnings) != 1 || c.Warnings[0].Next != "unibusctl cluster check --deep" || n.damagedLocked(c.Node) != 1 {
+			t.Errorf("%s: %+v", c.Node, c.Warnings)
+		}
+	}
+}
+
+func TestLastingFaultOfARoomIsAWarning(t *testing.T) {
+	m, now := meter{node: "n3"}, time.Now()
+	faults := []sys.StoreFault{{Kind: sys.Missing, Stream: "ROOM_ops", Detail: "is not current: stream not found"}, {Kind: sys.Copying, Stream: "ROOM_new"}}
+	if got := m.lastingFaults(faults, now); len(got) > 0 {
+		t.Errorf("at once: %+v", got)
+	}
+	if got := m.lastingFaults(faults, now.Add(missesFor)); len(got) != 1 || got[0].Next != "unibusctl cluster refill n3 --stream ROOM_ops" {
+		t.Errorf("after 30 s: %+v", got)
+	}
+}
+
+func TestMissingStoreReportIsAWarning(t *testing.T) {
+	now := time.Now()
+	n := &Node{cfg: Config{Node: "n1", StoreReport: t.TempDir() + "/report.json", Now: func() time.Time { return now }}}
+	if n.readStoreReport(now); n.store.Problem != "" {
+		t.Errorf("at the start: %+v", n.store)
+	}
+	n.readStoreReport(now.Add(-3 * time.Minute))
+	if got := storeWarnings("n1", n.store); len(got) != 1 || !strings.Contains(got[0].What, "the background check does not run") {
+		t.Errorf("after three minutes: %+v", got)
+	}
+}

@@ -1,0 +1,88 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+)
+
+// countInterval is the time between two counts of the records. It is long, because a count needs a consumer, which
+// all servers write down.
+const countInterval = time.Minute
+
+// countRecords counts the records in the own replica of the users bucket until ctx ends. The server's own count is
+// useless for a comparison, because it includes barriers, and a server that was killed keeps old ones for ever.
+func (n *Node) countRecords(ctx context.Context) {
+	users := stream.Name(stream.Users)
+	for {
+		n.mu.Lock()
+		interval := countInterval
+		if slices.ContainsFunc(n.differences, func(d replica.Difference) bool { return d.Stream == users }) {
+			interval = measureEvery // so that the warning ends soon after the repair
+		}
+		n.mu.Unlock()
+		if stream.Pause(ctx, interval+rand.N(time.Second)) != nil { // not on the beat of the barriers
+			return
+		}
+		state, err := n.countOnce(ctx)
+		if errors.Is(err, errChanged) {
+			state, err = n.countOnce(ctx)
+		}
+		if err != nil {
+			continue
+		}
+		n.mu.Lock()
+		n.records = append(slices.Clone(n.records[max(0, len(n.records)+1-replica.Reports):]), replica.Report{replica.UserRecords: state})
+		n.mu.Unlock()
+	}
+}
+
+var errChanged = errors.New("the stream has changed during the count")
+
+func (n *Node) countOnce(ctx context.Context) (sys.ReplicaState, error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	before, err := n.usersState(ctx)
+	if err != nil {
+		return before, err
+	}
+	barriers, err := stream.Open(ctx, n.cfg.Conn, stream.Name(stream.Users), n.cfg.Node, nats.ConsumerConfig{
+		DeliverPolicy: nats.DeliverAllPolicy, FilterSubject: stream.Subject(stream.Users, stream.BarrierPrefix+">"), HeadersOnly: true,
+	})
+	if err != nil {
+		return before, err
+	}
+	after, err := n.usersState(ctx)
+	barriers.Close()
+	if err != nil {
+		return before, err
+	}
+	if after != before || barriers.Node != n.cfg.Node || barriers.Pending > after.Messages {
+		return before, errChanged
+	}
+	records := after.Messages - barriers.Pending
+	return sys.ReplicaState{Messages: records, FirstSeq: after.LastSeq + 1 - records, LastSeq: after.LastSeq}, nil
+}
+
+func (n *Node) usersState(ctx context.Context) (sys.ReplicaState, error) {
+	all, err := n.cfg.Monitor.Streams(ctx, storeAccount)
+	for _, data := range all {
+		var s struct {
+			Name  string
+			State sys.ReplicaState
+		}
+		if json.Unmarshal(data, &s) == nil && s.Name == stream.Name(stream.Users) {
+			return s.State, nil
+		}
+	}
+	return sys.ReplicaState{}, errors.Join(err, errors.New("the server has no users bucket"))
+}

@@ -1,0 +1,70 @@
+package cluster
+
+import (
+	"fmt"
+	"path/filepath"
+	"syscall"
+)
+
+// StoreCheck is the check of a node's store. It is none of Services: it starts and ends with nats-server.
+const StoreCheck Service = "store"
+
+// StoreDir returns the store_dir of the nats-server of node i.
+func (l *Layout) StoreDir(i int) string { return filepath.Join(l.NodeDir(i), "state", "jetstream") }
+
+// StoreReport returns the file in which the check of node i's store reports.
+func (l *Layout) StoreReport(i int) string { return filepath.Join(l.NodeDir(i), "store-report.json") }
+
+// StoreCommand returns "unibus-membership store VERB" for node i, as the units run it.
+func (l *Layout) StoreCommand(i int, verb string, args ...string) (Command, error) {
+	path, err := filepath.EvalSymlinks(filepath.Join(l.Bin, binaryOf[Membership]))
+	return Command{
+		Path: path, Args: append([]string{"store", verb, "--dir", l.StoreDir(i), "--report", l.StoreReport(i)}, args...),
+		// Without this setting a program with the race detector waits a second at its end.
+		Env: append(baseEnv(l.NodeDir(i)), "GORACE=atexit_sleep_ms=0"), Log: l.LogFile(i, StoreCheck),
+	}, err
+}
+
+// Run runs c to its end.
+func (c Command) Run() error {
+	cmd, err := c.start(nil)
+	if err == nil {
+		err = cmd.Wait()
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w: %s", filepath.Base(c.Path), err, Tail(c.Log, 1))
+	}
+	return nil
+}
+
+func (c *Cluster) storeCommand(i int, verb string, args ...string) (Command, error) {
+	cmd, err := c.StoreCommand(i, verb, args...)
+	return c.customized(procKey{i, Membership}, cmd), err
+}
+
+// checkStore checks the store of a stopped server. As in its unit, a failure is only logged. Older releases have no
+// such command.
+func (c *Cluster) checkStore(i int, args ...string) {
+	if cmd, err := c.storeCommand(i, "check", args...); err == nil {
+		_ = cmd.Run()
+	}
+}
+
+func (c *Cluster) startStoreWatch(i int) error {
+	if c.Alive(i, StoreCheck) || !c.Alive(i, NATS) {
+		return nil
+	}
+	cmd, err := c.storeCommand(i, "watch")
+	if err != nil {
+		return err
+	}
+	_ = c.launch(procKey{i, StoreCheck}, cmd) // that of an older release may have ended already
+	return nil
+}
+
+func (c *Cluster) stopStoreWatch(i int) {
+	if p := c.proc(i, StoreCheck); p != nil {
+		_ = p.Signal(syscall.SIGKILL)
+		<-p.exited
+	}
+}
