@@ -39,6 +39,8 @@ type Health struct {
 	Date string            `json:"-"` // the node's time, as in the HTTP header
 
 	Next string `json:"next,omitempty"` // a command that helps, if only one does
+	// Damaged is the number of its replicas that were found damaged and are not repaired.
+	Damaged int `json:"damaged,omitempty"`
 }
 
 // renewWithin is the remaining lifetime at which a certificate is due for

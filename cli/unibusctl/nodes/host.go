@@ -301,13 +301,41 @@ func (h *Host) Empty(ctx context.Context) error {
 		_, err := h.Run(ctx, "empty")
 		return err
 	}
-	// A node in a directory of this machine has no units; unibus-local runs its
-	// services.
+	return h.runLocal(ctx, "empty")
+}
+
+// ReplaceReplica restarts the node, which sets its replica of a stream aside. The other
+// nodes then fill a new one.
+func (h *Host) ReplaceReplica(ctx context.Context, stream string) error {
+	if h.Local() {
+		return h.runLocal(ctx, "replace", stream)
+	}
+	_, err := h.Run(ctx, "replace", stream)
+	return err
+}
+
+// ClearDamage ends the node's warning about a replica, and deletes the files that it has
+// set aside. If its server still uses the damaged files, it changes nothing and reports that.
+func (h *Host) ClearDamage(ctx context.Context, stream string) (inUse bool, err error) {
+	if h.Local() {
+		err = h.runLocal(ctx, "clear", stream)
+	} else {
+		_, err = h.Run(ctx, "store", "clear", stream)
+	}
+	if err != nil && strings.Contains(err.Error(), "still uses the damaged files") {
+		return true, nil
+	}
+	return false, err
+}
+
+// runLocal acts on a node in a directory of this machine. It has no units; unibus-local
+// runs its services.
+func (h *Host) runLocal(ctx context.Context, verb string, args ...string) error {
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find unibus-local: %w", err)
 	}
-	cmd := exec.CommandContext(ctx, filepath.Join(filepath.Dir(self), "unibus-local"), "empty", h.Name)
+	cmd := exec.CommandContext(ctx, filepath.Join(filepath.Dir(self), "unibus-local"), append([]string{verb, h.Name}, args...)...)
 	cmd.Env = append(os.Environ(), "UNIBUS_RUN_DIR="+h.access.Local)
 	if said, err := cmd.CombinedOutput(); err != nil {
 		return h.failed(ctx, "unibus-local", err, string(said))

@@ -336,6 +336,18 @@ empty() {
 	report
 }
 
+# store VERB STREAM: changes what the check of the store knows about one replica. Root
+# makes no files in a directory that the server's user owns.
+store() {
+	said=$(runuser -u unibus-nats -- /usr/sbin/unibus-membership store "$1" "$2" 2>&1) || fault "$(echo "$said" | tail -n 1)"
+}
+
+# replace STREAM: restarts the node, whose check then sets this replica aside.
+replace() {
+	store mark "$1"
+	restart unibus-nats unibus-authcallout unibus-membership
+}
+
 # reload: the first ExecReload of the unit refuses an invalid configuration. It
 # does not notice a valid one that needs a restart.
 reload() {

@@ -88,7 +88,25 @@ func (r Reach) Compare(ctx context.Context, busSeed string) ([]replica.Compariso
 			}
 		}
 	}
-	return slices.DeleteFunc(out, func(c replica.Comparison) bool { return c.Stream == "" }), context.Cause(ctx)
+	out = slices.DeleteFunc(out, func(c replica.Comparison) bool { return c.Stream == "" })
+	if ctx.Err() != nil {
+		return out, context.Cause(ctx)
+	}
+	return out, findLosses(ctx, ops, membership, out)
+}
+
+// CompareStream is Compare for one stream. The error is NotFound if it does not exist.
+func (r Reach) CompareStream(ctx context.Context, busSeed, name string) (replica.Comparison, error) {
+	dial := r.DialOps
+	if !slices.Contains(stream.Names(), name) {
+		dial = func(ctx context.Context) (*nats.Conn, error) { return r.Dial(ctx, busSeed, "_INBOX_membership") }
+	}
+	nc, err := dial(ctx)
+	if err != nil {
+		return replica.Comparison{}, err
+	}
+	defer nc.Close()
+	return replica.Read(ctx, nc, name, nil)
 }
 
 // unheard returns the comparisons without a node that was heard in others: it runs, and
@@ -138,7 +156,11 @@ func next(name string) string {
 // only not heard.
 func JudgeReplicas(all []replica.Comparison, err error) term.Verdict {
 	damaged, missing, unclear := map[string]int{}, map[string]int{}, ""
+	var lost []string
 	for _, c := range all {
+		if c.Lost != "" {
+			lost = append(lost, c.Lost)
+		}
 		for _, d := range c.Differences {
 			if d.Node == "" {
 				unclear = c.Stream + ": " + d.Found
@@ -158,6 +180,8 @@ func JudgeReplicas(all []replica.Comparison, err error) term.Verdict {
 			strings.Join(slices.Sorted(maps.Keys(damaged)), " and "))}
 	case len(damaged) == 1:
 		return term.Verdict{Code: 2, Line: bus.Command("CRITICAL: %s is damaged; fix: unibusctl cluster refill %[1]s", name(damaged))}
+	case len(lost) > 0:
+		return term.Verdict{Code: 2, Line: "CRITICAL: " + strings.Join(lost[:min(len(lost), 3)], "; ") + "; keep the backups from before: only they have these messages"}
 	case bus.CodeOf(err) == bus.NotFound:
 		line := "CRITICAL: " + err.Error()
 		if e := new(bus.Error); errors.As(err, &e) && e.Hint != "" {

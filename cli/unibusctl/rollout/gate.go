@@ -24,6 +24,8 @@ type gate struct {
 	Options
 	inv   *nodes.Inventory
 	reach nodes.Reach // reaches only the nodes of inv, so that no other server can open the gate
+
+	repairs bool // a repair does not wait for the repair of other nodes
 }
 
 // look checks the cluster once. why is empty if the gate is open. The node except may
@@ -39,6 +41,8 @@ func (g *gate) look(ctx context.Context, except string) (why string, err error) 
 		switch {
 		case n.Ready && n.Node != name:
 			return fmt.Sprintf("at the address of %s another node answers: %s", name, term.Quote(n.Node)), nil
+		case n.Damaged > 0 && name != except && !g.repairs: // only an operator ends that
+			return "", bus.E(bus.Unavailable, "the gate stays closed: damage was found in %d replicas of %s", n.Damaged, name).WithHint("unibusctl cluster status")
 		case n.Ready:
 		case n.Next != "": // its certificate is refused, and no wait mends that
 			return "", bus.E(bus.Unavailable, "%s is not ready: %s", name, n.Error).WithHint("%s", bus.Typed(n.Next))

@@ -23,9 +23,10 @@ const refillWithin = time.Hour
 // refilled is the JSON of a refill.
 type refilled struct {
 	Node      string               `json:"node"`
-	Found     []replica.Difference `json:"found"`   // what the node had lost
-	Missing   []string             `json:"missing"` // streams of which the node has no replica
-	Done      bool                 `json:"done"`    // false: nothing was missing, so nothing was changed
+	Stream    string               `json:"stream,omitempty"` // if only one was refilled
+	Found     []replica.Difference `json:"found"`            // what the node had lost
+	Missing   []string             `json:"missing"`          // streams of which the node has no replica
+	Done      bool                 `json:"done"`             // false: nothing was missing, so nothing was changed
 	ElapsedMS int64                `json:"elapsed_ms"`
 }
 
@@ -48,10 +49,8 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	if err != nil {
 		return false, err
 	}
-	if _, err := g.inv.Node(node); err != nil {
-		return false, err
-	}
-	hosts, err := g.inv.Hosts(o.Access)
+	g.repairs = true
+	h, err := g.host(node)
 	if err != nil {
 		return false, err
 	}
@@ -71,7 +70,6 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		if err := c.Confirm(fmt.Sprintf("empty the store of %s, and fill it from the other nodes?", node)); err != nil {
 			return false, err
 		}
-		h := hosts[slices.IndexFunc(hosts, func(h *nodes.Host) bool { return h.Name == node })]
 		if err := h.Empty(ctx); err != nil {
 			return false, err
 		}
@@ -92,23 +90,45 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	}
 	v.ElapsedMS = c.Now().Sub(started).Milliseconds()
 	if !v.Done {
+		if health, err := g.reach.Health(ctx); err == nil && slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.Damaged > 0 }) {
+			c.Say("%s still warns of damage. unibusctl cluster status names the streams, and the command for each", node)
+		}
 		return false, c.Result(v, "%s has the same data as the others: nothing was changed", node)
 	}
 	return true, c.Result(v, "refilled %s: it has the same data as the others, after %d ms", node, v.ElapsedMS)
 }
 
-// damage says how a node differs from the others. It returns an error unless the
-// others serve and hold the same data.
-func (g *gate) damage(ctx context.Context, node, busSeed string) (refilled, error) {
+func (g *gate) host(node string) (*nodes.Host, error) {
+	if _, err := g.inv.Node(node); err != nil {
+		return nil, err
+	}
+	hosts, err := g.inv.Hosts(g.Access)
+	if err != nil {
+		return nil, err
+	}
+	return hosts[slices.IndexFunc(hosts, func(h *nodes.Host) bool { return h.Name == node })], nil
+}
+
+// othersReady returns an error unless all other nodes serve.
+func (g *gate) othersReady(ctx context.Context, node string) error {
 	health, err := g.reach.Health(ctx)
 	if err != nil {
-		return refilled{}, err
+		return err
 	}
 	for i, n := range health {
 		if name := g.inv.Nodes[i].Name; name != node && (!n.Ready || n.Node != name) {
-			return refilled{}, bus.E(bus.Unavailable, "%s is not ready, and %s can only be filled from nodes that are: %s", name, node, n.Error).
+			return bus.E(bus.Unavailable, "%s is not ready, and %s can only be filled from nodes that are: %s", name, node, n.Error).
 				WithHint("unibusctl cluster status")
 		}
+	}
+	return nil
+}
+
+// damage says how a node differs from the others. It returns an error unless the
+// others serve and hold the same data.
+func (g *gate) damage(ctx context.Context, node, busSeed string) (refilled, error) {
+	if err := g.othersReady(ctx, node); err != nil {
+		return refilled{}, err
 	}
 	if err := g.filled(ctx, node); err != nil {
 		return refilled{}, err

@@ -1,0 +1,136 @@
+package rollout
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// metaGroup is the Raft group with the servers' list of streams. It has no messages to compare.
+const metaGroup = "_meta_"
+
+// RefillStream repairs one replica of a node. It compares all three replicas, message by message, and goes on only if
+// the two others are equal. If the node's replica differs, or the server still uses files that were found damaged, it
+// restarts the node, which sets them aside and copies the stream again. When all three are equal, it ends the node's
+// warning and deletes the files that were set aside.
+//
+// After an interruption the same command continues. busSeed is the parameter of nodes.Reach.Compare.
+func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed string, o Options) error {
+	o.Patience = cmp.Or(o.Patience, refillWithin)
+	g, err := newGate(c, o)
+	if err != nil {
+		return err
+	}
+	h, err := g.host(node)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, o.Patience)
+	defer cancel()
+	started := c.Now()
+	v, err := g.streamDamage(ctx, node, name, busSeed)
+	if bus.CodeOf(err) == bus.NotFound { // somebody has deleted the stream since, and its files must go too
+		return g.clearDeleted(ctx, h, v)
+	}
+	if err != nil {
+		return err
+	}
+	replace := v.differs()
+	if !replace {
+		if replace, err = h.ClearDamage(ctx, name); err != nil {
+			return err
+		}
+	}
+	if replace {
+		for _, d := range v.Found {
+			c.Say("%s: %s", d.Stream, d.Found)
+		}
+		if err := c.Confirm(fmt.Sprintf("restart %s, and fill its replica of %s from the other nodes?", node, name)); err != nil {
+			return err
+		}
+		if err := h.ReplaceReplica(ctx, name); err != nil {
+			return err
+		}
+		if err := g.verifyReplaced(ctx, h, name, busSeed); err != nil {
+			return err
+		}
+	}
+	v.Done, v.ElapsedMS = replace, c.Now().Sub(started).Milliseconds()
+	if name == metaGroup {
+		return c.Result(v, "%s follows the others in the list of streams; its warning ends within seconds", node)
+	}
+	return c.Result(v, "%s has the same messages in %s as the two others; its warning ends within seconds", node, name)
+}
+
+func (v refilled) differs() bool { return len(v.Found)+len(v.Missing) > 0 }
+
+// clearDeleted removes what a node has set aside of a stream that no longer exists. That stream may also be lost, and
+// these files its last copy, so it asks first.
+func (g *gate) clearDeleted(ctx context.Context, h *nodes.Host, v refilled) error {
+	if err := g.Confirm(fmt.Sprintf("there is no stream %s. Delete what %s has set aside of it, if anything?", v.Stream, h.Name)); err != nil {
+		return err
+	}
+	if _, err := h.ClearDamage(ctx, v.Stream); err != nil {
+		return err
+	}
+	return g.Result(v, "there is no stream %s, and %s keeps nothing of it", v.Stream, h.Name)
+}
+
+// verifyReplaced waits until a restarted node serves and has the same messages as the others, and ends its warning.
+func (g *gate) verifyReplaced(ctx context.Context, h *nodes.Host, name, busSeed string) error {
+	for g.reach.AllReady(ctx) != nil {
+		if stream.Pause(ctx, 500*time.Millisecond) != nil {
+			return bus.E(bus.Unavailable, "%s is restarted, and does not serve yet", h.Name).WithHint("unibusctl cluster status; then the same command")
+		}
+	}
+	left, err := g.streamDamage(ctx, h.Name, name, busSeed)
+	if err != nil {
+		return err
+	}
+	inUse := false
+	if !left.differs() {
+		inUse, err = h.ClearDamage(ctx, name)
+	}
+	if left.differs() || inUse {
+		return bus.E(bus.Internal, "%s was restarted, and its replica of %s is still damaged", h.Name, name).WithHint("journalctl -u unibus-nats -u unibus-store, on %s", h.Name)
+	}
+	return err
+}
+
+// streamDamage says how one replica of a node differs from the others. It returns an error unless the other nodes
+// serve and hold the same messages in that stream.
+func (g *gate) streamDamage(ctx context.Context, node, name, busSeed string) (refilled, error) {
+	v := refilled{Node: node, Stream: name, Found: []replica.Difference{}, Missing: []string{}}
+	if err := g.othersReady(ctx, node); err != nil {
+		return v, err
+	}
+	if err := g.filled(ctx, node); err != nil {
+		return v, err
+	}
+	if name == metaGroup {
+		stores, err := g.stores(ctx)
+		if slices.ContainsFunc(stores[node], func(f sys.StoreFault) bool { return f.Stream == "" }) {
+			v.Missing = []string{name}
+		}
+		return v, err
+	}
+	g.Say("comparing the replicas of %s", name)
+	compared, err := g.reach.CompareStream(ctx, busSeed, name)
+	if err != nil {
+		return v, err
+	}
+	v, err = lostBy(node, []replica.Comparison{compared})
+	if v.Stream = name; err != nil || len(v.Missing) == 0 {
+		return v, err
+	}
+	return v, g.lacks(ctx, node, v.Missing)
+}
