@@ -68,6 +68,7 @@ func newSite(t *testing.T, o cluster.Options) *site {
 	s := &site{world: w, dir: t.TempDir(), offsite: t.TempDir(), signer: team.PublicKey(t, w.Seed("membership-ctrl"))}
 	s.key, s.nightly = filepath.Join(s.dir, "backup.key"), filepath.Join(s.dir, "nightly.backup")
 	s.command = fmt.Sprintf(`cat >'%s'/"$UNIBUS_BACKUP_NAME"`, s.offsite)
+	s.env = map[string]string{"TMPDIR": filepath.Join(s.dir, "missing")} // like a full disk, it takes no file
 	s.want(t, 0, "recipients", "backup", "key", "--out", s.key)
 	return s
 }

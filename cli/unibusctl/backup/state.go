@@ -264,7 +264,7 @@ func (path FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
 	if err := cmp.Or(err, readErr); err != nil {
 		return c, bus.E(bus.Invalid, "read the cursor: %w", err)
 	}
-	if len(data) > 0 && (json.Unmarshal(data, &c) != nil || c.V != 1 || c.Digest == "" && c.PendingSince.IsZero()) {
+	if len(data) > 0 && (json.Unmarshal(data, &c) != nil || c.V != 1 || c.Digest == "" && c.PendingSince.IsZero() && !c.Disabled) {
 		return c, bus.E(bus.Invalid, "%s is not a cursor of state backups, and is not overwritten", path).WithHint("another --state")
 	}
 	c.StoredAt = info.ModTime()
