@@ -96,8 +96,9 @@ finish() {
 	touch "$base/backups/$id/done"
 	mv "$base/unfinished" "$base/backups/$id/id"
 	rm -rf "$incoming"
-	# Keep five backups: more are not needed, and each contains seeds.
-	find "$base/backups" -mindepth 1 -maxdepth 1 -type d | sort -r | tail -n +6 | while read -r old; do rm -rf "$old"; done
+	# Keep five backups: more are not needed, and each contains seeds. Directories with
+	# other names are the operator's.
+	find "$base/backups" -mindepth 1 -maxdepth 1 -type d -name '[0-9]*T[0-9]*Z' | sort -r | tail -n +6 | while read -r old; do rm -rf "$old"; done
 }
 
 # put MODE OWNER PATH: copies one file beside its target, with its mode and owner.
