@@ -661,3 +661,23 @@ tests:
             exp_annotations:
               summary: "the target of 1 forwards of c1 refuses: unibusctl room forwards"
               runbook_url: docs/use/programs.md#when-a-forward-stands-still
+  # c1 copies one change in time, and the next one late, while n2 is down. c2 has no state backups.
+  - interval: 1m
+    input_series:
+      - series: 'unibus_backup_uncopied_change_age_seconds{cluster="c1",node="n1"}'
+        values: '0 60 0 60+60x7 0x10'
+      - series: 'unibus_backup_uncopied_change_age_seconds{cluster="c1",node="n2"}'
+        values: '0 60 0 stale'
+      - series: 'unibus_ready{cluster="c2",node="n1"}'
+        values: '1x20'
+    alert_rule_test:
+      - {eval_time: 1m, alertname: UnibusStateBackupLate, exp_alerts: []}
+      - {eval_time: 7m, alertname: UnibusStateBackupLate, exp_alerts: []}
+      - eval_time: 8m
+        alertname: UnibusStateBackupLate
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: warning}
+            exp_annotations:
+              summary: "a change of access in c1 has not been copied off the site for more than five minutes: a lost site would undo it"
+              runbook_url: docs/operate/backups.md#copy-access-changes-off-the-site
+      - {eval_time: 12m, alertname: UnibusStateBackupLate, exp_alerts: []}

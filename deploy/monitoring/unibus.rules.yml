@@ -358,3 +358,14 @@ groups:
         annotations:
           summary: "the target of {{ $value }} forwards of {{ $labels.cluster }} refuses: unibusctl room forwards"
           runbook_url: docs/use/programs.md#when-a-forward-stands-still
+
+  # The metric exists only where state backups are set up.
+  - name: unibus-backups
+    rules:
+      - alert: UnibusStateBackupLate
+        expr: max by (cluster) (unibus_backup_uncopied_change_age_seconds) > 300
+        labels:
+          severity: warning
+        annotations:
+          summary: "a change of access in {{ $labels.cluster }} has not been copied off the site for more than five minutes: a lost site would undo it"
+          runbook_url: docs/operate/backups.md#copy-access-changes-off-the-site

@@ -62,6 +62,7 @@ func alertFaults() []alertFault {
 		{"a forward that nobody works on", []string{"UnibusForwardUnheld"}, nil, forwardLeft},
 		{"a forward that its target refuses", []string{"UnibusForwardStuck"}, nil, forwardRefused},
 		{"a provider of accounts that is away", []string{"UnibusAccountsNotProlonged"}, nil, providerGone},
+		{"a state backup whose command fails", []string{"UnibusStateBackupLate"}, nil, stateBackupFails},
 		{"a store that is too small", []string{"UnibusStorageNearLimit"}, nil, smallStore},
 		{"a node is no longer scraped", []string{"UnibusTargetMissing"}, nil, targetsGone(1)},
 		{"no node is scraped", []string{"UnibusAllDown"}, nil, targetsGone(6)},

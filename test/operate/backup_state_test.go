@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/rescue"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
@@ -466,4 +467,26 @@ func TestStateBackupAtLevel7(t *testing.T) {
 		t.Errorf("a cluster of level 7 stores %v", stored)
 	}
 	s.want(t, 0, "rooms 1", "backup", "verify", s.newest(t), "--signer", team.PublicKey(t, c.Seed("membership-ctrl")), "--age-identity", s.key)
+}
+
+// stateBackupFails is a fault of TestAlerts. It dates the failure back, instead of waiting five minutes.
+func stateBackupFails(t *testing.T, m *monitored, _ *prometheus) func() {
+	s := &site{world: m.world, dir: t.TempDir(), command: "cat >/dev/null"}
+	s.key = filepath.Join(s.dir, "backup.key")
+	s.want(t, 0, "recipients", "backup", "key", "--out", s.key)
+	if r := s.runUnit(t, 1, "exit 1"); !strings.Contains(r.Stderr, "the command failed") {
+		t.Fatal(r)
+	}
+	cursor, err := rescue.LoadStateCursor(t.Context(), m.Link)
+	if err == nil {
+		cursor.PendingSince = cursor.PendingSince.Add(-5 * time.Minute)
+		_, err = rescue.StoreStateCursor(t.Context(), m.Link, cursor)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return func() {
+		s.tick(t, 2, true)
+		s.want(t, 0, "disabled", "--direct", "backup", "state", "--disable") // no timer copies the changes of later faults
+	}
 }

@@ -360,7 +360,7 @@ func (m *monitored) metricsAreThere(t *testing.T) {
 			slices.Sort(want)
 			slices.Sort(got)
 			for _, name := range want {
-				if !slices.Contains(got, name) && !strings.HasPrefix(name, "unibus_account") { // this cluster has no company accounts
+				if !slices.Contains(got, name) && !strings.HasPrefix(name, "unibus_account") && name != uncopiedMetric+"{}" { // this cluster has no company accounts, and no state backups
 					t.Errorf("%s of n%d does not show %s", s, i, name)
 				}
 			}
