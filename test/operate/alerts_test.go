@@ -63,6 +63,7 @@ func alertFaults() []alertFault {
 		{"a forward that its target refuses", []string{"UnibusForwardStuck"}, nil, forwardRefused},
 		{"a provider of accounts that is away", []string{"UnibusAccountsNotProlonged"}, nil, providerGone},
 		{"a state backup whose command fails", []string{"UnibusStateBackupLate"}, nil, stateBackupFails},
+		{"a damaged replica", []string{"UnibusReplicaDamaged"}, nil, replicaDamaged},
 		{"a store that is too small", []string{"UnibusStorageNearLimit"}, nil, smallStore},
 		{"a node is no longer scraped", []string{"UnibusTargetMissing"}, nil, targetsGone(1)},
 		{"no node is scraped", []string{"UnibusAllDown"}, nil, targetsGone(6)},
@@ -312,6 +313,18 @@ func fullInWeeks(t *testing.T, m *monitored, _ *prometheus) func() {
 func auditTooSmall(t *testing.T, m *monitored, _ *prometheus) func() {
 	team.Shrink(t, m.Ops(), stream.Access, 1<<10)
 	return nil
+}
+
+func replicaDamaged(t *testing.T, m *monitored, _ *prometheus) func() {
+	m.Term(3)
+	damageFile(t, "flip", (&damageWorld{world: m.world}).fileOf(3, damageCase{file: raftSnapshot, stream: "KV_UNIBUS_users"}))
+	m.StartNode(3)
+	m.WaitHealthy(time.Minute)
+	return func() {
+		if r := m.CLI("cluster", "refill", "n3", "--stream", "KV_UNIBUS_users", "--yes"); r.Code != 0 {
+			t.Fatalf("%+v", r)
+		}
+	}
 }
 
 func sickDisk(t *testing.T, m *monitored, _ *prometheus) func() {

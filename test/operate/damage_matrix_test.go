@@ -216,6 +216,9 @@ func (w *damageWorld) runRound(victim int, round []damageCase) {
 	damagedAt := time.Now()
 	w.startServers()
 
+	// Blocks first: how long the node leads with lost messages is the window that the threat model states.
+	inBlock := func(c damageCase) int { return map[string]int{newestBlock: 1, olderBlock: 1}[c.file] }
+	slices.SortStableFunc(round, func(a, b damageCase) int { return inBlock(b) - inBlock(a) })
 	var reported []string
 	for _, c := range round {
 		// The server itself deletes an index at times, and makes it anew from the blocks. It may also have replaced
@@ -224,18 +227,14 @@ func (w *damageWorld) runRound(victim int, round []damageCase) {
 			replaceable := c.file == raftLog || c.running && (c.file == indexFile || c.file == raftSnapshot)
 			return c.file == indexFile && c.kind == "delete" || replaceable && !slices.Contains([]string{"", versions[c]}, w.versionOf(victim, c))
 		}
-		if w.waitNotice(victim, c.stream, damagedAt, harmless) {
-			reported = append(reported, c.stream)
-		} else {
+		if !w.waitNotice(victim, c.stream, damagedAt, harmless) {
 			t.Logf("%s: harmless, and not reported", c)
+			continue
 		}
-	}
-	if round[0].running {
-		for _, c := range round {
-			if c.file == newestBlock || c.file == olderBlock {
-				w.waitSteppedDown(victim, c.stream)
-				t.Logf("%s: window %s", c, time.Since(damagedAt).Round(100*time.Millisecond))
-			}
+		reported = append(reported, c.stream)
+		if c.running && inBlock(c) == 1 {
+			w.waitSteppedDown(victim, c.stream)
+			t.Logf("%s: window %s", c, time.Since(damagedAt).Round(100*time.Millisecond))
 		}
 	}
 	for _, name := range reported {

@@ -28,6 +28,8 @@ import (
 // everywhere, backups must stay complete, `cluster check` must name the node, and
 // `cluster refill` must repair it, even if the node leads the streams or the command
 // is killed halfway. If the node has lost only a revoke, it must not admit that user.
+// All that holds even if the node's own check of its store fails: the node must start
+// nevertheless, and say so. At last `cluster refill --stream` must repair one replica.
 func TestDamage(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("UNIBUS_FULL is not set: make chaos")
@@ -50,6 +52,7 @@ func TestDamage(t *testing.T) {
 
 	d.stop() // a killed server would repeat what it has stored since its last snapshot
 	d.must(0, "kill", "n3")
+	d.breakStoreCheck()
 	d.edit("CTRL", stream.Name(stream.Users), stream.Subject(stream.Users, revoked), func(data []byte, at int) []byte {
 		at -= 22 // a stored message begins with its length and 18 other bytes
 		return slices.Delete(data, at, at+int(binary.LittleEndian.Uint32(data[at:])&^(1<<31)))
@@ -58,6 +61,8 @@ func TestDamage(t *testing.T) {
 	for _, url := range d.describe().APIURLs {
 		d.cli(1, "active user", "", "--identity", eve, "--api-url", url, "whoami")
 	}
+
+	d.eventually(0, "its store is not checked for damage", "cluster", "status")
 
 	refill := []string{"cluster", "refill", "n3", "--yes"}
 	for _, leads := range []bool{false, true} {
@@ -90,6 +95,42 @@ func TestDamage(t *testing.T) {
 	}
 	d.cli(0, "nothing was changed", "", refill...)
 	d.hideWhileAway(refill)
+
+	d.stop()
+	d.must(0, "kill", "n3")
+	d.edit("BUS", "ROOM_ops", "this is number 12", func(data []byte, at int) []byte { data[at] ^= 1; return data })
+	d.must(0, "up") // sets the replica aside
+	d.stop()
+	d.must(0, "kill", "n3")
+	local := cluster.Layout{Dir: d.dir, Bin: d.bin}
+	if putBack, err := local.StoreCommand(3, "put-back", "ROOM_ops"); err != nil || putBack.Run() != nil {
+		t.Fatalf("put-back: %v: %s", err, cluster.Tail(putBack.Log, 3))
+	}
+	d.must(0, "up")
+	d.eventually(0, "unibusctl cluster refill n3 --stream ROOM_ops", "cluster", "status")
+	d.cli(0, "ROOM_ops: n3 lacks messages", "", append(refill, "--stream", "ROOM_ops")...)
+	d.eventually(0, "OK", "cluster", "check", "--deep")
+}
+
+// breakStoreCheck makes the check of n3's store fail, until the store is emptied.
+func (d *damaged) breakStoreCheck() {
+	d.t.Helper()
+	own := filepath.Join(d.dir, "n3", "state", "jetstream", "jetstream", "_unibus")
+	cluster.WaitFor(d.t, time.Minute, "a file in place of the check's directory", func() error {
+		return errors.Join(os.RemoveAll(own), os.WriteFile(own, nil, 0o600))
+	})
+}
+
+// eventually repeats a command until it ends with this code, and has printed words.
+func (d *damaged) eventually(code int, words string, args ...string) {
+	d.t.Helper()
+	cluster.WaitFor(d.t, time.Minute, words, func() error {
+		cmd := d.unibusctl(args...)
+		if out, err := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), words) {
+			return fmt.Errorf("%w: %s", err, out)
+		}
+		return nil
+	})
 }
 
 // hideWhileAway hides a message while n3 is away. unibus may name a time by which it is erased
@@ -222,6 +263,7 @@ func (d *damaged) stop() {
 func (d *damaged) damage() {
 	d.t.Helper()
 	d.stop()
+	d.breakStoreCheck()
 	d.edit("CTRL", stream.Name(stream.Users), `"handle":"bob"`, func(data []byte, at int) []byte { data[at] ^= 1; return data })
 	d.edit("BUS", "ROOM_ops", "this is number 12", func(data []byte, at int) []byte { data[at] ^= 1; return data })
 	d.edit("BUS", "ROOM_cut", "this is number 30", func(data []byte, at int) []byte { return data[:at] })
