@@ -44,7 +44,7 @@ func BenchmarkIdle(b *testing.B) {
 		}
 		name := fmt.Sprintf("at rest with %d durable rooms", rooms)
 		t.row(name+": this / "+idleBaseline, "<= 1.1", "%.2f (%.2f to %.2f)", median(ratios), slices.Min(ratios), slices.Max(ratios))
-		t.row("  this build: servers / membership / auth services", "", "%s", medianRest(is))
+		t.row("  this build: servers / membership / auth services / checks of the store", "", "%s", medianRest(is))
 		t.row("  "+idleBaseline, "", "%s", medianRest(was))
 		for _, i := range ours.Nodes() {
 			ours.Term(i, cluster.Authcallout, cluster.Membership)
@@ -60,12 +60,12 @@ func BenchmarkIdle(b *testing.B) {
 
 // rest is what all nodes of a cluster use in a second: ms of processor time, and KiB written to
 // disks.
-type rest struct{ servers, membership, callouts, written float64 }
+type rest struct{ servers, membership, callouts, checks, written float64 }
 
-func (r rest) cpu() float64 { return r.servers + r.membership + r.callouts }
+func (r rest) cpu() float64 { return r.servers + r.membership + r.callouts + r.checks }
 
 func (r rest) String() string {
-	return fmt.Sprintf("%.1f / %.1f / %.1f ms/s, %.0f KiB/s", r.servers, r.membership, r.callouts, r.written)
+	return fmt.Sprintf("%.1f / %.1f / %.1f / %.2f ms/s, %.0f KiB/s", r.servers, r.membership, r.callouts, r.checks, r.written)
 }
 
 func medianRest(all []rest) rest {
@@ -81,7 +81,7 @@ func resting(d time.Duration, worlds ...*world) (out []rest) {
 	cluster.Wait(worlds[0].T.Context(), d)
 	for i, w := range worlds {
 		is, was, s := w.used(), out[i], time.Since(began).Seconds()
-		out[i] = rest{(is.servers - was.servers) / s, (is.membership - was.membership) / s, (is.callouts - was.callouts) / s, (is.written - was.written) / s}
+		out[i] = rest{(is.servers - was.servers) / s, (is.membership - was.membership) / s, (is.callouts - was.callouts) / s, (is.checks - was.checks) / s, (is.written - was.written) / s}
 	}
 	return out
 }
@@ -89,7 +89,7 @@ func resting(d time.Duration, worlds ...*world) (out []rest) {
 // used returns what the running processes have used since their start.
 func (w *world) used() (r rest) {
 	w.T.Helper()
-	for s, sum := range map[cluster.Service]*float64{cluster.NATS: &r.servers, cluster.Membership: &r.membership, cluster.Authcallout: &r.callouts} {
+	for s, sum := range map[cluster.Service]*float64{cluster.NATS: &r.servers, cluster.Membership: &r.membership, cluster.Authcallout: &r.callouts, cluster.StoreCheck: &r.checks} {
 		for _, i := range w.Nodes() {
 			if !w.Alive(i, s) {
 				continue
