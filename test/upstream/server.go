@@ -28,7 +28,7 @@ type servers struct {
 }
 
 // start starts n servers. extra is appended to the configuration of each. $CERT in it is
-// by-name for the first server, and by-address for the others.
+// by-name for the first server, and by-address for the others. $STORE is its store_dir.
 func start(t *testing.T, n int, extra string) *servers {
 	t.Helper()
 	s := &servers{dir: t.TempDir(), base: cluster.ReservePorts(t)}
@@ -51,7 +51,7 @@ accounts {
   SMALL { jetstream: { max_file: 12MB }, users: [ { user: small, password: small } ] }
 }
 system_account: SYS
-`, i, s.address(i), filepath.Join(s.dir, fmt.Sprint("store", i)))+strings.ReplaceAll(extra, "$CERT", cert))
+`, i, s.address(i), filepath.Join(s.dir, fmt.Sprint("store", i)))+strings.NewReplacer("$CERT", cert, "$STORE", filepath.Join(s.dir, fmt.Sprint("store", i))).Replace(extra))
 		if n > 1 {
 			s.append(t, i, fmt.Sprintf("cluster { name: c, listen: %q, routes: [%s] }\n", s.address(10+i), strings.Join(routes, ", ")))
 		}
