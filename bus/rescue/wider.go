@@ -100,7 +100,7 @@ func widerRoom(savedRecord, liveRecord stream.Record, add addWider) {
 		return
 	}
 	for _, seq := range slices.DeleteFunc(saved.Hidden.Between(1, math.MaxInt64, math.MaxInt), live.Hidden.Has) {
-		add(bus.Command("unibusctl room hide %s %d", live.ID, seq), "message %d of room %s is deleted in the backup, and not here", seq, live.ID)
+		add(bus.Command("unibusctl room delete-message %s %d", live.ID, seq), "message %d of room %s is deleted in the backup, and not here", seq, live.ID)
 	}
 }
 

@@ -30,7 +30,7 @@ func clusterConvertCommand(a *app) *cli.Command {
 			}
 			err := runRestore(c.Context, a, from, backup.Options{Contents: backup.Contents{Messages: true, Files: true}, Merge: true}, busSeed)
 			if err == nil {
-				a.Say("invites and the audit up to the backup are not in it: make the invites again, and keep the old data if you need that audit")
+				a.Say("invites and the audit log up to the backup are not in it: make the invites again, and keep the old data if you need that audit")
 			}
 			return err
 		},

@@ -110,7 +110,8 @@ func runClusterAccept(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.Result(map[string]any{"accepted": true}, "accepted: the services decide again within seconds. Next: unibusctl cluster wait")
+	return a.Result(map[string]any{"accepted": true}, "accepted: the services %s within seconds. Next: unibusctl cluster wait",
+		reworded(a, "decide again", "resume"))
 }
 
 // stillBehind returns a node that runs and does not follow the others within 15 s, and in

@@ -448,7 +448,7 @@ func planArchive(ctx context.Context, a *app, b backend, id bus.RoomID) error {
 	for _, m := range r.Members {
 		lost = append(lost, fmt.Sprintf("%s, %s", m.Handle, m.Role))
 	}
-	return a.Plan(fmt.Sprintf("archive room %s for good, which these %d lose", id, len(lost)), lost...)
+	return a.Plan(fmt.Sprintf("archive room %s %s, which these %d lose", id, permanently(a), len(lost)), lost...)
 }
 
 func roomHideCommand(a *app) *cli.Command {
@@ -469,7 +469,7 @@ func roomHideCommand(a *app) *cli.Command {
 			return a.confirmChange(c.Context, fmt.Sprintf("delete message %d of room %s permanently?", seq, id), func(ctx context.Context, b backend) (bus.Change, error) {
 				change, err := b.HideMessage(ctx, id, seq)
 				for _, node := range change.UnerasedOn {
-					a.Say("%s was away, and may keep the data on its disk; when it is back: %s", node, bus.Command("unibusctl cluster refill %s --anyway", node))
+					a.Say("%s was down, and may keep the data on its disk; when it is back: %s", node, bus.Command("unibusctl cluster refill %s --anyway", node))
 				}
 				return change, err
 			})

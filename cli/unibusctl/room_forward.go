@@ -104,7 +104,7 @@ func removeForward(ctx context.Context, m member, room bus.RoomID, name bus.Hook
 	case f.Revision == 0 || f.Ended:
 		return bus.E(bus.NotFound, "you have no forwarder %s in room %s", name, room).WithHint("unibusctl room forwarders %s", room)
 	case f.Is != bus.ForwardUnheld:
-		return bus.E(bus.Conflict, "%s works on forward %s, and would begin it anew: stop it there first", f.Holder, name)
+		return bus.E(bus.Conflict, "%s works on forwarder %s, and would recreate it: stop it there first", f.Holder, name)
 	}
 	f.Ended, f.Holder = true, ""
 	_, _, err = m.api.Forward(room, name).Keep(ctx, f.Forward, f.Revision)
@@ -213,7 +213,7 @@ func printLink(ctx context.Context, a *app, m member, c talk.Calling, who bus.Ha
 		return err
 	}
 	if !slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == who && m.Role.MayPublish() }) {
-		return bus.E(bus.NotFound, "%s may not write in room %s, and is not called", who, c.Room).WithHint("unibusctl room add %s %s --role writer", c.Room, who)
+		return bus.E(bus.NotFound, "%s may not write in room %s, and is not paged", who, c.Room).WithHint("unibusctl room add %s %s --role writer", c.Room, who)
 	}
 	link, page := c.Ntfy.Link(who)
 	if a.JSON {

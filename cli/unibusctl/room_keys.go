@@ -273,7 +273,7 @@ func verifyRoom(ctx context.Context, a *app, k *client.Keys, id bus.RoomID, acce
 		return err
 	}
 	if s.Epoch == 0 {
-		return bus.E(bus.Conflict, "room %s has no key yet", id).WithHint("its maker runs: unibusctl room rekey %s", id)
+		return bus.E(bus.Conflict, "room %s has no key yet", id).WithHint("its creator runs: unibusctl room rekey %s", id)
 	}
 	if err := a.Print(s, func(t table.Writer) {
 		t.AppendRows([]table.Row{
@@ -403,12 +403,12 @@ func verifyUser(ctx context.Context, a *app, k *client.Keys, o userVerifyOptions
 	switch {
 	case n.Was != nil && !o.accept:
 		return bus.E(bus.Forbidden, "%s had another key before: it is a new one, or somebody impersonates them", o.user).
-			WithHint("compare the number, then: unibusctl user verify %s --accept --yes", o.user)
+			WithHint("compare the fingerprint, then: unibusctl user verify %s --accept --yes", o.user)
 	case !a.Yes && !o.accept && !o.admin:
 		a.Say("the same number at their end means that each has the other's true key; --yes records that you have compared")
 		return nil
 	}
-	if err := a.Confirm(fmt.Sprintf("is the number at %s's end %s?", o.user, n.Number)); err != nil {
+	if err := a.Confirm(fmt.Sprintf("is the fingerprint at %s's end %s?", o.user, n.Number)); err != nil {
 		return err
 	}
 	return k.Confirm(o.user, n.User, o.admin)

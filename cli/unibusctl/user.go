@@ -326,7 +326,7 @@ func planRevoke(ctx context.Context, a *app, b backend, o userRevokeOptions) err
 	if err := refusalOf(ctx, a, b, u.UserInfo, bus.UserPatch{}, true); err != nil {
 		return err
 	}
-	return a.Plan(fmt.Sprintf("revoke %s for good: %s, %s, %s", u.Handle, u.NKey, u.Role, statusOf(a, u.UserInfo)), append(loses(u), hooks...)...)
+	return a.Plan(fmt.Sprintf("revoke %s %s: %s, %s, %s", u.Handle, permanently(a), u.NKey, u.Role, statusOf(a, u.UserInfo)), append(loses(u), hooks...)...)
 }
 
 // hooksOf lists the hooks whose secret a user knows, for --dry-run. revoke reports
@@ -353,7 +353,7 @@ func printRemains(a *app, c bus.Change) {
 		return
 	}
 	for _, i := range c.Remains.Invites {
-		a.Line("their invite %s for %s is dead: unibusctl invite create makes another one", i.ID, describeInvite(i))
+		a.Line("their invite %s for %s is %s: unibusctl invite create makes another one", i.ID, describeInvite(i), reworded(a, "dead", "invalidated"))
 	}
 	for _, i := range c.Remains.Invitations {
 		a.Line("their invitation of %s to room %s is void: %s", i.Handle, i.Room, bus.Command("unibusctl room add %s %s --role %s", i.Room, i.Handle, i.Role))

@@ -116,3 +116,13 @@ func describeNewRoom(r bus.NewRoom) string {
 	}
 	return s
 }
+
+// reworded returns the glossary's word at a terminal, and the released one to scripts.
+func reworded(a *app, released, glossary string) string {
+	if a.Pretty() {
+		return glossary
+	}
+	return released
+}
+
+func permanently(a *app) string { return reworded(a, "for good", "permanently") }

@@ -52,7 +52,7 @@ func (s *State) Requests(all []bus.AccessRequestInfo, owners func(bus.RoomID) []
 		}
 		if r.Through == "" {
 			text := fmt.Sprintf("%s asks to be %s of room %s for %s%s\n%s", r.Handle, r.Role, r.Room, bus.BriefDuration(time.Duration(r.Seconds)*time.Second), why,
-				bus.Command("unibusctl room admit %s %s", r.Room, r.Handle))
+				bus.Command("unibusctl room approve %s %s", r.Room, r.Handle))
 			out = append(out, client.Outgoing{Topic: id + "." + requestOpen, Data: []byte(text)})
 			continue
 		}

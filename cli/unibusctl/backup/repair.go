@@ -129,7 +129,7 @@ func (r *Repair) record(ctx context.Context, con *term.Console, nc *nats.Conn) {
 		Detail: fmt.Sprintf("%s was %s; made again up to sequence %d", r.Stream, r.State, r.Restored.LastSeq),
 	})
 	if err != nil {
-		con.Say("WARNING: the repair could not be written to the audit: %v", err)
+		con.Say("WARNING: the repair could not be written to the audit log: %v", err)
 	}
 	stop()
 	<-done

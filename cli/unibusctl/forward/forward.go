@@ -130,7 +130,7 @@ func (f *Forward) Hand(ctx context.Context, m client.Message, sender string) err
 		return err
 	})
 	if errors.Is(err, errHidden) {
-		f.Say("message %d of room %s was hidden meanwhile, and is not forwarded", m.Seq, m.Room)
+		f.Say("message %d of room %s was deleted meanwhile, and is not forwarded", m.Seq, m.Room)
 		err = nil
 	}
 	if err != nil {

@@ -127,7 +127,7 @@ func (h *Hold) acquire(ctx context.Context, begin func(context.Context) (uint64,
 			silent, refused = time.Now().Add(recovery-patience), time.Time{} // the holder could not write either
 			if told != string(code) {
 				told = string(code)
-				h.Say("WARNING: nobody says who works on forward %s: %v", h.Name, err)
+				h.Say("WARNING: cannot read which worker has forwarder %s: %v", h.Name, err)
 			}
 		default:
 			return err
@@ -150,11 +150,11 @@ func (h *Hold) acquire(ctx context.Context, begin func(context.Context) (uint64,
 			}
 			if told != err.Error() && time.Since(refused) >= patience {
 				told = err.Error()
-				h.WarnAlways("forward %s cannot start yet: %v", h.Name, err)
+				h.WarnAlways("forwarder %s cannot start yet: %v", h.Name, err)
 			}
 		} else if err == nil && told != f.Holder {
 			told = f.Holder
-			h.Say("%s works on forward %s of room %s; waiting to take over", f.Holder, h.Name, h.Room)
+			h.Say("%s works on forwarder %s of room %s; waiting to take over", f.Holder, h.Name, h.Room)
 		}
 		if err := pause(ctx, look); err != nil {
 			return err
@@ -194,13 +194,13 @@ func (h *Hold) take(ctx context.Context, f bus.ForwardInfo, begin func(context.C
 	h.mu.Unlock()
 	switch {
 	case vanished:
-		h.WarnAlways("the cursor of forward %s is gone, as after a restore: this process continues with message %d, where it was", h.Name, f.Next)
+		h.WarnAlways("the cursor of forwarder %s is gone, as after a restore: this process continues with message %d, where it was", h.Name, f.Next)
 	case fresh:
-		h.Say("forward %s of room %s is new, and begins with message %d", h.Name, h.Room, f.Next)
+		h.Say("forwarder %s of room %s is new, and begins with message %d", h.Name, h.Room, f.Next)
 	case before != "" && before != h.Me:
 		h.Say("%s is silent: this process takes over at message %d", before, f.Next)
 	default:
-		h.Say("this process works on forward %s of room %s, from message %d on", h.Name, h.Room, f.Next)
+		h.Say("this process works on forwarder %s of room %s, from message %d on", h.Name, h.Room, f.Next)
 	}
 	return nil
 }
@@ -269,14 +269,14 @@ func (h *Hold) write(ctx context.Context) {
 func (h *Hold) noteWrite(err error) {
 	if err == nil {
 		if !h.warned.IsZero() {
-			h.Say("the cursor of forward %s is stored again", h.Name)
+			h.Say("the cursor of forwarder %s is stored again", h.Name)
 		}
 		h.failing, h.warned = time.Time{}, time.Time{}
 		return
 	}
 	if h.failing = cmp.Or(h.failing, time.Now()); time.Since(h.failing) >= patience && time.Since(h.warned) >= warnAgain {
 		h.warned = time.Now()
-		h.WarnAlways("the cursor of forward %s cannot be stored: %v. Until it can, a restart does not continue here, and other processes may repeat messages", h.Name, err)
+		h.WarnAlways("the cursor of forwarder %s cannot be stored: %v. Until it can, a restart does not continue here, and other processes may repeat messages", h.Name, err)
 	}
 }
 

@@ -121,7 +121,7 @@ func (j *Joining) OpenPage(ctx context.Context, api *client.Client) (p Page, err
 // signedIn shows the page and returns the code with which the browser comes back, or which is in
 // the pasted address.
 func (j *Joining) signedIn(ctx context.Context, back *landing, page, state, issuer string) (string, error) {
-	j.Say("sign in with your company account, on this machine or another one:")
+	j.Say("sign in with single sign-on, on this machine or another one:")
 	j.Say("%s", page)
 	j.Say("a browser on another machine ends at a page that it cannot open: paste the address of that page here")
 	j.browse(ctx, page)

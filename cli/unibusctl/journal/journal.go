@@ -243,7 +243,7 @@ func (j *Journal) step(ctx context.Context, c *term.Console, ask Source) (more b
 			j.last, j.lastSum, j.resumed, j.chains, j.restarted, j.announce = 0, "", 0, nil, true, true
 			return true, nil
 		case min(answer.Last, check.Last) < j.last:
-			return false, bus.E(bus.Conflict, "the audit ends with sequence %d, and %s goes on until %d: the cluster has lost a part of its audit, "+
+			return false, bus.E(bus.Conflict, "the audit log ends with sequence %d, and %s goes on until %d: the cluster has lost a part of its audit log, "+
 				"or a node lags. The export goes on when newer entries show which", answer.Last, j.path, j.last).WithHint("unibusctl audit verify")
 		case check.First > j.last+1 && answer.Blocks[0].Seq > j.last+1:
 			c.WarnAlways("the audit has dropped what came after sequence %d: %s has a gap before %d", j.last, j.path, answer.Blocks[0].Seq)
@@ -299,7 +299,7 @@ func (j *Journal) followChains(c *term.Console, blocks []bus.AuditBlock) {
 	for _, b := range blocks {
 		head := headOf(b)
 		if head.PrevSeq > max(j.chains[b.Subject], j.resumed) {
-			c.WarnAlways("the cluster did not deliver sequence %d of the audit: %s has a gap before %d. unibusctl cluster check --deep",
+			c.WarnAlways("the cluster did not deliver sequence %d of the audit log: %s has a gap before %d. unibusctl cluster check --deep",
 				head.PrevSeq, j.path, b.Seq)
 		}
 		j.chains[b.Subject] = b.Seq

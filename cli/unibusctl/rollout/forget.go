@@ -38,7 +38,7 @@ func Forget(ctx context.Context, c *term.Console, reach nodes.Reach, node string
 	if len(there) < 2 {
 		return bus.E(bus.Unavailable, "only %s answers: without a second node there is no quorum to decide this", strings.Join(there, ", ")).WithHint("unibusctl cluster status")
 	}
-	if err := c.Confirm(fmt.Sprintf("forget %s for good? It may come back only with an empty store", node)); err != nil {
+	if err := c.Confirm(fmt.Sprintf("forget %s permanently? It may come back only with an empty store", node)); err != nil {
 		return err
 	}
 	if err := sys.RemovePeer(ctx, nc, node); err != nil {

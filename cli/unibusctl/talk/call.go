@@ -292,12 +292,12 @@ func (c *caller) ring(ctx context.Context, who []string) bool {
 	c.missed = slices.DeleteFunc(slices.Clone(who), func(h string) bool { return slices.Contains(reached, h) || !c.mayNow(h) })
 	c.missedAt = c.Forward.Hold.Time()
 	if len(c.missed) > 0 || len(who) == 0 {
-		c.Say("WARNING: %s could not be called: %v", cmp.Or(strings.Join(c.missed, ", "), "somebody"), why)
+		c.Say("WARNING: %s could not be paged: %v", cmp.Or(strings.Join(c.missed, ", "), "somebody"), why)
 	}
 	if len(reached) == 0 {
 		return false
 	}
-	c.Say("called %s", strings.Join(reached, ", "))
+	c.Say("paged %s", strings.Join(reached, ", "))
 	c.state.Called(c.last, reached)
 	c.room.Send(context.WithoutCancel(ctx), c.state.Message(c.last, reached)) // without a quorum it stays under way, and the calls go on
 	return true
@@ -375,7 +375,7 @@ func (c *caller) hear(ctx context.Context) {
 			if time.Since(begun) >= time.Minute { // a connection may end at any time
 				wait = time.Second
 			} else if ctx.Err() == nil {
-				c.Say("WARNING: no buttons are heard now: %v", err)
+				c.Say("WARNING: acknowledgements from phones are not received now: %v", err)
 			}
 			select {
 			case <-ctx.Done():
@@ -418,13 +418,22 @@ func (t *Talk) Take(ctx context.Context, id bus.RoomID, which string) error {
 	return t.inRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outages) error {
 		ctx, cancel := t.Within(ctx, term.ChangeWithin)
 		defer cancel()
+		done := "Acknowledged alert #" + which
 		if which == "" {
+			done = "Acknowledged all alerts"
 			next, _, err := r.Place(ctx, client.FromNow())
 			if err != nil {
 				return err
 			}
 			which = fmt.Sprintf("1-%d", next-1)
 		}
-		return t.awaitAnswer(ctx, r, r.Send(ctx, alerts.Has(which, "")))
+		sending := r.Send(ctx, alerts.Has(which, ""))
+		if !t.Pretty() {
+			return t.awaitAnswer(ctx, r, sending)
+		}
+		if _, err := sending.Wait(ctx); err != nil {
+			return err
+		}
+		return t.Line("%s in room %s.", done, id)
 	})
 }

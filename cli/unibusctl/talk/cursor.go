@@ -52,6 +52,6 @@ func (t *Talk) historyQuery(ctx context.Context, id bus.RoomID, from From) (clie
 	if err != nil || len(newer) == 0 || newer[0].Seq > from.query.After {
 		return from.query, err
 	}
-	t.WarnAlways("an older state of room %s was restored: newer messages are lost, and the next one has number %d again", id, newer[0].Seq)
+	t.WarnAlways("an older state of room %s was restored: newer messages are lost, and the next one has sequence number %d again", id, newer[0].Seq)
 	return client.MessageQuery{After: newer[0].Seq - 1}, nil
 }

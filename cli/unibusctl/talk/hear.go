@@ -380,7 +380,11 @@ func (t *Talk) printMessage(m client.Message, sender bus.MemberInfo) error {
 	if !t.JSON {
 		who := cmp.Or(sender.Called(), m.Sender.NKey())
 		text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-		return t.Message(fmt.Sprintf("%s %s %s:", term.Stamp(&at), who, m.Topic), strings.ToValidUTF8(string(text), "\uFFFD"))
+		heading := fmt.Sprintf("%s %s %s:", term.Stamp(&at), who, m.Topic)
+		if t.Pretty() {
+			heading = Heading(at, m.Seq, who, m.Topic)
+		}
+		return t.Message(heading, strings.ToValidUTF8(string(text), "\uFFFD"))
 	}
 	headers := []bus.MessageHeader{}
 	for name, values := range m.Header {

@@ -34,7 +34,7 @@ func (t *Talk) hold(ctx context.Context, s Shared, work func(ctx context.Context
 	return t.begin(ctx, func() (begun bool, err error) {
 		err = t.inRoom(ctx, s.Room, func(ctx context.Context, r *client.Room, o *outages) error {
 			if !r.Durable() {
-				return bus.E(bus.Conflict, "room %s stores no messages, so a forward has no place in it", s.Room).WithHint("unibusctl room sub %s --exec COMMAND", s.Room)
+				return bus.E(bus.Conflict, "room %s stores no messages, so a forwarder has no cursor in it", s.Room).WithHint("unibusctl room sub %s --exec COMMAND", s.Room)
 			}
 			begun = true
 			s.Forward.Hold = &forward.Hold{Console: t.Console, API: t.API, Room: s.Room, Name: s.Name, Me: s.Machine}

@@ -195,7 +195,11 @@ func (t *Talk) Publish(ctx context.Context, id bus.RoomID, o client.Outgoing) er
 	return t.inRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outages) error {
 		ctx, cancel := t.Within(ctx, term.ChangeWithin)
 		defer cancel()
-		return t.awaitAnswer(ctx, r, r.Send(ctx, o))
+		err := t.awaitAnswer(ctx, r, r.Send(ctx, o))
+		if err == nil && !r.Durable() && t.Pretty() {
+			return t.Line("%s", Receipt(id, 0))
+		}
+		return err
 	})
 }
 
@@ -351,6 +355,8 @@ func (t *Talk) awaitAnswer(ctx context.Context, r *client.Room, s *client.Sendin
 		return err
 	case t.JSON:
 		return t.Record(map[string]any{"room": r.ID(), "seq": seq})
+	case r.Durable() && t.Pretty():
+		return t.Line("%s", Receipt(r.ID(), seq))
 	case r.Durable():
 		return t.Line("%d", seq)
 	}

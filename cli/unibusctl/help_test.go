@@ -1,0 +1,242 @@
+package main
+
+import (
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"unicode/utf8"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/cli/unibusctl/guide"
+	"unibus.internal/cli/unibusctl/term"
+	"unibus.internal/docs"
+)
+
+// helpScreens returns the help of every command in a window of 80 columns, by the command's name.
+func helpScreens(t *testing.T) map[string]string {
+	t.Helper()
+	screens := map[string]string{}
+	var walk func(path []string, c *cli.Command)
+	walk = func(path []string, c *cli.Command) {
+		a, out, errw := testApp()
+		a.Out = term.Window(out, 80)
+		if code := a.run(t.Context(), append(slices.Clone(path), "--help")); code != term.ExitDone {
+			t.Fatalf("%s --help: exit %d: %s", path, code, errw)
+		}
+		screens[strings.Join(path, " ")] = out.String()
+		for _, s := range c.Subcommands {
+			walk(append(slices.Clone(path), s.Name), s)
+		}
+	}
+	a, _, _ := testApp()
+	walk(nil, a.root())
+	if len(screens) < 100 {
+		t.Fatalf("only %d help screens", len(screens))
+	}
+	return screens
+}
+
+func checkWidth(t *testing.T, what, screen string) {
+	t.Helper()
+	for line := range strings.SplitSeq(screen, "\n") {
+		if utf8.RuneCountInString(line) > 80 {
+			t.Errorf("%s: wider than 80 columns: %s", what, line)
+		}
+	}
+}
+
+func TestHelpFits80Columns(t *testing.T) {
+	for name, screen := range helpScreens(t) {
+		checkWidth(t, name+" --help", screen)
+	}
+	checkWidth(t, "the first commands", firstCommands)
+}
+
+// An example that the help has wrapped is still one command line for a shell.
+func TestWrappedExamplesCanBePasted(t *testing.T) {
+	wrapped := 0
+	for name, screen := range helpScreens(t) {
+		_, examples, _ := strings.Cut(screen, "\nExample:\n")
+		wrapped += strings.Count(examples, "\\\n")
+		for line := range strings.Lines(strings.ReplaceAll(examples, "\\\n", "")) {
+			for _, example := range commandsIn(line) {
+				if why := misunderstood(example, false); why != "" {
+					t.Errorf("%s: %s: %s", name, line, why)
+				}
+			}
+		}
+	}
+	if wrapped == 0 {
+		t.Error("no example was wrapped")
+	}
+}
+
+func TestHelpGroupsEveryCommand(t *testing.T) {
+	for name, screen := range helpScreens(t) {
+		if _, rest, found := strings.Cut(screen, "Other commands:"); found {
+			t.Errorf("%s: add these to commandGroups:%s", name, strings.Split(rest, "\n\n")[0])
+		}
+	}
+}
+
+// Every guess runs the command that the user means, with these flags and arguments.
+func TestGuessedCommandsRun(t *testing.T) {
+	for line, want := range map[string]string{
+		"status":                             "cluster status",
+		"health -o json":                     "cluster status",
+		"get nodes":                          "cluster status",
+		"node ls":                            "cluster status",
+		"cluster info":                       "cluster status",
+		"version":                            "version",
+		"pub ops hi":                         "room pub ops hi",
+		"--json pub ops status":              "room pub ops status",
+		"sub ops -f":                         "room sub --follow=true ops",
+		"logs ops":                           "room history ops",
+		"ack alerts 7":                       "room ack alerts 7",
+		"ls":                                 "room list",
+		"user ls":                            "user list",
+		"users --role admin":                 "user list --role=admin",
+		"rooms create ops":                   "room create ops",
+		"get users":                          "user list",
+		"get user bob":                       "user show bob",
+		"get room ops":                       "room show ops",
+		"room get ops plan.pdf":              "room get ops plan.pdf",
+		"describe room ops":                  "room show ops",
+		"room info ls":                       "room show ls",
+		"create room ops --retention 7d":     "room create --max-age=7d ops",
+		"add room ops":                       "room create ops",
+		"room add ops bob":                   "room add ops bob",
+		"room edit ops --retention=7d":       "room set --max-age=7d ops",
+		"suspend user bob":                   "user suspend bob",
+		"user rm bob":                        "user revoke bob",
+		"hook rm alerts backup":              "hook revoke alerts backup",
+		"invite rm 0123456789abcdef":         "invite withdraw 0123456789abcdef",
+		"invite create bob --room ops":       "invite create --handle=bob",
+		"user add bob UA":                    "user add --handle=bob --sign-pub=UA",
+		"user create --handle bob UA":        "user add --handle=bob --sign-pub=UA",
+		"webhook add alerts backup":          "hook create --name=backup alerts",
+		"identity new bob.nk":                "identity new --out=bob.nk",
+		"context ls":                         "profile list",
+		"room admit ops bob":                 "room approve ops bob",
+		"room refuse ops bob":                "room deny ops bob",
+		"room hide ops 7":                    "room delete-message ops 7",
+		"room forwards":                      "room forwarders",
+		"room call alerts --ntfy https://n1": "room pager --ntfy=https://n1 alerts",
+	} {
+		a, _, _ := testApp()
+		root, got := a.root(), ""
+		var record func(commands []*cli.Command)
+		record = func(commands []*cli.Command) {
+			for _, command := range commands {
+				record(command.Subcommands)
+				command.Action = func(c *cli.Context) error {
+					words := strings.Fields(a.Command)[1:]
+					for _, f := range command.Flags {
+						if _, repeats := f.(*cli.StringSliceFlag); c.IsSet(f.Names()[0]) && !repeats {
+							words = append(words, "--"+f.Names()[0]+"="+c.String(f.Names()[0]))
+						}
+					}
+					got = strings.Join(append(words, c.Args().Slice()...), " ")
+					return nil
+				}
+			}
+		}
+		record(root.Subcommands)
+		if err := a.Run(t.Context(), root, strings.Fields(line), nil); err != nil || got != want {
+			t.Errorf("%s runs %q, want %q: %v", line, got, want, err)
+		}
+	}
+}
+
+// A guess that would do something else than the user means runs nothing, and gets a hint.
+func TestWrongGuessesGetAHint(t *testing.T) {
+	for line, want := range map[string]string{
+		"logout":                   "Try: unibusctl profile --help",
+		"alerts":                   "Try: unibusctl help pager",
+		"stream ls":                "Try: unibusctl room --help",
+		"members ops":              "did you mean room members?",
+		"revoke bob":               "did you mean user revoke or hook revoke?",
+		"staus":                    "did you mean status?",
+		"top":                      "unknown command \"top\"\n",
+		"delete room ops":          "did you mean archive?",
+		"room rm ops":              "unibusctl room archive ops",
+		"room add ops":             "Try: unibusctl room create ops",
+		"room get ops":             "Try: unibusctl room show ops",
+		"user add bob":             "Try: unibusctl invite create --help",
+		"invite create bob ann":    "unexpected argument \"ann\"\n",
+		"user list --context prod": "--profile NAME",
+		"user list -o yaml":        "--output is json, wide or table",
+		"sub ops --since 1h":       "--from 10m",
+	} {
+		a, out, errw := testApp()
+		if code := a.run(t.Context(), strings.Fields(line)); code != term.ExitUsage || out.Len() > 0 || !strings.Contains(errw.String(), want) {
+			t.Errorf("%s: exit %d, want %q in: %s", line, code, want, errw)
+		}
+	}
+}
+
+// Each entry of the syntax names what exists, and none hides a command or is hidden by one.
+func TestSyntaxMatchesTheCommands(t *testing.T) {
+	syntax, screens := commandSyntax(), helpScreens(t)
+	others := maps.Clone(syntax.Aliases)
+	maps.Copy(others, syntax.Deprecated)
+	for name, target := range others {
+		if screens[name] != "" || screens[target] == "" {
+			t.Errorf("%q is a command, or %q is none", name, target)
+		}
+	}
+	for command, flags := range syntax.Operands {
+		for _, flag := range flags {
+			if !strings.Contains(screens[command], "  --"+flag+" ") {
+				t.Errorf("%s has no flag --%s", command, flag)
+			}
+		}
+	}
+	for guess, hint := range syntax.Hints {
+		words := strings.Fields(guess)
+		if why := misunderstood(words, true); !strings.Contains(why, hint.Problem) {
+			t.Errorf("%s does not get its hint, but: %s", guess, why)
+		}
+		for _, next := range commandsIn(hint.Next) {
+			if why := misunderstood(next, false); why != "" {
+				t.Errorf("the hint for %s: %s", guess, why)
+			}
+		}
+	}
+}
+
+func TestGuidesAreFoundByTopic(t *testing.T) {
+	pages, _ := guide.Pages(docs.Guides)
+	for file, topics := range guideTopics {
+		page, found := guide.Find(pages, file)
+		for _, topic := range topics {
+			a, out, _ := testApp()
+			if a.run(t.Context(), []string{"help", topic}); !found || !strings.HasPrefix(out.String(), page.Title+"\n") {
+				t.Errorf("help %s does not print %s, but: %.60s", topic, file, out)
+			}
+		}
+	}
+}
+
+func TestOutputFlagSelectsJSON(t *testing.T) {
+	a, out, errw := testApp()
+	a.Version = "v1.2.3"
+	if code := a.run(t.Context(), []string{"version", "-o", "json"}); code != 0 || out.String() != "{\n  \"version\": \"v1.2.3\"\n}\n" {
+		t.Errorf("exit %d: %s%s", code, out, errw)
+	}
+}
+
+// retiredWords are those that the glossary has replaced.
+var retiredWords = regexp.MustCompile(`for good|for ever|company account|lease holders|\bthe audit[^ ]|\bthe audit [^l]|\ba shift\b|` +
+	`\bbudget\b|prolong|\b[Tt]he page\b|\ba forward\b|room (admit|refuse|hide|forwards|call)\b`)
+
+func TestHelpUsesTheGlossary(t *testing.T) {
+	for name, screen := range helpScreens(t) {
+		if word := retiredWords.FindString(strings.Join(strings.Fields(screen), " ")); word != "" {
+			t.Errorf("%s --help says %q", name, word)
+		}
+	}
+}
