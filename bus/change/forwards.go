@@ -50,7 +50,7 @@ func mayForward(ctx context.Context, s *Store, k bus.UserKey) error {
 	}
 	if len(all) >= bus.MaxForwards || mine >= bus.ForwardsPerUser {
 		return bus.E(bus.Forbidden, "a cluster has at most %d forwards, and a user %d; removed ones count for a month", bus.MaxForwards, bus.ForwardsPerUser).
-			WithHint("unibusctl room forwards shows them. Use --name of an old one again")
+			WithHint("unibusctl room forwarders shows them. Use --name of an old one again")
 	}
 	return nil
 }

@@ -35,6 +35,9 @@ func aclExplainCommand(a *app) *cli.Command {
 			if !x.Admitted {
 				a.Say("%s is not admitted: %s", x.User.Handle, x.Reason)
 			}
+			if a.Brief() {
+				return showAccess(a, x)
+			}
 			return a.Print(map[string]any{"access": x}, func(t table.Writer) {
 				t.AppendHeader(table.Row{"may", "subject", "because of"})
 				for _, r := range x.Publish {

@@ -124,7 +124,7 @@ func proofOf(c bus.Change, next string) error {
 	switch {
 	case len(c.Unproven) > 0:
 		if node := c.Unproven[0]; node != bus.UnknownNodes {
-			next += bus.Command("; only if the node is switched off for good: unibusctl cluster forget %s", node)
+			next += bus.Command("; only if the node is switched off permanently: unibusctl cluster forget %s", node)
 		}
 		return &unproven{bus.E(bus.Unavailable, "%s: committed, not proven on %s: revision %d, closed %d, servers %s",
 			c.What, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.Typed(next))}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"regexp"
@@ -18,7 +19,8 @@ import (
 const explainTimeout = 3 * time.Second
 
 var (
-	noRoomMessage   = regexp.MustCompile(`^no room (\S+)$`)
+	noRoomMessage   = regexp.MustCompile(`^(?:no|you may not write into|you are not a member of) room (\S+)$`)
+	refusedMessage  = regexp.MustCompile(`^(this node cannot decide now|no quorum: the nonce was not recorded)`)
 	makeDurableHint = regexp.MustCompile(`^unibusctl room set (\S+) --durable$`)
 )
 
@@ -38,10 +40,13 @@ func explainError(ctx context.Context, a *app, err error) error {
 	switch {
 	case e.Code == bus.Unauthenticated && strings.Contains(e.Msg, "a signed request of an active user is needed"):
 		better = explainRefusedKey(ctx, a)
-	case e.Code == bus.NotFound && noRoomMessage.MatchString(e.Msg):
+	case noRoomMessage.MatchString(e.Msg):
 		better = explainMissingRoom(ctx, a, bus.RoomID(noRoomMessage.FindStringSubmatch(e.Msg)[1]))
 	case e.Code == bus.Unavailable && strings.HasPrefix(e.Msg, "no server can be reached"):
 		better = explainUnreachable(ctx, a)
+	case e.Code == bus.Unavailable && a.BriefErrors() && refusedMessage.MatchString(e.Msg): // a script must not wait for this
+		better = cmp.Or(explainUnreachable(ctx, a), bus.E(bus.Unavailable, "the node cannot reach a quorum right now, and fails closed").
+			WithHint("repeat the command in a few seconds; if it still fails: unibusctl status"))
 	case makeDurableHint.MatchString(e.Hint):
 		if hint := durableHint(ctx, a, makeDurableHint.FindStringSubmatch(e.Hint)[1]); hint != "" {
 			return bus.E(e.Code, "%w", err).WithHint("%s", bus.Typed(hint))
@@ -109,9 +114,13 @@ func explainMissingRoom(ctx context.Context, a *app, room bus.RoomID) *bus.Error
 // explainUnreachable recognises servers that run, and refuse connections for lack of a quorum.
 func explainUnreachable(ctx context.Context, a *app) *bus.Error {
 	health, err := a.reach().Health(ctx)
-	if err != nil || !lacksQuorum(health) {
+	if err != nil || !tooFewRun(health) {
 		return nil
 	}
+	return quorumError(health)
+}
+
+func quorumError(health []nodes.Health) *bus.Error {
 	return bus.E(bus.Unavailable, "%s", noQuorum(health)).WithHint("unibusctl status")
 }
 
@@ -128,7 +137,7 @@ func durableHint(ctx context.Context, a *app, room string) string {
 	case err != nil:
 		return ""
 	case r.Encrypted:
-		return "unibusctl room move --help: an encrypted room cannot become durable, but its members can move to a new one"
+		return "an encrypted room cannot become durable, but its members can move to a new one: unibusctl room move --help"
 	}
 	return bus.Command("unibusctl room set %s --durable", room)
 }

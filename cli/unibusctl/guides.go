@@ -58,7 +58,7 @@ func showGuide(name string, width int) (text string, ok bool) {
 		}
 	}
 	page, ok := guide.Find(pages, name)
-	if !ok {
+	if !ok || page.Name != name && commandSyntax().Aliases[name] != "" { // "help ack" does not mean backups
 		return "", false
 	}
 	return page.Text(width), true

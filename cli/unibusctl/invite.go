@@ -71,7 +71,9 @@ func runInviteCreate(ctx context.Context, a *app, i bus.NewInvite) error {
 			return err
 		}
 		join := joinLine(a, made.Token, pin)
-		if !a.JSON {
+		if a.Brief() {
+			a.Say("Created an invite for %s, valid for %s. Send them this command:", describeInvitee(made.InviteInfo), term.Span(i.TTL))
+		} else if !a.JSON {
 			a.Say("invite %s for %s, until %s; the newcomer runs:", made.ID, describeInvite(made.InviteInfo), term.Stamp(&made.ExpiresAt))
 		}
 		err = a.Result(map[string]any{"invite": made, "join": join}, "%s", join)

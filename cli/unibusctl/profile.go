@@ -51,6 +51,9 @@ func runProfileList(a *app) error {
 	for i, p := range all {
 		list[i] = shown{p.Name, p.Name == selected, p.APIURLs, p.Identity}
 	}
+	if a.Brief() {
+		return showProfiles(a, all, selected)
+	}
 	return term.Rows(&a.Console, map[string]any{"profiles": list}, list, table.Row{"", "name", "cluster", "key"}, func(p shown) table.Row {
 		return table.Row{map[bool]string{true: "*"}[p.Selected], p.Name, strings.Join(p.APIURLs, " "), p.Identity}
 	})

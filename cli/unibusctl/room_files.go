@@ -142,7 +142,7 @@ func printFileChange(a *app, done bus.BlobChange, what, already string) error {
 	}
 	s := fmt.Sprintf("%s in room %s: %s", done.Blob.Name, done.Room, what)
 	if a.Brief() {
-		return a.Paragraph("%s.", s)
+		return a.Paragraph("File %s.", s)
 	}
 	if done.Blob.SHA256 != "" {
 		s += fmt.Sprintf(", %s, sha256 %s", term.Size(done.Blob.Size), done.Blob.SHA256)

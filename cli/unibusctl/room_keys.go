@@ -279,7 +279,7 @@ func verifyRoom(ctx context.Context, a *app, k *client.Keys, id bus.RoomID, acce
 		t.AppendRows([]table.Row{
 			{"room", s.Room},
 			{"epoch", s.Epoch},
-			{"number", s.Number},
+			{reworded(a, "number", "fingerprint"), s.Number},
 			{"members", s.Members},
 			{"signed by", s.Signer.NKey()},
 			{"we have its key", s.HasKey},
@@ -292,7 +292,7 @@ func verifyRoom(ctx context.Context, a *app, k *client.Keys, id bus.RoomID, acce
 		return err
 	}
 	if !a.Yes {
-		a.Say("the same number at another member means the same room; --yes records that you have compared")
+		a.Say("the same fingerprint at another member means the same room; --yes records that you have compared")
 		return nil
 	}
 	return k.ConfirmRoom(s)
@@ -393,7 +393,7 @@ func verifyUser(ctx context.Context, a *app, k *client.Keys, o userVerifyOptions
 		return err
 	}
 	if err := a.Print(n, func(t table.Writer) {
-		t.AppendRows([]table.Row{{"user", o.user}, {"key", n.NKey}, {"number", n.Number}, {"compared", compared(n.Verified)}, {"trusted admin", n.Admin}})
+		t.AppendRows([]table.Row{{"user", o.user}, {"key", n.NKey}, {reworded(a, "number", "fingerprint"), n.Number}, {"compared", compared(n.Verified)}, {"trusted admin", n.Admin}})
 		if n.Was != nil {
 			t.AppendRow(table.Row{"was", n.Was.NKey()})
 		}
@@ -405,7 +405,7 @@ func verifyUser(ctx context.Context, a *app, k *client.Keys, o userVerifyOptions
 		return bus.E(bus.Forbidden, "%s had another key before: it is a new one, or somebody impersonates them", o.user).
 			WithHint("compare the fingerprint, then: unibusctl user verify %s --accept --yes", o.user)
 	case !a.Yes && !o.accept && !o.admin:
-		a.Say("the same number at their end means that each has the other's true key; --yes records that you have compared")
+		a.Say("the same fingerprint at their end means that each has the other's true key; --yes records that you have compared")
 		return nil
 	}
 	if err := a.Confirm(fmt.Sprintf("is the fingerprint at %s's end %s?", o.user, n.Number)); err != nil {

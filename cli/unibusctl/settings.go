@@ -297,6 +297,9 @@ func envCommand(a *app) *cli.Command {
 			"Example:\n  unibusctl env --json",
 		Action: func(*cli.Context) error {
 			warnOfNATS(a)
+			if a.Brief() {
+				return showSettings(a, a.set.origins)
+			}
 			return term.Rows(&a.Console, map[string]any{"settings": a.set.origins}, a.set.origins, table.Row{"setting", "value", "from"}, func(o origin) table.Row {
 				return table.Row{o.Name, o.Value, o.From}
 			})

@@ -21,12 +21,12 @@ var changeSentences = []struct {
 }{
 	{regexp.MustCompile(`^first admin (\S+) is \S+`), "Registered $1 as the first admin"},
 	{regexp.MustCompile(`^(?:already_)?registered \S+ as (\S+), (\w+)`), "Added user $1 as $2"},
-	{regexp.MustCompile(`^active (\S+)`), "Resumed $1"},
+	{regexp.MustCompile(`^active (\S+)$`), "Resumed $1"},
 	{regexp.MustCompile(`^already_(active|suspended|revoked) ([^ ,;]+)($|[,;])`), "No change: $2 is already $1$3"},
 	{regexp.MustCompile(`^rotated (\S+) from \S+ to \S+`), "Gave $1 the new key, and revoked the old one"},
 	{regexp.MustCompile(`^already_rotated (\S+) from \S+ to \S+`), "No change: $1 already has the new key"},
-	{regexp.MustCompile(`^changed (\S+): (\S+), (\w+), expires never`), "Updated $1: $2 is $3, without expiry"},
-	{regexp.MustCompile(`^changed (\S+): (\S+), (\w+), expires`), "Updated $1: $2 is $3 until"},
+	{regexp.MustCompile(`^changed (\S+): (\S+), (\w+), expires never`), "Updated user $2: $3, no expiry"},
+	{regexp.MustCompile(`^changed (\S+): (\S+), (\w+), expires`), "Updated user $2: $3 until"},
 	{regexp.MustCompile(`^changed room`), "Updated room"},
 	{regexp.MustCompile(`^changed the provider of accounts`), "Updated single sign-on"},
 	{regexp.MustCompile(`^already_so: room (\S+)$`), "No change: room $1 already has these settings"},
@@ -44,13 +44,16 @@ var changeSentences = []struct {
 	{regexp.MustCompile(`^asked to be (\w+) of room (\S+) for (\S+), once an owner agrees`), "Requested $3 as $1 in room $2; an owner has to approve"},
 	{regexp.MustCompile(`^(\S+) waits no more for access to room`), "Closed the request of $1 for room"},
 	{regexp.MustCompile(`^already_revoked (hook .*)`), "No change: $1 is already revoked"},
-	{regexp.MustCompile(`^closed (\d+) of`), "Closed $1 connection(s) of"},
+	{regexp.MustCompile(`^closed 1 of`), "Closed 1 connection of"},
+	{regexp.MustCompile(`^closed (\d+) of`), "Closed $1 connections of"},
+	{regexp.MustCompile(`^already_withdrawn (invite .*)`), "No change: $1 is already withdrawn"},
+	{regexp.MustCompile(`^withdrawn`), "Withdrew"},
 	{regexp.MustCompile(`^already_\w+:?`), "No change:"},
 }
 
 // pastTense matches the verbs with which the other results begin. Only they get a capital letter,
 // because a handle must keep its spelling.
-var pastTense = regexp.MustCompile(`^(suspended|revoked|archived|purged|withdrawn|the) `)
+var pastTense = regexp.MustCompile(`^(suspended|revoked|archived|purged|the) `)
 
 // describeChange returns what a change did, in plain words.
 func describeChange(what string) string {
@@ -74,8 +77,8 @@ func printChange(a *app, c bus.Change) error {
 	if c.Closed > 0 && c.Holders > 0 {
 		line += ", and closed " + term.Count(c.Closed, "connection")
 	}
-	if !c.Already {
-		line += confirmation(c)
+	if note, all := confirmation(c); !c.Already && (!all || a.Verbose || a.Fits(line+note+".")) {
+		line += note
 	}
 	if err := a.Paragraph("%s.", line); err != nil || !a.Verbose {
 		return err
@@ -94,15 +97,15 @@ func printChange(a *app, c bus.Change) error {
 }
 
 // confirmation says on how many nodes a change is in force. The others serve nobody until they have it.
-func confirmation(c bus.Change) string {
+func confirmation(c bus.Change) (note string, all bool) {
 	var confirmed, total int
 	if _, err := fmt.Sscanf(c.Callouts, "%d/%d", &confirmed, &total); err != nil || confirmed == 0 {
-		return ""
+		return "", true
 	}
 	if total = max(total, stream.Replicas); confirmed < total {
-		return fmt.Sprintf(" (confirmed on %d of %d nodes)", confirmed, total)
+		return fmt.Sprintf(" (confirmed on %d of %d nodes)", confirmed, total), false
 	}
-	return fmt.Sprintf(" (confirmed on all %d nodes)", total)
+	return fmt.Sprintf(" (confirmed on all %d nodes)", total), true
 }
 
 // describeNewRoom says which kind of room was created.

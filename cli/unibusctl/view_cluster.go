@@ -89,7 +89,7 @@ func problemsOf(n nodeView, now time.Time) (problems []bus.NodeFault) {
 	case n.health.URL == "" && len(n.report.Faults) == 0:
 		own.What = n.report.Why
 	case n.down():
-		own.What = "no answer from " + n.health.URL + ": " + why[strings.LastIndex(why, ": ")+1:]
+		own.What = "no answer: " + strings.TrimSpace(why[strings.LastIndex(why, ": ")+1:])
 	}
 	if own.What == "" || slices.ContainsFunc(problems, func(f bus.NodeFault) bool { return strings.Contains(own.What, f.What) }) {
 		return problems
@@ -99,8 +99,13 @@ func problemsOf(n nodeView, now time.Time) (problems []bus.NodeFault) {
 
 // lacksQuorum reports whether no node serves because too few of them run.
 func lacksQuorum(health []nodes.Health) bool {
+	return nodes.CountReady(health) == 0 && tooFewRun(health)
+}
+
+// tooFewRun reports whether some nodes answer, but fewer than a quorum. They serve until their leases expire.
+func tooFewRun(health []nodes.Health) bool {
 	running := countReached(health)
-	return nodes.CountReady(health) == 0 && running > 0 && running < quorum && len(health) >= stream.Replicas
+	return running > 0 && running < quorum && len(health) >= stream.Replicas
 }
 
 func countReached(health []nodes.Health) (reached int) {
@@ -135,7 +140,7 @@ func nextStep(health []nodes.Health, waited bool) string {
 }
 
 func startNodes(names string) string {
-	return "start " + names + "; if the machine is on, run there: systemctl status 'unibus-*'"
+	return "start " + names + ". On a machine that is up, see why it has stopped: systemctl status 'unibus-*'"
 }
 
 // notServing returns the error of cluster status, or nil if all nodes serve.
@@ -166,7 +171,7 @@ func clusterVerdict(views []nodeView, health []nodes.Health, problems int) strin
 	case len(out) > 0 && serving < quorum && len(views) >= stream.Replicas:
 		return fmt.Sprintf("CRITICAL: only %d of %d nodes is serving. A quorum needs %d NATS servers.", serving, len(views), quorum)
 	case len(out) > 0:
-		return fmt.Sprintf("DEGRADED: %s. %d of %d nodes serve all users, without redundancy.", which, serving, len(views))
+		return fmt.Sprintf("DEGRADED: %s. %d of %d nodes are serving, without redundancy.", which, serving, len(views))
 	case problems > 0:
 		return fmt.Sprintf("WARNING: all %d nodes are serving, with %s.", serving, term.Count(problems, "problem"))
 	case serving == 1:
@@ -210,7 +215,8 @@ func clusterProblems(a *app, views []nodeView, known *bus.Cluster, streams []nod
 	allServe := !slices.ContainsFunc(views, func(n nodeView) bool { return !n.serving() })
 	for _, s := range streams {
 		if why := streamProblem(s); why != "" && (allServe || s.Error != "") { // each stream lacks a node that is down
-			problems = append(problems, bus.NodeFault{What: "stream " + s.Stream + ": " + why})
+			prefix := "stream " + s.Stream + ": "
+			problems = append(problems, bus.NodeFault{What: prefix + strings.TrimPrefix(why, prefix)})
 		}
 	}
 	if known != nil {

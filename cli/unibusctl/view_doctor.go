@@ -21,37 +21,59 @@ func showDoctor(a *app, r doctor.Report, took time.Duration, names map[string]st
 		printDoctorAdvice(a, r)
 		return err
 	}
+	err := a.Paragraph("%s: %d of %d checks did not pass.", strings.ToUpper(r.Worst().String()), len(failed), len(r.Checks))
+	err = errors.Join(err, a.Text("\n"))
 	for i, c := range failed {
 		failed[i].Node = cmp.Or(names[c.Node], c.Node)
 	}
+	down := nodesDown(failed)
+	for _, node := range down {
+		err = errors.Join(err, a.Paragraph("FAIL %s is down: neither its NATS server nor its API answers", node))
+	}
+	failed = slices.DeleteFunc(failed, func(c doctor.Check) bool { return slices.Contains(down, c.Node) })
 	// The cluster's checks come last: they mostly follow from those of a node.
 	slices.SortStableFunc(failed, func(x, y doctor.Check) int {
 		return cmp.Or(cmp.Compare(rankOfNode(x.Node), rankOfNode(y.Node)), cmp.Compare(x.Node, y.Node))
 	})
-	err := a.Paragraph("%s: %d of %d checks did not pass.", strings.ToUpper(r.Worst().String()), len(failed), len(r.Checks))
-	for node := ""; len(failed) > 0; {
-		first := failed[0]
-		if first.Node != node {
-			node = first.Node
-			err = errors.Join(err, a.Text("\n"))
+	err = errors.Join(err, showFailedChecks(a, failed, len(down) == 0))
+	if len(down) > 0 { // the remedies of the other checks assume that all nodes run
+		err = errors.Join(err, a.Paragraph("Next: %s", startNodes(strings.Join(down, ", "))))
+	}
+	printDoctorAdvice(a, r)
+	return cmp.Or(err, error(&term.Verdict{Code: int(r.Worst())}))
+}
+
+// nodesDown returns the nodes on which nothing answers.
+func nodesDown(failed []doctor.Check) (down []string) {
+	silent := map[string]int{}
+	for _, c := range failed {
+		if (c.Name == "nats.tls" || c.Name == "membership") && strings.HasPrefix(c.Found, "does not answer") && !strings.Contains(c.Found, "x509") {
+			if silent[c.Node]++; silent[c.Node] == 2 {
+				down = append(down, c.Node)
+			}
 		}
-		alike := func(c doctor.Check) bool {
+	}
+	return down
+}
+
+// showFailedChecks prints one line for the checks of a node that are of the same kind.
+func showFailedChecks(a *app, failed []doctor.Check, withRemedies bool) (err error) {
+	for len(failed) > 0 {
+		first, before := failed[0], len(failed)
+		failed = slices.DeleteFunc(failed, func(c doctor.Check) bool {
 			return c.Node == first.Node && c.Status == first.Status && checkKind(c) == checkKind(first)
-		}
-		before := len(failed)
-		failed = slices.DeleteFunc(failed, alike)
+		})
 		name := first.Name
 		if more := before - len(failed) - 1; more > 0 {
 			name += fmt.Sprintf(" and %d more", more)
 		}
 		word := map[term.Severity]string{term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}[first.Status]
-		err = errors.Join(err, a.Paragraph("%s %s %s: %s", word, node, name, first.Found))
-		if first.Next != "" && !slices.ContainsFunc(failed, func(c doctor.Check) bool { return c.Node == node && c.Next == first.Next }) {
+		err = errors.Join(err, a.Paragraph("%s %s %s: %s", word, first.Node, name, first.Found))
+		if withRemedies && first.Next != "" && (len(failed) == 0 || failed[0].Next != first.Next) {
 			err = errors.Join(err, a.Paragraph("Next: %s", first.Next))
 		}
 	}
-	printDoctorAdvice(a, r)
-	return cmp.Or(err, error(&term.Verdict{Code: int(r.Worst())}))
+	return err
 }
 
 func rankOfNode(name string) int {
@@ -71,7 +93,15 @@ func printDoctorAdvice(a *app, r doctor.Report) {
 	for _, what := range r.Recommended {
 		a.Say("Recommended: %s", what)
 	}
+	var needs []string
 	for _, what := range r.Unasked {
-		a.Say("Skipped: %s", what)
+		if _, flag, ok := strings.Cut(what, ": give "); !ok {
+			a.Say("Skipped: %s", what)
+		} else if !slices.Contains(needs, flag) {
+			needs = append(needs, flag)
+		}
+	}
+	if len(needs) > 0 {
+		a.Say("More checks run with %s.", strings.Join(needs, " and "))
 	}
 }

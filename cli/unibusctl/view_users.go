@@ -144,6 +144,32 @@ func showConnections(a *app, list []bus.ConnectionInfo) error {
 	})
 }
 
+// showAccess prints the subjects of a user, with KEY in place of their key.
+func showAccess(a *app, x bus.AccessInfo) error {
+	var rows []table.Row
+	for i, r := range slices.Concat(x.Publish, x.Subscribe) {
+		verb := "publish"
+		if i >= len(x.Publish) {
+			verb = "subscribe"
+		}
+		rows = append(rows, table.Row{verb, strings.ReplaceAll(r.Subject, x.User.NKey, "KEY"), because(r)})
+	}
+	if err := showList(a, rows, table.Row{"may", "subject", "granted to"}, func(r table.Row) table.Row { return r }); err != nil || len(rows) == 0 {
+		return err
+	}
+	return a.Paragraph("KEY is %s", x.User.NKey)
+}
+
+func describeInvitee(i bus.InviteInfo) string {
+	switch {
+	case i.Handle == "":
+		return "a new " + string(i.Role)
+	case i.Role == bus.Admin:
+		return string(i.Handle) + " (admin)"
+	}
+	return string(i.Handle)
+}
+
 // showAudit prints each change once, by its outcome. An attempt without one stays, because that
 // change may have been made. name returns the handle of a key.
 func showAudit(a *app, records []bus.AuditRecord, name func(nkey string) string) error {

@@ -127,7 +127,7 @@ func (v *examination) crowds(ctx context.Context, d *admin.Live) {
 func (v *examination) forwards(ctx context.Context, d *admin.Live) {
 	all, err := change.Forwards(ctx, d.Store)
 	if err != nil {
-		v.add(term.Unknown, "cluster", "forwards", "unibusctl room forwards", "%v", err)
+		v.add(term.Unknown, "cluster", "forwards", "unibusctl room forwarders", "%v", err)
 		return
 	}
 	var idle []string
@@ -137,7 +137,7 @@ func (v *examination) forwards(ctx context.Context, d *admin.Live) {
 		}
 	}
 	if len(idle) > 0 {
-		v.add(term.Warning, "cluster", "forwards", "unibusctl room forwards", "%s", strings.Join(idle, "; "))
+		v.add(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", strings.Join(idle, "; "))
 		return
 	}
 	v.add(term.OK, "cluster", "forwards", "", "%d, and all work", len(all))

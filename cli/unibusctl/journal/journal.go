@@ -246,7 +246,7 @@ func (j *Journal) step(ctx context.Context, c *term.Console, ask Source) (more b
 			return false, bus.E(bus.Conflict, "the audit log ends with sequence %d, and %s goes on until %d: the cluster has lost a part of its audit log, "+
 				"or a node lags. The export goes on when newer entries show which", answer.Last, j.path, j.last).WithHint("unibusctl audit verify")
 		case check.First > j.last+1 && answer.Blocks[0].Seq > j.last+1:
-			c.WarnAlways("the audit has dropped what came after sequence %d: %s has a gap before %d", j.last, j.path, answer.Blocks[0].Seq)
+			c.WarnAlways("the audit log has dropped what came after sequence %d: %s has a gap before %d", j.last, j.path, answer.Blocks[0].Seq)
 			j.resumed = answer.Blocks[0].Seq
 		}
 	} else {

@@ -120,7 +120,7 @@ func (o *outages) status(s client.Status) {
 
 // Revoked returns the error with which a command ends whose key is revoked.
 func Revoked() error {
-	return bus.E(bus.Unauthenticated, "your key is revoked, for good").WithHint("use the new key, if you have replaced it. Otherwise make one for an admin, who gives it your name and rooms: unibusctl user rotate --help")
+	return bus.E(bus.Unauthenticated, "your key is revoked permanently").WithHint("use the new key, if you have replaced it. Otherwise make one for an admin, who gives it your name and rooms: unibusctl user rotate --help")
 }
 
 func (o *outages) stopWarning() {

@@ -33,9 +33,6 @@ func guideFor(c *Console, root *cli.Command, argv []string) (text string, ok boo
 	if c.Guide == nil || len(argv) != 2 || argv[0] != "help" || root.Command(argv[1]) != nil {
 		return "", false
 	}
-	if target := c.Syntax.Aliases[argv[1]]; target != "" && len(lookup(root, target).Subcommands) == 0 {
-		return "", false
-	}
 	return c.Guide(argv[1], c.helpWidth())
 }
 

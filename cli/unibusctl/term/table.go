@@ -40,17 +40,17 @@ func (t *Table) AppendRows(all []table.Row, config ...table.RowConfig) {
 	}
 }
 
-// Render returns a table as text. It draws borders on a terminal that is wide enough,
-// and plain columns for pipes, narrow windows and NO_COLOR.
+// Render returns a table as text. It has plain columns, which leave the most space for values,
+// and borders only with --color always in a window that is wide enough.
 func (c *Console) Render(t *Table) string {
-	if width, ok := c.decorate(); ok {
+	width, _ := c.Out.size()
+	if c.Color == "always" {
 		t.SetStyle(table.StyleRounded)
 		s := Printable(t.Render())
 		if width == 0 || longestLine(s) <= width {
 			return s
 		}
 	}
-	width, _ := c.Out.size()
 	return t.plain(width)
 }
 
@@ -126,19 +126,6 @@ func (t *Table) labelled(width int) (lines []string) {
 		lines = append(lines, line)
 	}
 	return lines
-}
-
-// decorate reports whether tables on stdout get borders. width is that of the window,
-// or 0 if there is none.
-func (c *Console) decorate() (width int, ok bool) {
-	width, tty := c.Out.size()
-	switch {
-	case c.Color == "always":
-		return width, true
-	case c.Color == "never", c.Getenv("NO_COLOR") != "":
-		return 0, false
-	}
-	return width, tty
 }
 
 func plainStyle() table.Style {

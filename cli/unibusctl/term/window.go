@@ -34,6 +34,12 @@ func (c *Console) Interactive() bool {
 	return out || err || isTerminal(c.In)
 }
 
+// Fits reports whether stdout shows a text on one line.
+func (c *Console) Fits(line string) bool {
+	width, _ := c.Out.size()
+	return width == 0 || length(line) < width
+}
+
 // Paragraph prints text on stdout, wrapped to the window.
 func (c *Console) Paragraph(format string, args ...any) error {
 	width, _ := c.Out.size()

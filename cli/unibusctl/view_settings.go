@@ -1,0 +1,31 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"unibus.internal/bus/client"
+)
+
+func showProfiles(a *app, profiles []client.Profile, selected string) error {
+	return showList(a, profiles, table.Row{"current", "name", "cluster"}, func(p client.Profile) table.Row {
+		cluster := strings.Join(p.APIURLs, "")
+		if more := len(p.APIURLs) - 1; more > 0 {
+			cluster = fmt.Sprintf("%s and %d more", p.APIURLs[0], more)
+		}
+		return table.Row{map[bool]string{true: "*"}[p.Name == selected], p.Name, cluster}
+	})
+}
+
+// showSettings prints the addresses, and the other settings that do not have their default.
+func showSettings(a *app, settings []origin) error {
+	var f fields
+	for _, o := range settings {
+		if o.From != "default" || strings.HasSuffix(o.Name, "-url") {
+			f.add(o.Name, strings.ReplaceAll(o.Value, ",", ", ")+" ("+o.From+")")
+		}
+	}
+	return a.Fields(f)
+}
