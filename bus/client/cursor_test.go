@@ -182,6 +182,23 @@ func TestInvalidMessagesDoNotStallASubscription(t *testing.T) {
 	}
 }
 
+// The rate limit on key requests also holds if each request takes longer than its interval.
+func TestSlowKeyRequestsEarnNoFurtherOnes(t *testing.T) {
+	v, alice, bob, _ := company(t)
+	raw, err := alice.seal(t, "x")
+	fine(t, err)
+	start, before := time.Now(), v.asked.Load()
+	bob.now = func() time.Time { return start.Add(time.Duration(v.asked.Load()-before) * 2 * askAgain) }
+	l := bob.keys.of("ops").listen(true)
+	for range 10 * askBurst {
+		_, err := l.open(t.Context(), alice.Key(), "disk", under(999, raw))
+		refused(t, err, bus.Forbidden, "epoch 999")
+	}
+	if n := v.asked.Load() - before; n > 2*askBurst {
+		t.Errorf("the servers were asked %d times", n)
+	}
+}
+
 // unwritableTrust fails while broken is set, like a file on a full disk.
 type unwritableTrust struct {
 	TrustStore

@@ -799,6 +799,8 @@ func (r *roomKeys) epoch(ctx context.Context, sender bus.UserKey, epoch uint64) 
 		}
 		if key, ok = r.secrets[epoch]; ok {
 			r.asks[sender].left++ // the epoch exists: only requests in vain count
+		} else {
+			r.asks[sender].at = r.keys.cfg.Now() // or each slow request would earn the next one
 		}
 	}
 	if ok {

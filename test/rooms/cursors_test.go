@@ -371,16 +371,18 @@ func (c *cursors) gaps(t *testing.T) {
 
 	c.read(t, 1, secret, "wait=0&from=1", http.StatusOK, `{"missing":4,"lost":2}`, "m-12;")
 	c.read(t, 2, secret, "wait=0", http.StatusOK, `{"missing":2,"lost":2}`, "m-3;")
-	for _, r := range []*output{
-		subscribe(t, room, sdk.FromSequence(1)),
-		c.start(t, seed, "room", "sub", id, "--from", "1", "--follow", "--quiet"),
-		c.start(t, seed, "room", "history", id, "--from", "1"),
-		c.start(t, seed, "room", "pipe", "--json", id+"@1"),
-		c.start(t, seed, "room", "forward", id, "--from", "1", "--exec", "cat"),
+	subscribe(t, room, sdk.FromSequence(1)).shows(t, expired, lost, "m-12;")
+	for _, args := range [][]string{ // one at a time: each read across the gap searches all replicas
+		{"room", "sub", id, "--from", "1", "--follow", "--quiet"},
+		{"room", "history", id, "--from", "1"},
+		{"room", "pipe", "--json", id + "@1"},
+		{"room", "forward", id, "--from", "1", "--exec", "cat"},
 	} {
+		r := c.start(t, seed, args...)
 		if r.shows(t, expired, lost, "m-12;"); strings.Contains(r.String(), "message 5 ") {
 			t.Errorf("%s reports a hidden message: %s", r.name, r.String())
 		}
+		r.stop()
 	}
 	if r := c.run(t, "room", "history", id); !strings.Contains(r.Stderr, lost) || strings.Contains(r.Stderr, "no longer stored") || strings.Count(r.Stdout, "\n") != 7 {
 		t.Errorf("the newest messages: %s%s", r.Stdout, r.Stderr)
