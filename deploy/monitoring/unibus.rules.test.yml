@@ -681,3 +681,20 @@ tests:
               summary: "a change of access in c1 has not been copied off the site for more than five minutes: a lost site would undo it"
               runbook_url: docs/operate/backups.md#copy-access-changes-off-the-site
       - {eval_time: 12m, alertname: UnibusStateBackupLate, exp_alerts: []}
+  # n2 runs with a leaf node listener for two minutes.
+  - interval: 1m
+    input_series:
+      - series: 'unibus_nats_foreign_listener{cluster="c1",node="n2",kind="leafnode"}'
+        values: '0 0 1 1 0 0'
+      - series: 'unibus_nats_foreign_listener{cluster="c1",node="n2",kind="mqtt"}'
+        values: '0x5'
+    alert_rule_test:
+      - {eval_time: 1m, alertname: UnibusForeignListener, exp_alerts: []}
+      - eval_time: 2m
+        alertname: UnibusForeignListener
+        exp_alerts:
+          - exp_labels: {cluster: c1, node: n2, kind: leafnode, severity: critical}
+            exp_annotations:
+              summary: "nats-server of n2 has a leafnode listener, which bypasses access control"
+              runbook_url: docs/operate/when-something-is-wrong.md#a-listener-bypasses-access-control
+      - {eval_time: 4m, alertname: UnibusForeignListener, exp_alerts: []}

@@ -94,6 +94,15 @@ groups:
           summary: "{{ $labels.peer }} will fail if nobody acts: unibusctl cluster status says what it is and what to do"
           runbook_url: docs/operate/when-something-is-wrong.md#a-faulty-node
 
+      # No "for": such a listener is never harmless, and appears only with a restart.
+      - alert: UnibusForeignListener
+        expr: unibus_nats_foreign_listener > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "nats-server of {{ $labels.node }} has a {{ $labels.kind }} listener, which bypasses access control"
+          runbook_url: docs/operate/when-something-is-wrong.md#a-listener-bypasses-access-control
+
       - alert: UnibusNATSDown
         expr: unibus_nats_up == 0
         for: 1m

@@ -64,6 +64,7 @@ func alertFaults() []alertFault {
 		{"a provider of accounts that is away", []string{"UnibusAccountsNotProlonged"}, nil, providerGone},
 		{"a state backup whose command fails", []string{"UnibusStateBackupLate"}, nil, stateBackupFails},
 		{"a damaged replica", []string{"UnibusReplicaDamaged"}, nil, replicaDamaged},
+		{"a leaf node listener", []string{"UnibusForeignListener"}, nil, leafListener},
 		{"a store that is too small", []string{"UnibusStorageNearLimit"}, nil, smallStore},
 		{"a node is no longer scraped", []string{"UnibusTargetMissing"}, nil, targetsGone(1)},
 		{"no node is scraped", []string{"UnibusAllDown"}, nil, targetsGone(6)},
@@ -608,6 +609,27 @@ func smallStore(t *testing.T, m *monitored, _ *prometheus) func() {
 		m.StartNode(3, cluster.NATS)
 	}
 	restart(small)
+	return func() {
+		restart(good)
+		m.WaitHealthy(time.Minute)
+	}
+}
+
+// leafListener restarts the server of n2 with a leaf node listener.
+func leafListener(t *testing.T, m *monitored, _ *prometheus) func() {
+	file := filepath.Join(m.Etc(2), "nats", "conf.d", "local.conf")
+	good, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	restart := func(text []byte) {
+		if err := cluster.WriteFile(file, text, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		m.Term(2, cluster.NATS)
+		m.StartNode(2, cluster.NATS)
+	}
+	restart(fmt.Appendf(slices.Clone(good), "\nleafnodes { listen: %q }\n", cluster.Loopback(cluster.FreePort(t))))
 	return func() {
 		restart(good)
 		m.WaitHealthy(time.Minute)

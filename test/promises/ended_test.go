@@ -20,9 +20,14 @@ var ended = map[string]map[string]string{
 // when it is no longer true.
 var amendments = map[string][]amendment{cluster.Release6: amendments6, cluster.Release7: amendments7}
 
-var amendments7 = []amendment{}
+var amendments7 = []amendment{oversizedBody}
+
+var oversizedBody = amendment{
+	"test/api/threats_test.go", "sig.MaxBody + 1: 401}", "sig.MaxBody + 1: 413}", "a body that was too large was reported as a wrong signature",
+}
 
 var amendments6 = []amendment{
+	oversizedBody,
 	{
 		"cli/unibusctl/testdata/script/completion.txtar",
 		"exec unibusctl identity show -- '' --generate-bash-completion",

@@ -1,0 +1,43 @@
+package controls
+
+// clients has the controls for what stock clients could do to others.
+var clients = []Control{
+	{
+		"reserved-queue", "a reader joins the recorders, and messages are not stored",
+		[]Edit{{"bus/access/queues.go", "g.plain() && denied == nil {", "false {"}},
+		[]Test{{Dir: "test/rooms", Name: "TestStockClients/recorder_queue", Says: "a reader has joined the recorders"}},
+	},
+	{
+		"old-recorder-queue", "the same in a room that became durable before level 8",
+		[]Edit{{"bus/access/queues.go", "if g.Grown {", "if false {"}},
+		[]Test{{Dir: "test/rooms", Name: "TestStockClients/recorder_queue_from_level_7", Says: "has joined the recorders"}},
+	},
+	{
+		"restricted-queues", "a reader takes jobs from workers although the room forbids it",
+		[]Edit{{"bus/access/queues.go", "if g.OwnQueuesOnly {", "if false {"}},
+		[]Test{{Dir: "test/rooms", Name: "TestStockClients/restricted_queues", Says: "a reader joins the queue group"}},
+	},
+	{
+		"restricting-closes", "a reader who is in a queue group stays there when the room forbids it",
+		[]Edit{{"bus/access/rights.go", "(!g.OwnQueuesOnly || other.OwnQueuesOnly)", "true"}},
+		[]Test{{Dir: "bus/access", Name: "TestRestrictingQueuesEndsWiderSessions"}},
+	},
+	{
+		"clear-text", "an encrypted room stores messages and files in the clear",
+		[]Edit{
+			{"services/membership/recorder/recorder.go", "if n.encrypted && ", "if false && "},
+			{"services/membership/api/blobs.go", "if encrypted && left == size", "if false && left == size"},
+		},
+		[]Test{{Dir: "test/rooms", Name: "TestStockClients/clear_text", Says: "clear text over the subjects"}},
+	},
+	{
+		"foreign-listener", "a node with a leaf node listener says that it enforces access",
+		[]Edit{{"services/membership/api/health.go", `&& bypass == ""`, `|| bypass != ""`}},
+		[]Test{{Dir: "test/rooms", Name: "TestStockClients/foreign_listener", Says: "/healthz to name the listener"}},
+	},
+	{
+		"frame-memory", "messages without a payload fill the memory of a node with their headers",
+		[]Edit{{"services/membership/recorder/recorder.go", "max(m.received, len(m.Data))", "len(m.Data)"}},
+		[]Test{{Dir: "services/membership/recorder", Name: "TestWholeFramesCountAgainstTheMemoryLimit"}},
+	},
+}
