@@ -65,7 +65,7 @@ var (
 // Every command that a message proposes exists, with its flags and as many arguments as it
 // needs. TestDocs in test/manual follows the hints of common mistakes on a cluster.
 func TestHintsCanBeFollowed(t *testing.T) {
-	checked := 0
+	checked, renamed := 0, commandSyntax().Deprecated
 	messages(t, func(where, text string) {
 		for _, command := range strings.Split(text, term.Program+" ")[1:] {
 			if end := hintEnds.FindStringIndex(command); end != nil {
@@ -76,6 +76,9 @@ func TestHintsCanBeFollowed(t *testing.T) {
 				continue
 			}
 			checked++
+			if name := strings.Join(words[:min(2, len(words))], " "); renamed[name] != "" && !strings.HasPrefix(where, "room_request.go") { // its table is released
+				t.Errorf("%s: %s is now %s", where, name, renamed[name])
+			}
 			why := misunderstood(words, true)
 			for last := len(words) - 1; last > 0 && strings.Contains(why, "argument") && prose.MatchString(words[last]); last-- { // the sentence goes on
 				words = words[:last]

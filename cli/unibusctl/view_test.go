@@ -182,7 +182,7 @@ func screens() map[string]func(a *app) error {
 				return bus.AuditRecord{AuditEntry: bus.AuditEntry{At: viewNow, Kind: kind, Request: request, Action: action, Result: result, Actor: "ann", User: "bob", Detail: detail}}
 			}
 			return showAudit(a, []bus.AuditRecord{
-				record(bus.AuditAttempt, "1", "user.suspend", "", ""), record(bus.AuditOutcome, "1", "user.suspend", "ok", "suspended bob"),
+				record(bus.AuditAttempt, "1", "user.suspend", "", ""), record(bus.AuditOutcome, "1", "user.suspend", "ok", ""),
 				record(bus.AuditConnect, "", "connect", "deny", "suspended"), record(bus.AuditAttempt, "2", "user.revoke", "", ""),
 			}, func(name string) string { return name })
 		},

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -59,6 +60,8 @@ func expiresIn(a *app, t *time.Time) string {
 	}
 	return ageOf(a, *t) + " ago"
 }
+
+var nkeyPattern = regexp.MustCompile(`\bU[A-Z2-7]{55}\b`)
 
 // shortKey abbreviates an nkey to what tells users apart. It returns a handle unchanged.
 func shortKey(s string) string {
@@ -187,8 +190,8 @@ func showAudit(a *app, records []bus.AuditRecord, name func(nkey string) string)
 		if r.Room != "" {
 			target = strings.TrimPrefix(target+" in room "+string(r.Room), " in ")
 		}
-		if r.Detail != "" && (target == "" || r.Result != "ok" && r.Result != "allow" && r.Result != "already") {
-			target = strings.TrimPrefix(target+": "+r.Detail, ": ")
+		if r.Detail != "" && r.Result != "allow" {
+			target = strings.TrimPrefix(target+": "+nkeyPattern.ReplaceAllStringFunc(r.Detail, shortKey), ": ")
 		}
 		return table.Row{r.At.UTC().Format("01-02 15:04:05"), shortKey(name(r.Actor)), r.Action, cmp.Or(r.Result, string(r.Kind)), target}
 	})

@@ -651,7 +651,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
-              summary: "no machine works on 2 forwards of c1: unibusctl room forwards"
+              summary: "no machine works on 2 forwards of c1: unibusctl room forwarders"
               runbook_url: docs/use/programs.md#when-a-forward-stands-still
       - {eval_time: 3m, alertname: UnibusForwardStuck, exp_alerts: []}
       - eval_time: 5m
@@ -659,7 +659,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
-              summary: "the target of 1 forwards of c1 refuses: unibusctl room forwards"
+              summary: "the target of 1 forwards of c1 refuses: unibusctl room forwarders"
               runbook_url: docs/use/programs.md#when-a-forward-stands-still
   # c1 copies one change in time, and the next one late, while n2 is down. c2 has no state backups.
   - interval: 1m

@@ -356,7 +356,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "no machine works on {{ $value }} forwards of {{ $labels.cluster }}: unibusctl room forwards"
+          summary: "no machine works on {{ $value }} forwards of {{ $labels.cluster }}: unibusctl room forwarders"
           runbook_url: docs/use/programs.md#when-a-forward-stands-still
 
       - alert: UnibusForwardStuck
@@ -365,7 +365,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the target of {{ $value }} forwards of {{ $labels.cluster }} refuses: unibusctl room forwards"
+          summary: "the target of {{ $value }} forwards of {{ $labels.cluster }} refuses: unibusctl room forwarders"
           runbook_url: docs/use/programs.md#when-a-forward-stands-still
 
   # The metric exists only where state backups are set up.

@@ -41,7 +41,7 @@ var notRun = []rule{
 	{`ntfy\.example\.org`, "needs a service that gets the messages; test/rooms gives forwards and calls a real one"},
 	{`^#!/bin/sh`, "is a job for cron; TestHooks runs it as it stands"},
 	{`^(sqlite3|jq|for file|old\(\))|--direct import`, "needs another system; TestImport runs it as it stands"},
-	{`unibusctl join( \S+ --ca-pin \S+)?$|--no-account`, "needs a provider of company accounts; make sso does the same"},
+	{`unibusctl join( \S+ --ca-pin \S+)?$|--no-sso`, "needs a provider of company accounts; make sso does the same"},
 	{`--direct bootstrap|restore .*(backup\.key --dry-run|--revoked)`, "needs an empty cluster; make fleet and TestBackup do the same"},
 	{`restore .*--state-backup`, "needs an empty cluster; TestStateBackup does the same"},
 	{`cluster (accept|repair|forget)|kv revert`, "needs a damaged cluster; test/operate and test/access damage one for each"},
@@ -57,7 +57,7 @@ var scenes = []rule{
 	{`sub 'room\.dev`, "! % 2>said\ngrep 'permissions violation' said"},
 	{`^nats --server`, "export UNIBUS_NATS_URL=@NATS UNIBUS_CA=client-ca.crt UNIBUS_IDENTITY=admin.nk ME=$(key admin.nk)\nfollow ping said %"},
 	{`room sub|^nats .* sub `, `follow ping said %`},
-	{`room forward ops`, "follow ping said %\nunibusctl room forwards ops --remove forward"},
+	{`room forward ops`, "follow ping said %\nunibusctl room forwarders ops --remove forward"},
 	{`unibusctl ui`, `follow http said %`},
 	{`audit export`, `follow user.add audit.jsonl %`},
 	{`--sign-pub U`, "mkdir -p ~/.config/unibus/alice\n[ -e *-new.nk ] || unibusctl identity new --out a-new.nk\n%"},
@@ -70,7 +70,7 @@ var scenes = []rule{
 	{`room appoint`, "UNIBUS_IDENTITY=bob.nk unibusctl room check\nunibusctl room add vault bob --role owner\n%"},
 	{`room remove oncall`, "unibusctl room add oncall ann\n%"},
 	{`unibusctl hook revoke`, "unibusctl hook create alerts --name backup\n%"},
-	{`room hide`, "unibusctl room pub log secret\n%"},
+	{`room delete-message`, "unibusctl room pub log secret\n%"},
 	{`room ack`, "unibusctl room pub alerts failed --topic alert\n%"},
 	{`room put`, "echo >runbook.pdf\n%"},
 	{`--remove forward`, "follow ping said unibusctl room forward ops --exec COMMAND\n%"},
@@ -277,7 +277,7 @@ func script(lines []string) string {
 func given(text string) (commands string) {
 	named := names.FindAllString(text, -1)
 	for _, p := range people {
-		if slices.Contains(named, p) && !strings.Contains(text, "--handle "+p) {
+		if slices.Contains(named, p) && !strings.Contains(text, "--handle "+p) && !strings.Contains(text, "invite create "+p) {
 			commands += fmt.Sprintf("unibusctl identity new --out %[1]s.nk\nunibusctl user add --handle %[1]s --sign-pub $(key %[1]s.nk)\n", p)
 		}
 	}
@@ -375,7 +375,7 @@ func (r *reader) hintsWork(t *testing.T) {
 	for _, mistake := range []string{
 		"user show nobody", "room show nowhere", "room add ops nobody", "room create --durable alerts", "room get ops nothing",
 		"hook revoke alerts nothing --yes", "hook create ops --name backup", "invite withdraw 0123456789abcdef --yes", "invite create --handle admin",
-		"room admit ops bob", "conn list --server n9", "profile use nothing", "user revoke bob", "room frobnicate",
+		"room approve ops bob", "conn list --server n9", "profile use nothing", "user revoke bob", "room frobnicate",
 		"room history ops", "room rekey ops",
 	} {
 		t.Run(mistake, func(t *testing.T) {
