@@ -33,7 +33,7 @@ const (
 	newestBlock, olderBlock, indexFile, raftLog, raftSnapshot = "newest block", "older block", "index", "Raft log", "snapshot"
 
 	// roundsPerCluster limits the size of the room and the audit log, which every round enlarges.
-	roundsPerCluster = 5
+	roundsPerCluster = 10
 )
 
 func matrixStreams() []string {
@@ -85,7 +85,7 @@ func numberFromEnv(t *testing.T, name string, fallback int) int {
 // the node must say that it is damaged, until cluster refill --stream has compared the replicas.
 //
 // UNIBUS_DAMAGE_SEED orders the 200 cases, and packs them into 40 rounds. UNIBUS_DAMAGE_CASES is how many of them
-// run, after the first UNIBUS_DAMAGE_SKIP.
+// run, after the first UNIBUS_DAMAGE_SKIP. A round takes about a minute.
 func TestDamageMatrix(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("UNIBUS_FULL is not set: make chaos")

@@ -115,9 +115,9 @@ func TestDamage(t *testing.T) {
 // breakStoreCheck makes the check of n3's store fail, until the store is emptied.
 func (d *damaged) breakStoreCheck() {
 	d.t.Helper()
-	own := filepath.Join(d.dir, "n3", "state", "jetstream", "jetstream", "_unibus")
-	cluster.WaitFor(d.t, time.Minute, "a file in place of the check's directory", func() error {
-		return errors.Join(os.RemoveAll(own), os.WriteFile(own, nil, 0o600))
+	own := filepath.Join(d.dir, "n3", "state", "jetstream", "jetstream", "_unibus", "ledger")
+	cluster.WaitFor(d.t, time.Minute, "a file in place of the ledgers", func() error {
+		return errors.Join(os.RemoveAll(own), os.MkdirAll(filepath.Dir(own), 0o700), os.WriteFile(own, nil, 0o600))
 	})
 }
 

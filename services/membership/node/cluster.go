@@ -26,6 +26,9 @@ func (n *Node) learnMembers(ctx context.Context) {
 	var members []string
 	if slices.ContainsFunc(n.Cluster().Nodes, func(c bus.ClusterNode) bool { return c.Status == bus.NodeSilent }) {
 		members, _ = stream.Peers(ctx, n.cfg.Conn) // nil after an error
+		if m, _ := sys.AskMembers(ctx, n.cfg.Conn, len(members)); m.Size > len(members) {
+			members = m.Names // a node without a replica is a member too
+		}
 	}
 	if len(members) < others || slices.ContainsFunc(members, func(name string) bool { return strings.Contains(name, " ") }) {
 		members = nil

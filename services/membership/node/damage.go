@@ -73,7 +73,7 @@ func (n *Node) damagedLocked(node string) int {
 		streams[d.Stream] = true
 	}
 	for _, d := range n.differences {
-		if concerns(d, node) && !d.Lags {
+		if concerns(d, node) && provesDamage(d) {
 			streams[d.Stream] = true
 		}
 	}
@@ -90,10 +90,16 @@ func (n *Node) noticesLocked(node string) []storecheck.Notice {
 	return nil
 }
 
+// provesDamage reports whether only damage can cause a difference. In a bucket a server that was killed may keep
+// expired messages for ever. Those of the users bucket are not counted.
+func provesDamage(d replica.Difference) bool {
+	return !d.Lags && (d.Stream == stream.Name(stream.Users) || !strings.HasPrefix(d.Stream, "KV_"))
+}
+
 // concerns reports whether a node must warn of a difference. If no single node is to blame, two may be damaged, and
-// all warn. That does not hold for buckets in which a killed server keeps expired messages for ever.
+// all warn.
 func concerns(d replica.Difference, node string) bool {
-	return d.Node == node || d.Node == "" && (d.Stream == stream.Name(stream.Users) || !strings.HasPrefix(d.Stream, "KV_"))
+	return d.Node == node || d.Node == "" && provesDamage(d)
 }
 
 // differenceWarning returns the warning of a node for a difference that concerns it.
@@ -115,7 +121,7 @@ func (n *Node) unsafeLocked(node string) (streams []string) {
 		}
 	}
 	for _, d := range n.differences {
-		if d.Node == node && !d.Lags {
+		if d.Node == node && provesDamage(d) {
 			streams = append(streams, d.Stream)
 		}
 	}

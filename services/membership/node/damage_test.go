@@ -90,3 +90,11 @@ func TestMissingStoreReportIsAWarning(t *testing.T) {
 		t.Errorf("after three minutes: %+v", got)
 	}
 }
+
+// Two killed servers may keep the same expired probes in a bucket. The third one is not damaged for lacking them.
+func TestExpiredMessagesOfOthersAreNoDamage(t *testing.T) {
+	n := &Node{cfg: Config{Node: "n3"}, differences: []replica.Difference{{Stream: "KV_UNIBUS_handles", Node: "n3"}, {Stream: "ROOM_ops", Node: "n3", Lags: true}}}
+	if n.Damaged() != 0 || len(n.unsafeLocked("n3")) != 0 {
+		t.Errorf("%d replicas count as damaged", n.Damaged())
+	}
+}

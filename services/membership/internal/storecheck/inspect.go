@@ -56,12 +56,16 @@ type ledger struct {
 type replica struct {
 	ledger
 	streamDir, raftDir string // streamDir is "" for the meta group
+	savedAt            time.Time
+	unsaved            bool // the ledger has changed since
 
 	// Files that are parsed again only when they have changed.
 	cachedAt time.Time
 	snapshot snapshot
 	config   cached[streamConfig]
 	indexes  [2]cached[uint64] // of the stream and of the log
+	term     cached[uint64]
+	peers    cached[bool]
 }
 
 // cached is the parsed content of a small file.
@@ -90,6 +94,7 @@ func (c *cached[T]) load(path string, parse func([]byte) (T, error)) (value T, e
 
 func (r *replica) dropCaches() {
 	r.snapshot, r.config, r.indexes = snapshot{}, cached[streamConfig]{}, [2]cached[uint64]{}
+	r.term, r.peers = cached[uint64]{}, cached[bool]{}
 }
 
 // inspection is one comparison of a replica with its ledger.
@@ -254,18 +259,23 @@ func (in *inspection) loadSnapshot() error {
 // checkTermAndPeers checks the two files without a checksum. The server replaces them in one step.
 func (in *inspection) checkTermAndPeers() error {
 	path := filepath.Join(in.raftDir, "tav.idx")
-	data, err := os.ReadFile(path)
-	if ignoreMissing(err) != nil {
+	term, err := in.term.load(path, func(data []byte) (uint64, error) {
+		if len(data) != 8 && len(data) != 16 { // without and with a vote
+			return 0, errUnknownFormat
+		}
+		return le.Uint64(data), nil
+	})
+	switch unreadable := errors.Is(err, errUnknownFormat); {
+	case !unreadable && ignoreMissing(err) != nil:
 		return err
-	}
-	d := decoder{data: data}
-	if term := d.u64(); term < in.Term || err == nil && len(data) != 8 && len(data) != 16 {
+	case unreadable, term < in.Term:
 		in.report(Term, path, "its Raft term is lost; it was %d", in.Term)
-	} else {
+	default:
 		in.next.Term = term
 	}
 	path = filepath.Join(in.raftDir, "peers.idx")
-	if data, err = os.ReadFile(path); err == nil && !validPeers(data) {
+	valid, err := in.peers.load(path, func(data []byte) (bool, error) { return validPeers(data), nil })
+	if err == nil && !valid {
 		in.report(Peers, path, "the list of its Raft peers cannot be read")
 	}
 	return ignoreMissing(err)

@@ -45,7 +45,8 @@ func ReadReport(path string) (r Report, checked time.Time, err error) {
 	if err != nil {
 		return r, checked, err
 	}
-	return r, info.ModTime(), readJSON(path, &r)
+	err = readJSON(path, &r)
+	return r, info.ModTime(), err
 }
 
 func (s *Store) noticeDir(stream string) string { return filepath.Join(s.own, "damaged", stream) }

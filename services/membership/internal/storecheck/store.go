@@ -195,13 +195,26 @@ func (s *Store) inspect(r *replica, stopped bool, reread func(*block) bool) (*in
 	return in, err
 }
 
+// saveInterval is the longest time for which progress without a new witness stays unsaved. The users bucket gets
+// barriers all the time, and a sync at each check would be much of what an idle node costs.
+const saveInterval = time.Minute
+
 // advance stores what an inspection has learnt.
 func (s *Store) advance(in *inspection) error {
-	if _, stored := s.ledgers[in.Stream]; stored && reflect.DeepEqual(in.ledger, in.next) {
+	_, stored := s.ledgers[in.Stream]
+	in.unsaved = in.unsaved || !stored || !reflect.DeepEqual(in.ledger, in.next)
+	sameWitnesses := func(a, b block) bool { return slices.Equal(a.Witnesses, b.Witnesses) }
+	urgent := !stored || in.stopped || in.streamDir == "" || in.Term != in.next.Term || in.Snapshot != in.next.Snapshot ||
+		!slices.EqualFunc(in.Blocks, in.next.Blocks, sameWitnesses)
+	in.ledger = in.next
+	if !in.unsaved || !urgent && in.now.Sub(in.savedAt).Abs() < saveInterval {
 		return nil
 	}
-	in.ledger = in.next
-	return s.saveLedger(in.replica)
+	err := s.saveLedger(in.replica)
+	if err == nil {
+		in.unsaved, in.savedAt = false, in.now
+	}
+	return err
 }
 
 // sorted returns the replicas, those that decide about access first.
