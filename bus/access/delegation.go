@@ -61,7 +61,7 @@ func tooLong(d Delegation, end *time.Time, format string, args ...any) error {
 	if d.Room == "" || d.To.Key == (bus.UserKey{}) && d.Control {
 		return e.WithHint("an admin without an expiry can do it")
 	}
-	return e.WithHint("the same command with --expires %s or earlier; or ask a permanent owner or admin", rfc3339(end))
+	return e.WithHint("the same command with an --expires that ends by %s; or ask a permanent owner or admin", rfc3339(end))
 }
 
 // FixedEnd returns the end of a user's access that only an admin can move, or nil. Each sign-in

@@ -74,7 +74,7 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 		}
 		release := func() {}
 		if g.Asked {
-			release = a.view.Hold(k) // whoever withdraws their request waits for this decision
+			release = a.holdRequest(now, id, k)
 			defer release()
 			if err := answer(a.State(), by, &g, &m); err != nil {
 				return Result{}, err
@@ -136,6 +136,15 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 		res.What = fmt.Sprintf("%s is %s of room %s", now.NameOf(k), spelledRole(m), id)
 		return res, err
 	})
+}
+
+// holdRequest makes those wait for the answer to a request who withdraw it, and those who take access
+// away from the person behind the room's grant_to.
+func (a *Attempt) holdRequest(state access.State, id bus.RoomID, k bus.UserKey) (release func()) {
+	room, _, _ := state.Room(id)
+	by, _ := bus.ParseUserKey(room.GrantToBy) // the zero key for an operator
+	asker, maker := a.view.Hold(k), a.view.Hold(state.Person(by).Key)
+	return func() { asker(); maker() }
 }
 
 // spelledRole returns a member's role for the text of a result.
