@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"runtime"
 	"syscall"
 	"time"
@@ -59,7 +60,7 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 		fs.Usage()
 		return exitUsage
 	}
-	if err := runsAsOwner(*dir); err != nil {
+	if err := refuseRoot(*dir); err != nil {
 		log.Error("the store is left alone", "err", err)
 		return exitConfig
 	}
@@ -87,13 +88,13 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 	return 0
 }
 
-// runsAsOwner refuses another user than that of the store. The server could not use the files that root would make.
-func runsAsOwner(dir string) error {
-	info, err := os.Stat(dir)
+// refuseRoot refuses root in the store of another user. The check could not use the files that root would make.
+func refuseRoot(dir string) error {
+	info, err := os.Stat(filepath.Join(dir, "jetstream"))
 	if err != nil {
 		return nil //nolint:nilerr // before the first start there is no store; other errors show later
 	}
-	if s, ok := info.Sys().(*syscall.Stat_t); ok && int(s.Uid) != os.Geteuid() {
+	if s, ok := info.Sys().(*syscall.Stat_t); ok && s.Uid != 0 && os.Geteuid() == 0 {
 		return fmt.Errorf("%s belongs to another user: runuser -u unibus-nats -- unibus-membership store ARGUMENTS", dir)
 	}
 	return nil
