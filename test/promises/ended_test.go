@@ -18,7 +18,21 @@ var ended = map[string]map[string]string{
 // amendments change assertions in the tests and scripts of a release that demanded a
 // fault, which is corrected now. Each one must demand the corrected result, and so fails
 // when it is no longer true.
-var amendments = map[string][]amendment{cluster.Release6: amendments6, cluster.Release7: amendments7}
+var amendments = map[string][]amendment{
+	cluster.Release6: append(amendments6, stepDownRight...), cluster.Release7: append(amendments7, stepDownRight...),
+}
+
+const damagedLeader = "a node with a damaged replica went on leading it: now its membership service may step down"
+
+var stepDownRight = []amendment{
+	{"test/access/config_test.go", `"$JS.API.STREAM.LEADER.STEPDOWN.KV_UNIBUS_users", `, "", damagedLeader},
+	{"test/access/config_test.go", ` "$JS.API.STREAM.LEADER.STEPDOWN.ROOM_other",`, "", damagedLeader},
+	{
+		"test/access/config_test.go", `own := []string{"$JS.API.STREAM.CREATE." + s.Name,`,
+		`own := []string{"$JS.API.STREAM.LEADER.STEPDOWN." + s.Name, "$JS.API.STREAM.CREATE." + s.Name,`, damagedLeader,
+	},
+	{"test/api/insiders_test.go", ` "STREAM.LEADER.STEPDOWN.": "",`, "", damagedLeader},
+}
 
 var amendments7 = []amendment{oversizedBody}
 
