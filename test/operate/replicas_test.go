@@ -144,7 +144,7 @@ func (d *damaged) hideWhileAway(refill []string) {
 	}
 	hide := []string{"room", "hide", "ops", fmt.Sprint(said.Seq), "--yes"}
 	d.must(0, "kill", "n3")
-	d.cli(0, "n3 was away", "", hide...)
+	d.cli(0, "n3 was down", "", hide...)
 	d.must(0, "up")
 	d.cli(0, "unibusctl cluster refill n3 --anyway", "", hide...)
 	d.cli(0, "refilled n3", "", append(refill, "--anyway")...)
