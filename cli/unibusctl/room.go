@@ -404,7 +404,7 @@ func roomSetCommand(a *app) *cli.Command {
 				}
 				change, err := b.PatchRoom(ctx, id, p)
 				if err == nil && durable && !r.Durable {
-					a.Say("programs that run now go on as in a plain room: what they send is stored, without an answer to them. Start them again, and they miss nothing any more")
+					a.Say("subscriptions that run now go on as in a plain room, and only senders of this release wait for confirmations. Restart all programs, and nothing is lost any more")
 				}
 				return change, err
 			})

@@ -1,0 +1,40 @@
+package controls
+
+// cursors has the protections of readers against skipped, replayed and cached messages.
+var cursors = []Control{
+	{
+		"key-recheck", "the rate limit on key requests makes a reader skip valid messages",
+		[]Edit{{"bus/client/key_lookup.go", "err := l.keys.recheck(ctx, epoch, existed); err != nil", "false"}},
+		[]Test{{Dir: "bus/client", Name: "TestSubscriptionFollowsRapidKeyChanges"}, {Dir: "bus/client", Name: "TestMessagesUnderAReplacedEpochWait"}},
+	},
+	{
+		"key-recheck-backlog", "a member stalls all readers with invalid messages",
+		[]Edit{{"bus/client/key_lookup.go", "if r.rechecked.After(existed) && r.recheckedAfter <= after {", "if false {"}},
+		[]Test{{Dir: "bus/client", Name: "TestInvalidMessagesDoNotStallASubscription"}},
+	},
+	{
+		"returning-session", "the servers repeat a message of a session that the reader had forgotten",
+		[]Edit{{"bus/seal/tracker.go", "if !m.SentAt.After(w.forgotten) {", "if false {"}},
+		[]Test{{Dir: "bus/seal", Name: "TestTrackerRefusesAReplayInAReturningSession"}},
+	},
+	{
+		"cut-off-file", "a file whose source broke off is signed as complete",
+		[]Edit{{"bus/seal/file.go", "last := err == io.EOF", "last := err == io.EOF || err == io.ErrUnexpectedEOF"}},
+		[]Test{{Dir: "bus/seal", Name: "TestEncryptFailsIfTheSourceIsCutOff"}},
+	},
+	{
+		"no-store", "a proxy gives the messages of a room to callers without a secret",
+		[]Edit{{"services/membership/api/api.go", `w.Header().Set("Cache-Control", "no-store")`, ""}},
+		[]Test{{Dir: "services/membership/api", Name: "TestNoRouteIsCacheable"}},
+	},
+	{
+		"restored-cursor", "a read hook skips what a restored room has stored under reused numbers",
+		[]Edit{{"services/membership/api/read_cursor.go", "if q.after >= resume && !q.newest {", "if false {"}},
+		[]Test{{Dir: "test/rooms", Name: "TestCursors/restore", Says: "want status 409"}},
+	},
+	{
+		"shared-buckets", "invites stop forwarders, and new users stop logins and revokes",
+		[]Edit{{"bus/change/shared_buckets.go", "if exists || filled < limit {", "if exists || filled < 9*limit {"}},
+		[]Test{{Dir: "bus/change", Name: "TestOneKindCannotFillASharedBucket"}},
+	},
+}
