@@ -21,6 +21,7 @@ const explainTimeout = 3 * time.Second
 var (
 	noRoomMessage   = regexp.MustCompile(`^(?:no|you may not write into|you are not a member of) room (\S+)$`)
 	refusedMessage  = regexp.MustCompile(`^(this node cannot decide now|no quorum: the nonce was not recorded)`)
+	subjectOfRoom   = regexp.MustCompile(`^(?:room|feed)\.([a-z0-9-]+)\.`)
 	makeDurableHint = regexp.MustCompile(`^unibusctl room set (\S+) --durable$`)
 )
 
@@ -47,6 +48,10 @@ func explainError(ctx context.Context, a *app, err error) error {
 	case e.Code == bus.Unavailable && a.BriefErrors() && refusedMessage.MatchString(e.Msg): // a script must not wait for this
 		better = cmp.Or(explainUnreachable(ctx, a), bus.E(bus.Unavailable, "the node cannot reach a quorum right now, and fails closed").
 			WithHint("repeat the command in a few seconds; if it still fails: unibusctl status"))
+	case e.Code == bus.Invalid && len(a.Args) > 0 && subjectOfRoom.MatchString(a.Args[0]) && strings.HasPrefix(e.Msg, "room id "):
+		room := subjectOfRoom.FindStringSubmatch(a.Args[0])[1]
+		return bus.E(e.Code, "%s is a NATS subject: name the room, and its topic with --topic", term.Quote(a.Args[0])).
+			WithHint("%s --help; the room is %s", bus.Typed(a.Command), room)
 	case makeDurableHint.MatchString(e.Hint):
 		if hint := durableHint(ctx, a, makeDurableHint.FindStringSubmatch(e.Hint)[1]); hint != "" {
 			return bus.E(e.Code, "%w", err).WithHint("%s", bus.Typed(hint))
@@ -74,6 +79,10 @@ func explainUsage(a *app, usage *term.UsageError, err error) error {
 		return with("room get downloads a file, and room show describes the room", bus.Command("unibusctl room show %s", a.Args[0]))
 	case command == "room list" && len(a.Args) == 1 && strings.HasPrefix(usage.Problem, "unexpected argument"):
 		return &term.UsageError{Problem: usage.Problem, Next: bus.Command("unibusctl room show %s", a.Args[0])}
+	case command == "room members" && len(a.Args) > 1:
+		return with("room members lists them; room add and room remove change them", "unibusctl room --help")
+	case command == "invite" && strings.HasPrefix(usage.Problem, "unknown command") && !strings.Contains(usage.Problem, "did you mean"):
+		return &term.UsageError{Problem: usage.Problem, Next: "unibusctl invite create --help"}
 	case command == "user add" && usage.Problem == "--sign-pub is missing":
 		return with("user add registers an existing key; with an invite, the user makes their own", "unibusctl invite create --help")
 	}

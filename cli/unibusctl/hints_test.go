@@ -112,7 +112,7 @@ func TestMessagesNameRealFlags(t *testing.T) {
 	a, _, _ := testApp()
 	collect(a.root())
 	guesses := commandSyntax().Hints
-	foreign := regexp.MustCompile(`\b(nats|nats-server|curl|systemctl|journalctl) .*`)
+	foreign := regexp.MustCompile(`\b(nats|nats-server|unibus-membership|curl|systemctl|journalctl) .*`)
 	flag := regexp.MustCompile(`[a-z,;:] --([a-z][a-z-]*)`)
 	messages(t, func(where, text string) {
 		for _, m := range flag.FindAllStringSubmatch(foreign.ReplaceAllString(text, ""), -1) {

@@ -16,7 +16,11 @@ func commandSyntax() term.Syntax {
 			"pub": "room pub", "publish": "room pub", "send": "room pub",
 			"sub": "room sub", "subscribe": "room sub",
 			"history": "room history", "logs": "room history", "ack": "room ack",
-			"ls": "room list", "login": "join", "context": "profile", "ctx": "profile",
+			"ls": "room list", "ls rooms": "room list", "ls users": "user list", "ls hooks": "hook list",
+			"ls invites": "invite list", "ls nodes": "cluster status", "cluster nodes": "cluster status",
+			"tail": "room sub", "audit log": "audit list", "account info": "whoami", "auth": "acl",
+			"get members": "room members", "get files": "room files", "get requests": "room requests",
+			"login": "join", "context": "profile", "ctx": "profile",
 			"webhook": "hook", "webhooks": "hook list", "connection": "conn", "connections": "conn list",
 			"backup restore": "restore", "cluster doctor": "doctor",
 			"room add-member": "room add", "room remove-member": "room remove", "room delete-file": "room rm",
@@ -96,7 +100,13 @@ func guessHints() map[string]term.UsageError {
 	add("a durable room stores messages, as a stream does", "unibusctl room --help", "stream", "streams", "str", "channel", "channels")
 	add("topics need no setup: a message names its topic within a room", "unibusctl pub --help", "topic", "topics")
 	add("a subscriber that must miss nothing keeps a cursor in a durable room", "unibusctl help programs", "consumer", "consumers")
-	add("members belong to a room", "unibusctl room members --help", "member", "room member")
+	add("members belong to a room", "unibusctl room --help", "member", "room member")
+	add("users and hooks are revoked, invites withdrawn and rooms archived", "unibusctl --help", "rm", "delete", "remove")
+	add("users cannot send each other NATS requests; room request asks for access to a room", "unibusctl help clients", "request", "req", "reply")
+	add("identity makes and reads the key of a user", "unibusctl identity --help", "key", "keys", "nkey")
+	add("backups are files in the directory that backup create was given", "unibusctl backup verify --help", "backup ls", "backup list")
+	add("a guide lists the steps", "unibusctl help install", "install", "init", "setup")
+	add("status asks every node", "unibusctl status", "ping", "rtt", "info")
 	add("a hook has a token for HTTP; users have keys", "unibusctl hook create --help", "token", "tokens")
 	add("single sign-on is a setting of the nodes", "unibusctl help sso", "sso", "oidc")
 	add("the audit log records who did what", "unibusctl audit list", "events")
@@ -117,6 +127,10 @@ func guessHints() map[string]term.UsageError {
 	add("sub follows a room: --from 10m --follow", "unibusctl sub --help", "room history --follow", "room history -f")
 	add("tail follows the audit log", "unibusctl audit tail", "audit list --follow", "audit list -f")
 	add("--limit N prints the newest N", "", "room history --tail", "room history --last", "room history -n", "room history --count", "audit list -n")
+	add("the file is the argument", "unibusctl apply --help", "apply -f", "apply --file")
+	add("--retention limits the age of the messages of a durable room", "", "room create --ttl", "room set --ttl")
+	add("a durable room always has three replicas", "", "room create --replicas")
+	add("the list is complete without it", "", "user list --all", "user list -A", "room list --all", "room list -A")
 	add("--durable stores messages", "", "room create --persistent", "room create --storage")
 	add("--expires sets the lifetime", "", "invite create --ttl", "hook create --ttl", "room add --ttl", "room add --for")
 	add("the role is --role admin", "", "user add --admin", "user set --admin", "invite create --admin")

@@ -142,7 +142,11 @@ func (l *commandLine) unknownCommand(word string) error {
 		}
 	}
 	if found := l.findBelow(word); len(found) > 0 {
-		return &UsageError{Problem: problem + ", did you mean " + strings.Join(found, " or ") + "?", Next: l.name() + " " + found[0] + " --help"}
+		usage := &UsageError{Problem: problem + ", did you mean " + strings.Join(found, " or ") + "?"}
+		if len(found) == 1 {
+			usage.Next = l.name() + " " + found[0] + " --help"
+		}
+		return usage
 	}
 	for alias := range l.syntax.Aliases {
 		if parent, name := splitCommand(alias); parent == l.key() {
