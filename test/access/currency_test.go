@@ -193,10 +193,7 @@ func (w *world) rewrittenWithinALag(t *testing.T) {
 func (w *world) calloutKilled(t *testing.T) {
 	p := w.AddUser("alice")
 	w.WaitAdmits(p, 1, 2, 3)
-	w.Pause(2, cluster.Authcallout)
 	defer w.StartNode(2, cluster.Authcallout)
-	// A paused process stays in its queue group, and the requests that it gets have no
-	// answer. A killed process leaves the group at once.
 	w.Kill(2, cluster.Authcallout)
 	w.WaitAdmits(p, 2)
 	for range 20 {
