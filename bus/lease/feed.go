@@ -95,7 +95,7 @@ func (v *View) follow(ctx context.Context) {
 		case <-ctx.Done():
 		case <-time.After(pause/2 + mrand.N(pause)): // a random pause, so that not all Views reload at once
 		}
-		if (node != "" || !hurry) && len(p.lacking) <= lacking { // a repeated request costs the cluster little, a repeated load much
+		if (node != "" || !hurry) && len(p.lacking) == lacking { // a repeated request costs the cluster little, a repeated load much
 			pause = min(2*pause, mostPause)
 		}
 	}
@@ -109,12 +109,13 @@ var errUntrusted = errors.New("untrusted")
 
 // following is a working feed. View.mu guards it.
 type following struct {
-	tail   *stream.Reader
-	stop   context.CancelCauseFunc
-	server string    // the node to which this process was connected when the feed began
-	heard  time.Time // time of the last record
-	holes  int       // see placement.holes
-	proven bool      // it has delivered a barrier of ours
+	tail      *stream.Reader
+	stop      context.CancelCauseFunc
+	server    string    // the node to which this process was connected when the feed began
+	heard     time.Time // time of the last record
+	holes     int       // see placement.holes
+	suspected bool      // no hole has a proof
+	proven    bool      // it has delivered a barrier of ours
 }
 
 // feedHeartbeat is the interval of heartbeats. It is long, because the barriers that
@@ -129,6 +130,8 @@ var (
 	errBehind   = errors.New("the replica is older than the data of this process")
 	errMoved    = errors.New("this process has connected to another node")
 	errLost     = errors.New("the replica has lost records: unibusctl cluster check --deep")
+	// errOutdated is errLost with a proof. Without a leader, a replica that is only behind looks lost too.
+	errOutdated = fmt.Errorf("%w", errLost)
 	errUnread   = errors.New("no node can read the record")
 	errAway     = errors.New("the consumer is not on the node that this process is connected to")
 	errAccepted = errors.New("an operator has accepted a loss, so only what the servers have counts")
@@ -242,8 +245,12 @@ func (v *View) feed(ctx context.Context, patience time.Duration, hurry bool, p *
 	defer stop(nil)
 	if v.cfg.Lease != 0 && tail.Node != own && hasReplica(info.Cluster, own) {
 		wait := placeSoon
-		if near != own {
-			wait = placeAgain * time.Duration(1+20*holes) // a replica that lacked a record may have it by then
+		switch {
+		case near == own:
+		case p.outdated:
+			wait = placeRepaired
+		default:
+			wait = placeAgain
 		}
 		moving.Go(func() {
 			if p.local = v.openLocal(ctx, own, wait); p.local != nil {
@@ -251,7 +258,7 @@ func (v *View) feed(ctx context.Context, patience time.Duration, hurry bool, p *
 			}
 		})
 	}
-	return tail.Node, v.consume(ctx, following{tail: tail, stop: stop, server: own, holes: holes}, s, info, patience)
+	return tail.Node, v.consume(ctx, following{tail: tail, stop: stop, server: own, holes: holes, suspected: !p.outdated}, s, info, patience)
 }
 
 // checkIdentity deletes all data if the stream was recreated. No earlier revision
@@ -281,6 +288,12 @@ func (v *View) consume(ctx context.Context, f following, s jetstream.Stream, bef
 	loaded := uint64(0)
 	v.noteProgress(0, f.tail.Pending)
 	loading, catchesUp, behind := true, false, time.Time{}
+	lacks := func() error {
+		if d.outdated() {
+			return fmt.Errorf("%s: %w", f.tail.Node, errOutdated)
+		}
+		return fmt.Errorf("%s: %w", f.tail.Node, errLost)
+	}
 	ready := func() error {
 		d.noteRegressions(&v.data) // only this goroutine changes them
 		v.mu.RLock()
@@ -299,8 +312,8 @@ func (v *View) consume(ctx context.Context, f following, s jetstream.Stream, bef
 		// A replica that has just returned lacks what it has yet to catch up with. To blame it
 		// would leave this process on another node for minutes, and so depend on two.
 		catchesUp = lost && f.holes == 0 && d.lastSeq < before.State.LastSeq
-		if lost && !catchesUp && (f.holes < stream.Replicas || !d.deny(ctx, v.cfg.Conn)) {
-			return fmt.Errorf("%s: %w", f.tail.Node, errLost)
+		if lost && !catchesUp && (f.holes < stream.Replicas || f.suspected && d.outdated() || !d.deny(ctx, v.cfg.Conn)) {
+			return lacks()
 		}
 		forgotten := f.holes < stream.Replicas && d.forgets(v.Memory().Record) // else no replica has the record
 		if loading = catchesUp || forgotten || !v.install(d, f); !loading {
@@ -314,7 +327,7 @@ func (v *View) consume(ctx context.Context, f following, s jetstream.Stream, bef
 		case v.cfg.Now().Sub(behind) <= loadSilence:
 			return nil
 		case forgotten:
-			return fmt.Errorf("%s: %w", f.tail.Node, errLost)
+			return lacks()
 		}
 		return errBehind
 	}
@@ -327,7 +340,7 @@ func (v *View) consume(ctx context.Context, f following, s jetstream.Stream, bef
 		case errors.Is(err, stream.ErrForeign):
 			return fmt.Errorf("%w: stream %s: %w", errUntrusted, followed, err)
 		case catchesUp && errors.Is(err, nats.ErrTimeout): // nothing more comes, so it was not late
-			return fmt.Errorf("%s: %w", f.tail.Node, errLost)
+			return lacks()
 		case err != nil:
 			return fmt.Errorf("stream %s: %w", followed, err)
 		}

@@ -96,7 +96,7 @@ func (v *View) loseRecords(d *data) {
 	if len(d.regressed) > 0 {
 		v.log.Error("no replica has the newest record of these keys", "count", len(d.regressed), "keys", d.regressed[:min(len(d.regressed), 50)])
 	}
-	if c := v.seen.Checkpoint; d.applies(c) && d.forgets(c.Place) { // the end of the stream is gone
+	if c := v.seen.Checkpoint; c.Accepted >= d.setback.revision && d.forgets(c.Place) { // the end of the stream is gone
 		v.lose(setback{Seen: c.Place})
 		return
 	}

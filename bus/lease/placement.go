@@ -23,6 +23,8 @@ const (
 	placeSoon = time.Second
 	// placeAgain is that time for a feed that has left our own node.
 	placeAgain = 30 * time.Second
+	// placeRepaired is that time if our own replica provably lacks a record.
+	placeRepaired = 10 * time.Minute
 	// placeTimeout limits one such attempt. The old feed works meanwhile.
 	placeTimeout = 10 * time.Second
 	// maxMisses is the number of attempts after which the last replica that may be complete
@@ -33,10 +35,11 @@ const (
 // placement is what a View has learnt about the replicas since its last proven feed. Only follow
 // uses it.
 type placement struct {
-	place   int            // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
-	lacking []string       // nodes whose replica lacks a record
-	misses  int            // failed attempts since a majority was found lacking
-	local   *stream.Reader // a consumer on our own node for the next attempt; may be nil
+	place    int            // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
+	lacking  []string       // nodes whose replica lacks a record
+	outdated bool           // lacking has only nodes for which that is proven: see errOutdated
+	misses   int            // failed attempts since a majority was found lacking
+	local    *stream.Reader // a consumer on our own node for the next attempt; may be nil
 }
 
 // holes returns the number of replicas that lack a record, or stream.Replicas if no other one is
@@ -80,8 +83,12 @@ func (p *placement) node(c *jetstream.ClusterInfo, own string, brief bool) strin
 // loaded the data, and proven whether it had also delivered a barrier of ours.
 func (p *placement) ended(node, own string, live, proven bool, err error) {
 	if proven {
-		p.lacking, p.misses = nil, 0
+		p.lacking, p.misses, p.outdated = nil, 0, false
 	}
+	if errors.Is(err, errOutdated) && !p.outdated { // mere suspicions must not add up to a loss
+		p.lacking, p.misses, p.outdated = nil, 0, true
+	}
+	lacks := errors.Is(err, errOutdated) || errors.Is(err, errLost) && !p.outdated
 	switch {
 	case !live:
 		p.place = (p.place + 1) % stream.Replicas
@@ -91,7 +98,7 @@ func (p *placement) ended(node, own string, live, proven bool, err error) {
 		p.place = 0
 	}
 	switch {
-	case errors.Is(err, errLost) && !slices.Contains(p.lacking, node):
+	case lacks && !slices.Contains(p.lacking, node):
 		p.lacking = append(p.lacking, node)
 	case len(p.lacking) > stream.Replicas/2:
 		p.misses++

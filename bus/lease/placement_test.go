@@ -50,6 +50,25 @@ func TestOneBadReplicaIsNoLoss(t *testing.T) {
 	}
 }
 
+// While the stream has no leader, healthy replicas look incomplete too. Together with one bad disk
+// that is no loss.
+func TestSuspectedReplicasMakeNoLoss(t *testing.T) {
+	var p placement
+	c := threeReplicas("")
+	for _, node := range []string{"n1", "n2", "n3"} {
+		p.ended(node, "n1", false, false, errLost)
+	}
+	v, clock := newTestView(t)
+	v.following = following{holes: p.holes(c), suspected: !p.outdated}
+	more := barrierRecord{V: stream.FirstLevel, Created: v.data.created, Sum: 8}
+	_, err := v.sawBarrier(stream.Record{Key: sharedPrefix + "other-0", Revision: 9, At: clock.t, Value: encode(t, more)})
+	p.ended("n1", "n1", true, false, err)
+	p.ended("n2", "n1", false, false, errLost)
+	if lost, _ := v.Setback(); lost != "" || p.holes(c) != 1 {
+		t.Errorf("%d holes: %q", p.holes(c), lost)
+	}
+}
+
 func TestAFeedPrefersItsOwnNode(t *testing.T) {
 	c := threeReplicas("")
 	for _, x := range []struct{ own, failed, want string }{{"n1", "n1", "n2"}, {"n1", "n3", "n1"}, {"n4", "n3", ""}} {

@@ -287,9 +287,9 @@ func (v *View) sawBarrier(r stream.Record) (moved bool, err error) {
 	v.data.noteCheckpoint(v.seen.Checkpoint)
 	switch {
 	case !v.data.outdated():
-	case v.following.holes < stream.Replicas:
+	case v.following.holes < stream.Replicas || v.following.suspected:
 		v.drop(errLost.Error())
-		return false, errLost
+		return false, errOutdated
 	default: // no replica is complete
 		v.loseRecords(&v.data)
 	}

@@ -140,7 +140,11 @@ func (v *View) unstated() *setback {
 		return nil
 	}
 	s := v.seen.unstated(v.data.setback)
-	if s != nil && v.levels.proven < stream.Level8 {
+	switch {
+	case s == nil:
+	case v.cfg.Lease == 0 && !s.Damage: // a set-back names the node that remembers more, and a command is none
+		return nil
+	case v.levels.proven < stream.Level8:
 		s.Damage = false
 	}
 	return s

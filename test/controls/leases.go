@@ -24,7 +24,7 @@ var leases = []Control{
 	},
 	{
 		"loss-majority", "one bad disk stops the whole cluster",
-		[]Edit{{"bus/lease/placement.go", "errors.Is(err, errLost) && !slices.Contains(p.lacking, node)", "errors.Is(err, errLost)"}},
+		[]Edit{{"bus/lease/placement.go", "case lacks && !slices.Contains(p.lacking, node)", "case lacks"}},
 		[]Test{{Dir: "bus/lease", Name: "TestOneBadReplicaIsNoLoss"}},
 	},
 	{
