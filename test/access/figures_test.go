@@ -48,7 +48,7 @@ func TestFigures(t *testing.T) {
 	if err != nil {
 		rounds = 20
 	}
-	w := newWorld(t, cluster.Options{Long: true, Quiet: true})
+	w := newWorld(t, cluster.Options{Long: true})
 	w.AdminSeed(w.Admin)
 	w.AddRoom("log", w.Admin, bus.RoomOptions{Durable: true})
 	changes := &figure{what: "one node is lost, until a change has ended with exit code 0", limit: 15 * time.Second}
