@@ -311,7 +311,10 @@ func damageFile(t *testing.T, kind, path string) {
 	case "truncate":
 		err = os.Truncate(path, int64(at))
 	case "zero":
-		err = overwrite(make([]byte, min(4096, len(data)/4)))
+		for at < len(data)-1 && data[at] == 0 { // much of a snapshot is zeros already
+			at++
+		}
+		err = overwrite(make([]byte, min(4096, len(data)/4, len(data)-at)))
 	case "flip":
 		err = overwrite([]byte{data[at] ^ 1})
 	case "delete":
