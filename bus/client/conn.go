@@ -310,7 +310,7 @@ type line struct {
 	receipts receipts
 
 	pinging atomic.Bool // see Conn.ping
-	silent  atomic.Bool // the last such ping has timed out
+	silent  atomic.Bool // such a ping has timed out, and the Conn leaves the server
 	ponged  latest      // when the newest one that was answered was sent
 }
 

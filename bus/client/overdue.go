@@ -153,12 +153,13 @@ func (c *Conn) ping(l *line, failover bool) {
 		defer l.pinging.Store(false)
 		sent := c.elapsed()
 		err := l.nc.FlushTimeout(pingTimeout)
-		l.silent.Store(errors.Is(err, nats.ErrTimeout))
 		switch last := c.failedOver.load(); {
 		case err == nil:
 			l.ponged.advance(sent)
-		case failover && l.silent.Load() && len(c.cfg.URLs) > 1 && (last == 0 || sent-last > minFailoverInterval):
+			l.silent.Store(false)
+		case failover && errors.Is(err, nats.ErrTimeout) && len(c.cfg.URLs) > 1 && (last == 0 || sent-last > minFailoverInterval):
 			c.failedOver.advance(sent)
+			l.silent.Store(true)
 			c.log.Warn("the server does not respond; connecting to another one")
 			c.hinted(l)
 		}

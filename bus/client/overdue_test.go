@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/http"
 	"strings"
@@ -88,7 +89,8 @@ func TestFullRoomIsReportedBeforeTheDeadline(t *testing.T) {
 				answer(line, tt.answer(attempts))
 			})
 			_, err := room.Publish(ctx, "x", nil)
-			if bus.CodeOf(err) != tt.code || ctx.Err() != nil || err != nil && !strings.Contains(err.Error(), tt.says) {
+			if bus.CodeOf(err) != tt.code || errors.Is(err, ErrRoomFull) != (tt.code != "") || ctx.Err() != nil ||
+				err != nil && !strings.Contains(err.Error(), tt.says) {
 				t.Errorf("%s: %v; context: %v", bus.CodeOf(err), err, ctx.Err())
 			}
 		})

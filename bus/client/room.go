@@ -150,7 +150,7 @@ type Outgoing struct {
 // has stored the message, with its sequence number. It sends the message again until
 // it gets an answer or ctx ends. After that the message may or may not be stored, and
 // the error is Unavailable. The error is Conflict if the message is not stored because
-// the room or the sender's share of it is full, or the room has lost its messages.
+// the room or the sender's share of it is full, or the room has lost its messages: see ErrRoomFull.
 //
 // In other rooms Publish returns 0 when a server has received the message, and sends
 // nothing twice: see Conn.Publish. The error is Forbidden if the user may not write in
@@ -158,6 +158,11 @@ type Outgoing struct {
 func (r *Room) Publish(ctx context.Context, topic string, data []byte) (seq uint64, err error) {
 	return r.Send(ctx, Outgoing{Topic: topic, Data: data}).Wait(ctx)
 }
+
+// ErrRoomFull is the cause of a Conflict with which a durable room refuses a message for now: the
+// room or the sender's share of it is full, or the room waits for a restore. Test for it with
+// errors.Is. A later attempt can succeed.
+var ErrRoomFull = errors.New("the room takes no more messages now")
 
 // Sending is a message that Room.Send is sending.
 type Sending struct {
@@ -536,7 +541,8 @@ func (r *Room) keepAt(ctx context.Context, m *nats.Msg, q *question, s *Sending)
 		case err == nil && said.Code == bus.Forbidden && time.Since(begun) > denialPatience, err == nil && said.Code == bus.Invalid:
 			return 0, bus.E(said.Code, "room %s refuses the message: %s", r.id, said.Detail)
 		case err == nil && said.Code == bus.Conflict:
-			why = bus.E(bus.Conflict, "room %s refuses the message: %s", r.id, said.Detail)
+			full := bus.E(bus.Conflict, "room %s refuses the message: %s", r.id, said.Detail)
+			why, full.Err = full, ErrRoomFull
 			if conflicts++; conflicts < maxConflicts {
 				wait = firstRetry / 2
 			} else if !unsure {

@@ -334,7 +334,9 @@ func (th *threats) roles(t *testing.T) {
 		_, op := doc.Operation(method, path)
 		return func(p *team.Person) any { return json.RawMessage(exampleBody(t, op, p)) }
 	}
-	file := func(*team.Person) any { return json.RawMessage(`"a file"`) }
+	file := func(*team.Person) any { // it has the form of an encrypted one: version 1, epoch 1
+		return append(team.File{0: 1, 8: 1}, make([]byte, 200)...)
+	}
 	for _, row := range []struct {
 		method, path string
 		body         func(p *team.Person) any

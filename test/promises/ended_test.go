@@ -34,14 +34,27 @@ var stepDownRight = []amendment{
 	{"test/api/insiders_test.go", ` "STREAM.LEADER.STEPDOWN.": "",`, "", damagedLeader},
 }
 
-var amendments7 = []amendment{oversizedBody}
+var amendments7 = []amendment{oversizedBody, clearFileRefused, clearFileMissing}
+
+var clearFileRefused = amendment{
+	"test/api/threats_test.go", "file, [8]int{401, 401, 404, 404, 403, 201, 200, 404}}", "file, [8]int{401, 401, 404, 404, 403, 400, 400, 404}}",
+	"an encrypted room stored a file in the clear",
+}
+
+var clearFileMissing = amendment{
+	"test/api/threats_test.go", `notes", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 404}},
+		{"DELETE", "/v1/rooms/matrix/blobs/notes", nil, [8]int{401, 401, 404, 404, 403, 200, 200, 404}}`,
+	`notes", nil, [8]int{401, 401, 404, 404, 404, 404, 404, 404}},
+		{"DELETE", "/v1/rooms/matrix/blobs/notes", nil, [8]int{401, 401, 404, 404, 403, 200, 200, 404}}`,
+	"the same",
+}
 
 var oversizedBody = amendment{
 	"test/api/threats_test.go", "sig.MaxBody + 1: 401}", "sig.MaxBody + 1: 413}", "a body that was too large was reported as a wrong signature",
 }
 
 var amendments6 = []amendment{
-	oversizedBody,
+	oversizedBody, clearFileRefused, clearFileMissing,
 	{
 		"cli/unibusctl/testdata/script/completion.txtar",
 		"exec unibusctl identity show -- '' --generate-bash-completion",

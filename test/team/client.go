@@ -178,12 +178,17 @@ func (c *Client) Send(ctx context.Context, q Request) (*Response, error) {
 	return c.RoundTrip(r)
 }
 
+// File is a body that Do sends as it is.
+type File []byte
+
 // Do sends body as JSON, or nothing if it is nil. It fails the test if there is no
 // answer at all.
 func (c *Client) Do(t testing.TB, method, path string, body any) *Response {
 	t.Helper()
 	q := Request{Method: method, Path: path}
-	if body != nil {
+	if file, ok := body.(File); ok {
+		q.Body, q.Stream = file, true
+	} else if body != nil {
 		raw, err := json.Marshal(body)
 		if err != nil {
 			t.Fatal(err)

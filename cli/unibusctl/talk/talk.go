@@ -300,7 +300,7 @@ func (p *publishing) send(ctx context.Context, line stdinLine) error {
 			return p.settle(ctx, linesUnderWay)
 		}
 		// A full room gets space as its messages age. Ending here would lose the rest of the pipe.
-		if err = p.awaitAnswer(ctx, p.room, p.underWay[0]); bus.CodeOf(err) != bus.Conflict {
+		if err = p.awaitAnswer(ctx, p.room, p.underWay[0]); bus.CodeOf(err) != bus.Conflict || !errors.Is(err, client.ErrRoomFull) {
 			return p.answered(err)
 		}
 		if p.underWay = nil; !warned {
