@@ -331,14 +331,14 @@ func printSeenHooks(a *app, c bus.Change) {
 	for _, h := range c.Hooks {
 		renew := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
 		if h.Reads {
-			a.Line("WARNING: hook %s reads room %s no more, because the user knows its secret: %s", h.Name, h.Room, renew)
+			_ = a.Paragraph("WARNING: hook %s reads room %s no more, because the user knows its secret: %s", h.Name, h.Room, renew)
 			continue
 		}
 		sends = true
-		a.Line("WARNING: the user knows the secret of hook %s of room %s: %s", h.Name, h.Room, renew)
+		_ = a.Paragraph("WARNING: the user knows the secret of hook %s of room %s: %s", h.Name, h.Room, renew)
 	}
 	if !sends {
 		return
 	}
-	a.Line("An old secret works for another hour. unibusctl hook revoke ends a hook at once, and user revoke --hooks ends all whose secret the user knows")
+	_ = a.Paragraph("An old secret works for another hour. unibusctl hook revoke ends a hook at once, and user revoke --hooks ends all whose secret the user knows")
 }

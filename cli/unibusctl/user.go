@@ -353,16 +353,16 @@ func printRemains(a *app, c bus.Change) {
 		return
 	}
 	for _, i := range c.Remains.Invites {
-		a.Line("their invite %s for %s is %s: unibusctl invite create makes another one", i.ID, describeInvite(i), reworded(a, "dead", "invalidated"))
+		_ = a.Paragraph("their invite %s for %s is %s: unibusctl invite create makes another one", i.ID, describeInvite(i), reworded(a, "dead", "invalidated"))
 	}
 	for _, i := range c.Remains.Invitations {
-		a.Line("their invitation of %s to room %s is void: %s", i.Handle, i.Room, bus.Command("unibusctl room add %s %s --role %s", i.Room, i.Handle, i.Role))
+		_ = a.Paragraph("their invitation of %s to room %s is void: %s", i.Handle, i.Room, bus.Command("unibusctl room add %s %s --role %s", i.Room, i.Handle, i.Role))
 	}
 	for _, g := range c.Remains.GrantTo {
 		a.Say("WARNING: room %s no longer lets the members of %s in by itself. To keep that: %s", g.Room, g.GrantTo, bus.Command("unibusctl room set %s --grant-to %s", g.Room, g.GrantTo))
 	}
 	for _, id := range c.Remains.Rooms {
-		a.Line("WARNING: room %s has no owner left who stays: %s", id, bus.Command("unibusctl room add %s USER --role owner", id))
+		_ = a.Paragraph("WARNING: room %s has no owner left who stays: %s", id, bus.Command("unibusctl room add %s USER --role owner", id))
 	}
 }
 

@@ -40,7 +40,7 @@ func (c *Console) Fits(line string) bool {
 	return width == 0 || length(line) < width
 }
 
-// Paragraph prints text on stdout, wrapped to the window.
+// Paragraph is Line for prose: at a terminal it is wrapped to the window.
 func (c *Console) Paragraph(format string, args ...any) error {
 	width, _ := c.Out.size()
 	return c.Out.print(wrapMessage(OneLine(fmt.Sprintf(format, args...)), width) + "\n")
