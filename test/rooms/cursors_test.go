@@ -325,6 +325,14 @@ func (c *cursors) restore(t *testing.T) {
 	noError(t, history.Drop(t.Context(), c.serviceConn(t), id))
 	c.run(t, "--direct", "restore", backup, "--age-identity", key, "--merge", "--yes")
 	c.read(t, 1, byNumber, "wait=0&from=7", http.StatusConflict, "from=4")
+	cluster.WaitFor(t, 2*time.Minute, "every node to open the room again", func() error {
+		for _, node := range c.Nodes() {
+			if h, err := c.Healthz(t.Context(), node); err != nil || strings.Contains(h.Error, "take no new ones") {
+				return fmt.Errorf("n%d: %q (%w)", node, h.Error, err)
+			}
+		}
+		return nil
+	})
 	fresh := publish(t, room, "new", 6)
 
 	at := "7@" + cursor.At
@@ -477,7 +485,7 @@ func (c *cursors) fullBucket(t *testing.T) {
 
 	team.Shrink(t, c.Ops(), name, used())
 	second := c.start(t, seed, "room", "forward", id, "--name", "second", "--from", "2", "--exec", "cat")
-	second.shows(t, append(publish(t, room, "b", 1), "the cursor of forward second cannot be stored", "maximum bytes")...)
+	second.shows(t, append(publish(t, room, "b", 1), "second cannot be stored", "maximum bytes")...)
 	team.Shrink(t, c.Ops(), name, was)
 	second.shows(t, "is stored again")
 }
@@ -500,11 +508,11 @@ func (c *cursors) madeDurable(t *testing.T) {
 		return err
 	})
 	if cluster.Full {
+		s, err := stream.JetStream(c.serviceConn(t)).Stream(soon(t), bus.RoomStream(id))
+		noError(t, err)
 		var leader int
-		cluster.WaitFor(t, time.Minute, "the room's leader", func() (err error) {
-			leader, err = team.StreamLeader(t.Context(), c.Cluster, bus.RoomStream(id))
-			return err
-		})
+		_, err = fmt.Sscanf(s.CachedInfo().Cluster.Leader, "n%d", &leader)
+		noError(t, err)
 		c.Kill(leader)
 		defer c.StartNode(leader)
 	}
