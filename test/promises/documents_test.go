@@ -12,8 +12,8 @@ import (
 // pages with what the programs print.
 func TestPages(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release) {
-		r.check(t, "metrics.md", metrics(r.readFile(t, r.metrics)), metrics(today.readFile(t, today.metrics)))
-		r.check(t, "commands.md", r.schemas(t).fields(r.readFile(t, r.commands)), today.schemas(t).fields(today.readFile(t, today.commands)))
+		r.check(t, "metrics.md", metrics(r.readPage(t, r.metrics)), metrics(today.readPage(t, today.metrics)))
+		r.check(t, "commands.md", r.schemas(t).fields(r.readPage(t, r.commands)), today.schemas(t).fields(today.readPage(t, today.commands)))
 	})
 }
 
@@ -65,7 +65,7 @@ type schemas map[string]json.RawMessage
 func (r release) schemas(t *testing.T) schemas {
 	t.Helper()
 	var doc struct{ Components struct{ Schemas schemas } }
-	if err := json.Unmarshal([]byte(r.readFile(t, r.openAPI)), &doc); err != nil {
+	if err := json.Unmarshal([]byte(r.readPage(t, r.openAPI)), &doc); err != nil {
 		t.Fatal(err)
 	}
 	return doc.Components.Schemas

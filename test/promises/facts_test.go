@@ -20,16 +20,16 @@ import (
 type release struct {
 	commit                     string
 	level                      stream.Level
-	openAPI, metrics, commands string // its reference pages
+	openAPI, metrics, commands string // its reference pages, below docs
 }
 
 var (
 	// releases has every released commit, the oldest first.
 	releases = []release{
-		{cluster.Release6, stream.FirstLevel, "docs/openapi.json", "docs/metrics.md", "docs/cli-json.md"},
+		{cluster.Release6, stream.FirstLevel, "openapi.json", "metrics.md", "cli-json.md"},
 		{cluster.Release7, stream.Level7, today.openAPI, today.metrics, today.commands},
 	}
-	today = release{"", stream.NewestLevel, "docs/reference/openapi.json", "docs/reference/metrics.md", "docs/reference/commands.md"}
+	today = release{"", stream.NewestLevel, "reference/openapi.json", "reference/metrics.md", "reference/commands.md"}
 )
 
 // eachRelease runs a comparison for each release, as parallel subtests.
@@ -60,6 +60,11 @@ func (r release) bin(t *testing.T) string {
 		return cluster.Binaries(t)
 	}
 	return cluster.Released(t, r.commit)
+}
+
+func (r release) readPage(t *testing.T, name string) string {
+	t.Helper()
+	return r.readFile(t, filepath.Join("docs", name))
 }
 
 func (r release) readFile(t *testing.T, name string) string {

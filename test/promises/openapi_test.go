@@ -12,7 +12,7 @@ import (
 // requests, and get the same fields.
 func TestAPI(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release) {
-		r.check(t, "openapi.json", routes(t, []byte(r.readFile(t, r.openAPI))), routes(t, []byte(today.readFile(t, today.openAPI))))
+		r.check(t, "openapi.json", routes(t, []byte(r.readPage(t, r.openAPI))), routes(t, []byte(today.readPage(t, today.openAPI))))
 	})
 }
 

@@ -92,7 +92,7 @@ func TestOutput(t *testing.T) {
 			r.compare(t, "unibusctl "+line, broken(was, now[line]))
 		}
 	}
-	listed := today.schemas(t).outlined(today.readFile(t, today.commands))
+	listed := today.schemas(t).outlined(today.readPage(t, today.commands))
 	for line := range now {
 		if strings.HasPrefix(line, "api ") || line == "access export" { // other pages have these
 			continue
