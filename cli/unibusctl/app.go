@@ -61,9 +61,6 @@ func allCommands(a *app) []*cli.Command {
 // run executes one command line and returns the exit code, as listed in main.go.
 func (a *app) run(ctx context.Context, argv []string) int {
 	a.First, a.Guide, a.Syntax = firstCommands, showGuide, commandSyntax()
-	if !a.Interactive() { // the scripts of the releases expect exit code 2 for this line
-		a.Syntax.Hints["user ls"] = term.UsageError{Problem: "did you mean list?", Next: "unibusctl user list"}
-	}
 	a.Interrupted, a.Propose = ctx.Done(), func(ctx context.Context, command, noun string, before []string) []string {
 		return proposeNames(ctx, a, command, noun, before)
 	}

@@ -34,7 +34,12 @@ var stepDownRight = []amendment{
 	{"test/api/insiders_test.go", ` "STREAM.LEADER.STEPDOWN.": "",`, "", damagedLeader},
 }
 
-var amendments7 = []amendment{oversizedBody, clearFileRefused, clearFileMissing}
+var amendments7 = []amendment{oversizedBody, clearFileRefused, clearFileMissing, listAlias}
+
+var listAlias = amendment{
+	"cli/unibusctl/testdata/script/api.txtar", "exits 2 unibusctl user ls\n", "exits 2 unibusctl user lisst\n",
+	"ls was the example of an unknown command, and is another name for list now",
+}
 
 var clearFileRefused = amendment{
 	"test/api/threats_test.go", "file, [8]int{401, 401, 404, 404, 403, 201, 200, 404}}", "file, [8]int{401, 401, 404, 404, 403, 400, 400, 404}}",
@@ -54,7 +59,7 @@ var oversizedBody = amendment{
 }
 
 var amendments6 = []amendment{
-	oversizedBody, clearFileRefused, clearFileMissing,
+	oversizedBody, clearFileRefused, clearFileMissing, listAlias,
 	{
 		"cli/unibusctl/testdata/script/completion.txtar",
 		"exec unibusctl identity show -- '' --generate-bash-completion",
