@@ -337,10 +337,10 @@ func (w *world) foreignListenerIsReported(t *testing.T) {
 	inventory := []string{"--inventory", w.Inventory(), "--sys-seed", w.Seed("sys")}
 	commands := [][]string{{"cluster", "check"}, {"doctor"}}
 	if cluster.Full {
-		commands = append(commands, append([]string{"cluster", "wait", "--timeout", "10s"}, inventory...))
+		commands = append(commands, append([]string{"cluster", "gate", "--timeout", "10s"}, inventory...))
 	}
 	for _, args := range commands {
-		cluster.WaitFor(t, time.Minute, args[len(args)-1]+" to name the listener", func() error {
+		cluster.WaitFor(t, time.Minute, strings.Join(args[:min(2, len(args))], " ")+" to name the listener", func() error {
 			if r := w.CLI(args...); r.Code == 0 || !strings.Contains(r.Stdout+r.Stderr, why) {
 				return fmt.Errorf("%v: %+v", args, r)
 			}
