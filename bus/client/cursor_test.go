@@ -27,7 +27,6 @@ type durableOps struct {
 	mu       sync.Mutex
 	messages []bus.StoredMessage
 	lost     []seqRange
-	down     bool // the API answers 503
 	feed     func(bus.StoredMessage)
 }
 
@@ -63,12 +62,8 @@ func newDurableOps(t *testing.T, reader *sealed) *durableOps {
 func (d *durableOps) serve(w http.ResponseWriter, r *http.Request) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	switch {
-	case r.URL.Path != "/v1/rooms/ops/messages":
+	if r.URL.Path != "/v1/rooms/ops/messages" {
 		_ = json.NewEncoder(w).Encode(map[string]any{"user": bus.UserDetail{Rooms: []bus.RoomGrant{{Room: "ops", Durable: true}}}})
-		return
-	case d.down:
-		writeProblem(w, http.StatusServiceUnavailable, bus.Unavailable, "no leader", "")
 		return
 	}
 	q := r.URL.Query()
@@ -296,19 +291,29 @@ func TestGapReasons(t *testing.T) {
 func TestRestoreIsNoticedInABurst(t *testing.T) {
 	reader := &sealed{Identity: newIdentity(t)}
 	d := newDurableOps(t, reader)
-	h := d.subscribe(Hear{From: FromStart()})
-	for _, text := range []string{"1", "2", "3"} {
-		d.store(reader.Key(), []byte(text))
+	d.store(reader.Key(), []byte("1"))
+	burstArrived := make(chan struct{})
+	h, err := d.room.Subscribe(t.Context(), Hear{From: FromStart()}, func(m Message) {
+		if d.events <- string(m.Data); string(m.Data) == "3" {
+			<-burstArrived
+		}
+	})
+	fine(t, err)
+	defer h.Unsubscribe()
+	for h.Stats().Fetched == 0 { // from then on the feed brings the messages
+		runtime.Gosched()
 	}
+	d.store(reader.Key(), []byte("2"))
+	d.store(reader.Key(), []byte("3"))
 	d.expect("1", "2", "3")
-	d.set(func() { d.messages, d.down = d.messages[:1], true })
+	d.set(func() { d.messages = d.messages[:1] })
 	for _, text := range []string{"new 2", "new 3", "new 4"} {
 		d.store(reader.Key(), []byte(text))
 	}
-	for h.backlog.newest.Load() < d.messages[3].Time.UnixNano() { // until the feed has brought them
+	for h.backlog.newest.Load() < d.messages[3].Time.UnixNano() {
 		runtime.Gosched()
 	}
-	d.set(func() { d.down = false })
+	close(burstArrived)
 	d.expect("new 2", "new 3", "new 4")
 	refused(t, receive(t, d.missed, "the report"), bus.Conflict, "was restored")
 }
