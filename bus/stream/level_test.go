@@ -13,7 +13,7 @@ import (
 // these marks: it opens a cluster of its own level only.
 func TestLevels(t *testing.T) {
 	users := FirstLevel.Definition("KV_UNIBUS_users")
-	if users.Metadata["unibus-layout"] != "2" || NewestLevel.Definition("KV_UNIBUS_users").Metadata["unibus-layout"] != "7" {
+	if users.Metadata["unibus-layout"] != "2" || Level7.Definition("KV_UNIBUS_users").Metadata["unibus-layout"] != "7" {
 		t.Errorf("marks of the users: %v", users.Metadata)
 	}
 	if handles := FirstLevel.Definition("KV_UNIBUS_handles"); handles.Metadata != nil {
@@ -26,7 +26,7 @@ func TestLevels(t *testing.T) {
 			}
 		}
 	}
-	users.Metadata = map[string]string{"unibus-layout": "8"}
+	users.Metadata = map[string]string{"unibus-layout": "9"}
 	if err := Check(users); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("a cluster of a later release is opened: %v", err)
 	}
@@ -53,7 +53,7 @@ func TestRaisedSettings(t *testing.T) {
 	if got := raise(FirstLevel.Definition(Name(RoomKeys)), NewestLevel); got.MaxBytes != 640<<20 {
 		t.Errorf("the keys of rooms, whose size nobody has chosen, get %d MiB", got.MaxBytes>>20)
 	}
-	if got := raise(jetstream.StreamConfig{Name: "KV_UNIBUS_handles"}, NewestLevel); got.Metadata["unibus-layout"] != "7" {
+	if got := raise(jetstream.StreamConfig{Name: "KV_UNIBUS_handles"}, NewestLevel); got.Metadata["unibus-layout"] != "8" {
 		t.Errorf("a stream without metadata gets %v", got.Metadata)
 	}
 }
