@@ -127,7 +127,7 @@ func TestMergeNamesWiderAccess(t *testing.T) {
 	}
 	slices.Sort(got)
 	want := []string{
-		"room add ops demoted --role reader", "room hide ops 7", "room remove ops removed", "user set demoted --role member",
+		"room add ops demoted --role reader", "room delete-message ops 7", "room remove ops removed", "user set demoted --role member",
 		"user set expiring --expires 2027-01-15T08:00:00Z", "user suspend expired", "user suspend suspended",
 	}
 	if !slices.Equal(got, want) {
