@@ -41,10 +41,10 @@ const (
 	// authConnections is the number of connections for answers. A server handles
 	// the answers of one connection one after the other.
 	authConnections = 2
-	inbox           = "_INBOX_authcallout"
-	authSeed        = "authcallout-auth.nk"
-	ctrlSeed        = "authcallout-ctrl.nk"
-	busSeed         = "authcallout-bus.nk"
+	inboxPrefix     = "_INBOX_authcallout"
+	authSeedFile    = "authcallout-auth.nk"
+	ctrlSeedFile    = "authcallout-ctrl.nk"
+	busSeedFile     = "authcallout-bus.nk"
 )
 
 func main() {
@@ -58,14 +58,14 @@ func main() {
 // config holds the operator's settings. Each has a flag and an environment
 // variable.
 type config struct {
-	node, natsURL, ca, creds string
-	adminListen, issuer      string
-	services                 []string // nkeys of the other services in account BUS
-	lease, ttl               time.Duration
-	perUser                  int // limit of connections
-	pace                     callout.Pace
-	logFormat                string
-	check                    bool
+	node, natsURL, caFile, credsDir string
+	adminListen, issuer             string
+	serviceKeys                     []string // nkeys of the other services in account BUS
+	lease, ttl                      time.Duration
+	maxUserConns                    int // limit of connections
+	rateLimit                       callout.RateLimit
+	logFormat                       string
+	checkOnly                       bool
 }
 
 func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (config, error) {
@@ -81,17 +81,23 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	var length, ttl, perUser, services string
 	fs.StringVar(&c.node, "node", env("UNIBUS_NODE", ""), "name of this node ($UNIBUS_NODE)")
 	fs.StringVar(&c.natsURL, "nats-url", env("UNIBUS_NATS_URL", "tls://127.0.0.1:4250"), "this node's nats-server ($UNIBUS_NATS_URL)")
-	fs.StringVar(&c.ca, "ca", env("UNIBUS_CA", "/etc/unibus/tls/client-ca.crt"), "client CA ($UNIBUS_CA)")
-	fs.StringVar(&c.creds, "creds-dir", env("UNIBUS_CREDS_DIR", env("CREDENTIALS_DIRECTORY", "/etc/unibus/creds")), "directory of the seeds ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
-	fs.StringVar(&c.adminListen, "admin-listen", env("UNIBUS_ADMIN_LISTEN", "127.0.0.1:9480"), "metrics and profiles, loopback only ($UNIBUS_ADMIN_LISTEN)")
+	fs.StringVar(&c.caFile, "ca", env("UNIBUS_CA", "/etc/unibus/tls/client-ca.crt"), "client CA ($UNIBUS_CA)")
+	fs.StringVar(&c.credsDir, "creds-dir", env("UNIBUS_CREDS_DIR", env("CREDENTIALS_DIRECTORY", "/etc/unibus/creds")),
+		"directory of the seeds ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
+	fs.StringVar(&c.adminListen, "admin-listen", env("UNIBUS_ADMIN_LISTEN", "127.0.0.1:9480"),
+		"metrics and profiles, loopback only ($UNIBUS_ADMIN_LISTEN)")
 	fs.StringVar(&c.issuer, "issuer", env("UNIBUS_ISSUER", ""), "public key that issuer.nk must have ($UNIBUS_ISSUER)")
-	fs.StringVar(&services, "service-keys", env("UNIBUS_SERVICE_KEYS", ""), "public keys of the services in account BUS, separated by commas; their connections are never closed ($UNIBUS_SERVICE_KEYS)")
+	fs.StringVar(&services, "service-keys", env("UNIBUS_SERVICE_KEYS", ""),
+		"public keys of the services in account BUS, separated by commas; their connections are never closed ($UNIBUS_SERVICE_KEYS)")
 	fs.StringVar(&length, "lease", env("UNIBUS_LEASE", "10s"), "how long a service may decide after a barrier, 1s to 10s ($UNIBUS_LEASE)")
 	fs.StringVar(&ttl, "user-ttl", env("UNIBUS_USER_TTL", "12h"), "longest time of a session ($UNIBUS_USER_TTL)")
-	fs.StringVar(&perUser, "user-connections", env("UNIBUS_USER_CONNECTIONS", strconv.Itoa(callout.DefaultUserConnections)), "connections a user may hold; beyond it the oldest are closed ($UNIBUS_USER_CONNECTIONS)")
-	pace := fs.String("user-connects", env("UNIBUS_USER_CONNECTS", callout.DefaultPace), "how often one user may connect, for this service alone, PER_SECOND:BURST ($UNIBUS_USER_CONNECTS)")
+	fs.StringVar(&perUser, "user-connections",
+		env("UNIBUS_USER_CONNECTIONS", strconv.Itoa(callout.DefaultUserConnections)),
+		"connections a user may hold; beyond it the oldest are closed ($UNIBUS_USER_CONNECTIONS)")
+	pace := fs.String("user-connects", env("UNIBUS_USER_CONNECTS", callout.DefaultRateLimit),
+		"how often one user may connect, for this service alone, PER_SECOND:BURST ($UNIBUS_USER_CONNECTS)")
 	fs.StringVar(&c.logFormat, "log-format", env("UNIBUS_LOG_FORMAT", "text"), "text or json ($UNIBUS_LOG_FORMAT)")
-	fs.BoolVar(&c.check, "check", false, "check the configuration and exit")
+	fs.BoolVar(&c.checkOnly, "check", false, "check the configuration and exit")
 	if err := fs.Parse(args); err != nil {
 		return c, err
 	}
@@ -100,10 +106,10 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	}
 	var err1, err2, err4 error
 	var err error
-	if c.pace, err = callout.ParsePace(*pace); err != nil {
+	if c.rateLimit, err = callout.ParseRateLimit(*pace); err != nil {
 		return c, err
 	}
-	c.perUser, err4 = strconv.Atoi(perUser)
+	c.maxUserConns, err4 = strconv.Atoi(perUser)
 	c.lease, err1 = time.ParseDuration(length)
 	c.ttl, err2 = time.ParseDuration(ttl)
 	host, _, err3 := net.SplitHostPort(c.adminListen)
@@ -113,7 +119,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		return c, fmt.Errorf("lease %q is not a duration from 1s to 10s", length)
 	case err2 != nil:
 		return c, fmt.Errorf("user ttl %q is not a duration", ttl)
-	case err4 != nil || c.perUser < 1:
+	case err4 != nil || c.maxUserConns < 1:
 		return c, fmt.Errorf("user connections %q is not a number from 1", perUser)
 	case c.logFormat != "text" && c.logFormat != "json":
 		return c, fmt.Errorf("log format %q is not text or json", c.logFormat)
@@ -129,7 +135,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		if !nkeys.IsValidPublicUserKey(key) {
 			return c, fmt.Errorf("service key %q is not a public key of a user (U...)", key)
 		}
-		c.services = append(c.services, key)
+		c.serviceKeys = append(c.serviceKeys, key)
 	}
 	return c, nil
 }
@@ -141,55 +147,55 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		return 0
 	}
 	if err != nil {
-		return fail(log, exitConfig, err)
+		return logStartupError(log, exitConfig, err)
 	}
 	if c.logFormat == "json" {
 		log = slog.New(slog.NewJSONHandler(stderr, nil))
 	}
-	p, err := prepare(c, log)
+	p, err := loadProcess(c, log)
 	if err != nil {
-		return fail(log, exitConfig, err)
+		return logStartupError(log, exitConfig, err)
 	}
-	if c.check {
+	if c.checkOnly {
 		fmt.Fprintln(stderr, "unibus-authcallout: the configuration is valid")
 		return 0
 	}
 	admin, err := net.Listen("tcp", c.adminListen)
 	if err != nil {
-		return fail(log, exitUnavailable, err)
+		return logStartupError(log, exitUnavailable, err)
 	}
 	defer func() { _ = admin.Close() }()
 	p.startAdmin(admin)
 	if err := p.inspectServer(ctx); err != nil {
-		return fail(log, exitConfig, err)
+		return logStartupError(log, exitConfig, err)
 	}
 	if ctx.Err() != nil {
 		return 0
 	}
 	defer p.closeConnections()
 	if err := p.connect(); err != nil {
-		return fail(log, exitConfig, err)
+		return logStartupError(log, exitConfig, err)
 	}
 	return p.serve(ctx)
 }
 
-// prepare reads every file that the service needs, so that -check finds the same
+// loadProcess reads every file that the service needs, so that -check finds the same
 // errors as a start.
-func prepare(c config, log *slog.Logger) (*process, error) {
+func loadProcess(c config, log *slog.Logger) (*process, error) {
 	keys, err := loadKeys(c)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := bus.Roots(c.ca); err != nil {
+	if _, err := bus.Roots(c.caFile); err != nil {
 		return nil, err
 	}
 	busKey := ""
-	for _, seed := range []string{authSeed, ctrlSeed, busSeed} {
-		public, err := userKey(filepath.Join(c.creds, seed))
+	for _, seed := range []string{authSeedFile, ctrlSeedFile, busSeedFile} {
+		public, err := readPublicKey(filepath.Join(c.credsDir, seed))
 		if err != nil {
 			return nil, err
 		}
-		if seed == busSeed {
+		if seed == busSeedFile {
 			busKey = public
 		}
 	}
@@ -198,8 +204,8 @@ func prepare(c config, log *slog.Logger) (*process, error) {
 	return p, nil
 }
 
-// userKey returns the public key of the user seed in a file.
-func userKey(file string) (string, error) {
+// readPublicKey returns the public key of the user seed in a file.
+func readPublicKey(file string) (string, error) {
 	kp, err := bus.ReadSeed(file)
 	if err != nil {
 		return "", err
@@ -208,7 +214,7 @@ func userKey(file string) (string, error) {
 	return kp.PublicKey()
 }
 
-func fail(log *slog.Logger, code int, err error) int {
+func logStartupError(log *slog.Logger, code int, err error) int {
 	log.Error("cannot start", "err", err)
 	return code
 }
@@ -217,14 +223,14 @@ func fail(log *slog.Logger, code int, err error) int {
 func loadKeys(c config) ([]callout.Keys, error) {
 	var keys []callout.Keys
 	for _, suffix := range []string{"", "-next"} {
-		issuer, err := bus.ReadSecret(filepath.Join(c.creds, "issuer"+suffix+".nk"))
+		issuer, err := bus.ReadSecret(filepath.Join(c.credsDir, "issuer"+suffix+".nk"))
 		if suffix != "" && errors.Is(err, fs.ErrNotExist) {
 			break
 		}
 		if err != nil {
 			return nil, err
 		}
-		curve, err := bus.ReadSecret(filepath.Join(c.creds, "xkey"+suffix+".nk"))
+		curve, err := bus.ReadSecret(filepath.Join(c.credsDir, "xkey"+suffix+".nk"))
 		if err != nil {
 			return nil, err
 		}
@@ -232,7 +238,7 @@ func loadKeys(c config) ([]callout.Keys, error) {
 		clear(issuer)
 		clear(curve)
 		if err != nil {
-			return nil, fmt.Errorf("%s, issuer%s.nk and xkey%s.nk: %w", c.creds, suffix, suffix, err)
+			return nil, fmt.Errorf("%s, issuer%s.nk and xkey%s.nk: %w", c.credsDir, suffix, suffix, err)
 		}
 		keys = append(keys, k)
 	}
@@ -241,18 +247,18 @@ func loadKeys(c config) ([]callout.Keys, error) {
 			return keys, nil
 		}
 	}
-	return nil, fmt.Errorf("%s holds the seed of %s, and UNIBUS_ISSUER is %s", filepath.Join(c.creds, "issuer.nk"), keys[0].Issuer.Public, c.issuer)
+	return nil, fmt.Errorf("%s holds the seed of %s, and UNIBUS_ISSUER is %s", filepath.Join(c.credsDir, "issuer.nk"),
+		keys[0].Issuer.Public, c.issuer)
 }
 
-// rarely is the interval of pings on connections that need not notice quickly that the
-// own server hangs.
-const rarely = 20 * time.Second
+// slowPingInterval is the ping interval for connections that need not detect a hung local server quickly.
+const slowPingInterval = 20 * time.Second
 
-// link describes a connection. pings 0 is the usual interval.
-func (p *process) link(seed, purpose string, pings time.Duration) sys.Link {
+// connSettings returns the settings for one NATS connection. A pings value of 0 selects the default interval.
+func (p *process) connSettings(seed, purpose string, pings time.Duration) sys.Link {
 	return sys.Link{
-		URL: p.cfg.natsURL, SeedFile: filepath.Join(p.cfg.creds, seed), CAFile: p.cfg.ca,
-		Name: "unibus-authcallout " + p.cfg.node + " " + purpose, Inbox: inbox, Timeout: 5 * time.Second, Pings: pings,
-		Options: []nats.Option{nats.ErrorHandler(p.natsError)}, Lost: func(err error) { p.lost <- err },
+		URL: p.cfg.natsURL, SeedFile: filepath.Join(p.cfg.credsDir, seed), CAFile: p.cfg.caFile,
+		Name: "unibus-authcallout " + p.cfg.node + " " + purpose, Inbox: inboxPrefix, Timeout: 5 * time.Second, Pings: pings,
+		Options: []nats.Option{nats.ErrorHandler(p.logNATSError)}, Lost: func(err error) { p.connErrors <- err },
 	}
 }

@@ -33,32 +33,34 @@ import (
 
 // process is the running service.
 type process struct {
-	cfg     config
-	log     *slog.Logger
-	keys    []callout.Keys
-	reg     *prometheus.Registry
-	status  atomic.Value // string, for systemd and /readyz
-	auth    []*nats.Conn
-	ctrl    *nats.Conn
-	bus     *nats.Conn
-	busKey  string // nkey of bus
-	view    *lease.View
-	audit   *audit.Writer
-	service *callout.Service
-	enforce *callout.Enforcer
-	ready   atomic.Bool
-	leases  chan bool
-	lost    chan error                // connections that have ended for good
-	judged  atomic.Pointer[time.Time] // time of the last judgement
+	cfg            config
+	log            *slog.Logger
+	keys           []callout.Keys
+	reg            *prometheus.Registry
+	status         atomic.Value // string, for systemd and /readyz
+	authConns      []*nats.Conn
+	ctrlConn       *nats.Conn
+	busConn        *nats.Conn
+	busKey         string // nkey of bus
+	view           *lease.View
+	audit          *audit.Writer
+	service        *callout.Service
+	enforcer       *callout.Enforcer
+	ready          atomic.Bool
+	leaseChanges   chan bool
+	connErrors     chan error                // errors of permanently closed connections
+	lastNodeReport atomic.Pointer[time.Time] // when the last node health report arrived
 }
 
-// judgedFor is the time for which a judgement counts: a report of this node's
-// membership service about the node. A new one arrives every two seconds. Without a
-// judgement only the lease decides.
-const judgedFor = 10 * time.Second
+// nodeReportTTL is how long a health report from this node's membership service stays valid. A new one arrives every two
+// seconds. Without a report only the lease decides.
+const nodeReportTTL = 10 * time.Second
 
 func newProcess(cfg config, log *slog.Logger, keys []callout.Keys) *process {
-	p := &process{cfg: cfg, log: log, keys: keys, reg: prometheus.NewRegistry(), leases: make(chan bool, 16), lost: make(chan error, authConnections+2)}
+	p := &process{
+		cfg: cfg, log: log, keys: keys, reg: prometheus.NewRegistry(), leaseChanges: make(chan bool, 16),
+		connErrors: make(chan error, authConnections+2),
+	}
 	p.setStatus("starting")
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "unibus_build_info", Help: "The running build.",
@@ -69,9 +71,9 @@ func newProcess(cfg config, log *slog.Logger, keys []callout.Keys) *process {
 	return p
 }
 
-// roots returns the CAs that the probes trust. They are the same as for
+// rootCAs returns the CAs that the probes trust. They are the same as for
 // sys.Connect.
-func (p *process) roots() (*x509.CertPool, error) { return bus.Roots(p.cfg.ca) }
+func (p *process) rootCAs() (*x509.CertPool, error) { return bus.Roots(p.cfg.caFile) }
 
 // setStatus sets the status text of `systemctl status` and /readyz.
 func (p *process) setStatus(status string) {
@@ -81,7 +83,7 @@ func (p *process) setStatus(status string) {
 	}
 }
 
-func (p *process) natsError(_ *nats.Conn, sub *nats.Subscription, err error) {
+func (p *process) logNATSError(_ *nats.Conn, sub *nats.Subscription, err error) {
 	subject := ""
 	if sub != nil {
 		subject = sub.Subject
@@ -89,25 +91,25 @@ func (p *process) natsError(_ *nats.Conn, sub *nats.Subscription, err error) {
 	p.log.Error("nats", "err", err, "subject", subject)
 }
 
-// inspectServer waits for the node's own nats-server. It returns an error if the
-// server's configuration could admit strangers: no authentication, no nonce, no
-// TLS, or a version in which clients can bypass the auth callout.
+// inspectServer waits for the local nats-server. It returns an error if the server's configuration could admit
+// unauthenticated clients: no authentication, no nonce, no TLS, or a version in which clients can bypass the auth
+// callout.
 func (p *process) inspectServer(ctx context.Context) error {
 	for ctx.Err() == nil {
 		info, err := p.readInfo(ctx)
 		if err != nil {
 			p.setStatus("waiting for the own nats-server: " + err.Error())
 			_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
-			_ = stream.Pause(ctx, lookPause)
+			_ = stream.Pause(ctx, serverRetryInterval)
 			continue
 		}
-		return fault(info, p.cfg.natsURL)
+		return checkServerInfo(info, p.cfg.natsURL)
 	}
 	return nil
 }
 
-// fault returns the setting that could admit a stranger.
-func fault(i sys.Info, server string) error {
+// checkServerInfo returns an error if a server setting could admit unauthenticated clients.
+func checkServerInfo(i sys.Info, server string) error {
 	switch {
 	case !i.AuthRequired:
 		return fmt.Errorf("%s lets clients in without authentication: see authorization in conf.d/accounts.conf", server)
@@ -133,73 +135,82 @@ func (p *process) readInfo(ctx context.Context) (sys.Info, error) {
 
 func (p *process) connect() (err error) {
 	for n := range authConnections {
-		nc, err := sys.Connect(p.link(authSeed, fmt.Sprintf("auth %d", n+1), rarely))
+		nc, err := sys.Connect(p.connSettings(authSeedFile, fmt.Sprintf("auth %d", n+1), slowPingInterval))
 		if err != nil {
 			return err
 		}
-		p.auth = append(p.auth, nc)
+		p.authConns = append(p.authConns, nc)
 	}
-	if p.ctrl, err = sys.Connect(p.link(ctrlSeed, "control", 0)); err != nil {
+	if p.ctrlConn, err = sys.Connect(p.connSettings(ctrlSeedFile, "control", 0)); err != nil {
 		return err
 	}
 	p.view, err = lease.New(lease.Config{
-		Conn: p.ctrl, Service: "authcallout", Node: p.cfg.node, Lease: p.cfg.lease, Log: p.log,
-		OnLease:  func(held bool) { p.leases <- held },
-		OnChange: func(c access.Change, done func(lease.Enforced)) { p.enforce.Changed(c, done) },
+		Conn: p.ctrlConn, Service: "authcallout", Node: p.cfg.node, Lease: p.cfg.lease, Log: p.log,
+		OnLease:  func(held bool) { p.leaseChanges <- held },
+		OnChange: func(c access.Change, done func(lease.Enforced)) { p.enforcer.HandleChange(c, done) },
 	})
 	if err != nil {
 		return err
 	}
-	if _, err = p.ctrl.Subscribe(bus.NodeSubject(p.cfg.node), p.onJudgement); err != nil {
+	if _, err = p.ctrlConn.Subscribe(bus.NodeSubject(p.cfg.node), p.handleNodeReport); err != nil {
 		return err
 	}
-	p.audit = audit.NewWriter(audit.Config{Conn: p.ctrl, Instance: p.view.Instance(), Log: p.log})
+	p.audit = audit.NewWriter(audit.Config{Conn: p.ctrlConn, Instance: p.view.Instance(), Log: p.log})
 	p.service, err = callout.New(callout.Config{
-		View: p.view, Node: p.cfg.node, Keys: p.keys, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewMetrics(p.reg), Audit: p.audit, Now: time.Now,
-		Swept: func(node string) bool { return p.enforce.Swept(node) }, Pace: p.cfg.pace,
+		View: p.view, Node: p.cfg.node, Keys: p.keys, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewMetrics(p.reg),
+		Audit: p.audit, Now: time.Now,
+		IsSwept: func(node string) bool { return p.enforcer.IsSwept(node) }, RateLimit: p.cfg.rateLimit,
 	})
 	if err != nil {
 		return err
 	}
-	if err := p.service.WatchClaims(p.ctrl); err != nil {
+	if err := p.service.WatchClaims(p.ctrlConn); err != nil {
 		return err
 	}
-	if p.bus, err = sys.Connect(p.link(busSeed, "notices", rarely)); err != nil {
+	if p.busConn, err = sys.Connect(p.connSettings(busSeedFile, "notices", slowPingInterval)); err != nil {
 		return err
 	}
-	p.enforce = callout.NewEnforcer(callout.EnforcerConfig{
-		View: p.view, Service: p.service, Control: p.ctrl, Notices: p.bus, Services: append([]string{p.busKey}, p.cfg.services...),
-		Peers: p.view.Nodes,
-		Node:  p.cfg.node, Limit: p.cfg.perUser, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewEnforceMetrics(p.reg), Now: time.Now,
+	p.enforcer = callout.NewEnforcer(callout.EnforcerConfig{
+		View: p.view, Service: p.service, Control: p.ctrlConn, Notices: p.busConn,
+		Services: append([]string{p.busKey}, p.cfg.serviceKeys...),
+		Peers:    p.view.Nodes,
+		Node:     p.cfg.node, Limit: p.cfg.maxUserConns, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewEnforceMetrics(p.reg), Now: time.Now,
 	})
-	p.ctrl.SetReconnectHandler(func(*nats.Conn) { p.enforce.Resync() })
-	p.ctrl.SetErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
-		p.natsError(nc, sub, err)
+	p.ctrlConn.SetReconnectHandler(func(*nats.Conn) { p.enforcer.Resync() })
+	p.ctrlConn.SetErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
+		p.logNATSError(nc, sub, err)
 		if errors.Is(err, nats.ErrSlowConsumer) {
-			p.enforce.Resync()
+			p.enforcer.Resync()
 		}
 	})
-	p.service.Listen(p.auth...)
+	p.service.Listen(p.authConns...)
 	p.reg.MustRegister(
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "unibus_audit_dropped_total", Help: "Audit entries lost, because there were too many at once or no quorum for too long.",
 		}, func() float64 { return float64(p.audit.Dropped()) }),
-		gauge("unibus_lease_held", "1 while the service has a lease and may decide.", func() float64 {
+		newGaugeFunc("unibus_lease_held", "1 while the service has a lease and may decide.", func() float64 {
 			_, held := p.view.Lease()
-			return number(held)
+			return boolToFloat(held)
 		}),
-		gauge("unibus_kv_broken_records", "Records that cannot be decoded. Each denies access to its own key.", func() float64 { return float64(len(p.view.State().Broken())) }),
-		gauge("unibus_enforce_connections", "Open connections of users, on all servers that answer.", func() float64 { return float64(p.enforce.Connections()) }),
-		gauge("unibus_enforce_connections_closing", "Connections that must close and that no server has reported closed.", func() float64 { return float64(p.enforce.Closing()) }),
+		newGaugeFunc("unibus_kv_broken_records", "Records that cannot be decoded. Each denies access to its own key.", func() float64 {
+			return float64(len(p.view.State().Broken()))
+		}),
+		newGaugeFunc("unibus_enforce_connections", "Open connections of users, on all servers that answer.", func() float64 {
+			return float64(p.enforcer.NumConnections())
+		}),
+		newGaugeFunc("unibus_enforce_connections_closing",
+			"Connections that must close and that no server has reported closed.", func() float64 {
+				return float64(p.enforcer.NumClosing())
+			}),
 	)
-	return p.enforce.Watch()
+	return p.enforcer.Watch()
 }
 
-func gauge(name, help string, f func() float64) prometheus.Collector {
+func newGaugeFunc(name, help string, f func() float64) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, f)
 }
 
-func number(ok bool) float64 {
+func boolToFloat(ok bool) float64 {
 	if ok {
 		return 1
 	}
@@ -207,16 +218,15 @@ func number(ok bool) float64 {
 }
 
 func (p *process) closeConnections() {
-	for _, nc := range append(p.auth, p.ctrl, p.bus) {
+	for _, nc := range append(p.authConns, p.ctrlConn, p.busConn) {
 		if nc != nil {
 			nc.Close()
 		}
 	}
 }
 
-// serve answers requests until ctx ends. At the end it waits until no answer can
-// have an effect any more. Only then it writes the rest of the audit and releases
-// the lease.
+// serve handles requests until ctx ends. It then waits until no server can act on a response any more, and only then
+// flushes the audit log and releases the lease.
 func (p *process) serve(ctx context.Context) int {
 	answering, stopAnswering := context.WithCancel(context.WithoutCancel(ctx))
 	deciding, stopDeciding := context.WithCancel(context.WithoutCancel(ctx))
@@ -226,9 +236,9 @@ func (p *process) serve(ctx context.Context) int {
 	work.Go(func() { p.service.Run(answering) })
 	state.Go(func() { p.view.Run(deciding) })
 	state.Go(func() { p.audit.Run(deciding) })
-	state.Go(func() { p.enforce.Run(deciding) })
+	state.Go(func() { p.enforcer.Run(deciding) })
 	proven := make(chan error, 1)
-	go func() { proven <- p.provePath(answering) }()
+	go func() { proven <- p.verifyCallout(answering) }()
 	p.setStatus("waiting for a lease")
 	code := 0
 loop:
@@ -236,20 +246,20 @@ loop:
 		select {
 		case <-ctx.Done():
 			break loop
-		case held := <-p.leases:
+		case held := <-p.leaseChanges:
 			p.leaseChanged(ctx, held)
-		case err := <-p.lost:
+		case err := <-p.connErrors:
 			p.log.Error("cannot go on", "err", err)
 			code = exitUnavailable
 			break loop
 		case err := <-proven:
 			if err != nil {
-				code = fail(p.log, exitConfig, err)
+				code = logStartupError(p.log, exitConfig, err)
 				break loop
 			}
 			p.ready.Store(true)
 			p.log.Info("proven: the own server asks this service about strangers and refuses them")
-		case <-bus.NextBeat(time.Now(), statusEvery):
+		case <-bus.NextBeat(time.Now(), statusInterval):
 			p.reportStatus(ctx)
 		}
 	}
@@ -263,10 +273,9 @@ loop:
 	return code
 }
 
-// onJudgement receives the judgements. If the node has left service, this
-// instance gives up its lease. It then leaves the queue group, and the other
-// instances answer for the node's server.
-func (p *process) onJudgement(m *nats.Msg) {
+// handleNodeReport handles a health report about this node. If the node is out of service, this instance releases its lease
+// and leaves the queue group, and the other instances respond for the node's server.
+func (p *process) handleNodeReport(m *nats.Msg) {
 	var r bus.NodeReport
 	if json.Unmarshal(m.Data, &r) != nil || r.V != 1 {
 		return
@@ -279,7 +288,7 @@ func (p *process) onJudgement(m *nats.Msg) {
 		}
 	}
 	now := time.Now()
-	p.judged.Store(&now)
+	p.lastNodeReport.Store(&now)
 	p.view.SetAway(away)
 }
 
@@ -288,21 +297,21 @@ func (p *process) leaseChanged(ctx context.Context, held bool) {
 		p.service.Leave()
 		return
 	}
-	if !p.enforce.SweepOwn(ctx) {
+	if !p.enforcer.SweepLocalServer(ctx) {
 		p.setStatus("waiting for the own server's list of connections")
 		return
 	}
 	if err := p.service.Join(); err != nil {
 		p.log.Error("cannot answer", "err", err)
 	}
-	p.enforce.Resync()
+	p.enforcer.Resync()
 }
 
 // reportStatus reports to the systemd watchdog from the main loop, so a hanging loop is
 // noticed. It also joins the queue group again if an earlier attempt failed.
 func (p *process) reportStatus(ctx context.Context) {
 	_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
-	if at := p.judged.Load(); at != nil && time.Since(*at) >= judgedFor { // onJudgement obeys the newer ones
+	if at := p.lastNodeReport.Load(); at != nil && time.Since(*at) >= nodeReportTTL { // handleNodeReport applies any newer report
 		p.view.SetAway("")
 	}
 	_, held := p.view.Lease()
@@ -316,16 +325,15 @@ func (p *process) reportStatus(ctx context.Context) {
 	}
 }
 
-// provePath checks that the own server asks this service about strangers. It
-// connects without a key and with an unknown key. Both must be refused, and the
-// request for the unknown key must arrive here. A server that does not ask would
-// either refuse all members or admit anybody.
-func (p *process) provePath(ctx context.Context) error {
-	stranger, err := nkeys.CreateUser()
+// verifyCallout verifies that the local server sends authorization requests to this service. It connects without a key and
+// with an unknown key. Both must be denied, and the request for the unknown key must arrive here. A server without the
+// auth callout would either deny all users or admit anybody.
+func (p *process) verifyCallout(ctx context.Context) error {
+	unknownUser, err := nkeys.CreateUser()
 	if err != nil {
 		return err
 	}
-	pub, _ := stranger.PublicKey()
+	pub, _ := unknownUser.PublicKey()
 	key, err := bus.ParseUserKey(pub)
 	if err != nil {
 		return err
@@ -336,11 +344,11 @@ func (p *process) provePath(ctx context.Context) error {
 		if err := p.view.WaitLease(ctx); err != nil {
 			return nil // stopping
 		}
-		if !p.listening() {
+		if !p.isListening() {
 			_ = stream.Pause(ctx, 100*time.Millisecond)
 			continue
 		}
-		admitted, refused := p.probe(pub, stranger)
+		admitted, refused := p.probe(pub, unknownUser)
 		if admitted {
 			return fmt.Errorf("%s admits strangers", p.cfg.natsURL)
 		}
@@ -350,33 +358,32 @@ func (p *process) provePath(ctx context.Context) error {
 		default:
 		}
 		if refused && p.service.Joined() {
-			if asked++; asked == probes {
+			if asked++; asked == maxProbes {
 				return fmt.Errorf("%s refuses strangers without asking this service: see auth_callout in conf.d/accounts.conf", p.cfg.natsURL)
 			}
 		}
-		_ = stream.Pause(ctx, min(probePause, time.Duration(asked+1)*probePause/20))
+		_ = stream.Pause(ctx, min(maxProbeInterval, time.Duration(asked+1)*maxProbeInterval/20))
 	}
 	return nil
 }
 
-// The first probe usually arrives. But beside an older release this instance reads it only
-// when its turn has come, and on a busy machine another one may take it over. So the first
-// pauses are short, and all fifty take 8 s.
+// The first probe usually arrives. But next to an older release this instance handles it only after the standby delay,
+// and on a busy machine another instance may take it over. So the first pauses are short, and all fifty take 8 s.
 const (
-	probes     = 50
-	probePause = 200 * time.Millisecond
+	maxProbes        = 50
+	maxProbeInterval = 200 * time.Millisecond
 )
 
-// statusEvery is the interval at which the service reports to systemd.
-const statusEvery = 2 * time.Second
+// statusInterval is the interval at which the service reports to systemd.
+const statusInterval = 2 * time.Second
 
-// lookPause is the time between two attempts to reach the own server.
-const lookPause = 100 * time.Millisecond
+// serverRetryInterval is the time between two attempts to reach the own server.
+const serverRetryInterval = 100 * time.Millisecond
 
-// listening reports whether the own server can send requests to this instance
+// isListening reports whether the own server can send requests to this instance
 // now.
-func (p *process) listening() bool {
-	for _, nc := range p.auth {
+func (p *process) isListening() bool {
+	for _, nc := range p.authConns {
 		if !nc.IsConnected() {
 			return false
 		}
@@ -384,10 +391,13 @@ func (p *process) listening() bool {
 	return p.service.Joined()
 }
 
-// probe connects as two strangers. refused is about the one with a key, because only
+// probe connects once without a key and once with an unknown key. refused refers to the second attempt, because only
 // that request can arrive here.
 func (p *process) probe(pub string, kp nkeys.KeyPair) (admitted, refused bool) {
-	common := []nats.Option{nats.ClientTLSConfig(nil, p.roots), nats.NoReconnect(), nats.Timeout(2 * time.Second), nats.Name("unibus-authcallout probe")}
+	common := []nats.Option{
+		nats.ClientTLSConfig(nil, p.rootCAs), nats.NoReconnect(), nats.Timeout(2 * time.Second),
+		nats.Name("unibus-authcallout probe"),
+	}
 	for _, opts := range [][]nats.Option{common, append(common, nats.Nkey(pub, kp.Sign))} {
 		nc, err := nats.Connect(p.cfg.natsURL, opts...)
 		if err == nil {
@@ -420,7 +430,7 @@ func (p *process) startAdmin(ln net.Listener) {
 	_, _ = daemon.SdNotify(false, daemon.SdNotifyReady)
 }
 
-// serveReadyz answers 200 if this instance answers requests and provePath has
+// serveReadyz answers 200 if this instance answers requests and verifyCallout has
 // succeeded.
 func (p *process) serveReadyz(w http.ResponseWriter, _ *http.Request) {
 	status, _ := p.status.Load().(string)

@@ -19,9 +19,9 @@ import (
 	"unibus.internal/services/authcallout/callout"
 )
 
-// A slow server may refuse a client without a key and leave an unknown key unanswered.
-// That does not show that it never asks this service.
-func TestAProbeWithoutAnAnswerIsNotRefused(t *testing.T) {
+// A slow server may deny a client without a key and time out on an unknown key. That does not prove that it lacks the
+// auth callout.
+func TestUnansweredProbeIsNotADenial(t *testing.T) {
 	web := httptest.NewTLSServer(nil) // only its certificate is used
 	defer web.Close()
 	ca := filepath.Join(t.TempDir(), "ca.crt")
@@ -61,11 +61,11 @@ func TestAProbeWithoutAnAnswerIsNotRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &process{cfg: config{natsURL: "tls://" + ln.Addr().String(), ca: ca}, service: service}
-	stranger, _ := nkeys.CreateUser()
-	pub, _ := stranger.PublicKey()
+	p := &process{cfg: config{natsURL: "tls://" + ln.Addr().String(), caFile: ca}, service: service}
+	unknownUser, _ := nkeys.CreateUser()
+	pub, _ := unknownUser.PublicKey()
 	for _, want := range []bool{false, true} {
-		if admitted, refused := p.probe(pub, stranger); admitted || refused != want {
+		if admitted, refused := p.probe(pub, unknownUser); admitted || refused != want {
 			t.Errorf("admitted %v, refused %v, want only refused %v", admitted, refused, want)
 		}
 	}

@@ -72,9 +72,9 @@ var core = []Control{
 	{
 		"fresh-reads", "a stale replica decides, even without a quorum",
 		[]Edit{
-			before("services/authcallout/callout/callout.go", "until, held := s.view.Lease()\n\tif !held {\n\t\treturn verdict{",
+			before("services/authcallout/callout/callout.go", "until, held := s.view.Lease()\n\tif !held {\n\t\treturn decision{",
 				`plain, err := s.view.(*lease.View).PlainAccess(req.User)
-	return verdict{plain, s.cfg.Now().Add(answerLife), decide(plain, err, s.cfg.Now())}`),
+	return decision{plain, s.cfg.Now().Add(responseTTL), decide(plain, err, s.cfg.Now())}`),
 			{"services/authcallout/callout/callout.go", "if _, held := s.view.Lease(); !held {", "if false {"},
 			{"services/authcallout/process.go", "p.service.Leave()", ""},
 			{"bus/stream/definitions.go", "AllowDirect: false", "AllowDirect: true"},
@@ -175,18 +175,18 @@ var core = []Control{
 	// Open connections
 	{
 		"kick", "a revoked user stays connected",
-		[]Edit{before("services/authcallout/callout/enforce.go", "e.tellOthers(c)", "e.run = append(e.run, func() { done(lease.Enforced{}) })\nreturn")},
+		[]Edit{before("services/authcallout/callout/enforce.go", "e.notifyOtherUsers(c)", "e.afterUnlock = append(e.afterUnlock, func() { done(lease.Enforced{}) })\nreturn")},
 		[]Test{{Dir: "test/access", Name: "TestEnforce"}},
 	},
 	{
 		"wait-in-silence", "suspended users can send messages to each other",
-		[]Edit{before("services/authcallout/callout/mint.go", "return m.open(c, req, a, sys.WaitAccount, perms, expires)",
+		[]Edit{before("services/authcallout/callout/mint.go", "return m.admitToAccount(c, req, a, sys.WaitAccount, perms, expires)",
 			"perms = []byte(`\"pub\":{},\"sub\":{},\"subs\":-1,\"data\":-1,\"payload\":-1`)")},
 		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend", Says: "who waits publishes to"}},
 	},
 	{
 		"connect-recheck", "a user stays connected who logged in during the revoke",
-		[]Edit{{"services/authcallout/callout/enforce.go", `e.judge(c.of, why)`, ""}},
+		[]Edit{{"services/authcallout/callout/enforce.go", `e.checkUser(c.owner, reason)`, ""}},
 		[]Test{{Dir: "test/access", Name: "TestEnforceRace", Beside: "writer-sweep"}}, // which would close the connection too
 	},
 	{
@@ -197,20 +197,20 @@ var core = []Control{
 	{
 		"sweep", "connections survive a revoke that happened while no auth service ran",
 		[]Edit{
-			before("services/authcallout/callout/sweep.go", "e.learnPeers(ctx)\n\tlists :=", "return"),
-			before("services/authcallout/callout/sweep.go", "ctx, cancel := context.WithTimeout(ctx, kickPatience)", "return true"),
+			before("services/authcallout/callout/sweep.go", "e.refreshPeers(ctx)\n\tlists :=", "return"),
+			before("services/authcallout/callout/sweep.go", "ctx, cancel := context.WithTimeout(ctx, kickTimeout)", "return true"),
 		},
 		[]Test{{Dir: "test/access", Name: "TestEnforceAcrossRestarts", Says: "is alive"}},
 	},
 	{
 		"sweep-first", "a server that returns from a network failure admits users before its old connections are checked",
 		[]Edit{
-			before("services/authcallout/callout/sweep.go", "ctx, cancel := context.WithTimeout(ctx, kickPatience)", "return true"),
-			before("services/authcallout/callout/sweep.go", "silent := e.silent[node]", "return true"),
+			before("services/authcallout/callout/sweep.go", "ctx, cancel := context.WithTimeout(ctx, kickTimeout)", "return true"),
+			before("services/authcallout/callout/sweep.go", "silent := e.unresponsiveNodes[node]", "return true"),
 		},
 		[]Test{
-			{Dir: "services/authcallout/callout", Name: "TestAnUncheckedServerAdmitsNobody"},
-			{Dir: "services/authcallout/callout", Name: "TestTheListOfOneUserEndsNoSilence"},
+			{Dir: "services/authcallout/callout", Name: "TestSweepLocalServerFailsWithoutList"},
+			{Dir: "services/authcallout/callout", Name: "TestSingleUserListDoesNotMarkServerSwept"},
 		},
 	},
 	{
@@ -220,7 +220,7 @@ var core = []Control{
 	},
 	{
 		"cap", "one member takes all connections",
-		[]Edit{{"services/authcallout/callout/enforce.go", "if u.queued ||", "if true || u.queued ||"}},
+		[]Edit{{"services/authcallout/callout/enforce.go", "if u.limitCheckQueued ||", "if true || u.limitCheckQueued ||"}},
 		[]Test{{Dir: "test/access", Name: "TestEnforce/cap"}},
 	},
 
@@ -237,13 +237,13 @@ var core = []Control{
 	},
 	{
 		"client-signature", "anyone can log in with somebody's public key",
-		[]Edit{{"services/authcallout/callout/decode.go", "if !signed(key, c.nonce, c.sig) {", "if false {"}},
-		[]Test{{Dir: "services/authcallout/callout", Name: "TestProveRefuses"}},
+		[]Edit{{"services/authcallout/callout/decode.go", "if !verifyNonceSignature(key, c.nonce, c.sig) {", "if false {"}},
+		[]Test{{Dir: "services/authcallout/callout", Name: "TestVerifyClientRejectsInvalidProof"}},
 	},
 	{
 		"nonce", "an attacker can replay one signature forever",
 		[]Edit{{"services/authcallout/callout/decode.go", "if !bus.ServerNonce([]byte(c.nonce)) {", "if false {"}},
-		[]Test{{Dir: "services/authcallout/callout", Name: "TestProveRefuses"}},
+		[]Test{{Dir: "services/authcallout/callout", Name: "TestVerifyClientRejectsInvalidProof"}},
 	},
 	{
 		"empty-permissions", "a user without rights may do everything, because NATS reads an empty list so",
@@ -263,14 +263,14 @@ var core = []Control{
 	},
 	{
 		"connection-caps", "one member fills the servers with subscriptions",
-		[]Edit{{"services/authcallout/callout/mint.go", "return subscriptionsBeside + subscriptionsPerRoom*len(a.Rooms), payload", "return jwt.NoLimit, jwt.NoLimit"}},
+		[]Edit{{"services/authcallout/callout/mint.go", "return baseSubscriptions + subscriptionsPerRoom*len(a.Rooms), payload", "return jwt.NoLimit, jwt.NoLimit"}},
 		[]Test{{Dir: "services/authcallout/callout", Name: "TestMintedAdmissions"}},
 	},
 	{
 		"connect-pace", "one looping program delays all other logins",
-		[]Edit{before("services/authcallout/callout/pace.go", "every := time.Second / time.Duration(c.pace.PerSecond)", "return true")},
+		[]Edit{before("services/authcallout/callout/ratelimit.go", "every := time.Second / time.Duration(c.limit.PerSecond)", "return true")},
 		[]Test{
-			{Dir: "services/authcallout/callout", Name: "TestConnectsHaveAPace"},
+			{Dir: "services/authcallout/callout", Name: "TestConnectRateLimit"},
 			{Dir: "test/api", Name: "TestThreats/connects_in_a_loop", Says: "connects of a loop were answered"},
 		},
 	},
@@ -301,7 +301,7 @@ var core = []Control{
 		"shift-credential", "a connection outlives the shift while no service of unibus runs",
 		[]Edit{{"bus/access/session.go", "if a.ShiftEnd.IsZero() ||", "if true || a.ShiftEnd.IsZero() ||"}},
 		[]Test{
-			{Dir: "services/authcallout/callout", Name: "TestACredentialEndsWithItsShift"},
+			{Dir: "services/authcallout/callout", Name: "TestCredentialExpiresWithTemporaryMembership"},
 			{Dir: "test/access", Name: "TestEnforceAcrossRestarts", Says: "is alive"},
 		},
 	},

@@ -5,7 +5,7 @@
 // [Service] answers in five steps, within 1.5 seconds:
 //
 //	open    check that a genuine, current nats-server made the request (decode.go)
-//	prove   check that the client has the private key of the user (decode.go)
+//	verify  check that the client has the private key of the user (decode.go)
 //	lookup  read the user's access from a View with a lease
 //	decide  a pure function of that access (decide.go)
 //	mint    write the decision into a signed JWT (mint.go)
@@ -14,7 +14,7 @@
 // log, the metrics and the audit. If the Service cannot know the right answer (no
 // lease, no barrier, or too little time), it does not answer. The client then runs
 // into its own timeout and tries again. A refusal would be worse: after two
-// refusals by one server a default client gives up for good. An instance without
+// refusals by one server a default client stops reconnecting. An instance without
 // a lease unsubscribes, so that the others answer for its node. They also do if it
 // hangs (dispatch.go).
 //
@@ -53,47 +53,46 @@ import (
 )
 
 const (
-	// Subject is the subject of the servers' requests (nats-server
-	// auth_callout.go).
+	// Subject is the subject on which servers send authorization requests (nats-server auth_callout.go).
 	Subject = "$SYS.REQ.USER.AUTH"
-	// Queue begins the name of an instance's queue group, which ends with its node. So every
-	// instance gets each request, on one of its connections.
+	// Queue is the prefix of an instance's queue group name; the node name follows. Every instance therefore receives
+	// each request, on one of its connections.
 	Queue = "unibus-authcallout"
 	// Deadline is the longest time from receipt to reply. Some clients wait only
 	// 2 s for a connection.
 	Deadline = 1500 * time.Millisecond
-	// answerLife is the time for which a server accepts an answer.
-	answerLife = 2 * time.Second
-	// effectMargin allows for whole seconds and for different clocks. After
-	// answerLife and effectMargin no server accepts the answer any more.
-	effectMargin = 3 * time.Second
-	// staleAfter is the age at which a request is ignored, because most clients have
+	// responseTTL is how long a server accepts an authorization response.
+	responseTTL = 2 * time.Second
+	// expiryMargin allows for rounding to seconds and for clock skew. After responseTTL plus this margin, no server
+	// accepts the response.
+	expiryMargin = 3 * time.Second
+	// maxRequestAge is the age at which a request is ignored, because most clients have
 	// stopped waiting. It is measured with the server's clock, in whole seconds.
 	// After a pause a process finds many such requests in its queue.
-	staleAfter  = 4 * time.Second
-	queueLength = 1024
+	maxRequestAge     = 4 * time.Second
+	maxQueuedRequests = 1024
 )
 
 // Config configures a Service.
 type Config struct {
-	View    *lease.View
-	Node    string        // name of this node and of its nats-server
-	Keys    []Keys        // the current ones first; a second generation while keys are replaced
-	TTL     time.Duration // longest session of a user without an expiry
-	Log     *slog.Logger
-	Metrics *Metrics
-	Audit   Auditor // nil: no audit
-	Now     func() time.Time
-	Pace    Pace // limit for each user; zero: none
+	View      *lease.View
+	Node      string        // name of this node and of its nats-server
+	Keys      []Keys        // the current ones first; a second generation while keys are replaced
+	TTL       time.Duration // longest session of a user without an expiry
+	Log       *slog.Logger
+	Metrics   *Metrics
+	Audit     Auditor // nil: no audit
+	Now       func() time.Time
+	RateLimit RateLimit // connect rate limit per user; zero: unlimited
 
-	// Swept reports whether the open connections of a node's server are known.
-	// Until then the Service does not answer that server. nil: they always are.
-	Swept func(node string) bool
+	// IsSwept reports whether the open connections of a node's server have been checked. Until then the Service does not
+	// respond to that server. If nil, all servers count as checked.
+	IsSwept func(node string) bool
 }
 
-// source provides the data for decisions. It is a View; tests use one that
+// accessView provides the data for decisions. It is a View; tests use one that
 // changes its answers between two calls.
-type source interface {
+type accessView interface {
 	Lease() (until time.Time, held bool)
 	Access(k bus.UserKey) (*access.Access, error)
 	Barrier(ctx context.Context) error
@@ -102,14 +101,14 @@ type source interface {
 
 // Service answers authorization requests. It is safe for concurrent use.
 type Service struct {
-	cfg     Config
-	view    source
-	opener  *opener
-	minter  *minter
-	jobs    chan job
-	doubts  chan struct{} // one slot for each request that waits for a barrier
-	effects *effects
-	paced   *connects // nil: no limit
+	cfg          Config
+	view         accessView
+	decoder      *requestDecoder
+	minter       *minter
+	jobs         chan authJob
+	barrierSlots chan struct{} // semaphore for requests that wait for a barrier
+	inflight     *inflightResponses
+	limiter      *connectLimiter // nil: no limit
 
 	dispatch dispatcher
 
@@ -120,29 +119,30 @@ type Service struct {
 	probes map[bus.UserKey]chan struct{}
 }
 
-type job struct {
+type authJob struct {
 	msg      *nats.Msg
 	respond  func([]byte) error
 	received time.Time
-	standby  bool // another instance had the first turn
+	standby  bool // another instance had priority for this request
 }
 
-// New makes a Service. Run does the work.
+// New creates a Service. Call Run to start it.
 func New(cfg Config) (*Service, error) {
 	m, err := newMinter(cfg.Keys, cfg.TTL, cfg.Now)
 	if err != nil {
 		return nil, err
 	}
-	var paced *connects
-	if cfg.Pace != (Pace{}) {
-		paced = &connects{pace: cfg.Pace, free: map[bus.UserKey]time.Time{}}
+	var limiter *connectLimiter
+	if cfg.RateLimit != (RateLimit{}) {
+		limiter = &connectLimiter{limit: cfg.RateLimit, refilledAt: map[bus.UserKey]time.Time{}}
 	}
 	return &Service{
-		paced: paced, cfg: cfg, view: cfg.View, opener: newOpener(cfg.Keys, cfg.Now), minter: m,
-		jobs: make(chan job, queueLength), doubts: make(chan struct{}, queueLength), effects: newEffects(), probes: map[bus.UserKey]chan struct{}{},
+		limiter: limiter, cfg: cfg, view: cfg.View, decoder: newRequestDecoder(cfg.Keys, cfg.Now), minter: m,
+		jobs: make(chan authJob, maxQueuedRequests), barrierSlots: make(chan struct{}, maxQueuedRequests),
+		inflight: newInflightResponses(), probes: map[bus.UserKey]chan struct{}{},
 		dispatch: dispatcher{
 			holders: cfg.View.Holders, publish: func(string, []byte) error { return nil },
-			after: func(d time.Duration, f func()) { time.AfterFunc(d, f) },
+			afterFunc: func(d time.Duration, f func()) { time.AfterFunc(d, f) },
 		},
 	}, nil
 }
@@ -166,7 +166,7 @@ func (s *Service) Join() error {
 	for _, nc := range s.conns {
 		sub, err := nc.QueueSubscribe(Subject, Queue+"-"+s.cfg.Node, s.handleRequest)
 		if err == nil {
-			err = sub.SetPendingLimits(queueLength, 64<<20)
+			err = sub.SetPendingLimits(maxQueuedRequests, 64<<20)
 			s.subs = append(s.subs, sub)
 		}
 		if err != nil {
@@ -178,8 +178,8 @@ func (s *Service) Join() error {
 	return nil
 }
 
-// Leave leaves the queue group at once. Requests that have arrived but are not
-// queued yet stay unanswered, as they would without a lease.
+// Leave leaves the queue group immediately. Requests that were received but not yet queued get no response, as if there
+// were no lease.
 func (s *Service) Leave() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -205,10 +205,10 @@ func (s *Service) Joined() bool {
 // enqueue queues a request, or drops it if the queue is full. A request that waits
 // too long is worthless anyway, and a client without an answer waits for its
 // timeout before it sends the next request.
-func (s *Service) enqueue(j job) (queued bool) {
+func (s *Service) enqueue(j authJob) (queued bool) {
 	select {
 	case s.jobs <- j:
-		s.cfg.Metrics.queue.Set(float64(len(s.jobs)))
+		s.cfg.Metrics.queueDepth.Set(float64(len(s.jobs)))
 		return true
 	default:
 		s.cfg.Metrics.shed.Inc()
@@ -216,23 +216,22 @@ func (s *Service) enqueue(j job) (queued bool) {
 	}
 }
 
-// Run answers requests until ctx ends, with one worker per processor. Then it
-// finishes the queued requests and waits until no answer can have an effect any
-// more. After that the lease may be released.
+// Run handles requests until ctx ends, with one worker per CPU. It then finishes the queued requests and waits until
+// every response has been used or has expired. After that the lease may be released.
 func (s *Service) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	stop := make(chan struct{})
 	for range max(2, runtime.GOMAXPROCS(0)) {
-		workers.Go(func() { s.work(ctx, stop) })
+		workers.Go(func() { s.runWorker(ctx, stop) })
 	}
 	<-ctx.Done()
 	s.leaveAndDrain()
 	close(stop)
 	workers.Wait()
-	for range cap(s.doubts) { // with all slots taken, no request waits any more
-		s.doubts <- struct{}{}
+	for range cap(s.barrierSlots) { // with all slots taken, no request waits any more
+		s.barrierSlots <- struct{}{}
 	}
-	s.effects.wait(answerLife + effectMargin)
+	s.inflight.waitIdle(responseTTL + expiryMargin)
 }
 
 // leaveAndDrain returns when every request that a server has sent to this
@@ -243,30 +242,30 @@ func (s *Service) leaveAndDrain() {
 	subs := s.subs
 	s.leaveLocked((*nats.Subscription).Drain)
 	s.mu.Unlock()
-	late := time.NewTimer(Deadline)
-	defer late.Stop()
+	timeout := time.NewTimer(Deadline)
+	defer timeout.Stop()
 	for _, sub := range subs {
 		closed := sub.StatusChanged(nats.SubscriptionClosed)
 		for sub.IsValid() {
 			select {
 			case <-closed:
-			case <-late.C:
+			case <-timeout.C:
 				return
 			}
 		}
 	}
 }
 
-func (s *Service) work(ctx context.Context, stop <-chan struct{}) {
+func (s *Service) runWorker(ctx context.Context, stop <-chan struct{}) {
 	for {
 		select {
 		case j := <-s.jobs:
-			s.answer(ctx, j)
+			s.handleJob(ctx, j)
 		case <-stop:
 			for { // answer the queued requests
 				select {
 				case j := <-s.jobs:
-					s.answer(ctx, j)
+					s.handleJob(ctx, j)
 				default:
 					return
 				}
@@ -275,178 +274,177 @@ func (s *Service) work(ctx context.Context, stop <-chan struct{}) {
 	}
 }
 
-// answer handles one request.
-func (s *Service) answer(ctx context.Context, j job) {
-	s.cfg.Metrics.queue.Set(float64(len(s.jobs)))
+// handleJob handles one request.
+func (s *Service) handleJob(ctx context.Context, j authJob) {
+	s.cfg.Metrics.queueDepth.Set(float64(len(s.jobs)))
 	now := s.cfg.Now()
-	s.dispatch.noteMoved(now)
-	// On an overloaded cluster claims are late, and each request would be answered three times.
-	// Only the claim of the server's own node counts here, or two standbys could both give way.
-	if j.standby && s.dispatch.owned.has(j.msg.Reply) {
+	s.dispatch.markProgress(now)
+	// On an overloaded cluster claims arrive late, and each request would be handled three times, so check again. Only
+	// a claim from the server's own node counts here, or two standbys could both skip the request.
+	if j.standby && s.dispatch.claimedByOwner.has(j.msg.Reply) {
 		return
 	}
 	if now.Sub(j.received) > Deadline {
 		s.cfg.Metrics.shed.Inc()
 		return
 	}
-	c, err := s.opener.open(j.msg)
+	c, err := s.decoder.open(j.msg)
 	if err != nil {
-		s.record(j, nil, silence("malformed", err), nil)
+		s.recordOutcome(j, nil, noResponseOutcome("malformed", err), nil)
 		return
 	}
 	if j.standby {
-		if s.dispatch.opened.has(effectKey{c.serverID, c.clientID}) { // an older release has answered, or its claim is late
+		if s.dispatch.admittedConns.has(responseKey{c.serverID, c.clientID}) { // an older release has answered, or its claim is late
 			return
 		}
 		s.cfg.Metrics.takeovers.Inc()
 	}
-	req, why := c.prove()
-	if why != "" {
-		s.deny(j, c, denial(why), nil)
+	req, reason := c.verifyClient()
+	if reason != "" {
+		s.deny(j, c, denyOutcome(reason), nil)
 		return
 	}
-	s.sawProbe(req.User)
-	if s.cfg.Swept != nil && !s.cfg.Swept(c.serverName) {
-		s.record(j, c, silence("unswept", nil), nil)
+	s.signalProbe(req.User)
+	if s.cfg.IsSwept != nil && !s.cfg.IsSwept(c.serverName) {
+		s.recordOutcome(j, c, noResponseOutcome("unswept", nil), nil)
 		return
 	}
 	// A user who connects too often gets no answer. The client then waits for its
 	// own timeout, which slows it down.
-	if s.paced != nil && !s.paced.take(req.User, s.cfg.Now()) {
-		s.record(j, c, silence("pace", nil), nil)
+	if s.limiter != nil && !s.limiter.allow(req.User, s.cfg.Now()) {
+		s.recordOutcome(j, c, noResponseOutcome("pace", nil), nil)
 		return
 	}
 	s.decideAndReply(ctx, j, c, req)
 }
 
-// decideAndReply sets a hold on the user before it reads the View, and keeps it
-// until the answer has had its effect.
+// decideAndReply sets a hold on the user before it reads the View, and keeps the hold until the server has used the
+// response or the response has expired.
 //
-// A refusal of a proven key may be based on old data, unless the user is revoked.
-// So before such a refusal a barrier makes the View current, and the Service
-// decides again. The wait for the barrier runs outside the workers, so that many
-// strangers cannot delay members.
-func (s *Service) decideAndReply(ctx context.Context, j job, c *call, req Request) {
-	hold := s.view.Hold(req.User)
-	v := s.look(req)
-	if !v.out.doubtful() {
-		s.reply(j, c, req, hold, v)
+// A denial of a proven key may be based on stale data, unless the user is revoked. So the Service first runs a barrier
+// to make the View current, and decides again. The barrier runs outside the workers, so that a flood of unknown keys
+// cannot delay registered users.
+func (s *Service) decideAndReply(ctx context.Context, j authJob, c *authRequest, req Request) {
+	release := s.view.Hold(req.User)
+	v := s.evaluate(req)
+	if !v.outcome.mayBeStale() {
+		s.reply(j, c, req, release, v)
 		return
 	}
 	select {
-	case s.doubts <- struct{}{}:
+	case s.barrierSlots <- struct{}{}:
 	default:
 		s.cfg.Metrics.shed.Inc()
-		hold()
+		release()
 		return
 	}
 	go func() {
-		defer func() { <-s.doubts }()
+		defer func() { <-s.barrierSlots }()
 		bctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), j.received.Add(Deadline))
 		defer cancel()
 		if err := s.view.Barrier(bctx); err != nil {
-			v.out = silence("no_barrier", err)
+			v.outcome = noResponseOutcome("no_barrier", err)
 		} else {
-			v = s.look(req)
+			v = s.evaluate(req)
 		}
-		s.reply(j, c, req, hold, v)
+		s.reply(j, c, req, release, v)
 	}()
 }
 
-// verdict is a decision and the data on which it is based.
-type verdict struct {
-	access *access.Access
-	until  time.Time // end of the lease
-	out    outcome
+// decision is a decision and the data on which it is based.
+type decision struct {
+	access      *access.Access
+	leaseExpiry time.Time // end of the lease
+	outcome     outcome
 }
 
-// look decides with the View and its lease. It makes no requests.
-func (s *Service) look(req Request) verdict {
+// evaluate decides a request from the in-memory View and its lease, without I/O.
+func (s *Service) evaluate(req Request) decision {
 	until, held := s.view.Lease()
 	if !held {
-		return verdict{until: until, out: silence("no_lease", nil)}
+		return decision{leaseExpiry: until, outcome: noResponseOutcome("no_lease", nil)}
 	}
 	access, err := s.view.Access(req.User)
-	return verdict{access, until, decide(access, err, s.cfg.Now())}
+	return decision{access, until, decide(access, err, s.cfg.Now())}
 }
 
-// reply sends the answer of a verdict, if it has one. It releases the hold when
-// the answer can have no further effect.
-func (s *Service) reply(j job, c *call, req Request, hold func(), v verdict) {
+// reply sends the response for a decision, if there is one. It releases the hold once no server can act on the
+// response.
+func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), v decision) {
 	kept := false
 	defer func() {
 		if !kept {
-			hold()
+			release()
 		}
 	}()
-	access, out := v.access, v.out
+	access, out := v.access, v.outcome
 	switch {
-	case out.quiet:
-		s.record(j, c, out, access)
+	case out.noResponse:
+		s.recordOutcome(j, c, out, access)
 		return
-	case !out.allow && !out.waits:
+	case !out.allow && !out.suspended:
 		s.deny(j, c, out, access)
 		return
 	}
 	now := s.cfg.Now()
-	expires := now.Add(answerLife)
-	if v.until.Before(expires) {
-		expires = v.until // an answer must not outlive the lease on which it is based
+	expires := now.Add(responseTTL)
+	if v.leaseExpiry.Before(expires) {
+		expires = v.leaseExpiry // an answer must not outlive the lease on which it is based
 	}
 	mint := s.minter.admit
-	if out.waits {
-		mint = s.minter.wait
+	if out.suspended {
+		mint = s.minter.admitSuspended
 	}
 	reply, err := mint(c, req, access, expires)
 	if err != nil {
-		s.record(j, c, silence("mint", err), access)
+		s.recordOutcome(j, c, noResponseOutcome("mint", err), access)
 		return
 	}
 	// The process may have been paused since the lease was checked, so check it
 	// again. If a pause comes after this line, the answer's own expiry makes it
 	// void.
 	if _, held := s.view.Lease(); !held {
-		s.record(j, c, silence("lease_lost", nil), access)
+		s.recordOutcome(j, c, noResponseOutcome("lease_lost", nil), access)
 		return
 	}
 	kept = true
-	unsent := s.effects.begin(effectKey{c.serverID, c.clientID}, hold, expires.Sub(now)+effectMargin)
+	unsent := s.inflight.add(responseKey{c.serverID, c.clientID}, release, expires.Sub(now)+expiryMargin)
 	err = j.respond(reply)
 	if err == nil {
-		s.record(j, c, out, access)
+		s.recordOutcome(j, c, out, access)
 		return
 	}
 	unsent()
 	if errors.Is(err, nats.ErrMaxPayload) { // a retry would fail too
-		s.deny(j, c, outcome{reason: "too_large", alert: true, err: err}, access)
+		s.deny(j, c, outcome{reason: "too_large", logAsError: true, err: err}, access)
 		return
 	}
-	s.record(j, c, silence("reply", err), access)
+	s.recordOutcome(j, c, noResponseOutcome("reply", err), access)
 }
 
-func (s *Service) deny(j job, c *call, out outcome, access *access.Access) {
-	reply, err := s.minter.deny(c, s.cfg.Now().Add(answerLife))
+func (s *Service) deny(j authJob, c *authRequest, out outcome, access *access.Access) {
+	reply, err := s.minter.deny(c, s.cfg.Now().Add(responseTTL))
 	if err == nil {
 		err = j.respond(reply)
 	}
 	if err != nil {
-		out = silence("reply", err)
+		out = noResponseOutcome("reply", err)
 	}
-	s.record(j, c, out, access)
+	s.recordOutcome(j, c, out, access)
 }
 
-// record logs and counts a decision. The key in the log line is proven only if
+// recordOutcome logs and counts a decision. The key in the log line is proven only if
 // the result is allow or the reason is about a user. c is nil if no genuine
 // server made the request.
-func (s *Service) record(j job, c *call, out outcome, access *access.Access) {
+func (s *Service) recordOutcome(j authJob, c *authRequest, out outcome, access *access.Access) {
 	now := s.cfg.Now()
 	took := now.Sub(j.received)
 	s.cfg.Metrics.requests.WithLabelValues(out.result(), out.reason).Inc()
 	s.cfg.Metrics.duration.Observe(took.Seconds())
-	s.audit(c, out, now)
+	s.auditDecision(c, out, now)
 	args := []any{"result", out.result(), "reason", out.reason, "ms", float64(took.Microseconds()) / 1000}
 	if c != nil {
-		args = append(args, "key", shown(c.nkey), "server", c.serverName, "client", c.clientID, "host", c.host)
+		args = append(args, "key", truncateForLog(c.nkey), "server", c.serverName, "client", c.clientID, "host", c.host)
 	}
 	if access != nil {
 		args = append(args, "handle", access.User.Handle, "rooms", len(access.Rooms))
@@ -454,19 +452,18 @@ func (s *Service) record(j job, c *call, out outcome, access *access.Access) {
 	if out.err != nil {
 		args = append(args, "err", out.err)
 	}
-	if out.alert {
+	if out.logAsError {
 		s.cfg.Log.Error("connect", args...)
 		return
 	}
 	s.cfg.Log.Info("connect", args...)
 }
 
-// shown limits the length of a stranger's text in the log.
-func shown(s string) string { return s[:min(len(s), 56)] }
+// truncateForLog truncates untrusted text for the log.
+func truncateForLog(s string) string { return s[:min(len(s), 56)] }
 
-// Expect returns a channel that is closed when a request with this proven key
-// arrives. At the start the service uses it to check that the servers ask it.
-// forget ends the wait.
+// Expect returns a channel that is closed when a request with this proven key arrives. The startup self-test uses it to
+// verify that the server calls this service. Call forget to stop waiting.
 func (s *Service) Expect(k bus.UserKey) (seen <-chan struct{}, forget func()) {
 	ch := make(chan struct{})
 	s.mu.Lock()
@@ -479,7 +476,7 @@ func (s *Service) Expect(k bus.UserKey) (seen <-chan struct{}, forget func()) {
 	}
 }
 
-func (s *Service) sawProbe(k bus.UserKey) {
+func (s *Service) signalProbe(k bus.UserKey) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if ch, ok := s.probes[k]; ok {

@@ -21,17 +21,17 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// atMoment runs a test at the time moment, also for the clock of jwt/v2.
-func atMoment(t *testing.T, test func(t *testing.T)) {
+// runAtTestTime runs a test at the time testTime, also for the clock of jwt/v2.
+func runAtTestTime(t *testing.T, test func(t *testing.T)) {
 	synctest.Test(t, func(t *testing.T) {
-		<-time.After(time.Until(moment))
+		<-time.After(time.Until(testTime))
 		test(t)
 	})
 }
 
-// readStrictly decodes and validates an answer with jwt/v2, and checks that
+// decodeStrict decodes and validates an answer with jwt/v2, and checks that
 // jwt/v2 knows every field in it. The user is nil for a refusal.
-func (s *scene) readStrictly(t *testing.T, reply []byte) (*jwt.AuthorizationResponseClaims, *jwt.UserClaims) {
+func (s *keyFixture) decodeStrict(t *testing.T, reply []byte) (*jwt.AuthorizationResponseClaims, *jwt.UserClaims) {
 	t.Helper()
 	token, err := s.serverCurve.Open(reply, s.curve.pub)
 	must(t, err)
@@ -64,14 +64,14 @@ func wantValid(t *testing.T, token string, claims jwt.Claims, again any) {
 	}
 }
 
-// wantAnswer compares all fields of an answer except its content.
-func (s *scene) wantAnswer(t *testing.T, got *jwt.AuthorizationResponseClaims, content jwt.AuthorizationResponse) {
+// wantResponse compares all fields of an answer except its content.
+func (s *keyFixture) wantResponse(t *testing.T, got *jwt.AuthorizationResponseClaims, content jwt.AuthorizationResponse) {
 	t.Helper()
 	content.GenericFields = jwt.GenericFields{Type: "authorization_response", Version: 2}
 	want := &jwt.AuthorizationResponseClaims{
 		ClaimsData: jwt.ClaimsData{
 			Issuer: s.issuer.pub, Subject: s.session.pub, Audience: s.server.pub,
-			IssuedAt: moment.Unix(), Expires: moment.Unix() + 2, ID: wantID(t, got.ID),
+			IssuedAt: testTime.Unix(), Expires: testTime.Unix() + 2, ID: wantID(t, got.ID),
 		},
 		AuthorizationResponse: content,
 	}
@@ -91,7 +91,7 @@ func wantID(t *testing.T, id string) string {
 // TestMintedAdmissions compares each claim of each kind of admission, as jwt/v2
 // reads it, with values that are written by hand.
 func TestMintedAdmissions(t *testing.T) {
-	me := newPair(t, nkeys.PrefixByteUser, 6).pub // the client of newScene
+	me := newTestKeyPair(t, nkeys.PrefixByteUser, 6).pub // the client of newKeyFixture
 	own := []string{"_INBOX_" + me + ".>", "notice." + me + ".>"}
 	in := func(rooms ...string) []string { return append(slices.Clone(own), rooms...) }
 	to := func(rooms ...string) jwt.Permission {
@@ -110,7 +110,7 @@ func TestMintedAdmissions(t *testing.T) {
 		crowd = append(crowd, access.Grant{Room: bus.RoomID(id), Role: bus.Owner})
 		crowdTo, crowdIn = append(crowdTo, id), append(crowdIn, "room."+id+".>")
 	}
-	soon, late := moment.Add(90*time.Second), moment.Add(365*24*time.Hour)
+	soon, late := testTime.Add(90*time.Second), testTime.Add(365*24*time.Hour)
 	for name, tt := range map[string]struct {
 		rooms []access.Grant
 		user  func(*bus.User)
@@ -120,28 +120,60 @@ func TestMintedAdmissions(t *testing.T) {
 		tags  string    // besides the first
 		ends  time.Time // zero: within the last tenth of the 12 hours of a session
 	}{
-		"no rooms":                 {pub: nowhere, sub: own},
-		"a reader":                 {rooms: []access.Grant{{Room: "ops", Role: bus.Reader}}, pub: nowhere, sub: in("room.ops.>"), deny: reserved, tags: "ops=r"},
-		"a writer":                 {rooms: []access.Grant{{Room: "ops", Role: bus.Writer}}, pub: to("ops"), sub: in("room.ops.>"), deny: reserved, tags: "ops=w"},
-		"an owner":                 {rooms: []access.Grant{{Room: "ops", Role: bus.Owner}}, pub: to("ops"), sub: in("room.ops.>"), deny: reserved, tags: "ops=w"},
-		"a reader, durable":        {rooms: []access.Grant{{Room: "log", Role: bus.Reader, Durable: true}}, pub: nowhere, sub: in("feed.log.>"), tags: "log=dr"},
-		"a writer, durable":        {rooms: []access.Grant{{Room: "log", Role: bus.Writer, Durable: true}}, pub: to("log"), sub: in("feed.log.>"), tags: "log=dw"},
-		"a reader, encrypted":      {rooms: []access.Grant{{Room: "hr", Role: bus.Reader, Encrypted: true}}, pub: nowhere, sub: in("room.hr.>"), deny: reserved, tags: "hr=r"},
-		"a writer, encrypted":      {rooms: []access.Grant{{Room: "hr", Role: bus.Writer, Encrypted: true}}, pub: to("hr"), sub: in("room.hr.>"), deny: reserved, tags: "hr=w"},
-		"an owner, both":           {rooms: []access.Grant{{Room: "hr", Role: bus.Owner, Durable: true, Encrypted: true}}, pub: to("hr"), sub: in("feed.hr.>"), tags: "hr=dw"},
+		"no rooms": {pub: nowhere, sub: own},
+		"a reader": {
+			rooms: []access.Grant{{Room: "ops", Role: bus.Reader}}, pub: nowhere,
+			sub: in("room.ops.>"), deny: reserved, tags: "ops=r",
+		},
+		"a writer": {
+			rooms: []access.Grant{{Room: "ops", Role: bus.Writer}}, pub: to("ops"),
+			sub: in("room.ops.>"), deny: reserved, tags: "ops=w",
+		},
+		"an owner": {
+			rooms: []access.Grant{{Room: "ops", Role: bus.Owner}}, pub: to("ops"),
+			sub: in("room.ops.>"), deny: reserved, tags: "ops=w",
+		},
+		"a reader, durable": {
+			rooms: []access.Grant{{Room: "log", Role: bus.Reader, Durable: true}}, pub: nowhere,
+			sub: in("feed.log.>"), tags: "log=dr",
+		},
+		"a writer, durable": {
+			rooms: []access.Grant{{Room: "log", Role: bus.Writer, Durable: true}},
+			pub:   to("log"), sub: in("feed.log.>"), tags: "log=dw",
+		},
+		"a reader, encrypted": {
+			rooms: []access.Grant{{Room: "hr", Role: bus.Reader, Encrypted: true}}, pub: nowhere,
+			sub: in("room.hr.>"), deny: reserved, tags: "hr=r",
+		},
+		"a writer, encrypted": {
+			rooms: []access.Grant{{Room: "hr", Role: bus.Writer, Encrypted: true}},
+			pub:   to("hr"), sub: in("room.hr.>"), deny: reserved, tags: "hr=w",
+		},
+		"an owner, both": {
+			rooms: []access.Grant{{Room: "hr", Role: bus.Owner, Durable: true, Encrypted: true}},
+			pub:   to("hr"), sub: in("feed.hr.>"), tags: "hr=dw",
+		},
 		"a role nobody knows":      {rooms: []access.Grant{{Room: "ops", Role: "god"}}, pub: nowhere, sub: own},
 		"no role":                  {rooms: []access.Grant{{Room: "ops"}}, pub: nowhere, sub: own},
 		"a role in the wrong case": {rooms: []access.Grant{{Room: "ops", Role: "Owner"}}, pub: nowhere, sub: own},
 		"a reader here, an owner there": {
-			rooms: []access.Grant{{Room: "a", Role: bus.Owner}, {Room: "b", Role: bus.Reader}, {Room: "c", Role: bus.Writer, Durable: true}},
-			pub:   to("a", "c"), sub: in("room.a.>", "room.b.>", "feed.c.>"), deny: reserved, tags: "a=w b=r c=dw",
+			rooms: []access.Grant{
+				{Room: "a", Role: bus.Owner},
+				{Room: "b", Role: bus.Reader},
+				{Room: "c", Role: bus.Writer, Durable: true},
+			},
+			pub: to("a", "c"), sub: in("room.a.>", "room.b.>", "feed.c.>"), deny: reserved, tags: "a=w b=r c=dw",
 		},
-		"as many rooms as allowed": {rooms: crowd, pub: to(crowdTo...), sub: in(crowdIn...), deny: reserved, tags: strings.Join(crowdTo, "=w ") + "=w"},
+		"as many rooms as allowed": {
+			rooms: crowd, pub: to(crowdTo...), sub: in(crowdIn...), deny: reserved,
+			tags: strings.Join(crowdTo, "=w ") + "=w",
+		},
 		"an administrator without rooms": {
 			user: func(u *bus.User) { u.Role = bus.Admin }, pub: nowhere, sub: own,
 		},
 		"an administrator in a room": {
-			user: func(u *bus.User) { u.Role = bus.Admin }, rooms: []access.Grant{{Room: "ops", Role: bus.Reader}}, pub: nowhere, sub: in("room.ops.>"), deny: reserved, tags: "ops=r",
+			user: func(u *bus.User) { u.Role = bus.Admin }, rooms: []access.Grant{{Room: "ops", Role: bus.Reader}},
+			pub: nowhere, sub: in("room.ops.>"), deny: reserved, tags: "ops=r",
 		},
 		"a reader, once plain": {
 			rooms: []access.Grant{{Room: "ops", Role: bus.Reader, Durable: true, Grown: true}}, pub: nowhere,
@@ -155,26 +187,26 @@ func TestMintedAdmissions(t *testing.T) {
 		"expires long after it":      {user: func(u *bus.User) { u.ExpiresAt = &late }, pub: nowhere, sub: own},
 	} {
 		t.Run(name, func(t *testing.T) {
-			atMoment(t, func(t *testing.T) {
-				g := newStage(t)
+			runAtTestTime(t, func(t *testing.T) {
+				g := newServiceFixture(t)
 				a := g.access(t, tt.rooms...)
 				if tt.user != nil {
 					tt.user(&a.User)
 				}
-				g.tells = func() (*access.Access, error) { return a, nil }
+				g.lookup = func() (*access.Access, error) { return a, nil }
 				g.connect(t)
 				if len(g.replies) != 1 {
 					t.Fatalf("answered %d times; log:\n%s", len(g.replies), g.log)
 				}
-				answer, user := g.readStrictly(t, g.replies[0])
+				answer, user := g.decodeStrict(t, g.replies[0])
 				if user == nil {
 					t.Fatalf("refused; log:\n%s", g.log)
 				}
-				g.wantAnswer(t, answer, jwt.AuthorizationResponse{Jwt: answer.Jwt})
+				g.wantResponse(t, answer, jwt.AuthorizationResponse{Jwt: answer.Jwt})
 				ends := tt.ends.Unix()
 				if tt.ends.IsZero() {
 					ends = user.Expires
-					if left := time.Unix(ends, 0).Sub(moment); left > 12*time.Hour || left < 12*time.Hour*9/10-time.Second {
+					if left := time.Unix(ends, 0).Sub(testTime); left > 12*time.Hour || left < 12*time.Hour*9/10-time.Second {
 						t.Errorf("the session lives %s", left)
 					}
 				}
@@ -189,7 +221,7 @@ func TestMintedAdmissions(t *testing.T) {
 				want := &jwt.UserClaims{
 					ClaimsData: jwt.ClaimsData{
 						Issuer: g.issuer.pub, Subject: g.session.pub, Audience: "BUS", Name: me,
-						IssuedAt: moment.Unix(), Expires: ends, ID: wantID(t, user.ID),
+						IssuedAt: testTime.Unix(), Expires: ends, ID: wantID(t, user.ID),
 					},
 					User: jwt.User{
 						UserPermissionLimits: jwt.UserPermissionLimits{
@@ -197,7 +229,10 @@ func TestMintedAdmissions(t *testing.T) {
 							Limits:                 jwt.Limits{NatsLimits: jwt.NatsLimits{Subs: 512 + 7*int64(len(tt.rooms)), Data: -1, Payload: payload}},
 							AllowedConnectionTypes: jwt.StringList{"STANDARD"},
 						},
-						GenericFields: jwt.GenericFields{Type: "user", Version: 2, Tags: append(jwt.TagList{first}, strings.Fields(tt.tags)...)},
+						GenericFields: jwt.GenericFields{
+							Type: "user", Version: 2,
+							Tags: append(jwt.TagList{first}, strings.Fields(tt.tags)...),
+						},
 					},
 				}
 				if !reflect.DeepEqual(user, want) {
@@ -208,14 +243,14 @@ func TestMintedAdmissions(t *testing.T) {
 	}
 }
 
-// TestMintedWaiting: a suspended user may subscribe as before, so that no library
+// TestMintSuspendedUser: a suspended user may subscribe as before, so that no library
 // drops a subscription, but may not publish. The account is one in which nobody may
 // publish.
-func TestMintedWaiting(t *testing.T) {
-	atMoment(t, func(t *testing.T) {
-		g := newStage(t)
+func TestMintSuspendedUser(t *testing.T) {
+	runAtTestTime(t, func(t *testing.T) {
+		g := newServiceFixture(t)
 		g.barrier = func() error { return nil }
-		g.tells = func() (*access.Access, error) {
+		g.lookup = func() (*access.Access, error) {
 			a := g.access(t, access.Grant{Room: "ops", Role: bus.Owner})
 			a.User.Status = bus.Suspended
 			return a, nil
@@ -225,11 +260,14 @@ func TestMintedWaiting(t *testing.T) {
 		if len(g.replies) != 1 {
 			t.Fatalf("answered %d times; log:\n%s", len(g.replies), g.log)
 		}
-		_, user := g.readStrictly(t, g.replies[0])
+		_, user := g.decodeStrict(t, g.replies[0])
 		me := g.client.pub
 		want := jwt.Permissions{
 			Pub: jwt.Permission{Deny: []string{">"}},
-			Sub: jwt.Permission{Allow: []string{"_INBOX_" + me + ".>", "notice." + me + ".>", "room.>", "feed.>"}, Deny: []string{"notice." + me + ".admitted"}},
+			Sub: jwt.Permission{
+				Allow: []string{"_INBOX_" + me + ".>", "notice." + me + ".>", "room.>", "feed.>"},
+				Deny:  []string{"notice." + me + ".admitted"},
+			},
 		}
 		if user == nil || user.Audience != "WAIT" || user.Name != me || !reflect.DeepEqual(user.Permissions, want) {
 			t.Errorf("the user is\n%+v", user)
@@ -237,34 +275,36 @@ func TestMintedWaiting(t *testing.T) {
 	})
 }
 
-// TestMintedRefusals: all refusals look the same to a server, whatever the
+// TestMintDenials: all refusals look the same to a server, whatever the
 // reason.
-func TestMintedRefusals(t *testing.T) {
-	option := func(field, value string) func(*parts) {
-		return func(p *parts) { p.at("connect_opts")[field] = value }
+func TestMintDenials(t *testing.T) {
+	option := func(field, value string) func(*requestParts) {
+		return func(p *requestParts) { p.natsClaim("connect_opts")[field] = value }
 	}
 	status := func(s bus.Status) func(*access.Access) (*access.Access, error) {
 		return func(a *access.Access) (*access.Access, error) { a.User.Status = s; return a, nil }
 	}
 	for reason, tt := range map[string]struct {
-		request func(*parts)
+		request func(*requestParts)
 		view    func(*access.Access) (*access.Access, error)
 	}{
-		"kind":      {request: func(p *parts) { p.at("client_info")["kind"] = "Leafnode" }},
-		"anonymous": {request: func(p *parts) { p.at("connect_opts")["nkey"], p.at("connect_opts")["sig"] = "", "" }},
+		"kind": {request: func(p *requestParts) { p.natsClaim("client_info")["kind"] = "Leafnode" }},
+		"anonymous": {request: func(p *requestParts) {
+			p.natsClaim("connect_opts")["nkey"], p.natsClaim("connect_opts")["sig"] = "", ""
+		}},
 		"jwt":       {request: option("jwt", "eyJ0")},
 		"key":       {request: option("nkey", "U")},
-		"nonce":     {request: func(p *parts) { p.at("client_info")["nonce"] = "" }},
+		"nonce":     {request: func(p *requestParts) { p.natsClaim("client_info")["nonce"] = "" }},
 		"signature": {request: option("sig", strings.Repeat("x", 86))},
 		"unknown":   {view: func(*access.Access) (*access.Access, error) { return nil, nil }},
 		"revoked":   {view: status(bus.Revoked)},
 		"suspended": {view: func(a *access.Access) (*access.Access, error) {
-			end := moment // otherwise they would be admitted to the account WAIT
+			end := testTime // otherwise they would be admitted to the account WAIT
 			a.User.Status, a.User.ExpiresAt = bus.Suspended, &end
 			return a, nil
 		}},
 		"expired": {view: func(a *access.Access) (*access.Access, error) {
-			end := moment
+			end := testTime
 			a.User.ExpiresAt = &end
 			return a, nil
 		}},
@@ -277,11 +317,11 @@ func TestMintedRefusals(t *testing.T) {
 		"too_large":     {},
 	} {
 		t.Run(reason, func(t *testing.T) {
-			atMoment(t, func(t *testing.T) {
-				g := newStage(t)
+			runAtTestTime(t, func(t *testing.T) {
+				g := newServiceFixture(t)
 				g.barrier = func() error { return nil }
 				if tt.view != nil {
-					g.tells = func() (*access.Access, error) { return tt.view(g.access(t)) }
+					g.lookup = func() (*access.Access, error) { return tt.view(g.access(t)) }
 				}
 				sent := 0
 				g.onReply = func() error {
@@ -290,17 +330,17 @@ func TestMintedRefusals(t *testing.T) {
 					}
 					return nil
 				}
-				p := g.parts(t)
+				p := g.requestParts(t)
 				if tt.request != nil {
 					tt.request(p)
 				}
-				g.answer(t, g.job(p.message(t)))
+				g.handleAndWait(t, g.newJob(p.message(t)))
 				g.wantCounted(t, "deny", reason)
 				if len(g.replies) != 1 {
 					t.Fatalf("answered %d times; log:\n%s", len(g.replies), g.log)
 				}
-				answer, _ := g.readStrictly(t, g.replies[0])
-				g.wantAnswer(t, answer, jwt.AuthorizationResponse{Error: "not authorized"})
+				answer, _ := g.decodeStrict(t, g.replies[0])
+				g.wantResponse(t, answer, jwt.AuthorizationResponse{Error: "not authorized"})
 			})
 		})
 	}

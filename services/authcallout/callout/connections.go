@@ -12,14 +12,13 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// connections is the table of open connections of the users. The servers report
-// each new and each closed connection. Their lists correct the table, because a
-// report can be lost, and a killed server sends none. The owner of the table has
-// to lock it.
-type connections struct {
+// connTable is the table of users' open connections, built from the servers' connect and disconnect events.
+// Connection lists correct the table, because an event can be lost and a killed server sends none. The caller must
+// synchronize access.
+type connTable struct {
 	byID    map[connID]*connection
-	users   map[string]*user   // by the nkey that the servers report
-	servers map[string]*server // by id; a server has a new id after each start
+	users   map[string]*userConns // by the nkey that the servers report
+	servers map[string]*server    // by id; a server has a new id after each start
 }
 
 // connID identifies a connection for ever, because a server never reuses a cid.
@@ -28,45 +27,45 @@ type connID struct {
 	cid    uint64
 }
 
-// server is one run of a nats-server.
+// server identifies one nats-server process, from its start to its exit.
 type server struct {
-	id, node string
-	silent   bool // it did not answer the last request
+	id, node     string
+	unresponsive bool // it did not answer the last request
 }
 
 // connection is an open connection.
 type connection struct {
 	access.Session
-	id         connID
-	of         *user
-	host, name string
-	seen       time.Time      // time of the first report or list with this connection, by the own clock
-	hinted     *access.Access // the access about which its client got the last hint
-	kick       *kick          // the current attempt to close it
-	unproven   bool           // the server did not confirm that it was closed
-	renewal    *time.Timer    // closes it before its credential expires; may be nil
+	id               connID
+	owner            *userConns
+	host, name       string
+	firstSeen        time.Time      // local time of the first event or list that included this connection
+	hintedAccess     *access.Access // the access for which the client last got a reconnect hint
+	kick             *kick          // the current attempt to close it
+	closeUnconfirmed bool           // the server did not confirm that it was closed
+	renewTimer       *time.Timer    // closes it before its credential expires; may be nil
 }
 
-// user holds the open connections of one user.
-type user struct {
-	nkey    string
-	key     bus.UserKey // zero if nkey is invalid
-	open    []*connection
-	judged  *access.Access // the access with which all connections were last compared
-	expiry  *time.Timer    // may be nil
-	capped  time.Time      // time of the last check of the limit
-	queued  bool           // waits for a check of the limit
-	crowded time.Time      // time of the last audit entry about too many connections
+// userConns holds the open connections of one user.
+type userConns struct {
+	nkey             string
+	key              bus.UserKey // zero if nkey is invalid
+	conns            []*connection
+	checkedAccess    *access.Access // the access against which all connections were last checked
+	expiryTimer      *time.Timer    // may be nil
+	lastLimitCheck   time.Time      // time of the last check of the limit
+	limitCheckQueued bool           // waits for a check of the limit
+	lastLimitAudit   time.Time      // time of the last audit entry about too many connections
 }
 
-func newConnections() *connections {
-	return &connections{
-		byID: map[connID]*connection{}, users: map[string]*user{}, servers: map[string]*server{},
+func newConnTable() *connTable {
+	return &connTable{
+		byID: map[connID]*connection{}, users: map[string]*userConns{}, servers: map[string]*server{},
 	}
 }
 
-// server returns the server with that id, and adds it if it is new.
-func (t *connections) server(id, node []byte) (s *server, known bool) {
+// ensureServer returns the server with that id, and adds it if it is new.
+func (t *connTable) ensureServer(id, node []byte) (s *server, known bool) {
 	if s = t.servers[string(id)]; s != nil {
 		return s, true
 	}
@@ -75,27 +74,30 @@ func (t *connections) server(id, node []byte) (s *server, known bool) {
 	return s, false
 }
 
-// add adds a connection. If the table has it, a list was faster than its event, or the
-// client has authenticated again. The new entry replaces the old one.
-func (t *connections) add(s *server, e sys.Connection, now time.Time) *connection {
+// add adds a connection. An existing entry is replaced: either a connection list arrived before the connect event, or
+// the client has authenticated again.
+func (t *connTable) add(s *server, e sys.Connection, now time.Time) *connection {
 	id := connID{s, e.CID}
 	if old := t.byID[id]; old != nil {
 		t.remove(old)
 	}
 	u := t.users[string(e.User)]
 	if u == nil {
-		u = &user{nkey: string(e.User), key: keyOf(e.User)}
+		u = &userConns{nkey: string(e.User), key: decodeUserKey(e.User)}
 		t.users[u.nkey] = u
 	}
-	c := &connection{Session: access.ReadSession(e.Tags, e.Start, e.Waits()), id: id, of: u, host: string(e.Host), name: bounded(e.Name), seen: now}
+	c := &connection{
+		Session: access.ReadSession(e.Tags, e.Start, e.Waits()), id: id, owner: u, host: string(e.Host),
+		name: truncateName(e.Name), firstSeen: now,
+	}
 	t.byID[id] = c
-	u.open = append(u.open, c)
+	u.conns = append(u.conns, c)
 	return c
 }
 
-// keyOf converts the nkey in a server's report. It does not check the key,
+// decodeUserKey converts the nkey in a server's report. It does not check the key,
 // because that was done when the user was registered.
-func keyOf(nkey []byte) (k bus.UserKey) {
+func decodeUserKey(nkey []byte) (k bus.UserKey) {
 	raw, err := nkeys.Decode(nkeys.PrefixByteUser, nkey)
 	if err == nil && len(raw) == len(k) {
 		copy(k[:], raw)
@@ -103,54 +105,53 @@ func keyOf(nkey []byte) (k bus.UserKey) {
 	return k
 }
 
-// bounded limits the length of the name that a client has chosen.
-func bounded(name []byte) string { return string(name[:min(len(name), 64)]) }
+// truncateName limits the length of the name that a client has chosen.
+func truncateName(name []byte) string { return string(name[:min(len(name), 64)]) }
 
-func (t *connections) remove(c *connection) {
+func (t *connTable) remove(c *connection) {
 	if t.byID[c.id] != c {
 		return
 	}
 	delete(t.byID, c.id)
-	if c.renewal != nil {
-		c.renewal.Stop()
+	if c.renewTimer != nil {
+		c.renewTimer.Stop()
 	}
-	u := c.of
-	if i := slices.Index(u.open, c); i >= 0 {
-		u.open[i] = u.open[len(u.open)-1]
-		u.open = u.open[:len(u.open)-1]
+	u := c.owner
+	if i := slices.Index(u.conns, c); i >= 0 {
+		u.conns[i] = u.conns[len(u.conns)-1]
+		u.conns = u.conns[:len(u.conns)-1]
 	}
-	if len(u.open) == 0 {
+	if len(u.conns) == 0 {
 		delete(t.users, u.nkey)
-		if u.expiry != nil {
-			u.expiry.Stop()
+		if u.expiryTimer != nil {
+			u.expiryTimer.Stop()
 		}
 	}
 }
 
-// on returns the connections to a server, of all users or of one.
-func (t *connections) on(s *server, only string) (out []*connection) {
+// connsOnServer returns the connections to a server. If only is not empty, it returns just those of that user.
+func (t *connTable) connsOnServer(s *server, only string) (out []*connection) {
 	for id, c := range t.byID {
-		if id.server == s && (only == "" || c.of.nkey == only) {
+		if id.server == s && (only == "" || c.owner.nkey == only) {
 			out = append(out, c)
 		}
 	}
 	return out
 }
 
-// excess returns the connections beyond the limit, the oldest first, so the user
+// excessConns returns the connections beyond the limit, the oldest first, so the user
 // keeps the newest ones. It does not count connections that are being closed, or
 // those of servers that do not answer, which may not exist any more.
 //
-// Several instances may each know only some of the connections. They still never
-// close too many together: for each connection that one of them closes, there are
-// limit newer ones.
-func (u *user) excess(limit int, answers func(*server) bool) []*connection {
-	if len(u.open) <= limit {
+// Several instances may each know only some of the connections. Together they still never close too many, because an
+// instance closes a connection only if it knows limit newer ones.
+func (u *userConns) excessConns(limit int, isResponsive func(*server) bool) []*connection {
+	if len(u.conns) <= limit {
 		return nil
 	}
-	live := make([]*connection, 0, len(u.open))
-	for _, c := range u.open {
-		if c.kick == nil && answers(c.id.server) {
+	live := make([]*connection, 0, len(u.conns))
+	for _, c := range u.conns {
+		if c.kick == nil && isResponsive(c.id.server) {
 			live = append(live, c)
 		}
 	}

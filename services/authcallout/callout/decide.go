@@ -9,24 +9,23 @@ import (
 
 // outcome is the decision about one request.
 type outcome struct {
-	allow  bool
-	final  bool   // the refusal holds for ever, whatever changes
-	quiet  bool   // send no answer
-	alert  bool   // log it as an error
-	waits  bool   // admit the suspended user to the account where they wait
-	reason string // for log and metrics; the client never gets it
-	err    error
+	allow      bool
+	permanent  bool   // the denial is permanent: no later change can reverse it
+	noResponse bool   // send no answer
+	logAsError bool   // log it as an error
+	suspended  bool   // admit the suspended user to the WAIT account
+	reason     string // for log and metrics; the client never gets it
+	err        error
 }
 
-// doubtful reports whether a recent change could turn this refusal into an
-// admission.
-func (o outcome) doubtful() bool { return !o.allow && !o.final && !o.quiet }
+// mayBeStale reports whether this denial could be stale, that is, whether a recent change could allow the connection.
+func (o outcome) mayBeStale() bool { return !o.allow && !o.permanent && !o.noResponse }
 
 func (o outcome) result() string {
 	switch {
 	case o.allow:
 		return "allow"
-	case o.quiet:
+	case o.noResponse:
 		return "error"
 	}
 	return "deny"
@@ -35,9 +34,11 @@ func (o outcome) result() string {
 // reasonUnknown is the reason for a key that was never registered.
 const reasonUnknown = "unknown"
 
-func denial(reason string) outcome { return outcome{reason: reason} }
+func denyOutcome(reason string) outcome { return outcome{reason: reason} }
 
-func silence(reason string, err error) outcome { return outcome{quiet: true, reason: reason, err: err} }
+func noResponseOutcome(reason string, err error) outcome {
+	return outcome{noResponse: true, reason: reason, err: err}
+}
 
 // decide admits a user only if the user's record is readable, active and not
 // expired. It is a pure function. The rights of an admission are those of the
@@ -45,15 +46,15 @@ func silence(reason string, err error) outcome { return outcome{quiet: true, rea
 func decide(a *access.Access, err error, now time.Time) outcome {
 	switch {
 	case err != nil:
-		return outcome{reason: "broken_record", alert: true, err: err}
+		return outcome{reason: "broken_record", logAsError: true, err: err}
 	case a == nil:
-		return denial(reasonUnknown)
+		return denyOutcome(reasonUnknown)
 	}
 	allow, reason := a.Admitted(now)
 	return outcome{
 		allow: allow, reason: reason,
-		final: a.User.Status == bus.Revoked,
-		waits: a.Waits(now),
-		alert: reason == "unknown_status" || reason == "too_many_rooms",
+		permanent:  a.User.Status == bus.Revoked,
+		suspended:  a.Waits(now),
+		logAsError: reason == "unknown_status" || reason == "too_many_rooms",
 	}
 }

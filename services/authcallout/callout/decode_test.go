@@ -15,10 +15,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// TestOpenWhatTheLibraryMade opens a request that was made and encrypted by the
+// TestOpenRequestFromJWTLibrary opens a request that was made and encrypted by the
 // library that nats-server uses.
-func TestOpenWhatTheLibraryMade(t *testing.T) {
-	s := newScene(t)
+func TestOpenRequestFromJWTLibrary(t *testing.T) {
+	s := newKeyFixture(t)
 	claims := s.request(t)
 	claims.Expires = time.Now().Add(10 * time.Second).Unix()
 	token, err := claims.Encode(s.server)
@@ -28,103 +28,105 @@ func TestOpenWhatTheLibraryMade(t *testing.T) {
 	m := nats.NewMsg(Subject)
 	m.Data = sealed
 	m.Header.Set("Nats-Server-Xkey", s.serverCurve.pub)
-	c, err := newOpener([]Keys{s.keys}, time.Now).open(m)
+	c, err := newRequestDecoder([]Keys{s.keys}, time.Now).open(m)
 	must(t, err)
-	req, why := c.prove()
-	if why != "" || req.User.NKey() != s.client.pub {
-		t.Fatalf("prove = %s, %q; want %s", req.User, why, s.client.pub)
+	req, reason := c.verifyClient()
+	if reason != "" || req.User.NKey() != s.client.pub {
+		t.Fatalf("prove = %s, %q; want %s", req.User, reason, s.client.pub)
 	}
 	if c.serverID != s.server.pub || c.serverName != "n1" || c.clientID != 7 || c.userNKey != s.session.pub || c.host != "127.0.0.1" {
 		t.Errorf("opened %+v", c)
 	}
 }
 
-// TestOpenRefuses changes one thing at a time in a genuine request.
-func TestOpenRefuses(t *testing.T) {
-	s := newScene(t)
-	otherServer := newPair(t, nkeys.PrefixByteServer, 33)
-	otherCurve := newPair(t, nkeys.PrefixByteCurve, 34)
-	for name, spoil := range map[string]func(*parts){
-		"no header that names the seal": func(p *parts) { p.noHeader = true },
-		"not sealed":                    func(p *parts) { p.sealed = func([]byte) []byte { return []byte("eyJ0eXAiOiJKV1QifQ.e30.x") } },
-		"empty":                         func(p *parts) { p.sealed = func([]byte) []byte { return nil } },
-		"only the seal's head":          func(p *parts) { p.sealed = func(b []byte) []byte { return b[:28] } },
-		"too large":                     func(p *parts) { p.at("client_info")["name"] = strings.Repeat("x", maxRequest) },
-		"unknown seal version":          func(p *parts) { p.sealed = func(b []byte) []byte { b[3] = '2'; return b } },
-		"sealed for somebody else":      func(p *parts) { p.sealFor = otherCurve.pub },
-		"a bit of the seal flipped":     func(p *parts) { p.sealed = func(b []byte) []byte { b[len(b)-1] ^= 1; return b } },
-		"header names no curve key":     func(p *parts) { p.announce = s.server.pub },
-		"header is noise":               func(p *parts) { p.announce = "xkey" },
-		"header names another's key":    func(p *parts) { p.announce = otherCurve.pub },
-		"sealed by another server than signed": func(p *parts) {
-			p.sealer, p.announce = otherCurve, otherCurve.pub
+// TestOpenRejectsInvalidRequests changes one thing at a time in a genuine request.
+func TestOpenRejectsInvalidRequests(t *testing.T) {
+	s := newKeyFixture(t)
+	otherServer := newTestKeyPair(t, nkeys.PrefixByteServer, 33)
+	otherCurve := newTestKeyPair(t, nkeys.PrefixByteCurve, 34)
+	for name, corrupt := range map[string]func(*requestParts){
+		"no header that names the seal": func(p *requestParts) { p.noHeader = true },
+		"not sealed": func(p *requestParts) {
+			p.editCiphertext = func([]byte) []byte { return []byte("eyJ0eXAiOiJKV1QifQ.e30.x") }
 		},
-		"not a JWT":                      func(p *parts) { p.token = func([]byte) []byte { return []byte("hello") } },
-		"four parts":                     func(p *parts) { p.token = func(b []byte) []byte { return append(b, ".x"...) } },
-		"no signature":                   func(p *parts) { p.signature = func([]byte) []byte { return nil } },
-		"short signature":                func(p *parts) { p.signature = func(b []byte) []byte { return b[:63] } },
-		"a bit of the signature flipped": func(p *parts) { p.signature = func(b []byte) []byte { b[0] ^= 1; return b } },
-		"signed by another than it says": func(p *parts) { p.signer = otherServer },
-		"claims changed after signing": func(p *parts) {
-			p.token = func(b []byte) []byte {
+		"empty":                      func(p *requestParts) { p.editCiphertext = func([]byte) []byte { return nil } },
+		"only the seal's head":       func(p *requestParts) { p.editCiphertext = func(b []byte) []byte { return b[:28] } },
+		"too large":                  func(p *requestParts) { p.natsClaim("client_info")["name"] = strings.Repeat("x", maxRequestSize) },
+		"unknown seal version":       func(p *requestParts) { p.editCiphertext = func(b []byte) []byte { b[3] = '2'; return b } },
+		"sealed for somebody else":   func(p *requestParts) { p.sealFor = otherCurve.pub },
+		"a bit of the seal flipped":  func(p *requestParts) { p.editCiphertext = func(b []byte) []byte { b[len(b)-1] ^= 1; return b } },
+		"header names no curve key":  func(p *requestParts) { p.xkeyHeader = s.server.pub },
+		"header is noise":            func(p *requestParts) { p.xkeyHeader = "xkey" },
+		"header names another's key": func(p *requestParts) { p.xkeyHeader = otherCurve.pub },
+		"sealed by another server than signed": func(p *requestParts) {
+			p.sealer, p.xkeyHeader = otherCurve, otherCurve.pub
+		},
+		"not a JWT":                      func(p *requestParts) { p.editToken = func([]byte) []byte { return []byte("hello") } },
+		"four parts":                     func(p *requestParts) { p.editToken = func(b []byte) []byte { return append(b, ".x"...) } },
+		"no signature":                   func(p *requestParts) { p.editSignature = func([]byte) []byte { return nil } },
+		"short signature":                func(p *requestParts) { p.editSignature = func(b []byte) []byte { return b[:63] } },
+		"a bit of the signature flipped": func(p *requestParts) { p.editSignature = func(b []byte) []byte { b[0] ^= 1; return b } },
+		"signed by another than it says": func(p *requestParts) { p.signer = otherServer },
+		"claims changed after signing": func(p *requestParts) {
+			p.editToken = func(b []byte) []byte {
 				parts := bytes.Split(b, []byte("."))
 				claims, _ := base64.RawURLEncoding.DecodeString(string(parts[1]))
 				claims = bytes.Replace(claims, []byte(`"id":7`), []byte(`"id":8`), 1)
 				return bytes.Join([][]byte{parts[0], []byte(base64.RawURLEncoding.EncodeToString(claims)), parts[2]}, []byte("."))
 			}
 		},
-		"no algorithm":          func(p *parts) { p.header["alg"] = "none" },
-		"another algorithm":     func(p *parts) { p.header["alg"] = "HS256" },
-		"another type of token": func(p *parts) { p.header["typ"] = "JWE" },
-		"issuer is an account": func(p *parts) {
+		"no algorithm":          func(p *requestParts) { p.header["alg"] = "none" },
+		"another algorithm":     func(p *requestParts) { p.header["alg"] = "HS256" },
+		"another type of token": func(p *requestParts) { p.header["typ"] = "JWE" },
+		"issuer is an account": func(p *requestParts) {
 			p.signer = s.issuer
 			p.claims["iss"] = s.issuer.pub
-			p.at("server_id")["id"] = s.issuer.pub
+			p.natsClaim("server_id")["id"] = s.issuer.pub
 		},
-		"issuer is a user": func(p *parts) {
+		"issuer is a user": func(p *requestParts) {
 			p.signer = s.client
 			p.claims["iss"] = s.client.pub
-			p.at("server_id")["id"] = s.client.pub
+			p.natsClaim("server_id")["id"] = s.client.pub
 		},
-		"issuer is not the server": func(p *parts) { p.at("server_id")["id"] = otherServer.pub },
-		"no issuer":                func(p *parts) { p.claims["iss"] = "" },
-		"another audience":         func(p *parts) { p.claims["aud"] = "somewhere" },
-		"no audience":              func(p *parts) { delete(p.claims, "aud") },
-		"another callout's issuer": func(p *parts) { p.claims["sub"] = newPair(t, nkeys.PrefixByteAccount, 35).pub },
-		"no subject":               func(p *parts) { p.claims["sub"] = "" },
-		"expired this second":      func(p *parts) { p.claims["exp"] = moment.Unix() },
-		"without expiry":           func(p *parts) { delete(p.claims, "exp") },
-		"five seconds old":         func(p *parts) { p.claims["iat"] = moment.Add(-5 * time.Second).Unix() },
-		"a user's token":           func(p *parts) { p.at("")["type"] = "user" },
-		"a response":               func(p *parts) { p.at("")["type"] = "authorization_response" },
-		"version 1":                func(p *parts) { p.at("")["version"] = 1 },
-		"an old server":            func(p *parts) { p.at("server_id")["version"] = "2.15.2" },
-		"no version of the server": func(p *parts) { delete(p.at("server_id"), "version") },
-		"xkey of the claims differs from the header's": func(p *parts) {
-			p.at("server_id")["xkey"] = otherCurve.pub
+		"issuer is not the server": func(p *requestParts) { p.natsClaim("server_id")["id"] = otherServer.pub },
+		"no issuer":                func(p *requestParts) { p.claims["iss"] = "" },
+		"another audience":         func(p *requestParts) { p.claims["aud"] = "somewhere" },
+		"no audience":              func(p *requestParts) { delete(p.claims, "aud") },
+		"another callout's issuer": func(p *requestParts) { p.claims["sub"] = newTestKeyPair(t, nkeys.PrefixByteAccount, 35).pub },
+		"no subject":               func(p *requestParts) { p.claims["sub"] = "" },
+		"expired this second":      func(p *requestParts) { p.claims["exp"] = testTime.Unix() },
+		"without expiry":           func(p *requestParts) { delete(p.claims, "exp") },
+		"five seconds old":         func(p *requestParts) { p.claims["iat"] = testTime.Add(-5 * time.Second).Unix() },
+		"a user's token":           func(p *requestParts) { p.natsClaim("")["type"] = "user" },
+		"a response":               func(p *requestParts) { p.natsClaim("")["type"] = "authorization_response" },
+		"version 1":                func(p *requestParts) { p.natsClaim("")["version"] = 1 },
+		"an old server":            func(p *requestParts) { p.natsClaim("server_id")["version"] = "2.15.2" },
+		"no version of the server": func(p *requestParts) { delete(p.natsClaim("server_id"), "version") },
+		"xkey of the claims differs from the header's": func(p *requestParts) {
+			p.natsClaim("server_id")["xkey"] = otherCurve.pub
 		},
-		"no xkey in the claims":   func(p *parts) { delete(p.at("server_id"), "xkey") },
-		"no session key":          func(p *parts) { delete(p.at(""), "user_nkey") },
-		"session key of no user":  func(p *parts) { p.at("")["user_nkey"] = s.issuer.pub },
-		"claims of another shape": func(p *parts) { p.claims["nats"] = []any{} },
+		"no xkey in the claims":   func(p *requestParts) { delete(p.natsClaim("server_id"), "xkey") },
+		"no session key":          func(p *requestParts) { delete(p.natsClaim(""), "user_nkey") },
+		"session key of no user":  func(p *requestParts) { p.natsClaim("")["user_nkey"] = s.issuer.pub },
+		"claims of another shape": func(p *requestParts) { p.claims["nats"] = []any{} },
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := s.parts(t)
-			spoil(p)
-			if c, err := s.opener().open(p.message(t)); err == nil {
+			p := s.requestParts(t)
+			corrupt(p)
+			if c, err := s.newDecoder().open(p.message(t)); err == nil {
 				t.Errorf("opened: %+v", c)
 			}
 		})
 	}
-	if _, err := s.opener().open(s.parts(t).message(t)); err != nil {
+	if _, err := s.newDecoder().open(s.requestParts(t).message(t)); err != nil {
 		t.Errorf("the unspoiled request is refused: %v", err)
 	}
 }
 
-// TestNoByteOfATokenMayChange leaves out the last byte, because base64 ignores
+// TestVerifyTokenRejectsAnyChangedByte leaves out the last byte, because base64 ignores
 // most of its bits.
-func TestNoByteOfATokenMayChange(t *testing.T) {
-	s := newScene(t)
+func TestVerifyTokenRejectsAnyChangedByte(t *testing.T) {
+	s := newKeyFixture(t)
 	token, err := s.request(t).Encode(s.server)
 	must(t, err)
 	if _, err := verifyToken([]byte(token)); err != nil {
@@ -132,55 +134,61 @@ func TestNoByteOfATokenMayChange(t *testing.T) {
 	}
 	for i := range len(token) - 1 {
 		changed := []byte(token)
-		changed[i] = flip(token[i])[0]
+		changed[i] = otherChar(token[i])[0]
 		if _, err := verifyToken(changed); err == nil {
 			t.Errorf("byte %d changed from %c to %c: taken for genuine", i, token[i], changed[i])
 		}
 	}
 }
 
-// TestProveRefuses changes one thing at a time in the client's data. The request
-// itself is genuine, because a server makes one for every stranger.
-func TestProveRefuses(t *testing.T) {
-	s := newScene(t)
-	other := newPair(t, nkeys.PrefixByteUser, 66)
-	lowOrder := func(p *parts) { // S = 0 and R = the key: verifies for any message
+// TestVerifyClientRejectsInvalidProof changes one thing at a time in the client's data. The request
+// itself is valid, because a server creates one for every client.
+func TestVerifyClientRejectsInvalidProof(t *testing.T) {
+	s := newKeyFixture(t)
+	other := newTestKeyPair(t, nkeys.PrefixByteUser, 66)
+	lowOrder := func(p *requestParts) { // S = 0 and R = the key: verifies for any message
 		var k bus.UserKey
 		k[0] = 1
-		p.at("connect_opts")["nkey"] = k.NKey()
-		p.at("connect_opts")["sig"] = base64.RawURLEncoding.EncodeToString(append(k[:], make([]byte, 32)...))
+		p.natsClaim("connect_opts")["nkey"] = k.NKey()
+		p.natsClaim("connect_opts")["sig"] = base64.RawURLEncoding.EncodeToString(append(k[:], make([]byte, 32)...))
 	}
-	forged := s.parts(t)
+	forged := s.requestParts(t)
 	lowOrder(forged)
-	low, err := nkeys.Decode(nkeys.PrefixByteUser, []byte(forged.at("connect_opts")["nkey"].(string)))
+	low, err := nkeys.Decode(nkeys.PrefixByteUser, []byte(forged.natsClaim("connect_opts")["nkey"].(string)))
 	must(t, err)
-	if !ed25519.Verify(low, []byte(clientNonce), rawSignature(t, forged.at("connect_opts")["sig"].(string))) {
+	if !ed25519.Verify(low, []byte(clientNonce), rawSignature(t, forged.natsClaim("connect_opts")["sig"].(string))) {
 		t.Fatal("the forgery with a key of low order does not verify, so it tests nothing")
 	}
-	sig := func(v string) func(*parts) { return func(p *parts) { p.at("connect_opts")["sig"] = v } }
-	nonce := func(v string) func(*parts) { // with a valid signature of it
-		return func(p *parts) {
-			p.at("client_info")["nonce"] = v
-			p.at("connect_opts")["sig"] = s.sign(t, s.client, v)
+	sig := func(v string) func(*requestParts) {
+		return func(p *requestParts) { p.natsClaim("connect_opts")["sig"] = v }
+	}
+	nonce := func(v string) func(*requestParts) { // with a valid signature of it
+		return func(p *requestParts) {
+			p.natsClaim("client_info")["nonce"] = v
+			p.natsClaim("connect_opts")["sig"] = s.sign(t, s.client, v)
 		}
 	}
-	nkey := func(v string) func(*parts) { return func(p *parts) { p.at("connect_opts")["nkey"] = v } }
+	nkey := func(v string) func(*requestParts) {
+		return func(p *requestParts) { p.natsClaim("connect_opts")["nkey"] = v }
+	}
 	good := s.sign(t, s.client, clientNonce)
 	for name, tt := range map[string]struct {
-		spoil func(*parts)
+		spoil func(*requestParts)
 		why   string
 	}{
-		"a leafnode":                   {func(p *parts) { p.at("client_info")["kind"] = "Leafnode" }, "kind"},
-		"a router":                     {func(p *parts) { p.at("client_info")["kind"] = "Router" }, "kind"},
-		"a websocket":                  {func(p *parts) { p.at("client_info")["type"] = "websocket" }, "kind"},
-		"mqtt":                         {func(p *parts) { p.at("client_info")["type"] = "mqtt" }, "kind"},
-		"no kind":                      {func(p *parts) { delete(p.at("client_info"), "kind") }, "kind"},
-		"anonymous":                    {func(p *parts) { p.at("connect_opts")["nkey"], p.at("connect_opts")["sig"] = "", "" }, "anonymous"},
-		"a JWT beside the key":         {func(p *parts) { p.at("connect_opts")["jwt"] = "eyJ0" }, "jwt"},
+		"a leafnode":  {func(p *requestParts) { p.natsClaim("client_info")["kind"] = "Leafnode" }, "kind"},
+		"a router":    {func(p *requestParts) { p.natsClaim("client_info")["kind"] = "Router" }, "kind"},
+		"a websocket": {func(p *requestParts) { p.natsClaim("client_info")["type"] = "websocket" }, "kind"},
+		"mqtt":        {func(p *requestParts) { p.natsClaim("client_info")["type"] = "mqtt" }, "kind"},
+		"no kind":     {func(p *requestParts) { delete(p.natsClaim("client_info"), "kind") }, "kind"},
+		"anonymous": {func(p *requestParts) {
+			p.natsClaim("connect_opts")["nkey"], p.natsClaim("connect_opts")["sig"] = "", ""
+		}, "anonymous"},
+		"a JWT beside the key":         {func(p *requestParts) { p.natsClaim("connect_opts")["jwt"] = "eyJ0" }, "jwt"},
 		"no key":                       {nkey(""), "key"},
-		"hex key":                      {nkey(key(t, s.client.pub).Hex()), "key"},
+		"hex key":                      {nkey(mustParseKey(t, s.client.pub).Hex()), "key"},
 		"lower-case key":               {nkey(strings.ToLower(s.client.pub)), "key"},
-		"key with a wrong checksum":    {nkey(s.client.pub[:55] + flip(s.client.pub[55])), "key"},
+		"key with a wrong checksum":    {nkey(s.client.pub[:55] + otherChar(s.client.pub[55])), "key"},
 		"an account's key":             {nkey(s.issuer.pub), "key"},
 		"key and a newline":            {nkey(s.client.pub + "\n"), "key"},
 		"a key of low order":           {lowOrder, "key"},
@@ -195,25 +203,25 @@ func TestProveRefuses(t *testing.T) {
 		"half a signature":             {sig(good[:43]), "signature"},
 		"a signature and a byte":       {sig(base64.RawURLEncoding.EncodeToString(append(rawSignature(t, good), 0))), "signature"},
 		"a bit flipped":                {sig(base64.RawURLEncoding.EncodeToString(flipBit(rawSignature(t, good)))), "signature"},
-		"malleable: S + L":             {sig(base64.RawURLEncoding.EncodeToString(plusOrder(rawSignature(t, good)))), "signature"},
+		"malleable: S + L":             {sig(base64.RawURLEncoding.EncodeToString(addGroupOrder(rawSignature(t, good)))), "signature"},
 		"signed by somebody else":      {sig(s.sign(t, other, clientNonce)), "signature"},
 		"another connection's nonce":   {sig(s.sign(t, s.client, "5Wx0cm_c-vs9eJl")), "signature"},
 		"the empty nonce's signature":  {sig(s.sign(t, s.client, "")), "signature"},
 		"another's key, own signature": {nkey(other.pub), "signature"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := s.parts(t)
+			p := s.requestParts(t)
 			tt.spoil(p)
-			c, err := s.opener().open(p.message(t))
+			c, err := s.newDecoder().open(p.message(t))
 			must(t, err)
-			if req, why := c.prove(); why != tt.why || req != (Request{}) {
-				t.Errorf("prove = %+v, %q; want %q", req, why, tt.why)
+			if req, reason := c.verifyClient(); reason != tt.why || req != (Request{}) {
+				t.Errorf("prove = %+v, %q; want %q", req, reason, tt.why)
 			}
 		})
 	}
 }
 
-func flip(c byte) string {
+func otherChar(c byte) string {
 	if c == 'A' {
 		return "B"
 	}
@@ -229,9 +237,9 @@ func rawSignature(t *testing.T, s string) []byte {
 
 func flipBit(b []byte) []byte { b[40] ^= 1; return b }
 
-// plusOrder adds the order of the group to S. The result satisfies the same
+// addGroupOrder adds the order of the group to S. The result satisfies the same
 // equation, so it is another form of the same signature.
-func plusOrder(sig []byte) []byte {
+func addGroupOrder(sig []byte) []byte {
 	order := []byte{
 		0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9, 0xde, 0x14,
 		0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
@@ -245,36 +253,36 @@ func plusOrder(sig []byte) []byte {
 	return sig
 }
 
-// TestProveIgnoresWhatIsNoIdentity: names and passwords prove nothing, because a
+// TestVerifyClientIgnoresNamesAndPasswords: names and passwords prove nothing, because a
 // client can choose them.
-func TestProveIgnoresWhatIsNoIdentity(t *testing.T) {
-	s := newScene(t)
-	other := newPair(t, nkeys.PrefixByteUser, 66).pub
-	p := s.parts(t)
+func TestVerifyClientIgnoresNamesAndPasswords(t *testing.T) {
+	s := newKeyFixture(t)
+	other := newTestKeyPair(t, nkeys.PrefixByteUser, 66).pub
+	p := s.requestParts(t)
 	for _, field := range []string{"user", "pass", "auth_token", "name"} {
-		p.at("connect_opts")[field] = other
+		p.natsClaim("connect_opts")[field] = other
 	}
-	p.at("client_info")["user"] = other
-	p.at("client_info")["name"] = other
-	c, err := s.opener().open(p.message(t))
+	p.natsClaim("client_info")["user"] = other
+	p.natsClaim("client_info")["name"] = other
+	c, err := s.newDecoder().open(p.message(t))
 	must(t, err)
-	if req, why := c.prove(); why != "" || req.User.NKey() != s.client.pub {
-		t.Errorf("prove = %s, %q; want the key that signed", req.User, why)
+	if req, reason := c.verifyClient(); reason != "" || req.User.NKey() != s.client.pub {
+		t.Errorf("prove = %s, %q; want the key that signed", req.User, reason)
 	}
 }
 
-func TestProveTakesBothFormsOfBase64(t *testing.T) {
-	s := newScene(t)
+func TestVerifyClientAcceptsBothBase64Forms(t *testing.T) {
+	s := newKeyFixture(t)
 	raw := rawSignature(t, s.sign(t, s.client, clientNonce))
 	for name, form := range map[string]string{
 		"RawURL": base64.RawURLEncoding.EncodeToString(raw), "Std": base64.StdEncoding.EncodeToString(raw),
 	} {
-		p := s.parts(t)
-		p.at("connect_opts")["sig"] = form
-		c, err := s.opener().open(p.message(t))
+		p := s.requestParts(t)
+		p.natsClaim("connect_opts")["sig"] = form
+		c, err := s.newDecoder().open(p.message(t))
 		must(t, err)
-		if _, why := c.prove(); why != "" {
-			t.Errorf("%s: %s", name, why)
+		if _, reason := c.verifyClient(); reason != "" {
+			t.Errorf("%s: %s", name, reason)
 		}
 	}
 }
@@ -282,17 +290,17 @@ func TestProveTakesBothFormsOfBase64(t *testing.T) {
 // TestTwoGenerationsOfKeys: an answer uses the same generation of keys as the
 // request.
 func TestTwoGenerationsOfKeys(t *testing.T) {
-	old, next := newScene(t), newScene(t)
-	next.issuer, next.curve = newPair(t, nkeys.PrefixByteAccount, 11), newPair(t, nkeys.PrefixByteCurve, 12)
+	old, next := newKeyFixture(t), newKeyFixture(t)
+	next.issuer, next.curve = newTestKeyPair(t, nkeys.PrefixByteAccount, 11), newTestKeyPair(t, nkeys.PrefixByteCurve, 12)
 	var err error
 	next.keys, err = ParseKeys(next.issuer.seed(t), next.curve.seed(t))
 	must(t, err)
-	both := newOpener([]Keys{old.keys, next.keys}, at(moment))
+	both := newRequestDecoder([]Keys{old.keys, next.keys}, fixedClock(testTime))
 	m := newTestMinter(t, old.keys, next.keys)
-	for name, s := range map[string]*scene{"old": old, "next": next} {
-		c, err := both.open(s.parts(t).message(t))
+	for name, s := range map[string]*keyFixture{"old": old, "next": next} {
+		c, err := both.open(s.requestParts(t).message(t))
 		must(t, err)
-		reply, err := m.deny(c, moment.Add(answerLife))
+		reply, err := m.deny(c, testTime.Add(responseTTL))
 		must(t, err)
 		token, err := s.serverCurve.Open(reply, s.curve.pub)
 		if err != nil {
@@ -308,14 +316,14 @@ func TestTwoGenerationsOfKeys(t *testing.T) {
 
 // TestSharedKeysAreBounded: many restarts of servers do not fill the memory.
 func TestSharedKeysAreBounded(t *testing.T) {
-	s := newScene(t)
-	o := s.opener()
+	s := newKeyFixture(t)
+	o := s.newDecoder()
 	for i := range 200 {
-		if _, err := o.sharedWith(&s.keys, newPair(t, nkeys.PrefixByteCurve, byte(i)).pub); err != nil {
+		if _, err := o.sharedKey(&s.keys, newTestKeyPair(t, nkeys.PrefixByteCurve, byte(i)).pub); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if n := len(o.shared); n > 64 {
+	if n := len(o.sharedKeys); n > 64 {
 		t.Errorf("%d shared keys are kept", n)
 	}
 }
@@ -323,7 +331,7 @@ func TestSharedKeysAreBounded(t *testing.T) {
 // FuzzVerifyToken: jwt/v2, which the servers use, accepts every token that
 // verifyToken accepts.
 func FuzzVerifyToken(f *testing.F) {
-	s := newScene(f)
+	s := newKeyFixture(f)
 	claims := s.request(f)
 	token, err := claims.Encode(s.server)
 	must(f, err)
@@ -342,24 +350,25 @@ func FuzzVerifyToken(f *testing.F) {
 		if err != nil {
 			t.Fatalf("we took a token that the library refuses: %v", err)
 		}
-		if oracle.Issuer != claims.Issuer || oracle.Subject != claims.Subject || oracle.Expires != claims.Expires || oracle.Audience != claims.Audience {
+		if oracle.Issuer != claims.Issuer || oracle.Subject != claims.Subject || oracle.Expires != claims.Expires ||
+			oracle.Audience != claims.Audience {
 			t.Errorf("read %+v, the library %+v", claims, oracle.ClaimsData)
 		}
 	})
 }
 
-// FuzzProve: prove accepts only a valid signature.
+// FuzzProve: verifyClient accepts only a valid signature.
 func FuzzProve(f *testing.F) {
-	s := newScene(f)
+	s := newKeyFixture(f)
 	good := s.sign(f, s.client, clientNonce)
 	f.Add("Client", "nats", s.client.pub, clientNonce, good, "")
 	f.Add("Client", "nats", s.client.pub, "", good, "")
 	f.Add("Client", "nats", s.client.pub, clientNonce, "", "")
 	f.Add("Client", "nats", s.client.pub, clientNonce, good, "eyJ")
 	f.Fuzz(func(t *testing.T, kind, typ, nkey, nonce, sig, token string) {
-		c := &call{kind: kind, typ: typ, nkey: nkey, nonce: nonce, sig: sig, jwt: token}
-		req, why := c.prove()
-		if why != "" {
+		c := &authRequest{clientKind: kind, clientType: typ, nkey: nkey, nonce: nonce, sig: sig, jwt: token}
+		req, reason := c.verifyClient()
+		if reason != "" {
 			return
 		}
 		raw, err := base64.RawURLEncoding.DecodeString(sig)

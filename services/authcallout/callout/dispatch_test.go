@@ -11,55 +11,56 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-func replyOf(server, id string) string { return "$SYS._INBOX." + sys.PeerID(server) + "." + id }
+func replySubject(server, id string) string { return "$SYS._INBOX." + sys.PeerID(server) + "." + id }
 
-func instances(level int, nodes ...string) (out []lease.Holder) {
+func testHolders(level int, nodes ...string) (out []lease.Holder) {
 	for _, n := range nodes {
-		out = append(out, lease.Holder{Service: "authcallout", Node: n, Boot: fmt.Sprint("b00t_", level)}, lease.Holder{Service: "membership", Node: n})
+		out = append(out, lease.Holder{Service: "authcallout", Node: n, Boot: fmt.Sprint("b00t_", level)},
+			lease.Holder{Service: "membership", Node: n})
 	}
 	return out
 }
 
 // The instance on the server's node comes first, and no two have the same turn.
-func TestTurnsPreferTheServersOwnNode(t *testing.T) {
+func TestStandbyOrderPrefersLocalNode(t *testing.T) {
 	for _, x := range []struct {
 		name, server string
 		holders      []lease.Holder
 		want         map[string]int
 	}{
-		{"all run", "n2", instances(8, "n1", "n2", "n3"), map[string]int{"n2": 0, "n3": 1, "n1": 2}},
-		{"the own one has no lease", "n2", instances(8, "n1", "n3"), map[string]int{"n1": 0, "n3": 1}},
+		{"all run", "n2", testHolders(8, "n1", "n2", "n3"), map[string]int{"n2": 0, "n3": 1, "n1": 2}},
+		{"the own one has no lease", "n2", testHolders(8, "n1", "n3"), map[string]int{"n1": 0, "n3": 1}},
 		{"alone, before its own barrier is seen", "n3", nil, map[string]int{"n1": 0}},
-		{"beside an older release", "n2", append(instances(8, "n1", "n2"), instances(7, "n3")...), map[string]int{"n2": 1, "n1": 2}},
-		{"its own earlier boot was older", "n1", instances(7, "n1"), map[string]int{"n1": 0}},
-		{"seven nodes", "n1", instances(8, "n1", "n2", "n3", "n4", "n5", "n6", "n7"), map[string]int{"n1": 0, "n4": 3, "n7": 3}},
+		{"beside an older release", "n2", append(testHolders(8, "n1", "n2"), testHolders(7, "n3")...), map[string]int{"n2": 1, "n1": 2}},
+		{"its own earlier boot was older", "n1", testHolders(7, "n1"), map[string]int{"n1": 0}},
+		{"seven nodes", "n1", testHolders(8, "n1", "n2", "n3", "n4", "n5", "n6", "n7"), map[string]int{"n1": 0, "n4": 3, "n7": 3}},
 	} {
 		for self, want := range x.want {
-			if got := turnsOf(self, x.holders).of(replyOf(x.server, "x")); got != want {
+			if got := newStandbyOrder(self, x.holders).rankFor(replySubject(x.server, "x")); got != want {
 				t.Errorf("%s: %s has turn %d for %s, want %d", x.name, self, got, x.server, want)
 			}
 		}
 	}
 }
 
-// dispatchStage is the Service of n1 beside those of n2 and n3. Its timers fire by hand.
-type dispatchStage struct {
-	*stage
+// dispatchFixture is the Service of n1 beside those of n2 and n3. Its timers fire by hand.
+type dispatchFixture struct {
+	*serviceFixture
 	claims []string
 	timers []func()
 }
 
-func newDispatchStage(t *testing.T) *dispatchStage {
-	g := &dispatchStage{stage: newStage(t)}
+func newDispatchFixture(t *testing.T) *dispatchFixture {
+	g := &dispatchFixture{serviceFixture: newServiceFixture(t)}
 	s := g.service
 	s.cfg.Node, s.joined = "n1", true
-	s.dispatch.holders = func() []lease.Holder { return instances(8, "n1", "n2", "n3") }
+	s.dispatch.holders = func() []lease.Holder { return testHolders(8, "n1", "n2", "n3") }
 	s.dispatch.publish = func(_ string, reply []byte) error { g.claims = append(g.claims, string(reply)); return nil }
-	s.dispatch.after = func(_ time.Duration, f func()) { g.timers = append(g.timers, f) }
+	s.dispatch.afterFunc = func(_ time.Duration, f func()) { g.timers = append(g.timers, f) }
 	return g
 }
 
-func (g *dispatchStage) want(t *testing.T, when string, queued, claims int) {
+func (g *dispatchFixture) want(t *testing.T, when string, queued, claims int) {
 	t.Helper()
 	if len(g.service.jobs) != queued || len(g.claims) != claims {
 		t.Errorf("%s: %d requests are queued and %d claimed, want %d and %d", when, len(g.service.jobs), len(g.claims), queued, claims)
@@ -67,12 +68,15 @@ func (g *dispatchStage) want(t *testing.T, when string, queued, claims int) {
 }
 
 func TestAStandbyTakesOnlyUnclaimedRequests(t *testing.T) {
-	g := newDispatchStage(t)
-	for _, reply := range []string{replyOf("n1", "own"), replyOf("n3", "claimed"), replyOf("n3", "frozen"), replyOf("n3", "left")} {
+	g := newDispatchFixture(t)
+	for _, reply := range []string{
+		replySubject("n1", "own"), replySubject("n3", "claimed"), replySubject("n3", "frozen"),
+		replySubject("n3", "left"),
+	} {
 		g.service.handleRequest(&nats.Msg{Reply: reply})
 	}
 	g.want(t, "at once", 1, 1)
-	g.service.handleClaim(&nats.Msg{Subject: claimPrefix + "n3", Data: []byte(replyOf("n3", "claimed"))})
+	g.service.handleClaim(&nats.Msg{Subject: claimPrefix + "n3", Data: []byte(replySubject("n3", "claimed"))})
 	g.timers[0]()
 	g.want(t, "after the claim of n3", 1, 1)
 	g.timers[1]()
@@ -82,40 +86,40 @@ func TestAStandbyTakesOnlyUnclaimedRequests(t *testing.T) {
 	g.want(t, "without a lease", 2, 2)
 }
 
-func TestHangingWorkersClaimNothing(t *testing.T) {
-	g := newDispatchStage(t)
-	g.service.handleRequest(&nats.Msg{Reply: replyOf("n1", "a")})
-	g.service.handleRequest(&nats.Msg{Reply: replyOf("n1", "b")})
+func TestStalledWorkersPublishNoClaims(t *testing.T) {
+	g := newDispatchFixture(t)
+	g.service.handleRequest(&nats.Msg{Reply: replySubject("n1", "a")})
+	g.service.handleRequest(&nats.Msg{Reply: replySubject("n1", "b")})
 	g.want(t, "a short queue", 2, 2)
-	g.service.cfg.Now = at(moment.Add(time.Second))
-	g.service.handleRequest(&nats.Msg{Reply: replyOf("n1", "c")})
+	g.service.cfg.Now = fixedClock(testTime.Add(time.Second))
+	g.service.handleRequest(&nats.Msg{Reply: replySubject("n1", "c")})
 	g.want(t, "nothing has left the queue for a second", 3, 2)
 }
 
 // An older release sends no claims. A second answer would be audited twice, and its hold would
 // delay changes until it expires.
 func TestAStandbySkipsAnAdmittedConnection(t *testing.T) {
-	g := newStage(t)
-	j := g.job(g.parts(t).message(t))
+	g := newServiceFixture(t)
+	j := g.newJob(g.requestParts(t).message(t))
 	j.standby = true
-	g.answer(t, j)
+	g.handleAndWait(t, j)
 	g.wantAdmitted(t)
-	c, err := g.service.opener.open(j.msg)
+	c, err := g.service.decoder.open(j.msg)
 	must(t, err)
-	g.service.dispatch.opened.add(effectKey{c.serverID, c.clientID}, moment)
-	g.answer(t, j)
-	if n := g.count(t, "unibus_auth_takeovers_total"); len(g.replies) != 1 || n != 1 {
+	g.service.dispatch.admittedConns.add(responseKey{c.serverID, c.clientID}, testTime)
+	g.handleAndWait(t, j)
+	if n := g.counterValue(t, "unibus_auth_takeovers_total"); len(g.replies) != 1 || n != 1 {
 		t.Errorf("%d answers and %v takeovers, want one of each", len(g.replies), n)
 	}
 }
 
-func TestAQueuedStandbyGivesWayToTheServersOwnNodeOnly(t *testing.T) {
+func TestQueuedStandbyYieldsOnlyToLocalNode(t *testing.T) {
 	for claimant, answers := range map[string]int{"n3": 0, "n2": 1} {
-		g := newDispatchStage(t)
-		j := g.job(g.parts(t).message(t))
-		j.msg.Reply, j.standby = replyOf("n3", "x"), true
+		g := newDispatchFixture(t)
+		j := g.newJob(g.requestParts(t).message(t))
+		j.msg.Reply, j.standby = replySubject("n3", "x"), true
 		g.service.handleClaim(&nats.Msg{Subject: claimPrefix + claimant, Data: []byte(j.msg.Reply)})
-		if g.answer(t, j); len(g.replies) != answers {
+		if g.handleAndWait(t, j); len(g.replies) != answers {
 			t.Errorf("after a late claim of %s: %d answers, want %d", claimant, len(g.replies), answers)
 		}
 	}
@@ -124,7 +128,7 @@ func TestAQueuedStandbyGivesWayToTheServersOwnNodeOnly(t *testing.T) {
 func TestRecentSetForgetsOldKeys(t *testing.T) {
 	var r recentSet[int]
 	for n := range 3 {
-		r.add(n, moment.Add(time.Duration(n)*5*time.Second))
+		r.add(n, testTime.Add(time.Duration(n)*5*time.Second))
 	}
 	if r.has(0) || !r.has(1) || !r.has(2) {
 		t.Errorf("has %v, %v, %v; want the last two", r.has(0), r.has(1), r.has(2))

@@ -22,21 +22,20 @@ import (
 const DefaultUserConnections = 50
 
 const (
-	// connectionEvents is the subject of a server's events about an account. One
+	// connEventsSubject is the subject of a server's events about an account. One
 	// subscription receives them all, so the event of a connection's end never arrives
 	// before that of its beginning.
-	connectionEvents = "$SYS.ACCOUNT.%s.*"
-	// kickPatience is the longest time for which a server that does not answer delays
+	connEventsSubject = "$SYS.ACCOUNT.%s.*"
+	// kickTimeout is the longest time for which a server that does not answer delays
 	// the acknowledgement of a change.
-	kickPatience = time.Second
-	// noticePatience is the longest time for which a kick waits until the notice
-	// before it has left.
-	noticePatience = 50 * time.Millisecond
-	// capPause is the shortest time between two checks of one user's limit. Clients
+	kickTimeout = time.Second
+	// noticeFlushTimeout limits how long a kick waits for the preceding notice to be flushed.
+	noticeFlushTimeout = 50 * time.Millisecond
+	// limitCheckInterval is the shortest time between two checks of one user's limit. Clients
 	// that reconnect automatically would otherwise keep all auth services busy.
-	capPause = time.Second
-	// clockMargin is the largest allowed difference between the clocks of the nodes.
-	clockMargin = 2 * time.Second
+	limitCheckInterval = time.Second
+	// maxClockSkew is the largest allowed difference between the clocks of the nodes.
+	maxClockSkew = 2 * time.Second
 )
 
 // EnforcerConfig configures an Enforcer.
@@ -55,38 +54,38 @@ type EnforcerConfig struct {
 	Now      func() time.Time
 }
 
-// Enforcer closes the connections that the View does not allow: after a change that
-// takes rights away, when a user or a shift expires, when a connection opens during a
-// change, and when a user has too many connections. Every instance does all of this by
-// itself, because closing a connection twice does no harm. After a change that only
-// adds rights, the user gets a notice, and their clients get a hint to connect again.
+// Enforcer closes the connections that the View does not allow: after a change that removes permissions, when a user or
+// a temporary membership expires, when a connection opens during a change, and when a user has too many connections.
+// Every instance does this independently, because closing a connection twice is harmless. After a change that only adds
+// permissions, the user gets a notice and their clients get a reconnect hint.
 //
-// An Enforcer is safe for concurrent use. Only Run, SweepOwn and Watch wait for
+// An Enforcer is safe for concurrent use. Only Run, SweepLocalServer and Watch wait for
 // servers.
 type Enforcer struct {
-	cfg      EnforcerConfig
-	view     enforcedView
-	send     func(subject, reply string, data []byte) error // in account CTRL
-	publish  func(subject string, data []byte) error        // in account BUS; may be nil
-	flush    func()                                         // waits until the own server has the published messages, or for noticePatience
-	services map[string]bool
-	inbox    string // servers answer kicks on <inbox>.<number>
-	capped   chan *user
-	wake     chan struct{}
+	cfg     EnforcerConfig
+	view    enforcedView
+	send    func(subject, reply string, data []byte) error // in account CTRL
+	publish func(subject string, data []byte) error        // in account BUS; may be nil
+	// Waits until the own server has the published messages, or for noticeFlushTimeout.
+	flush       func()
+	serviceKeys map[string]bool
+	inbox       string // servers answer kicks on <inbox>.<number>
+	limitChecks chan *userConns
+	wake        chan struct{}
 
-	mu       sync.Mutex
-	table    *connections
-	kicks    map[uint64]*kick
-	number   uint64                            // of the last kick
-	reading  int                               // number of lists that are being read
-	gone     map[connID]bool                   // connections that closed while lists are read; nil if none are read
-	unheard  map[connID]bool                   // forbidden connections that a list had before any event
-	peers    []string                          // names of all nodes
-	due      time.Time                         // time of the next sweep
-	deferred map[*settled]func(lease.Enforced) // changes that wait for a complete View
-	silent   map[string]bool                   // nodes that did not answer the last request for a list
-	run      []func()                          // functions that unlock calls after it has released mu
-	closing  *[]func()                         // kicks that wait for flush; nil if kicks need not wait
+	mu                 sync.Mutex
+	table              *connTable
+	kicks              map[uint64]*kick
+	lastKickID         uint64                               // ID of the most recent kick
+	pendingLists       int                                  // number of lists that are being read
+	closedWhileListing map[connID]bool                      // connections that closed while lists are read; nil if none are read
+	awaitingEvent      map[connID]bool                      // forbidden connections found in a list before their connect event arrived
+	peers              []string                             // names of all nodes
+	nextSweep          time.Time                            // time of the next sweep
+	deferredChanges    map[*kickWaiter]func(lease.Enforced) // changes that wait for a complete View
+	unresponsiveNodes  map[string]bool                      // nodes that did not answer the last request for a list
+	afterUnlock        []func()                             // functions that unlock calls after it has released mu
+	delayedKicks       *[]func()                            // kicks that wait for flush; nil if kicks need not wait
 }
 
 // enforcedView has the methods of a View that an Enforcer uses.
@@ -102,15 +101,17 @@ type enforcedView interface {
 // subscribes to the events of the servers.
 func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 	e := &Enforcer{
-		cfg: cfg, view: cfg.View, send: cfg.Control.PublishRequest, services: map[string]bool{}, capped: make(chan *user, 1024), wake: make(chan struct{}, 1),
-		table: newConnections(), kicks: map[uint64]*kick{}, deferred: map[*settled]func(lease.Enforced){}, silent: map[string]bool{}, unheard: map[connID]bool{},
+		cfg: cfg, view: cfg.View, send: cfg.Control.PublishRequest, serviceKeys: map[string]bool{},
+		limitChecks: make(chan *userConns, 1024), wake: make(chan struct{}, 1),
+		table: newConnTable(), kicks: map[uint64]*kick{}, deferredChanges: map[*kickWaiter]func(lease.Enforced){},
+		unresponsiveNodes: map[string]bool{}, awaitingEvent: map[connID]bool{},
 	}
 	if cfg.Notices != nil {
 		e.publish = cfg.Notices.Publish
-		e.flush = func() { _ = cfg.Notices.FlushTimeout(noticePatience) }
+		e.flush = func() { _ = cfg.Notices.FlushTimeout(noticeFlushTimeout) }
 	}
 	for _, k := range cfg.Services {
-		e.services[k] = true
+		e.serviceKeys[k] = true
 	}
 	return e
 }
@@ -118,11 +119,11 @@ func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 // Watch subscribes to the servers' events and to their answers.
 func (e *Enforcer) Watch() error {
 	e.inbox = e.cfg.Control.NewInbox()
-	if _, err := e.cfg.Control.Subscribe(e.inbox+".*", e.answered); err != nil {
+	if _, err := e.cfg.Control.Subscribe(e.inbox+".*", e.handleKickResponse); err != nil {
 		return bus.E(bus.Unavailable, "cannot hear the answers of servers: %w", err)
 	}
 	for _, account := range []string{sys.UserAccount, sys.WaitAccount} {
-		sub, err := e.cfg.Control.Subscribe(fmt.Sprintf(connectionEvents, account), e.told)
+		sub, err := e.cfg.Control.Subscribe(fmt.Sprintf(connEventsSubject, account), e.handleConnEvent)
 		if err == nil {
 			err = sub.SetPendingLimits(1<<20, 512<<20)
 		}
@@ -133,18 +134,18 @@ func (e *Enforcer) Watch() error {
 	return nil
 }
 
-// unlock releases mu and then calls the functions in run.
+// unlock releases mu and then runs the queued afterUnlock callbacks.
 func (e *Enforcer) unlock() {
-	run := e.run
-	e.run = nil
+	run := e.afterUnlock
+	e.afterUnlock = nil
 	e.mu.Unlock()
 	for _, f := range run {
 		f()
 	}
 }
 
-// told handles the event that a connection has opened or closed.
-func (e *Enforcer) told(m *nats.Msg) {
+// handleConnEvent handles the event that a connection has opened or closed.
+func (e *Enforcer) handleConnEvent(m *nats.Msg) {
 	opened := strings.HasSuffix(m.Subject, ".CONNECT")
 	if !opened && !strings.HasSuffix(m.Subject, ".DISCONNECT") {
 		return
@@ -157,152 +158,152 @@ func (e *Enforcer) told(m *nats.Msg) {
 	}
 	e.mu.Lock()
 	defer e.unlock()
-	s, known := e.table.server(ev.Server, ev.Node)
+	s, known := e.table.ensureServer(ev.Server, ev.Node)
 	if !known {
-		e.sweepBy(e.cfg.Now()) // the new server may have more connections
+		e.scheduleSweep(e.cfg.Now()) // the new server may have more connections
 	}
 	if !opened {
-		e.closed(connID{s, ev.CID})
+		e.handleDisconnect(connID{s, ev.CID})
 		return
 	}
-	if !e.services[string(ev.User)] {
-		delete(e.unheard, connID{s, ev.CID})
-		e.opened(s, ev.Connection, "connect")
+	if !e.serviceKeys[string(ev.User)] {
+		delete(e.awaitingEvent, connID{s, ev.CID})
+		e.handleConnect(s, ev.Connection, "connect")
 	}
 }
 
-// closed removes a connection that has ended. A list that is being read may still have
+// handleDisconnect removes a closed connection from the table, and remembers it in case a pending connection list still includes
 // it.
-func (e *Enforcer) closed(id connID) {
-	if e.gone != nil {
-		e.gone[id] = true
+func (e *Enforcer) handleDisconnect(id connID) {
+	if e.closedWhileListing != nil {
+		e.closedWhileListing[id] = true
 	}
 	if c := e.table.byID[id]; c != nil {
 		e.table.remove(c)
 		if c.kick != nil {
-			e.finish(c.kick, sys.Closed)
+			e.finishKick(c.kick, sys.Closed)
 		}
 	}
 }
 
-// opened adds a new connection, and compares it with the current access, because that may
-// have changed since the admission. Until that is done, and the connection is closed if
-// necessary, the hold of the admission delays the acknowledgement of the change.
-func (e *Enforcer) opened(s *server, seen sys.Connection, why string) *connection {
+// handleConnect adds a new connection and checks it against the user's current access, which may have changed since login. The
+// login's hold delays the acknowledgement of such a change until the check is done and the connection is closed if
+// necessary.
+func (e *Enforcer) handleConnect(s *server, seen sys.Connection, reason string) *connection {
 	c := e.table.add(s, seen, e.cfg.Now())
-	e.renew(c)
-	e.cfg.Service.dispatch.opened.add(effectKey{s.id, seen.CID}, e.cfg.Now())
-	hold := e.cfg.Service.effects.take(effectKey{s.id, seen.CID}, nil)
+	e.scheduleRenewal(c)
+	e.cfg.Service.dispatch.admittedConns.add(responseKey{s.id, seen.CID}, e.cfg.Now())
+	hold := e.cfg.Service.inflight.remove(responseKey{s.id, seen.CID}, nil)
 	_, held := e.view.Lease()
-	judged := held || hold != nil && e.whole()
-	if judged {
-		e.judge(c.of, why)
+	checked := held || hold != nil && e.isViewComplete()
+	if checked {
+		e.checkUser(c.owner, reason)
 	}
 	release := func(lease.Enforced) { hold() }
 	switch {
 	case hold == nil:
-	case judged && c.kick != nil:
-		e.settle([]*kick{c.kick}, release)
-	case judged:
-		e.settle(nil, release)
+	case checked && c.kick != nil:
+		e.afterKicks([]*kick{c.kick}, release)
+	case checked:
+		e.afterKicks(nil, release)
 	default:
 		e.deferChange(release)
 	}
-	e.limit(c.of)
+	e.scheduleLimitCheck(c.owner)
 	return c
 }
 
-// limit queues a user with too many connections for enforceCap. That asks the servers
-// first, because a killed server reports no closed connections, and these must not
-// count.
-func (e *Enforcer) limit(u *user) {
-	if u.queued || u.excess(e.cfg.Limit, func(s *server) bool { return !s.silent }) == nil {
+// scheduleLimitCheck schedules enforceConnLimit for a user with too many connections. That queries the servers first, because a
+// killed server sends no disconnect events and its connections must not count.
+func (e *Enforcer) scheduleLimitCheck(u *userConns) {
+	if u.limitCheckQueued || u.excessConns(e.cfg.Limit, func(s *server) bool { return !s.unresponsive }) == nil {
 		return
 	}
-	u.queued = true
-	time.AfterFunc(u.capped.Add(capPause).Sub(e.cfg.Now()), func() {
+	u.limitCheckQueued = true
+	time.AfterFunc(u.lastLimitCheck.Add(limitCheckInterval).Sub(e.cfg.Now()), func() {
 		select {
-		case e.capped <- u:
-		default: // the next connection asks again
+		case e.limitChecks <- u:
+		default: // the user's next connection schedules the check again
 			e.mu.Lock()
 			defer e.unlock()
-			u.queued = false
+			u.limitCheckQueued = false
 		}
 	})
 }
 
-// enforceCap reads the servers' current lists, and closes the user's connections
+// enforceConnLimit reads the servers' current lists, and closes the user's connections
 // beyond the limit.
-func (e *Enforcer) enforceCap(ctx context.Context, u *user) {
-	lists := e.ask(ctx, u.nkey, capPatience)
+func (e *Enforcer) enforceConnLimit(ctx context.Context, u *userConns) {
+	lists := e.listConnections(ctx, u.nkey, limitCheckTimeout)
 	e.mu.Lock()
 	defer e.unlock()
-	u.capped = e.cfg.Now()
-	e.take(lists, u.nkey)
-	u.queued = false
+	u.lastLimitCheck = e.cfg.Now()
+	e.applyLists(lists, u.nkey)
+	u.limitCheckQueued = false
 	e.closeExcess(u, lists)
 }
 
-// closeExcess closes the user's connections beyond the limit. A killed server gives no
-// list. If its connections counted, they would push out those that are alive.
-func (e *Enforcer) closeExcess(u *user, lists sys.Lists) {
-	over := u.excess(e.cfg.Limit, func(s *server) bool { return lists.Whole[s.id] != nil })
+// closeExcess closes the user's connections beyond the limit. Only servers that returned a list count: otherwise the
+// stale connections of a killed server would displace live ones.
+func (e *Enforcer) closeExcess(u *userConns, lists sys.Lists) {
+	over := u.excessConns(e.cfg.Limit, func(s *server) bool { return lists.Whole[s.id] != nil })
 	if len(over) == 0 {
 		return
 	}
 	e.notify(u.key, []notice{{bus.NoticeCrowded, bus.Notice{V: 1, Most: e.cfg.Limit}}})
 	if e.flush != nil {
-		defer e.behindNotices()()
+		defer e.delayKicksUntilFlush()()
 	}
-	if now := e.cfg.Now(); now.Sub(u.crowded) >= bus.AuditCrowdedEvery {
-		u.crowded = now
-		e.cfg.Service.auditCrowded(u.nkey, e.cfg.Limit, now)
+	if now := e.cfg.Now(); now.Sub(u.lastLimitAudit) >= bus.AuditCrowdedEvery {
+		u.lastLimitAudit = now
+		e.cfg.Service.auditConnLimit(u.nkey, e.cfg.Limit, now)
 	}
 	for _, c := range over {
 		e.kick(c, "cap")
 	}
 }
 
-// Changed enforces a change that the View has applied. It calls done when the
-// connections that the change ends are closed, or after kickPatience.
-func (e *Enforcer) Changed(c access.Change, done func(lease.Enforced)) {
+// HandleChange enforces a change that the View has applied. It calls done when the
+// connections that the change ends are closed, or after kickTimeout.
+func (e *Enforcer) HandleChange(c access.Change, done func(lease.Enforced)) {
 	e.mu.Lock()
 	defer e.unlock()
-	e.tellOthers(c)
-	if !e.whole() {
+	e.notifyOtherUsers(c)
+	if !e.isViewComplete() {
 		e.deferChange(done)
 		return
 	}
-	if len(e.deferred) > 0 {
-		e.judgeAll()
+	if len(e.deferredChanges) > 0 {
+		e.checkAllUsers()
 	}
 	if c.Room != "" && c.User == (bus.UserKey{}) {
 		for _, u := range e.table.users {
-			if a, _ := e.view.Access(u.key); a != u.judged {
-				e.judge(u, "narrowed")
+			if a, _ := e.view.Access(u.key); a != u.checkedAccess {
+				e.checkUser(u, "narrowed")
 			}
 		}
-		e.settle(e.kicksOf(anybody), done)
+		e.afterKicks(e.pendingKicks(matchAll), done)
 		return
 	}
 	if u := e.table.users[c.User.NKey()]; u != nil {
-		e.judge(u, "narrowed")
+		e.checkUser(u, "narrowed")
 	}
-	e.settle(e.kicksOf(func(k *connection) bool { return k.of.key == c.User }), done) // also those of earlier changes, which the acknowledgement covers
+	// Includes kicks from earlier changes, which the acknowledgement also covers.
+	e.afterKicks(e.pendingKicks(func(k *connection) bool { return k.owner.key == c.User }), done)
 }
 
 // deferChange postpones a change until the View is complete again, but for no more
-// than kickPatience.
+// than kickTimeout.
 func (e *Enforcer) deferChange(done func(lease.Enforced)) {
-	s := &settled{left: 1, done: done}
-	e.deferred[s] = done
-	time.AfterFunc(kickPatience, func() {
+	s := &kickWaiter{remaining: 1, done: done}
+	e.deferredChanges[s] = done
+	time.AfterFunc(kickTimeout, func() {
 		e.mu.Lock()
 		defer e.unlock()
-		if _, still := e.deferred[s]; still {
-			delete(e.deferred, s)
-			e.cfg.Metrics.unproven.WithLabelValues("no_view").Inc()
-			e.run = append(e.run, func() { done(lease.Enforced{Unproven: true}) })
+		if _, still := e.deferredChanges[s]; still {
+			delete(e.deferredChanges, s)
+			e.cfg.Metrics.unconfirmed.WithLabelValues("no_view").Inc()
+			e.afterUnlock = append(e.afterUnlock, func() { done(lease.Enforced{Unproven: true}) })
 		}
 	})
 }
@@ -312,74 +313,73 @@ func (e *Enforcer) deferChange(done func(lease.Enforced)) {
 func (e *Enforcer) Resync() {
 	e.mu.Lock()
 	defer e.unlock()
-	e.sweepBy(e.cfg.Now())
+	e.scheduleSweep(e.cfg.Now())
 	if _, held := e.view.Lease(); !held {
 		return
 	}
-	e.judgeAll()
+	e.checkAllUsers()
 }
 
-// judgeAll compares all connections with the View, and so enforces the deferred changes.
-func (e *Enforcer) judgeAll() {
+// checkAllUsers compares all connections with the View, and so enforces the deferred changes.
+func (e *Enforcer) checkAllUsers() {
 	for _, u := range e.table.users {
-		e.judge(u, "narrowed")
+		e.checkUser(u, "narrowed")
 	}
-	for s, done := range e.deferred {
-		delete(e.deferred, s)
-		e.settle(e.kicksOf(anybody), done)
+	for s, done := range e.deferredChanges {
+		delete(e.deferredChanges, s)
+		e.afterKicks(e.pendingKicks(matchAll), done)
 	}
 }
 
-// whole reports whether the View is complete. An incomplete View would deny access to
+// isViewComplete reports whether the View is complete. An incomplete View would deny access to
 // everybody.
-func (e *Enforcer) whole() bool {
+func (e *Enforcer) isViewComplete() bool {
 	_, held := e.view.Lease()
 	return held || e.view.Complete()
 }
 
-// judge compares all connections of a user with their current access. It closes those
-// with more rights, and sends a hint to the clients of those with fewer.
-func (e *Enforcer) judge(u *user, why string) {
+// checkUser checks all connections of a user against the user's current access. It closes those with too many permissions,
+// and sends a reconnect hint to those with too few.
+func (e *Enforcer) checkUser(u *userConns, reason string) {
 	now := e.cfg.Now()
 	a, _ := e.view.Access(u.key)
 	state := e.view.State()
 	_, held := e.view.Lease()
 	out := decide(a, nil, now)
 	if out.reason == "expired" {
-		why = "expired"
+		reason = "expired"
 	}
-	before := u.judged
-	u.judged = a
-	if e.narrow(u, before, a) {
-		defer e.behindNotices()()
+	before := u.checkedAccess
+	u.checkedAccess = a
+	if e.notifyLostAccess(u, before, a) {
+		defer e.delayKicksUntilFlush()()
 	}
-	for _, c := range u.open {
+	for _, c := range u.conns {
 		s := c.Assume(cmp.Or(before, a))
 		switch {
 		case c.kick != nil:
 		case c.Waits && out.allow:
-			if held { // without a lease the client could not connect again; a new lease calls judge for all users
+			if held { // without a lease the client could not reconnect; a new lease rechecks all users
 				e.kick(c, "resumed")
 			}
 		case state.Exceeds(s, a):
-			e.kick(c, why)
-		case held && outlived(s, a, e.cfg.TTL) && (c.Waits || time.Unix(s.Ends, 0).Sub(now) < 2*hintPatience):
+			e.kick(c, reason)
+		case held && expiresTooEarly(s, a, e.cfg.TTL) && (c.Waits || time.Unix(s.Ends, 0).Sub(now) < 2*reconnectTimeout):
 			e.kick(c, "session") // a hint would come too late, or be of no use
 		}
 	}
-	e.widen(u, before, a)
-	e.armExpiry(u, a, now)
+	e.notifyGainedAccess(u, before, a)
+	e.scheduleExpiry(u, a, now)
 }
 
-// behindNotices delays the kicks that follow, until the caller calls end and the
-// notices have left. Kicks and notices take the same way through the cluster, so the
-// notices arrive first.
-func (e *Enforcer) behindNotices() (end func()) {
+// delayKicksUntilFlush delays subsequent kicks until the caller calls end and the notices are flushed. Kicks and notices take
+// the same route through the cluster, so the notices arrive first.
+func (e *Enforcer) delayKicksUntilFlush() (end func()) {
 	var kicks []func()
-	e.closing = &kicks
+	e.delayedKicks = &kicks
 	return func() {
-		e.closing = nil
-		e.run = append(e.run, func() {
+		e.delayedKicks = nil
+		e.afterUnlock = append(e.afterUnlock, func() {
 			go func() {
 				e.flush()
 				for _, kick := range kicks {
@@ -390,14 +390,13 @@ func (e *Enforcer) behindNotices() (end func()) {
 	}
 }
 
-// armExpiry sets a timer that calls judge when the user expires or one of their shifts
-// ends.
-func (e *Enforcer) armExpiry(u *user, a *access.Access, now time.Time) {
-	if u.expiry != nil {
-		u.expiry.Stop()
-		u.expiry = nil
+// scheduleExpiry sets a timer that rechecks the user when the user or one of their temporary memberships expires.
+func (e *Enforcer) scheduleExpiry(u *userConns, a *access.Access, now time.Time) {
+	if u.expiryTimer != nil {
+		u.expiryTimer.Stop()
+		u.expiryTimer = nil
 	}
-	if a == nil || len(u.open) == 0 {
+	if a == nil || len(u.conns) == 0 {
 		return
 	}
 	next := a.ShiftEnd
@@ -409,162 +408,164 @@ func (e *Enforcer) armExpiry(u *user, a *access.Access, now time.Time) {
 		return
 	}
 	// The wall clock may be set meanwhile, so check it at least every hour.
-	u.expiry = time.AfterFunc(min(left, time.Hour), func() { e.expire(u) })
+	u.expiryTimer = time.AfterFunc(min(left, time.Hour), func() { e.handleExpiry(u) })
 }
 
-// expire calls judge. A View that knows nothing of the user may be empty because it is
-// loading a new stream, so expire first waits until the View is complete.
-func (e *Enforcer) expire(u *user) {
+// handleExpiry rechecks a user at an expiry time. A View without the user may be empty because it is loading a new stream, so
+// the check waits until the View is complete.
+func (e *Enforcer) handleExpiry(u *userConns) {
 	e.mu.Lock()
 	defer e.unlock()
 	switch a, _ := e.view.Access(u.key); {
 	case e.table.users[u.nkey] != u:
-	case a == nil && !e.whole():
-		u.expiry = time.AfterFunc(time.Second, func() { e.expire(u) })
+	case a == nil && !e.isViewComplete():
+		u.expiryTimer = time.AfterFunc(time.Second, func() { e.handleExpiry(u) })
 	default:
-		e.judge(u, "narrowed")
+		e.checkUser(u, "narrowed")
 	}
 }
 
 // kick is a running attempt to close one connection.
 type kick struct {
-	number uint64
-	conn   *connection
-	why    string
-	began  time.Time
-	timer  *time.Timer
-	then   []*settled
+	id        uint64
+	conn      *connection
+	reason    string
+	startedAt time.Time
+	timer     *time.Timer
+	waiters   []*kickWaiter
 }
 
-// settled calls done, without mu, after a number of kicks have ended.
-type settled struct {
-	left int
-	done func(lease.Enforced)
+// kickWaiter waits for a group of kicks. When the last has ended, done is called without holding mu.
+type kickWaiter struct {
+	remaining int
+	done      func(lease.Enforced)
 	lease.Enforced
 }
 
 // kick asks the connection's server to close it. While an earlier kick of the
 // connection is running, it does nothing.
-func (e *Enforcer) kick(c *connection, why string) {
+func (e *Enforcer) kick(c *connection, reason string) {
 	if c.kick != nil {
 		return
 	}
 	now := e.cfg.Now()
-	e.number++
-	k := &kick{number: e.number, conn: c, why: why, began: now}
+	e.lastKickID++
+	k := &kick{id: e.lastKickID, conn: c, reason: reason, startedAt: now}
 	c.kick = k
-	e.kicks[k.number] = k
-	e.cfg.Metrics.kicks.WithLabelValues(why).Inc()
-	k.timer = time.AfterFunc(kickPatience, func() { e.end(k.number, sys.Silent) })
-	todo := &e.run
-	if e.closing != nil {
-		todo = e.closing
+	e.kicks[k.id] = k
+	e.cfg.Metrics.kicks.WithLabelValues(reason).Inc()
+	k.timer = time.AfterFunc(kickTimeout, func() { e.finishKickByID(k.id, sys.Silent) })
+	todo := &e.afterUnlock
+	if e.delayedKicks != nil {
+		todo = e.delayedKicks
 	}
 	*todo = append(*todo, func() {
 		subject, body := sys.KickRequest(c.id.server.id, c.id.cid)
-		reply := e.inbox + "." + strconv.FormatUint(k.number, 10)
+		reply := e.inbox + "." + strconv.FormatUint(k.id, 10)
 		if err := e.send(subject, reply, body); err != nil {
-			e.end(k.number, sys.Unreachable)
+			e.finishKickByID(k.id, sys.Unreachable)
 		}
 	})
 }
 
-// answered handles a server's answer to a kick.
-func (e *Enforcer) answered(m *nats.Msg) {
+// handleKickResponse handles a server's answer to a kick.
+func (e *Enforcer) handleKickResponse(m *nats.Msg) {
 	number, err := strconv.ParseUint(m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], 10, 64)
 	if err != nil {
 		return
 	}
-	e.end(number, sys.OutcomeOf(m))
+	e.finishKickByID(number, sys.OutcomeOf(m))
 }
 
-func (e *Enforcer) end(number uint64, result sys.Outcome) {
+func (e *Enforcer) finishKickByID(number uint64, result sys.Outcome) {
 	e.mu.Lock()
 	defer e.unlock()
 	if k := e.kicks[number]; k != nil {
-		e.finish(k, result)
+		e.finishKick(k, result)
 	}
 }
 
-// finish ends a kick, and calls the functions that waited only for it.
-func (e *Enforcer) finish(k *kick, result sys.Outcome) {
+// finishKick records the result of a kick, and completes the waiters for which it was the last one.
+func (e *Enforcer) finishKick(k *kick, result sys.Outcome) {
 	k.timer.Stop()
-	delete(e.kicks, k.number)
+	delete(e.kicks, k.id)
 	c := k.conn
 	c.kick = nil
-	e.cfg.Metrics.duration.Observe(e.cfg.Now().Sub(k.began).Seconds())
-	args := []any{"why", k.why, "result", result, "key", shown(c.of.nkey), "server", c.id.server.node, "client", c.id.cid, "host", c.host}
-	if result.Proven() {
-		e.closed(c.id)
-		e.run = append(e.run, func() { e.cfg.Log.Info("connection closed", args...) })
-	} else {
-		c.unproven, c.id.server.silent = true, true
-		e.cfg.Metrics.unproven.WithLabelValues(string(result)).Inc()
-		e.sweepBy(e.cfg.Now().Add(sweepSpacing))
-		e.run = append(e.run, func() { e.cfg.Log.Warn("closing a connection is not proven", args...) })
+	e.cfg.Metrics.duration.Observe(e.cfg.Now().Sub(k.startedAt).Seconds())
+	args := []any{
+		"why", k.reason, "result", result, "key", truncateForLog(c.owner.nkey), "server", c.id.server.node,
+		"client", c.id.cid, "host", c.host,
 	}
-	for _, s := range k.then {
+	if result.Proven() {
+		e.handleDisconnect(c.id)
+		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Info("connection closed", args...) })
+	} else {
+		c.closeUnconfirmed, c.id.server.unresponsive = true, true
+		e.cfg.Metrics.unconfirmed.WithLabelValues(string(result)).Inc()
+		e.scheduleSweep(e.cfg.Now().Add(minSweepInterval))
+		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("closing a connection is not proven", args...) })
+	}
+	for _, s := range k.waiters {
 		if s.Unproven = s.Unproven || !result.Proven(); result.Proven() {
 			if s.Closed == nil {
 				s.Closed = map[string]int{}
 			}
 			s.Closed[c.id.server.node]++
 		}
-		if s.left--; s.left == 0 {
-			e.run = append(e.run, func() { s.done(s.Enforced) })
+		if s.remaining--; s.remaining == 0 {
+			e.afterUnlock = append(e.afterUnlock, func() { s.done(s.Enforced) })
 		}
 	}
 }
 
-// settle calls done when all these kicks have ended.
-func (e *Enforcer) settle(kicks []*kick, done func(lease.Enforced)) {
+// afterKicks calls done when all these kicks have ended.
+func (e *Enforcer) afterKicks(kicks []*kick, done func(lease.Enforced)) {
 	if len(kicks) == 0 {
-		e.run = append(e.run, func() { done(lease.Enforced{}) })
+		e.afterUnlock = append(e.afterUnlock, func() { done(lease.Enforced{}) })
 		return
 	}
-	s := &settled{left: len(kicks), done: done}
+	s := &kickWaiter{remaining: len(kicks), done: done}
 	for _, k := range kicks {
-		k.then = append(k.then, s)
+		k.waiters = append(k.waiters, s)
 	}
 }
 
-// kicksOf returns the running kicks of those connections.
-func (e *Enforcer) kicksOf(these func(*connection) bool) (out []*kick) {
+// pendingKicks returns the pending kicks of the connections that match the filter.
+func (e *Enforcer) pendingKicks(match func(*connection) bool) (out []*kick) {
 	for _, k := range e.kicks {
-		if these(k.conn) {
+		if match(k.conn) {
 			out = append(out, k)
 		}
 	}
 	return out
 }
 
-func anybody(*connection) bool { return true }
+func matchAll(*connection) bool { return true }
 
-// Closing returns the number of connections that have a right which their user has
-// lost, and whose server has not confirmed yet that they are closed. It does not count
-// connections that close only so that their clients connect again: after the loss of a
-// node that would be all of its connections, one after the other.
-func (e *Enforcer) Closing() (n int) {
+// NumClosing returns the number of connections that still have a permission their user has lost, and whose server has not
+// yet confirmed the close. Connections that are closed only to force a reconnect do not count: after the loss of a node
+// that would be all of its connections, one after the other.
+func (e *Enforcer) NumClosing() (n int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	state := e.view.State()
 	for _, c := range e.table.byID {
-		if c.kick == nil && !c.unproven {
+		if c.kick == nil && !c.closeUnconfirmed {
 			continue
 		}
-		if a, _ := e.view.Access(c.of.key); state.Exceeds(c.Session, a) {
+		if a, _ := e.view.Access(c.owner.key); state.Exceeds(c.Session, a) {
 			n++
 		}
 	}
 	return n
 }
 
-// Connections returns the number of open connections on the servers that answer.
-func (e *Enforcer) Connections() (n int) {
+// NumConnections returns the number of open connections on the servers that answer.
+func (e *Enforcer) NumConnections() (n int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for id := range e.table.byID {
-		if !id.server.silent {
+		if !id.server.unresponsive {
 			n++
 		}
 	}

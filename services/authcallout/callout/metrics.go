@@ -8,10 +8,10 @@ import (
 
 // Metrics counts decisions. No label contains a handle, a subject or a key.
 type Metrics struct {
-	requests *prometheus.CounterVec
-	duration prometheus.Histogram
-	queue    prometheus.Gauge
-	shed     prometheus.Counter
+	requests   *prometheus.CounterVec
+	duration   prometheus.Histogram
+	queueDepth prometheus.Gauge
+	shed       prometheus.Counter
 
 	takeovers prometheus.Counter
 }
@@ -20,16 +20,24 @@ type Metrics struct {
 func NewMetrics(reg prometheus.Registerer) *Metrics {
 	m := &Metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "unibus_auth_requests_total", Help: "Authorization requests, by result (allow, deny, or error if not answered) and reason.",
+			Name: "unibus_auth_requests_total",
+			Help: "Authorization requests, by result (allow, deny, or error if not answered) and reason.",
 		}, []string{"result", "reason"}),
 		duration: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "unibus_auth_duration_seconds", Help: "Time from the receipt of a request to its answer.",
 			Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 1.5},
 		}),
-		queue: prometheus.NewGauge(prometheus.GaugeOpts{Name: "unibus_auth_queue_depth", Help: "Authorization requests that wait for a worker."}),
-		shed:  prometheus.NewCounter(prometheus.CounterOpts{Name: "unibus_auth_shed_total", Help: "Authorization requests dropped without an answer, because there were too many or they were too old."}),
+		queueDepth: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "unibus_auth_queue_depth",
+			Help: "Authorization requests that wait for a worker.",
+		}),
+		shed: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "unibus_auth_shed_total",
+			Help: "Authorization requests dropped without an answer, because there were too many or they were too old.",
+		}),
 		takeovers: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "unibus_auth_takeovers_total", Help: "Authorization requests taken after a wait, because the auth service before this one did not claim them.",
+			Name: "unibus_auth_takeovers_total",
+			Help: "Authorization requests taken after a wait, because the auth service before this one did not claim them.",
 		}),
 	}
 	for result, reasons := range map[string][]string{"deny": {reasonUnknown}, "error": {"no_lease", "no_barrier", "lease_lost"}} {
@@ -37,18 +45,18 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 			m.requests.WithLabelValues(result, reason)
 		}
 	}
-	reg.MustRegister(m.requests, m.duration, m.queue, m.shed, m.takeovers)
+	reg.MustRegister(m.requests, m.duration, m.queueDepth, m.shed, m.takeovers)
 	return m
 }
 
 // EnforceMetrics counts the actions of an Enforcer. No label contains a handle, a
 // subject or a key.
 type EnforceMetrics struct {
-	kicks    *prometheus.CounterVec
-	duration prometheus.Histogram
-	findings prometheus.Counter
-	unproven *prometheus.CounterVec
-	silent   prometheus.Gauge
+	kicks               *prometheus.CounterVec
+	duration            prometheus.Histogram
+	sweepFindings       prometheus.Counter
+	unconfirmed         *prometheus.CounterVec
+	unresponsiveServers prometheus.Gauge
 }
 
 // NewEnforceMetrics registers the metrics of an Enforcer.
@@ -61,22 +69,23 @@ func NewEnforceMetrics(reg prometheus.Registerer) *EnforceMetrics {
 			Name: "unibus_enforce_kick_duration_seconds", Help: "Time from the request to close a connection to the server's answer.",
 			Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1},
 		}),
-		findings: prometheus.NewCounter(prometheus.CounterOpts{
+		sweepFindings: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "unibus_enforce_sweep_findings_total", Help: "Forbidden connections that only a sweep found. Should be 0.",
 		}),
-		unproven: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "unibus_enforce_unproven_total", Help: "Changes and closings acknowledged without proof that the connection is closed, by reason.",
+		unconfirmed: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "unibus_enforce_unproven_total",
+			Help: "Changes and closings acknowledged without proof that the connection is closed, by reason.",
 		}, []string{"why"}),
-		silent: prometheus.NewGauge(prometheus.GaugeOpts{
+		unresponsiveServers: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "unibus_enforce_servers_silent", Help: "Servers that did not list their connections at the last sweep.",
 		}),
 	}
-	for _, why := range []string{"narrowed", "expired", "connect", "cap", "sweep", "session", "widened", "resumed"} {
-		m.kicks.WithLabelValues(why)
+	for _, reason := range []string{"narrowed", "expired", "connect", "cap", "sweep", "session", "widened", "resumed"} {
+		m.kicks.WithLabelValues(reason)
 	}
-	for _, why := range []string{"no_view", string(sys.Silent), string(sys.Unreachable)} {
-		m.unproven.WithLabelValues(why)
+	for _, reason := range []string{"no_view", string(sys.Silent), string(sys.Unreachable)} {
+		m.unconfirmed.WithLabelValues(reason)
 	}
-	reg.MustRegister(m.kicks, m.duration, m.findings, m.unproven, m.silent)
+	reg.MustRegister(m.kicks, m.duration, m.sweepFindings, m.unconfirmed, m.unresponsiveServers)
 	return m
 }

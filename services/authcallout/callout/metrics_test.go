@@ -14,7 +14,7 @@ func TestMetricsAreWellNamed(t *testing.T) {
 	m.requests.WithLabelValues("deny", "unknown").Inc()
 	e := NewEnforceMetrics(reg)
 	e.kicks.WithLabelValues("cap").Inc()
-	e.unproven.WithLabelValues("silent").Inc()
+	e.unconfirmed.WithLabelValues("silent").Inc()
 	families, err := reg.Gather()
 	must(t, err)
 	if len(families) != 10 {
@@ -26,7 +26,7 @@ func TestMetricsAreWellNamed(t *testing.T) {
 		t.Errorf("%s: %s", p.Metric, p.Text)
 	}
 	for _, f := range families {
-		labels(f, func(name string) {
+		forEachLabel(f, func(name string) {
 			if name != "result" && name != "reason" && name != "why" {
 				t.Errorf("%s has a label %s: labels name no user, room or address", f.GetName(), name)
 			}
@@ -34,7 +34,7 @@ func TestMetricsAreWellNamed(t *testing.T) {
 	}
 }
 
-func labels(f *dto.MetricFamily, each func(name string)) {
+func forEachLabel(f *dto.MetricFamily, each func(name string)) {
 	for _, m := range f.GetMetric() {
 		for _, l := range m.GetLabel() {
 			each(l.GetName())

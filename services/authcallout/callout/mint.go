@@ -24,8 +24,8 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// Denied is the text that every refused client gets.
-const Denied = "not authorized"
+// DeniedMessage is the text that every refused client gets.
+const DeniedMessage = "not authorized"
 
 const maxTTL = 30 * 24 * time.Hour
 
@@ -77,25 +77,25 @@ func ParseKeys(issuerSeed, curveSeed []byte) (Keys, error) {
 	return k, nil
 }
 
-// minter makes the answers. No other code uses the issuer's private key.
+// minter builds and signs authorization responses. No other code uses the issuer's private key.
 type minter struct {
 	ttl  time.Duration
 	now  func() time.Time
 	rand io.Reader // for nonces and ids; a test of golden bytes replaces it
 
-	drafts sync.Pool // of *draft
+	bufferPool sync.Pool // of *draft
 
-	mu       sync.Mutex
-	rendered map[bus.UserKey]rendering
+	mu              sync.Mutex
+	permissionCache map[bus.UserKey]cachedPermissions
 }
 
-// draft has the buffers for one answer. They are reused, because each connection
+// responseBuffers has the buffers for one answer. They are reused, because each connection
 // would otherwise leave 20 KB for the garbage collector.
-type draft struct{ claims, user, answer []byte }
+type responseBuffers struct{ claims, user, response []byte }
 
-// rendering is the JSON text of a user's permissions, limits and tags. It is valid
+// cachedPermissions is the JSON text of a user's permissions, limits and tags. It is valid
 // while the View returns the same access.
-type rendering struct {
+type cachedPermissions struct {
 	access      *access.Access
 	permissions []byte
 }
@@ -107,22 +107,24 @@ func newMinter(keys []Keys, ttl time.Duration, now func() time.Time) (*minter, e
 	if ttl < time.Minute || ttl > maxTTL {
 		return nil, bus.E(bus.Invalid, "a session lives between 1m and 720h, not %s", ttl)
 	}
-	return &minter{ttl: ttl, now: now, rand: rand.Reader, drafts: sync.Pool{New: func() any { return new(draft) }}, rendered: map[bus.UserKey]rendering{}}, nil
+	return &minter{ttl: ttl, now: now, rand: rand.Reader, bufferPool: sync.Pool{New: func() any {
+		return new(responseBuffers)
+	}}, permissionCache: map[bus.UserKey]cachedPermissions{}}, nil
 }
 
-// permit returns the permissions of an access, and nothing else. An empty list
+// buildPermissions returns the permissions of an access, and nothing else. An empty list
 // would allow everything, so a user without publish rights gets an explicit deny.
-func permit(a *access.Access) jwt.Permissions {
+func buildPermissions(a *access.Access) jwt.Permissions {
 	var p jwt.Permissions
 	publish, subscribe := a.Permissions()
 	for _, r := range publish {
 		p.Pub.Allow = append(p.Pub.Allow, r.Subject)
 	}
 	for _, r := range subscribe {
-		p.Sub.Allow = append(p.Sub.Allow, withQueue(r))
+		p.Sub.Allow = append(p.Sub.Allow, formatRule(r))
 	}
 	for _, r := range a.DeniedQueues() {
-		p.Sub.Deny = append(p.Sub.Deny, withQueue(r))
+		p.Sub.Deny = append(p.Sub.Deny, formatRule(r))
 	}
 	if len(p.Pub.Allow) == 0 {
 		p.Pub.Deny = []string{">"}
@@ -130,8 +132,8 @@ func permit(a *access.Access) jwt.Permissions {
 	return p
 }
 
-// withQueue returns a rule as nats-server reads it.
-func withQueue(r bus.SubjectRule) string {
+// formatRule returns a rule as nats-server reads it.
+func formatRule(r bus.SubjectRule) string {
 	if r.Queue == "" {
 		return r.Subject
 	}
@@ -142,23 +144,23 @@ func withQueue(r bus.SubjectRule) string {
 // purposes.
 const (
 	subscriptionsPerRoom = 7
-	subscriptionsBeside  = 512
+	baseSubscriptions    = 512
 )
 
-// caps returns the limits of one connection: no more than the user needs for
+// connLimits returns the limits of one connection: no more than the user needs for
 // their rooms. Lower limits in nats-server.conf still apply.
-func caps(a *access.Access, p jwt.Permissions) (subscriptions, payload int) {
+func connLimits(a *access.Access, p jwt.Permissions) (subscriptions, payload int) {
 	payload = jwt.NoLimit
 	if len(p.Pub.Allow) == 0 {
 		payload = bus.ReaderPayload
 	}
-	return subscriptionsBeside + subscriptionsPerRoom*len(a.Rooms), payload
+	return baseSubscriptions + subscriptionsPerRoom*len(a.Rooms), payload
 }
 
-// check tests the result of permit independently. It returns an error if the
+// validatePermissions tests the result of buildPermissions independently. It returns an error if the
 // permissions would allow everything, name another user, or let a client answer
 // on a subject that somebody else has chosen.
-func check(p jwt.Permissions, user bus.UserKey) error {
+func validatePermissions(p jwt.Permissions, user bus.UserKey) error {
 	if p.Resp != nil {
 		return errors.New("response permissions are never given")
 	}
@@ -167,9 +169,9 @@ func check(p jwt.Permissions, user bus.UserKey) error {
 			return errors.New("a direction without rules would allow everything")
 		}
 	}
-	say := bus.RoomPublishBy(user)
+	publishSubject := bus.RoomPublishBy(user)
 	for _, s := range p.Pub.Allow {
-		if room, ok := roomOf(s); !ok || s != say(room) {
+		if room, ok := roomFromSubject(s); !ok || s != publishSubject(room) {
 			return fmt.Errorf("publish %q is no right of %s", s, user)
 		}
 	}
@@ -179,7 +181,7 @@ func check(p jwt.Permissions, user bus.UserKey) error {
 		if named && queue != own[0] && queue != own[1] {
 			return fmt.Errorf("queue group %q is no right of %s", queue, user)
 		}
-		room, ok := roomOf(s)
+		room, ok := roomFromSubject(s)
 		inRoom := ok && (s == bus.RoomSubscribe(room) || s == bus.FeedSubscribe(room))
 		if !inRoom && s != bus.InboxSubscribe(user) && s != bus.NoticeSubscribe(user) {
 			return fmt.Errorf("subscribe %q is no right of %s", s, user)
@@ -188,26 +190,26 @@ func check(p jwt.Permissions, user bus.UserKey) error {
 	return nil
 }
 
-// tags renders the rights of a session, so that the servers show them: see access.Session.
-func tags(a *access.Access) string { return `"tags":["` + strings.Join(a.Tags(), `","`) + `"]` }
+// encodeTags encodes a session's permissions as JWT tags, which servers include in connection events: see access.Session.
+func encodeTags(a *access.Access) string { return `"tags":["` + strings.Join(a.Tags(), `","`) + `"]` }
 
-// roomOf returns the room in the second token of a subject.
-func roomOf(subject string) (bus.RoomID, bool) {
+// roomFromSubject returns the room in the second token of a subject.
+func roomFromSubject(subject string) (bus.RoomID, bool) {
 	_, rest, ok1 := strings.Cut(subject, ".")
 	token, _, ok2 := strings.Cut(rest, ".")
 	id, err := bus.ParseRoomID(token)
 	return id, ok1 && ok2 && err == nil
 }
 
-// permissionsOf renders a user's permissions, once for each change.
-func (m *minter) permissionsOf(a *access.Access) ([]byte, error) {
+// encodePermissions renders a user's permissions, once for each change.
+func (m *minter) encodePermissions(a *access.Access) ([]byte, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if r, ok := m.rendered[a.User.Key]; ok && r.access == a {
+	if r, ok := m.permissionCache[a.User.Key]; ok && r.access == a {
 		return r.permissions, nil
 	}
-	p := permit(a)
-	if err := check(p, a.User.Key); err != nil {
+	p := buildPermissions(a)
+	if err := validatePermissions(p, a.User.Key); err != nil {
 		return nil, err
 	}
 	var raw bytes.Buffer
@@ -217,40 +219,41 @@ func (m *minter) permissionsOf(a *access.Access) ([]byte, error) {
 		return nil, err
 	}
 	members := bytes.TrimSuffix(bytes.TrimPrefix(raw.Bytes(), []byte("{")), []byte("}\n"))
-	subscriptions, payload := caps(a, p)
-	members = fmt.Appendf(members, `,"subs":%d,"data":-1,"payload":%d,%s`, subscriptions, payload, tags(a))
-	if len(m.rendered) > 100_000 {
-		clear(m.rendered)
+	subscriptions, payload := connLimits(a, p)
+	members = fmt.Appendf(members, `,"subs":%d,"data":-1,"payload":%d,%s`, subscriptions, payload, encodeTags(a))
+	if len(m.permissionCache) > 100_000 {
+		clear(m.permissionCache)
 	}
-	m.rendered[a.User.Key] = rendering{a, members}
+	m.permissionCache[a.User.Key] = cachedPermissions{a, members}
 	return members, nil
 }
 
 // admit makes the encrypted answer that opens a connection with the rights of an
 // access. The server ignores the answer after expires.
-func (m *minter) admit(c *call, req Request, a *access.Access, expires time.Time) ([]byte, error) {
-	perms, err := m.permissionsOf(a)
+func (m *minter) admit(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
+	perms, err := m.encodePermissions(a)
 	if err != nil {
 		return nil, err
 	}
-	return m.open(c, req, a, sys.UserAccount, perms, expires)
+	return m.admitToAccount(c, req, a, sys.UserAccount, perms, expires)
 }
 
-// wait makes the encrypted answer that admits a suspended user to the account WAIT,
-// where nobody can publish. A refusal would be worse: after two of them most client
-// libraries give up for good, and some drop a subscription that is refused. So the
-// clients may subscribe to everything that a member may. They receive only the notices
-// about a revoke and about too many connections.
-func (m *minter) wait(c *call, req Request, a *access.Access, expires time.Time) ([]byte, error) {
+// admitSuspended builds the encrypted response that admits a suspended user to the account WAIT, where nobody can publish. A
+// denial would be worse: after two of them most client libraries stop reconnecting, and some drop a denied
+// subscription. So the clients may subscribe to everything that a member may. They receive only the notices about
+// revocation and about too many connections.
+func (m *minter) admitSuspended(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
 	u := a.User.Key
 	perms := fmt.Appendf(nil, `"pub":{"deny":[">"]},"sub":{"allow":[%q,%q,%q,%q],"deny":[%q]},"subs":%d,"data":-1,"payload":-1,%s`,
 		bus.InboxSubscribe(u), bus.NoticeSubscribe(u), "room.>", "feed.>", bus.NoticeSubject(u, bus.NoticeAdmitted),
-		subscriptionsBeside+subscriptionsPerRoom*len(a.Rooms), tags(a))
-	return m.open(c, req, a, sys.WaitAccount, perms, expires)
+		baseSubscriptions+subscriptionsPerRoom*len(a.Rooms), encodeTags(a))
+	return m.admitToAccount(c, req, a, sys.WaitAccount, perms, expires)
 }
 
-// open makes the encrypted answer that opens a connection in an account.
-func (m *minter) open(c *call, req Request, a *access.Access, account string, perms []byte, expires time.Time) ([]byte, error) {
+// admitToAccount makes the encrypted answer that opens a connection in an account.
+func (m *minter) admitToAccount(
+	c *authRequest, req Request, a *access.Access, account string, perms []byte, expires time.Time,
+) ([]byte, error) {
 	if a.User.Key != req.User {
 		return nil, errors.New("the access is another user's")
 	}
@@ -259,12 +262,12 @@ func (m *minter) open(c *call, req Request, a *access.Access, account string, pe
 	if e := a.Ends(); e != 0 {
 		until = min(until, e)
 	}
-	d := m.drafts.Get().(*draft)
-	defer m.drafts.Put(d)
-	d.claims = fmt.Appendf(d.claims[:0], userClaims,
+	d := m.bufferPool.Get().(*responseBuffers)
+	defer m.bufferPool.Put(d)
+	d.claims = fmt.Appendf(d.claims[:0], userClaimsFormat,
 		account, until, m.tokenID(), now.Unix(), c.keys.Issuer.Public, req.User.NKey(), c.userNKey, perms)
-	d.user = sign(d.user[:0], c, d.claims)
-	return m.respond(d, c, "jwt", d.user, expires)
+	d.user = signJWT(d.user[:0], c, d.claims)
+	return m.sealResponse(d, c, "jwt", d.user, expires)
 }
 
 // The claims are formatted, not encoded as JSON, because encoding a whole JWT
@@ -273,38 +276,38 @@ func (m *minter) open(c *call, req Request, a *access.Access, account string, pe
 // aud is the account of the session (nats-server reads it so without an
 // operator). A limit of -1 means that of nats-server.conf; 0 would allow nothing.
 const (
-	userClaims = `{"aud":%q,"exp":%d,"jti":%q,"iat":%d,"iss":%q,"name":%q,"sub":%q,"nats":{%s,` +
+	userClaimsFormat = `{"aud":%q,"exp":%d,"jti":%q,"iat":%d,"iss":%q,"name":%q,"sub":%q,"nats":{%s,` +
 		`"allowed_connection_types":["STANDARD"],"type":"user","version":2}}`
-	answerClaims = `{"aud":%q,"exp":%d,"jti":%q,"iat":%d,"iss":%q,"sub":%q,"nats":{"%s":"%s","type":"authorization_response","version":2}}`
+	responseClaimsFormat = `{"aud":%q,"exp":%d,"jti":%q,"iat":%d,"iss":%q,"sub":%q,"nats":{"%s":"%s","type":"authorization_response","version":2}}`
 )
 
 // deny makes the encrypted answer that refuses a client.
-func (m *minter) deny(c *call, expires time.Time) ([]byte, error) {
-	d := m.drafts.Get().(*draft)
-	defer m.drafts.Put(d)
-	return m.respond(d, c, "error", []byte(Denied), expires)
+func (m *minter) deny(c *authRequest, expires time.Time) ([]byte, error) {
+	d := m.bufferPool.Get().(*responseBuffers)
+	defer m.bufferPool.Put(d)
+	return m.sealResponse(d, c, "error", []byte(DeniedMessage), expires)
 }
 
-// respond makes the encrypted answer. It uses the buffers of d, and value may be
+// sealResponse makes the encrypted answer. It uses the buffers of d, and value may be
 // in them. The returned slice is a new one, which the caller may keep.
-func (m *minter) respond(d *draft, c *call, field string, value []byte, expires time.Time) ([]byte, error) {
-	d.claims = fmt.Appendf(d.claims[:0], answerClaims,
+func (m *minter) sealResponse(d *responseBuffers, c *authRequest, field string, value []byte, expires time.Time) ([]byte, error) {
+	d.claims = fmt.Appendf(d.claims[:0], responseClaimsFormat,
 		c.serverID, expires.Unix(), m.tokenID(), m.now().Unix(), c.keys.Issuer.Public, c.userNKey, field, value)
-	d.answer = sign(d.answer[:0], c, d.claims)
-	var nonce [sealNonce]byte
+	d.response = signJWT(d.response[:0], c, d.claims)
+	var nonce [sealNonceSize]byte
 	if _, err := io.ReadFull(m.rand, nonce[:]); err != nil {
 		return nil, fmt.Errorf("randomness: %w", err)
 	}
-	out := make([]byte, 0, len(sealVersion)+len(nonce)+box.Overhead+len(d.answer))
+	out := make([]byte, 0, len(sealVersion)+len(nonce)+box.Overhead+len(d.response))
 	out = append(append(out, sealVersion...), nonce[:]...)
-	return box.SealAfterPrecomputation(out, d.answer, &nonce, c.shared), nil
+	return box.SealAfterPrecomputation(out, d.response, &nonce, c.sharedKey), nil
 }
 
 var jwtHeader = base64.RawURLEncoding.EncodeToString([]byte(`{"typ":"JWT","alg":"` + jwt.AlgorithmNkey + `"}`))
 
-// sign writes a JWT with these claims (JSON) into out, which must be empty, and
+// signJWT writes a JWT with these claims (JSON) into out, which must be empty, and
 // returns the extended slice.
-func sign(out []byte, c *call, claims []byte) []byte {
+func signJWT(out []byte, c *authRequest, claims []byte) []byte {
 	enc := base64.RawURLEncoding
 	out = append(append(out, jwtHeader...), '.')
 	out = enc.AppendEncode(out, claims)

@@ -23,32 +23,32 @@ import (
 
 func newTestMinter(t testing.TB, keys ...Keys) *minter {
 	t.Helper()
-	m, err := newMinter(keys, 12*time.Hour, at(moment))
+	m, err := newMinter(keys, 12*time.Hour, fixedClock(testTime))
 	must(t, err)
 	return m
 }
 
-// readAnswer reads an answer as nats-server does (auth_callout.go): it decrypts,
+// decodeResponse reads an answer as nats-server does (auth_callout.go): it decrypts,
 // decodes and validates it, and treats a warning as an error. The library
-// compares expiries with the wall clock, so readAnswer ignores these issues, and
+// compares expiries with the wall clock, so decodeResponse ignores these issues, and
 // the caller checks the expiries.
-func (s *scene) readAnswer(t testing.TB, reply []byte) (*jwt.AuthorizationResponseClaims, *jwt.UserClaims) {
+func (s *keyFixture) decodeResponse(t testing.TB, reply []byte) (*jwt.AuthorizationResponseClaims, *jwt.UserClaims) {
 	t.Helper()
 	token, err := s.serverCurve.Open(reply, s.curve.pub)
 	must(t, err)
 	answer, err := jwt.DecodeAuthorizationResponseClaims(string(token))
 	must(t, err)
-	refuseIssues(t, answer)
+	requireNoIssues(t, answer)
 	if answer.Jwt == "" {
 		return answer, nil
 	}
 	user, err := jwt.DecodeUserClaims(answer.Jwt)
 	must(t, err)
-	refuseIssues(t, user)
+	requireNoIssues(t, user)
 	return answer, user
 }
 
-func refuseIssues(t testing.TB, c interface{ Validate(*jwt.ValidationResults) }) {
+func requireNoIssues(t testing.TB, c interface{ Validate(*jwt.ValidationResults) }) {
 	t.Helper()
 	vr := jwt.CreateValidationResults()
 	c.Validate(vr)
@@ -59,18 +59,18 @@ func refuseIssues(t testing.TB, c interface{ Validate(*jwt.ValidationResults) })
 	}
 }
 
-// TestAdmitNeverOutlives: a session never outlives its user, and an answer never
+// TestAdmitCapsExpiryTimes: a session never outlives its user, and an answer never
 // outlives its lease.
-func TestAdmitNeverOutlives(t *testing.T) {
-	s := newScene(t)
-	c, req := s.genuine(t)
+func TestAdmitCapsExpiryTimes(t *testing.T) {
+	s := newKeyFixture(t)
+	c, req := s.validRequest(t)
 	a := s.access(t)
-	end := moment.Add(90 * time.Second)
+	end := testTime.Add(90 * time.Second)
 	a.User.ExpiresAt = &end
-	lease := moment.Add(700 * time.Millisecond)
+	lease := testTime.Add(700 * time.Millisecond)
 	reply, err := newTestMinter(t, s.keys).admit(c, req, a, lease)
 	must(t, err)
-	answer, user := s.readAnswer(t, reply)
+	answer, user := s.decodeResponse(t, reply)
 	if user.Expires != end.Unix() {
 		t.Errorf("the session ends at %d, the user at %d", user.Expires, end.Unix())
 	}
@@ -79,35 +79,35 @@ func TestAdmitNeverOutlives(t *testing.T) {
 	}
 }
 
-// A credential ends five seconds after the shift for which it was minted. It matters
-// only if no auth service has closed the connection by then.
-func TestACredentialEndsWithItsShift(t *testing.T) {
-	s := newScene(t)
-	c, req := s.genuine(t)
+// A credential expires five seconds after the temporary membership for which it was issued. This matters only if no
+// auth service has closed the connection by then.
+func TestCredentialExpiresWithTemporaryMembership(t *testing.T) {
+	s := newKeyFixture(t)
+	c, req := s.validRequest(t)
 	a := s.access(t)
-	a.User.ExpiresAt, a.ShiftEnd = nil, moment.Add(90*time.Second)
-	reply, err := newTestMinter(t, s.keys).admit(c, req, a, moment.Add(time.Second))
+	a.User.ExpiresAt, a.ShiftEnd = nil, testTime.Add(90*time.Second)
+	reply, err := newTestMinter(t, s.keys).admit(c, req, a, testTime.Add(time.Second))
 	must(t, err)
-	if _, user := s.readAnswer(t, reply); user.Expires != moment.Add(95*time.Second).Unix() {
+	if _, user := s.decodeResponse(t, reply); user.Expires != testTime.Add(95*time.Second).Unix() {
 		t.Errorf("the session ends %d s after the shift", user.Expires-a.ShiftEnd.Unix())
 	}
-	a.User.Status = bus.Suspended // a suspended user has no rights that could end, and may wait longer than a shift
-	reply, err = newTestMinter(t, s.keys).wait(c, req, a, moment.Add(time.Second))
+	a.User.Status = bus.Suspended // a suspended user has no permissions that could expire, and may stay connected longer
+	reply, err = newTestMinter(t, s.keys).admitSuspended(c, req, a, testTime.Add(time.Second))
 	must(t, err)
-	if _, user := s.readAnswer(t, reply); user.Expires <= moment.Add(95*time.Second).Unix() {
+	if _, user := s.decodeResponse(t, reply); user.Expires <= testTime.Add(95*time.Second).Unix() {
 		t.Error("who waits is cut off by the end of a shift")
 	}
 }
 
-func TestSessionsDoNotEndTogether(t *testing.T) {
-	s := newScene(t)
-	c, req := s.genuine(t)
+func TestSessionExpiryHasJitter(t *testing.T) {
+	s := newKeyFixture(t)
+	c, req := s.validRequest(t)
 	m := newTestMinter(t, s.keys)
 	ends := map[int64]bool{}
 	for range 20 {
-		reply, err := m.admit(c, req, s.access(t), moment.Add(answerLife))
+		reply, err := m.admit(c, req, s.access(t), testTime.Add(responseTTL))
 		must(t, err)
-		_, user := s.readAnswer(t, reply)
+		_, user := s.decodeResponse(t, reply)
 		ends[user.Expires] = true
 	}
 	if len(ends) < 10 {
@@ -115,20 +115,20 @@ func TestSessionsDoNotEndTogether(t *testing.T) {
 	}
 }
 
-// TestTheLargestAnswerFits: the answer for a user with the largest number of
+// TestLargestResponseFitsMaxPayload: the answer for a user with the largest number of
 // rooms fits into the servers' max_payload of 1 MB.
-func TestTheLargestAnswerFits(t *testing.T) {
-	s := newScene(t)
-	c, req := s.genuine(t)
+func TestLargestResponseFitsMaxPayload(t *testing.T) {
+	s := newKeyFixture(t)
+	c, req := s.validRequest(t)
 	var rooms []access.Grant
 	for i := range bus.MaxRoomsPerUser {
 		id, err := bus.ParseRoomID(fmt.Sprintf("%032d", i))
 		must(t, err)
 		rooms = append(rooms, access.Grant{Room: id, Role: bus.Owner})
 	}
-	reply, err := newTestMinter(t, s.keys).admit(c, req, s.access(t, rooms...), moment.Add(answerLife))
+	reply, err := newTestMinter(t, s.keys).admit(c, req, s.access(t, rooms...), testTime.Add(responseTTL))
 	must(t, err)
-	if _, user := s.readAnswer(t, reply); len(user.Pub.Allow) != bus.MaxRoomsPerUser {
+	if _, user := s.decodeResponse(t, reply); len(user.Pub.Allow) != bus.MaxRoomsPerUser {
 		t.Errorf("%d rooms to publish in, want %d", len(user.Pub.Allow), bus.MaxRoomsPerUser)
 	}
 	if len(reply) > 512<<10 {
@@ -137,15 +137,15 @@ func TestTheLargestAnswerFits(t *testing.T) {
 	t.Logf("%d bytes", len(reply))
 }
 
-// TestAnswersAreSealed: an answer is encrypted, and two equal answers have
+// TestResponsesAreEncrypted: an answer is encrypted, and two equal answers have
 // different bytes.
-func TestAnswersAreSealed(t *testing.T) {
-	s := newScene(t)
-	c, req := s.genuine(t)
+func TestResponsesAreEncrypted(t *testing.T) {
+	s := newKeyFixture(t)
+	c, req := s.validRequest(t)
 	m := newTestMinter(t, s.keys)
-	one, err := m.admit(c, req, s.access(t), moment.Add(answerLife))
+	one, err := m.admit(c, req, s.access(t), testTime.Add(responseTTL))
 	must(t, err)
-	two, err := m.admit(c, req, s.access(t), moment.Add(answerLife))
+	two, err := m.admit(c, req, s.access(t), testTime.Add(responseTTL))
 	must(t, err)
 	if bytes.Equal(one[4:28], two[4:28]) {
 		t.Error("a nonce is used twice")
@@ -153,31 +153,33 @@ func TestAnswersAreSealed(t *testing.T) {
 	if bytes.Contains(one, []byte("eyJ")) {
 		t.Error("the answer is legible")
 	}
-	if _, err := newPair(t, nkeys.PrefixByteCurve, 44).Open(one, s.curve.pub); err == nil {
+	if _, err := newTestKeyPair(t, nkeys.PrefixByteCurve, 44).Open(one, s.curve.pub); err == nil {
 		t.Error("somebody else opens the answer")
 	}
 }
 
 func TestAdmitRefusesAnotherUsersAccess(t *testing.T) {
-	s := newScene(t)
-	c, req := s.genuine(t)
+	s := newKeyFixture(t)
+	c, req := s.validRequest(t)
 	a := s.access(t)
-	a.User.Key = key(t, newPair(t, nkeys.PrefixByteUser, 77).pub)
-	if _, err := newTestMinter(t, s.keys).admit(c, req, a, moment.Add(answerLife)); err == nil {
+	a.User.Key = mustParseKey(t, newTestKeyPair(t, nkeys.PrefixByteUser, 77).pub)
+	if _, err := newTestMinter(t, s.keys).admit(c, req, a, testTime.Add(responseTTL)); err == nil {
 		t.Error("minted the rights of one user for another")
 	}
 }
 
-// check must refuse the permissions that a faulty permit could return.
-func TestSecondLock(t *testing.T) {
-	s := newScene(t)
-	me, other := key(t, s.client.pub), newPair(t, nkeys.PrefixByteUser, 77).pub
-	good := func() jwt.Permissions { return permit(s.access(t, access.Grant{Room: "ops", Role: bus.Owner})) }
-	if err := check(good(), me); err != nil {
+// validatePermissions must reject what a faulty buildPermissions could return.
+func TestValidatePermissionsRejectsExcess(t *testing.T) {
+	s := newKeyFixture(t)
+	me, other := mustParseKey(t, s.client.pub), newTestKeyPair(t, nkeys.PrefixByteUser, 77).pub
+	good := func() jwt.Permissions {
+		return buildPermissions(s.access(t, access.Grant{Room: "ops", Role: bus.Owner}))
+	}
+	if err := validatePermissions(good(), me); err != nil {
 		t.Fatalf("good permissions are refused: %v", err)
 	}
 	allow := func(list *jwt.StringList, subject string) { *list = append(*list, subject) }
-	for name, spoil := range map[string]func(*jwt.Permissions){
+	for name, corrupt := range map[string]func(*jwt.Permissions){
 		"no rules to publish":          func(p *jwt.Permissions) { p.Pub = jwt.Permission{} },
 		"no rules to subscribe":        func(p *jwt.Permissions) { p.Sub = jwt.Permission{} },
 		"response permissions":         func(p *jwt.Permissions) { p.Resp = &jwt.ResponsePermission{MaxMsgs: 1} },
@@ -203,33 +205,33 @@ func TestSecondLock(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := good()
-			spoil(&p)
-			if err := check(p, me); err == nil {
+			corrupt(&p)
+			if err := validatePermissions(p, me); err == nil {
 				t.Errorf("passes: %+v", p)
 			}
 		})
 	}
 }
 
-// TestRenderedOncePerChange: the permissions are rendered again only if the
+// TestPermissionsAreCached: the permissions are rendered again only if the
 // access has changed.
-func TestRenderedOncePerChange(t *testing.T) {
-	s := newScene(t)
+func TestPermissionsAreCached(t *testing.T) {
+	s := newKeyFixture(t)
 	m := newTestMinter(t, s.keys)
 	a := s.access(t, access.Grant{Room: "ops", Role: bus.Writer})
-	one, err := m.permissionsOf(a)
+	one, err := m.encodePermissions(a)
 	must(t, err)
-	two, err := m.permissionsOf(a)
+	two, err := m.encodePermissions(a)
 	must(t, err)
 	if &one[0] != &two[0] {
 		t.Error("rendered twice")
 	}
-	three, err := m.permissionsOf(s.access(t))
+	three, err := m.encodePermissions(s.access(t))
 	must(t, err)
 	if bytes.Contains(three, []byte("ops")) {
 		t.Error("a changed access is answered with the old rights")
 	}
-	four, err := m.permissionsOf(a)
+	four, err := m.encodePermissions(a)
 	must(t, err)
 	if !bytes.Equal(one, four) {
 		t.Errorf("%s, want %s", four, one)
@@ -239,15 +241,15 @@ func TestRenderedOncePerChange(t *testing.T) {
 // TestAdmitDoesNotShareMemory: all answers use the same cached text, so none may
 // change it.
 func TestAdmitDoesNotShareMemory(t *testing.T) {
-	s := newScene(t)
-	c, req := s.genuine(t)
+	s := newKeyFixture(t)
+	c, req := s.validRequest(t)
 	m := newTestMinter(t, s.keys)
 	a := s.access(t)
-	raw, err := m.permissionsOf(a)
+	raw, err := m.encodePermissions(a)
 	must(t, err)
 	before := string(raw)
 	for range 3 {
-		_, err := m.admit(c, req, a, moment.Add(answerLife))
+		_, err := m.admit(c, req, a, testTime.Add(responseTTL))
 		must(t, err)
 	}
 	if string(raw) != before {
@@ -258,9 +260,10 @@ func TestAdmitDoesNotShareMemory(t *testing.T) {
 // TestGoldenPermissions compares the permissions with the bytes that
 // docs/reference/protocol.md describes.
 func TestGoldenPermissions(t *testing.T) {
-	s := newScene(t)
-	raw, err := newTestMinter(t, s.keys).permissionsOf(s.access(t,
-		access.Grant{Room: "dev", Role: bus.Reader}, access.Grant{Room: "log", Role: bus.Owner, Durable: true}, access.Grant{Room: "ops", Role: bus.Writer}))
+	s := newKeyFixture(t)
+	raw, err := newTestMinter(t, s.keys).encodePermissions(s.access(t,
+		access.Grant{Room: "dev", Role: bus.Reader}, access.Grant{Room: "log", Role: bus.Owner, Durable: true},
+		access.Grant{Room: "ops", Role: bus.Writer}))
 	must(t, err)
 	path := filepath.Join("testdata", "permissions.json")
 	want, err := os.ReadFile(path)
@@ -271,7 +274,7 @@ func TestGoldenPermissions(t *testing.T) {
 }
 
 func TestParseKeys(t *testing.T) {
-	s := newScene(t)
+	s := newKeyFixture(t)
 	if s.keys.Issuer.Public != s.issuer.pub || s.keys.Curve.Public != s.curve.pub {
 		t.Errorf("public keys %s %s, want %s %s", s.keys.Issuer.Public, s.keys.Curve.Public, s.issuer.pub, s.curve.pub)
 	}
@@ -299,12 +302,12 @@ func TestParseKeys(t *testing.T) {
 	}
 }
 
-func TestMinterRefusesItsConfiguration(t *testing.T) {
-	s := newScene(t)
+func TestNewMinterRejectsInvalidConfig(t *testing.T) {
+	s := newKeyFixture(t)
 	for name, err := range map[string]error{
-		"no keys":   second(newMinter(nil, time.Hour, time.Now)),
-		"short ttl": second(newMinter([]Keys{s.keys}, 59*time.Second, time.Now)),
-		"long ttl":  second(newMinter([]Keys{s.keys}, 721*time.Hour, time.Now)),
+		"no keys":   errorOnly(newMinter(nil, time.Hour, time.Now)),
+		"short ttl": errorOnly(newMinter([]Keys{s.keys}, 59*time.Second, time.Now)),
+		"long ttl":  errorOnly(newMinter([]Keys{s.keys}, 721*time.Hour, time.Now)),
 	} {
 		if err == nil {
 			t.Errorf("%s: accepted", name)
@@ -312,11 +315,11 @@ func TestMinterRefusesItsConfiguration(t *testing.T) {
 	}
 }
 
-func second[T any](_ T, err error) error { return err }
+func errorOnly[T any](_ T, err error) error { return err }
 
-// covers reports whether a permission allows a subject without wildcards. It
+// subjectMatches reports whether a permission allows a subject without wildcards. It
 // follows the rules of NATS and uses none of our code.
-func covers(permission, subject string) bool {
+func subjectMatches(permission, subject string) bool {
 	p, s := strings.Split(permission, "."), strings.Split(subject, ".")
 	for i, token := range p {
 		switch {
@@ -335,8 +338,8 @@ func FuzzPermit(f *testing.F) {
 	f.Add([]byte{}, "ops", "x")
 	f.Add([]byte{1, 2, 3, 4, 5, 6}, "room-1", "room.x.y")
 	f.Add([]byte{0, 0, 255, 7, 9}, "a", "$JS.API.INFO")
-	s := newScene(f)
-	other := newPair(f, nkeys.PrefixByteUser, 77).pub
+	s := newKeyFixture(f)
+	other := newTestKeyPair(f, nkeys.PrefixByteUser, 77).pub
 	me := s.client.pub
 	f.Fuzz(func(t *testing.T, shape []byte, extra, wild string) {
 		a := s.access(t)
@@ -354,7 +357,7 @@ func FuzzPermit(f *testing.F) {
 			add(fmt.Sprintf("room-%d", i), kind)
 		}
 		add(extra, byte(len(shape)))
-		raw, err := newTestMinter(t, s.keys).permissionsOf(a)
+		raw, err := newTestMinter(t, s.keys).encodePermissions(a)
 		must(t, err)
 		var p jwt.Permissions
 		must(t, json.Unmarshal([]byte("{"+string(raw)+"}"), &p))
@@ -362,7 +365,7 @@ func FuzzPermit(f *testing.F) {
 			t.Fatalf("permissions %s", raw)
 		}
 		may := func(list []string, subject string) bool {
-			return slices.ContainsFunc(list, func(s string) bool { return covers(s, subject) })
+			return slices.ContainsFunc(list, func(s string) bool { return subjectMatches(s, subject) })
 		}
 		rooms := []bus.RoomID{"room-0", "room-1", "elsewhere", "ops", "a"}
 		for room := range in {
@@ -386,7 +389,8 @@ func FuzzPermit(f *testing.F) {
 			check("hear the store", may(p.Sub.Allow, "store."+r+"."+other+".t"), false, r)
 		}
 		for _, subject := range []string{
-			"_INBOX." + wild, "_INBOX_" + other + ".x", "notice." + other + ".x", "$JS.API." + wild, "$KV." + wild, "$SYS." + wild, "x." + wild,
+			"_INBOX." + wild, "_INBOX_" + other + ".x", "notice." + other + ".x", "$JS.API." + wild, "$KV." + wild,
+			"$SYS." + wild, "x." + wild,
 		} {
 			if may(p.Pub.Allow, subject) || may(p.Sub.Allow, subject) {
 				t.Errorf("%q is granted by %s", subject, raw)
@@ -407,23 +411,23 @@ var benchRooms = func() []access.Grant {
 }()
 
 // BenchmarkConnect measures the whole work for one accepted connection, without
-// the network. The aim is 0.42 ms of CPU, or 2.1 times BenchmarkFloor.
+// the network. The aim is 0.42 ms of CPU, or 2.1 times BenchmarkCryptoBaseline.
 func BenchmarkConnect(b *testing.B) {
-	s := newScene(b)
-	o, m, a, msg := s.opener(), newTestMinter(b, s.keys), s.access(b, benchRooms...), s.parts(b).message(b)
+	s := newKeyFixture(b)
+	o, m, a, msg := s.newDecoder(), newTestMinter(b, s.keys), s.access(b, benchRooms...), s.requestParts(b).message(b)
 	b.ReportAllocs()
 	defer reportCPU(b)()
 	for b.Loop() {
 		c, err := o.open(msg)
 		must(b, err)
-		req, why := c.prove()
-		if why != "" {
-			b.Fatal(why)
+		req, reason := c.verifyClient()
+		if reason != "" {
+			b.Fatal(reason)
 		}
-		if out := decide(a, nil, moment); !out.allow {
+		if out := decide(a, nil, testTime); !out.allow {
 			b.Fatal(out.reason)
 		}
-		if _, err := m.admit(c, req, a, moment.Add(answerLife)); err != nil {
+		if _, err := m.admit(c, req, a, testTime.Add(responseTTL)); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -442,8 +446,8 @@ func reportCPU(b *testing.B) (stop func()) {
 }
 
 func BenchmarkOpen(b *testing.B) {
-	s := newScene(b)
-	o, msg := s.opener(), s.parts(b).message(b)
+	s := newKeyFixture(b)
+	o, msg := s.newDecoder(), s.requestParts(b).message(b)
 	b.ReportAllocs()
 	for b.Loop() {
 		_, err := o.open(msg)
@@ -451,32 +455,32 @@ func BenchmarkOpen(b *testing.B) {
 	}
 }
 
-func BenchmarkProve(b *testing.B) {
-	s := newScene(b)
-	c, _ := s.genuine(b)
+func BenchmarkVerifyClient(b *testing.B) {
+	s := newKeyFixture(b)
+	c, _ := s.validRequest(b)
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, why := c.prove(); why != "" {
-			b.Fatal(why)
+		if _, reason := c.verifyClient(); reason != "" {
+			b.Fatal(reason)
 		}
 	}
 }
 
 func BenchmarkAdmit(b *testing.B) {
-	s := newScene(b)
+	s := newKeyFixture(b)
 	m, a := newTestMinter(b, s.keys), s.access(b, benchRooms...)
-	c, req := s.genuine(b)
+	c, req := s.validRequest(b)
 	b.ReportAllocs()
 	for b.Loop() {
-		_, err := m.admit(c, req, a, moment.Add(answerLife))
+		_, err := m.admit(c, req, a, testTime.Add(responseTTL))
 		must(b, err)
 	}
 }
 
-// BenchmarkFloor measures only the cryptography: two verifications and two
+// BenchmarkCryptoBaseline measures only the cryptography: two verifications and two
 // signatures.
-func BenchmarkFloor(b *testing.B) {
-	s := newScene(b)
+func BenchmarkCryptoBaseline(b *testing.B) {
+	s := newKeyFixture(b)
 	text := bytes.Repeat([]byte("x"), 2000)
 	raw, err := base64.RawURLEncoding.DecodeString(s.sign(b, s.client, string(text)))
 	must(b, err)

@@ -10,49 +10,47 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// widen sends a hint to each client whose connection has fewer rights than its
-// user has now, or has them for a shorter time. It also sends the user a notice
-// about the new rights.
-func (e *Enforcer) widen(u *user, before, a *access.Access) {
+// notifyGainedAccess sends a reconnect hint to each client whose connection has fewer permissions than its user has now, or expires
+// earlier. It also sends the user a notice about the new permissions.
+func (e *Enforcer) notifyGainedAccess(u *userConns, before, a *access.Access) {
 	now := e.cfg.Now()
 	if !decide(a, nil, now).allow {
 		return
 	}
 	notified := false
-	for _, c := range u.open {
+	for _, c := range u.conns {
 		s := c.Assume(cmp.Or(before, a))
-		if c.kick != nil || c.hinted == a || !s.Lacks(a, now) && !outlived(s, a, e.cfg.TTL) {
+		if c.kick != nil || c.hintedAccess == a || !s.Lacks(a, now) && !expiresTooEarly(s, a, e.cfg.TTL) {
 			continue
 		}
-		if !e.speaksFor(c.id.server.node) {
-			if before != a { // if the instance that should send the hint is dead, its lease has ended at this time
-				e.sweepBy(now.Add(lease.Longest + 2*clockMargin))
+		if !e.isNotifierFor(c.id.server.node) {
+			if before != a { // check again when the lease of the responsible instance would have expired
+				e.scheduleSweep(now.Add(lease.Longest + 2*maxClockSkew))
 			}
 			continue
 		}
-		c.hinted = a
+		c.hintedAccess = a
 		if !notified {
 			notified = true
 			var what []notice
 			if before != nil && before != a {
-				what = noticesOf(before, a, e.view.State())
+				what = diffNotices(before, a, e.view.State())
 			}
 			e.notify(u.key, append(what, notice{bus.NoticeReauthenticate, bus.Notice{V: 1}}))
 		}
-		if s.Suffices(a) && !outlived(s, a, e.cfg.TTL) { // only clients of ours follow the notice, and the others lose nothing
+		if s.Suffices(a) && !expiresTooEarly(s, a, e.cfg.TTL) { // only the Go SDK acts on the notice; other clients lose nothing
 			continue
 		}
-		e.replace(c, "widened", func() bool { return c.hinted == a })
+		e.requestReconnect(c, "widened", func() bool { return c.hintedAccess == a })
 	}
 }
 
-// speaksFor reports whether this instance sends the hints and notices for a node. All
-// instances see the same, so one is enough: that of the node, or else the first by name. If
-// they disagree about which one it is, two may send them. A second hint costs one more
-// reconnect; a missing one would cost the user a room. Those of the first release tell only
-// the users that they have admitted, and do not count.
-func (e *Enforcer) speaksFor(node string) bool {
-	speaker := ""
+// isNotifierFor reports whether this instance sends the hints and notices for a node. All instances see the same state, so
+// one is enough: the one on that node, or else the first by name. If they disagree, two may send. A duplicate hint
+// costs one more reconnect; a missing one would leave the user without a room. Instances of the first release notify
+// only the users they admitted, so they are skipped.
+func (e *Enforcer) isNotifierFor(node string) bool {
+	notifier := ""
 	for _, h := range e.view.Holders() {
 		if h.Service != "authcallout" || h.Knows() == stream.FirstLevel {
 			continue
@@ -60,18 +58,17 @@ func (e *Enforcer) speaksFor(node string) bool {
 		if h.Node == node {
 			return node == e.cfg.Node
 		}
-		if speaker == "" || h.Node < speaker {
-			speaker = h.Node
+		if notifier == "" || h.Node < notifier {
+			notifier = h.Node
 		}
 	}
-	return speaker == e.cfg.Node
+	return notifier == e.cfg.Node
 }
 
-// narrow sends a user a notice about lost rights. The notice may come too late,
-// because the connection is about to be closed. But if the user was revoked, no
-// later notice can tell them. So in this case every instance sends the notice,
-// and narrow returns true: the notice must leave before any connection is closed.
-func (e *Enforcer) narrow(u *user, before, a *access.Access) (first bool) {
+// notifyLostAccess sends a user a notice about lost permissions. The notice may arrive too late, because the connection is about
+// to be closed. A revoked user cannot be notified later, so in that case every instance sends the notice, and the
+// result is true: the notice must be flushed before any connection is closed.
+func (e *Enforcer) notifyLostAccess(u *userConns, before, a *access.Access) (flushFirst bool) {
 	if a != nil && a.User.Status == bus.Revoked && (before == nil || before.User.Status != bus.Revoked) {
 		if to := a.User.RotatedTo; to != nil { // if a thief has rotated the key, this notice tells the owner
 			e.notify(u.key, []notice{{bus.NoticeRotated, bus.Notice{V: 1, Key: to}}})
@@ -82,19 +79,19 @@ func (e *Enforcer) narrow(u *user, before, a *access.Access) (first bool) {
 	if a == nil || before == nil || before == a || !access.Beyond(a.Rooms, before.Rooms) || !decide(a, nil, e.cfg.Now()).allow {
 		return false
 	}
-	for _, c := range u.open {
-		if e.speaksFor(c.id.server.node) {
-			e.notify(u.key, noticesOf(before, a, e.view.State()))
+	for _, c := range u.conns {
+		if e.isNotifierFor(c.id.server.node) {
+			e.notify(u.key, diffNotices(before, a, e.view.State()))
 			return false
 		}
 	}
 	return false
 }
 
-// tellOthers sends notices about a change to other users: to the owners of an
+// notifyOtherUsers sends notices about a change to other users: to the owners of an
 // encrypted room if it may need a new key, and to an invited user.
-func (e *Enforcer) tellOthers(c access.Change) {
-	if !e.speaksFor("") {
+func (e *Enforcer) notifyOtherUsers(c access.Change) {
+	if !e.isNotifierFor("") {
 		return
 	}
 	if m, ok := e.view.State().Invited(c); ok {
@@ -112,9 +109,9 @@ type notice struct {
 	body bus.Notice
 }
 
-// noticesOf returns the differences between two accesses of a user, by room. It
+// diffNotices returns the differences between two accesses of a user, by room. It
 // is a pure function. Both accesses are sorted by room.
-func noticesOf(before, after *access.Access, now access.State) (out []notice) {
+func diffNotices(before, after *access.Access, state access.State) (out []notice) {
 	was := map[bus.RoomID]access.Grant{}
 	for _, g := range before.Rooms {
 		was[g.Room] = g
@@ -136,7 +133,7 @@ func noticesOf(before, after *access.Access, now access.State) (out []notice) {
 			continue
 		}
 		kind := bus.NoticeRemoved
-		if room, _, _ := now.Room(g.Room); room.Status == bus.RoomArchived {
+		if room, _, _ := state.Room(g.Room); room.Status == bus.RoomArchived {
 			kind = bus.NoticeArchived
 		}
 		out = append(out, notice{kind, bus.Notice{V: 1, Room: g.Room}})
@@ -150,7 +147,7 @@ func (e *Enforcer) notify(k bus.UserKey, notices []notice) {
 	}
 	for _, n := range notices {
 		body, _ := json.Marshal(n.body)
-		e.run = append(e.run, func() {
+		e.afterUnlock = append(e.afterUnlock, func() {
 			if err := e.publish(bus.NoticeSubject(k, n.kind), body); err != nil {
 				e.cfg.Log.Warn("a notice was not sent", "err", err)
 			}

@@ -14,85 +14,82 @@ import (
 // old one. The standard NATS libraries ignore the hint.
 
 const (
-	// hintPatience is the time that a client has to follow a hint.
-	hintPatience = 5 * time.Second
-	// emptyPatience is the time from the hint to the closing of the old connection, if
-	// the client has opened a new one. Meanwhile it can handle the messages that the
-	// old connection still has.
-	emptyPatience = 35 * time.Second
+	// reconnectTimeout is how long a client has to reconnect after a hint.
+	reconnectTimeout = 5 * time.Second
+	// drainTimeout is the time from the hint until the old connection is closed, if the client has opened a new one.
+	// It lets the client drain the old connection.
+	drainTimeout = 35 * time.Second
 )
 
-// replace sends a client the hint to connect again. It closes the connection after the
-// client had time to follow the hint, unless wanted returns false by then.
-func (e *Enforcer) replace(c *connection, why string, wanted func() bool) {
-	e.run = append(e.run, func() {
+// requestReconnect sends a client a reconnect hint, and closes the connection after a grace period, unless wanted returns false
+// by then.
+func (e *Enforcer) requestReconnect(c *connection, reason string, wanted func() bool) {
+	e.afterUnlock = append(e.afterUnlock, func() {
 		subject, body := sys.HintRequest(c.id.server.id, c.id.cid)
 		if err := e.send(subject, e.inbox+".0", body); err != nil {
 			e.cfg.Log.Warn("a hint was not sent", "err", err)
 			e.mu.Lock()
 			defer e.unlock()
-			c.hinted = nil // the next judge, at the latest after a reconnect, tries again
+			c.hintedAccess = nil // the next check retries, at the latest after a reconnect
 		}
 	})
 	hinted := e.cfg.Now()
-	var look func(last bool)
-	look = func(last bool) {
+	var check func(last bool)
+	check = func(last bool) {
 		e.mu.Lock()
 		defer e.unlock()
 		switch _, held := e.view.Lease(); {
 		case e.table.byID[c.id] != c || !wanted():
 		case !held: // the client could not connect again
-			time.AfterFunc(hintPatience, func() { look(last) })
-		case !last && c.followed(hinted):
-			time.AfterFunc(emptyPatience-hintPatience, func() { look(true) })
+			time.AfterFunc(reconnectTimeout, func() { check(last) })
+		case !last && c.hasReplacement(hinted):
+			time.AfterFunc(drainTimeout-reconnectTimeout, func() { check(true) })
 		default:
-			e.kick(c, why)
+			e.kick(c, reason)
 		}
 	}
-	time.AfterFunc(hintPatience, func() { look(false) })
+	time.AfterFunc(reconnectTimeout, func() { check(false) })
 }
 
-// followed reports whether a new connection with the same host and name has opened
+// hasReplacement reports whether a new connection with the same host and name has opened
 // since that time. It is probably from the same program.
-func (c *connection) followed(since time.Time) bool {
-	for _, o := range c.of.open {
-		if o != c && o.seen.After(since) && o.host == c.host && o.name == c.name {
+func (c *connection) hasReplacement(since time.Time) bool {
+	for _, o := range c.owner.conns {
+		if o != c && o.firstSeen.After(since) && o.host == c.host && o.name == c.name {
 			return true
 		}
 	}
 	return false
 }
 
-// renew closes a connection after 80 to 90 % of its session. To the client that looks
-// like a network failure, after which every library connects again. If the server
-// closed the connection because the credential has expired, some libraries would give
-// up for good. Every instance does this at its own random time, and the first one
-// counts.
-func (e *Enforcer) renew(c *connection) {
+// scheduleRenewal schedules a connection to be closed after 80 to 90 % of its session. To the client that looks like a network
+// failure, after which every library reconnects. If the server closed the connection for an expired credential, some
+// libraries would stop reconnecting. Every instance picks its own random time, and the earliest wins.
+func (e *Enforcer) scheduleRenewal(c *connection) {
 	if e.cfg.TTL == 0 {
 		return
 	}
 	tenth := e.cfg.TTL / 10 // a credential is valid for 9 to 10 tenths of the TTL
-	left := max(c.Start.Add(9*tenth-hintPatience).Sub(e.cfg.Now()), tenth/10)
-	c.renewal = time.AfterFunc(left-rand.N(min(tenth, left)), func() {
+	left := max(c.Start.Add(9*tenth-reconnectTimeout).Sub(e.cfg.Now()), tenth/10)
+	c.renewTimer = time.AfterFunc(left-rand.N(min(tenth, left)), func() {
 		e.mu.Lock()
 		defer e.unlock()
 		switch _, held := e.view.Lease(); {
 		case e.table.byID[c.id] != c:
 		case !held: // the client could not connect again, and its credential is still valid
-			e.renew(c)
+			e.scheduleRenewal(c)
 		case c.Waits:
 			e.kick(c, "session")
 		default:
-			e.replace(c, "session", func() bool { return true })
+			e.requestReconnect(c, "session", func() bool { return true })
 		}
 	})
 }
 
-// outlived reports whether the credential of a session ends before the session should,
-// although the user may stay longer now. That is so if their expiry or shift was prolonged,
-// or if a shift has ended without taking rights away.
-func outlived(s access.Session, a *access.Access, ttl time.Duration) bool {
+// expiresTooEarly reports whether a session's credential expires earlier than the user's access now requires. That happens
+// when the expiry of the user or of a temporary membership was extended, or when a temporary membership ended without
+// removing permissions.
+func expiresTooEarly(s access.Session, a *access.Access, ttl time.Duration) bool {
 	may := a.Ends()
 	return s.Ends != 0 && s.Ends < s.Start.Add(ttl).Unix() && (may == 0 || may > s.Ends)
 }

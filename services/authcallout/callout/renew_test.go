@@ -13,15 +13,16 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// waits opens a connection of the suspended user in the account WAIT.
-func (w *warden) waits(cid int) {
-	w.told(&nats.Msg{Subject: "$SYS.ACCOUNT.WAIT.CONNECT", Data: fmt.Appendf(nil,
-		`{"server":{"name":"n1","id":"NA"},"client":{"start":%q,"id":%d,"user":%q,"acc":"WAIT"}}`, time.Now().UTC().Format(time.RFC3339Nano), cid, w.scene.client.pub)})
+// connectSuspended opens a connection of the suspended user in the account WAIT.
+func (w *enforcerFixture) connectSuspended(cid int) {
+	w.handleConnEvent(&nats.Msg{Subject: "$SYS.ACCOUNT.WAIT.CONNECT", Data: fmt.Appendf(nil,
+		`{"server":{"name":"n1","id":"NA"},"client":{"start":%q,"id":%d,"user":%q,"acc":"WAIT"}}`,
+		time.Now().UTC().Format(time.RFC3339Nano), cid, w.keys.client.pub)})
 }
 
 // A connection of a suspended user stays open until the user is resumed, revoked or
 // expired. After a resume the client connects again and gets its rights back.
-func TestTheSuspendedWaitUntilThatEnds(t *testing.T) {
+func TestSuspendedConnStaysOpenUntilStatusChanges(t *testing.T) {
 	for name, end := range map[string]func(*bus.User){
 		"resumed": func(u *bus.User) { u.Status = bus.Active },
 		"revoked": func(u *bus.User) { u.Status = bus.Revoked },
@@ -29,25 +30,25 @@ func TestTheSuspendedWaitUntilThatEnds(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWarden(t)
-				a := w.rights(t, ops)
+				w := newEnforcerFixture(t)
+				a := w.newAccess(t, opsGrant)
 				a.User.Status = bus.Suspended
 				if end == nil {
 					soon := time.Now().Add(time.Minute)
 					a.User.ExpiresAt = &soon
 				}
 				w.access[w.user] = a
-				w.waits(1)
+				w.connectSuspended(1)
 				<-time.After(50 * time.Second)
 				w.Resync()
-				w.changes(w.ofUser("dev"), a)
+				w.applyChange(w.userChange("dev"), a)
 				w.wantSent(t)
 				if end == nil {
 					<-time.After(11 * time.Second)
 				} else {
 					now := *a
 					end(&now.User)
-					w.changes(w.ofUser(""), &now)
+					w.applyChange(w.userChange(""), &now)
 					synctest.Wait()
 				}
 				w.wantSent(t, `NA KICK {"cid":1}`)
@@ -58,28 +59,28 @@ func TestTheSuspendedWaitUntilThatEnds(t *testing.T) {
 
 // A client that ignores the hint to connect again is closed once, after five seconds.
 // A client that follows the hint gets the time to empty its old connection.
-func TestAHintThatIsIgnored(t *testing.T) {
+func TestIgnoredHintClosesConn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWarden(t)
-		w.opens(1)
-		w.opens(2)
-		w.hears("DISCONNECT", 2, w.scene.client.pub)
-		w.changes(w.ofUser("dev"), w.rights(t, dev, ops))
+		w := newEnforcerFixture(t)
+		w.connect(1)
+		w.connect(2)
+		w.sendEvent("DISCONNECT", 2, w.keys.client.pub)
+		w.applyChange(w.userChange("dev"), w.newAccess(t, devGrant, opsGrant))
 		w.wantSent(t, `NA LDM {"cid":1}`)
-		<-time.After(hintPatience - time.Millisecond)
+		<-time.After(reconnectTimeout - time.Millisecond)
 		w.wantSent(t)
 		<-time.After(2 * time.Millisecond)
 		w.wantSent(t, `NA KICK {"cid":1}`)
-		w.hears("DISCONNECT", 1, w.scene.client.pub)
-		w.opens(3)
+		w.sendEvent("DISCONNECT", 1, w.keys.client.pub)
+		w.connect(3)
 		<-time.After(time.Minute)
 		w.wantSent(t)
 
-		w.changes(w.ofUser("zoo"), w.rights(t, dev, ops, access.Grant{Room: "zoo", Role: bus.Reader}))
+		w.applyChange(w.userChange("zoo"), w.newAccess(t, devGrant, opsGrant, access.Grant{Room: "zoo", Role: bus.Reader}))
 		w.wantSent(t, `NA LDM {"cid":3}`)
 		<-time.After(time.Second)
-		w.opens(4)
-		<-time.After(emptyPatience - 2*time.Second)
+		w.connect(4)
+		<-time.After(drainTimeout - 2*time.Second)
 		w.wantSent(t)
 		<-time.After(2 * time.Second)
 		w.wantSent(t, `NA KICK {"cid":3}`)
@@ -88,36 +89,36 @@ func TestAHintThatIsIgnored(t *testing.T) {
 
 // Without a lease nobody is admitted. So a connection that is closed only to make its
 // client connect again must stay open until there is a lease.
-func TestNobodyIsClosedWhoCouldNotComeBack(t *testing.T) {
-	for name, begin := range map[string]func(t *testing.T, w *warden, lease func(bool)){
-		"session": func(_ *testing.T, w *warden, lease func(bool)) {
+func TestNoForcedReconnectWithoutLease(t *testing.T) {
+	for name, begin := range map[string]func(t *testing.T, w *enforcerFixture, lease func(bool)){
+		"session": func(_ *testing.T, w *enforcerFixture, lease func(bool)) {
 			w.cfg.TTL = 12 * time.Hour
-			w.opens(1)
+			w.connect(1)
 			lease(false)
 			<-time.After(11 * time.Hour)
 		},
-		"widened": func(t *testing.T, w *warden, lease func(bool)) {
-			w.opens(1)
-			w.changes(w.ofUser("dev"), w.rights(t, dev, ops))
+		"widened": func(t *testing.T, w *enforcerFixture, lease func(bool)) {
+			w.connect(1)
+			w.applyChange(w.userChange("dev"), w.newAccess(t, devGrant, opsGrant))
 			w.wantSent(t, `NA LDM {"cid":1}`)
 			lease(false)
 		},
-		"resumed": func(t *testing.T, w *warden, lease func(bool)) {
-			a := w.rights(t, ops)
+		"resumed": func(t *testing.T, w *enforcerFixture, lease func(bool)) {
+			a := w.newAccess(t, opsGrant)
 			a.User.Status = bus.Suspended
 			w.access[w.user] = a
-			w.waits(1)
+			w.connectSuspended(1)
 			lease(false)
-			w.changes(w.ofUser(""), w.rights(t, ops))
+			w.applyChange(w.userChange(""), w.newAccess(t, opsGrant))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWarden(t)
+				w := newEnforcerFixture(t)
 				lease := func(held bool) {
 					w.mu.Lock()
 					defer w.mu.Unlock()
-					w.lease = held
+					w.hasLease = held
 				}
 				begin(t, w, lease)
 				<-time.After(time.Minute)
@@ -125,9 +126,9 @@ func TestNobodyIsClosedWhoCouldNotComeBack(t *testing.T) {
 				lease(true)
 				w.Resync()
 				<-time.After(10 * time.Minute)
-				w.sending.Lock()
-				defer w.sending.Unlock()
-				if !slices.Contains(w.sent, kicked(1)) {
+				w.sendMu.Lock()
+				defer w.sendMu.Unlock()
+				if !slices.Contains(w.sent, kickRequest(1)) {
 					t.Errorf("with a lease again, asked of servers: %q", w.sent)
 				}
 			})
@@ -139,14 +140,14 @@ func TestNobodyIsClosedWhoCouldNotComeBack(t *testing.T) {
 // credential expires. The times are spread, so that not all clients reconnect at once.
 func TestSessionsEndBeforeTheirCredentials(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWarden(t)
+		w := newEnforcerFixture(t)
 		w.cfg.TTL, w.cfg.Limit = 12*time.Hour, 1000
 		for cid := range 100 {
-			w.opens(cid + 1)
+			w.connect(cid + 1)
 		}
 		closed := func() (n int) {
-			w.sending.Lock()
-			defer w.sending.Unlock()
+			w.sendMu.Lock()
+			defer w.sendMu.Unlock()
 			for _, s := range w.sent {
 				if len(s) > 7 && s[:7] == "NA KICK" {
 					n++
@@ -170,8 +171,8 @@ func TestSessionsEndBeforeTheirCredentials(t *testing.T) {
 }
 
 // If a user may stay longer than their credential is valid, the client must connect
-// again before the credential expires. Otherwise some clients would give up for good.
-func TestNobodyIsCutOffByAnEndThatHasMoved(t *testing.T) {
+// again before the credential expires. Otherwise some clients would stop reconnecting.
+func TestExtendedExpiryForcesReconnect(t *testing.T) {
 	hint, kick := `NA LDM {"cid":1}`, `NA KICK {"cid":1}`
 	expires := func(d time.Duration) func(*access.Access) {
 		at := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC).Add(d) // the time at which a synctest bubble begins
@@ -198,21 +199,21 @@ func TestNobodyIsCutOffByAnEndThatHasMoved(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWarden(t)
+				w := newEnforcerFixture(t)
 				w.cfg.TTL = 12 * time.Hour
-				before, after := w.rights(t, ops), w.rights(t, ops)
+				before, after := w.newAccess(t, opsGrant), w.newAccess(t, opsGrant)
 				c.before(before)
 				c.after(after)
 				w.access[w.user] = before
 				if before.User.Status == bus.Suspended {
-					w.waits(1)
+					w.connectSuspended(1)
 				} else {
-					w.opens(1)
+					w.connect(1)
 				}
 				<-time.After(c.at)
 				synctest.Wait() // for a timer that has just fired
-				w.changes(w.ofUser("ops"), after)
-				<-time.After(hintPatience + time.Second)
+				w.applyChange(w.userChange("ops"), after)
+				<-time.After(reconnectTimeout + time.Second)
 				synctest.Wait()
 				w.wantSent(t, c.want...)
 			})

@@ -12,27 +12,27 @@ import (
 )
 
 const (
-	// sweepEvery is the longest time between two sweeps, sweepSpacing the
+	// sweepInterval is the longest time between two sweeps, minSweepInterval the
 	// shortest. A sweep compares all connections with the View.
-	sweepEvery    = 30 * time.Second
-	sweepSpacing  = time.Second
-	sweepPatience = 2 * time.Second
-	capPatience   = 250 * time.Millisecond
-	// late is the time after which the event of a listed connection counts as lost. It
-	// begins with the list, because a connection may have waited long for its login.
-	late = 3 * time.Second
+	sweepInterval     = 30 * time.Second
+	minSweepInterval  = time.Second
+	sweepTimeout      = 2 * time.Second
+	limitCheckTimeout = 250 * time.Millisecond
+	// connEventTimeout is how long after a connection was listed its connect event counts as lost. It is measured from the list,
+	// because the login may have been slow.
+	connEventTimeout = 3 * time.Second
 )
 
-// Run makes the sweeps until ctx ends: regularly, and whenever sweepBy asks for
-// one. It also enforces the limit of connections per user.
+// Run sweeps connections until ctx ends: periodically, and whenever scheduleSweep requests it. It also enforces the
+// connection limit per user.
 func (e *Enforcer) Run(ctx context.Context) {
 	capping := make(chan struct{})
 	go func() {
 		defer close(capping)
 		for {
 			select {
-			case u := <-e.capped:
-				e.enforceCap(ctx, u)
+			case u := <-e.limitChecks:
+				e.enforceConnLimit(ctx, u)
 			case <-ctx.Done():
 				return
 			}
@@ -41,11 +41,11 @@ func (e *Enforcer) Run(ctx context.Context) {
 	defer func() { <-capping }()
 	for {
 		e.mu.Lock()
-		wait, silent := e.due.Sub(e.cfg.Now()), slices.Sorted(maps.Keys(e.silent))
+		wait, silent := e.nextSweep.Sub(e.cfg.Now()), slices.Sorted(maps.Keys(e.unresponsiveNodes))
 		e.mu.Unlock()
-		sweep := wait <= sweepSpacing || len(silent) == 0
+		sweep := wait <= minSweepInterval || len(silent) == 0
 		if !sweep {
-			wait = sweepSpacing
+			wait = minSweepInterval
 		}
 		timer := time.NewTimer(wait)
 		select {
@@ -55,27 +55,27 @@ func (e *Enforcer) Run(ctx context.Context) {
 		case <-e.wake:
 			timer.Stop()
 		case <-timer.C:
-			if sweep || e.answersAgain(ctx, silent) {
+			if sweep || e.anyNodeResponds(ctx, silent) {
 				e.sweep(ctx)
 			}
 		}
 	}
 }
 
-// answersAgain reports whether one of the silent nodes answers again. Its server may
-// have kept connections that must be closed now.
-func (e *Enforcer) answersAgain(ctx context.Context, nodes []string) bool {
-	ctx, cancel := context.WithTimeout(ctx, sweepSpacing/2)
+// anyNodeResponds reports whether one of the unresponsive nodes responds again. Its server may still have connections that
+// must be closed.
+func (e *Enforcer) anyNodeResponds(ctx context.Context, nodes []string) bool {
+	ctx, cancel := context.WithTimeout(ctx, minSweepInterval/2)
 	defer cancel()
 	return sys.Answers(ctx, e.cfg.Control, nodes)
 }
 
-// sweepBy makes the next sweep start at t or earlier. The caller must hold mu.
-func (e *Enforcer) sweepBy(t time.Time) {
-	if !e.due.IsZero() && !t.Before(e.due) {
+// scheduleSweep makes the next sweep start at t or earlier. The caller must hold mu.
+func (e *Enforcer) scheduleSweep(t time.Time) {
+	if !e.nextSweep.IsZero() && !t.Before(e.nextSweep) {
 		return
 	}
-	e.due = t
+	e.nextSweep = t
 	select {
 	case e.wake <- struct{}{}:
 	default:
@@ -87,34 +87,34 @@ func (e *Enforcer) sweepBy(t time.Time) {
 func (e *Enforcer) sweep(ctx context.Context) {
 	e.mu.Lock()
 	now := e.cfg.Now()
-	e.due = now.Add(bus.Beat(now, sweepEvery))
+	e.nextSweep = now.Add(bus.Beat(now, sweepInterval))
 	e.mu.Unlock()
-	e.learnPeers(ctx)
-	lists := e.ask(ctx, "", sweepPatience)
+	e.refreshPeers(ctx)
+	lists := e.listConnections(ctx, "", sweepTimeout)
 	e.mu.Lock()
 	defer e.unlock()
-	e.take(lists, "")
-	e.noteSilent(lists.Missing)
+	e.applyLists(lists, "")
+	e.setUnresponsiveNodes(lists.Missing)
 }
 
-// SweepOwn reads the list of the node's own server, and closes the connections
+// SweepLocalServer reads the list of the node's own server, and closes the connections
 // that the View does not allow. It returns true if the server has closed them. An
 // instance that was cut off calls it before it admits anybody again, because
 // meanwhile its server kept all connections.
-func (e *Enforcer) SweepOwn(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, kickPatience)
+func (e *Enforcer) SweepLocalServer(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, kickTimeout)
 	defer cancel()
-	e.begin()
+	e.beginListing()
 	lists := sys.List(ctx, e.cfg.Control, []string{e.cfg.Node}, "", e.cfg.Now)
 	done := make(chan lease.Enforced, 1)
 	e.mu.Lock()
 	if _, held := e.view.Lease(); !held {
 		lists.Missing = append(lists.Missing, e.cfg.Node) // the lease has ended again
 	} else {
-		e.judgeAll()
+		e.checkAllUsers()
 	}
-	e.take(lists, "")
-	e.settle(e.kicksOf(func(c *connection) bool { return c.id.server.node == e.cfg.Node }), func(w lease.Enforced) { done <- w })
+	e.applyLists(lists, "")
+	e.afterKicks(e.pendingKicks(func(c *connection) bool { return c.id.server.node == e.cfg.Node }), func(w lease.Enforced) { done <- w })
 	e.unlock()
 	if len(lists.Missing) > 0 {
 		return false
@@ -127,147 +127,145 @@ func (e *Enforcer) SweepOwn(ctx context.Context) bool {
 	}
 }
 
-// Swept reports whether the connections of a node's server were checked since it
+// IsSwept reports whether the connections of a node's server were checked since it
 // last failed to answer. Until then the Service admits nobody there, because
 // connections from the time without contact must be closed first.
-func (e *Enforcer) Swept(node string) bool {
+func (e *Enforcer) IsSwept(node string) bool {
 	e.mu.Lock()
 	defer e.unlock()
-	silent := e.silent[node]
+	silent := e.unresponsiveNodes[node]
 	for _, s := range e.table.servers {
-		silent = silent || s.silent && s.node == node
+		silent = silent || s.unresponsive && s.node == node
 	}
-	silent = silent || e.kicksOf(func(c *connection) bool { return c.id.server.node == node && c.unproven }) != nil // an earlier attempt
+	// An earlier attempt.
+	silent = silent || e.pendingKicks(func(c *connection) bool { return c.id.server.node == node && c.closeUnconfirmed }) != nil
 	if silent {
-		e.sweepBy(e.cfg.Now())
+		e.scheduleSweep(e.cfg.Now())
 	}
 	return !silent
 }
 
-// noteSilent updates the nodes that did not answer. Their connections are
-// unknown, and must not count as closed.
-func (e *Enforcer) noteSilent(missing []string) {
-	now := map[string]bool{}
+// setUnresponsiveNodes records which nodes did not respond. Their connections are unknown, and must not count as closed.
+func (e *Enforcer) setUnresponsiveNodes(missing []string) {
+	current := map[string]bool{}
 	for _, n := range missing {
-		if now[n] = true; !e.silent[n] {
-			e.run = append(e.run, func() { e.cfg.Log.Warn("a server does not list its connections", "server", n) })
+		if current[n] = true; !e.unresponsiveNodes[n] {
+			e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("a server does not list its connections", "server", n) })
 		}
 	}
-	for n := range e.silent {
-		if !now[n] {
-			e.run = append(e.run, func() { e.cfg.Log.Info("a server lists its connections again", "server", n) })
+	for n := range e.unresponsiveNodes {
+		if !current[n] {
+			e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Info("a server lists its connections again", "server", n) })
 		}
 	}
 	for _, s := range e.table.servers {
-		if now[s.node] {
-			s.silent = true
+		if current[s.node] {
+			s.unresponsive = true
 		}
 	}
-	e.silent = now
-	e.cfg.Metrics.silent.Set(float64(len(now)))
+	e.unresponsiveNodes = current
+	e.cfg.Metrics.unresponsiveServers.Set(float64(len(current)))
 }
 
-// take updates the table with the lists of the servers. It must follow each call
-// of begin.
-func (e *Enforcer) take(l sys.Lists, only string) {
+// applyLists updates the table from the servers' connection lists. Call it once after each beginListing.
+func (e *Enforcer) applyLists(l sys.Lists, only string) {
 	for _, list := range l.Whole {
-		e.correct(list, l.Began, only)
+		e.applyServerList(list, l.Began, only)
 	}
-	if e.reading--; e.reading == 0 {
-		e.gone = nil
+	if e.pendingLists--; e.pendingLists == 0 {
+		e.closedWhileListing = nil
 	}
 }
 
-// correct updates the table with the list of one server, and closes the
+// applyServerList updates the table with the list of one server, and closes the
 // connections that must not be open. The list has the connections of all users,
 // or of one.
-func (e *Enforcer) correct(l *sys.Listing, began time.Time, only string) {
-	s, _ := e.table.server([]byte(l.Server), []byte(l.Node))
+func (e *Enforcer) applyServerList(l *sys.Listing, began time.Time, only string) {
+	s, _ := e.table.ensureServer([]byte(l.Server), []byte(l.Node))
 	if only == "" { // otherwise another user may have a connection there that must be closed: see Swept
-		s.silent = false
+		s.unresponsive = false
 	}
 	for _, old := range e.table.servers {
 		if old.node == s.node && old != s { // an earlier run of the same server
-			e.forget(old)
+			e.removeServer(old)
 		}
 	}
 	listed := make(map[uint64]bool, len(l.Rows))
 	for _, row := range l.Rows {
 		listed[row.CID] = true
 		id := connID{s, row.CID}
-		if e.gone[id] || e.services[string(row.User)] {
+		if e.closedWhileListing[id] || e.serviceKeys[string(row.User)] {
 			continue
 		}
-		if c := e.table.byID[id]; c != nil && c.of.nkey == string(row.User) {
-			e.found(c)
-			e.limit(c.of)
-		} else if c := e.opened(s, row, "sweep"); c.kick != nil && c.Revision != 0 { // without tags it may never have had the lost right
-			e.unheard[c.id] = true
-			time.AfterFunc(late, func() { e.missed(c) })
+		if c := e.table.byID[id]; c != nil && c.owner.nkey == string(row.User) {
+			e.recheckConn(c)
+			e.scheduleLimitCheck(c.owner)
+		} else if c := e.handleConnect(s, row, "sweep"); c.kick != nil && c.Revision != 0 { // without tags it may never have had the lost right
+			e.awaitingEvent[c.id] = true
+			time.AfterFunc(connEventTimeout, func() { e.reportMissedEvent(c) })
 		}
 	}
-	for _, c := range e.table.on(s, only) {
-		if !listed[c.id.cid] && c.seen.Before(began) {
-			e.closed(c.id)
+	for _, c := range e.table.connsOnServer(s, only) {
+		if !listed[c.id.cid] && c.firstSeen.Before(began) {
+			e.handleDisconnect(c.id)
 		}
 	}
 }
 
-// found compares a listed connection with the View. If its server was unreachable, the client
-// may have missed a hint. If that was about new rights, judge repeats it, and otherwise the
-// renewal does.
-func (e *Enforcer) found(c *connection) {
+// recheckConn checks a known connection from a list against the View. If its server was unreachable, the client may have
+// missed a hint. checkUser repeats a hint about new permissions, and the renewal timer any other.
+func (e *Enforcer) recheckConn(c *connection) {
 	if _, held := e.view.Lease(); !held || c.kick != nil {
 		return
 	}
-	a, _ := e.view.Access(c.of.key)
-	if c.unproven && !e.view.State().Exceeds(c.Session, a) {
-		c.unproven, c.hinted = false, nil
-		if c.renewal != nil {
-			c.renewal.Stop()
-			e.renew(c)
+	a, _ := e.view.Access(c.owner.key)
+	if c.closeUnconfirmed && !e.view.State().Exceeds(c.Session, a) {
+		c.closeUnconfirmed, c.hintedAccess = false, nil
+		if c.renewTimer != nil {
+			c.renewTimer.Stop()
+			e.scheduleRenewal(c)
 		}
 	}
-	e.judge(c.of, "narrowed")
+	e.checkUser(c.owner, "narrowed")
 }
 
-// missed reports a forbidden connection that only a sweep has found, if its event has not
+// reportMissedEvent reports a forbidden connection that only a sweep has found, if its event has not
 // arrived since.
-func (e *Enforcer) missed(c *connection) {
+func (e *Enforcer) reportMissedEvent(c *connection) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if !e.unheard[c.id] {
+	if !e.awaitingEvent[c.id] {
 		return
 	}
-	delete(e.unheard, c.id)
-	e.cfg.Metrics.findings.Inc()
-	e.cfg.Log.Error("a sweep found a connection that must not be", "key", shown(c.of.nkey), "server", c.id.server.node, "client", c.id.cid, "host", c.host)
+	delete(e.awaitingEvent, c.id)
+	e.cfg.Metrics.sweepFindings.Inc()
+	e.cfg.Log.Error("a sweep found a connection that must not be", "key", truncateForLog(c.owner.nkey), "server",
+		c.id.server.node, "client", c.id.cid, "host", c.host)
 }
 
-// forget removes a server that has ended, with its connections.
-func (e *Enforcer) forget(s *server) {
-	for _, c := range e.table.on(s, "") {
-		e.closed(c.id)
+// removeServer removes a server that has ended, with its connections.
+func (e *Enforcer) removeServer(s *server) {
+	for _, c := range e.table.connsOnServer(s, "") {
+		e.handleDisconnect(c.id)
 	}
 	delete(e.table.servers, s.id)
 }
 
-// ask reads the servers' lists of connections, of all users or of one. It waits
+// listConnections reads the servers' lists of connections, of all users or of one. It waits
 // for the nodes that hold the buckets, and for the servers that are in the table.
-func (e *Enforcer) ask(ctx context.Context, user string, patience time.Duration) sys.Lists {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (e *Enforcer) listConnections(ctx context.Context, user string, timeout time.Duration) sys.Lists {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return sys.List(ctx, e.cfg.Control, e.begin(), user, e.cfg.Now)
+	return sys.List(ctx, e.cfg.Control, e.beginListing(), user, e.cfg.Now)
 }
 
-// begin returns the nodes that have to answer. Until take is called, the Enforcer
-// remembers each connection that closes, because a list may be older than the
-// event.
-func (e *Enforcer) begin() []string {
+// beginListing returns the nodes that must send a connection list. Until applyLists is called, the Enforcer remembers each
+// closed connection, because a list may be older than the disconnect event.
+func (e *Enforcer) beginListing() []string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.reading++; e.gone == nil {
-		e.gone = map[connID]bool{}
+	if e.pendingLists++; e.closedWhileListing == nil {
+		e.closedWhileListing = map[connID]bool{}
 	}
 	nodes := map[string]bool{}
 	for _, n := range e.peers {
@@ -279,10 +277,10 @@ func (e *Enforcer) begin() []string {
 	return slices.Sorted(maps.Keys(nodes))
 }
 
-// learnPeers updates the list of nodes that hold the buckets. They have to answer
+// refreshPeers updates the list of nodes that hold the buckets. They have to answer
 // even if no event has ever come from them.
-func (e *Enforcer) learnPeers(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, sweepPatience)
+func (e *Enforcer) refreshPeers(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
 	defer cancel()
 	peers, err := e.cfg.Peers(ctx)
 	if err != nil {

@@ -9,14 +9,14 @@ import (
 
 // A user who connects in a loop is limited to the burst and then to the pace.
 // Other users are not affected.
-func TestConnectsHaveAPace(t *testing.T) {
-	pace, err := ParsePace("10:30")
+func TestConnectRateLimit(t *testing.T) {
+	pace, err := ParseRateLimit("10:30")
 	must(t, err)
-	c := &connects{pace: pace, free: map[bus.UserKey]time.Time{}}
-	now := moment
+	c := &connectLimiter{limit: pace, refilledAt: map[bus.UserKey]time.Time{}}
+	now := testTime
 	loop := func(who byte) (taken int) {
 		for range 100 {
-			if c.take(bus.UserKey{who}, now) {
+			if c.allow(bus.UserKey{who}, now) {
 				taken++
 			}
 		}
@@ -28,14 +28,14 @@ func TestConnectsHaveAPace(t *testing.T) {
 	if now = now.Add(time.Second); loop(1) != 10 {
 		t.Error("10 more are not allowed after a second")
 	}
-	for i := range 2 * maxPaced {
-		c.take(bus.UserKey{3, byte(i), byte(i >> 8), byte(i >> 16)}, now)
+	for i := range 2 * maxTrackedUsers {
+		c.allow(bus.UserKey{3, byte(i), byte(i >> 8), byte(i >> 16)}, now)
 	}
-	if len(c.free) > maxPaced {
-		t.Errorf("%d users are remembered", len(c.free))
+	if len(c.refilledAt) > maxTrackedUsers {
+		t.Errorf("%d users are remembered", len(c.refilledAt))
 	}
 	for _, s := range []string{"", "10", "0:1", "1:0", "10:30 ", "a:b", "10:99999999"} {
-		if _, err := ParsePace(s); err == nil {
+		if _, err := ParseRateLimit(s); err == nil {
 			t.Errorf("%q is a pace", s)
 		}
 	}

@@ -1,0 +1,88 @@
+package callout
+
+import (
+	"sync"
+	"time"
+)
+
+// inflightResponses tracks the responses that a server may still act on. Each keeps a hold on its user until the server reports
+// the connection or the response expires.
+type inflightResponses struct {
+	mu    sync.Mutex
+	byKey map[responseKey]*inflightResponse
+	idle  *sync.Cond // signalled when no response is in flight
+}
+
+type responseKey struct {
+	server string
+	client uint64
+}
+
+type inflightResponse struct {
+	releaseHold func()
+	timer       *time.Timer
+}
+
+func newInflightResponses() *inflightResponses {
+	e := &inflightResponses{byKey: map[responseKey]*inflightResponse{}}
+	e.idle = sync.NewCond(&e.mu)
+	return e
+}
+
+// add registers a response. Call it before sending, because the connect event may arrive immediately. end removes
+// this response, but not a later one with the same key.
+func (e *inflightResponses) add(k responseKey, hold func(), life time.Duration) (end func()) {
+	x := &inflightResponse{releaseHold: hold}
+	end = func() { e.release(k, x) }
+	e.mu.Lock()
+	old := e.byKey[k]
+	x.timer = time.AfterFunc(life, end)
+	e.byKey[k] = x
+	e.mu.Unlock()
+	if old != nil { // a second CONNECT on one connection
+		old.timer.Stop()
+		old.releaseHold()
+	}
+	return end
+}
+
+// remove removes a response and returns the function that releases its hold, which the caller must call. It returns nil
+// if this instance did not send the response or the response has expired. If only is not nil, no other response is
+// removed.
+func (e *inflightResponses) remove(k responseKey, only *inflightResponse) (hold func()) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	x := e.byKey[k]
+	if x == nil || only != nil && x != only {
+		return nil
+	}
+	x.timer.Stop()
+	if delete(e.byKey, k); len(e.byKey) == 0 {
+		e.idle.Broadcast()
+	}
+	return x.releaseHold
+}
+
+// release removes a response that no server can act on any more, and releases its hold.
+func (e *inflightResponses) release(k responseKey, only *inflightResponse) {
+	if hold := e.remove(k, only); hold != nil {
+		hold()
+	}
+}
+
+// waitIdle blocks until no response is in flight, or until the timeout.
+func (e *inflightResponses) waitIdle(timeout time.Duration) {
+	timedOut := false
+	t := time.AfterFunc(timeout, func() {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		timedOut = true
+		e.idle.Broadcast()
+	})
+	defer t.Stop()
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for len(e.byKey) > 0 && !timedOut {
+		e.idle.Wait()
+	}
+}
