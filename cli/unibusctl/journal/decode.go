@@ -13,10 +13,10 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// Decode returns an export as it was written, after logrotate has compressed it or Windows has saved
-// it: it undoes gzip, UTF-16, a byte order mark, CRLF and blank lines at the end. None of these changes
-// an entry, and what remains must still match the hashes byte for byte. Other formats are refused with
-// their cause, so that nobody is accused of having changed the file.
+// Decode returns the original text of an export that logrotate has compressed or a Windows editor has saved. It undoes
+// gzip, UTF-16, a byte order mark, CRLF and trailing blank lines. None of these changes an entry, and the result must
+// still match the hashes byte for byte. Other formats return an error that names the format, so that they are not
+// mistaken for tampering.
 func Decode(file io.Reader) (io.Reader, error) {
 	in := bufio.NewReader(file)
 	if startsWith(in, "\x1f\x8b") {
@@ -26,7 +26,10 @@ func Decode(file io.Reader) (io.Reader, error) {
 		}
 		in = bufio.NewReader(unzipped)
 	}
-	for magic, program := range map[string]string{"\xfd7zXZ": "xzcat", "\x28\xb5\x2f\xfd": "zstdcat", "BZh": "bzcat", "PK\x03\x04": "unzip -p"} {
+	for magic, program := range map[string]string{
+		"\xfd7zXZ": "xzcat", "\x28\xb5\x2f\xfd": "zstdcat", "BZh": "bzcat",
+		"PK\x03\x04": "unzip -p",
+	} {
 		if startsWith(in, magic) {
 			return nil, fmt.Errorf("it is compressed, and not by gzip: unpack it with %s", program)
 		}
@@ -37,47 +40,47 @@ func Decode(file io.Reader) (io.Reader, error) {
 	case startsWith(in, "\xfe\xff"), startsWith(in, "\x00{"):
 		in = bufio.NewReader(transform.NewReader(in, unicode.UTF16(unicode.BigEndian, unicode.UseBOM).NewDecoder()))
 	case startsWith(in, "\xef\xbb\xbf"):
-		_, _ = in.Discard(3) // they are buffered
+		_, _ = in.Discard(3) // cannot fail: the bytes are buffered
 	}
 	if head, _ := in.Peek(21); len(head) == 21 && len(bytes.Trim(head[:20], "0123456789")) == 0 {
 		return nil, errors.New("it is the cursor of an export: name only the exported files")
 	}
 	lines := bufio.NewScanner(in)
-	lines.Buffer(nil, 2*maxMessage)
+	lines.Buffer(nil, 2*maxMessageBytes)
 	return &lineReader{lines: lines}, nil
 }
 
 func startsWith(in *bufio.Reader, magic string) bool {
-	head, _ := in.Peek(len(magic)) // the next read has the error
+	head, _ := in.Peek(len(magic)) // the next read returns any error
 	return string(head) == magic
 }
 
 // lineReader ends each line with a line feed, and leaves out blank lines at the end. An incomplete last
 // line gets none, because the export may be writing it.
 type lineReader struct {
-	lines   *bufio.Scanner
-	blank   int    // blank lines since held
-	held    []byte // the newest other line, which may be the last one
-	pending bytes.Buffer
-	done    bool
+	lines      *bufio.Scanner
+	blankLines int    // blank lines seen since lastLine
+	lastLine   []byte // latest non-blank line, buffered because it may be the final one
+	pending    bytes.Buffer
+	done       bool
 }
 
 func (r *lineReader) Read(p []byte) (int, error) {
 	for r.pending.Len() == 0 && !r.done {
 		switch r.done = !r.lines.Scan(); {
 		case r.done:
-			r.pending.Write(r.held)
-			if json.Valid(r.held) {
+			r.pending.Write(r.lastLine)
+			if json.Valid(r.lastLine) {
 				r.pending.WriteByte('\n')
 			}
 		case len(bytes.TrimSpace(r.lines.Bytes())) == 0:
-			r.blank++
+			r.blankLines++
 		default:
-			if r.held != nil {
-				r.pending.Write(append(r.held, '\n'))
+			if r.lastLine != nil {
+				r.pending.Write(append(r.lastLine, '\n'))
 			}
-			r.pending.Write(bytes.Repeat([]byte("\n"), r.blank))
-			r.held, r.blank = bytes.Clone(r.lines.Bytes()), 0
+			r.pending.Write(bytes.Repeat([]byte("\n"), r.blankLines))
+			r.lastLine, r.blankLines = bytes.Clone(r.lines.Bytes()), 0
 		}
 	}
 	if err := r.lines.Err(); err != nil {

@@ -21,8 +21,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// auditLog returns one chain of blocks 1 to n, written at a time.
-func auditLog(at time.Time, n uint64) (out []bus.AuditBlock) {
+// makeAuditLog returns one chain of blocks 1 to n, written at a time.
+func makeAuditLog(at time.Time, n uint64) (out []bus.AuditBlock) {
 	for seq := uint64(1); seq <= n; seq++ {
 		data := fmt.Appendf(nil, `{"at":%q,"prev_seq":%d}`, at.UTC().Format(time.RFC3339), seq-1)
 		out = append(out, bus.AuditBlock{Seq: seq, Subject: "unibus.audit.x", Data: data})
@@ -30,14 +30,14 @@ func auditLog(at time.Time, n uint64) (out []bus.AuditBlock) {
 	return out
 }
 
-func sourceOf(log []bus.AuditBlock) Source {
+func fakeSource(log []bus.AuditBlock) Source {
 	return func(_ context.Context, after uint64) (bus.AuditBlocks, error) {
 		rest := slices.DeleteFunc(slices.Clone(log), func(b bus.AuditBlock) bool { return b.Seq <= after })
 		return bus.AuditBlocks{Blocks: rest[:min(len(rest), 20)], First: log[0].Seq, Last: log[len(log)-1].Seq}, nil
 	}
 }
 
-func linesOf(log []bus.AuditBlock) (text string) {
+func exportedLines(log []bus.AuditBlock) (text string) {
 	for _, b := range log {
 		text += string(audit.Lines(b))
 	}
@@ -54,7 +54,7 @@ func exportOnce(t *testing.T, file string, log []bus.AuditBlock) (string, error)
 		return "", err
 	}
 	defer j.Close()
-	err = j.Follow(t.Context(), console, sourceOf(log), true)
+	err = j.Follow(t.Context(), console, fakeSource(log), true)
 	return stderr.String(), err
 }
 
@@ -65,7 +65,7 @@ func mustExport(t *testing.T, file string, log []bus.AuditBlock) {
 	}
 }
 
-func contentOf(t *testing.T, file string) string {
+func readFile(t *testing.T, file string) string {
 	t.Helper()
 	text, err := os.ReadFile(file) //nolint:gosec // of this test
 	if err != nil {
@@ -75,14 +75,14 @@ func contentOf(t *testing.T, file string) string {
 }
 
 func TestExportLeavesNeighboursAlone(t *testing.T) {
-	log, file := auditLog(time.Now(), 9), filepath.Join(t.TempDir(), "audit.jsonl")
+	log, file := makeAuditLog(time.Now(), 9), filepath.Join(t.TempDir(), "audit.jsonl")
 	const entries = `{"seq":2,"index":0,"instance":"x","action":"user.add"}` + "\n"
 	neighbours := map[string]string{
 		".users":     entries,
 		".2026":      entries,
-		".head":      linesOf(log[:1]) + entries,
-		".7":         linesOf(log[:1]) + entries,
-		"-staging":   linesOf(auditLog(time.Unix(0, 0), 7)) + `{"seq":8,"ind`, // another export, at work
+		".head":      exportedLines(log[:1]) + entries,
+		".7":         exportedLines(log[:1]) + entries,
+		"-staging":   exportedLines(makeAuditLog(time.Unix(0, 0), 7)) + `{"seq":8,"ind`, // another export that is being written
 		".place.sum": "my notes\n",
 	}
 	for suffix, text := range neighbours {
@@ -90,58 +90,60 @@ func TestExportLeavesNeighboursAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := errors.Join(os.WriteFile(file, []byte(linesOf(log[:5])), 0o600), os.Chtimes(file+"-staging", time.Time{}, time.Now().Add(time.Hour))); err != nil {
+	if err := errors.Join(os.WriteFile(file, []byte(exportedLines(log[:5])), 0o600),
+		os.Chtimes(file+"-staging", time.Time{}, time.Now().Add(time.Hour))); err != nil {
 		t.Fatal(err)
 	}
 	mustExport(t, file, log[:6])
-	if err := os.Remove(file); err != nil { // compressed, and sent away
+	if err := os.Remove(file); err != nil { // as if compressed and archived elsewhere
 		t.Fatal(err)
 	}
 	mustExport(t, file, log)
-	if got := contentOf(t, file); got != linesOf(log[6:]) {
+	if got := readFile(t, file); got != exportedLines(log[6:]) {
 		t.Errorf("the export has:\n%s", got)
 	}
 	for suffix, want := range neighbours {
-		if got := contentOf(t, file+suffix); got != want {
+		if got := readFile(t, file+suffix); got != want {
 			t.Errorf("audit.jsonl%s was changed to %q", suffix, got)
 		}
 	}
 }
 
-func TestExportCutsOnlyItsOwnLines(t *testing.T) {
-	log := auditLog(time.Now(), 4)
+func TestExportTruncatesOnlyItsOwnLines(t *testing.T) {
+	log := makeAuditLog(time.Now(), 4)
 	for name, text := range map[string]string{
 		"an extract":     `{"seq":2,"index":0,"instance":"x"}` + "\n",
 		"notes":          "my notes",
-		"a note added":   linesOf(log[:2]) + "checked by the auditor\n",
-		"an entry added": linesOf(log[:2]) + `{"seq":1,"index":0,"instance":"x"}` + "\n",
+		"a note added":   exportedLines(log[:2]) + "checked by the auditor\n",
+		"an entry added": exportedLines(log[:2]) + `{"seq":1,"index":0,"instance":"x"}` + "\n",
 	} {
 		file := filepath.Join(t.TempDir(), "audit.jsonl")
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		mustExport(t, file, log)
-		if got := contentOf(t, file); !strings.HasPrefix(got, text) || !strings.HasSuffix(got, "\n"+linesOf(log[2:])) {
+		if got := readFile(t, file); !strings.HasPrefix(got, text) || !strings.HasSuffix(got, "\n"+exportedLines(log[2:])) {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
 }
 
 // Root may write to anything, so this test needs an ordinary user to fail.
-func TestExportGoesOnBesideReadOnlyFiles(t *testing.T) {
-	log, file := auditLog(time.Now(), 9), filepath.Join(t.TempDir(), "audit.jsonl")
+func TestExportIgnoresReadOnlyRotatedFiles(t *testing.T) {
+	log, file := makeAuditLog(time.Now(), 9), filepath.Join(t.TempDir(), "audit.jsonl")
 	mustExport(t, file, log[:5])
-	if err := errors.Join(os.Rename(file, file+".1"), os.Chmod(file+".1", 0o440), os.WriteFile(file+".2.gz", nil, 0o440), os.WriteFile(file+".3", nil, 0)); err != nil {
+	if err := errors.Join(os.Rename(file, file+".1"), os.Chmod(file+".1", 0o440), os.WriteFile(file+".2.gz", nil, 0o440),
+		os.WriteFile(file+".3", nil, 0)); err != nil {
 		t.Fatal(err)
 	}
 	mustExport(t, file, log)
-	if got := contentOf(t, file); got != linesOf(log[5:]) {
+	if got := readFile(t, file); got != exportedLines(log[5:]) {
 		t.Errorf("the export has:\n%s", got)
 	}
 }
 
 func TestExportStartsAgainAfterARestore(t *testing.T) {
-	lost := auditLog(time.Now().Add(-time.Hour), 30)
+	lost := makeAuditLog(time.Now().Add(-time.Hour), 30)
 	for name, c := range map[string]struct {
 		blocks  uint64
 		at      time.Duration
@@ -161,15 +163,16 @@ func TestExportStartsAgainAfterARestore(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			restored := auditLog(time.Now().Add(c.at), c.blocks+1)
+			restored := makeAuditLog(time.Now().Add(c.at), c.blocks+1)
 			stderr, err := exportOnce(t, file, restored[:c.blocks])
 			if bus.CodeOf(err) != bus.Conflict || !strings.Contains(stderr, "as after a restore") {
 				t.Errorf("nobody is told: %v, %q", err, stderr)
 			}
-			if got := strings.TrimPrefix(contentOf(t, file), linesOf(lost)); got != audit.RestartLine+linesOf(restored[:c.blocks]) {
+			if got := strings.TrimPrefix(readFile(t, file),
+				exportedLines(lost)); got != audit.RestartLine+exportedLines(restored[:c.blocks]) {
 				t.Errorf("the export has:\n%s", got)
 			}
-			// The next run goes on in the new log, although older files have higher sequences.
+			// The next run continues in the new log, although older files have higher sequences.
 			if err := os.Rename(file, file+".0"); err != nil {
 				t.Fatal(err)
 			}
@@ -177,7 +180,7 @@ func TestExportStartsAgainAfterARestore(t *testing.T) {
 				t.Fatal(err)
 			}
 			mustExport(t, file, restored)
-			if got := contentOf(t, file); got != linesOf(restored[c.blocks:]) {
+			if got := readFile(t, file); got != exportedLines(restored[c.blocks:]) {
 				t.Errorf("the next run has written:\n%s", got)
 			}
 		})
@@ -185,49 +188,50 @@ func TestExportStartsAgainAfterARestore(t *testing.T) {
 }
 
 func TestExportWaitsForALaggingServer(t *testing.T) {
-	log, file := auditLog(time.Now(), 9), filepath.Join(t.TempDir(), "audit.jsonl")
+	log, file := makeAuditLog(time.Now(), 9), filepath.Join(t.TempDir(), "audit.jsonl")
 	mustExport(t, file, log[:7])
 	if _, err := exportOnce(t, file, log[:4]); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("a shorter audit: %v", err)
 	}
-	if mustExport(t, file, log); contentOf(t, file) != linesOf(log) {
-		t.Errorf("the export has:\n%s", contentOf(t, file))
+	if mustExport(t, file, log); readFile(t, file) != exportedLines(log) {
+		t.Errorf("the export has:\n%s", readFile(t, file))
 	}
 }
 
 func TestExportReportsGapsEvenWhenQuiet(t *testing.T) {
-	log := auditLog(time.Now(), 9)
+	log := makeAuditLog(time.Now(), 9)
 	for want, later := range map[string][]bus.AuditBlock{
 		"has dropped what came after sequence 3": log[5:],
 		"did not deliver sequence 6":             slices.Delete(slices.Clone(log), 5, 6),
 	} {
 		file := filepath.Join(t.TempDir(), "audit.jsonl")
 		mustExport(t, file, log[:3])
-		if stderr, err := exportOnce(t, file, later); err != nil || !strings.Contains(stderr, want) || strings.Count(stderr, "WARNING") != 1 {
+		if stderr, err := exportOnce(t, file, later); err != nil || !strings.Contains(stderr, want) ||
+			strings.Count(stderr, "WARNING") != 1 {
 			t.Errorf("%v, %q, want %q", err, stderr, want)
 		}
 	}
 }
 
 func TestExportToStdoutResumesFromItsCursor(t *testing.T) {
-	log, cursor := auditLog(time.Now(), 9), filepath.Join(t.TempDir(), "cursor")
+	log, cursor := makeAuditLog(time.Now(), 9), filepath.Join(t.TempDir(), "cursor")
 	var out bytes.Buffer
 	for _, n := range []int{4, 9} {
 		j, err := OpenStream(t.Context(), new(term.Console), &out, cursor)
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = j.Follow(t.Context(), new(term.Console), sourceOf(log[:n]), true)
+		err = j.Follow(t.Context(), new(term.Console), fakeSource(log[:n]), true)
 		if j.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if out.String() != linesOf(log) {
+	if out.String() != exportedLines(log) {
 		t.Errorf("stdout has:\n%s", &out)
 	}
 }
 
-func TestDecodeUndoesWhatToolsDoToAFile(t *testing.T) {
+func TestDecodeHandlesCompressionAndEncodings(t *testing.T) {
 	const text = `{"seq":1,"detail":"größer 😀"}` + "\n" + `{"seq":2}` + "\n"
 	crlf := strings.ReplaceAll(text, "\n", "\r\n")
 	wide := func(order binary.AppendByteOrder, s string) (out []byte) {

@@ -1,11 +1,11 @@
-// Package journal keeps a copy of the audit in a file that proves itself: see bus/audit.
+// Package journal exports the audit log to a file that can be verified offline: see bus/audit.
 //
-// Whatever ends the program, the next one goes on where it stopped. A file that ends within a
-// message is cut behind the last whole one. If somebody has rotated the file away, a new one
-// begins with the next message. So the files in their order have each message once.
+// However the process ends, the next run resumes where it stopped. A partial message at the end of the file is
+// truncated. If the file was rotated, a new one begins with the next message. So the files, read in order, contain each
+// message exactly once.
 //
-// The cursor passes no message without a warning. If the cluster has another audit log than before,
-// as after a restore, the export starts again with the first message of that one.
+// The cursor never skips a message without a warning. If the cluster's audit log was replaced, as after a restore, the
+// export restarts with the first message of the new log.
 package journal
 
 import (
@@ -27,44 +27,44 @@ import (
 // Source returns messages of the audit after a sequence: audit.Blocks, or the API.
 type Source func(ctx context.Context, after uint64) (bus.AuditBlocks, error)
 
-// Journal is an open file of the audit. Only one program at a time has it.
+// Journal is an open audit log export. A file lock ensures that only one process writes it at a time.
 type Journal struct {
 	path string
 	file *os.File
-	out  io.Writer // instead of a file
+	out  io.Writer // if set, output goes here instead of to file
 
-	place, sums *os.File // the cursor, for when nothing else here has it; either may be nil
+	cursorFile, fingerprintFile *os.File // the persisted cursor; either file may be nil
 
-	last    uint64    // sequence of the newest message that is written
-	lastSum string    // its fingerprint; empty if only an earlier release has seen it
-	lastAt  time.Time // when it was written, or later
+	lastSeq         uint64    // sequence of the newest message that is written
+	lastFingerprint string    // fingerprint of that message; empty if an earlier release exported it
+	lastWrittenAt   time.Time // upper bound on when that message was written
 
-	restarted bool              // the audit log was replaced during this run
-	announce  bool              // the next lines begin with audit.RestartLine
-	resumed   uint64            // last, when this run began or passed a gap
-	chains    map[string]uint64 // sequence of the newest block of each writer since then
+	restarted        bool              // the audit log was replaced during this run
+	needsRestartLine bool              // the next lines begin with audit.RestartLine
+	resumedAtSeq     uint64            // value of lastSeq at the start of this run, or after the latest gap
+	lastSeqByWriter  map[string]uint64 // sequence of each audit writer's newest block since resumedAtSeq
 }
 
-// Open opens or makes a file, and waits for another program that writes it.
+// Open opens or creates an export file. It blocks while another process is writing the file.
 func Open(ctx context.Context, c *term.Console, path string) (*Journal, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // its cursor would be a new file in /dev
 		return nil, bus.E(bus.Invalid, "%s is not a regular file", path).WithHint("for stdout: unibusctl audit export -")
 	}
 	j := &Journal{path: path}
-	err := j.lockCursor(ctx, c, path+placeSuffix)
+	err := j.lockCursor(ctx, c, path+cursorSuffix)
 	if err != nil {
 		return nil, err
 	}
 	if err := j.resume(c.WarnAlways); err != nil {
 		j.Close()
-		return nil, notWritten(path, err)
+		return nil, writeError(path, err)
 	}
-	j.resumed = j.last
+	j.resumedAtSeq = j.lastSeq
 	return j, nil
 }
 
-// OpenStream returns a Journal that writes to out. Without the path of a cursor it begins with the
-// oldest message, and creates no file. After a kill the last messages may come again.
+// OpenStream returns a Journal that writes to out. If cursor is empty, it begins with the oldest message and creates no
+// file. After a crash the last messages may be repeated.
 func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor string) (*Journal, error) {
 	j := &Journal{path: "stdout", out: out}
 	if cursor != "" {
@@ -72,18 +72,18 @@ func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor stri
 			return nil, err
 		}
 	}
-	j.resumed = j.last
+	j.resumedAtSeq = j.lastSeq
 	return j, nil
 }
 
-// lockCursor waits until no other program has the cursor, and reads it.
+// lockCursor waits for an exclusive lock on the cursor file, and loads the cursor.
 func (j *Journal) lockCursor(ctx context.Context, c *term.Console, name string) (err error) {
-	if j.place, err = os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600); err != nil { //nolint:gosec // named by the operator
-		return notWritten(j.path, err)
+	if j.cursorFile, err = os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600); err != nil { //nolint:gosec // named by the operator
+		return writeError(j.path, err)
 	}
 	locked := make(chan error, 1)
-	go func() { locked <- term.Lock(j.place) }()
-	for told := false; ; {
+	go func() { locked <- term.Lock(j.cursorFile) }()
+	for notified := false; ; {
 		select {
 		case err = <-locked:
 			if err == nil {
@@ -91,39 +91,39 @@ func (j *Journal) lockCursor(ctx context.Context, c *term.Console, name string) 
 			}
 			if err != nil {
 				j.Close()
-				return notWritten(j.path, err)
+				return writeError(j.path, err)
 			}
 			return nil
 		case <-ctx.Done():
 			return ctx.Err() // the process ends, and with it the lock
 		case <-time.After(time.Second):
-			if !told {
+			if !notified {
 				c.Say("another program writes %s: this one goes on when that ends", j.path)
-				told = true
+				notified = true
 			}
 		}
 	}
 }
 
-func notWritten(path string, err error) error {
+func writeError(path string, err error) error {
 	return bus.E(bus.Invalid, "%s cannot be written: %w", path, err)
 }
 
-// Close ends the writing. The file is whole.
+// Close closes the export and cursor files. No partial message is left behind.
 func (j *Journal) Close() {
-	for _, f := range []*os.File{j.file, j.sums, j.place} {
+	for _, f := range []*os.File{j.file, j.fingerprintFile, j.cursorFile} {
 		if f != nil {
 			_ = f.Close()
 		}
 	}
 }
 
-// reopen opens the file under the path, unless it is the one that is open.
+// reopen opens the file at j.path, unless that file is already open. This follows log rotation.
 func (j *Journal) reopen() error {
 	if j.file != nil {
-		here, err := os.Stat(j.path)
+		onDisk, err := os.Stat(j.path)
 		open, err2 := j.file.Stat()
-		if err == nil && err2 == nil && os.SameFile(here, open) {
+		if err == nil && err2 == nil && os.SameFile(onDisk, open) {
 			return nil
 		}
 		_ = j.file.Close() // it was synced
@@ -136,7 +136,7 @@ func (j *Journal) reopen() error {
 // write adds messages to the file, all of them or none.
 func (j *Journal) write(blocks []bus.AuditBlock) error {
 	var lines []byte
-	if j.announce {
+	if j.needsRestartLine {
 		lines = []byte(audit.RestartLine)
 	}
 	for _, b := range blocks {
@@ -144,14 +144,15 @@ func (j *Journal) write(blocks []bus.AuditBlock) error {
 	}
 	if j.out != nil {
 		if _, err := j.out.Write(lines); err != nil { // a second attempt would follow half a line
-			return notWritten(j.path, err)
+			return writeError(j.path, err)
 		}
 	} else if err := j.appendToFile(lines); err != nil {
 		return bus.E(bus.Unavailable, "%s cannot be written: %w", j.path, err).WithHint("df -h %s", filepath.Dir(j.path))
 	}
-	j.last, j.lastSum, j.lastAt, j.announce = blocks[len(blocks)-1].Seq, fingerprint(lines), time.Now(), false
+	j.lastSeq, j.lastFingerprint, j.lastWrittenAt, j.needsRestartLine = blocks[len(blocks)-1].Seq, fingerprint(lines), time.Now(), false
 	if err := j.saveCursor(); err != nil {
-		return bus.E(bus.Unavailable, "%s cannot be written: %w", j.place.Name(), err).WithHint("df -h %s", filepath.Dir(j.place.Name()))
+		return bus.E(bus.Unavailable, "%s cannot be written: %w", j.cursorFile.Name(), err).WithHint("df -h %s",
+			filepath.Dir(j.cursorFile.Name()))
 	}
 	return nil
 }
@@ -179,34 +180,33 @@ func (j *Journal) appendToFile(lines []byte) error {
 }
 
 const (
-	// lookEvery is the time between two questions for new messages, and againEvery that after
-	// a fault.
-	lookEvery, againEvery = time.Second, 5 * time.Second
-	answerWithin          = term.ReadWithin
+	// pollInterval is the time between polls for new messages, and retryInterval the delay after an error.
+	pollInterval, retryInterval = time.Second, 5 * time.Second
+	requestTimeout              = term.ReadWithin
 )
 
-// Follow writes what the audit has, and then what comes. If once is set, it ends with the last
-// message that there is, and with Conflict if it has found another audit log than before. It goes on
-// after faults, and tells each of them once.
-func (j *Journal) Follow(ctx context.Context, c *term.Console, ask Source, once bool) error {
-	for told := ""; ; {
-		more, err := j.step(ctx, c, ask)
+// Follow exports the existing audit log and then polls for new messages. If once is set, it returns after the last
+// existing message, with Conflict if the audit log was replaced. Otherwise it retries after errors, and logs each error
+// once.
+func (j *Journal) Follow(ctx context.Context, c *term.Console, fetch Source, once bool) error {
+	for lastWarning := ""; ; {
+		more, err := j.exportBatch(ctx, c, fetch)
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case err != nil && (once || bus.CodeOf(err) != bus.Unavailable && bus.CodeOf(err) != bus.Conflict):
 			return err
 		case err != nil:
-			if err.Error() != told {
-				told = err.Error()
+			if err.Error() != lastWarning {
+				lastWarning = err.Error()
 				c.Warn(err)
 			}
-			if stream.Pause(ctx, againEvery) != nil {
+			if stream.Pause(ctx, retryInterval) != nil {
 				return ctx.Err()
 			}
 			continue
 		}
-		told = ""
+		lastWarning = ""
 		if more {
 			continue
 		}
@@ -217,102 +217,104 @@ func (j *Journal) Follow(ctx context.Context, c *term.Console, ask Source, once 
 		if once {
 			return nil
 		}
-		if stream.Pause(ctx, lookEvery) != nil {
+		if stream.Pause(ctx, pollInterval) != nil {
 			return ctx.Err()
 		}
 	}
 }
 
-// step writes the next messages, and reports whether more may follow.
-func (j *Journal) step(ctx context.Context, c *term.Console, ask Source) (more bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*answerWithin)
+// exportBatch writes the next messages, and reports whether more may follow.
+func (j *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source) (more bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
-	answer, err := ask(ctx, j.last)
-	if err != nil || answer.Last >= j.last && len(answer.Blocks) == 0 {
+	batch, err := fetch(ctx, j.lastSeq)
+	if err != nil || batch.Last >= j.lastSeq && len(batch.Blocks) == 0 {
 		return false, err
 	}
-	if j.last > 0 {
-		// This comes second: if the audit log is still the same, it was when the messages were read.
-		check, err := ask(ctx, j.checkFrom(answer))
+	if j.lastSeq > 0 {
+		// Check after fetching: if the audit log has not been replaced by now, the fetched messages are from the same
+		// log.
+		check, err := fetch(ctx, j.verifyStartSeq(batch))
 		switch {
 		case err != nil:
 			return false, err
 		case j.replaced(check):
 			c.WarnAlways("the audit log is not the one that %s has up to sequence %d, as after a restore. "+
-				"What came after that is lost; the export starts again with the oldest entry of the new one", j.path, j.last)
-			j.last, j.lastSum, j.resumed, j.chains, j.restarted, j.announce = 0, "", 0, nil, true, true
+				"What came after that is lost; the export starts again with the oldest entry of the new one", j.path, j.lastSeq)
+			j.lastSeq, j.lastFingerprint, j.resumedAtSeq, j.lastSeqByWriter, j.restarted, j.needsRestartLine = 0, "", 0, nil, true, true
 			return true, nil
-		case min(answer.Last, check.Last) < j.last:
+		case min(batch.Last, check.Last) < j.lastSeq:
 			return false, bus.E(bus.Conflict, "the audit log ends with sequence %d, and %s goes on until %d: the cluster has lost a part of its audit log, "+
-				"or a node lags. The export goes on when newer entries show which", answer.Last, j.path, j.last).WithHint("unibusctl audit verify")
-		case check.First > j.last+1 && answer.Blocks[0].Seq > j.last+1:
-			c.WarnAlways("the audit log has dropped what came after sequence %d: %s has a gap before %d", j.last, j.path, answer.Blocks[0].Seq)
-			j.resumed = answer.Blocks[0].Seq
+				"or a node lags. The export goes on when newer entries show which", batch.Last, j.path, j.lastSeq).WithHint("unibusctl audit verify")
+		case check.First > j.lastSeq+1 && batch.Blocks[0].Seq > j.lastSeq+1:
+			c.WarnAlways("the audit log has dropped what came after sequence %d: %s has a gap before %d", j.lastSeq,
+				j.path, batch.Blocks[0].Seq)
+			j.resumedAtSeq = batch.Blocks[0].Seq
 		}
 	} else {
-		j.resumed = answer.Blocks[0].Seq
+		j.resumedAtSeq = batch.Blocks[0].Seq
 	}
-	if err := j.write(answer.Blocks); err != nil {
+	if err := j.write(batch.Blocks); err != nil {
 		return false, err
 	}
-	j.followChains(c, answer.Blocks)
+	j.warnOfChainGaps(c, batch.Blocks)
 	return true, nil
 }
 
-// checkFrom returns the sequence after which the last written message is, or else the newest ones.
-// Write probes take sequences too, so these are several.
-func (j *Journal) checkFrom(answer bus.AuditBlocks) uint64 {
+// verifyStartSeq returns the sequence from which to re-read the last exported message, or the newest messages if the
+// log is shorter. It goes back several sequences, because write probes use up sequences too.
+func (j *Journal) verifyStartSeq(batch bus.AuditBlocks) uint64 {
 	const newest = 16
-	if answer.Last < j.last {
-		return answer.Last - min(answer.Last, newest)
+	if batch.Last < j.lastSeq {
+		return batch.Last - min(batch.Last, newest)
 	}
-	return j.last - 1
+	return j.lastSeq - 1
 }
 
-// clockTolerance is more than the clocks of a node and its clients may differ.
+// clockTolerance is an upper bound on the clock skew between a node and its clients.
 const clockTolerance = 10 * time.Second
 
-// replaced reports whether the audit log has other messages than those that were written. A shorter
-// one alone does not prove that, because a server that lags gives the same answer.
+// replaced reports whether the audit log differs from what was exported. A shorter log alone does not prove that,
+// because a lagging replica looks the same.
 func (j *Journal) replaced(check bus.AuditBlocks) bool {
 	found := false
 	for _, b := range check.Blocks {
 		switch {
-		case b.Seq > j.last:
-		case b.Seq == j.last && j.lastSum != "":
-			return fingerprint(audit.Lines(b)) != j.lastSum
-		case headOf(b).At.After(j.lastAt.Add(clockTolerance)): // it was made after we had passed its number
+		case b.Seq > j.lastSeq:
+		case b.Seq == j.lastSeq && j.lastFingerprint != "":
+			return fingerprint(audit.Lines(b)) != j.lastFingerprint
+		case parseBlockHeader(b).At.After(j.lastWrittenAt.Add(clockTolerance)): // created after we had exported its sequence number
 			return true
-		case b.Seq == j.last:
+		case b.Seq == j.lastSeq:
 			found = true
 		}
 	}
-	return !found && check.First <= j.last && j.last <= check.Last
+	return !found && check.First <= j.lastSeq && j.lastSeq <= check.Last
 }
 
-// followChains warns of blocks that the answering server has left out, as one with a damaged disk does.
-// A gap in the sequences says nothing, but each block names its predecessor.
-func (j *Journal) followChains(c *term.Console, blocks []bus.AuditBlock) {
-	if j.chains == nil {
-		j.chains = map[string]uint64{}
+// warnOfChainGaps warns of blocks that the responding server has omitted, for example because its disk is damaged. Gaps
+// in sequence numbers are normal, so it follows each block's link to its predecessor.
+func (j *Journal) warnOfChainGaps(c *term.Console, blocks []bus.AuditBlock) {
+	if j.lastSeqByWriter == nil {
+		j.lastSeqByWriter = map[string]uint64{}
 	}
 	for _, b := range blocks {
-		head := headOf(b)
-		if head.PrevSeq > max(j.chains[b.Subject], j.resumed) {
+		head := parseBlockHeader(b)
+		if head.PrevSeq > max(j.lastSeqByWriter[b.Subject], j.resumedAtSeq) {
 			c.WarnAlways("the cluster did not deliver sequence %d of the audit log: %s has a gap before %d. unibusctl cluster check --deep",
 				head.PrevSeq, j.path, b.Seq)
 		}
-		j.chains[b.Subject] = b.Seq
+		j.lastSeqByWriter[b.Subject] = b.Seq
 	}
 }
 
-// blockHead is the zero value for a message that is no block.
-type blockHead struct {
+// blockHeader is the first line of an audit block. It is zero for a message that is not a block.
+type blockHeader struct {
 	At      time.Time `json:"at"`
 	PrevSeq uint64    `json:"prev_seq"`
 }
 
-func headOf(b bus.AuditBlock) (head blockHead) {
+func parseBlockHeader(b bus.AuditBlock) (head blockHeader) {
 	line, _, _ := bytes.Cut(b.Data, []byte("\n"))
 	_ = json.Unmarshal(line, &head) // audit verify reports such a message
 	return head

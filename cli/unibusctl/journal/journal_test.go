@@ -15,19 +15,19 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// blocks are messages 1 to n, of which no lines can be made but their own.
-func blocks(from, to uint64) (out []bus.AuditBlock) {
+// makeBlocks returns placeholder audit messages with the sequences from through to.
+func makeBlocks(from, to uint64) (out []bus.AuditBlock) {
 	for seq := from; seq <= to; seq++ {
 		out = append(out, bus.AuditBlock{Seq: seq, Subject: "unibus.audit.x", Data: fmt.Append(nil, "message ", seq)})
 	}
 	return out
 }
 
-// Wherever a program stops, and whatever becomes of its file, the next one goes on there: the
-// files in their order have each message once.
+// An export resumes correctly wherever it was stopped and whatever happened to its file: the files, read in order,
+// contain each message exactly once.
 func TestResume(t *testing.T) {
 	want := []byte{}
-	for _, b := range blocks(1, 9) {
+	for _, b := range makeBlocks(1, 9) {
 		want = append(want, audit.Lines(b)...)
 	}
 	for name, between := range map[string]func(file string) error{
@@ -45,9 +45,9 @@ func TestResume(t *testing.T) {
 		"rotated by date":            func(file string) error { return os.Rename(file, file+"-20261224") },
 		"killed, and rotated before": func(file string) error { return errors.Join(appendTo(file, `{"seq":6,`), os.Rename(file, file+".1")) },
 		"killed before it noted the place": func(file string) error {
-			return errors.Join(os.WriteFile(file+placeSuffix, []byte("00000000000000000003\n"), 0o600), os.Rename(file, file+".1"))
+			return errors.Join(os.WriteFile(file+cursorSuffix, []byte("00000000000000000003\n"), 0o600), os.Rename(file, file+".1"))
 		},
-		"without the place": func(file string) error { return os.Remove(file + placeSuffix) },
+		"without the place": func(file string) error { return os.Remove(file + cursorSuffix) },
 		"moved away":        func(file string) error { return os.Rename(file, filepath.Join(filepath.Dir(file), "old")) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -59,11 +59,11 @@ func TestResume(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer j.Close()
-				if j.last != from-1 {
-					t.Errorf("it goes on after %d, not after %d", j.last, from-1)
+				if j.lastSeq != from-1 {
+					t.Errorf("it goes on after %d, not after %d", j.lastSeq, from-1)
 				}
 				err = j.Follow(t.Context(), new(term.Console), func(_ context.Context, after uint64) (bus.AuditBlocks, error) {
-					return bus.AuditBlocks{Blocks: blocks(after+1, min(after+2, to)), First: 1, Last: to}, nil
+					return bus.AuditBlocks{Blocks: makeBlocks(after+1, min(after+2, to)), First: 1, Last: to}, nil
 				}, true)
 				if err != nil {
 					t.Fatal(err)
@@ -105,16 +105,16 @@ func TestFullDisk(t *testing.T) {
 	if err := os.Symlink("/dev/full", file); err != nil {
 		t.Fatal(err)
 	}
-	place, err := os.Create(file + placeSuffix) //nolint:gosec // of this test
+	cursorFile, err := os.Create(file + cursorSuffix) //nolint:gosec // of this test
 	if err != nil {
 		t.Fatal(err)
 	}
-	j := &Journal{path: file, file: full, place: place}
+	j := &Journal{path: file, file: full, cursorFile: cursorFile}
 	defer j.Close()
-	_, err = j.step(t.Context(), new(term.Console), func(context.Context, uint64) (bus.AuditBlocks, error) {
-		return bus.AuditBlocks{Blocks: blocks(1, 2), First: 1, Last: 2}, nil
+	_, err = j.exportBatch(t.Context(), new(term.Console), func(context.Context, uint64) (bus.AuditBlocks, error) {
+		return bus.AuditBlocks{Blocks: makeBlocks(1, 2), First: 1, Last: 2}, nil
 	})
-	if bus.CodeOf(err) != bus.Unavailable || !strings.Contains(err.Error(), "no space") || j.last != 0 {
-		t.Errorf("%d %v", j.last, err)
+	if bus.CodeOf(err) != bus.Unavailable || !strings.Contains(err.Error(), "no space") || j.lastSeq != 0 {
+		t.Errorf("%d %v", j.lastSeq, err)
 	}
 }

@@ -40,13 +40,13 @@ const (
 // confValue is one value. kind says which of the fields text, fields and items is
 // set. All methods accept a nil *confValue, which is a missing value.
 type confValue struct {
-	kind   confKind
-	pos    confPos     // of the variable's definition, if the value is a variable
-	text   string      // a scalar as in the file, without quotes and escapes
-	num    float64     // of a confNumber
-	yes    bool        // of a confBool
-	fields []confField // sorted by position
-	items  []*confValue
+	kind      confKind
+	pos       confPos     // of the variable's definition, if the value is a variable
+	text      string      // a scalar as in the file, without quotes and escapes
+	num       float64     // set for a confNumber
+	boolValue bool        // set for a confBool
+	fields    []confField // sorted by position
+	items     []*confValue
 }
 
 type confField struct {
@@ -54,10 +54,10 @@ type confField struct {
 	value *confValue
 }
 
-// at follows a path of keys, such as "cluster.listen|port". A bar separates aliases,
+// lookup follows a path of keys, such as "cluster.listen|port". A bar separates aliases,
 // of which the first one that is set counts. nats-server ignores the case of keys; of
 // two keys that differ only in case, the last one counts.
-func (v *confValue) at(path string) *confValue {
+func (v *confValue) lookup(path string) *confValue {
 	if v == nil {
 		return nil
 	}
@@ -67,7 +67,7 @@ func (v *confValue) at(path string) *confValue {
 			switch {
 			case !strings.EqualFold(f.key, name):
 			case more:
-				return f.value.at(rest)
+				return f.value.lookup(rest)
 			default:
 				return f.value
 			}
@@ -83,7 +83,7 @@ func (v *confValue) string() string {
 	return v.text
 }
 
-func (v *confValue) isTrue() bool { return v != nil && v.yes }
+func (v *confValue) isTrue() bool { return v != nil && v.boolValue }
 
 // number returns a numeric value. Its suffix is applied: 1K is 1000, 1KB is 1024.
 func (v *confValue) number() (float64, bool) {
@@ -127,38 +127,37 @@ func (v *confValue) walk(key string, visit func(key string, v *confValue)) {
 
 // confError is an error in a configuration, with its position and a fix.
 type confError struct {
-	pos      confPos
-	problem  string
-	fix      string
-	unwanted error // set if the file could not be read, nil if its text is wrong
+	pos     confPos
+	problem string
+	fix     string
+	readErr error // set if the file could not be read, nil if its text is wrong
 }
 
 func (e *confError) Error() string {
 	return fmt.Sprintf("%s:%d: %s", e.pos.file, e.pos.line, e.problem)
 }
 
-func (e *confError) Unwrap() error { return e.unwanted }
+func (e *confError) Unwrap() error { return e.readErr }
 
 // confFile is a parsed configuration, including all its files.
 type confFile struct {
 	root     *confValue
 	files    []string // in the order of their includes
-	replaced []confReplaced
+	replaced []replacedBlock
 
-	tree    map[string]any // result of the parser
-	written map[confKey]string
+	tree      map[string]any // result of the parser
+	rawValues map[confKey]string
 }
 
-// confReplaced is a block without effect, because a later one of the same name
+// replacedBlock is a block without effect, because a later one of the same name
 // replaces it.
-type confReplaced struct {
-	name    string
-	by, was confPos
+type replacedBlock struct {
+	name           string
+	newPos, oldPos confPos
 }
 
-// confKey is a key at its position. written maps it to the first word of its
-// value in the file, because the parser returns 1000000 for 1m, and for a
-// variable its value.
+// confKey is a key at its position. confFile.rawValues maps it to the source text of its value, because the parser
+// expands 1m to 1000000 and variables to their values.
 type confKey struct {
 	pos confPos
 	key string
@@ -167,13 +166,13 @@ type confKey struct {
 // readConf parses path and all included files. A variable that no file defines
 // comes from the environment of this process.
 func readConf(path string) (*confFile, error) {
-	c := &confFile{written: map[confKey]string{}}
-	tree, err := c.read(path, confPos{path, 1}, nil, &confBlock{blocks: map[string]confPos{}})
+	c := &confFile{rawValues: map[confKey]string{}}
+	tree, err := c.parseFile(path, confPos{path, 1}, nil, &confBlock{blocks: map[string]confPos{}})
 	if err != nil {
 		return nil, err
 	}
 	c.tree = tree
-	c.root = c.value("", tree)
+	c.root = c.convertValue("", tree)
 	return c, nil
 }
 
@@ -183,16 +182,15 @@ type confBlock struct {
 	blocks map[string]confPos // the blocks inside, by name
 }
 
-// confWord matches comments, strings, includes, URLs, brackets and bare words.
-var confWord = regexp.MustCompile(`(?i)#.*|//.*|"(?:\\.|[^"\\])*"|'[^']*'|` +
+// confTokenPattern matches comments, strings, includes, URLs, brackets and bare words.
+var confTokenPattern = regexp.MustCompile(`(?i)#.*|//.*|"(?:\\.|[^"\\])*"|'[^']*'|` +
 	`include[ \t]+("[^"]*"|'[^']*'|[^\s;}]+)|[a-z+-]+://[^\s,;\]}]*|[{}\[\]]|[^\s{}\[\],;:=]+`)
 
-// read scans one file, reads the files that it includes into the block outer, and
-// parses it. from is the position of the include.
+// parseFile scans one file, reads the files that it includes into the block outer, and parses it. from is the position
+// of the include.
 //
-// Like the server, read parses each file by itself, so an error always has a line
-// of that file.
-func (c *confFile) read(path string, from confPos, open []string, outer *confBlock) (map[string]any, error) {
+// Like the server, it parses each file separately, so an error always refers to a line of that file.
+func (c *confFile) parseFile(path string, from confPos, open []string, outer *confBlock) (map[string]any, error) {
 	if slices.Contains(open, path) {
 		return nil, &confError{pos: from, problem: "includes itself through " + path, fix: "remove the include"}
 	}
@@ -204,7 +202,7 @@ func (c *confFile) read(path string, from confPos, open []string, outer *confBlo
 			fix: "create it, it may be empty, or remove the include (paths are relative to this file)",
 		}
 	case err != nil:
-		return nil, &confError{pos: from, problem: err.Error(), fix: "run as a user who may read the configuration", unwanted: err}
+		return nil, &confError{pos: from, problem: err.Error(), fix: "run as a user who may read the configuration", readErr: err}
 	}
 	c.files = append(c.files, path)
 	open = append(slices.Clip(open), path)
@@ -215,7 +213,7 @@ func (c *confFile) read(path string, from confPos, open []string, outer *confBlo
 		}
 	}
 	text, opened, last := string(data), []*confBlock{outer}, confKey{}
-	for _, span := range confWord.FindAllStringSubmatchIndex(text, -1) {
+	for _, span := range confTokenPattern.FindAllStringSubmatchIndex(text, -1) {
 		word, at := text[span[0]:span[1]], confPos{path, 1 + strings.Count(text[:span[0]], "\n")}
 		inner := opened[len(opened)-1]
 		switch {
@@ -223,13 +221,13 @@ func (c *confFile) read(path string, from confPos, open []string, outer *confBlo
 			continue
 		case span[2] >= 0:
 			included := strings.Trim(text[span[2]:span[3]], `"'`)
-			if _, err := c.read(filepath.Join(filepath.Dir(path), included), at, open, inner); err != nil {
+			if _, err := c.parseFile(filepath.Join(filepath.Dir(path), included), at, open, inner); err != nil {
 				return nil, err
 			}
 		case word == "{", word == "[":
 			name := strings.ToLower(last.key)
 			if was, ok := inner.blocks[name]; ok && name != "" && word == "{" {
-				c.replaced = append(c.replaced, confReplaced{last.key, last.pos, was})
+				c.replaced = append(c.replaced, replacedBlock{last.key, last.pos, was})
 			}
 			inner.blocks[name] = last.pos
 			opened = append(opened, &confBlock{at, map[string]confPos{}})
@@ -237,7 +235,7 @@ func (c *confFile) read(path string, from confPos, open []string, outer *confBlo
 			opened = opened[:len(opened)-1]
 		default:
 			if last.key != "" {
-				c.written[last] = word
+				c.rawValues[last] = word
 			}
 			if quote := word[:1]; strings.Contains(`"'`, quote) && (len(word) == 1 || !strings.HasSuffix(word, quote)) {
 				opened = append(opened, &confBlock{at, map[string]confPos{}})
@@ -249,18 +247,18 @@ func (c *confFile) read(path string, from confPos, open []string, outer *confBlo
 	}
 	tree, err := conf.ParseFileWithChecks(path)
 	if err != nil {
-		return nil, unparsed(err, path, opened[1:])
+		return nil, locateParseError(err, path, opened[1:])
 	}
 	return tree, nil
 }
 
-var parseError = regexp.MustCompile(`^(?:Parse error|variable reference for '([^']*)') on line (\d+)(?:: '(.*)'| .*)$`)
+var parseErrorPattern = regexp.MustCompile(`^(?:Parse error|variable reference for '([^']*)') on line (\d+)(?:: '(.*)'| .*)$`)
 
-// unparsed adds the position to an error of the parser. If a block is still open
+// locateParseError adds the position to an error of the parser. If a block is still open
 // at the end of the file, that is the beginning of the innermost open block.
-func unparsed(err error, path string, open []*confBlock) error {
+func locateParseError(err error, path string, open []*confBlock) error {
 	out := &confError{pos: confPos{path, 1}, problem: err.Error(), fix: "correct the line; nats-server -t shows what it expects"}
-	m := parseError.FindStringSubmatch(err.Error())
+	m := parseErrorPattern.FindStringSubmatch(err.Error())
 	if m == nil {
 		return out
 	}
@@ -286,35 +284,37 @@ type confToken interface {
 
 func tokenPos(t confToken) confPos { return confPos{t.SourceFile(), t.Line()} }
 
-func (c *confFile) value(key string, parsed any) *confValue {
+func (c *confFile) convertValue(key string, parsed any) *confValue {
 	v := &confValue{}
 	written := ""
 	if token, ok := parsed.(confToken); ok {
 		v.pos, parsed = tokenPos(token), token.Value()
-		written = c.written[confKey{v.pos, key}]
+		written = c.rawValues[confKey{v.pos, key}]
 		if name, ok := strings.CutPrefix(written, "$"); ok {
 			if definition, ok := c.tree[name].(confToken); ok {
 				v.pos = tokenPos(definition)
-				written = c.written[confKey{v.pos, name}]
+				written = c.rawValues[confKey{v.pos, name}]
 			}
 		}
 	}
 	switch x := parsed.(type) {
 	case map[string]any:
 		for name, value := range x {
-			v.fields = append(v.fields, confField{name, c.value(name, value)})
+			v.fields = append(v.fields, confField{name, c.convertValue(name, value)})
 		}
-		slices.SortFunc(v.fields, func(a, b confField) int { return cmp.Or(c.order(a.value.pos, b.value.pos), cmp.Compare(a.key, b.key)) })
+		slices.SortFunc(v.fields, func(a, b confField) int {
+			return cmp.Or(c.comparePos(a.value.pos, b.value.pos), cmp.Compare(a.key, b.key))
+		})
 		if key == "" && len(v.fields) > 0 { // for a block in a list the parser returns the position of its end
 			v.pos = v.fields[0].value.pos
 		}
 	case []any:
 		v.kind = confArray
 		for _, item := range x {
-			v.items = append(v.items, c.value("", item))
+			v.items = append(v.items, c.convertValue("", item))
 		}
 	case bool:
-		v.kind, v.yes, v.text = confBool, x, strconv.FormatBool(x)
+		v.kind, v.boolValue, v.text = confBool, x, strconv.FormatBool(x)
 	case int64:
 		v.kind, v.num, v.text = confNumber, float64(x), strconv.FormatInt(x, 10)
 	case float64:
@@ -328,6 +328,6 @@ func (c *confFile) value(key string, parsed any) *confValue {
 	return v
 }
 
-func (c *confFile) order(a, b confPos) int {
+func (c *confFile) comparePos(a, b confPos) int {
 	return cmp.Or(cmp.Compare(slices.Index(c.files, a.file), slices.Index(c.files, b.file)), cmp.Compare(a.line, b.line))
 }

@@ -19,45 +19,46 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// files checks the permissions of the node's directory, and the environment files
+// checkFiles checks the permissions of the node's directory, and the environment files
 // of the services.
-func (l *linter) files() {
+func (l *linter) checkFiles() {
 	_ = filepath.WalkDir(l.dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
-			l.found(term.Unknown, confPos{file: path}, err.Error(), "run as a user who may read it, such as root")
+			l.addFinding(term.Unknown, confPos{file: path}, err.Error(), "run as a user who may read it, such as root")
 			return nil
 		}
-		if mode, ok := modeOf(path); ok && mode&0o022 != 0 && d.Type()&fs.ModeSymlink == 0 {
-			l.critical(confPos{file: path}, fmt.Sprintf("others can change it (mode %04o), and with it who gets in", mode), "chmod go-w "+path)
+		if mode, ok := fileMode(path); ok && mode&0o022 != 0 && d.Type()&fs.ModeSymlink == 0 {
+			l.addCritical(confPos{file: path}, fmt.Sprintf("others can change it (mode %04o), and with it who gets in",
+				mode), "chmod go-w "+path)
 		}
 		if filepath.Ext(path) == ".env" {
-			l.envFile(path)
+			l.checkEnvFile(path)
 		}
 		return nil
 	})
 }
 
-// edits warns of manual changes that the next render would undo, because the node
-// may need them. It is silent if there is a critical finding, which may be about
-// the same edit. files reports unreadable files.
-func (l *linter) edits() {
+// checkManualEdits warns of manual changes that the next render would undo, because the node may need them. It is
+// skipped if there is a critical finding, which may be about the same edit. Unreadable files are reported by
+// checkFiles.
+func (l *linter) checkManualEdits() {
 	if l.findings.Worst() == term.Critical {
 		return
 	}
 	for _, name := range nodeconf.TemplateNames() {
 		data, err := os.ReadFile(l.path(name))
 		if edited, _ := nodeconf.Edited(data); err == nil && edited {
-			l.found(term.Warning, confPos{file: l.path(name)}, "was edited after it was rendered, and the next render takes that back",
+			l.addFinding(term.Warning, confPos{file: l.path(name)}, "was edited after it was rendered, and the next render takes that back",
 				"move it to "+nodeconf.LocalConf+" or nodes.env, and render again")
 		}
 	}
 }
 
-// envFile finds placeholders and seeds in the KEY=VALUE lines of a file.
-func (l *linter) envFile(path string) {
+// checkEnvFile finds placeholders and seeds in the KEY=VALUE lines of a file.
+func (l *linter) checkEnvFile(path string) {
 	data, err := os.ReadFile(path)
 	if err != nil {
-		l.found(term.Unknown, confPos{file: path}, err.Error(), "run as a user who may read it, such as root")
+		l.addFinding(term.Unknown, confPos{file: path}, err.Error(), "run as a user who may read it, such as root")
 		return
 	}
 	n := 0
@@ -71,15 +72,16 @@ func (l *linter) envFile(path string) {
 		at := confPos{path, n}
 		switch {
 		case nodes.IsPlaceholder(value) || strings.Contains(value, "{{"):
-			l.critical(at, fmt.Sprintf("%s is still the placeholder %s", key, term.Quote(value)), "write the real value")
+			l.addCritical(at, fmt.Sprintf("%s is still the placeholder %s", key, term.Quote(value)), "write the real value")
 		case isSeed(value):
-			l.critical(at, key+" holds a secret seed: an environment can be read from outside the process", "keep seeds in creds only, and make new ones")
+			l.addCritical(at, key+" holds a secret seed: an environment can be read from outside the process",
+				"keep seeds in creds only, and make new ones")
 		}
 	}
 }
 
-// seedNames maps the public keys of this node's seeds to their names. It skips
-// unreadable seeds; keys reports them.
+// seedNames maps the public keys of this node's seeds to their names. It skips unreadable seeds, which checkKeys
+// reports.
 func (l *linter) seedNames() map[string]string {
 	names := map[string]string{}
 	for _, k := range nodeconf.Keys() {
@@ -94,57 +96,59 @@ func (l *linter) seedNames() map[string]string {
 
 func (l *linter) seedPath(k nodeconf.Key) string { return l.path("creds/" + k.File()) }
 
-// keys checks each seed file, and that the configuration has its public key.
-func (l *linter) keys() {
+// checkKeys checks each seed file, and that the configuration has its public key.
+func (l *linter) checkKeys() {
 	for _, k := range nodeconf.Keys() {
 		at, missing := confPos{file: l.seedPath(k)}, "a service cannot log in"
 		if !k.OnNode {
 			if missing = ""; term.Exists(at.file) {
-				l.critical(at, "is a break-glass key, and no service of a node needs it", "keep it off the nodes: move it to where config init made it")
+				l.addCritical(at, "is a break-glass key, and no service of a node needs it",
+					"keep it off the nodes: move it to where config init made it")
 			}
 		}
-		if public, ok := l.seed(k, at, missing); ok {
-			l.keyIsKnown(k, at, public)
+		if public, ok := l.checkSeedFile(k, at, missing); ok {
+			l.checkKeyInConfig(k, at, public)
 		}
 		if k.Second() { // while a key is replaced, the auth services accept both generations
-			l.seed(k, confPos{file: l.path("creds/" + k.NextFile())}, "unibus-authcallout does not start without it")
+			l.checkSeedFile(k, confPos{file: l.path("creds/" + k.NextFile())}, "unibus-authcallout does not start without it")
 		}
 	}
 }
 
-// seed checks a file with a seed of k, and returns its public key if the file is
+// checkSeedFile checks a file with a seed of k, and returns its public key if the file is
 // valid. missing is the consequence of a missing file, or "" if the file is
 // optional.
-func (l *linter) seed(k nodeconf.Key, at confPos, missing string) (public string, ok bool) {
+func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, missing string) (public string, ok bool) {
 	data, err := os.ReadFile(at.file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		if missing != "" {
-			l.critical(at, "is missing: "+missing, fixRender)
+			l.addCritical(at, "is missing: "+missing, hintRenderAgain)
 		}
 		return "", false
 	case err != nil:
-		l.found(term.Unknown, at, err.Error(), "run as a user who may read it, such as root")
+		l.addFinding(term.Unknown, at, err.Error(), "run as a user who may read it, such as root")
 		return "", false
 	}
-	if mode, ok := modeOf(at.file); ok && mode&0o077 != 0 {
-		l.critical(at, fmt.Sprintf("is a secret that others can read (mode %04o)", mode), bus.Command("chmod 600 %s, and make a new one if others were on this machine", at.file))
+	if mode, ok := fileMode(at.file); ok && mode&0o077 != 0 {
+		l.addCritical(at, fmt.Sprintf("is a secret that others can read (mode %04o)", mode),
+			bus.Command("chmod 600 %s, and make a new one if others were on this machine", at.file))
 	}
 	if public, err = k.Public(data); err != nil {
-		l.critical(at, err.Error(), "restore it from what config init made; "+fixRender)
+		l.addCritical(at, err.Error(), "restore it from what config init made; "+hintRenderAgain)
 		return "", false
 	}
 	return public, true
 }
 
-// keyIsKnown checks that the configuration has the public key in the right place.
-func (l *linter) keyIsKnown(k nodeconf.Key, at confPos, public string) {
+// checkKeyInConfig checks that the configuration has the public key in the right place.
+func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 	switch k.Prefix {
 	case nkeys.PrefixByteAccount, nkeys.PrefixByteCurve:
-		v := l.get(calloutPath + "." + k.Name)
+		v := l.setting(calloutPath + "." + k.Name)
 		valid := nkeys.IsValidPublicAccountKey(v.string()) || nkeys.IsValidPublicCurveKey(v.string())
 		if valid && v.text != public {
-			l.critical(v.pos, fmt.Sprintf("auth_callout.%s is not the public key of %s: no answer of the callout would be believed", k.Name, at.file), fixRender)
+			l.addCritical(v.pos, fmt.Sprintf("auth_callout.%s is not the public key of %s: no answer of the callout would be believed", k.Name, at.file), hintRenderAgain)
 		}
 	default:
 		_, account, _ := strings.Cut(k.Name, "-")
@@ -154,31 +158,32 @@ func (l *linter) keyIsKnown(k nodeconf.Key, at confPos, public string) {
 				return
 			}
 		}
-		l.critical(at, fmt.Sprintf("its public key %s is no user of account %s: the service cannot log in", public, account), fixRender)
+		l.addCritical(at, fmt.Sprintf("its public key %s is no user of account %s: the service cannot log in", public,
+			account), hintRenderAgain)
 	}
 }
 
-// certificates checks the certificate files that the configuration names. It also
+// checkCertificates checks the certificate files that the configuration names. It also
 // checks the tls directory, by the rules of `unibusctl pki verify`.
-func (l *linter) certificates() {
-	l.references()
-	n, known := l.self()
+func (l *linter) checkCertificates() {
+	l.checkTLSPaths()
+	n, known := l.inventoryNode()
 	inventory := ""
-	switch name := l.get("server_name").string(); {
+	switch name := l.setting("server_name").string(); {
 	case known:
-		inventory = l.inv.Path
-	case l.inv == nil:
+		inventory = l.inventory.Path
+	case l.inventory == nil:
 		n.Name = name
 	}
 	l.findings = append(l.findings, pki.VerifyNode(pki.Dir(l.path("tls")), n, inventory, l.now).Findings...)
 	if !known {
-		l.namedInCertificates()
+		l.checkCertificateNames()
 	}
 }
 
-// namedInCertificates checks that the certificates name the addresses of the
+// checkCertificateNames checks that the certificates name the addresses of the
 // configuration. It is used if there is no inventory with the addresses.
-func (l *linter) namedInCertificates() {
+func (l *linter) checkCertificateNames() {
 	for _, c := range []struct {
 		role  pki.Leaf
 		paths []string
@@ -192,7 +197,7 @@ func (l *linter) namedInCertificates() {
 			continue // pki.VerifyNode has reported it
 		}
 		for _, path := range c.paths {
-			v := l.get(path)
+			v := l.setting(path)
 			host := v.string()
 			if h, _, err := net.SplitHostPort(host); err == nil {
 				host = h
@@ -202,15 +207,16 @@ func (l *linter) namedInCertificates() {
 				continue
 			}
 			if !slices.Contains(pki.Names(cert), pki.CanonicalName(host)) {
-				l.critical(v.pos, fmt.Sprintf("%s is %s, which %s does not name: TLS to it fails", spelled(path), host, file), "issue a certificate that names it, or listen on an address it names")
+				l.addCritical(v.pos, fmt.Sprintf("%s is %s, which %s does not name: TLS to it fails", canonicalPath(path),
+					host, file), "issue a certificate that names it, or listen on an address it names")
 			}
 		}
 	}
 }
 
-// references checks the file names in the configuration. A manual edit easily
+// checkTLSPaths checks the file names in the configuration. A manual edit easily
 // confuses the files of the two CAs.
-func (l *linter) references() {
+func (l *linter) checkTLSPaths() {
 	for _, r := range []struct{ path, want, why string }{ // want: the file of the tls directory that the setting must name
 		{"tls.cert_file", "server.crt", "clients trust the client CA alone"},
 		{"tls.key_file", "server.key", "it belongs to server.crt"},
@@ -218,29 +224,30 @@ func (l *linter) references() {
 		{"cluster.tls.key_file", "route.key", "it belongs to route.crt"},
 		{"cluster.tls.ca_file", "cluster-ca.crt", "with another CA, whoever has one of its certificates could join as a node"},
 	} {
-		v := l.get(r.path)
+		v := l.setting(r.path)
 		switch {
 		case !isSet(v):
-			l.critical(l.where(r.path), r.path+" is missing: this connection would be without encryption or authentication", fixRender)
+			l.addCritical(l.settingPos(r.path),
+				r.path+" is missing: this connection would be without encryption or authentication", hintRenderAgain)
 		case !filepath.IsAbs(v.text):
-			l.critical(v.pos, fmt.Sprintf("%s is %s: relative to wherever the server is started", r.path, v.text), fixRender)
+			l.addCritical(v.pos, fmt.Sprintf("%s is %s: relative to wherever the server is started", r.path, v.text), hintRenderAgain)
 		case filepath.Base(v.text) != r.want || filepath.Base(filepath.Dir(v.text)) != "tls":
-			l.critical(v.pos, fmt.Sprintf("%s is %s, not tls/%s: %s", r.path, v.text, r.want, r.why), "name tls/"+r.want)
+			l.addCritical(v.pos, fmt.Sprintf("%s is %s, not tls/%s: %s", r.path, v.text, r.want, r.why), "name tls/"+r.want)
 		}
 	}
-	if v := l.get("tls.ca_file"); isSet(v) && filepath.Base(v.text) != "client-ca.crt" {
-		l.critical(v.pos, fmt.Sprintf("tls.ca_file is %s, not tls/client-ca.crt: clients and routes must never share a CA", v.text), "remove it, or name tls/client-ca.crt")
+	if v := l.setting("tls.ca_file"); isSet(v) && filepath.Base(v.text) != "client-ca.crt" {
+		l.addCritical(v.pos, fmt.Sprintf("tls.ca_file is %s, not tls/client-ca.crt: clients and routes must never share a CA", v.text), "remove it, or name tls/client-ca.crt")
 	}
 }
 
-// etc returns the node's directory according to the paths in the configuration.
+// configuredEtcDir returns the node's directory according to the paths in the configuration.
 // It differs from the real directory if the configuration was rendered for
 // another place (config render --etc).
-func (l *linter) etc() string {
+func (l *linter) configuredEtcDir() string {
 	if l.conf == nil {
 		return ""
 	}
-	v := l.get("tls.cert_file")
+	v := l.setting("tls.cert_file")
 	if !isSet(v) || !filepath.IsAbs(v.text) {
 		return ""
 	}

@@ -30,38 +30,38 @@ type Options struct {
 // reads files and runs nats-server -t. If it cannot read or run something, it
 // adds a finding of severity Unknown.
 func Check(ctx context.Context, o Options) term.Findings {
-	l := &linter{dir: filepath.Clean(o.Dir), inv: o.Inventory, now: o.Now}
+	l := &linter{dir: filepath.Clean(o.Dir), inventory: o.Inventory, now: o.Now}
 	l.check(o.Against)
-	l.tryServer(ctx, o.Server)
+	l.validateWithServer(ctx, o.Server)
 	l.findings.Sort()
 	return l.findings
 }
 
 // linter checks one node's directory and collects the findings. It only reads.
 type linter struct {
-	dir string
-	inv *nodes.Inventory // nil: no comparison
-	now time.Time
+	dir       string
+	inventory *nodes.Inventory // nil: no comparison
+	now       time.Time
 
-	conf     *confFile // nil until read
+	conf     *confFile // nil until loadConfig succeeds
 	running  *linter   // the configuration that the server runs with; nil: no comparison
 	findings term.Findings
 }
 
-func (l *linter) found(s term.Severity, at confPos, problem, fix string) {
+func (l *linter) addFinding(s term.Severity, at confPos, problem, fix string) {
 	f := term.Finding{File: at.file, Line: at.line, Severity: s, Problem: problem, Fix: fix}
 	if !slices.Contains(l.findings, f) {
 		l.findings = append(l.findings, f)
 	}
 }
 
-func (l *linter) critical(at confPos, problem, fix string) {
-	l.found(term.Critical, at, problem, fix)
+func (l *linter) addCritical(at confPos, problem, fix string) {
+	l.addFinding(term.Critical, at, problem, fix)
 }
 
-// reported reports whether this line has a critical finding already. It lets the
+// hasCriticalAt reports whether this line has a critical finding already. It lets the
 // rules report one mistake once.
-func (l *linter) reported(at confPos) bool {
+func (l *linter) hasCriticalAt(at confPos) bool {
 	return slices.ContainsFunc(l.findings, func(f term.Finding) bool {
 		return f.File == at.file && f.Line == at.line && f.Severity == term.Critical
 	})
@@ -70,14 +70,14 @@ func (l *linter) reported(at confPos) bool {
 // path returns the path of a file in the node's directory.
 func (l *linter) path(name string) string { return filepath.Join(l.dir, filepath.FromSlash(name)) }
 
-// get returns a setting of nats-server, or nil if it is not set.
-func (l *linter) get(path string) *confValue { return l.conf.root.at(path) }
+// setting returns a setting of nats-server, or nil if it is not set.
+func (l *linter) setting(path string) *confValue { return l.conf.root.lookup(path) }
 
-// where returns the position at which to correct a setting: its own, or that of
+// settingPos returns the position at which to correct a setting: its own, or that of
 // the innermost existing block around it.
-func (l *linter) where(path string) confPos {
+func (l *linter) settingPos(path string) confPos {
 	for path != "" {
-		if v := l.get(path); v != nil {
+		if v := l.setting(path); v != nil {
 			return v.pos
 		}
 		path = path[:max(0, strings.LastIndexByte(path, '.'))]
@@ -87,24 +87,24 @@ func (l *linter) where(path string) confPos {
 
 // check runs all checks that do not need nats-server. against may be empty.
 func (l *linter) check(against string) {
-	if !l.read() {
+	if !l.loadConfig() {
 		return
 	}
-	l.settings()
-	l.text()
-	l.accounts()
-	l.network()
-	l.files()
-	l.keys()
-	l.certificates()
-	l.edits()
+	l.checkSettings()
+	l.checkValues()
+	l.checkAccounts()
+	l.checkNetwork()
+	l.checkFiles()
+	l.checkKeys()
+	l.checkCertificates()
+	l.checkManualEdits()
 	if against != "" {
-		l.against(filepath.Clean(against))
+		l.checkReloadFrom(filepath.Clean(against))
 	}
 }
 
-// read parses the configuration, and reports whether that worked.
-func (l *linter) read() bool {
+// loadConfig parses the configuration, and reports whether that worked.
+func (l *linter) loadConfig() bool {
 	conf, err := readConf(l.path(mainConf))
 	var broken *confError
 	switch {
@@ -112,19 +112,20 @@ func (l *linter) read() bool {
 		l.conf = conf
 		return true
 	case !errors.As(err, &broken):
-		l.found(term.Unknown, confPos{file: l.path(mainConf)}, err.Error(), "check the directory")
+		l.addFinding(term.Unknown, confPos{file: l.path(mainConf)}, err.Error(), "check the directory")
 	case errors.Is(err, fs.ErrNotExist):
-		l.found(term.Unknown, confPos{file: broken.pos.file}, "there is no such file", "name with --dir what unibusctl config render wrote")
-	case broken.unwanted != nil:
-		l.found(term.Unknown, broken.pos, broken.problem, broken.fix)
+		l.addFinding(term.Unknown, confPos{file: broken.pos.file}, "there is no such file",
+			"name with --dir what unibusctl config render wrote")
+	case broken.readErr != nil:
+		l.addFinding(term.Unknown, broken.pos, broken.problem, broken.fix)
 	default:
-		l.critical(broken.pos, broken.problem, broken.fix)
+		l.addCritical(broken.pos, broken.problem, broken.fix)
 	}
 	return false
 }
 
-// modeOf returns a file's permissions. ok is false if the file does not exist.
-func modeOf(path string) (mode fs.FileMode, ok bool) {
+// fileMode returns a file's permissions. ok is false if the file does not exist.
+func fileMode(path string) (mode fs.FileMode, ok bool) {
 	info, err := os.Stat(path)
 	if err != nil {
 		return 0, false

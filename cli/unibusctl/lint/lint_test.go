@@ -16,8 +16,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// lab is a rendered node, its inventory, and a clock.
-type lab struct {
+// fixture is a rendered node, its inventory, and a clock.
+type fixture struct {
 	t    *testing.T
 	root string
 	dir  string // the node's etc
@@ -31,11 +31,11 @@ NODE_2="n2 public=198.18.0.2 private=10.0.0.2"
 NODE_3="n3 public=198.18.0.3 private=10.0.0.3"
 `
 
-// newLab makes keys and certificates; render then makes the node's directory.
-func newLab(t *testing.T) *lab {
+// newFixture makes keys and certificates; render then makes the node's directory.
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	l := &lab{t: t, root: t.TempDir(), now: time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)}
-	write(t, l.file("nodes.env"), inventoryText, 0o644)
+	l := &fixture{t: t, root: t.TempDir(), now: time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)}
+	writeFile(t, l.file("nodes.env"), inventoryText, 0o644)
 	must(nodeconf.Init(l.file("secrets"), rand.Reader, false))(t)
 	dir, m := pki.Dir(l.file("pki")), pki.Minter{Now: l.now, Rand: rand.Reader}
 	if err := dir.Init(m, nil, false); err != nil {
@@ -48,9 +48,9 @@ func newLab(t *testing.T) *lab {
 }
 
 // render returns a lab with a new node without faults, made from the same keys.
-func (l *lab) render(t *testing.T) *lab {
+func (l *fixture) render(t *testing.T) *fixture {
 	t.Helper()
-	n := &lab{t: t, root: l.root, dir: filepath.Join(t.TempDir(), "etc"), now: l.now}
+	n := &fixture{t: t, root: l.root, dir: filepath.Join(t.TempDir(), "etc"), now: l.now}
 	files := must(nodeconf.Node{
 		Inventory: l.inventory(), Name: "n1", Secrets: n.file("secrets"), PKI: pki.Dir(n.file("pki")), Etc: nodes.Etc, State: nodes.State,
 	}.Files())(t)
@@ -58,48 +58,48 @@ func (l *lab) render(t *testing.T) *lab {
 	return n
 }
 
-func (l *lab) file(name string) string { return filepath.Join(l.root, name) }
+func (l *fixture) file(name string) string { return filepath.Join(l.root, name) }
 
-func (l *lab) inventory() *nodes.Inventory {
+func (l *fixture) inventory() *nodes.Inventory {
 	l.t.Helper()
 	return must(nodes.ReadInventory(l.file("nodes.env")))(l.t)
 }
 
 // check runs all checks that do not need nats-server.
-func (l *lab) check(withInventory bool) *linter {
+func (l *fixture) check(withInventory bool) *linter {
 	l.t.Helper()
 	lint := &linter{dir: l.dir, now: l.now}
 	if withInventory {
-		lint.inv = l.inventory()
+		lint.inventory = l.inventory()
 	}
 	lint.check("")
 	return lint
 }
 
-// edit replaces old, which must occur once in the file.
-func (l *lab) edit(name, old, replacement string) {
+// replaceInFile replaces old, which must occur once in the file.
+func (l *fixture) replaceInFile(name, old, replacement string) {
 	l.t.Helper()
 	path := filepath.Join(l.dir, name)
 	text := string(must(os.ReadFile(path))(l.t))
 	if n := strings.Count(text, old); n != 1 {
 		l.t.Fatalf("%q stands %d times in %s:\n%s", old, n, name, text)
 	}
-	write(l.t, path, strings.Replace(text, old, replacement, 1), must(os.Stat(path))(l.t).Mode().Perm())
+	writeFile(l.t, path, strings.Replace(text, old, replacement, 1), must(os.Stat(path))(l.t).Mode().Perm())
 }
 
-func (l *lab) add(name, text string) {
+func (l *fixture) appendToFile(name, text string) {
 	l.t.Helper()
 	path := filepath.Join(l.dir, name)
-	write(l.t, path, string(must(os.ReadFile(path))(l.t))+text, must(os.Stat(path))(l.t).Mode().Perm())
+	writeFile(l.t, path, string(must(os.ReadFile(path))(l.t))+text, must(os.Stat(path))(l.t).Mode().Perm())
 }
 
-func (l *lab) copyFile(from, to string) {
+func (l *fixture) copyFile(from, to string) {
 	l.t.Helper()
 	to = filepath.Join(l.dir, to)
-	write(l.t, to, string(must(os.ReadFile(from))(l.t)), must(os.Stat(to))(l.t).Mode().Perm())
+	writeFile(l.t, to, string(must(os.ReadFile(from))(l.t)), must(os.Stat(to))(l.t).Mode().Perm())
 }
 
-func write(t *testing.T, path, text string, mode os.FileMode) {
+func writeFile(t *testing.T, path, text string, mode os.FileMode) {
 	t.Helper()
 	if err := os.WriteFile(path, []byte(text), mode); err != nil {
 		t.Fatal(err)
@@ -109,7 +109,7 @@ func write(t *testing.T, path, text string, mode os.FileMode) {
 	}
 }
 
-func lines(l *linter) string {
+func formatFindings(l *linter) string {
 	var b strings.Builder
 	for _, f := range l.findings {
 		b.WriteString(f.String() + "\n")
@@ -117,11 +117,11 @@ func lines(l *linter) string {
 	return b.String()
 }
 
-func TestFindsNothingInARenderedNode(t *testing.T) {
-	l := newLab(t)
+func TestRenderedNodeHasNoFindings(t *testing.T) {
+	l := newFixture(t)
 	for _, withInventory := range []bool{false, true} {
 		if got := l.render(t).check(withInventory); len(got.findings) > 0 {
-			t.Errorf("inventory %t: the rendered node has findings:\n%s", withInventory, lines(got))
+			t.Errorf("inventory %t: the rendered node has findings:\n%s", withInventory, formatFindings(got))
 		}
 	}
 }
@@ -134,11 +134,11 @@ const (
 )
 
 // seedOf and publicKey return keys that a test puts in the wrong place.
-func (l *lab) seedOf(name string) string {
+func (l *fixture) seedOf(name string) string {
 	return strings.TrimSpace(string(must(os.ReadFile(l.file("secrets/" + name + ".nk")))(l.t)))
 }
 
-func (l *lab) publicKey(name string) string {
+func (l *fixture) publicKey(name string) string {
 	l.t.Helper()
 	for _, k := range nodeconf.Keys() {
 		if k.Name == name {
@@ -149,39 +149,41 @@ func (l *lab) publicKey(name string) string {
 	return ""
 }
 
-// planted is one fault in an otherwise correct node, and the expected finding.
-type planted struct {
-	name  string
-	plant func(l *lab)
-	level term.Severity
-	in    string // file of the finding, below the node's directory
-	says  string // part of its line
+// faultCase is one fault injected into an otherwise correct node, and the expected finding.
+type faultCase struct {
+	name         string
+	inject       func(l *fixture)
+	wantSeverity term.Severity
+	wantFile     string // file of the finding, below the node's directory
+	wantText     string // substring of the finding
 }
 
-func plantedFaults() []planted {
-	edit := func(file, old, replacement string) func(*lab) {
-		return func(l *lab) { l.edit(file, old, replacement) }
+func faultCases() []faultCase {
+	edit := func(file, old, replacement string) func(*fixture) {
+		return func(l *fixture) { l.replaceInFile(file, old, replacement) }
 	}
-	add := func(file, text string) func(*lab) { return func(l *lab) { l.add(file, text) } }
-	chmod := func(file string, mode os.FileMode) func(*lab) {
-		return func(l *lab) {
+	add := func(file, text string) func(*fixture) { return func(l *fixture) { l.appendToFile(file, text) } }
+	chmod := func(file string, mode os.FileMode) func(*fixture) {
+		return func(l *fixture) {
 			if err := os.Chmod(filepath.Join(l.dir, file), mode); err != nil {
 				l.t.Fatal(err)
 			}
 		}
 	}
 	critical, warning := term.Critical, term.Warning
-	return []planted{
+	return []faultCase{
 		{"server_name missing", edit(nodeconf.NodeConf, "server_name: \"n1\"\n", ""), critical, mainConf, "server_name is missing"},
 		{"server_name of no node", edit(nodeconf.NodeConf, `server_name: "n1"`, `server_name: "n9"`), critical, nodeconf.NodeConf, `there is no node "n9"`},
-		{"saved with a byte order mark", func(l *lab) { write(l.t, filepath.Join(l.dir, nodeconf.LocalConf), "\uFEFFmax_payload: 2MB\n", 0o644) }, critical, nodeconf.LocalConf, "byte order mark"},
-		{"saved as UTF-16", func(l *lab) {
-			write(l.t, filepath.Join(l.dir, nodeconf.LocalConf), "\xff\xfem\x00a\x00x\x00:\x001\x00", 0o644)
+		{"saved with a byte order mark", func(l *fixture) {
+			writeFile(l.t, filepath.Join(l.dir, nodeconf.LocalConf), "\uFEFFmax_payload: 2MB\n", 0o644)
+		}, critical, nodeconf.LocalConf, "byte order mark"},
+		{"saved as UTF-16", func(l *fixture) {
+			writeFile(l.t, filepath.Join(l.dir, nodeconf.LocalConf), "\xff\xfem\x00a\x00x\x00:\x001\x00", 0o644)
 		}, critical, nodeconf.LocalConf, "encoding of Notepad"},
 		{"duration without quotes", add(nodeconf.LocalConf, "write_deadline: 1m\n"), critical, nodeconf.LocalConf, `quote it: write_deadline: "1m"`},
 		{"sync_interval as a number", edit(jetstreamConf, "sync_interval: always", "sync_interval: 1m"), critical, jetstreamConf, "sync_interval: 1m is not always"},
-		{"route password by variable", func(l *lab) {
-			l.edit(nodeconf.SecretsConf, "@10.0.0.2", "@10.0.0.2:6250\",\n\"nats-route://unibus-route:$ROUTE_PASSWORD@10.0.0.2")
+		{"route password by variable", func(l *fixture) {
+			l.replaceInFile(nodeconf.SecretsConf, "@10.0.0.2", "@10.0.0.2:6250\",\n\"nats-route://unibus-route:$ROUTE_PASSWORD@10.0.0.2")
 		}, critical, nodeconf.SecretsConf, "$VARIABLE inside a URL"},
 		{"route password in another file", add(nodeconf.LocalConf, `X: ["nats-route://u:p4ss@10.0.0.2:6250"]`+"\n"), critical, nodeconf.LocalConf, "outside of conf.d/secrets.conf"},
 		{"monitor on every address", edit(nodeconf.NodeConf, `http: "127.0.0.1:8222"`, `http: "0.0.0.0:8222"`), critical, nodeconf.NodeConf, "without a password"},
@@ -191,24 +193,24 @@ func plantedFaults() []planted {
 		{"profiler", add(nodeconf.LocalConf, "prof_port: 6060\n"), critical, nodeconf.LocalConf, "profiler"},
 		{"placeholder in a setting", edit(clusterConf, `name: "unibus"`, `name: "CHANGE_ME"`), critical, clusterConf, `still the placeholder "CHANGE_ME"`},
 		{"placeholder in an environment file", edit("membership.env", "UNIBUS_NODE=n1", "UNIBUS_NODE=<node>"), critical, "membership.env", `UNIBUS_NODE is still the placeholder`},
-		{"seed in an environment file", func(l *lab) { l.add("membership.env", "KEY="+l.seedOf("ops")+"\n") }, critical, "membership.env", "secret seed"},
+		{"seed in an environment file", func(l *fixture) { l.appendToFile("membership.env", "KEY="+l.seedOf("ops")+"\n") }, critical, "membership.env", "secret seed"},
 		{"route trusts the client CA", edit(nodeconf.NodeConf, "tls/cluster-ca.crt", "tls/client-ca.crt"), critical, nodeconf.NodeConf, "cluster.tls.ca_file is"},
 		{"certificate by a relative path", edit(nodeconf.NodeConf, "/etc/unibus/tls/server.crt", "tls/server.crt"), critical, nodeconf.NodeConf, "relative to wherever"},
-		{"client CA in place of the cluster CA", func(l *lab) { l.copyFile(l.file("pki/client-ca.crt"), "tls/cluster-ca.crt") }, critical, "tls/cluster-ca.crt", "must never share one"},
-		{"leaf of the other CA", func(l *lab) {
+		{"client CA in place of the cluster CA", func(l *fixture) { l.copyFile(l.file("pki/client-ca.crt"), "tls/cluster-ca.crt") }, critical, "tls/cluster-ca.crt", "must never share one"},
+		{"leaf of the other CA", func(l *fixture) {
 			l.copyFile(l.file("pki/n1/server.crt"), "tls/route.crt")
 			l.copyFile(l.file("pki/n1/server.key"), "tls/route.key")
 		}, critical, "tls/route.crt", "signed by the client CA"},
-		{"certificate of another node", func(l *lab) {
+		{"certificate of another node", func(l *fixture) {
 			l.copyFile(l.file("pki/n2/server.crt"), "tls/server.crt")
 			l.copyFile(l.file("pki/n2/server.key"), "tls/server.key")
 		}, critical, "tls/server.crt", "belongs to node n2"},
-		{"certificate does not name the node's address", func(l *lab) {
-			write(l.t, l.file("nodes.env"), strings.Replace(inventoryText, "198.18.0.1", "198.18.0.77", 1), 0o644)
-			l.t.Cleanup(func() { write(l.t, l.file("nodes.env"), inventoryText, 0o644) })
+		{"certificate does not name the node's address", func(l *fixture) {
+			writeFile(l.t, l.file("nodes.env"), strings.Replace(inventoryText, "198.18.0.1", "198.18.0.77", 1), 0o644)
+			l.t.Cleanup(func() { writeFile(l.t, l.file("nodes.env"), inventoryText, 0o644) })
 		}, critical, "tls/server.crt", "does not name 198.18.0.77"},
-		{"expired", func(l *lab) { l.now = l.now.AddDate(3, 0, 0) }, critical, "tls/server.crt", "has expired"},
-		{"about to expire", func(l *lab) {
+		{"expired", func(l *fixture) { l.now = l.now.AddDate(3, 0, 0) }, critical, "tls/server.crt", "has expired"},
+		{"about to expire", func(l *fixture) {
 			cert := must(pki.ReadCert(filepath.Join(l.dir, "tls/server.crt")))(l.t)
 			l.now = cert.NotAfter.Add(-20 * day)
 		}, warning, "tls/server.crt", "expires in"},
@@ -217,11 +219,11 @@ func plantedFaults() []planted {
 		{"TLS key others can read", chmod("tls/route.key", 0o644), critical, "tls/route.key", "readable by others"},
 		{"secrets.conf others can read", chmod(nodeconf.SecretsConf, 0o644), critical, nodeconf.SecretsConf, "others can read"},
 		{"configuration others can write", chmod(accountsConf, 0o666), critical, accountsConf, "others can change it"},
-		{"seed missing", func(l *lab) { _ = os.Remove(filepath.Join(l.dir, "creds/issuer.nk")) }, critical, "creds/issuer.nk", "is missing"},
-		{"seed of another kind", func(l *lab) { l.copyFile(l.file("secrets/ops.nk"), "creds/issuer.nk") }, critical, "creds/issuer.nk", "does not hold one account seed"},
-		{"seed of another user", func(l *lab) { l.copyFile(l.file("secrets/ops.nk"), "creds/membership-ctrl.nk") }, critical, accountsConf, "may publish anything"},
-		{"service in the wrong account", func(l *lab) { l.copyFile(l.file("secrets/authcallout-bus.nk"), "creds/membership-ctrl.nk") }, critical, "creds/membership-ctrl.nk", "is no user of account CTRL"},
-		{"break glass on a node", func(l *lab) { write(l.t, filepath.Join(l.dir, "creds/ops.nk"), l.seedOf("ops"), 0o600) }, critical, "creds/ops.nk", "break-glass key"},
+		{"seed missing", func(l *fixture) { _ = os.Remove(filepath.Join(l.dir, "creds/issuer.nk")) }, critical, "creds/issuer.nk", "is missing"},
+		{"seed of another kind", func(l *fixture) { l.copyFile(l.file("secrets/ops.nk"), "creds/issuer.nk") }, critical, "creds/issuer.nk", "does not hold one account seed"},
+		{"seed of another user", func(l *fixture) { l.copyFile(l.file("secrets/ops.nk"), "creds/membership-ctrl.nk") }, critical, accountsConf, "may publish anything"},
+		{"service in the wrong account", func(l *fixture) { l.copyFile(l.file("secrets/authcallout-bus.nk"), "creds/membership-ctrl.nk") }, critical, "creds/membership-ctrl.nk", "is no user of account CTRL"},
+		{"break glass on a node", func(l *fixture) { writeFile(l.t, filepath.Join(l.dir, "creds/ops.nk"), l.seedOf("ops"), 0o600) }, critical, "creds/ops.nk", "break-glass key"},
 		{"leafnodes", add(nodeconf.LocalConf, "leafnodes { port: 7422 }\n"), critical, nodeconf.LocalConf, "leafnodes is set"},
 		{"websocket", add(nodeconf.LocalConf, "websocket { port: 8080, no_tls: true }\n"), critical, nodeconf.LocalConf, "websocket is set"},
 		{"mqtt", add(nodeconf.LocalConf, "mqtt { port: 1883 }\n"), critical, nodeconf.LocalConf, "mqtt is set"},
@@ -229,27 +231,27 @@ func plantedFaults() []planted {
 		{"no_auth_user", add(nodeconf.LocalConf, "no_auth_user: guest\n"), critical, nodeconf.LocalConf, "no_auth_user is set"},
 		{"user past the callout", edit(accountsConf, "  auth_callout {", "  token: s3same\n  auth_callout {"), critical, accountsConf, "authorization.token is set"},
 		{"callout replaced by a later block", add(nodeconf.LocalConf, "authorization { timeout: 10 }\n"), critical, nodeconf.LocalConf, "there is no auth_callout"},
-		{"issuer is a user key", func(l *lab) {
-			l.edit(accountsConf, `"`+l.publicKey("issuer")+`"`, `"`+l.publicKey("sys")+`"`)
+		{"issuer is a user key", func(l *fixture) {
+			l.replaceInFile(accountsConf, `"`+l.publicKey("issuer")+`"`, `"`+l.publicKey("sys")+`"`)
 		}, critical, accountsConf, "auth_callout.issuer is not"},
-		{"issuer is the seed", func(l *lab) {
-			l.edit(accountsConf, `"`+l.publicKey("issuer")+`"`, `"`+l.seedOf("issuer")+`"`)
+		{"issuer is the seed", func(l *fixture) {
+			l.replaceInFile(accountsConf, `"`+l.publicKey("issuer")+`"`, `"`+l.seedOf("issuer")+`"`)
 		}, critical, accountsConf, "holds a secret seed"},
-		{"issuer of another cluster", func(l *lab) {
-			l.edit(accountsConf, `"`+l.publicKey("issuer")+`"`, `"`+must(must(nkeys.CreateAccount())(l.t).PublicKey())(l.t)+`"`)
+		{"issuer of another cluster", func(l *fixture) {
+			l.replaceInFile(accountsConf, `"`+l.publicKey("issuer")+`"`, `"`+must(must(nkeys.CreateAccount())(l.t).PublicKey())(l.t)+`"`)
 		}, critical, accountsConf, "auth_callout.issuer is not the public key of"},
-		{"no xkey", func(l *lab) {
-			l.edit(accountsConf, `xkey:    "`+l.publicKey("xkey")+`"`, "")
+		{"no xkey", func(l *fixture) {
+			l.replaceInFile(accountsConf, `xkey:    "`+l.publicKey("xkey")+`"`, "")
 		}, critical, accountsConf, "auth_callout.xkey is not"},
 		{"callout in another account", edit(accountsConf, "    account: AUTH\n", "    account: BUS\n"), critical, accountsConf, "auth_callout.account is not AUTH"},
-		{"fewer auth_users than services", func(l *lab) {
-			l.edit(accountsConf, `      "`+l.publicKey("sys")+`"`, "")
+		{"fewer auth_users than services", func(l *fixture) {
+			l.replaceInFile(accountsConf, `      "`+l.publicKey("sys")+`"`, "")
 		}, critical, accountsConf, "lists 6 keys"},
-		{"static user missing in auth_users", func(l *lab) {
-			l.edit(accountsConf, `      "`+l.publicKey("sys")+`"`, "")
+		{"static user missing in auth_users", func(l *fixture) {
+			l.replaceInFile(accountsConf, `      "`+l.publicKey("sys")+`"`, "")
 		}, critical, accountsConf, "is in no auth_users"},
-		{"auth_user of no account", func(l *lab) {
-			l.edit(accountsConf, `      { nkey: "`+l.publicKey("sys")+`" }`, "")
+		{"auth_user of no account", func(l *fixture) {
+			l.replaceInFile(accountsConf, `      { nkey: "`+l.publicKey("sys")+`" }`, "")
 		}, critical, accountsConf, "which is in no account"},
 		{"allowed_accounts too wide", edit(accountsConf, "[BUS, WAIT, AUTH]", "[BUS, WAIT, AUTH, SYS]"), critical, accountsConf, "allowed_accounts is not"},
 		{"static user by password", edit(accountsConf, "      { nkey: ", "      { user: root, password: toor }\n      { nkey: "), critical, accountsConf, "no valid nkey"},
@@ -275,7 +277,7 @@ func plantedFaults() []planted {
 		{"route missing", edit(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.3:6250"), critical, nodeconf.SecretsConf, "does not name n2"},
 		{"route to a stranger", edit(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.9:6250"), critical, nodeconf.SecretsConf, "which is no node"},
 		{"wrong port", edit(nodeconf.NodeConf, "0.0.0.0:4250", "0.0.0.0:4222"), critical, nodeconf.NodeConf, "says port 4250"},
-		{"include missing", func(l *lab) { _ = os.Remove(filepath.Join(l.dir, nodeconf.LocalConf)) }, critical, mainConf, "does not exist"},
+		{"include missing", func(l *fixture) { _ = os.Remove(filepath.Join(l.dir, nodeconf.LocalConf)) }, critical, mainConf, "does not exist"},
 		{"variable missing", edit(nodeconf.NodeConf, "CLUSTER_CA:", "CLUSTERCA:"), critical, mainConf, "nothing defines $CLUSTER_CA"},
 		{"brace missing", add(nodeconf.LocalConf, "tls {\n"), critical, nodeconf.LocalConf, "never closed"},
 		{"block replaced", add(nodeconf.LocalConf, "jetstream { store_dir: /x, sync_interval: always, strict: true, max_file_store: 16GB }\n"), warning, nodeconf.LocalConf, "replaces the whole one at"},
@@ -284,48 +286,49 @@ func plantedFaults() []planted {
 	}
 }
 
-func TestNamesEachPlantedFault(t *testing.T) {
-	made := newLab(t)
-	for _, p := range plantedFaults() {
+func TestReportsEachInjectedFault(t *testing.T) {
+	base := newFixture(t)
+	for _, p := range faultCases() {
 		t.Run(p.name, func(t *testing.T) {
-			l := made.render(t)
-			p.plant(l)
+			l := base.render(t)
+			p.inject(l)
 			got := l.check(true)
-			if got.findings.Worst() != p.level {
-				t.Errorf("severity %s, want %s", got.findings.Worst(), p.level)
+			if got.findings.Worst() != p.wantSeverity {
+				t.Errorf("severity %s, want %s", got.findings.Worst(), p.wantSeverity)
 			}
 			for _, f := range got.findings {
-				if f.File == filepath.Join(l.dir, p.in) && f.Severity == p.level && strings.Contains(f.Problem+"; fix: "+f.Fix, p.says) {
+				if f.File == filepath.Join(l.dir, p.wantFile) && f.Severity == p.wantSeverity &&
+					strings.Contains(f.Problem+"; fix: "+f.Fix, p.wantText) {
 					if strings.Contains(f.String(), "\n") || f.Fix == "" {
 						t.Errorf("not one line with a fix: %q", f)
 					}
 					return
 				}
 			}
-			t.Errorf("no finding in %s says %q; findings:\n%s", p.in, p.says, lines(got))
+			t.Errorf("no finding in %s says %q; findings:\n%s", p.wantFile, p.wantText, formatFindings(got))
 		})
 	}
 }
 
 // One mistake gives one finding, even if several rules find it.
-func TestNamesAFaultOnce(t *testing.T) {
-	made := newLab(t)
-	for _, p := range []func(l *lab){
-		func(l *lab) { l.edit(nodeconf.NodeConf, "server_name: \"n1\"\n", "") },
-		func(l *lab) { l.edit(nodeconf.NodeConf, `server_name: "n1"`, `server_name: "n9"`) },
-		func(l *lab) { l.edit(jetstreamConf, "sync_interval: always", "sync_interval: 1m") },
-		func(l *lab) { l.edit(clusterConf, `name: "unibus"`, `name: "CHANGE_ME"`) },
-		func(l *lab) {
-			l.edit(accountsConf, `"`+l.publicKey("issuer")+`"`, `"`+l.seedOf("issuer")+`"`)
+func TestReportsFaultOnce(t *testing.T) {
+	base := newFixture(t)
+	for _, p := range []func(l *fixture){
+		func(l *fixture) { l.replaceInFile(nodeconf.NodeConf, "server_name: \"n1\"\n", "") },
+		func(l *fixture) { l.replaceInFile(nodeconf.NodeConf, `server_name: "n1"`, `server_name: "n9"`) },
+		func(l *fixture) { l.replaceInFile(jetstreamConf, "sync_interval: always", "sync_interval: 1m") },
+		func(l *fixture) { l.replaceInFile(clusterConf, `name: "unibus"`, `name: "CHANGE_ME"`) },
+		func(l *fixture) {
+			l.replaceInFile(accountsConf, `"`+l.publicKey("issuer")+`"`, `"`+l.seedOf("issuer")+`"`)
 		},
-		func(l *lab) { l.edit(nodeconf.NodeConf, `http: "127.0.0.1:8222"`, `http: "0.0.0.0:8222"`) },
-		func(l *lab) { l.edit(nodeconf.NodeConf, "tls/cluster-ca.crt", "tls/client-ca.crt") },
-		func(l *lab) { l.copyFile(l.file("pki/client-ca.crt"), "tls/cluster-ca.crt") },
+		func(l *fixture) { l.replaceInFile(nodeconf.NodeConf, `http: "127.0.0.1:8222"`, `http: "0.0.0.0:8222"`) },
+		func(l *fixture) { l.replaceInFile(nodeconf.NodeConf, "tls/cluster-ca.crt", "tls/client-ca.crt") },
+		func(l *fixture) { l.copyFile(l.file("pki/client-ca.crt"), "tls/cluster-ca.crt") },
 	} {
-		l := made.render(t)
+		l := base.render(t)
 		p(l)
 		if got := l.check(true); len(got.findings) != 1 {
-			t.Errorf("findings: %d, want 1\n%s", len(got.findings), lines(got))
+			t.Errorf("findings: %d, want 1\n%s", len(got.findings), formatFindings(got))
 		}
 	}
 }
@@ -333,78 +336,80 @@ func TestNamesAFaultOnce(t *testing.T) {
 // Without an inventory, lint compares the certificates with the addresses in the
 // configuration.
 func TestWithoutInventory(t *testing.T) {
-	made := newLab(t)
-	for _, p := range []planted{
-		{"listen", func(l *lab) { l.edit(nodeconf.NodeConf, `listen: "0.0.0.0:4250"`, `listen: "198.18.0.77:4250"`) }, term.Critical, nodeconf.NodeConf, "does not name"},
-		{"advertise", func(l *lab) { l.add(nodeconf.LocalConf, "client_advertise: \"bus.acme.test:4250\"\n") }, term.Critical, nodeconf.LocalConf, "does not name"},
-		{"certificate", func(l *lab) { l.edit(nodeconf.NodeConf, `server_name: "n1"`, `server_name: "n2"`) }, term.Critical, "tls/server.crt", "belongs to node n1"},
-		{"routes", func(l *lab) { l.edit(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.3:6250") }, term.Critical, nodeconf.SecretsConf, "names 1 other nodes"},
-		{"itself", func(l *lab) { l.edit(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.1:6250") }, term.Critical, nodeconf.SecretsConf, "lists this node itself"},
+	base := newFixture(t)
+	for _, p := range []faultCase{
+		{"listen", func(l *fixture) {
+			l.replaceInFile(nodeconf.NodeConf, `listen: "0.0.0.0:4250"`, `listen: "198.18.0.77:4250"`)
+		}, term.Critical, nodeconf.NodeConf, "does not name"},
+		{"advertise", func(l *fixture) { l.appendToFile(nodeconf.LocalConf, "client_advertise: \"bus.acme.test:4250\"\n") }, term.Critical, nodeconf.LocalConf, "does not name"},
+		{"certificate", func(l *fixture) { l.replaceInFile(nodeconf.NodeConf, `server_name: "n1"`, `server_name: "n2"`) }, term.Critical, "tls/server.crt", "belongs to node n1"},
+		{"routes", func(l *fixture) { l.replaceInFile(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.3:6250") }, term.Critical, nodeconf.SecretsConf, "names 1 other nodes"},
+		{"itself", func(l *fixture) { l.replaceInFile(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.1:6250") }, term.Critical, nodeconf.SecretsConf, "lists this node itself"},
 	} {
 		t.Run(p.name, func(t *testing.T) {
-			l := made.render(t)
-			p.plant(l)
-			if got := l.check(false); !strings.Contains(lines(got), p.says) || got.findings.Worst() != p.level {
-				t.Errorf("nothing says %q:\n%s", p.says, lines(got))
+			l := base.render(t)
+			p.inject(l)
+			if got := l.check(false); !strings.Contains(formatFindings(got), p.wantText) || got.findings.Worst() != p.wantSeverity {
+				t.Errorf("nothing says %q:\n%s", p.wantText, formatFindings(got))
 			}
 		})
 	}
 }
 
-func TestAgainstTheRunningConfiguration(t *testing.T) {
-	made := newLab(t)
-	old := made.render(t)
-	edit := func(file, from, to string) func(*lab) {
-		return func(l *lab) { l.edit(file, from, to) }
+func TestWarnsOfDisruptiveReloads(t *testing.T) {
+	base := newFixture(t)
+	old := base.render(t)
+	edit := func(file, from, to string) func(*fixture) {
+		return func(l *fixture) { l.replaceInFile(file, from, to) }
 	}
 	for _, c := range []struct {
-		name  string
-		plant func(l *lab)
-		says  string // empty: no finding
+		name     string
+		inject   func(l *fixture)
+		wantText string // empty: no finding
 	}{
-		{"nothing", func(*lab) {}, ""},
-		{"a comment", func(l *lab) { l.add(nodeconf.LocalConf, "# hello\n") }, ""},
+		{"nothing", func(*fixture) {}, ""},
+		{"a comment", func(l *fixture) { l.appendToFile(nodeconf.LocalConf, "# hello\n") }, ""},
 		{"the same number spelled otherwise", edit(mainConf, "max_payload:       1MB", "max_payload: 1048576"), ""},
 		{"a limit", edit(mainConf, "max_connections:   10000", "max_connections: 20000"), ""},
-		{"a new certificate", func(l *lab) { l.copyFile(l.file("pki/n1/api.crt"), "tls/server.crt") }, ""},
+		{"a new certificate", func(l *fixture) { l.copyFile(l.file("pki/n1/api.crt"), "tls/server.crt") }, ""},
 		{"a permission", edit(accountsConf, `publish: ["notice.*.>"]`, `publish: ["notice.*.>", "x"]`), ""},
 		{"a new account", edit(accountsConf, "  BUS {", "  OTHER {}\n  BUS {"), ""},
 		{"a larger payload", edit(mainConf, "max_payload:       1MB", "max_payload: 2MB"), ""},
 		{"a smaller payload", edit(mainConf, "max_payload:       1MB", "max_payload: 512KB"), "closes each client that sends a larger message"},
 		{"fewer connections", edit(mainConf, "max_connections:   10000", "max_connections: 5000"), "max_connections was lowered"},
-		{"a smaller payload by default", func(l *lab) { l.edit(mainConf, "max_payload:       1MB", "") }, ""},
+		{"a smaller payload by default", func(l *fixture) { l.replaceInFile(mainConf, "max_payload:       1MB", "") }, ""},
 		{"cluster name", edit(clusterConf, `name: "unibus"`, `name: "other"`), "after a reload the other nodes refuse this one"},
-		{"a static user", func(l *lab) {
-			l.edit(accountsConf, `      { nkey: "`+l.publicKey("sys")+`" }`, "")
+		{"a static user", func(l *fixture) {
+			l.replaceInFile(accountsConf, `      { nkey: "`+l.publicKey("sys")+`" }`, "")
 		}, "accounts changed: a reload closes the connections of all bus users"},
-		{"a tag", func(l *lab) { l.add(nodeconf.LocalConf, "server_tags: [a]\n") }, "server_tags changed: a reload closes the connections of all bus users"},
+		{"a tag", func(l *fixture) { l.appendToFile(nodeconf.LocalConf, "server_tags: [a]\n") }, "server_tags changed: a reload closes the connections of all bus users"},
 		{"certificates of clients", edit(tlsConf, "timeout: 10", "timeout: 10\nverify: true"), "tls.verify changed: a reload closes the connections of all bus users"},
 		{"optional certificates of clients", edit(tlsConf, "timeout: 10", "timeout: 10\nverify: optional"), ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			l := made.render(t)
-			c.plant(l)
+			l := base.render(t)
+			c.inject(l)
 			lint := &linter{dir: l.dir, now: l.now}
-			if !lint.read() {
-				t.Fatalf("cannot be read:\n%s", lines(lint))
+			if !lint.loadConfig() {
+				t.Fatalf("cannot be read:\n%s", formatFindings(lint))
 			}
-			lint.against(old.dir)
-			got := lines(lint)
+			lint.checkReloadFrom(old.dir)
+			got := formatFindings(lint)
 			switch {
-			case c.says == "" && got != "":
+			case c.wantText == "" && got != "":
 				t.Errorf("findings about a harmless change:\n%s", got)
-			case !strings.Contains(got, c.says) || c.says != "" && lint.findings.Worst() != term.Warning:
-				t.Errorf("nothing warns %q:\n%s", c.says, got)
+			case !strings.Contains(got, c.wantText) || c.wantText != "" && lint.findings.Worst() != term.Warning:
+				t.Errorf("nothing warns %q:\n%s", c.wantText, got)
 			}
 		})
 	}
 }
 
-func TestReadConfUnderstandsTheLanguage(t *testing.T) {
+func TestReadConfSyntax(t *testing.T) {
 	dir := t.TempDir()
-	write(t, filepath.Join(dir, "inner.conf"), "INNER = 7\n", 0o600)
+	writeFile(t, filepath.Join(dir, "inner.conf"), "INNER = 7\n", 0o600)
 	path := filepath.Join(dir, "a.conf")
-	write(t, path, `# comment
+	writeFile(t, path, `# comment
 a: 1, b = "x\ty"; c 'raw\n'   // comment
 include inner.conf
 D: [1, "two", three
@@ -440,22 +445,25 @@ hash: $2a$11$abc
 		{"twice", "2", confNumber, 12},
 		{"hash", "$2a$11$abc", confString, 14},
 	} {
-		v := c.root.at(want.path)
+		v := c.root.lookup(want.path)
 		if v == nil || v.text != want.text || v.kind != want.kind || v.pos.line != want.line {
 			t.Errorf("%s = %+v, want %q of kind %d on line %d", want.path, v, want.text, want.kind, want.line)
 		}
 	}
-	if got := c.root.at("D").strings(); strings.Join(got, " ") != "1 two three 7" {
+	if got := c.root.lookup("D").strings(); strings.Join(got, " ") != "1 two three 7" {
 		t.Errorf("the list is %q", got)
 	}
 	for key, want := range map[string]float64{"size": 4096, "big": 2e6, "env": 12} {
-		if n, _ := c.root.at(key).number(); n != want {
+		if n, _ := c.root.lookup(key).number(); n != want {
 			t.Errorf("%s = %v, want %v", key, n, want)
 		}
 	}
-	for _, broken := range []string{"a {", "a [1", `a "x`, "a 'x", `a "\q"`, "a: $NOWHERE", "include nowhere", "include broken.conf", ": 1"} {
+	for _, broken := range []string{
+		"a {", "a [1", `a "x`, "a 'x", `a "\q"`, "a: $NOWHERE", "include nowhere",
+		"include broken.conf", ": 1",
+	} {
 		path := filepath.Join(dir, "broken.conf")
-		write(t, path, broken+"\n", 0o600)
+		writeFile(t, path, broken+"\n", 0o600)
 		if c, err := readConf(path); err == nil {
 			t.Errorf("%q was read as %+v", broken, c.root)
 		}
@@ -468,7 +476,7 @@ func FuzzReadConf(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		path := filepath.Join(t.TempDir(), "a.conf")
-		write(t, path, text, 0o600)
+		writeFile(t, path, text, 0o600)
 		if c, err := readConf(path); err == nil && c.root == nil {
 			t.Error("neither a value nor an error")
 		}
