@@ -51,7 +51,7 @@ func vectorSnapshot() *rescue.Snapshot {
 
 // vectorSources is vectorSnapshot and the contents of one room: one file, and two
 // messages of a stream whose last message is gone.
-func vectorSources() []source {
+func vectorSources() []partSource {
 	at := time.Date(2026, 11, 25, 10, 0, 0, 0, time.UTC)
 	alice := "UDLVVGABQKYQVN6VJP7NHSLEA45A5YLS6PNKMIZFV4BBU2HXA5IRUVAL"
 	messages := []stream.Record{
@@ -69,8 +69,8 @@ func vectorSources() []source {
 		{Key: id + ".00000000", Revision: 1, At: at, Value: []byte("hello")},
 		{Key: id + ".file", Revision: 2, At: at, Value: blob},
 	}
-	part := func(name, of string, rs []stream.Record, e stream.Extent) source {
-		return source{name, of, at, func(emit func(stream.Record) error) (stream.Extent, error) {
+	part := func(name, of string, rs []stream.Record, e stream.Extent) partSource {
+		return partSource{name, of, at, func(emit func(stream.Record) error) (stream.Extent, error) {
 			for _, r := range rs {
 				if err := emit(r); err != nil {
 					return e, err
@@ -79,18 +79,19 @@ func vectorSources() []source {
 			return e, nil
 		}}
 	}
-	return append(sourcesOf(vectorSnapshot()),
-		part("room:ops", "ROOM_ops", messages, stream.Extent{FirstSeq: 41, LastSeq: 44}), part("files:ops", "OBJ_UNIBUS_blobs", files, stream.Extent{}))
+	return append(snapshotSources(vectorSnapshot()),
+		part("room:ops", "ROOM_ops", messages, stream.Extent{FirstSeq: 41, LastSeq: 44}), part("files:ops",
+			"OBJ_UNIBUS_blobs", files, stream.Extent{}))
 }
 
 // A backup is refused if the contents of a room are inconsistent: a message of
 // another room, a wrong order, a line break in a header, or an incomplete file.
 func TestBackupContents(t *testing.T) {
 	var good bytes.Buffer
-	if _, err := writeLines(&good, origin{vectorSnapshot().At, stream.FirstLevel}, vectorSources()); err != nil {
+	if _, err := writeLines(&good, snapshotInfo{vectorSnapshot().At, stream.FirstLevel}, vectorSources()); err != nil {
 		t.Fatal(err)
 	}
-	if in, err := readLines(bytes.NewReader(good.Bytes())); err != nil || len(in.rooms) != 1 || in.rooms[0].stored[0].Name != "a.txt" {
+	if in, err := readLines(bytes.NewReader(good.Bytes())); err != nil || len(in.rooms) != 1 || in.rooms[0].blobs[0].Name != "a.txt" {
 		t.Fatalf("%v", err)
 	}
 	for name, edit := range map[string][2]string{
@@ -127,8 +128,8 @@ Nats-Rollup: all"]`},
 	}
 }
 
-// The next message of a restored room comes after the last hidden one.
-func TestBehindHidden(t *testing.T) {
+// The next message of a restored room gets a sequence after the last deleted message.
+func TestExtendPastDeleted(t *testing.T) {
 	for _, x := range []struct {
 		was    stream.Extent
 		hidden bus.Sequences
@@ -138,14 +139,13 @@ func TestBehindHidden(t *testing.T) {
 		{stream.Extent{Messages: 2, FirstSeq: 3, LastSeq: 9}, "7", stream.Extent{Messages: 2, FirstSeq: 3, LastSeq: 9}},
 		{stream.Extent{FirstSeq: 6, LastSeq: 5}, "7", stream.Extent{FirstSeq: 8, LastSeq: 7}},
 	} {
-		if got := behindHidden(x.was, x.hidden); got != x.want {
+		if got := extendPastDeleted(x.was, x.hidden); got != x.want {
 			t.Errorf("%+v with %q hidden: %+v, want %+v", x.was, x.hidden, got, x.want)
 		}
 	}
 }
 
-// A restore needs account BUS also for a backup without messages and files, if a room is
-// archived that has a stream.
+// A restore needs account BUS even for a backup without messages and files, if it has an archived room with a stream.
 func TestHoldsRooms(t *testing.T) {
 	for more, want := range map[string]bool{
 		`"status":"active","durable":true`:                 false,
@@ -155,7 +155,7 @@ func TestHoldsRooms(t *testing.T) {
 	} {
 		snap := vectorSnapshot()
 		snap.Part(rescue.PartRooms).Records[0].Value = []byte(`{"v":1,"room":"ops",` + more + `}`)
-		if got := (&Restorable{inside: inside{snap: snap}}).HoldsRooms(); got != want {
+		if got := (&Restorable{decodedBackup: decodedBackup{snap: snap}}).HoldsRooms(); got != want {
 			t.Errorf("%s: %v", more, got)
 		}
 	}
@@ -188,7 +188,7 @@ func TestBackupVector(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := b.lines(keys)
+	r, err := b.decrypt(keys)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -201,10 +201,11 @@ func TestBackupVector(t *testing.T) {
 	}
 	var out bytes.Buffer
 	want := vectorSnapshot()
-	if _, err := writeLines(&out, origin{want.At, stream.FirstLevel}, vectorSources()); err != nil || !bytes.Equal(out.Bytes(), inside) {
+	if _, err := writeLines(&out, snapshotInfo{want.At, stream.FirstLevel}, vectorSources()); err != nil ||
+		!bytes.Equal(out.Bytes(), inside) {
 		t.Errorf("%v; what is written is\n%s", err, out.Bytes())
 	}
-	got, err := b.open(keys)
+	got, err := b.decode(keys)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -212,8 +213,11 @@ func TestBackupVector(t *testing.T) {
 		t.Errorf("read %+v, want %+v", got.snap, want)
 	}
 	room := *got.rooms[0]
-	room.stored = nil
-	if w := (RoomContents{Room: "ops", Extent: stream.Extent{Messages: 2, FirstSeq: 41, LastSeq: 44}, Files: 1, Bytes: 5}); len(got.rooms) != 1 || fmt.Sprint(room) != fmt.Sprint(w) {
+	room.blobs = nil
+	if w := (RoomContents{
+		Room: "ops", Extent: stream.Extent{Messages: 2, FirstSeq: 41, LastSeq: 44}, Files: 1,
+		Bytes: 5,
+	}); len(got.rooms) != 1 || fmt.Sprint(room) != fmt.Sprint(w) {
 		t.Errorf("read %+v, want %+v", room, w)
 	}
 	if r := got.snap.Part(rescue.PartMembers).Records[0]; r.Value == nil || len(r.Value) != 0 {
@@ -235,10 +239,11 @@ func newBackupVector(t *testing.T, dir string) (v backupVector) {
 	v.Signer, _ = signer.PublicKey()
 	var file, lines bytes.Buffer
 	snap := vectorSnapshot()
-	if _, _, err := write(&file, origin{snap.At, stream.FirstLevel}, vectorSources(), []age.Recipient{key.Recipient()}, signer); err != nil {
+	if _, _, err := writeBackup(&file, snapshotInfo{snap.At, stream.FirstLevel}, vectorSources(),
+		[]age.Recipient{key.Recipient()}, signer); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := writeLines(&lines, origin{snap.At, stream.FirstLevel}, vectorSources()); err != nil {
+	if _, err := writeLines(&lines, snapshotInfo{snap.At, stream.FirstLevel}, vectorSources()); err != nil {
 		t.Fatal(err)
 	}
 	v.Lines = strings.Split(strings.TrimSuffix(lines.String(), "\n"), "\n")
@@ -277,10 +282,14 @@ func backupFixture(t *testing.T) (path, signer string, key *age.X25519Identity) 
 	// The file needs several blocks, because the last one is a special case.
 	big := rescue.Part{Name: "of tomorrow", Stream: "ROOM_ops", Created: snap.At}
 	for i := range 10 {
-		big.Records = append(big.Records, stream.Record{Key: fmt.Sprintf("%d", i), At: snap.At, Value: bytes.Repeat([]byte{byte(i)}, 200<<10)})
+		big.Records = append(big.Records, stream.Record{
+			Key: fmt.Sprintf("%d", i), At: snap.At,
+			Value: bytes.Repeat([]byte{byte(i)}, 200<<10),
+		})
 	}
 	snap.Parts = append(snap.Parts, big)
-	if _, b, err := (Target{Path: path}).save(origin{snap.At, stream.NewestLevel}, sourcesOf(snap), []age.Recipient{key.Recipient()}, pair); err != nil || b.Signer != signer {
+	if _, b, err := (Target{Path: path}).saveToFile(snapshotInfo{snap.At, stream.NewestLevel}, snapshotSources(snap),
+		[]age.Recipient{key.Recipient()}, pair); err != nil || b.Signer != signer {
 		t.Fatal(err)
 	}
 	return path, signer, key
@@ -302,7 +311,7 @@ func TestBackupSignature(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer b.Close()
-	if in, err := b.open([]age.Identity{key}); err != nil || len(in.counts) != 7 || in.counts[6] != (PartCount{"of tomorrow", 10}) {
+	if in, err := b.decode([]age.Identity{key}); err != nil || len(in.counts) != 7 || in.counts[6] != (PartCount{"of tomorrow", 10}) {
 		t.Fatalf("%v %v", in, err)
 	}
 	try := func(name string, data []byte, by string) {
@@ -318,7 +327,10 @@ func TestBackupSignature(t *testing.T) {
 			}
 		}
 	}
-	for _, at := range []int{0, 5, 20, 60, 200, blockSize - 1, blockSize, len(whole) - 500, len(whole) - 89, len(whole) - 88, len(whole) - 60, len(whole) - 1} {
+	for _, at := range []int{
+		0, 5, 20, 60, 200, blockSize - 1, blockSize, len(whole) - 500, len(whole) - 89,
+		len(whole) - 88, len(whole) - 60, len(whole) - 1,
+	} {
 		changed := bytes.Clone(whole)
 		changed[at] ^= 1
 		try(fmt.Sprintf("byte %d changed", at), changed, signer)
@@ -328,22 +340,23 @@ func TestBackupSignature(t *testing.T) {
 	}
 	try("longer", append(bytes.Clone(whole), '\n'), signer)
 	other, _ := nkeys.CreateUser()
-	stranger, _ := other.PublicKey()
-	try("signed by somebody else", whole, stranger)
+	otherSigner, _ := other.PublicKey()
+	try("signed by somebody else", whole, otherSigner)
 	try("no signer", whole, "")
 	// Recipients are public, so anybody can encrypt a false backup to them. Only
 	// the signature shows that it is false.
 	forged := &bytes.Buffer{}
 	snap := vectorSnapshot()
-	if _, _, err := write(forged, origin{snap.At, stream.FirstLevel}, sourcesOf(snap), []age.Recipient{key.Recipient()}, other); err != nil {
+	if _, _, err := writeBackup(forged, snapshotInfo{snap.At, stream.FirstLevel}, snapshotSources(snap),
+		[]age.Recipient{key.Recipient()}, other); err != nil {
 		t.Fatal(err)
 	}
 	try("forged", forged.Bytes(), signer)
-	try("forged, under the right name", bytes.Replace(forged.Bytes(), []byte(stranger), []byte(signer), 1), signer)
+	try("forged, under the right name", bytes.Replace(forged.Bytes(), []byte(otherSigner), []byte(signer), 1), signer)
 }
 
 // If the file changes after the signature was checked, reading it fails.
-func TestBackupChangedMeanwhile(t *testing.T) {
+func TestBackupModifiedAfterVerifyFails(t *testing.T) {
 	path, signer, key := backupFixture(t)
 	b, err := Open(path, signer)
 	if err != nil {
@@ -360,24 +373,24 @@ func TestBackupChangedMeanwhile(t *testing.T) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := b.open([]age.Identity{key}); err == nil || !strings.Contains(err.Error(), "changed while it was read") {
+	if _, err := b.decode([]age.Identity{key}); err == nil || !strings.Contains(err.Error(), "changed while it was read") {
 		t.Errorf("%v", err)
 	}
 }
 
-// failing is a disk that becomes full after some bytes.
-type failing struct{ left int }
+// fullDiskWriter is a disk that becomes full after some bytes.
+type fullDiskWriter struct{ remaining int }
 
-func (f *failing) Write(p []byte) (int, error) {
-	if len(p) > f.left {
-		return f.left, errors.New("no space left on device")
+func (f *fullDiskWriter) Write(p []byte) (int, error) {
+	if len(p) > f.remaining {
+		return f.remaining, errors.New("no space left on device")
 	}
-	f.left -= len(p)
+	f.remaining -= len(p)
 	return len(p), nil
 }
 
 // A failed backup leaves no file, and no backup replaces another file.
-func TestBackupIsWholeOrNotThere(t *testing.T) {
+func TestBackupWriteIsAtomic(t *testing.T) {
 	path, _, key := backupFixture(t)
 	before, err := os.ReadFile(path)
 	if err != nil {
@@ -385,13 +398,17 @@ func TestBackupIsWholeOrNotThere(t *testing.T) {
 	}
 	pair, _ := nkeys.CreateUser()
 	snap := vectorSnapshot()
-	if _, _, err := (Target{Path: path}).save(origin{snap.At, stream.NewestLevel}, sourcesOf(snap), []age.Recipient{key.Recipient()}, pair); bus.CodeOf(err) != bus.Conflict {
+	if _, _, err := (Target{Path: path}).saveToFile(snapshotInfo{snap.At, stream.NewestLevel}, snapshotSources(snap),
+		[]age.Recipient{key.Recipient()}, pair); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("over a backup: %v", err)
 	}
-	broken := append(sourcesOf(snap), source{name: "z", each: func(func(stream.Record) error) (stream.Extent, error) {
+	broken := append(snapshotSources(snap), partSource{name: "z", forEachRecord: func(func(stream.Record) error) (stream.Extent, error) {
 		return stream.Extent{}, errors.New("the stream went away")
 	}})
-	if _, _, err := (Target{Path: filepath.Join(filepath.Dir(path), "half")}).save(origin{snap.At, stream.NewestLevel}, broken, []age.Recipient{key.Recipient()}, pair); err == nil {
+	if _, _, err := (Target{Path: filepath.Join(filepath.Dir(path), "half")}).saveToFile(snapshotInfo{
+		snap.At,
+		stream.NewestLevel,
+	}, broken, []age.Recipient{key.Recipient()}, pair); err == nil {
 		t.Error("a source that fails makes a backup")
 	}
 	entries, err := os.ReadDir(filepath.Dir(path))
@@ -402,18 +419,19 @@ func TestBackupIsWholeOrNotThere(t *testing.T) {
 		t.Errorf("the old backup was touched: %v", err)
 	}
 	for _, left := range []int{0, 10, 500, 700} {
-		if _, _, err := write(&failing{left}, origin{snap.At, stream.FirstLevel}, sourcesOf(snap), []age.Recipient{key.Recipient()}, pair); err == nil {
+		if _, _, err := writeBackup(&fullDiskWriter{left}, snapshotInfo{snap.At, stream.FirstLevel},
+			snapshotSources(snap), []age.Recipient{key.Recipient()}, pair); err == nil {
 			t.Errorf("a disk with %d bytes takes a backup", left)
 		}
 	}
 }
 
 // A backup with large messages, from a cluster with a raised max_payload, can be read.
-func TestABackupOfLargeMessages(t *testing.T) {
+func TestBackupOfLargeMessages(t *testing.T) {
 	snap := vectorSnapshot()
 	snap.Parts[0].Records[0].Value = make([]byte, 8<<20)
 	var out bytes.Buffer
-	if _, err := writeLines(&out, origin{snap.At, stream.FirstLevel}, sourcesOf(snap)); err != nil {
+	if _, err := writeLines(&out, snapshotInfo{snap.At, stream.FirstLevel}, snapshotSources(snap)); err != nil {
 		t.Fatal(err)
 	}
 	if in, err := readLines(&out); err != nil || len(in.snap.Parts[0].Records[0].Value) != 8<<20 {
@@ -421,8 +439,8 @@ func TestABackupOfLargeMessages(t *testing.T) {
 	}
 }
 
-// A backup never takes the last space from the nats-server beside it.
-func TestABackupLeavesSpace(t *testing.T) {
+// A backup must not use up the disk space that a nats-server on the same disk needs.
+func TestBackupReservesDiskSpace(t *testing.T) {
 	for _, x := range []struct {
 		free, size uint64
 		written    int
@@ -435,7 +453,10 @@ func TestABackupLeavesSpace(t *testing.T) {
 		{500 << 20, 5 << 30, 1 << 20, false},
 		{50 << 20, 5 << 30, 0, true},
 	} {
-		w := &sparing{Writer: io.Discard, space: func() (uint64, uint64, error) { return x.free, x.size, nil }, written: x.written}
+		w := &diskReserveWriter{Writer: io.Discard, diskSpace: func() (uint64, uint64, error) {
+			return x.free, x.size,
+				nil
+		}, written: x.written}
 		_, err := w.Write([]byte("more"))
 		if why := new(bus.Error); errors.As(err, &why) != x.full || x.full && !strings.Contains(why.Hint, "--keep") {
 			t.Errorf("%d of %d bytes are free after %d: %v", x.free, x.size, x.written, err)
@@ -482,12 +503,12 @@ func TestBackupKeep(t *testing.T) {
 func FuzzBackupLines(f *testing.F) {
 	var good bytes.Buffer
 	snap := vectorSnapshot()
-	if _, err := writeLines(&good, origin{snap.At, stream.FirstLevel}, sourcesOf(snap)); err != nil {
+	if _, err := writeLines(&good, snapshotInfo{snap.At, stream.FirstLevel}, snapshotSources(snap)); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(good.Bytes())
 	good.Reset()
-	if _, err := writeLines(&good, origin{snap.At, stream.FirstLevel}, vectorSources()); err != nil {
+	if _, err := writeLines(&good, snapshotInfo{snap.At, stream.FirstLevel}, vectorSources()); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(bytes.Clone(good.Bytes()))
@@ -502,7 +523,7 @@ func FuzzBackupLines(f *testing.F) {
 			return
 		}
 		var out bytes.Buffer
-		if _, err := writeLines(&out, origin{snap.At, stream.FirstLevel}, sourcesOf(snap)); err != nil {
+		if _, err := writeLines(&out, snapshotInfo{snap.At, stream.FirstLevel}, snapshotSources(snap)); err != nil {
 			return // JSON cannot represent this time
 		}
 		again, err := readLines(&out)

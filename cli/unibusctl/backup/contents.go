@@ -28,50 +28,50 @@ import (
 // a whole.
 
 const (
-	roomPart  = "room:"
-	filesPart = "files:"
+	messagesPartPrefix = "room:"
+	filesPartPrefix    = "files:"
 )
 
 // RoomContents describes what a backup holds of one room.
 type RoomContents struct {
 	Room          bus.RoomID `json:"room"`
-	stream.Extent            // of its messages. FirstSeq is one more than LastSeq if there is none; LastSeq is 0 if the backup never had one
+	stream.Extent            // range of the room's messages. Without messages FirstSeq is LastSeq+1; LastSeq is 0 if there never were any
 	Files         int        `json:"files"`
 	Bytes         int64      `json:"file_bytes"`
 
-	stored []bus.StoredBlob
+	blobs []bus.StoredBlob
 }
 
-func (r *RoomContents) take(files []bus.StoredBlob) {
-	r.stored, r.Files, r.Bytes = files, len(files), 0
+func (r *RoomContents) setFiles(files []bus.StoredBlob) {
+	r.blobs, r.Files, r.Bytes = files, len(files), 0
 	for _, s := range files {
 		r.Bytes += s.Size
 	}
 }
 
-// roomCheck checks the parts of rooms while they are read, and counts their
+// roomValidator checks the parts of rooms while they are read, and counts their
 // contents.
-type roomCheck struct {
-	byRoom map[bus.RoomID]*RoomContents
-	parts  map[string]bool
+type roomValidator struct {
+	byRoom    map[bus.RoomID]*RoomContents
+	seenParts map[string]bool
 
-	room  *RoomContents // set while a part of messages is read
-	last  uint64
-	files *files.Checker // set while a part of files is read
+	room    *RoomContents // set while a part of messages is read
+	lastSeq uint64
+	files   *files.Checker // set while a part of files is read
 }
 
-func (c *roomCheck) of(id bus.RoomID) *RoomContents {
+func (c *roomValidator) contentsFor(id bus.RoomID) *RoomContents {
 	if c.byRoom[id] == nil {
 		c.byRoom[id] = &RoomContents{Room: id}
 	}
 	return c.byRoom[id]
 }
 
-// begin ignores a part that this version does not know.
-func (c *roomCheck) begin(part string) error {
+// beginPart ignores a part that this version does not know.
+func (c *roomValidator) beginPart(part string) error {
 	c.room, c.files = nil, nil
-	name, ofFiles := strings.CutPrefix(part, filesPart)
-	name, ofMessages := strings.CutPrefix(name, roomPart)
+	name, ofFiles := strings.CutPrefix(part, filesPartPrefix)
+	name, ofMessages := strings.CutPrefix(name, messagesPartPrefix)
 	if ofFiles == ofMessages {
 		return nil
 	}
@@ -79,44 +79,45 @@ func (c *roomCheck) begin(part string) error {
 	if err != nil {
 		return err
 	}
-	if c.parts[part] {
+	if c.seenParts[part] {
 		return fmt.Errorf("it has the part %s twice", part)
 	}
-	if c.parts == nil {
-		c.parts = map[string]bool{}
+	if c.seenParts == nil {
+		c.seenParts = map[string]bool{}
 	}
-	c.parts[part] = true
+	c.seenParts[part] = true
 	if ofFiles {
 		c.files = &files.Checker{Room: id}
 		return nil
 	}
-	c.room, c.last = c.of(id), 0
+	c.room, c.lastSeq = c.contentsFor(id), 0
 	return nil
 }
 
-func (c *roomCheck) each(r stream.Record) error {
+func (c *roomValidator) addRecord(r stream.Record) error {
 	switch {
 	case c.files != nil:
 		return c.files.Add(r)
 	case c.room == nil:
 		return nil
 	}
-	if err := history.CheckMessage(c.room.Room, r, c.last); err != nil {
+	if err := history.CheckMessage(c.room.Room, r, c.lastSeq); err != nil {
 		return err
 	}
-	if c.last == 0 {
+	if c.lastSeq == 0 {
 		c.room.FirstSeq = r.Revision
 	}
-	c.last = r.Revision
+	c.lastSeq = r.Revision
 	return nil
 }
 
-func (c *roomCheck) end(e stream.Extent) error {
+func (c *roomValidator) endPart(e stream.Extent) error {
 	switch {
 	case c.files != nil:
-		c.of(c.files.Room).take(c.files.Files)
+		c.contentsFor(c.files.Room).setFiles(c.files.Files)
 	case c.room != nil:
-		if e.Messages > 0 && (c.room.FirstSeq != e.FirstSeq || c.last > e.LastSeq) || e.Messages == 0 && e.LastSeq > 0 && e.FirstSeq != e.LastSeq+1 {
+		if e.Messages > 0 && (c.room.FirstSeq != e.FirstSeq || c.lastSeq > e.LastSeq) || e.Messages == 0 &&
+			e.LastSeq > 0 && e.FirstSeq != e.LastSeq+1 {
 			return fmt.Errorf("the messages of room %s are not those from %d to %d", c.room.Room, e.FirstSeq, e.LastSeq)
 		}
 		c.room.Extent = e
@@ -125,7 +126,7 @@ func (c *roomCheck) end(e stream.Extent) error {
 	return nil
 }
 
-func (c *roomCheck) rooms() []*RoomContents {
+func (c *roomValidator) rooms() []*RoomContents {
 	out := []*RoomContents{}
 	for _, r := range c.byRoom {
 		if r.LastSeq > 0 || r.Files > 0 {
@@ -138,7 +139,7 @@ func (c *roomCheck) rooms() []*RoomContents {
 
 // OfRooms reports whether a part holds messages or files of a room.
 func OfRooms(part string) bool {
-	return strings.HasPrefix(part, roomPart) || strings.HasPrefix(part, filesPart)
+	return strings.HasPrefix(part, messagesPartPrefix) || strings.HasPrefix(part, filesPartPrefix)
 }
 
 // Contents selects which contents of rooms to back up or to restore.
@@ -176,70 +177,78 @@ func (l *Rooms) Close() {
 // read, the backup fails, and the error names it.
 //
 // Call done when the sources are not needed any more.
-func contentSources(ctx context.Context, snap *rescue.Snapshot, view *lease.View, l *Rooms, want Contents) (sources []source, counted func() []*RoomContents, done func(), err error) {
-	seen := roomCheck{byRoom: map[bus.RoomID]*RoomContents{}}
-	var mu sync.Mutex // guards seen and the differences while rooms are read side by side
-	var messages, copies []source
+func contentSources(
+	ctx context.Context, snap *rescue.Snapshot, view *lease.View, l *Rooms, want Contents,
+) (sources []partSource, counted func() []*RoomContents, done func(), err error) {
+	seen := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
+	var mu sync.Mutex // guards seen and snap.Differences while rooms are read concurrently
+	var messages, copies []partSource
 	for _, room := range snap.Kept() {
 		if want.Messages && room.Durable {
-			messages = append(messages, source{name: roomPart + string(room.ID), stream: bus.RoomStream(room.ID), created: room.CreatedAt, each: func(emit func(stream.Record) error) (stream.Extent, error) {
-				last, kept := uint64(0), stream.Extent{}
-				read, err := history.Read(ctx, l.nc, room.ID, func(m stream.Record) error {
-					// A message that a restore would refuse fails the backup now.
-					if err := history.CheckMessage(room.ID, m, last); err != nil {
-						return err
+			messages = append(messages, partSource{
+				name:   messagesPartPrefix + string(room.ID),
+				stream: bus.RoomStream(room.ID), created: room.CreatedAt, forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
+					last, kept := uint64(0), stream.Extent{}
+					read, err := history.Read(ctx, l.nc, room.ID, func(m stream.Record) error {
+						// A message that a restore would refuse fails the backup now.
+						if err := history.CheckMessage(room.ID, m, last); err != nil {
+							return err
+						}
+						last = m.Revision
+						// deleted by a user, but still in the stream
+						if latest, _, _ := view.State().Room(room.ID); latest.Hidden.Has(m.Revision) {
+							return nil
+						}
+						if kept.Messages++; kept.Messages == 1 {
+							kept.FirstSeq = m.Revision
+						}
+						return emit(m)
+					})
+					if latest, _, _ := view.State().Room(room.ID); bus.CodeOf(err) == bus.NotFound && latest.Purged {
+						return stream.Extent{}, nil
 					}
-					last = m.Revision
-					if now, _, _ := view.State().Room(room.ID); now.Hidden.Has(m.Revision) { // erased, and the stream still holds it
-						return nil
+					if err != nil {
+						return read.Extent, withSkipFlagHint(err, "--without-messages")
 					}
-					if kept.Messages++; kept.Messages == 1 {
-						kept.FirstSeq = m.Revision
+					if kept.LastSeq = read.LastSeq; kept.Messages == 0 {
+						kept.FirstSeq = kept.LastSeq + 1
 					}
-					return emit(m)
-				})
-				if now, _, _ := view.State().Room(room.ID); bus.CodeOf(err) == bus.NotFound && now.Purged {
-					return stream.Extent{}, nil
-				}
-				if err != nil {
-					return read.Extent, withoutHint(err, "--without-messages")
-				}
-				if kept.LastSeq = read.LastSeq; kept.Messages == 0 {
-					kept.FirstSeq = kept.LastSeq + 1
-				}
-				mu.Lock()
-				defer mu.Unlock()
-				snap.Differences = append(snap.Differences, read.Differences...)
-				seen.of(room.ID).Extent = kept
-				return kept, nil
-			}})
+					mu.Lock()
+					defer mu.Unlock()
+					snap.Differences = append(snap.Differences, read.Differences...)
+					seen.contentsFor(room.ID).Extent = kept
+					return kept, nil
+				},
+			})
 		}
 		if !want.Files {
 			continue
 		}
 		stored, err := l.files.Stored(ctx, room.ID)
 		if err != nil {
-			return nil, nil, nil, withoutHint(fmt.Errorf("the files of room %s cannot be read: %w", room.ID, err), "--without-files")
+			return nil, nil, nil, withSkipFlagHint(fmt.Errorf("the files of room %s cannot be read: %w", room.ID, err), "--without-files")
 		}
 		if len(stored) == 0 {
 			continue
 		}
-		copies = append(copies, source{name: filesPart + string(room.ID), stream: files.Stream, created: room.CreatedAt, each: func(emit func(stream.Record) error) (stream.Extent, error) {
-			saved, err := l.files.Save(ctx, room.ID, emit)
-			if err != nil {
-				return stream.Extent{}, withoutHint(err, "--without-files")
-			}
-			seen.of(room.ID).take(saved)
-			return stream.Extent{}, nil
-		}})
+		copies = append(copies, partSource{
+			name: filesPartPrefix + string(room.ID), stream: files.Stream,
+			created: room.CreatedAt, forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
+				saved, err := l.files.Save(ctx, room.ID, emit)
+				if err != nil {
+					return stream.Extent{}, withSkipFlagHint(err, "--without-files")
+				}
+				seen.contentsFor(room.ID).setFiles(saved)
+				return stream.Extent{}, nil
+			},
+		})
 	}
-	messages, done = ahead(messages)
+	messages, done = prefetch(messages)
 	return append(messages, copies...), seen.rooms, done, nil
 }
 
-// withoutHint tells the operator how to make a backup without the unreadable
-// part.
-func withoutHint(err error, flag string) error {
+// withSkipFlagHint adds a hint that names the flag which leaves the unreadable part out of the backup.
+func withSkipFlagHint(err error, flag string) error {
 	code := bus.CodeOf(err)
 	if code == bus.NotFound { // NotFound would mean that the command's own object is missing, not a stream
 		code = bus.Internal
@@ -270,37 +279,37 @@ type RoomReport struct {
 	extent stream.Extent // of the messages in the backup
 	files  map[string]bus.StoredBlob
 
-	// remove deletes the stream that is there, because it is empty or holds what an interrupted
-	// restore has left. nil: there is none.
-	remove func(context.Context, *nats.Conn, bus.RoomID) error
+	// dropStream deletes the room's existing stream, which is empty or left over from an interrupted restore. It is nil
+	// if there is no such stream.
+	dropStream func(context.Context, *nats.Conn, bus.RoomID) error
 }
 
-// roomsRestore restores the contents of rooms before the records of the rooms.
+// contentRestorer restores the contents of rooms before the records of the rooms.
 // Until those records exist, nobody has access to a room, and no recorder writes
 // into it.
-type roomsRestore struct {
-	live   *admin.Live
-	say    func(format string, args ...any)
-	link   *Rooms
-	from   *Restorable
-	merge  bool
-	only   bus.RoomID // also if it was purged here; "": all rooms, except those
-	report []*RoomReport
-	held   map[bus.RoomID]int64 // space of the rooms that were archived in the backup; 0: not reduced. See keep
+type contentRestorer struct {
+	live             *admin.Live
+	logf             func(format string, args ...any)
+	rooms            *Rooms
+	backup           *Restorable
+	merge            bool
+	onlyRoom         bus.RoomID // if set, restore only this room, even if it was purged; otherwise all rooms that were not purged
+	report           []*RoomReport
+	archivedMaxBytes map[bus.RoomID]int64 // reduced MaxBytes of rooms archived in the backup, or 0; see retentionFor
 
-	deleted map[bus.RoomID]map[string]bool // see deletedHere
+	deletedFiles map[bus.RoomID]map[string]bool // cache of filesDeletedSinceBackup
 }
 
-// part returns the name of the part of the backup that the report is about.
-func (r *RoomReport) part() string {
+// partName returns the name of the part of the backup that the report is about.
+func (r *RoomReport) partName() string {
 	if r.What == "files" {
-		return filesPart + string(r.Room)
+		return filesPartPrefix + string(r.Room)
 	}
-	return roomPart + string(r.Room)
+	return messagesPartPrefix + string(r.Room)
 }
 
-func (r *roomsRestore) scan(h lineHandler) error {
-	lines, err := r.from.lines(r.from.keys)
+func (r *contentRestorer) scanBackup(h lineHandler) error {
+	lines, err := r.backup.decrypt(r.backup.keys)
 	if err != nil {
 		return err
 	}
@@ -311,26 +320,29 @@ func (r *roomsRestore) scan(h lineHandler) error {
 // plan decides what to do with each room, and writes nothing. It returns Conflict
 // if the cluster holds something that the backup does not have, unless merge is
 // set.
-func (r *roomsRestore) plan(ctx context.Context, want Contents) error {
-	there := map[string]*existing{}
-	for _, c := range r.from.rooms {
-		if r.only != "" && c.Room != r.only {
+func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
+	streams := map[string]*existingStream{}
+	for _, c := range r.backup.rooms {
+		if r.onlyRoom != "" && c.Room != r.onlyRoom {
 			continue
 		}
-		room, known, why := r.from.snap.Restorable(r.live.View.State(), c.Room)
-		if r.only != "" && room.Purged { // nobody has written into it since
+		room, known, why := r.backup.snap.Restorable(r.live.View.State(), c.Room)
+		if r.onlyRoom != "" && room.Purged { // a purged room has received no messages since
 			known, why = false, ""
 		}
 		if c.LastSeq > 0 && want.Messages {
-			p := &RoomReport{Room: c.Room, What: "messages", Count: c.Messages, LastSeq: c.LastSeq, Done: Write, room: room, extent: c.Extent}
+			p := &RoomReport{
+				Room: c.Room, What: "messages", Count: c.Messages, LastSeq: c.LastSeq, Done: Write,
+				room: room, extent: c.Extent,
+			}
 			r.report = append(r.report, p)
 			if why != "" {
 				p.Done, p.Why = Skip, why
 				continue
 			}
-			switch here, err := r.existing(ctx, p); {
+			switch here, err := r.readExistingStream(ctx, p); {
 			case err == nil:
-				here.known, there[p.part()] = known, here
+				here.hasRoomRecord, streams[p.partName()] = known, here
 			case bus.CodeOf(err) != bus.NotFound:
 				return err
 			}
@@ -341,7 +353,7 @@ func (r *roomsRestore) plan(ctx context.Context, want Contents) error {
 			}
 		}
 	}
-	if err := r.compare(there); err != nil || r.merge {
+	if err := r.compareExistingStreams(streams); err != nil || r.merge {
 		return err
 	}
 	for _, p := range r.report {
@@ -353,20 +365,20 @@ func (r *roomsRestore) plan(ctx context.Context, want Contents) error {
 	return nil
 }
 
-// existing is the stream that the cluster has of a room in the backup.
-type existing struct {
+// existingStream describes the cluster's current stream of a room that is also in the backup.
+type existingStream struct {
 	*RoomReport
-	here   stream.Extent
-	known  bool           // the cluster has the record of the room
-	anew   bool           // the stream was lost since the backup, and made again behind its messages
-	digest string         // of its messages up to the newest one of the backup
-	backup history.Digest // of the same messages in the backup
+	clusterExtent stream.Extent
+	hasRoomRecord bool           // the cluster has the record of the room
+	recreated     bool           // the stream was lost after the backup, and recreated at a later sequence
+	clusterDigest string         // digest of the stream's messages up to the backup's last sequence
+	backupDigest  history.Digest // digest of the same range in the backup
 }
 
-// existing returns NotFound if the cluster has no stream of the room.
-func (r *roomsRestore) existing(ctx context.Context, p *RoomReport) (*existing, error) {
+// readExistingStream returns NotFound if the cluster has no stream of the room.
+func (r *contentRestorer) readExistingStream(ctx context.Context, p *RoomReport) (*existingStream, error) {
 	digest := history.NewDigest()
-	read, err := history.Read(ctx, r.link.nc, p.Room, func(m stream.Record) error {
+	read, err := history.Read(ctx, r.rooms.nc, p.Room, func(m stream.Record) error {
 		if m.Revision <= p.LastSeq && !p.room.Hidden.Has(m.Revision) {
 			digest.Add(m)
 		}
@@ -375,31 +387,32 @@ func (r *roomsRestore) existing(ctx context.Context, p *RoomReport) (*existing, 
 	if err != nil {
 		return nil, err
 	}
-	began, err := history.Began(ctx, r.link.nc, p.Room)
-	return &existing{RoomReport: p, here: read.Extent, anew: p.Count > 0 && began > p.extent.FirstSeq, digest: digest.Sum(), backup: history.NewDigest()}, err
+	began, err := history.Began(ctx, r.rooms.nc, p.Room)
+	return &existingStream{RoomReport: p, clusterExtent: read.Extent, recreated: p.Count > 0 &&
+		began > p.extent.FirstSeq, clusterDigest: digest.Sum(), backupDigest: history.NewDigest()}, err
 }
 
-// compare decides about the rooms that have a stream already, and leaves out the messages that
-// were hidden since the backup. It reads the backup at most once.
-func (r *roomsRestore) compare(there map[string]*existing) error {
-	hiding := map[string]*RoomReport{}
+// compareExistingStreams decides what to do with rooms that already have a stream, and excludes messages that were
+// deleted since the backup. It reads the backup at most once.
+func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStream) error {
+	withDeletions := map[string]*RoomReport{}
 	for _, p := range r.report {
 		if p.What == "messages" && p.Done == Write && p.room.Hidden != "" {
-			hiding[p.part()] = p
+			withDeletions[p.partName()] = p
 		}
 	}
-	if len(there)+len(hiding) == 0 {
+	if len(streams)+len(withDeletions) == 0 {
 		return nil
 	}
-	err := r.scan(lineHandler{
-		each: func(part string, m stream.Record) error {
-			if p := hiding[part]; p != nil && p.room.Hidden.Has(m.Revision) {
+	err := r.scanBackup(lineHandler{
+		onRecord: func(part string, m stream.Record) error {
+			if p := withDeletions[part]; p != nil && p.room.Hidden.Has(m.Revision) {
 				p.Count--
 				p.extent.Messages--
 				return nil
 			}
-			if e := there[part]; e != nil && m.Revision >= e.here.FirstSeq && m.Revision <= e.here.LastSeq {
-				e.backup.Add(m)
+			if e := streams[part]; e != nil && m.Revision >= e.clusterExtent.FirstSeq && m.Revision <= e.clusterExtent.LastSeq {
+				e.backupDigest.Add(m)
 			}
 			return nil
 		},
@@ -407,23 +420,23 @@ func (r *roomsRestore) compare(there map[string]*existing) error {
 	if err != nil {
 		return err
 	}
-	for _, e := range there {
-		alike := e.digest == e.backup.Sum() && !e.anew
+	for _, e := range streams {
+		identical := e.clusterDigest == e.backupDigest.Sum() && !e.recreated
 		switch {
-		case alike && e.here.LastSeq >= e.LastSeq:
+		case identical && e.clusterExtent.LastSeq >= e.LastSeq:
 			e.Done, e.Verified = Same, true
-		case alike && !e.known, e.here.Messages == 0 && e.room.Status == bus.RoomArchived:
-			e.remove = history.Drop
-		case e.here.Messages == 0: // it was lost, and has begun anew
-			e.remove = history.DropEmpty
+		case identical && !e.hasRoomRecord, e.clusterExtent.Messages == 0 && e.room.Status == bus.RoomArchived:
+			e.dropStream = history.Drop
+		case e.clusterExtent.Messages == 0: // the stream was lost and recreated empty
+			e.dropStream = history.DropEmpty
 		default:
-			e.Done, e.Why = Skip, fmt.Sprintf("the room has other messages here, up to %d, and keeps them", e.here.LastSeq)
+			e.Done, e.Why = Skip, fmt.Sprintf("the room has other messages here, up to %d, and keeps them", e.clusterExtent.LastSeq)
 		}
 	}
 	return nil
 }
 
-func (r *roomsRestore) planFiles(ctx context.Context, c *RoomContents, room bus.Room, why string) error {
+func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room bus.Room, why string) error {
 	add := func(done, why string) *RoomReport {
 		i := slices.IndexFunc(r.report, func(p *RoomReport) bool {
 			return p.Room == c.Room && p.What == "files" && p.Done == done && p.Why == why
@@ -431,24 +444,27 @@ func (r *roomsRestore) planFiles(ctx context.Context, c *RoomContents, room bus.
 		if i >= 0 {
 			return r.report[i]
 		}
-		p := &RoomReport{Room: c.Room, What: "files", Done: done, Why: why, Verified: done == Same, room: room, files: map[string]bus.StoredBlob{}}
+		p := &RoomReport{
+			Room: c.Room, What: "files", Done: done, Why: why, Verified: done == Same, room: room,
+			files: map[string]bus.StoredBlob{},
+		}
 		r.report = append(r.report, p)
 		return p
 	}
 	stored, remembers, deleted := []bus.StoredBlob{}, false, map[string]bool{}
 	if why == "" {
 		var err error
-		if stored, err = r.link.files.Stored(ctx, c.Room); err == nil && !room.Purged {
-			remembers, err = r.link.files.Remembers(ctx, c.Room, r.from.CreatedAt)
+		if stored, err = r.rooms.files.Stored(ctx, c.Room); err == nil && !room.Purged {
+			remembers, err = r.rooms.files.Remembers(ctx, c.Room, r.backup.CreatedAt)
 		}
 		if err == nil {
-			deleted, err = r.deletedHere(ctx, c.Room)
+			deleted, err = r.filesDeletedSinceBackup(ctx, c.Room)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	for _, s := range c.stored {
+	for _, s := range c.blobs {
 		i := slices.IndexFunc(stored, func(h bus.StoredBlob) bool { return h.Name == s.Name })
 		var p *RoomReport
 		switch {
@@ -470,14 +486,14 @@ func (r *roomsRestore) planFiles(ctx context.Context, c *RoomContents, room bus.
 	return nil
 }
 
-// deletedHere returns the names of the files of a room that somebody has deleted since the
-// backup. It asks the audit, because a purge also removes the list of the files.
-func (r *roomsRestore) deletedHere(ctx context.Context, id bus.RoomID) (map[string]bool, error) {
-	if r.deleted != nil {
-		return r.deleted[id], nil
+// filesDeletedSinceBackup returns the names of a room's files that were deleted after the backup. It queries the audit
+// log, because a purge also removes the room's file list.
+func (r *contentRestorer) filesDeletedSinceBackup(ctx context.Context, id bus.RoomID) (map[string]bool, error) {
+	if r.deletedFiles != nil {
+		return r.deletedFiles[id], nil
 	}
 	all := map[bus.RoomID]map[string]bool{}
-	q := bus.AuditQuery{Action: "room.blob.delete", Kind: bus.AuditOutcome, Since: r.from.CreatedAt, Limit: 500}
+	q := bus.AuditQuery{Action: "room.blob.delete", Kind: bus.AuditOutcome, Since: r.backup.CreatedAt, Limit: 500}
 	for {
 		page, next, err := r.live.Audit(ctx, q)
 		if err != nil {
@@ -493,140 +509,142 @@ func (r *roomsRestore) deletedHere(ctx context.Context, id bus.RoomID) (map[stri
 			all[e.Room][e.Detail] = true
 		}
 		if q.After = next; next == "" {
-			r.deleted = all
+			r.deletedFiles = all
 			return all[id], nil
 		}
 	}
 }
 
 // write carries out the plan. It reads the backup once.
-func (r *roomsRestore) write(ctx context.Context) error {
+func (r *contentRestorer) write(ctx context.Context) error {
 	writes := map[string]*RoomReport{}
 	for _, p := range r.report {
 		if p.Done == Write {
-			writes[p.part()] = p
+			writes[p.partName()] = p
 		}
 	}
 	if len(writes) == 0 {
 		return nil
 	}
-	var now *RoomReport
+	var current *RoomReport
 	var room *history.Restore
-	var files fileRestore
+	var files fileRestorer
 	defer func() {
 		files.abort(ctx)
 		if room != nil {
 			room.Abandon()
 		}
 	}()
-	return r.scan(lineHandler{
-		begin: func(part rescue.Part) (err error) {
-			if now = writes[part.Name]; now == nil {
+	return r.scanBackup(lineHandler{
+		onPartBegin: func(part rescue.Part) (err error) {
+			if current = writes[part.Name]; current == nil {
 				return nil
 			}
-			if now.What == "files" {
-				files = fileRestore{blobs: r.link.files, room: now.Room, want: now.files}
+			if current.What == "files" {
+				files = fileRestorer{blobs: r.rooms.files, room: current.Room, want: current.files}
 				return nil
 			}
-			r.say("room %s: %d messages", now.Room, now.Count)
-			if now.remove != nil {
-				if err := now.remove(ctx, r.link.nc, now.Room); err != nil {
+			r.logf("room %s: %d messages", current.Room, current.Count)
+			if current.dropStream != nil {
+				if err := current.dropStream(ctx, r.rooms.nc, current.Room); err != nil {
 					return err
 				}
 			}
-			// The record of an archived room may have the size of a stream that was empty. A
-			// backup would take it over, and could not be restored.
-			keep := r.keep(now.room)
-			if err := change.HoldRoom(ctx, r.live.Store, now.Room, keep.MaxBytes); err != nil {
+			// An archived room's record may have the size limit of an empty stream. Update it, or later backups would
+			// copy that limit and could not be restored.
+			retention := r.retentionFor(current.room)
+			if err := change.HoldRoom(ctx, r.live.Store, current.Room, retention.MaxBytes); err != nil {
 				return err
 			}
-			room, err = history.BeginRestore(ctx, r.link.nc, now.Room, r.from.fitting(now.Room, keep), behindHidden(now.extent, now.room.Hidden), r.link.view.Level())
+			room, err = history.BeginRestore(ctx, r.rooms.nc, current.Room,
+				r.backup.retentionToFit(current.Room, retention), extendPastDeleted(current.extent,
+					current.room.Hidden), r.rooms.view.Level())
 			return err
 		},
-		each: func(_ string, m stream.Record) error {
+		onRecord: func(_ string, m stream.Record) error {
 			switch {
-			case now == nil:
+			case current == nil:
 				return nil
-			case now.What == "files":
-				return files.take(ctx, m)
-			case now.room.Hidden.Has(m.Revision):
+			case current.What == "files":
+				return files.writeRecord(ctx, m)
+			case current.room.Hidden.Has(m.Revision):
 				return nil
 			}
 			return room.Write(ctx, m)
 		},
-		end: func(string, stream.Extent) error {
-			if now == nil {
+		onPartEnd: func(string, stream.Extent) error {
+			if current == nil {
 				return nil
 			}
-			if now.What == "messages" {
+			if current.What == "messages" {
 				if err := room.Finish(ctx); err != nil {
 					return err
 				}
-				if keep := r.keep(now.room); r.from.fitting(now.Room, keep) != keep {
-					if err := history.Ensure(ctx, r.link.nc, now.Room, keep, now.room.Hidden, r.link.view.Level()); err != nil {
+				if retention := r.retentionFor(current.room); r.backup.retentionToFit(current.Room, retention) != retention {
+					if err := history.Ensure(ctx, r.rooms.nc, current.Room, retention, current.room.Hidden,
+						r.rooms.view.Level()); err != nil {
 						return err
 					}
 				}
 			}
-			now.Verified = true
+			current.Verified = true
 			return nil
 		},
 	})
 }
 
-// makeStreams creates the missing streams of the archived rooms that are new here. No
-// recorder does, and without them every later backup would fail. A room that was here
-// before has lost its messages with its stream, which must stay visible.
-func (r *roomsRestore) makeStreams(ctx context.Context) error {
-	if r.link == nil {
+// createMissingStreams creates the streams of archived rooms that are new to this cluster. The recorder does not create
+// them, and without them every later backup would fail. Rooms that already existed are skipped: if their stream is
+// missing, messages were lost, and that must stay visible.
+func (r *contentRestorer) createMissingStreams(ctx context.Context) error {
+	if r.rooms == nil {
 		return nil
 	}
-	for _, room := range r.from.needStreams() {
-		if _, known, _ := r.from.snap.Restorable(r.live.View.State(), room.ID); known {
+	for _, room := range r.backup.roomsNeedingStreams() {
+		if _, known, _ := r.backup.snap.Restorable(r.live.View.State(), room.ID); known {
 			continue
 		}
-		if err := history.Ensure(ctx, r.link.nc, room.ID, r.keep(room), room.Hidden, r.link.view.Level()); err != nil {
+		if err := history.Ensure(ctx, r.rooms.nc, room.ID, r.retentionFor(room), room.Hidden, r.rooms.view.Level()); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// keep returns the retention with which the stream of a room is restored. One that was archived
-// in the backup gets the space of its messages: there may be none for all that it once asked for.
-func (r *roomsRestore) keep(room bus.Room) bus.Retention {
-	if r.held == nil {
-		r.held = map[bus.RoomID]int64{}
-		for _, was := range r.from.archived() {
-			r.held[was.ID] = was.Holds
+// retentionFor returns the retention with which a room's stream is restored. A room that was archived in the backup
+// gets only the space that its messages need, because its original reservation may no longer fit.
+func (r *contentRestorer) retentionFor(room bus.Room) bus.Retention {
+	if r.archivedMaxBytes == nil {
+		r.archivedMaxBytes = map[bus.RoomID]int64{}
+		for _, was := range r.backup.archivedRooms() {
+			r.archivedMaxBytes[was.ID] = was.Holds
 		}
 	}
 	out := room.Retention
-	out.MaxBytes = cmp.Or(r.held[room.ID], out.MaxBytes)
+	out.MaxBytes = cmp.Or(r.archivedMaxBytes[room.ID], out.MaxBytes)
 	return out
 }
 
-// behindHidden extends the extent of a restored stream to the last hidden message of
-// the room. Otherwise a new message would get the number of a hidden one, and be hidden
-// too.
-func behindHidden(e stream.Extent, hidden bus.Sequences) stream.Extent {
+// extendPastDeleted extends the extent of a restored stream to the room's last deleted message. Otherwise a new message
+// would reuse a deleted sequence number, and be treated as deleted too.
+func extendPastDeleted(e stream.Extent, hidden bus.Sequences) stream.Extent {
 	if e.LastSeq = max(e.LastSeq, hidden.Last()); e.Messages == 0 {
 		e.FirstSeq = e.LastSeq + 1
 	}
 	return e
 }
 
-// fileRestore stores the files of one room, one after the other.
-type fileRestore struct {
+// fileRestorer stores the files of one room, one after the other.
+type fileRestorer struct {
 	blobs *files.Store
 	room  bus.RoomID
 	want  map[string]bus.StoredBlob
 
-	id string
-	up *files.Upload
+	id     string
+	upload *files.Upload
 }
 
-func (f *fileRestore) take(ctx context.Context, r stream.Record) error {
+func (f *fileRestorer) writeRecord(ctx context.Context, r stream.Record) error {
 	id, what, _ := strings.Cut(r.Key, ".")
 	s, ok := f.want[id]
 	if !ok {
@@ -637,28 +655,28 @@ func (f *fileRestore) take(ctx context.Context, r stream.Record) error {
 		if err != nil {
 			return err
 		}
-		f.id, f.up = id, up
+		f.id, f.upload = id, up
 	}
 	if what == files.End {
-		up := f.up
-		f.id, f.up = "", nil
+		up := f.upload
+		f.id, f.upload = "", nil
 		return up.FinishRestored(ctx)
 	}
 	buf := f.blobs.Buffer()
-	return f.up.Write(buf, copy(buf[:], r.Value))
+	return f.upload.Write(buf, copy(buf[:], r.Value))
 }
 
-// abortWithin limits the time for the removal of an unfinished file.
-const abortWithin = 900 * time.Millisecond
+// abortTimeout limits the time for the removal of an unfinished file.
+const abortTimeout = 900 * time.Millisecond
 
 // abort removes an unfinished file, even if ctx was cancelled.
-func (f *fileRestore) abort(ctx context.Context) {
-	if f.up == nil {
+func (f *fileRestorer) abort(ctx context.Context) {
+	if f.upload == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortWithin)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
 	defer cancel()
-	f.up.Abort(ctx)
+	f.upload.Abort(ctx)
 }
 
 // SayRooms sums up the contents of rooms in one line. It returns "" if there are

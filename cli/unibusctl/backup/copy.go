@@ -16,17 +16,23 @@ import (
 // but in plaintext. The holder of the ops seed can read the streams anyway, and
 // an operator who has to repair a stream should not have to look for another key
 // first. path must not exist.
-func SaveCopy(path, name string, at time.Time, each func(emit func(stream.Record) error) (stream.Extent, error)) (extent stream.Extent, err error) {
+func SaveCopy(
+	path, name string, at time.Time, each func(emit func(stream.Record) error) (stream.Extent, error),
+) (extent stream.Extent, err error) {
 	f, err := term.NewPendingFile(path, 0o600)
 	if err != nil {
 		return extent, fmt.Errorf("write %s: %w", path, err)
 	}
 	defer f.Cleanup()
 	w := bufio.NewWriterSize(f, 64<<10)
-	_, err = writeLines(w, origin{at, stream.FirstLevel}, []source{{name: name, stream: name, created: at, each: func(emit func(stream.Record) error) (_ stream.Extent, err error) {
-		extent, err = each(emit)
-		return extent, err
-	}}})
+	_, err = writeLines(w, snapshotInfo{at, stream.FirstLevel},
+		[]partSource{{
+			name: name, stream: name, created: at,
+			forEachRecord: func(emit func(stream.Record) error) (_ stream.Extent, err error) {
+				extent, err = each(emit)
+				return extent, err
+			},
+		}})
 	if err == nil {
 		err = w.Flush()
 	}
@@ -36,7 +42,7 @@ func SaveCopy(path, name string, at time.Time, each func(emit func(stream.Record
 	if err != nil {
 		return extent, err
 	}
-	return extent, nameFile(f.Name(), path)
+	return extent, commitFile(f.Name(), path)
 }
 
 // Copy returns a function that reads the file of SaveCopy. It may be called
@@ -54,7 +60,7 @@ func Copy(path, name string) rescue.Copy {
 			}
 			return nil
 		}
-		_, counts, err := scanLines(f, lineHandler{begin: begin, each: func(_ string, r stream.Record) error { return each(r) }})
+		_, counts, err := scanLines(f, lineHandler{onPartBegin: begin, onRecord: func(_ string, r stream.Record) error { return each(r) }})
 		if err == nil && len(counts) != 1 {
 			err = bus.E(bus.Invalid, "%s is not a copy of a stream", path)
 		}

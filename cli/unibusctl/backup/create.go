@@ -17,9 +17,8 @@ import (
 	"unibus.internal/bus/rescue"
 )
 
-// cutWithin limits the time in which all records are read, as they were at one
-// moment.
-const cutWithin = 2 * time.Minute
+// snapshotTimeout limits the time to read a consistent snapshot of all records.
+const snapshotTimeout = 2 * time.Minute
 
 // Summary describes a backup and its contents.
 type Summary struct {
@@ -45,15 +44,14 @@ func summaryOf(path string, f *File) Summary {
 	}
 }
 
-func (s *Summary) unreadable(broken []access.Broken) {
+func (s *Summary) addUnreadable(broken []access.Broken) {
 	for _, b := range broken {
 		s.Unreadable = append(s.Unreadable, b.Bucket+" "+b.Key)
 	}
 }
 
-// Target is where a backup goes: to a new file, or to Stdout if that is not nil. A backup
-// on a file is read back before it gets its name. One on stdout is whole if its signature
-// is: a reader must verify it.
+// Target is the destination of a backup: a new file, or Stdout if that is not nil. A file is read back before it gets
+// its final name. A backup on stdout is complete only if its signature is valid, so the consumer must verify it.
 type Target struct {
 	Path   string
 	Stdout io.Writer
@@ -64,10 +62,12 @@ type Target struct {
 // rooms that want selects; rooms may be nil if want selects none. Create reads
 // all replicas, so that data that one node has lost comes from another. If it
 // cannot read something, it fails and leaves no file.
-func Create(ctx context.Context, to Target, view *lease.View, rooms *Rooms, want Contents, recipients []age.Recipient, signer Signer) (Summary, error) {
-	cutting, stop := context.WithTimeout(ctx, cutWithin)
+func Create(
+	ctx context.Context, to Target, view *lease.View, rooms *Rooms, want Contents, recipients []age.Recipient, signer Signer,
+) (Summary, error) {
+	snapshotCtx, stop := context.WithTimeout(ctx, snapshotTimeout)
 	defer stop()
-	snap, err := rescue.Take(cutting, view)
+	snap, err := rescue.Take(snapshotCtx, view)
 	if err != nil {
 		return Summary{}, err
 	}
@@ -75,27 +75,27 @@ func Create(ctx context.Context, to Target, view *lease.View, rooms *Rooms, want
 	if err != nil {
 		return Summary{}, err
 	}
-	sources, held := sourcesOf(snap), func() []*RoomContents { return []*RoomContents{} }
+	sources, roomContents := snapshotSources(snap), func() []*RoomContents { return []*RoomContents{} }
 	if want.Any() {
 		more, counted, done, err := contentSources(ctx, snap, view, rooms, want)
 		if err != nil {
 			return Summary{}, err
 		}
 		defer done()
-		sources, held = append(sources, more...), counted
+		sources, roomContents = append(sources, more...), counted
 	}
-	write := to.save
+	write := to.saveToFile
 	if to.Stdout != nil {
-		write = to.stream
+		write = to.writeToStdout
 	}
-	counts, written, err := write(origin{snap.At.UTC().Truncate(time.Millisecond), snap.Level}, sources, recipients, signer)
+	counts, written, err := write(snapshotInfo{snap.At.UTC().Truncate(time.Millisecond), snap.Level}, sources, recipients, signer)
 	if err != nil {
 		return Summary{}, err
 	}
 	s := summaryOf(to.Path, written)
-	s.Parts, s.Contents, s.Decrypted = counts, held(), true
+	s.Parts, s.Contents, s.Decrypted = counts, roomContents(), true
 	s.Differences = append(s.Differences, snap.Differences...)
-	s.unreadable(broken)
+	s.addUnreadable(broken)
 	return s, nil
 }
 
@@ -106,7 +106,7 @@ func Verify(path string, f *File, keys []age.Identity) (Summary, error) {
 	if keys == nil {
 		return s, nil
 	}
-	in, err := f.open(keys)
+	in, err := f.decode(keys)
 	if err != nil {
 		return s, err
 	}
@@ -115,7 +115,7 @@ func Verify(path string, f *File, keys []age.Identity) (Summary, error) {
 		return s, err
 	}
 	s.Parts, s.Contents, s.Decrypted = in.counts, in.rooms, true
-	s.unreadable(broken)
+	s.addUnreadable(broken)
 	return s, nil
 }
 
@@ -125,8 +125,8 @@ func Name(at time.Time) string { return "unibus-" + at.UTC().Format("20060102T15
 // backupName matches the files that `backup create --dir` writes; --keep removes
 // no others. unfinished matches the temporary file of a killed run.
 var (
-	backupName = regexp.MustCompile(`^unibus-[0-9]{8}T[0-9]{6}Z\.backup$`)
-	unfinished = regexp.MustCompile(`^\.unibus-[0-9]{8}T[0-9]{6}Z\.backup[0-9]+$`)
+	backupNamePattern = regexp.MustCompile(`^unibus-[0-9]{8}T[0-9]{6}Z\.backup$`)
+	tempFilePattern   = regexp.MustCompile(`^\.unibus-[0-9]{8}T[0-9]{6}Z\.backup[0-9]+$`)
 )
 
 // Prune removes the oldest backups of a directory, so that keep of them are left.
@@ -148,9 +148,9 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 	for _, e := range entries {
 		switch {
 		case !e.Type().IsRegular():
-		case backupName.MatchString(e.Name()) && e.Name() != filepath.Base(newest):
+		case backupNamePattern.MatchString(e.Name()) && e.Name() != filepath.Base(newest):
 			names = append(names, e.Name())
-		case unfinished.MatchString(e.Name()):
+		case tempFilePattern.MatchString(e.Name()):
 			if info, err := e.Info(); err == nil && now.Sub(info.ModTime()) > time.Hour {
 				if err := remove(e.Name()); err != nil {
 					return removed, err

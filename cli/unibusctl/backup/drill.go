@@ -21,35 +21,34 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// drillStart limits the time in which the three servers elect a leader. A busy
-// machine needs long.
-const drillStart = 2 * time.Minute
+// drillStartTimeout limits the time for the three servers to elect a leader. It is generous for busy machines.
+const drillStartTimeout = 2 * time.Minute
 
 // Drill restores the backup into three temporary servers on this machine, and
 // removes them. A drill runs the same code as a real restore, with the same
 // replicas and checks. One server would not do, because the checks demand three
 // replicas of every stream. program is the path of a nats-server.
-func (r *Restorable) Drill(ctx context.Context, program string, want Contents, say func(format string, args ...any)) (Report, error) {
+func (r *Restorable) Drill(ctx context.Context, program string, want Contents, logf func(format string, args ...any)) (Report, error) {
 	c, err := startCluster(ctx, program)
 	if err != nil {
 		return Report{}, err
 	}
-	report, err := r.drillInto(ctx, c, want, say)
+	report, err := r.drillInto(ctx, c, want, logf)
 	return report, cmp.Or(err, c.stop())
 }
 
-func (r *Restorable) drillInto(ctx context.Context, c *cluster, want Contents, say func(format string, args ...any)) (Report, error) {
+func (r *Restorable) drillInto(ctx context.Context, c *drillCluster, want Contents, logf func(format string, args ...any)) (Report, error) {
 	nc, err := c.connect(ctx, "drill")
 	if err != nil {
 		return Report{}, err
 	}
-	if err := stream.Bootstrap(ctx, nc, drillStart, func(why string) { say("%s", why) }); err != nil {
+	if err := stream.Bootstrap(ctx, nc, drillStartTimeout, func(why string) { logf("%s", why) }); err != nil {
 		nc.Close()
-		return Report{}, fmt.Errorf("%w; the servers say:\n%s", err, c.log())
+		return Report{}, fmt.Errorf("%w; the servers say:\n%s", err, c.logTails())
 	}
-	live, err := admin.Open(ctx, admin.Link{Conn: nc, Now: time.Now, By: time.Now().Add(drillStart), Raw: true})
+	live, err := admin.Open(ctx, admin.Link{Conn: nc, Now: time.Now, By: time.Now().Add(drillStartTimeout), Raw: true})
 	if err != nil {
-		return Report{}, fmt.Errorf("%w; the servers say:\n%s", err, c.log())
+		return Report{}, fmt.Errorf("%w; the servers say:\n%s", err, c.logTails())
 	}
 	defer live.Close()
 	in, err := c.connect(ctx, "rooms")
@@ -58,25 +57,25 @@ func (r *Restorable) drillInto(ctx context.Context, c *cluster, want Contents, s
 	}
 	rooms := OpenRooms(in, live.View)
 	defer rooms.Close()
-	return r.Restore(ctx, live, rooms, Options{Contents: want}, say)
+	return r.Restore(ctx, live, rooms, Options{Contents: want}, logf)
 }
 
-// cluster is three nats-servers on loopback, in a directory of their own.
-type cluster struct {
+// drillCluster is three nats-servers on loopback, in a directory of their own.
+type drillCluster struct {
 	dir      string
 	password string
 	urls     []string
 	servers  []*exec.Cmd
 }
 
-func startCluster(ctx context.Context, program string) (_ *cluster, err error) {
+func startCluster(ctx context.Context, program string) (_ *drillCluster, err error) {
 	secret := make([]byte, 16)
 	_, _ = rand.Read(secret) // never fails
 	ports, err := freePorts(2 * stream.Replicas)
 	if err != nil {
 		return nil, err
 	}
-	c := &cluster{password: hex.EncodeToString(secret)}
+	c := &drillCluster{password: hex.EncodeToString(secret)}
 	if c.dir, err = os.MkdirTemp("", "unibus-drill-"); err != nil {
 		return nil, err
 	}
@@ -105,7 +104,7 @@ func startCluster(ctx context.Context, program string) (_ *cluster, err error) {
 // config uses no TLS: the servers listen on loopback only, and only this user can
 // read their password. Its limits are higher than those of any cluster. The rooms of a
 // large one reserve more space than a drill needs.
-func (c *cluster) config(i int, ports []int) string {
+func (c *drillCluster) config(i int, ports []int) string {
 	routes := []string{}
 	for j := range stream.Replicas {
 		if j != i {
@@ -132,9 +131,10 @@ accounts {
 		ports[stream.Replicas+i], c.password, strings.Join(routes, ", "), c.password, c.password)
 }
 
-func (c *cluster) connect(ctx context.Context, user string) (*nats.Conn, error) {
+func (c *drillCluster) connect(ctx context.Context, user string) (*nats.Conn, error) {
 	for {
-		nc, err := nats.Connect(strings.Join(c.urls, ","), nats.UserInfo(user, c.password), nats.Name("unibusctl drill"), nats.Timeout(time.Second))
+		nc, err := nats.Connect(strings.Join(c.urls, ","), nats.UserInfo(user, c.password), nats.Name("unibusctl drill"),
+			nats.Timeout(time.Second))
 		if err == nil {
 			return nc, nil
 		}
@@ -144,8 +144,8 @@ func (c *cluster) connect(ctx context.Context, user string) (*nats.Conn, error) 
 	}
 }
 
-// log returns the end of each server's log.
-func (c *cluster) log() string {
+// logTails returns the end of each server's log.
+func (c *drillCluster) logTails() string {
 	const most = 600
 	var out []string
 	for i := range c.servers {
@@ -158,7 +158,7 @@ func (c *cluster) log() string {
 }
 
 // stop ends the servers and removes their data.
-func (c *cluster) stop() error {
+func (c *drillCluster) stop() error {
 	for _, s := range c.servers {
 		_ = s.Process.Kill()
 	}

@@ -38,16 +38,16 @@ import (
 // file. The encrypted text has one line of JSON for each record, in named parts.
 
 const (
-	magic     = "unibus-backup 1\n"
-	domain    = "unibus/v1/backup\x00" // no other signed text of unibus begins like this
-	tailSize  = 1 + 86 + 1
-	blockSize = 1 << 20
-	// mostLine limits the length of a line. nats-server allows a max_payload of 64
+	magic           = "unibus-backup 1\n"
+	signatureDomain = "unibus/v1/backup\x00" // domain separator: no other signed data in unibus has this prefix
+	trailerSize     = 1 + 86 + 1
+	blockSize       = 1 << 20
+	// maxLineBytes limits the length of a line. nats-server allows a max_payload of 64
 	// MiB, and base64 makes a message longer.
-	mostLine = 96 << 20
-	// mostSnapshot limits the memory that a restore needs for records. The
+	maxLineBytes = 96 << 20
+	// maxSnapshotBytes limits the memory that a restore needs for records. The
 	// MaxBytes of all buckets together are less, also if an operator has trebled them.
-	mostSnapshot int64 = 4 << 30
+	maxSnapshotBytes int64 = 4 << 30
 )
 
 type Head struct {
@@ -55,9 +55,9 @@ type Head struct {
 	Signer    string    `json:"signer"`
 }
 
-// line is one line of the encrypted text.
-type line struct {
-	Snapshot int        `json:"unibus_snapshot,omitempty"` // first line: see origin
+// backupLine is one line of the encrypted text.
+type backupLine struct {
+	Snapshot int        `json:"unibus_snapshot,omitempty"` // set in the first line; see snapshotInfo
 	Program  string     `json:"program,omitempty"`
 	Part     string     `json:"part,omitempty"` // begins a part
 	Stream   string     `json:"stream,omitempty"`
@@ -69,47 +69,47 @@ type line struct {
 	End      string     `json:"end,omitempty"` // ends a part, or the snapshot
 	Count    *int       `json:"count,omitempty"`
 
-	Header   nats.Header `json:"headers,omitempty"`   // of a message
+	Header   nats.Header `json:"headers,omitempty"`   // headers of a room message
 	FirstSeq uint64      `json:"first_seq,omitempty"` // of a room's stream, in the line that ends its part
 	LastSeq  uint64      `json:"last_seq,omitempty"`
 }
 
-// origin says when a snapshot was taken, and at which level of the cluster. A restore by
-// an older release refuses a level that it does not know. It knows the first one as 1.
-type origin struct {
+// snapshotInfo is the time of a snapshot and the cluster's storage level. An older release refuses to restore a level
+// that it does not know. The first level is stored as version 1.
+type snapshotInfo struct {
 	at    time.Time
 	level stream.Level
 }
 
-func (o origin) number() int {
+func (o snapshotInfo) formatVersion() int {
 	if o.level == stream.FirstLevel {
 		return 1
 	}
 	return int(o.level)
 }
 
-// levelOf is the reverse of number; 0: unknown.
-func levelOf(number int) stream.Level {
+// levelForVersion is the inverse of formatVersion. It returns 0 for an unknown version.
+func levelForVersion(number int) stream.Level {
 	for l := stream.FirstLevel; l <= stream.NewestLevel; l++ {
-		if (origin{level: l}).number() == number {
+		if (snapshotInfo{level: l}).formatVersion() == number {
 			return l
 		}
 	}
 	return 0
 }
 
-// source is one part of a backup. each streams its records, because the contents
+// partSource is one part of a backup. each streams its records, because the contents
 // of rooms do not fit into memory.
-type source struct {
-	name, stream string
-	created      time.Time
-	each         func(emit func(stream.Record) error) (stream.Extent, error) // the Extent is set only for messages of a room
+type partSource struct {
+	name, stream  string
+	created       time.Time
+	forEachRecord func(emit func(stream.Record) error) (stream.Extent, error) // the Extent is set only for messages of a room
 }
 
-func sourcesOf(s *rescue.Snapshot) []source {
-	out := make([]source, len(s.Parts))
+func snapshotSources(s *rescue.Snapshot) []partSource {
+	out := make([]partSource, len(s.Parts))
 	for i, p := range s.Parts {
-		out[i] = source{p.Name, p.Stream, p.Created, func(emit func(stream.Record) error) (stream.Extent, error) {
+		out[i] = partSource{p.Name, p.Stream, p.Created, func(emit func(stream.Record) error) (stream.Extent, error) {
 			for _, r := range p.Records {
 				if err := emit(r); err != nil {
 					return stream.Extent{}, err
@@ -123,26 +123,29 @@ func sourcesOf(s *rescue.Snapshot) []source {
 
 // writeLines writes the plaintext of the encrypted text, and counts the records
 // of each part.
-func writeLines(w io.Writer, from origin, sources []source) ([]PartCount, error) {
+func writeLines(w io.Writer, from snapshotInfo, sources []partSource) ([]PartCount, error) {
 	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)
-	if err := e.Encode(line{Snapshot: from.number(), Program: term.Program, At: &from.at}); err != nil {
+	if err := e.Encode(backupLine{Snapshot: from.formatVersion(), Program: term.Program, At: &from.at}); err != nil {
 		return nil, err
 	}
 	counts := []PartCount{}
 	for _, s := range sources {
 		created := s.created.UTC()
-		if err := e.Encode(line{Part: s.name, Stream: s.stream, At: &created}); err != nil {
+		if err := e.Encode(backupLine{Part: s.name, Stream: s.stream, At: &created}); err != nil {
 			return nil, err
 		}
 		n := 0
-		extent, err := s.each(func(r stream.Record) error {
+		extent, err := s.forEachRecord(func(r stream.Record) error {
 			n++
 			stored := r.At.UTC()
-			return e.Encode(line{Key: r.Key, Revision: r.Revision, At: &stored, Data: r.Value, Deleted: r.Value == nil, Header: r.Header})
+			return e.Encode(backupLine{
+				Key: r.Key, Revision: r.Revision, At: &stored, Data: r.Value,
+				Deleted: r.Value == nil, Header: r.Header,
+			})
 		})
 		if err == nil {
-			err = e.Encode(line{End: s.name, Count: &n, FirstSeq: extent.FirstSeq, LastSeq: extent.LastSeq})
+			err = e.Encode(backupLine{End: s.name, Count: &n, FirstSeq: extent.FirstSeq, LastSeq: extent.LastSeq})
 		}
 		if err != nil {
 			return nil, err
@@ -150,7 +153,7 @@ func writeLines(w io.Writer, from origin, sources []source) ([]PartCount, error)
 		counts = append(counts, PartCount{s.name, n})
 	}
 	total := len(sources)
-	return counts, e.Encode(line{End: "snapshot", Count: &total})
+	return counts, e.Encode(backupLine{End: "snapshot", Count: &total})
 }
 
 type PartCount struct {
@@ -165,8 +168,10 @@ type Signer interface {
 	Sign([]byte) ([]byte, error)
 }
 
-// write writes a complete backup.
-func write(w io.Writer, from origin, sources []source, recipients []age.Recipient, signer Signer) (counts []PartCount, head Head, err error) {
+// writeBackup writes a complete backup.
+func writeBackup(
+	w io.Writer, from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
+) (counts []PartCount, head Head, err error) {
 	head.CreatedAt = from.at
 	if head.Signer, err = signer.PublicKey(); err != nil {
 		return nil, head, err
@@ -193,7 +198,7 @@ func write(w io.Writer, from origin, sources []source, recipients []age.Recipien
 	if err != nil {
 		return nil, head, err
 	}
-	sig, err := signer.Sign(hash.Sum([]byte(domain)))
+	sig, err := signer.Sign(hash.Sum([]byte(signatureDomain)))
 	if err != nil {
 		return nil, head, fmt.Errorf("sign the backup: %w", err)
 	}
@@ -201,18 +206,20 @@ func write(w io.Writer, from origin, sources []source, recipients []age.Recipien
 	return counts, head, err
 }
 
-// save writes a backup to a temporary file, reads it back, and then gives it its
+// saveToFile writes a backup to a temporary file, reads it back, and then gives it its
 // name. So a full disk, a crash or a second run leaves no incomplete backup and
 // replaces no existing one.
-func (to Target) save(from origin, sources []source, recipients []age.Recipient, signer Signer) ([]PartCount, *File, error) {
+func (to Target) saveToFile(
+	from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
+) ([]PartCount, *File, error) {
 	path, dir := to.Path, filepath.Dir(to.Path)
 	f, err := term.NewPendingFile(path, 0o600)
 	if err != nil {
 		return nil, nil, fmt.Errorf("write %s: %w", path, err)
 	}
 	defer f.Cleanup()
-	w := &sparing{Writer: f, space: func() (free, size uint64, err error) { return term.Space(dir) }}
-	counts, head, err := write(w, from, sources, recipients, signer)
+	w := &diskReserveWriter{Writer: f, diskSpace: func() (free, size uint64, err error) { return term.Space(dir) }}
+	counts, head, err := writeBackup(w, from, sources, recipients, signer)
 	if err == nil {
 		err = f.Sync()
 	}
@@ -224,13 +231,15 @@ func (to Target) save(from origin, sources []source, recipients []age.Recipient,
 		return nil, nil, fmt.Errorf("the new backup in %s cannot be read back: %w", dir, err)
 	}
 	defer written.Close()
-	return counts, written, nameFile(f.Name(), path)
+	return counts, written, commitFile(f.Name(), path)
 }
 
-// stream writes a backup to stdout. The result has no contents to read.
-func (to Target) stream(from origin, sources []source, recipients []age.Recipient, signer Signer) ([]PartCount, *File, error) {
+// writeToStdout writes a backup to stdout. The result has no contents to read.
+func (to Target) writeToStdout(
+	from snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
+) ([]PartCount, *File, error) {
 	sum, size := sha256.New(), int64(0)
-	counts, head, err := write(writerFunc(func(p []byte) (int, error) {
+	counts, head, err := writeBackup(writerFunc(func(p []byte) (int, error) {
 		n, err := to.Stdout.Write(p)
 		size += int64(n)
 		sum.Write(p[:n])
@@ -246,17 +255,17 @@ type writerFunc func([]byte) (int, error)
 
 func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 
-// sparing stops before the disk is full. A nats-server with its store on the same disk
-// would disable JetStream, and every node makes its backup in the same night. A small
-// backup may use more of the space, because a full disk is when it may be needed.
-type sparing struct {
+// diskReserveWriter fails before the disk is full. Otherwise a nats-server with its store on the same disk would
+// disable JetStream, on all nodes at once, since they all back up in the same night. A small backup may use more of the
+// reserve, because it may be needed just when the disk is full.
+type diskReserveWriter struct {
 	io.Writer
-	space   func() (free, size uint64, err error)
-	written int
+	diskSpace func() (free, size uint64, err error)
+	written   int
 }
 
-func (s *sparing) Write(p []byte) (int, error) {
-	free, size, err := s.space()
+func (s *diskReserveWriter) Write(p []byte) (int, error) {
+	free, size, err := s.diskSpace()
 	if err != nil {
 		return 0, err
 	}
@@ -273,9 +282,9 @@ func (s *sparing) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// nameFile gives a finished file its name. It returns Conflict if that name is
+// commitFile gives a finished file its name. It returns Conflict if that name is
 // taken.
-func nameFile(finished, path string) error {
+func commitFile(finished, path string) error {
 	switch err := os.Link(finished, path); {
 	case errors.Is(err, fs.ErrExist):
 		return bus.E(bus.Conflict, "%s exists already, and is not overwritten", path).WithHint("choose another name")
@@ -301,9 +310,9 @@ type File struct {
 	Size   int64
 	Digest string // SHA-256 of the file, hex
 
-	f          *os.File
-	begin, end int64 // of the age file
-	blocks     [][sha256.Size]byte
+	f                        *os.File
+	payloadStart, payloadEnd int64 // offsets of the age-encrypted payload
+	blockHashes              [][sha256.Size]byte
 }
 
 func (b *File) Close() { _ = b.f.Close() }
@@ -332,10 +341,10 @@ func (b *File) verify(signer string) error {
 		return err
 	}
 	b.Size = info.Size()
-	if b.end = b.Size - tailSize; !info.Mode().IsRegular() || b.end < int64(len(magic)) {
+	if b.payloadEnd = b.Size - trailerSize; !info.Mode().IsRegular() || b.payloadEnd < int64(len(magic)) {
 		return refuse("it is incomplete, or not a backup")
 	}
-	head := bufio.NewReaderSize(io.NewSectionReader(b.f, 0, b.end), 4<<10)
+	head := bufio.NewReaderSize(io.NewSectionReader(b.f, 0, b.payloadEnd), 4<<10)
 	first, err := head.ReadSlice('\n')
 	if err != nil || string(first) != magic {
 		return refuse("it is not a backup of this version")
@@ -344,13 +353,13 @@ func (b *File) verify(signer string) error {
 	if err != nil || json.Unmarshal(line, &b.Head) != nil {
 		return refuse("its header cannot be read")
 	}
-	b.begin = int64(len(magic) + len(line))
-	tail := make([]byte, tailSize)
-	if _, err := b.f.ReadAt(tail, b.end); err != nil {
+	b.payloadStart = int64(len(magic) + len(line))
+	tail := make([]byte, trailerSize)
+	if _, err := b.f.ReadAt(tail, b.payloadEnd); err != nil {
 		return fmt.Errorf("read the backup: %w", err)
 	}
-	sig, err := base64.RawURLEncoding.Strict().DecodeString(string(tail[1 : tailSize-1]))
-	if err != nil || tail[0] != '\n' || tail[tailSize-1] != '\n' {
+	sig, err := base64.RawURLEncoding.Strict().DecodeString(string(tail[1 : trailerSize-1]))
+	if err != nil || tail[0] != '\n' || tail[trailerSize-1] != '\n' {
 		return refuse("it is incomplete: there is no signature at its end")
 	}
 	if b.Signer != signer {
@@ -358,14 +367,14 @@ func (b *File) verify(signer string) error {
 	}
 	whole, signed := sha256.New(), sha256.New()
 	block := make([]byte, blockSize)
-	for at := int64(0); at < b.end; at += blockSize {
-		part := block[:min(blockSize, b.end-at)]
+	for at := int64(0); at < b.payloadEnd; at += blockSize {
+		part := block[:min(blockSize, b.payloadEnd-at)]
 		if _, err := b.f.ReadAt(part, at); err != nil {
 			return fmt.Errorf("read the backup: %w", err)
 		}
 		signed.Write(part)
 		whole.Write(part)
-		b.blocks = append(b.blocks, sha256.Sum256(part))
+		b.blockHashes = append(b.blockHashes, sha256.Sum256(part))
 	}
 	whole.Write(tail)
 	b.Digest = hex.EncodeToString(whole.Sum(nil))
@@ -373,7 +382,7 @@ func (b *File) verify(signer string) error {
 	if err != nil || !nkeys.IsValidPublicUserKey(signer) {
 		return bus.E(bus.Invalid, "%s is not a public key of a signer (U...)", term.Quote(signer))
 	}
-	if key.Verify(signed.Sum([]byte(domain)), sig) != nil {
+	if key.Verify(signed.Sum([]byte(signatureDomain)), sig) != nil {
 		return refuse("its signature is wrong: the file was changed, or is incomplete")
 	}
 	return nil
@@ -383,13 +392,13 @@ func (b *File) verify(signer string) error {
 // changed since the signature was checked.
 func (b *File) ReadAt(p []byte, off int64) (n int, err error) {
 	block := make([]byte, blockSize)
-	for n < len(p) && off < b.end {
+	for n < len(p) && off < b.payloadEnd {
 		i := off / blockSize
-		part := block[:min(blockSize, b.end-i*blockSize)]
+		part := block[:min(blockSize, b.payloadEnd-i*blockSize)]
 		if _, err := b.f.ReadAt(part, i*blockSize); err != nil {
 			return n, err
 		}
-		if sha256.Sum256(part) != b.blocks[i] {
+		if sha256.Sum256(part) != b.blockHashes[i] {
 			return n, bus.E(bus.Invalid, "%s was changed while it was read", b.f.Name())
 		}
 		c := copy(p[n:], part[off-i*blockSize:])
@@ -401,33 +410,34 @@ func (b *File) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, nil
 }
 
-// lines returns the decrypted text.
-func (b *File) lines(identities []age.Identity) (io.Reader, error) {
-	held := bufio.NewReaderSize(io.NewSectionReader(b, b.begin, b.end-b.begin), blockSize)
-	r, err := age.Decrypt(held, identities...)
+// decrypt returns the decrypted text.
+func (b *File) decrypt(identities []age.Identity) (io.Reader, error) {
+	ciphertext := bufio.NewReaderSize(io.NewSectionReader(b, b.payloadStart, b.payloadEnd-b.payloadStart), blockSize)
+	r, err := age.Decrypt(ciphertext, identities...)
 	var none *age.NoIdentityMatchError
 	switch {
 	case errors.As(err, &none):
-		return nil, bus.E(bus.Invalid, "%s is not encrypted to this key", b.f.Name()).WithHint("--age-identity FILE of one of its recipients")
+		return nil, bus.E(bus.Invalid, "%s is not encrypted to this key",
+			b.f.Name()).WithHint("--age-identity FILE of one of its recipients")
 	case err != nil:
 		return nil, bus.E(bus.Invalid, "%s cannot be decrypted: %w", b.f.Name(), err)
 	}
 	return r, nil
 }
 
-// inside holds the records of a backup, and a description of the contents of
+// decodedBackup holds the records of a backup, and a description of the contents of
 // rooms.
-type inside struct {
+type decodedBackup struct {
 	snap   *rescue.Snapshot
 	counts []PartCount
 	rooms  []*RoomContents
 }
 
-// open decrypts the backup. It keeps the records in memory. It checks the
+// decode decrypts the backup. It keeps the records in memory. It checks the
 // contents of rooms and does not keep them. It counts the records of unknown
 // parts, which another version of unibus has written.
-func (b *File) open(identities []age.Identity) (*inside, error) {
-	r, err := b.lines(identities)
+func (b *File) decode(identities []age.Identity) (*decodedBackup, error) {
+	r, err := b.decrypt(identities)
 	if err != nil {
 		return nil, err
 	}
@@ -440,63 +450,62 @@ func (b *File) open(identities []age.Identity) (*inside, error) {
 
 // readLines is the reverse of writeLines. It returns an error if the last line of
 // the snapshot is missing.
-func readLines(r io.Reader) (*inside, error) {
+func readLines(r io.Reader) (*decodedBackup, error) {
 	known := map[string]bool{
 		rescue.PartUsers: true, rescue.PartRooms: true, rescue.PartMembers: true, rescue.PartHandles: true, rescue.PartRoomKeys: true, rescue.PartAudit: true,
 	}
-	in, size := &inside{snap: &rescue.Snapshot{}}, int64(0)
-	contents := roomCheck{byRoom: map[bus.RoomID]*RoomContents{}}
+	in, size := &decodedBackup{snap: &rescue.Snapshot{}}, int64(0)
+	contents := roomValidator{byRoom: map[bus.RoomID]*RoomContents{}}
 	from, counts, err := scanLines(r, lineHandler{
-		begin: func(p rescue.Part) error {
+		onPartBegin: func(p rescue.Part) error {
 			if known[p.Name] {
 				p.Records = []stream.Record{}
 				in.snap.Parts = append(in.snap.Parts, p)
 				return nil
 			}
-			return contents.begin(p.Name)
+			return contents.beginPart(p.Name)
 		},
-		each: func(part string, r stream.Record) error {
+		onRecord: func(part string, r stream.Record) error {
 			if !known[part] {
-				return contents.each(r)
+				return contents.addRecord(r)
 			}
-			if size += int64(len(r.Key) + len(r.Value)); size > mostSnapshot {
-				return fmt.Errorf("its records are more than %d MiB", mostSnapshot>>20)
+			if size += int64(len(r.Key) + len(r.Value)); size > maxSnapshotBytes {
+				return fmt.Errorf("its records are more than %d MiB", maxSnapshotBytes>>20)
 			}
 			p := &in.snap.Parts[len(in.snap.Parts)-1]
 			p.Records = append(p.Records, r)
 			return nil
 		},
-		end: func(part string, e stream.Extent) error {
+		onPartEnd: func(part string, e stream.Extent) error {
 			if known[part] {
 				return nil
 			}
-			return contents.end(e)
+			return contents.endPart(e)
 		},
 	})
 	in.snap.At, in.snap.Level, in.counts, in.rooms = from.at, from.level, counts, contents.rooms()
 	return in, err
 }
 
-// scanLines calls the functions of a lineHandler for each part and record. begin
-// and end may be nil.
+// lineHandler holds the callbacks that scanLines calls for each part and record. onPartBegin and onPartEnd may be nil.
 type lineHandler struct {
-	begin func(rescue.Part) error
-	each  func(part string, r stream.Record) error
-	end   func(part string, e stream.Extent) error // e.Messages is the number of records in the part
+	onPartBegin func(rescue.Part) error
+	onRecord    func(part string, r stream.Record) error
+	onPartEnd   func(part string, e stream.Extent) error // e.Messages is the number of records in the part
 }
 
 // scanLines passes each part and record to h as it reads them. They are complete
 // only if scanLines returns no error.
-func scanLines(r io.Reader, h lineHandler) (from origin, counts []PartCount, err error) {
+func scanLines(r io.Reader, h lineHandler) (from snapshotInfo, counts []PartCount, err error) {
 	in := bufio.NewScanner(r)
-	in.Buffer(make([]byte, 64<<10), mostLine)
+	in.Buffer(make([]byte, 64<<10), maxLineBytes)
 	counts = []PartCount{}
 	open, count, ended := "", 0, false
 	for n := 1; in.Scan(); n++ {
 		if in.Err() != nil { // the read failed, and this line may be incomplete
 			break
 		}
-		var l line
+		var l backupLine
 		d := json.NewDecoder(bytes.NewReader(in.Bytes()))
 		if err := d.Decode(&l); err != nil || d.More() {
 			return from, nil, fmt.Errorf("line %d cannot be read", n)
@@ -508,14 +517,15 @@ func scanLines(r io.Reader, h lineHandler) (from origin, counts []PartCount, err
 		switch {
 		case ended:
 			return from, nil, fmt.Errorf("line %d comes after the end", n)
-		case n == 1 && levelOf(l.Snapshot) != 0:
-			from = origin{at, levelOf(l.Snapshot)}
+		case n == 1 && levelForVersion(l.Snapshot) != 0:
+			from = snapshotInfo{at, levelForVersion(l.Snapshot)}
 		case n == 1:
-			return from, nil, fmt.Errorf("it has level %d, and this release knows %d to %d: use a newer unibusctl", l.Snapshot, stream.FirstLevel, stream.NewestLevel)
+			return from, nil, fmt.Errorf("it has level %d, and this release knows %d to %d: use a newer unibusctl",
+				l.Snapshot, stream.FirstLevel, stream.NewestLevel)
 		case l.Part != "" && open == "":
 			open, count = l.Part, 0
-			if h.begin != nil {
-				err = h.begin(rescue.Part{Name: l.Part, Stream: l.Stream, Created: at})
+			if h.onPartBegin != nil {
+				err = h.onPartBegin(rescue.Part{Name: l.Part, Stream: l.Stream, Created: at})
 			}
 		case l.Key != "" && open != "":
 			count++
@@ -525,11 +535,11 @@ func scanLines(r io.Reader, h lineHandler) (from origin, counts []PartCount, err
 			case l.Data == nil:
 				l.Data = []byte{}
 			}
-			err = h.each(open, stream.Record{Key: l.Key, Revision: l.Revision, At: at, Value: l.Data, Header: l.Header})
+			err = h.onRecord(open, stream.Record{Key: l.Key, Revision: l.Revision, At: at, Value: l.Data, Header: l.Header})
 		case l.End != "" && l.Count != nil && open != "" && l.End == open && *l.Count == count:
 			counts = append(counts, PartCount{open, count})
-			if h.end != nil {
-				err = h.end(open, stream.Extent{Messages: uint64(count), FirstSeq: l.FirstSeq, LastSeq: l.LastSeq})
+			if h.onPartEnd != nil {
+				err = h.onPartEnd(open, stream.Extent{Messages: uint64(count), FirstSeq: l.FirstSeq, LastSeq: l.LastSeq})
 			}
 			open = ""
 		case l.End == "snapshot" && l.Count != nil && open == "" && *l.Count == len(counts):

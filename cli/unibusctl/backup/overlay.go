@@ -27,8 +27,8 @@ type stateOverlay struct {
 // Overlay replaces the records of the backup by those of a newer state backup, whose file is not
 // needed afterwards. Its errors are those of rescue.Combine.
 //
-// So everything that the records say holds for the restored contents too: a room that was purged
-// between the two files stays empty, and messages that were deleted stay away.
+// The newer records also apply to the restored contents: a room that was purged between the two backups stays empty,
+// and deleted messages stay deleted.
 func (r *Restorable) Overlay(state *Restorable) error {
 	snap, err := rescue.Combine(r.snap, state.snap)
 	if err != nil {
@@ -46,10 +46,12 @@ func (r *Restorable) Overlay(state *Restorable) error {
 			return false
 		}
 		if c.LastSeq > 0 {
-			r.state.skipped = append(r.state.skipped, &RoomReport{Room: c.Room, What: "messages", Count: c.Messages, LastSeq: c.LastSeq, Done: Skip, Why: why})
+			r.state.skipped = append(r.state.skipped,
+				&RoomReport{Room: c.Room, What: "messages", Count: c.Messages, LastSeq: c.LastSeq, Done: Skip, Why: why})
 		}
 		if c.Files > 0 {
-			r.state.skipped = append(r.state.skipped, &RoomReport{Room: c.Room, What: "files", Count: uint64(c.Files), Bytes: c.Bytes, Done: Skip, Why: why})
+			r.state.skipped = append(r.state.skipped,
+				&RoomReport{Room: c.Room, What: "files", Count: uint64(c.Files), Bytes: c.Bytes, Done: Skip, Why: why})
 		}
 		return true
 	})
@@ -64,10 +66,10 @@ func (r *Restorable) StateAt() time.Time {
 	return r.CreatedAt
 }
 
-// fitting returns a retention that holds all messages that the backup has of a room. keep may have
-// been reduced since. The stream would then drop messages while it is filled, and the restore could
-// not read back what it has written.
-func (r *Restorable) fitting(id bus.RoomID, keep bus.Retention) bus.Retention {
+// retentionToFit raises retention so that it fits all of a room's messages in the backup. The retention may have been
+// reduced since; the stream would then drop messages while it is filled, and the restore could not verify what it has
+// written.
+func (r *Restorable) retentionToFit(id bus.RoomID, retention bus.Retention) bus.Retention {
 	own := r.snap
 	if r.state != nil {
 		own = r.state.replaced
@@ -75,14 +77,14 @@ func (r *Restorable) fitting(id bus.RoomID, keep bus.Retention) bus.Retention {
 	rooms := own.Kept()
 	i := slices.IndexFunc(rooms, func(room bus.Room) bool { return room.ID == id })
 	if i < 0 {
-		return keep
+		return retention
 	}
 	was := rooms[i]
-	if size := was.Reserves(); size > keep.Filled().MaxBytes {
-		keep.MaxBytes = size
+	if size := was.Reserves(); size > retention.Filled().MaxBytes {
+		retention.MaxBytes = size
 	}
-	if limit := was.Retention.MaxMessages; keep.MaxMessages != 0 && (limit == 0 || limit > keep.MaxMessages) {
-		keep.MaxMessages = limit
+	if limit := was.Retention.MaxMessages; retention.MaxMessages != 0 && (limit == 0 || limit > retention.MaxMessages) {
+		retention.MaxMessages = limit
 	}
-	return keep
+	return retention
 }

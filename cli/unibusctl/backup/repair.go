@@ -26,14 +26,14 @@ type Repair struct {
 	ElapsedMS int64              `json:"elapsed_ms"`
 }
 
-// StateOf looks at a stream. It changes nothing.
+// StateOf returns the current state of a stream. It changes nothing.
 func StateOf(ctx context.Context, nc *nats.Conn, name string) (*Repair, error) {
 	state, err := rescue.StateOf(ctx, nc, name)
 	return &Repair{Stream: name, State: state}, err
 }
 
-// Judge finds out whether the restart of a server may cure a frozen stream. system is a
-// connection in the system account.
+// Judge checks whether restarting a server may fix a frozen stream, and sets r.Restart. system is a connection to the
+// system account.
 func (r *Repair) Judge(ctx context.Context, nc, system *nats.Conn) (err error) {
 	if r.State == rescue.StreamFrozen {
 		r.Restart, err = rescue.RestartFirst(ctx, nc, system, r.Stream)
@@ -45,7 +45,9 @@ func (r *Repair) Judge(ctx context.Context, nc, system *nats.Conn) (err error) {
 // It deletes the stream only after the copy is on the disk and the operator has confirmed.
 // It refuses while the restart of a server may cure the stream. dialSys connects to the
 // system account.
-func (r *Repair) SaveAndRemake(ctx context.Context, con *term.Console, nc *nats.Conn, dialSys func(context.Context) (*nats.Conn, error), path string) error {
+func (r *Repair) SaveAndRemake(
+	ctx context.Context, con *term.Console, nc *nats.Conn, dialSys func(context.Context) (*nats.Conn, error), path string,
+) error {
 	if err := r.State.Repairable(r.Stream); err != nil {
 		return err
 	}
@@ -76,7 +78,7 @@ func (r *Repair) SaveAndRemake(ctx context.Context, con *term.Console, nc *nats.
 	if err := rescue.DeleteStream(ctx, nc, r.Stream); err != nil {
 		return err
 	}
-	return r.remake(ctx, con, nc, path, started)
+	return r.recreateFromFile(ctx, con, nc, path, started)
 }
 
 // Remake recreates a missing stream from a copy.
@@ -85,39 +87,40 @@ func (r *Repair) Remake(ctx context.Context, con *term.Console, nc *nats.Conn, p
 	if err := con.Confirm(fmt.Sprintf("make %s again from %s? What was written after it was made is lost", r.Stream, path)); err != nil {
 		return err
 	}
-	return r.remake(ctx, con, nc, path, started)
+	return r.recreateFromFile(ctx, con, nc, path, started)
 }
 
-// Empty recreates a missing stream without records, because nobody has a copy.
+// Empty recreates a missing stream without records, for when no copy exists.
 func (r *Repair) Empty(ctx context.Context, con *term.Console, nc *nats.Conn) error {
 	if r.State != rescue.StreamMissing {
-		return bus.E(bus.Conflict, "stream %s exists, and stays as it is", r.Stream).WithHint("unibusctl --direct cluster repair %s --dry-run", r.Stream)
+		return bus.E(bus.Conflict, "stream %s exists, and stays as it is",
+			r.Stream).WithHint("unibusctl --direct cluster repair %s --dry-run", r.Stream)
 	}
 	started := con.Now()
 	if err := con.Confirm(fmt.Sprintf("make %s again, empty? All that it held is lost until a backup is restored", r.Stream)); err != nil {
 		return err
 	}
-	return r.from(ctx, con, nc, rescue.Nothing(r.Stream, started), started)
+	return r.recreateFrom(ctx, con, nc, rescue.Nothing(r.Stream, started), started)
 }
 
-func (r *Repair) remake(ctx context.Context, con *term.Console, nc *nats.Conn, path string, started time.Time) error {
+func (r *Repair) recreateFromFile(ctx context.Context, con *term.Console, nc *nats.Conn, path string, started time.Time) error {
 	r.Copy = path
-	return r.from(ctx, con, nc, Copy(path, r.Stream), started)
+	return r.recreateFrom(ctx, con, nc, Copy(path, r.Stream), started)
 }
 
-func (r *Repair) from(ctx context.Context, con *term.Console, nc *nats.Conn, records rescue.Copy, started time.Time) error {
+func (r *Repair) recreateFrom(ctx context.Context, con *term.Console, nc *nats.Conn, records rescue.Copy, started time.Time) error {
 	restored, err := rescue.RemakeStream(ctx, nc, r.Stream, records)
 	if err != nil {
 		return err
 	}
 	r.Restored, r.ElapsedMS = &restored, con.Now().Sub(started).Milliseconds()
-	r.record(ctx, con, nc)
+	r.writeAuditEntry(ctx, con, nc)
 	return nil
 }
 
-// record writes the repair to the audit, because an operator could use a repair to replace a
-// stream by another one.
-func (r *Repair) record(ctx context.Context, con *term.Console, nc *nats.Conn) {
+// writeAuditEntry records the repair in the audit log, because an operator could use a repair to replace a stream's
+// contents.
+func (r *Repair) writeAuditEntry(ctx context.Context, con *term.Console, nc *nats.Conn) {
 	w := audit.NewWriter(audit.Config{Conn: nc, Instance: "unibusctl-direct", Now: con.Now})
 	run, stop := context.WithCancel(ctx)
 	done := make(chan struct{})

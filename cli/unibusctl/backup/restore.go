@@ -15,8 +15,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// replicasWithin limits the time in which followers catch up after a restore.
-const replicasWithin = time.Minute
+// replicaCatchUpTimeout limits the time for followers to catch up after a restore.
+const replicaCatchUpTimeout = time.Minute
 
 // Restorable is a backup that can be restored: its signature is valid, and its
 // records are decrypted and checked.
@@ -24,44 +24,44 @@ type Restorable struct {
 	*File
 	path string
 	keys []age.Identity
-	inside
+	decodedBackup
 	state *stateOverlay // nil without a state backup
 }
 
 // Read decrypts a backup and checks every record of it.
 func Read(path string, f *File, keys []age.Identity) (*Restorable, error) {
-	in, err := f.open(keys)
+	in, err := f.decode(keys)
 	if err != nil {
 		return nil, err
 	}
 	if _, err := in.snap.Check(); err != nil {
 		return nil, err
 	}
-	return &Restorable{File: f, path: path, keys: keys, inside: *in}, nil
+	return &Restorable{File: f, path: path, keys: keys, decodedBackup: *in}, nil
 }
 
 // HoldsRooms reports whether a restore writes into account BUS: messages, files, or the
 // streams of archived rooms.
-func (r *Restorable) HoldsRooms() bool { return len(r.rooms) > 0 || len(r.needStreams()) > 0 }
+func (r *Restorable) HoldsRooms() bool { return len(r.rooms) > 0 || len(r.roomsNeedingStreams()) > 0 }
 
-// needStreams returns the rooms whose streams a restore creates even if it has no messages for them.
+// roomsNeedingStreams returns the rooms whose streams a restore creates even if it has no messages for them.
 // With a state backup these are all durable rooms, because the backup does not know the newest ones.
-func (r *Restorable) needStreams() []bus.Room {
+func (r *Restorable) roomsNeedingStreams() []bus.Room {
 	if r.state == nil {
-		return r.archived()
+		return r.archivedRooms()
 	}
 	return slices.DeleteFunc(r.snap.Kept(), func(room bus.Room) bool { return !room.Durable })
 }
 
-// archived returns the archived rooms that have a stream.
-func (r *Restorable) archived() []bus.Room {
+// archivedRooms returns the archived rooms that have a stream.
+func (r *Restorable) archivedRooms() []bus.Room {
 	return slices.DeleteFunc(r.snap.Kept(), func(room bus.Room) bool { return !room.Durable || room.Status != bus.RoomArchived })
 }
 
 // Knows returns NotFound if one of the users is not in the backup. Each is a
 // handle or a key.
 func (r *Restorable) Knows(users []string) error {
-	_, err := usersOf(r.snap, users)
+	_, err := resolveRevokedKeys(r.snap, users)
 	return err
 }
 
@@ -84,7 +84,7 @@ type Report struct {
 	Unknown   []PartCount   `json:"unknown"` // parts that this version does not know; a restore skips them
 	ElapsedMS int64         `json:"elapsed_ms"`
 
-	StateBackup *StateFile `json:"state_backup,omitempty"` // the file from which the records are, if it is another one
+	StateBackup *StateFile `json:"state_backup,omitempty"` // the state backup that supplied the records, if any
 }
 
 // Written returns the number of written records.
@@ -95,30 +95,34 @@ func (r Report) Written() (n int) {
 	return n
 }
 
-// unknown lists the parts that this version does not know.
-func (r *Restorable) unknown() []PartCount {
+// unknownParts lists the parts that this version does not know.
+func (r *Restorable) unknownParts() []PartCount {
 	return slices.DeleteFunc(slices.Clone(r.counts), func(p PartCount) bool { return OfRooms(p.Part) || r.snap.Part(p.Part) != nil })
 }
 
-// Restore writes the backup into the cluster of live, which must have a raw View.
-// It puts the restore on record and waits until all three nodes have the data.
+// Restore writes the backup into the cluster of live, which must have a raw View. It records the restore in the audit
+// log and waits until all three nodes have the data.
 //
-// Restore first checks that everything can be written. Then it writes the
-// contents of rooms, and last the records, because they say who may read those
-// contents. Without rooms it restores records alone. say reports progress to a
-// person. After an error the same call continues.
-func (r *Restorable) Restore(ctx context.Context, live *admin.Live, rooms *Rooms, o Options, say func(format string, args ...any)) (Report, error) {
+// Restore first checks that everything can be written. Then it writes the contents of rooms, and the records last,
+// because the records grant access to those contents. If rooms is nil, it restores only records. logf reports progress.
+// After an error, repeating the call resumes the restore.
+func (r *Restorable) Restore(
+	ctx context.Context, live *admin.Live, rooms *Rooms, o Options, logf func(format string, args ...any),
+) (Report, error) {
 	started := time.Now()
-	out := Report{File: r.path, CreatedAt: r.CreatedAt, SHA256: r.Digest, DryRun: o.DryRun, Contents: []*RoomReport{}, Unknown: r.unknown()}
+	out := Report{
+		File: r.path, CreatedAt: r.CreatedAt, SHA256: r.Digest, DryRun: o.DryRun, Contents: []*RoomReport{},
+		Unknown: r.unknownParts(),
+	}
 	records := rescue.RestoreOptions{Merge: o.Merge, DryRun: true}
 	var err error
-	if records.Revoked, err = usersOf(r.snap, o.Revoked); err != nil {
+	if records.Revoked, err = resolveRevokedKeys(r.snap, o.Revoked); err != nil {
 		return out, err
 	}
 	if out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, records); err != nil {
 		return out, err
 	}
-	contents := &roomsRestore{live: live, say: say, link: rooms, from: r, merge: o.Merge}
+	contents := &contentRestorer{live: live, logf: logf, rooms: rooms, backup: r, merge: o.Merge}
 	if rooms != nil {
 		if err := rooms.files.Bootstrap(ctx); err != nil {
 			return out, err
@@ -140,7 +144,7 @@ func (r *Restorable) Restore(ctx context.Context, live *admin.Live, rooms *Rooms
 	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
 		err := contents.write(ctx)
 		if err == nil {
-			err = contents.makeStreams(ctx)
+			err = contents.createMissingStreams(ctx)
 		}
 		if err == nil {
 			out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, records)
@@ -149,7 +153,7 @@ func (r *Restorable) Restore(ctx context.Context, live *admin.Live, rooms *Rooms
 	})
 	if err != nil {
 		if written := out.Written(); written > 0 {
-			say("%d records were written before that; repeat the command to continue", written)
+			logf("%d records were written before that; repeat the command to continue", written)
 		}
 		return out, err
 	}
@@ -160,19 +164,19 @@ func (r *Restorable) Restore(ctx context.Context, live *admin.Live, rooms *Rooms
 // WaitReplicas waits until every stream has three current replicas. A follower
 // may be a moment behind even in a healthy cluster.
 func WaitReplicas(ctx context.Context, nc *nats.Conn) error {
-	ctx, cancel := context.WithTimeout(ctx, replicasWithin)
+	ctx, cancel := context.WithTimeout(ctx, replicaCatchUpTimeout)
 	defer cancel()
 	for {
-		err := threeCurrent(ctx, nc)
+		err := checkReplicasCurrent(ctx, nc)
 		if err == nil || bus.CodeOf(err) == bus.Conflict || stream.Pause(ctx, 250*time.Millisecond) != nil {
 			return err
 		}
 	}
 }
 
-// threeCurrent returns an error unless every stream has its definition and three
+// checkReplicasCurrent returns an error unless every stream has its definition and three
 // current replicas.
-func threeCurrent(ctx context.Context, nc *nats.Conn) error {
+func checkReplicasCurrent(ctx context.Context, nc *nats.Conn) error {
 	for _, h := range stream.HealthOfAll(ctx, nc) {
 		switch {
 		case h.Err != nil:
@@ -185,9 +189,9 @@ func threeCurrent(ctx context.Context, nc *nats.Conn) error {
 	return nil
 }
 
-// usersOf returns the keys that a revoke of these users ends. It cannot ask the
-// cluster, which does not know them yet.
-func usersOf(snap *rescue.Snapshot, names []string) ([]bus.UserKey, error) {
+// resolveRevokedKeys returns the keys that revoking the named users invalidates. It uses the snapshot, because the
+// cluster does not know these users yet.
+func resolveRevokedKeys(snap *rescue.Snapshot, names []string) ([]bus.UserKey, error) {
 	var out []bus.UserKey
 	for _, name := range names {
 		keys, err := snap.KeysToRevoke(name)

@@ -24,10 +24,10 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file takes one room out of a backup: into the cluster, or into a directory.
+// This file restores a single room from a backup, into the cluster or into a directory.
 
-// holds returns what the backup has of a room.
-func (r *Restorable) holds(id bus.RoomID) (*RoomContents, error) {
+// roomContents returns what the backup has of a room.
+func (r *Restorable) roomContents(id bus.RoomID) (*RoomContents, error) {
 	i := slices.IndexFunc(r.rooms, func(c *RoomContents) bool { return c.Room == id })
 	if i < 0 {
 		return nil, bus.E(bus.NotFound, "%s has no messages and no files of room %s", r.path, id).WithHint("an older backup")
@@ -35,53 +35,59 @@ func (r *Restorable) holds(id bus.RoomID) (*RoomContents, error) {
 	return r.rooms[i], nil
 }
 
-// RestoreRoom writes what the cluster lacks of the messages and files of one room, and no
-// record of a user, member or other room. A purged room gets them back, and stays archived:
-// its last members can read it again. What somebody has deleted singly stays deleted. After
-// an error the same call continues.
-func (r *Restorable) RestoreRoom(ctx context.Context, live *admin.Live, rooms *Rooms, id bus.RoomID, o Options, say func(format string, args ...any)) (Report, error) {
+// RestoreRoom writes the messages and files of one room that the cluster lacks. It writes no records of users, members
+// or other rooms. A purged room gets its contents back and stays archived, so its last members can read it again.
+// Individually deleted messages and files stay deleted. After an error, repeating the call resumes the restore.
+func (r *Restorable) RestoreRoom(
+	ctx context.Context, live *admin.Live, rooms *Rooms, id bus.RoomID, o Options, logf func(format string, args ...any),
+) (Report, error) {
 	started := time.Now()
 	out := Report{
 		File: r.path, CreatedAt: r.CreatedAt, SHA256: r.Digest, DryRun: o.DryRun, Contents: []*RoomReport{}, Unknown: []PartCount{},
-		RestoreReport: rescue.RestoreReport{Parts: []rescue.PartReport{}, Revoked: []bus.UserKey{}, Archived: []bus.RoomID{}, Skipped: []rescue.SkippedRecord{}, Hooks: []rescue.RestoredHook{}},
+		RestoreReport: rescue.RestoreReport{
+			Parts: []rescue.PartReport{}, Revoked: []bus.UserKey{},
+			Archived: []bus.RoomID{}, Skipped: []rescue.SkippedRecord{}, Hooks: []rescue.RestoredHook{},
+		},
 	}
-	if _, err := r.holds(id); err != nil {
+	if _, err := r.roomContents(id); err != nil {
 		return out, err
 	}
-	here, _, known := live.View.State().Room(id)
+	room, _, known := live.View.State().Room(id)
 	if !known {
-		return out, bus.E(bus.NotFound, "the cluster has no room %s, and its members are not known", id).WithHint("the whole backup, without --room: it adds what is missing with --merge")
+		return out, bus.E(bus.NotFound, "the cluster has no room %s, and its members are not known",
+			id).WithHint("the whole backup, without --room: it adds what is missing with --merge")
 	}
-	if err := r.snap.ReadableAt(live.View.Level()); err != nil && here.Purged && here.Encrypted { // its keys are records
+	// room keys are stored as records, which depend on the level
+	if err := r.snap.ReadableAt(live.View.Level()); err != nil && room.Purged && room.Encrypted {
 		return out, err
 	}
 	if err := rooms.files.Bootstrap(ctx); err != nil {
 		return out, err
 	}
-	contents := &roomsRestore{live: live, say: say, link: rooms, from: r, merge: true, only: id}
+	contents := &contentRestorer{live: live, logf: logf, rooms: rooms, backup: r, merge: true, onlyRoom: id}
 	if err := contents.plan(ctx, o.Contents); err != nil {
 		return out, err
 	}
 	out.Contents = append(out.Contents, contents.report...)
 	writes := slices.ContainsFunc(out.Contents, func(p *RoomReport) bool { return p.Done == Write })
-	if o.DryRun || !writes && !here.Purged {
+	if o.DryRun || !writes && !room.Purged {
 		return out, nil
 	}
 	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
 	_, err := live.Record(ctx, "cluster.restore", bus.AuditEntry{Room: id, Detail: detail}, func() (c bus.Change, err error) {
-		if here.Purged {
+		if room.Purged {
 			_, err = change.Returning(ctx, live.Store, id)
 		}
 		if err == nil {
 			err = contents.write(ctx)
 		}
-		if err == nil && here.Purged {
-			err = r.returnKeys(ctx, live.Store, id)
+		if err == nil && room.Purged {
+			err = r.restoreRoomKeys(ctx, live.Store, id)
 		}
-		if err == nil && here.Purged && here.Durable { // the backup may have no messages
-			err = history.Ensure(ctx, rooms.nc, id, here.Retention, here.Hidden, live.View.Level())
+		if err == nil && room.Purged && room.Durable { // the backup may have no messages
+			err = history.Ensure(ctx, rooms.nc, id, room.Retention, room.Hidden, live.View.Level())
 		}
-		if err == nil && here.Purged {
+		if err == nil && room.Purged {
 			_, err = change.Returned(ctx, live.Store, id)
 		}
 		return bus.Change{Verified: err == nil}, err
@@ -90,9 +96,9 @@ func (r *Restorable) RestoreRoom(ctx context.Context, live *admin.Live, rooms *R
 	return out, err
 }
 
-// returnKeys writes the keys of an encrypted room that went with its messages. Without them its
-// members could not read it.
-func (r *Restorable) returnKeys(ctx context.Context, store *change.Store, id bus.RoomID) error {
+// restoreRoomKeys restores the keys of an encrypted room that were purged with its messages. Without them its members
+// could not read it.
+func (r *Restorable) restoreRoomKeys(ctx context.Context, store *change.Store, id bus.RoomID) error {
 	keys := slices.DeleteFunc(slices.Clone(r.snap.Part(rescue.PartRoomKeys).Records), func(k stream.Record) bool {
 		return k.Value == nil || !strings.HasPrefix(k.Key, string(id)+".")
 	})
@@ -105,14 +111,14 @@ func (r *Restorable) returnKeys(ctx context.Context, store *change.Store, id bus
 type Extracted struct {
 	Room     bus.RoomID `json:"room"`
 	Dir      string     `json:"dir"`
-	Messages uint64     `json:"messages"` // in messages.jsonl
-	Files    int        `json:"files"`    // in files
+	Messages uint64     `json:"messages"` // number of lines in messages.jsonl
+	Files    int        `json:"files"`    // number of files in the files directory
 }
 
-// message is a line of messages.jsonl, as `room history --json` prints it.
-type message struct {
+// extractedMessage is a line of messages.jsonl, as `room history --json` prints it.
+type extractedMessage struct {
 	Room   bus.RoomID `json:"room"`
-	Handle bus.Handle `json:"handle"` // when the backup was made
+	Handle bus.Handle `json:"handle"` // the sender's handle at the time of the backup
 	bus.StoredMessage
 	Text *string `json:"text,omitempty"`
 }
@@ -120,7 +126,7 @@ type message struct {
 // Extract writes the messages and files of one room into a new directory. It needs no cluster.
 // It refuses an encrypted room, which only its members can read.
 func (r *Restorable) Extract(id bus.RoomID, dir string) (out Extracted, err error) {
-	c, err := r.holds(id)
+	c, err := r.roomContents(id)
 	if err != nil {
 		return out, err
 	}
@@ -133,33 +139,33 @@ func (r *Restorable) Extract(id bus.RoomID, dir string) (out Extracted, err erro
 	} else if err != nil {
 		return out, fmt.Errorf("make a directory: %w", err)
 	}
-	x := &extraction{dir: dir, room: id, names: map[string]bus.BlobName{}, users: r.snap.Users().NameOf}
-	for _, s := range c.stored {
+	x := &roomExtractor{dir: dir, room: id, names: map[string]bus.BlobName{}, nameOfUser: r.snap.Users().NameOf}
+	for _, s := range c.blobs {
 		x.names[s.ID] = s.Name
 	}
 	defer func() { err = errors.Join(err, x.close()) }()
-	lines, err := r.lines(r.keys)
+	lines, err := r.decrypt(r.keys)
 	if err != nil {
 		return out, err
 	}
-	_, _, err = scanLines(lines, lineHandler{each: x.take, end: func(string, stream.Extent) error { return x.close() }})
+	_, _, err = scanLines(lines, lineHandler{onRecord: x.writeRecord, onPartEnd: func(string, stream.Extent) error { return x.close() }})
 	return Extracted{Room: id, Dir: dir, Messages: c.Messages, Files: c.Files}, err
 }
 
-// extraction writes one file at a time.
-type extraction struct {
-	dir     string
-	room    bus.RoomID
-	names   map[string]bus.BlobName // by id
-	users   func(bus.UserKey) string
-	senders bus.Senders
+// roomExtractor writes one file at a time.
+type roomExtractor struct {
+	dir        string
+	room       bus.RoomID
+	names      map[string]bus.BlobName // file names by blob ID
+	nameOfUser func(bus.UserKey) string
+	senders    bus.Senders
 
-	name string // of the open file
+	name string // name of the open file
 	f    *os.File
 	w    *bufio.Writer
 }
 
-func (x *extraction) close() error {
+func (x *roomExtractor) close() error {
 	if x.f == nil {
 		return nil
 	}
@@ -168,8 +174,8 @@ func (x *extraction) close() error {
 	return err
 }
 
-// into opens a new file, unless it is open already.
-func (x *extraction) into(name string) error {
+// openFile opens a new file, unless it is open already.
+func (x *roomExtractor) openFile(name string) error {
 	if x.name == name {
 		return nil
 	}
@@ -188,23 +194,23 @@ func (x *extraction) into(name string) error {
 	return nil
 }
 
-func (x *extraction) take(part string, r stream.Record) error {
+func (x *roomExtractor) writeRecord(part string, r stream.Record) error {
 	switch part {
-	case filesPart + string(x.room):
+	case filesPartPrefix + string(x.room):
 		id, what, _ := strings.Cut(r.Key, ".")
 		name, whole := x.names[id]
 		if !whole {
 			return nil
 		}
-		if err := x.into(filepath.Join("files", string(name))); err != nil || what == files.End {
+		if err := x.openFile(filepath.Join("files", string(name))); err != nil || what == files.End {
 			return err
 		}
 		_, err := x.w.Write(r.Value)
 		return err
-	case roomPart + string(x.room):
-		m, err := x.message(r)
+	case messagesPartPrefix + string(x.room):
+		m, err := x.convertMessage(r)
 		if err == nil {
-			err = x.into("messages.jsonl")
+			err = x.openFile("messages.jsonl")
 		}
 		if err != nil {
 			return err
@@ -216,15 +222,15 @@ func (x *extraction) take(part string, r stream.Record) error {
 	return nil
 }
 
-func (x *extraction) message(r stream.Record) (message, error) {
+func (x *roomExtractor) convertMessage(r stream.Record) (extractedMessage, error) {
 	_, sender, topic, err := x.senders.ParseRoomSubject(r.Key)
 	if err != nil {
-		return message{}, err
+		return extractedMessage{}, err
 	}
-	m := message{Room: x.room, StoredMessage: bus.StoredMessage{
+	m := extractedMessage{Room: x.room, StoredMessage: bus.StoredMessage{
 		Seq: r.Revision, Time: r.At.UTC(), Sender: sender, NKey: sender.NKey(), Topic: topic, Headers: []bus.MessageHeader{}, Data: r.Value,
 	}}
-	if name := x.users(sender); name != m.NKey {
+	if name := x.nameOfUser(sender); name != m.NKey {
 		m.Handle = bus.Handle(name)
 	}
 	for name, values := range r.Header {
@@ -233,8 +239,8 @@ func (x *extraction) message(r stream.Record) (message, error) {
 		}
 	}
 	slices.SortFunc(m.Headers, func(a, b bus.MessageHeader) int { return strings.Compare(a.Name, b.Name) })
-	if said, _ := bus.SplitOriginal(r.Header.Get(bus.OriginalHeader), r.Value); utf8.Valid(said) {
-		m.Text = new(string(said))
+	if text, _ := bus.SplitOriginal(r.Header.Get(bus.OriginalHeader), r.Value); utf8.Valid(text) {
+		m.Text = new(string(text))
 	}
 	return m, nil
 }

@@ -20,11 +20,11 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// This file makes state backups: the control-plane state without messages and files, whenever it has
-// changed, for a command of the operator's that copies it off the site.
+// This file makes state backups: the control-plane state without messages and files. One is made whenever the state
+// changes, and passed to an operator-supplied command that copies it off-site.
 //
-// Every node runs this, and none waits for another, so a dead node or a hanging command delays nobody.
-// They share a cursor that says what is copied. Usually the first node to see a change copies it.
+// Every node runs this independently, so a dead node or a hanging command delays no other node. The nodes share a
+// cursor that records what was copied. Usually the first node to see a change copies it.
 
 const (
 	// refreshCursorAfter keeps the cursor of a quiet cluster alive: its bucket drops records after a month.
@@ -79,7 +79,7 @@ type ViewSource struct{ *lease.View }
 // Snapshot refuses a cluster that knows that it has lost records: its state must not become the newest
 // file at the destination.
 func (v ViewSource) Snapshot(ctx context.Context) (*rescue.Snapshot, error) {
-	ctx, cancel := context.WithTimeout(ctx, cutWithin)
+	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
 	snap, err := rescue.Take(ctx, v.View)
 	if lost, _ := v.Setback(); err == nil && lost != "" {
@@ -116,7 +116,7 @@ func (s StateCopier) Run(ctx context.Context) (StateResult, error) {
 	if err != nil {
 		return StateResult{}, err
 	}
-	if cut.UserRecords() == 0 { // a new cluster that waits for its restore must not bury the newest file
+	if cut.UserRecords() == 0 { // a new cluster awaiting its restore must not supersede the newest backup
 		return StateResult{}, nil
 	}
 	oldest := cursor.OldestChange(writes, cut.State)
@@ -133,10 +133,12 @@ func (s StateCopier) Run(ctx context.Context) (StateResult, error) {
 	return s.copyUntilNewest(ctx, source, cursor, oldest.UTC())
 }
 
-// copyUntilNewest copies the state, and again while it is unclear whether a file of another node with
-// other content has arrived later or has a later name. So the newest file is always the newest state.
-func (s StateCopier) copyUntilNewest(ctx context.Context, source StateSource, cursor rescue.StateCursor, oldest time.Time) (StateResult, error) {
-	var named time.Time // of our last file
+// copyUntilNewest copies the state, and repeats while another node's file with different content may have arrived later
+// or have a later name. This ensures that the newest file always has the newest state.
+func (s StateCopier) copyUntilNewest(
+	ctx context.Context, source StateSource, cursor rescue.StateCursor, oldest time.Time,
+) (StateResult, error) {
+	var named time.Time // timestamp in the name of our last file
 	for range maxCopies {
 		cursor = s.markPending(ctx, cursor, oldest)
 		snap, err := source.Snapshot(ctx)
@@ -152,8 +154,9 @@ func (s StateCopier) copyUntilNewest(ctx context.Context, source StateSource, cu
 			return StateResult{}, err
 		}
 		var newest bool
-		if cursor, newest, err = s.record(ctx, cursor, copied); err != nil {
-			return result, bus.E(bus.Unavailable, "%s is copied, but that is not recorded, so the next run copies it again: %w", copied.Name, err)
+		if cursor, newest, err = s.commitCursor(ctx, cursor, copied); err != nil {
+			return result, bus.E(bus.Unavailable,
+				"%s is copied, but that is not recorded, so the next run copies it again: %w", copied.Name, err)
 		}
 		if newest {
 			return result, nil
@@ -182,22 +185,24 @@ func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor,
 	return pending
 }
 
-// record stores the cursor of our file. newest is false if another node has recorded a file with other
-// content since we read before; now is then the cursor of that node.
-func (s StateCopier) record(ctx context.Context, before, copied rescue.StateCursor) (now rescue.StateCursor, newest bool, err error) {
-	for now = before; ; {
-		copied.Revision = now.Revision
+// commitCursor stores the cursor for our file. newest is false if another node has recorded a file with different
+// content since before was loaded; current is then that node's cursor.
+func (s StateCopier) commitCursor(
+	ctx context.Context, before, copied rescue.StateCursor,
+) (current rescue.StateCursor, newest bool, err error) {
+	for current = before; ; {
+		copied.Revision = current.Revision
 		if _, err = s.Cursors.Store(ctx, copied); bus.CodeOf(err) != bus.Conflict {
 			return copied, true, err
 		}
 		if err = stream.Pause(ctx, 50*time.Millisecond); err == nil {
-			now, err = s.Cursors.Load(ctx)
+			current, err = s.Cursors.Load(ctx)
 		}
 		if err != nil {
-			return now, false, err
+			return current, false, err
 		}
-		if now.Name != before.Name {
-			return now, now.Digest == copied.Digest && now.RoomKeys.Sequence == copied.RoomKeys.Sequence, nil
+		if current.Name != before.Name {
+			return current, current.Digest == copied.Digest && current.RoomKeys.Sequence == copied.RoomKeys.Sequence, nil
 		}
 	}
 }
@@ -211,14 +216,20 @@ func (s StateCopier) upload(ctx context.Context, name string, snap *rescue.Snaps
 		s.Warn("%s: %s. The backup has it from another node: unibusctl cluster check --deep", d.Stream, d.Found)
 	}
 	var file bytes.Buffer
-	_, written, err := Target{Stdout: &file}.stream(origin{snap.At.UTC().Truncate(time.Millisecond), snap.Level}, sourcesOf(snap), s.Recipients, s.Signer)
+	_, written, err := Target{Stdout: &file}.writeToStdout(snapshotInfo{
+		snap.At.UTC().Truncate(time.Millisecond),
+		snap.Level,
+	}, snapshotSources(snap), s.Recipients, s.Signer)
 	if err == nil {
 		err = s.Upload(ctx, name, file.Bytes())
 	}
 	if err != nil {
 		return StateResult{}, err
 	}
-	return StateResult{Copied: true, Name: name, CreatedAt: written.CreatedAt, Bytes: written.Size, SHA256: written.Digest, Signer: written.Signer}, nil
+	return StateResult{
+		Copied: true, Name: name, CreatedAt: written.CreatedAt, Bytes: written.Size,
+		SHA256: written.Digest, Signer: written.Signer,
+	}, nil
 }
 
 func latest(first time.Time, others ...time.Time) time.Time {

@@ -25,20 +25,23 @@ import (
 // oneUserCluster holds one user and the cursor in memory, so that a test decides how the runs of
 // several nodes interleave. test/operate has the real cluster.
 type oneUserCluster struct {
-	t       *testing.T
-	user    bus.User
-	written uint64 // revision of the user
-	cursor  rescue.StateCursor
-	now     time.Time
-	bucket  map[string]bus.Role // what the user is in each file at the destination
-	arrived []string            // their names, in the order of arrival
+	t             *testing.T
+	user          bus.User
+	userRevision  uint64 // revision of the user
+	cursor        rescue.StateCursor
+	now           time.Time
+	uploadedRoles map[string]bus.Role // the user's role in each uploaded file, by file name
+	arrivalOrder  []string            // file names, in order of arrival
 }
 
 func newOneUserCluster(t *testing.T) *oneUserCluster {
-	return &oneUserCluster{t: t, user: accesstest.User(accesstest.Key(t), "ann"), written: 1, now: time.Unix(1_800_000_000, 0), bucket: map[string]bus.Role{}}
+	return &oneUserCluster{
+		t: t, user: accesstest.User(accesstest.Key(t), "ann"), userRevision: 1,
+		now: time.Unix(1_800_000_000, 0), uploadedRoles: map[string]bus.Role{},
+	}
 }
 
-func (c *oneUserCluster) setRole(role bus.Role) { c.user.Role, c.written = role, c.written+1 }
+func (c *oneUserCluster) setRole(role bus.Role) { c.user.Role, c.userRevision = role, c.userRevision+1 }
 
 func (c *oneUserCluster) Load(context.Context) (rescue.StateCursor, error) { return c.cursor, nil }
 
@@ -57,17 +60,17 @@ func (c *oneUserCluster) Snapshot(context.Context) (*rescue.Snapshot, error) {
 		snap.Parts = append(snap.Parts, rescue.Part{Name: name})
 	}
 	snap.Parts[0].Stream = stream.Name(stream.Users)
-	snap.Parts[0].Records = []stream.Record{{Key: c.user.Key.Hex(), Revision: c.written, Value: accesstest.Encode(c.t, c.user)}}
+	snap.Parts[0].Records = []stream.Record{{Key: c.user.Key.Hex(), Revision: c.userRevision, Value: accesstest.Encode(c.t, c.user)}}
 	return snap, nil
 }
 
 func (c *oneUserCluster) Cut(ctx context.Context) (lease.Cut, error) {
 	snap, err := c.Snapshot(ctx)
-	return lease.Cut{State: snap.Users(), LastSeq: c.written}, err
+	return lease.Cut{State: snap.Users(), LastSeq: c.userRevision}, err
 }
 
-// run is one run of a node. during happens once while its command runs, and is the result of that
-// command; the file arrives in any case.
+// run simulates one run on a node. during is called once while the upload command runs, and gives that command's
+// result; the file is uploaded in any case.
 func (c *oneUserCluster) run(during func() error) (StateResult, error) {
 	key, err := age.GenerateX25519Identity()
 	signer, err2 := nkeys.CreateUser()
@@ -79,7 +82,7 @@ func (c *oneUserCluster) run(during func() error) (StateResult, error) {
 		Now:    func() time.Time { return c.now },
 		Source: func(context.Context) (StateSource, error) { return c, nil },
 		Writes: func(_ context.Context, cursor rescue.StateCursor) (w rescue.Writes, _ error) {
-			if c.written > cursor.Records.Sequence {
+			if c.userRevision > cursor.Records.Sequence {
 				w.Records = c.now
 			}
 			return w, nil
@@ -91,7 +94,7 @@ func (c *oneUserCluster) run(during func() error) (StateResult, error) {
 				during = nil
 				err = first()
 			}
-			c.bucket[name], c.arrived = role, append(c.arrived, name)
+			c.uploadedRoles[name], c.arrivalOrder = role, append(c.arrivalOrder, name)
 			return err
 		},
 	}.Run(c.t.Context())
@@ -107,9 +110,9 @@ func (c *oneUserCluster) mustRun(copies bool, during func() error) {
 // wantNewest checks the last file by name, and the last one to arrive, which a fixed name would hold.
 func (c *oneUserCluster) wantNewest(role bus.Role) {
 	c.t.Helper()
-	byName, byArrival := slices.Max(slices.Collect(maps.Keys(c.bucket))), c.arrived[len(c.arrived)-1]
-	if c.bucket[byName] != role || c.bucket[byArrival] != role {
-		c.t.Errorf("the newest file does not say %s: %v, arrived as %q", role, c.bucket, c.arrived)
+	byName, byArrival := slices.Max(slices.Collect(maps.Keys(c.uploadedRoles))), c.arrivalOrder[len(c.arrivalOrder)-1]
+	if c.uploadedRoles[byName] != role || c.uploadedRoles[byArrival] != role {
+		c.t.Errorf("the newest file does not say %s: %v, arrived as %q", role, c.uploadedRoles, c.arrivalOrder)
 	}
 }
 
@@ -117,7 +120,7 @@ func TestStateIsCopiedOnlyAfterAChange(t *testing.T) {
 	c := newOneUserCluster(t)
 	c.mustRun(true, nil)
 	c.mustRun(false, nil)
-	c.setRole(bus.Member) // as it was
+	c.setRole(bus.Member) // unchanged role
 	c.mustRun(false, nil)
 	c.now = c.now.Add(25 * time.Hour)
 	if c.mustRun(false, nil); !c.cursor.StoredAt.Equal(c.now) {
@@ -145,7 +148,8 @@ func TestFailedCopyIsRepeatedAfterARevert(t *testing.T) {
 	c := newOneUserCluster(t)
 	c.mustRun(true, nil)
 	c.setRole(bus.Admin)
-	if _, err := c.run(func() error { return errors.New("timeout after the file has arrived") }); err == nil || c.cursor.PendingSince.IsZero() {
+	if _, err := c.run(func() error { return errors.New("timeout after the file has arrived") }); err == nil ||
+		c.cursor.PendingSince.IsZero() {
 		t.Fatalf("%v, pending since %s", err, c.cursor.PendingSince)
 	}
 	c.setRole(bus.Member)
@@ -174,7 +178,10 @@ func TestUploadCountsOnlyIfTheCommandStoredEverything(t *testing.T) {
 }
 
 func TestUploadStopsAHangingCommand(t *testing.T) {
-	err := Command{Line: `trap '' TERM; sleep 600 | cat`, Environ: os.Environ(), Timeout: 200 * time.Millisecond}.Upload(t.Context(), "a.state", []byte("x"))
+	err := Command{
+		Line: `trap '' TERM; sleep 600 | cat`, Environ: os.Environ(),
+		Timeout: 200 * time.Millisecond,
+	}.Upload(t.Context(), "a.state", []byte("x"))
 	if err == nil || !strings.Contains(err.Error(), "stopped after 200ms") {
 		t.Error(err)
 	}

@@ -28,7 +28,8 @@ type Command struct {
 // Upload runs the command with the name of the file in UNIBUS_BACKUP_NAME. The file counts as copied
 // only if the command has read all of it and exits with 0. Otherwise the error is Unavailable.
 func (c Command) Upload(ctx context.Context, name string, file []byte) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, c.Timeout, fmt.Errorf("it was stopped after %s; --exec-timeout changes this limit", c.Timeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, c.Timeout,
+		fmt.Errorf("it was stopped after %s; --exec-timeout changes this limit", c.Timeout))
 	defer cancel()
 	// We keep both ends of the pipe: what is left in it shows that the command has not read everything,
 	// and the command sees no end of the file before the real one, also when it is stopped.
@@ -50,7 +51,7 @@ func (c Command) Upload(ctx context.Context, name string, file []byte) error {
 	cmd.WaitDelay = time.Second
 	err = cmd.Run()
 	if cmd.Process != nil {
-		_ = term.KillGroup(cmd) // what it has left running would store a part of the file
+		_ = term.KillGroup(cmd) // leftover child processes would store a partial file
 	}
 	switch {
 	case ctx.Err() != nil && err != nil:

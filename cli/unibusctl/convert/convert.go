@@ -1,10 +1,10 @@
-// Package convert turns the data of commit 3fdae2c into those of the first release.
+// Package convert migrates data stored by commit 3fdae2c to the format of the first release.
 //
 // At 3fdae2c rooms and members had buckets of their own, and nothing could be deleted
 // from the stream of a durable room, which no update changes. All other data are the same.
 //
-// No service opens the data before [Data] has finished, and each step finds out what an
-// interrupted run has done. So the same command goes on after any interruption.
+// No service opens the data before [Data] has finished, and each step detects what an interrupted run has done. So
+// repeating the command resumes after any interruption.
 package convert
 
 import (
@@ -26,14 +26,14 @@ import (
 
 // The buckets that the first release does not have.
 const (
-	oldRooms    = "UNIBUS_rooms"
-	oldMembers  = "UNIBUS_members"
-	oldByMember = "UNIBUS_rooms_by_member" // only an index
+	oldRoomsBucket       = "UNIBUS_rooms"
+	oldMembersBucket     = "UNIBUS_members"
+	oldMemberIndexBucket = "UNIBUS_rooms_by_member" // only an index
 )
 
-// stoppedFor is the time after which the old services have certainly stopped: each wrote
-// into the old buckets every few seconds.
-const stoppedFor = 15 * time.Second
+// minIdleTime is how long the old buckets must be idle to show that the old services have stopped. Each of them wrote
+// there every few seconds.
+const minIdleTime = 15 * time.Second
 
 // Report counts what a cluster has after the conversion.
 type Report struct {
@@ -46,99 +46,102 @@ type Report struct {
 // Data converts the data of a cluster whose services do not run. ctrl is a connection with
 // the rights of ops, and rooms one to account BUS. The error is Conflict if a service of
 // 3fdae2c still runs, or if there is no space, and otherwise Unavailable.
-func Data(ctx context.Context, ctrl, rooms *nats.Conn, say func(format string, args ...any)) (out Report, err error) {
+func Data(ctx context.Context, ctrl, rooms *nats.Conn, logf func(format string, args ...any)) (out Report, err error) {
 	js := stream.JetStream(ctrl)
 	users, err := js.Stream(ctx, stream.Name(stream.Users))
 	if err != nil {
-		return out, failed("the users", err)
+		return out, conversionError("the users", err)
 	}
 	if out.Already = !stream.BeforeLevels(users.CachedInfo().Config); !out.Already {
-		if err := records(ctx, js, rooms, &out, say); err != nil {
+		if err := convertRecords(ctx, js, rooms, &out, logf); err != nil {
 			return out, err
 		}
 	}
-	// Services may start from here on, and need none of what follows.
-	for _, bucket := range []string{oldByMember, oldMembers, oldRooms} {
+	// Services may start from here on; they do not depend on the cleanup below.
+	for _, bucket := range []string{oldMemberIndexBucket, oldMembersBucket, oldRoomsBucket} {
 		if err := stream.Delete(ctx, ctrl, stream.Name(bucket)); err != nil {
 			return out, err
 		}
 	}
-	return out, set(ctx, js, stream.Nonces, func(is, want *jetstream.StreamConfig) { is.MaxBytes = max(is.MaxBytes, want.MaxBytes) })
+	return out, updateStreamConfig(ctx, js, stream.Nonces,
+		func(current, want *jetstream.StreamConfig) { current.MaxBytes = max(current.MaxBytes, want.MaxBytes) })
 }
 
-func records(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, out *Report, say func(string, ...any)) error {
-	if err := stopped(ctx, js); err != nil {
+func convertRecords(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, out *Report, logf func(string, ...any)) error {
+	if err := checkServicesStopped(ctx, js); err != nil {
 		return err
 	}
 	// Both copies of the records must fit into the account.
-	if err := js.DeleteStream(ctx, stream.Name(oldByMember)); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
-		return failed("an old index", err)
+	if err := js.DeleteStream(ctx, stream.Name(oldMemberIndexBucket)); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
+		return conversionError("an old index", err)
 	}
-	if err := set(ctx, js, stream.Users, func(is, want *jetstream.StreamConfig) { is.MaxBytes = max(is.MaxBytes, want.MaxBytes) }); err != nil {
+	if err := updateStreamConfig(ctx, js, stream.Users,
+		func(current, want *jetstream.StreamConfig) { current.MaxBytes = max(current.MaxBytes, want.MaxBytes) }); err != nil {
 		return err
 	}
-	err := each(ctx, js, oldRooms, func(key string, value []byte) error {
+	err := forEachKey(ctx, js, oldRoomsBucket, func(key string, value []byte) error {
 		var room bus.Room
 		if err := json.Unmarshal(value, &room); err == nil && room.Durable {
-			n, err := messages(ctx, nc, room)
+			n, err := convertRoomStream(ctx, nc, room)
 			if err != nil {
 				return err
 			}
-			say("room %s: %d messages", room.ID, n)
+			logf("room %s: %d messages", room.ID, n)
 			out.Messages += n
 		}
 		out.Rooms++
-		return put(ctx, js, stream.Rooms, key, value)
+		return createRecord(ctx, js, stream.Rooms, key, value)
 	})
 	if err != nil {
 		return err
 	}
-	err = each(ctx, js, oldMembers, func(key string, value []byte) error {
+	err = forEachKey(ctx, js, oldMembersBucket, func(key string, value []byte) error {
 		out.Members++
-		return put(ctx, js, stream.Members, key, value)
+		return createRecord(ctx, js, stream.Members, key, value)
 	})
 	if err != nil {
 		return err
 	}
-	if err := set(ctx, js, stream.Nonces, func(is, want *jetstream.StreamConfig) { is.MaxMsgs = want.MaxMsgs }); err != nil {
+	if err := updateStreamConfig(ctx, js, stream.Nonces,
+		func(current, want *jetstream.StreamConfig) { current.MaxMsgs = want.MaxMsgs }); err != nil {
 		return err
 	}
-	return set(ctx, js, stream.Users, func(is, want *jetstream.StreamConfig) { is.Metadata = want.Metadata })
+	return updateStreamConfig(ctx, js, stream.Users, func(current, want *jetstream.StreamConfig) { current.Metadata = want.Metadata })
 }
 
-// stopped refuses to convert while a service of 3fdae2c may still write.
-func stopped(ctx context.Context, js jetstream.JetStream) error {
-	s, err := js.Stream(ctx, stream.Name(oldMembers))
+// checkServicesStopped refuses to convert while a service of 3fdae2c may still write.
+func checkServicesStopped(ctx context.Context, js jetstream.JetStream) error {
+	s, err := js.Stream(ctx, stream.Name(oldMembersBucket))
 	if err != nil {
-		return failed("the members", err)
+		return conversionError("the members", err)
 	}
-	if info := s.CachedInfo(); info.TimeStamp.Sub(info.State.LastTime) < stoppedFor {
+	if info := s.CachedInfo(); info.TimeStamp.Sub(info.State.LastTime) < minIdleTime {
 		return bus.E(bus.Conflict, "services of the old release run, or ran until a moment ago").
-			WithHint("stop them on every node, and repeat the command after %s", stoppedFor)
+			WithHint("stop them on every node, and repeat the command after %s", minIdleTime)
 	}
 	return nil
 }
 
-// each calls do with the newest value of every key of a bucket.
-func each(ctx context.Context, js jetstream.JetStream, bucket string, do func(key string, value []byte) error) error {
+// forEachKey calls do with the newest value of every key of a bucket.
+func forEachKey(ctx context.Context, js jetstream.JetStream, bucket string, do func(key string, value []byte) error) error {
 	kv, err := js.KeyValue(ctx, bucket)
 	if err != nil {
-		return failed(bucket, err)
+		return conversionError(bucket, err)
 	}
 	all, err := kv.WatchAll(ctx, jetstream.IgnoreDeletes())
 	if err != nil {
-		return failed(bucket, err)
+		return conversionError(bucket, err)
 	}
 	defer all.Stop() //nolint:errcheck // everything has been read
 	for {
 		select {
 		case <-ctx.Done():
-			return failed(bucket, ctx.Err())
+			return conversionError(bucket, ctx.Err())
 		case r, ok := <-all.Updates():
 			switch {
 			case !ok:
-				return failed(bucket, nats.ErrConnectionClosed)
-			case r == nil: // that was the last one
+				return conversionError(bucket, nats.ErrConnectionClosed)
+			case r == nil: // end of the initial values
 				return nil
 			case strings.HasPrefix(r.Key(), stream.BarrierPrefix):
 				continue
@@ -150,85 +153,87 @@ func each(ctx context.Context, js jetstream.JetStream, bucket string, do func(ke
 	}
 }
 
-// put creates a record. One that exists comes from an interrupted run.
-func put(ctx context.Context, js jetstream.JetStream, bucket, key string, value []byte) error {
+// createRecord creates a record. An existing one was left by an interrupted run, and is not an error.
+func createRecord(ctx context.Context, js jetstream.JetStream, bucket, key string, value []byte) error {
 	_, err := js.Publish(ctx, stream.Subject(bucket, key), value, jetstream.WithExpectLastSequencePerSubject(0))
 	if err != nil && !stream.IsConflict(err) {
-		return failed(key, err)
+		return conversionError(key, err)
 	}
 	return nil
 }
 
-// set changes settings of a stream to those that the first release wants.
-func set(ctx context.Context, js jetstream.JetStream, bucket string, change func(is, want *jetstream.StreamConfig)) error {
+// updateStreamConfig changes settings of a stream to those that the first release wants.
+func updateStreamConfig(
+	ctx context.Context, js jetstream.JetStream, bucket string, change func(current, want *jetstream.StreamConfig),
+) error {
 	s, err := js.Stream(ctx, stream.Name(bucket))
 	if err != nil {
-		return failed(bucket, err)
+		return conversionError(bucket, err)
 	}
-	is, want := s.CachedInfo().Config, stream.FirstLevel.Definition(stream.Name(bucket))
-	change(&is, &want)
-	if _, err := js.UpdateStream(ctx, is); err != nil {
-		return failed(bucket, err)
+	current, want := s.CachedInfo().Config, stream.FirstLevel.Definition(stream.Name(bucket))
+	change(&current, &want)
+	if _, err := js.UpdateStream(ctx, current); err != nil {
+		return conversionError(bucket, err)
 	}
 	return nil
 }
 
-// messages makes the stream of a room again, with the same messages under the same numbers
-// and times, and returns their number. Until the new stream is complete, a second one holds them too.
-func messages(ctx context.Context, nc *nats.Conn, room bus.Room) (uint64, error) {
+// convertRoomStream recreates a room's stream with the same messages, sequences and timestamps, and returns the message
+// count. A temporary stream keeps a copy until the new one is complete.
+func convertRoomStream(ctx context.Context, nc *nats.Conn, room bus.Room) (uint64, error) {
 	js := stream.JetStream(nc)
-	second, old := secondPlace(room.ID), false
+	temp, old := tempRoomID(room.ID), false
 	switch s, err := js.Stream(ctx, bus.RoomStream(room.ID)); {
 	case err == nil:
 		old = s.CachedInfo().Config.DenyDelete
 	case !errors.Is(err, jetstream.ErrStreamNotFound):
-		return 0, failed("room "+string(room.ID), err)
+		return 0, conversionError("room "+string(room.ID), err)
 	}
 	if old {
-		if err := history.Drop(ctx, nc, second); err != nil {
+		if err := history.Drop(ctx, nc, temp); err != nil {
 			return 0, err
 		}
-		if _, err := copyRoom(ctx, nc, room.ID, second, bus.Retention{MaxBytes: room.Retention.Filled().MaxBytes}); err != nil {
+		if _, err := copyRoom(ctx, nc, room.ID, temp, bus.Retention{MaxBytes: room.Retention.Filled().MaxBytes}); err != nil {
 			return 0, err
 		}
 	}
-	if _, err := js.Stream(ctx, bus.RoomStream(second)); errors.Is(err, jetstream.ErrStreamNotFound) {
+	if _, err := js.Stream(ctx, bus.RoomStream(temp)); errors.Is(err, jetstream.ErrStreamNotFound) {
 		return 0, nil // converted before, or an archived room without messages
 	}
 	if err := history.Drop(ctx, nc, room.ID); err != nil {
 		return 0, err
 	}
-	n, err := copyRoom(ctx, nc, second, room.ID, room.Retention)
+	n, err := copyRoom(ctx, nc, temp, room.ID, room.Retention)
 	if err != nil {
 		return 0, err
 	}
-	return n, history.Drop(ctx, nc, second)
+	return n, history.Drop(ctx, nc, temp)
 }
 
-// secondPlace returns the room whose stream holds the messages of another meanwhile. No room
-// has such a name by accident.
-func secondPlace(room bus.RoomID) bus.RoomID {
+// tempRoomID returns the ID under which a room's messages are kept during conversion. It is a hash, so it does not
+// collide with a real room.
+func tempRoomID(room bus.RoomID) bus.RoomID {
 	name := sha256.Sum256([]byte("unibus/convert " + room))
 	return bus.RoomID(hex.EncodeToString(name[:16]))
 }
 
-// moved returns the subject of a stored message in another room.
-func moved(subject string, from, to bus.RoomID) string {
+// rewriteSubject returns the subject of a stored message in another room.
+func rewriteSubject(subject string, from, to bus.RoomID) string {
 	return "store." + string(to) + strings.TrimPrefix(subject, "store."+string(from))
 }
 
-func copyRoom(ctx context.Context, nc *nats.Conn, from, to bus.RoomID, keep bus.Retention) (uint64, error) {
+func copyRoom(ctx context.Context, nc *nats.Conn, from, to bus.RoomID, retention bus.Retention) (uint64, error) {
 	all, err := history.Read(ctx, nc, from, func(stream.Record) error { return nil })
 	if err != nil {
 		return 0, err
 	}
-	r, err := history.BeginRestore(ctx, nc, to, keep, all.Extent, stream.FirstLevel)
+	r, err := history.BeginRestore(ctx, nc, to, retention, all.Extent, stream.FirstLevel)
 	if err != nil {
 		return 0, err
 	}
 	defer r.Abandon()
 	_, err = history.Read(ctx, nc, from, func(m stream.Record) error {
-		m.Key = moved(m.Key, from, to)
+		m.Key = rewriteSubject(m.Key, from, to)
 		return r.Write(ctx, m)
 	})
 	if err != nil {
@@ -237,6 +242,6 @@ func copyRoom(ctx context.Context, nc *nats.Conn, from, to bus.RoomID, keep bus.
 	return all.Messages, r.Finish(ctx)
 }
 
-func failed(what string, err error) error {
+func conversionError(what string, err error) error {
 	return bus.E(bus.Unavailable, "%s cannot be converted now: %w", what, err).WithHint("the same command goes on")
 }

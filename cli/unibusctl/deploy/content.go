@@ -24,15 +24,15 @@ type Content struct {
 	Bin     string // the programs; empty: the directory of the running unibusctl, or the installed package
 	Units   string // empty: deploy/systemd, or the installed package
 
-	root string // of the machine with the installed package; empty: /
+	root string // filesystem root of the installed package; empty means /
 }
 
 // Repository is the default directory of the units, in a checkout.
 const Repository = "deploy/systemd"
 
-// programs maps names in Bin to paths on a node. /usr/sbin/nats-server belongs to
+// programPaths maps names in Bin to paths on a node. /usr/sbin/nats-server belongs to
 // the distribution and is too old, so ours has another path.
-var programs = map[string]string{
+var programPaths = map[string]string{
 	"unibusctl":          "/usr/bin/unibusctl",
 	"unibus-authcallout": "/usr/sbin/unibus-authcallout",
 	"unibus-membership":  "/usr/sbin/unibus-membership",
@@ -42,8 +42,8 @@ var programs = map[string]string{
 // stateBackupDropins belongs to a unit that the first releases do not have.
 const stateBackupDropins = "/usr/lib/systemd/system/unibus-backup-state.service.d"
 
-// units maps patterns in Units to directories on a node.
-var units = []struct{ pattern, dir string }{
+// unitFiles maps patterns in Units to directories on a node.
+var unitFiles = []struct{ pattern, dir string }{
 	{"*.service", "/usr/lib/systemd/system"},
 	{"unibus-authcallout.service.d/*.conf", "/usr/lib/systemd/system/unibus-authcallout.service.d"},
 	{"unibus-membership.service.d/*.conf", "/usr/lib/systemd/system/unibus-membership.service.d"},
@@ -57,9 +57,9 @@ var units = []struct{ pattern, dir string }{
 	{"dropins/*.conf", "/usr/share/unibus/dropins"},
 }
 
-// common returns the files that are the same on every node: programs and units.
+// commonFiles returns the files that are the same on every node: programs and units.
 // arch is the architecture of the programs, as uname -m prints it.
-func (d Content) common() (files []nodes.File, arch string, err error) {
+func (d Content) commonFiles() (files []nodes.File, arch string, err error) {
 	bin := d.Bin
 	if bin == "" {
 		self, err := os.Executable()
@@ -68,10 +68,10 @@ func (d Content) common() (files []nodes.File, arch string, err error) {
 		}
 		bin = filepath.Dir(self)
 	}
-	for name, target := range programs {
+	for name, target := range programPaths {
 		f, err := readFile(filepath.Join(bin, name), target, 0o755)
 		if errors.Is(err, fs.ErrNotExist) && d.Bin == "" { // the package puts each program where a node has it
-			f, err = readFile(d.installed(target), target, 0o755)
+			f, err = readFile(d.installedPath(target), target, 0o755)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, "", bus.E(bus.NotFound, "%s is missing", filepath.Join(bin, name)).WithHint("make build, or --bin DIR")
@@ -79,21 +79,22 @@ func (d Content) common() (files []nodes.File, arch string, err error) {
 		if err != nil {
 			return nil, "", err
 		}
-		machine, err := machineOf(f.Data)
+		machine, err := binaryArch(f.Data)
 		switch {
 		case err != nil:
 			return nil, "", bus.E(bus.Invalid, "%s: %w", filepath.Join(bin, name), err).WithHint("build it with GOOS=linux")
 		case arch != "" && machine != arch:
-			return nil, "", bus.E(bus.Invalid, "the programs in %s are for different architectures (%s, %s)", bin, arch, machine).WithHint("make build")
+			return nil, "", bus.E(bus.Invalid, "the programs in %s are for different architectures (%s, %s)", bin, arch,
+				machine).WithHint("make build")
 		}
 		arch = machine
 		files = append(files, f)
 	}
-	for _, u := range units {
+	for _, u := range unitFiles {
 		dir, pattern := cmp.Or(d.Units, Repository), u.pattern
 		if _, err := os.Stat(dir); d.Units == "" && errors.Is(err, fs.ErrNotExist) {
-			dir, pattern = d.installed(u.dir), path.Base(u.pattern)
-			if !strings.Contains(u.dir, "unibus") { // others have files there, too
+			dir, pattern = d.installedPath(u.dir), path.Base(u.pattern)
+			if !strings.Contains(u.dir, "unibus") { // this directory is shared with other packages
 				pattern = strings.Replace(pattern, "*", "unibus*", 1)
 			}
 		}
@@ -103,7 +104,8 @@ func (d Content) common() (files []nodes.File, arch string, err error) {
 		}
 		hasUnit := func(f nodes.File) bool { return f.Name+".d" == u.dir }
 		if len(names) == 0 && (u.dir != stateBackupDropins || slices.ContainsFunc(files, hasUnit)) {
-			return nil, "", bus.E(bus.NotFound, "there is no %s", filepath.Join(dir, pattern)).WithHint("--units DIR: deploy/systemd of the repository; or install the package here")
+			return nil, "", bus.E(bus.NotFound, "there is no %s",
+				filepath.Join(dir, pattern)).WithHint("--units DIR: deploy/systemd of the repository; or install the package here")
 		}
 		for _, name := range names {
 			f, err := readFile(filepath.Join(dir, name), path.Join(u.dir, path.Base(name)), 0o644)
@@ -116,8 +118,10 @@ func (d Content) common() (files []nodes.File, arch string, err error) {
 	return files, arch, nil
 }
 
-// installed returns the path of an installed file of this machine.
-func (d Content) installed(target string) string { return filepath.Join(cmp.Or(d.root, "/"), target) }
+// installedPath returns the path of an installed file of this machine.
+func (d Content) installedPath(target string) string {
+	return filepath.Join(cmp.Or(d.root, "/"), target)
+}
 
 func readFile(name, target string, mode fs.FileMode) (nodes.File, error) {
 	data, err := os.ReadFile(name)
@@ -127,9 +131,9 @@ func readFile(name, target string, mode fs.FileMode) (nodes.File, error) {
 	return nodes.File{Name: target, Mode: mode, Data: data}, nil
 }
 
-// machineOf returns the architecture of a program, as uname -m prints it. Without
+// binaryArch returns the architecture of a program, as uname -m prints it. Without
 // this check a program for another architecture would fail only at the restart.
-func machineOf(program []byte) (string, error) {
+func binaryArch(program []byte) (string, error) {
 	f, err := elf.NewFile(bytes.NewReader(program))
 	if err != nil {
 		return "", errors.New("is not a program for Linux")

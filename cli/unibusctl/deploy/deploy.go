@@ -30,19 +30,19 @@ type Options struct {
 // deployment is one run of a command over the selected nodes.
 type deployment struct {
 	*term.Console
-	inv   *nodes.Inventory
-	hosts []*host
-	all   []*nodes.Host // also those that are not selected
-	work  string        // private temporary directory on this machine
-	arch  string        // architecture of the programs
+	inventory *nodes.Inventory
+	hosts     []*host
+	allHosts  []*nodes.Host // includes nodes that are not selected
+	workDir   string        // private temporary directory on this machine
+	arch      string        // architecture of the programs
 }
 
 // host is one node, the files that it should have, and its state before the run.
 type host struct {
 	*nodes.Host
-	files  []nodes.File
-	found  *nodes.Probe
-	backup string // id of the backup with the replaced files
+	files    []nodes.File
+	probe    *nodes.Probe
+	backupID string // id of the backup with the replaced files
 }
 
 // newDeployment reads the inventory and selects the nodes.
@@ -60,7 +60,7 @@ func newDeployment(c *term.Console, o Options) (*deployment, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &deployment{Console: c, inv: inv, all: hosts}
+	d := &deployment{Console: c, inventory: inv, allHosts: hosts}
 	for _, h := range hosts {
 		if len(o.Only) == 0 || slices.Contains(o.Only, h.Name) {
 			d.hosts = append(d.hosts, &host{Host: h})
@@ -74,59 +74,61 @@ func Plan(ctx context.Context, c *term.Console, o Options, content Content) erro
 	return stage(ctx, c, o, content, false)
 }
 
-// Stage installs the files that differ on each node, and keeps a backup of the
-// files that it replaces. It first asks all nodes and sends them everything, and
-// only then replaces the first file. Without --yes it does the same as Plan.
+// Stage installs the files that differ on each node, and keeps a backup of the files that it replaces. It probes all
+// nodes and uploads everything before it replaces the first file. Without --yes it does the same as Plan.
 func Stage(ctx context.Context, c *term.Console, o Options, content Content) error {
 	return stage(ctx, c, o, content, c.Yes)
 }
 
-func stage(ctx context.Context, c *term.Console, o Options, content Content, act bool) error {
+func stage(ctx context.Context, c *term.Console, o Options, content Content, apply bool) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return err
 	}
-	if d.work, err = os.MkdirTemp("", "unibus-deploy-"); err != nil {
+	if d.workDir, err = os.MkdirTemp("", "unibus-deploy-"); err != nil {
 		return fmt.Errorf("make a working directory: %w", err)
 	}
-	defer os.RemoveAll(d.work) //nolint:errcheck // mode 0700, and the system cleans its temporary directory
-	common, arch, err := content.common()
+	defer os.RemoveAll(d.workDir) //nolint:errcheck // mode 0700, and the system cleans its temporary directory
+	common, arch, err := content.commonFiles()
 	if err != nil {
 		return err
 	}
 	d.arch = arch
 	for _, h := range d.hosts {
-		if err := d.compose(ctx, h, common, content); err != nil {
+		if err := d.buildFiles(ctx, h, common, content); err != nil {
 			return err
 		}
 	}
-	for _, h := range d.hosts { // ask all nodes before changing one
-		if h.found, err = h.Probe(ctx, h.files); err != nil {
+	for _, h := range d.hosts { // probe all nodes before changing any
+		if h.probe, err = h.Probe(ctx, h.files); err != nil {
 			return err
 		}
 	}
-	if err := d.fit(); err != nil {
+	if err := d.preflight(); err != nil {
 		return err
 	}
-	if err := d.known(ctx, content); err != nil {
+	if err := d.checkSecretsAndCAs(ctx, content); err != nil {
 		return err
 	}
-	if act {
-		if err := d.switchAll(ctx); err != nil {
+	if apply {
+		if err := d.installAll(ctx); err != nil {
 			return err
 		}
 	}
-	return d.printPlan(ctx, act)
+	return d.printPlan(ctx, apply)
 }
 
-// compose makes all files of a node. It refuses a configuration in which config
+// buildFiles makes all files of a node. It refuses a configuration in which config
 // check finds an error, because the server would not start with it.
-func (d *deployment) compose(ctx context.Context, h *host, common []nodes.File, content Content) error {
-	files, err := nodeconf.Node{Inventory: d.inv, Name: h.Name, Secrets: content.Secrets, PKI: pki.Dir(content.PKI), Etc: h.Etc, State: h.State}.Files()
+func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.File, content Content) error {
+	files, err := nodeconf.Node{
+		Inventory: d.inventory, Name: h.Name, Secrets: content.Secrets, PKI: pki.Dir(content.PKI),
+		Etc: h.Etc, State: h.State,
+	}.Files()
 	if err != nil {
 		return err
 	}
-	out := filepath.Join(d.work, h.Name, "etc")
+	out := filepath.Join(d.workDir, h.Name, "etc")
 	if _, err := nodes.Install(files, out, false); err != nil {
 		return err
 	}
@@ -137,7 +139,7 @@ func (d *deployment) compose(ctx context.Context, h *host, common []nodes.File, 
 	if err != nil {
 		server = "" // perhaps it is for another system: Check then looks for one that runs here
 	}
-	for _, f := range lint.Check(ctx, lint.Options{Dir: out, Inventory: d.inv, Server: server, Now: d.Now()}) {
+	for _, f := range lint.Check(ctx, lint.Options{Dir: out, Inventory: d.inventory, Server: server, Now: d.Now()}) {
 		switch f.Severity {
 		case term.Unknown: // the node checks its configuration before a restart
 			d.Say("WARNING: the configuration of %s was not checked in full: %s", h.Name, f.Problem)
@@ -151,42 +153,43 @@ func (d *deployment) compose(ctx context.Context, h *host, common []nodes.File, 
 	return nil
 }
 
-// fit returns an error if a node differs from the inventory, or cannot take the
+// preflight returns an error if a node differs from the inventory, or cannot take the
 // new files.
-func (d *deployment) fit() error {
+func (d *deployment) preflight() error {
 	machines := map[string]string{}
 	for _, h := range d.hosts {
-		if h.found.Arch != d.arch {
-			return bus.E(bus.Invalid, "%s is %s, and the programs are for %s", h.Name, h.found.Arch, d.arch).WithHint("build for that architecture, then deploy with --bin DIR --node %s", h.Name)
+		if h.probe.Arch != d.arch {
+			return bus.E(bus.Invalid, "%s is %s, and the programs are for %s", h.Name, h.probe.Arch,
+				d.arch).WithHint("build for that architecture, then deploy with --bin DIR --node %s", h.Name)
 		}
-		if err := h.Takes(h.found); err != nil {
+		if err := h.Takes(h.probe); err != nil {
 			return err
 		}
-		if other := machines[h.found.Machine]; other != "" && h.found.Machine != "unknown" {
-			return bus.E(bus.Conflict, "%s and %s are one machine (machine-id %s)", other, h.Name, h.found.Machine).
+		if other := machines[h.probe.Machine]; other != "" && h.probe.Machine != "unknown" {
+			return bus.E(bus.Conflict, "%s and %s are one machine (machine-id %s)", other, h.Name, h.probe.Machine).
 				WithHint("correct the inventory; a cloned system needs a machine-id of its own")
 		}
-		machines[h.found.Machine] = h.Name
+		machines[h.probe.Machine] = h.Name
 	}
 	return nil
 }
 
-// switchAll sends the files to all nodes, and then installs them on one node
+// installAll sends the files to all nodes, and then installs them on one node
 // after the other.
-func (d *deployment) switchAll(ctx context.Context) error {
+func (d *deployment) installAll(ctx context.Context) error {
 	id := nodes.BackupID(d.Now())
 	for _, h := range d.hosts {
-		if len(h.found.Changes) == 0 {
+		if len(h.probe.Changes) == 0 {
 			continue
 		}
-		d.Say("%s: sending %d files", h.Name, len(h.found.Changes))
-		if err := h.Send(ctx, h.found.Changes); err != nil {
+		d.Say("%s: sending %d files", h.Name, len(h.probe.Changes))
+		if err := h.Send(ctx, h.probe.Changes); err != nil {
 			return err
 		}
 	}
 	for _, h := range d.hosts {
-		if len(h.found.Changes) == 0 {
-			if h.found.Unfinished {
+		if len(h.probe.Changes) == 0 {
+			if h.probe.Unfinished {
 				if _, err := h.Run(ctx, "settle"); err != nil {
 					return err
 				}
@@ -194,16 +197,15 @@ func (d *deployment) switchAll(ctx context.Context) error {
 			continue
 		}
 		var err error
-		if h.backup, err = h.Place(ctx, "place", h.found.Changes, id); err != nil {
+		if h.backupID, err = h.Place(ctx, "place", h.probe.Changes, id); err != nil {
 			return err
 		}
-		d.Say("%s: %d files in place, backup %s", h.Name, len(h.found.Changes), h.backup)
+		d.Say("%s: %d files in place, backup %s", h.Name, len(h.probe.Changes), h.backupID)
 	}
 	return nil
 }
 
-// Start starts the units on the nodes, and enables them for every boot. Without
-// --yes it only says so.
+// Start starts the units on the nodes, and enables them at boot. Without --yes it is a dry run.
 func Start(ctx context.Context, c *term.Console, o Options) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
@@ -216,7 +218,7 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 		c.Say("Nothing was changed. Next: the same with --yes")
 		return nil
 	}
-	return d.report(ctx, "start")
+	return d.reportUnits(ctx, "start")
 }
 
 // Status shows each unit of each node. It returns an error unless all units run.
@@ -225,7 +227,7 @@ func Status(ctx context.Context, c *term.Console, o Options) error {
 	if err != nil {
 		return err
 	}
-	return d.report(ctx, "report")
+	return d.reportUnits(ctx, "report")
 }
 
 // unitReport is a unit in the JSON of start and status. A node that does not
@@ -236,13 +238,12 @@ type unitReport struct {
 	nodes.Unit
 }
 
-// report runs verb on each node and shows the units. If a node does not answer,
-// status shows that in a row and asks the other nodes too. A start ends there, so
-// that the operator can decide before the next node.
-func (d *deployment) report(ctx context.Context, verb string) error {
+// reportUnits runs verb on each node and prints the units. For status, an unreachable node gets a row and the other
+// nodes are still queried. A start stops at that node, so that the operator can decide how to proceed.
+func (d *deployment) reportUnits(ctx context.Context, verb string) error {
 	all, bad := []unitReport{}, ""
 	for _, h := range d.hosts {
-		answer, err := h.Run(ctx, verb)
+		response, err := h.Run(ctx, verb)
 		if err != nil {
 			if verb == "start" {
 				return err
@@ -251,10 +252,10 @@ func (d *deployment) report(ctx context.Context, verb string) error {
 			bad = h.Name
 			continue
 		}
-		if id := answer.Get("unfinished"); id != "" {
+		if id := response.Get("unfinished"); id != "" {
 			d.Say("WARNING: %s: stage %s was interrupted: stage again, or roll back", h.Name, id)
 		}
-		for _, u := range answer.Units() {
+		for _, u := range response.Units() {
 			if u.State != "active" {
 				bad = h.Name
 			}
@@ -273,39 +274,39 @@ func (d *deployment) report(ctx context.Context, verb string) error {
 	return err
 }
 
-var backupPattern = regexp.MustCompile(`^[0-9TZ.]{1,32}$`)
+var backupIDPattern = regexp.MustCompile(`^[0-9TZ.]{1,32}$`)
 
 // Rollback restores the files as they were before a stage: the one whose backup is named
 // by to, or the last one. Without --yes it only lists them. It returns bus.Conflict if the
 // nodes differ in their last stage and o.Only is empty, and without uninstall also if it
 // would take the configuration away from a node that runs.
 func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninstall bool) error {
-	if to != "" && !backupPattern.MatchString(to) {
+	if to != "" && !backupIDPattern.MatchString(to) {
 		return term.Usagef("%s is not the id of a backup", term.Quote(to))
 	}
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return err
 	}
-	words := map[string]string{"kept": "restore", "absent": "remove"}
+	actions := map[string]string{"kept": "restore", "absent": "remove"}
 	all, last, differ := []nodeReport{}, []string{}, false
-	var stranded error          // of the first node that would lose its configuration while it runs
-	for _, h := range d.hosts { // ask all nodes before changing one
-		answer, err := h.Run(ctx, "entries", to)
+	var configLossErr error     // error for the first running node that would lose its configuration
+	for _, h := range d.hosts { // query all nodes before changing any
+		response, err := h.Run(ctx, "entries", to)
 		if err != nil {
 			return err
 		}
-		h.backup = answer.Get("backup")
-		last, differ = append(last, h.Name+" "+h.backup), differ || h.backup != d.hosts[0].backup
+		h.backupID = response.Get("backup")
+		last, differ = append(last, h.Name+" "+h.backupID), differ || h.backupID != d.hosts[0].backupID
 		changes := []change{}
-		for _, l := range answer {
-			if kind, path, _ := strings.Cut(l, " "); words[kind] != "" {
-				changes = append(changes, change{path, words[kind]})
+		for _, l := range response {
+			if kind, path, _ := strings.Cut(l, " "); actions[kind] != "" {
+				changes = append(changes, change{path, actions[kind]})
 			}
 		}
-		all = append(all, h.describe(changes, true))
-		if stranded == nil && !uninstall {
-			stranded = h.strands(answer.Get("runs"), changes)
+		all = append(all, h.newReport(changes, true))
+		if configLossErr == nil && !uninstall {
+			configLossErr = h.checkKeepsConfig(response.Get("runs"), changes)
 		}
 	}
 	// A stage may have reached only some nodes. The last backup of the others is then
@@ -316,15 +317,15 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 			WithHint("name each node whose last stage you want to undo: --node NODE")
 	}
 	if c.Yes {
-		if stranded != nil {
-			return stranded
+		if configLossErr != nil {
+			return configLossErr
 		}
 		id := nodes.BackupID(c.Now())
 		for i, h := range d.hosts {
-			if _, err := h.Run(ctx, "back", h.backup, id); err != nil {
-				return rollbackStopped(err, d.hosts[i:], o, uninstall)
+			if _, err := h.Run(ctx, "back", h.backupID, id); err != nil {
+				return withResumeHint(err, d.hosts[i:], o, uninstall)
 			}
-			c.Say("%s: %d files as they were before %s", h.Name, len(all[i].Changes), h.backup)
+			c.Say("%s: %d files as they were before %s", h.Name, len(all[i].Changes), h.backupID)
 		}
 	}
 	if c.JSON {
@@ -338,17 +339,17 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 			c.Line("%s: %s %s", n.Node, change.What, change.Path)
 		}
 	}
-	if stranded != nil {
-		c.Say("Nothing was changed, and --yes would be refused: %v", stranded)
+	if configLossErr != nil {
+		c.Say("Nothing was changed, and --yes would be refused: %v", configLossErr)
 		return nil
 	}
 	c.Say("Nothing was changed. Next: the same with --yes")
 	return nil
 }
 
-// strands returns an error if changes would take the configuration away from a node on which
-// the unit runs: it would go on until its next start, perhaps months later.
-func (h *host) strands(unit string, changes []change) error {
+// checkKeepsConfig returns an error if changes would remove the configuration from a node on which unit is running. The
+// failure would show only at the next start, perhaps months later.
+func (h *host) checkKeepsConfig(unit string, changes []change) error {
 	if unit == "" || !slices.Contains(changes, change{nodes.Etc + "/node.env", "remove"}) {
 		return nil
 	}
@@ -356,13 +357,13 @@ func (h *host) strands(unit string, changes []change) error {
 		WithHint("--to ID names a later backup; to take unibus off this node: ssh %s systemctl disable --now unibus.target unibus-nats, then the same command; or at once with --uninstall", h.SSH)
 }
 
-// rollbackStopped adds to an error how to continue on the nodes that are left. A
-// node without an answer may be done. Its newest backup is then that of the
-// rollback, so each command names the backup to restore.
-func rollbackStopped(err error, left []*host, o Options, uninstall bool) error {
+// withResumeHint adds to err the commands that resume the rollback on the remaining nodes. A node that did not respond
+// may have finished, in which case its newest backup is the rollback's own; so each command names the backup to
+// restore.
+func withResumeHint(err error, left []*host, o Options, uninstall bool) error {
 	var next []string
 	for _, h := range left {
-		options := []string{"--inventory", o.Inventory, "--node", h.Name, "--to", h.backup, "--yes"}
+		options := []string{"--inventory", o.Inventory, "--node", h.Name, "--to", h.backupID, "--yes"}
 		if o.SSHConfig != "" {
 			options = append(options, "--ssh-config", o.SSHConfig)
 		}

@@ -19,16 +19,16 @@ import (
 // A changed file requires a restart of the units that read it only at their
 // start. Membership reloads its certificate while it runs, so it needs no restart
 // for that.
-func TestReaders(t *testing.T) {
+func TestUnitsToRestart(t *testing.T) {
 	changes := []change{{"/etc/unibus/authcallout.env", "replace"}, {"/etc/unibus/tls/api.key", "create"}}
-	if got := readers(changes); !slices.Equal(got, []string{"unibus-authcallout"}) {
+	if got := unitsToRestart(changes); !slices.Equal(got, []string{"unibus-authcallout"}) {
 		t.Errorf("to restart: %q", got)
 	}
 }
 
 // A changed unit of a running service needs a restart, because an upgrade does not
 // find it. Units that no running service uses need none.
-func TestRolloutOfAStage(t *testing.T) {
+func TestRolloutCommandForChanges(t *testing.T) {
 	for _, tt := range []struct {
 		path    string
 		running bool
@@ -40,8 +40,8 @@ func TestRolloutOfAStage(t *testing.T) {
 		{"/usr/lib/systemd/system/unibus-backup.service", true, "upgrade"},
 		{"/usr/lib/unibus/nats-server", true, "upgrade"},
 	} {
-		n := (&host{Host: &nodes.Host{}}).describe([]change{{tt.path, "replace"}}, tt.running)
-		if got := rollout([]nodeReport{{}, n}); got != tt.want {
+		n := (&host{Host: &nodes.Host{}}).newReport([]change{{tt.path, "replace"}}, tt.running)
+		if got := rolloutCommand([]nodeReport{{}, n}); got != tt.want {
 			t.Errorf("%s, running %v: %s, want %s", tt.path, tt.running, got, tt.want)
 		}
 	}
@@ -56,29 +56,29 @@ func TestDeployFit(t *testing.T) {
 		plant func(n3 *host)
 	}{
 		{"", func(*host) {}},
-		{"n3 is aarch64, and the programs are for x86_64", func(h *host) { h.found.Arch = "aarch64" }},
-		{"n3 has no rsync, flock", func(h *host) { h.found.Missing = []string{"rsync", "flock"} }},
-		{"is node n2 already, and nodes.env:5 calls it n3", func(h *host) { h.found.Name = "n2" }},
-		{"n1 and n3 are one machine", func(h *host) { h.found.Machine = "machine-n1" }},
-		{"n3 has 63 MiB free in /var/lib", func(h *host) { h.found.Free["/var/lib"] = 63 * mib }},
+		{"n3 is aarch64, and the programs are for x86_64", func(h *host) { h.probe.Arch = "aarch64" }},
+		{"n3 has no rsync, flock", func(h *host) { h.probe.Missing = []string{"rsync", "flock"} }},
+		{"is node n2 already, and nodes.env:5 calls it n3", func(h *host) { h.probe.Name = "n2" }},
+		{"n1 and n3 are one machine", func(h *host) { h.probe.Machine = "machine-n1" }},
+		{"n3 has 63 MiB free in /var/lib", func(h *host) { h.probe.Free["/var/lib"] = 63 * mib }},
 	} {
-		d := &deployment{inv: &nodes.Inventory{Path: "nodes.env"}, arch: "x86_64"}
+		d := &deployment{inventory: &nodes.Inventory{Path: "nodes.env"}, arch: "x86_64"}
 		for i, name := range []string{"n1", "n2", "n3"} {
-			d.inv.Nodes = append(d.inv.Nodes, nodes.Node{Name: name, SSH: "root@" + name, Line: 3 + i})
+			d.inventory.Nodes = append(d.inventory.Nodes, nodes.Node{Name: name, SSH: "root@" + name, Line: 3 + i})
 		}
-		hosts, err := d.inv.Hosts(nodes.Access{})
+		hosts, err := d.inventory.Hosts(nodes.Access{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, h := range hosts {
-			d.hosts = append(d.hosts, &host{Host: h, found: &nodes.Probe{
+			d.hosts = append(d.hosts, &host{Host: h, probe: &nodes.Probe{
 				Name: h.Name, Arch: "x86_64", Machine: "machine-" + h.Name,
 				Changes: []nodes.Change{{File: nodes.File{Name: "node.env", Data: []byte("x")}}},
 				Free:    map[string]int64{"/usr": 200 * mib, "/etc": 200 * mib, "/var/lib": 200 * mib},
 			}})
 		}
 		tt.plant(d.hosts[2])
-		if err := d.fit(); (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+		if err := d.preflight(); (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%v, want %q", err, tt.want)
 		}
 	}
@@ -86,30 +86,30 @@ func TestDeployFit(t *testing.T) {
 
 // A program for another architecture is refused before anything is sent, and so
 // is a file that is no program.
-func TestPrograms(t *testing.T) {
+func TestRejectsForeignBinaries(t *testing.T) {
 	self, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
 		t.Skip("no Linux")
 	}
-	if _, err := machineOf(self); err != nil {
+	if _, err := binaryArch(self); err != nil {
 		t.Error(err)
 	}
 	other := bytes.Clone(self)
 	other[18], other[19] = 0xf3, 0 // EM_RISCV
 	for name, program := range map[string][]byte{"script": []byte("#!/bin/sh\n"), "riscv": other, "empty": nil} {
-		if _, err := machineOf(program); err == nil {
+		if _, err := binaryArch(program); err == nil {
 			t.Errorf("%s is accepted", name)
 		}
 	}
 }
 
-// staged is the id of the backup on the nodes of threeNodes.
-const staged = "20200301T120000.000Z"
+// stagedBackupID is the id of the backup on the nodes of threeNodes.
+const stagedBackupID = "20200301T120000.000Z"
 
-// threeNodes returns the options for three nodes on which a stage has replaced one
+// setupThreeNodes returns the options for three nodes on which a stage has replaced one
 // file. Each node is a directory in dir, in which the real node.sh runs. The disk
 // of a node is full while its directory contains a file "full".
-func threeNodes(t *testing.T) (o Options, dir string) {
+func setupThreeNodes(t *testing.T) (o Options, dir string) {
 	t.Helper()
 	dir = t.TempDir()
 	write := func(mode os.FileMode, text string, path ...string) {
@@ -139,16 +139,16 @@ exec /bin/cp "$@"
 		rows += fmt.Sprintf("NODE_%d=\"%s ssh=root@%s public=198.18.0.%d\"\n", i+1, name, name, i+1)
 		file := filepath.Join(dir, name, "file")
 		write(0o600, "new", name, "file")
-		write(0o600, "old", name, "backups", staged, "tree", file)
-		write(0o600, "kept "+file+"\n", name, "backups", staged, "entries")
-		write(0o600, "", name, "backups", staged, "done")
+		write(0o600, "old", name, "backups", stagedBackupID, "tree", file)
+		write(0o600, "kept "+file+"\n", name, "backups", stagedBackupID, "entries")
+		write(0o600, "", name, "backups", stagedBackupID, "done")
 	}
 	write(0o600, rows, "nodes.env")
 	return Options{Inventory: filepath.Join(dir, "nodes.env")}, dir
 }
 
-// has compares the file on each of threeNodes with the wanted content.
-func has(t *testing.T, dir string, want ...string) {
+// assertFileContents compares the file on each of threeNodes with the wanted content.
+func assertFileContents(t *testing.T, dir string, want ...string) {
 	t.Helper()
 	for i, name := range []string{"n1", "n2", "n3"} {
 		if data, err := os.ReadFile(filepath.Join(dir, name, "file")); err != nil || string(data) != want[i] {
@@ -157,23 +157,23 @@ func has(t *testing.T, dir string, want ...string) {
 	}
 }
 
-func quiet() *term.Console { return &term.Console{Now: time.Now, Quiet: true, Yes: true} }
+func quietConsole() *term.Console { return &term.Console{Now: time.Now, Quiet: true, Yes: true} }
 
 // If no file differs any more after an interrupted stage, a repeated stage
 // finishes it.
-func TestSettle(t *testing.T) {
-	o, dir := threeNodes(t)
+func TestRepeatedStageFinishesInterruptedOne(t *testing.T) {
+	o, dir := setupThreeNodes(t)
 	o.Only = []string{"n1"}
-	d, err := newDeployment(quiet(), o)
+	d, err := newDeployment(quietConsole(), o)
 	if err != nil {
 		t.Fatal(err)
 	}
 	unfinished := filepath.Join(dir, "n1", "unfinished")
-	if err := os.WriteFile(unfinished, []byte(staged+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(unfinished, []byte(stagedBackupID+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	d.hosts[0].found = &nodes.Probe{Unfinished: true}
-	if err := d.switchAll(t.Context()); err != nil || term.Exists(unfinished) {
+	d.hosts[0].probe = &nodes.Probe{Unfinished: true}
+	if err := d.installAll(t.Context()); err != nil || term.Exists(unfinished) {
 		t.Errorf("the stage is not finished: %v", err)
 	}
 }
@@ -181,34 +181,36 @@ func TestSettle(t *testing.T) {
 // If a stage has reached only one node, a rollback of all nodes changes nothing,
 // because it would undo an older stage on the others.
 func TestRollbackOfDifferentStages(t *testing.T) {
-	o, dir := threeNodes(t)
-	if err := os.Rename(filepath.Join(dir, "n2", "backups", staged), filepath.Join(dir, "n2", "backups", "20260302T120000.000Z")); err != nil {
+	o, dir := setupThreeNodes(t)
+	if err := os.Rename(filepath.Join(dir, "n2", "backups", stagedBackupID),
+		filepath.Join(dir, "n2", "backups", "20260302T120000.000Z")); err != nil {
 		t.Fatal(err)
 	}
-	if err := Rollback(t.Context(), quiet(), o, "", false); bus.CodeOf(err) != bus.Conflict || !strings.Contains(err.Error(), "n2 20260302T120000.000Z") {
+	if err := Rollback(t.Context(), quietConsole(), o, "", false); bus.CodeOf(err) != bus.Conflict ||
+		!strings.Contains(err.Error(), "n2 20260302T120000.000Z") {
 		t.Errorf("%v, want a conflict that names the stages", err)
 	}
-	has(t, dir, "new", "new", "new")
+	assertFileContents(t, dir, "new", "new", "new")
 	o.Only = []string{"n2"}
-	if err := Rollback(t.Context(), quiet(), o, "", false); err != nil {
+	if err := Rollback(t.Context(), quietConsole(), o, "", false); err != nil {
 		t.Error(err)
 	}
-	has(t, dir, "new", "old", "new")
+	assertFileContents(t, dir, "new", "old", "new")
 }
 
 // If a rollback fails on one node, its hint continues on the nodes that are left.
 // A repeated rollback of the failed node restores the same files, and not the ones
 // that the first attempt began to keep.
 func TestRollbackContinues(t *testing.T) {
-	o, dir := threeNodes(t)
+	o, dir := setupThreeNodes(t)
 	full := filepath.Join(dir, "n2", "full")
 	if err := os.WriteFile(full, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	err := Rollback(t.Context(), quiet(), o, "", false)
-	has(t, dir, "old", "new", "new")
+	err := Rollback(t.Context(), quietConsole(), o, "", false)
+	assertFileContents(t, dir, "old", "new", "new")
 	next := func(name string) string {
-		return "unibusctl deploy rollback --inventory " + o.Inventory + " --node " + name + " --to " + staged + " --yes"
+		return "unibusctl deploy rollback --inventory " + o.Inventory + " --node " + name + " --to " + stagedBackupID + " --yes"
 	}
 	if e := new(bus.Error); !errors.As(err, &e) || e.Hint != "repair n2, then: "+next("n2")+" && "+next("n3") {
 		t.Errorf("%v, with the hint %q", err, e.Hint)
@@ -218,15 +220,15 @@ func TestRollbackContinues(t *testing.T) {
 	}
 	o.Only = []string{"n2"}
 	for _, want := range []string{"old", "new"} { // the second rollback undoes the finished first one
-		if err := Rollback(t.Context(), quiet(), o, "", false); err != nil {
+		if err := Rollback(t.Context(), quietConsole(), o, "", false); err != nil {
 			t.Fatal(err)
 		}
-		has(t, dir, "old", want, "new")
+		assertFileContents(t, dir, "old", want, "new")
 	}
 }
 
-// The installed package is a place to deploy from: each file is where a node has it. Files of
-// other packages stay here.
+// Deploy can take its files from the installed package, where each has the same path as on a node. Files of other
+// packages are not deployed.
 func TestDeployFromThePackage(t *testing.T) {
 	program, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
@@ -242,20 +244,26 @@ func TestDeployFromThePackage(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	want := []string{"/usr/lib/systemd/system/unibus.target", "/usr/lib/sysusers.d/unibus.conf", "/usr/lib/tmpfiles.d/unibus.conf", "/usr/share/unibus/dropins/nats-limits.conf"}
-	for _, unit := range []string{"nats.service", "halt.path", "backup.timer", "authcallout.service.d/keys.conf", "membership.service.d/keys.conf", "backup.service.d/keys.conf"} {
+	want := []string{
+		"/usr/lib/systemd/system/unibus.target", "/usr/lib/sysusers.d/unibus.conf",
+		"/usr/lib/tmpfiles.d/unibus.conf", "/usr/share/unibus/dropins/nats-limits.conf",
+	}
+	for _, unit := range []string{
+		"nats.service", "halt.path", "backup.timer", "authcallout.service.d/keys.conf",
+		"membership.service.d/keys.conf", "backup.service.d/keys.conf",
+	} {
 		want = append(want, "/usr/lib/systemd/system/unibus-"+unit)
 	}
 	for _, target := range want {
 		write(target, nil)
 	}
-	for _, target := range programs {
+	for _, target := range programPaths {
 		write(target, program)
 		want = append(want, target)
 	}
 	write("/usr/lib/systemd/system/ssh.service", nil)
 	write("/usr/lib/sysusers.d/systemd.conf", nil)
-	files, _, err := Content{root: root}.common()
+	files, _, err := Content{root: root}.commonFiles()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -279,7 +287,7 @@ func TestRollbackToAnOlderStage(t *testing.T) {
 		to   []string // one rollback after the other
 		want string
 	}{
-		"the first":            {[]string{staged}, "old, before second, , now"},
+		"the first":            {[]string{stagedBackupID}, "old, before second, , now"},
 		"the last":             {[]string{third}, "now, before third, now, now"},
 		"certificates":         {[]string{certificate}, "now, now, now, before certificate"},
 		"there and back":       {[]string{second, ""}, "now, now, now, now"}, // a rollback undoes a rollback
@@ -288,7 +296,7 @@ func TestRollbackToAnOlderStage(t *testing.T) {
 		"without certificates": {[]string{certificate, second}, "before second, before second, , before certificate"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o, dir := threeNodes(t)
+			o, dir := setupThreeNodes(t)
 			o.Only = []string{"n1"}
 			node := filepath.Join(dir, "n1")
 			write := func(text string, path ...string) {
@@ -318,7 +326,7 @@ func TestRollbackToAnOlderStage(t *testing.T) {
 				write("now", f)
 			}
 			for _, to := range c.to {
-				if err := Rollback(t.Context(), quiet(), o, to, false); err != nil {
+				if err := Rollback(t.Context(), quietConsole(), o, to, false); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -334,17 +342,18 @@ func TestRollbackToAnOlderStage(t *testing.T) {
 	}
 }
 
-// Without its configuration a node that runs could not start again. So somebody has to say it.
+// A running node could not restart without its configuration, so removing it requires --uninstall.
 func TestRollbackOfTheFirstStage(t *testing.T) {
 	h := &host{Host: &nodes.Host{Node: nodes.Node{Name: "n1", SSH: "root@n1"}}}
 	first := []change{{"/etc/unibus/node.env", "remove"}, {"/usr/bin/unibusctl", "restore"}}
-	if err := h.strands("unibus-nats", first); bus.CodeOf(err) != bus.Conflict {
+	if err := h.checkKeepsConfig("unibus-nats", first); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("a running node: %v, want a conflict", err)
 	}
-	if err := h.strands("", first); err != nil {
+	if err := h.checkKeepsConfig("", first); err != nil {
 		t.Errorf("a stopped node: %v", err)
 	}
-	if err := h.strands("unibus-nats", []change{{"/etc/unibus/node.env", "restore"}, {"/etc/unibus/new.conf", "remove"}}); err != nil {
+	if err := h.checkKeepsConfig("unibus-nats",
+		[]change{{"/etc/unibus/node.env", "restore"}, {"/etc/unibus/new.conf", "remove"}}); err != nil {
 		t.Errorf("a later stage: %v", err)
 	}
 }

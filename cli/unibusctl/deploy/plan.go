@@ -30,19 +30,19 @@ type change struct {
 	What string `json:"what"` // create, replace, owner; restore, remove
 }
 
-// describe returns the report on a node: the changed files and, if the node is
+// newReport returns the report on a node: the changed files and, if the node is
 // running, the units that need a restart.
-func (h *host) describe(changes []change, running bool) nodeReport {
-	n := nodeReport{Node: h.Name, SSH: h.SSH, Changes: changes, Restart: []string{}, Backup: h.backup}
+func (h *host) newReport(changes []change, running bool) nodeReport {
+	n := nodeReport{Node: h.Name, SSH: h.SSH, Changes: changes, Restart: []string{}, Backup: h.backupID}
 	if running {
-		n.Restart = readers(changes)
+		n.Restart = unitsToRestart(changes)
 	}
 	return n
 }
 
-// readers lists the units that read one of the changed files only at their start,
+// unitsToRestart lists the units that read one of the changed files only at their start,
 // in the order in which they must stop.
-func readers(changes []change) []string {
+func unitsToRestart(changes []change) []string {
 	out := []string{}
 	for _, r := range []struct {
 		unit  string
@@ -65,10 +65,10 @@ func readers(changes []change) []string {
 // unitFile returns the path of a unit. It is also the prefix of the unit's drop-ins.
 func unitFile(unit string) string { return "/usr/lib/systemd/system/" + unit + ".service" }
 
-// rollout returns the verb of the rollout that applies the changes: upgrade, or
+// rolloutCommand returns the verb of the rollout that applies the changes: upgrade, or
 // restart if the unit of a running service has changed. An upgrade does not find
 // changed units, because a process does not show with which unit it was started.
-func rollout(all []nodeReport) string {
+func rolloutCommand(all []nodeReport) string {
 	for _, n := range all {
 		for _, unit := range n.Restart {
 			if slices.ContainsFunc(n.Changes, func(c change) bool { return strings.HasPrefix(c.Path, unitFile(unit)) }) {
@@ -83,17 +83,17 @@ func (d *deployment) printPlan(ctx context.Context, done bool) error {
 	all, total := []nodeReport{}, 0
 	for _, h := range d.hosts {
 		changes := []change{}
-		for _, c := range h.found.Changes {
+		for _, c := range h.probe.Changes {
 			changes = append(changes, change{c.Target.Path, c.What})
 		}
 		total += len(changes)
-		all = append(all, h.describe(changes, h.found.Name != "")) // a node that was never staged runs nothing
+		all = append(all, h.newReport(changes, h.probe.Name != "")) // a node that was never staged runs nothing
 	}
 	if d.JSON {
 		return d.Print(map[string]any{"done": done, "nodes": all}, nil)
 	}
 	for i, h := range d.hosts {
-		if len(h.found.Changes) == 0 {
+		if len(h.probe.Changes) == 0 {
 			d.Line("%s: nothing differs", h.Name)
 			continue
 		}
@@ -109,7 +109,8 @@ func (d *deployment) printPlan(ctx context.Context, done bool) error {
 	switch {
 	case total == 0:
 	case done:
-		d.Say("Next: %s; on nodes that are running: unibusctl cluster rollout %s", bus.Command("unibusctl deploy start --inventory %s --yes", d.inv.Path), rollout(all))
+		d.Say("Next: %s; on nodes that are running: unibusctl cluster rollout %s",
+			bus.Command("unibusctl deploy start --inventory %s --yes", d.inventory.Path), rolloutCommand(all))
 	default:
 		d.Say("Nothing was changed. Next: unibusctl deploy stage ... --yes")
 	}
@@ -123,7 +124,7 @@ func isText(c nodes.Change) bool { return !c.Target.Secret && !bytes.ContainsRun
 // `diff -u`.
 func (d *deployment) printDiff(ctx context.Context, h *host) error {
 	var wanted []string
-	for _, c := range h.found.Changes {
+	for _, c := range h.probe.Changes {
 		if c.What == "replace" && isText(c) {
 			wanted = append(wanted, c.Name)
 		}
@@ -132,7 +133,7 @@ func (d *deployment) printDiff(ctx context.Context, h *host) error {
 	if err != nil {
 		return err
 	}
-	for _, c := range h.found.Changes {
+	for _, c := range h.probe.Changes {
 		note := ""
 		if c.Target.Secret {
 			note = ", secret"
@@ -158,7 +159,7 @@ func (d *deployment) diff(ctx context.Context, label string, before, after []byt
 	if err != nil {
 		return "", nil //nolint:nilerr // a plan is useful without diffs too
 	}
-	a, b := filepath.Join(d.work, "old"), filepath.Join(d.work, "new")
+	a, b := filepath.Join(d.workDir, "old"), filepath.Join(d.workDir, "new")
 	if err := errors.Join(os.WriteFile(a, before, 0o600), os.WriteFile(b, after, 0o600)); err != nil {
 		return "", fmt.Errorf("compare: %w", err)
 	}

@@ -1,5 +1,5 @@
-// Package guide shows pages of the manual in a terminal. It knows Markdown as far as these
-// pages use it, and no command.
+// Package guide renders pages of the manual for a terminal. It supports only the Markdown that those pages use, and
+// knows nothing about commands.
 package guide
 
 import (
@@ -11,7 +11,7 @@ import (
 
 // Page is a guide.
 type Page struct {
-	Name  string // as people type it: certificates-and-keys
+	Name  string // the name on the command line, such as certificates-and-keys
 	Title string
 	text  string
 }

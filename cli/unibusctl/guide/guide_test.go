@@ -72,7 +72,8 @@ func TestGuidesFitANarrowWindow(t *testing.T) {
 	}
 	for _, p := range pages {
 		for line := range strings.Lines(p.Text(60)) {
-			if runes := []rune(strings.TrimRight(line, "\n")); len(runes) > 60 && !strings.HasPrefix(line, "    ") && strings.Contains(string(runes[:59]), " ") {
+			if runes := []rune(strings.TrimRight(line, "\n")); len(runes) > 60 && !strings.HasPrefix(line, "    ") &&
+				strings.Contains(string(runes[:59]), " ") {
 				t.Errorf("%s: %s", p.Name, line)
 			}
 			if strings.Contains(line, "](") || strings.HasPrefix(line, "|") {

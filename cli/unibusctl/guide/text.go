@@ -6,67 +6,67 @@ import (
 )
 
 var (
-	link     = regexp.MustCompile(`\[((?:[^\]\\]|\\.)*)\]\(([^)]*)\)`)
-	markup   = regexp.MustCompile(`^</?(picture|source|img)\b`)
-	aside    = regexp.MustCompile(` \(\[[^\]]*\]\([^):]*\)\)`) // a link alone in parentheses
-	item     = regexp.MustCompile(`^( *)([-*]|\d+\.) +`)
-	boundary = regexp.MustCompile(`(^|[^\\])\|`)
+	linkPattern              = regexp.MustCompile(`\[((?:[^\]\\]|\\.)*)\]\(([^)]*)\)`)
+	htmlTagPattern           = regexp.MustCompile(`^</?(picture|source|img)\b`)
+	parenthesizedLinkPattern = regexp.MustCompile(` \(\[[^\]]*\]\([^):]*\)\)`) // a link alone in parentheses
+	listItemPattern          = regexp.MustCompile(`^( *)([-*]|\d+\.) +`)
+	cellSeparatorPattern     = regexp.MustCompile(`(^|[^\\])\|`)
 )
 
 // Text returns the page for a window of this width. Code stays as it is, because people copy
 // it.
 func (p Page) Text(width int) string {
-	w := &writer{width: width}
-	w.heading(p.Title, "=")
+	w := &textWriter{width: width}
+	w.writeHeading(p.Title, "=")
 	lines := strings.Split(p.text, "\n")
 	for i := 0; i < len(lines); i++ {
 		line := lines[i]
 		trimmed := strings.TrimSpace(line)
 		switch {
 		case strings.HasPrefix(trimmed, "```"):
-			w.end()
+			w.flushParagraph()
 			at := len(line) - len(strings.TrimLeft(line, " "))
 			for i++; i < len(lines) && !strings.HasPrefix(strings.TrimSpace(lines[i]), "```"); i++ {
-				w.raw(strings.TrimRight("    "+lines[i], " "))
+				w.writeLine(strings.TrimRight("    "+lines[i], " "))
 			}
-			w.at = at
+			w.indent = at
 		case trimmed == "":
-			w.end()
-			w.raw("")
-		case markup.MatchString(trimmed):
+			w.flushParagraph()
+			w.writeLine("")
+		case htmlTagPattern.MatchString(trimmed):
 		case strings.HasPrefix(line, "#"):
-			w.end()
-			w.heading(strings.TrimLeft(line, "# "), "-")
+			w.flushParagraph()
+			w.writeHeading(strings.TrimLeft(line, "# "), "-")
 		case strings.HasPrefix(trimmed, "|"):
-			w.end()
-			head := cells(trimmed)
+			w.flushParagraph()
+			head := splitCells(trimmed)
 			if i+1 < len(lines) && strings.HasPrefix(strings.TrimSpace(lines[i+1]), "|-") {
 				i++
 			} else {
-				w.row(head, nil)
+				w.writeTableRow(head, nil)
 			}
 			for ; i+1 < len(lines) && strings.HasPrefix(strings.TrimSpace(lines[i+1]), "|"); i++ {
-				w.row(cells(strings.TrimSpace(lines[i+1])), head)
+				w.writeTableRow(splitCells(strings.TrimSpace(lines[i+1])), head)
 			}
 		default:
-			if m := item.FindString(line); m != "" {
-				w.end()
-				w.first, w.at = m, len(m)
+			if m := listItemPattern.FindString(line); m != "" {
+				w.flushParagraph()
+				w.firstLinePrefix, w.indent = m, len(m)
 				trimmed = line[len(m):]
 			}
 			w.words = append(w.words, trimmed)
 		}
 	}
-	w.end()
+	w.flushParagraph()
 	return strings.TrimRight(w.b.String(), "\n") + "\n"
 }
 
-// plain removes the marks of Markdown from a text. Commands keep their backquotes, which show
+// stripMarkdown removes the marks of Markdown from a text. Commands keep their backquotes, which show
 // where they end.
-func plain(s string) string {
-	s = aside.ReplaceAllString(s, "")
-	s = link.ReplaceAllStringFunc(s, func(whole string) string {
-		m := link.FindStringSubmatch(whole)
+func stripMarkdown(s string) string {
+	s = parenthesizedLinkPattern.ReplaceAllString(s, "")
+	s = linkPattern.ReplaceAllStringFunc(s, func(whole string) string {
+		m := linkPattern.FindStringSubmatch(whole)
 		if strings.Contains(m[2], "://") {
 			return m[1] + " (" + m[2] + ")"
 		}
@@ -75,76 +75,76 @@ func plain(s string) string {
 	return strings.NewReplacer("**", "", `\|`, "|", `\*`, "*").Replace(s)
 }
 
-func cells(row string) (out []string) {
+func splitCells(row string) (out []string) {
 	row = strings.TrimSuffix(strings.TrimPrefix(row, "|"), "|")
 	for {
-		end := boundary.FindStringIndex(row)
+		end := cellSeparatorPattern.FindStringIndex(row)
 		if end == nil {
-			return append(out, plain(strings.TrimSpace(row)))
+			return append(out, stripMarkdown(strings.TrimSpace(row)))
 		}
-		out = append(out, plain(strings.TrimSpace(row[:end[1]-1])))
+		out = append(out, stripMarkdown(strings.TrimSpace(row[:end[1]-1])))
 		row = row[end[1]:]
 	}
 }
 
-// writer fills lines.
-type writer struct {
-	b     strings.Builder
-	width int
-	words []string // of the paragraph that has not ended
-	first string   // what begins its first line
-	at    int      // column at which the others begin
+// textWriter wraps text to a fixed width.
+type textWriter struct {
+	b               strings.Builder
+	width           int
+	words           []string // text of the current paragraph
+	firstLinePrefix string   // prefix of the paragraph's first line, such as a list marker
+	indent          int      // indentation of the following lines
 }
 
-func (w *writer) raw(line string) { w.b.WriteString(line + "\n") }
+func (w *textWriter) writeLine(line string) { w.b.WriteString(line + "\n") }
 
-func (w *writer) heading(title, line string) {
-	title = plain(title)
-	w.raw(title)
-	w.raw(strings.Repeat(line, len([]rune(title))))
+func (w *textWriter) writeHeading(title, line string) {
+	title = stripMarkdown(title)
+	w.writeLine(title)
+	w.writeLine(strings.Repeat(line, len([]rune(title))))
 }
 
-// end writes the paragraph.
-func (w *writer) end() {
+// flushParagraph writes the paragraph.
+func (w *textWriter) flushParagraph() {
 	if len(w.words) > 0 {
-		w.fill(w.first, w.at, plain(strings.Join(w.words, " "))) // a link may go on in the next line
+		w.writeWrapped(w.firstLinePrefix, w.indent, stripMarkdown(strings.Join(w.words, " "))) // a link may go on in the next line
 	}
-	w.words, w.first, w.at = nil, "", 0
+	w.words, w.firstLinePrefix, w.indent = nil, "", 0
 }
 
-// fill writes a text after its first words, and continues it at a column.
-func (w *writer) fill(first string, at int, text string) {
-	line := first + strings.Repeat(" ", max(0, at-len([]rune(first))))
+// writeWrapped writes text after the prefix first, and indents continuation lines.
+func (w *textWriter) writeWrapped(first string, indent int, text string) {
+	line := first + strings.Repeat(" ", max(0, indent-len([]rune(first))))
 	begun := false
 	for word := range strings.FieldsSeq(text) {
 		if begun && len([]rune(line))+1+len([]rune(word)) > w.width {
-			w.raw(line)
-			line, begun = strings.Repeat(" ", at), false
+			w.writeLine(line)
+			line, begun = strings.Repeat(" ", indent), false
 		}
 		if begun {
 			line += " "
 		}
 		line, begun = line+word, true
 	}
-	w.raw(strings.TrimRight(line, " "))
+	w.writeLine(strings.TrimRight(line, " "))
 }
 
-// row writes a row of a table as one entry: the first cell, and the others below or beside it,
+// writeTableRow writes a row of a table as one entry: the first cell, and the others below or beside it,
 // with the name of their column if there are several.
-func (w *writer) row(row, head []string) {
+func (w *textWriter) writeTableRow(row, head []string) {
 	const beside = 24
 	if len(row) == 2 && len([]rune(row[0])) < beside-2 && w.width > 3*beside {
-		w.fill("  "+row[0]+" ", beside, row[1])
+		w.writeWrapped("  "+row[0]+" ", beside, row[1])
 		return
 	}
-	w.fill("", 2, row[0])
+	w.writeWrapped("", 2, row[0])
 	for i, cell := range row[1:] {
 		name := ""
 		if len(row) > 2 && i+1 < len(head) && head[i+1] != "" {
 			name = head[i+1] + ": "
 		}
 		if cell != "" {
-			w.fill("", 6, name+cell)
+			w.writeWrapped("", 6, name+cell)
 		}
 	}
 }

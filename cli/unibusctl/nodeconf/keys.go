@@ -63,10 +63,9 @@ func (k Key) Public(seed []byte) (string, error) {
 	return pair.PublicKey()
 }
 
-// Second reports whether a node always has two files for this key. Without a
-// replacement both are the same, because a unit does not start if a credential
-// that it names is missing. And after a replacement the second file has to be
-// overwritten, so that the old seed is gone.
+// Second reports whether a node always has two files for this key. Outside a rotation both are identical, because
+// systemd does not start a unit with a missing credential, and because the second file must be overwritten after a
+// rotation to erase the old seed.
 func (k Key) Second() bool { return k.Name == "issuer" || k.Name == "xkey" }
 
 // Init makes every key and the route password in dir. It returns the public keys
@@ -155,17 +154,16 @@ func makePassword(path string, random io.Reader, force bool) error {
 
 // secrets are the checked contents of the secrets directory.
 type secrets struct {
-	public        map[string]string // by key name
+	publicKeys    map[string]string // by key name
 	seeds         map[string][]byte // by key name, with the line break of the file
 	routePassword string
 
-	// These are for the replacement of a secret (config rotate). second has the
-	// other generation of each key: the next one if there is one, else the old one,
-	// else the current one. unasked: the servers do not demand the route
-	// password.
-	second  map[string][]byte
-	unasked bool
-	both    map[string][]string // both public keys of each user; sorted, so that the stages do not change their order
+	// These fields support rotation (config rotate). alternateSeeds has the other generation of each key: the next one
+	// if it exists, else the old one, else the current one. routePasswordOptional means that the servers do not require
+	// the route password.
+	alternateSeeds        map[string][]byte
+	routePasswordOptional bool
+	acceptedPublicKeys    map[string][]string // both public keys of each user; sorted, so that the stages do not change their order
 }
 
 // Check returns an error for the first secret in dir that is missing, damaged or
@@ -176,14 +174,17 @@ func Check(dir string) error {
 }
 
 func readSecrets(dir string) (*secrets, error) {
-	s := &secrets{public: map[string]string{}, seeds: map[string][]byte{}, second: map[string][]byte{}, both: map[string][]string{}}
+	s := &secrets{
+		publicKeys: map[string]string{}, seeds: map[string][]byte{}, alternateSeeds: map[string][]byte{},
+		acceptedPublicKeys: map[string][]string{},
+	}
 	for _, k := range Keys() {
 		seed, public, err := readSeed(dir, k.File(), k)
 		if err != nil {
 			return nil, err
 		}
-		s.seeds[k.Name], s.public[k.Name] = seed, public
-		s.second[k.Name], s.both[k.Name] = seed, []string{public}
+		s.seeds[k.Name], s.publicKeys[k.Name] = seed, public
+		s.alternateSeeds[k.Name], s.acceptedPublicKeys[k.Name] = seed, []string{public}
 		for _, word := range []string{"old", "next"} {
 			file := pki.Beside(k.File(), word)
 			if !term.Exists(filepath.Join(dir, file)) {
@@ -193,17 +194,18 @@ func readSecrets(dir string) (*secrets, error) {
 			if err != nil {
 				return nil, err
 			}
-			s.second[k.Name], s.both[k.Name] = other, slices.Compact(slices.Sorted(slices.Values([]string{s.public[k.Name], public})))
+			s.alternateSeeds[k.Name], s.acceptedPublicKeys[k.Name] = other, slices.Compact(slices.Sorted(slices.Values([]string{s.publicKeys[k.Name], public})))
 		}
 	}
-	s.unasked = Secret{file: routePasswordFile}.stage(dir) != ""
+	s.routePasswordOptional = Secret{file: routePasswordFile}.completedStage(dir) != ""
 	path := filepath.Join(dir, routePasswordFile)
-	raw, err := readMadeSecret(path, dir)
+	raw, err := readRequiredSecret(path, dir)
 	if err != nil {
 		return nil, err
 	}
 	s.routePassword = strings.TrimSpace(string(raw))
-	if len(s.routePassword) < 32 || strings.Trim(s.routePassword, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-") != "" {
+	if len(s.routePassword) < 32 || strings.Trim(s.routePassword,
+		"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-") != "" {
 		return nil, bus.E(bus.Invalid, "%s must hold at least 32 of the characters a-z A-Z 0-9 _ -", path).
 			WithHint("restore it from the backup of %s", dir)
 	}
@@ -213,7 +215,7 @@ func readSecrets(dir string) (*secrets, error) {
 // readSeed reads one generation of a key.
 func readSeed(dir, file string, k Key) (seed []byte, public string, err error) {
 	path := filepath.Join(dir, file)
-	if seed, err = readMadeSecret(path, dir); err != nil {
+	if seed, err = readRequiredSecret(path, dir); err != nil {
 		return nil, "", err
 	}
 	if public, err = k.Public(seed); err != nil {
@@ -222,10 +224,11 @@ func readSeed(dir, file string, k Key) (seed []byte, public string, err error) {
 	return seed, public, nil
 }
 
-func readMadeSecret(path, dir string) ([]byte, error) {
+func readRequiredSecret(path, dir string) ([]byte, error) {
 	data, err := bus.ReadSecret(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, bus.E(bus.NotFound, "%s is missing", path).WithHint("for a new cluster: unibusctl config init --dir %s; for one that runs: unibusctl config recover --secrets %s --inventory nodes.env --node n1", dir, dir)
+		return nil, bus.E(bus.NotFound, "%s is missing",
+			path).WithHint("for a new cluster: unibusctl config init --dir %s; for one that runs: unibusctl config recover --secrets %s --inventory nodes.env --node n1", dir, dir)
 	}
 	return data, err
 }

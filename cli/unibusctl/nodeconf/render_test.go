@@ -16,13 +16,13 @@ var update = flag.Bool("update", false, "rewrite deploy/nats from the templates"
 
 // The storage limits of the accounts leave 30 % of a node's storage free, and CTRL has
 // space for all of its buckets.
-func TestCapsHoldTheBuckets(t *testing.T) {
+func TestStorageLimitsFitBuckets(t *testing.T) {
 	var reserved int64
 	for _, s := range stream.Definitions() {
 		reserved += s.MaxBytes
 	}
 	for _, store := range []int{16, 17, 20, 1000} {
-		c := divide(store)
+		c := splitStorage(store)
 		if reserved > int64(c.CtrlNode)<<30 {
 			t.Errorf("the buckets reserve %d bytes of a node, CTRL may have %d GiB", reserved, c.CtrlNode)
 		}
@@ -43,7 +43,10 @@ func TestDeployNATS(t *testing.T) {
 		public[k.Name] = "<public key of " + k.File() + ">"
 		both[k.Name] = []string{public[k.Name]}
 	}
-	c := newNodeConfig(inv, inv.Nodes[0], &secrets{public: public, both: both, routePassword: "<" + routePasswordFile + ">"}, "/etc/unibus", "/var/lib/unibus")
+	c := newNodeConfig(inv, inv.Nodes[0], &secrets{
+		publicKeys: public, acceptedPublicKeys: both,
+		routePassword: "<" + routePasswordFile + ">",
+	}, "/etc/unibus", "/var/lib/unibus")
 	files := renderTemplates(c)
 	for _, f := range files {
 		path := "../../../deploy/systemd/" + f.Name + ".example"

@@ -15,16 +15,19 @@ import (
 // Secret is a secret that can be replaced while the nodes are running, because
 // they accept two generations of it.
 type Secret struct {
-	Name string
-	file string // in the secrets directory, beside NAME-next and NAME-old
-	make func(path string, random io.Reader) error
-	Act  string // command that applies a stage on the nodes when they have the new files
+	Name     string
+	file     string // in the secrets directory, beside NAME-next and NAME-old
+	generate func(path string, random io.Reader) error
+	Act      string // command that applies a stage on the nodes when they have the new files
 }
 
 // Secrets lists every secret that can be replaced in stages.
 func Secrets() []Secret {
 	const restart, reload = "unibusctl cluster rollout upgrade", "unibusctl cluster rollout reload"
-	out := []Secret{{"route-password", routePasswordFile, func(path string, random io.Reader) error { return makePassword(path, random, true) }, reload}}
+	out := []Secret{{
+		"route-password", routePasswordFile,
+		func(path string, random io.Reader) error { return makePassword(path, random, true) }, reload,
+	}}
 	for _, k := range Keys() {
 		out = append(out, Secret{k.Name, k.File(), func(path string, random io.Reader) error {
 			_, err := makeKey(path, k.Prefix, random, true)
@@ -34,10 +37,10 @@ func Secrets() []Secret {
 	return out
 }
 
-// stage returns the last finished stage of the replacement, or "". The files in
+// completedStage returns the last finished stage of the replacement, or "". The files in
 // dir show it. Issue first writes NAME-old and then renames NAME-next to NAME, so
 // it is unfinished while both exist.
-func (s Secret) stage(dir string) string {
+func (s Secret) completedStage(dir string) string {
 	switch {
 	case term.Exists(filepath.Join(dir, pki.Beside(s.file, "next"))):
 		return pki.StageTrust
@@ -50,33 +53,33 @@ func (s Secret) stage(dir string) string {
 // Due reports whether a stage still has to be done. It returns bus.Conflict if
 // another stage has to come first.
 func (s Secret) Due(dir, stage string) (bool, error) {
-	done := s.stage(dir)
-	if err := s.inTurn(done, stage); err != nil {
+	done := s.completedStage(dir)
+	if err := s.checkStageOrder(done, stage); err != nil {
 		return false, err
 	}
 	return done != stage && (done != "" || stage != pki.StageRetire), nil
 }
 
-func (s Secret) inTurn(done, want string) error {
+func (s Secret) checkStageOrder(done, want string) error {
 	return pki.InTurn(done, want, "the new "+s.Name+" is in use already", "there is no new "+s.Name, "the new "+s.Name+" is not in use yet")
 }
 
-// Turn changes the secrets directory for a stage that is due. After a crash a
-// second call finishes the stage. If the stage is done already, Turn changes
-// nothing.
+// Turn updates the secrets directory for a pending rotation stage. After a crash, a second call completes the stage. If
+// the stage is already done, it changes nothing.
 func (s Secret) Turn(dir, stage string, random io.Reader) error {
-	now, next, old := filepath.Join(dir, s.file), filepath.Join(dir, pki.Beside(s.file, "next")), filepath.Join(dir, pki.Beside(s.file, "old"))
+	current, next, old := filepath.Join(dir, s.file), filepath.Join(dir, pki.Beside(s.file, "next")), filepath.Join(dir,
+		pki.Beside(s.file, "old"))
 	switch stage {
 	case pki.StageTrust:
 		if term.Exists(next) {
 			return nil
 		}
-		return s.make(next, random)
+		return s.generate(next, random)
 	case pki.StageIssue:
 		if !term.Exists(next) {
 			return nil
 		}
-		return pki.Succeed(now, "put the new "+s.Name+" in its place")
+		return pki.Succeed(current, "put the new "+s.Name+" in its place")
 	}
 	if err := os.Remove(old); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove the old %s: %w", s.Name, err)

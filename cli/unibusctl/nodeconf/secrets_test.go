@@ -32,17 +32,18 @@ func TestSecretStages(t *testing.T) {
 			// auth services also accept.
 			want := func(stage, first, second string) {
 				t.Helper()
-				if got := s.stage(dir); got != stage {
+				if got := s.completedStage(dir); got != stage {
 					t.Fatalf("stage %q, want %q", got, stage)
 				}
 				made := must(readSecrets(dir))(t)
 				if s.file == routePasswordFile {
-					if made.routePassword != strings.TrimSpace(first) || made.unasked != (stage != "") {
-						t.Errorf("stage %q: the old password %v, asked for %v", stage, made.routePassword != strings.TrimSpace(first), !made.unasked)
+					if made.routePassword != strings.TrimSpace(first) || made.routePasswordOptional != (stage != "") {
+						t.Errorf("stage %q: the old password %v, asked for %v", stage,
+							made.routePassword != strings.TrimSpace(first), !made.routePasswordOptional)
 					}
 					return
 				}
-				if string(made.seeds[s.Name]) != first || string(made.second[s.Name]) != second {
+				if string(made.seeds[s.Name]) != first || string(made.alternateSeeds[s.Name]) != second {
 					t.Errorf("stage %q: not the generations that it should have", stage)
 				}
 			}
@@ -74,7 +75,7 @@ func TestSecretStages(t *testing.T) {
 
 // If all secrets are made anew during a replacement, the servers accept none of the
 // old ones.
-func TestInitEndsAReplacement(t *testing.T) {
+func TestInitCancelsRotation(t *testing.T) {
 	for _, stage := range []string{pki.StageTrust, pki.StageIssue} {
 		dir := filepath.Join(t.TempDir(), "secrets")
 		must(Init(dir, rand.Reader, false))(t)
@@ -87,18 +88,18 @@ func TestInitEndsAReplacement(t *testing.T) {
 		}
 		must(Init(dir, rand.Reader, true))(t)
 		made := must(readSecrets(dir))(t)
-		if made.unasked {
+		if made.routePasswordOptional {
 			t.Errorf("after stage %s the servers demand no route password", stage)
 		}
 		for _, k := range Keys() {
-			if !bytes.Equal(made.second[k.Name], made.seeds[k.Name]) {
+			if !bytes.Equal(made.alternateSeeds[k.Name], made.seeds[k.Name]) {
 				t.Errorf("after stage %s the old %s is valid", stage, k.Name)
 			}
 		}
 	}
 }
 
-func TestSecretsInTheirTurn(t *testing.T) {
+func TestSecretStageOrder(t *testing.T) {
 	for _, test := range []struct {
 		done, want string
 		allowed    bool
@@ -111,7 +112,7 @@ func TestSecretsInTheirTurn(t *testing.T) {
 		{pki.StageIssue, pki.StageTrust, false},
 		{pki.StageIssue, pki.StageRetire, true},
 	} {
-		if err := (Secret{Name: "issuer"}).inTurn(test.done, test.want); (err == nil) != test.allowed {
+		if err := (Secret{Name: "issuer"}).checkStageOrder(test.done, test.want); (err == nil) != test.allowed {
 			t.Errorf("%s after %q: %v", test.want, test.done, err)
 		}
 	}
@@ -141,7 +142,7 @@ func TestBothKeysOfAService(t *testing.T) {
 			}
 			return accounts, env
 		}
-		key := func() string { return must(readSecrets(dir))(t).public[s.Name] }
+		key := func() string { return must(readSecrets(dir))(t).publicKeys[s.Name] }
 		old := key()
 		one, _ := rendered()
 		turn := func(stage string) {
@@ -161,7 +162,8 @@ func TestBothKeysOfAService(t *testing.T) {
 		// Each of the two keys alone gives the same configuration as before,
 		// except for the key itself.
 		if strings.Count(both, old) != 2 || strings.Count(both, next) != 2 {
-			t.Errorf("%s: the old key stands in %d places, the new one in %d, want 2 and 2", s.Name, strings.Count(both, old), strings.Count(both, next))
+			t.Errorf("%s: the old key stands in %d places, the new one in %d, want 2 and 2", s.Name,
+				strings.Count(both, old), strings.Count(both, next))
 		}
 		if services := strings.HasSuffix(s.Name, "-bus"); services != (strings.Contains(env, old) && strings.Contains(env, next)) {
 			t.Errorf("%s: in UNIBUS_SERVICE_KEYS: %v", s.Name, !services)

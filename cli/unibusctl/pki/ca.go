@@ -24,13 +24,12 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// caLifetime and leafLifetime are the lifetimes of certificates. 397 days is the
-// longest one for a leaf that every TLS client accepts. Certificates begin backdate
-// before the present, for nodes whose clock is behind.
+// caLifetime and leafLifetime are the lifetimes of certificates. 397 days is the longest leaf lifetime that every TLS
+// client accepts. NotBefore is backdated by clockSkewAllowance, for nodes whose clock is behind.
 const (
-	caLifetime   = 10 * 365 * 24 * time.Hour
-	leafLifetime = 397 * 24 * time.Hour
-	backdate     = 5 * time.Minute
+	caLifetime         = 10 * 365 * 24 * time.Hour
+	leafLifetime       = 397 * 24 * time.Hour
+	clockSkewAllowance = 5 * time.Minute
 )
 
 const organization = "unibus"
@@ -125,9 +124,9 @@ func (m Minter) Authority(role CA) (*Pair, error) {
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), m.Rand) // the system always has randomness
 	template := &x509.Certificate{
 		// The tag distinguishes a CA from its successor in messages and tables.
-		Subject:               subject(string(role), fmt.Sprintf("unibus %s %08x", role, m.bits(32))),
-		NotBefore:             m.Now.Add(-backdate),
-		NotAfter:              m.Now.Add(caLifetime - backdate),
+		Subject:               subject(string(role), fmt.Sprintf("unibus %s %08x", role, m.randomInt(32))),
+		NotBefore:             m.Now.Add(-clockSkewAllowance),
+		NotAfter:              m.Now.Add(caLifetime - clockSkewAllowance),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		ExtKeyUsage:           role.usage(),
 		BasicConstraintsValid: true,
@@ -142,9 +141,10 @@ func (m Minter) Authority(role CA) (*Pair, error) {
 func (m Minter) Leaf(ca *Pair, role Leaf, node string, names []string) (*Pair, error) {
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), m.Rand)
 	template := &x509.Certificate{
-		Subject:               subject(string(role), node),
-		NotBefore:             slices.MaxFunc([]time.Time{m.Now.Add(-backdate), ca.Cert.NotBefore}, time.Time.Compare),
-		NotAfter:              slices.MinFunc([]time.Time{m.Now.Add(leafLifetime - backdate), ca.Cert.NotAfter}, time.Time.Compare),
+		Subject:   subject(string(role), node),
+		NotBefore: slices.MaxFunc([]time.Time{m.Now.Add(-clockSkewAllowance), ca.Cert.NotBefore}, time.Time.Compare),
+		NotAfter: slices.MinFunc([]time.Time{m.Now.Add(leafLifetime - clockSkewAllowance), ca.Cert.NotAfter},
+			time.Time.Compare),
 		KeyUsage:              x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:           role.usage(),
 		BasicConstraintsValid: true,
@@ -160,7 +160,7 @@ func (m Minter) Leaf(ca *Pair, role Leaf, node string, names []string) (*Pair, e
 }
 
 func (m Minter) sign(template *x509.Certificate, key crypto.Signer, ca *Pair) (*Pair, error) {
-	template.SerialNumber = m.bits(128)
+	template.SerialNumber = m.randomInt(128)
 	der, err := x509.CreateCertificate(m.Rand, template, ca.Cert, key.Public(), ca.Key)
 	if err != nil {
 		return nil, fmt.Errorf("sign the certificate of %s: %w", template.Subject.CommonName, err)
@@ -172,7 +172,7 @@ func (m Minter) sign(template *x509.Certificate, key crypto.Signer, ca *Pair) (*
 	return &Pair{Cert: cert, Key: key}, nil
 }
 
-func (m Minter) bits(n int) *big.Int {
+func (m Minter) randomInt(n int) *big.Int {
 	raw := make([]byte, n/8)
 	if _, err := io.ReadFull(m.Rand, raw); err != nil {
 		panic(err) // the system always has randomness
@@ -303,8 +303,8 @@ func readKey(path string) (crypto.Signer, error) {
 	return signer, nil
 }
 
-// readPEM returns the blocks of a PEM file. All of them must be of one kind. Its
-// errors have no subject, so that callers can put the name of the file before them.
+// readPEM returns the blocks of a PEM file, which must all have the given type. Its errors are sentence fragments, to
+// which callers prepend the file name.
 func readPEM(path, kind string) ([][]byte, error) {
 	data, err := bus.ReadText(path)
 	switch {
@@ -332,8 +332,8 @@ func readPEM(path, kind string) ([][]byte, error) {
 
 var errMissing = errors.New("is missing")
 
-// samePublic reports whether two public keys are equal.
-func samePublic(a, b crypto.PublicKey) bool {
+// samePublicKey reports whether two public keys are equal.
+func samePublicKey(a, b crypto.PublicKey) bool {
 	k, ok := a.(interface{ Equal(crypto.PublicKey) bool })
 	return ok && k.Equal(b)
 }

@@ -17,10 +17,10 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// A certificate becomes a finding this long before it expires.
+// A certificate is reported when it expires within these durations.
 const (
-	expiryWarning  = 30 * 24 * time.Hour
-	expiryCritical = 7 * 24 * time.Hour
+	expiryWarningThreshold  = 30 * 24 * time.Hour
+	expiryCriticalThreshold = 7 * 24 * time.Hour
 )
 
 // Report is the result of a check of files.
@@ -41,20 +41,20 @@ type checker struct {
 	// may read the keys there.
 	onNode bool
 
-	trust map[CA][]*x509.Certificate
+	trustedCAs map[CA][]*x509.Certificate
 	Report
 }
 
-func (k *checker) found(s term.Severity, file, problem, fix string) {
+func (k *checker) addFinding(s term.Severity, file, problem, fix string) {
 	k.Findings = append(k.Findings, term.Finding{File: file, Problem: problem, Fix: fix, Severity: s})
 }
 
-func (k *checker) critical(file, problem, fix string) {
-	k.found(term.Critical, file, problem, fix)
+func (k *checker) addCritical(file, problem, fix string) {
+	k.addFinding(term.Critical, file, problem, fix)
 }
 
-// first returns the first critical finding, or nil.
-func (k *checker) first() *term.Finding {
+// firstCritical returns the first critical finding, or nil.
+func (k *checker) firstCritical() *term.Finding {
 	for i, f := range k.Findings {
 		if f.Severity == term.Critical {
 			return &k.Findings[i]
@@ -63,68 +63,68 @@ func (k *checker) first() *term.Finding {
 	return nil
 }
 
-// authorities checks both CAs. It puts a certificate into k.trust only if its role is
+// checkCAs checks both CAs. It puts a certificate into k.trust only if its role is
 // that of its file. A certificate of the wrong role is not trusted at all.
-func (k *checker) authorities() {
-	k.directory(string(k.dir))
-	k.trust = map[CA][]*x509.Certificate{}
+func (k *checker) checkCAs() {
+	k.checkDirMode(string(k.dir))
+	k.trustedCAs = map[CA][]*x509.Certificate{}
 	for _, role := range CAs() {
-		k.authority(role)
+		k.checkCA(role)
 	}
-	for _, client := range k.trust[ClientCA] {
-		for _, cluster := range k.trust[ClusterCA] {
-			if samePublic(client.PublicKey, cluster.PublicKey) {
-				k.critical(k.dir.CACert(ClusterCA), "has the same key as "+k.dir.CACert(ClientCA)+": a client certificate would open the routes", k.startOver())
+	for _, client := range k.trustedCAs[ClientCA] {
+		for _, cluster := range k.trustedCAs[ClusterCA] {
+			if samePublicKey(client.PublicKey, cluster.PublicKey) {
+				k.addCritical(k.dir.CACert(ClusterCA),
+					"has the same key as "+k.dir.CACert(ClientCA)+": a client certificate would open the routes", k.reinitHint())
 			}
 		}
 	}
 }
 
-func (k *checker) authority(role CA) {
+func (k *checker) checkCA(role CA) {
 	path := k.dir.CACert(role)
 	k.Files++
 	certs, err := ReadCerts(path)
 	if err != nil {
-		k.critical(path, err.Error(), k.restore(role))
+		k.addCritical(path, err.Error(), k.restoreHint(role))
 		return
 	}
 	for _, cert := range certs {
-		if problem, fix := k.authorityProblem(role, cert); problem != "" {
-			k.critical(path, problem, fix)
+		if problem, fix := k.caProblem(role, cert); problem != "" {
+			k.addCritical(path, problem, fix)
 			continue
 		}
-		k.dates(path, cert, k.startOver())
-		k.trust[role] = append(k.trust[role], cert)
+		k.checkValidity(path, cert, k.reinitHint())
+		k.trustedCAs[role] = append(k.trustedCAs[role], cert)
 	}
-	k.authorityKey(role, certs)
+	k.checkCAKey(role, certs)
 }
 
-func (k *checker) authorityProblem(role CA, cert *x509.Certificate) (problem, fix string) {
+func (k *checker) caProblem(role CA, cert *x509.Certificate) (problem, fix string) {
 	got := subjectRole(cert)
 	if got == "" && role == ClientCA {
-		return foreignProblem(cert), "unibusctl pki init --help: an authority of your own is taken over by --client-ca"
+		return externalCAProblem(cert), "unibusctl pki init --help: an authority of your own is taken over by --client-ca"
 	}
 	switch {
 	case got == string(role.other()):
-		return fmt.Sprintf("holds the %s: clients and routes must never share one", role.other()), k.restore(role)
+		return fmt.Sprintf("holds the %s: clients and routes must never share one", role.other()), k.restoreHint(role)
 	case got != string(role):
-		return fmt.Sprintf("is not a %s of unibus (subject %s)", role, cert.Subject), k.restore(role)
+		return fmt.Sprintf("is not a %s of unibus (subject %s)", role, cert.Subject), k.restoreHint(role)
 	case !cert.IsCA || cert.KeyUsage&x509.KeyUsageCertSign == 0:
-		return "cannot sign certificates", k.restore(role)
+		return "cannot sign certificates", k.restoreHint(role)
 	case cert.MaxPathLen != 0 || !cert.MaxPathLenZero:
-		return "may make further authorities (no path length 0)", k.startOver()
+		return "may make further authorities (no path length 0)", k.reinitHint()
 	case !slices.Equal(cert.ExtKeyUsage, role.usage()):
-		return "is not limited to " + usageNames(role.usage()), k.startOver()
+		return "is not limited to " + usageNames(role.usage()), k.reinitHint()
 	case cert.CheckSignatureFrom(cert) != nil:
-		return "is damaged: its signature is not its own", k.restore(role)
+		return "is damaged: its signature is not its own", k.restoreHint(role)
 	}
 	return "", ""
 }
 
-// foreignProblem explains why a CA of another bus cannot be the client CA here. It
-// returns "" if it can. Clients of that bus keep trusting it. It may be valid for more
-// than unibus needs, because no route trusts it.
-func foreignProblem(cert *x509.Certificate) string {
+// externalCAProblem explains why an imported CA cannot be the client CA, or returns "". Importing it lets existing
+// clients keep their trust. It may allow more usages than unibus needs, because routes do not trust it.
+func externalCAProblem(cert *x509.Certificate) string {
 	serves := func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageServerAuth || u == x509.ExtKeyUsageAny }
 	switch {
 	case !cert.IsCA || cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0:
@@ -137,17 +137,18 @@ func foreignProblem(cert *x509.Certificate) string {
 	return ""
 }
 
-// authorityKey checks the CA's private key. A missing key is no problem: it may be
+// checkCAKey checks the CA's private key. A missing key is no problem: it may be
 // kept offline, and must not be on a node.
-func (k *checker) authorityKey(role CA, certs []*x509.Certificate) {
+func (k *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 	path := k.dir.CAKey(role)
-	for _, path := range []string{k.dir.nextKey(role), k.dir.oldKey(role), path} { // the first two exist while the CA is being replaced
+	// the first two exist while the CA is being replaced
+	for _, path := range []string{k.dir.nextKeyPath(role), k.dir.oldKeyPath(role), path} {
 		switch {
 		case !term.Exists(path):
 		case k.onNode:
-			k.critical(path, "is the key of an authority, and this is a node", "move it to the PKI directory, off the node")
+			k.addCritical(path, "is the key of an authority, and this is a node", "move it to the PKI directory, off the node")
 		default:
-			k.keyMode(path)
+			k.checkKeyMode(path)
 		}
 	}
 	key, err := readKey(path)
@@ -156,49 +157,49 @@ func (k *checker) authorityKey(role CA, certs []*x509.Certificate) {
 	}
 	k.Files++
 	if err != nil {
-		k.critical(path, err.Error(), k.restore(role))
+		k.addCritical(path, err.Error(), k.restoreHint(role))
 		return
 	}
-	matches := func(c *x509.Certificate) bool { return samePublic(c.PublicKey, key.Public()) }
+	matches := func(c *x509.Certificate) bool { return samePublicKey(c.PublicKey, key.Public()) }
 	if !slices.ContainsFunc(certs, matches) {
-		k.critical(path, "does not belong to "+k.dir.CACert(role), k.restore(role))
+		k.addCritical(path, "does not belong to "+k.dir.CACert(role), k.restoreHint(role))
 	}
 }
 
-// leaves checks one node's certificates. They must be valid for exactly the names of
+// checkLeaves checks one node's certificates. They must be valid for exactly the names of
 // the node.
-func (k *checker) leaves(dir LeafDir, n nodes.Node) {
+func (k *checker) checkLeaves(dir LeafDir, n nodes.Node) {
 	if !hasLeaf(dir) {
-		k.critical(string(dir), "has no certificates", k.issue(n.Name, false))
+		k.addCritical(string(dir), "has no certificates", k.issueHint(n.Name, false))
 		return
 	}
-	k.directory(string(dir))
+	k.checkDirMode(string(dir))
 	for _, role := range Leaves() {
-		k.leaf(dir, role, n)
+		k.checkLeaf(dir, role, n)
 	}
 }
 
-// leaf checks one certificate with its key. It returns nil if there is none.
-func (k *checker) leaf(dir LeafDir, role Leaf, n nodes.Node) *x509.Certificate {
-	certPath, keyPath, fix := dir.Cert(role), dir.Key(role), k.issue(n.Name, true)
+// checkLeaf checks one certificate with its key. It returns nil if there is none.
+func (k *checker) checkLeaf(dir LeafDir, role Leaf, n nodes.Node) *x509.Certificate {
+	certPath, keyPath, fix := dir.Cert(role), dir.Key(role), k.issueHint(n.Name, true)
 	k.Files += 2
 	cert, err := ReadCert(certPath)
 	if err != nil {
-		k.critical(certPath, err.Error(), fix)
+		k.addCritical(certPath, err.Error(), fix)
 	} else {
 		for _, problem := range k.leafProblems(cert, role, n) {
-			k.critical(certPath, problem, fix)
+			k.addCritical(certPath, problem, fix)
 		}
-		k.dates(certPath, cert, fix)
+		k.checkValidity(certPath, cert, fix)
 	}
 	key, err := readKey(keyPath)
 	if err != nil {
-		k.critical(keyPath, err.Error(), fix)
+		k.addCritical(keyPath, err.Error(), fix)
 		return cert
 	}
-	k.keyMode(keyPath)
-	if cert != nil && !samePublic(cert.PublicKey, key.Public()) {
-		k.critical(keyPath, "does not belong to "+certPath, fix)
+	k.checkKeyMode(keyPath)
+	if cert != nil && !samePublicKey(cert.PublicKey, key.Public()) {
+		k.addCritical(keyPath, "does not belong to "+certPath, fix)
 	}
 	return cert
 }
@@ -213,7 +214,7 @@ func (k *checker) leafProblems(cert *x509.Certificate, role Leaf, n nodes.Node) 
 	}
 	// Without the CA no certificate can be verified, and the missing CA is a finding
 	// already.
-	if problem := k.chainProblem(cert, role.authority()); problem != "" && len(k.trust[role.authority()]) > 0 {
+	if problem := k.chainProblem(cert, role.authority()); problem != "" && len(k.trustedCAs[role.authority()]) > 0 {
 		problems = append(problems, problem)
 	}
 	if cert.IsCA {
@@ -235,39 +236,42 @@ func (k *checker) leafProblems(cert *x509.Certificate, role Leaf, n nodes.Node) 
 // if the other CA has signed it. It ignores the dates: it verifies the chain as of the
 // certificate's first day.
 func (k *checker) chainProblem(cert *x509.Certificate, role CA) string {
-	if chains(cert, k.trust[role.other()]) {
+	if isSignedByAny(cert, k.trustedCAs[role.other()]) {
 		return fmt.Sprintf("is signed by the %s, not by the %s", role.other(), role)
 	}
-	if !chains(cert, k.trust[role]) {
+	if !isSignedByAny(cert, k.trustedCAs[role]) {
 		return fmt.Sprintf("is not signed by the %s in %s", role, k.dir)
 	}
-	if why := unauthorized(cert, k.trust[role]); why != nil {
+	if why := checkNameConstraints(cert, k.trustedCAs[role]); why != nil {
 		return "is refused by clients: " + why.Error()
 	}
 	return ""
 }
 
-// unauthorized returns an error if a certificate has a name for which its authority may not
+// checkNameConstraints returns an error if a certificate has a name for which its authority may not
 // sign.
-func unauthorized(cert *x509.Certificate, trust []*x509.Certificate) error {
+func checkNameConstraints(cert *x509.Certificate, trust []*x509.Certificate) error {
 	roots := x509.NewCertPool()
 	for _, ca := range trust {
 		roots.AddCert(ca)
 	}
-	_, err := cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: cert.NotBefore.Add(time.Second)})
+	_, err := cert.Verify(x509.VerifyOptions{
+		Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+		CurrentTime: cert.NotBefore.Add(time.Second),
+	})
 	if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.CANotAuthorizedForThisName {
 		return err //nolint:wrapcheck // the caller does
 	}
 	return nil
 }
 
-func chains(cert *x509.Certificate, trust []*x509.Certificate) bool {
+func isSignedByAny(cert *x509.Certificate, trust []*x509.Certificate) bool {
 	return slices.ContainsFunc(trust, func(ca *x509.Certificate) bool { return cert.CheckSignatureFrom(ca) == nil })
 }
 
-func (k *checker) dates(path string, cert *x509.Certificate, fix string) {
+func (k *checker) checkValidity(path string, cert *x509.Certificate, fix string) {
 	if s, problem := validity(cert, k.now); s != term.OK {
-		k.found(s, path, problem, fix)
+		k.addFinding(s, path, problem, fix)
 	}
 }
 
@@ -279,57 +283,57 @@ func validity(cert *x509.Certificate, now time.Time) (term.Severity, string) {
 		return term.Critical, "is not valid before " + cert.NotBefore.UTC().Format(time.RFC3339)
 	case left <= 0:
 		return term.Critical, "has expired on " + cert.NotAfter.UTC().Format(time.RFC3339)
-	case left < expiryCritical:
-		return term.Critical, "expires in " + span(left)
-	case left < expiryWarning:
-		return term.Warning, "expires in " + span(left)
+	case left < expiryCriticalThreshold:
+		return term.Critical, "expires in " + formatDays(left)
+	case left < expiryWarningThreshold:
+		return term.Warning, "expires in " + formatDays(left)
 	}
 	return term.OK, ""
 }
 
-// span formats a duration in days, or in hours below two days.
-func span(d time.Duration) string {
+// formatDays formats a duration in days, or in hours below two days.
+func formatDays(d time.Duration) string {
 	switch {
 	case d < 0:
-		return "-" + span(-d)
+		return "-" + formatDays(-d)
 	case d < 48*time.Hour:
 		return fmt.Sprintf("%d h", int(d.Hours()))
 	}
 	return fmt.Sprintf("%d d", int(d.Hours()/24))
 }
 
-// keyMode reports a private key that others than its owner can read. On a node the
+// checkKeyMode reports a private key that others than its owner can read. On a node the
 // group of the services may read it too.
-func (k *checker) keyMode(path string) {
+func (k *checker) checkKeyMode(path string) {
 	mask, chmod := fs.FileMode(0o077), "600"
 	if k.onNode {
 		mask, chmod = 0o037, "640"
 	}
 	if info, err := os.Stat(path); err == nil && info.Mode()&mask != 0 {
-		k.critical(path, "is readable by others", bus.Command("chmod %s %s", chmod, path))
+		k.addCritical(path, "is readable by others", bus.Command("chmod %s %s", chmod, path))
 	}
 }
 
-// directory reports a directory that others can open. If they can write to it, they
+// checkDirMode reports a directory that others can open. If they can write to it, they
 // could put a CA of their own there.
-func (k *checker) directory(path string) {
+func (k *checker) checkDirMode(path string) {
 	info, err := os.Stat(path)
 	switch {
 	case err != nil: // the checks of its files report this
 	case info.Mode()&0o022 != 0:
-		k.critical(path, "is writable by others", "chmod 700 "+path)
+		k.addCritical(path, "is writable by others", "chmod 700 "+path)
 	case !k.onNode && info.Mode()&0o077 != 0:
-		k.found(term.Warning, path, "is open to others", "chmod 700 "+path)
+		k.addFinding(term.Warning, path, "is open to others", "chmod 700 "+path)
 	}
 }
 
-// strangers warns of certificates for nodes that are not in the inventory. They are
-// valid until they expire, for every owner of that machine.
-func (k *checker) strangers(known []nodes.Node) {
+// checkUnknownNodes warns of certificates for nodes that are not in the inventory. Whoever owns that machine can use
+// them until they expire.
+func (k *checker) checkUnknownNodes(known []nodes.Node) {
 	for _, name := range k.dir.Nodes() {
 		if !slices.ContainsFunc(known, func(n nodes.Node) bool { return n.Name == name }) {
 			dir := string(k.dir.Node(name))
-			k.found(term.Warning, dir, "belongs to no node of "+k.inventory, "rm -r "+dir)
+			k.addFinding(term.Warning, dir, "belongs to no node of "+k.inventory, "rm -r "+dir)
 		}
 	}
 }
@@ -364,8 +368,8 @@ func Verify(dir Dir, inv *nodes.Inventory, now time.Time) Report {
 	if inv != nil {
 		check.inventory, known = inv.Path, inv.Nodes
 	}
-	check.authorities()
-	check.everyLeaf(known)
+	check.checkCAs()
+	check.checkAllLeaves(known)
 	return check.Report
 }
 
@@ -375,34 +379,34 @@ func Verify(dir Dir, inv *nodes.Inventory, now time.Time) Report {
 func VerifyNode(dir Dir, n nodes.Node, inventory string, now time.Time) Report {
 	check := &checker{dir: dir, now: now, inventory: inventory, onNode: true}
 	if n.Name == "" {
-		n = check.nodeHere(nil)
+		n = check.localNode(nil)
 	}
-	check.authorities()
-	check.leaves(LeafDir(dir), n)
+	check.checkCAs()
+	check.checkLeaves(LeafDir(dir), n)
 	return check.Report
 }
 
-// everyLeaf checks the leaves of all nodes, or of one node if dir is its tls
+// checkAllLeaves checks the leaves of all nodes, or of one node if dir is its tls
 // directory. Without an inventory the nodes' addresses are not known, so it checks
 // only their names.
-func (k *checker) everyLeaf(known []nodes.Node) {
+func (k *checker) checkAllLeaves(known []nodes.Node) {
 	switch {
 	case k.onNode:
-		k.leaves(LeafDir(k.dir), k.nodeHere(known))
+		k.checkLeaves(LeafDir(k.dir), k.localNode(known))
 	case k.inventory != "":
 		for _, n := range known {
-			k.leaves(k.dir.Node(n.Name), n)
+			k.checkLeaves(k.dir.Node(n.Name), n)
 		}
-		k.strangers(known)
+		k.checkUnknownNodes(known)
 	default:
 		for _, name := range k.dir.Nodes() {
-			k.leaves(k.dir.Node(name), nodes.Node{Name: name})
+			k.checkLeaves(k.dir.Node(name), nodes.Node{Name: name})
 		}
 	}
 }
 
-// nodeHere returns the node that the server certificate in a tls directory names.
-func (k *checker) nodeHere(known []nodes.Node) nodes.Node {
+// localNode returns the node that the server certificate in a tls directory names.
+func (k *checker) localNode(known []nodes.Node) nodes.Node {
 	cert, err := ReadCert(LeafDir(k.dir).Cert(ServerLeaf))
 	if err != nil {
 		return nodes.Node{Name: "this node"} // the check of the certificate reports this
@@ -412,7 +416,8 @@ func (k *checker) nodeHere(known []nodes.Node) nodes.Node {
 		return known[i]
 	}
 	if k.inventory != "" {
-		k.critical(LeafDir(k.dir).Cert(ServerLeaf), fmt.Sprintf("belongs to node %s, which %s does not have", name, k.inventory), k.issue(name, true))
+		k.addCritical(LeafDir(k.dir).Cert(ServerLeaf), fmt.Sprintf("belongs to node %s, which %s does not have", name,
+			k.inventory), k.issueHint(name, true))
 	}
 	return nodes.Node{Name: name}
 }
@@ -420,7 +425,7 @@ func (k *checker) nodeHere(known []nodes.Node) nodes.Node {
 // The functions below return the fixes of findings. If one command is enough, the fix
 // is that command.
 
-func (k *checker) issue(node string, force bool) string {
+func (k *checker) issueHint(node string, force bool) string {
 	if k.onNode {
 		return fmt.Sprintf("issue new certificates for %s and install them", node)
 	}
@@ -431,23 +436,23 @@ func (k *checker) issue(node string, force bool) string {
 	return command
 }
 
-func (k *checker) startOver() string {
+func (k *checker) reinitHint() string {
 	if k.onNode {
 		return "install the CA certificates of the PKI directory again"
 	}
 	return bus.Command("unibusctl pki init --dir %s --force, then issue all certificates again", k.dir)
 }
 
-// restore returns the fix for a wrong CA file. A new CA is the last resort, because
+// restoreHint returns the fix for a wrong CA file. A new CA is the last resort, because
 // every node then needs new certificates.
-func (k *checker) restore(role CA) string {
+func (k *checker) restoreHint(role CA) string {
 	if k.onNode {
 		return fmt.Sprintf("install %s.crt of the PKI directory again", role)
 	}
 	if !term.Exists(k.dir.CACert(role.other())) {
 		return bus.Command("unibusctl pki init --dir %s", k.dir)
 	}
-	return "put the right file back from a backup, or " + k.startOver()
+	return "put the right file back from a backup, or " + k.reinitHint()
 }
 
 func usageNames(usages []x509.ExtKeyUsage) string {

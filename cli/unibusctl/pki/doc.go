@@ -7,8 +7,7 @@
 // because a certificate for clients must not open a route. A [Dir] contains both CAs
 // and the certificates of every node. Each certificate is valid for one [Leaf] role.
 //
-// A CA is replaced in three stages ([Rotation]), and [Overlap] makes each of them
-// safe: no node shows a certificate that another node does not trust yet, and no node
-// stops trusting a CA whose certificates another node still shows. The commands that
-// sign use the rules of [Verify], so a CA that Verify rejects signs nothing.
+// A CA is replaced in three stages ([Rotation]), and [Overlap] makes each of them safe: no node presents a certificate
+// that another node does not trust yet, and no node stops trusting a CA whose certificates another node still presents.
+// The commands that sign use the rules of [Verify], so a CA that Verify rejects signs nothing.
 package pki

@@ -52,7 +52,7 @@ func ReadAuthority(certFile, keyFile string) (*Pair, error) {
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "%s %w", certFile, err)
 	}
-	problem := foreignProblem(cert)
+	problem := externalCAProblem(cert)
 	if subjectRole(cert) == string(ClusterCA) {
 		problem = "is a " + ClusterCA.String() + ": clients and routes must never share one"
 	}
@@ -69,7 +69,7 @@ func ReadAuthority(certFile, keyFile string) (*Pair, error) {
 		return nil, bus.E(bus.Invalid, "%s holds no key that can be read: %w", keyFile, err).
 			WithHint("openssl pkey -in %s -out FILE, if it is encrypted", keyFile)
 	}
-	if !samePublic(cert.PublicKey, key.Public()) {
+	if !samePublicKey(cert.PublicKey, key.Public()) {
 		return nil, bus.E(bus.Invalid, "%s is not the key of %s", keyFile, certFile)
 	}
 	return &Pair{Cert: cert, Key: key}, nil
@@ -106,8 +106,8 @@ func parseKey(data []byte) (crypto.Signer, error) {
 // sign, because the two files may have been mixed up.
 func (d Dir) Signers(now time.Time) (map[CA]*Pair, error) {
 	check := &checker{dir: d, now: now}
-	check.authorities()
-	if f := check.first(); f != nil {
+	check.checkCAs()
+	if f := check.firstCritical(); f != nil {
 		return nil, bus.E(bus.Invalid, "%s %s", f.File, f.Problem).WithHint("%s", bus.Typed(f.Fix))
 	}
 	cas := map[CA]*Pair{}
@@ -116,8 +116,8 @@ func (d Dir) Signers(now time.Time) (map[CA]*Pair, error) {
 		if err != nil {
 			return nil, bus.E(bus.Invalid, "%s %w", d.CAKey(role), err).WithHint("put it back: without it nothing can be signed")
 		}
-		for _, cert := range check.trust[role] {
-			if samePublic(cert.PublicKey, key.Public()) {
+		for _, cert := range check.trustedCAs[role] {
+			if samePublicKey(cert.PublicKey, key.Public()) {
 				cas[role] = &Pair{Cert: cert, Key: key}
 			}
 		}
@@ -150,10 +150,11 @@ func (d Dir) Issue(m Minter, inventory string, to []nodes.Node, force bool) (iss
 			if term.Exists(dir.Cert(role)) || term.Exists(dir.Key(role)) {
 				made.State = "replaced"
 				if !force {
-					check := &checker{dir: d, now: m.Now, inventory: inventory, trust: trustIn(cas)}
-					cert := check.leaf(dir, role, n)
-					if f := check.first(); f != nil {
-						return nil, warnings, bus.E(bus.Conflict, "%s exists and is not replaced: %s %s", dir.Cert(role), f.File, f.Problem).WithHint("%s", bus.Typed(f.Fix))
+					check := &checker{dir: d, now: m.Now, inventory: inventory, trustedCAs: trustedCerts(cas)}
+					cert := check.checkLeaf(dir, role, n)
+					if f := check.firstCritical(); f != nil {
+						return nil, warnings, bus.E(bus.Conflict, "%s exists and is not replaced: %s %s", dir.Cert(role),
+							f.File, f.Problem).WithHint("%s", bus.Typed(f.Fix))
 					}
 					warnings = append(warnings, check.Findings...)
 					made.State, made.Expires = "kept", cert.NotAfter.UTC()
@@ -167,7 +168,7 @@ func (d Dir) Issue(m Minter, inventory string, to []nodes.Node, force bool) (iss
 				return nil, warnings, err
 			}
 			writes = append(writes, func() error {
-				cert, err := d.issue(m, cas, n, role, force)
+				cert, err := d.issueLeaf(m, cas, n, role, force)
 				if err == nil {
 					issued[at].Expires = cert.NotAfter.UTC()
 				}
@@ -183,8 +184,8 @@ func (d Dir) Issue(m Minter, inventory string, to []nodes.Node, force bool) (iss
 	return issued, warnings, nil
 }
 
-// issue makes one certificate and writes it.
-func (d Dir) issue(m Minter, cas map[CA]*Pair, n nodes.Node, role Leaf, force bool) (*x509.Certificate, error) {
+// issueLeaf makes one certificate and writes it.
+func (d Dir) issueLeaf(m Minter, cas map[CA]*Pair, n nodes.Node, role Leaf, force bool) (*x509.Certificate, error) {
 	dir := d.Node(n.Name)
 	if err := os.MkdirAll(string(dir), 0o700); err != nil {
 		return nil, fmt.Errorf("make the directory of %s: %w", n.Name, err)
@@ -196,9 +197,8 @@ func (d Dir) issue(m Minter, cas map[CA]*Pair, n nodes.Node, role Leaf, force bo
 	return pair.Cert, pair.write(dir.Cert(role), dir.Key(role), force)
 }
 
-// Trial returns an error if clients would refuse a certificate of this CA for a node. A CA
-// of a company may be limited to the names of that company, and every certificate of a node
-// also names the node and localhost.
+// Trial returns an error if clients would reject a certificate that this CA issues for a node. A corporate CA may have
+// name constraints, and every node certificate also includes the node's name and localhost.
 func (m Minter) Trial(ca *Pair, n nodes.Node, role Leaf) error {
 	leaf, err := m.Leaf(ca, role, n.Name, NodeNames(n, role))
 	if err != nil {
@@ -207,13 +207,14 @@ func (m Minter) Trial(ca *Pair, n nodes.Node, role Leaf) error {
 	roots := x509.NewCertPool()
 	roots.AddCert(ca.Cert)
 	if _, err = leaf.Cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: role.usage(), CurrentTime: m.Now}); err != nil {
-		return bus.E(bus.Invalid, "clients would refuse the %s certificate of %s under the authority %s: %w", role, n.Name, ca.Cert.Subject.CommonName, err).
+		return bus.E(bus.Invalid, "clients would refuse the %s certificate of %s under the authority %s: %w", role,
+			n.Name, ca.Cert.Subject.CommonName, err).
 			WithHint("use an authority that may also sign for %s, or leave --client-ca out", strings.Join(NodeNames(n, role), " "))
 	}
 	return nil
 }
 
-func trustIn(cas map[CA]*Pair) map[CA][]*x509.Certificate {
+func trustedCerts(cas map[CA]*Pair) map[CA][]*x509.Certificate {
 	trust := map[CA][]*x509.Certificate{}
 	for role, ca := range cas {
 		trust[role] = []*x509.Certificate{ca.Cert}

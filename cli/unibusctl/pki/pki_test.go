@@ -22,12 +22,12 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-var epoch = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
+var testStartTime = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 const day = 24 * time.Hour
 
-// lab is a PKI directory with an inventory of two nodes and a clock.
-type lab struct {
+// fixture is a PKI directory with an inventory of two nodes and a clock.
+type fixture struct {
 	t         *testing.T
 	dir       Dir
 	inventory string
@@ -40,27 +40,27 @@ NODE_1="n1 public=bus1.acme.test private=10.0.0.1 also=bus1.lan"
 NODE_2="n2 public=198.18.0.2 private=fd00::2"
 `
 
-func newLab(t *testing.T) *lab {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	root := t.TempDir()
-	l := &lab{t: t, dir: Dir(filepath.Join(root, "pki")), inventory: filepath.Join(root, "nodes.env"), now: epoch}
+	l := &fixture{t: t, dir: Dir(filepath.Join(root, "pki")), inventory: filepath.Join(root, "nodes.env"), now: testStartTime}
 	l.write(l.inventory, []byte(inventoryText), 0o644)
 	return l
 }
 
-// issuedLab returns a lab with both CAs and the certificates of both nodes.
-func issuedLab(t *testing.T) *lab {
+// newIssuedFixture returns a lab with both CAs and the certificates of both nodes.
+func newIssuedFixture(t *testing.T) *fixture {
 	t.Helper()
-	l := newLab(t)
-	l.do(l.init(false))
+	l := newFixture(t)
+	l.requireNoError(l.init(false))
 	must(l.issue(false))(l.t)
 	return l
 }
 
-func (l *lab) init(force bool) error { return l.dir.Init(l.minter(), nil, force) }
+func (l *fixture) init(force bool) error { return l.dir.Init(l.minter(), nil, force) }
 
 // issue makes the certificates of all nodes, or of the named ones.
-func (l *lab) issue(force bool, only ...string) ([]Issued, error) {
+func (l *fixture) issue(force bool, only ...string) ([]Issued, error) {
 	l.t.Helper()
 	to := slices.DeleteFunc(l.nodes(), func(n nodes.Node) bool { return len(only) > 0 && !slices.Contains(only, n.Name) })
 	done, _, err := l.dir.Issue(l.minter(), l.inventory, to, force)
@@ -68,7 +68,7 @@ func (l *lab) issue(force bool, only ...string) ([]Issued, error) {
 }
 
 // verifyDir returns the severity and the report on dir. inv may be nil.
-func (l *lab) verifyDir(dir string, inv *nodes.Inventory) (int, string) {
+func (l *fixture) verifyDir(dir string, inv *nodes.Inventory) (int, string) {
 	r := Verify(Dir(dir), inv, l.now)
 	var out strings.Builder
 	for _, f := range r.Findings {
@@ -78,61 +78,60 @@ func (l *lab) verifyDir(dir string, inv *nodes.Inventory) (int, string) {
 	return int(r.Findings.Worst()), out.String()
 }
 
-func (l *lab) verify() (int, string) {
+func (l *fixture) verify() (int, string) {
 	l.t.Helper()
 	return l.verifyDir(string(l.dir), must(nodes.ReadInventory(l.inventory))(l.t))
 }
 
-// sound fails the test if the directory has findings.
-func (l *lab) sound() {
+// requireNoFindings fails the test if the directory has findings.
+func (l *fixture) requireNoFindings() {
 	l.t.Helper()
 	if code, out := l.verify(); code != 0 {
 		l.t.Errorf("%s", out)
 	}
 }
 
-func (l *lab) minter() Minter { return Minter{Now: l.now, Rand: rand.Reader} }
+func (l *fixture) minter() Minter { return Minter{Now: l.now, Rand: rand.Reader} }
 
 // ca reads a CA from the disk.
-func (l *lab) ca(role CA) *Pair {
+func (l *fixture) ca(role CA) *Pair {
 	l.t.Helper()
 	return &Pair{Cert: l.cert(l.dir.CACert(role)), Key: must(readKey(l.dir.CAKey(role)))(l.t)}
 }
 
-func (l *lab) cert(path string) *x509.Certificate {
+func (l *fixture) cert(path string) *x509.Certificate {
 	l.t.Helper()
 	return must(ReadCert(path))(l.t)
 }
 
-// plant replaces a certificate and its key on the disk.
-func (l *lab) plant(p *Pair, certPath, keyPath string) {
+// writePair replaces a certificate and its key on the disk.
+func (l *fixture) writePair(p *Pair, certPath, keyPath string) {
 	l.t.Helper()
 	if err := p.write(certPath, keyPath, true); err != nil {
 		l.t.Fatal(err)
 	}
 }
 
-// plantLeaf replaces the certificate of n1 for role by one that ca has signed for the
-// role as.
-func (l *lab) plantLeaf(ca CA, as, role Leaf, name string, names []string) {
+// replaceLeaf replaces n1's certificate for role with one that ca has signed for the role named by as.
+func (l *fixture) replaceLeaf(ca CA, as, role Leaf, name string, names []string) {
 	l.t.Helper()
 	pair := must(l.minter().Leaf(l.ca(ca), as, name, names))(l.t)
-	l.plant(pair, l.dir.Node("n1").Cert(role), l.dir.Node("n1").Key(role))
+	l.writePair(pair, l.dir.Node("n1").Cert(role), l.dir.Node("n1").Key(role))
 }
 
-func (l *lab) write(path string, data []byte, mode os.FileMode) {
+func (l *fixture) write(path string, data []byte, mode os.FileMode) {
 	l.t.Helper()
 	if err := os.WriteFile(path, data, mode); err != nil {
 		l.t.Fatal(err)
 	}
 }
 
-func (l *lab) copy(from, to string) {
+func (l *fixture) copy(from, to string) {
 	l.t.Helper()
 	l.write(to, must(os.ReadFile(from))(l.t), 0o600)
 }
 
-func (l *lab) do(err error) {
+func (l *fixture) requireNoError(err error) {
 	l.t.Helper()
 	if err != nil {
 		l.t.Fatal(err)
@@ -155,8 +154,8 @@ func n1Names() []string {
 }
 
 func TestAuthorities(t *testing.T) {
-	l := newLab(t)
-	l.do(l.init(false))
+	l := newFixture(t)
+	l.requireNoError(l.init(false))
 	serials := map[string]bool{}
 	for _, role := range CAs() {
 		cert := l.cert(l.dir.CACert(role))
@@ -183,7 +182,7 @@ func TestAuthorities(t *testing.T) {
 		t.Error("both authorities have one serial")
 	}
 	wantMode(t, string(l.dir), 0o700)
-	if samePublic(l.cert(l.dir.CACert(ClientCA)).PublicKey, l.cert(l.dir.CACert(ClusterCA)).PublicKey) {
+	if samePublicKey(l.cert(l.dir.CACert(ClientCA)).PublicKey, l.cert(l.dir.CACert(ClusterCA)).PublicKey) {
 		t.Error("both authorities have one key")
 	}
 }
@@ -196,8 +195,8 @@ func wantMode(t *testing.T, path string, want os.FileMode) {
 }
 
 // The verifier of nats-server accepts each leaf for its purpose, and for no other.
-func TestLeafIsGoodForItsPurposeOnly(t *testing.T) {
-	l := issuedLab(t)
+func TestLeafIsValidOnlyForItsPurpose(t *testing.T) {
+	l := newIssuedFixture(t)
 	serverAuth, clientAuth := x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth
 	for _, test := range []struct {
 		role       Leaf
@@ -246,7 +245,7 @@ func verifyAs(cert, ca *x509.Certificate, usage x509.ExtKeyUsage, now time.Time)
 // A certificate that the client CA has signed for both purposes opens no route, even
 // if a node trusts the client CA on routes by mistake.
 func TestClientCACannotSignForRoutes(t *testing.T) {
-	l := issuedLab(t)
+	l := newIssuedFixture(t)
 	forged := must(l.minter().Leaf(l.ca(ClientCA), RouteLeaf, "n1", n1Names()))(t)
 	if !slices.Contains(forged.Cert.ExtKeyUsage, x509.ExtKeyUsageClientAuth) {
 		t.Fatal("the forged leaf does not even ask for clientAuth")
@@ -260,10 +259,10 @@ func TestClientCACannotSignForRoutes(t *testing.T) {
 }
 
 // A leaf never outlives the authority that signed it.
-func TestLeafEndsWithItsAuthority(t *testing.T) {
-	l := newLab(t)
-	l.do(l.init(false))
-	l.now = epoch.Add(3600 * day)
+func TestLeafExpiresWithItsCA(t *testing.T) {
+	l := newFixture(t)
+	l.requireNoError(l.init(false))
+	l.now = testStartTime.Add(3600 * day)
 	must(l.issue(false))(l.t)
 	ca, leaf := l.cert(l.dir.CACert(ClientCA)), l.cert(l.dir.Node("n1").Cert(ServerLeaf))
 	if !leaf.NotAfter.Equal(ca.NotAfter) {
@@ -275,24 +274,24 @@ func TestVerify(t *testing.T) {
 	path := func(parts ...string) string { return filepath.Join(parts...) }
 	for _, test := range []struct {
 		name  string
-		plant func(l *lab)
+		plant func(l *fixture)
 		code  int
 		want  string // in the output; PKI stands for the directory
 	}{
-		{"nothing wrong", func(*lab) {}, 0, "ok - 16 files checked"},
+		{"nothing wrong", func(*fixture) {}, 0, "ok - 16 files checked"},
 		{
 			"client CA under the cluster CA's name",
-			func(l *lab) { l.copy(l.dir.CACert(ClientCA), l.dir.CACert(ClusterCA)) },
+			func(l *fixture) { l.copy(l.dir.CACert(ClientCA), l.dir.CACert(ClusterCA)) },
 			2, "PKI/cluster-ca.crt: holds the client CA",
 		},
 		{
 			"cluster CA under the client CA's name",
-			func(l *lab) { l.copy(l.dir.CACert(ClusterCA), l.dir.CACert(ClientCA)) },
+			func(l *fixture) { l.copy(l.dir.CACert(ClusterCA), l.dir.CACert(ClientCA)) },
 			2, "PKI/client-ca.crt: holds the cluster-route CA",
 		},
 		{
 			"a bundle of both",
-			func(l *lab) {
+			func(l *fixture) {
 				both := append(must(os.ReadFile(l.dir.CACert(ClusterCA)))(l.t), must(os.ReadFile(l.dir.CACert(ClientCA)))(l.t)...)
 				l.write(l.dir.CACert(ClusterCA), both, 0o644)
 			},
@@ -300,55 +299,57 @@ func TestVerify(t *testing.T) {
 		},
 		{
 			"old and new CA in one file, as during a Rotation",
-			func(l *lab) {
+			func(l *fixture) {
 				next := must(l.minter().Authority(ClusterCA))(l.t)
 				old := must(os.ReadFile(l.dir.CACert(ClusterCA)))(l.t)
-				l.write(l.dir.CACert(ClusterCA), append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: next.Cert.Raw}), old...), 0o644)
+				l.write(l.dir.CACert(ClusterCA),
+					append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: next.Cert.Raw}), old...), 0o644)
 			},
 			0, "ok - ",
 		},
 		{
 			"two authorities with one key",
-			func(l *lab) {
-				l.plant(selfSigned(l, ClusterCA, l.ca(ClientCA), nil), l.dir.CACert(ClusterCA), l.dir.CAKey(ClusterCA))
+			func(l *fixture) {
+				l.writePair(selfSigned(l, ClusterCA, l.ca(ClientCA), nil), l.dir.CACert(ClusterCA), l.dir.CAKey(ClusterCA))
 			},
 			2, "PKI/cluster-ca.crt: has the same key as PKI/client-ca.crt",
 		},
 		{
 			"an authority that can make authorities",
-			func(l *lab) {
+			func(l *fixture) {
 				deep := selfSigned(l, ClusterCA, l.ca(ClusterCA), func(c *x509.Certificate) { c.MaxPathLen, c.MaxPathLenZero = 1, false })
-				l.plant(deep, l.dir.CACert(ClusterCA), l.dir.CAKey(ClusterCA))
+				l.writePair(deep, l.dir.CACert(ClusterCA), l.dir.CAKey(ClusterCA))
 			},
 			2, "PKI/cluster-ca.crt: may make further authorities",
 		},
 		{
 			"a client CA for every purpose",
-			func(l *lab) {
+			func(l *fixture) {
 				wide := selfSigned(l, ClientCA, l.ca(ClientCA), func(c *x509.Certificate) { c.ExtKeyUsage = nil })
-				l.plant(wide, l.dir.CACert(ClientCA), l.dir.CAKey(ClientCA))
+				l.writePair(wide, l.dir.CACert(ClientCA), l.dir.CAKey(ClientCA))
 			},
 			2, "PKI/client-ca.crt: is not limited to serverAuth",
 		},
 		{
 			"a foreign authority",
-			func(l *lab) {
-				foreign := selfSigned(l, ClusterCA, l.ca(ClusterCA), func(c *x509.Certificate) { c.Subject.Organization = []string{"acme"} })
-				l.plant(foreign, l.dir.CACert(ClusterCA), l.dir.CAKey(ClusterCA))
+			func(l *fixture) {
+				foreign := selfSigned(l, ClusterCA, l.ca(ClusterCA),
+					func(c *x509.Certificate) { c.Subject.Organization = []string{"acme"} })
+				l.writePair(foreign, l.dir.CACert(ClusterCA), l.dir.CAKey(ClusterCA))
 			},
 			2, "PKI/cluster-ca.crt: is not a cluster-route CA of unibus",
 		},
 		{
 			"an authority that is none",
-			func(l *lab) {
+			func(l *fixture) {
 				plain := selfSigned(l, ClientCA, l.ca(ClientCA), func(c *x509.Certificate) { c.IsCA, c.MaxPathLenZero = false, false })
-				l.plant(plain, l.dir.CACert(ClientCA), l.dir.CAKey(ClientCA))
+				l.writePair(plain, l.dir.CACert(ClientCA), l.dir.CAKey(ClientCA))
 			},
 			2, "PKI/client-ca.crt: cannot sign certificates",
 		},
 		{
 			"an authority with a changed byte",
-			func(l *lab) {
+			func(l *fixture) {
 				raw := slices.Clone(l.ca(ClusterCA).Cert.Raw)
 				raw[len(raw)-1] ^= 1
 				l.write(l.dir.CACert(ClusterCA), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: raw}), 0o644)
@@ -357,145 +358,148 @@ func TestVerify(t *testing.T) {
 		},
 		{
 			"a leaf that is an authority",
-			func(l *lab) {
+			func(l *fixture) {
 				file, key := l.dir.Node("n1").Cert(RouteLeaf), l.dir.Node("n1").Key(RouteLeaf)
 				template := *l.cert(file)
 				template.IsCA = true
 				signer := must(readKey(key))(l.t)
-				l.plant(must(l.minter().sign(&template, signer, l.ca(ClusterCA)))(l.t), file, key)
+				l.writePair(must(l.minter().sign(&template, signer, l.ca(ClusterCA)))(l.t), file, key)
 			},
 			2, "PKI/n1/route.crt: is itself an authority",
 		},
 		{
 			"a leaf under the CA's name",
-			func(l *lab) { l.copy(l.dir.Node("n1").Cert(ServerLeaf), l.dir.CACert(ClientCA)) },
+			func(l *fixture) { l.copy(l.dir.Node("n1").Cert(ServerLeaf), l.dir.CACert(ClientCA)) },
 			2, "PKI/client-ca.crt: is not a client CA of unibus",
 		},
 		{
 			"the other CA's key",
-			func(l *lab) { l.copy(l.dir.CAKey(ClientCA), l.dir.CAKey(ClusterCA)) },
+			func(l *fixture) { l.copy(l.dir.CAKey(ClientCA), l.dir.CAKey(ClusterCA)) },
 			2, "PKI/cluster-ca.key: does not belong to PKI/cluster-ca.crt",
 		},
 		{
 			"CA keys kept offline",
-			func(l *lab) { l.do(os.Remove(l.dir.CAKey(ClientCA))); l.do(os.Remove(l.dir.CAKey(ClusterCA))) },
+			func(l *fixture) {
+				l.requireNoError(os.Remove(l.dir.CAKey(ClientCA)))
+				l.requireNoError(os.Remove(l.dir.CAKey(ClusterCA)))
+			},
 			0, "ok - ",
 		},
 		{
 			"no CA",
-			func(l *lab) { l.do(os.Remove(l.dir.CACert(ClientCA))) },
+			func(l *fixture) { l.requireNoError(os.Remove(l.dir.CACert(ClientCA))) },
 			2, "PKI/client-ca.crt: is missing: put the right file back",
 		},
 		{
 			"a CA key others can read",
-			func(l *lab) { l.do(os.Chmod(l.dir.CAKey(ClientCA), 0o604)) },
+			func(l *fixture) { l.requireNoError(os.Chmod(l.dir.CAKey(ClientCA), 0o604)) },
 			2, "PKI/client-ca.key: is readable by others: chmod 600 PKI/client-ca.key",
 		},
 		{
 			"a leaf key the group can read",
-			func(l *lab) { l.do(os.Chmod(l.dir.Node("n2").Key(RouteLeaf), 0o640)) },
+			func(l *fixture) { l.requireNoError(os.Chmod(l.dir.Node("n2").Key(RouteLeaf), 0o640)) },
 			2, "PKI/n2/route.key: is readable by others: chmod 600 PKI/n2/route.key",
 		},
 		{
 			"a directory others can write",
-			func(l *lab) { l.do(os.Chmod(string(l.dir), 0o777)) },
+			func(l *fixture) { l.requireNoError(os.Chmod(string(l.dir), 0o777)) },
 			2, "PKI: is writable by others: chmod 700 PKI",
 		},
 		{
 			"a directory others can read",
-			func(l *lab) { l.do(os.Chmod(string(l.dir.Node("n1")), 0o755)) },
+			func(l *fixture) { l.requireNoError(os.Chmod(string(l.dir.Node("n1")), 0o755)) },
 			1, "PKI/n1: is open to others: chmod 700 PKI/n1",
 		},
 		{
 			"a route leaf of the client CA",
-			func(l *lab) { l.plantLeaf(ClientCA, RouteLeaf, RouteLeaf, "n1", n1Names()) },
+			func(l *fixture) { l.replaceLeaf(ClientCA, RouteLeaf, RouteLeaf, "n1", n1Names()) },
 			2, "PKI/n1/route.crt: is signed by the client CA, not by the cluster-route CA",
 		},
 		{
 			"a server leaf of the cluster CA",
-			func(l *lab) { l.plantLeaf(ClusterCA, ServerLeaf, ServerLeaf, "n1", n1Names()) },
+			func(l *fixture) { l.replaceLeaf(ClusterCA, ServerLeaf, ServerLeaf, "n1", n1Names()) },
 			2, "PKI/n1/server.crt: is signed by the cluster-route CA, not by the client CA",
 		},
 		{
 			"a leaf of an unknown authority",
-			func(l *lab) {
-				stranger := must(l.minter().Authority(ClientCA))(l.t)
-				pair := must(l.minter().Leaf(stranger, APILeaf, "n1", n1Names()))(l.t)
-				l.plant(pair, l.dir.Node("n1").Cert(APILeaf), l.dir.Node("n1").Key(APILeaf))
+			func(l *fixture) {
+				unknownCA := must(l.minter().Authority(ClientCA))(l.t)
+				pair := must(l.minter().Leaf(unknownCA, APILeaf, "n1", n1Names()))(l.t)
+				l.writePair(pair, l.dir.Node("n1").Cert(APILeaf), l.dir.Node("n1").Key(APILeaf))
 			},
 			2, "PKI/n1/api.crt: is not signed by the client CA in PKI",
 		},
 		{
 			"a route certificate for the client port",
-			func(l *lab) { l.plantLeaf(ClientCA, RouteLeaf, ServerLeaf, "n1", n1Names()) },
+			func(l *fixture) { l.replaceLeaf(ClientCA, RouteLeaf, ServerLeaf, "n1", n1Names()) },
 			2, "PKI/n1/server.crt: is good for serverAuth and clientAuth, not for serverAuth",
 		},
 		{
 			"server and api swapped",
-			func(l *lab) { l.plantLeaf(ClientCA, APILeaf, ServerLeaf, "n1", n1Names()) },
+			func(l *fixture) { l.replaceLeaf(ClientCA, APILeaf, ServerLeaf, "n1", n1Names()) },
 			2, "PKI/n1/server.crt: is no server certificate of unibus",
 		},
 		{
 			"another node's certificate",
-			func(l *lab) { l.plantLeaf(ClientCA, ServerLeaf, ServerLeaf, "n2", n1Names()) },
+			func(l *fixture) { l.replaceLeaf(ClientCA, ServerLeaf, ServerLeaf, "n2", n1Names()) },
 			2, "PKI/n1/server.crt: belongs to node n2, not n1",
 		},
 		{
 			"an address missing",
-			func(l *lab) { l.plantLeaf(ClientCA, ServerLeaf, ServerLeaf, "n1", append(n1Names()[1:], "n2")) },
+			func(l *fixture) { l.replaceLeaf(ClientCA, ServerLeaf, ServerLeaf, "n1", append(n1Names()[1:], "n2")) },
 			2, "PKI/n1/server.crt: does not name bus1.acme.test: unibusctl pki issue --dir PKI --inventory NODES --node n1 --force",
 		},
 		{
 			"an address too many",
-			func(l *lab) { l.plantLeaf(ClusterCA, RouteLeaf, RouteLeaf, "n1", append(n1Names(), "10.0.0.2")) },
+			func(l *fixture) { l.replaceLeaf(ClusterCA, RouteLeaf, RouteLeaf, "n1", append(n1Names(), "10.0.0.2")) },
 			2, "PKI/n1/route.crt: names 10.0.0.2, which NODES does not give to n1",
 		},
 		{
 			"a key of another certificate",
-			func(l *lab) { l.copy(l.dir.Node("n1").Key(APILeaf), l.dir.Node("n1").Key(ServerLeaf)) },
+			func(l *fixture) { l.copy(l.dir.Node("n1").Key(APILeaf), l.dir.Node("n1").Key(ServerLeaf)) },
 			2, "PKI/n1/server.key: does not belong to PKI/n1/server.crt",
 		},
 		{
 			"a key missing",
-			func(l *lab) { l.do(os.Remove(l.dir.Node("n1").Key(ServerLeaf))) },
+			func(l *fixture) { l.requireNoError(os.Remove(l.dir.Node("n1").Key(ServerLeaf))) },
 			2, "PKI/n1/server.key: is missing",
 		},
 		{
 			"a certificate cut short",
-			func(l *lab) {
+			func(l *fixture) {
 				file := l.dir.Node("n1").Cert(ServerLeaf)
-				l.do(os.Truncate(file, must(os.Stat(file))(l.t).Size()/2))
+				l.requireNoError(os.Truncate(file, must(os.Stat(file))(l.t).Size()/2))
 			},
 			2, "PKI/n1/server.crt: is no PEM file, or damaged",
 		},
 		{
 			"a key where the certificate should be",
-			func(l *lab) { l.copy(l.dir.Node("n1").Key(ServerLeaf), l.dir.Node("n1").Cert(ServerLeaf)) },
+			func(l *fixture) { l.copy(l.dir.Node("n1").Key(ServerLeaf), l.dir.Node("n1").Cert(ServerLeaf)) },
 			2, "PKI/n1/server.crt: holds a PRIVATE KEY, not a CERTIFICATE",
 		},
 		{
 			"an empty file",
-			func(l *lab) { l.do(os.Truncate(l.dir.Node("n1").Cert(ServerLeaf), 0)) },
+			func(l *fixture) { l.requireNoError(os.Truncate(l.dir.Node("n1").Cert(ServerLeaf), 0)) },
 			2, "PKI/n1/server.crt: is empty",
 		},
 		{
 			"a node without certificates",
-			func(l *lab) { l.do(os.RemoveAll(string(l.dir.Node("n2")))) },
+			func(l *fixture) { l.requireNoError(os.RemoveAll(string(l.dir.Node("n2")))) },
 			2, "PKI/n2: has no certificates: unibusctl pki issue --dir PKI --inventory NODES --node n2",
 		},
 		{
 			"a node that is gone",
-			func(l *lab) { l.do(os.Rename(string(l.dir.Node("n2")), path(string(l.dir), "n9"))) },
+			func(l *fixture) { l.requireNoError(os.Rename(string(l.dir.Node("n2")), path(string(l.dir), "n9"))) },
 			2, "PKI/n9: belongs to no node of NODES: rm -r PKI/n9",
 		},
-		{"29 days left", func(l *lab) { l.now = epoch.Add(368 * day) }, 1, "PKI/n1/server.crt: expires in 28 d: unibusctl pki issue"},
-		{"31 days left", func(l *lab) { l.now = epoch.Add(366*day - time.Hour) }, 0, "ok - "},
-		{"6 days left", func(l *lab) { l.now = epoch.Add(391 * day) }, 2, "PKI/n1/route.crt: expires in 5 d"},
-		{"expired", func(l *lab) { l.now = epoch.Add(398 * day) }, 2, "PKI/n2/api.crt: has expired on 2027-04-02"},
-		{"clock far behind", func(l *lab) { l.now = epoch.Add(-time.Hour) }, 2, "PKI/client-ca.crt: is not valid before 2026-03-01"},
+		{"29 days left", func(l *fixture) { l.now = testStartTime.Add(368 * day) }, 1, "PKI/n1/server.crt: expires in 28 d: unibusctl pki issue"},
+		{"31 days left", func(l *fixture) { l.now = testStartTime.Add(366*day - time.Hour) }, 0, "ok - "},
+		{"6 days left", func(l *fixture) { l.now = testStartTime.Add(391 * day) }, 2, "PKI/n1/route.crt: expires in 5 d"},
+		{"expired", func(l *fixture) { l.now = testStartTime.Add(398 * day) }, 2, "PKI/n2/api.crt: has expired on 2027-04-02"},
+		{"clock far behind", func(l *fixture) { l.now = testStartTime.Add(-time.Hour) }, 2, "PKI/client-ca.crt: is not valid before 2026-03-01"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			l := issuedLab(t)
+			l := newIssuedFixture(t)
 			test.plant(l)
 			code, out := l.verify()
 			out = strings.ReplaceAll(strings.ReplaceAll(out, string(l.dir), "PKI"), l.inventory, "NODES")
@@ -511,7 +515,7 @@ func TestVerify(t *testing.T) {
 
 // selfSigned makes a CA certificate for an existing key. change edits it before it is
 // signed.
-func selfSigned(l *lab, role CA, key *Pair, change func(*x509.Certificate)) *Pair {
+func selfSigned(l *fixture, role CA, key *Pair, change func(*x509.Certificate)) *Pair {
 	l.t.Helper()
 	template := *must(l.minter().Authority(role))(l.t).Cert
 	template.PublicKey, template.RawSubject = nil, nil
@@ -526,16 +530,16 @@ func selfSigned(l *lab, role CA, key *Pair, change func(*x509.Certificate)) *Pai
 // Verify accepts the tls directory of a node: CA certificates, its own leaves, and
 // keys that the group of the services can read.
 func TestVerifyOnANode(t *testing.T) {
-	l := issuedLab(t)
+	l := newIssuedFixture(t)
 	dir := filepath.Join(t.TempDir(), "tls")
-	l.do(os.Mkdir(dir, 0o750))
+	l.requireNoError(os.Mkdir(dir, 0o750))
 	for _, role := range CAs() {
 		l.copy(l.dir.CACert(role), Dir(dir).CACert(role))
 	}
 	for _, role := range Leaves() {
 		l.copy(l.dir.Node("n1").Cert(role), LeafDir(dir).Cert(role))
 		l.copy(l.dir.Node("n1").Key(role), LeafDir(dir).Key(role))
-		l.do(os.Chmod(LeafDir(dir).Key(role), 0o640))
+		l.requireNoError(os.Chmod(LeafDir(dir).Key(role), 0o640))
 	}
 	for _, inv := range []*nodes.Inventory{nil, must(nodes.ReadInventory(l.inventory))(t)} {
 		if code, out := l.verifyDir(dir, inv); code != 0 {
@@ -548,22 +552,23 @@ func TestVerifyOnANode(t *testing.T) {
 		}
 	}
 
-	l.do(os.Chmod(LeafDir(dir).Key(APILeaf), 0o644))
+	l.requireNoError(os.Chmod(LeafDir(dir).Key(APILeaf), 0o644))
 	if code, out := l.verifyDir(dir, nil); code != 2 || !strings.Contains(out, "api.key: is readable by others: chmod 640 ") {
 		t.Error(out)
 	}
-	l.do(os.Chmod(LeafDir(dir).Key(APILeaf), 0o640))
+	l.requireNoError(os.Chmod(LeafDir(dir).Key(APILeaf), 0o640))
 	l.copy(l.dir.CAKey(ClientCA), Dir(dir).CAKey(ClientCA))
-	if code, out := l.verifyDir(dir, nil); code != 2 || !strings.Contains(out, "client-ca.key: is the key of an authority, and this is a node") {
+	if code, out := l.verifyDir(dir, nil); code != 2 ||
+		!strings.Contains(out, "client-ca.key: is the key of an authority, and this is a node") {
 		t.Error(out)
 	}
 }
 
 // snapshot reads every file below the PKI directory.
-func (l *lab) snapshot() map[string]string {
+func (l *fixture) snapshot() map[string]string {
 	l.t.Helper()
 	files := map[string]string{}
-	l.do(filepath.WalkDir(string(l.dir), func(path string, d os.DirEntry, err error) error {
+	l.requireNoError(filepath.WalkDir(string(l.dir), func(path string, d os.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
@@ -574,7 +579,7 @@ func (l *lab) snapshot() map[string]string {
 	return files
 }
 
-func (l *lab) wantUnchanged(before map[string]string) {
+func (l *fixture) wantUnchanged(before map[string]string) {
 	l.t.Helper()
 	after := l.snapshot()
 	if len(after) != len(before) {
@@ -590,15 +595,15 @@ func (l *lab) wantUnchanged(before map[string]string) {
 func TestInitReplacesNothing(t *testing.T) {
 	for _, left := range []string{"client-ca.crt", "client-ca.key", "cluster-ca.crt", "cluster-ca.key"} {
 		t.Run(left, func(t *testing.T) {
-			l := newLab(t)
-			l.do(os.Mkdir(string(l.dir), 0o700))
+			l := newFixture(t)
+			l.requireNoError(os.Mkdir(string(l.dir), 0o700))
 			l.write(filepath.Join(string(l.dir), left), []byte("precious"), 0o600)
 			before := l.snapshot()
 			if err := l.init(false); bus.CodeOf(err) != bus.Conflict || !strings.Contains(err.Error(), left+" exists already") {
 				t.Error(err)
 			}
 			l.wantUnchanged(before)
-			l.do(l.init(true))
+			l.requireNoError(l.init(true))
 			if code, out := l.verifyDir(string(l.dir), nil); code != 0 {
 				t.Error(out)
 			}
@@ -608,18 +613,18 @@ func TestInitReplacesNothing(t *testing.T) {
 
 // A replaced key has mode 0600, even if others could read the old file.
 func TestForceNarrowsModes(t *testing.T) {
-	l := issuedLab(t)
-	l.do(os.Chmod(l.dir.Node("n1").Key(ServerLeaf), 0o644))
+	l := newIssuedFixture(t)
+	l.requireNoError(os.Chmod(l.dir.Node("n1").Key(ServerLeaf), 0o644))
 	must(l.issue(true, "n1"))(t)
 	wantMode(t, l.dir.Node("n1").Key(ServerLeaf), 0o600)
-	l.do(os.Chmod(l.dir.CAKey(ClientCA), 0o644))
-	l.do(l.init(true))
+	l.requireNoError(os.Chmod(l.dir.CAKey(ClientCA), 0o644))
+	l.requireNoError(l.init(true))
 	wantMode(t, l.dir.CAKey(ClientCA), 0o600)
 }
 
-func TestIssueKeepsWhatIsRight(t *testing.T) {
-	l := issuedLab(t)
-	l.do(os.RemoveAll(string(l.dir.Node("n2"))))
+func TestIssueKeepsValidCertificates(t *testing.T) {
+	l := newIssuedFixture(t)
+	l.requireNoError(os.RemoveAll(string(l.dir.Node("n2"))))
 	before := l.snapshot()
 	states := map[string]int{}
 	for _, i := range must(l.issue(false))(t) {
@@ -633,36 +638,36 @@ func TestIssueKeepsWhatIsRight(t *testing.T) {
 			t.Errorf("%s was changed", path)
 		}
 	}
-	l.sound()
+	l.requireNoFindings()
 }
 
 // Every refusal comes before the first file of any node is written.
 func TestIssueRefuses(t *testing.T) {
 	for _, test := range []struct {
 		name  string
-		plant func(l *lab)
+		plant func(l *fixture)
 		want  string
 	}{
 		{
 			"a certificate for another address",
-			func(l *lab) {
+			func(l *fixture) {
 				l.write(l.inventory, []byte(strings.ReplaceAll(inventoryText, "fd00::2", "fd00::3")), 0o644)
 			},
 			"n2/server.crt exists and is not replaced",
 		},
 		{
 			"a certificate without its key",
-			func(l *lab) { l.do(os.Remove(l.dir.Node("n2").Key(RouteLeaf))) },
+			func(l *fixture) { l.requireNoError(os.Remove(l.dir.Node("n2").Key(RouteLeaf))) },
 			"n2/route.key is missing",
 		},
 		{
 			"an expired certificate",
-			func(l *lab) { l.now = epoch.Add(400 * day) },
+			func(l *fixture) { l.now = testStartTime.Add(400 * day) },
 			"n1/server.crt has expired",
 		},
 		{
 			"mixed authorities",
-			func(l *lab) {
+			func(l *fixture) {
 				l.copy(l.dir.CACert(ClientCA), l.dir.CACert(ClusterCA))
 				l.copy(l.dir.CAKey(ClientCA), l.dir.CAKey(ClusterCA))
 			},
@@ -670,35 +675,35 @@ func TestIssueRefuses(t *testing.T) {
 		},
 		{
 			"authorities under each other's name",
-			func(l *lab) {
+			func(l *fixture) {
 				client, cluster := l.ca(ClientCA), l.ca(ClusterCA)
-				l.plant(client, l.dir.CACert(ClusterCA), l.dir.CAKey(ClusterCA))
-				l.plant(cluster, l.dir.CACert(ClientCA), l.dir.CAKey(ClientCA))
+				l.writePair(client, l.dir.CACert(ClusterCA), l.dir.CAKey(ClusterCA))
+				l.writePair(cluster, l.dir.CACert(ClientCA), l.dir.CAKey(ClientCA))
 			},
 			"client-ca.crt holds the cluster-route CA",
 		},
 		{
 			"two authorities with one key",
-			func(l *lab) {
-				l.plant(selfSigned(l, ClusterCA, l.ca(ClientCA), nil), l.dir.CACert(ClusterCA), l.dir.CAKey(ClusterCA))
+			func(l *fixture) {
+				l.writePair(selfSigned(l, ClusterCA, l.ca(ClientCA), nil), l.dir.CACert(ClusterCA), l.dir.CAKey(ClusterCA))
 			},
 			"cluster-ca.crt has the same key as",
 		},
 		{
 			"a CA key others can read",
-			func(l *lab) { l.do(os.Chmod(l.dir.CAKey(ClusterCA), 0o644)) },
+			func(l *fixture) { l.requireNoError(os.Chmod(l.dir.CAKey(ClusterCA), 0o644)) },
 			"cluster-ca.key is readable by others",
 		},
 		{
 			"no CA key",
-			func(l *lab) { l.do(os.Remove(l.dir.CAKey(ClusterCA))) },
+			func(l *fixture) { l.requireNoError(os.Remove(l.dir.CAKey(ClusterCA))) },
 			"cluster-ca.key is missing",
 		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			l := issuedLab(t)
-			l.do(os.RemoveAll(string(l.dir.Node("n1")) + "/api.crt"))
-			l.do(os.RemoveAll(string(l.dir.Node("n1")) + "/api.key"))
+			l := newIssuedFixture(t)
+			l.requireNoError(os.RemoveAll(string(l.dir.Node("n1")) + "/api.crt"))
+			l.requireNoError(os.RemoveAll(string(l.dir.Node("n1")) + "/api.key"))
 			test.plant(l)
 			before := l.snapshot()
 			if _, err := l.issue(false); err == nil || !strings.Contains(err.Error(), test.want) {
@@ -711,11 +716,12 @@ func TestIssueRefuses(t *testing.T) {
 
 // Clients of an older bus trust the nodes through the CA that they know, even if
 // another program has made that CA.
-func TestAnAuthorityIsTakenOver(t *testing.T) {
-	l := newLab(t)
+func TestInitImportsExternalCA(t *testing.T) {
+	l := newFixture(t)
 	key := must(rsa.GenerateKey(rand.Reader, 2048))(t)
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "Acme Root"}, NotBefore: epoch.AddDate(-5, 0, 0), NotAfter: epoch.AddDate(5, 0, 0),
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "Acme Root"}, NotBefore: testStartTime.AddDate(-5, 0,
+			0), NotAfter: testStartTime.AddDate(5, 0, 0),
 		BasicConstraintsValid: true, IsCA: true,
 	}
 	der := must(x509.CreateCertificate(rand.Reader, template, template, key.Public(), key))(t)
@@ -723,9 +729,9 @@ func TestAnAuthorityIsTakenOver(t *testing.T) {
 	l.write(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o644)
 	l.write(keyFile, pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)}), 0o600)
 
-	l.do(l.dir.Init(l.minter(), must(ReadAuthority(certFile, keyFile))(t), false))
+	l.requireNoError(l.dir.Init(l.minter(), must(ReadAuthority(certFile, keyFile))(t), false))
 	must(l.issue(false))(t)
-	l.sound()
+	l.requireNoFindings()
 	old := x509.NewCertPool()
 	old.AddCert(must(x509.ParseCertificate(der))(t))
 	for _, leaf := range Leaves() {
@@ -735,7 +741,7 @@ func TestAnAuthorityIsTakenOver(t *testing.T) {
 		}
 	}
 
-	other := issuedLab(t)
+	other := newIssuedFixture(t)
 	for _, c := range []struct{ cert, key, want string }{
 		{certFile, other.dir.CAKey(ClientCA), "is not the key of"},
 		{other.dir.CACert(ClusterCA), other.dir.CAKey(ClusterCA), ""}, // the cluster CA must never become the client CA

@@ -40,14 +40,14 @@ type Rotation struct {
 	next  *x509.Certificate // the new CA; nil if none is under way
 }
 
-// Beside returns the name of another generation of a secret: next or old.
+// Beside returns the path of another generation ("next" or "old") of a secret file.
 func Beside(file, generation string) string {
 	ext := filepath.Ext(file)
 	return strings.TrimSuffix(file, ext) + "-" + generation + ext
 }
 
-// Succeed makes the next generation of a secret the one in use, and keeps the old one.
-// doing is for errors.
+// Succeed makes the next generation of a secret the current one, and keeps the old one. doing describes the operation
+// in error messages.
 func Succeed(file, doing string) error {
 	old, err := bus.ReadSecret(file)
 	if err != nil {
@@ -62,8 +62,8 @@ func Succeed(file, doing string) error {
 	return nil
 }
 
-// InTurn returns an error if the stage want cannot follow the stage done. The last three
-// arguments say what that means for the secret.
+// InTurn returns an error if the stage want cannot follow the stage done. used, missing and unused are the error texts
+// for the three possible mistakes.
 func InTurn(done, want, used, missing, unused string) error {
 	switch {
 	case want == StageTrust && done == StageIssue:
@@ -76,9 +76,9 @@ func InTurn(done, want, used, missing, unused string) error {
 	return nil
 }
 
-func (d Dir) nextKey(r CA) string { return Beside(d.CAKey(r), "next") }
+func (d Dir) nextKeyPath(r CA) string { return Beside(d.CAKey(r), "next") }
 
-func (d Dir) oldKey(r CA) string { return Beside(d.CAKey(r), "old") }
+func (d Dir) oldKeyPath(r CA) string { return Beside(d.CAKey(r), "old") }
 
 func (d Dir) Rotation(role CA) (Rotation, error) {
 	r := Rotation{Role: role}
@@ -90,7 +90,7 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 	if err != nil {
 		return r, bus.E(bus.Invalid, "%s %w", d.CAKey(role), err).WithHint("put it back: without it nothing can be signed")
 	}
-	signs := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return samePublic(c.PublicKey, key.Public()) })
+	signs := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return samePublicKey(c.PublicKey, key.Public()) })
 	switch {
 	case signs < 0:
 		return r, bus.E(bus.Invalid, "%s does not belong to %s", d.CAKey(role), d.CACert(role)).WithHint("unibusctl pki verify --dir %s", d)
@@ -98,10 +98,11 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 		r.old = certs[0]
 		return r, nil
 	case len(certs) > 2:
-		return r, bus.E(bus.Invalid, "%s holds %d authorities; a rotation has two", d.CACert(role), len(certs)).WithHint("unibusctl pki verify --dir %s", d)
+		return r, bus.E(bus.Invalid, "%s holds %d authorities; a rotation has two", d.CACert(role),
+			len(certs)).WithHint("unibusctl pki verify --dir %s", d)
 	}
 	signing, other := certs[signs], certs[1-signs]
-	if next, err := readKey(d.nextKey(role)); err == nil && samePublic(other.PublicKey, next.Public()) {
+	if next, err := readKey(d.nextKeyPath(role)); err == nil && samePublicKey(other.PublicKey, next.Public()) {
 		r.stage, r.old, r.next = StageTrust, signing, other
 	} else {
 		r.stage, r.old, r.next = StageIssue, other, signing
@@ -111,7 +112,8 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 
 // Order returns an error if the stage want cannot follow the current one.
 func (r Rotation) Order(want string) error {
-	return InTurn(r.stage, want, fmt.Sprintf("the new %s signs already", r.Role), fmt.Sprintf("there is no new %s to issue from", r.Role), fmt.Sprintf("the new %s has signed nothing yet", r.Role))
+	return InTurn(r.stage, want, fmt.Sprintf("the new %s signs already", r.Role),
+		fmt.Sprintf("there is no new %s to issue from", r.Role), fmt.Sprintf("the new %s has signed nothing yet", r.Role))
 }
 
 // After returns the trusted CAs and the signing CA at the end of a stage.
@@ -127,15 +129,14 @@ func (r Rotation) After(stage string) (bundle []*x509.Certificate, signer *x509.
 	return []*x509.Certificate{r.old, r.next}, r.old
 }
 
-// Overlap returns an error if a change of certificates would break connections between
-// nodes or with clients. All nodes must already trust signer, which will sign. And
-// bundle, which will be trusted, must verify every certificate that a node still shows
-// or has on its disk.
+// Overlap returns an error if a certificate change would break connections between nodes or with clients. All nodes
+// must already trust signer, the CA that will sign. And bundle, the CAs that will be trusted, must verify every
+// certificate that a node still serves or has on disk.
 func Overlap(role CA, bundle []*x509.Certificate, signer *x509.Certificate, states []*State) error {
 	for _, s := range states {
-		if why := s.believes(role, signer); why != "" {
+		if why := s.distrustReason(role, signer); why != "" {
 			e := bus.E(bus.Conflict, "%s does not trust %s: %s", s.Node, signer.Subject.CommonName, why)
-			if signer.Equal(bundle[0]) { // not the new one of a replacement
+			if signer.Equal(bundle[0]) { // signer is the current CA, not the new one of a rotation
 				return e.WithHint("it was replaced: use the directory with which pki rotate-ca was run last")
 			}
 			return e.WithHint("unibusctl pki rotate-ca --authority %s --stage trust ... --yes", role.Name())
@@ -144,9 +145,10 @@ func Overlap(role CA, bundle []*x509.Certificate, signer *x509.Certificate, stat
 			if leaf.authority() != role {
 				continue
 			}
-			for what, cert := range map[string]*x509.Certificate{"shows": s.shown[leaf], "has on its disk": s.disk[leaf]} {
-				if cert != nil && !chains(cert, bundle) {
-					return bus.E(bus.Conflict, "%s %s a %s certificate of %s, which would not be trusted any more", s.Node, what, leaf, cert.Issuer.CommonName).
+			for what, cert := range map[string]*x509.Certificate{"shows": s.servedCerts[leaf], "has on its disk": s.diskCerts[leaf]} {
+				if cert != nil && !isSignedByAny(cert, bundle) {
+					return bus.E(bus.Conflict, "%s %s a %s certificate of %s, which would not be trusted any more",
+						s.Node, what, leaf, cert.Issuer.CommonName).
 						WithHint("unibusctl pki rotate-ca --authority %s --stage issue ... --yes", role.Name())
 				}
 			}
@@ -165,7 +167,7 @@ func (r Rotation) Files(stage string, s *State) []string {
 	}
 	var out []string
 	for _, leaf := range Leaves() {
-		if cert := s.disk[leaf]; leaf.authority() == r.Role && (cert == nil || !chains(cert, []*x509.Certificate{r.next})) {
+		if cert := s.diskCerts[leaf]; leaf.authority() == r.Role && (cert == nil || !isSignedByAny(cert, []*x509.Certificate{r.next})) {
 			out = append(out, leafFile(leaf), leafKeyFile(leaf))
 		}
 	}
@@ -178,26 +180,25 @@ func ReadByServer(name string) bool {
 	return name == caFile(ClusterCA) || strings.HasPrefix(name, "tls/server.") || strings.HasPrefix(name, "tls/route.")
 }
 
-// Turn changes the PKI directory for a stage. After a crash a second call finishes the
-// stage.
-func (d Dir) Turn(m Minter, known []nodes.Node, now Rotation, stage string, cas map[CA]*Pair) error {
+// Turn updates the PKI directory for a rotation stage. After a crash, a second call completes the stage.
+func (d Dir) Turn(m Minter, known []nodes.Node, rotation Rotation, stage string, cas map[CA]*Pair) error {
 	switch stage {
 	case StageTrust:
-		if now.stage != "" {
+		if rotation.stage != "" {
 			return nil
 		}
-		pair, err := m.Authority(now.Role)
+		pair, err := m.Authority(rotation.Role)
 		if err != nil {
 			return err
 		}
 		// The key is written first, because a CA whose key is lost is useless.
-		if err := pair.writeKey(d.nextKey(now.Role), true); err != nil {
+		if err := pair.writeKey(d.nextKeyPath(rotation.Role), true); err != nil {
 			return err
 		}
-		return term.WriteFile(d.CACert(now.Role), encodeCerts(now.old, pair.Cert), 0o644, true)
+		return term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old, pair.Cert), 0o644, true)
 	case StageIssue:
-		if now.stage == StageTrust {
-			if err := Succeed(d.CAKey(now.Role), "switch to the new authority"); err != nil {
+		if rotation.stage == StageTrust {
+			if err := Succeed(d.CAKey(rotation.Role), "switch to the new authority"); err != nil {
 				return err
 			}
 			var err error
@@ -206,15 +207,15 @@ func (d Dir) Turn(m Minter, known []nodes.Node, now Rotation, stage string, cas 
 			}
 		}
 		return d.IssueAll(m, known, cas, func(n nodes.Node, role Leaf, cert *x509.Certificate) bool {
-			return role.authority() == now.Role && !chains(cert, []*x509.Certificate{now.next})
+			return role.authority() == rotation.Role && !isSignedByAny(cert, []*x509.Certificate{rotation.next})
 		})
 	}
-	if now.stage == StageIssue {
-		if err := term.WriteFile(d.CACert(now.Role), encodeCerts(now.next), 0o644, true); err != nil {
+	if rotation.stage == StageIssue {
+		if err := term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.next), 0o644, true); err != nil {
 			return err
 		}
 	}
-	for _, key := range []string{d.oldKey(now.Role), d.nextKey(now.Role)} {
+	for _, key := range []string{d.oldKeyPath(rotation.Role), d.nextKeyPath(rotation.Role)} {
 		if err := os.Remove(key); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("remove the key of the old authority: %w", err)
 		}
@@ -234,8 +235,8 @@ func encodeCerts(certs ...*x509.Certificate) []byte {
 // those for which due returns true.
 func (d Dir) IssueAll(m Minter, known []nodes.Node, cas map[CA]*Pair, due func(nodes.Node, Leaf, *x509.Certificate) bool) error {
 	for _, n := range known {
-		for _, role := range d.due(n, due) {
-			if _, err := d.issue(m, cas, n, role, true); err != nil {
+		for _, role := range d.dueLeaves(n, due) {
+			if _, err := d.issueLeaf(m, cas, n, role, true); err != nil {
 				return err
 			}
 		}
@@ -243,8 +244,8 @@ func (d Dir) IssueAll(m Minter, known []nodes.Node, cas map[CA]*Pair, due func(n
 	return nil
 }
 
-// due returns the certificates that IssueAll replaces for one node.
-func (d Dir) due(n nodes.Node, due func(nodes.Node, Leaf, *x509.Certificate) bool) []Leaf {
+// dueLeaves returns the certificates that IssueAll replaces for one node.
+func (d Dir) dueLeaves(n nodes.Node, due func(nodes.Node, Leaf, *x509.Certificate) bool) []Leaf {
 	return slices.DeleteFunc(Leaves(), func(role Leaf) bool {
 		cert, err := ReadCert(d.Node(n.Name).Cert(role))
 		return err == nil && !due(n, role, cert)
@@ -253,7 +254,7 @@ func (d Dir) due(n nodes.Node, due func(nodes.Node, Leaf, *x509.Certificate) boo
 
 // DueFiles returns the names of the files that IssueAll would replace for one node.
 func (d Dir) DueFiles(n nodes.Node, due func(nodes.Node, Leaf, *x509.Certificate) bool) (out []string) {
-	for _, role := range d.due(n, due) {
+	for _, role := range d.dueLeaves(n, due) {
 		out = append(out, leafFile(role), leafKeyFile(role))
 	}
 	return out
@@ -262,8 +263,8 @@ func (d Dir) DueFiles(n nodes.Node, due func(nodes.Node, Leaf, *x509.Certificate
 // Due reports whether a certificate expires soon, or differs from the one that would
 // be issued now.
 func (d Dir) Due(now time.Time, inventory string, n nodes.Node, role Leaf, cert *x509.Certificate, cas map[CA]*Pair) bool {
-	check := &checker{dir: d, inventory: inventory, trust: trustIn(cas)}
+	check := &checker{dir: d, inventory: inventory, trustedCAs: trustedCerts(cas)}
 	s, _ := validity(cert, now)
 	key, err := readKey(d.Node(n.Name).Key(role))
-	return s != term.OK || len(check.leafProblems(cert, role, n)) > 0 || err != nil || !samePublic(cert.PublicKey, key.Public())
+	return s != term.OK || len(check.leafProblems(cert, role, n)) > 0 || err != nil || !samePublicKey(cert.PublicKey, key.Public())
 }

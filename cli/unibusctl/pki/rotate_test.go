@@ -12,32 +12,32 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-func (l *lab) turn(role CA, stage string) {
+func (l *fixture) advanceRotation(role CA, stage string) {
 	l.t.Helper()
-	l.do(l.dir.Turn(l.minter(), l.nodes(), l.stage(role), stage, must(l.dir.Signers(l.now))(l.t)))
+	l.requireNoError(l.dir.Turn(l.minter(), l.nodes(), l.rotation(role), stage, must(l.dir.Signers(l.now))(l.t)))
 }
 
-func (l *lab) nodes() []nodes.Node {
+func (l *fixture) nodes() []nodes.Node {
 	l.t.Helper()
 	return must(nodes.ReadInventory(l.inventory))(l.t).Nodes
 }
 
-func (l *lab) stage(role CA) Rotation {
+func (l *fixture) rotation(role CA) Rotation {
 	l.t.Helper()
 	return must(l.dir.Rotation(role))(l.t)
 }
 
 // The PKI directory shows the state of a rotation, after each stage and after a crash
 // at any point. A second call finishes the interrupted stage.
-func TestRotationIsWhatTheDirectoryShows(t *testing.T) {
+func TestRotationStateSurvivesCrashes(t *testing.T) {
 	for _, role := range CAs() {
 		t.Run(string(role), func(t *testing.T) {
-			l := issuedLab(t)
+			l := newIssuedFixture(t)
 			before := l.ca(role)
 			ours := func(c *x509.Certificate) bool { return c.Equal(before.Cert) }
 			want := func(stage string) {
 				t.Helper()
-				r := l.stage(role)
+				r := l.rotation(role)
 				if r.stage != stage || !ours(r.old) || (r.next == nil) != (stage == "") {
 					t.Fatalf("stage %q, old one is ours: %v; want stage %q", r.stage, ours(r.old), stage)
 				}
@@ -48,13 +48,13 @@ func TestRotationIsWhatTheDirectoryShows(t *testing.T) {
 			want("")
 
 			// A crash after the new key was written, and before its certificate.
-			l.plantKey(role, l.dir.nextKey(role))
+			l.writeNewKey(role, l.dir.nextKeyPath(role))
 			want("")
-			l.turn(role, StageTrust)
+			l.advanceRotation(role, StageTrust)
 			want(StageTrust)
-			next := must(os.ReadFile(l.dir.nextKey(role)))(t)
-			l.turn(role, StageTrust) // a second call keeps the same CA
-			if now := must(os.ReadFile(l.dir.nextKey(role)))(t); !bytes.Equal(now, next) {
+			next := must(os.ReadFile(l.dir.nextKeyPath(role)))(t)
+			l.advanceRotation(role, StageTrust) // a second call keeps the same CA
+			if current := must(os.ReadFile(l.dir.nextKeyPath(role)))(t); !bytes.Equal(current, next) {
 				t.Error("trust, repeated, made another authority")
 			}
 			leaf := ServerLeaf
@@ -62,59 +62,60 @@ func TestRotationIsWhatTheDirectoryShows(t *testing.T) {
 				leaf = RouteLeaf
 			}
 			must(l.issue(true))(t)
-			if cert := l.cert(l.dir.Node("n1").Cert(leaf)); !chains(cert, []*x509.Certificate{before.Cert}) {
+			if cert := l.cert(l.dir.Node("n1").Cert(leaf)); !isSignedByAny(cert, []*x509.Certificate{before.Cert}) {
 				t.Error("in stage trust the new authority signs already")
 			}
 
 			// A crash after the old key was saved, and before the new one replaced it.
-			l.copy(l.dir.CAKey(role), l.dir.oldKey(role))
+			l.copy(l.dir.CAKey(role), l.dir.oldKeyPath(role))
 			want(StageTrust)
-			l.turn(role, StageIssue)
+			l.advanceRotation(role, StageIssue)
 			want(StageIssue)
-			now := l.stage(role)
+			current := l.rotation(role)
 			for _, n := range []string{"n1", "n2"} {
-				if cert := l.cert(l.dir.Node(n).Cert(leaf)); !chains(cert, []*x509.Certificate{now.next}) {
+				if cert := l.cert(l.dir.Node(n).Cert(leaf)); !isSignedByAny(cert, []*x509.Certificate{current.next}) {
 					t.Errorf("%s has no certificate of the new authority", n)
 				}
 			}
 			// A crash after n1 got its certificate, and before n2 did.
 			other := l.cert(l.dir.Node("n1").Cert(leaf))
-			l.plant(must(l.minter().Leaf(before, leaf, "n2", NodeNames(l.nodes()[1], leaf)))(t), l.dir.Node("n2").Cert(leaf), l.dir.Node("n2").Key(leaf))
-			l.turn(role, StageIssue)
-			if cert := l.cert(l.dir.Node("n2").Cert(leaf)); !chains(cert, []*x509.Certificate{now.next}) {
+			l.writePair(must(l.minter().Leaf(before, leaf, "n2", NodeNames(l.nodes()[1], leaf)))(t),
+				l.dir.Node("n2").Cert(leaf), l.dir.Node("n2").Key(leaf))
+			l.advanceRotation(role, StageIssue)
+			if cert := l.cert(l.dir.Node("n2").Cert(leaf)); !isSignedByAny(cert, []*x509.Certificate{current.next}) {
 				t.Error("issue, repeated, left a certificate of the old authority")
 			}
 			if cert := l.cert(l.dir.Node("n1").Cert(leaf)); !cert.Equal(other) {
 				t.Error("issue, repeated, replaced a certificate of the new authority")
 			}
 
-			kept := must(os.ReadFile(l.dir.oldKey(role)))(t)
-			l.turn(role, StageRetire)
-			before = &Pair{Cert: now.next}
+			kept := must(os.ReadFile(l.dir.oldKeyPath(role)))(t)
+			l.advanceRotation(role, StageRetire)
+			before = &Pair{Cert: current.next}
 			want("")
-			for _, key := range []string{l.dir.oldKey(role), l.dir.nextKey(role)} {
+			for _, key := range []string{l.dir.oldKeyPath(role), l.dir.nextKeyPath(role)} {
 				if term.Exists(key) {
 					t.Errorf("%s is still there", key)
 				}
 			}
 			// A crash before the old key was removed.
-			l.write(l.dir.oldKey(role), kept, 0o600)
+			l.write(l.dir.oldKeyPath(role), kept, 0o600)
 			want("")
-			l.turn(role, StageRetire)
-			if term.Exists(l.dir.oldKey(role)) {
+			l.advanceRotation(role, StageRetire)
+			if term.Exists(l.dir.oldKeyPath(role)) {
 				t.Error("retire, repeated, left the old key")
 			}
 		})
 	}
 }
 
-// plantKey writes a new private key.
-func (l *lab) plantKey(role CA, path string) {
+// writeNewKey writes a new private key.
+func (l *fixture) writeNewKey(role CA, path string) {
 	l.t.Helper()
-	l.do(must(l.minter().Authority(role))(l.t).writeKey(path, true))
+	l.requireNoError(must(l.minter().Authority(role))(l.t).writeKey(path, true))
 }
 
-func TestRotationInItsOrder(t *testing.T) {
+func TestRotationStageOrder(t *testing.T) {
 	for _, test := range []struct {
 		done, want string
 		allowed    bool
@@ -134,18 +135,17 @@ func TestRotationInItsOrder(t *testing.T) {
 			t.Errorf("%s after %q: %v", test.want, test.done, err)
 		}
 	}
-	l := issuedLab(t)
+	l := newIssuedFixture(t)
 	l.write(l.dir.CACert(ClientCA), encodeCerts(l.ca(ClientCA).Cert, l.ca(ClusterCA).Cert, l.ca(ClientCA).Cert), 0o644)
 	if _, err := l.dir.Rotation(ClientCA); bus.CodeOf(err) != bus.Invalid {
 		t.Errorf("three authorities in one file: %v", err)
 	}
 }
 
-// Before a certificate is shown, every node must trust its CA, in its CA file and on
-// its route port. Before a CA is removed, no node may show or have a certificate of
-// it.
+// Before a certificate is served, every node must trust its CA, in its CA file and on its route port. Before a CA is
+// removed, no node may serve or store a certificate signed by it.
 func TestOverlap(t *testing.T) {
-	l := issuedLab(t)
+	l := newIssuedFixture(t)
 	for _, role := range CAs() {
 		old := l.ca(role)
 		next := must(l.minter().Authority(role))(t)
@@ -156,26 +156,28 @@ func TestOverlap(t *testing.T) {
 		sign := func(ca *Pair, leaf Leaf) *x509.Certificate {
 			return must(l.minter().Leaf(ca, leaf, "n2", []string{"n2"}))(t).Cert
 		}
-		// state returns a node that trusts these CAs, and shows and has certificates
-		// of ca.
+		// state returns a node that trusts the given CAs, and serves and stores certificates signed by ca.
 		state := func(ca *Pair, trusts ...*x509.Certificate) *State {
-			s := &State{Node: "n2", trust: map[CA][]*x509.Certificate{role: trusts}, shown: map[Leaf]*x509.Certificate{}, disk: map[Leaf]*x509.Certificate{}}
+			s := &State{
+				Node: "n2", trustedCAs: map[CA][]*x509.Certificate{role: trusts},
+				servedCerts: map[Leaf]*x509.Certificate{}, diskCerts: map[Leaf]*x509.Certificate{},
+			}
 			for _, leaf := range leaves {
-				s.shown[leaf] = sign(ca, leaf)
-				s.disk[leaf] = s.shown[leaf]
+				s.servedCerts[leaf] = sign(ca, leaf)
+				s.diskCerts[leaf] = s.servedCerts[leaf]
 			}
 			for _, c := range trusts {
-				s.accepts = append(s.accepts, c.RawSubject)
+				s.acceptedCASubjects = append(s.acceptedCASubjects, c.RawSubject)
 			}
 			return s
 		}
 		both := []*x509.Certificate{old.Cert, next.Cert}
 		late := state(old, both...)
-		late.accepts = [][]byte{old.Cert.RawSubject}
+		late.acceptedCASubjects = [][]byte{old.Cert.RawSubject}
 		halfway := state(next, both...)
-		halfway.shown[leaves[len(leaves)-1]] = sign(old, leaves[len(leaves)-1])
+		halfway.servedCerts[leaves[len(leaves)-1]] = sign(old, leaves[len(leaves)-1])
 		unloaded := state(next, both...)
-		unloaded.disk[leaves[0]] = sign(old, leaves[0])
+		unloaded.diskCerts[leaves[0]] = sign(old, leaves[0])
 		twin := must(l.minter().Authority(role))(t) // has the name of the new CA, but another key
 		twin.Cert.RawSubject = next.Cert.RawSubject
 
@@ -200,7 +202,9 @@ func TestOverlap(t *testing.T) {
 					continue
 				}
 				err := Overlap(role, test.bundle, test.signer, states)
-				if (test.want == "") != (err == nil) || (err != nil && (bus.CodeOf(err) != bus.Conflict || !strings.Contains(err.Error(), test.want) || !strings.Contains(err.Error(), "n2"))) {
+				if (test.want == "") != (err == nil) ||
+					(err != nil && (bus.CodeOf(err) != bus.Conflict || !strings.Contains(err.Error(), test.want) ||
+						!strings.Contains(err.Error(), "n2"))) {
 					t.Errorf("%s, %s: %v, want %q", role, name, err, test.want)
 				}
 			}
@@ -211,13 +215,16 @@ func TestOverlap(t *testing.T) {
 // ServerBehind notices that a running server uses other certificates than its disk
 // has. The digest of the server's configuration does not show this.
 func TestServerBehind(t *testing.T) {
-	l := issuedLab(t)
+	l := newIssuedFixture(t)
 	leaf := func(role Leaf) *x509.Certificate { return l.cert(l.dir.Node("n1").Cert(role)) }
 	ca := l.ca(ClusterCA).Cert
 	state := func() *State {
-		s := &State{trust: map[CA][]*x509.Certificate{ClusterCA: {ca}}, accepts: [][]byte{ca.RawSubject}, shown: map[Leaf]*x509.Certificate{}, disk: map[Leaf]*x509.Certificate{}}
+		s := &State{
+			trustedCAs: map[CA][]*x509.Certificate{ClusterCA: {ca}}, acceptedCASubjects: [][]byte{ca.RawSubject},
+			servedCerts: map[Leaf]*x509.Certificate{}, diskCerts: map[Leaf]*x509.Certificate{},
+		}
 		for _, role := range Leaves() {
-			s.shown[role], s.disk[role] = leaf(role), leaf(role)
+			s.servedCerts[role], s.diskCerts[role] = leaf(role), leaf(role)
 		}
 		return s
 	}
@@ -226,13 +233,13 @@ func TestServerBehind(t *testing.T) {
 		want string
 	}{
 		"nothing":       {func(*State) {}, ""},
-		"server":        {func(s *State) { s.shown[ServerLeaf] = leaf(APILeaf) }, "server certificate"},
-		"route":         {func(s *State) { s.disk[RouteLeaf] = leaf(APILeaf) }, "route certificate"},
-		"no file":       {func(s *State) { delete(s.disk, RouteLeaf) }, "route certificate"},
-		"the API's own": {func(s *State) { s.shown[APILeaf] = leaf(ServerLeaf) }, ""},
-		"a CA more":     {func(s *State) { s.trust[ClusterCA] = append(s.trust[ClusterCA], l.ca(ClientCA).Cert) }, "authorities"},
-		"a CA less":     {func(s *State) { s.accepts = append(s.accepts, l.ca(ClientCA).Cert.RawSubject) }, "authorities"},
-		"no answer":     {func(s *State) { s.accepts = nil }, "authorities"},
+		"server":        {func(s *State) { s.servedCerts[ServerLeaf] = leaf(APILeaf) }, "server certificate"},
+		"route":         {func(s *State) { s.diskCerts[RouteLeaf] = leaf(APILeaf) }, "route certificate"},
+		"no file":       {func(s *State) { delete(s.diskCerts, RouteLeaf) }, "route certificate"},
+		"the API's own": {func(s *State) { s.servedCerts[APILeaf] = leaf(ServerLeaf) }, ""},
+		"a CA more":     {func(s *State) { s.trustedCAs[ClusterCA] = append(s.trustedCAs[ClusterCA], l.ca(ClientCA).Cert) }, "authorities"},
+		"a CA less":     {func(s *State) { s.acceptedCASubjects = append(s.acceptedCASubjects, l.ca(ClientCA).Cert.RawSubject) }, "authorities"},
+		"no answer":     {func(s *State) { s.acceptedCASubjects = nil }, "authorities"},
 	} {
 		s := state()
 		test.edit(s)

@@ -29,24 +29,24 @@ type Row struct {
 	Trusts   []string      `json:"trusts,omitempty"` // CAs that a route port trusts
 	Note     string        `json:"note,omitempty"`
 
-	left time.Duration
+	timeLeft time.Duration
 }
 
 // Left returns the time until the certificate expires, in days, or in hours below two
 // days.
-func (r Row) Left() string { return span(r.left) }
+func (r Row) Left() string { return formatDays(r.timeLeft) }
 
-func rowOf(source string, cert *x509.Certificate, now time.Time) Row {
+func newRow(source string, cert *x509.Certificate, now time.Time) Row {
 	left := cert.NotAfter.Sub(now)
 	s, note := validity(cert, now)
 	return Row{
 		Source: source, Role: cmp.Or(subjectRole(cert), "foreign"), Subject: cert.Subject.CommonName, Issuer: cert.Issuer.CommonName,
 		Serial: cert.SerialNumber.Text(16), Expires: cert.NotAfter.UTC(), Days: int(left.Hours() / 24),
-		Severity: s, Note: note, left: left,
+		Severity: s, Note: note, timeLeft: left,
 	}
 }
 
-func (r *Row) worsen(s term.Severity, note string) {
+func (r *Row) addProblem(s term.Severity, note string) {
 	r.Severity = r.Severity.Worse(s)
 	if r.Note != "" {
 		note = r.Note + "; " + note
@@ -86,8 +86,8 @@ func Rows(dir Dir, known []nodes.Node, now time.Time) []Row {
 			continue
 		}
 		if trust, err := ReadCerts(dir.CACert(Leaf(subjectRole(cert)).authority())); err == nil {
-			if why := unauthorized(cert, trust); why != nil {
-				rows[len(rows)-1].worsen(term.Critical, "is refused by clients: "+why.Error())
+			if why := checkNameConstraints(cert, trust); why != nil {
+				rows[len(rows)-1].addProblem(term.Critical, "is refused by clients: "+why.Error())
 			}
 		}
 	}
@@ -104,7 +104,7 @@ func RowsOf(path string, now time.Time) []Row {
 	}
 	var rows []Row
 	for _, cert := range certs {
-		rows = append(rows, rowOf(path, cert, now))
+		rows = append(rows, newRow(path, cert, now))
 	}
 	return rows
 }
@@ -112,14 +112,14 @@ func RowsOf(path string, now time.Time) []Row {
 // PortRow returns the certificate of a live port, with the problems of its dates,
 // names and role.
 func PortRow(shown *nodes.Shown, now time.Time) Row {
-	row := rowOf(shown.Address, shown.Cert, now)
+	row := newRow(shown.Address, shown.Cert, now)
 	row.Trusts = subjectNames(shown.Accepts)
 	host, _, _ := net.SplitHostPort(shown.Address)
 	if err := shown.Cert.VerifyHostname(host); err != nil {
-		row.worsen(term.Critical, "does not name "+host)
+		row.addProblem(term.Critical, "does not name "+host)
 	}
 	if shown.Leaf != "" && row.Role != shown.Leaf {
-		row.worsen(term.Critical, fmt.Sprintf("is no %s certificate, as this port needs", shown.Leaf))
+		row.addProblem(term.Critical, fmt.Sprintf("is no %s certificate, as this port needs", shown.Leaf))
 	}
 	return row
 }
@@ -145,21 +145,21 @@ func subjectNames(raw [][]byte) []string {
 func (r *Row) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	role := Leaf(subjectRole(cert))
 	if !slices.Contains(Leaves(), role) {
-		r.worsen(term.Critical, "is no certificate of unibus")
+		r.addProblem(term.Critical, "is no certificate of unibus")
 		return
 	}
 	check := &checker{dir: dir, now: now}
-	check.authorities()
+	check.checkCAs()
 	if problem := check.chainProblem(cert, role.authority()); problem != "" {
-		r.worsen(term.Critical, problem)
+		r.addProblem(term.Critical, problem)
 		return
 	}
 	leaves := dir.Node(cert.Subject.CommonName)
 	if hasLeaf(LeafDir(dir)) {
 		leaves = LeafDir(dir)
 	}
-	if filed, err := ReadCert(leaves.Cert(role)); err == nil && !filed.Equal(cert) {
-		r.worsen(term.Warning, fmt.Sprintf("is not the one in %s: install that and reload", leaves.Cert(role)))
+	if onDisk, err := ReadCert(leaves.Cert(role)); err == nil && !onDisk.Equal(cert) {
+		r.addProblem(term.Warning, fmt.Sprintf("is not the one in %s: install that and reload", leaves.Cert(role)))
 	}
 }
 
@@ -168,12 +168,12 @@ func (r *Row) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 func Summary(rows []Row, s term.Severity) string {
 	var first *Row
 	for i, r := range rows {
-		if r.Severity == s && (first == nil || r.left < first.left) {
+		if r.Severity == s && (first == nil || r.timeLeft < first.timeLeft) {
 			first = &rows[i]
 		}
 	}
 	if s == term.OK {
-		return fmt.Sprintf("%d certificates, the first expires in %s (%s)", len(rows), span(first.left), first.Source)
+		return fmt.Sprintf("%d certificates, the first expires in %s (%s)", len(rows), formatDays(first.timeLeft), first.Source)
 	}
 	return fmt.Sprintf("%s %s", first.Source, first.Note)
 }

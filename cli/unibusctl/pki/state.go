@@ -13,14 +13,14 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// State contains the certificates that one node has and shows at one moment.
+// State is a snapshot of the certificates that one node stores on disk and serves on its ports.
 type State struct {
-	Node    string
-	Changes []string // files that differ from the PKI directory
-	trust   map[CA][]*x509.Certificate
-	disk    map[Leaf]*x509.Certificate
-	shown   map[Leaf]*x509.Certificate
-	accepts [][]byte // subjects of the CAs that the route port trusts
+	Node               string
+	Changes            []string // files that differ from the PKI directory
+	trustedCAs         map[CA][]*x509.Certificate
+	diskCerts          map[Leaf]*x509.Certificate
+	servedCerts        map[Leaf]*x509.Certificate
+	acceptedCASubjects [][]byte // subjects of the CAs that the route port trusts
 }
 
 func caFile(role CA) string     { return "tls/" + string(role) + ".crt" }
@@ -39,37 +39,38 @@ func CertificateFiles() []string {
 // returns an error, because its callers must know what the node trusts before they change
 // anything.
 func ReadState(node string, files map[string][]byte) (*State, error) {
-	s := &State{Node: node, trust: map[CA][]*x509.Certificate{}, disk: map[Leaf]*x509.Certificate{}}
+	s := &State{Node: node, trustedCAs: map[CA][]*x509.Certificate{}, diskCerts: map[Leaf]*x509.Certificate{}}
 	for name, data := range files {
 		certs, err := parseCerts(data)
 		if err != nil {
-			return nil, bus.E(bus.Invalid, "%s: %s %w", s.Node, name, err).WithHint("unibusctl deploy stage --node %s --inventory nodes.env --secrets secrets --pki pki", s.Node)
+			return nil, bus.E(bus.Invalid, "%s: %s %w", s.Node, name,
+				err).WithHint("unibusctl deploy stage --node %s --inventory nodes.env --secrets secrets --pki pki", s.Node)
 		}
 		for _, role := range CAs() {
 			if name == caFile(role) {
-				s.trust[role] = certs
+				s.trustedCAs[role] = certs
 			}
 		}
 		for _, role := range Leaves() {
 			if name == leafFile(role) {
-				s.disk[role] = certs[0]
+				s.diskCerts[role] = certs[0]
 			}
 		}
 	}
 	return s, nil
 }
 
-// Distrusted returns the names of the CAs in a PKI directory that the disk of the node does
-// not trust: they were replaced, or are new. A node without a CA file says nothing.
+// Distrusted returns the names of the CAs in a PKI directory that are missing from the node's CA files, because they
+// were replaced or are new. A node without a CA file is ignored.
 func (s *State) Distrusted(dir Dir) ([]string, error) {
 	var out []string
 	for _, role := range CAs() {
-		filed, err := ReadCerts(dir.CACert(role))
+		onDisk, err := ReadCerts(dir.CACert(role))
 		if err != nil {
 			return nil, bus.E(bus.Invalid, "%s %w", dir.CACert(role), err).WithHint("unibusctl pki verify --dir %s", dir)
 		}
-		for _, ca := range filed {
-			if len(s.trust[role]) > 0 && !slices.ContainsFunc(s.trust[role], ca.Equal) {
+		for _, ca := range onDisk {
+			if len(s.trustedCAs[role]) > 0 && !slices.ContainsFunc(s.trustedCAs[role], ca.Equal) {
 				out = append(out, ca.Subject.CommonName)
 			}
 		}
@@ -77,20 +78,20 @@ func (s *State) Distrusted(dir Dir) ([]string, error) {
 	return out, nil
 }
 
-// See fills shown and accepts from all TLS ports of the node.
+// See records the certificates and accepted CAs that the node's TLS ports present.
 func (s *State) See(ports []*nodes.Shown) {
-	s.shown = map[Leaf]*x509.Certificate{}
+	s.servedCerts = map[Leaf]*x509.Certificate{}
 	for _, p := range ports {
-		s.shown[Leaf(p.Leaf)] = p.Cert
+		s.servedCerts[Leaf(p.Leaf)] = p.Cert
 		if Leaf(p.Leaf) == RouteLeaf {
-			s.accepts = p.Accepts
+			s.acceptedCASubjects = p.Accepts
 		}
 	}
 }
 
-// Expired reports whether the node shows a certificate that nobody accepts any more.
+// Expired reports whether the node serves an expired certificate.
 func (s *State) Expired(now time.Time) bool {
-	for _, cert := range s.shown {
+	for _, cert := range s.servedCerts {
 		if now.After(cert.NotAfter) {
 			return true
 		}
@@ -98,41 +99,41 @@ func (s *State) Expired(now time.Time) bool {
 	return false
 }
 
-// Rows lists the certificates on the disk of the node. It also names those that differ
-// from the PKI directory, if there is one, and from the running servers, if they were
-// asked.
+// Rows lists the certificates on the node's disk. It flags those that differ from the PKI directory, if there is one,
+// and from the running servers, if they were probed.
 func (s *State) Rows(dir Dir, now time.Time) []Row {
 	source := func(name string) string { return s.Node + ":" + name }
-	live := s.shown != nil
+	live := s.servedCerts != nil
 	var rows []Row
 	for _, role := range CAs() {
 		name := caFile(role)
-		if len(s.trust[role]) == 0 {
+		if len(s.trustedCAs[role]) == 0 {
 			rows = append(rows, Row{Source: source(name), Role: string(role), Severity: term.Critical, Note: "is missing"})
 		}
-		for _, cert := range s.trust[role] {
-			rows = append(rows, rowOf(source(name), cert, now))
+		for _, cert := range s.trustedCAs[role] {
+			rows = append(rows, newRow(source(name), cert, now))
 		}
 		last := &rows[len(rows)-1]
-		if filed, err := ReadCerts(dir.CACert(role)); dir != "" && err == nil && !slices.EqualFunc(filed, s.trust[role], (*x509.Certificate).Equal) {
-			last.worsen(term.Warning, "is not "+dir.CACert(role))
+		if onDisk, err := ReadCerts(dir.CACert(role)); dir != "" && err == nil &&
+			!slices.EqualFunc(onDisk, s.trustedCAs[role], (*x509.Certificate).Equal) {
+			last.addProblem(term.Warning, "is not "+dir.CACert(role))
 		}
-		if live && role == ClusterCA && !sameSubjects(s.accepts, s.trust[ClusterCA]) {
-			last.worsen(term.Warning, "the running server trusts others: reload it")
+		if live && role == ClusterCA && !sameSubjects(s.acceptedCASubjects, s.trustedCAs[ClusterCA]) {
+			last.addProblem(term.Warning, "the running server trusts others: reload it")
 		}
 	}
 	for _, role := range Leaves() {
-		cert := s.disk[role]
+		cert := s.diskCerts[role]
 		if cert == nil {
 			rows = append(rows, Row{Source: source(leafFile(role)), Role: string(role), Severity: term.Critical, Note: "is missing"})
 			continue
 		}
-		row := rowOf(source(leafFile(role)), cert, now)
-		if filed, err := ReadCert(dir.Node(s.Node).Cert(role)); dir != "" && err == nil && !filed.Equal(cert) {
-			row.worsen(term.Warning, "is not "+dir.Node(s.Node).Cert(role))
+		row := newRow(source(leafFile(role)), cert, now)
+		if onDisk, err := ReadCert(dir.Node(s.Node).Cert(role)); dir != "" && err == nil && !onDisk.Equal(cert) {
+			row.addProblem(term.Warning, "is not "+dir.Node(s.Node).Cert(role))
 		}
-		if live && !cert.Equal(s.shown[role]) {
-			row.worsen(term.Warning, "the node shows another one: reload it")
+		if live && !cert.Equal(s.servedCerts[role]) {
+			row.addProblem(term.Warning, "the node shows another one: reload it")
 		}
 		rows = append(rows, row)
 	}
@@ -158,16 +159,15 @@ func parseCerts(data []byte) ([]*x509.Certificate, error) {
 	return out, nil
 }
 
-// ServerBehind names the certificates that the node's nats-server still uses although
-// its disk has other ones. It returns "" if there are none. The route port shows the
-// subjects of the trusted CAs. nats-server never shows the client CA.
+// ServerBehind describes the certificates that the node's nats-server still uses although newer ones are on disk, or
+// returns "". The route port reveals the subjects of its trusted CAs; the client CA cannot be observed.
 func (s *State) ServerBehind() string {
 	for _, role := range []Leaf{ServerLeaf, RouteLeaf} {
-		if d := s.disk[role]; d == nil || !d.Equal(s.shown[role]) {
+		if d := s.diskCerts[role]; d == nil || !d.Equal(s.servedCerts[role]) {
 			return fmt.Sprintf("shows another %s certificate than %s", role, leafFile(role))
 		}
 	}
-	if !sameSubjects(s.accepts, s.trust[ClusterCA]) {
+	if !sameSubjects(s.acceptedCASubjects, s.trustedCAs[ClusterCA]) {
 		return "trusts other authorities on its route port than " + caFile(ClusterCA)
 	}
 	return ""
@@ -185,19 +185,20 @@ func sameSubjects(raw [][]byte, certs []*x509.Certificate) bool {
 }
 
 func (s *State) APIBehind() string {
-	if d := s.disk[APILeaf]; d == nil || !d.Equal(s.shown[APILeaf]) {
+	if d := s.diskCerts[APILeaf]; d == nil || !d.Equal(s.servedCerts[APILeaf]) {
 		return "shows another api certificate than " + leafFile(APILeaf)
 	}
 	return ""
 }
 
-// believes returns the reason why the node does not trust ca, or "". It checks the CA
+// distrustReason returns the reason why the node does not trust ca, or "". It checks the CA
 // file of the node, and for the cluster CA also the route port.
-func (s *State) believes(role CA, ca *x509.Certificate) string {
-	if !slices.ContainsFunc(s.trust[role], ca.Equal) {
+func (s *State) distrustReason(role CA, ca *x509.Certificate) string {
+	if !slices.ContainsFunc(s.trustedCAs[role], ca.Equal) {
 		return fmt.Sprintf("its %s lacks it", caFile(role))
 	}
-	if role == ClusterCA && !slices.ContainsFunc(s.accepts, func(raw []byte) bool { return string(raw) == string(ca.RawSubject) }) {
+	if role == ClusterCA && !slices.ContainsFunc(s.acceptedCASubjects,
+		func(raw []byte) bool { return string(raw) == string(ca.RawSubject) }) {
 		return "its route port does not accept it yet"
 	}
 	return ""

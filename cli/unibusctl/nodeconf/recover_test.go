@@ -13,8 +13,8 @@ import (
 	"unibus.internal/cli/unibusctl/pki"
 )
 
-// onNode returns the files that a node has from a secrets directory.
-func onNode(t *testing.T, dir string) map[string][]byte {
+// nodeSecretFiles returns the files that a node has from a secrets directory.
+func nodeSecretFiles(t *testing.T, dir string) map[string][]byte {
 	t.Helper()
 	s := must(readSecrets(dir))(t)
 	out := map[string][]byte{}
@@ -23,16 +23,19 @@ func onNode(t *testing.T, dir string) map[string][]byte {
 			out["creds/"+k.File()] = s.seeds[k.Name]
 		}
 		if k.Second() {
-			out["creds/"+k.NextFile()] = s.second[k.Name]
+			out["creds/"+k.NextFile()] = s.alternateSeeds[k.Name]
 		}
 	}
-	c := newNodeConfig(&nodes.Inventory{StorageGB: 16, Nodes: []nodes.Node{{Name: "n1"}, {Name: "n2", Public: "198.18.0.2"}}}, nodes.Node{Name: "n1"}, s, "/etc/unibus", "/var/lib/unibus")
+	c := newNodeConfig(&nodes.Inventory{
+		StorageGB: 16,
+		Nodes:     []nodes.Node{{Name: "n1"}, {Name: "n2", Public: "198.18.0.2"}},
+	}, nodes.Node{Name: "n1"}, s, "/etc/unibus", "/var/lib/unibus")
 	out[SecretsConf] = renderTemplate(SecretsConf, c)
 	return out
 }
 
-// A node gives back all that it needs to go on: afterwards it gets the same files, also while
-// a secret is replaced. Keys that no node has are new.
+// Secrets recovered from a node render the same files for that node, even during a rotation. Keys that no node has are
+// regenerated.
 func TestRecover(t *testing.T) {
 	for _, stage := range []string{"", pki.StageTrust, pki.StageIssue} {
 		t.Run("stage "+stage, func(t *testing.T) {
@@ -50,7 +53,7 @@ func TestRecover(t *testing.T) {
 					}
 				}
 			}
-			was := onNode(t, lost)
+			was := nodeSecretFiles(t, lost)
 			got, open, err := ReadHeld(was).Recover(dir, rand.Reader, false)
 			if err != nil {
 				t.Fatal(err)
@@ -63,7 +66,7 @@ func TestRecover(t *testing.T) {
 			if want := map[bool]int{true: 0, false: 3}[stage == ""]; len(open) != want { // issuer, xkey, route-password
 				t.Errorf("replacements under way: %q", open)
 			}
-			for name, data := range onNode(t, dir) {
+			for name, data := range nodeSecretFiles(t, dir) {
 				if string(data) != string(was[name]) {
 					t.Errorf("%s of the node would change", name)
 				}
@@ -72,13 +75,13 @@ func TestRecover(t *testing.T) {
 	}
 }
 
-// Secrets of another cluster, or made anew, are told from those of a replacement. They are
-// replaced only by force, and ops and sys stay.
+// Secrets of another cluster, or regenerated ones, are distinguished from those of a rotation. They are replaced only
+// with force, and ops and sys are kept.
 func TestUnknownSecrets(t *testing.T) {
 	dir, other := filepath.Join(t.TempDir(), "secrets"), filepath.Join(t.TempDir(), "other")
 	must(Init(dir, rand.Reader, false))(t)
 	must(Init(other, rand.Reader, false))(t)
-	held := ReadHeld(onNode(t, dir))
+	held := ReadHeld(nodeSecretFiles(t, dir))
 	unknown := func(dir string, want ...string) {
 		t.Helper()
 		if got := must(held.Unknown(dir))(t); !slices.Equal(got, want) {
@@ -94,11 +97,15 @@ func TestUnknownSecrets(t *testing.T) {
 		}
 		unknown(dir)
 	}
-	all := []string{"route-password", "authcallout-auth", "authcallout-ctrl", "authcallout-bus", "membership-ctrl", "membership-bus", "issuer", "xkey"}
+	all := []string{
+		"route-password", "authcallout-auth", "authcallout-ctrl", "authcallout-bus", "membership-ctrl",
+		"membership-bus", "issuer", "xkey",
+	}
 	unknown(other, all...)
 
 	ops := must(os.ReadFile(filepath.Join(other, "ops.nk")))(t)
-	if _, _, err := held.Recover(other, rand.Reader, false); bus.CodeOf(err) != bus.Conflict || !strings.Contains(err.Error(), "issuer.nk") {
+	if _, _, err := held.Recover(other, rand.Reader, false); bus.CodeOf(err) != bus.Conflict ||
+		!strings.Contains(err.Error(), "issuer.nk") {
 		t.Errorf("replaced without force: %v", err)
 	}
 	unknown(other, all...)

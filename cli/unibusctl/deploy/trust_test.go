@@ -15,10 +15,10 @@ import (
 	"unibus.internal/cli/unibusctl/pki"
 )
 
-// A stage refuses secrets that the nodes do not know, and a CA that they have replaced. It
-// takes those of a replacement, and one node may have been away for long.
+// A stage refuses secrets that the nodes do not know, and a CA that they have rotated out. It accepts secrets that are
+// being rotated, and tolerates one outdated node.
 func TestStageOfWhatTheNodesKnow(t *testing.T) {
-	o, dir := threeNodes(t)
+	o, dir := setupThreeNodes(t)
 	// On these nodes /etc/unibus is a directory, too.
 	if err := os.WriteFile(filepath.Join(dir, "bin", "ssh"), []byte(`#!/bin/sh
 for word; do host=$last; last=$word; done
@@ -47,7 +47,10 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 	install := func(c Content, names ...string) {
 		t.Helper()
 		for _, name := range names {
-			files, err := nodeconf.Node{Inventory: inv, Name: name, Secrets: c.Secrets, PKI: pki.Dir(c.PKI), Etc: nodes.Etc, State: nodes.State}.Files()
+			files, err := nodeconf.Node{
+				Inventory: inv, Name: name, Secrets: c.Secrets, PKI: pki.Dir(c.PKI),
+				Etc: nodes.Etc, State: nodes.State,
+			}.Files()
 			if err == nil {
 				_, err = nodes.Install(files, filepath.Join(dir, name, "etc"), false)
 			}
@@ -56,27 +59,28 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 			}
 		}
 	}
-	judge := func(what string, c Content, want, hint string) {
+	check := func(what string, c Content, want, hint string) {
 		t.Helper()
 		o.Only = []string{"n3"}
-		d, err := newDeployment(quiet(), o)
+		d, err := newDeployment(quietConsole(), o)
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = d.known(t.Context(), c)
+		err = d.checkSecretsAndCAs(t.Context(), c)
 		e := new(bus.Error)
-		if (err == nil) != (want == "") || err != nil && (!errors.As(err, &e) || !strings.Contains(err.Error(), want) || !strings.Contains(e.Hint, hint)) {
+		if (err == nil) != (want == "") || err != nil && (!errors.As(err, &e) || !strings.Contains(err.Error(), want) ||
+			!strings.Contains(e.Hint, hint)) {
 			t.Errorf("%s: %v, with the hint %q", what, err, e.Hint)
 		}
 	}
-	judge("a new cluster", other, "", "")
+	check("a new cluster", other, "", "")
 	install(ours, "n1", "n2")
-	judge("a new node", ours, "", "")
-	judge("a new node, and other secrets", other, "another authcallout-auth", "config recover --secrets "+other.Secrets)
-	judge("a new node, and another CA", Content{Secrets: ours.Secrets, PKI: other.PKI}, "n1, n2 do not trust", "pki rotate-ca")
+	check("a new node", ours, "", "")
+	check("a new node, and other secrets", other, "another authcallout-auth", "config recover --secrets "+other.Secrets)
+	check("a new node, and another CA", Content{Secrets: ours.Secrets, PKI: other.PKI}, "n1, n2 do not trust", "pki rotate-ca")
 	install(other, "n3")
-	judge("a node that was away", ours, "", "")
-	judge("what only that node knows", other, "n1, n2", "--node n1")
+	check("a node that was away", ours, "", "")
+	check("what only that node knows", other, "n1, n2", "--node n1")
 	for _, s := range nodeconf.Secrets() {
 		for _, stage := range []string{pki.StageTrust, pki.StageIssue} {
 			if err := s.Turn(ours.Secrets, stage, rand.Reader); err != nil {
@@ -84,9 +88,9 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 			}
 		}
 	}
-	judge("a replacement of all secrets", ours, "", "")
+	check("a replacement of all secrets", ours, "", "")
 	if err := os.WriteFile(filepath.Join(dir, "n2", "off"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	judge("without a node that does not change", ours, "", "")
+	check("without a node that does not change", ours, "", "")
 }

@@ -17,11 +17,11 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Held are the secrets that a node has, by the names of their files in the secrets
-// directory. It has neither ops.nk nor sys.nk, which never reach a node.
+// Held maps file names in the secrets directory to the secrets that a node stores. It never has ops.nk or sys.nk, which
+// are not deployed to nodes.
 type Held map[string][]byte
 
-// HeldFiles returns the names of the files of a node from which ReadHeld takes its secrets.
+// HeldFiles returns the names of the files on a node that contain secrets.
 func HeldFiles() []string {
 	out := []string{SecretsConf}
 	for _, k := range Keys() {
@@ -35,40 +35,40 @@ func HeldFiles() []string {
 	return out
 }
 
-var routeURL = regexp.MustCompile(`"nats-route://unibus-route:([A-Za-z0-9_-]+)@`)
+var routeURLPattern = regexp.MustCompile(`"nats-route://unibus-route:([A-Za-z0-9_-]+)@`)
 
 // ReadHeld returns the secrets in the files of a node. It is empty for a machine that has
 // none.
 func ReadHeld(files map[string][]byte) Held {
 	out := Held{}
 	for _, k := range Keys() {
-		seed, there := files["creds/"+k.File()]
-		if !there {
+		seed, ok := files["creds/"+k.File()]
+		if !ok {
 			continue
 		}
 		out[k.File()] = seed
-		if other := files["creds/"+k.NextFile()]; other != nil && !alike(other, seed) {
+		if other := files["creds/"+k.NextFile()]; other != nil && !equalTrimmed(other, seed) {
 			out[pki.Beside(k.File(), "old")] = other
 		}
 	}
-	if m := routeURL.FindSubmatch(files[SecretsConf]); m != nil {
+	if m := routeURLPattern.FindSubmatch(files[SecretsConf]); m != nil {
 		out[routePasswordFile] = append(slices.Clone(m[1]), '\n')
-		if !bytes.Contains(files[SecretsConf], []byte("ROUTE_PASSWORD:")) { // a replacement is under way
+		if !bytes.Contains(files[SecretsConf], []byte("ROUTE_PASSWORD:")) { // a rotation is in progress
 			out[pki.Beside(routePasswordFile, "old")] = out[routePasswordFile]
 		}
 	}
 	return out
 }
 
-func alike(a, b []byte) bool { return bytes.Equal(bytes.TrimSpace(a), bytes.TrimSpace(b)) }
+func equalTrimmed(a, b []byte) bool { return bytes.Equal(bytes.TrimSpace(a), bytes.TrimSpace(b)) }
 
-// Unknown returns the names of the secrets in dir that the node has never had: what it has is
-// neither the one in use nor the other one of a replacement.
+// Unknown returns the names of the secrets for which the node's value matches no generation in dir: neither the current
+// one, nor the next or old one of a rotation.
 func (h Held) Unknown(dir string) ([]string, error) {
 	var out []string
 	for _, s := range Secrets() {
-		has, there := h[s.file]
-		if !there {
+		nodeValue, ok := h[s.file]
+		if !ok {
 			continue
 		}
 		knows := false
@@ -77,7 +77,7 @@ func (h Held) Unknown(dir string) ([]string, error) {
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return nil, err
 			}
-			knows = knows || err == nil && alike(data, has)
+			knows = knows || err == nil && equalTrimmed(data, nodeValue)
 		}
 		if !knows {
 			out = append(out, s.Name)
@@ -92,10 +92,10 @@ type Recovered struct {
 	State  string `json:"state"` // kept, taken (from the node), or new
 }
 
-// Recover completes a secrets directory with those of a running node. It makes the keys anew
-// that no node has, ops and sys, if they are missing. A secret that the node does not know is
-// replaced only with force. open lists the replacements that were under way.
-func (h Held) Recover(dir string, random io.Reader, force bool) (out []Recovered, open []string, err error) {
+// Recover completes a secrets directory from the secrets of a running node. It regenerates the ops and sys keys if they
+// are missing, because no node has them. A secret that the node does not know is replaced only with force. rotating
+// lists the secrets whose rotation was in progress.
+func (h Held) Recover(dir string, random io.Reader, force bool) (out []Recovered, rotating []string, err error) {
 	for _, k := range Keys() {
 		seed := h[k.File()]
 		if _, err := k.Public(seed); k.OnNode && err != nil {
@@ -125,7 +125,7 @@ func (h Held) Recover(dir string, random io.Reader, force bool) (out []Recovered
 	for _, s := range Secrets() {
 		r := Recovered{s.Name, "kept"}
 		path, old := filepath.Join(dir, s.file), pki.Beside(s.file, "old")
-		switch has := h[s.file]; {
+		switch nodeValue := h[s.file]; {
 		case slices.Contains(unknown, s.Name):
 			r.State = "taken"
 			for _, file := range []string{pki.Beside(s.file, "next"), old} {
@@ -134,20 +134,20 @@ func (h Held) Recover(dir string, random io.Reader, force bool) (out []Recovered
 				}
 			}
 			if other := h[old]; other != nil {
-				open = append(open, s.Name)
+				rotating = append(rotating, s.Name)
 				err = term.WriteFile(filepath.Join(dir, old), other, 0o600, true)
 			}
 			if err == nil {
-				err = term.WriteFile(path, has, 0o600, true)
+				err = term.WriteFile(path, nodeValue, 0o600, true)
 			}
 		case !term.Exists(path):
 			r.State = "new"
-			err = s.make(path, random)
+			err = s.generate(path, random)
 		}
 		if err != nil {
 			return nil, nil, err
 		}
 		out = append(out, r)
 	}
-	return out, open, Check(dir)
+	return out, rotating, Check(dir)
 }

@@ -1,0 +1,84 @@
+package deploy
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/nodeconf"
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/pki"
+)
+
+// trustReport lists the secrets and CAs of a stage that one node does not recognize.
+type trustReport struct {
+	node           string
+	unknownSecrets []string // names of the secrets that it does not know
+	untrustedCAs   []string // names of the CAs that it does not trust
+}
+
+// checkSecretsAndCAs returns an error if the cluster does not know the secrets of a stage, or has rotated out one of
+// its CAs. A node that restarts with such secrets is cut off from the cluster, and whoever has the key of such a CA
+// would be trusted again.
+func (d *deployment) checkSecretsAndCAs(ctx context.Context, content Content) error {
+	reports, err := nodes.AtOnce(d.allHosts, func(h *nodes.Host) (*trustReport, error) {
+		o, err := readTrustReport(ctx, h, content)
+		if err != nil && !slices.ContainsFunc(d.hosts, func(s *host) bool { return s.Name == h.Name }) {
+			return nil, nil //nolint:nilerr,nilnil // this node does not change, and the others are enough
+		}
+		return o, err
+	})
+	if err != nil {
+		return err
+	}
+	reports = slices.DeleteFunc(reports, func(o *trustReport) bool { return o == nil })
+	if what, by := missingOnMajority(reports, func(o *trustReport) []string { return o.unknownSecrets }); len(what) > 0 {
+		return bus.E(bus.Conflict, "%s has another %s than %s: a node that restarts with it is cut off", content.Secrets,
+			strings.Join(what, ", "), strings.Join(by, ", ")).
+			WithHint("unibusctl config recover --secrets %s --inventory %s --node %s --force", content.Secrets, d.inventory.Path, by[0])
+	}
+	if what, by := missingOnMajority(reports, func(o *trustReport) []string { return o.untrustedCAs }); len(what) > 0 {
+		return bus.E(bus.Conflict, "%s has the CA %s, which %s do not trust: it was replaced, perhaps because somebody stole its key", content.PKI, strings.Join(what, ", "), strings.Join(by, ", ")).
+			WithHint("take the directory of the last pki rotate-ca, and repeat that if it was interrupted. To compare: unibusctl pki status --dir %s --inventory %s --nodes", content.PKI, d.inventory.Path)
+	}
+	return nil
+}
+
+// readTrustReport returns nil for a node that was never deployed.
+func readTrustReport(ctx context.Context, h *nodes.Host, content Content) (*trustReport, error) {
+	files, err := h.Read(ctx, slices.Concat(nodeconf.HeldFiles(), pki.CertificateFiles())...)
+	if err != nil || len(files) == 0 {
+		return nil, err
+	}
+	o := &trustReport{node: h.Name}
+	if o.unknownSecrets, err = nodeconf.ReadHeld(files).Unknown(content.Secrets); err != nil {
+		return nil, err
+	}
+	maps.DeleteFunc(files, func(name string, _ []byte) bool { return !slices.Contains(pki.CertificateFiles(), name) })
+	state, err := pki.ReadState(h.Name, files)
+	if err != nil {
+		return o, nil //nolint:nilerr // the stage repairs a damaged file
+	}
+	o.untrustedCAs, err = state.Distrusted(pki.Dir(content.PKI))
+	return o, err
+}
+
+// missingOnMajority returns the names that a majority of nodes lack, and those nodes. A minority is tolerated, because
+// a single node may have been down during a rotation.
+func missingOnMajority(reports []*trustReport, lacks func(*trustReport) []string) (what, by []string) {
+	count := map[string]int{}
+	for _, o := range reports {
+		for _, name := range lacks(o) {
+			count[name]++
+		}
+	}
+	maps.DeleteFunc(count, func(_ string, n int) bool { return 2*n <= len(reports) })
+	for _, o := range reports {
+		if slices.ContainsFunc(lacks(o), func(name string) bool { return count[name] > 0 }) {
+			by = append(by, o.node)
+		}
+	}
+	return slices.Sorted(maps.Keys(count)), by
+}
