@@ -19,7 +19,7 @@ var backupControls = []Control{
 	},
 	{
 		"state-newest", "a slow node's file buries a newer one with a revoke",
-		[]Edit{{"cli/unibusctl/backup/state.go", "if now.Name != before.Name {", "if false {"}},
+		[]Edit{{"cli/unibusctl/backup/state.go", "if current.Name != before.Name {", "if false {"}},
 		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestSlowCopyNeverBuriesANewerOne"}},
 	},
 	{

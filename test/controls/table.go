@@ -563,7 +563,7 @@ var core = []Control{
 	// Operation
 	{
 		"ca-overlap", "a certificate rotation locks out clients or routes",
-		[]Edit{before("cli/unibusctl/pki/rotate.go", "for _, s := range states {\n\t\tif why := s.believes(", "return nil")},
+		[]Edit{before("cli/unibusctl/pki/rotate.go", "for _, s := range states {\n\t\tif why := s.distrustReason(", "return nil")},
 		[]Test{{Dir: "cli/unibusctl/pki", Name: "TestOverlap"}, {Dir: "test/operate", Name: "TestAuthorities"}},
 	},
 	{
@@ -583,7 +583,7 @@ var core = []Control{
 	},
 	{
 		"deploy-known", "a stage cuts the nodes off with other secrets, or brings a stolen CA back",
-		[]Edit{{"cli/unibusctl/deploy/known.go", "return 2*n <= len(said)", "return true"}},
+		[]Edit{{"cli/unibusctl/deploy/trust.go", "return 2*n <= len(reports)", "return true"}},
 		[]Test{{Dir: "cli/unibusctl/deploy", Name: "TestStageOfWhatTheNodesKnow"}},
 	},
 	{
