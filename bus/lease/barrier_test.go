@@ -15,63 +15,66 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// services are Views that share barriers without a network. log has the records that
-// they wrote, and the test decides which View reads them, and when.
-type services struct {
-	t     *testing.T
-	clock *clock
-	views []*View
-	log   []stream.Record
-	read  []int // for each View, the number of records that it has read
-	deaf  map[int]bool
-	asks  int // requests that arrived
+// simCluster simulates Views that share barriers without a network. log holds the records that they wrote, and the test
+// decides which View reads them, and when.
+type simCluster struct {
+	t           *testing.T
+	clock       *fakeClock
+	views       []*View
+	log         []stream.Record
+	numRead     []int // for each View, the number of records that it has read
+	feedBlocked map[int]bool
+	numRequests int // requests that arrived
 }
 
-func newServices(t *testing.T, names ...string) *services {
-	w := &services{t: t, deaf: map[int]bool{}}
+func newSimCluster(t *testing.T, names ...string) *simCluster {
+	w := &simCluster{t: t, feedBlocked: map[int]bool{}}
 	for i, name := range names {
 		v, c := newTestView(t)
 		if w.clock == nil {
 			w.clock = c
 		}
-		v.cfg.Now, v.barriers.us.Instance, v.barriers.us.Boot = w.clock.now, name+"-n1", fmt.Sprintf("boot%d", i)
+		v.cfg.Now, v.barriers.self.Instance, v.barriers.self.Boot = w.clock.now, name+"-n1", fmt.Sprintf("boot%d", i)
 		w.views = append(w.views, v)
 	}
-	w.read = make([]int, len(names))
+	w.numRead = make([]int, len(names))
 	return w
 }
 
-// step lets a View do its next step, and returns that step.
-func (w *services) step(n int) step {
+// runStep lets a View do its next step, and returns that step.
+func (w *simCluster) runStep(n int) renewStep {
 	v := w.views[n]
-	s := v.barriers.next(v.cfg.Now())
+	s := v.barriers.nextStep(v.cfg.Now())
 	switch token := fmt.Sprintf("%d-%d", n, w.clock.t.UnixNano()); {
-	case s.ask:
-		c, to := v.barriers.ask(token, v.cfg.Now())
+	case s.requestRenewal:
+		c, to := v.barriers.startRenewal(token, v.cfg.Now())
 		for i, other := range w.views {
-			if i != n && (to == everybody || to == other.Instance()) {
-				other.asksHeard(&nats.Msg{Subject: askPrefix + to + "." + v.barriers.us.Boot, Data: encode(w.t, c)})
-				w.asks++
+			if i != n && (to == allInstances || to == other.Instance()) {
+				other.handleRenewRequest(&nats.Msg{Subject: requestPrefix + to + "." + v.barriers.self.Boot, Data: encode(w.t, c)})
+				w.numRequests++
 			}
 		}
-	case s.write:
-		r := v.record(v.barriers.shared(v.cfg.Now())...)
-		w.log = append(w.log, stream.Record{Key: sharedPrefix + v.barriers.us.Boot + "-0", Revision: uint64(len(w.log) + 1), At: w.clock.t, Value: encode(w.t, r)})
+	case s.writeShared:
+		r := v.newBarrierRecord(v.barriers.sharedClaims(v.cfg.Now())...)
+		w.log = append(w.log, stream.Record{
+			Key:      sharedPrefix + v.barriers.self.Boot + "-0",
+			Revision: uint64(len(w.log) + 1), At: w.clock.t, Value: encode(w.t, r),
+		})
 	}
 	return s
 }
 
-// pass advances the clock. Each View acts and reads once per millisecond.
-func (w *services) pass(d time.Duration) (writes int) {
+// advance advances the clock. Each View acts and reads once per millisecond.
+func (w *simCluster) advance(d time.Duration) (writes int) {
 	for end := w.clock.t.Add(d); w.clock.t.Before(end); w.clock.t = w.clock.t.Add(time.Millisecond) {
 		for n, v := range w.views {
-			for s := w.step(n); s.ask || s.write; s = w.step(n) {
-				if s.write {
+			for s := w.runStep(n); s.requestRenewal || s.writeShared; s = w.runStep(n) {
+				if s.writeShared {
 					writes++
 				}
 			}
-			for ; !w.deaf[n] && w.read[n] < len(w.log); w.read[n]++ {
-				if _, err := v.sawBarrier(w.log[w.read[n]]); err != nil {
+			for ; !w.feedBlocked[n] && w.numRead[n] < len(w.log); w.numRead[n]++ {
+				if _, err := v.handleBarrier(w.log[w.numRead[n]]); err != nil {
 					w.t.Fatal(err)
 				}
 			}
@@ -80,7 +83,7 @@ func (w *services) pass(d time.Duration) (writes int) {
 	return writes
 }
 
-func (w *services) held() (who []int) {
+func (w *simCluster) leaseHolders() (who []int) {
 	for n, v := range w.views {
 		if _, ok := v.Lease(); ok {
 			who = append(who, n)
@@ -90,49 +93,49 @@ func (w *services) held() (who []int) {
 }
 
 // One record per second renews the leases of all services.
-func TestOneBarrierServesAll(t *testing.T) {
-	w := newServices(t, "a", "b", "c", "d", "e", "f")
-	w.pass(100 * time.Millisecond)
-	if got := w.held(); len(got) != 6 {
+func TestOneBarrierRenewsAllLeases(t *testing.T) {
+	w := newSimCluster(t, "a", "b", "c", "d", "e", "f")
+	w.advance(100 * time.Millisecond)
+	if got := w.leaseHolders(); len(got) != 6 {
 		t.Fatalf("after 100 ms %v hold a lease, want all", got)
 	}
-	if writes := w.pass(10 * time.Second); writes < 9 || writes > 11 {
+	if writes := w.advance(10 * time.Second); writes < 9 || writes > 11 {
 		t.Errorf("%d records in 10 s, want one a second", writes)
 	}
-	if w.asks > 6*5+10*5+5 {
-		t.Errorf("%d requests have arrived, want five a second: only one service writes", w.asks)
+	if w.numRequests > 6*5+10*5+5 {
+		t.Errorf("%d requests have arrived, want five a second: only one service writes", w.numRequests)
 	}
-	if got := w.held(); len(got) != 6 {
+	if got := w.leaseHolders(); len(got) != 6 {
 		t.Errorf("%v hold a lease, want all", got)
 	}
 }
 
 // One record per second is also enough if the clocks of the nodes differ by 200 ms.
 func TestDifferentClocksShareABarrier(t *testing.T) {
-	w := newServices(t, "a", "b", "c", "d", "e", "f")
+	w := newSimCluster(t, "a", "b", "c", "d", "e", "f")
 	for i, v := range w.views {
 		v.cfg.Now = func() time.Time { return w.clock.t.Add(time.Duration(i%3) * 100 * time.Millisecond) }
 	}
-	w.pass(3 * time.Second)
-	if writes := w.pass(10 * time.Second); writes < 9 || writes > 11 {
+	w.advance(3 * time.Second)
+	if writes := w.advance(10 * time.Second); writes < 9 || writes > 11 {
 		t.Errorf("%d records in 10 s, want one a second", writes)
 	}
-	if got := w.held(); len(got) != 6 {
+	if got := w.leaseHolders(); len(got) != 6 {
 		t.Errorf("%v hold a lease, want all", got)
 	}
 }
 
 // If the first service in the order is dead or paused, or its feed delivers nothing,
 // the next one writes the barrier.
-func TestTheNextOneWritesInItsTurn(t *testing.T) {
-	w := newServices(t, "a", "b", "c")
-	w.pass(100 * time.Millisecond)
-	w.deaf[0], w.deaf[1] = true, true
-	w.pass(Longest + time.Second)
-	if got := w.held(); !slices.Equal(got, []int{2}) {
+func TestBarrierWriterFailsOver(t *testing.T) {
+	w := newSimCluster(t, "a", "b", "c")
+	w.advance(100 * time.Millisecond)
+	w.feedBlocked[0], w.feedBlocked[1] = true, true
+	w.advance(Longest + time.Second)
+	if got := w.leaseHolders(); !slices.Equal(got, []int{2}) {
 		t.Errorf("%v hold a lease, want only the one that reads", got)
 	}
-	if b := w.views[1].barriers; b.written == "" {
+	if b := w.views[1].barriers; b.writtenToken == "" {
 		t.Error("a service that never hears its own token has not written it itself, and cannot know that its feed is at fault")
 	}
 }
@@ -140,18 +143,20 @@ func TestTheNextOneWritesInItsTurn(t *testing.T) {
 // A barrier record replaces the previous one. So it must also name the services in the
 // previous record whose leases may still run. A View that loads now knows them only
 // from it.
-func TestABarrierCarriesTheHoldersOfTheLast(t *testing.T) {
-	w := newServices(t, "a", "b")
-	w.pass(100 * time.Millisecond)
+func TestBarrierIncludesPreviousHolders(t *testing.T) {
+	w := newSimCluster(t, "a", "b")
+	w.advance(100 * time.Millisecond)
 	gone := w.views[1]
 	w.views = w.views[:1] // b is paused or cut off: it requests no renewal, but still decides
 	asked := w.clock.t
 	for w.clock.t.Before(asked.Add(Longest + 10*time.Second)) {
-		w.pass(500 * time.Millisecond)
+		w.advance(500 * time.Millisecond)
 		fresh, _ := newTestView(t)
 		fresh.cfg.Now = w.clock.now
-		_, _ = fresh.sawHolders(w.log[len(w.log)-1], true)
-		knows := slices.ContainsFunc(fresh.known.at(1000, w.clock.t), func(h Holder) bool { return h.Boot == gone.barriers.us.Boot })
+		_, _ = fresh.recordHolders(w.log[len(w.log)-1], true)
+		knows := slices.ContainsFunc(fresh.holders.activeAt(1000, w.clock.t), func(h Holder) bool {
+			return h.Boot == gone.barriers.self.Boot
+		})
 		if _, held := gone.Lease(); held && !knows {
 			t.Fatalf("%s after its last ask a new View does not know of a service that holds a lease", w.clock.t.Sub(asked))
 		}
@@ -163,12 +168,15 @@ func TestABarrierCarriesTheHoldersOfTheLast(t *testing.T) {
 
 // A shared record shows writers that the leases of other services are renewed. But
 // only the service itself can release its lease.
-func TestOnlyABootReleasesItself(t *testing.T) {
+func TestOnlyOwnRecordReleasesLease(t *testing.T) {
 	v, c := newTestView(t)
-	other := claim{Instance: "membership-n2", Boot: "other", Lease: 10 * time.Second, Token: "t"}
+	other := leaseClaim{Instance: "membership-n2", Boot: "other", Lease: 10 * time.Second, Token: "t"}
 	see := func(key string, released bool) bool {
-		_, _ = v.sawHolders(stream.Record{Key: key, Revision: 1, At: c.t, Value: encode(t, barrierRecord{V: stream.FirstLevel, Released: released, Claims: []claim{other}})}, false)
-		return len(v.known.at(9, c.t)) == 1
+		_, _ = v.recordHolders(stream.Record{
+			Key: key, Revision: 1, At: c.t,
+			Value: encode(t, barrierRecord{V: stream.FirstLevel, Released: released, Claims: []leaseClaim{other}}),
+		}, false)
+		return len(v.holders.activeAt(9, c.t)) == 1
 	}
 	own := stream.BarrierPrefix + "membership-n2.other"
 	if !see(sharedPrefix+"b00t", true) {
@@ -182,26 +190,26 @@ func TestOnlyABootReleasesItself(t *testing.T) {
 // A feed ends if it does not deliver a stored barrier for two seconds. The oldest one
 // counts, because another one is stored every second. Sequence numbers do not matter,
 // because a recreated stream counts from one.
-func TestAFeedThatWithholdsABarrier(t *testing.T) {
+func TestStalledFeedIsDetected(t *testing.T) {
 	v, c := newTestView(t)
-	v.following = following{tail: new(stream.Reader), heard: c.t}
+	v.feed = activeFeed{reader: new(stream.Reader), lastRecordAt: c.t}
 	v.data.lastSeq = 5000
 	for seq := 1; seq <= 3; seq++ {
-		if v.withholds(c.t) {
+		if v.isFeedStalled(c.t) {
 			t.Fatalf("given up at the barrier %d", seq)
 		}
 		token := fmt.Sprint(seq)
-		v.barriers.ask(token, c.t)
-		v.barrierAnswered(&nats.Msg{Subject: "_INBOX.x." + token, Data: fmt.Appendf(nil, `{"stream":"KV_UNIBUS_users","seq":%d}`, seq)})
-		c.t = c.t.Add(renewEvery)
+		v.barriers.startRenewal(token, c.t)
+		v.handleBarrierAck(&nats.Msg{Subject: "_INBOX.x." + token, Data: fmt.Appendf(nil, `{"stream":"KV_UNIBUS_users","seq":%d}`, seq)})
+		c.t = c.t.Add(renewInterval)
 	}
-	if !v.withholds(c.t) {
+	if !v.isFeedStalled(c.t) {
 		t.Error("a feed that has kept back a barrier for three seconds is believed")
 	}
-	if err := deliver(t, v, 5001, c.t, v.barriers.us.Boot, "3"); err != nil {
+	if err := deliverBarrier(t, v, 5001, c.t, v.barriers.self.Boot, "3"); err != nil {
 		t.Fatal(err)
 	}
-	if v.withholds(c.t) {
+	if v.isFeedStalled(c.t) {
 		t.Error("a feed that has delivered everything is given up")
 	}
 }
@@ -210,18 +218,18 @@ func TestAFeedThatWithholdsABarrier(t *testing.T) {
 // holds for a command that has no lease and renews none.
 func TestALostBarrierIsRepeated(t *testing.T) {
 	v, _ := newTestView(t)
-	v.cfg.Lease, v.barriers.us.Lease, v.barriers.service, v.cfg.Now = 0, 0, false, time.Now
+	v.cfg.Lease, v.barriers.self.Lease, v.barriers.isService, v.cfg.Now = 0, 0, false, time.Now
 	ctx, cancel := context.WithCancel(t.Context())
 	answered := make(chan error, 1)
 	go func() { answered <- v.Barrier(ctx) }()
 	for written := 0; written < 2; {
-		<-v.barriers.demand
+		<-v.barriers.wakeCh
 		v.mu.Lock()
-		if s := v.barriers.next(time.Now()); s.demand {
+		if s := v.barriers.nextStep(time.Now()); s.startOnDemand {
 			written++
-			v.barriers.begin(fmt.Sprint(written), v.cfg.Now()) // and lost
+			v.barriers.startOnDemand(fmt.Sprint(written), v.cfg.Now()) // and lost
 		} else {
-			time.AfterFunc(s.rest, v.barriers.look)
+			time.AfterFunc(s.wait, v.barriers.wakeLoop)
 		}
 		v.mu.Unlock()
 	}
@@ -233,15 +241,15 @@ func TestALostBarrierIsRepeated(t *testing.T) {
 
 // A leader that is cut off stores each barrier and answers none. So it gets only one
 // per second, however many callers wait. After an answer the next one is sent at once.
-func TestASilentStreamGetsFewBarriers(t *testing.T) {
+func TestBarriersBackOffWithoutResponse(t *testing.T) {
 	v, c := newTestView(t)
-	v.cfg.Lease, v.barriers.us.Lease, v.barriers.service = 0, 0, false
+	v.cfg.Lease, v.barriers.self.Lease, v.barriers.isService = 0, 0, false
 	written := 0
 	for range 5000 {
-		v.barriers.wanted = true // many unknown clients
-		if s := v.barriers.next(c.t); s.demand {
-			v.barriers.begin(fmt.Sprint(written), v.cfg.Now())
-			v.barriers.sent = c.t
+		v.barriers.demandPending = true // many unknown clients
+		if s := v.barriers.nextStep(c.t); s.startOnDemand {
+			v.barriers.startOnDemand(fmt.Sprint(written), v.cfg.Now())
+			v.barriers.unansweredSince = c.t
 			written++
 		}
 		c.t = c.t.Add(time.Millisecond)
@@ -249,22 +257,28 @@ func TestASilentStreamGetsFewBarriers(t *testing.T) {
 	if written != 5 {
 		t.Errorf("%d barriers in 5 s for a stream that answers none", written)
 	}
-	v.barrierAnswered(&nats.Msg{Subject: "_INBOX.x." + fmt.Sprint(written-1), Header: nats.Header{"Status": {"503"}}})
-	if s := v.barriers.next(c.t); !s.demand {
+	v.handleBarrierAck(&nats.Msg{Subject: "_INBOX.x." + fmt.Sprint(written-1), Header: nats.Header{"Status": {"503"}}})
+	if s := v.barriers.nextStep(c.t); !s.startOnDemand {
 		t.Errorf("no barrier right after the answer that there is no leader: %+v", s)
 	}
 }
 
 // If a service of another build may hold a lease, this build cannot read its record.
 // So this service takes no lease, and reports the reason.
-func TestAnotherBuildsBarriers(t *testing.T) {
+func TestIncompatibleBarrierDropsLease(t *testing.T) {
 	v, c := newTestView(t)
-	_, err := v.sawBarrier(stream.Record{Key: stream.BarrierPrefix + "membership-n2.x", Revision: 1, At: c.t, Value: []byte(`{"v":1,"instance":"membership-n2","boot":"x"}`)})
+	_, err := v.handleBarrier(stream.Record{
+		Key: stream.BarrierPrefix + "membership-n2.x", Revision: 1, At: c.t,
+		Value: []byte(`{"v":1,"instance":"membership-n2","boot":"x"}`),
+	})
 	if !errors.Is(err, errUntrusted) || !strings.Contains(err.Error(), "membership-n2") {
 		t.Errorf("the barrier of another build: %v", err)
 	}
 	load := func(age time.Duration) error {
-		return v.load(&v.data, stream.Record{Key: stream.BarrierPrefix + "membership-n2.x", Revision: 1, At: c.t.Add(-age), Value: []byte(`{"v":1}`)})
+		return v.loadRecord(&v.data, stream.Record{
+			Key: stream.BarrierPrefix + "membership-n2.x", Revision: 1,
+			At: c.t.Add(-age), Value: []byte(`{"v":1}`),
+		})
 	}
 	if load(time.Second) == nil || load(time.Minute) != nil {
 		t.Error("a service of another build is overlooked while it may hold a lease, or for ever in the way")
@@ -273,17 +287,17 @@ func TestAnotherBuildsBarriers(t *testing.T) {
 
 // If a feed loads a replica that lags, the View keeps the old table as long as the
 // lease runs, because the lease was proven for newer records.
-func TestAReplicaThatIsBehind(t *testing.T) {
+func TestLaggingReplicaIsNotInstalled(t *testing.T) {
 	v, c := newTestView(t)
-	v.barriers.begin("mine", v.cfg.Now())
-	prove(t, v, "mine")
+	v.barriers.startOnDemand("mine", v.cfg.Now())
+	deliverOwnBarrier(t, v, "mine")
 	v.data.lastSeq = 50
-	known, behind := v.data, data{Table: access.NewTable(access.Keep{}), created: v.data.created, lastSeq: 49}
-	if v.install(behind, following{}) || v.data.Table != known.Table || v.data.lastSeq != known.lastSeq {
+	known, behind := v.data, viewData{Table: access.NewTable(access.Keep{}), created: v.data.created, lastSeq: 49}
+	if v.installData(behind, activeFeed{}) || v.data.Table != known.Table || v.data.lastSeq != known.lastSeq {
 		t.Fatal("a replica that is behind answers under the lease of a newer one")
 	}
 	c.t = c.t.Add(Longest)
-	if !v.install(behind, following{}) {
+	if !v.installData(behind, activeFeed{}) {
 		t.Error("without a lease nothing is loaded either, so that there is never a barrier again")
 	}
 	if _, held := v.Lease(); held {
@@ -293,29 +307,35 @@ func TestAReplicaThatIsBehind(t *testing.T) {
 
 // If a View loads an older replica, its older tokens prove nothing: records that it
 // had applied and acknowledged may be missing again.
-func TestGoingBackForgetsBarriersUnderWay(t *testing.T) {
+func TestOlderReplicaDiscardsInflightBarriers(t *testing.T) {
 	v, _ := newTestView(t)
-	v.barriers.begin("before", v.cfg.Now())
+	v.barriers.startOnDemand("before", v.cfg.Now())
 	v.data.lastSeq = 100 // a revoke, acknowledged
-	behind := data{Table: access.NewTable(access.Keep{}), created: v.data.created, lastSeq: 85}
-	if !v.install(behind, following{}) {
+	behind := viewData{Table: access.NewTable(access.Keep{}), created: v.data.created, lastSeq: 85}
+	if !v.installData(behind, activeFeed{}) {
 		t.Fatal("nothing is loaded without a lease")
 	}
-	prove(t, v, "before")
+	deliverOwnBarrier(t, v, "before")
 	if _, held := v.Lease(); held {
 		t.Error("a lease over a table without the revoke that this View has acknowledged")
 	}
 }
 
-// TestClaim: reading a claim returns what was written. A record of another build never
+// TestClaimEncoding: reading a claim returns what was written. A record of another build never
 // counts as a probe, even if it contains a similar claim.
-func TestClaim(t *testing.T) {
-	for text, want := range map[string]claim{
-		"authcallout-n1 6f0c2a9be4d1773a 10s 0f8e6c21b5a94d77": {Instance: "authcallout-n1", Boot: "6f0c2a9be4d1773a", Lease: 10 * time.Second, Token: "0f8e6c21b5a94d77"},
-		"membership-n3 91d0c7ff2ab64e08 10s +4.012s":           {Instance: "membership-n3", Boot: "91d0c7ff2ab64e08", Lease: 10 * time.Second, Age: 4012 * time.Millisecond},
-		"unibusctl-direct 91d0c7ff2ab64e08 0s":                 {Instance: "unibusctl-direct", Boot: "91d0c7ff2ab64e08"},
+func TestClaimEncoding(t *testing.T) {
+	for text, want := range map[string]leaseClaim{
+		"authcallout-n1 6f0c2a9be4d1773a 10s 0f8e6c21b5a94d77": {
+			Instance: "authcallout-n1", Boot: "6f0c2a9be4d1773a",
+			Lease: 10 * time.Second, Token: "0f8e6c21b5a94d77",
+		},
+		"membership-n3 91d0c7ff2ab64e08 10s +4.012s": {
+			Instance: "membership-n3", Boot: "91d0c7ff2ab64e08",
+			Lease: 10 * time.Second, Age: 4012 * time.Millisecond,
+		},
+		"unibusctl-direct 91d0c7ff2ab64e08 0s": {Instance: "unibusctl-direct", Boot: "91d0c7ff2ab64e08"},
 	} {
-		var got claim
+		var got leaseClaim
 		if err := got.UnmarshalText([]byte(text)); err != nil || got != want {
 			t.Errorf("%s: %+v, %v", text, got, err)
 		}
@@ -331,7 +351,7 @@ func TestClaim(t *testing.T) {
 		`{"v":6,"claims":["membership-n2 b 10s t"]}`:                                                              false,
 		`probe`: false,
 	} {
-		_, err := v.sawHolders(stream.Record{Key: sharedPrefix + "b-0", Revision: 1, Value: []byte(value)}, false)
+		_, err := v.recordHolders(stream.Record{Key: sharedPrefix + "b-0", Revision: 1, Value: []byte(value)}, false)
 		if errors.Is(err, errUntrusted) != foreign {
 			t.Errorf("%s: %v", value, err)
 		}
@@ -340,74 +360,77 @@ func TestClaim(t *testing.T) {
 
 // Nobody waits for a service that has released its lease. So it releases the lease
 // only when no decision under that lease is in flight, and decides nothing afterwards.
-func TestANodeThatLeavesReleasesItsLease(t *testing.T) {
-	w := newServices(t, "a", "b")
-	w.pass(100 * time.Millisecond)
+func TestOutOfServiceNodeReleasesLease(t *testing.T) {
+	w := newSimCluster(t, "a", "b")
+	w.advance(100 * time.Millisecond)
 	leaves, writer := w.views[0], w.views[1]
-	boot := leaves.barriers.us.Boot
+	boot := leaves.barriers.self.Boot
 	awaited := func() bool {
-		return slices.ContainsFunc(writer.known.at(1000, w.clock.t), func(h Holder) bool { return h.Instance == leaves.Instance() })
+		return slices.ContainsFunc(writer.holders.activeAt(1000, w.clock.t), func(h Holder) bool { return h.Instance == leaves.Instance() })
 	}
 	until, held := leaves.Lease()
 	if !held || !awaited() {
 		t.Fatal("no lease, or nobody knows of it")
 	}
-	hold := leaves.hold(newKey(t))
+	hold := leaves.newHold(newKey(t))
 	leaves.SetAway("its disk is full")
 	if _, held := leaves.Lease(); held || leaves.Lasts(until) {
 		t.Error("a service decides on the lease that it has given up")
 	}
-	if len(hold.waiting) != 1 || hold.waiting[0].releases != boot {
+	if len(hold.pendingAcks) != 1 || hold.pendingAcks[0].releasedBoot != boot {
 		t.Error("it has released the lease while a decision was under way")
 	}
 	hold.release()
-	writer.asksHeard(&nats.Msg{Subject: askPrefix + everybody + "." + boot, Data: encode(t, claim{Instance: leaves.Instance(), Boot: boot})})
+	writer.handleRenewRequest(&nats.Msg{
+		Subject: requestPrefix + allInstances + "." + boot,
+		Data:    encode(t, leaseClaim{Instance: leaves.Instance(), Boot: boot}),
+	})
 	if awaited() {
 		t.Error("a change waits for a service that has released its lease")
 	}
-	w.pass(Longest) // the other service continues
-	if awaited() || slices.Contains(w.held(), 0) {
+	w.advance(Longest) // the other service continues
+	if awaited() || slices.Contains(w.leaseHolders(), 0) {
 		t.Error("a service takes a lease while its node is out of service")
 	}
 
 	// A barrier from the time without a lease claims none, so no change waits for it.
-	leaves.barriers.begin("demanded", w.clock.t)
-	prove(t, leaves, "demanded")
+	leaves.barriers.startOnDemand("demanded", w.clock.t)
+	deliverOwnBarrier(t, leaves, "demanded")
 	leaves.SetAway("")
 	if _, held := leaves.Lease(); held {
 		t.Error("a lease that no writer knows of")
 	}
-	w.pass(2 * time.Second)
-	if !slices.Contains(w.held(), 0) || !awaited() || leaves.barriers.us.Boot == boot {
+	w.advance(2 * time.Second)
+	if !slices.Contains(w.leaseHolders(), 0) || !awaited() || leaves.barriers.self.Boot == boot {
 		t.Error("no new lease, or a writer does not know of it")
 	}
 }
 
-// A service that stops while a write is under way must not release its lease before
+// A service that stops while a write is in flight must not release its lease before
 // that write has ended. Otherwise a revoke would return, and the write appear after it.
 func TestAStopReleasesTheLeaseAfterTheLastWrite(t *testing.T) {
 	v, _ := newTestView(t)
-	hold := v.hold(newKey(t))
+	hold := v.newHold(newKey(t))
 	v.stop()
-	if len(hold.waiting) != 1 || hold.waiting[0].releases != v.barriers.us.Boot {
+	if len(hold.pendingAcks) != 1 || hold.pendingAcks[0].releasedBoot != v.barriers.self.Boot {
 		t.Fatal("it has released the lease while a decision was under way")
 	}
-	if hold.release(); hold.waiting[0].left != 0 {
+	if hold.release(); hold.pendingAcks[0].remaining != 0 {
 		t.Error("it never releases the lease")
 	}
 }
 
 // A fourth node has no replica of the users, and users may be connected to it. A removed node
 // counts no more, although its barriers are still there.
-func TestNodesBesideTheReplicas(t *testing.T) {
-	hs := holders{}
+func TestNodesIncludeThoseWithoutReplica(t *testing.T) {
+	hs := holderSet{}
 	for i, instance := range []string{"authcallout-n1", "authcallout-n4", "membership-n4", "unibusctl-desk"} {
-		hs[string(rune('a'+i))] = &holder{claim: claim{Instance: instance}}
+		hs[string(rune('a'+i))] = &holderState{leaseClaim: leaseClaim{Instance: instance}}
 	}
-	if got := hs.beside([]string{"n1", "n2", "n3"}); !slices.Equal(got, []string{"n1", "n2", "n3", "n4"}) {
+	if got := hs.withServiceNodes([]string{"n1", "n2", "n3"}); !slices.Equal(got, []string{"n1", "n2", "n3", "n4"}) {
 		t.Errorf("of four nodes %q must answer", got)
 	}
-	if got := hs.beside([]string{"n1", "n2"}); !slices.Equal(got, []string{"n1", "n2"}) {
+	if got := hs.withServiceNodes([]string{"n1", "n2"}); !slices.Equal(got, []string{"n1", "n2"}) {
 		t.Errorf("after the removal of a node %q must answer", got)
 	}
 }

@@ -15,38 +15,35 @@ import (
 // docs/security/leases.md explains the proof and the purpose of each rule.
 
 const (
-	// renewEvery is the interval at which a service requests a new proof: see bus.Beat.
-	renewEvery = time.Second
-	// renewAgain is the time after which an unanswered request for a proof is
+	// renewInterval is the interval at which a service requests a new proof: see bus.Beat.
+	renewInterval = time.Second
+	// renewRetryInterval is the time after which an unanswered request for a proof is
 	// repeated.
-	renewAgain = 500 * time.Millisecond
-	// firstTurn is the time for which the first service waits for the requests of the
-	// others.
-	firstTurn = 15 * time.Millisecond
-	// nextTurn is the delay of each further service, which writes only if its token
-	// has not arrived by then.
-	nextTurn = 300 * time.Millisecond
-	// askGood is the time for which a service writes the token of another.
-	askGood = 2 * renewEvery
+	renewRetryInterval = 500 * time.Millisecond
+	// firstWriterDelay is how long the first service in the order collects renewal requests before it writes a barrier.
+	firstWriterDelay = 15 * time.Millisecond
+	// nextWriterDelay is the extra delay of each further service, which writes a barrier only if its token has not arrived by
+	// then.
+	nextWriterDelay = 300 * time.Millisecond
+	// renewRequestTTL is how long another service's renewal request stays valid.
+	renewRequestTTL = 2 * renewInterval
 
-	// unanswered is the pause between barriers for a stream that does not answer. A
-	// leader without a quorum stores them all and commits none. When it is back, its
-	// server must first discard them one after the other.
-	unanswered = time.Second
-	// cutOff is that pause for a service that receives nothing from other nodes.
-	cutOff = 4 * time.Second
+	// unansweredBackoff is the pause between barriers while the stream does not respond. A leader without a quorum stores them
+	// all and commits none, and its server must discard them one by one when it rejoins.
+	unansweredBackoff = time.Second
+	// partitionedBackoff replaces unansweredBackoff for a service that receives nothing from other nodes.
+	partitionedBackoff = 4 * time.Second
 
-	// barrierSpacing limits the cost of many unknown clients: at most 100 barriers a
-	// second, which all callers share.
-	barrierSpacing = 10 * time.Millisecond
-	// barrierPatience is the time after which a barrier on demand counts as lost, and
+	// minBarrierInterval limits the cost of many unknown clients to 100 barriers a second, which all callers share.
+	minBarrierInterval = 10 * time.Millisecond
+	// barrierTimeout is the time after which a barrier on demand counts as lost, and
 	// another one begins.
-	barrierPatience = 250 * time.Millisecond
+	barrierTimeout = 250 * time.Millisecond
 )
 
-// claim states that a boot may decide from its View for the length of its lease. A
-// boot also sends its claim as a message to request a barrier.
-type claim struct {
+// leaseClaim states that a boot (one run of a service process) may decide from its View for the length of its lease. A boot
+// also publishes its claim to request a barrier.
+type leaseClaim struct {
 	Instance string
 	Boot     string
 	Lease    time.Duration
@@ -57,7 +54,7 @@ type claim struct {
 // MarshalText writes a claim as one line: instance, boot, lease, and the token, or a
 // plus sign and the age. Claims are short, because every server syncs a record with the
 // claims of all services each second. An idle cluster writes hardly anything else.
-func (c claim) MarshalText() ([]byte, error) {
+func (c leaseClaim) MarshalText() ([]byte, error) {
 	line := c.Instance + " " + c.Boot + " " + c.Lease.String()
 	switch {
 	case c.Token != "":
@@ -69,12 +66,12 @@ func (c claim) MarshalText() ([]byte, error) {
 }
 
 // UnmarshalText reads the output of MarshalText.
-func (c *claim) UnmarshalText(line []byte) (err error) {
+func (c *leaseClaim) UnmarshalText(line []byte) (err error) {
 	f := strings.Fields(string(line))
 	if len(f) < 3 || len(f) > 4 {
 		return fmt.Errorf("claim %.100q", line)
 	}
-	*c = claim{Instance: f[0], Boot: f[1]}
+	*c = leaseClaim{Instance: f[0], Boot: f[1]}
 	if c.Lease, err = time.ParseDuration(f[2]); err != nil || len(f) == 3 {
 		return err
 	}
@@ -88,319 +85,315 @@ func (c *claim) UnmarshalText(line []byte) (err error) {
 }
 
 // node returns the node of the boot.
-func (c claim) node() string {
+func (c leaseClaim) node() string {
 	_, node, _ := strings.Cut(c.Instance, "-")
 	return node
 }
 
-// barriers has the barriers that are under way, and the requests of other services. View.mu
-// guards it.
-type barriers struct {
-	us      claim            // this boot, and the length of its lease now; 0: it may have none
-	service bool             // it is a service, and no command
-	open    map[string]began // by token: barriers that the feed has not delivered yet
-	past    uint64           // the next barrier must be stored behind this sequence: see setback.go
-	proven  time.Time        // start of the newest own barrier that the feed has delivered
+// barrierTracker tracks the barriers in flight and the renewal requests of other services. View.mu guards it.
+type barrierTracker struct {
+	self      leaseClaim              // this boot and its current lease length; 0: it may not hold a lease
+	isService bool                    // true for a service, false for a CLI command
+	inflight  map[string]barrierStart // by token: barriers that the feed has not delivered yet
+	minSeq    uint64                  // the next barrier must get a higher sequence number than this: see rollback.go
+	provenAt  time.Time               // start of the newest own barrier that the feed has delivered
 
-	wanted bool          // somebody waits for a barrier on demand that has not begun
-	newest string        // token of the last barrier begun on demand
-	begun  time.Time     // its start
-	demand chan struct{} // wakes keepLease
-	inbox  string        // acknowledgements arrive at <inbox>.<token>
+	demandPending   bool          // a caller waits for an on-demand barrier that has not started
+	demandToken     string        // token of the last on-demand barrier
+	demandStartedAt time.Time     // start time of the last on-demand barrier
+	wakeCh          chan struct{} // wakes keepLease
+	inbox           string        // acknowledgements arrive at <inbox>.<token>
 
-	asked   string           // token of the last request for a renewal
-	askedAt time.Time        // time of that request
-	waiting time.Time        // time of our first unproven request that this boot may answer itself: the turns count from it; zero: none
-	writer  string           // instance that wrote the newest shared record; "": unknown
-	written string           // token of the last request for which this boot has written a record
-	asks    map[string]asker // boot -> its request, ours included, until the feed has delivered the token
-	carried map[string]asker // boot -> the last claim that this boot has written for it
-	stored  []storedBarrier
-	sent    time.Time // time of the last barrier that the stream has not answered yet
-	others  time.Time // time of the last message from a service of another node
+	renewToken       string                // token of the last request for a renewal
+	renewRequestedAt time.Time             // time of that request
+	waitingSince     time.Time             // time of the first pending request that this boot may serve itself; write delays count from it
+	lastWriter       string                // instance that wrote the newest shared record; "": unknown
+	writtenToken     string                // token of the last request for which this boot has written a record
+	requests         map[string]timedClaim // pending renewal requests by boot, including ours, until the feed delivers the token
+	writtenClaims    map[string]timedClaim // boot -> the last claim that this boot has written for it
+	stored           []storedBarrier
+	unansweredSince  time.Time // time of the last barrier that the stream has not answered yet
+	lastPeerContact  time.Time // time of the last message from a service of another node
 }
 
-// began is the beginning of a barrier.
-type began struct {
-	at   time.Time
-	past uint64 // the stream had reached this sequence before
+// barrierStart records when a barrier started.
+type barrierStart struct {
+	at     time.Time
+	minSeq uint64 // the stream had reached this sequence before
 }
 
-// asker is a claim that a boot has sent, or that was written for it.
-type asker struct {
-	claim
+// timedClaim is a claim with the time at which it was received or written.
+type timedClaim struct {
+	leaseClaim
 	at time.Time
 }
 
 // storedBarrier is one of our barriers that JetStream has acknowledged but the feed
 // has not delivered.
 type storedBarrier struct {
-	start time.Time // of the barrier
-	at    time.Time // of the acknowledgement
+	start   time.Time // of the barrier
+	ackedAt time.Time // of the acknowledgement
 }
 
-func newBarriers(us claim) barriers {
-	return barriers{
-		us: us, service: us.Lease != 0, open: map[string]began{}, demand: make(chan struct{}, 1),
-		asks: map[string]asker{}, carried: map[string]asker{},
+func newBarrierTracker(us leaseClaim) barrierTracker {
+	return barrierTracker{
+		self: us, isService: us.Lease != 0, inflight: map[string]barrierStart{}, wakeCh: make(chan struct{}, 1),
+		requests: map[string]timedClaim{}, writtenClaims: map[string]timedClaim{},
 	}
 }
 
-// look wakes keepLease.
-func (b *barriers) look() {
+// wakeLoop wakes keepLease.
+func (b *barrierTracker) wakeLoop() {
 	select {
-	case b.demand <- struct{}{}:
+	case b.wakeCh <- struct{}{}:
 	default:
 	}
 }
 
-// drop forgets every proof, and the barriers that are under way.
-func (b *barriers) drop() {
-	b.proven, b.stored, b.waiting = time.Time{}, nil, time.Time{}
-	clear(b.open)
+// reset discards all proofs and the barriers in flight.
+func (b *barrierTracker) reset() {
+	b.provenAt, b.stored, b.waitingSince = time.Time{}, nil, time.Time{}
+	clear(b.inflight)
 }
 
-// rename continues as another boot, with a lease of this length.
-func (b *barriers) rename(boot string, length time.Duration) {
-	delete(b.asks, b.us.Boot)
-	delete(b.carried, b.us.Boot)
-	b.us.Boot, b.us.Lease = boot, length
+// switchBoot continues as another boot, with a lease of this length.
+func (b *barrierTracker) switchBoot(boot string, length time.Duration) {
+	delete(b.requests, b.self.Boot)
+	delete(b.writtenClaims, b.self.Boot)
+	b.self.Boot, b.self.Lease = boot, length
 }
 
-// step is the next action for the proofs. Only one of its fields is set.
-type step struct {
-	demand bool          // begin a barrier on demand
-	ask    bool          // request a renewal
-	write  bool          // write a shared record
-	rest   time.Duration // do nothing, and check again after this time
+// renewStep is the next action of the lease renewal loop. Only one field is set.
+type renewStep struct {
+	startOnDemand  bool          // begin a barrier on demand
+	requestRenewal bool          // request a renewal
+	writeShared    bool          // write a shared record
+	wait           time.Duration // do nothing, and check again after this time
 }
 
-// next returns the next action for the proofs.
+// nextStep returns the next action of the lease renewal loop.
 //
-// Only one barrier on demand is under way at a time. It began before later callers
-// asked, so it proves nothing to them. They share the next one, which begins when the
-// first is proven. Otherwise many unknown clients on a busy machine could cause a
-// queue of barriers that slows all of them. A barrier that is not proven in time
-// counts as lost.
+// Only one on-demand barrier is in flight at a time. It started before later callers arrived, so it proves nothing to
+// them. They share the next one, which starts when the first is proven. Otherwise many unknown clients on a busy
+// machine could queue up barriers and slow everyone down. A barrier that is not proven in time counts as lost.
 //
 // All services share a renewal: each sends a request to the service that wrote the last
 // shared record, and that one writes the next. If a service does not receive its token,
 // it asks everybody. Then the first service by name writes, and the next one if that
 // does not help.
-func (b *barriers) next(now time.Time) step {
-	rest := renewEvery
-	soon := func(d time.Duration) { rest = min(rest, max(d, time.Millisecond)) }
-	if b.wanted {
-		age := now.Sub(b.begun)
-		_, unproven := b.open[b.newest]
+func (b *barrierTracker) nextStep(now time.Time) renewStep {
+	rest := renewInterval
+	wakeWithin := func(d time.Duration) { rest = min(rest, max(d, time.Millisecond)) }
+	if b.demandPending {
+		age := now.Sub(b.demandStartedAt)
+		_, unproven := b.inflight[b.demandToken]
 		switch {
-		case unproven && age < barrierPatience:
-			soon(barrierPatience - age)
-		case age < barrierSpacing:
-			soon(barrierSpacing - age)
-		case b.patience(now) > 0:
-			soon(b.patience(now))
+		case unproven && age < barrierTimeout:
+			wakeWithin(barrierTimeout - age)
+		case age < minBarrierInterval:
+			wakeWithin(minBarrierInterval - age)
+		case b.backoffLeft(now) > 0:
+			wakeWithin(b.backoffLeft(now))
 		default:
-			return step{demand: true}
+			return renewStep{startOnDemand: true}
 		}
 	}
-	if b.us.Lease == 0 {
-		return step{rest: rest}
+	if b.self.Lease == 0 {
+		return renewStep{wait: rest}
 	}
-	every := min(renewEvery, b.us.Lease/4)
-	others := b.asksBefore(now, "")
-	age := now.Sub(b.proven)
-	again := min(renewAgain, every) - now.Sub(b.askedAt)
+	interval := min(renewInterval, b.self.Lease/4)
+	others := b.countRequestsBefore(now, "")
+	age := now.Sub(b.provenAt)
+	again := min(renewRetryInterval, interval) - now.Sub(b.renewRequestedAt)
 	// A clock that is up to a quarter behind the others' does not cause a second renewal.
-	switch beat := every/4 + bus.Beat(b.proven.Add(every/4), every); {
-	case age < beat && (others == 0 || now.Sub(b.askedAt) < every/2):
-		soon(beat - age)
-		if others > 0 { // they ask this service
-			soon(every/2 - now.Sub(b.askedAt))
+	switch beat := interval/4 + bus.Beat(b.provenAt.Add(interval/4), interval); {
+	case age < beat && (others == 0 || now.Sub(b.renewRequestedAt) < interval/2):
+		wakeWithin(beat - age)
+		if others > 0 { // other services are waiting for this one to write
+			wakeWithin(interval/2 - now.Sub(b.renewRequestedAt))
 		}
 	case again > 0:
-		soon(again)
+		wakeWithin(again)
 	default:
-		return step{ask: true}
+		return renewStep{requestRenewal: true}
 	}
-	if _, unproven := b.open[b.asked]; unproven && !b.waiting.IsZero() && b.written != b.asked {
-		wait := max(b.turn(now, every).Sub(now), b.patience(now))
+	if _, unproven := b.inflight[b.renewToken]; unproven && !b.waitingSince.IsZero() && b.writtenToken != b.renewToken {
+		wait := max(b.writeTime(now, interval).Sub(now), b.backoffLeft(now))
 		if wait <= 0 {
-			return step{write: true}
+			return renewStep{writeShared: true}
 		}
-		soon(wait)
+		wakeWithin(wait)
 	}
-	return step{rest: rest}
+	return renewStep{wait: rest}
 }
 
-// turn returns the time at which this service writes a shared record, if none has arrived
+// writeTime returns the time at which this service writes a shared record, if none has arrived
 // by then.
-func (b *barriers) turn(now time.Time, every time.Duration) time.Time {
-	turn := b.waiting.Add(firstTurn)
+func (b *barrierTracker) writeTime(now time.Time, interval time.Duration) time.Time {
+	turn := b.waitingSince.Add(firstWriterDelay)
 	switch {
-	case b.writer == "":
-		turn = turn.Add(time.Duration(b.asksBefore(now, b.us.Instance)) * nextTurn)
-	case b.writer != b.us.Instance: // it may write at the same moment
-		turn = turn.Add(firstTurn + time.Duration(b.asksBefore(now, b.us.Instance))*nextTurn)
-	case b.awaitsAsk(now, 2*every): // its clock may be behind ours
-		turn = b.waiting.Add(every / 4)
+	case b.lastWriter == "":
+		turn = turn.Add(time.Duration(b.countRequestsBefore(now, b.self.Instance)) * nextWriterDelay)
+	case b.lastWriter != b.self.Instance: // it may write at the same moment
+		turn = turn.Add(firstWriterDelay + time.Duration(b.countRequestsBefore(now, b.self.Instance))*nextWriterDelay)
+	case b.expectsRequest(now, 2*interval): // the other service's clock may be behind
+		turn = b.waitingSince.Add(interval / 4)
 	}
-	if first := b.askedAt.Add(firstTurn); turn.Before(first) {
+	if first := b.renewRequestedAt.Add(firstWriterDelay); turn.Before(first) {
 		turn = first
 	}
 	return turn
 }
 
-// patience returns how long the stream may still take to answer the last barrier before
-// the next one is sent; 0 or less: send it now.
-func (b *barriers) patience(now time.Time) time.Duration {
-	if b.sent.IsZero() {
+// backoffLeft returns how long to keep waiting for the stream's response to the last barrier before sending the next. Zero
+// or less means send now.
+func (b *barrierTracker) backoffLeft(now time.Time) time.Duration {
+	if b.unansweredSince.IsZero() {
 		return 0
 	}
-	patience := unanswered
-	if b.service && now.Sub(b.others) > askGood {
-		patience = cutOff
+	backoff := unansweredBackoff
+	if b.isService && now.Sub(b.lastPeerContact) > renewRequestTTL {
+		backoff = partitionedBackoff
 	}
-	return patience - now.Sub(b.sent)
+	return backoff - now.Sub(b.unansweredSince)
 }
 
-// asksBefore returns the number of other boots with a current request whose name is
-// before instance; "" counts all.
-func (b *barriers) asksBefore(now time.Time, instance string) (n int) {
-	for boot, a := range b.asks {
-		if boot != b.us.Boot && now.Sub(a.at) < askGood && (instance == "" || a.Instance < instance) {
+// countRequestsBefore counts the other boots with a valid renewal request whose instance name sorts before instance. An empty
+// instance counts all.
+func (b *barrierTracker) countRequestsBefore(now time.Time, instance string) (n int) {
+	for boot, a := range b.requests {
+		if boot != b.self.Boot && now.Sub(a.at) < renewRequestTTL && (instance == "" || a.Instance < instance) {
 			n++
 		}
 	}
 	return n
 }
 
-// awaitsAsk reports whether a boot for which this one has just written a record, at most
-// patience ago, has not asked again.
-func (b *barriers) awaitsAsk(now time.Time, patience time.Duration) bool {
-	for boot, a := range b.carried {
-		if _, asks := b.asks[boot]; !asks && boot != b.us.Boot && now.Sub(a.at) < patience {
+// expectsRequest reports whether a boot that was included in a record written within the window has not yet requested its
+// next renewal.
+func (b *barrierTracker) expectsRequest(now time.Time, window time.Duration) bool {
+	for boot, a := range b.writtenClaims {
+		if _, asks := b.requests[boot]; !asks && boot != b.self.Boot && now.Sub(a.at) < window {
 			return true
 		}
 	}
 	return false
 }
 
-// begin starts a barrier on demand. It serves everybody who asked before.
-func (b *barriers) begin(token string, now time.Time) claim {
-	b.wanted, b.newest, b.begun = false, token, now
-	return b.start(token, now)
+// startOnDemand starts an on-demand barrier, which serves all callers that were already waiting.
+func (b *barrierTracker) startOnDemand(token string, now time.Time) leaseClaim {
+	b.demandPending, b.demandToken, b.demandStartedAt = false, token, now
+	return b.trackToken(token, now)
 }
 
-// ask starts a renewal. It returns the request, and the instance that must get it, or
-// everybody.
-func (b *barriers) ask(token string, now time.Time) (c claim, to string) {
-	_, unanswered := b.open[b.asked]
-	if to = b.writer; to == "" || unanswered || now.Sub(b.proven) > askGood {
-		to = everybody
+// startRenewal starts a lease renewal. It returns the request and its recipient: one instance, or allInstances.
+func (b *barrierTracker) startRenewal(token string, now time.Time) (c leaseClaim, to string) {
+	_, unanswered := b.inflight[b.renewToken]
+	if to = b.lastWriter; to == "" || unanswered || now.Sub(b.provenAt) > renewRequestTTL {
+		to = allInstances
 	}
-	b.asked, b.askedAt = token, now
-	if b.waiting.IsZero() && (to == everybody || to == b.us.Instance) {
-		b.waiting = now
+	b.renewToken, b.renewRequestedAt = token, now
+	if b.waitingSince.IsZero() && (to == allInstances || to == b.self.Instance) {
+		b.waitingSince = now
 	}
-	c = b.start(token, now)
-	b.asks[c.Boot] = asker{c, now}
+	c = b.trackToken(token, now)
+	b.requests[c.Boot] = timedClaim{c, now}
 	return c, to
 }
 
-// start stores the time at which a token was made: its proof counts from then.
-func (b *barriers) start(token string, now time.Time) claim {
-	maps.DeleteFunc(b.open, func(_ string, s began) bool { return now.Sub(s.at) > 3*Longest })
-	b.open[token] = began{now, b.past}
-	c := b.us
+// trackToken records when a token was created. The resulting lease counts from that time.
+func (b *barrierTracker) trackToken(token string, now time.Time) leaseClaim {
+	maps.DeleteFunc(b.inflight, func(_ string, s barrierStart) bool { return now.Sub(s.at) > 3*Longest })
+	b.inflight[token] = barrierStart{now, b.minSeq}
+	c := b.self
 	c.Token = token
 	return c
 }
 
-// shared returns the claims for all current requests. Their record replaces the previous
+// sharedClaims returns the claims for all current requests. Their record replaces the previous
 // one under its key. A writer whose View loads now sees only this record, so it also
 // copies the boots of the previous one whose leases may still run.
-func (b *barriers) shared(now time.Time) (claims []claim) {
-	b.written = b.asked
-	for boot, a := range b.asks {
-		if now.Sub(a.at) > askGood {
+func (b *barrierTracker) sharedClaims(now time.Time) (claims []leaseClaim) {
+	b.writtenToken = b.renewToken
+	for boot, a := range b.requests {
+		if now.Sub(a.at) > renewRequestTTL {
 			continue
 		}
-		claims = append(claims, a.claim)
-		b.carried[boot] = asker{a.claim, now}
+		claims = append(claims, a.leaseClaim)
+		b.writtenClaims[boot] = timedClaim{a.leaseClaim, now}
 	}
-	for boot, a := range b.carried {
+	for boot, a := range b.writtenClaims {
 		age := now.Sub(a.at)
 		switch {
 		case age == 0: // added above
 		case age > a.Lease+2*stream.ClockTolerance:
-			delete(b.carried, boot)
+			delete(b.writtenClaims, boot)
 		default:
 			a.Token, a.Age = "", age
-			claims = append(claims, a.claim)
+			claims = append(claims, a.leaseClaim)
 		}
 	}
 	return claims
 }
 
-// heard notes a request of another boot.
-func (b *barriers) heard(c claim, now time.Time) {
-	maps.DeleteFunc(b.asks, func(_ string, a asker) bool { return now.Sub(a.at) > askGood })
-	b.asks[c.Boot] = asker{c, now}
-	b.touch(c, now)
-	b.look()
+// addRequest records another boot's renewal request.
+func (b *barrierTracker) addRequest(c leaseClaim, now time.Time) {
+	maps.DeleteFunc(b.requests, func(_ string, a timedClaim) bool { return now.Sub(a.at) > renewRequestTTL })
+	b.requests[c.Boot] = timedClaim{c, now}
+	b.markPeerContact(c, now)
+	b.wakeLoop()
 }
 
-// touch notes that another node is in touch with this one.
-func (b *barriers) touch(c claim, now time.Time) {
-	if c.node() != b.us.node() {
-		b.others = now
+// markPeerContact records when a message from another node was last received.
+func (b *barrierTracker) markPeerContact(c leaseClaim, now time.Time) {
+	if c.node() != b.self.node() {
+		b.lastPeerContact = now
 	}
 }
 
-// forget deletes what is known of a boot that has given up its lease.
-func (b *barriers) forget(c claim) {
-	delete(b.asks, c.Boot)
-	delete(b.carried, c.Boot)
-	if c.Instance == b.writer {
-		b.writer = ""
+// removeBoot deletes what is known of a boot that has given up its lease.
+func (b *barrierTracker) removeBoot(c leaseClaim) {
+	delete(b.requests, c.Boot)
+	delete(b.writtenClaims, c.Boot)
+	if c.Instance == b.lastWriter {
+		b.lastWriter = ""
 	}
 }
 
-// answered notes JetStream's answer to a barrier.
-func (b *barriers) answered(token string, now time.Time) {
-	if start, ok := b.open[token]; ok && b.proven.Before(start.at) {
+// markStored records JetStream's publish acknowledgement of a barrier.
+func (b *barrierTracker) markStored(token string, now time.Time) {
+	if start, ok := b.inflight[token]; ok && b.provenAt.Before(start.at) {
 		b.stored = append(b.stored, storedBarrier{start.at, now})
 	}
 }
 
-// early reports whether a barrier was stored before a place that the stream had reached
-// when the barrier began. So the servers have lost that place.
-func (b *barriers) early(token string, seq uint64) bool {
-	s, ok := b.open[token]
-	return ok && seq <= s.past
+// isSeqReused reports whether a barrier was stored at a sequence number that the stream had already reached when the barrier
+// started. That means the servers have lost records.
+func (b *barrierTracker) isSeqReused(token string, seq uint64) bool {
+	s, ok := b.inflight[token]
+	return ok && seq <= s.minSeq
 }
 
-// delivered handles the token of a barrier that the feed has delivered at the stream's
+// markDelivered handles the token of a barrier that the feed has delivered at the stream's
 // time at. It reports whether this is a new proof. The error means that the clocks differ.
-func (b *barriers) delivered(token string, at, now time.Time) (proves bool, err error) {
-	s, ok := b.open[token]
+func (b *barrierTracker) markDelivered(token string, at, now time.Time) (proves bool, err error) {
+	s, ok := b.inflight[token]
 	if !ok {
 		return false, nil
 	}
 	start := s.at
 	if at.Before(start.Add(-stream.ClockTolerance)) || at.After(now.Add(stream.ClockTolerance)) {
 		return false, fmt.Errorf("%w: clock: stream %s says %s, this machine %s", errUntrusted,
-			followed, at.Format(time.RFC3339Nano), now.UTC().Format(time.RFC3339Nano))
+			usersStream, at.Format(time.RFC3339Nano), now.UTC().Format(time.RFC3339Nano))
 	}
-	if b.proven.Before(start) {
-		b.proven = start
+	if b.provenAt.Before(start) {
+		b.provenAt = start
 	}
-	b.stored = slices.DeleteFunc(b.stored, func(s storedBarrier) bool { return !b.proven.Before(s.start) })
-	delete(b.open, token)
-	if !start.Before(b.waiting) && token != b.newest { // a barrier on demand serves nobody else
-		b.waiting = time.Time{}
+	b.stored = slices.DeleteFunc(b.stored, func(s storedBarrier) bool { return !b.provenAt.Before(s.start) })
+	delete(b.inflight, token)
+	if !start.Before(b.waitingSince) && token != b.demandToken { // an on-demand barrier renews no other service's lease
+		b.waitingSince = time.Time{}
 	}
-	b.look()
+	b.wakeLoop()
 	return true, nil
 }

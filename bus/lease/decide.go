@@ -7,15 +7,14 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// Decide calls decide with the records as they are now. Its answer is right at the moment at
-// which Decide returns it: the lease has run all the time, also if the process was paused.
-// Otherwise the error is Unavailable. (A View without leases has just made a barrier.)
+// Decide calls decide with the current state. The result is valid at the moment Decide returns: the lease was held
+// throughout, even if the process was paused. Otherwise the error is Unavailable. (A View without leases must have just
+// run a barrier.)
 //
-// From before the decision until release is called, no change of the user's access is
-// acknowledged. So when such a change returns, nothing follows any more from a decision on
-// the old state. Call release when the effect of the decision has ended. It is never nil, and
-// may be called repeatedly.
-func (v *View) Decide(user bus.UserKey, decide func(now access.State) error) (release func(), err error) {
+// From before the decision until release is called, no change of the user's access is acknowledged. So when such a
+// change returns, no decision on the old state can still take effect. Call release when the effect of the decision has
+// ended. It is never nil, and may be called repeatedly.
+func (v *View) Decide(user bus.UserKey, decide func(state access.State) error) (release func(), err error) {
 	release = v.Hold(user)
 	decided := false
 	defer func() {
@@ -28,16 +27,16 @@ func (v *View) Decide(user bus.UserKey, decide func(now access.State) error) (re
 	return release, err
 }
 
-// Recheck is Decide for a user who is held already, or whose decision has no effect but an
-// answer. Who decides often about one user may ask v.Access instead of now.Access: it is
-// computed only once for each change.
-func (v *View) Recheck(decide func(now access.State) error) error {
+// Recheck is Decide without a hold, for a user who is already held or a decision that has no side effect. Callers that
+// check one user often may use v.Access instead of the state's Access method, because it is cached until the next
+// change.
+func (v *View) Recheck(decide func(state access.State) error) error {
 	at := v.cfg.Now()
 	v.mu.RLock()
 	until, _ := v.leaseAt(at)
-	now := v.data.At(at, v.levels.proven)
+	state := v.data.At(at, v.levels.proven)
 	v.mu.RUnlock()
-	err := decide(now)
+	err := decide(state)
 	if v.cfg.Lease != 0 && !v.Lasts(until) {
 		return bus.E(bus.Unavailable, "this node cannot decide now: %s", v.Fault()).WithHint("unibusctl cluster status")
 	}

@@ -14,39 +14,39 @@ import (
 
 // Holder is one boot of a service that decides from a View.
 type Holder struct {
-	Instance string
-	Boot     string
-	Service  string
-	Node     string
-	Lease    time.Duration
-	left     time.Duration // longest possible rest of its lease when a change began to wait for it
-	until    time.Time     // the end of that time, by the clock of the waiting process
+	Instance    string
+	Boot        string
+	Service     string
+	Node        string
+	Lease       time.Duration
+	leaseLeft   time.Duration // upper bound of the remaining lease when a change began to wait for this holder
+	leaseExpiry time.Time     // when that remaining lease ends, by the waiting process's clock
 }
 
-// holders has every boot with a barrier in the stream.
-type holders map[string]*holder
+// holderSet maps the ID of every boot with a barrier in the stream to its lease state.
+type holderSet map[string]*holderState
 
-// holder describes a boot that decides from a View, as far as the stream shows it.
-type holder struct {
-	claim
-	released time.Time // zero: it has not released its lease
-	first    uint64    // sequence of the first barrier seen
-	firstAt  time.Time // its stream time
-	at       time.Time // stream time of the newest barrier
+// holderState describes a boot that decides from a View, as far as the stream shows it.
+type holderState struct {
+	leaseClaim
+	releasedAt    time.Time // zero: it has not released its lease
+	firstSeq      uint64    // sequence of the first barrier seen
+	firstAt       time.Time // its stream time
+	lastBarrierAt time.Time // stream time of the newest barrier
 }
 
-// leftAt returns the longest time for which the boot's lease may still run at that
+// leaseLeftAt returns the longest time for which the boot's lease may still run at that
 // moment. The lease began no later than the newest barrier, by a clock that may be
 // behind ours.
-func (h *holder) leftAt(at time.Time) time.Duration {
-	if !h.released.IsZero() || h.Lease == 0 {
+func (h *holderState) leaseLeftAt(at time.Time) time.Duration {
+	if !h.releasedAt.IsZero() || h.Lease == 0 {
 		return 0
 	}
-	return min(max(0, h.Lease+stream.ClockTolerance-at.Sub(h.at)), h.Lease)
+	return min(max(0, h.Lease+stream.ClockTolerance-at.Sub(h.lastBarrierAt)), h.Lease)
 }
 
-// where returns the boots for which wanted returns true, sorted by instance.
-func (hs holders) where(wanted func(*holder) bool) (out []Holder) {
+// filter returns the boots for which wanted returns true, sorted by instance.
+func (hs holderSet) filter(wanted func(*holderState) bool) (out []Holder) {
 	for _, h := range hs {
 		if wanted(h) {
 			service, node, _ := strings.Cut(h.Instance, "-")
@@ -57,45 +57,47 @@ func (hs holders) where(wanted func(*holder) bool) (out []Holder) {
 	return out
 }
 
-// at returns the boots that may still decide on the state before a change with this
+// activeAt returns the boots that may still decide on the state before a change with this
 // sequence and stream time.
-func (hs holders) at(seq uint64, at time.Time) []Holder {
-	out := hs.where(func(h *holder) bool {
+func (hs holderSet) activeAt(seq uint64, at time.Time) []Holder {
+	out := hs.filter(func(h *holderState) bool {
 		// A boot whose first barrier came after the change has loaded the change. The time
 		// distinguishes it from an older one, whose stream was recreated.
-		return (h.first <= seq || h.firstAt.Before(at)) && h.leftAt(at) > 0
+		return (h.firstSeq <= seq || h.firstAt.Before(at)) && h.leaseLeftAt(at) > 0
 	})
 	for i := range out {
-		out[i].left = hs[out[i].Boot].leftAt(at)
+		out[i].leaseLeft = hs[out[i].Boot].leaseLeftAt(at)
 	}
 	return out
 }
 
-// see stores a claim in a barrier record. A loaded record may have replaced older ones
-// under its key, so its boots may be older than the record.
-func (hs holders) see(c claim, r stream.Record, released, loading bool) {
+// addClaim records a claim from a barrier record. A loaded record may have replaced older ones under its key, so its boots
+// may be older than the record.
+func (hs holderSet) addClaim(c leaseClaim, r stream.Record, released, loading bool) {
 	h := hs[c.Boot]
 	if h == nil {
-		h = &holder{}
+		h = &holderState{}
 		hs[c.Boot] = h
-		maps.DeleteFunc(hs, func(_ string, h *holder) bool { return !h.at.IsZero() && r.At.Sub(h.at) > barrierTTL }) // their records have expired
+		maps.DeleteFunc(hs, func(_ string, h *holderState) bool {
+			return !h.lastBarrierAt.IsZero() && r.At.Sub(h.lastBarrierAt) > barrierTTL
+		}) // their records have expired
 	}
-	h.claim = c
-	if released && h.released.IsZero() {
-		h.released = r.At
+	h.leaseClaim = c
+	if released && h.releasedAt.IsZero() {
+		h.releasedAt = r.At
 	}
 	at, first := r.At.Add(-c.Age), r.Revision
 	if loading {
 		first = 1
 	}
-	if h.first == 0 || first < h.first {
-		h.first = first
+	if h.firstSeq == 0 || first < h.firstSeq {
+		h.firstSeq = first
 	}
 	if h.firstAt.IsZero() || at.Before(h.firstAt) {
 		h.firstAt = at
 	}
-	if at.After(h.at) {
-		h.at = at
+	if at.After(h.lastBarrierAt) {
+		h.lastBarrierAt = at
 	}
 }
 
@@ -105,12 +107,12 @@ func (v *View) Holders() []Holder {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	now := v.cfg.Now()
-	return v.known.where(func(h *holder) bool { return h.leftAt(now) > 0 })
+	return v.holders.filter(func(h *holderState) bool { return h.leaseLeftAt(now) > 0 })
 }
 
-// sawHolders stores the boots that a barrier record names, and returns the decoded
+// recordHolders stores the boots that a barrier record names, and returns the decoded
 // record. An error means that a service of a later level is running. The caller holds mu.
-func (v *View) sawHolders(r stream.Record, loading bool) (b barrierRecord, err error) {
+func (v *View) recordHolders(r stream.Record, loading bool) (b barrierRecord, err error) {
 	err = json.Unmarshal(r.Value, &b)
 	if b.V == 0 { // a probe
 		return barrierRecord{}, nil
@@ -123,18 +125,18 @@ func (v *View) sawHolders(r stream.Record, loading bool) (b barrierRecord, err e
 		return barrierRecord{}, fmt.Errorf("%w: %s writes at level %d, and this build knows %d to %d: install the release that the other nodes run", errUntrusted,
 			strings.TrimPrefix(r.Key, stream.BarrierPrefix), b.V, stream.FirstLevel, stream.NewestLevel)
 	}
-	if !loading { // a loaded one may be the rest of a trial
-		v.levels.see(b.V)
+	if !loading { // a loaded barrier may be left over from an aborted upgrade
+		v.levels.observe(b.V)
 	}
 	writer, shared := strings.CutPrefix(r.Key, sharedPrefix)
 	for _, c := range b.Claims {
 		if own := r.Key == c.ownKey(); own || shared {
-			v.known.see(c, r, own && b.Released, loading) // only a boot itself can release its lease, and only once
+			v.holders.addClaim(c, r, own && b.Released, loading) // only a boot itself can release its lease, and only once
 		}
 	}
 	writer, _, _ = strings.Cut(writer, "-")
-	if h := v.known[writer]; shared && h != nil {
-		v.barriers.writer = h.Instance
+	if h := v.holders[writer]; shared && h != nil {
+		v.barriers.lastWriter = h.Instance
 	}
 	return b, nil
 }

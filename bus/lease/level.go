@@ -10,19 +10,18 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// levels is what a View knows of the level of its cluster. View.mu guards it.
+// levelState is what a View knows about the cluster's storage format level. View.mu guards it.
 //
-// Only the metadata of the stream of the users say which level the cluster has. Barriers
-// carry the level of their writer. One of a higher level makes the View read the metadata
-// again, and nothing else: it may be the rest of a trial.
+// Only the metadata of the users stream define the cluster's level. Barriers carry the level of their writer. One with
+// a higher level only makes the View read the metadata again, because it may be left over from an aborted upgrade.
 //
 // Records of a new level are written only after the feed has delivered a barrier of that
 // level. Older builds give up their lease at such a barrier, so none of them decides on a
 // record that it cannot read.
-type levels struct {
-	marked stream.Level // in the metadata: barriers are written in it
-	proven stream.Level // of a barrier that the feed has delivered: records are written in it
-	doubt  bool         // a barrier has a higher level than marked
+type levelState struct {
+	inMetadata   stream.Level // level in the stream metadata; barriers are written at this level
+	proven       stream.Level // level of a barrier that the feed has delivered; records are written at this level
+	needsRefresh bool         // a barrier had a higher level than the metadata
 }
 
 // Level returns the level in which this process must write records, and settings of
@@ -33,45 +32,45 @@ func (v *View) Level() stream.Level {
 	return v.levels.proven
 }
 
-// see notes the level of a new barrier. The caller holds View.mu.
-func (l *levels) see(written stream.Level) {
-	l.doubt = l.doubt || written > l.marked
-	if written <= l.marked {
+// observe notes the level of a new barrier. The caller holds View.mu.
+func (l *levelState) observe(written stream.Level) {
+	l.needsRefresh = l.needsRefresh || written > l.inMetadata
+	if written <= l.inMetadata {
 		l.proven = max(l.proven, written)
 	}
 }
 
-// readMark reads the level in the metadata again, if a barrier has given a reason. If the
-// servers do not answer, the next barrier gives the same reason.
-func (v *View) readMark(ctx context.Context) {
+// refreshStreamLevel reads the level from the stream metadata again if a barrier had a higher one. If the request fails, the next
+// barrier triggers a retry.
+func (v *View) refreshStreamLevel(ctx context.Context) {
 	v.mu.Lock()
-	doubt := v.levels.doubt
-	v.levels.doubt = false
+	doubt := v.levels.needsRefresh
+	v.levels.needsRefresh = false
 	v.mu.Unlock()
 	if !doubt {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, hurried)
+	ctx, cancel := context.WithTimeout(ctx, urgentRequestTimeout)
 	defer cancel()
-	s, err := v.js.Stream(ctx, followed)
+	s, err := v.js.Stream(ctx, usersStream)
 	if err != nil {
 		return
 	}
 	if level, err := stream.LevelOf(s.CachedInfo().Config); err == nil {
 		v.log.Info("an operator has raised the level of the cluster", "level", level)
-		v.setMark(level)
+		v.setStreamLevel(level)
 	}
 }
 
-func (v *View) setMark(level stream.Level) {
+func (v *View) setStreamLevel(level stream.Level) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.levels.marked = max(v.levels.marked, level)
+	v.levels.inMetadata = max(v.levels.inMetadata, level)
 }
 
-// newBoot returns a name for a run of a process. It ends in the newest level that this
-// build knows. The first release has no such end, and copies those of others unread.
-func newBoot() string { return randomHex(8) + "_" + strconv.Itoa(int(stream.NewestLevel)) }
+// newBootID returns an ID for one run of a process. Its suffix is the newest level that this build supports. The first
+// release has no suffix, and copies the IDs of others without parsing them.
+func newBootID() string { return randomHex(8) + "_" + strconv.Itoa(int(stream.NewestLevel)) }
 
 // Knows returns the newest level that the build of this boot can read.
 func (h Holder) Knows() stream.Level {
@@ -83,7 +82,7 @@ func (h Holder) Knows() stream.Level {
 	return stream.Level(n)
 }
 
-// Upgrade tells how far a cluster is on the way to the newest level.
+// Upgrade describes the progress of a cluster's upgrade to the newest level.
 type Upgrade struct {
 	Level stream.Level
 	Older []string // services of an older release, which would lose their lease at the newest level
@@ -122,10 +121,10 @@ func (v *View) RaiseLevel(ctx context.Context, raised func(stream string)) error
 		if changed {
 			raised(name)
 		}
-		if name != followed {
+		if name != usersStream {
 			continue
 		}
-		v.setMark(stream.NewestLevel)
+		v.setStreamLevel(stream.NewestLevel)
 		if err := v.Barrier(ctx); err != nil {
 			return err
 		}

@@ -23,20 +23,20 @@ func (v *View) Nodes(ctx context.Context) ([]string, error) {
 	defer v.mu.RUnlock()
 	switch {
 	case errors.Is(err, sys.ErrNoMembers): // until the upgrade has reached the servers
-		return v.known.beside(peers), nil
+		return v.holders.withServiceNodes(peers), nil
 	case err != nil:
 		return nil, bus.E(bus.Unavailable, "the servers do not list the nodes: %w", err)
 	}
 	now := v.cfg.Now()
-	return countedNodes(peers, members, v.known.where(func(h *holder) bool { return h.leftAt(now) > 0 }))
+	return requiredNodes(peers, members, v.holders.filter(func(h *holderState) bool { return h.leaseLeftAt(now) > 0 }))
 }
 
 // OnNode reports whether the holder is a service, whose Node is a node of the cluster.
 func (h Holder) OnNode() bool { return h.Service == "authcallout" || h.Service == "membership" }
 
-// countedNodes returns the nodes that must answer for a proof: the members of the cluster, and
+// requiredNodes returns the nodes that must answer for a proof: the members of the cluster, and
 // any removed one whose services still decide. peers are those with a replica of the users.
-func countedNodes(peers []string, members sys.Members, deciding []Holder) ([]string, error) {
+func requiredNodes(peers []string, members sys.Members, deciding []Holder) ([]string, error) {
 	nodes := slices.Concat(peers, members.Names)
 	for _, h := range deciding {
 		if h.OnNode() {
@@ -45,20 +45,20 @@ func countedNodes(peers []string, members sys.Members, deciding []Holder) ([]str
 	}
 	slices.Sort(nodes)
 	if nodes = slices.Compact(nodes); len(nodes) < members.Size {
-		return nil, bus.E(bus.Unavailable, "the cluster has %d nodes, and only %d are known by name until it has a leader again", members.Size, len(nodes)).
+		return nil, bus.E(bus.Unavailable,
+			"the cluster has %d nodes, and only %d are known by name until it has a leader again", members.Size, len(nodes)).
 			WithHint("unibusctl cluster status")
 	}
 	return nodes, nil
 }
 
-// beside adds the other nodes with services to those that have the replicas, as long as their
-// barriers have not expired. If a replica has no node, somebody has just removed the node, whose
-// barriers are still there.
-func (hs holders) beside(peers []string) []string {
+// withServiceNodes adds the other nodes that run services to the nodes with replicas, as long as their barriers have not expired.
+// With too few peers it adds none: a node has just been removed, and its barriers are still there.
+func (hs holderSet) withServiceNodes(peers []string) []string {
 	if len(peers) < stream.Replicas {
 		return peers
 	}
-	for _, h := range hs.where(func(*holder) bool { return true }) {
+	for _, h := range hs.filter(func(*holderState) bool { return true }) {
 		if h.OnNode() && !slices.Contains(peers, h.Node) {
 			peers = append(peers, h.Node)
 		}

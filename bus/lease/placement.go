@@ -19,40 +19,40 @@ import (
 // to notice that and to reload. So a service leaves its own node only for a fault.
 
 const (
-	// placeSoon is the time after which a feed that is on another node by chance tries our own.
-	placeSoon = time.Second
-	// placeAgain is that time for a feed that has left our own node.
-	placeAgain = 30 * time.Second
-	// placeRepaired is that time if our own replica provably lacks a record.
-	placeRepaired = 10 * time.Minute
-	// placeTimeout limits one such attempt. The old feed works meanwhile.
-	placeTimeout = 10 * time.Second
-	// maxMisses is the number of attempts after which the last replica that may be complete
+	// localFeedDelay is the delay before a feed that landed on another node by chance tries the local node.
+	localFeedDelay = time.Second
+	// localFeedRetryDelay is the delay before a feed that has left the local node tries it again.
+	localFeedRetryDelay = 30 * time.Second
+	// localFeedRepairDelay is the delay before trying the local node again if its replica provably lacks a record.
+	localFeedRepairDelay = 10 * time.Minute
+	// localFeedTimeout limits one attempt to open a consumer on the local node. The old feed keeps running meanwhile.
+	localFeedTimeout = 10 * time.Second
+	// maxFailedAttempts is the number of attempts after which the last replica that may be complete
 	// counts as unreadable.
-	maxMisses = 3
+	maxFailedAttempts = 3
 )
 
-// placement is what a View has learnt about the replicas since its last proven feed. Only follow
+// placement is what a View has learnt about the replicas since its last proven feed. Only followStream
 // uses it.
 type placement struct {
-	place    int            // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
-	lacking  []string       // nodes whose replica lacks a record
-	outdated bool           // lacking has only nodes for which that is proven: see errOutdated
-	misses   int            // failed attempts since a majority was found lacking
-	local    *stream.Reader // a consumer on our own node for the next attempt; may be nil
+	replicaIndex   int            // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
+	incomplete     []string       // nodes whose replica lacks a record
+	outdated       bool           // lacking has only nodes for which that is proven: see errReplicaOutdated
+	failedAttempts int            // failed attempts since a majority was found lacking
+	localReader    *stream.Reader // a consumer on our own node for the next attempt; may be nil
 }
 
-// holes returns the number of replicas that lack a record, or stream.Replicas if no other one is
-// left to try. One bad disk never gives that, however often its replica is read.
-func (p *placement) holes(c *jetstream.ClusterInfo) int {
-	if len(p.lacking) > stream.Replicas/2 && (len(p.untried(c)) == 0 || p.misses >= maxMisses) {
+// countIncomplete returns the number of replicas that lack a record, or stream.Replicas if none is left to try. A single bad disk
+// never yields stream.Replicas, however often its replica is read.
+func (p *placement) countIncomplete(c *jetstream.ClusterInfo) int {
+	if len(p.incomplete) > stream.Replicas/2 && (len(p.candidateNodes(c)) == 0 || p.failedAttempts >= maxFailedAttempts) {
 		return stream.Replicas
 	}
-	return min(len(p.lacking), stream.Replicas-1)
+	return min(len(p.incomplete), stream.Replicas-1)
 }
 
-// untried returns the running nodes with a replica that may be complete, the leader first.
-func (p *placement) untried(c *jetstream.ClusterInfo) (names []string) {
+// candidateNodes returns the running nodes with a replica that may be complete, the leader first.
+func (p *placement) candidateNodes(c *jetstream.ClusterInfo) (names []string) {
 	if c == nil {
 		return nil
 	}
@@ -62,52 +62,52 @@ func (p *placement) untried(c *jetstream.ClusterInfo) (names []string) {
 			names = append(names, r.Name)
 		}
 	}
-	return slices.DeleteFunc(names, func(n string) bool { return n == "" || slices.Contains(p.lacking, n) })
+	return slices.DeleteFunc(names, func(n string) bool { return n == "" || slices.Contains(p.incomplete, n) })
 }
 
-// node returns the node whose replica the next feed should read; "": any.
-func (p *placement) node(c *jetstream.ClusterInfo, own string, brief bool) string {
-	untried, others := p.untried(c), otherNodes(c, own)
+// chooseNode returns the node whose replica the next feed should read; "": any.
+func (p *placement) chooseNode(c *jetstream.ClusterInfo, own string, brief bool) string {
+	untried, others := p.candidateNodes(c), otherNodes(c, own)
 	switch {
-	case len(p.lacking) > 0 && len(untried) > 0 && p.holes(c) < stream.Replicas:
-		return untried[p.place%len(untried)]
-	case p.place > 0 && len(others) > 0:
-		return others[(p.place-1)%len(others)]
+	case len(p.incomplete) > 0 && len(untried) > 0 && p.countIncomplete(c) < stream.Replicas:
+		return untried[p.replicaIndex%len(untried)]
+	case p.replicaIndex > 0 && len(others) > 0:
+		return others[(p.replicaIndex-1)%len(others)]
 	case brief || !hasReplica(c, own):
 		return ""
 	}
 	return own
 }
 
-// ended notes the end of a feed that has read the replica of a node. live reports whether it had
+// recordFeedEnd notes the end of a feed that has read the replica of a node. live reports whether it had
 // loaded the data, and proven whether it had also delivered a barrier of ours.
-func (p *placement) ended(node, own string, live, proven bool, err error) {
+func (p *placement) recordFeedEnd(node, own string, live, proven bool, err error) {
 	if proven {
-		p.lacking, p.misses, p.outdated = nil, 0, false
+		p.incomplete, p.failedAttempts, p.outdated = nil, 0, false
 	}
-	if errors.Is(err, errOutdated) && !p.outdated { // mere suspicions must not add up to a loss
-		p.lacking, p.misses, p.outdated = nil, 0, true
+	if errors.Is(err, errReplicaOutdated) && !p.outdated { // mere suspicions must not add up to a loss
+		p.incomplete, p.failedAttempts, p.outdated = nil, 0, true
 	}
-	lacks := errors.Is(err, errOutdated) || errors.Is(err, errLost) && !p.outdated
+	lacks := errors.Is(err, errReplicaOutdated) || errors.Is(err, errRecordsLost) && !p.outdated
 	switch {
 	case !live:
-		p.place = (p.place + 1) % stream.Replicas
-	case errors.Is(err, errWithheld) && node == own:
-		p.place = 1
+		p.replicaIndex = (p.replicaIndex + 1) % stream.Replicas
+	case errors.Is(err, errFeedStalled) && node == own:
+		p.replicaIndex = 1
 	default:
-		p.place = 0
+		p.replicaIndex = 0
 	}
 	switch {
-	case lacks && !slices.Contains(p.lacking, node):
-		p.lacking = append(p.lacking, node)
-	case len(p.lacking) > stream.Replicas/2:
-		p.misses++
+	case lacks && !slices.Contains(p.incomplete, node):
+		p.incomplete = append(p.incomplete, node)
+	case len(p.incomplete) > stream.Replicas/2:
+		p.failedAttempts++
 	}
 }
 
-// takeLocal returns the prepared consumer, which the caller must close, or nil.
-func (p *placement) takeLocal() (r *stream.Reader) {
-	r, p.local = p.local, nil
+// takeLocalReader returns the prepared consumer, which the caller must close, or nil.
+func (p *placement) takeLocalReader() (r *stream.Reader) {
+	r, p.localReader = p.localReader, nil
 	return r
 }
 
@@ -148,14 +148,14 @@ func (v *View) openLocal(ctx context.Context, own string, wait time.Duration) *s
 	for stream.Pause(ctx, wait) == nil {
 		v.mu.RLock()
 		_, held := v.leaseLocked()
-		calm := v.live && held && v.cfg.Now().Sub(v.barriers.proven) < 2*renewEvery
+		calm := v.live && held && v.cfg.Now().Sub(v.barriers.provenAt) < 2*renewInterval
 		v.mu.RUnlock()
 		if !calm {
-			wait = placeSoon
+			wait = localFeedDelay
 			continue
 		}
-		try, cancel := context.WithTimeout(ctx, placeTimeout)
-		r, err := stream.Open(try, v.cfg.Conn, followed, own, feedConsumer())
+		try, cancel := context.WithTimeout(ctx, localFeedTimeout)
+		r, err := stream.Open(try, v.cfg.Conn, usersStream, own, feedConsumer())
 		cancel()
 		if err == nil && r.Node == own {
 			return r
@@ -163,7 +163,7 @@ func (v *View) openLocal(ctx context.Context, own string, wait time.Duration) *s
 		if err == nil {
 			r.Close()
 		}
-		wait = min(2*wait, placeAgain)
+		wait = min(2*wait, localFeedRetryDelay)
 	}
 	return nil
 }

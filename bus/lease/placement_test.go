@@ -20,52 +20,52 @@ func threeReplicas(offline string) *jetstream.ClusterInfo {
 	}}
 }
 
-// A loss stops the whole cluster, so one bad disk must never pass for one, however often its
-// replica is read while the others are busy.
-func TestOneBadReplicaIsNoLoss(t *testing.T) {
+// Reporting a data loss stops the whole cluster, so one bad disk must never count as one, however often its replica is
+// read while the others are busy.
+func TestOneBadReplicaIsNotDataLoss(t *testing.T) {
 	var p placement
 	c := threeReplicas("")
 	for range 10 {
-		p.ended("n1", "n1", false, false, errLost)
-		p.ended("n2", "n1", false, false, context.DeadlineExceeded)
-		if next := p.node(c, "n1", false); p.holes(c) != 1 || next == "n1" {
-			t.Fatalf("%d holes, and %s is read next", p.holes(c), next)
+		p.recordFeedEnd("n1", "n1", false, false, errRecordsLost)
+		p.recordFeedEnd("n2", "n1", false, false, context.DeadlineExceeded)
+		if next := p.chooseNode(c, "n1", false); p.countIncomplete(c) != 1 || next == "n1" {
+			t.Fatalf("%d holes, and %s is read next", p.countIncomplete(c), next)
 		}
 	}
-	p.ended("n2", "n1", false, false, errLost)
-	if next := p.node(c, "n1", false); p.holes(c) != 2 || next != "n3" {
-		t.Errorf("two replicas lack a record: %d holes, and %s is read next", p.holes(c), next)
+	p.recordFeedEnd("n2", "n1", false, false, errRecordsLost)
+	if next := p.chooseNode(c, "n1", false); p.countIncomplete(c) != 2 || next != "n3" {
+		t.Errorf("two replicas lack a record: %d holes, and %s is read next", p.countIncomplete(c), next)
 	}
-	if p.holes(threeReplicas("n3")) != stream.Replicas {
+	if p.countIncomplete(threeReplicas("n3")) != stream.Replicas {
 		t.Error("the View waits for a node that is off, and nobody can accept the loss")
 	}
-	for range maxMisses {
-		p.ended("n3", "n1", true, false, errWithheld)
+	for range maxFailedAttempts {
+		p.recordFeedEnd("n3", "n1", true, false, errFeedStalled)
 	}
-	if p.holes(c) != stream.Replicas {
+	if p.countIncomplete(c) != stream.Replicas {
 		t.Error("the View waits for a replica that does not follow")
 	}
-	if p.ended("n1", "n1", true, true, errMoved); p.holes(c) != 0 || p.node(c, "n1", false) != "n1" {
+	if p.recordFeedEnd("n1", "n1", true, true, errServerChanged); p.countIncomplete(c) != 0 || p.chooseNode(c, "n1", false) != "n1" {
 		t.Errorf("after a feed that worked: %+v", p)
 	}
 }
 
 // While the stream has no leader, healthy replicas look incomplete too. Together with one bad disk
 // that is no loss.
-func TestSuspectedReplicasMakeNoLoss(t *testing.T) {
+func TestSuspectedReplicasAreNotDataLoss(t *testing.T) {
 	var p placement
 	c := threeReplicas("")
 	for _, node := range []string{"n1", "n2", "n3"} {
-		p.ended(node, "n1", false, false, errLost)
+		p.recordFeedEnd(node, "n1", false, false, errRecordsLost)
 	}
 	v, clock := newTestView(t)
-	v.following = following{holes: p.holes(c), suspected: !p.outdated}
+	v.feed = activeFeed{incompleteReplicas: p.countIncomplete(c), onlySuspected: !p.outdated}
 	more := barrierRecord{V: stream.FirstLevel, Created: v.data.created, Sum: 8}
-	_, err := v.sawBarrier(stream.Record{Key: sharedPrefix + "other-0", Revision: 9, At: clock.t, Value: encode(t, more)})
-	p.ended("n1", "n1", true, false, err)
-	p.ended("n2", "n1", false, false, errLost)
-	if lost, _ := v.Setback(); lost != "" || p.holes(c) != 1 {
-		t.Errorf("%d holes: %q", p.holes(c), lost)
+	_, err := v.handleBarrier(stream.Record{Key: sharedPrefix + "other-0", Revision: 9, At: clock.t, Value: encode(t, more)})
+	p.recordFeedEnd("n1", "n1", true, false, err)
+	p.recordFeedEnd("n2", "n1", false, false, errRecordsLost)
+	if lost, _ := v.Setback(); lost != "" || p.countIncomplete(c) != 1 {
+		t.Errorf("%d holes: %q", p.countIncomplete(c), lost)
 	}
 }
 
@@ -73,27 +73,27 @@ func TestAFeedPrefersItsOwnNode(t *testing.T) {
 	c := threeReplicas("")
 	for _, x := range []struct{ own, failed, want string }{{"n1", "n1", "n2"}, {"n1", "n3", "n1"}, {"n4", "n3", ""}} {
 		var p placement
-		if p.ended(x.failed, x.own, true, true, errWithheld); p.node(c, x.own, false) != x.want {
-			t.Errorf("on %s, after %s has withheld a barrier: %q, want %q", x.own, x.failed, p.node(c, x.own, false), x.want)
+		if p.recordFeedEnd(x.failed, x.own, true, true, errFeedStalled); p.chooseNode(c, x.own, false) != x.want {
+			t.Errorf("on %s, after %s has withheld a barrier: %q, want %q", x.own, x.failed, p.chooseNode(c, x.own, false), x.want)
 		}
 	}
 }
 
 // After an election little is left of the lease, so a feed from another node gets little time.
-func TestASilentRemoteFeedIsGivenUpSoon(t *testing.T) {
+func TestIdleRemoteFeedTimesOutEarly(t *testing.T) {
 	for node, want := range map[string]bool{"n1": false, "n2": true} {
 		v, c := newTestView(t)
-		v.following = following{tail: &stream.Reader{Node: node}, server: "n1", heard: c.t}
+		v.feed = activeFeed{reader: &stream.Reader{Node: node}, server: "n1", lastRecordAt: c.t}
 		c.t = c.t.Add(7 * time.Second)
-		v.barriers.ask("mine", c.t)
-		v.barriers.answered("mine", c.t)
-		if got := v.withholds(c.t.Add(500 * time.Millisecond)); got != want {
+		v.barriers.startRenewal("mine", c.t)
+		v.barriers.markStored("mine", c.t)
+		if got := v.isFeedStalled(c.t.Add(500 * time.Millisecond)); got != want {
 			t.Errorf("a feed from %s is given up: %v, want %v", node, got, want)
 		}
 	}
 }
 
-func TestEveryMemberCountsInAProof(t *testing.T) {
+func TestRequiredNodesIncludeAllMembers(t *testing.T) {
 	peers := []string{"n2", "n1", "n3"}
 	for _, x := range []struct {
 		name     string
@@ -107,7 +107,7 @@ func TestEveryMemberCountsInAProof(t *testing.T) {
 		{"an election, and one is not", sys.Members{Size: 4}, []Holder{{Service: "unibusctl", Node: "desk"}}, ""},
 		{"a removed node that still decides", sys.Members{Size: 3}, []Holder{{Service: "membership", Node: "n4"}}, "n1 n2 n3 n4"},
 	} {
-		got, err := countedNodes(slices.Clone(peers), x.members, x.deciding)
+		got, err := requiredNodes(slices.Clone(peers), x.members, x.deciding)
 		if strings.Join(got, " ") != x.want || (err != nil) != (x.want == "") {
 			t.Errorf("%s: %q, %v; want %q", x.name, got, err, x.want)
 		}
@@ -129,7 +129,7 @@ func TestTheDeadlineMovesWhileRecordsArrive(t *testing.T) {
 			defer cancel()
 			for n := range uint64(x.records) { //nolint:gosec // small
 				_ = stream.Pause(ctx, time.Second)
-				v.noteProgress(n+1, 99-n)
+				v.updateProgress(n+1, 99-n)
 			}
 			if err := v.WaitSeen(ctx, 100); time.Since(began) != x.after || err == nil || !strings.HasPrefix(err.Error(), x.says) {
 				t.Errorf("%d records: after %s: %v; want %s and %q", x.records, time.Since(began), err, x.after, x.says)

@@ -7,30 +7,30 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file tells a View that is busy loading from one that has no quorum.
+// This file distinguishes a View that is busy loading from one that has no quorum.
 
 const (
 	// recordTimeout is how long a command waits after a record has arrived. Only a quorum can
 	// create a consumer, so the cluster had one a moment ago.
 	recordTimeout = 5 * time.Second
-	// openPerKey is the time that a busy server may need for each key, before its consumer
+	// openTimePerKey is the time that a busy server may need for each key, before its consumer
 	// delivers the first record.
-	openPerKey = 20 * time.Microsecond
+	openTimePerKey = 20 * time.Microsecond
 	// maxLoads is the number of loads that count as progress. It is enough to try every replica.
 	maxLoads = 3 * stream.Replicas
 )
 
-// progress says how far the load of a View has come. View.mu guards it.
-type progress struct {
+// loadProgress says how far the load of a View has come. View.mu guards it.
+type loadProgress struct {
 	loads         int
-	loaded, total uint64    // records of the load that is under way; total is 0 if there is none
-	futile        bool      // another load will not help
-	until         time.Time // waiting is worthwhile until then, by the real clock
+	loaded, total uint64    // records of the load that is in flight; total is 0 if there is none
+	gaveUp        bool      // another load will not help
+	deadline      time.Time // keep waiting until this time, by the real clock
 }
 
-func (p *progress) extend(by time.Duration) {
-	if until := time.Now().Add(by); !p.futile && p.loads <= maxLoads && until.After(p.until) {
-		p.until = until
+func (p *loadProgress) extend(by time.Duration) {
+	if until := time.Now().Add(by); !p.gaveUp && p.loads <= maxLoads && until.After(p.deadline) {
+		p.deadline = until
 	}
 }
 
@@ -42,8 +42,8 @@ func (v *View) Loading() (loaded, total uint64) {
 	return v.progress.loaded, v.progress.total
 }
 
-// noteProgress notes that a load has come this far.
-func (v *View) noteProgress(loaded, pending uint64) {
+// updateProgress records the progress of a load.
+func (v *View) updateProgress(loaded, pending uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if loaded == 0 {
@@ -63,7 +63,7 @@ func (v *View) WithLoadDeadline(ctx context.Context, by time.Time, moved func())
 		defer close(done)
 		for stream.Pause(ctx, time.Until(by)) == nil {
 			v.mu.RLock()
-			by = v.progress.until
+			by = v.progress.deadline
 			v.mu.RUnlock()
 			if time.Until(by) <= 0 {
 				end(context.DeadlineExceeded)

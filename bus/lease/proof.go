@@ -27,7 +27,7 @@ type Proofs struct {
 	open map[*proof]struct{}
 }
 
-// Proof shows when nobody decides any more on the state before a change.
+// Proof waits until no service decides on the state before a change any more.
 type Proof interface {
 	// Wait returns when every lease holder has acknowledged the change at rev, or its
 	// lease, counted from the commit, is over. It calls onWait with each holder for which
@@ -38,19 +38,19 @@ type Proof interface {
 }
 
 type proof struct {
-	of      *Proofs
+	owner   *Proofs
 	key     string
 	created time.Time
-	acks    map[string]acknowledged // newest acknowledgement of each boot
-	moved   chan struct{}
+	acks    map[string]holderAck // newest acknowledgement of each boot
+	ackCh   chan struct{}
 }
 
-type acknowledged struct {
+type holderAck struct {
 	revision uint64
 	Enforced
 }
 
-// Proven is what the holders of leases have said to a change.
+// Proven summarizes how the lease holders responded to a change.
 type Proven struct {
 	Holders int      // number of lease holders at the time of the change
 	Acked   []Holder // those that acknowledged the change or released their lease
@@ -69,15 +69,15 @@ func (e *Unproven) Error() string {
 // Proofs begins to collect the acknowledgements for this View's instance.
 func (v *View) Proofs() (*Proofs, error) {
 	p := &Proofs{view: v, open: map[*proof]struct{}{}}
-	for _, to := range []string{v.Instance(), everybody} {
-		if _, err := v.cfg.Conn.Subscribe(ackPrefix+to+".*", p.heard); err != nil {
+	for _, to := range []string{v.Instance(), allInstances} {
+		if _, err := v.cfg.Conn.Subscribe(ackPrefix+to+".*", p.handleAck); err != nil {
 			return nil, bus.E(bus.Unavailable, "cannot subscribe to acknowledgements: %w", err)
 		}
 	}
 	return p, nil
 }
 
-func (p *Proofs) heard(m *nats.Msg) {
+func (p *Proofs) handleAck(m *nats.Msg) {
 	var a ackMessage
 	if json.Unmarshal(m.Data, &a) != nil || !strings.HasSuffix(m.Subject, "."+a.Boot) {
 		return
@@ -86,9 +86,9 @@ func (p *Proofs) heard(m *nats.Msg) {
 	defer p.mu.Unlock()
 	for w := range p.open {
 		if w.key == a.Key && w.created.Equal(a.Created) && a.Revision > w.acks[a.Boot].revision {
-			w.acks[a.Boot] = acknowledged{a.Revision, a.Enforced}
+			w.acks[a.Boot] = holderAck{a.Revision, a.Enforced}
 			select {
-			case w.moved <- struct{}{}:
+			case w.ackCh <- struct{}{}:
 			default:
 			}
 		}
@@ -101,7 +101,7 @@ func (p *Proofs) Of(key string) Proof {
 	p.view.mu.RLock()
 	created := p.view.data.created
 	p.view.mu.RUnlock()
-	w := &proof{of: p, key: key, created: created, acks: map[string]acknowledged{}, moved: make(chan struct{}, 1)}
+	w := &proof{owner: p, key: key, created: created, acks: map[string]holderAck{}, ackCh: make(chan struct{}, 1)}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.open[w] = struct{}{}
@@ -109,115 +109,114 @@ func (p *Proofs) Of(key string) Proof {
 }
 
 func (w *proof) End() {
-	w.of.mu.Lock()
-	defer w.of.mu.Unlock()
-	delete(w.of.open, w)
+	w.owner.mu.Lock()
+	defer w.owner.mu.Unlock()
+	delete(w.owner.open, w)
 }
 
 func (w *proof) Wait(ctx context.Context, rev uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
 	res, err := w.wait(ctx, rev, committed, onWait)
-	w.count(rev, &res)
+	w.countClosed(rev, &res)
 	return res, err
 }
 
 func (w *proof) wait(ctx context.Context, rev uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
-	v := w.of.view
+	v := w.owner.view
 	if err := v.WaitSeen(ctx, rev); err != nil {
 		return Proven{}, &Unproven{Waiting: []Holder{{Instance: v.Instance()}}}
 	}
-	holders, settled := v.holdersOf(rev)
+	holders, unknownUntil := v.holdersBefore(rev)
 	for n, seen := 0, v.cfg.Now(); n < len(holders); n++ {
 		h := &holders[n]
-		h.until = committed.Add(h.Lease)
-		if earlier := seen.Add(h.left); earlier.Before(h.until) {
-			h.until = earlier
+		h.leaseExpiry = committed.Add(h.Lease)
+		if earlier := seen.Add(h.leaseLeft); earlier.Before(h.leaseExpiry) {
+			h.leaseExpiry = earlier
 		}
 	}
 	res := Proven{Holders: len(holders)}
-	told := map[string]bool{}
+	reported := map[string]bool{}
 	for {
-		silent, deadline := w.silent(rev, holders, committed)
+		silent, deadline := w.pendingHolders(rev, holders, committed)
 		now := v.cfg.Now()
-		if len(silent) == 0 && !now.Before(settled) {
+		if len(silent) == 0 && !now.Before(unknownUntil) {
 			res.Acked = holders
 			return res, nil
 		}
-		if settled.After(deadline) {
-			deadline = settled
+		if unknownUntil.After(deadline) {
+			deadline = unknownUntil
 		}
 		if !now.Before(deadline) {
 			res.Expired = silent
 			res.Acked = slices.DeleteFunc(holders, func(h Holder) bool { return slices.Contains(silent, h) })
 			return res, nil
 		}
-		patience := time.After(min(deadline.Sub(now), 250*time.Millisecond))
+		tick := time.After(min(deadline.Sub(now), 250*time.Millisecond))
 		select {
 		case <-ctx.Done():
 			if len(silent) == 0 {
-				silent = []Holder{forgotten}
+				silent = []Holder{unknownHolders}
 			}
 			return res, &Unproven{Waiting: silent}
-		case <-w.moved:
+		case <-w.ackCh:
 			continue
-		case <-patience:
+		case <-tick:
 		}
-		silent, _ = w.silent(rev, holders, committed)
-		if left := settled.Sub(v.cfg.Now()); len(silent) == 0 && left > 0 && !told[forgotten.Boot] {
-			told[forgotten.Boot] = true
-			onWait(forgotten, left)
+		silent, _ = w.pendingHolders(rev, holders, committed)
+		if left := unknownUntil.Sub(v.cfg.Now()); len(silent) == 0 && left > 0 && !reported[unknownHolders.Boot] {
+			reported[unknownHolders.Boot] = true
+			onWait(unknownHolders, left)
 		}
 		for _, h := range silent {
-			if !told[h.Boot] {
-				told[h.Boot] = true
-				onWait(h, h.until.Add(ProofMargin).Sub(v.cfg.Now()))
+			if !reported[h.Boot] {
+				reported[h.Boot] = true
+				onWait(h, h.leaseExpiry.Add(ProofMargin).Sub(v.cfg.Now()))
 			}
 		}
 	}
 }
 
-// forgotten stands for unknown holders. They may exist if the stream is younger than a
-// lease.
-var forgotten = Holder{Instance: "services that ran before the stream was created"}
+// unknownHolders is a placeholder for lease holders that the stream has never seen. They may exist if the stream is younger
+// than a lease.
+var unknownHolders = Holder{Instance: "services that ran before the stream was created"}
 
-// holdersOf returns the boots that may still decide on the state before rev. If the
-// stream is younger than the longest lease, there may be holders that it has never
-// seen. Their leases are over at settled.
-func (v *View) holdersOf(rev uint64) (holders []Holder, settled time.Time) {
+// holdersBefore returns the boots that may still decide on the state before rev. If the stream is younger than the longest
+// lease, there may be holders that it has never seen. Their leases expire at unknownUntil.
+func (v *View) holdersBefore(rev uint64) (holders []Holder, unknownUntil time.Time) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return v.known.at(rev, v.data.lastTime), v.data.created.Add(Longest + stream.ClockTolerance)
+	return v.holders.activeAt(rev, v.data.lastTime), v.data.created.Add(Longest + stream.ClockTolerance)
 }
 
-// released returns the boots that have released their lease.
-func (v *View) released() []Holder {
+// releasedHolders returns the boots that have released their lease.
+func (v *View) releasedHolders() []Holder {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return v.known.where(func(h *holder) bool { return !h.released.IsZero() })
+	return v.holders.filter(func(h *holderState) bool { return !h.releasedAt.IsZero() })
 }
 
-// silent returns the holders that have neither acknowledged the change nor released
+// pendingHolders returns the holders that have neither acknowledged the change nor released
 // their lease, and the time at which the last of their leases is over.
-func (w *proof) silent(rev uint64, holders []Holder, committed time.Time) (out []Holder, deadline time.Time) {
-	gone := w.of.view.released()
-	w.of.mu.Lock()
-	defer w.of.mu.Unlock()
+func (w *proof) pendingHolders(rev uint64, holders []Holder, committed time.Time) (out []Holder, deadline time.Time) {
+	gone := w.owner.view.releasedHolders()
+	w.owner.mu.Lock()
+	defer w.owner.mu.Unlock()
 	deadline = committed
 	for _, h := range holders {
 		if w.acks[h.Boot].revision >= rev || slices.ContainsFunc(gone, func(g Holder) bool { return g.Boot == h.Boot }) {
 			continue
 		}
 		out = append(out, h)
-		if d := h.until.Add(ProofMargin); d.After(deadline) {
+		if d := h.leaseExpiry.Add(ProofMargin); d.After(deadline) {
 			deadline = d
 		}
 	}
 	return out, deadline
 }
 
-// count adds the number of connections that the auth services have closed for the change.
-func (w *proof) count(rev uint64, r *Proven) {
-	w.of.mu.Lock()
-	defer w.of.mu.Unlock()
+// countClosed adds the number of connections that the auth services have closed for the change.
+func (w *proof) countClosed(rev uint64, r *Proven) {
+	w.owner.mu.Lock()
+	defer w.owner.mu.Unlock()
 	closed := map[string]int{}
 	for _, h := range r.Acked {
 		if a := w.acks[h.Boot]; a.revision >= rev {

@@ -15,13 +15,13 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file writes barriers, and hears the answers and requests of others.
+// This file writes barriers, and handles JetStream's responses and the renewal requests of other services.
 
 const (
 	// Requests have the subject unibus.ask.<instance>.<boot>: the service that is asked,
-	// or everybody, and the boot that asks.
-	askPrefix = "unibus.ask."
-	everybody = "all"
+	// or allInstances, and the boot that asks.
+	requestPrefix = "unibus.ask."
+	allInstances  = "all"
 	// sharedPrefix begins the keys of records that a boot writes for several
 	// services. The keys of its own records have the name of its instance instead.
 	sharedPrefix = stream.BarrierPrefix + "shared."
@@ -35,7 +35,7 @@ const (
 type barrierRecord struct {
 	V        stream.Level `json:"v"`                  // of the writer
 	Released bool         `json:"released,omitempty"` // only in a boot's own record: nobody needs to wait for this boot
-	Claims   []claim      `json:"claims"`
+	Claims   []leaseClaim `json:"claims"`
 
 	Created  time.Time `json:"created,omitzero"`   // creation time of the stream
 	Sum      uint64    `json:"sum,omitempty"`      // access.Table.Sum of the writer, or a larger one that it has proof of
@@ -43,16 +43,16 @@ type barrierRecord struct {
 }
 
 // ownKey returns the key under which a boot writes its own barriers.
-func (c claim) ownKey() string { return stream.BarrierPrefix + c.Instance + "." + c.Boot }
+func (c leaseClaim) ownKey() string { return stream.BarrierPrefix + c.Instance + "." + c.Boot }
 
-// record returns a record with these claims. The caller holds mu.
-func (v *View) record(claims ...claim) barrierRecord {
+// newBarrierRecord returns a record with these claims. The caller holds mu.
+func (v *View) newBarrierRecord(claims ...leaseClaim) barrierRecord {
 	d := &v.data
-	b := barrierRecord{V: v.levels.marked, Claims: claims, Created: d.created}
-	if d.comparable() {
+	b := barrierRecord{V: v.levels.inMetadata, Claims: claims, Created: d.created}
+	if d.isComparable() {
 		b.Sum = max(d.Sum(), d.barrierSum) // the proof of a loss must outlast the barrier that brought it
 		if b.V >= stream.Level8 {
-			b.Accepted = d.setback.revision
+			b.Accepted = d.rollback.revision
 		}
 	}
 	return b
@@ -65,13 +65,13 @@ func (v *View) Barrier(ctx context.Context) error {
 	asked := v.cfg.Now()
 	for {
 		v.mu.Lock()
-		if !v.barriers.wanted {
-			v.barriers.wanted = true
-			v.barriers.look()
+		if !v.barriers.demandPending {
+			v.barriers.demandPending = true
+			v.barriers.wakeLoop()
 		}
 		v.mu.Unlock()
-		try, cancel := context.WithTimeout(ctx, barrierPatience) // the barrier that we wait for may be lost
-		err := v.waitUntil(try, func() bool { return !v.barriers.proven.Before(asked) })
+		try, cancel := context.WithTimeout(ctx, barrierTimeout) // the barrier that we wait for may be lost
+		err := v.waitUntil(try, func() bool { return !v.barriers.provenAt.Before(asked) })
 		cancel()
 		if err == nil || ctx.Err() != nil {
 			return err
@@ -98,7 +98,7 @@ func (v *View) Cut(ctx context.Context) (Cut, error) {
 	}
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	if v.barriers.proven.Before(asked) {
+	if v.barriers.provenAt.Before(asked) {
 		return Cut{}, bus.E(bus.Unavailable, "the records were loaded again meanwhile").WithHint("repeat the command")
 	}
 	return Cut{v.data.At(v.cfg.Now(), v.levels.proven), v.data.created, v.data.lastSeq}, nil
@@ -107,12 +107,12 @@ func (v *View) Cut(ctx context.Context) (Cut, error) {
 // keepLease renews the lease, and reports when it is gained or lost. When ctx ends,
 // it tells all writers not to wait for this boot.
 func (v *View) keepLease(ctx context.Context) {
-	hear := map[string]nats.MsgHandler{v.barriers.inbox + ".*": v.barrierAnswered}
+	handlers := map[string]nats.MsgHandler{v.barriers.inbox + ".*": v.handleBarrierAck}
 	if v.cfg.Lease != 0 {
-		hear[askPrefix+everybody+".*"], hear[askPrefix+v.Instance()+".*"] = v.asksHeard, v.asksHeard
-		hear[askPrefix+seenBy+".*"] = func(m *nats.Msg) { seenHeard(v, m) }
+		handlers[requestPrefix+allInstances+".*"], handlers[requestPrefix+v.Instance()+".*"] = v.handleRenewRequest, v.handleRenewRequest
+		handlers[requestPrefix+positionRecipient+".*"] = func(m *nats.Msg) { handlePosition(v, m) }
 	}
-	for subject, handler := range hear {
+	for subject, handler := range handlers {
 		sub, err := v.cfg.Conn.Subscribe(subject, handler)
 		if err != nil {
 			v.log.Error("cannot listen", "subject", subject, "err", err)
@@ -123,31 +123,31 @@ func (v *View) keepLease(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	held := false
-	var told time.Time // time of the last tellSeen
+	var lastPublished time.Time // time of the last publishPosition
 	for {
 		select {
 		case <-ctx.Done():
 			v.stop()
 			_ = v.cfg.Conn.FlushTimeout(time.Second)
 			return
-		case <-v.barriers.demand:
+		case <-v.barriers.wakeCh:
 		case <-timer.C:
 		}
 		server := v.cfg.Conn.ConnectedServerName() // called without mu, because it waits for a running dial
 		v.mu.Lock()
 		now := v.cfg.Now()
 		v.watchFeed(now, server)
-		next := step{rest: renewEvery} // install wakes us
+		next := renewStep{wait: renewInterval} // installData wakes us
 		if v.live {
-			next = v.barriers.next(now)
+			next = v.barriers.nextStep(now)
 		}
-		if len(v.barriers.stored) > 0 && v.following.remoteSilent(now) {
-			next.rest = min(next.rest, withheldRemote/4)
+		if len(v.barriers.stored) > 0 && v.feed.isRemoteIdle(now) {
+			next.wait = min(next.wait, remoteFeedStallTimeout/4)
 		}
-		unstated := v.unstated()
+		unreported := v.unreportedRollback()
 		until, holds := v.leaseLocked()
 		if holds {
-			next.rest = min(next.rest, until.Sub(now)+time.Millisecond)
+			next.wait = min(next.wait, until.Sub(now)+time.Millisecond)
 		} else if held {
 			v.wake()
 		}
@@ -159,48 +159,48 @@ func (v *View) keepLease(ctx context.Context) {
 				v.cfg.OnLease(held)
 			}
 		}
-		if !holds && now.Sub(told) >= renewAgain {
-			told = now
-			tellSeen(v)
+		if !holds && now.Sub(lastPublished) >= renewRetryInterval {
+			lastPublished = now
+			publishPosition(v)
 		}
-		err := v.do(next)
-		if unstated != nil {
-			err = errors.Join(err, state(v.cfg.Conn, *unstated))
+		err := v.runStep(next)
+		if unreported != nil {
+			err = errors.Join(err, writeRollbackRecord(v.cfg.Conn, *unreported))
 		}
 		if err != nil {
 			v.setFault(fmt.Sprintf("not connected to NATS: %v", err))
-			next.rest = max(next.rest, barrierSpacing)
+			next.wait = max(next.wait, minBarrierInterval)
 		}
-		timer.Reset(next.rest) // zero after a step: continue at once
+		timer.Reset(next.wait) // zero after a step: continue at once
 	}
 }
 
-// do performs a step. The caller must not hold mu.
-func (v *View) do(s step) error {
-	if s.rest > 0 {
+// runStep performs one step of the renewal loop. The caller must not hold mu.
+func (v *View) runStep(s renewStep) error {
+	if s.wait > 0 {
 		return nil
 	}
 	token := randomHex(8)
 	v.mu.Lock()
 	b, now := &v.barriers, v.cfg.Now()
-	b.past = v.seen.past(v.data.created)
+	b.minSeq = v.lossDetector.minBarrierSeq(v.data.created)
 	switch {
-	case s.demand:
-		c := b.begin(token, now)
-		b.sent = now
-		r := v.record(c)
+	case s.startOnDemand:
+		c := b.startOnDemand(token, now)
+		b.unansweredSince = now
+		r := v.newBarrierRecord(c)
 		v.mu.Unlock()
 		return writeBarrier(v.cfg.Conn, c.ownKey(), v.barriers.inbox+"."+token, r)
-	case s.ask:
-		c, to := b.ask(token, now)
+	case s.requestRenewal:
+		c, to := b.startRenewal(token, now)
 		v.mu.Unlock()
 		if to == v.Instance() {
 			return nil
 		}
-		return tell(v.cfg.Conn, c, to)
+		return publishClaim(v.cfg.Conn, c, to)
 	default:
-		r, own, boot := v.record(b.shared(now)...), b.asked, b.us.Boot
-		b.sent = now
+		r, own, boot := v.newBarrierRecord(b.sharedClaims(now)...), b.renewToken, b.self.Boot
+		b.unansweredSince = now
 		v.mu.Unlock()
 		// Each connection uses its own key. A late record of the previous connection
 		// would otherwise replace a newer one.
@@ -209,13 +209,13 @@ func (v *View) do(s step) error {
 	}
 }
 
-// tell sends a claim to an instance, or to everybody.
-func tell(nc *nats.Conn, c claim, to string) error {
+// publishClaim sends a claim to an instance, or to everybody.
+func publishClaim(nc *nats.Conn, c leaseClaim, to string) error {
 	value, err := json.Marshal(c)
 	if err != nil {
 		return err
 	}
-	return nc.Publish(askPrefix+to+"."+c.Boot, value)
+	return nc.Publish(requestPrefix+to+"."+c.Boot, value)
 }
 
 func writeBarrier(nc *nats.Conn, key, reply string, r barrierRecord) error {
@@ -229,31 +229,31 @@ func writeBarrier(nc *nats.Conn, key, reply string, r barrierRecord) error {
 	return nc.PublishMsg(m)
 }
 
-// asksHeard stores the request of another service, so that one record serves both. A
+// handleRenewRequest stores the request of another service, so that one record serves both. A
 // claim without a lease says that the boot has given up its own.
-func (v *View) asksHeard(m *nats.Msg) {
-	var c claim
+func (v *View) handleRenewRequest(m *nats.Msg) {
+	var c leaseClaim
 	if json.Unmarshal(m.Data, &c) != nil || !strings.HasSuffix(m.Subject, "."+c.Boot) {
 		return
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	switch {
-	case c.Boot == v.barriers.us.Boot:
+	case c.Boot == v.barriers.self.Boot:
 	case c.Lease == 0:
-		v.barriers.forget(c)
-		if h := v.known[c.Boot]; h != nil && h.released.IsZero() {
-			h.released = v.cfg.Now()
+		v.barriers.removeBoot(c)
+		if h := v.holders[c.Boot]; h != nil && h.releasedAt.IsZero() {
+			h.releasedAt = v.cfg.Now()
 			v.wake()
 		}
 	default:
-		v.barriers.heard(c, v.cfg.Now())
+		v.barriers.addRequest(c, v.cfg.Now())
 	}
 }
 
-// barrierAnswered handles JetStream's answer to a barrier. The answer proves nothing.
+// handleBarrierAck handles JetStream's answer to a barrier. The answer proves nothing.
 // It shows why barriers fail, and which ones the feed has to deliver.
-func (v *View) barrierAnswered(m *nats.Msg) {
+func (v *View) handleBarrierAck(m *nats.Msg) {
 	var ack struct {
 		Error *struct {
 			Description string `json:"description"`
@@ -261,8 +261,8 @@ func (v *View) barrierAnswered(m *nats.Msg) {
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.barriers.sent = time.Time{}
-	v.barriers.look()
+	v.barriers.unansweredSince = time.Time{}
+	v.barriers.wakeLoop()
 	switch {
 	case m.Header.Get("Status") == "503":
 		v.fault = "no answer from the stream: no leader"
@@ -270,55 +270,55 @@ func (v *View) barrierAnswered(m *nats.Msg) {
 	case ack.Error != nil:
 		v.fault = "barrier refused: " + ack.Error.Description
 	case v.live:
-		v.barriers.answered(m.Subject[strings.LastIndex(m.Subject, ".")+1:], v.cfg.Now())
+		v.barriers.markStored(m.Subject[strings.LastIndex(m.Subject, ".")+1:], v.cfg.Now())
 	}
 }
 
-// sawBarrier handles a barrier that the feed has delivered. Our own token proves that
+// handleBarrier handles a barrier that the feed has delivered. Our own token proves that
 // the View holds all records from before the token was made, provided that the clocks
 // of the stream and this process agree. moved reports whether there is a new proof;
 // barriers of others wake nobody. The caller holds mu.
-func (v *View) sawBarrier(r stream.Record) (moved bool, err error) {
-	b, err := v.sawHolders(r, false)
+func (v *View) handleBarrier(r stream.Record) (moved bool, err error) {
+	b, err := v.recordHolders(r, false)
 	if err != nil {
 		return false, err
 	}
-	v.data.noteSum(b)
-	v.data.noteCheckpoint(v.seen.Checkpoint)
+	v.data.applyBarrierSum(b)
+	v.data.applyCheckpoint(v.lossDetector.Checkpoint)
 	switch {
-	case !v.data.outdated():
-	case v.following.holes < stream.Replicas || v.following.suspected:
-		v.drop(errLost.Error())
-		return false, errOutdated
+	case !v.data.isOutdated():
+	case v.feed.incompleteReplicas < stream.Replicas || v.feed.onlySuspected:
+		v.dropLease(errRecordsLost.Error())
+		return false, errReplicaOutdated
 	default: // no replica is complete
-		v.loseRecords(&v.data)
+		v.stopForLostRecords(&v.data)
 	}
 	now := v.cfg.Now()
 	for _, c := range b.Claims {
 		if c.Token == "" {
 			continue
 		}
-		v.barriers.touch(c, now)
-		if v.barriers.asks[c.Boot].Token == c.Token {
-			delete(v.barriers.asks, c.Boot)
+		v.barriers.markPeerContact(c, now)
+		if v.barriers.requests[c.Boot].Token == c.Token {
+			delete(v.barriers.requests, c.Boot)
 		}
-		if c.Boot != v.barriers.us.Boot {
+		if c.Boot != v.barriers.self.Boot {
 			continue
 		}
-		if v.cfg.Lease != 0 && v.levels.proven >= setbacksFrom {
+		if v.cfg.Lease != 0 && v.levels.proven >= rollbackMinLevel {
 			switch {
-			case v.barriers.early(c.Token, r.Revision):
-				v.lose(setback{Seen: v.seen.Newest})
-			case v.seen.forgot:
-				v.lose(setback{Seen: v.seen.Record})
+			case v.barriers.isSeqReused(c.Token, r.Revision):
+				v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Newest})
+			case v.lossDetector.recordMissing:
+				v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Record})
 			}
 		}
-		proves, err := v.barriers.delivered(c.Token, r.At, now)
+		proves, err := v.barriers.markDelivered(c.Token, r.At, now)
 		if err != nil {
 			return false, err
 		}
 		if proves {
-			v.following.proven = true
+			v.feed.deliveredBarrier = true
 			moved, v.fault = true, "no barrier within the lease"
 		}
 	}

@@ -59,38 +59,38 @@ type View struct {
 	log *slog.Logger
 	js  jetstream.JetStream
 
-	mu     sync.RWMutex
-	levels levels
-	away   string    // see SetAway
-	void   time.Time // leases that end at this time or earlier have been given up
-	data   data
-	access map[bus.UserKey]*access.Access // computed from the data, and deleted when its records change
-	fault  string                         // why there is no lease, as a text for people
-	live   bool                           // the data are loaded and their feed works
-	opened jetstream.Stream               // only follow uses it
-	woken  chan struct{}                  // closed and replaced at each change for which somebody may wait
-	known  holders
-	seen   witness
+	mu            sync.RWMutex
+	levels        levelState
+	outOfService  string    // see SetAway
+	releasedUntil time.Time // leases that end at this time or earlier have been given up
+	data          viewData
+	accessCache   map[bus.UserKey]*access.Access // computed from the data, and deleted when its records change
+	fault         string                         // human-readable reason why there is no lease
+	live          bool                           // the data are loaded and their feed works
+	streamHandle  jetstream.Stream               // only followStream uses it
+	changedCh     chan struct{}                  // closed and replaced at each change for which somebody may wait
+	holders       holderSet
+	lossDetector  lossDetector
 
-	following following
-	progress  progress
-	barriers  barriers
-	holds     holds
+	feed     activeFeed
+	progress loadProgress
+	barriers barrierTracker
+	holds    holdSet
 }
 
-// followed is the name of the stream that a View follows.
-var followed = stream.Name(stream.Users)
+// usersStream is the name of the stream that a View follows.
+var usersStream = stream.Name(stream.Users)
 
-// data are the records of the stream, and how far they have been read.
-type data struct {
+// viewData holds the stream's records and the position up to which they have been read.
+type viewData struct {
 	*access.Table
 	created    time.Time // of the stream, which identifies it
 	lastSeq    uint64
 	lastTime   time.Time
-	barrierSum uint64   // largest sum in a barrier or Checkpoint of this stream: see outdated
-	regressed  []string // keys of which the previous table had a newer record
-	superseded bool     // an operator has accepted a loss since the load, so they may hold more than the servers
-	setback    setback  // the newest record under setbackKey
+	barrierSum uint64         // largest sum in a barrier or Checkpoint of this stream: see isOutdated
+	regressed  []string       // keys of which the previous table had a newer record
+	superseded bool           // an operator has accepted a loss since the load, so they may hold more than the servers
+	rollback   rollbackRecord // the newest record under rollbackKey
 }
 
 const (
@@ -110,7 +110,7 @@ func New(cfg Config) (*View, error) {
 		return nil, bus.E(bus.Invalid, "a lease is 1s to 10s, not %s", cfg.Lease)
 	}
 	for _, token := range []string{cfg.Service, cfg.Node} {
-		if !instanceToken.MatchString(token) {
+		if !instanceTokenPattern.MatchString(token) {
 			return nil, bus.E(bus.Invalid, "%q cannot name an instance: use a-z A-Z 0-9 _ -", token)
 		}
 	}
@@ -122,11 +122,12 @@ func New(cfg Config) (*View, error) {
 
 func newView(cfg Config) *View {
 	return &View{
-		cfg: cfg, log: cfg.Log, data: data{Table: access.NewTable(cfg.Keep)}, access: map[bus.UserKey]*access.Access{},
-		woken: make(chan struct{}), known: holders{}, fault: faultLoading, levels: levels{marked: stream.FirstLevel, proven: stream.FirstLevel},
-		seen:     witness{Memory: cfg.Memory, node: cfg.Node},
-		barriers: newBarriers(claim{Instance: cfg.Service + "-" + cfg.Node, Boot: newBoot(), Lease: cfg.Lease}),
-		holds:    holds{open: map[bus.UserKey]map[*hold]struct{}{}},
+		cfg: cfg, log: cfg.Log, data: viewData{Table: access.NewTable(cfg.Keep)}, accessCache: map[bus.UserKey]*access.Access{},
+		changedCh: make(chan struct{}), holders: holderSet{}, fault: faultLoading,
+		levels:       levelState{inMetadata: stream.FirstLevel, proven: stream.FirstLevel},
+		lossDetector: lossDetector{Memory: cfg.Memory, node: cfg.Node},
+		barriers:     newBarrierTracker(leaseClaim{Instance: cfg.Service + "-" + cfg.Node, Boot: newBootID(), Lease: cfg.Lease}),
+		holds:        holdSet{byUser: map[bus.UserKey]map[*hold]struct{}{}},
 	}
 }
 
@@ -136,11 +137,11 @@ func randomHex(bytes int) string {
 	return hex.EncodeToString(raw)
 }
 
-var instanceToken = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
+var instanceTokenPattern = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
 
 // Instance returns the name under which this View writes barriers and
 // acknowledgements: <service>-<node>.
-func (v *View) Instance() string { return v.barriers.us.Instance }
+func (v *View) Instance() string { return v.barriers.self.Instance }
 
 // Config returns the configuration of the View, with its defaults.
 func (v *View) Config() Config { return v.cfg }
@@ -153,12 +154,12 @@ func (v *View) State() access.State {
 	return v.data.At(v.cfg.Now(), v.levels.proven)
 }
 
-// Access is State().Access for callers who ask often. Two calls return the same pointer
-// while the records have not changed and no shift has ended.
+// Access is a cached State().Access. Two calls return the same pointer as long as the records have not changed and no
+// temporary membership has expired.
 func (v *View) Access(k bus.UserKey) (*access.Access, error) {
 	now := v.cfg.Now()
 	v.mu.RLock()
-	a := v.access[k]
+	a := v.accessCache[k]
 	v.mu.RUnlock()
 	if a != nil && a.Current(now) {
 		return a, nil
@@ -167,7 +168,7 @@ func (v *View) Access(k bus.UserKey) (*access.Access, error) {
 	defer v.mu.Unlock()
 	a, err := v.data.At(now, v.levels.proven).Access(k)
 	if a != nil {
-		v.access[k] = a
+		v.accessCache[k] = a
 	}
 	return a, err
 }
@@ -194,7 +195,7 @@ func (v *View) WaitSeen(ctx context.Context, seq uint64) error {
 func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 	for {
 		v.mu.Lock()
-		ok, woken := cond(), v.woken
+		ok, woken := cond(), v.changedCh
 		v.mu.Unlock()
 		if ok {
 			return nil
@@ -220,6 +221,6 @@ func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 
 // wake wakes all callers of waitUntil. The caller holds mu.
 func (v *View) wake() {
-	close(v.woken)
-	v.woken = make(chan struct{})
+	close(v.changedCh)
+	v.changedCh = make(chan struct{})
 }

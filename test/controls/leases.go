@@ -4,17 +4,17 @@ package controls
 var leases = []Control{
 	{
 		"loss-at-load", "all replicas have lost a revoke, and a service that reloads admits the user under its old lease",
-		[]Edit{{"bus/lease/feed.go", "if d.outdated() { // before anybody", "if false { // before anybody"}},
+		[]Edit{{"bus/lease/feed.go", "if d.isOutdated() { // before anybody", "if false { // before anybody"}},
 		[]Test{{Dir: "bus/lease", Name: "TestLostRecordsEndTheLease"}},
 	},
 	{
 		"loss-stops", "all replicas have lost a revoke, and the user is in again",
-		[]Edit{before("bus/lease/loss.go", "if v.seen.lost != nil {", "return")},
+		[]Edit{before("bus/lease/loss.go", "if v.lossDetector.rollback != nil {", "return")},
 		[]Test{{Dir: "bus/lease", Name: "TestLostRecordsEndTheLease"}},
 	},
 	{
 		"loss-checkpoint", "a restart makes a node forget that records are missing",
-		[]Edit{{"bus/lease/loss.go", "if d.applies(c) {\n", "if false {\n"}},
+		[]Edit{{"bus/lease/loss.go", "if d.hasReached(c) {\n", "if false {\n"}},
 		[]Test{{Dir: "bus/lease", Name: "TestLostRecordsEndTheLease"}},
 	},
 	{
@@ -24,8 +24,8 @@ var leases = []Control{
 	},
 	{
 		"loss-majority", "one bad disk stops the whole cluster",
-		[]Edit{{"bus/lease/placement.go", "case lacks && !slices.Contains(p.lacking, node)", "case lacks"}},
-		[]Test{{Dir: "bus/lease", Name: "TestOneBadReplicaIsNoLoss"}},
+		[]Edit{{"bus/lease/placement.go", "case lacks && !slices.Contains(p.incomplete, node)", "case lacks"}},
+		[]Test{{Dir: "bus/lease", Name: "TestOneBadReplicaIsNotDataLoss"}},
 	},
 	{
 		"every-member", "a revoke calls itself proven while the user reads on a node without a replica",

@@ -79,8 +79,8 @@ var core = []Control{
 			{"services/authcallout/process.go", "p.service.Leave()", ""},
 			{"bus/stream/definitions.go", "AllowDirect: false", "AllowDirect: true"},
 			before("cli/unibusctl/nodeconf/templates/nats/conf.d/accounts.conf", `"unibus.audit.authcallout-{{.}}"`, `"$JS.API.DIRECT.GET.>"`),
-			before("bus/lease/renew.go", "// barrierAnswered handles", `func (v *View) PlainAccess(k bus.UserKey) (*access.Access, error) {
-	m, err := v.cfg.Conn.Request("$JS.API.DIRECT.GET."+followed+"."+stream.Subject(stream.Users, k.Hex()), nil, time.Second)
+			before("bus/lease/renew.go", "// handleBarrierAck handles", `func (v *View) PlainAccess(k bus.UserKey) (*access.Access, error) {
+	m, err := v.cfg.Conn.Request("$JS.API.DIRECT.GET."+usersStream+"."+stream.Subject(stream.Users, k.Hex()), nil, time.Second)
 	if err != nil || m.Header.Get("Status") != "" {
 		return nil, err
 	}
@@ -98,49 +98,49 @@ var core = []Control{
 	},
 	{
 		"ack-wait", "a revoke returns while a service still admits the user",
-		[]Edit{before("bus/lease/holders.go", "out := hs.where(func(h *holder) bool {\n\t\t// A boot", "return nil")},
+		[]Edit{before("bus/lease/holders.go", "out := hs.filter(func(h *holderState) bool {\n\t\t// A boot", "return nil")},
 		[]Test{{Dir: "test/access", Name: "TestCurrencySlowView"}},
 	},
 	{
 		"own-barrier", "a service trusts old data after somebody deleted and recreated a stream",
-		[]Edit{before("bus/lease/barriers.go", "if start, ok := b.open[token]; ok && b.proven", "b.proven = b.open[token].at")},
-		[]Test{{Dir: "bus/lease", Name: "TestSequenceIsNoProof"}},
+		[]Edit{before("bus/lease/barriers.go", "if start, ok := b.inflight[token]; ok && b.provenAt", "b.provenAt = b.inflight[token].at")},
+		[]Test{{Dir: "bus/lease", Name: "TestPublishAckGrantsNoLease"}},
 	},
 	{
 		"carry-holders", "a change does not wait for a service that has just lost its network",
 		[]Edit{before("bus/lease/barriers.go", `a.Token, a.Age = "", age`, "continue")},
-		[]Test{{Dir: "bus/lease", Name: "TestABarrierCarriesTheHoldersOfTheLast"}},
+		[]Test{{Dir: "bus/lease", Name: "TestBarrierIncludesPreviousHolders"}},
 	},
 	{
 		"release-waits", "a revoke returns while a sick node still admits the user",
-		[]Edit{{"bus/lease/leave.go", `v.holds.pendingFor([]access.Change{{}}, time.Time{}, "")`, "[]*pendingAck{{change: access.Change{}, left: 1}}"}},
-		[]Test{{Dir: "bus/lease", Name: "TestANodeThatLeavesReleasesItsLease"}},
+		[]Edit{{"bus/lease/validity.go", `v.holds.pendingFor([]access.Change{{}}, time.Time{}, "")`, "[]*pendingAck{{change: access.Change{}, left: 1}}"}},
+		[]Test{{Dir: "bus/lease", Name: "TestOutOfServiceNodeReleasesLease"}},
 	},
 	{
 		"stale-load", "a service reloads older data and admits a revoked user",
 		[]Edit{{"bus/lease/feed.go", "d.lastSeq < v.data.lastSeq", "false"}},
-		[]Test{{Dir: "bus/lease", Name: "TestAReplicaThatIsBehind"}},
+		[]Test{{Dir: "bus/lease", Name: "TestLaggingReplicaIsNotInstalled"}},
 	},
 	{
 		"setback", "two nodes come back from old snapshots, and a revoked user is in again",
-		[]Edit{{"bus/lease/barriers.go", "ok && seq <= s.past", "ok && seq < s.past && false"}},
-		[]Test{{Dir: "bus/lease", Name: "TestASetbackEndsTheLease"}},
+		[]Edit{{"bus/lease/barriers.go", "ok && seq <= s.minSeq", "ok && seq < s.minSeq && false"}},
+		[]Test{{Dir: "bus/lease", Name: "TestRollbackEndsLease"}},
 	},
 	{
 		"setback-record", "the node that remembers a revoke returns late, and the revoked user stays in",
-		[]Edit{{"bus/lease/setback.go", "r.Created.Equal(d.created) && !d.Reaches", "false && !d.Reaches"}},
-		[]Test{{Dir: "bus/lease", Name: "TestASetbackShowsInTheNewestRecord"}},
+		[]Edit{{"bus/lease/rollback.go", "r.Created.Equal(d.created) && !d.Reaches", "false && !d.Reaches"}},
+		[]Test{{Dir: "bus/lease", Name: "TestRollbackDetectedFromNewestRecord"}},
 	},
 	{
 		"silent-feed", "one broken disk takes the lease from healthy services",
-		[]Edit{{"bus/lease/feed.go", "len(stored) == 0 || f.tail.Waiting() > 0", "true"}},
-		[]Test{{Dir: "bus/lease", Name: "TestAFeedThatWithholdsABarrier"}},
+		[]Edit{{"bus/lease/feed.go", "len(stored) == 0 || f.reader.Waiting() > 0", "true"}},
+		[]Test{{Dir: "bus/lease", Name: "TestStalledFeedIsDetected"}},
 	},
 	{
 		"lease", "a service decides without a quorum, or after a pause",
 		[]Edit{
-			{"bus/lease/leave.go", "return !givenUp &&", "return true || !givenUp &&"},
-			{"bus/lease/leave.go", "return start.Add(v.cfg.Lease), held", "return now.Add(v.cfg.Lease), held || true"},
+			{"bus/lease/validity.go", "return !givenUp &&", "return true || !givenUp &&"},
+			{"bus/lease/validity.go", "return start.Add(v.cfg.Lease), held", "return now.Add(v.cfg.Lease), held || true"},
 		},
 		[]Test{{Dir: "test/access", Name: "TestCurrencyWithoutQuorum"}, {Dir: "test/access", Name: "TestPartition"}},
 	},

@@ -12,7 +12,7 @@ import (
 // decision, all data that were read since the call of Lease were current.
 func (v *View) Lasts(until time.Time) bool {
 	v.mu.RLock()
-	givenUp := !until.After(v.void)
+	givenUp := !until.After(v.releasedUntil)
 	v.mu.RUnlock()
 	now := v.cfg.Now()
 	wall := until.Round(0).Sub(now.Round(0))
@@ -21,10 +21,10 @@ func (v *View) Lasts(until time.Time) bool {
 
 func (v *View) leaseLocked() (time.Time, bool) { return v.leaseAt(v.cfg.Now()) }
 
-// leaseAt is leaseLocked for who has just read the clock.
+// leaseAt is leaseLocked for a caller that has already read the clock.
 func (v *View) leaseAt(now time.Time) (time.Time, bool) {
-	start := v.barriers.proven
-	if start.IsZero() || v.barriers.us.Lease == 0 || v.seen.lost != nil {
+	start := v.barriers.provenAt
+	if start.IsZero() || v.barriers.self.Lease == 0 || v.lossDetector.rollback != nil {
 		return time.Time{}, false
 	}
 	// The monotonic clock stands still while a machine is suspended, and somebody can
@@ -42,10 +42,10 @@ func (v *View) Fault() string {
 	switch _, held := v.leaseLocked(); {
 	case held:
 		return ""
-	case v.seen.lost != nil:
-		return v.seen.lost.String()
-	case v.away != "":
-		return "this node has left service: " + v.away
+	case v.lossDetector.rollback != nil:
+		return v.lossDetector.rollback.String()
+	case v.outOfService != "":
+		return "this node has left service: " + v.outOfService
 	}
 	return v.fault
 }
@@ -56,11 +56,11 @@ func (v *View) setFault(why string) {
 	v.fault = why
 }
 
-// drop ends the lease at once, because earlier records of the feed may be wrong. The
+// dropLease ends the lease at once, because earlier records of the feed may be wrong. The
 // caller holds mu.
-func (v *View) drop(why string) {
-	v.barriers.drop()
-	v.void = v.cfg.Now().Add(v.cfg.Lease)
+func (v *View) dropLease(why string) {
+	v.barriers.reset()
+	v.releasedUntil = v.cfg.Now().Add(v.cfg.Lease)
 	v.fault = why
 }
 
@@ -68,50 +68,49 @@ func (v *View) drop(why string) {
 // the reason for which this node has left service. Changes then no longer wait for this
 // service, even if its server is stopped next.
 //
-// The others learn of it when all decisions that are under way have ended. Later
+// The others learn of it when all decisions that are in flight have ended. Later
 // decisions find no lease. SetAway does not wait for that. It may be called repeatedly.
 func (v *View) SetAway(why string) {
 	v.mu.Lock()
-	if (v.away == "") == (why == "") {
-		v.away = why
+	if (v.outOfService == "") == (why == "") {
+		v.outOfService = why
 		v.mu.Unlock()
 		return
 	}
-	v.away = why
-	v.drop("no barrier yet")
-	// A boot that has released its lease is final, and the barriers of a boot that is
-	// away claim no lease. Writers do not wait for either, so neither ever gets a lease
-	// later.
-	left := v.barriers.us.Boot
+	v.outOfService = why
+	v.dropLease("no barrier yet")
+	// A boot that has released its lease never gets another, and the barriers of a boot that is out of service claim no
+	// lease. Writers wait for neither, so continue under a new boot ID.
+	left := v.barriers.self.Boot
 	length := v.cfg.Lease
 	var open []*pendingAck
 	if why != "" {
 		length = 0
-		open = v.release(left)
+		open = v.pendingRelease(left)
 	}
-	v.barriers.rename(newBoot(), length)
+	v.barriers.switchBoot(newBootID(), length)
 	v.wake()
-	v.barriers.look()
+	v.barriers.wakeLoop()
 	v.mu.Unlock()
-	v.acknowledge(v.holds.settle(open...))
+	v.acknowledge(v.holds.markEnforced(open...))
 }
 
-// stop gives up the lease for good. If a request was cut off, its last write may still
-// be under way. The others are then told when it has ended, or wait for the lease.
+// stop releases the lease permanently. The last write of a cancelled request may still be in flight. Writers are then
+// notified when it has ended, or wait for the lease to expire.
 func (v *View) stop() {
 	v.mu.Lock()
-	v.drop("stopping")
+	v.dropLease("stopping")
 	v.wake()
-	open := v.release(v.barriers.us.Boot)
+	open := v.pendingRelease(v.barriers.self.Boot)
 	v.mu.Unlock()
-	v.acknowledge(v.holds.settle(open...))
+	v.acknowledge(v.holds.markEnforced(open...))
 }
 
-// release returns the release of a boot that has just lost its lease. It waits for
-// settle, and for all decisions that are under way. The caller holds mu.
-func (v *View) release(boot string) []*pendingAck {
+// pendingRelease returns a pending announcement that a boot has released its lease. It waits for markEnforced and for all
+// decisions in flight. The caller holds mu.
+func (v *View) pendingRelease(boot string) []*pendingAck {
 	open := v.holds.pendingFor([]access.Change{{}}, time.Time{}, "")
-	open[0].releases = boot
+	open[0].releasedBoot = boot
 	return open
 }
 
@@ -119,13 +118,14 @@ func (v *View) release(boot string) []*pendingAck {
 // decision of that boot is in flight any more. The message reaches the writers that run
 // now, also if the stream takes no writes. The record is for later ones.
 func announceRelease(v *View, boot string) {
-	c := claim{Instance: v.Instance(), Boot: boot}
+	c := leaseClaim{Instance: v.Instance(), Boot: boot}
 	v.mu.RLock()
-	level := v.levels.marked
+	level := v.levels.inMetadata
 	v.mu.RUnlock()
-	err := tell(v.cfg.Conn, c, everybody)
+	err := publishClaim(v.cfg.Conn, c, allInstances)
 	if err == nil {
-		err = writeBarrier(v.cfg.Conn, c.ownKey(), v.barriers.inbox+".released", barrierRecord{V: level, Released: true, Claims: []claim{c}})
+		err = writeBarrier(v.cfg.Conn, c.ownKey(), v.barriers.inbox+".released",
+			barrierRecord{V: level, Released: true, Claims: []leaseClaim{c}})
 	}
 	if err != nil {
 		v.log.Warn("the others wait for the end of our lease", "err", err)
@@ -136,8 +136,8 @@ func announceRelease(v *View, boot string) {
 // knows.
 func (v *View) WaitReleased(ctx context.Context, node string) error {
 	return v.waitUntil(ctx, func() bool {
-		for _, h := range v.known {
-			if h.node() == node && h.leftAt(v.cfg.Now()) > 0 {
+		for _, h := range v.holders {
+			if h.node() == node && h.leaseLeftAt(v.cfg.Now()) > 0 {
 				return false
 			}
 		}

@@ -19,21 +19,25 @@ func TestOldBarriersHideNoLostRecord(t *testing.T) {
 	for records, lacks := range map[int]bool{2: true, 3: false, 4: false} {
 		v, c := newTestView(t)
 		for n := range 9 {
-			if err := v.load(&v.data, stream.Record{Key: fmt.Sprintf("%sold.%d", stream.BarrierPrefix, n), At: c.t, Value: []byte("probe")}); err != nil {
+			if err := v.loadRecord(&v.data,
+				stream.Record{
+					Key: fmt.Sprintf("%sold.%d", stream.BarrierPrefix, n), At: c.t,
+					Value: []byte("probe"),
+				}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		for n := range records {
-			put(t, v, 1, fmt.Sprint(n), nil)
+			putRecord(t, v, 1, fmt.Sprint(n), nil)
 		}
-		if v.data.lacks(before) != lacks {
+		if v.data.lacksRecords(before) != lacks {
 			t.Errorf("%d of 3 records: lacks %v", records, !lacks)
 		}
 	}
 }
 
-// A barrier that expires while the leader counts the keys and lists the barriers is no lost
-// record. A lost record still is one.
+// A barrier that expires between the leader's key count and its list of barriers does not count as a lost record. A
+// real loss is still detected.
 func TestAnExpiredBarrierIsNoLostRecord(t *testing.T) {
 	state := func(keys int) func() (jetstream.StreamState, error) {
 		return func() (jetstream.StreamState, error) { return jetstream.StreamState{NumSubjects: uint64(keys)}, nil }
@@ -42,12 +46,12 @@ func TestAnExpiredBarrierIsNoLostRecord(t *testing.T) {
 	for records, lost := range map[int]bool{2: true, 3: false} {
 		v, _ := newTestView(t)
 		for n := range records {
-			put(t, v, 1, fmt.Sprint(n), nil)
+			putRecord(t, v, 1, fmt.Sprint(n), nil)
 		}
-		if v.data.lost(counted, state(3)) != lost {
+		if v.data.confirmLoss(counted, state(3)) != lost {
 			t.Errorf("%d of 3 records: lost %v", records, !lost)
 		}
-		if !v.data.lost(counted, func() (jetstream.StreamState, error) { return jetstream.StreamState{}, errors.New("no answer") }) {
+		if !v.data.confirmLoss(counted, func() (jetstream.StreamState, error) { return jetstream.StreamState{}, errors.New("no answer") }) {
 			t.Errorf("%d of 3 records, and nobody confirms it: not lost", records)
 		}
 	}
@@ -56,14 +60,14 @@ func TestAnExpiredBarrierIsNoLostRecord(t *testing.T) {
 // A replica that has lost only a revoke still has the user's previous record. The
 // barriers of another View show that it is not the newest one, also to a View that has
 // loaded the replica already.
-func TestAReplicaThatHasLostARevoke(t *testing.T) {
+func TestReplicaMissingRevokeIsDetected(t *testing.T) {
 	healthy, c := newTestView(t)
 	bob := newKey(t)
 	active, revoked := goodUser(bob, "bob"), goodUser(bob, "bob")
 	revoked.Status, revoked.RevokedAt = bus.Revoked, &c.t
-	put(t, healthy, 7, bob.Hex(), encode(t, active))
-	put(t, healthy, 8, bob.Hex(), encode(t, revoked))
-	barrier := stream.Record{Key: sharedPrefix + "other-0", Revision: 9, At: c.t, Value: encode(t, healthy.record())}
+	putRecord(t, healthy, 7, bob.Hex(), encode(t, active))
+	putRecord(t, healthy, 8, bob.Hex(), encode(t, revoked))
+	barrier := stream.Record{Key: sharedPrefix + "other-0", Revision: 9, At: c.t, Value: encode(t, healthy.newBarrierRecord())}
 
 	for _, x := range []struct {
 		name    string
@@ -76,27 +80,27 @@ func TestAReplicaThatHasLostARevoke(t *testing.T) {
 		{"a recreated stream", stream.Record{Key: bob.Hex(), Revision: 7, Value: encode(t, active)}, c.t, false},
 	} {
 		v, _ := newTestView(t)
-		v.data = data{Table: access.NewTable(access.Keep{}), created: x.created}
-		if err := v.load(&v.data, x.record); err != nil {
+		v.data = viewData{Table: access.NewTable(access.Keep{}), created: x.created}
+		if err := v.loadRecord(&v.data, x.record); err != nil {
 			t.Fatal(err)
 		}
-		v.barriers.begin("mine", v.cfg.Now())
-		prove(t, v, "mine")
-		_, err := v.sawBarrier(barrier)
-		if _, held := v.Lease(); errors.Is(err, errLost) != x.lost || held == x.lost {
+		v.barriers.startOnDemand("mine", v.cfg.Now())
+		deliverOwnBarrier(t, v, "mine")
+		_, err := v.handleBarrier(barrier)
+		if _, held := v.Lease(); errors.Is(err, errRecordsLost) != x.lost || held == x.lost {
 			t.Errorf("%s: after a later barrier the lease is %v: %v", x.name, held, err)
 		}
-		v.following.holes = stream.Replicas
-		if _, err := v.sawBarrier(barrier); err != nil {
+		v.feed.incompleteReplicas = stream.Replicas
+		if _, err := v.handleBarrier(barrier); err != nil {
 			t.Errorf("%s: refused although no replica is complete: %v", x.name, err)
 		}
-		loaded := data{Table: access.NewTable(access.Keep{}), created: x.created}
+		loaded := viewData{Table: access.NewTable(access.Keep{}), created: x.created}
 		for _, r := range []stream.Record{x.record, barrier} {
-			if err := v.load(&loaded, r); err != nil {
+			if err := v.loadRecord(&loaded, r); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if loaded.lacks(jetstream.StreamState{}) != x.lost {
+		if loaded.lacksRecords(jetstream.StreamState{}) != x.lost {
 			t.Errorf("%s: lacks %v", x.name, !x.lost)
 		}
 	}
@@ -105,7 +109,7 @@ func TestAReplicaThatHasLostARevoke(t *testing.T) {
 // The sum counts the newest revision of each key, also of an unreadable or deleted one,
 // whichever revisions the View has seen before. Otherwise a healthy replica would look
 // damaged.
-func TestTheSumIsThatOfTheNewestRevisions(t *testing.T) {
+func TestSumCountsNewestRevisions(t *testing.T) {
 	v, c := newTestView(t)
 	k := newKey(t)
 	user := encode(t, goodUser(k, "bob"))
@@ -125,7 +129,7 @@ func TestTheSumIsThatOfTheNewestRevisions(t *testing.T) {
 	} {
 		for key, value := range values {
 			rev++
-			put(t, v, rev, key, value)
+			putRecord(t, v, rev, key, value)
 			newest[key] = rev
 			want := uint64(0)
 			for _, r := range newest {

@@ -1,0 +1,270 @@
+package lease
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// This file detects a rollback: two servers have restarted with old data, as from machine snapshots, and continue from
+// there as a majority. No record shows that. But a View that has seen a newer record finds that its next barrier gets a
+// sequence number that was already used. docs/security/leases.md explains why that never happens otherwise.
+
+const (
+	// rollbackKey is the key of the newest rollback record. The record does not expire, because a node may return after
+	// months. Older builds treat it as a probe.
+	rollbackKey = stream.BarrierPrefix + "setback.state"
+	// rollbackMinLevel is the first level at which services write rollback records.
+	rollbackMinLevel = 7
+	// positionRecipient replaces the recipient in the subject of a message that only reports its sender's stream position. Older
+	// builds do not subscribe to it.
+	positionRecipient = "seen"
+	// AcceptCommand is the command with which an operator accepts a data loss, so that the services resume.
+	AcceptCommand = "unibusctl --direct cluster accept"
+)
+
+// Place is a position in the users stream. Later writes get higher sequence numbers.
+type Place struct {
+	Created time.Time `json:"created"` // of the stream
+	Seq     uint64    `json:"seq"`
+	At      time.Time `json:"at"`            // by the clock of the stream
+	By      string    `json:"by"`            // the node that has seen it
+	Key     string    `json:"key,omitempty"` // of the record there
+}
+
+// Memory is the stream position that a node persists across restarts, to detect lost records.
+type Memory struct {
+	Newest Place `json:"newest"` // the newest position that any service has seen, as far as this node knows
+	// Record is the position of the newest record that is not a barrier. Such records are never deleted, so if its
+	// key has an older revision, the stream has lost the record, however far it has advanced since.
+	Record Place `json:"record"`
+	// Checkpoint shows the loss of earlier records too. View.Memory has it from level 8 on.
+	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
+}
+
+// rollbackRecord is the record stored under rollbackKey. It reports that the stream no longer reaches a position that a
+// service has seen, or that an operator has accepted this.
+type rollbackRecord struct {
+	Seen     Place `json:"seen"`
+	Accepted bool  `json:"accepted,omitempty"`
+	Damage   bool  `json:"damage,omitempty"` // stored from level 8 on: the stream goes on, but lacks records before Seen
+
+	revision uint64
+}
+
+func (s *rollbackRecord) String() string {
+	if s.Damage {
+		return describeDamage(s.Seen)
+	}
+	return fmt.Sprintf("two nodes have come back with old data: %s remembers records of %s that the cluster has lost: %s",
+		s.Seen.By, s.Seen.At.UTC().Format(time.RFC3339), AcceptCommand)
+}
+
+// lossDetector remembers how far the stream has advanced, in order to detect that the servers have lost records. View.mu
+// guards it.
+type lossDetector struct {
+	Memory
+	node          string
+	recordMissing bool            // the data lack Record
+	rollback      *rollbackRecord // not nil: the stream no longer reaches a position that a service has seen
+	acceptedAt    time.Time       // positions seen before this time are ignored
+}
+
+// lacksRecordAt reports whether the data lack a record that was seen in this stream.
+func (d *viewData) lacksRecordAt(r Place) bool {
+	return r.Created.Equal(d.created) && !d.Reaches(r.Key, r.Seq)
+}
+
+// trackNewestRecord notes the newest record, unless the data have lost an earlier one.
+func (w *lossDetector) trackNewestRecord(d *viewData) {
+	w.updateCheckpoint(d)
+	if w.recordMissing = d.lacksRecordAt(w.Record); !w.recordMissing {
+		key, revision, at := d.Newest()
+		w.Record = Place{d.created, revision, at, w.node, key}
+	}
+}
+
+// observePosition records a stream position. After a rollback the lost position stays the newest until an operator accepts the
+// loss. Services that learn of the acceptance late still publish that position, so it is ignored.
+func (w *lossDetector) observePosition(p Place) {
+	if w.rollback == nil && p.At.After(w.acceptedAt) && (p.Seq > w.Newest.Seq || !p.Created.Equal(w.Newest.Created)) {
+		w.Newest = p
+	}
+}
+
+// minBarrierSeq returns the sequence number that a barrier starting now must exceed.
+func (w *lossDetector) minBarrierSeq(created time.Time) uint64 {
+	if !w.Newest.Created.Equal(created) {
+		return 0
+	}
+	return w.Newest.Seq
+}
+
+// acceptRollback records that an operator has accepted a rollback. It reports whether this lets a stopped service decide again.
+func (w *lossDetector) acceptRollback(s rollbackRecord, r stream.Record) (again bool) {
+	w.acceptedAt = r.At
+	if !w.Newest.At.After(r.At) {
+		w.Newest = Place{s.Seen.Created, r.Revision, r.At, w.node, ""}
+	}
+	if !w.Record.At.After(r.At) {
+		w.Record, w.recordMissing = Place{}, false
+	}
+	if again = w.rollback != nil && !w.rollback.Seen.At.After(r.At); again {
+		w.rollback = nil
+	}
+	return again
+}
+
+// unreportedRollback returns a detected rollback that is not yet recorded in the stream, or nil. known is the stream's current
+// rollback record.
+func (w *lossDetector) unreportedRollback(known rollbackRecord) *rollbackRecord {
+	if w.rollback == nil || known.revision != 0 && !known.Accepted {
+		return nil
+	}
+	s := *w.rollback
+	s.revision = known.revision
+	return &s
+}
+
+// unreportedRollback returns the rollback record that this View has to write, or nil. The caller holds mu.
+func (v *View) unreportedRollback() *rollbackRecord {
+	if !v.live || v.levels.proven < rollbackMinLevel {
+		return nil
+	}
+	s := v.lossDetector.unreportedRollback(v.data.rollback)
+	switch {
+	case s == nil:
+	case v.cfg.Lease == 0 && !s.Damage: // a rollback record names the node that saw more, and a CLI command is not a node
+		return nil
+	case v.levels.proven < stream.Level8:
+		s.Damage = false
+	}
+	return s
+}
+
+// Memory returns what must be kept until the next start, for Config.Memory.
+func (v *View) Memory() Memory {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	m := v.lossDetector.Memory
+	if v.levels.inMetadata < stream.Level8 && !v.data.created.IsZero() { // before the first load the level is unknown
+		m.Checkpoint = Checkpoint{}
+	}
+	return m
+}
+
+// positionMessage is what a service without a lease publishes about its stream position. Older builds read only the Place.
+type positionMessage struct {
+	Place
+	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
+}
+
+// publishPosition publishes the View's stream position to all services. A service without a lease repeats this, because it may
+// be the only one that remembers the position, and the others need it before their first lease. Errors are therefore
+// ignored.
+func publishPosition(v *View) {
+	v.mu.RLock()
+	m := positionMessage{v.lossDetector.Newest, v.lossDetector.Checkpoint}
+	v.mu.RUnlock()
+	value, err := json.Marshal(m)
+	if err == nil && v.cfg.Lease != 0 {
+		_ = v.cfg.Conn.Publish(requestPrefix+positionRecipient+"."+v.Instance(), value)
+	}
+}
+
+// handlePosition records the stream position that another View has published.
+func handlePosition(v *View, m *nats.Msg) {
+	var p positionMessage
+	if json.Unmarshal(m.Data, &p) != nil {
+		return
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.lossDetector.Newest.Created.IsZero() || v.lossDetector.Newest.Created.Equal(p.Created) {
+		v.lossDetector.observePosition(p.Place)
+	}
+	v.lossDetector.mergeCheckpoint(p.Checkpoint)
+}
+
+// stopForRollback ends the lease until an operator accepts the servers' state. A CLI command has no lease and continues, because
+// it must be able to repair that state. The caller holds mu.
+func (v *View) stopForRollback(s rollbackRecord) {
+	if v.lossDetector.rollback != nil {
+		return
+	}
+	v.lossDetector.rollback = &s
+	if v.cfg.Lease != 0 {
+		v.dropLease(s.String())
+		v.log.Error("this service decides nothing", "stream", usersStream, "why", v.fault)
+	}
+}
+
+// applyRollbackRecord handles the record under rollbackKey. The caller holds mu.
+func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
+	s := rollbackRecord{revision: r.Revision}
+	if err := json.Unmarshal(r.Value, &s); err != nil {
+		v.log.Error("record cannot be decoded", "bucket", stream.Users, "key", r.Key, "revision", r.Revision, "err", err)
+		return
+	}
+	d.rollback, d.barrierSum, d.regressed = s, 0, nil // barriers before it may be of services that remember more
+	switch {
+	case !s.Accepted:
+		v.stopForRollback(s)
+	case v.lossDetector.acceptRollback(s, r):
+		v.fault = "no barrier yet"
+		v.barriers.reset() // barriers in flight started while the lost position still counted
+		v.log.Warn("an operator has accepted what the servers have", "stream", usersStream)
+		v.wake()
+		v.barriers.wakeLoop()
+	}
+}
+
+// writeRollbackRecord writes a rollback record, unless the stream has a newer one than the caller has seen.
+func writeRollbackRecord(nc *nats.Conn, s rollbackRecord) error {
+	value, err := json.Marshal(s)
+	if err != nil {
+		return err
+	}
+	m := nats.NewMsg(stream.Subject(stream.Users, rollbackKey))
+	m.Data = value
+	m.Header.Set("Nats-Expected-Last-Subject-Sequence", strconv.FormatUint(s.revision, 10))
+	return nc.PublishMsg(m)
+}
+
+// Setback describes a rollback or other loss of records that no operator has accepted yet, and returns the node that
+// detected it. Both are empty if there is none.
+func (v *View) Setback() (what, node string) {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	if v.lossDetector.rollback == nil {
+		return "", ""
+	}
+	return v.lossDetector.rollback.String(), v.lossDetector.rollback.Seen.By
+}
+
+// AcceptSetback accepts the servers' current data after a rollback, so that the services decide again. It needs the ops
+// credentials.
+func (v *View) AcceptSetback(ctx context.Context) error {
+	// If this View detected the loss itself, wait for its rollback record, which would otherwise override the
+	// acceptance.
+	if err := v.waitUntil(ctx, func() bool { return v.unreportedRollback() == nil }); err != nil {
+		return err
+	}
+	v.mu.RLock()
+	lost, revision := v.lossDetector.rollback, v.data.rollback.revision
+	v.mu.RUnlock()
+	if lost == nil {
+		return bus.E(bus.Conflict, "no service remembers more than the servers have").WithHint("unibusctl cluster status")
+	}
+	if err := writeRollbackRecord(v.cfg.Conn, rollbackRecord{Seen: lost.Seen, Accepted: true, revision: revision}); err != nil {
+		return bus.E(bus.Unavailable, "cannot write: %w", err)
+	}
+	return v.waitUntil(ctx, func() bool { return v.lossDetector.rollback == nil })
+}
