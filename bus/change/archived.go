@@ -11,74 +11,76 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// HoldRoom notes what the stream of an archived room reserves, after it was reduced to that.
+// HoldRoom records how many bytes the stream of an archived room still reserves after it was shrunk.
 func HoldRoom(ctx context.Context, s *Store, id bus.RoomID, bytes int64) error {
-	_, err := s.retried(ctx, string(id), func(a *Attempt) (Result, error) {
+	_, err := s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		r, rev, _ := a.State().Room(id)
-		if r.Status != bus.RoomArchived || r.Purged || r.Holds == bytes || a.State().Level < 7 {
+		if r.Status != bus.RoomArchived || r.Purged || r.Holds == bytes || a.State().Level < stream.Level7 {
 			return Result{}, nil
 		}
 		r.Holds = bytes
-		res, err := a.change(ctx, access.RoomKey(id), r, expectation{revision: rev})
-		return res, raced(err)
+		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
+		return res, retryOnConflict(err)
 	})
 	return err
 }
 
-// PurgeDue marks the messages and files of an archived room for removal, if the time has come
-// that its owners have set. They may have changed it a moment ago: then the error is Conflict.
+// PurgeDue marks the messages and files of an archived room for removal, once the retention period that its owners set
+// has passed. If they have just extended it, the error is Conflict.
 func PurgeDue(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
-	return s.retried(ctx, string(id), func(a *Attempt) (Result, error) {
+	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		r, rev, _ := a.State().Room(id)
 		if at := r.PurgeAt(); at == nil || a.now().Before(*at) {
 			return Result{}, bus.E(bus.Conflict, "room %s keeps what it has stored", id)
 		}
 		r.Purged = true
-		res, err := a.change(ctx, access.RoomKey(id), r, expectation{revision: rev})
+		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
 		res.What = fmt.Sprintf("purged room %s", id)
-		return res, raced(err)
+		return res, retryOnConflict(err)
 	})
 }
 
-// mayKeep refuses a retention that the cluster cannot store yet.
-func mayKeep(now access.State, keep bus.Retention) error {
+// checkRetentionLevel rejects a retention setting that the cluster's storage level does not support yet.
+func checkRetentionLevel(state access.State, keep bus.Retention) error {
 	if keep.ArchivedSeconds == 0 {
 		return nil
 	}
-	return requireLevel(now, stream.Level7, "rooms that are purged by themselves need")
+	return requireLevel(state, stream.Level7, "rooms that are purged by themselves need")
 }
 
-// MayGrow refuses to make a plain room durable that cannot become it.
-func MayGrow(now access.State, was bus.Room, p bus.RoomPatch) error {
-	if !p.Durable || was.Durable {
+// MayGrow returns an error if the patch would make a plain room durable and that is not possible.
+func MayGrow(state access.State, oldRoom bus.Room, p bus.RoomPatch) error {
+	if !p.Durable || oldRoom.Durable {
 		return nil
 	}
-	if now.Level < 7 {
-		return bus.E(bus.Conflict, "a plain room becomes durable in a cluster of level 7, and this one has level %d", now.Level).WithHint("unibusctl cluster rollout finish")
+	if state.Level < stream.Level7 {
+		return bus.E(bus.Conflict, "a plain room becomes durable in a cluster of level 7, and this one has level %d",
+			state.Level).WithHint("unibusctl cluster rollout finish")
 	}
-	return mustBeOpen(now, was.ID)
+	return requireActiveRoom(state, oldRoom.ID)
 }
 
-// patchedRoom returns a room after a change. Of an archived room only the time can change after
-// which its messages and files are deleted.
-func patchedRoom(now access.State, was bus.Room, p bus.RoomPatch) (bus.Room, error) {
-	r, err := p.Apply(was)
-	if err = cmp.Or(err, MayGrow(now, was, p), mayRestrictQueues(now, r.RestrictQueues)); err == nil && r.Durable && !was.Durable {
-		r.DurableSince, r.ReservedQueue = stampOf(now), now.Level >= stream.Level8
+// applyRoomPatch returns the room with the patch applied. For an archived room, only the retention of its messages and
+// files can change.
+func applyRoomPatch(state access.State, oldRoom bus.Room, p bus.RoomPatch) (bus.Room, error) {
+	r, err := p.Apply(oldRoom)
+	if err = cmp.Or(err, MayGrow(state, oldRoom, p), checkRestrictQueuesLevel(state, r.RestrictQueues)); err == nil &&
+		r.Durable && !oldRoom.Durable {
+		r.DurableSince, r.ReservedQueue = timestampOf(state), state.Level >= stream.Level8
 	}
-	if err != nil || was.Status == bus.RoomActive {
+	if err != nil || oldRoom.Status == bus.RoomActive {
 		return r, err
 	}
-	later, same := r.Retention, was.Retention.Filled()
+	later, same := r.Retention, oldRoom.Retention.Filled()
 	same.ArchivedSeconds = later.ArchivedSeconds
-	if was.Purged || later.Filled() != same || r.Description != was.Description || r.GrantTo != was.GrantTo ||
-		r.RestrictQueues != was.RestrictQueues {
-		return was, mustBeOpen(now, was.ID)
+	if oldRoom.Purged || later.Filled() != same || r.Description != oldRoom.Description || r.GrantTo != oldRoom.GrantTo ||
+		r.RestrictQueues != oldRoom.RestrictQueues {
+		return oldRoom, requireActiveRoom(state, oldRoom.ID)
 	}
-	was.Retention.ArchivedSeconds = later.ArchivedSeconds
-	if at := was.PurgeAt(); at != nil && at.Before(now.Now) {
-		return was, bus.E(bus.Conflict, "room %s was archived on %s, so that would delete its messages and files at once", was.ID, was.ArchivedAt.Format(time.DateOnly)).
-			WithHint("a longer time; or, to delete them now: unibusctl room archive %s --messages purge", was.ID)
+	oldRoom.Retention.ArchivedSeconds = later.ArchivedSeconds
+	if at := oldRoom.PurgeAt(); at != nil && at.Before(state.Now) {
+		return oldRoom, bus.E(bus.Conflict, "room %s was archived on %s, so that would delete its messages and files at once", oldRoom.ID, oldRoom.ArchivedAt.Format(time.DateOnly)).
+			WithHint("a longer time; or, to delete them now: unibusctl room archive %s --messages purge", oldRoom.ID)
 	}
-	return was, nil
+	return oldRoom, nil
 }

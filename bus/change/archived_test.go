@@ -7,16 +7,19 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
 )
 
-// An archived room loses what it has stored only when its owners have said so, and the time has
-// come. Nothing else of it can change.
-func TestArchivedRooms(t *testing.T) {
+// An archived room is purged only after the retention period that its owners set. Its other settings cannot change.
+func TestArchivedRoomIsPurgedAfterRetention(t *testing.T) {
 	s, r, alice := newTestStore(t)
-	r.before = func(int, string) error { return nil }
-	r.Level = 7
+	r.beforeWrite = func(int, string) error { return nil }
+	r.Level = stream.Level7
 	archived := s.State().Now.Add(-48 * time.Hour)
-	room := bus.Room{V: bus.RoomVersion, ID: "log", Status: bus.RoomArchived, ArchivedAt: &archived, Creator: alice, Durable: true}
+	room := bus.Room{
+		V: bus.RoomVersion, ID: "log", Status: bus.RoomArchived, ArchivedAt: &archived, Creator: alice,
+		Durable: true,
+	}
 	r.put(access.RoomKey("log"), room)
 	if err := HoldRoom(t.Context(), s, "log", 64<<10); err != nil {
 		t.Fatal(err)
@@ -64,22 +67,24 @@ func TestArchivedRooms(t *testing.T) {
 	}
 }
 
-// A plain room becomes durable once every service knows what that means, and for good. An
-// encrypted one does not.
-func TestAPlainRoomBecomesDurable(t *testing.T) {
+// A plain room can be made durable, permanently, once every service supports that. An encrypted room cannot.
+func TestPlainRoomBecomesDurable(t *testing.T) {
 	s, r, alice := newTestStore(t)
-	r.before = func(int, string) error { return nil }
+	r.beforeWrite = func(int, string) error { return nil }
 	r.put(access.RoomKey("ops"), bus.Room{V: bus.RoomVersion, ID: "ops", Status: bus.RoomActive, Creator: alice})
-	r.put(access.RoomKey("sealed"), bus.Room{V: bus.RoomVersion, ID: "sealed", Status: bus.RoomActive, Creator: alice, Encrypted: true})
+	r.put(access.RoomKey("sealed"), bus.Room{
+		V: bus.RoomVersion, ID: "sealed", Status: bus.RoomActive, Creator: alice,
+		Encrypted: true,
+	})
 	grow := func(id bus.RoomID) error {
 		_, err := s.PatchRoom(t.Context(), id, bus.RoomPatch{Durable: true, Retention: &bus.Retention{MaxBytes: 2 << 20}})
 		return err
 	}
-	r.Level = 6
+	r.Level = stream.FirstLevel
 	if err := grow("ops"); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("beside older services: %v", err)
 	}
-	r.Level = 7
+	r.Level = stream.Level7
 	if err := grow("sealed"); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("an encrypted one: %v", err)
 	}

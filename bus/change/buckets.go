@@ -11,20 +11,19 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// buckets reads the buckets that no View follows, such as those of invites and handles.
-type buckets interface {
+// bucketReader reads the buckets that no View watches, such as those of invites and handles.
+type bucketReader interface {
 	Last(ctx context.Context, bucket, key string) (*stream.Message, error)
-	newest(ctx context.Context, bucket string) iter.Seq2[stream.Message, error]
+	latestRecords(ctx context.Context, bucket string) iter.Seq2[stream.Message, error]
 }
 
-// leaders reads buckets from the leaders of their streams.
-type leaders struct{ conn *nats.Conn }
+// leaderReader reads buckets from the leaders of their streams.
+type leaderReader struct{ conn *nats.Conn }
 
-// Last asks a bucket's leader for the newest record of a key, which may contain a wildcard.
-// It returns nil if there is none. The answer may be stale: the compare-and-set after it
-// decides.
-func (l leaders) Last(ctx context.Context, bucket, key string) (*stream.Message, error) {
-	ctx, cancel := within(ctx)
+// Last queries a bucket's leader for the newest record of a key, which may contain a wildcard. It returns nil if there
+// is none. The result may be stale, which the following compare-and-set detects.
+func (l leaderReader) Last(ctx context.Context, bucket, key string) (*stream.Message, error) {
+	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
 	js, err := l.conn.JetStream() // package jetstream would ask for the stream's state first, each time
 	if err != nil {
@@ -40,9 +39,8 @@ func (l leaders) Last(ctx context.Context, bucket, key string) (*stream.Message,
 	return &stream.Message{Subject: m.Subject, Sequence: m.Sequence, Header: m.Header, Data: m.Data, At: m.Time}, nil
 }
 
-// newest yields the newest record of each key of a bucket that no View follows. An error is
-// the last value.
-func (l leaders) newest(ctx context.Context, bucket string) iter.Seq2[stream.Message, error] {
+// latestRecords yields the newest record of each key of a bucket that no View watches. It stops after an error.
+func (l leaderReader) latestRecords(ctx context.Context, bucket string) iter.Seq2[stream.Message, error] {
 	return func(yield func(stream.Message, error) bool) {
 		t, err := stream.Open(ctx, l.conn, stream.Name(bucket), "", stream.Newest(bucket))
 		if err != nil {

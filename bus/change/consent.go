@@ -11,98 +11,96 @@ import (
 )
 
 const (
-	// addsByOne limits how often a user who is not an admin may add another user to
-	// rooms, or raise that user's role, within addsWithin. Each time may force the
-	// other user to reconnect. Removals are not limited.
-	addsByOne  = 3
-	addsWithin = 10 * time.Minute
+	// maxAddsPerCaller limits how often a user who is not an admin may add another user to rooms, or raise that user's
+	// role, within addLimitWindow. Each time may force the other user to reconnect. Removals are not limited.
+	maxAddsPerCaller = 3
+	addLimitWindow   = 10 * time.Minute
 )
 
-// asker returns the user who adds somebody to a room and needs that person's consent.
-// ok is false for admins, for the holder of the ops seed, and for users who add
-// themselves.
-func asker(now access.State, c Caller, about bus.UserKey) (by bus.UserKey, ok bool) {
+// callerNeedingConsent returns the user who adds somebody to a room and needs that person's consent. ok is false for
+// admins, for the holder of the ops seed, and for users who add themselves.
+func callerNeedingConsent(state access.State, c Caller, target bus.UserKey) (by bus.UserKey, ok bool) {
 	by, err := bus.ParseUserKey(c.Name)
-	if err != nil || by == about {
+	if err != nil || by == target {
 		return by, false
 	}
-	u, _, known := now.User(by)
+	u, _, known := state.User(by)
 	return by, !known || u.Role != bus.Admin
 }
 
-// recentAdds returns the additions that still count for addsByOne.
+// recentAdds returns the additions that still count toward maxAddsPerCaller.
 func recentAdds(adds []bus.MemberAdd, now time.Time) (out []bus.MemberAdd) {
 	for _, a := range adds {
-		if now.Sub(a.At) < addsWithin {
+		if now.Sub(a.At) < addLimitWindow {
 			out = append(out, a)
 		}
 	}
 	return out
 }
 
-// mayAdd refuses a caller who has added the user to rooms too often.
-func mayAdd(now access.State, by, k bus.UserKey) error {
+// checkAddRateLimit refuses a caller who has added the user to rooms too often.
+func checkAddRateLimit(state access.State, by, k bus.UserKey) error {
 	var times []time.Time
-	for _, m := range now.MembershipsOf(k) {
-		for _, a := range recentAdds(m.Adds, now.Now) {
+	for _, m := range state.MembershipsOf(k) {
+		for _, a := range recentAdds(m.Adds, state.Now) {
 			if a.By == by {
 				times = append(times, a.At)
 			}
 		}
 	}
-	if len(times) < addsByOne {
+	if len(times) < maxAddsPerCaller {
 		return nil
 	}
 	slices.SortFunc(times, time.Time.Compare)
-	again := times[len(times)-addsByOne].Add(addsWithin)
+	retryAt := times[len(times)-maxAddsPerCaller].Add(addLimitWindow)
 	return bus.E(bus.Conflict, "you have added %s to rooms %d times within %.0f minutes, which is the limit: try again at %s UTC",
-		now.NameOf(k), len(times), addsWithin.Minutes(), again.UTC().Format(time.TimeOnly))
+		state.NameOf(k), len(times), addLimitWindow.Minutes(), retryAt.UTC().Format(time.TimeOnly))
 }
 
 // AcceptRoom makes an invited user a member.
 func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, k bus.UserKey) (Result, error) {
-	return s.retried(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
-		now, want := a.memberships(ctx, id, k)
-		m, _, ok := now.Membership(id, k)
+	return s.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
+		state, cond := a.beginMembershipWrite(ctx, id, k)
+		m, _, ok := state.Membership(id, k)
 		if !ok || m.Status != bus.Invited && m.Status != bus.Present {
 			return Result{}, NoRoom(id) // the same answer as for a room that does not exist
 		}
-		release := a.view.Hold(now.Inviter(m)) // a revoke of who has invited them waits for this decision
+		release := a.view.Hold(state.Inviter(m)) // a revoke of the inviter waits for this decision
 		defer release()
-		now = a.State()
-		if _, why := now.Invitation(m); why != "" {
-			return Result{}, bus.E(bus.Conflict, "the invitation to room %s has ended: %s", id, why).
-				WithHint("an owner invites you again: unibusctl room add %s %s", id, now.NameOf(k))
+		state = a.State()
+		if _, reason := state.Invitation(m); reason != "" {
+			return Result{}, bus.E(bus.Conflict, "the invitation to room %s has ended: %s", id, reason).
+				WithHint("an owner invites you again: unibusctl room add %s %s", id, state.NameOf(k))
 		}
-		if err := mustBeOpen(now, id); err != nil {
+		if err := requireActiveRoom(state, id); err != nil {
 			return Result{}, err
 		}
 		already := m.Status == bus.Present
 		if !already {
-			if err := roomForOneMore(now, k); err != nil {
+			if err := checkRoomLimit(state, k); err != nil {
 				return Result{}, err
 			}
-			m.Status, m.AddedAt, m.RemovedAt = bus.Present, a.stamp(), nil
+			m.Status, m.AddedAt, m.RemovedAt = bus.Present, a.timestamp(), nil
 			if m.ExpiresAt == nil {
 				m.RemovedBy = ""
 			}
 		}
-		res, err := a.putMembership(ctx, m, want, release)
-		res.Already, res.What = already, fmt.Sprintf("%s is %s of room %s", now.NameOf(k), m.Role, id)
+		res, err := a.putMembership(ctx, m, cond, release)
+		res.Already, res.What = already, fmt.Sprintf("%s is %s of room %s", state.NameOf(k), m.Role, id)
 		if already {
-			res.What = fmt.Sprintf("already_%s %s in room %s", m.Role, now.NameOf(k), id)
+			res.What = fmt.Sprintf("already_%s %s in room %s", m.Role, state.NameOf(k), id)
 		}
 		return res, err
 	})
 }
 
-// SetConsent sets whose rooms, and which rooms, a user joins without being asked.
+// SetConsent sets the users and rooms whose invitations a user accepts automatically.
 func (s *Store) SetConsent(ctx context.Context, k bus.UserKey, c bus.Consent) (Result, error) {
 	if err := c.Validate(); err != nil {
 		return Result{}, err
 	}
-	return s.alter(ctx, k, "consent_given", func(_ access.State, u *bus.User) (bool, error) {
-		if err := changeable(*u); err != nil {
+	return s.updateUser(ctx, k, "consent_given", func(_ access.State, u *bus.User) (bool, error) {
+		if err := checkUserMutable(*u); err != nil {
 			return false, err
 		}
 		var was bus.Consent

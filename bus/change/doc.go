@@ -1,7 +1,6 @@
-// Package change changes the records of users, rooms and members, with invites, handles,
-// hooks and nonces. Each change is decided on records that are proven current, made by one
-// compare-and-set, and proven: when it returns, nobody decides any more on the state before.
+// Package change writes users, rooms, memberships, invites, handles, hooks and nonces. Each change is checked against
+// state that is known to be current, written by one compare-and-set, and then confirmed: when the call returns, no
+// service makes decisions on the previous state.
 //
-// A rule that says no is a function of an access.State. An [Attempt] has everything that
-// asks or writes.
+// Rules that reject a change are pure functions of an access.State. All I/O goes through an [Attempt].
 package change

@@ -8,11 +8,12 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
 )
 
-// An import writes each record from another system only once, in its final state. So
-// a user who is revoked there is never active here. It refuses every key and id that
-// this cluster has ever known, so that nothing that has ended comes back.
+// An import writes each record from another system only once, in its final state. So a user who is revoked there is
+// never active here. It rejects every key and ID that this cluster has ever known, so that no revoked user or archived
+// room comes back.
 
 // ImportedUser is a user of another system.
 type ImportedUser struct {
@@ -27,12 +28,14 @@ type ImportedUser struct {
 // are those of AddUser. The cluster needs a first admin before, because Bootstrap
 // fails once there is any user.
 func (s *Store) ImportUser(ctx context.Context, i ImportedUser) (Result, error) {
-	if i.ExpiresAt != nil && (!i.ExpiresAt.After(s.hub.now()) || i.ExpiresAt.UTC().Year() > 9999) {
-		return Result{}, bus.E(bus.Invalid, "an expiry is in the future and before the year 10000; %s is not", i.ExpiresAt.UTC().Format(time.RFC3339))
+	if i.ExpiresAt != nil && (!i.ExpiresAt.After(s.core.now()) || i.ExpiresAt.UTC().Year() > 9999) {
+		return Result{}, bus.E(bus.Invalid, "an expiry is in the future and before the year 10000; %s is not",
+			i.ExpiresAt.UTC().Format(time.RFC3339))
 	}
 	res, err := s.register(ctx, func(a *Attempt) (bus.User, error) {
 		if a.State().NewestUser() == 0 {
-			return bus.User{}, bus.E(bus.Conflict, "there is no first admin yet").WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
+			return bus.User{}, bus.E(bus.Conflict, "there is no first admin yet").
+				WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 		}
 		u := a.newUser(i.Key, i.Handle, i.Role)
 		u.Status = i.Status
@@ -54,15 +57,15 @@ func (s *Store) ImportUser(ctx context.Context, i ImportedUser) (Result, error) 
 func (s *Store) RefusedHandles(ctx context.Context, wanted map[bus.Handle]bus.UserKey) (map[bus.Handle]error, error) {
 	rctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	a := s.begin()
+	a := s.newAttempt()
 	defer a.End()
 	refused := map[bus.Handle]error{}
-	for r, err := range a.reservations(rctx) {
+	for r, err := range a.listReservations(rctx) {
 		if err != nil {
 			return nil, err
 		}
 		if k, is := wanted[r.Handle]; is {
-			if err := a.mayReplace(ctx, naming{handle: r.Handle, key: k}, r); err != nil {
+			if err := a.checkReservation(ctx, handleClaim{handle: r.Handle, key: k}, r); err != nil {
 				refused[r.Handle] = err
 			}
 		}
@@ -86,24 +89,25 @@ func (s *Store) ImportRoom(ctx context.Context, i ImportedRoom) (Result, error) 
 	if err != nil {
 		return Result{}, err
 	}
-	return s.retried(ctx, string(i.ID), func(a *Attempt) (Result, error) {
-		now := a.State()
-		if r, _, ok := now.Room(i.ID); ok {
-			return Result{}, roomExists(r)
+	return s.withRetry(ctx, string(i.ID), func(a *Attempt) (Result, error) {
+		state := a.State()
+		if r, _, ok := state.Room(i.ID); ok {
+			return Result{}, roomExistsError(r)
 		}
-		if _, _, ok := now.User(i.Creator); !ok {
-			return Result{}, now.NoUser(i.Creator)
+		if _, _, ok := state.User(i.Creator); !ok {
+			return Result{}, state.NoUser(i.Creator)
 		}
-		if err := mayRestrictQueues(now, i.RestrictQueues); err != nil {
+		if err := checkRestrictQueuesLevel(state, i.RestrictQueues); err != nil {
 			return Result{}, err
 		}
 		r := bus.Room{
 			V: bus.RoomVersion, ID: i.ID, Status: bus.RoomActive, Durable: i.Durable, Encrypted: i.Encrypted,
-			Description: description, Creator: i.Creator, CreatedAt: *stampOf(now), Begun: i.Begun && now.Level >= 7,
+			Description: description, Creator: i.Creator, CreatedAt: *timestampOf(state), Begun: i.Begun &&
+				state.Level >= stream.Level7,
 			RestrictQueues: i.RestrictQueues,
 		}
 		if i.Archived {
-			r.Status, r.ArchivedAt, r.Purged = bus.RoomArchived, stampOf(now), i.Durable // it holds nothing, and needs no stream
+			r.Status, r.ArchivedAt, r.Purged = bus.RoomArchived, timestampOf(state), i.Durable // it holds nothing, and needs no stream
 		}
 		if err := r.Validate(); err != nil {
 			return Result{}, err
@@ -114,25 +118,27 @@ func (s *Store) ImportRoom(ctx context.Context, i ImportedRoom) (Result, error) 
 	})
 }
 
-// ImportMember adds a user to a room in which the user never was. It does not renew a
-// membership that has ended here. Only SetMember does, at a person's request.
+// ImportMember adds a user to a room of which the user was never a member. It does not restore a membership that was
+// removed here: that takes an explicit SetMember.
 func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, k bus.UserKey, role bus.RoomRole) (Result, error) {
-	return s.retried(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
-		now, want := a.memberships(ctx, id, k)
-		if err := cmp.Or(mustBeOpen(now, id), mustBeActive(now, k), now.Unreadable(access.MemberKey(id, k))); err != nil {
+	return s.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
+		state, cond := a.beginMembershipWrite(ctx, id, k)
+		if err := cmp.Or(requireActiveRoom(state, id), requireActiveUser(state, k),
+			state.Unreadable(access.MemberKey(id, k))); err != nil {
 			return Result{}, err
 		}
-		if m, _, ok := now.Membership(id, k); ok {
-			return Result{}, bus.E(bus.Conflict, "%s is or was a member of room %s already: %s, %s", now.NameOf(k), id, m.Role, m.Status).
+		if m, _, ok := state.Membership(id, k); ok {
+			return Result{}, bus.E(bus.Conflict, "%s is or was a member of room %s already: %s, %s", state.NameOf(k), id,
+				m.Role, m.Status).
 				WithHint("unibusctl room members %s --all", id)
 		}
-		to, _, _ := now.User(k)
+		to, _, _ := state.User(k)
 		gain, _ := access.MemberGain(bus.Membership{}, id, to, bus.MemberGrant{Role: role})
-		if err := cmp.Or(access.MayDelegate(now, a.caller.Name, gain), roomForOneMore(now, k)); err != nil {
+		if err := cmp.Or(access.MayDelegate(state, a.caller.Name, gain), checkRoomLimit(state, k)); err != nil {
 			return Result{}, err
 		}
-		res, err := a.putMembership(ctx, a.newMembership(id, k, role), want)
-		res.What = fmt.Sprintf("%s is %s of room %s", now.NameOf(k), role, id)
+		res, err := a.putMembership(ctx, a.newMembership(id, k, role), cond)
+		res.What = fmt.Sprintf("%s is %s of room %s", state.NameOf(k), role, id)
 		return res, err
 	})
 }

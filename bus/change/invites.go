@@ -4,16 +4,13 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"crypto/subtle"
-	"encoding/base32"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"regexp"
 	"slices"
-	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -73,22 +70,22 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 	if err := r.Validate(); err != nil {
 		return bus.InviteCreated{}, err
 	}
-	if err := (bus.UserPatch{Expires: true, ExpiresAt: r.Until}).Validate(s.hub.now()); err != nil {
+	if err := (bus.UserPatch{Expires: true, ExpiresAt: r.Until}).Validate(s.core.now()); err != nil {
 		return bus.InviteCreated{}, err
 	}
-	if err := s.hub.current(ctx); err != nil {
+	if err := s.core.ensureCurrent(ctx); err != nil {
 		return bus.InviteCreated{}, err
 	}
-	a := s.begin()
+	a := s.newAttempt()
 	defer a.End()
-	now := a.State()
+	state := a.State()
 	for _, room := range r.Rooms {
-		if err := mustBeOpen(now, room.Room); err != nil {
+		if err := requireActiveRoom(state, room.Room); err != nil {
 			return bus.InviteCreated{}, err
 		}
 	}
 	if r.Handle != "" {
-		if err := bearable(now, a.caller, &naming{handle: r.Handle, invited: true}); err != nil {
+		if err := checkHandleAvailable(state, a.caller, &handleClaim{handle: r.Handle, invited: true}); err != nil {
 			return bus.InviteCreated{}, err
 		}
 	}
@@ -96,14 +93,15 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 	if _, err := rand.Read(raw); err != nil {
 		return bus.InviteCreated{}, bus.E(bus.Internal, "randomness: %w", err)
 	}
-	token := inviteToken{id: hex.EncodeToString(raw[:8]), secret: secretText.EncodeToString(raw[8:])}
+	token := inviteToken{id: hex.EncodeToString(raw[:8]), secret: secretEncoding.EncodeToString(raw[8:])}
 	i := invite{
 		V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen, Role: r.Role, Handle: r.Handle, Rooms: r.Rooms,
-		ExpiresAt: a.stamp().Add(cmp.Or(r.TTL, bus.DefaultInvite)), Access: int64(r.Access / time.Second), CreatedBy: a.caller.Name,
-		CreatedAt: access.MadeAt(now, a.caller.Key, ""),
+		ExpiresAt: a.timestamp().Add(cmp.Or(r.TTL,
+			bus.DefaultInvite)), Access: int64(r.Access / time.Second), CreatedBy: a.caller.Name,
+		CreatedAt: access.MadeAt(state, a.caller.Key, ""),
 	}
 	if r.Until == nil && r.Access == 0 {
-		r.Until = newcomerEnd(now, a.caller, r.Role, nil)
+		r.Until = newUserExpiry(state, a.caller, r.Role, nil)
 	}
 	if r.Until != nil {
 		until := r.Until.UTC().Truncate(time.Millisecond)
@@ -114,36 +112,39 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 	if err := i.validate(); err != nil {
 		return bus.InviteCreated{}, bus.E(bus.Invalid, "this invite is refused: %w", err)
 	}
-	newcomer := bus.User{Role: i.Role, ExpiresAt: i.Until}
+	invitee := bus.User{Role: i.Role, ExpiresAt: i.Until}
 	if i.Access != 0 {
 		end := i.ExpiresAt.Add(time.Duration(i.Access) * time.Second)
-		newcomer.ExpiresAt = &end
+		invitee.ExpiresAt = &end
 	}
-	if err := access.MayDelegate(now, a.caller.Name, access.Delegation{Until: newcomer.ExpiresAt, Control: i.Role == bus.Admin}); err != nil {
+	if err := access.MayDelegate(state, a.caller.Name,
+		access.Delegation{Until: invitee.ExpiresAt, Control: i.Role == bus.Admin}); err != nil {
 		return bus.InviteCreated{}, err
 	}
-	rev, err := a.write(ctx, stream.Invites, i.ID, i, expectation{})
+	rev, err := a.write(ctx, stream.Invites, i.ID, i, writeCondition{})
 	if err == nil && i.Handle != "" {
 		if err = a.reserveForInvites(ctx, i.Handle); err != nil { // somebody has just taken the handle
-			_, _, _ = a.withdraw(ctx, i.ID) // nobody has the token
+			_, _, _ = a.withdrawInvite(ctx, i.ID) // nobody has the token
 		}
 	}
 	return bus.InviteCreated{InviteInfo: i.info(rev), Token: token.String()}, err
 }
 
-// Invites returns all invites whose records still exist, newest first. Dead has the
-// reason why an open one admits nobody.
-func (s *Store) Invites(ctx context.Context) ([]bus.InviteInfo, error) { return s.hub.liveInvites(ctx) }
+// Invites returns all invites whose records still exist, newest first. If an open invite is no longer valid, Dead has
+// the reason.
+func (s *Store) Invites(ctx context.Context) ([]bus.InviteInfo, error) {
+	return s.core.invitesWithValidity(ctx)
+}
 
-func (h *hub) liveInvites(ctx context.Context) ([]bus.InviteInfo, error) {
-	out, err := h.invites(ctx)
-	now := h.State()
+func (h *storeCore) invitesWithValidity(ctx context.Context) ([]bus.InviteInfo, error) {
+	out, err := h.listInvites(ctx)
+	state := h.State()
 	for n, i := range out {
 		if i.Status != bus.InviteOpen {
 			continue
 		}
-		if out[n].Dead = AdminGoneSince(now, i.CreatedBy, i.CreatedAt); out[n].Dead == "" && i.Handle != "" {
-			if _, _, taken := now.UserByHandle(i.Handle); taken {
+		if out[n].Dead = AdminGoneSince(state, i.CreatedBy, i.CreatedAt); out[n].Dead == "" && i.Handle != "" {
+			if _, _, taken := state.UserByHandle(i.Handle); taken {
 				out[n].Dead = fmt.Sprintf("somebody else is called %s", i.Handle)
 			}
 		}
@@ -151,12 +152,12 @@ func (h *hub) liveInvites(ctx context.Context) ([]bus.InviteInfo, error) {
 	return out, err
 }
 
-// invites reads all invites.
-func (h *hub) invites(ctx context.Context) ([]bus.InviteInfo, error) {
+// listInvites reads all invites.
+func (h *storeCore) listInvites(ctx context.Context) ([]bus.InviteInfo, error) {
 	out := []bus.InviteInfo{}
-	ctx, cancel := within(ctx)
+	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
-	for m, err := range h.newest(ctx, stream.Invites) {
+	for m, err := range h.latestRecords(ctx, stream.Invites) {
 		if err != nil {
 			return out, bus.E(bus.Unavailable, "read the invites: %w", err)
 		}
@@ -171,33 +172,34 @@ func (h *hub) invites(ctx context.Context) ([]bus.InviteInfo, error) {
 	return out, nil
 }
 
-// WithdrawInvite makes an invite invalid that is open, or whose newcomer never finished
-// joining. already reports that it was withdrawn before.
+// WithdrawInvite invalidates an invite that is open, or whose user never finished joining. already reports that it was
+// withdrawn before.
 func (s *Store) WithdrawInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
-	if !inviteID.MatchString(id) {
+	if !inviteIDPattern.MatchString(id) {
 		return info, false, bus.E(bus.Invalid, "an invite id is 16 hex digits").WithHint("unibusctl invite list")
 	}
-	a := s.begin()
+	a := s.newAttempt()
 	defer a.End()
-	return a.withdraw(ctx, id)
+	return a.withdrawInvite(ctx, id)
 }
 
-func (a *Attempt) withdraw(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
+func (a *Attempt) withdrawInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
 	for {
 		i, rev, err := a.readInvite(ctx, id)
 		if err == nil && i.Status == bus.InviteUsed {
-			err = a.current(ctx)
+			err = a.ensureCurrent(ctx)
 		}
 		switch {
 		case err != nil:
 			return info, false, err
-		case i.Status == bus.InviteUsed && !abandoned(a.State(), i):
-			return info, false, bus.E(bus.Conflict, "invite %s was used by %s", id, i.UsedBy).WithHint("unibusctl user revoke %s", i.UsedBy)
+		case i.Status == bus.InviteUsed && !isAbandonedInvite(a.State(), i):
+			return info, false, bus.E(bus.Conflict, "invite %s was used by %s", id, i.UsedBy).
+				WithHint("unibusctl user revoke %s", i.UsedBy)
 		case i.Status == bus.InviteWithdrawn:
 			return i.info(rev), true, nil
 		}
 		i.Status = bus.InviteWithdrawn
-		rev, err = a.write(ctx, stream.Invites, id, i, expectation{revision: rev})
+		rev, err = a.write(ctx, stream.Invites, id, i, writeCondition{revision: rev})
 		if bus.CodeOf(err) == bus.Conflict {
 			continue // somebody redeemed or withdrew it just now
 		}
@@ -205,90 +207,89 @@ func (a *Attempt) withdraw(ctx context.Context, id string) (info bus.InviteInfo,
 	}
 }
 
-// abandoned reports whether somebody has begun to join with an invite, and has stopped
+// isAbandonedInvite reports whether somebody has begun to join with an invite, and has stopped
 // before they were registered. A registration that is under way takes less than
 // access.ProvenBy.
-func abandoned(now access.State, i invite) bool {
-	_, _, joined := now.User(*i.UsedBy)
-	return !joined && i.UsedAt != nil && now.Now.Sub(*i.UsedAt) > access.ProvenBy
+func isAbandonedInvite(state access.State, i invite) bool {
+	_, _, joined := state.User(*i.UsedBy)
+	return !joined && i.UsedAt != nil && state.Now.Sub(*i.UsedAt) > access.ProvenBy
 }
 
-// notRedeemable returns the error for an invalid token. All of them get the same
+// invalidInviteError returns the error for an invalid token. All of them get the same
 // public answer, so guessing reveals nothing; why is for the log.
-func notRedeemable(why string) *bus.Error {
-	return bus.E(bus.Unauthenticated, "this invite cannot be redeemed: %s", why)
+func invalidInviteError(reason string) *bus.Error {
+	return bus.E(bus.Unauthenticated, "this invite cannot be redeemed: %s", reason)
 }
 
 // CheckInvite returns nil if key may redeem the token now. Otherwise the error is
 // Unauthenticated with a reason for the log, or Unavailable.
 func (s *Store) CheckInvite(ctx context.Context, token string, key bus.UserKey) error {
-	_, _, err := s.hub.redeemable(ctx, token, key)
+	_, _, err := s.core.loadRedeemableInvite(ctx, token, key)
 	return err
 }
 
-func (h *hub) redeemable(ctx context.Context, token string, key bus.UserKey) (invite, uint64, error) {
+func (h *storeCore) loadRedeemableInvite(ctx context.Context, token string, key bus.UserKey) (invite, uint64, error) {
 	t, err := parseInviteToken(token)
 	if err != nil {
 		return invite{}, 0, err
 	}
 	i, rev, err := h.readInvite(ctx, t.id)
 	if bus.CodeOf(err) == bus.NotFound {
-		return invite{}, 0, notRedeemable("unknown")
+		return invite{}, 0, invalidInviteError("unknown")
 	}
 	if err != nil {
 		return invite{}, 0, err
 	}
 	if subtle.ConstantTimeCompare([]byte(i.Secret), []byte(t.hash())) != 1 {
-		return invite{}, 0, notRedeemable("secret")
+		return invite{}, 0, invalidInviteError("secret")
 	}
 	switch {
 	case i.Status == bus.InviteUsed && *i.UsedBy == key: // the key that began may finish, even after the expiry
 	case i.Status != bus.InviteOpen:
-		return invite{}, 0, notRedeemable(string(i.Status))
+		return invite{}, 0, invalidInviteError(string(i.Status))
 	case !h.now().Before(i.ExpiresAt):
-		return invite{}, 0, notRedeemable("expired")
+		return invite{}, 0, invalidInviteError("expired")
 	}
-	return i, rev, inviterStands(h.State(), i)
+	return i, rev, checkInviteCreator(h.State(), i)
 }
 
-// inviterStands refuses an invite whose creator is no longer an active admin.
-// Otherwise a revoked admin could still let people in.
-func inviterStands(now access.State, i invite) error {
-	if why := AdminGoneSince(now, i.CreatedBy, i.CreatedAt); why != "" {
-		return notRedeemable(why)
+// checkInviteCreator rejects an invite whose creator is no longer an active admin. Otherwise a revoked admin could
+// still add users.
+func checkInviteCreator(state access.State, i invite) error {
+	if reason := AdminGoneSince(state, i.CreatedBy, i.CreatedAt); reason != "" {
+		return invalidInviteError(reason)
 	}
 	return nil
 }
 
-// InviterGone returns why nobody can use the invites of their creator any more, or "".
-func InviterGone(now access.State, createdBy string) string {
+// InviterGone returns the reason why the invites of a creator are no longer valid, or "" if they are.
+func InviterGone(state access.State, createdBy string) string {
 	k, err := bus.ParseUserKey(createdBy)
 	if err != nil { // the holder of the ops seed made it on a node
 		return ""
 	}
-	u, _, ok := now.User(k)
+	u, _, ok := state.User(k)
 	if !ok {
 		return "the record of who made it cannot be read"
 	}
-	return notInviting(u, now.Now)
+	return cannotInviteReason(u, state.Now)
 }
 
-// AdminGoneSince is InviterGone for something that an admin made at that time: it also has a reason
-// if they are an admin again.
+// AdminGoneSince is like InviterGone for something created at the time since. It also returns a reason if the creator
+// lost the admin role in between and has it again.
 func AdminGoneSince(state access.State, createdBy string, since time.Time) string {
 	k, err := bus.ParseUserKey(createdBy)
-	if why := InviterGone(state, createdBy); why != "" || err != nil {
-		return why
+	if reason := InviterGone(state, createdBy); reason != "" || err != nil {
+		return reason
 	}
-	if held, why := access.HeldSince(state, k, access.Right{Admin: true}, since); !held {
-		return fmt.Sprintf("%s, who made it, %s", state.NameOf(k), why)
+	if held, reason := access.HeldSince(state, k, access.Right{Admin: true}, since); !held {
+		return fmt.Sprintf("%s, who made it, %s", state.NameOf(k), reason)
 	}
 	return ""
 }
 
-// notInviting returns why the invites of a user admit nobody, or "" if they do: only an
-// active admin may invite.
-func notInviting(u bus.User, now time.Time) string {
+// cannotInviteReason returns why a user's invites are invalid, or "" if they are valid: only an active admin may invite.
+func cannotInviteReason(u bus.User, now time.Time) string {
 	switch {
 	case u.RotatedTo != nil:
 		return fmt.Sprintf("%s made it with a key that is replaced", u.Handle)
@@ -302,16 +303,16 @@ func notInviting(u bus.User, now time.Time) string {
 	return ""
 }
 
-// endInvites withdraws the open invites of a user who is about to become an active
-// admin again. Otherwise invites that were dead would admit people again, and the ones
-// to whom they were sent may not be welcome any more.
-func (a *Attempt) endInvites(ctx context.Context, by bus.UserKey) error {
-	all, err := a.invites(ctx)
+// withdrawInvitesOf withdraws the open invites of a user who is about to become an active admin again. Otherwise the
+// invalidated invites would work again, although their recipients may no longer be welcome.
+func (a *Attempt) withdrawInvitesOf(ctx context.Context, by bus.UserKey) error {
+	all, err := a.listInvites(ctx)
 	if err != nil {
 		return err
 	}
 	for _, i := range all {
-		if i.Status == bus.InviteWithdrawn || i.CreatedBy != by.NKey() || i.Status == bus.InviteOpen && !a.now().Before(i.ExpiresAt) {
+		if i.Status == bus.InviteWithdrawn || i.CreatedBy != by.NKey() ||
+			i.Status == bus.InviteOpen && !a.now().Before(i.ExpiresAt) {
 			continue
 		}
 		if i.Status == bus.InviteUsed {
@@ -319,122 +320,16 @@ func (a *Attempt) endInvites(ctx context.Context, by bus.UserKey) error {
 				continue
 			}
 		}
-		if _, _, err := a.withdraw(ctx, i.ID); err != nil && bus.CodeOf(err) != bus.Conflict { // Conflict: somebody has joined with it
+		if _, _, err := a.withdrawInvite(ctx, i.ID); err != nil && bus.CodeOf(err) != bus.Conflict { // Conflict: somebody has joined with it
 			return err
 		}
 	}
 	return nil
 }
 
-// inviter returns the Caller on whose behalf an invite is redeemed: its creator. The
-// creator must be an active admin until the last write, so the Store checks that
-// before each write and holds the creator. A revoke of the creator therefore returns
-// only when none of their invites can admit anybody any more.
-func (s *Store) inviter(i invite) Caller {
-	c := Caller{Name: i.CreatedBy, Key: s.caller.Key}
-	if k, err := bus.ParseUserKey(i.CreatedBy); err == nil {
-		c.Key = k
-	}
-	c.Check = func(now access.State) error {
-		if err := inviterStands(now, i); err != nil || s.caller.Check == nil {
-			return err
-		}
-		return s.caller.Check(now)
-	}
-	return c
-}
+var inviteIDPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
-// RedeemInvite registers key with the rights of the invite. It first binds the invite
-// to this key, which grants nothing and excludes all other keys. Then it writes the
-// user and the memberships, like AddUser and SetMember. After an interruption the
-// same key finishes with the same call, even with another handle.
-func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey, handle bus.Handle) (Result, error) {
-	if err := s.hub.current(ctx); err != nil {
-		return Result{}, err
-	}
-	i, rev, err := s.hub.redeemable(ctx, token, key)
-	if err != nil {
-		return Result{}, err
-	}
-	a := s.begin()
-	defer a.End()
-	switch {
-	case i.Handle != "" && handle != "" && handle != i.Handle:
-		return Result{}, bus.E(bus.Conflict, "this invite is for the handle %s", i.Handle).WithHint("the same command without --handle")
-	case i.Handle != "":
-		if handle = i.Handle; i.Status == bus.InviteOpen { // an earlier release may have given the name away
-			if err := bearable(a.State(), Caller{Name: i.CreatedBy}, &naming{handle: handle, key: key, invited: true}); err != nil {
-				return Result{}, err
-			}
-		}
-	case handle == "":
-		return Result{}, bus.E(bus.Invalid, "this invite leaves the handle to you: choose one").WithHint("the same command with --handle NAME")
-	default: // checked before the invite is bound; the rules for new users apply, even if an admin made the invite
-		if err := cmp.Or(bus.MayBear(handle, false), a.mayChoose(ctx, handle, key)); err != nil {
-			if e := new(bus.Error); bus.CodeOf(err) == bus.Conflict && errors.As(err, &e) {
-				return Result{}, e.WithHint("the same command with another --handle")
-			}
-			return Result{}, err
-		}
-	}
-	if i.Status == bus.InviteOpen {
-		if err := unregistered(a.State(), key); err != nil {
-			return Result{}, err
-		}
-		now := a.stamp()
-		i.Status, i.UsedBy, i.UsedAt = bus.InviteUsed, &key, &now
-		if _, err := a.write(ctx, stream.Invites, i.ID, i, expectation{revision: rev}); err != nil {
-			if bus.CodeOf(err) == bus.Conflict {
-				return Result{}, notRedeemable("somebody else was faster")
-			}
-			return Result{}, err
-		}
-	}
-	a.End()
-	s = s.As(s.inviter(i)) // from here on the Store checks the inviter
-	res, err := s.enrol(ctx, i, key, handle)
-	if err != nil {
-		return res, err
-	}
-	for _, r := range i.Rooms {
-		// Skip a room in which the user has been already. A repeated call must not
-		// undo a removal or a departure.
-		if _, _, ok := s.hub.State().Membership(r.Room, key); ok {
-			continue
-		}
-		_, err := s.SetMember(ctx, r.Room, key, r.Role)
-		if code := bus.CodeOf(err); code == bus.Conflict || code == bus.NotFound { // the room was archived meanwhile
-			s.hub.log.Warn("an invite led into a room that is closed", "invite", i.ID, "room", r.Room, "err", err)
-			continue
-		}
-		if err != nil {
-			return res, err
-		}
-	}
-	return res, nil
-}
-
-// enrol registers the new user, or proves again that the user is registered.
-func (s *Store) enrol(ctx context.Context, i invite, key bus.UserKey, handle bus.Handle) (Result, error) {
-	u, _, known := s.hub.State().User(key)
-	if !known {
-		return s.addUser(ctx, key, handle, i.Handle == handle, i.Role, func(now time.Time) *time.Time {
-			if i.Access == 0 {
-				return i.Until
-			}
-			end := now.Add(time.Duration(i.Access) * time.Second)
-			return &end
-		})
-	}
-	if u.Status != bus.Active {
-		return Result{}, notRedeemable("the user is " + string(u.Status))
-	}
-	return s.alter(ctx, key, "registered", func(access.State, *bus.User) (bool, error) { return false, nil })
-}
-
-var inviteID = regexp.MustCompile(`^[0-9a-f]{16}$`)
-
-func (h *hub) readInvite(ctx context.Context, id string) (invite, uint64, error) {
+func (h *storeCore) readInvite(ctx context.Context, id string) (invite, uint64, error) {
 	m, err := h.Last(ctx, stream.Invites, id)
 	if err != nil {
 		return invite{}, 0, bus.E(bus.Unavailable, "no quorum: read of invite %s: %w", id, err)
@@ -450,28 +345,4 @@ func (h *hub) readInvite(ctx context.Context, id string) (invite, uint64, error)
 		return invite{}, 0, bus.E(bus.Internal, "invite %s cannot be read", id)
 	}
 	return i, m.Sequence, i.validate()
-}
-
-// inviteToken is the token of an invite: ubi_<id>_<secret>. The secret has 160 random
-// bits.
-type inviteToken struct{ id, secret string }
-
-var (
-	secretText = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
-	tokenForm  = regexp.MustCompile(`^ubi_([0-9a-f]{16})_([a-z2-7]{32})$`)
-)
-
-func parseInviteToken(s string) (inviteToken, error) {
-	m := tokenForm.FindStringSubmatch(s)
-	if m == nil {
-		return inviteToken{}, notRedeemable("not a token")
-	}
-	return inviteToken{m[1], m[2]}, nil
-}
-
-func (t inviteToken) String() string { return "ubi_" + t.id + "_" + t.secret }
-
-func (t inviteToken) hash() string {
-	h := sha256.Sum256([]byte(strings.Join([]string{"unibus/v1/invite", t.id, t.secret}, "\x00")))
-	return fmt.Sprintf("%x", h)
 }

@@ -38,13 +38,16 @@ type Memory struct {
 
 // NewMemory returns an empty cluster of the newest level.
 func NewMemory(now time.Time) *Memory {
-	m := &Memory{Level: stream.NewestLevel, table: access.NewTable(access.Keep{EncryptionKeys: true}), messages: map[string]stream.Message{}}
+	m := &Memory{
+		Level: stream.NewestLevel, table: access.NewTable(access.Keep{EncryptionKeys: true}),
+		messages: map[string]stream.Message{},
+	}
 	log, clock := slog.New(slog.DiscardHandler), func() time.Time { return m.State().Now }
 	noServers := func(context.Context) ([]string, error) { return nil, errors.New("no servers") }
 	m.Store = &Store{
-		hub: &hub{
-			buckets: m, view: m, proofs: m, js: m, log: log, now: clock, servers: &servers{all: noServers, log: log, now: clock},
-			keys: map[string]chan struct{}{}, filled: map[string]measured{},
+		core: &storeCore{
+			bucketReader: m, view: m, proofs: m, js: m, log: log, now: clock, servers: &serverClient{fetchNodes: noServers, log: log, now: clock},
+			keyLocks: map[string]chan struct{}{}, bucketUsage: map[string]usageSample{},
 		},
 		caller: Caller{Name: "direct"}, onWait: func(lease.Holder, time.Duration) {},
 	}
@@ -55,12 +58,15 @@ func NewMemory(now time.Time) *Memory {
 // SetTime moves the clock.
 func (m *Memory) SetTime(now time.Time) {
 	m.now = now
-	m.Store.Measured(now, []stream.Health{{Stream: stream.Name(stream.Users), Replicas: stream.Replicas, LimitBytes: 1 << 30}})
+	m.Store.Measured(now, []stream.Health{{
+		Stream: stream.Name(stream.Users), Replicas: stream.Replicas,
+		LimitBytes: 1 << 30,
+	}})
 }
 
 // Records returns the records of a bucket, sorted by key.
 func (m *Memory) Records(bucket string) (out []stream.Record) {
-	for msg := range m.newest(context.Background(), bucket) {
+	for msg := range m.latestRecords(context.Background(), bucket) {
 		out = append(out, msg.Record(stream.Subject(bucket, "")))
 	}
 	return out
@@ -91,7 +97,7 @@ func (m *Memory) Last(_ context.Context, bucket, key string) (*stream.Message, e
 	return nil, nil
 }
 
-func (m *Memory) newest(_ context.Context, bucket string) iter.Seq2[stream.Message, error] {
+func (m *Memory) latestRecords(_ context.Context, bucket string) iter.Seq2[stream.Message, error] {
 	m.mu.Lock()
 	all := maps.Clone(m.messages)
 	m.mu.Unlock()

@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// Sequences that once gave somebody too much, or that random ones reach too seldom, agree with the model.
+// Fixed sequences agree with the model: regressions that once granted too much, and cases that random runs rarely
+// reach.
 func TestAccessCases(t *testing.T) {
 	const ann, bob, cat, dan, ops, lab = 1, 2, 3, 4, 0, 1
 	const staff, devs, leads, newKey = 0, 1, 2, 5 // values of step.n for "sign in"; a new key is in devs
@@ -14,19 +15,19 @@ func TestAccessCases(t *testing.T) {
 		s.op = &operations[slices.IndexFunc(operations, func(op operation) bool { return op.name == name })]
 		return s
 	}
-	add := func(by, who, room int, r role, minutes moment) step {
+	add := func(by, who, room int, r role, minutes modelTime) step {
 		return do("add member", step{by: by, who: who, room: room, role: r, minutes: minutes, n: 1})
 	}
 	remove := func(who, room int) step { return do("remove member", step{who: who, room: room}) }
 	change := func(name string, who int) step { return do(name, step{who: who}) }
-	expire := func(who int, minutes moment) step { return do("set expiry", step{who: who, minutes: minutes}) }
+	expire := func(who int, minutes modelTime) step { return do("set expiry", step{who: who, minutes: minutes}) }
 	signIn := func(who, n int) step { return do("sign in", step{who: who, n: n}) }
 	grantTo := func(by, room, other int) step { return do("set grant_to", step{by: by, room: room, other: other}) }
 	ask := func(who, room int) step {
 		return do("request", step{who: who, room: room, role: writer, minutes: 3 * day})
 	}
 	approve := func(who, room int) step { return do("approve", step{who: who, room: room}) }
-	secret := func(by, room, kind int, minutes moment) step {
+	secret := func(by, room, kind int, minutes modelTime) step {
 		return do("hook secret", step{by: by, room: room, n: kind, minutes: minutes})
 	}
 	token, invitation := secret(ann, ops, readToken, never), add(ann, cat, ops, owner, never)
@@ -35,10 +36,13 @@ func TestAccessCases(t *testing.T) {
 	guestAdmin := []step{change("set admin", bob), expire(bob, hour)}
 
 	for name, steps := range map[string][]step{
-		"temporary owner sets grant_to":     {add(root, bob, ops, owner, hour), grantTo(bob, ops, den), wait2h, ask(bob, ops)},
-		"temporary owner adds a member":     {add(root, bob, ops, owner, hour), add(bob, cat, ops, reader, 6*hour)},
-		"temporary owner pins a member":     {signIn(cat, devs), add(root, bob, ops, owner, hour), add(bob, cat, ops, writer, never)},
-		"temporary owner's secret":          {add(root, bob, ops, owner, hour), secret(bob, ops, 0, never), secret(bob, ops, 0, 58), wait55, secret(ann, ops, 0, never)},
+		"temporary owner sets grant_to": {add(root, bob, ops, owner, hour), grantTo(bob, ops, den), wait2h, ask(bob, ops)},
+		"temporary owner adds a member": {add(root, bob, ops, owner, hour), add(bob, cat, ops, reader, 6*hour)},
+		"temporary owner pins a member": {signIn(cat, devs), add(root, bob, ops, owner, hour), add(bob, cat, ops, writer, never)},
+		"temporary owner's secret": {
+			add(root, bob, ops, owner, hour), secret(bob, ops, 0, never),
+			secret(bob, ops, 0, 58), wait55, secret(ann, ops, 0, never),
+		},
 		"expiring owner adds a member":      {expire(ann, hour), invitation},
 		"inviter gets an expiry":            {invitation, expire(ann, hour)},
 		"expiring admin adds a user":        append(slices.Clone(guestAdmin), do("add user", step{by: bob, who: dan, n: 1})),
@@ -71,7 +75,7 @@ func TestAccessCases(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := newRun(t)
 			for i, s := range steps {
-				if !r.take(s) {
+				if !r.runStep(s) {
 					t.Fatalf("step %d makes no sense after\n  %s", i+1, strings.Join(r.log, "\n  "))
 				}
 				if r.failure != "" {

@@ -13,12 +13,12 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// An operation is something that can happen to access. To add one, write a plan and list it in
-// operations. If it leaves something behind, give that a trace, and compare it in run.compare.
+// An operation is an event that can affect access. To add one, write a plan function and list it in operations. If it
+// creates a grant that is used later, give the grant a grantHistory and check it in run.compare.
 type operation struct {
 	name   string
 	weight int
-	// plan changes nothing. It returns nil if the step makes no sense now.
+	// plan has no side effects. It returns nil if the step does not apply to the current state.
 	plan func(r *run, s step) *plan
 }
 
@@ -28,15 +28,15 @@ type step struct {
 	by, who     int
 	room, other int
 	role        role
-	minutes     moment // may be never
-	n           int    // 0 to 5
+	minutes     modelTime // may be never
+	n           int       // 0 to 5
 }
 
 type plan struct {
 	text    string
-	allowed bool         // by the model
-	do      func() error // in unibus
-	apply   func()       // in the model, if unibus has done it
+	allowed bool         // whether the model allows the step
+	do      func() error // runs the step in unibus
+	apply   func()       // updates the model, if the step succeeded in unibus
 }
 
 var operations = []operation{
@@ -68,16 +68,16 @@ var operations = []operation{
 	{"restore", 1, restore},
 }
 
-func (r *run) until(s step) moment { return min(r.now+s.minutes, never) }
+func (r *run) until(s step) modelTime { return min(r.now+s.minutes, never) }
 
-func (m moment) span() string {
+func (m modelTime) describe() string {
 	if m == never {
 		return "permanently"
 	}
 	return "for " + bus.BriefDuration(time.Duration(m)*time.Minute)
 }
 
-func failure[T any](_ T, err error) error { return err }
+func errorOf[T any](_ T, err error) error { return err }
 
 // exists reports whether a person can be changed.
 func (r *run) exists(who int) bool { return r.people[who].exists && !r.people[who].revoked }
@@ -85,8 +85,8 @@ func (r *run) exists(who int) bool { return r.people[who].exists && !r.people[wh
 func (r *run) mayManage(s step) bool { return r.manages(s.by, s.room) && !r.rooms[s.room].archived }
 
 func wait(r *run, s step) *plan {
-	minutes := [...]moment{10, 55, 55, 2 * hour, 7 * hour, 25 * hour}[s.n]
-	return &plan{"time passes " + minutes.span(), true, func() error { return nil }, func() { r.now += minutes }}
+	minutes := [...]modelTime{10, 55, 55, 2 * hour, 7 * hour, 25 * hour}[s.n]
+	return &plan{"time passes " + minutes.describe(), true, func() error { return nil }, func() { r.now += minutes }}
 }
 
 func addMember(r *run, s step) *plan {
@@ -97,47 +97,51 @@ func addMember(r *run, s step) *plan {
 		return nil
 	}
 	p, until := &r.people[s.who], r.until(s)
-	seat := &p.seats[s.room]
-	pins := seat.byGroup && until == never
-	has := s.role <= seat.lasting || seat.through == noRoom && s.role <= seat.temporary && until <= seat.until
+	seat := &p.rooms[s.room]
+	makesPermanent := seat.byGroup && until == never
+	has := s.role <= seat.permanent || seat.through == noRoom && s.role <= seat.temporary && until <= seat.until
 	return &plan{
-		fmt.Sprintf("%s adds %s to %s as %s %s", names[s.by], names[s.who], rooms[s.room], s.role, s.minutes.span()),
-		has && !pins || r.mayGrant(s.by, s.room, until, p.end, pins || s.role == owner),
+		fmt.Sprintf("%s adds %s to %s as %s %s", names[s.by], names[s.who], rooms[s.room], s.role, s.minutes.describe()),
+		has && !makesPermanent || r.mayGrant(s.by, s.room, until, p.expiry, makesPermanent || s.role == owner),
 		func() error {
-			return failure(r.as(s.by).AdmitMember(r.ctx, rooms[s.room], r.keys[s.who], bus.MemberGrant{Role: s.role.real(), ExpiresAt: until.time()}))
+			return errorOf(r.storeFor(s.by).AdmitMember(r.ctx, rooms[s.room], r.keys[s.who],
+				bus.MemberGrant{Role: s.role.roomRole(), ExpiresAt: until.time()}))
 		},
 		func() {
 			switch i := seat.invitation; {
-			case r.isAdmin(s.by) || p.consents && !(r.invited(s.who, s.room) && i.role == s.role && i.until == until) || seat.role() != none:
-				r.give(s.who, s.room, s.role, until, noRoom)
+			case r.isAdmin(s.by) || p.consents && !(r.invited(s.who, s.room) && i.role == s.role && i.until == until) ||
+				seat.role() != none:
+				r.grantRole(s.who, s.room, s.role, until, noRoom)
 			case !r.invited(s.who, s.room) || i.role != s.role || i.until != until:
-				seat.invitation = offer{role: s.role, until: until, trace: trace{maker: s.by, room: s.room}}
+				seat.invitation = pendingGrant{role: s.role, until: until, history: grantHistory{creator: s.by, room: s.room}}
 			}
 		},
 	}
 }
 
 func accept(r *run, s step) *plan {
-	i := r.people[s.who].seats[s.room].invitation
+	i := r.people[s.who].rooms[s.room].invitation
 	if i.role == none || !r.active(s.who) {
 		return nil
 	}
 	return &plan{
 		fmt.Sprintf("%s accepts the invitation to %s", names[s.who], rooms[s.room]), r.invited(s.who, s.room),
-		func() error { return failure(r.as(s.who).AcceptRoom(r.ctx, rooms[s.room], r.keys[s.who])) },
-		func() { r.give(s.who, s.room, i.role, i.until, noRoom) },
+		func() error { return errorOf(r.storeFor(s.who).AcceptRoom(r.ctx, rooms[s.room], r.keys[s.who])) },
+		func() { r.grantRole(s.who, s.room, i.role, i.until, noRoom) },
 	}
 }
 
 func removeMember(r *run, s step) *plan {
-	was := &r.people[s.who].seats[s.room]
+	was := &r.people[s.who].rooms[s.room]
 	if !r.mayManage(s) && (s.by != s.who || !r.active(s.by)) || was.role() == none && !r.invited(s.who, s.room) {
 		return nil
 	}
 	return &plan{
 		fmt.Sprintf("%s removes %s from %s", names[s.by], names[s.who], rooms[s.room]), true,
-		func() error { return failure(r.as(s.by).RemoveMember(r.ctx, rooms[s.room], r.keys[s.who])) },
-		func() { *was = seat{barred: was.barred || was.role() != none, request: was.request} },
+		func() error { return errorOf(r.storeFor(s.by).RemoveMember(r.ctx, rooms[s.room], r.keys[s.who])) },
+		func() {
+			*was = roomAccess{removedByHand: was.removedByHand || was.role() != none, request: was.request}
+		},
 	}
 }
 
@@ -148,7 +152,7 @@ func consent(r *run, s step) *plan {
 	return &plan{
 		names[s.who] + " accepts all rooms in advance", true,
 		func() error {
-			return failure(r.as(s.who).SetConsent(r.ctx, r.keys[s.who], bus.Consent{Rooms: rooms[:]}))
+			return errorOf(r.storeFor(s.who).SetConsent(r.ctx, r.keys[s.who], bus.Consent{Rooms: rooms[:]}))
 		},
 		func() { r.people[s.who].consents = true },
 	}
@@ -165,71 +169,78 @@ func setGrantTo(r *run, s step) *plan {
 		return nil
 	}
 	room := &r.rooms[s.room]
-	if room.grantTo == trusted && (trusted == noRoom || room.trace.maker == s.by) {
+	if room.grantTo == trusted && (trusted == noRoom || room.history.creator == s.by) {
 		return nil
 	}
 	return &plan{
 		fmt.Sprintf("%s sets grant_to of %s to %q", names[s.by], rooms[s.room], to),
 		to == "" || r.mayGrant(s.by, s.room, never, never, true),
-		func() error { return failure(r.as(s.by).PatchRoom(r.ctx, rooms[s.room], bus.RoomPatch{GrantTo: &to})) },
-		func() { room.grantTo, room.trace = trusted, trace{maker: s.by, room: s.room} },
+		func() error {
+			return errorOf(r.storeFor(s.by).PatchRoom(r.ctx, rooms[s.room], bus.RoomPatch{GrantTo: &to}))
+		},
+		func() { room.grantTo, room.history = trusted, grantHistory{creator: s.by, room: s.room} },
 	}
 }
 
-// answer gives a person what they have asked for, unless they have more.
-func (r *run) answer(who, room int, until moment, through int) {
-	s := &r.people[who].seats[room]
+// approveRequest grants a person the role that they requested, unless they have more.
+func (r *run) approveRequest(who, room int, until modelTime, through int) {
+	s := &r.people[who].rooms[room]
 	if asked := s.request.role; s.temporary < asked || s.through != noRoom || s.until <= until {
-		r.give(who, room, asked, until, through)
+		r.grantRole(who, room, asked, until, through)
 	}
-	s.request = offer{}
+	s.request = pendingGrant{}
 }
 
 func request(r *run, s step) *plan {
 	if !r.active(s.who) || r.rooms[s.room].archived {
 		return nil
 	}
-	asked := offer{role: min(s.role, writer), until: r.now + 12*hour, minutes: min(s.minutes, 30*day), trace: trace{maker: s.who}}
+	asked := pendingGrant{
+		role: min(s.role, writer), until: r.now + 12*hour, minutes: min(s.minutes, 30*day),
+		history: grantHistory{creator: s.who},
+	}
 	return &plan{
-		fmt.Sprintf("%s asks to be %s of %s %s", names[s.who], asked.role, rooms[s.room], asked.minutes.span()), true,
+		fmt.Sprintf("%s asks to be %s of %s %s", names[s.who], asked.role, rooms[s.room], asked.minutes.describe()), true,
 		func() error { // as the API does
 			id, k := rooms[s.room], r.keys[s.who]
-			_, err := change.AskForAccess(r.ctx, r.as(s.who), k, bus.AccessRequest{Room: id, Role: asked.role.real(), Seconds: 60 * int64(asked.minutes)})
+			_, err := change.AskForAccess(r.ctx, r.storeFor(s.who), k,
+				bus.AccessRequest{Room: id, Role: asked.role.roomRole(), Seconds: 60 * int64(asked.minutes)})
 			if g, _, _, needsAnswer := access.AskedFor(r.cluster.State(), id, k, k); err == nil && needsAnswer == nil {
 				g.Asked = true
-				_, err = r.as(s.who).AdmitMember(r.ctx, id, k, g)
+				_, err = r.storeFor(s.who).AdmitMember(r.ctx, id, k, g)
 			}
 			return err
 		},
 		func() {
-			seats, room := &r.people[s.who].seats, r.rooms[s.room]
+			seats, room := &r.people[s.who].rooms, r.rooms[s.room]
 			seats[s.room].request = asked
-			if room.grantTo == noRoom || r.rooms[room.grantTo].archived || !seats[room.grantTo].opensOthers() {
+			if room.grantTo == noRoom || r.rooms[room.grantTo].archived || !seats[room.grantTo].countsForGrantTo() {
 				return
 			}
-			until := min(r.now+asked.minutes, r.end(room.trace.maker))
-			if behind := seats[room.grantTo]; behind.lasting == none {
+			until := min(r.now+asked.minutes, r.expiryOf(room.history.creator))
+			if behind := seats[room.grantTo]; behind.permanent == none {
 				until = min(until, behind.until)
 			}
-			r.answer(s.who, s.room, until, room.grantTo)
+			r.approveRequest(s.who, s.room, until, room.grantTo)
 		},
 	}
 }
 
 func approve(r *run, s step) *plan {
-	seat := r.people[s.who].seats[s.room]
+	seat := r.people[s.who].rooms[s.room]
 	if !r.mayManage(s) || s.by == s.who || seat.request.role == none || !r.exists(s.who) {
 		return nil
 	}
 	asked, until := seat.request.role, r.now+seat.request.minutes
-	has := asked <= seat.lasting || seat.through == noRoom && asked <= seat.temporary && until <= seat.until
+	has := asked <= seat.permanent || seat.through == noRoom && asked <= seat.temporary && until <= seat.until
 	return &plan{
 		fmt.Sprintf("%s approves the request of %s for %s", names[s.by], names[s.who], rooms[s.room]),
-		r.asks(s.who, s.room) && (has || r.mayGrant(s.by, s.room, until, r.end(s.who), false)),
+		r.hasPendingRequest(s.who, s.room) && (has || r.mayGrant(s.by, s.room, until, r.expiryOf(s.who), false)),
 		func() error {
-			return failure(r.as(s.by).AdmitMember(r.ctx, rooms[s.room], r.keys[s.who], bus.MemberGrant{Role: asked.real(), ExpiresAt: until.time(), Asked: true}))
+			return errorOf(r.storeFor(s.by).AdmitMember(r.ctx, rooms[s.room], r.keys[s.who],
+				bus.MemberGrant{Role: asked.roomRole(), ExpiresAt: until.time(), Asked: true}))
 		},
-		func() { r.answer(s.who, s.room, until, noRoom) },
+		func() { r.approveRequest(s.who, s.room, until, noRoom) },
 	}
 }
 
@@ -240,7 +251,7 @@ func endShifts(r *run, _ step) *plan {
 	}
 	return &plan{"a node records the ended shifts", true, func() (err error) {
 		for _, e := range ended {
-			err = errors.Join(err, failure(r.cluster.Store.EndShift(r.ctx, e)))
+			err = errors.Join(err, errorOf(r.cluster.Store.EndShift(r.ctx, e)))
 		}
 		return err
 	}, func() {}}
@@ -252,7 +263,7 @@ func archive(r *run, s step) *plan {
 	}
 	return &plan{
 		names[s.by] + " archives den", true,
-		func() error { return failure(r.as(s.by).ArchiveRoom(r.ctx, rooms[den], false)) },
+		func() error { return errorOf(r.storeFor(s.by).ArchiveRoom(r.ctx, rooms[den], false)) },
 		func() { r.rooms[den].archived = true },
 	}
 }
@@ -262,8 +273,8 @@ var hookNames = [...]bus.HookName{"hook", "read-token"}
 // hookSecret creates a hook, or renews it.
 func hookSecret(r *run, s step) *plan {
 	kind := min(s.n%3, readToken)
-	h, end := &r.rooms[s.room].hooks[kind], min(r.until(s), r.end(s.by))
-	if !r.mayManage(s) || len(r.secrets) == 8 { // a hook keeps no more
+	h, end := &r.rooms[s.room].hooks[kind], min(r.until(s), r.expiryOf(s.by))
+	if !r.mayManage(s) || len(r.secrets) == 8 { // the most secrets that a hook keeps
 		return nil
 	}
 	var ttl time.Duration
@@ -272,13 +283,15 @@ func hookSecret(r *run, s step) *plan {
 	}
 	var made bus.HookCreated
 	return &plan{
-		fmt.Sprintf("%s gets a secret of the %s of %s %s", names[s.by], hookNames[kind], rooms[s.room], s.minutes.span()),
-		r.mayGrant(s.by, s.room, end, never, false) && (kind != readToken || s.by != operator && r.roleOf(s.by, s.room) == owner),
+		fmt.Sprintf("%s gets a secret of the %s of %s %s", names[s.by], hookNames[kind], rooms[s.room], s.minutes.describe()),
+		r.mayGrant(s.by, s.room, end, never, false) &&
+			(kind != readToken || s.by != operator && r.roleOf(s.by, s.room) == owner),
 		func() (err error) {
 			if h.exists {
-				made, err = r.as(s.by).RenewHook(r.ctx, rooms[s.room], hookNames[kind], &ttl)
+				made, err = r.storeFor(s.by).RenewHook(r.ctx, rooms[s.room], hookNames[kind], &ttl)
 			} else {
-				made, err = r.as(s.by).CreateHook(r.ctx, rooms[s.room], bus.UnheldKey(), bus.NewHook{Name: hookNames[kind], TTL: ttl, Reads: kind == readToken})
+				made, err = r.storeFor(s.by).CreateHook(r.ctx, rooms[s.room], bus.UnheldKey(),
+					bus.NewHook{Name: hookNames[kind], TTL: ttl, Reads: kind == readToken})
 			}
 			return err
 		},
@@ -286,13 +299,13 @@ func hookSecret(r *run, s step) *plan {
 			for i := range r.secrets {
 				if old := &r.secrets[i]; old.room == s.room && old.kind == kind {
 					old.until = min(old.until, r.now+hour)
-					if h.end <= r.now || !r.mayGrant(old.trace.maker, s.room, old.until, never, false) {
+					if h.end <= r.now || !r.mayGrant(old.history.creator, s.room, old.until, never, false) {
 						old.until = min(old.until, h.end)
 					}
 				}
 			}
 			*h = hook{true, end}
-			r.secrets = append(r.secrets, secret{made.Secret, s.room, kind, never, trace{maker: s.by, room: s.room}})
+			r.secrets = append(r.secrets, secret{made.Secret, s.room, kind, never, grantHistory{creator: s.by, room: s.room}})
 		},
 	}
 }
@@ -305,7 +318,7 @@ func revokeHook(r *run, s step) *plan {
 	}
 	return &plan{
 		fmt.Sprintf("%s revokes the %s of %s", names[s.by], hookNames[kind], rooms[s.room]), true,
-		func() error { return failure(r.as(s.by).RevokeHook(r.ctx, rooms[s.room], hookNames[kind])) },
+		func() error { return errorOf(r.storeFor(s.by).RevokeHook(r.ctx, rooms[s.room], hookNames[kind])) },
 		func() {
 			*h = hook{}
 			for i := range r.secrets {
@@ -321,13 +334,15 @@ func addUser(r *run, s step) *plan {
 	if !r.isAdmin(s.by) || r.people[s.who].exists {
 		return nil
 	}
-	p, k := person{exists: true, admin: s.n == 0, end: never}, bus.UnheldKey()
+	p, k := person{exists: true, admin: s.n == 0, expiry: never}, bus.UnheldKey()
 	if !p.admin {
-		p.end = r.end(s.by)
+		p.expiry = r.expiryOf(s.by)
 	}
 	return &plan{
 		fmt.Sprintf("%s registers %s as %s", names[s.by], names[s.who], busRole(p.admin)), r.mayAdmit(s.by, p, false),
-		func() error { return failure(r.as(s.by).AddUser(r.ctx, k, bus.Handle(names[s.who]), busRole(p.admin))) },
+		func() error {
+			return errorOf(r.storeFor(s.by).AddUser(r.ctx, k, bus.Handle(names[s.who]), busRole(p.admin)))
+		},
 		func() { r.people[s.who], r.keys[s.who] = p, k },
 	}
 }
@@ -343,17 +358,21 @@ func createInvite(r *run, s step) *plan {
 	if !r.isAdmin(s.by) || r.rooms[s.room].archived || len(r.invites) == 3 {
 		return nil
 	}
-	i := invite{admin: s.n == 0, room: s.room, role: s.role, end: r.until(s), trace: trace{maker: s.by}}
-	asked := bus.NewInvite{Role: busRole(i.admin), Until: i.end.time(), Rooms: []bus.InvitedRoom{{Room: rooms[s.room], Role: s.role.real()}}}
+	i := invite{admin: s.n == 0, room: s.room, role: s.role, end: r.until(s), history: grantHistory{creator: s.by}}
+	asked := bus.NewInvite{
+		Role: busRole(i.admin), Until: i.end.time(),
+		Rooms: []bus.InvitedRoom{{Room: rooms[s.room], Role: s.role.roomRole()}},
+	}
 	if !i.admin && i.end == never {
-		i.end = r.end(s.by)
+		i.end = r.expiryOf(s.by)
 	}
 	i.until = min(r.now+day, i.end)
 	return &plan{
-		fmt.Sprintf("%s creates an invite for a new %s %s, %s of %s", names[s.by], asked.Role, s.minutes.span(), s.role, rooms[s.room]),
-		r.mayAdmit(s.by, person{admin: i.admin, end: i.end}, false),
+		fmt.Sprintf("%s creates an invite for a new %s %s, %s of %s", names[s.by], asked.Role, s.minutes.describe(),
+			s.role, rooms[s.room]),
+		r.mayAdmit(s.by, person{admin: i.admin, expiry: i.end}, false),
 		func() error {
-			made, err := r.as(s.by).CreateInvite(r.ctx, asked)
+			made, err := r.storeFor(s.by).CreateInvite(r.ctx, asked)
 			i.token = made.Token
 			return err
 		},
@@ -366,34 +385,36 @@ func redeemInvite(r *run, s step) *plan {
 		return nil
 	}
 	i, k := &r.invites[s.n], bus.UnheldKey()
-	p := person{exists: true, admin: i.admin, end: i.end}
+	p := person{exists: true, admin: i.admin, expiry: i.end}
 	if !p.admin {
-		p.end = min(p.end, r.end(i.trace.maker))
+		p.expiry = min(p.expiry, r.expiryOf(i.history.creator))
 	}
 	return &plan{
-		fmt.Sprintf("%s redeems invite %d", names[s.who], s.n+1), r.redeemable(*i) && r.mayAdmit(i.trace.maker, p, false),
+		fmt.Sprintf("%s redeems invite %d", names[s.who], s.n+1), r.redeemable(*i) && r.mayAdmit(i.history.creator, p, false),
 		func() error {
 			i.until = 0 // it works once, also if the newcomer is refused
-			return failure(r.cluster.Store.RedeemInvite(r.ctx, i.token, k, bus.Handle(names[s.who])))
+			return errorOf(r.cluster.Store.RedeemInvite(r.ctx, i.token, k, bus.Handle(names[s.who])))
 		},
 		func() {
 			if r.people[s.who], r.keys[s.who] = p, k; !r.rooms[i.room].archived {
-				r.give(s.who, i.room, i.role, never, noRoom)
+				r.grantRole(s.who, i.room, i.role, never, noRoom)
 			}
 		},
 	}
 }
 
-// changeUser plans an admin's change of a person. It needs the right to admit them if they gain by it.
-func (r *run) changeUser(s step, text string, edit func(*person), do func(*change.Store, bus.UserKey) (change.Result, error)) *plan {
+// changeUser plans an admin's change of a person. If the person gains access, the admin must be able to delegate it.
+func (r *run) changeUser(
+	s step, text string, edit func(*person), do func(*change.Store, bus.UserKey) (change.Result, error),
+) *plan {
 	was, is := r.people[s.who], r.people[s.who]
 	if edit(&is); !r.isAdmin(s.by) || !r.exists(s.who) || is == was {
 		return nil
 	}
-	gains := is.end > was.end || is.admin && !was.admin || was.suspended && !is.suspended || was.account && !is.account
+	gains := is.expiry > was.expiry || is.admin && !was.admin || was.suspended && !is.suspended || was.account && !is.account
 	return &plan{
 		fmt.Sprintf(text, names[s.by], names[s.who]), is.revoked || !gains || r.mayAdmit(s.by, is, s.by == s.who),
-		func() error { return failure(do(r.as(s.by), r.keys[s.who])) },
+		func() error { return errorOf(do(r.storeFor(s.by), r.keys[s.who])) },
 		func() { r.people[s.who] = is },
 	}
 }
@@ -424,34 +445,37 @@ func revoke(r *run, s step) *plan {
 
 func setExpiry(r *run, s step) *plan {
 	end := r.until(s)
-	return r.changeUser(s, "%s lets %s in "+s.minutes.span(), func(p *person) { p.end = end }, r.patch(bus.UserPatch{Expires: true, ExpiresAt: end.time()}))
+	return r.changeUser(s, "%s lets %s in "+s.minutes.describe(), func(p *person) { p.expiry = end },
+		r.patch(bus.UserPatch{Expires: true, ExpiresAt: end.time()}))
 }
 
 func setAdmin(r *run, s step) *plan {
 	to := busRole(!r.people[s.who].admin)
-	return r.changeUser(s, "%s makes %s "+string(to), func(p *person) { p.admin = !p.admin }, r.patch(bus.UserPatch{Role: &to}))
+	return r.changeUser(s, "%s makes %s "+string(to), func(p *person) { p.admin = !p.admin },
+		r.patch(bus.UserPatch{Role: &to}))
 }
 
 func unlinkAccount(r *run, s step) *plan {
-	if r.people[s.who].end <= r.now {
+	if r.people[s.who].expiry <= r.now {
 		return nil
 	}
-	return r.changeUser(s, "%s unlinks the account of %s", func(p *person) { p.account = false }, r.patch(bus.UserPatch{NoAccount: true}))
+	return r.changeUser(s, "%s unlinks the account of %s", func(p *person) { p.account = false },
+		r.patch(bus.UserPatch{NoAccount: true}))
 }
 
-// newKey is what a new key means: not much. Access through another room has to be asked for again,
-// and invites belong to a key.
-func (r *run) newKey(who int, k bus.UserKey) {
+// rotateKey applies a key rotation to the model. Only two things are lost: access granted through another room, and
+// invites, which belong to a key.
+func (r *run) rotateKey(who int, k bus.UserKey) {
 	r.replaced, r.keys[who] = append(r.replaced, r.keys[who]), k
 	p := &r.people[who]
 	p.revoked = false
-	for room := range p.seats {
-		if s := &p.seats[room]; s.through != noRoom {
+	for room := range p.rooms {
+		if s := &p.rooms[room]; s.through != noRoom {
 			s.temporary = none
 		}
 	}
 	for n := range r.invites {
-		if i := &r.invites[n]; i.trace.maker == who {
+		if i := &r.invites[n]; i.history.creator == who {
 			i.until = 0
 		}
 	}
@@ -469,13 +493,13 @@ func rotate(r *run, s step) *plan {
 		text, s.by == s.who || r.mayAdmit(s.by, r.people[s.who], false),
 		func() error {
 			r.cluster.FailIn = failIn
-			_, err := r.as(s.by).RotateUser(r.ctx, r.keys[s.who], k)
+			_, err := r.storeFor(s.by).RotateUser(r.ctx, r.keys[s.who], k)
 			if r.cluster.FailIn = 0; bus.CodeOf(err) == bus.Unavailable {
-				_, err = r.as(s.by).RotateUser(r.ctx, r.keys[s.who], k)
+				_, err = r.storeFor(s.by).RotateUser(r.ctx, r.keys[s.who], k)
 			}
 			return err
 		},
-		func() { r.newKey(s.who, k) },
+		func() { r.rotateKey(s.who, k) },
 	}
 }
 
@@ -491,34 +515,37 @@ func signIn(r *run, s step) *plan {
 		k, text = bus.UnheldKey(), text+", with a new key"
 	}
 	now := *r.now.time()
-	token := access.Token{Issuer: issuer, Client: client, Subject: names[s.who], Name: names[s.who], At: now, SignedIn: now, Groups: []string{"staff", groupNames[group]}}
-	if replace && p.end <= r.now { // the key is replaced before the sign-in is refused
+	token := access.Token{
+		Issuer: issuer, Client: client, Subject: names[s.who], Name: names[s.who], At: now,
+		SignedIn: now, Groups: []string{"staff", groupNames[group]},
+	}
+	if replace && p.expiry <= r.now { // the key is replaced before the sign-in is refused
 		return nil
 	}
 	return &plan{
-		text, !p.exists || !p.revoked && !p.suspended && r.now < p.end && (!replace || !p.admin),
-		func() error { return failure(change.SignIn(r.ctx, r.cluster.Store, token, k, "", replace)) },
+		text, !p.exists || !p.revoked && !p.suspended && r.now < p.expiry && (!replace || !p.admin),
+		func() error { return errorOf(change.SignIn(r.ctx, r.cluster.Store, token, k, "", replace)) },
 		func() {
 			if replace {
-				r.newKey(s.who, k)
-				r.settle()
+				r.rotateKey(s.who, k)
+				r.expireGrants()
 			}
 			if !p.exists {
-				*p, r.keys[s.who] = person{exists: true, end: never}, k
+				*p, r.keys[s.who] = person{exists: true, expiry: never}, k
 			}
-			p.account, p.signedIn, p.group = true, r.now+signInLasts, group
-			r.regroup(s.who)
+			p.account, p.signedInUntil, p.group = true, r.now+signInLifetime, group
+			r.applyGroups(s.who)
 		},
 	}
 }
 
 func ssoSettings(groups [3][len(rooms)]role) bus.SSOSettings {
-	s := bus.SSOSettings{Issuer: issuer, Client: client, Lasts: 60 * signInLasts, SignIn: 60 * signInLasts}
+	s := bus.SSOSettings{Issuer: issuer, Client: client, Lasts: 60 * signInLifetime, SignIn: 60 * signInLifetime}
 	for i, opens := range groups {
 		g := bus.SSOGroup{Group: groupNames[i], Rooms: []bus.InvitedRoom{}}
 		for room, r := range opens {
 			if r != none {
-				g.Rooms = append(g.Rooms, bus.InvitedRoom{Room: rooms[room], Role: r.real()})
+				g.Rooms = append(g.Rooms, bus.InvitedRoom{Room: rooms[room], Role: r.roomRole()})
 			}
 		}
 		s.Groups = append(s.Groups, g)
@@ -535,13 +562,14 @@ func setGroups(r *run, s step) *plan {
 		return nil
 	}
 	return &plan{
-		fmt.Sprintf("%s makes the group %s %s of %s", names[s.by], groupNames[group], to, rooms[s.room]), r.end(s.by) == never,
-		func() error { return failure(change.SetSSO(r.ctx, r.as(s.by), ssoSettings(groups))) },
+		fmt.Sprintf("%s makes the group %s %s of %s", names[s.by], groupNames[group], to,
+			rooms[s.room]), r.expiryOf(s.by) == never,
+		func() error { return errorOf(change.SetSSO(r.ctx, r.storeFor(s.by), ssoSettings(groups))) },
 		func() {
 			r.groups = groups
 			for who, p := range r.people {
 				if p.account {
-					r.regroup(who)
+					r.applyGroups(who)
 				}
 			}
 		},

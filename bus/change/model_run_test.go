@@ -43,8 +43,8 @@ func TestAccessModel(t *testing.T) {
 		if refused += len(steps) - len(r.done); r.failure == "" {
 			continue
 		}
-		if r = shrink(t, steps, r); !reported[r.kind()] {
-			reported[r.kind()] = true
+		if r = shrink(t, steps, r); !reported[r.failureKind()] {
+			reported[r.failureKind()] = true
 			t.Errorf("UNIBUS_MODEL_SEED=%d\n  %s\n  => %s", seed, strings.Join(r.log, "\n  "), r.failure)
 		}
 	}
@@ -71,20 +71,20 @@ type run struct {
 
 // newRun begins with three durable rooms. Ann owns ops, and Bob owns den.
 func newRun(t *testing.T) *run {
-	r := &run{ctx: t.Context(), cluster: change.NewMemory(beginning)}
+	r := &run{ctx: t.Context(), cluster: change.NewMemory(startTime)}
 	must := func(_ change.Result, err error) {
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
 	store := r.cluster.Store
-	for who := range regulars {
-		r.people[who], r.keys[who] = person{exists: true, admin: who == root, end: never}, bus.UnheldKey()
+	for who := range initialUsers {
+		r.people[who], r.keys[who] = person{exists: true, admin: who == root, expiry: never}, bus.UnheldKey()
 		must(store.AddUser(r.ctx, r.keys[who], bus.Handle(names[who]), busRole(who == root)))
 	}
 	for room, who := range [...]int{1, root, 2} {
 		r.rooms[room].grantTo = noRoom
-		r.give(who, room, owner, never, noRoom)
+		r.grantRole(who, room, owner, never, noRoom)
 		must(store.CreateRoom(r.ctx, rooms[room], r.keys[who], bus.RoomOptions{Durable: true}))
 	}
 	r.groups = [3][len(rooms)]role{{}, {writer, reader}, {owner, owner}}
@@ -92,9 +92,9 @@ func newRun(t *testing.T) *run {
 	return r
 }
 
-// as returns the Store of a caller. Operations ask the model who may send a request, which package
+// storeFor returns the Store of a caller. Operations ask the model who may send a request, which package
 // api decides in a cluster.
-func (r *run) as(who int) *change.Store {
+func (r *run) storeFor(who int) *change.Store {
 	if who == operator {
 		return r.cluster.Store
 	}
@@ -110,18 +110,18 @@ func (r *run) explore(random *rand.Rand) (steps []step) {
 			choices = append(choices, slices.Repeat([]*operation{&operations[i]}, operations[i].weight)...)
 		}
 	}
-	favourite, favouriteRoom := 1+random.IntN(regulars-1), random.IntN(len(rooms))
+	favourite, favouriteRoom := 1+random.IntN(initialUsers-1), random.IntN(len(rooms))
 	prefer := func(favourite, other int) int { return []int{favourite, other}[random.IntN(2)] }
 	for len(steps) < stepsPerSeed && r.failure == "" {
 		op := choices[random.IntN(len(choices))]
-		for range 8 { // most arguments make no sense
+		for range 8 { // most random arguments do not apply
 			s := step{
 				op: op, by: prefer(favourite, random.IntN(len(names))), who: prefer(favourite, 1+random.IntN(operator-1)),
 				room: prefer(favouriteRoom, random.IntN(len(rooms))), other: random.IntN(len(rooms)),
 				role:    [...]role{reader, writer, owner, owner}[random.IntN(4)],
-				minutes: [...]moment{hour, 6 * hour, 3 * day, never, never}[random.IntN(5)], n: random.IntN(6),
+				minutes: [...]modelTime{hour, 6 * hour, 3 * day, never, never}[random.IntN(5)], n: random.IntN(6),
 			}
-			if r.take(s) {
+			if r.runStep(s) {
 				steps = append(steps, s)
 				break
 			}
@@ -130,8 +130,8 @@ func (r *run) explore(random *rand.Rand) (steps []step) {
 	return steps
 }
 
-// take makes a step, and reports whether it made sense.
-func (r *run) take(s step) bool {
+// runStep runs one step, and reports whether it applied to the current state.
+func (r *run) runStep(s step) bool {
 	p := s.op.plan(r, s)
 	if p == nil {
 		return false
@@ -148,11 +148,12 @@ func (r *run) take(s step) bool {
 	default:
 		r.log[len(r.log)-1] += " (refused)"
 	}
-	r.settle()
+	r.expireGrants()
 	r.now++
-	r.settle()
+	r.expireGrants()
 	r.cluster.SetTime(*r.now.time())
-	r.failure = cmp.Or(r.failure, r.compare(0), r.compare([...]moment{30, 59, 3 * hour, 13 * hour, 2 * day, 40 * day}[s.n]), r.compareInvites())
+	r.failure = cmp.Or(r.failure, r.compare(0),
+		r.compare([...]modelTime{30, 59, 3 * hour, 13 * hour, 2 * day, 40 * day}[s.n]), r.compareInvites())
 	return true
 }
 
@@ -161,16 +162,16 @@ func isRateLimit(err error) bool {
 }
 
 // compare returns the first difference between unibus and the model, some time from now.
-func (r *run) compare(later moment) (difference string) {
+func (r *run) compare(later modelTime) (difference string) {
 	m, state := r.clone(), r.cluster.State()
 	m.now += later
-	m.settle()
+	m.expireGrants()
 	state.Now = *m.now.time()
 	check := func(got, want any, format string, args ...any) {
 		if got != want && difference == "" {
 			difference = fmt.Sprintf("%s: %v in unibus, %v in the model", fmt.Sprintf(format, args...), got, want)
 			if later > 0 {
-				difference += ", when time has passed " + later.span()
+				difference += ", when time has passed " + later.describe()
 			}
 		}
 	}
@@ -199,8 +200,10 @@ func (r *run) compare(later moment) (difference string) {
 			check(a.Writes(id, state.Now), m.roleOf(who, room) >= writer, "%s may write in %s", names[who], id)
 			invited := slices.ContainsFunc(invitations, func(i bus.RoomInvitation) bool { return i.Room == id })
 			check(invited, m.invited(who, room), "%s is invited to %s", names[who], id)
-			asks := slices.ContainsFunc(requests, func(q bus.AccessRequestInfo) bool { return q.Room == id && q.SignPub == k && q.Through == "" })
-			check(asks, m.asks(who, room), "%s waits for access to %s", names[who], id)
+			asks := slices.ContainsFunc(requests, func(q bus.AccessRequestInfo) bool {
+				return q.Room == id && q.SignPub == k && q.Through == ""
+			})
+			check(asks, m.hasPendingRequest(who, room), "%s waits for access to %s", names[who], id)
 		}
 	}
 	for _, k := range r.replaced {
@@ -213,8 +216,10 @@ func (r *run) compare(later moment) (difference string) {
 	}
 	for i, s := range m.secrets {
 		hash := bus.HashHookSecret(s.text)
-		check(access.Hears(state, hash) != nil, s.kind == readToken && m.works(s), "secret %d reads %s", i+1, rooms[s.room])
-		check(state.SecretOf(hash).Speaks(hash, state.Now), s.kind != readToken && m.works(s), "secret %d writes in %s", i+1, rooms[s.room])
+		check(access.Hears(state, hash) != nil, s.kind == readToken &&
+			m.isSecretValid(s), "secret %d reads %s", i+1, rooms[s.room])
+		check(state.SecretOf(hash).Speaks(hash, state.Now), s.kind != readToken &&
+			m.isSecretValid(s), "secret %d writes in %s", i+1, rooms[s.room])
 	}
 	return difference
 }
@@ -234,7 +239,7 @@ func shrink(t *testing.T, steps []step, failed *run) *run {
 		for at := len(steps) - size; at >= 0; at = min(at, len(steps)) - size {
 			fewer, r := slices.Delete(slices.Clone(steps), at, at+size), newRun(t)
 			for i, s := range fewer {
-				if r.take(s); r.failure != "" {
+				if r.runStep(s); r.failure != "" {
 					steps, failed = fewer[:i+1], r
 					break
 				}
@@ -244,8 +249,8 @@ func shrink(t *testing.T, steps []step, failed *run) *run {
 	return failed
 }
 
-// kind is the same for failures that need the same operations.
-func (r *run) kind() string {
+// failureKind is the same for failures that need the same operations.
+func (r *run) failureKind() string {
 	anyone := strings.NewReplacer("ann", "", "bob", "", "cat", "", "dan", "", "eve", "", "ops", "", "lab", "", "den", "")
 	what, _, _ := strings.Cut(r.failure, ":")
 	last := strings.Fields(r.log[len(r.log)-1])[1]

@@ -7,31 +7,31 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file is a model of who may read and write what, and until when. It shares no code with
-// package access, and works differently: it knows people and no keys, and instead of comparing
-// dates it marks what has ended, for good, after every step.
+// This file is a model of who may read and write what, and until when. It shares no code with package access, and works
+// differently: it tracks people instead of keys, and instead of comparing dates it marks what has ended after every
+// step.
 //
 // model_operations_test.go has the operations, and model_run_test.go runs them.
 
-// A moment is a number of minutes since the beginning of a run.
-type moment int
+// A modelTime is a number of minutes since the beginning of a run.
+type modelTime int
 
 const (
-	hour         = 60
-	day          = 24 * hour
-	never moment = 1 << 30
+	hour            = 60
+	day             = 24 * hour
+	never modelTime = 1 << 30
 
-	signInLasts = day
+	signInLifetime = day
 )
 
-var beginning = time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
+var startTime = time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
 
 // time returns nil for never.
-func (m moment) time() *time.Time {
+func (m modelTime) time() *time.Time {
 	if m == never {
 		return nil
 	}
-	return new(beginning.Add(time.Duration(m) * time.Minute))
+	return new(startTime.Add(time.Duration(m) * time.Minute))
 }
 
 type role int
@@ -43,30 +43,30 @@ const (
 	owner
 )
 
-func (r role) String() string     { return [...]string{"nothing", "reader", "writer", "owner"}[r] }
-func (r role) real() bus.RoomRole { return bus.RoomRole(r.String()) }
+func (r role) String() string         { return [...]string{"nothing", "reader", "writer", "owner"}[r] }
+func (r role) roomRole() bus.RoomRole { return bus.RoomRole(r.String()) }
 
-// People and rooms are indexes into these lists. The first regulars exist from the beginning, and
-// nothing happens to root.
+// People and rooms are indexes into these lists. The first initialUsers people exist from the start, and root is never
+// changed.
 var (
 	names = [...]string{"root", "ann", "bob", "cat", "dan", "eve", "operator"}
 	rooms = [...]bus.RoomID{"ops", "lab", "den"}
 )
 
 const (
-	root     = 0
-	regulars = 4
-	operator = len(names) - 1 // has the ops seed, and is no user
-	noRoom   = -1
-	den      = 2 // no group opens it
+	root         = 0
+	initialUsers = 4
+	operator     = len(names) - 1 // has the ops seed, and is no user
+	noRoom       = -1
+	den          = 2 // no SSO group grants access to this room
 )
 
 // A model has only values, so that a copy is a backup.
 type model struct {
-	now     moment
+	now     modelTime
 	people  [operator]person
 	rooms   [len(rooms)]room
-	groups  [3][len(rooms)]role // what staff, devs and leads open
+	groups  [3][len(rooms)]role // the roles that the groups staff, devs and leads grant
 	secrets []secret
 	invites []invite
 }
@@ -74,53 +74,53 @@ type model struct {
 type person struct {
 	exists, admin, suspended, revoked bool
 
-	end      moment // set by an admin
-	consents bool   // to be added without an invitation
-	seats    [len(rooms)]seat
+	expiry   modelTime // expiry set by an admin
+	consents bool      // may be added to rooms without an invitation
+	rooms    [len(rooms)]roomAccess
 
-	account  bool
-	signedIn moment // until then
-	group    int    // beside staff
+	account       bool
+	signedInUntil modelTime // when the sign-in expires
+	group         int       // the SSO group in addition to staff
 }
 
-// A seat is what a person has in a room.
-type seat struct {
-	lasting   role
-	byGroup   bool // their groups decide lasting
-	temporary role
-	until     moment
-	through   int  // temporary rests on a seat in this room
-	barred    bool // somebody has removed them, so no group lets them in
+// A roomAccess is a person's access to one room.
+type roomAccess struct {
+	permanent     role
+	byGroup       bool // the permanent role comes from an SSO group
+	temporary     role
+	until         modelTime
+	through       int  // the room whose membership the temporary role depends on
+	removedByHand bool // removed by hand, so no SSO group adds the person again
 
-	invitation offer
-	request    offer
+	invitation pendingGrant
+	request    pendingGrant
 }
 
-// An offer is an invitation to a room, or a request for one.
-type offer struct {
+// A pendingGrant is an invitation to a room, or a request for access to one.
+type pendingGrant struct {
 	role    role
-	until   moment // of an invitation: the end of the role; of a request: its own end
-	minutes moment // of a request: how long the role lasts
-	trace   trace
+	until   modelTime // of an invitation: the end of the role; of a request: its own end
+	minutes modelTime // of a request: how long the role lasts
+	history grantHistory
 }
 
 type room struct {
 	archived bool
 	grantTo  int
-	trace    trace
+	history  grantHistory
 	hooks    [2]hook // one that writes, and a read token
 }
 
 type hook struct {
 	exists bool
-	end    moment
+	end    modelTime
 }
 
 type secret struct {
 	text       string
 	room, kind int
-	until      moment
-	trace      trace
+	until      modelTime
+	history    grantHistory
 }
 
 const readToken = 1
@@ -130,18 +130,17 @@ type invite struct {
 	admin      bool
 	room       int
 	role       role
-	until, end moment // of the invite, and of the newcomer
-	trace      trace
+	until, end modelTime // of the invite, and of the newcomer
+	history    grantHistory
 }
 
-// A trace belongs to something that a person has left behind. It remembers what they have lost
-// since, if only for a moment.
-type trace struct {
-	maker, room                                int
-	lostAccess, lostSeat, lostOwner, lostAdmin bool
+// A grantHistory records which rights the creator of a grant has lost since creating it, even briefly.
+type grantHistory struct {
+	creator, room                                    int
+	lostAccess, lostMembership, lostOwner, lostAdmin bool
 }
 
-func (t trace) mayStillManage() bool { return !t.lostAccess && (!t.lostOwner || !t.lostAdmin) }
+func (t grantHistory) mayStillManage() bool { return !t.lostAccess && (!t.lostOwner || !t.lostAdmin) }
 
 func (m *model) clone() model {
 	c := *m
@@ -149,19 +148,19 @@ func (m *model) clone() model {
 	return c
 }
 
-func (s seat) role() role { return max(s.lasting, s.temporary) }
+func (s roomAccess) role() role { return max(s.permanent, s.temporary) }
 
-// opensOthers reports whether a seat counts for the grant_to of another room.
-func (s seat) opensOthers() bool {
-	return s.lasting != none || s.temporary != none && s.through == noRoom
+// countsForGrantTo reports whether a membership counts for the grant_to of another room.
+func (s roomAccess) countsForGrantTo() bool {
+	return s.permanent != none || s.temporary != none && s.through == noRoom
 }
 
-// lapses returns when access ends if nobody does anything.
-func (p person) lapses() moment {
+// expiresAt returns when the person's access expires unless it is refreshed.
+func (p person) expiresAt() modelTime {
 	if p.account {
-		return min(p.end, p.signedIn)
+		return min(p.expiry, p.signedInUntil)
 	}
-	return p.end
+	return p.expiry
 }
 
 func (m *model) active(who int) bool {
@@ -169,21 +168,21 @@ func (m *model) active(who int) bool {
 		return true
 	}
 	p := &m.people[who]
-	return p.exists && !p.suspended && !p.revoked && m.now < p.lapses()
+	return p.exists && !p.suspended && !p.revoked && m.now < p.expiresAt()
 }
 
 func (m *model) isAdmin(who int) bool { return who == operator || m.active(who) && m.people[who].admin }
 
 func (m *model) manages(who, room int) bool {
-	return m.isAdmin(who) || m.active(who) && m.people[who].seats[room].role() == owner
+	return m.isAdmin(who) || m.active(who) && m.people[who].rooms[room].role() == owner
 }
 
-// end returns the end that an admin has set for somebody.
-func (m *model) end(who int) moment {
+// expiryOf returns the expiry that an admin has set for a person.
+func (m *model) expiryOf(who int) modelTime {
 	if who == operator {
 		return never
 	}
-	return m.people[who].end
+	return m.people[who].expiry
 }
 
 // roleOf returns what a person may do in a room now.
@@ -191,23 +190,23 @@ func (m *model) roleOf(who, room int) role {
 	if !m.active(who) || m.rooms[room].archived {
 		return none
 	}
-	return m.people[who].seats[room].role()
+	return m.people[who].rooms[room].role()
 }
 
-// mayGrant is the rule of delegation in a room. The recipient's own access ends at toEnd. With
-// control the grantor could come back later.
-func (m *model) mayGrant(who, room int, until, toEnd moment, control bool) bool {
-	if !m.manages(who, room) || min(until, toEnd) > m.end(who) {
+// mayGrant is the delegation rule for a room. The recipient's own access expires at toEnd. control means that the grantor
+// could use the grant to regain access later.
+func (m *model) mayGrant(who, room int, until, toEnd modelTime, control bool) bool {
+	if !m.manages(who, room) || min(until, toEnd) > m.expiryOf(who) {
 		return false
 	}
 	if m.isAdmin(who) {
 		return true
 	}
 	p := m.people[who]
-	if s := p.seats[room]; s.lasting != owner {
+	if s := p.rooms[room]; s.permanent != owner {
 		return until <= s.until
 	} else if s.byGroup && p.account && control {
-		return until <= p.lapses()
+		return until <= p.expiresAt()
 	}
 	return true
 }
@@ -218,64 +217,64 @@ func (m *model) mayAdmit(who int, to person, self bool) bool {
 		return true
 	}
 	if p := m.people[who]; p.account && !to.account && (to.admin || self) {
-		return to.end <= p.lapses()
+		return to.expiry <= p.expiresAt()
 	}
-	return to.end <= m.end(who)
+	return to.expiry <= m.expiryOf(who)
 }
 
 func (m *model) invited(who, room int) bool {
-	i := m.people[who].seats[room].invitation
-	return i.role != none && m.now < i.until && !m.rooms[room].archived && i.trace.mayStillManage() &&
-		m.mayGrant(i.trace.maker, room, i.until, m.people[who].end, i.role == owner)
+	i := m.people[who].rooms[room].invitation
+	return i.role != none && m.now < i.until && !m.rooms[room].archived && i.history.mayStillManage() &&
+		m.mayGrant(i.history.creator, room, i.until, m.people[who].expiry, i.role == owner)
 }
 
-func (m *model) asks(who, room int) bool {
-	r := m.people[who].seats[room].request
-	return r.role != none && m.now < r.until && !m.rooms[room].archived && !r.trace.lostAccess
+func (m *model) hasPendingRequest(who, room int) bool {
+	r := m.people[who].rooms[room].request
+	return r.role != none && m.now < r.until && !m.rooms[room].archived && !r.history.lostAccess
 }
 
-func (m *model) works(s secret) bool {
-	alive := s.kind != readToken || !s.trace.lostAccess && !s.trace.lostSeat // a hook that writes outlives its maker
+func (m *model) isSecretValid(s secret) bool {
+	alive := s.kind != readToken || !s.history.lostAccess && !s.history.lostMembership // a hook that writes outlives its creator
 	return alive && m.now < min(s.until, m.rooms[s.room].hooks[s.kind].end) && !m.rooms[s.room].archived
 }
 
 func (m *model) redeemable(i invite) bool {
-	return m.now < i.until && !i.trace.lostAccess && !i.trace.lostAdmin
+	return m.now < i.until && !i.history.lostAccess && !i.history.lostAdmin
 }
 
-// give changes a seat as adding a member does.
-func (m *model) give(who, room int, r role, until moment, through int) {
-	s := &m.people[who].seats[room]
-	s.invitation = offer{}
+// grantRole changes a person's access to a room as adding a member does.
+func (m *model) grantRole(who, room int, r role, until modelTime, through int) {
+	s := &m.people[who].rooms[room]
+	s.invitation = pendingGrant{}
 	switch {
 	case until == never:
-		s.lasting, s.temporary, s.byGroup, s.barred = r, none, false, false
-	case r > s.lasting:
+		s.permanent, s.temporary, s.byGroup, s.removedByHand = r, none, false, false
+	case r > s.permanent:
 		s.temporary, s.until, s.through = r, until, through
 	}
 }
 
-// regroup gives a person the rooms of their groups, and takes the others away.
-func (m *model) regroup(who int) {
+// applyGroups gives a person the rooms of their groups, and takes the others away.
+func (m *model) applyGroups(who int) {
 	p := &m.people[who]
-	for room := range p.seats {
-		s, r := &p.seats[room], max(m.groups[0][room], m.groups[p.group][room])
+	for room := range p.rooms {
+		s, r := &p.rooms[room], max(m.groups[0][room], m.groups[p.group][room])
 		switch {
-		case p.revoked && r >= s.lasting:
-		case s.role() == none && r != none && !s.barred:
-			s.lasting, s.byGroup, s.invitation = r, true, offer{}
+		case p.revoked && r >= s.permanent:
+		case s.role() == none && r != none && !s.removedByHand:
+			s.permanent, s.byGroup, s.invitation = r, true, pendingGrant{}
 		case s.byGroup:
-			if s.lasting = r; s.temporary <= r {
+			if s.permanent = r; s.temporary <= r {
 				s.temporary = none
 			}
 		}
 	}
 }
 
-// settle ends what time or the last step has ended. It is the rule of continuity.
-func (m *model) settle() {
+// expireGrants invalidates whatever has expired, or was ended by the last step. It models the continuity rule.
+func (m *model) expireGrants() {
 	for who := range m.people {
-		seats := &m.people[who].seats
+		seats := &m.people[who].rooms
 		for room := range seats {
 			if s := &seats[room]; m.now >= s.until {
 				s.temporary = none
@@ -283,44 +282,45 @@ func (m *model) settle() {
 		}
 		for room := range seats {
 			s := &seats[room]
-			if s.temporary != none && s.through != noRoom && (m.rooms[s.through].archived || !seats[s.through].opensOthers()) {
+			if s.temporary != none && s.through != noRoom &&
+				(m.rooms[s.through].archived || !seats[s.through].countsForGrantTo()) {
 				s.temporary = none
 			}
 			s.byGroup = s.byGroup && s.role() != none
 		}
 	}
-	for _, t := range m.traces() {
-		if t.maker == operator {
-			t.lostSeat = true
+	for _, t := range m.grantHistories() {
+		if t.creator == operator {
+			t.lostMembership = true
 			continue
 		}
-		p := &m.people[t.maker]
-		t.lostAccess = t.lostAccess || !m.active(t.maker)
+		p := &m.people[t.creator]
+		t.lostAccess = t.lostAccess || !m.active(t.creator)
 		t.lostAdmin = t.lostAdmin || !p.admin
-		t.lostSeat = t.lostSeat || p.seats[t.room].role() == none
-		t.lostOwner = t.lostOwner || p.seats[t.room].role() != owner
+		t.lostMembership = t.lostMembership || p.rooms[t.room].role() == none
+		t.lostOwner = t.lostOwner || p.rooms[t.room].role() != owner
 	}
 	for room := range m.rooms {
-		if r := &m.rooms[room]; !r.trace.mayStillManage() {
+		if r := &m.rooms[room]; !r.history.mayStillManage() {
 			r.grantTo = noRoom
 		}
 	}
 }
 
-// traces returns those of everything that people can leave behind. A new kind belongs here.
-func (m *model) traces() (all []*trace) {
+// grantHistories returns the history of every grant that is used later. Add new kinds of grant here.
+func (m *model) grantHistories() (all []*grantHistory) {
 	for room := range m.rooms {
-		all = append(all, &m.rooms[room].trace)
+		all = append(all, &m.rooms[room].history)
 		for who := range m.people {
-			s := &m.people[who].seats[room]
-			all = append(all, &s.invitation.trace, &s.request.trace)
+			s := &m.people[who].rooms[room]
+			all = append(all, &s.invitation.history, &s.request.history)
 		}
 	}
 	for i := range m.secrets {
-		all = append(all, &m.secrets[i].trace)
+		all = append(all, &m.secrets[i].history)
 	}
 	for i := range m.invites {
-		all = append(all, &m.invites[i].trace)
+		all = append(all, &m.invites[i].history)
 	}
 	return all
 }

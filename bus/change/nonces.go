@@ -14,26 +14,24 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// nonceWithin lets the API answer within 2 s that there is no quorum.
-const nonceWithin = 1700 * time.Millisecond
+// nonceTimeout is short enough for the API to report a lost quorum within 2 s.
+const nonceTimeout = 1700 * time.Millisecond
 
-// ConsumeNonce marks a nonce of a key as used, on every node. The error is
-// Unauthenticated if it was used before. It is Unavailable if that is unknown; this
-// call may then have used up the nonce, and the client must sign again with a new
+// ConsumeNonce marks a nonce of a key as used, on every node. The error is Unauthenticated if it was used before. It is
+// Unavailable if that is unknown; this call may then have used up the nonce, and the client must sign again with a new
 // one. It is Forbidden if members have filled their part of the bucket.
 //
-// It makes one create-only write. The key of the record is a hash of user and nonce,
-// so nobody can use up another user's nonce. Call it only for a known user with a
-// valid signature, or strangers could fill the bucket.
+// It makes one create-only write. The key of the record is a hash of user and nonce, so nobody can use up another
+// user's nonce. Call it only for a known user with a valid signature, or unauthenticated clients could fill the bucket.
 func (s *Store) ConsumeNonce(ctx context.Context, key bus.UserKey, nonce string) error {
 	id := sha256.Sum256(append(append(key[:], 0), nonce...))
-	if err := s.hub.fill(key, stream.Nonces, false, 1, 0); err != nil {
+	if err := s.core.chargeQuota(key, stream.Nonces, false, 1, 0); err != nil {
 		return err
 	}
 	m := nats.NewMsg(stream.Subject(stream.Nonces, hex.EncodeToString(id[:])))
-	wctx, cancel := context.WithTimeout(ctx, nonceWithin)
+	wctx, cancel := context.WithTimeout(ctx, nonceTimeout)
 	defer cancel()
-	_, err := s.hub.js.PublishMsg(wctx, m, jetstream.WithExpectStream(stream.Name(stream.Nonces)),
+	_, err := s.core.js.PublishMsg(wctx, m, jetstream.WithExpectStream(stream.Name(stream.Nonces)),
 		jetstream.WithRetryAttempts(0), jetstream.WithExpectLastSequencePerSubject(0))
 	var api *jetstream.APIError
 	switch {

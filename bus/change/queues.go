@@ -6,8 +6,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// mayRestrictQueues refuses the setting while auth services may run that would ignore it.
-func mayRestrictQueues(state access.State, restrict bool) error {
+// checkRestrictQueuesLevel refuses the setting while auth services may run that would ignore it.
+func checkRestrictQueuesLevel(state access.State, restrict bool) error {
 	if !restrict {
 		return nil
 	}

@@ -19,16 +19,16 @@ func TestQueueSettingsBeginAtLevel8(t *testing.T) {
 		stream.Level8: {"_unibus.recorder", ""},
 	} {
 		s, r, alice := newTestStore(t)
-		r.before = func(int, string) error { return nil }
+		r.beforeWrite = func(int, string) error { return nil }
 		r.Level = level
 		room := bus.Room{V: bus.RoomVersion, ID: "jobs", Status: bus.RoomActive, Creator: alice}
 		r.put(access.RoomKey(room.ID), room)
-		durable, err := patchedRoom(s.State(), room, bus.RoomPatch{Durable: true})
+		durable, err := applyRoomPatch(s.State(), room, bus.RoomPatch{Durable: true})
 		if got := bus.RecorderQueue(durable); err != nil || got != want.queue {
 			t.Errorf("level %d: recorders use %q, want %q: %v", level, got, want.queue, err)
 		}
 		restrict := bus.RoomOptions{RestrictQueues: true}
-		_, set := patchedRoom(s.State(), room, bus.RoomPatch{RestrictQueues: new(true)})
+		_, set := applyRoomPatch(s.State(), room, bus.RoomPatch{RestrictQueues: new(true)})
 		_, create := s.CreateRoom(t.Context(), "new", alice, restrict)
 		_, imported := s.ImportRoom(t.Context(), ImportedRoom{ID: "old", Creator: alice, RoomOptions: restrict})
 		for what, err := range map[string]error{"set": set, "create": create, "import": imported} {
@@ -43,8 +43,11 @@ func TestQueueSettingsBeginAtLevel8(t *testing.T) {
 func TestRecorderQueueNeverChanges(t *testing.T) {
 	s, r, alice := newTestStore(t)
 	r.Level = stream.Level8
-	room := bus.Room{V: bus.RoomVersion, ID: "jobs", Status: bus.RoomActive, Creator: alice, Durable: true, DurableSince: new(s.State().Now)}
-	room, err := patchedRoom(s.State(), room, bus.RoomPatch{Durable: true, RestrictQueues: new(true)})
+	room := bus.Room{
+		V: bus.RoomVersion, ID: "jobs", Status: bus.RoomActive, Creator: alice, Durable: true,
+		DurableSince: new(s.State().Now),
+	}
+	room, err := applyRoomPatch(s.State(), room, bus.RoomPatch{Durable: true, RestrictQueues: new(true)})
 	if got := bus.RecorderQueue(room); err != nil || got != "recorder" {
 		t.Errorf("recorders use %q: %v", got, err)
 	}

@@ -28,11 +28,11 @@ type fakeStream struct {
 	t        *testing.T
 	revision uint64
 	writes   int // number of writes by the Store
-	// before is called before each write by the Store, with its number, from 1 on. An
+	// beforeWrite is called before each write by the Store, with its number, from 1 on. An
 	// error refuses the write.
-	before func(write int, key string) error
-	twice  int  // the write that follows the same record as another one
-	silent bool // a service has a lease, and acknowledges nothing
+	beforeWrite    func(write int, key string) error
+	duplicateWrite int  // the number of the write that is rejected as a duplicate
+	neverAcks      bool // a service has a lease, and acknowledges nothing
 }
 
 func (r *fakeStream) put(key string, record any) (revision uint64) {
@@ -49,10 +49,10 @@ func (r *fakeStream) put(key string, record any) (revision uint64) {
 func (r *fakeStream) PublishMsg(_ context.Context, m *nats.Msg, _ ...jetstream.PublishOpt) (*jetstream.PubAck, error) {
 	key := strings.TrimPrefix(m.Subject, stream.Subject(stream.Users, ""))
 	r.writes++
-	if err := r.before(r.writes, key); err != nil {
+	if err := r.beforeWrite(r.writes, key); err != nil {
 		return nil, err
 	}
-	if r.writes == r.twice {
+	if r.writes == r.duplicateWrite {
 		return &jetstream.PubAck{Sequence: 1, Duplicate: true}, nil
 	}
 	return &jetstream.PubAck{Sequence: r.put(key, m.Data)}, nil
@@ -70,7 +70,7 @@ func (r *fakeStream) Of(string) lease.Proof                        { return r }
 func (r *fakeStream) End()                                         {}
 
 func (r *fakeStream) Wait(ctx context.Context, _ uint64, _ time.Time, _ func(lease.Holder, time.Duration)) (lease.Proven, error) {
-	if r.silent {
+	if r.neverAcks {
 		<-ctx.Done()
 		return lease.Proven{Holders: 1}, &lease.Unproven{Waiting: []lease.Holder{{Instance: "authcallout-n2"}}}
 	}
@@ -85,64 +85,67 @@ func newTestStore(t *testing.T) (s *Store, r *fakeStream, alice bus.UserKey) {
 	now := func() time.Time { return r.T }
 	log := slog.New(slog.DiscardHandler)
 	s = &Store{
-		hub: &hub{
-			view: r, proofs: r, js: r, log: log, now: now, servers: &servers{log: log, now: now, nodes: []string{}, asked: r.T},
-			keys: map[string]chan struct{}{}, filled: map[string]measured{},
+		core: &storeCore{
+			view: r, proofs: r, js: r, log: log, now: now, servers: &serverClient{
+				log: log, now: now, nodes: []string{},
+				nodesFetchedAt: r.T,
+			},
+			keyLocks: map[string]chan struct{}{}, bucketUsage: map[string]usageSample{},
 		},
 		caller: Caller{Name: "direct"}, onWait: func(lease.Holder, time.Duration) {},
 	}
 	alice = newKey(t)
 	r.put(alice.Hex(), goodUser(alice, "alice"))
 	r.put(access.RoomKey("ops"), bus.Room{V: bus.RoomVersion, ID: "ops", Status: bus.RoomActive, Creator: alice})
-	r.put(access.MemberKey("ops", alice), s.begin().newMembership("ops", alice, bus.Owner))
+	r.put(access.MemberKey("ops", alice), s.newAttempt().newMembership("ops", alice, bus.Owner))
 	return s, r, alice
 }
 
-// left returns the record of a former member of the room ops.
-func left(s *Store, k bus.UserKey) bus.Membership {
-	return removed(s.begin().newMembership("ops", k, bus.Owner), s.State())
+// removedMembership returns the record of a former member of the room ops.
+func removedMembership(s *Store, k bus.UserKey) bus.Membership {
+	return markRemoved(s.newAttempt().newMembership("ops", k, bus.Owner), s.State())
 }
 
-// An owner who is removed while somebody gives them a shift has only the shift then.
-func TestAShiftUndoesNoRemoval(t *testing.T) {
+// An owner who is removed while being granted a temporary role ends up with only the temporary role.
+func TestTemporaryGrantDoesNotUndoRemoval(t *testing.T) {
 	s, r, alice := newTestStore(t)
-	r.before = func(write int, _ string) error {
+	r.beforeWrite = func(write int, _ string) error {
 		if write > 1 {
 			return nil
 		}
-		r.put(access.MemberKey("ops", alice), left(s, alice))
+		r.put(access.MemberKey("ops", alice), removedMembership(s, alice))
 		return &jetstream.APIError{ErrorCode: jetstream.JSErrCodeStreamWrongLastSequence}
 	}
-	end := s.hub.now().Add(time.Hour)
+	end := s.core.now().Add(time.Hour)
 	_, err := s.AdmitMember(t.Context(), "ops", alice, bus.MemberGrant{Role: bus.Writer, ExpiresAt: &end})
 	if m, _, _ := s.State().Membership("ops", alice); err != nil || m.Role != bus.Writer || !sameTime(m.ExpiresAt, &end) {
-		t.Errorf("alice is %s until %s, %v", m.Role, spelled(m.ExpiresAt), err)
+		t.Errorf("alice is %s until %s, %v", m.Role, formatExpiry(m.ExpiresAt), err)
 	}
 }
 
 // The removal of a user ends the membership of their new key too if it comes right
 // before a rotation revokes the old key, even if the rotation is interrupted then.
-func TestARotationMissesNoRemoval(t *testing.T) {
-	errCut := errors.New("cut off here")
+func TestRotationKeepsConcurrentRemoval(t *testing.T) {
+	errInterrupted := errors.New("cut off here")
 	for _, cut := range []int{0, 4} {
 		s, r, alice := newTestStore(t)
 		next := newKey(t)
-		r.before = func(write int, key string) error {
+		r.beforeWrite = func(write int, key string) error {
 			switch {
 			case write == 3: // the revoke of the old key
-				r.put(access.MemberKey("ops", alice), left(s, alice))
+				r.put(access.MemberKey("ops", alice), removedMembership(s, alice))
 			case write > 3 && key == next.Hex(): // the new key becomes active
 				if m, _, _ := s.State().Membership("ops", next); m.Status != bus.Removed {
 					t.Errorf("cut before write %d: the new key is %s", cut, m.Status)
 				}
-				return errCut
+				return errInterrupted
 			case write == cut:
-				return errCut
+				return errInterrupted
 			}
 			return nil
 		}
 		for range 2 {
-			if _, err := s.RotateUser(t.Context(), alice, next); !errors.Is(err, errCut) {
+			if _, err := s.RotateUser(t.Context(), alice, next); !errors.Is(err, errInterrupted) {
 				t.Fatal(err)
 			}
 		}
@@ -151,21 +154,21 @@ func TestARotationMissesNoRemoval(t *testing.T) {
 
 // The new key of a rotation also gets the archived rooms. Nobody could add it to them
 // later.
-func TestARotationKeepsArchivedRooms(t *testing.T) {
+func TestRotationKeepsArchivedRooms(t *testing.T) {
 	s, r, alice := newTestStore(t)
-	next, errCut := newKey(t), errors.New("cut off here")
-	r.before = func(write int, key string) error {
+	next, errInterrupted := newKey(t), errors.New("cut off here")
+	r.beforeWrite = func(write int, key string) error {
 		if write > 1 && key == next.Hex() { // the memberships are written
-			return errCut
+			return errInterrupted
 		}
 		return nil
 	}
 	for _, room := range []bus.Room{{ID: "kept"}, {ID: "purged", Purged: true}} {
 		room.V, room.Status, room.Creator = bus.RoomVersion, bus.RoomArchived, alice
 		r.put(access.RoomKey(room.ID), room)
-		r.put(access.MemberKey(room.ID, alice), s.begin().newMembership(room.ID, alice, bus.Reader))
+		r.put(access.MemberKey(room.ID, alice), s.newAttempt().newMembership(room.ID, alice, bus.Reader))
 	}
-	if _, err := s.RotateUser(t.Context(), alice, next); !errors.Is(err, errCut) {
+	if _, err := s.RotateUser(t.Context(), alice, next); !errors.Is(err, errInterrupted) {
 		t.Fatal(err)
 	}
 	for id, want := range map[bus.RoomID]bus.RoomRole{"ops": bus.Owner, "kept": bus.Reader, "purged": ""} {
@@ -175,36 +178,36 @@ func TestARotationKeepsArchivedRooms(t *testing.T) {
 	}
 }
 
-// Simultaneous changes of a user's memberships always have a condition in common, also while
-// some services still write as in the level before.
-func TestMembershipsExcludeEachOther(t *testing.T) {
+// Concurrent changes of a user's memberships always share a write condition, even while some services still write at
+// the previous level.
+func TestMembershipWritesShareACondition(t *testing.T) {
 	s, r, alice := newTestStore(t)
-	newest := r.put(access.MemberKey("den", alice), s.begin().newMembership("den", alice, bus.Writer))
+	newest := r.put(access.MemberKey("den", alice), s.newAttempt().newMembership("den", alice, bus.Writer))
 	_, own, _ := s.State().Membership("ops", alice)
 	all, follows := "$KV.UNIBUS_users.member.*."+alice.Hex(), fmt.Sprintf("%s %d", alice.Hex()[:32], newest)
 	for _, step := range []struct {
 		level stream.Level
 		after time.Duration
-		want  expectation
+		want  writeCondition
 	}{
-		{6, time.Hour, expectation{newest, all, ""}},
-		{7, 0, expectation{newest, all, follows}},
-		{7, 13 * time.Second, expectation{newest, all, follows}},
-		{7, 2 * time.Second, expectation{own, "", follows}},
+		{6, time.Hour, writeCondition{newest, all, ""}},
+		{7, 0, writeCondition{newest, all, follows}},
+		{7, 13 * time.Second, writeCondition{newest, all, follows}},
+		{7, 2 * time.Second, writeCondition{own, "", follows}},
 	} {
 		r.Level, r.T = step.level, r.T.Add(step.after)
-		a := s.begin()
-		if _, want := a.memberships(t.Context(), "ops", alice); want != step.want {
-			t.Errorf("level %d, %s later: %+v, want %+v", step.level, step.after, want, step.want)
+		a := s.newAttempt()
+		if _, cond := a.beginMembershipWrite(t.Context(), "ops", alice); cond != step.want {
+			t.Errorf("level %d, %s later: %+v, want %+v", step.level, step.after, cond, step.want)
 		}
 		a.End()
 	}
 }
 
-// A change that follows the same record as another one is not stored, and must be made again.
-func TestADuplicateIsALostRace(t *testing.T) {
+// A write that the stream rejects as a duplicate is not stored, and is retried.
+func TestDuplicateWriteIsRetried(t *testing.T) {
 	s, r, alice := newTestStore(t)
-	r.before, r.twice = func(int, string) error { return nil }, 1
+	r.beforeWrite, r.duplicateWrite = func(int, string) error { return nil }, 1
 	_, err := s.SetMember(t.Context(), "ops", alice, bus.Writer)
 	if m, _, _ := s.State().Membership("ops", alice); err != nil || m.Role != bus.Writer {
 		t.Errorf("alice is %s, %v", m.Role, err)
@@ -213,10 +216,10 @@ func TestADuplicateIsALostRace(t *testing.T) {
 
 // A removal that names a replaced key is refused, because the user is still in the room
 // with the new one.
-func TestAReplacedKeyIsNotRemoved(t *testing.T) {
+func TestRemoveMemberRejectsRotatedKey(t *testing.T) {
 	s, r, alice := newTestStore(t)
 	next := newKey(t)
-	r.before = func(int, string) error {
+	r.beforeWrite = func(int, string) error {
 		u := goodUser(alice, "alice")
 		u.Status, u.RotatedTo = bus.Revoked, &next
 		r.put(alice.Hex(), u)
@@ -229,13 +232,13 @@ func TestAReplacedKeyIsNotRemoved(t *testing.T) {
 
 // A rotation that is interrupted before it has revoked the old key does not count as a
 // change that was made.
-func TestABegunRotationIsNoChange(t *testing.T) {
+func TestUnfinishedRotationIsAnError(t *testing.T) {
 	for last, want := range map[int]bus.Code{1: bus.Unavailable, 2: bus.Unavailable, 3: ""} {
 		s, r, alice := newTestStore(t)
 		ctx, cancel := context.WithCancel(t.Context())
-		r.before = func(write int, _ string) error {
+		r.beforeWrite = func(write int, _ string) error {
 			if write == last { // a silent service has a lease, and the caller stops waiting for it
-				r.silent = true
+				r.neverAcks = true
 				cancel()
 			}
 			return nil
@@ -247,23 +250,22 @@ func TestABegunRotationIsNoChange(t *testing.T) {
 	}
 }
 
-// A member can use up the places for hidden messages only in part. Messages that the room
-// has dropped need none.
-func TestPlacesForHiddenMessages(t *testing.T) {
+// A member can use only part of a room's list of deleted messages. Messages that retention has dropped do not count.
+func TestMemberLimitOnDeletedMessages(t *testing.T) {
 	s, r, alice := newTestStore(t)
-	r.before = func(int, string) error { return nil }
+	r.beforeWrite = func(int, string) error { return nil }
 	bob := newKey(t)
 	r.put(bob.Hex(), goodUser(bob, "bob"))
 	room := bus.Room{V: bus.RoomVersion, ID: "log", Status: bus.RoomActive, Creator: alice, Durable: true}
-	r.Level = 7
+	r.Level = stream.Level7
 	room.Hidden = "1"
 	seq := uint64(3)
 	for ; len(room.Hidden) < bus.MaxHidden/2; seq += 2 {
 		room.Hidden += bus.Sequences(fmt.Sprintf(" %d", seq))
 	}
 	r.put(access.RoomKey("log"), room)
-	r.put(access.MemberKey("log", alice), s.begin().newMembership("log", alice, bus.Owner))
-	r.put(access.MemberKey("log", bob), s.begin().newMembership("log", bob, bus.Writer))
+	r.put(access.MemberKey("log", alice), s.newAttempt().newMembership("log", alice, bus.Owner))
+	r.put(access.MemberKey("log", bob), s.newAttempt().newMembership("log", bob, bus.Writer))
 	for _, step := range []struct {
 		who    bus.UserKey
 		oldest uint64
@@ -277,12 +279,15 @@ func TestPlacesForHiddenMessages(t *testing.T) {
 	}
 }
 
-// A node that was away when a message was hidden may keep it on its disk until it is filled
-// anew, also if everybody is there when the command is repeated.
-func TestUnerased(t *testing.T) {
+// A node that was offline when a message was deleted may keep it on disk until the node is resynced, even if all nodes
+// are online when the command is repeated.
+func TestOfflineNodeKeepsDeletedMessageUntilResync(t *testing.T) {
 	s, r, alice := newTestStore(t)
-	r.before = func(int, string) error { return nil }
-	r.put(access.RoomKey("log"), bus.Room{V: bus.RoomVersion, ID: "log", Status: bus.RoomActive, Creator: alice, Durable: true})
+	r.beforeWrite = func(int, string) error { return nil }
+	r.put(access.RoomKey("log"), bus.Room{
+		V: bus.RoomVersion, ID: "log", Status: bus.RoomActive, Creator: alice,
+		Durable: true,
+	})
 	unknown := "Server name unknown at this time (peerID: " + sys.PeerID("n3") + ")"
 	for _, step := range []struct {
 		what   string
@@ -300,7 +305,7 @@ func TestUnerased(t *testing.T) {
 		{"n3 filled", 2, nil, "n3", ""},
 		{"n3 filled, known by its id", 4, nil, "", ""},
 	} {
-		r.Level = 7
+		r.Level = stream.Level7
 		if step.refill != "" {
 			if err := s.Refilled(t.Context(), step.refill); err != nil {
 				t.Fatal(err)

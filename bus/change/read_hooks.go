@@ -12,8 +12,8 @@ import (
 // RewindTTL is how long a record of Rewound is certain to stay in its bucket.
 const RewindTTL = bus.MaxInvite
 
-// rewind records that the reader of a hook has a cursor in the stream that was created then.
-type rewind struct {
+// rewindRecord records that the cursor of a read token belongs to the stream that was created at the time Stream.
+type rewindRecord struct {
 	V      int       `json:"v"`
 	Stream time.Time `json:"stream"`
 }
@@ -24,7 +24,7 @@ func HasRewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated t
 	if err != nil {
 		return false, bus.E(bus.Unavailable, "no quorum: read of the cursor of a hook: %w", err)
 	}
-	var r rewind
+	var r rewindRecord
 	return m != nil && json.Unmarshal(m.Data, &r) == nil && r.Stream.Equal(streamCreated), nil
 }
 
@@ -34,11 +34,11 @@ func Rewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time
 	if err := requireLevel(s.State(), stream.Level8, "cursors of read hooks need"); err != nil {
 		return err
 	}
-	value, err := json.Marshal(rewind{1, streamCreated.UTC()})
+	value, err := json.Marshal(rewindRecord{1, streamCreated.UTC()})
 	if err != nil {
 		return bus.E(bus.Internal, "encode the cursor of a hook: %w", err)
 	}
-	a := s.begin()
+	a := s.newAttempt()
 	defer a.End()
 	if err := a.Put(ctx, stream.Rewinds, hook.Hex(), value); err != nil {
 		return bus.E(bus.Unavailable, "the cursor of a hook cannot be stored: %w", err)

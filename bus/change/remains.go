@@ -8,35 +8,35 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// Remains returns what a user leaves behind after a change, or nil. was is the user's
-// record before the change. room is empty if the change concerns the whole access, and
-// not only a membership. The data are for people: no decision depends on them.
-func (s *Store) Remains(ctx context.Context, was bus.User, room bus.RoomID) *bus.Remains {
-	state := s.hub.State()
-	is, _, ok := state.User(was.Key)
-	if !ok || is.Hook != nil {
+// Remains reports the invites, invitations, ownerless rooms and grant_to settings that a change of a user affects, or
+// nil if there are none. oldUser is the user's record before the change. room is empty if the change concerns all of the
+// user's access. The result is informational: no decision depends on it.
+func (s *Store) Remains(ctx context.Context, oldUser bus.User, room bus.RoomID) *bus.Remains {
+	state := s.core.State()
+	user, _, ok := state.User(oldUser.Key)
+	if !ok || user.Hook != nil {
 		return nil
 	}
 	var out bus.Remains
 	now := state.Now
-	if room == "" && was.Role == bus.Admin && notInviting(is, now) != "" {
-		all, err := s.hub.invites(ctx)
+	if room == "" && oldUser.Role == bus.Admin && cannotInviteReason(user, now) != "" {
+		all, err := s.core.listInvites(ctx)
 		if err != nil {
-			s.hub.log.Warn("whether a user has left invites is not known", "user", is.Handle, "err", err)
+			s.core.log.Warn("whether a user has left invites is not known", "user", user.Handle, "err", err)
 		}
 		out.Invites = slices.DeleteFunc(all, func(i bus.InviteInfo) bool {
-			return i.Status != bus.InviteOpen || i.CreatedBy != is.Key.NKey() || !now.Before(i.ExpiresAt)
+			return i.Status != bus.InviteOpen || i.CreatedBy != user.Key.NKey() || !now.Before(i.ExpiresAt)
 		})
 	}
-	// A new key takes over the rooms of the old one. An access that ends later leaves
-	// the same rooms without an owner then.
-	ends := !is.ActiveAt(now) || is.ExpiresAt != nil && !sameTime(is.ExpiresAt, was.ExpiresAt)
-	for _, m := range state.MembershipsOf(is.Key) {
+	// A new key takes over the rooms of the old one. An expiry in the future leaves the same rooms without an owner
+	// later.
+	accessEnds := !user.ActiveAt(now) || user.ExpiresAt != nil && !sameTime(user.ExpiresAt, oldUser.ExpiresAt)
+	for _, m := range state.MembershipsOf(user.Key) {
 		r, _, _ := state.Room(m.Room)
 		switch {
-		case is.RotatedTo != nil, r.Status != bus.RoomActive:
+		case user.RotatedTo != nil, r.Status != bus.RoomActive:
 			continue
-		case room == "" && ends:
+		case room == "" && accessEnds:
 		case room == m.Room && m.Status == bus.Removed && m.Role == bus.Owner:
 		default:
 			continue
@@ -44,22 +44,26 @@ func (s *Store) Remains(ctx context.Context, was bus.User, room bus.RoomID) *bus
 		members := access.MemberInfos(state, m.Room, true)
 		for _, x := range members {
 			i, _, _ := state.Membership(m.Room, x.SignPub)
-			if _, void := state.Invitation(i); void != "" && i.AddedBy == is.Key.NKey() {
-				out.Invitations = append(out.Invitations, bus.OpenInvitation{Room: m.Room, User: x.SignPub, Handle: x.Handle, Role: x.Role})
+			if _, invalidReason := state.Invitation(i); invalidReason != "" && i.AddedBy == user.Key.NKey() {
+				out.Invitations = append(out.Invitations,
+					bus.OpenInvitation{Room: m.Room, User: x.SignPub, Handle: x.Handle, Role: x.Role})
 			}
 		}
-		if m.Role == bus.Owner && !slices.ContainsFunc(members, func(x bus.MemberInfo) bool { return x.SignPub != is.Key && x.Owns() }) {
+		if m.Role == bus.Owner && !slices.ContainsFunc(members, func(x bus.MemberInfo) bool {
+			return x.SignPub != user.Key && x.Owns()
+		}) {
 			out.Rooms = append(out.Rooms, m.Room)
 		}
 	}
-	out.GrantTo = endedGrantTo(state, is.Key, room)
+	out.GrantTo = endedGrantTo(state, user.Key, room)
 	if len(out.Invites)+len(out.Invitations)+len(out.Rooms)+len(out.GrantTo) == 0 {
 		return nil
 	}
 	return &out
 }
 
-// endedGrantTo returns where the grant_to of a person has ended, in one room or in all.
+// endedGrantTo returns the rooms whose grant_to was set by k and is no longer valid. If only is set, it checks just
+// that room.
 func endedGrantTo(state access.State, k bus.UserKey, only bus.RoomID) (out []bus.EndedGrantTo) {
 	rooms, p := []access.RoomRevision{{}}, state.Person(k)
 	if rooms[0].Room, _, _ = state.Room(only); only == "" {
@@ -69,8 +73,8 @@ func endedGrantTo(state access.State, k bus.UserKey, only bus.RoomID) (out []bus
 		if r.GrantToBy == "" || r.Status != bus.RoomActive {
 			continue
 		}
-		by, _ := bus.ParseUserKey(r.GrantToBy) // that of an operator never ends
-		if _, _, why := access.GrantTo(state, r.Room); why != "" && p.Had(by) {
+		by, _ := bus.ParseUserKey(r.GrantToBy) // an operator's setting is never invalidated
+		if _, _, reason := access.GrantTo(state, r.Room); reason != "" && p.Had(by) {
 			out = append(out, bus.EndedGrantTo{Room: r.ID, GrantTo: r.GrantTo})
 		}
 	}

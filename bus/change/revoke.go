@@ -12,38 +12,35 @@ import (
 )
 
 const (
-	// selfRotations is the number of new keys that users may give themselves within
-	// selfRotationsIn. Otherwise a thief could replace a stolen key faster than an
-	// admin can revoke it.
-	selfRotations   = 3
-	selfRotationsIn = 24 * time.Hour
+	// maxSelfRotations is the number of new keys that users may give themselves within selfRotationWindow. Otherwise a
+	// thief could replace a stolen key faster than an admin can revoke it.
+	maxSelfRotations   = 3
+	selfRotationWindow = 24 * time.Hour
 )
 
-// RevokePerson ends the access of a user, whom a handle or a key names. It also ends
-// every key that they have given themselves since. So a thief who has replaced a
-// stolen key has no access when RevokePerson returns.
+// RevokePerson revokes a user, given by handle or key. It also revokes every key that the user has rotated to since. So
+// a thief who has rotated a stolen key has no access when RevokePerson returns.
 //
-// A handle names a person: RevokePerson ends their newest key, whoever made it. A key
-// names only itself and the keys that it made. If an admin has given the person a
-// later key, that one remains valid and is in Result.Kept.
+// A handle names a person: RevokePerson revokes their newest key, whoever created it. A key names only itself and the
+// keys that it created. If an admin has given the person a later key, that one remains valid and is in Result.Kept.
 //
-// Both a revoke and a rotation use a compare-and-set over all users. If a rotation
-// wins the race, RevokePerson sees the new key and revokes that one.
+// Both a revoke and a rotation use a compare-and-set over all users. If a rotation wins the race, RevokePerson sees the
+// new key and revokes that one.
 func (s *Store) RevokePerson(ctx context.Context, user string) (Result, error) {
 	for {
-		if err := s.hub.current(ctx); err != nil {
+		if err := s.core.ensureCurrent(ctx); err != nil {
 			return Result{}, err
 		}
-		who, err := s.hub.State().Lineage(user)
+		lineage, err := s.core.State().Lineage(user)
 		if err != nil {
 			return Result{}, err
 		}
-		res, err := s.alter(ctx, who.Last, "revoked", func(now access.State, u *bus.User) (bool, error) {
-			is, err := now.Lineage(user)
+		res, err := s.updateUser(ctx, lineage.Last, "revoked", func(state access.State, u *bus.User) (bool, error) {
+			is, err := state.Lineage(user)
 			if err != nil || is.Last != u.Key {
 				return false, cmp.Or(err, errReplaced)
 			}
-			return revoke(now, u), nil
+			return revoke(state, u), nil
 		})
 		if errors.Is(err, errReplaced) {
 			continue
@@ -51,28 +48,28 @@ func (s *Store) RevokePerson(ctx context.Context, user string) (Result, error) {
 		if err != nil {
 			return res, err
 		}
-		return s.revokedWith(ctx, who, res)
+		return s.revokeRelatedKeys(ctx, lineage, res)
 	}
 }
 
 // errReplaced means that the key to revoke has been replaced meanwhile.
 var errReplaced = errors.New("the key was replaced")
 
-// revokedWith completes the revoke of a person's newest key. It also revokes the new
-// key of an unfinished rotation, so that nothing finishes that rotation, and keys
-// that were replaced a moment ago, because their end may not be proven yet.
-func (s *Store) revokedWith(ctx context.Context, who access.Lineage, res Result) (Result, error) {
-	if who.Last != who.Named {
-		res.Ended = who.Last
-		res.What += fmt.Sprintf(", with the key %s that replaced %s", who.Last, who.Named)
+// revokeRelatedKeys completes the revoke of a person's newest key. It also revokes the new key of an unfinished
+// rotation, so that nothing finishes that rotation, and keys that were just replaced, because their revocation may not
+// be confirmed yet.
+func (s *Store) revokeRelatedKeys(ctx context.Context, lineage access.Lineage, res Result) (Result, error) {
+	if lineage.Last != lineage.Named {
+		res.Ended = lineage.Last
+		res.What += fmt.Sprintf(", with the key %s that replaced %s", lineage.Last, lineage.Named)
 	}
-	if who.Kept != (bus.UserKey{}) {
-		res.Kept = who.Kept
-		res.What += fmt.Sprintf("; an admin gave them another key, %s, which is not revoked", who.Kept)
+	if lineage.Kept != (bus.UserKey{}) {
+		res.Kept = lineage.Kept
+		res.What += fmt.Sprintf("; an admin gave them another key, %s, which is not revoked", lineage.Kept)
 	}
-	for _, k := range s.hub.State().Beside(who) {
+	for _, k := range s.core.State().Beside(lineage) {
 		more, err := s.RevokeUser(ctx, k)
-		res = res.and(more)
+		res = res.merge(more)
 		if err != nil {
 			return res, err
 		}
@@ -81,23 +78,24 @@ func (s *Store) revokedWith(ctx context.Context, who access.Lineage, res Result)
 }
 
 // revoke changes a record to revoked, and reports whether it was not revoked before.
-func revoke(now access.State, u *bus.User) bool {
+func revoke(state access.State, u *bus.User) bool {
 	if u.Status == bus.Revoked {
 		return false
 	}
-	u.Status, u.RevokedAt, u.Becomes = bus.Revoked, stampOf(now), ""
+	u.Status, u.RevokedAt, u.Becomes = bus.Revoked, timestampOf(state), ""
 	return true
 }
 
-// mayRotateThemselves refuses users who have replaced their own key too often.
-func mayRotateThemselves(now access.State, u bus.User) error {
-	made, since, handle := 0, now.Now.Add(-selfRotationsIn), u.Handle
-	for ok := true; ok && access.MadeForThemselves(u) && u.CreatedAt.After(since) && made < selfRotations; made++ {
-		u, _, ok = now.User(*u.Rotates)
+// checkSelfRotationLimit refuses users who have replaced their own key too often.
+func checkSelfRotationLimit(state access.State, u bus.User) error {
+	rotations, since, handle := 0, state.Now.Add(-selfRotationWindow), u.Handle
+	for ok := true; ok && access.MadeForThemselves(u) && u.CreatedAt.After(since) &&
+		rotations < maxSelfRotations; rotations++ {
+		u, _, ok = state.User(*u.Rotates)
 	}
-	if made < selfRotations {
+	if rotations < maxSelfRotations {
 		return nil
 	}
-	return bus.E(bus.Conflict, "%s has replaced their key %d times within a day, the most a user may", handle, made).
+	return bus.E(bus.Conflict, "%s has replaced their key %d times within a day, the most a user may", handle, rotations).
 		WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", handle)
 }

@@ -8,9 +8,9 @@ import (
 	"unibus.internal/bus/access/accesstest"
 )
 
-// chain puts the keys of one person into a View, each of which replaced the previous
+// putRotatedKeys puts the keys of one person into a View, each of which replaced the previous
 // one. made has the creator of each key from the second on. chain returns the keys.
-func chain(t *testing.T, v *accesstest.Records, handle bus.Handle, at time.Time, made ...string) []bus.UserKey {
+func putRotatedKeys(t *testing.T, v *accesstest.Records, handle bus.Handle, at time.Time, made ...string) []bus.UserKey {
 	t.Helper()
 	users := []bus.User{goodUser(newKey(t), handle)}
 	for _, by := range made {
@@ -33,10 +33,10 @@ func chain(t *testing.T, v *accesstest.Records, handle bus.Handle, at time.Time,
 
 // Users may replace their own key three times a day. Replacements by an admin do not
 // count.
-func TestSelfRotationsEnd(t *testing.T) {
+func TestSelfRotationIsRateLimited(t *testing.T) {
 	v := accesstest.New(t)
 	newest := func(made ...string) bus.User {
-		keys := chain(t, v, "erin", v.T, made...)
+		keys := putRotatedKeys(t, v, "erin", v.T, made...)
 		u, _, _ := v.State().User(keys[len(keys)-1])
 		return u
 	}
@@ -52,13 +52,13 @@ func TestSelfRotationsEnd(t *testing.T) {
 		"four, and no end": {[]string{"itself", "itself", "itself", "itself"}, bus.Conflict},
 	} {
 		u := newest(x.made...)
-		if err := mayRotateThemselves(v.State(), u); bus.CodeOf(err) != x.want {
+		if err := checkSelfRotationLimit(v.State(), u); bus.CodeOf(err) != x.want {
 			t.Errorf("%s: %v, want %q", name, err, x.want)
 		}
 	}
 	u := newest("itself", "itself", "itself")
 	v.T = v.T.Add(25 * time.Hour)
-	if err := mayRotateThemselves(v.State(), u); err != nil {
+	if err := checkSelfRotationLimit(v.State(), u); err != nil {
 		t.Errorf("a day later: %v", err)
 	}
 }

@@ -22,37 +22,39 @@ func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey
 	if err := o.Validate(); err != nil {
 		return Result{}, err
 	}
-	return s.retried(ctx, string(id), func(a *Attempt) (Result, error) {
-		now := a.State()
-		if err := cmp.Or(a.mayOwnRoom(now, owner), mayKeep(now, o.Retention), mayRestrictQueues(now, o.RestrictQueues)); err != nil {
+	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
+		state := a.State()
+		if err := cmp.Or(a.checkRoomOwner(state, owner), checkRetentionLevel(state, o.Retention),
+			checkRestrictQueuesLevel(state, o.RestrictQueues)); err != nil {
 			return Result{}, err
 		}
-		if r, _, ok := now.Room(id); ok {
-			same := r.Durable == o.Durable && r.Encrypted == o.Encrypted && r.Description == o.Description && r.Retention == o.Retention &&
+		if r, _, ok := state.Room(id); ok {
+			same := r.Durable == o.Durable && r.Encrypted == o.Encrypted && r.Description == o.Description &&
+				r.Retention == o.Retention &&
 				r.RestrictQueues == o.RestrictQueues
-			if !same || r.Creator != owner || len(now.Members(id)) > 0 || r.Status != bus.RoomActive {
-				return Result{}, roomExists(r)
+			if !same || r.Creator != owner || len(state.Members(id)) > 0 || r.Status != bus.RoomActive {
+				return Result{}, roomExistsError(r)
 			}
 		} else if _, err := a.newRoom(ctx, bus.Room{
 			V: bus.RoomVersion, ID: id, Status: bus.RoomActive, Durable: o.Durable, Encrypted: o.Encrypted,
-			Description: o.Description, Creator: owner, CreatedAt: a.stamp(), Retention: o.Retention, Begun: o.Begun && now.Level >= 7,
+			Description: o.Description, Creator: owner, CreatedAt: a.timestamp(), Retention: o.Retention, Begun: o.Begun && state.Level >= stream.Level7,
 			RestrictQueues: o.RestrictQueues,
 		}); err != nil {
 			return Result{}, err
 		}
-		now, want := a.memberships(ctx, id, owner)
-		if err := a.mayOwnRoom(now, owner); err != nil {
+		state, cond := a.beginMembershipWrite(ctx, id, owner)
+		if err := a.checkRoomOwner(state, owner); err != nil {
 			return Result{}, err
 		}
-		res, err := a.putMembership(ctx, a.newMembership(id, owner, bus.Owner), want)
-		res.What = fmt.Sprintf("room %s, owned by %s", id, now.NameOf(owner))
+		res, err := a.putMembership(ctx, a.newMembership(id, owner, bus.Owner), cond)
+		res.What = fmt.Sprintf("room %s, owned by %s", id, state.NameOf(owner))
 		return res, err
 	})
 }
 
 // newRoom writes the record of a new room. Its id must never have been used.
 func (a *Attempt) newRoom(ctx context.Context, r bus.Room) (Result, error) {
-	res, err := a.change(ctx, access.RoomKey(r.ID), r, expectation{})
+	res, err := a.writeAndConfirm(ctx, access.RoomKey(r.ID), r, writeCondition{})
 	if bus.CodeOf(err) == bus.Conflict { // the existing record may be unreadable
 		err = bus.E(bus.Conflict, "room %s exists already", r.ID).WithHint("unibusctl room show %s", r.ID)
 	}
@@ -62,57 +64,57 @@ func (a *Attempt) newRoom(ctx context.Context, r bus.Room) (Result, error) {
 // MayOwnRoom returns the error with which CreateRoom would refuse a new room of this
 // owner now.
 func (s *Store) MayOwnRoom(owner bus.UserKey) error {
-	a := s.begin()
+	a := s.newAttempt()
 	defer a.End()
-	return a.mayOwnRoom(a.State(), owner)
+	return a.checkRoomOwner(a.State(), owner)
 }
 
-func (a *Attempt) mayOwnRoom(now access.State, owner bus.UserKey) error {
-	if err := cmp.Or(mustBeActive(now, owner), roomForOneMore(now, owner)); err != nil {
+func (a *Attempt) checkRoomOwner(state access.State, owner bus.UserKey) error {
+	if err := cmp.Or(requireActiveUser(state, owner), checkRoomLimit(state, owner)); err != nil {
 		return err
 	}
-	return a.fill(a.caller.Key, stream.Users, false, 0, 0)
+	return a.chargeQuota(a.caller.Key, stream.Users, false, 0, 0)
 }
 
 // PatchRoom changes the settings of a room.
 func (s *Store) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (Result, error) {
-	return s.retried(ctx, string(id), func(a *Attempt) (Result, error) {
-		now := a.State()
-		was, rev, ok := now.Room(id)
+	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
+		state := a.State()
+		oldRoom, rev, ok := state.Room(id)
 		if !ok {
 			return Result{}, NoRoom(id)
 		}
-		r, err := patchedRoom(now, was, p)
-		if err = cmp.Or(err, matches(p.Revision, rev, string(id)), mayKeep(now, r.Retention)); err != nil {
+		r, err := applyRoomPatch(state, oldRoom, p)
+		if err = cmp.Or(err, checkRevision(p.Revision, rev, string(id)),
+			checkRetentionLevel(state, r.Retention)); err != nil {
 			return Result{}, err
 		}
 		if p.GrantTo != nil && r.Status == bus.RoomActive {
-			if r, err = withGrantTo(now, a.caller, was, r); err != nil {
+			if r, err = withGrantTo(state, a.caller, oldRoom, r); err != nil {
 				return Result{}, err
 			}
 		}
-		if now.Level >= 7 && r.Reserves() > was.Reserves() && a.caller.Key != (bus.UserKey{}) {
+		if state.Level >= stream.Level7 && r.Reserves() > oldRoom.Reserves() && a.caller.Key != (bus.UserKey{}) {
 			r.Payer = a.caller.Key
 		}
-		res, err := a.change(ctx, access.RoomKey(id), r, expectation{revision: rev})
-		res.Already = r == was
+		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
+		res.Already = r == oldRoom
 		res.What = fmt.Sprintf("changed room %s", id)
 		if res.Already {
 			res.What = fmt.Sprintf("already_so: room %s", id)
 		}
 		if p.RestrictQueues != nil && r.RestrictQueues { // also when repeated, so that an unproven change can be proven
-			return a.swept(ctx, res, raced(err), presentMembers(a.State(), id)...)
+			return a.closeStaleConnections(ctx, res, retryOnConflict(err), presentMembers(a.State(), id)...)
 		}
-		return res, raced(err)
+		return res, retryOnConflict(err)
 	})
 }
 
-// ArchiveRoom ends a room for good: nobody can use it any more, and its id is never
-// used again. The records of the room and its members stay. With purge the stored
-// messages and files are marked for removal, also in a room that is archived already.
-// Otherwise its former members can still read them.
+// ArchiveRoom closes a room permanently: nobody can use it any more, and its ID is never used again. The records of the
+// room and its members stay. With purge the stored messages and files are marked for removal, also in a room that is
+// archived already. Otherwise its former members can still read them.
 func (s *Store) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (Result, error) {
-	return s.retried(ctx, string(id), func(a *Attempt) (Result, error) {
+	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		r, rev, ok := a.State().Room(id)
 		if !ok {
 			return Result{}, NoRoom(id)
@@ -120,61 +122,61 @@ func (s *Store) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (Res
 		already := r.Status == bus.RoomArchived
 		r.Purged, r.Returns = r.Purged || purge, r.Returns && !purge
 		if !already {
-			now := a.stamp()
+			now := a.timestamp()
 			r.Status, r.ArchivedAt = bus.RoomArchived, &now
 		}
-		res, err := a.change(ctx, access.RoomKey(id), r, expectation{revision: rev})
+		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
 		res.Already, res.What = already, fmt.Sprintf("archived room %s", id)
 		if already {
 			res.What = fmt.Sprintf("already_archived room %s", id)
 		}
-		return a.swept(ctx, res, raced(err), presentMembers(a.State(), id)...)
+		return a.closeStaleConnections(ctx, res, retryOnConflict(err), presentMembers(a.State(), id)...)
 	})
 }
 
-// HideMessage marks a message of a durable room as hidden; the room may be archived. It
-// forgets the hidden messages before the sequence oldest, which no node stores any more.
+// HideMessage marks a message of a durable room as deleted; the room may be archived. It drops the marks for sequence
+// numbers before oldest, which no node stores any more.
 func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldest uint64) (Result, error) {
-	return s.retried(ctx, string(id), func(a *Attempt) (Result, error) {
-		now := a.State()
-		r, rev, ok := now.Room(id)
+	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
+		state := a.State()
+		r, rev, ok := state.Room(id)
 		switch {
 		case !ok:
 			return Result{}, NoRoom(id)
 		case !r.Durable:
 			return Result{}, NotDurable(id)
 		}
-		most := bus.MaxSequences
-		if now.Level >= 7 {
-			most = bus.MaxHidden
+		limit := bus.MaxSequences
+		if state.Level >= stream.Level7 {
+			limit = bus.MaxHidden
 		}
-		u, _, _ := now.User(a.caller.Key)
-		m, _, _ := now.Membership(id, a.caller.Key)
+		u, _, _ := state.User(a.caller.Key)
+		m, _, _ := state.Membership(id, a.caller.Key)
 		if a.caller.Key != (bus.UserKey{}) && u.Role != bus.Admin && m.Role != bus.Owner {
-			most /= 2 // or one member could keep everybody from hiding a password
+			limit /= 2 // otherwise one member could fill the list, and nobody could delete a leaked password
 		}
 		already := r.Hidden.Has(seq)
 		var err error
-		if r.Hidden, err = r.Hidden.From(oldest).With(seq, most); err != nil {
+		if r.Hidden, err = r.Hidden.From(oldest).With(seq, limit); err != nil {
 			return Result{}, err
 		}
-		res, err := a.change(ctx, access.RoomKey(id), r, expectation{revision: rev})
+		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
 		res.Already, res.What = already, fmt.Sprintf("hidden message %d of room %s", seq, id)
 		if already {
 			res.What = "already_" + res.What
 		}
-		return res, raced(err)
+		return res, retryOnConflict(err)
 	})
 }
 
-// Unerased notes that nodes may keep a hidden message on their disks, and returns all nodes
-// that may. Before level 7 nothing can remember it.
+// Unerased records that the given nodes may still have a deleted message on disk, and returns all nodes that may. Below
+// level 7 nothing is recorded.
 func (s *Store) Unerased(ctx context.Context, id bus.RoomID, seq uint64, nodes []string) ([]string, error) {
 	room, _, _ := s.State().Room(id)
-	kept := keptOn(room.Unerased, seq)
+	kept := nodesKeeping(room.Unerased, seq)
 	more := slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return slices.Contains(kept, n) })
 	all := slices.Sorted(slices.Values(slices.Concat(kept, more)))
-	if len(more) == 0 || s.State().Level < 7 {
+	if len(more) == 0 || s.State().Level < stream.Level7 {
 		return all, nil
 	}
 	return all, s.editUnerased(ctx, id, func(on bus.Unerased) (err error) {
@@ -187,24 +189,23 @@ func (s *Store) Unerased(ctx context.Context, id bus.RoomID, seq uint64, nodes [
 	})
 }
 
-// Refilled notes that the disks of a node were emptied and filled from the others, which have
-// erased all hidden messages.
+// Refilled records that a node was wiped and resynced from the others, so it no longer has any deleted message.
 func (s *Store) Refilled(ctx context.Context, node string) error {
-	is := func(name string, _ bus.Sequences) bool { // a server that was away for long is known by its id only
+	isNode := func(name string, _ bus.Sequences) bool { // a server that was away for long is known by its id only
 		return name == node || strings.Contains(name, "peerID: "+sys.PeerID(node))
 	}
 	for _, r := range s.State().Rooms() {
 		if r.Unerased == nil {
 			continue
 		}
-		if err := s.editUnerased(ctx, r.ID, func(on bus.Unerased) error { maps.DeleteFunc(on, is); return nil }); err != nil {
+		if err := s.editUnerased(ctx, r.ID, func(on bus.Unerased) error { maps.DeleteFunc(on, isNode); return nil }); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func keptOn(on *bus.Unerased, seq uint64) (nodes []string) {
+func nodesKeeping(on *bus.Unerased, seq uint64) (nodes []string) {
 	if on != nil {
 		for node, kept := range *on {
 			if kept.Has(seq) {
@@ -216,7 +217,7 @@ func keptOn(on *bus.Unerased, seq uint64) (nodes []string) {
 }
 
 func (s *Store) editUnerased(ctx context.Context, id bus.RoomID, edit func(on bus.Unerased) error) error {
-	_, err := s.retried(ctx, string(id), func(a *Attempt) (Result, error) {
+	_, err := s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		r, rev, ok := a.State().Room(id)
 		if !ok {
 			return Result{}, NoRoom(id)
@@ -231,21 +232,21 @@ func (s *Store) editUnerased(ctx context.Context, id bus.RoomID, edit func(on bu
 		if r.Unerased = &on; len(on) == 0 {
 			r.Unerased = nil
 		}
-		res, err := a.change(ctx, access.RoomKey(id), r, expectation{revision: rev})
-		return res, raced(err)
+		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
+		return res, retryOnConflict(err)
 	})
 	return err
 }
 
-// matches refuses a change that expects another revision.
-func matches(want, have uint64, what string) error {
+// checkRevision refuses a change that expects another revision.
+func checkRevision(want, have uint64, what string) error {
 	if want != 0 && want != have {
 		return bus.E(bus.Conflict, "%s is at revision %d, not %d: somebody changed it meanwhile", what, have, want)
 	}
 	return nil
 }
 
-func roomExists(r bus.Room) *bus.Error {
+func roomExistsError(r bus.Room) *bus.Error {
 	if r.Status == bus.RoomArchived {
 		return bus.E(bus.Conflict, "room %s was archived; an id is never used again", r.ID)
 	}
@@ -257,13 +258,14 @@ func NoRoom(id bus.RoomID) *bus.Error {
 	return bus.E(bus.NotFound, "no room %s", id).WithHint("unibusctl room list")
 }
 
-// NotDurable returns the error for whoever wants a stored message of a plain room.
+// NotDurable returns the error for a request for stored messages of a plain room.
 func NotDurable(id bus.RoomID) *bus.Error {
-	return bus.E(bus.Conflict, "room %s is not durable: it has stored nothing", id).WithHint("unibusctl room set %s --durable", id)
+	return bus.E(bus.Conflict, "room %s is not durable: it has stored nothing", id).
+		WithHint("unibusctl room set %s --durable", id)
 }
 
-func mustBeOpen(now access.State, id bus.RoomID) error {
-	r, _, ok := now.Room(id)
+func requireActiveRoom(state access.State, id bus.RoomID) error {
+	r, _, ok := state.Room(id)
 	if !ok {
 		return NoRoom(id)
 	}
@@ -273,29 +275,29 @@ func mustBeOpen(now access.State, id bus.RoomID) error {
 	return nil
 }
 
-func mustBeActive(now access.State, k bus.UserKey) error {
-	u, _, ok := now.User(k)
+func requireActiveUser(state access.State, k bus.UserKey) error {
+	u, _, ok := state.User(k)
 	if !ok {
-		return now.NoUser(k)
+		return state.NoUser(k)
 	}
 	if u.Hook != nil {
-		return isHook(u)
+		return hookNotAllowedError(u)
 	}
 	if u.Status == bus.Revoked {
 		return bus.E(bus.Conflict, "%s is revoked", u.Handle).WithHint("unibusctl user show %s", u.Handle)
 	}
 	if u.Becomes != "" { // the new key of a rotation, which gives it the rooms of the old one
-		if old, _, _ := now.User(*u.Rotates); old.RotatedTo == nil {
-			return changeable(u)
+		if old, _, _ := state.User(*u.Rotates); old.RotatedTo == nil {
+			return checkUserMutable(u)
 		}
 	}
 	return nil
 }
 
-// roomForOneMore refuses a user who is in too many rooms, because the permissions
+// checkRoomLimit refuses a user who is in too many rooms, because the permissions
 // would not fit into a connection.
-func roomForOneMore(now access.State, k bus.UserKey) error {
-	a, err := now.Access(k)
+func checkRoomLimit(state access.State, k bus.UserKey) error {
+	a, err := state.Access(k)
 	if err != nil {
 		return err
 	}

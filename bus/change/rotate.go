@@ -36,22 +36,22 @@ func (s *Store) RotateUserInto(ctx context.Context, from, to bus.UserKey, admiss
 	if from == to {
 		return Result{}, bus.E(bus.Invalid, "a rotation needs another key")
 	}
-	return s.retried(ctx, from.Hex(), func(a *Attempt) (Result, error) {
+	return s.withRetry(ctx, from.Hex(), func(a *Attempt) (Result, error) {
 		before := a.State()
-		already, err := a.succeed(ctx, from, to)
+		already, err := a.registerNewKey(ctx, from, to)
 		if err != nil {
-			return Result{}, a.begun(from, err)
+			return Result{}, a.unfinishedRotationError(from, err)
 		}
 		what := fmt.Sprintf("rotated %s from %s to %s", a.State().NameOf(to), from, to)
-		moved, err := a.moveRooms(ctx, from, to, admissions)
+		moved, err := a.copyMemberships(ctx, from, to, admissions)
 		if err != nil {
-			return Result{What: what}, a.begun(from, err)
+			return Result{What: what}, a.unfinishedRotationError(from, err)
 		}
-		revoked, err := a.handOver(ctx, from, to, before)
+		revoked, err := a.revokeOldKey(ctx, from, to, before)
 		if err != nil {
 			return Result{What: what}, err
 		}
-		if _, err := a.moveRooms(ctx, from, to, admissions); err != nil { // somebody may have removed the user right before step 3
+		if _, err := a.copyMemberships(ctx, from, to, admissions); err != nil { // somebody may have removed the user right before step 3
 			return Result{What: what}, err
 		}
 		res, err := a.finishRotation(ctx, from, to)
@@ -61,14 +61,13 @@ func (s *Store) RotateUserInto(ctx context.Context, from, to bus.UserKey, admiss
 		if res.Already {
 			res.What = "already_" + res.What
 		}
-		return a.swept(ctx, res, err, from)
+		return a.closeStaleConnections(ctx, res, err, from)
 	})
 }
 
-// begun replaces the error of a write before step 3 that is committed, but not proven.
-// Otherwise the rotation would count as made, although the old key is still valid and
-// Reconcile does not continue.
-func (a *Attempt) begun(from bus.UserKey, err error) error {
+// unfinishedRotationError converts the error of a write before step 3 that is committed but not confirmed. Otherwise
+// the rotation would count as done, although the old key is still valid and Reconcile would not finish it.
+func (a *Attempt) unfinishedRotationError(from bus.UserKey, err error) error {
 	u := new(Unproven)
 	if old, _, _ := a.State().User(from); old.RotatedTo != nil || !errors.As(err, &u) {
 		return err
@@ -77,48 +76,48 @@ func (a *Attempt) begun(from bus.UserKey, err error) error {
 		WithHint("repeat the command")
 }
 
-// succeed is step 1. already reports that the rotation was complete.
-func (a *Attempt) succeed(ctx context.Context, from, to bus.UserKey) (already bool, err error) {
-	now, want := a.users(ctx)
-	old, _, ok := now.User(from)
+// registerNewKey is step 1. already reports that the rotation was complete.
+func (a *Attempt) registerNewKey(ctx context.Context, from, to bus.UserKey) (already bool, err error) {
+	state, cond := a.beginUserWrite(ctx)
+	old, _, ok := state.User(from)
 	if !ok {
-		return false, now.NoUser(from)
+		return false, state.NoUser(from)
 	}
 	if old.RotatedTo != nil && *old.RotatedTo != to {
 		return false, bus.E(bus.Conflict, "%s has moved to the key %s", old.Handle, *old.RotatedTo).
 			WithHint("unibusctl user rotate %s --sign-pub KEY", *old.RotatedTo)
 	}
-	if known, _, ok := now.User(to); ok && known.Rotates != nil && *known.Rotates == from {
+	if known, _, ok := state.User(to); ok && known.Rotates != nil && *known.Rotates == from {
 		if known.Status == bus.Revoked {
-			return false, successorGone(to)
+			return false, successorRevokedError(to)
 		}
 		if known.Becomes == "" || old.RotatedTo != nil {
 			return known.Becomes == "", nil
 		}
-	} else if now.Unreadable(to.Hex()) != nil {
-		return false, now.NoUser(to)
-	} else if err := unregistered(now, to); err != nil {
+	} else if state.Unreadable(to.Hex()) != nil {
+		return false, state.NoUser(to)
+	} else if err := requireUnregistered(state, to); err != nil {
 		return false, err
 	}
 	if old.Becomes != "" || old.Hook != nil {
-		return false, changeable(old)
+		return false, checkUserMutable(old)
 	}
-	u := successor(old, to, a.caller.Name, a.stamp())
+	u := successorRecord(old, to, a.caller.Name, a.timestamp())
 	if a.caller.Key == from {
-		err = mayRotateThemselves(now, old)
+		err = checkSelfRotationLimit(state, old)
 	} else { // the caller may hold the new key, and so gets all that the user has
-		err = mayChangeUser(now, a.caller, bus.User{}, u)
+		err = mayChangeUser(state, a.caller, bus.User{}, u)
 	}
 	if err != nil {
 		return false, err
 	}
-	_, err = a.change(ctx, to.Hex(), u, want)
-	return false, raced(err)
+	_, err = a.writeAndConfirm(ctx, to.Hex(), u, cond)
+	return false, retryOnConflict(err)
 }
 
-// successor returns the first record of a new key. It copies the whole record, so that a new field
+// successorRecord returns the first record of a new key. It copies the whole record, so that a new field
 // stays with the person unless it is cleared here.
-func successor(old bus.User, to bus.UserKey, by string, at time.Time) bus.User {
+func successorRecord(old bus.User, to bus.UserKey, by string, at time.Time) bus.User {
 	u := old
 	u.Key, u.CreatedAt, u.CreatedBy = to, at, by
 	u.EncryptionKey, u.RevokedAt, u.RotatedTo = nil, nil, nil
@@ -140,48 +139,49 @@ func movedMembership(m bus.Membership, to bus.UserKey, admission []byte) bus.Mem
 	return m
 }
 
-// moveRooms is step 2. It returns the number of memberships that it wrote. After step 3
-// the new key's memberships have changes of their own, which must stay. Until step 4 it
-// still copies later changes of the old key's memberships: handOver may have missed
-// them.
-func (a *Attempt) moveRooms(ctx context.Context, from, to bus.UserKey, admissions map[bus.RoomID][]byte) (moved int, err error) {
+// copyMemberships is step 2. It returns the number of memberships that it wrote. After step 3 the new key's memberships
+// have changes of their own, which must stay. Until step 4 it still copies later changes of the old key's memberships:
+// revokeOldKey may have missed them.
+func (a *Attempt) copyMemberships(
+	ctx context.Context, from, to bus.UserKey, admissions map[bus.RoomID][]byte,
+) (moved int, err error) {
 	// Another call may be faster, and step 5 ends the memberships of the old key.
-	stays := func(now access.State, original, copied uint64) bool {
-		old, _, _ := now.User(from)
-		u, _, _ := now.User(to)
+	keepCopy := func(state access.State, original, copied uint64) bool {
+		old, _, _ := state.User(from)
+		u, _, _ := state.User(to)
 		return old.RotatedTo != nil && (u.Becomes == "" || copied > original)
 	}
-	in := func(m bus.Membership) bool { return m.Status == bus.Present || m.Status == bus.Invited }
+	isLive := func(m bus.Membership) bool { return m.Status == bus.Present || m.Status == bus.Invited }
 	for _, m := range a.State().MembershipsOf(to) { // rooms that the old key has lost since an earlier attempt
-		now, want := a.memberships(ctx, m.Room, to)
-		has, copied, _ := now.Membership(m.Room, to)
-		had, original, _ := now.Membership(m.Room, from)
-		if !in(has) || in(had) || stays(now, original, copied) {
+		state, cond := a.beginMembershipWrite(ctx, m.Room, to)
+		target, copied, _ := state.Membership(m.Room, to)
+		source, original, _ := state.Membership(m.Room, from)
+		if !isLive(target) || isLive(source) || keepCopy(state, original, copied) {
 			continue
 		}
-		if err := a.endMembership(ctx, now, m.Room, to, want); err != nil {
+		if err := a.endMembership(ctx, state, m.Room, to, cond); err != nil {
 			return moved, err
 		}
 		moved++
 	}
 	for _, m := range a.State().MembershipsOf(from) {
-		if m.Through != "" && m.ExpiresAt != nil { // a new key is new in the other room too, and asks again
+		if m.Through != "" && m.ExpiresAt != nil { // access granted through another room must be requested again
 			m.Membership = m.At(*m.ExpiresAt)
 		}
 		room, _, _ := a.State().Room(m.Room)
-		if !in(m.Membership) || room.Purged { // an archived room stays readable for its last members
+		if !isLive(m.Membership) || room.Purged { // an archived room stays readable for its last members
 			continue
 		}
-		now, want := a.memberships(ctx, m.Room, to)
-		has, copied, ok := now.Membership(m.Room, to)
-		is := movedMembership(m.Membership, to, admissions[m.Room])
-		if is.Admission == nil && in(has) { // the reconciler has none
-			is.Admission = has.Admission
+		state, cond := a.beginMembershipWrite(ctx, m.Room, to)
+		target, copied, ok := state.Membership(m.Room, to)
+		updated := movedMembership(m.Membership, to, admissions[m.Room])
+		if updated.Admission == nil && isLive(target) { // the reconciler passes no admissions
+			updated.Admission = target.Admission
 		}
-		if stays(now, m.Revision, copied) || ok && reflect.DeepEqual(has, is) {
+		if keepCopy(state, m.Revision, copied) || ok && reflect.DeepEqual(target, updated) {
 			continue
 		}
-		if _, err := a.putMembership(ctx, is, want); err != nil {
+		if _, err := a.putMembership(ctx, updated, cond); err != nil {
 			return moved, err
 		}
 		moved++
@@ -189,56 +189,56 @@ func (a *Attempt) moveRooms(ctx context.Context, from, to bus.UserKey, admission
 	return moved, nil
 }
 
-// handOver is step 3. before is the state before step 1. If the old key's record or its
+// revokeOldKey is step 3. before is the state before step 1. If the old key's record or its
 // memberships have changed since, the rotation begins again, because it would give back
 // what was taken meanwhile.
-func (a *Attempt) handOver(ctx context.Context, from, to bus.UserKey, before access.State) (Result, error) {
-	now, want := a.users(ctx) // nobody may revoke the new key meanwhile: it may belong to the last admin
-	old, rev, ok := now.User(from)
+func (a *Attempt) revokeOldKey(ctx context.Context, from, to bus.UserKey, before access.State) (Result, error) {
+	state, cond := a.beginUserWrite(ctx) // nobody may revoke the new key meanwhile: it may belong to the last admin
+	old, rev, ok := state.User(from)
 	if !ok {
-		return Result{}, now.NoUser(from)
+		return Result{}, state.NoUser(from)
 	}
-	if u, _, ok := now.User(to); !ok || u.Status == bus.Revoked {
-		return Result{}, successorGone(to)
+	if u, _, ok := state.User(to); !ok || u.Status == bus.Revoked {
+		return Result{}, successorRevokedError(to)
 	}
 	_, was, _ := before.User(from)
-	same := rev == was && now.NewestMembership(from) == before.NewestMembership(from)
+	same := rev == was && state.NewestMembership(from) == before.NewestMembership(from)
 	if old.RotatedTo == nil && !same || old.RotatedTo != nil && *old.RotatedTo != to {
 		return Result{}, errRaced
 	}
 	if old.Status != bus.Revoked {
-		old.Status, old.RevokedAt = bus.Revoked, stampOf(now)
+		old.Status, old.RevokedAt = bus.Revoked, timestampOf(state)
 	}
 	old.RotatedTo = &to
 	// The record is written even without a change, which proves it again.
-	res, err := a.change(ctx, from.Hex(), old, want)
-	return res, raced(err)
+	res, err := a.writeAndConfirm(ctx, from.Hex(), old, cond)
+	return res, retryOnConflict(err)
 }
 
 // finishRotation is steps 4 and 5. The reconciler calls it for rotations that were
 // interrupted after step 3.
 func (a *Attempt) finishRotation(ctx context.Context, from, to bus.UserKey) (Result, error) {
-	now, want := a.users(ctx)
-	u, _, ok := now.User(to)
+	state, cond := a.beginUserWrite(ctx)
+	u, _, ok := state.User(to)
 	if !ok {
-		return Result{}, now.NoUser(to)
+		return Result{}, state.NoUser(to)
 	}
 	if u.Status == bus.Revoked {
-		return Result{}, successorGone(to)
+		return Result{}, successorRevokedError(to)
 	}
 	if u.Becomes != "" {
 		u.Status, u.Becomes = u.Becomes, ""
 	}
-	res, err := a.change(ctx, to.Hex(), u, want)
+	res, err := a.writeAndConfirm(ctx, to.Hex(), u, cond)
 	if err != nil {
-		return res, raced(err)
+		return res, retryOnConflict(err)
 	}
 	for _, m := range a.State().MembershipsOf(from) {
 		if m.Status != bus.Present {
 			continue
 		}
-		now, want := a.memberships(ctx, m.Room, from)
-		if err := a.endMembership(ctx, now, m.Room, from, want); err != nil {
+		state, cond := a.beginMembershipWrite(ctx, m.Room, from)
+		if err := a.endMembership(ctx, state, m.Room, from, cond); err != nil {
 			return res, err
 		}
 	}
@@ -246,13 +246,15 @@ func (a *Attempt) finishRotation(ctx context.Context, from, to bus.UserKey) (Res
 }
 
 // endMembership writes a membership as removed, for a key that has no access.
-func (a *Attempt) endMembership(ctx context.Context, now access.State, id bus.RoomID, k bus.UserKey, want expectation) error {
-	m, _, _ := now.Membership(id, k)
-	_, err := a.change(ctx, access.MemberKey(id, k), removed(m, now), want)
-	return raced(err)
+func (a *Attempt) endMembership(
+	ctx context.Context, state access.State, id bus.RoomID, k bus.UserKey, cond writeCondition,
+) error {
+	m, _, _ := state.Membership(id, k)
+	_, err := a.writeAndConfirm(ctx, access.MemberKey(id, k), markRemoved(m, state), cond)
+	return retryOnConflict(err)
 }
 
-func successorGone(to bus.UserKey) *bus.Error {
+func successorRevokedError(to bus.UserKey) *bus.Error {
 	return bus.E(bus.Conflict, "the new key %s is revoked and can take over nothing", to)
 }
 
@@ -260,14 +262,14 @@ func successorGone(to bus.UserKey) *bus.Error {
 // gives nobody more access than an earlier call has decided. So it may run on any node,
 // at any time and repeatedly.
 func (s *Store) Reconcile(ctx context.Context) error {
-	if err := s.hub.barrier(ctx); err != nil {
+	if err := s.core.barrier(ctx); err != nil {
 		return err
 	}
-	for _, old := range s.hub.State().Interrupted() {
+	for _, old := range s.core.State().Interrupted() {
 		if _, err := s.RotateUser(ctx, old.Key, *old.RotatedTo); err != nil {
 			return err
 		}
-		s.hub.log.Warn("interrupted rotation finished", "from", old.Key, "to", *old.RotatedTo)
+		s.core.log.Warn("interrupted rotation finished", "from", old.Key, "to", *old.RotatedTo)
 	}
 	return nil
 }

@@ -59,11 +59,11 @@ func TestRotationKeepsFields(t *testing.T) {
 		}
 	}
 	for _, u := range before.Users() {
-		switch is, _, _ := after.User(next[u.Key]); {
+		switch newUser, _, _ := after.User(next[u.Key]); {
 		case u.Hook != nil:
-			compare(bus.User{Hook: u.Hook}, is)
-		case is.Key != u.Key:
-			compare(u.User, is)
+			compare(bus.User{Hook: u.Hook}, newUser)
+		case newUser.Key != u.Key:
+			compare(u.User, newUser)
 		}
 	}
 	for _, in := range before.Memberships() {
@@ -85,7 +85,7 @@ func TestRotationKeepsFields(t *testing.T) {
 	full := bus.Membership{RemovedAt: &now, RemovedBy: "direct", Answers: &now, Admission: []byte("for the old key")}
 	compare(full, movedMembership(full, bus.UserKey{}, nil))
 	revoked := bus.User{RevokedAt: &now, RotatedTo: new(newKey(t)), Becomes: bus.Suspended}
-	compare(revoked, successor(revoked, newKey(t), "rotator", now))
+	compare(revoked, successorRecord(revoked, newKey(t), "rotator", now))
 	for _, f := range accesstest.Fields {
 		if f.Rotation == accesstest.Kept && !proven[f.Name] && f.Name != "SSO.CA" {
 			t.Errorf("no rotated sample has %s", f.Name)
@@ -93,8 +93,8 @@ func TestRotationKeepsFields(t *testing.T) {
 	}
 }
 
-// The read token of a revoked key stays invalid with the next key, also if the node that makes that key
-// has a slower clock than the one that has revoked the old one.
+// The read token of a revoked key stays invalid after a rotation, even if the node that rotates has a slower clock than
+// the node that revoked.
 func TestRotationAfterRevokeOnASlowerClock(t *testing.T) {
 	now := time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
 	m, ann := NewMemory(now), newKey(t)
@@ -106,7 +106,8 @@ func TestRotationAfterRevokeOnASlowerClock(t *testing.T) {
 	}
 	must(m.Store.AddUser(t.Context(), ann, "ann", bus.Member))
 	must(m.Store.CreateRoom(t.Context(), "log", ann, bus.RoomOptions{Durable: true}))
-	made, err := m.Store.As(Caller{Name: ann.NKey(), Key: ann}).CreateHook(t.Context(), "log", bus.UnheldKey(), bus.NewHook{Name: "tickets", Reads: true})
+	made, err := m.Store.As(Caller{Name: ann.NKey(), Key: ann}).CreateHook(t.Context(), "log", bus.UnheldKey(),
+		bus.NewHook{Name: "tickets", Reads: true})
 	if err != nil || access.Hears(m.State(), bus.HashHookSecret(made.Secret)) == nil {
 		t.Fatalf("the token does not read: %v", err)
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // This file keeps one kind of record from filling a bucket that it shares with other kinds.
-// Unlike the reserve of reserve.go, these limits also hold for admins.
+// Unlike the admin reserve of quota.go, these limits also hold for admins.
 
 const (
 	// maxInviteFill is the part of their bucket that new invites may fill. The rest is for the
@@ -39,25 +39,26 @@ func mayUseSharedBucket(record any, exists bool, bucket string, filled float64) 
 	if exists || filled < limit {
 		return nil
 	}
-	return bus.E(bus.Forbidden, "bucket %s is filled to %.0f %%, and new %s may fill %.0f %% of it: the rest is for %s", stream.Name(bucket), 100*filled, kind, 100*limit, rest).
+	return bus.E(bus.Forbidden, "bucket %s is filled to %.0f %%, and new %s may fill %.0f %% of it: the rest is for %s",
+		stream.Name(bucket), 100*filled, kind, 100*limit, rest).
 		WithHint("an admin raises its limit: nats --context unibus-ops stream edit %s --max-bytes SIZE", stream.Name(bucket))
 }
 
 // checkSharedBucket calls mayUseSharedBucket with the last measurement. Without a valid one it allows the
 // write: emergency commands measure nothing.
 func (a *Attempt) checkSharedBucket(bucket string, record any) error {
-	a.hub.mu.Lock()
-	m := a.filled[stream.Name(bucket)]
-	a.hub.mu.Unlock()
-	if a.now().Sub(m.at) >= measuredGood {
+	a.storeCore.mu.Lock()
+	m := a.bucketUsage[stream.Name(bucket)]
+	a.storeCore.mu.Unlock()
+	if a.now().Sub(m.at) >= maxMeasurementAge {
 		return nil
 	}
-	return mayUseSharedBucket(record, before(a.State(), record) != nil, bucket, m.Filled())
+	return mayUseSharedBucket(record, previousRecord(a.State(), record) != nil, bucket, m.Filled())
 }
 
-// fitForward shortens the texts of a forwarder until its record has maxForwardBytes at most.
+// truncateForwarder shortens the texts of a forwarder until its record has maxForwardBytes at most.
 // The holder is compared, so it stays whole.
-func fitForward(f bus.Forward) (bus.Forward, error) {
+func truncateForwarder(f bus.Forward) (bus.Forward, error) {
 	for {
 		raw, err := json.Marshal(f)
 		switch {

@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// New records of one kind stop before their bucket is full. All other kinds go on.
+// New records of one kind are rejected before their bucket is full. Other kinds are still accepted.
 func TestOneKindCannotFillASharedBucket(t *testing.T) {
 	for _, c := range []struct {
 		what   string
@@ -34,7 +34,7 @@ func TestOneKindCannotFillASharedBucket(t *testing.T) {
 			t.Errorf("%s: %v, want %q", c.what, err, c.want)
 		}
 	}
-	if !ends(nil, bus.Forward{}) {
+	if !isQuotaExempt(nil, bus.Forward{}) {
 		t.Error("a member's forwarder may not use the reserve")
 	}
 }
@@ -44,15 +44,17 @@ func TestOneKindCannotFillASharedBucket(t *testing.T) {
 func TestForwardRecordsAreBounded(t *testing.T) {
 	now := time.Now()
 	f := bus.Forward{
-		V: 1, Room: bus.RoomID(strings.Repeat("r", 64)), Name: bus.HookName(strings.Repeat("n", 64)), Next: 1 << 62, At: now, Since: now, Stuck: &now,
+		V: 1, Room: bus.RoomID(strings.Repeat("r", 64)), Name: bus.HookName(strings.Repeat("n",
+			64)), Next: 1 << 62, At: now, Since: now, Stuck: &now,
 		Holder: strings.Repeat("h", 100), Why: strings.Repeat("<", 300),
 	}
-	fitted, err := fitForward(f)
-	if raw, _ := json.Marshal(fitted); err != nil || len(raw) > maxForwardBytes || fitted.Why == "" || fitted.Holder != f.Holder {
+	fitted, err := truncateForwarder(f)
+	if raw, _ := json.Marshal(fitted); err != nil || len(raw) > maxForwardBytes || fitted.Why == "" ||
+		fitted.Holder != f.Holder {
 		t.Errorf("%d bytes, why %q: %v", len(raw), fitted.Why, err)
 	}
 	f.Holder = strings.Repeat("<", 100)
-	if _, err := fitForward(f); bus.CodeOf(err) != bus.Invalid {
+	if _, err := truncateForwarder(f); bus.CodeOf(err) != bus.Invalid {
 		t.Errorf("a holder of 600 bytes as JSON: %v", err)
 	}
 }

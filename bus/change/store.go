@@ -18,48 +18,46 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Store changes users, rooms and members. It checks each change against a state that
-// is proven current. Then it makes one compare-and-set on the record that grants or
-// denies access, and returns when no lease holder decides on the old state any more.
-// If a change needs two writes, the first one grants nothing; each method gives the
-// order. After an interruption the same call finishes the change. Reconcile finishes
-// rotations.
+// Store changes users, rooms and members. It checks each change against a state that is known to be current. Then it
+// makes one compare-and-set on the record that grants or denies access, and returns once the change is confirmed: no
+// lease holder decides on the old state any more. If a change needs two writes, the first one grants nothing; each
+// method gives the order. After an interruption the same call finishes the change. Reconcile finishes rotations.
 //
-// Repeating a change of a user, a room or a membership proves it again. Only calls that
-// add a user, a room or a hook return Conflict instead.
+// Repeating a change of a user, a room or a membership confirms it again. Only calls that add a user, a room or a hook
+// return Conflict instead.
 //
-// A Store is safe for concurrent use. It makes changes of one key one after another,
-// each after the previous one is proven.
+// A Store is safe for concurrent use. Changes of one key are serialized: each starts after the previous one is
+// confirmed.
 type Store struct {
-	hub    *hub
+	core   *storeCore
 	caller Caller
 	onWait func(lease.Holder, time.Duration)
 }
 
-// hub is the part of a Store that all callers share.
-type hub struct {
-	buckets
-	view    records
+// storeCore is the part of a Store that all callers share.
+type storeCore struct {
+	bucketReader
+	view    stateView
 	proofs  interface{ Of(key string) lease.Proof }
 	conn    *nats.Conn
 	js      jetstream.JetStream
 	log     *slog.Logger
 	now     func() time.Time
-	servers *servers
+	servers *serverClient
 
-	mu     sync.Mutex
-	keys   map[string]chan struct{}
-	filled map[string]measured // by stream
-	follow time.Time           // see allFollow
+	mu             sync.Mutex
+	keyLocks       map[string]chan struct{}
+	bucketUsage    map[string]usageSample // by stream
+	dedupOnlyAfter time.Time              // when the grace period of allWritersDeduplicate ends
 }
 
-// records is a lease.View.
-type records interface {
+// stateView is the part of lease.View that a Store uses.
+type stateView interface {
 	State() access.State
 	Access(k bus.UserKey) (*access.Access, error)
 	Hold(k bus.UserKey) (release func())
 	Lease() (until time.Time, held bool)
-	Recheck(decide func(now access.State) error) error
+	Recheck(decide func(state access.State) error) error
 	Barrier(ctx context.Context) error
 	WaitSeen(ctx context.Context, seq uint64) error
 	Instance() string
@@ -74,14 +72,14 @@ type records interface {
 // acknowledgement of every change of the caller's access. So a revoke of the caller
 // returns only when none of their changes can be stored any more.
 type Caller struct {
-	Name  string                       // name in the record of the change: an nkey, or "direct"
-	Key   bus.UserKey                  // zero: a caller whose access cannot change
-	Check func(now access.State) error // nil: always allowed
+	Name  string                         // name in the record of the change: an nkey, or "direct"
+	Key   bus.UserKey                    // zero: a caller whose access cannot change
+	Check func(state access.State) error // nil: always allowed
 }
 
-// Allowed checks again whether the caller, who is held, may make this change.
+// Allowed checks again whether the caller may make this change. The View must have a hold on the caller's key.
 func (c Caller) Allowed(view interface {
-	Recheck(decide func(now access.State) error) error
+	Recheck(decide func(state access.State) error) error
 },
 ) error {
 	if c.Check == nil {
@@ -106,11 +104,11 @@ type Config struct {
 
 // New prepares a Store that uses a running View.
 func New(cfg Config) (*Store, error) {
-	of := cfg.View.Config()
-	if !of.Keep.EncryptionKeys {
+	viewConfig := cfg.View.Config()
+	if !viewConfig.Keep.EncryptionKeys {
 		return nil, bus.E(bus.Internal, "a Store on a View without encryption keys would lose them with the next change of their user")
 	}
-	js := stream.JetStream(of.Conn)
+	js := stream.JetStream(viewConfig.Conn)
 	proofs, err := cfg.View.Proofs()
 	if err != nil {
 		return nil, err
@@ -118,11 +116,14 @@ func New(cfg Config) (*Store, error) {
 	if cfg.OnWait == nil {
 		cfg.OnWait = func(lease.Holder, time.Duration) {}
 	}
-	h := &hub{
-		buckets: leaders{of.Conn}, view: cfg.View, proofs: proofs, conn: of.Conn, js: js, log: of.Log, now: of.Now,
-		servers: &servers{all: cfg.View.Nodes, holders: cfg.View.Holders, conn: of.Conn, log: of.Log, now: of.Now}, keys: map[string]chan struct{}{}, filled: map[string]measured{},
+	h := &storeCore{
+		bucketReader: leaderReader{viewConfig.Conn}, view: cfg.View, proofs: proofs, conn: viewConfig.Conn, js: js, log: viewConfig.Log, now: viewConfig.Now,
+		servers: &serverClient{
+			fetchNodes: cfg.View.Nodes, holders: cfg.View.Holders, conn: viewConfig.Conn,
+			log: viewConfig.Log, now: viewConfig.Now,
+		}, keyLocks: map[string]chan struct{}{}, bucketUsage: map[string]usageSample{},
 	}
-	return &Store{hub: h, caller: Caller{Name: cfg.Actor}, onWait: cfg.OnWait}, nil
+	return &Store{core: h, caller: Caller{Name: cfg.Actor}, onWait: cfg.OnWait}, nil
 }
 
 // As returns the same Store for another caller.
@@ -136,20 +137,20 @@ func (s *Store) As(c Caller) *Store {
 func (s *Store) Caller() Caller { return s.caller }
 
 // State returns the records as they are now.
-func (s *Store) State() access.State { return s.hub.State() }
+func (s *Store) State() access.State { return s.core.State() }
 
-// Last is Attempt.Last, for those who only read.
+// Last returns the newest record of a key from the bucket's leader, or nil. It needs no Attempt.
 func (s *Store) Last(ctx context.Context, bucket, key string) (*stream.Message, error) {
-	return s.hub.Last(ctx, bucket, key)
+	return s.core.Last(ctx, bucket, key)
 }
 
-// Result describes a change and its proof.
+// Result describes a change and its confirmation by the lease holders.
 type Result struct {
-	What     string        // text for people; begins with already_<state> if Already
+	What     string        // human-readable summary; begins with already_<state> if Already
 	Revision uint64        // revision of the record that grants or denies access
-	Already  bool          // the change had no effect; the record was written again to prove it again
-	Elapsed  time.Duration // from the write to the proof
-	Swept    *Swept        // nil if the change takes no access away, or is not proven
+	Already  bool          // the change had no effect; the record was rewritten to confirm it again
+	Elapsed  time.Duration // from the write to its confirmation
+	Swept    *Swept        // nil if the change removes no access, or is not confirmed
 	Invited  bool          // of SetMember: the user is only invited
 	Ended    bus.UserKey   // of a revoke: the revoked key, if it is not the named one
 	Kept     bus.UserKey   // of a revoke: the key by which an admin has replaced the revoked one, and which remains valid
@@ -173,9 +174,9 @@ func (r Result) Acknowledged(service string) string {
 	return fmt.Sprintf("%d/%d", acked, acked+count(r.Expired))
 }
 
-// and combines the results of two changes with one purpose. Texts and revision are
+// merge combines the results of two changes with one purpose. Texts and revision are
 // those of the first.
-func (r Result) and(o Result) Result {
+func (r Result) merge(o Result) Result {
 	r.Closed += o.Closed
 	r.Elapsed += o.Elapsed
 	if len(o.Expired) > len(r.Expired) {
@@ -199,11 +200,11 @@ func (r Result) and(o Result) Result {
 	return r
 }
 
-// Answer converts a result for the API and for unibusctl --direct. A change that is
-// committed but not proven has Verified = false and no error.
+// Answer converts a result into the response of the API and of unibusctl --direct. A change that is committed but not
+// confirmed has Verified = false and no error.
 func Answer(res Result, err error) (bus.Change, error) {
 	c := bus.Change{
-		What: res.What, Revision: res.Revision, Already: res.Already, Holders: res.Holders, Expired: instances(res.Expired),
+		What: res.What, Revision: res.Revision, Already: res.Already, Holders: res.Holders, Expired: instanceNames(res.Expired),
 		Callouts: res.Acknowledged("authcallout"), ElapsedMS: res.Elapsed.Milliseconds(), Verified: err == nil,
 		Closed: res.Closed, Invited: res.Invited,
 	}
@@ -219,12 +220,12 @@ func Answer(res Result, err error) (bus.Change, error) {
 		c.Verified = c.Verified && len(w.Missing) == 0
 	}
 	if u := new(Unproven); errors.As(err, &u) {
-		c.Revision, c.Waiting, err = u.Revision, instances(u.Waiting), nil
+		c.Revision, c.Waiting, err = u.Revision, instanceNames(u.Waiting), nil
 	}
 	return c, err
 }
 
-func instances(hs []lease.Holder) []string {
+func instanceNames(hs []lease.Holder) []string {
 	out := []string{}
 	for _, h := range hs {
 		out = append(out, h.Instance)
@@ -232,9 +233,8 @@ func instances(hs []lease.Holder) []string {
 	return out
 }
 
-// Unproven is the error of a change that is committed but not proven, because the
-// caller stopped waiting before every lease was over. Repeating the change proves it
-// again.
+// Unproven is the error of a change that is committed but not confirmed, because the caller stopped waiting before
+// every lease had expired. Repeating the change confirms it.
 type Unproven struct {
 	Result
 	Waiting []lease.Holder
@@ -244,19 +244,19 @@ func (e *Unproven) Error() string {
 	return fmt.Sprintf("committed at revision %d, not proven: still waiting for %s", e.Revision, e.Waiting[0].Instance)
 }
 
-// retried repeats a change on the newest state if another writer changed the record
-// first. The first attempt relies on the lease. After a lost race the View may lack a
-// change that is still being proven, so the next attempts begin with a barrier.
-func (s *Store) retried(ctx context.Context, key string, try func(a *Attempt) (Result, error)) (Result, error) {
-	done, err := s.hub.exclusively(ctx, key)
+// withRetry locks key and runs try, and repeats it on the newest state if another writer changed the record first. The
+// first attempt relies on the lease. After a lost race the View may lack a change that is not confirmed yet, so the
+// next attempts begin with a barrier.
+func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) (Result, error)) (Result, error) {
+	done, err := s.core.lockKey(ctx, key)
 	if err != nil {
 		return Result{}, err
 	}
 	defer done()
-	a := s.begin()
+	a := s.newAttempt()
 	defer a.End()
 	for n := 0; ; n++ {
-		prove := a.current
+		prove := a.ensureCurrent
 		if n > 0 {
 			a.End()
 			prove = a.barrier
@@ -264,7 +264,7 @@ func (s *Store) retried(ctx context.Context, key string, try func(a *Attempt) (R
 		if err := prove(ctx); err != nil {
 			return Result{}, err
 		}
-		a.resume()
+		a.holdCaller()
 		res, err := try(a)
 		if !errors.Is(err, errRaced) || n == 64 {
 			return res, err
@@ -272,20 +272,19 @@ func (s *Store) retried(ctx context.Context, key string, try func(a *Attempt) (R
 	}
 }
 
-// exclusively makes changes of one key in this process wait for each other, until
-// each one is proven. Otherwise a second change could return before the first is
-// proven.
-func (h *hub) exclusively(ctx context.Context, key string) (func(), error) {
+// lockKey serializes changes of one key in this process, and returns the unlock function. Without the lock, a second
+// change could return before the first is confirmed.
+func (h *storeCore) lockKey(ctx context.Context, key string) (func(), error) {
 	for {
 		h.mu.Lock()
-		busy, taken := h.keys[key]
+		busy, taken := h.keyLocks[key]
 		if !taken {
 			done := make(chan struct{})
-			h.keys[key] = done
+			h.keyLocks[key] = done
 			h.mu.Unlock()
 			return func() {
 				h.mu.Lock()
-				delete(h.keys, key)
+				delete(h.keyLocks, key)
 				h.mu.Unlock()
 				close(done)
 			}, nil
@@ -302,7 +301,7 @@ func (h *hub) exclusively(ctx context.Context, key string) (func(), error) {
 // errRaced marks a lost compare-and-set after which the change may be tried again.
 var errRaced = errors.New("lost a race")
 
-func raced(err error) error {
+func retryOnConflict(err error) error {
 	if bus.CodeOf(err) == bus.Conflict {
 		return fmt.Errorf("%w: %w", errRaced, err)
 	}
@@ -310,4 +309,4 @@ func raced(err error) error {
 }
 
 // State returns the records as they are now.
-func (h *hub) State() access.State { return h.view.State() }
+func (h *storeCore) State() access.State { return h.view.State() }

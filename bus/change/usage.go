@@ -20,10 +20,10 @@ type Usage struct {
 
 // KeepUsage stores the usage of a day, unless there is one. A cluster below level 7 keeps none.
 func KeepUsage(ctx context.Context, s *Store, u Usage) error {
-	if s.State().Level < 7 {
+	if s.State().Level < stream.Level7 {
 		return nil
 	}
-	a := s.begin()
+	a := s.newAttempt()
 	defer a.End()
 	_, err := a.Write(ctx, stream.Usage, u.At.UTC().Format(time.DateOnly), u, 0)
 	if bus.CodeOf(err) == bus.Conflict {
@@ -34,9 +34,9 @@ func KeepUsage(ctx context.Context, s *Store, u Usage) error {
 
 // Usages returns the stored usages, the oldest first.
 func Usages(ctx context.Context, s *Store) (out []Usage, err error) {
-	ctx, cancel := within(ctx)
+	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
-	for m, err := range s.hub.newest(ctx, stream.Usage) {
+	for m, err := range s.core.latestRecords(ctx, stream.Usage) {
 		if err != nil {
 			return nil, bus.E(bus.Unavailable, "read how full the cluster was: %w", err)
 		}
@@ -51,10 +51,10 @@ func Usages(ctx context.Context, s *Store) (out []Usage, err error) {
 
 // Filled returns the last measurement of each stream of account CTRL.
 func Filled(s *Store) []stream.Health {
-	s.hub.mu.Lock()
-	defer s.hub.mu.Unlock()
-	out := make([]stream.Health, 0, len(s.hub.filled))
-	for _, m := range s.hub.filled {
+	s.core.mu.Lock()
+	defer s.core.mu.Unlock()
+	out := make([]stream.Health, 0, len(s.core.bucketUsage))
+	for _, m := range s.core.bucketUsage {
 		out = append(out, m.Health)
 	}
 	return out

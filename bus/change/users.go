@@ -16,32 +16,33 @@ import (
 // Bootstrap creates the first admin. It succeeds once in the life of a cluster,
 // because its write requires that no user record has ever existed.
 func (s *Store) Bootstrap(ctx context.Context, key bus.UserKey, handle bus.Handle) (Result, error) {
-	return s.retried(ctx, key.Hex(), func(a *Attempt) (Result, error) {
+	return s.withRetry(ctx, key.Hex(), func(a *Attempt) (Result, error) {
 		if a.State().NewestUser() != 0 {
-			return Result{}, alreadyBootstrapped()
+			return Result{}, alreadyBootstrappedError()
 		}
-		name, err := a.reserve(ctx, handle, key, false)
+		reserved, err := a.reserveHandle(ctx, handle, key, false)
 		if err != nil {
-			return Result{}, raced(err) // there is no user yet, so the other writer is a Bootstrap too
+			return Result{}, retryOnConflict(err) // there is no user yet, so the other writer is a Bootstrap too
 		}
-		res, err := a.change(ctx, key.Hex(), a.newUser(key, handle, bus.Admin), expectation{filter: anyUser})
+		res, err := a.writeAndConfirm(ctx, key.Hex(), a.newUser(key, handle, bus.Admin),
+			writeCondition{filter: allUsersFilter})
 		if bus.CodeOf(err) == bus.Conflict {
-			a.giveBack(ctx, name)
-			return Result{}, alreadyBootstrapped()
+			a.releaseHandle(ctx, reserved)
+			return Result{}, alreadyBootstrappedError()
 		}
 		res.What = fmt.Sprintf("first admin %s is %s", handle, key)
 		return res, err
 	})
 }
 
-func alreadyBootstrapped() *bus.Error {
+func alreadyBootstrappedError() *bus.Error {
 	return bus.E(bus.Conflict, "already bootstrapped: this cluster has, or had, users").WithHint("unibusctl user list")
 }
 
 func (a *Attempt) newUser(key bus.UserKey, handle bus.Handle, role bus.Role) bus.User {
 	return bus.User{
 		V: bus.UserVersion, Key: key, Handle: handle, Role: role, Status: bus.Active,
-		CreatedAt: a.stamp(), CreatedBy: a.caller.Name,
+		CreatedAt: a.timestamp(), CreatedBy: a.caller.Name,
 	}
 }
 
@@ -56,13 +57,15 @@ func (s *Store) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle,
 // addUser is AddUser for a user whose access may end, and who may have an invite that
 // names the handle. end receives the time at which the access begins, and returns its
 // end, or nil if there is none.
-func (s *Store) addUser(ctx context.Context, key bus.UserKey, handle bus.Handle, invited bool, role bus.Role, end func(time.Time) *time.Time) (Result, error) {
+func (s *Store) addUser(
+	ctx context.Context, key bus.UserKey, handle bus.Handle, invited bool, role bus.Role, end func(time.Time) *time.Time,
+) (Result, error) {
 	note := ""
 	res, err := s.register(ctx, func(a *Attempt) (bus.User, error) {
 		u := a.newUser(key, handle, role)
-		asked := end(u.CreatedAt)
-		if u.ExpiresAt = newcomerEnd(a.State(), a.caller, role, asked); u.ExpiresAt != asked {
-			note = fmt.Sprintf(", until %s like the admin who let them in", spelled(u.ExpiresAt))
+		requested := end(u.CreatedAt)
+		if u.ExpiresAt = newUserExpiry(a.State(), a.caller, role, requested); u.ExpiresAt != requested {
+			note = fmt.Sprintf(", until %s like the admin who let them in", formatExpiry(u.ExpiresAt))
 		}
 		return u, nil
 	}, key, handle, invited)
@@ -70,96 +73,100 @@ func (s *Store) addUser(ctx context.Context, key bus.UserKey, handle bus.Handle,
 	return res, err
 }
 
-// newcomerEnd returns the end of a new user's access. That of a member is shortened to the
-// caller's, because AddUser cannot name one. That of an admin is not: MayDelegate refuses it.
-func newcomerEnd(state access.State, c Caller, role bus.Role, asked *time.Time) *time.Time {
+// newUserExpiry returns the expiry of a new user. A member's expiry is capped at the caller's, because AddUser has no
+// parameter for it. An admin's is not: MayDelegate rejects it instead.
+func newUserExpiry(state access.State, c Caller, role bus.Role, requested *time.Time) *time.Time {
 	k, err := bus.ParseUserKey(c.Name)
 	if err != nil || role == bus.Admin {
-		return asked
+		return requested
 	}
 	by, _, _ := state.User(k)
-	return endsWith(by, asked)
+	return capExpiry(by, requested)
 }
 
 // register writes the first record of a user. The function record makes it after the
 // last barrier. invited reports that the user has an invite that names the handle.
-func (s *Store) register(ctx context.Context, record func(*Attempt) (bus.User, error), key bus.UserKey, handle bus.Handle, invited bool) (Result, error) {
-	return s.named(ctx, key, func(a *Attempt, name *taken) (Result, error) {
-		if err := unregistered(a.State(), key); err != nil {
+func (s *Store) register(
+	ctx context.Context, record func(*Attempt) (bus.User, error), key bus.UserKey, handle bus.Handle, invited bool,
+) (Result, error) {
+	return s.withHandleReservation(ctx, key, func(a *Attempt, reserved *reservedHandle) (Result, error) {
+		if err := requireUnregistered(a.State(), key); err != nil {
 			return Result{}, err
 		}
-		if *name == (taken{}) { // before the turn, so that others can write meanwhile
+		if *reserved == (reservedHandle{}) { // before taking the write lock, so that others can write meanwhile
 			var err error
-			if *name, err = a.reserve(ctx, handle, key, invited); err != nil {
+			if *reserved, err = a.reserveHandle(ctx, handle, key, invited); err != nil {
 				return Result{}, err
 			}
 		}
 		// Another caller may replace a reservation without a user while its first owner is
 		// still at work. Only the condition prevents two calls from giving one handle to two
 		// keys.
-		now, want := a.users(ctx)
-		if err := unregistered(now, key); err != nil {
+		state, cond := a.beginUserWrite(ctx)
+		if err := requireUnregistered(state, key); err != nil {
 			return Result{}, err
 		}
-		if err := bearable(now, a.caller, &naming{handle: handle, key: key}); err != nil {
+		if err := checkHandleAvailable(state, a.caller, &handleClaim{handle: handle, key: key}); err != nil {
 			return Result{}, err
 		}
 		u, err := record(a)
 		if err == nil {
-			err = mayChangeUser(now, a.caller, bus.User{}, u)
+			err = mayChangeUser(state, a.caller, bus.User{}, u)
 		}
 		if err != nil {
 			return Result{}, err
 		}
-		res, err := a.change(ctx, key.Hex(), u, want)
-		return res, raced(err)
+		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
+		return res, retryOnConflict(err)
 	})
 }
 
-// named is retried for a change of a user that may reserve a handle. It gives the handle
-// back if the change is refused.
-func (s *Store) named(ctx context.Context, key bus.UserKey, try func(a *Attempt, name *taken) (Result, error)) (Result, error) {
-	var name taken
-	res, err := s.retried(ctx, key.Hex(), func(a *Attempt) (Result, error) { return try(a, &name) })
+// withHandleReservation is withRetry for a change of a user that may reserve a handle. It releases the handle if the
+// change is rejected.
+func (s *Store) withHandleReservation(
+	ctx context.Context, key bus.UserKey, try func(a *Attempt, reserved *reservedHandle) (Result, error),
+) (Result, error) {
+	var reserved reservedHandle
+	res, err := s.withRetry(ctx, key.Hex(), func(a *Attempt) (Result, error) { return try(a, &reserved) })
 	if bus.CodeOf(err) == bus.Conflict {
-		a := s.begin()
+		a := s.newAttempt()
 		defer a.End()
-		a.giveBack(ctx, name)
+		a.releaseHandle(ctx, reserved)
 	}
 	return res, err
 }
 
-// unregistered returns an error if a key was ever registered.
-func unregistered(now access.State, key bus.UserKey) error {
-	if key == bus.Nodes() { // what the nodes say in rooms would have the name of that user
+// requireUnregistered returns an error if a key was ever registered.
+func requireUnregistered(state access.State, key bus.UserKey) error {
+	if key == bus.Nodes() { // the nodes' notices in rooms would appear under that user's name
 		return bus.E(bus.Invalid, "the key %s belongs to the nodes", key)
 	}
-	u, _, known := now.User(key)
+	u, _, known := state.User(key)
 	if known {
 		return bus.E(bus.Conflict, "already registered: %s is %s (%s, %s)", key, u.Handle, u.Role, u.Status).
 			WithHint("unibusctl user show %s", u.Handle)
 	}
-	if now.Unreadable(key.Hex()) != nil {
+	if state.Unreadable(key.Hex()) != nil {
 		return bus.E(bus.Conflict, "already registered: %s", key)
 	}
 	return nil
 }
 
-// RevokeUser ends the access of one key for good. It does not revoke keys that have
-// replaced this one: see RevokePerson. The record stays.
+// RevokeUser revokes one key permanently. It does not revoke keys that have replaced this one: see RevokePerson. The
+// record stays.
 func (s *Store) RevokeUser(ctx context.Context, key bus.UserKey) (Result, error) {
-	return s.alter(ctx, key, "revoked", func(now access.State, u *bus.User) (bool, error) { return revoke(now, u), nil })
+	return s.updateUser(ctx, key, "revoked", func(state access.State, u *bus.User) (bool, error) { return revoke(state, u), nil })
 }
 
 // SuspendUser ends a user's access until ResumeUser.
 func (s *Store) SuspendUser(ctx context.Context, key bus.UserKey) (Result, error) {
-	return s.alter(ctx, key, "suspended", func(now access.State, u *bus.User) (bool, error) {
-		if err := changeable(*u); err != nil {
+	return s.updateUser(ctx, key, "suspended", func(state access.State, u *bus.User) (bool, error) {
+		if err := checkUserMutable(*u); err != nil {
 			return false, err
 		}
 		changed := u.Status != bus.Suspended
 		if changed {
-			u.InterruptedAt = stampOf(now)
+			u.InterruptedAt = timestampOf(state)
 		}
 		u.Status = bus.Suspended
 		return changed, nil
@@ -168,8 +175,8 @@ func (s *Store) SuspendUser(ctx context.Context, key bus.UserKey) (Result, error
 
 // ResumeUser ends a suspension.
 func (s *Store) ResumeUser(ctx context.Context, key bus.UserKey) (Result, error) {
-	return s.alter(ctx, key, "active", func(_ access.State, u *bus.User) (bool, error) {
-		if err := changeable(*u); err != nil {
+	return s.updateUser(ctx, key, "active", func(_ access.State, u *bus.User) (bool, error) {
+		if err := checkUserMutable(*u); err != nil {
 			return false, err
 		}
 		changed := u.Status != bus.Active
@@ -178,20 +185,21 @@ func (s *Store) ResumeUser(ctx context.Context, key bus.UserKey) (Result, error)
 	})
 }
 
-// stampOf returns the moment of a State in the precision of records.
-func stampOf(now access.State) *time.Time {
-	t := now.Now.UTC().Truncate(time.Millisecond)
+// timestampOf returns the time of a State in the precision of records.
+func timestampOf(state access.State) *time.Time {
+	t := state.Now.UTC().Truncate(time.Millisecond)
 	return &t
 }
 
-// changeable refuses a change of a hook, of a revoked user, and of a user whose
+// checkUserMutable refuses a change of a hook, of a revoked user, and of a user whose
 // rotation is not complete.
-func changeable(u bus.User) error {
+func checkUserMutable(u bus.User) error {
 	switch {
 	case u.Hook != nil:
-		return isHook(u)
+		return hookNotAllowedError(u)
 	case u.RotatedTo != nil:
-		return bus.E(bus.Conflict, "%s has moved to the key %s", u.Handle, *u.RotatedTo).WithHint("unibusctl user show %s", u.Handle)
+		return bus.E(bus.Conflict, "%s has moved to the key %s", u.Handle, *u.RotatedTo).
+			WithHint("unibusctl user show %s", u.Handle)
 	case u.Status == bus.Revoked:
 		return bus.E(bus.Conflict, "%s is revoked, which is final", u.Handle).
 			WithHint("unibusctl user rotate %s --sign-pub KEY gives the handle to a new key", u.Handle)
@@ -202,62 +210,62 @@ func changeable(u bus.User) error {
 	return nil
 }
 
-// PatchUser changes a user's handle, role, expiry or budget. It first reserves a new
-// handle, which grants nothing. Then it writes the record. The old handle stays
-// reserved for the user.
+// PatchUser changes a user's handle, role, expiry or quota. It first reserves a new handle, which grants nothing. Then
+// it writes the record. The old handle stays reserved for the user.
 func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch) (Result, error) {
-	if err := p.Validate(s.hub.now()); err != nil {
+	if err := p.Validate(s.core.now()); err != nil {
 		return Result{}, err
 	}
-	return s.named(ctx, key, func(a *Attempt, name *taken) (Result, error) {
-		now, want := a.users(ctx)
-		was, rev, ok := now.User(key)
+	return s.withHandleReservation(ctx, key, func(a *Attempt, reserved *reservedHandle) (Result, error) {
+		state, cond := a.beginUserWrite(ctx)
+		oldUser, rev, ok := state.User(key)
 		if !ok {
-			return Result{}, now.NoUser(key)
+			return Result{}, state.NoUser(key)
 		}
-		if err := cmp.Or(matches(p.Revision, rev, string(was.Handle)), changeable(was)); err != nil {
+		if err := cmp.Or(checkRevision(p.Revision, rev, string(oldUser.Handle)), checkUserMutable(oldUser)); err != nil {
 			return Result{}, err
 		}
-		u := patched(was, p, now)
-		if u.Handle != was.Handle {
-			err := bearable(now, a.caller, &naming{handle: u.Handle, key: key})
-			if err == nil && *name == (taken{}) {
-				*name, err = a.reserve(ctx, u.Handle, key, false)
+		u := applyUserPatch(oldUser, p, state)
+		if u.Handle != oldUser.Handle {
+			err := checkHandleAvailable(state, a.caller, &handleClaim{handle: u.Handle, key: key})
+			if err == nil && *reserved == (reservedHandle{}) {
+				*reserved, err = a.reserveHandle(ctx, u.Handle, key, false)
 			}
 			if err != nil {
 				return Result{}, err
 			}
 		}
-		if err := a.mayBecome(ctx, now, was, u); err != nil {
+		if err := a.checkUserChange(ctx, state, oldUser, u); err != nil {
 			return Result{}, err
 		}
-		res, err := a.change(ctx, key.Hex(), u, want)
-		res.Already = u.Handle == was.Handle && u.Role == was.Role && sameTime(u.ExpiresAt, was.ExpiresAt) && u.Budget == was.Budget && (!p.NoAccount || was.Account == nil)
-		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", was.Handle, u.Handle, u.Role, spelled(u.ExpiresAt))
+		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
+		res.Already = u.Handle == oldUser.Handle && u.Role == oldUser.Role && sameTime(u.ExpiresAt, oldUser.ExpiresAt) &&
+			u.Budget == oldUser.Budget && (!p.NoAccount || oldUser.Account == nil)
+		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", oldUser.Handle, u.Handle, u.Role, formatExpiry(u.ExpiresAt))
 		if res.Already {
-			res.What = fmt.Sprintf("already_so %s: %s, expires %s", u.Handle, u.Role, spelled(u.ExpiresAt))
+			res.What = fmt.Sprintf("already_so %s: %s, expires %s", u.Handle, u.Role, formatExpiry(u.ExpiresAt))
 		}
-		return a.sweptIfOut(ctx, res, raced(err), u)
+		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), u)
 	})
 }
 
-// patched returns a user's record with the changes of a patch.
-func patched(u bus.User, p bus.UserPatch, now access.State) bus.User {
+// applyUserPatch returns a user's record with the changes of a patch.
+func applyUserPatch(u bus.User, p bus.UserPatch, state access.State) bus.User {
 	if p.NoAccount && u.Account != nil {
-		if !p.Expires { // the account alone has ended their access
+		if !p.Expires { // drop the expiry that came from the SSO account
 			p.Expires, p.ExpiresAt = true, u.Account.Until
 		}
 		u.Account = nil
 	}
 	if p.Role != nil {
-		if u.Role != bus.Admin && *p.Role == bus.Admin && now.Level >= stream.Level8 {
-			u.AdminSince = stampOf(now)
+		if u.Role != bus.Admin && *p.Role == bus.Admin && state.Level >= stream.Level8 {
+			u.AdminSince = timestampOf(state)
 		}
 		u.Role = *p.Role
 	}
 	if p.Expires {
-		if u.ExpiredAt(now.Now) {
-			u.InterruptedAt = stampOf(now)
+		if u.ExpiredAt(state.Now) {
+			u.InterruptedAt = timestampOf(state)
 		}
 		u.ExpiresAt = p.ExpiresAt
 		if u.ExpiresAt != nil {
@@ -265,7 +273,7 @@ func patched(u bus.User, p bus.UserPatch, now access.State) bus.User {
 			u.ExpiresAt = &at
 		}
 		if u.Account != nil {
-			u = access.EndedBy(now, u, u.ExpiresAt)
+			u = access.EndedBy(state, u, u.ExpiresAt)
 		}
 	}
 	if p.Budget != nil {
@@ -281,7 +289,7 @@ func sameTime(a, b *time.Time) bool {
 	return a == nil && b == nil || a != nil && b != nil && a.Equal(*b)
 }
 
-func spelled(t *time.Time) string {
+func formatExpiry(t *time.Time) string {
 	if t == nil {
 		return "never"
 	}
@@ -295,8 +303,8 @@ func (s *Store) SetEncryptionKey(ctx context.Context, key bus.UserKey, k bus.Enc
 	if err := k.Verify(key); err != nil {
 		return Result{}, err
 	}
-	return s.alter(ctx, key, fmt.Sprintf("encryption_key_%d", k.N), func(_ access.State, u *bus.User) (bool, error) {
-		if err := changeable(*u); err != nil {
+	return s.updateUser(ctx, key, fmt.Sprintf("encryption_key_%d", k.N), func(_ access.State, u *bus.User) (bool, error) {
+		if err := checkUserMutable(*u); err != nil {
 			return false, err
 		}
 		if old := u.EncryptionKey; old != nil && old.N >= k.N {
@@ -310,98 +318,102 @@ func (s *Store) SetEncryptionKey(ctx context.Context, key bus.UserKey, k bus.Enc
 	})
 }
 
-// alter changes one user's record. state begins the text of the result. edit reports
-// whether it changed the record. If not, the record is written again unchanged, to
-// prove it again.
-func (s *Store) alter(ctx context.Context, key bus.UserKey, state string, edit func(now access.State, u *bus.User) (bool, error)) (Result, error) {
-	return s.retried(ctx, key.Hex(), func(a *Attempt) (Result, error) {
-		now, want := a.users(ctx)
-		was, _, ok := now.User(key)
+// updateUser changes one user's record. outcome begins the text of the result. edit reports whether it changed the
+// record. If not, the record is rewritten unchanged, to confirm it again.
+func (s *Store) updateUser(
+	ctx context.Context, key bus.UserKey, outcome string, edit func(state access.State, u *bus.User) (bool, error),
+) (Result, error) {
+	return s.withRetry(ctx, key.Hex(), func(a *Attempt) (Result, error) {
+		state, cond := a.beginUserWrite(ctx)
+		oldUser, _, ok := state.User(key)
 		if !ok {
-			return Result{}, now.NoUser(key)
+			return Result{}, state.NoUser(key)
 		}
-		u := was
-		changed, err := edit(now, &u)
+		u := oldUser
+		changed, err := edit(state, &u)
 		if err != nil {
 			return Result{}, err
 		}
 		if changed {
-			if err := a.mayBecome(ctx, now, was, u); err != nil {
+			if err := a.checkUserChange(ctx, state, oldUser, u); err != nil {
 				return Result{}, err
 			}
 		}
-		res, err := a.change(ctx, key.Hex(), u, want)
-		res.Already, res.What = !changed, fmt.Sprintf("%s %s", state, u.Handle)
+		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
+		res.Already, res.What = !changed, fmt.Sprintf("%s %s", outcome, u.Handle)
 		if !changed {
 			res.What = "already_" + res.What
 		}
-		return a.sweptIfOut(ctx, res, raced(err), u)
+		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), u)
 	})
 }
 
-// sweptIfOut calls swept if the user may no longer connect.
-func (a *Attempt) sweptIfOut(ctx context.Context, res Result, err error, u bus.User) (Result, error) {
+// disconnectIfDenied closes the user's connections if the user may no longer connect.
+func (a *Attempt) disconnectIfDenied(ctx context.Context, res Result, err error, u bus.User) (Result, error) {
 	if in, _ := (&access.Access{User: u}).Admitted(a.now()); in {
 		return res, err
 	}
-	return a.swept(ctx, res, err, u.Key)
+	return a.closeStaleConnections(ctx, res, err, u.Key)
 }
 
-// mayBecome refuses a change of a user that breaks a rule about all users. An admin who
-// becomes active again gets none of their earlier invites back: see endInvites.
-func (a *Attempt) mayBecome(ctx context.Context, now access.State, was, is bus.User) error {
-	if err := cmp.Or(keepsAnAdmin(now, was, is), mayChangeUser(now, a.caller, was, is)); err != nil {
+// checkUserChange rejects a change of a user that breaks a rule about all users. An admin who becomes active again gets
+// none of their earlier invites back: see withdrawInvitesOf.
+func (a *Attempt) checkUserChange(ctx context.Context, state access.State, oldUser, newUser bus.User) error {
+	if err := cmp.Or(checkLastAdmin(state, oldUser, newUser), mayChangeUser(state, a.caller, oldUser, newUser)); err != nil {
 		return err
 	}
-	if notInviting(was, now.Now) != "" && notInviting(is, now.Now) == "" {
-		return a.endInvites(ctx, is.Key)
+	if cannotInviteReason(oldUser, state.Now) != "" && cannotInviteReason(newUser, state.Now) == "" {
+		return a.withdrawInvitesOf(ctx, newUser.Key)
 	}
 	return nil
 }
 
-// mayChangeUser refuses a change of a user's record that grants more than the caller holds. was is
+// mayChangeUser refuses a change of a user's record that grants more than the caller holds. oldUser is
 // zero for a new user or key.
-func mayChangeUser(state access.State, c Caller, was, is bus.User) error {
-	if d, gains := access.UserGain(was, is, c.Key); gains {
+func mayChangeUser(state access.State, c Caller, oldUser, newUser bus.User) error {
+	if d, gains := access.UserGain(oldUser, newUser, c.Key); gains {
 		return access.MayDelegate(state, c.Name, d)
 	}
 	return nil
 }
 
-// keepsAnAdmin refuses a change that leaves no active admin without an expiry.
-func keepsAnAdmin(now access.State, was, is bus.User) error {
-	if !lasting(now, was) || lasting(now, is) {
+// checkLastAdmin refuses a change that leaves no active admin without an expiry.
+func checkLastAdmin(state access.State, oldUser, newUser bus.User) error {
+	if !isPermanentAdmin(state, oldUser) || isPermanentAdmin(state, newUser) {
 		return nil
 	}
-	if slices.ContainsFunc(now.Users(), func(u access.UserRevision) bool { return u.Key != was.Key && lasting(now, u.User) }) {
+	if slices.ContainsFunc(state.Users(), func(u access.UserRevision) bool {
+		return u.Key != oldUser.Key && isPermanentAdmin(state, u.User)
+	}) {
 		return nil
 	}
-	e := bus.E(bus.Conflict, "%s is the last active admin without an expiry, and cannot be %s", was.Handle, loss(is))
-	if is.Status == bus.Revoked {
-		return e.WithHint("unibusctl user rotate %s --sign-pub KEY, if the key was stolen; otherwise make another admin first", was.Handle)
+	e := bus.E(bus.Conflict, "%s is the last active admin without an expiry, and cannot be %s", oldUser.Handle,
+		describeAdminLoss(newUser))
+	if newUser.Status == bus.Revoked {
+		return e.WithHint("unibusctl user rotate %s --sign-pub KEY, if the key was stolen; otherwise make another admin first", oldUser.Handle)
 	}
 	return e.WithHint("unibusctl user add --handle NAME --sign-pub KEY --role admin")
 }
 
-// lasting reports whether a user is a permanent admin: active and without an expiry.
+// isPermanentAdmin reports whether a user is a permanent admin: active and without an expiry.
 // The new key of a rotation counts from the moment at which the old key is revoked.
-func lasting(now access.State, u bus.User) bool {
+func isPermanentAdmin(state access.State, u bus.User) bool {
 	if u.Role != bus.Admin || u.ExpiresAt != nil {
 		return false
 	}
 	if u.Becomes == bus.Active {
-		old, _, ok := now.User(*u.Rotates)
+		old, _, ok := state.User(*u.Rotates)
 		return ok && old.RotatedTo != nil && *old.RotatedTo == u.Key
 	}
 	return u.Status == bus.Active
 }
 
-func loss(is bus.User) string {
+func describeAdminLoss(newUser bus.User) string {
 	switch {
-	case is.Status != bus.Active:
-		return string(is.Status)
-	case is.Role != bus.Admin:
-		return "made a " + string(is.Role)
+	case newUser.Status != bus.Active:
+		return string(newUser.Status)
+	case newUser.Role != bus.Admin:
+		return "made a " + string(newUser.Role)
 	}
 	return "given an expiry"
 }

@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus/access/accesstest"
 )
 
-// An admin whose access ends lets nobody stay longer, not even themselves.
-func TestOutlasts(t *testing.T) {
+// An admin whose access expires cannot grant longer access to anybody, including themselves.
+func TestExpiringAdminCannotGrantLongerAccess(t *testing.T) {
 	me, other := newKey(t), newKey(t)
 	now := time.Now()
 	at := func(d time.Duration) *time.Time { t := now.Add(d); return &t }
@@ -24,7 +24,10 @@ func TestOutlasts(t *testing.T) {
 	suspended.Status = bus.Suspended
 	account := func(k bus.UserKey, role bus.Role) bus.User {
 		u := user(k, role, soon)
-		u.Account = &bus.Account{Issuer: "https://id.example", Client: "unibus", Subject: k.Hex(), SignedInAt: now, SeenAt: now}
+		u.Account = &bus.Account{
+			Issuer: "https://id.example", Client: "unibus", Subject: k.Hex(), SignedInAt: now,
+			SeenAt: now,
+		}
 		return u
 	}
 	for name, c := range map[string]struct {
@@ -55,7 +58,8 @@ func TestOutlasts(t *testing.T) {
 	} {
 		v := accesstest.New(t)
 		v.Put(1, me.Hex(), encode(t, c.by))
-		if err := mayChangeUser(v.State(), Caller{Name: me.NKey(), Key: me}, c.was, c.is); (bus.CodeOf(err) == bus.Forbidden) != c.want {
+		if err := mayChangeUser(v.State(), Caller{Name: me.NKey(), Key: me}, c.was,
+			c.is); (bus.CodeOf(err) == bus.Forbidden) != c.want {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

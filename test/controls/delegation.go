@@ -15,7 +15,7 @@ var delegation = []Control{
 	},
 	{
 		"grant-to-delegation", "a temporary owner opens a room to themselves for ever",
-		[]Edit{{"bus/change/asked.go", "Control: true}); err != nil {", "Control: true}); false {"}},
+		[]Edit{{"bus/change/access_requests.go", "Control: true}); err != nil {", "Control: true}); false {"}},
 		accessCase("temporary_owner_sets_grant_to"),
 	},
 	{
@@ -30,22 +30,22 @@ var delegation = []Control{
 	},
 	{
 		"no-accidental-pin", "a temporary role or a request makes a membership by a group permanent",
-		[]Edit{{"bus/change/members.go", "case keeps:\n\t\t\tcase grouped", "case grouped"}},
+		[]Edit{{"bus/change/members.go", "case keepsRole:\n\t\t\tcase addedByGroup", "case addedByGroup"}},
 		accessCase("temporary_role_pins_a_member"),
 	},
 	{
 		"removal-stays", "a temporary role lets a group bring back whom an owner has removed",
-		[]Edit{{"bus/change/members.go", "if g.ExpiresAt != nil && now.Level >= stream.Level8 {", "if false {"}},
+		[]Edit{{"bus/change/members.go", "if g.ExpiresAt != nil && state.Level >= stream.Level8 {", "if false {"}},
 		accessCase("temporary_role_undoes_a_removal"),
 	},
 	{
 		"rotation-delegation", "an admin with an expiry takes the place of a permanent user",
-		[]Edit{{"bus/change/rotate.go", "err = mayChangeUser(now, a.caller, bus.User{}, u)", "err = nil"}},
+		[]Edit{{"bus/change/rotate.go", "err = mayChangeUser(state, a.caller, bus.User{}, u)", "err = nil"}},
 		accessCase("expiring_admin_takes_a_key"),
 	},
 	{
 		"provider-delegation", "an admin with an expiry comes back through a group or provider of their own",
-		[]Edit{{"bus/change/accounts.go", "access.Delegation{}); err != nil {", "access.Delegation{}); false {"}},
+		[]Edit{{"bus/change/sso.go", "access.Delegation{}); err != nil {", "access.Delegation{}); false {"}},
 		accessCase("expiring_admin_changes_groups"),
 	},
 	{

@@ -4,7 +4,7 @@ package controls
 var settings = []Control{
 	{
 		"sso-provider-change", "a new issuer lets a revoked person sign in under a new name, and nobody is warned",
-		[]Edit{{"bus/change/accounts.go", "access.MayChangeProvider(now, to); err != nil {", "access.MayChangeProvider(now, to); false {"}},
+		[]Edit{{"bus/change/sso.go", "access.MayChangeProvider(state, to); err != nil {", "access.MayChangeProvider(state, to); false {"}},
 		[]Test{{Dir: "bus/change", Name: "TestSetSSOWithAnotherIssuer"}},
 	},
 	{
@@ -29,7 +29,7 @@ var settings = []Control{
 	},
 	{
 		"sso-missing-claim-order", "tokens without the claim that arrive together empty all rooms",
-		[]Edit{{"bus/change/accounts.go", "if t.Groups != nil {", "if true {"}},
+		[]Edit{{"bus/change/sso.go", "if t.Groups != nil {", "if true {"}},
 		[]Test{{Dir: "bus/change", Name: "TestTokenWithoutClaimWritesTheUserFirst"}},
 	},
 	{

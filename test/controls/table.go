@@ -215,7 +215,7 @@ var core = []Control{
 	},
 	{
 		"writer-sweep", "a revoke counts as proven although a silent server may keep connections open",
-		[]Edit{before("bus/change/closing.go", "a.pause()\n\tdefer a.resume()\n\tonly", "return res, err")},
+		[]Edit{before("bus/change/disconnect.go", "a.releaseCaller()\n\tdefer a.holdCaller()\n\tonly", "return res, err")},
 		[]Test{{Dir: "test/access", Name: "TestProof/a_paused_server"}},
 	},
 	{
@@ -345,27 +345,27 @@ var core = []Control{
 	},
 	{
 		"self-rotations", "a thief outruns every revoke by replacing the key again",
-		[]Edit{{"bus/change/revoke.go", "if made < selfRotations {", "if true {"}},
-		[]Test{{Dir: "bus/change", Name: "TestSelfRotationsEnd"}},
+		[]Edit{{"bus/change/revoke.go", "if rotations < maxSelfRotations {", "if true {"}},
+		[]Test{{Dir: "bus/change", Name: "TestSelfRotationIsRateLimited"}},
 	},
 	{
 		"names-stay", "a newcomer takes the name of somebody else, and with it the roles that an access file gives to that name",
-		[]Edit{before("bus/change/names.go", "for _, p := range n.had {", "return nil")},
-		[]Test{{Dir: "bus/change", Name: "TestNaming"}},
+		[]Edit{before("bus/change/handles.go", "for _, p := range n.owners {", "return nil")},
+		[]Test{{Dir: "bus/change", Name: "TestHandleIsNeverReassigned"}},
 	},
 	{
 		"dead-invites", "the old invites of a former admin let people in when they become an admin again",
-		[]Edit{{"bus/change/users.go", `notInviting(is, now.Now) == ""`, "false"}},
+		[]Edit{{"bus/change/users.go", "cannotInviteReason(newUser, state.Now) == \"\"", "false"}},
 		[]Test{{Dir: "test/access", Name: "TestLifecycle/dead_invites_stay_dead", Says: "and back: the invite is open"}},
 	},
 	{
 		"own-end", "an admin whose access ends makes it last for ever",
 		[]Edit{{"bus/access/delegation.go", "case outlasts(earlier(", "case false && outlasts(earlier("}},
-		[]Test{{Dir: "bus/change", Name: "TestOutlasts"}},
+		[]Test{{Dir: "bus/change", Name: "TestExpiringAdminCannotGrantLongerAccess"}},
 	},
 	{
 		"consent", "a member forces a colleague into rooms and so closes their connections",
-		[]Edit{{"bus/change/members.go", "; asks && !now.Person(by)", "; false && !now.Person(by)"}},
+		[]Edit{{"bus/change/members.go", "; needsConsent && !state.Person(by)", "; false && !state.Person(by)"}},
 		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_rooms_of_strangers", Says: "hears of no invitation"}},
 	},
 	{
@@ -380,7 +380,7 @@ var core = []Control{
 	},
 	{
 		"add-limit", "a member does the same to a user who accepts rooms in advance",
-		[]Edit{{"bus/change/consent.go", "if len(times) < addsByOne {", "if true {"}},
+		[]Edit{{"bus/change/consent.go", "if len(times) < maxAddsPerCaller {", "if true {"}},
 		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_rooms_accepted_in_advance", Says: "far too often"}},
 	},
 
@@ -424,11 +424,11 @@ var core = []Control{
 	{
 		"reserve", "members fill a bucket, and then nobody can log in or be revoked",
 		[]Edit{
-			{"bus/change/reserve.go", "case role == bus.Admin || ends:", "case true:"},
+			{"bus/change/quota.go", "case role == bus.Admin || exempt:", "case true:"},
 			{"services/membership/api/budget.go", "all+bytes > may*8/10", "false"},
 		},
 		[]Test{
-			{Dir: "bus/change", Name: "TestMayFill"},
+			{Dir: "bus/change", Name: "TestBucketQuotaReservesSpaceForAdmins"},
 			{Dir: "test/api", Name: "TestThreats/full_buckets", Says: "maximum bytes exceeded"},
 		},
 	},
@@ -534,7 +534,7 @@ var core = []Control{
 			{"bus/access/rights.go", "h := e.user.Hook; h != nil", "h := e.user.Hook; false"},
 		},
 		[]Test{
-			{Dir: "bus/change", Name: "TestHookOnlySpeaks"},
+			{Dir: "bus/change", Name: "TestHookCanOnlyWriteToItsRoom"},
 			{Dir: "test/api", Name: "TestHooks/nothing_else", Says: "a hook connects"},
 		},
 	},
@@ -542,7 +542,7 @@ var core = []Control{
 		"hook-standing", "a revoked or expired secret still publishes",
 		[]Edit{before("bus/access/hooks.go", "good := slices.ContainsFunc(", "return true")},
 		[]Test{
-			{Dir: "bus/change", Name: "TestHookSpeaks"},
+			{Dir: "bus/change", Name: "TestHookSecretValidity"},
 			{Dir: "test/api", Name: "TestHooks/revoked", Says: ", revoked", Beside: "record-recheck"},
 		},
 	},
@@ -550,7 +550,7 @@ var core = []Control{
 		"hook-reader", "a program goes on reading a room that whoever set it up has lost",
 		[]Edit{{"bus/access/hooks.go", "&& keepsRoom(s, a.User.Hook.Room, secret)", ""}},
 		[]Test{
-			{Dir: "bus/change", Name: "TestHookReads"},
+			{Dir: "bus/change", Name: "TestReadTokenRequiresContinuousMembership"},
 			{Dir: "test/api", Name: "TestHooks/reads", Says: "reads after"},
 		},
 	},

@@ -15,30 +15,30 @@ func forwardKey(f bus.Forward) string {
 	return string(f.Room) + "." + f.User.Hex() + "." + string(f.Name)
 }
 
-// KeepForward replaces the state of a forward, if it is still at that revision. 0: there is
-// none yet. Nothing is proven, because no decision depends on it.
+// KeepForward stores the state of a forwarder, if the stored one is still at the given revision (0 if there is none
+// yet). It waits for no confirmation, because no access decision depends on the record.
 func KeepForward(ctx context.Context, s *Store, f bus.Forward, revision uint64) (bus.ForwardInfo, error) {
 	if err := f.Validate(); err != nil {
 		return bus.ForwardInfo{}, err
 	}
-	f, err := fitForward(f)
+	f, err := truncateForwarder(f)
 	if err != nil {
 		return bus.ForwardInfo{}, err
 	}
 	if revision == 0 {
-		if err := mayForward(ctx, s, f.User); err != nil {
+		if err := checkForwarderLimits(ctx, s, f.User); err != nil {
 			return bus.ForwardInfo{}, err
 		}
 	}
-	a := s.begin()
+	a := s.newAttempt()
 	defer a.End()
 	revision, err = a.Write(ctx, stream.Forwards, forwardKey(f), f, revision)
 	return forwardInfo(s, f, stream.Message{Sequence: revision, At: a.now()}), err
 }
 
-// mayForward keeps the limits. Two new forwards at the same moment may exceed them by one.
-func mayForward(ctx context.Context, s *Store, k bus.UserKey) error {
-	all, err := allForwards(ctx, s)
+// checkForwarderLimits enforces the limits on the number of forwarders. Two concurrent creations may exceed them by one.
+func checkForwarderLimits(ctx context.Context, s *Store, k bus.UserKey) error {
+	all, err := listAllForwarders(ctx, s)
 	if err != nil {
 		return err
 	}
@@ -49,14 +49,15 @@ func mayForward(ctx context.Context, s *Store, k bus.UserKey) error {
 		}
 	}
 	if len(all) >= bus.MaxForwards || mine >= bus.ForwardsPerUser {
-		return bus.E(bus.Forbidden, "a cluster has at most %d forwards, and a user %d; removed ones count for a month", bus.MaxForwards, bus.ForwardsPerUser).
+		return bus.E(bus.Forbidden, "a cluster has at most %d forwards, and a user %d; removed ones count for a month",
+			bus.MaxForwards, bus.ForwardsPerUser).
 			WithHint("unibusctl room forwarders shows them. Use --name of an old one again")
 	}
 	return nil
 }
 
-// Forward reads a forward from the leader of its stream. Revision is 0 if there is none. The
-// answer may be old: the next KeepForward decides.
+// Forward reads the state of a forwarder from the stream leader. Revision is 0 if there is none. The result may be
+// stale, which the next KeepForward detects.
 func Forward(ctx context.Context, s *Store, room bus.RoomID, user bus.UserKey, name bus.HookName) (bus.ForwardInfo, error) {
 	f := bus.Forward{V: 1, Room: room, User: user, Name: name}
 	m, err := s.Last(ctx, stream.Forwards, forwardKey(f))
@@ -73,17 +74,20 @@ func Forward(ctx context.Context, s *Store, room bus.RoomID, user bus.UserKey, n
 }
 
 func forwardInfo(s *Store, f bus.Forward, m stream.Message) bus.ForwardInfo {
-	now := s.State()
-	u, _, _ := now.User(f.User)
-	return bus.ForwardInfo{Forward: f, Handle: u.Handle, Seen: m.At.UTC(), Is: f.Standing(m.At, now.Now), Revision: m.Sequence}
+	state := s.State()
+	u, _, _ := state.User(f.User)
+	return bus.ForwardInfo{
+		Forward: f, Handle: u.Handle, Seen: m.At.UTC(), Is: f.Standing(m.At, state.Now),
+		Revision: m.Sequence,
+	}
 }
 
-// Forwards returns the forwards of all open rooms, by room and name.
+// Forwards returns the forwarders of all active rooms, sorted by room and name.
 func Forwards(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
-	all, err := allForwards(ctx, s)
-	now := s.State()
+	all, err := listAllForwarders(ctx, s)
+	state := s.State()
 	all = slices.DeleteFunc(all, func(f bus.ForwardInfo) bool {
-		room, _, _ := now.Room(f.Room)
+		room, _, _ := state.Room(f.Room)
 		return f.Ended || room.Status != bus.RoomActive
 	})
 	slices.SortFunc(all, func(a, b bus.ForwardInfo) int {
@@ -92,13 +96,13 @@ func Forwards(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
 	return all, err
 }
 
-// allForwards reads also those that were removed. Every node asks all day, so it makes no
-// consumer: that is a write on all servers, which a few reads are not.
-func allForwards(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
-	ctx, cancel := within(ctx)
+// listAllForwarders also returns removed forwarders. Every node polls it, so it reads keys directly: creating a
+// consumer would be a write on all servers.
+func listAllForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
+	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
 	out := []bus.ForwardInfo{}
-	subjects, err := stream.Subjects(ctx, s.hub.conn, stream.Name(stream.Forwards), stream.Subject(stream.Forwards, ">"))
+	subjects, err := stream.Subjects(ctx, s.core.conn, stream.Name(stream.Forwards), stream.Subject(stream.Forwards, ">"))
 	if err != nil {
 		return out, bus.E(bus.Unavailable, "read the forwards: %w", err)
 	}

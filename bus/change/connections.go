@@ -22,48 +22,48 @@ import (
 )
 
 const (
-	// sweepPatience is the time for which a change waits for the servers' lists, and
+	// sweepTimeout is the time for which a change waits for the servers' lists, and
 	// again for the connections that it closes itself. A dead server delays a change by
 	// this much.
-	sweepPatience = 2 * time.Second
-	// kicksAtOnce is the largest number of simultaneous requests to close a connection.
-	kicksAtOnce = 64
-	// namesAge is the time for which the list of nodes is reused. A node that is newer than the
-	// list and has admitted somebody is still a holder.
-	namesAge = lease.Longest
+	sweepTimeout = 2 * time.Second
+	// maxConcurrentKicks is the largest number of simultaneous requests to close a connection.
+	maxConcurrentKicks = 64
+	// nodeCacheTTL is how long the list of nodes is cached. A newer node that has authorized a connection is still
+	// found, because it holds a lease.
+	nodeCacheTTL = lease.Longest
 )
 
-// servers asks the nats-servers for the connections of users, and closes them.
-type servers struct {
-	all func(context.Context) ([]string, error) // asks for the names of all nodes
-	// holders returns the services that have a lease; nil: nobody has lines.
+// serverClient asks the nats-servers for the connections of users, and closes them.
+type serverClient struct {
+	fetchNodes func(context.Context) ([]string, error) // asks for the names of all nodes
+	// holders returns the services that have a lease. If it is nil, publish streams are not queried.
 	holders func() []lease.Holder
 	conn    *nats.Conn
 	log     *slog.Logger
 	now     func() time.Time
 
-	mu    sync.Mutex
-	nodes []string // that must answer
-	asked time.Time
+	mu             sync.Mutex
+	nodes          []string // cached names of the nodes that must respond
+	nodesFetchedAt time.Time
 }
 
-// names returns the names of the nodes that must answer.
-func (s *servers) names(ctx context.Context, fresh bool) ([]string, error) {
+// nodeNames returns the names of the nodes that must answer.
+func (s *serverClient) nodeNames(ctx context.Context, fresh bool) ([]string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !fresh && s.nodes != nil && s.now().Sub(s.asked) < namesAge {
+	if !fresh && s.nodes != nil && s.now().Sub(s.nodesFetchedAt) < nodeCacheTTL {
 		return s.nodes, nil
 	}
-	nodes, err := s.all(ctx)
+	nodes, err := s.fetchNodes(ctx)
 	if err != nil {
 		return nil, err
 	}
-	s.nodes, s.asked = nodes, s.now()
+	s.nodes, s.nodesFetchedAt = nodes, s.now()
 	return nodes, nil
 }
 
 // withHolders adds the nodes of the services that have a lease.
-func (s *servers) withHolders(nodes []string) []string {
+func (s *serverClient) withHolders(nodes []string) []string {
 	if s.holders == nil {
 		return nodes
 	}
@@ -75,10 +75,10 @@ func (s *servers) withHolders(nodes []string) []string {
 	return nodes
 }
 
-// list asks the servers for the connections of a user, or of all users if user is
+// listConnections asks the servers for the connections of a user, or of all users if user is
 // zero. If node is not empty, it asks only that node.
-func (s *servers) list(ctx context.Context, user bus.UserKey, node string) (sys.Lists, error) {
-	nodes, err := s.names(ctx, false)
+func (s *serverClient) listConnections(ctx context.Context, user bus.UserKey, node string) (sys.Lists, error) {
+	nodes, err := s.nodeNames(ctx, false)
 	if err != nil {
 		return sys.Lists{}, err
 	}
@@ -90,12 +90,12 @@ func (s *servers) list(ctx context.Context, user bus.UserKey, node string) (sys.
 	if user != (bus.UserKey{}) {
 		name = user.NKey()
 	}
-	asking, cancel := context.WithTimeout(ctx, sweepPatience)
+	listCtx, cancel := context.WithTimeout(ctx, sweepTimeout)
 	defer cancel()
-	lists := sys.List(asking, s.conn, nodes, name, s.now)
+	lists := sys.List(listCtx, s.conn, nodes, name, s.now)
 	if len(lists.Missing) > 0 { // somebody may have removed a node meanwhile
-		if now, err := s.names(ctx, true); err == nil {
-			lists.Missing = slices.DeleteFunc(lists.Missing, func(n string) bool { return !slices.Contains(now, n) })
+		if current, err := s.nodeNames(ctx, true); err == nil {
+			lists.Missing = slices.DeleteFunc(lists.Missing, func(n string) bool { return !slices.Contains(current, n) })
 		}
 	}
 	if node == "" {
@@ -111,31 +111,30 @@ func (s *servers) list(ctx context.Context, user bus.UserKey, node string) (sys.
 	return lists, nil
 }
 
-// Connections lists the open connections of users, sorted by node and connection
-// number. A server uses each number once, so a connection keeps its place in the list.
-// A server that does not answer within two seconds is in Missing; its connections are
-// unknown, not zero. If the query names a node, only that server is asked. The list
-// omits the services' own connections in account BUS.
+// Connections lists the open connections of users, sorted by node and connection ID. A server uses each ID once, so the
+// order is stable. A server that does not respond within two seconds is in Missing; its connections are unknown, not
+// zero. If the query names a node, only that server is queried. The list omits the services' own connections in account
+// BUS.
 func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error) {
-	now := s.hub.State()
+	state := s.core.State()
 	var user bus.UserKey
 	if q.User != "" {
 		var err error
-		if user, err = now.KeyOf(q.User); err != nil {
+		if user, err = state.KeyOf(q.User); err != nil {
 			return bus.ConnectionList{}, err
 		}
 	}
-	inside := func(bus.UserKey) bool { return true }
+	inRoom := func(bus.UserKey) bool { return true }
 	if q.Room != "" {
-		if _, _, ok := now.Room(q.Room); !ok {
+		if _, _, ok := state.Room(q.Room); !ok {
 			return bus.ConnectionList{}, NoRoom(q.Room)
 		}
-		inside = func(k bus.UserKey) bool {
-			m, _, ok := now.Membership(q.Room, k)
+		inRoom = func(k bus.UserKey) bool {
+			m, _, ok := state.Membership(q.Room, k)
 			return ok && m.Status == bus.Present
 		}
 	}
-	lists, err := s.hub.servers.list(ctx, user, q.Server)
+	lists, err := s.core.servers.listConnections(ctx, user, q.Server)
 	if err != nil {
 		return bus.ConnectionList{}, err
 	}
@@ -147,37 +146,38 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 	for _, l := range lists.Whole {
 		for _, c := range l.Rows {
 			k, err := bus.ParseUserKey(string(c.User))
-			if err != nil || q.User != "" && k != user || !inside(k) {
+			if err != nil || q.User != "" && k != user || !inRoom(k) {
 				continue
 			}
-			u, _, known := now.User(k)
+			u, _, known := state.User(k)
 			if !known && q.User == "" {
 				continue // a service, or an unknown user, whose connections the auth services close
 			}
 			t := c.Traffic()
 			out.Connections = append(out.Connections, bus.ConnectionInfo{
 				Server: l.Node, CID: c.CID, SignPub: k, NKey: k.NKey(), Handle: u.Handle, Suspended: c.Waits(),
-				Address: net.JoinHostPort(string(c.Host), strconv.Itoa(t.Port)), Since: c.Start.UTC(), LastActivity: t.LastActivity.UTC(),
-				Name: called(string(c.Name)), Lang: called(t.Lang), Version: called(t.Version), Subscriptions: t.Subs,
+				Address: net.JoinHostPort(string(c.Host),
+					strconv.Itoa(t.Port)), Since: c.Start.UTC(), LastActivity: t.LastActivity.UTC(),
+				Name: truncateClientText(string(c.Name)), Lang: truncateClientText(t.Lang), Version: truncateClientText(t.Version), Subscriptions: t.Subs,
 				InMsgs: t.InMsgs, OutMsgs: t.OutMsgs, InBytes: t.InBytes, OutBytes: t.OutBytes, PendingBytes: t.Pending,
 			})
 		}
 	}
-	lines := line.Query{Node: q.Server}
+	streamQuery := line.Query{Node: q.Server}
 	if q.User != "" {
-		lines.User = &user
+		streamQuery.User = &user
 	}
-	open, silent := s.hub.servers.lines(ctx, lines)
-	addLines(&out, open, silent, func(c *bus.ConnectionInfo) bool {
-		u, _, _ := now.User(c.SignPub)
+	open, missing := s.core.servers.queryPublishStreams(ctx, streamQuery)
+	addPublishStreams(&out, open, missing, func(c *bus.ConnectionInfo) bool {
+		u, _, _ := state.User(c.SignPub)
 		c.Handle = u.Handle
-		return inside(c.SignPub)
+		return inRoom(c.SignPub)
 	})
 	return out, nil
 }
 
-// called shortens a text that the client has chosen.
-func called(s string) string { return strings.ToValidUTF8(s[:min(len(s), 64)], "") }
+// truncateClientText limits a client-supplied string to 64 bytes of valid UTF-8.
+func truncateClientText(s string) string { return strings.ToValidUTF8(s[:min(len(s), 64)], "") }
 
 // ConnectionCursor returns the position of a connection in the list.
 func ConnectionCursor(c bus.ConnectionInfo) string { return fmt.Sprintf("%s/%d", c.Server, c.CID) }
@@ -198,53 +198,53 @@ func ParseConnectionCursor(s string) (after func(bus.ConnectionInfo) bool, err e
 // that number on the node. The user may reconnect at once. Kick waits for no lease,
 // because the user's access does not change.
 func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uint64) (Result, error) {
-	now := s.hub.State()
-	if err := s.caller.Allowed(s.hub.view); err != nil {
+	state := s.core.State()
+	if err := s.caller.Allowed(s.core.view); err != nil {
 		return Result{}, err
 	}
-	u, revision, ok := now.User(user)
+	u, revision, ok := state.User(user)
 	if !ok {
-		return Result{}, now.NoUser(user)
+		return Result{}, state.NoUser(user)
 	}
-	lists, err := s.hub.servers.list(ctx, user, node)
+	lists, err := s.core.servers.listConnections(ctx, user, node)
 	if err != nil {
 		return Result{}, err
 	}
 	res := Result{Revision: revision, Swept: &Swept{}}
-	s.hub.servers.close(ctx, &res, lists, func(c sys.Connection) bool {
+	s.core.servers.closeConnections(ctx, &res, lists, func(c sys.Connection) bool {
 		return string(c.User) == user.NKey() && (cid == 0 || c.CID == cid)
 	})
-	closed, silent := s.hub.servers.lines(ctx, line.Query{User: &user, Node: node, CID: cid, Close: true})
+	closed, missing := s.core.servers.queryPublishStreams(ctx, line.Query{User: &user, Node: node, CID: cid, Close: true})
 	res.Closed += len(closed)
-	for _, n := range silent {
+	for _, n := range missing {
 		if !slices.Contains(res.Swept.Missing, n) {
 			res.Swept.Missing = append(res.Swept.Missing, n)
 		}
 	}
-	res.What, res.Elapsed = fmt.Sprintf("closed %d of %s", res.Closed, u.Handle), s.hub.now().Sub(now.Now)
+	res.What, res.Elapsed = fmt.Sprintf("closed %d of %s", res.Closed, u.Handle), s.core.now().Sub(state.Now)
 	return res, nil
 }
 
-// close makes the servers close the connections for which must returns true. It adds
-// the closed ones to res, and the servers that did not confirm.
-func (s *servers) close(ctx context.Context, res *Result, lists sys.Lists, must func(sys.Connection) bool) {
-	kicking, cancel := context.WithTimeout(ctx, sweepPatience)
+// closeConnections closes the connections for which mustClose returns true. It adds their number to res, along with the
+// servers that did not confirm.
+func (s *serverClient) closeConnections(ctx context.Context, res *Result, lists sys.Lists, mustClose func(sys.Connection) bool) {
+	kickCtx, cancel := context.WithTimeout(ctx, sweepTimeout)
 	defer cancel()
-	var closing sync.WaitGroup
+	var wg sync.WaitGroup
 	var mu sync.Mutex
-	places := make(chan struct{}, kicksAtOnce)
+	semaphore := make(chan struct{}, maxConcurrentKicks)
 	w := res.Swept
 	w.Missing = append(w.Missing, lists.Missing...)
 	for _, l := range lists.Whole {
 		w.Answered = append(w.Answered, l.Node)
 		for _, c := range l.Rows {
-			if !must(c) {
+			if !mustClose(c) {
 				continue
 			}
-			places <- struct{}{}
-			closing.Go(func() {
-				defer func() { <-places }()
-				out := sys.Kick(kicking, s.conn, l.Server, c.CID)
+			semaphore <- struct{}{}
+			wg.Go(func() {
+				defer func() { <-semaphore }()
+				out := sys.Kick(kickCtx, s.conn, l.Server, c.CID)
 				s.log.Info("connection closed", "key", string(c.User), "server", l.Node, "client", c.CID, "result", out)
 				mu.Lock()
 				defer mu.Unlock()
@@ -257,7 +257,7 @@ func (s *servers) close(ctx context.Context, res *Result, lists sys.Lists, must 
 			})
 		}
 	}
-	closing.Wait()
+	wg.Wait()
 	w.Answered = slices.DeleteFunc(w.Answered, func(n string) bool { return slices.Contains(w.Missing, n) })
 	slices.Sort(w.Answered)
 	slices.Sort(w.Missing)

@@ -6,16 +6,17 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
 )
 
-// Returning lets a purged room keep what a restore stores in it. Nobody sees any of that
-// before Returned. Both may be repeated.
+// Returning begins the restore of a purged room, so that restored data are not purged again. The data stay invisible
+// until Returned. Both calls may be repeated.
 func Returning(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
-	if s.State().Level < 7 {
+	if s.State().Level < stream.Level7 {
 		return Result{}, bus.E(bus.Conflict, "room %s cannot get back what was purged until the upgrade of the cluster is finished", id).
 			WithHint("unibusctl cluster rollout finish")
 	}
-	return returns(ctx, s, id, func(r *bus.Room) error {
+	return updatePurgedRoom(ctx, s, id, func(r *bus.Room) error {
 		if !r.Purged {
 			return bus.E(bus.Conflict, "room %s is not purged", id)
 		}
@@ -28,7 +29,7 @@ func Returning(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 // read them again. The room stays archived. The error is Conflict if somebody has purged it
 // again since Returning.
 func Returned(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
-	return returns(ctx, s, id, func(r *bus.Room) error {
+	return updatePurgedRoom(ctx, s, id, func(r *bus.Room) error {
 		if r.Gone() {
 			return bus.E(bus.Conflict, "somebody has purged room %s again meanwhile", id)
 		}
@@ -39,18 +40,18 @@ func Returned(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 	})
 }
 
-func returns(ctx context.Context, s *Store, id bus.RoomID, edit func(*bus.Room) error) (Result, error) {
-	return s.retried(ctx, string(id), func(a *Attempt) (Result, error) {
-		was, rev, ok := a.State().Room(id)
+func updatePurgedRoom(ctx context.Context, s *Store, id bus.RoomID, edit func(*bus.Room) error) (Result, error) {
+	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
+		oldRoom, rev, ok := a.State().Room(id)
 		if !ok {
 			return Result{}, NoRoom(id)
 		}
-		r := was
+		r := oldRoom
 		if err := edit(&r); err != nil {
 			return Result{}, err
 		}
-		res, err := a.change(ctx, access.RoomKey(id), r, expectation{revision: rev})
-		res.Already, res.What = r == was, fmt.Sprintf("room %s gets back what was purged", id)
-		return res, raced(err)
+		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
+		res.Already, res.What = r == oldRoom, fmt.Sprintf("room %s gets back what was purged", id)
+		return res, retryOnConflict(err)
 	})
 }

@@ -17,23 +17,24 @@ import (
 const (
 	// memberShare is the part of a bucket that members may fill.
 	memberShare = 0.8
-	// measuredGood is the time for which a measurement is valid. Five newer ones are
+	// maxMeasurementAge is the time for which a measurement is valid. Five newer ones are
 	// due in that time, and an election may prevent some of them.
-	measuredGood = 30 * time.Second
+	maxMeasurementAge = 30 * time.Second
 	// recordOverhead is the largest number of bytes that a server adds to a record:
 	// its subject, the headers of a compare-and-set and of the writer, and the frame.
 	recordOverhead = 500
 )
 
-// mayFill decides whether a write may use space in a bucket. Admins, operators and
+// checkBucketQuota decides whether a write may use space in a bucket. Admins, operators and
 // services always may. A member may if the bucket is known to be filled to less than
 // memberShare. A member also may if the write ends access or finishes something.
-func mayFill(role bus.Role, ends bool, bucket string, filled float64, known bool) error {
+func checkBucketQuota(role bus.Role, exempt bool, bucket string, filled float64, known bool) error {
 	switch {
-	case role == bus.Admin || ends:
+	case role == bus.Admin || exempt:
 		return nil
 	case !known:
-		return bus.E(bus.Unavailable, "how full bucket %s is cannot be known now", bucket).WithHint("unibusctl cluster status")
+		return bus.E(bus.Unavailable, "how full bucket %s is cannot be known now", bucket).
+			WithHint("unibusctl cluster status")
 	case filled < memberShare:
 		return nil
 	}
@@ -41,17 +42,17 @@ func mayFill(role bus.Role, ends bool, bucket string, filled float64, known bool
 		WithHint("an admin raises its limit: nats --context unibus-ops stream edit %s --max-bytes SIZE", stream.Name(bucket))
 }
 
-// ends reports whether a record takes away access that the previous one gave, or
-// finishes something. Each record can do so only once, so repeated requests cannot
-// fill a bucket.
-func ends(was, is any) bool {
+// isQuotaExempt reports whether a record removes access that the previous one gave, or completes an operation. Each
+// record can do so only once, so repeated requests cannot fill a bucket.
+func isQuotaExempt(was, is any) bool {
 	switch is := is.(type) {
 	case bus.User:
-		was, known := was.(bus.User)
-		return known && (was.Status == bus.Active && is.Status != bus.Active || was.Becomes != "" && is.Becomes == "")
+		oldUser, known := was.(bus.User)
+		return known && (oldUser.Status == bus.Active && is.Status != bus.Active || oldUser.Becomes != "" && is.Becomes == "")
 	case bus.Room:
-		was, known := was.(bus.Room)
-		return known && (was.Status == bus.RoomActive && is.Status == bus.RoomArchived || !was.Purged && is.Purged || is.Hidden != was.Hidden)
+		oldRoom, known := was.(bus.Room)
+		return known && (oldRoom.Status == bus.RoomActive && is.Status == bus.RoomArchived ||
+			!oldRoom.Purged && is.Purged || is.Hidden != oldRoom.Hidden)
 	case bus.Membership:
 		was, known := was.(bus.Membership)
 		return known && (was.Status == bus.Present && (is.Status == bus.Removed || is.Role.Rank() < was.Role.Rank()) ||
@@ -69,29 +70,28 @@ func ends(was, is any) bool {
 // Finishes marks a record for which the caller has checked the space before.
 type Finishes interface{ Finishes() }
 
-// before returns the record that a new one replaces, from the View, or nil.
-func before(now access.State, record any) any {
+// previousRecord returns the record that a new one replaces, from the View, or nil.
+func previousRecord(state access.State, record any) any {
 	switch r := record.(type) {
 	case bus.User:
-		if u, _, ok := now.User(r.Key); ok {
+		if u, _, ok := state.User(r.Key); ok {
 			return u
 		}
 	case bus.Room:
-		if room, _, ok := now.Room(r.ID); ok {
+		if room, _, ok := state.Room(r.ID); ok {
 			return room
 		}
 	case bus.Membership:
-		if m, _, ok := now.Membership(r.Room, r.User); ok {
+		if m, _, ok := state.Membership(r.Room, r.User); ok {
 			return m
 		}
 	}
 	return nil
 }
 
-// fill calls mayFill for a number of records with size bytes in total. who is the
-// user who writes, or zero for a service or an operator. fill adds the records to the
-// last measurement.
-func (h *hub) fill(who bus.UserKey, bucket string, ends bool, records, size int) error {
+// chargeQuota checks the quota for a number of records with size bytes in total, and adds them to the last measurement.
+// who is the user who writes, or zero for a service or an operator.
+func (h *storeCore) chargeQuota(who bus.UserKey, bucket string, exempt bool, records, size int) error {
 	role := bus.Admin
 	if who != (bus.UserKey{}) {
 		u, _, _ := h.State().User(who)
@@ -99,19 +99,19 @@ func (h *hub) fill(who bus.UserKey, bucket string, ends bool, records, size int)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	m := h.filled[stream.Name(bucket)]
-	known := h.now().Sub(m.at) < measuredGood
-	if err := mayFill(role, ends, bucket, m.Filled(), known); err != nil {
+	m := h.bucketUsage[stream.Name(bucket)]
+	known := h.now().Sub(m.at) < maxMeasurementAge
+	if err := checkBucketQuota(role, exempt, bucket, m.Filled(), known); err != nil {
 		return err
 	}
 	m.Messages += uint64(records)                    //nolint:gosec // not negative
 	m.Bytes += uint64(size + records*recordOverhead) //nolint:gosec // not negative
-	h.filled[stream.Name(bucket)] = m
+	h.bucketUsage[stream.Name(bucket)] = m
 	return nil
 }
 
-// measured is a report with the time of its request.
-type measured struct {
+// usageSample is the health of a stream, with the time at which it was requested.
+type usageSample struct {
 	stream.Health
 	at time.Time
 }
@@ -119,11 +119,11 @@ type measured struct {
 // Measured gives the Store a measurement of the streams from the time at. After 30 s
 // without one, members cannot change anything.
 func (s *Store) Measured(at time.Time, reports []stream.Health) {
-	s.hub.mu.Lock()
-	defer s.hub.mu.Unlock()
+	s.core.mu.Lock()
+	defer s.core.mu.Unlock()
 	for _, h := range reports {
-		if h.Replicas != 0 { // it answered
-			s.hub.filled[h.Stream] = measured{h, at}
+		if h.Replicas != 0 { // the stream responded
+			s.core.bucketUsage[h.Stream] = usageSample{h, at}
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 // Members can fill a bucket up to its reserve. Admins, services, and changes that end
 // access are never refused for space.
-func TestMayFill(t *testing.T) {
+func TestBucketQuotaReservesSpaceForAdmins(t *testing.T) {
 	for _, c := range []struct {
 		what   string
 		role   bus.Role
@@ -29,7 +29,7 @@ func TestMayFill(t *testing.T) {
 		{"an admin", bus.Admin, false, 0.99, true, ""},
 		{"an admin, and nothing is known", bus.Admin, false, 0, false, ""},
 	} {
-		if err := mayFill(c.role, c.ends, stream.Rooms, c.filled, c.known); bus.CodeOf(err) != c.want {
+		if err := checkBucketQuota(c.role, c.ends, stream.Rooms, c.filled, c.known); bus.CodeOf(err) != c.want {
 			t.Errorf("%s: %v, want %q", c.what, err, c.want)
 		}
 	}
@@ -37,7 +37,7 @@ func TestMayFill(t *testing.T) {
 
 // Only a record that takes access away, or that completes something, may use the
 // reserve. The same record a second time may not.
-func TestEnds(t *testing.T) {
+func TestQuotaExemptRecords(t *testing.T) {
 	user := func(s, becomes bus.Status) bus.User { return bus.User{Status: s, Becomes: becomes} }
 	room := func(s bus.RoomStatus, purged bool) bus.Room { return bus.Room{Status: s, Purged: purged} }
 	member := func(s bus.MembershipStatus, r bus.RoomRole) bus.Membership { return bus.Membership{Status: s, Role: r} }
@@ -69,7 +69,7 @@ func TestEnds(t *testing.T) {
 		{"a handle that is free again", nil, Reservation{}, true},
 		{"something else", nil, struct{}{}, false},
 	} {
-		if got := ends(c.was, c.is); got != c.want {
+		if got := isQuotaExempt(c.was, c.is); got != c.want {
 			t.Errorf("%s: %v", c.what, got)
 		}
 	}
@@ -77,11 +77,11 @@ func TestEnds(t *testing.T) {
 
 // The writes of members count before the next measurement, so that one node alone
 // never fills the reserve. An old measurement does not count.
-func TestFillCountsItself(t *testing.T) {
+func TestQuotaCountsWritesBetweenMeasurements(t *testing.T) {
 	s, r, _ := newTestStore(t)
 	k := newKey(t)
 	r.put(k.Hex(), goodUser(k, "alice"))
-	fill := func() error { return s.hub.fill(k, stream.Rooms, false, 1, 1000-recordOverhead) }
+	fill := func() error { return s.core.chargeQuota(k, stream.Rooms, false, 1, 1000-recordOverhead) }
 	if err := fill(); bus.CodeOf(err) != bus.Unavailable {
 		t.Errorf("before a measurement: %v", err)
 	}
@@ -93,11 +93,11 @@ func TestFillCountsItself(t *testing.T) {
 	if written != 5 {
 		t.Errorf("%d records of 1,000 bytes fit into 5,000", written)
 	}
-	if err := s.hub.fill(bus.UserKey{}, stream.Rooms, false, 1, 1000); err != nil {
+	if err := s.core.chargeQuota(bus.UserKey{}, stream.Rooms, false, 1, 1000); err != nil {
 		t.Errorf("a service: %v", err)
 	}
 	s.Measured(r.T, []stream.Health{{Stream: stream.Name(stream.Rooms)}}) // no answer
-	r.T = r.T.Add(measuredGood + time.Second)
+	r.T = r.T.Add(maxMeasurementAge + time.Second)
 	if err := fill(); bus.CodeOf(err) != bus.Unavailable {
 		t.Errorf("by an old measurement: %v", err)
 	}

@@ -9,31 +9,36 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// No room may go before the user's record is written: many such tokens at once would each seem to be the first.
+// A token without a groups claim removes no membership before the user record is written. Otherwise each of many
+// concurrent such tokens would appear to be the first.
 func TestTokenWithoutClaimWritesTheUserFirst(t *testing.T) {
 	s, r, _ := newTestStore(t)
-	token := companyOf(t, s, r)
+	token := setUpSSO(t, s, r)
 	bob := newKey(t)
 	r.put(bob.Hex(), goodUser(bob, "bob"))
 	if _, err := SignIn(t.Context(), s, token("oncall"), bob, "", false); err != nil {
 		t.Fatal(err)
 	}
 	var keys []string
-	r.before = func(_ int, key string) error { keys = append(keys, key); return nil }
+	r.beforeWrite = func(_ int, key string) error { keys = append(keys, key); return nil }
 	omitted := token()
 	omitted.Groups = nil
 	_, err := SignIn(t.Context(), s, omitted, bob, "", false)
-	if bus.CodeOf(err) != bus.Forbidden || roleIn(s, bob) != "removed sso" || !slices.Equal(keys, []string{bob.Hex(), access.MemberKey("ops", bob)}) {
-		t.Errorf("bob is %s, %v, by writes of %v", roleIn(s, bob), err, keys)
+	if bus.CodeOf(err) != bus.Forbidden || membershipSummary(s, bob) != "removed sso" ||
+		!slices.Equal(keys, []string{bob.Hex(), access.MemberKey("ops", bob)}) {
+		t.Errorf("bob is %s, %v, by writes of %v", membershipSummary(s, bob), err, keys)
 	}
 }
 
 func TestSetSSOWithAnotherIssuer(t *testing.T) {
 	s, r, _ := newTestStore(t)
-	token := companyOf(t, s, r)
+	token := setUpSSO(t, s, r)
 	was, _ := access.SSO(s.State())
 	mal := goodUser(newKey(t), "mal")
-	mal.Status, mal.Account = bus.Revoked, &bus.Account{Issuer: was.Issuer, Client: was.Client, Subject: token().Subject, SignedInAt: r.T, SeenAt: r.T}
+	mal.Status, mal.Account = bus.Revoked, &bus.Account{
+		Issuer: was.Issuer, Client: was.Client, Subject: token().Subject,
+		SignedInAt: r.T, SeenAt: r.T,
+	}
 	r.put(mal.Key.Hex(), mal)
 
 	to := was.SSOSettings

@@ -13,32 +13,30 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// The servers let nobody delete a record, not even a thief of a service's key. A bucket that
-// keeps one revision of each key can still lose outdated ones: a last revision replaces the
-// record, and expires.
+// The servers let nobody delete a record, even with a service's key. In a bucket that keeps one revision of each key,
+// an outdated record can still be removed: a tombstone replaces it, and then expires.
 
 const (
-	// vanishWithin is how long the last revision stays. A node that is down meanwhile gets it
-	// later, and drops it then.
-	vanishWithin = 10 * time.Second
-	// vanishAtOnce is how many of them are written before the first is confirmed.
-	vanishAtOnce = 256
-	listWithin   = 10 * time.Second
+	// tombstoneTTL is how long a tombstone stays. A node that is down meanwhile receives it later, and drops it then.
+	tombstoneTTL = 10 * time.Second
+	// tombstoneBatchSize is how many tombstones are written before waiting for their acknowledgements.
+	tombstoneBatchSize = 256
+	listTimeout        = 10 * time.Second
 )
 
 // Keys returns the keys of a bucket that match a filter, sorted. It returns none as long as the
 // bucket keeps earlier revisions, because Vanish would bring them back.
 func Keys(ctx context.Context, s *Store, bucket, filter string) ([]string, error) {
-	ctx, cancel := context.WithTimeout(ctx, listWithin)
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	name := stream.Name(bucket)
-	of, err := s.hub.js.Stream(ctx, name)
-	if err == nil && of.CachedInfo().Config.MaxMsgsPerSubject != 1 {
+	str, err := s.core.js.Stream(ctx, name)
+	if err == nil && str.CachedInfo().Config.MaxMsgsPerSubject != 1 {
 		return nil, nil
 	}
 	var keys []string
 	if err == nil {
-		keys, err = stream.Subjects(ctx, s.hub.conn, name, stream.Subject(bucket, filter))
+		keys, err = stream.Subjects(ctx, s.core.conn, name, stream.Subject(bucket, filter))
 	}
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "the keys of bucket %s cannot be listed: %w", bucket, err)
@@ -49,22 +47,22 @@ func Keys(ctx context.Context, s *Store, bucket, filter string) ([]string, error
 	return keys, nil
 }
 
-// Vanish removes records that nobody needs, from a bucket that no View follows. keys is a
-// result of Keys. Gone tells their last revisions from records.
+// Vanish replaces records with tombstones, in a bucket that no View watches. keys is a result of Keys. Use Gone to
+// recognize a tombstone.
 func Vanish(ctx context.Context, s *Store, bucket string, keys []string) error {
-	for some := range slices.Chunk(keys, vanishAtOnce) {
-		var written []jetstream.PubAckFuture
-		for _, key := range some {
+	for batch := range slices.Chunk(keys, tombstoneBatchSize) {
+		var acks []jetstream.PubAckFuture
+		for _, key := range batch {
 			m := nats.NewMsg(stream.Subject(bucket, key))
 			m.Header.Set("KV-Operation", "PURGE")
-			m.Header.Set("Nats-TTL", vanishWithin.String())
-			f, err := s.hub.js.PublishMsgAsync(m, jetstream.WithExpectStream(stream.Name(bucket)))
+			m.Header.Set("Nats-TTL", tombstoneTTL.String())
+			f, err := s.core.js.PublishMsgAsync(m, jetstream.WithExpectStream(stream.Name(bucket)))
 			if err != nil {
 				return bus.E(bus.Unavailable, "outdated records of bucket %s stay: %w", bucket, err)
 			}
-			written = append(written, f)
+			acks = append(acks, f)
 		}
-		for _, f := range written {
+		for _, f := range acks {
 			var err error
 			select {
 			case <-f.Ok():
@@ -80,19 +78,18 @@ func Vanish(ctx context.Context, s *Store, bucket string, keys []string) error {
 	return nil
 }
 
-// Reappear stores a record as it was stored elsewhere, if Vanish has removed it here, or if its
-// key was never written.
+// Reappear stores a record copied from elsewhere, if Vanish has removed it here or its key was never written.
 func Reappear(ctx context.Context, s *Store, bucket string, r stream.Record) error {
-	last, err := s.hub.Last(ctx, bucket, r.Key)
+	last, err := s.core.Last(ctx, bucket, r.Key)
 	if err != nil || last != nil && !Gone(last) {
 		return err
 	}
-	var want expectation
+	var cond writeCondition
 	if last != nil {
-		want.revision = last.Sequence
+		cond.revision = last.Sequence
 	}
-	return add(ctx, s, bucket, r, want)
+	return addRecord(ctx, s, bucket, r, cond)
 }
 
-// Gone reports whether a message is the last revision of a record that Vanish has removed.
+// Gone reports whether a message is a tombstone that Vanish wrote.
 func Gone(m *stream.Message) bool { return m.Header.Get("KV-Operation") != "" }

@@ -1,0 +1,143 @@
+package change
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// AskForAccess records a user's request for temporary access to a room. It behaves the same whether or not the room
+// exists, and grants nothing: see AdmitMember with bus.MemberGrant.Asked.
+func AskForAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessRequest) (Result, error) {
+	if err := r.Validate(); err != nil {
+		return Result{}, err
+	}
+	res, err := s.updateUser(ctx, k, "asked", func(state access.State, u *bus.User) (bool, error) {
+		if err := requireLevel(state, stream.Level7, "requests for access need"); err != nil {
+			return false, err
+		}
+		if err := checkUserMutable(*u); err != nil {
+			return false, err
+		}
+		requests := slices.DeleteFunc(slices.Clone(u.Requests()), func(old bus.AccessRequest) bool {
+			return state.Now.Sub(old.At) >= bus.AccessRequestLasts
+		})
+		if r.At = access.MadeAt(state, k, ""); len(requests) > 0 {
+			last := requests[len(requests)-1]
+			if again := r; state.Now.Sub(last.At) < requestRetryWindow && !joinedRoomSince(state, k, last) && access.RequestStands(state, k, last) { // a retry after a lost response
+				if again.At = last.At; again == last {
+					return false, nil
+				}
+			}
+		}
+		if len(requests) >= bus.MaxAccessRequests {
+			return false, bus.E(bus.Conflict, "you have asked for access %d times within %.0f hours, which is the limit: again at %s",
+				len(requests), bus.AccessRequestLasts.Hours(), formatExpiry(new(requests[0].At.Add(bus.AccessRequestLasts))))
+		}
+		requests = append(requests, r)
+		u.Asks = &requests
+		return true, nil
+	})
+	res.What = fmt.Sprintf("asked to be %s of room %s for %s, once an owner agrees", r.Role, r.Room,
+		bus.BriefDuration(r.For()))
+	return res, err
+}
+
+// requestRetryWindow is how long an identical access request counts as a retry.
+const requestRetryWindow = 30 * time.Second
+
+// joinedRoomSince reports whether a user has joined another room since making a request. Membership of that room may
+// approve a request automatically, but only a later one.
+func joinedRoomSince(state access.State, k bus.UserKey, r bus.AccessRequest) bool {
+	a, _ := state.Access(k) // nil after an error
+	return a != nil && slices.ContainsFunc(a.Rooms, func(g access.Grant) bool {
+		m, _, _ := state.Membership(g.Room, k)
+		return g.Room != r.Room && m.AddedAt.After(r.At)
+	})
+}
+
+// RefuseAccess denies a user's request for access to a room. The user is not notified, because that would reveal that
+// the room exists.
+func RefuseAccess(ctx context.Context, s *Store, id bus.RoomID, k bus.UserKey) (Result, error) {
+	res, err := s.updateUser(ctx, k, "refused", func(_ access.State, u *bus.User) (changed bool, err error) {
+		requests := slices.Clone(u.Requests())
+		for i := range requests {
+			if r := &requests[i]; r.Room == id {
+				changed, r.Refused = changed || !r.Refused, true
+			}
+		}
+		if changed {
+			u.Asks = &requests
+		}
+		return changed, nil
+	})
+	res.What = fmt.Sprintf("%s waits no more for access to room %s", s.State().NameOf(k), id)
+	return res, err
+}
+
+// withGrantTo validates the GrantTo setting of a room, and records the caller as the user who is responsible for it.
+func withGrantTo(state access.State, c Caller, oldRoom, r bus.Room) (bus.Room, error) {
+	if valid, _, _ := access.GrantTo(state, oldRoom); valid == r.GrantTo && oldRoom.GrantTo == r.GrantTo &&
+		oldRoom.GrantToBy == c.Name {
+		return r, nil
+	}
+	if err := checkGrantTo(state, c, r.ID, r.GrantTo); err != nil {
+		return r, err
+	}
+	r.GrantToBy, r.GrantToAt = "", nil
+	if r.GrantTo != "" && state.Level >= stream.Level8 {
+		r.GrantToBy, r.GrantToAt = c.Name, new(access.MadeAt(state, c.Key, r.ID))
+	}
+	return r, nil
+}
+
+// checkGrantTo checks that the caller may let the members of the room trusted join the room id without approval. The
+// caller must be in trusted, so that the setting cannot be used to discover rooms. The setting does not expire, so the
+// caller's own right must be permanent.
+func checkGrantTo(state access.State, c Caller, id, trusted bus.RoomID) error {
+	if trusted == "" {
+		return nil
+	}
+	if err := requireLevel(state, stream.Level7, "a room that lets the members of another one in needs"); err != nil {
+		return err
+	}
+	if err := access.MayDelegate(state, c.Name, access.Delegation{Room: id, Control: true}); err != nil {
+		return err
+	}
+	u, _, _ := state.User(c.Key)
+	m, _, _ := state.Membership(trusted, c.Key)
+	if c.Key != (bus.UserKey{}) && u.Role != bus.Admin && m.Status != bus.Present {
+		return NoRoom(trusted)
+	}
+	if trusted == id {
+		return bus.E(bus.Invalid, "the members of room %s are in it already", id)
+	}
+	return requireActiveRoom(state, trusted)
+}
+
+// limitGrantToRequest limits a grant to what the user requested, and records the request in the new membership.
+func limitGrantToRequest(state access.State, by bus.UserKey, g *bus.MemberGrant, m *bus.Membership) error {
+	requested, through, at, err := access.AskedFor(state, m.Room, m.User, by)
+	if err != nil {
+		return err
+	}
+	if g.Role.Rank() > requested.Role.Rank() {
+		return bus.E(bus.Conflict, "%s has asked to be %s only", state.NameOf(m.User), requested.Role).
+			WithHint("unibusctl room requests %s", m.Room)
+	}
+	if g.ExpiresAt.After(*requested.ExpiresAt) {
+		g.ExpiresAt = requested.ExpiresAt
+	}
+	m.Answers, m.Through = &at, through
+	return nil
+}
+
+// outlastsGrant reports whether a membership has at least the role of a grant, and expires later.
+func outlastsGrant(m bus.Membership, g bus.MemberGrant) bool {
+	return m.Through == "" && m.Role.Rank() >= g.Role.Rank() && m.ExpiresAt != nil && m.ExpiresAt.After(*g.ExpiresAt)
+}

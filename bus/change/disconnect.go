@@ -1,0 +1,57 @@
+package change
+
+import (
+	"context"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/sys"
+)
+
+// This file closes connections after a change that removes access. Once no service decides on the old state,
+// connections from before the change may still be open. The auth services close them. The writer of the change then
+// checks every server, and closes any that remain.
+
+// maxSessionStartDelay is the longest time after a change at which a session that was authorized on the old state can
+// still start.
+const maxSessionStartDelay = lease.Longest + lease.ProofMargin
+
+// Swept is the result of checking all servers after a change that takes access away.
+type Swept struct {
+	Answered []string // nodes that listed their connections and have none left that must be closed
+	Missing  []string // nodes for which this is unknown
+}
+
+// closeStaleConnections completes a change that removes a right from the given users: it lists the connections on every
+// server, closes those that must end, and counts them. If err is not nil, it returns res and err unchanged.
+func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err error, users ...bus.UserKey) (Result, error) {
+	if err != nil {
+		return res, err
+	}
+	a.releaseCaller()
+	defer a.holdCaller()
+	only := bus.UserKey{}
+	if len(users) == 1 {
+		only = users[0]
+	}
+	lists, err := a.servers.listConnections(ctx, only, "")
+	if err != nil {
+		a.log.Warn("the list of nodes cannot be read, so old connections may be open", "err", err)
+		res.Swept = &Swept{Missing: []string{bus.UnknownNodes}}
+	} else {
+		res.Swept = &Swept{}
+		state := a.State()
+		a.servers.closeConnections(ctx, &res, lists, func(c sys.Connection) bool {
+			k, err := bus.ParseUserKey(string(c.User))
+			if err != nil || !slices.Contains(users, k) {
+				return false
+			}
+			is, _ := a.view.Access(k) // nil if the record cannot be read
+			return state.Exceeds(access.ReadSession(c.Tags, c.Start, c.Waits()).Late(maxSessionStartDelay), is)
+		})
+	}
+	res.Elapsed = a.now().Sub(res.started)
+	return res, nil
+}

@@ -1,0 +1,257 @@
+package change
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// This file decides who may have a handle. Users identify each other by handle, and a reviewed access file assigns
+// roles by handle. So a handle never passes from one person to another: its owner keeps it after a rename, a revoke or
+// a key rotation, and an open invite reserves it for the invited user.
+
+// Reservation names the owner of a handle. User is empty if the handle has no owner. It
+// may then be that of an open invite. A reservation grants nothing. Only the user's own
+// record does.
+type Reservation struct {
+	V      int        `json:"v"`
+	User   string     `json:"user"`
+	Handle bus.Handle `json:"handle"`
+}
+
+// DecodeReservation reads a record of the bucket of handles.
+func DecodeReservation(r stream.Record) (h Reservation, err error) {
+	if err = json.Unmarshal(r.Value, &h); err == nil && (h.V != 1 || string(h.Handle) != r.Key) {
+		err = errors.New("the record names another handle than the one it is stored under")
+	}
+	return h, err
+}
+
+// handleClaim has everything needed to decide whether a user may take a handle.
+type handleClaim struct {
+	handle  bus.Handle
+	key     bus.UserKey      // the key that wants the handle; zero for a new user whose key is not known yet
+	invited bool             // an admin chose the handle for this user in an invite
+	owners  []access.Person  // current and former owners of the handle
+	invites []bus.InviteInfo // open invites that name the handle, and used ones whose user is not registered yet
+}
+
+// check returns nil if the handle is available to the claiming key.
+func (n handleClaim) check() error {
+	for _, p := range n.owners {
+		switch {
+		case p.Had(n.key):
+		case p.Handle != n.handle:
+			return bus.E(bus.Conflict, "handle %s was that of %s, who can have it back, and nobody else", n.handle, p.Handle).
+				WithHint("unibusctl user show %s", p.Handle)
+		case p.Status == bus.Revoked:
+			return bus.E(bus.Conflict, "handle %s belongs to a revoked user and is not given to another key", n.handle).
+				WithHint("unibusctl user rotate %s --sign-pub KEY, if it is the same person with a new key", n.handle)
+		default:
+			return bus.E(bus.Conflict, "handle %s is taken by %s", n.handle, p.Key).
+				WithHint("unibusctl user show %s", n.handle)
+		}
+	}
+	if len(n.invites) == 0 || n.invited {
+		return nil
+	}
+	e := bus.E(bus.Conflict, "handle %s is reserved for whoever has the invite %s", n.handle, n.invites[0].ID)
+	return e.WithHint("choose another one; an admin can free it: unibusctl invite withdraw %s", n.invites[0].ID)
+}
+
+// reservedHandle is a reservation that a change has made and may have to undo. The zero value means none.
+type reservedHandle struct {
+	previous Reservation
+	revision uint64
+}
+
+// reserveHandle reserves a handle for a key by compare-and-set. invited reports that the user
+// has an invite that names the handle. It replaces a reservation whose user does not
+// exist, which an interrupted call has left.
+func (a *Attempt) reserveHandle(ctx context.Context, h bus.Handle, key bus.UserKey, invited bool) (reservedHandle, error) {
+	return a.writeReservation(ctx, handleClaim{handle: h, key: key, invited: invited}, key.Hex())
+}
+
+// reserveForInvites makes every later claim of the handle check the open invites. Call it after the invite is stored.
+// It changes the revision of the reservation, so a concurrent claim that checked earlier fails.
+func (a *Attempt) reserveForInvites(ctx context.Context, h bus.Handle) error {
+	_, err := a.writeReservation(ctx, handleClaim{handle: h, invited: true}, "")
+	return err
+}
+
+// writeReservation writes a reservation for user, if n allows it.
+func (a *Attempt) writeReservation(ctx context.Context, n handleClaim, user string) (reservedHandle, error) {
+	if err := checkHandleAvailable(a.State(), a.caller, &n); err != nil {
+		return reservedHandle{}, err
+	}
+	is, was := Reservation{V: 1, User: user, Handle: n.handle}, Reservation{V: 1, Handle: n.handle}
+	rev, err := a.write(ctx, stream.Handles, string(n.handle), is, writeCondition{}) // most handles are new
+	for try := 0; bus.CodeOf(err) == bus.Conflict && try < 2; try++ {
+		var old uint64
+		if was, old, err = a.readReservation(ctx, n.handle); err != nil {
+			return reservedHandle{}, err
+		}
+		if old == 0 { // another writer's reservation is not stored yet
+			return reservedHandle{}, fmt.Errorf("%w: %w", errRaced,
+				bus.E(bus.Unavailable, "handle %s is being reserved and cannot be read yet", n.handle).
+					WithHint("repeat the command"))
+		}
+		if err := a.checkReservation(ctx, n, was); err != nil {
+			return reservedHandle{}, err
+		}
+		if k, err := bus.ParseUserKey(was.User); err == nil && a.State().Person(k).Had(n.key) {
+			return reservedHandle{}, nil // the user owns it already, and keeps it if the change fails
+		}
+		rev, err = a.write(ctx, stream.Handles, string(n.handle), is, writeCondition{revision: old})
+	}
+	if bus.CodeOf(err) == bus.Conflict {
+		err = bus.E(bus.Conflict, "handle %s is being taken by somebody else", n.handle)
+	}
+	return reservedHandle{was, rev}, err
+}
+
+// checkHandleAvailable checks a handle against the users in the View.
+func checkHandleAvailable(state access.State, by Caller, n *handleClaim) error {
+	if err := bus.MayBear(n.handle, !by.isUser()); err != nil {
+		return err
+	}
+	if u, _, ok := state.UserByHandle(n.handle); ok {
+		n.owners = append(n.owners, state.Person(u.Key))
+	}
+	return n.check()
+}
+
+// checkReservation checks a handle against its reservation, and against the open invites.
+func (a *Attempt) checkReservation(ctx context.Context, n handleClaim, old Reservation) error {
+	if k, err := bus.ParseUserKey(old.User); err == nil {
+		state := a.State()
+		if state.Unreadable(k.Hex()) != nil {
+			return bus.E(bus.Conflict, "handle %s is taken", n.handle)
+		}
+		if _, _, known := state.User(k); known {
+			n.owners = append(n.owners, state.Person(k))
+			return n.check()
+		}
+	}
+	if n.invited {
+		return n.check()
+	}
+	return a.checkOpenInvites(ctx, n)
+}
+
+// checkChosenHandle checks a handle that a new user has chosen, before the invite is bound to their key. It always
+// checks the open invites, because invites from older releases have no reservation.
+func (a *Attempt) checkChosenHandle(ctx context.Context, h bus.Handle, k bus.UserKey) error {
+	n := handleClaim{handle: h, key: k}
+	err := checkHandleAvailable(a.State(), a.caller, &n)
+	if err != nil {
+		return err
+	}
+	old, _, err := a.readReservation(ctx, h)
+	if err != nil {
+		return err
+	}
+	return a.checkReservation(ctx, n, old)
+}
+
+// checkOpenInvites checks a handle against the open invites.
+func (a *Attempt) checkOpenInvites(ctx context.Context, n handleClaim) error {
+	all, err := a.invitesWithValidity(ctx)
+	if err != nil {
+		return err
+	}
+	for _, i := range all {
+		if i.Handle == n.handle && inviteReservesHandle(a.State(), i, n.key) {
+			n.invites = append(n.invites, i)
+		}
+	}
+	return n.check()
+}
+
+// inviteReservesHandle reports whether an invite still reserves its handle against a key. One
+// that was redeemed does until its expiry, because its user may not be registered yet.
+func inviteReservesHandle(state access.State, i bus.InviteInfo, k bus.UserKey) bool {
+	if !state.Now.Before(i.ExpiresAt) {
+		return false
+	}
+	if i.Status == bus.InviteUsed {
+		_, _, joined := state.User(*i.UsedBy)
+		return !joined && *i.UsedBy != k
+	}
+	return i.Status == bus.InviteOpen && i.Dead == ""
+}
+
+// FormerNames returns the handles that people had before, sorted. A plan needs them to
+// know which names are free.
+func (s *Store) FormerNames(ctx context.Context) ([]bus.FormerName, error) {
+	out := []bus.FormerName{}
+	rctx, cancel := withWriteTimeout(ctx)
+	defer cancel()
+	state := s.core.State()
+	for r, err := range s.core.listReservations(rctx) {
+		if err != nil {
+			return out, err
+		}
+		if k, err := bus.ParseUserKey(r.User); err == nil {
+			if p := state.Person(k); p.Handle != "" && p.Handle != r.Handle {
+				out = append(out, bus.FormerName{Handle: r.Handle, User: p.Key, Now: p.Handle})
+			}
+		}
+	}
+	slices.SortFunc(out, func(a, b bus.FormerName) int { return cmp.Compare(a.Handle, b.Handle) })
+	return out, nil
+}
+
+// listReservations yields all reservations that can be read. An error is Unavailable, and the
+// last value.
+func (h *storeCore) listReservations(ctx context.Context) iter.Seq2[Reservation, error] {
+	return func(yield func(Reservation, error) bool) {
+		for m, err := range h.latestRecords(ctx, stream.Handles) {
+			if err != nil {
+				yield(Reservation{}, bus.E(bus.Unavailable, "read the handles: %w", err))
+				return
+			}
+			if r, err := DecodeReservation(m.Record(stream.Subject(stream.Handles, ""))); err == nil && !yield(r, nil) {
+				return
+			}
+		}
+	}
+}
+
+// readReservation reads the stored reservation. The revision is 0 if there is none. The
+// answer may be stale, because the next compare-and-set expects the revision that is
+// read here.
+func (a *Attempt) readReservation(ctx context.Context, h bus.Handle) (Reservation, uint64, error) {
+	m, err := a.Last(ctx, stream.Handles, string(h))
+	if err != nil {
+		return Reservation{}, 0, bus.E(bus.Unavailable, "no quorum: read of handle %s: %w", h, err)
+	}
+	if m == nil {
+		return Reservation{}, 0, nil
+	}
+	var r Reservation
+	if err := json.Unmarshal(m.Data, &r); err != nil || r.V != 1 {
+		return Reservation{}, 0, bus.E(bus.Internal, "the reservation of handle %s cannot be read", h)
+	}
+	return r, m.Sequence, nil
+}
+
+// releaseHandle undoes a reservation after its change was refused. If it fails, the next call for
+// this handle replaces the reservation without a user.
+func (a *Attempt) releaseHandle(ctx context.Context, c reservedHandle) {
+	if c.revision == 0 {
+		return
+	}
+	if _, err := a.write(ctx, stream.Handles, string(c.previous.Handle), c.previous,
+		writeCondition{revision: c.revision}); err != nil {
+		a.log.Warn("a lost race left a handle reserved", "handle", c.previous.Handle, "err", err)
+	}
+}

@@ -1,0 +1,121 @@
+package change
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// inviterAsCaller returns the Caller on whose behalf an invite is redeemed: its creator. The
+// creator must be an active admin until the last write, so the Store checks that
+// before each write and holds the creator. A revoke of the creator therefore returns
+// only when none of their invites can admit anybody any more.
+func (s *Store) inviterAsCaller(i invite) Caller {
+	c := Caller{Name: i.CreatedBy, Key: s.caller.Key}
+	if k, err := bus.ParseUserKey(i.CreatedBy); err == nil {
+		c.Key = k
+	}
+	c.Check = func(state access.State) error {
+		if err := checkInviteCreator(state, i); err != nil || s.caller.Check == nil {
+			return err
+		}
+		return s.caller.Check(state)
+	}
+	return c
+}
+
+// RedeemInvite registers key with the rights of the invite. It first binds the invite
+// to this key, which grants nothing and excludes all other keys. Then it writes the
+// user and the memberships, like AddUser and SetMember. After an interruption the
+// same key finishes with the same call, even with another handle.
+func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey, handle bus.Handle) (Result, error) {
+	if err := s.core.ensureCurrent(ctx); err != nil {
+		return Result{}, err
+	}
+	i, rev, err := s.core.loadRedeemableInvite(ctx, token, key)
+	if err != nil {
+		return Result{}, err
+	}
+	a := s.newAttempt()
+	defer a.End()
+	switch {
+	case i.Handle != "" && handle != "" && handle != i.Handle:
+		return Result{}, bus.E(bus.Conflict, "this invite is for the handle %s", i.Handle).
+			WithHint("the same command without --handle")
+	case i.Handle != "":
+		if handle = i.Handle; i.Status == bus.InviteOpen { // an earlier release may have given the name away
+			if err := checkHandleAvailable(a.State(), Caller{Name: i.CreatedBy},
+				&handleClaim{handle: handle, key: key, invited: true}); err != nil {
+				return Result{}, err
+			}
+		}
+	case handle == "":
+		return Result{}, bus.E(bus.Invalid, "this invite leaves the handle to you: choose one").
+			WithHint("the same command with --handle NAME")
+	default: // checked before the invite is bound; the rules for new users apply, even if an admin made the invite
+		if err := cmp.Or(bus.MayBear(handle, false), a.checkChosenHandle(ctx, handle, key)); err != nil {
+			if e := new(bus.Error); bus.CodeOf(err) == bus.Conflict && errors.As(err, &e) {
+				return Result{}, e.WithHint("the same command with another --handle")
+			}
+			return Result{}, err
+		}
+	}
+	if i.Status == bus.InviteOpen {
+		if err := requireUnregistered(a.State(), key); err != nil {
+			return Result{}, err
+		}
+		now := a.timestamp()
+		i.Status, i.UsedBy, i.UsedAt = bus.InviteUsed, &key, &now
+		if _, err := a.write(ctx, stream.Invites, i.ID, i, writeCondition{revision: rev}); err != nil {
+			if bus.CodeOf(err) == bus.Conflict {
+				return Result{}, invalidInviteError("somebody else was faster")
+			}
+			return Result{}, err
+		}
+	}
+	a.End()
+	s = s.As(s.inviterAsCaller(i)) // from here on the Store checks the inviter
+	res, err := s.registerInvitedUser(ctx, i, key, handle)
+	if err != nil {
+		return res, err
+	}
+	for _, r := range i.Rooms {
+		// Skip a room in which the user has been already. A repeated call must not
+		// undo a removal or a departure.
+		if _, _, ok := s.core.State().Membership(r.Room, key); ok {
+			continue
+		}
+		_, err := s.SetMember(ctx, r.Room, key, r.Role)
+		if code := bus.CodeOf(err); code == bus.Conflict || code == bus.NotFound { // the room was archived meanwhile
+			s.core.log.Warn("an invite led into a room that is closed", "invite", i.ID, "room", r.Room, "err", err)
+			continue
+		}
+		if err != nil {
+			return res, err
+		}
+	}
+	return res, nil
+}
+
+// registerInvitedUser registers the user of an invite, or confirms the registration again on a retry.
+func (s *Store) registerInvitedUser(ctx context.Context, i invite, key bus.UserKey, handle bus.Handle) (Result, error) {
+	u, _, known := s.core.State().User(key)
+	if !known {
+		return s.addUser(ctx, key, handle, i.Handle == handle, i.Role, func(now time.Time) *time.Time {
+			if i.Access == 0 {
+				return i.Until
+			}
+			end := now.Add(time.Duration(i.Access) * time.Second)
+			return &end
+		})
+	}
+	if u.Status != bus.Active {
+		return Result{}, invalidInviteError("the user is " + string(u.Status))
+	}
+	return s.updateUser(ctx, key, "registered", func(access.State, *bus.User) (bool, error) { return false, nil })
+}

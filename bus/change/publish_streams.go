@@ -1,0 +1,60 @@
+package change
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/line"
+	"unibus.internal/bus/stream"
+)
+
+// recorderQueryTimeout is how long a connection listing waits for the recorders, which respond from memory.
+const recorderQueryTimeout = time.Second
+
+// publishStreamLevel is the lowest storage level whose services support publish streams.
+const publishStreamLevel = stream.Level7
+
+// recorderNodes returns the nodes whose recorders support publish streams.
+func recorderNodes(holders []lease.Holder) (nodes []string) {
+	for _, h := range holders {
+		if h.Service == "membership" && h.Knows() >= publishStreamLevel && !slices.Contains(nodes, h.Node) {
+			nodes = append(nodes, h.Node)
+		}
+	}
+	return nodes
+}
+
+// queryPublishStreams lists or closes the publish streams of users on all recorders. missing names the nodes that did
+// not respond.
+func (s *serverClient) queryPublishStreams(ctx context.Context, q line.Query) (open []bus.ConnectionInfo, missing []string) {
+	if s.holders == nil {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, recorderQueryTimeout)
+	defer cancel()
+	return line.Ask(ctx, s.conn, recorderNodes(s.holders()), q)
+}
+
+// addPublishStreams merges publish streams into a list of connections.
+func addPublishStreams(
+	list *bus.ConnectionList, streams []bus.ConnectionInfo, missing []string, include func(*bus.ConnectionInfo) bool,
+) {
+	for _, c := range streams {
+		if include(&c) {
+			list.Connections = append(list.Connections, c)
+		}
+	}
+	for _, node := range missing {
+		if !slices.Contains(list.Missing, node) {
+			list.Missing = append(list.Missing, node)
+		}
+	}
+	slices.Sort(list.Missing)
+	slices.SortFunc(list.Connections, func(a, b bus.ConnectionInfo) int {
+		return cmp.Or(cmp.Compare(a.Server, b.Server), cmp.Compare(a.CID, b.CID))
+	})
+}

@@ -1,0 +1,318 @@
+package change
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"sync"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// This file writes the changes that single sign-on (OIDC) causes. Package access makes the decisions.
+//
+// The key of the SSO settings matches the same filter as the user keys. So every write of a user expects that the
+// settings are unchanged, and a change of the settings waits for every in-flight decision. Once new settings are
+// confirmed, no sign-in is accepted under the old ones.
+
+const (
+	// maxConcurrentReconciles is how many users are reconciled with new SSO settings at the same time.
+	maxConcurrentReconciles = 8
+	// ssoLevel is the first storage level that supports single sign-on.
+	ssoLevel = stream.Level7
+)
+
+// ssoWriter makes changes as a service, not as the user: access must be refreshed even when members have used up their
+// share of the bucket.
+type ssoWriter struct{ store *Store }
+
+func newSSOWriter(s *Store) ssoWriter {
+	// a non-nil Check requires a valid lease
+	return ssoWriter{s.As(Caller{Name: bus.BySSO, Check: func(access.State) error { return nil }})}
+}
+
+// SignIn registers the user whom an OIDC token identifies, or refreshes their access. handle may be empty. replace
+// revokes the key that the user has on another machine.
+//
+// It first removes the rights that the user's groups no longer grant, then writes the user record, and then adds new
+// rights. After an interruption, a call with the same token resumes.
+func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle bus.Handle, replace bool) (Result, error) {
+	a := newSSOWriter(s)
+	s = a.store
+	if err := s.core.ensureCurrent(ctx); err != nil {
+		return Result{}, err
+	}
+	admission, err := access.Admit(s.core.State(), t, k, replace)
+	replacedKey := admission.Replaces
+	if err == nil && admission.Replaces != (bus.UserKey{}) {
+		if _, err := s.RotateUser(ctx, admission.Replaces, k); err != nil {
+			return Result{}, err
+		}
+		admission, err = access.Admit(s.core.State(), t, k, false)
+	}
+	if err != nil {
+		return Result{}, err
+	}
+	if admission.New {
+		return a.registerUser(ctx, t, k, cmp.Or(handle, bus.HandleFrom(t.Name)))
+	}
+	// Whether a token without a groups claim removes memberships depends on the other users. Only the write of the user
+	// record serializes that decision, so for such a token the user record is written first.
+	if t.Groups != nil {
+		if err := a.reconcileRooms(ctx, k, admission.User.Account, true); err != nil {
+			return Result{}, err
+		}
+	}
+	var missingGroupErr error
+	groupsChanged := false
+	res, err := s.updateUser(ctx, k, "signed_in", func(state access.State, u *bus.User) (bool, error) {
+		latest, err := access.Admit(state, t, k, false)
+		if err == nil && (latest.New || latest.Replaces != (bus.UserKey{})) {
+			err = checkUserMutable(*u)
+		}
+		if err != nil {
+			return false, err
+		}
+		changed := !reflect.DeepEqual(*u, latest.User)
+		groupsChanged = groupsChanged || u.Account == nil || !slices.Equal(u.Account.Groups, latest.User.Account.Groups)
+		*u, missingGroupErr = latest.User, latest.Lacks
+		return changed, nil
+	})
+	if err == nil && groupsChanged { // an older token may have just added a membership
+		err = s.core.barrier(ctx)
+	}
+	if err == nil {
+		err = a.reconcileRooms(ctx, k, nil, true)
+	}
+	res.Ended = replacedKey
+	if err = cmp.Or(err, missingGroupErr); err != nil {
+		return res, err
+	}
+	return res, a.reconcileRooms(ctx, k, nil, false)
+}
+
+// registerUser registers the key of a user who signs in for the first time.
+func (c ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserKey, handle bus.Handle) (Result, error) {
+	if handle == "" {
+		return Result{}, bus.E(bus.Invalid, "your account has no name that can be a handle: choose one").
+			WithHint("unibusctl join ... --handle NAME")
+	}
+	a := c.store.newAttempt()
+	handleErr := cmp.Or(bus.MayBear(handle, false), a.checkChosenHandle(ctx, handle, k)) // the handle rules for users, not for services
+	a.End()
+	if bus.CodeOf(handleErr) == bus.Conflict {
+		e := bus.E(bus.Conflict, "handle %s is taken", handle).
+			WithHint("unibusctl join ... --handle %s-b", handle[:min(len(handle), 30)])
+		e.Err = handleErr
+		return Result{}, e
+	}
+	if handleErr != nil {
+		return Result{}, handleErr
+	}
+	res, err := c.store.register(ctx, func(a *Attempt) (bus.User, error) {
+		in, err := access.Admit(a.State(), t, k, false)
+		u := a.newUser(k, handle, bus.Member)
+		u.Account, u.ExpiresAt = in.User.Account, in.User.ExpiresAt
+		return u, err
+	}, k, handle, false)
+	if err != nil {
+		return res, err
+	}
+	res.What = fmt.Sprintf("registered %s as %s, %s", k, handle, bus.Member)
+	return res, c.reconcileRooms(ctx, k, nil, false)
+}
+
+// reconcileRooms updates the memberships that an account's groups have created, and adds missing ones. If reduce is
+// set, it handles only the memberships that lose a right. pending is the account as it is about to be stored, or nil
+// for the stored one. Each removal closes connections, which is slow, so the rooms are handled concurrently.
+func (c ssoWriter) reconcileRooms(ctx context.Context, k bus.UserKey, pending *bus.Account, reduce bool) error {
+	state := c.store.core.State()
+	rooms := access.GroupRooms(state, withAccount(state, k, pending), reduce)
+	failed := make([]error, len(rooms))
+	var wg sync.WaitGroup
+	for i, m := range rooms {
+		wg.Go(func() { failed[i] = c.reconcileRoom(ctx, k, pending, m.Room, reduce) })
+	}
+	wg.Wait()
+	return cmp.Or(failed...)
+}
+
+func withAccount(state access.State, k bus.UserKey, pending *bus.Account) bus.User {
+	u, _, _ := state.User(k)
+	if pending != nil {
+		u.Account = pending
+	}
+	return u
+}
+
+func (c ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bus.Account, id bus.RoomID, reduce bool) error {
+	_, err := c.store.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
+		_, cond := a.beginMembershipWrite(ctx, id, k)
+		release := a.view.Hold(k) // a newer token that removes the group waits for this decision
+		defer release()
+		state := a.State()
+		u := withAccount(state, k, pending)
+		_, ssoRevision := access.SSO(state)
+		a.caller.Check = func(state access.State) error {
+			if _, revision := access.SSO(state); revision != ssoRevision {
+				return bus.E(bus.Conflict, "the provider of accounts was changed at the same moment")
+			}
+			return nil
+		}
+		due := access.GroupRooms(state, u, reduce)
+		i := slices.IndexFunc(due, func(m bus.Membership) bool { return m.Room == id })
+		if i < 0 {
+			return Result{}, nil
+		}
+		if m, _, _ := state.Membership(id, k); m.Status != bus.Present {
+			if err := checkRoomLimit(state, k); err != nil {
+				a.log.Warn("the groups of an account open too many rooms", "user", u.Handle, "room", id, "err", err)
+				return Result{}, nil
+			}
+		}
+		res, err := a.putMembership(ctx, due[i], cond, release)
+		if !reduce {
+			return res, err
+		}
+		return a.closeStaleConnections(ctx, res, err, k)
+	})
+	return err
+}
+
+// SetSSO changes the single sign-on settings, and returns once they are applied to every user with an SSO account.
+// After an interruption, the same call resumes.
+func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
+	if err := to.Validate(); err != nil {
+		return Result{}, err
+	}
+	if to.Groups == nil {
+		to.Groups = []bus.SSOGroup{}
+	}
+	res, err := s.withRetry(ctx, access.SSOKey, func(a *Attempt) (Result, error) {
+		state, cond := a.beginUserWrite(ctx)
+		if state.Level < ssoLevel {
+			return Result{}, bus.E(bus.Conflict,
+				"a service of an earlier release may run, and would not know company accounts").WithHint("unibusctl cluster rollout finish")
+		}
+		if len(state.Users()) == 0 { // Bootstrap requires that no record exists yet
+			return Result{}, bus.E(bus.Conflict, "this cluster has no admin yet").
+				WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
+		}
+		for _, g := range to.Groups {
+			for _, r := range g.Rooms {
+				if room, _, _ := state.Room(r.Room); room.Encrypted {
+					return Result{}, bus.E(bus.Conflict,
+						"room %s is encrypted: its owners admit people, and no group does", r.Room)
+				}
+				if err := requireActiveRoom(state, r.Room); err != nil {
+					return Result{}, err
+				}
+			}
+		}
+		current, _ := access.SSO(state)
+		to := withPreviousProviders(to, current.SSOSettings)
+		if to.Previous != nil {
+			if err := requireLevel(state, stream.Level8, "a list of previous providers needs"); err != nil {
+				return Result{}, err
+			}
+		}
+		if err := access.MayChangeProvider(state, to); err != nil {
+			return Result{}, err
+		}
+		record := bus.SSO{V: bus.SSOVersion, SSOSettings: to, ChangedAt: a.timestamp(), ChangedBy: a.caller.Name}
+		already := reflect.DeepEqual(current.SSOSettings, to)
+		if !already && to.Issuer != "" { // the provider grants access that does not expire
+			if err := access.MayDelegate(state, a.caller.Name, access.Delegation{}); err != nil {
+				return Result{}, err
+			}
+		}
+		if already && current.V != 0 {
+			record = current
+		}
+		res, err := a.writeAndConfirm(ctx, access.SSOKey, record, cond)
+		res.Already, res.What = already, "changed the provider of accounts"
+		if already {
+			res.What = "already_so: the provider of accounts"
+		}
+		return res, retryOnConflict(err)
+	})
+	if err != nil {
+		return res, err
+	}
+	if err := s.core.barrier(ctx); err != nil { // a sign-in under the old settings may have just been written
+		return res, wrapPartialSSOError(err)
+	}
+	return res, wrapPartialSSOError(newSSOWriter(s).reconcileUsers(ctx))
+}
+
+// withPreviousProviders returns the new settings with the stored list of previous providers, so that a client that does
+// not know the list cannot erase it.
+func withPreviousProviders(to, was bus.SSOSettings) bus.SSOSettings {
+	if to.Previous == nil && to.Issuer == was.Issuer && to.Client == was.Client {
+		to.Previous = was.Previous
+	}
+	if len(to.Previous) == 0 || to.Issuer == "" {
+		to.Previous = nil
+	}
+	return to
+}
+
+// wrapPartialSSOError wraps an error that occurred after new SSO settings were stored, but before they were applied to
+// all users.
+func wrapPartialSSOError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return bus.E(bus.Unavailable, "the provider of accounts is changed, and not everybody's access is yet: %w", err).
+		WithHint("repeat the command")
+}
+
+// reconcileUsers applies the SSO settings to every user with an SSO account.
+func (c ssoWriter) reconcileUsers(ctx context.Context) error {
+	users := make(chan bus.User)
+	var mu sync.Mutex
+	var failed error
+	var wg sync.WaitGroup
+	for range maxConcurrentReconciles {
+		wg.Go(func() {
+			for u := range users {
+				if err := c.reconcileUser(ctx, u); err != nil {
+					mu.Lock()
+					failed = cmp.Or(failed, err)
+					mu.Unlock()
+				}
+			}
+		})
+	}
+	for _, u := range c.store.core.State().Users() {
+		if u.Account != nil && u.RotatedTo == nil {
+			users <- u.User
+		}
+	}
+	close(users)
+	wg.Wait()
+	return failed
+}
+
+func (c ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
+	// A revoked user loses rooms too, because an admin can give them a new key.
+	if err := c.reconcileRooms(ctx, u.Key, nil, true); err != nil || u.Status == bus.Revoked {
+		return err
+	}
+	if newUser := access.Settled(c.store.core.State(), u); !sameTime(newUser.ExpiresAt, u.ExpiresAt) {
+		_, err := c.store.updateUser(ctx, u.Key, "settled", func(state access.State, u *bus.User) (bool, error) {
+			newUser := access.Settled(state, *u)
+			changed := !sameTime(newUser.ExpiresAt, u.ExpiresAt)
+			*u = newUser
+			return changed, nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return c.reconcileRooms(ctx, u.Key, nil, false)
+}
