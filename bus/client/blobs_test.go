@@ -10,14 +10,14 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// changing is a file that somebody changes after it was read once.
-type changing struct {
+// changingFile is a file that somebody changes after it was read once.
+type changingFile struct {
 	*strings.Reader
 	then  string
 	reads int
 }
 
-func (c *changing) Seek(offset int64, whence int) (int64, error) {
+func (c *changingFile) Seek(offset int64, whence int) (int64, error) {
 	if c.reads++; c.reads == 2 {
 		c.Reset(c.then)
 	}
@@ -26,8 +26,8 @@ func (c *changing) Seek(offset int64, whence int) (int64, error) {
 
 // A log that grows during its upload must be stored as it was when the upload began. If
 // it becomes shorter, the error must name that, and no other node is tried.
-func TestFilesChangeDuringAnUpload(t *testing.T) {
-	_, alice, _, _ := company(t)
+func TestPutBlobWhenFileChanges(t *testing.T) {
+	_, alice, _, _ := newEncryptedRoom(t)
 	api, o := alice.keys.cfg.API, BlobOptions{Keys: alice.keys, Progress: func(done, total int64) {
 		if done > total {
 			t.Errorf("%d bytes of %d are sent", done, total)
@@ -36,45 +36,46 @@ func TestFilesChangeDuringAnUpload(t *testing.T) {
 	for _, room := range []bus.RoomID{"open", "ops"} {
 		for _, size := range []int{1, seal.FileChunk} {
 			was := strings.Repeat("x", size)
-			_, err := api.PutBlob(t.Context(), room, "log", &changing{Reader: strings.NewReader(was), then: was + strings.Repeat("y", seal.FileChunk)}, o)
-			fine(t, err)
+			_, err := api.PutBlob(t.Context(), room, "log",
+				&changingFile{Reader: strings.NewReader(was), then: was + strings.Repeat("y", seal.FileChunk)}, o)
+			requireNoError(t, err)
 			var out bytes.Buffer
 			_, err = api.GetBlob(t.Context(), room, "log", &out, o)
-			fine(t, err)
+			requireNoError(t, err)
 			if out.String() != was {
 				t.Errorf("%d bytes of %d are stored in room %s", out.Len(), size, room)
 			}
-			_, err = api.PutBlob(t.Context(), room, "log", &changing{Reader: strings.NewReader(was), then: was[1:]}, o)
-			refused(t, err, bus.Invalid, "shorter")
-			_, err = api.PutBlob(t.Context(), room, "log", &changing{Reader: strings.NewReader(was), then: "y" + was[1:]}, o)
-			refused(t, err, bus.Invalid, "changes while it is read")
+			_, err = api.PutBlob(t.Context(), room, "log", &changingFile{Reader: strings.NewReader(was), then: was[1:]}, o)
+			requireError(t, err, bus.Invalid, "shorter")
+			_, err = api.PutBlob(t.Context(), room, "log", &changingFile{Reader: strings.NewReader(was), then: "y" + was[1:]}, o)
+			requireError(t, err, bus.Invalid, "changes while it is read")
 		}
 	}
 }
 
-// A new member must learn how to get the key of a file from before their time. That is no
-// alert, but a file of an epoch that does not exist is one.
-func TestFilesFromBeforeAMember(t *testing.T) {
-	v, alice, _, carol := company(t)
+// A new member gets a hint on how to obtain the key of an older file. That raises no alert, but a file
+// with a nonexistent epoch does.
+func TestGetBlobFromBeforeMembership(t *testing.T) {
+	v, alice, _, carol := newEncryptedRoom(t)
 	_, err := alice.keys.cfg.API.PutBlob(t.Context(), "ops", "plan", strings.NewReader("x"), BlobOptions{Keys: alice.keys})
-	fine(t, err)
+	requireNoError(t, err)
 	dave := v.user(t, "dave")
 	_, _, err = carol.keys.AddMember(t.Context(), "ops", "dave", bus.Reader)
-	fine(t, err)
+	requireNoError(t, err)
 	get := func() error {
 		_, err := dave.keys.cfg.API.GetBlob(t.Context(), "ops", "plan", io.Discard, BlobOptions{Keys: dave.keys})
 		return err
 	}
-	refused(t, get(), bus.NotFound, "no key")
-	if n := dave.alarms(); n != 0 {
+	requireError(t, get(), bus.NotFound, "no key")
+	if n := dave.alertCount(); n != 0 {
 		t.Errorf("%d alerts: %+v", n, dave.alerts)
 	}
 	_, err = carol.keys.Grant(t.Context(), "ops", dave.Key(), 1)
-	fine(t, err)
-	fine(t, get())
+	requireNoError(t, err)
+	requireNoError(t, get())
 	v.set(func() { v.files["rooms/ops/blobs/plan"][1] = 1 }) // the first byte of the epoch
-	refused(t, get(), bus.Forbidden, "no key")
-	if n := dave.alarms(); n != 1 {
+	requireError(t, get(), bus.Forbidden, "no key")
+	if n := dave.alertCount(); n != 1 {
 		t.Errorf("%d alerts about an epoch that does not exist", n)
 	}
 }

@@ -51,26 +51,26 @@ func newIdentity(t testing.TB) *sig.Identity {
 	return id
 }
 
-// fake is one node: a TLS server that checks signatures and nonces like a service, and
+// fakeNode is one node: a TLS server that checks signatures and nonces like a service, and
 // then answers as the test wants. Tests with real services cover the routes
 // themselves.
-type fake struct {
+type fakeNode struct {
 	*httptest.Server
-	ahead  time.Duration // how far its clock is ahead
-	asked  atomic.Int64  // requests with a valid signature
-	burnt  atomic.Int64  // requests whose nonce was used before
-	run    atomic.Value  // names the process; it refuses requests for others
-	bound  atomic.Int64  // requests for this process alone
-	others atomic.Int64  // requests for another one
-	nonces sync.Map
-	last   sync.Map // "body", "if-match" and "target" of the newest request
+	clockOffset         time.Duration // how far its clock is ahead
+	requests            atomic.Int64  // requests with a valid signature
+	reusedNonces        atomic.Int64  // requests whose nonce was used before
+	instanceID          atomic.Value  // names the process; it refuses requests for others
+	boundRequests       atomic.Int64  // requests for this process alone
+	misdirectedRequests atomic.Int64  // requests for another one
+	nonces              sync.Map
+	last                sync.Map // "body", "if-match" and "target" of the newest request
 }
 
-func newFake(t testing.TB, answer http.HandlerFunc) *fake {
+func newFakeNode(t testing.TB, answer http.HandlerFunc) *fakeNode {
 	t.Helper()
-	f := &fake{}
+	f := &fakeNode{}
 	f.Server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		now := time.Now().Add(f.ahead)
+		now := time.Now().Add(f.clockOffset)
 		w.Header().Set("Date", now.UTC().Format(http.TimeFormat))
 		body, err := io.ReadAll(r.Body)
 		if err != nil {
@@ -79,14 +79,14 @@ func newFake(t testing.TB, answer http.HandlerFunc) *fake {
 		v, err := sig.Verify(r, body, []string{r.Host}, now)
 		if err == nil {
 			if _, used := f.nonces.LoadOrStore(v.Nonce, true); used {
-				f.burnt.Add(1)
+				f.reusedNonces.Add(1)
 				err = sig.ErrSkew // any error will do: a nonce is valid once
 			}
 		}
-		run, _ := f.run.Load().(string)
+		run, _ := f.instanceID.Load().(string)
 		if err == nil && v.Run != "" {
-			if f.bound.Add(1); v.Run != run {
-				f.others.Add(1)
+			if f.boundRequests.Add(1); v.Run != run {
+				f.misdirectedRequests.Add(1)
 				err = sig.ErrSkew
 			}
 		}
@@ -95,7 +95,7 @@ func newFake(t testing.TB, answer http.HandlerFunc) *fake {
 			return
 		}
 		w.Header().Set(bus.RunHeader, run)
-		f.asked.Add(1)
+		f.requests.Add(1)
 		f.last.Store("body", string(body))
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		f.last.Store("if-match", r.Header.Get("If-Match"))
@@ -108,7 +108,7 @@ func newFake(t testing.TB, answer http.HandlerFunc) *fake {
 	return f
 }
 
-func (f *fake) saw(what string) string {
+func (f *fakeNode) lastRequest(what string) string {
 	v, _ := f.last.Load(what)
 	s, _ := v.(string)
 	return s
@@ -117,36 +117,39 @@ func (f *fake) saw(what string) string {
 func writeProblem(w http.ResponseWriter, status int, code bus.Code, detail, hint string) {
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(bus.Problem{Type: bus.ProblemType + string(code), Title: http.StatusText(status), Status: status, Detail: detail, Hint: hint, RequestID: "r1"})
+	_ = json.NewEncoder(w).Encode(bus.Problem{
+		Type: bus.ProblemType + string(code), Title: http.StatusText(status),
+		Status: status, Detail: detail, Hint: hint, RequestID: "r1",
+	})
 }
 
-func proven(w http.ResponseWriter, _ *http.Request) {
+func respondVerified(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(bus.Change{What: "done", Revision: 7, Verified: true, Expired: []string{}})
 }
 
-// noQuorum answers like a service that cannot commit. The change may have been made.
-func noQuorum(w http.ResponseWriter, _ *http.Request) {
+// respondNoQuorum answers like a service that cannot commit. The change may have been made.
+func respondNoQuorum(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Retry-After", "2")
 	writeProblem(w, http.StatusServiceUnavailable, bus.Unavailable, "no quorum", "unibusctl cluster status")
 }
 
-// noLease answers like a service that has refused a request before it had any effect.
-func noLease(w http.ResponseWriter, r *http.Request) {
+// respondNoLease answers like a service that has refused a request before it had any effect.
+func respondNoLease(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set(bus.EffectHeader, bus.EffectNone)
-	noQuorum(w, r)
+	respondNoQuorum(w, r)
 }
 
-func tooMany(w http.ResponseWriter, _ *http.Request) {
+func respondTooManyRequests(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Retry-After", "1")
 	writeProblem(w, http.StatusTooManyRequests, bus.Unavailable, "too many requests", "")
 }
 
-// cut reads the request and closes the connection without an answer.
-func cut(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+// abortConnection reads the request and closes the connection without a response.
+func abortConnection(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 
-// nowhere returns an address at which no server listens.
-func nowhere(t *testing.T) string {
+// closedAddress returns an address at which no server listens.
+func closedAddress(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -157,7 +160,7 @@ func nowhere(t *testing.T) string {
 }
 
 // client returns a Client of this API. The caller closes it.
-func (f *fake) client(t testing.TB, id *sig.Identity) *Client {
+func (f *fakeNode) client(t testing.TB, id *sig.Identity) *Client {
 	t.Helper()
 	c, err := New(Config{URLs: []string{f.URL}, TLS: f.Server.Client().Transport.(*http.Transport).TLSClientConfig, Identity: id})
 	if err != nil {
@@ -182,7 +185,7 @@ func newClient(t *testing.T, urls ...string) *Client {
 
 // A call that may be retried goes to the next node after every kind of failure. Any
 // other call does so only if the first attempt certainly had no effect.
-func TestWhatIsSentAgain(t *testing.T) {
+func TestRetryOnlyIdempotentRequests(t *testing.T) {
 	handle, text := bus.Handle("b"), "d"
 	someone := newIdentity(t).Key()
 	reads := map[string]func(context.Context, *Client) error{
@@ -253,26 +256,26 @@ func TestWhatIsSentAgain(t *testing.T) {
 		harmless bool             // the request certainly had no effect
 	}{
 		{"nothing listens", nil, true},
-		{"no lease", noLease, true},
-		{"too many", tooMany, true},
-		{"no quorum", noQuorum, false},
-		{"cut", cut, false},
+		{"no lease", respondNoLease, true},
+		{"too many", respondTooManyRequests, true},
+		{"no quorum", respondNoQuorum, false},
+		{"cut", abortConnection, false},
 		{"gateway timeout", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusGatewayTimeout) }, false},
 	} {
 		check := func(kind, name string, do func(context.Context, *Client) error, want int64) {
 			t.Run(failure.name+"/"+kind+"/"+name, func(t *testing.T) {
 				t.Parallel()
-				good := newFake(t, proven)
-				bad := nowhere(t)
+				good := newFakeNode(t, respondVerified)
+				bad := closedAddress(t)
 				if failure.answer != nil {
-					bad = newFake(t, failure.answer).URL
+					bad = newFakeNode(t, failure.answer).URL
 				}
 				c := newClient(t, bad, good.URL)
 				err := do(t.Context(), c)
-				if good.burnt.Load() != 0 {
+				if good.reusedNonces.Load() != 0 {
 					t.Error("a nonce was sent twice")
 				}
-				if got := good.asked.Load(); got != want {
+				if got := good.requests.Load(); got != want {
 					t.Errorf("the good node was asked %d times, want %d (%v)", got, want, err)
 				}
 				switch {
@@ -302,16 +305,16 @@ func TestWhatIsSentAgain(t *testing.T) {
 // The client signs for the process that has answered last, except for calls that it may
 // not repeat. If another process answers, the client signs the call again, and then does
 // without that for a while.
-func TestSignsForOneProcess(t *testing.T) {
+func TestSignatureIsBoundToInstance(t *testing.T) {
 	t.Parallel()
-	node := newFake(t, proven)
-	node.run.Store(strings.Repeat("a", 22))
+	node := newFakeNode(t, respondVerified)
+	node.instanceID.Store(strings.Repeat("a", 22))
 	c := newClient(t, node.URL)
 	read := func() error { _, err := c.Me(t.Context()); return err }
 	create := func() error { _, err := c.CreateRoom(t.Context(), bus.NewRoom{Room: "r"}); return err }
 	remove := func() error { _, err := c.RemoveMember(t.Context(), "r", "a"); return err }
 	many := func() (err error) {
-		for range provenAlone - 1 {
+		for range minAcceptedToBind - 1 {
 			err = errors.Join(err, read())
 		}
 		return err
@@ -325,34 +328,39 @@ func TestSignsForOneProcess(t *testing.T) {
 		{"the second", read, 2, 1, 0},
 		{"a call that may not be repeated", create, 3, 1, 0},
 		{"a change", remove, 4, 1, 0},
-		{"after a restart", func() error { node.run.Store(strings.Repeat("b", 22)); return read() }, 5, 2, 1},
+		{"after a restart", func() error { node.instanceID.Store(strings.Repeat("b", 22)); return read() }, 5, 2, 1},
 		{"the next one", read, 6, 2, 1},
 		{"later", func() error {
-			c.cluster.now = func() time.Time { return time.Now().Add(sharedFor + time.Second) }
-			node.ahead = sharedFor
+			c.cluster.now = func() time.Time { return time.Now().Add(sharedAddressTTL + time.Second) }
+			node.clockOffset = sharedAddressTTL
 			return read()
 		}, 7, 3, 1},
-		{"many more", many, 7 + provenAlone - 1, 3 + provenAlone - 1, 1},
-		{"a change by one that is alone", remove, 7 + provenAlone, 3 + provenAlone, 1},
-		{"an answer without sense", func() error { node.run.Store("b"); return read() }, 8 + provenAlone, 4 + provenAlone, 2},
-		{"after it", read, 9 + provenAlone, 4 + provenAlone, 2},
+		{"many more", many, 7 + minAcceptedToBind - 1, 3 + minAcceptedToBind - 1, 1},
+		{"a change by one that is alone", remove, 7 + minAcceptedToBind, 3 + minAcceptedToBind, 1},
+		{"an answer without sense", func() error {
+			node.instanceID.Store("b")
+			return read()
+		}, 8 + minAcceptedToBind, 4 + minAcceptedToBind, 2},
+		{"after it", read, 9 + minAcceptedToBind, 4 + minAcceptedToBind, 2},
 	} {
-		if err := step.do(); err != nil || node.asked.Load() != step.asked || node.bound.Load() != step.bound || node.others.Load() != step.others {
-			t.Errorf("%s: %v, asked %d, bound %d, for others %d; want %+v", step.name, err, node.asked.Load(), node.bound.Load(), node.others.Load(), step)
+		if err := step.do(); err != nil || node.requests.Load() != step.asked ||
+			node.boundRequests.Load() != step.bound || node.misdirectedRequests.Load() != step.others {
+			t.Errorf("%s: %v, asked %d, bound %d, for others %d; want %+v", step.name, err, node.requests.Load(),
+				node.boundRequests.Load(), node.misdirectedRequests.Load(), step)
 		}
 	}
 }
 
-// The error after a lost answer says that the change may have been made. A Conflict
-// after a lost answer says that the lost attempt may be its cause.
-func TestDoubtIsSaid(t *testing.T) {
+// The error after a lost response says that the change may have been made. A Conflict after a lost
+// response says that the lost attempt may be its cause.
+func TestLostResponseReportsUnknownOutcome(t *testing.T) {
 	t.Parallel()
-	c := newClient(t, newFake(t, cut).URL, newFake(t, proven).URL)
+	c := newClient(t, newFakeNode(t, abortConnection).URL, newFakeNode(t, respondVerified).URL)
 	_, err := c.AddUser(t.Context(), newIdentity(t).Key(), "a", bus.Member)
 	if bus.CodeOf(err) != bus.Unavailable || !strings.Contains(err.Error(), "may or may not have been carried out") {
 		t.Errorf("a lost answer: %v", err)
 	}
-	moved := newFake(t, func(w http.ResponseWriter, _ *http.Request) {
+	moved := newFakeNode(t, func(w http.ResponseWriter, _ *http.Request) {
 		writeProblem(w, http.StatusConflict, bus.Conflict, "it was changed", "read it again")
 	})
 	role := bus.Admin
@@ -361,7 +369,10 @@ func TestDoubtIsSaid(t *testing.T) {
 		want string
 	}{
 		{newClient(t, moved.URL), "it was changed"},
-		{newClient(t, newFake(t, cut).URL, moved.URL), "it was changed (an earlier attempt got no answer, and may have done just that)"},
+		{
+			newClient(t, newFakeNode(t, abortConnection).URL, moved.URL),
+			"it was changed (an earlier attempt got no answer, and may have done just that)",
+		},
 	} {
 		_, err := tt.c.PatchUser(t.Context(), "a", bus.UserPatch{Role: &role, Revision: 4})
 		if bus.CodeOf(err) != bus.Conflict || err.Error() != tt.want {
@@ -375,18 +386,18 @@ func TestDoubtIsSaid(t *testing.T) {
 func TestClockIsCorrectedOnce(t *testing.T) {
 	t.Parallel()
 	for _, ahead := range []time.Duration{10 * time.Minute, -3 * time.Hour} {
-		good := newFake(t, proven)
-		skewed := newFake(t, proven)
-		skewed.ahead = ahead
+		good := newFakeNode(t, respondVerified)
+		skewed := newFakeNode(t, respondVerified)
+		skewed.clockOffset = ahead
 		c := newClient(t, skewed.URL, good.URL)
-		if _, err := c.AddUser(t.Context(), newIdentity(t).Key(), "a", bus.Member); err != nil || skewed.asked.Load() != 1 {
-			t.Errorf("%s ahead: %v, asked %d times", ahead, err, skewed.asked.Load())
+		if _, err := c.AddUser(t.Context(), newIdentity(t).Key(), "a", bus.Member); err != nil || skewed.requests.Load() != 1 {
+			t.Errorf("%s ahead: %v, asked %d times", ahead, err, skewed.requests.Load())
 		}
-		skewed.ahead = -2 * ahead // and again when the clock is corrected
-		if _, err := c.Me(t.Context()); err != nil || skewed.asked.Load() != 2 {
-			t.Errorf("%s ahead: %v, asked %d times", -2*ahead, err, skewed.asked.Load())
+		skewed.clockOffset = -2 * ahead // and again when the clock is corrected
+		if _, err := c.Me(t.Context()); err != nil || skewed.requests.Load() != 2 {
+			t.Errorf("%s ahead: %v, asked %d times", -2*ahead, err, skewed.requests.Load())
 		}
-		if good.asked.Load() != 0 {
+		if good.requests.Load() != 0 {
 			t.Error("a wrong clock is no reason to ask another node")
 		}
 	}
@@ -403,28 +414,28 @@ func TestClockIsCorrectedOnce(t *testing.T) {
 }
 
 // The node that has answered is asked first by the next calls.
-func TestTheOneThatWorksIsRemembered(t *testing.T) {
+func TestWorkingNodeIsPreferred(t *testing.T) {
 	t.Parallel()
-	bad, good := newFake(t, noLease), newFake(t, proven)
-	c := newClient(t, nowhere(t), bad.URL, good.URL)
+	bad, good := newFakeNode(t, respondNoLease), newFakeNode(t, respondVerified)
+	c := newClient(t, closedAddress(t), bad.URL, good.URL)
 	for range 5 {
 		if _, err := c.RevokeUser(t.Context(), "a", false); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if bad.asked.Load() != 1 || good.asked.Load() != 5 {
-		t.Errorf("the bad node was asked %d times, the good one %d", bad.asked.Load(), good.asked.Load())
+	if bad.requests.Load() != 1 || good.requests.Load() != 5 {
+		t.Errorf("the bad node was asked %d times, the good one %d", bad.requests.Load(), good.requests.Load())
 	}
 }
 
-// A node of an older build does not know the routes of forwards. Another one does, and only if
-// none does is the answer NotFound.
-func TestAnOldNodeKnowsNoForwards(t *testing.T) {
+// A node of an older build lacks the forwarder routes. The client tries the other nodes, and returns
+// NotFound only if none has them.
+func TestForwarderRoutesSkipOldNodes(t *testing.T) {
 	t.Parallel()
-	old := newFake(t, func(w http.ResponseWriter, _ *http.Request) {
+	old := newFakeNode(t, func(w http.ResponseWriter, _ *http.Request) {
 		writeProblem(w, http.StatusNotFound, bus.NotFound, "there is no such route", "GET /openapi.json lists them")
 	})
-	now := newFake(t, func(w http.ResponseWriter, _ *http.Request) {
+	now := newFakeNode(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = io.WriteString(w, `{"forward":{"next":7,"revision":3},"now":"2027-01-01T00:00:00Z","forwards":[{"next":7}]}`)
 	})
@@ -444,12 +455,11 @@ func TestAnOldNodeKnowsNoForwards(t *testing.T) {
 	}
 }
 
-// A call whose context ends before a node answers leaves that node. The next calls ask
-// the others first.
-func TestTheOneThatHangsIsLeft(t *testing.T) {
+// If a request's context ends before a node responds, later requests try the other nodes first.
+func TestHangingNodeIsAvoided(t *testing.T) {
 	t.Parallel()
 	hang := func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
-	stuck, good := []*fake{newFake(t, hang), newFake(t, hang)}, newFake(t, proven)
+	stuck, good := []*fakeNode{newFakeNode(t, hang), newFakeNode(t, hang)}, newFakeNode(t, respondVerified)
 	c := newClient(t, stuck[0].URL, stuck[1].URL, good.URL)
 	for range stuck {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
@@ -459,14 +469,14 @@ func TestTheOneThatHangsIsLeft(t *testing.T) {
 		cancel()
 	}
 	_, err := c.Me(t.Context())
-	if n := stuck[0].asked.Load() + stuck[1].asked.Load(); err != nil || n > 2 {
+	if n := stuck[0].requests.Load() + stuck[1].requests.Load(); err != nil || n > 2 {
 		t.Errorf("%v, after %d questions to nodes that hang, want 2", err, n)
 	}
 }
 
-// An error has the code, message and hint of the service. An answer that does not come
-// from a service never becomes a decision such as NotFound.
-func TestErrorsCrossTheWire(t *testing.T) {
+// An error has the code, message and hint of the service. A response that does not come from a service
+// never becomes a decision such as NotFound.
+func TestAPIErrorsAreDecoded(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name   string
@@ -481,16 +491,25 @@ func TestErrorsCrossTheWire(t *testing.T) {
 		{"not found", func(w http.ResponseWriter, _ *http.Request) {
 			writeProblem(w, 404, bus.NotFound, "no user x", "unibusctl user list")
 		}, bus.NotFound, "no user x", "unibusctl user list"},
-		{"internal", func(w http.ResponseWriter, _ *http.Request) { writeProblem(w, 500, bus.Internal, "", "") }, bus.Internal, "internal server error, request r1", ""},
-		{"unknown code", func(w http.ResponseWriter, _ *http.Request) { writeProblem(w, 418, "teapot", "short", "") }, bus.Internal, "short", ""},
-		{"a stranger's 404", http.NotFound, bus.Internal, "what answers is not unibus, with status 404", "unibusctl env shows the address in use"},
+		{"internal", func(w http.ResponseWriter, _ *http.Request) {
+			writeProblem(w, 500, bus.Internal, "", "")
+		}, bus.Internal, "internal server error, request r1", ""},
+		{"unknown code", func(w http.ResponseWriter, _ *http.Request) {
+			writeProblem(w, 418, "teapot", "short", "")
+		}, bus.Internal, "short", ""},
+		{
+			"a stranger's 404", http.NotFound, bus.Internal, "what answers is not unibus, with status 404",
+			"unibusctl env shows the address in use",
+		},
 		{"a stranger's problem", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/problem+json")
 			w.WriteHeader(404)
 			_, _ = io.WriteString(w, `{"type":"about:blank","title":"not found"}`)
 		}, bus.Internal, "what answers is not unibus, with status 404", "unibusctl env shows the address in use"},
 		{
-			"a proxy without servers", func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "none", http.StatusServiceUnavailable) }, bus.Unavailable,
+			"a proxy without servers", func(w http.ResponseWriter, _ *http.Request) {
+				http.Error(w, "none", http.StatusServiceUnavailable)
+			}, bus.Unavailable,
 			"what answers is not unibus but something before it, with status 503", "unibusctl cluster status",
 		},
 		{
@@ -503,7 +522,7 @@ func TestErrorsCrossTheWire(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			c := newClient(t, newFake(t, tt.answer).URL)
+			c := newClient(t, newFakeNode(t, tt.answer).URL)
 			_, err := c.RevokeUser(t.Context(), "a", false)
 			e, ok := err.(*bus.Error) //nolint:errorlint // the promise is this very type
 			if !ok || e.Code != tt.code || e.Hint != tt.hint || tt.msg != "" && e.Msg != tt.msg {
@@ -515,14 +534,14 @@ func TestErrorsCrossTheWire(t *testing.T) {
 
 // If a kept connection breaks during a read, net/http repeats the same bytes, whose
 // nonce is then used up. The client signs the request again.
-func TestKeptConnectionDies(t *testing.T) {
+func TestBrokenKeepAliveRequestIsSignedAgain(t *testing.T) {
 	t.Parallel()
 	asked := atomic.Int64{}
-	f := newFake(t, func(w http.ResponseWriter, r *http.Request) {
+	f := newFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if asked.Add(1) == 2 {
-			cut(w, r)
+			abortConnection(w, r)
 		}
-		proven(w, r)
+		respondVerified(w, r)
 	})
 	c := newClient(t, f.URL)
 	for n := range 3 {
@@ -530,8 +549,8 @@ func TestKeptConnectionDies(t *testing.T) {
 			t.Errorf("read %d: %v", n, err)
 		}
 	}
-	if f.burnt.Load() != 1 {
-		t.Errorf("net/http repeated %d times: this test shows nothing any more", f.burnt.Load())
+	if f.reusedNonces.Load() != 1 {
+		t.Errorf("net/http repeated %d times: this test shows nothing any more", f.reusedNonces.Load())
 	}
 	if asked.Load() != 4 {
 		t.Errorf("asked %d times, want 4", asked.Load())
@@ -539,18 +558,22 @@ func TestKeptConnectionDies(t *testing.T) {
 }
 
 // A node with an untrusted certificate gets no request, and the error names the cause.
-func TestCertificateIsDemanded(t *testing.T) {
+func TestUntrustedCertificateIsRejected(t *testing.T) {
 	t.Parallel()
-	f := newFake(t, proven)
-	c, err := New(Config{URLs: []string{f.URL}, TLS: &tls.Config{RootCAs: x509.NewCertPool(), MinVersion: tls.VersionTLS12}, Identity: newIdentity(t)})
+	f := newFakeNode(t, respondVerified)
+	c, err := New(Config{
+		URLs: []string{f.URL},
+		TLS:  &tls.Config{RootCAs: x509.NewCertPool(), MinVersion: tls.VersionTLS12}, Identity: newIdentity(t),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if _, err := c.Me(t.Context()); bus.CodeOf(err) != bus.Unauthenticated || !strings.HasSuffix(err.Error(), "shows a certificate that the CA in use has not signed") {
+	if _, err := c.Me(t.Context()); bus.CodeOf(err) != bus.Unauthenticated ||
+		!strings.HasSuffix(err.Error(), "shows a certificate that the CA in use has not signed") {
 		t.Errorf("got %v", err)
 	}
-	if f.asked.Load() != 0 {
+	if f.requests.Load() != 0 {
 		t.Error("it was asked all the same")
 	}
 }
@@ -559,7 +582,7 @@ func TestCertificateIsDemanded(t *testing.T) {
 // without a restart.
 func TestCAFileIsReadAtEachConnect(t *testing.T) {
 	t.Parallel()
-	f := newFake(t, proven)
+	f := newFakeNode(t, respondVerified)
 	f.Config.SetKeepAlivesEnabled(false)
 	file := filepath.Join(t.TempDir(), "client-ca.crt")
 	trust := func(certs ...*x509.Certificate) {
@@ -604,7 +627,10 @@ func selfSigned(t *testing.T) *x509.Certificate {
 	if err != nil {
 		t.Fatal(err)
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), IsCA: true,
+		BasicConstraintsValid: true,
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
 		t.Fatal(err)
@@ -618,10 +644,10 @@ func selfSigned(t *testing.T) *x509.Certificate {
 
 // Every call ends with its context, whatever the node does, and leaves no goroutine
 // behind.
-func TestContextEndsACall(t *testing.T) {
+func TestContextCancelsRequest(t *testing.T) {
 	before := runtime.NumGoroutine()
 	release := make(chan struct{})
-	f := newFake(t, func(http.ResponseWriter, *http.Request) { <-release })
+	f := newFakeNode(t, func(http.ResponseWriter, *http.Request) { <-release })
 	c := newClient(t, f.URL, f.URL, f.URL)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
@@ -645,9 +671,9 @@ func TestContextEndsACall(t *testing.T) {
 	}
 	ctx, cancel = context.WithCancel(t.Context())
 	defer cancel()
-	asked := f.asked.Load()
+	asked := f.requests.Load()
 	go func() { // cancel when the request has arrived
-		for f.asked.Load() == asked && ctx.Err() == nil {
+		for f.requests.Load() == asked && ctx.Err() == nil {
 			runtime.Gosched()
 		}
 		cancel()
@@ -667,9 +693,9 @@ func TestContextEndsACall(t *testing.T) {
 }
 
 // Each method sends the request that the API documents.
-func TestRequests(t *testing.T) {
+func TestMethodsSendDocumentedRequests(t *testing.T) {
 	t.Parallel()
-	f := newFake(t, proven)
+	f := newFakeNode(t, respondVerified)
 	c := newClient(t, f.URL)
 	key := newIdentity(t).Key()
 	handle, role := bus.Handle("b"), bus.Admin
@@ -684,7 +710,8 @@ func TestRequests(t *testing.T) {
 			"POST /v1/users", `{"handle":"a","role":"admin","sign_pub":"` + key.Hex() + `"}`, "",
 		},
 		{func(ctx context.Context) error {
-			_, err := c.PatchUser(ctx, key.NKey(), bus.UserPatch{Handle: &handle, Role: &role, Expires: true, ExpiresAt: &at, Revision: 9})
+			_, err := c.PatchUser(ctx, key.NKey(),
+				bus.UserPatch{Handle: &handle, Role: &role, Expires: true, ExpiresAt: &at, Revision: 9})
 			return err
 		}, "PATCH /v1/users/" + key.NKey(), `{"expires_at":"2027-01-02T03:04:05Z","handle":"b","role":"admin"}`, `"9"`},
 		{
@@ -694,24 +721,48 @@ func TestRequests(t *testing.T) {
 			},
 			"PATCH /v1/users/a", `{"expires_at":null}`, "",
 		},
-		{func(ctx context.Context) error { _, err := c.RotateUser(ctx, "a", key); return err }, "POST /v1/users/a/rotate", `{"sign_pub":"` + key.Hex() + `"}`, ""},
-		{func(ctx context.Context) error { _, err := c.SuspendUser(ctx, "a"); return err }, "POST /v1/users/a/suspend", "", ""},
 		{func(ctx context.Context) error {
-			_, err := c.CreateInvite(ctx, bus.NewInvite{Role: bus.Member, Handle: "n", Rooms: []bus.InvitedRoom{{Room: "r", Role: bus.Writer}}, TTL: time.Hour})
+			_, err := c.RotateUser(ctx, "a", key)
 			return err
-		}, "POST /v1/invites", `{"expires_in_seconds":3600,"handle":"n","role":"member","rooms":[{"room":"r","role":"writer"}]}`, ""},
-		{func(ctx context.Context) error { _, err := c.Enroll(ctx, "ubi_x", "n"); return err }, "POST /v1/enroll", `{"handle":"n","token":"ubi_x"}`, ""},
-		{func(ctx context.Context) error { _, err := c.CreateRoom(ctx, bus.NewRoom{Room: "r"}); return err }, "POST /v1/rooms", `{"room":"r"}`, ""},
+		}, "POST /v1/users/a/rotate", `{"sign_pub":"` + key.Hex() + `"}`, ""},
+		{func(ctx context.Context) error { _, err := c.SuspendUser(ctx, "a"); return err }, "POST /v1/users/a/suspend", "", ""},
+		{
+			func(ctx context.Context) error {
+				_, err := c.CreateInvite(ctx, bus.NewInvite{
+					Role: bus.Member, Handle: "n",
+					Rooms: []bus.InvitedRoom{{Room: "r", Role: bus.Writer}}, TTL: time.Hour,
+				})
+				return err
+			}, "POST /v1/invites", `{"expires_in_seconds":3600,"handle":"n","role":"member","rooms":[{"room":"r","role":"writer"}]}`,
+			"",
+		},
 		{func(ctx context.Context) error {
-			_, err := c.CreateRoom(ctx, bus.NewRoom{Room: "r", Owner: "a", RoomOptions: bus.RoomOptions{Durable: true, Encrypted: true, Description: "d"}})
+			_, err := c.Enroll(ctx, "ubi_x", "n")
+			return err
+		}, "POST /v1/enroll", `{"handle":"n","token":"ubi_x"}`, ""},
+		{func(ctx context.Context) error {
+			_, err := c.CreateRoom(ctx, bus.NewRoom{Room: "r"})
+			return err
+		}, "POST /v1/rooms", `{"room":"r"}`, ""},
+		{func(ctx context.Context) error {
+			_, err := c.CreateRoom(ctx, bus.NewRoom{
+				Room: "r", Owner: "a",
+				RoomOptions: bus.RoomOptions{Durable: true, Encrypted: true, Description: "d"},
+			})
 			return err
 		}, "POST /v1/rooms", `{"description":"d","durable":true,"encrypted":true,"owner":"a","room":"r"}`, ""},
 		{func(ctx context.Context) error {
 			_, err := c.PatchRoom(ctx, "r", bus.RoomPatch{Description: new(string), Revision: 2})
 			return err
 		}, "PATCH /v1/rooms/r", `{"description":""}`, `"2"`},
-		{func(ctx context.Context) error { _, err := c.SetMember(ctx, "r", "a", bus.Reader); return err }, "PUT /v1/rooms/r/members/a", `{"role":"reader"}`, ""},
-		{func(ctx context.Context) error { _, err := c.RemoveMember(ctx, "r", "a"); return err }, "DELETE /v1/rooms/r/members/a", "", ""},
+		{func(ctx context.Context) error {
+			_, err := c.SetMember(ctx, "r", "a", bus.Reader)
+			return err
+		}, "PUT /v1/rooms/r/members/a", `{"role":"reader"}`, ""},
+		{func(ctx context.Context) error {
+			_, err := c.RemoveMember(ctx, "r", "a")
+			return err
+		}, "DELETE /v1/rooms/r/members/a", "", ""},
 		{
 			func(ctx context.Context) error {
 				_, _, err := c.Rooms(ctx, bus.RoomQuery{All: true, After: "q", Limit: 5})
@@ -719,7 +770,10 @@ func TestRequests(t *testing.T) {
 			},
 			"GET /v1/rooms?after=q&all=true&limit=5", "", "",
 		},
-		{func(ctx context.Context) error { _, err := c.Members(ctx, "r", true); return err }, "GET /v1/rooms/r/members?all=true", "", ""},
+		{func(ctx context.Context) error {
+			_, err := c.Members(ctx, "r", true)
+			return err
+		}, "GET /v1/rooms/r/members?all=true", "", ""},
 		{func(ctx context.Context) error {
 			_, _, err := c.Audit(ctx, bus.AuditQuery{User: key.NKey(), Action: "user.add", Room: "r", Since: at, Limit: 10})
 			return err
@@ -728,18 +782,22 @@ func TestRequests(t *testing.T) {
 		if err := tt.do(t.Context()); err != nil {
 			t.Errorf("%s: %v", tt.target, err)
 		}
-		if f.saw("target") != tt.target || f.saw("body") != tt.body || f.saw("if-match") != tt.ifMatch {
-			t.Errorf("sent %s %s (If-Match %s)\nwant %s %s (If-Match %s)", f.saw("target"), f.saw("body"), f.saw("if-match"), tt.target, tt.body, tt.ifMatch)
+		if f.lastRequest("target") != tt.target || f.lastRequest("body") != tt.body || f.lastRequest("if-match") != tt.ifMatch {
+			t.Errorf("sent %s %s (If-Match %s)\nwant %s %s (If-Match %s)", f.lastRequest("target"),
+				f.lastRequest("body"), f.lastRequest("if-match"), tt.target, tt.body, tt.ifMatch)
 		}
 	}
 }
 
 // Names that would change the path of a request are refused before anything is sent.
-func TestNamesStayInTheirPlace(t *testing.T) {
+func TestPathInjectionIsRejected(t *testing.T) {
 	t.Parallel()
-	f := newFake(t, proven)
+	f := newFakeNode(t, respondVerified)
 	c := newClient(t, f.URL)
-	for _, name := range []string{"", ".", "..", "a/b", "a?x=y", "a#b", "../users/b", "A", "a b", "%61", "U", strings.Repeat("a", 33)} {
+	for _, name := range []string{
+		"", ".", "..", "a/b", "a?x=y", "a#b", "../users/b", "A", "a b", "%61", "U",
+		strings.Repeat("a", 33),
+	} {
 		for _, err := range []error{
 			func() error { _, err := c.RevokeUser(t.Context(), name, false); return err }(),
 			func() error { _, err := c.User(t.Context(), name); return err }(),
@@ -757,23 +815,27 @@ func TestNamesStayInTheirPlace(t *testing.T) {
 			t.Errorf("%q: %v", path, err)
 		}
 	}
-	if f.asked.Load() != 0 {
+	if f.requests.Load() != 0 {
 		t.Error("something was sent")
 	}
 }
 
 // The client reads all pages of a list. Pages that never end are an error.
-func TestPages(t *testing.T) {
+func TestPagination(t *testing.T) {
 	t.Parallel()
 	next := map[string]string{"": "a", "a": "b", "b": ""}
-	f := newFake(t, func(w http.ResponseWriter, r *http.Request) {
+	f := newFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		after := r.URL.Query().Get("after")
-		_ = json.NewEncoder(w).Encode(map[string]any{"users": []bus.UserInfo{{Handle: bus.Handle("u" + after), SignPub: newIdentity(t).Key()}}, "next": next[after]})
+		_ = json.NewEncoder(w).Encode(map[string]any{"users": []bus.UserInfo{{
+			Handle:  bus.Handle("u" + after),
+			SignPub: newIdentity(t).Key(),
+		}}, "next": next[after]})
 	})
 	c := newClient(t, f.URL)
 	users, err := c.AllUsers(t.Context(), bus.UserQuery{Limit: 1, Status: bus.Active})
-	if err != nil || len(users) != 3 || users[2].Handle != "ub" || f.saw("target") != "GET /v1/users?after=b&limit=1&status=active" {
-		t.Errorf("%+v, last %s (%v)", users, f.saw("target"), err)
+	if err != nil || len(users) != 3 || users[2].Handle != "ub" ||
+		f.lastRequest("target") != "GET /v1/users?after=b&limit=1&status=active" {
+		t.Errorf("%+v, last %s (%v)", users, f.lastRequest("target"), err)
 	}
 	next["b"] = "b"
 	if _, err := c.AllUsers(t.Context(), bus.UserQuery{}); bus.CodeOf(err) != bus.Internal {
@@ -782,14 +844,14 @@ func TestPages(t *testing.T) {
 }
 
 // A server that did not answer for one page of a list is missing in the whole list.
-func TestAServerMissingFromAPageIsMissing(t *testing.T) {
+func TestConnectionsMergeMissingServers(t *testing.T) {
 	t.Parallel()
 	pages := map[string]bus.ConnectionList{
 		"":  {Servers: "3/3", Missing: []string{}, Next: "a"},
 		"a": {Servers: "2/3", Missing: []string{"n3"}, Next: "b"},
 		"b": {Servers: "1/2", Missing: []string{"n2"}},
 	}
-	f := newFake(t, func(w http.ResponseWriter, r *http.Request) {
+	f := newFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		_ = json.NewEncoder(w).Encode(pages[r.URL.Query().Get("after")])
 	})
 	list, err := newClient(t, f.URL).Connections(t.Context(), bus.ConnectionQuery{})
@@ -801,7 +863,15 @@ func TestAServerMissingFromAPageIsMissing(t *testing.T) {
 func TestConfigIsChecked(t *testing.T) {
 	t.Parallel()
 	id := newIdentity(t)
-	for _, urls := range [][]string{nil, {"http://h:1"}, {"h:1"}, {"https://"}, {"https://u@h:1"}, {"https://h:1/v1"}, {"https://h:1/?x"}} {
+	for _, urls := range [][]string{
+		nil,
+		{"http://h:1"},
+		{"h:1"},
+		{"https://"},
+		{"https://u@h:1"},
+		{"https://h:1/v1"},
+		{"https://h:1/?x"},
+	} {
 		if _, err := New(Config{URLs: urls, Identity: id}); bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("%q: %v", urls, err)
 		}
@@ -816,14 +886,14 @@ func TestConfigIsChecked(t *testing.T) {
 
 // If a wrong clock makes several requests fail at the same time, each of them is sent
 // again, and OnClock is called.
-func TestTheClockIsCorrectedForAll(t *testing.T) {
+func TestClockCorrectionRetriesConcurrentRequests(t *testing.T) {
 	t.Parallel()
 	const together = 8
 	var arrived sync.WaitGroup
 	arrived.Add(together)
 	first := atomic.Int64{}
-	node := newFake(t, proven)
-	node.ahead = 5 * time.Minute
+	node := newFakeNode(t, respondVerified)
+	node.clockOffset = 5 * time.Minute
 	inner := node.Config.Handler
 	node.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if first.Add(1) <= together { // all requests are signed before the first is refused
@@ -861,7 +931,7 @@ func TestTheClockIsCorrectedForAll(t *testing.T) {
 
 // If a proxy or a wrong name of the API causes a refusal, the error names that cause,
 // not the user's key.
-func TestRefusalsNameTheirCause(t *testing.T) {
+func TestProxyErrorsNameTheirCause(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		answer http.HandlerFunc
@@ -896,10 +966,10 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 }
 
 // With Once, Dial returns at once with the reason why each server cannot be reached.
-func TestDialOnceSaysWhy(t *testing.T) {
+func TestDialOnceReportsCause(t *testing.T) {
 	t.Parallel()
-	url, trust := stranger(t, "Zm9vYmFyLTEyMw")
-	closed := strings.Replace(nowhere(t), "https:", "tls:", 1)
+	url, trust := untrustedServer(t, "Zm9vYmFyLTEyMw")
+	closed := strings.Replace(closedAddress(t), "https:", "tls:", 1)
 	for name, tt := range map[string]struct {
 		urls  []string
 		trust *tls.Config
@@ -907,8 +977,18 @@ func TestDialOnceSaysWhy(t *testing.T) {
 		says  []string
 	}{
 		"nobody there": {[]string{closed}, trust, bus.Unavailable, []string{closed + ": connect: connection refused"}},
-		"another CA":   {[]string{url, closed}, &tls.Config{ServerName: "example.com", MinVersion: tls.VersionTLS12}, bus.Unauthenticated, []string{url, "has not signed", closed, "refused"}},
-		"another name": {[]string{url}, &tls.Config{RootCAs: trust.RootCAs, ServerName: "n1.test", MinVersion: tls.VersionTLS12}, bus.Unauthenticated, []string{url + " shows the certificate of another name"}},
+		"another CA": {
+			[]string{url, closed},
+			&tls.Config{ServerName: "example.com", MinVersion: tls.VersionTLS12},
+			bus.Unauthenticated,
+			[]string{url, "has not signed", closed, "refused"},
+		},
+		"another name": {
+			[]string{url},
+			&tls.Config{RootCAs: trust.RootCAs, ServerName: "n1.test", MinVersion: tls.VersionTLS12},
+			bus.Unauthenticated,
+			[]string{url + " shows the certificate of another name"},
+		},
 	} {
 		began := time.Now()
 		_, err := Dial(t.Context(), DialConfig{URLs: tt.urls, TLS: tt.trust, Identity: newIdentity(t), Once: true})
@@ -926,7 +1006,7 @@ func TestDialOnceSaysWhy(t *testing.T) {
 
 // A wrong network, clock or certificate is reported within 3 s, however many addresses
 // there are.
-func TestNoNodeSaysWhy(t *testing.T) {
+func TestUnreachableClusterReportsCause(t *testing.T) {
 	t.Parallel()
 	node := httptest.NewTLSServer(http.NotFoundHandler())
 	t.Cleanup(node.Close)
@@ -935,17 +1015,29 @@ func TestNoNodeSaysWhy(t *testing.T) {
 		trust.Time = func() time.Time { return time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC) }
 		return trust
 	}
-	silent := silence(t)
+	silent := blackholeAddress(t)
 	for name, tt := range map[string]struct {
 		urls        []string
 		trust       *tls.Config
 		says, hints string
 	}{
-		"one that is silent":      {[]string{silent}, at(2030), "no node answers: nobody takes a connection at " + silent, "unibusctl env"},
-		"three that are silent":   {[]string{silent, silence(t), silence(t)}, at(2030), "no node answers: nobody takes a connection at " + silent + ", ", "unibusctl env"},
-		"an expired certificate":  {[]string{node.URL}, at(2100), "the certificate of " + node.URL + " has expired on 2084-01-29, and here it is 2100-01-01", "pki renew"},
+		"one that is silent": {
+			[]string{silent},
+			at(2030),
+			"no node answers: nobody takes a connection at " + silent, "unibusctl env",
+		},
+		"three that are silent": {
+			[]string{silent, blackholeAddress(t), blackholeAddress(t)},
+			at(2030),
+			"no node answers: nobody takes a connection at " + silent + ", ", "unibusctl env",
+		},
+		"an expired certificate": {
+			[]string{node.URL},
+			at(2100),
+			"the certificate of " + node.URL + " has expired on 2084-01-29, and here it is 2100-01-01", "pki renew",
+		},
 		"a clock that is behind":  {[]string{node.URL}, at(1960), "the clock of this machine is behind", "NTP"},
-		"one of three that works": {[]string{silent, silence(t), node.URL}, at(2030), "what answers is not unibus", ""},
+		"one of three that works": {[]string{silent, blackholeAddress(t), node.URL}, at(2030), "what answers is not unibus", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -956,7 +1048,9 @@ func TestNoNodeSaysWhy(t *testing.T) {
 			began := time.Now()
 			_, err = c.Me(t.Context())
 			e := new(bus.Error)
-			if took := time.Since(began); !errors.As(err, &e) || !strings.Contains(e.Msg, tt.says) || !strings.Contains(e.Hint, tt.hints) || took > 4*time.Second { // 2.5 s, and some time for a busy machine
+			if took := time.Since(began); !errors.As(err, &e) || !strings.Contains(e.Msg, tt.says) ||
+				!strings.Contains(e.Hint, tt.hints) || took > 4*time.Second {
+				// 2.5 s, and some time for a busy machine
 				t.Errorf("after %s: %v", took, err)
 			}
 		})
@@ -964,13 +1058,13 @@ func TestNoNodeSaysWhy(t *testing.T) {
 }
 
 // A caller can give up just after the search for a node that takes connections.
-func TestGivenUpAfterSearch(t *testing.T) {
+func TestCancelAfterNodeProbe(t *testing.T) {
 	t.Parallel()
 	node := httptest.NewTLSServer(http.NotFoundHandler())
 	t.Cleanup(node.Close)
-	silent := silence(t)
+	silent := blackholeAddress(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	c, err := New(Config{URLs: []string{silent, node.URL}, Identity: newIdentity(t), Rand: randomly(func(b []byte) {
+	c, err := New(Config{URLs: []string{silent, node.URL}, Identity: newIdentity(t), Rand: hookedRand(func(b []byte) {
 		if len(b) == 1 { // for the pause before the next node
 			b[0] = 255
 			cancel()
@@ -985,18 +1079,18 @@ func TestGivenUpAfterSearch(t *testing.T) {
 	}
 }
 
-// randomly is a source of zeros that a test can change.
-type randomly func([]byte)
+// hookedRand is a random source that returns zeros, which a test can change.
+type hookedRand func([]byte)
 
-func (r randomly) Read(b []byte) (int, error) {
+func (r hookedRand) Read(b []byte) (int, error) {
 	clear(b)
 	r(b)
 	return len(b), nil
 }
 
-// silence returns the address of a machine that is off, or behind a firewall that
+// blackholeAddress returns the address of a machine that is off, or behind a firewall that
 // drops packets: connections are neither accepted nor refused.
-func silence(t *testing.T) string {
+func blackholeAddress(t *testing.T) string {
 	t.Helper()
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
 	if err == nil {

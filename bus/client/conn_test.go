@@ -22,31 +22,31 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// watched is a signer that records what it signs.
-type watched struct {
+// recordingSigner is a signer that records what it signs.
+type recordingSigner struct {
 	sig.Signer
 	mu     sync.Mutex
 	signed []string
 }
 
-func (w *watched) Sign(b []byte) ([]byte, error) {
+func (w *recordingSigner) Sign(b []byte) ([]byte, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.signed = append(w.signed, string(b))
 	return w.Signer.Sign(b)
 }
 
-func (w *watched) saw() []string {
+func (w *recordingSigner) signedTexts() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.signed
 }
 
-// stranger is the server of an attacker. It has a trusted certificate, asks for the
+// untrustedServer is the server of an attacker. It has a trusted certificate, asks for the
 // signature of any text, and accepts everybody. Other tests use real servers.
-func stranger(t *testing.T, nonce string) (url string, trust *tls.Config) {
+func untrustedServer(t *testing.T, nonce string) (url string, trust *tls.Config) {
 	t.Helper()
-	return scripted(t, nonce, func(say func(string), line string) bool {
+	return scriptedServer(t, nonce, func(say func(string), line string) bool {
 		if line == "PING" {
 			say("PONG")
 		}
@@ -54,11 +54,11 @@ func stranger(t *testing.T, nonce string) (url string, trust *tls.Config) {
 	})
 }
 
-// scripted is a server that passes each line of a client to answer, and closes the
+// scriptedServer is a server that passes each line of a client to answer, and closes the
 // connection when answer returns false.
-func scripted(t testing.TB, nonce string, answer func(say func(string), line string) bool) (url string, trust *tls.Config) {
+func scriptedServer(t testing.TB, nonce string, answer func(say func(string), line string) bool) (url string, trust *tls.Config) {
 	t.Helper()
-	f := newFake(t, nil) // only for its certificate
+	f := newFakeNode(t, nil) // only for its certificate
 	quoted, err := json.Marshal(nonce)
 	if err != nil {
 		t.Fatal(err)
@@ -81,7 +81,8 @@ func scripted(t testing.TB, nonce string, answer func(say func(string), line str
 			accepted = append(accepted, plain)
 			open.Go(func() {
 				defer func() { _ = plain.Close() }()
-				_, _ = fmt.Fprintf(plain, "INFO {\"server_id\":\"NX\",\"version\":\"2.15.2\",\"proto\":1,\"headers\":true,\"max_payload\":1048576,\"tls_required\":true,\"nonce\":%s}\r\n", quoted)
+				_, _ = fmt.Fprintf(plain,
+					"INFO {\"server_id\":\"NX\",\"version\":\"2.15.2\",\"proto\":1,\"headers\":true,\"max_payload\":1048576,\"tls_required\":true,\"nonce\":%s}\r\n", quoted)
 				c := tls.Server(plain, &tls.Config{Certificates: f.TLS.Certificates, MinVersion: tls.VersionTLS12})
 				say := func(s string) { _, _ = fmt.Fprint(c, s+"\r\n") }
 				for lines := bufio.NewScanner(c); lines.Scan() && answer(say, lines.Text()); {
@@ -112,8 +113,8 @@ func TestDialSignsNonces(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			url, trust := stranger(t, tt.nonce)
-			id := &watched{Signer: newIdentity(t)}
+			url, trust := untrustedServer(t, tt.nonce)
+			id := &recordingSigner{Signer: newIdentity(t)}
 			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 			defer cancel()
 			if tt.want {
@@ -126,7 +127,7 @@ func TestDialSignsNonces(t *testing.T) {
 			if (err == nil) != tt.want {
 				t.Errorf("Dial: %v", err)
 			}
-			if saw := id.saw(); (len(saw) > 0) != tt.want {
+			if saw := id.signedTexts(); (len(saw) > 0) != tt.want {
 				t.Errorf("signed: %q", saw)
 			}
 			if err != nil && bus.CodeOf(err) != bus.Unavailable {
@@ -138,7 +139,7 @@ func TestDialSignsNonces(t *testing.T) {
 
 // A server may take a message slowly. If it takes nothing for writeTimeout, the connection
 // is closed, and the message is sent over the next one.
-func TestAServerThatTakesNothingIsLeft(t *testing.T) {
+func TestWriteTimeoutReconnects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		go func() {
@@ -148,19 +149,19 @@ func TestAServerThatTakesNothingIsLeft(t *testing.T) {
 			}
 		}()
 		for range 3 {
-			_, err := socket{near}.Write([]byte("x"))
-			fine(t, err)
+			_, err := writeTimeoutConn{near}.Write([]byte("x"))
+			requireNoError(t, err)
 		}
 		began, tries := time.Now(), 0
-		c := &Conn{is: state{status: Connected}}
-		err := c.withLive(t.Context(), func() error {
+		c := &Conn{connState: connState{status: Connected}}
+		err := c.retryWhileDisconnected(t.Context(), func() error {
 			if tries++; tries > 1 {
 				return nil
 			}
-			_, err := socket{near}.Write([]byte("x"))
+			_, err := writeTimeoutConn{near}.Write([]byte("x"))
 			return err
 		})
-		if took := time.Since(began); err != nil || tries != 2 || took != writeTimeout+firstDelay {
+		if took := time.Since(began); err != nil || tries != 2 || took != writeTimeout+minReconnectDelay {
 			t.Errorf("%v, after %d tries and %s", err, tries, took)
 		}
 		if _, err := far.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
@@ -170,13 +171,16 @@ func TestAServerThatTakesNothingIsLeft(t *testing.T) {
 }
 
 // A closed Conn leaves no goroutine behind, and its last status is Closed.
-func TestCloseLeavesNothing(t *testing.T) {
-	leavesNothing(t)
-	url, trust := stranger(t, "Zm9vYmFyLTEyMw")
+func TestCloseLeaksNoGoroutines(t *testing.T) {
+	checkNoGoroutineLeak(t)
+	url, trust := untrustedServer(t, "Zm9vYmFyLTEyMw")
 	id := newIdentity(t)
 	round := func() {
 		var told []Status
-		c, err := Dial(t.Context(), DialConfig{URLs: []string{url}, TLS: trust, Identity: id, OnStatus: func(s Status) { told = append(told, s) }})
+		c, err := Dial(t.Context(), DialConfig{
+			URLs: []string{url}, TLS: trust, Identity: id,
+			OnStatus: func(s Status) { told = append(told, s) },
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -205,10 +209,10 @@ func TestCloseLeavesNothing(t *testing.T) {
 	}
 }
 
-// The Conn gives up only if it gets a notice that the user is revoked, and a server
-// then refuses the user. It keeps trying after a refusal without a notice. It also
-// keeps trying if the user was let in again after the notice, and refused later.
-func TestOnlyWhoIsToldAndRefusedGivesUp(t *testing.T) {
+// The Conn gives up only if it gets a notice that the user is revoked, and a server then refuses the
+// user. It keeps trying after a refusal without a notice. It also keeps trying if the user was
+// readmitted after the notice, and refused later.
+func TestRevokedNeedsNoticeAndAuthError(t *testing.T) {
 	for name, tt := range map[string]struct {
 		told bool
 		from int64 // number of the first connect that is refused
@@ -223,7 +227,7 @@ func TestOnlyWhoIsToldAndRefusedGivesUp(t *testing.T) {
 			id := newIdentity(t)
 			var connects, pings atomic.Int64
 			refusals := make(chan struct{}, 1000)
-			url, trust := scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+			url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 				switch {
 				case strings.HasPrefix(line, "CONNECT "):
 					pings.Store(0)
@@ -233,7 +237,8 @@ func TestOnlyWhoIsToldAndRefusedGivesUp(t *testing.T) {
 						return false
 					}
 				case strings.HasPrefix(line, "SUB notice.") && connects.Load() == 1 && tt.told:
-					say("MSG " + bus.NoticeSubject(id.Key(), bus.NoticeRevoked) + " " + line[strings.LastIndexByte(line, ' ')+1:] + " 7\r\n{\"v\":1}")
+					say("MSG " + bus.NoticeSubject(id.Key(),
+						bus.NoticeRevoked) + " " + line[strings.LastIndexByte(line, ' ')+1:] + " 7\r\n{\"v\":1}")
 				case line == "PING":
 					say("PONG")
 					return pings.Add(1) <= 2 // close the connection after the pings that a connect needs
@@ -241,7 +246,8 @@ func TestOnlyWhoIsToldAndRefusedGivesUp(t *testing.T) {
 				return true
 			})
 			status := make(chan Status, 100)
-			c, err := Dial(t.Context(), DialConfig{URLs: []string{url}, TLS: trust, Identity: id, OnStatus: func(s Status) { status <- s }})
+			c, err := Dial(t.Context(),
+				DialConfig{URLs: []string{url}, TLS: trust, Identity: id, OnStatus: func(s Status) { status <- s }})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -265,10 +271,10 @@ func TestOnlyWhoIsToldAndRefusedGivesUp(t *testing.T) {
 			}
 			wait(Connected)
 			for range tt.from - 2 {
-				_ = c.current().nc.Flush()
+				_ = c.liveConn().nc.Flush()
 				wait(Connected)
 			}
-			_ = c.current().nc.Flush()
+			_ = c.liveConn().nc.Flush()
 			wait(tt.want)
 			<-refusals
 			if tt.want == Refused {
@@ -300,11 +306,11 @@ func TestOnlyWhoIsToldAndRefusedGivesUp(t *testing.T) {
 
 // A subscription to a durable room, and a message that is never stored, end when the
 // Conn is closed. They leave no goroutine behind.
-func TestRoomLeavesNothing(t *testing.T) {
-	leavesNothing(t)
-	url, trust := stranger(t, "Zm9vYmFyLTEyMw")
+func TestRoomLeaksNoGoroutines(t *testing.T) {
+	checkNoGoroutineLeak(t)
+	url, trust := untrustedServer(t, "Zm9vYmFyLTEyMw")
 	id := newIdentity(t)
-	f := newFake(t, func(w http.ResponseWriter, r *http.Request) {
+	f := newFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case "/v1/rooms/d":
 			_, _ = io.WriteString(w, `{"room":{"room":"d","durable":true}}`)

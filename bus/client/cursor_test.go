@@ -17,8 +17,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// durableOps plays the stored messages and the feed of room ops.
-type durableOps struct {
+// fakeDurableRoom fakes the stored messages and the feed of room ops.
+type fakeDurableRoom struct {
 	t      *testing.T
 	room   *Room
 	missed chan error
@@ -30,10 +30,10 @@ type durableOps struct {
 	feed     func(bus.StoredMessage)
 }
 
-// newDurableOps opens the room for a reader. It is encrypted if the reader has keys.
-func newDurableOps(t *testing.T, reader *sealed) *durableOps {
-	d := &durableOps{t: t, missed: make(chan error, 999), events: make(chan string, 9999)}
-	url, trust := scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+// newFakeDurableRoom opens the room for a reader. It is encrypted if the reader has keys.
+func newFakeDurableRoom(t *testing.T, reader *testUser) *fakeDurableRoom {
+	d := &fakeDurableRoom{t: t, missed: make(chan error, 999), events: make(chan string, 9999)}
+	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		if line == "PING" {
@@ -41,25 +41,30 @@ func newDurableOps(t *testing.T, reader *sealed) *durableOps {
 		}
 		if words := strings.Fields(line); strings.HasPrefix(line, "SUB feed.ops.") {
 			d.feed = func(m bus.StoredMessage) {
-				header := fmt.Sprintf("NATS/1.0\r\n%s: %d\r\n%s: %s\r\n\r\n", bus.SequenceHeader, m.Seq, bus.TimeHeader, m.Time.Format(time.RFC3339Nano))
-				say(fmt.Sprintf("HMSG feed.ops.%s.disk %s %d %d\r\n%s%s", m.Sender.NKey(), words[len(words)-1], len(header), len(header)+len(m.Data), header, m.Data))
+				header := fmt.Sprintf("NATS/1.0\r\n%s: %d\r\n%s: %s\r\n\r\n", bus.SequenceHeader, m.Seq, bus.TimeHeader,
+					m.Time.Format(time.RFC3339Nano))
+				say(fmt.Sprintf("HMSG feed.ops.%s.disk %s %d %d\r\n%s%s", m.Sender.NKey(), words[len(words)-1],
+					len(header), len(header)+len(m.Data), header, m.Data))
 			}
 		}
 		return true
 	})
-	api := newFake(t, d.serve).client(t, reader.Identity)
+	api := newFakeNode(t, d.serve).client(t, reader.Identity)
 	t.Cleanup(api.Close)
-	conn, err := Dial(t.Context(), DialConfig{URLs: []string{url}, TLS: trust, Identity: reader.Identity, API: api, OnMissed: func(_ bus.RoomID, why error) { d.missed <- why }})
-	fine(t, err)
+	conn, err := Dial(t.Context(), DialConfig{
+		URLs: []string{url}, TLS: trust, Identity: reader.Identity, API: api,
+		OnMissed: func(_ bus.RoomID, why error) { d.missed <- why },
+	})
+	requireNoError(t, err)
 	t.Cleanup(conn.Close)
 	d.room = &Room{conn: conn, id: "ops", durable: true, encrypted: reader.keys != nil}
 	if d.room.encrypted {
-		d.room.keys = reader.keys.of("ops")
+		d.room.keys = reader.keys.keysForRoom("ops")
 	}
 	return d
 }
 
-func (d *durableOps) serve(w http.ResponseWriter, r *http.Request) {
+func (d *fakeDurableRoom) serve(w http.ResponseWriter, r *http.Request) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if r.URL.Path != "/v1/rooms/ops/messages" {
@@ -79,13 +84,13 @@ func (d *durableOps) serve(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(page)
 }
 
-func (d *durableOps) set(f func()) {
+func (d *fakeDurableRoom) set(f func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	f()
 }
 
-func (d *durableOps) store(from bus.UserKey, data []byte) {
+func (d *fakeDurableRoom) store(from bus.UserKey, data []byte) {
 	d.set(func() {
 		m := bus.StoredMessage{Seq: 1, Time: time.Now().UTC(), Sender: from, Topic: "disk", Data: data}
 		if n := len(d.messages); n > 0 {
@@ -98,24 +103,26 @@ func (d *durableOps) store(from bus.UserKey, data []byte) {
 }
 
 // send stores a message under the newest epoch.
-func (d *durableOps) send(from *sealed, text string) {
+func (d *fakeDurableRoom) send(from *testUser, text string) {
 	d.t.Helper()
 	raw, err := from.seal(d.t, text)
-	fine(d.t, err)
+	requireNoError(d.t, err)
 	d.store(from.Key(), raw)
 }
 
-func (d *durableOps) onGap(g Gap) { d.events <- fmt.Sprintf("%s %d-%d", g.Reason, g.First, g.Last) }
+func (d *fakeDurableRoom) onGap(g Gap) {
+	d.events <- fmt.Sprintf("%s %d-%d", g.Reason, g.First, g.Last)
+}
 
-func (d *durableOps) subscribe(hear Hear) *Hearing {
+func (d *fakeDurableRoom) subscribe(opts Hear) *Hearing {
 	d.t.Helper()
-	h, err := d.room.Subscribe(d.t.Context(), hear, func(m Message) { d.events <- string(m.Data) })
-	fine(d.t, err)
+	h, err := d.room.Subscribe(d.t.Context(), opts, func(m Message) { d.events <- string(m.Data) })
+	requireNoError(d.t, err)
 	d.t.Cleanup(h.Unsubscribe)
 	return h
 }
 
-func (d *durableOps) expect(events ...string) {
+func (d *fakeDurableRoom) expect(events ...string) {
 	d.t.Helper()
 	for _, want := range events {
 		if got := receive(d.t, d.events, want); got != want {
@@ -137,59 +144,61 @@ func receive[T any](t *testing.T, from <-chan T, what string) (got T) {
 // Keys that change faster than the rate limit of key requests cost no message, even if the
 // sender has used up that limit before.
 func TestSubscriptionFollowsRapidKeyChanges(t *testing.T) {
-	_, alice, bob, _ := company(t)
-	bob.later(0) // the clock stands still, so the limit never recovers
-	d := newDurableOps(t, bob)
+	_, alice, bob, _ := newEncryptedRoom(t)
+	bob.advanceClock(0) // the clock stands still, so the limit never recovers
+	d := newFakeDurableRoom(t, bob)
 	d.subscribe(Hear{From: FromStart()})
-	for n := range 3 * askBurst {
-		fine(t, alice.rekey(t, RekeyOptions{Force: true}))
+	for n := range 3 * keyRequestBurst {
+		requireNoError(t, alice.rekey(t, RekeyOptions{Force: true}))
 		d.send(alice, fmt.Sprint(n))
 		d.expect(fmt.Sprint(n))
 	}
 	raw, err := alice.seal(t, "x")
-	fine(t, err)
-	for range 2 * askBurst {
-		d.store(alice.Key(), under(999, raw))
+	requireNoError(t, err)
+	for range 2 * keyRequestBurst {
+		d.store(alice.Key(), withEpoch(999, raw))
 	}
-	refused(t, receive(t, d.missed, "the report"), bus.Invalid, "cannot be opened")
-	fine(t, alice.rekey(t, RekeyOptions{Force: true}))
+	requireError(t, receive(t, d.missed, "the report"), bus.Invalid, "cannot be opened")
+	requireNoError(t, alice.rekey(t, RekeyOptions{Force: true}))
 	d.send(alice, "after the limit")
 	d.expect("after the limit")
 }
 
 // Invalid messages are reported one by one. They do not cost a request or a wait each.
 func TestInvalidMessagesDoNotStallASubscription(t *testing.T) {
-	v, alice, bob, carol := company(t)
-	d := newDurableOps(t, bob)
+	v, alice, bob, carol := newEncryptedRoom(t)
+	d := newFakeDurableRoom(t, bob)
 	raw, err := carol.seal(t, "x")
-	fine(t, err)
+	requireNoError(t, err)
 	var want []string
 	for n := range uint64(500) {
-		d.store(carol.Key(), under(100+n, raw))
+		d.store(carol.Key(), withEpoch(100+n, raw))
 		want = append(want, fmt.Sprintf("undecryptable %d-%d", n+1, n+1))
 	}
 	d.send(alice, "fire")
-	before := v.asked.Load()
+	before := v.keyRequests.Load()
 	d.subscribe(Hear{From: FromStart(), OnGap: d.onGap})
 	d.expect(append(want, "fire")...)
-	if n := v.asked.Load() - before; n > 100 {
+	if n := v.keyRequests.Load() - before; n > 100 {
 		t.Errorf("%d key requests for 500 invalid messages", n)
 	}
 }
 
 // The rate limit on key requests also holds if each request takes longer than its interval.
-func TestSlowKeyRequestsEarnNoFurtherOnes(t *testing.T) {
-	v, alice, bob, _ := company(t)
+func TestSlowKeyRequestsStayRateLimited(t *testing.T) {
+	v, alice, bob, _ := newEncryptedRoom(t)
 	raw, err := alice.seal(t, "x")
-	fine(t, err)
-	start, before := time.Now(), v.asked.Load()
-	bob.now = func() time.Time { return start.Add(time.Duration(v.asked.Load()-before) * 2 * askAgain) }
-	l := bob.keys.of("ops").listen(true)
-	for range 10 * askBurst {
-		_, err := l.open(t.Context(), alice.Key(), "disk", under(999, raw))
-		refused(t, err, bus.Forbidden, "epoch 999")
+	requireNoError(t, err)
+	start, before := time.Now(), v.keyRequests.Load()
+	bob.now = func() time.Time {
+		return start.Add(time.Duration(v.keyRequests.Load()-before) * 2 * keyRequestInterval)
 	}
-	if n := v.asked.Load() - before; n > 2*askBurst {
+	l := bob.keys.keysForRoom("ops").newDecryptor(true)
+	for range 10 * keyRequestBurst {
+		_, err := l.decryptAndCheck(t.Context(), alice.Key(), "disk", withEpoch(999, raw))
+		requireError(t, err, bus.Forbidden, "epoch 999")
+	}
+	if n := v.keyRequests.Load() - before; n > 2*keyRequestBurst {
 		t.Errorf("the servers were asked %d times", n)
 	}
 }
@@ -210,17 +219,17 @@ func (u *unwritableTrust) Update(f func(*Trust) error) error {
 // A key request that fails for any reason skips nothing: the subscription says why it waits,
 // and History fails.
 func TestFailedKeyRequestIsRetried(t *testing.T) {
-	v, alice, bob, _ := company(t)
+	v, alice, bob, _ := newEncryptedRoom(t)
 	trust := &unwritableTrust{TrustStore: bob.trust}
 	bob.trust = trust
-	bob.start(t, v)
+	bob.restart(t, v)
 	trust.broken.Store(true)
-	d := newDurableOps(t, bob)
+	d := newFakeDurableRoom(t, bob)
 	d.send(alice, "fire")
 	_, err := d.room.History(t.Context(), MessageQuery{})
-	refused(t, err, bus.Invalid, "cannot be written")
+	requireError(t, err, bus.Invalid, "cannot be written")
 	d.subscribe(Hear{From: FromStart(), OnStall: func(why error) { d.events <- fmt.Sprint("stalled: ", why != nil) }})
-	refused(t, receive(t, d.missed, "the report"), bus.Unavailable, "wait for their key: the file cannot be written")
+	requireError(t, receive(t, d.missed, "the report"), bus.Unavailable, "wait for their key: the file cannot be written")
 	trust.broken.Store(false)
 	d.expect("stalled: true", "stalled: false", "fire")
 }
@@ -228,25 +237,25 @@ func TestFailedKeyRequestIsRetried(t *testing.T) {
 // After a restore, an epoch can have another key than the one that a reader has cached. Its
 // messages wait until the user accepts the restored state.
 func TestMessagesUnderAReplacedEpochWait(t *testing.T) {
-	v, alice, bob, _ := company(t)
-	d := newDurableOps(t, bob)
+	v, alice, bob, _ := newEncryptedRoom(t)
+	d := newFakeDurableRoom(t, bob)
 	d.subscribe(Hear{From: FromStart()})
-	fine(t, alice.rekey(t, RekeyOptions{Force: true}))
+	requireNoError(t, alice.rekey(t, RekeyOptions{Force: true}))
 	d.send(alice, "before")
 	d.expect("before")
 	v.set(func() { v.rosters, v.raw = v.rosters[:len(v.raw)-1], v.raw[:len(v.raw)-1] })
-	fine(t, alice.keys.ForgetRoom(t.Context(), "ops"))
-	fine(t, alice.rekey(t, RekeyOptions{Force: true}))
+	requireNoError(t, alice.keys.ForgetRoom(t.Context(), "ops"))
+	requireNoError(t, alice.rekey(t, RekeyOptions{Force: true}))
 	d.send(alice, "after")
-	refused(t, receive(t, d.missed, "the report"), bus.Unavailable, "another roster")
-	fine(t, bob.keys.ForgetRoom(t.Context(), "ops"))
+	requireError(t, receive(t, d.missed, "the report"), bus.Unavailable, "another roster")
+	requireNoError(t, bob.keys.ForgetRoom(t.Context(), "ops"))
 	d.expect("after")
 }
 
 // Each way to subscribe or read learns of expired and of lost messages.
 func TestGapsAreReported(t *testing.T) {
-	reader := &sealed{Identity: newIdentity(t)}
-	d := newDurableOps(t, reader)
+	reader := &testUser{Identity: newIdentity(t)}
+	d := newFakeDurableRoom(t, reader)
 	for n := range 9 {
 		d.store(reader.Key(), []byte(fmt.Sprint(n+1)))
 	}
@@ -260,16 +269,16 @@ func TestGapsAreReported(t *testing.T) {
 
 	d.subscribe(Hear{From: FromSequence(2)})
 	d.expect("4", "8", "9")
-	refused(t, receive(t, d.missed, expired), bus.NotFound, expired)
-	refused(t, receive(t, d.missed, lost), bus.NotFound, lost)
+	requireError(t, receive(t, d.missed, expired), bus.NotFound, expired)
+	requireError(t, receive(t, d.missed, lost), bus.NotFound, lost)
 
 	d.subscribe(Hear{From: FromSequence(2), OnLost: func(first, last uint64) { d.events <- fmt.Sprint(first, "-", last) }})
 	d.expect("2-3", "4", "5-7", "8", "9")
-	refused(t, receive(t, d.missed, lost), bus.NotFound, lost)
+	requireError(t, receive(t, d.missed, lost), bus.NotFound, lost)
 
 	_, err := d.room.History(t.Context(), MessageQuery{})
-	fine(t, err)
-	refused(t, receive(t, d.missed, lost), bus.NotFound, lost)
+	requireNoError(t, err)
+	requireError(t, receive(t, d.missed, lost), bus.NotFound, lost)
 
 	_, gaps, err := d.room.HistoryPage(t.Context(), MessageQuery{After: 1})
 	if want := []Gap{{"ops", 2, 3, GapExpired}, {"ops", 5, 7, GapLost}}; err != nil || !slices.Equal(gaps, want) {
@@ -277,11 +286,11 @@ func TestGapsAreReported(t *testing.T) {
 	}
 }
 
-// A range of absent messages is split by reason, and hidden messages are no gap.
+// A range of absent messages is split by reason, and deleted messages are no gap.
 func TestGapReasons(t *testing.T) {
 	page := messagePage{Hidden: []uint64{1, 3, 8}, Lost: []seqRange{{6, 7}, {9, 20}}}
 	want := []Gap{{"r", 2, 2, GapExpired}, {"r", 4, 5, GapExpired}, {"r", 6, 7, GapLost}, {"r", 9, 12, GapLost}}
-	if got := page.gaps("r", 1, 12); !slices.Equal(got, want) {
+	if got := page.splitGaps("r", 1, 12); !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
 	}
 }
@@ -289,8 +298,8 @@ func TestGapReasons(t *testing.T) {
 // A restored room can reach the subscription's cursor before any node confirms the restore.
 // The message with the expected number must not hide those before it.
 func TestRestoreIsNoticedInABurst(t *testing.T) {
-	reader := &sealed{Identity: newIdentity(t)}
-	d := newDurableOps(t, reader)
+	reader := &testUser{Identity: newIdentity(t)}
+	d := newFakeDurableRoom(t, reader)
 	d.store(reader.Key(), []byte("1"))
 	burstArrived := make(chan struct{})
 	h, err := d.room.Subscribe(t.Context(), Hear{From: FromStart()}, func(m Message) {
@@ -298,7 +307,7 @@ func TestRestoreIsNoticedInABurst(t *testing.T) {
 			<-burstArrived
 		}
 	})
-	fine(t, err)
+	requireNoError(t, err)
 	defer h.Unsubscribe()
 	for h.Stats().Fetched == 0 { // from then on the feed brings the messages
 		runtime.Gosched()
@@ -315,5 +324,5 @@ func TestRestoreIsNoticedInABurst(t *testing.T) {
 	}
 	close(burstArrived)
 	d.expect("new 2", "new 3", "new 4")
-	refused(t, receive(t, d.missed, "the report"), bus.Conflict, "was restored")
+	requireError(t, receive(t, d.missed, "the report"), bus.Conflict, "was restored")
 }

@@ -69,9 +69,9 @@
 //	_, err = keys.Rekey(ctx, "vault", client.RekeyOptions{}) // its first key
 //	_, _, err = keys.AddMember(ctx, "vault", "bob", bus.Writer)
 //
-// The client does not trust the servers with encrypted rooms. It checks the signatures
-// of their answers, and compares them with what it has seen before. If an answer does
-// not match, the call returns Forbidden, and the client calls KeysConfig.OnAlert.
+// The client does not trust the servers with encrypted rooms. It checks the signatures of their
+// responses, and compares them with what it has seen before. If a response does not match, the call
+// returns Forbidden, and the client calls KeysConfig.OnAlert.
 //
 // The servers cannot give anybody the key of a room. Only an owner can, with
 // Keys.AddMember or RekeyOptions.Admit. A user who has to accept an invitation first
@@ -81,8 +81,8 @@
 // After a member has left, the Conn of any owner makes a new key. Keys.Rekey makes one
 // at once. A client that does not have the newest key of a room sends nothing there.
 //
-// If an admin appoints an owner, who can read all messages from then on, OnAlert is called
-// in each program until the user has compared the room's number: see Appointed.
+// If an admin appoints an owner, who can read all messages from then on, OnAlert is called in each
+// program until the user has compared the room's fingerprint: see Appointed.
 //
 // Before users replace their identity, the old one signs Keys.Successor for
 // Client.ReplaceKey. Afterwards, Keys.Inherit takes over their rooms with the old one.
@@ -104,8 +104,8 @@
 // and Change.Invited is true. The user's Conn then calls DialConfig.OnInvited, and the
 // user joins the room with Client.AcceptRoom.
 //
-// Requests and answers are types of package bus. Methods accept a user's handle, key
-// in 64 hex digits, or nkey. docs/reference/openapi.json says who may call each route.
+// Requests and responses are types of package bus. Methods accept a user's handle, key in 64 hex
+// digits, or nkey. docs/reference/openapi.json says who may call each route.
 //
 // # Errors
 //
@@ -123,15 +123,14 @@
 //
 // # Retries
 //
-// All nodes are equal. A Client asks the node first that answered last, unless it has
-// failed since. It tries the next node if one cannot be reached, is overloaded (status
-// 429), cannot serve now (502, 503 or 504), or if its answer is lost. The client signs
-// each attempt anew.
+// All nodes are equal. A Client asks the node first that answered last, unless it has failed since. It
+// tries the next node if one cannot be reached, is overloaded (status 429), cannot serve now (502, 503
+// or 504), or if its response is lost. The client signs each attempt anew.
 //
-// If the answer to a change is lost, the change may have been made. The client then
-// retries only those changes that have the same effect when made twice. The comment of
-// each method says whether it is retried. The other methods return Unavailable, with a
-// message that the change may have been made. Reads are always retried.
+// If the response to a change is lost, the change may have been made. The client then retries only
+// those changes that have the same effect when made twice. The comment of each method says whether it
+// is retried. The other methods return Unavailable, with a message that the change may have been made.
+// Reads are always retried.
 //
 // If the clock of this machine is wrong, a node refuses the request. The client then
 // signs it again with the time of that node.

@@ -18,7 +18,7 @@ import (
 
 // The error names a variable that is missing or whose file does not exist.
 func TestEnvironment(t *testing.T) {
-	f := newFake(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(`{"user":{"rooms":[]}}`)) })
+	f := newFakeNode(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(`{"user":{"rooms":[]}}`)) })
 	pair, err := nkeys.CreateUser()
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +43,8 @@ func TestEnvironment(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer cfg.API.Close()
-	if !slices.Equal(cfg.URLs, []string{"tls://n1:4250", "tls://n2:4250"}) || cfg.CAFile != good["UNIBUS_CA"] || cfg.Identity.Key() != cfg.API.Key() {
+	if !slices.Equal(cfg.URLs, []string{"tls://n1:4250", "tls://n2:4250"}) || cfg.CAFile != good["UNIBUS_CA"] ||
+		cfg.Identity.Key() != cfg.API.Key() {
 		t.Errorf("%+v", cfg)
 	}
 	if _, err := cfg.API.Me(t.Context()); err != nil {
@@ -65,7 +66,8 @@ func TestEnvironment(t *testing.T) {
 	if err := os.Chmod(good["UNIBUS_IDENTITY"], 0o640); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Environment(func(name string) string { return good[name] }); bus.CodeOf(err) != bus.Invalid || !strings.Contains(err.Error(), "others can read") {
+	if _, err := Environment(func(name string) string { return good[name] }); bus.CodeOf(err) != bus.Invalid ||
+		!strings.Contains(err.Error(), "others can read") {
 		t.Errorf("a seed that others can read: %v", err)
 	}
 }
@@ -81,11 +83,14 @@ func TestProfile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := newFake(t, func(http.ResponseWriter, *http.Request) {})
+	f := newFakeNode(t, func(http.ResponseWriter, *http.Request) {})
 	env := map[string]string{"HOME": t.TempDir()}
 	getenv := func(name string) string { return env[name] }
 	dir := filepath.Join(ProfilesDir(getenv), "alice")
-	p := Profile{Dir: dir, APIURLs: []string{f.URL}, NATSURLs: []string{"tls://n1:4250"}, CA: filepath.Join(dir, "ca.crt"), Identity: filepath.Join(dir, "id.nk")}
+	p := Profile{
+		Dir: dir, APIURLs: []string{f.URL}, NATSURLs: []string{"tls://n1:4250"},
+		CA: filepath.Join(dir, "ca.crt"), Identity: filepath.Join(dir, "id.nk"),
+	}
 	if err := errors.Join(
 		p.Save(), SelectProfile(getenv, "alice"), os.WriteFile(p.Identity, seed, 0o600),
 		os.WriteFile(p.CA, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: f.Certificate().Raw}), 0o600),
@@ -113,12 +118,12 @@ func TestProfile(t *testing.T) {
 
 // Reading a Trust works where no file can be written. If there is something to
 // remember, the error asks for a file.
-func TestTrustInAPlaceThatCannotBeWritten(t *testing.T) {
+func TestFileTrustInReadOnlyDirectory(t *testing.T) {
 	s := FileTrust("/proc/self/fd/alice.nk.trust") // not even root can write there
 	if err := s.Update(func(*Trust) error { return nil }); err != nil {
 		t.Error(err)
 	}
-	err := s.Update(func(t *Trust) error { return t.handle("bob", bus.UserKey{1}) })
+	err := s.Update(func(t *Trust) error { return t.pinHandle("bob", bus.UserKey{1}) })
 	if e := new(bus.Error); !errors.As(err, &e) || e.Code != bus.Invalid || !strings.Contains(e.Hint, "UNIBUS_TRUST") {
 		t.Errorf("%v", err)
 	}

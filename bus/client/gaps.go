@@ -11,13 +11,15 @@ import (
 // GapReason says why a reader does not get messages of a durable room.
 type GapReason string
 
-// The reasons of a Gap. A message that somebody has hidden is no gap.
+// The reasons of a Gap. A deleted message is not a gap.
 const (
-	// GapExpired: the room no longer stores them, usually because of its retention.
+	// GapExpired means that the room no longer stores the messages, usually because of its retention.
 	GapExpired GapReason = "expired"
-	// GapLost: neither retention nor a deletion explains their absence. The cluster has lost data.
+	// GapLost means that the cluster has lost the messages: neither retention nor a deletion explains
+	// the gap.
 	GapLost GapReason = "lost"
-	// GapUndecryptable: they are invalid or replayed, or were encrypted without this user.
+	// GapUndecryptable means that the messages are invalid or replayed, or were not encrypted for this
+	// user.
 	GapUndecryptable GapReason = "undecryptable"
 )
 
@@ -49,8 +51,8 @@ func (g Gap) Err() error {
 // seqRange is a range of sequence numbers, both included.
 type seqRange struct{ First, Last uint64 }
 
-// gaps splits a range of absent messages by their reason, and leaves out the hidden ones.
-func (p messagePage) gaps(room bus.RoomID, first, last uint64) (out []Gap) {
+// splitGaps splits a range of absent messages by their reason, and leaves out the deleted ones.
+func (p messagePage) splitGaps(room bus.RoomID, first, last uint64) (out []Gap) {
 	for first <= last {
 		i, hidden := slices.BinarySearch(p.Hidden, first)
 		if hidden {
@@ -74,10 +76,10 @@ func (p messagePage) gaps(room bus.RoomID, first, last uint64) (out []Gap) {
 	return out
 }
 
-// gapsOf returns the gaps in the answer to a query.
-func (p messagePage) gapsOf(room bus.RoomID, q MessageQuery) (out []Gap) {
+// gapsForQuery returns the gaps in the response to a query.
+func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (out []Gap) {
 	if !q.Newest && q.Since.IsZero() && len(p.Messages) > 0 {
-		out = slices.DeleteFunc(p.gaps(room, q.After+1, p.Messages[0].Seq-1), func(g Gap) bool { return g.Reason == GapLost })
+		out = slices.DeleteFunc(p.splitGaps(room, q.After+1, p.Messages[0].Seq-1), func(g Gap) bool { return g.Reason == GapLost })
 	}
 	for _, lost := range p.Lost {
 		out = append(out, Gap{room, lost.First, lost.Last, GapLost})
@@ -90,22 +92,22 @@ func (p messagePage) gapsOf(room bus.RoomID, q MessageQuery) (out []Gap) {
 // q.After and the first message; a query by Since or Newest has none.
 func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Message, gaps []Gap, err error) {
 	for omitted := 0; ; {
-		page, err := r.conn.cfg.API.messages(ctx, r.id, q)
+		page, err := r.conn.cfg.API.fetchMessages(ctx, r.id, q)
 		if err != nil {
 			return nil, nil, err
 		}
-		if messages, err = r.readable(ctx, page); err != nil {
+		if messages, err = r.decryptPage(ctx, page); err != nil {
 			return nil, nil, err
 		}
 		omitted += len(page.Messages) - len(messages)
-		for _, g := range page.gapsOf(r.id, q) {
-			if !slices.Contains(gaps, g) { // one at the end of the room comes with the next page too
+		for _, g := range page.gapsForQuery(r.id, q) {
+			if !slices.Contains(gaps, g) { // a gap at the end of the room is repeated in the next page
 				gaps = append(gaps, g)
 			}
 		}
 		if len(messages) > 0 || len(page.Messages) == 0 || q.Newest {
 			if omitted > 0 {
-				r.conn.miss(r.id, errUnopened(r.id, uint64(omitted))) //nolint:gosec // not negative
+				r.conn.reportMissed(r.id, errUndecryptable(r.id, uint64(omitted))) //nolint:gosec // not negative
 			}
 			return messages, gaps, nil
 		}
@@ -116,17 +118,17 @@ func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Mess
 // reportGap tells the owner of a subscription about messages that the room no longer stores,
 // before any later message is delivered.
 func (h *Hearing) reportGap(ctx context.Context, g Gap) {
-	h.inTurn(ctx, func() {
-		if h.hear.OnLost != nil {
-			h.hear.OnLost(g.First, g.Last)
+	h.runInOrder(ctx, func() {
+		if h.opts.OnLost != nil {
+			h.opts.OnLost(g.First, g.Last)
 		}
 		switch {
-		case h.hear.OnGap != nil:
-			h.hear.OnGap(g)
-		case h.hear.OnLost == nil || g.Reason == GapLost:
+		case h.opts.OnGap != nil:
+			h.opts.OnGap(g)
+		case h.opts.OnLost == nil || g.Reason == GapLost:
 			h.sub.mu.Lock()
 			defer h.sub.mu.Unlock()
-			h.sub.miss(g.Err())
+			h.sub.reportMissed(g.Err())
 		}
 	})
 }

@@ -27,8 +27,10 @@ func mayDecryptLater(err error) bool {
 
 // decryptStored decrypts a message of a durable room that existed at the time existed. Unless
 // mayDecryptLater, an error is final.
-func (l *listener) decryptStored(ctx context.Context, sender bus.UserKey, topic string, raw []byte, existed time.Time) (seal.Message, error) {
-	key := func(epoch uint64) (seal.Epoch, error) { return l.keys.ask(ctx, sender, epoch) }
+func (l *decryptor) decryptStored(
+	ctx context.Context, sender bus.UserKey, topic string, raw []byte, existed time.Time,
+) (seal.Message, error) {
+	key := func(epoch uint64) (seal.Epoch, error) { return l.keys.fetchEpoch(ctx, sender, epoch) }
 	m, err := l.decrypt(sender, topic, raw, key)
 	if err == nil || mayDecryptLater(err) || bus.CodeOf(err) == bus.NotFound { // NotFound: from before the user joined
 		return m, err
@@ -44,47 +46,47 @@ func (l *listener) decryptStored(ctx context.Context, sender bus.UserKey, topic 
 	return l.decrypt(sender, topic, raw, key)
 }
 
-// recheck makes sure that the key of an epoch was looked up after the time existed. It makes
-// one request per askAgain at most, and one request settles the whole backlog. So a flood of
+// recheck makes sure that the key of an epoch was looked up after the time existed. It makes one
+// request per keyRequestInterval at most, and one request covers the whole backlog. So a flood of
 // invalid messages delays the others by about that time, and costs the servers little.
 func (r *roomKeys) recheck(ctx context.Context, epoch uint64, existed time.Time) error {
 	for {
-		if err := r.enter(ctx); err != nil {
+		if err := r.lock(ctx); err != nil {
 			return err
 		}
 		wait, err := r.tryRecheck(ctx, epoch, existed)
-		r.leave()
+		r.unlock()
 		if wait <= 0 {
 			return err
 		}
-		if !rest(ctx, wait) {
+		if !sleep(ctx, wait) {
 			return bus.E(bus.Unavailable, "the key of epoch %d of room %s is not known yet: %w", epoch, r.id, ctx.Err())
 		}
 	}
 }
 
-// tryRecheck returns how long to wait if it is too early for a request. The caller holds turn.
+// tryRecheck returns how long to wait if it is too early for a request. The caller holds the lock.
 func (r *roomKeys) tryRecheck(ctx context.Context, epoch uint64, existed time.Time) (wait time.Duration, err error) {
 	after := max(r.newest().Epoch, 1) - 1
 	if _, has := r.secrets[epoch]; !has {
 		after = min(after, epoch-1)
 	}
-	if r.rechecked.After(existed) && r.recheckedAfter <= after {
+	if r.recheckedAt.After(existed) && r.recheckedAfter <= after {
 		return 0, nil
 	}
-	if wait = askAgain - time.Since(r.rechecked); wait > 0 {
+	if wait = keyRequestInterval - time.Since(r.recheckedAt); wait > 0 {
 		return wait, nil
 	}
 	began := time.Now()
 	if err := r.refreshAfter(ctx, after); err != nil {
 		return 0, err
 	}
-	r.rechecked, r.recheckedAfter = began, after
+	r.recheckedAt, r.recheckedAfter = began, after
 	return 0, nil
 }
 
-// backlog tells since when a subscription's messages are known to exist, without a timestamp
-// for each. saw is safe for concurrent use; only one goroutine calls existed.
+// backlog tracks a local time by which a subscription's messages are known to have existed, without
+// storing one per message. observe is safe for concurrent use; only one goroutine calls knownSince.
 type backlog struct {
 	newest atomic.Int64 // when the newest received message was stored, in Unix nanoseconds
 
@@ -92,8 +94,8 @@ type backlog struct {
 	markedAt time.Time
 }
 
-// saw records that a message with this Message.Time was received.
-func (b *backlog) saw(stored time.Time) {
+// observe records that a message with this Message.Time was received.
+func (b *backlog) observe(stored time.Time) {
 	for at := stored.UnixNano(); ; {
 		if was := b.newest.Load(); at <= was || b.newest.CompareAndSwap(was, at) {
 			return
@@ -101,11 +103,80 @@ func (b *backlog) saw(stored time.Time) {
 	}
 }
 
-// existed returns a time of this machine at which a received message was already stored.
-func (b *backlog) existed(stored time.Time) time.Time {
+// knownSince returns a local time at which a received message was already stored.
+func (b *backlog) knownSince(stored time.Time) time.Time {
 	if b.markedAt.IsZero() || stored.UnixNano() > b.marked {
 		b.marked = b.newest.Load()
 		b.markedAt = time.Now()
 	}
 	return b.markedAt
+}
+
+// lookupEpoch returns an epoch that is named in a message or a file of the sender. The error
+// is Unavailable if this user's key of that epoch may still arrive. It is NotFound if
+// the epoch was made without this user: a new member has no older keys, and that is no
+// attack.
+func (r *roomKeys) lookupEpoch(ctx context.Context, sender bus.UserKey, epoch uint64) (seal.Epoch, error) {
+	if err := r.extendChainTo(ctx, epoch); err != nil {
+		return seal.Epoch{}, keyLookupError{err}
+	}
+	key, ok := r.secrets[epoch]
+	// An existing epoch without a key for this user is not the fault of the sender.
+	if epoch <= r.newest().Epoch {
+		sender = bus.UserKey{}
+	}
+	if !ok && epoch >= 1 && r.allowKeyRequest(sender) {
+		err := r.refreshAfter(ctx, min(r.newest().Epoch, epoch-1))
+		if err == nil {
+			err = r.extendChainTo(ctx, epoch) // a new program begins with the newest epochs
+		}
+		if err != nil {
+			r.rateLimits[sender].tokens++ // the sender did not cause this failure, so it does not count
+			return seal.Epoch{}, keyLookupError{err}
+		}
+		if key, ok = r.secrets[epoch]; ok {
+			r.rateLimits[sender].tokens++ // the epoch exists, and only unsuccessful requests count
+		} else {
+			r.rateLimits[sender].updatedAt = r.keys.cfg.Now() // otherwise each slow request would refill the bucket for the next
+		}
+	}
+	if ok {
+		return seal.Epoch{Roster: r.chain.at(epoch), Key: key}, nil
+	}
+	if at := r.chain.at(epoch); at != nil {
+		me := r.keys.cfg.Identity.Key()
+		if _, in := at.Member(me); !in {
+			return seal.Epoch{}, bus.E(bus.NotFound,
+				"we have no key of epoch %d of room %s, because we are not in its roster", epoch, r.id).
+				WithHint("an owner runs: unibusctl room grant %s %s", r.id, me.NKey())
+		}
+	}
+	if n := r.newest(); n.Epoch == epoch && epoch > 0 && r.keys.cfg.Now().Sub(r.newestSeenAt) < keyUploadTimeout {
+		return seal.Epoch{}, r.errMissingKey(n)
+	}
+	return seal.Epoch{}, bus.E(bus.Forbidden, "a message of room %s is under epoch %d, of which we have no key", r.id, epoch)
+}
+
+// tokenBucket rate limits the key requests that one sender can trigger.
+type tokenBucket struct {
+	tokens    float64 // available tokens, as of updatedAt
+	updatedAt time.Time
+}
+
+func (r *roomKeys) allowKeyRequest(sender bus.UserKey) bool {
+	now := r.keys.cfg.Now()
+	a := r.rateLimits[sender]
+	if a == nil {
+		if len(r.rateLimits) > seal.MaxMembers { // some entries belong to removed members
+			clear(r.rateLimits)
+		}
+		a = &tokenBucket{keyRequestBurst, now}
+		r.rateLimits[sender] = a
+	}
+	a.tokens, a.updatedAt = min(keyRequestBurst, a.tokens+float64(now.Sub(a.updatedAt))/float64(keyRequestInterval)), now
+	if a.tokens < 1 {
+		return false
+	}
+	a.tokens--
+	return true
 }

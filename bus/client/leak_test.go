@@ -19,31 +19,31 @@ import (
 // No goroutine may be left when the tests of this package have ended.
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// leavesNothing fails a test if one of its goroutines still runs after all cleanups.
-// The test must not run in parallel with others.
-func leavesNothing(t *testing.T) {
+// checkNoGoroutineLeak fails a test if one of its goroutines still runs after all cleanups. The test
+// must not run in parallel with others.
+func checkNoGoroutineLeak(t *testing.T) {
 	t.Helper()
 	before := goleak.IgnoreCurrent()
 	t.Cleanup(func() { goleak.VerifyNone(t, before) })
 }
 
-// elsewhere is a bus that disappears, refuses users and sends hints as a test wants.
-// Its API has the durable rooms d and slow, the room plain, and the encrypted durable
-// room ops. It never returns the messages of slow.
-type elsewhere struct {
+// flakyBus is a fake cluster that goes away, rejects users and sends reconnect hints on demand. Its
+// API has the durable rooms d and slow, the room plain, and the encrypted durable room ops. It never
+// returns the messages of slow.
+type flakyBus struct {
 	t     *testing.T
 	url   string
 	trust *tls.Config
-	api   *fake
+	api   *fakeNode
 
 	away, refuse, hint, revoke atomic.Bool
 	hinted                     atomic.Int64
 }
 
-func newElsewhere(t *testing.T) *elsewhere {
+func newFlakyBus(t *testing.T) *flakyBus {
 	t.Helper()
-	w := &elsewhere{t: t}
-	w.url, w.trust = scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+	w := &flakyBus{t: t}
+	w.url, w.trust = scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		switch {
 		case w.away.Load():
 			return false
@@ -62,7 +62,7 @@ func newElsewhere(t *testing.T) *elsewhere {
 		}
 		return true
 	})
-	w.api = newFake(t, func(rw http.ResponseWriter, r *http.Request) {
+	w.api = newFakeNode(t, func(rw http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case "/v1/rooms/d", "/v1/rooms/slow":
 			_, _ = io.WriteString(rw, `{"room":{"room":"d","durable":true}}`)
@@ -74,21 +74,25 @@ func newElsewhere(t *testing.T) *elsewhere {
 			_, _ = io.WriteString(rw, `{"room":"d","messages":[],"last":0}`)
 		case "/v1/rooms/slow/messages":
 			<-r.Context().Done()
-			cut(rw, r)
+			abortConnection(rw, r)
 		default:
-			_, _ = io.WriteString(rw, `{"user":{"rooms":[{"room":"d","role":"writer","durable":true},{"room":"ops","role":"owner","durable":true,"encrypted":true}]}}`)
+			_, _ = io.WriteString(rw,
+				`{"user":{"rooms":[{"room":"d","role":"writer","durable":true},{"room":"ops","role":"owner","durable":true,"encrypted":true}]}}`)
 		}
 	})
 	return w
 }
 
 // dial connects a user, who is a new one if id is nil. The test closes the Conn.
-func (w *elsewhere) dial(id *sig.Identity, keys *Keys) *Conn {
+func (w *flakyBus) dial(id *sig.Identity, keys *Keys) *Conn {
 	w.t.Helper()
 	if id == nil {
 		id = newIdentity(w.t)
 	}
-	api, err := New(Config{URLs: []string{w.api.URL}, TLS: w.api.Client().Transport.(*http.Transport).TLSClientConfig, Identity: id})
+	api, err := New(Config{
+		URLs: []string{w.api.URL}, TLS: w.api.Client().Transport.(*http.Transport).TLSClientConfig,
+		Identity: id,
+	})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -100,7 +104,7 @@ func (w *elsewhere) dial(id *sig.Identity, keys *Keys) *Conn {
 	return c
 }
 
-func (w *elsewhere) room(c *Conn, id bus.RoomID) *Room {
+func (w *flakyBus) room(c *Conn, id bus.RoomID) *Room {
 	w.t.Helper()
 	r, err := c.Room(w.t.Context(), id)
 	if err != nil {
@@ -109,7 +113,7 @@ func (w *elsewhere) room(c *Conn, id bus.RoomID) *Room {
 	return r
 }
 
-func (w *elsewhere) hear(r *Room) *Hearing {
+func (w *flakyBus) subscribe(r *Room) *Hearing {
 	w.t.Helper()
 	h, err := r.Subscribe(w.t.Context(), Hear{}, func(Message) {})
 	if err != nil {
@@ -118,12 +122,12 @@ func (w *elsewhere) hear(r *Room) *Hearing {
 	return h
 }
 
-// becomes waits until a connection has that status.
-func (w *elsewhere) becomes(c *Conn, want Status) {
+// waitForStatus waits until a connection has that status.
+func (w *flakyBus) waitForStatus(c *Conn, want Status) {
 	w.t.Helper()
 	late := time.After(10 * time.Second)
 	for {
-		moved := c.state().moved
+		moved := c.state().changed
 		if c.Status() == want {
 			return
 		}
@@ -135,13 +139,13 @@ func (w *elsewhere) becomes(c *Conn, want Status) {
 	}
 }
 
-// soon returns a context that ends during the call that gets it.
-func (w *elsewhere) soon() (context.Context, context.CancelFunc) {
+// shortContext returns a context that ends during the call that gets it.
+func (w *flakyBus) shortContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(w.t.Context(), 100*time.Millisecond)
 }
 
-// wants checks the code of an error.
-func (w *elsewhere) wants(what string, err error, code bus.Code) {
+// checkCode checks the code of an error.
+func (w *flakyBus) checkCode(what string, err error, code bus.Code) {
 	w.t.Helper()
 	if bus.CodeOf(err) != code {
 		w.t.Errorf("%s: %v, want %s", what, err, code)
@@ -150,109 +154,115 @@ func (w *elsewhere) wants(what string, err error, code bus.Code) {
 
 // A connection, a room and a subscription leave no goroutine behind, however they end
 // or fail to begin.
-func TestNothingIsLeft(t *testing.T) {
-	for name, do := range map[string]func(*elsewhere){
-		"closed under its hearings": func(w *elsewhere) {
+func TestFailuresLeakNoGoroutines(t *testing.T) {
+	for name, do := range map[string]func(*flakyBus){
+		"closed under its hearings": func(w *flakyBus) {
 			c := w.dial(nil, nil)
-			w.hear(w.room(c, "d"))
-			w.hear(w.room(c, "plain"))
+			w.subscribe(w.room(c, "d"))
+			w.subscribe(w.room(c, "plain"))
 			w.room(c, "d").Send(w.t.Context(), Outgoing{Topic: "x"})
 			c.Close()
 			c.Close()
 		},
-		"unsubscribed first": func(w *elsewhere) {
+		"unsubscribed first": func(w *flakyBus) {
 			c := w.dial(nil, nil)
 			defer c.Close()
 			for range 5 {
 				for _, id := range []bus.RoomID{"d", "plain"} {
-					w.hear(w.room(c, id)).Unsubscribe()
+					w.subscribe(w.room(c, id)).Unsubscribe()
 				}
 			}
 		},
-		"contexts that end": func(w *elsewhere) {
+		"contexts that end": func(w *flakyBus) {
 			c := w.dial(nil, nil)
 			defer c.Close()
-			ctx, cancel := w.soon()
+			ctx, cancel := w.shortContext()
 			defer cancel()
 			_, err := w.room(c, "slow").Subscribe(ctx, Hear{}, func(Message) {})
-			w.wants("hear a room whose API is stuck", err, bus.Unavailable)
+			w.checkCode("hear a room whose API is stuck", err, bus.Unavailable)
 			c.mu.Lock()
 			if n := len(c.subs); n != 0 {
 				w.t.Errorf("%d subscriptions of who hears nothing", n)
 			}
 			c.mu.Unlock()
-			ctx, cancel = w.soon()
+			ctx, cancel = w.shortContext()
 			defer cancel()
 			_, err = w.room(c, "d").Publish(ctx, "x", nil)
-			w.wants("publish what nobody records", err, bus.Unavailable)
-			ctx, cancel = w.soon()
+			w.checkCode("publish what nobody records", err, bus.Unavailable)
+			ctx, cancel = w.shortContext()
 			defer cancel()
 			_, err = w.room(c, "plain").Request(ctx, "x", nil)
-			w.wants("ask nobody", err, bus.Unavailable)
+			w.checkCode("ask nobody", err, bus.Unavailable)
 			ended, cancel := context.WithCancel(w.t.Context())
 			cancel()
 			_, err = c.Room(ended, "other")
-			w.wants("a room", err, bus.Unavailable)
+			w.checkCode("a room", err, bus.Unavailable)
 			_, err = w.room(c, "d").Subscribe(ended, Hear{}, func(Message) {})
-			w.wants("hear", err, bus.Unavailable)
+			w.checkCode("hear", err, bus.Unavailable)
 			_, err = Dial(ended, c.cfg)
-			w.wants("dial", err, bus.Unavailable)
+			w.checkCode("dial", err, bus.Unavailable)
 		},
-		"nobody there": func(w *elsewhere) {
-			ctx, cancel := w.soon()
+		"nobody there": func(w *flakyBus) {
+			ctx, cancel := w.shortContext()
 			defer cancel()
-			_, err := Dial(ctx, DialConfig{URLs: []string{strings.Replace(nowhere(w.t), "https", "tls", 1)}, TLS: w.trust, Identity: newIdentity(w.t)})
-			w.wants("dial", err, bus.Unavailable)
+			_, err := Dial(ctx, DialConfig{
+				URLs: []string{strings.Replace(closedAddress(w.t), "https", "tls", 1)},
+				TLS:  w.trust, Identity: newIdentity(w.t),
+			})
+			w.checkCode("dial", err, bus.Unavailable)
 		},
-		"refused": func(w *elsewhere) {
+		"refused": func(w *flakyBus) {
 			w.refuse.Store(true)
-			ctx, cancel := w.soon()
+			ctx, cancel := w.shortContext()
 			defer cancel()
 			_, err := Dial(ctx, DialConfig{URLs: []string{w.url}, TLS: w.trust, Identity: newIdentity(w.t)})
-			w.wants("dial", err, bus.Unauthenticated)
+			w.checkCode("dial", err, bus.Unauthenticated)
 		},
-		"not trusted": func(w *elsewhere) {
-			ctx, cancel := w.soon()
+		"not trusted": func(w *flakyBus) {
+			ctx, cancel := w.shortContext()
 			defer cancel()
-			_, err := Dial(ctx, DialConfig{URLs: []string{w.url}, TLS: &tls.Config{ServerName: "example.com", MinVersion: tls.VersionTLS12}, Identity: newIdentity(w.t)})
-			w.wants("dial", err, bus.Unavailable)
+			_, err := Dial(ctx, DialConfig{
+				URLs: []string{w.url},
+				TLS:  &tls.Config{ServerName: "example.com", MinVersion: tls.VersionTLS12}, Identity: newIdentity(w.t),
+			})
+			w.checkCode("dial", err, bus.Unavailable)
 		},
-		"an outage": func(w *elsewhere) {
+		"an outage": func(w *flakyBus) {
 			c := w.dial(nil, nil)
 			d, plain := w.room(c, "d"), w.room(c, "plain")
-			before := w.hear(d)
+			before := w.subscribe(d)
 			w.away.Store(true)
-			_ = c.current().nc.Flush()
-			w.becomes(c, Disconnected)
+			_ = c.liveConn().nc.Flush()
+			w.waitForStatus(c, Disconnected)
 			before.Unsubscribe()
-			ctx, cancel := w.soon()
+			ctx, cancel := w.shortContext()
 			defer cancel()
 			_, err := d.Subscribe(ctx, Hear{}, func(Message) {})
-			w.wants("hear during the outage", err, bus.Unavailable)
-			w.hear(plain).Unsubscribe()
-			ctx, cancel = w.soon()
+			w.checkCode("hear during the outage", err, bus.Unavailable)
+			w.subscribe(plain).Unsubscribe()
+			ctx, cancel = w.shortContext()
 			defer cancel()
 			_, err = d.Publish(ctx, "x", nil)
-			w.wants("publish during the outage", err, bus.Unavailable)
-			w.hear(plain)
+			w.checkCode("publish during the outage", err, bus.Unavailable)
+			w.subscribe(plain)
 			c.Close()
 		},
-		"an outage that ends": func(w *elsewhere) {
+		"an outage that ends": func(w *flakyBus) {
 			c := w.dial(nil, nil)
-			w.hear(w.room(c, "d"))
+			w.subscribe(w.room(c, "d"))
 			w.away.Store(true)
-			_ = c.current().nc.Flush()
-			w.becomes(c, Disconnected)
+			_ = c.liveConn().nc.Flush()
+			w.waitForStatus(c, Disconnected)
 			w.away.Store(false)
-			w.becomes(c, Connected)
+			w.waitForStatus(c, Connected)
 			c.Close()
 		},
-		"handed over": func(w *elsewhere) {
+		"handed over": func(w *flakyBus) {
 			c := w.dial(nil, nil)
-			w.hear(w.room(c, "d"))
-			w.hear(w.room(c, "plain"))
+			w.subscribe(w.room(c, "d"))
+			w.subscribe(w.room(c, "plain"))
 			for range 3 {
-				was := c.current().nc
+				was := c.liveConn().nc
 				w.hint.Store(true)
 				_ = was.Flush()
 				for end := time.Now().Add(10 * time.Second); !was.IsClosed(); {
@@ -263,36 +273,36 @@ func TestNothingIsLeft(t *testing.T) {
 				}
 			}
 			w.hint.Store(true)
-			_ = c.current().nc.Flush()
+			_ = c.liveConn().nc.Flush()
 			c.Close() // during a handover
 			if n := w.hinted.Load(); n != 4 {
 				w.t.Errorf("%d hints", n)
 			}
 		},
-		"revoked": func(w *elsewhere) {
+		"revoked": func(w *flakyBus) {
 			w.revoke.Store(true)
 			c := w.dial(nil, nil)
-			w.hear(w.room(c, "d"))
+			w.subscribe(w.room(c, "d"))
 			_ = c.Flush(w.t.Context())
 			w.refuse.Store(true)
-			_ = c.current().nc.Flush()
-			w.becomes(c, Revoked)
+			_ = c.liveConn().nc.Flush()
+			w.waitForStatus(c, Revoked)
 			_, err := w.room(c, "d").Publish(w.t.Context(), "x", nil)
-			w.wants("publish", err, bus.Unauthenticated)
+			w.checkCode("publish", err, bus.Unauthenticated)
 			c.Close()
 		},
-		"encrypted": func(w *elsewhere) {
-			_, alice, _, _ := company(w.t)
+		"encrypted": func(w *flakyBus) {
+			_, alice, _, _ := newEncryptedRoom(w.t)
 			c := w.dial(alice.Identity, alice.keys)
-			w.hear(w.room(c, "ops"))
+			w.subscribe(w.room(c, "ops"))
 			w.room(c, "ops").Send(w.t.Context(), Outgoing{Topic: "x", Data: []byte("x")})
 			c.Close()
-			fine(w.t, alice.rekey(w.t, RekeyOptions{})) // Keys work after their connection is closed
+			requireNoError(w.t, alice.rekey(w.t, RekeyOptions{})) // Keys work after their connection is closed
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			leavesNothing(t)
-			do(newElsewhere(t))
+			checkNoGoroutineLeak(t)
+			do(newFlakyBus(t))
 		})
 	}
 }

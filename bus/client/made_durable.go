@@ -6,16 +6,18 @@ import (
 	"unibus.internal/bus"
 )
 
-// confirmInDurableRooms lets each Room that was opened as a plain one, and has become durable
-// since, send as in a durable room. Otherwise Publish would report success for messages that
-// a failing node loses. The caller holds mu.
-func (c *Conn) confirmInDurableRooms() {
-	c.joined.Range(func(_, value any) bool {
+// upgradeRoomsMadeDurable makes each open Room that has become durable since it was opened wait for
+// acks. Otherwise Publish would report success for messages that a failing node loses. The caller
+// holds mu.
+func (c *Conn) upgradeRoomsMadeDurable() {
+	c.openRooms.Range(func(_, value any) bool {
 		r := value.(*Room)
-		if !r.durable && r.madeDurable.Load() == nil && slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool { return g.Room == r.id && g.Durable }) {
+		if !r.durable && r.durableSender.Load() == nil && slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool {
+			return g.Room == r.id && g.Durable
+		}) {
 			sender := c.newRoom(r.id, true, r.encrypted)
 			sender.keys = r.keys
-			r.madeDurable.Store(sender)
+			r.durableSender.Store(sender)
 		}
 		return true
 	})

@@ -15,10 +15,10 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// Profile tells who a person is on a cluster: the addresses of the cluster, its CA and
-// the person's key. It is stored as profile.json in a directory of its own. That file
-// may contain relative paths, and here all paths are absolute. unibusctl join creates
-// a profile, and OpenProfile and Environment read it.
+// Profile holds a user's connection settings: the addresses of the cluster, its CA and the user's key.
+// It is stored as profile.json in a directory of its own. That file may contain relative paths, and
+// here all paths are absolute. unibusctl join creates a profile, and OpenProfile and Environment read
+// it.
 type Profile struct {
 	Name string `json:"-"` // name of the directory
 	Dir  string `json:"-"`
@@ -28,16 +28,16 @@ type Profile struct {
 	CA       string   `json:"ca"`                 // file with the CA of the servers
 	Identity string   `json:"identity"`           // file with the seed, one line SU...
 	Trust    string   `json:"trust,omitempty"`    // file for FileTrust; empty: next to the identity
-	OpsSeed  string   `json:"ops_seed,omitempty"` // of an operator of the cluster, for unibusctl --direct
+	OpsSeed  string   `json:"ops_seed,omitempty"` // seed file of a cluster operator, for unibusctl --direct
 	Invite   string   `json:"invite,omitempty"`   // id of the invite that created the profile
 }
 
 const (
-	profileFile = "profile.json"
-	selected    = ".selected" // holds the name of the selected profile; no profile name begins with a dot
+	profileFile         = "profile.json"
+	selectedProfileFile = ".selected" // holds the name of the selected profile; no profile name begins with a dot
 )
 
-var profileName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,99}$`)
+var profileNamePattern = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,99}$`)
 
 // ProfilesDir returns the directory that contains the profiles:
 // $XDG_CONFIG_HOME/unibus, or else ~/.config/unibus. It is empty if neither
@@ -61,7 +61,7 @@ func ProfileDir(getenv func(string) string, name string) (string, error) {
 	}
 	dir := ProfilesDir(getenv)
 	switch {
-	case !profileName.MatchString(name):
+	case !profileNamePattern.MatchString(name):
 		return "", bus.E(bus.Invalid, "%q is no name of a profile: use a-z A-Z 0-9 _ - .", name)
 	case dir == "":
 		return "", bus.E(bus.Invalid, "profiles have no place: neither HOME nor XDG_CONFIG_HOME is set")
@@ -94,7 +94,7 @@ func SelectedProfile(getenv func(string) string) string {
 	if dir == "" {
 		return ""
 	}
-	data, err := bus.ReadText(filepath.Join(dir, selected))
+	data, err := bus.ReadText(filepath.Join(dir, selectedProfileFile))
 	if err != nil {
 		return ""
 	}
@@ -115,10 +115,11 @@ func readProfile(dir string) (Profile, error) {
 		err = json.Unmarshal(data, &p)
 	}
 	if err == nil {
-		err = misnamed(data)
+		err = checkMisspelledKeys(data)
 	}
 	if err != nil {
-		return Profile{}, bus.E(bus.Invalid, "profile %s cannot be read: %w", p.Name, err).WithHint("unibusctl profile use NAME, or --profile NAME")
+		return Profile{}, bus.E(bus.Invalid, "profile %s cannot be read: %w", p.Name, err).
+			WithHint("unibusctl profile use NAME, or --profile NAME")
 	}
 	for _, file := range p.files() {
 		if *file != "" && !filepath.IsAbs(*file) {
@@ -128,13 +129,13 @@ func readProfile(dir string) (Profile, error) {
 	return p, nil
 }
 
-// misnamed refuses a key of a profile that is written in place of one of the four that
-// every profile has: without it, a program would go to another cluster. All other unknown
-// keys are those of a later release.
-func misnamed(data []byte) error {
+// checkMisspelledKeys rejects a profile in which one of the four required JSON keys is misspelled:
+// without that key, a program could connect to another cluster. Other unknown keys are allowed,
+// because later releases may add them.
+func checkMisspelledKeys(data []byte) error {
 	var keys map[string]json.RawMessage
 	if err := json.Unmarshal(data, &keys); err != nil {
-		return err //nolint:wrapcheck // readProfile does
+		return err //nolint:wrapcheck // readProfile wraps it
 	}
 	plain := func(key string) string {
 		return strings.NewReplacer("_", "", "-", "", " ", "").Replace(strings.ToLower(key))
@@ -145,7 +146,8 @@ func misnamed(data []byte) error {
 	}
 	for _, right := range []string{"api_urls", "nats_urls", "identity", "ca"} {
 		for key := range keys {
-			if is := plain(key); !given[right] && !known[strings.ToLower(key)] && (strings.Contains(is, plain(right)) || strings.Contains(plain(right), is)) {
+			if is := plain(key); !given[right] && !profileKeys[strings.ToLower(key)] &&
+				(strings.Contains(is, plain(right)) || strings.Contains(plain(right), is)) {
 				return fmt.Errorf("it has %q in place of %q", key, right)
 			}
 		}
@@ -153,12 +155,15 @@ func misnamed(data []byte) error {
 	return nil
 }
 
-// known are the keys of a profile.
-var known = map[string]bool{"api_urls": true, "nats_urls": true, "ca": true, "identity": true, "trust": true, "ops_seed": true, "invite": true}
+// profileKeys are the JSON keys of a profile.
+var profileKeys = map[string]bool{
+	"api_urls": true, "nats_urls": true, "ca": true, "identity": true, "trust": true,
+	"ops_seed": true, "invite": true,
+}
 
 func (p *Profile) files() []*string { return []*string{&p.CA, &p.Identity, &p.Trust, &p.OpsSeed} }
 
-// SignIn returns the path of the file that has the refresh token of a company account, which
+// SignIn returns the path of the file that has the refresh token of a single sign-on account, which
 // need not exist. It is empty for an empty Profile.
 func (p Profile) SignIn() string {
 	if p.Dir == "" {
@@ -214,7 +219,8 @@ func (p Profile) Save() error {
 func SelectProfile(getenv func(string) string, name string) error {
 	dir, err := ProfileDir(getenv, name)
 	if err == nil && strings.ContainsRune(name, '/') {
-		err = bus.E(bus.Invalid, "only a profile with a name can be selected, and %s is a directory", name).WithHint("export UNIBUS_PROFILE=%s", dir)
+		err = bus.E(bus.Invalid, "only a profile with a name can be selected, and %s is a directory", name).
+			WithHint("export UNIBUS_PROFILE=%s", dir)
 	}
 	if err == nil {
 		_, err = readProfile(dir)
@@ -222,7 +228,7 @@ func SelectProfile(getenv func(string) string, name string) error {
 	if err != nil {
 		return err
 	}
-	if err := replaceFile(filepath.Join(filepath.Dir(dir), selected), []byte(name)); err != nil {
+	if err := replaceFile(filepath.Join(filepath.Dir(dir), selectedProfileFile), []byte(name)); err != nil {
 		return bus.E(bus.Invalid, "profile %s cannot be selected: %w", name, err)
 	}
 	return nil
@@ -254,7 +260,8 @@ func Environment(getenv func(string) string) (DialConfig, error) {
 		{"UNIBUS_API_URL", strings.Join(p.APIURLs, ",")},
 	} {
 		if set[v.name] = cmp.Or(getenv(v.name), v.kept); set[v.name] == "" {
-			return DialConfig{}, bus.E(bus.Invalid, "nobody has joined a bus here, and %s is not set", v.name).WithHint("unibusctl join, with the line of your invite")
+			return DialConfig{}, bus.E(bus.Invalid, "nobody has joined a bus here, and %s is not set", v.name).
+				WithHint("unibusctl join, with the line of your invite")
 		}
 	}
 	file := set["UNIBUS_IDENTITY"]
@@ -271,7 +278,10 @@ func Environment(getenv func(string) string) (DialConfig, error) {
 	if err != nil {
 		return DialConfig{}, bus.E(bus.Invalid, "UNIBUS_IDENTITY: %w", err).WithHint("unibusctl identity show FILE")
 	}
-	api, err := New(Config{URLs: strings.Split(set["UNIBUS_API_URL"], ","), CAFile: set["UNIBUS_CA"], Identity: id, SignIn: p.SignIn()})
+	api, err := New(Config{
+		URLs: strings.Split(set["UNIBUS_API_URL"], ","), CAFile: set["UNIBUS_CA"], Identity: id,
+		SignIn: p.SignIn(),
+	})
 	if err != nil {
 		return DialConfig{}, err
 	}

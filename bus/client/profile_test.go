@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// A profile that a person has written works, or the error names the right key. Profiles of
-// this and of later releases always load.
-func TestProfileAsWritten(t *testing.T) {
+// A hand-written profile either loads, or the error names the correct key. Profiles of this and of
+// later releases always load.
+func TestProfileReportsMisspelledKeys(t *testing.T) {
 	const whole = `{"api_urls": ["https://n1:8470"], "nats_urls": ["tls://n1:4250"], "ca": "ca.crt", "identity": "identity.nk"`
 	for _, tt := range []struct{ text, refused string }{
 		{whole + "}", ""},
@@ -26,13 +26,13 @@ func TestProfileAsWritten(t *testing.T) {
 		{strings.Replace(whole, `"ca"`, `"ca_file"`, 1) + "}", `"ca_file" in place of "ca"`},
 	} {
 		dir := t.TempDir()
-		fine(t, os.WriteFile(filepath.Join(dir, profileFile), []byte(tt.text), 0o600))
+		requireNoError(t, os.WriteFile(filepath.Join(dir, profileFile), []byte(tt.text), 0o600))
 		p, err := readProfile(dir)
 		if tt.refused != "" {
-			refused(t, err, bus.Invalid, tt.refused)
+			requireError(t, err, bus.Invalid, tt.refused)
 			continue
 		}
-		if fine(t, err); p.CA != filepath.Join(dir, "ca.crt") {
+		if requireNoError(t, err); p.CA != filepath.Join(dir, "ca.crt") {
 			t.Errorf("%s: %+v", tt.text, p)
 		}
 	}

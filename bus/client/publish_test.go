@@ -21,10 +21,10 @@ import (
 
 // Publish returns nil only when the server has the message. It returns Forbidden if
 // the server refuses the message, and Unavailable if the connection breaks.
-func TestPublishReturnsWhenTheServerHasIt(t *testing.T) {
+func TestPublishWaitsForServerReceipt(t *testing.T) {
 	t.Parallel()
 	var sent, taken atomic.Int64
-	url, trust := scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		words := strings.Fields(line)
 		switch {
 		case strings.HasPrefix(line, "HPUB room.quiet."):
@@ -57,7 +57,8 @@ func TestPublishReturnsWhenTheServerHasIt(t *testing.T) {
 	if err := c.Publish(t.Context(), "ops", "x", nil); err != nil {
 		t.Errorf("into another one: %v", err)
 	}
-	if err := c.Publish(t.Context(), "cut", "x", nil); bus.CodeOf(err) != bus.Unavailable || !strings.Contains(err.Error(), "may or may not have received") {
+	if err := c.Publish(t.Context(), "cut", "x", nil); bus.CodeOf(err) != bus.Unavailable ||
+		!strings.Contains(err.Error(), "may or may not have received") {
 		t.Errorf("into a connection that breaks: %v", err)
 	}
 	if err := c.Publish(t.Context(), "ops", "x", nil); err != nil {
@@ -85,10 +86,10 @@ func (i *inboxes) answer(say func(string), line, text string) {
 
 // The error of an unconfirmed message gives the reason why the last attempt failed, and
 // the command that shows whether the message is stored.
-func TestAnUnconfirmedMessageHasAReason(t *testing.T) {
+func TestUnconfirmedPublishReportsCause(t *testing.T) {
 	t.Parallel()
 	var inboxes inboxes
-	url, trust := scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		switch {
 		case line == "PING":
 			say("PONG")
@@ -99,7 +100,7 @@ func TestAnUnconfirmedMessageHasAReason(t *testing.T) {
 		}
 		return true
 	})
-	f := newFake(t, func(w http.ResponseWriter, r *http.Request) {
+	f := newFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if id, ok := strings.CutPrefix(r.URL.Path, "/v1/rooms/"); ok {
 			_, _ = fmt.Fprintf(w, `{"room":{"room":%q,"durable":true}}`, id)
 			return
@@ -132,13 +133,13 @@ func TestAnUnconfirmedMessageHasAReason(t *testing.T) {
 
 // The servers accept only small messages from a user who may publish in no room. If the
 // user becomes a writer, a larger message must wait for the next connection.
-func TestTheFirstMessageOfANewWriterMayBeLarge(t *testing.T) {
+func TestNewWriterCanPublishLargeMessage(t *testing.T) {
 	for _, id := range []bus.RoomID{"d", "plain"} {
 		t.Run(string(id), func(t *testing.T) {
 			t.Parallel()
 			var connects atomic.Int64
 			var inboxes inboxes
-			url, trust := scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+			url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 				switch {
 				case strings.HasPrefix(line, "CONNECT "):
 					connects.Add(1)
@@ -154,7 +155,7 @@ func TestTheFirstMessageOfANewWriterMayBeLarge(t *testing.T) {
 				}
 				return true
 			})
-			f := newFake(t, func(w http.ResponseWriter, r *http.Request) {
+			f := newFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 				if strings.HasPrefix(r.URL.Path, "/v1/rooms/") {
 					_, _ = fmt.Fprintf(w, `{"room":{"room":%q,"durable":%v}}`, id, id == "d")
 					return
@@ -165,10 +166,10 @@ func TestTheFirstMessageOfANewWriterMayBeLarge(t *testing.T) {
 			api := f.client(t, user)
 			defer api.Close()
 			c, err := Dial(t.Context(), DialConfig{URLs: []string{url}, TLS: trust, Identity: user, API: api})
-			fine(t, err)
+			requireNoError(t, err)
 			defer c.Close()
 			room, err := c.Room(t.Context(), id)
-			fine(t, err)
+			requireNoError(t, err)
 			if _, err := room.Publish(t.Context(), "x", make([]byte, 2048)); err != nil || connects.Load() == 1 {
 				t.Errorf("%v, after %d connects", err, connects.Load())
 			}
@@ -176,12 +177,12 @@ func TestTheFirstMessageOfANewWriterMayBeLarge(t *testing.T) {
 	}
 }
 
-// After a message that is larger than the server takes, nats.go closes the connection for
-// good. The Conn must make a new one.
-func TestAConnectionThatIsClosedForGoodIsReplaced(t *testing.T) {
+// After a message that is larger than the server takes, nats.go closes the connection permanently. The
+// Conn must make a new one.
+func TestClosedConnectionIsReplaced(t *testing.T) {
 	t.Parallel()
 	var connects atomic.Int64
-	url, trust := scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		switch {
 		case strings.HasPrefix(line, "CONNECT "):
 			connects.Add(1)
@@ -194,7 +195,7 @@ func TestAConnectionThatIsClosedForGoodIsReplaced(t *testing.T) {
 		return true
 	})
 	c, err := Dial(t.Context(), DialConfig{URLs: []string{url}, TLS: trust, Identity: newIdentity(t)})
-	fine(t, err)
+	requireNoError(t, err)
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -208,18 +209,19 @@ func TestAConnectionThatIsClosedForGoodIsReplaced(t *testing.T) {
 
 // The servers refuse each message of a suspended user. A message to a durable room waits
 // until the user is resumed.
-func TestAMessageWaitsForTheResume(t *testing.T) {
+func TestPublishWaitsWhileSuspended(t *testing.T) {
 	t.Parallel()
 	var suspended, cut atomic.Bool
 	var inboxes inboxes
-	url, trust := scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		words := strings.Fields(line)
 		switch {
 		case cut.CompareAndSwap(true, false):
 			return false
 		case line == "PING":
 			say("PONG")
-		case strings.HasPrefix(line, "SUB notice.") && strings.HasSuffix(words[1], "."+string(bus.NoticeAdmitted)) && suspended.Load():
+		case strings.HasPrefix(line, "SUB notice.") && strings.HasSuffix(words[1], "."+string(bus.NoticeAdmitted)) &&
+			suspended.Load():
 			say(fmt.Sprintf("-ERR 'Permissions Violation for Subscription to %q'", words[1]))
 		case strings.HasPrefix(line, "SUB "):
 			inboxes.add(line)
@@ -230,7 +232,7 @@ func TestAMessageWaitsForTheResume(t *testing.T) {
 		}
 		return true
 	})
-	w := newElsewhere(t)
+	w := newFlakyBus(t)
 	w.url, w.trust = url, trust
 	c := w.dial(nil, nil)
 	defer c.Close()
@@ -238,14 +240,15 @@ func TestAMessageWaitsForTheResume(t *testing.T) {
 	change := func(to bool, want Status) { // the servers close the connection
 		suspended.Store(to)
 		cut.Store(true)
-		_ = c.current().nc.Flush()
-		w.becomes(c, want)
+		_ = c.liveConn().nc.Flush()
+		w.waitForStatus(c, want)
 	}
 	change(true, Suspended)
 	sending := room.Send(t.Context(), Outgoing{Topic: "x"})
-	for end := time.Now().Add(10 * time.Second); sending.failed.Load() == nil && time.Now().Before(end); runtime.Gosched() {
+	for end := time.Now().Add(10 * time.Second); sending.lastErr.Load() == nil && time.Now().Before(end); runtime.Gosched() {
 	}
-	if err := c.denied("plain", time.Time{}, true); err != nil { // a room in which the user may not write, as far as the API knows
+	if err := c.checkWriteDenied("plain", time.Time{}, true); err != nil {
+		// a room in which the user may not write, as far as the API knows
 		t.Errorf("after a long time: %v", err)
 	}
 	change(false, Connected)
@@ -254,14 +257,14 @@ func TestAMessageWaitsForTheResume(t *testing.T) {
 	}
 }
 
-// The answer to a message arrives although the Conn has a new connection since, so the
-// message is sent only once.
-func TestAnAnswerComesDuringAHandover(t *testing.T) {
+// The response to a message arrives although the Conn has a new connection since, so the message is
+// sent only once.
+func TestAckArrivesDuringHandover(t *testing.T) {
 	t.Parallel()
 	var inboxes inboxes
 	asked := make(chan func(), 9) // each function answers one message
-	w := newElsewhere(t)
-	w.url, w.trust = scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+	w := newFlakyBus(t)
+	w.url, w.trust = scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		switch {
 		case line == "PING":
 			say("PONG")
@@ -274,16 +277,16 @@ func TestAnAnswerComesDuringAHandover(t *testing.T) {
 	})
 	c := w.dial(nil, nil)
 	defer c.Close()
-	room, old := w.room(c, "d"), c.current().nc
+	room, old := w.room(c, "d"), c.liveConn().nc
 	first := room.Send(t.Context(), Outgoing{Topic: "x"})
 	answerFirst := <-asked
-	poke(c.again)
-	for end := time.Now().Add(10 * time.Second); c.current().nc == old && time.Now().Before(end); runtime.Gosched() {
+	notify(c.handoverSignal)
+	for end := time.Now().Add(10 * time.Second); c.liveConn().nc == old && time.Now().Before(end); runtime.Gosched() {
 	}
 	second := room.Send(t.Context(), Outgoing{Topic: "x"})
 	(<-asked)()
 	_, err := second.Wait(t.Context())
-	fine(t, err)
+	requireNoError(t, err)
 	answerFirst()
 	select {
 	case <-first.Done():
@@ -295,35 +298,35 @@ func TestAnAnswerComesDuringAHandover(t *testing.T) {
 
 // While a handover waits for a server that does not respond, a message ends with its
 // context.
-func TestAHandoverHoldsUpNoContext(t *testing.T) {
+func TestPublishHonorsContextDuringHandover(t *testing.T) {
 	t.Parallel()
-	w := newElsewhere(t)
+	w := newFlakyBus(t)
 	c := w.dial(nil, nil)
 	defer c.Close()
 	rooms := []*Room{w.room(c, "d"), w.room(c, "plain")}
-	c.publishing.Lock()
-	over := time.AfterFunc(time.Second, c.publishing.Unlock)
+	c.publishMu.Lock()
+	over := time.AfterFunc(time.Second, c.publishMu.Unlock)
 	for _, r := range rooms {
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		_, err := r.Publish(ctx, "x", nil)
 		cancel()
-		refused(t, err, bus.Unavailable, "deadline exceeded")
+		requireError(t, err, bus.Unavailable, "deadline exceeded")
 	}
 	if !over.Stop() {
 		t.Fatal("a message waits for the handover")
 	}
-	c.publishing.Unlock()
+	c.publishMu.Unlock()
 }
 
 // A message that was encrypted during such a handover is still sent. Otherwise its number
 // would be missing, and the readers would get an alert.
-func TestAHandoverLosesNoNumber(t *testing.T) {
+func TestEncryptedPublishSurvivesHandover(t *testing.T) {
 	t.Parallel()
 	for _, durable := range []bool{true, false} {
-		_, alice, bob, _ := company(t)
+		_, alice, bob, _ := newEncryptedRoom(t)
 		var sent atomic.Uint64
-		w := newElsewhere(t)
-		w.url, w.trust = scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+		w := newFlakyBus(t)
+		w.url, w.trust = scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 			if line == "PING" {
 				say("PONG")
 			} else if strings.HasPrefix(line, "HPUB room.ops.") {
@@ -335,38 +338,40 @@ func TestAHandoverLosesNoNumber(t *testing.T) {
 		defer c.Close()
 		room := w.room(c, "ops")
 		room.durable = durable
-		c.publishing.Lock()
+		c.publishMu.Lock()
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		_, err := room.Publish(ctx, "x", nil)
-		refused(t, err, bus.Unavailable, "")
-		c.publishing.Unlock()
+		requireError(t, err, bus.Unavailable, "")
+		c.publishMu.Unlock()
 		for len(room.window) > 0 {
 			runtime.Gosched()
 		}
-		fine(t, c.current().nc.Flush())
+		requireNoError(t, c.liveConn().nc.Flush())
 		raw, err := alice.seal(t, "next")
-		fine(t, err)
-		l := bob.keys.of("ops").listen(false)
-		m, err := l.decrypt(alice.Key(), "disk", raw, func(epoch uint64) (seal.Epoch, error) { return l.keys.ask(t.Context(), alice.Key(), epoch) })
-		fine(t, err)
+		requireNoError(t, err)
+		l := bob.keys.keysForRoom("ops").newDecryptor(false)
+		m, err := l.decrypt(alice.Key(), "disk", raw, func(epoch uint64) (seal.Epoch, error) {
+			return l.keys.fetchEpoch(t.Context(), alice.Key(), epoch)
+		})
+		requireNoError(t, err)
 		if n := sent.Load(); m.Counter != n+1 {
 			t.Errorf("durable %t: %d messages were sent, and the next one has the number %d", durable, n, m.Counter)
 		}
 	}
 }
 
-// A repeated message that the room knows is not stored under its new number. So no other
-// message is sent before its answer, and the next one does not name that number as missing.
-// Messages with new IDs do not wait for each other. A message that cannot be stored uses up
-// no number. The next attempt to send a message does not name given up ones as missing.
-func TestARepeatedMessageIsSentAlone(t *testing.T) {
+// A repeated message that the room knows is not stored under its new number. So no other message is
+// sent before its response, and the next one does not name that number as missing. Messages with new
+// IDs do not wait for each other. A message that cannot be stored uses up no number. The next attempt
+// to send a message does not name given up ones as missing.
+func TestPossibleDuplicateIsSentAlone(t *testing.T) {
 	t.Parallel()
 	var inboxes inboxes
 	var answer func(text string)
 	asked, order := make(chan struct{}), make(chan string, 9)
-	w := newElsewhere(t)
-	w.url, w.trust = scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+	w := newFlakyBus(t)
+	w.url, w.trust = scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		switch {
 		case line == "PING":
 			say("PONG")
@@ -388,12 +393,12 @@ func TestARepeatedMessageIsSentAlone(t *testing.T) {
 		places            int
 	}{
 		{"", `{"seq":7}`, "1 1", 1},
-		{"a", `{"seq":5,"duplicate":true}`, "2 2", roomWindow},
-		{"b", `{"seq":8}`, "3 3", roomWindow},
+		{"a", `{"seq":5,"duplicate":true}`, "2 2", maxInFlight},
+		{"b", `{"seq":8}`, "3 3", maxInFlight},
 		{"c", `{"code":"invalid"}`, "4 4", 1},
-		{"d", `{"seq":9}`, "5 5", roomWindow},
+		{"d", `{"seq":9}`, "5 5", maxInFlight},
 		{"e", `{"seq":6,"duplicate":true}`, "6 6", 1},
-		{"f", `{"seq":10}`, "7 7", roomWindow},
+		{"f", `{"seq":10}`, "7 7", maxInFlight},
 		{"", `{"seq":11}`, "8 8", 1},
 	} {
 		sending := room.Send(t.Context(), Outgoing{Topic: "x", ID: m.id})
@@ -404,7 +409,10 @@ func TestARepeatedMessageIsSentAlone(t *testing.T) {
 		answer(m.answer)
 		<-sending.Done()
 	}
-	for _, o := range []Outgoing{{Topic: "x", Data: make([]byte, 1<<20)}, {Topic: "x", Header: map[string][]string{"Unibus-A": {"\n"}}}} {
+	for _, o := range []Outgoing{
+		{Topic: "x", Data: make([]byte, 1<<20)},
+		{Topic: "x", Header: map[string][]string{"Unibus-A": {"\n"}}},
+	} {
 		if _, err := room.Send(t.Context(), o).Wait(t.Context()); bus.CodeOf(err) != bus.Invalid || room.sent != 8 {
 			t.Errorf("refused before it is sent: %v, and %d numbers are used", err, room.sent)
 		}
@@ -435,8 +443,8 @@ func TestARepeatedMessageIsSentAlone(t *testing.T) {
 // error says that the key is missing.
 func TestPublishWaitsForTheKey(t *testing.T) {
 	t.Parallel()
-	v, _, bob, _ := company(t)
-	url, trust := scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+	v, _, bob, _ := newEncryptedRoom(t)
+	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		if line == "PING" {
 			say("PONG")
 		}
@@ -445,36 +453,39 @@ func TestPublishWaitsForTheKey(t *testing.T) {
 	var without atomic.Int64 // how many answers come without the key
 	without.Store(1 << 30)
 	v.set(func() {
-		v.lie = func(_ bus.UserKey, k *bus.RoomKeys) {
+		v.tamperKeys = func(_ bus.UserKey, k *bus.RoomKeys) {
 			if n := len(k.Epochs); n > 0 && without.Add(-1) >= 0 {
 				k.Epochs[n-1].Envelope = nil
 			}
 		}
 	})
-	c, err := Dial(t.Context(), DialConfig{URLs: []string{url}, TLS: trust, Identity: bob.Identity, API: bob.keys.cfg.API, Keys: bob.keys})
-	fine(t, err)
+	c, err := Dial(t.Context(), DialConfig{
+		URLs: []string{url}, TLS: trust, Identity: bob.Identity,
+		API: bob.keys.cfg.API, Keys: bob.keys,
+	})
+	requireNoError(t, err)
 	defer c.Close()
 	room, err := c.Room(t.Context(), "ops")
-	fine(t, err)
+	requireNoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	_, err = room.Publish(ctx, "x", nil)
-	if refused(t, err, bus.Unavailable, "is not there yet"); !errors.Is(err, context.DeadlineExceeded) {
+	if requireError(t, err, bus.Unavailable, "is not there yet"); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("it has given up before its context ended: %v", err)
 	}
 	without.Store(3)
 	_, err = room.Publish(t.Context(), "x", nil)
-	fine(t, err)
+	requireNoError(t, err)
 }
 
 // Messages that arrive faster than the handler takes them are counted, and OnMissed is
 // called.
-func TestDroppedMessagesAreTold(t *testing.T) {
+func TestDroppedMessagesAreReported(t *testing.T) {
 	t.Parallel()
-	const messages, size = 200, 1 << 20 // more than waitingBytes
+	const messages, size = 200, 1 << 20 // more than maxPendingBytes
 	subject := bus.RoomSubject("ops", newIdentity(t).Key(), "x")
 	body := string(bytes.Repeat([]byte("x"), size))
-	url, trust := scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		switch words := strings.Fields(line); {
 		case line == "PING":
 			say("PONG")
@@ -523,23 +534,23 @@ func TestDroppedMessagesAreTold(t *testing.T) {
 // Messages that are encrypted together do not depend on each other: if the context of one
 // ends while the room's key is awaited, the others are still sent. A large message is
 // encrypted alone.
-func TestSealedTogether(t *testing.T) {
-	keys := &roomKeys{id: "ops", turn: make(chan struct{}, 1)}
-	keys.turn <- struct{}{} // somebody asks for the keys
+func TestBatchEncryptionKeepsMessagesIndependent(t *testing.T) {
+	keys := &roomKeys{id: "ops", lockCh: make(chan struct{}, 1)}
+	keys.lockCh <- struct{}{} // somebody asks for the keys
 	r := &Room{id: "ops", encrypted: true, keys: keys, window: make(chan struct{}, 3)}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	var messages []unsealed
+	var messages []unsealedMessage
 	for range 3 {
 		r.window <- struct{}{}
-		messages = append(messages, unsealed{ctx: t.Context(), sending: &Sending{room: r, done: make(chan struct{})}})
+		messages = append(messages, unsealedMessage{ctx: t.Context(), sending: &Sending{room: r, done: make(chan struct{})}})
 	}
 	first, second, third := messages[0].sending, messages[1].sending, messages[2].sending
 	messages[0].ctx = ended
 	soon, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
 	messages[1].ctx = soon
-	if rest := r.sealed(t.Context(), messages); len(rest) != 1 || rest[0].sending != third || len(r.window) != 1 {
+	if rest := r.sealAndSend(t.Context(), messages); len(rest) != 1 || rest[0].sending != third || len(r.window) != 1 {
 		t.Errorf("%d messages are left, and %d places taken", len(rest), len(r.window))
 	}
 	for _, s := range []*Sending{first, second} {
@@ -547,13 +558,13 @@ func TestSealedTogether(t *testing.T) {
 			t.Errorf("a message whose context has ended: %v", err)
 		}
 	}
-	if r.sealed(ended, []unsealed{{ctx: t.Context(), sending: third}}); len(r.window) != 0 {
+	if r.sealAndSend(ended, []unsealedMessage{{ctx: t.Context(), sending: third}}); len(r.window) != 0 {
 		t.Error("a closed connection waits for the keys")
 	}
 
-	small, large := unsealed{}, unsealed{plain: seal.Plain{Payload: make([]byte, largeAlone+1)}}
-	for want, waiting := range map[int][]unsealed{
-		0: nil, 1: {large, small}, 2: {small, small, large, small}, seal.MaxTogether: slices.Repeat([]unsealed{small}, 40),
+	small, large := unsealedMessage{}, unsealedMessage{plain: seal.Plain{Payload: make([]byte, maxSharedSignatureSize+1)}}
+	for want, waiting := range map[int][]unsealedMessage{
+		0: nil, 1: {large, small}, 2: {small, small, large, small}, seal.MaxTogether: slices.Repeat([]unsealedMessage{small}, 40),
 	} {
 		if got := countToSeal(waiting); got != want {
 			t.Errorf("%d of %d messages are encrypted together, want %d", got, len(waiting), want)

@@ -14,50 +14,50 @@ import (
 )
 
 const (
-	// tellPause is the shortest time between two reports of missed messages.
-	tellPause = time.Second
+	// missedReportInterval is the shortest time between two reports of missed messages.
+	missedReportInterval = time.Second
 	// These limit what waits for the handler of a Subscription.
-	waitingMessages, waitingBytes = 512 << 10, 64 << 20
+	maxPendingMessages, maxPendingBytes = 512 << 10, 64 << 20
 )
 
 // Subscription is a subscription to a room that is not durable. Conn.Subscribe returns
 // it. It is safe for concurrent use.
 type Subscription struct {
-	conn    *Conn
-	subject string
-	room    bus.RoomID
-	handler func(Message)
-	raw     func(*nats.Msg) // instead of handler; may be nil
-	senders bus.Senders
+	conn       *Conn
+	subject    string
+	room       bus.RoomID
+	handler    func(Message)
+	rawHandler func(*nats.Msg) // instead of handler; may be nil
+	senders    bus.Senders
 
-	next *nats.Subscription // on the new connection during a handover; guarded by Conn.mu
-	sub  *nats.Subscription // on the live connection; guarded by Conn.mu
-	line int                // counts the connections it was made on; guarded by Conn.mu
+	next       *nats.Subscription // on the new connection during a handover; guarded by Conn.mu
+	sub        *nats.Subscription // on the live connection; guarded by Conn.mu
+	generation int                // incremented for each connection that it subscribes on; guarded by Conn.mu
 
-	mu     sync.Mutex
-	coming int         // the line of the new connection during a handover; else 0
-	held   []*nats.Msg // messages of the new connection, until the old one is empty
-	ended  bool
+	mu             sync.Mutex
+	nextGeneration int         // generation of the new connection during a handover; else 0
+	held           []*nats.Msg // messages of the new connection, until the old one is empty
+	ended          bool
 
-	waiting []due         // for the handler
-	bytes   int           // size of waiting
-	working chan struct{} // closed when work ends; nil if it does not run
+	pending      []pendingMessage // messages that wait for the handler
+	pendingBytes int              // total size of pending
+	workerDone   chan struct{}    // closed when handlerLoop ends; nil if it is not running
 
-	turns    sync.Mutex // held while a message is accepted; also guards the fields below
-	copies   copies
-	settling bool // settle accepts the messages of the new connection
+	acceptMu     sync.Mutex // held during enqueue; also guards the fields below
+	dedup        deduplicator
+	flushingHeld bool // completeHandover is enqueuing the held messages
 
-	since    time.Time // when the subscription began
-	member   bool      // the user was known to be in the room; guarded by Conn.mu
-	dropped  atomic.Uint64
-	unopened uint64
-	told     [2]uint64 // the numbers of dropped and unopened messages that OnMissed was called with
-	telling  bool      // a call of Err is scheduled
-	missed   error     // see Err
+	subscribedAt    time.Time // when the subscription began
+	wasMember       bool      // the user was known to be in the room; guarded by Conn.mu
+	dropped         atomic.Uint64
+	undecryptable   uint64
+	reported        [2]uint64 // the numbers of dropped and unopened messages that OnMissed was called with
+	reportScheduled bool      // a call of Err is scheduled
+	missedErr       error     // see Err
 }
 
-// due is a message that waits for the handler.
-type due struct {
+// pendingMessage is a message that waits for the handler.
+type pendingMessage struct {
 	Message
 	size int
 }
@@ -69,10 +69,9 @@ type due struct {
 // messages wait for too long, the client drops them, or a server closes the
 // connection. DialConfig.OnMissed and Subscription.Err report this.
 //
-// The subscription moves with the Conn from server to server. If the user is removed
-// from the room, or was never in it, it receives nothing until the user is let in. The
-// error is Invalid for a wrong room id, Unavailable if the Conn is closed, and
-// Unauthenticated if the user is revoked.
+// The subscription moves with the Conn from server to server. If the user is removed from the room, or
+// was never in it, it receives nothing until the user is readmitted. The error is Invalid for a wrong
+// room id, Unavailable if the Conn is closed, and Unauthenticated if the user is revoked.
 func (c *Conn) Subscribe(room bus.RoomID, handler func(Message)) (*Subscription, error) {
 	room, err := bus.ParseRoomID(string(room))
 	if err != nil {
@@ -83,16 +82,16 @@ func (c *Conn) Subscribe(room bus.RoomID, handler func(Message)) (*Subscription,
 
 func (c *Conn) subscribe(s *Subscription) (*Subscription, error) {
 	var err error
-	s.since = time.Now()
+	s.subscribedAt = time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.is.status == Closed {
+	if c.connState.status == Closed {
 		return nil, bus.E(bus.Unavailable, "the connection is closed")
 	}
-	if c.is.status == Revoked {
+	if c.connState.status == Revoked {
 		return nil, errRevoked(c.key)
 	}
-	if s.sub, err = s.on(c.live.nc); err != nil {
+	if s.sub, err = s.subscribeOn(c.live.nc); err != nil {
 		return nil, bus.E(bus.Unavailable, "not subscribed: %w", err)
 	}
 	c.subs[s] = struct{}{}
@@ -117,12 +116,12 @@ func (s *Subscription) Unsubscribe() {
 func (s *Subscription) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.ended, s.waiting, s.bytes = true, nil, 0
+	s.ended, s.pending, s.pendingBytes = true, nil, 0
 }
 
-// finish waits until the handler has processed all messages or ctx ends. Then it ends
+// drain waits until the handler has processed all messages or ctx ends. Then it ends
 // the subscription.
-func (s *Subscription) finish(ctx context.Context) {
+func (s *Subscription) drain(ctx context.Context) {
 	select {
 	case <-s.idle():
 	case <-ctx.Done():
@@ -134,64 +133,64 @@ func (s *Subscription) finish(ctx context.Context) {
 func (s *Subscription) idle() chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.working != nil {
-		return s.working
+	if s.workerDone != nil {
+		return s.workerDone
 	}
 	none := make(chan struct{})
 	close(none)
 	return none
 }
 
-// prepare subscribes on the new connection of a handover. The caller holds Conn.mu.
-func (s *Subscription) prepare(nc *nats.Conn) (err error) {
+// prepareHandover subscribes on the new connection of a handover. The caller holds Conn.mu.
+func (s *Subscription) prepareHandover(nc *nats.Conn) (err error) {
 	s.mu.Lock()
-	s.coming, s.held = s.line+1, nil
+	s.nextGeneration, s.held = s.generation+1, nil
 	s.mu.Unlock()
-	s.next, err = s.on(nc)
+	s.next, err = s.subscribeOn(nc)
 	return err
 }
 
-// on subscribes on a connection. The caller holds Conn.mu.
-func (s *Subscription) on(nc *nats.Conn) (*nats.Subscription, error) {
-	s.line++
-	line := s.line
-	sub, err := nc.Subscribe(s.subject, func(m *nats.Msg) { s.receive(m, line) })
-	if err == nil && s.raw == nil {
-		err = sub.SetPendingLimits(-1, -1) // accept limits the queue, and counts what it drops
+// subscribeOn subscribes on a connection. The caller holds Conn.mu.
+func (s *Subscription) subscribeOn(nc *nats.Conn) (*nats.Subscription, error) {
+	s.generation++
+	generation := s.generation
+	sub, err := nc.Subscribe(s.subject, func(m *nats.Msg) { s.receive(m, generation) })
+	if err == nil && s.rawHandler == nil {
+		err = sub.SetPendingLimits(-1, -1) // enqueue limits the queue, and counts what it drops
 	}
 	return sub, err
 }
 
-// emptied returns a channel that is closed when the old connection has delivered all
+// oldConnDrained returns a channel that is closed when the old connection has delivered all
 // its messages. The caller holds Conn.mu.
-func (s *Subscription) emptied() <-chan struct{} {
+func (s *Subscription) oldConnDrained() <-chan struct{} {
 	done := make(chan struct{})
 	s.sub.SetClosedHandler(func(string) { close(done) })
 	return done
 }
 
-// abandon cancels the handover of this subscription. The caller holds Conn.mu.
-func (s *Subscription) abandon() {
+// cancelHandover cancels the handover of this subscription. The caller holds Conn.mu.
+func (s *Subscription) cancelHandover() {
 	s.next = nil
 	s.mu.Lock()
-	s.coming, s.held = 0, nil
+	s.nextGeneration, s.held = 0, nil
 	s.mu.Unlock()
 }
 
-// settle accepts the messages of the new connection that were held. It is called when
-// the old connection is empty.
-func (s *Subscription) settle() {
-	s.turns.Lock()
-	defer s.turns.Unlock()
+// completeHandover enqueues the held messages of the new connection. It is called once the old
+// connection is drained.
+func (s *Subscription) completeHandover() {
+	s.acceptMu.Lock()
+	defer s.acceptMu.Unlock()
 	s.mu.Lock()
-	held, line := s.held, s.coming
-	s.coming, s.held = 0, nil
+	held, generation := s.held, s.nextGeneration
+	s.nextGeneration, s.held = 0, nil
 	s.mu.Unlock()
-	s.settling = true
-	for _, m := range held { // turns is locked, so newer messages wait for these
-		s.accept(m, line)
+	s.flushingHeld = true
+	for _, m := range held { // acceptMu is locked, so newer messages wait for these
+		s.enqueue(m, generation)
 	}
-	s.settling = false
+	s.flushingHeld = false
 }
 
 // Err returns the newest reason why messages were missed, or nil. It is an error as
@@ -199,74 +198,76 @@ func (s *Subscription) settle() {
 func (s *Subscription) Err() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.sum()
-	return s.missed
+	s.reportCounts()
+	return s.missedErr
 }
 
 // Dropped returns how many messages the client has dropped because they came faster
 // than the handler took them.
 func (s *Subscription) Dropped() uint64 { return s.dropped.Load() }
 
-// notOpened counts a message of an encrypted room that cannot be decrypted.
-func (s *Subscription) notOpened() {
+// countUndecryptable counts a message of an encrypted room that cannot be decrypted.
+func (s *Subscription) countUndecryptable() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.unopened++
-	s.tellSoon()
+	s.undecryptable++
+	s.scheduleReport()
 }
 
-// tellSoon schedules a report of missed messages, at most one per tellPause. The
+// scheduleReport schedules a report of missed messages, at most one per missedReportInterval. The
 // caller holds mu.
-func (s *Subscription) tellSoon() {
-	if !s.telling {
-		s.telling = true
-		time.AfterFunc(tellPause, func() { _ = s.Err() })
+func (s *Subscription) scheduleReport() {
+	if !s.reportScheduled {
+		s.reportScheduled = true
+		time.AfterFunc(missedReportInterval, func() { _ = s.Err() })
 	}
 }
 
-// sum reports the messages that were missed since the last report. The caller holds mu.
-func (s *Subscription) sum() {
-	s.telling = false
-	if n := s.dropped.Load(); n > s.told[0] {
-		s.told[0] = n
-		s.miss(bus.E(bus.Unavailable, "%d messages of room %s were dropped until now, because this program reads them too slowly", n, s.room).
+// reportCounts reports the messages that were missed since the last report. The caller holds mu.
+func (s *Subscription) reportCounts() {
+	s.reportScheduled = false
+	if n := s.dropped.Load(); n > s.reported[0] {
+		s.reported[0] = n
+		s.reportMissed(bus.E(bus.Unavailable,
+			"%d messages of room %s were dropped until now, because this program reads them too slowly", n, s.room).
 			WithHint("read them faster, or use another room that stores messages: unibusctl room create NAME --durable"))
 	}
-	if s.unopened > s.told[1] {
-		s.told[1] = s.unopened
-		s.miss(errUnopened(s.room, s.unopened))
+	if s.undecryptable > s.reported[1] {
+		s.reported[1] = s.undecryptable
+		s.reportMissed(errUndecryptable(s.room, s.undecryptable))
 	}
 }
 
-func errUnopened(room bus.RoomID, n uint64) error {
-	return bus.E(bus.Invalid, "%d messages of room %s cannot be opened, and are left out", n, room).WithHint("unibusctl room check %s", room)
+func errUndecryptable(room bus.RoomID, n uint64) error {
+	return bus.E(bus.Invalid, "%d messages of room %s cannot be opened, and are left out", n, room).
+		WithHint("unibusctl room check %s", room)
 }
 
-// miss records why messages are missed, and reports it. The caller holds mu.
-func (s *Subscription) miss(why error) {
-	s.missed = why
-	s.conn.miss(s.room, why)
+// reportMissed records why messages are missed, and reports it. The caller holds mu.
+func (s *Subscription) reportMissed(why error) {
+	s.missedErr = why
+	s.conn.reportMissed(s.room, why)
 }
 
-// miss calls DialConfig.OnMissed.
-func (c *Conn) miss(room bus.RoomID, why error) {
+// reportMissed calls DialConfig.OnMissed.
+func (c *Conn) reportMissed(room bus.RoomID, why error) {
 	if c.cfg.OnMissed != nil {
-		c.say(func() { c.cfg.OnMissed(room, why) })
+		c.queueCallback(func() { c.cfg.OnMissed(room, why) })
 	}
 }
 
-// members reports to subscriptions that the user is no longer in their room. c.rooms
-// must be the answer to a question from the time asked. The caller holds mu.
-func (c *Conn) members(asked time.Time) {
+// reportRemovals notifies the subscriptions of rooms that the user is no longer in. c.rooms must come
+// from a request that was sent at the time asked. The caller holds mu.
+func (c *Conn) reportRemovals(asked time.Time) {
 	for s := range c.subs {
-		if !asked.After(s.since) {
+		if !asked.After(s.subscribedAt) {
 			continue
 		}
-		was := s.member
-		s.member = slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool { return g.Room == s.room })
-		if was && !s.member {
+		was := s.wasMember
+		s.wasMember = slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool { return g.Room == s.room })
+		if was && !s.wasMember {
 			s.mu.Lock()
-			s.miss(bus.E(bus.Forbidden, "you are no longer a member of room %s", s.room).WithHint("unibusctl room list"))
+			s.reportMissed(bus.E(bus.Forbidden, "you are no longer a member of room %s", s.room).WithHint("unibusctl room list"))
 			s.mu.Unlock()
 		}
 	}
@@ -274,30 +275,30 @@ func (c *Conn) members(asked time.Time) {
 
 // receive accepts a message from a connection. During a handover it holds those of the
 // new connection.
-func (s *Subscription) receive(m *nats.Msg, line int) {
+func (s *Subscription) receive(m *nats.Msg, generation int) {
 	s.mu.Lock()
-	if line == s.coming {
+	if generation == s.nextGeneration {
 		s.held = append(s.held, m)
 		s.mu.Unlock()
 		return
 	}
 	s.mu.Unlock()
-	s.turns.Lock()
-	defer s.turns.Unlock()
-	s.accept(m, line)
+	s.acceptMu.Lock()
+	defer s.acceptMu.Unlock()
+	s.enqueue(m, generation)
 }
 
-// accept queues a message for the handler, unless the message has no valid subject of a
-// room, or has already come over another connection. The caller holds turns.
+// enqueue queues a message for the handler, unless the message has no valid subject of a room, or has
+// already come over another connection. The caller holds acceptMu.
 //
 // Messages do not wait in nats.go, because it drops them when it closes a connection.
-func (s *Subscription) accept(m *nats.Msg, line int) {
+func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	s.mu.Lock()
-	ended, moving := s.ended, s.coming != 0
+	ended, moving := s.ended, s.nextGeneration != 0
 	s.mu.Unlock()
-	if s.raw != nil {
+	if s.rawHandler != nil {
 		if !ended {
-			s.raw(m) // it finds copies by their sequence numbers
+			s.rawHandler(m) // the raw handler detects duplicates by sequence number
 		}
 		return
 	}
@@ -306,7 +307,8 @@ func (s *Subscription) accept(m *nats.Msg, line int) {
 		return
 	}
 	sender, err := s.senders.Key(token[2])
-	if err != nil || s.copies.second(origin{sender, m.Header.Get(messageID)}, line, time.Now(), moving || s.settling) {
+	if err != nil || s.dedup.isDuplicate(messageKey{sender, m.Header.Get(messageIDHeader)}, generation, time.Now(),
+		moving || s.flushingHeld) {
 		return
 	}
 	s.mu.Lock()
@@ -315,82 +317,37 @@ func (s *Subscription) accept(m *nats.Msg, line int) {
 	switch {
 	case s.ended:
 		return
-	case len(s.waiting) >= waitingMessages, s.bytes+size > waitingBytes:
+	case len(s.pending) >= maxPendingMessages, s.pendingBytes+size > maxPendingBytes:
 		s.dropped.Add(1)
-		s.tellSoon()
+		s.scheduleReport()
 		return
 	}
-	s.waiting = append(s.waiting, due{Message{Room: s.room, Sender: sender, Topic: bus.ReceivedTopic(token[3]), Data: m.Data, Header: m.Header}, size})
-	s.bytes += size
-	if s.working == nil {
-		s.working = make(chan struct{})
-		go s.work()
+	s.pending = append(s.pending, pendingMessage{Message{
+		Room: s.room, Sender: sender,
+		Topic: bus.ReceivedTopic(token[3]), Data: m.Data, Header: m.Header,
+	}, size})
+	s.pendingBytes += size
+	if s.workerDone == nil {
+		s.workerDone = make(chan struct{})
+		go s.handlerLoop()
 	}
 }
 
-// work calls the handler until no message waits.
-func (s *Subscription) work() {
+// handlerLoop calls the handler until no message waits.
+func (s *Subscription) handlerLoop() {
 	for {
 		s.mu.Lock()
-		if len(s.waiting) == 0 {
-			close(s.working)
-			s.working, s.waiting = nil, nil // the array may be large
+		if len(s.pending) == 0 {
+			close(s.workerDone)
+			s.workerDone, s.pending = nil, nil // the array may be large
 			s.mu.Unlock()
 			return
 		}
-		m := s.waiting[0]
-		s.waiting[0] = due{} // otherwise the array would keep it in memory
-		s.waiting = s.waiting[1:]
-		s.bytes -= m.size
+		m := s.pending[0]
+		s.pending[0] = pendingMessage{} // otherwise the array would keep it in memory
+		s.pending = s.pending[1:]
+		s.pendingBytes -= m.size
 		s.mu.Unlock()
 		s.handler(m.Message)
 	}
-}
-
-const (
-	// copyTime is the greatest time between two copies of a message. A server that is
-	// busy delivers its copy some seconds after the other.
-	copyTime = 10 * time.Second
-	// longestID is the greatest length of a message id that is remembered.
-	longestID = 64
-	// manyCopies is how many messages a subscription remembers at least.
-	manyCopies = 1024
-)
-
-// copies remembers the newest messages of a room. Two servers can deliver the same
-// message: one before a handover, the other after it. The zero value is empty.
-type copies struct{ newer, older map[origin]arrival }
-
-// origin identifies a message. It contains the sender, because otherwise a member could
-// suppress a message of somebody else by its id.
-type origin struct {
-	sender bus.UserKey
-	id     string
-}
-
-type arrival struct {
-	line int
-	at   time.Time
-}
-
-// second records a message that has arrived at now, and reports whether it is a copy. A
-// message with the same id over the same connection is not a copy: its sender has sent
-// it again. While a handover is moving the subscription, second forgets nothing.
-func (c *copies) second(m origin, line int, now time.Time, moving bool) bool {
-	if m.id == "" || len(m.id) > longestID {
-		return false
-	}
-	first, known := c.newer[m]
-	if !known {
-		first, known = c.older[m]
-	}
-	if known && first.line != line && now.Sub(first.at) < copyTime {
-		return true
-	}
-	if c.newer == nil || len(c.newer) >= manyCopies && !moving {
-		c.newer, c.older = map[origin]arrival{}, c.newer
-	}
-	m.id = strings.Clone(m.id) // a part of the headers would keep all of them in memory
-	c.newer[m] = arrival{line, now}
-	return false
 }

@@ -15,52 +15,55 @@ import (
 	"unibus.internal/bus"
 )
 
-// TestCopiesAreHeardOnce delivers messages of two connections to a subscription, as
-// servers do that are not equally fast. The handler gets each message once, in order.
-func TestCopiesAreHeardOnce(t *testing.T) { synctest.Test(t, copiesAreHeardOnce) }
+// TestHandoverDeduplicates delivers messages of two connections to a subscription, as servers do that
+// are not equally fast. The handler gets each message once, in order.
+func TestHandoverDeduplicates(t *testing.T) { synctest.Test(t, testHandoverDeduplicates) }
 
-func copiesAreHeardOnce(t *testing.T) {
+func testHandoverDeduplicates(t *testing.T) {
 	alice, bob := newIdentity(t).Key(), newIdentity(t).Key()
 	var heard []string
 	s := &Subscription{room: "ops", handler: func(m Message) {
-		<-time.After(copyTime) // a handler may be this slow
+		<-time.After(dedupWindow) // a handler may be this slow
 		heard = append(heard, string(m.Data))
 	}}
 	says := func(who bus.UserKey, id, text string) *nats.Msg {
 		m := nats.NewMsg(bus.RoomSubject("ops", who, "chat"))
 		m.Data = []byte(text)
 		if id != "" {
-			m.Header.Set(messageID, id)
+			m.Header.Set(messageIDHeader, id)
 		}
 		return m
 	}
 	s.receive(says(alice, "1", "before"), 1)
-	s.coming = 2
+	s.nextGeneration = 2
 	s.receive(says(alice, "1", "before"), 2) // the new server is behind the old one
 	s.receive(says(alice, "2", "during"), 2)
 	s.receive(says(alice, "3", "ahead"), 2)
 	s.receive(says(alice, "2", "during"), 1)
 	s.receive(says(alice, "4", "last"), 1)
-	s.settle()
+	s.completeHandover()
 	s.receive(says(alice, "4", "last"), 2) // the new server is still behind
 	s.receive(says(alice, "5", "after"), 2)
 	s.receive(says(bob, "5", "bob chose the same id"), 2)
 	s.receive(says(alice, "5", "sent again"), 2)
 	s.receive(says(alice, "", "no id"), 1)
 	s.receive(says(alice, "", "no id"), 2)
-	s.finish(t.Context())
-	if want := []string{"before", "during", "last", "ahead", "after", "bob chose the same id", "sent again", "no id", "no id"}; !slices.Equal(heard, want) {
+	s.drain(t.Context())
+	if want := []string{
+		"before", "during", "last", "ahead", "after", "bob chose the same id", "sent again", "no id",
+		"no id",
+	}; !slices.Equal(heard, want) {
 		t.Errorf("heard %q, want %q", heard, want)
 	}
 }
 
-// greeted connects to a server that answers each subscription to a room with some texts.
+// dialGreetingServer connects to a server that answers each subscription to a room with some texts.
 // They depend on the number of the connection.
-func greeted(t *testing.T, texts func(connection int64) []string) *Conn {
+func dialGreetingServer(t *testing.T, texts func(connection int64) []string) *Conn {
 	t.Helper()
 	sender := newIdentity(t).Key()
 	var connects atomic.Int64
-	url, trust := scripted(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		words := strings.Fields(line)
 		switch {
 		case strings.HasPrefix(line, "CONNECT "):
@@ -76,7 +79,7 @@ func greeted(t *testing.T, texts func(connection int64) []string) *Conn {
 		return true
 	})
 	c, err := Dial(t.Context(), DialConfig{URLs: []string{url}, TLS: trust, Identity: newIdentity(t)})
-	fine(t, err)
+	requireNoError(t, err)
 	return c
 }
 
@@ -84,21 +87,21 @@ func greeted(t *testing.T, texts func(connection int64) []string) *Conn {
 // receive messages over the new connection.
 func TestBlockedHandlersDelayOnlyTheirRooms(t *testing.T) {
 	t.Parallel()
-	c := greeted(t, func(connection int64) []string { return []string{fmt.Sprint(connection)} })
+	c := dialGreetingServer(t, func(connection int64) []string { return []string{fmt.Sprint(connection)} })
 	defer c.Close()
 	blocked, goOn, heard := make(chan struct{}, 9), make(chan struct{}), make(chan string, 9)
 	defer close(goOn)
 	for _, id := range []bus.RoomID{"a", "b"} {
 		_, err := c.Subscribe(id, func(Message) { blocked <- struct{}{}; <-goOn })
-		fine(t, err)
+		requireNoError(t, err)
 	}
 	for _, id := range []bus.RoomID{"c", "d"} {
 		_, err := c.Subscribe(id, func(m Message) { heard <- string(m.Data) })
-		fine(t, err)
+		requireNoError(t, err)
 	}
 	<-blocked
 	<-blocked
-	poke(c.again)
+	notify(c.handoverSignal)
 	for _, want := range []string{"1", "1", "2", "2"} {
 		select {
 		case got := <-heard:
@@ -113,9 +116,9 @@ func TestBlockedHandlersDelayOnlyTheirRooms(t *testing.T) {
 
 // Messages that wait for a slow handler survive several handovers. They do not keep the old
 // connections open.
-func TestAHandoverDropsNothingThatWaits(t *testing.T) {
+func TestHandoverKeepsPendingMessages(t *testing.T) {
 	t.Parallel()
-	c := greeted(t, func(connection int64) (texts []string) {
+	c := dialGreetingServer(t, func(connection int64) (texts []string) {
 		for n := range 3 {
 			texts = append(texts, fmt.Sprintf("%d.%d", connection, n))
 		}
@@ -124,10 +127,10 @@ func TestAHandoverDropsNothingThatWaits(t *testing.T) {
 	defer c.Close()
 	goOn, heard := make(chan struct{}), make(chan string, 9)
 	sub, err := c.Subscribe("ops", func(m Message) { <-goOn; heard <- string(m.Data) })
-	fine(t, err)
+	requireNoError(t, err)
 	for range 2 {
-		old := c.current().nc
-		poke(c.again)
+		old := c.liveConn().nc
+		notify(c.handoverSignal)
 		for end := time.Now().Add(10 * time.Second); !old.IsClosed(); runtime.Gosched() {
 			if time.Now().After(end) {
 				close(goOn)
@@ -148,21 +151,21 @@ func TestAHandoverDropsNothingThatWaits(t *testing.T) {
 	}
 }
 
-func TestCopiesAreForgotten(t *testing.T) {
-	var c copies
+func TestDeduplicatorForgetsOldMessages(t *testing.T) {
+	var c deduplicator
 	now := time.Now()
-	id := func(n int) origin { return origin{id: string(rune('a' + n))} }
-	for n := range 5 * manyCopies {
-		if c.second(id(n), 1, now, false) {
+	id := func(n int) messageKey { return messageKey{id: string(rune('a' + n))} }
+	for n := range 5 * minDedupEntries {
+		if c.isDuplicate(id(n), 1, now, false) {
 			t.Fatalf("message %d is new", n)
 		}
 	}
-	if n := len(c.newer) + len(c.older); n > 2*manyCopies {
-		t.Errorf("%d messages are remembered, want at most %d", n, 2*manyCopies)
+	if n := len(c.newer) + len(c.older); n > 2*minDedupEntries {
+		t.Errorf("%d messages are remembered, want at most %d", n, 2*minDedupEntries)
 	}
-	if last := id(5*manyCopies - 1); !c.second(last, 2, now.Add(copyTime-1), false) {
+	if last := id(5*minDedupEntries - 1); !c.isDuplicate(last, 2, now.Add(dedupWindow-1), false) {
 		t.Error("a copy is taken for a new message")
-	} else if c.second(last, 2, now.Add(copyTime), false) {
+	} else if c.isDuplicate(last, 2, now.Add(dedupWindow), false) {
 		t.Error("the same id, much later, is taken for a copy")
 	}
 }

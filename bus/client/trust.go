@@ -32,31 +32,30 @@ type TrustedUser struct {
 	N        uint64     `json:"n,omitempty"` // number of the key; 0: none seen
 	Key      *seal.Hash `json:"key,omitempty"`
 	Seen     time.Time  `json:"seen"`
-	Verified *time.Time `json:"verified,omitempty"` // when the users compared their numbers
+	Verified *time.Time `json:"verified,omitempty"` // when the users compared their fingerprints
 }
 
-// TrustedRoom identifies the newest signed member list of a room that the client has
-// accepted. The client refuses older lists, and other lists for the same epoch.
+// TrustedRoom identifies the newest signed roster of a room that the client has accepted. The client
+// refuses older lists, and other lists for the same epoch.
 type TrustedRoom struct {
 	Epoch    uint64     `json:"epoch"` // 0: the client accepts any; see Keys.ForgetRoom
 	Roster   seal.Hash  `json:"roster"`
 	Seen     time.Time  `json:"seen"`
-	Verified *time.Time `json:"verified,omitempty"` // when members compared the room's number, in this epoch or an earlier one
+	Verified *time.Time `json:"verified,omitempty"` // when members compared the room's fingerprint, in this epoch or an earlier one
 
 	Appointed uint64  `json:"appointed,omitempty"` // the user knows of the appointments up to this epoch
 	Skipped   Skipped `json:"skipped,omitzero"`
 }
 
-// Skipped names the oldest member list of a room that the client has verified, if there are older
-// ones.
+// Skipped names the oldest roster of a room that the client has verified, if there are older ones.
 type Skipped struct {
 	Epoch  uint64    `json:"epoch"`
 	Roster seal.Hash `json:"roster"`
 }
 
-// begin returns the epoch with which a new program begins. It needs the newest one, and all
-// with appointments of which it has to tell its user.
-func (t TrustedRoom) begin() uint64 { return min(t.Epoch, t.Appointed) }
+// startEpoch returns the epoch from which a new process loads rosters. It needs the newest one, and
+// all with appointments that still need an alert.
+func (t TrustedRoom) startEpoch() uint64 { return min(t.Epoch, t.Appointed) }
 
 // TrustedAdmin is an admin whom the user trusts to appoint owners.
 type TrustedAdmin struct {
@@ -65,9 +64,9 @@ type TrustedAdmin struct {
 
 const trustVersion = 1
 
-// handle returns Forbidden if a handle stands for another key than before. It
+// pinHandle returns Forbidden if a handle stands for another key than before. It
 // remembers the key of a new handle.
-func (t *Trust) handle(h bus.Handle, k bus.UserKey) error {
+func (t *Trust) pinHandle(h bus.Handle, k bus.UserKey) error {
 	if h == "" {
 		return nil
 	}
@@ -79,10 +78,10 @@ func (t *Trust) handle(h bus.Handle, k bus.UserKey) error {
 	return nil
 }
 
-// encryptionKey checks a user's encryption key against the newest known one, and
-// remembers it. The error is Forbidden if the user has not signed the key, if it is
-// older, or if it is another key with the same number.
-func (t *Trust) encryptionKey(user bus.UserKey, k *bus.EncryptionKey, now time.Time) error {
+// pinEncryptionKey checks a user's encryption key against the newest known one, and remembers it. The
+// error is Forbidden if the user has not signed the key, if it is older, or if it is another key with
+// the same number.
+func (t *Trust) pinEncryptionKey(user bus.UserKey, k *bus.EncryptionKey, now time.Time) error {
 	if err := k.Verify(user); err != nil {
 		return bus.E(bus.Forbidden, "the encryption key that the servers give for %s is not signed by them: %w", user, err)
 	}
@@ -121,16 +120,19 @@ type memoryTrust struct {
 func (m *memoryTrust) Update(f func(*Trust) error) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	b, _, err := updated(m.bytes, f)
+	b, _, err := applyTrustUpdate(m.bytes, f)
 	if err == nil {
 		m.bytes = b
 	}
 	return err
 }
 
-// updated returns what f makes of a stored Trust, and whether that differs.
-func updated(old []byte, f func(*Trust) error) (b []byte, changed bool, err error) {
-	t := &Trust{Users: map[bus.UserKey]TrustedUser{}, Handles: map[bus.Handle]bus.UserKey{}, Rooms: map[bus.RoomID]TrustedRoom{}, Admins: map[bus.UserKey]TrustedAdmin{}}
+// applyTrustUpdate applies f to a serialized Trust. It returns the result, and whether it changed.
+func applyTrustUpdate(old []byte, f func(*Trust) error) (b []byte, changed bool, err error) {
+	t := &Trust{
+		Users: map[bus.UserKey]TrustedUser{}, Handles: map[bus.Handle]bus.UserKey{},
+		Rooms: map[bus.RoomID]TrustedRoom{}, Admins: map[bus.UserKey]TrustedAdmin{},
+	}
 	if len(bytes.TrimSpace(old)) > 0 {
 		var known Trust
 		if err := json.Unmarshal(old, &known); err != nil {
@@ -171,26 +173,28 @@ type fileTrust struct {
 func (s *fileTrust) Update(f func(*Trust) error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	unlock, unwritable := lockFile(s.path + ".lock")
-	if unwritable == nil {
+	unlock, writeErr := lockFile(s.path + ".lock")
+	if writeErr == nil {
 		defer unlock()
 	}
 	old, err := s.read()
 	if err != nil {
 		return err
 	}
-	b, changed, err := updated(old, f)
+	b, changed, err := applyTrustUpdate(old, f)
 	if err != nil || !changed { // reading must also work where the file cannot be written
 		return err
 	}
-	if unwritable == nil {
-		unwritable = replaceFile(s.path, b)
+	if writeErr == nil {
+		writeErr = replaceFile(s.path, b)
 	}
-	if unwritable != nil {
-		if e := new(fs.PathError); errors.As(unwritable, &e) { // it repeats the path
-			unwritable = e.Err
+	if writeErr != nil {
+		if e := new(fs.PathError); errors.As(writeErr, &e) { // the PathError would repeat the path
+			writeErr = e.Err
 		}
-		return bus.E(bus.Invalid, "encrypted rooms need a file in which to remember whom you trust, and %s cannot be written: %w", s.path, unwritable).
+		return bus.E(bus.Invalid, "encrypted rooms need a file in which to remember whom you trust, and %s cannot be written: %w",
+			s.path,
+			writeErr).
 			WithHint("set UNIBUS_TRUST or --trust to a FILE that you keep, or give it to FileTrust")
 	}
 	return nil
@@ -216,7 +220,7 @@ func (s *fileTrust) read() ([]byte, error) {
 // replaceFile replaces a file at once, with mode 0600.
 func replaceFile(path string, b []byte) error {
 	if is, err := bus.OverwriteMount(path, b); is {
-		return err //nolint:wrapcheck // the callers do
+		return err //nolint:wrapcheck // the callers wrap it
 	}
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // root could replace /dev/null
 		return errors.New("it is not a regular file, and is not replaced by one")

@@ -9,7 +9,7 @@ var cursors = []Control{
 	},
 	{
 		"key-recheck-backlog", "a member stalls all readers with invalid messages",
-		[]Edit{{"bus/client/key_lookup.go", "if r.rechecked.After(existed) && r.recheckedAfter <= after {", "if false {"}},
+		[]Edit{{"bus/client/key_lookup.go", "if r.recheckedAt.After(existed) && r.recheckedAfter <= after {", "if false {"}},
 		[]Test{{Dir: "bus/client", Name: "TestInvalidMessagesDoNotStallASubscription"}},
 	},
 	{

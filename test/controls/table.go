@@ -451,8 +451,8 @@ var core = []Control{
 	{
 		"feed-repair", "subscribers lose messages when a node dies",
 		[]Edit{
-			{"bus/client/hearing.go", "if (want || a.missing() || a.doubt > 0) && again == nil {", "if false {"},
-			{"bus/client/hearing.go", "case m.Seq == a.next:", "case true:"},
+			{"bus/client/sequencer.go", "if (fetchAll || a.hasMissing() || a.restoreChecksLeft > 0) && retry == nil {", "if false {"},
+			{"bus/client/sequencer.go", "case m.Seq == a.nextSeq:", "case true:"},
 		},
 		[]Test{{Dir: "test/rooms", Name: "TestDurable"}},
 	},
@@ -707,7 +707,7 @@ var core = []Control{
 	{
 		"roster-signer", "the servers add a member or an owner",
 		[]Edit{{"bus/seal/roster.go", "!maySign(r.Signer)", "false && !maySign(r.Signer)"}},
-		[]Test{{Dir: "bus/seal", Name: "TestFollows"}, {Dir: "bus/client", Name: "TestKeysNoGhost"}},
+		[]Test{{Dir: "bus/seal", Name: "TestFollows"}, {Dir: "bus/client", Name: "TestKeysServerCannotAddMembers"}},
 	},
 	{
 		"roster-chain", "the servers return a room to an old state, or show members different states",
@@ -720,16 +720,16 @@ var core = []Control{
 	{
 		"room-pin", "the servers do the same to a program after its restart, or call the room unencrypted",
 		[]Edit{
-			{"bus/client/keys.go", "known = t.Rooms[r.id]", "_ = t.Rooms[r.id]"},
-			{"bus/client/keys.go", "was := t.Rooms[r.id]", "was := TrustedRoom{}"},
-			{"bus/client/keys.go", "if said || k == nil {", "if true {"},
+			{"bus/client/room_keys.go", "known = t.Rooms[r.id]", "_ = t.Rooms[r.id]"},
+			{"bus/client/room_keys.go", "was := t.Rooms[r.id]", "was := TrustedRoom{}"},
+			{"bus/client/encrypt.go", "if reported || k == nil {", "if true {"},
 		},
-		[]Test{{Dir: "bus/client", Name: "TestKeysServerForgets"}, {Dir: "bus/client", Name: "TestKeysServerCallsItPlain"}},
+		[]Test{{Dir: "bus/client", Name: "TestKeysDetectRollback"}, {Dir: "bus/client", Name: "TestKeysDetectPlaintextDowngrade"}},
 	},
 	{
 		"admit-by-owner", "the servers name a stranger as a member, who then gets the next key",
-		[]Edit{before("bus/client/keys.go", "for _, m := range before.Members", "maps.Copy(in, has)")},
-		[]Test{{Dir: "bus/client", Name: "TestKeysNoGhost"}},
+		[]Edit{before("bus/client/rekey.go", "for _, m := range before.Members", "maps.Copy(roles, listedRoles)")},
+		[]Test{{Dir: "bus/client", Name: "TestKeysServerCannotAddMembers"}},
 	},
 	{
 		"admission-once", "the servers bring back a member whom an owner removed",
@@ -743,7 +743,7 @@ var core = []Control{
 	},
 	{
 		"skipped-history", "the servers hide an appointment from a newcomer, whose number of the room is still right",
-		[]Edit{{"bus/client/keys.go", "err := r.checkSkipped(ctx); err != nil", "false"}},
+		[]Edit{{"bus/client/room_keys.go", "err := r.checkSkipped(ctx); err != nil", "false"}},
 		[]Test{{Dir: "bus/client", Name: "TestKeysAppointmentInALongHistory"}},
 	},
 	{
@@ -762,12 +762,12 @@ var core = []Control{
 	},
 	{
 		"key-questions", "a member names unknown keys until a reader drops what others say",
-		[]Edit{{"bus/client/keys.go", "if epoch <= r.newest().Epoch {", "if true {"}},
-		[]Test{{Dir: "bus/client", Name: "TestNonsenseCostsNobodyElse"}},
+		[]Edit{{"bus/client/key_lookup.go", "if epoch <= r.newest().Epoch {", "if true {"}},
+		[]Test{{Dir: "bus/client", Name: "TestUnknownEpochsDoNotBlockOtherSenders"}},
 	},
 	{
 		"replay", "the servers repeat old messages",
 		[]Edit{before("bus/seal/tracker.go", "t.mu.Lock()\n\tdefer t.mu.Unlock()\n\ts := t.senders[sender]", "return Order{}, nil")},
-		[]Test{{Dir: "bus/seal", Name: "TestTracker"}, {Dir: "bus/client", Name: "TestKeysMessages"}},
+		[]Test{{Dir: "bus/seal", Name: "TestTracker"}, {Dir: "bus/client", Name: "TestKeysRejectReplayedMessages"}},
 	},
 }

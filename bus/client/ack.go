@@ -1,0 +1,152 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
+
+	"unibus.internal/bus"
+)
+
+var errAckTimeout = errors.New("no node has confirmed it")
+
+// pendingAck is a sent message that waits for a recorder's ack.
+type pendingAck struct {
+	result  chan ackResult
+	denied  <-chan struct{} // closed when the server refuses messages to the room
+	stream  *publishStream  // the stream that carried the message; nil if it went over NATS
+	release func()
+	err     error
+
+	// These are set only if the message went over NATS.
+	server *serverConn   // the connection that carried the message
+	sentAt time.Duration // see Conn.elapsed
+}
+
+// sendForAck publishes a message once, without waiting for the ack. The caller holds publishMu.
+func (c *Conn) sendForAck(id bus.RoomID, m *nats.Msg) *pendingAck {
+	l := c.liveConn()
+	token, answer, forget := l.acks.register()
+	err := l.nc.PublishMsg(&nats.Msg{Subject: m.Subject, Reply: l.acks.prefix + token, Header: m.Header, Data: m.Data})
+	if l.isReadOnlyError(err) {
+		err = errDenied
+	}
+	return &pendingAck{result: answer, denied: l.denials.deniedChan(id), release: forget, err: err, server: l, sentAt: c.elapsed()}
+}
+
+// await waits for a recorder's ack, for at most attemptTimeout. repeats may be nil.
+func (q *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack bus.Recorded, err error) {
+	defer q.release()
+	switch {
+	case errors.Is(q.err, nats.ErrMaxPayload):
+		return bus.Recorded{Code: bus.Invalid, Detail: "it is larger than the servers take"}, nil
+	case q.err != nil:
+		return ack, q.err
+	}
+	interval, started := overdueInterval, time.Now()
+	if q.stream != nil {
+		interval = streamSilenceTimeout
+	}
+	for {
+		select {
+		case r := <-q.result:
+			return r.ack, r.err
+		case <-time.After(interval):
+			switch now := time.Now(); {
+			case q.stream == nil && now.Sub(started) >= attemptTimeout:
+				return ack, errAckTimeout
+			case q.stream == nil:
+				if repeats != nil {
+					repeats.step(ctx)
+				}
+			case q.stream.isSilent(now), now.Sub(started) > attemptTimeout:
+				return ack, errStreamLost
+			}
+		case <-q.denied:
+			return ack, errDenied
+		case <-c.activeCtx.Done():
+			return ack, nats.ErrConnectionClosed
+		case <-ctx.Done():
+			return ack, ctx.Err()
+		}
+	}
+}
+
+// replyWaiters routes replies to the goroutines that wait for them.
+type replyWaiters[T any] struct {
+	mu      sync.Mutex
+	waiting map[string]chan T
+	open    sync.WaitGroup // counts the registered waiters
+}
+
+// register adds a waiter, and returns its id and a channel for the first reply.
+func (q *replyWaiters[T]) register() (id string, answer chan T, forget func()) {
+	id, answer = nuid.Next(), make(chan T, 1)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.waiting[id] = answer
+	q.open.Add(1)
+	return id, answer, func() {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		delete(q.waiting, id)
+		q.open.Done()
+	}
+}
+
+func (q *replyWaiters[T]) deliver(id string, with T) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	select {
+	case q.waiting[id] <- with: // a nil channel if there is no waiter
+	default: // no waiter, or another reply came first
+	}
+}
+
+// ackInbox receives the recorders' acks on one NATS inbox of a connection.
+type ackInbox struct {
+	replyWaiters[ackResult]
+	prefix string
+}
+
+// ackResult is a recorder's ack, or the reason why none can arrive.
+type ackResult struct {
+	ack bus.Recorded
+	err error
+}
+
+func parseAck(m *nats.Msg) (r ackResult) {
+	if len(m.Data) == 0 && m.Header.Get("Status") != "" {
+		return ackResult{err: errors.New("no node stores messages of the room now")}
+	}
+	if err := json.Unmarshal(m.Data, &r.ack); err != nil || r.ack.Seq == 0 && r.ack.Code == "" {
+		return ackResult{err: errors.New("the answer of the node cannot be read")}
+	}
+	return r
+}
+
+func subscribeAcks(nc *nats.Conn) (*ackInbox, error) {
+	a := &ackInbox{replyWaiters[ackResult]{waiting: map[string]chan ackResult{}}, nc.NewInbox() + "."}
+	_, err := nc.Subscribe(a.prefix+"*", func(m *nats.Msg) {
+		// parsed here, because parsing would grow the stack of each waiting goroutine
+		a.deliver(strings.TrimPrefix(m.Subject, a.prefix), parseAck(m))
+	})
+	return a, err
+}
+
+// waitIdle returns when no ack is outstanding, or when ctx ends. No waiter may be registered
+// meanwhile.
+func (a *ackInbox) waitIdle(ctx context.Context) {
+	ctx, answered := context.WithCancel(ctx)
+	go func() {
+		defer answered()
+		a.open.Wait()
+	}()
+	<-ctx.Done()
+}

@@ -1,0 +1,51 @@
+package client
+
+import (
+	"context"
+	"net/http"
+
+	"unibus.internal/bus"
+)
+
+// Members returns the members of a room. If gone is true, the list includes former
+// members.
+func (c *Client) Members(ctx context.Context, id bus.RoomID, gone bool) ([]bus.MemberInfo, error) {
+	out, err := getJSON[struct{ Members []bus.MemberInfo }](ctx, c, roomPath(id).join("/members").withQuery("all", gone))
+	return out.Members, err
+}
+
+// SetMember adds a user to a room or changes their role. If the caller is not an
+// admin, a user who is not in the room is only invited, and Change.Invited is true.
+// The user becomes a member by accepting. It is retried.
+func (c *Client) SetMember(ctx context.Context, id bus.RoomID, user string, role bus.RoomRole) (bus.Change, error) {
+	return c.AdmitMember(ctx, id, user, bus.MemberGrant{Role: role})
+}
+
+// AdmitMember is SetMember with more options: a membership that ends at a set time,
+// and the admission to an encrypted room, which Keys.Admission signs. It is retried.
+func (c *Client) AdmitMember(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (bus.Change, error) {
+	in := nonZeroParams("expires_at", g.ExpiresAt, "admission", g.Admission, "asked", g.Asked)
+	in["role"] = g.Role
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, memberPath(id, user), in)
+}
+
+// AcceptRoom accepts an invitation of the caller to a room. Me returns the open
+// invitations. For an encrypted room, use Keys.Accept. To decline, call RemoveMember
+// with the caller's own key. It is retried.
+func (c *Client) AcceptRoom(ctx context.Context, id bus.RoomID) (bus.Change, error) {
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, roomPath(id).join("/accept"), nil)
+}
+
+// SetConsent sets which invitations the caller accepts in advance: those from these
+// users, and those to these rooms. It replaces the earlier settings. Users are named
+// by handle or key. It is retried.
+func (c *Client) SetConsent(ctx context.Context, users []string, rooms []bus.RoomID) (bus.Change, error) {
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, pathOf("/v1/me/consent"),
+		map[string]any{"users": append([]string{}, users...), "rooms": append([]bus.RoomID{}, rooms...)})
+}
+
+// RemoveMember removes a user from a room. Everybody may remove themselves. It is
+// retried.
+func (c *Client) RemoveMember(ctx context.Context, id bus.RoomID, user string) (bus.Change, error) {
+	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, memberPath(id, user), nil)
+}

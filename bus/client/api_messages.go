@@ -1,0 +1,60 @@
+package client
+
+import (
+	"context"
+	"net/http"
+	"strconv"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// MessageQuery selects stored messages of a durable room: those after a sequence
+// number, those stored since a time, or the newest. They are returned in the order of
+// their sequence numbers.
+type MessageQuery struct {
+	After  uint64
+	Since  time.Time // if set, After is ignored
+	Newest bool      // if set, After and Since are ignored
+	Limit  int       // at most 1000; 0: 100
+}
+
+// Messages returns stored messages of a durable room. Only members may call it. To
+// read on, repeat it with After set to the last sequence number, until it returns no
+// message.
+//
+// If a sequence number is missing between two messages, that message never existed, was deleted, or is
+// no longer stored. A message that was stored a moment ago may be missing at the end, and appear in a
+// later call. With Newest, last is the sequence number of the newest message, even if that message is
+// no longer stored.
+func (c *Client) Messages(
+	ctx context.Context, id bus.RoomID, q MessageQuery,
+) (messages []bus.StoredMessage, last uint64, err error) {
+	p, err := c.fetchMessages(ctx, id, q)
+	return p.Messages, p.Last, err
+}
+
+// messagePage is one page of messages, as the API returns it.
+type messagePage struct {
+	Messages []bus.StoredMessage
+	Hidden   []uint64   // sequences of deleted messages in this page, and after it if no messages follow
+	Lost     []seqRange // gaps that neither retention nor a deletion explains; older nodes omit this field
+	Last     uint64
+}
+
+func (c *Client) fetchMessages(ctx context.Context, id bus.RoomID, q MessageQuery) (messagePage, error) {
+	if q.Newest {
+		q.Since, q.After = time.Time{}, 0
+	} else if !q.Since.IsZero() {
+		q.After = 0
+	}
+	return getJSON[messagePage](ctx, c, roomPath(id).join("/messages").withQuery("newest", q.Newest, "since", q.Since,
+		"after", q.After, "limit", q.Limit))
+}
+
+// HideMessage removes a message from a durable room. Change.GoneBy is the time from
+// which no server has it on disk, and Change.UnerasedOn has the nodes that may keep it.
+// Its sender, the owners of the room and admins may call it. It is retried.
+func (c *Client) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
+	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, roomPath(id).join("/messages/"+strconv.FormatUint(seq, 10)), nil)
+}

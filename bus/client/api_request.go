@@ -1,0 +1,130 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"reflect"
+	"strconv"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// apiPath is the path and query of an API request, or the error that made it invalid.
+type apiPath struct {
+	path string
+	err  error
+}
+
+func pathOf(path string) apiPath { return apiPath{path: path} }
+
+func (a apiPath) join(path string) apiPath { return apiPath{a.path + path, a.err} }
+
+// joinName appends the name of a hook or a forwarder to the path.
+func (a apiPath) joinName(name bus.HookName) apiPath {
+	name, err := bus.ParseHookName(string(name))
+	return apiPath{a.path + string(name), cmp.Or(a.err, err)}
+}
+
+// withQuery adds name/value pairs to the query string, and omits zero values.
+func (a apiPath) withQuery(pairs ...any) apiPath {
+	query := url.Values{}
+	for name, value := range nonZeroParams(pairs...) {
+		if t, ok := value.(time.Time); ok {
+			value = t.UTC().Format(time.RFC3339Nano)
+		}
+		query.Set(name, fmt.Sprint(value))
+	}
+	if len(query) > 0 {
+		a.path += "?" + query.Encode()
+	}
+	return a
+}
+
+// nonZeroParams turns name/value pairs into a map, and omits zero values. Durations become whole
+// seconds.
+func nonZeroParams(pairs ...any) map[string]any {
+	out := map[string]any{}
+	for i := 0; i < len(pairs); i += 2 {
+		value := pairs[i+1]
+		v := reflect.ValueOf(value)
+		if t, ok := value.(time.Time); v.IsZero() || v.Kind() == reflect.Slice && v.Len() == 0 || ok && t.IsZero() {
+			continue
+		}
+		if d, ok := value.(time.Duration); ok {
+			value = int64(d / time.Second)
+		}
+		out[pairs[i].(string)] = value
+	}
+	return out
+}
+
+// userPath returns the address of a user, who is named by handle, hex key or nkey.
+func userPath(user string) apiPath {
+	_, noHandle := bus.ParseHandle(user)
+	_, noKey := bus.ParseUserKey(user)
+	if noHandle != nil && noKey != nil {
+		return apiPath{err: bus.NoUserName(user)}
+	}
+	return pathOf("/v1/users/" + user)
+}
+
+func roomPath(id bus.RoomID) apiPath {
+	id, err := bus.ParseRoomID(string(id))
+	return apiPath{"/v1/rooms/" + string(id), err}
+}
+
+func memberPath(id bus.RoomID, user string) apiPath {
+	room := roomPath(id)
+	return apiPath{room.path + "/members/" + user, cmp.Or(room.err, userPath(user).err)}
+}
+
+// getJSON sends a GET request and decodes the response.
+func getJSON[T any](ctx context.Context, c *Client, from apiPath) (T, error) {
+	return requestJSON[T](ctx, c, request{method: http.MethodGet, apiPath: from, idempotent: true}, nil)
+}
+
+// sendIdempotent sends a change that is retried if its response is lost.
+func sendIdempotent[T any](ctx context.Context, c *Client, method string, to apiPath, in any) (T, error) {
+	return requestJSON[T](ctx, c, request{method: method, apiPath: to, idempotent: true}, in)
+}
+
+// postOnce sends a POST request that creates something, and therefore is not retried.
+func postOnce[T any](ctx context.Context, c *Client, to apiPath, in any) (T, error) {
+	return requestJSON[T](ctx, c, request{method: http.MethodPost, apiPath: to}, in)
+}
+
+// patchRecord changes a record. If revision is not 0, the change fails if the record has
+// changed since that revision, so it can be retried.
+func patchRecord(ctx context.Context, c *Client, to apiPath, in any, revision uint64) (bus.Change, error) {
+	r := request{method: http.MethodPatch, apiPath: to, idempotent: revision != 0}
+	if revision != 0 {
+		r.header = http.Header{"If-Match": {`"` + strconv.FormatUint(revision, 10) + `"`}}
+	}
+	return requestJSON[bus.Change](ctx, c, r, in)
+}
+
+// maxPageSize is the longest page that the services return.
+const maxPageSize = 500
+
+// readAllPages returns the items of all pages. page fetches the page that begins at the cursor after,
+// and returns the next cursor.
+func readAllPages[T any](after *string, page func() ([]T, string, error)) ([]T, error) {
+	for out := []T{}; ; {
+		part, next, err := page()
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, part...)
+		switch next {
+		case "":
+			return out, nil
+		case *after:
+			return nil, bus.E(bus.Internal, "the service's pages do not end: cursor %.40q twice", next)
+		}
+		*after = next
+	}
+}

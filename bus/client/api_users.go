@@ -1,0 +1,128 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"net/http"
+	"slices"
+
+	"unibus.internal/bus"
+)
+
+// Me returns the caller's own user, rooms and invitations.
+func (c *Client) Me(ctx context.Context) (bus.UserDetail, error) {
+	out, err := getJSON[struct{ User bus.UserDetail }](ctx, c, pathOf("/v1/me"))
+	return out.User, err
+}
+
+// Budget returns the caller's quotas, and how much of each is used.
+func (c *Client) Budget(ctx context.Context) (bus.Budget, error) {
+	out, err := getJSON[struct{ Budget bus.Budget }](ctx, c, pathOf("/v1/me/budget"))
+	return out.Budget, err
+}
+
+// SetEncryptionKey publishes an encryption key of the caller. It is retried, because
+// the same key with the same number changes nothing.
+func (c *Client) SetEncryptionKey(ctx context.Context, k bus.EncryptionKey) (bus.Change, error) {
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, pathOf("/v1/me/encryption-key"), k)
+}
+
+// Users returns one page of users, sorted by key. next is the value of UserQuery.After
+// for the next page, and empty on the last page. Only admins may call it.
+func (c *Client) Users(ctx context.Context, q bus.UserQuery) (users []bus.UserInfo, next string, err error) {
+	out, err := getJSON[struct {
+		Users []bus.UserInfo
+		Next  string
+	}](ctx, c, pathOf("/v1/users").withQuery("status", q.Status, "role", q.Role, "after", q.After, "limit", q.Limit))
+	return out.Users, out.Next, err
+}
+
+// AllUsers returns all users that q selects, from all pages. Only admins may call it.
+func (c *Client) AllUsers(ctx context.Context, q bus.UserQuery) ([]bus.UserInfo, error) {
+	q.Limit = cmp.Or(q.Limit, maxPageSize)
+	return readAllPages(&q.After, func() ([]bus.UserInfo, string, error) { return c.Users(ctx, q) })
+}
+
+// User returns one user. Only admins and the user themselves see the rooms. To
+// everybody else, a user who is not active is NotFound.
+func (c *Client) User(ctx context.Context, user string) (bus.UserDetail, error) {
+	out, err := getJSON[struct{ User bus.UserDetail }](ctx, c, userPath(user))
+	return out.User, err
+}
+
+// AddUser registers a key as a new user. It is not retried: after a lost response, a Conflict would
+// not show who has registered the key. Only admins may call it.
+func (c *Client) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (bus.Change, error) {
+	return postOnce[bus.Change](ctx, c, pathOf("/v1/users"), map[string]any{"sign_pub": key, "handle": handle, "role": role})
+}
+
+// PatchUser changes a user. If p has a revision, the change is retried, and a Conflict
+// can mean that the first attempt has succeeded. Without a revision it is not retried,
+// because it could undo a change that somebody else made in between.
+func (c *Client) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus.Change, error) {
+	in := nonZeroParams("handle", p.Handle, "role", p.Role, "budget", p.Budget, "no_account", p.NoAccount)
+	if p.Expires {
+		in["expires_at"] = p.ExpiresAt
+	}
+	return patchRecord(ctx, c, userPath(user), in, p.Revision)
+}
+
+// RevokeUser ends a user's access permanently. This includes the keys to which the user has moved
+// their access since: see admin.Admin. If onlyThisKey is true, user must be a key, and only that key
+// is revoked. It is retried, and then reports that the user was already revoked.
+func (c *Client) RevokeUser(ctx context.Context, user string, onlyThisKey bool) (bus.Change, error) {
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPost,
+		userPath(user).join("/revoke").withQuery("only_this_key", onlyThisKey), nil)
+}
+
+// SuspendUser stops a user's access until ResumeUser. It is retried.
+func (c *Client) SuspendUser(ctx context.Context, user string) (bus.Change, error) {
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/suspend"), nil)
+}
+
+// ResumeUser ends a suspension. It is retried.
+func (c *Client) ResumeUser(ctx context.Context, user string) (bus.Change, error) {
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/resume"), nil)
+}
+
+// RotateUser moves a user's handle, role and rooms to a new key, and revokes the old
+// key. It is retried, and continues where it was interrupted.
+func (c *Client) RotateUser(ctx context.Context, user string, to bus.UserKey) (bus.Change, error) {
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"), map[string]any{"sign_pub": to})
+}
+
+// ReplaceKey is RotateUser with the admissions to encrypted rooms that Keys.Successor has
+// signed. If the service is too old for them, an owner has to admit the new key.
+func (c *Client) ReplaceKey(
+	ctx context.Context, user string, to bus.UserKey, admissions map[bus.RoomID][]byte,
+) (bus.Change, error) {
+	list := []map[string]any{}
+	for _, id := range slices.Sorted(maps.Keys(admissions)) {
+		list = append(list, map[string]any{"room": id, "admission": admissions[id]})
+	}
+	if len(list) > 0 {
+		change, err := sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"),
+			map[string]any{"sign_pub": to, "admissions": list})
+		if bus.CodeOf(err) != bus.Invalid {
+			return change, err
+		}
+	}
+	return c.RotateUser(ctx, user, to)
+}
+
+// Access returns what a user may do on NATS, with the reasons.
+func (c *Client) Access(ctx context.Context, user string) (bus.AccessInfo, error) {
+	out, err := getJSON[struct{ Access bus.AccessInfo }](ctx, c, userPath(user).join("/access"))
+	return out.Access, err
+}
+
+// FormerNames returns the handles that users had before a rename, which stay reserved. Only admins may
+// call it. Nodes of earlier releases return none.
+func (c *Client) FormerNames(ctx context.Context) ([]bus.FormerName, error) {
+	out, err := getJSON[struct{ Names []bus.FormerName }](ctx, c, pathOf("/v1/names"))
+	if bus.CodeOf(err) == bus.NotFound {
+		return nil, nil
+	}
+	return out.Names, err
+}

@@ -1,0 +1,164 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"encoding/base64"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/seal"
+)
+
+// appointmentPrefix begins the text of an appointment.
+const appointmentPrefix = "uba_"
+
+// Appoint lets an admin name a new owner for an encrypted room that has lost all its
+// owners. It returns a text that the new owner needs for Rekey: see ParseAppointment
+// and RekeyOptions.Appointment. An admin also has to make them an owner with
+// Client.SetMember.
+//
+// Members accept the appointment only if they trust this admin: see TrustAdmin. It is
+// valid until the room has another epoch. The admin learns no key.
+func (k *Keys) Appoint(ctx context.Context, id bus.RoomID, owner bus.UserKey) (string, error) {
+	r, err := k.lockAndRefresh(ctx, id)
+	if err != nil {
+		return "", err
+	}
+	defer r.unlock()
+	n := r.newest()
+	a, err := seal.Appoint(k.cfg.Identity, id, n.Epoch+1, n.Hash(), owner)
+	if err != nil {
+		return "", err
+	}
+	return appointmentPrefix + base64.RawURLEncoding.EncodeToString(append(a.Admin[:], a.Signature...)), nil
+}
+
+// ParseAppointment parses the result of Keys.Appoint. The error is Invalid if it is
+// not one.
+func ParseAppointment(s string) (*seal.Appointment, error) {
+	text, ok := strings.CutPrefix(s, appointmentPrefix)
+	raw, err := base64.RawURLEncoding.DecodeString(text)
+	if !ok || err != nil || len(raw) != 96 {
+		return nil, bus.E(bus.Invalid, "this is no appointment: %s and 128 characters are expected", appointmentPrefix)
+	}
+	a := &seal.Appointment{Admin: bus.UserKey(raw[:32]), Signature: raw[32:]}
+	return a, bus.CheckUserKey(a.Admin)
+}
+
+// An admin can appoint an owner of an encrypted room, who reads its messages from then on. Nothing can
+// stop an admin whom the members trust, because an admin can also remove the owners first. So every
+// client of the room raises an alert, and does so again in each new program, until its user has
+// compared the room's fingerprint (Keys.ConfirmRoom). A client learns of the appointment no later than
+// it opens or sends the first message that the new owner can read.
+
+// Appointed is an owner whom an admin has appointed.
+type Appointed struct {
+	Epoch  uint64        `json:"epoch"` // the first epoch that the owner can read
+	At     time.Time     `json:"at"`    // by the clock of the new owner
+	Owner  bus.UserKey   `json:"owner"`
+	Admin  bus.UserKey   `json:"admin"`
+	Passed []bus.UserKey `json:"passed"` // earlier owners who were still in the room, and could have admitted the new one
+}
+
+// appointmentsAfter returns the owners appointed after an epoch, from a chain of verified rosters.
+func appointmentsAfter(chain rosterChain, after uint64) []Appointed {
+	out := []Appointed{}
+	for i, r := range chain {
+		if r.Appointed == nil || r.Epoch <= after {
+			continue
+		}
+		var before *seal.Roster
+		if i > 0 {
+			before = chain[i-1]
+		}
+		out = append(out, Appointed{r.Epoch, r.CreatedAt, r.Signer, r.Appointed.Admin, r.Passed(before)})
+	}
+	return out
+}
+
+// alertAppointments raises an alert for each appointment that this process has not reported yet,
+// unless the user has confirmed the room since. The caller holds the lock.
+func (r *roomKeys) alertAppointments(ctx context.Context) error {
+	after := r.alertedEpoch
+	r.alertedEpoch = r.newest().Epoch
+	found, known := appointmentsAfter(r.chain, after), map[bus.UserKey]string{}
+	if len(found) == 0 {
+		return nil
+	}
+	if err := r.keys.updateTrust(func(t *Trust) {
+		found = slices.DeleteFunc(found, func(a Appointed) bool { return a.Epoch <= t.Rooms[r.id].Appointed })
+		for h, k := range t.Handles {
+			known[k] = string(h)
+		}
+	}); err != nil {
+		r.alertedEpoch = after
+		return err
+	}
+	if len(found) == 0 {
+		return nil
+	}
+	reported := map[bus.UserKey]string{} // these handles are unverified, so the key is shown too
+	if members, err := r.keys.cfg.API.MemberKeys(ctx, r.id); err == nil {
+		for _, m := range members {
+			reported[m.SignPub] = fmt.Sprintf("%s (%s)", m.Handle, m.SignPub.NKey())
+		}
+	}
+	for _, a := range found {
+		r.keys.raiseAlert(r.id, a.Owner, a.warning(r.id, func(k bus.UserKey) string {
+			return cmp.Or(known[k], reported[k], k.NKey())
+		}))
+	}
+	return nil
+}
+
+// warning returns the text of an alert.
+func (a Appointed) warning(room bus.RoomID, name func(bus.UserKey) string) *bus.Error {
+	beside := ""
+	if len(a.Passed) > 0 {
+		names := make([]string, len(a.Passed))
+		for i, k := range a.Passed {
+			names[i] = name(k)
+		}
+		beside = fmt.Sprintf(", although %s could have admitted them", strings.Join(names, " and "))
+	}
+	return bus.E(bus.Conflict, "admin %s has appointed %s as an owner of encrypted room %s%s: they can read all messages since %s",
+		name(a.Admin), name(a.Owner), room, beside, a.At.Format(time.RFC3339)).
+		WithHint("ask them why; then unibusctl room verify %s --yes, or as an owner unibusctl room remove %s %s", room,
+			room, a.Owner.NKey())
+}
+
+// recordOwnAppointment records that the user created an epoch with an appointment, and needs no alert
+// for it.
+func (r *roomKeys) recordOwnAppointment(epoch uint64) error {
+	r.alertedEpoch = epoch
+	return r.keys.updateTrust(func(t *Trust) {
+		if room := t.Rooms[r.id]; len(appointmentsAfter(r.chain, room.Appointed)) == 0 {
+			room.Appointed = epoch
+			t.Rooms[r.id] = room
+		}
+	})
+}
+
+// epochPollInterval is the average time after which a subscriber asks for new epochs in a room without
+// messages.
+const epochPollInterval = 15 * time.Minute
+
+// pollEpochs asks for new epochs until ctx ends, so that the user learns of an appointment even if nobody
+// writes.
+func (r *roomKeys) pollEpochs(ctx context.Context) {
+	for ctx.Err() == nil {
+		if r.lock(ctx) != nil {
+			return
+		}
+		if r.keys.cfg.Now().Sub(r.refreshedAt) > keyRefreshInterval {
+			_ = r.refresh(ctx) // it has raised an alert if the response contradicts an earlier one
+		}
+		r.unlock()
+		sleep(ctx, epochPollInterval/2+rand.N(epochPollInterval))
+	}
+}

@@ -1,0 +1,41 @@
+package client
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+)
+
+// backoff returns the pause after that many rounds through the servers. It grows with
+// the rounds, and is random, so that clients do not return all at once.
+func backoff(rounds int) time.Duration {
+	d := min(minReconnectDelay<<min(rounds, 10), maxReconnectDelay)
+	return d/2 + rand.N(d/2+1)
+}
+
+// sleep waits for d. It returns false if ctx ends before.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}
+
+// waitForSignal waits for a signal from notify. It returns false if ctx ends first.
+func waitForSignal(ctx context.Context, poked <-chan struct{}) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-poked:
+		return true
+	}
+}
+
+func notify(ch chan struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}

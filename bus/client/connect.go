@@ -1,0 +1,276 @@
+package client
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
+)
+
+// connectFirst opens the first connection. If that takes longer than diagnoseDelay, it checks why.
+func (c *Conn) connectFirst(ctx context.Context) (*serverConn, error) {
+	trying, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	var l *serverConn
+	var err error
+	done := make(chan struct{})
+	asking, connected := context.WithCancel(ctx) // the search for a cause can wait for a frozen node
+	defer connected()
+	var succeeded atomic.Bool
+	go func() {
+		defer close(done)
+		if l, err = c.connect(trying, "", false); err == nil {
+			succeeded.Store(true)
+			connected()
+		}
+	}()
+	select {
+	case <-done:
+		return l, err
+	case <-time.After(diagnoseDelay):
+	}
+	why := c.checkReachable(asking)
+	if why == nil && c.cfg.Once && c.cfg.API != nil {
+		if _, err := c.cfg.API.Me(asking); bus.CodeOf(err) == bus.Unauthenticated {
+			why = err
+		}
+	}
+	if why != nil && c.cfg.Once && !succeeded.Load() {
+		go func() { // nats.go may still connect
+			if <-done; l != nil {
+				l.nc.Close()
+			}
+		}()
+		return nil, why
+	}
+	<-done
+	if err != nil && why != nil {
+		err = why
+	}
+	return l, err
+}
+
+// checkReachable returns the reason why no server can be reached, or nil if one can be
+// reached, even if that server refuses the user.
+func (c *Conn) checkReachable(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	trust, err := loadTLSConfig(c.cfg.TLS, c.cfg.CAFile)
+	if err != nil {
+		return err
+	}
+	return sys.CheckServers(ctx, c.cfg.URLs, trust)
+}
+
+// serverConn is one NATS connection to a server.
+type serverConn struct {
+	nc            *nats.Conn
+	acks          *ackInbox // receives the recorders' acks
+	needsHandover bool      // the connection should be replaced; guarded by Conn.mu
+
+	denials publishDenials
+	flusher flusher
+
+	pinging      atomic.Bool // a Conn.ping is in progress
+	unresponsive atomic.Bool // a ping has timed out, and the Conn is failing over
+	lastPong     latestTime  // send time of the newest ping that got a pong
+}
+
+// setLive makes l the live connection. Reconnect hints are not repeated, so it acts on one that l has
+// already received. The caller holds mu.
+func (c *Conn) setLive(l *serverConn) {
+	c.live = l
+	if l.needsHandover {
+		notify(c.handoverSignal)
+	}
+}
+
+// updateStatusFrom sets the status from a connection that has just become live. Its earlier events did
+// not change the status.
+func (c *Conn) updateStatusFrom(l *serverConn) {
+	if l.nc.IsConnected() {
+		c.setStatus(Connected)
+	} else {
+		c.setStatus(Disconnected)
+	}
+}
+
+// connect opens a connection. It tries all servers until one accepts the user or ctx
+// ends. It tries the server named before first, if there is one: messages that are
+// published through two servers may arrive in another order. With avoid, it tries that one last.
+func (c *Conn) connect(ctx context.Context, before string, avoid bool) (_ *serverConn, err error) {
+	l := &serverConn{denials: publishDenials{rooms: map[bus.RoomID]chan struct{}{}, changed: make(chan struct{})}}
+	for n := 0; ctx.Err() == nil; n++ {
+		urls, opts := slices.Clone(c.cfg.URLs), c.natsOptions(l)
+		// The order is random, so that the users of a failed server spread over the
+		// others.
+		rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
+		if i := slices.Index(urls, before); n == 0 && i >= 0 {
+			place := 0
+			if avoid {
+				place = len(urls) - 1
+			}
+			urls[place], urls[i] = urls[i], urls[place]
+			opts = append(opts, nats.DontRandomize())
+		}
+		if n == 0 && before == "" && len(urls) > 1 { // only the first server of the first round gets the short timeout
+			hurry := new(atomic.Bool)
+			hurry.Store(true)
+			opts = append(opts, nats.SetCustomDialer(dialer{hurry}))
+		}
+		if l.nc, err = nats.Connect(strings.Join(urls, ","), opts...); err == nil {
+			if l.acks, err = subscribeAcks(l.nc); err == nil {
+				_, err = l.nc.Subscribe(bus.NoticeSubscribe(c.key), c.handleNotice)
+			}
+			if err == nil && !c.isSuspended(l.nc) {
+				return l, nil
+			}
+			if err == nil {
+				err = errSuspended(c.key)
+				c.waitForDisconnect(ctx, l.nc)
+			}
+			l.nc.Close()
+			if c.cfg.Once && bus.CodeOf(err) == bus.Unauthenticated {
+				return nil, err
+			}
+		}
+		sleep(ctx, backoff(n))
+	}
+	if bus.CodeOf(err) == bus.Unauthenticated {
+		return nil, err
+	}
+	if errors.Is(err, nats.ErrAuthorization) {
+		return nil, bus.E(bus.Unauthenticated, "the servers do not let %s in: %w", c.key, err).
+			WithHint("unibusctl user show %s", c.key)
+	}
+	return nil, bus.E(bus.Unavailable, "no server can be reached: %w", errors.Join(ctx.Err(), err)).
+		WithHint("unibusctl cluster status")
+}
+
+// isSuspended reports whether the user is suspended. A suspended user may connect, and may
+// subscribe to every notice except the one that this function tries.
+func (c *Conn) isSuspended(nc *nats.Conn) bool {
+	probe, err := nc.SubscribeSync(bus.NoticeSubject(c.key, bus.NoticeAdmitted))
+	if err != nil {
+		return false
+	}
+	defer func() { _ = probe.Unsubscribe() }()
+	if nc.FlushTimeout(connectTimeout) != nil {
+		return false
+	}
+	_, err = probe.NextMsg(time.Nanosecond)
+	return errors.Is(err, nats.ErrPermissionViolation)
+}
+
+// waitForDisconnect waits until the server closes the connection, as it does when the user is resumed.
+// With Once it returns immediately.
+func (c *Conn) waitForDisconnect(ctx context.Context, nc *nats.Conn) {
+	lost := nc.StatusChanged(nats.RECONNECTING, nats.CLOSED)
+	if c.cfg.Once || !nc.IsConnected() {
+		return
+	}
+	select {
+	case <-ctx.Done():
+	case <-lost:
+	case <-time.After(maxReconnectDelay):
+	}
+}
+
+// dialer opens the TCP connections to the servers.
+type dialer struct {
+	shortTimeout *atomic.Bool // the next server has only greetingTimeout; may be nil
+}
+
+// Dial tries the addresses of a host in any order. They share connectTimeout, because
+// one of them may drop all packets.
+func (d dialer) Dial(network, address string) (net.Conn, error) {
+	timeout, hurry := connectTimeout, d.shortTimeout != nil && d.shortTimeout.Swap(false)
+	if hurry {
+		timeout = greetingTimeout
+	}
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return nil, err
+	}
+	ips, err := net.LookupHost(host)
+	rand.Shuffle(len(ips), func(i, j int) { ips[i], ips[j] = ips[j], ips[i] })
+	for _, ip := range ips {
+		var c net.Conn
+		if c, err = net.DialTimeout(network, net.JoinHostPort(ip, port), timeout/time.Duration(len(ips))); err == nil {
+			if hurry {
+				c = expectGreeting(c, greetingTimeout)
+			}
+			return writeTimeoutConn{c}, nil
+		}
+	}
+	return nil, err
+}
+
+// writeTimeoutConn is a TCP connection that closes itself if the server takes nothing for
+// writeTimeout. nats.go holds its lock while it writes, so neither its pings nor Close
+// could end the connection to a server that has vanished. nats.FlusherTimeout does not
+// help: it limits the time for a whole message, and a slow link may need longer.
+type writeTimeoutConn struct{ net.Conn }
+
+// Write gets at most one TLS record, of up to 16 KiB.
+func (s writeTimeoutConn) Write(b []byte) (int, error) {
+	_ = s.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only if the connection is closed
+	n, err := s.Conn.Write(b)
+	if err != nil {
+		_ = s.Close() // nats.go notices this at once, and connects again
+	}
+	return n, err
+}
+
+func (c *Conn) natsOptions(l *serverConn) []nats.Option {
+	opts := []nats.Option{
+		nats.Nkey(c.key.NKey(), func(nonce []byte) ([]byte, error) {
+			if !bus.ServerNonce(nonce) {
+				return nil, bus.E(bus.Forbidden, "what the server wants signed is no nonce: it is not a server to trust")
+			}
+			return c.cfg.Identity.Sign(nonce)
+		}),
+		nats.Secure(c.cfg.TLS),
+		nats.Name(c.cfg.Name),
+		nats.CustomInboxPrefix(bus.InboxPrefix(c.key)),
+		nats.Timeout(connectTimeout),
+		nats.SetCustomDialer(dialer{}),
+		nats.SkipHostLookup(), // dialer resolves host names
+		nats.MaxReconnects(-1),
+		nats.IgnoreAuthErrorAbort(), // nats.go would otherwise give up after two refusals
+		nats.IgnoreDiscoveredServers(),
+		nats.ReconnectBufSize(-1), // no message may be sent after Publish has returned an error
+		nats.CustomReconnectDelay(backoff),
+		nats.PingInterval(5 * time.Second),
+		nats.MaxPingsOutstanding(2),
+		nats.DrainTimeout(drainTimeout),
+		nats.NoCallbacksAfterClientClose(),
+		nats.PermissionErrOnSubscribe(true),
+		nats.LameDuckModeHandler(func(*nats.Conn) { c.requestHandover(l) }),
+		nats.DisconnectErrHandler(func(*nats.Conn, error) { c.handleDisconnect(l) }),
+		nats.ReconnectHandler(func(*nats.Conn) { c.handleReconnect(l) }),
+		// After some errors of a server, nats.go does not reconnect.
+		nats.ClosedHandler(func(*nats.Conn) { c.requestHandover(l) }),
+		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+			if errors.Is(err, nats.ErrSlowConsumer) { // in a durable room, whose messages are read from the API
+				return
+			}
+			l.denials.recordError(err)
+			c.handleServerError(l, err)
+		}),
+	}
+	if c.cfg.CAFile != "" {
+		opts = append(opts, nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.Roots(c.cfg.CAFile) }))
+	}
+	return opts
+}

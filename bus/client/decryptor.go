@@ -1,0 +1,138 @@
+package client
+
+import (
+	"context"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/seal"
+)
+
+// decryptor decrypts the messages of one subscription, or of one page of history.
+type decryptor struct {
+	keys       *roomKeys
+	signatures seal.Signatures
+	tracker    *seal.Tracker
+	live       bool // the room is not durable, so messages must be recent
+	partial    bool // it gets only some messages, so gaps mean nothing
+
+	createdAt time.Time // the stored messages passed to decryptAndCheck existed at this time
+
+	// deleted counts the messages that the servers report as deleted, minus those already matched to a
+	// gap in a sender's counter.
+	deleted uint64
+}
+
+func (r *roomKeys) newDecryptor(live bool) *decryptor {
+	return &decryptor{keys: r, tracker: seal.NewTracker(), live: live, createdAt: time.Now()}
+}
+
+// decryptAndCheck decrypts a message, and refuses one that has arrived before. It raises an alert
+// if a message is missing or late.
+func (l *decryptor) decryptAndCheck(ctx context.Context, sender bus.UserKey, topic string, raw []byte) ([]byte, error) {
+	m, err := l.fetchAndDecrypt(ctx, sender, topic, raw, l.createdAt)
+	return l.checkOrder(sender, m, err)
+}
+
+// fetchAndDecrypt is decrypt for a message whose key may have to be requested. See decryptStored
+// for existed.
+func (l *decryptor) fetchAndDecrypt(
+	ctx context.Context, sender bus.UserKey, topic string, raw []byte, existed time.Time,
+) (seal.Message, error) {
+	if !l.live {
+		return l.decryptStored(ctx, sender, topic, raw, existed)
+	}
+	return l.decrypt(sender, topic, raw, func(epoch uint64) (seal.Epoch, error) { return l.keys.fetchEpoch(ctx, sender, epoch) })
+}
+
+// checkOrder rejects stale and replayed messages after decryption, and raises an alert for missing or
+// late ones. It must be called in order of arrival.
+func (l *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([]byte, error) {
+	if err == nil {
+		err = l.checkFreshness(sender, m)
+	}
+	var order seal.Order
+	if err == nil {
+		order, err = l.tracker.See(sender, m)
+	}
+	k := l.keys.keys
+	if err != nil {
+		if bus.CodeOf(err) != bus.Unavailable && (l.live || !mayDecryptLater(err)) { // otherwise it is tried again
+			k.raiseAlert(l.keys.id, sender, err)
+		}
+		return nil, err
+	}
+	switch {
+	case order.Missing > 0 && !l.partial:
+		hidden := min(order.Missing, l.deleted)
+		l.deleted -= hidden
+		if hidden > 0 { // nobody can prove that it was deleted by somebody with the right to do so
+			k.raiseAlert(l.keys.id, sender, bus.E(bus.NotFound, "%d messages of %s are hidden, the servers say", hidden, sender))
+		}
+		if order.Missing > hidden {
+			k.raiseAlert(l.keys.id, sender, bus.E(bus.Unavailable, "%d messages of %s have not come", order.Missing-hidden, sender))
+		}
+	case order.Late:
+		k.raiseAlert(l.keys.id, sender, bus.E(bus.Conflict, "message %d of %s has come after a later one", m.Counter, sender))
+	}
+	return m.Payload, nil
+}
+
+// decrypt verifies and decrypts a message. It is safe for concurrent use if key is.
+func (l *decryptor) decrypt(
+	sender bus.UserKey, topic string, raw []byte, key func(epoch uint64) (seal.Epoch, error),
+) (seal.Message, error) {
+	epoch, err := seal.MessageEpoch(raw)
+	if bus.CodeOf(err) == bus.Conflict {
+		return seal.Message{}, err
+	}
+	if err != nil {
+		return seal.Message{}, bus.E(bus.Forbidden, "a message in room %s is not encrypted", l.keys.id)
+	}
+	e, err := key(epoch)
+	if err != nil {
+		return seal.Message{}, err
+	}
+	return e.Open(sender, topic, raw, &l.signatures)
+}
+
+// errNoKey is returned by cachedEpoch. The servers may have the key.
+var errNoKey = bus.E(bus.Unavailable, "the key of a message is not known yet")
+
+// cachedEpoch returns an epoch whose key this user has. It does not ask the servers.
+func (r *roomKeys) cachedEpoch(epoch uint64) (seal.Epoch, error) {
+	if e, ok := r.snapshot.Load().epochs[epoch]; ok {
+		return e, nil
+	}
+	return seal.Epoch{}, errNoKey
+}
+
+// fetchEpoch returns a cached epoch, or fetches it from the servers if its key is missing.
+func (r *roomKeys) fetchEpoch(ctx context.Context, sender bus.UserKey, epoch uint64) (seal.Epoch, error) {
+	if e, err := r.cachedEpoch(epoch); err == nil {
+		return e, nil
+	}
+	if err := r.lock(ctx); err != nil {
+		return seal.Epoch{}, err
+	}
+	defer r.unlock()
+	return r.lookupEpoch(ctx, sender, epoch)
+}
+
+// checkFreshness rejects messages with an old timestamp or epoch in a room that is not durable. They
+// are replays, or come from a removed member.
+func (l *decryptor) checkFreshness(sender bus.UserKey, m seal.Message) error {
+	if !l.live {
+		return nil
+	}
+	r, now := l.keys, l.keys.keys.cfg.Now()
+	if s := r.snapshot.Load(); m.Epoch < s.newest && now.Sub(s.newestSeenAt) > oldEpochGrace {
+		return bus.E(bus.Forbidden, "a message of %s in room %s is under epoch %d, which is over", sender, r.id, m.Epoch)
+	}
+	if age := now.Sub(m.SentAt); age.Abs() > clockTolerance {
+		return bus.E(bus.Forbidden, "a message of %s in room %s says that it was sent %s ago", sender, r.id,
+			age.Round(time.Second)).
+			WithHint("compare the clocks of both machines")
+	}
+	return nil
+}

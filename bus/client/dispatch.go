@@ -1,0 +1,142 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/seal"
+)
+
+// dispatch passes a message to the handler if its topic is selected.
+//
+// In an encrypted room, decryption takes longer than everything else. So several
+// goroutines decrypt messages at the same time, and one goroutine calls the handler in
+// the order in which the messages came.
+func (h *Hearing) dispatch(ctx context.Context, m Message) {
+	selected := TopicMatches(h.opts.Topic, m.Topic)
+	if ctx.Err() != nil || !selected && (h.decryptor == nil || h.decryptor.partial) {
+		return
+	}
+	if h.decryptor == nil {
+		h.callHandler(m)
+		return
+	}
+	// Messages of other topics are decrypted too, because only a sender's complete sequence shows
+	// whether a message is missing.
+	var opened seal.Message
+	var err error
+	ready := make(chan struct{})
+	go func() {
+		defer close(ready)
+		opened, err = h.decryptor.decrypt(m.Sender, m.Topic, m.Data, h.decryptor.keys.cachedEpoch)
+	}()
+	h.runInOrder(ctx, func() {
+		select {
+		case <-ready:
+		case <-ctx.Done(): // the next subscription receives the message again
+			return
+		}
+		if errors.Is(err, errNoKey) || err != nil && h.room.durable {
+			opened, err = h.waitForKeyAndDecrypt(ctx, m)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		data, err := h.decryptor.checkOrder(m.Sender, opened, err)
+		if err != nil {
+			h.room.conn.log.Warn("a message cannot be opened", "room", h.room.id, "sender", m.Sender, "seq", m.Seq, "err", err)
+			h.undecryptable.Add(1)
+			h.sub.countUndecryptable()
+			if h.room.durable && h.opts.OnGap != nil && selected {
+				h.opts.OnGap(Gap{h.room.id, m.Seq, m.Seq, GapUndecryptable})
+			}
+			return
+		}
+		if m.Data = data; selected {
+			h.callHandler(m)
+		}
+	})
+}
+
+func (h *Hearing) callHandler(m Message) {
+	h.delivered.Add(1)
+	h.handler(m)
+}
+
+// runInOrder runs do after all earlier deliveries. In an encrypted room it only queues the call, and
+// blocks if decryptQueueSize calls are already queued.
+func (h *Hearing) runInOrder(ctx context.Context, do func()) {
+	if h.deliveryQueue == nil {
+		do()
+		return
+	}
+	select {
+	case h.deliveryQueue <- do:
+	case <-ctx.Done():
+	}
+}
+
+// waitForKeyAndDecrypt decrypts a message whose key has to be requested first. In a durable room,
+// the message waits until the keys can be fetched, however long that takes. If it were left
+// out, a program that stores its position would never get it.
+//
+// In other rooms a message waits for liveKeyTimeout at most. After that, no message waits for the same
+// time again, so that a member who names unknown keys cannot block the messages of others.
+func (h *Hearing) waitForKeyAndDecrypt(ctx context.Context, m Message) (seal.Message, error) {
+	began := time.Now()
+	if began.Before(h.skipKeyWaitUntil) {
+		return seal.Message{}, errNoKey
+	}
+	existed, reported := h.backlog.knownSince(m.Time), bus.Code("")
+	defer func() {
+		if reported != "" && h.opts.OnStall != nil && ctx.Err() == nil {
+			h.opts.OnStall(nil)
+		}
+	}()
+	for n := 0; ; n++ {
+		opened, err := h.decryptor.fetchAndDecrypt(ctx, m.Sender, m.Topic, m.Data, existed)
+		refused := bus.CodeOf(err) != bus.Unavailable
+		if !mayDecryptLater(err) || refused && (!h.room.durable || h.isDraining()) {
+			return opened, err
+		}
+		if waited := time.Since(began); !h.room.durable && waited > liveKeyTimeout {
+			h.skipKeyWaitUntil = time.Now().Add(waited)
+			return opened, err
+		}
+		if (n >= keyRetriesBeforeReport || refused) && reported != bus.CodeOf(err) {
+			reported = bus.CodeOf(err)
+			why := errWaitsForKey(h.room.id, err)
+			if h.room.conn.reportMissed(h.room.id, why); h.opts.OnStall != nil {
+				h.opts.OnStall(why)
+			}
+		}
+		rounds := min(n, 6) // longer than keyRequestInterval, so that the rate limit allows the next request
+		if refused {
+			rounds = n // the audit log records each refused request
+		}
+		if !sleep(ctx, backoff(rounds)) {
+			return opened, err
+		}
+	}
+}
+
+// errWaitsForKey says why delivery has stalled, with the next command of the cause.
+func errWaitsForKey(room bus.RoomID, why error) error {
+	e := bus.E(bus.Unavailable, "messages of room %s wait for their key: %w", room, why)
+	if cause := new(bus.Error); errors.As(why, &cause) {
+		e.Hint = cause.Hint
+	}
+	return e
+}
+
+// isDraining reports whether Finish was called.
+func (h *Hearing) isDraining() bool {
+	select {
+	case <-h.drainRequested:
+		return true
+	default:
+		return false
+	}
+}

@@ -1,0 +1,105 @@
+package client
+
+import (
+	"context"
+	"io"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/seal"
+)
+
+// currentEpoch returns the newest epoch, to encrypt with. It fails if this user has no key
+// of that epoch: a removed member could read a message under an older one.
+func (r *roomKeys) currentEpoch(ctx context.Context) (seal.Epoch, error) {
+	now := r.keys.cfg.Now()
+	if age := now.Sub(r.refreshedAt); age > maxKeyAge || age > keyRefreshInterval && now.Sub(r.refreshFailedAt) > keyRetryInterval {
+		err := r.refresh(ctx)
+		switch {
+		case err == nil:
+		case bus.CodeOf(err) == bus.Unavailable && age <= maxKeyAge:
+			r.refreshFailedAt = r.keys.cfg.Now() // the request may have taken longer than keyRetryInterval
+		default:
+			return seal.Epoch{}, err
+		}
+	}
+	n := r.newest()
+	if n.Epoch == 0 {
+		return seal.Epoch{}, bus.E(bus.Conflict, "room %s has no key yet: who made it makes one", r.id).
+			WithHint("unibusctl room rekey %s", r.id)
+	}
+	key, ok := r.secrets[n.Epoch]
+	if !ok && r.allowKeyRequest(r.keys.cfg.Identity.Key()) {
+		if err := r.refresh(ctx); err != nil {
+			return seal.Epoch{}, err
+		}
+		n = r.newest()
+		key, ok = r.secrets[n.Epoch]
+	}
+	if !ok {
+		return seal.Epoch{}, r.errMissingKey(n)
+	}
+	return seal.Epoch{Roster: n, Key: key}, nil
+}
+
+func (r *roomKeys) errMissingKey(n *seal.Roster) error {
+	if _, in := n.Member(r.keys.cfg.Identity.Key()); !in {
+		return bus.E(bus.Forbidden, "no owner of room %s has admitted us to epoch %d yet", r.id, n.Epoch).
+			WithHint("an owner runs: unibusctl room rekey %s --admit %s", r.id, r.keys.cfg.Identity.Key().NKey())
+	}
+	return bus.E(bus.Unavailable, "our key of epoch %d of room %s is not there yet", n.Epoch, r.id).
+		WithHint("if it does not come within ten seconds, an owner runs: unibusctl room rekey %s", r.id)
+}
+
+// seal encrypts messages, at most seal.MaxTogether.
+func (r *roomKeys) seal(ctx context.Context, messages ...seal.Plain) ([][]byte, error) {
+	if err := r.lock(ctx); err != nil {
+		return nil, err
+	}
+	defer r.unlock()
+	e, err := r.currentEpoch(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if r.sender == nil {
+		if r.sender, err = seal.NewSender(r.keys.cfg.Identity, r.keys.cfg.Rand, r.keys.cfg.Now); err != nil {
+			return nil, err
+		}
+	}
+	return r.sender.Seal(e, messages...)
+}
+
+// newEncryptedFile prepares the encryption of a file.
+func (k *Keys) newEncryptedFile(ctx context.Context, id bus.RoomID, name bus.BlobName) (*seal.File, error) {
+	r := k.keysForRoom(id)
+	if err := r.lock(ctx); err != nil {
+		return nil, err
+	}
+	defer r.unlock()
+	e, err := r.currentEpoch(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return seal.NewFile(e, k.cfg.Identity, name, k.cfg.Rand, k.cfg.Now())
+}
+
+// newFileDecryptor returns a writer that decrypts a file into w.
+func (k *Keys) newFileDecryptor(ctx context.Context, id bus.RoomID, name bus.BlobName, w io.Writer) *seal.Opener {
+	r := k.keysForRoom(id)
+	return seal.NewOpener(name, w, func(epoch uint64) (seal.Epoch, error) { return r.fetchEpoch(ctx, k.cfg.Identity.Key(), epoch) })
+}
+
+// checkEncrypted reports whether a room is encrypted. reported is what the servers claim. If they
+// report as unencrypted a room that the trust store knows as encrypted, the error is Forbidden:
+// otherwise they could make a sender publish plaintext. k may be nil.
+func (k *Keys) checkEncrypted(id bus.RoomID, reported bool) (bool, error) {
+	if reported || k == nil {
+		return reported, nil
+	}
+	known := false
+	err := k.updateTrust(func(t *Trust) { _, known = t.Rooms[id] })
+	if err == nil && known {
+		err = bus.E(bus.Forbidden, "the servers say that room %s is not encrypted, and it is", id)
+		k.raiseAlert(id, bus.UserKey{}, err)
+	}
+	return false, err
+}

@@ -1,0 +1,89 @@
+package client
+
+import (
+	"encoding/json"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+)
+
+// feedBuffer holds the messages of a room's live feed that a Hearing has not delivered yet. It is safe
+// for concurrent use.
+type feedBuffer struct {
+	ready chan struct{} // signaled after each put or tip
+
+	mu         sync.Mutex
+	waiting    []Message
+	messages   int // number of all messages that were put and not released; bytes is their size
+	bytes      int
+	highestSeq uint64 // the highest sequence number that is known to exist
+}
+
+func newFeedBuffer() *feedBuffer { return &feedBuffer{ready: make(chan struct{}, 1)} }
+
+// put adds a message, or returns false if the limits do not allow that.
+func (b *feedBuffer) put(m Message) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.messages > 0 && (b.messages >= maxBufferedMessages || b.bytes+len(m.Data) > maxBufferedBytes) {
+		return false
+	}
+	b.waiting = append(b.waiting, m)
+	b.messages, b.bytes = b.messages+1, b.bytes+len(m.Data)
+	notify(b.ready)
+	return true
+}
+
+// recordTip records that the message with this sequence number exists.
+func (b *feedBuffer) recordTip(seq uint64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.highestSeq = max(b.highestSeq, seq)
+	notify(b.ready)
+}
+
+// takeAll removes and returns the buffered messages. They count against the limits until release.
+// known is the highest sequence number passed to recordTip since the last call.
+func (b *feedBuffer) takeAll() (waiting []Message, known uint64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	waiting, known = b.waiting, b.highestSeq
+	b.waiting, b.highestSeq = nil, 0
+	return waiting, known
+}
+
+func (b *feedBuffer) release(m Message) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.messages, b.bytes = b.messages-1, b.bytes-len(m.Data)
+}
+
+// handleFeedMessage buffers a message or a tip from the feed. It never blocks. If the buffer is full,
+// only the sequence number is kept, and the message is fetched from the API later.
+func (h *Hearing) handleFeedMessage(m *nats.Msg) {
+	if m.Subject == bus.FeedTip(h.room.id) {
+		var tip bus.Tip
+		if json.Unmarshal(m.Data, &tip) == nil {
+			h.feed.recordTip(tip.Seq)
+			if tip.Hidden != 0 && h.opts.OnHidden != nil {
+				h.opts.OnHidden(tip.Hidden)
+			}
+		}
+		return
+	}
+	_, sender, topic, err := h.senders.ParseRoomSubject(m.Subject)
+	seq, err2 := strconv.ParseUint(m.Header.Get(bus.SequenceHeader), 10, 64)
+	at, err3 := time.Parse(time.RFC3339Nano, m.Header.Get(bus.TimeHeader))
+	if err != nil || err2 != nil || err3 != nil || seq == 0 {
+		return // not a message that a recorder has stored
+	}
+	out := Message{Room: h.room.id, Sender: sender, Topic: topic, Data: m.Data, Header: m.Header, Seq: seq, Time: at.UTC()}
+	if !h.feed.put(out) {
+		h.feed.recordTip(seq)
+	}
+	h.backlog.observe(at)
+}

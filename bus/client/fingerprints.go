@@ -1,0 +1,126 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/seal"
+)
+
+// Resolve returns the key of a user, who is named by handle or key. It remembers for
+// which key a handle stands. The error is Forbidden if the servers later give another
+// key for the same handle.
+func (k *Keys) Resolve(ctx context.Context, name string) (bus.UserKey, error) {
+	key, named, err := k.lookupUser(ctx, name)
+	if err != nil || !named {
+		return key, err
+	}
+	if err = k.cfg.Trust.Update(func(t *Trust) error { return t.pinHandle(bus.Handle(name), key) }); err != nil {
+		k.raiseAlert("", key, err)
+		return bus.UserKey{}, err
+	}
+	return key, nil
+}
+
+// lookupUser asks the servers for the key of a user, unless name is that key. named reports
+// whether it is a handle.
+func (k *Keys) lookupUser(ctx context.Context, name string) (key bus.UserKey, named bool, err error) {
+	if key, err = bus.ParseUserKey(name); err == nil {
+		return key, false, nil
+	}
+	u, err := k.cfg.API.User(ctx, name)
+	return u.SignPub, true, err
+}
+
+// UserNumber holds the fingerprint that two users compare, for example by phone. If both see the same
+// fingerprint, each has the other's real key.
+type UserNumber struct {
+	User     bus.UserKey  `json:"sign_pub"`
+	NKey     string       `json:"nkey"`
+	Number   string       `json:"number"`
+	Was      *bus.UserKey `json:"was"`      // the key for which this handle stood before, if it was another
+	Verified *time.Time   `json:"verified"` // when the fingerprints were compared; null: never
+	Admin    bool         `json:"admin"`    // this user trusts them to appoint owners
+}
+
+// Number returns the fingerprint to compare with a user, who is named by handle or key. Unlike
+// Resolve, it accepts a handle whose key has changed, and returns the old key in Was.
+func (k *Keys) Number(ctx context.Context, name string) (UserNumber, error) {
+	key, _, err := k.lookupUser(ctx, name)
+	if err != nil {
+		return UserNumber{}, err
+	}
+	out := UserNumber{User: key, NKey: key.NKey(), Number: seal.UserNumber(k.cfg.Identity.Key(), key)}
+	err = k.updateTrust(func(t *Trust) {
+		if was, ok := t.Handles[bus.Handle(name)]; ok && was != key {
+			out.Was = &was
+		}
+		out.Verified = t.Users[key].Verified
+		_, out.Admin = t.Admins[key]
+	})
+	return out, err
+}
+
+// Confirm records that both users see the same fingerprint, and pins the handle name to this key. If
+// admin is true, the user is also trusted to appoint owners.
+func (k *Keys) Confirm(name string, user bus.UserKey, admin bool) error {
+	now := k.nowInSeconds()
+	return k.updateTrust(func(t *Trust) {
+		u := t.Users[user]
+		u.Verified, u.Seen = &now, cmp.Or(u.Seen, now)
+		t.Users[user] = u
+		if h, err := bus.ParseHandle(name); err == nil {
+			t.Handles[h] = user
+		}
+		if admin {
+			t.Admins[user] = TrustedAdmin{Seen: now}
+		}
+	})
+}
+
+// TrustAdmin makes the client accept the owners whom this admin appoints.
+func (k *Keys) TrustAdmin(admin bus.UserKey) error {
+	return k.updateTrust(func(t *Trust) {
+		if _, known := t.Admins[admin]; !known {
+			t.Admins[admin] = TrustedAdmin{Seen: k.nowInSeconds()}
+		}
+	})
+}
+
+// ConfirmRoom records that the members have compared a room's fingerprint, and that it matches. The
+// error is Conflict if the room has a newer epoch.
+func (k *Keys) ConfirmRoom(s RoomStanding) error {
+	now := k.nowInSeconds()
+	return k.cfg.Trust.Update(func(t *Trust) error {
+		r := t.Rooms[s.Room]
+		if r.Epoch != s.Epoch || r.Roster != s.Roster {
+			return bus.E(bus.Conflict, "room %s has another epoch by now: compare again", s.Room)
+		}
+		r.Verified, r.Appointed = &now, s.Epoch
+		t.Rooms[s.Room] = r
+		return nil
+	})
+}
+
+// ForgetRoom makes the client accept the epochs that the servers return next, even if it has seen
+// newer ones. This is necessary after the restore of a backup. The client still remembers that the
+// room is encrypted. Other programs that use the same TrustStore have to be restarted.
+func (k *Keys) ForgetRoom(ctx context.Context, id bus.RoomID) error {
+	r := k.keysForRoom(id)
+	if err := r.lock(ctx); err != nil {
+		return err
+	}
+	defer r.unlock()
+	if err := k.updateTrust(func(t *Trust) {
+		if was, known := t.Rooms[id]; known {
+			t.Rooms[id] = TrustedRoom{Seen: was.Seen}
+		}
+	}); err != nil {
+		return err
+	}
+	r.chain, r.secrets, r.refreshedAt, r.alertedEpoch = nil, map[uint64]seal.Key{}, time.Time{}, 0
+	r.updateSnapshot()
+	return nil
+}

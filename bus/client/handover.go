@@ -1,0 +1,139 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+)
+
+// handoverLoop replaces the connection after each reconnect hint.
+func (c *Conn) handoverLoop(ctx context.Context) {
+	for waitForSignal(ctx, c.handoverSignal) {
+		if !sleep(ctx, reconnectHintDelay+rand.N(reconnectHintJitter)) {
+			return
+		}
+		select { // the new connection covers all hints so far
+		case <-c.handoverSignal:
+		default:
+		}
+		if err := c.handOver(ctx); err != nil && ctx.Err() == nil {
+			c.log.Warn("not authenticated anew; the old connection stays", "err", err)
+			sleep(ctx, minReconnectDelay)
+			notify(c.handoverSignal)
+		}
+	}
+}
+
+// handOver moves all subscriptions to a new connection. Messages of the new connection
+// wait until the old one is empty, so that the order is kept. Those that the old one
+// has delivered too are dropped.
+func (c *Conn) handOver(ctx context.Context) error {
+	opening, cancel := context.WithTimeout(ctx, handoverTimeout)
+	defer cancel()
+	old := c.liveConn()
+	next, err := c.connect(opening, old.nc.ConnectedUrl(), old.unresponsive.Load())
+	if err != nil {
+		return err
+	}
+	c.mu.Lock()
+	err = c.prepareSubscriptions(next)
+	c.mu.Unlock()
+	if err == nil {
+		err = next.nc.FlushWithContext(opening) // now the servers have all subscriptions
+	}
+	if err != nil {
+		next.nc.Close() // first, so that its messages are not delivered beside those of the old one
+		c.mu.Lock()
+		for s := range c.subs {
+			s.cancelHandover()
+		}
+		c.mu.Unlock()
+		return err
+	}
+	// The old connection sends all published messages before the new one sends the
+	// first.
+	flushTimeout := handoverTimeout
+	if old.unresponsive.Load() {
+		flushTimeout = silentFlushTimeout
+	}
+	c.publishMu.Lock()
+	_ = old.nc.FlushTimeout(flushTimeout) // if the connection is lost, there is nothing left to keep in order
+	c.mu.Lock()
+	c.setLive(next)
+	if err := c.prepareSubscriptions(next); err != nil { // subscriptions that were added meanwhile
+		c.log.Warn("a subscription is not moved", "err", err)
+	}
+	c.mu.Unlock()
+	c.publishMu.Unlock()
+	c.updateStatusFrom(next)
+	_ = next.nc.FlushTimeout(handoverTimeout)
+	c.mu.Lock()
+	var moved []*Subscription
+	var emptied []<-chan struct{}
+	for s := range c.subs {
+		if s.next == nil { // it was made on the new connection
+			continue
+		}
+		moved, emptied = append(moved, s), append(emptied, s.oldConnDrained())
+		_ = s.sub.Drain() // fails only if the connection is closed
+		s.sub, s.next = s.next, nil
+	}
+	c.mu.Unlock()
+	var settling sync.WaitGroup
+	gone := make(chan struct{})
+	for i, s := range moved {
+		settling.Go(func() { // at once, while the old connection still waits for responses
+			select {
+			case <-emptied[i]:
+			case <-gone: // the subscription had ended before emptied was called
+			}
+			s.completeHandover()
+		})
+	}
+	if old.nc.IsConnected() {
+		old.acks.waitIdle(ctx) // for up to attemptTimeout, because drain would lose them
+	}
+	c.drain(ctx.Done(), old)
+	late := time.AfterFunc(handoverTimeout, func() { close(gone) }) // a drained connection may still pass on its last message
+	defer late.Stop()
+	settling.Wait()
+	notify(c.refreshSignal)
+	return nil
+}
+
+// prepareSubscriptions creates the subscriptions that a new connection does not have yet. The caller
+// holds mu.
+func (c *Conn) prepareSubscriptions(l *serverConn) (err error) {
+	for s := range c.subs {
+		if s.next == nil {
+			err = errors.Join(err, s.prepareHandover(l.nc))
+		}
+	}
+	return err
+}
+
+// drain closes a connection after the server has sent all its messages. After hurry is
+// closed, it waits at most handoverTimeout.
+func (c *Conn) drain(hurry <-chan struct{}, l *serverConn) {
+	closed := l.nc.StatusChanged(nats.CLOSED)
+	if err := l.nc.Drain(); err != nil { // it is not connected, so nothing is in flight
+		l.nc.Close()
+		return
+	}
+	select {
+	case <-closed:
+		return
+	case <-time.After(drainTimeout + time.Second): // nats.go has closed it by then
+	case <-hurry:
+		select {
+		case <-closed:
+			return
+		case <-time.After(handoverTimeout):
+		}
+	}
+	l.nc.Close()
+}

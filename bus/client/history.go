@@ -1,0 +1,110 @@
+package client
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+)
+
+// History reads stored messages of a durable room: see Client.Messages. It omits
+// messages of an encrypted room that cannot be decrypted, and calls
+// DialConfig.OnMissed with their number. If it would omit a whole page, it reads the
+// next one, so that an empty result means that no message follows. If a key may still
+// arrive, it omits nothing, and the error is Unavailable. If the keys cannot be fetched, it
+// returns that error. It also calls OnMissed for messages that the cluster has lost.
+func (r *Room) History(ctx context.Context, q MessageQuery) ([]Message, error) {
+	messages, gaps, err := r.HistoryPage(ctx, q)
+	for _, g := range gaps {
+		if g.Reason == GapLost {
+			r.conn.reportMissed(r.id, g.Err())
+		}
+	}
+	return messages, err
+}
+
+// decryptPage returns the messages of a page that can be decrypted.
+func (r *Room) decryptPage(ctx context.Context, page messagePage) ([]Message, error) {
+	out := make([]Message, 0, len(page.Messages))
+	var decryptor *decryptor
+	if r.encrypted {
+		decryptor = r.keys.newDecryptor(false)
+		decryptor.deleted = uint64(len(page.Hidden))
+	}
+	for _, s := range page.Messages {
+		m := messageFromStored(r.id, s)
+		if r.encrypted {
+			var err error
+			if m.Data, err = decryptor.decryptAndCheck(ctx, m.Sender, m.Topic, m.Data); mayDecryptLater(err) {
+				return nil, err
+			} else if err != nil {
+				continue
+			}
+		}
+		out = append(out, m)
+	}
+	return out, nil
+}
+
+// Place converts a Start into the arguments of FromPlace. A program that stores its
+// position should call Place before it subscribes for the first time, and store the
+// result. Otherwise a Start such as "an hour ago" or "now" would mean another position
+// after a restart.
+func (r *Room) Place(ctx context.Context, from Start) (next uint64, at time.Time, err error) {
+	if from.kind == fromSequence {
+		return from.seq, from.at, nil
+	}
+	api := r.conn.cfg.API
+	// first, so that messages that arrive meanwhile are not skipped
+	page, last, err := api.Messages(ctx, r.id, MessageQuery{Newest: true, Limit: 1})
+	if len(page) > 0 {
+		at = page[0].Time
+	}
+	if err != nil || from.kind == fromNow {
+		return last + 1, at, err
+	}
+	page, _, err = api.Messages(ctx, r.id, MessageQuery{Since: from.at, Limit: 1})
+	if err != nil || len(page) == 0 || page[0].Seq > last {
+		return last + 1, at, err
+	}
+	return page[0].Seq, page[0].Time.Add(-1), nil
+}
+
+// checkSeqReached returns nil if a durable room has ever had a message with that sequence
+// number. It returns Conflict if the room has not, because an older state was
+// restored. A subscription behind that number would take new messages for known ones.
+func (r *Room) checkSeqReached(ctx context.Context, seq uint64) error {
+	for n := 0; ; n++ {
+		next, _, err := r.Place(ctx, FromNow())
+		if err != nil || seq < next {
+			return err
+		}
+		if n == maxLastSeqChecks {
+			return bus.E(bus.Conflict,
+				"room %s ends with message %d, and you go on behind message %d: an older state of the room was restored", r.id, next-1, seq).
+				WithHint("begin at a time: unibusctl room sub %s --from 1h", r.id)
+		}
+		if !sleep(ctx, backoff(n)) {
+			return bus.E(bus.Unavailable, "the end of room %s is not known: %w", r.id, ctx.Err())
+		}
+	}
+}
+
+// messageFromStored converts a message of the API.
+func messageFromStored(room bus.RoomID, s bus.StoredMessage) Message {
+	m := Message{Room: room, Sender: s.Sender, Topic: s.Topic, Data: s.Data, Header: nats.Header{}, Seq: s.Seq, Time: s.Time}
+	for _, h := range s.Headers {
+		m.Header[h.Name] = []string{h.Value}
+	}
+	return m
+}
+
+// Hidden reports whether a message of a durable room has been deleted. A program that retries
+// forwarding a message should check before each attempt.
+func (r *Room) Hidden(ctx context.Context, seq uint64) (bool, error) {
+	page, err := r.conn.cfg.API.fetchMessages(ctx, r.id, MessageQuery{After: max(seq, 1) - 1, Limit: 1})
+	return slices.Contains(page.Hidden, seq), err
+}

@@ -1,0 +1,167 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	lines "unibus.internal/bus/line"
+)
+
+// This file gets messages to a durable room around a frozen node. Such a node keeps its connections
+// open and responses nothing. Servers go on sending a third of all messages to its recorder, and a
+// client that is connected to it receives nothing at all.
+//
+// While a confirmation is overdue, the client opens a publish stream to the room's leader, pings
+// its own server and leaves it if that is silent, and repeats the message. The room stores it once,
+// because all copies have the same id.
+
+const (
+	// overdueInterval is the time between the steps for a message without a confirmation.
+	overdueInterval = 500 * time.Millisecond
+	// pingTimeout is how long the connected server may take to answer a ping while an ack is overdue.
+	pingTimeout = 750 * time.Millisecond
+	// minFailoverInterval keeps a client on a slow link from changing servers all the time.
+	minFailoverInterval = 30 * time.Second
+	// silentFlushTimeout replaces handoverTimeout when the client leaves a silent server.
+	silentFlushTimeout = 50 * time.Millisecond
+)
+
+// subjectCopies is how many copies of an overdue message are published over NATS at each step. Each
+// copy reaches a frozen recorder with a chance of one in three, so fewer than one message in 10,000
+// loses the original and all copies. In a room that was not always durable the copies start later,
+// because subscribers from that time receive every copy.
+var (
+	subjectCopies          = [...]int{0, 2, 2, 3, 3}
+	subjectCopiesOncePlain = [...]int{0, 0, 1, 3, 4}
+)
+
+// elapsed returns the time since Dial. Unlike a time.Time, it fits into an atomic.
+func (c *Conn) elapsed() time.Duration { return time.Since(c.dialedAt) }
+
+// latestTime is a result of Conn.elapsed that only moves forward.
+type latestTime struct{ at atomic.Int64 }
+
+func (l *latestTime) load() time.Duration { return time.Duration(l.at.Load()) }
+
+func (l *latestTime) advance(to time.Duration) {
+	for was := l.at.Load(); was < int64(to) && !l.at.CompareAndSwap(was, int64(to)); {
+		was = l.at.Load()
+	}
+}
+
+// repeater repeats the message of one attempt while its confirmation is overdue.
+type repeater struct {
+	room    *Room
+	message *nats.Msg
+	number  uint64 // the message's number in the session
+	attempt *pendingAck
+
+	steps      int
+	lastCopyAt time.Duration      // when the last copy was sent; 0: none was
+	waitCtx    context.Context    // context of the goroutines that wait for the acks of copies
+	cancel     context.CancelFunc // nil before the first copy
+}
+
+// step is called every overdueInterval until the attempt ends.
+func (p *repeater) step(ctx context.Context) {
+	r, c, step := p.room, p.room.conn, p.steps
+	p.steps++
+	large := len(p.message.Data) > lines.MaxPayload // it may simply be slow to send
+	leader, _ := r.leader.Load().(string)
+	stream := c.streams.streamToNow(leader)
+	if !c.publishMu.TryRLock() { // a handover is in progress
+		return
+	}
+	defer c.publishMu.RUnlock()
+	server := c.liveConn()
+	received := server != p.attempt.server || server.lastPong.load() > p.attempt.sentAt
+	if !received {
+		c.ping(server, !large)
+	}
+	if step == 0 || step >= len(subjectCopies) || !p.seemsLost() {
+		return
+	}
+	if stream != nil {
+		if q := stream.send(r.id, p.message); q != nil {
+			p.awaitCopyAck(ctx, q)
+			return
+		}
+	}
+	copies := subjectCopiesOncePlain[step]
+	if r.alwaysDurable {
+		copies = subjectCopies[step]
+	}
+	if large {
+		copies = min(copies, 1)
+	}
+	for ; received && copies > 0; copies-- {
+		p.awaitCopyAck(ctx, c.sendForAck(r.id, p.message))
+	}
+}
+
+// seemsLost reports whether a later message has been confirmed, or this is the oldest one. If all
+// are late, the room is slow, and only the oldest is repeated: more copies would slow it further.
+func (p *repeater) seemsLost() bool {
+	r := p.room
+	if r.lastAckedSend.load() > max(p.attempt.sentAt, p.lastCopyAt) {
+		return true
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.lowestUnacked() == p.number
+}
+
+// awaitCopyAck passes the confirmation of a copy on to the attempt. It ignores refusals, because a room
+// refuses a copy while it stores another one.
+func (p *repeater) awaitCopyAck(ctx context.Context, q *pendingAck) {
+	if p.cancel == nil {
+		p.waitCtx, p.cancel = context.WithCancel(ctx)
+	}
+	c, answer, waiting, sent := p.room.conn, p.attempt.result, p.waitCtx, p.room.conn.elapsed()
+	p.lastCopyAt = sent
+	confirmed := &p.room.lastAckedSend
+	go func() {
+		if ack, err := q.await(waiting, c, nil); err == nil && ack.Seq > 0 {
+			confirmed.advance(sent)
+			select {
+			case answer <- ackResult{ack: ack}:
+			default: // another answer was faster
+			}
+		}
+	}()
+}
+
+// stop ends the attempt. It reports whether copies were sent.
+func (p *repeater) stop() bool {
+	if p.cancel != nil {
+		p.cancel()
+	}
+	return p.cancel != nil
+}
+
+// ping finds out in the background whether a server responds. With failover, the Conn moves to
+// another server if it does not.
+func (c *Conn) ping(l *serverConn, failover bool) {
+	if !l.pinging.CompareAndSwap(false, true) {
+		return
+	}
+	go func() { // not one that Close waits for: nats.go can block for longer than the timeout
+		defer l.pinging.Store(false)
+		sent := c.elapsed()
+		err := l.nc.FlushTimeout(pingTimeout)
+		switch last := c.lastFailover.load(); {
+		case err == nil:
+			l.lastPong.advance(sent)
+			l.unresponsive.Store(false)
+		case failover && errors.Is(err, nats.ErrTimeout) && len(c.cfg.URLs) > 1 && (last == 0 || sent-last > minFailoverInterval):
+			c.lastFailover.advance(sent)
+			l.unresponsive.Store(true)
+			c.log.Warn("the server does not respond; connecting to another one")
+			c.requestHandover(l)
+		}
+	}()
+}

@@ -1,0 +1,487 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/seal"
+)
+
+// Outgoing is a message to send.
+type Outgoing struct {
+	Topic string // one or more tokens, such as log.n1
+	Data  []byte
+	// ID lets a program repeat a message after a restart: the room stores messages of
+	// one user with the same ID only once within two minutes. It has up to 64
+	// characters of a-z A-Z 0-9 _ - . and a colon. If it is empty, Send makes a new
+	// one. In a durable room, the first message with an ID is sent alone, and so is
+	// each one after a repetition or an error.
+	ID string
+	// Header may contain headers whose names begin with Unibus-. Each has one value,
+	// which is a line of ASCII. It is not encrypted.
+	Header nats.Header
+}
+
+// Publish sends a message. In a durable room, it returns when a majority of the nodes has stored the
+// message, with its sequence number. It sends the message again until it gets a response or ctx ends.
+// After that the message may or may not be stored, and the error is Unavailable. The error is Conflict
+// if the message is not stored because the room or the sender's share of it is full, or the room has
+// lost its messages: see ErrRoomFull.
+//
+// In other rooms Publish returns 0 when a server has received the message, and sends
+// nothing twice: see Conn.Publish. The error is Forbidden if the user may not write in
+// the room.
+func (r *Room) Publish(ctx context.Context, topic string, data []byte) (seq uint64, err error) {
+	return r.Send(ctx, Outgoing{Topic: topic, Data: data}).Wait(ctx)
+}
+
+// ErrRoomFull is the cause of a Conflict with which a durable room refuses a message for now: the
+// room or the sender's share of it is full, or the room waits for a restore. Test for it with
+// errors.Is. A later attempt can succeed.
+var ErrRoomFull = errors.New("the room takes no more messages now")
+
+// Sending is the pending result of Room.Send.
+type Sending struct {
+	room        *Room
+	hasCallerID bool   // the caller has chosen the ID
+	duplicate   bool   // the room had already stored the message
+	number      uint64 // its number in the session, in a durable room
+	exclusive   bool   // no other message may be in flight; see acquireWindow
+	done        chan struct{}
+	seq         uint64
+	err         error
+	lastErr     atomic.Pointer[error] // the reason why the last attempt failed; nil: none has
+}
+
+// Wait waits for the message and returns the same results as Room.Publish. It returns
+// Unavailable if ctx ends first; the message may still be sent then.
+func (s *Sending) Wait(ctx context.Context) (seq uint64, err error) {
+	select {
+	case <-s.done:
+	case <-ctx.Done():
+		select {
+		case <-s.done:
+		default:
+			return 0, s.errUnconfirmed(ctx.Err())
+		}
+	}
+	return s.seq, s.err
+}
+
+// Done returns a channel that is closed when the result is known and Wait returns at
+// once.
+func (s *Sending) Done() <-chan struct{} { return s.done }
+
+func (s *Sending) complete(seq uint64, err error) {
+	s.seq, s.err = seq, err
+	close(s.done)
+}
+
+// errUnconfirmed returns the error for a message that was neither acknowledged nor rejected before ctx
+// or the connection ended. end is the error of ctx.
+func (s *Sending) errUnconfirmed(end error) error {
+	if !s.room.durable {
+		return errNotReceived(s.room.id, s.withLastError(end))
+	}
+	why := errAckTimeout
+	if last := s.lastErr.Load(); last != nil {
+		why = *last
+	}
+	e := bus.E(bus.Unavailable, "the message may or may not be stored: %w", why).WithHint("unibusctl room history %s", s.room.id)
+	e.Err = errors.Join(end, why)
+	return e
+}
+
+// withLastError adds the reason why the last attempt failed to the error of a context.
+func (s *Sending) withLastError(end error) error {
+	if last := s.lastErr.Load(); last != nil {
+		return fmt.Errorf("%w: %w", *last, end)
+	}
+	return end
+}
+
+// Send starts to send a message, and keeps trying until ctx ends. Call Wait to know
+// the result. If the program ends before Wait has returned, the message may be lost.
+//
+// Up to 256 messages can be in flight, or one that is sent alone: see Outgoing.ID. Send
+// then blocks until the oldest one has a result. Subscriptions receive the messages of
+// one Room in the order of the calls of Send, even if nodes fail and the messages are
+// stored in another order. In a room that is not durable, this order holds only for
+// messages of one connection.
+//
+// In an encrypted room, messages that are sent in quick succession share a signature,
+// which makes them much faster.
+func (r *Room) Send(ctx context.Context, o Outgoing) *Sending {
+	if durable := r.durableSender.Load(); durable != nil {
+		return durable.Send(ctx, o)
+	}
+	s := &Sending{room: r, hasCallerID: o.ID != "", done: make(chan struct{})}
+	topic, m, err := r.buildMessage(o)
+	if err != nil {
+		s.complete(0, err)
+		return s
+	}
+	if err := r.acquireWindow(ctx, s); err != nil {
+		s.complete(0, bus.E(bus.Unavailable, "not sent: %w", err))
+		return s
+	}
+	if !r.encrypted {
+		r.startSend(ctx, m, s)
+		return s
+	}
+	if !r.durable { // wait for a connection here, because the messages behind this one have other contexts
+		if err := r.conn.retryWhileDisconnected(ctx, func() error { return r.conn.checkConnected(ctx) }); err != nil {
+			r.finishUnnumbered(s, err)
+			return s
+		}
+	}
+	r.mu.Lock()
+	r.unsealed = append(r.unsealed, unsealedMessage{ctx, seal.Plain{Topic: topic, Payload: bytes.Clone(m.Data)}, m, s})
+	busy := r.sealing
+	r.sealing = true
+	r.mu.Unlock()
+	if !busy && !r.conn.startWorker(r.sealWaiting) {
+		r.sealWaiting()
+	}
+	return s
+}
+
+// acquireWindow waits for a slot in the send window. A message that may be a duplicate takes all
+// slots: if the room already has it, its number in this session is never stored. A later message that
+// was already in flight would mark that number as missing, and subscribers would hold it back for
+// reorderTimeout.
+func (r *Room) acquireWindow(ctx context.Context, s *Sending) error {
+	if s.exclusive = s.hasCallerID && r.durable && !r.idsAreNew.Load(); s.exclusive {
+		select {
+		case r.exclusiveLock <- struct{}{}: // two messages with half of the slots each would deadlock
+			defer func() { <-r.exclusiveLock }()
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	for n := range s.windowSlots() {
+		select {
+		case r.window <- struct{}{}:
+		case <-ctx.Done():
+			r.releaseWindow(n)
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// windowSlots returns how many slots of the send window the message needs.
+func (s *Sending) windowSlots() int {
+	if s.exclusive {
+		return cap(s.room.window)
+	}
+	return 1
+}
+
+// releaseWindow frees slots of the send window.
+func (r *Room) releaseWindow(places int) {
+	for range places {
+		<-r.window
+	}
+}
+
+// unsealedMessage is a message of Send that has to be encrypted.
+type unsealedMessage struct {
+	ctx     context.Context
+	plain   seal.Plain
+	message *nats.Msg
+	sending *Sending
+}
+
+// maxSharedSignatureSize is the size above which a message has its own signature. The others gain from
+// a shared one, and a message near the limit of the servers must not grow.
+const maxSharedSignatureSize = 8 << 10
+
+// countToSeal returns how many of the waiting messages are sealed next.
+func countToSeal(waiting []unsealedMessage) int {
+	n := min(len(waiting), seal.MaxTogether)
+	if large := slices.IndexFunc(waiting[:n], func(u unsealedMessage) bool {
+		return len(u.plain.Payload) > maxSharedSignatureSize
+	}); large >= 0 {
+		return max(large, 1)
+	}
+	return n
+}
+
+// sealWaiting encrypts and sends all waiting messages, in their order. Only one call at
+// a time may run. After Conn.Close it does not wait long for the keys of the room.
+func (r *Room) sealWaiting() {
+	closing, end := context.WithCancel(context.WithoutCancel(r.conn.openCtx))
+	defer end()
+	defer context.AfterFunc(r.conn.openCtx, func() { time.AfterFunc(handoverTimeout, end) })()
+	for {
+		r.mu.Lock()
+		n := countToSeal(r.unsealed)
+		next := slices.Clone(r.unsealed[:n])
+		r.unsealed = slices.Delete(r.unsealed, 0, n)
+		r.sealing = n > 0
+		r.mu.Unlock()
+		if n == 0 {
+			return
+		}
+		for tries := 0; len(next) > 0; tries++ {
+			if next = r.sealAndSend(closing, next); len(next) > 0 {
+				select {
+				case <-next[0].ctx.Done():
+				case <-closing.Done():
+				case <-time.After(backoff(min(tries, 4))):
+				}
+			}
+		}
+	}
+}
+
+// finishUnnumbered completes a message that holds a window slot but has no number in the session.
+func (r *Room) finishUnnumbered(s *Sending, err error) {
+	r.releaseWindow(s.windowSlots())
+	s.complete(0, err)
+}
+
+// sealAndSend encrypts and sends messages, except for those whose context has ended. If the
+// context of the first one ends meanwhile, it returns the others. If the key is not
+// there yet, or no node answers, it returns all of them.
+func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) (rest []unsealedMessage) {
+	messages = slices.DeleteFunc(messages, func(u unsealedMessage) bool {
+		err := u.ctx.Err()
+		if err != nil {
+			r.finishUnnumbered(u.sending, bus.E(bus.Unavailable, "not sent: %w", u.sending.withLastError(err)))
+		}
+		return err != nil
+	})
+	if len(messages) == 0 {
+		return nil
+	}
+	plain := make([]seal.Plain, len(messages))
+	for i, u := range messages {
+		plain[i] = u.plain
+	}
+	first := messages[0].ctx
+	ctx, cancel := context.WithCancel(first)
+	defer cancel()
+	defer context.AfterFunc(closing, cancel)()
+	raw, err := r.keys.seal(ctx, plain...)
+	switch {
+	case err != nil && first.Err() != nil:
+		messages, rest = messages[:1], messages[1:]
+	case bus.CodeOf(err) == bus.Unavailable && closing.Err() == nil:
+		why := err // the address of err would cost an allocation for each call
+		for _, u := range messages {
+			u.sending.lastErr.Store(&why)
+		}
+		return messages
+	}
+	for i, u := range messages {
+		if err != nil {
+			r.finishUnnumbered(u.sending, err)
+			continue
+		}
+		if end := u.ctx.Err(); end != nil && !r.durable { // the messages before it may have waited for a connection
+			r.finishUnnumbered(u.sending, bus.E(bus.Unavailable, "not sent: %w", end))
+			continue
+		}
+		u.sending.lastErr.Store(nil)
+		u.message.Data = raw[i]
+		r.startSend(u.ctx, u.message, u.sending)
+	}
+	return rest
+}
+
+// startSend makes the first attempt to send a message that holds a window slot. Retries run in the
+// background.
+func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *Sending) {
+	if !r.durable {
+		waitReceipt, err := r.conn.publishPlain(ctx, r.id, m)
+		if err != nil {
+			r.finishUnnumbered(s, err)
+		} else if !r.conn.startWorker(func() { r.finishUnnumbered(s, r.conn.awaitReceipt(ctx, r.id, m, waitReceipt)) }) {
+			r.finishUnnumbered(s, waitReceipt(ctx))
+		}
+		return
+	}
+	handover := ctx
+	if r.encrypted { // readers would miss the message, because its number is used up
+		handover = context.WithoutCancel(ctx)
+	}
+	if err := r.conn.lockForPublish(handover); err != nil {
+		r.finishUnnumbered(s, bus.E(bus.Unavailable, "not sent: %w", err))
+		return
+	}
+	// The lock covers the number and the first attempt, so that messages are sent in
+	// the order of their numbers.
+	r.mu.Lock()
+	r.sent++
+	n := r.sent
+	s.number = n
+	r.unacked[n] = struct{}{}
+	m.Header.Set(bus.OrderHeader, orderHeader{r.session, n, r.lowestUnacked()}.encode())
+	first := r.sendFirstAttempt(m)
+	r.conn.publishMu.RUnlock()
+	if errors.Is(first.err, nats.ErrMaxPayload) { // it was not sent, so the next message gets its number
+		delete(r.unacked, n)
+		r.sent--
+		r.mu.Unlock()
+		_, err := r.retryUntilStored(ctx, m, first, s) // returns at once
+		r.finishUnnumbered(s, err)
+		return
+	}
+	r.mu.Unlock()
+	end := func(seq uint64, err error) {
+		r.mu.Lock()
+		delete(r.unacked, n)
+		base := r.lowestUnacked()
+		decided := int(base - r.releasedBase) //nolint:gosec // at most maxInFlight
+		r.releasedBase = base
+		if s.hasCallerID && (s.exclusive || s.duplicate || err != nil) { // after an error, the caller may repeat it
+			r.idsAreNew.Store(!s.duplicate && err == nil)
+		}
+		r.mu.Unlock()
+		r.releaseWindow(decided * s.windowSlots()) // if s is alone, decided is 1
+		s.complete(seq, err)
+	}
+	if !r.conn.startWorker(func() { end(r.retryUntilStored(ctx, m, first, s)) }) {
+		first.release()
+		end(0, bus.E(bus.Unavailable, "the connection is closed"))
+	}
+}
+
+// sendFirstAttempt sends a message to a durable room, over a publish stream if one is open.
+func (r *Room) sendFirstAttempt(m *nats.Msg) *pendingAck {
+	leader, _ := r.leader.Load().(string)
+	if w := r.conn.streams.streamTo(leader); w != nil {
+		if q := w.send(r.id, m); q != nil {
+			return q
+		}
+	}
+	return r.conn.sendForAck(r.id, m)
+}
+
+// lowestUnacked returns the lowest number of a message that is neither stored nor given
+// up, or the number of the next message. The caller holds mu.
+func (r *Room) lowestUnacked() uint64 {
+	for ; r.base <= r.sent; r.base++ {
+		if _, under := r.unacked[r.base]; under {
+			break
+		}
+	}
+	return r.base
+}
+
+// buildMessage returns the NATS message for o, not encrypted, and its topic.
+func (r *Room) buildMessage(o Outgoing) (topic string, m *nats.Msg, err error) {
+	if topic, err = bus.ParseTopic(o.Topic); err != nil {
+		return "", nil, err
+	}
+	if o.ID == "" {
+		o.ID = nuid.Next()
+	} else if _, err := bus.ParseMessageID(o.ID); err != nil {
+		return "", nil, err
+	}
+	m = nats.NewMsg(bus.RoomSubject(r.id, r.conn.key, topic))
+	for name, values := range o.Header {
+		if !strings.HasPrefix(name, bus.HeaderPrefix) || len(values) != 1 {
+			return "", nil, bus.E(bus.Invalid, "a header begins with %s and has one value", bus.HeaderPrefix)
+		}
+		m.Header[name] = values
+	}
+	m.Header.Set(bus.MessageIDHeader, o.ID)
+	if r.durable {
+		m.Header.Set(bus.OrderHeader, orderHeader{r.session, 1, 1}.encode()) // startSend sets the real numbers
+		if err := bus.CheckHeaders(m.Header); err != nil {
+			return "", nil, err
+		}
+	}
+	m.Data = o.Data
+	return topic, m, nil
+}
+
+// retryUntilStored sends a message again until it is stored or refused, or ctx ends.
+func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendingAck, s *Sending) (uint64, error) {
+	wait, started := minRetryDelay, time.Now()
+	conflicts, maybeStored := 0, false // maybeStored: an attempt got no ack
+	for {
+		repeats := repeater{room: r, message: m, number: s.number, attempt: attempt}
+		ack, err := attempt.await(ctx, r.conn, &repeats)
+		maybeStored = repeats.stop() || maybeStored || err != nil && !errors.Is(err, errDenied)
+		why := err
+		switch {
+		case err == nil && ack.Seq > 0:
+			s.duplicate = ack.Duplicate
+			r.lastAckedSend.advance(attempt.sentAt)
+			if ack.Leader != "" && ack.Leader != r.leader.Load() {
+				r.leader.Store(ack.Leader)
+			}
+			return ack.Seq, nil
+		case err == nil && ack.Code == bus.Forbidden && time.Since(started) > permissionGracePeriod, err == nil &&
+			ack.Code == bus.Invalid:
+			return 0, bus.E(ack.Code, "room %s refuses the message: %s", r.id, ack.Detail)
+		case err == nil && ack.Code == bus.Conflict:
+			full := bus.E(bus.Conflict, "room %s refuses the message: %s", r.id, ack.Detail)
+			why, full.Err = full, ErrRoomFull
+			if conflicts++; conflicts < maxConflicts {
+				wait = minRetryDelay / 2
+			} else if !maybeStored {
+				return 0, why
+			}
+		case err == nil:
+			why = bus.E(bus.Unavailable, "%s", ack.Detail)
+		}
+		if !errors.Is(why, ctx.Err()) { // the end of ctx gives no reason
+			s.lastErr.Store(&why)
+		}
+		if refused := errors.Is(err, errDenied); refused || errors.Is(err, errAckTimeout) {
+			if err := r.conn.checkWriteDenied(r.id, started, refused); err != nil {
+				return 0, err
+			}
+		}
+		// Retry at once after an ack timeout, which has waited long enough, and after an attempt over
+		// a publish stream, because NATS may still work.
+		if !errors.Is(err, errAckTimeout) && attempt.stream == nil {
+			select {
+			case <-ctx.Done():
+			case <-r.conn.openCtx.Done():
+			case <-time.After(wait/2 + rand.N(wait)):
+			}
+			wait = min(2*wait, maxRetryDelay)
+		}
+		if r.conn.Status() == Suspended {
+			if err := r.conn.retryWhileDisconnected(ctx, func() error { return nil }); err != nil {
+				s.lastErr.Store(&err)
+			}
+			started = time.Now() // the nodes may not know yet that the user is resumed
+		}
+		if r.conn.Status() == Revoked {
+			return 0, errRevoked(r.conn.key)
+		}
+		_, hasDeadline := ctx.Deadline() // without a deadline, retry until the outcome is known
+		if ctx.Err() != nil || r.conn.openCtx.Err() != nil || hasDeadline && conflicts >= maxConflicts {
+			if ack.Code == bus.Conflict && !maybeStored {
+				return 0, why
+			}
+			return 0, s.errUnconfirmed(ctx.Err())
+		}
+		if err := r.conn.lockForPublish(ctx); err != nil {
+			return 0, s.errUnconfirmed(err)
+		}
+		r.mu.Lock() // earlier messages may have been given up meanwhile
+		m.Header.Set(bus.OrderHeader, orderHeader{r.session, s.number, r.lowestUnacked()}.encode())
+		r.mu.Unlock()
+		attempt = r.conn.sendForAck(r.id, m)
+		r.conn.publishMu.RUnlock()
+	}
+}

@@ -1,0 +1,283 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/seal"
+)
+
+// Admission names a user whom an owner gives the key of a room, and their role.
+type Admission struct {
+	User bus.UserKey
+	Role bus.RoomRole
+}
+
+// RekeyOptions are additional changes for the next epoch. The zero value is the usual
+// one.
+type RekeyOptions struct {
+	Admit       []Admission
+	Appointment *seal.Appointment // makes this user an owner: see Appoint
+	Force       bool              // make a new key even if the room does not need one
+
+	preAdmitted []Admission // members whom an owner has admitted in advance
+}
+
+// Rekeyed is the result of Keys.Rekey.
+type Rekeyed struct {
+	Room    bus.RoomID        `json:"room"`
+	Epoch   uint64            `json:"epoch"`
+	Members int               `json:"members"`
+	Changes []seal.Difference `json:"changes"` // compared with the previous roster
+	Already bool              `json:"already"` // the room needed no new key; nothing was changed
+	Number  string            `json:"number"`
+}
+
+// Rekey gives a room a new key, and with it a new epoch, if it needs one. Only an
+// owner can do so; to others it returns Forbidden.
+//
+// The members of the previous epoch get the new key, except those who have left
+// according to the servers. Nobody else gets it, and nobody gets a higher role, unless
+// RekeyOptions.Admit names them or an owner has signed an admission: see
+// Keys.Admission.
+//
+// If another owner makes an epoch at the same time, Rekey uses that one if it is
+// sufficient, and otherwise tries again. The error is Unavailable if the newest epoch was
+// interrupted within the last ten seconds.
+func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (Rekeyed, error) {
+	r := k.keysForRoom(id)
+	if err := r.lock(ctx); err != nil {
+		return Rekeyed{}, err
+	}
+	defer r.unlock()
+	force, waited := o.Force, false
+	for try := 1; ; try++ {
+		if err := r.refresh(ctx); err != nil {
+			return Rekeyed{}, err
+		}
+		before, o := r.newest(), o
+		promised, err := r.preAdmitted(ctx)
+		if err != nil {
+			return Rekeyed{}, err
+		}
+		o.Force, o.preAdmitted = force, promised
+		if before.Epoch > 0 && !r.lastResponse.RekeyRequired && !o.Force && o.Appointment == nil &&
+			hasAllMembers(before, o.Admit) && hasAllMembers(before, o.preAdmitted) {
+			_, in := before.Member(k.cfg.Identity.Key())
+			if _, has := r.secrets[before.Epoch]; in && !has {
+				if waited { // the epoch was interrupted: soon the room will need the next one
+					return Rekeyed{}, r.errMissingKey(before)
+				}
+				waited = true
+				sleep(ctx, time.Second) // another owner is probably making the epoch
+				continue
+			}
+			return Rekeyed{
+				Room: id, Epoch: before.Epoch, Members: len(before.Members), Changes: []seal.Difference{},
+				Already: true, Number: seal.RoomNumber(before),
+			}, nil
+		}
+		next, err := r.nextEpoch(ctx, before, o)
+		if err != nil {
+			return Rekeyed{}, err
+		}
+		_, err = k.cfg.API.NewEpoch(ctx, id, next.Bytes(), next.envelopes)
+		if bus.CodeOf(err) == bus.Conflict && try < maxRekeyAttempts {
+			k.cfg.Log.Info("another epoch was made meanwhile", "room", id, "epoch", next.Epoch, "err", err)
+			force, waited = false, false // the other owner's epoch is new enough, and its keys may still be on the way
+			continue
+		}
+		if err != nil {
+			return Rekeyed{}, err
+		}
+		if o.Appointment != nil { // the user has just accepted it
+			if err := r.recordOwnAppointment(next.Epoch); err != nil {
+				return Rekeyed{}, err
+			}
+		}
+		if err := r.adoptEpoch(ctx, next); err != nil {
+			return Rekeyed{}, err
+		}
+		changes := append([]seal.Difference{}, next.Differences(before)...)
+		return Rekeyed{
+			Room: id, Epoch: next.Epoch, Members: len(next.Members), Changes: changes,
+			Number: seal.RoomNumber(next.Roster),
+		}, nil
+	}
+}
+
+// adoptEpoch checks that the servers have stored an epoch that this client created, and caches its
+// key.
+func (r *roomKeys) adoptEpoch(ctx context.Context, next *signedEpoch) error {
+	if err := r.refresh(ctx); err != nil {
+		return err
+	}
+	if took := r.chain.at(next.Epoch); took == nil || took.Hash() != next.Hash() {
+		return r.alertOn(bus.E(bus.Forbidden, "the servers took our epoch %d of room %s, and show another", next.Epoch, r.id))
+	}
+	r.secrets[next.Epoch] = next.key
+	r.updateSnapshot()
+	return nil
+}
+
+func hasAllMembers(r *seal.Roster, who []Admission) bool {
+	return !slices.ContainsFunc(who, func(a Admission) bool {
+		m, _ := r.Member(a.User)
+		return m.Role.Rank() < a.Role.Rank()
+	})
+}
+
+// signedEpoch is a signed roster, its key, and the key's envelopes for the members.
+type signedEpoch struct {
+	*seal.Roster
+	key       seal.Key
+	envelopes [][]byte
+}
+
+// nextEpoch creates the next epoch. before is the newest one.
+func (r *roomKeys) nextEpoch(ctx context.Context, before *seal.Roster, o RekeyOptions) (*signedEpoch, error) {
+	k := r.keys
+	listed, err := k.cfg.API.MemberKeys(ctx, r.id)
+	if err != nil {
+		return nil, err
+	}
+	wanted, err := r.nextMembers(before, listed, o)
+	if err != nil {
+		return nil, err
+	}
+	var members []bus.MemberKey
+	for _, m := range listed {
+		if role, in := wanted[m.SignPub]; in {
+			if m.EncryptionKey == nil {
+				return nil, bus.E(bus.Conflict, "%s has published no encryption key", cmp.Or(string(m.Handle), m.SignPub.NKey())).
+					WithHint("they run once: unibusctl room verify %s", r.id)
+			}
+			m.Role = role
+			members = append(members, m)
+		}
+	}
+	return r.signEpoch(before, members, k.cfg.Identity, o.Appointment)
+}
+
+// signEpoch creates an epoch for these members.
+func (r *roomKeys) signEpoch(
+	before *seal.Roster, members []bus.MemberKey, signer seal.Identity, appointment *seal.Appointment,
+) (*signedEpoch, error) {
+	k := r.keys
+	if err := k.pinKeys(members); err != nil {
+		return nil, r.alertOn(err)
+	}
+	roster := seal.Roster{
+		Room: r.id, Epoch: before.Epoch + 1, Previous: before.Hash(), CreatedAt: k.cfg.Now(),
+		Appointed: appointment,
+	}
+	key, err := seal.NewKey(k.cfg.Rand)
+	if err != nil {
+		return nil, err
+	}
+	roster.Commitment = key.Commitment(r.id, roster.Epoch)
+	public := map[bus.UserKey]bus.EncryptionKey{}
+	for _, m := range members {
+		roster.Members = append(roster.Members,
+			seal.Member{User: m.SignPub, Role: m.Role, N: m.EncryptionKey.N, Key: seal.HashOf(m.EncryptionKey.Public)})
+		public[m.SignPub] = *m.EncryptionKey
+	}
+	signed, err := roster.Sign(signer)
+	if err != nil {
+		return nil, err
+	}
+	envelopes, err := sealEnvelopes(signer, signed, key, public)
+	return &signedEpoch{signed, key, envelopes}, err
+}
+
+// sealEnvelopes encrypts the key for all members, on all processors. In a large room, this is most of
+// the work for a new epoch, and the owner's other work on this room waits for it.
+func sealEnvelopes(id seal.Identity, r *seal.Roster, key seal.Key, public map[bus.UserKey]bus.EncryptionKey) ([][]byte, error) {
+	envelopes, errs := make([][]byte, len(r.Members)), make([]error, len(r.Members))
+	var next atomic.Int64
+	var workers sync.WaitGroup
+	for range min(runtime.GOMAXPROCS(0), len(r.Members)) {
+		workers.Go(func() {
+			for i := int(next.Add(1)) - 1; i < len(errs); i = int(next.Add(1)) - 1 {
+				m := r.Members[i]
+				envelopes[i], errs[i] = seal.SealEnvelope(id, r, key, m.User, public[m.User])
+			}
+		})
+	}
+	workers.Wait()
+	for _, err := range errs {
+		if err != nil {
+			return nil, err
+		}
+	}
+	return envelopes, nil
+}
+
+// nextMembers decides who gets the next key. The servers' list can remove members but never add one. A
+// user in that list whom no owner has admitted gets no key.
+func (r *roomKeys) nextMembers(before *seal.Roster, listed []bus.MemberKey, o RekeyOptions) (map[bus.UserKey]bus.RoomRole, error) {
+	me := r.keys.cfg.Identity.Key()
+	listedRoles := map[bus.UserKey]bus.RoomRole{}
+	for _, m := range listed {
+		listedRoles[m.SignPub] = m.Role
+	}
+	roles := map[bus.UserKey]bus.RoomRole{}
+	switch {
+	case o.Appointment != nil:
+		roles[me] = bus.Owner
+	case before.Epoch == 0 && r.lastResponse.Creator == me:
+		roles[me] = bus.Owner
+	case before.Epoch == 0:
+		return nil, bus.E(bus.Forbidden, "the first key of room %s is made by who made the room", r.id)
+	case !before.IsOwner(me):
+		return nil, bus.E(bus.Forbidden, "only an owner in the roster of room %s can make its next key", r.id).
+			WithHint("if all of them are lost, a trusted admin runs: unibusctl room appoint %s USER", r.id)
+	}
+	if listedRoles[me] != bus.Owner {
+		return nil, bus.E(bus.Forbidden, "the servers say that we are no owner of room %s", r.id)
+	}
+	for _, m := range before.Members {
+		if role := lowerRole(m.Role, listedRoles[m.User]); roles[m.User].Rank() < role.Rank() {
+			roles[m.User] = role
+		}
+	}
+	for _, a := range o.preAdmitted {
+		if listedRoles[a.User].Rank() >= a.Role.Rank() && roles[a.User].Rank() < a.Role.Rank() {
+			roles[a.User] = a.Role
+		}
+	}
+	for _, a := range o.Admit {
+		if role := listedRoles[a.User]; role.Rank() < a.Role.Rank() || a.Role.Rank() == 0 {
+			return nil, bus.E(bus.Conflict, "%s is no active %s of room %s", a.User, a.Role, r.id).
+				WithHint("unibusctl room add %s %s --role %s", r.id, a.User, a.Role)
+		}
+		roles[a.User] = a.Role
+	}
+	return roles, nil
+}
+
+// Duty makes the next epoch of a room if the room needs one and this user is an owner.
+// The Conn of an owner calls it. Of the new members, it admits only those whom an
+// owner has admitted in advance.
+func (k *Keys) Duty(ctx context.Context, id bus.RoomID) error {
+	r, err := k.lockAndRefresh(ctx, id)
+	if err != nil {
+		return err
+	}
+	s, err := r.status(ctx)
+	r.unlock()
+	if err != nil || !s.Owner || s.HasKey && !s.RekeyRequired && s.Promised == 0 {
+		return err
+	}
+	done, err := k.Rekey(ctx, id, RekeyOptions{})
+	if err == nil && !done.Already {
+		k.cfg.Log.Info("made another key", "room", id, "epoch", done.Epoch, "members", done.Members)
+	}
+	return err
+}

@@ -1,0 +1,60 @@
+package client
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+const (
+	// rekeyCheckInterval is the average interval at which an owner checks whether a room needs a new
+	// key, because notices can be lost.
+	rekeyCheckInterval = 2 * time.Minute
+	// rekeyCheckJitter spreads the owners of a room. The first one makes the key, and the others find
+	// nothing to do.
+	rekeyCheckJitter = 2 * time.Second
+	rekeyTimeout     = time.Minute
+)
+
+// rekeyLoop publishes the user's encryption key, and makes new keys for the encrypted
+// rooms that the user owns.
+func (c *Conn) rekeyLoop(ctx context.Context) {
+	_, publishErr := c.cfg.Keys.Announce(ctx)
+	for {
+		wait := rekeyCheckInterval/2 + rand.N(rekeyCheckInterval)
+		if publishErr != nil { // without the encryption key, no owner can give the user a room's key
+			c.log.Warn("the encryption key is not published", "err", publishErr)
+			wait = maxReconnectDelay
+		}
+		for _, g := range c.Rooms() {
+			if g.Encrypted && g.Role == bus.Owner && publishErr == nil {
+				c.rekeyIfNeeded(ctx, g.Room)
+			}
+		}
+		select {
+		case <-ctx.Done():
+		case <-c.rekeySignal:
+		case <-time.After(wait):
+		}
+		if !sleep(ctx, rand.N(rekeyCheckJitter)) {
+			return
+		}
+		if publishErr != nil {
+			_, publishErr = c.cfg.Keys.Announce(ctx)
+		}
+	}
+}
+
+func (c *Conn) rekeyIfNeeded(ctx context.Context, room bus.RoomID) {
+	ctx, cancel := context.WithTimeout(ctx, rekeyTimeout)
+	defer cancel()
+	err := c.cfg.Keys.Duty(ctx, room)
+	if err != nil && ctx.Err() == nil {
+		c.log.Warn("a room may need another key, and has none", "room", room, "err", err)
+	}
+	if bus.CodeOf(err) == bus.Unavailable { // if an epoch was interrupted, owners cannot write until the next one
+		time.AfterFunc(maxReconnectDelay, func() { notify(c.rekeySignal) })
+	}
+}

@@ -1,0 +1,247 @@
+package client
+
+import (
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+const (
+	// reorderTimeout is how long a message waits for earlier ones of its sender. It must be longer
+	// than a sender needs to repeat messages that failing nodes have lost, through several elections
+	// in a row. On a machine with seven times its possible load, that took 49 s. A sender that has
+	// ended does not repeat its messages, so the wait is then useless.
+	reorderTimeout = 90 * time.Second
+	// These bound what a subscription remembers for each sender.
+	maxSessions = 8
+	maxHeld     = 1024
+	maxSkipped  = 4096
+)
+
+// orderHeader is the content of bus.OrderHeader: the message's number n in its sender's session, and
+// the lowest number that was unacknowledged when it was sent.
+type orderHeader struct {
+	session string
+	n, base uint64
+}
+
+func (p orderHeader) encode() string {
+	return p.session + " " + strconv.FormatUint(p.n, 10) + " " + strconv.FormatUint(p.base, 10)
+}
+
+func parseOrderHeader(header string) (orderHeader, bool) {
+	session, numbers, _ := strings.Cut(header, " ")
+	n, base, _ := strings.Cut(numbers, " ")
+	p := orderHeader{session: session}
+	var err1, err2 error
+	p.n, err1 = strconv.ParseUint(n, 10, 62)
+	p.base, err2 = strconv.ParseUint(base, 10, 62)
+	return p, session != "" && len(session) <= 64 && err1 == nil && err2 == nil && p.base > 0 && p.base <= p.n
+}
+
+// reorderer restores the order in which each sender has sent its messages. The order can
+// change when several were in flight and a node failed. It also drops messages that a
+// sender has repeated after the stream had forgotten their ids. False headers of one
+// sender can delay or drop only messages of that sender. order is not safe for
+// concurrent use.
+type reorderer struct {
+	senders     map[bus.UserKey]*senderState
+	maxSessions int                   // maximum sessions remembered per sender
+	maxHeld     int                   // maximum held messages per sender
+	held        seqIndex[heldMessage] // the messages that wait for earlier ones of their sender
+	deliver     func(Message)
+	stats       *HearingStats
+}
+
+// heldMessage identifies a message that waits for earlier ones, and its delivery deadline. Each
+// message has its own deadline: with many messages in flight some message is always waiting, so a
+// shared deadline would expire even though each gap is filled in time.
+type heldMessage struct {
+	session  *session
+	n        uint64
+	deadline time.Time
+}
+
+// seqIndex maps sequence numbers to values, and finds the lowest number quickly.
+type seqIndex[T any] struct {
+	values map[uint64]T
+	sorted []uint64 // the sequence numbers, including some that were removed
+}
+
+func (s *seqIndex[T]) add(seq uint64, what T) {
+	if len(s.sorted) >= 2*len(s.values)+maxHeld { // removed entries pile up behind a long-lived one
+		s.sorted = slices.DeleteFunc(s.sorted, func(seq uint64) bool { _, in := s.values[seq]; return !in })
+	}
+	s.values[seq] = what
+	at, _ := slices.BinarySearch(s.sorted, seq) // at the end, unless an older state of the room was restored
+	s.sorted = slices.Insert(s.sorted, at, seq)
+}
+
+func (s *seqIndex[T]) remove(seq uint64) { delete(s.values, seq) }
+
+// lowest returns the lowest sequence number in the index, or next if that is lower.
+func (s *seqIndex[T]) lowest(next uint64) uint64 {
+	for ; len(s.sorted) > 0; s.sorted = s.sorted[1:] {
+		if _, in := s.values[s.sorted[0]]; in {
+			return min(next, s.sorted[0])
+		}
+	}
+	return next
+}
+
+type senderState struct {
+	sessions []*session // most recently used last
+	held     int
+}
+
+type session struct {
+	sender  *senderState
+	id      string
+	next    uint64              // the number to deliver next
+	held    map[uint64]Message  // received messages that wait for earlier ones
+	skipped map[uint64]struct{} // numbers before next that were not delivered
+}
+
+func newReorderer(hand func(Message), stats *HearingStats) *reorderer {
+	return &reorderer{
+		senders: map[bus.UserKey]*senderState{}, maxSessions: maxSessions, maxHeld: maxHeld,
+		held: seqIndex[heldMessage]{values: map[uint64]heldMessage{}}, deliver: hand, stats: stats,
+	}
+}
+
+// sessionFor returns the session of a message. A new session begins at the base that its
+// sender gives.
+func (o *reorderer) sessionFor(m Message, p orderHeader) *session {
+	s := o.senders[m.Sender]
+	if s == nil {
+		s = &senderState{}
+		o.senders[m.Sender] = s
+	}
+	for i, known := range s.sessions {
+		if known.id == p.session {
+			s.sessions = append(append(s.sessions[:i:i], s.sessions[i+1:]...), known)
+			return known
+		}
+	}
+	if len(s.sessions) == o.maxSessions {
+		o.flushSession(s.sessions[0])
+		s.sessions = s.sessions[1:]
+	}
+	started := &session{sender: s, id: p.session, next: p.base, held: map[uint64]Message{}, skipped: map[uint64]struct{}{}}
+	s.sessions = append(s.sessions, started)
+	return started
+}
+
+// recordEarlier records a message from before the start of the subscription, without delivering
+// it.
+func (o *reorderer) recordEarlier(m Message) {
+	p, ok := parseOrderHeader(m.Header.Get(bus.OrderHeader))
+	if !ok {
+		return
+	}
+	s := o.sessionFor(m, p)
+	if delete(s.skipped, p.n); p.n >= s.next {
+		s.skip(p.n)
+		s.next = p.n + 1
+	}
+}
+
+// add processes the next message of the room's stream.
+func (o *reorderer) add(m Message, now time.Time) {
+	p, ok := parseOrderHeader(m.Header.Get(bus.OrderHeader))
+	if !ok {
+		o.deliver(m)
+		return
+	}
+	s := o.sessionFor(m, p)
+	_, held := s.held[p.n]
+	if _, missed := s.skipped[p.n]; held || p.n < s.next && !missed {
+		o.stats.Duplicates++
+		return
+	}
+	if other, held := o.held.values[m.Seq]; held { // from before an older state of the room was restored
+		o.skipTo(other.session, other.n)
+	}
+	if p.n > s.next {
+		if o.skipTo(s, p.base); p.n > s.next && s.sender.held >= o.maxHeld {
+			o.flushSession(s)
+		}
+	}
+	switch {
+	case p.n > s.next:
+		s.held[p.n] = m
+		o.held.add(m.Seq, heldMessage{s, p.n, now.Add(reorderTimeout)})
+		s.sender.held++
+		o.stats.Reordered++
+	case p.n == s.next:
+		o.deliver(m)
+		s.next++
+		o.deliverReady(s)
+	default: // a late message is better than a lost one
+		delete(s.skipped, p.n)
+		o.stats.Late++
+		o.deliver(m)
+	}
+}
+
+// skipTo stops waiting for the messages before number n.
+func (o *reorderer) skipTo(s *session, n uint64) {
+	for s.next < n {
+		first := n
+		for held := range s.held {
+			first = min(first, held)
+		}
+		s.skip(first)
+		s.next = first
+		o.deliverReady(s)
+	}
+}
+
+// flushSession delivers all held messages of a session, without those that are missing.
+func (o *reorderer) flushSession(s *session) {
+	for len(s.held) > 0 {
+		o.skipTo(s, slices.Min(slices.Collect(maps.Keys(s.held))))
+	}
+}
+
+// skip marks the numbers from next to n as not delivered, as far as the limits allow.
+func (s *session) skip(n uint64) {
+	for from := max(s.next, n-min(n, maxSkipped)); from < n; from++ {
+		if len(s.skipped) >= maxSkipped {
+			clear(s.skipped)
+		}
+		s.skipped[from] = struct{}{}
+	}
+}
+
+// deliverReady delivers the held messages whose turn has come.
+func (o *reorderer) deliverReady(s *session) {
+	for {
+		m, ok := s.held[s.next]
+		if !ok {
+			return
+		}
+		delete(s.held, s.next)
+		o.held.remove(m.Seq)
+		s.sender.held--
+		s.next++
+		o.deliver(m)
+	}
+}
+
+// expire delivers messages that have waited long enough. It returns when to call it
+// again, or zero if no message waits.
+func (o *reorderer) expire(now time.Time) time.Time {
+	for {
+		first := o.held.values[o.held.lowest(math.MaxUint64)]
+		if first.session == nil || now.Before(first.deadline) {
+			return first.deadline
+		}
+		o.skipTo(first.session, first.n)
+	}
+}

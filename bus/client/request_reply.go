@@ -1,0 +1,63 @@
+package client
+
+import (
+	"context"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+)
+
+// Request publishes a request and returns the first reply that a member sends with Reply. It returns
+// Unavailable if ctx ends first. All members receive the request and the replies, and any member can
+// reply; Message.Sender says which one did.
+func (r *Room) Request(ctx context.Context, topic string, data []byte) (Message, error) {
+	if err := r.subscribeReplies(ctx); err != nil {
+		return Message{}, err
+	}
+	id, answer, forget := r.requests.register()
+	defer forget()
+	if _, err := r.Send(ctx, Outgoing{Topic: topic, Data: data, Header: nats.Header{requestHeader: {id}}}).Wait(ctx); err != nil {
+		return Message{}, err
+	}
+	select {
+	case m := <-answer:
+		return m, nil
+	case <-ctx.Done():
+		return Message{}, bus.E(bus.Unavailable, "nobody in room %s has answered: %w", r.id, ctx.Err())
+	}
+}
+
+// subscribeReplies subscribes to the replies for this user, unless a subscription exists.
+func (r *Room) subscribeReplies(ctx context.Context) error {
+	if r.replySub.Load() != nil {
+		return nil
+	}
+	mine := replyTopicPrefix + "." + r.conn.key.NKey() + "."
+	hearing, err := r.Subscribe(ctx, Hear{Topic: mine + "*"}, func(m Message) {
+		r.requests.deliver(strings.TrimPrefix(m.Topic, mine), m)
+	})
+	if err != nil {
+		return err
+	}
+	if !r.replySub.CompareAndSwap(nil, hearing) { // another Request has subscribed meanwhile
+		go hearing.Unsubscribe()
+	}
+	return nil
+}
+
+// Asked reports whether the message was sent with Room.Request, so that its sender waits for
+// Room.Reply.
+func (m Message) Asked() bool { return m.Header.Get(requestHeader) != "" }
+
+// Reply replies to a message that was sent with Request. The error is Invalid if the message is not a
+// request in this room, and otherwise that of Publish.
+func (r *Room) Reply(ctx context.Context, to Message, data []byte) error {
+	id := to.Header.Get(requestHeader)
+	if to.Room != r.id || id == "" || strings.ContainsRune(id, '.') {
+		return bus.E(bus.Invalid, "the message asks for no answer in room %s", r.id)
+	}
+	_, err := r.Send(ctx, Outgoing{Topic: replyTopicPrefix + "." + to.Sender.NKey() + "." + id, Data: data}).Wait(ctx)
+	return err
+}

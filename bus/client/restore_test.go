@@ -1,0 +1,179 @@
+package client
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// restorableRoom is a durable room d with a feed. A test can restore an older state of it.
+type restorableRoom struct {
+	*testing.T
+	sender bus.UserKey
+
+	mu         sync.Mutex
+	messages   []bus.StoredMessage
+	feed       func(seq uint64, at time.Time, text string) // sends to the subscriber; nil: nobody has subscribed
+	disconnect bool
+}
+
+func (s *restorableRoom) serve(w http.ResponseWriter, r *http.Request) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	say := func(doc any) { _ = json.NewEncoder(w).Encode(doc) }
+	switch q := r.URL.Query(); r.URL.Path {
+	case "/v1/rooms/d":
+		say(map[string]any{"room": map[string]any{"room": "d", "durable": true}})
+	case "/v1/rooms/d/messages":
+		after, _ := strconv.ParseUint(q.Get("after"), 10, 64)
+		since, _ := time.Parse(time.RFC3339Nano, q.Get("since"))
+		limit, _ := strconv.Atoi(q.Get("limit"))
+		page := []bus.StoredMessage{}
+		for _, m := range s.messages {
+			if m.Seq > after && !m.Time.Before(since) {
+				page = append(page, m)
+			}
+		}
+		if limit = min(limit, len(page)); q.Get("newest") == "true" {
+			page = page[len(page)-limit:]
+		}
+		last := uint64(0)
+		if n := len(s.messages); n > 0 {
+			last = s.messages[n-1].Seq
+		}
+		say(map[string]any{"room": "d", "messages": page[:limit], "last": last, "hidden": []uint64{}})
+	default:
+		say(map[string]any{"user": map[string]any{"rooms": []any{map[string]any{"room": "d", "role": "writer", "durable": true}}}})
+	}
+}
+
+// publish stores a message in the room, and sends it to the subscriber.
+func (s *restorableRoom) publish(text string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	at := time.Now().UTC()
+	seq := uint64(len(s.messages) + 1)
+	s.messages = append(s.messages, bus.StoredMessage{
+		Seq: seq, Time: at, Sender: s.sender, NKey: s.sender.NKey(),
+		Topic: "x", Headers: []bus.MessageHeader{}, Data: []byte(text),
+	})
+	if s.feed != nil {
+		s.feed(seq, at, text)
+	}
+}
+
+// restore keeps only the first messages. If cut is true, the subscriber loses its
+// connection.
+func (s *restorableRoom) restore(first int, cut bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.messages = slices.Clone(s.messages[:first])
+	if cut {
+		s.disconnect, s.feed = true, nil
+	}
+}
+
+// If an older state of a durable room is restored, subscribers receive the messages that are stored
+// after that, although their sequence numbers were in use before. OnMissed is called. The same holds
+// for a program that was not running meanwhile and continues at its stored cursor.
+func TestSubscriptionSurvivesRestore(t *testing.T) {
+	s := &restorableRoom{T: t, sender: newIdentity(t).Key()}
+	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.disconnect {
+			s.disconnect = false
+			return false
+		}
+		if line == "PING" {
+			say("PONG")
+		}
+		if words := strings.Fields(line); strings.HasPrefix(line, "SUB feed.d.") {
+			s.feed = func(seq uint64, at time.Time, text string) {
+				header := fmt.Sprintf("NATS/1.0\r\n%s: %d\r\n%s: %s\r\n\r\n", bus.SequenceHeader, seq, bus.TimeHeader,
+					at.Format(time.RFC3339Nano))
+				say(fmt.Sprintf("HMSG feed.d.%s.x %s %d %d\r\n%s%s", s.sender.NKey(), words[len(words)-1], len(header),
+					len(header)+len(text), header, text))
+			}
+		}
+		return true
+	})
+	f, id := newFakeNode(t, s.serve), newIdentity(t)
+	api := f.client(t, id)
+	t.Cleanup(api.Close)
+	told := make(chan error, 9)
+	conn, err := Dial(t.Context(), DialConfig{
+		URLs: []string{url}, TLS: trust, Identity: id, API: api,
+		OnMissed: func(_ bus.RoomID, why error) { told <- why },
+	})
+	requireNoError(t, err)
+	t.Cleanup(conn.Close)
+	room, err := conn.Room(t.Context(), "d")
+	requireNoError(t, err)
+	heard := make(chan Message, 99)
+	var newest Message
+	hears := func(texts ...string) {
+		t.Helper()
+		for _, want := range texts {
+			select {
+			case newest = <-heard:
+				if string(newest.Data) != want {
+					t.Fatalf("heard %q, want %q", newest.Data, want)
+				}
+			case <-time.After(20 * time.Second):
+				t.Fatalf("%q is not heard", want)
+			}
+		}
+	}
+	isTold := func() {
+		t.Helper()
+		select {
+		case why := <-told:
+			requireError(t, why, bus.Conflict, "an older state of room d was restored")
+		case <-time.After(20 * time.Second):
+			t.Fatal("nothing is told")
+		}
+	}
+	for _, text := range []string{"1", "2", "3", "4"} {
+		s.publish(text)
+	}
+	h, err := room.Subscribe(t.Context(), Hear{From: FromStart()}, func(m Message) { heard <- m })
+	requireNoError(t, err)
+	hears("1", "2", "3", "4")
+
+	s.restore(2, false)
+	s.publish("new 3")
+	s.publish("new 4")
+	hears("new 3", "new 4")
+	isTold()
+
+	s.restore(1, true) // more messages are sent than were lost, before a client is back
+	for _, text := range []string{"newer 2", "newer 3", "newer 4", "newer 5", "newer 6"} {
+		s.publish(text)
+	}
+	_ = conn.liveConn().nc.Flush()
+	hears("newer 2", "newer 3", "newer 4", "newer 5", "newer 6")
+	isTold()
+
+	h.Unsubscribe()
+	place := FromPlace(newest.Next, newest.Time)
+	s.restore(3, false)
+	s.publish("newest 4")
+	h, err = room.Subscribe(t.Context(), Hear{From: place}, func(m Message) { heard <- m })
+	requireNoError(t, err)
+	defer h.Unsubscribe()
+	s.publish("newest 5")
+	hears("newest 4", "newest 5")
+	isTold()
+	if len(heard) > 0 || len(told) > 0 {
+		t.Errorf("%d messages and %d words too many", len(heard), len(told))
+	}
+}

@@ -1,0 +1,402 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/seal"
+)
+
+// RoomStanding is the state of an encrypted room. All fields are verified, except
+// RekeyRequired, Why and Waiting, which come from the servers.
+type RoomStanding struct {
+	Room   bus.RoomID `json:"room"`
+	Epoch  uint64     `json:"epoch"` // 0: the room has no key yet
+	Roster seal.Hash  `json:"roster"`
+	Number string     `json:"number"` // the fingerprint to compare with other members; empty without an epoch
+	// when the fingerprints were compared, in this epoch or an earlier one; null: never
+	Verified *time.Time   `json:"verified"`
+	Signer   *bus.UserKey `json:"signer"`
+	Members  int          `json:"members"` // in the signed roster
+	HasKey   bool         `json:"has_key"` // this user can read and write
+	// whether this user is an owner in the list, or before the first list, has created the room
+	Owner         bool                `json:"owner"`
+	RekeyRequired bool                `json:"rekey_required"`
+	Why           []bus.RekeyReason   `json:"why"`
+	Waiting       []bus.WaitingMember `json:"waiting"`
+	Promised      int                 `json:"promised"`  // how many of Waiting get the next key because an owner has admitted them
+	Appointed     []Appointed         `json:"appointed"` // owners whom admins have appointed since the fingerprints were compared
+}
+
+// Room reads the keys of a room from the servers, verifies them, and returns the state of the room. A
+// user's first call reads the room's whole history. If ctx ends before, the next call continues.
+func (k *Keys) Room(ctx context.Context, id bus.RoomID) (RoomStanding, error) {
+	r, err := k.lockAndRefresh(ctx, id)
+	if err != nil {
+		return RoomStanding{}, err
+	}
+	defer r.unlock()
+	if err := r.checkSkipped(ctx); err != nil {
+		return RoomStanding{}, err
+	}
+	return r.status(ctx)
+}
+
+// lockAndRefresh locks a room's keys and refreshes them from the servers. On success the caller must
+// unlock.
+func (k *Keys) lockAndRefresh(ctx context.Context, id bus.RoomID) (*roomKeys, error) {
+	r := k.keysForRoom(id)
+	err := r.lock(ctx)
+	if err == nil {
+		if err = r.refresh(ctx); err != nil {
+			r.unlock()
+		}
+	}
+	return r, err
+}
+
+// keysForRoom returns the roomKeys of a room. There is only one for each room.
+func (k *Keys) keysForRoom(id bus.RoomID) *roomKeys {
+	known, ok := k.rooms.Load(id)
+	if !ok {
+		r := &roomKeys{
+			keys: k, id: id, lockCh: make(chan struct{}, 1), secrets: map[uint64]seal.Key{},
+			rateLimits: map[bus.UserKey]*tokenBucket{},
+		}
+		r.updateSnapshot()
+		known, _ = k.rooms.LoadOrStore(id, r)
+	}
+	return known.(*roomKeys)
+}
+
+// roomKeys holds the verified rosters and keys of one room. Its methods require the lock, which is
+// also held during API requests, so that no goroutine acts on a partial response.
+type roomKeys struct {
+	keys   *Keys
+	id     bus.RoomID
+	lockCh chan struct{}
+
+	chain           rosterChain
+	secrets         map[uint64]seal.Key // this user's room keys, by epoch
+	lastResponse    bus.RoomKeys        // the newest response of the servers, without epochs
+	refreshedAt     time.Time           // when the newest response came
+	refreshFailedAt time.Time           // when a refresh in currentEpoch last failed
+	rateLimits      map[bus.UserKey]*tokenBucket
+	newestSeenAt    time.Time // when the newest epoch was first seen
+	alertedEpoch    uint64    // appointments up to this epoch have raised an alert in this process
+	sender          *seal.Sender
+
+	recheckedAt    time.Time // when the last successful request of recheck began, by the real clock
+	recheckedAfter uint64    // that request fetched the epochs after this one
+
+	snapshot atomic.Pointer[knownEpochs]
+}
+
+// knownEpochs is a read-only snapshot of what decryption needs, so that readers do not block while
+// another goroutine fetches keys.
+type knownEpochs struct {
+	epochs       map[uint64]seal.Epoch // the epochs whose key this user has
+	newest       uint64
+	newestSeenAt time.Time
+}
+
+// updateSnapshot publishes a new knownEpochs. The caller holds the lock.
+func (r *roomKeys) updateSnapshot() {
+	s := &knownEpochs{epochs: map[uint64]seal.Epoch{}, newest: r.newest().Epoch, newestSeenAt: r.newestSeenAt}
+	for epoch, key := range r.secrets {
+		s.epochs[epoch] = seal.Epoch{Roster: r.chain.at(epoch), Key: key}
+	}
+	r.snapshot.Store(s)
+}
+
+func (r *roomKeys) lock(ctx context.Context) error {
+	select {
+	case r.lockCh <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return bus.E(bus.Unavailable, "the keys of room %s are still being asked for: %w", r.id, ctx.Err())
+	}
+}
+
+func (r *roomKeys) unlock() { <-r.lockCh }
+
+func (r *roomKeys) newest() *seal.Roster { return r.chain.newest() }
+
+func (r *roomKeys) status(ctx context.Context) (RoomStanding, error) {
+	s := RoomStanding{
+		Room: r.id, RekeyRequired: r.lastResponse.RekeyRequired, Why: r.lastResponse.Why,
+		Waiting: r.lastResponse.Waiting, Owner: r.lastResponse.Creator == r.keys.cfg.Identity.Key(), Appointed: []Appointed{},
+	}
+	n := r.newest()
+	if n.Epoch == 0 {
+		return s, nil
+	}
+	_, s.HasKey = r.secrets[n.Epoch]
+	s.Epoch, s.Roster, s.Number, s.Members, s.Signer = n.Epoch, n.Hash(), seal.RoomNumber(n), len(n.Members), &n.Signer
+	promised, err := r.preAdmitted(ctx)
+	if err != nil {
+		return s, err
+	}
+	s.Owner, s.Promised = n.IsOwner(r.keys.cfg.Identity.Key()), len(promised)
+	err = r.keys.updateTrust(func(t *Trust) {
+		known := t.Rooms[r.id]
+		s.Verified, s.Appointed = known.Verified, appointmentsAfter(r.chain, known.Appointed)
+	})
+	return s, err
+}
+
+// preAdmitted returns the waiting members whom an owner has admitted in advance.
+func (r *roomKeys) preAdmitted(ctx context.Context) (out []Admission, err error) {
+	taken := map[bus.UserKey]bool{} // departed members who already have a successor
+	for _, w := range r.lastResponse.Waiting {
+		admission, err := seal.ParseAdmission(w.Admission)
+		if err != nil || !w.Key {
+			continue
+		}
+		if err := r.extendChainTo(ctx, admission.Epoch); err != nil {
+			return nil, err
+		}
+		if !admission.Good(r.id, w.User, r.chain, r.keys.cfg.Now()) {
+			if taken[admission.Owner] || !r.isSuccessor(admission, w.User) {
+				continue
+			}
+			taken[admission.Owner] = true
+		}
+		out = append(out, Admission{w.User, lowerRole(admission.Role, w.Role)})
+	}
+	return out, nil
+}
+
+// lowerRole returns the role with fewer rights.
+func lowerRole(a, b bus.RoomRole) bus.RoomRole {
+	if b.Rank() < a.Rank() {
+		return b
+	}
+	return a
+}
+
+// refresh reads new epochs, and the newest known one again: this user's key of it may
+// have arrived. After the restore of a backup, the room may have another epoch with the
+// same number. Nobody could read what is sent under the old one.
+func (r *roomKeys) refresh(ctx context.Context) error {
+	return r.refreshAfter(ctx, max(r.newest().Epoch, 1)-1)
+}
+
+// errTrustChanged means that another process of this user has stored a different epoch in the trust
+// store since the request was sent.
+var errTrustChanged = errors.New("another program knows more")
+
+// refreshAfter fetches and verifies the epochs after the given one. If one is invalid, it changes
+// nothing and returns the reason.
+//
+// A new process starts at the epoch in the trust store, not at epoch 1. If the store does not know the
+// room, the first roster has to be trusted on first use anyway, so a long history is skipped as far as
+// the servers suggest. checkSkipped verifies it later.
+func (r *roomKeys) refreshAfter(ctx context.Context, after uint64) error {
+	for {
+		// Check the response against the trust store as it was before the request: the response cannot
+		// contain an epoch that another process of this user creates meanwhile.
+		var known TrustedRoom
+		if err := r.keys.updateTrust(func(t *Trust) { known = t.Rooms[r.id] }); err != nil {
+			return err
+		}
+		if len(r.chain) == 0 {
+			after = max(known.startEpoch(), 1) - 1
+		}
+		if err := r.readAfter(ctx, after, known); !errors.Is(err, errTrustChanged) {
+			return err
+		}
+	}
+}
+
+func (r *roomKeys) readAfter(ctx context.Context, after uint64, known TrustedRoom) (err error) {
+	now := r.keys.cfg.Now()
+	chain, envelopes := slices.Clone(r.chain), map[uint64][]byte{}
+	var page bus.RoomKeys
+	for page, err = range r.epochPages(ctx, bus.UserKey{}, after) {
+		if err != nil {
+			return err
+		}
+		if len(chain) == 0 && known.Epoch == 0 && after == 0 && page.Next > 0 && page.Begin > page.Next {
+			return r.readAfter(ctx, page.Begin-1, known)
+		}
+		for _, e := range page.Epochs {
+			if chain, err = r.verifyAndAppend(chain, page.Creator, e, after); err != nil {
+				return r.alertOn(err)
+			}
+			envelopes[e.Epoch] = e.Envelope
+		}
+	}
+	if err := r.pinChain(chain, page.Epoch, known, now); err != nil {
+		if errors.Is(err, errTrustChanged) {
+			return err
+		}
+		return r.alertOn(err)
+	}
+	if chain.newest().Epoch > r.newest().Epoch {
+		r.newestSeenAt = now
+	}
+	page.Epochs = nil
+	r.chain, r.lastResponse, r.refreshedAt = chain, page, now
+	if err := r.alertAppointments(ctx); err != nil {
+		return err
+	}
+	maps.Copy(r.secrets, r.openEnvelopes(envelopes, bus.UserKey{}, r.keys.privateKey))
+	r.updateSnapshot()
+	return nil
+}
+
+// epochPages yields the epochs after the given one as the servers have them, with this user's
+// keys, or those of an identity that they had before.
+func (r *roomKeys) epochPages(ctx context.Context, former bus.UserKey, after uint64) iter.Seq2[bus.RoomKeys, error] {
+	return func(yield func(bus.RoomKeys, error) bool) {
+		for {
+			page, err := r.keys.cfg.API.FormerRoomKeys(ctx, r.id, former, after)
+			if !yield(page, err) || err != nil || page.Next <= after || len(page.Epochs) == 0 {
+				// the last page, or pages that never end
+				return
+			}
+			after = page.Next
+		}
+	}
+}
+
+// alertOn raises an alert for err and returns it. Errors about the user's local files raise none.
+func (r *roomKeys) alertOn(err error) error {
+	if bus.CodeOf(err) != bus.Invalid {
+		r.keys.raiseAlert(r.id, bus.UserKey{}, err)
+	}
+	return err
+}
+
+// parseRoster reads a roster that the servers return.
+func (r *roomKeys) parseRoster(e bus.RoomEpoch) (*seal.Roster, error) {
+	roster, err := seal.ParseRoster(e.Roster)
+	if bus.CodeOf(err) == bus.Conflict { // of a newer release
+		return nil, err
+	}
+	if err != nil {
+		return nil, bus.E(bus.Forbidden, "the servers show a roster of room %s that is none: %w", r.id, err)
+	}
+	if roster.Epoch != e.Epoch {
+		return nil, bus.E(bus.Forbidden, "the servers show the roster of epoch %d of room %s as that of epoch %d",
+			roster.Epoch, r.id, e.Epoch)
+	}
+	return roster, nil
+}
+
+// verifyAndAppend verifies the next roster and appends it to the chain. If the chain is empty and
+// starts after epoch 1, the first roster is either verified by pinChain against the trust store, or
+// trusted on first use.
+func (r *roomKeys) verifyAndAppend(chain rosterChain, creator bus.UserKey, e bus.RoomEpoch, after uint64) (rosterChain, error) {
+	roster, err := r.parseRoster(e)
+	if err != nil {
+		return nil, err
+	}
+	if same := chain.at(e.Epoch); same != nil {
+		if roster.Room != r.id || roster.Hash() != same.Hash() {
+			return nil, r.errRosterChanged(e.Epoch)
+		}
+		return chain, nil
+	}
+	if len(chain) == 0 && after > 0 && e.Epoch == after+1 && roster.Room == r.id {
+		return append(chain, roster), nil
+	}
+	var before *seal.Roster
+	if len(chain) > 0 {
+		before = chain.newest()
+	}
+	var admins map[bus.UserKey]TrustedAdmin
+	if roster.Appointed != nil {
+		if err := r.keys.updateTrust(func(t *Trust) { admins = t.Admins }); err != nil {
+			return nil, err
+		}
+	}
+	trusted := func(k bus.UserKey) bool { _, ok := admins[k]; return ok }
+	if err := roster.Follows(before, r.id, creator, trusted); err != nil {
+		return nil, err
+	}
+	return append(chain, roster), nil
+}
+
+func (r *roomKeys) errRosterChanged(epoch uint64) error {
+	return bus.E(bus.Forbidden, "the servers show another roster of room %s, epoch %d, than before", r.id, epoch).
+		WithHint(restoreHint, r.id)
+}
+
+// restoreHint is the hint for errors in which the servers return an older state than the client has
+// seen.
+const restoreHint = "if a backup was restored: unibusctl room verify %s --accept, then restart your programs"
+
+// pinChain checks the chain, and the epoch count that the servers report, against the trust store, and
+// saves the new state there. The error is errTrustChanged if the stored state no longer equals known.
+func (r *roomKeys) pinChain(chain rosterChain, epochs uint64, known TrustedRoom, now time.Time) error {
+	return r.keys.cfg.Trust.Update(func(t *Trust) error {
+		was := t.Rooms[r.id]
+		newest, same := chain.newest(), chain.at(known.Epoch)
+		switch {
+		case was.Epoch != known.Epoch || was.Roster != known.Roster:
+			return errTrustChanged
+		case epochs < was.Epoch:
+			return bus.E(bus.Forbidden,
+				"the servers show epoch %d of room %s; there was an epoch %d: they show an old state", epochs, r.id, was.Epoch).
+				WithHint(restoreHint, r.id)
+		case newest.Epoch != epochs:
+			return bus.E(bus.Forbidden,
+				"the servers say that room %s has %d epochs, and there are %d: they show an old state, or none", r.id, epochs, newest.Epoch).WithHint(restoreHint, r.id)
+		case was.Epoch > 0 && (same == nil || same.Hash() != was.Roster):
+			return bus.E(bus.Forbidden,
+				"the servers show another epoch %d of room %s than before: the room's history was changed", was.Epoch, r.id).
+				WithHint(restoreHint, r.id)
+		case newest.Epoch == 0:
+			return nil
+		}
+		next := was
+		if was.Epoch != newest.Epoch {
+			next.Epoch, next.Roster, next.Seen = newest.Epoch, newest.Hash(), now.UTC().Truncate(time.Second)
+		}
+		next.Appointed = max(was.Appointed, newest.Epoch)
+		if untold := appointmentsAfter(chain, was.Appointed); len(untold) > 0 {
+			next.Appointed = untold[0].Epoch - 1
+		}
+		if first := chain[0]; was.Epoch == 0 && first.Epoch > 1 {
+			next.Skipped = Skipped{first.Epoch, first.Hash()}
+		}
+		t.Rooms[r.id] = next
+		return nil
+	})
+}
+
+// openEnvelopes decrypts the epoch keys that this user does not have yet. The envelopes are sealed for
+// the user's current identity, or for a former one.
+func (r *roomKeys) openEnvelopes(
+	envelopes map[uint64][]byte, of bus.UserKey, private func(n uint64) (*seal.PrivateKey, error),
+) map[uint64]seal.Key {
+	found := map[uint64]seal.Key{}
+	for _, epoch := range slices.Sorted(maps.Keys(envelopes)) {
+		if _, has := r.secrets[epoch]; has || envelopes[epoch] == nil || r.chain.at(epoch) == nil {
+			continue
+		}
+		var key seal.Key
+		var p *seal.PrivateKey
+		n, err := seal.EnvelopeN(envelopes[epoch])
+		if err == nil {
+			p, err = private(n)
+		}
+		if err == nil {
+			key, err = seal.OpenEnvelope(envelopes[epoch], p, r.chain.at(epoch), r.newest())
+		}
+		if err != nil {
+			r.keys.raiseAlert(r.id, of, err) // continue without this key
+			continue
+		}
+		found[epoch] = key
+	}
+	return found
+}

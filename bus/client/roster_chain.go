@@ -1,0 +1,139 @@
+package client
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/seal"
+)
+
+// rosterChain holds consecutive verified rosters of a room, up to the newest. It need not start at
+// epoch 1: a room can have thousands of epochs, and a sender needs only the last one.
+type rosterChain []*seal.Roster
+
+// newest returns the newest roster. Before the first key it has epoch 0 and no members.
+func (c rosterChain) newest() *seal.Roster {
+	if len(c) == 0 {
+		return &seal.Roster{}
+	}
+	return c[len(c)-1]
+}
+
+// at returns the roster of an epoch, or nil.
+func (c rosterChain) at(epoch uint64) *seal.Roster {
+	if len(c) == 0 || epoch < c[0].Epoch || epoch > c.newest().Epoch {
+		return nil
+	}
+	return c[epoch-c[0].Epoch]
+}
+
+// minRosterPage is the minimum number of epochs that extendChainTo fetches, so that reading a room's
+// history backwards does not cost one request per epoch.
+const minRosterPage = 32
+
+// extendChainTo extends the chain back to an epoch, if it starts later. Each roster contains the hash
+// of its predecessor, so the servers cannot substitute older rosters. The caller holds the room's
+// lock.
+func (r *roomKeys) extendChainTo(ctx context.Context, epoch uint64) error {
+	if len(r.chain) == 0 || epoch == 0 || epoch >= r.chain[0].Epoch {
+		return nil
+	}
+	older, envelopes, err := r.fetchOlderRosters(ctx, epoch, r.chain[0].Epoch, r.chain[0].Previous)
+	if err != nil {
+		return err
+	}
+	r.chain = append(older, r.chain...)
+	maps.Copy(r.secrets, r.openEnvelopes(envelopes, bus.UserKey{}, r.keys.privateKey))
+	r.updateSnapshot()
+	return nil
+}
+
+// fetchOlderRosters fetches the rosters before epoch end, back to epoch first or further, with this
+// user's key envelopes. The last roster must have the given hash.
+func (r *roomKeys) fetchOlderRosters(
+	ctx context.Context, first, end uint64, hash seal.Hash,
+) (older rosterChain, envelopes map[uint64][]byte, err error) {
+	if end > minRosterPage {
+		first = min(first, end-minRosterPage)
+	} else {
+		first = 1
+	}
+	envelopes = map[uint64][]byte{}
+	for page, err := range r.epochPages(ctx, bus.UserKey{}, first-1) {
+		if err != nil {
+			return nil, nil, err
+		}
+		for _, e := range page.Epochs {
+			roster, err := r.parseRoster(e)
+			if err != nil {
+				return nil, nil, r.alertOn(err)
+			}
+			if e.Epoch < end {
+				older, envelopes[e.Epoch] = append(older, roster), e.Envelope
+			}
+		}
+		if older.newest().Epoch+1 >= end {
+			break
+		}
+	}
+	for _, roster := range slices.Backward(older) {
+		if roster.Room != r.id || roster.Epoch+1 != end || roster.Hash() != hash {
+			return nil, nil, r.alertOn(r.errRosterChanged(roster.Epoch))
+		}
+		end, hash = roster.Epoch, roster.Previous
+	}
+	if end != first {
+		return nil, nil, r.alertOn(bus.E(bus.Forbidden, "the servers do not show epoch %d of room %s any more", first, r.id).
+			WithHint(restoreHint, r.id))
+	}
+	return older, envelopes, nil
+}
+
+// checkSkipped verifies the roster history that the client skipped on first use, so that the room's
+// fingerprint covers all of it. The servers have claimed that it contains no appointment. It works
+// backwards page by page and saves its progress, because years of a large room fit neither into memory
+// nor into one request's timeout. The caller holds the room's lock.
+func (r *roomKeys) checkSkipped(ctx context.Context) error {
+	for {
+		var at Skipped
+		if err := r.keys.updateTrust(func(t *Trust) { at = t.Rooms[r.id].Skipped }); err != nil || at.Epoch == 0 {
+			return err
+		}
+		older, _, err := r.fetchOlderRosters(ctx, at.Epoch, at.Epoch+1, at.Roster)
+		if bus.CodeOf(err) == bus.Unavailable {
+			return bus.E(bus.Unavailable, "%d epochs of the history of room %s are still to be verified: %w", at.Epoch,
+				r.id, err).WithHint("the same command goes on")
+		}
+		if err != nil {
+			return err
+		}
+		var before *seal.Roster
+		for _, roster := range older {
+			if roster.Appointed != nil {
+				return r.alertOn(bus.E(bus.Forbidden,
+					"the servers have hidden that admin %s appointed %s as an owner of room %s", roster.Appointed.Admin.NKey(), roster.Signer.NKey(), r.id).
+					WithHint("find out who controls the servers; unibusctl room members %s shows who is in the room", r.id))
+			}
+			if before != nil || roster.Epoch == 1 { // otherwise the next page verifies this roster
+				if err := roster.Follows(before, r.id, r.lastResponse.Creator, nil); err != nil {
+					return r.alertOn(err)
+				}
+			}
+			before = roster
+		}
+		var next Skipped
+		if older[0].Epoch > 1 {
+			next = Skipped{older[0].Epoch, older[0].Hash()}
+		}
+		if err := r.keys.updateTrust(func(t *Trust) {
+			if room := t.Rooms[r.id]; room.Skipped == at {
+				room.Skipped = next
+				t.Rooms[r.id] = room
+			}
+		}); err != nil {
+			return err
+		}
+	}
+}

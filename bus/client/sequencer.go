@@ -1,0 +1,384 @@
+package client
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// sequencer puts the messages of a durable room in order. Only one goroutine uses it.
+type sequencer struct {
+	sub               *Hearing
+	ctx               context.Context
+	order             *reorderer
+	nextSeq           uint64             // the sequence number to deliver next
+	highestSeq        uint64             // the highest sequence number that is known to exist
+	pending           map[uint64]Message // received messages that wait for earlier ones
+	lastStoredAt      time.Time          // storage time of the newest message before nextSeq
+	restoreChecksLeft int                // how many more times to check whether the room was restored
+	stats             HearingStats
+	handlerTime       time.Duration // time spent in the handler
+
+	// These are nextSeq and lastStoredAt from when a restore was first suspected. Messages delivered
+	// since then may belong to the restored room, and must not mask earlier ones.
+	suspectedSeq      uint64
+	suspectedStoredAt time.Time
+}
+
+// suspectRestore schedules that many checks for whether the room was restored from a backup.
+func (a *sequencer) suspectRestore(checks int) {
+	if a.restoreChecksLeft == 0 {
+		a.suspectedSeq, a.suspectedStoredAt = a.nextSeq, a.lastStoredAt
+	}
+	a.restoreChecksLeft = max(a.restoreChecksLeft, checks)
+}
+
+// now returns a clock that stops while the handler works. Otherwise a message that
+// waits for an earlier one of its sender would give up because the handler is slow.
+func (a *sequencer) now() time.Time { return time.Now().Add(-a.handlerTime) }
+
+// newSequencer determines the start position, and reads the messages just before it.
+func (h *Hearing) newSequencer(ctx, run context.Context) (*sequencer, error) {
+	a := &sequencer{sub: h, ctx: run, pending: map[uint64]Message{}}
+	a.order = newReorderer(func(m Message) {
+		m.Next = min(a.order.held.lowest(a.nextSeq), m.Seq+1) // FromPlace needs the time of the message before Message.Next
+		began := time.Now()
+		h.dispatch(run, m)
+		a.handlerTime += time.Since(began)
+	}, &a.stats)
+	api, room, from := h.room.conn.cfg.API, h.room.id, h.opts.From
+	if from.kind == fromTime {
+		seq, _, err := h.room.Place(ctx, from)
+		if err != nil {
+			return nil, err
+		}
+		from = FromSequence(seq)
+	}
+	switch from.kind {
+	case fromStart:
+		a.nextSeq = 1
+		page, err := api.fetchMessages(ctx, room, MessageQuery{Limit: 1})
+		if err != nil {
+			return nil, err
+		}
+		if len(page.Messages) > 0 {
+			a.nextSeq = page.Messages[0].Seq // earlier messages are no longer stored
+			if len(page.Lost) > 0 {
+				a.nextSeq = max(1, min(a.nextSeq, page.Lost[0].First))
+			}
+		}
+	case fromSequence:
+		before := func() ([]bus.StoredMessage, error) {
+			page, _, err := api.Messages(ctx, room,
+				MessageQuery{After: from.seq - 1 - min(from.seq-1, lookBackMessages), Limit: lookBackMessages})
+			return page, err
+		}
+		page, err := before()
+		a.nextSeq, a.lastStoredAt = from.seq, from.at
+		// If the cursor's last message still exists, nothing was restored. Timestamps alone do not
+		// prove a restore, because the clocks of two leaders differ.
+		if err == nil && !from.at.IsZero() &&
+			!slices.ContainsFunc(page, func(m bus.StoredMessage) bool { return m.Time.Equal(from.at) }) {
+			a.suspectRestore(1)
+			if _, err = a.checkRestored(ctx); err == nil && a.nextSeq != from.seq {
+				from.seq = a.nextSeq
+				page, err = before()
+			}
+		}
+		if err == nil && from.at.IsZero() && (len(page) == 0 || page[len(page)-1].Seq < from.seq-1) {
+			err = h.room.checkSeqReached(ctx, from.seq-1)
+		}
+		if err != nil {
+			return nil, err
+		}
+		a.nextSeq = from.seq
+		a.recordEarlier(page)
+	default:
+		page, last, err := api.Messages(ctx, room, MessageQuery{Newest: true, Limit: lookBackMessages})
+		if err != nil {
+			return nil, err
+		}
+		a.nextSeq = last + 1
+		a.recordEarlier(page)
+	}
+	a.highestSeq = a.nextSeq - 1
+	if a.lastStoredAt.IsZero() && from.kind != fromStart {
+		a.lastStoredAt = time.Now()
+	}
+	return a, nil
+}
+
+// checkRestored checks whether the room was restored from a backup. In that case a message that is
+// newer than all delivered ones has a sequence number below nextSeq, and delivery continues with that
+// message.
+func (a *sequencer) checkRestored(ctx context.Context) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+	defer cancel()
+	room := a.sub.room
+	page, _, err := room.conn.cfg.API.Messages(ctx, room.id, MessageQuery{Since: a.suspectedStoredAt.Add(1), Limit: 1})
+	if err != nil {
+		return false, err
+	}
+	if len(page) == 0 || page[0].Seq >= a.suspectedSeq {
+		a.restoreChecksLeft = max(0, a.restoreChecksLeft-1)
+		return false, nil
+	}
+	room.conn.reportMissed(room.id, bus.E(bus.Conflict,
+		"an older state of room %s was restored: newer messages are lost, and the next one has number %d again", room.id, page[0].Seq))
+	a.nextSeq, a.highestSeq, a.restoreChecksLeft = page[0].Seq, page[0].Seq, 0
+	for seq := range a.pending {
+		a.dropPending(seq)
+	}
+	return true, nil
+}
+
+func (a *sequencer) recordEarlier(page []bus.StoredMessage) {
+	for _, s := range page {
+		if s.Seq < a.nextSeq {
+			a.order.recordEarlier(messageFromStored(a.sub.room.id, s))
+			a.recordStoredAt(s.Time)
+		}
+	}
+}
+
+// deliveryLoop delivers the messages of the feed, and reads those from the API that the feed
+// has left out.
+func (h *Hearing) deliveryLoop(ctx context.Context, a *sequencer) {
+	var retry <-chan time.Time // when to try again after a failure
+	failures, suspectedGap := 0, uint64(0)
+	fetchAll := h.opts.From.kind != fromNow // read at once, because earlier messages may exist
+	connects := h.room.conn.state().connects
+	last, ending := h.drainRequested, false
+	for {
+		state := h.room.conn.state()
+		if state.connects > connects { // messages of the outage may be the newest, so no later one would reveal the gap
+			connects, fetchAll = state.connects, true
+			a.suspectRestore(1)
+		}
+		a.processBuffered()
+		if (fetchAll || a.hasMissing() || a.restoreChecksLeft > 0) && retry == nil {
+			complete, err := a.fetchMissing(fetchAll, &suspectedGap)
+			switch {
+			case ctx.Err() != nil:
+				return
+			case ending && err != nil && bus.CodeOf(err) != bus.Unavailable: // the user may not read the remaining messages
+				fetchAll, a.highestSeq = false, a.nextSeq-1
+			case err == nil && !complete && len(a.pending) == 0 && failures > maxTipFetchFailures:
+				a.highestSeq, fetchAll, failures = a.nextSeq-1, false, 0
+			case err != nil || !complete:
+				failures++
+				maxRounds := 4
+				if err != nil && bus.CodeOf(err) != bus.Unavailable {
+					// perhaps the user is no longer a member; the audit log records each refused read
+					maxRounds = 10
+				}
+				retry = time.After(backoff(min(failures, maxRounds)))
+			default:
+				fetchAll, failures = false, 0
+				if a.restoreChecksLeft > 0 {
+					retry = time.After(backoff(maxRestoreChecks - a.restoreChecksLeft))
+				}
+			}
+		}
+		held := a.expireHeld()
+		stats := a.stats
+		h.sequencerStats.Store(&stats)
+		if ending && !fetchAll && held == nil && !a.hasMissing() {
+			close(h.drained)
+			return
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-last:
+			last, ending, fetchAll, retry = nil, true, true, nil
+		case <-h.feed.ready:
+		case <-state.changed:
+		case <-retry:
+			retry = nil
+		case <-time.After(gapCheckInterval/2 + rand.N(gapCheckInterval)):
+			fetchAll = true
+		case <-held:
+		}
+	}
+}
+
+// hasMissing reports whether a known message has not arrived.
+func (a *sequencer) hasMissing() bool { return a.highestSeq >= a.nextSeq || len(a.pending) > 0 }
+
+// processBuffered processes everything that has arrived. It runs before each read from the API,
+// because a tip can be faster than its message, and because messages arrive during a
+// read. Otherwise a subscription to a busy room would read every message from the API.
+func (a *sequencer) processBuffered() {
+	waiting, known := a.sub.feed.takeAll()
+	for _, m := range waiting {
+		a.processMessage(m)
+	}
+	a.highestSeq = max(a.highestSeq, known)
+}
+
+// processMessage processes a message of the feed.
+func (a *sequencer) processMessage(m Message) {
+	switch {
+	case m.Seq < a.nextSeq:
+		a.sub.feed.release(m)
+		a.stats.Duplicates++
+		if m.Time.After(a.lastStoredAt) {
+			a.suspectRestore(maxRestoreChecks)
+		}
+	case m.Seq == a.nextSeq && a.restoreChecksLeft == maxRestoreChecks:
+		// earlier messages probably exist: wait for the first restore check
+		a.dropPending(m.Seq)
+		a.pending[m.Seq] = m
+	case m.Seq == a.nextSeq:
+		a.sub.feed.release(m)
+		a.deliver(m)
+		a.deliverPending()
+	default:
+		a.dropPending(m.Seq)
+		a.pending[m.Seq] = m
+		a.highestSeq = max(a.highestSeq, m.Seq)
+	}
+}
+
+// dropPending removes a buffered message that waits for earlier ones.
+func (a *sequencer) dropPending(seq uint64) {
+	if m, ok := a.pending[seq]; ok {
+		delete(a.pending, seq)
+		a.sub.feed.release(m)
+	}
+}
+
+func (a *sequencer) deliverPending() {
+	for {
+		m, ok := a.pending[a.nextSeq]
+		if !ok {
+			return
+		}
+		a.dropPending(a.nextSeq)
+		a.deliver(m)
+	}
+}
+
+// recordStoredAt records the storage time of a message before nextSeq.
+func (a *sequencer) recordStoredAt(at time.Time) {
+	if at.After(a.lastStoredAt) {
+		a.lastStoredAt = at
+	}
+}
+
+func (a *sequencer) deliver(m Message) {
+	a.nextSeq = m.Seq + 1
+	a.recordStoredAt(m.Time)
+	a.order.add(m, a.now())
+}
+
+// expireHeld delivers messages that have waited long enough for earlier ones of their
+// sender. The channel receives when the next one is due.
+func (a *sequencer) expireHeld() <-chan time.Time {
+	if at := a.order.expire(a.now()); !at.IsZero() {
+		return time.After(at.Sub(a.now()))
+	}
+	return nil
+}
+
+// fetchMissing fetches missing messages from the API. If all is true it reads up to the newest
+// message, otherwise until no known message is missing. suspectedGap is a sequence number that one
+// node has omitted. Another node may have that message, so it counts as lost only the second time.
+func (a *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool, err error) {
+	for {
+		ctx, cancel := context.WithTimeout(a.ctx, fetchTimeout)
+		page, err := a.sub.room.conn.cfg.API.fetchMessages(ctx, a.sub.room.id,
+			MessageQuery{After: a.nextSeq - 1, Limit: fetchPageSize})
+		cancel()
+		if len(page.Messages) > 0 && a.nextSeq > 1 { // the feed missed these messages, so it may have missed a restore too
+			a.suspectRestore(1)
+		}
+		if err == nil && a.restoreChecksLeft > 0 {
+			// check this before accepting messages, because others may have to come before them
+			var restored bool
+			if restored, err = a.checkRestored(a.ctx); restored {
+				continue
+			}
+		}
+		if err != nil {
+			return false, err
+		}
+		before := a.nextSeq
+		if n := len(page.Messages); n > 0 {
+			a.sub.backlog.observe(page.Messages[n-1].Time)
+		}
+		for _, s := range page.Messages {
+			if a.skipDeleted(&page.Hidden); s.Seq < a.nextSeq {
+				continue
+			}
+			if s.Seq > a.nextSeq {
+				if *suspectedGap != a.nextSeq {
+					*suspectedGap = a.nextSeq
+					return false, nil
+				}
+				for a.nextSeq < s.Seq {
+					last := s.Seq - 1
+					if len(page.Hidden) > 0 {
+						last = min(last, page.Hidden[0]-1)
+					}
+					for _, g := range page.splitGaps(a.sub.room.id, a.nextSeq, last) {
+						a.skipGap(g)
+					}
+					a.nextSeq = last + 1
+					a.skipDeleted(&page.Hidden)
+				}
+				if s.Seq < a.nextSeq { // skipDeleted has delivered it from the feed
+					continue
+				}
+			}
+			a.dropPending(s.Seq)
+			a.stats.Fetched++
+			a.deliver(messageFromStored(a.sub.room.id, s))
+			if a.ctx.Err() != nil {
+				return false, a.ctx.Err()
+			}
+		}
+		if a.skipDeleted(&page.Hidden); a.nextSeq == before && len(page.Messages) == 0 {
+			return !a.hasMissing(), nil
+		}
+		a.processBuffered()
+		a.expireHeld()
+		if !all && !a.hasMissing() {
+			return true, nil
+		}
+	}
+}
+
+// skipDeleted delivers the pending messages that are next in sequence, and skips deleted ones. hidden
+// is the sorted list of deleted sequence numbers. A deleted message is not a loss, and is not
+// delivered even if it arrived before its deletion.
+func (a *sequencer) skipDeleted(hidden *[]uint64) {
+	for ; len(*hidden) > 0; *hidden = (*hidden)[1:] {
+		a.dropPending((*hidden)[0])
+		if a.deliverPending(); (*hidden)[0] > a.nextSeq {
+			return
+		}
+		if (*hidden)[0] == a.nextSeq {
+			a.nextSeq++
+			a.stats.Hidden++
+			if a.sub.decryptor != nil {
+				a.sub.runInOrder(a.ctx, func() { a.sub.decryptor.deleted++ })
+			}
+		}
+	}
+	a.deliverPending()
+}
+
+func (a *sequencer) skipGap(g Gap) {
+	a.stats.Lost += g.Last - g.First + 1
+	for seq := range a.pending {
+		if seq <= g.Last {
+			a.dropPending(seq)
+		}
+	}
+	a.sub.reportGap(a.ctx, g)
+}

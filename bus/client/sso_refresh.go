@@ -1,0 +1,222 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"net/url"
+	"os"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// This file refreshes the access of a single sign-on user in the background: the OIDC provider
+// exchanges the profile's refresh token for a new ID token, and the nodes extend the user's access for
+// that token.
+
+// SignInFile is the name of the file in a profile that has the refresh token.
+const SignInFile = "sign-in.json"
+
+// SignedIn is the content of SignInFile. Several processes share the file, under a lock.
+type SignedIn struct {
+	V    int         `json:"v"`
+	User bus.UserKey `json:"user"`
+	Provider
+	Refresh string    `json:"refresh_token"`  // empty: a person must sign in again
+	Next    time.Time `json:"next"`           // when to refresh access
+	Ends    time.Time `json:"ends"`           // when access expires unless it is refreshed
+	Done    time.Time `json:"done"`           // time of the last successful refresh
+	Tried   time.Time `json:"tried,omitzero"` // time of the last failed refresh since then; Why is its error
+	Why     string    `json:"why,omitempty"`
+}
+
+// The bounds of the retry delay, and the interval at which the clock is checked, because the machine
+// may have been asleep.
+const (
+	maxRefreshDelay, minRefreshDelay = 10 * time.Minute, time.Second
+	refreshPollInterval              = 10 * time.Second
+)
+
+// Prolonged records that access now lasts until the given time. The next refresh is due after a third
+// of that period, so that access survives a provider outage of more than half of it.
+func (s *SignedIn) Prolonged(now, until time.Time) {
+	s.Done, s.Ends, s.Tried, s.Why = now, until, time.Time{}, ""
+	s.Next = now.Add(max(minRefreshDelay, until.Sub(now)/3))
+}
+
+// nextAttempt returns when the next attempt may begin.
+func (s *SignedIn) nextAttempt() time.Time {
+	if s.Tried.IsZero() {
+		return s.Next
+	}
+	return s.Tried.Add(min(maxRefreshDelay, max(minRefreshDelay, s.Ends.Sub(s.Tried).Abs()/10)))
+}
+
+// Save writes the file, which only its owner can read.
+func (s *SignedIn) Save(file string) error {
+	data, err := json.MarshalIndent(s, "", "  ")
+	if err == nil {
+		err = replaceFile(file, append(data, '\n'))
+	}
+	if err != nil {
+		return bus.E(bus.Invalid, "%s cannot be written: %w", file, err)
+	}
+	return nil
+}
+
+// ReadSignIn reads the file. The error is os.ErrNotExist if nobody has signed in with this
+// profile.
+func ReadSignIn(file string) (s SignedIn, err error) {
+	data, err := os.ReadFile(file)
+	if err == nil {
+		err = json.Unmarshal(data, &s)
+	}
+	return s, err
+}
+
+// EndsSoon reports whether the user should sign in again: access is in its last quarter, and cannot be
+// refreshed automatically.
+func (s SignedIn) EndsSoon(now time.Time) bool {
+	left := s.Ends.Sub(now)
+	return left > 0 && left < s.Ends.Sub(s.Done)/4 && (s.Refresh == "" || s.Why != "")
+}
+
+// ssoRefresher refreshes the access of one identity. A nil renewal does nothing.
+type ssoRefresher struct {
+	file      string
+	cluster   *cluster
+	refreshMu sync.Mutex
+	mu        sync.Mutex
+	nextCheck time.Time // when the file must be read again
+}
+
+// newSSORefresher returns nil if the profile has no such file.
+func newSSORefresher(file string, to *cluster) *ssoRefresher {
+	if file == "" {
+		return nil
+	}
+	if _, err := os.Stat(file); err != nil {
+		return nil
+	}
+	return &ssoRefresher{file: file, cluster: to}
+}
+
+// refreshIfDue refreshes the user's access if a refresh is due. It ignores errors, because access
+// stays valid until it expires. It does not wait for a refresh in another goroutine.
+func (r *ssoRefresher) refreshIfDue(ctx context.Context) {
+	if r == nil {
+		return
+	}
+	r.mu.Lock()
+	due := !r.cluster.now().Before(r.nextCheck)
+	r.mu.Unlock()
+	if due && r.refreshMu.TryLock() {
+		defer r.refreshMu.Unlock()
+		_, _ = r.refresh(ctx, time.Time{})
+	}
+}
+
+// refreshAfterRejection refreshes access after a request that started at began was rejected. It
+// reports whether access was refreshed, by this process or another.
+func (r *ssoRefresher) refreshAfterRejection(ctx context.Context, began time.Time) bool {
+	if r == nil {
+		return false
+	}
+	r.refreshMu.Lock()
+	defer r.refreshMu.Unlock()
+	done, _ := r.refresh(ctx, began)
+	return done
+}
+
+// refreshLoop refreshes access until ctx ends.
+func (r *ssoRefresher) refreshLoop(ctx context.Context) {
+	for r != nil && ctx.Err() == nil {
+		r.refreshIfDue(ctx)
+		r.mu.Lock()
+		wait := r.nextCheck.Sub(r.cluster.now())
+		r.mu.Unlock()
+		sleep(ctx, min(refreshPollInterval, max(minRefreshDelay/4, wait)))
+	}
+}
+
+// refresh refreshes access under the file lock. refused is the start time of a rejected request, or
+// zero.
+func (r *ssoRefresher) refresh(ctx context.Context, refused time.Time) (done bool, err error) {
+	unlock, err := lockFile(r.file + ".lock")
+	if err != nil { // without the lock two programs could use one refresh token, and end both sign-ins
+		return false, err
+	}
+	defer unlock()
+	s, err := ReadSignIn(r.file)
+	now := r.cluster.now()
+	defer func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.nextCheck = s.nextAttempt(); s.Refresh == "" || s.User != r.cluster.identity.Key() {
+			r.nextCheck = now.Add(refreshPollInterval) // until somebody signs in again
+		}
+	}()
+	switch {
+	case err != nil || s.Refresh == "" || s.User != r.cluster.identity.Key():
+		return false, err
+	case !refused.IsZero() && s.Done.After(refused):
+		return true, nil
+	case refused.IsZero() && now.Before(s.nextAttempt()), !refused.IsZero() && now.Sub(s.Tried) < minRefreshDelay:
+		return false, nil
+	}
+	// the provider may accept a refresh token once: its response must not be lost
+	err = r.exchangeToken(context.WithoutCancel(ctx), &s)
+	if err != nil {
+		s.Tried, s.Why = r.cluster.now(), err.Error()
+		r.cluster.log.Warn("access is not prolonged", "ends", s.Ends, "err", err)
+	}
+	return err == nil, errors.Join(err, s.Save(r.file))
+}
+
+// refresh gets a new token and sends it to a node. A provider may accept each refresh token once, so
+// the new one is saved before anything else can fail.
+func (r *ssoRefresher) exchangeToken(ctx context.Context, s *SignedIn) error {
+	t, err := s.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {s.Refresh}})
+	if bus.CodeOf(err) == bus.Unauthenticated {
+		s.Refresh = ""
+	}
+	if err != nil {
+		return err
+	}
+	if t.Refresh != "" && t.Refresh != s.Refresh {
+		s.Refresh = t.Refresh
+		if err := s.Save(r.file); err != nil {
+			return err
+		}
+	}
+	api := &Client{cluster: r.cluster} // has no refresher, which avoids recursion
+	if _, err := (Accounts{api}).SignIn(ctx, bus.SignIn{IDToken: t.ID}); err != nil {
+		return err
+	}
+	me, err := api.Me(ctx)
+	if err == nil && me.ExpiresAt != nil {
+		s.Prolonged(r.cluster.now(), *me.ExpiresAt)
+	}
+	return err
+}
+
+// sendWithRefresh sends a request, in a batch if possible. If the nodes reject the caller, it
+// refreshes the single sign-on access and retries: a rejected request has had no effect.
+func sendWithRefresh(ctx context.Context, c *Client, r request) (*response, error) {
+	send := func() (*response, error) {
+		if t := c.batcher.Load(); t != nil {
+			return t.send(ctx, r)
+		}
+		return c.cluster.send(ctx, r)
+	}
+	c.refresher.refreshIfDue(ctx)
+	began := c.cluster.now()
+	a, err := send()
+	if err == nil && a.status == http.StatusUnauthorized && c.refresher.refreshAfterRejection(ctx, began) {
+		return send()
+	}
+	return a, err
+}

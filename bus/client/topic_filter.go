@@ -1,0 +1,46 @@
+package client
+
+import (
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// validateTopicFilter checks the syntax of Hear.Topic.
+func validateTopicFilter(s string) error {
+	if s == "" || s == ">" {
+		return nil
+	}
+	plain := strings.TrimSuffix(s, ".>")
+	plain = strings.ReplaceAll(plain, "*", "x")
+	if _, err := bus.ParseTopic(plain); err != nil {
+		return err
+	}
+	for token := range strings.SplitSeq(s, ".") {
+		if token != "*" && strings.ContainsRune(token, '*') {
+			return bus.E(bus.Invalid, "in what selects topics, * is a token of its own")
+		}
+	}
+	return nil
+}
+
+// TopicMatches reports whether the filter selects the topic. The filter has the syntax
+// of Hear.Topic.
+func TopicMatches(filter, topic string) bool {
+	if filter == "" {
+		return topic != replyTopicPrefix && !strings.HasPrefix(topic, replyTopicPrefix+".")
+	}
+	for {
+		f, moreF, wide := strings.Cut(filter, ".")
+		t, moreT, deep := strings.Cut(topic, ".")
+		switch {
+		case f == ">":
+			return true
+		case f != "*" && f != t:
+			return false
+		case !wide || !deep:
+			return wide == deep
+		}
+		filter, topic = moreF, moreT
+	}
+}

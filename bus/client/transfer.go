@@ -1,0 +1,73 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sig"
+)
+
+// transfer is an upload or a download.
+type transfer interface {
+	// attempt makes the transfer with one node. If it is complete, the response may be nil. If the
+	// error is a *bus.Error, another attempt does not help.
+	attempt(ctx context.Context, f *failover) (*response, error)
+	logInterrupted(node string, why error) // logs an attempt that got no response
+	canceledError(why error) error         // the caller's context has ended
+	noNodeError(why error) error           // no node has answered
+}
+
+// failover chooses the node for each attempt of a transfer.
+type failover struct {
+	node         int
+	attempts     int       // attempts since the last progress
+	started      bool      // the transfer has made progress
+	lastProgress time.Time // time of the last progress, or of the start
+}
+
+func (f *failover) recordProgress() { f.started, f.attempts, f.lastProgress = true, 0, time.Now() }
+
+// runTransfer tries a transfer on one node after the other. It returns the response of the first node
+// that could serve it, or else of the last one.
+func runTransfer(ctx context.Context, c *cluster, t transfer) (*response, error) {
+	f := &failover{node: int(c.preferredNode.Load()), lastProgress: time.Now()}
+	for corrected := false; ; {
+		a, err := t.attempt(ctx, f)
+		switch {
+		case errors.As(err, new(*bus.Error)):
+			return nil, err
+		case ctx.Err() != nil:
+			return nil, t.canceledError(context.Cause(ctx))
+		case err != nil:
+			t.logInterrupted(c.urls[f.node], err)
+		case a != nil && a.status == http.StatusUnauthorized && !corrected && c.correctClock(f.node, a):
+			corrected = true
+			continue
+		case a == nil:
+			return nil, nil
+		case !a.isUnavailable():
+			return c.acceptResponse(f.node, a, false), nil
+		}
+		f.node = (f.node + 1) % len(c.urls)
+		f.attempts++
+		if f.started && time.Since(f.lastProgress) > transferRetryTimeout ||
+			!f.started && f.attempts >= max(len(c.urls), minAttempts) || !sleep(ctx, transferRetryDelay) {
+			if err != nil {
+				err = t.noNodeError(unwrapURLError(err))
+			}
+			return a, err
+		}
+	}
+}
+
+// sendTransfer signs and sends one request of a transfer. It uses a new connection, because
+// net/http would repeat a request by itself if a kept connection breaks.
+func (c *cluster) sendTransfer(node int, req *http.Request, d sig.Digest) (*http.Response, error) {
+	if err := c.sign(req, node, d, ""); err != nil {
+		return nil, err
+	}
+	return c.transferClient.Do(req)
+}

@@ -1,0 +1,121 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/sig"
+)
+
+// upload is the transfer of one file to a node.
+type upload struct {
+	cluster *cluster
+	path    string
+	content io.ReadSeeker
+	size    int64
+	digest  sig.Digest
+	options BlobOptions
+	maxSent int64 // the most bytes that an attempt has sent
+}
+
+func (u *upload) logInterrupted(node string, why error) {
+	u.cluster.log.Debug("an upload was cut off", "node", node, "err", why)
+}
+
+func (u *upload) canceledError(why error) error {
+	return bus.E(bus.Unavailable, "the upload was given up; the file may be stored all the same: %w", why)
+}
+
+func (u *upload) noNodeError(why error) error {
+	return bus.E(bus.Unavailable, "no node takes the file: %w", why).WithHint("unibusctl cluster status")
+}
+
+// attempt sends the whole file to one node.
+func (u *upload) attempt(ctx context.Context, f *failover) (*response, error) {
+	if _, err := u.content.Seek(0, io.SeekStart); err != nil {
+		return nil, bus.E(bus.Invalid, "the file cannot be read from its beginning: %w", err)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	watchdog := time.AfterFunc(stallTimeout, cancel) // reset whenever the transfer makes progress
+	defer watchdog.Stop()
+	body := &uploadBody{upload: u, failover: f, watchdog: watchdog}
+	defer func() { _ = body.detach() }()
+	req, err := http.NewRequestWithContext(ctx, http.MethodPut, u.cluster.urls[f.node]+u.path, body)
+	if err != nil {
+		return nil, bus.E(bus.Invalid, "no request can be made of %.200q: %w", u.path, err)
+	}
+	req.ContentLength = u.size
+	if u.size == 0 {
+		req.Body = http.NoBody
+	} else {
+		req.Header.Set("Expect", "100-continue") // a node that refuses the file, or already has it, answers before it is sent
+	}
+	req.Header.Set("Content-Type", "application/octet-stream")
+	req.Header.Set("Accept", "application/json, application/problem+json")
+	if !u.options.Replace {
+		req.Header.Set("If-None-Match", "*")
+	}
+	resp, err := u.cluster.sendTransfer(f.node, req, u.digest)
+	if err != nil {
+		if local := body.detach(); local != nil {
+			return nil, bus.E(bus.Invalid, "the file cannot be read: %w", local)
+		}
+		return nil, err
+	}
+	defer func() { _ = resp.Body.Close() }()
+	return readResponse(resp, maxResponseSize)
+}
+
+// uploadBody is the body of an upload. net/http reads it in a goroutine that may still
+// run after the request has ended.
+type uploadBody struct {
+	mu       sync.Mutex
+	upload   *upload // nil after detach
+	failover *failover
+	watchdog *time.Timer // cancels a stalled attempt
+	sent     int64
+	readErr  error // error from reading the local content
+}
+
+// detach makes sure that the content is not read any more. It returns the error of
+// reading it, if there was one.
+func (o *uploadBody) detach() (local error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.upload = nil
+	return o.readErr
+}
+
+func (o *uploadBody) Read(p []byte) (int, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.upload == nil {
+		return 0, io.ErrClosedPipe
+	}
+	n, err := o.upload.content.Read(p)
+	o.sent += int64(n)
+	if err != nil && !errors.Is(err, io.EOF) {
+		o.readErr = err
+	}
+	if o.sent >= o.upload.size {
+		o.watchdog.Reset(commitTimeout)
+	} else {
+		o.watchdog.Reset(stallTimeout)
+	}
+	if n > 0 {
+		if o.sent > o.upload.maxSent { // otherwise it only repeats what an earlier attempt has sent
+			o.upload.maxSent = o.sent
+			o.failover.recordProgress()
+		}
+		if o.upload.options.Progress != nil {
+			o.upload.options.Progress(o.sent, o.upload.size)
+		}
+	}
+	return n, err //nolint:wrapcheck // as io.Reader wants it
+}
