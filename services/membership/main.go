@@ -326,7 +326,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	var health *api.Health
 	self := node.New(node.Config{
 		Node: c.node, Conn: nc, Rooms: rooms, StoreReport: c.storeReport, Monitor: c.monitor, Server: c.stopServer, API: c.authorities[0], Roots: roots, Expires: certs.NotAfter,
-		Able: func() bool { return health.Able() }, Ready: func() (bool, string) { return health.Ready() },
+		Able: func() bool { return health.IsOperational() }, Ready: func() (bool, string) { return health.Ready() },
 		Closed: func(name string) bool {
 			room, _, known := view.State().Room(bus.RoomID(strings.TrimPrefix(name, bus.RoomStream(""))))
 			return known && room.Status == bus.RoomArchived
@@ -335,7 +335,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		Released: func(ctx context.Context) error { return view.WaitReleased(ctx, c.node) },
 	})
 	health = api.NewHealth(api.HealthConfig{
-		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs, Away: self.Away, Stays: self.Stays, Damaged: self.Damaged, Lost: func() string { return record.Lost() }, Measured: store.Measured, Log: log, Now: time.Now,
+		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs, OutOfServiceReason: self.Away, DegradedReason: self.Stays, DamagedReplicas: self.Damaged, MessageLoss: func() string { return record.Lost() }, OnMeasured: store.Measured, Log: log, Now: time.Now,
 	})
 	registry := newRegistry(health, c.monitor)
 	registry.MustRegister(self.Collector())
@@ -348,7 +348,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		Health: health, Log: log, Version: version,
 		TLS:  &tls.Config{GetCertificate: certs.Get, MinVersion: tls.VersionTLS12},
 		View: view, Store: store, Audit: trail, Rooms: record, Conn: nc, Blobs: blobs, Lease: c.lease, Cluster: self.Cluster,
-		Authorities: c.authorities, Proxies: c.proxies, RateKey: c.rateKey, RateAddress: c.rateAddress, MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, Member: c.member,
+		Authorities: c.authorities, Proxies: c.proxies, KeyRate: c.rateKey, AddressRate: c.rateAddress, MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, MemberLimits: c.member,
 		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry,
 	})
 	ln, err := net.Listen("tcp", c.listen)

@@ -103,7 +103,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p parts) int {
 	background.Go(func() { warnOfHooks(work, p) })
 	background.Go(func() {
 		_ = p.view.WaitLease(work) // or the first look would find none, and the next one comes late
-		every(work, foreseeEvery, func() { p.server.Foresee(work) })
+		every(work, foreseeEvery, func() { p.server.UpdateForecast(work) })
 	})
 	background.Go(func() { tidyArchived(work, log, p) })
 	background.Go(func() { p.recorder.Run(work) })
@@ -155,22 +155,22 @@ func stopping(c config) string {
 // bootstrap creates or verifies the buckets. It repeats that until it succeeds,
 // because the other nodes may start later. /healthz shows the current obstacle.
 func bootstrap(ctx context.Context, log *slog.Logger, p parts) {
-	p.health.Starting("waiting for the cluster")
+	p.health.SetStartupStep("waiting for the cluster")
 	for ctx.Err() == nil {
 		err := stream.Bootstrap(ctx, p.nc, bootstrapBudget, func(obstacle string) {
 			log.Info("not ready", "why", obstacle)
-			p.health.Starting(obstacle)
+			p.health.SetStartupStep(obstacle)
 		})
 		if err == nil {
 			log.Info("buckets verified")
-			p.health.Starting("")
+			p.health.SetStartupStep("")
 			return
 		}
 		if ctx.Err() != nil {
 			return
 		}
 		log.Error("buckets are not ready; trying again", "err", err)
-		p.health.Starting(api.WithNext(err))
+		p.health.SetStartupStep(api.ErrorWithHint(err))
 		if bus.CodeOf(err) == bus.Conflict { // only an operator can correct a stream with a wrong definition
 			_ = stream.Pause(ctx, 5*time.Second)
 		}
@@ -277,9 +277,9 @@ func (s *shiftEnds) prove(ctx context.Context, ended []access.EndedShift, now ti
 func warnOfHooks(ctx context.Context, p parts) {
 	announcer := recorder.Announcer{Recorder: p.recorder}
 	every(ctx, warnEvery, func() {
-		p.server.CountForwards(ctx)
+		p.server.UpdateForwarderMetrics(ctx)
 		if first(p.view) {
-			p.server.WarnOfHooks(ctx)
+			p.server.WarnExpiringHooks(ctx)
 			announcer.Announce(ctx)
 		}
 	})

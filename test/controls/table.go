@@ -327,12 +327,12 @@ var core = []Control{
 		"nonce-once", "an attacker can resend a captured request",
 		[]Edit{
 			before("bus/change/nonces.go", "id := sha256.Sum256(", "return nil"),
-			before("services/membership/api/spent.go", "sum := sha256.Sum256(", "return nil"),
+			before("services/membership/api/nonces.go", "sum := sha256.Sum256(", "return nil"),
 		},
 		[]Test{
 			{Dir: "test/access", Name: "TestLifecycle"},
 			{Dir: "test/api", Name: "TestThreats/T29_replays", Says: "times, with"},
-			{Dir: "services/membership/api", Name: "TestSpent"},
+			{Dir: "services/membership/api", Name: "TestNonceCacheRejectsReplays"},
 		},
 	},
 	{
@@ -398,18 +398,18 @@ var core = []Control{
 	{
 		"places", "one user's slow requests block all others",
 		[]Edit{
-			{"services/membership/api/limits.go", "case p.of[k] >= p.mostOf:", "case false:"},
-			{"services/membership/api/operation.go", "err = a.authorize(x.caller, act, x.caller.inside(room, bus.UserKey{}))", "_ = room"},
+			{"services/membership/api/limits.go", "case p.perUser[k] >= p.maxPerUser:", "case false:"},
+			{"services/membership/api/operation.go", "err = a.authorize(x.caller, act, x.caller.roomTarget(room, bus.UserKey{}))", "_ = room"},
 		},
 		[]Test{{Dir: "test/api", Name: "TestThreats/scarce_places", Says: "answered were"}},
 	},
 	{
 		"door", "strangers use up the API's connections",
 		[]Edit{
-			{"services/membership/api/door.go", "if d.from[g.from] >= guestsOf &&", "if false &&"},
-			{"services/membership/api/door.go", "if len(d.all) >= d.most &&", "if false &&"},
+			{"services/membership/api/conn_limiter.go", "if d.anonPerAddress[g.network] >= maxAnonConnsPerAddress &&", "if false &&"},
+			{"services/membership/api/conn_limiter.go", "if len(d.conns) >= d.maxConns &&", "if false &&"},
 		},
-		[]Test{{Dir: "services/membership/api", Name: "TestStrangersCloseTheirOwnConnections"}},
+		[]Test{{Dir: "services/membership/api", Name: "TestConnLimiterEvictsAnonymousFirst"}},
 	},
 	{
 		"sender-share", "one member fills a room, and nobody else can write there",
@@ -425,7 +425,7 @@ var core = []Control{
 		"reserve", "members fill a bucket, and then nobody can log in or be revoked",
 		[]Edit{
 			{"bus/change/quota.go", "case role == bus.Admin || exempt:", "case true:"},
-			{"services/membership/api/budget.go", "all+bytes > may*8/10", "false"},
+			{"services/membership/api/quota.go", "reserved+bytes > capacity*8/10", "false"},
 		},
 		[]Test{
 			{Dir: "bus/change", Name: "TestBucketQuotaReservesSpaceForAdmins"},
@@ -435,7 +435,7 @@ var core = []Control{
 
 	{
 		"budgets", "one member takes the space of all rooms",
-		[]Edit{{"services/membership/api/budget.go", "if person.Role == bus.Admin {", "if true {"}},
+		[]Edit{{"services/membership/api/quota.go", "if person.Role == bus.Admin {", "if true {"}},
 		[]Test{{Dir: "test/api", Name: "TestThreats/a_budget", Says: "beyond the budget"}},
 	},
 
@@ -522,8 +522,8 @@ var core = []Control{
 	},
 	{
 		"line-binding", "a load balancer that ends TLS stores messages in the name of all who pass",
-		[]Edit{{"services/membership/api/line.go", "return err == nil && subtle.ConstantTimeCompare([]byte(ours), []byte(binding)) == 1", "return err == nil && subtle.ConstantTimeCompare([]byte(ours), []byte(ours)) == 1"}},
-		[]Test{{Dir: "services/membership/api", Name: "TestALineIsBoundToItsConnection"}},
+		[]Edit{{"services/membership/api/publish_stream.go", "return err == nil && subtle.ConstantTimeCompare([]byte(ours), []byte(binding)) == 1", "return err == nil && subtle.ConstantTimeCompare([]byte(ours), []byte(ours)) == 1"}},
+		[]Test{{Dir: "services/membership/api", Name: "TestPublishStreamIsBoundToTLSConnection"}},
 	},
 	{
 		"hook-speaks-only", "a hook connects, signs requests and joins rooms like a user",

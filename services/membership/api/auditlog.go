@@ -19,23 +19,24 @@ type auditReportAnswer struct {
 }
 
 type auditQuery struct {
-	User   userName      `query:"user" doc:"the affected user; a handle includes all keys that the user has had"`
-	Room   bus.RoomID    `query:"room"`
-	Action auditWord     `query:"action" doc:"the exact name, or a prefix with a star, such as user.*"`
-	Actor  auditActor    `query:"actor" doc:"who made the request: a user, or direct"`
-	Kind   bus.AuditKind `query:"kind"`
-	Result auditResult   `query:"result"`
-	Access bool          `query:"access" doc:"only changes of access that had an effect; they are stored for longer"`
-	Since  time.Time     `query:"since"`
-	Until  time.Time     `query:"until"`
-	After  string        `query:"after" doc:"the value of next in the previous page"`
-	Limit  int           `query:"limit" minimum:"1" maximum:"500" default:"100"`
-	Newest bool          `query:"newest" doc:"the newest entries, and then those before them"`
+	User   userName           `query:"user" doc:"the affected user; a handle includes all keys that the user has had"`
+	Room   bus.RoomID         `query:"room"`
+	Action auditActionPattern `query:"action" doc:"the exact name, or a prefix with a star, such as user.*"`
+	Actor  auditActor         `query:"actor" doc:"who made the request: a user, or direct"`
+	Kind   bus.AuditKind      `query:"kind"`
+	Result auditResult        `query:"result"`
+	Access bool               `query:"access" doc:"only changes of access that had an effect; they are stored for longer"`
+	Since  time.Time          `query:"since"`
+	Until  time.Time          `query:"until"`
+	After  string             `query:"after" doc:"the value of next in the previous page"`
+	Limit  int                `query:"limit" minimum:"1" maximum:"500" default:"100"`
+	Newest bool               `query:"newest" doc:"the newest entries, and then those before them"`
 }
 
-func (a *api) auditRecords(ctx context.Context, c *caller, in *auditQuery) (auditAnswer, error) {
-	records, next, err := c.live.Audit(ctx, bus.AuditQuery{
-		User: string(in.User), Actor: string(in.Actor), Action: string(in.Action), Kind: in.Kind, Result: string(in.Result), Room: in.Room,
+func (a *api) listAudit(ctx context.Context, c *caller, in *auditQuery) (auditAnswer, error) {
+	records, next, err := c.admin.Audit(ctx, bus.AuditQuery{
+		User: string(in.User), Actor: string(in.Actor), Action: string(in.Action), Kind: in.Kind,
+		Result: string(in.Result), Room: in.Room,
 		Access: in.Access, Since: in.Since, Until: in.Until, After: in.After, Limit: in.Limit, Newest: in.Newest,
 	})
 	return auditAnswer{records, next}, err
@@ -50,25 +51,29 @@ type roomAuditQuery struct {
 	Newest bool      `query:"newest" doc:"the newest entries, and then those before them"`
 }
 
-// roomRecords leaves out from where somebody has asked, and who was refused: owners decide
-// about the room, and not about people.
-func (a *api) roomRecords(ctx context.Context, c *caller, in *roomAuditQuery) (auditAnswer, error) {
-	records, next, err := c.live.Audit(ctx, bus.AuditQuery{Room: in.Room, Kind: bus.AuditOutcome, Result: "ok", Since: in.Since, Until: in.Until, After: in.After, Limit: in.Limit, Newest: in.Newest})
+// listRoomAudit omits client addresses and denied requests: owners manage the room, and do not monitor its
+// users.
+func (a *api) listRoomAudit(ctx context.Context, c *caller, in *roomAuditQuery) (auditAnswer, error) {
+	records, next, err := c.admin.Audit(ctx,
+		bus.AuditQuery{
+			Room: in.Room, Kind: bus.AuditOutcome, Result: "ok", Since: in.Since, Until: in.Until,
+			After: in.After, Limit: in.Limit, Newest: in.Newest,
+		})
 	for i := range records {
 		records[i].From = ""
 	}
 	return auditAnswer{records, next}, err
 }
 
-func (a *api) auditReport(ctx context.Context, c *caller, _ *none) (auditReportAnswer, error) {
-	select { // only one request at a time may read the whole audit
-	case a.verifying <- struct{}{}:
-		defer func() { <-a.verifying }()
+func (a *api) verifyAudit(ctx context.Context, c *caller, _ *emptyRequest) (auditReportAnswer, error) {
+	select { // only one request at a time may read the whole audit log
+	case a.auditVerifySem <- struct{}{}:
+		defer func() { <-a.auditVerifySem }()
 	case <-ctx.Done():
 		return auditReportAnswer{}, bus.E(bus.Unavailable, "others are having this node verify the audit")
 	}
 	// Only checkpoints of known signers count, because anybody can sign one.
-	r, err := c.live.VerifyAudit(ctx, a.audit.audit.Signers()...)
+	r, err := c.admin.VerifyAudit(ctx, a.audit.writer.Signers()...)
 	return auditReportAnswer{r}, err
 }
 
@@ -76,31 +81,33 @@ type auditBlocksQuery struct {
 	After uint64 `query:"after" doc:"the sequence of the last known message"`
 }
 
-// auditOperations returns the routes about the audit.
+// auditOperations returns the routes for the audit log.
 func auditOperations() []operation {
 	return []operation{
-		consult(spec{
+		queryOperation(operationSpec{
 			id: "listAudit", method: http.MethodGet, path: "/v1/audit", tag: "audit", summary: "Read the audit",
-			detail: "Admins only. The oldest entry of a page comes first. For the next page, send next as after. On the last page next is empty. A cursor from a list with access=true is valid only for such a list.",
-			answer: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
-		}, auditList, (*api).auditRecords),
-		consult(spec{
-			id: "exportAudit", method: http.MethodGet, path: "/v1/audit/blocks", tag: "audit", summary: "Read the audit as it is stored",
-			detail: "Admins only. The messages after a sequence, the oldest first, in about 1 MiB; an empty list marks the end. docs/reference/audit.md describes data.",
-			answer: bus.AuditBlocks{Blocks: []bus.AuditBlock{{Seq: 4711, Subject: "unibus.audit.membership-n1", Data: []byte(`{"v":1,"instance":"membership-n1","n":1,"prev":"","at":"2026-11-25T12:00:01Z"}`)}}, First: 1, Last: 4711},
-			errors: []int{http.StatusForbidden},
+			detail:   "Admins only. The oldest entry of a page comes first. For the next page, send next as after. On the last page next is empty. A cursor from a list with access=true is valid only for such a list.",
+			response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
+		}, auditList, (*api).listAudit),
+		queryOperation(operationSpec{
+			id: "exportAudit", method: http.MethodGet, path: "/v1/audit/blocks", tag: "audit",
+			summary:  "Read the audit as it is stored",
+			detail:   "Admins only. The messages after a sequence, the oldest first, in about 1 MiB; an empty list marks the end. docs/reference/audit.md describes data.",
+			response: bus.AuditBlocks{Blocks: []bus.AuditBlock{{Seq: 4711, Subject: "unibus.audit.membership-n1", Data: []byte(`{"v":1,"instance":"membership-n1","n":1,"prev":"","at":"2026-11-25T12:00:01Z"}`)}}, First: 1, Last: 4711},
+			errors:   []int{http.StatusForbidden},
 		}, auditList, func(_ *api, ctx context.Context, c *caller, in *auditBlocksQuery) (bus.AuditBlocks, error) {
-			return audit.Blocks(ctx, c.live.Conn, in.After)
+			return audit.Blocks(ctx, c.admin.Conn, in.After)
 		}),
-		consult(spec{
-			id: "listRoomAudit", method: http.MethodGet, path: "/v1/rooms/{room}/audit", tag: "audit", summary: "Read what was changed in a room",
-			detail: "Owners of the room and admins. It has the changes that were made, without the addresses of those who made them. Pages are those of /v1/audit. A non-member gets 404, as for an unknown room.",
-			answer: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
-		}, roomAudit, (*api).roomRecords),
-		consult(spec{
+		queryOperation(operationSpec{
+			id: "listRoomAudit", method: http.MethodGet, path: "/v1/rooms/{room}/audit", tag: "audit",
+			summary:  "Read what was changed in a room",
+			detail:   "Owners of the room and admins. It has the changes that were made, without the addresses of those who made them. Pages are those of /v1/audit. A non-member gets 404, as for an unknown room.",
+			response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
+		}, roomAudit, (*api).listRoomAudit),
+		queryOperation(operationSpec{
 			id: "verifyAudit", method: http.MethodGet, path: "/v1/audit/verify", tag: "audit", summary: "Verify the whole audit",
-			detail: "Admins only. If you do not trust the service, run unibusctl audit verify --direct.",
-			answer: auditReportAnswer{exampleReport}, errors: []int{http.StatusForbidden}, within: bus.VerifyWithin,
-		}, auditVerify, (*api).auditReport),
+			detail:   "Admins only. If you do not trust the service, run unibusctl audit verify --direct.",
+			response: auditReportAnswer{exampleReport}, errors: []int{http.StatusForbidden}, timeout: bus.VerifyWithin,
+		}, auditVerify, (*api).verifyAudit),
 	}
 }

@@ -22,263 +22,263 @@ import (
 const (
 	// bodyTimeout limits the time for the body of a request.
 	bodyTimeout = 10 * time.Second
-	// doubt limits the time of all requests to the cluster before a request is
-	// admitted. So even without a quorum a client has its answer within two
-	// seconds.
-	doubt = 1500 * time.Millisecond
+	// authTimeout limits all cluster calls made while authenticating a request, so that a client gets a
+	// response within two seconds even without a quorum.
+	authTimeout = 1500 * time.Millisecond
 	// readersPerSlot is the number of bodies that are read at once, for each
 	// slot. Bodies are read before a request takes a slot. One address can begin
 	// 2,800 requests within bodyTimeout (by default), and 4,096 bodies can be
 	// read at once, so one slow address cannot block the others.
 	readersPerSlot = 16
-	// noncesAgain is the wait for a member when members have used up their part
-	// of the nonces. Nonces are deleted after five minutes.
-	noncesAgain = 30 * time.Second
+	// nonceRetryAfter is the Retry-After delay when non-admins have used up their share of the nonce
+	// bucket. Nonces expire after five minutes.
+	nonceRetryAfter = 30 * time.Second
 )
 
-// caller is a user who has signed this request and is active. Only gate.admit
-// makes one, and a handler of the signed routes needs one.
+// caller is a user who has signed this request and is active. Only checkRequest creates one, and a handler
+// of the signed routes needs one.
 type caller struct {
-	key     bus.UserKey
-	now     access.State // the records at the last decision about the caller
-	access  *access.Access
-	request string      // id of the request
-	from    string      // address, for the audit
-	live    *admin.Live // acts on behalf of the caller
+	key        bus.UserKey
+	state      access.State // snapshot from the caller's last authorization
+	access     *access.Access
+	requestID  string      // for the log and the audit log
+	remoteAddr string      // address, for the audit log
+	admin      *admin.Live // acts on behalf of the caller
 
-	still func(now access.State) error // authorizes the caller again for the same request
+	reauthorize func(state access.State) error // authorizes the caller again for the same request
 }
 
 func (c *caller) subject() subject { return subject{c.key, c.access.User.Role} }
 
-func (c *caller) admin() bool { return c.access.User.Role == bus.Admin }
+func (c *caller) isAdmin() bool { return c.access.User.Role == bus.Admin }
 
-// exchange is one request and its answer. Only one goroutine uses it.
+// exchange holds one HTTP request and its response. Only one goroutine uses it.
 type exchange struct {
-	gate *gate
+	auth *authMiddleware
 	op   *operation
 	w    http.ResponseWriter
 	r    *http.Request
 	body []byte
-	// tooLarge says that the body exceeds sig.MaxBody. Only the signature of the headers is
-	// verified then, and no operation runs.
-	tooLarge bool
-	// digest is that of the signature. If the operation reads the body itself, nobody has
-	// compared it yet.
-	digest sig.Digest
-	id     string
-	start  time.Time
-	from   netip.Addr
+	// bodyTooLarge is set if the body exceeds sig.MaxBody. Only the signature of the headers is verified
+	// then, and no operation runs.
+	bodyTooLarge bool
+	// digest is the signed body digest. If the operation reads the body itself, the handler must still
+	// verify it.
+	digest     sig.Digest
+	id         string
+	start      time.Time
+	remoteAddr netip.Addr
 
-	route  string // path pattern of the operation; unmatched until the request is admitted
-	key    bus.UserKey
-	proven bool           // the request has a valid signature of key
-	caller *caller        // nil: a newcomer
-	invite *enrollRequest // proven to be valid for key; only for a newcomer
-	token  *access.Token  // what the company's provider says about them, instead of an invite
+	route         string // path pattern of the operation; unmatchedRoute until authenticated
+	key           bus.UserKey
+	authenticated bool           // the request has a valid signature of key
+	caller        *caller        // nil: a new user
+	invite        *enrollRequest // verified for key; set only when a new user enrolls
+	token         *access.Token  // verified OIDC token, used instead of an invite
 
 	status int
 	code   bus.Code
-	reason string // reason of a refusal, for metric and log
+	reason string // reason of a rejection, for metric and log
 }
 
-// sender returns who has signed the request, whether they are a user or not.
-func (x *exchange) sender() *caller {
-	return &caller{key: x.key, request: x.id, from: x.from.String()}
+// newCaller returns a caller for the signing key, which may belong to no user.
+func (x *exchange) newCaller() *caller {
+	return &caller{key: x.key, requestID: x.id, remoteAddr: x.remoteAddr.String()}
 }
 
-// gate checks every request except those for probes and documentation, also one without a
-// route. Until it has admitted the caller, no answer depends on the route, so that a
-// stranger cannot find out which paths exist.
+// authMiddleware authenticates every request except health probes and documentation, including requests
+// that match no route. No response depends on the route until the caller is authenticated, so that
+// outsiders cannot discover which paths exist.
 //
-// The order of the checks is itself a protection. The cheapest ones come first. A
-// stranger causes no I/O except for shared barriers and, on the route for new
-// users, the lookup of an invite. Only an active user or the holder of an invite
-// causes a write, which records the nonce. The nonce is recorded before anything
-// else happens.
-type gate struct {
-	cfg      Config
-	audit    *trail
-	metrics  *metrics
-	patience time.Duration // time limit for a body
+// The order of the checks is itself a protection. The cheapest ones come first. An unauthenticated client
+// causes no I/O except for shared barriers and, on the route for new users, the lookup of an invite. Only
+// an active user or the holder of an invite causes a write, which records the nonce. The nonce is recorded
+// before anything else happens.
+type authMiddleware struct {
+	cfg         Config
+	audit       *denialAuditor
+	metrics     *metrics
+	bodyTimeout time.Duration // time limit for a body
 
-	run   string // names this process: see sig.Bind; empty without randomness, and then nobody can use it
-	spent *spent // nonces of the requests for this process alone
+	runID  string      // identifies this process (see sig.Bind); empty and unusable if the random source failed
+	nonces *nonceCache // nonces of requests that are bound to this process
 
-	accounts *sso.Verifier
+	ssoVerifier *sso.Verifier
 
-	addresses *limiter[netip.Prefix]
-	keys      *limiter[bus.UserKey] // admins
-	members   *limiter[bus.UserKey] // the other users, and newcomers
-	readers   *places               // held while a body is read
-	slots     *places               // the requests in flight
-	busy      *places               // those of members and newcomers
-	door      *door
+	addressLimiter *rateLimiter[netip.Prefix]
+	adminLimiter   *rateLimiter[bus.UserKey] // admins
+	memberLimiter  *rateLimiter[bus.UserKey] // non-admins and enrolling users
+	bodyReaders    *semaphore                // held while a body is read
+	inFlight       *semaphore                // the requests in flight
+	memberInFlight *semaphore                // in-flight requests of non-admins
+	conns          *connLimiter
 }
 
-// errRefused is the answer to every failure before the caller is known. See
-// problemOf.
-var errRefused = bus.E(bus.Unauthenticated, "refused")
+// errUnauthenticated is returned for every failure before the caller is authenticated. See newProblem.
+var errUnauthenticated = bus.E(bus.Unauthenticated, "refused")
 
-// handler serves an operation to those whom the gate admits.
-func (g *gate) handler(a *api, o *operation) http.HandlerFunc {
+// handler wraps an operation with authentication.
+func (g *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		x := &exchange{gate: g, op: o, w: w, r: r, id: newID(), start: g.cfg.Now(), from: clientAddress(r, g.cfg.Proxies), route: unmatched}
+		x := &exchange{
+			auth: g, op: o, w: w, r: r, id: newRequestID(), start: g.cfg.Now(),
+			remoteAddr: clientAddress(r, g.cfg.Proxies), route: unmatchedRoute,
+		}
 		w.Header().Set("X-Request-Id", x.id)
-		defer x.end()
-		leave, err := g.admit(x)
+		defer x.logRequest()
+		release, err := g.checkRequest(x)
 		if err != nil {
-			leave() // first, because fail waits for the rest of the body
-			if name := misnamed(r, g.cfg.Authorities); name != "" && bus.CodeOf(err) == bus.Unauthenticated {
+			release() // release first, because writeError drains the request body
+			if name := hostMismatch(r, g.cfg.Authorities); name != "" && bus.CodeOf(err) == bus.Unauthenticated {
 				w.Header().Set(bus.NameHeader, name)
 			}
-			x.fail(x.untouched(err)) // the client may ask another node
+			x.writeError(x.markNoEffect(err)) // the client may ask another node
 			return
 		}
-		defer leave()
-		w.Header().Set(bus.RunHeader, g.run)
+		defer release()
+		w.Header().Set(bus.RunHeader, g.runID)
 		x.serve(a)
 	}
 }
 
-// admit decides whether a request reaches the routes. The caller must call leave
-// after the answer.
-func (g *gate) admit(x *exchange) (leave func(), err error) {
-	leave = func() {}
-	if wait, ok := g.addresses.take(budgetOf(x.from), g.cfg.Now()); !ok {
-		return leave, x.limited("address", wait, g.addresses.rate, "UNIBUS_RATE_ADDRESS")
+// checkRequest applies the limits and authenticates a request. The caller must call release after
+// responding.
+func (g *authMiddleware) checkRequest(x *exchange) (release func(), err error) {
+	release = func() {}
+	if wait, ok := g.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), g.cfg.Now()); !ok {
+		return release, x.rateLimitError("address", wait, g.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
 	}
-	if err := g.cfg.View.Recheck(func(access.State) error { return nil }); err != nil { // without a lease nobody gets further
-		return leave, err
+	if err := g.cfg.View.Recheck(func(access.State) error { return nil }); err != nil { // fail closed without a lease
+		return release, err
 	}
 	if err := g.readBody(x); err != nil {
-		return leave, err
+		return release, err
 	}
-	slot, err := g.place(g.slots, bus.UserKey{})
+	slot, err := g.acquireSlot(g.inFlight, bus.UserKey{})
 	if err != nil {
-		return leave, err
+		return release, err
 	}
 	if err := g.authenticate(x); err != nil {
 		return slot, err
 	}
-	if x.tooLarge { // only now, so that unknown callers get the same answer as always
+	if x.bodyTooLarge { // only now, so that unknown callers get the same response as always
 		x.reason = "body"
 		return slot, bodyTooLarge(sig.MaxBody)
 	}
-	if x.caller != nil && !g.door.proven(x.r.Context(), x.key) {
+	if x.caller != nil && !g.conns.markAuthenticated(x.r.Context(), x.key) {
 		x.w.Header().Set("Connection", "close")
 	}
-	if x.caller != nil && x.caller.admin() {
+	if x.caller != nil && x.caller.isAdmin() {
 		return slot, nil
 	}
-	done, err := g.place(g.busy, x.key)
+	done, err := g.acquireSlot(g.memberInFlight, x.key)
 	if err != nil {
 		return slot, err
 	}
 	return func() { done(); slot() }, nil
 }
 
-// place takes a place, and counts the request if there is none.
-func (g *gate) place(of *places, k bus.UserKey) (leave func(), err error) {
-	if leave, err = of.take(k); err != nil {
-		g.metrics.limited.WithLabelValues("concurrency").Inc()
+// acquireSlot acquires a slot of sem, and counts the request as rate limited if none is free.
+func (g *authMiddleware) acquireSlot(sem *semaphore, k bus.UserKey) (release func(), err error) {
+	if release, err = sem.acquire(k); err != nil {
+		g.metrics.rateLimited.WithLabelValues("concurrency").Inc()
 	}
-	return leave, err
+	return release, err
 }
 
-// readBody reads the whole body, so that the signature check, the decoder and the
-// handler all use the same bytes. For files pump does the check.
-func (g *gate) readBody(x *exchange) error {
-	if x.op.ownBody() || x.r.ContentLength == 0 {
+// readBody reads the whole body, so that the signature check, the decoder and the handler all use the same
+// bytes. File uploads are checked by copyUploadBody instead.
+func (g *authMiddleware) readBody(x *exchange) error {
+	if x.op.defersBodyRead() || x.r.ContentLength == 0 {
 		return nil
 	}
-	leave, err := g.reading(x)
+	release, err := g.acquireBodyReader(x)
 	if err != nil {
 		return err
 	}
-	defer leave()
+	defer release()
 	body, err := io.ReadAll(io.LimitReader(x.r.Body, sig.MaxBody+1))
 	if err != nil {
-		return x.refuse("body", err)
+		return x.rejectAuth("body", err)
 	}
-	if x.tooLarge = len(body) > sig.MaxBody; !x.tooLarge {
+	if x.bodyTooLarge = len(body) > sig.MaxBody; !x.bodyTooLarge {
 		x.body = body
 	}
 	return nil
 }
 
-// reading reserves one of the places for reading a body, and limits the time for it.
-// It returns an error if there is none. The caller must call leave after reading.
-func (g *gate) reading(x *exchange) (leave func(), err error) {
-	_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(g.patience))
-	return g.place(g.readers, bus.UserKey{})
+// acquireBodyReader acquires a slot for reading a request body, and sets the read deadline. It fails if no
+// slot is free. The caller must call release after reading.
+func (g *authMiddleware) acquireBodyReader(x *exchange) (release func(), err error) {
+	_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(g.bodyTimeout))
+	return g.acquireSlot(g.bodyReaders, bus.UserKey{})
 }
 
-func (g *gate) authenticate(x *exchange) error {
-	v, err := g.verify(x)
+func (g *authMiddleware) authenticate(x *exchange) error {
+	v, err := g.verifySignature(x)
 	if err != nil {
 		if errors.Is(err, sig.ErrSkew) {
-			return x.refuse("skew", err)
+			return x.rejectAuth("skew", err)
 		}
-		return x.refuse("signature", err)
+		return x.rejectAuth("signature", err)
 	}
-	x.key, x.proven = v.Key, true
-	if v.Run != "" && v.Run != g.run {
-		return x.refuse("run", nil)
+	x.key, x.authenticated = v.Key, true
+	if v.Run != "" && v.Run != g.runID {
+		return x.rejectAuth("run", nil)
 	}
-	ctx, cancel := context.WithTimeout(x.r.Context(), doubt)
+	ctx, cancel := context.WithTimeout(x.r.Context(), authTimeout)
 	defer cancel()
-	if x.op.id == enrollID {
-		return g.admitNewcomer(ctx, x, v)
+	if x.op.id == enrollOperationID {
+		return g.authenticateEnrollment(ctx, x, v)
 	}
-	c, reason, err := g.lookUp(ctx, x)
+	c, reason, err := g.lookupCaller(ctx, x)
 	if err != nil {
 		return err
 	}
-	if reason != standingActive {
+	if reason != keyStatusActive {
 		if c.access != nil { // a known user, whose key may be in wrong hands
-			g.audit.refused(c, "api", target{user: c.key}, bus.Unauthenticated, reason)
+			g.audit.recordDenial(c, "api", target{user: c.key}, bus.Unauthenticated, reason)
 		}
-		return x.refuse(reason, nil)
+		return x.rejectAuth(reason, nil)
 	}
-	rates := g.members
-	if c.admin() {
-		rates = g.keys
+	rates := g.memberLimiter
+	if c.isAdmin() {
+		rates = g.adminLimiter
 	}
-	if wait, ok := rates.take(v.Key, g.cfg.Now()); !ok {
-		return x.limited("key", wait, rates.rate, "UNIBUS_RATE_KEY")
+	if wait, ok := rates.allow(v.Key, g.cfg.Now()); !ok {
+		return x.rateLimitError("key", wait, rates.rate, "UNIBUS_RATE_KEY")
 	}
-	if err := g.consume(ctx, x, v); err != nil {
+	if err := g.consumeNonce(ctx, x, v); err != nil {
 		return err
 	}
 	x.caller = c
 	return nil
 }
 
-func (g *gate) verify(x *exchange) (v sig.Verified, err error) {
-	if !x.op.ownBody() && !x.tooLarge {
+func (g *authMiddleware) verifySignature(x *exchange) (v sig.Verified, err error) {
+	if !x.op.defersBodyRead() && !x.bodyTooLarge {
 		return sig.Verify(x.r, x.body, g.cfg.Authorities, g.cfg.Now())
 	}
 	v, x.digest, err = sig.VerifyStream(x.r, g.cfg.Authorities, g.cfg.Now())
 	return v, err
 }
 
-// lookUp returns the current status of a key. If the View says that the user may
-// not enter, lookUp makes a barrier and looks again, because a confirmed grant
-// may not have reached this node yet. A revoke is final and needs no barrier.
-func (g *gate) lookUp(ctx context.Context, x *exchange) (c *caller, reason string, err error) {
-	c = x.sender()
-	for asked := false; ; asked = true {
-		err := g.cfg.View.Recheck(func(now access.State) (err error) {
-			c.now = now
+// lookupCaller returns the current status of a key. If the View says that the user may not enter,
+// lookupCaller makes a barrier and looks again, because a confirmed grant may not have reached this node
+// yet. A revoke is final and needs no barrier.
+func (g *authMiddleware) lookupCaller(ctx context.Context, x *exchange) (c *caller, reason string, err error) {
+	c = x.newCaller()
+	for retried := false; ; retried = true {
+		err := g.cfg.View.Recheck(func(state access.State) (err error) {
+			c.state = state
 			c.access, err = g.cfg.View.Access(c.key)
-			reason = standing(c.access, err, now.Now)
+			reason = keyStatus(c.access, err, state.Now)
 			return nil
 		})
 		if err != nil {
 			return nil, "", err
 		}
-		if reason == standingActive || reason == standingRevoked || asked {
+		if reason == keyStatusActive || reason == keyStatusRevoked || retried {
 			return c, reason, nil
 		}
 		if err := g.cfg.View.Barrier(ctx); err != nil {
@@ -287,15 +287,15 @@ func (g *gate) lookUp(ctx context.Context, x *exchange) (c *caller, reason strin
 	}
 }
 
-// Two results of standing. The auth service uses the same words.
+// Two results of keyStatus. The auth service uses the same values.
 const (
-	standingActive  = "active"
-	standingRevoked = "revoked"
+	keyStatusActive  = "active"
+	keyStatusRevoked = "revoked"
 )
 
-// standing returns the status of a key. A user who is in too many rooms to
+// keyStatus returns the status of a key. A user who is in too many rooms to
 // connect counts as active here, and can so leave some.
-func standing(a *access.Access, err error, now time.Time) string {
+func keyStatus(a *access.Access, err error, now time.Time) string {
 	switch {
 	case err != nil:
 		return "broken_record"
@@ -304,84 +304,84 @@ func standing(a *access.Access, err error, now time.Time) string {
 	}
 	ok, reason := a.Admitted(now)
 	if ok || reason == "too_many_rooms" {
-		return standingActive
+		return keyStatusActive
 	}
 	return reason
 }
 
-// consume records the nonce, so that no node accepts the request again. If only this
-// process may accept it, its own memory is enough. But the write of a nonce also proves
-// that this node has a quorum, which some requests need.
-func (g *gate) consume(ctx context.Context, x *exchange, v sig.Verified) error {
+// consumeNonce records the nonce so that no node accepts the request again. For a request bound to this
+// process the in-memory cache is enough. But writing the nonce to the cluster also proves that this node
+// has a quorum, which some requests need.
+func (g *authMiddleware) consumeNonce(ctx context.Context, x *exchange, v sig.Verified) error {
 	var err error
 	// A request for a publish stream is valid on one TLS connection only. Clients open one to get
 	// around a frozen node, so it must not wait for a bucket which that node may lead.
-	local := x.op.path == linePath && bound(x.r.TLS, x.r.URL.Query().Get("binding"))
+	local := x.op.path == publishStreamPath && matchesTLSBinding(x.r.TLS, x.r.URL.Query().Get("binding"))
 	if v.Run != "" || local {
-		err = g.spent.consume(v.Key, v.Nonce, g.cfg.Now())
+		err = g.nonces.consume(v.Key, v.Nonce, g.cfg.Now())
 	}
-	if err == nil && !local && (v.Run == "" || !x.op.leased) {
+	if err == nil && !local && (v.Run == "" || !x.op.leaseOnly) {
 		err = g.cfg.Store.ConsumeNonce(ctx, v.Key, v.Nonce)
 	}
 	switch bus.CodeOf(err) {
 	case "":
 		return nil
 	case bus.Unauthenticated:
-		g.metrics.nonces.WithLabelValues("replay").Inc()
-		g.audit.refused(x.sender(), "api", target{user: x.key}, bus.Unauthenticated, "replay")
-		return x.refuse("replay", err)
+		g.metrics.noncesRejected.WithLabelValues("replay").Inc()
+		g.audit.recordDenial(x.newCaller(), "api", target{user: x.key}, bus.Unauthenticated, "replay")
+		return x.rejectAuth("replay", err)
 	case bus.Conflict:
-		return x.refuse("run", err)
+		return x.rejectAuth("run", err)
 	case bus.Forbidden:
 		x.reason = "rate_nonces"
-		g.metrics.limited.WithLabelValues("nonces").Inc()
-		return &limited{bus.E(bus.Unavailable, "%w", err).WithHint("ask again in half a minute: the nodes forget what was asked five minutes ago"), noncesAgain}
+		g.metrics.rateLimited.WithLabelValues("nonces").Inc()
+		return &rateLimitedError{bus.E(bus.Unavailable, "%w", err).
+			WithHint("ask again in half a minute: the nodes forget what was asked five minutes ago"), nonceRetryAfter}
 	case bus.Unavailable:
-		g.metrics.nonces.WithLabelValues("unavailable").Inc()
+		g.metrics.noncesRejected.WithLabelValues("unavailable").Inc()
 	}
 	return err
 }
 
-// admitNewcomer admits a key that belongs to no user, if the request has a valid
-// invite. Until the invite is proven, every failure gets the same answer as other
-// refusals, so nobody can use this route to guess tokens.
-func (g *gate) admitNewcomer(ctx context.Context, x *exchange, v sig.Verified) error {
+// authenticateEnrollment accepts a key that belongs to no user if the request has a valid invite. Until
+// the invite is verified every failure gets the same 401 response, so the route cannot be used to guess
+// tokens.
+func (g *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange, v sig.Verified) error {
 	var in enrollRequest
 	if !isJSON(x.r.Header.Values("Content-Type")) {
-		return x.refuse("enroll", nil)
+		return x.rejectAuth("enroll", nil)
 	}
-	if err := decode(x.body, x.op.shape.body, &in); err != nil {
-		return x.refuse("enroll", err)
+	if err := decodeJSON(x.body, x.op.shape.body, &in); err != nil {
+		return x.rejectAuth("enroll", err)
 	}
 	if in.IDToken != "" {
-		if err := g.checkAccount(x, in); err != nil {
+		if err := g.verifyIDToken(x, in); err != nil {
 			return err
 		}
 	} else if err := g.checkInvite(ctx, x, string(in.Token), v.Key); err != nil {
 		return err
 	}
 	// A member can repeat the request with the invite that they have used.
-	if wait, ok := g.members.take(v.Key, g.cfg.Now()); !ok {
-		return x.limited("key", wait, g.members.rate, "UNIBUS_RATE_KEY")
+	if wait, ok := g.memberLimiter.allow(v.Key, g.cfg.Now()); !ok {
+		return x.rateLimitError("key", wait, g.memberLimiter.rate, "UNIBUS_RATE_KEY")
 	}
-	if err := g.consume(ctx, x, v); err != nil {
+	if err := g.consumeNonce(ctx, x, v); err != nil {
 		return err
 	}
 	x.invite = &in
 	return nil
 }
 
-// checkInvite checks that the token is valid for this key now. Before a refusal
-// it makes a barrier and checks again, because an isolated leader may answer for
-// seconds that it does not know the invite.
-func (g *gate) checkInvite(ctx context.Context, x *exchange, token string, k bus.UserKey) error {
-	for asked := false; ; asked = true {
+// checkInvite checks that the token is valid for this key now. Before a rejection it makes a barrier and
+// checks again, because an isolated leader may answer for seconds that it does not know the invite.
+func (g *authMiddleware) checkInvite(ctx context.Context, x *exchange, token string, k bus.UserKey) error {
+	for retried := false; ; retried = true {
 		err := g.cfg.Store.CheckInvite(ctx, token, k)
 		switch code := bus.CodeOf(err); {
 		case code == "" || code == bus.Unavailable || code == bus.Internal:
 			return err
-		case asked:
-			return x.refuse("enroll", err)
+		case retried:
+			return x.rejectAuth("enroll", err)
 		}
 		if err := g.cfg.View.Barrier(ctx); err != nil {
 			return err
@@ -389,36 +389,35 @@ func (g *gate) checkInvite(ctx context.Context, x *exchange, token string, k bus
 	}
 }
 
-func (x *exchange) refuse(reason string, cause error) error {
+func (x *exchange) rejectAuth(reason string, cause error) error {
 	x.reason = reason
-	x.gate.metrics.refused.WithLabelValues(reason).Inc()
-	x.gate.cfg.Log.Debug("refused", "request", x.id, "reason", reason, "err", cause)
-	return errRefused
+	x.auth.metrics.authRejected.WithLabelValues(reason).Inc()
+	x.auth.cfg.Log.Debug("refused", "request", x.id, "reason", reason, "err", cause)
+	return errUnauthenticated
 }
 
-func (x *exchange) limited(by string, wait time.Duration, r Rate, setting string) error {
-	x.gate.metrics.limited.WithLabelValues(by).Inc()
+func (x *exchange) rateLimitError(by string, wait time.Duration, r Rate, setting string) error {
+	x.auth.metrics.rateLimited.WithLabelValues(by).Inc()
 	x.reason = "rate_" + by
-	return tooOften(wait, by, r, setting)
+	return tooManyRequests(wait, by, r, setting)
 }
 
-// serve runs the operation. It refuses a request without a caller, which only the gate can
+// serve runs the operation. It refuses a request without a caller, which only the auth middleware can
 // make. The route for new users needs their invite instead.
 func (x *exchange) serve(a *api) {
 	x.route = x.op.path
-	err := error(errRefused)
-	if x.caller != nil || x.invite != nil && x.op.id == enrollID {
+	err := error(errUnauthenticated)
+	if x.caller != nil || x.invite != nil && x.op.id == enrollOperationID {
 		err = x.op.serve(a, x)
 	}
 	if err != nil {
-		x.fail(err)
+		x.writeError(err)
 	}
 }
 
-// misnamed says what is wrong with the host name of a request. It returns "" if
-// the name cannot be the reason of the refusal. The answer says nothing about the
-// sender.
-func misnamed(r *http.Request, authorities []string) string {
+// hostMismatch returns what is wrong with the request's Host, or "" if the Host cannot have caused the
+// rejection. The result reveals nothing about the sender.
+func hostMismatch(r *http.Request, authorities []string) string {
 	asked := r.Header.Get(bus.AskedHeader)
 	switch {
 	case asked != "" && !sig.Named(r, []string{asked}):
@@ -429,22 +428,22 @@ func misnamed(r *http.Request, authorities []string) string {
 	return ""
 }
 
-// unmatched is the route in metrics and logs of a request without a route.
-const unmatched = "none"
+// unmatchedRoute is the route in metrics and logs of a request without a route.
+const unmatchedRoute = "none"
 
-func newID() string {
+func newRequestID() string {
 	raw := make([]byte, 8)
 	_, _ = rand.Read(raw) // never fails
 	return hex.EncodeToString(raw)
 }
 
-// fail sends a problem document.
-func (x *exchange) fail(err error) {
+// writeError sends a problem document.
+func (x *exchange) writeError(err error) {
 	x.discardBody()
-	p, header := problemOf(err, x.id)
+	p, header := newProblem(err, x.id)
 	x.code = bus.Code(p.Type[len(bus.ProblemType):])
 	if x.code == bus.Internal {
-		x.gate.cfg.Log.Error("internal error", "request", x.id, "route", x.route, "err", err)
+		x.auth.cfg.Log.Error("internal error", "request", x.id, "route", x.route, "err", err)
 	}
 	for name := range header {
 		x.w.Header().Set(name, header.Get(name))
@@ -454,32 +453,32 @@ func (x *exchange) fail(err error) {
 	writeBody(x.w, p.Status, p)
 }
 
-// send sends a JSON document.
-func (x *exchange) send(status int, v any) {
+// writeResponse sends a JSON document.
+func (x *exchange) writeResponse(status int, v any) {
 	x.discardBody()
 	x.status = status
 	writeJSON(x.w, status, v)
 }
 
-// end writes the log line of the request. It also recovers from a panic, so that
+// logRequest writes the log line of the request. It also recovers from a panic, so that
 // a panic ends only its own request.
-func (x *exchange) end() {
+func (x *exchange) logRequest() {
 	if p := recover(); p != nil {
-		x.gate.cfg.Log.Error("panic", "request", x.id, "route", x.route, "what", p, "stack", string(debug.Stack()))
+		x.auth.cfg.Log.Error("panic", "request", x.id, "route", x.route, "what", p, "stack", string(debug.Stack()))
 		if x.status == 0 {
-			x.fail(bus.E(bus.Internal, "panic"))
+			x.writeError(bus.E(bus.Internal, "panic"))
 		}
 	}
-	took := x.gate.cfg.Now().Sub(x.start)
-	x.gate.metrics.observe(x.route, x.r.Method, x.status, took)
+	took := x.auth.cfg.Now().Sub(x.start)
+	x.auth.metrics.observeRequest(x.route, x.r.Method, x.status, took)
 	caller := ""
-	if x.proven {
+	if x.authenticated {
 		caller = x.key.NKey()
 	}
 	level := slog.LevelInfo
 	if x.status == http.StatusTooManyRequests { // a client that sends too many requests must not fill the log
 		level = slog.LevelDebug
 	}
-	x.gate.cfg.Log.Log(x.r.Context(), level, "request", "request", x.id, "method", methodLabel(x.r.Method), "route", x.route,
-		"status", x.status, "code", string(x.code), "reason", x.reason, "ms", took.Milliseconds(), "caller", caller, "from", x.from.String())
+	x.auth.cfg.Log.Log(x.r.Context(), level, "request", "request", x.id, "method", methodLabel(x.r.Method), "route", x.route,
+		"status", x.status, "code", string(x.code), "reason", x.reason, "ms", took.Milliseconds(), "caller", caller, "from", x.remoteAddr.String())
 }

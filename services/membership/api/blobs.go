@@ -20,42 +20,42 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// This file serves the files of rooms. Only their bodies are neither JSON nor
-// small, so they are transferred in pieces, and a few pieces of each transfer are
-// in memory at once. A transfer ends soon after the caller's access.
+// This file serves the files of rooms. Only their bodies are neither JSON nor small, so they are streamed
+// in chunks, and a few chunks of each transfer are in memory at once. A transfer is aborted soon after the
+// caller loses access.
 
 const (
-	// maxTransfers limits the transfers through a node, maxTransfersOf those of
-	// one user. A transfer takes long and uses a slot that other requests need.
-	maxTransfers   = 32
-	maxTransfersOf = 4
-	// pieceTimeout limits the time to receive or to send one piece, so that a
-	// slow client does not keep its slot. betweenPieces limits the time from one
-	// piece to the next, because the store may wait for two elections meanwhile.
-	pieceTimeout  = 15 * time.Second
-	betweenPieces = 4 * pieceTimeout
+	// maxTransfers limits the transfers through a node, maxTransfersPerUser those of one user. A transfer
+	// takes long and uses a slot that other requests need.
+	maxTransfers        = 32
+	maxTransfersPerUser = 4
+	// chunkTimeout limits the time to receive or to send one chunk, so that a slow client does not keep
+	// its slot. chunkIdleTimeout limits the time from one chunk to the next, because the store may wait
+	// for two elections meanwhile.
+	chunkTimeout     = 15 * time.Second
+	chunkIdleTimeout = 4 * chunkTimeout
 )
 
-const octets = "application/octet-stream"
+const contentTypeBinary = "application/octet-stream"
 
 type blobPath struct {
 	roomPath
 	Name bus.BlobName `path:"name"`
 }
 
-type putBlob struct {
+type putBlobRequest struct {
 	blobPath
-	Fresh anyTag `header:"If-None-Match" doc:"*: only if no file has this name"`
+	Fresh wildcardETag `header:"If-None-Match" doc:"*: only if no file has this name"`
 }
 
-type getBlob struct {
+type getBlobRequest struct {
 	blobPath
 	IfMatch blobTag `header:"If-Match" doc:"the ETag of the file, to continue an interrupted download"`
 	Range   string  `header:"Range" maxLength:"100" doc:"one range of bytes; for anything else the answer is the whole file"`
 }
 
-// anyTag is the * of If-None-Match.
-type anyTag string
+// wildcardETag is the * of If-None-Match.
+type wildcardETag string
 
 // blobTag is the ETag of a file: its SHA-256 in hex, in quotes.
 type blobTag string
@@ -67,57 +67,58 @@ var errRange = bus.E(bus.Invalid, "the file has no such range")
 
 // putBlob stores a file while the body arrives. The file is visible only when all
 // of it is stored and has the signed digest.
-func (a *api) putBlob(x *exchange, in *putBlob) error {
+func (a *api) putBlob(x *exchange, in *putBlobRequest) error {
 	c, size := x.caller, x.r.ContentLength
 	if size < 0 {
-		return invalid("Content-Length must say how long the file is")
+		return invalidf("Content-Length must say how long the file is")
 	}
-	leave, err := a.transfers.take(c.key)
+	release, err := a.transfers.acquire(c.key)
 	if err != nil {
-		return x.untouched(err)
+		return x.markNoEffect(err)
 	}
-	defer leave()
-	x.awaitPiece()
+	defer release()
+	x.extendDeadlines()
 	info := bus.BlobInfo{Name: in.Name, Size: size, SHA256: hex.EncodeToString(x.digest[:]), CreatedBy: c.key.NKey()}
 	old, err := a.blobs.Find(x.r.Context(), in.Room, in.Name)
 	if err != nil && bus.CodeOf(err) != bus.NotFound {
 		return err
 	}
-	// The client need not send the body if it repeats an upload because the answer
-	// was lost, or if the name is taken.
+	// The client need not send the body if it repeats an upload because the response was lost, or if the
+	// name is taken.
 	same := old.SHA256 == info.SHA256 && old.Size == size
 	if err == nil && (same || in.Fresh != "") {
-		release, err := a.view.Decide(c.key, c.still)
+		release, err := a.view.Decide(c.key, c.reauthorize)
 		release()
 		if err == nil && !same {
 			err = files.AlreadyExists(in.Room, in.Name)
 		}
-		return x.answer(bus.BlobChange{Room: in.Room, Blob: old.BlobInfo, Already: true}, err)
+		return x.writeResult(bus.BlobChange{Room: in.Room, Blob: old.BlobInfo, Already: true}, err)
 	}
-	done, err := a.budgets.store(x.r.Context(), c, in.Room, size, old.Size)
+	done, err := a.quotas.reserveUpload(x.r.Context(), c, in.Room, size, old.Size)
 	if err != nil {
 		return err
 	}
 	defer done()
-	return a.make(x, http.StatusCreated, blobPut, func(ctx context.Context) (any, error) {
-		return c.changeBlob(ctx, blobPut, in.Room, fmt.Sprintf("%s bytes=%d", in.Name, size), func(who change.Caller) (bus.BlobChange, error) {
-			stored, err := a.receive(x, in, info, who)
-			return bus.BlobChange{Room: in.Room, Blob: stored}, err
-		})
+	return a.applyChange(x, http.StatusCreated, blobPut, func(ctx context.Context) (any, error) {
+		return c.changeBlob(ctx, blobPut, in.Room, fmt.Sprintf("%s bytes=%d", in.Name, size),
+			func(who change.Caller) (bus.BlobChange, error) {
+				stored, err := a.receiveBlob(x, in, info, who)
+				return bus.BlobChange{Room: in.Room, Blob: stored}, err
+			})
 	})
 }
 
-// receive reads the body and stores the file.
-func (a *api) receive(x *exchange, in *putBlob, info bus.BlobInfo, who change.Caller) (bus.BlobInfo, error) {
+// receiveBlob reads the body and stores the file.
+func (a *api) receiveBlob(x *exchange, in *putBlobRequest, info bus.BlobInfo, who change.Caller) (bus.BlobInfo, error) {
 	ctx := x.r.Context()
 	up, err := a.blobs.Begin(ctx, in.Room, info)
 	if err != nil {
 		return bus.BlobInfo{}, err
 	}
 	room, _, _ := a.view.State().Room(in.Room)
-	err = a.pump(x, up, who, info.Size, room.Encrypted)
+	err = a.copyUploadBody(x, up, who, info.Size, room.Encrypted)
 	// The cleanup must finish even if the client has closed the connection.
-	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.patrol)
+	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.changeTimeout)
 	defer cancel()
 	var stored bus.BlobInfo
 	if err == nil {
@@ -133,24 +134,24 @@ func (a *api) receive(x *exchange, in *putBlob, info bus.BlobInfo, who change.Ca
 	return stored, err
 }
 
-var errClearFile = bus.E(bus.Invalid, "the room is encrypted, and the file is not: nothing was stored").
+var errUnencryptedFile = bus.E(bus.Invalid, "the room is encrypted, and the file is not: nothing was stored").
 	WithHint("unibusctl room put ROOM FILE encrypts it")
 
-// pump reads the whole body piece by piece, and checks its length and digest. If the file must be
-// encrypted, pump checks that before the first piece reaches a disk.
-func (a *api) pump(x *exchange, up *files.Upload, who change.Caller, size int64, encrypted bool) error {
+// copyUploadBody reads the whole body in chunks, and checks its length and digest. If the file must be encrypted, it
+// checks that before the first chunk reaches a disk.
+func (a *api) copyUploadBody(x *exchange, up *files.Upload, who change.Caller, size int64, encrypted bool) error {
 	sum := sha256.New()
 	for left := size; left > 0; {
 		buf := a.blobs.Buffer()
 		n := int(min(left, int64(len(buf))))
-		if _, err := x.readPiece(buf[:n], pieceTimeout); err != nil {
+		if _, err := x.readChunk(buf[:n], chunkTimeout); err != nil {
 			return bus.E(bus.Invalid, "the file ends before it is complete, or comes too slowly: %w", err)
 		}
 		if encrypted && left == size && !seal.IsFile(buf[:n], size) {
-			return errClearFile
+			return errUnencryptedFile
 		}
 		sum.Write(buf[:n])
-		a.metrics.transferred.WithLabelValues(transferIn).Add(float64(n))
+		a.metrics.transferredBytes.WithLabelValues(transferIn).Add(float64(n))
 		if err := who.Allowed(a.view); err != nil { // stops early; Commit makes the check that counts
 			return err
 		}
@@ -159,27 +160,27 @@ func (a *api) pump(x *exchange, up *files.Upload, who change.Caller, size int64,
 		}
 		left -= int64(n)
 	}
-	if n, err := x.readPiece(make([]byte, 1), pieceTimeout); n != 0 || !errors.Is(err, io.EOF) || len(x.r.Trailer) > 0 {
-		return invalid("the body is not as long as it says, or trailers follow it")
+	if n, err := x.readChunk(make([]byte, 1), chunkTimeout); n != 0 || !errors.Is(err, io.EOF) || len(x.r.Trailer) > 0 {
+		return invalidf("the body is not as long as it says, or trailers follow it")
 	}
 	if got := sig.Digest(sum.Sum(nil)); got != x.digest {
-		return invalid("Content-Digest is not that of the body: nothing was stored")
+		return invalidf("Content-Digest is not that of the body: nothing was stored")
 	}
 	return nil
 }
 
-// readPiece fills buf from the body within a time limit.
-func (x *exchange) readPiece(buf []byte, within time.Duration) (n int, err error) {
-	_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(within))
-	defer x.awaitPiece()
+// readChunk fills buf from the body within a time limit.
+func (x *exchange) readChunk(buf []byte, timeout time.Duration) (n int, err error) {
+	_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(timeout))
+	defer x.extendDeadlines()
 	return io.ReadFull(x.r.Body, buf)
 }
 
-// awaitPiece gives the request time until its next piece. HTTP/2 closes the body for good
-// at a read deadline, and ends the request at a write deadline, even if nobody reads or
-// writes then.
-func (x *exchange) awaitPiece() {
-	ctl, end := http.NewResponseController(x.w), time.Now().Add(betweenPieces)
+// extendDeadlines extends the read and write deadlines until the next chunk. HTTP/2 closes the body
+// permanently at a read deadline, and ends the request at a write deadline, even if no read or write is in
+// progress.
+func (x *exchange) extendDeadlines() {
+	ctl, end := http.NewResponseController(x.w), time.Now().Add(chunkIdleTimeout)
 	_ = ctl.SetReadDeadline(end)
 	_ = ctl.SetWriteDeadline(end)
 }
@@ -192,32 +193,35 @@ func (a *api) deleteBlob(ctx context.Context, c *caller, in *blobPath) (bus.Blob
 }
 
 // changeBlob makes a change of a room's files and records it.
-func (c *caller) changeBlob(ctx context.Context, act action, id bus.RoomID, detail string, do func(who change.Caller) (bus.BlobChange, error)) (out bus.BlobChange, err error) {
-	_, err = c.live.Record(ctx, string(act), bus.AuditEntry{Room: id, Detail: detail}, func() (bus.Change, error) {
+func (c *caller) changeBlob(
+	ctx context.Context, act action, id bus.RoomID, detail string, do func(who change.Caller) (bus.BlobChange, error),
+) (out bus.BlobChange, err error) {
+	_, err = c.admin.Record(ctx, string(act), bus.AuditEntry{Room: id, Detail: detail}, func() (bus.Change, error) {
 		var err error
-		out, err = do(c.live.Store.Caller())
+		out, err = do(c.admin.Store.Caller())
 		return bus.Change{Already: out.Already, Verified: true}, err
 	})
 	return out, err
 }
 
 // getBlob sends a file or a range of it.
-func (a *api) getBlob(x *exchange, in *getBlob) error {
-	leave, err := a.transfers.take(x.caller.key)
+func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
+	release, err := a.transfers.acquire(x.caller.key)
 	if err != nil {
 		return err
 	}
-	defer leave()
-	x.awaitPiece()
+	defer release()
+	x.extendDeadlines()
 	blob, err := a.blobs.Find(x.r.Context(), in.Room, in.Name)
 	if err != nil {
 		return err
 	}
-	if err := a.view.Recheck(x.caller.still); err != nil {
+	if err := a.view.Recheck(x.caller.reauthorize); err != nil {
 		return err
 	}
 	if in.IfMatch != "" && string(in.IfMatch) != blobETag(blob.BlobInfo) {
-		return bus.E(bus.Conflict, "the file %s of room %s is another one now", in.Name, in.Room).WithHint("unibusctl room get %s %s", in.Room, in.Name)
+		return bus.E(bus.Conflict, "the file %s of room %s is another one now", in.Name, in.Room).
+			WithHint("unibusctl room get %s %s", in.Room, in.Name)
 	}
 	digest, err := hex.DecodeString(blob.SHA256)
 	if err != nil || len(digest) != sha256.Size {
@@ -230,7 +234,8 @@ func (a *api) getBlob(x *exchange, in *getBlob) error {
 		return err
 	}
 	for name, value := range map[string]string{
-		"Content-Type": octets, "Content-Length": strconv.FormatInt(n, 10), "Accept-Ranges": "bytes", "ETag": blobETag(blob.BlobInfo),
+		"Content-Type": contentTypeBinary, "Content-Length": strconv.FormatInt(n, 10), "Accept-Ranges": "bytes",
+		"ETag":        blobETag(blob.BlobInfo),
 		"Repr-Digest": sig.Digest(digest).Field(), "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff",
 		"Content-Disposition": "attachment", // a browser must not show a member's file as a page of this server
 	} {
@@ -243,26 +248,26 @@ func (a *api) getBlob(x *exchange, in *getBlob) error {
 	}
 	x.w.WriteHeader(x.status)
 	result := transferDone
-	if err := a.deliver(x, in.Room, blob, offset, n); err != nil {
+	if err := a.sendBlob(x, in.Room, blob, offset, n); err != nil {
 		// The status was sent already. The client notices that the body is too
 		// short.
 		result, x.reason = transferFailed, "cut_off"
-		x.gate.cfg.Log.Warn("a file was not sent to its end", "request", x.id, "room", in.Room, "blob", blob.ID, "err", err)
+		x.auth.cfg.Log.Warn("a file was not sent to its end", "request", x.id, "room", in.Room, "blob", blob.ID, "err", err)
 	}
 	a.metrics.transfers.WithLabelValues(transferOut, result).Inc()
 	return nil
 }
 
-// deliver sends the bytes. If it sends the whole file, it checks the digest
-// before it sends the last piece.
-func (a *api) deliver(x *exchange, id bus.RoomID, blob bus.StoredBlob, offset, n int64) error {
+// sendBlob sends the bytes. If it sends the whole file, it checks the digest before it sends the last
+// chunk.
+func (a *api) sendBlob(x *exchange, id bus.RoomID, blob bus.StoredBlob, offset, n int64) error {
 	ctl := http.NewResponseController(x.w)
 	var sum hash.Hash
 	if n == blob.Size {
 		sum = sha256.New()
 	}
 	return a.blobs.Read(x.r.Context(), id, blob, offset, n, func(piece []byte) error {
-		if err := a.view.Recheck(x.caller.still); err != nil {
+		if err := a.view.Recheck(x.caller.reauthorize); err != nil {
 			return err
 		}
 		n -= int64(len(piece))
@@ -272,20 +277,20 @@ func (a *api) deliver(x *exchange, id bus.RoomID, blob bus.StoredBlob, offset, n
 				return bus.E(bus.Internal, "file %s is not what was stored", blob.ID)
 			}
 		}
-		_ = ctl.SetWriteDeadline(time.Now().Add(pieceTimeout))
+		_ = ctl.SetWriteDeadline(time.Now().Add(chunkTimeout))
 		_, err := x.w.Write(piece)
-		x.awaitPiece()
-		a.metrics.transferred.WithLabelValues(transferOut).Add(float64(len(piece)))
+		x.extendDeadlines()
+		a.metrics.transferredBytes.WithLabelValues(transferOut).Add(float64(len(piece)))
 		return err
 	})
 }
 
-// parseRange parses a Range header (RFC 9110, section 14.2). If the header is not
-// exactly one valid range, the answer is the whole file.
+// parseRange parses a Range header (RFC 9110, section 14.2). If the header is not exactly one valid range,
+// the response is the whole file.
 func parseRange(header string, size int64) (offset, n int64, partial bool, err error) {
 	spec, ok := strings.CutPrefix(header, "bytes=")
 	from, to, dashed := strings.Cut(spec, "-")
-	if !ok || !dashed || !digits(from) || !digits(to) || from == "" && to == "" {
+	if !ok || !dashed || !isDigits(from) || !isDigits(to) || from == "" && to == "" {
 		return 0, size, false, nil
 	}
 	first, err1 := strconv.ParseInt("0"+from, 10, 64)
@@ -310,39 +315,42 @@ func parseRange(header string, size int64) (offset, n int64, partial bool, err e
 	return first, last - first + 1, true, nil
 }
 
-func digits(s string) bool { return strings.Trim(s, "0123456789") == "" }
+func isDigits(s string) bool { return strings.Trim(s, "0123456789") == "" }
 
-// blobOperations returns the routes about files.
+// blobOperations returns the routes for files.
 func blobOperations() []operation {
 	errs := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
-	noOracle := "A non-member gets 404, even an admin."
-	put := newOperation[putBlob, bus.BlobChange](spec{
+	notFoundNote := "A non-member gets 404, even an admin."
+	put := newOperation[putBlobRequest, bus.BlobChange](operationSpec{
 		id: "putBlob", method: http.MethodPut, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs", summary: "Store a file",
 		detail: "Writers and owners. The body is streamed. It must match Content-Length and Content-Digest; otherwise nothing is stored. " +
-			"The file replaces an older one of the same name in one step. 200 with already=true means that the same file was already stored. The body is not read then; with Expect: 100-continue the client need not send it. " + noOracle,
-		answer: exampleBlobChange, errors: errs,
+			"The file replaces an older one of the same name in one step. 200 with already=true means that the same file was already stored. The body is not read then; with Expect: 100-continue the client need not send it. " + notFoundNote,
+		response: exampleBlobChange, errors: errs,
 	}, blobPut, []int{http.StatusOK, http.StatusCreated}, (*api).putBlob)
-	put.streams = true
-	get := newOperation[getBlob, bus.BlobInfo](spec{
-		id: "getBlob", method: http.MethodGet, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs", summary: "Read a file, or a range of it",
-		detail: "Members only. Repr-Digest and ETag contain the SHA-256 of the whole file. With If-Match, 409 if the file was replaced, so that a continued download cannot mix two files. " + noOracle,
-		answer: "the bytes", errors: append([]int{http.StatusRequestedRangeNotSatisfiable}, errs...),
+	put.streamsBody = true
+	get := newOperation[getBlobRequest, bus.BlobInfo](operationSpec{
+		id: "getBlob", method: http.MethodGet, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs",
+		summary:  "Read a file, or a range of it",
+		detail:   "Members only. Repr-Digest and ETag contain the SHA-256 of the whole file. With If-Match, 409 if the file was replaced, so that a continued download cannot mix two files. " + notFoundNote,
+		response: "the bytes", errors: append([]int{http.StatusRequestedRangeNotSatisfiable}, errs...),
 	}, blobGet, []int{http.StatusOK, http.StatusPartialContent}, (*api).getBlob)
-	get.content = octets
+	get.contentType = contentTypeBinary
 	return []operation{
-		consult(spec{
-			id: "listBlobs", method: http.MethodGet, path: "/v1/rooms/{room}/blobs", tag: "blobs", summary: "List the files of a room",
-			detail: "Members only. Sorted by name. " + noOracle,
-			answer: exampleBlobList, errors: errs,
+		queryOperation(operationSpec{
+			id: "listBlobs", method: http.MethodGet, path: "/v1/rooms/{room}/blobs", tag: "blobs",
+			summary:  "List the files of a room",
+			detail:   "Members only. Sorted by name. " + notFoundNote,
+			response: exampleBlobList, errors: errs,
 		}, blobList, func(a *api, ctx context.Context, _ *caller, in *roomPath) (bus.BlobList, error) {
 			return a.blobs.List(ctx, in.Room)
 		}),
 		put,
 		get,
-		write(spec{
-			id: "deleteBlob", method: http.MethodDelete, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs", summary: "Delete a file",
-			detail: "Writers and owners, also for files of others, and also in an archived room. already=true means that there was no such file. " + noOracle,
-			answer: exampleBlobChange,
+		writeOperation(operationSpec{
+			id: "deleteBlob", method: http.MethodDelete, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs",
+			summary:  "Delete a file",
+			detail:   "Writers and owners, also for files of others, and also in an archived room. already=true means that there was no such file. " + notFoundNote,
+			response: exampleBlobChange,
 		}, http.StatusOK, blobDelete, (*api).deleteBlob),
 	}
 }

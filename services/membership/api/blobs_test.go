@@ -17,7 +17,10 @@ import (
 
 // Every Range header gives either existing bytes or the whole file.
 func FuzzParseRange(f *testing.F) {
-	for _, s := range []string{"bytes=0-", "bytes=-5", "bytes=5-9", "bytes=9-5", "bytes=18446744073709551616-", "bytes=-", "bytes=--1", "lines=1-2", "bytes=0-9223372036854775807"} {
+	for _, s := range []string{
+		"bytes=0-", "bytes=-5", "bytes=5-9", "bytes=9-5", "bytes=18446744073709551616-",
+		"bytes=-", "bytes=--1", "lines=1-2", "bytes=0-9223372036854775807",
+	} {
 		f.Add(s, int64(10))
 	}
 	f.Fuzz(func(t *testing.T, header string, size int64) {
@@ -32,39 +35,40 @@ func FuzzParseRange(f *testing.F) {
 }
 
 // The transfers of one user are limited, and so are all transfers of a node.
-func TestTransfersAreBounded(t *testing.T) {
-	tr := newPlaces("files on their way", maxTransfers, maxTransfersOf)
-	var leave []func()
+func TestTransferLimits(t *testing.T) {
+	tr := newSemaphore("files on their way", maxTransfers, maxTransfersPerUser)
+	var release []func()
 	for i := range maxTransfers {
-		l, err := tr.take(bus.UserKey{byte(i / maxTransfersOf)})
+		l, err := tr.acquire(bus.UserKey{byte(i / maxTransfersPerUser)})
 		if err != nil {
 			t.Fatal(err)
 		}
-		leave = append(leave, l)
-		if (i+1)%maxTransfersOf == 0 && i+1 < maxTransfers {
-			if _, err := tr.take(bus.UserKey{byte(i / maxTransfersOf)}); err == nil {
-				t.Errorf("%d of one user", maxTransfersOf+1)
+		release = append(release, l)
+		if (i+1)%maxTransfersPerUser == 0 && i+1 < maxTransfers {
+			if _, err := tr.acquire(bus.UserKey{byte(i / maxTransfersPerUser)}); err == nil {
+				t.Errorf("%d of one user", maxTransfersPerUser+1)
 			}
 		}
 	}
-	if _, err := tr.take(bus.UserKey{255}); bus.CodeOf(err) != bus.Unavailable {
+	if _, err := tr.acquire(bus.UserKey{255}); bus.CodeOf(err) != bus.Unavailable {
 		t.Errorf("%d at once: %v", maxTransfers+1, err)
 	}
-	for _, l := range leave {
+	for _, l := range release {
 		l()
 	}
-	if tr.count() != 0 || len(tr.of) != 0 {
-		t.Errorf("%d are left, of %d users", tr.all, len(tr.of))
+	if tr.inUse() != 0 || len(tr.perUser) != 0 {
+		t.Errorf("%d are left, of %d users", tr.total, len(tr.perUser))
 	}
 }
 
-// The gate leaves only the body of the upload route unread, however the path is
-// escaped. Otherwise nobody would check another body against its signature.
-func TestWhoseBodyIsStreamed(t *testing.T) {
+// The auth middleware leaves only the body of the upload route unread, however the path is escaped.
+// Otherwise nobody would check another body against its signature.
+func TestOnlyUploadBodyIsStreamed(t *testing.T) {
 	s, _ := newTestServer(t, nil)
 	streams := func(r *http.Request) bool {
 		route := s.routes.Find(chi.NewRouteContext(), r.Method, cmp.Or(r.URL.RawPath, r.URL.Path))
-		return slices.ContainsFunc(operations(), func(o operation) bool { return o.method == r.Method && o.path == route && o.ownBody() })
+		return slices.ContainsFunc(operations(),
+			func(o operation) bool { return o.method == r.Method && o.path == route && o.defersBodyRead() })
 	}
 	for _, q := range []struct {
 		method, path string
@@ -91,7 +95,7 @@ func TestWhoseBodyIsStreamed(t *testing.T) {
 	}
 	n := 0
 	for _, o := range operations() {
-		if o.streams {
+		if o.streamsBody {
 			n++
 		}
 	}
@@ -100,17 +104,17 @@ func TestWhoseBodyIsStreamed(t *testing.T) {
 	}
 }
 
-// The time limit of a piece must not count while the store waits for a leader. HTTP/2
-// would close the body, and the client would get a final answer.
-func TestPiecesMayBeApart(t *testing.T) {
-	const within = 200 * time.Millisecond
+// The chunk timeout must not count while the store waits for a leader. HTTP/2 would close the body, and
+// the client would get a final response.
+func TestChunkTimeoutExcludesStoreWait(t *testing.T) {
+	const timeout = 200 * time.Millisecond
 	body, client := io.Pipe()
 	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		x := &exchange{w: w, r: r}
 		for i := range 2 {
-			<-time.After(time.Duration(i) * 2 * within)
+			<-time.After(time.Duration(i) * 2 * timeout)
 			go func() { _, _ = client.Write([]byte("x")) }()
-			if _, err := x.readPiece(make([]byte, 1), within); err != nil {
+			if _, err := x.readChunk(make([]byte, 1), timeout); err != nil {
 				t.Errorf("piece %d over %s: %v", i, r.Proto, err)
 			}
 		}
@@ -119,7 +123,7 @@ func TestPiecesMayBeApart(t *testing.T) {
 	srv.EnableHTTP2 = true
 	srv.StartTLS()
 	defer srv.Close()
-	resp, err := srv.Client().Post(srv.URL, octets, body)
+	resp, err := srv.Client().Post(srv.URL, contentTypeBinary, body)
 	if err != nil || resp.ProtoMajor != 2 {
 		t.Fatal(resp, err)
 	}

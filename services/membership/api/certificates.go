@@ -22,13 +22,13 @@ type Certificates struct {
 	certFile, keyFile, caFile string
 	log                       *slog.Logger
 
-	now atomic.Pointer[loaded]
+	current atomic.Pointer[loadedCertificate]
 }
 
-type loaded struct {
+type loadedCertificate struct {
 	tls.Certificate
-	mtime  time.Time
-	signed bool // by a CA in caFile, as far as that is known
+	mtime      time.Time
+	signedByCA bool // by a CA in caFile, as far as that is known
 }
 
 // LoadCertificates reads the pair and the CA. It returns an error if they are
@@ -52,7 +52,7 @@ func (c *Certificates) Reload() error {
 			return err
 		}
 	}
-	c.now.Store(&loaded{pair, c.changed(), len(pair.Certificate) > 1})
+	c.current.Store(&loadedCertificate{pair, c.newestModTime(), len(pair.Certificate) > 1})
 	return nil
 }
 
@@ -75,8 +75,8 @@ func withIssuer(leaf *x509.Certificate, caFile string) ([][]byte, error) {
 	}
 }
 
-// changed returns the newest modification time of the files.
-func (c *Certificates) changed() time.Time {
+// newestModTime returns the newest modification time of the files.
+func (c *Certificates) newestModTime() time.Time {
 	var newest time.Time
 	for _, f := range []string{c.certFile, c.keyFile, c.caFile} {
 		if st, err := os.Stat(f); err == nil && st.ModTime().After(newest) {
@@ -88,14 +88,14 @@ func (c *Certificates) changed() time.Time {
 
 // Watch reloads the files until ctx ends: when they have changed, which it checks
 // at each interval, and on each value from reload.
-func (c *Certificates) Watch(ctx context.Context, every time.Duration, reload <-chan os.Signal) {
+func (c *Certificates) Watch(ctx context.Context, interval time.Duration, reload <-chan os.Signal) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-reload:
-		case <-bus.NextBeat(time.Now(), every):
-			if c.changed().Equal(c.now.Load().mtime) {
+		case <-bus.NextBeat(time.Now(), interval):
+			if c.newestModTime().Equal(c.current.Load().mtime) {
 				continue
 			}
 		}
@@ -109,23 +109,23 @@ func (c *Certificates) Watch(ctx context.Context, every time.Duration, reload <-
 
 // Get implements tls.Config.GetCertificate.
 func (c *Certificates) Get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-	return &c.now.Load().Certificate, nil
+	return &c.current.Load().Certificate, nil
 }
 
 // NotAfter returns the expiry of the served certificate.
-func (c *Certificates) NotAfter() time.Time { return c.now.Load().Leaf.NotAfter }
+func (c *Certificates) NotAfter() time.Time { return c.current.Load().Leaf.NotAfter }
 
-// strangers returns a text if the CA file of this node has not signed the API's certificate.
-// Then it belongs to another cluster, and the services trust no nats-server, not even their own.
-func (c *Certificates) strangers() string {
-	if c.now.Load().signed {
+// caMismatch returns a message if this node's CA file did not sign the API certificate. The file then
+// belongs to another cluster, and the services trust no nats-server, not even the local one.
+func (c *Certificates) caMismatch() string {
+	if c.current.Load().signedByCA {
 		return ""
 	}
 	return "not connected to the own nats-server, and the client CA on this node has not signed its certificates: unibusctl pki status --dir pki --inventory nodes.env --nodes"
 }
 
-func (c *Certificates) fault(now time.Time) string {
-	if leaf := c.now.Load().Leaf; now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
+func (c *Certificates) validityFault(now time.Time) string {
+	if leaf := c.current.Load().Leaf; now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
 		return fmt.Sprintf("certificate %s is valid from %s to %s", c.certFile,
 			leaf.NotBefore.UTC().Format(time.DateOnly), leaf.NotAfter.UTC().Format(time.DateOnly))
 	}

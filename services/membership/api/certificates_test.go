@@ -17,7 +17,7 @@ import (
 
 // A CA file of another cluster cuts the services off from their own nats-server. The node says
 // so, and not only that it waits.
-func TestTheAuthorityOfAnotherCluster(t *testing.T) {
+func TestForeignCAIsReported(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, kind string, der []byte) string {
 		t.Helper()
@@ -63,7 +63,7 @@ func TestTheAuthorityOfAnotherCluster(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if why := c.strangers(); (why != "") != (ca == other) {
+		if why := c.caMismatch(); (why != "") != (ca == other) {
 			t.Errorf("with the CA %s: %q", ca.Subject.CommonName, why)
 		}
 	}

@@ -18,7 +18,7 @@ type connectionQuery struct {
 	Limit  int        `query:"limit" minimum:"1" maximum:"500" default:"100"`
 }
 
-type userConnections struct {
+type userConnectionsQuery struct {
 	User  userName `path:"user"`
 	After string   `query:"after" doc:"the value of next in the previous page"`
 	Limit int      `query:"limit" minimum:"1" maximum:"500" default:"100"`
@@ -30,15 +30,15 @@ type kickRequest struct {
 	CID    uint64   `query:"cid" minimum:"1" doc:"only the connection with this id; needs server"`
 }
 
-func (a *api) connections(ctx context.Context, c *caller, in *connectionQuery) (bus.ConnectionList, error) {
+func (a *api) listConnections(ctx context.Context, c *caller, in *connectionQuery) (bus.ConnectionList, error) {
 	var after func(bus.ConnectionInfo) bool
 	if in.After != "" {
 		var err error
 		if after, err = change.ParseConnectionCursor(in.After); err != nil {
-			return bus.ConnectionList{}, invalid("after is not a cursor that this list gave")
+			return bus.ConnectionList{}, invalidf("after is not a cursor that this list gave")
 		}
 	}
-	list, err := c.live.Connections(ctx, bus.ConnectionQuery{User: string(in.User), Room: in.Room, Server: string(in.Server)})
+	list, err := c.admin.Connections(ctx, bus.ConnectionQuery{User: string(in.User), Room: in.Room, Server: string(in.Server)})
 	if err != nil {
 		return list, err
 	}
@@ -56,34 +56,37 @@ func (a *api) connections(ctx context.Context, c *caller, in *connectionQuery) (
 
 func (in *kickRequest) check(*caller) error {
 	if in.CID != 0 && in.Server == "" {
-		return invalid("cid counts on one server: name it too")
+		return invalidf("cid counts on one server: name it too")
 	}
 	return nil
 }
 
-// connectionOperations returns the routes about connections.
+// connectionOperations returns the routes for connections.
 func connectionOperations() []operation {
 	errors := []int{http.StatusForbidden, http.StatusNotFound}
 	example := bus.ConnectionList{Connections: []bus.ConnectionInfo{exampleConnection}, Servers: "3/3", Missing: []string{}}
 	return []operation{
-		consult(spec{
-			id: "listConnections", method: http.MethodGet, path: "/v1/connections", tag: "connections", summary: "List the open connections",
-			detail: "Admins only. Sorted by server and cid. For the next page, send next as after. On the last page next is empty. The servers in missing did not answer, and their connections are not in the list.",
-			answer: example, errors: errors,
-		}, connectionList, (*api).connections),
-		consult(spec{
-			id: "listUserConnections", method: http.MethodGet, path: "/v1/users/{user}/connections", tag: "connections", summary: "List a user's connections",
-			detail: "Admins only. Otherwise like listConnections.",
-			answer: example, errors: errors,
-		}, connectionList, func(a *api, ctx context.Context, c *caller, in *userConnections) (bus.ConnectionList, error) {
-			return a.connections(ctx, c, &connectionQuery{User: in.User, After: in.After, Limit: in.Limit})
+		queryOperation(operationSpec{
+			id: "listConnections", method: http.MethodGet, path: "/v1/connections", tag: "connections",
+			summary:  "List the open connections",
+			detail:   "Admins only. Sorted by server and cid. For the next page, send next as after. On the last page next is empty. The servers in missing did not answer, and their connections are not in the list.",
+			response: example, errors: errors,
+		}, connectionList, (*api).listConnections),
+		queryOperation(operationSpec{
+			id: "listUserConnections", method: http.MethodGet, path: "/v1/users/{user}/connections", tag: "connections",
+			summary:  "List a user's connections",
+			detail:   "Admins only. Otherwise like listConnections.",
+			response: example, errors: errors,
+		}, connectionList, func(a *api, ctx context.Context, c *caller, in *userConnectionsQuery) (bus.ConnectionList, error) {
+			return a.listConnections(ctx, c, &connectionQuery{User: in.User, After: in.After, Limit: in.Limit})
 		}),
-		write(spec{
-			id: "kickConnections", method: http.MethodDelete, path: "/v1/users/{user}/connections", tag: "connections", summary: "Close a user's connections",
-			detail: "Admins only. Closes all of them, those to one server, or a single one. The user keeps their access, so clients connect again.",
-			answer: exampleKick, errors: []int{http.StatusForbidden, http.StatusNotFound},
+		writeOperation(operationSpec{
+			id: "kickConnections", method: http.MethodDelete, path: "/v1/users/{user}/connections", tag: "connections",
+			summary:  "Close a user's connections",
+			detail:   "Admins only. Closes all of them, those to one server, or a single one. The user keeps their access, so clients connect again.",
+			response: exampleKick, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, http.StatusOK, admin.ConnectionKick, func(_ *api, ctx context.Context, c *caller, in *kickRequest) (bus.Change, error) {
-			return c.live.Kick(ctx, string(in.User), string(in.Server), in.CID)
+			return c.admin.Kick(ctx, string(in.User), string(in.Server), in.CID)
 		}),
 	}
 }

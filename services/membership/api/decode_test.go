@@ -13,7 +13,7 @@ import (
 
 // decode accepts only documents with one possible meaning.
 func TestDecode(t *testing.T) {
-	s := shapeOf(reflect.TypeFor[createInviteRequest]()).body
+	s := newRequestShape(reflect.TypeFor[createInviteRequest]()).body
 	nested := `{"role":"member","rooms":[%s]}`
 	for body, ok := range map[string]bool{
 		`{"role":"member"}`:                                                                        true,
@@ -55,16 +55,15 @@ func TestDecode(t *testing.T) {
 		strings.Repeat("[", 40000):                                                                 false,
 	} {
 		var in createInviteRequest
-		err := decode([]byte(body), s, &in)
+		err := decodeJSON([]byte(body), s, &in)
 		if (err == nil) != ok || err != nil && bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("%.200q: %v, want it taken: %v", body, err, ok)
 		}
 	}
 }
 
-// An answer never contains text of the request, which may be a secret in the
-// wrong field.
-func TestRefusalsDoNotRepeatWhatWasSent(t *testing.T) {
+// A response never contains text of the request, which may be a secret in the wrong field.
+func TestErrorsDoNotEchoInput(t *testing.T) {
 	const secret = "SUAEVILSECRET"
 	for _, o := range operations() {
 		if o.shape.body == nil {
@@ -75,12 +74,12 @@ func TestRefusalsDoNotRepeatWhatWasSent(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			err = decode(body, o.shape.body, reflect.New(reflect.TypeFor[any]()).Interface())
+			err = decodeJSON(body, o.shape.body, reflect.New(reflect.TypeFor[any]()).Interface())
 			if err != nil && strings.Contains(err.Error(), secret) {
 				t.Errorf("%s: %v", o.id, err)
 			}
 		}
-		err := decode([]byte(`{"`+secret+`":1}`), o.shape.body, new(any))
+		err := decodeJSON([]byte(`{"`+secret+`":1}`), o.shape.body, new(any))
 		if err == nil || strings.Contains(err.Error(), secret) {
 			t.Errorf("%s: %v", o.id, err)
 		}
@@ -88,15 +87,15 @@ func TestRefusalsDoNotRepeatWhatWasSent(t *testing.T) {
 }
 
 // Where the API says so, null differs from a missing field.
-func TestPatchTellsNullFromAbsence(t *testing.T) {
-	s := shapeOf(reflect.TypeFor[patchUserRequest]()).body
+func TestPatchDistinguishesNullFromAbsent(t *testing.T) {
+	s := newRequestShape(reflect.TypeFor[patchUserRequest]()).body
 	for body, want := range map[string][2]bool{
 		`{"role":"admin"}`:                      {false, false},
 		`{"expires_at":null}`:                   {true, false},
 		`{"expires_at":"2030-01-01T00:00:00Z"}`: {true, true},
 	} {
 		var in patchUserRequest
-		if err := decode([]byte(body), s, &in); err != nil {
+		if err := decodeJSON([]byte(body), s, &in); err != nil {
 			t.Errorf("%s: %v", body, err)
 		}
 		if got := [2]bool{in.ExpiresAt.set, in.ExpiresAt.value != nil}; got != want {
@@ -104,10 +103,10 @@ func TestPatchTellsNullFromAbsence(t *testing.T) {
 		}
 	}
 	// In UTC this is the year 10000, which no record can hold.
-	if err := decode([]byte(`{"expires_at":"9999-12-31T23:59:59-01:00"}`), s, new(patchUserRequest)); err == nil {
+	if err := decodeJSON([]byte(`{"expires_at":"9999-12-31T23:59:59-01:00"}`), s, new(patchUserRequest)); err == nil {
 		t.Error("a time that has no JSON form was taken")
 	}
-	if err := decode([]byte(`{"handle":null}`), s, new(patchUserRequest)); err == nil {
+	if err := decodeJSON([]byte(`{"handle":null}`), s, new(patchUserRequest)); err == nil {
 		t.Error("a handle of null was taken")
 	}
 }
@@ -132,17 +131,17 @@ func FuzzID(f *testing.F) {
 	for _, seed := range []string{"alice", "ops", "a-b_c", "0", "Ops", "a b", "a.b", "*", ">", "a\n", strings.Repeat("a", 33), exampleHex, exampleAlice.NKey(), `"12"`, "*", "5f0c1f2e3d4c5b6a"} {
 		f.Add(seed)
 	}
-	params := shapeOf(reflect.TypeFor[struct {
-		User   userName    `path:"user"`
-		Room   bus.RoomID  `path:"room"`
-		Handle bus.Handle  `path:"handle"`
-		Key    newKey      `path:"key"`
-		Tag    revisionTag `path:"tag"`
+	params := newRequestShape(reflect.TypeFor[struct {
+		User   userName       `path:"user"`
+		Room   bus.RoomID     `path:"room"`
+		Handle bus.Handle     `path:"handle"`
+		Key    publicKeyParam `path:"key"`
+		Tag    revisionTag    `path:"tag"`
 	}]()).params
 	f.Fuzz(func(t *testing.T, s string) {
 		ok := map[string]bool{}
 		for _, p := range params {
-			ok[p.name] = p.set(reflect.New(reflect.TypeFor[string]()).Elem(), s) == nil
+			ok[p.name] = p.parseInto(reflect.New(reflect.TypeFor[string]()).Elem(), s) == nil
 		}
 		_, roomErr := bus.ParseRoomID(s)
 		_, handleErr := bus.ParseHandle(s)
@@ -180,7 +179,7 @@ func FuzzDecode(f *testing.F) {
 	f.Fuzz(func(t *testing.T, which int, body []byte) {
 		s := bodies[uint(which)%uint(len(bodies))]
 		var got map[string]any
-		if err := decode(body, s, &got); err != nil {
+		if err := decodeJSON(body, s, &got); err != nil {
 			if bus.CodeOf(err) != bus.Invalid {
 				t.Errorf("%q: %v", body, err)
 			}
@@ -201,15 +200,15 @@ func FuzzDecode(f *testing.F) {
 
 // The query is checked as strictly as the body.
 func TestQuery(t *testing.T) {
-	s := shapeOf(reflect.TypeFor[listUsers]())
-	for query, want := range map[string]*listUsers{
+	s := newRequestShape(reflect.TypeFor[listUsersQuery]())
+	for query, want := range map[string]*listUsersQuery{
 		"":           {Limit: 100},
 		"?limit=500": {Limit: 500},
 		"?limit=7&status=active&role=admin&after=x": {Limit: 7, After: "x", Status: bus.Active, Role: bus.Admin},
 		"?limit=0": nil, "?limit=501": nil, "?limit=07x": nil, "?limit=": nil, "?limit=1&limit=1": nil, "?limit=%31": {Limit: 1},
 		"?status=": nil, "?status=gone": nil, "?Limit=1": nil, "?limit=1;after=x": nil, "?x=%zz": nil, "?other=1": nil,
 	} {
-		var in listUsers
+		var in listUsersQuery
 		err := s.bind(httptest.NewRequest("GET", "/v1/users"+query, nil), nil, &in)
 		if (err == nil) != (want != nil) || want != nil && in != *want {
 			t.Errorf("%s: %+v %v, want %+v", query, in, err, want)

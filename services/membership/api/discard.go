@@ -11,15 +11,15 @@ import (
 const (
 	// maxDiscard limits how much of an unread body the server reads before it answers.
 	maxDiscard = 32 << 20
-	// discardIdleTimeout ends that early, so that a stalled client gets its answer too.
+	// discardIdleTimeout ends that early, so that a stalled client gets its response too.
 	discardIdleTimeout = time.Second
 )
 
-// discardBody reads and drops what is left of the request body. Call it before writing an answer.
+// discardBody reads and drops what is left of the request body. Call it before writing a response.
 //
-// An answer that overtakes the body resets the stream (HTTP/2) or the connection (HTTP/1.1).
-// Many clients then report a transport error instead of the status, and curl --retry does not
-// retry that. Discarding takes no memory, and no longer than reading a body may take anyway.
+// A response that overtakes the body resets the stream (HTTP/2) or the connection (HTTP/1.1). Many clients
+// then report a transport error instead of the status, and curl --retry does not retry that. Discarding
+// takes no memory, and no longer than reading a body may take anyway.
 func (x *exchange) discardBody() {
 	r := x.r
 	// A client that waits for 100 Continue has sent nothing, and a read would make it begin.
@@ -28,7 +28,7 @@ func (x *exchange) discardBody() {
 		return
 	}
 	control := http.NewResponseController(x.w)
-	timeLeft := x.gate.patience - x.gate.cfg.Now().Sub(x.start)
+	timeLeft := x.auth.bodyTimeout - x.auth.cfg.Now().Sub(x.start)
 	deadline := time.Now().Add(timeLeft)
 	for left := int64(maxDiscard); left >= 0 && timeLeft > 0; timeLeft = time.Until(deadline) {
 		_ = control.SetReadDeadline(time.Now().Add(min(timeLeft, discardIdleTimeout)))

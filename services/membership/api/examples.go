@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus/admin"
 )
 
-// These are the examples in the documentation. They have the types of real
-// answers, so they always match the API.
+// These are the examples in the documentation. They have the types of real responses, so they always match
+// the API.
 
 const (
 	exampleHex   = "0f6e7a3b9f0f2f0e4f7d8d3e6f1c5b2a4d3c2b1a09f8e7d6c5b4a39281706f5e"
@@ -28,7 +28,8 @@ var (
 	}
 	exampleGrant  = bus.RoomGrant{Room: "ops", Role: bus.Writer}
 	exampleDetail = bus.UserDetail{
-		UserInfo: exampleUser, Rooms: []bus.RoomGrant{exampleGrant}, Consent: bus.Consent{Users: []bus.UserKey{}, Rooms: []bus.RoomID{"ops"}},
+		UserInfo: exampleUser, Rooms: []bus.RoomGrant{exampleGrant},
+		Consent:     bus.Consent{Users: []bus.UserKey{}, Rooms: []bus.RoomID{"ops"}},
 		Invitations: []bus.RoomInvitation{{Room: "night", Role: bus.Reader, By: exampleAlice, Handle: "alice", At: exampleTime}},
 	}
 	exampleBudget = bus.Budget{
@@ -37,11 +38,15 @@ var (
 	}
 	exampleAccess = bus.AccessInfo{
 		User: exampleUser, Admitted: true, Reason: "active", Rooms: []bus.RoomGrant{exampleGrant},
-		Publish:   []bus.SubjectRule{{Subject: bus.RoomPublish("ops", exampleAlice), Room: "ops", Role: bus.Writer}},
-		Subscribe: []bus.SubjectRule{{Subject: bus.InboxSubscribe(exampleAlice)}, {Subject: bus.RoomSubscribe("ops"), Room: "ops", Role: bus.Writer}},
+		Publish: []bus.SubjectRule{{Subject: bus.RoomPublish("ops", exampleAlice), Room: "ops", Role: bus.Writer}},
+		Subscribe: []bus.SubjectRule{
+			{Subject: bus.InboxSubscribe(exampleAlice)},
+			{Subject: bus.RoomSubscribe("ops"), Room: "ops", Role: bus.Writer},
+		},
 	}
 	exampleChange = bus.Change{
-		What: "revoked alice", Revision: 13, Holders: 6, Expired: []string{}, Callouts: "3/3", Closed: 2, Servers: "3/3", ElapsedMS: 9, Verified: true,
+		What: "revoked alice", Revision: 13, Holders: 6, Expired: []string{}, Callouts: "3/3", Closed: 2,
+		Servers: "3/3", ElapsedMS: 9, Verified: true,
 	}
 	exampleConnection = bus.ConnectionInfo{
 		Server: "n1", CID: 77, SignPub: exampleAlice, NKey: exampleAlice.NKey(), Handle: "alice", Address: "198.51.100.7:53124",
@@ -49,21 +54,30 @@ var (
 		InMsgs: 12, OutMsgs: 4711, InBytes: 1830, OutBytes: 730211,
 	}
 	exampleKick = bus.Change{
-		What: "closed 2 of alice", Revision: 12, Expired: []string{}, Callouts: "0/0", Closed: 2, Servers: "3/3", ElapsedMS: 3, Verified: true,
+		What: "closed 2 of alice", Revision: 12, Expired: []string{}, Callouts: "0/0", Closed: 2, Servers: "3/3",
+		ElapsedMS: 3, Verified: true,
 	}
 	exampleCluster = bus.Cluster{Node: "n1", Level: 7, NewestLevel: 7, Older: []string{}, Limits: []bus.Limit{
-		{Name: limitRooms, What: "the space for durable rooms and files", Used: 6 << 30, Limit: 9 << 30, Full: &exampleTime, Next: "unibusctl room list"},
+		{
+			Name: limitRooms, What: "the space for durable rooms and files", Used: 6 << 30, Limit: 9 << 30,
+			Full: &exampleTime, Next: "unibusctl room list",
+		},
 	}, Nodes: []bus.ClusterNode{
 		{
-			Node: "n1", Status: bus.NodeServes, Faults: []bus.NodeFault{}, Warnings: []bus.NodeFault{}, Server: "2.15.3", MetaLeader: true, Replicas: 17, Leads: 9,
+			Node: "n1", Status: bus.NodeServes, Faults: []bus.NodeFault{}, Warnings: []bus.NodeFault{},
+			Server: "2.15.3", MetaLeader: true, Replicas: 17, Leads: 9,
 			Space:        bus.NodeSpace{Used: 48 << 20, Reserved: 6 << 30, Limit: 16 << 30, Free: 91 << 30},
 			Streams:      []bus.NodeStream{{Stream: "ROOM_ops", Bytes: 42 << 20, MaxBytes: 64 << 20}},
 			Certificates: []bus.NodeCertificate{{Role: "api", NotAfter: exampleTime}}, Messages: []int64{120, 90, 4711},
 		},
 		{
 			Node: "n3", Status: bus.NodeAway, Why: "its store takes no writes: read-only file system",
-			Faults:   []bus.NodeFault{{What: "its store takes no writes: read-only file system", Next: "df -h /var/lib/unibus; dmesg | tail, on n3"}},
-			Warnings: []bus.NodeFault{}, HeardMS: 412, AheadMS: -3, Streams: []bus.NodeStream{}, Certificates: []bus.NodeCertificate{}, Messages: []int64{},
+			Faults: []bus.NodeFault{{
+				What: "its store takes no writes: read-only file system",
+				Next: "df -h /var/lib/unibus; dmesg | tail, on n3",
+			}},
+			Warnings: []bus.NodeFault{}, HeardMS: 412, AheadMS: -3, Streams: []bus.NodeStream{},
+			Certificates: []bus.NodeCertificate{}, Messages: []int64{},
 		},
 	}}
 	exampleRoom = bus.RoomInfo{
@@ -88,18 +102,22 @@ var (
 	}
 	exampleInviteCreated = bus.InviteCreated{InviteInfo: exampleInvite, Token: string(exampleToken)}
 	exampleHook          = bus.HookInfo{
-		Room: "alerts", Name: "alertmanager", Handle: bus.HookHandle(exampleAlice), SignPub: exampleAlice, NKey: exampleAlice.NKey(), Topic: "alertmanager",
-		CreatedAt: exampleTime, CreatedBy: exampleAlice.NKey(), Secrets: []bus.HookSecretInfo{{SeenBy: exampleAlice.NKey(), Handle: "alice", MadeAt: exampleTime}}, Revision: 14,
+		Room: "alerts", Name: "alertmanager", Handle: bus.HookHandle(exampleAlice), SignPub: exampleAlice,
+		NKey: exampleAlice.NKey(), Topic: "alertmanager",
+		CreatedAt: exampleTime, CreatedBy: exampleAlice.NKey(),
+		Secrets: []bus.HookSecretInfo{{SeenBy: exampleAlice.NKey(), Handle: "alice", MadeAt: exampleTime}}, Revision: 14,
 	}
 	exampleHookCreated = bus.HookCreated{Hook: exampleHook, Secret: "ubh_abcdefghijklmnopqrstuvwxyz234567", Change: bus.Change{
-		What: "hook alertmanager of room alerts", Revision: 14, Holders: 6, Expired: []string{}, Callouts: "3/3", ElapsedMS: 4, Verified: true,
+		What: "hook alertmanager of room alerts", Revision: 14, Holders: 6, Expired: []string{}, Callouts: "3/3",
+		ElapsedMS: 4, Verified: true,
 	}}
 	exampleEncryptionKey = encryptionKeyRequest{
 		N: 1, Public: make([]byte, bus.EncryptionKeySize), CreatedAt: exampleTime, Signature: make([]byte, 64),
 	}
 	exampleRecord = bus.AuditRecord{
 		AuditEntry: bus.AuditEntry{
-			At: exampleTime, Kind: bus.AuditOutcome, Action: admin.UserRevoke, Actor: exampleAlice.NKey(), User: exampleAlice.NKey(),
+			At: exampleTime, Kind: bus.AuditOutcome, Action: admin.UserRevoke, Actor: exampleAlice.NKey(),
+			User: exampleAlice.NKey(),
 			From: "198.18.0.9", Request: "5f0c1f2e3d4c5b6a", Result: "ok", Revision: 13,
 		},
 		Seq: 81, Instance: "membership-n1",
@@ -117,21 +135,25 @@ var (
 		Name: "runbook.pdf", Size: 48_213, SHA256: exampleHex, CreatedAt: exampleTime, CreatedBy: exampleAlice.NKey(),
 	}
 	exampleBlobChange = bus.BlobChange{Room: "ops", Blob: exampleBlob}
-	exampleBlobList   = bus.BlobList{Room: "ops", Blobs: []bus.BlobInfo{exampleBlob}, Bytes: 48_213, MaxBytes: 2 << 30, MaxCount: 1000}
+	exampleBlobList   = bus.BlobList{
+		Room: "ops", Blobs: []bus.BlobInfo{exampleBlob}, Bytes: 48_213, MaxBytes: 2 << 30,
+		MaxCount: 1000,
+	}
 )
 
 // exampleProblem uses the code that makes the real problem documents.
 func exampleProblem(status int) bus.Problem {
-	for code, s := range statusOf {
+	for code, s := range statusByCode {
 		if s == status {
-			p, _ := problemOf(bus.E(code, "in words for people"), "5f0c1f2e3d4c5b6a")
+			p, _ := newProblem(bus.E(code, "in words for people"), "5f0c1f2e3d4c5b6a")
 			return p
 		}
 	}
 	if status == http.StatusRequestEntityTooLarge {
-		p, _ := problemOf(bodyTooLarge(64<<10), "5f0c1f2e3d4c5b6a")
+		p, _ := newProblem(bodyTooLarge(64<<10), "5f0c1f2e3d4c5b6a")
 		return p
 	}
-	p, _ := problemOf(tooOften(time.Second, "key", Rate{50, 200}, "UNIBUS_RATE_KEY"), "5f0c1f2e3d4c5b6a") // no code has the status 429
+	// no code has the status 429
+	p, _ := newProblem(tooManyRequests(time.Second, "key", Rate{50, 200}, "UNIBUS_RATE_KEY"), "5f0c1f2e3d4c5b6a")
 	return p
 }

@@ -27,8 +27,8 @@ func formBoundary(h http.Header) (boundary string, ok bool) {
 }
 
 // readFormField returns the best of messageFields, or the only field of the form. It keeps at most
-// maxSpoken bytes of one field, so attachments of any size may come before or after it.
-// truncated says that form is only the beginning of the body. The error is Invalid.
+// maxHookBodySize bytes of one field, so attachments of any size may come before or after it. truncated
+// says that form is only the beginning of the body. The error is Invalid.
 func readFormField(form io.Reader, boundary string, truncated bool) (formField, error) {
 	var best formField
 	unnamed := len(messageFields)
@@ -51,9 +51,9 @@ func readFormField(form io.Reader, boundary string, truncated bool) (formField, 
 				rank = unnamed
 			}
 			if rank <= bestRank && (rank < unnamed || fields == 1) { // of fields with one name, the last counts
-				best.value, err = io.ReadAll(io.LimitReader(part, maxSpoken+1))
-				best.truncated = err != nil || len(best.value) > maxSpoken
-				best.value, bestRank = best.value[:min(len(best.value), maxSpoken)], rank
+				best.value, err = io.ReadAll(io.LimitReader(part, maxHookBodySize+1))
+				best.truncated = err != nil || len(best.value) > maxHookBodySize
+				best.value, bestRank = best.value[:min(len(best.value), maxHookBodySize)], rank
 			}
 		}
 		if err != nil && truncated {
@@ -69,7 +69,8 @@ func readFormField(form io.Reader, boundary string, truncated bool) (formField, 
 	case truncated:
 		return formField{}, bus.E(bus.Invalid,
 			"the first %d MiB of the compressed form have no field called payload, text or message: send that field first, or the form uncompressed",
-			maxSpoken>>20)
+			maxHookBodySize>>20)
 	}
-	return formField{}, bus.E(bus.Invalid, "the form in the body has %d fields, and none is called payload, text or message", fields)
+	return formField{}, bus.E(bus.Invalid,
+		"the form in the body has %d fields, and none is called payload, text or message", fields)
 }

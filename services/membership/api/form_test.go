@@ -15,7 +15,7 @@ func TestLargeFormKeepsItsText(t *testing.T) {
 	part := func(name, value string) string {
 		return "--x\r\nContent-Disposition: form-data; name=\"" + name + "\"\r\n\r\n" + value + "\r\n"
 	}
-	large := strings.Repeat("x", maxSpoken+1)
+	large := strings.Repeat("x", maxHookBodySize+1)
 	text, file := part("text", "disk full"), part("file", large)
 	for name, tt := range map[string]struct {
 		coding, kind, body string
@@ -25,15 +25,15 @@ func TestLargeFormKeepsItsText(t *testing.T) {
 		"text first":            {kind: multipart, body: text + file + end, want: "disk full"},
 		"text last":             {kind: multipart, body: file + text + end, want: "disk full"},
 		"payload wins":          {kind: multipart, body: part("payload", "p") + file + text + end, want: "p"},
-		"long text":             {kind: multipart, body: part("text", large) + end, want: large[:maxSpoken], truncated: true},
-		"only a file":           {kind: multipart, body: file + end, want: large[:maxSpoken], truncated: true},
+		"long text":             {kind: multipart, body: part("text", large) + end, want: large[:maxHookBodySize], truncated: true},
+		"only a file":           {kind: multipart, body: file + end, want: large[:maxHookBodySize], truncated: true},
 		"no text":               {kind: multipart, body: file + part("a", "b") + end, refused: "2 fields"},
 		"no end":                {kind: multipart, body: text[:len(text)-2], refused: "cannot be read"},
-		"compressed":            {coding: "gzip", kind: multipart, body: zipped(t, text+file+end), want: "disk full"},
-		"compressed, text last": {coding: "gzip", kind: multipart, body: zipped(t, file+text+end), refused: "send that field first"},
+		"compressed":            {coding: "gzip", kind: multipart, body: gzipString(t, text+file+end), want: "disk full"},
+		"compressed, text last": {coding: "gzip", kind: multipart, body: gzipString(t, file+text+end), refused: "send that field first"},
 		"URL-encoded, cut in an escape": {
-			kind: "application/x-www-form-urlencoded", body: "payload=" + large[:maxSpoken-10] + "%20more",
-			want: large[:maxSpoken-10], truncated: true,
+			kind: "application/x-www-form-urlencoded", body: "payload=" + large[:maxHookBodySize-10] + "%20more",
+			want: large[:maxHookBodySize-10], truncated: true,
 		},
 	} {
 		h := http.Header{"Content-Type": {tt.kind}, "Content-Encoding": {tt.coding}}
@@ -51,9 +51,10 @@ func TestLargeFormKeepsItsText(t *testing.T) {
 }
 
 // A connection that breaks inside a form is a reason to retry, and no fault of the form.
-func TestBrokenConnectionIsNoBadForm(t *testing.T) {
+func TestBrokenConnectionIsNotAFormError(t *testing.T) {
 	broken := errors.New("reset")
-	body := io.MultiReader(strings.NewReader("--x\r\nContent-Disposition: form-data; name=text\r\n\r\ndisk"), iotest.ErrReader(broken))
+	body := io.MultiReader(strings.NewReader("--x\r\nContent-Disposition: form-data; name=text\r\n\r\ndisk"),
+		iotest.ErrReader(broken))
 	if _, err := readHookBody(http.Header{"Content-Type": {"multipart/form-data; boundary=x"}}, body); !errors.Is(err, broken) {
 		t.Errorf("got %v, want the error of the connection", err)
 	}

@@ -17,13 +17,13 @@ import (
 	"unibus.internal/bus"
 )
 
-// inputsOf returns the input structs of some operations, which together have
+// fuzzInputs returns the input structs of some operations, which together have
 // every kind of parameter and body.
-func inputsOf() map[string]func() any {
+func fuzzInputs() map[string]func() any {
 	return map[string]func() any{
-		"listUsers": func() any { return new(listUsers) }, "changeUser": func() any { return new(patchUserRequest) },
-		"listRooms": func() any { return new(listRooms) }, "changeRoom": func() any { return new(patchRoomRequest) },
-		"listMembers": func() any { return new(listMembers) }, "setMember": func() any { return new(setMemberRequest) },
+		"listUsers": func() any { return new(listUsersQuery) }, "changeUser": func() any { return new(patchUserRequest) },
+		"listRooms": func() any { return new(listRoomsQuery) }, "changeRoom": func() any { return new(patchRoomRequest) },
+		"listMembers": func() any { return new(listMembersQuery) }, "setMember": func() any { return new(setMemberRequest) },
 		"listAudit": func() any { return new(auditQuery) }, "createInvite": func() any { return new(createInviteRequest) },
 		"setEncryptionKey": func() any { return new(encryptionKeyRequest) }, "withdrawInvite": func() any { return new(invitePath) },
 	}
@@ -39,7 +39,7 @@ func FuzzBind(f *testing.F) {
 		input func() any
 	}
 	var targets []target
-	inputs := inputsOf()
+	inputs := fuzzInputs()
 	for _, o := range operations() {
 		if inputs[o.id] == nil {
 			continue
@@ -51,7 +51,10 @@ func FuzzBind(f *testing.F) {
 				f.Fatal(err)
 			}
 		}
-		for _, query := range []string{"", "limit=7&after=x&status=active&role=admin", "limit=1&limit=2", "all=true", "all=TRUE", "since=9999-12-31T23:59:59-23:59&action=user.add", "limit=%30", "%zz", "a;b"} {
+		for _, query := range []string{
+			"", "limit=7&after=x&status=active&role=admin", "limit=1&limit=2", "all=true",
+			"all=TRUE", "since=9999-12-31T23:59:59-23:59&action=user.add", "limit=%30", "%zz", "a;b",
+		} {
 			f.Add(len(targets), "alice", query, `"12"`, "application/json", body)
 		}
 		targets = append(targets, target{o, inputs[o.id]})
@@ -71,7 +74,7 @@ func FuzzBind(f *testing.F) {
 		r.Header["If-Match"], r.Header["Content-Type"] = []string{tag}, []string{kind}
 		rc := chi.NewRouteContext()
 		for _, p := range o.shape.params {
-			if p.in == "path" {
+			if p.location == "path" {
 				rc.URLParams.Add(p.name, name)
 			}
 		}
@@ -101,7 +104,7 @@ func FuzzBind(f *testing.F) {
 		for given, values := range r.URL.Query() {
 			documented := false
 			for _, p := range o.shape.params {
-				documented = documented || p.in == "query" && p.name == given
+				documented = documented || p.location == "query" && p.name == given
 			}
 			if !documented || len(values) != 1 {
 				t.Errorf("%s took %q of %q", o.id, given, query)
@@ -109,7 +112,7 @@ func FuzzBind(f *testing.F) {
 		}
 		for _, p := range o.shape.params {
 			text, given := name, true
-			switch p.in {
+			switch p.location {
 			case "header":
 				text = tag
 			case "query":
@@ -141,12 +144,14 @@ func timesIn(v reflect.Value) (all []time.Time) {
 	return all
 }
 
-// FuzzClientAddress: a client cannot choose the address whose budget its request
-// uses. That is the peer's own address, or the last one that a trusted proxy has
-// added.
+// FuzzClientAddress: a client cannot choose the address whose rate limit its request uses. That is the
+// peer's own address, or the last one that a trusted proxy has added.
 func FuzzClientAddress(f *testing.F) {
 	trusted := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}
-	for _, s := range []string{"203.0.113.9", "10.1.1.1", "1.2.3.4, 10.0.0.1", "evil, 1.2.3.4", "::ffff:10.0.0.1", "fe80::1%eth0", "[2001:db8::1]:443", ",,", "", "1.2.3.4:99, unknown", "203.0.113.9\n10.0.0.1"} {
+	for _, s := range []string{
+		"203.0.113.9", "10.1.1.1", "1.2.3.4, 10.0.0.1", "evil, 1.2.3.4", "::ffff:10.0.0.1",
+		"fe80::1%eth0", "[2001:db8::1]:443", ",,", "", "1.2.3.4:99, unknown", "203.0.113.9\n10.0.0.1",
+	} {
 		f.Add("198.51.100.7:1234", s)
 		f.Add("10.0.0.2:1234", s)
 		f.Add("[fd00::2]:1234", s)
@@ -160,19 +165,19 @@ func FuzzClientAddress(f *testing.F) {
 			t.Errorf("%q without proxies is %s with the header, %s without", peer, got, plain)
 		}
 		got := clientAddress(r, trusted)
-		if !inAny(trusted, plain) && got != plain {
+		if !containsAddr(trusted, plain) && got != plain {
 			t.Errorf("%q is no proxy and passes for %s by %q", peer, got, forwarded)
 		}
 		if got.Zone() != "" || got.Is4In6() {
 			t.Errorf("%q, %q: %s has two spellings", peer, forwarded, got)
 		}
-		if inAny(trusted, plain) {
+		if containsAddr(trusted, plain) {
 			r.Header["X-Forwarded-For"] = []string{forwarded + ", 203.0.113.50"}
 			if got := clientAddress(r, trusted); got != netip.MustParseAddr("203.0.113.50") {
 				t.Errorf("the proxy saw 203.0.113.50, and by %q it is %s", forwarded, got)
 			}
 		}
-		if b := budgetOf(got); got.IsValid() && (!b.IsValid() || !b.Contains(got) || b.Bits() < 32) {
+		if b := rateLimitPrefix(got); got.IsValid() && (!b.IsValid() || !b.Contains(got) || b.Bits() < 32) {
 			t.Errorf("%s has the budget %s", got, b)
 		}
 	})

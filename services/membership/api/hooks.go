@@ -14,14 +14,14 @@ type hooksAnswer struct {
 	Hooks []bus.HookInfo `json:"hooks"`
 }
 
-type listHooks struct {
+type listHooksQuery struct {
 	Room   bus.RoomID `query:"room"`
 	SeenBy userName   `query:"seen_by" doc:"only hooks of which this user has seen a valid secret; admins only"`
 }
 
-func (a *api) hooks(ctx context.Context, c *caller, in *listHooks) (hooksAnswer, error) {
+func (a *api) listHooks(ctx context.Context, c *caller, in *listHooksQuery) (hooksAnswer, error) {
 	if in.Room != "" {
-		if err := a.authorize(c, hookList, c.inside(in.Room, bus.UserKey{})); err != nil {
+		if err := a.authorize(c, hookList, c.roomTarget(in.Room, bus.UserKey{})); err != nil {
 			return hooksAnswer{}, err
 		}
 	}
@@ -30,9 +30,9 @@ func (a *api) hooks(ctx context.Context, c *caller, in *listHooks) (hooksAnswer,
 			return hooksAnswer{}, err
 		}
 	}
-	all, err := c.live.Hooks(ctx, bus.HookQuery{Room: in.Room, SeenBy: string(in.SeenBy)})
+	all, err := c.admin.Hooks(ctx, bus.HookQuery{Room: in.Room, SeenBy: string(in.SeenBy)})
 	return hooksAnswer{slices.DeleteFunc(append([]bus.HookInfo{}, all...), func(h bus.HookInfo) bool {
-		return may(c.subject(), hookList, c.inside(h.Room, bus.UserKey{})) != nil
+		return may(c.subject(), hookList, c.roomTarget(h.Room, bus.UserKey{})) != nil
 	})}, err
 }
 
@@ -46,16 +46,17 @@ type createHookRequest struct {
 	Reads            bool         `json:"reads,omitempty" doc:"programs read the room and send nothing; only an owner who is a member may create and renew such a hook"`
 }
 
-// createHook and renewHook answer with the same status whether the change is proven or not,
-// because the client must read the secret. The change in the answer says it.
+// createHook and renewHook return the same status whether or not the change is confirmed, because the
+// client must read the secret. The change in the response body says whether it is.
 func (a *api) createHook(ctx context.Context, c *caller, in *createHookRequest) (bus.HookCreated, error) {
-	leave, err := a.budgets.hook(ctx, c)
+	release, err := a.quotas.checkHookQuota(ctx, c)
 	if err != nil {
 		return bus.HookCreated{}, err
 	}
-	defer leave()
-	return c.live.CreateHook(ctx, in.Room, bus.NewHook{
-		Name: in.Name, Topic: in.Topic, Template: in.Template, TTL: time.Duration(in.ExpiresInSeconds) * time.Second, Signed: in.Signed, Reads: in.Reads,
+	defer release()
+	return c.admin.CreateHook(ctx, in.Room, bus.NewHook{
+		Name: in.Name, Topic: in.Topic, Template: in.Template, TTL: time.Duration(in.ExpiresInSeconds) * time.Second,
+		Signed: in.Signed, Reads: in.Reads,
 	})
 }
 
@@ -74,34 +75,36 @@ func (a *api) renewHook(ctx context.Context, c *caller, in *renewHookRequest) (b
 	if s := in.ExpiresInSeconds; s != nil {
 		ttl = new(time.Duration(*s) * time.Second)
 	}
-	return c.live.RenewHook(ctx, in.Room, in.Hook, ttl)
+	return c.admin.RenewHook(ctx, in.Room, in.Hook, ttl)
 }
 
-// hookOperations returns the routes that manage hooks. The messages of hooks arrive on
-// another route: see speaker.
+// hookOperations returns the routes that manage hooks. The messages of hooks arrive on another route: see
+// webhookHandler.
 func hookOperations() []operation {
-	const noOracle = "A non-member gets 404, as for an unknown room."
+	const notFoundNote = "A non-member gets 404, as for an unknown room."
 	return []operation{
-		read(spec{
+		readOperation(operationSpec{
 			id: "listHooks", method: http.MethodGet, path: "/v1/hooks", tag: "hooks", summary: "List hooks",
-			detail: "The hooks of the caller's rooms; for admins, of all rooms. The answer contains no secrets. " + noOracle,
-			answer: hooksAnswer{[]bus.HookInfo{exampleHook}}, errors: []int{http.StatusForbidden, http.StatusNotFound},
-		}, meShow, (*api).hooks),
-		write(spec{
+			detail:   "The hooks of the caller's rooms; for admins, of all rooms. The answer contains no secrets. " + notFoundNote,
+			response: hooksAnswer{[]bus.HookInfo{exampleHook}}, errors: []int{http.StatusForbidden, http.StatusNotFound},
+		}, meShow, (*api).listHooks),
+		writeOperation(operationSpec{
 			id: "createHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks", tag: "hooks", summary: "Create a hook",
-			detail: "Owners of the room and admins. The room must be durable and not encrypted. Only this answer contains the secret. POST /hooks with Authorization: Bearer SECRET stores its body as a message. GET /read does the opposite for a hook that reads: docs/use/hooks.md. " + noOracle,
-			body:   createHookRequest{Name: "alertmanager", ExpiresInSeconds: 31536000}, answer: exampleHookCreated,
+			detail: "Owners of the room and admins. The room must be durable and not encrypted. Only this answer contains the secret. POST /hooks with Authorization: Bearer SECRET stores its body as a message. GET /read does the opposite for a hook that reads: docs/use/hooks.md. " + notFoundNote,
+			body:   createHookRequest{Name: "alertmanager", ExpiresInSeconds: 31536000}, response: exampleHookCreated,
 		}, http.StatusCreated, admin.HookCreate, (*api).createHook),
-		write(spec{
-			id: "renewHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks/{hook}/renew", tag: "hooks", summary: "Give a hook a new secret",
-			detail: "Owners of the room and admins. The old secret stays valid for one hour. " + noOracle,
-			body:   map[string]any{"expires_in_seconds": 31536000}, answer: exampleHookCreated,
+		writeOperation(operationSpec{
+			id: "renewHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks/{hook}/renew", tag: "hooks",
+			summary: "Give a hook a new secret",
+			detail:  "Owners of the room and admins. The old secret stays valid for one hour. " + notFoundNote,
+			body:    map[string]any{"expires_in_seconds": 31536000}, response: exampleHookCreated,
 		}, http.StatusOK, admin.HookRenew, (*api).renewHook),
-		write(spec{
-			id: "revokeHook", method: http.MethodDelete, path: "/v1/rooms/{room}/hooks/{hook}", tag: "hooks", summary: "Revoke a hook",
-			detail: "Owners of the room and admins. The name can be used again. Works even if the audit cannot be written. " + noOracle,
+		writeOperation(operationSpec{
+			id: "revokeHook", method: http.MethodDelete, path: "/v1/rooms/{room}/hooks/{hook}", tag: "hooks",
+			summary: "Revoke a hook",
+			detail:  "Owners of the room and admins. The name can be used again. Works even if the audit cannot be written. " + notFoundNote,
 		}, http.StatusOK, admin.HookRevoke, func(_ *api, ctx context.Context, c *caller, in *hookPath) (bus.Change, error) {
-			return c.live.RevokeHook(ctx, in.Room, in.Hook)
+			return c.admin.RevokeHook(ctx, in.Room, in.Hook)
 		}),
 	}
 }

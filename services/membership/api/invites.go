@@ -34,14 +34,15 @@ type createInviteRequest struct {
 }
 
 func (a *api) createInvite(ctx context.Context, c *caller, in *createInviteRequest) (inviteCreatedAnswer, error) {
-	i, err := c.live.CreateInvite(ctx, bus.NewInvite{
-		Role: in.Role, Handle: in.Handle, Rooms: in.Rooms, TTL: time.Duration(in.ExpiresInSeconds) * time.Second, Access: time.Duration(in.AccessSeconds) * time.Second, Until: in.AccessUntil,
+	i, err := c.admin.CreateInvite(ctx, bus.NewInvite{
+		Role: in.Role, Handle: in.Handle, Rooms: in.Rooms, TTL: time.Duration(in.ExpiresInSeconds) * time.Second,
+		Access: time.Duration(in.AccessSeconds) * time.Second, Until: in.AccessUntil,
 	})
 	return inviteCreatedAnswer{i}, err
 }
 
-func (a *api) invites(ctx context.Context, c *caller, _ *none) (invitesAnswer, error) {
-	all, err := c.live.Invites(ctx)
+func (a *api) listInvites(ctx context.Context, c *caller, _ *emptyRequest) (invitesAnswer, error) {
+	all, err := c.admin.Invites(ctx)
 	return invitesAnswer{all}, err
 }
 
@@ -50,13 +51,13 @@ type invitePath struct {
 }
 
 func (a *api) withdrawInvite(ctx context.Context, c *caller, in *invitePath) (inviteWithdrawnAnswer, error) {
-	i, already, err := c.live.WithdrawInvite(ctx, string(in.ID))
+	i, already, err := c.admin.WithdrawInvite(ctx, string(in.ID))
 	return inviteWithdrawnAnswer{i, already}, err
 }
 
-// enrollID is the only route that accepts a key that belongs to no user. gate.admitNewcomer
-// reads the body before the invite is proven.
-const enrollID = "enroll"
+// enrollOperationID is the only route that accepts a key that belongs to no user. authenticateEnrollment reads the
+// body before the invite is verified.
+const enrollOperationID = "enroll"
 
 type enrollRequest struct {
 	Token  inviteToken `json:"token,omitempty" doc:"of the invite; absent with an id_token"`
@@ -67,61 +68,69 @@ type enrollRequest struct {
 	Replace   bool   `json:"replace,omitempty" doc:"ends the key that the person has on another machine"`
 }
 
-// enroll registers a newcomer as a user.
-func enroll(s spec) operation {
-	o := bare[enrollRequest, bus.Change](s, http.StatusOK, http.StatusCreated, http.StatusAccepted)
+// enrollOperation registers a new user as a user.
+func enrollOperation(s operationSpec) operation {
+	o := baseOperation[enrollRequest, bus.Change](s, http.StatusOK, http.StatusCreated, http.StatusAccepted)
 	o.serve = func(a *api, x *exchange) error {
 		in := x.invite
 		if in == nil {
-			return errRefused
+			return errUnauthenticated
 		}
 		if err := o.shape.bind(x.r, x.body, new(enrollRequest)); err != nil {
 			return err
 		}
 		if in.Handle != "" {
 			if _, err := bus.ParseHandle(in.Handle); err != nil {
-				return invalid("handle must be 1 to 32 of a-z 0-9 _ - and start with a letter")
+				return invalidf("handle must be 1 to 32 of a-z 0-9 _ - and start with a letter")
 			}
 		}
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), a.patrol)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), a.changeTimeout)
 		defer cancel()
-		l := a.as(x.sender(), func(access.State) error { return nil })
+		l := a.adminAs(x.newCaller(), func(access.State) error { return nil })
 		if x.token != nil {
 			done, err := admin.LiveAccounts{Live: l}.SignIn(ctx, *x.token, x.key, bus.Handle(in.Handle), in.Replace)
 			if err == nil && done.Ended != nil { // admins have an alert for it
 				a.metrics.selfRotations.Inc()
 			}
-			return x.finish(http.StatusCreated, done, err)
+			return x.writeChangeResult(http.StatusCreated, done, err)
 		}
 		done, err := l.Change(ctx, string(inviteRedeem), bus.AuditEntry{User: x.key.NKey()}, func() (change.Result, error) {
 			return l.Store.RedeemInvite(ctx, string(in.Token), x.key, bus.Handle(in.Handle))
 		})
-		return x.finish(http.StatusCreated, done, err)
+		return x.writeChangeResult(http.StatusCreated, done, err)
 	}
 	return o
 }
 
-// inviteOperations returns the routes about invites.
+// inviteOperations returns the routes for invites.
 func inviteOperations() []operation {
 	return []operation{
-		write(spec{
+		writeOperation(operationSpec{
 			id: "createInvite", method: http.MethodPost, path: "/v1/invites", tag: "invites", summary: "Invite somebody",
 			detail: "Admins only. Only this answer contains the token. Anybody who has the token can become a user with it, once.",
-			body:   createInviteRequest{Role: bus.Member, Handle: "bob", Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}, ExpiresInSeconds: 3600},
-			answer: inviteCreatedAnswer{exampleInviteCreated},
+			body: createInviteRequest{
+				Role: bus.Member, Handle: "bob",
+				Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}, ExpiresInSeconds: 3600,
+			},
+			response: inviteCreatedAnswer{exampleInviteCreated},
 		}, http.StatusCreated, admin.InviteCreate, (*api).createInvite),
-		consult(spec{
+		queryOperation(operationSpec{
 			id: "listInvites", method: http.MethodGet, path: "/v1/invites", tag: "invites", summary: "List invites, newest first",
-			detail: "Admins only. The answer contains no tokens.", answer: invitesAnswer{[]bus.InviteInfo{exampleInvite}}, errors: []int{http.StatusForbidden},
-		}, inviteList, (*api).invites),
-		write(spec{
-			id: "withdrawInvite", method: http.MethodDelete, path: "/v1/invites/{id}", tag: "invites", summary: "Withdraw an invite",
-			detail: "Admins only. Works even if the audit cannot be written.", answer: inviteWithdrawnAnswer{exampleInvite, false},
+			detail:   "Admins only. The answer contains no tokens.",
+			response: invitesAnswer{[]bus.InviteInfo{exampleInvite}}, errors: []int{http.StatusForbidden},
+		}, inviteList, (*api).listInvites),
+		writeOperation(operationSpec{
+			id: "withdrawInvite", method: http.MethodDelete, path: "/v1/invites/{id}", tag: "invites",
+			summary:  "Withdraw an invite",
+			detail:   "Admins only. Works even if the audit cannot be written.",
+			response: inviteWithdrawnAnswer{exampleInvite, false},
 		}, http.StatusOK, admin.InviteWithdraw, (*api).withdrawInvite),
-		enroll(spec{
-			id: enrollID, method: http.MethodPost, path: "/v1/enroll", tag: "invites", summary: "Become a user with an invite or a company account",
-			detail: "The new user signs the request with the new key. Every failure before the invite or the account is accepted gives the same 401. Repeat the request to finish an interrupted one. With a refreshed id_token a user prolongs their access, also after its end.",
-			body:   enrollRequest{Token: exampleToken, Handle: "bob"}, answer: exampleChange, errors: []int{http.StatusForbidden, http.StatusConflict},
+		enrollOperation(operationSpec{
+			id: enrollOperationID, method: http.MethodPost, path: "/v1/enroll", tag: "invites",
+			summary: "Become a user with an invite or a company account",
+			detail:  "The new user signs the request with the new key. Every failure before the invite or the account is accepted gives the same 401. Repeat the request to finish an interrupted one. With a refreshed id_token a user prolongs their access, also after its end.",
+			body:    enrollRequest{Token: exampleToken, Handle: "bob"}, response: exampleChange,
+			errors: []int{http.StatusForbidden, http.StatusConflict},
 		}),
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// The answers of these routes are either public among the members, or encrypted
-// to one of them. This service never sees a key that it could use.
+// The responses of these routes are either public among the members, or encrypted to one of them. This
+// service never sees a key that it could use.
 
 type roomKeysRequest struct {
 	roomPath
@@ -27,7 +27,7 @@ type roomKeysAnswer struct {
 	Keys bus.RoomKeys `json:"keys"`
 }
 
-func (a *api) roomKeys(ctx context.Context, c *caller, in *roomKeysRequest) (roomKeysAnswer, error) {
+func (a *api) getRoomKeys(ctx context.Context, c *caller, in *roomKeysRequest) (roomKeysAnswer, error) {
 	of := c.key
 	if in.Former != "" {
 		var err error
@@ -35,7 +35,7 @@ func (a *api) roomKeys(ctx context.Context, c *caller, in *roomKeysRequest) (roo
 			return roomKeysAnswer{}, err
 		}
 	}
-	keys, err := roomkeys.Read(ctx, c.live.Store, in.Room, c.key, of, uint64(in.After), in.Limit) //nolint:gosec // the schema allows no negative values
+	keys, err := roomkeys.Read(ctx, c.admin.Store, in.Room, c.key, of, uint64(in.After), in.Limit) //nolint:gosec // the schema allows no negative values
 	return roomKeysAnswer{keys}, err
 }
 
@@ -44,11 +44,11 @@ type memberKeysAnswer struct {
 	Members []bus.MemberKey `json:"members"`
 }
 
-func (a *api) memberKeys(_ context.Context, c *caller, in *roomPath) (memberKeysAnswer, error) {
-	if _, _, ok := c.now.Room(in.Room); !ok {
-		return memberKeysAnswer{}, noRoom(in.Room)
+func (a *api) listMemberKeys(_ context.Context, c *caller, in *roomPath) (memberKeysAnswer, error) {
+	if _, _, ok := c.state.Room(in.Room); !ok {
+		return memberKeysAnswer{}, roomNotFound(in.Room)
 	}
-	return memberKeysAnswer{in.Room, access.MemberKeys(c.now, in.Room)}, nil
+	return memberKeysAnswer{in.Room, access.MemberKeys(c.state, in.Room)}, nil
 }
 
 type newEpochRequest struct {
@@ -63,17 +63,17 @@ func (in *newEpochRequest) check(*caller) (err error) {
 	in.parsed, err = seal.ParseRoster(in.Roster)
 	switch {
 	case bus.CodeOf(err) == bus.Unauthenticated: // the error is about the signature of the roster, not that of the request
-		return invalid("the roster is not signed by who it says")
+		return invalidf("the roster is not signed by who it says")
 	case err == nil && in.parsed.Room != in.Room:
-		return invalid("the roster is of another room")
+		return invalidf("the roster is of another room")
 	}
 	return err
 }
 
-func (a *api) newEpoch(ctx context.Context, c *caller, in *newEpochRequest) (bus.Change, error) {
+func (a *api) createEpoch(ctx context.Context, c *caller, in *newEpochRequest) (bus.Change, error) {
 	detail := fmt.Sprintf("epoch %d members %d roster %s", in.parsed.Epoch, len(in.parsed.Members), in.parsed.Hash())
-	return c.live.Change(ctx, string(roomRekey), bus.AuditEntry{Room: in.Room, Detail: detail}, func() (change.Result, error) {
-		return roomkeys.NewEpoch(ctx, c.live.Store, in.parsed, in.Envelopes)
+	return c.admin.Change(ctx, string(roomRekey), bus.AuditEntry{Room: in.Room, Detail: detail}, func() (change.Result, error) {
+		return roomkeys.NewEpoch(ctx, c.admin.Store, in.parsed, in.Envelopes)
 	})
 }
 
@@ -97,43 +97,52 @@ func (a *api) grantKeys(ctx context.Context, c *caller, in *grantKeysRequest) (b
 		return bus.Change{}, err
 	}
 	about := bus.AuditEntry{User: k.NKey(), Room: in.Room, Detail: fmt.Sprintf("epochs %d", len(granted))}
-	return c.live.Change(ctx, string(roomGrant), about, func() (change.Result, error) {
-		return roomkeys.Grant(ctx, c.live.Store, in.Room, k, granted)
+	return c.admin.Change(ctx, string(roomGrant), about, func() (change.Result, error) {
+		return roomkeys.Grant(ctx, c.admin.Store, in.Room, k, granted)
 	})
 }
 
-// maxEpoch is the size of a roster of 2,000 members with their envelopes, in
+// maxEpochBodySize is the size of a roster of 2,000 members with their envelopes, in
 // base64.
-const maxEpoch = 4 << 20
+const maxEpochBodySize = 4 << 20
 
-// keyOperations returns the routes about the keys of encrypted rooms.
+// keyOperations returns the routes for the keys of encrypted rooms.
 func keyOperations() []operation {
-	const noOracle = "A non-member gets 404, as for an unknown room."
-	epoch := write(spec{
-		id: "newEpoch", method: http.MethodPost, path: "/v1/rooms/{room}/epochs", tag: "keys", summary: "Create the next epoch of an encrypted room",
-		detail: "Owners only. The signer of the roster is the caller, or a key that the caller has replaced. 409 if somebody else has created this epoch, or if a member, a role or an encryption key in the roster differs from the records. Repeat the same request to finish an interrupted one. The body may have 4 MiB. " + noOracle,
-		body:   newEpochRequest{Roster: []byte("roster"), Envelopes: [][]byte{[]byte("envelope")}},
-	}, http.StatusOK, roomRekey, (*api).newEpoch)
-	epoch.large = maxEpoch
+	const notFoundNote = "A non-member gets 404, as for an unknown room."
+	epoch := writeOperation(operationSpec{
+		id: "newEpoch", method: http.MethodPost, path: "/v1/rooms/{room}/epochs", tag: "keys",
+		summary: "Create the next epoch of an encrypted room",
+		detail:  "Owners only. The signer of the roster is the caller, or a key that the caller has replaced. 409 if somebody else has created this epoch, or if a member, a role or an encryption key in the roster differs from the records. Repeat the same request to finish an interrupted one. The body may have 4 MiB. " + notFoundNote,
+		body:    newEpochRequest{Roster: []byte("roster"), Envelopes: [][]byte{[]byte("envelope")}},
+	}, http.StatusOK, roomRekey, (*api).createEpoch)
+	epoch.maxBodySize = maxEpochBodySize
 	return []operation{
-		consult(spec{
-			id: "roomKeys", method: http.MethodGet, path: "/v1/rooms/{room}/keys", tag: "keys", summary: "Show the rosters of a room and the caller's envelopes",
-			detail: "Members and admins. The oldest epoch comes first. For the next page, send next as after. On the last page next is 0. docs/reference/encryption.md says how a client must check the answer. " + noOracle,
-			answer: roomKeysAnswer{bus.RoomKeys{
-				Room: "ops", Creator: exampleAlice, Epoch: 1, Begin: 1, RekeyRequired: true, Why: []bus.RekeyReason{{Why: bus.RekeyDeparted, User: new(exampleAlice)}},
+		queryOperation(operationSpec{
+			id: "roomKeys", method: http.MethodGet, path: "/v1/rooms/{room}/keys", tag: "keys",
+			summary: "Show the rosters of a room and the caller's envelopes",
+			detail:  "Members and admins. The oldest epoch comes first. For the next page, send next as after. On the last page next is 0. docs/reference/encryption.md says how a client must check the answer. " + notFoundNote,
+			response: roomKeysAnswer{bus.RoomKeys{
+				Room: "ops", Creator: exampleAlice, Epoch: 1, Begin: 1, RekeyRequired: true,
+				Why:     []bus.RekeyReason{{Why: bus.RekeyDeparted, User: new(exampleAlice)}},
 				Waiting: []bus.WaitingMember{{User: exampleAlice, Handle: "alice", Role: bus.Writer, Key: true}},
 				Epochs:  []bus.RoomEpoch{{Epoch: 1, Roster: []byte{}, Envelope: []byte{}, CreatedAt: exampleTime}},
 			}}, errors: []int{http.StatusNotFound, http.StatusConflict},
-		}, roomKeys, (*api).roomKeys),
-		read(spec{
-			id: "memberKeys", method: http.MethodGet, path: "/v1/rooms/{room}/encryption-keys", tag: "keys", summary: "List the encryption keys of the active members of a room",
-			detail: "Members and admins. " + noOracle,
-			answer: memberKeysAnswer{"ops", []bus.MemberKey{{SignPub: exampleAlice, Handle: "alice", Role: bus.Owner}}}, errors: []int{http.StatusNotFound},
-		}, roomKeys, (*api).memberKeys),
+		}, roomKeys, (*api).getRoomKeys),
+		readOperation(operationSpec{
+			id: "memberKeys", method: http.MethodGet, path: "/v1/rooms/{room}/encryption-keys", tag: "keys",
+			summary: "List the encryption keys of the active members of a room",
+			detail:  "Members and admins. " + notFoundNote,
+			response: memberKeysAnswer{
+				"ops",
+				[]bus.MemberKey{{SignPub: exampleAlice, Handle: "alice", Role: bus.Owner}},
+			}, errors: []int{http.StatusNotFound},
+		}, roomKeys, (*api).listMemberKeys),
 		epoch,
-		write(spec{
-			id: "grantKeys", method: http.MethodPut, path: "/v1/rooms/{room}/keys/{user}", tag: "keys", summary: "Give a member the keys of earlier epochs",
-			detail: "Owners, and members for themselves. " + noOracle, body: grantKeysRequest{Envelopes: []grantedKey{{Epoch: 1, Envelope: []byte("envelope")}}},
+		writeOperation(operationSpec{
+			id: "grantKeys", method: http.MethodPut, path: "/v1/rooms/{room}/keys/{user}", tag: "keys",
+			summary: "Give a member the keys of earlier epochs",
+			detail:  "Owners, and members for themselves. " + notFoundNote,
+			body:    grantKeysRequest{Envelopes: []grantedKey{{Epoch: 1, Envelope: []byte("envelope")}}},
 		}, http.StatusOK, roomGrant, (*api).grantKeys),
 	}
 }

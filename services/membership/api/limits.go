@@ -33,40 +33,39 @@ func ParseRate(s string) (Rate, error) {
 	return Rate{PerSecond: p, Burst: b}, nil
 }
 
-// memberPart is how many times more requests a second an admin may send than another
+// adminRateFactor is how many times more requests a second an admin may send than another
 // user. Otherwise one member could keep two processors of each node busy, and a revoke
 // would take ten times as long.
-const memberPart = 10
+const adminRateFactor = 10
 
 // maxBuckets limits the token buckets in one generation of a limiter.
 const maxBuckets = 8192
 
-// limiter has a token bucket for each key, in limited memory. When the young
-// generation is full, it becomes the old one, and the previous old one is
-// forgotten. An attacker with so many addresses has many budgets anyway.
-type limiter[K comparable] struct {
+// rateLimiter has a token bucket for each key, in limited memory. When the current generation is full it
+// replaces the previous one, which is dropped. An attacker with so many addresses has many buckets anyway.
+type rateLimiter[K comparable] struct {
 	rate Rate
 
-	mu         sync.Mutex
-	young, old map[K]*rate.Limiter
+	mu                sync.Mutex
+	current, previous map[K]*rate.Limiter
 }
 
-func newLimiter[K comparable](r Rate) *limiter[K] {
-	return &limiter[K]{rate: r, young: map[K]*rate.Limiter{}}
+func newRateLimiter[K comparable](r Rate) *rateLimiter[K] {
+	return &rateLimiter[K]{rate: r, current: map[K]*rate.Limiter{}}
 }
 
-// take uses one token. If there is none, it returns the time to wait.
-func (l *limiter[K]) take(k K, now time.Time) (wait time.Duration, ok bool) {
+// allow uses one token. If there is none, it returns the time to wait.
+func (l *rateLimiter[K]) allow(k K, now time.Time) (wait time.Duration, ok bool) {
 	l.mu.Lock()
-	b := l.young[k]
+	b := l.current[k]
 	if b == nil {
-		if b = l.old[k]; b == nil {
+		if b = l.previous[k]; b == nil {
 			b = rate.NewLimiter(rate.Limit(l.rate.PerSecond), l.rate.Burst)
 		}
-		if len(l.young) >= maxBuckets {
-			l.old, l.young = l.young, map[K]*rate.Limiter{}
+		if len(l.current) >= maxBuckets {
+			l.previous, l.current = l.current, map[K]*rate.Limiter{}
 		}
-		l.young[k] = b
+		l.current[k] = b
 	}
 	l.mu.Unlock()
 	if b.AllowN(now, 1) {
@@ -75,54 +74,55 @@ func (l *limiter[K]) take(k K, now time.Time) (wait time.Duration, ok bool) {
 	return time.Duration(float64(time.Second) / l.rate.PerSecond), false
 }
 
-// places limits the use of a scarce resource, such as memory for large bodies.
-// Only an authorized user may take a place; otherwise strangers could block all
-// others.
-type places struct {
-	what         string // the text for the error if all are taken
-	most, mostOf int    // limits of the node and of one user
+// semaphore limits the concurrent use of a scarce resource, such as memory for large bodies, in total and
+// per user. Only authorized users may acquire a slot; otherwise unauthenticated clients could block
+// everybody.
+type semaphore struct {
+	resourceName         string // the text for the error if all are taken
+	maxTotal, maxPerUser int    // limits of the node and of one user
 
-	mu  sync.Mutex
-	all int
-	of  map[bus.UserKey]int
+	mu      sync.Mutex
+	total   int
+	perUser map[bus.UserKey]int
 }
 
-func newPlaces(what string, most, mostOf int) *places {
-	return &places{what: what, most: most, mostOf: mostOf, of: map[bus.UserKey]int{}}
+func newSemaphore(what string, limit, perUserLimit int) *semaphore {
+	return &semaphore{resourceName: what, maxTotal: limit, maxPerUser: perUserLimit, perUser: map[bus.UserKey]int{}}
 }
 
-// take takes a place. The caller must call leave to give it back.
-func (p *places) take(k bus.UserKey) (leave func(), err error) {
+// acquire takes a slot without blocking. The caller must call release to return it.
+func (p *semaphore) acquire(k bus.UserKey) (release func(), err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
-	case p.all >= p.most:
-		return nil, bus.E(bus.Unavailable, "this node has too many %s", p.what)
-	case p.of[k] >= p.mostOf:
-		return nil, &limited{bus.E(bus.Unavailable, "one user may have %d %s on a node, and this one has", p.mostOf, p.what).WithHint("wait until one of them has ended"), time.Second}
+	case p.total >= p.maxTotal:
+		return nil, bus.E(bus.Unavailable, "this node has too many %s", p.resourceName)
+	case p.perUser[k] >= p.maxPerUser:
+		return nil, &rateLimitedError{bus.E(bus.Unavailable, "one user may have %d %s on a node, and this one has",
+			p.maxPerUser, p.resourceName).WithHint("wait until one of them has ended"), time.Second}
 	}
-	p.all++
-	count(p.of, k, 1)
+	p.total++
+	addCount(p.perUser, k, 1)
 	return func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.all--
-		count(p.of, k, -1)
+		p.total--
+		addCount(p.perUser, k, -1)
 	}, nil
 }
 
-func (p *places) count() int {
+func (p *semaphore) inUse() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.all
+	return p.total
 }
 
-// clientAddress returns the address of the sender. That is the peer or, behind a
-// trusted proxy, the last address in X-Forwarded-For that is not a trusted proxy.
-// It is used for rate limits, the log and the audit, never for authorization.
+// clientAddress returns the address of the sender. That is the peer or, behind a trusted proxy, the last
+// address in X-Forwarded-For that is not a trusted proxy. It is used for rate limits, the log and the
+// audit log, never for authorization.
 func clientAddress(r *http.Request, trusted []netip.Prefix) netip.Addr {
 	peer := parseAddress(r.RemoteAddr)
-	if !inAny(trusted, peer) {
+	if !containsAddr(trusted, peer) {
 		return peer
 	}
 	hops := strings.Split(strings.Join(r.Header.Values("X-Forwarded-For"), ","), ",")
@@ -131,14 +131,14 @@ func clientAddress(r *http.Request, trusted []netip.Prefix) netip.Addr {
 		if !hop.IsValid() {
 			return peer // the addresses before it may be forged
 		}
-		if !inAny(trusted, hop) {
+		if !containsAddr(trusted, hop) {
 			return hop
 		}
 	}
 	return peer
 }
 
-func inAny(prefixes []netip.Prefix, a netip.Addr) bool {
+func containsAddr(prefixes []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(prefixes, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
@@ -153,9 +153,9 @@ func parseAddress(s string) netip.Addr {
 	return a.Unmap().WithZone("")
 }
 
-// budgetOf returns the network that shares one budget: an IPv4 address, or an
-// IPv6 /64, because one client can use all addresses of such a network.
-func budgetOf(a netip.Addr) netip.Prefix {
+// rateLimitPrefix returns the network that shares one rate limit: an IPv4 address, or an IPv6 /64, because one
+// client can use all addresses of such a network.
+func rateLimitPrefix(a netip.Addr) netip.Prefix {
 	bits := 32
 	if a.Is6() {
 		bits = 64

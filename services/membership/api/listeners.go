@@ -10,18 +10,18 @@ import (
 // listenersUnknown is the fault until the monitor of the server has answered once.
 const listenersUnknown = "not proven that its nats-server has no other listeners: its monitor (UNIBUS_MONITOR_URL) does not answer"
 
-// probeListeners notes whether the own server has a way in that bypasses the auth callout. Without
-// an answer the last result stays: a listener only comes and goes with a restart.
+// probeListeners notes whether the local server has a way in that bypasses the auth callout. Without a
+// response the last result stays: a listener only comes and goes with a restart.
 func (h *Health) probeListeners(ctx context.Context) (fault string) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	varz, err := h.cfg.Monitor.Varz(ctx)
 	h.mu.Lock()
-	was := h.listeners
+	was := h.listenerFault
 	if err == nil {
-		h.listeners = listenerFault(&varz)
+		h.listenerFault = listenerFault(&varz)
 	}
-	fault = h.listeners
+	fault = h.listenerFault
 	h.mu.Unlock()
 	if fault != "" && fault != was {
 		h.cfg.Log.Error("clients can bypass the auth callout; this node leaves service", "why", fault)

@@ -16,7 +16,10 @@ import (
 // there is none, nor clears or causes a fault later.
 func TestForeignListenerIsAFault(t *testing.T) {
 	var varz atomic.Pointer[string]
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, *varz.Load()) }))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_,
+			_ = io.WriteString(w, *varz.Load())
+	}))
 	defer server.Close()
 	monitor, err := sys.NewMonitor(server.URL)
 	if err != nil {

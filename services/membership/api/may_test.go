@@ -15,7 +15,7 @@ var mayTable = map[action]string{
 	meShow:               "y     y     y      y      y      y        y",
 	meEncryptionKey:      "y     y     y      y      y      y        y",
 	meConsent:            "y     y     y      y      y      y        y",
-	lineOpen:             "y     y     y      y      y      y        y", // the recorder decides about each message
+	publishStreamOpen:    "y     y     y      y      y      y        y", // the recorder decides about each message
 	userShow:             "y     y     y      y      y      y        y",
 	roomList:             "y     y     y      y      y      y        y",
 	userList:             "y     f     f      f      f      f        f",
@@ -38,33 +38,34 @@ var mayTable = map[action]string{
 	admin.UserSignIn:     "f     f     f      f      f      f        f", // as for inviteRedeem
 	admin.UserRotate:     "y     f     f      f      f      f        y",
 	userAccess:           "y     f     f      f      f      f        y",
-	admin.RoomCreate:     "y     f     f      f      f      f        y", // this depends on the owner of the new room: see the targets
-	roomShow:             "y     y     y      y      n      n        y",
-	memberList:           "y     y     y      y      n      n        y",
-	roomAudit:            "y     y     f      f      n      n        f",
-	admin.RoomSet:        "y     y     f      f      n      n        f",
-	admin.RoomArchive:    "y     y     f      f      n      n        f",
-	admin.RoomHide:       "y     y     f      f      n      n        y",
-	blobList:             "n     y     y      y      n      n        y",
-	blobGet:              "n     y     y      y      n      n        y",
-	blobPut:              "n     y     y      f      n      n        f",
-	blobDelete:           "n     y     y      f      n      n        f",
-	admin.MemberSet:      "y     y     f      f      n      n        f",
-	admin.MemberAsk:      "y     y     y      y      y      y        y",
-	admin.MemberRefuse:   "y     y     f      f      n      n        y",
-	admin.MemberAccept:   "n     y     y      y      y      n        y", // the Store checks whether the caller is invited
-	admin.MemberRemove:   "y     y     f      f      n      n        y",
-	hookList:             "y     y     y      y      n      n        y",
-	admin.HookCreate:     "y     y     f      f      n      n        f",
-	admin.HookRenew:      "y     y     f      f      n      n        f",
-	admin.HookRevoke:     "y     y     f      f      n      n        f",
-	forwardList:          "y     y     y      y      n      n        y",
-	forwardKeep:          "n     y     y      y      n      n        y",
-	roomKeys:             "y     y     y      y      n      n        y",
-	roomRekey:            "f     y     f      f      n      n        f",
-	roomGrant:            "f     y     f      f      n      n        y",
-	inviteRedeem:         "f     f     f      f      f      f        f", // newcomers use another way
-	"room.destroy":       "f     f     f      f      f      f        f", // an unknown action
+	// this depends on the owner of the new room: see the targets
+	admin.RoomCreate:   "y     f     f      f      f      f        y",
+	roomShow:           "y     y     y      y      n      n        y",
+	memberList:         "y     y     y      y      n      n        y",
+	roomAudit:          "y     y     f      f      n      n        f",
+	admin.RoomSet:      "y     y     f      f      n      n        f",
+	admin.RoomArchive:  "y     y     f      f      n      n        f",
+	admin.RoomHide:     "y     y     f      f      n      n        y",
+	blobList:           "n     y     y      y      n      n        y",
+	blobGet:            "n     y     y      y      n      n        y",
+	blobPut:            "n     y     y      f      n      n        f",
+	blobDelete:         "n     y     y      f      n      n        f",
+	admin.MemberSet:    "y     y     f      f      n      n        f",
+	admin.MemberAsk:    "y     y     y      y      y      y        y",
+	admin.MemberRefuse: "y     y     f      f      n      n        y",
+	admin.MemberAccept: "n     y     y      y      y      n        y", // the Store checks whether the caller is invited
+	admin.MemberRemove: "y     y     f      f      n      n        y",
+	hookList:           "y     y     y      y      n      n        y",
+	admin.HookCreate:   "y     y     f      f      n      n        f",
+	admin.HookRenew:    "y     y     f      f      n      n        f",
+	admin.HookRevoke:   "y     y     f      f      n      n        f",
+	forwardList:        "y     y     y      y      n      n        y",
+	forwardSave:        "n     y     y      y      n      n        y",
+	roomKeys:           "y     y     y      y      n      n        y",
+	roomRekey:          "f     y     f      f      n      n        f",
+	roomGrant:          "f     y     f      f      n      n        y",
+	inviteRedeem:       "f     f     f      f      f      f        f", // new users use another way
+	"room.destroy":     "f     f     f      f      f      f        f", // an unknown action
 }
 
 func TestMay(t *testing.T) {
@@ -75,12 +76,12 @@ func TestMay(t *testing.T) {
 		target  target
 	}{
 		{"admin", subject{me, bus.Admin}, target{user: other, room: "ops"}},
-		{"owner", subject{me, bus.Member}, target{user: other, room: "ops", role: bus.Owner, past: true}},
-		{"writer", subject{me, bus.Member}, target{user: other, room: "ops", role: bus.Writer, past: true}},
-		{"reader", subject{me, bus.Member}, target{user: other, room: "ops", role: bus.Reader, past: true}},
-		{"former member", subject{me, bus.Member}, target{user: other, room: "ops", past: true}},
+		{"owner", subject{me, bus.Member}, target{user: other, room: "ops", role: bus.Owner, everMember: true}},
+		{"writer", subject{me, bus.Member}, target{user: other, room: "ops", role: bus.Writer, everMember: true}},
+		{"reader", subject{me, bus.Member}, target{user: other, room: "ops", role: bus.Reader, everMember: true}},
+		{"former member", subject{me, bus.Member}, target{user: other, room: "ops", everMember: true}},
 		{"stranger", subject{me, bus.Member}, target{user: other, room: "ops"}},
-		{"self", subject{me, bus.Member}, target{user: me, room: "ops", role: bus.Reader, past: true}},
+		{"self", subject{me, bus.Member}, target{user: me, room: "ops", role: bus.Reader, everMember: true}},
 	}
 	for act, row := range mayTable {
 		column := 0
@@ -99,17 +100,17 @@ func TestMay(t *testing.T) {
 			t.Errorf("%s has %d columns", act, column)
 		}
 	}
-	// A former member may repeat the leaving. Others get the answer for an
-	// unknown room.
+	// A former member may repeat the leaving. Others get the response for an unknown room.
 	for past, want := range map[bool]bus.Code{true: "", false: bus.NotFound} {
-		if err := may(subject{me, bus.Member}, admin.MemberRemove, target{user: me, room: "ops", past: past}); bus.CodeOf(err) != want {
+		if err := may(subject{me, bus.Member}, admin.MemberRemove,
+			target{user: me, room: "ops", everMember: past}); bus.CodeOf(err) != want {
 			t.Errorf("leaving, past %v: %v", past, err)
 		}
 	}
-	// Admins see every room in lists, so the answer need not hide that the room
-	// exists.
+	// Admins see every room in lists, so the response need not hide that the room exists.
 	for role, says := range map[bus.Role]string{bus.Admin: "you are not a member of room ops", bus.Member: "no room ops"} {
-		if err := may(subject{me, role}, roomMessages, target{room: "ops", real: true}); bus.CodeOf(err) != bus.NotFound || !strings.HasPrefix(err.Error(), says) {
+		if err := may(subject{me, role}, roomMessages,
+			target{room: "ops", roomExists: true}); bus.CodeOf(err) != bus.NotFound || !strings.HasPrefix(err.Error(), says) {
 			t.Errorf("%s reads a room that is not theirs: %v", role, err)
 		}
 	}

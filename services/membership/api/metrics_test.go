@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// TestProofMetrics: each answer increases exactly one counter, and an unproven
-// change has no time.
-func TestProofMetrics(t *testing.T) {
+// TestChangeConfirmationMetrics: each response increases exactly one counter, and an unconfirmed change
+// has no time.
+func TestChangeConfirmationMetrics(t *testing.T) {
 	for _, c := range []struct {
 		name                           string
 		change                         bus.Change
@@ -25,7 +25,7 @@ func TestProofMetrics(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			reg := prometheus.NewRegistry()
-			newMetrics(reg, func() uint64 { return 0 }).proof(c.change, 5*time.Millisecond)
+			newMetrics(reg, func() uint64 { return 0 }).observeChange(c.change, 5*time.Millisecond)
 			got := map[string]float64{}
 			families, err := reg.Gather()
 			if err != nil {

@@ -10,19 +10,19 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// monitorPatience is the time for which a scrape waits for a hanging server.
-const monitorPatience = time.Second
+// monitorTimeout is how long a scrape waits for a hanging server.
+const monitorTimeout = time.Second
 
 // MonitorCollector returns the state of the node's own nats-server as metrics,
 // because nats-server has no metrics itself. It reads the monitor at every scrape
 // and stores nothing, so all values are current. If the server does not answer,
 // unibus_nats_up is 0, and the metrics without a value are missing.
 func MonitorCollector(m *sys.Monitor) prometheus.Collector {
-	return collector(func(to series) { collectMonitor(m, to) })
+	return collectorFunc(func(to metricSink) { collectMonitor(m, to) })
 }
 
-func collectMonitor(m *sys.Monitor, to series) {
-	ctx, cancel := context.WithTimeout(context.Background(), monitorPatience) //nolint:forbidigo // a scrape has no context
+func collectMonitor(m *sys.Monitor, to metricSink) {
+	ctx, cancel := context.WithTimeout(context.Background(), monitorTimeout) //nolint:forbidigo // a scrape has no context
 	defer cancel()
 	var v sys.Varz
 	var j sys.Jsz
@@ -34,8 +34,8 @@ func collectMonitor(m *sys.Monitor, to series) {
 	asking.Go(func() { r, rErr = m.Routez(ctx) })
 	asking.Go(func() { hErr = m.Healthz(ctx) })
 	asking.Wait()
-	to.gauge(number(vErr == nil), "unibus_nats_up", "1 if the node's nats-server answers.")
-	to.gauge(number(hErr == nil), "unibus_nats_healthy", "1 if the node's nats-server is up to date with the cluster.")
+	to.gauge(boolToFloat(vErr == nil), "unibus_nats_up", "1 if the node's nats-server answers.")
+	to.gauge(boolToFloat(hErr == nil), "unibus_nats_healthy", "1 if the node's nats-server is up to date with the cluster.")
 	if vErr == nil {
 		collectVarz(&v, to)
 	}
@@ -51,41 +51,50 @@ func collectMonitor(m *sys.Monitor, to series) {
 	}
 }
 
-func collectVarz(v *sys.Varz, to series) {
+func collectVarz(v *sys.Varz, to metricSink) {
 	to.gauge(1, "unibus_nats_info", "The running nats-server.", "version", v.Version)
 	to.gauge(float64(v.Start.Unix()), "unibus_nats_start_timestamp_seconds", "Start of the node's nats-server.")
-	to.gauge(float64(v.ConfigLoadTime.Unix()), "unibus_nats_config_load_timestamp_seconds", "Time at which the node's nats-server last applied its configuration.")
+	to.gauge(float64(v.ConfigLoadTime.Unix()), "unibus_nats_config_load_timestamp_seconds",
+		"Time at which the node's nats-server last applied its configuration.")
 	for role, at := range map[string]time.Time{"server": v.CertNotAfter, "route": v.Cluster.CertNotAfter} {
 		if !at.IsZero() {
-			to.gauge(float64(at.Unix()), "unibus_nats_certificate_not_after_timestamp_seconds", "Expiry of the nats-server's certificates, for clients (server) and for routes (route).", "role", role)
+			to.gauge(float64(at.Unix()), "unibus_nats_certificate_not_after_timestamp_seconds",
+				"Expiry of the nats-server's certificates, for clients (server) and for routes (route).", "role", role)
 		}
 	}
 	for _, l := range v.ForeignListeners() {
-		to.gauge(number(l.Open), "unibus_nats_foreign_listener", "1 if the node's nats-server has a listener of this kind, which bypasses access control.", "kind", l.Kind)
+		to.gauge(boolToFloat(l.Open), "unibus_nats_foreign_listener",
+			"1 if the node's nats-server has a listener of this kind, which bypasses access control.", "kind", l.Kind)
 	}
 	to.gauge(float64(v.Connections), "unibus_nats_connections", "Open connections to the node's nats-server, including services.")
 	to.gauge(float64(v.Subscriptions), "unibus_nats_subscriptions", "Subscriptions on the node's nats-server.")
 	to.gauge(float64(v.Mem), "unibus_nats_resident_memory_bytes", "Memory of the node's nats-server.")
 	to.gauge(v.CPU/100, "unibus_nats_cpu_cores", "Processor cores that the node's nats-server keeps busy.")
-	to.counter(float64(v.TotalConnections), "unibus_nats_connections_accepted_total", "Connections to the node's nats-server so far, including refused ones.")
-	to.counter(float64(v.SlowConsumers), "unibus_nats_slow_consumers_total", "Connections that the node's nats-server closed because they read too slowly.")
+	to.counter(float64(v.TotalConnections), "unibus_nats_connections_accepted_total",
+		"Connections to the node's nats-server so far, including refused ones.")
+	to.counter(float64(v.SlowConsumers), "unibus_nats_slow_consumers_total",
+		"Connections that the node's nats-server closed because they read too slowly.")
 	for way, n := range map[string][2]int64{"in": {v.InClientMsgs, v.InClientBytes}, "out": {v.OutClientMsgs, v.OutClientBytes}} {
-		to.counter(float64(n[0]), "unibus_nats_client_messages_total", "Messages from (in) and to (out) clients of the node's nats-server.", "direction", way)
-		to.counter(float64(n[1]), "unibus_nats_client_bytes_total", "Bytes from (in) and to (out) clients of the node's nats-server.", "direction", way)
+		to.counter(float64(n[0]), "unibus_nats_client_messages_total",
+			"Messages from (in) and to (out) clients of the node's nats-server.", "direction", way)
+		to.counter(float64(n[1]), "unibus_nats_client_bytes_total",
+			"Bytes from (in) and to (out) clients of the node's nats-server.", "direction", way)
 	}
 }
 
-func collectJsz(j *sys.Jsz, to series, own string) {
+func collectJsz(j *sys.Jsz, to metricSink, own string) {
 	leader := ""
 	if j.Meta != nil {
 		leader = j.Meta.Leader
-		to.gauge(float64(max(0, j.Meta.Size-1)), "unibus_nats_routes_wanted", "Other servers in the cluster, as JetStream on this node counts them.")
+		to.gauge(float64(max(0, j.Meta.Size-1)), "unibus_nats_routes_wanted",
+			"Other servers in the cluster, as JetStream on this node counts them.")
 	}
-	to.gauge(number(leader != ""), "unibus_nats_meta_leader_known", "1 if the node's nats-server knows a leader of JetStream.")
-	to.gauge(number(leader != "" && leader == own), "unibus_nats_meta_leader", "1 on the node that leads JetStream.")
+	to.gauge(boolToFloat(leader != ""), "unibus_nats_meta_leader_known", "1 if the node's nats-server knows a leader of JetStream.")
+	to.gauge(boolToFloat(leader != "" && leader == own), "unibus_nats_meta_leader", "1 on the node that leads JetStream.")
 	to.gauge(float64(j.ReservedStorage), "unibus_nats_storage_reserved_bytes", "Space that the streams on this node reserve.")
 	to.gauge(float64(j.Config.MaxStorage), "unibus_nats_storage_limit_bytes", "Limit for the data of JetStream on this node.")
-	to.counter(float64(j.API.Errors), "unibus_nats_jetstream_api_errors_total", "JetStream requests that the node's nats-server answered with an error.")
+	to.counter(float64(j.API.Errors), "unibus_nats_jetstream_api_errors_total",
+		"JetStream requests that the node's nats-server answered with an error.")
 	for _, a := range j.Accounts { // the configuration names the accounts, and there are only four
 		to.gauge(float64(a.Storage), "unibus_nats_storage_bytes", "Data that an account stores on this node.", "account", a.Name)
 	}

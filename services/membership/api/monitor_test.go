@@ -11,10 +11,10 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// TestMonitorOfNoServer: if no nats-server answers in time at the monitor's
+// TestMonitorWithUnreachableServer: if no nats-server answers in time at the monitor's
 // address, a scrape ends soon. It returns 0 for unibus_nats_up and
 // unibus_nats_healthy, and nothing else.
-func TestMonitorOfNoServer(t *testing.T) {
+func TestMonitorWithUnreachableServer(t *testing.T) {
 	done := make(chan struct{})
 	defer close(done)
 	for name, answer := range map[string]http.HandlerFunc{
@@ -48,7 +48,7 @@ func TestMonitorOfNoServer(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if took := time.Since(began); took > 4*monitorPatience {
+			if took := time.Since(began); took > 4*monitorTimeout {
 				t.Errorf("a scrape took %s", took)
 			}
 			if len(families) != 2 {

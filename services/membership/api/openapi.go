@@ -14,16 +14,17 @@ import (
 
 // operations returns all routes below /v1, in the order of the documentation.
 func operations() []operation {
-	return slices.Concat(userOperations(), connectionOperations(), inviteOperations(), roomOperations(), askedOperations(), hookOperations(), forwardOperations(), keyOperations(), blobOperations(), ssoOperations(), auditOperations(), clusterOperations(), batchOperations())
+	return slices.Concat(userOperations(), connectionOperations(), inviteOperations(), roomOperations(),
+		accessRequestOperations(), hookOperations(), forwarderOperations(), keyOperations(), blobOperations(), ssoOperations(), auditOperations(), clusterOperations(), batchOperations())
 }
 
-// always lists the errors that every operation can return.
-var always = []int{
+// commonErrorStatuses lists the errors that every operation can return.
+var commonErrorStatuses = []int{
 	http.StatusBadRequest, http.StatusUnauthorized, http.StatusRequestEntityTooLarge, http.StatusTooManyRequests,
 	http.StatusInternalServerError, http.StatusServiceUnavailable,
 }
 
-var meaning = map[int]string{
+var statusDescriptions = map[int]string{
 	http.StatusOK:                           "Done, or nothing had to be changed.",
 	http.StatusCreated:                      "Created.",
 	http.StatusAccepted:                     "Committed, but not proven: a service may still use the old state. Repeat the request to get the proof.",
@@ -40,65 +41,93 @@ var meaning = map[int]string{
 	http.StatusServiceUnavailable:           "The node cannot answer now: it has no quorum, no lease, or too much to do. If Unibus-Effect is none, nothing was changed.",
 }
 
-// object is a JSON object. encoding/json sorts its keys.
-type object map[string]any
+// jsonObject is a JSON object. encoding/json sorts its keys.
+type jsonObject map[string]any
 
-// openAPI makes the OpenAPI document from the table that the router uses.
-func openAPI(version string) []byte {
-	c := &schemas{components: map[string]*schema{}}
-	problem := c.of(reflect.TypeFor[bus.Problem]())
-	responses := object{}
-	for status, text := range meaning {
+// buildOpenAPI makes the OpenAPI document from the table that the router uses.
+func buildOpenAPI(version string) []byte {
+	c := &schemaBuilder{components: map[string]*schema{}}
+	problem := c.schemaFor(reflect.TypeFor[bus.Problem]())
+	responses := jsonObject{}
+	for status, text := range statusDescriptions {
 		if status < 400 {
 			continue
 		}
-		headers := object{"X-Request-Id": object{"$ref": "#/components/headers/RequestId"}}
+		headers := jsonObject{"X-Request-Id": jsonObject{"$ref": "#/components/headers/RequestId"}}
 		switch status {
 		case http.StatusServiceUnavailable, http.StatusTooManyRequests:
-			headers[bus.EffectHeader] = object{"description": "none: nothing was changed, and the client may ask another node.", "schema": enum("", bus.EffectNone)}
-			headers["Retry-After"] = object{"description": "Seconds.", "schema": object{"type": "integer", "minimum": 1}}
+			headers[bus.EffectHeader] = jsonObject{
+				"description": "none: nothing was changed, and the client may ask another node.",
+				"schema":      enumSchema("", bus.EffectNone),
+			}
+			headers["Retry-After"] = jsonObject{"description": "Seconds.", "schema": jsonObject{"type": "integer", "minimum": 1}}
 		case http.StatusUnauthorized:
-			headers["WWW-Authenticate"] = object{"schema": object{"type": "string"}}
-			headers[bus.NameHeader] = object{
+			headers["WWW-Authenticate"] = jsonObject{"schema": jsonObject{"type": "string"}}
+			headers[bus.NameHeader] = jsonObject{
 				"description": "unknown: the API does not accept the Host of the request. changed: the Host differs from the one in " + bus.AskedHeader + ".",
-				"schema":      enum("", bus.NameUnknown, bus.NameChanged),
+				"schema":      enumSchema("", bus.NameUnknown, bus.NameChanged),
 			}
 		}
-		responses[strconv.Itoa(status)] = object{
+		responses[strconv.Itoa(status)] = jsonObject{
 			"description": text, "headers": headers,
-			"content": object{"application/problem+json": object{"schema": problem, "example": exampleProblem(status)}},
+			"content": jsonObject{"application/problem+json": jsonObject{"schema": problem, "example": exampleProblem(status)}},
 		}
 	}
-	paths := object{}
+	paths := jsonObject{}
 	for _, o := range operations() {
 		if paths[o.path] == nil {
-			paths[o.path] = object{}
+			paths[o.path] = jsonObject{}
 		}
-		paths[o.path].(object)[strings.ToLower(o.method)] = o.document(c)
+		paths[o.path].(jsonObject)[strings.ToLower(o.method)] = o.openAPIOperation(c)
 	}
-	for path, summary := range map[string]string{"/healthz": "Whether this node may serve", "/livez": "Whether the process is running", "/readyz": "The result of each check of /healthz"} {
-		probe := object{"description": "Yes.", "content": object{"application/json": object{"schema": object{"type": "object"}}}}
-		get := object{"operationId": path[1:], "tags": []string{"probes"}, "summary": summary, "security": []object{}, "responses": object{"200": probe}}
+	for path, summary := range map[string]string{
+		"/healthz": "Whether this node may serve",
+		"/livez":   "Whether the process is running", "/readyz": "The result of each check of /healthz",
+	} {
+		probe := jsonObject{
+			"description": "Yes.",
+			"content":     jsonObject{"application/json": jsonObject{"schema": jsonObject{"type": "object"}}},
+		}
+		get := jsonObject{
+			"operationId": path[1:], "tags": []string{"probes"}, "summary": summary,
+			"security": []jsonObject{}, "responses": jsonObject{"200": probe},
+		}
 		if path != "/livez" {
-			get["responses"].(object)["503"] = object{"description": "No.", "content": probe["content"]}
+			get["responses"].(jsonObject)["503"] = jsonObject{"description": "No.", "content": probe["content"]}
 		}
-		paths[path] = object{"get": get}
+		paths[path] = jsonObject{"get": get}
 	}
-	paths[ssoPath] = offerDocument(c)
-	doc := object{
+	paths[ssoPath] = ssoOfferOpenAPI(c)
+	doc := jsonObject{
 		"openapi": "3.1.0",
-		"info": object{
+		"info": jsonObject{
 			"title": "unibus membership API", "version": version,
 			"description": "Users, invites, rooms, members and the audit of a unibus cluster. Every request is signed (RFC 9421, profile unibus-v1) and valid only once. Answers may get more fields; ignore unknown ones.",
 		},
-		"servers":  []object{{"url": "/"}},
-		"security": []object{{"signature": []string{}}},
-		"tags":     []object{{"name": "users"}, {"name": "connections"}, {"name": "invites"}, {"name": "sso"}, {"name": "rooms"}, {"name": "hooks"}, {"name": "forwards"}, {"name": "keys"}, {"name": "blobs"}, {"name": "audit"}, {"name": "cluster"}, {"name": "probes"}},
-		"paths":    paths,
-		"components": object{
+		"servers":  []jsonObject{{"url": "/"}},
+		"security": []jsonObject{{"signature": []string{}}},
+		"tags": []jsonObject{
+			{"name": "users"},
+			{"name": "connections"},
+			{"name": "invites"},
+			{"name": "sso"},
+			{"name": "rooms"},
+			{"name": "hooks"},
+			{"name": "forwards"},
+			{"name": "keys"},
+			{"name": "blobs"},
+			{"name": "audit"},
+			{"name": "cluster"},
+			{"name": "probes"},
+		},
+		"paths": paths,
+		"components": jsonObject{
 			"schemas": c.components, "responses": responses,
-			"headers": object{"RequestId": object{"description": "Id of the request in the log and the audit.", "schema": object{"type": "string"}}},
-			"securitySchemes": object{"signature": object{
+			"headers": jsonObject{"RequestId": jsonObject{
+				"description": "Id of the request in the log and the audit.",
+				"schema":      jsonObject{"type": "string"},
+			}},
+			"securitySchemes": jsonObject{"signature": jsonObject{
 				"type": "apiKey", "in": "header", "name": "Signature",
 				"description": "With Signature-Input and Content-Digest: RFC 9421, profile unibus-v1. See docs/reference/protocol.md, section 7.1.",
 			}},
@@ -106,27 +135,28 @@ func openAPI(version string) []byte {
 	}
 	out, err := json.MarshalIndent(doc, "", "  ")
 	if err != nil {
-		panic(fmt.Sprintf("api: the documentation cannot be written: %v", err)) // can happen only at the start, and then in every test too
+		// can happen only at the start, and then in every test too
+		panic(fmt.Sprintf("api: the documentation cannot be written: %v", err))
 	}
 	return append(out, '\n')
 }
 
-// binary is the schema of a body that is not JSON.
-var binary = object{"type": "string", "format": "binary"}
+// binarySchema is the schema of a body that is not JSON.
+var binarySchema = jsonObject{"type": "string", "format": "binary"}
 
-func (o *operation) document(c *schemas) object {
-	doc := object{"operationId": o.id, "tags": []string{o.tag}, "summary": o.summary}
+func (o *operation) openAPIOperation(c *schemaBuilder) jsonObject {
+	doc := jsonObject{"operationId": o.id, "tags": []string{o.tag}, "summary": o.summary}
 	if o.detail != "" {
 		doc["description"] = o.detail
 	}
-	var params []object
+	var params []jsonObject
 	for _, p := range o.shape.params {
 		s := *p.schema
-		param := object{"name": p.name, "in": p.in, "schema": &s}
+		param := jsonObject{"name": p.name, "in": p.location, "schema": &s}
 		if s.Description != "" {
 			param["description"], s.Description = s.Description, ""
 		}
-		if p.in == "path" {
+		if p.location == "path" {
 			param["required"] = true
 		}
 		params = append(params, param)
@@ -135,35 +165,41 @@ func (o *operation) document(c *schemas) object {
 		doc["parameters"] = params
 	}
 	if o.shape.body != nil {
-		content := object{"schema": o.shape.body}
+		content := jsonObject{"schema": o.shape.body}
 		if o.body != nil {
 			content["example"] = o.body
 		}
-		doc["requestBody"] = object{"required": true, "content": object{"application/json": content}}
+		doc["requestBody"] = jsonObject{"required": true, "content": jsonObject{"application/json": content}}
 	}
-	if o.streams {
-		doc["requestBody"] = object{"required": true, "content": object{octets: object{"schema": binary}}}
+	if o.streamsBody {
+		doc["requestBody"] = jsonObject{
+			"required": true,
+			"content":  jsonObject{contentTypeBinary: jsonObject{"schema": binarySchema}},
+		}
 	}
-	responses := object{}
-	headers := object{"X-Request-Id": object{"$ref": "#/components/headers/RequestId"}}
-	content := object{"application/json": object{"schema": c.of(o.out), "example": o.answer}}
+	responses := jsonObject{}
+	headers := jsonObject{"X-Request-Id": jsonObject{"$ref": "#/components/headers/RequestId"}}
+	content := jsonObject{"application/json": jsonObject{"schema": c.schemaFor(o.responseType), "example": o.response}}
 	switch {
-	case o.content != "":
-		content = object{o.content: object{"schema": binary}}
+	case o.contentType != "":
+		content = jsonObject{o.contentType: jsonObject{"schema": binarySchema}}
 		for name, what := range map[string]string{
 			"ETag": "The SHA-256 in hex, for If-Match.", "Repr-Digest": "Digest of the whole file (RFC 9530).",
 			"Accept-Ranges": "bytes", "Content-Range": "With 206.",
 		} {
-			headers[name] = object{"description": what, "schema": object{"type": "string"}}
+			headers[name] = jsonObject{"description": what, "schema": jsonObject{"type": "string"}}
 		}
-	case o.tagged:
-		headers["ETag"] = object{"description": "The revision, for If-Match.", "schema": object{"type": "string"}}
+	case o.hasETag:
+		headers["ETag"] = jsonObject{"description": "The revision, for If-Match.", "schema": jsonObject{"type": "string"}}
 	}
 	for _, status := range o.statuses {
-		responses[strconv.Itoa(status)] = object{"description": meaning[status], "headers": headers, "content": content}
+		responses[strconv.Itoa(status)] = jsonObject{
+			"description": statusDescriptions[status], "headers": headers,
+			"content": content,
+		}
 	}
-	for _, status := range append(slices.Clone(o.errors), always...) {
-		responses[strconv.Itoa(status)] = object{"$ref": fmt.Sprintf("#/components/responses/%d", status)}
+	for _, status := range append(slices.Clone(o.errors), commonErrorStatuses...) {
+		responses[strconv.Itoa(status)] = jsonObject{"$ref": fmt.Sprintf("#/components/responses/%d", status)}
 	}
 	doc["responses"] = responses
 	return doc

@@ -16,7 +16,7 @@ import (
 // rewrites it.
 func TestOpenAPIIsDocumented(t *testing.T) {
 	const page = "../../../docs/reference/openapi.json"
-	got := openAPI("v1")
+	got := buildOpenAPI("v1")
 	if os.Getenv("UNIBUS_UPDATE") != "" {
 		if err := os.WriteFile(page, got, 0o644); err != nil {
 			t.Fatal(err)
@@ -33,11 +33,11 @@ func TestOpenAPIIsDocumented(t *testing.T) {
 func TestOperationsAreDescribed(t *testing.T) {
 	ids := map[string]bool{}
 	for _, o := range operations() {
-		if ids[o.id] || o.id == "" || o.summary == "" || o.tag == "" || o.answer == nil {
+		if ids[o.id] || o.id == "" || o.summary == "" || o.tag == "" || o.response == nil {
 			t.Errorf("%s %s (%s) is not described, or twice", o.method, o.path, o.id)
 		}
 		ids[o.id] = true
-		if strings.Count(o.path, "{") != countPath(o) {
+		if strings.Count(o.path, "{") != countPathParams(o) {
 			t.Errorf("%s: the parameters are not those of %s", o.id, o.path)
 		}
 		if o.shape.body == nil {
@@ -47,27 +47,27 @@ func TestOperationsAreDescribed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := decode(example, o.shape.body, new(any)); err != nil {
+		if err := decodeJSON(example, o.shape.body, new(any)); err != nil {
 			t.Errorf("%s would refuse its own example: %v", o.id, err)
 		}
 	}
 }
 
-func countPath(o operation) (n int) {
+func countPathParams(o operation) (n int) {
 	for _, p := range o.shape.params {
-		if p.in == "path" && strings.Contains(o.path, "{"+p.name+"}") {
+		if p.location == "path" && strings.Contains(o.path, "{"+p.name+"}") {
 			n++
 		}
 	}
 	return n
 }
 
-// The document lists every route except its own, and that of lines.
-func TestTheDocumentIsTheRoutes(t *testing.T) {
+// The document lists every route except its own, and the publish stream route.
+func TestOpenAPIListsEveryRoute(t *testing.T) {
 	var doc struct {
 		Paths map[string]map[string]any
 	}
-	if err := json.Unmarshal(openAPI("v1"), &doc); err != nil {
+	if err := json.Unmarshal(buildOpenAPI("v1"), &doc); err != nil {
 		t.Fatal(err)
 	}
 	var documented, served []string
@@ -78,7 +78,8 @@ func TestTheDocumentIsTheRoutes(t *testing.T) {
 	}
 	s, _ := newTestServer(t, nil)
 	if err := chi.Walk(s.routes, func(method, route string, _ http.Handler, _ ...func(http.Handler) http.Handler) error {
-		if route != "/openapi.json" && route != linePath && method != http.MethodHead { // HEAD is the same as GET without a body
+		if route != "/openapi.json" && route != publishStreamPath && method != http.MethodHead {
+			// HEAD is the same as GET without a body
 			served = append(served, method+" "+route)
 		}
 		return nil

@@ -22,101 +22,103 @@ import (
 	"unibus.internal/services/membership/recorder"
 )
 
-// spec is the documentation of an operation.
-type spec struct {
+// operationSpec is the documentation of an operation.
+type operationSpec struct {
 	id, method, path string
 	summary, detail  string
 	tag              string
-	body, answer     any           // examples; the default is that of a change
-	errors           []int         // in addition to those in always; write has a default
-	within           time.Duration // time limit; 0: that of a change. Only consult uses it
-	// leased: the lease of this node is enough to answer. The request uses nothing but
-	// the View, and a change is a compare-and-set on what the View has. Without a quorum,
-	// any other data can be old, and then the request must fail.
-	leased bool
+	body, response   any           // examples; the default is that of a change
+	errors           []int         // besides commonErrorStatuses; writeOperation has a default
+	timeout          time.Duration // only for queryOperation; 0 means changeTimeout
+	// leaseOnly means that the lease of this node is enough to answer. The request uses nothing but the
+	// View, and a change is a compare-and-set on what the View has. Without a quorum, any other data can
+	// be old, and then the request must fail.
+	leaseOnly bool
 }
 
 // operation describes one route. The router, the checks of requests and the
 // OpenAPI document are made from it.
 type operation struct {
-	spec
-	shape    *shape
-	out      reflect.Type
-	statuses []int  // status codes of success
-	tagged   bool   // the answer has an ETag
-	streams  bool   // the handler reads the body itself
-	content  string // media type of the answer, if it is not JSON
-	large    int64  // largest size of a body that is read only after the authorization; 0: the body is small
-	serve    func(a *api, x *exchange) error
+	operationSpec
+	shape        *requestShape
+	responseType reflect.Type
+	statuses     []int  // status codes of success
+	hasETag      bool   // the response has an ETag
+	streamsBody  bool   // the handler reads the body itself
+	contentType  string // media type of the response, if it is not JSON
+	maxBodySize  int64  // largest size of a body that is read only after the authorization; 0: the body is small
+	serve        func(a *api, x *exchange) error
 }
 
-// ownBody reports whether the body is read only after the caller is authorized.
-func (o *operation) ownBody() bool { return o.streams || o.large > 0 }
+// defersBodyRead reports whether the body is read only after the caller is authorized.
+func (o *operation) defersBodyRead() bool { return o.streamsBody || o.maxBodySize > 0 }
 
 // api is the state that all handlers share.
 type api struct {
-	live    *admin.Live
-	view    *lease.View
-	stored  *recorder.Recorder // the messages of durable rooms
-	blobs   *files.Store
-	audit   *trail
-	cluster func() bus.Cluster
+	admin    *admin.Live
+	view     *lease.View
+	recorder *recorder.Recorder // the messages of durable rooms
+	blobs    *files.Store
+	audit    *denialAuditor
+	cluster  func() bus.Cluster
 
-	foresight *foresight
+	forecaster *capacityForecaster
 
-	patrol time.Duration // time limit of a change: a lease and ProofMargin
+	changeTimeout time.Duration // time limit of a change: a lease and ProofMargin
 
 	routes     chi.Router
 	operations map[string]*operation // by method and path, such as "GET /v1/me"
 
-	verifying chan struct{} // held while a request reads the whole audit
-	transfers *places       // current uploads and downloads
-	larges    *places       // held while a large body is read
-	budgets   *budgets
-	metrics   *metrics
+	auditVerifySem chan struct{} // held while a request reads the whole audit log
+	transfers      *semaphore    // current uploads and downloads
+	largeBodies    *semaphore    // held while a large body is read
+	quotas         *quotaManager
+	metrics        *metrics
 }
 
-// handler answers a request that the caller may make. c.live makes changes on their behalf.
+// handler answers a request that the caller may make. c.admin makes changes on their behalf.
 type handler[In, Out any] func(a *api, ctx context.Context, c *caller, in *In) (Out, error)
 
-// A request has some of these methods. They run in this order.
+// A request type may implement these interfaces. Their methods run in this order.
 type (
-	// checked is a request with rules that its schema cannot express.
-	checked interface{ check(c *caller) error }
-	// directed is a request about a room or a user. Its target is asked for at each check,
+	// validator is a request with rules that its schema cannot express.
+	validator interface{ check(c *caller) error }
+	// targeter is a request about a room or a user. The target is recomputed at each authorization,
 	// because the caller's role in the room may change.
-	directed interface{ target(c *caller) target }
-	// naming is a request that names a user. When the caller is authorized and may so learn
-	// whether the user exists, resolve replaces the name by the key: it stays the same user.
-	naming interface{ resolve(c *caller) error }
+	targeter interface{ target(c *caller) target }
+	// userResolver is a request that names a user. Once the caller is authorized, and so may learn whether
+	// the user exists, resolve replaces the name with the key, so that later steps refer to the same user.
+	userResolver interface{ resolve(c *caller) error }
 )
 
 func targetOf(c *caller, in any) target {
-	if d, ok := in.(directed); ok {
+	if d, ok := in.(targeter); ok {
 		return d.target(c)
 	}
 	return target{}
 }
 
-// newOperation makes an operation that serves callers with the right to act so.
-func newOperation[In, Out any](s spec, act action, statuses []int, serve func(a *api, x *exchange, in *In) error) operation {
-	o := bare[In, Out](s, statuses...)
+// newOperation returns an operation that validates the request and authorizes act before it calls serve.
+func newOperation[In, Out any](
+	s operationSpec, act action, statuses []int, serve func(a *api, x *exchange, in *In) error,
+) operation {
+	o := baseOperation[In, Out](s, statuses...)
 	o.serve = func(a *api, x *exchange) error {
 		in, c := new(In), x.caller
-		if x.op.large > 0 {
-			if err := a.readLarge(x, act); err != nil {
+		if x.op.maxBodySize > 0 {
+			if err := a.readLargeBody(x, act); err != nil {
 				return err
 			}
 		}
 		if err := o.shape.bind(x.r, x.body, in); err != nil {
 			return err
 		}
-		if r, ok := any(in).(checked); ok {
+		if r, ok := any(in).(validator); ok {
 			if err := r.check(c); err != nil {
 				return err
 			}
 		}
-		if err := a.entitle(c, act, in); err != nil {
+		if err := a.authorizeRequest(c, act, in); err != nil {
 			return err
 		}
 		return serve(a, x, in)
@@ -124,158 +126,161 @@ func newOperation[In, Out any](s spec, act action, statuses []int, serve func(a 
 	return o
 }
 
-// maxLarge limits the large bodies that are read at once, because they need
-// memory. maxLargeOf is the limit for one user.
-const maxLarge, maxLargeOf = 12, 3
+// maxLargeBodies limits the large bodies that are read at once, because they need memory.
+// maxLargeBodiesPerUser is the limit for one user.
+const maxLargeBodies, maxLargeBodiesPerUser = 12, 3
 
-// readLarge reads a large body, if the caller has the right to act so in the room of the
-// path, and checks it against the signed digest. The nonce of the request is recorded already.
-func (a *api) readLarge(x *exchange, act action) error {
+// readLargeBody reads a large body, if the caller is authorized for act in the room of the path, and checks it
+// against the signed digest. The nonce of the request is recorded already.
+func (a *api) readLargeBody(x *exchange, act action) error {
 	room, err := bus.ParseRoomID(chi.URLParam(x.r, "room"))
 	if err == nil {
-		err = a.authorize(x.caller, act, x.caller.inside(room, bus.UserKey{}))
+		err = a.authorize(x.caller, act, x.caller.roomTarget(room, bus.UserKey{}))
 	}
 	if err != nil {
 		return err
 	}
-	leave, err := a.larges.take(x.caller.key)
+	release, err := a.largeBodies.acquire(x.caller.key)
 	if err != nil {
-		return x.untouched(err)
+		return x.markNoEffect(err)
 	}
-	defer leave()
+	defer release()
 	_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(bodyTimeout))
-	body, err := io.ReadAll(io.LimitReader(x.r.Body, x.op.large+1))
+	body, err := io.ReadAll(io.LimitReader(x.r.Body, x.op.maxBodySize+1))
 	if err != nil {
-		return invalid("the body did not arrive completely, or too slowly")
+		return invalidf("the body did not arrive completely, or too slowly")
 	}
-	if int64(len(body)) > x.op.large {
-		return bodyTooLarge(x.op.large)
+	if int64(len(body)) > x.op.maxBodySize {
+		return bodyTooLarge(x.op.maxBodySize)
 	}
 	if sig.DigestOf(body) != x.digest || len(x.r.Trailer) > 0 {
-		return x.refuse("signature", nil)
+		return x.rejectAuth("signature", nil)
 	}
 	x.body = body
 	return nil
 }
 
-// entitle authorizes a caller for a request, and lets them act.
-func (a *api) entitle(c *caller, act action, in any) error {
+// authorizeRequest authorizes the caller for a request, resolves user names, and sets c.reauthorize and
+// c.admin.
+func (a *api) authorizeRequest(c *caller, act action, in any) error {
 	if err := a.authorize(c, act, targetOf(c, in)); err != nil {
 		return err
 	}
-	if r, ok := in.(naming); ok {
+	if r, ok := in.(userResolver); ok {
 		if err := r.resolve(c); err != nil {
 			return err
 		}
 	}
-	c.still = func(now access.State) error { _, err := a.again(now, c, act, in); return err }
-	c.live = a.as(c, c.still)
+	c.reauthorize = func(state access.State) error { _, err := a.reauthorize(state, c, act, in); return err }
+	c.admin = a.adminAs(c, c.reauthorize)
 	return nil
 }
 
-// authorize calls may, and records a refusal in the audit.
+// authorize calls may, and records a rejection in the audit log.
 func (a *api) authorize(c *caller, act action, t target) error {
 	err := may(c.subject(), act, t)
 	if err != nil {
-		a.audit.refused(c, act, t, bus.CodeOf(err), "")
+		a.audit.recordDenial(c, act, t, bus.CodeOf(err), "")
 		return err
 	}
-	return t.open(act)
+	return t.checkRoomStatus(act)
 }
 
-// read makes an operation that answers from the View. It decides and reads in one step: when
-// a change of the caller's access returns, no answer is made any more from what they could
-// see before.
-func read[In, Out any](s spec, act action, h handler[In, Out]) operation {
-	s.leased = true
+// readOperation returns an operation that is served from the View. It authorizes and reads in one step, so
+// once a change to the caller's access has returned, no response is built from what they could see before.
+func readOperation[In, Out any](s operationSpec, act action, h handler[In, Out]) operation {
+	s.leaseOnly = true
 	return newOperation[In, Out](s, act, []int{http.StatusOK}, func(a *api, x *exchange, in *In) error {
 		var out Out
-		release, err := a.view.Decide(x.caller.key, func(now access.State) error {
-			c, err := a.again(now, x.caller, act, in)
+		release, err := a.view.Decide(x.caller.key, func(state access.State) error {
+			c, err := a.reauthorize(state, x.caller, act, in)
 			if err == nil {
 				out, err = h(a, x.r.Context(), c, in)
 			}
 			return err
 		})
 		release()
-		return x.answer(out, err)
+		return x.writeResult(out, err)
 	})
 }
 
-// consult makes an operation that needs other data than the View and may take long. A hold
-// must not last that long, so the caller is authorized again when the answer is there.
-func consult[In, Out any](s spec, act action, h handler[In, Out]) operation {
+// queryOperation returns an operation that needs data outside the View and may be slow. It must not block
+// access changes for that long, so the caller is authorized again once the result is ready.
+func queryOperation[In, Out any](s operationSpec, act action, h handler[In, Out]) operation {
 	return newOperation[In, Out](s, act, []int{http.StatusOK}, func(a *api, x *exchange, in *In) error {
-		within := cmp.Or(s.within, a.patrol)
-		if s.within != 0 { // the server would end the request earlier
-			_ = http.NewResponseController(x.w).SetWriteDeadline(time.Now().Add(within + ProofMargin))
+		timeout := cmp.Or(s.timeout, a.changeTimeout)
+		if s.timeout != 0 { // the server would end the request earlier
+			_ = http.NewResponseController(x.w).SetWriteDeadline(time.Now().Add(timeout + ProofMargin))
 		}
-		ctx, cancel := context.WithTimeout(x.r.Context(), within)
+		ctx, cancel := context.WithTimeout(x.r.Context(), timeout)
 		defer cancel()
 		out, err := h(a, ctx, x.caller, in)
 		if err != nil {
 			return err
 		}
-		release, err := a.view.Decide(x.caller.key, x.caller.still)
+		release, err := a.view.Decide(x.caller.key, x.caller.reauthorize)
 		release()
-		return x.answer(out, err)
+		return x.writeResult(out, err)
 	})
 }
 
-// write makes an operation that changes something. made is the status if something new was
-// created.
-func write[In, Out any](s spec, made int, act action, h handler[In, Out]) operation {
+// writeOperation returns an operation that changes state. successStatus is sent if the request changed
+// something.
+func writeOperation[In, Out any](s operationSpec, successStatus int, act action, h handler[In, Out]) operation {
 	if s.errors == nil {
 		s.errors = []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
 	}
-	statuses := []int{made}
+	statuses := []int{successStatus}
 	if reflect.TypeFor[Out]() == reflect.TypeFor[bus.Change]() {
-		statuses = []int{http.StatusOK, made, http.StatusAccepted}
+		statuses = []int{http.StatusOK, successStatus, http.StatusAccepted}
 	}
 	return newOperation[In, Out](s, act, statuses, func(a *api, x *exchange, in *In) error {
-		return a.make(x, made, act, func(ctx context.Context) (any, error) { return h(a, ctx, x.caller, in) })
+		return a.applyChange(x, successStatus, act, func(ctx context.Context) (any, error) { return h(a, ctx, x.caller, in) })
 	})
 }
 
-// make carries out a change. It continues if the client closes the connection, because a
-// half-finished change is worse. Right before each write, caller.still authorizes again.
-func (a *api) make(x *exchange, made int, act action, do func(ctx context.Context) (any, error)) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), a.patrol)
+// applyChange carries out a change. It continues if the client closes the connection, because a half-finished
+// change is worse. Right before each write, caller.reauthorize authorizes again.
+func (a *api) applyChange(x *exchange, successStatus int, act action, do func(ctx context.Context) (any, error)) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), a.changeTimeout)
 	defer cancel()
-	if err := a.budgets.spend(x.caller, act, len(x.body)); err != nil {
-		return x.untouched(err)
+	if err := a.quotas.chargeChange(x.caller, act, len(x.body)); err != nil {
+		return x.markNoEffect(err)
 	}
 	out, err := do(ctx)
-	return x.finish(made, out, err)
+	return x.writeChangeResult(successStatus, out, err)
 }
 
-// as returns the administration on behalf of a caller. check runs before every write.
-func (a *api) as(c *caller, check func(now access.State) error) *admin.Live {
-	return a.live.As(admin.Caller{Caller: change.Caller{Name: c.key.NKey(), Key: c.key, Check: check}, From: c.from, Request: c.request})
+// adminAs returns an admin.Live that acts on behalf of the caller. check runs before every write.
+func (a *api) adminAs(c *caller, check func(state access.State) error) *admin.Live {
+	return a.admin.As(admin.Caller{
+		Caller: change.Caller{Name: c.key.NKey(), Key: c.key, Check: check},
+		From:   c.remoteAddr, Request: c.requestID,
+	})
 }
 
-// again decides whether a caller is still active and may act so, by the records as they are
-// now. It returns the caller with these records.
-func (a *api) again(now access.State, c *caller, act action, in any) (*caller, error) {
-	if r, ok := in.(*rotateRequest); ok && r.done(now, c.key) {
+// reauthorize checks against the given state that the caller is still active and authorized for act. It
+// returns a copy of the caller with that state.
+func (a *api) reauthorize(state access.State, c *caller, act action, in any) (*caller, error) {
+	if r, ok := in.(*rotateRequest); ok && r.isApplied(state, c.key) {
 		return c, nil
 	}
-	is := *c
+	fresh := *c
 	var err error
-	is.now = now
-	is.access, err = a.view.Access(c.key)
-	if standing(is.access, err, now.Now) != standingActive {
-		return nil, errRefused
+	fresh.state = state
+	fresh.access, err = a.view.Access(c.key)
+	if keyStatus(fresh.access, err, state.Now) != keyStatusActive {
+		return nil, errUnauthenticated
 	}
-	t := targetOf(&is, in)
-	return &is, cmp.Or(may(is.subject(), act, t), t.open(act))
+	t := targetOf(&fresh, in)
+	return &fresh, cmp.Or(may(fresh.subject(), act, t), t.checkRoomStatus(act))
 }
 
-// finish sends the answer to a change. made is its status if it is complete and new. The
-// status is 202 if the change is committed but not proven.
-func (x *exchange) finish(made int, out any, err error) error {
+// writeChangeResult sends the response to a change: successStatus if the change is new and confirmed, and
+// 202 if it is committed but not confirmed.
+func (x *exchange) writeChangeResult(successStatus int, out any, err error) error {
 	if errors.Is(err, admin.ErrUnrecorded) {
-		return x.untouched(err)
+		return x.markNoEffect(err)
 	}
 	if err != nil {
 		return err
@@ -283,45 +288,48 @@ func (x *exchange) finish(made int, out any, err error) error {
 	switch done := out.(type) {
 	case bus.Change:
 		if done.Already {
-			made = http.StatusOK
+			successStatus = http.StatusOK
 		}
 		if !done.Verified {
-			made = http.StatusAccepted
+			successStatus = http.StatusAccepted
 		}
 	case bus.BlobChange:
 		if done.Already {
-			made = http.StatusOK
+			successStatus = http.StatusOK
 		}
 	}
-	x.send(made, out)
+	x.writeResponse(successStatus, out)
 	return nil
 }
 
-func (x *exchange) answer(out any, err error) error {
+func (x *exchange) writeResult(out any, err error) error {
 	if err != nil {
 		return err
 	}
-	if t, ok := out.(tagged); ok {
+	if t, ok := out.(revisioned); ok {
 		x.w.Header().Set("ETag", strconv.Quote(strconv.FormatUint(t.revision(), 10)))
 	}
-	x.send(http.StatusOK, out)
+	x.writeResponse(http.StatusOK, out)
 	return nil
 }
 
-// untouched returns an error, and tells the client that nothing was changed.
-func (x *exchange) untouched(err error) error {
+// markNoEffect sets the header that tells the client that nothing was changed, and returns err.
+func (x *exchange) markNoEffect(err error) error {
 	x.w.Header().Set(bus.EffectHeader, bus.EffectNone)
 	return err
 }
 
-// bare makes an operation without a handler.
-func bare[In, Out any](s spec, statuses ...int) operation {
-	_, isTagged := any(*new(Out)).(tagged)
-	if s.answer == nil {
-		s.answer = exampleChange
+// baseOperation makes an operation without a handler.
+func baseOperation[In, Out any](s operationSpec, statuses ...int) operation {
+	_, isTagged := any(*new(Out)).(revisioned)
+	if s.response == nil {
+		s.response = exampleChange
 	}
-	return operation{spec: s, shape: shapeOf(reflect.TypeFor[In]()), out: reflect.TypeFor[Out](), statuses: statuses, tagged: isTagged}
+	return operation{
+		operationSpec: s, shape: newRequestShape(reflect.TypeFor[In]()),
+		responseType: reflect.TypeFor[Out](), statuses: statuses, hasETag: isTagged,
+	}
 }
 
-// tagged is an answer about one record. The revision of the record is its ETag.
-type tagged interface{ revision() uint64 }
+// revisioned is a response that describes one record. The revision of the record is its ETag.
+type revisioned interface{ revision() uint64 }

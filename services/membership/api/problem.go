@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 )
 
-var statusOf = map[bus.Code]int{
+var statusByCode = map[bus.Code]int{
 	bus.Invalid: http.StatusBadRequest, bus.Unauthenticated: http.StatusUnauthorized, bus.Forbidden: http.StatusForbidden,
 	bus.NotFound: http.StatusNotFound, bus.Conflict: http.StatusConflict, bus.Unavailable: http.StatusServiceUnavailable,
 	bus.Internal: http.StatusInternalServerError,
@@ -33,33 +33,34 @@ func bodyTooLarge(limit int64) error {
 // overload less.
 const retryAfter = 2 * time.Second
 
-// limited is the error for a caller who sends too many requests. Its code is
+// rateLimitedError is the error for a caller who sends too many requests. Its code is
 // unavailable, because a retry can succeed. The status 429 says that the cause is
 // the caller.
-type limited struct {
+type rateLimitedError struct {
 	err   *bus.Error
 	retry time.Duration
 }
 
-// tooOften returns the error for an address or a key that exceeds the rate r. setting
+// tooManyRequests returns the error for an address or a key that exceeds the rate r. setting
 // is the name of the setting with that rate.
-func tooOften(retry time.Duration, who string, r Rate, setting string) error {
-	return &limited{
-		bus.E(bus.Unavailable, "too many requests from this %s: the limit is %g a second, and %d at once", who, r.PerSecond, r.Burst).
+func tooManyRequests(retry time.Duration, who string, r Rate, setting string) error {
+	return &rateLimitedError{
+		bus.E(bus.Unavailable, "too many requests from this %s: the limit is %g a second, and %d at once", who,
+			r.PerSecond, r.Burst).
 			WithHint("ask again in a second, and less often; %s in membership.env is the limit", setting), retry,
 	}
 }
 
-func (l *limited) Error() string { return l.err.Error() }
+func (l *rateLimitedError) Error() string { return l.err.Error() }
 
-func (l *limited) Unwrap() error { return l.err }
+func (l *rateLimitedError) Unwrap() error { return l.err }
 
-// problemOf converts an error to a problem document. An error without a code
-// becomes an internal one, and the client does not get its text. An
-// unauthenticated caller always gets the same answer, without a request id.
-func problemOf(err error, requestID string) (bus.Problem, http.Header) {
+// newProblem converts an error to a problem document. An error without a code becomes an internal one, and
+// the client does not get its text. An unauthenticated caller always gets the same response, without a
+// request id.
+func newProblem(err error, requestID string) (bus.Problem, http.Header) {
 	code, h := bus.CodeOf(err), http.Header{}
-	status := statusOf[code]
+	status := statusByCode[code]
 	if status == 0 {
 		code, status = bus.Internal, http.StatusInternalServerError
 	}
@@ -83,7 +84,7 @@ func problemOf(err error, requestID string) (bus.Problem, http.Header) {
 	}
 	if code == bus.Unavailable {
 		retry := retryAfter
-		if l := new(limited); errors.As(err, &l) {
+		if l := new(rateLimitedError); errors.As(err, &l) {
 			p.Status, p.Title, retry = http.StatusTooManyRequests, http.StatusText(http.StatusTooManyRequests), l.retry
 		}
 		h.Set("Retry-After", strconv.Itoa(max(1, int((retry+time.Second-1)/time.Second))))

@@ -12,29 +12,29 @@ import (
 // This file finds the cursors of /read that are from before a restore. A restored room gives the
 // sequence numbers of lost messages to new ones, which such a cursor would skip.
 
-// readResult is what one look into a room has found for a cursor.
+// readResult is the result of one read of a room from a cursor.
 type readResult struct {
 	recorder.Page
 	after    uint64    // the page follows this sequence
 	at       time.Time // when that message was stored; zero: not known
 	restored bool      // the cursor was moved back to after
-	resume   uint64    // not 0: the cursor is refused, and its reader must continue here
+	resumeAt uint64    // not 0: the cursor is refused, and its reader must continue here
 }
 
-// readPage reads the messages behind a cursor. It looks for a restore afterwards, so that none can
-// come in between. final: the result is the answer even if it is empty.
-func (s *speaker) readPage(ctx context.Context, hook bus.User, q readQuery, final bool) (out readResult, err error) {
+// readPage reads the messages behind a cursor. It looks for a restore afterwards, so that none can come in
+// between. final: the result is the response even if it is empty.
+func (s *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuery, final bool) (out readResult, err error) {
 	room := hook.Hook.Room
 	out.after, out.at = q.after, q.at
 	if q.newest {
-		newest, err := s.rooms.Latest(ctx, room, 1)
+		newest, err := s.recorder.Latest(ctx, room, 1)
 		if err != nil {
 			return out, err
 		}
-		if out.after, out.at = newest.Last, s.gate.cfg.Now(); len(newest.Messages) > 0 {
+		if out.after, out.at = newest.Last, s.auth.cfg.Now(); len(newest.Messages) > 0 {
 			out.at = newest.Messages[0].Time
 		}
-	} else if out.Page, err = s.rooms.Messages(ctx, room, q.after, time.Time{}, recorder.MaxMessages); err != nil {
+	} else if out.Page, err = s.recorder.Messages(ctx, room, q.after, time.Time{}, recorder.MaxMessages); err != nil {
 		return out, err
 	}
 	switch {
@@ -43,20 +43,20 @@ func (s *speaker) readPage(ctx context.Context, hook bus.User, q readQuery, fina
 	case len(out.Messages) == 0 && !final:
 		return out, nil
 	}
-	if out.resume, err = s.checkNumber(ctx, hook, q); err != nil || out.resume > 0 {
+	if out.resumeAt, err = s.checkSequenceCursor(ctx, hook, q); err != nil || out.resumeAt > 0 {
 		return out, err
 	}
 	if len(out.Messages) == 0 && !q.newest {
-		if last, back := s.wentBack(ctx, room, q.after); back {
-			out.resume = last + 1
+		if last, back := s.detectRollback(ctx, room, q.after); back {
+			out.resumeAt = last + 1
 		}
 	}
 	return out, nil
 }
 
 // rewindByTime moves a cursor back if a message before it is newer than the cursor.
-func (s *speaker) rewindByTime(ctx context.Context, room bus.RoomID, r readResult) (readResult, error) {
-	newer, err := s.rooms.Messages(ctx, room, 0, r.at.Add(1), 1)
+func (s *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r readResult) (readResult, error) {
+	newer, err := s.recorder.Messages(ctx, room, 0, r.at.Add(1), 1)
 	switch {
 	case err != nil:
 		return r, err
@@ -66,23 +66,24 @@ func (s *speaker) rewindByTime(ctx context.Context, room bus.RoomID, r readResul
 		return r, nil
 	}
 	r.after, r.restored = newer.Messages[0].Seq-1, true
-	r.Page, err = s.rooms.Messages(ctx, room, r.after, time.Time{}, recorder.MaxMessages)
+	r.Page, err = s.recorder.Messages(ctx, room, r.after, time.Time{}, recorder.MaxMessages)
 	return r, err
 }
 
-// checkNumber returns where a reader without a time in its cursor must continue, or 0 if its
-// cursor is valid. A number does not say whether it is from before a restore. So after one,
-// all numbers behind the backup are refused until the hook has once read from where it ends.
-func (s *speaker) checkNumber(ctx context.Context, hook bus.User, q readQuery) (resume uint64, err error) {
-	room, store := hook.Hook.Room, s.gate.cfg.Store
-	created, last, err := s.rooms.StreamCreated(ctx, room)
-	if err != nil || !created.After(hook.CreatedAt) || s.gate.cfg.Now().Sub(created) > change.RewindTTL {
+// checkSequenceCursor returns the sequence at which a reader whose cursor has no timestamp must resume, or
+// 0 if the cursor is valid. A sequence alone does not show whether it predates a restore. So after a
+// restore, all sequences past the end of the backup are rejected until the hook has read once from that
+// point.
+func (s *webhookHandler) checkSequenceCursor(ctx context.Context, hook bus.User, q readQuery) (resume uint64, err error) {
+	room, store := hook.Hook.Room, s.auth.cfg.Store
+	created, last, err := s.recorder.StreamCreated(ctx, room)
+	if err != nil || !created.After(hook.CreatedAt) || s.auth.cfg.Now().Sub(created) > change.RewindTTL {
 		return 0, err
 	}
 	if done, err := change.HasRewound(ctx, store, hook.Key, created); err != nil || done {
 		return 0, err
 	}
-	first, err := s.rooms.Messages(ctx, room, 0, created, 1)
+	first, err := s.recorder.Messages(ctx, room, 0, created, 1)
 	if err != nil {
 		return 0, err
 	}

@@ -18,14 +18,14 @@ func TestReadQuery(t *testing.T) {
 	for raw, want := range map[string]readQuery{
 		"":         {},
 		"from=0":   {},
-		"from=1":   {resumes: true},
+		"from=1":   {hasCursor: true},
 		"from=new": {newest: true},
-		"from=43&at=2027-01-31T12:00:00.000000005Z":      {after: 42, resumes: true, at: at, wantsAt: true},
-		"from=43&at=2027-01-31T13:00:00.000000005+01:00": {after: 42, resumes: true, at: at, wantsAt: true},
-		"from=new&at=":       {newest: true, wantsAt: true},
-		"from=43&at=noon":    {after: 42, resumes: true, warning: "ignored: at"},
-		"since=3&v2%0A=1":    {warning: "ignored: since, v??", warnLine: true},
-		"from=43&_=17000000": {after: 42, resumes: true, warning: "ignored: _"},
+		"from=43&at=2027-01-31T12:00:00.000000005Z":      {after: 42, hasCursor: true, at: at, includeTime: true},
+		"from=43&at=2027-01-31T13:00:00.000000005+01:00": {after: 42, hasCursor: true, at: at, includeTime: true},
+		"from=new&at=":       {newest: true, includeTime: true},
+		"from=43&at=noon":    {after: 42, hasCursor: true, warning: "ignored: at"},
+		"since=3&v2%0A=1":    {warning: "ignored: since, v??", warnInBody: true},
+		"from=43&_=17000000": {after: 42, hasCursor: true, warning: "ignored: _"},
 	} {
 		query, _ := url.ParseQuery(raw)
 		got, err := parseReadQuery(query)
@@ -45,7 +45,7 @@ func TestNoRouteIsCacheable(t *testing.T) {
 	routes := chi.NewRouter()
 	routes.Get("/v1/new", func(http.ResponseWriter, *http.Request) {})
 	w := httptest.NewRecorder()
-	(&Server{routes: routes}).route(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/v1/new", nil))
+	(&Server{routes: routes}).serveHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/v1/new", nil))
 	if got := w.Header().Get("Cache-Control"); got != "no-store" {
 		t.Errorf("Cache-Control is %q", got)
 	}

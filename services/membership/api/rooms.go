@@ -21,20 +21,22 @@ type roomPath struct {
 	Room bus.RoomID `path:"room" json:"-"`
 }
 
-func (p *roomPath) target(c *caller) target { return c.inside(p.Room, bus.UserKey{}) }
+func (p *roomPath) target(c *caller) target { return c.roomTarget(p.Room, bus.UserKey{}) }
 
 type memberPath struct {
 	roomPath
 	User userName `path:"user" json:"-"`
 }
 
-func (p *memberPath) target(c *caller) target { return c.inside(p.Room, c.known(p.User, p.Room)) }
+func (p *memberPath) target(c *caller) target {
+	return c.roomTarget(p.Room, c.lookupUserKey(p.User, p.Room))
+}
 
 func (p *memberPath) resolve(c *caller) error {
-	if _, _, ok := c.now.Room(p.Room); !ok {
-		return noRoom(p.Room)
+	if _, _, ok := c.state.Room(p.Room); !ok {
+		return roomNotFound(p.Room)
 	}
-	u, err := c.find(p.User, p.Room)
+	u, err := c.findUser(p.User, p.Room)
 	p.User = userName(u.Key.NKey())
 	return err
 }
@@ -55,37 +57,37 @@ type membersAnswer struct {
 	Members []bus.MemberInfo `json:"members"`
 }
 
-// inside returns a room as a target, with the caller's current role in it. The
+// roomTarget returns a room as a target, with the caller's current role in it. The
 // role still counts when the room is archived, so an owner can repeat the
 // archiving.
-func (c *caller) inside(id bus.RoomID, user bus.UserKey) target {
+func (c *caller) roomTarget(id bus.RoomID, user bus.UserKey) target {
 	t := target{room: id, user: user}
-	m, _, ok := c.now.Membership(id, c.key)
-	if t.past = ok; m.Status == bus.Present {
+	m, _, ok := c.state.Membership(id, c.key)
+	if t.everMember = ok; m.Status == bus.Present {
 		t.role = m.Role
 	}
-	t.is, _, t.real = c.now.Room(id)
+	t.roomRecord, _, t.roomExists = c.state.Room(id)
 	return t
 }
 
-type listRooms struct {
+type listRoomsQuery struct {
 	Limit int    `query:"limit" minimum:"1" maximum:"500" default:"100"`
 	After string `query:"after" doc:"the value of next in the previous page"`
 	All   bool   `query:"all" doc:"all rooms, not only those of the caller; admins only"`
 }
 
-func (a *api) rooms(ctx context.Context, c *caller, in *listRooms) (roomsAnswer, error) {
+func (a *api) listRooms(ctx context.Context, c *caller, in *listRoomsQuery) (roomsAnswer, error) {
 	if in.All {
 		if err := a.authorize(c, roomListAll, target{}); err != nil {
 			return roomsAnswer{}, err
 		}
 	}
-	rooms, next, err := c.live.Rooms(ctx, bus.RoomQuery{All: in.All, After: in.After, Limit: in.Limit})
+	rooms, next, err := c.admin.Rooms(ctx, bus.RoomQuery{All: in.All, After: in.After, Limit: in.Limit})
 	return roomsAnswer{rooms, next}, err
 }
 
-func (a *api) room(ctx context.Context, c *caller, in *roomPath) (roomAnswer, error) {
-	r, err := c.live.Room(ctx, in.Room)
+func (a *api) getRoom(ctx context.Context, c *caller, in *roomPath) (roomAnswer, error) {
+	r, err := c.admin.Room(ctx, in.Room)
 	return roomAnswer{r}, err
 }
 
@@ -103,7 +105,7 @@ type createRoomRequest struct {
 func (in *createRoomRequest) target(c *caller) target {
 	t := target{room: in.Room, user: c.key}
 	if in.Owner != "" {
-		t.user = c.known(in.Owner, "")
+		t.user = c.lookupUserKey(in.Owner, "")
 	}
 	return t
 }
@@ -111,49 +113,53 @@ func (in *createRoomRequest) target(c *caller) target {
 func (in *createRoomRequest) resolve(c *caller) error {
 	owner := in.target(c).user
 	if owner == (bus.UserKey{}) {
-		return noUser(in.Owner)
+		return userNotFound(in.Owner)
 	}
 	in.Owner = userName(owner.NKey())
 	return nil
 }
 
 func (a *api) createRoom(ctx context.Context, c *caller, in *createRoomRequest) (bus.Change, error) {
-	r := bus.NewRoom{Room: in.Room, Owner: string(in.Owner), RoomOptions: bus.RoomOptions{Durable: in.Durable, Encrypted: in.Encrypted, Description: in.Description}}
+	r := bus.NewRoom{
+		Room: in.Room, Owner: string(in.Owner),
+		RoomOptions: bus.RoomOptions{Durable: in.Durable, Encrypted: in.Encrypted, Description: in.Description},
+	}
 	r.RestrictQueues = in.RestrictQueues
 	if in.Retention != nil {
 		r.Retention = *in.Retention
 	}
 	if _, _, there := a.view.State().Room(r.Room); !there { // otherwise the Store refuses
 		bytes := bus.Room{Durable: r.Durable, Retention: r.Retention}.Reserves()
-		leave, err := a.budgets.keep(ctx, c, in.target(c).user, 1, bytes, bytes)
+		release, err := a.quotas.checkRoomQuota(ctx, c, in.target(c).user, 1, bytes, bytes)
 		if err != nil {
 			return bus.Change{}, err
 		}
-		defer leave()
+		defer release()
 	}
-	return c.live.CreateRoom(ctx, r)
+	return c.admin.CreateRoom(ctx, r)
 }
 
-// contents gives package admin access to the messages and files of rooms.
-type contents struct {
+// roomContents gives package admin access to the messages and files of rooms.
+type roomContents struct {
 	*recorder.Recorder
 	view  *lease.View
 	blobs *files.Store
 	store *change.Store
 }
 
-// keysWithin is how long a purge waits for the keys to go. A large room can have 100,000.
-const keysWithin = 2 * time.Second
+// keyPurgeTimeout is how long a purge waits for a room's keys to be deleted. A large room can have
+// 100,000.
+const keyPurgeTimeout = 2 * time.Second
 
 // Purge deletes the messages, files and keys of a room. If it leaves something, a
 // recorder and the reconcilers of files and keys delete that later.
-func (c contents) Purge(ctx context.Context, id bus.RoomID) (err error) {
+func (c roomContents) Purge(ctx context.Context, id bus.RoomID) (err error) {
 	r, _, _ := c.view.State().Room(id)
 	if r.Durable {
 		err = c.Recorder.Purge(ctx, id)
 	}
 	if err = errors.Join(err, c.blobs.PurgeRoom(ctx, id)); err == nil && r.Encrypted && r.Purged {
-		bound, cancel := context.WithTimeout(ctx, keysWithin)
+		bound, cancel := context.WithTimeout(ctx, keyPurgeTimeout)
 		defer cancel()
 		_, _ = roomkeys.Forget(bound, c.store, r, nil)
 	}
@@ -178,23 +184,26 @@ func (in *patchRoomRequest) check(*caller) error {
 		}
 	}
 	if in.Description == nil && in.Retention == nil && in.GrantTo == nil && in.RestrictQueues == nil && !in.Durable {
-		return invalid("there is nothing to change")
+		return invalidf("there is nothing to change")
 	}
 	return nil
 }
 
 func (a *api) patchRoom(ctx context.Context, c *caller, in *patchRoomRequest) (bus.Change, error) {
-	p := bus.RoomPatch{Description: in.Description, Durable: in.Durable, Retention: in.Retention, GrantTo: (*bus.RoomID)(in.GrantTo), Revision: in.IfMatch.revision()}
+	p := bus.RoomPatch{
+		Description: in.Description, Durable: in.Durable, Retention: in.Retention,
+		GrantTo: (*bus.RoomID)(in.GrantTo), Revision: in.IfMatch.revision(),
+	}
 	p.RestrictQueues = in.RestrictQueues
 	r, _, _ := a.view.State().Room(in.Room)
 	if next, err := p.Apply(r); err == nil && next.Reserves() != r.Reserves() && r.Status == bus.RoomActive {
-		leave, err := a.budgets.raise(ctx, c, r, next.Reserves())
+		release, err := a.quotas.checkRoomGrowth(ctx, c, r, next.Reserves())
 		if err != nil {
 			return bus.Change{}, err
 		}
-		defer leave()
+		defer release()
 	}
-	return c.live.PatchRoom(ctx, in.Room, p)
+	return c.admin.PatchRoom(ctx, in.Room, p)
 }
 
 type archiveRoomRequest struct {
@@ -202,7 +211,7 @@ type archiveRoomRequest struct {
 	Messages string `query:"messages" enum:"keep,purge" default:"keep" doc:"keep the stored messages and files for the last members, or delete them"`
 }
 
-type listMessages struct {
+type listMessagesQuery struct {
 	roomPath
 	After  uint64    `query:"after" doc:"only messages with a higher sequence"`
 	Since  time.Time `query:"since" doc:"only messages stored since this time; after is ignored"`
@@ -218,12 +227,12 @@ type messagesAnswer struct {
 	Lost     []history.Gap       `json:"lost"`
 }
 
-func (a *api) messages(ctx context.Context, c *caller, in *listMessages) (messagesAnswer, error) {
+func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery) (messagesAnswer, error) {
 	out := messagesAnswer{Room: in.Room, Messages: []bus.StoredMessage{}, Hidden: []uint64{}, Lost: []history.Gap{}}
-	r, _, ok := c.now.Room(in.Room)
+	r, _, ok := c.state.Room(in.Room)
 	switch {
 	case !ok:
-		return out, noRoom(in.Room)
+		return out, roomNotFound(in.Room)
 	case !r.Durable:
 		return out, change.NotDurable(in.Room)
 	case r.Purged:
@@ -232,9 +241,9 @@ func (a *api) messages(ctx context.Context, c *caller, in *listMessages) (messag
 	var page recorder.Page
 	var err error
 	if in.Newest {
-		page, err = a.stored.Latest(ctx, in.Room, in.Limit)
+		page, err = a.recorder.Latest(ctx, in.Room, in.Limit)
 	} else {
-		page, err = a.stored.Messages(ctx, in.Room, in.After, in.Since, in.Limit)
+		page, err = a.recorder.Messages(ctx, in.Room, in.After, in.Since, in.Limit)
 	}
 	return messagesAnswer{in.Room, page.Messages, page.Hidden, page.Last, page.Lost}, err
 }
@@ -243,49 +252,49 @@ type messagePath struct {
 	roomPath
 	Seq uint64 `path:"seq" minimum:"1"`
 
-	sender bus.UserKey // the newest key of who has sent the message; zero: not known yet
+	sender bus.UserKey // the sender's newest key; zero until it is looked up
 }
 
-func (p *messagePath) target(c *caller) target { return c.inside(p.Room, p.sender) }
+func (p *messagePath) target(c *caller) target { return c.roomTarget(p.Room, p.sender) }
 
-// hideMessage authorizes the caller twice. A stranger gets the answer for an unknown room.
-// Only then it reads who has sent the message, on which the right depends.
+// hideMessage authorizes the caller twice. A non-member gets the response for an unknown room. Only then
+// it reads who has sent the message, on which the right depends.
 func (a *api) hideMessage(x *exchange, in *messagePath) error {
 	c := x.caller
-	r, _, ok := c.now.Room(in.Room)
+	r, _, ok := c.state.Room(in.Room)
 	switch {
 	case !ok:
-		return noRoom(in.Room)
+		return roomNotFound(in.Room)
 	case !r.Durable || r.Purged:
 		return bus.E(bus.Conflict, "room %s has stored nothing", in.Room)
 	}
-	sender, err := a.stored.Sender(x.r.Context(), in.Room, in.Seq)
+	sender, err := a.recorder.Sender(x.r.Context(), in.Room, in.Seq)
 	if bus.CodeOf(err) == bus.NotFound && r.Hidden.Has(in.Seq) {
 		sender, err = c.key, nil // every member sees that the message is hidden, and may repeat the command to prove it
 	}
 	if err != nil {
 		return err
 	}
-	in.sender = c.now.NewestKey(sender)
-	if err := a.entitle(c, admin.RoomHide, in); err != nil {
+	in.sender = c.state.NewestKey(sender)
+	if err := a.authorizeRequest(c, admin.RoomHide, in); err != nil {
 		return err
 	}
-	return a.make(x, http.StatusOK, admin.RoomHide, func(ctx context.Context) (any, error) {
-		change, err := c.live.HideMessage(ctx, in.Room, in.Seq)
+	return a.applyChange(x, http.StatusOK, admin.RoomHide, func(ctx context.Context) (any, error) {
+		change, err := c.admin.HideMessage(ctx, in.Room, in.Seq)
 		if err == nil {
-			a.stored.Hid(in.Room, in.Seq)
+			a.recorder.Hid(in.Room, in.Seq)
 		}
 		return change, err
 	})
 }
 
-type listMembers struct {
+type listMembersQuery struct {
 	roomPath
 	All bool `query:"all" doc:"include invited and former members"`
 }
 
-func (a *api) members(ctx context.Context, c *caller, in *listMembers) (membersAnswer, error) {
-	members, err := c.live.Members(ctx, in.Room, in.All)
+func (a *api) listMembers(ctx context.Context, c *caller, in *listMembersQuery) (membersAnswer, error) {
+	members, err := c.admin.Members(ctx, in.Room, in.All)
 	return membersAnswer{in.Room, members}, err
 }
 
@@ -301,77 +310,95 @@ func (in *setMemberRequest) check(c *caller) error {
 	if len(in.Admission) == 0 {
 		return nil
 	}
-	if word, err := seal.ParseAdmission(in.Admission); err != nil || word.Owner != c.key || word.Room != in.Room {
-		return invalid("the admission is none by the caller for this room")
+	if admission, err := seal.ParseAdmission(in.Admission); err != nil || admission.Owner != c.key || admission.Room != in.Room {
+		return invalidf("the admission is none by the caller for this room")
 	}
 	return nil
 }
 
 func (a *api) setMember(ctx context.Context, c *caller, in *setMemberRequest) (bus.Change, error) {
-	return c.live.AdmitMember(ctx, in.Room, string(in.User), bus.MemberGrant{Role: in.Role, ExpiresAt: in.ExpiresAt, Admission: in.Admission, Asked: in.Asked})
+	return c.admin.AdmitMember(ctx, in.Room, string(in.User),
+		bus.MemberGrant{Role: in.Role, ExpiresAt: in.ExpiresAt, Admission: in.Admission, Asked: in.Asked})
 }
 
-// roomOperations returns the routes about rooms.
+// roomOperations returns the routes for rooms.
 func roomOperations() []operation {
 	notFound := []int{http.StatusNotFound}
 	changes := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
-	noOracle := "A non-member gets 404, as for an unknown room."
+	notFoundNote := "A non-member gets 404, as for an unknown room."
 	return []operation{
-		write(spec{
+		writeOperation(operationSpec{
 			id: "createRoom", method: http.MethodPost, path: "/v1/rooms", tag: "rooms", summary: "Create a room",
 			detail: "Every user may create rooms, and becomes their owner. An id cannot be used again, even after the room is archived.",
 			body:   createRoomRequest{Room: "ops", Description: "what happens on the machines"},
 		}, http.StatusCreated, admin.RoomCreate, (*api).createRoom),
-		read(spec{
+		readOperation(operationSpec{
 			id: "listRooms", method: http.MethodGet, path: "/v1/rooms", tag: "rooms", summary: "List rooms",
-			detail: "The rooms of the caller, including archived ones. Admins get all rooms with all=true. Sorted by id. For the next page, send next as after. On the last page next is empty.",
-			answer: roomsAnswer{[]bus.RoomInfo{exampleRoom}, ""}, errors: []int{http.StatusForbidden},
-		}, roomList, (*api).rooms),
-		read(spec{
+			detail:   "The rooms of the caller, including archived ones. Admins get all rooms with all=true. Sorted by id. For the next page, send next as after. On the last page next is empty.",
+			response: roomsAnswer{[]bus.RoomInfo{exampleRoom}, ""}, errors: []int{http.StatusForbidden},
+		}, roomList, (*api).listRooms),
+		readOperation(operationSpec{
 			id: "showRoom", method: http.MethodGet, path: "/v1/rooms/{room}", tag: "rooms", summary: "Show a room and its members",
-			detail: "Members and admins. " + noOracle, answer: roomAnswer{exampleRoomDetail}, errors: notFound,
-		}, roomShow, (*api).room),
-		write(spec{
-			id: "changeRoom", method: http.MethodPatch, path: "/v1/rooms/{room}", tag: "rooms", summary: "Change the description or the retention of a room",
-			detail: "Owners and admins. With If-Match, 409 if the record has another revision. " + noOracle,
-			body:   map[string]any{"description": "nightly jobs"},
+			detail: "Members and admins. " + notFoundNote, response: roomAnswer{exampleRoomDetail}, errors: notFound,
+		}, roomShow, (*api).getRoom),
+		writeOperation(operationSpec{
+			id: "changeRoom", method: http.MethodPatch, path: "/v1/rooms/{room}", tag: "rooms",
+			summary: "Change the description or the retention of a room",
+			detail:  "Owners and admins. With If-Match, 409 if the record has another revision. " + notFoundNote,
+			body:    map[string]any{"description": "nightly jobs"},
 		}, http.StatusOK, admin.RoomSet, (*api).patchRoom),
-		write(spec{
-			id: "archiveRoom", method: http.MethodDelete, path: "/v1/rooms/{room}", tag: "rooms", summary: "Archive a room for good",
-			detail: "Owners and admins. Then nobody can write in the room any more. The last members can still read its messages and files, unless messages=purge deletes them. Works even if the audit cannot be written. " + noOracle,
+		writeOperation(operationSpec{
+			id: "archiveRoom", method: http.MethodDelete, path: "/v1/rooms/{room}", tag: "rooms",
+			summary: "Archive a room for good",
+			detail:  "Owners and admins. Then nobody can write in the room any more. The last members can still read its messages and files, unless messages=purge deletes them. Works even if the audit cannot be written. " + notFoundNote,
 		}, http.StatusOK, admin.RoomArchive, func(_ *api, ctx context.Context, c *caller, in *archiveRoomRequest) (bus.Change, error) {
-			return c.live.ArchiveRoom(ctx, in.Room, in.Messages == "purge")
+			return c.admin.ArchiveRoom(ctx, in.Room, in.Messages == "purge")
 		}),
-		consult(spec{
-			id: "listMessages", method: http.MethodGet, path: "/v1/rooms/{room}/messages", tag: "rooms", summary: "Read the stored messages of a durable room",
-			detail: "Members only; an admin has to join first. The last members can still read an archived room. The messages are sorted by sequence. For the next page, send the last sequence as after, until a page is empty. If a sequence is missing between two messages, that message is hidden (and listed in hidden), was lost by the cluster (and is in a range of lost), or has expired. The newest message may be missing for a moment. With newest=true, last is the sequence of the newest message, even if that is no longer stored. " + noOracle,
-			answer: messagesAnswer{"ops", []bus.StoredMessage{exampleMessage}, []uint64{}, 0, []history.Gap{{First: 7, Last: 9}}}, errors: []int{http.StatusNotFound, http.StatusConflict},
-		}, roomMessages, (*api).messages),
-		newOperation[messagePath, bus.Change](spec{
-			id: "hideMessage", method: http.MethodDelete, path: "/v1/rooms/{room}/messages/{seq}", tag: "rooms", summary: "Hide a stored message of a durable room",
-			detail: "The sender, an owner of the room, or an admin. Use it if somebody has pasted a password into the room. From then on no answer, subscription or backup contains the message, and by gone_by the servers have deleted its bytes. Clients that have received it keep it, and so do older backups. Works even if the audit cannot be written. " + noOracle,
-			answer: exampleChange, errors: changes,
+		queryOperation(operationSpec{
+			id: "listMessages", method: http.MethodGet, path: "/v1/rooms/{room}/messages", tag: "rooms",
+			summary: "Read the stored messages of a durable room",
+			detail:  "Members only; an admin has to join first. The last members can still read an archived room. The messages are sorted by sequence. For the next page, send the last sequence as after, until a page is empty. If a sequence is missing between two messages, that message is hidden (and listed in hidden), was lost by the cluster (and is in a range of lost), or has expired. The newest message may be missing for a moment. With newest=true, last is the sequence of the newest message, even if that is no longer stored. " + notFoundNote,
+			response: messagesAnswer{
+				"ops",
+				[]bus.StoredMessage{exampleMessage},
+				[]uint64{},
+				0,
+				[]history.Gap{{First: 7, Last: 9}},
+			}, errors: []int{http.StatusNotFound, http.StatusConflict},
+		}, roomMessages, (*api).listMessages),
+		newOperation[messagePath, bus.Change](operationSpec{
+			id: "hideMessage", method: http.MethodDelete, path: "/v1/rooms/{room}/messages/{seq}", tag: "rooms",
+			summary:  "Hide a stored message of a durable room",
+			detail:   "The sender, an owner of the room, or an admin. Use it if somebody has pasted a password into the room. From then on no answer, subscription or backup contains the message, and by gone_by the servers have deleted its bytes. Clients that have received it keep it, and so do older backups. Works even if the audit cannot be written. " + notFoundNote,
+			response: exampleChange, errors: changes,
 		}, roomShow, []int{http.StatusOK, http.StatusAccepted}, (*api).hideMessage),
-		read(spec{
-			id: "listMembers", method: http.MethodGet, path: "/v1/rooms/{room}/members", tag: "rooms", summary: "List the members of a room",
-			detail: "Members and admins. " + noOracle, answer: membersAnswer{"ops", []bus.MemberInfo{exampleMember}}, errors: notFound,
-		}, memberList, (*api).members),
-		write(spec{
-			id: "setMember", method: http.MethodPut, path: "/v1/rooms/{room}/members/{user}", tag: "rooms", summary: "Add a member, or change their role",
-			detail: "Owners and admins. If an owner adds a user who has not consented (setConsent), the user is only invited, and becomes a member by accepting; the answer then has invited. An owner can add or promote the same user at most three times in ten minutes. " + noOracle, body: setMemberRequest{Role: bus.Writer}, leased: true,
+		readOperation(operationSpec{
+			id: "listMembers", method: http.MethodGet, path: "/v1/rooms/{room}/members", tag: "rooms",
+			summary:  "List the members of a room",
+			detail:   "Members and admins. " + notFoundNote,
+			response: membersAnswer{"ops", []bus.MemberInfo{exampleMember}}, errors: notFound,
+		}, memberList, (*api).listMembers),
+		writeOperation(operationSpec{
+			id: "setMember", method: http.MethodPut, path: "/v1/rooms/{room}/members/{user}", tag: "rooms",
+			summary: "Add a member, or change their role",
+			detail:  "Owners and admins. If an owner adds a user who has not consented (setConsent), the user is only invited, and becomes a member by accepting; the answer then has invited. An owner can add or promote the same user at most three times in ten minutes. " + notFoundNote,
+			body:    setMemberRequest{Role: bus.Writer}, leaseOnly: true,
 		}, http.StatusOK, admin.MemberSet, (*api).setMember),
-		write(spec{
-			id: "acceptRoom", method: http.MethodPost, path: "/v1/rooms/{room}/accept", tag: "rooms", summary: "Accept an invitation to a room",
-			detail: "For invited users. showMe lists their invitations. " + noOracle, errors: []int{http.StatusNotFound, http.StatusConflict},
+		writeOperation(operationSpec{
+			id: "acceptRoom", method: http.MethodPost, path: "/v1/rooms/{room}/accept", tag: "rooms",
+			summary: "Accept an invitation to a room",
+			detail:  "For invited users. showMe lists their invitations. " + notFoundNote,
+			errors:  []int{http.StatusNotFound, http.StatusConflict},
 		}, http.StatusOK, admin.MemberAccept, func(_ *api, ctx context.Context, c *caller, in *roomPath) (bus.Change, error) {
-			return c.live.AcceptRoom(ctx, in.Room)
+			return c.admin.AcceptRoom(ctx, in.Room)
 		}),
-		write(spec{
-			id: "removeMember", method: http.MethodDelete, path: "/v1/rooms/{room}/members/{user}", tag: "rooms", summary: "Remove a member, leave a room, or decline an invitation",
-			detail: "Owners and admins, and users for themselves. Works even if the audit cannot be written. " + noOracle,
-			leased: true,
+		writeOperation(operationSpec{
+			id: "removeMember", method: http.MethodDelete, path: "/v1/rooms/{room}/members/{user}", tag: "rooms",
+			summary:   "Remove a member, leave a room, or decline an invitation",
+			detail:    "Owners and admins, and users for themselves. Works even if the audit cannot be written. " + notFoundNote,
+			leaseOnly: true,
 		}, http.StatusOK, admin.MemberRemove, func(_ *api, ctx context.Context, c *caller, in *memberPath) (bus.Change, error) {
-			return c.live.RemoveMember(ctx, in.Room, string(in.User))
+			return c.admin.RemoveMember(ctx, in.Room, string(in.User))
 		}),
 	}
 }

@@ -49,11 +49,11 @@ func (s *schema) kind() string {
 	return ""
 }
 
-func str(pattern, description string) schema {
+func stringSchema(pattern, description string) schema {
 	return schema{Type: "string", Pattern: pattern, Description: description}
 }
 
-func enum[T ~string](description string, values ...T) schema {
+func enumSchema[T ~string](description string, values ...T) schema {
 	s := schema{Type: "string", Description: description}
 	for _, v := range values {
 		s.Enum = append(s.Enum, string(v))
@@ -64,8 +64,8 @@ func enum[T ~string](description string, values ...T) schema {
 // userName names a user in a request: a handle, or a key as hex or nkey.
 type userName string
 
-// newKey is a key in a request, as hex or nkey. It may belong to no user.
-type newKey string
+// publicKeyParam is a key in a request, as hex or nkey. It may belong to no user.
+type publicKeyParam string
 
 // patchTime distinguishes a missing time from null.
 type patchTime struct {
@@ -81,22 +81,21 @@ func (p *patchTime) UnmarshalJSON(b []byte) error {
 // revisionTag is the value of If-Match.
 type revisionTag string
 
-// inviteToken is the secret of an invite. Only the answer that creates the invite
-// contains it.
+// inviteToken is the secret of an invite. Only the response that creates the invite contains it.
 type inviteToken string
 
 // inviteID is the public id of an invite.
 type inviteID string
 
-// dateTime checks rules of RFC 3339 (section 5.6) that package time does not: the
+// rfc3339Pattern checks rules of RFC 3339 (section 5.6) that package time does not: the
 // hours of an offset end at 23, and a full stop separates the fraction.
-var dateTime = regexp.MustCompile(`^[0-9]{4}-[0-9]{2}-[0-9]{2}T([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]+)?(Z|[+-]([01][0-9]|2[0-3]):[0-5][0-9])$`)
+var rfc3339Pattern = regexp.MustCompile(`^[0-9]{4}-[0-9]{2}-[0-9]{2}T([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]+)?(Z|[+-]([01][0-9]|2[0-3]):[0-5][0-9])$`)
 
 // nodeName is the name of a node.
 type nodeName string
 
-// auditWord is the name of an action, or a prefix with a star.
-type auditWord string
+// auditActionPattern is the name of an action, or a prefix with a star.
+type auditActionPattern string
 
 // auditActor names a user, or is direct.
 type auditActor string
@@ -104,49 +103,52 @@ type auditActor string
 // auditResult is the result in an audit entry.
 type auditResult string
 
-const maxText = 1024 // limit of a free text; the handler may have a stricter one
+const maxTextLength = 1024 // limit of a free text; the handler may have a stricter one
 
-// scalars has the schemas of types without fields or items.
-var scalars = map[reflect.Type]schema{
-	reflect.TypeFor[bus.UserKey]():          str(`^[0-9a-f]{64}$`, "ed25519 public key, hex"),
-	reflect.TypeFor[bus.Handle]():           str(`^[a-z][a-z0-9_-]{0,31}$`, ""),
-	reflect.TypeFor[bus.RoomID]():           str(`^[a-z0-9][a-z0-9-]{0,31}$`, ""),
-	reflect.TypeFor[bus.HookName]():         str(`^[a-z0-9][a-z0-9_-]{0,31}$`, "name of a hook, unique in its room"),
-	reflect.TypeFor[userName]():             str(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, "a user: handle, key in hex, or nkey"),
-	reflect.TypeFor[newKey]():               str(`^([0-9a-f]{64}|U[A-Z2-7]{55})$`, "ed25519 public key, in hex or as nkey"),
-	reflect.TypeFor[bus.Role]():             enum("", bus.Member, bus.Admin),
-	reflect.TypeFor[bus.Status]():           enum("", bus.Active, bus.Suspended, bus.Revoked),
-	reflect.TypeFor[bus.RoomRole]():         enum("", bus.Reader, bus.Writer, bus.Owner),
-	reflect.TypeFor[bus.RoomStatus]():       enum("", bus.RoomActive, bus.RoomArchived),
-	reflect.TypeFor[bus.MembershipStatus](): enum("", bus.Present, bus.Removed, bus.Invited, bus.Declined),
-	reflect.TypeFor[bus.InviteStatus]():     enum("", bus.InviteOpen, bus.InviteUsed, bus.InviteWithdrawn),
-	reflect.TypeFor[bus.RekeyWhy]():         enum("", bus.RekeyFirst, bus.RekeyIncomplete, bus.RekeyDeparted, bus.RekeyReturned, bus.RekeyDemoted, bus.RekeyNewKey, bus.RekeyOld),
-	reflect.TypeFor[bus.NodeStatus]():       enum("", bus.NodeServes, bus.NodeUnavailable, bus.NodeAway, bus.NodeSilent),
-	reflect.TypeFor[bus.AuditKind]():        enum("", bus.AuditAttempt, bus.AuditOutcome, bus.AuditDenial, bus.AuditConnect, bus.AuditNode),
-	reflect.TypeFor[bus.Code]():             enum("", bus.Invalid, bus.Unauthenticated, bus.Forbidden, bus.NotFound, bus.Conflict, bus.Unavailable, bus.Internal),
-	reflect.TypeFor[bus.BlobName]():         str(bus.BlobNamePattern, "a file name"),
-	reflect.TypeFor[anyTag]():               str(`^\*$`, ""),
-	reflect.TypeFor[blobTag]():              str(`^"[0-9a-f]{64}"$`, ""),
-	reflect.TypeFor[revisionTag]():          str(`^("[1-9][0-9]{0,17}"|\*)$`, "the ETag of the record to change"),
-	reflect.TypeFor[inviteID]():             str(`^[0-9a-f]{16}$`, ""),
-	reflect.TypeFor[nodeName]():             str(`^[a-z][a-z0-9-]{0,31}$`, "such as n1"),
-	reflect.TypeFor[auditWord]():            str(`^[a-z][a-z._-]{0,62}\*?$`, "such as user.add"),
-	reflect.TypeFor[auditActor]():           str(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, ""),
-	reflect.TypeFor[auditResult]():          enum("", bus.AuditResults()...),
-	reflect.TypeFor[inviteToken]():          str(`^[A-Za-z0-9_-]{1,256}$`, ""),
-	reflect.TypeFor[time.Time]():            {Type: "string", Format: "date-time"},
-	reflect.TypeFor[patchTime]():            {Type: []string{"string", "null"}, Format: "date-time", nullable: true},
-	reflect.TypeFor[[]byte]():               {Type: "string", Encoding: "base64"},
+// scalarSchemas has the schemas of types without fields or items.
+var scalarSchemas = map[reflect.Type]schema{
+	reflect.TypeFor[bus.UserKey]():          stringSchema(`^[0-9a-f]{64}$`, "ed25519 public key, hex"),
+	reflect.TypeFor[bus.Handle]():           stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, ""),
+	reflect.TypeFor[bus.RoomID]():           stringSchema(`^[a-z0-9][a-z0-9-]{0,31}$`, ""),
+	reflect.TypeFor[bus.HookName]():         stringSchema(`^[a-z0-9][a-z0-9_-]{0,31}$`, "name of a hook, unique in its room"),
+	reflect.TypeFor[userName]():             stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, "a user: handle, key in hex, or nkey"),
+	reflect.TypeFor[publicKeyParam]():       stringSchema(`^([0-9a-f]{64}|U[A-Z2-7]{55})$`, "ed25519 public key, in hex or as nkey"),
+	reflect.TypeFor[bus.Role]():             enumSchema("", bus.Member, bus.Admin),
+	reflect.TypeFor[bus.Status]():           enumSchema("", bus.Active, bus.Suspended, bus.Revoked),
+	reflect.TypeFor[bus.RoomRole]():         enumSchema("", bus.Reader, bus.Writer, bus.Owner),
+	reflect.TypeFor[bus.RoomStatus]():       enumSchema("", bus.RoomActive, bus.RoomArchived),
+	reflect.TypeFor[bus.MembershipStatus](): enumSchema("", bus.Present, bus.Removed, bus.Invited, bus.Declined),
+	reflect.TypeFor[bus.InviteStatus]():     enumSchema("", bus.InviteOpen, bus.InviteUsed, bus.InviteWithdrawn),
+	reflect.TypeFor[bus.RekeyWhy](): enumSchema("", bus.RekeyFirst, bus.RekeyIncomplete, bus.RekeyDeparted,
+		bus.RekeyReturned, bus.RekeyDemoted, bus.RekeyNewKey, bus.RekeyOld),
+	reflect.TypeFor[bus.NodeStatus](): enumSchema("", bus.NodeServes, bus.NodeUnavailable, bus.NodeAway, bus.NodeSilent),
+	reflect.TypeFor[bus.AuditKind](): enumSchema("", bus.AuditAttempt, bus.AuditOutcome, bus.AuditDenial,
+		bus.AuditConnect, bus.AuditNode),
+	reflect.TypeFor[bus.Code](): enumSchema("", bus.Invalid, bus.Unauthenticated, bus.Forbidden,
+		bus.NotFound, bus.Conflict, bus.Unavailable, bus.Internal),
+	reflect.TypeFor[bus.BlobName]():       stringSchema(bus.BlobNamePattern, "a file name"),
+	reflect.TypeFor[wildcardETag]():       stringSchema(`^\*$`, ""),
+	reflect.TypeFor[blobTag]():            stringSchema(`^"[0-9a-f]{64}"$`, ""),
+	reflect.TypeFor[revisionTag]():        stringSchema(`^("[1-9][0-9]{0,17}"|\*)$`, "the ETag of the record to change"),
+	reflect.TypeFor[inviteID]():           stringSchema(`^[0-9a-f]{16}$`, ""),
+	reflect.TypeFor[nodeName]():           stringSchema(`^[a-z][a-z0-9-]{0,31}$`, "such as n1"),
+	reflect.TypeFor[auditActionPattern](): stringSchema(`^[a-z][a-z._-]{0,62}\*?$`, "such as user.add"),
+	reflect.TypeFor[auditActor]():         stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, ""),
+	reflect.TypeFor[auditResult]():        enumSchema("", bus.AuditResults()...),
+	reflect.TypeFor[inviteToken]():        stringSchema(`^[A-Za-z0-9_-]{1,256}$`, ""),
+	reflect.TypeFor[time.Time]():          {Type: "string", Format: "date-time"},
+	reflect.TypeFor[patchTime]():          {Type: []string{"string", "null"}, Format: "date-time", nullable: true},
+	reflect.TypeFor[[]byte]():             {Type: "string", Encoding: "base64"},
 }
 
-// scalarOf returns the schema of a type without fields or items.
-func scalarOf(t reflect.Type) (schema, bool) {
-	if s, ok := scalars[t]; ok {
+// scalarSchema returns the schema of a type without fields or items.
+func scalarSchema(t reflect.Type) (schema, bool) {
+	if s, ok := scalarSchemas[t]; ok {
 		return s, true
 	}
 	switch t.Kind() {
 	case reflect.String:
-		return schema{Type: "string", MaxLength: new(int64(maxText))}, true
+		return schema{Type: "string", MaxLength: new(int64(maxTextLength))}, true
 	case reflect.Bool:
 		return schema{Type: "boolean"}, true
 	case reflect.Int, reflect.Int64:
@@ -157,17 +159,16 @@ func scalarOf(t reflect.Type) (schema, bool) {
 	return schema{}, false
 }
 
-// schemas makes schemas from Go types. For a request (inline) there are no
-// references and no additional properties, and a pointer is an optional field.
-// For an answer a pointer is a field that may be null.
-type schemas struct {
+// schemaBuilder makes schemas from Go types. For a request (inline) there are no references and no additional
+// properties, and a pointer is an optional field. For a response a pointer is a field that may be null.
+type schemaBuilder struct {
 	inline     bool
 	components map[string]*schema
 }
 
-func (c *schemas) of(t reflect.Type) *schema {
+func (c *schemaBuilder) schemaFor(t reflect.Type) *schema {
 	if t.Kind() == reflect.Pointer {
-		s := c.of(t.Elem())
+		s := c.schemaFor(t.Elem())
 		switch {
 		case c.inline:
 			return s
@@ -177,7 +178,7 @@ func (c *schemas) of(t reflect.Type) *schema {
 		s.Type, s.nullable = []string{s.kind(), "null"}, true
 		return s
 	}
-	if s, ok := scalarOf(t); ok {
+	if s, ok := scalarSchema(t); ok {
 		if !c.inline && s.MaxLength != nil {
 			s.MaxLength = nil // the limit is only for requests
 		}
@@ -188,29 +189,29 @@ func (c *schemas) of(t reflect.Type) *schema {
 	}
 	switch t.Kind() {
 	case reflect.Slice:
-		s := &schema{Type: "array", Items: c.of(t.Elem())}
+		s := &schema{Type: "array", Items: c.schemaFor(t.Elem())}
 		if c.inline {
-			s.MaxItems = new(int64(maxListed))
+			s.MaxItems = new(int64(maxListItems))
 		}
 		return s
 	case reflect.Struct:
 		if c.inline || t.Name() == "" {
-			return c.object(t)
+			return c.objectSchema(t)
 		}
 		name := strings.ToUpper(t.Name()[:1]) + t.Name()[1:]
 		if _, ok := c.components[name]; !ok {
 			c.components[name] = &schema{} // stops the recursion for a type that contains itself
-			c.components[name] = c.object(t)
+			c.components[name] = c.objectSchema(t)
 		}
 		return &schema{Ref: "#/components/schemas/" + name}
 	}
 	panic(fmt.Sprintf("api: no schema for %s", t)) // a mistake in the table of routes, found at the start
 }
 
-// maxListed limits every list in a request.
-const maxListed = bus.MaxRoomsPerUser
+// maxListItems limits every list in a request.
+const maxListItems = bus.MaxRoomsPerUser
 
-func (c *schemas) object(t reflect.Type) *schema {
+func (c *schemaBuilder) objectSchema(t reflect.Type) *schema {
 	s := &schema{Type: "object", Properties: map[string]*schema{}}
 	if c.inline {
 		s.Additional = new(false)
@@ -220,18 +221,19 @@ func (c *schemas) object(t reflect.Type) *schema {
 		if f.Anonymous || name == "" || name == "-" || !tagged && options != "" {
 			continue
 		}
-		p := c.of(f.Type)
-		describe(p, f.Tag)
+		p := c.schemaFor(f.Type)
+		applyTags(p, f.Tag)
 		s.Properties[name] = p
-		if optional := strings.Contains(options, "omit") || c.inline && (f.Type.Kind() == reflect.Pointer || f.Type == reflect.TypeFor[patchTime]()); !optional {
+		if optional := strings.Contains(options, "omit") ||
+			c.inline && (f.Type.Kind() == reflect.Pointer || f.Type == reflect.TypeFor[patchTime]()); !optional {
 			s.Required = append(s.Required, name)
 		}
 	}
 	return s
 }
 
-// describe copies the tags of a field into its schema.
-func describe(s *schema, tag reflect.StructTag) {
+// applyTags copies the tags of a field into its schema.
+func applyTags(s *schema, tag reflect.StructTag) {
 	if d := tag.Get("doc"); d != "" {
 		s.Description = d
 	}
@@ -259,9 +261,8 @@ func describe(s *schema, tag reflect.StructTag) {
 	}
 }
 
-// check returns the error of a scalar value. The text never contains the value,
-// because a seed that was pasted into the wrong field must not appear in an
-// answer or a log.
+// check returns the error of a scalar value. The text never contains the value, because a seed that was
+// pasted into the wrong field must not appear in a response or a log.
 func (s *schema) check(v any) (why string) {
 	switch v := v.(type) {
 	case nil:
@@ -271,7 +272,7 @@ func (s *schema) check(v any) (why string) {
 	case string:
 		switch {
 		case s.kind() != "string":
-			return "must be " + article(s.kind())
+			return "must be " + withArticle(s.kind())
 		case s.pattern != nil && !s.pattern.MatchString(v):
 			return "must match " + s.Pattern
 		case len(s.Enum) > 0 && !slices.Contains(s.Enum, any(v)):
@@ -281,19 +282,20 @@ func (s *schema) check(v any) (why string) {
 		case s.Format == "date-time":
 			// Records have times in UTC. There the year 9999 with an offset can
 			// become 10000, which no record can hold.
-			if t, err := time.Parse(time.RFC3339, v); err != nil || !dateTime.MatchString(v) || t.UTC().Year() < 1970 || t.UTC().Year() > 9999 {
+			if t, err := time.Parse(time.RFC3339, v); err != nil || !rfc3339Pattern.MatchString(v) ||
+				t.UTC().Year() < 1970 || t.UTC().Year() > 9999 {
 				return "must be a time such as 2026-01-31T12:00:00Z"
 			}
 		}
 	case bool:
 		if s.kind() != "boolean" {
-			return "must be " + article(s.kind())
+			return "must be " + withArticle(s.kind())
 		}
 	case json.Number:
 		n, err := strconv.ParseInt(v.String(), 10, 64)
 		switch {
 		case s.kind() != "integer":
-			return "must be " + article(s.kind())
+			return "must be " + withArticle(s.kind())
 		case err != nil:
 			return "must be a whole number"
 		case s.Minimum != nil && n < *s.Minimum:
@@ -302,12 +304,12 @@ func (s *schema) check(v any) (why string) {
 			return fmt.Sprintf("must be at most %d", *s.Maximum)
 		}
 	default:
-		return "must be " + article(s.kind())
+		return "must be " + withArticle(s.kind())
 	}
 	return ""
 }
 
-func article(kind string) string {
+func withArticle(kind string) string {
 	switch kind {
 	case "array", "integer", "object":
 		return "an " + kind

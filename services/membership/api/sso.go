@@ -12,77 +12,96 @@ import (
 	"unibus.internal/bus/admin"
 )
 
-// This file serves what people need to sign in with a company account, and what admins say
-// about its provider. invites.go lets them in.
+// This file serves the single sign-on (OIDC) offer and the admin routes that configure the identity
+// provider. Enrollment is in invites.go.
 
 const (
-	// ssoPath is public: who signs in has no key that a node knows.
+	// ssoPath needs no authentication, because a user who signs in has no registered key yet.
 	ssoPath = "/sso"
-	// proveWithin limits the time for the proof of a token. The provider may have to be asked
-	// for its keys.
-	proveWithin = 8 * time.Second
+	// tokenVerifyTimeout limits the verification of an ID token, which may have to fetch the provider's
+	// keys.
+	tokenVerifyTimeout = 8 * time.Second
 )
 
-// offerSignIn tells everybody where to sign in, with a challenge.
-func (g *gate) offerSignIn(w http.ResponseWriter, r *http.Request) {
-	x := &exchange{gate: g, w: w, r: r, id: newID(), start: g.cfg.Now(), from: clientAddress(r, g.cfg.Proxies), route: ssoPath}
-	defer x.end()
+// handleSSOOffer returns the identity provider's settings and a challenge to any client.
+func (g *authMiddleware) handleSSOOffer(w http.ResponseWriter, r *http.Request) {
+	x := &exchange{
+		auth: g, w: w, r: r, id: newRequestID(), start: g.cfg.Now(),
+		remoteAddr: clientAddress(r, g.cfg.Proxies), route: ssoPath,
+	}
+	defer x.logRequest()
 	w.Header().Set("X-Request-Id", x.id)
-	offer, err := g.offer(x)
+	offer, err := g.buildSSOOffer(x)
 	if err != nil {
-		x.fail(err)
+		x.writeError(err)
 		return
 	}
-	x.send(http.StatusOK, offer)
+	x.writeResponse(http.StatusOK, offer)
 }
 
-func (g *gate) offer(x *exchange) (bus.SSOOffer, error) {
-	if wait, ok := g.addresses.take(budgetOf(x.from), g.cfg.Now()); !ok {
-		return bus.SSOOffer{}, x.limited("address", wait, g.addresses.rate, "UNIBUS_RATE_ADDRESS")
+func (g *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
+	if wait, ok := g.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), g.cfg.Now()); !ok {
+		return bus.SSOOffer{}, x.rateLimitError("address", wait, g.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
 	}
-	var is bus.SSO
-	if err := g.cfg.View.Recheck(func(now access.State) error { is, _ = access.SSO(now); return nil }); err != nil {
+	var provider bus.SSO
+	if err := g.cfg.View.Recheck(func(state access.State) error { provider, _ = access.SSO(state); return nil }); err != nil {
 		return bus.SSOOffer{}, err
 	}
-	if is.Issuer == "" {
-		return bus.SSOOffer{}, bus.E(bus.NotFound, "nobody signs in with a company account here").WithHint("ask an admin for an invite: unibusctl invite create")
+	if provider.Issuer == "" {
+		return bus.SSOOffer{}, bus.E(bus.NotFound, "nobody signs in with a company account here").
+			WithHint("ask an admin for an invite: unibusctl invite create")
 	}
-	challenge, err := g.accounts.Challenge()
+	challenge, err := g.ssoVerifier.Challenge()
 	return bus.SSOOffer{
-		Issuer: is.Issuer, ClientID: is.Client, Redirect: cmp.Or(is.Redirect, bus.SSORedirect), Renews: is.Renews(), Challenge: challenge,
-		Scopes: is.Scopes, Params: is.Params, ClientSecret: is.ClientSecret, CA: is.CA,
+		Issuer: provider.Issuer, ClientID: provider.Client, Redirect: cmp.Or(provider.Redirect, bus.SSORedirect),
+		Renews: provider.Renews(), Challenge: challenge,
+		Scopes: provider.Scopes, Params: provider.Params, ClientSecret: provider.ClientSecret, CA: provider.CA,
 	}, err
 }
 
-// offerDocument describes the public route.
-func offerDocument(c *schemas) object {
-	example := bus.SSOOffer{Issuer: "https://id.example.org/realms/corp", ClientID: "unibus", Redirect: bus.SSORedirect, Renews: true, Challenge: "1798093226.gmPh"}
-	responses := object{
-		"200": object{"description": "The provider, and a challenge.", "content": object{"application/json": object{"schema": c.of(reflect.TypeFor[bus.SSOOffer]()), "example": example}}},
+// ssoOfferOpenAPI describes the public route.
+func ssoOfferOpenAPI(c *schemaBuilder) jsonObject {
+	example := bus.SSOOffer{
+		Issuer: "https://id.example.org/realms/corp", ClientID: "unibus", Redirect: bus.SSORedirect,
+		Renews: true, Challenge: "1798093226.gmPh",
+	}
+	responses := jsonObject{
+		"200": jsonObject{
+			"description": "The provider, and a challenge.",
+			"content": jsonObject{"application/json": jsonObject{
+				"schema":  c.schemaFor(reflect.TypeFor[bus.SSOOffer]()),
+				"example": example,
+			}},
+		},
 	}
 	for _, status := range []string{"404", "429", "500", "503"} {
-		responses[status] = object{"$ref": "#/components/responses/" + status}
+		responses[status] = jsonObject{"$ref": "#/components/responses/" + status}
 	}
-	return object{"get": object{
-		"operationId": "offerSignIn", "tags": []string{"sso"}, "summary": "Where to sign in with a company account", "security": []object{}, "responses": responses,
+	return jsonObject{"get": jsonObject{
+		"operationId": "offerSignIn", "tags": []string{"sso"}, "summary": "Where to sign in with a company account",
+		"security": []jsonObject{}, "responses": responses,
 		"description": "The nonce of the sign-in is base64url(SHA-256(\"unibus/v1/sso\" 00 KEY_HEX 00 CHALLENGE)). The challenge is valid for an hour. 404: there is no provider.",
 	}}
 }
 
-// checkAccount proves the token of a person. Every failure that is the token's gets the same
-// answer, and the log has the reason.
-func (g *gate) checkAccount(x *exchange, in enrollRequest) error {
-	var is bus.SSO
+// verifyIDToken verifies an OIDC ID token. Every invalid token gets the same response; the reason is only
+// logged.
+func (g *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
+	var provider bus.SSO
 	var revision uint64
-	if err := g.cfg.View.Recheck(func(now access.State) error { is, revision = access.SSO(now); return nil }); err != nil {
+	if err := g.cfg.View.Recheck(func(state access.State) error {
+		provider,
+			revision = access.SSO(state)
+		return nil
+	}); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(x.r.Context(), proveWithin)
+	ctx, cancel := context.WithTimeout(x.r.Context(), tokenVerifyTimeout)
 	defer cancel()
-	token, err := g.accounts.Prove(ctx, is, revision, x.key, bus.SignIn{IDToken: in.IDToken, Challenge: in.Challenge})
+	token, err := g.ssoVerifier.Prove(ctx, provider, revision, x.key, bus.SignIn{IDToken: in.IDToken, Challenge: in.Challenge})
 	if bus.CodeOf(err) == bus.Unauthenticated {
 		g.cfg.Log.Info("the token of an account proves nothing", "request", x.id, "err", err)
-		return x.refuse("account", err)
+		return x.rejectAuth("account", err)
 	}
 	if err != nil {
 		g.cfg.Log.Warn("the token of an account cannot be verified", "request", x.id, "err", err)
@@ -102,28 +121,31 @@ type ssoRequest struct {
 
 func (in *ssoRequest) check(*caller) error { return in.SSO.Validate() }
 
-// ssoOperations returns the routes about the provider of accounts.
+// ssoOperations returns the routes for the SSO identity provider.
 func ssoOperations() []operation {
 	example := bus.SSOSettings{
 		Issuer: "https://id.example.org/realms/corp", Client: "unibus", Lasts: 259200, SignIn: 2592000,
 		Groups: []bus.SSOGroup{{Group: "oncall", Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}}},
 	}
 	return []operation{
-		read(spec{
+		readOperation(operationSpec{
 			id: "showSSO", method: http.MethodGet, path: "/v1/sso", tag: "sso", summary: "Show the provider of company accounts",
 			detail: "Admins only. An empty issuer means that nobody signs in.",
-			answer: ssoAnswer{bus.SSO{V: bus.SSOVersion, SSOSettings: example, ChangedAt: exampleTime, ChangedBy: exampleAlice.NKey()}}, errors: []int{http.StatusForbidden},
-		}, ssoShow, func(_ *api, ctx context.Context, c *caller, _ *none) (ssoAnswer, error) {
-			is, err := admin.LiveAccounts{Live: c.live}.SSO(ctx)
-			return ssoAnswer{is}, err
+			response: ssoAnswer{bus.SSO{
+				V: bus.SSOVersion, SSOSettings: example, ChangedAt: exampleTime,
+				ChangedBy: exampleAlice.NKey(),
+			}}, errors: []int{http.StatusForbidden},
+		}, ssoShow, func(_ *api, ctx context.Context, c *caller, _ *emptyRequest) (ssoAnswer, error) {
+			provider, err := admin.LiveAccounts{Live: c.admin}.SSO(ctx)
+			return ssoAnswer{provider}, err
 		}),
-		write(spec{
+		writeOperation(operationSpec{
 			id: "setSSO", method: http.MethodPut, path: "/v1/sso", tag: "sso", summary: "Change the provider of company accounts",
 			detail: "Admins only. Returns when the change has acted on everybody with an account. Repeat the request to finish an interrupted one. " +
 				"400 if a revoked, suspended or removed user could sign in under a new name because issuer or client changes: list the earlier ones in previous.",
-			body:   ssoRequest{example},
+			body: ssoRequest{example},
 		}, http.StatusOK, admin.SSOSet, func(_ *api, ctx context.Context, c *caller, in *ssoRequest) (bus.Change, error) {
-			return admin.LiveAccounts{Live: c.live}.SetSSO(ctx, in.SSO)
+			return admin.LiveAccounts{Live: c.admin}.SetSSO(ctx, in.SSO)
 		}),
 	}
 }

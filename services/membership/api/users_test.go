@@ -11,9 +11,9 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// With a new key come only admissions that the old key has signed for it, each for its
-// own room.
-func TestAdmissionsOfARotation(t *testing.T) {
+// A key rotation accepts only admissions that the old key has signed for the new key and for the stated
+// room.
+func TestRotationValidatesAdmissions(t *testing.T) {
 	identity := func() *sig.Identity {
 		pair, err := nkeys.CreateUser()
 		if err != nil {
@@ -38,7 +38,7 @@ func TestAdmissionsOfARotation(t *testing.T) {
 		return raw
 	}
 	good := roomAdmission{"vault", word(old, next.Key(), "vault")}
-	if got, err := admissionsOf([]roomAdmission{good}, old.Key(), next.Key()); err != nil || len(got["vault"]) == 0 {
+	if got, err := parseAdmissions([]roomAdmission{good}, old.Key(), next.Key()); err != nil || len(got["vault"]) == 0 {
 		t.Errorf("a good one: %v, %v", got, err)
 	}
 	for name, bad := range map[string]roomAdmission{
@@ -47,7 +47,7 @@ func TestAdmissionsOfARotation(t *testing.T) {
 		"for another room":  {"vault", word(old, next.Key(), "ops")},
 		"no admission":      {"vault", []byte("x")},
 	} {
-		if _, err := admissionsOf([]roomAdmission{good, bad}, old.Key(), next.Key()); bus.CodeOf(err) != bus.Invalid {
+		if _, err := parseAdmissions([]roomAdmission{good, bad}, old.Key(), next.Key()); bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -14,8 +14,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// A message is proven by the signature that GitHub or Gitea makes with a valid key of the
-// hook, over the whole body.
+// A message is authenticated by the signature that GitHub or Gitea makes with a valid key of the hook,
+// over the whole body.
 func TestSignedBody(t *testing.T) {
 	now := time.Now()
 	old := now.Add(-time.Second)
@@ -40,7 +40,7 @@ func TestSignedBody(t *testing.T) {
 		"half a hash":     {"X-Hub-Signature-256", "sha256=00", false, false},
 		"no hash of zero": {"X-Hub-Signature-256", "sha256=", false, false},
 	} {
-		r := httptest.NewRequest(http.MethodPost, speakPath, strings.NewReader("hi"))
+		r := httptest.NewRequest(http.MethodPost, webhookPath, strings.NewReader("hi"))
 		r.Header.Set(tt.name, tt.value)
 		s := newSignedBody(r, h, now)
 		if (s != nil) != tt.offered {
@@ -50,8 +50,8 @@ func TestSignedBody(t *testing.T) {
 		if s == nil {
 			continue
 		}
-		if _, err := io.Copy(io.Discard, s); err != nil || s.good() != tt.good {
-			t.Errorf("%s: good is %v, %v", what, s.good(), err)
+		if _, err := io.Copy(io.Discard, s); err != nil || s.isValid() != tt.good {
+			t.Errorf("%s: good is %v, %v", what, s.isValid(), err)
 		}
 	}
 }

@@ -12,18 +12,18 @@ import (
 	"unibus.internal/bus"
 )
 
-// strangers returns a server with at most so many connections. It answers every
-// request; a request for /me counts as signed by a user.
-func strangers(t *testing.T, most int, proxies ...netip.Prefix) (*httptest.Server, *door) {
+// newConnLimitedServer returns a server with a connection limit. It serves every request; a request for
+// /me counts as authenticated.
+func newConnLimitedServer(t *testing.T, limit int, proxies ...netip.Prefix) (*httptest.Server, *connLimiter) {
 	t.Helper()
-	d := newDoor(most, proxies)
+	d := newConnLimiter(limit, proxies)
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/me" && !d.proven(r.Context(), bus.UserKey{1}) {
+		if r.URL.Path == "/me" && !d.markAuthenticated(r.Context(), bus.UserKey{1}) {
 			w.Header().Set("Connection", "close")
 		}
 	}))
 	s.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)
-	s.Config.ConnState, s.Config.ConnContext = d.state, d.connContext
+	s.Config.ConnState, s.Config.ConnContext = d.onConnState, d.connContext
 	s.StartTLS()
 	t.Cleanup(s.Close)
 	return s, d
@@ -31,8 +31,8 @@ func strangers(t *testing.T, most int, proxies ...netip.Prefix) (*httptest.Serve
 
 // An address that leaves many connections open loses its own ones. Other clients
 // are served at once, and connections with a user stay open.
-func TestStrangersCloseTheirOwnConnections(t *testing.T) {
-	s, d := strangers(t, 20)
+func TestConnLimiterEvictsAnonymousFirst(t *testing.T) {
+	s, d := newConnLimitedServer(t, 20)
 	user := s.Client()
 	ask := func(path string) {
 		t.Helper()
@@ -60,39 +60,39 @@ func TestStrangersCloseTheirOwnConnections(t *testing.T) {
 	other.CloseIdleConnections()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if len(d.all) > 20 {
-		t.Errorf("%d connections are open, and 20 may be", len(d.all))
+	if len(d.conns) > 20 {
+		t.Errorf("%d connections are open, and 20 may be", len(d.conns))
 	}
-	if d.of[bus.UserKey{1}] != 1 {
-		t.Errorf("the user has %d connections", d.of[bus.UserKey{1}])
+	if d.perUser[bus.UserKey{1}] != 1 {
+		t.Errorf("the user has %d connections", d.perUser[bus.UserKey{1}])
 	}
 }
 
 // The connections of one address are limited, but not those of a load balancer.
-func TestAnAddressHasItsPart(t *testing.T) {
+func TestConnLimitPerAddress(t *testing.T) {
 	for _, c := range []struct {
 		proxies []netip.Prefix
 		want    int
-	}{{nil, guestsOf}, {[]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, guestsOf + 10}} {
-		d := newDoor(10*guestsOf, c.proxies)
-		for range guestsOf + 10 {
+	}{{nil, maxAnonConnsPerAddress}, {[]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, maxAnonConnsPerAddress + 10}} {
+		d := newConnLimiter(10*maxAnonConnsPerAddress, c.proxies)
+		for range maxAnonConnsPerAddress + 10 {
 			ours, theirs := net.Pipe()
 			t.Cleanup(func() { _, _ = ours.Close(), theirs.Close() })
-			d.state(at{ours}, http.StateNew)
+			d.onConnState(loopbackConn{ours}, http.StateNew)
 		}
-		if len(d.all) != c.want || d.guests.Len() != c.want {
-			t.Errorf("with the proxies %v %d connections are open", c.proxies, len(d.all))
+		if len(d.conns) != c.want || d.anonymous.Len() != c.want {
+			t.Errorf("with the proxies %v %d connections are open", c.proxies, len(d.conns))
 		}
-		for conn := range d.all {
-			d.state(conn, http.StateClosed)
+		for conn := range d.conns {
+			d.onConnState(conn, http.StateClosed)
 		}
-		if len(d.all)+d.guests.Len()+len(d.from)+len(d.of) != 0 {
+		if len(d.conns)+d.anonymous.Len()+len(d.anonPerAddress)+len(d.perUser) != 0 {
 			t.Errorf("something is left: %+v", d)
 		}
 	}
 }
 
-// at returns a connection from the given address.
-type at struct{ net.Conn }
+// loopbackConn is a net.Conn whose remote address is 127.0.0.1.
+type loopbackConn struct{ net.Conn }
 
-func (at) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1} }
+func (loopbackConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1} }

@@ -20,8 +20,8 @@ import (
 type signedBody struct {
 	io.Reader
 	io.Closer
-	macs    []hash.Hash // one for each valid key of the hook
-	offered []byte
+	macs      []hash.Hash // one for each valid key of the hook
+	signature []byte
 }
 
 // newSignedBody returns nil if the sender has signed nothing.
@@ -30,7 +30,7 @@ func newSignedBody(r *http.Request, h *bus.Hook, now time.Time) *signedBody {
 	for _, name := range []string{"X-Hub-Signature-256", "X-Gitea-Signature", "X-Hub-Signature"} {
 		sum, err := hex.DecodeString(strings.TrimPrefix(r.Header.Get(name), "sha256="))
 		if err == nil && len(sum) == sha256.Size {
-			s.offered = sum
+			s.signature = sum
 			break
 		}
 	}
@@ -41,22 +41,22 @@ func newSignedBody(r *http.Request, h *bus.Hook, now time.Time) *signedBody {
 			s.macs, all = append(s.macs, mac), append(all, mac)
 		}
 	}
-	if s.offered == nil || len(all) == 0 {
+	if s.signature == nil || len(all) == 0 {
 		return nil
 	}
 	s.Reader = io.TeeReader(r.Body, io.MultiWriter(all...))
 	return s
 }
 
-// good reports whether the signature is right. The body must have been read to its end. A
-// nil signedBody is good: the request was proven by a secret.
-func (s *signedBody) good() bool {
+// isValid reports whether the signature matches. The body must have been read to its end. A nil signedBody
+// is valid: the request was authenticated by a secret.
+func (s *signedBody) isValid() bool {
 	if s == nil {
 		return true
 	}
 	good := false
 	for _, mac := range s.macs {
-		good = hmac.Equal(mac.Sum(nil), s.offered) || good
+		good = hmac.Equal(mac.Sum(nil), s.signature) || good
 	}
 	return good
 }

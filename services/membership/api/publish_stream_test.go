@@ -10,9 +10,9 @@ import (
 	"unibus.internal/bus/line"
 )
 
-// A request for a line counts only on the TLS connection for which it was signed: whoever
-// ends TLS before the node has two connections, with different bindings.
-func TestALineIsBoundToItsConnection(t *testing.T) {
+// A publish stream request is valid only on the TLS connection for which it was signed. A TLS-terminating
+// proxy has two connections, with different bindings.
+func TestPublishStreamIsBoundToTLSConnection(t *testing.T) {
 	web := httptest.NewTLSServer(nil) // for its certificate
 	defer web.Close()
 	connect := func(version uint16) (binding string, server tls.ConnectionState) {
@@ -43,8 +43,11 @@ func TestALineIsBoundToItsConnection(t *testing.T) {
 			binding string
 			on      *tls.ConnectionState
 			want    bool
-		}{{mine, &server, true}, {other, &behind, true}, {mine, &behind, false}, {other, &server, false}, {"", &server, false}, {mine, nil, false}} {
-			if got := bound(c.on, c.binding); got != c.want {
+		}{{mine, &server, true}, {other, &behind, true}, {mine, &behind, false}, {other, &server, false}, {
+			"", &server,
+			false,
+		}, {mine, nil, false}} {
+			if got := matchesTLSBinding(c.on, c.binding); got != c.want {
 				t.Errorf("TLS %x: %t, want %t", version, got, c.want)
 			}
 		}

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 )
 
-func zipped(t *testing.T, text string) string {
+func gzipString(t *testing.T, text string) string {
 	t.Helper()
 	var b bytes.Buffer
 	w := gzip.NewWriter(&b)
@@ -24,8 +24,8 @@ func zipped(t *testing.T, text string) string {
 	return b.String()
 }
 
-// However a sender wraps its text, the room gets the text, or the sender the cause.
-func TestUncoded(t *testing.T) {
+// Every supported encoding is decoded, and any other gets an error that names the cause.
+func TestDecodeHookBody(t *testing.T) {
 	const form, document = "application/x-www-form-urlencoded", `{"text":"disk full"}`
 	part := func(name, value string) string {
 		return "--x\r\nContent-Disposition: form-data; name=\"" + name + "\"\r\n\r\n" + value + "\r\n"
@@ -33,7 +33,7 @@ func TestUncoded(t *testing.T) {
 	for what, tt := range map[string]struct{ coding, kind, body, want, refused string }{
 		"a text":                {"", form, "disk full", "disk full", ""},
 		"a text of curl with =": {"", form, "a=b&payload=c", "a=b&payload=c", ""},
-		"gzip":                  {"gzip", "application/json", zipped(t, document), document, ""},
+		"gzip":                  {"gzip", "application/json", gzipString(t, document), document, ""},
 		"no gzip":               {"gzip", "", document, "", "Content-Encoding"},
 		"brotli":                {"br", "", "x", "", `"br"`},
 		"a byte order mark":     {"", "", "\ufeff" + document, document, ""},
@@ -48,22 +48,23 @@ func TestUncoded(t *testing.T) {
 		"fields":                {"", "multipart/form-data; boundary=x", part("a", "b") + part("c", "d") + "--x--\r\n", "", "2 fields"},
 	} {
 		h := http.Header{"Content-Type": {tt.kind}, "Content-Encoding": {tt.coding}}
-		text, cut, err := uncoded(h, []byte(tt.body), false)
-		if string(text) != tt.want || cut || (tt.refused == "") != (err == nil) {
+		text, truncated, err := decodeHookBody(h, []byte(tt.body), false)
+		if string(text) != tt.want || truncated || (tt.refused == "") != (err == nil) {
 			t.Errorf("%s: %q, %v", what, text, err)
 		}
 		if err != nil && (bus.CodeOf(err) != bus.Invalid || !strings.Contains(err.Error(), tt.refused)) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	bomb := zipped(t, strings.Repeat("x", maxSpoken+1))
-	if text, cut, err := uncoded(http.Header{"Content-Encoding": {"gzip"}}, []byte(bomb), false); len(text) != maxSpoken || !cut || err != nil {
-		t.Errorf("%d bytes, cut %v, %v", len(text), cut, err)
+	bomb := gzipString(t, strings.Repeat("x", maxHookBodySize+1))
+	if text, truncated, err := decodeHookBody(http.Header{"Content-Encoding": {"gzip"}}, []byte(bomb),
+		false); len(text) != maxHookBodySize || !truncated || err != nil {
+		t.Errorf("%d bytes, cut %v, %v", len(text), truncated, err)
 	}
 }
 
 // Each way in which a program can send a secret works.
-func TestSecretOf(t *testing.T) {
+func TestRequestSecret(t *testing.T) {
 	const secret = "ubh_x"
 	for _, set := range []func(r *http.Request){
 		func(r *http.Request) { r.URL.Path += "/" + secret },
@@ -71,9 +72,9 @@ func TestSecretOf(t *testing.T) {
 		func(r *http.Request) { r.SetBasicAuth("hook", secret) },
 		func(r *http.Request) { r.Header.Set("X-Gitlab-Token", secret) },
 	} {
-		r := httptest.NewRequest(http.MethodPost, speakPath, nil)
-		if set(r); secretOf(r) != secret {
-			t.Errorf("%s %v: %q", r.URL, r.Header, secretOf(r))
+		r := httptest.NewRequest(http.MethodPost, webhookPath, nil)
+		if set(r); requestSecret(r) != secret {
+			t.Errorf("%s %v: %q", r.URL, r.Header, requestSecret(r))
 		}
 	}
 }

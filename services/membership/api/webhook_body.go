@@ -17,8 +17,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// Senders of webhooks wrap their text in many ways: compressed, in another character set,
-// or as a field of a form. This file takes the text out, or says why it cannot.
+// Webhook senders encode their text in many ways: compressed, in another character set, or as a form
+// field. This file decodes those bodies.
 
 // hookBody is what a webhook keeps of a request body.
 type hookBody struct {
@@ -28,16 +28,16 @@ type hookBody struct {
 	formErr   error // why the form has no such field
 }
 
-// readHookBody keeps at most maxSpoken bytes of a body, and reads it to its end, because a
-// signature covers all of it. Of a form that is not compressed it keeps only the message field.
-// The error is that of the connection.
+// readHookBody keeps at most maxHookBodySize bytes of a body, and reads it to its end, because a signature
+// covers all of it. Of a form that is not compressed it keeps only the message field. The error is that of
+// the connection.
 func readHookBody(h http.Header, body io.Reader) (b hookBody, err error) {
 	source := &stickyReader{r: body}
 	if boundary, ok := formBoundary(h); ok && h.Get("Content-Encoding") == "" {
 		field, err := readFormField(source, boundary, false)
 		b = hookBody{data: field.value, truncated: field.truncated, fromForm: true, formErr: err}
 	} else {
-		b.data, _ = io.ReadAll(io.LimitReader(source, maxSpoken)) // the copy below returns the error
+		b.data, _ = io.ReadAll(io.LimitReader(source, maxHookBodySize)) // the copy below returns the error
 	}
 	more, err := io.Copy(io.Discard, source)
 	b.truncated = b.truncated || more > 0 && !b.fromForm
@@ -57,40 +57,42 @@ func (s *stickyReader) Read(p []byte) (n int, err error) {
 	return n, s.err
 }
 
-// text returns the message in the body, like uncoded.
+// text returns the message in the body, like decodeHookBody.
 func (b hookBody) text(h http.Header) (text []byte, truncated bool, err error) {
 	switch {
 	case !b.fromForm:
-		return uncoded(h, b.data, b.truncated)
+		return decodeHookBody(h, b.data, b.truncated)
 	case b.formErr != nil:
 		return nil, false, b.formErr
 	}
 	_, params, _ := mime.ParseMediaType(h.Get("Content-Type")) // formBoundary has parsed it
-	text, err = inUTF8(params["charset"], b.data)
+	text, err = toUTF8(params["charset"], b.data)
 	return text, b.truncated, err
 }
 
-// uncoded returns the text of a body, at most maxSpoken bytes. cut reports whether there was
-// more; before is the same about the body. The error is Invalid and names the cause.
-func uncoded(h http.Header, body []byte, before bool) (text []byte, cut bool, err error) {
-	text, cut, err = uncompressed(h.Get("Content-Encoding"), body, before)
+// decodeHookBody returns the text of a body, at most maxHookBodySize bytes. truncated reports whether the
+// text was cut short; bodyTruncated says that the body already was. The error is Invalid and names the
+// cause.
+func decodeHookBody(h http.Header, body []byte, bodyTruncated bool) (text []byte, truncated bool, err error) {
+	text, truncated, err = decompress(h.Get("Content-Encoding"), body, bodyTruncated)
 	if err != nil {
 		return nil, false, err
 	}
 	kind, params, err := mime.ParseMediaType(h.Get("Content-Type"))
 	if err != nil {
-		kind, params = "", nil // a text like any other
+		kind, params = "", nil // treat it as plain text
 	}
-	text, err = inUTF8(params["charset"], text)
+	text, err = toUTF8(params["charset"], text)
 	switch {
 	case err != nil:
 		return nil, false, err
 	case kind == "multipart/form-data":
 		var field formField
-		field, err = readFormField(bytes.NewReader(text), params["boundary"], cut)
-		text, cut = field.value, field.truncated
-	case kind == "application/x-www-form-urlencoded" && bytes.HasPrefix(text, []byte("payload=")): // GitHub and Slack; curl gives this type to every text
-		if i := bytes.LastIndexByte(text, '%'); cut && i >= len(text)-2 { // the cut has split an escape
+		field, err = readFormField(bytes.NewReader(text), params["boundary"], truncated)
+		text, truncated = field.value, field.truncated
+	case kind == "application/x-www-form-urlencoded" && bytes.HasPrefix(text, []byte("payload=")):
+		// GitHub and Slack; curl gives this type to every text
+		if i := bytes.LastIndexByte(text, '%'); truncated && i >= len(text)-2 { // the cut has split an escape
 			text = text[:i]
 		}
 		var form url.Values
@@ -99,14 +101,14 @@ func uncoded(h http.Header, body []byte, before bool) (text []byte, cut bool, er
 		}
 		text = []byte(form.Get("payload"))
 	}
-	return text, cut, err
+	return text, truncated, err
 }
 
-func uncompressed(coding string, body []byte, before bool) (text []byte, cut bool, err error) {
+func decompress(coding string, body []byte, bodyTruncated bool) (text []byte, truncated bool, err error) {
 	var r io.Reader
 	switch strings.ToLower(strings.TrimSpace(coding)) {
 	case "", "identity":
-		return body, before, nil
+		return body, bodyTruncated, nil
 	case "gzip", "x-gzip":
 		r, err = gzip.NewReader(bytes.NewReader(body))
 	case "deflate":
@@ -115,20 +117,20 @@ func uncompressed(coding string, body []byte, before bool) (text []byte, cut boo
 		return nil, false, bus.E(bus.Invalid, "the body has Content-Encoding %.20q: send it plain, or with gzip", coding)
 	}
 	if err == nil {
-		text, err = io.ReadAll(io.LimitReader(r, maxSpoken+1))
+		text, err = io.ReadAll(io.LimitReader(r, maxHookBodySize+1))
 	}
-	if err != nil && (!before || !errors.Is(err, io.ErrUnexpectedEOF)) {
+	if err != nil && (!bodyTruncated || !errors.Is(err, io.ErrUnexpectedEOF)) {
 		return nil, false, bus.E(bus.Invalid, "the body is not what its Content-Encoding says: %w", err)
 	}
-	if len(text) > maxSpoken {
-		return text[:maxSpoken], true, nil
+	if len(text) > maxHookBodySize {
+		return text[:maxHookBodySize], true, nil
 	}
-	return text, before, nil
+	return text, bodyTruncated, nil
 }
 
-// inUTF8 returns a text in UTF-8, without a byte order mark. It recognises UTF-16 also if
+// toUTF8 returns a text in UTF-8, without a byte order mark. It recognises UTF-16 also if
 // the sender does not name it.
-func inUTF8(charset string, text []byte) ([]byte, error) {
+func toUTF8(charset string, text []byte) ([]byte, error) {
 	if len(text) >= 2 && (text[0] == 0 || text[1] == 0 || text[0] >= 0xfe || bytes.HasPrefix(text, []byte("\ufeff"))) {
 		return bus.Text(text), nil
 	}

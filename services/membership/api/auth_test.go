@@ -30,12 +30,16 @@ import (
 // a lease. The tests on live clusters cover everything that needs one.
 func newTestServer(t *testing.T, edit func(*Config)) (*Server, *prometheus.Registry) {
 	t.Helper()
-	nc, err := nats.Connect("nats://127.0.0.1:1", nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1), nats.ReconnectBufSize(-1))
+	nc, err := nats.Connect("nats://127.0.0.1:1", nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1),
+		nats.ReconnectBufSize(-1))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(nc.Close)
-	view, err := lease.New(lease.Config{Conn: nc, Service: "membership", Node: "n1", Lease: lease.Longest, Keep: access.Keep{EncryptionKeys: true}})
+	view, err := lease.New(lease.Config{
+		Conn: nc, Service: "membership", Node: "n1", Lease: lease.Longest,
+		Keep: access.Keep{EncryptionKeys: true},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,10 +50,17 @@ func newTestServer(t *testing.T, edit func(*Config)) (*Server, *prometheus.Regis
 	log := slog.New(slog.DiscardHandler)
 	reg := prometheus.NewRegistry()
 	cfg := Config{
-		Health: NewHealth(HealthConfig{Node: "n1", View: view, Conn: nc, Log: log, Now: time.Now, Away: func() string { return "" }, Stays: func() string { return "" }, Lost: func() string { return "" }, Measured: store.Measured}), Log: log,
-		View: view, Store: store, Audit: audit.NewWriter(audit.Config{Conn: nc, Instance: "membership-n1", Log: log, Now: time.Now}), Conn: nc,
+		Health: NewHealth(HealthConfig{
+			Node: "n1", View: view, Conn: nc, Log: log, Now: time.Now,
+			OutOfServiceReason: func() string { return "" }, DegradedReason: func() string { return "" },
+			MessageLoss: func() string { return "" }, OnMeasured: store.Measured,
+		}), Log: log,
+		View: view, Store: store, Audit: audit.NewWriter(audit.Config{
+			Conn: nc, Instance: "membership-n1", Log: log,
+			Now: time.Now,
+		}), Conn: nc,
 		Lease: lease.Longest, Authorities: []string{"127.0.0.1:8470"},
-		RateKey: Rate{50, 200}, RateAddress: Rate{200, 800}, MaxRequests: 4, Metrics: reg,
+		KeyRate: Rate{50, 200}, AddressRate: Rate{200, 800}, MaxRequests: 4, Metrics: reg,
 	}
 	if edit != nil {
 		edit(&cfg)
@@ -57,15 +68,15 @@ func newTestServer(t *testing.T, edit func(*Config)) (*Server, *prometheus.Regis
 	return NewServer(cfg), reg
 }
 
-func (s *Server) answer(r *http.Request) *httptest.ResponseRecorder {
+func (s *Server) recordResponse(r *http.Request) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
-	s.route(w, r)
+	s.serveHTTP(w, r)
 	return w
 }
 
-// The gate checks every path except the probes and the documentation, even a path
-// without a route.
-func TestEveryRouteIsBehindTheGate(t *testing.T) {
+// The auth middleware checks every path except the probes and the documentation, even a path without a
+// route.
+func TestEveryRouteRequiresAuth(t *testing.T) {
 	s, _ := newTestServer(t, nil)
 	var public []string
 	routes := 0
@@ -75,9 +86,10 @@ func TestEveryRouteIsBehindTheGate(t *testing.T) {
 			return nil
 		}
 		routes++
-		// The gate answers before the operation: without a lease everybody gets 503.
+		// The auth middleware answers before the operation: without a lease everybody gets 503.
 		path := strings.NewReplacer("{user}", "alice", "{room}", "ops", "{id}", "5f0c1f2e3d4c5b6a").Replace(route)
-		if w := s.answer(httptest.NewRequest(method, path, nil)); w.Code != http.StatusServiceUnavailable || w.Header().Get("X-Request-Id") == "" {
+		if w := s.recordResponse(httptest.NewRequest(method, path, nil)); w.Code != http.StatusServiceUnavailable ||
+			w.Header().Get("X-Request-Id") == "" {
 			t.Errorf("%s %s: %d %v", method, route, w.Code, w.Header())
 		}
 		return nil
@@ -85,32 +97,38 @@ func TestEveryRouteIsBehindTheGate(t *testing.T) {
 		t.Fatal(err)
 	}
 	slices.Sort(public)
-	if got, want := strings.Join(public, ", "), "GET /healthz, GET /livez, GET /openapi.json, GET /readyz, GET /sso, HEAD /healthz"; got != want {
+	if got, want := strings.Join(public,
+		", "), "GET /healthz, GET /livez, GET /openapi.json, GET /readyz, GET /sso, HEAD /healthz"; got != want {
 		t.Errorf("public routes: %s, want %s", got, want)
 	}
-	if routes != len(operations())+1 { // that of lines is no operation
+	if routes != len(operations())+1 { // the publish stream route is not in operations
 		t.Errorf("%d routes, %d operations", routes, len(operations()))
 	}
 	for _, path := range []string{"/", "/v1", "/v1/nothing", "/healthz/", "/metrics", "/debug/pprof/", "/v1/me/"} {
 		for _, method := range []string{"GET", "POST", "HEAD", "BREW"} {
-			w := s.answer(httptest.NewRequest(method, path, nil))
-			if w.Code != http.StatusServiceUnavailable || w.Header().Get("Retry-After") == "" || w.Header().Get("Content-Type") != "application/problem+json" {
+			w := s.recordResponse(httptest.NewRequest(method, path, nil))
+			if w.Code != http.StatusServiceUnavailable || w.Header().Get("Retry-After") == "" ||
+				w.Header().Get("Content-Type") != "application/problem+json" {
 				t.Errorf("%s %s: %d %v", method, path, w.Code, w.Header())
 			}
 		}
 	}
-	if w := s.answer(httptest.NewRequest("POST", "/healthz", nil)); w.Code != http.StatusServiceUnavailable || w.Header().Get("X-Request-Id") == "" {
+	if w := s.recordResponse(httptest.NewRequest("POST", "/healthz", nil)); w.Code != http.StatusServiceUnavailable ||
+		w.Header().Get("X-Request-Id") == "" {
 		t.Errorf("POST /healthz went past the gate: %d", w.Code)
 	}
 }
 
-// Without a caller no handler runs, even if the gate were missing.
+// Without a caller no handler runs, even if the auth middleware were missing.
 func TestNoHandlerWithoutACaller(t *testing.T) {
 	ungated := chi.NewRouter()
-	g := &gate{cfg: Config{Log: slog.New(slog.DiscardHandler), Now: time.Now}, metrics: newMetrics(prometheus.NewRegistry(), func() uint64 { return 0 })}
+	g := &authMiddleware{
+		cfg:     Config{Log: slog.New(slog.DiscardHandler), Now: time.Now},
+		metrics: newMetrics(prometheus.NewRegistry(), func() uint64 { return 0 }),
+	}
 	for _, o := range operations() {
 		ungated.MethodFunc(o.method, o.path, func(w http.ResponseWriter, r *http.Request) {
-			x := &exchange{gate: g, op: &o, w: w, r: r}
+			x := &exchange{auth: g, op: &o, w: w, r: r}
 			x.serve(&api{})
 		})
 		path := strings.NewReplacer("{user}", "alice", "{room}", "ops", "{id}", "5f0c1f2e3d4c5b6a").Replace(o.path)
@@ -124,11 +142,11 @@ func TestNoHandlerWithoutACaller(t *testing.T) {
 
 // The rate of an address is checked first, and each address has its own.
 func TestAddressesAreLimitedFirst(t *testing.T) {
-	s, reg := newTestServer(t, func(c *Config) { c.RateAddress = Rate{1, 2} })
+	s, reg := newTestServer(t, func(c *Config) { c.AddressRate = Rate{1, 2} })
 	ask := func(from string) int {
 		r := httptest.NewRequest("GET", "/v1/me", nil)
 		r.RemoteAddr = from
-		return s.answer(r).Code
+		return s.recordResponse(r).Code
 	}
 	for i, want := range []int{503, 503, 429, 429} {
 		if got := ask("198.18.0.1:1000"); got != want {
@@ -138,12 +156,12 @@ func TestAddressesAreLimitedFirst(t *testing.T) {
 	if got := ask("198.18.0.2:1000"); got != 503 {
 		t.Errorf("another address: %d", got)
 	}
-	if got := counted(t, reg, "unibus_rate_limited_total"); got != 2 {
+	if got := counterSum(t, reg, "unibus_rate_limited_total"); got != 2 {
 		t.Errorf("counted %v", got)
 	}
 }
 
-func counted(t *testing.T, reg *prometheus.Registry, name string) (sum float64) {
+func counterSum(t *testing.T, reg *prometheus.Registry, name string) (sum float64) {
 	t.Helper()
 	families, err := reg.Gather()
 	if err != nil {
@@ -162,12 +180,12 @@ func counted(t *testing.T, reg *prometheus.Registry, name string) (sum float64) 
 func TestMetricsAreWellNamed(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	m := newMetrics(reg, func() uint64 { return 1 })
-	m.observe("/v1/me", "GET", 200, time.Millisecond)
-	m.observe(unmatched, "BREW", 401, time.Millisecond)
-	m.refused.WithLabelValues("skew").Inc()
-	m.nonces.WithLabelValues("replay").Inc()
-	m.limited.WithLabelValues("key").Inc()
-	m.underWay(reg, func() int { return 1 })
+	m.observeRequest("/v1/me", "GET", 200, time.Millisecond)
+	m.observeRequest(unmatchedRoute, "BREW", 401, time.Millisecond)
+	m.authRejected.WithLabelValues("skew").Inc()
+	m.noncesRejected.WithLabelValues("replay").Inc()
+	m.rateLimited.WithLabelValues("key").Inc()
+	m.registerTransferGauge(reg, func() int { return 1 })
 	families, err := reg.Gather()
 	if err != nil {
 		t.Fatal(err)
@@ -185,7 +203,10 @@ func TestMetricsAreWellNamed(t *testing.T) {
 	for _, f := range families {
 		for _, series := range f.GetMetric() {
 			for _, l := range series.GetLabel() {
-				if !slices.Contains([]string{"route", "method", "code", "reason", "by", "change", "why", "direction", "result", "limit"}, l.GetName()) || l.GetValue() == "BREW" {
+				if !slices.Contains([]string{
+					"route", "method", "code", "reason", "by", "change", "why", "direction",
+					"result", "limit",
+				}, l.GetName()) || l.GetValue() == "BREW" {
 					t.Errorf("%s has the label %s=%s", f.GetName(), l.GetName(), l.GetValue())
 				}
 			}
@@ -224,28 +245,28 @@ func TestClientAddress(t *testing.T) {
 			t.Errorf("%s %q: %s, want %s", tt.peer, tt.forwarded, got, tt.want)
 		}
 	}
-	if budgetOf(netip.MustParseAddr("2001:db8::1")) != budgetOf(netip.MustParseAddr("2001:db8::2")) ||
-		budgetOf(netip.MustParseAddr("2001:db8::1")) == budgetOf(netip.MustParseAddr("2001:db8:0:1::1")) {
+	if rateLimitPrefix(netip.MustParseAddr("2001:db8::1")) != rateLimitPrefix(netip.MustParseAddr("2001:db8::2")) ||
+		rateLimitPrefix(netip.MustParseAddr("2001:db8::1")) == rateLimitPrefix(netip.MustParseAddr("2001:db8:0:1::1")) {
 		t.Error("budgets of IPv6 are not those of a /64")
 	}
 }
 
 // A client that sends a body slowly is cut off, and does not delay other clients.
-func TestSlowBodiesAreCut(t *testing.T) {
+func TestSlowBodyTimesOut(t *testing.T) {
 	const patience = 300 * time.Millisecond
 	refusals := make(chan error, 1)
-	g := &gate{
-		cfg: Config{Log: slog.New(slog.DiscardHandler), Now: time.Now}, patience: patience, readers: newPlaces("", 1, 1),
+	g := &authMiddleware{
+		cfg: Config{Log: slog.New(slog.DiscardHandler), Now: time.Now}, bodyTimeout: patience, bodyReaders: newSemaphore("", 1, 1),
 		metrics: newMetrics(prometheus.NewRegistry(), func() uint64 { return 0 }),
 	}
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		x := &exchange{gate: g, op: &operation{}, w: w, r: r}
+		x := &exchange{auth: g, op: &operation{}, w: w, r: r}
 		if err := g.readBody(x); err != nil {
-			x.fail(err)
+			x.writeError(err)
 			refusals <- err
 			return
 		}
-		x.send(http.StatusOK, len(x.body))
+		x.writeResponse(http.StatusOK, len(x.body))
 	}))
 	t.Cleanup(srv.Close)
 	conn, err := net.Dial("tcp", srv.Listener.Addr().String())
@@ -275,47 +296,47 @@ func TestSlowBodiesAreCut(t *testing.T) {
 	}
 }
 
-// The messages of a hook take no place from the user who created the hook, so that
-// user can always revoke it. Requests of the user take no place from the hook either.
-func TestHooksHaveTheirOwnPlaces(t *testing.T) {
-	s, _ := newTestServer(t, nil) // with one place for each member
-	maker := bus.UnheldKey()
-	speak := func(body io.Reader) spoken {
-		x := &exchange{gate: s.spoken.gate, w: httptest.NewRecorder(), r: httptest.NewRequest(http.MethodPost, speakPath, body)}
-		return s.spoken.speak(x, &access.Access{User: bus.User{CreatedBy: maker.NKey(), Hook: &bus.Hook{}}}, "t")
+// Webhook messages do not use the in-flight slots of the hook's creator, who can therefore always revoke
+// the hook. The creator's requests do not use the hook's slots either.
+func TestHooksHaveSeparateConcurrencyLimit(t *testing.T) {
+	s, _ := newTestServer(t, nil) // with one slot for each member
+	creator := bus.UnheldKey()
+	speak := func(body io.Reader) hookResponse {
+		x := &exchange{auth: s.webhooks.auth, w: httptest.NewRecorder(), r: httptest.NewRequest(http.MethodPost, webhookPath, body)}
+		return s.webhooks.ingestMessage(x, &access.Access{User: bus.User{CreatedBy: creator.NKey(), Hook: &bus.Hook{}}}, "t")
 	}
 	slow, sender := io.Pipe()
-	ended := make(chan spoken, 1)
+	ended := make(chan hookResponse, 1)
 	go func() { ended <- speak(slow) }()
 	if _, err := io.WriteString(sender, "x"); err != nil { // returns when it is read
 		t.Fatal(err)
 	}
-	leave, err := s.spoken.gate.busy.take(maker)
+	release, err := s.webhooks.auth.memberInFlight.acquire(creator)
 	if err != nil {
 		t.Fatalf("while a hook sends slowly: %v", err)
 	}
-	defer leave()
+	defer release()
 	if got := speak(strings.NewReader("")); got.status != http.StatusBadRequest {
 		t.Errorf("while its maker asks, a hook gets %+v", got)
 	}
 	_ = sender.CloseWithError(io.ErrUnexpectedEOF)
-	if got := <-ended; got != later {
+	if got := <-ended; got != unavailableResponse {
 		t.Errorf("half a message: %+v", got)
 	}
 }
 
 // A limiter has a limited size, and keeps the active clients.
 func TestLimiterIsBounded(t *testing.T) {
-	l := newLimiter[int](Rate{PerSecond: 0.001, Burst: 1})
+	l := newRateLimiter[int](Rate{PerSecond: 0.001, Burst: 1})
 	now := time.Now()
 	for i := range 5 * maxBuckets {
-		l.take(i, now)
-		l.take(-1, now)
+		l.allow(i, now)
+		l.allow(-1, now)
 	}
-	if n := len(l.young) + len(l.old); n > 2*maxBuckets {
+	if n := len(l.current) + len(l.previous); n > 2*maxBuckets {
 		t.Errorf("%d buckets", n)
 	}
-	if _, ok := l.take(-1, now); ok {
+	if _, ok := l.allow(-1, now); ok {
 		t.Error("an active key got a new budget")
 	}
 	for _, s := range []string{"", "50", "50:", ":5", "0:5", "-1:5", "5:0", "nan:5", "inf:5", "1:1:1"} {
@@ -325,29 +346,29 @@ func TestLimiterIsBounded(t *testing.T) {
 	}
 }
 
-// The client never gets the text of an error without a code, and all
-// unauthenticated clients get the same answer.
-func TestProblems(t *testing.T) {
-	p, _ := problemOf(errors.New("dial tcp 10.0.0.1: secret"), "id")
+// The client never gets the text of an error without a code, and all unauthenticated clients get the same
+// response.
+func TestProblemDocuments(t *testing.T) {
+	p, _ := newProblem(errors.New("dial tcp 10.0.0.1: secret"), "id")
 	if p.Status != 500 || p.Detail != "" || p.Type != "urn:unibus:error:internal" {
 		t.Errorf("foreign: %+v", p)
 	}
-	if p, _ := problemOf(bus.E(bus.Internal, "record of secret"), "id"); p.Detail != "" {
+	if p, _ := newProblem(bus.E(bus.Internal, "record of secret"), "id"); p.Detail != "" {
 		t.Errorf("internal: %+v", p)
 	}
-	if p, _ := problemOf(bus.E("made_up", "x"), "id"); p.Status != 500 {
+	if p, _ := newProblem(bus.E("made_up", "x"), "id"); p.Status != 500 {
 		t.Errorf("unknown code: %+v", p)
 	}
-	x, hx := problemOf(bus.E(bus.Unauthenticated, "the nonce was used before").WithHint("x"), "id1")
-	y, hy := problemOf(errRefused, "id2")
+	x, hx := newProblem(bus.E(bus.Unauthenticated, "the nonce was used before").WithHint("x"), "id1")
+	y, hy := newProblem(errUnauthenticated, "id2")
 	if x != y || hx.Get("WWW-Authenticate") != hy.Get("WWW-Authenticate") {
 		t.Errorf("%+v and %+v differ", x, y)
 	}
-	p, h := problemOf(tooOften(1500*time.Millisecond, "key", Rate{0.5, 3}, "UNIBUS_RATE_KEY"), "id")
+	p, h := newProblem(tooManyRequests(1500*time.Millisecond, "key", Rate{0.5, 3}, "UNIBUS_RATE_KEY"), "id")
 	if p.Status != 429 || p.Type != "urn:unibus:error:unavailable" || h.Get("Retry-After") != "2" {
 		t.Errorf("limited: %+v %v", p, h)
 	}
-	p, h = problemOf(bus.E(bus.Unavailable, "no quorum").WithHint("unibusctl cluster status"), "id")
+	p, h = newProblem(bus.E(bus.Unavailable, "no quorum").WithHint("unibusctl cluster status"), "id")
 	if p.Status != 503 || h.Get("Retry-After") != "2" || p.Hint == "" || p.RequestID != "id" {
 		t.Errorf("unavailable: %+v %v", p, h)
 	}
@@ -356,14 +377,18 @@ func TestProblems(t *testing.T) {
 // A panic gives a 500 for its own request, and affects no other.
 func TestPanicEndsOneRequest(t *testing.T) {
 	var logged bytes.Buffer
-	g := &gate{cfg: Config{Log: slog.New(slog.NewTextHandler(&logged, nil)), Now: time.Now}, metrics: newMetrics(prometheus.NewRegistry(), func() uint64 { return 0 })}
+	g := &authMiddleware{
+		cfg:     Config{Log: slog.New(slog.NewTextHandler(&logged, nil)), Now: time.Now},
+		metrics: newMetrics(prometheus.NewRegistry(), func() uint64 { return 0 }),
+	}
 	w := httptest.NewRecorder()
 	func() {
-		x := &exchange{gate: g, w: w, r: httptest.NewRequest("GET", "/v1/me", nil), id: "abc"}
-		defer x.end()
+		x := &exchange{auth: g, w: w, r: httptest.NewRequest("GET", "/v1/me", nil), id: "abc"}
+		defer x.logRequest()
 		panic("secret")
 	}()
-	if body, _ := io.ReadAll(w.Body); w.Code != 500 || bytes.Contains(body, []byte("secret")) || !strings.Contains(logged.String(), "secret") {
+	if body, _ := io.ReadAll(w.Body); w.Code != 500 || bytes.Contains(body, []byte("secret")) ||
+		!strings.Contains(logged.String(), "secret") {
 		t.Errorf("%d %s\n%s", w.Code, body, logged.String())
 	}
 }

@@ -1,0 +1,105 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/change"
+)
+
+type createAccessRequest struct {
+	Room    bus.RoomID   `json:"room"`
+	Role    bus.RoomRole `json:"role" doc:"reader or writer"`
+	Seconds int64        `json:"seconds" minimum:"60" maximum:"2592000" doc:"how long the access lasts, from the answer on"`
+	Why     string       `json:"why,omitempty" maxLength:"200"`
+}
+
+// requestAccess stores the access request in the caller's own user record, so the code path and the timing
+// do not reveal whether the room exists. Only members of the room named in its grant_to setting get a
+// different response: they are approved at once.
+func (a *api) requestAccess(ctx context.Context, c *caller, in *createAccessRequest) (bus.Change, error) {
+	r := bus.AccessRequest{Room: in.Room, Role: in.Role, Seconds: in.Seconds, Why: in.Why}
+	about := bus.AuditEntry{User: c.key.NKey(), Room: in.Room, Detail: fmt.Sprintf("%s for %s", r.Role, bus.BriefDuration(r.For()))}
+	asked, err := c.admin.Change(ctx, admin.MemberAsk, about, func() (change.Result, error) {
+		return change.AskForAccess(ctx, c.admin.Store, c.key, r)
+	})
+	if err != nil {
+		return asked, err
+	}
+	g, _, _, err := access.AskedFor(a.view.State(), in.Room, c.key, c.key)
+	if err != nil { // an owner must approve, or the room does not exist
+		return asked, nil //nolint:nilerr // the caller must not learn which
+	}
+	g.Asked = true
+	return c.admin.AdmitMember(ctx, in.Room, c.key.NKey(), g)
+}
+
+type listAccessRequestsQuery struct {
+	Room bus.RoomID `query:"room"`
+}
+
+type askedAnswer struct {
+	Requests []bus.AccessRequestInfo `json:"requests"`
+}
+
+func (a *api) listAccessRequests(_ context.Context, c *caller, in *listAccessRequestsQuery) (askedAnswer, error) {
+	if in.Room != "" {
+		if err := a.authorize(c, memberList, c.roomTarget(in.Room, bus.UserKey{})); err != nil {
+			return askedAnswer{}, err
+		}
+	}
+	return askedAnswer{slices.DeleteFunc(access.AccessRequests(c.state), func(r bus.AccessRequestInfo) bool {
+		return in.Room != "" && r.Room != in.Room || may(c.subject(), memberList, c.roomTarget(r.Room, bus.UserKey{})) != nil
+	})}, nil
+}
+
+type denyAccessRequest struct{ memberPath }
+
+// resolve skips the room lookup when callers withdraw their own request.
+func (in *denyAccessRequest) resolve(c *caller) error {
+	if in.target(c).user == c.key {
+		return nil
+	}
+	return in.memberPath.resolve(c)
+}
+
+func (a *api) denyAccess(ctx context.Context, c *caller, in *denyAccessRequest) (bus.Change, error) {
+	who := in.target(c).user
+	return c.admin.Change(ctx, admin.MemberRefuse, bus.AuditEntry{User: who.NKey(), Room: in.Room}, func() (change.Result, error) {
+		return change.RefuseAccess(ctx, c.admin.Store, in.Room, who)
+	})
+}
+
+// accessRequestOperations returns the routes for access requests. Approval goes through setMember.
+func accessRequestOperations() []operation {
+	example := bus.AccessRequestInfo{
+		Room: "ops", SignPub: exampleAlice, Handle: "alice", Role: bus.Writer,
+		Seconds: 7200, Why: "restore db1", At: exampleTime, ExpiresAt: exampleTime.Add(2 * time.Hour),
+	}
+	through := example
+	through.Through = "oncall"
+	return []operation{
+		writeOperation(operationSpec{
+			id: "askForAccess", method: http.MethodPost, path: "/v1/requests", tag: "rooms",
+			summary: "Ask for access to a room for a time",
+			detail:  "The answer is the same whether or not there is such a room. The owners of the room have twelve hours to answer, with setMember and asked. If the room lets the members of another one in (grant_to), and the caller is one, they are in at once. A user can ask five times in twelve hours.",
+			body:    createAccessRequest{"ops", bus.Writer, 7200, "restore db1"}, errors: []int{http.StatusConflict},
+		}, http.StatusOK, admin.MemberAsk, (*api).requestAccess),
+		readOperation(operationSpec{
+			id: "listRequests", method: http.MethodGet, path: "/v1/requests", tag: "rooms", summary: "List who asks for access",
+			detail:   "Requests for the caller's rooms; for admins, for all rooms. Those with through needed no answer, and still give access. A non-member gets 404, as for an unknown room.",
+			response: askedAnswer{[]bus.AccessRequestInfo{example, through}}, errors: []int{http.StatusNotFound},
+		}, meShow, (*api).listAccessRequests),
+		writeOperation(operationSpec{
+			id: "refuseRequest", method: http.MethodDelete, path: "/v1/rooms/{room}/requests/{user}", tag: "rooms",
+			summary: "Refuse or withdraw a request for access",
+			detail:  "Owners and admins, and users for themselves. Whoever has asked does not learn of a refusal. A non-member gets 404, as for an unknown room.",
+		}, http.StatusOK, admin.MemberRefuse, (*api).denyAccess),
+	}
+}

@@ -1,0 +1,46 @@
+package api
+
+import (
+	"log/slog"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/audit"
+)
+
+// denialAuditor records denied requests in the audit log; package admin records changes. An entry names
+// the caller, the action and the address. It never contains a token, a signature or a body.
+type denialAuditor struct {
+	writer  *audit.Writer
+	log     *slog.Logger
+	now     func() time.Time
+	metrics *metrics
+	denials *rateLimiter[bus.UserKey]
+}
+
+// denialRate limits the recorded rejections of one key. Otherwise a client that is refused in a loop could
+// push all other entries out of the audit log.
+var denialRate = Rate{PerSecond: 0.2, Burst: 20}
+
+// onAuditFailure counts an attempt that could not be written to the audit log.
+func (t *denialAuditor) onAuditFailure(e bus.AuditEntry, _ bool, err error) {
+	t.metrics.auditFailed.Inc()
+	t.log.Warn("attempt not recorded", "action", e.Action, "request", e.Request, "err", err)
+}
+
+// recordDenial records that a known key was refused: by the auth middleware, or by may.
+func (t *denialAuditor) recordDenial(c *caller, act action, about target, code bus.Code, detail string) {
+	if _, ok := t.denials.allow(c.key, t.now()); !ok {
+		t.metrics.auditDropped.Inc()
+		return
+	}
+	e := bus.AuditEntry{
+		At: t.now().UTC().Truncate(time.Millisecond), Kind: bus.AuditDenial, Result: "refused", Action: string(act),
+		Actor: c.key.NKey(),
+		Room:  about.room, From: c.remoteAddr, Request: c.requestID, Code: code, Detail: detail,
+	}
+	if about.user != (bus.UserKey{}) {
+		e.User = about.user.NKey()
+	}
+	t.writer.Note(e)
+}

@@ -1,0 +1,226 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/change"
+	"unibus.internal/bus/stream"
+)
+
+// capacityForecaster tracks the usage of every limited resource, and forecasts when it will be full. It
+// compares today's usage with that of the last weeks, which is stored in the cluster.
+type capacityForecaster struct {
+	cfg     Config
+	metrics *metrics
+
+	mu               sync.Mutex
+	limits           []bus.Limit
+	measuredAt       time.Time // when limits was measured
+	refreshRequested bool      // limits was read since the last measurement
+}
+
+// forecastInterval is how often limits are measured while no client reads them. Usage changes over days,
+// and a measurement scans every user.
+const forecastInterval = time.Hour
+
+// A per-room or per-user limit is listed only from minListedUsageRatio on, because there may be thousands.
+// maxListedLimits caps that list.
+const minListedUsageRatio, maxListedLimits = 0.25, 20
+
+// UpdateForecast measures all limits if the interval has passed or a client has read them, and stores each
+// day's usage. Without a quorum the last result is kept.
+func (s *Server) UpdateForecast(ctx context.Context) {
+	f := s.forecaster
+	if _, held := f.cfg.View.Lease(); !held || !f.isDue() {
+		return
+	}
+	limits, now := f.measureLimits(ctx), f.cfg.Now()
+	past, err := change.Usages(ctx, f.cfg.Store)
+	if err != nil {
+		return
+	}
+	today := change.Usage{At: now.UTC().Truncate(time.Second), Used: map[string]int64{}}
+	for i := range limits {
+		l := &limits[i]
+		today.Used[l.Name] = l.Used
+		var samples []bus.Sample
+		for _, u := range past {
+			if used, known := u.Used[l.Name]; known {
+				samples = append(samples, bus.Sample{At: u.At, Used: used})
+			}
+		}
+		l.Full = bus.FullAt(append(samples, bus.Sample{At: today.At, Used: l.Used}), l.Limit)
+	}
+	f.mu.Lock()
+	again := f.limits != nil
+	f.mu.Unlock()
+	if n := len(past); again && (n == 0 || past[n-1].At.Format(time.DateOnly) != today.At.Format(time.DateOnly)) {
+		if err := change.KeepUsage(ctx, f.cfg.Store, today); err != nil {
+			f.cfg.Log.Warn("how full the cluster is today is not stored; the next attempt follows", "err", err)
+		}
+	}
+	f.mu.Lock()
+	f.limits = limits
+	if again {
+		f.measuredAt = now
+	}
+	f.mu.Unlock()
+	f.exportMetrics(limits)
+}
+
+// isDue reports whether the limits have to be measured. Right after a start that is twice, because
+// not everything is known then.
+func (f *capacityForecaster) isDue() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	due := f.refreshRequested || f.cfg.Now().Sub(f.measuredAt) >= forecastInterval
+	f.refreshRequested = false
+	return due
+}
+
+// exportMetrics sets one metric for each kind of limit, to the earliest date.
+func (f *capacityForecaster) exportMetrics(limits []bus.Limit) {
+	first := map[string]float64{}
+	for _, kind := range limitKinds {
+		first[kind] = math.Inf(1)
+	}
+	for _, l := range limits {
+		kind, _, _ := strings.Cut(l.Name, " ")
+		if l.Full != nil {
+			first[kind] = min(first[kind], float64(l.Full.Unix()))
+		}
+	}
+	for kind, at := range first {
+		f.metrics.fullAt.WithLabelValues(kind).Set(at)
+	}
+}
+
+// The kinds of limits. The name of a limit begins with one.
+const (
+	limitRooms   = bus.LimitRooms
+	limitFiles   = "files"
+	limitRecords = "records"
+	limitMemory  = "memory"
+	limitHidden  = "hidden"
+	limitBudget  = "budget"
+	limitMember  = "member"
+)
+
+var limitKinds = []string{limitRooms, limitFiles, limitRecords, limitMemory, limitHidden, limitBudget, limitMember}
+
+// listLimits returns all limits, sorted by name, or nil before the first measurement. It also schedules a
+// refresh.
+func (f *capacityForecaster) listLimits() []bus.Limit {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.refreshRequested = true
+	return slices.Clone(f.limits)
+}
+
+// measureLimits returns all limits without their dates.
+func (f *capacityForecaster) measureLimits(ctx context.Context) (out []bus.Limit) {
+	if reserved, may := f.cfg.Rooms.Space(ctx); may > 0 {
+		out = append(out, bus.Limit{
+			Name: limitRooms, What: "the space for durable rooms and files", Used: reserved,
+			Limit: int64(bus.MemberPart * float64(may)),
+			Next:  "unibusctl room list",
+		})
+	}
+	if stored, limit, err := f.cfg.Blobs.Filled(ctx); err == nil {
+		out = append(out, bus.Limit{
+			Name: limitFiles, What: "the space for files", Used: stored, Limit: limit,
+			Next: "unibusctl room list",
+		})
+	}
+	for _, h := range change.Filled(f.cfg.Store) {
+		what := map[string]string{
+			stream.Users: "the records of users and rooms", stream.RoomKeys: "the keys of encrypted rooms",
+			stream.Handles: "the names of users", stream.Invites: "the invites",
+		}[strings.TrimPrefix(h.Stream, "KV_")]
+		if what != "" && h.LimitBytes > 0 {
+			out = append(out, bus.Limit{
+				Name: limitRecords + " " + h.Stream, What: what, Used: int64(h.Bytes), Limit: int64(bus.MemberPart * float64(h.LimitBytes)), //nolint:gosec // they fit
+				Next: fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes SIZE", h.Stream),
+			})
+		}
+	}
+	for _, n := range f.cfg.Cluster().Nodes {
+		if n.Memory.Limit > 0 {
+			out = append(out, bus.Limit{
+				Name: limitMemory + " " + n.Node, What: "the memory of nats-server on " + n.Node, Used: n.Memory.Used,
+				Limit: n.Memory.Limit,
+				Next:  "unibusctl room list",
+			})
+		}
+	}
+	out = append(out, f.roomAndUserLimits()...)
+	slices.SortFunc(out, func(a, b bus.Limit) int { return cmp.Compare(a.Name, b.Name) })
+	return out
+}
+
+// roomAndUserLimits returns the per-room and per-user limits with the highest usage.
+func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
+	add := func(l bus.Limit) {
+		if l.Limit > 0 && float64(l.Used) >= minListedUsageRatio*float64(l.Limit) {
+			out = append(out, l)
+		}
+	}
+	state := f.cfg.View.State()
+	hidden := bus.MaxHidden / 2 // an owner can hide twice as many
+	if state.Level < 7 {
+		hidden = bus.MaxSequences / 2
+	}
+	successStatus, reserved := map[bus.UserKey]int64{}, map[bus.UserKey]int64{} // by the newest key of a person
+	for _, r := range state.Rooms() {
+		add(bus.Limit{
+			Name: limitHidden + " " + string(r.ID), What: fmt.Sprintf("the list of hidden messages of room %s", r.ID),
+			Used: int64(len(r.Hidden)), Limit: int64(hidden),
+			Next: bus.Command("unibusctl room show %s", r.ID),
+		})
+		if r.Exists() {
+			successStatus[state.NewestKey(r.Creator)]++
+		}
+		if bytes := r.Reserves(); bytes > 0 {
+			reserved[state.Payer(r.ID)] += bytes
+		}
+	}
+	for _, u := range state.Users() {
+		if u.Hook != nil || !u.ActiveAt(state.Now) {
+			continue
+		}
+		if a, err := state.Access(u.Key); err == nil && a != nil {
+			add(bus.Limit{
+				Name: limitMember + " " + u.Key.NKey(), What: fmt.Sprintf("the rooms in which %s may be", u.Handle),
+				Used: int64(len(a.Rooms)), Limit: bus.MaxRoomsPerUser,
+				Next: bus.Command("unibusctl user show %s", u.Handle),
+			})
+		}
+		if u.Role == bus.Admin {
+			continue
+		}
+		limits, raise := f.cfg.MemberLimits.Times(u.Budget), bus.Command("unibusctl user set %s --budget %d", u.Handle,
+			2*max(u.Budget, 1))
+		add(bus.Limit{
+			Name: limitBudget + " rooms " + u.Key.NKey(),
+			What: fmt.Sprintf("the rooms that %s may make",
+				u.Handle), Used: successStatus[u.Key], Limit: limits.Rooms, Next: raise,
+		})
+		add(bus.Limit{
+			Name: limitBudget + " space " + u.Key.NKey(),
+			What: fmt.Sprintf("the space of the rooms of %s",
+				u.Handle), Used: reserved[u.Key], Limit: limits.Reserved, Next: raise,
+		})
+	}
+	slices.SortFunc(out, func(a, b bus.Limit) int {
+		return cmp.Compare(float64(b.Used)/float64(b.Limit), float64(a.Used)/float64(a.Limit))
+	})
+	return out[:min(len(out), maxListedLimits)]
+}

@@ -1,0 +1,148 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/change"
+)
+
+type forwardsAnswer struct {
+	Forwards []bus.ForwardInfo `json:"forwards"`
+}
+
+type listForwardersQuery struct {
+	Room bus.RoomID `query:"room"`
+}
+
+func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQuery) (forwardsAnswer, error) {
+	if in.Room != "" {
+		if err := a.authorize(c, forwardList, c.roomTarget(in.Room, bus.UserKey{})); err != nil {
+			return forwardsAnswer{}, err
+		}
+	}
+	all, err := change.Forwards(ctx, c.admin.Store)
+	if err != nil {
+		return forwardsAnswer{}, err
+	}
+	// The caller may have lost a room during the read.
+	release, err := a.view.Decide(c.key, func(state access.State) error {
+		c, err := a.reauthorize(state, c, meShow, in)
+		if err != nil {
+			return err
+		}
+		all = slices.DeleteFunc(all, func(f bus.ForwardInfo) bool {
+			return in.Room != "" && f.Room != in.Room || may(c.subject(), forwardList, c.roomTarget(f.Room, bus.UserKey{})) != nil
+		})
+		return nil
+	})
+	release()
+	return forwardsAnswer{all}, err
+}
+
+type forwarderPath struct {
+	roomPath
+	Name bus.HookName `path:"forward" json:"-"`
+}
+
+type forwardAnswer struct {
+	Forward bus.ForwardInfo `json:"forward"`
+	Now     time.Time       `json:"now"` // this node's clock; the caller's may be wrong
+}
+
+// getForwarder succeeds even if the forwarder does not exist: an older node returns 404 for this route,
+// which the client must not mistake for a new forwarder.
+func (a *api) getForwarder(ctx context.Context, c *caller, in *forwarderPath) (forwardAnswer, error) {
+	f, err := change.Forward(ctx, c.admin.Store, in.Room, c.key, in.Name)
+	return forwardAnswer{f, c.state.Now.UTC()}, err
+}
+
+type saveForwarderRequest struct {
+	forwarderPath
+	Revision uint64     `json:"revision,omitempty" doc:"the newest one that the caller has seen; if absent, the forward is new"`
+	Next     uint64     `json:"next" minimum:"1" doc:"the first message that is not done"`
+	At       *time.Time `json:"at,omitempty" doc:"time of the message before it; absent if there was none"`
+	Holder   string     `json:"holder,omitempty" maxLength:"100" doc:"the process that works; if absent, it has stopped"`
+	Since    time.Time  `json:"since" doc:"when it took over"`
+	Stuck    *time.Time `json:"stuck,omitempty" doc:"since when the target refuses"`
+	Why      string     `json:"why,omitempty" maxLength:"300" doc:"what the target says"`
+	Ended    bool       `json:"ended,omitempty" doc:"removes the forward"`
+}
+
+// saveForwarder is not audited: it changes no access, and is called every few seconds.
+func (a *api) saveForwarder(ctx context.Context, c *caller, in *saveForwarderRequest) (forwardAnswer, error) {
+	f := bus.Forward{
+		V: 1, Room: in.Room, User: c.key, Name: in.Name, Next: in.Next, Holder: in.Holder, Since: in.Since,
+		Stuck: in.Stuck, Why: in.Why, Ended: in.Ended,
+	}
+	if in.At != nil {
+		f.At = *in.At
+	}
+	switch room, _, _ := c.state.Room(in.Room); {
+	case !room.Durable:
+		return forwardAnswer{}, bus.E(bus.Conflict, "room %s stores no messages, so a forward has no place in it", in.Room)
+	case room.Status != bus.RoomActive && !in.Ended:
+		return forwardAnswer{}, bus.E(bus.Conflict, "room %s is archived", in.Room)
+	case room.Encrypted:
+		f.Why = "" // it may quote a message
+	}
+	info, err := change.KeepForward(ctx, c.admin.Store, f, in.Revision)
+	return forwardAnswer{info, info.Seen}, err
+}
+
+// UpdateForwarderMetrics exports the number of forwarders by state. A node that cannot read them exports
+// no series.
+func (s *Server) UpdateForwarderMetrics(ctx context.Context) {
+	g := s.webhooks.auth
+	all, err := change.Forwards(ctx, g.cfg.Store)
+	if err != nil {
+		g.metrics.forwards.Reset()
+		return
+	}
+	count := map[string]int{bus.ForwardWorks: 0, bus.ForwardStuck: 0, bus.ForwardUnheld: 0}
+	for _, f := range all {
+		count[f.Is]++
+	}
+	for is, n := range count { // a scrape in between must not see 0, which would end an alert
+		g.metrics.forwards.WithLabelValues(is).Set(float64(n))
+	}
+}
+
+// forwarderOperations returns the routes through which a user's workers share the cursor of a forwarder.
+// The workers coordinate everything else themselves.
+func forwarderOperations() []operation {
+	example := bus.ForwardInfo{
+		Forward: bus.Forward{
+			V: 1, Room: "alerts", User: exampleAlice, Name: "call", Next: 4712, At: exampleTime,
+			Holder: "mon1/3f9c", Since: exampleTime,
+		},
+		Handle: "alice", Seen: exampleTime, Is: bus.ForwardWorks, Revision: 15,
+	}
+	const path, notFoundNote = "/v1/rooms/{room}/forwards/{forward}", "A non-member gets 404, as for an unknown room."
+	errors := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
+	return []operation{
+		queryOperation(operationSpec{
+			id: "listForwards", method: http.MethodGet, path: "/v1/forwards", tag: "forwards", summary: "List forwards",
+			detail:   "Those of the caller's rooms; for admins, of all rooms. " + notFoundNote,
+			response: forwardsAnswer{[]bus.ForwardInfo{example}}, errors: errors,
+		}, meShow, (*api).listForwarders),
+		queryOperation(operationSpec{
+			// an old response does no harm: the next change is a compare-and-set
+			id: "showForward", method: http.MethodGet, path: path, tag: "forwards",
+			summary: "Show a forward of the caller", leaseOnly: true,
+			detail: "Its revision is 0 if it is new. " + notFoundNote, response: forwardAnswer{example, exampleTime},
+			errors: errors,
+		}, forwardSave, (*api).getForwarder),
+		queryOperation(operationSpec{
+			id: "keepForward", method: http.MethodPut, path: path, tag: "forwards",
+			summary: "Keep the place and the holder of a forward of the caller", leaseOnly: true,
+			detail:   "A compare-and-set on the revision: 409 if another process was faster. " + notFoundNote,
+			body:     saveForwarderRequest{Next: 4712, At: &exampleTime, Holder: "mon1/3f9c", Since: exampleTime},
+			response: forwardAnswer{example, exampleTime}, errors: errors,
+		}, forwardSave, (*api).saveForwarder),
+	}
+}

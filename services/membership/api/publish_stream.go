@@ -1,0 +1,83 @@
+package api
+
+import (
+	"crypto/subtle"
+	"crypto/tls"
+	"net/http"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/line"
+	"unibus.internal/services/membership/recorder"
+)
+
+// publishStreamPath is the route that opens a publish stream. It is not in /openapi.json, because it
+// upgrades the connection instead of returning JSON: see docs/reference/protocol.md.
+const publishStreamPath = "/v1/line"
+
+// Limits on open publish streams, per node and per user. A client needs one stream.
+const maxPublishStreams, maxPublishStreamsPerUser = 4096, 50
+
+type publishStreamQuery struct {
+	Binding string   `query:"binding"`
+	Node    nodeName `query:"node"`
+	Name    string   `query:"name" maxLength:"64"`
+}
+
+// publishStreamOperation upgrades a request to a publish stream.
+func publishStreamOperation() operation {
+	slots := newSemaphore("lines", maxPublishStreams, maxPublishStreamsPerUser)
+	o := newOperation[publishStreamQuery,
+		emptyRequest](operationSpec{id: "openLine", method: http.MethodGet, path: publishStreamPath}, publishStreamOpen,
+		[]int{http.StatusSwitchingProtocols},
+		func(a *api, x *exchange, in *publishStreamQuery) error {
+			if here := a.view.Config().Node; string(in.Node) != here {
+				return bus.E(bus.Conflict, "this is node %s", here)
+			}
+			if !matchesTLSBinding(x.r.TLS, in.Binding) {
+				return bus.E(bus.Conflict,
+					"the request was signed for another TLS connection: something between the client and this node ends TLS")
+			}
+			if !slices.ContainsFunc(x.caller.access.Rooms, func(g access.Grant) bool { return g.Durable && g.Role.MayPublish() }) {
+				return bus.E(bus.Forbidden, "you may write into no durable room")
+			}
+			release, err := slots.acquire(x.caller.key)
+			if err != nil {
+				return err
+			}
+			conn, buffered, err := http.NewResponseController(x.w).Hijack()
+			if err != nil {
+				release()
+				return invalidf("a line needs HTTP/1.1")
+			}
+			x.status = http.StatusSwitchingProtocols
+			who := recorder.Caller{
+				Key: x.caller.key, Access: x.caller.access, From: conn.RemoteAddr().String(),
+				Name: strings.ToValidUTF8(in.Name, ""),
+			}
+			early := buffered.Reader.Buffered() > 0 // a client has to wait for the response
+			go func() {
+				defer release()
+				defer x.auth.conns.onConnState(conn, http.StateClosed)
+				if early {
+					line.Shut(conn)
+					return
+				}
+				a.recorder.Lines.Serve(conn, who)
+			}()
+			return nil
+		})
+	return o
+}
+
+// matchesTLSBinding reports whether a publish stream request was signed for the TLS connection on which it
+// arrived. Otherwise a TLS-terminating proxy could publish as any user whose requests it forwards.
+func matchesTLSBinding(c *tls.ConnectionState, binding string) bool {
+	if c == nil {
+		return false
+	}
+	ours, err := line.Binding(c)
+	return err == nil && subtle.ConstantTimeCompare([]byte(ours), []byte(binding)) == 1
+}

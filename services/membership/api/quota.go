@@ -1,0 +1,255 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/files"
+	"unibus.internal/bus/lease"
+)
+
+// This file enforces member quotas. The number of rooms, their reserved space and their files are computed
+// from the records, which name each room's creator and the user it is charged to (access.State.Payer).
+// Each node counts changes in its own memory.
+
+const day = 24 * time.Hour
+
+// quotaManager enforces the limits of all members. It is safe for concurrent use.
+type quotaManager struct {
+	limits       bus.MemberLimits
+	view         *lease.View
+	blobs        *files.Store
+	clusterSpace func(context.Context) (reserved, may int64) // bytes on each node for all rooms and files
+	now          func() time.Time
+
+	mu    sync.Mutex
+	usage map[bus.UserKey]*quotaUsage // by the first key of a person
+}
+
+// quotaUsage is one user's in-memory usage on this node.
+type quotaUsage struct {
+	changes        float64       // recent changes; decays at the daily limit per day
+	updatedAt      time.Time     // when changes was last updated
+	uploadingBytes int64         // bytes of uploads that are not stored yet
+	lock           chan struct{} // held while a quota is checked and used
+}
+
+// usageAndLimits returns the usage and the limits of a user. An admin has no limits.
+func (b *quotaManager) usageAndLimits(person access.Person) (*quotaUsage, bus.MemberLimits) {
+	limits := b.limits.Times(person.Budget)
+	if person.Role == bus.Admin {
+		limits = bus.MemberLimits{}
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	a := b.usage[person.First]
+	if a == nil {
+		a = &quotaUsage{lock: make(chan struct{}, 1)}
+		b.usage[person.First] = a
+	}
+	now := b.now()
+	a.changes = max(0, a.changes-float64(limits.Changes)*float64(now.Sub(a.updatedAt))/float64(day))
+	a.updatedAt = now
+	return a, limits
+}
+
+// quota returns the current quota of a person, without the stored files.
+func (b *quotaManager) quota(person access.Person) (bus.Budget, []bus.Room) {
+	a, limits := b.usageAndLimits(person)
+	successStatus, rooms := int64(len(b.view.State().RoomsOf(person))), b.view.State().PaidBy(person)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return bus.Budget{
+		Rooms:    bus.Share{Used: successStatus, Limit: limits.Rooms},
+		Hooks:    bus.Share{Used: b.view.State().HooksMadeBy(person), Limit: limits.Rooms},
+		Changes:  bus.Share{Used: int64(a.changes + 0.5), Limit: limits.Changes},
+		Reserved: bus.Share{Used: reservedBytes(rooms), Limit: limits.Reserved},
+		Stored:   bus.Share{Used: a.uploadingBytes, Limit: limits.Stored},
+	}, rooms
+}
+
+// quotaWithFiles returns the current quota of a person, including the stored files.
+func (b *quotaManager) quotaWithFiles(ctx context.Context, person access.Person) (bus.Budget, error) {
+	out, rooms := b.quota(person)
+	if len(rooms) == 0 {
+		return out, nil
+	}
+	stored, err := b.blobs.Size(ctx, rooms)
+	out.Stored.Used += stored
+	return out, err
+}
+
+// reservedBytes returns the space that the streams of the rooms may use on each node.
+func reservedBytes(rooms []bus.Room) (bytes int64) {
+	for _, r := range rooms {
+		bytes += r.Reserves()
+	}
+	return bytes
+}
+
+// quotaExemptActions lists the changes that do not count against a quota. They remove access or free
+// space, and must always be possible.
+var quotaExemptActions = map[action]bool{
+	admin.MemberRemove: true, admin.RoomArchive: true, blobDelete: true,
+	admin.RoomHide: true, admin.HookRevoke: true,
+}
+
+// bodyBytesPerChange is the number of request body bytes that count as one additional change.
+const bodyBytesPerChange = 16 << 10
+
+// deletedRecordsPerChange is the number of deleted rooms and hooks that make creating a new one cost one
+// additional change. They do not count against the other quotas, but their records stay, so a loop that
+// creates and purges rooms would otherwise fill the users bucket in a week.
+const deletedRecordsPerChange = 25
+
+// changeCost returns how many changes a request counts as. countDeleted returns the number of the caller's
+// deleted rooms and hooks.
+func changeCost(act action, body int, countDeleted func() int) float64 {
+	cost := 1 + body/bodyBytesPerChange
+	if act == admin.RoomCreate || act == admin.HookCreate {
+		cost += countDeleted() / deletedRecordsPerChange
+	}
+	return float64(cost)
+}
+
+// chargeChange counts a change of a member. It returns an error if the quota of the day is used up.
+func (b *quotaManager) chargeChange(c *caller, act action, body int) error {
+	if c.isAdmin() || quotaExemptActions[act] {
+		return nil
+	}
+	person := b.view.State().Person(c.key)
+	cost := changeCost(act, body, func() int { return b.view.State().LeftBy(person) })
+	a, limits := b.usageAndLimits(person)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if limits.Changes > 0 && a.changes+cost > float64(limits.Changes) {
+		return &rateLimitedError{quotaExceededError(bus.Unavailable, c.access.User,
+			fmt.Sprintf("%d changes in a day", limits.Changes)), day / time.Duration(limits.Changes)}
+	}
+	a.changes += cost
+	return nil
+}
+
+// quotaExceededError returns the error for a used-up quota. Its hint says how an admin can raise the
+// quota.
+func quotaExceededError(code bus.Code, u bus.User, what string) *bus.Error {
+	return bus.E(code, "the budget of %s is used up: %s", u.Handle, what).
+		WithHint("unibusctl whoami shows it; an admin raises it: unibusctl user set %s --budget %d", u.Handle, 2*max(u.Budget, 1))
+}
+
+// lockQuota locks a user's quota. Before calling release, the caller must finish the change that it has
+// checked, or add it to uploadingBytes.
+func (b *quotaManager) lockQuota(ctx context.Context, creator access.Person) (a *quotaUsage, release func(), err error) {
+	a, _ = b.usageAndLimits(creator)
+	select {
+	case a.lock <- struct{}{}:
+		return a, func() { <-a.lock }, nil
+	case <-ctx.Done():
+		return nil, nil, bus.E(bus.Unavailable, "other changes of the same rooms are under way").WithHint("repeat the command")
+	}
+}
+
+// checkRoomGrowth checks whether a member may raise a room's reserved space to bytes. The whole room is
+// charged to that member from then on. The caller must update the room before it calls release.
+func (b *quotaManager) checkRoomGrowth(ctx context.Context, c *caller, r bus.Room, bytes int64) (release func(), err error) {
+	more := bytes - r.Reserves()
+	own := more
+	if by := b.view.State().Payer(r.ID); more > 0 && by != c.key {
+		own = bytes
+	}
+	return b.checkRoomQuota(ctx, c, c.key, 0, more, own)
+}
+
+// checkRoomQuota checks that the cluster has space for bytes more, and that the user's quota allows rooms
+// more rooms and own more reserved bytes. The caller must make the change before it calls release.
+func (b *quotaManager) checkRoomQuota(
+	ctx context.Context, c *caller, by bus.UserKey, rooms, bytes, own int64,
+) (release func(), err error) {
+	return b.lockAndCheck(ctx, c, by, func(creator bus.User, quota bus.Budget) error {
+		switch reserved, capacity := b.clusterSpace(ctx); {
+		case bytes > 0 && capacity == 0:
+			return bus.E(bus.Unavailable, "how much space there is for durable rooms cannot be known now").
+				WithHint("unibusctl cluster status")
+		case bytes > 0 && reserved+bytes > capacity*8/10:
+			return bus.E(bus.Conflict,
+				"durable rooms and files reserve %d MiB of %d on each node, and members may take 80 %%", reserved>>20, capacity>>20).
+				WithHint("archive a durable room that is over, which frees its space within a minute, or ask an admin to make the room")
+		case !quota.Rooms.Allows(rooms):
+			return quotaExceededError(bus.Conflict, creator,
+				fmt.Sprintf("%d rooms made; purged ones do not count", quota.Rooms.Used))
+		case !quota.Reserved.Allows(own):
+			return quotaExceededError(bus.Conflict, creator,
+				fmt.Sprintf("durable rooms reserve %d MiB of %d; one that is archived gives its space back within a minute",
+					quota.Reserved.Used>>20, quota.Reserved.Limit>>20))
+		}
+		return nil
+	})
+}
+
+// checkHookQuota checks whether a member may create another hook. The caller must create it before it
+// calls release.
+func (b *quotaManager) checkHookQuota(ctx context.Context, c *caller) (release func(), err error) {
+	return b.lockAndCheck(ctx, c, c.key, func(creator bus.User, quota bus.Budget) error {
+		if !quota.Hooks.Allows(1) {
+			return quotaExceededError(bus.Conflict, creator,
+				fmt.Sprintf("%d hooks made; revoked ones do not count", quota.Hooks.Used))
+		}
+		return nil
+	})
+}
+
+// lockAndCheck locks the quota of the user who is charged for a change, and calls check. The lock is held
+// until release is called. Admins have no quota.
+func (b *quotaManager) lockAndCheck(
+	ctx context.Context, c *caller, by bus.UserKey, check func(creator bus.User, quota bus.Budget) error,
+) (release func(), err error) {
+	if c.isAdmin() {
+		return func() {}, nil
+	}
+	creator := b.view.State().Person(by)
+	_, release, err = b.lockQuota(ctx, creator)
+	if err != nil {
+		return nil, err
+	}
+	quota, _ := b.quota(creator)
+	if err := check(creator.User, quota); err != nil {
+		release()
+		return nil, err
+	}
+	return release, nil
+}
+
+// reserveUpload reserves size bytes in the quota of the user whom the room is charged to. old is the size
+// of the file being replaced, or 0. The full size stays reserved until release is called, because the old
+// file could be deleted and its space reused meanwhile.
+func (b *quotaManager) reserveUpload(ctx context.Context, c *caller, room bus.RoomID, size, old int64) (release func(), err error) {
+	if c.isAdmin() {
+		return func() {}, nil
+	}
+	creator := b.view.State().Person(b.view.State().Payer(room))
+	a, done, err := b.lockQuota(ctx, creator)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	quota, err := b.quotaWithFiles(ctx, creator)
+	if err != nil {
+		return nil, err
+	}
+	if !quota.Stored.Allows(size - old) {
+		return nil, quotaExceededError(bus.Conflict, creator.User,
+			fmt.Sprintf("the files of their rooms have %d MiB of %d", quota.Stored.Used>>20, quota.Stored.Limit>>20))
+	}
+	addUploading := func(size int64) {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		a.uploadingBytes += size
+	}
+	addUploading(size)
+	return func() { addUploading(-size) }, nil
+}

@@ -1,0 +1,381 @@
+package api
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/hook"
+	"unibus.internal/services/membership/recorder"
+)
+
+const (
+	webhookPath = "/hooks"
+	// At most maxHookBodySize bytes of a body are stored; 2,000 alerts take 1.2 MB. A body above
+	// largeHookBodySize needs a slot in largeBodies.
+	maxHookBodySize, largeHookBodySize = 2 << 20, 64 << 10
+	// parseWaitTimeout is how long a body may wait for a free parser slot.
+	parseWaitTimeout = time.Second
+	// expiryWarningPeriod is how long before a hook expires its messages carry a warning. A short-lived
+	// hook warns during the last tenth of its lifetime.
+	expiryWarningPeriod = 14 * 24 * time.Hour
+)
+
+// unknownHookText is the response to every invalid secret.
+const unknownHookText = "no such hook, or it has expired or was revoked: see unibusctl hook list"
+
+// webhookHandler serves webhooks, for programs that know nothing of unibus and cannot sign requests. The
+// hook's secret authenticates them. Such programs interpret HTTP status codes loosely: 503 is the only
+// status that all of them retry. So every failure that may be temporary gets a 503 without a body. A 4xx
+// response has a text body, because some programs log it.
+type webhookHandler struct {
+	auth        *authMiddleware
+	recorder    *recorder.Recorder
+	inFlight    *semaphore // separate from the members' limit, so that the owner of a busy hook can still revoke it
+	largeBodies *semaphore
+	parseSem    chan struct{} // held while a document is parsed, because that takes many times its size in memory
+	longPolls   *semaphore    // readers that wait for messages, per hook: see handleRead
+	shortPolls  *semaphore    // all other readers, per hook creator
+	stopping    chan struct{} // closed when the server stops, so that nobody waits any longer
+
+	warned map[string]bool // expiry warnings already handled; only WarnExpiringHooks uses it
+}
+
+// hookResponse is the response to a webhook request: a text, a publish ack, NDJSON lines, or no body.
+type hookResponse struct {
+	status int
+	text   string
+	ack    *publishAck
+	lines  *bytes.Buffer // for GET /read
+}
+
+type publishAck struct {
+	Room      bus.RoomID `json:"room"`
+	Seq       uint64     `json:"seq"`
+	Duplicate bool       `json:"duplicate,omitempty"`
+}
+
+var unavailableResponse = hookResponse{status: http.StatusServiceUnavailable}
+
+func isWebhookPath(path string) bool {
+	return path == webhookPath || strings.HasPrefix(path, webhookPath+"/") || path == readPath
+}
+
+func (s *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	// x.route is used in log and metrics, so it is the path without the secret.
+	x := &exchange{
+		auth: s.auth, w: w, r: r, id: newRequestID(), start: s.auth.cfg.Now(),
+		remoteAddr: clientAddress(r, s.auth.cfg.Proxies), route: webhookPath,
+	}
+	defer x.logRequest()
+	w.Header().Set("X-Request-Id", x.id)
+	handle := s.handlePost
+	if r.URL.Path == readPath {
+		x.route, handle = readPath, s.handleRead
+	}
+	resp := handle(x)
+	x.discardBody()
+	x.status = resp.status
+	switch {
+	case resp.lines != nil:
+		w.Header().Set("Content-Type", "application/x-ndjson")
+		w.Header().Set("Content-Length", strconv.Itoa(resp.lines.Len())) // lets the client detect truncation
+		w.WriteHeader(resp.status)
+		_, _ = w.Write(resp.lines.Bytes())
+	case resp.ack != nil:
+		writeJSON(w, resp.status, resp.ack)
+	case resp.text != "":
+		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+		w.Header().Set("X-Content-Type-Options", "nosniff")
+		w.WriteHeader(resp.status)
+		_, _ = io.WriteString(w, resp.text)
+	default:
+		w.Header().Set("Content-Length", "0")
+		w.WriteHeader(resp.status)
+	}
+}
+
+// handlePost checks the secret before it buffers any of the body, so that unauthenticated clients use no
+// memory. Every invalid secret gets the same response, and costs one map lookup.
+func (s *webhookHandler) handlePost(x *exchange) hookResponse {
+	g := s.auth
+	if x.r.Method != http.MethodPost {
+		x.w.Header().Set("Allow", http.MethodPost)
+		return hookResponse{status: http.StatusMethodNotAllowed, text: "a hook takes POST"}
+	}
+	if _, ok := g.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), g.cfg.Now()); !ok {
+		return s.unavailable(x, "rate_address")
+	}
+	var a *access.Access
+	var signature *signedBody
+	if err := g.cfg.View.Recheck(func(state access.State) error {
+		a, signature = authenticateHook(state, x.r)
+		return nil
+	}); err != nil {
+		return s.unavailable(x, "no_lease")
+	}
+	if a == nil {
+		return s.rejectSecret(x)
+	}
+	topic := a.User.Hook.Topic
+	if t := x.r.URL.Query().Get("topic"); t != "" {
+		var err error
+		if topic, err = bus.ParseTopic(t); err != nil {
+			return hookResponse{status: http.StatusBadRequest, text: err.Error()}
+		}
+	}
+	if signature != nil {
+		x.r.Body = signature
+	} else {
+		s.markAuthenticated(x, a)
+	}
+	return s.ingestMessage(x, a, topic)
+}
+
+// authenticateHook returns the hook whose secret the request carries. If the request has only the hook's
+// handle and a signature, the returned signedBody must be verified before the message is accepted. It
+// returns nil if the request has no valid credentials.
+func authenticateHook(state access.State, r *http.Request) (*access.Access, *signedBody) {
+	secret := requestSecret(r)
+	hash := bus.HashHookSecret(secret)
+	if a := state.SecretOf(hash); a.Speaks(hash, state.Now) {
+		return a, nil
+	}
+	a := state.SignedHook(bus.Handle(secret))
+	if a == nil || !a.Writes(a.User.Hook.Room, state.Now) {
+		return nil, nil
+	}
+	if body := newSignedBody(r, a.User.Hook, state.Now); body != nil {
+		return a, body
+	}
+	return nil, nil
+}
+
+func (s *webhookHandler) markAuthenticated(x *exchange, a *access.Access) {
+	x.key, x.authenticated = a.User.Key, true
+	if !s.auth.conns.markAuthenticated(x.r.Context(), x.key) {
+		x.w.Header().Set("Connection", "close")
+	}
+}
+
+func (s *webhookHandler) rejectSecret(x *exchange) hookResponse {
+	s.auth.metrics.authRejected.WithLabelValues("hook").Inc()
+	x.reason = "hook"
+	return hookResponse{status: http.StatusNotFound, text: unknownHookText}
+}
+
+func (s *webhookHandler) unavailable(x *exchange, reason string) hookResponse {
+	x.reason = reason
+	x.w.Header().Set(reasonHeader, cmp.Or(reasonTexts[reason], reason))
+	return unavailableResponse
+}
+
+// reasonHeader names the cause of a 503. That answer has no body, because curl --retry does not
+// always retry one that has.
+const reasonHeader = "Unibus-Reason"
+
+var reasonTexts = map[string]string{
+	"rate_address": "too many requests from this address",
+	"no_lease":     "this node has no quorum",
+	"concurrency":  "too many requests at once",
+	"body":         "the body did not arrive completely, or too slowly",
+}
+
+// requestSecret returns the secret in the path or in a header; "" if there is none.
+func requestSecret(r *http.Request) string {
+	return cmp.Or(strings.Trim(strings.TrimPrefix(r.URL.Path, webhookPath), "/"), headerSecret(r))
+}
+
+// headerSecret returns the secret in a header. Programs that cannot set the Authorization
+// header to a token may offer a password, or their own header.
+func headerSecret(r *http.Request) string {
+	if secret := r.Header.Get("X-Gitlab-Token"); secret != "" {
+		return secret
+	}
+	if _, secret, ok := r.BasicAuth(); ok {
+		return secret
+	}
+	kind, secret, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	if !strings.EqualFold(kind, "bearer") {
+		return ""
+	}
+	return strings.TrimSpace(secret)
+}
+
+// ingestMessage reads the message and stores it. Its slots count against the hook's creator. Like a signed
+// request, it acquires an in-flight slot only after it has read the body.
+func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic string) hookResponse {
+	signature, _ := x.r.Body.(*signedBody) // nil if a secret has authenticated the request
+	g, h, rateKey := s.auth, a.User.Hook, a.User.Key
+	if by, err := bus.ParseUserKey(a.User.CreatedBy); err == nil && signature == nil {
+		// unverified senders must not use the creator's slots
+		rateKey = by
+	}
+	if n := x.r.ContentLength; n < 0 || n > largeHookBodySize {
+		release, err := s.largeBodies.acquire(rateKey)
+		if err != nil {
+			return s.unavailable(x, "concurrency")
+		}
+		defer release()
+	}
+	releaseReader, err := g.acquireBodyReader(x)
+	if err != nil {
+		return s.unavailable(x, "concurrency")
+	}
+	received, err := readHookBody(x.r.Header, x.r.Body)
+	releaseReader()
+	if err != nil {
+		return s.unavailable(x, "body")
+	}
+	if !signature.isValid() {
+		return s.rejectSecret(x)
+	}
+	if signature != nil {
+		s.markAuthenticated(x, a)
+	}
+	done, err := s.inFlight.acquire(rateKey)
+	if err != nil {
+		return s.unavailable(x, "concurrency")
+	}
+	defer done()
+	body, truncated, err := received.text(x.r.Header)
+	if err != nil {
+		return hookResponse{status: http.StatusBadRequest, text: err.Error()}
+	}
+	if len(body) == 0 {
+		return hookResponse{status: http.StatusBadRequest, text: "the message is empty"}
+	}
+	if truncated {
+		body = append([]byte("[cut: this is the beginning of a larger document]\n"), body...)
+	}
+	m, ok := s.parseMessage(x.r.Context(), topic, body, h.Template)
+	if !ok {
+		return s.unavailable(x, "concurrency")
+	}
+	m.Text += expiryWarning(a.User, g.cfg.Now())
+	room, _, _ := g.cfg.View.State().Room(h.Room)
+	data, original := m.Payload(s.recorder.Largest(room.Retention))
+	if !m.Alerts { // a hook cannot tell a repeated request from a repeated state, so it stores both
+		m.ID = nuid.Next()
+	}
+	header := nats.Header{bus.MessageIDHeader: {m.ID}}
+	if original > 0 {
+		header[bus.OriginalHeader] = []string{strconv.Itoa(original)}
+	}
+	// Many programs send an event only once, so it is stored even if they have hung up.
+	ctx, msg := context.WithoutCancel(x.r.Context()), recorder.Speech{
+		Sender: a.User.Key, Pace: rateKey, Topic: topic,
+		Header: header, Data: data,
+	}
+	stored := s.recorder.SpeakPatiently(ctx, h.Room, msg)
+	if stored.Duplicate {
+		if last, err := s.recorder.Newest(ctx, h.Room, a.User.Key, topic); err == nil {
+			if _, document := bus.SplitOriginal(last.Header.Get(bus.OriginalHeader), last.Data); hook.Returned(document,
+				m.Original) {
+				// the same for all who repeat it
+				header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", m.ID[:40], last.Sequence)}
+				stored = s.recorder.SpeakPatiently(ctx, h.Room, msg)
+			}
+		}
+	}
+	x.code = stored.Code
+	switch {
+	case stored.Seq != 0:
+		return hookResponse{status: http.StatusOK, ack: &publishAck{h.Room, stored.Seq, stored.Duplicate}}
+	case stored.Code == bus.Forbidden: // the hook was revoked a moment ago
+		return hookResponse{status: http.StatusNotFound, text: unknownHookText}
+	case stored.Code == bus.Invalid:
+		return hookResponse{status: http.StatusBadRequest, text: stored.Detail}
+	}
+	answer := s.unavailable(x, "not_stored")
+	x.w.Header().Set(reasonHeader, stored.Detail)
+	return answer
+}
+
+// parseMessage converts a body to a message. Only a few bodies are parsed at a time; it returns false if
+// no parser slot becomes free in time.
+func (s *webhookHandler) parseMessage(ctx context.Context, topic string, body []byte, template string) (hook.Message, bool) {
+	ctx, cancel := context.WithTimeout(ctx, parseWaitTimeout)
+	defer cancel()
+	select {
+	case s.parseSem <- struct{}{}:
+		defer func() { <-s.parseSem }()
+	case <-ctx.Done():
+		return hook.Message{}, false
+	}
+	t, err := hook.Parse(template)
+	if err != nil {
+		t = nil // another build has accepted the template; the message is readable without it
+	}
+	return hook.Read(topic, body, t), true
+}
+
+// expiryWarningStart returns the time from which a hook warns of its expiry; the zero time if it
+// never expires.
+func expiryWarningStart(u bus.User) time.Time {
+	if u.ExpiresAt == nil || len(u.Hook.Secrets) == 0 {
+		return time.Time{}
+	}
+	life := u.ExpiresAt.Sub(u.Hook.Secrets[0].MadeAt)
+	return u.ExpiresAt.Add(-min(life/10, expiryWarningPeriod))
+}
+
+// expiryWarning returns a warning that the hook expires soon; "" if it does not. Without the
+// warning the users of the room would take the missing messages for an outage.
+func expiryWarning(u bus.User, now time.Time) string {
+	if from := expiryWarningStart(u); from.IsZero() || now.Before(from) {
+		return ""
+	}
+	return "\n[this hook expires at " + u.ExpiresAt.UTC().Format(time.RFC3339) + ": " + bus.Command("unibusctl hook renew %s %s",
+		u.Hook.Room, u.Hook.Name) + "]"
+}
+
+// WarnExpiringHooks publishes an expiry warning for each hook that has sent nothing in the first half of
+// its warning period. Such a hook might otherwise stay silent until it expires, and then lose an alert.
+func (s *Server) WarnExpiringHooks(ctx context.Context) {
+	state := s.webhooks.auth.cfg.View.State()
+	hooks, _ := state.Hooks(bus.HookQuery{}) // only an unknown user causes an error
+	for _, h := range hooks {
+		a, err := state.Access(h.SignPub)
+		if err != nil || a == nil || !a.Writes(h.Room, state.Now) {
+			continue
+		}
+		from, text := expiryWarningStart(a.User), expiryWarning(a.User, state.Now)
+		if text == "" || a.User.ExpiresAt.Sub(state.Now) > a.User.ExpiresAt.Sub(from)/2 {
+			continue
+		}
+		s.webhooks.publishWarning(ctx, h, fmt.Sprintf("expires-%d", a.User.ExpiresAt.Unix()), text[1:], func() (bool, error) {
+			last, err := s.webhooks.recorder.Newest(ctx, h.Room, h.SignPub, h.Topic)
+			return err == nil && last.Time.Before(from), err
+		})
+	}
+}
+
+// publishWarning stores a message in the name of a hook, if it is needed. It does so once for each id;
+// another node may use the same id at the same time.
+func (s *webhookHandler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, needed func() (bool, error)) {
+	warningKey := h.SignPub.Hex() + id
+	if s.warned[warningKey] {
+		return
+	}
+	need, err := needed()
+	if err == nil && need {
+		m := recorder.Speech{
+			Sender: h.SignPub, Pace: h.SignPub, Topic: h.Topic,
+			Header: nats.Header{bus.MessageIDHeader: {id}}, Data: []byte(text),
+		}
+		need = s.recorder.Speak(ctx, h.Room, m).Seq == 0
+	}
+	s.warned[warningKey] = err == nil && !need
+}
