@@ -21,8 +21,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden vectors")
 
-// chainMaker builds an audit as the writers would store it, message by message.
-type chainMaker struct {
+// chainBuilder builds an audit as the writers would store it, message by message.
+type chainBuilder struct {
 	t      testing.TB
 	signer nkeys.KeyPair
 	public string
@@ -31,9 +31,9 @@ type chainMaker struct {
 	at     time.Time
 }
 
-func newChainMaker(t testing.TB) *chainMaker {
+func newChainBuilder(t testing.TB) *chainBuilder {
 	t.Helper()
-	m := &chainMaker{t: t, heads: map[string]blockRef{}, at: time.Date(2026, 11, 25, 12, 0, 0, 0, time.UTC)}
+	m := &chainBuilder{t: t, heads: map[string]blockRef{}, at: time.Date(2026, 11, 25, 12, 0, 0, 0, time.UTC)}
 	m.signer, m.public = auditKey(t, 7)
 	return m
 }
@@ -51,7 +51,7 @@ func auditKey(t testing.TB, fill byte) (nkeys.KeyPair, string) {
 	return kp, public
 }
 
-func (m *chainMaker) append(b block[json.RawMessage], signer Signer) {
+func (m *chainBuilder) append(b block[json.RawMessage], signer Signer) {
 	m.t.Helper()
 	head := m.heads[b.Instance]
 	m.at = m.at.Add(time.Second)
@@ -65,12 +65,12 @@ func (m *chainMaker) append(b block[json.RawMessage], signer Signer) {
 	m.heads[b.Instance] = blockRef{b.N, seq, hashOf(data)}
 }
 
-// block appends a block with one entry per action.
-func (m *chainMaker) block(instance string, actions ...string) {
+// addBlock appends a block with one entry per action.
+func (m *chainBuilder) addBlock(instance string, actions ...string) {
 	m.t.Helper()
 	b := block[json.RawMessage]{Instance: instance}
 	for _, action := range actions {
-		raw, err := json.Marshal(cleanEntry(bus.AuditEntry{
+		raw, err := json.Marshal(sanitizeEntry(bus.AuditEntry{
 			At: m.at, Kind: bus.AuditOutcome, Action: action, Actor: m.public, User: m.public, Request: "r1", Result: "ok", Revision: 12,
 		}, m.at))
 		if err != nil {
@@ -81,7 +81,7 @@ func (m *chainMaker) block(instance string, actions ...string) {
 	m.append(b, nil)
 }
 
-func (m *chainMaker) checkpoint(instance string) {
+func (m *chainBuilder) addCheckpoint(instance string) {
 	m.t.Helper()
 	heads := map[string]blockRef{}
 	for name, h := range m.heads {
@@ -90,35 +90,35 @@ func (m *chainMaker) checkpoint(instance string) {
 	m.append(block[json.RawMessage]{Instance: instance, Heads: heads, Signer: m.public}, m.signer)
 }
 
-// usual returns two chains with five and six blocks in turn, two checkpoints and a
+// sampleChains returns two chains with five and six blocks in turn, two checkpoints and a
 // write probe. Their sequences are 1 to 14.
-func usual(t testing.TB) *chainMaker {
-	m := newChainMaker(t)
+func sampleChains(t testing.TB) *chainBuilder {
+	m := newChainBuilder(t)
 	for i := range 3 {
-		m.block("authcallout-n1", fmt.Sprintf("connect.%d", i), "connect.x")
-		m.block("membership-n1", fmt.Sprintf("user.add.%d", i))
+		m.addBlock("authcallout-n1", fmt.Sprintf("connect.%d", i), "connect.x")
+		m.addBlock("membership-n1", fmt.Sprintf("user.add.%d", i))
 	}
-	m.checkpoint("membership-n1") // 7
+	m.addCheckpoint("membership-n1") // 7
 	m.stored = append(m.stored, stream.Message{Sequence: 8, Subject: subjectPrefix + stream.ProbeKey})
 	for i := range 2 {
-		m.block("authcallout-n1", fmt.Sprintf("connect.late.%d", i))
-		m.block("membership-n1", fmt.Sprintf("room.create.%d", i), "room.member.add")
+		m.addBlock("authcallout-n1", fmt.Sprintf("connect.late.%d", i))
+		m.addBlock("membership-n1", fmt.Sprintf("room.create.%d", i), "room.member.add")
 	}
-	m.checkpoint("membership-n1") // 13
-	m.block("authcallout-n1", "connect.last")
+	m.addCheckpoint("membership-n1") // 13
+	m.addBlock("authcallout-n1", "connect.last")
 	return m
 }
 
-func verdictOn(messages []stream.Message, first uint64, signers ...string) bus.AuditReport {
-	v := newVerifier(everything, first, signers)
+func verifyMessages(messages []stream.Message, first uint64, signers ...string) bus.AuditReport {
+	v := newVerifier(mainStream, first, signers)
 	for _, m := range messages {
-		v.message(m.Sequence, m.Subject, m.Data)
+		v.checkMessage(m.Sequence, m.Subject, m.Data)
 	}
 	return v.finish()
 }
 
-// copied returns a copy of the stored messages that a test may change.
-func (m *chainMaker) copied() []stream.Message {
+// cloneMessages returns a copy of the stored messages that a test may change.
+func (m *chainBuilder) cloneMessages() []stream.Message {
 	out := slices.Clone(m.stored)
 	for i := range out {
 		out[i].Data = bytes.Clone(out[i].Data)
@@ -166,8 +166,8 @@ func rechain(t testing.TB, ms []stream.Message, instance string) {
 // TestVerify: Verify accepts an unchanged audit. For every later change, it names the
 // sequence, the instance and the number of the block.
 func TestVerify(t *testing.T) {
-	m := usual(t)
-	good := verdictOn(m.stored, 1, m.public)
+	m := sampleChains(t)
+	good := verifyMessages(m.stored, 1, m.public)
 	if !good.OK || good.Blocks != 13 || good.Entries != 16 || good.Checkpoints != 2 || good.Unsigned != 1 || len(good.Chains) != 2 ||
 		!slices.Equal(good.Signers, []string{m.public}) || good.FirstSeq != 1 || good.LastSeq != 14 {
 		t.Fatalf("the audit as written: %+v", good)
@@ -184,7 +184,7 @@ func TestVerify(t *testing.T) {
 		replace(ms, seq, `connect.x"`, `connect.1"`)
 		replace(ms, seq, `connect.y"`, `connect.x"`)
 	}
-	type place struct {
+	type location struct {
 		seq      uint64
 		instance string
 		n        uint64
@@ -193,136 +193,142 @@ func TestVerify(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		tamper func(ms []stream.Message) []stream.Message
-		found  place
+		found  location
 		says   string
 	}{
 		{"an entry is altered", func(ms []stream.Message) []stream.Message {
 			replace(ms, 3, "connect.1", "connect.9")
 			return ms
-		}, place{3, callout, 2}, "somebody altered"},
+		}, location{3, callout, 2}, "somebody altered"},
 		{"an entry is altered and the chain recomputed", func(ms []stream.Message) []stream.Message {
 			replace(ms, 3, "connect.1", "connect.9")
 			rechain(t, ms, callout)
 			return ms
-		}, place{5, callout, 3}, "somebody altered a block from 1 to 3"},
+		}, location{5, callout, 3}, "somebody altered a block from 1 to 3"},
 		{"an entry is altered between the checkpoints and the chain recomputed", func(ms []stream.Message) []stream.Message {
 			replace(ms, 11, "connect.late.1", "connect.late.8")
 			rechain(t, ms, callout)
 			return ms
-		}, place{11, callout, 5}, "somebody altered a block from 4 to 5"},
+		}, location{11, callout, 5}, "somebody altered a block from 4 to 5"},
 		{"the checkpoint's own chain is recomputed", func(ms []stream.Message) []stream.Message {
 			replace(ms, 4, "user.add.1", "user.add.9")
 			rechain(t, ms, member)
 			return ms
-		}, place{7, member, 4}, "forged or altered"},
+		}, location{7, member, 4}, "forged or altered"},
 		{"a block is removed", func(ms []stream.Message) []stream.Message {
 			return slices.Delete(ms, 2, 3)
-		}, place{0, callout, 2}, "block 2 is missing before sequence 5"},
+		}, location{0, callout, 2}, "block 2 is missing before sequence 5"},
 		{"blocks are removed and the chain recomputed", func(ms []stream.Message) []stream.Message {
 			ms = slices.Delete(ms, 2, 3)
 			rechain(t, ms, callout)
 			return ms
-		}, place{0, callout, 3}, "which the checkpoint at sequence 7 names, is missing"},
+		}, location{0, callout, 3}, "which the checkpoint at sequence 7 names, is missing"},
 		{"two blocks are swapped", func(ms []stream.Message) []stream.Message {
 			ms[2].Data, ms[4].Data = ms[4].Data, ms[2].Data
 			return ms
-		}, place{5, callout, 2}, "out of order"},
+		}, location{5, callout, 2}, "out of order"},
 		{"blocks of two chains are swapped", func(ms []stream.Message) []stream.Message {
 			ms[2], ms[3] = ms[3], ms[2]
 			return renumber(ms)
-		}, place{4, callout, 2}, "had sequence 3"},
+		}, location{4, callout, 2}, "had sequence 3"},
 		{"the entries of a block are swapped", func(ms []stream.Message) []stream.Message {
 			swapEntries(ms, 3)
 			return ms
-		}, place{3, callout, 2}, "somebody altered"},
+		}, location{3, callout, 2}, "somebody altered"},
 		{"a block is moved to another chain", func(ms []stream.Message) []stream.Message {
 			ms[2].Subject = subjectPrefix + member
 			return ms
-		}, place{3, member, 2}, "a block of authcallout-n1"},
+		}, location{3, member, 2}, "a block of authcallout-n1"},
 		{"a forged block is put between and the chain recomputed", func(ms []stream.Message) []stream.Message {
 			forged := ms[2]
 			forged.Data = bytes.Replace(forged.Data, []byte("connect.1"), []byte("connect.7"), 1)
 			ms = renumber(slices.Insert(ms, 3, forged))
 			rechain(t, ms, callout)
 			return ms
-		}, place{4, callout, 3}, "does not match the checkpoint"},
+		}, location{4, callout, 3}, "does not match the checkpoint"},
 		{"a block is stored twice", func(ms []stream.Message) []stream.Message {
 			return renumber(slices.Insert(ms, 6, ms[4]))
-		}, place{7, callout, 3}, "a copy of sequence 5"},
+		}, location{7, callout, 3}, "a copy of sequence 5"},
 		{"a second version of a block", func(ms []stream.Message) []stream.Message {
 			other := ms[4]
 			other.Data = bytes.Replace(other.Data, []byte("connect.2"), []byte("connect.3"), 1)
 			return renumber(slices.Insert(ms, 6, other))
-		}, place{7, callout, 3}, "the first one has sequence 5"},
+		}, location{7, callout, 3}, "the first one has sequence 5"},
 		{"the tail is cut behind a checkpoint that is kept", func(ms []stream.Message) []stream.Message {
 			kept := slices.Concat(ms[:4], ms[5:8]) // without block 3 of the auth service and all later blocks
 			return kept
-		}, place{0, callout, 3}, "which the checkpoint at sequence 7 names, is missing"},
+		}, location{0, callout, 3}, "which the checkpoint at sequence 7 names, is missing"},
 		{"a checkpoint is forged with another key", func(ms []stream.Message) []stream.Message {
-			forger := &chainMaker{t: t, heads: map[string]blockRef{}, at: m.at}
+			forger := &chainBuilder{t: t, heads: map[string]blockRef{}, at: m.at}
 			forger.signer, forger.public = auditKey(t, 9)
 			forger.heads[member] = m.heads[member]
 			forger.stored = ms
-			forger.checkpoint(member)
+			forger.addCheckpoint(member)
 			return forger.stored
-		}, place{15, member, 8}, "not trusted"},
+		}, location{15, member, 8}, "not trusted"},
 		{"a checkpoint is forged in the name of the key", func(ms []stream.Message) []stream.Message {
-			forger := &chainMaker{t: t, heads: map[string]blockRef{member: m.heads[member]}, at: m.at, stored: ms, public: m.public}
+			forger := &chainBuilder{t: t, heads: map[string]blockRef{member: m.heads[member]}, at: m.at, stored: ms, public: m.public}
 			forger.signer, _ = auditKey(t, 9)
-			forger.checkpoint(member)
+			forger.addCheckpoint(member)
 			return forger.stored
-		}, place{15, member, 8}, "forged or altered"},
+		}, location{15, member, 8}, "forged or altered"},
 		{"an old checkpoint is replayed", func(ms []stream.Message) []stream.Message {
 			old := ms[6]
 			old.Sequence = 15
 			return append(ms, old)
-		}, place{15, member, 4}, "a copy of sequence 7"},
+		}, location{15, member, 4}, "a copy of sequence 7"},
 		{"an old checkpoint is replayed in the next place", func(ms []stream.Message) []stream.Message {
 			old := ms[6]
 			old.Sequence, old.Data = 15, bytes.Replace(old.Data, []byte(`"n":4`), []byte(`"n":8`), 1)
 			old.Data = bytes.Replace(old.Data, []byte(`"prev":"`+m.prevOf(7)), []byte(`"prev":"`+m.heads[member].Hash), 1)
 			return append(ms, old)
-		}, place{15, member, 8}, "forged or altered"},
+		}, location{15, member, 8}, "forged or altered"},
 		{"a checkpoint goes back", func(ms []stream.Message) []stream.Message {
-			forger := &chainMaker{t: t, heads: map[string]blockRef{member: m.heads[member]}, at: m.at, stored: ms, signer: m.signer, public: m.public}
+			forger := &chainBuilder{
+				t: t, heads: map[string]blockRef{member: m.heads[member]}, at: m.at, stored: ms,
+				signer: m.signer, public: m.public,
+			}
 			forger.heads[callout] = blockRef{3, 5, hashOf(ms[4].Data)}
-			forger.checkpoint(member)
+			forger.addCheckpoint(member)
 			return forger.stored
-		}, place{15, member, 8}, "names block 3 of authcallout-n1, but the previous checkpoint names block 5"},
+		}, location{15, member, 8}, "names block 3 of authcallout-n1, but the previous checkpoint names block 5"},
 		{"a checkpoint forgets a chain", func(ms []stream.Message) []stream.Message {
-			forger := &chainMaker{t: t, heads: map[string]blockRef{member: m.heads[member]}, at: m.at, stored: ms, signer: m.signer, public: m.public}
-			forger.checkpoint(member)
+			forger := &chainBuilder{
+				t: t, heads: map[string]blockRef{member: m.heads[member]}, at: m.at, stored: ms,
+				signer: m.signer, public: m.public,
+			}
+			forger.addCheckpoint(member)
 			return forger.stored
-		}, place{15, member, 8}, "omits authcallout-n1"},
+		}, location{15, member, 8}, "omits authcallout-n1"},
 		{"the oldest messages are gone and were not trimmed", func(ms []stream.Message) []stream.Message {
 			return renumber(ms[3:])
-		}, place{0, callout, 1}, "blocks 1 to 2 are missing"},
+		}, location{0, callout, 1}, "blocks 1 to 2 are missing"},
 		{"a chain begins again", func(ms []stream.Message) []stream.Message {
-			again := newChainMaker(t)
+			again := newChainBuilder(t)
 			again.stored = ms
-			again.block(callout, "connect.new")
-			again.block(callout, "connect.new2")
+			again.addBlock(callout, "connect.new")
+			again.addBlock(callout, "connect.new2")
 			return again.stored
-		}, place{15, callout, 1}, "a second block 1"},
+		}, location{15, callout, 1}, "a second block 1"},
 		{"noise", func(ms []stream.Message) []stream.Message {
 			return append(ms, stream.Message{Sequence: 15, Subject: subjectPrefix + callout, Data: []byte("noise\x1b[2J")})
-		}, place{15, callout, 0}, "not a readable block"},
+		}, location{15, callout, 0}, "not a readable block"},
 		{"a foreign subject", func(ms []stream.Message) []stream.Message {
 			return append(ms, stream.Message{Sequence: 15, Subject: subjectPrefix + "a.b", Data: ms[0].Data})
-		}, place{15, "", 0}, "which belongs to no instance"},
+		}, location{15, "", 0}, "which belongs to no instance"},
 		{"a clock goes back", func(ms []stream.Message) []stream.Message {
-			forger := &chainMaker{t: t, heads: m.copyHeads(), at: m.at.Add(-time.Hour), stored: ms}
-			forger.block(callout, "connect.early")
+			forger := &chainBuilder{t: t, heads: m.copyHeads(), at: m.at.Add(-time.Hour), stored: ms}
+			forger.addBlock(callout, "connect.early")
 			return forger.stored
-		}, place{15, callout, 7}, "clock went back"},
+		}, location{15, callout, 7}, "clock went back"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			report := verdictOn(c.tamper(m.copied()), 1, m.public)
+			report := verifyMessages(c.tamper(m.cloneMessages()), 1, m.public)
 			if report.OK {
 				t.Fatal("nothing was found")
 			}
 			if !slices.ContainsFunc(report.Findings, func(f bus.AuditFinding) bool {
-				return (place{f.Seq, f.Instance, f.N}) == c.found && strings.Contains(f.Problem, c.says)
+				return (location{f.Seq, f.Instance, f.N}) == c.found && strings.Contains(f.Problem, c.says)
 			}) {
 				t.Errorf("%v %q is not among %+v", c.found, c.says, report.Findings)
 			}
@@ -335,7 +341,7 @@ func TestVerify(t *testing.T) {
 	}
 }
 
-func (m *chainMaker) copyHeads() map[string]blockRef {
+func (m *chainBuilder) copyHeads() map[string]blockRef {
 	out := map[string]blockRef{}
 	for k, v := range m.heads {
 		out[k] = v
@@ -343,7 +349,7 @@ func (m *chainMaker) copyHeads() map[string]blockRef {
 	return out
 }
 
-func (m *chainMaker) prevOf(seq int) string {
+func (m *chainBuilder) prevOf(seq int) string {
 	b, _, err := decodeBlock(m.stored[seq-1].Data)
 	if err != nil {
 		m.t.Fatal(err)
@@ -354,17 +360,19 @@ func (m *chainMaker) prevOf(seq int) string {
 // TestVerifyPrecision: after a change of any byte in a block, a finding points to that
 // block.
 func TestVerifyPrecision(t *testing.T) {
-	m := usual(t)
+	m := sampleChains(t)
 	for i, stored := range m.stored {
 		if len(stored.Data) == 0 || i > 8 { // every chain has a later block
 			continue
 		}
 		for at := i % 5; at < len(stored.Data); at += 5 {
-			ms := m.copied()
+			ms := m.cloneMessages()
 			ms[i].Data[at] ^= 1
-			report := verdictOn(ms, 1, m.public)
+			report := verifyMessages(ms, 1, m.public)
 			here := func(f bus.AuditFinding) bool {
-				return f.Seq == stored.Sequence || f.Seq == 0 && subjectPrefix+f.Instance == stored.Subject || f.Instance == "authcallout-n0" || strings.Contains(f.Problem, fmt.Sprintf("sequence %d)", stored.Sequence))
+				return f.Seq == stored.Sequence || f.Seq == 0 && subjectPrefix+f.Instance == stored.Subject ||
+					f.Instance == "authcallout-n0" ||
+					strings.Contains(f.Problem, fmt.Sprintf("sequence %d)", stored.Sequence))
 			}
 			if report.OK || !slices.ContainsFunc(report.Findings, here) {
 				t.Fatalf("byte %d of sequence %d: %+v", at, stored.Sequence, report.Findings)
@@ -376,16 +384,16 @@ func TestVerifyPrecision(t *testing.T) {
 // TestVerifyLimits: Verify cannot detect that somebody removed or rewrote the newest
 // blocks, because no checkpoint covers them. The report gives their number.
 func TestVerifyLimits(t *testing.T) {
-	m := usual(t)
-	cut := verdictOn(m.copied()[:13], 1, m.public)
+	m := sampleChains(t)
+	cut := verifyMessages(m.cloneMessages()[:13], 1, m.public)
 	if !cut.OK || cut.Unsigned != 0 {
 		t.Errorf("the tail behind the last checkpoint is cut: %+v", cut)
 	}
-	any := verdictOn(m.copied(), 1)
+	any := verifyMessages(m.cloneMessages(), 1)
 	if !any.OK || any.Checkpoints != 2 || !slices.Equal(any.Signers, []string{m.public}) {
 		t.Errorf("without trusted keys: %+v", any)
 	}
-	none := verdictOn(m.copied()[:6], 1)
+	none := verifyMessages(m.cloneMessages()[:6], 1)
 	if !none.OK || none.Unsigned != 6 || none.Checkpoints != 0 {
 		t.Errorf("without a checkpoint: %+v", none)
 	}
@@ -394,16 +402,16 @@ func TestVerifyLimits(t *testing.T) {
 // TestVerifyTrimmed: Verify reports no finding if a full stream has dropped any number
 // of its oldest blocks. It still compares the other blocks with the checkpoints.
 func TestVerifyTrimmed(t *testing.T) {
-	m := usual(t)
+	m := sampleChains(t)
 	for cut := 1; cut < len(m.stored); cut++ {
-		report := verdictOn(m.stored[cut:], m.stored[cut].Sequence, m.public)
+		report := verifyMessages(m.stored[cut:], m.stored[cut].Sequence, m.public)
 		if !report.OK {
 			t.Errorf("trimmed before sequence %d: %+v", m.stored[cut].Sequence, report.Findings)
 		}
 	}
-	ms := m.copied()[4:]
+	ms := m.cloneMessages()[4:]
 	ms[0].Data = bytes.Replace(ms[0].Data, []byte("connect.2"), []byte("connect.3"), 1)
-	if report := verdictOn(ms, 5, m.public); report.OK {
+	if report := verifyMessages(ms, 5, m.public); report.OK {
 		t.Error("an altered block at the cut was not found")
 	}
 }
@@ -411,20 +419,20 @@ func TestVerifyTrimmed(t *testing.T) {
 // TestVerifyFlood: the size of the report is limited, even if the stream is full of
 // invalid messages.
 func TestVerifyFlood(t *testing.T) {
-	m := usual(t)
-	ms := m.copied()
+	m := sampleChains(t)
+	ms := m.cloneMessages()
 	for i := range 1000 {
 		ms = append(ms, stream.Message{Sequence: uint64(15 + i), Subject: fmt.Sprintf("%sx.%d", subjectPrefix, i)})
 	}
-	report := verdictOn(ms, 1)
+	report := verifyMessages(ms, 1)
 	if len(report.Findings) != maxFindings+1 || report.Findings[maxFindings].Problem != "and 900 more findings" {
 		t.Errorf("%d findings, the last %+v", len(report.Findings), report.Findings[len(report.Findings)-1])
 	}
-	far := newChainMaker(t)
+	far := newChainBuilder(t)
 	far.heads["a"] = blockRef{maxBlockNumber - 1, 1, strings.Repeat("0", 64)}
-	far.block("a", "x")
-	far.block("a", "y") // beyond the largest valid number
-	if report := verdictOn(far.stored, 1); len(report.Findings) != 2 {
+	far.addBlock("a", "x")
+	far.addBlock("a", "y") // beyond the largest valid number
+	if report := verifyMessages(far.stored, 1); len(report.Findings) != 2 {
 		t.Errorf("a huge number: %+v", report.Findings)
 	}
 }
@@ -432,13 +440,13 @@ func TestVerifyFlood(t *testing.T) {
 // auditVector is the content of testdata/chain.json: stored messages with which
 // readers in other languages can test themselves.
 type auditVector struct {
-	Signer   string        `json:"signer"`
-	Seed     string        `json:"seed"` // of the signer; used nowhere else
-	Signed   string        `json:"signed"`
-	Messages []auditStored `json:"messages"`
+	Signer   string          `json:"signer"`
+	Seed     string          `json:"seed"` // of the signer; used nowhere else
+	Signed   string          `json:"signed"`
+	Messages []vectorMessage `json:"messages"`
 }
 
-type auditStored struct {
+type vectorMessage struct {
 	Seq     uint64 `json:"seq"`
 	Subject string `json:"subject"`
 	Data    string `json:"data"`
@@ -448,10 +456,10 @@ type auditStored struct {
 // TestVectors: the test vectors match the format. They are two blocks and a checkpoint
 // over them.
 func TestVectors(t *testing.T) {
-	m := newChainMaker(t)
-	m.block("membership-n1", "user.add", "room.create")
-	m.block("membership-n1", "user.revoke")
-	m.checkpoint("membership-n1")
+	m := newChainBuilder(t)
+	m.addBlock("membership-n1", "user.add", "room.create")
+	m.addBlock("membership-n1", "user.revoke")
+	m.addCheckpoint("membership-n1")
 	seed, err := m.signer.Seed()
 	if err != nil {
 		t.Fatal(err)
@@ -459,7 +467,7 @@ func TestVectors(t *testing.T) {
 	line, _, _ := bytes.Cut(m.stored[2].Data, []byte("\n"))
 	v := auditVector{Signer: m.public, Seed: string(seed), Signed: signingDomain + string(line)}
 	for _, s := range m.stored {
-		v.Messages = append(v.Messages, auditStored{s.Sequence, s.Subject, string(s.Data), hashOf(s.Data)})
+		v.Messages = append(v.Messages, vectorMessage{s.Sequence, s.Subject, string(s.Data), hashOf(s.Data)})
 	}
 	var want bytes.Buffer
 	enc := json.NewEncoder(&want)
@@ -489,7 +497,7 @@ func TestVectors(t *testing.T) {
 	for _, s := range read.Messages {
 		stored = append(stored, stream.Message{Sequence: s.Seq, Subject: s.Subject, Data: []byte(s.Data)})
 	}
-	if report := verdictOn(stored, 1, read.Signer); !report.OK || report.Checkpoints != 1 || report.Unsigned != 0 {
+	if report := verifyMessages(stored, 1, read.Signer); !report.OK || report.Checkpoints != 1 || report.Unsigned != 0 {
 		t.Errorf("the vectors: %+v", report)
 	}
 }
@@ -497,20 +505,21 @@ func TestVectors(t *testing.T) {
 // FuzzBlock: decodeBlock accepts any bytes without a crash, and a block without an
 // error names its writer. Verify reports every foreign message.
 func FuzzBlock(f *testing.F) {
-	m := usual(f)
+	m := sampleChains(f)
 	for _, s := range m.stored {
 		f.Add(s.Data)
 	}
 	f.Add([]byte(`{"v":1,"instance":"a","n":1,"prev":"","at":"2026-11-25T00:00:00Z","heads":{"a":{}},"signer":"U"}` + "\n"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		b, sig, err := decodeBlock(data)
-		if err == nil && (b.N == 0 || !instanceForm.MatchString(b.Instance) || len(b.Entries) > maxBlockEntries || (sig != nil) != (b.Signer != "")) {
+		if err == nil && (b.N == 0 || !instancePattern.MatchString(b.Instance) || len(b.Entries) > maxBlockEntries ||
+			(sig != nil) != (b.Signer != "")) {
 			t.Errorf("%q reads as %+v", data, b)
 		}
-		v := newVerifier(everything, 1, nil)
+		v := newVerifier(mainStream, 1, nil)
 		for seq, s := range m.stored[:7] {
-			v.message(uint64(2*seq+1), s.Subject, s.Data)
-			v.message(uint64(2*seq+2), s.Subject, data)
+			v.checkMessage(uint64(2*seq+1), s.Subject, s.Data)
+			v.checkMessage(uint64(2*seq+2), s.Subject, data)
 		}
 		if r := v.finish(); r.OK {
 			t.Errorf("a foreign message after each block of two chains, and nothing found: %q", data)
@@ -518,8 +527,7 @@ func FuzzBlock(f *testing.F) {
 	})
 }
 
-// TestEntriesAreBounded: text from a stranger can neither make a block too large nor
-// send control characters to a terminal.
+// TestEntriesAreBounded: untrusted text can neither make a block too large nor send control characters to a terminal.
 func TestEntriesAreBounded(t *testing.T) {
 	now := time.Date(2026, 11, 25, 12, 0, 0, 123456789, time.UTC)
 	long := "x" + strings.Repeat("é", 500) + "\x00" // a character crosses the limit
@@ -528,11 +536,14 @@ func TestEntriesAreBounded(t *testing.T) {
 		Result: "deny", Code: bus.Code("c\u0085"), Detail: strings.Repeat("<", 10_000) + "aé",
 	}
 	a := NewWriter(Config{Instance: "membership-n1", Now: func() time.Time { return now }})
-	a.fault = nil // this test needs no server
+	a.configErr = nil // this test needs no server
 	a.Note(hostile)
 	e := a.queue[0].entry // it is bounded already while it waits
-	for _, s := range []string{string(e.Kind), e.Action, e.Actor, e.User, string(e.Room), e.From, e.Request, e.Result, string(e.Code), e.Detail} {
-		if len(s) > maxText || !utf8.ValidString(s) || strings.ContainsAny(s, "\n\t\x00\x1b\u202e\u0085") {
+	for _, s := range []string{
+		string(e.Kind), e.Action, e.Actor, e.User, string(e.Room), e.From, e.Request, e.Result,
+		string(e.Code), e.Detail,
+	} {
+		if len(s) > maxTextSize || !utf8.ValidString(s) || strings.ContainsAny(s, "\n\t\x00\x1b\u202e\u0085") {
 			t.Errorf("%q", s)
 		}
 	}
@@ -545,20 +556,23 @@ func TestEntriesAreBounded(t *testing.T) {
 // stream accepts. It counts the entries for which it has no space.
 func TestBlocksAreBounded(t *testing.T) {
 	a := NewWriter(Config{Instance: "membership-n1"})
-	a.fault = nil // this test needs no server
+	a.configErr = nil // this test needs no server
 	for i := range maxQueued + 5 {
-		a.Note(bus.AuditEntry{Kind: bus.AuditOutcome, Action: fmt.Sprintf("n%d", i), Detail: strings.Repeat("<", 300), From: strings.Repeat("\"", 300)})
+		a.Note(bus.AuditEntry{
+			Kind: bus.AuditOutcome, Action: fmt.Sprintf("n%d", i), Detail: strings.Repeat("<", 300),
+			From: strings.Repeat("\"", 300),
+		})
 	}
 	if a.Dropped() != 5 {
 		t.Errorf("%d dropped of 5", a.Dropped())
 	}
 	next, dropped := 0, uint64(0)
-	for f := a.take(); f != nil; f = a.take() {
+	for f := a.dequeueBlock(); f != nil; f = a.dequeueBlock() {
 		dropped += f.dropped
-		if err := a.build(f); err != nil {
+		if err := a.buildBlock(f); err != nil {
 			t.Fatal(err)
 		}
-		if len(f.data) > maxBlock {
+		if len(f.data) > maxBlockSize {
 			t.Fatalf("a block of %d bytes", len(f.data))
 		}
 		b, _, err := decodeBlock(f.data)
@@ -571,28 +585,28 @@ func TestBlocksAreBounded(t *testing.T) {
 			}
 			next++
 		}
-		a.landed(f, f.n)
+		a.markStored(f, f.n)
 	}
 	if next != maxQueued || dropped != 5 || a.idleTime() <= 0 {
 		t.Errorf("%d entries, %d dropped", next, dropped)
 	}
 }
 
-// TestFolds: an attacker who tries to log in again and again, under any names, adds
+// TestRepeatedEntriesAreFolded: an attacker who tries to log in again and again, under any names, adds
 // only a few entries a minute and one with the number of the others. An attempt from a
 // new address still gets its own entry.
-func TestFolds(t *testing.T) {
+func TestRepeatedEntriesAreFolded(t *testing.T) {
 	now := time.Date(2026, 11, 25, 12, 0, 0, 0, time.UTC)
 	a := NewWriter(Config{Instance: "authcallout-n1", Now: func() time.Time { return now }})
-	a.fault = nil
+	a.configErr = nil
 	deny := func(code bus.Code, user, from string) {
 		a.Note(bus.AuditEntry{Kind: bus.AuditConnect, Action: "connect", User: user, From: from, Result: "deny", Code: code})
 	}
 	for i := range 1000 {
 		deny(bus.Unauthenticated, fmt.Sprintf("U%d", i), "10.0.0.1")
 	}
-	if a.notes != foldPass {
-		t.Errorf("%d entries for a stranger of many names", a.notes)
+	if a.queuedNotes != maxUnfolded {
+		t.Errorf("%d entries for a stranger of many names", a.queuedNotes)
 	}
 	for i := range 1000 {
 		deny(bus.Forbidden, "UA", "10.0.0.1")
@@ -601,19 +615,19 @@ func TestFolds(t *testing.T) {
 		}
 	}
 	deny(bus.Forbidden, "UB", "10.0.0.1")
-	if a.notes != 2*foldPass+2 {
-		t.Errorf("%d entries, want %d", a.notes, 2*foldPass+2)
+	if a.queuedNotes != 2*maxUnfolded+2 {
+		t.Errorf("%d entries, want %d", a.queuedNotes, 2*maxUnfolded+2)
 	}
-	now = now.Add(foldTime)
+	now = now.Add(foldWindow)
 	a.mu.Lock()
 	a.sweepLocked(now, false)
 	a.mu.Unlock()
-	told := map[string]int{}
-	for _, i := range a.queue[2*foldPass+2:] {
-		told[i.entry.Detail]++
+	summaries := map[string]int{}
+	for _, i := range a.queue[2*maxUnfolded+2:] {
+		summaries[i.entry.Detail]++
 	}
-	if len(told) != 1 || told["984 more like this within 1m0s"] != 2 || len(a.folds) != 0 {
-		t.Errorf("told %v", told)
+	if len(summaries) != 1 || summaries["984 more like this within 1m0s"] != 2 || len(a.folds) != 0 {
+		t.Errorf("told %v", summaries)
 	}
 	for i := range maxFolds + 10 {
 		deny(bus.Forbidden, fmt.Sprintf("U%d", i), "10.0.0.1")
@@ -623,34 +637,40 @@ func TestFolds(t *testing.T) {
 	}
 }
 
-// A member who changes things all the time has a budget of entries. Admins have none.
-// The stream of access changes contains only changes that had an effect.
-func TestBudgetOfAnActor(t *testing.T) {
+// Audit entries are rate-limited per member, but not for admins. The stream of access changes contains only changes
+// that had an effect.
+func TestEntryQuotaPerActor(t *testing.T) {
 	now := time.Date(2026, 11, 25, 12, 0, 0, 0, time.UTC)
-	for actor, want := range map[string]int{"UMEMBER": int(budgetOfAll.burst), "UADMIN": 3 * int(budgetOfAll.burst), "direct": 3 * int(budgetOfAll.burst)} {
-		a := NewWriter(Config{Instance: "membership-n1", Now: func() time.Time { return now }, Admin: func(who string) bool { return who == "UADMIN" }})
-		a.fault, a.access.fault = nil, nil
+	for actor, want := range map[string]int{
+		"UMEMBER": int(mainStreamQuota.burst),
+		"UADMIN":  3 * int(mainStreamQuota.burst), "direct": 3 * int(mainStreamQuota.burst),
+	} {
+		a := NewWriter(Config{
+			Instance: "membership-n1", Now: func() time.Time { return now },
+			Admin: func(who string) bool { return who == "UADMIN" },
+		})
+		a.configErr, a.accessWriter.configErr = nil, nil
 		written := 0
-		for i := range 3 * int(budgetOfAll.burst) {
+		for i := range 3 * int(mainStreamQuota.burst) {
 			a.Note(bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.member.set", Actor: actor, User: fmt.Sprint(i), Result: "ok"})
 			written += len(a.queue)
-			a.queue, a.notes = nil, 0
-			a.access.queue, a.access.notes = nil, 0
+			a.queue, a.queuedNotes = nil, 0
+			a.accessWriter.queue, a.accessWriter.queuedNotes = nil, 0
 		}
 		if written != want {
 			t.Errorf("%s has %d entries, want %d", actor, written, want)
 		}
 	}
 	a := NewWriter(Config{Instance: "membership-n1", Now: func() time.Time { return now }})
-	a.fault, a.access.fault = nil, nil
+	a.configErr, a.accessWriter.configErr = nil, nil
 	written := 0
 	for i := range 24 * 60 * 10 { // a day, ten changes a minute
 		now = now.Add(6 * time.Second)
 		a.Note(bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.member.set", Actor: "UMEMBER", User: fmt.Sprint(i), Result: "ok"})
-		written += len(a.access.queue)
-		a.queue, a.notes, a.access.queue, a.access.notes = nil, 0, nil, 0
+		written += len(a.accessWriter.queue)
+		a.queue, a.queuedNotes, a.accessWriter.queue, a.accessWriter.queuedNotes = nil, 0, nil, 0
 	}
-	if day := int(budgetOfAccess.burst + 24*3600*budgetOfAccess.rate + 24); written > day || written < day-30 {
+	if day := int(accessStreamQuota.burst + 24*3600*accessStreamQuota.rate + 24); written > day || written < day-30 {
 		t.Errorf("%d entries in a day, want about %d", written, day)
 	}
 	for _, c := range []struct {
@@ -679,15 +699,19 @@ func TestRecordWithoutAStream(t *testing.T) {
 		t.Errorf("an impossible name: %v", err)
 	}
 	a := NewWriter(Config{Instance: "membership-n1"})
-	a.fault = nil
+	a.configErr = nil
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	for n := range foldPass + 2 { // repeated attempts are not folded now
-		if err := a.Record(ctx, bus.AuditEntry{Kind: bus.AuditAttempt, Action: "user.add"}); bus.CodeOf(err) != bus.Unavailable || !strings.Contains(err.Error(), "nothing was recorded") {
+	for n := range maxUnfolded + 2 { // repeated attempts are not folded now
+		if err := a.Record(ctx, bus.AuditEntry{
+			Kind:   bus.AuditAttempt,
+			Action: "user.add",
+		}); bus.CodeOf(err) != bus.Unavailable ||
+			!strings.Contains(err.Error(), "nothing was recorded") {
 			t.Errorf("nobody writes, attempt %d: %v", n+1, err)
 		}
 	}
-	if len(a.queue) != 0 || a.records != 0 {
+	if len(a.queue) != 0 || a.queuedRecords != 0 {
 		t.Errorf("the entry still waits: %d", len(a.queue))
 	}
 }
@@ -699,21 +723,24 @@ func TestCursor(t *testing.T) {
 			t.Errorf("%q: %v, %v", s, got, err)
 		}
 	}
-	for _, s := range []string{"1", "1.", ".1", "0.1", "01.1", "1.01", "+1.1", "1.-1", "1.1.1", "99999999999999999999.1", "a.b", "1.99999"} {
+	for _, s := range []string{
+		"1", "1.", ".1", "0.1", "01.1", "1.01", "+1.1", "1.-1", "1.1.1", "99999999999999999999.1",
+		"a.b", "1.99999",
+	} {
 		if _, err := parseCursor(s); bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("%q: %v", s, err)
 		}
 	}
 }
 
-// TestWriterNeverGoesBack: a writer continues from the newest block that it knows,
+// TestWriterKeepsNewestHead: a writer continues from the newest block that it knows,
 // even if the stream has lost or altered that block.
-func TestWriterNeverGoesBack(t *testing.T) {
-	m := usual(t)
+func TestWriterKeepsNewestHead(t *testing.T) {
+	m := sampleChains(t)
 	a := NewWriter(Config{Instance: "authcallout-n1"})
 	at := func(seq int) *stream.Message { return &m.stored[seq-1] }
-	a.adopt(at(5))
-	if a.head.N != 3 || a.last != 5 {
+	a.updateHead(at(5))
+	if a.head.N != 3 || a.lastSeq != 5 {
 		t.Fatalf("%+v", a.head)
 	}
 	known := a.head
@@ -721,13 +748,13 @@ func TestWriterNeverGoesBack(t *testing.T) {
 	altered.Data = bytes.Replace(altered.Data, []byte("connect.2"), []byte("connect.3"), 1)
 	noise := stream.Message{Sequence: 9, Subject: subjectPrefix + "authcallout-n1", Data: []byte("noise")}
 	for name, m := range map[string]*stream.Message{"older": at(3), "altered": &altered, "gone": nil, "noise": &noise} {
-		a.adopt(m)
-		if a.head != known || m != nil && a.last != m.Sequence || m == nil && a.last != 0 {
-			t.Errorf("%s: %+v, last %d", name, a.head, a.last)
+		a.updateHead(m)
+		if a.head != known || m != nil && a.lastSeq != m.Sequence || m == nil && a.lastSeq != 0 {
+			t.Errorf("%s: %+v, last %d", name, a.head, a.lastSeq)
 		}
 	}
-	a.adopt(at(9))
-	if a.head.N != 4 || a.last != 9 {
+	a.updateHead(at(9))
+	if a.head.N != 4 || a.lastSeq != 9 {
 		t.Errorf("a block of another process: %+v", a.head)
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// The audit is a set of chains, one per writing instance, each on its own subject.
+// The audit log is a set of chains, one per writing instance, each on its own subject.
 // docs/reference/audit.md specifies the format, and testdata/chain.json holds test vectors.
 const (
 	subjectPrefix = "unibus.audit."
@@ -27,44 +27,45 @@ const (
 	// signingDomain begins the signed bytes of a checkpoint, so that nobody can take
 	// the signature for one over other data of the same key.
 	signingDomain   = "unibus/v1/audit-checkpoint\x00"
-	maxBlock        = 60 << 10 // bytes; the stream takes 64 KiB with headers
+	maxBlockSize    = 60 << 10 // bytes; the stream takes 64 KiB with headers
 	maxBlockEntries = 200
 	maxBlockNumber  = 1<<53 - 1 // the largest integer that every JSON reader represents exactly
-	maxText         = 200       // longest text in an entry, in bytes
-	headSize        = 140       // longest head in JSON, in bytes, without its name
+	maxTextSize     = 200       // longest text in an entry, in bytes
+	maxHeadSize     = 140       // longest head in JSON, in bytes, without its name
 )
 
 var (
-	instanceForm = regexp.MustCompile(`^[A-Za-z0-9_-]{1,129}$`)
-	hashForm     = regexp.MustCompile(`^[0-9a-f]{64}$`)
+	instancePattern = regexp.MustCompile(`^[A-Za-z0-9_-]{1,129}$`)
+	hashPattern     = regexp.MustCompile(`^[0-9a-f]{64}$`)
 )
 
-// book is one of the two streams of blocks. Both have the same format.
-type book struct{ stream, prefix string }
+// auditStream names one of the two audit streams and its subject prefix. Both have the same format.
+type auditStream struct{ stream, prefix string }
 
 var (
-	everything = book{stream.Audit, subjectPrefix}
-	access     = book{stream.Access, "unibus.access."}
+	mainStream   = auditStream{stream.Audit, subjectPrefix}
+	accessStream = auditStream{stream.Access, "unibus.access."}
 )
 
-// blocks returns the filter for the subjects of all chains. Write probes use subjects
+// chainFilter returns the filter for the subjects of all chains. Write probes use subjects
 // with more tokens, which it does not match.
-func (b book) blocks() string { return b.prefix + "*" }
+func (b auditStream) chainFilter() string { return b.prefix + "*" }
 
 // block is one message of a chain. A block with a signer is a checkpoint: its
 // signature is a second line after the JSON. It covers the stored bytes, so readers
 // need no canonical JSON.
 type block[E any] struct {
-	V        int                 `json:"v"`
-	Instance string              `json:"instance"`
-	N        uint64              `json:"n"`                  // counts from 1
-	Prev     string              `json:"prev"`               // hash of the previous block's stored bytes; empty in block 1
-	PrevSeq  uint64              `json:"prev_seq,omitempty"` // stream sequence of the previous block: fixes the order of blocks across chains
-	At       time.Time           `json:"at"`
-	Dropped  uint64              `json:"dropped,omitempty"` // entries lost since the previous block
-	Entries  []E                 `json:"entries,omitempty"`
-	Heads    map[string]blockRef `json:"heads,omitempty"`
-	Signer   string              `json:"signer,omitempty"`
+	V        int    `json:"v"`
+	Instance string `json:"instance"`
+	N        uint64 `json:"n"`    // counts from 1
+	Prev     string `json:"prev"` // hash of the previous block's stored bytes; empty in block 1
+	// Stream sequence of the previous block: fixes the order of blocks across chains.
+	PrevSeq uint64              `json:"prev_seq,omitempty"`
+	At      time.Time           `json:"at"`
+	Dropped uint64              `json:"dropped,omitempty"` // entries lost since the previous block
+	Entries []E                 `json:"entries,omitempty"`
+	Heads   map[string]blockRef `json:"heads,omitempty"`
+	Signer  string              `json:"signer,omitempty"`
 }
 
 // blockRef identifies a stored block by its number, stream sequence and hash.
@@ -98,11 +99,11 @@ func decodeBlock(data []byte) (b block[bus.AuditEntry], sig []byte, err error) {
 	switch {
 	case b.V != formatVersion:
 		return b, nil, fmt.Errorf("version %d", b.V)
-	case !instanceForm.MatchString(b.Instance):
+	case !instancePattern.MatchString(b.Instance):
 		return b, nil, fmt.Errorf("instance %.40q", b.Instance)
 	case b.N < 1 || b.N > maxBlockNumber:
 		return b, nil, fmt.Errorf("number %d", b.N)
-	case b.N == 1 && (b.Prev != "" || b.PrevSeq > 0), b.N > 1 && (!hashForm.MatchString(b.Prev) || b.PrevSeq == 0):
+	case b.N == 1 && (b.Prev != "" || b.PrevSeq > 0), b.N > 1 && (!hashPattern.MatchString(b.Prev) || b.PrevSeq == 0):
 		return b, nil, fmt.Errorf("block %d cannot follow %.40q", b.N, b.Prev)
 	case len(b.Entries) > maxBlockEntries:
 		return b, nil, fmt.Errorf("%d entries", len(b.Entries))
@@ -110,7 +111,7 @@ func decodeBlock(data []byte) (b block[bus.AuditEntry], sig []byte, err error) {
 		return b, nil, errors.New("the message is neither a block nor a signed checkpoint")
 	}
 	for name, h := range b.Heads {
-		if !instanceForm.MatchString(name) || h.N < 1 || h.N > maxBlockNumber || h.Seq < 1 || !hashForm.MatchString(h.Hash) {
+		if !instancePattern.MatchString(name) || h.N < 1 || h.N > maxBlockNumber || h.Seq < 1 || !hashPattern.MatchString(h.Hash) {
 			return b, nil, fmt.Errorf("the head of %.40q is malformed", name)
 		}
 	}
@@ -122,9 +123,9 @@ func decodeBlock(data []byte) (b block[bus.AuditEntry], sig []byte, err error) {
 	return b, sig, nil
 }
 
-// genuine reports whether a checkpoint has a valid signature of the signer that it
+// hasValidSignature reports whether a checkpoint has a valid signature of the signer that it
 // names.
-func genuine(data []byte, signer string, sig []byte) bool {
+func hasValidSignature(data []byte, signer string, sig []byte) bool {
 	line, _, _ := bytes.Cut(data, []byte("\n"))
 	key, err := nkeys.FromPublicKey(signer)
 	return err == nil && nkeys.IsValidPublicUserKey(signer) && key.Verify(append([]byte(signingDomain), line...), sig) == nil
@@ -135,11 +136,14 @@ func hashOf(data []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// cleanEntry limits the size of an entry and makes it printable: strangers choose
-// some of its texts, and terminals will show them.
-func cleanEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
-	for _, s := range []*string{(*string)(&e.Kind), &e.Action, &e.Actor, &e.User, (*string)(&e.Room), &e.From, &e.Request, &e.Result, (*string)(&e.Code), &e.Detail} {
-		*s = cleanText(*s)
+// sanitizeEntry truncates an entry and makes it printable, because some fields are untrusted input that terminals will
+// show.
+func sanitizeEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
+	for _, s := range []*string{
+		(*string)(&e.Kind), &e.Action, &e.Actor, &e.User, (*string)(&e.Room), &e.From, &e.Request,
+		&e.Result, (*string)(&e.Code), &e.Detail,
+	} {
+		*s = sanitizeText(*s)
 	}
 	if y := e.At.Year(); y < 1970 || y > 9999 { // JSON cannot represent a year after 9999
 		e.At = now
@@ -148,10 +152,10 @@ func cleanEntry(e bus.AuditEntry, now time.Time) bus.AuditEntry {
 	return e
 }
 
-func cleanText(s string) string {
-	if len(s) > maxText {
-		cut := maxText
-		for cut > maxText-utf8.UTFMax && !utf8.RuneStart(s[cut]) {
+func sanitizeText(s string) string {
+	if len(s) > maxTextSize {
+		cut := maxTextSize
+		for cut > maxTextSize-utf8.UTFMax && !utf8.RuneStart(s[cut]) {
 			cut-- // not half a character
 		}
 		s = s[:cut]

@@ -15,7 +15,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-const checkpointEvery = time.Minute
+const defaultCheckpointInterval = time.Minute
 
 // Signer signs checkpoints. nkeys.KeyPair implements it; the result of SeedSigner
 // does too, and keeps no seed in memory.
@@ -24,8 +24,8 @@ type Signer interface {
 	Sign(input []byte) ([]byte, error)
 }
 
-// keepCheckpoints prepares a checkpoint about once a minute, if any chain has grown.
-func (a *Writer) keepCheckpoints(ctx context.Context) {
+// runCheckpoints prepares a checkpoint about once a minute, if any chain has grown.
+func (a *Writer) runCheckpoints(ctx context.Context) {
 	if a.cfg.Signer == nil {
 		return
 	}
@@ -51,9 +51,9 @@ func (a *Writer) prepareCheckpoint(ctx context.Context) {
 		return
 	}
 	a.mu.Lock()
-	a.sign = heads
+	a.pendingHeads = heads
 	a.mu.Unlock()
-	a.nudge()
+	a.wakeWriter()
 }
 
 // readHeads asks the stream's leader for the newest block of every chain. due is true
@@ -63,26 +63,26 @@ func (a *Writer) prepareCheckpoint(ctx context.Context) {
 func (a *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due bool, err error) {
 	rctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
-	s, err := a.js.Stream(rctx, a.book.stream)
+	s, err := a.js.Stream(rctx, a.stream.stream)
 	if err != nil {
-		return nil, false, fmt.Errorf("stream %s: %w", a.book.stream, err)
+		return nil, false, fmt.Errorf("stream %s: %w", a.stream.stream, err)
 	}
-	// For each head the server loads megabytes of an old audit, so it is not asked in vain.
+	// Reading each head makes the server load megabytes of old blocks, so skip this if the stream has not changed.
 	is := s.CachedInfo()
 	extent := stream.Extent{Messages: is.State.Msgs, FirstSeq: is.State.FirstSeq, LastSeq: is.State.LastSeq}
-	if extent == a.signed && is.State.LastTime.Equal(a.signedAt) {
+	if extent == a.coveredExtent && is.State.LastTime.Equal(a.coveredAt) {
 		return nil, false, nil
 	}
-	info, err := s.Info(rctx, jetstream.WithSubjectFilter(a.book.blocks()))
+	info, err := s.Info(rctx, jetstream.WithSubjectFilter(a.stream.chainFilter()))
 	if err != nil {
-		return nil, false, fmt.Errorf("stream %s: %w", a.book.stream, err)
+		return nil, false, fmt.Errorf("stream %s: %w", a.stream.stream, err)
 	}
 	covered := map[string]uint64{}
 	heads = map[string]blockRef{}
 	size := 1 << 10
 	for _, subject := range slices.Sorted(maps.Keys(info.State.Subjects)) {
-		name := strings.TrimPrefix(subject, a.book.prefix)
-		if !instanceForm.MatchString(name) {
+		name := strings.TrimPrefix(subject, a.stream.prefix)
+		if !instancePattern.MatchString(name) {
 			continue
 		}
 		m, err := a.lastBlock(rctx, subject)
@@ -96,26 +96,26 @@ func (a *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due 
 		if err != nil || b.Instance != name {
 			continue // the message is not a block, and Verify reports it
 		}
-		if size += len(name) + headSize; size > maxBlock {
+		if size += len(name) + maxHeadSize; size > maxBlockSize {
 			a.log.Error("the audit has more chains than a checkpoint can name", "chain", name)
 			continue
 		}
 		heads[name] = blockRef{b.N, m.Sequence, hashOf(m.Data)}
-		if sig != nil && b.Signer == a.signer && genuine(m.Data, b.Signer, sig) {
+		if sig != nil && b.Signer == a.signer && hasValidSignature(m.Data, b.Signer, sig) {
 			covered[name] = max(covered[name], b.N)
 			for other, h := range b.Heads {
 				covered[other] = max(covered[other], h.N)
 			}
 		}
 	}
-	for name, known := range a.seen {
+	for name, known := range a.knownHeads {
 		now, there := heads[name]
 		if known.Seq >= info.State.FirstSeq && (!there || now.N < known.N || now.N == known.N && now.Hash != known.Hash) {
 			a.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", known.N, "seq", known.Seq)
 			heads[name], due = known, true
 		}
 	}
-	a.seen = maps.Clone(heads)
+	a.knownHeads = maps.Clone(heads)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for name, h := range heads {
@@ -123,7 +123,7 @@ func (a *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, due 
 		due = due || h.N > a.covered[name]
 	}
 	if !due {
-		a.signed, a.signedAt = extent, is.State.LastTime
+		a.coveredExtent, a.coveredAt = extent, is.State.LastTime
 	}
 	return heads, due, nil
 }

@@ -1,5 +1,5 @@
-// Package audit records changes, refusals and logins, and makes a later edit of the
-// record visible. docs/reference/audit.md specifies the format.
+// Package audit writes the audit log of changes, denials and logins, and makes later tampering detectable.
+// docs/reference/audit.md specifies the format.
 //
 // Each running service writes its own chain of blocks with a [Writer]. Membership
 // also signs checkpoints over all chains. Changes of access are stored a second time,
@@ -8,7 +8,7 @@
 //
 // [Writer.Record] returns nil when a quorum has stored the entry. It also returns nil,
 // at once, for an entry that is only counted, because it is a repetition or beyond the
-// budget of its actor. After an error the caller must not perform an action that has
+// quota of its actor. After an error the caller must not perform an action that has
 // to be on record. [Writer.Note] never blocks and may lose entries. The next block
 // gives their number, but a killed process loses its last ones without a count.
 package audit

@@ -14,27 +14,27 @@ import (
 	"unibus.internal/bus"
 )
 
-// A file has each message of the audit as lines of JSON that log collectors understand: one for
-// each entry, like a bus.AuditRecord, and then one for the block. The stored bytes follow from
-// the lines, and the lines from the bytes, so that no byte of a file can change unseen.
+// An export file stores each audit message as JSON lines that log collectors understand: one for each entry, like a
+// bus.AuditRecord, and then one for the block. Lines and stored bytes convert into each other exactly, so any change to
+// a file is detected.
 
-// blockLine ends the lines of a message.
+// blockLine is the last JSON line of a message in an export file.
 type blockLine struct {
 	Seq       uint64          `json:"seq"`
 	Block     json.RawMessage `json:"block,omitempty"` // without its entries
 	Signature string          `json:"signature,omitempty"`
 
-	// These have a message from which no lines can be made.
+	// Subject and Raw hold a message that cannot be converted to entry lines.
 	Subject string `json:"subject,omitempty"`
 	Raw     []byte `json:"raw,omitempty"`
 }
 
-// RestartLine stands in a file where the audit log of the cluster was replaced by another one, whose
-// sequences and chains begin again.
+// RestartLine marks the point in an export file where the cluster's audit log was replaced by a new one, whose sequence
+// numbers and chains start again.
 const RestartLine = `{"seq":0,"notice":"a new audit log begins here, as after a restore"}` + "\n"
 
-// entryBegin is the beginning of the line of an entry.
-func entryBegin(seq uint64, index int, instance string) []byte {
+// entryLinePrefix is the beginning of the line of an entry.
+func entryLinePrefix(seq uint64, index int, instance string) []byte {
 	return fmt.Appendf(nil, `{"seq":%d,"index":%d,"instance":"%s",`, seq, index, instance)
 }
 
@@ -45,7 +45,7 @@ func Lines(m bus.AuditBlock) []byte {
 	if json.Unmarshal(line, &b) == nil {
 		var out []byte
 		for i, e := range b.Entries {
-			out = append(append(out, entryBegin(m.Seq, i, b.Instance)...), bytes.TrimPrefix(e, []byte("{"))...)
+			out = append(append(out, entryLinePrefix(m.Seq, i, b.Instance)...), bytes.TrimPrefix(e, []byte("{"))...)
 			out = append(out, '\n')
 		}
 		b.Entries = nil
@@ -53,7 +53,7 @@ func Lines(m bus.AuditBlock) []byte {
 		if err == nil {
 			out = appendLine(out, blockLine{Seq: m.Seq, Block: rest, Signature: string(signature)})
 		}
-		if back, err := fromLines(out); err == nil && back.Subject == m.Subject && bytes.Equal(back.Data, m.Data) {
+		if back, err := parseLines(out); err == nil && back.Subject == m.Subject && bytes.Equal(back.Data, m.Data) {
 			return out
 		}
 	}
@@ -65,25 +65,25 @@ func appendLine(to []byte, l blockLine) []byte {
 	return append(append(to, line...), '\n')
 }
 
-// endsMessage reports whether a line is the last one of a message.
-func endsMessage(line []byte) (l blockLine, ends bool) {
+// parseBlockLine reports whether a line is the last one of a message.
+func parseBlockLine(line []byte) (l blockLine, ends bool) {
 	return l, json.Unmarshal(line, &l) == nil && (l.Block != nil || l.Subject != "")
 }
 
-// beginsMessage reports whether a line is that of the entry with this index.
-func beginsMessage(line []byte, index int) bool {
+// isEntryLine reports whether a line is the entry line with this index.
+func isEntryLine(line []byte, index int) bool {
 	var r bus.AuditRecord
-	return json.Unmarshal(line, &r) == nil && bytes.HasPrefix(line, entryBegin(r.Seq, index, r.Instance))
+	return json.Unmarshal(line, &r) == nil && bytes.HasPrefix(line, entryLinePrefix(r.Seq, index, r.Instance))
 }
 
-var errNotOurs = errors.New("they are not as they were written")
+var errLinesModified = errors.New("they are not as they were written")
 
-// fromLines returns the message of which somebody has made these lines.
-func fromLines(text []byte) (m bus.AuditBlock, err error) {
+// parseLines converts the lines of one message back to the stored message. It is the inverse of Lines.
+func parseLines(text []byte) (m bus.AuditBlock, err error) {
 	lines := bytes.Split(bytes.TrimSuffix(text, []byte("\n")), []byte("\n"))
-	end, ends := endsMessage(lines[len(lines)-1])
+	end, ends := parseBlockLine(lines[len(lines)-1])
 	if !ends {
-		return m, errNotOurs
+		return m, errLinesModified
 	}
 	if end.Block == nil {
 		return bus.AuditBlock{Seq: end.Seq, Subject: end.Subject, Data: end.Raw}, nil
@@ -93,9 +93,9 @@ func fromLines(text []byte) (m bus.AuditBlock, err error) {
 		return m, err
 	}
 	for i, line := range lines[:len(lines)-1] {
-		entry, ours := bytes.CutPrefix(line, entryBegin(end.Seq, i, b.Instance))
+		entry, ours := bytes.CutPrefix(line, entryLinePrefix(end.Seq, i, b.Instance))
 		if !ours {
-			return m, errNotOurs
+			return m, errLinesModified
 		}
 		b.Entries = append(b.Entries, append([]byte("{"), entry...))
 	}
@@ -103,11 +103,11 @@ func fromLines(text []byte) (m bus.AuditBlock, err error) {
 	if end.Signature != "" {
 		data = append(append(data, '\n'), end.Signature...)
 	}
-	return bus.AuditBlock{Seq: end.Seq, Subject: everything.prefix + b.Instance, Data: data}, err
+	return bus.AuditBlock{Seq: end.Seq, Subject: mainStream.prefix + b.Instance, Data: data}, err
 }
 
-// Whole returns the sequence of the last message that is whole in the end of a file, and the
-// number of bytes after it. seq is 0 if there is none.
+// Whole returns the sequence number of the last complete message in the tail of an export file, and the number of bytes
+// after it. seq is 0 if there is none.
 func Whole(end []byte) (seq uint64, more int) {
 	for more = 0; more < len(end); {
 		at := bytes.LastIndexByte(end[:len(end)-more], '\n')
@@ -116,7 +116,7 @@ func Whole(end []byte) (seq uint64, more int) {
 		}
 		more = len(end) - at - 1
 		begin := bytes.LastIndexByte(end[:at], '\n') + 1
-		if l, ends := endsMessage(end[begin:at]); ends {
+		if l, ends := parseBlockLine(end[begin:at]); ends {
 			return l.Seq, more
 		}
 		more = len(end) - begin
@@ -124,7 +124,7 @@ func Whole(end []byte) (seq uint64, more int) {
 	return 0, len(end)
 }
 
-// FileReport is what a file of the audit proves.
+// FileReport is the result of verifying audit export files.
 type FileReport struct {
 	bus.AuditReport
 	ProvenUntil  *time.Time `json:"proven_until"`            // time of the last checkpoint; null if there is none
@@ -132,47 +132,46 @@ type FileReport struct {
 	Unfinished   int        `json:"unfinished,omitempty"`    // last lines of a message that is not whole
 }
 
-// File verifies files with the lines of the audit. Read takes one after the other, the oldest
-// first.
+// File verifies audit export files. Call Read for each file, the oldest first.
 type File struct {
-	v       *verifier
-	pending []byte // lines since the last whole message
-	from    int    // number of the first of them
-	name    string
-	signers []string
-	earlier *FileReport // of the audit logs before the last RestartLine
+	verifier       *verifier
+	pending        []byte // lines since the last whole message
+	pendingLineNum int    // number of the first of them
+	name           string
+	signers        []string
+	earlierReport  *FileReport // of the audit logs before the last RestartLine
 }
 
 // NewFile returns a File that trusts only checkpoints of these keys.
 func NewFile(signers []string) *File {
-	f := &File{v: newVerifier(everything, 0, signers), signers: signers}
-	f.v.file = true
+	f := &File{verifier: newVerifier(mainStream, 0, signers), signers: signers}
+	f.verifier.isFile = true
 	return f
 }
 
-// restart verifies what follows a RestartLine as an audit log of its own. That is a finding, unless
-// nothing came before: nobody signs that line, so it could hide that the end of the old log was cut off.
+// restart verifies what follows a RestartLine as a separate audit log. That is a finding unless nothing came before:
+// the line is unsigned, so it could hide that the old log was truncated.
 func (f *File) restart(line int) {
-	f.cut()
-	if f.from = line + 1; f.v.report.LastSeq == 0 {
+	f.reportIncomplete()
+	if f.pendingLineNum = line + 1; f.verifier.report.LastSeq == 0 {
 		return
 	}
-	f.v.find(0, "", 0, "line %d of %s: a new audit log begins, as after a restore, and nothing proves that the old one ended at sequence %d. "+
-		"Verify the lines before and after it as two files", line, f.name, f.v.report.LastSeq)
+	f.verifier.addFinding(0, "", 0, "line %d of %s: a new audit log begins, as after a restore, and nothing proves that the old one ended at sequence %d. "+
+		"Verify the lines before and after it as two files", line, f.name, f.verifier.report.LastSeq)
 	report := f.Report()
-	f.earlier, f.v = &report, NewFile(f.signers).v
+	f.earlierReport, f.verifier = &report, NewFile(f.signers).verifier
 }
 
-// maxLine is more than any line of a block has.
-const maxLine = 1 << 20
+// maxLineSize is an upper bound for the length of a line, in bytes.
+const maxLineSize = 1 << 20
 
-// Read reads a file to its end. Its error is that of the file; faults are in the report.
+// Read reads a file to its end. It returns only I/O errors; verification failures are in the report.
 func (f *File) Read(name string, file io.Reader) error {
-	f.cut()
-	f.name, f.from = name, 1
+	f.reportIncomplete()
+	f.name, f.pendingLineNum = name, 1
 	lines := bufio.NewScanner(file)
-	lines.Buffer(nil, maxLine)
-	lines.Split(wholeLines)
+	lines.Buffer(nil, maxLineSize)
+	lines.Split(scanLinesKeepNewline)
 	for n := 1; lines.Scan(); n++ {
 		line := lines.Bytes()
 		if string(line) == RestartLine {
@@ -184,26 +183,27 @@ func (f *File) Read(name string, file io.Reader) error {
 		if !bytes.HasSuffix(line, []byte("\n")) {
 			break // somebody may be writing the last line
 		}
-		_, ends := endsMessage(line)
-		if !ends && beginsMessage(line, before) {
+		_, ends := parseBlockLine(line)
+		if !ends && isEntryLine(line, before) {
 			continue
 		}
-		m, err := fromLines(f.pending)
+		m, err := parseLines(f.pending)
 		if err == nil && !bytes.Equal(Lines(m), f.pending) {
-			err = errNotOurs
+			err = errLinesModified
 		}
 		if err != nil {
-			f.v.find(m.Seq, "", 0, "lines %d to %d of %s: somebody changed, added, removed or moved one: %s", f.from, n, name, cleanText(err.Error()))
+			f.verifier.addFinding(m.Seq, "", 0, "lines %d to %d of %s: somebody changed, added, removed or moved one: %s",
+				f.pendingLineNum, n, name, sanitizeText(err.Error()))
 		} else {
-			f.v.next(m)
+			f.verifier.checkFileMessage(m)
 		}
-		f.pending, f.from = f.pending[:0], n+1
+		f.pending, f.pendingLineNum = f.pending[:0], n+1
 	}
 	return lines.Err()
 }
 
-// wholeLines splits a text behind each line feed.
-func wholeLines(data []byte, atEOF bool) (advance int, token []byte, err error) {
+// scanLinesKeepNewline is a bufio.SplitFunc that keeps the trailing newline.
+func scanLinesKeepNewline(data []byte, atEOF bool) (advance int, token []byte, err error) {
 	if i := bytes.IndexByte(data, '\n'); i >= 0 {
 		return i + 1, data[:i+1], nil
 	}
@@ -213,68 +213,69 @@ func wholeLines(data []byte, atEOF bool) (advance int, token []byte, err error) 
 	return 0, nil, nil
 }
 
-// cut reports lines that belong to no whole message, although another file follows.
-func (f *File) cut() {
+// reportIncomplete reports a finding for leftover lines of an incomplete message when another file follows.
+func (f *File) reportIncomplete() {
 	if len(f.pending) > 0 {
-		f.v.find(0, "", 0, "the lines of %s from %d on belong to no whole block: somebody added or removed some", f.name, f.from)
+		f.verifier.addFinding(0, "", 0, "the lines of %s from %d on belong to no whole block: somebody added or removed some", f.name, f.pendingLineNum)
 		f.pending = nil
 	}
 }
 
 // Report returns what the files prove.
 func (f *File) Report() FileReport {
-	v := f.v
+	v := f.verifier
 	out := FileReport{Unfinished: bytes.Count(f.pending, []byte("\n"))}
 	if n := len(f.pending); n > 0 && f.pending[n-1] != '\n' {
 		out.Unfinished++
 	}
 	for _, name := range slices.Sorted(maps.Keys(v.chains)) {
-		v.uncovered(name, v.chains[name])
+		v.checkUncovered(name, v.chains[name])
 	}
-	out.UnprovenFrom = v.unproven
-	if !v.proven.IsZero() {
-		out.ProvenUntil = &v.proven
+	out.UnprovenFrom = v.firstUncovered
+	if !v.lastCheckpointAt.IsZero() {
+		out.ProvenUntil = &v.lastCheckpointAt
 	} else {
-		v.find(0, "", 0, "no checkpoint is signed by a trusted key, so nothing is proven")
+		v.addFinding(0, "", 0, "no checkpoint is signed by a trusted key, so nothing is proven")
 	}
 	out.AuditReport = v.finish()
-	if e := f.earlier; e != nil {
+	if e := f.earlierReport; e != nil {
 		out.OK, out.Findings = false, slices.Concat(e.Findings, out.Findings)
-		out.Blocks, out.Entries, out.Dropped, out.Checkpoints = out.Blocks+e.Blocks, out.Entries+e.Entries, out.Dropped+e.Dropped, out.Checkpoints+e.Checkpoints
+		out.Blocks, out.Entries, out.Dropped, out.Checkpoints = out.Blocks+e.Blocks, out.Entries+e.Entries,
+			out.Dropped+e.Dropped, out.Checkpoints+e.Checkpoints
 	}
 	return out
 }
 
-// next checks the next message of a file.
-func (v *verifier) next(m bus.AuditBlock) {
-	if v.first == 0 {
-		v.first, v.report.FirstSeq = m.Seq, m.Seq
+// checkFileMessage checks the next message of a file.
+func (v *verifier) checkFileMessage(m bus.AuditBlock) {
+	if v.firstSeq == 0 {
+		v.firstSeq, v.report.FirstSeq = m.Seq, m.Seq
 	}
 	if last := v.report.LastSeq; m.Seq <= last {
-		v.find(m.Seq, "", 0, "out of order: sequence %d comes after %d", m.Seq, last)
-		v.message(m.Seq, m.Subject, m.Data)
+		v.addFinding(m.Seq, "", 0, "out of order: sequence %d comes after %d", m.Seq, last)
+		v.checkMessage(m.Seq, m.Subject, m.Data)
 		v.report.LastSeq = last
 		return
 	}
-	v.message(m.Seq, m.Subject, m.Data)
+	v.checkMessage(m.Seq, m.Subject, m.Data)
 }
 
-// uncovered looks for blocks that no checkpoint covers. Those since the last ones are not
-// proven yet; nobody has written an older one.
-func (v *verifier) uncovered(name string, t *chain) {
-	i, known := t.place(t.covered)
+// checkUncovered looks for blocks that no checkpoint covers. Recent ones are just not verified yet; an older one must have
+// been forged.
+func (v *verifier) checkUncovered(name string, t *chain) {
+	i, known := t.findBlock(t.covered)
 	if known {
 		i++
 	}
-	if i == len(t.places) {
+	if i == len(t.blocks) {
 		return
 	}
-	b := t.places[i]
-	if b.Seq < v.settled && !t.broken {
-		v.find(b.Seq, name, b.N, "no checkpoint covers block %d, and later ones should: somebody added it", b.N)
+	b := t.blocks[i]
+	if b.Seq < v.coveredBelow && !t.broken {
+		v.addFinding(b.Seq, name, b.N, "no checkpoint covers block %d, and later ones should: somebody added it", b.N)
 		return
 	}
-	if v.unproven == 0 || b.Seq < v.unproven {
-		v.unproven = b.Seq
+	if v.firstUncovered == 0 || b.Seq < v.firstUncovered {
+		v.firstUncovered = b.Seq
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// asFile returns messages as audit export writes them.
-func asFile(ms []stream.Message) []byte {
+// exportFile returns messages as audit export writes them.
+func exportFile(ms []stream.Message) []byte {
 	var out []byte
 	for _, m := range ms {
 		if strings.HasPrefix(m.Subject, subjectPrefix) && !strings.HasPrefix(m.Subject, subjectPrefix+stream.BarrierPrefix) {
@@ -22,7 +22,7 @@ func asFile(ms []stream.Message) []byte {
 	return out
 }
 
-func proofOf(t testing.TB, signers []string, files ...[]byte) FileReport {
+func verifyFiles(t testing.TB, signers []string, files ...[]byte) FileReport {
 	t.Helper()
 	f := NewFile(signers)
 	for _, text := range files {
@@ -33,51 +33,52 @@ func proofOf(t testing.TB, signers []string, files ...[]byte) FileReport {
 	return f.Report()
 }
 
-// A file has each entry on a line of its own, and proves the audit as far as its last checkpoint.
+// An export file has one line per entry, and is verified up to its last checkpoint.
 func TestFile(t *testing.T) {
-	m := usual(t)
-	file := asFile(m.stored)
+	m := sampleChains(t)
+	file := exportFile(m.stored)
 	var entry bus.AuditRecord
 	first, _, _ := bytes.Cut(file, []byte("\n"))
-	if err := json.Unmarshal(first, &entry); err != nil || entry.Action != "connect.0" || entry.Seq != 1 || entry.Instance != "authcallout-n1" || entry.At.IsZero() {
+	if err := json.Unmarshal(first, &entry); err != nil || entry.Action != "connect.0" || entry.Seq != 1 ||
+		entry.Instance != "authcallout-n1" || entry.At.IsZero() {
 		t.Errorf("%s: %+v %v", first, entry, err)
 	}
-	r := proofOf(t, []string{m.public}, file)
+	r := verifyFiles(t, []string{m.public}, file)
 	if !r.OK || r.Blocks != 13 || r.Entries != 16 || r.Unsigned != 1 || r.UnprovenFrom != 14 || r.ProvenUntil == nil || r.Unfinished != 0 {
 		t.Errorf("%+v", r)
 	}
 	half := bytes.Index(file, []byte(`{"seq":9,`))
 	half += bytes.IndexByte(file[half:], '\n') + 1 // after the only entry of a block, before the block
-	if r := proofOf(t, []string{m.public}, file[:half+20]); !r.OK || r.Unfinished != 2 || r.UnprovenFrom != 0 {
+	if r := verifyFiles(t, []string{m.public}, file[:half+20]); !r.OK || r.Unfinished != 2 || r.UnprovenFrom != 0 {
 		t.Errorf("while it is written: %+v", r)
 	}
-	if r := proofOf(t, []string{m.public}, file[:half], file[half:]); r.OK {
+	if r := verifyFiles(t, []string{m.public}, file[:half], file[half:]); r.OK {
 		t.Error("a file that ends within a block")
 	}
 	for at := range bytes.Lines(file) { // logrotate cuts between two messages
 		if i := bytes.Index(file, at) + len(at); at[len(at)-2] == '}' && bytes.Contains(at, []byte(`"block"`)) {
-			if r := proofOf(t, []string{m.public}, file[:i], file[i:]); !r.OK {
+			if r := verifyFiles(t, []string{m.public}, file[:i], file[i:]); !r.OK {
 				t.Errorf("rotated after %s: %+v", at, r.Findings)
 			}
-			if r := proofOf(t, []string{m.public}, file[i:]); len(r.Findings) > 0 && r.Checkpoints > 0 {
+			if r := verifyFiles(t, []string{m.public}, file[i:]); len(r.Findings) > 0 && r.Checkpoints > 0 {
 				t.Errorf("only what comes after %s: %+v", at, r.Findings)
 			}
 		}
 	}
 }
 
-// Whatever changes up to the last checkpoint is found: a byte anywhere, each line that is
-// missing or there twice, and each pair of lines.
-func TestFileNamesEachChange(t *testing.T) {
-	m := usual(t)
-	file := asFile(m.stored[:13])
+// Every change before the last checkpoint is detected: a flipped byte, a missing or duplicated line, and two swapped
+// lines.
+func TestFileDetectsEveryChange(t *testing.T) {
+	m := sampleChains(t)
+	file := exportFile(m.stored[:13])
 	finds := func(what string, changed []byte) {
 		t.Helper()
-		if r := proofOf(t, []string{m.public}, changed); r.OK || r.Findings[0].Problem == "" {
+		if r := verifyFiles(t, []string{m.public}, changed); r.OK || r.Findings[0].Problem == "" {
 			t.Errorf("%s is not found", what)
 		}
 	}
-	if r := proofOf(t, []string{m.public}, file); !r.OK || r.UnprovenFrom != 0 {
+	if r := verifyFiles(t, []string{m.public}, file); !r.OK || r.UnprovenFrom != 0 {
 		t.Fatalf("%+v", r)
 	}
 	for i := 0; i < len(file)-1; i += 17 {
@@ -97,99 +98,105 @@ func TestFileNamesEachChange(t *testing.T) {
 	}
 }
 
-// Somebody writes the whole file again, with new hashes and signed by another key.
+// A file that is rewritten with new hashes and signed by another key fails verification.
 func TestFileRewritten(t *testing.T) {
-	m := usual(t)
-	forger := newChainMaker(t)
+	m := sampleChains(t)
+	forger := newChainBuilder(t)
 	forger.signer, forger.public = auditKey(t, 9)
 	for range 3 {
-		forger.block("membership-n1", "user.add.mallory")
-		forger.checkpoint("membership-n1")
+		forger.addBlock("membership-n1", "user.add.mallory")
+		forger.addCheckpoint("membership-n1")
 	}
-	r := proofOf(t, []string{m.public}, asFile(forger.stored))
-	if r.OK || r.ProvenUntil != nil || !slices.ContainsFunc(r.Findings, func(f bus.AuditFinding) bool { return strings.Contains(f.Problem, "not trusted") }) {
+	r := verifyFiles(t, []string{m.public}, exportFile(forger.stored))
+	if r.OK || r.ProvenUntil != nil || !slices.ContainsFunc(r.Findings, func(f bus.AuditFinding) bool {
+		return strings.Contains(f.Problem, "not trusted")
+	}) {
 		t.Errorf("%+v", r)
 	}
-	unsigned := newChainMaker(t)
-	unsigned.block("membership-n1", "user.add.mallory")
-	if r := proofOf(t, []string{m.public}, asFile(unsigned.stored)); r.OK {
+	unsigned := newChainBuilder(t)
+	unsigned.addBlock("membership-n1", "user.add.mallory")
+	if r := verifyFiles(t, []string{m.public}, exportFile(unsigned.stored)); r.OK {
 		t.Error("a file without a checkpoint is taken for proven")
 	}
-	// Each key counts whose checkpoints are in the file, and no other.
+	// Only checkpoints signed by a trusted key count, and there may be several such keys.
 	old := m.public
 	m.signer, m.public = auditKey(t, 8)
-	m.block("authcallout-n1", "connect.after")
-	m.checkpoint("membership-n1")
-	if r := proofOf(t, []string{old, m.public}, asFile(m.stored)); !r.OK || len(r.Signers) != 2 || r.UnprovenFrom != 0 {
+	m.addBlock("authcallout-n1", "connect.after")
+	m.addCheckpoint("membership-n1")
+	if r := verifyFiles(t, []string{old, m.public}, exportFile(m.stored)); !r.OK || len(r.Signers) != 2 || r.UnprovenFrom != 0 {
 		t.Errorf("after another key: %+v", r)
 	}
-	if r := proofOf(t, []string{old}, asFile(m.stored)); r.OK {
+	if r := verifyFiles(t, []string{old}, exportFile(m.stored)); r.OK {
 		t.Error("a checkpoint of an unknown key counts")
 	}
 }
 
-// A block that nobody has written may go on a chain that has ended, or begin one. Later
-// checkpoints do not cover it.
-func TestFileWithMore(t *testing.T) {
+// A forged block that extends an ended chain, or starts a new one, is detected because later checkpoints do not cover
+// it.
+func TestFileDetectsForgedBlock(t *testing.T) {
 	for name, instance := range map[string]string{"a chain that has ended": "authcallout-n1", "a new chain": "authcallout-n9"} {
-		m := usual(t)
-		m.checkpoint("membership-n1")
+		m := sampleChains(t)
+		m.addCheckpoint("membership-n1")
 		heads := m.copyHeads()
-		m.block(instance, "connect.forged")
+		m.addBlock(instance, "connect.forged")
 		m.heads[instance] = heads[instance]
 		if heads[instance].N == 0 {
 			delete(m.heads, instance)
 		}
-		for i := range settling {
-			if r := proofOf(t, []string{m.public}, asFile(m.stored)); !r.OK || r.UnprovenFrom != 16 {
+		for i := range checkpointsToCover {
+			if r := verifyFiles(t, []string{m.public}, exportFile(m.stored)); !r.OK || r.UnprovenFrom != 16 {
 				t.Errorf("%s: %d checkpoints later: %+v", name, i, r)
 			}
-			m.block("membership-n1", "user.add")
-			m.checkpoint("membership-n1")
+			m.addBlock("membership-n1", "user.add")
+			m.addCheckpoint("membership-n1")
 		}
-		r := proofOf(t, []string{m.public}, asFile(m.stored))
+		r := verifyFiles(t, []string{m.public}, exportFile(m.stored))
 		if r.OK || r.Findings[0].Seq != 16 || !strings.Contains(r.Findings[0].Problem, "somebody added it") {
 			t.Errorf("%s: %+v", name, r)
 		}
 	}
 }
 
-// A file keeps what the stream has dropped. A program whose blocks are all dropped begins anew.
+// An export file keeps blocks that the stream has dropped. A writer whose blocks are all dropped starts a new chain.
 func TestFileOutlivesTheStream(t *testing.T) {
-	m := usual(t)
-	m.checkpoint("membership-n1")
+	m := sampleChains(t)
+	m.addCheckpoint("membership-n1")
 	delete(m.heads, "authcallout-n1")
-	m.checkpoint("membership-n1")
-	m.block("authcallout-n1", "connect.anew")
-	for range settling + 1 {
-		m.block("authcallout-n1", "connect.anew")
-		m.checkpoint("membership-n1")
+	m.addCheckpoint("membership-n1")
+	m.addBlock("authcallout-n1", "connect.anew")
+	for range checkpointsToCover + 1 {
+		m.addBlock("authcallout-n1", "connect.anew")
+		m.addCheckpoint("membership-n1")
 	}
-	if r := proofOf(t, []string{m.public}, asFile(m.stored)); !r.OK || r.UnprovenFrom != 0 {
+	if r := verifyFiles(t, []string{m.public}, exportFile(m.stored)); !r.OK || r.UnprovenFrom != 0 {
 		t.Errorf("%+v", r)
 	}
 }
 
-// A message of which no lines can be made is in the file as it is stored.
-func TestFileWithNoise(t *testing.T) {
-	m := usual(t)
-	for _, data := range []string{"noise\x1b[2J\xff", "", "{}", `{"v":1,"instance":"x","n":1,"prev":"","at":"2026-11-25T12:00:01Z","new":1}`, string(m.stored[0].Data) + "\n", string(m.stored[6].Data) + "\nx"} {
+// A message that is not a valid block is exported as raw bytes.
+func TestFileKeepsInvalidMessages(t *testing.T) {
+	m := sampleChains(t)
+	for _, data := range []string{
+		"noise\x1b[2J\xff", "", "{}",
+		`{"v":1,"instance":"x","n":1,"prev":"","at":"2026-11-25T12:00:01Z","new":1}`, string(m.stored[0].Data) + "\n",
+		string(m.stored[6].Data) + "\nx",
+	} {
 		noise := bus.AuditBlock{Seq: 15, Subject: subjectPrefix + "authcallout-n1", Data: []byte(data)}
-		back, err := fromLines(Lines(noise))
+		back, err := parseLines(Lines(noise))
 		if err != nil || back.Subject != noise.Subject || !bytes.Equal(back.Data, noise.Data) {
 			t.Errorf("%q comes back as %q: %v", data, back.Data, err)
 		}
 	}
 }
 
-// A program that was killed goes on behind the last whole message.
-func TestWhole(t *testing.T) {
-	file := asFile(usual(t).stored)
+// An exporter that was killed resumes after the last complete message.
+func TestWholeFindsLastCompleteMessage(t *testing.T) {
+	file := exportFile(sampleChains(t).stored)
 	whole, want := 0, uint64(0)
 	for i := range len(file) {
 		if i > 0 && file[i-1] == '\n' {
 			line := file[bytes.LastIndexByte(file[:i-1], '\n')+1 : i]
-			if l, ends := endsMessage(line); ends {
+			if l, ends := parseBlockLine(line); ends {
 				whole, want = i, l.Seq
 			}
 		}
@@ -199,20 +206,20 @@ func TestWhole(t *testing.T) {
 	}
 }
 
-// The audit logs before and after a restore are each verified. Together they are not whole, because the
-// line between them could hide a cut.
+// The audit logs before and after a restore are verified separately. Together they yield a finding, because the restart
+// line could hide a truncation.
 func TestFileWithARestart(t *testing.T) {
-	m := usual(t)
-	file := asFile(m.stored)
-	r := proofOf(t, []string{m.public}, slices.Concat(file, []byte(RestartLine), file))
+	m := sampleChains(t)
+	file := exportFile(m.stored)
+	r := verifyFiles(t, []string{m.public}, slices.Concat(file, []byte(RestartLine), file))
 	if r.OK || len(r.Findings) != 1 || !strings.Contains(r.Findings[0].Problem, "a new audit log begins") || r.Blocks != 26 {
 		t.Errorf("both in one file: %+v", r)
 	}
 	changed := bytes.Replace(file, []byte("connect.0"), []byte("connect.9"), 1)
-	if r := proofOf(t, []string{m.public}, changed, []byte(RestartLine), file); len(r.Findings) < 2 {
+	if r := verifyFiles(t, []string{m.public}, changed, []byte(RestartLine), file); len(r.Findings) < 2 {
 		t.Errorf("a change before the restart: %+v", r.Findings)
 	}
-	if r := proofOf(t, []string{m.public}, slices.Concat([]byte(RestartLine), file)); !r.OK {
+	if r := verifyFiles(t, []string{m.public}, slices.Concat([]byte(RestartLine), file)); !r.OK {
 		t.Errorf("the new one alone: %+v", r.Findings)
 	}
 }

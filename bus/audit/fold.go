@@ -9,40 +9,43 @@ import (
 )
 
 const (
-	// The writer folds repeated entries. Of equal entries within a foldTime, it
-	// writes the first ones, and the first from each of some addresses. One more
-	// entry gives the number of the rest. Otherwise a client that repeats a request
-	// in a loop would push older entries out of the stream.
-	foldTime   = time.Minute
-	foldPass   = 16 // equal entries that are written in full
-	foldFrom   = 8  // addresses whose first entry is written even beyond foldPass
-	maxFolds   = 4096
-	sweepPause = 5 * time.Second
+	// The writer aggregates repeated entries. Of equal entries within a foldWindow it writes the first few, and the
+	// first from each of a few addresses. A summary entry counts the rest. Otherwise a client that repeats a request in
+	// a loop would push older entries out of the stream.
+	foldWindow    = time.Minute
+	maxUnfolded   = 16 // equal entries that are written in full
+	maxFoldAddrs  = 8  // addresses whose first entry is written even beyond maxUnfolded
+	maxFolds      = 4096
+	sweepInterval = 5 * time.Second
 )
 
-// budget limits the entries of one actor that one instance writes: burst at once, and
-// rate a second on average. One entry every beyondTime gives the number of the rest.
-type budget struct{ burst, rate float64 }
+// entryQuota is the rate limit for the entries that one instance writes for one actor: burst at once, and rate per second
+// on average. One summary entry per overQuotaWindow counts the rest.
+type entryQuota struct{ burst, rate float64 }
 
-// beyondTime is long, because the summaries are not charged to the budget.
-const beyondTime = time.Hour
+// overQuotaWindow is long, because summary entries do not count toward the quota.
+const overQuotaWindow = time.Hour
 
 // Three instances together write at most 65,000 entries a day and actor into the
 // first stream, and 1,800 into the second, of up to 800 bytes each. So one member
 // needs a week to fill 384 MiB, and three months to fill 128 MiB.
 var (
-	budgetOfAll    = budget{5000, 0.25}
-	budgetOfAccess = budget{500, 0.0065}
+	mainStreamQuota   = entryQuota{5000, 0.25}
+	accessStreamQuota = entryQuota{500, 0.0065}
 )
 
-// unwatched lists the actions that change nobody's access.
-var unwatched = []string{"room.set", "room.rekey", "room.grant", "room.blob.put", "room.blob.delete", "user.encryption_key", "connection.kick", "user.renew"}
+// nonAccessActions lists the actions that change nobody's access.
+var nonAccessActions = []string{
+	"room.set", "room.rekey", "room.grant", "room.blob.put", "room.blob.delete",
+	"user.encryption_key", "connection.kick", "user.renew",
+}
 
 // changesAccess reports whether the stream of access changes gets a copy of an entry:
 // the outcome of a change that had, or may have had, an effect. Attempts and
 // repetitions are not copied, so no member can fill that stream with requests.
 func changesAccess(e bus.AuditEntry) bool {
-	return e.Kind == bus.AuditOutcome && (e.Result == "ok" || e.Result == "unproven" || e.Result == "failed") && !slices.Contains(unwatched, e.Action)
+	return e.Kind == bus.AuditOutcome && (e.Result == "ok" || e.Result == "unproven" || e.Result == "failed") &&
+		!slices.Contains(nonAccessActions, e.Action)
 }
 
 // foldKey is equal for entries that are folded together. It omits the name of an
@@ -56,38 +59,38 @@ type foldKey struct {
 	detail              string // set for attempts only
 }
 
-// time returns how long entries are folded. A key with nothing but an actor folds the
-// entries beyond the actor's budget.
-func (k foldKey) time() time.Duration {
+// window returns how long entries are folded. A key with nothing but an actor folds the
+// entries beyond the actor's quota.
+func (k foldKey) window() time.Duration {
 	if k.action == "" {
-		return beyondTime
+		return overQuotaWindow
 	}
-	return foldTime
+	return foldWindow
 }
 
-type fold struct {
-	until  time.Time
-	passed int
-	from   []string
-	more   uint64
-	last   bus.AuditEntry
+type foldedEntries struct {
+	expires    time.Time
+	written    int
+	addrs      []string
+	suppressed uint64
+	lastEntry  bus.AuditEntry
 }
 
-// allowance is the rest of an actor's budget at one moment.
-type allowance struct {
-	left float64
-	at   time.Time
+// tokenBucket is the token bucket with an actor's remaining quota.
+type tokenBucket struct {
+	tokens    float64
+	updatedAt time.Time
 }
 
-func (l *allowance) refill(b budget, now time.Time) {
-	l.left = min(b.burst, l.left+b.rate*now.Sub(l.at).Seconds())
-	l.at = now
+func (l *tokenBucket) refill(b entryQuota, now time.Time) {
+	l.tokens = min(b.burst, l.tokens+b.rate*now.Sub(l.updatedAt).Seconds())
+	l.updatedAt = now
 }
 
-// foldedLocked reports whether an entry is only counted. If it is, a summary entry
-// follows after a minute, or after an hour for entries beyond the budget. The caller
+// suppressLocked reports whether an entry is only counted. If it is, a summary entry
+// follows after a minute, or after an hour for entries beyond the quota. The caller
 // holds mu.
-func (a *Writer) foldedLocked(e bus.AuditEntry, now time.Time) bool {
+func (a *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 	k := foldKey{kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, result: e.Result, code: e.Code}
 	repeats := false
 	switch {
@@ -96,7 +99,7 @@ func (a *Writer) foldedLocked(e bus.AuditEntry, now time.Time) bool {
 	case e.Kind == bus.AuditAttempt:
 		k.detail, repeats = e.Detail, true
 	case e.Kind == bus.AuditOutcome: // effective changes are written in full, except in the stream of access changes, which nobody may fill
-		repeats = e.Result == "already" || e.Result == "refused" || a.access == nil
+		repeats = e.Result == "already" || e.Result == "refused" || a.accessWriter == nil
 	case e.Kind == bus.AuditConnect, e.Kind == bus.AuditDenial:
 		repeats = true
 	}
@@ -109,106 +112,106 @@ func (a *Writer) foldedLocked(e bus.AuditEntry, now time.Time) bool {
 			a.dropLocked(1, now)
 			return true
 		}
-		f.last = e
-		stranger := len(f.from) < foldFrom && !slices.Contains(f.from, e.From)
-		if stranger {
-			f.from = append(f.from, e.From)
+		f.lastEntry = e
+		newAddr := len(f.addrs) < maxFoldAddrs && !slices.Contains(f.addrs, e.From)
+		if newAddr {
+			f.addrs = append(f.addrs, e.From)
 		}
-		if f.passed >= foldPass && !stranger {
-			f.more++
+		if f.written >= maxUnfolded && !newAddr {
+			f.suppressed++
 			return true
 		}
-		f.passed++
+		f.written++
 	}
-	if k.actor == "" || k.actor == "direct" || a.cfg.Admin != nil && a.cfg.Admin(k.actor) || a.affordsLocked(k.actor, now) {
+	if k.actor == "" || k.actor == "direct" || a.cfg.Admin != nil && a.cfg.Admin(k.actor) || a.takeQuotaLocked(k.actor, now) {
 		return false
 	}
 	f := a.foldLocked(foldKey{actor: k.actor}, now)
 	if f == nil {
 		return false
 	}
-	f.last = e
-	f.more++
+	f.lastEntry = e
+	f.suppressed++
 	return true
 }
 
 // foldLocked returns the fold of a key, or nil if there are too many folds. The
 // caller holds mu.
-func (a *Writer) foldLocked(k foldKey, now time.Time) *fold {
+func (a *Writer) foldLocked(k foldKey, now time.Time) *foldedEntries {
 	f := a.folds[k]
-	if f != nil && !now.Before(f.until) {
-		a.unfoldLocked(k, f, now)
+	if f != nil && !now.Before(f.expires) {
+		a.flushFoldLocked(k, f, now)
 		f = nil
 	}
 	if f != nil {
 		return f
 	}
-	if len(a.folds) >= maxFolds && now.Sub(a.swept) >= time.Second { // a sweep for each entry would take all processor time
+	if len(a.folds) >= maxFolds && now.Sub(a.lastSweep) >= time.Second { // a sweep for each entry would take all processor time
 		a.sweepLocked(now, false)
 	}
 	if len(a.folds) >= maxFolds {
 		return nil
 	}
-	f = &fold{until: now.Add(k.time())}
+	f = &foldedEntries{expires: now.Add(k.window())}
 	a.folds[k] = f
 	return f
 }
 
-func (a *Writer) budget() budget {
-	if a.access == nil {
-		return budgetOfAccess
+func (a *Writer) quota() entryQuota {
+	if a.accessWriter == nil {
+		return accessStreamQuota
 	}
-	return budgetOfAll
+	return mainStreamQuota
 }
 
-// affordsLocked charges one entry to an actor's budget, and reports whether the
-// budget allows it. The caller holds mu.
-func (a *Writer) affordsLocked(actor string, now time.Time) bool {
-	l := a.spent[actor]
+// takeQuotaLocked charges one entry to an actor's quota, and reports whether the
+// quota allows it. The caller holds mu.
+func (a *Writer) takeQuotaLocked(actor string, now time.Time) bool {
+	l := a.quotas[actor]
 	if l == nil {
-		if len(a.spent) >= maxFolds {
+		if len(a.quotas) >= maxFolds {
 			return true // with so many actors at once no single one can fill the stream
 		}
-		l = &allowance{a.budget().burst, now}
-		a.spent[actor] = l
+		l = &tokenBucket{a.quota().burst, now}
+		a.quotas[actor] = l
 	}
-	if l.refill(a.budget(), now); l.left < 1 {
+	if l.refill(a.quota(), now); l.tokens < 1 {
 		return false
 	}
-	l.left--
+	l.tokens--
 	return true
 }
 
-// unfoldLocked ends a fold and writes its summary entry. The caller holds mu.
-func (a *Writer) unfoldLocked(k foldKey, f *fold, now time.Time) {
+// flushFoldLocked ends a fold and writes its summary entry. The caller holds mu.
+func (a *Writer) flushFoldLocked(k foldKey, f *foldedEntries, now time.Time) {
 	delete(a.folds, k)
-	if f.more == 0 {
+	if f.suppressed == 0 {
 		return
 	}
-	e := f.last
-	e.Detail = fmt.Sprintf("%d more like this within %s", f.more, k.time())
+	e := f.lastEntry
+	e.Detail = fmt.Sprintf("%d more like this within %s", f.suppressed, k.window())
 	if k.action == "" {
-		e.Detail = fmt.Sprintf("%d more of this actor, of any kind, within %s", f.more, k.time())
+		e.Detail = fmt.Sprintf("%d more of this actor, of any kind, within %s", f.suppressed, k.window())
 	}
-	if a.notes == maxQueued {
-		a.dropLocked(f.more, now)
+	if a.queuedNotes == maxQueued {
+		a.dropLocked(f.suppressed, now)
 		return
 	}
 	a.noteLocked(e, now)
 }
 
 // sweepLocked ends the folds that are over, or all of them, and forgets actors with a
-// full budget. The caller holds mu.
+// full quota. The caller holds mu.
 func (a *Writer) sweepLocked(now time.Time, all bool) {
-	a.swept = now
-	for actor, l := range a.spent {
-		if l.refill(a.budget(), now); l.left == a.budget().burst {
-			delete(a.spent, actor)
+	a.lastSweep = now
+	for actor, l := range a.quotas {
+		if l.refill(a.quota(), now); l.tokens == a.quota().burst {
+			delete(a.quotas, actor)
 		}
 	}
 	for k, f := range a.folds {
-		if all || !now.Before(f.until) {
-			a.unfoldLocked(k, f, now)
+		if all || !now.Before(f.expires) {
+			a.flushFoldLocked(k, f, now)
 		}
 	}
 }

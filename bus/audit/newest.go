@@ -10,14 +10,14 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// newestBlocks is how many blocks are read first. Most queries for the newest entries need no
+// initialBatchBlocks is how many blocks are read first. Most queries for the newest entries need no
 // more.
-const newestBlocks = 32
+const initialBatchBlocks = 32
 
-// readNewest reads the audit backwards, in parts that grow. Like Read, it ends after 1 s with
-// what it has found. The next page ends before q.after.
+// readNewest reads the audit log backwards in growing batches. Like Read, it returns after 1 s with what it has found.
+// The next page ends before q.after.
 func readNewest(ctx context.Context, nc *nats.Conn, q query) (records []bus.AuditRecord, next string, err error) {
-	info, err := streamInfo(ctx, nc, q.book)
+	info, err := streamInfo(ctx, nc, q.stream)
 	if err != nil {
 		return nil, "", err
 	}
@@ -28,17 +28,20 @@ func readNewest(ctx context.Context, nc *nats.Conn, q query) (records []bus.Audi
 	q.after = cursor{}
 	records = []bus.AuditRecord{}
 	started, complete := time.Now(), false
-	for size := uint64(newestBlocks); !complete; size *= 4 {
+	for size := uint64(initialBatchBlocks); !complete; size *= 4 {
 		begin := max(info.State.FirstSeq, end-min(end, size)+1)
 		complete = begin <= info.State.FirstSeq
 		found, late := []bus.AuditRecord{}, false
-		start := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: begin, FilterSubject: q.book.blocks()}
-		err := follow(ctx, nc, q.book, start, false, func(m stream.Message) bool {
-			if late = size > newestBlocks && time.Since(started) > maxPageTime; late || m.Sequence > end {
+		start := nats.ConsumerConfig{
+			DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: begin,
+			FilterSubject: q.stream.chainFilter(),
+		}
+		err := readMessages(ctx, nc, q.stream, start, false, func(m stream.Message) bool {
+			if late = size > initialBatchBlocks && time.Since(started) > maxPageTime; late || m.Sequence > end {
 				return false
 			}
 			complete = complete || m.At.Before(q.Since.Add(-2*stream.ClockTolerance)) // a block is stored after its entries were made
-			q.records(m, func(r bus.AuditRecord) bool {
+			q.forEachRecord(m, func(r bus.AuditRecord) bool {
 				if before.Seq == 0 || r.Seq < before.Seq || r.Index < before.Index {
 					found = append(found, r)
 				}

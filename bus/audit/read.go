@@ -21,14 +21,14 @@ import (
 const (
 	// These limits keep one request short: a rare filter over a long audit takes many
 	// short requests, not one endless request.
-	maxPageBlocks = 20_000
-	maxPageTime   = time.Second
-	maxPage       = 1000
-	defaultPage   = 100
-	retryPause    = 200 * time.Millisecond // after a fault of the cluster
+	maxPageBlocks   = 20_000
+	maxPageTime     = time.Second
+	maxPageSize     = 1000
+	defaultPageSize = 100
+	retryInterval   = 200 * time.Millisecond // after a fault of the cluster
 )
 
-// cursor is a position in the audit: the stream sequence of a block and the index of
+// cursor is a position in the audit log: the stream sequence of a block and the index of
 // an entry in it. The zero cursor is before all entries.
 type cursor struct {
 	Seq   uint64
@@ -60,13 +60,13 @@ type query struct {
 	bus.AuditQuery
 	users, actors []string // nkeys; nil: anybody
 	after         cursor   // exclusive
-	book          book
+	stream        auditStream
 }
 
 func newQuery(wanted bus.AuditQuery, keys Keys) (q query, err error) {
-	q = query{AuditQuery: wanted, book: everything}
+	q = query{AuditQuery: wanted, stream: mainStream}
 	if q.Access {
-		q.book = access
+		q.stream = accessStream
 	}
 	if keys == nil {
 		keys = func(user string) ([]string, error) { return []string{user}, nil }
@@ -85,7 +85,7 @@ func newQuery(wanted bus.AuditQuery, keys Keys) (q query, err error) {
 	return q, err
 }
 
-func (q *query) wants(e *bus.AuditEntry) bool {
+func (q *query) matches(e *bus.AuditEntry) bool {
 	prefix, below := strings.CutSuffix(q.Action, "*")
 	return (q.users == nil || slices.Contains(q.users, e.User)) && (q.actors == nil || slices.Contains(q.actors, e.Actor)) &&
 		(q.Kind == "" || e.Kind == q.Kind) && (q.Result == "" || e.Result == q.Result) && (q.Room == "" || e.Room == q.Room) &&
@@ -93,32 +93,38 @@ func (q *query) wants(e *bus.AuditEntry) bool {
 		!e.At.Before(q.Since) && (q.Until.IsZero() || e.At.Before(q.Until))
 }
 
-// start returns the position from which the stream is read. A block is stored after
+// consumerConfig returns the position from which the stream is read. A block is stored after
 // its entries were made, and the clocks of both sides may differ by the tolerance of
 // every service.
-func (q *query) start() nats.ConsumerConfig {
+func (q *query) consumerConfig() nats.ConsumerConfig {
 	switch {
 	case q.after.Seq > 0:
-		return nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: q.after.Seq, FilterSubject: q.book.blocks()}
+		return nats.ConsumerConfig{
+			DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: q.after.Seq,
+			FilterSubject: q.stream.chainFilter(),
+		}
 	case !q.Since.IsZero():
 		at := q.Since.Add(-2 * stream.ClockTolerance).UTC()
-		return nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartTimePolicy, OptStartTime: &at, FilterSubject: q.book.blocks()}
+		return nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartTimePolicy, OptStartTime: &at, FilterSubject: q.stream.chainFilter()}
 	}
-	return nats.ConsumerConfig{DeliverPolicy: nats.DeliverAllPolicy, FilterSubject: q.book.blocks()}
+	return nats.ConsumerConfig{DeliverPolicy: nats.DeliverAllPolicy, FilterSubject: q.stream.chainFilter()}
 }
 
-// records calls each with the selected entries of a block. It returns false as soon
+// forEachRecord calls each with the selected entries of a block. It returns false as soon
 // as each does. A message that is not a block has no entries; Verify reports it.
-func (q *query) records(m stream.Message, each func(bus.AuditRecord) bool) bool {
+func (q *query) forEachRecord(m stream.Message, each func(bus.AuditRecord) bool) bool {
 	b, _, err := decodeBlock(m.Data)
 	if err != nil {
 		return true
 	}
 	for i := range b.Entries {
-		if m.Sequence < q.after.Seq || m.Sequence == q.after.Seq && i <= q.after.Index || !q.wants(&b.Entries[i]) {
+		if m.Sequence < q.after.Seq || m.Sequence == q.after.Seq && i <= q.after.Index || !q.matches(&b.Entries[i]) {
 			continue
 		}
-		if !each(bus.AuditRecord{AuditEntry: b.Entries[i], Seq: m.Sequence, Index: i, Instance: strings.TrimPrefix(m.Subject, q.book.prefix)}) {
+		if !each(bus.AuditRecord{
+			AuditEntry: b.Entries[i], Seq: m.Sequence, Index: i,
+			Instance: strings.TrimPrefix(m.Subject, q.stream.prefix),
+		}) {
 			return false
 		}
 	}
@@ -141,10 +147,10 @@ func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys Keys) 
 	switch {
 	case err != nil:
 		return nil, "", err
-	case q.Limit < 0 || q.Limit > maxPage:
-		return nil, "", bus.E(bus.Invalid, "a page of the audit has 1 to %d entries, not %d", maxPage, q.Limit)
+	case q.Limit < 0 || q.Limit > maxPageSize:
+		return nil, "", bus.E(bus.Invalid, "a page of the audit has 1 to %d entries, not %d", maxPageSize, q.Limit)
 	case q.Limit == 0:
-		q.Limit = defaultPage
+		q.Limit = defaultPageSize
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*maxPageTime)
 	defer cancel()
@@ -155,8 +161,8 @@ func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys Keys) 
 	started, blocks := time.Now(), 0
 	at := q.after
 	more := false
-	err = follow(ctx, nc, q.book, q.start(), false, func(m stream.Message) bool {
-		if more = !q.records(m, func(r bus.AuditRecord) bool {
+	err = readMessages(ctx, nc, q.stream, q.consumerConfig(), false, func(m stream.Message) bool {
+		if more = !q.forEachRecord(m, func(r bus.AuditRecord) bool {
 			if len(records) == q.Limit {
 				return false
 			}
@@ -180,15 +186,15 @@ func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys Keys) 
 	return records, next, nil
 }
 
-// pageBytes limits the size of the answer of Blocks. The last message may exceed it.
-const pageBytes = 1 << 20
+// maxPageBytes limits the size of the answer of Blocks. The last message may exceed it.
+const maxPageBytes = 1 << 20
 
 // Blocks returns messages with a sequence above after as they are stored, the oldest first. It
 // reads for at most 1 s. There are no more if the list is empty.
 func Blocks(ctx context.Context, nc *nats.Conn, after uint64) (bus.AuditBlocks, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*maxPageTime)
 	defer cancel()
-	info, err := streamInfo(ctx, nc, everything)
+	info, err := streamInfo(ctx, nc, mainStream)
 	if err != nil {
 		return bus.AuditBlocks{}, err
 	}
@@ -197,11 +203,14 @@ func Blocks(ctx context.Context, nc *nats.Conn, after uint64) (bus.AuditBlocks, 
 		return out, nil
 	}
 	started, size := time.Now(), 0
-	start := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: after + 1, FilterSubject: everything.blocks()}
-	err = follow(ctx, nc, everything, start, false, func(m stream.Message) bool {
+	start := nats.ConsumerConfig{
+		DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: after + 1,
+		FilterSubject: mainStream.chainFilter(),
+	}
+	err = readMessages(ctx, nc, mainStream, start, false, func(m stream.Message) bool {
 		out.Blocks = append(out.Blocks, bus.AuditBlock{Seq: m.Sequence, Subject: m.Subject, Data: m.Data})
 		size += len(m.Data)
-		return size < pageBytes && time.Since(started) < maxPageTime
+		return size < maxPageBytes && time.Since(started) < maxPageTime
 	})
 	return out, err
 }
@@ -215,17 +224,17 @@ func Tail(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, each func(b
 	if err != nil {
 		return err
 	}
-	start := q.start()
+	start := q.consumerConfig()
 	if q.after.Seq == 0 && q.Since.IsZero() {
-		info, err := streamInfo(ctx, nc, q.book)
+		info, err := streamInfo(ctx, nc, q.stream)
 		if err != nil {
 			return err
 		}
 		start.DeliverPolicy, start.OptStartSeq = nats.DeliverByStartSequencePolicy, info.State.LastSeq+1
 	}
-	var failed error // follow itself fails only when ctx has ended
-	_ = follow(ctx, nc, q.book, start, true, func(m stream.Message) bool {
-		return q.records(m, func(r bus.AuditRecord) bool {
+	var failed error // readMessages itself fails only when ctx has ended
+	_ = readMessages(ctx, nc, q.stream, start, true, func(m stream.Message) bool {
+		return q.forEachRecord(m, func(r bus.AuditRecord) bool {
 			failed = each(r)
 			return failed == nil
 		})
@@ -235,14 +244,14 @@ func Tail(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, each func(b
 
 // Heads returns the newest block of every chain, sorted by instance, and the creation
 // time of the stream. A backup keeps them, so that its owner can later prove how far
-// the audit went.
+// the audit log went.
 func Heads(ctx context.Context, nc *nats.Conn) (created time.Time, heads []stream.Record, err error) {
-	info, err := streamInfo(ctx, nc, everything)
+	info, err := streamInfo(ctx, nc, mainStream)
 	if err != nil {
 		return created, nil, err
 	}
 	newest := map[string]stream.Record{}
-	err = replica.Newest(ctx, nc, stream.Audit, everything.blocks(), func(m stream.Message) error {
+	err = replica.Newest(ctx, nc, stream.Audit, mainStream.chainFilter(), func(m stream.Message) error {
 		name := strings.TrimPrefix(m.Subject, subjectPrefix)
 		if b, _, err := decodeBlock(m.Data); err == nil && b.Instance == name {
 			if head, err := json.Marshal(blockRef{b.N, m.Sequence, hashOf(m.Data)}); err == nil {
@@ -257,10 +266,12 @@ func Heads(ctx context.Context, nc *nats.Conn) (created time.Time, heads []strea
 	return info.Created, heads, err
 }
 
-// follow calls take with messages in order and without gaps, until take returns false or
-// ctx ends, which is an error. With goOn it waits for new messages; otherwise it ends after
+// readMessages calls handle with messages in order and without gaps, until handle returns false or
+// ctx ends, which is an error. With tail it waits for new messages; otherwise it ends after
 // the last stored one. After a fault of the cluster it continues where it was.
-func follow(ctx context.Context, nc *nats.Conn, b book, start nats.ConsumerConfig, goOn bool, take func(stream.Message) bool) error {
+func readMessages(
+	ctx context.Context, nc *nats.Conn, b auditStream, start nats.ConsumerConfig, tail bool, handle func(stream.Message) bool,
+) error {
 	read := func() error {
 		octx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 		r, err := stream.Open(octx, nc, b.stream, "", start)
@@ -270,7 +281,7 @@ func follow(ctx context.Context, nc *nats.Conn, b book, start nats.ConsumerConfi
 		}
 		defer r.Close()
 		messages := r.Stored(ctx)
-		if goOn {
+		if tail {
 			messages = r.Messages(ctx)
 		}
 		for m, err := range messages {
@@ -278,7 +289,7 @@ func follow(ctx context.Context, nc *nats.Conn, b book, start nats.ConsumerConfi
 				return err
 			}
 			start.DeliverPolicy, start.OptStartSeq, start.OptStartTime = nats.DeliverByStartSequencePolicy, m.Sequence+1, nil
-			if !take(m) {
+			if !handle(m) {
 				break
 			}
 		}
@@ -289,13 +300,13 @@ func follow(ctx context.Context, nc *nats.Conn, b book, start nats.ConsumerConfi
 		if err == nil {
 			return nil
 		}
-		if stream.Pause(ctx, retryPause) != nil {
+		if stream.Pause(ctx, retryInterval) != nil {
 			return bus.E(bus.Unavailable, "the audit could not be read in time: %w", err)
 		}
 	}
 }
 
-func streamInfo(ctx context.Context, nc *nats.Conn, b book) (*jetstream.StreamInfo, error) {
+func streamInfo(ctx context.Context, nc *nats.Conn, b auditStream) (*jetstream.StreamInfo, error) {
 	js := stream.JetStream(nc)
 	ictx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()

@@ -18,31 +18,31 @@ import (
 )
 
 const (
-	// clockBack is the largest accepted step back of a writer's clock between two
+	// maxClockRegression is the largest accepted step back of a writer's clock between two
 	// blocks.
-	clockBack   = 5 * time.Minute
-	maxFindings = 100
-	// settling is the number of checkpoints of one writer after which one of them covers what
-	// was stored before the first. The heads of a checkpoint are read after the last but one was
-	// stored, and a server that was paused may have told an older state.
-	settling = 5
+	maxClockRegression = 5 * time.Minute
+	maxFindings        = 100
+	// checkpointsToCover is the number of checkpoints by one writer after which everything stored before the first of them must
+	// be covered. A checkpoint's heads are read after the checkpoint before last was stored, and a paused server may
+	// have returned an older state.
+	checkpointsToCover = 5
 )
 
 // Verify reads the whole audit and compares it with its chains and checkpoints;
 // docs/reference/audit.md says what this proves. signers are the trusted keys for checkpoints.
 // With none, Verify accepts any key, and the report lists the keys. Verify reads all
 // replicas. It reports a replica that differs, and an audit that does not reach back
-// as far as promised. The error means that the audit could not be read; faults of the
+// as far as promised. The error means that the audit log could not be read; faults of the
 // audit are in the report.
 //
 // The changes of access have their own stream. The report contains the findings about
 // it and the time of its oldest entry.
 func Verify(ctx context.Context, nc *nats.Conn, signers []string) (bus.AuditReport, error) {
-	all, err := verify(ctx, nc, everything, signers)
+	all, err := verify(ctx, nc, mainStream, signers)
 	if err != nil {
 		return all, err
 	}
-	changes, err := verify(ctx, nc, access, signers)
+	changes, err := verify(ctx, nc, accessStream, signers)
 	for _, f := range changes.Findings {
 		f.Problem = "changes of access: " + f.Problem
 		all.Findings = append(all.Findings, f)
@@ -52,23 +52,23 @@ func Verify(ctx context.Context, nc *nats.Conn, signers []string) (bus.AuditRepo
 	return all, err
 }
 
-func verify(ctx context.Context, nc *nats.Conn, b book, signers []string) (bus.AuditReport, error) {
+func verify(ctx context.Context, nc *nats.Conn, b auditStream, signers []string) (bus.AuditReport, error) {
 	info, err := streamInfo(ctx, nc, b)
 	if err != nil {
 		return bus.AuditReport{}, err
 	}
 	v := newVerifier(b, info.State.FirstSeq, signers)
-	v.kept(info)
+	v.checkRetention(info)
 	if err := stream.Check(info.Config); err != nil {
-		v.find(0, "", 0, "%s", err)
+		v.addFinding(0, "", 0, "%s", err)
 	}
 	if info.Config.FirstSeq > 1 {
-		v.find(0, "", 0, "the stream was created with %d as its first sequence", info.Config.FirstSeq)
+		v.addFinding(0, "", 0, "the stream was created with %d as its first sequence", info.Config.FirstSeq)
 	}
 	// A stream that drops its oldest messages stays full, except for the space of one
 	// message.
 	if info.State.FirstSeq > 1 && info.State.Bytes < uint64(info.Config.MaxBytes)/2 {
-		v.find(0, "", 0, "the stream begins at sequence %d and holds %d of %d bytes: somebody removed the oldest messages; the stream was not full",
+		v.addFinding(0, "", 0, "the stream begins at sequence %d and holds %d of %d bytes: somebody removed the oldest messages; the stream was not full",
 			info.State.FirstSeq, info.State.Bytes, info.Config.MaxBytes)
 	}
 	if info.State.Msgs == 0 {
@@ -77,16 +77,16 @@ func verify(ctx context.Context, nc *nats.Conn, b book, signers []string) (bus.A
 	seen := false
 	read, err := replica.Read(ctx, nc, b.stream, func(m stream.Message) error {
 		if !seen { // the stream may have dropped more messages since the question
-			v.first, v.report.FirstSeq, seen = m.Sequence, m.Sequence, true
+			v.firstSeq, v.report.FirstSeq, seen = m.Sequence, m.Sequence, true
 		}
-		v.message(m.Sequence, m.Subject, m.Data)
+		v.checkMessage(m.Sequence, m.Subject, m.Data)
 		return nil
 	})
 	if err != nil {
 		return bus.AuditReport{}, err
 	}
 	for _, d := range read.Differences {
-		v.find(0, "", 0, "%s", d.Found)
+		v.addFinding(0, "", 0, "%s", d.Found)
 	}
 	return v.finish(), nil
 }
@@ -94,39 +94,42 @@ func verify(ctx context.Context, nc *nats.Conn, b book, signers []string) (bus.A
 // verifier checks the messages of the whole stream in their order. It does no I/O, so
 // that tests can check its findings byte by byte.
 type verifier struct {
-	book    book
-	first   uint64          // first sequence of the stream, which has dropped the older ones
-	trusted map[string]bool // nil: any signer
-	chains  map[string]*chain
-	report  bus.AuditReport
-	more    int // findings beyond maxFindings
+	stream          auditStream
+	firstSeq        uint64          // first sequence of the stream, which has dropped the older ones
+	trusted         map[string]bool // nil: any signer
+	chains          map[string]*chain
+	report          bus.AuditReport
+	omittedFindings int // findings beyond maxFindings
 
-	// Only of a file, which keeps what the stream has dropped long since:
-	file     bool
-	proven   time.Time // of the newest checkpoint
-	settled  uint64    // what was stored before this sequence is covered by a checkpoint
-	unproven uint64    // sequence of the first block that is not covered yet; 0: none
+	// The following fields are only used for an export file, which keeps blocks that the stream has long dropped.
+	isFile           bool
+	lastCheckpointAt time.Time // of the newest checkpoint
+	coveredBelow     uint64    // what was stored before this sequence is covered by a checkpoint
+	firstUncovered   uint64    // sequence of the first block that is not covered yet; 0: none
 }
 
 // chain is the state of one chain during the check.
 type chain struct {
-	tip     blockRef
-	at      time.Time
-	places  []blockRef // every block, by number
-	missing []missingBlocks
-	covered uint64              // newest block that a checkpoint confirms
-	heads   map[string]blockRef // heads in the newest checkpoint of this chain
-	broken  bool                // a checkpoint contradicts it, which is reported once
-	moved   bool                // its blocks have other sequences than when they were written, which is reported once
-	begins  uint64              // sequence of its first block, if it has begun anew
-	signed  []uint64            // sequences of its last checkpoints
+	tip            blockRef
+	at             time.Time
+	blocks         []blockRef // every block, by number
+	missing        []missingBlocks
+	covered        uint64              // newest block that a checkpoint confirms
+	heads          map[string]blockRef // heads in the newest checkpoint of this chain
+	broken         bool                // a checkpoint contradicts it, which is reported once
+	moved          bool                // its blocks have other sequences than when they were written, which is reported once
+	restartSeq     uint64              // sequence number of block 1, if the chain has restarted
+	checkpointSeqs []uint64            // sequences of its last checkpoints
 }
 
 type missingBlocks struct{ from, to, before uint64 } // before: sequence of the next block
 
-func newVerifier(b book, first uint64, signers []string) *verifier {
-	v := &verifier{book: b, first: first, chains: map[string]*chain{}}
-	v.report = bus.AuditReport{FirstSeq: first, Chains: []bus.AuditChain{}, Signers: []string{}, Findings: []bus.AuditFinding{}, Kept: []bus.AuditKept{}}
+func newVerifier(b auditStream, first uint64, signers []string) *verifier {
+	v := &verifier{stream: b, firstSeq: first, chains: map[string]*chain{}}
+	v.report = bus.AuditReport{
+		FirstSeq: first, Chains: []bus.AuditChain{}, Signers: []string{},
+		Findings: []bus.AuditFinding{}, Kept: []bus.AuditKept{},
+	}
 	if len(signers) > 0 {
 		v.trusted = map[string]bool{}
 		for _, s := range signers {
@@ -136,47 +139,48 @@ func newVerifier(b book, first uint64, signers []string) *verifier {
 	return v
 }
 
-// kept reports the time of the oldest entry, and a finding if the stream does not
+// checkRetention reports the time of the oldest entry, and a finding if the stream does not
 // reach back as far as promised.
-func (v *verifier) kept(info *jetstream.StreamInfo) {
-	promised, missing := stream.Kept(v.book.stream, info.State, info.TimeStamp)
-	k := bus.AuditKept{Stream: v.book.stream, PromisedSeconds: int64(promised / time.Second)}
+func (v *verifier) checkRetention(info *jetstream.StreamInfo) {
+	promised, missing := stream.Kept(v.stream.stream, info.State, info.TimeStamp)
+	k := bus.AuditKept{Stream: v.stream.stream, PromisedSeconds: int64(promised / time.Second)}
 	if info.State.Msgs > 0 {
 		at := info.State.FirstTime.UTC().Truncate(time.Millisecond)
 		k.Oldest = &at
 	}
 	v.report.Kept = append(v.report.Kept, k)
 	if missing > 0 {
-		v.find(0, "", 0, "the oldest entry is %s old: the stream should keep all entries for %s, and has dropped some earlier", (promised - missing).Round(time.Second), promised)
+		v.addFinding(0, "", 0, "the oldest entry is %s old: the stream should keep all entries for %s, and has dropped some earlier", (promised - missing).Round(time.Second), promised)
 	}
 }
 
-func (v *verifier) find(seq uint64, instance string, n uint64, format string, args ...any) {
+func (v *verifier) addFinding(seq uint64, instance string, n uint64, format string, args ...any) {
 	if len(v.report.Findings) == maxFindings {
-		v.more++
+		v.omittedFindings++
 		return
 	}
-	v.report.Findings = append(v.report.Findings, bus.AuditFinding{Seq: seq, Instance: instance, N: n, Problem: fmt.Sprintf(format, args...)})
+	v.report.Findings = append(v.report.Findings,
+		bus.AuditFinding{Seq: seq, Instance: instance, N: n, Problem: fmt.Sprintf(format, args...)})
 }
 
-// message checks the next message of the stream.
-func (v *verifier) message(seq uint64, subject string, data []byte) {
+// checkMessage checks the next message of the stream.
+func (v *verifier) checkMessage(seq uint64, subject string, data []byte) {
 	v.report.LastSeq = seq
-	instance := strings.TrimPrefix(subject, v.book.prefix)
+	instance := strings.TrimPrefix(subject, v.stream.prefix)
 	if strings.HasPrefix(instance, stream.BarrierPrefix) {
 		return // a write probe
 	}
-	if !instanceForm.MatchString(instance) {
-		v.find(seq, "", 0, "a message has the subject %.80q, which belongs to no instance", cleanText(subject))
+	if !instancePattern.MatchString(instance) {
+		v.addFinding(seq, "", 0, "a message has the subject %.80q, which belongs to no instance", sanitizeText(subject))
 		return
 	}
 	b, sig, err := decodeBlock(data)
 	if err != nil {
-		v.find(seq, instance, 0, "the message is not a readable block: %s", cleanText(err.Error()))
+		v.addFinding(seq, instance, 0, "the message is not a readable block: %s", sanitizeText(err.Error()))
 		return
 	}
 	if b.Instance != instance {
-		v.find(seq, instance, b.N, "this chain contains a block of %s", b.Instance)
+		v.addFinding(seq, instance, b.N, "this chain contains a block of %s", b.Instance)
 		return
 	}
 	v.report.Blocks++
@@ -184,15 +188,15 @@ func (v *verifier) message(seq uint64, subject string, data []byte) {
 	v.report.Dropped += b.Dropped
 	t := v.chain(instance)
 	here := blockRef{N: b.N, Seq: seq, Hash: hashOf(data)}
-	if !v.link(t, b, here) {
+	if !v.linkBlock(t, b, here) {
 		return
 	}
-	if b.At.Before(t.at.Add(-clockBack)) {
-		v.find(seq, instance, b.N, "the writer's clock went back from %s to %s", t.at.Format(time.RFC3339), b.At.Format(time.RFC3339))
+	if b.At.Before(t.at.Add(-maxClockRegression)) {
+		v.addFinding(seq, instance, b.N, "the writer's clock went back from %s to %s", t.at.Format(time.RFC3339), b.At.Format(time.RFC3339))
 	}
 	t.at = b.At
 	if sig != nil {
-		v.checkpoint(t, b, here, data, sig)
+		v.checkCheckpoint(t, b, here, data, sig)
 	}
 }
 
@@ -203,57 +207,60 @@ func (v *verifier) chain(name string) *chain {
 	return v.chains[name]
 }
 
-// link adds a block to its chain. It returns false if the block has no place there.
+// linkBlock adds a block to its chain. It returns false if the block has no place there.
 // Its content must not count then.
-func (v *verifier) link(t *chain, b block[bus.AuditEntry], here blockRef) bool {
-	if v.file && b.N == 1 && t.tip.N > 0 && here.Seq > t.tip.Seq { // the stream had dropped all of its blocks
-		v.uncovered(b.Instance, t)
-		*t = chain{begins: here.Seq}
+func (v *verifier) linkBlock(t *chain, b block[bus.AuditEntry], here blockRef) bool {
+	if v.isFile && b.N == 1 && t.tip.N > 0 && here.Seq > t.tip.Seq { // the stream had dropped all of its blocks
+		v.checkUncovered(b.Instance, t)
+		*t = chain{restartSeq: here.Seq}
 	}
-	i, known := t.place(b.N)
+	i, known := t.findBlock(b.N)
 	restart := false
 	switch {
-	case v.file && t.tip.N == 0 && b.N > 1 && b.PrevSeq >= v.first:
+	case v.isFile && t.tip.N == 0 && b.N > 1 && b.PrevSeq >= v.firstSeq:
 		t.missing = append(t.missing, missingBlocks{b.N - 1, b.N - 1, here.Seq})
-	case known && t.places[i].Hash == here.Hash:
-		v.find(here.Seq, b.Instance, b.N, "block %d is stored again, as a copy of sequence %d", b.N, t.places[i].Seq)
+	case known && t.blocks[i].Hash == here.Hash:
+		v.addFinding(here.Seq, b.Instance, b.N, "block %d is stored again, as a copy of sequence %d", b.N, t.blocks[i].Seq)
 		return false
 	case known:
-		v.find(here.Seq, b.Instance, b.N, "there is a second block %d: the first one has sequence %d", b.N, t.places[i].Seq)
+		v.addFinding(here.Seq, b.Instance, b.N, "there is a second block %d: the first one has sequence %d", b.N, t.blocks[i].Seq)
 		if restart = b.N == 1; !restart {
 			return false
 		}
 	case b.N < t.tip.N:
-		v.find(here.Seq, b.Instance, b.N, "out of order: block %d comes after block %d", b.N, t.tip.N)
-		t.arrived(b.N)
-		t.places = slices.Insert(t.places, i, here)
+		v.addFinding(here.Seq, b.Instance, b.N, "out of order: block %d comes after block %d", b.N, t.tip.N)
+		t.removeMissing(b.N)
+		t.blocks = slices.Insert(t.blocks, i, here)
 		return false
-	case t.tip.N == 0 && b.N > 1 && v.first > 1:
+	case t.tip.N == 0 && b.N > 1 && v.firstSeq > 1:
 		// The stream may have dropped the blocks before it.
 	case b.N > t.tip.N+1:
 		t.missing = append(t.missing, missingBlocks{t.tip.N + 1, b.N - 1, here.Seq})
 	case b.Prev != t.tip.Hash:
-		v.find(t.tip.Seq, b.Instance, t.tip.N, "block %d does not match the hash in block %d (sequence %d): somebody altered one of the two", t.tip.N, b.N, here.Seq)
+		v.addFinding(t.tip.Seq, b.Instance, t.tip.N,
+			"block %d does not match the hash in block %d (sequence %d): somebody altered one of the two", t.tip.N, b.N,
+			here.Seq)
 	case b.PrevSeq != t.tip.Seq && !t.moved:
 		t.moved = true // the rest of the chain may have moved too
-		v.find(t.tip.Seq, b.Instance, t.tip.N, "block %d had sequence %d when block %d was written: somebody rewrote the stream", t.tip.N, b.PrevSeq, b.N)
+		v.addFinding(t.tip.Seq, b.Instance, t.tip.N,
+			"block %d had sequence %d when block %d was written: somebody rewrote the stream", t.tip.N, b.PrevSeq, b.N)
 	}
 	if !restart {
-		t.places = slices.Insert(t.places, i, here)
+		t.blocks = slices.Insert(t.blocks, i, here)
 	}
 	t.tip = here
 	return true
 }
 
-func (t *chain) place(n uint64) (int, bool) {
-	if n > t.tip.N && (len(t.places) == 0 || t.places[len(t.places)-1].N < n) {
-		return len(t.places), false
+func (t *chain) findBlock(n uint64) (int, bool) {
+	if n > t.tip.N && (len(t.blocks) == 0 || t.blocks[len(t.blocks)-1].N < n) {
+		return len(t.blocks), false
 	}
-	return slices.BinarySearchFunc(t.places, n, func(h blockRef, n uint64) int { return cmp.Compare(h.N, n) })
+	return slices.BinarySearchFunc(t.blocks, n, func(h blockRef, n uint64) int { return cmp.Compare(h.N, n) })
 }
 
-// arrived removes a late block from the list of missing ones.
-func (t *chain) arrived(n uint64) {
+// removeMissing removes a late block from the list of missing ones.
+func (t *chain) removeMissing(n uint64) {
 	for i, m := range t.missing {
 		if n < m.from || n > m.to {
 			continue
@@ -270,15 +277,16 @@ func (t *chain) arrived(n uint64) {
 	}
 }
 
-// checkpoint checks a signed checkpoint and compares every chain with the head that
+// checkCheckpoint checks a signed checkpoint and compares every chain with the head that
 // the checkpoint names.
-func (v *verifier) checkpoint(own *chain, b block[bus.AuditEntry], here blockRef, data, sig []byte) {
-	if !genuine(data, b.Signer, sig) {
-		v.find(here.Seq, b.Instance, b.N, "the checkpoint has no valid signature of %.60s: somebody forged or altered it", cleanText(b.Signer))
+func (v *verifier) checkCheckpoint(own *chain, b block[bus.AuditEntry], here blockRef, data, sig []byte) {
+	if !hasValidSignature(data, b.Signer, sig) {
+		v.addFinding(here.Seq, b.Instance, b.N,
+			"the checkpoint has no valid signature of %.60s: somebody forged or altered it", sanitizeText(b.Signer))
 		return
 	}
 	if v.trusted != nil && !v.trusted[b.Signer] {
-		v.find(here.Seq, b.Instance, b.N, "the checkpoint is signed by %s, which is not trusted", b.Signer)
+		v.addFinding(here.Seq, b.Instance, b.N, "the checkpoint is signed by %s, which is not trusted", b.Signer)
 		return
 	}
 	v.report.Checkpoints++
@@ -286,44 +294,49 @@ func (v *verifier) checkpoint(own *chain, b block[bus.AuditEntry], here blockRef
 		v.report.Signers = append(v.report.Signers, b.Signer)
 	}
 	own.covered = max(own.covered, b.N)
-	v.proven, own.signed = b.At, append(own.signed, here.Seq)
-	if n := len(own.signed); n > settling {
-		own.signed = own.signed[n-settling:]
-		v.settled = max(v.settled, own.signed[0])
+	v.lastCheckpointAt, own.checkpointSeqs = b.At, append(own.checkpointSeqs, here.Seq)
+	if n := len(own.checkpointSeqs); n > checkpointsToCover {
+		own.checkpointSeqs = own.checkpointSeqs[n-checkpointsToCover:]
+		v.coveredBelow = max(v.coveredBelow, own.checkpointSeqs[0])
 	}
 	for _, name := range slices.Sorted(maps.Keys(b.Heads)) {
 		h, before := b.Heads[name], own.heads[name]
-		if h.N < before.N && before.Seq >= v.first && !v.file {
-			v.find(here.Seq, b.Instance, b.N, "the checkpoint names block %d of %s, but the previous checkpoint names block %d", h.N, name, before.N)
+		if h.N < before.N && before.Seq >= v.firstSeq && !v.isFile {
+			v.addFinding(here.Seq, b.Instance, b.N,
+				"the checkpoint names block %d of %s, but the previous checkpoint names block %d", h.N, name, before.N)
 		}
-		if h.Seq < v.first {
+		if h.Seq < v.firstSeq {
 			continue // trimmed
 		}
-		v.hold(name, h, here.Seq)
+		v.checkHead(name, h, here.Seq)
 	}
 	for _, name := range slices.Sorted(maps.Keys(own.heads)) {
-		if _, named := b.Heads[name]; !named && own.heads[name].Seq >= v.first && !v.file {
-			v.find(here.Seq, b.Instance, b.N, "the checkpoint omits %s, which the previous checkpoint names", name)
+		if _, named := b.Heads[name]; !named && own.heads[name].Seq >= v.firstSeq && !v.isFile {
+			v.addFinding(here.Seq, b.Instance, b.N, "the checkpoint omits %s, which the previous checkpoint names", name)
 		}
 	}
 	own.heads = b.Heads
 }
 
-// hold compares one chain with its head in the checkpoint at sequence by.
-func (v *verifier) hold(name string, h blockRef, by uint64) {
+// checkHead compares one chain with its head in the checkpoint at sequence by.
+func (v *verifier) checkHead(name string, h blockRef, by uint64) {
 	t := v.chain(name)
-	if t.broken || h.Seq < t.begins {
+	if t.broken || h.Seq < t.restartSeq {
 		return // reported already: every later checkpoint contradicts it too
 	}
-	i, known := t.place(h.N)
+	i, known := t.findBlock(h.N)
 	t.broken = true
 	switch {
 	case !known:
-		v.find(0, name, h.N, "block %d, which the checkpoint at sequence %d names, is missing", h.N, by)
-	case t.places[i].Hash != h.Hash:
-		v.find(t.places[i].Seq, name, h.N, "block %d does not match the checkpoint at sequence %d: somebody altered a block from %d to %d", h.N, by, t.covered+1, h.N)
-	case t.places[i].Seq != h.Seq:
-		v.find(t.places[i].Seq, name, h.N, "block %d had sequence %d when the checkpoint at sequence %d was made: somebody rewrote the stream", h.N, h.Seq, by)
+		v.addFinding(0, name, h.N, "block %d, which the checkpoint at sequence %d names, is missing", h.N, by)
+	case t.blocks[i].Hash != h.Hash:
+		v.addFinding(t.blocks[i].Seq, name, h.N,
+			"block %d does not match the checkpoint at sequence %d: somebody altered a block from %d to %d", h.N, by,
+			t.covered+1, h.N)
+	case t.blocks[i].Seq != h.Seq:
+		v.addFinding(t.blocks[i].Seq, name, h.N,
+			"block %d had sequence %d when the checkpoint at sequence %d was made: somebody rewrote the stream", h.N,
+			h.Seq, by)
 	default:
 		t.broken = false
 		t.covered = max(t.covered, h.N)
@@ -337,23 +350,23 @@ func (v *verifier) finish() bus.AuditReport {
 		t := v.chains[name]
 		for _, m := range t.missing {
 			if m.from == m.to {
-				v.find(0, name, m.from, "block %d is missing before sequence %d", m.from, m.before)
+				v.addFinding(0, name, m.from, "block %d is missing before sequence %d", m.from, m.before)
 			} else {
-				v.find(0, name, m.from, "blocks %d to %d are missing before sequence %d", m.from, m.to, m.before)
+				v.addFinding(0, name, m.from, "blocks %d to %d are missing before sequence %d", m.from, m.to, m.before)
 			}
 		}
-		if len(t.places) == 0 {
+		if len(t.blocks) == 0 {
 			continue
 		}
-		i, known := t.place(t.covered)
+		i, known := t.findBlock(t.covered)
 		if known {
 			i++
 		}
-		v.report.Unsigned += len(t.places) - i
-		v.report.Chains = append(v.report.Chains, bus.AuditChain{Instance: name, First: t.places[0].N, Last: t.tip.N, Head: t.tip.Hash})
+		v.report.Unsigned += len(t.blocks) - i
+		v.report.Chains = append(v.report.Chains, bus.AuditChain{Instance: name, First: t.blocks[0].N, Last: t.tip.N, Head: t.tip.Hash})
 	}
-	if v.more > 0 {
-		v.report.Findings = append(v.report.Findings, bus.AuditFinding{Problem: fmt.Sprintf("and %d more findings", v.more)})
+	if v.omittedFindings > 0 {
+		v.report.Findings = append(v.report.Findings, bus.AuditFinding{Problem: fmt.Sprintf("and %d more findings", v.omittedFindings)})
 	}
 	slices.Sort(v.report.Signers)
 	v.report.OK = len(v.report.Findings) == 0

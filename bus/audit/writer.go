@@ -19,11 +19,11 @@ import (
 )
 
 const (
-	maxQueued   = 4096                   // largest number of waiting notes, and of waiting records
-	noteDelay   = 100 * time.Millisecond // time for which a note waits, so that several share a block
-	tryTimeout  = time.Second            // timeout of one lookup or one attempt to store a block
-	stopTimeout = 2 * time.Second        // time for the last blocks after ctx has ended
-	msgIDDigits = 32
+	maxQueued      = 4096                   // largest number of waiting notes, and of waiting records
+	noteDelay      = 100 * time.Millisecond // time for which a note waits, so that several share a block
+	attemptTimeout = time.Second            // timeout of one lookup or one attempt to store a block
+	stopTimeout    = 2 * time.Second        // time for the last blocks after ctx has ended
+	msgIDDigits    = 32
 )
 
 // Config configures a Writer.
@@ -46,55 +46,55 @@ type Config struct {
 //
 // A Writer is safe for concurrent use. It writes only while Run runs.
 type Writer struct {
-	cfg     Config
-	log     *slog.Logger
-	book    book
-	access  *Writer // writes the second copy of access changes; nil in that Writer itself
-	subject string
-	js      jetstream.JetStream
-	signer  string // public key for checkpoints, or ""
-	fault   error  // error of the configuration; the Writer accepts no entry then
-	wake    chan struct{}
-	lost    atomic.Uint64
+	cfg          Config
+	log          *slog.Logger
+	stream       auditStream
+	accessWriter *Writer // writes the second copy of access changes; nil in that Writer itself
+	subject      string
+	js           jetstream.JetStream
+	signer       string // public key for checkpoints, or ""
+	configErr    error  // error of the configuration; the Writer accepts no entry then
+	wake         chan struct{}
+	totalDropped atomic.Uint64
 
-	mu      sync.Mutex
-	queue   []queued
-	notes   int
-	records int
-	noted   time.Time // since when a note, or the count of lost entries, waits
-	dropped uint64    // lost entries that no block has counted yet
-	folds   map[foldKey]*fold
-	spent   map[string]*allowance // by actor
-	swept   time.Time
-	failing bool                // the newest block or attempt was not stored, so attempts are not folded
-	sign    map[string]blockRef // heads for the next checkpoint; nil: none is due
-	covered map[string]uint64   // newest block of each chain that a checkpoint of our key covers
+	mu            sync.Mutex
+	queue         []queuedEntry
+	queuedNotes   int
+	queuedRecords int
+	oldestNoteAt  time.Time // since when a note, or the count of lost entries, waits
+	dropped       uint64    // lost entries that no block has counted yet
+	folds         map[foldKey]*foldedEntries
+	quotas        map[string]*tokenBucket // by actor
+	lastSweep     time.Time
+	failing       bool                // the newest block or attempt was not stored, so attempts are not folded
+	pendingHeads  map[string]blockRef // heads for the next checkpoint; nil: none is due
+	covered       map[string]uint64   // newest block of each chain that a checkpoint of our key covers
 
 	// Only Run uses the following fields.
-	head   blockRef // the newest known block of the chain
-	last   uint64   // sequence of the newest message on our subject
-	read   bool     // head and last are read from the stream
-	flight *flight
-	seen   map[string]blockRef // newest head ever read of each chain; keepCheckpoints uses it until it ends
-	// The stream when checkpoints last covered all of it; only for keepCheckpoints.
-	signed   stream.Extent
-	signedAt time.Time
+	head       blockRef // the newest known block of the chain
+	lastSeq    uint64   // sequence of the newest message on our subject
+	headLoaded bool     // head and last are read from the stream
+	inflight   *inflightBlock
+	knownHeads map[string]blockRef // newest head ever read of each chain; runCheckpoints uses it until it ends
+	// The stream when checkpoints last covered all of it; only for runCheckpoints.
+	coveredExtent stream.Extent
+	coveredAt     time.Time
 }
 
-// queued is an entry that waits for its block.
-type queued struct {
+// queuedEntry is an entry that waits for its block.
+type queuedEntry struct {
 	entry  bus.AuditEntry
 	waiter *waiter // nil: the entry is a note
 }
 
 type waiter struct {
-	taken  bool // guarded by Writer.mu
-	stored chan struct{}
+	dequeued bool // guarded by Writer.mu
+	stored   chan struct{}
 }
 
-// flight is the block that is being stored. Its bytes change only when it is certain
-// that the stream neither has them nor ever will.
-type flight struct {
+// inflightBlock is the block that is being published. Its bytes are rebuilt only when it is certain that the stream does not
+// have them and never will.
+type inflightBlock struct {
 	entries []json.RawMessage
 	waiters []*waiter
 	dropped uint64
@@ -107,45 +107,46 @@ type flight struct {
 // NewWriter prepares a Writer. If the configuration cannot work, every Record returns
 // the error, and every Note is lost.
 func NewWriter(cfg Config) *Writer {
-	a := newWriter(cfg, everything)
-	a.access = newWriter(cfg, access)
+	a := newWriter(cfg, mainStream)
+	a.accessWriter = newWriter(cfg, accessStream)
 	return a
 }
 
-func newWriter(cfg Config, b book) *Writer {
+func newWriter(cfg Config, b auditStream) *Writer {
 	a := &Writer{
-		cfg: cfg, log: cfg.Log, book: b, subject: b.prefix + cfg.Instance, wake: make(chan struct{}, 1),
-		folds: map[foldKey]*fold{}, spent: map[string]*allowance{}, covered: map[string]uint64{}, seen: map[string]blockRef{},
+		cfg: cfg, log: cfg.Log, stream: b, subject: b.prefix + cfg.Instance, wake: make(chan struct{}, 1),
+		folds: map[foldKey]*foldedEntries{}, quotas: map[string]*tokenBucket{}, covered: map[string]uint64{},
+		knownHeads: map[string]blockRef{},
 	}
 	if a.cfg.Now == nil {
 		a.cfg.Now = time.Now
 	}
 	if a.cfg.Every == 0 {
-		a.cfg.Every = checkpointEvery
+		a.cfg.Every = defaultCheckpointInterval
 	}
 	if a.log == nil {
 		a.log = slog.New(slog.DiscardHandler)
 	}
 	if cfg.Conn == nil {
-		a.fault = bus.E(bus.Internal, "the audit has no connection")
+		a.configErr = bus.E(bus.Internal, "the audit has no connection")
 	} else {
 		a.js = stream.JetStream(cfg.Conn)
 	}
-	if a.fault == nil && !instanceForm.MatchString(cfg.Instance) {
-		a.fault = bus.E(bus.Internal, "%.40q is not a valid name for a chain of the audit", cfg.Instance)
+	if a.configErr == nil && !instancePattern.MatchString(cfg.Instance) {
+		a.configErr = bus.E(bus.Internal, "%.40q is not a valid name for a chain of the audit", cfg.Instance)
 	}
-	if a.fault == nil && cfg.Signer != nil {
-		a.signer, a.fault = cfg.Signer.PublicKey()
+	if a.configErr == nil && cfg.Signer != nil {
+		a.signer, a.configErr = cfg.Signer.PublicKey()
 	}
 	return a
 }
 
 // Dropped returns the number of lost entries.
 func (a *Writer) Dropped() uint64 {
-	if a.access != nil {
-		return a.lost.Load() + a.access.lost.Load()
+	if a.accessWriter != nil {
+		return a.totalDropped.Load() + a.accessWriter.totalDropped.Load()
 	}
-	return a.lost.Load()
+	return a.totalDropped.Load()
 }
 
 // Signers returns the public key with which this Writer signs checkpoints, or nil.
@@ -162,29 +163,29 @@ func (a *Writer) Signers() []string {
 // error says that nothing was recorded. While nothing can be stored, repeated entries
 // get the error too.
 func (a *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
-	if a.fault != nil {
-		return a.fault
+	if a.configErr != nil {
+		return a.configErr
 	}
-	if _, patient := ctx.Deadline(); !patient {
+	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, stream.WriteTimeout)
 		defer cancel()
 	}
 	w, now := &waiter{stored: make(chan struct{})}, a.cfg.Now()
-	e = cleanEntry(e, now)
+	e = sanitizeEntry(e, now)
 	a.mu.Lock()
-	if !a.failing && a.foldedLocked(e, now) {
+	if !a.failing && a.suppressLocked(e, now) {
 		a.mu.Unlock()
 		return nil
 	}
-	if a.records == maxQueued {
+	if a.queuedRecords == maxQueued {
 		a.mu.Unlock()
 		return bus.E(bus.Unavailable, "too many entries wait for the audit; nothing was recorded")
 	}
-	a.records++
-	a.queue = append(a.queue, queued{e, w})
+	a.queuedRecords++
+	a.queue = append(a.queue, queuedEntry{e, w})
 	a.mu.Unlock()
-	a.nudge()
+	a.wakeWriter()
 	select {
 	case <-w.stored:
 		return nil
@@ -198,9 +199,9 @@ func (a *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 	default:
 	}
 	a.failing = true
-	if !w.taken {
-		a.records--
-		a.queue = slices.DeleteFunc(a.queue, func(i queued) bool { return i.waiter == w })
+	if !w.dequeued {
+		a.queuedRecords--
+		a.queue = slices.DeleteFunc(a.queue, func(i queuedEntry) bool { return i.waiter == w })
 		return bus.E(bus.Unavailable, "the audit accepts no entries now; nothing was recorded: %w", ctx.Err())
 	}
 	return bus.E(bus.Unavailable, "the audit did not confirm the entry; it may or may not have been recorded: %w", ctx.Err())
@@ -211,49 +212,49 @@ func (a *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 // there was no space. Repeated logins, refusals and changes without effect are folded:
 // one entry a minute counts them.
 func (a *Writer) Note(e bus.AuditEntry) {
-	if a.access != nil && changesAccess(e) {
-		a.access.Note(e)
+	if a.accessWriter != nil && changesAccess(e) {
+		a.accessWriter.Note(e)
 	}
 	now := a.cfg.Now()
-	e = cleanEntry(e, now)
+	e = sanitizeEntry(e, now)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !a.foldedLocked(e, now) {
+	if !a.suppressLocked(e, now) {
 		a.noteLocked(e, now)
 	}
 }
 
 // noteLocked queues an entry, or counts it as lost. The caller holds mu.
 func (a *Writer) noteLocked(e bus.AuditEntry, now time.Time) {
-	if a.fault != nil || a.notes == maxQueued {
+	if a.configErr != nil || a.queuedNotes == maxQueued {
 		a.dropLocked(1, now)
 		return
 	}
-	a.notes++
-	a.queue = append(a.queue, queued{entry: e})
-	a.waitsLocked(now, a.notes == maxBlockEntries)
+	a.queuedNotes++
+	a.queue = append(a.queue, queuedEntry{entry: e})
+	a.scheduleFlushLocked(now, a.queuedNotes == maxBlockEntries)
 }
 
 // dropLocked counts lost entries. The caller holds mu.
 func (a *Writer) dropLocked(n uint64, now time.Time) {
-	a.lost.Add(n)
+	a.totalDropped.Add(n)
 	a.dropped += n
-	a.waitsLocked(now, false)
+	a.scheduleFlushLocked(now, false)
 }
 
-// waitsLocked starts the delay after which waiting notes are written. The caller
+// scheduleFlushLocked starts the delay after which waiting notes are written. The caller
 // holds mu.
-func (a *Writer) waitsLocked(now time.Time, full bool) {
-	if a.noted.IsZero() {
-		a.noted = now
+func (a *Writer) scheduleFlushLocked(now time.Time, full bool) {
+	if a.oldestNoteAt.IsZero() {
+		a.oldestNoteAt = now
 		full = true
 	}
 	if full {
-		a.nudge()
+		a.wakeWriter()
 	}
 }
 
-func (a *Writer) nudge() {
+func (a *Writer) wakeWriter() {
 	select {
 	case a.wake <- struct{}{}:
 	default:
@@ -263,20 +264,20 @@ func (a *Writer) nudge() {
 // Run writes until ctx ends. Then it takes at most 4 s for the waiting entries of both
 // streams and, if the Writer has a signer, for a last checkpoint.
 func (a *Writer) Run(ctx context.Context) {
-	if a.fault != nil {
-		a.log.Error("this process writes no audit", "err", a.fault)
+	if a.configErr != nil {
+		a.log.Error("this process writes no audit", "err", a.configErr)
 		<-ctx.Done()
 		return
 	}
 	var checkpoints sync.WaitGroup
-	if a.access != nil {
-		checkpoints.Go(func() { a.access.Run(ctx) })
+	if a.accessWriter != nil {
+		checkpoints.Go(func() { a.accessWriter.Run(ctx) })
 	}
-	checkpoints.Go(func() { a.keepCheckpoints(ctx) })
+	checkpoints.Go(func() { a.runCheckpoints(ctx) })
 	for ctx.Err() == nil {
 		idleTime := a.idleTime()
 		if idleTime <= 0 {
-			a.write(ctx)
+			a.writeBlock(ctx)
 			continue
 		}
 		t := time.NewTimer(idleTime)
@@ -293,20 +294,20 @@ func (a *Writer) Run(ctx context.Context) {
 	a.mu.Lock()
 	a.sweepLocked(a.cfg.Now(), true)
 	a.mu.Unlock()
-	for last.Err() == nil && a.write(last) {
+	for last.Err() == nil && a.writeBlock(last) {
 	}
 	if a.cfg.Signer != nil {
 		a.prepareCheckpoint(last)
-		a.write(last)
+		a.writeBlock(last)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	unwritten := len(a.queue)
-	if a.flight != nil {
-		unwritten += len(a.flight.entries)
+	if a.inflight != nil {
+		unwritten += len(a.inflight.entries)
 	}
 	if unwritten > 0 {
-		a.lost.Add(uint64(unwritten))
+		a.totalDropped.Add(uint64(unwritten))
 		a.log.Error("stopping, although no quorum has confirmed some audit entries", "entries", unwritten)
 	}
 }
@@ -316,38 +317,38 @@ func (a *Writer) idleTime() time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	now := a.cfg.Now()
-	if a.flight != nil || a.records > 0 || a.notes >= maxBlockEntries || a.sign != nil {
+	if a.inflight != nil || a.queuedRecords > 0 || a.queuedNotes >= maxBlockEntries || a.pendingHeads != nil {
 		return 0
 	}
-	if now.Sub(a.swept) >= sweepPause {
+	if now.Sub(a.lastSweep) >= sweepInterval {
 		a.sweepLocked(now, false)
 	}
-	if a.noted.IsZero() {
-		return sweepPause
+	if a.oldestNoteAt.IsZero() {
+		return sweepInterval
 	}
-	return min(noteDelay, noteDelay-now.Sub(a.noted))
+	return min(noteDelay, noteDelay-now.Sub(a.oldestNoteAt))
 }
 
-// write stores the current block, or else the next one. It returns false if nothing
+// writeBlock stores the current block, or else the next one. It returns false if nothing
 // is left to write, or if ctx ended before.
-func (a *Writer) write(ctx context.Context) bool {
-	if a.flight == nil {
-		a.flight = a.take()
+func (a *Writer) writeBlock(ctx context.Context) bool {
+	if a.inflight == nil {
+		a.inflight = a.dequeueBlock()
 	}
-	f := a.flight
+	f := a.inflight
 	if f == nil {
 		return false
 	}
 	failed := false
 	for pause := 50 * time.Millisecond; ; pause = min(2*pause, time.Second) {
-		landed, err := a.land(ctx, f)
+		stored, err := a.tryPublish(ctx, f)
 		switch {
-		case errors.Is(err, errUnsigned):
+		case errors.Is(err, errCannotSign):
 			a.log.Error("the audit gets no checkpoint", "err", err)
-			a.flight = nil
+			a.inflight = nil
 			return true
-		case landed:
-			a.flight = nil
+		case stored:
+			a.inflight = nil
 			if failed {
 				a.log.Info("the audit stores blocks again", "n", f.n)
 			}
@@ -365,36 +366,36 @@ func (a *Writer) write(ctx context.Context) bool {
 	}
 }
 
-// take makes a block of the oldest waiting entries, or returns nil if none waits.
-func (a *Writer) take() *flight {
+// dequeueBlock makes a block of the oldest waiting entries, or returns nil if none waits.
+func (a *Writer) dequeueBlock() *inflightBlock {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	f := &flight{}
-	if a.sign != nil {
-		f.heads, a.sign = a.sign, nil
+	f := &inflightBlock{}
+	if a.pendingHeads != nil {
+		f.heads, a.pendingHeads = a.pendingHeads, nil
 		return f
 	}
 	size, used := 1<<10, 0
 	for ; used < len(a.queue) && len(f.entries) < maxBlockEntries; used++ {
 		item := &a.queue[used]
-		raw, _ := json.Marshal(item.entry) // never fails: cleanEntry has made texts and time representable
-		if size += len(raw) + 1; size > maxBlock && len(f.entries) > 0 {
+		raw, _ := json.Marshal(item.entry) // never fails: sanitizeEntry has made texts and time representable
+		if size += len(raw) + 1; size > maxBlockSize && len(f.entries) > 0 {
 			break
 		}
 		f.entries = append(f.entries, raw)
 		if item.waiter == nil {
-			a.notes--
+			a.queuedNotes--
 			continue
 		}
-		a.records--
-		item.waiter.taken = true
+		a.queuedRecords--
+		item.waiter.dequeued = true
 		f.waiters = append(f.waiters, item.waiter)
 	}
 	rest := copy(a.queue, a.queue[used:])
 	clear(a.queue[rest:])
 	a.queue = a.queue[:rest]
-	if a.notes == 0 {
-		a.noted = time.Time{}
+	if a.queuedNotes == 0 {
+		a.oldestNoteAt = time.Time{}
 	}
 	f.dropped, a.dropped = a.dropped, 0
 	if len(f.entries) == 0 && f.dropped == 0 {
@@ -403,39 +404,39 @@ func (a *Writer) take() *flight {
 	return f
 }
 
-// land tries once to store a block, and finds out whether the stream has it.
-func (a *Writer) land(ctx context.Context, f *flight) (bool, error) {
-	if !a.read {
+// tryPublish makes one attempt to publish a block, and reports whether the stream has stored it.
+func (a *Writer) tryPublish(ctx context.Context, f *inflightBlock) (bool, error) {
+	if !a.headLoaded {
 		m, err := a.lastBlock(ctx, a.subject)
 		if err != nil {
 			return false, err
 		}
-		a.adopt(m)
-		a.read = true
+		a.updateHead(m)
+		a.headLoaded = true
 	}
 	if f.data == nil {
-		if err := a.build(f); err != nil {
+		if err := a.buildBlock(f); err != nil {
 			return false, err
 		}
 	}
 	m := &nats.Msg{Subject: a.subject, Data: f.data, Header: nats.Header{}}
-	pctx, cancel := context.WithTimeout(ctx, tryTimeout)
-	ack, err := a.js.PublishMsg(pctx, m, jetstream.WithExpectStream(a.book.stream), jetstream.WithRetryAttempts(0),
-		jetstream.WithExpectLastSequencePerSubject(a.last),
+	pctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	ack, err := a.js.PublishMsg(pctx, m, jetstream.WithExpectStream(a.stream.stream), jetstream.WithRetryAttempts(0),
+		jetstream.WithExpectLastSequencePerSubject(a.lastSeq),
 		jetstream.WithMsgID(fmt.Sprintf("%s:%d:%s", a.cfg.Instance, f.n, f.hash[:msgIDDigits])))
 	cancel()
 	if err == nil {
-		a.landed(f, ack.Sequence)
+		a.markStored(f, ack.Sequence)
 		return true, nil
 	}
 	// An earlier attempt may have succeeded in spite of its error. So read the first
 	// message after the one on which this block was built.
-	stored, gerr := a.block(ctx, messageRequest{Seq: a.last + 1, NextFor: a.subject})
+	stored, gerr := a.getMessage(ctx, messageRequest{Seq: a.lastSeq + 1, NextFor: a.subject})
 	switch {
 	case gerr != nil:
 		return false, errors.Join(err, gerr)
 	case stored != nil && hashOf(stored.Data) == f.hash:
-		a.landed(f, stored.Sequence)
+		a.markStored(f, stored.Sequence)
 		return true, nil
 	}
 	if stored == nil && !stream.IsConflict(err) {
@@ -446,23 +447,23 @@ func (a *Writer) land(ctx context.Context, f *flight) (bool, error) {
 		return false, errors.Join(err, gerr)
 	}
 	before := a.head
-	a.adopt(newest)
+	a.updateHead(newest)
 	if a.head.N != before.N {
 		f.data = nil // another process has written this block number, so ours can never be stored
 	}
 	return false, nil
 }
 
-// adopt makes the newest message on our subject the head of the chain. A writer never
+// updateHead makes the newest message on our subject the head of the chain. A writer never
 // continues from an older block than it has written or read. If the stream goes back,
 // somebody has rewritten it. Verify finds that, because the writer continues from the
 // true head.
-func (a *Writer) adopt(m *stream.Message) {
+func (a *Writer) updateHead(m *stream.Message) {
 	if m == nil {
 		if a.head.N > 0 {
 			a.log.Error("the audit stream has lost the blocks of this instance", "n", a.head.N, "seq", a.head.Seq)
 		}
-		a.last = 0
+		a.lastSeq = 0
 		return
 	}
 	hash := hashOf(m.Data)
@@ -473,15 +474,16 @@ func (a *Writer) adopt(m *stream.Message) {
 	case hash != a.head.Hash:
 		a.log.Error("somebody rewrote the audit of this instance, or writes into it", "n", a.head.N, "seq", m.Sequence, "err", err)
 	}
-	a.last = m.Sequence
+	a.lastSeq = m.Sequence
 }
 
-// errUnsigned makes the writer give up a checkpoint that it cannot sign.
-var errUnsigned = errors.New("cannot be signed")
+// errCannotSign makes the writer give up a checkpoint that it cannot sign.
+var errCannotSign = errors.New("cannot be signed")
 
-func (a *Writer) build(f *flight) (err error) {
+func (a *Writer) buildBlock(f *inflightBlock) (err error) {
 	b := block[json.RawMessage]{
-		V: formatVersion, Instance: a.cfg.Instance, N: a.head.N + 1, Prev: a.head.Hash, PrevSeq: a.head.Seq, At: a.cfg.Now().UTC().Truncate(time.Millisecond),
+		V: formatVersion, Instance: a.cfg.Instance, N: a.head.N + 1, Prev: a.head.Hash, PrevSeq: a.head.Seq,
+		At:      a.cfg.Now().UTC().Truncate(time.Millisecond),
 		Dropped: f.dropped, Entries: f.entries,
 	}
 	var signer Signer
@@ -493,14 +495,14 @@ func (a *Writer) build(f *flight) (err error) {
 	}
 	data, err := encodeBlock(b, signer)
 	if err != nil {
-		return fmt.Errorf("%w: %w", errUnsigned, err)
+		return fmt.Errorf("%w: %w", errCannotSign, err)
 	}
 	f.n, f.data, f.hash = b.N, data, hashOf(data)
 	return nil
 }
 
-func (a *Writer) landed(f *flight, seq uint64) {
-	a.head, a.last = blockRef{N: f.n, Seq: seq, Hash: f.hash}, seq
+func (a *Writer) markStored(f *inflightBlock, seq uint64) {
+	a.head, a.lastSeq = blockRef{N: f.n, Seq: seq, Hash: f.hash}, seq
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.failing = false
@@ -524,15 +526,15 @@ type messageRequest struct {
 }
 
 func (a *Writer) lastBlock(ctx context.Context, subject string) (*stream.Message, error) {
-	return a.block(ctx, messageRequest{LastFor: subject})
+	return a.getMessage(ctx, messageRequest{LastFor: subject})
 }
 
-// block returns the requested message, or nil if the stream has none.
-func (a *Writer) block(ctx context.Context, r messageRequest) (*stream.Message, error) {
+// getMessage returns the requested message, or nil if the stream has none.
+func (a *Writer) getMessage(ctx context.Context, r messageRequest) (*stream.Message, error) {
 	req, _ := json.Marshal(r) // never fails
-	rctx, cancel := context.WithTimeout(ctx, tryTimeout)
+	rctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	reply, err := a.cfg.Conn.RequestWithContext(rctx, "$JS.API.STREAM.MSG.GET."+a.book.stream, req)
+	reply, err := a.cfg.Conn.RequestWithContext(rctx, "$JS.API.STREAM.MSG.GET."+a.stream.stream, req)
 	if err != nil {
 		return nil, fmt.Errorf("read the audit: %w", err)
 	}

@@ -31,32 +31,33 @@ const End = "file"
 // digest matches. A file that somebody removes or replaces meanwhile gets none. The
 // size of the files does not affect the memory that Save needs.
 func (b *Store) Save(ctx context.Context, id bus.RoomID, each func(stream.Record) error) ([]bus.StoredBlob, error) {
-	d, _, err := b.directory(ctx, id)
+	d, _, err := b.readDirectory(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	check := Checker{Room: id}
 	for _, s := range d.Blobs {
 		n := uint64(0)
-		hand := func(what string, value []byte) error {
+		emit := func(what string, value []byte) error {
 			n++
 			r := stream.Record{Key: s.ID + "." + what, Revision: n, At: s.CreatedAt, Value: value}
 			if err := check.Add(r); err != nil {
-				return &rejected{bus.E(bus.Internal, "file %s: %w", s.Name, err).WithHint("unibusctl room rm %s %s, or leave files out: --without-files", id, s.Name)}
+				return &abortError{bus.E(bus.Internal, "file %s: %w", s.Name,
+					err).WithHint("unibusctl room rm %s %s, or leave files out: --without-files", id, s.Name)}
 			}
 			if err := each(r); err != nil {
-				return &rejected{err}
+				return &abortError{err}
 			}
 			return nil
 		}
-		err := b.Read(ctx, id, s, 0, s.Size, func(p []byte) error { return hand(fmt.Sprintf("%08d", n), p) })
+		err := b.Read(ctx, id, s, 0, s.Size, func(p []byte) error { return emit(fmt.Sprintf("%08d", n), p) })
 		if err == nil {
 			var value []byte
 			if value, err = json.Marshal(s); err == nil {
-				err = hand(End, value)
+				err = emit(End, value)
 			}
 		}
-		var stop *rejected
+		var stop *abortError
 		switch {
 		case errors.As(err, &stop):
 			return check.Files, stop.error
@@ -73,11 +74,11 @@ type Checker struct {
 	Room  bus.RoomID
 	Files []bus.StoredBlob
 
-	id    string // id of the current file
-	next  uint64
-	size  int64
-	sum   hash.Hash
-	names map[bus.BlobName]bool
+	id        string // id of the current file
+	nextChunk uint64
+	size      int64
+	digest    hash.Hash
+	names     map[bus.BlobName]bool
 }
 
 // Add checks the next record. The error is Invalid if the records are not a valid
@@ -87,19 +88,19 @@ func (f *Checker) Add(r stream.Record) error {
 		return bus.E(bus.Invalid, "the copy of the files of room %s is damaged at %.60q: %s", f.Room, r.Key, why)
 	}
 	id, what, _ := strings.Cut(r.Key, ".")
-	if id != f.id || f.sum == nil {
-		f.id, f.next, f.size, f.sum = id, 0, 0, sha256.New()
+	if id != f.id || f.digest == nil {
+		f.id, f.nextChunk, f.size, f.digest = id, 0, 0, sha256.New()
 	}
 	if what != End {
-		if what != fmt.Sprintf("%08d", f.next) {
+		if what != fmt.Sprintf("%08d", f.nextChunk) {
 			return wrong("a chunk is missing")
 		}
-		if len(r.Value) == 0 || len(r.Value) > ChunkSize || f.size != int64(f.next)*ChunkSize {
+		if len(r.Value) == 0 || len(r.Value) > ChunkSize || f.size != int64(f.nextChunk)*ChunkSize {
 			return wrong("a chunk has the wrong size")
 		}
-		f.next++
+		f.nextChunk++
 		f.size += int64(len(r.Value))
-		f.sum.Write(r.Value)
+		f.digest.Write(r.Value)
 		return nil
 	}
 	var s bus.StoredBlob
@@ -112,7 +113,7 @@ func (f *Checker) Add(r stream.Record) error {
 		return wrong(err.Error())
 	case s.ID != id || f.names[s.Name]:
 		return wrong("the description belongs to another file, or its name is a duplicate")
-	case s.Size != f.size || s.SHA256 != hex.EncodeToString(f.sum.Sum(nil)):
+	case s.Size != f.size || s.SHA256 != hex.EncodeToString(f.digest.Sum(nil)):
 		return wrong("the file does not match its size or digest")
 	}
 	if f.names == nil {
@@ -120,27 +121,27 @@ func (f *Checker) Add(r stream.Record) error {
 	}
 	f.names[s.Name] = true
 	f.Files = append(f.Files, s)
-	f.id, f.sum = "", nil
+	f.id, f.digest = "", nil
 	return nil
 }
 
 // Stored returns the descriptions of a room's files, which a copy must preserve. It
 // is as current as List.
 func (b *Store) Stored(ctx context.Context, id bus.RoomID) ([]bus.StoredBlob, error) {
-	d, _, err := b.directory(ctx, id)
+	d, _, err := b.readDirectory(ctx, id)
 	return d.Blobs, err
 }
 
-// Remembers reports whether the store knows what became of the files that a room had at that
-// time: one that is missing was deleted. Otherwise it may have been lost.
+// Remembers reports whether the store has existed since before that time and has a directory for the room, so that a
+// missing file must have been deleted. Otherwise the file may have been lost.
 func (b *Store) Remembers(ctx context.Context, id bus.RoomID, at time.Time) (bool, error) {
-	_, sequence, err := b.directory(ctx, id)
+	_, sequence, err := b.readDirectory(ctx, id)
 	if err != nil || sequence == 0 {
 		return false, err
 	}
 	s, err := b.js.Stream(ctx, Stream)
 	if err != nil {
-		return false, b.refused(err, "the blob store cannot be read now")
+		return false, b.wrapStoreError(err, "the blob store cannot be read now")
 	}
 	return s.CachedInfo().Created.Before(at), nil
 }
@@ -150,7 +151,7 @@ func (b *Store) Remembers(ctx context.Context, id bus.RoomID, at time.Time) (boo
 func (b *Store) BeginRestored(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
 	u, err := b.begin(ctx, id, info)
 	if err == nil {
-		u.dated = true
+		u.keepCreatedAt = true
 	}
 	return u, err
 }
@@ -170,10 +171,11 @@ func (u *Upload) FinishRestored(ctx context.Context) error {
 		return err
 	}
 	if hex.EncodeToString(sum.Sum(nil)) != u.info.SHA256 || s.SHA256 != u.info.SHA256 {
-		return bus.E(bus.Internal, "file %s of room %s differs from the backup after its restore", u.info.Name, u.room).WithHint("keep the backup")
+		return bus.E(bus.Internal, "file %s of room %s differs from the backup after its restore", u.info.Name,
+			u.room).WithHint("keep the backup")
 	}
 	return nil
 }
 
-// rejected marks an error of the callback, or of a damaged file.
-type rejected struct{ error }
+// abortError wraps an error from the callback or from a damaged file, which aborts Save.
+type abortError struct{ error }

@@ -21,7 +21,10 @@ const purgeTimeout = 10 * time.Second
 // PurgeRoom removes all files of a room. Before the call, the caller makes sure that
 // nobody can store files there any more.
 func (b *Store) PurgeRoom(ctx context.Context, id bus.RoomID) error {
-	for _, filter := range []string{directorySubject(id), subjectPrefix + "C." + string(id) + ".>", subjectPrefix + "U." + string(id) + ".>"} {
+	for _, filter := range []string{
+		directorySubject(id), subjectPrefix + "C." + string(id) + ".>",
+		subjectPrefix + "U." + string(id) + ".>",
+	} {
 		if err := b.purge(ctx, filter); err != nil {
 			return bus.E(bus.Unavailable, "some files of room %s are not removed: %w", id, err).WithHint("repeat it")
 		}
@@ -35,14 +38,14 @@ func (b *Store) PurgeRoom(ctx context.Context, id bus.RoomID) error {
 // purgeRooms finishes interrupted purges of archived rooms.
 func (b *Store) purgeRooms(ctx context.Context) error {
 	for _, r := range b.cfg.View.State().Rooms() {
-		now, _, _ := b.cfg.View.State().Room(r.ID) // a restore may have begun since
+		room, _, _ := b.cfg.View.State().Room(r.ID) // a restore may have begun since
 		b.mu.Lock()
 		done := b.purged[r.ID]
-		if !now.Gone() {
+		if !room.Gone() {
 			delete(b.purged, r.ID)
 		}
 		b.mu.Unlock()
-		if done || !now.Gone() {
+		if done || !room.Gone() {
 			continue
 		}
 		if err := b.PurgeRoom(ctx, r.ID); err != nil {
@@ -62,12 +65,12 @@ func (b *Store) Reconcile(ctx context.Context) (removed int, err error) {
 	if err := b.purgeRooms(ctx); err != nil {
 		return 0, err
 	}
-	markers, err := b.markers(ctx)
+	markers, err := b.listMarkers(ctx)
 	if err != nil {
 		return 0, err
 	}
 	for _, m := range markers {
-		if b.cfg.Now().Sub(m.At) < markerStale {
+		if b.cfg.Now().Sub(m.At) < staleMarkerAge {
 			continue
 		}
 		room, blob, _ := strings.Cut(strings.TrimPrefix(m.Subject, subjectPrefix+"U."), ".")
@@ -77,7 +80,7 @@ func (b *Store) Reconcile(ctx context.Context) (removed int, err error) {
 			continue
 		}
 		listed := false
-		err = b.change(ctx, id, change.Caller{}, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
+		err = b.updateDirectory(ctx, id, change.Caller{}, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
 			listed = slices.ContainsFunc(d.Blobs, func(s bus.StoredBlob) bool { return s.ID == blob })
 			if listed {
 				return d, errNothingToDo
@@ -100,14 +103,14 @@ func (b *Store) Reconcile(ctx context.Context) (removed int, err error) {
 	return removed, nil
 }
 
-// markers returns the markers of all rooms. It misses those that are written meanwhile.
-func (b *Store) markers(ctx context.Context) (out []stream.Message, err error) {
+// listMarkers returns the markers of all rooms. It misses those that are written meanwhile.
+func (b *Store) listMarkers(ctx context.Context) (out []stream.Message, err error) {
 	subjects, err := stream.Subjects(ctx, b.cfg.Conn, Stream, subjectPrefix+"U.*.*")
 	if err != nil {
-		return nil, b.refused(err, "the blob store cannot be read now")
+		return nil, b.wrapStoreError(err, "the blob store cannot be read now")
 	}
-	for some := range slices.Chunk(subjects, atOnce) {
-		msgs, err := b.current(ctx, some...)
+	for some := range slices.Chunk(subjects, subjectsPerRead) {
+		msgs, err := b.readCurrent(ctx, some...)
 		if err != nil {
 			return nil, err
 		}
@@ -116,9 +119,9 @@ func (b *Store) markers(ctx context.Context) (out []stream.Message, err error) {
 	return out, nil
 }
 
-// remove deletes the chunks of a file and then their marker. After an interruption
+// removeChunks deletes the chunks of a file and then their marker. After an interruption
 // Reconcile continues.
-func (b *Store) remove(ctx context.Context, id bus.RoomID, blob string) {
+func (b *Store) removeChunks(ctx context.Context, id bus.RoomID, blob string) {
 	err := b.purge(ctx, chunksFilter(id, blob))
 	if err == nil {
 		err = b.purge(ctx, markerSubject(id, blob))

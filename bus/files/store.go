@@ -43,42 +43,41 @@ const (
 	// ChunkSize is the size of a chunk in bytes. A chunk is one message. Only the
 	// last one of a file may be shorter. The size is part of the format.
 	ChunkSize = 128 << 10
-	// window is the number of chunks of one file that are sent at once and kept in
+	// maxInflightChunks is the number of chunks of one file that are sent at once and kept in
 	// memory.
-	window = 8
+	maxInflightChunks = 8
 	// StreamBytes is the space that Stream reserves on each node, in bytes.
 	StreamBytes = 4 << 30
-	// maxMessage is the size of the largest message of Stream, in bytes: a directory.
-	maxMessage = 512 << 10
-	// reserve is the part of Stream that no upload may use, in bytes. To delete a file,
+	// maxMessageSize is the size of the largest message of Stream, in bytes: a directory.
+	maxMessageSize = 512 << 10
+	// reservedBytes is the part of Stream that no upload may use, in bytes. To delete a file,
 	// a Store must write a marker and the new directory of the room, which has up to 512
 	// KiB. To read one, it must write a barrier.
-	reserve = 16 << 20
+	reservedBytes = 16 << 20
 
 	// chunkTotalTimeout is the time for all attempts at one chunk: two elections of 5
 	// to 8 s fit into it.
 	chunkTotalTimeout = 20 * time.Second
 	chunkTimeout      = 4 * time.Second
-	retryPause        = 250 * time.Millisecond
+	retryInterval     = 250 * time.Millisecond
 
-	// atOnce is the number of subjects that one call of current reads. The servers
-	// refuse a request that matches more than 1,024. Even large directories of so many
-	// rooms arrive within chunkTimeout.
-	atOnce = 100
-	// maxAnswer is the size of one answer, in bytes. The servers end it at 64 MiB anyway, and
-	// close a connection that cannot take that much at once.
-	maxAnswer = 8 << 20
+	// subjectsPerRead is the number of subjects that one call of readCurrent reads. The servers reject a request that matches
+	// more than 1,024. Even large directories of that many rooms arrive within chunkTimeout.
+	subjectsPerRead = 100
+	// maxResponseSize limits one direct get response, in bytes. The servers cap it at 64 MiB anyway, and close a connection
+	// that cannot receive that much at once.
+	maxResponseSize = 8 << 20
 )
 
-// definition returns the settings of Stream. Direct reads let any replica deliver
+// streamConfig returns the settings of Stream. Direct reads let any replica deliver
 // chunks, even without a leader. This is safe because chunks never change;
 // directories are read only behind a barrier. Purges remove the chunks of deleted
 // files.
-func definition(level stream.Level) jetstream.StreamConfig {
+func streamConfig(level stream.Level) jetstream.StreamConfig {
 	return jetstream.StreamConfig{
 		Name: Stream, Subjects: []string{subjectPrefix + ">"},
 		Retention: jetstream.LimitsPolicy, Discard: jetstream.DiscardNew, Storage: jetstream.FileStorage,
-		Replicas: stream.Replicas, MaxMsgsPerSubject: 1, MaxBytes: StreamBytes, MaxMsgSize: maxMessage,
+		Replicas: stream.Replicas, MaxMsgsPerSubject: 1, MaxBytes: StreamBytes, MaxMsgSize: maxMessageSize,
 		MaxMsgs: -1, MaxConsumers: -1, Duplicates: 2 * time.Minute, AllowDirect: true, DenyDelete: true,
 		Metadata: level.Mark(),
 	}
@@ -100,9 +99,9 @@ type Store struct {
 	js      jetstream.JetStream
 	buffers sync.Pool // of *[ChunkSize]byte
 
-	mu      sync.Mutex
-	pending map[bus.RoomID]int64 // bytes of current uploads through this process
-	purged  map[bus.RoomID]bool  // archived rooms without any files left
+	mu           sync.Mutex
+	pendingBytes map[bus.RoomID]int64 // bytes of current uploads through this process
+	purged       map[bus.RoomID]bool  // archived rooms without any files left
 }
 
 // Open prepares a Store without asking the servers. See Bootstrap.
@@ -110,7 +109,7 @@ func Open(cfg Config) *Store {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	b := &Store{cfg: cfg, js: stream.JetStream(cfg.Conn), pending: map[bus.RoomID]int64{}, purged: map[bus.RoomID]bool{}}
+	b := &Store{cfg: cfg, js: stream.JetStream(cfg.Conn), pendingBytes: map[bus.RoomID]int64{}, purged: map[bus.RoomID]bool{}}
 	b.buffers.New = func() any { return new([ChunkSize]byte) }
 	return b
 }
@@ -120,13 +119,13 @@ func Open(cfg Config) *Store {
 // not answer, and Conflict if the stream has other settings.
 func (b *Store) Bootstrap(ctx context.Context) error {
 	want := b.cfg.View.Level()
-	is, err := stream.Ensure(ctx, b.js, definition(want), stream.APITimeout)
+	is, err := stream.Ensure(ctx, b.js, streamConfig(want), stream.APITimeout)
 	if err != nil {
 		return err
 	}
 	has, err := stream.LevelOf(is)
 	if err == nil {
-		err = stream.Verify(is, definition(has))
+		err = stream.Verify(is, streamConfig(has))
 	}
 	if err == nil {
 		_, err = stream.RaiseLevel(ctx, b.js, Stream, want)
@@ -151,7 +150,7 @@ func markerSubject(id bus.RoomID, blob string) string {
 // List returns the files of a room. It includes every change that was answered before
 // the call.
 func (b *Store) List(ctx context.Context, id bus.RoomID) (bus.BlobList, error) {
-	d, _, err := b.directory(ctx, id)
+	d, _, err := b.readDirectory(ctx, id)
 	if err != nil {
 		return bus.BlobList{}, err
 	}
@@ -172,17 +171,17 @@ func (b *Store) Filled(ctx context.Context) (used, may int64, err error) {
 		return 0, 0, err
 	}
 	i := s.CachedInfo()
-	return int64(i.State.Bytes), i.Config.MaxBytes - reserve, nil //nolint:gosec // it fits
+	return int64(i.State.Bytes), i.Config.MaxBytes - reservedBytes, nil //nolint:gosec // it fits
 }
 
 // Size returns the total size of the files of some rooms, in bytes.
 func (b *Store) Size(ctx context.Context, rooms []bus.Room) (bytes int64, err error) {
-	for some := range slices.Chunk(rooms, atOnce) {
+	for some := range slices.Chunk(rooms, subjectsPerRead) {
 		subjects := make([]string, len(some))
 		for i, r := range some {
 			subjects[i] = directorySubject(r.ID)
 		}
-		msgs, err := b.current(ctx, subjects...)
+		msgs, err := b.readCurrent(ctx, subjects...)
 		if err != nil {
 			return 0, err
 		}
@@ -202,39 +201,41 @@ func (b *Store) Size(ctx context.Context, rooms []bus.Room) (bytes int64, err er
 // Find returns the file with that name. The error NotFound proves that there is none, and
 // proposes a file whose name looks the same.
 func (b *Store) Find(ctx context.Context, id bus.RoomID, name bus.BlobName) (bus.StoredBlob, error) {
-	d, _, err := b.directory(ctx, id)
+	d, _, err := b.readDirectory(ctx, id)
 	if err != nil {
 		return bus.StoredBlob{}, err
 	}
-	i, ok := find(d, name)
+	i, ok := findBlob(d, name)
 	if ok {
 		return d.Blobs[i], nil
 	}
 	none := bus.E(bus.NotFound, "room %s has no file %s", id, name).WithHint("unibusctl room files %s", id)
-	if i := slices.IndexFunc(d.Blobs, func(s bus.StoredBlob) bool { return alike(s.Name) == alike(name) }); i >= 0 {
+	if i := slices.IndexFunc(d.Blobs, func(s bus.StoredBlob) bool { return normalizeName(s.Name) == normalizeName(name) }); i >= 0 {
 		none = none.WithHint("unibusctl room get %s %s", id, string(d.Blobs[i].Name))
 	}
 	return bus.StoredBlob{}, none
 }
 
-// alike returns the same text for names that differ only in their case and in the kind of
-// their spaces. macOS, for example, puts a narrow one into the names of screenshots.
-func alike(n bus.BlobName) string {
+// normalizeName normalizes a file name, so that names which differ only in case or in the kind of space are equal. macOS, for
+// example, puts a narrow space into the names of screenshots.
+func normalizeName(n bus.BlobName) string {
 	return strings.ToLower(strings.Join(strings.Fields(string(n)), " "))
 }
 
-func find(d bus.BlobDirectory, name bus.BlobName) (int, bool) {
+func findBlob(d bus.BlobDirectory, name bus.BlobName) (int, bool) {
 	if only, err := bus.ParseBlobName(string(name)); err == nil {
 		name = only
 	}
-	return slices.BinarySearchFunc(d.Blobs, name, func(s bus.StoredBlob, n bus.BlobName) int { return strings.Compare(string(s.Name), string(n)) })
+	return slices.BinarySearchFunc(d.Blobs, name, func(s bus.StoredBlob, n bus.BlobName) int {
+		return strings.Compare(string(s.Name), string(n))
+	})
 }
 
-// directory returns the record of a room and its sequence, which is 0 if there is no
+// readDirectory returns the record of a room and its sequence, which is 0 if there is no
 // record.
-func (b *Store) directory(ctx context.Context, id bus.RoomID) (bus.BlobDirectory, uint64, error) {
+func (b *Store) readDirectory(ctx context.Context, id bus.RoomID) (bus.BlobDirectory, uint64, error) {
 	d := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: id}
-	msgs, err := b.current(ctx, directorySubject(id))
+	msgs, err := b.readCurrent(ctx, directorySubject(id))
 	if err == nil && len(msgs) == 0 {
 		var m *stream.Message
 		if m, err = replica.Last(ctx, b.cfg.Conn, Stream, directorySubject(id)); m != nil {
@@ -253,20 +254,20 @@ func (b *Store) directory(ctx context.Context, id bus.RoomID) (bus.BlobDirectory
 	return d, msgs[0].Sequence, nil
 }
 
-// current reads the current last message of every subject that matches a filter. An
+// readCurrent reads the current last message of every subject that matches a filter. An
 // answer counts only if it contains the barrier that was written just before, or a
 // newer one. Then it comes neither from a lagging replica nor from a leader without a
 // quorum.
-func (b *Store) current(ctx context.Context, filters ...string) ([]stream.Message, error) {
+func (b *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Message, error) {
 	ctx, cancel := context.WithTimeout(ctx, chunkTimeout)
 	defer cancel()
 	barrier := subjectPrefix + "B." + b.cfg.View.Instance()
 	ack, err := b.js.Publish(ctx, barrier, nil, jetstream.WithExpectStream(Stream), jetstream.WithRetryAttempts(0))
 	if err != nil {
-		return nil, b.refused(err, "the blob store cannot be read now")
+		return nil, b.wrapStoreError(err, "the blob store cannot be read now")
 	}
 	for {
-		msgs, err := b.multi(ctx, append([]string{barrier}, filters...))
+		msgs, err := b.getLastMessages(ctx, append([]string{barrier}, filters...))
 		if err != nil {
 			return nil, bus.E(bus.Unavailable, "the blob store cannot be read now: %w", err)
 		}
@@ -288,13 +289,14 @@ func (b *Store) current(ctx context.Context, filters ...string) ([]stream.Messag
 	}
 }
 
-// multi reads the last message of every subject that matches a filter. An answer ends after
-// maxAnswer, so it asks again for what was stored later. The next answer may come from
+// getLastMessages reads the last message of every subject that matches a filter. An answer ends after
+// maxResponseSize, so it asks again for what was stored later. The next answer may come from
 // another replica, and repeat a subject with a newer message.
-func (b *Store) multi(ctx context.Context, filters []string) ([]stream.Message, error) {
+func (b *Store) getLastMessages(ctx context.Context, filters []string) ([]stream.Message, error) {
 	last := map[string]stream.Message{}
 	for from := uint64(0); ; {
-		msgs, more, err := stream.Direct(ctx, b.cfg.Conn, Stream, map[string]any{"multi_last": filters, "seq": from, "max_bytes": maxAnswer})
+		msgs, more, err := stream.Direct(ctx, b.cfg.Conn, Stream,
+			map[string]any{"multi_last": filters, "seq": from, "max_bytes": maxResponseSize})
 		if err != nil {
 			return nil, err
 		}
@@ -307,22 +309,22 @@ func (b *Store) multi(ctx context.Context, filters []string) ([]stream.Message, 
 	}
 }
 
-// mustFit returns a Conflict if the store has no space for so many more bytes.
-func (b *Store) mustFit(ctx context.Context, size int64) error {
+// checkSpace returns a Conflict if the store has no space for so many more bytes.
+func (b *Store) checkSpace(ctx context.Context, size int64) error {
 	s, err := b.js.Stream(ctx, Stream)
 	if err != nil {
-		return b.refused(err, "the file cannot be stored now")
+		return b.wrapStoreError(err, "the file cannot be stored now")
 	}
 	i := s.CachedInfo()
-	if int64(i.State.Bytes)+size+reserve > i.Config.MaxBytes { //nolint:gosec // it fits
+	if int64(i.State.Bytes)+size+reservedBytes > i.Config.MaxBytes { //nolint:gosec // it fits
 		return bus.E(bus.Conflict, "the blob store of the cluster has no space for this file").WithHint("unibusctl room rm ROOM FILE")
 	}
 	return nil
 }
 
-// refused distinguishes a full store from a temporary failure, by nats-server's error
+// wrapStoreError distinguishes a full store from a temporary failure, by nats-server's error
 // codes (its errors.json). Either the account or the stream can be full.
-func (b *Store) refused(err error, what string) *bus.Error {
+func (b *Store) wrapStoreError(err error, what string) *bus.Error {
 	const errInsufficient, errStorage = 10023, 10047
 	var api *jetstream.APIError
 	if stream.IsFull(err) || errors.As(err, &api) && (api.ErrorCode == errInsufficient || api.ErrorCode == errStorage) {
@@ -332,15 +334,17 @@ func (b *Store) refused(err error, what string) *bus.Error {
 }
 
 // Delete removes a file. already is true if there was none.
-func (b *Store) Delete(ctx context.Context, id bus.RoomID, name bus.BlobName, c change.Caller) (gone bus.BlobInfo, already bool, err error) {
+func (b *Store) Delete(
+	ctx context.Context, id bus.RoomID, name bus.BlobName, c change.Caller,
+) (gone bus.BlobInfo, already bool, err error) {
 	var old bus.StoredBlob
-	err = b.change(ctx, id, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
-		i, there := find(d, name)
+	err = b.updateDirectory(ctx, id, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
+		i, there := findBlob(d, name)
 		if already = !there; already {
 			return d, errNothingToDo
 		}
 		old = d.Blobs[i]
-		if err := b.mark(ctx, id, old.ID); err != nil {
+		if err := b.writeMarker(ctx, id, old.ID); err != nil {
 			return d, err
 		}
 		d.Blobs = slices.Delete(slices.Clone(d.Blobs), i, i+1)
@@ -349,48 +353,52 @@ func (b *Store) Delete(ctx context.Context, id bus.RoomID, name bus.BlobName, c 
 	if err != nil || already {
 		return bus.BlobInfo{Name: name}, already, err
 	}
-	b.remove(ctx, id, old.ID)
+	b.removeChunks(ctx, id, old.ID)
 	return old.BlobInfo, false, nil
 }
 
 var (
-	// errDoubtful marks a write that may have been stored although no answer came.
-	errDoubtful = errors.New("the write was not confirmed")
-	// errOutdated marks a lost compare-and-set: the change must start again from the
+	// errUnconfirmed marks a write that may have been stored although no answer came.
+	errUnconfirmed = errors.New("the write was not confirmed")
+	// errDirectoryChanged marks a lost compare-and-set: the change must start again from the
 	// newest directory.
-	errOutdated = errors.New("the directory has changed")
+	errDirectoryChanged = errors.New("the directory has changed")
 	// errNothingToDo ends a change that would have no effect.
 	errNothingToDo = errors.New("nothing to do")
 )
 
-// change makes one compare-and-set on a room's directory, and repeats it with the
+// updateDirectory makes one compare-and-set on a room's directory, and repeats it with the
 // newest directory if another writer was faster. It holds the caller from before the
 // check until the write is committed or refused.
-func (b *Store) change(ctx context.Context, id bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error)) error {
+func (b *Store) updateDirectory(
+	ctx context.Context, id bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error),
+) error {
 	for try := 0; ; try++ {
-		err := b.changeOnce(ctx, id, c, edit)
+		err := b.tryUpdateDirectory(ctx, id, c, edit)
 		switch {
 		case errors.Is(err, errNothingToDo):
 			return nil
-		case !errors.Is(err, errOutdated) || try == 64:
+		case !errors.Is(err, errDirectoryChanged) || try == 64:
 			return err
 		}
 	}
 }
 
-func (b *Store) changeOnce(ctx context.Context, id bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error)) error {
-	d, sequence, err := b.directory(ctx, id)
+func (b *Store) tryUpdateDirectory(
+	ctx context.Context, id bus.RoomID, c change.Caller, edit func(bus.BlobDirectory) (bus.BlobDirectory, error),
+) error {
+	d, sequence, err := b.readDirectory(ctx, id)
 	if err != nil {
 		return err
 	}
-	// Both edit and its error need the right: it writes markers, and says what is there.
+	// Check permission before edit, which writes markers and whose error reveals which files exist.
 	if err := c.Allowed(b.cfg.View); err != nil {
 		return err
 	}
 	if d, err = edit(d); err != nil {
 		return err
 	}
-	value, err := encoded(d)
+	value, err := encodeDirectory(d)
 	if err != nil {
 		return err
 	}
@@ -408,27 +416,29 @@ func (b *Store) changeOnce(ctx context.Context, id bus.RoomID, c change.Caller, 
 	case err == nil:
 		return nil
 	case stream.IsConflict(err):
-		return fmt.Errorf("%w: %w", errOutdated, bus.E(bus.Conflict, "somebody else changed the files of room %s at the same moment", id))
+		return fmt.Errorf("%w: %w", errDirectoryChanged,
+			bus.E(bus.Conflict, "somebody else changed the files of room %s at the same moment", id))
 	case errors.As(err, &api):
-		return b.refused(err, "the file cannot be stored now")
+		return b.wrapStoreError(err, "the file cannot be stored now")
 	}
 	e := bus.E(bus.Unavailable, "no quorum: the change to the files of room %s may or may not be stored", id).
 		WithHint("unibusctl room files %s", id)
-	e.Err = errors.Join(errDoubtful, err)
+	e.Err = errors.Join(errUnconfirmed, err)
 	return e
 }
 
-// encoded returns the record of a directory. The error is Conflict if long names make it
+// encodeDirectory returns the record of a directory. The error is Conflict if long names make it
 // larger than a message of the stream.
-func encoded(d bus.BlobDirectory) ([]byte, error) {
+func encodeDirectory(d bus.BlobDirectory) ([]byte, error) {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false) // six bytes instead of one
 	if err := e.Encode(d); err != nil {
 		return nil, bus.E(bus.Internal, "encode the directory of room %s: %w", d.Room, err)
 	}
-	if b.Len() > maxMessage-1<<10 {
-		return nil, bus.E(bus.Conflict, "the names of the %d files of room %s are too long to keep another one", len(d.Blobs), d.Room).WithHint("unibusctl room rm %s FILE", d.Room)
+	if b.Len() > maxMessageSize-1<<10 {
+		return nil, bus.E(bus.Conflict, "the names of the %d files of room %s are too long to keep another one",
+			len(d.Blobs), d.Room).WithHint("unibusctl room rm %s FILE", d.Room)
 	}
 	return bytes.TrimSpace(b.Bytes()), nil
 }
@@ -449,11 +459,11 @@ func (b *Store) Read(ctx context.Context, id bus.RoomID, s bus.StoredBlob, offse
 	var ahead []chan piece
 	next, first, last := offset/ChunkSize, offset/ChunkSize, (offset+n-1)/ChunkSize
 	for k := first; k <= last; k++ {
-		for ; next <= last && len(ahead) < window/2; next++ {
+		for ; next <= last && len(ahead) < maxInflightChunks/2; next++ {
 			p, k := make(chan piece, 1), next
 			ahead = append(ahead, p)
 			go func() {
-				data, err := b.chunk(ctx, id, s, k)
+				data, err := b.readChunk(ctx, id, s, k)
 				p <- piece{data, err}
 			}()
 		}
@@ -476,13 +486,13 @@ func (b *Store) Read(ctx context.Context, id bus.RoomID, s bus.StoredBlob, offse
 	return nil
 }
 
-// chunk reads one chunk from any replica. If that replica has lost the chunk, it
+// readChunk reads one chunk from any replica. If that replica has lost the chunk, it
 // reads from another.
-func (b *Store) chunk(ctx context.Context, id bus.RoomID, s bus.StoredBlob, k int64) ([]byte, error) {
+func (b *Store) readChunk(ctx context.Context, id bus.RoomID, s bus.StoredBlob, k int64) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, chunkTotalTimeout)
 	defer cancel()
 	subject := chunkSubject(id, s.ID, k)
-	whole := func(data []byte) ([]byte, error) {
+	checkSize := func(data []byte) ([]byte, error) {
 		if want := min(s.Size-k*ChunkSize, ChunkSize); int64(len(data)) != want {
 			return nil, bus.E(bus.Internal, "chunk %d of %s has %d bytes, not %d", k, s.ID, len(data), want)
 		}
@@ -494,22 +504,22 @@ func (b *Store) chunk(ctx context.Context, id bus.RoomID, s bus.StoredBlob, k in
 		stop()
 		switch {
 		case err == nil && m.Header.Get("Status") == "":
-			return whole(m.Data)
+			return checkSize(m.Data)
 		case err == nil && m.Header.Get("Status") == "404":
 			// Either this replica lags or is damaged, or somebody has removed the
 			// file since its lookup.
-			now, err := b.Find(ctx, id, s.Name)
-			if err == nil && now.ID != s.ID {
+			current, err := b.Find(ctx, id, s.Name)
+			if err == nil && current.ID != s.ID {
 				err = bus.E(bus.NotFound, "somebody replaced the file meanwhile")
 			}
 			if err != nil {
 				return nil, err
 			}
 			if m, err := replica.Last(ctx, b.cfg.Conn, Stream, subject); err == nil && m != nil {
-				return whole(m.Data)
+				return checkSize(m.Data)
 			}
 		}
-		if stream.Pause(ctx, retryPause) != nil {
+		if stream.Pause(ctx, retryInterval) != nil {
 			return nil, bus.E(bus.Unavailable, "chunk %d of a file cannot be read now: %w", k, errors.Join(err, context.Cause(ctx)))
 		}
 	}

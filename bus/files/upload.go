@@ -18,32 +18,32 @@ import (
 )
 
 const (
-	// An upload renews its marker every markerRenew. It cannot be committed if the
-	// marker is older than markerFresh, and Reconcile removes it if the marker is
-	// older than markerStale. The time between the two limits covers a pause of
+	// An upload renews its marker every markerRenewInterval. It cannot be committed if the
+	// marker is older than maxCommitMarkerAge, and Reconcile removes it if the marker is
+	// older than staleMarkerAge. The time between the two limits covers a pause of
 	// either process and the difference of the clocks.
-	markerRenew = time.Minute
-	markerFresh = 5 * time.Minute
-	markerStale = 15 * time.Minute
+	markerRenewInterval = time.Minute
+	maxCommitMarkerAge  = 5 * time.Minute
+	staleMarkerAge      = 15 * time.Minute
 )
 
-// anyName is the level from which on a directory can have a name of which
-// [bus.BlobName.Old] is false. Older services could read no file of that room any more.
-const anyName = 7
+// unicodeNamesLevel is the first level at which a directory may contain a name for which [bus.BlobName.Old] is false. Older
+// services could not read any file of such a room.
+const unicodeNamesLevel = 7
 
 // Upload is one file that is being stored in a room. Only one goroutine may use it.
 // It ends with Commit or Abort.
 type Upload struct {
-	store   *Store
-	ctx     context.Context // ends the storing of chunks
-	cancel  context.CancelFunc
-	room    bus.RoomID
-	info    bus.StoredBlob
-	chunks  int64
-	dated   bool // info has its time already, from a backup
-	renewed time.Time
-	window  chan struct{}
-	writing sync.WaitGroup
+	store           *Store
+	ctx             context.Context // ends the storing of chunks
+	cancel          context.CancelFunc
+	room            bus.RoomID
+	info            bus.StoredBlob
+	chunks          int64
+	keepCreatedAt   bool // info has its time already, from a backup
+	markerRenewedAt time.Time
+	chunkSlots      chan struct{}
+	writing         sync.WaitGroup
 
 	mu  sync.Mutex
 	err error // first errors of storing chunks
@@ -61,108 +61,112 @@ func (b *Store) Begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*U
 }
 
 func (b *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
-	if !info.Name.Old() && b.cfg.View.Level() < anyName {
+	if !info.Name.Old() && b.cfg.View.Level() < unicodeNamesLevel {
 		return nil, bus.E(bus.Conflict, "until the upgrade of the cluster is finished, the name of a file has only A-Z a-z 0-9 . _ + = @ , ~ - and spaces").WithHint("an operator ends it: unibusctl cluster rollout finish")
 	}
-	full := b.mustFit(ctx, info.Size)
-	d, _, err := b.directory(ctx, id)
+	full := b.checkSpace(ctx, info.Size)
+	d, _, err := b.readDirectory(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	raw := make([]byte, 16)
 	_, _ = rand.Read(raw) // never fails
-	u := &Upload{store: b, room: id, info: bus.StoredBlob{BlobInfo: info, ID: hex.EncodeToString(raw)}, window: make(chan struct{}, window)}
+	u := &Upload{
+		store: b, room: id, info: bus.StoredBlob{BlobInfo: info, ID: hex.EncodeToString(raw)},
+		chunkSlots: make(chan struct{}, maxInflightChunks),
+	}
 	b.mu.Lock()
-	if _, err = b.with(d, u.info, b.pending[id]); err == nil {
+	if _, err = b.withFile(d, u.info, b.pendingBytes[id]); err == nil {
 		err = full
 	}
 	if err == nil {
-		b.pending[id] += info.Size
+		b.pendingBytes[id] += info.Size
 	}
 	b.mu.Unlock()
 	if err != nil {
 		return nil, err
 	}
 	u.ctx, u.cancel = context.WithCancel(ctx)
-	if err := u.renew(ctx); err != nil {
-		u.end()
+	if err := u.renewMarker(ctx); err != nil {
+		u.release()
 		return nil, err
 	}
 	return u, nil
 }
 
-func (u *Upload) end() {
+func (u *Upload) release() {
 	u.cancel()
 	u.writing.Wait()
 	u.store.mu.Lock()
 	defer u.store.mu.Unlock()
-	if u.store.pending[u.room] -= u.info.Size; u.store.pending[u.room] <= 0 {
-		delete(u.store.pending, u.room)
+	if u.store.pendingBytes[u.room] -= u.info.Size; u.store.pendingBytes[u.room] <= 0 {
+		delete(u.store.pendingBytes, u.room)
 	}
 }
 
-// with returns a directory in which the file is added, or replaces one of the same
-// name. beside is the size of other current uploads. The error is Conflict or Invalid
-// if the room has no space.
-func (b *Store) with(d bus.BlobDirectory, s bus.StoredBlob, beside int64) (bus.BlobDirectory, error) {
-	i, there := find(d, s.Name)
+// withFile returns a copy of the directory with the file added, replacing one of the same name. pendingBytes is the size of
+// other uploads in progress. The error is Conflict or Invalid if the room has no space.
+func (b *Store) withFile(d bus.BlobDirectory, s bus.StoredBlob, pendingBytes int64) (bus.BlobDirectory, error) {
+	i, there := findBlob(d, s.Name)
 	blobs := slices.Clone(d.Blobs)
 	if there {
 		blobs[i] = s
 	} else {
 		blobs = slices.Insert(blobs, i, s)
 	}
-	total := beside
+	total := pendingBytes
 	for _, s := range blobs {
 		total += s.Size
 	}
 	l := b.cfg.Limits
 	switch {
 	case len(blobs) > min(l.Count, bus.MaxBlobCount):
-		return d, bus.E(bus.Conflict, "room %s has %d files and may not have more", d.Room, len(d.Blobs)).WithHint("unibusctl room rm %s FILE", d.Room)
+		return d, bus.E(bus.Conflict, "room %s has %d files and may not have more", d.Room,
+			len(d.Blobs)).WithHint("unibusctl room rm %s FILE", d.Room)
 	case s.Size > l.Bytes:
 		return d, bus.E(bus.Invalid, "a file may have at most %d bytes", l.Bytes)
 	case total > l.Bytes:
-		return d, bus.E(bus.Conflict, "room %s would hold %d bytes, but may hold %d; this counts current uploads", d.Room, total, l.Bytes).WithHint("unibusctl room files %s", d.Room)
+		return d, bus.E(bus.Conflict, "room %s would hold %d bytes, but may hold %d; this counts current uploads", d.Room,
+			total, l.Bytes).WithHint("unibusctl room files %s", d.Room)
 	}
 	d.Blobs = blobs
 	return d, nil
 }
 
-// renew writes the marker, which says that the chunks under this id belong to an
+// renewMarker writes the marker, which says that the chunks under this id belong to an
 // upload.
-func (u *Upload) renew(ctx context.Context) error {
+func (u *Upload) renewMarker(ctx context.Context) error {
 	before := u.store.cfg.Now()
-	if err := u.store.mark(ctx, u.room, u.info.ID); err != nil {
+	if err := u.store.writeMarker(ctx, u.room, u.info.ID); err != nil {
 		return err
 	}
-	u.renewed = before
+	u.markerRenewedAt = before
 	return nil
 }
 
-// age returns the time since the marker was renewed, by the clock that shows more:
+// markerAge returns the time since the marker was renewed, by the clock that shows more:
 // the monotonic clock may stand still while a machine sleeps.
-func (u *Upload) age() time.Duration {
+func (u *Upload) markerAge() time.Duration {
 	now := u.store.cfg.Now()
-	return max(now.Sub(u.renewed), now.Round(0).Sub(u.renewed.Round(0)))
+	return max(now.Sub(u.markerRenewedAt), now.Round(0).Sub(u.markerRenewedAt.Round(0)))
 }
 
-func (b *Store) mark(ctx context.Context, id bus.RoomID, blob string) error {
+func (b *Store) writeMarker(ctx context.Context, id bus.RoomID, blob string) error {
 	ctx, cancel := context.WithTimeout(ctx, chunkTotalTimeout)
 	defer cancel()
-	return b.put(ctx, markerSubject(id, blob), []byte(b.cfg.View.Instance()))
+	return b.publishWithRetry(ctx, markerSubject(id, blob), []byte(b.cfg.View.Instance()))
 }
 
-// put repeats the storing of one message until it succeeds or ctx ends. Storing it
-// twice does no harm. put waits for the current attempt even after ctx has ended:
+// publishWithRetry repeats the storing of one message until it succeeds or ctx ends. Storing it
+// twice does no harm. It waits for the current attempt even after ctx has ended:
 // otherwise the message could arrive after the purge that should remove it.
-// errDoubtful means that this may still happen.
-func (b *Store) put(ctx context.Context, subject string, data []byte) error {
-	doubtful := false
+// errUnconfirmed means that this may still happen.
+func (b *Store) publishWithRetry(ctx context.Context, subject string, data []byte) error {
+	unconfirmed := false
 	failed := func(err error) *bus.Error {
-		e := b.refused(err, "the file cannot be stored now")
-		if doubtful {
-			e.Err = errors.Join(errDoubtful, e.Err)
+		e := b.wrapStoreError(err, "the file cannot be stored now")
+		if unconfirmed {
+			e.Err = errors.Join(errUnconfirmed, e.Err)
 		}
 		return e
 	}
@@ -174,11 +178,11 @@ func (b *Store) put(ctx context.Context, subject string, data []byte) error {
 			return nil
 		}
 		var api *jetstream.APIError
-		doubtful = doubtful || !errors.As(err, &api)
+		unconfirmed = unconfirmed || !errors.As(err, &api)
 		if err := failed(err); err.Code != bus.Unavailable {
 			return err
 		}
-		if stream.Pause(ctx, retryPause) != nil {
+		if stream.Pause(ctx, retryInterval) != nil {
 			return failed(err)
 		}
 	}
@@ -189,29 +193,29 @@ func (b *Store) Buffer() *[ChunkSize]byte { return b.buffers.Get().(*[ChunkSize]
 
 // Write stores the next n bytes, which must be a full chunk unless it is the last. It
 // returns before they are stored, and reports the error of an earlier chunk. It
-// blocks while window chunks are being stored. The caller must not use the buffer
+// blocks while maxInflightChunks chunks are being stored. The caller must not use the buffer
 // afterwards.
 func (u *Upload) Write(buf *[ChunkSize]byte, n int) error {
-	if err := u.failed(); err != nil {
+	if err := u.chunkErr(); err != nil {
 		return err
 	}
-	if u.age() > markerRenew {
-		if err := u.renew(u.ctx); err != nil {
+	if u.markerAge() > markerRenewInterval {
+		if err := u.renewMarker(u.ctx); err != nil {
 			return err
 		}
 	}
 	select {
-	case u.window <- struct{}{}:
+	case u.chunkSlots <- struct{}{}:
 	case <-u.ctx.Done():
-		return cmp.Or(u.failed(), error(bus.E(bus.Unavailable, "the upload was interrupted: %w", context.Cause(u.ctx))))
+		return cmp.Or(u.chunkErr(), error(bus.E(bus.Unavailable, "the upload was interrupted: %w", context.Cause(u.ctx))))
 	}
 	subject := chunkSubject(u.room, u.info.ID, u.chunks)
 	u.chunks++
 	u.writing.Go(func() {
-		defer func() { <-u.window }()
+		defer func() { <-u.chunkSlots }()
 		ctx, cancel := context.WithTimeout(u.ctx, chunkTotalTimeout)
 		defer cancel()
-		if err := u.store.put(ctx, subject, buf[:n]); err != nil {
+		if err := u.store.publishWithRetry(ctx, subject, buf[:n]); err != nil {
 			u.mu.Lock()
 			u.err = errors.Join(u.err, err)
 			u.mu.Unlock()
@@ -223,7 +227,7 @@ func (u *Upload) Write(buf *[ChunkSize]byte, n int) error {
 	return nil
 }
 
-func (u *Upload) failed() error {
+func (u *Upload) chunkErr() error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.err
@@ -232,9 +236,9 @@ func (u *Upload) failed() error {
 // Abort removes the stored chunks. If another chunk may still arrive, the marker
 // stays, and Reconcile removes that chunk later.
 func (u *Upload) Abort(ctx context.Context) {
-	u.end()
-	if err := u.failed(); !errors.Is(err, errDoubtful) {
-		u.store.remove(ctx, u.room, u.info.ID)
+	u.release()
+	if err := u.chunkErr(); !errors.Is(err, errUnconfirmed) {
+		u.store.removeChunks(ctx, u.room, u.info.ID)
 		return
 	}
 	if err := u.store.purge(ctx, chunksFilter(u.room, u.info.ID)); err != nil {
@@ -250,18 +254,18 @@ func (u *Upload) Abort(ctx context.Context) {
 // may then exist.
 func (u *Upload) Commit(ctx context.Context, c change.Caller, fresh bool) (bus.BlobInfo, error) {
 	u.writing.Wait()
-	if err := u.failed(); err != nil {
+	if err := u.chunkErr(); err != nil {
 		u.Abort(ctx)
 		return bus.BlobInfo{}, err
 	}
-	if err := u.store.mustFit(ctx, 0); bus.CodeOf(err) == bus.Conflict { // other uploads may have begun at the same time
+	if err := u.store.checkSpace(ctx, 0); bus.CodeOf(err) == bus.Conflict { // other uploads may have begun at the same time
 		u.Abort(ctx)
 		return bus.BlobInfo{}, err
 	}
 	var old []string
-	err := u.store.change(ctx, u.room, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
+	err := u.store.updateDirectory(ctx, u.room, c, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
 		old = old[:0]
-		if i, there := find(d, u.info.Name); there {
+		if i, there := findBlob(d, u.info.Name); there {
 			if fresh {
 				return d, AlreadyExists(u.room, u.info.Name)
 			}
@@ -271,30 +275,30 @@ func (u *Upload) Commit(ctx context.Context, c change.Caller, fresh bool) (bus.B
 		// directory before it removes the chunks of a sleeping upload. So if it has
 		// done both already, the marker is too old; if it does so later, the
 		// compare-and-set fails.
-		if u.age() > markerFresh {
+		if u.markerAge() > maxCommitMarkerAge {
 			return d, bus.E(bus.Unavailable, "the upload paused for too long")
 		}
 		for _, blob := range old {
-			if err := u.store.mark(ctx, u.room, blob); err != nil {
+			if err := u.store.writeMarker(ctx, u.room, blob); err != nil {
 				return d, err
 			}
 		}
-		if !u.dated {
+		if !u.keepCreatedAt {
 			u.info.CreatedAt = u.store.cfg.Now().UTC().Truncate(time.Millisecond)
 		}
-		return u.store.with(d, u.info, 0)
+		return u.store.withFile(d, u.info, 0)
 	})
 	switch {
-	case errors.Is(err, errDoubtful):
-		u.end() // the file may exist, so the chunks stay until Reconcile has looked
+	case errors.Is(err, errUnconfirmed):
+		u.release() // the file may exist, so the chunks stay until Reconcile has looked
 		return bus.BlobInfo{}, err
 	case err != nil:
 		u.Abort(ctx)
 		return bus.BlobInfo{}, err
 	}
-	u.end()
+	u.release()
 	for _, blob := range old {
-		u.store.remove(ctx, u.room, blob)
+		u.store.removeChunks(ctx, u.room, blob)
 	}
 	if err := u.store.purge(ctx, markerSubject(u.room, u.info.ID)); err != nil {
 		u.store.cfg.Log.Warn("marker not removed; the reconciler will", "room", u.room, "blob", u.info.ID, "err", err)

@@ -12,7 +12,7 @@ import (
 // is raised to that level does not get it.
 const originKey = "unibus-created-at-level"
 
-func metadata(level stream.Level) map[string]string {
+func streamMetadata(level stream.Level) map[string]string {
 	m := level.Mark()
 	if level >= stream.Level8 {
 		m[originKey] = "8"
@@ -20,9 +20,9 @@ func metadata(level stream.Level) map[string]string {
 	return m
 }
 
-// Created returns when the stream of a room was created. Messages from before that time come from
-// a backup, and later ones may reuse the sequence numbers of lost ones. It returns zero for a
-// stream from before level 8, since no node has noted which readers have dealt with that.
+// Created returns when a room's stream was created. Older messages come from a backup, and later ones may reuse the
+// sequence numbers of lost ones. It returns zero for a stream from before level 8, because no node has recorded which
+// readers have handled that restore.
 func Created(info *jetstream.StreamInfo) time.Time {
 	if info.Config.Metadata[originKey] == "" {
 		return time.Time{}

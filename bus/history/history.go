@@ -44,7 +44,7 @@ func Stream(room bus.RoomID, keep bus.Retention, level stream.Level) jetstream.S
 		MaxBytes: keep.MaxBytes, MaxMsgs: none(keep.MaxMessages), MaxAge: time.Duration(keep.MaxAgeSeconds) * time.Second,
 		Duplicates: bus.DuplicateWindow, DenyPurge: true, AllowDirect: true,
 		RePublish: &jetstream.RePublish{Source: bus.StoreSubscribe(room), Destination: bus.FeedSubscribe(room)},
-		Metadata:  metadata(level),
+		Metadata:  streamMetadata(level),
 	}
 }
 
@@ -64,53 +64,55 @@ const ensureTimeout = 5 * time.Second
 // ErrLost is in the chain of the error for a room whose stream is gone with all messages.
 var ErrLost = errors.New("its stream does not exist any more")
 
-func lost(room bus.RoomID) error {
+func streamLostError(room bus.RoomID) error {
 	return bus.E(bus.Conflict, "room %s has lost its stored messages, and takes no new ones: %w", room, ErrLost).
 		WithHint("unibusctl --direct restore FILE --merge; without a backup: unibusctl --direct cluster repair %s --empty", bus.RoomStream(room))
 }
 
-// newFor is the time after its first record in which a room may still be without a stream.
-// unibusctl --direct without the key of membership makes such rooms, and so does a restore
-// of the records alone. Every running recorder makes their streams within seconds.
-const newFor = 10 * time.Minute
+// newRoomGracePeriod is how long after its first record a room may still lack a stream. unibusctl --direct without the membership
+// key creates such rooms, and so does a restore of the records alone. Every running recorder creates their streams
+// within seconds.
+const newRoomGracePeriod = 10 * time.Minute
 
-// restoredAfter is the time between the creation of a room and its first record here from which
-// on the record comes from a backup.
-const restoredAfter = 20 * time.Second
+// restoredRecordThreshold is the gap between a room's creation and its first record in this cluster above which the record must
+// come from a backup.
+const restoredRecordThreshold = 20 * time.Second
 
-// mayBegin reports whether a room without a stream gets a new one. Otherwise the room has had
-// a stream, and an empty one would hide the loss. known is the time of its first record here.
-// recorded: somebody has seen the stream.
-func mayBegin(room bus.Room, known, now time.Time, recorded bool) bool {
-	had := recorded || room.Begun && known.Sub(room.CreatedAt) < restoredAfter
-	return !had && now.Sub(known) < newFor
+// mayCreateStream reports whether a room without a stream may get a new one. Otherwise the room has had a stream, and an empty
+// one would hide the loss. known is the time of the room's first record in this cluster, and recorded is true if the
+// stream has been seen before.
+func mayCreateStream(room bus.Room, known, now time.Time, recorded bool) bool {
+	had := recorded || room.Begun && known.Sub(room.CreatedAt) < restoredRecordThreshold
+	return !had && now.Sub(known) < newRoomGracePeriod
 }
 
-// Keep is Ensure for whoever knows the records, for new and for existing rooms. It creates no
-// stream for a room that has had one: the error is then ErrLost. recorded reports that the
-// caller has seen the stream.
-func Keep(ctx context.Context, nc *nats.Conn, now access.State, room bus.RoomID, keep bus.Retention, hidden bus.Sequences, level stream.Level, recorded bool) error {
-	r, _, _ := now.Room(room)
-	return ensure(ctx, nc, room, keep, hidden, level, !r.Durable || mayBegin(r, access.KnownSince(now, room), now.Now, recorded))
+// Keep is Ensure for callers that have the access state, for both new and existing rooms. It does not create a stream
+// for a room that has had one, and returns ErrLost instead. recorded reports that the caller has seen the stream.
+func Keep(
+	ctx context.Context, nc *nats.Conn, state access.State, room bus.RoomID, keep bus.Retention, hidden bus.Sequences,
+	level stream.Level, recorded bool,
+) error {
+	r, _, _ := state.Room(room)
+	return ensureStream(ctx, nc, room, keep, hidden, level, !r.Durable ||
+		mayCreateStream(r, access.KnownSince(state, room), state.Now, recorded))
 }
 
-// Renew creates an empty stream for a room that has lost its own, after an operator has given
-// up the messages. Its numbers begin behind all that the old one can have had: no room has
-// stored a message in each millisecond since 1970. Programs that have read the room pass over
-// lower ones. The error is Conflict if there is a stream.
+// Renew creates an empty stream for a room that has lost its own, after an operator has accepted the loss. Readers skip
+// sequence numbers that they have already seen, so the stream starts at the current Unix time in milliseconds, which
+// the old one cannot have reached. The error is Conflict if the stream exists.
 func Renew(ctx context.Context, nc *nats.Conn, room bus.Room, level stream.Level, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
-	switch _, err := open(ctx, nc, room.ID); {
+	switch _, err := findStream(ctx, nc, room.ID); {
 	case err == nil:
 		return bus.E(bus.Conflict, "room %s has a stream, which stays as it is", room.ID).WithHint("unibusctl room history %s", room.ID)
 	case !errors.Is(err, jetstream.ErrStreamNotFound):
-		return notMade(room.ID, err)
+		return wrapStreamError(room.ID, err)
 	}
 	want := Stream(room.ID, room.Retention, level)
 	want.FirstSeq = max(uint64(now.UnixMilli()), room.Hidden.Last()+1) //nolint:gosec // after 1970
 	if _, err := stream.JetStream(nc).CreateStream(ctx, want); err != nil {
-		return notMade(room.ID, err)
+		return wrapStreamError(room.ID, err)
 	}
 	return nil
 }
@@ -122,18 +124,20 @@ func Renew(ctx context.Context, nc *nats.Conn, room bus.Room, level stream.Level
 // error is Conflict if the account has no space left, or if the existing stream has other
 // settings than that of a room. Otherwise it is Unavailable.
 func Ensure(ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, hidden bus.Sequences, level stream.Level) error {
-	return ensure(ctx, nc, room, keep, hidden, level, true)
+	return ensureStream(ctx, nc, room, keep, hidden, level, true)
 }
 
-func ensure(ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, hidden bus.Sequences, level stream.Level, begin bool) error {
+func ensureStream(
+	ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, hidden bus.Sequences, level stream.Level, mayCreate bool,
+) error {
 	js := stream.JetStream(nc)
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
 	want := Stream(room, keep, level)
 	s, err := js.Stream(ctx, want.Name)
-	if errors.Is(err, jetstream.ErrStreamNotFound) && !begin {
-		if s, err = open(ctx, nc, room); errors.Is(err, jetstream.ErrStreamNotFound) {
-			return lost(room)
+	if errors.Is(err, jetstream.ErrStreamNotFound) && !mayCreate {
+		if s, err = findStream(ctx, nc, room); errors.Is(err, jetstream.ErrStreamNotFound) {
+			return streamLostError(room)
 		}
 	}
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
@@ -143,7 +147,7 @@ func ensure(ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retent
 		s, err = js.CreateStream(ctx, want)
 	}
 	if err != nil {
-		return notMade(room, err)
+		return wrapStreamError(room, err)
 	}
 	got := s.CachedInfo().Config
 	if err := Verify(got, want); err != nil {
@@ -153,7 +157,8 @@ func ensure(ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retent
 	if has > level {              // this process has not seen the new level yet
 		want = Stream(room, keep, has)
 	}
-	if has >= level && got.MaxBytes == want.MaxBytes && got.MaxMsgs == want.MaxMsgs && got.MaxAge == want.MaxAge && got.AllowDirect == want.AllowDirect {
+	if has >= level && got.MaxBytes == want.MaxBytes && got.MaxMsgs == want.MaxMsgs && got.MaxAge == want.MaxAge &&
+		got.AllowDirect == want.AllowDirect {
 		return nil
 	}
 	want.FirstSeq = got.FirstSeq // an update must not move the beginning of the stream
@@ -161,21 +166,21 @@ func ensure(ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retent
 		delete(want.Metadata, originKey)
 	}
 	if _, err := js.UpdateStream(ctx, want); err != nil {
-		return notMade(room, err)
+		return wrapStreamError(room, err)
 	}
 	return nil
 }
 
-func open(ctx context.Context, nc *nats.Conn, room bus.RoomID) (jetstream.Stream, error) {
+func findStream(ctx context.Context, nc *nats.Conn, room bus.RoomID) (jetstream.Stream, error) {
 	return stream.Find(ctx, stream.JetStream(nc), bus.RoomStream(room))
 }
 
 // Began returns the lowest number that a message of the stream of a room can have had.
 // The error is ErrLost if there certainly is no stream, and else Unavailable.
 func Began(ctx context.Context, nc *nats.Conn, room bus.RoomID) (uint64, error) {
-	s, err := open(ctx, nc, room)
+	s, err := findStream(ctx, nc, room)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
-		return 0, lost(room)
+		return 0, streamLostError(room)
 	}
 	if err != nil {
 		return 0, bus.E(bus.Unavailable, "the stream of room %s: %w", room, err).WithHint("unibusctl cluster status")
@@ -183,8 +188,8 @@ func Began(ctx context.Context, nc *nats.Conn, room bus.RoomID) (uint64, error) 
 	return max(1, s.CachedInfo().Config.FirstSeq), nil
 }
 
-// full lists the error codes of nats-server for an account or a server without space.
-var full = []jetstream.ErrorCode{
+// noSpaceCodes lists the error codes of nats-server for an account or a server without space.
+var noSpaceCodes = []jetstream.ErrorCode{
 	10002, // resource limits exceeded for account
 	10023, // insufficient resources
 	10026, // maximum number of streams reached
@@ -192,9 +197,9 @@ var full = []jetstream.ErrorCode{
 	10047, // insufficient storage resources available
 }
 
-func notMade(room bus.RoomID, err error) error {
+func wrapStreamError(room bus.RoomID, err error) error {
 	var api *jetstream.APIError
-	if errors.As(err, &api) && slices.Contains(full, api.ErrorCode) {
+	if errors.As(err, &api) && slices.Contains(noSpaceCodes, api.ErrorCode) {
 		return bus.E(bus.Conflict, "there is no space for the messages of room %s: %s", room, strings.ToLower(api.Description)).
 			WithHint("archive a durable room that is over, or lower the retention of one")
 	}
@@ -208,17 +213,17 @@ func DropEmpty(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 	js := stream.JetStream(nc)
 	limited, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
-	s, err := open(limited, nc, room)
+	s, err := findStream(limited, nc, room)
 	if err != nil {
-		return notMade(room, err)
+		return wrapStreamError(room, err)
 	}
-	// First it takes another subject. The leader handles its messages in order, so when it has
-	// refused one there, it has counted all that services had sent before.
+	// First move the stream to another subject. The leader handles messages in order, so once it has rejected a write
+	// on that subject, it has counted everything that services sent before.
 	config, state := s.CachedInfo().Config, s.CachedInfo().State
-	closed := "store." + string(room) + "._closed.x" // as the servers let services write, and no user's key
+	closed := "store." + string(room) + "._closed.x" // a subject that services may publish on, but with no user's key
 	config.Subjects = []string{closed}
 	if _, err := js.UpdateStream(limited, config); err != nil {
-		return notMade(room, err)
+		return wrapStreamError(room, err)
 	}
 	_, err = js.Publish(limited, closed, nil, jetstream.WithExpectLastSequence(math.MaxInt64))
 	last, known := stream.LastSequence(err)
@@ -229,7 +234,7 @@ func DropEmpty(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 	back, cancel := context.WithTimeout(context.WithoutCancel(ctx), ensureTimeout)
 	defer cancel()
 	if _, failed := js.UpdateStream(back, config); failed != nil || !known {
-		return notMade(room, cmp.Or(failed, err))
+		return wrapStreamError(room, cmp.Or(failed, err))
 	}
 	return bus.E(bus.Conflict, "room %s has got messages meanwhile, and keeps them", room).WithHint("the same command again")
 }
@@ -262,28 +267,29 @@ func Sender(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (bu
 // message when they return, and may leave its bytes on the disk. The log files of the servers
 // may contain the message for some more minutes. Erase is safe to repeat.
 func Erase(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (away []string, err error) {
-	s, err := remove(ctx, nc, room, seq)
+	s, err := deleteMessage(ctx, nc, room, seq)
 	if err != nil || s == nil {
 		return nil, err
 	}
-	away, known := silentSince(ctx, s, time.Now())
+	away, known := unconfirmedNodes(ctx, s, time.Now())
 	if !known {
-		err = bus.E(bus.Unavailable, "message %d of room %s is deleted, and it is not known which nodes have erased it", seq, room).WithHint("repeat it")
+		err = bus.E(bus.Unavailable, "message %d of room %s is deleted, and it is not known which nodes have erased it",
+			seq, room).WithHint("repeat it")
 	}
 	return away, err
 }
 
 // Remove is Erase without the wait for a confirmation of every node.
 func Remove(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) error {
-	_, err := remove(ctx, nc, room, seq)
+	_, err := deleteMessage(ctx, nc, room, seq)
 	return err
 }
 
-// remove returns the stream of the room, or nil if there is none.
-func remove(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (jetstream.Stream, error) {
+// deleteMessage returns the stream of the room, or nil if there is none.
+func deleteMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (jetstream.Stream, error) {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
-	s, err := open(ctx, nc, room)
+	s, err := findStream(ctx, nc, room)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return nil, nil
 	}
@@ -301,14 +307,14 @@ func remove(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (je
 	return s, nil
 }
 
-// heardWithin is longer than two heartbeats of a replica.
-const heardWithin = 2500 * time.Millisecond
+// replicaConfirmTimeout is how long to wait for replicas to confirm. It exceeds two replica heartbeats.
+const replicaConfirmTimeout = 2500 * time.Millisecond
 
-// silentSince returns the nodes that have not confirmed that they hold the state of a
+// unconfirmedNodes returns the nodes that have not confirmed that they hold the state of a
 // stream after that moment. A server that has just lost its power looks current for about
 // ten seconds, and online for more than two minutes.
-func silentSince(ctx context.Context, s jetstream.Stream, since time.Time) (nodes []string, known bool) {
-	ctx, cancel := context.WithTimeout(ctx, heardWithin)
+func unconfirmedNodes(ctx context.Context, s jetstream.Stream, since time.Time) (nodes []string, known bool) {
+	ctx, cancel := context.WithTimeout(ctx, replicaConfirmTimeout)
 	defer cancel()
 	for {
 		if info, err := s.Info(ctx); err == nil && info.Cluster != nil {
@@ -322,18 +328,18 @@ func silentSince(ctx context.Context, s jetstream.Stream, since time.Time) (node
 				return nil, true
 			}
 		}
-		if stream.Pause(ctx, retryPause) != nil {
+		if stream.Pause(ctx, pollInterval) != nil {
 			return nodes, known
 		}
 	}
 }
 
 // Oldest returns the lowest sequence that a message of a room can have on any node. It
-// returns 0 if that is unknown, also while a replica is behind.
+// returns 0 if that is unknown, or while a replica lags.
 func Oldest(ctx context.Context, nc *nats.Conn, room bus.RoomID) uint64 {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
-	s, err := open(ctx, nc, room)
+	s, err := findStream(ctx, nc, room)
 	if err != nil {
 		return 0
 	}
@@ -344,8 +350,8 @@ func Oldest(ctx context.Context, nc *nats.Conn, room bus.RoomID) uint64 {
 	return info.State.FirstSeq
 }
 
-// retryPause is the time between two checks of something that is still running.
-const retryPause = 250 * time.Millisecond
+// pollInterval is the time between two checks of something that is still running.
+const pollInterval = 250 * time.Millisecond
 
 // Read calls each for every message of a durable room, from the oldest to the newest
 // at the time of the call. A record has the subject under which the message is stored,

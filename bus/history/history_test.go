@@ -58,8 +58,8 @@ func TestVerify(t *testing.T) {
 	}
 }
 
-// Only a room that is new here gets a stream: an empty one would hide the loss of another.
-func TestMayBegin(t *testing.T) {
+// Only a room that is new to the cluster gets a stream, because an empty one would hide the loss of an earlier stream.
+func TestMayCreateStream(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	made := func(ago time.Duration, begun bool) bus.Room { return bus.Room{CreatedAt: now.Add(-ago), Begun: begun} }
 	for name, c := range map[string]struct {
@@ -76,7 +76,7 @@ func TestMayBegin(t *testing.T) {
 		"restored without it long ago": {made(2*time.Hour, true), now.Add(-time.Hour), false, false},
 		"created long ago":             {made(time.Hour, false), now.Add(-time.Hour), false, false},
 	} {
-		if got := mayBegin(c.room, c.known, now, c.recorded); got != c.want {
+		if got := mayCreateStream(c.room, c.known, now, c.recorded); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
@@ -84,14 +84,14 @@ func TestMayBegin(t *testing.T) {
 
 // A lack of space is a Conflict, because waiting does not help. A missing quorum or
 // node is Unavailable.
-func TestNotMade(t *testing.T) {
+func TestWrapStreamError(t *testing.T) {
 	for _, code := range []jetstream.ErrorCode{10002, 10023, 10026, 10047} {
-		if err := notMade("ops", &jetstream.APIError{ErrorCode: code}); bus.CodeOf(err) != bus.Conflict {
+		if err := wrapStreamError("ops", &jetstream.APIError{ErrorCode: code}); bus.CodeOf(err) != bus.Conflict {
 			t.Errorf("%d: %v", code, err)
 		}
 	}
 	for _, err := range []error{&jetstream.APIError{ErrorCode: 10005}, &jetstream.APIError{ErrorCode: 10008}, errors.New("timeout")} {
-		if err := notMade("ops", err); bus.CodeOf(err) != bus.Unavailable {
+		if err := wrapStreamError("ops", err); bus.CodeOf(err) != bus.Unavailable {
 			t.Errorf("%v", err)
 		}
 	}

@@ -21,41 +21,40 @@ import (
 )
 
 const (
-	// restoreChunk is how many bytes of the archive are sent at once. The next chunk
+	// restoreChunkSize is how many bytes of the archive are sent at once. The next chunk
 	// follows when the server has confirmed the last one. It gives up if its disk needs
 	// more than 5 s for one.
-	restoreChunk = 64 << 10
-	// restoreIdle is the longest pause between two chunks. The server gives up after 5 s,
+	restoreChunkSize = 64 << 10
+	// maxChunkInterval is the longest pause between two chunks. The server gives up after 5 s,
 	// and the medium of a backup may need longer for the next message.
-	restoreIdle = time.Second
-	// chunkWithin limits the wait for the confirmation of a chunk. loadedWithin limits
-	// the wait for that of the last one, which comes when the leader has everything on
-	// disk.
-	chunkWithin  = 20 * time.Second
-	loadedWithin = 2 * time.Minute
+	maxChunkInterval = time.Second
+	// chunkAckTimeout limits the wait for a chunk's acknowledgement. loadTimeout applies to the last chunk, which is
+	// acknowledged when the leader has everything on disk.
+	chunkAckTimeout = 20 * time.Second
+	loadTimeout     = 2 * time.Minute
 )
 
 // Restore fills the stream of a durable room that has no stream yet. Call Write for
 // each message in order, and then Finish, or else Abandon, after which no stream remains.
 // A Restore is not safe for concurrent use.
 type Restore struct {
-	nc     *nats.Conn
-	js     jetstream.JetStream
-	room   bus.RoomID
-	want   jetstream.StreamConfig
-	extent stream.Extent
-	digest Digest
-	last   uint64
-	count  uint64
+	nc      *nats.Conn
+	js      jetstream.JetStream
+	room    bus.RoomID
+	config  jetstream.StreamConfig
+	extent  stream.Extent
+	digest  Digest
+	lastSeq uint64
+	count   uint64
 
-	to string // subject on which the server accepts the archive
+	chunkSubject string // subject on which the server accepts the archive
 
-	mu      sync.Mutex // guards the rest
-	archive *s2.Writer
-	ready   bytes.Buffer // parts of the archive that are still to be sent
-	sent    time.Time
-	lost    error // the server lacks a chunk
-	over    bool
+	mu         sync.Mutex // guards the rest
+	archive    *s2.Writer
+	unsent     bytes.Buffer // parts of the archive that are still to be sent
+	lastSentAt time.Time
+	sendErr    error // the server lacks a chunk
+	finished   bool
 }
 
 // BeginRestore prepares the server for the messages of a room. extent is their number
@@ -65,26 +64,34 @@ type Restore struct {
 // messages. Publishing the messages again would change their times, on which the
 // room's retention and `since` depend, and would drop messages with equal ids. No
 // service may record the room yet, because it would already have created the stream.
-func BeginRestore(ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, extent stream.Extent, level stream.Level) (*Restore, error) {
+func BeginRestore(
+	ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, extent stream.Extent, level stream.Level,
+) (*Restore, error) {
 	js := stream.JetStream(nc)
-	r := &Restore{nc: nc, js: js, room: room, want: Stream(room, keep, level), extent: extent, digest: NewDigest(), last: extent.FirstSeq - 1}
-	config := r.want
+	r := &Restore{
+		nc: nc, js: js, room: room, config: Stream(room, keep, level), extent: extent, digest: NewDigest(),
+		lastSeq: extent.FirstSeq - 1,
+	}
+	config := r.config
 	config.MaxAge = 0 // nothing may expire before the messages are read back
-	state := map[string]any{"messages": extent.Messages, "bytes": 0, "first_seq": extent.FirstSeq, "last_seq": extent.LastSeq, "consumer_count": 0}
+	state := map[string]any{
+		"messages": extent.Messages, "bytes": 0, "first_seq": extent.FirstSeq,
+		"last_seq": extent.LastSeq, "consumer_count": 0,
+	}
 	request, err := json.Marshal(map[string]any{"config": config, "state": state})
 	if err != nil {
 		return nil, bus.E(bus.Internal, "encode the restore of room %s: %w", room, err)
 	}
-	if r.to, err = r.ask(ctx, "$JS.API.STREAM.RESTORE."+r.want.Name, request, chunkWithin); err != nil {
+	if r.chunkSubject, err = r.request(ctx, "$JS.API.STREAM.RESTORE."+r.config.Name, request, chunkAckTimeout); err != nil {
 		return nil, err
 	}
-	r.archive = newArchive(&r.ready)
+	r.archive = newArchive(&r.unsent)
 	first, err := json.Marshal(state)
 	if err == nil {
 		_, err = r.archive.Write([]byte("NATSARC1"))
 	}
 	if err == nil {
-		err = r.entry("state.json", time.Time{}, 0, nil, first)
+		err = r.writeEntry("state.json", time.Time{}, 0, nil, first)
 	}
 	if err != nil {
 		return nil, bus.E(bus.Internal, "encode the restore of room %s: %w", room, err)
@@ -93,18 +100,18 @@ func BeginRestore(ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.
 	return r, nil
 }
 
-// keepAlive sends something while no message comes, until the Restore is over.
+// keepAlive sends padding while no message is written, so that the server does not time out the restore.
 func (r *Restore) keepAlive(ctx context.Context) {
-	const skipped = 0x80 // a reader of s2 passes over such a block
-	for stream.Pause(ctx, restoreIdle/2) == nil {
+	const skipped = 0x80 // block type that an s2 reader skips
+	for stream.Pause(ctx, maxChunkInterval/2) == nil {
 		r.mu.Lock()
-		if !r.over && time.Since(r.sent) >= restoreIdle/2 {
+		if !r.finished && time.Since(r.lastSentAt) >= maxChunkInterval/2 {
 			if err := r.archive.AddSkippableBlock(skipped, []byte{0}); err != nil {
-				r.lost = r.failed(err)
+				r.sendErr = r.wrapError(err)
 			}
-			_ = r.send(ctx, 1) // the next Write returns the error
+			_ = r.sendChunks(ctx, 1) // the next Write returns the error
 		}
-		over := r.over || r.lost != nil
+		over := r.finished || r.sendErr != nil
 		r.mu.Unlock()
 		if over {
 			return
@@ -117,27 +124,26 @@ func (r *Restore) keepAlive(ctx context.Context) {
 func (r *Restore) Abandon() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.over = true
+	r.finished = true
 }
 
 // newArchive returns a writer in the format that the server reads. It uses no
 // goroutine, and ends each block before it returns.
 func newArchive(w io.Writer) *s2.Writer {
-	return s2.NewWriter(w, s2.WriterUncompressed(), s2.WriterConcurrency(1), s2.WriterBlockSize(restoreChunk))
+	return s2.NewWriter(w, s2.WriterUncompressed(), s2.WriterConcurrency(1), s2.WriterBlockSize(restoreChunkSize))
 }
 
-// ask sends a request or a chunk. It returns the subject for the chunks, which only the
-// answer to the request has. The error shows whether a right is missing or the server does
-// not answer.
-func (r *Restore) ask(ctx context.Context, subject string, data []byte, within time.Duration) (to string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, within)
+// request sends the restore request or a chunk. It returns the subject for the chunks, which only the response to the
+// request contains. The error tells a missing permission from a server that does not respond.
+func (r *Restore) request(ctx context.Context, subject string, data []byte, timeout time.Duration) (to string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	m, err := r.nc.RequestWithContext(ctx, subject, data)
 	if err != nil {
 		if last := r.nc.LastError(); last != nil && errors.Is(last, nats.ErrPermissionViolation) {
 			err = errors.Join(err, last)
 		}
-		return "", r.failed(err)
+		return "", r.wrapError(err)
 	}
 	var answer struct {
 		Error *jetstream.APIError `json:"error"`
@@ -150,18 +156,18 @@ func (r *Restore) ask(ctx context.Context, subject string, data []byte, within t
 		err = answer.Error
 	}
 	if err != nil {
-		return "", r.failed(err)
+		return "", r.wrapError(err)
 	}
 	return answer.To, nil
 }
 
-func (r *Restore) failed(err error) error {
+func (r *Restore) wrapError(err error) error {
 	var api *jetstream.APIError
 	switch {
 	case errors.As(err, &api) && api.ErrorCode == errRestoreExists:
 		return bus.E(bus.Conflict, "there is a stream of room %s already", r.room).WithHint("the same command with --dry-run")
-	case errors.As(err, &api) && slices.Contains(full, api.ErrorCode):
-		return notMade(r.room, err)
+	case errors.As(err, &api) && slices.Contains(noSpaceCodes, api.ErrorCode):
+		return wrapStreamError(r.room, err)
 	case errors.Is(err, nats.ErrPermissionViolation):
 		return bus.E(bus.Unavailable, "the messages of room %s cannot be restored: the servers do not let this key: %w", r.room, err).
 			WithHint("unibusctl config render, and deploy: the right is new")
@@ -172,9 +178,9 @@ func (r *Restore) failed(err error) error {
 // errRestoreExists is nats-server's JSStreamNameExistRestoreFailedErr.
 const errRestoreExists = 10130
 
-// entry adds one entry to the archive: lengths, time, sequence number, name, headers
+// writeEntry adds one entry to the archive: lengths, time, sequence number, name, headers
 // and payload.
-func (r *Restore) entry(name string, at time.Time, seq uint64, header, data []byte) error {
+func (r *Restore) writeEntry(name string, at time.Time, seq uint64, header, data []byte) error {
 	var nanos int64
 	if !at.IsZero() {
 		nanos = at.UnixNano()
@@ -195,73 +201,73 @@ func (r *Restore) entry(name string, at time.Time, seq uint64, header, data []by
 // Write adds the next message. The error is Invalid if it cannot be a message of the
 // room, or is not in order.
 func (r *Restore) Write(ctx context.Context, m stream.Record) error {
-	if err := CheckMessage(r.room, m, r.last); err != nil {
+	if err := CheckMessage(r.room, m, r.lastSeq); err != nil {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.last = m.Revision
+	r.lastSeq = m.Revision
 	r.count++
 	r.digest.Add(m)
-	if err := r.entry(m.Key, m.At, m.Revision, encodeHeader(m.Header), m.Value); err != nil {
-		return r.failed(err)
+	if err := r.writeEntry(m.Key, m.At, m.Revision, encodeHeader(m.Header), m.Value); err != nil {
+		return r.wrapError(err)
 	}
-	return r.send(ctx, restoreChunk)
+	return r.sendChunks(ctx, restoreChunkSize)
 }
 
-// send sends finished parts of the archive while there are at least that many bytes.
-func (r *Restore) send(ctx context.Context, least int) error {
-	for r.lost == nil && r.ready.Len() >= least {
-		_, r.lost = r.ask(ctx, r.to, r.ready.Next(restoreChunk), chunkWithin)
-		r.sent = time.Now()
+// sendChunks sends finished parts of the archive while there are at least that many bytes.
+func (r *Restore) sendChunks(ctx context.Context, minBytes int) error {
+	for r.sendErr == nil && r.unsent.Len() >= minBytes {
+		_, r.sendErr = r.request(ctx, r.chunkSubject, r.unsent.Next(restoreChunkSize), chunkAckTimeout)
+		r.lastSentAt = time.Now()
 	}
-	return r.lost
+	return r.sendErr
 }
 
 // Finish completes the restore. It returns nil when three nodes have the stream, the
 // messages read back have the same digest as those written, and the stream has the
 // settings of the room.
 func (r *Restore) Finish(ctx context.Context) error {
-	if r.count != r.extent.Messages || r.last > r.extent.LastSeq {
+	if r.count != r.extent.Messages || r.lastSeq > r.extent.LastSeq {
 		return bus.E(bus.Invalid, "the backup has %d messages of room %s, not the %d that it says", r.count, r.room, r.extent.Messages)
 	}
-	if err := r.load(ctx); err != nil {
+	if err := r.finishArchive(ctx); err != nil {
 		return err
 	}
-	if err := r.onThree(ctx); err != nil {
+	if err := r.waitForReplicas(ctx); err != nil {
 		return err
 	}
-	if err := r.readBack(ctx); err != nil {
+	if err := r.verifyDigest(ctx); err != nil {
 		return err
 	}
-	s, err := r.js.UpdateStream(ctx, r.want)
+	s, err := r.js.UpdateStream(ctx, r.config)
 	if err != nil {
-		return r.failed(err)
+		return r.wrapError(err)
 	}
-	return stream.Verify(s.CachedInfo().Config, r.want)
+	return stream.Verify(s.CachedInfo().Config, r.config)
 }
 
-// load sends the rest of the archive, and returns when the leader has everything.
-func (r *Restore) load(ctx context.Context) error {
+// finishArchive sends the rest of the archive, and returns when the leader has everything.
+func (r *Restore) finishArchive(ctx context.Context) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.over = true
-	if err := errors.Join(r.entry("", time.Time{}, 0, nil, nil), r.archive.Close()); err != nil {
-		return r.failed(err)
+	r.finished = true
+	if err := errors.Join(r.writeEntry("", time.Time{}, 0, nil, nil), r.archive.Close()); err != nil {
+		return r.wrapError(err)
 	}
-	if err := r.send(ctx, 1); err != nil {
+	if err := r.sendChunks(ctx, 1); err != nil {
 		return err
 	}
-	_, err := r.ask(ctx, r.to, nil, loadedWithin) // an empty chunk ends the archive
+	_, err := r.request(ctx, r.chunkSubject, nil, loadTimeout) // an empty chunk ends the archive
 	return err
 }
 
-// onThree waits until three nodes have the complete stream.
-func (r *Restore) onThree(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, loadedWithin)
+// waitForReplicas waits until three nodes have the complete stream.
+func (r *Restore) waitForReplicas(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
 	for {
-		s, err := r.js.Stream(ctx, r.want.Name)
+		s, err := r.js.Stream(ctx, r.config.Name)
 		if err == nil {
 			c, current := s.CachedInfo().Cluster, 0
 			if c != nil && c.Leader != "" {
@@ -276,13 +282,13 @@ func (r *Restore) onThree(ctx context.Context) error {
 			}
 			err = fmt.Errorf("%d of %d followers are current", current, stream.Replicas-1)
 		}
-		if stream.Pause(ctx, retryPause) != nil {
-			return r.failed(fmt.Errorf("the stream is not on three nodes in time: %w", err))
+		if stream.Pause(ctx, pollInterval) != nil {
+			return r.wrapError(fmt.Errorf("the stream is not on three nodes in time: %w", err))
 		}
 	}
 }
 
-func (r *Restore) readBack(ctx context.Context) error {
+func (r *Restore) verifyDigest(ctx context.Context) error {
 	got := NewDigest()
 	extent, err := Read(ctx, r.nc, r.room, func(m stream.Record) error {
 		if m.Revision <= r.extent.LastSeq { // an active room takes new messages at once
@@ -295,7 +301,8 @@ func (r *Restore) readBack(ctx context.Context) error {
 	}
 	if extent.LastSeq < r.extent.LastSeq || got.Sum() != r.digest.Sum() {
 		return bus.E(bus.Internal, "room %s was restored and does not hold what the backup holds: %d messages up to %d, not %d up to %d",
-			r.room, extent.Messages, extent.LastSeq, r.extent.Messages, r.extent.LastSeq).WithHint("keep the backup; unibusctl cluster check")
+			r.room, extent.Messages, extent.LastSeq, r.extent.Messages,
+			r.extent.LastSeq).WithHint("keep the backup; unibusctl cluster check")
 	}
 	return nil
 }

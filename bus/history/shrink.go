@@ -9,8 +9,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// heldUnit is the unit in which the streams of archived rooms reserve space.
-const heldUnit = 64 << 10
+// reservationUnit is the unit in which the streams of archived rooms reserve space.
+const reservationUnit = 64 << 10
 
 // Shrink makes the stream of an archived room reserve only what it stores, and returns that
 // number of bytes. The caller must know that nothing is written into it any more, and that
@@ -18,18 +18,18 @@ const heldUnit = 64 << 10
 func Shrink(ctx context.Context, nc *nats.Conn, room bus.RoomID) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
-	s, err := open(ctx, nc, room)
+	s, err := findStream(ctx, nc, room)
 	if err != nil {
-		return 0, notMade(room, err)
+		return 0, wrapStreamError(room, err)
 	}
 	config, stored := s.CachedInfo().Config, int64(s.CachedInfo().State.Bytes) //nolint:gosec // it fits
-	holds := max(1, (stored+heldUnit-1)/heldUnit) * heldUnit
+	holds := max(1, (stored+reservationUnit-1)/reservationUnit) * reservationUnit
 	if config.MaxBytes <= holds {
 		return config.MaxBytes, nil
 	}
 	config.MaxBytes = holds
 	if _, err := stream.JetStream(nc).UpdateStream(ctx, config); err != nil {
-		return 0, notMade(room, err)
+		return 0, wrapStreamError(room, err)
 	}
 	return holds, nil
 }

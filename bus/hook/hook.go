@@ -30,9 +30,8 @@ type Message struct {
 	Text     string
 	Original []byte // the JSON document from which the text was made; nil: the text is the whole body
 	ID       string // 64 hex digits; equal for equal content under the same topic
-	// Alerts is true if the message says which alerts there are. Another message with the same
-	// ID then says nothing new. Of any other message nobody can tell whether it was sent again,
-	// or has happened again.
+	// Alerts is true if the message lists the current alerts. Another message with the same ID is then a duplicate. For
+	// other messages a retry cannot be distinguished from a repeated event.
 	Alerts bool
 }
 
@@ -41,16 +40,16 @@ type Message struct {
 // by the text that Read makes without a template.
 func Read(topic string, body []byte, t *Template) Message {
 	m := Message{Text: string(body)}
-	document, isJSON := decode(body)
+	document, isJSON := decodeObject(body)
 	if !isJSON {
-		m.ID = hash(topic, "text", body)
+		m.ID = contentID(topic, "text", body)
 		return m
 	}
 	canonical, _ := json.Marshal(document) // it was JSON
-	m.ID = hash(topic, "document", canonical)
-	a := alertsOf(body)
+	m.ID = contentID(topic, "document", canonical)
+	a := parseAlertmanager(body)
 	if a != nil {
-		m.Text, m.Original, m.ID, m.Alerts = a.text(), body, hash(topic, "alerts", a.says()...), true
+		m.Text, m.Original, m.ID, m.Alerts = a.formatText(), body, contentID(topic, "alerts", a.dedupeParts()...), true
 	} else {
 		text, _ := document["text"].(string)
 		message, _ := document["msg"].(string) // Uptime Kuma
@@ -67,7 +66,7 @@ func Read(topic string, body []byte, t *Template) Message {
 	if a != nil {
 		flattenLabels(document, false)
 	}
-	text, err := t.apply(document)
+	text, err := t.execute(document)
 	switch {
 	case err != nil:
 		m.Text = fmt.Sprintf("[the template of this hook failed: %v]\n%s", err, m.Text)
@@ -77,8 +76,8 @@ func Read(topic string, body []byte, t *Template) Message {
 	return m
 }
 
-// decode parses a JSON object. Numbers keep all their digits.
-func decode(body []byte) (map[string]any, bool) {
+// decodeObject parses a JSON object. Numbers keep all their digits.
+func decodeObject(body []byte) (map[string]any, bool) {
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.UseNumber()
 	var document map[string]any
@@ -89,7 +88,7 @@ func decode(body []byte) (map[string]any, bool) {
 	return document, err == io.EOF
 }
 
-func hash(topic, kind string, parts ...[]byte) string {
+func contentID(topic, kind string, parts ...[]byte) string {
 	sum := sha256.New()
 	for _, p := range append([][]byte{[]byte(topic), []byte(kind)}, parts...) {
 		_, _ = fmt.Fprintf(sum, "%d ", len(p)) // never fails
@@ -102,31 +101,31 @@ func hash(topic, kind string, parts ...[]byte) string {
 // original is the offset of the original document in data, or 0 if data does not
 // contain it. If the message is too long, Payload first omits the original and then
 // cuts the text. A note in the text says so.
-func (m Message) Payload(most int) (data []byte, original int) {
+func (m Message) Payload(maxSize int) (data []byte, original int) {
 	switch whole := len(m.Text) + 1 + len(m.Original); {
-	case m.Original == nil && len(m.Text) <= most:
+	case m.Original == nil && len(m.Text) <= maxSize:
 		return []byte(m.Text), 0
-	case m.Original != nil && whole <= most:
+	case m.Original != nil && whole <= maxSize:
 		return slices.Concat([]byte(m.Text), []byte("\n"), m.Original), len(m.Text) + 1
 	}
 	text, note := m.Text, fmt.Sprintf("\n[cut: the document of %d bytes does not fit into a message]", len(m.Original))
-	if len(text)+len(note) > most || m.Original == nil {
+	if len(text)+len(note) > maxSize || m.Original == nil {
 		note = fmt.Sprintf("\n[cut: this is the beginning of %d bytes]", len(text))
-		text = bus.Beginning(text, most-len(note))
+		text = bus.Beginning(text, maxSize-len(note))
 	}
 	return []byte(text + note), 0
 }
 
-// alerts is the document that Alertmanager sends (version 4). Grafana sends the same.
-type alerts struct {
-	GroupKey *string `json:"groupKey"`
-	From     string  `json:"externalURL"`         // differs between the members of an Alertmanager pair
-	Reason   string  `json:"notification_reason"` // since Alertmanager 0.35
-	Alerts   []alert `json:"alerts"`
-	Omitted  int     `json:"truncatedAlerts"` // with the option max_alerts
+// alertmanagerPayload is the document that Alertmanager sends (version 4). Grafana sends the same.
+type alertmanagerPayload struct {
+	GroupKey *string             `json:"groupKey"`
+	From     string              `json:"externalURL"`         // differs between the members of an Alertmanager pair
+	Reason   string              `json:"notification_reason"` // since Alertmanager 0.35
+	Alerts   []alertmanagerAlert `json:"alerts"`
+	Omitted  int                 `json:"truncatedAlerts"` // with the option max_alerts
 }
 
-type alert struct {
+type alertmanagerAlert struct {
 	Status      string            `json:"status"`
 	Labels      map[string]string `json:"labels"`
 	Annotations map[string]string `json:"annotations"`
@@ -138,21 +137,21 @@ type alert struct {
 	Panel       string            `json:"panelURL"`     // Grafana
 }
 
-const resolved = "resolved"
+const statusResolved = "resolved"
 
-// alertsOf returns nil if the body is not such a document.
-func alertsOf(body []byte) *alerts {
-	var a alerts
+// parseAlertmanager returns nil if the body is not such a document.
+func parseAlertmanager(body []byte) *alertmanagerPayload {
+	var a alertmanagerPayload
 	if json.Unmarshal(body, &a) != nil || a.GroupKey == nil || len(a.Alerts) == 0 {
 		return nil
 	}
 	return &a
 }
 
-// says returns the content from which the id of the message is made. It omits what
+// dedupeParts returns the content from which the id of the message is made. It omits what
 // differs between the two members of an Alertmanager pair, and between receivers. A
 // reminder gets another id than the message that it repeats.
-func (a *alerts) says() (parts [][]byte) {
+func (a *alertmanagerPayload) dedupeParts() (parts [][]byte) {
 	for _, one := range a.Alerts {
 		name := one.Fingerprint
 		if name == "" { // before Alertmanager 0.19
@@ -160,7 +159,7 @@ func (a *alerts) says() (parts [][]byte) {
 			name = string(labels)
 		}
 		part := fmt.Appendf(nil, "%s %s %d", name, one.Status, one.StartsAt.UnixNano())
-		if one.Status == resolved {
+		if one.Status == statusResolved {
 			part = fmt.Appendf(part, " %d", one.EndsAt.UnixNano())
 		}
 		parts = append(parts, part)
@@ -175,22 +174,23 @@ func (a *alerts) says() (parts [][]byte) {
 	return parts
 }
 
-// Returned reports whether now says again what was said before last, which is news: last is
-// about the same group of alerts, has another content, and comes from the same program. The
-// other member of an Alertmanager pair may only be late.
+// Returned reports whether the payload now is a return to an earlier state, and not a duplicate: last is about the same
+// alert group, has different content, and comes from the same sender. The other member of an Alertmanager pair may just
+// be late.
 func Returned(last, now []byte) bool {
-	a, b := alertsOf(last), alertsOf(now)
-	return a != nil && b != nil && *a.GroupKey == *b.GroupKey && a.From == b.From && !slices.EqualFunc(a.says(), b.says(), bytes.Equal)
+	a, b := parseAlertmanager(last), parseAlertmanager(now)
+	return a != nil && b != nil && *a.GroupKey == *b.GroupKey && a.From == b.From &&
+		!slices.EqualFunc(a.dedupeParts(), b.dedupeParts(), bytes.Equal)
 }
 
-// text returns one line for each alert, firing ones first. Each line is complete in
+// formatText returns one line for each alert, firing ones first. Each line is complete in
 // itself, because no other document may mention that alert.
-func (a *alerts) text() string {
+func (a *alertmanagerPayload) formatText() string {
 	sorted := slices.Clone(a.Alerts)
-	slices.SortStableFunc(sorted, func(x, y alert) int { return cmp.Compare(rank(x), rank(y)) })
+	slices.SortStableFunc(sorted, func(x, y alertmanagerAlert) int { return cmp.Compare(sortRank(x), sortRank(y)) })
 	lines := make([]string, len(sorted))
 	for i, one := range sorted {
-		lines[i] = one.line()
+		lines[i] = one.formatLine()
 	}
 	if a.Omitted > 0 {
 		lines = append(lines, fmt.Sprintf("and %d more", a.Omitted))
@@ -198,47 +198,47 @@ func (a *alerts) text() string {
 	return strings.Join(lines, "\n")
 }
 
-func rank(a alert) int {
-	if a.Status == resolved {
+func sortRank(a alertmanagerAlert) int {
+	if a.Status == statusResolved {
 		return 1
 	}
 	return 0
 }
 
-func (a alert) line() string {
-	line := flat(strings.ToUpper(a.Status)) + " " + a.name()
-	if says := strings.TrimSpace(a.summary() + " " + strings.Join(a.links(), " ")); says != "" {
-		line += ": " + says
+func (a alertmanagerAlert) formatLine() string {
+	line := singleLine(strings.ToUpper(a.Status)) + " " + a.name()
+	if summary := strings.TrimSpace(a.summary() + " " + strings.Join(a.links(), " ")); summary != "" {
+		line += ": " + summary
 	}
-	line += a.labels() + ", since " + a.StartsAt.UTC().Format(time.DateTime) + " UTC"
-	if a.Status == resolved { // Prometheus also sends this when it stops, so the problem may still exist
+	line += a.formatLabels() + ", since " + a.StartsAt.UTC().Format(time.DateTime) + " UTC"
+	if a.Status == statusResolved { // Prometheus also sends this when it stops, so the problem may still exist
 		line += ", no longer reported since " + a.EndsAt.UTC().Format(time.DateTime) + " UTC"
 	}
 	return line
 }
 
-func (a alert) summary() string {
-	return flat(cmp.Or(a.Annotations["summary"], a.Annotations["description"], a.Annotations["message"]))
+func (a alertmanagerAlert) summary() string {
+	return singleLine(cmp.Or(a.Annotations["summary"], a.Annotations["description"], a.Annotations["message"]))
 }
 
-// links returns what the author of the rule wants people to read.
-func (a alert) links() (all []string) {
+// links returns the runbook and dashboard URLs from the alert's annotations.
+func (a alertmanagerAlert) links() (all []string) {
 	for _, name := range []string{"runbook_url", "runbook", "dashboard_url", "dashboard"} {
-		if link := flat(a.Annotations[name]); strings.HasPrefix(link, "http") {
+		if link := singleLine(a.Annotations[name]); strings.HasPrefix(link, "http") {
 			all = append(all, link)
 		}
 	}
 	return all
 }
 
-func (a alert) name() string { return cmp.Or(flat(a.Labels["alertname"]), "alert") }
+func (a alertmanagerAlert) name() string { return cmp.Or(singleLine(a.Labels["alertname"]), "alert") }
 
-// labels returns all labels but the name, in parentheses.
-func (a alert) labels() string {
+// formatLabels returns all labels but the name, in parentheses.
+func (a alertmanagerAlert) formatLabels() string {
 	labels := []string{}
 	for k, v := range a.Labels {
 		if k != "alertname" {
-			labels = append(labels, flat(k+"="+v))
+			labels = append(labels, singleLine(k+"="+v))
 		}
 	}
 	if len(labels) == 0 {
@@ -248,28 +248,28 @@ func (a alert) labels() string {
 	return " (" + strings.Join(labels, ", ") + ")"
 }
 
-// labelled matches the beginning of a label within the line of an alert.
-var labelled = regexp.MustCompile(` (\(?\w+=)`)
+// labelPattern matches the beginning of a label within the line of an alert.
+var labelPattern = regexp.MustCompile(` (\(?\w+=)`)
 
-// flat returns a text of an alert on one line. Whoever sets a label could otherwise write a
-// line that looks like another alert, for example like its end. A text that looks like a
-// label gets a space that does not begin one.
-func flat(s string) string {
-	return labelled.ReplaceAllString(strings.Join(strings.Fields(s), " "), "\u00a0$1")
+// singleLine collapses an alert's text to one line. Otherwise whoever sets a label could inject a line that looks like
+// another alert, or like its resolution. Text that looks like a label gets a non-breaking space, so that it is not
+// parsed as one.
+func singleLine(s string) string {
+	return labelPattern.ReplaceAllString(strings.Join(strings.Fields(s), " "), "\u00a0$1")
 }
 
 // flattenLabels puts the labels and summaries of a document of Alertmanager or Grafana on
 // one line each, before a template gets it.
-func flattenLabels(of any, all bool) {
-	switch of := of.(type) {
+func flattenLabels(value any, all bool) {
+	switch value := value.(type) {
 	case []any:
-		for _, v := range of {
+		for _, v := range value {
 			flattenLabels(v, all)
 		}
 	case map[string]any:
-		for k, v := range of {
+		for k, v := range value {
 			if s, ok := v.(string); ok && (all || k == "summary" || k == "valueString") {
-				of[k] = strings.Join(strings.Fields(s), " ")
+				value[k] = strings.Join(strings.Fields(s), " ")
 			}
 			flattenLabels(v, all || k == "labels" || k == "commonLabels" || k == "groupLabels")
 		}

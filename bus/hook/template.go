@@ -22,33 +22,33 @@ import (
 type Template struct{ text *template.Template }
 
 const (
-	templateWithin = 200 * time.Millisecond
-	maxOutput      = 64 << 10
+	templateTimeout = 200 * time.Millisecond
+	maxOutputSize   = 64 << 10
 )
 
 var (
-	errTooLong = errors.New("it takes too long")
-	errTooMuch = errors.New("it makes or reads too much text")
+	errTemplateTimeout  = errors.New("it takes too long")
+	errTemplateTooLarge = errors.New("it makes or reads too much text")
 )
 
-// tick is the name of a function that every loop calls.
-const tick = "tick"
+// deadlineCheckFunc is the name of a function that every loop calls.
+const deadlineCheckFunc = "tick"
 
-// longer matches formats that can make a long text from a short one: by a width of
+// expandingFormatPattern matches formats that can make a long text from a short one: by a width of
 // four or more digits, a width from an argument, or an argument that is named by its
 // index and so can be repeated.
-var longer = regexp.MustCompile(`%[^a-zA-Z%]*([0-9]{4}|[*\[])`)
+var expandingFormatPattern = regexp.MustCompile(`%[^a-zA-Z%]*([0-9]{4}|[*\[])`)
 
-// functions returns replacements for the functions of text/template that produce text.
-// They fail after the time by. They also refuse large arguments before they process
+// templateFuncs returns replacements for the functions of text/template that produce text.
+// They fail after the deadline. They also refuse large arguments before they process
 // them, because a text that does not fit into memory would end the process.
-func functions(by time.Time) template.FuncMap {
+func templateFuncs(deadline time.Time) template.FuncMap {
 	allow := func(size int) error {
 		switch {
-		case size > maxOutput:
-			return errTooMuch
-		case time.Now().After(by):
-			return errTooLong
+		case size > maxOutputSize:
+			return errTemplateTooLarge
+		case time.Now().After(deadline):
+			return errTemplateTimeout
 		}
 		return nil
 	}
@@ -67,15 +67,15 @@ func functions(by time.Time) template.FuncMap {
 		}
 	}
 	return template.FuncMap{
-		tick:       func() (string, error) { return "", allow(0) },
-		"print":    bounded(fmt.Sprint),
-		"println":  bounded(fmt.Sprintln),
-		"html":     bounded(template.HTMLEscaper),
-		"js":       bounded(template.JSEscaper),
-		"urlquery": bounded(template.URLQueryEscaper),
+		deadlineCheckFunc: func() (string, error) { return "", allow(0) },
+		"print":           bounded(fmt.Sprint),
+		"println":         bounded(fmt.Sprintln),
+		"html":            bounded(template.HTMLEscaper),
+		"js":              bounded(template.JSEscaper),
+		"urlquery":        bounded(template.URLQueryEscaper),
 		"printf": func(format string, args ...any) (string, error) {
-			if len(format) > maxOutput || longer.MatchString(format) {
-				return "", errTooMuch
+			if len(format) > maxOutputSize || expandingFormatPattern.MatchString(format) {
+				return "", errTemplateTooLarge
 			}
 			return bounded(func(args ...any) string { return fmt.Sprintf(format, args...) })(args...)
 		},
@@ -128,22 +128,22 @@ func Parse(text string) (*Template, error) {
 	if len(text) > bus.MaxHookTemplate {
 		return nil, bus.E(bus.Invalid, "a template has at most %d bytes", bus.MaxHookTemplate)
 	}
-	t, err := template.New("hook").Funcs(functions(time.Time{})).Parse(text)
+	t, err := template.New("hook").Funcs(templateFuncs(time.Time{})).Parse(text)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "the template cannot be read: %w", err)
 	}
 	if len(t.Templates()) > 1 || t.Tree == nil {
 		return nil, bus.E(bus.Invalid, "the template of a hook is one template, without define and block")
 	}
-	if err := watched(t.Root); err != nil {
+	if err := addDeadlineChecks(t.Root); err != nil {
 		return nil, err
 	}
 	return &Template{t}, nil
 }
 
-// watched inserts a call of tick into every loop, so that a template cannot run for
+// addDeadlineChecks inserts a call of deadlineCheckFunc into every loop, so that a template cannot run for
 // too long. It refuses a template that calls another one.
-func watched(list *parse.ListNode) error {
+func addDeadlineChecks(list *parse.ListNode) error {
 	if list == nil {
 		return nil
 	}
@@ -160,27 +160,31 @@ func watched(list *parse.ListNode) error {
 			lists = []*parse.ListNode{n.List, n.ElseList}
 		}
 		for _, l := range lists {
-			if err := watched(l); err != nil {
+			if err := addDeadlineChecks(l); err != nil {
 				return err
 			}
 		}
 		if loop, ok := n.(*parse.RangeNode); ok {
-			call := &parse.CommandNode{NodeType: parse.NodeCommand, Args: []parse.Node{parse.NewIdentifier(tick).SetPos(loop.Pos)}}
+			call := &parse.CommandNode{
+				NodeType: parse.NodeCommand,
+				Args:     []parse.Node{parse.NewIdentifier(deadlineCheckFunc).SetPos(loop.Pos)},
+			}
 			pipe := &parse.PipeNode{NodeType: parse.NodePipe, Cmds: []*parse.CommandNode{call}}
-			loop.List.Nodes = slices.Insert(loop.List.Nodes, 0, parse.Node(&parse.ActionNode{NodeType: parse.NodeAction, Pos: loop.Pos, Pipe: pipe}))
+			loop.List.Nodes = slices.Insert(loop.List.Nodes, 0,
+				parse.Node(&parse.ActionNode{NodeType: parse.NodeAction, Pos: loop.Pos, Pipe: pipe}))
 		}
 	}
 	return nil
 }
 
-func (t *Template) apply(document any) (string, error) {
+func (t *Template) execute(document any) (string, error) {
 	run, err := t.text.Clone()
 	if err != nil {
 		return "", err
 	}
 	var out strings.Builder
-	err = run.Funcs(functions(time.Now().Add(templateWithin))).Execute(&limited{&out}, document)
-	for _, known := range []error{errTooLong, errTooMuch} {
+	err = run.Funcs(templateFuncs(time.Now().Add(templateTimeout))).Execute(&limitedWriter{&out}, document)
+	for _, known := range []error{errTemplateTimeout, errTemplateTooLarge} {
 		if errors.Is(err, known) {
 			err = known
 		}
@@ -192,17 +196,17 @@ func (t *Template) apply(document any) (string, error) {
 // have. Senders leave out fields, and the readers of a room cannot know what it means.
 const noValue = "<no value>"
 
-// limited is a writer that fails after maxOutput bytes. It leaves out noValue.
-type limited struct{ *strings.Builder }
+// limitedWriter is a writer that fails after maxOutputSize bytes. It leaves out noValue.
+type limitedWriter struct{ *strings.Builder }
 
-func (l *limited) Write(p []byte) (int, error) {
+func (l *limitedWriter) Write(p []byte) (int, error) {
 	if string(p) == noValue {
 		return len(p), nil
 	}
-	if l.Len()+len(p) > maxOutput {
-		return 0, errTooMuch
+	if l.Len()+len(p) > maxOutputSize {
+		return 0, errTemplateTooLarge
 	}
 	return l.Builder.Write(p)
 }
 
-var _ io.Writer = (*limited)(nil)
+var _ io.Writer = (*limitedWriter)(nil)

@@ -12,15 +12,15 @@ import (
 )
 
 // A message beyond a limit is reported with its id and the cause, and the next one is still read.
-func TestOversizedMessageLeavesTheLineIntact(t *testing.T) {
+func TestOversizedMessageKeepsStreamOpen(t *testing.T) {
 	many := map[string][]string{}
 	for i := range bus.MaxHeaders + 1 {
 		many["Unibus-"+strconv.Itoa(i)] = []string{"x"}
 	}
-	in := bufio.NewReader(bytes.NewReader(framed(t,
+	in := bufio.NewReader(bytes.NewReader(encodeFrames(t,
 		Message{ID: 1, Data: make([]byte, MaxPayload+1)},
 		Message{ID: 2, Header: many},
-		Message{ID: 300, Data: make([]byte, 4*maxFrame)},
+		Message{ID: 300, Data: make([]byte, 4*maxFrameSize)},
 		Message{ID: 4, Topic: "abc", Data: []byte("next")},
 	)))
 	for _, want := range []LimitError{{1, "64 KiB"}, {2, "16 headers"}, {300, "64 KiB"}} {

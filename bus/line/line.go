@@ -1,14 +1,13 @@
-// Package line defines lines. A line is a connection of one user to the recorder of one
-// node, over which programs store many messages in durable rooms. A message and its answer
-// then pass no server on their way between the two.
+// Package line implements publish streams ("lines"). A publish stream is a direct connection from one user to the
+// recorder of one node, over which programs store many messages in durable rooms. Messages and acknowledgements then
+// bypass nats-server between the two.
 //
-// A line begins with a signed GET /v1/line, which the node answers with status 101. Then
-// both sides send frames: messages one way, answers the other. One signature proves the
-// sender of all messages, so it names the TLS connection (see Binding). Nothing else does:
-// a frame does not name its sender.
+// A publish stream starts with a signed GET /v1/line, which the node answers with status 101. Then both sides send
+// frames: messages one way, acknowledgements the other. One signature authenticates the sender of all messages, so it
+// is bound to the TLS connection (see Binding). Frames do not name their sender.
 //
-// Whatever a line cannot do, the subjects of the room can. So a side that is in doubt
-// closes the line, and the sender repeats each message without an answer there.
+// The room's subjects support everything that a publish stream does. So on any doubt either side closes the stream, and
+// the sender republishes each unacknowledged message on those subjects.
 package line
 
 import (
@@ -26,31 +25,32 @@ import (
 )
 
 const (
-	// MaxPayload is the largest payload of a message on a line. Larger ones gain nothing.
+	// MaxPayload is the largest payload of a message on a publish stream. Larger ones would be no faster than on the
+	// room's subject.
 	MaxPayload = 64 << 10
-	// maxFrame leaves room for the topic and the headers.
-	maxFrame = MaxPayload + 8<<10
-	// maxSkippedFrame is the largest frame that gets an answer. A larger length is no mistake about
-	// the limit but a broken stream.
+	// maxFrameSize leaves room for the topic and the headers.
+	maxFrameSize = MaxPayload + 8<<10
+	// maxSkippedFrame is the largest oversized frame that is skipped and gets an error response. A larger length means
+	// that the stream is corrupt.
 	maxSkippedFrame = 64 << 20
-	// writeTimeout is how long the other side may take nothing.
+	// writeTimeout is how long a write may block because the peer does not read.
 	writeTimeout = 10 * time.Second
-	// keptBuffer is the largest buffer that an idle line keeps.
-	keptBuffer = 32 << 10
+	// maxIdleBufferSize is the largest write buffer that an idle connection keeps.
+	maxIdleBufferSize = 32 << 10
 
-	exporter = "EXPERIMENTAL unibus line"
+	tlsExporterLabel = "EXPERIMENTAL unibus line"
 )
 
-// Protocol is what both sides name in the header Upgrade.
+// Protocol is the value of the HTTP Upgrade header that both sides send.
 const Protocol = "unibus-line"
 
-var errFrame = errors.New("a frame of a line cannot be read")
+var errBadFrame = errors.New("a frame of a line cannot be read")
 
 // Binding returns a text that only the two ends of a TLS connection know. The signed request
 // contains it, so that nobody can use the request on another connection: neither a load
 // balancer that ends TLS, nor somebody who has recorded it.
 func Binding(c *tls.ConnectionState) (string, error) {
-	raw, err := c.ExportKeyingMaterial(exporter, nil, 32)
+	raw, err := c.ExportKeyingMaterial(tlsExporterLabel, nil, 32)
 	return base64.RawURLEncoding.EncodeToString(raw), err
 }
 
@@ -59,66 +59,65 @@ type Frame interface {
 	appendTo(b []byte) []byte
 }
 
-// Outbox sends frames, and never blocks who puts them there. What comes while it sends leaves
-// together.
+// Outbox sends frames without blocking the caller. Frames that are queued during a write are batched into the next one.
 type Outbox struct {
-	conn net.Conn
-	most int // bytes that may wait
+	conn     net.Conn
+	maxBytes int // limit of queued bytes
 
-	mu          sync.Mutex
-	next, spare []byte
-	busy        bool
-	err         error
-	last        func() // see Finish
+	mu            sync.Mutex
+	queued, spare []byte
+	writing       bool
+	err           error
+	onFinish      func() // see Finish
 }
 
-// NewOutbox returns an empty Outbox, in which most bytes may wait.
-func NewOutbox(conn net.Conn, most int) *Outbox { return &Outbox{conn: conn, most: most} }
+// NewOutbox returns an empty Outbox that queues up to maxBytes.
+func NewOutbox(conn net.Conn, maxBytes int) *Outbox { return &Outbox{conn: conn, maxBytes: maxBytes} }
 
-// Put sends a frame soon. It returns false if the other side does not keep up, or is gone.
+// Put queues a frame for sending. It returns false if the peer does not keep up, or has disconnected.
 func (o *Outbox) Put(f Frame) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.err != nil || o.last != nil || len(o.next) >= o.most {
+	if o.err != nil || o.onFinish != nil || len(o.queued) >= o.maxBytes {
 		return false
 	}
-	at := len(o.next)
-	o.next = f.appendTo(append(o.next, 0, 0, 0, 0))
-	binary.BigEndian.PutUint32(o.next[at:], uint32(len(o.next)-at-4)) //nolint:gosec // far less
-	if !o.busy {
-		o.busy = true
-		go o.write()
+	at := len(o.queued)
+	o.queued = f.appendTo(append(o.queued, 0, 0, 0, 0))
+	binary.BigEndian.PutUint32(o.queued[at:], uint32(len(o.queued)-at-4)) //nolint:gosec // far less
+	if !o.writing {
+		o.writing = true
+		go o.writeLoop()
 	}
 	return true
 }
 
-// Finish calls last when all frames are sent, or when that has failed. Put takes no more.
+// Finish calls last when all frames are sent, or when sending has failed. Put accepts no more frames afterwards.
 func (o *Outbox) Finish(last func()) {
 	o.mu.Lock()
-	o.last = last
-	busy := o.busy
+	o.onFinish = last
+	busy := o.writing
 	o.mu.Unlock()
 	if !busy {
 		last()
 	}
 }
 
-func (o *Outbox) write() {
+func (o *Outbox) writeLoop() {
 	o.mu.Lock()
-	for len(o.next) > 0 && o.err == nil {
-		out := o.next
-		o.next = o.spare[:0]
+	for len(o.queued) > 0 && o.err == nil {
+		out := o.queued
+		o.queued = o.spare[:0]
 		o.mu.Unlock()
 		_ = o.conn.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only if it is closed
 		_, err := o.conn.Write(out)
 		o.mu.Lock()
 		o.err = err
-		if o.spare = out; cap(out) > keptBuffer {
+		if o.spare = out; cap(out) > maxIdleBufferSize {
 			o.spare = nil
 		}
 	}
-	o.busy = false
-	last, err := o.last, o.err
+	o.writing = false
+	last, err := o.onFinish, o.err
 	o.mu.Unlock()
 	if err != nil {
 		Shut(o.conn) // so that the reader notices
@@ -143,8 +142,8 @@ func Read(in *bufio.Reader, buf []byte) ([]byte, error) {
 		return nil, err
 	}
 	size := binary.BigEndian.Uint32(head)
-	if size > maxFrame {
-		return nil, errFrame
+	if size > maxFrameSize {
+		return nil, errBadFrame
 	}
 	_, _ = in.Discard(4) // it has them
 	if int(size) > cap(buf) {
@@ -154,8 +153,8 @@ func Read(in *bufio.Reader, buf []byte) ([]byte, error) {
 	return buf[:size], err
 }
 
-// LimitError says that a message exceeds a limit of lines. The line itself is intact, and the sender
-// should get Reason as the answer to the message with this ID.
+// LimitError reports that a message exceeds a limit of publish streams. The connection is intact, and the sender should
+// get Reason as the response to the message with this ID.
 type LimitError struct {
 	ID     uint64
 	Reason string
@@ -174,7 +173,7 @@ const (
 // without taking memory.
 func NextMessage(in *bufio.Reader) (m Message, size int, err error) {
 	frame, err := Read(in, nil)
-	if errors.Is(err, errFrame) { // Read has left the frame in the buffer
+	if errors.Is(err, errBadFrame) { // Read has left the frame in the buffer
 		return Message{}, 0, skipFrame(in)
 	}
 	if err != nil {
@@ -184,7 +183,7 @@ func NextMessage(in *bufio.Reader) (m Message, size int, err error) {
 	return m, len(frame), err
 }
 
-// skipFrame discards a frame that is larger than maxFrame, and returns its LimitError.
+// skipFrame discards a frame that is larger than maxFrameSize, and returns its LimitError.
 func skipFrame(in *bufio.Reader) error {
 	head, err := in.Peek(4 + binary.MaxVarintLen64)
 	if err != nil {
@@ -193,7 +192,7 @@ func skipFrame(in *bufio.Reader) error {
 	size := int64(binary.BigEndian.Uint32(head))
 	id, n := binary.Uvarint(head[4:])
 	if n <= 0 || size > maxSkippedFrame {
-		return errFrame
+		return errBadFrame
 	}
 	if _, err := io.CopyN(io.Discard, in, 4+size); err != nil {
 		return err
@@ -201,87 +200,89 @@ func skipFrame(in *bufio.Reader) error {
 	return &LimitError{id, reasonFrame}
 }
 
-// Waits reports whether the next frame has arrived already.
+// Waits reports whether the next frame is completely buffered, so that Read will not block.
 func Waits(in *bufio.Reader) bool {
 	if in.Buffered() < 4 {
 		return false
 	}
 	head, _ := in.Peek(4)
 	size := binary.BigEndian.Uint32(head)
-	return size <= maxFrame && in.Buffered() >= 4+int(size)
+	return size <= maxFrameSize && in.Buffered() >= 4+int(size)
 }
 
 // Message is a message to store.
 type Message struct {
-	ID     uint64 // names the message in its answer
+	ID     uint64 // matches the message to its Answer
 	Room   bus.RoomID
 	Topic  string
 	Header map[string][]string // each has one value
 	Data   []byte
 }
 
-func text(b []byte, s string) []byte { return append(binary.AppendUvarint(b, uint64(len(s))), s...) }
+func appendString(b []byte, s string) []byte {
+	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
+}
 
 func (m Message) appendTo(b []byte) []byte {
-	b = text(text(binary.AppendUvarint(b, m.ID), string(m.Room)), m.Topic)
+	b = appendString(appendString(binary.AppendUvarint(b, m.ID), string(m.Room)), m.Topic)
 	b = binary.AppendUvarint(b, uint64(len(m.Header)))
 	for name, values := range m.Header {
-		b = text(text(b, name), values[0])
+		b = appendString(appendString(b, name), values[0])
 	}
 	return append(b, m.Data...)
 }
 
-// reader takes a frame apart. After an error it returns zero values.
-type reader struct {
-	left []byte
-	bad  bool
+// frameReader decodes the fields of a frame. After an error it returns zero values.
+type frameReader struct {
+	rest   []byte
+	failed bool
 }
 
-func (r *reader) number() uint64 {
-	n, size := binary.Uvarint(r.left)
+func (r *frameReader) readUvarint() uint64 {
+	n, size := binary.Uvarint(r.rest)
 	if size <= 0 {
-		r.left, r.bad = nil, true
+		r.rest, r.failed = nil, true
 		return 0
 	}
-	r.left = r.left[size:]
+	r.rest = r.rest[size:]
 	return n
 }
 
-func (r *reader) text() string {
-	n := r.number()
-	if n > uint64(len(r.left)) {
-		r.left, r.bad = nil, true
+func (r *frameReader) readString() string {
+	n := r.readUvarint()
+	if n > uint64(len(r.rest)) {
+		r.rest, r.failed = nil, true
 		return ""
 	}
-	s := string(r.left[:n])
-	r.left = r.left[n:]
+	s := string(r.rest[:n])
+	r.rest = r.rest[n:]
 	return s
 }
 
 // ReadMessage reads a frame from a sender. Nothing in it is checked but its form. Data is a
 // part of the frame. The error is a *LimitError if the form is right but the message too large.
 func ReadMessage(frame []byte) (Message, error) {
-	r := reader{left: frame}
-	m := Message{ID: r.number(), Room: bus.RoomID(r.text()), Topic: r.text()}
-	n := r.number()
+	r := frameReader{rest: frame}
+	m := Message{ID: r.readUvarint(), Room: bus.RoomID(r.readString()), Topic: r.readString()}
+	n := r.readUvarint()
 	if n > bus.MaxHeaders {
 		return Message{}, &LimitError{m.ID, reasonHeaders}
 	}
 	m.Header = make(map[string][]string, n)
 	for range n {
-		name := r.text()
-		m.Header[name] = []string{r.text()}
+		name := r.readString()
+		m.Header[name] = []string{r.readString()}
 	}
-	if r.bad {
-		return Message{}, errFrame
+	if r.failed {
+		return Message{}, errBadFrame
 	}
-	if m.Data = r.left; len(m.Data) > MaxPayload {
+	if m.Data = r.rest; len(m.Data) > MaxPayload {
 		return Message{}, &LimitError{m.ID, reasonPayload}
 	}
 	return m, nil
 }
 
-// Answer is the answer to the message with the same ID.
+// Answer is the recorder's acknowledgement or error for the message with the same ID.
 type Answer struct {
 	ID uint64
 	bus.Recorded
@@ -293,17 +294,17 @@ func (a Answer) appendTo(b []byte) []byte {
 		known = 1
 	}
 	b = binary.AppendUvarint(binary.AppendUvarint(binary.AppendUvarint(b, a.ID), a.Seq), known)
-	return text(text(text(b, string(a.Code)), a.Detail), a.Leader)
+	return appendString(appendString(appendString(b, string(a.Code)), a.Detail), a.Leader)
 }
 
 // ReadAnswer reads a frame from a recorder.
 func ReadAnswer(frame []byte) (Answer, error) {
-	r := reader{left: frame}
-	a := Answer{ID: r.number()}
-	a.Seq, a.Duplicate = r.number(), r.number() == 1
-	a.Code, a.Detail, a.Leader = bus.Code(r.text()), r.text(), r.text()
-	if r.bad || a.Seq == 0 && a.Code == "" {
-		return Answer{}, errFrame
+	r := frameReader{rest: frame}
+	a := Answer{ID: r.readUvarint()}
+	a.Seq, a.Duplicate = r.readUvarint(), r.readUvarint() == 1
+	a.Code, a.Detail, a.Leader = bus.Code(r.readString()), r.readString(), r.readString()
+	if r.failed || a.Seq == 0 && a.Code == "" {
+		return Answer{}, errBadFrame
 	}
 	return a, nil
 }

@@ -12,8 +12,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// framed returns frames as they are sent.
-func framed(t testing.TB, frames ...Frame) []byte {
+// encodeFrames returns frames as they are sent.
+func encodeFrames(t testing.TB, frames ...Frame) []byte {
 	t.Helper()
 	near, far := net.Pipe()
 	o := NewOutbox(near, 1<<20)
@@ -30,14 +30,17 @@ func framed(t testing.TB, frames ...Frame) []byte {
 	return sent
 }
 
-// What is put into an Outbox arrives as it was, in the same order.
+// Frames put into an Outbox arrive unchanged and in order.
 func TestFrames(t *testing.T) {
 	messages := []Message{
-		{ID: 1, Room: "ops", Topic: "log.n1", Header: map[string][]string{"Unibus-Msg-Id": {"a"}, "Unibus-Order": {"s 1 1"}}, Data: []byte("hello")},
+		{
+			ID: 1, Room: "ops", Topic: "log.n1",
+			Header: map[string][]string{"Unibus-Msg-Id": {"a"}, "Unibus-Order": {"s 1 1"}}, Data: []byte("hello"),
+		},
 		{ID: 1 << 60, Room: "ops", Topic: "x", Header: map[string][]string{}, Data: bytes.Repeat([]byte{0, 255}, MaxPayload/2)},
 		{Header: map[string][]string{}, Data: []byte{}},
 	}
-	in := bufio.NewReader(bytes.NewReader(framed(t, messages[0], messages[1], messages[2])))
+	in := bufio.NewReader(bytes.NewReader(encodeFrames(t, messages[0], messages[1], messages[2])))
 	for _, want := range messages {
 		frame, err := Read(in, nil)
 		if err != nil {
@@ -50,8 +53,11 @@ func TestFrames(t *testing.T) {
 	if _, err := Read(in, nil); err != io.EOF { //nolint:errorlint // package io promises it
 		t.Errorf("after the last frame: %v", err)
 	}
-	answers := []Answer{{7, bus.Recorded{Seq: 42, Duplicate: true, Leader: "n1"}}, {8, bus.Recorded{Code: bus.Unavailable, Detail: "try again"}}}
-	in = bufio.NewReader(bytes.NewReader(framed(t, answers[0], answers[1])))
+	answers := []Answer{
+		{7, bus.Recorded{Seq: 42, Duplicate: true, Leader: "n1"}},
+		{8, bus.Recorded{Code: bus.Unavailable, Detail: "try again"}},
+	}
+	in = bufio.NewReader(bytes.NewReader(encodeFrames(t, answers[0], answers[1])))
 	for _, want := range answers {
 		frame, err := Read(in, nil)
 		if err != nil {
@@ -63,7 +69,7 @@ func TestFrames(t *testing.T) {
 	}
 }
 
-// An Outbox never waits for a side that reads nothing. It takes no more when it is full.
+// An Outbox never blocks on a peer that does not read, and rejects frames when it is full.
 func TestAnOutboxDoesNotWait(t *testing.T) {
 	near, far := net.Pipe()
 	o := NewOutbox(near, 1000)
@@ -78,9 +84,9 @@ func TestAnOutboxDoesNotWait(t *testing.T) {
 	_ = far.Close()
 }
 
-// A frame that is longer than allowed ends the line before any memory is taken for it.
-func TestALongFrameIsRefused(t *testing.T) {
-	long := framed(t, Message{Header: map[string][]string{}, Data: make([]byte, maxFrame)})
+// An oversized frame is rejected before any memory is allocated for it.
+func TestOversizedFrameIsRejected(t *testing.T) {
+	long := encodeFrames(t, Message{Header: map[string][]string{}, Data: make([]byte, maxFrameSize)})
 	if _, err := Read(bufio.NewReader(bytes.NewReader(long)), nil); err == nil {
 		t.Error("read")
 	}
@@ -89,11 +95,10 @@ func TestALongFrameIsRefused(t *testing.T) {
 	}
 }
 
-// No frame makes a reader fail in another way than by an error, and what it accepts has only
-// one meaning.
+// No input makes a frame reader panic, and every accepted frame survives a round trip.
 func FuzzFrames(f *testing.F) {
-	f.Add(framed(f, Message{ID: 3, Room: "ops", Topic: "a.b", Header: map[string][]string{"Unibus-A": {"b"}}, Data: []byte("x")}))
-	f.Add(framed(f, Answer{3, bus.Recorded{Seq: 9, Leader: "n1"}}, Answer{4, bus.Recorded{Code: bus.Forbidden}}))
+	f.Add(encodeFrames(f, Message{ID: 3, Room: "ops", Topic: "a.b", Header: map[string][]string{"Unibus-A": {"b"}}, Data: []byte("x")}))
+	f.Add(encodeFrames(f, Answer{3, bus.Recorded{Seq: 9, Leader: "n1"}}, Answer{4, bus.Recorded{Code: bus.Forbidden}}))
 	f.Add([]byte{0, 0, 0, 5, 1, 255, 255, 255, 255})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		in := bufio.NewReader(bytes.NewReader(raw))

@@ -55,19 +55,19 @@ func Compare(reports map[string][]Report, servers int) []Difference {
 	out := []Difference{}
 	for _, name := range slices.Sorted(maps.Keys(streams)) {
 		var holders []string
-		var seen []summary
+		var seen []replicaSummary
 		for _, node := range nodes {
-			s := summaryOf(reports[node], name)
+			s := summarize(reports[node], name)
 			if s.reports == 0 && servers > stream.Replicas {
 				continue
 			}
-			s.uncounted = name == stream.Name(stream.Users)
+			s.ignoreCounts = name == stream.Name(stream.Users)
 			holders, seen = append(holders, node), append(seen, s)
 		}
-		if d, found := compare(holders, seen); found {
+		if d, found := findDifference(holders, seen); found {
 			d.Stream = name
 			out = append(out, d)
-		} else if i := lagging(seen); i >= 0 {
+		} else if i := findLagging(seen); i >= 0 {
 			other := (i + 1) % len(seen)
 			found := fmt.Sprintf("%s holds %s, %s holds %s", holders[i], seen[i], holders[other], seen[other])
 			out = append(out, Difference{Stream: name, Node: holders[i], Found: found, Lags: true})
@@ -88,12 +88,12 @@ func CompareRecords(reports map[string][]Report) []Difference {
 	return out
 }
 
-// lagging returns the index of a replica that is behind all others, of which there are at least two, or -1.
-func lagging(seen []summary) int {
-	return slices.IndexFunc(seen, func(s summary) bool {
+// findLagging returns the index of a replica that is behind all others, of which there are at least two, or -1.
+func findLagging(seen []replicaSummary) int {
+	return slices.IndexFunc(seen, func(s replicaSummary) bool {
 		ahead := 0
 		for _, o := range seen {
-			if s.reports == Reports && o.reports == Reports && s.last.high < o.last.low {
+			if s.reports == Reports && o.reports == Reports && s.lastSeq.high < o.lastSeq.low {
 				ahead++
 			}
 		}
@@ -101,26 +101,26 @@ func lagging(seen []summary) int {
 	})
 }
 
-// span is a range of counts, including both ends.
-type span struct{ low, high uint64 }
+// countRange is a range of counts, including both ends.
+type countRange struct{ low, high uint64 }
 
-func (s *span) take(n uint64, first bool) {
+func (s *countRange) include(n uint64, first bool) {
 	if first {
 		s.low, s.high = n, n
 	}
 	s.low, s.high = min(s.low, n), max(s.high, n)
 }
 
-func (s span) touches(o span) bool { return s.low <= o.high && o.low <= s.high }
+func (s countRange) overlaps(o countRange) bool { return s.low <= o.high && o.low <= s.high }
 
-// summary summarizes a node's newest reports about one stream.
-type summary struct {
-	reports                int  // number of reports that contain the stream
-	uncounted              bool // only the existence of the stream counts
-	last, messages, absent span // absent: sequences without a message between the first and the last message
+// replicaSummary summarizes a node's newest reports about one stream.
+type replicaSummary struct {
+	reports                   int        // number of reports that contain the stream
+	ignoreCounts              bool       // only the existence of the stream counts
+	lastSeq, messages, absent countRange // absent: sequences without a message between the first and the last message
 }
 
-func summaryOf(reports []Report, name string) (s summary) {
+func summarize(reports []Report, name string) (s replicaSummary) {
 	for _, r := range reports[len(reports)-Reports:] {
 		state, ok := r[name]
 		if !ok {
@@ -131,9 +131,9 @@ func summaryOf(reports []Report, name string) (s summary) {
 			absent = held - state.Messages
 		}
 		first := s.reports == 0
-		s.last.take(state.LastSeq, first)
-		s.messages.take(state.Messages, first)
-		s.absent.take(absent, first)
+		s.lastSeq.include(state.LastSeq, first)
+		s.messages.include(state.Messages, first)
+		s.absent.include(absent, first)
 		s.reports++
 	}
 	return s
@@ -143,35 +143,35 @@ func summaryOf(reports []Report, name string) (s summary) {
 type relation int
 
 const (
-	unknown relation = iota
-	alike
-	different
+	relationUnknown relation = iota
+	relationSame
+	relationDifferent
 )
 
-func relate(a, b summary) relation {
+func compareSummaries(a, b replicaSummary) relation {
 	switch {
 	case a.reports == 0 && b.reports == 0:
-		return alike
+		return relationSame
 	case a.reports == 0 && b.reports == Reports, b.reports == 0 && a.reports == Reports:
-		return different
-	case a.reports < Reports || b.reports < Reports || !a.last.touches(b.last):
-		return unknown // somebody creates or removes the stream, or one replica lags
-	case a.uncounted, a.messages.touches(b.messages) && a.absent.touches(b.absent):
-		return alike
+		return relationDifferent
+	case a.reports < Reports || b.reports < Reports || !a.lastSeq.overlaps(b.lastSeq):
+		return relationUnknown // somebody creates or removes the stream, or one replica lags
+	case a.ignoreCounts, a.messages.overlaps(b.messages) && a.absent.overlaps(b.absent):
+		return relationSame
 	}
-	return different
+	return relationDifferent
 }
 
-func compare(nodes []string, seen []summary) (d Difference, found bool) {
+func findDifference(nodes []string, seen []replicaSummary) (d Difference, found bool) {
 	differs, agrees := make([]int, len(nodes)), make([]int, len(nodes))
 	for i := range nodes {
 		for j := range nodes {
 			switch {
 			case i == j:
-			case relate(seen[i], seen[j]) == different:
+			case compareSummaries(seen[i], seen[j]) == relationDifferent:
 				differs[i]++
 				found = true
-			case relate(seen[i], seen[j]) == alike:
+			case compareSummaries(seen[i], seen[j]) == relationSame:
 				agrees[i]++
 			}
 		}
@@ -184,25 +184,25 @@ func compare(nodes []string, seen []summary) (d Difference, found bool) {
 			d.Found += ", "
 		}
 		d.Found += node + " holds " + seen[i].String()
-		if agrees[i] == 0 && differs[i] > 1 && slices.Max(agrees) > 0 && seen[i].fewer(seen[(i+1)%len(seen)]) {
+		if agrees[i] == 0 && differs[i] > 1 && slices.Max(agrees) > 0 && seen[i].hasLessThan(seen[(i+1)%len(seen)]) {
 			d.Node = node
 		}
 	}
 	return d, true
 }
 
-// fewer reports whether a replica has less than another one that differs. A replica
+// hasLessThan reports whether a replica has less than another one that differs. A replica
 // that has more may hold the last copy of a message.
-func (s summary) fewer(o summary) bool {
+func (s replicaSummary) hasLessThan(o replicaSummary) bool {
 	if s.reports == 0 || o.reports == 0 {
 		return s.reports == 0
 	}
 	return s.messages.high < o.messages.low || s.absent.low > o.absent.high
 }
 
-func (s summary) String() string {
+func (s replicaSummary) String() string {
 	if s.reports == 0 {
 		return "no such stream"
 	}
-	return fmt.Sprintf("%d messages up to %d", s.messages.high, s.last.high)
+	return fmt.Sprintf("%d messages up to %d", s.messages.high, s.lastSeq.high)
 }

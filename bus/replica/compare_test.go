@@ -24,9 +24,27 @@ func TestCompare(t *testing.T) {
 		{"the stream lost", idle, idle, nil, "n3"},
 		{"lost a moment ago: not certain yet", idle, idle, states{{9, 1, 10}, {8, 1, 10}, {8, 1, 10}}, "none"},
 		{"expired between two questions", idle, states{{9, 1, 10}, {9, 1, 10}, {8, 2, 10}}, idle, "none"},
-		{"asked at other moments of a busy room", states{{10, 1, 10}, {20, 1, 20}, {30, 1, 30}}, states{{13, 1, 13}, {23, 1, 23}, {33, 1, 33}}, states{{17, 1, 17}, {27, 1, 27}, {37, 1, 37}}, "none"},
-		{"one lost in a busy room", states{{10, 1, 10}, {20, 1, 20}, {30, 1, 30}}, states{{12, 1, 13}, {22, 1, 23}, {32, 1, 33}}, states{{17, 1, 17}, {27, 1, 27}, {37, 1, 37}}, "n2"},
-		{"one lost in a bucket with barriers", states{{64, 7, 100}, {64, 7, 110}, {64, 7, 120}}, states{{64, 7, 103}, {64, 7, 113}, {64, 7, 123}}, states{{63, 7, 101}, {63, 7, 111}, {63, 7, 121}}, "n3"},
+		{
+			"asked at other moments of a busy room",
+			states{{10, 1, 10}, {20, 1, 20}, {30, 1, 30}},
+			states{{13, 1, 13}, {23, 1, 23}, {33, 1, 33}},
+			states{{17, 1, 17}, {27, 1, 27}, {37, 1, 37}},
+			"none",
+		},
+		{
+			"one lost in a busy room",
+			states{{10, 1, 10}, {20, 1, 20}, {30, 1, 30}},
+			states{{12, 1, 13}, {22, 1, 23}, {32, 1, 33}},
+			states{{17, 1, 17}, {27, 1, 27}, {37, 1, 37}},
+			"n2",
+		},
+		{
+			"one lost in a bucket with barriers",
+			states{{64, 7, 100}, {64, 7, 110}, {64, 7, 120}},
+			states{{64, 7, 103}, {64, 7, 113}, {64, 7, 123}},
+			states{{63, 7, 101}, {63, 7, 111}, {63, 7, 121}},
+			"n3",
+		},
 		{"one lags", idle, idle, states{{3, 1, 3}, {4, 1, 4}, {5, 1, 5}}, "n3"},
 		{"one is a moment behind", idle, idle, states{{3, 1, 3}, {4, 1, 4}, {9, 1, 10}}, "none"},
 		{"a new node says little yet", idle, idle, states{{8, 1, 10}}, "none"},
@@ -57,8 +75,16 @@ func TestCompare(t *testing.T) {
 	}
 	// If only two nodes report and differ, Compare names neither.
 	got := Compare(map[string][]Report{
-		"n1": {{"s": {Messages: 3, FirstSeq: 1, LastSeq: 3}}, {"s": {Messages: 3, FirstSeq: 1, LastSeq: 3}}, {"s": {Messages: 3, FirstSeq: 1, LastSeq: 3}}},
-		"n2": {{"s": {Messages: 2, FirstSeq: 1, LastSeq: 3}}, {"s": {Messages: 2, FirstSeq: 1, LastSeq: 3}}, {"s": {Messages: 2, FirstSeq: 1, LastSeq: 3}}},
+		"n1": {
+			{"s": {Messages: 3, FirstSeq: 1, LastSeq: 3}},
+			{"s": {Messages: 3, FirstSeq: 1, LastSeq: 3}},
+			{"s": {Messages: 3, FirstSeq: 1, LastSeq: 3}},
+		},
+		"n2": {
+			{"s": {Messages: 2, FirstSeq: 1, LastSeq: 3}},
+			{"s": {Messages: 2, FirstSeq: 1, LastSeq: 3}},
+			{"s": {Messages: 2, FirstSeq: 1, LastSeq: 3}},
+		},
 	}, 3)
 	if len(got) != 1 || got[0].Node != "" {
 		t.Errorf("two nodes: %+v", got)

@@ -21,15 +21,15 @@ import (
 
 const (
 	// stallTimeout is the longest time without progress: two elections fit into it.
-	stallTimeout = 20 * time.Second
-	retryPause   = 250 * time.Millisecond
-	// thirdTimeout is the time for which the reading waits for a third replica while two
-	// are available. On a busy machine a healthy replica can take longer.
-	thirdTimeout = 3 * time.Second
-	// confirmFor is the time for which a difference must last to count. Replicas drop
+	stallTimeout  = 20 * time.Second
+	retryInterval = 250 * time.Millisecond
+	// thirdReplicaTimeout is how long a read waits for a third replica while two are available. On a busy machine a healthy
+	// replica can take longer.
+	thirdReplicaTimeout = 3 * time.Second
+	// confirmPeriod is the time for which a difference must last to count. Replicas drop
 	// expired messages with a delay and by their own clocks, which may differ by
 	// stream.ClockTolerance.
-	confirmFor = stream.ClockTolerance + 3*time.Second
+	confirmPeriod = stream.ClockTolerance + 3*time.Second
 	// idleTimeout is the time after which a replica with heartbeats but without messages has
 	// reached its end.
 	idleTimeout = 2 * stream.Heartbeat
@@ -50,7 +50,7 @@ type Comparison struct {
 	// Gaps has the ranges, after the first message, of which no replica stores a message: the
 	// first maxGaps of them. Only the caller can tell whether they were deleted on purpose.
 	Gaps [][2]uint64 `json:"-"`
-	// Lost is the caller's line about the gaps that nothing explains, or "".
+	// Lost is set by the caller: a description of the unexplained gaps, or "".
 	Lost string `json:"lost,omitempty"`
 }
 
@@ -70,14 +70,14 @@ type Comparison struct {
 // is proven. An error of each ends the reading and is returned unchanged.
 func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Message) error) (Comparison, error) {
 	out := Comparison{Stream: name, Nodes: []string{}, Missing: []string{}, Differences: []Difference{}}
-	r := &reading{nc: nc, name: name, each: each, compares: true}
-	if err := r.ask(ctx); err != nil {
+	r := &replicaReader{nc: nc, name: name, callback: each, compareAll: true}
+	if err := r.loadStreamInfo(ctx); err != nil {
 		return out, err
 	}
-	out.LastSeq = r.last
-	found, err := r.all(ctx, 1, 0)
-	out.Messages, out.FirstSeq = r.messages, r.first
-	if out.LastSeq = max(out.LastSeq, r.newest); out.Messages == 0 {
+	out.LastSeq = r.lastSeq
+	found, err := r.readAll(ctx, 1, 0)
+	out.Messages, out.FirstSeq = r.messages, r.firstSeq
+	if out.LastSeq = max(out.LastSeq, r.newestSeq); out.Messages == 0 {
 		out.FirstSeq = out.LastSeq + 1
 	}
 	r.addGapBefore(out.LastSeq + 1)
@@ -94,26 +94,26 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 		return out, err
 	}
 	// Compare the differing part again before a node is reported.
-	r.each = nil
-	for begun := time.Now(); len(found) > 0 && time.Since(begun) < confirmFor; {
-		from, to := bounds(found)
-		again, err := r.pass(ctx, from, to)
+	r.callback = nil
+	for begun := time.Now(); len(found) > 0 && time.Since(begun) < confirmPeriod; {
+		from, to := findingRange(found)
+		again, err := r.readPass(ctx, from, to)
 		compared := len(r.sources)
 		r.close()
 		if err != nil {
 			return out, err
 		}
 		if compared >= len(out.Nodes) { // fewer replicas cannot show which one is wrong
-			found = inBoth(found, again)
+			found = commonFindings(found, again)
 		}
 		if len(found) == 0 {
 			break
 		}
-		if err := stream.Pause(ctx, 2*retryPause); err != nil {
+		if err := stream.Pause(ctx, 2*retryInterval); err != nil {
 			return out, r.unavailable(err)
 		}
 	}
-	out.Differences = differences(name, found)
+	out.Differences = toDifferences(name, found)
 	return out, nil
 }
 
@@ -122,14 +122,14 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 // message of the same subject may come first. Newest reports no differences. Its
 // errors are those of Read.
 func Newest(ctx context.Context, nc *nats.Conn, name, filter string, each func(stream.Message) error) error {
-	return collect(ctx, &reading{nc: nc, name: name, filter: filter, each: each}, 1, 0)
+	return collect(ctx, &replicaReader{nc: nc, name: name, filter: filter, callback: each}, 1, 0)
 }
 
 // Between calls each with the messages from one sequence to another, both included,
 // oldest first, from any replica that has them. It reports no differences. Its errors
 // are those of Read.
 func Between(ctx context.Context, nc *nats.Conn, name string, from, to uint64, each func(stream.Message) error) error {
-	return collect(ctx, &reading{nc: nc, name: name, each: each}, from, to)
+	return collect(ctx, &replicaReader{nc: nc, name: name, callback: each}, from, to)
 }
 
 // Last returns the newest message of all subjects that match filter, or nil if there
@@ -164,58 +164,58 @@ func Last(ctx context.Context, nc *nats.Conn, name, filter string) (*stream.Mess
 // Leaderless calls each with the messages of a stream that has no leader. last holds
 // the newest sequence of each node that answers. Leaderless reports no differences.
 func Leaderless(ctx context.Context, nc *nats.Conn, name string, last map[string]uint64, each func(stream.Message) error) error {
-	r := &reading{nc: nc, name: name, each: each, asked: time.Now(), leaderless: true}
+	r := &replicaReader{nc: nc, name: name, callback: each, startedAt: time.Now(), leaderless: true}
 	r.nodes = slices.SortedFunc(maps.Keys(last), func(a, b string) int { return cmp.Compare(last[b], last[a]) })
-	r.last = last[r.nodes[0]]
+	r.lastSeq = last[r.nodes[0]]
 	return collect(ctx, r, 1, 0)
 }
 
-func collect(ctx context.Context, r *reading, from, to uint64) error {
+func collect(ctx context.Context, r *replicaReader, from, to uint64) error {
 	defer r.close()
-	if err := r.ask(ctx); err != nil {
+	if err := r.loadStreamInfo(ctx); err != nil {
 		return err
 	}
-	_, err := r.all(ctx, from, to)
+	_, err := r.readAll(ctx, from, to)
 	return err
 }
 
-// reading is one call of Read, Newest or Between.
-type reading struct {
-	nc     *nats.Conn
-	name   string
-	filter string // read only the newest message of each matching subject; "": read everything
-	each   func(stream.Message) error
+// replicaReader is the state of one read across all replicas of a stream: a call of Read, Newest or Between.
+type replicaReader struct {
+	nc       *nats.Conn
+	name     string
+	filter   string // read only the newest message of each matching subject; "": read everything
+	callback func(stream.Message) error
 
-	compares   bool // every replica counts, so one that breaks off is opened again
+	compareAll bool // all replicas are compared, so a failed one is reopened
 	leaderless bool
 	nodes      []string  // running nodes with a replica: the leader first, or without a leader the one with the newest message
 	offline    []string  // nodes with a replica that are offline
-	last       uint64    // the leader's newest sequence at the start
-	asked      time.Time // time of the start, by the leader's clock
+	lastSeq    uint64    // the leader's newest sequence at the start
+	startedAt  time.Time // time of the start, by the leader's clock
 
-	sources                 map[string]*source // by node
-	reopened                int                // how often replicas that broke off were opened again
-	messages, first, newest uint64             // of the messages that each has received
-	gaps                    [][2]uint64
+	sources                       map[string]*replicaSource // by node
+	reopened                      int                       // number of times that failed replicas were reopened
+	messages, firstSeq, newestSeq uint64                    // statistics of the messages passed to the callback
+	gaps                          [][2]uint64
 }
 
-// source is the reading of one node's replica.
-type source struct {
-	node string
-	next func() (stream.Message, error, bool)
-	stop func()
-	head stream.Message // the next message
-	full bool           // head is set
-	done bool           // the replica has no more messages
+// replicaSource reads one node's replica.
+type replicaSource struct {
+	node    string
+	next    func() (stream.Message, error, bool)
+	stop    func()
+	head    stream.Message // the next message
+	hasHead bool           // head is set
+	done    bool           // the replica has no more messages
 }
 
-func (r *reading) unavailable(err error) error {
+func (r *replicaReader) unavailable(err error) error {
 	return bus.E(bus.Unavailable, "stream %s cannot be read: %w", r.name, err).WithHint("unibusctl cluster status")
 }
 
-// ask reads the state of the stream from its leader. It does not trust a leader
+// loadStreamInfo reads the state of the stream from its leader. It does not trust a leader
 // without a running, current follower.
-func (r *reading) ask(ctx context.Context) error {
+func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 	if r.leaderless {
 		return nil
 	}
@@ -229,7 +229,7 @@ func (r *reading) ask(ctx context.Context) error {
 		}
 		if err == nil {
 			info := s.CachedInfo()
-			r.nodes, r.offline, r.last, r.asked = nil, nil, info.State.LastSeq, info.TimeStamp
+			r.nodes, r.offline, r.lastSeq, r.startedAt = nil, nil, info.State.LastSeq, info.TimeStamp
 			if c := info.Cluster; c != nil && c.Leader != "" {
 				r.nodes = []string{c.Leader}
 				follows := len(c.Replicas) == 0
@@ -250,22 +250,22 @@ func (r *reading) ask(ctx context.Context) error {
 		if time.Now().After(deadline) {
 			return r.unavailable(err)
 		}
-		if ended := stream.Pause(ctx, retryPause); ended != nil {
+		if ended := stream.Pause(ctx, retryInterval); ended != nil {
 			return r.unavailable(errors.Join(err, ended))
 		}
 	}
 }
 
-// open opens the replica of each node that is not open yet, from a sequence on. It
+// openSources opens the replica of each node that is not open yet, from a sequence on. It
 // waits only a short time for a third one.
-func (r *reading) open(ctx context.Context, from uint64) error {
-	start := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.each == nil}
+func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
+	start := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.callback == nil}
 	if r.filter != "" {
 		start = nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: r.filter}
 	}
 	for began, failed := time.Now(), 0; ; {
 		missing := slices.DeleteFunc(slices.Clone(r.nodes), func(node string) bool { return r.sources[node] != nil })
-		if len(missing) == 0 || len(r.sources) > 1 && time.Since(began) > thirdTimeout {
+		if len(missing) == 0 || len(r.sources) > 1 && time.Since(began) > thirdReplicaTimeout {
 			return nil
 		}
 		node := missing[failed%len(missing)] // in turn: one that lacks the stream must not keep us from the next
@@ -283,15 +283,15 @@ func (r *reading) open(ctx context.Context, from uint64) error {
 		if failed++; time.Since(began) > stallTimeout {
 			return r.unavailable(fmt.Errorf("two replicas are needed to compare: %w", err))
 		}
-		if ended := stream.Pause(ctx, retryPause); ended != nil {
+		if ended := stream.Pause(ctx, retryInterval); ended != nil {
 			return r.unavailable(errors.Join(err, ended))
 		}
 	}
 }
 
-func newSource(ctx context.Context, t *stream.Reader) *source {
+func newSource(ctx context.Context, t *stream.Reader) *replicaSource {
 	next, stop := iter.Pull2(t.Messages(ctx))
-	l := &source{node: t.Node, next: next, stop: func() { stop(); t.Close() }}
+	l := &replicaSource{node: t.Node, next: next, stop: func() { stop(); t.Close() }}
 	l.head.Pending = t.Pending
 	t.Idle = func(waited time.Duration) error {
 		if waited > idleTimeout {
@@ -305,24 +305,24 @@ func newSource(ctx context.Context, t *stream.Reader) *source {
 // errIdle ends the reading of a replica that has no more messages.
 var errIdle = errors.New("no more messages")
 
-func (r *reading) close() {
+func (r *replicaReader) close() {
 	for _, l := range r.sources {
 		l.stop()
 	}
 	r.sources = nil
 }
 
-// fill reads the next message of a replica.
-func (r *reading) fill(l *source, to uint64) error {
-	if l.full || l.done {
+// fillHead reads the next message of a replica.
+func (r *replicaReader) fillHead(l *replicaSource, to uint64) error {
+	if l.hasHead || l.done {
 		return nil
 	}
 	// The message with the newest sequence may have been removed. The leader knows:
 	// its replica ends with the newest existing message.
 	if l.head.Pending == 0 && l.node == r.nodes[0] {
-		r.last = min(r.last, l.head.Sequence)
+		r.lastSeq = min(r.lastSeq, l.head.Sequence)
 	}
-	if l.head.Pending == 0 && l.head.Sequence >= r.last || to > 0 && l.head.Sequence >= to {
+	if l.head.Pending == 0 && l.head.Sequence >= r.lastSeq || to > 0 && l.head.Sequence >= to {
 		l.done = true
 		return nil
 	}
@@ -338,75 +338,73 @@ func (r *reading) fill(l *source, to uint64) error {
 	// the leader was asked, the leader has lost it, so it counts. If it was stored
 	// later, it does not count, except if only the newest message of each subject is
 	// read: then it stands for the message that it replaced.
-	l.done = r.filter == "" && m.Sequence > r.last && m.At.After(r.asked) || to > 0 && m.Sequence > to
-	l.head, l.full = m, !l.done
+	l.done = r.filter == "" && m.Sequence > r.lastSeq && m.At.After(r.startedAt) || to > 0 && m.Sequence > to
+	l.head, l.hasHead = m, !l.done
 	return nil
 }
 
-// finding is one kind of difference. node is the node to refill, or "" if that is
-// unclear.
-type finding struct{ node, what string }
+// finding is one kind of difference between replicas. node is the node to rebuild, or "" if that is unclear.
+type finding struct{ node, description string }
 
-// retries is the number of leaders in a row that may disappear during one reading.
-const retries = 3
+// maxLeaderRetries is the number of leaders in a row that may disappear during one reading.
+const maxLeaderRetries = 3
 
-// all reads to the end. Only the leader certainly has the most recently acknowledged
-// messages. If it disappears before any replica has delivered the newest message, all
-// continues with the next leader.
-func (r *reading) all(ctx context.Context, from, to uint64) (map[finding][]uint64, error) {
+// readAll reads to the end of the stream. Only the leader is sure to have the most recently acknowledged messages. If it
+// fails before any replica has delivered the newest message, the read continues with the next leader.
+func (r *replicaReader) readAll(ctx context.Context, from, to uint64) (map[finding][]uint64, error) {
 	found := map[finding][]uint64{}
 	for try := 0; ; try++ {
-		more, err := r.pass(ctx, from, to)
+		more, err := r.readPass(ctx, from, to)
 		for f, seqs := range more {
 			found[f] = append(found[f], seqs...)
 		}
-		last := r.last
+		last := r.lastSeq
 		if to > 0 {
 			last = min(last, to)
 		}
 		switch {
-		case err != nil || r.sources[r.nodes[0]] != nil || r.newest >= last:
+		case err != nil || r.sources[r.nodes[0]] != nil || r.newestSeq >= last:
 			return found, err
-		case try == retries:
+		case try == maxLeaderRetries:
 			return found, r.unavailable(fmt.Errorf("node %s has the newest message and does not answer", r.nodes[0]))
 		}
 		r.close()
-		if from = max(from, r.newest+1); r.filter != "" {
+		if from = max(from, r.newestSeq+1); r.filter != "" {
 			from = 1
 		}
-		if err := r.ask(ctx); err != nil {
+		if err := r.loadStreamInfo(ctx); err != nil {
 			return found, err
 		}
 	}
 }
 
-// pass reads all replicas in parallel, from one sequence to another; to = 0 means the
+// readPass reads all replicas in parallel, from one sequence to another; to = 0 means the
 // end. It returns the differences with their first sequences.
-func (r *reading) pass(ctx context.Context, from, to uint64) (map[finding][]uint64, error) {
+func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[finding][]uint64, error) {
 	found := map[finding][]uint64{}
-	r.sources = map[string]*source{}
-	if err := r.open(ctx, from); err != nil {
+	r.sources = map[string]*replicaSource{}
+	if err := r.openSources(ctx, from); err != nil {
 		return nil, err
 	}
 	for {
-		next, err := r.next(ctx, from, to)
+		next, err := r.nextSeq(ctx, from, to)
 		if err != nil || next == 0 {
 			return found, err
 		}
-		m := r.merge(next, found)
-		if r.each != nil {
-			if err := r.each(m); err != nil {
+		m := r.mergeAt(next, found)
+		if r.callback != nil {
+			if err := r.callback(m); err != nil {
 				return nil, err
 			}
 		}
-		r.count(m)
+		r.countMessage(m)
 		from = next + 1
 	}
 }
 
-// next returns the lowest remaining sequence that any replica has, or 0 if none has
+// nextSeq returns the lowest remaining sequence that any replica has, or 0 if none has
 // one. It drops a node that fails or takes too long, unless all of them are compared.
-func (r *reading) next(ctx context.Context, from, to uint64) (uint64, error) {
+func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, error) {
 	for {
 		low, broken := uint64(0), error(nil)
 		for _, node := range r.nodes {
@@ -414,11 +412,11 @@ func (r *reading) next(ctx context.Context, from, to uint64) (uint64, error) {
 			if l == nil {
 				continue
 			}
-			if err := r.fill(l, to); err != nil {
+			if err := r.fillHead(l, to); err != nil {
 				l.stop()
 				delete(r.sources, node)
 				broken = err
-			} else if l.full && (low == 0 || l.head.Sequence < low) {
+			} else if l.hasHead && (low == 0 || l.head.Sequence < low) {
 				low = l.head.Sequence
 			}
 		}
@@ -427,9 +425,9 @@ func (r *reading) next(ctx context.Context, from, to uint64) (uint64, error) {
 			return low, nil
 		case ctx.Err() != nil:
 			return 0, r.unavailable(ctx.Err())
-		case len(r.sources) < 2, r.compares && r.reopened < retries:
+		case len(r.sources) < 2, r.compareAll && r.reopened < maxLeaderRetries:
 			r.reopened++
-			if err := r.open(ctx, from); err != nil {
+			if err := r.openSources(ctx, from); err != nil {
 				return 0, errors.Join(err, broken)
 			}
 		}
@@ -437,31 +435,31 @@ func (r *reading) next(ctx context.Context, from, to uint64) (uint64, error) {
 }
 
 // addGapBefore notes the sequences that are missing between the newest message so far and seq.
-func (r *reading) addGapBefore(seq uint64) {
-	if r.compares && r.messages > 0 && seq > r.newest+1 && len(r.gaps) < maxGaps {
-		r.gaps = append(r.gaps, [2]uint64{r.newest + 1, seq - 1})
+func (r *replicaReader) addGapBefore(seq uint64) {
+	if r.compareAll && r.messages > 0 && seq > r.newestSeq+1 && len(r.gaps) < maxGaps {
+		r.gaps = append(r.gaps, [2]uint64{r.newestSeq + 1, seq - 1})
 	}
 }
 
-func (r *reading) count(m stream.Message) {
+func (r *replicaReader) countMessage(m stream.Message) {
 	r.addGapBefore(m.Sequence)
 	if r.messages++; r.messages == 1 {
-		r.first = m.Sequence
+		r.firstSeq = m.Sequence
 	}
-	r.newest = max(r.newest, m.Sequence)
+	r.newestSeq = max(r.newestSeq, m.Sequence)
 }
 
-// barriers begins the subjects of barriers, which are no data. A server that has read its store
-// anew may bring back some that the others have dropped.
-var barriers = stream.Subject(stream.Users, stream.BarrierPrefix)
+// barrierSubjectPrefix is the subject prefix of barriers, which are not data. A server that has reloaded its store may bring back
+// some that the others have dropped.
+var barrierSubjectPrefix = stream.Subject(stream.Users, stream.BarrierPrefix)
 
-// merge compares the replicas at one sequence, and returns the message that most of
+// mergeAt compares the replicas at one sequence, and returns the message that most of
 // them have.
-func (r *reading) merge(seq uint64, found map[finding][]uint64) stream.Message {
-	var has, lacks []*source
+func (r *replicaReader) mergeAt(seq uint64, found map[finding][]uint64) stream.Message {
+	var has, lacks []*replicaSource
 	for _, node := range slices.Sorted(maps.Keys(r.sources)) {
-		if l := r.sources[node]; l.full && l.head.Sequence == seq {
-			l.full = false
+		if l := r.sources[node]; l.hasHead && l.head.Sequence == seq {
+			l.hasHead = false
 			has = append(has, l)
 		} else {
 			lacks = append(lacks, l)
@@ -474,8 +472,8 @@ func (r *reading) merge(seq uint64, found map[finding][]uint64) stream.Message {
 		}
 	}
 	switch {
-	case len(lacks) == 0 || expired(has[0].head):
-	case len(has) <= len(lacks) && strings.HasPrefix(has[0].head.Subject, barriers):
+	case len(lacks) == 0 || isExpired(has[0].head):
+	case len(has) <= len(lacks) && strings.HasPrefix(has[0].head.Subject, barrierSubjectPrefix):
 	case len(has) > len(lacks):
 		note(lacks[0].node, lacks[0].node+" lacks messages that the others hold")
 	case len(has) < len(lacks): // this may be the last copy, so its node must not be refilled
@@ -487,7 +485,7 @@ func (r *reading) merge(seq uint64, found map[finding][]uint64) stream.Message {
 	for _, l := range has {
 		agree := 0
 		for _, o := range has {
-			if same(l.head, o.head) {
+			if sameMessage(l.head, o.head) {
 				agree++
 			}
 		}
@@ -500,7 +498,7 @@ func (r *reading) merge(seq uint64, found map[finding][]uint64) stream.Message {
 			switch {
 			case most == 1:
 				note("", "no two nodes hold the same message")
-			case !same(l.head, best.head):
+			case !sameMessage(l.head, best.head):
 				note(l.node, l.node+" holds other messages than the others")
 			}
 		}
@@ -508,21 +506,21 @@ func (r *reading) merge(seq uint64, found map[finding][]uint64) stream.Message {
 	return best.head
 }
 
-// expired reports whether a message has outlived its own lifetime. Servers may keep
+// isExpired reports whether a message has outlived its own lifetime. Servers may keep
 // such messages: one that was killed brings back old barriers, and forgets that they
 // expire.
-func expired(m stream.Message) bool {
+func isExpired(m stream.Message) bool {
 	life, err := time.ParseDuration(m.Header.Get("Nats-TTL"))
 	return err == nil && time.Since(m.At) > life
 }
 
-func same(a, b stream.Message) bool {
+func sameMessage(a, b stream.Message) bool {
 	return a.Subject == b.Subject && a.At.Equal(b.At) && bytes.Equal(a.Data, b.Data) &&
 		maps.EqualFunc(a.Header, b.Header, func(x, y []string) bool { return slices.Equal(x, y) })
 }
 
-// bounds returns the range that contains all differing sequences.
-func bounds(found map[finding][]uint64) (from, to uint64) {
+// findingRange returns the range that contains all differing sequences.
+func findingRange(found map[finding][]uint64) (from, to uint64) {
 	for _, seqs := range found {
 		if from == 0 || seqs[0] < from {
 			from = seqs[0]
@@ -532,25 +530,31 @@ func bounds(found map[finding][]uint64) (from, to uint64) {
 	return from, to
 }
 
-// inBoth returns the differences that a and b have in common.
-func inBoth(a, b map[finding][]uint64) map[finding][]uint64 {
+// commonFindings returns the differences that a and b have in common.
+func commonFindings(a, b map[finding][]uint64) map[finding][]uint64 {
 	out := map[finding][]uint64{}
 	for f, seqs := range a {
-		if left := slices.DeleteFunc(slices.Clone(seqs), func(s uint64) bool { _, ok := slices.BinarySearch(b[f], s); return !ok }); len(left) > 0 {
+		if left := slices.DeleteFunc(slices.Clone(seqs), func(s uint64) bool {
+			_, ok := slices.BinarySearch(b[f], s)
+			return !ok
+		}); len(left) > 0 {
 			out[f] = left
 		}
 	}
 	return out
 }
 
-func differences(name string, found map[finding][]uint64) []Difference {
+func toDifferences(name string, found map[finding][]uint64) []Difference {
 	out := []Difference{}
 	for f, seqs := range found {
 		number, first := fmt.Sprint(len(seqs)), fmt.Sprint(seqs[:min(len(seqs), 5)])
 		if len(seqs) == maxSequences {
 			number += " or more"
 		}
-		out = append(out, Difference{Stream: name, Node: f.node, Found: fmt.Sprintf("%s: %s in all, the first at %s", f.what, number, strings.Trim(first, "[]"))})
+		out = append(out, Difference{
+			Stream: name, Node: f.node,
+			Found: fmt.Sprintf("%s: %s in all, the first at %s", f.description, number, strings.Trim(first, "[]")),
+		})
 	}
 	slices.SortFunc(out, func(a, b Difference) int { return cmp.Compare(a.Found, b.Found) })
 	return out

@@ -9,10 +9,10 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// TestJudge: a replica is damaged if it alone lacks a record, or alone has a different
+// TestMergeFindsDamagedReplica: a replica is damaged if it alone lacks a record, or alone has a different
 // one. If only one replica has a record, or if all differ, no replica is accused. Read
 // returns a record that any replica has.
-func TestJudge(t *testing.T) {
+func TestMergeFindsDamagedReplica(t *testing.T) {
 	at := time.Unix(1_700_000_000, 0)
 	m := func(seq uint64, data string) stream.Message {
 		return stream.Message{Sequence: seq, Subject: "s", At: at, Data: []byte(data)}
@@ -27,22 +27,47 @@ func TestJudge(t *testing.T) {
 		says    string
 	}{
 		{"alike", map[string]stream.Message{"n1": m(7, "a"), "n2": m(7, "a"), "n3": m(7, "a")}, "none", "a", ""},
-		{"lost on one", map[string]stream.Message{"n1": m(7, "a"), "n2": m(8, "b"), "n3": m(7, "a")}, "n2", "a", "n2 lacks messages that the others hold: 1 in all, the first at 7"},
-		{"on one only", map[string]stream.Message{"n1": m(7, "a"), "n2": m(8, "b"), "n3": m(8, "b")}, "", "a", "n2 and n3 lack messages that n1 holds"},
+		{
+			"lost on one",
+			map[string]stream.Message{"n1": m(7, "a"), "n2": m(8, "b"), "n3": m(7, "a")},
+			"n2", "a",
+			"n2 lacks messages that the others hold: 1 in all, the first at 7",
+		},
+		{
+			"on one only",
+			map[string]stream.Message{"n1": m(7, "a"), "n2": m(8, "b"), "n3": m(8, "b")},
+			"", "a",
+			"n2 and n3 lack messages that n1 holds",
+		},
 		{"a barrier on one only", map[string]stream.Message{"n1": barrier, "n2": m(8, "b"), "n3": m(8, "b")}, "none", "a", ""},
-		{"a barrier lost on one", map[string]stream.Message{"n1": barrier, "n2": m(8, "b"), "n3": barrier}, "n2", "a", "n2 lacks messages that the others hold"},
-		{"another content", map[string]stream.Message{"n1": m(7, "a"), "n2": m(7, "a"), "n3": m(7, "x")}, "n3", "a", "n3 holds other messages"},
-		{"three contents", map[string]stream.Message{"n1": m(7, "a"), "n2": m(7, "b"), "n3": m(7, "c")}, "", "a", "no two nodes hold the same"},
+		{
+			"a barrier lost on one",
+			map[string]stream.Message{"n1": barrier, "n2": m(8, "b"), "n3": barrier},
+			"n2", "a",
+			"n2 lacks messages that the others hold",
+		},
+		{
+			"another content",
+			map[string]stream.Message{"n1": m(7, "a"), "n2": m(7, "a"), "n3": m(7, "x")},
+			"n3", "a",
+			"n3 holds other messages",
+		},
+		{
+			"three contents",
+			map[string]stream.Message{"n1": m(7, "a"), "n2": m(7, "b"), "n3": m(7, "c")},
+			"", "a",
+			"no two nodes hold the same",
+		},
 		{"two nodes", map[string]stream.Message{"n1": m(8, "b"), "n2": m(7, "a")}, "", "a", "n1 lacks messages that n2 holds"},
 	} {
-		r, found := reading{sources: map[string]*source{}}, map[finding][]uint64{}
+		r, found := replicaReader{sources: map[string]*replicaSource{}}, map[finding][]uint64{}
 		for node, next := range c.sources {
-			r.sources[node] = &source{node: node, head: next, full: true}
+			r.sources[node] = &replicaSource{node: node, head: next, hasHead: true}
 		}
-		if got := r.merge(7, found); string(got.Data) != c.data || got.Sequence != 7 {
+		if got := r.mergeAt(7, found); string(got.Data) != c.data || got.Sequence != 7 {
 			t.Errorf("%s: handed out %+v", c.name, got)
 		}
-		got := differences("s", found)
+		got := toDifferences("s", found)
 		if c.node == "none" && len(got) == 0 {
 			continue
 		}
@@ -52,32 +77,32 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// TestLooksAgain: a difference that is found only once accuses no replica.
-func TestLooksAgain(t *testing.T) {
+// TestDifferenceMustPersist: a difference that is found only once accuses no replica.
+func TestDifferenceMustPersist(t *testing.T) {
 	n2, n3 := finding{"n2", "lacks"}, finding{"n3", "lacks"}
 	first := map[finding][]uint64{n2: {3, 5, 9}, n3: {4}}
-	if from, to := bounds(first); from != 3 || to != 9 {
+	if from, to := findingRange(first); from != 3 || to != 9 {
 		t.Errorf("the second look is from %d to %d", from, to)
 	}
-	left := inBoth(first, map[finding][]uint64{n2: {5, 6, 9}})
+	left := commonFindings(first, map[finding][]uint64{n2: {5, 6, 9}})
 	if len(left) != 1 || !slices.Equal(left[n2], []uint64{5, 9}) {
 		t.Errorf("left is %v", left)
 	}
 }
 
-// TestNewerThanTheQuestion: a message that is stored after the start does not belong
+// TestMessagesStoredAfterReadStarts: a message that is stored after the start does not belong
 // to a complete reading. If only the newest message of each subject is read, it does,
 // because it has replaced an older one.
-func TestNewerThanTheQuestion(t *testing.T) {
+func TestMessagesStoredAfterReadStarts(t *testing.T) {
 	asked := time.Unix(1_700_000_000, 0)
 	for filter, handedOut := range map[string]bool{"": false, "s": true} {
-		r := reading{nodes: []string{"n1"}, last: 10, asked: asked, filter: filter}
-		l := &source{node: "n1", next: func() (stream.Message, error, bool) {
+		r := replicaReader{nodes: []string{"n1"}, lastSeq: 10, startedAt: asked, filter: filter}
+		l := &replicaSource{node: "n1", next: func() (stream.Message, error, bool) {
 			return stream.Message{Sequence: 12, At: asked.Add(time.Millisecond)}, nil, true
 		}}
 		l.head.Pending = 1
-		if err := r.fill(l, 0); err != nil || l.full != handedOut {
-			t.Errorf("filter %q: handed out %v, %v", filter, l.full, err)
+		if err := r.fillHead(l, 0); err != nil || l.hasHead != handedOut {
+			t.Errorf("filter %q: handed out %v, %v", filter, l.hasHead, err)
 		}
 	}
 }

@@ -17,7 +17,7 @@ func Combine(full, state *Snapshot) (*Snapshot, error) {
 		return nil, bus.E(bus.Invalid, "the state backup is from another cluster than the backup; a restored cluster is another one too").
 			WithHint("a state backup and a backup of one cluster; or restore the newer file alone, and then the older one with --merge")
 	}
-	if older(state, full) {
+	if isOlder(state, full) {
 		return nil, bus.E(bus.Invalid, "the state backup of %s is older than the backup of %s",
 			state.At.UTC().Format(time.RFC3339), full.At.UTC().Format(time.RFC3339)).
 			WithHint("a newer state backup; if there is none, nothing has changed since the backup: leave out --state-backup")
@@ -37,15 +37,15 @@ func sameCluster(a, b *Snapshot) bool {
 	})
 }
 
-// older reports whether a lacks anything that b knows. Revisions decide, because the two snapshots
-// have their times from different clocks. Users, rooms and members are never removed, so a later
-// snapshot has each of them at the same revision or a higher one.
-func older(a, b *Snapshot) bool {
+// isOlder reports whether snapshot a lacks anything that b has. Revisions decide, because the two snapshots have their
+// times from different clocks. Users, rooms and members are never removed, so a later snapshot has each of them at the
+// same revision or a higher one.
+func isOlder(a, b *Snapshot) bool {
 	advanced := false
 	for _, name := range []string{PartUsers, PartRooms, PartMembers} {
-		ours, theirs := byKey(a.Part(name)), byKey(b.Part(name))
+		ours, theirs := recordsByKey(a.Part(name)), recordsByKey(b.Part(name))
 		for key, r := range theirs {
-			if have := ours[key]; r.Value != nil && (have.Revision < r.Revision || have.Revision == r.Revision && !same(have, r)) {
+			if have := ours[key]; r.Value != nil && (have.Revision < r.Revision || have.Revision == r.Revision && !sameValue(have, r)) {
 				return true
 			}
 		}
@@ -56,7 +56,7 @@ func older(a, b *Snapshot) bool {
 	return !advanced && a.At.Before(b.At)
 }
 
-func byKey(p *Part) map[string]stream.Record {
+func recordsByKey(p *Part) map[string]stream.Record {
 	out := make(map[string]stream.Record, len(p.Records))
 	for _, r := range p.Records {
 		out[r.Key] = r
@@ -72,7 +72,7 @@ func withOutdatedEnvelopes(state, full *Snapshot) []stream.Record {
 	for _, room := range state.Kept() {
 		kept[room.ID] = true
 	}
-	keys := byKey(state.Part(PartRoomKeys))
+	keys := recordsByKey(state.Part(PartRoomKeys))
 	for _, r := range full.Part(PartRoomKeys).Records {
 		room, _, _ := strings.Cut(r.Key, ".")
 		if envelope := strings.Count(r.Key, ".") == 2; envelope && kept[bus.RoomID(room)] && keys[r.Key].Value == nil {

@@ -14,16 +14,16 @@ import (
 // twoSnapshots returns last night's snapshot of a cluster, and one from after a revoke.
 func twoSnapshots(t *testing.T) (full, state *Snapshot) {
 	ann := accesstest.Key(t)
-	s := newSide(t)
-	s.user(ann, "ann", nil)
-	s.room("vault", ann, nil)
-	s.room("gone", ann, nil)
+	s := newRecordFixture(t)
+	s.putUser(ann, "ann", nil)
+	s.putRoom("vault", ann, nil)
+	s.putRoom("gone", ann, nil)
 	for _, key := range []string{"vault.1", "vault.1.p0", "gone.1", "gone.1.p0"} {
 		s.put(PartRoomKeys, key, []byte("sealed"))
 	}
 	full = s.snapshot()
-	s.user(ann, "ann", revoked)
-	s.room("gone", ann, func(r *bus.Room) { r.Status, r.Purged = bus.RoomArchived, true })
+	s.putUser(ann, "ann", markRevoked)
+	s.putRoom("gone", ann, func(r *bus.Room) { r.Status, r.Purged = bus.RoomArchived, true })
 	s.put(PartRoomKeys, "vault.2", []byte("sealed"))
 	for _, key := range []string{"vault.1.p0", "gone.1", "gone.1.p0"} {
 		delete(s.records[PartRoomKeys], key)
@@ -93,9 +93,9 @@ func TestCombineRefusesAnotherCluster(t *testing.T) {
 	}
 }
 
-func TestMergeNamesWiderAccess(t *testing.T) {
+func TestMergeReportsWiderAccess(t *testing.T) {
 	past, future := time.Unix(1_700_000_000, 0).UTC(), time.Unix(1_800_000_000, 0).UTC()
-	backup, standby := newSide(t), newSide(t)
+	backup, standby := newRecordFixture(t), newRecordFixture(t)
 	admin := func(u *bus.User) { u.Role = bus.Admin }
 	keys := map[bus.Handle]bus.UserKey{}
 	for handle, edit := range map[bus.Handle][2]func(*bus.User){
@@ -105,24 +105,27 @@ func TestMergeNamesWiderAccess(t *testing.T) {
 		"expired":   {func(u *bus.User) { u.ExpiresAt = &past }, nil},
 		"expiring":  {func(u *bus.User) { u.ExpiresAt = &future }, nil},
 		"extended":  {nil, func(u *bus.User) { u.ExpiresAt = &future }},
-		"revoked":   {revoked, nil}, // the merge revokes this one itself
+		"revoked":   {markRevoked, nil}, // the merge revokes this one itself
 		"removed":   {},
 	} {
 		keys[handle] = accesstest.Key(t)
-		backup.user(keys[handle], handle, edit[0])
-		standby.user(keys[handle], handle, edit[1])
+		backup.putUser(keys[handle], handle, edit[0])
+		standby.putUser(keys[handle], handle, edit[1])
 	}
-	backup.room("ops", keys["demoted"], func(r *bus.Room) { r.Hidden = "3 7" })
-	standby.room("ops", keys["demoted"], func(r *bus.Room) { r.Hidden = "3" })
-	for handle, roles := range map[bus.Handle][2]bus.RoomRole{"demoted": {bus.Reader, bus.Owner}, "promoted": {bus.Owner, bus.Reader}, "removed": {bus.Writer, bus.Writer}} {
-		backup.member("ops", keys[handle], roles[0])
-		standby.member("ops", keys[handle], roles[1])
+	backup.putRoom("ops", keys["demoted"], func(r *bus.Room) { r.Hidden = "3 7" })
+	standby.putRoom("ops", keys["demoted"], func(r *bus.Room) { r.Hidden = "3" })
+	for handle, roles := range map[bus.Handle][2]bus.RoomRole{
+		"demoted":  {bus.Reader, bus.Owner},
+		"promoted": {bus.Owner, bus.Reader}, "removed": {bus.Writer, bus.Writer},
+	} {
+		backup.putMember("ops", keys[handle], roles[0])
+		standby.putMember("ops", keys[handle], roles[1])
 	}
 	left := bus.Membership{V: 1, Room: "ops", User: keys["removed"], Role: bus.Writer, Status: bus.Removed, AddedAt: past}
 	backup.put(PartMembers, "ops."+keys["removed"].Hex(), accesstest.Encode(t, left))
 
 	var got []string
-	for _, w := range plan(t, backup, standby, RestoreOptions{Merge: true}).report().Wider {
+	for _, w := range mustPlan(t, backup, standby, RestoreOptions{Merge: true}).report().Wider {
 		got = append(got, strings.TrimPrefix(w.Next, "unibusctl "))
 	}
 	slices.Sort(got)
@@ -138,7 +141,7 @@ func TestMergeNamesWiderAccess(t *testing.T) {
 func TestSnapshotCursorCoversEachStream(t *testing.T) {
 	_, state := twoSnapshots(t)
 	for i, p := range state.Parts {
-		state.Parts[i].Stream = stream.Name(bucketOf[p.Name])
+		state.Parts[i].Stream = stream.Name(bucketByPart[p.Name])
 	}
 	if c := state.Cursor(); c.Records.Sequence != 3 || c.RoomKeys.Sequence != 5 {
 		t.Errorf("%+v, want the records up to 3 and the room keys up to 5", c)

@@ -28,7 +28,7 @@ type Position struct {
 	Sequence uint64    `json:"sequence"`
 }
 
-// StateCursor says what the newest state backup contains. No decision about access depends on it.
+// StateCursor records what the newest state backup contains. No access decision depends on it.
 type StateCursor struct {
 	V        int      `json:"v"`
 	Records  Position `json:"records"` // users, rooms and members are copied up to here
@@ -38,11 +38,11 @@ type StateCursor struct {
 	Name    string    `json:"name,omitempty"`    // of the newest file
 	TakenAt time.Time `json:"taken_at,omitzero"` // the time in that name
 
-	// PendingSince is set before the operator's command runs, and cleared when it has succeeded. In
-	// between nobody knows which file is the newest one at the destination. It is the time of the
-	// oldest change that waits.
+	// PendingSince is the time of the oldest change that is not yet backed up. It is set before the operator's command
+	// runs, and cleared when the command succeeds. In between it is unknown which file at the destination is the
+	// newest.
 	PendingSince time.Time `json:"pending_since,omitzero"`
-	Disabled     bool      `json:"disabled,omitempty"` // the operator makes no state backups any more
+	Disabled     bool      `json:"disabled,omitempty"` // the operator has turned state backups off
 
 	// Revision is that of the stored cursor, and 0 if there is none. StoredAt is its time.
 	Revision uint64    `json:"-"`
@@ -116,7 +116,8 @@ func (c StateCursor) WritesAfter(ctx context.Context, nc *nats.Conn) (w Writes, 
 		w.RoomKeys, err = firstWrite(ctx, nc, stream.RoomKeys, c.RoomKeys, ">")
 	}
 	if err != nil {
-		return Writes{}, bus.E(bus.Unavailable, "look for changes since the last state backup: %w", err).WithHint("unibusctl cluster status")
+		return Writes{}, bus.E(bus.Unavailable, "look for changes since the last state backup: %w",
+			err).WithHint("unibusctl cluster status")
 	}
 	return w, nil
 }
@@ -144,7 +145,7 @@ func firstWrite(ctx context.Context, nc *nats.Conn, bucket string, after Positio
 			barrier := strings.HasPrefix(m.Subject, stream.Subject(bucket, stream.BarrierPrefix))
 			outdatedKey := bucket == stream.RoomKeys && m.Header.Get("KV-Operation") != ""
 			if !barrier && !outdatedKey {
-				first = earlier(first, m.Time)
+				first = earlierTime(first, m.Time)
 				break
 			}
 			seq = m.Sequence
@@ -153,8 +154,8 @@ func firstWrite(ctx context.Context, nc *nats.Conn, bucket string, after Positio
 	return first, nil
 }
 
-// earlier returns the earlier time. The zero time stands for none.
-func earlier(a, b time.Time) time.Time {
+// earlierTime returns the earlier time. The zero time stands for none.
+func earlierTime(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b
 	}
@@ -169,7 +170,7 @@ func (c StateCursor) OldestChange(w Writes, state access.State) time.Time {
 		return c.PendingSince
 	}
 	if !w.Records.IsZero() && access.Digest(state) != c.Digest {
-		return earlier(w.Records, w.RoomKeys)
+		return earlierTime(w.Records, w.RoomKeys)
 	}
 	return w.RoomKeys
 }
@@ -182,7 +183,7 @@ func (s *Snapshot) Cursor() StateCursor {
 		for _, r := range p.Records {
 			switch p.Stream {
 			case stream.Name(stream.Users):
-				_, r.Key = stream.Join(bucketOf[p.Name], r.Key)
+				_, r.Key = stream.Join(bucketByPart[p.Name], r.Key)
 				table.Put(r)
 				c.Records.Sequence = max(c.Records.Sequence, r.Revision)
 			case stream.Name(stream.RoomKeys):

@@ -24,18 +24,18 @@ import (
 // StreamState tells whether a stream accepts writes.
 type StreamState string
 
-// A frozen stream answers reads and accepts no write. Often the server that leads it hangs
-// after others were killed, and its restart helps: see RestartFirst. Or a fault of the
-// server has stopped all replicas at the same place, and only a new stream helps.
+// A frozen stream serves reads but accepts no write. Often its leader hangs after other servers were killed, and a
+// restart helps: see RestartFirst. Otherwise a server bug has stopped all replicas at the same position, and only a new
+// stream helps.
 const (
 	StreamWrites  StreamState = "writes"
 	StreamFrozen  StreamState = "frozen"
 	StreamMissing StreamState = "missing"
 )
 
-// frozenTries is the number of writes that must fail, so that an election does not
+// frozenProbeAttempts is the number of writes that must fail, so that an election does not
 // look like a frozen stream.
-const frozenTries = 6
+const frozenProbeAttempts = 6
 
 // StreamNameOf returns the name of a stream of account CTRL. It accepts the full
 // name, the name of the bucket, or the last word of that name.
@@ -64,7 +64,7 @@ func StateOf(ctx context.Context, nc *nats.Conn, name string) (StreamState, erro
 		return "", err
 	}
 	var last error
-	for range frozenTries {
+	for range frozenProbeAttempts {
 		next := time.After(stream.WriteTimeout)
 		if last = stream.Probe(ctx, nc, name); last == nil {
 			return StreamWrites, nil
@@ -75,7 +75,7 @@ func StateOf(ctx context.Context, nc *nats.Conn, name string) (StreamState, erro
 		if errors.As(last, new(*jetstream.APIError)) {
 			continue
 		}
-		select { // without a leader the answer comes at once, and an election takes its time
+		select { // without a leader the error comes at once, so wait for an election
 		case <-next:
 		case <-ctx.Done():
 			return "", ctx.Err()
@@ -88,12 +88,12 @@ func StateOf(ctx context.Context, nc *nats.Conn, name string) (StreamState, erro
 			return StreamFrozen, nil
 		}
 	}
-	return "", bus.E(bus.Unavailable, "no quorum: neither %s nor any other stream takes a write: %w", name, last).WithHint("unibusctl cluster status")
+	return "", bus.E(bus.Unavailable, "no quorum: neither %s nor any other stream takes a write: %w", name,
+		last).WithHint("unibusctl cluster status")
 }
 
-// triedWithin is how recent the restart of a server must be, so that it counts as an attempt
-// to cure a frozen stream.
-const triedWithin = time.Hour
+// recentRestartWindow is how recently a server must have restarted to count as an attempt to fix a frozen stream.
+const recentRestartWindow = time.Hour
 
 // RestartFirst returns the node whose server has to be restarted before a frozen stream may be
 // deleted, or "" if that was done or cannot help. system is a connection in the system account.
@@ -106,7 +106,7 @@ func RestartFirst(ctx context.Context, nc, system *nats.Conn, name string) (stri
 	defer cancel()
 	s, err := stream.JetStream(nc).Stream(ictx, name)
 	if err != nil { // without a leader nobody answers
-		return restartFirst("", up, triedWithin), nil
+		return pickNodeToRestart("", up, recentRestartWindow), nil
 	}
 	info := s.CachedInfo()
 	if info.Config.Sealed {
@@ -116,12 +116,12 @@ func RestartFirst(ctx context.Context, nc, system *nats.Conn, name string) (stri
 	if info.Cluster != nil {
 		leader = info.Cluster.Leader
 	}
-	return restartFirst(leader, up, min(triedWithin, info.TimeStamp.Sub(info.State.LastTime))), nil
+	return pickNodeToRestart(leader, up, min(recentRestartWindow, info.TimeStamp.Sub(info.State.LastTime))), nil
 }
 
-// restartFirst returns a node whose server runs for longer than that: the leader of the stream,
-// or any if it has none. A server that was started after the last write has been tried.
-func restartFirst(leader string, up map[string]time.Duration, since time.Duration) string {
+// pickNodeToRestart returns a node whose server has been up for at least since: the stream's leader, or any node if there is
+// no leader. A server that was started after the last write has already been tried.
+func pickNodeToRestart(leader string, up map[string]time.Duration, since time.Duration) string {
 	for _, node := range slices.Sorted(maps.Keys(up)) {
 		if (leader == "" || node == leader) && up[node] >= since {
 			return node
@@ -141,7 +141,8 @@ func SaveStream(ctx context.Context, nc, system *nats.Conn, name string, each fu
 		return out, err
 	}
 	if len(held) < 2 {
-		return out, bus.E(bus.Unavailable, "%d servers say what they hold of %s: two are needed to know that nothing is left out", len(held), name).
+		return out, bus.E(bus.Unavailable,
+			"%d servers say what they hold of %s: two are needed to know that nothing is left out", len(held), name).
 			WithHint("unibusctl cluster status")
 	}
 	last := map[string]uint64{}
@@ -187,9 +188,8 @@ func (s StreamState) Repairable(name string) error {
 // repair. Only ops may publish there.
 const loadPrefix = "unibus.repair."
 
-// Nothing returns a copy without records, for a lost stream of which nobody has one. The new
-// stream then begins behind every revision that the old one can have had: no stream has had a
-// message in each millisecond since 1970.
+// Nothing returns an empty Copy, for a lost stream that has no backup. The new stream starts above every revision that
+// the old one can have had: its first sequence is the current Unix time in milliseconds, which no stream has reached.
 func Nothing(name string, now time.Time) Copy {
 	prefix := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">")
 	return func(each func(stream.Record) error) error {
@@ -211,19 +211,19 @@ type Copy func(each func(stream.Record) error) error
 // already, because a service has started meanwhile, and so may the rest of an
 // interrupted repair. RemakeStream replaces both.
 func RemakeStream(ctx context.Context, nc *nats.Conn, name string, from Copy) (stream.Extent, error) {
-	keep, first, err := chosen(name, from)
+	keep, first, err := selectMessages(name, from)
 	if err != nil {
 		return stream.Extent{}, err
 	}
-	needed := int64(1 << 20) // so that it takes some more
+	needed := int64(1 << 20) // headroom for new writes
 	for _, size := range keep {
 		needed += size
 	}
 	js := stream.JetStream(nc)
-	if err := clearPlace(ctx, js, nc, name); err != nil {
+	if err := deleteIfEmpty(ctx, js, nc, name); err != nil {
 		return stream.Extent{}, err
 	}
-	level, err := stream.ClusterLevel(ctx, js) // with the settings of the cluster's level, or no older node could open it
+	level, err := stream.ClusterLevel(ctx, js) // use the settings of the cluster's level, or older nodes could not open the stream
 	if err != nil {
 		return stream.Extent{}, err
 	}
@@ -239,31 +239,35 @@ func RemakeStream(ctx context.Context, nc *nats.Conn, name string, from Copy) (s
 	// A new replica receives the stored subjects.
 	loading.Replicas = 1
 	if _, err := js.CreateStream(ctx, loading); err != nil {
-		return stream.Extent{}, bus.E(bus.Unavailable, "stream %s cannot be made: %w", name, err).WithHint("unibusctl cluster repair %s --from FILE", name)
+		return stream.Extent{}, bus.E(bus.Unavailable, "stream %s cannot be made: %w", name,
+			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
-	sum, out, err := load(ctx, nc, name, first, keep, from)
+	sum, out, err := loadMessages(ctx, nc, name, first, keep, from)
 	if err != nil {
-		return out, bus.E(bus.Unavailable, "stream %s cannot be filled: %w", name, err).WithHint("unibusctl cluster repair %s --from FILE", name)
+		return out, bus.E(bus.Unavailable, "stream %s cannot be filled: %w", name,
+			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
 	loading.Replicas = stream.Replicas
 	if _, err := js.UpdateStream(ctx, loading); err != nil {
-		return out, bus.E(bus.Unavailable, "stream %s is filled and gets no more replicas: %w", name, err).WithHint("unibusctl cluster repair %s --from FILE", name)
+		return out, bus.E(bus.Unavailable, "stream %s is filled and gets no more replicas: %w", name,
+			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
-	if err := spread(ctx, nc, name); err != nil {
+	if err := waitForReplicas(ctx, nc, name); err != nil {
 		return out, err
 	}
 	if _, err := js.UpdateStream(ctx, want); err != nil {
-		return out, bus.E(bus.Unavailable, "stream %s is filled and cannot be opened: %w", name, err).WithHint("unibusctl cluster repair %s --from FILE", name)
+		return out, bus.E(bus.Unavailable, "stream %s is filled and cannot be opened: %w", name,
+			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
-	if err := settled(ctx, nc, name); err != nil {
+	if err := waitUntilWritable(ctx, nc, name); err != nil {
 		return out, err
 	}
-	return out, readBack(ctx, nc, name, out, sum)
+	return out, verifyStream(ctx, nc, name, out, sum)
 }
 
-// chosen returns the messages of a copy to keep, by sequence, with the bytes that each takes in a
-// stream, and the sequence of the first message in the new stream.
-func chosen(name string, from Copy) (keep map[uint64]int64, first uint64, err error) {
+// selectMessages selects the messages of a copy to keep. It returns their stored sizes by sequence number, and the first
+// sequence number of the new stream.
+func selectMessages(name string, from Copy) (keep map[uint64]int64, first uint64, err error) {
 	newest, last := map[string]uint64{}, uint64(0)
 	keep = map[uint64]int64{}
 	prefix, ofAudit := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">"), name == stream.Audit || name == stream.Access
@@ -291,8 +295,8 @@ func chosen(name string, from Copy) (keep map[uint64]int64, first uint64, err er
 	return keep, max(first, 1), err
 }
 
-// clearPlace deletes an existing stream of that name if it holds no records.
-func clearPlace(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, name string) error {
+// deleteIfEmpty deletes an existing stream of that name if it holds no records.
+func deleteIfEmpty(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, name string) error {
 	st, err := stream.Find(ctx, js, name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return nil
@@ -317,18 +321,20 @@ func clearPlace(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, name
 	return stream.Delete(ctx, nc, name)
 }
 
-// loadAhead is the largest number of unacknowledged messages.
-const loadAhead = 256
+// maxPendingAcks is the largest number of unacknowledged messages.
+const maxPendingAcks = 256
 
-// load publishes the chosen messages in order, and returns a digest of them.
-func load(ctx context.Context, nc *nats.Conn, name string, first uint64, keep map[uint64]int64, from Copy) (sum [sha256.Size]byte, out stream.Extent, err error) {
-	js, err := jetstream.New(nc, jetstream.WithPublishAsyncMaxPending(loadAhead), jetstream.WithDefaultTimeout(stream.APITimeout))
+// loadMessages publishes the chosen messages in order, and returns a digest of them.
+func loadMessages(
+	ctx context.Context, nc *nats.Conn, name string, first uint64, keep map[uint64]int64, from Copy,
+) (sum [sha256.Size]byte, out stream.Extent, err error) {
+	js, err := jetstream.New(nc, jetstream.WithPublishAsyncMaxPending(maxPendingAcks), jetstream.WithDefaultTimeout(stream.APITimeout))
 	if err != nil {
 		return sum, out, err
 	}
 	hash := sha256.New()
 	var acks []jetstream.PubAckFuture
-	settle := func(left int) error {
+	awaitAcks := func(left int) error {
 		for len(acks) > left {
 			select {
 			case ack := <-acks[0].Ok():
@@ -353,16 +359,16 @@ func load(ctx context.Context, nc *nats.Conn, name string, first uint64, keep ma
 		if m.Data = r.Value; r.Value == nil {
 			m.Header.Set("KV-Operation", "DEL")
 		}
-		digest(hash, r)
+		hashRecord(hash, r)
 		ack, err := js.PublishMsgAsync(m)
 		if err != nil {
 			return err
 		}
 		acks = append(acks, ack)
-		return settle(loadAhead / 2)
+		return awaitAcks(maxPendingAcks / 2)
 	})
 	if err == nil {
-		err = settle(0)
+		err = awaitAcks(0)
 	}
 	if out.FirstSeq = first; out.Messages > 0 {
 		out.LastSeq = first + out.Messages - 1
@@ -370,18 +376,19 @@ func load(ctx context.Context, nc *nats.Conn, name string, first uint64, keep ma
 	return [sha256.Size]byte(hash.Sum(nil)), out, err
 }
 
-func digest(w io.Writer, r stream.Record) {
+func hashRecord(w io.Writer, r stream.Record) {
 	fmt.Fprintf(w, "%s %t %d ", r.Key, r.Value == nil, len(r.Value))
 	_, _ = w.Write(r.Value) // a hash
 }
 
-// readBack compares the stored messages with the digest of the published ones.
-func readBack(ctx context.Context, nc *nats.Conn, name string, want stream.Extent, sum [sha256.Size]byte) error {
+// verifyStream compares the stored messages with the digest of the published ones.
+func verifyStream(ctx context.Context, nc *nats.Conn, name string, want stream.Extent, sum [sha256.Size]byte) error {
 	if want.Messages == 0 {
 		return nil
 	}
 	wrong := func(err error) error {
-		return bus.E(bus.Internal, "stream %s was made again and does not hold what the copy holds: %w", name, err).WithHint("keep the copy; unibusctl --direct cluster check")
+		return bus.E(bus.Internal, "stream %s was made again and does not hold what the copy holds: %w", name,
+			err).WithHint("keep the copy; unibusctl --direct cluster check")
 	}
 	t, err := stream.Open(ctx, nc, name, "", nats.ConsumerConfig{DeliverPolicy: nats.DeliverAllPolicy})
 	if err != nil {
@@ -396,7 +403,7 @@ func readBack(ctx context.Context, nc *nats.Conn, name string, want stream.Exten
 		if m.Sequence != next {
 			return wrong(fmt.Errorf("sequence %d is missing", next))
 		}
-		digest(hash, m.Record(""))
+		hashRecord(hash, m.Record(""))
 		if next++; next > want.LastSeq {
 			break
 		}
@@ -407,8 +414,8 @@ func readBack(ctx context.Context, nc *nats.Conn, name string, want stream.Exten
 	return nil
 }
 
-// spread waits until three replicas hold the loaded messages.
-func spread(ctx context.Context, nc *nats.Conn, name string) error {
+// waitForReplicas waits until three replicas hold the loaded messages.
+func waitForReplicas(ctx context.Context, nc *nats.Conn, name string) error {
 	for {
 		h := stream.HealthOf(ctx, nc, name)
 		if h.Replicas == stream.Replicas && h.Leader != "" && h.FollowersCurrent == stream.Replicas-1 && h.MaxLag == 0 {
@@ -421,8 +428,8 @@ func spread(ctx context.Context, nc *nats.Conn, name string) error {
 	}
 }
 
-// settled waits until a new stream has three current replicas and accepts writes.
-func settled(ctx context.Context, nc *nats.Conn, name string) error {
+// waitUntilWritable waits until a new stream has three current replicas and accepts writes.
+func waitUntilWritable(ctx context.Context, nc *nats.Conn, name string) error {
 	for {
 		h := stream.HealthOf(ctx, nc, name)
 		if h.Err == nil && h.Leader != "" && h.FollowersCurrent == stream.Replicas-1 && stream.Probe(ctx, nc, name) == nil {
@@ -470,7 +477,8 @@ func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([
 		if r.Was != stream.Replicas {
 			progress(fmt.Sprintf("%s: %d replicas become %d", r.Stream, r.Was, stream.Replicas))
 			if _, err := js.UpdateStream(ctx, configs[r.Stream]); err != nil {
-				return out, bus.E(bus.Unavailable, "stream %s cannot get more replicas: %w", r.Stream, err).WithHint("unibusctl cluster wait")
+				return out, bus.E(bus.Unavailable, "stream %s cannot get more replicas: %w", r.Stream,
+					err).WithHint("unibusctl cluster wait")
 			}
 		}
 	}
@@ -486,7 +494,8 @@ func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([
 				continue
 			}
 			if stream.Pause(ctx, 250*time.Millisecond) != nil {
-				return out, bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not proven in time", r.Stream, h.Leader, h.FollowersCurrent, stream.Replicas-1).
+				return out, bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not proven in time",
+					r.Stream, h.Leader, h.FollowersCurrent, stream.Replicas-1).
 					WithHint("the same command proves it again")
 			}
 		}

@@ -26,7 +26,7 @@ func copyOf(first uint64, subjects ...string) Copy {
 // For a bucket the repair keeps the newest record of each key, with new revisions. For
 // the audit it keeps every message at its old sequence. It refuses the copy of another
 // stream.
-func TestChosen(t *testing.T) {
+func TestSelectMessages(t *testing.T) {
 	users, audit := "$KV.UNIBUS_users.", "unibus.audit."
 	for _, c := range []struct {
 		stream string
@@ -35,7 +35,8 @@ func TestChosen(t *testing.T) {
 		first  uint64
 		fails  bool
 	}{
-		{stream: "KV_UNIBUS_users", from: copyOf(7, users+"a", users+"b", users+"_barrier.x.1", users+"a", users+"_barrier.x.1"), keep: []uint64{8, 10}, first: 12},
+		{stream: "KV_UNIBUS_users", from: copyOf(7, users+"a", users+"b", users+"_barrier.x.1", users+"a",
+			users+"_barrier.x.1"), keep: []uint64{8, 10}, first: 12},
 		{stream: "KV_UNIBUS_users", from: copyOf(1), first: 1},
 		{stream: stream.Audit, from: copyOf(3, audit+"n1", audit+"_barrier.probe.ops", audit+"n1"), keep: []uint64{3, 4, 5}, first: 3},
 		{stream: stream.Audit, from: copyOf(1), first: 1},
@@ -49,7 +50,7 @@ func TestChosen(t *testing.T) {
 			return nil
 		}, fails: true},
 	} {
-		keep, first, err := chosen(c.stream, c.from)
+		keep, first, err := selectMessages(c.stream, c.from)
 		if c.fails {
 			if bus.CodeOf(err) != bus.Invalid {
 				t.Errorf("%s: kept %v, %v", c.stream, keep, err)
@@ -67,8 +68,8 @@ func TestChosen(t *testing.T) {
 	}
 }
 
-// What a restart may cure is not deleted: the server that leads a frozen stream must have
-// started after the last write.
+// A stream that a restart may fix is not deleted: the leader of a frozen stream must have restarted after the last
+// write.
 func TestRestartFirst(t *testing.T) {
 	up := func(n1, n2, n3 time.Duration) map[string]time.Duration {
 		return map[string]time.Duration{"n1": n1, "n2": n2, "n3": n3}
@@ -87,16 +88,16 @@ func TestRestartFirst(t *testing.T) {
 		"no leader: all have to be tried":   {"", up(time.Minute, day, day), time.Hour, "n2"},
 		"no leader, and all were restarted": {"", up(time.Minute, time.Minute, time.Minute), time.Hour, ""},
 	} {
-		if got := restartFirst(c.leader, c.up, c.since); got != c.want {
+		if got := pickNodeToRestart(c.leader, c.up, c.since); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}
 }
 
-// A lost stream of which nobody has a copy begins behind all its old revisions, and empty.
-func TestNothing(t *testing.T) {
+// A lost stream without a backup is recreated empty, starting above all its old revisions.
+func TestEmptyCopyStartsAboveOldRevisions(t *testing.T) {
 	for _, name := range []string{stream.Name(stream.Users), stream.Audit} {
-		keep, first, err := chosen(name, Nothing(name, time.UnixMilli(1_800_000_000_000)))
+		keep, first, err := selectMessages(name, Nothing(name, time.UnixMilli(1_800_000_000_000)))
 		if err != nil || first < 1_800_000_000_000 || len(keep) > 1 {
 			t.Errorf("%s: begins at %d with %v, %v", name, first, keep, err)
 		}

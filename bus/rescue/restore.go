@@ -32,8 +32,9 @@ type RestoreOptions struct {
 
 // RestoreReport is the result of a restore, or of a dry run.
 type RestoreReport struct {
-	Parts    []PartReport    `json:"parts"`
-	Revoked  []bus.UserKey   `json:"revoked"`  // users who were active here and are revoked now, because the snapshot or RestoreOptions.Revoked says so
+	Parts []PartReport `json:"parts"`
+	// Users who were active here and are revoked now, because the snapshot or RestoreOptions.Revoked says so.
+	Revoked  []bus.UserKey   `json:"revoked"`
 	Archived []bus.RoomID    `json:"archived"` // rooms that were active here and are archived now, because the snapshot says so
 	Skipped  []SkippedRecord `json:"skipped"`
 	Verified int             `json:"verified"` // records that were compared successfully after the last write; 0 in a dry run
@@ -41,9 +42,9 @@ type RestoreReport struct {
 	Wider    []WiderAccess   `json:"wider,omitempty"` // only with Merge
 }
 
-// RestoredHook is a hook that was not here. Its secret works again if KnownTo is empty.
-// Nobody can see in a backup whether a hook was revoked since. But those whose secret a
-// revoked user knows stay revoked: their revoke is offered together with the user's.
+// RestoredHook is a hook that the cluster did not have before the restore. Its secret works again if KnownTo is empty.
+// A backup cannot show whether a hook was revoked since. But a hook whose secret a revoked user knows stays revoked,
+// because revoking it is offered together with revoking the user.
 type RestoredHook struct {
 	Room    bus.RoomID   `json:"room"`
 	Name    bus.HookName `json:"name"`
@@ -92,14 +93,14 @@ func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snap
 	if _, err := snap.Check(); err != nil {
 		return RestoreReport{}, err
 	}
-	here, err := recordsOf(ctx, v)
+	live, err := readClusterRecords(ctx, v)
 	if err != nil {
 		return RestoreReport{}, err
 	}
 	if err := snap.ReadableAt(v.Level()); err != nil {
 		return RestoreReport{}, err
 	}
-	plan, err := planRestore(snap, here, o, store.State().Now.UTC().Truncate(time.Millisecond))
+	plan, err := planRestore(snap, live, o, store.State().Now.UTC().Truncate(time.Millisecond))
 	if err != nil || o.DryRun {
 		return plan.report(), err
 	}
@@ -111,34 +112,34 @@ func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snap
 	if err := v.Barrier(ctx); err != nil {
 		return plan.report(), err
 	}
-	for _, u := range plan.revoke {
+	for _, u := range plan.toRevoke {
 		if _, err := store.RevokeUser(ctx, u); err != nil {
 			return plan.report(), fmt.Errorf("revoke %s, who is revoked in the snapshot: %w", u, err)
 		}
 	}
-	for _, id := range plan.archive {
+	for _, id := range plan.toArchive {
 		if _, err := store.ArchiveRoom(ctx, id, false); err != nil {
 			return plan.report(), fmt.Errorf("archive room %s, which is archived in the snapshot: %w", id, err)
 		}
 	}
 	// This check comes before Reconcile, which finishes rotations that were
 	// incomplete in the snapshot.
-	if err := verify(ctx, v, plan); err != nil {
+	if err := verifyRestore(ctx, v, plan); err != nil {
 		return plan.report(), err
 	}
 	return plan.report(), store.Reconcile(ctx)
 }
 
-// records holds the records of one cluster by part and key.
-type records map[string]map[string]stream.Record
+// recordSet holds the records of one cluster by part and key.
+type recordSet map[string]map[string]stream.Record
 
-// recordsOf reads all records with which a restore could conflict.
-func recordsOf(ctx context.Context, v *lease.View) (records, error) {
-	snap, err := stored(ctx, v)
+// readClusterRecords reads all records with which a restore could conflict.
+func readClusterRecords(ctx context.Context, v *lease.View) (recordSet, error) {
+	snap, err := snapshotRecords(ctx, v)
 	if err != nil {
 		return nil, err
 	}
-	out := records{}
+	out := recordSet{}
 	for _, p := range snap.Parts {
 		out[p.Name] = map[string]stream.Record{}
 		for _, r := range p.Records {
@@ -150,23 +151,26 @@ func recordsOf(ctx context.Context, v *lease.View) (records, error) {
 
 // restorePlan is the plan of a restore. It is complete before the first write.
 type restorePlan struct {
-	now     time.Time
-	parts   map[string]*PartReport
-	writes  records // records to write
-	same    records // records that exist already
-	revoke  []bus.UserKey
-	archive []bus.RoomID
-	skipped []SkippedRecord
-	leftOut map[string]bool // users who are not here and are not restored, by hex key
-	hooks   []RestoredHook
-	wider   []WiderAccess
+	now          time.Time
+	parts        map[string]*PartReport
+	writes       recordSet // records to write
+	unchanged    recordSet // records that exist already
+	toRevoke     []bus.UserKey
+	toArchive    []bus.RoomID
+	skipped      []SkippedRecord
+	skippedUsers map[string]bool // users who are not here and are not restored, by hex key
+	hooks        []RestoredHook
+	wider        []WiderAccess
 
 	mu       sync.Mutex // guards skipped and parts while parts are written
 	verified int
 }
 
 func (p *restorePlan) report() RestoreReport {
-	r := RestoreReport{Parts: []PartReport{}, Revoked: p.revoke, Archived: p.archive, Skipped: p.skipped, Verified: p.verified, Wider: p.wider}
+	r := RestoreReport{
+		Parts: []PartReport{}, Revoked: p.toRevoke, Archived: p.toArchive, Skipped: p.skipped,
+		Verified: p.verified, Wider: p.wider,
+	}
 	for _, name := range []string{PartUsers, PartRooms, PartMembers, PartHandles, PartRoomKeys} {
 		if c := p.parts[name]; c != nil {
 			r.Parts = append(r.Parts, *c)
@@ -195,44 +199,46 @@ func (p *restorePlan) skip(part, key, why string) {
 
 // planRestore does no I/O. now is also the time of revocation for the users in
 // RestoreOptions.Revoked.
-func planRestore(snap *Snapshot, here records, o RestoreOptions, now time.Time) (*restorePlan, error) {
-	p := &restorePlan{now: now, parts: map[string]*PartReport{}, writes: records{}, same: records{}, leftOut: map[string]bool{}}
+func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time) (*restorePlan, error) {
+	p := &restorePlan{
+		now: now, parts: map[string]*PartReport{}, writes: recordSet{}, unchanged: recordSet{},
+		skippedUsers: map[string]bool{},
+	}
 	for _, name := range writeOrder {
 		p.parts[name] = &PartReport{Part: name, Snapshot: len(snap.Part(name).Records)}
-		p.writes[name], p.same[name] = map[string]stream.Record{}, map[string]stream.Record{}
+		p.writes[name], p.unchanged[name] = map[string]stream.Record{}, map[string]stream.Record{}
 		for _, r := range snap.Part(name).Records {
-			if readable(name, r) != nil {
+			if checkReadable(name, r) != nil {
 				p.parts[name].Unreadable++
 			}
 		}
 	}
-	ended := map[string]bool{}
+	revokedKeys := map[string]bool{}
 	for _, k := range o.Revoked {
-		ended[k.Hex()] = true
+		revokedKeys[k.Hex()] = true
 	}
-	p.hooks = snap.hooksAfter(o.Revoked, here, now)
+	p.hooks = snap.restoredHooks(o.Revoked, live, now)
 	for _, h := range p.hooks {
 		if h.KnownTo != "" {
-			ended[h.Key.Hex()] = true
+			revokedKeys[h.Key.Hex()] = true
 		}
 	}
 	if !o.Merge {
-		if err := onlyThis(snap, here, ended, now); err != nil {
+		if err := checkNoOtherRecords(snap, live, revokedKeys, now); err != nil {
 			return p, err
 		}
 	}
-	p.planUsers(snap, here, ended, now)
-	foreign := p.planRooms(snap, here)
-	p.planMembers(snap, here, foreign)
-	p.planHandles(snap, here)
-	p.planRoomKeys(snap, here, foreign)
-	p.wider = widerAccess(snap, here, p)
+	p.planUsers(snap, live, revokedKeys, now)
+	foreign := p.planRooms(snap, live)
+	p.planMembers(snap, live, foreign)
+	p.planHandles(snap, live)
+	p.planRoomKeys(snap, live, foreign)
+	p.wider = findWiderAccess(snap, live, p)
 	return p, nil
 }
 
-// hooksAfter returns the hooks of the snapshot that work again after a restore, or would
-// without the revoke of these users.
-func (s *Snapshot) hooksAfter(revoked []bus.UserKey, here records, now time.Time) (out []RestoredHook) {
+// restoredHooks returns the snapshot's hooks that a restore makes usable again, or would if these users were not revoked.
+func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time.Time) (out []RestoredHook) {
 	was := s.Users()
 	was.Now = now
 	gone := make([]access.Person, len(revoked))
@@ -241,9 +247,9 @@ func (s *Snapshot) hooksAfter(revoked []bus.UserKey, here records, now time.Time
 	}
 	hooks, _ := was.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, h := range hooks {
-		there, exists := here[PartUsers][h.SignPub.Hex()]
-		if u, err := value(access.DecodeUser(there)); exists && (err != nil || u.Status != bus.Revoked) || len(h.Secrets) == 0 {
-			continue // it stays as it is here
+		there, exists := live[PartUsers][h.SignPub.Hex()]
+		if u, err := valueOrZero(access.DecodeUser(there)); exists && (err != nil || u.Status != bus.Revoked) || len(h.Secrets) == 0 {
+			continue // the cluster keeps its own record
 		}
 		back := RestoredHook{Room: h.Room, Name: h.Name, Key: h.SignPub}
 		for _, secret := range h.Secrets {
@@ -259,18 +265,18 @@ func (s *Snapshot) hooksAfter(revoked []bus.UserKey, here records, now time.Time
 	return out
 }
 
-// onlyThis returns an error if the cluster has a record that is not in the snapshot, or
+// checkNoOtherRecords returns an error if the cluster has a record that is not in the snapshot, or
 // has other content there.
-func onlyThis(snap *Snapshot, here records, ended map[string]bool, now time.Time) error {
+func checkNoOtherRecords(snap *Snapshot, live recordSet, revokedKeys map[string]bool, now time.Time) error {
 	for _, part := range []string{PartUsers, PartRooms, PartMembers, PartRoomKeys, PartHandles} {
 		was := map[string]stream.Record{}
 		for _, r := range snap.Part(part).Records {
 			was[r.Key] = r
 		}
 		others, first := 0, ""
-		for key, r := range here[part] {
+		for key, r := range live[part] {
 			old, ok := was[key]
-			if ok && (alike(part, old, r, now) || part == PartUsers && ended[key]) {
+			if ok && (isEquivalent(part, old, r, now) || part == PartUsers && revokedKeys[key]) {
 				continue
 			}
 			if h, err := change.DecodeReservation(r); part == PartHandles && err == nil && h.User == "" {
@@ -290,49 +296,49 @@ func onlyThis(snap *Snapshot, here records, ended map[string]bool, now time.Time
 
 // planUsers keeps two rules that a restore must never break. A user who is revoked
 // here or in the snapshot is revoked afterwards, and a handle keeps its owner.
-func (p *restorePlan) planUsers(snap *Snapshot, here records, ended map[string]bool, now time.Time) {
+func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[string]bool, now time.Time) {
 	handles := map[bus.Handle]string{}
-	for key, r := range here[PartUsers] {
-		if u, err := value(access.DecodeUser(r)); err == nil && u.RotatedTo == nil {
+	for key, r := range live[PartUsers] {
+		if u, err := valueOrZero(access.DecodeUser(r)); err == nil && u.RotatedTo == nil {
 			handles[u.Handle] = key
 		}
 	}
-	for name, r := range here[PartHandles] { // whoever had a handle here can have it back, and nobody else
+	for name, r := range live[PartHandles] { // only the previous owner of a handle can get it back
 		if h, err := change.DecodeReservation(r); err == nil && h.User != "" && handles[bus.Handle(name)] == "" {
-			if _, known := here[PartUsers][h.User]; known {
+			if _, known := live[PartUsers][h.User]; known {
 				handles[bus.Handle(name)] = h.User
 			}
 		}
 	}
 	users := slices.Clone(snap.Part(PartUsers).Records)
 	for i, r := range users {
-		if u, err := value(access.DecodeUser(r)); err == nil && ended[r.Key] && u.Status != bus.Revoked {
+		if u, err := valueOrZero(access.DecodeUser(r)); err == nil && revokedKeys[r.Key] && u.Status != bus.Revoked {
 			users[i] = revokedRecord(r, &u, now)
 		}
 	}
-	p.compare(PartUsers, users, here, func(r stream.Record) {
-		old, unreadable := value(access.DecodeUser(r))
+	p.compare(PartUsers, users, live, func(r stream.Record) {
+		old, unreadable := valueOrZero(access.DecodeUser(r))
 		newerKey := func(holder string) bool { return old.Rotates != nil && old.Rotates.Hex() == holder }
 		if holder, taken := handles[old.Handle]; taken && unreadable == nil && old.RotatedTo == nil && !newerKey(holder) {
-			p.leftOut[r.Key] = true
+			p.skippedUsers[r.Key] = true
 			p.skip(PartUsers, r.Key, fmt.Sprintf("the handle %s is that of %s here; this key stays unknown, which is denied", old.Handle, holder))
 			return
 		}
 		p.writes[PartUsers][r.Key] = r
 	}, func(r, there stream.Record) {
-		old, unreadable := value(access.DecodeUser(r))
-		cur, err := value(access.DecodeUser(there))
+		old, unreadable := valueOrZero(access.DecodeUser(r))
+		cur, err := valueOrZero(access.DecodeUser(there))
 		switch {
 		case r.Key == access.SSOKey:
 			p.skip(PartUsers, r.Key, "the provider of accounts is set here, and stays as it is")
-		case ended[r.Key] && err == nil && cur.Status == bus.Revoked:
+		case revokedKeys[r.Key] && err == nil && cur.Status == bus.Revoked:
 			p.parts[PartUsers].Same++ // an earlier run of this restore has revoked the user
 		case err != nil:
 			p.skip(PartUsers, r.Key, "the record here cannot be read, and denies its key")
 		case cur.Status == bus.Revoked:
 			p.skip(PartUsers, r.Key, fmt.Sprintf("%s is revoked here, which is final", cur.Handle))
 		case unreadable == nil && old.Status == bus.Revoked:
-			p.revoke = append(p.revoke, cur.Key)
+			p.toRevoke = append(p.toRevoke, cur.Key)
 		default:
 			p.skip(PartUsers, r.Key, fmt.Sprintf("%s is here, and stays as it is", cur.Handle))
 		}
@@ -341,13 +347,15 @@ func (p *restorePlan) planUsers(snap *Snapshot, here records, ended map[string]b
 
 // compare compares the records of a part with the cluster. It calls missing for a
 // record that the cluster lacks, and differs for one that has other content here.
-func (p *restorePlan) compare(part string, rs []stream.Record, here records, missing func(r stream.Record), differs func(r, there stream.Record)) {
+func (p *restorePlan) compare(
+	part string, rs []stream.Record, live recordSet, missing func(r stream.Record), differs func(r, there stream.Record),
+) {
 	for _, r := range rs {
-		switch there, exists := here[part][r.Key]; {
+		switch there, exists := live[part][r.Key]; {
 		case !exists:
 			missing(r)
-		case alike(part, there, r, p.now):
-			p.same[part][r.Key] = r
+		case isEquivalent(part, there, r, p.now):
+			p.unchanged[part][r.Key] = r
 			p.parts[part].Same++
 		default:
 			differs(r, there)
@@ -355,14 +363,13 @@ func (p *restorePlan) compare(part string, rs []stream.Record, here records, mis
 	}
 }
 
-// stays returns a differs function for compare that skips the record, so that the
-// cluster keeps its own.
-func (p *restorePlan) stays(part, why string) func(r, there stream.Record) {
+// keepExisting returns a callback for compare that skips a differing record, so that the cluster keeps its own.
+func (p *restorePlan) keepExisting(part, why string) func(r, there stream.Record) {
 	return func(r, _ stream.Record) { p.skip(part, r.Key, why) }
 }
 
-// value returns what p points to, or the zero value.
-func value[T any](p *T, err error) (v T, _ error) {
+// valueOrZero returns what p points to, or the zero value.
+func valueOrZero[T any](p *T, err error) (v T, _ error) {
 	if p != nil {
 		v = *p
 	}
@@ -380,24 +387,24 @@ func revokedRecord(r stream.Record, u *bus.User, now time.Time) stream.Record {
 
 // planRooms plans the rooms. It returns the ids that belong to a different room here:
 // the members and keys in the snapshot must not be restored into that room.
-func (p *restorePlan) planRooms(snap *Snapshot, here records) (foreign map[string]string) {
+func (p *restorePlan) planRooms(snap *Snapshot, live recordSet) (foreign map[string]string) {
 	foreign = map[string]string{}
-	p.compare(PartRooms, snap.Part(PartRooms).Records, here, func(r stream.Record) {
+	p.compare(PartRooms, snap.Part(PartRooms).Records, live, func(r stream.Record) {
 		if r.Value != nil {
 			p.writes[PartRooms][r.Key] = r
 		}
 	}, func(r, there stream.Record) {
-		old, unreadable := value(access.DecodeRoom(r))
-		cur, err := value(access.DecodeRoom(there))
+		old, unreadable := valueOrZero(access.DecodeRoom(r))
+		cur, err := valueOrZero(access.DecodeRoom(there))
 		switch {
 		case err != nil || unreadable != nil:
 			foreign[r.Key] = "the record of this room here, or in the backup, cannot be read"
 			p.skip(PartRooms, r.Key, foreign[r.Key])
-		case anotherRoom(cur, old):
+		case isDifferentRoom(cur, old):
 			foreign[r.Key] = "this room is another one here, made at " + cur.CreatedAt.UTC().Format(time.RFC3339)
 			p.skip(PartRooms, r.Key, foreign[r.Key])
 		case cur.Status == bus.RoomActive && old.Status == bus.RoomArchived:
-			p.archive = append(p.archive, cur.ID)
+			p.toArchive = append(p.toArchive, cur.ID)
 		default:
 			p.skip(PartRooms, r.Key, "the room is here, and stays as it is")
 		}
@@ -408,28 +415,28 @@ func (p *restorePlan) planRooms(snap *Snapshot, here records) (foreign map[strin
 // Restorable reports whether the messages and files of a room in the snapshot may be
 // restored, and returns the record to use. why is the reason if they may not, or "".
 // known reports whether the room exists here already.
-func (s *Snapshot) Restorable(now access.State, id bus.RoomID) (room bus.Room, known bool, why string) {
+func (s *Snapshot) Restorable(state access.State, id bus.RoomID) (room bus.Room, known bool, why string) {
 	p := s.Part(PartRooms)
 	i := slices.IndexFunc(p.Records, func(r stream.Record) bool { return r.Key == string(id) })
 	if i < 0 {
 		return room, false, "the backup has no such room"
 	}
-	room, err := value(access.DecodeRoom(p.Records[i]))
+	room, err := valueOrZero(access.DecodeRoom(p.Records[i]))
 	if err != nil {
 		return room, false, "the record of this room in the backup cannot be read"
 	}
-	here, _, known := now.Room(id)
+	liveRoom, _, known := state.Room(id)
 	switch {
 	case !known:
 		return room, false, ""
-	case anotherRoom(here, room):
-		return room, true, "this room is another one here, made at " + here.CreatedAt.UTC().Format(time.RFC3339)
-	case here.Purged:
-		return here, true, "what this room held was purged here"
-	case room.Durable && !here.Durable:
-		return here, true, "this room is not durable here: " + bus.Command("unibusctl room set %s --durable", id)
+	case isDifferentRoom(liveRoom, room):
+		return room, true, "this room is another one here, made at " + liveRoom.CreatedAt.UTC().Format(time.RFC3339)
+	case liveRoom.Purged:
+		return liveRoom, true, "what this room held was purged here"
+	case room.Durable && !liveRoom.Durable:
+		return liveRoom, true, "this room is not durable here: " + bus.Command("unibusctl room set %s --durable", id)
 	}
-	return here, true, ""
+	return liveRoom, true, ""
 }
 
 // Kept returns the rooms of a snapshot that are not purged, sorted by id. It omits
@@ -437,32 +444,32 @@ func (s *Snapshot) Restorable(now access.State, id bus.RoomID) (room bus.Room, k
 func (s *Snapshot) Kept() []bus.Room {
 	var out []bus.Room
 	for _, r := range s.Part(PartRooms).Records {
-		if room, err := value(access.DecodeRoom(r)); err == nil && !room.Purged {
+		if room, err := valueOrZero(access.DecodeRoom(r)); err == nil && !room.Purged {
 			out = append(out, room)
 		}
 	}
 	return out
 }
 
-func anotherRoom(a, b bus.Room) bool {
+func isDifferentRoom(a, b bus.Room) bool {
 	kept := a.Durable == b.Durable || a.DurableSince != nil || b.DurableSince != nil // it became durable between the two
 	return a.Creator != b.Creator || !a.CreatedAt.Equal(b.CreatedAt) || !kept || a.Encrypted != b.Encrypted
 }
 
-func (p *restorePlan) planMembers(snap *Snapshot, here records, foreign map[string]string) {
+func (p *restorePlan) planMembers(snap *Snapshot, live recordSet, foreign map[string]string) {
 	present := map[string]int{}
-	for _, r := range here[PartMembers] {
-		if m, err := value(access.DecodeMember(r)); err == nil && m.Status == bus.Present {
+	for _, r := range live[PartMembers] {
+		if m, err := valueOrZero(access.DecodeMember(r)); err == nil && m.Status == bus.Present {
 			present[m.User.Hex()]++
 		}
 	}
-	p.compare(PartMembers, snap.Part(PartMembers).Records, here, func(r stream.Record) {
+	p.compare(PartMembers, snap.Part(PartMembers).Records, live, func(r stream.Record) {
 		room, user, _ := strings.Cut(r.Key, ".")
-		m, err := value(access.DecodeMember(r))
+		m, err := valueOrZero(access.DecodeMember(r))
 		switch {
 		case foreign[room] != "":
 			p.skip(PartMembers, r.Key, foreign[room])
-		case p.leftOut[user]:
+		case p.skippedUsers[user]:
 			p.skip(PartMembers, r.Key, "this user is left out")
 		case r.Value == nil:
 		case err == nil && m.Status == bus.Present && present[user] >= bus.MaxRoomsPerUser:
@@ -473,24 +480,24 @@ func (p *restorePlan) planMembers(snap *Snapshot, here records, foreign map[stri
 			}
 			p.writes[PartMembers][r.Key] = r
 		}
-	}, p.stays(PartMembers, "the membership is here, and stays as it is"))
+	}, p.keepExisting(PartMembers, "the membership is here, and stays as it is"))
 }
 
-func (p *restorePlan) planHandles(snap *Snapshot, here records) {
-	p.compare(PartHandles, snap.Part(PartHandles).Records, here, func(r stream.Record) {
+func (p *restorePlan) planHandles(snap *Snapshot, live recordSet) {
+	p.compare(PartHandles, snap.Part(PartHandles).Records, live, func(r stream.Record) {
 		h, err := change.DecodeReservation(r)
 		switch {
 		case r.Value == nil || err == nil && h.User == "": // a free handle
-		case err == nil && p.leftOut[h.User]:
+		case err == nil && p.skippedUsers[h.User]:
 			p.skip(PartHandles, r.Key, "this user is left out")
 		default:
 			p.writes[PartHandles][r.Key] = r
 		}
-	}, p.stays(PartHandles, "the handle is reserved here, and stays with who has it"))
+	}, p.keepExisting(PartHandles, "the handle is reserved here, and stays with who has it"))
 }
 
-func (p *restorePlan) planRoomKeys(snap *Snapshot, here records, foreign map[string]string) {
-	p.compare(PartRoomKeys, snap.Part(PartRoomKeys).Records, here, func(r stream.Record) {
+func (p *restorePlan) planRoomKeys(snap *Snapshot, live recordSet, foreign map[string]string) {
+	p.compare(PartRoomKeys, snap.Part(PartRoomKeys).Records, live, func(r stream.Record) {
 		room, _, _ := strings.Cut(r.Key, ".")
 		switch {
 		case foreign[room] != "":
@@ -499,7 +506,7 @@ func (p *restorePlan) planRoomKeys(snap *Snapshot, here records, foreign map[str
 		default:
 			p.writes[PartRoomKeys][r.Key] = r
 		}
-	}, p.stays(PartRoomKeys, "there is another record here, which stays"))
+	}, p.keepExisting(PartRoomKeys, "there is another record here, which stays"))
 }
 
 // writePart writes the records of one part, several at once. Revoked users come
@@ -508,7 +515,7 @@ func writePart(ctx context.Context, store *change.Store, part string, p *restore
 	rounds := make([][]stream.Record, 2)
 	for _, r := range p.writes[part] {
 		round := 0
-		if u, err := value(access.DecodeUser(r)); part == PartUsers && err == nil && u.Status != bus.Revoked {
+		if u, err := valueOrZero(access.DecodeUser(r)); part == PartUsers && err == nil && u.Status != bus.Revoked {
 			round = 1
 		}
 		rounds[round] = append(rounds[round], r)
@@ -530,7 +537,7 @@ func writeAll(ctx context.Context, store *change.Store, part string, rs []stream
 	for range min(restoreWriters, len(rs)) {
 		writers.Go(func() {
 			for r := range work {
-				if err := writeStored(ctx, store, part, r, p); err != nil {
+				if err := writeRecord(ctx, store, part, r, p); err != nil {
 					cancel(err)
 				}
 			}
@@ -547,11 +554,11 @@ func writeAll(ctx context.Context, store *change.Store, part string, rs []stream
 	return context.Cause(ctx)
 }
 
-func writeStored(ctx context.Context, store *change.Store, part string, r stream.Record, p *restorePlan) error {
+func writeRecord(ctx context.Context, store *change.Store, part string, r stream.Record, p *restorePlan) error {
 	if ctx.Err() != nil {
 		return nil
 	}
-	err := store.Add(ctx, bucketOf[part], r)
+	err := store.Add(ctx, bucketByPart[part], r)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if bus.CodeOf(err) == bus.Conflict {
@@ -565,19 +572,19 @@ func writeStored(ctx context.Context, store *change.Store, part string, r stream
 	return err
 }
 
-// verify reads everything back and compares it with the plan.
-func verify(ctx context.Context, v *lease.View, p *restorePlan) error {
-	here, err := recordsOf(ctx, v)
+// verifyRestore reads everything back and compares it with the plan.
+func verifyRestore(ctx context.Context, v *lease.View, p *restorePlan) error {
+	live, err := readClusterRecords(ctx, v)
 	if err != nil {
 		return err
 	}
-	now := v.State()
+	state := v.State()
 	var wrong []string
 	for _, part := range writeOrder {
-		for _, wanted := range []map[string]stream.Record{p.writes[part], p.same[part]} {
+		for _, wanted := range []map[string]stream.Record{p.writes[part], p.unchanged[part]} {
 			for key, want := range wanted {
-				got, ok := here[part][key]
-				if !ok || !alike(part, got, want, now.Now) {
+				got, ok := live[part][key]
+				if !ok || !isEquivalent(part, got, want, state.Now) {
 					wrong = append(wrong, part+" "+key)
 					continue
 				}
@@ -585,8 +592,8 @@ func verify(ctx context.Context, v *lease.View, p *restorePlan) error {
 			}
 		}
 	}
-	for _, k := range p.revoke {
-		if u, _, _ := now.User(k); u.Status != bus.Revoked {
+	for _, k := range p.toRevoke {
+		if u, _, _ := state.User(k); u.Status != bus.Revoked {
 			wrong = append(wrong, PartUsers+" "+k.Hex())
 		}
 	}

@@ -13,25 +13,28 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// side is one side of a restore, written by hand.
-type side struct {
+// recordFixture holds the hand-written records of a backup or of the cluster that it is restored into.
+type recordFixture struct {
 	t       *testing.T
-	records records
+	records recordSet
 }
 
-func newSide(t *testing.T) *side {
-	s := &side{t, records{}}
+func newRecordFixture(t *testing.T) *recordFixture {
+	s := &recordFixture{t, recordSet{}}
 	for _, part := range writeOrder {
 		s.records[part] = map[string]stream.Record{}
 	}
 	return s
 }
 
-func (s *side) put(part, key string, value []byte) {
-	s.records[part][key] = stream.Record{Key: key, Revision: uint64(len(s.records[part]) + 1), At: time.Unix(1_700_000_000, 0), Value: value}
+func (s *recordFixture) put(part, key string, value []byte) {
+	s.records[part][key] = stream.Record{
+		Key: key, Revision: uint64(len(s.records[part]) + 1),
+		At: time.Unix(1_700_000_000, 0), Value: value,
+	}
 }
 
-func (s *side) user(k bus.UserKey, h bus.Handle, edit func(u *bus.User)) {
+func (s *recordFixture) putUser(k bus.UserKey, h bus.Handle, edit func(u *bus.User)) {
 	u := accesstest.User(k, h)
 	if edit != nil {
 		edit(&u)
@@ -42,7 +45,7 @@ func (s *side) user(k bus.UserKey, h bus.Handle, edit func(u *bus.User)) {
 	}
 }
 
-func (s *side) room(id bus.RoomID, creator bus.UserKey, edit func(r *bus.Room)) {
+func (s *recordFixture) putRoom(id bus.RoomID, creator bus.UserKey, edit func(r *bus.Room)) {
 	r := bus.Room{V: 1, ID: id, Status: bus.RoomActive, Creator: creator, CreatedAt: time.Unix(1_700_000_000, 0).UTC()}
 	if edit != nil {
 		edit(&r)
@@ -50,12 +53,12 @@ func (s *side) room(id bus.RoomID, creator bus.UserKey, edit func(r *bus.Room)) 
 	s.put(PartRooms, string(id), accesstest.Encode(s.t, r))
 }
 
-func (s *side) member(id bus.RoomID, k bus.UserKey, role bus.RoomRole) {
+func (s *recordFixture) putMember(id bus.RoomID, k bus.UserKey, role bus.RoomRole) {
 	m := bus.Membership{V: 1, Room: id, User: k, Role: role, Status: bus.Present, AddedAt: time.Unix(1_700_000_000, 0).UTC()}
 	s.put(PartMembers, string(id)+"."+k.Hex(), accesstest.Encode(s.t, m))
 }
 
-func (s *side) snapshot() *Snapshot {
+func (s *recordFixture) snapshot() *Snapshot {
 	snap := &Snapshot{At: time.Unix(1_700_000_100, 0)}
 	for _, part := range writeOrder {
 		p := Part{Name: part}
@@ -71,22 +74,22 @@ func (s *side) snapshot() *Snapshot {
 	return snap
 }
 
-func plan(t *testing.T, was, here *side, o RestoreOptions) *restorePlan {
+func mustPlan(t *testing.T, backup, cluster *recordFixture, o RestoreOptions) *restorePlan {
 	t.Helper()
-	p, err := planRestore(was.snapshot(), here.records, o, time.Unix(1_700_000_200, 0).UTC())
+	p, err := planRestore(backup.snapshot(), cluster.records, o, time.Unix(1_700_000_200, 0).UTC())
 	if err != nil {
 		t.Fatal(err)
 	}
 	return p
 }
 
-func revoked(u *bus.User) {
+func markRevoked(u *bus.User) {
 	at := time.Unix(1_700_000_050, 0).UTC()
 	u.Status, u.RevokedAt = bus.Revoked, &at
 }
 
-// why returns the reason for which the plan skips a record, or "".
-func (p *restorePlan) why(part, key string) string {
+// skipReason returns the reason for which the plan skips a record, or "".
+func (p *restorePlan) skipReason(part, key string) string {
 	i := slices.IndexFunc(p.skipped, func(s SkippedRecord) bool { return s.Part == part && s.Key == key })
 	if i < 0 {
 		return ""
@@ -94,41 +97,43 @@ func (p *restorePlan) why(part, key string) string {
 	return p.skipped[i].Why
 }
 
-// A restore does not bring back a hook whose secret a revoked user knows, under any of
-// their keys, and names every hook that works again. A hook that is here stays as it is. A
-// second run of the same restore finds nothing to do.
+// A restore does not revive a hook whose secret a revoked user knows, under any of their keys, and reports every hook
+// that works again. An existing hook is unchanged. A second run of the same restore finds nothing to do.
 func TestRestoreHooks(t *testing.T) {
 	ann, before, bob := accesstest.Key(t), accesstest.Key(t), accesstest.Key(t)
-	was, here := newSide(t), newSide(t)
-	was.user(before, "ann", func(u *bus.User) { revoked(u); u.RotatedTo = &ann })
-	was.user(ann, "ann", func(u *bus.User) { u.Rotates = &before })
-	was.user(bob, "bob", nil)
-	was.room("alerts", ann, func(r *bus.Room) { r.Durable = true })
+	backup, cluster := newRecordFixture(t), newRecordFixture(t)
+	backup.putUser(before, "ann", func(u *bus.User) { markRevoked(u); u.RotatedTo = &ann })
+	backup.putUser(ann, "ann", func(u *bus.User) { u.Rotates = &before })
+	backup.putUser(bob, "bob", nil)
+	backup.putRoom("alerts", ann, func(r *bus.Room) { r.Durable = true })
 	keys := map[string]bus.UserKey{}
-	hook := func(s *side, name bus.HookName, seenBy string, edit func(*bus.User)) {
+	hook := func(s *recordFixture, name bus.HookName, seenBy string, edit func(*bus.User)) {
 		if keys[string(name)] == (bus.UserKey{}) {
 			keys[string(name)] = accesstest.Key(t)
 		}
 		k := keys[string(name)]
-		s.user(k, bus.HookHandle(k), func(u *bus.User) {
-			u.Hook = &bus.Hook{Room: "alerts", Name: name, Topic: "x", Secrets: []bus.HookSecret{{SHA256: bus.HashHookSecret(string(name)), SeenBy: seenBy}}}
+		s.putUser(k, bus.HookHandle(k), func(u *bus.User) {
+			u.Hook = &bus.Hook{
+				Room: "alerts", Name: name, Topic: "x",
+				Secrets: []bus.HookSecret{{SHA256: bus.HashHookSecret(string(name)), SeenBy: seenBy}},
+			}
 			if edit != nil {
 				edit(u)
 			}
 		})
 	}
-	hook(was, "anns", ann.NKey(), nil)
-	hook(was, "old", before.NKey(), nil)
-	hook(was, "bobs", bob.NKey(), nil)
-	hook(was, "ended", ann.NKey(), revoked)
-	hook(was, "kept", ann.NKey(), nil)
-	hook(here, "kept", ann.NKey(), nil)
-	p := plan(t, was, here, RestoreOptions{Merge: true, Revoked: []bus.UserKey{ann}})
+	hook(backup, "anns", ann.NKey(), nil)
+	hook(backup, "old", before.NKey(), nil)
+	hook(backup, "bobs", bob.NKey(), nil)
+	hook(backup, "ended", ann.NKey(), markRevoked)
+	hook(backup, "kept", ann.NKey(), nil)
+	hook(cluster, "kept", ann.NKey(), nil)
+	p := mustPlan(t, backup, cluster, RestoreOptions{Merge: true, Revoked: []bus.UserKey{ann}})
 	for name, want := range map[string]string{"anns": "ann", "old": "ann", "bobs": "", "ended": "-", "kept": "-"} {
-		said := "-"
+		knownTo := "-"
 		for _, h := range p.report().Hooks {
 			if string(h.Name) == name {
-				said = string(h.KnownTo)
+				knownTo = string(h.KnownTo)
 			}
 		}
 		status := bus.Active
@@ -139,21 +144,22 @@ func TestRestoreHooks(t *testing.T) {
 			}
 			status = u.Status
 		}
-		if said != want || (status == bus.Revoked) != (want == "ann" || name == "ended") {
-			t.Errorf("hook %s is %s, and the report says %q, want %q", name, status, said, want)
+		if knownTo != want || (status == bus.Revoked) != (want == "ann" || name == "ended") {
+			t.Errorf("hook %s is %s, and the report says %q, want %q", name, status, knownTo, want)
 		}
 	}
-	if slices.Contains(p.revoke, keys["kept"]) {
+	if slices.Contains(p.toRevoke, keys["kept"]) {
 		t.Error("the hook that is here would be revoked")
 	}
-	again := newSide(t)
+	again := newRecordFixture(t)
 	for part, rs := range p.writes {
 		for key, r := range rs {
 			again.records[part][key] = r
 		}
 	}
 	delete(again.records[PartUsers], keys["kept"].Hex())
-	if p := plan(t, was, again, RestoreOptions{Merge: true, Revoked: []bus.UserKey{ann}}); p.why(PartUsers, keys["anns"].Hex()) != "" || len(p.revoke) != 0 {
+	if p := mustPlan(t, backup, again, RestoreOptions{Merge: true, Revoked: []bus.UserKey{ann}}); p.skipReason(PartUsers,
+		keys["anns"].Hex()) != "" || len(p.toRevoke) != 0 {
 		t.Errorf("the second run: %+v", p.skipped)
 	}
 }
@@ -162,47 +168,47 @@ func TestRestoreHooks(t *testing.T) {
 // the target changes.
 func TestRestoreTombstonesWin(t *testing.T) {
 	a, b, c, d := accesstest.Key(t), accesstest.Key(t), accesstest.Key(t), accesstest.Key(t)
-	was, here := newSide(t), newSide(t)
-	was.user(a, "alice", nil)
-	here.user(a, "alice", revoked)
-	was.user(b, "bob", revoked)
-	here.user(b, "bob", nil)
-	was.user(c, "carol", func(u *bus.User) { u.Role = bus.Admin })
-	here.user(c, "carol", nil)
-	was.user(d, "dave", revoked)
-	p := plan(t, was, here, RestoreOptions{Merge: true})
+	backup, cluster := newRecordFixture(t), newRecordFixture(t)
+	backup.putUser(a, "alice", nil)
+	cluster.putUser(a, "alice", markRevoked)
+	backup.putUser(b, "bob", markRevoked)
+	cluster.putUser(b, "bob", nil)
+	backup.putUser(c, "carol", func(u *bus.User) { u.Role = bus.Admin })
+	cluster.putUser(c, "carol", nil)
+	backup.putUser(d, "dave", markRevoked)
+	p := mustPlan(t, backup, cluster, RestoreOptions{Merge: true})
 	if w, ok := p.writes[PartUsers][a.Hex()]; ok {
 		t.Errorf("the revoked alice would be written over: %s", w.Value)
 	}
-	if !strings.Contains(p.why(PartUsers, a.Hex()), "revoked here") {
-		t.Errorf("alice: %q", p.why(PartUsers, a.Hex()))
+	if !strings.Contains(p.skipReason(PartUsers, a.Hex()), "revoked here") {
+		t.Errorf("alice: %q", p.skipReason(PartUsers, a.Hex()))
 	}
-	if !slices.Equal(p.revoke, []bus.UserKey{b}) {
-		t.Errorf("revokes %v, want bob", p.revoke)
+	if !slices.Equal(p.toRevoke, []bus.UserKey{b}) {
+		t.Errorf("revokes %v, want bob", p.toRevoke)
 	}
-	if _, ok := p.writes[PartUsers][c.Hex()]; ok || p.why(PartUsers, c.Hex()) == "" {
+	if _, ok := p.writes[PartUsers][c.Hex()]; ok || p.skipReason(PartUsers, c.Hex()) == "" {
 		t.Error("carol would be changed, or left out without a word")
 	}
-	if w := p.writes[PartUsers][d.Hex()]; !same(w, was.records[PartUsers][d.Hex()]) {
+	if w := p.writes[PartUsers][d.Hex()]; !sameValue(w, backup.records[PartUsers][d.Hex()]) {
 		t.Errorf("the tombstone of dave is not carried over: %s", w.Value)
 	}
 }
 
 // A handle stays with the user who has it here, even if that user is revoked. If the
 // target has a different room with the same id, its members and keys stay as they are.
-func TestRestoreChangesNoHands(t *testing.T) {
+func TestRestoreKeepsHandlesAndForeignRooms(t *testing.T) {
 	a, b, m := accesstest.Key(t), accesstest.Key(t), accesstest.Key(t)
-	was, here := newSide(t), newSide(t)
-	here.user(a, "alice", revoked)
-	was.user(b, "alice", nil)
-	was.user(m, "mallory", nil)
-	was.room("ops", m, nil)
-	was.member("ops", m, bus.Owner)
-	was.member("ops", b, bus.Writer)
-	was.put(PartRoomKeys, "ops.1."+m.Hex(), []byte(`{}`))
-	here.room("ops", a, func(r *bus.Room) { r.CreatedAt = r.CreatedAt.Add(time.Hour) })
-	p := plan(t, was, here, RestoreOptions{Merge: true})
-	if p.why(PartUsers, b.Hex()) == "" || p.why(PartHandles, "alice") == "" {
+	backup, cluster := newRecordFixture(t), newRecordFixture(t)
+	cluster.putUser(a, "alice", markRevoked)
+	backup.putUser(b, "alice", nil)
+	backup.putUser(m, "mallory", nil)
+	backup.putRoom("ops", m, nil)
+	backup.putMember("ops", m, bus.Owner)
+	backup.putMember("ops", b, bus.Writer)
+	backup.put(PartRoomKeys, "ops.1."+m.Hex(), []byte(`{}`))
+	cluster.putRoom("ops", a, func(r *bus.Room) { r.CreatedAt = r.CreatedAt.Add(time.Hour) })
+	p := mustPlan(t, backup, cluster, RestoreOptions{Merge: true})
+	if p.skipReason(PartUsers, b.Hex()) == "" || p.skipReason(PartHandles, "alice") == "" {
 		t.Errorf("the handle of a revoked user would go to another key: %v", p.skipped)
 	}
 	if len(p.writes[PartMembers]) > 0 || len(p.writes[PartRoomKeys]) > 0 || len(p.writes[PartRooms]) > 0 {
@@ -215,62 +221,62 @@ func TestRestoreChangesNoHands(t *testing.T) {
 
 // Without Merge the cluster must have no record that the backup lacks. The same backup
 // may be restored again.
-func TestRestoreWantsAnEmptyCluster(t *testing.T) {
+func TestRestoreRequiresEmptyCluster(t *testing.T) {
 	a, b := accesstest.Key(t), accesstest.Key(t)
-	was, empty := newSide(t), newSide(t)
-	was.user(a, "alice", nil)
-	was.room("ops", a, nil)
-	was.member("ops", a, bus.Owner)
+	backup, empty := newRecordFixture(t), newRecordFixture(t)
+	backup.putUser(a, "alice", nil)
+	backup.putRoom("ops", a, nil)
+	backup.putMember("ops", a, bus.Owner)
 	empty.put(PartHandles, "freed", accesstest.Encode(t, change.Reservation{V: 1, Handle: "freed"}))
-	p := plan(t, was, empty, RestoreOptions{})
+	p := mustPlan(t, backup, empty, RestoreOptions{})
 	if n := len(p.writes[PartUsers]) + len(p.writes[PartRooms]) + len(p.writes[PartMembers]) + len(p.writes[PartHandles]); n != 4 || len(p.skipped) > 0 {
 		t.Errorf("%d writes, want 4; skipped %v", n, p.skipped)
 	}
-	half := newSide(t)
-	half.records[PartHandles]["alice"] = was.records[PartHandles]["alice"]
-	half.records[PartUsers][a.Hex()] = was.records[PartUsers][a.Hex()]
-	p = plan(t, was, half, RestoreOptions{})
+	half := newRecordFixture(t)
+	half.records[PartHandles]["alice"] = backup.records[PartHandles]["alice"]
+	half.records[PartUsers][a.Hex()] = backup.records[PartUsers][a.Hex()]
+	p = mustPlan(t, backup, half, RestoreOptions{})
 	if len(p.writes[PartUsers]) != 0 || len(p.writes[PartRooms]) != 1 || p.parts[PartUsers].Same != 1 {
 		t.Errorf("an interrupted restore is not taken up: %v", p.writes)
 	}
-	for name, edit := range map[string]func(*side){
-		"another user":    func(s *side) { s.user(b, "bob", nil) },
-		"the same, other": func(s *side) { s.user(a, "alice", func(u *bus.User) { u.Role = bus.Admin }) },
-		"another room":    func(s *side) { s.room("x", a, nil) },
-		"a foreign handle": func(s *side) {
+	for name, edit := range map[string]func(*recordFixture){
+		"another user":    func(s *recordFixture) { s.putUser(b, "bob", nil) },
+		"the same, other": func(s *recordFixture) { s.putUser(a, "alice", func(u *bus.User) { u.Role = bus.Admin }) },
+		"another room":    func(s *recordFixture) { s.putRoom("x", a, nil) },
+		"a foreign handle": func(s *recordFixture) {
 			s.put(PartHandles, "x", accesstest.Encode(t, change.Reservation{V: 1, User: b.Hex(), Handle: "x"}))
 		},
-		"an unreadable": func(s *side) { s.put(PartUsers, b.Hex(), []byte("?")) },
-		"a key":         func(s *side) { s.put(PartRoomKeys, "ops.1."+a.Hex(), []byte("{}")) },
+		"an unreadable": func(s *recordFixture) { s.put(PartUsers, b.Hex(), []byte("?")) },
+		"a key":         func(s *recordFixture) { s.put(PartRoomKeys, "ops.1."+a.Hex(), []byte("{}")) },
 	} {
-		here := newSide(t)
-		edit(here)
-		if _, err := planRestore(was.snapshot(), here.records, RestoreOptions{}, time.Now()); bus.CodeOf(err) != bus.Conflict {
+		cluster := newRecordFixture(t)
+		edit(cluster)
+		if _, err := planRestore(backup.snapshot(), cluster.records, RestoreOptions{}, time.Now()); bus.CodeOf(err) != bus.Conflict {
 			t.Errorf("%s: %v, want a conflict", name, err)
 		}
 	}
 }
 
-// A shift that has ended since the backup is the same membership, although a service
-// has changed its record. A shift that goes on is not.
-func TestRestoreOfAShift(t *testing.T) {
+// A temporary membership that has expired since the backup counts as the same record, although a service has rewritten
+// it. One that has not expired does not.
+func TestRestoreTemporaryMembership(t *testing.T) {
 	a := accesstest.Key(t)
 	now := time.Unix(1_700_000_200, 0).UTC()
 	for after, want := range map[time.Duration]bus.Code{-time.Minute: "", time.Minute: bus.Conflict} {
 		end := now.Add(after)
 		m := bus.Membership{V: 1, Room: "ops", User: a, Role: bus.Writer, Status: bus.Present, ExpiresAt: &end, Afterwards: bus.Reader}
-		was, here := newSide(t), newSide(t)
-		was.put(PartMembers, "ops."+a.Hex(), accesstest.Encode(t, m))
-		here.put(PartMembers, "ops."+a.Hex(), accesstest.Encode(t, m.At(end)))
-		p, err := planRestore(was.snapshot(), here.records, RestoreOptions{}, now)
+		backup, cluster := newRecordFixture(t), newRecordFixture(t)
+		backup.put(PartMembers, "ops."+a.Hex(), accesstest.Encode(t, m))
+		cluster.put(PartMembers, "ops."+a.Hex(), accesstest.Encode(t, m.At(end)))
+		p, err := planRestore(backup.snapshot(), cluster.records, RestoreOptions{}, now)
 		if bus.CodeOf(err) != want || err == nil && p.parts[PartMembers].Same != 1 {
 			t.Errorf("a shift until %s: %v, %+v", after, err, p.parts[PartMembers])
 		}
 	}
 }
 
-// An archived room is the same after a service has reduced its stream, or has purged it when it
-// was time. It is another one if somebody has purged it.
+// An archived room counts as unchanged after a service has shrunk its stream or purged it on schedule, but not after a
+// manual purge.
 func TestRestoreOfAnArchivedRoom(t *testing.T) {
 	now := time.Unix(1_700_000_200, 0).UTC()
 	archived := now.Add(-time.Hour)
@@ -279,12 +285,15 @@ func TestRestoreOfAnArchivedRoom(t *testing.T) {
 		purged       bool
 		want         bus.Code
 	}{{64 << 10, 0, false, ""}, {64 << 10, 60, true, ""}, {0, 7200, true, bus.Conflict}, {0, 0, true, bus.Conflict}} {
-		r := bus.Room{V: 1, ID: "log", Status: bus.RoomArchived, ArchivedAt: &archived, Creator: accesstest.Key(t), Durable: true, Retention: bus.Retention{ArchivedSeconds: c.after}}
-		was, here := newSide(t), newSide(t)
-		was.put(PartRooms, "log", accesstest.Encode(t, r))
+		r := bus.Room{
+			V: 1, ID: "log", Status: bus.RoomArchived, ArchivedAt: &archived, Creator: accesstest.Key(t),
+			Durable: true, Retention: bus.Retention{ArchivedSeconds: c.after},
+		}
+		backup, cluster := newRecordFixture(t), newRecordFixture(t)
+		backup.put(PartRooms, "log", accesstest.Encode(t, r))
 		r.Holds, r.Purged = c.holds, c.purged
-		here.put(PartRooms, "log", accesstest.Encode(t, r))
-		p, err := planRestore(was.snapshot(), here.records, RestoreOptions{}, now)
+		cluster.put(PartRooms, "log", accesstest.Encode(t, r))
+		p, err := planRestore(backup.snapshot(), cluster.records, RestoreOptions{}, now)
 		if bus.CodeOf(err) != c.want || err == nil && p.parts[PartRooms].Same != 1 {
 			t.Errorf("%+v: %v, %+v", c, err, p.parts[PartRooms])
 		}
@@ -299,13 +308,13 @@ func TestRestoreOfAPlainRoom(t *testing.T) {
 		since *time.Time
 		same  bool
 	}{{&now, true}, {nil, false}} {
-		was, here := newSide(t), newSide(t)
-		was.put(PartRooms, "ops", accesstest.Encode(t, r))
+		backup, cluster := newRecordFixture(t), newRecordFixture(t)
+		backup.put(PartRooms, "ops", accesstest.Encode(t, r))
 		grown := r
 		grown.Durable, grown.DurableSince = true, c.since
-		here.put(PartRooms, "ops", accesstest.Encode(t, grown))
-		p, err := planRestore(was.snapshot(), here.records, RestoreOptions{Merge: true}, now)
-		if err != nil || len(p.writes[PartRooms]) != 0 || anotherRoom(r, grown) == c.same {
+		cluster.put(PartRooms, "ops", accesstest.Encode(t, grown))
+		p, err := planRestore(backup.snapshot(), cluster.records, RestoreOptions{Merge: true}, now)
+		if err != nil || len(p.writes[PartRooms]) != 0 || isDifferentRoom(r, grown) == c.same {
 			t.Errorf("durable since %v: %v, %+v", c.since, err, p.writes[PartRooms])
 		}
 	}
@@ -315,10 +324,10 @@ func TestRestoreOfAPlainRoom(t *testing.T) {
 // comes back unchanged.
 func TestRestoreRevokedSince(t *testing.T) {
 	a, b := accesstest.Key(t), accesstest.Key(t)
-	was := newSide(t)
-	was.user(a, "alice", nil)
-	was.put(PartUsers, b.Hex(), []byte(`{"v":99}`))
-	p := plan(t, was, newSide(t), RestoreOptions{Revoked: []bus.UserKey{a}})
+	backup := newRecordFixture(t)
+	backup.putUser(a, "alice", nil)
+	backup.put(PartUsers, b.Hex(), []byte(`{"v":99}`))
+	p := mustPlan(t, backup, newRecordFixture(t), RestoreOptions{Revoked: []bus.UserKey{a}})
 	u, err := access.DecodeUser(p.writes[PartUsers][a.Hex()])
 	if err != nil || u.Status != bus.Revoked || u.RevokedAt == nil || u.Handle != "alice" {
 		t.Errorf("alice comes back as %+v (%v)", u, err)
@@ -326,9 +335,9 @@ func TestRestoreRevokedSince(t *testing.T) {
 	if w := p.writes[PartUsers][b.Hex()]; string(w.Value) != `{"v":99}` || p.parts[PartUsers].Unreadable != 1 {
 		t.Errorf("the unreadable record comes back as %q; %+v", w.Value, p.parts[PartUsers])
 	}
-	again := newSide(t)
+	again := newRecordFixture(t)
 	again.records[PartUsers][a.Hex()] = p.writes[PartUsers][a.Hex()]
-	if p := plan(t, was, again, RestoreOptions{Revoked: []bus.UserKey{a}}); len(p.skipped) > 0 || p.parts[PartUsers].Same != 1 {
+	if p := mustPlan(t, backup, again, RestoreOptions{Revoked: []bus.UserKey{a}}); len(p.skipped) > 0 || p.parts[PartUsers].Same != 1 {
 		t.Errorf("the second run: %v", p.skipped)
 	}
 }
@@ -337,16 +346,16 @@ func TestRestoreRevokedSince(t *testing.T) {
 // restored as active, unless an admin made that key.
 func TestRestoreRevokesSuccessors(t *testing.T) {
 	a, thief, b, given := accesstest.Key(t), accesstest.Key(t), accesstest.Key(t), accesstest.Key(t)
-	was := newSide(t)
+	backup := newRecordFixture(t)
 	for _, x := range []struct {
 		handle   bus.Handle
 		old, new bus.UserKey
 		by       string
 	}{{"alice", a, thief, a.NKey()}, {"bob", b, given, "direct"}} {
-		was.user(x.old, x.handle, func(u *bus.User) { revoked(u); u.RotatedTo = &x.new })
-		was.user(x.new, x.handle, func(u *bus.User) { u.Rotates, u.CreatedBy = &x.old, x.by })
+		backup.putUser(x.old, x.handle, func(u *bus.User) { markRevoked(u); u.RotatedTo = &x.new })
+		backup.putUser(x.new, x.handle, func(u *bus.User) { u.Rotates, u.CreatedBy = &x.old, x.by })
 	}
-	snap := was.snapshot()
+	snap := backup.snapshot()
 	for name, want := range map[string]map[bus.UserKey]bus.Status{
 		a.NKey(): {thief: bus.Revoked, given: bus.Active},
 		"alice":  {thief: bus.Revoked, given: bus.Active},
@@ -357,7 +366,7 @@ func TestRestoreRevokesSuccessors(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := plan(t, was, newSide(t), RestoreOptions{Revoked: keys})
+		p := mustPlan(t, backup, newRecordFixture(t), RestoreOptions{Revoked: keys})
 		for k, status := range want {
 			if u, err := access.DecodeUser(p.writes[PartUsers][k.Hex()]); err != nil || u.Status != status {
 				t.Errorf("--revoked %s: %s is %s (%v), want %s", name, k, u.Status, err, status)
@@ -374,8 +383,8 @@ func TestRestoreRevokesSuccessors(t *testing.T) {
 func TestSnapshotCheck(t *testing.T) {
 	a := accesstest.Key(t)
 	good := func() *Snapshot {
-		s := newSide(t)
-		s.user(a, "alice", nil)
+		s := newRecordFixture(t)
+		s.putUser(a, "alice", nil)
 		s.put(PartRooms, "x", []byte("?"))
 		return s.snapshot()
 	}

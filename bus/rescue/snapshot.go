@@ -36,9 +36,10 @@ const (
 	PartAudit    = "audit"     // the newest block of every chain, as evidence; never restored
 )
 
-// bucketOf maps a part to the bucket of its records.
-var bucketOf = map[string]string{
-	PartUsers: stream.Users, PartRooms: stream.Rooms, PartMembers: stream.Members, PartHandles: stream.Handles, PartRoomKeys: stream.RoomKeys,
+// bucketByPart maps a part to the bucket of its records.
+var bucketByPart = map[string]string{
+	PartUsers: stream.Users, PartRooms: stream.Rooms, PartMembers: stream.Members, PartHandles: stream.Handles,
+	PartRoomKeys: stream.RoomKeys,
 }
 
 // Part is one part of a Snapshot, its records sorted by key.
@@ -81,7 +82,7 @@ func (s *Snapshot) Part(name string) *Part {
 //
 // The error is Unavailable without a quorum.
 func Take(ctx context.Context, v *lease.View) (*Snapshot, error) {
-	out, err := stored(ctx, v)
+	out, err := snapshotRecords(ctx, v)
 	if err != nil {
 		return nil, err
 	}
@@ -93,8 +94,8 @@ func Take(ctx context.Context, v *lease.View) (*Snapshot, error) {
 	return out, nil
 }
 
-// stored returns the snapshot without the audit.
-func stored(ctx context.Context, v *lease.View) (*Snapshot, error) {
+// snapshotRecords returns the snapshot without the audit.
+func snapshotRecords(ctx context.Context, v *lease.View) (*Snapshot, error) {
 	cut, err := v.Cut(ctx)
 	if err != nil {
 		return nil, err
@@ -107,11 +108,14 @@ func stored(ctx context.Context, v *lease.View) (*Snapshot, error) {
 	}
 	var parts []Part
 	for _, name := range []string{PartUsers, PartRooms, PartMembers} {
-		parts = append(parts, Part{Name: name, Stream: stream.Name(stream.Users), Created: cut.Created, Records: records[bucketOf[name]]})
+		parts = append(parts, Part{
+			Name: name, Stream: stream.Name(stream.Users), Created: cut.Created,
+			Records: records[bucketByPart[name]],
+		})
 	}
 	followed := len(parts)
 	for _, name := range []string{PartHandles, PartRoomKeys} {
-		p, err := behind(ctx, v.Config().Conn, name)
+		p, err := syncedPart(ctx, v.Config().Conn, name)
 		if err != nil {
 			return nil, err
 		}
@@ -119,24 +123,24 @@ func stored(ctx context.Context, v *lease.View) (*Snapshot, error) {
 	}
 	found, failed := make([][]replica.Difference, len(parts)), make([]error, len(parts))
 	var all sync.WaitGroup
-	all.Go(func() { found[0], failed[0] = complete(ctx, v.Config().Conn, cut.LastSeq, parts[:followed]) })
+	all.Go(func() { found[0], failed[0] = fillFromReplicas(ctx, v.Config().Conn, cut.LastSeq, parts[:followed]) })
 	for i := followed; i < len(parts); i++ {
-		all.Go(func() { found[i], failed[i] = complete(ctx, v.Config().Conn, math.MaxUint64, parts[i:i+1]) })
+		all.Go(func() { found[i], failed[i] = fillFromReplicas(ctx, v.Config().Conn, math.MaxUint64, parts[i:i+1]) })
 	}
 	all.Wait()
 	return &Snapshot{At: cut.Now, Level: cut.Level, Parts: parts, Differences: slices.Concat(found...)}, cmp.Or(failed...)
 }
 
-// complete adds to the parts of one stream the records that any of its replicas holds up
+// fillFromReplicas adds to the parts of one stream the records that any of its replicas holds up
 // to a sequence, and sorts the parts.
-func complete(ctx context.Context, nc *nats.Conn, end uint64, parts []Part) ([]replica.Difference, error) {
+func fillFromReplicas(ctx context.Context, nc *nats.Conn, end uint64, parts []Part) ([]replica.Difference, error) {
 	records := map[string]map[string]stream.Record{} // by bucket and key
 	for _, p := range parts {
 		of := map[string]stream.Record{}
 		for _, r := range p.Records {
 			of[r.Key] = r
 		}
-		records[bucketOf[p.Name]] = of
+		records[bucketByPart[p.Name]] = of
 	}
 	name := parts[0].Stream
 	shared := strings.TrimPrefix(name, "KV_")
@@ -152,7 +156,7 @@ func complete(ctx context.Context, nc *nats.Conn, end uint64, parts []Part) ([]r
 		return nil
 	})
 	for i := range parts {
-		parts[i].Records = slices.Collect(maps.Values(records[bucketOf[parts[i].Name]]))
+		parts[i].Records = slices.Collect(maps.Values(records[bucketByPart[parts[i].Name]]))
 		sortRecords(parts[i].Records)
 	}
 	return found.Differences, err
@@ -177,14 +181,14 @@ func sortRecords(rs []stream.Record) {
 	slices.SortFunc(rs, func(a, b stream.Record) int { return cmp.Compare(a.Key, b.Key) })
 }
 
-// behindKeys is the prefix of the keys that the function behind writes. They look like
-// barriers, so no reader takes them for records.
-const behindKeys = stream.BarrierPrefix + "backup."
+// syncKeyPrefix is the prefix of the keys that syncedPart writes. They look like barriers, so no reader mistakes them for
+// records.
+const syncKeyPrefix = stream.BarrierPrefix + "backup."
 
-// behind returns an empty Part for a bucket that no View follows. It first writes a
-// record of our own. The newest record that the leader then reports is at least as new.
-func behind(ctx context.Context, nc *nats.Conn, part string) (Part, error) {
-	bucket := bucketOf[part]
+// syncedPart returns an empty Part for a bucket that no View follows. It first writes a marker record, so that the newest
+// record which the leader reports afterwards is at least that recent.
+func syncedPart(ctx context.Context, nc *nats.Conn, part string) (Part, error) {
+	bucket := bucketByPart[part]
 	fail := func(err error) (Part, error) {
 		return Part{}, bus.E(bus.Unavailable, "read %s: %w", bucket, err).WithHint("unibusctl cluster status")
 	}
@@ -196,7 +200,7 @@ func behind(ctx context.Context, nc *nats.Conn, part string) (Part, error) {
 	if err := stream.Check(st.CachedInfo().Config); err != nil {
 		return Part{}, err
 	}
-	m := nats.NewMsg(stream.Subject(bucket, behindKeys+nuid.Next()))
+	m := nats.NewMsg(stream.Subject(bucket, syncKeyPrefix+nuid.Next()))
 	m.Header.Set("Nats-TTL", time.Minute.String())
 	pctx, cancel := context.WithTimeout(ctx, stream.WriteTimeout)
 	defer cancel()
@@ -217,7 +221,7 @@ func (s *Snapshot) Check() ([]access.Broken, error) {
 			return nil, bus.E(bus.Invalid, "the snapshot has the part %s twice", p.Name)
 		}
 		seen[p.Name] = true
-		bucket, known := bucketOf[p.Name]
+		bucket, known := bucketByPart[p.Name]
 		for i, r := range p.Records {
 			if i > 0 && p.Records[i-1].Key >= r.Key {
 				return nil, bus.E(bus.Invalid, "the snapshot's part %s is not in order at %.80q", p.Name, r.Key)
@@ -225,10 +229,10 @@ func (s *Snapshot) Check() ([]access.Broken, error) {
 			if !known {
 				continue
 			}
-			if !recordKey(r.Key) {
+			if !isValidRecordKey(r.Key) {
 				return nil, bus.E(bus.Invalid, "the snapshot's part %s has a record under the impossible key %.80q", p.Name, r.Key)
 			}
-			if err := readable(p.Name, r); err != nil {
+			if err := checkReadable(p.Name, r); err != nil {
 				bucket, key := stream.Join(bucket, r.Key)
 				out = append(out, access.Broken{Bucket: bucket, Key: key, Revision: r.Revision, Err: err})
 			}
@@ -242,9 +246,9 @@ func (s *Snapshot) Check() ([]access.Broken, error) {
 	return out, nil
 }
 
-// recordKey reports whether a key can belong to a record. It must not contain
+// isValidRecordKey reports whether a key can belong to a record. It must not contain
 // wildcards, nor look like a barrier, which a View would trust.
-func recordKey(key string) bool {
+func isValidRecordKey(key string) bool {
 	if key == "" || len(key) > 200 || strings.HasPrefix(key, "_") {
 		return false
 	}
@@ -258,8 +262,8 @@ func recordKey(key string) bool {
 	return true
 }
 
-// readable returns the error that a View would report for one record, or nil.
-func readable(part string, r stream.Record) (err error) {
+// checkReadable returns the error that a View would report for one record, or nil.
+func checkReadable(part string, r stream.Record) (err error) {
 	switch part {
 	case PartUsers:
 		if r.Key == access.SSOKey {
@@ -281,33 +285,32 @@ func readable(part string, r stream.Record) (err error) {
 	return err
 }
 
-// same reports whether two records have the same value.
-func same(a, b stream.Record) bool {
+// sameValue reports whether two records have the same value.
+func sameValue(a, b stream.Record) bool {
 	return (a.Value == nil) == (b.Value == nil) && bytes.Equal(a.Value, b.Value)
 }
 
-// alike reports whether two records of a part have the same content, or differ only by what the
-// membership services change by themselves: the end of a shift, and what an archived room gives
-// back. Their clocks may be ahead of now.
-func alike(part string, a, b stream.Record, now time.Time) bool {
+// isEquivalent reports whether two records of a part are equal, apart from what the membership services change on their own:
+// the expiry of a temporary membership, and the space that an archived room releases. Their clocks may be ahead of now.
+func isEquivalent(part string, a, b stream.Record, now time.Time) bool {
 	now = now.Add(stream.ClockTolerance)
 	switch {
-	case same(a, b):
+	case sameValue(a, b):
 		return true
 	case part == PartMembers:
 		x, err1 := access.DecodeMember(a)
 		y, err2 := access.DecodeMember(b)
 		return err1 == nil && err2 == nil && reflect.DeepEqual(x.At(now), y.At(now))
 	case part == PartRooms:
-		x, err1 := value(access.DecodeRoom(a))
-		y, err2 := value(access.DecodeRoom(b))
-		return err1 == nil && err2 == nil && reflect.DeepEqual(tidied(x, now), tidied(y, now))
+		x, err1 := valueOrZero(access.DecodeRoom(a))
+		y, err2 := valueOrZero(access.DecodeRoom(b))
+		return err1 == nil && err2 == nil && reflect.DeepEqual(normalizeRoom(x, now), normalizeRoom(y, now))
 	}
 	return false
 }
 
-// tidied returns a room without what its stream reserves, and purged if it is time.
-func tidied(r bus.Room, now time.Time) bus.Room {
+// normalizeRoom returns the room without its reserved space, and marked as purged if the purge is due.
+func normalizeRoom(r bus.Room, now time.Time) bus.Room {
 	if at := r.PurgeAt(); at != nil && !now.Before(*at) {
 		r.Purged = true
 	}
@@ -318,12 +321,12 @@ func tidied(r bus.Room, now time.Time) bus.Room {
 // KeysToRevoke returns the keys of the snapshot that RevokePerson would end for a user:
 // a handle, hex or nkey. The error is NotFound if the snapshot has no such user.
 func (s *Snapshot) KeysToRevoke(user string) ([]bus.UserKey, error) {
-	now := s.Users()
-	who, err := now.Lineage(user)
+	state := s.Users()
+	who, err := state.Lineage(user)
 	if err != nil {
 		return nil, bus.E(bus.NotFound, "the backup has no user %.70q", user)
 	}
-	return append(now.Beside(who), who.Last), nil
+	return append(state.Beside(who), who.Last), nil
 }
 
 // Users returns the users of the snapshot as they were then.

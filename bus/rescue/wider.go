@@ -12,8 +12,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// WiderAccess is access that the cluster grants and the snapshot does not. A merge leaves it as it is.
-// If the snapshot is the newer of the two, somebody has ended that access, and it lives on here.
+// WiderAccess is access that the cluster grants and the snapshot does not. A merge does not change it. If the snapshot
+// is the newer of the two, that access was removed but is still in effect in this cluster.
 type WiderAccess struct {
 	Part string `json:"part"`
 	Key  string `json:"key"`
@@ -21,14 +21,14 @@ type WiderAccess struct {
 	Next string `json:"next"` // the command that ends it
 }
 
-// widerAccess compares the records that both sides have. It cannot tell which side is newer: the times
+// findWiderAccess compares the records that both sides have. It cannot tell which side is newer: the times
 // and revisions of a standby are those of its last restore.
-func widerAccess(snap *Snapshot, here records, p *restorePlan) (out []WiderAccess) {
+func findWiderAccess(snap *Snapshot, live recordSet, p *restorePlan) (out []WiderAccess) {
 	users := snap.Users()
 	for _, s := range p.skipped {
 		records := snap.Part(s.Part).Records
 		i, found := slices.BinarySearchFunc(records, s.Key, compareKey)
-		live, exists := here[s.Part][s.Key]
+		live, exists := live[s.Part][s.Key]
 		if !found || !exists {
 			continue
 		}
@@ -39,11 +39,11 @@ func widerAccess(snap *Snapshot, here records, p *restorePlan) (out []WiderAcces
 		case s.Part == PartUsers && s.Key == access.SSOKey:
 			add("unibusctl access export", "the settings of single sign-on differ from those in the backup")
 		case s.Part == PartUsers:
-			widerUser(saved, live, p.now, add)
+			reportWiderUser(saved, live, p.now, add)
 		case s.Part == PartRooms:
-			widerRoom(saved, live, add)
+			reportWiderRoom(saved, live, add)
 		case s.Part == PartMembers:
-			widerMember(saved, live, users, p.now, add)
+			reportWiderMember(saved, live, users, p.now, add)
 		}
 	}
 	return out
@@ -51,10 +51,10 @@ func widerAccess(snap *Snapshot, here records, p *restorePlan) (out []WiderAcces
 
 func compareKey(r stream.Record, key string) int { return strings.Compare(r.Key, key) }
 
-// addWider adds one WiderAccess.
-type addWider func(next, format string, args ...any)
+// reportFunc reports one WiderAccess, with the command that removes it.
+type reportFunc func(next, format string, args ...any)
 
-func widerUser(savedRecord, liveRecord stream.Record, now time.Time, add addWider) {
+func reportWiderUser(savedRecord, liveRecord stream.Record, now time.Time, add reportFunc) {
 	saved, err1 := access.DecodeUser(savedRecord)
 	live, err2 := access.DecodeUser(liveRecord)
 	if err1 != nil || err2 != nil || live.Status == bus.Revoked || live.ExpiredAt(now) {
@@ -80,31 +80,35 @@ func widerUser(savedRecord, liveRecord stream.Record, now time.Time, add addWide
 	switch {
 	case !endsEarlier(savedEnd, liveEnd):
 	case savedEnd.After(now):
-		add(bus.Command("unibusctl user set %s --expires %s", name, stamp(savedEnd)), "%s expires at %s in the backup, and later or never here", name, stamp(savedEnd))
+		add(bus.Command("unibusctl user set %s --expires %s", name, formatTime(savedEnd)),
+			"%s expires at %s in the backup, and later or never here", name, formatTime(savedEnd))
 	case live.Status == bus.Active:
 		add(bus.Command("unibusctl user suspend %s", name), "%s is active here, and expired in the backup", name)
 	}
 }
 
-func widerRoom(savedRecord, liveRecord stream.Record, add addWider) {
+func reportWiderRoom(savedRecord, liveRecord stream.Record, add reportFunc) {
 	saved, err1 := access.DecodeRoom(savedRecord)
 	live, err2 := access.DecodeRoom(liveRecord)
-	if err1 != nil || err2 != nil || anotherRoom(*live, *saved) || live.Purged {
+	if err1 != nil || err2 != nil || isDifferentRoom(*live, *saved) || live.Purged {
 		return
 	}
 	if live.GrantTo != "" && live.GrantTo != saved.GrantTo && live.Status == bus.RoomActive {
-		add(bus.Command("unibusctl room show %s", live.ID), "members of room %s can let themselves into room %s here, and not in the backup", live.GrantTo, live.ID)
+		add(bus.Command("unibusctl room show %s", live.ID),
+			"members of room %s can let themselves into room %s here, and not in the backup", live.GrantTo, live.ID)
 	}
 	if saved.Purged {
-		add(bus.Command("unibusctl room archive %s --messages purge", live.ID), "room %s has its messages and files here, and is purged in the backup", live.ID)
+		add(bus.Command("unibusctl room archive %s --messages purge", live.ID),
+			"room %s has its messages and files here, and is purged in the backup", live.ID)
 		return
 	}
 	for _, seq := range slices.DeleteFunc(saved.Hidden.Between(1, math.MaxInt64, math.MaxInt), live.Hidden.Has) {
-		add(bus.Command("unibusctl room delete-message %s %d", live.ID, seq), "message %d of room %s is deleted in the backup, and not here", seq, live.ID)
+		add(bus.Command("unibusctl room delete-message %s %d", live.ID, seq),
+			"message %d of room %s is deleted in the backup, and not here", seq, live.ID)
 	}
 }
 
-func widerMember(savedRecord, liveRecord stream.Record, users access.State, now time.Time, add addWider) {
+func reportWiderMember(savedRecord, liveRecord stream.Record, users access.State, now time.Time, add reportFunc) {
 	decoded, err1 := access.DecodeMember(savedRecord)
 	stored, err2 := access.DecodeMember(liveRecord)
 	if err1 != nil || err2 != nil {
@@ -117,17 +121,18 @@ func widerMember(savedRecord, liveRecord stream.Record, users access.State, now 
 	name := users.NameOf(live.User)
 	switch {
 	case saved.Status != bus.Present:
-		add(bus.Command("unibusctl room remove %s %s", live.Room, name), "%s is a member of room %s here, and not in the backup", name, live.Room)
+		add(bus.Command("unibusctl room remove %s %s", live.Room, name),
+			"%s is a member of room %s here, and not in the backup", name, live.Room)
 	case saved.Role.Rank() < live.Role.Rank():
 		add(bus.Command("unibusctl room add %s %s --role %s", live.Room, name, saved.Role),
 			"%s is %s of room %s here, and %s in the backup", name, live.Role, live.Room, saved.Role)
 	case saved.Role == live.Role && endsEarlier(saved.ExpiresAt, live.ExpiresAt):
 		add(bus.Command("unibusctl room remove %s %s", live.Room, name),
-			"%s is %s of room %s until %s in the backup, and longer here", name, live.Role, live.Room, stamp(saved.ExpiresAt))
+			"%s is %s of room %s until %s in the backup, and longer here", name, live.Role, live.Room, formatTime(saved.ExpiresAt))
 	}
 }
 
 // endsEarlier compares two expiries; nil is never.
 func endsEarlier(a, b *time.Time) bool { return a != nil && (b == nil || a.Before(*b)) }
 
-func stamp(t *time.Time) string { return t.UTC().Format(time.RFC3339) }
+func formatTime(t *time.Time) string { return t.UTC().Format(time.RFC3339) }

@@ -11,8 +11,8 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// An appointment that may be older than a break in its admin's right is refused, until somebody
-// makes its holder an owner again.
+// An appointment that may predate an interruption of the admin's rights is rejected, until the appointee is made an
+// owner again.
 func TestAppointmentEndsWithItsAdmin(t *testing.T) {
 	v := accesstest.New(t)
 	ago := func(hours time.Duration) *time.Time { return new(v.T.Add(-hours * time.Hour)) }
@@ -34,10 +34,14 @@ func TestAppointmentEndsWithItsAdmin(t *testing.T) {
 		m := bus.Membership{V: 1, Room: "vault", User: holder, Role: bus.Owner, Status: bus.Present, AddedAt: *ago(3)}
 		c.edit(&admin, &m)
 		v.Put(1, adminKey.Hex(), accesstest.Encode(t, admin))
-		v.Put(2, access.RoomKey("vault"), accesstest.Encode(t, bus.Room{V: 1, ID: "vault", Status: bus.RoomActive, Encrypted: true, Creator: adminKey}))
+		v.Put(2, access.RoomKey("vault"),
+			accesstest.Encode(t, bus.Room{V: 1, ID: "vault", Status: bus.RoomActive, Encrypted: true, Creator: adminKey}))
 		v.Put(3, access.MemberKey("vault", holder), accesstest.Encode(t, m))
 		// Later checks refuse this roster for other reasons.
-		err := mayFollow(v.State(), &seal.Roster{Room: "vault", Epoch: 1, Signer: holder, Appointed: &seal.Appointment{Admin: adminKey}}, nil)
+		err := checkSuccessor(v.State(), &seal.Roster{
+			Room: "vault", Epoch: 1, Signer: holder,
+			Appointed: &seal.Appointment{Admin: adminKey},
+		}, nil)
 		if void := err != nil && strings.Contains(err.Error(), "void"); void != c.void {
 			t.Errorf("%s: %v", name, err)
 		}

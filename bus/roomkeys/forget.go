@@ -13,10 +13,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// latecomers is how long after its end an epoch may still be in what a room stores anew. A
-// client uses an old key for five minutes at most; the rest is for programs and machines that
-// sleep in the middle of it.
-const latecomers = 7 * 24 * time.Hour
+// keyGracePeriod is how long after an epoch has ended new messages may still use its key. A client uses an old key for five
+// minutes at most; the rest allows for programs and machines that are suspended meanwhile.
+const keyGracePeriod = 7 * 24 * time.Hour
 
 // Oldest describes the oldest message or file that a room stores.
 type Oldest struct {
@@ -24,10 +23,10 @@ type Oldest struct {
 	Epoch uint64    // of the oldest message, as it says itself; 0: unknown
 }
 
-// Forget removes the keys of a room that nobody can use any more, and returns the number of
-// records: everything of a purged room, and otherwise the envelopes of epochs from before
-// anything that the room stores. All rosters stay. Each one proves who could sign the next,
-// and a client that was away follows them. If oldest fails, nothing is removed.
+// Forget deletes a room's keys that nobody can use any more, and returns the number of records: everything of a purged
+// room, and otherwise the envelopes of epochs older than anything the room stores. Rosters are kept, because each
+// proves who could sign the next, and a client that was offline verifies that chain. If oldest fails, nothing is
+// deleted.
 //
 // It does nothing before level 7: see change.Keys.
 func Forget(ctx context.Context, store *change.Store, room bus.Room, oldest func(context.Context) (Oldest, error)) (int, error) {
@@ -44,9 +43,9 @@ func Forget(ctx context.Context, store *change.Store, room bus.Room, oldest func
 		var stored Oldest
 		var first uint64
 		if stored, err = oldest(ctx); err == nil {
-			first, err = firstUsed(ctx, store, room.ID, stored)
+			first, err = firstNeededEpoch(ctx, store, room.ID, stored)
 		}
-		keys = slices.DeleteFunc(keys, func(key string) bool { return epochOf(key) >= first })
+		keys = slices.DeleteFunc(keys, func(key string) bool { return epochFromKey(key) >= first })
 	}
 	if err != nil {
 		return 0, err
@@ -54,8 +53,8 @@ func Forget(ctx context.Context, store *change.Store, room bus.Room, oldest func
 	return len(keys), change.Vanish(ctx, store, stream.RoomKeys, keys)
 }
 
-// epochOf returns the epoch in the key of an envelope. An unknown key is never outdated.
-func epochOf(key string) uint64 {
+// epochFromKey returns the epoch in the key of an envelope. An unknown key is never outdated.
+func epochFromKey(key string) uint64 {
 	_, rest, _ := strings.Cut(key, ".")
 	epoch, _, _ := strings.Cut(rest, ".")
 	n, err := strconv.ParseUint(epoch, 10, 64)
@@ -65,14 +64,14 @@ func epochOf(key string) uint64 {
 	return n
 }
 
-// firstUsed returns the first epoch whose key somebody may need. Time and epoch of what is stored
-// can both be too late: a conversion of old data writes messages again, and a member can name
-// any epoch. So the earlier one counts.
-func firstUsed(ctx context.Context, from records, room bus.RoomID, stored Oldest) (uint64, error) {
-	epochs := shelfOf(from, room)
-	newest, err := epochs.newest(ctx)
+// firstNeededEpoch returns the oldest epoch whose key may still be needed. Both the time and the epoch of the oldest stored
+// item can be too late: a conversion of old data rewrites messages, and a member can claim any epoch. So the earlier of
+// the two counts.
+func firstNeededEpoch(ctx context.Context, from recordReader, room bus.RoomID, stored Oldest) (uint64, error) {
+	epochs := newEpochStore(from, room)
+	newest, err := epochs.newestEpoch(ctx)
 	for err == nil && newest != nil && !newest.Complete { // until the next epoch, members use the one before it
-		newest, err = epochs.epoch(ctx, newest.Epoch-1)
+		newest, err = epochs.getEpoch(ctx, newest.Epoch-1)
 	}
 	if err != nil || newest == nil {
 		return 0, err
@@ -80,7 +79,7 @@ func firstUsed(ctx context.Context, from records, room bus.RoomID, stored Oldest
 	begun := func(epoch uint64) (at time.Time) {
 		var e *epochRecord
 		if err == nil {
-			e, err = epochs.earlier(ctx, epoch)
+			e, err = epochs.requireEpoch(ctx, epoch)
 		}
 		if err == nil {
 			at = e.CreatedAt
@@ -96,7 +95,7 @@ func firstUsed(ctx context.Context, from records, room bus.RoomID, stored Oldest
 			since = at
 		}
 	}
-	since = since.Add(-latecomers)
+	since = since.Add(-keyGracePeriod)
 	before := sort.Search(int(newest.Epoch)-1, func(i int) bool { return begun(uint64(i) + 2).After(since) }) //nolint:gosec // the API allows 1,000,000,000
 	return uint64(before) + 1, err                                                                            //nolint:gosec // not negative
 }

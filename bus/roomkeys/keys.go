@@ -19,68 +19,67 @@ import (
 )
 
 const (
-	// epochUploads is the time for storing the envelopes of an epoch. After it an
+	// epochUploadTimeout is the time for storing the envelopes of an epoch. After it an
 	// incomplete epoch counts as abandoned, and the room needs another one.
-	epochUploads = 10 * time.Second
+	epochUploadTimeout = 10 * time.Second
 	// envelopeWriters is the number of records with envelopes that are written at once.
 	envelopeWriters = 64
-	// epochLife is the longest time for which a room key is used. A stolen key
+	// maxEpochAge is the longest time for which a room key is used. A stolen key
 	// reveals no later messages.
-	epochLife = 30 * 24 * time.Hour
-	// clockDoubt is the largest expected difference between the clocks of two
+	maxEpochAge = 30 * 24 * time.Hour
+	// maxClockSkew is the largest expected difference between the clocks of two
 	// services. A member who returned less than this before an epoch was made counts
 	// as returned after it, so the room needs a new key.
-	clockDoubt = 5 * time.Second
+	maxClockSkew = 5 * time.Second
 )
 
-// MaxEpochs is the largest number of epochs in one page of Read. pageBytes limits
+// MaxEpochs is the largest number of epochs in one page of Read. maxPageBytes limits
 // the size of its rosters.
 const (
-	MaxEpochs = 32
-	pageBytes = 1 << 20
+	MaxEpochs    = 32
+	maxPageBytes = 1 << 20
 )
 
-// Read returns the stored keys of an encrypted room for one user: all rosters
-// after an epoch, the user's own envelopes, and the reasons why the room needs a new
-// key. to is the user, or an earlier key of theirs: then the envelopes are those for that
-// key. Whoever has replaced their key so keeps their encrypted rooms, if their client still
-// has the old one: it opens the old envelopes, and stores new ones for itself.
-func Read(ctx context.Context, from records, room bus.RoomID, user, to bus.UserKey, after uint64, limit int) (bus.RoomKeys, error) {
-	now := from.State()
-	if to != user && !now.Replaced(to, user) {
+// Read returns the stored keys of an encrypted room for one user: all rosters after an epoch, the user's own envelopes,
+// and the reasons why the room needs a new key. to is the user's key, or an earlier key of theirs whose envelopes are
+// wanted. A user who has rotated their key thus keeps their encrypted rooms if the client still has the old key: it
+// opens the old envelopes and stores new ones.
+func Read(ctx context.Context, from recordReader, room bus.RoomID, user, to bus.UserKey, after uint64, limit int) (bus.RoomKeys, error) {
+	state := from.State()
+	if to != user && !state.Replaced(to, user) {
 		return bus.RoomKeys{}, bus.E(bus.Forbidden, "%s is not a key that you have replaced", to)
 	}
-	r, _, ok := now.Room(room)
+	r, _, ok := state.Room(room)
 	if !ok {
 		return bus.RoomKeys{}, change.NoRoom(room)
 	}
 	out := bus.RoomKeys{Room: room, Creator: r.Creator, Why: []bus.RekeyReason{}, Waiting: []bus.WaitingMember{}, Epochs: []bus.RoomEpoch{}}
 	if !r.Encrypted {
-		return out, notEncrypted(room)
+		return out, notEncryptedError(room)
 	}
-	stored := shelfOf(from, room)
-	newest, err := stored.newest(ctx)
-	if err == nil && newest == nil && r.Purged { // clients would take a room without epochs for an old state
+	stored := newEpochStore(from, room)
+	newest, err := stored.newestEpoch(ctx)
+	if err == nil && newest == nil && r.Purged { // clients would mistake a room without epochs for stale state
 		err = bus.E(bus.Conflict, "room %s was archived, and what it stored was taken away", room)
 	}
 	if err != nil {
 		return out, err
 	}
-	out.Why, out.Waiting = compareRoster(now, room, newest)
+	out.Why, out.Waiting = compareRoster(state, room, newest)
 	out.RekeyRequired = len(out.Why) > 0
 	// An interrupted epoch may never get its keys. Until an owner makes the next one, the
 	// other members do not see it, and write with the key of the one before it. Admins do
 	// see it while somebody waits to be an owner, because an appointment names the newest
 	// epoch.
-	m, _, _ := now.Membership(room, user)
-	u, _, _ := now.User(user)
+	m, _, _ := state.Membership(room, user)
+	u, _, _ := state.User(user)
 	appoints := u.Role == bus.Admin && slices.ContainsFunc(out.Waiting, func(w bus.WaitingMember) bool { return w.Role == bus.Owner })
 	//
-	// Whoever asks for what follows the epoch before it has seen it, perhaps as an owner. Without it
-	// their client would take the answer for an old state.
+	// A client that requests everything after the preceding epoch has already seen the incomplete one, perhaps as an
+	// owner. Without that epoch it would mistake the response for stale state.
 	if m.Role != bus.Owner && !appoints {
 		for newest != nil && !newest.Complete && (after == 0 || newest.Epoch != after+1) {
-			if newest, err = stored.epoch(ctx, newest.Epoch-1); err != nil {
+			if newest, err = stored.getEpoch(ctx, newest.Epoch-1); err != nil {
 				return out, err
 			}
 		}
@@ -91,17 +90,17 @@ func Read(ctx context.Context, from records, room bus.RoomID, user, to bus.UserK
 	out.Epoch, out.Begin = newest.Epoch, newest.Ordinary
 	size := 0
 	for epoch := after + 1; epoch <= newest.Epoch; epoch++ {
-		if len(out.Epochs) == limit || size > pageBytes {
+		if len(out.Epochs) == limit || size > maxPageBytes {
 			out.Next = epoch - 1
 			break
 		}
-		e, err := stored.earlier(ctx, epoch)
+		e, err := stored.requireEpoch(ctx, epoch)
 		if err != nil {
 			return out, err
 		}
 		var envelope []byte
 		if epoch < newest.Epoch || newest.Complete { // otherwise others might never be able to read what this user sends
-			if envelope, err = stored.envelope(ctx, e, to); err != nil {
+			if envelope, err = stored.getEnvelope(ctx, e, to); err != nil {
 				return out, err
 			}
 		}
@@ -112,59 +111,61 @@ func Read(ctx context.Context, from records, room bus.RoomID, user, to bus.UserK
 	return out, nil
 }
 
-func notEncrypted(room bus.RoomID) *bus.Error {
+func notEncryptedError(room bus.RoomID) *bus.Error {
 	return bus.E(bus.Conflict, "room %s is not encrypted; that is fixed when a room is made", room).WithHint("unibusctl room move --help")
 }
 
 // compareRoster compares the newest roster with the records of members and users. It
 // does so at each call and stores nothing when a member leaves, so no crash between two
 // writes can lose a reason for a new key.
-func compareRoster(now access.State, room bus.RoomID, newest *epochRecord) (why []bus.RekeyReason, waiting []bus.WaitingMember) {
+func compareRoster(state access.State, room bus.RoomID, newest *epochRecord) (why []bus.RekeyReason, waiting []bus.WaitingMember) {
 	why, waiting = []bus.RekeyReason{}, []bus.WaitingMember{}
 	roster := &seal.Roster{}
 	if newest == nil {
 		why = append(why, bus.RekeyReason{Why: bus.RekeyFirst})
 	} else {
 		roster = newest.roster
-		if !newest.Complete && now.Now.Sub(newest.CreatedAt) > epochUploads {
+		if !newest.Complete && state.Now.Sub(newest.CreatedAt) > epochUploadTimeout {
 			why = append(why, bus.RekeyReason{Why: bus.RekeyIncomplete})
 		}
-		if now.Now.Sub(newest.CreatedAt) > epochLife {
+		if state.Now.Sub(newest.CreatedAt) > maxEpochAge {
 			why = append(why, bus.RekeyReason{Why: bus.RekeyOld})
 		}
 		for _, m := range roster.Members {
-			if reason := againstLine(now, room, newest, m); reason != "" {
+			if reason := rekeyReasonFor(state, room, newest, m); reason != "" {
 				why = append(why, bus.RekeyReason{Why: reason, User: &m.User})
 			}
 		}
 	}
-	for _, m := range now.Members(room) {
-		u, _, ok := now.User(m.User)
-		if m.Status != bus.Present || !ok || !u.ActiveAt(now.Now) {
+	for _, m := range state.Members(room) {
+		u, _, ok := state.User(m.User)
+		if m.Status != bus.Present || !ok || !u.ActiveAt(state.Now) {
 			continue
 		}
-		if line, in := roster.Member(m.User); !in || line.Role.Rank() < m.Role.Rank() {
-			waiting = append(waiting, bus.WaitingMember{User: m.User, Handle: u.Handle, Role: m.Role, Has: line.Role, Key: u.EncryptionKey != nil, Admission: m.Admission})
+		if rosterEntry, in := roster.Member(m.User); !in || rosterEntry.Role.Rank() < m.Role.Rank() {
+			waiting = append(waiting, bus.WaitingMember{
+				User: m.User, Handle: u.Handle, Role: m.Role,
+				Has: rosterEntry.Role, Key: u.EncryptionKey != nil, Admission: m.Admission,
+			})
 		}
 	}
 	return why, waiting
 }
 
-// againstLine returns the reason why one member of the roster makes a new key
-// necessary, or "".
-func againstLine(now access.State, room bus.RoomID, e *epochRecord, line seal.Member) bus.RekeyWhy {
-	m, rev, ok := now.Membership(room, line.User)
-	u, _, known := now.User(line.User)
-	since := e.CreatedAt.Add(-clockDoubt)
+// rekeyReasonFor returns the reason why one roster member makes a new room key necessary, or "".
+func rekeyReasonFor(state access.State, room bus.RoomID, e *epochRecord, index seal.Member) bus.RekeyWhy {
+	m, rev, ok := state.Membership(room, index.User)
+	u, _, known := state.User(index.User)
+	since := e.CreatedAt.Add(-maxClockSkew)
 	switch {
-	case !ok || m.Status != bus.Present || !known || !u.ActiveAt(now.Now):
+	case !ok || m.Status != bus.Present || !known || !u.ActiveAt(state.Now):
 		return bus.RekeyDeparted
 	// A member who was away must not read the messages of that time.
 	case rev > e.Members && m.AddedAt.After(since), u.InterruptedAt != nil && u.InterruptedAt.After(since):
 		return bus.RekeyReturned
-	case m.Role.Rank() < line.Role.Rank():
+	case m.Role.Rank() < index.Role.Rank():
 		return bus.RekeyDemoted
-	case u.EncryptionKey == nil || u.EncryptionKey.N != line.N || seal.HashOf(u.EncryptionKey.Public) != line.Key:
+	case u.EncryptionKey == nil || u.EncryptionKey.N != index.N || seal.HashOf(u.EncryptionKey.Public) != index.Key:
 		return bus.RekeyNewKey
 	}
 	return ""
@@ -183,29 +184,30 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 		return change.Result{}, err
 	}
 	defer a.End()
-	now, stored := a.State(), shelfOf(a, room)
-	newest, err := stored.newest(ctx)
+	state, stored := a.State(), newEpochStore(a, room)
+	newest, err := stored.newestEpoch(ctx)
 	if err != nil {
 		return change.Result{}, err
 	}
 	rec, again := newest, newest != nil && bytes.Equal(newest.roster.Bytes(), roster.Bytes())
 	if !again {
-		if err = mayFollow(now, roster, newest); err == nil {
-			rec, err = stored.record(ctx, roster, newest)
+		if err = checkSuccessor(state, roster, newest); err == nil {
+			rec, err = stored.newEpochRecord(ctx, roster, newest)
 		}
 		if err != nil {
 			return change.Result{}, err
 		}
 	}
-	res := change.Result{What: fmt.Sprintf("room %s has epoch %d, of %d members", room, roster.Epoch, len(roster.Members)), Revision: rec.rev, Already: again && rec.Complete}
-	if rec.Members, err = checkEpoch(now, a.Caller().Key, roster, envelopes, res.Already); err != nil {
+	res := change.Result{What: fmt.Sprintf("room %s has epoch %d, of %d members", room, roster.Epoch,
+		len(roster.Members)), Revision: rec.rev, Already: again && rec.Complete}
+	if rec.Members, err = checkEpoch(state, a.Caller().Key, roster, envelopes, res.Already); err != nil {
 		return change.Result{}, err
 	}
 	if res.Already {
 		res.What = "already_so: " + res.What
 		return res, nil
 	}
-	entries, size := rec.entries(envelopes), 2*base64.StdEncoding.EncodedLen(len(rec.Roster)+len(rec.Delta))
+	entries, size := rec.envelopeEntries(envelopes), 2*base64.StdEncoding.EncodedLen(len(rec.Roster)+len(rec.Delta))
 	for _, e := range entries {
 		size += len(e.value)
 	}
@@ -215,7 +217,7 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 	if !again {
 		if rec.rev, err = a.Write(ctx, stream.RoomKeys, epochKey(room, roster.Epoch), rec, 0); err != nil {
 			if bus.CodeOf(err) == bus.Conflict {
-				return change.Result{}, lostEpoch(roster)
+				return change.Result{}, epochConflictError(roster)
 			}
 			return change.Result{}, err
 		}
@@ -225,24 +227,25 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 	}
 	rec.Complete = true
 	res.Revision, err = a.Write(ctx, stream.RoomKeys, epochKey(room, roster.Epoch), rec, rec.rev)
-	res.Elapsed = a.State().Now.Sub(now.Now)
+	res.Elapsed = a.State().Now.Sub(state.Now)
 	return res, err
 }
 
-func lostEpoch(r *seal.Roster) *bus.Error {
-	return bus.E(bus.Conflict, "somebody else has made epoch %d of room %s", r.Epoch, r.Room).WithHint("unibusctl room rekey %s makes the next one if it is needed", r.Room)
+func epochConflictError(r *seal.Roster) *bus.Error {
+	return bus.E(bus.Conflict, "somebody else has made epoch %d of room %s", r.Epoch,
+		r.Room).WithHint("unibusctl room rekey %s makes the next one if it is needed", r.Room)
 }
 
-// mayFollow refuses a roster that no member's client would accept.
-func mayFollow(now access.State, r *seal.Roster, newest *epochRecord) error {
-	room, _, ok := now.Room(r.Room)
+// checkSuccessor refuses a roster that no member's client would accept.
+func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) error {
+	room, _, ok := state.Room(r.Room)
 	switch {
 	case !ok:
 		return change.NoRoom(r.Room)
 	case room.Status != bus.RoomActive:
 		return bus.E(bus.Conflict, "room %s is archived", r.Room)
 	case !room.Encrypted:
-		return notEncrypted(r.Room)
+		return notEncryptedError(r.Room)
 	}
 	var before *seal.Roster
 	next, previous := uint64(1), seal.Hash{}
@@ -250,26 +253,27 @@ func mayFollow(now access.State, r *seal.Roster, newest *epochRecord) error {
 		before, next, previous = newest.roster, newest.Epoch+1, newest.roster.Hash()
 	}
 	if r.Epoch != next || r.Previous != previous {
-		return lostEpoch(r)
+		return epochConflictError(r)
 	}
 	if a := r.Appointed; a != nil {
-		if gone := change.InviterGone(now, a.Admin.NKey()); gone != "" {
-			return bus.E(bus.Forbidden, "this appointment is void: %s", gone).WithHint("another admin runs: unibusctl room appoint %s USER", r.Room)
+		if gone := change.InviterGone(state, a.Admin.NKey()); gone != "" {
+			return bus.E(bus.Forbidden, "this appointment is void: %s",
+				gone).WithHint("another admin runs: unibusctl room appoint %s USER", r.Room)
 		}
-		if gone := change.AdminGoneSince(now, a.Admin.NKey(), appointedAfter(now, r, newest)); gone != "" {
+		if gone := change.AdminGoneSince(state, a.Admin.NKey(), appointedAfter(state, r, newest)); gone != "" {
 			return bus.E(bus.Forbidden, "this appointment may be void: %s", gone).
-				WithHint("if it is wanted, an admin runs unibusctl room remove %s %s, and adds them as owner again", r.Room, now.NameOf(r.Signer))
+				WithHint("if it is wanted, an admin runs unibusctl room remove %s %s, and adds them as owner again",
+					r.Room, state.NameOf(r.Signer))
 		}
 	}
 	return r.Follows(before, r.Room, room.Creator, func(k bus.UserKey) bool {
-		u, _, ok := now.User(k)
-		return ok && u.Role == bus.Admin && u.ActiveAt(now.Now)
+		u, _, ok := state.User(k)
+		return ok && u.Role == bus.Admin && u.ActiveAt(state.Now)
 	})
 }
 
-// appointedAfter returns the time from which the admin of an appointment must have been one. An
-// appointment has no date. It is younger than the admin's key and the epoch that it names, and
-// whoever makes its holder an owner confirms it.
+// appointedAfter returns the time since which the appointing admin must have been an admin. An appointment has no date,
+// but it is younger than the admin's key and the epoch that it names, and making the appointee an owner confirms it.
 func appointedAfter(state access.State, r *seal.Roster, newest *epochRecord) time.Time {
 	admin, _, _ := state.User(r.Appointed.Admin)
 	m, _, _ := state.Membership(r.Room, r.Signer)
@@ -285,56 +289,57 @@ func appointedAfter(state access.State, r *seal.Roster, newest *epochRecord) tim
 
 // checkEpoch compares a roster and its envelopes with the records, and returns the
 // revision of the room's newest membership.
-func checkEpoch(now access.State, by bus.UserKey, r *seal.Roster, envelopes [][]byte, stored bool) (newest uint64, err error) {
+func checkEpoch(state access.State, by bus.UserKey, r *seal.Roster, envelopes [][]byte, stored bool) (newest uint64, err error) {
 	if len(envelopes) != len(r.Members) {
 		return 0, bus.E(bus.Invalid, "there are %d envelopes for %d members", len(envelopes), len(r.Members))
 	}
-	if !maySend(now, by, r) {
+	if !maySend(state, by, r) {
 		return 0, bus.E(bus.Forbidden, "the roster is signed by %s, and not by who sends it", r.Signer)
 	}
-	for _, m := range now.Members(r.Room) {
+	for _, m := range state.Members(r.Room) {
 		newest = max(newest, m.Revision)
 	}
 	if stored {
 		return newest, nil
 	}
-	for i, line := range r.Members {
-		m, _, ok := now.Membership(r.Room, line.User)
-		u, _, known := now.User(line.User)
-		signs := line.User == r.Signer && line.User != by // see maySend: the next roster is without it
+	for i, index := range r.Members {
+		m, _, ok := state.Membership(r.Room, index.User)
+		u, _, known := state.User(index.User)
+		signs := index.User == r.Signer && index.User != by // see maySend: the next roster is without it
 		switch {
-		case !signs && (!ok || m.Status != bus.Present || !known || !u.ActiveAt(now.Now)):
-			return 0, bus.E(bus.Conflict, "%s is no member of room %s, or not active", line.User, r.Room).WithHint("unibusctl room check %s", r.Room)
-		case !signs && m.Role.Rank() < line.Role.Rank():
-			return 0, bus.E(bus.Conflict, "%s is %s of room %s, and not %s", u.Handle, m.Role, r.Room, line.Role)
-		case u.EncryptionKey == nil || u.EncryptionKey.N != line.N || seal.HashOf(u.EncryptionKey.Public) != line.Key:
+		case !signs && (!ok || m.Status != bus.Present || !known || !u.ActiveAt(state.Now)):
+			return 0, bus.E(bus.Conflict, "%s is no member of room %s, or not active", index.User,
+				r.Room).WithHint("unibusctl room check %s", r.Room)
+		case !signs && m.Role.Rank() < index.Role.Rank():
+			return 0, bus.E(bus.Conflict, "%s is %s of room %s, and not %s", u.Handle, m.Role, r.Room, index.Role)
+		case u.EncryptionKey == nil || u.EncryptionKey.N != index.N || seal.HashOf(u.EncryptionKey.Public) != index.Key:
 			return 0, bus.E(bus.Conflict, "the encryption key of %s is another one now", u.Handle)
 		}
-		if err := seal.CheckEnvelope(envelopes[i], r, r.Signer, line.User, *u.EncryptionKey); err != nil {
+		if err := seal.CheckEnvelope(envelopes[i], r, r.Signer, index.User, *u.EncryptionKey); err != nil {
 			return 0, bus.E(bus.Invalid, "envelope %d is refused: %w", i, err)
 		}
 	}
 	return newest, nil
 }
 
-// maySend reports whether a user may send a roster. Its signer is either the user or,
-// for the last time, an earlier key of theirs, if no owner is left who could admit the new
-// one. Then the roster must make them an owner instead of it. The proof is the signature.
-func maySend(now access.State, user bus.UserKey, r *seal.Roster) bool {
-	return r.Signer == user || now.Replaced(r.Signer, user) && r.IsOwner(user)
+// maySend reports whether a user may submit a roster. Its signer is either the user or, one last time, an earlier key
+// of theirs, for when no owner is left to admit the new key. In that case the roster must make the new key an owner.
+// The signature is the proof.
+func maySend(state access.State, user bus.UserKey, r *seal.Roster) bool {
+	return r.Signer == user || state.Replaced(r.Signer, user) && r.IsOwner(user)
 }
 
 // writeEnvelopes writes many records at once. In sequence a thousand envelopes would
 // take seconds.
-func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, entries []entry) error {
+func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, entries []kvEntry) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var writers sync.WaitGroup
-	next := make(chan entry)
+	next := make(chan kvEntry)
 	for range min(envelopeWriters, len(entries)) {
 		writers.Go(func() {
 			for e := range next {
-				if err := put(ctx, a, r.Room, e); err != nil {
+				if err := putEnvelopes(ctx, a, r.Room, e); err != nil {
 					cancel(err)
 				}
 			}
@@ -357,9 +362,9 @@ func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, entr
 	return nil
 }
 
-// put replaces existing envelopes. If an interrupted epoch is finished later, it has the
+// putEnvelopes replaces existing envelopes. If an interrupted epoch is finished later, it has the
 // same recipients and the same key, encrypted into other bytes.
-func put(ctx context.Context, a *change.Attempt, room bus.RoomID, e entry) error {
+func putEnvelopes(ctx context.Context, a *change.Attempt, room bus.RoomID, e kvEntry) error {
 	err := a.Put(ctx, stream.RoomKeys, e.key, e.value)
 	if known := new(bus.Error); err != nil && !errors.As(err, &known) {
 		return bus.E(bus.Unavailable, "no quorum: an envelope of room %s was not stored: %w", room, err)
@@ -376,22 +381,23 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 		return change.Result{}, err
 	}
 	defer a.End()
-	now, by := a.State(), a.Caller().Key
-	switch r, _, ok := now.Room(room); {
+	state, by := a.State(), a.Caller().Key
+	switch r, _, ok := state.Room(room); {
 	case !ok:
 		return change.Result{}, change.NoRoom(room)
 	case !r.Encrypted:
-		return change.Result{}, notEncrypted(room)
+		return change.Result{}, notEncryptedError(room)
 	case r.Status != bus.RoomActive && user != by: // its last members can still read it, also with another key
 		return change.Result{}, bus.E(bus.Conflict, "room %s is archived", room)
 	}
-	m, _, ok := now.Membership(room, user)
-	u, _, known := now.User(user)
-	if !ok || m.Status != bus.Present || !known || !u.ActiveAt(now.Now) || u.EncryptionKey == nil {
-		return change.Result{}, bus.E(bus.Conflict, "%s is no active member of room %s with an encryption key", user, room).WithHint("unibusctl room members %s", room)
+	m, _, ok := state.Membership(room, user)
+	u, _, known := state.User(user)
+	if !ok || m.Status != bus.Present || !known || !u.ActiveAt(state.Now) || u.EncryptionKey == nil {
+		return change.Result{}, bus.E(bus.Conflict, "%s is no active member of room %s with an encryption key", user,
+			room).WithHint("unibusctl room members %s", room)
 	}
-	stored := shelfOf(a, room)
-	newest, err := stored.newest(ctx)
+	stored := newEpochStore(a, room)
+	newest, err := stored.newestEpoch(ctx)
 	if err != nil {
 		return change.Result{}, err
 	}
@@ -403,7 +409,7 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 		if err := a.Fill(stream.RoomKeys, 1, base64.StdEncoding.EncodedLen(len(g.Envelope))); err != nil {
 			return change.Result{}, err
 		}
-		e, err := stored.epoch(ctx, g.Epoch)
+		e, err := stored.getEpoch(ctx, g.Epoch)
 		if err != nil {
 			return change.Result{}, err
 		}
@@ -415,13 +421,15 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 		}
 		if err := seal.CheckEnvelope(g.Envelope, e.roster, by, user, *u.EncryptionKey); err != nil {
 			if !newest.roster.IsOwner(by) {
-				return change.Result{}, bus.E(bus.Forbidden, "members store only keys that they have themselves, and an owner of room %s gives others", room)
+				return change.Result{}, bus.E(bus.Forbidden,
+					"members store only keys that they have themselves, and an owner of room %s gives others", room)
 			}
 			return change.Result{}, bus.E(bus.Invalid, "the envelope for epoch %d is refused: %w", g.Epoch, err)
 		}
-		if err := put(ctx, a, room, e.single(user, g.Envelope)); err != nil {
+		if err := putEnvelopes(ctx, a, room, e.singleEnvelopeEntry(user, g.Envelope)); err != nil {
 			return change.Result{}, err
 		}
 	}
-	return change.Result{What: fmt.Sprintf("%s has the keys of %d more epochs of room %s", u.Handle, len(envelopes), room), Revision: newest.rev, Elapsed: a.State().Now.Sub(now.Now)}, nil
+	return change.Result{What: fmt.Sprintf("%s has the keys of %d more epochs of room %s", u.Handle, len(envelopes),
+		room), Revision: newest.rev, Elapsed: a.State().Now.Sub(state.Now)}, nil
 }

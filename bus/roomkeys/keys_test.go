@@ -11,10 +11,9 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// A room needs another key if the records contradict a line of its newest roster, or
-// did so for a time. A member without such a line waits, but is no reason for another
-// key.
-func TestStanding(t *testing.T) {
+// A room needs a new key if the access records contradict an entry of its newest roster, or did so for a time. A member
+// who is not in the roster is listed as waiting, but needs no new key.
+func TestRekeyReasons(t *testing.T) {
 	v := accesstest.New(t)
 	made := v.T.Add(-time.Hour)
 	public := func(n uint64) *bus.EncryptionKey { return &bus.EncryptionKey{N: n, Public: []byte{byte(n)}} }
@@ -59,7 +58,9 @@ func TestStanding(t *testing.T) {
 		{"not finished", record(func(e *epochRecord) { e.Complete = false }), nil, bus.RekeyIncomplete},
 		{"being made", record(func(e *epochRecord) { e.Complete, e.CreatedAt = false, v.T.Add(-time.Second) }), nil, ""},
 		{"old", record(func(e *epochRecord) { e.CreatedAt = v.T.Add(-31 * 24 * time.Hour) }), nil, bus.RekeyOld},
-		{"removed", record(nil), func() { member(k, func(m *bus.Membership) { m.Status, m.RemovedAt = bus.Removed, later() }) }, bus.RekeyDeparted},
+		{"removed", record(nil), func() {
+			member(k, func(m *bus.Membership) { m.Status, m.RemovedAt = bus.Removed, later() })
+		}, bus.RekeyDeparted},
 		{"revoked", record(nil), func() { user(k, func(u *bus.User) { u.Status = bus.Revoked }) }, bus.RekeyDeparted},
 		{"suspended", record(nil), func() { user(k, func(u *bus.User) { u.Status = bus.Suspended }) }, bus.RekeyDeparted},
 		{"expired", record(nil), func() { user(k, func(u *bus.User) { u.ExpiresAt = later() }) }, bus.RekeyDeparted},
@@ -100,10 +101,12 @@ func TestDeparture(t *testing.T) {
 	rev := uint64(100)
 	for id, encrypted := range map[bus.RoomID]bool{"vault": true, "glass": false} {
 		rev++
-		v.Put(rev, access.RoomKey(id), accesstest.Encode(t, bus.Room{V: 1, ID: id, Status: bus.RoomActive, Encrypted: encrypted, Creator: owner}))
+		v.Put(rev, access.RoomKey(id), accesstest.Encode(t,
+			bus.Room{V: 1, ID: id, Status: bus.RoomActive, Encrypted: encrypted, Creator: owner}))
 		for k, role := range map[bus.UserKey]bus.RoomRole{owner: bus.Owner, other: bus.Writer, gone: bus.Owner} {
 			rev++
-			v.Put(rev, access.MemberKey(id, k), accesstest.Encode(t, bus.Membership{V: 1, Room: id, User: k, Role: role, Status: bus.Present}))
+			v.Put(rev, access.MemberKey(id, k),
+				accesstest.Encode(t, bus.Membership{V: 1, Room: id, User: k, Role: role, Status: bus.Present}))
 		}
 	}
 	state := func(s bus.Status) {

@@ -18,19 +18,19 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// A room makes an epoch for each change of members, and each epoch has a line and an envelope for
-// each member. From level 7 on they are stored compactly: rosters, which stay for good, as
-// differences, and envelopes side by side, since a server spends memory on each key.
+// A room starts an epoch for each change of members, and each epoch has a roster entry and an envelope for each member.
+// From level 7 on they are stored compactly: rosters, which are kept permanently, as deltas, and envelopes packed
+// together, because a server spends memory on each key.
 
 const (
 	// The versions of an epochRecord.
-	plain, compact = 1, 2
-	// wholeEvery is the distance between two rosters that are stored whole. A power of two.
-	wholeEvery = 256
-	// packed is the number of envelopes in one record. A member reads them all for one.
-	packed = 16
-	// longestRoster limits what a difference may unfold to.
-	longestRoster = 256 << 10
+	versionPlain, versionCompact = 1, 2
+	// fullRosterInterval is the number of epochs between two rosters that are stored in full. It must be a power of two.
+	fullRosterInterval = 256
+	// envelopesPerRecord is the number of envelopes in one record. A member reads the whole record to get one envelope.
+	envelopesPerRecord = 16
+	// maxRosterSize limits the size of a decompressed roster, in bytes.
+	maxRosterSize = 256 << 10
 )
 
 // epochRecord is the record <room>.<epoch> in KV_UNIBUS_room_keys. Creating it
@@ -40,7 +40,7 @@ type epochRecord struct {
 	Room      bus.RoomID `json:"room"`
 	Epoch     uint64     `json:"epoch"`
 	Roster    []byte     `json:"roster,omitempty"`
-	Delta     []byte     `json:"delta,omitempty"`    // instead of Roster: its difference from that of baseOf(Epoch)
+	Delta     []byte     `json:"delta,omitempty"`    // instead of Roster: its difference from that of deltaBaseEpoch(Epoch)
 	Ordinary  uint64     `json:"ordinary,omitempty"` // no roster up to this epoch has an appointment
 	CreatedAt time.Time  `json:"created_at"`         // by the clock of the service
 	Members   uint64     `json:"members"`            // revision of the room's newest membership when the epoch was made
@@ -50,7 +50,7 @@ type epochRecord struct {
 	rev    uint64
 }
 
-// Finishes says that NewEpoch has checked the space for the whole epoch.
+// Finishes marks the record as one whose space NewEpoch has already checked, for the whole epoch.
 func (*epochRecord) Finishes() {}
 
 // envelopeRecord is the record <room>.<epoch>.<user hex>: a grant, or an envelope of a plain epoch.
@@ -67,60 +67,61 @@ func (e *epochRecord) envelopeKey(user bus.UserKey) string {
 	return epochKey(e.Room, e.Epoch) + "." + user.Hex()
 }
 
-// packKey names the record with the envelope for a line of the roster. Its value is no JSON, which
-// would be a third larger.
-func (e *epochRecord) packKey(line int) string {
-	return epochKey(e.Room, e.Epoch) + ".p" + strconv.Itoa(line/packed)
+// packKey returns the key of the record with the envelope for the member at this roster index. The value is binary,
+// because JSON would be a third larger.
+func (e *epochRecord) packKey(index int) string {
+	return epochKey(e.Room, e.Epoch) + ".p" + strconv.Itoa(index/envelopesPerRecord)
 }
 
-// entry is a record that is ready to be written.
-type entry struct {
+// kvEntry is a record that is ready to be written.
+type kvEntry struct {
 	key   string
 	value []byte
 }
 
-func (e *epochRecord) single(user bus.UserKey, envelope []byte) entry {
+func (e *epochRecord) singleEnvelopeEntry(user bus.UserKey, envelope []byte) kvEntry {
 	value, _ := json.Marshal(envelopeRecord{V: 1, Envelope: envelope}) // numbers and bytes
-	return entry{e.envelopeKey(user), value}
+	return kvEntry{e.envelopeKey(user), value}
 }
 
-// entries returns the records of the envelopes, which are in the order of the roster.
-func (e *epochRecord) entries(envelopes [][]byte) (out []entry) {
-	for line, envelope := range envelopes {
+// envelopeEntries returns the records of the envelopes, which are in the order of the roster.
+func (e *epochRecord) envelopeEntries(envelopes [][]byte) (out []kvEntry) {
+	for index, envelope := range envelopes {
 		switch {
-		case e.V == plain:
-			out = append(out, e.single(e.roster.Members[line].User, envelope))
-		case line%packed == 0:
-			out = append(out, entry{e.packKey(line), slices.Concat(envelopes[line:min(line+packed, len(envelopes))]...)})
+		case e.V == versionPlain:
+			out = append(out, e.singleEnvelopeEntry(e.roster.Members[index].User, envelope))
+		case index%envelopesPerRecord == 0:
+			out = append(out, kvEntry{e.packKey(index), slices.Concat(envelopes[index:min(index+envelopesPerRecord, len(envelopes))]...)})
 		}
 	}
 	return out
 }
 
-// baseOf returns the epoch whose roster a difference refers to; 0: the roster is stored whole.
-// Counted from 0, the base is the epoch without its lowest bit. It is mostly near, so the difference
-// is small, and a whole roster is at most eight steps away.
-func baseOf(epoch uint64) uint64 {
+// deltaBaseEpoch returns the epoch whose roster is the base of this epoch's delta, or 0 if the roster is stored in full.
+// Counting from 0, the base is the epoch with its lowest set bit cleared. It is usually recent, so the delta is small,
+// and a full roster is at most eight steps away.
+func deltaBaseEpoch(epoch uint64) uint64 {
 	n := epoch - 1
-	if n%wholeEvery == 0 {
+	if n%fullRosterInterval == 0 {
 		return 0
 	}
 	return n&(n-1) + 1
 }
 
-// difference compresses a roster with another one as the dictionary.
-func difference(roster, base []byte) ([]byte, error) {
+// encodeDelta compresses a roster with another one as the dictionary.
+func encodeDelta(roster, base []byte) ([]byte, error) {
 	w, err := zstd.NewWriter(nil, zstd.WithEncoderDictRaw(0, base), zstd.WithEncoderConcurrency(1),
-		zstd.WithWindowSize(2*longestRoster), zstd.WithEncoderCRC(false)) // a roster is signed
+		zstd.WithWindowSize(2*maxRosterSize), zstd.WithEncoderCRC(false)) // a roster is signed
 	if err != nil {
 		return nil, err
 	}
 	return w.EncodeAll(roster, nil), w.Close()
 }
 
-// unfold is the inverse of difference.
-func unfold(delta, base []byte) ([]byte, error) {
-	r, err := zstd.NewReader(nil, zstd.WithDecoderDictRaw(0, base), zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(2*longestRoster))
+// decodeDelta is the inverse of encodeDelta.
+func decodeDelta(delta, base []byte) ([]byte, error) {
+	r, err := zstd.NewReader(nil, zstd.WithDecoderDictRaw(0, base), zstd.WithDecoderConcurrency(1),
+		zstd.WithDecoderMaxMemory(2*maxRosterSize))
 	if err != nil {
 		return nil, err
 	}
@@ -128,27 +129,27 @@ func unfold(delta, base []byte) ([]byte, error) {
 	return r.DecodeAll(delta, nil)
 }
 
-// records reads the buckets. It is a change.Store or one of its attempts.
-type records interface {
+// recordReader reads the buckets. It is a change.Store or one of its attempts.
+type recordReader interface {
 	State() access.State
 	Last(ctx context.Context, bucket, key string) (*stream.Message, error)
 }
 
-// shelf reads the records of one room for one request, each epoch at most once: neighbours share
-// their bases.
-type shelf struct {
-	from records
-	room bus.RoomID
-	read map[uint64]*epochRecord
+// epochStore reads one room's epoch records for one request. It caches them, because neighbouring epochs share their delta
+// bases.
+type epochStore struct {
+	reader recordReader
+	room   bus.RoomID
+	cache  map[uint64]*epochRecord
 }
 
-func shelfOf(from records, room bus.RoomID) *shelf {
-	return &shelf{from, room, map[uint64]*epochRecord{}}
+func newEpochStore(from recordReader, room bus.RoomID) *epochStore {
+	return &epochStore{from, room, map[uint64]*epochRecord{}}
 }
 
-// last returns the newest record under a key, which may contain a wildcard, or nil.
-func (s *shelf) last(ctx context.Context, key string) (*stream.Message, error) {
-	m, err := s.from.Last(ctx, stream.RoomKeys, key)
+// lastRecord returns the newest record under a key, which may contain a wildcard, or nil.
+func (s *epochStore) lastRecord(ctx context.Context, key string) (*stream.Message, error) {
+	m, err := s.reader.Last(ctx, stream.RoomKeys, key)
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "no quorum: read of the keys of room %s: %w", s.room, err)
 	}
@@ -158,39 +159,40 @@ func (s *shelf) last(ctx context.Context, key string) (*stream.Message, error) {
 	return m, nil
 }
 
-// epoch returns an epoch, or nil if there is none.
-func (s *shelf) epoch(ctx context.Context, epoch uint64) (*epochRecord, error) {
-	if e, known := s.read[epoch]; known {
+// getEpoch returns an epoch, or nil if there is none.
+func (s *epochStore) getEpoch(ctx context.Context, epoch uint64) (*epochRecord, error) {
+	if e, known := s.cache[epoch]; known {
 		return e, nil
 	}
-	m, err := s.last(ctx, epochKey(s.room, epoch))
+	m, err := s.lastRecord(ctx, epochKey(s.room, epoch))
 	if m == nil {
 		return nil, err
 	}
 	return s.decode(ctx, m)
 }
 
-// earlier returns an epoch that must exist, because a later one does.
-func (s *shelf) earlier(ctx context.Context, epoch uint64) (*epochRecord, error) {
-	e, err := s.epoch(ctx, epoch)
+// requireEpoch returns an epoch that must exist, because a later one does.
+func (s *epochStore) requireEpoch(ctx context.Context, epoch uint64) (*epochRecord, error) {
+	e, err := s.getEpoch(ctx, epoch)
 	if err == nil && e == nil {
 		err = bus.E(bus.Internal, "room %s has no epoch %d, and has later ones", s.room, epoch)
 	}
 	return e, err
 }
 
-func (s *shelf) decode(ctx context.Context, m *stream.Message) (_ *epochRecord, err error) {
+func (s *epochStore) decode(ctx context.Context, m *stream.Message) (_ *epochRecord, err error) {
 	e := &epochRecord{rev: m.Sequence}
-	if err := json.Unmarshal(m.Data, e); err != nil || e.V != plain && e.V != compact || e.Room != s.room || m.Subject != stream.Subject(stream.RoomKeys, epochKey(s.room, e.Epoch)) {
+	if err := json.Unmarshal(m.Data, e); err != nil || e.V != versionPlain && e.V != versionCompact || e.Room != s.room ||
+		m.Subject != stream.Subject(stream.RoomKeys, epochKey(s.room, e.Epoch)) {
 		return nil, bus.E(bus.Internal, "the record of an epoch of room %s cannot be read: %w", s.room, err)
 	}
 	raw := e.Roster
-	if e.Delta != nil && baseOf(e.Epoch) > 0 {
+	if e.Delta != nil && deltaBaseEpoch(e.Epoch) > 0 {
 		var base *epochRecord
-		if base, err = s.earlier(ctx, baseOf(e.Epoch)); err != nil {
+		if base, err = s.requireEpoch(ctx, deltaBaseEpoch(e.Epoch)); err != nil {
 			return nil, err
 		}
-		raw, err = unfold(e.Delta, base.roster.Bytes())
+		raw, err = decodeDelta(e.Delta, base.roster.Bytes())
 	}
 	if err == nil {
 		e.roster, err = seal.ParseRoster(raw)
@@ -198,21 +200,21 @@ func (s *shelf) decode(ctx context.Context, m *stream.Message) (_ *epochRecord, 
 	if err != nil {
 		return nil, bus.E(bus.Internal, "the roster of epoch %d of room %s cannot be read: %w", e.Epoch, s.room, err)
 	}
-	s.read[e.Epoch] = e
+	s.cache[e.Epoch] = e
 	return e, nil
 }
 
-// newest returns the newest epoch, or nil if the room has no key yet. The newest record may belong
-// to an earlier one: a complete epoch is written a second time, and a restore writes them in any
-// order. So it leaps ahead until it finds none, and then halves its steps.
-func (s *shelf) newest(ctx context.Context) (*epochRecord, error) {
-	m, err := s.last(ctx, string(s.room)+".*")
+// newestEpoch returns the newest epoch, or nil if the room has no key yet. The last record written may belong to an earlier
+// epoch: a complete epoch is written twice, and a restore writes them in any order. So it does an exponential
+// search from there.
+func (s *epochStore) newestEpoch(ctx context.Context) (*epochRecord, error) {
+	m, err := s.lastRecord(ctx, string(s.room)+".*")
 	if m == nil {
 		return nil, err
 	}
 	at, err := strconv.ParseUint(strings.TrimPrefix(m.Subject, stream.Subject(stream.RoomKeys, string(s.room)+".")), 10, 63)
 	for step, leaps := uint64(1), true; err == nil && step > 0; {
-		next, err := s.last(ctx, epochKey(s.room, at+step))
+		next, err := s.lastRecord(ctx, epochKey(s.room, at+step))
 		if err != nil {
 			return nil, err
 		}
@@ -228,12 +230,12 @@ func (s *shelf) newest(ctx context.Context) (*epochRecord, error) {
 	return s.decode(ctx, m) // it refuses a key without a number
 }
 
-// envelope returns a user's envelope of an epoch, or nil.
-func (s *shelf) envelope(ctx context.Context, e *epochRecord, user bus.UserKey) ([]byte, error) {
-	line := slices.IndexFunc(e.roster.Members, func(m seal.Member) bool { return m.User == user })
-	if e.V == compact && line >= 0 {
-		m, err := s.last(ctx, e.packKey(line))
-		switch at := line % packed * seal.EnvelopeSize; {
+// getEnvelope returns a user's envelope of an epoch, or nil.
+func (s *epochStore) getEnvelope(ctx context.Context, e *epochRecord, user bus.UserKey) ([]byte, error) {
+	index := slices.IndexFunc(e.roster.Members, func(m seal.Member) bool { return m.User == user })
+	if e.V == versionCompact && index >= 0 {
+		m, err := s.lastRecord(ctx, e.packKey(index))
+		switch at := index % envelopesPerRecord * seal.EnvelopeSize; {
 		case err != nil:
 			return nil, err
 		case m == nil: // an owner can grant what an interrupted epoch lacks
@@ -243,7 +245,7 @@ func (s *shelf) envelope(ctx context.Context, e *epochRecord, user bus.UserKey) 
 			return bytes.Clone(m.Data[at : at+seal.EnvelopeSize]), nil
 		}
 	}
-	m, err := s.last(ctx, e.envelopeKey(user))
+	m, err := s.lastRecord(ctx, e.envelopeKey(user))
 	if m == nil {
 		return nil, err
 	}
@@ -254,25 +256,28 @@ func (s *shelf) envelope(ctx context.Context, e *epochRecord, user bus.UserKey) 
 	return one.Envelope, nil
 }
 
-// lookBack is how many epochs of an earlier level a new one searches for appointments. All of them
-// could take longer than a request may.
-const lookBack = 64
+// maxAppointmentScan is how many epochs from an earlier level a new epoch searches for appointments. Searching all of them could
+// exceed the request timeout.
+const maxAppointmentScan = 64
 
-// record returns the record of a roster that follows the newest epoch, which may be nil.
-func (s *shelf) record(ctx context.Context, roster *seal.Roster, newest *epochRecord) (*epochRecord, error) {
-	now := s.from.State()
-	e := &epochRecord{V: plain, Room: s.room, Epoch: roster.Epoch, Roster: roster.Bytes(), CreatedAt: now.Now.UTC().Truncate(time.Millisecond), roster: roster}
-	if now.Level < 7 {
+// newEpochRecord returns the record of a roster that follows the newest epoch, which may be nil.
+func (s *epochStore) newEpochRecord(ctx context.Context, roster *seal.Roster, newest *epochRecord) (*epochRecord, error) {
+	state := s.reader.State()
+	e := &epochRecord{
+		V: versionPlain, Room: s.room, Epoch: roster.Epoch, Roster: roster.Bytes(),
+		CreatedAt: state.Now.UTC().Truncate(time.Millisecond), roster: roster,
+	}
+	if state.Level < 7 {
 		return e, nil
 	}
-	if e.V = compact; newest != nil {
+	if e.V = versionCompact; newest != nil {
 		e.Ordinary = newest.Ordinary
 	}
-	for end := min(e.Ordinary+lookBack, e.Epoch); e.Ordinary < end; e.Ordinary++ {
+	for end := min(e.Ordinary+maxAppointmentScan, e.Epoch); e.Ordinary < end; e.Ordinary++ {
 		next := e
 		if e.Ordinary+1 < e.Epoch {
 			var err error
-			if next, err = s.earlier(ctx, e.Ordinary+1); err != nil {
+			if next, err = s.requireEpoch(ctx, e.Ordinary+1); err != nil {
 				return nil, err
 			}
 		}
@@ -280,19 +285,19 @@ func (s *shelf) record(ctx context.Context, roster *seal.Roster, newest *epochRe
 			break
 		}
 	}
-	if baseOf(e.Epoch) == 0 {
+	if deltaBaseEpoch(e.Epoch) == 0 {
 		return e, nil
 	}
-	base, err := s.earlier(ctx, baseOf(e.Epoch))
+	base, err := s.requireEpoch(ctx, deltaBaseEpoch(e.Epoch))
 	if err != nil {
 		return nil, err
 	}
-	delta, err := difference(e.Roster, base.roster.Bytes())
+	delta, err := encodeDelta(e.Roster, base.roster.Bytes())
 	if err != nil {
 		return nil, bus.E(bus.Internal, "compress a roster: %w", err)
 	}
-	// Later rosters are built on this one, so it is stored whole unless it comes back.
-	if back, err := unfold(delta, base.roster.Bytes()); err == nil && bytes.Equal(back, e.Roster) && len(delta) < len(back) {
+	// Later deltas are based on this roster, so it is stored in full unless the delta round-trips.
+	if back, err := decodeDelta(delta, base.roster.Bytes()); err == nil && bytes.Equal(back, e.Roster) && len(delta) < len(back) {
 		e.Roster, e.Delta = nil, delta
 	}
 	return e, nil

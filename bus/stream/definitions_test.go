@@ -46,7 +46,8 @@ func TestVerify(t *testing.T) {
 	} {
 		got := Definition(Name(Users))
 		change(&got)
-		if err := Verify(got, Definition(Name(Users))); bus.CodeOf(err) != bus.Conflict || !strings.Contains(err.Error(), "KV_UNIBUS_users has "+field) {
+		if err := Verify(got, Definition(Name(Users))); bus.CodeOf(err) != bus.Conflict ||
+			!strings.Contains(err.Error(), "KV_UNIBUS_users has "+field) {
 			t.Errorf("%s: %v", field, err)
 		}
 	}

@@ -11,24 +11,24 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// maxDirect is the largest number of messages that a server returns to one request of Direct.
-const maxDirect = 1024
+// maxDirectBatch is the largest number of messages that a server returns to one request of Direct.
+const maxDirectBatch = 1024
 
 // Direct asks any replica of a stream for several messages, in the terms of nats-server's
 // JSApiMsgGetRequest. It works without a leader, and the replica may lag. more reports whether
 // others follow that match too.
 func Direct(ctx context.Context, nc *nats.Conn, name string, request any) (msgs []Message, more bool, err error) {
-	ask, err := json.Marshal(request)
+	body, err := json.Marshal(request)
 	if err != nil {
 		return nil, false, err
 	}
 	inbox := nc.NewInbox()
-	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, maxDirect+1)) // SubscribeSync would allocate 512 KiB
+	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, maxDirectBatch+1)) // SubscribeSync would allocate 512 KiB
 	if err != nil {
 		return nil, false, err
 	}
 	defer func() { _ = sub.Unsubscribe() }()
-	if err := nc.PublishRequest("$JS.API.DIRECT.GET."+name, inbox, ask); err != nil {
+	if err := nc.PublishRequest("$JS.API.DIRECT.GET."+name, inbox, body); err != nil {
 		return nil, false, err
 	}
 	for {

@@ -11,33 +11,35 @@ import (
 )
 
 const (
-	// absentTimes is how often the servers must say that there is no such stream.
-	absentTimes = 3
-	absentPause = 200 * time.Millisecond
+	// notFoundConfirmations is how many "not found" responses prove that a stream does not exist.
+	notFoundConfirmations = 3
+	notFoundRetryInterval = 200 * time.Millisecond
 )
 
-// noConsumer is the name of a consumer that never exists.
-const noConsumer = "unibus-nobody"
+// nonexistentConsumer is the name of a consumer that never exists.
+const nonexistentConsumer = "unibus-nobody"
 
-// Find returns a stream. The error is ErrStreamNotFound only if the absence is proven. A
-// server that is still starting answers so too, about streams that exist. So Find also asks
-// the leader of JetStream, which alone knows all streams, and asks again.
+// Find returns a stream. The error is ErrStreamNotFound only if the absence is proven. A server that is still starting
+// also reports existing streams as not found. So Find also asks the JetStream meta leader, which alone knows all
+// streams, and retries.
 func Find(ctx context.Context, js jetstream.JetStream, name string) (jetstream.Stream, error) {
 	s, err := js.Stream(ctx, name)
 	for try := 1; errors.Is(err, jetstream.ErrStreamNotFound); try++ {
 		// Only the leader of JetStream answers this request, and every key of a service may
 		// make it. It deletes nothing.
-		switch known := js.DeleteConsumer(ctx, name, noConsumer); {
+		switch known := js.DeleteConsumer(ctx, name, nonexistentConsumer); {
 		case errors.Is(known, jetstream.ErrStreamNotFound):
 		case errors.Is(known, jetstream.ErrConsumerNotFound):
-			return nil, bus.E(bus.Unavailable, "stream %s exists, and its servers are still starting", name).WithHint("unibusctl cluster wait")
+			return nil, bus.E(bus.Unavailable, "stream %s exists, and its servers are still starting",
+				name).WithHint("unibusctl cluster wait")
 		default:
-			return nil, bus.E(bus.Unavailable, "nobody knows whether stream %s exists: the servers have no leader: %w", name, known).WithHint("unibusctl cluster status")
+			return nil, bus.E(bus.Unavailable, "nobody knows whether stream %s exists: the servers have no leader: %w",
+				name, known).WithHint("unibusctl cluster status")
 		}
-		if try == absentTimes {
+		if try == notFoundConfirmations {
 			return nil, err
 		}
-		if late := Pause(ctx, absentPause); late != nil {
+		if late := Pause(ctx, notFoundRetryInterval); late != nil {
 			return nil, late
 		}
 		s, err = js.Stream(ctx, name)

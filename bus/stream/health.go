@@ -34,8 +34,8 @@ type Health struct {
 	Absent  bool          `json:"-"` // the stream does not exist, which is proven
 	Remade  bool          `json:"-"` // a repair has made the stream anew
 
-	// Behind are the nodes that run and do not follow. This often happens right after a write,
-	// and a second request soon gets a better answer.
+	// Behind lists the running nodes whose replica lags. That is common right after a write, and a second request
+	// usually finds them current.
 	Behind []string `json:"-"`
 }
 
@@ -72,11 +72,11 @@ func (h Health) Filled() (part float64) {
 func HealthOfAll(ctx context.Context, nc *nats.Conn) []Health {
 	names := Names()
 	out := make([]Health, len(names))
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, name := range names {
-		asked.Go(func() { out[i] = HealthOf(ctx, nc, name) })
+		wg.Go(func() { out[i] = HealthOf(ctx, nc, name) })
 	}
-	asked.Wait()
+	wg.Wait()
 	return out
 }
 
@@ -95,15 +95,15 @@ func HealthNear(ctx context.Context, nc *nats.Conn, near []json.RawMessage) []He
 	}
 	names := Names()
 	out := make([]Health, len(names))
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, name := range names {
 		if info := known[name]; info != nil {
 			out[i] = healthFrom(info)
 			continue
 		}
-		asked.Go(func() { out[i] = HealthOf(ctx, nc, name) })
+		wg.Go(func() { out[i] = HealthOf(ctx, nc, name) })
 	}
-	asked.Wait()
+	wg.Wait()
 	return out
 }
 

@@ -7,7 +7,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// While a stream gets more replicas, its settings name their number already.
+// While a stream is being scaled up, its configuration already has the new replica count, so Copies counts only current
+// replicas.
 func TestCopies(t *testing.T) {
 	var info jetstream.StreamInfo
 	err := json.Unmarshal([]byte(`{"config": {"name": "KV_UNIBUS_users", "num_replicas": 3}, "cluster": {"leader": "n1",

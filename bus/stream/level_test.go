@@ -9,8 +9,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// A build opens a stream of each level that it knows, and no other. The first release knew
-// these marks: it opens a cluster of its own level only.
+// A build opens streams of every level that it knows, and no others. The first release checks these metadata, so it
+// opens only a cluster of its own level.
 func TestLevels(t *testing.T) {
 	users := FirstLevel.Definition("KV_UNIBUS_users")
 	if users.Metadata["unibus-layout"] != "2" || Level7.Definition("KV_UNIBUS_users").Metadata["unibus-layout"] != "7" {
@@ -39,21 +39,21 @@ func TestLevels(t *testing.T) {
 // After a raise each stream has all settings of the newest level. A limit that an
 // operator has raised stays.
 func TestRaisedSettings(t *testing.T) {
-	for _, is := range FirstLevel.Definitions() {
-		is.MaxBytes *= 2
-		is.Metadata = map[string]string{"unibus-layout": is.Metadata["unibus-layout"], "team": "ops"}
-		next := raise(is, NewestLevel)
+	for _, current := range FirstLevel.Definitions() {
+		current.MaxBytes *= 2
+		current.Metadata = map[string]string{"unibus-layout": current.Metadata["unibus-layout"], "team": "ops"}
+		next := configAtLevel(current, NewestLevel)
 		if level, err := LevelOf(next); level != NewestLevel || err != nil || Check(next) != nil {
-			t.Errorf("%s has level %d: %v, %v", is.Name, level, err, Check(next))
+			t.Errorf("%s has level %d: %v, %v", current.Name, level, err, Check(next))
 		}
-		if next.MaxBytes != is.MaxBytes || next.Metadata["team"] != "ops" {
-			t.Errorf("%s has lost what an operator chose: %+v", is.Name, next)
+		if next.MaxBytes != current.MaxBytes || next.Metadata["team"] != "ops" {
+			t.Errorf("%s has lost what an operator chose: %+v", current.Name, next)
 		}
 	}
-	if got := raise(FirstLevel.Definition(Name(RoomKeys)), NewestLevel); got.MaxBytes != 640<<20 {
+	if got := configAtLevel(FirstLevel.Definition(Name(RoomKeys)), NewestLevel); got.MaxBytes != 640<<20 {
 		t.Errorf("the keys of rooms, whose size nobody has chosen, get %d MiB", got.MaxBytes>>20)
 	}
-	if got := raise(jetstream.StreamConfig{Name: "KV_UNIBUS_handles"}, NewestLevel); got.Metadata["unibus-layout"] != "8" {
+	if got := configAtLevel(jetstream.StreamConfig{Name: "KV_UNIBUS_handles"}, NewestLevel); got.Metadata["unibus-layout"] != "8" {
 		t.Errorf("a stream without metadata gets %v", got.Metadata)
 	}
 }

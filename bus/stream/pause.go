@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Pause waits before something is tried again. It returns an error at once if ctx ends.
+// Pause sleeps for d, for example before a retry. It returns ctx's error as soon as ctx ends.
 func Pause(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():

@@ -67,16 +67,16 @@ type Reader struct {
 	// a message nor a heartbeat.
 	Silence time.Duration
 
-	nc     *nats.Conn
-	sub    *nats.Subscription
-	last   uint64 // consumer sequence of the last message
-	remove func()
+	nc             *nats.Conn
+	sub            *nats.Subscription
+	consumerSeq    uint64 // consumer sequence of the last message
+	deleteConsumer func()
 }
 
-// placements is the number of consumers that Open creates at most to get one on the
+// maxPlacementAttempts is the number of consumers that Open creates at most to get one on the
 // wanted node. Each one misses it with a probability of 2/3, so all of them do once
 // in 3,000 cases.
-const placements = 20
+const maxPlacementAttempts = 20
 
 // Newest returns a configuration that delivers the newest record of every key in a
 // bucket, and then each new record.
@@ -117,14 +117,14 @@ func Open(ctx context.Context, nc *nats.Conn, name, near string, start nats.Cons
 			r.Node = consumer.Cluster.Leader
 		}
 		remove := func() { _ = js.DeleteConsumer(name, consumer.Name, nats.MaxWait(100*time.Millisecond)) }
-		r.remove = remove
-		if near == "" || r.Node == near || try == placements || time.Now().After(acceptAny) {
+		r.deleteConsumer = remove
+		if near == "" || r.Node == near || try == maxPlacementAttempts || time.Now().After(acceptAny) {
 			break
 		}
 		go remove() // waiting for it would halve the number of attempts
 	}
 	if r.sub, err = nc.SubscribeSync(start.DeliverSubject); err != nil {
-		r.remove()
+		r.deleteConsumer()
 		return nil, err
 	}
 	if err := r.sub.SetPendingLimits(2_000_000, 512<<20); err != nil {
@@ -144,7 +144,7 @@ func (r *Reader) Waiting() int {
 // Close deletes the consumer.
 func (r *Reader) Close() {
 	_ = r.sub.Unsubscribe()
-	r.remove()
+	r.deleteConsumer()
 }
 
 // Messages yields the messages of the stream in order and without a gap, and waits
@@ -170,7 +170,7 @@ func (r *Reader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 				return
 			}
 			if status := msg.Header.Get("Status"); status != "" {
-				if err = r.control(msg, status); err == nil && r.Idle != nil {
+				if err = r.handleControl(msg, status); err == nil && r.Idle != nil {
 					err = r.Idle(time.Since(waiting))
 				}
 				if err != nil {
@@ -179,7 +179,7 @@ func (r *Reader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 				}
 				continue
 			}
-			if m, err := r.message(msg); !yield(m, err) || err != nil {
+			if m, err := r.toMessage(msg); !yield(m, err) || err != nil {
 				return
 			}
 			waiting = time.Now()
@@ -212,24 +212,27 @@ func (r *Reader) Stored(ctx context.Context) iter.Seq2[Message, error] {
 	}
 }
 
-func (r *Reader) message(msg *nats.Msg) (Message, error) {
+func (r *Reader) toMessage(msg *nats.Msg) (Message, error) {
 	md, err := msg.Metadata()
 	if err != nil {
 		return Message{}, fmt.Errorf("%w: %w", ErrForeign, err)
 	}
-	if r.last++; md.Sequence.Consumer != r.last {
-		return Message{}, fmt.Errorf("gap before consumer sequence %d, want %d", md.Sequence.Consumer, r.last)
+	if r.consumerSeq++; md.Sequence.Consumer != r.consumerSeq {
+		return Message{}, fmt.Errorf("gap before consumer sequence %d, want %d", md.Sequence.Consumer, r.consumerSeq)
 	}
-	m := Message{Subject: msg.Subject, Sequence: md.Sequence.Stream, At: md.Timestamp, Header: msg.Header, Data: msg.Data, Pending: md.NumPending}
+	m := Message{
+		Subject: msg.Subject, Sequence: md.Sequence.Stream, At: md.Timestamp, Header: msg.Header, Data: msg.Data,
+		Pending: md.NumPending,
+	}
 	if m.Data == nil {
 		m.Data = []byte{}
 	}
 	return m, nil
 }
 
-// control handles a message without payload: a heartbeat or flow control. A heartbeat
+// handleControl handles a message without payload: a heartbeat or flow control. A heartbeat
 // names the last sent message. If we have not received that one, a message was lost.
-func (r *Reader) control(msg *nats.Msg, status string) error {
+func (r *Reader) handleControl(msg *nats.Msg, status string) error {
 	if status != "100" {
 		return fmt.Errorf("consumer ended with status %s %s", status, msg.Header.Get("Description"))
 	}
@@ -239,8 +242,8 @@ func (r *Reader) control(msg *nats.Msg, status string) error {
 	if stalled := msg.Header.Get("Nats-Consumer-Stalled"); stalled != "" {
 		return r.nc.Publish(stalled, nil)
 	}
-	if sent := msg.Header.Get("Nats-Last-Consumer"); sent != "" && sent != fmt.Sprint(r.last) {
-		return fmt.Errorf("gap: last consumer sequence is %s, have %d", sent, r.last)
+	if sent := msg.Header.Get("Nats-Last-Consumer"); sent != "" && sent != fmt.Sprint(r.consumerSeq) {
+		return fmt.Errorf("gap: last consumer sequence is %s, have %d", sent, r.consumerSeq)
 	}
 	return nil
 }

@@ -10,20 +10,20 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// overlap is the number of subjects that each page of a list repeats. So the list has no gap
-// if fewer of them disappear between two pages.
-const overlap = 1000
+// pageOverlap is the number of subjects that each page repeats from the previous one. The list has no gap as long as fewer
+// subjects are deleted between two pages.
+const pageOverlap = 1000
 
 // Subjects returns the subjects of a stream that match a filter, sorted. It misses those that
 // are new since the call. The servers name at most 100,000 of them in one answer, and the
 // Info function of nats.go may ask for the rest without end while others are added.
 func Subjects(ctx context.Context, nc *nats.Conn, name, filter string) ([]string, error) {
 	return allPages(func(offset int) ([]string, int, error) {
-		ask, err := json.Marshal(map[string]any{"subjects_filter": filter, "offset": offset})
+		body, err := json.Marshal(map[string]any{"subjects_filter": filter, "offset": offset})
 		if err != nil {
 			return nil, 0, err
 		}
-		m, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.INFO."+name, ask)
+		m, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.INFO."+name, body)
 		if err != nil {
 			return nil, 0, err
 		}
@@ -44,8 +44,8 @@ func Subjects(ctx context.Context, nc *nats.Conn, name, filter string) ([]string
 	})
 }
 
-// allPages puts the pages of a sorted list together, which changes meanwhile. page returns
-// those from an offset on, and the length of the list.
+// allPages merges the pages of a sorted list that changes while it is read. page returns the items from an offset on,
+// and the length of the list.
 func allPages(page func(offset int) (some []string, total int, err error)) ([]string, error) {
 	all := map[string]bool{}
 	last := ""
@@ -55,16 +55,16 @@ func allPages(page func(offset int) (some []string, total int, err error)) ([]st
 			return nil, err
 		}
 		if offset > 0 && (len(some) == 0 || some[0] > last) {
-			offset = max(0, offset-10*overlap)
+			offset = max(0, offset-10*pageOverlap)
 			continue
 		}
 		for _, s := range some {
 			all[s] = true
 		}
-		if offset+len(some) >= total || len(some) <= overlap {
+		if offset+len(some) >= total || len(some) <= pageOverlap {
 			return slices.Sorted(maps.Keys(all)), nil
 		}
 		last = some[len(some)-1]
-		offset += len(some) - overlap
+		offset += len(some) - pageOverlap
 	}
 }

@@ -23,10 +23,9 @@ type Link struct {
 	Inbox    string // inbox prefix; static users may subscribe to no other
 	Timeout  time.Duration
 	Pings    time.Duration // interval of pings; 0: 2 s, by which a service notices a hanging server within 6 s
-	Once     bool          // give up on the first failure, as a command does; a service reconnects for ever
+	Once     bool          // give up on the first failure, as a CLI command does; a service reconnects forever
 	Options  []nats.Option
-	// Lost is called if the connection of a service ends for good. Then the service must
-	// start anew.
+	// Lost is called if a service's connection is closed permanently. The service must then restart.
 	Lost func(error)
 }
 
@@ -73,20 +72,19 @@ func Connect(l Link) (*nats.Conn, error) {
 	return nc, nil
 }
 
-// notAvailable is the code of nats-server's error for a cluster without a leader.
-const notAvailable = 10008
+// errCodeNoLeader is the code of nats-server's error for a cluster without a leader.
+const errCodeNoLeader = 10008
 
-// Leaderless reports whether the server of a connection has lost the leader of its cluster,
-// as one that is cut off from the others. Without an answer within the time it is not known
-// to be, so Leaderless returns false.
-func Leaderless(nc *nats.Conn, within time.Duration) bool {
-	m, err := nc.Request("$JS.API.INFO", nil, within)
+// Leaderless reports whether the connection's server has lost the JetStream leader, as when it is partitioned from the
+// others. It returns false if the server does not respond in time.
+func Leaderless(nc *nats.Conn, timeout time.Duration) bool {
+	m, err := nc.Request("$JS.API.INFO", nil, timeout)
 	var answer struct {
 		Error struct {
 			Code int `json:"err_code"`
 		} `json:"error"`
 	}
-	return err == nil && json.Unmarshal(m.Data, &answer) == nil && answer.Error.Code == notAvailable
+	return err == nil && json.Unmarshal(m.Data, &answer) == nil && answer.Error.Code == errCodeNoLeader
 }
 
 // nkeyOption reads the seed for each signature and then wipes it from memory.

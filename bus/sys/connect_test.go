@@ -9,10 +9,10 @@ import (
 	"github.com/nats-io/nkeys"
 )
 
-// TestALinkSignsOnlyNonces: a service signs only a nonce for a server. The same key
+// TestNKeyOptionSignsOnlyNonces: a service signs only a nonce for a server. The same key
 // signs the checkpoints of the audit, and a hostile server could send one as its
 // nonce.
-func TestALinkSignsOnlyNonces(t *testing.T) {
+func TestNKeyOptionSignsOnlyNonces(t *testing.T) {
 	kp, err := nkeys.CreateUser()
 	if err != nil {
 		t.Fatal(err)

@@ -16,7 +16,7 @@ type Connection struct {
 	Host, Name []byte
 	Account    []byte // UserAccount or WaitAccount
 	Tags       []byte // raw JSON: what the auth service has written into the credential
-	listed     []byte // the raw JSON of a listed connection
+	rawJSON    []byte // the raw JSON of a listed connection
 }
 
 // Event is one CONNECT or DISCONNECT event of a server.
@@ -40,13 +40,13 @@ func ParseEvent(data []byte) (e Event, ok bool) {
 				}
 			})
 		case "client":
-			Object(value, func(key, value []byte) { e.read(key, value) })
+			Object(value, func(key, value []byte) { e.setField(key, value) })
 		}
 	})
 	return e, ok && len(e.Server) > 0 && e.CID != 0
 }
 
-func (c *Connection) read(key, value []byte) {
+func (c *Connection) setField(key, value []byte) {
 	switch string(key) {
 	case "id", "cid":
 		c.CID, _ = strconv.ParseUint(string(value), 10, 64)
@@ -85,6 +85,6 @@ type Traffic struct {
 
 // Traffic returns these values of a listed connection. For an event they are zero.
 func (c *Connection) Traffic() (t Traffic) {
-	_ = json.Unmarshal(c.listed, &t) // unreadable values stay zero
+	_ = json.Unmarshal(c.rawJSON, &t) // unreadable values stay zero
 	return t
 }

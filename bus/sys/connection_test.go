@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-var moment = time.Date(2026, 11, 23, 12, 0, 0, 250e6, time.UTC)
+var testTime = time.Date(2026, 11, 23, 12, 0, 0, 250e6, time.UTC)
 
 // realEvent is an event that nats-server 2.15.2 has sent.
 const realEvent = `{"type":"io.nats.server.advisory.v1.client_connect","id":"UkEgUuaHJ2o1Y2OB8Vultw","timestamp":"2026-11-25T03:32:39.948762557Z",` +
@@ -36,7 +36,8 @@ func TestEventsOfClientsWithHostileNames(t *testing.T) {
 		event := strings.Replace(realEvent, `"NAME"`, string(quoted), 1)
 		event = strings.Replace(event, `"id":61,`, "", 1) // after the name, so that the parser has to skip the name
 		event = strings.Replace(event, `"nats"}}`, `"nats","id":61}}`, 1)
-		if e, ok := ParseEvent([]byte(event)); !ok || string(e.Server) != realServer || e.CID != 61 || string(e.User) != realUser || string(e.Name) != called {
+		if e, ok := ParseEvent([]byte(event)); !ok || string(e.Server) != realServer || e.CID != 61 ||
+			string(e.User) != realUser || string(e.Name) != called {
 			t.Errorf("client called %q: %+v, %v", called, e, ok)
 		}
 	}
@@ -61,10 +62,10 @@ const connectEvent = `{"type":"io.nats.server.advisory.v1.client_connect","id":"
 	`"server":{"name":"n2","host":"127.0.0.1","id":"NB2X","cluster":"unibus","ver":"2.15.2","jetstream":true,"flags":3,"seq":81,"time":"2026-11-23T12:00:00.1Z"},` +
 	`"client":{"start":"2026-11-23T12:00:00.25Z","host":"198.51.100.7","id":57,"acc":"BUS","user":"UALICE","name":"x\",\"user\":\"UEVE\",\"id\":1,\"s\":{\"","lang":"go","ver":"1.55.0","kind":"Client","client_type":"nats"}}`
 
-func TestAnEventIsReadAsTheServerMeansIt(t *testing.T) {
+func TestParseEvent(t *testing.T) {
 	e, ok := ParseEvent([]byte(connectEvent))
 	if !ok || string(e.Server) != "NB2X" || string(e.Node) != "n2" || e.CID != 57 || string(e.User) != "UALICE" ||
-		string(e.Host) != "198.51.100.7" || !e.Start.Equal(moment) || string(e.Name) != `x","user":"UEVE","id":1,"s":{"` {
+		string(e.Host) != "198.51.100.7" || !e.Start.Equal(testTime) || string(e.Name) != `x","user":"UEVE","id":1,"s":{"` {
 		t.Errorf("ParseEvent = %+v, %v", e, ok)
 	}
 	for _, bad := range []string{
@@ -77,14 +78,15 @@ func TestAnEventIsReadAsTheServerMeansIt(t *testing.T) {
 	}
 }
 
-func TestAPageIsReadWhole(t *testing.T) {
+func TestParsePage(t *testing.T) {
 	p, ok := parsePage([]byte(`{"server":{"name":"n1","id":"NA"},"data":{"server_id":"NA","num_connections":2,"total":9,"offset":4,"limit":1024,"connections":[` +
 		`{"cid":7,"ip":"198.51.100.7","start":"2026-11-23T12:00:00.25Z","name":"a","authorized_user":"UALICE","account":"BUS"},{"cid":9}]}}`))
-	if !ok || p.server != "NA" || p.node != "n1" || p.offset != 4 || len(p.rows) != 2 || p.rows[0].CID != 7 || string(p.rows[0].User) != "UALICE" ||
-		!p.rows[0].Start.Equal(moment) || p.rows[1].CID != 9 || p.fault != "" {
+	if !ok || p.server != "NA" || p.node != "n1" || p.offset != 4 || len(p.rows) != 2 || p.rows[0].CID != 7 ||
+		string(p.rows[0].User) != "UALICE" ||
+		!p.rows[0].Start.Equal(testTime) || p.rows[1].CID != 9 || p.errText != "" {
 		t.Errorf("parsePage = %+v, %v", p, ok)
 	}
-	if p, ok := parsePage([]byte(`{"server":{"name":"n1","id":"NA"},"error":{"code":500}}`)); !ok || p.fault == "" {
+	if p, ok := parsePage([]byte(`{"server":{"name":"n1","id":"NA"},"error":{"code":500}}`)); !ok || p.errText == "" {
 		t.Errorf("an error reads as %+v, %v", p, ok)
 	}
 }
@@ -104,7 +106,7 @@ func FuzzParseEvent(f *testing.F) {
 				User string
 			}
 		}
-		if !ok || !plain(data) || json.Unmarshal(data, &want) != nil {
+		if !ok || !isCanonicalJSON(data) || json.Unmarshal(data, &want) != nil {
 			return
 		}
 		if string(e.Server) != want.Server.ID || e.CID != want.Client.ID || string(e.User) != want.Client.User {
@@ -113,9 +115,9 @@ func FuzzParseEvent(f *testing.F) {
 	})
 }
 
-// plain reports whether an event is JSON in which each member has one name.
+// isCanonicalJSON reports whether an event is JSON in which each member has one name.
 // encoding/json also accepts names in another case, and null for an empty value.
-func plain(data []byte) bool {
+func isCanonicalJSON(data []byte) bool {
 	var v map[string]json.RawMessage
 	if json.Unmarshal(data, &v) != nil || len(v) != 2 || v["server"] == nil || v["client"] == nil {
 		return false

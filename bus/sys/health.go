@@ -27,8 +27,8 @@ const (
 	Missing                    // the server lacks a stream that it should hold
 )
 
-// health is a server's answer to the question whether it is healthy, with details.
-type health struct {
+// healthResponse is a server's detailed /healthz response.
+type healthResponse struct {
 	Errors []healthError `json:"errors"`
 }
 
@@ -38,9 +38,9 @@ type healthError struct {
 	Error  string `json:"error"`
 }
 
-func (h health) faults() (out []StoreFault) {
+func (h healthResponse) faults() (out []StoreFault) {
 	for _, e := range h.Errors {
-		out = append(out, StoreFault{Kind: kindOf(e.Error), Stream: e.Stream, Detail: e.Error})
+		out = append(out, StoreFault{Kind: classifyFault(e.Error), Stream: e.Stream, Detail: e.Error})
 	}
 	return out
 }
@@ -50,12 +50,12 @@ func (h health) faults() (out []StoreFault) {
 // The error means that the question failed.
 func (m *Monitor) StoreFaults(ctx context.Context, account string) ([]StoreFault, error) {
 	const path = "/healthz"
-	resp, err := m.ask(ctx, path+"?details=true&account="+url.QueryEscape(account))
+	resp, err := m.doRequest(ctx, path+"?details=true&account="+url.QueryEscape(account))
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = resp.Body.Close() }()
-	var h health
+	var h healthResponse
 	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxMonitorBody)).Decode(&h); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
@@ -66,10 +66,10 @@ func (m *Monitor) StoreFaults(ctx context.Context, account string) ([]StoreFault
 	return faults, nil
 }
 
-// kindOf classifies the error texts of nats-server: monitor.go, healthz, and
+// classifyFault classifies the error texts of nats-server: monitor.go, healthz, and
 // jetstream_cluster.go, isStreamHealthy. The server has no other texts for these
 // faults.
-func kindOf(text string) FaultKind {
+func classifyFault(text string) FaultKind {
 	for part, kind := range map[string]FaultKind{
 		"write error": Unwritten, "apply error": Unwritten, "JetStream not enabled": Unwritten, "stream catching up": Copying,
 		"stream not found": Missing, "stream assignment error": Missing, "monitor goroutine not running": Missing,

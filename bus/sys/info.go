@@ -17,9 +17,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// maxInfo is the longest accepted INFO line, in bytes: another program's port may
+// maxInfoSize is the longest accepted INFO line, in bytes: another program's port may
 // send anything.
-const maxInfo = 64 << 10
+const maxInfoSize = 64 << 10
 
 // Info is the part of a server's INFO line that unibus uses. The server sends it in
 // plaintext, before anybody has authenticated.
@@ -41,7 +41,7 @@ func ReadInfo(ctx context.Context, address string) (info Info, err error) {
 	}
 	defer func() { _ = conn.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	line, err := bufio.NewReaderSize(conn, maxInfo).ReadSlice('\n')
+	line, err := bufio.NewReaderSize(conn, maxInfoSize).ReadSlice('\n')
 	switch {
 	case ctx.Err() != nil:
 		return info, ctx.Err()
@@ -132,32 +132,32 @@ func CheckTLS(ctx context.Context, server string, trust *tls.Config) error {
 // TLS message may cross on the way.
 type TLSConn struct {
 	net.Conn
-	in      *bufio.Reader
-	begun   bool
-	greeted bool
+	reader  *bufio.Reader
+	started bool
+	gotInfo bool
 }
 
 // BeforeTLS wraps a connection from which nobody has read yet.
 func BeforeTLS(conn net.Conn) *TLSConn {
-	return &TLSConn{Conn: conn, in: bufio.NewReaderSize(conn, maxInfo)}
+	return &TLSConn{Conn: conn, reader: bufio.NewReaderSize(conn, maxInfoSize)}
 }
 
 // Greeted reports whether the port sent an INFO line, and so is a client port. The
 // answer is valid after the handshake.
-func (c *TLSConn) Greeted() bool { return c.greeted }
+func (c *TLSConn) Greeted() bool { return c.gotInfo }
 
 func (c *TLSConn) Read(p []byte) (int, error) {
-	if !c.begun {
-		first, err := c.in.Peek(1)
+	if !c.started {
+		first, err := c.reader.Peek(1)
 		if err != nil {
 			return 0, err
 		}
-		if c.greeted = first[0] == 'I'; c.greeted { // no TLS record begins with this byte
-			if _, err := c.in.ReadSlice('\n'); err != nil {
+		if c.gotInfo = first[0] == 'I'; c.gotInfo { // no TLS record begins with this byte
+			if _, err := c.reader.ReadSlice('\n'); err != nil {
 				return 0, err
 			}
 		}
-		c.begun = true
+		c.started = true
 	}
-	return c.in.Read(p)
+	return c.reader.Read(p)
 }

@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// port accepts one connection and sends a text on it. Then it closes the connection,
+// serveGreeting accepts one connection and sends a text on it. Then it closes the connection,
 // unless the text is empty.
-func port(t *testing.T, says string) (address string) {
+func serveGreeting(t *testing.T, greeting string) (address string) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -24,8 +24,8 @@ func port(t *testing.T, says string) (address string) {
 		if err != nil {
 			return
 		}
-		_, _ = fmt.Fprint(conn, says)
-		if says != "" {
+		_, _ = fmt.Fprint(conn, greeting)
+		if greeting != "" {
 			_ = conn.Close()
 			return
 		}
@@ -39,20 +39,24 @@ func port(t *testing.T, says string) (address string) {
 // cannot make it wait beyond its deadline.
 func TestReadInfo(t *testing.T) {
 	good := `INFO {"server_id":"NA","server_name":"n1","version":"2.15.3","auth_required":true,"tls_required":true,"nonce":"x","ip":"::1"}` + "\r\n"
-	got, err := ReadInfo(t.Context(), port(t, good))
-	if want := (Info{ID: "NA", Name: "n1", Version: "2.15.3", AuthRequired: true, TLSRequired: true, Nonce: "x"}); err != nil || got != want {
+	got, err := ReadInfo(t.Context(), serveGreeting(t, good))
+	if want := (Info{
+		ID: "NA", Name: "n1", Version: "2.15.3", AuthRequired: true, TLSRequired: true,
+		Nonce: "x",
+	}); err != nil || got != want {
 		t.Errorf("%+v, %v", got, err)
 	}
-	for name, says := range map[string]string{
-		"another protocol": "220 ready\r\n", "JSON alone": "{}\r\n", "cut off": `INFO {"server_id":"NA"}`, "no JSON": "INFO \r\n", "no end": "INFO " + strings.Repeat(" ", maxInfo),
+	for name, greeting := range map[string]string{
+		"another protocol": "220 ready\r\n", "JSON alone": "{}\r\n", "cut off": `INFO {"server_id":"NA"}`,
+		"no JSON": "INFO \r\n", "no end": "INFO " + strings.Repeat(" ", maxInfoSize),
 	} {
-		if got, err := ReadInfo(t.Context(), port(t, says)); err == nil {
+		if got, err := ReadInfo(t.Context(), serveGreeting(t, greeting)); err == nil {
 			t.Errorf("%s: read as %+v", name, got)
 		}
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	if _, err := ReadInfo(ctx, port(t, "")); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := ReadInfo(ctx, serveGreeting(t, "")); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("silence: %v", err)
 	}
 }

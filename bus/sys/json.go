@@ -8,16 +8,16 @@ import (
 // Object calls f with the raw members of a JSON object. It reports whether data is
 // exactly one object.
 func Object(data []byte, f func(key, value []byte)) bool {
-	return list(data, '{', '}', func(rest []byte) ([]byte, bool) {
-		key, rest, ok := value(rest)
+	return scanList(data, '{', '}', func(rest []byte) ([]byte, bool) {
+		key, rest, ok := cutValue(rest)
 		if !ok || key[0] != '"' {
 			return nil, false
 		}
-		rest = space(rest)
+		rest = skipSpace(rest)
 		if len(rest) == 0 || rest[0] != ':' {
 			return nil, false
 		}
-		v, rest, ok := value(space(rest[1:]))
+		v, rest, ok := cutValue(skipSpace(rest[1:]))
 		if ok {
 			f(Text(key), v)
 		}
@@ -25,11 +25,11 @@ func Object(data []byte, f func(key, value []byte)) bool {
 	})
 }
 
-// elements calls f with the raw elements of a JSON array. It reports whether data is
+// forEachElement calls f with the raw elements of a JSON array. It reports whether data is
 // exactly one array.
-func elements(data []byte, f func(value []byte)) bool {
-	return list(data, '[', ']', func(rest []byte) ([]byte, bool) {
-		v, rest, ok := value(rest)
+func forEachElement(data []byte, f func(value []byte)) bool {
+	return scanList(data, '[', ']', func(rest []byte) ([]byte, bool) {
+		v, rest, ok := cutValue(rest)
 		if ok {
 			f(v)
 		}
@@ -37,50 +37,50 @@ func elements(data []byte, f func(value []byte)) bool {
 	})
 }
 
-func list(data []byte, begin, end byte, one func(rest []byte) ([]byte, bool)) bool {
-	rest := space(data)
+func scanList(data []byte, begin, end byte, one func(rest []byte) ([]byte, bool)) bool {
+	rest := skipSpace(data)
 	if len(rest) == 0 || rest[0] != begin {
 		return false
 	}
-	rest = space(rest[1:])
+	rest = skipSpace(rest[1:])
 	if len(rest) > 0 && rest[0] == end {
-		return len(space(rest[1:])) == 0
+		return len(skipSpace(rest[1:])) == 0
 	}
 	for {
 		var ok bool
 		if rest, ok = one(rest); !ok {
 			return false
 		}
-		rest = space(rest)
+		rest = skipSpace(rest)
 		if len(rest) == 0 {
 			return false
 		}
 		switch rest[0] {
 		case ',':
-			rest = space(rest[1:])
+			rest = skipSpace(rest[1:])
 		case end:
-			return len(space(rest[1:])) == 0
+			return len(skipSpace(rest[1:])) == 0
 		default:
 			return false
 		}
 	}
 }
 
-// value splits one raw JSON value off the front.
-func value(data []byte) (v, rest []byte, ok bool) {
+// cutValue splits one raw JSON value off the front.
+func cutValue(data []byte) (v, rest []byte, ok bool) {
 	if len(data) == 0 {
 		return nil, nil, false
 	}
 	switch data[0] {
 	case '"':
-		n := quoted(data)
+		n := quotedLen(data)
 		return data[:max(n, 0)], data[max(n, 0):], n > 0
 	case '{', '[':
 		depth := 0
 		for i := 0; i < len(data); i++ {
 			switch data[i] {
 			case '"':
-				n := quoted(data[i:])
+				n := quotedLen(data[i:])
 				if n < 0 {
 					return nil, nil, false
 				}
@@ -102,8 +102,8 @@ func value(data []byte) (v, rest []byte, ok bool) {
 	return data[:n], data[n:], n > 0
 }
 
-// quoted returns the length of the string at the front, with its quotes, or -1.
-func quoted(data []byte) int {
+// quotedLen returns the length of the string at the front, with its quotes, or -1.
+func quotedLen(data []byte) int {
 	for i := 1; ; {
 		n := bytes.IndexByte(data[i:], '"')
 		if n < 0 {
@@ -135,7 +135,7 @@ func Text(raw []byte) []byte {
 	return []byte(s)
 }
 
-func space(data []byte) []byte {
+func skipSpace(data []byte) []byte {
 	for len(data) > 0 && (data[0] == ' ' || data[0] == '\n' || data[0] == '\r' || data[0] == '\t') {
 		data = data[1:]
 	}

@@ -6,7 +6,7 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-func TestWhatProvesThatAConnectionIsGone(t *testing.T) {
+func TestKickOutcome(t *testing.T) {
 	for data, want := range map[string]Outcome{
 		`{"server":{"name":"n1"}}`: Closed,
 		`{"server":{"name":"n1"},"error":{"code":500,"description":"no such client or leafnode id"}}`: Gone,

@@ -31,11 +31,11 @@ type listRequest struct {
 	Exact      bool   `json:"exact_match,omitempty"`
 }
 
-// answersAtOnce is the number of answers that may wait to be read. SubscribeSync would
-// allocate 512 KiB for them, and that for every change of access.
-const answersAtOnce = 256
+// responseBufferSize is the number of responses that may be buffered. SubscribeSync would allocate 512 KiB for them on every
+// change of access.
+const responseBufferSize = 256
 
-func request(nc *nats.Conn, inbox string, r listRequest) error {
+func sendListRequest(nc *nats.Conn, inbox string, r listRequest) error {
 	r.Auth = true
 	body, err := json.Marshal(r)
 	if err != nil {
@@ -61,14 +61,14 @@ func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now f
 	waiting := slices.Clone(nodes)
 	slices.Sort(waiting)
 	inbox := nc.NewInbox()
-	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, answersAtOnce))
+	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
 	if err != nil {
 		out.Missing = waiting
 		return out
 	}
 	defer func() { _ = sub.Unsubscribe() }()
 	next := func(node string, offset int) error {
-		return request(nc, inbox, listRequest{User: user, Limit: pageLimit, Offset: offset, ServerName: node, Exact: node != ""})
+		return sendListRequest(nc, inbox, listRequest{User: user, Limit: pageLimit, Offset: offset, ServerName: node, Exact: node != ""})
 	}
 	if next("", 0) != nil {
 		out.Missing = waiting
@@ -80,7 +80,7 @@ func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now f
 			break
 		}
 		p, ok := parsePage(m.Data)
-		if !ok || p.fault != "" {
+		if !ok || p.errText != "" {
 			continue
 		}
 		l := open[p.server]
@@ -88,7 +88,7 @@ func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now f
 			l = &Listing{Server: p.server, Node: p.node}
 			open[p.server] = l
 		}
-		offset := l.take(p)
+		offset := l.addPage(p)
 		if !l.done {
 			if next(l.Node, offset) != nil {
 				break
@@ -109,16 +109,16 @@ func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now f
 	return out
 }
 
-// Answers reports whether one of those nodes answers before ctx ends.
+// Answers reports whether any of the nodes responds before ctx ends.
 func Answers(ctx context.Context, nc *nats.Conn, nodes []string) bool {
 	inbox := nc.NewInbox()
-	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, answersAtOnce))
+	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
 	if err != nil {
 		return false
 	}
 	defer func() { _ = sub.Unsubscribe() }()
 	for _, n := range nodes {
-		if request(nc, inbox, listRequest{Limit: 1, ServerName: n, Exact: true}) != nil {
+		if sendListRequest(nc, inbox, listRequest{Limit: 1, ServerName: n, Exact: true}) != nil {
 			return false
 		}
 	}
@@ -126,15 +126,15 @@ func Answers(ctx context.Context, nc *nats.Conn, nodes []string) bool {
 	return err == nil && len(m.Data) > 0
 }
 
-// page is one answer to a CONNZ request.
-type page struct {
+// connzPage is one answer to a CONNZ request.
+type connzPage struct {
 	server, node string
 	offset       int
 	rows         []Connection // ascending by cid
-	fault        string
+	errText      string
 }
 
-func parsePage(data []byte) (p page, ok bool) {
+func parsePage(data []byte) (p connzPage, ok bool) {
 	ok = Object(data, func(key, value []byte) {
 		switch string(key) {
 		case "server":
@@ -152,15 +152,15 @@ func parsePage(data []byte) (p page, ok bool) {
 				case "offset":
 					p.offset, _ = strconv.Atoi(string(value))
 				case "connections":
-					elements(value, func(value []byte) {
-						s := Connection{listed: value}
-						Object(value, func(key, value []byte) { s.read(key, value) })
+					forEachElement(value, func(value []byte) {
+						s := Connection{rawJSON: value}
+						Object(value, func(key, value []byte) { s.setField(key, value) })
 						p.rows = append(p.rows, s)
 					})
 				}
 			})
 		case "error":
-			p.fault = string(value)
+			p.errText = string(value)
 		}
 	})
 	return p, ok && p.server != ""
@@ -181,8 +181,8 @@ const (
 	pageOverlap = 32
 )
 
-// take adds a page. It returns the offset of the next page, unless the list is done.
-func (l *Listing) take(p page) (next int) {
+// addPage adds a page. It returns the offset of the next page, unless the list is done.
+func (l *Listing) addPage(p connzPage) (next int) {
 	switch {
 	case p.offset == 0:
 		l.Rows, l.overlap = p.rows, pageOverlap

@@ -7,10 +7,10 @@ import (
 
 // A list with many pages misses no connection that stays open while others open and
 // close.
-func TestListingMissesNothing(t *testing.T) {
-	serve := func(have []uint64, offset int) page {
+func TestListingSkipsNoConnection(t *testing.T) {
+	serve := func(have []uint64, offset int) connzPage {
 		offset = min(offset, len(have))
-		p := page{server: "N", node: "n1", offset: offset}
+		p := connzPage{server: "N", node: "n1", offset: offset}
 		for _, cid := range have[offset:min(len(have), offset+pageLimit)] {
 			p.rows = append(p.rows, Connection{CID: cid})
 		}
@@ -35,7 +35,7 @@ func TestListingMissesNothing(t *testing.T) {
 				if n > 60 {
 					t.Fatal("no end")
 				}
-				offset = l.take(serve(have, offset))
+				offset = l.addPage(serve(have, offset))
 				if l.done {
 					break
 				}

@@ -28,11 +28,11 @@ type Members struct {
 	Names []string // nil unless the leader has answered; no other server lists them
 }
 
-// AskMembers asks the servers for the members of the cluster, in account CTRL. If they are as
-// many as known, it does not wait for the leader.
+// AskMembers requests the cluster's members from the servers, in account CTRL. If a server reports exactly known
+// members, it does not wait for the leader.
 func AskMembers(ctx context.Context, nc *nats.Conn, known int) (Members, error) {
 	inbox := nc.NewInbox()
-	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, answersAtOnce))
+	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
 	if err != nil {
 		return Members{}, err
 	}
@@ -53,11 +53,11 @@ func AskMembers(ctx context.Context, nc *nats.Conn, known int) (Members, error) 
 		case err != nil:
 			return Members{}, err
 		}
-		said := parseMembers(m.Data)
-		if said.Names != nil || said.Size == known { // a server that is just starting may count fewer
-			return said, nil
+		members := parseMembers(m.Data)
+		if members.Names != nil || members.Size == known { // a server that is just starting may count fewer
+			return members, nil
 		}
-		out.Size = max(out.Size, said.Size)
+		out.Size = max(out.Size, members.Size)
 	}
 }
 

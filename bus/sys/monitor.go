@@ -136,7 +136,8 @@ func NewMonitor(base string) (*Monitor, error) {
 	return &Monitor{
 		base: "http://" + u.Host,
 		client: &http.Client{
-			Transport:     &http.Transport{MaxIdleConnsPerHost: 1, IdleConnTimeout: 5 * time.Second}, // ignores proxy settings of the environment
+			// Ignores proxy settings of the environment.
+			Transport:     &http.Transport{MaxIdleConnsPerHost: 1, IdleConnTimeout: 5 * time.Second},
 			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		},
 	}, nil
@@ -216,7 +217,7 @@ func (m *Monitor) Healthz(ctx context.Context) error { return m.get(ctx, "/healt
 
 // get reads one answer. For /healthz the status code is the answer.
 func (m *Monitor) get(ctx context.Context, path string, into any) error {
-	resp, err := m.ask(ctx, path)
+	resp, err := m.doRequest(ctx, path)
 	if err != nil {
 		return err
 	}
@@ -224,13 +225,13 @@ func (m *Monitor) get(ctx context.Context, path string, into any) error {
 	if resp.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s answered %d", path, resp.StatusCode)
 	}
-	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxMonitorBody)).Decode(into); err != nil { // a cut answer is none
+	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxMonitorBody)).Decode(into); err != nil { // a truncated response is an error
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	return nil
 }
 
-func (m *Monitor) ask(ctx context.Context, path string) (*http.Response, error) {
+func (m *Monitor) doRequest(ctx context.Context, path string) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, m.base+path, nil)
 	if err != nil {
 		return nil, err

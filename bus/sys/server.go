@@ -18,11 +18,11 @@ import (
 // The functions in this file need a connection with the key sys, in the system
 // account.
 
-// answersWithin is the longest wait for the answers of all servers.
-const answersWithin = 2 * time.Second
+// responseTimeout is the longest wait for the answers of all servers.
+const responseTimeout = 2 * time.Second
 
-// answer is the format of a server's answers in the system account.
-type answer[T any] struct {
+// serverResponse is the envelope of a server's responses in the system account.
+type serverResponse[T any] struct {
 	Server struct {
 		Name string `json:"name"`
 		ID   string `json:"id"`
@@ -39,7 +39,7 @@ func AskVarz(ctx context.Context, nc *nats.Conn, id string) (Varz, error) {
 	if err != nil {
 		return Varz{}, err
 	}
-	var a answer[Varz]
+	var a serverResponse[Varz]
 	if err := json.Unmarshal(m.Data, &a); err != nil || a.Data == nil {
 		return Varz{}, fmt.Errorf("no VARZ in %.80q", m.Data)
 	}
@@ -54,7 +54,7 @@ func Reload(ctx context.Context, nc *nats.Conn, id string) error {
 	if err != nil {
 		return bus.E(bus.Unavailable, "the server does not answer: %w", err)
 	}
-	var a answer[struct{}]
+	var a serverResponse[struct{}]
 	if err := json.Unmarshal(m.Data, &a); err != nil {
 		return bus.E(bus.Internal, "the server gave an unreadable answer: %.80q", m.Data)
 	}
@@ -69,7 +69,7 @@ func Reload(ctx context.Context, nc *nats.Conn, id string) error {
 func Uptimes(ctx context.Context, nc *nats.Conn, number int) (map[string]time.Duration, error) {
 	type data struct{ Start, Now time.Time }
 	out := map[string]time.Duration{}
-	err := askAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.VARZ": ""}, func(a answer[data]) (enough bool) {
+	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.VARZ": ""}, func(a serverResponse[data]) (enough bool) {
 		if a.Data != nil && !a.Data.Start.IsZero() {
 			out[a.Server.Name] = a.Data.Now.Sub(a.Data.Start)
 		}
@@ -101,10 +101,10 @@ func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
 		Total *int `json:"total"` // CONNZ
 	}
 	found, whole := map[string]*Server{}, 0
-	err := askAll(ctx, nc, map[string]string{
+	err := requestAll(ctx, nc, map[string]string{
 		"$SYS.REQ.SERVER.PING.VARZ":  "",
 		"$SYS.REQ.SERVER.PING.CONNZ": `{"auth":true,"acc":"` + UserAccount + `","limit":1}`,
-	}, func(a answer[data]) (enough bool) {
+	}, func(a serverResponse[data]) (enough bool) {
 		if a.Server.ID == "" || a.Data == nil {
 			return false
 		}
@@ -127,7 +127,8 @@ func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
 		return nil, err
 	}
 	if whole < max(number, 1) || whole < len(found) {
-		return nil, bus.E(bus.Unavailable, "only %d of %d servers answered", whole, max(number, len(found), 1)).WithHint("unibusctl cluster status")
+		return nil, bus.E(bus.Unavailable, "only %d of %d servers answered", whole,
+			max(number, len(found), 1)).WithHint("unibusctl cluster status")
 	}
 	var out []Server
 	for _, s := range found {
@@ -149,7 +150,7 @@ type Route struct {
 // answer.
 func Routes(ctx context.Context, nc *nats.Conn, number int) (map[Route]bool, error) {
 	answered, out := map[string]bool{}, map[Route]bool{}
-	err := askAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.ROUTEZ": ""}, func(a answer[Routez]) (enough bool) {
+	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.ROUTEZ": ""}, func(a serverResponse[Routez]) (enough bool) {
 		if a.Server.ID == "" || a.Data == nil {
 			return false
 		}
@@ -160,7 +161,8 @@ func Routes(ctx context.Context, nc *nats.Conn, number int) (map[Route]bool, err
 		return len(answered) == number
 	})
 	if err == nil && len(answered) < number {
-		err = bus.E(bus.Unavailable, "only %d of %d servers listed their routes", len(answered), number).WithHint("unibusctl cluster status")
+		err = bus.E(bus.Unavailable, "only %d of %d servers listed their routes", len(answered),
+			number).WithHint("unibusctl cluster status")
 	}
 	return out, err
 }
@@ -170,9 +172,9 @@ func Routes(ctx context.Context, nc *nats.Conn, number int) (map[Route]bool, err
 // and then returns fewer.
 func Replicas(ctx context.Context, nc *nats.Conn, account, stream string, number int) (map[string]ReplicaState, error) {
 	out := map[string]ReplicaState{}
-	err := askAll(ctx, nc, map[string]string{
+	err := requestAll(ctx, nc, map[string]string{
 		"$SYS.REQ.SERVER.PING.JSZ": `{"account":"` + account + `","streams":true}`,
-	}, func(a answer[Jsz]) (enough bool) {
+	}, func(a serverResponse[Jsz]) (enough bool) {
 		if a.Data == nil {
 			return false
 		}
@@ -193,13 +195,14 @@ func Replicas(ctx context.Context, nc *nats.Conn, account, stream string, number
 // fewer.
 func Held(ctx context.Context, nc *nats.Conn, number int) (map[string]map[string]ReplicaState, error) {
 	out := map[string]map[string]ReplicaState{}
-	err := askAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.JSZ": `{"accounts":true,"streams":true}`}, func(a answer[Jsz]) (enough bool) {
-		if a.Data == nil {
-			return false
-		}
-		out[a.Server.Name] = a.Data.Replicas()
-		return len(out) == number
-	})
+	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.JSZ": `{"accounts":true,"streams":true}`},
+		func(a serverResponse[Jsz]) (enough bool) {
+			if a.Data == nil {
+				return false
+			}
+			out[a.Server.Name] = a.Data.Replicas()
+			return len(out) == number
+		})
 	return out, err
 }
 
@@ -209,24 +212,25 @@ func Held(ctx context.Context, nc *nats.Conn, number int) (map[string]map[string
 // 2 s, and then returns fewer.
 func StoreFaults(ctx context.Context, nc *nats.Conn, number int) (map[string][]StoreFault, error) {
 	out := map[string][]StoreFault{}
-	err := askAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.HEALTHZ": `{"details":true}`}, func(a answer[health]) (enough bool) {
-		if a.Data == nil {
-			return false
-		}
-		// Readers create and delete consumers all the time, so one may just be missing.
-		a.Data.Errors = slices.DeleteFunc(a.Data.Errors, func(e healthError) bool { return e.Type == "CONSUMER" })
-		out[a.Server.Name] = a.Data.faults()
-		return len(out) == number
-	})
+	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.HEALTHZ": `{"details":true}`},
+		func(a serverResponse[healthResponse]) (enough bool) {
+			if a.Data == nil {
+				return false
+			}
+			// Readers create and delete consumers all the time, so one may just be missing.
+			a.Data.Errors = slices.DeleteFunc(a.Data.Errors, func(e healthError) bool { return e.Type == "CONSUMER" })
+			out[a.Server.Name] = a.Data.faults()
+			return len(out) == number
+		})
 	return out, err
 }
 
-// askAll sends requests, a map from subject to body, to all servers. It calls each
-// with every readable answer, until each returns true or the time is over.
-func askAll[T any](ctx context.Context, nc *nats.Conn, questions map[string]string, each func(answer[T]) (enough bool)) error {
+// requestAll sends requests, a map from subject to body, to all servers. It calls the callback with every readable
+// response, until the callback returns true or the request times out.
+func requestAll[T any](ctx context.Context, nc *nats.Conn, requests map[string]string, each func(serverResponse[T]) (enough bool)) error {
 	inbox := nc.NewInbox()
-	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, answersAtOnce))
-	for subject, body := range questions {
+	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
+	for subject, body := range requests {
 		if err == nil {
 			err = nc.PublishRequest(subject, inbox, []byte(body))
 		}
@@ -235,14 +239,14 @@ func askAll[T any](ctx context.Context, nc *nats.Conn, questions map[string]stri
 		return bus.E(bus.Unavailable, "no request can be sent to the servers: %w", err)
 	}
 	defer func() { _ = sub.Unsubscribe() }()
-	wait, cancel := context.WithTimeout(ctx, answersWithin)
+	wait, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	for {
 		m, err := sub.NextMsgWithContext(wait)
 		if err != nil {
 			return ctx.Err() // nil if only our own timeout has passed
 		}
-		var a answer[T]
+		var a serverResponse[T]
 		if json.Unmarshal(m.Data, &a) == nil && each(a) {
 			return nil
 		}
@@ -277,9 +281,10 @@ func RemovePeer(ctx context.Context, nc *nats.Conn, name string) error {
 		cancel()
 		switch {
 		case ctx.Err() != nil:
-			return bus.E(bus.Unavailable, "%s is not removed: the servers have no JetStream leader", name).WithHint("unibusctl cluster status")
+			return bus.E(bus.Unavailable, "%s is not removed: the servers have no JetStream leader",
+				name).WithHint("unibusctl cluster status")
 		case err == nil:
-			return removed(name, m.Data)
+			return parseRemoveResponse(name, m.Data)
 		case !errors.Is(err, nats.ErrNoResponders) && !errors.Is(err, context.DeadlineExceeded):
 			return bus.E(bus.Unavailable, "no request can be sent to the servers: %w", err)
 		}
@@ -290,7 +295,7 @@ func RemovePeer(ctx context.Context, nc *nats.Conn, name string) error {
 	}
 }
 
-func removed(name string, data []byte) error {
+func parseRemoveResponse(name string, data []byte) error {
 	var answer struct {
 		Success bool `json:"success"`
 		Error   *struct {
@@ -301,8 +306,9 @@ func removed(name string, data []byte) error {
 	switch err := json.Unmarshal(data, &answer); {
 	case err != nil:
 		return bus.E(bus.Internal, "the servers gave an unreadable answer: %.80q", data)
-	case answer.Error != nil && answer.Error.Code == serverNotMember:
-		return bus.E(bus.NotFound, "node %s is not a member of the cluster: it never was, or it was removed", name).WithHint("unibusctl cluster status --direct")
+	case answer.Error != nil && answer.Error.Code == errCodeNotMember:
+		return bus.E(bus.NotFound, "node %s is not a member of the cluster: it never was, or it was removed",
+			name).WithHint("unibusctl cluster status --direct")
 	case answer.Error != nil:
 		return bus.E(bus.Conflict, "the servers refuse to remove the node: %s", answer.Error.Description)
 	case !answer.Success:
@@ -311,5 +317,5 @@ func removed(name string, data []byte) error {
 	return nil
 }
 
-// serverNotMember is nats-server's JSClusterServerNotMemberErr.
-const serverNotMember = 10044
+// errCodeNotMember is nats-server's JSClusterServerNotMemberErr.
+const errCodeNotMember = 10044

@@ -16,13 +16,13 @@ const OldestVersion = "2.15.3"
 // because it may lack a fix.
 func VersionAllowed(version string) bool {
 	core, _, pre := strings.Cut(version, "-")
-	got, ok := release(core)
-	oldest, _ := release(OldestVersion)
+	got, ok := parseVersion(core)
+	oldest, _ := parseVersion(OldestVersion)
 	order := slices.Compare(got, oldest)
 	return ok && (order > 0 || order == 0 && !pre)
 }
 
-func release(version string) (numbers []uint64, ok bool) {
+func parseVersion(version string) (numbers []uint64, ok bool) {
 	for part := range strings.SplitSeq(version, ".") {
 		n, err := strconv.ParseUint(part, 10, 16)
 		if err != nil {

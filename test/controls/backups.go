@@ -4,7 +4,7 @@ package controls
 var backupControls = []Control{
 	{
 		"state-older", "an older state backup brings back a user whom the backup has revoked",
-		[]Edit{{"bus/rescue/combine.go", "if older(state, full) {", "if false {"}},
+		[]Edit{{"bus/rescue/combine.go", "if isOlder(state, full) {", "if false {"}},
 		[]Test{{Dir: "bus/rescue", Name: "TestCombineRefusesOlderState"}},
 	},
 	{
@@ -34,8 +34,8 @@ var backupControls = []Control{
 	},
 	{
 		"merge-warns", "a merge of a newer backup leaves a suspended user active without a word",
-		[]Edit{{"bus/rescue/restore.go", "p.wider = widerAccess(snap, here, p)", ""}},
-		[]Test{{Dir: "bus/rescue", Name: "TestMergeNamesWiderAccess"}},
+		[]Edit{{"bus/rescue/restore.go", "p.wider = findWiderAccess(snap, live, p)", ""}},
+		[]Test{{Dir: "bus/rescue", Name: "TestMergeReportsWiderAccess"}},
 	},
 	{
 		"export-restore", "an export skips the start of the audit log of a restored cluster",

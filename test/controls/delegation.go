@@ -90,7 +90,7 @@ var delegation = []Control{
 	},
 	{
 		"appointment-continuity", "an appointment that a thief has signed works again when the admin is resumed",
-		[]Edit{{"bus/roomkeys/keys.go", `appointedAfter(now, r, newest)); gone != ""`, "appointedAfter(now, r, newest)); false"}},
+		[]Edit{{"bus/roomkeys/keys.go", `appointedAfter(state, r, newest)); gone != ""`, "appointedAfter(state, r, newest)); false"}},
 		[]Test{{Dir: "bus/roomkeys", Name: "TestAppointmentEndsWithItsAdmin"}},
 	},
 }

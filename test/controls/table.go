@@ -388,11 +388,11 @@ var core = []Control{
 	{
 		"audit-folds", "a member pushes old entries out of the audit by repeating requests",
 		[]Edit{before("bus/audit/fold.go", "k := foldKey{", "return false")},
-		[]Test{{Dir: "bus/audit", Name: "TestFolds"}},
+		[]Test{{Dir: "bus/audit", Name: "TestRepeatedEntriesAreFolded"}},
 	},
 	{
 		"access-kept", "a member pushes out the entries about changes of access",
-		[]Edit{{"bus/audit/writer.go", "if a.access != nil && changesAccess(e) {", "if false {"}},
+		[]Edit{{"bus/audit/writer.go", "if a.accessWriter != nil && changesAccess(e) {", "if false {"}},
 		[]Test{{Dir: "test/api", Name: "TestInsiders/T64_an_audit_that_is_full", Says: "1 and 0 entries"}},
 	},
 	{
@@ -458,7 +458,7 @@ var core = []Control{
 	},
 	{
 		"blob-barrier", "a stale replica decides which files exist",
-		[]Edit{before("bus/files/store.go", "ack, err := b.js.Publish(ctx, barrier,", "return b.multi(ctx, filters)")},
+		[]Edit{before("bus/files/store.go", "ack, err := b.js.Publish(ctx, barrier,", "return b.getLastMessages(ctx, filters)")},
 		[]Test{{Dir: "test/rooms", Name: "TestBlobs/a_killed_node", Says: "without a quorum"}},
 	},
 	{
@@ -468,7 +468,7 @@ var core = []Control{
 	},
 	{
 		"blob-reserve", "no file can be deleted from a full store",
-		[]Edit{{"bus/files/store.go", "if int64(i.State.Bytes)+size+reserve >", "if false && int64(i.State.Bytes)+size+reserve >"}},
+		[]Edit{{"bus/files/store.go", "if int64(i.State.Bytes)+size+reservedBytes >", "if false && int64(i.State.Bytes)+size+reservedBytes >"}},
 		[]Test{{Dir: "test/rooms", Name: "TestBlobs/a_full_store", Says: "nobody was refused"}},
 	},
 	{
@@ -556,8 +556,8 @@ var core = []Control{
 	},
 	{
 		"audit-file", "lines that nobody has written are taken for a part of an exported audit",
-		[]Edit{{"bus/audit/file.go", "if b.Seq < v.settled && !t.broken {", "if false {"}},
-		[]Test{{Dir: "bus/audit", Name: "TestFileWithMore"}},
+		[]Edit{{"bus/audit/file.go", "if b.Seq < v.coveredBelow && !t.broken {", "if false {"}},
+		[]Test{{Dir: "bus/audit", Name: "TestFileDetectsForgedBlock"}},
 	},
 
 	// Operation
@@ -649,7 +649,7 @@ var core = []Control{
 	},
 	{
 		"backup-whole", "a restore brings back a damaged file",
-		[]Edit{{"bus/files/copy.go", "case s.Size != f.size || s.SHA256 != hex.EncodeToString(f.sum.Sum(nil)):", "case false:"}},
+		[]Edit{{"bus/files/copy.go", "case s.Size != f.size || s.SHA256 != hex.EncodeToString(f.digest.Sum(nil)):", "case false:"}},
 		[]Test{{Dir: "cli/unibusctl/backup", Name: "TestBackupContents"}},
 	},
 	{
@@ -669,8 +669,8 @@ var core = []Control{
 	},
 	{
 		"lost-room", "a deleted room comes back empty, and nobody hears of it",
-		[]Edit{{"bus/history/history.go", "return !had && now.Sub(known) < newFor", "return !had || true"}},
-		[]Test{{Dir: "bus/history", Name: "TestMayBegin"}},
+		[]Edit{{"bus/history/history.go", "return !had && now.Sub(known) < newRoomGracePeriod", "return !had || true"}},
+		[]Test{{Dir: "bus/history", Name: "TestMayCreateStream"}},
 	},
 	{
 		"restart-first", "a repair deletes a stream that the restart of a server cures",
@@ -739,7 +739,7 @@ var core = []Control{
 	{
 		"keys-in-use", "keys are removed that a stored message or file still needs",
 		[]Edit{{"bus/roomkeys/forget.go", "if !stored.At.IsZero() && stored.At.Before(since) {", "if false {"}},
-		[]Test{{Dir: "bus/roomkeys", Name: "TestFirstUsed"}},
+		[]Test{{Dir: "bus/roomkeys", Name: "TestFirstNeededEpoch"}},
 	},
 	{
 		"skipped-history", "the servers hide an appointment from a newcomer, whose number of the room is still right",

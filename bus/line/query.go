@@ -11,15 +11,15 @@ import (
 	"unibus.internal/bus"
 )
 
-// Lines are no connections to a nats-server, so whoever lists or closes connections also asks
-// the recorders. Everybody may use these subjects who may ask for a barrier: they have the
-// form unibus.ask.<to>.<who asks>.
+// Publish streams are not connections to a nats-server, so code that lists or closes connections also queries the
+// recorders. Everybody who may request a barrier may use these subjects, because they have the form
+// unibus.ask.<recipient>.<requester>.
 const (
-	askPrefix  = "unibus.ask.lines."
-	toldPrefix = "unibus.ask.told."
+	queryPrefix    = "unibus.ask.lines."
+	responsePrefix = "unibus.ask.told."
 )
 
-// Query selects lines.
+// Query selects publish streams.
 type Query struct {
 	User  *bus.UserKey `json:"user,omitempty"` // nil: all users
 	Node  string       `json:"node,omitempty"` // empty: all nodes
@@ -27,18 +27,18 @@ type Query struct {
 	Close bool         `json:"close,omitempty"`
 }
 
-// told is a part of the answer of a recorder.
-type told struct {
+// queryResponse is one page of a recorder's response to a Query.
+type queryResponse struct {
 	Node string               `json:"node"`
 	Open []bus.ConnectionInfo `json:"open"`
 	More bool                 `json:"more"` // another part follows
 }
 
-// perPart is the number of lines in one part of an answer, which must fit into a message.
-const perPart = 1000
+// connsPerPage is the number of publish streams in one response page, which must fit into a message.
+const connsPerPage = 1000
 
-// Ask returns the selected lines of the nodes, and closes them if the query says so. silent
-// are the nodes that have not answered when ctx ends.
+// Ask returns the selected publish streams of the nodes, and closes them if q.Close is set. silent lists the nodes that
+// have not responded when ctx ends.
 func Ask(ctx context.Context, nc *nats.Conn, nodes []string, q Query) (open []bus.ConnectionInfo, silent []string) {
 	silent = slices.Clone(nodes)
 	if q.Node != "" {
@@ -47,14 +47,14 @@ func Ask(ctx context.Context, nc *nats.Conn, nodes []string, q Query) (open []bu
 	if len(silent) == 0 {
 		return nil, nil
 	}
-	who := nuid.Next()
-	sub, err := nc.SubscribeSync(toldPrefix + who)
+	requestID := nuid.Next()
+	sub, err := nc.SubscribeSync(responsePrefix + requestID)
 	if err != nil {
 		return nil, silent
 	}
 	defer func() { _ = sub.Unsubscribe() }()
 	body, err := json.Marshal(q)
-	if err != nil || nc.Publish(askPrefix+who, body) != nil {
+	if err != nil || nc.Publish(queryPrefix+requestID, body) != nil {
 		return nil, silent
 	}
 	for len(silent) > 0 {
@@ -62,7 +62,7 @@ func Ask(ctx context.Context, nc *nats.Conn, nodes []string, q Query) (open []bu
 		if err != nil {
 			break
 		}
-		var part told
+		var part queryResponse
 		if json.Unmarshal(m.Data, &part) != nil {
 			continue
 		}
@@ -74,21 +74,22 @@ func Ask(ctx context.Context, nc *nats.Conn, nodes []string, q Query) (open []bu
 	return open, silent
 }
 
-// Tell answers the queries of others. list returns the selected lines of this node.
+// Tell subscribes to the queries sent by Ask and responds to them. list returns the selected publish streams of this
+// node.
 func Tell(nc *nats.Conn, node string, list func(Query) []bus.ConnectionInfo) (*nats.Subscription, error) {
-	return nc.Subscribe(askPrefix+"*", func(m *nats.Msg) {
+	return nc.Subscribe(queryPrefix+"*", func(m *nats.Msg) {
 		var q Query
 		if json.Unmarshal(m.Data, &q) != nil || q.Node != "" && q.Node != node {
 			return
 		}
 		open := list(q)
 		for more := true; more; {
-			part := told{Node: node, Open: open[:min(len(open), perPart)]}
+			part := queryResponse{Node: node, Open: open[:min(len(open), connsPerPage)]}
 			open = open[len(part.Open):]
 			more = len(open) > 0
 			part.More = more
 			if body, err := json.Marshal(part); err == nil {
-				_ = nc.Publish(toldPrefix+m.Subject[len(askPrefix):], body) // who asks gives up soon
+				_ = nc.Publish(responsePrefix+m.Subject[len(queryPrefix):], body) // the requester times out if this is lost
 			}
 		}
 	})
