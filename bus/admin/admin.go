@@ -7,34 +7,30 @@ import (
 	"unibus.internal/bus"
 )
 
-// Admin administers users, rooms, invites and connections. [Live] implements it on the
-// records. client.Client implements it through the API, within the rights of its
-// identity.
+// Admin administers users, rooms, invites and connections. [Live] implements it directly on the KV records.
+// client.Client implements it through the API, within the rights of its identity.
 //
-// Callers name a user by handle, hex key or nkey. Errors are *bus.Error. NotFound and
-// Conflict are proven. Unavailable means that the truth cannot be known now. Only the
-// API returns Forbidden.
+// Callers name a user by handle, hex key or nkey. Errors are *bus.Error. NotFound and Conflict are definite.
+// Unavailable means that the current state cannot be determined. Only the API returns Forbidden.
 //
-// A change returns when no service uses the previous state any more. If a change is
-// committed but not proven, Change.Verified is false and there is no error; a repeated
-// call proves it. If the change was made before, Change.Already is true, and the call
-// proves it again.
+// A change returns when no service uses the previous state any more. If a change is committed but not confirmed,
+// Change.Verified is false and there is no error; repeating the call confirms it. If the change was made before,
+// Change.Already is true, and the call confirms it again.
 type Admin interface {
 	AllUsers(ctx context.Context, q bus.UserQuery) ([]bus.UserInfo, error)
 	User(ctx context.Context, user string) (bus.UserDetail, error)
 	AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (bus.Change, error)
 	PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus.Change, error)
-	// RevokeUser ends a user's access for good, together with every key that they have
-	// given themselves since. A handle names the person, and RevokeUser ends their
-	// newest key even if an admin made it. A key names itself and the keys that it
-	// made. If an admin made a later key, that key stays valid, and Change.Kept names
-	// it. With onlyThisKey, user is a key, and RevokeUser ends no other one.
+	// RevokeUser permanently revokes a user, together with every key that they have rotated to since. A handle names
+	// the person, and RevokeUser revokes their newest key even if an admin created it. A key names itself and the keys
+	// that it created. If an admin created a later key, that key stays valid, and Change.Kept names it. With
+	// onlyThisKey, user must be a key, and no other key is revoked.
 	RevokeUser(ctx context.Context, user string, onlyThisKey bool) (bus.Change, error)
 	SuspendUser(ctx context.Context, user string) (bus.Change, error)
 	ResumeUser(ctx context.Context, user string) (bus.Change, error)
 	RotateUser(ctx context.Context, user string, to bus.UserKey) (bus.Change, error)
 	Access(ctx context.Context, user string) (bus.AccessInfo, error)
-	// FormerNames returns the handles that people had before, which nobody else can have.
+	// FormerNames returns the previous handles of renamed users, which stay reserved for them.
 	FormerNames(ctx context.Context) ([]bus.FormerName, error)
 
 	// Connections lists the open connections of users. If a server does not answer,
@@ -52,26 +48,26 @@ type Admin interface {
 	Room(ctx context.Context, id bus.RoomID) (bus.RoomDetail, error)
 	CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error)
 	PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (bus.Change, error)
-	// ArchiveRoom ends a room for good. Its last members keep read access to its
-	// stored messages, unless purge is true: then the messages are deleted.
+	// ArchiveRoom closes a room permanently. Its last members keep read access to its stored messages, unless purge is
+	// true: then the messages are deleted.
 	ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (bus.Change, error)
-	// HideMessage deletes one message of a durable room. After it returns, no answer
-	// contains the message. Its bytes are deleted by the time Change.GoneBy.
+	// HideMessage deletes one message of a durable room. After it returns, no response contains the message. Its bytes
+	// are erased by the time Change.GoneBy.
 	HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error)
-	// Members lists the members of a room. With gone it includes former members.
-	Members(ctx context.Context, id bus.RoomID, gone bool) ([]bus.MemberInfo, error)
+	// Members lists the members of a room, including former ones if includeFormer is set.
+	Members(ctx context.Context, id bus.RoomID, includeFormer bool) ([]bus.MemberInfo, error)
 	// SetMember adds a user to a room, or changes their role there. If the caller is
 	// not an admin, the user may have to accept an invitation first; then
 	// Change.Invited is true.
 	SetMember(ctx context.Context, id bus.RoomID, user string, role bus.RoomRole) (bus.Change, error)
-	// AdmitMember is SetMember for a shift, or for an encrypted room.
+	// AdmitMember is SetMember for a temporary membership, or for an encrypted room.
 	AdmitMember(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (bus.Change, error)
 	RemoveMember(ctx context.Context, id bus.RoomID, user string) (bus.Change, error)
 
 	// Hooks lists hooks, sorted by room and name. It omits revoked ones.
 	Hooks(ctx context.Context, q bus.HookQuery) ([]bus.HookInfo, error)
-	// CreateHook creates a hook with a secret. A program that has the secret can store
-	// messages in the durable room. Only this answer contains the secret.
+	// CreateHook creates a webhook with a secret. A program that has the secret can post messages to the durable room.
+	// The secret is returned only once.
 	CreateHook(ctx context.Context, id bus.RoomID, h bus.NewHook) (bus.HookCreated, error)
 	// RenewHook gives a hook a new secret. The old one stays valid for
 	// bus.HookOverlap. If ttl is nil, the new secret is valid for as long as the old
@@ -79,17 +75,17 @@ type Admin interface {
 	RenewHook(ctx context.Context, id bus.RoomID, name bus.HookName, ttl *time.Duration) (bus.HookCreated, error)
 	RevokeHook(ctx context.Context, id bus.RoomID, name bus.HookName) (bus.Change, error)
 
-	// Audit returns one page of the audit. next is the cursor for the next page, and
-	// is empty at the end. A page may be empty although more pages follow.
+	// Audit returns one page of the audit log. next is the cursor for the next page, and is empty at the end. A page
+	// may be empty although more pages follow.
 	Audit(ctx context.Context, q bus.AuditQuery) (records []bus.AuditRecord, next string, err error)
-	// VerifyAudit compares the whole audit with its chains and checkpoints. signers
-	// are the trusted keys for checkpoints. Without signers it accepts any key.
+	// VerifyAudit checks the hash chains and checkpoints of the whole audit log. signers are the trusted keys for
+	// checkpoints. Without signers it accepts any key.
 	VerifyAudit(ctx context.Context, signers ...string) (bus.AuditReport, error)
 }
 
 var _ Admin = (*Live)(nil)
 
-// The names of changes, in the audit and in the authorization of the API.
+// The action names, as used in the audit log and for authorization in the API.
 const (
 	UserBootstrap  = "user.bootstrap"
 	UserAdd        = "user.add"
@@ -105,7 +101,7 @@ const (
 	RoomImport     = "room.import"
 	RoomSet        = "room.set"
 	RoomArchive    = "room.archive"
-	RoomPurge      = "room.purge" // by itself, after the time that the owners have set
+	RoomPurge      = "room.purge" // automatic, after the retention period that the owners set
 	RoomHide       = "room.hide"
 	MemberSet      = "room.member.set"
 	MemberRemove   = "room.member.remove"

@@ -12,21 +12,22 @@ import (
 // Hooks lists hooks, except revoked ones.
 func (l *Live) Hooks(_ context.Context, q bus.HookQuery) ([]bus.HookInfo, error) {
 	if q.Room != "" {
-		if _, err := l.room(q.Room); err != nil {
+		if _, err := l.roomInfo(q.Room); err != nil {
 			return nil, err
 		}
 	}
 	return l.View.State().Hooks(q)
 }
 
-// CreateHook creates a hook with a new secret. Nobody has the private half of the
-// hook's key.
+// CreateHook creates a hook with a new secret. The hook's public key has no private key.
 func (l *Live) CreateHook(ctx context.Context, id bus.RoomID, h bus.NewHook) (bus.HookCreated, error) {
 	if _, err := hook.Parse(h.Template); err != nil {
 		return bus.HookCreated{}, err
 	}
 	key := bus.UnheldKey()
-	return l.showSecret(ctx, HookCreate, id, key, about(h.Name, h.Reads), func() (bus.HookCreated, error) { return l.Store.CreateHook(ctx, id, key, h) })
+	return l.recordSecretChange(ctx, HookCreate, id, key, hookAuditDetail(h.Name, h.Reads), func() (bus.HookCreated, error) {
+		return l.Store.CreateHook(ctx, id, key, h)
+	})
 }
 
 // RenewHook gives a hook a new secret.
@@ -35,35 +36,40 @@ func (l *Live) RenewHook(ctx context.Context, id bus.RoomID, name bus.HookName, 
 	if err != nil {
 		return bus.HookCreated{}, err
 	}
-	return l.showSecret(ctx, HookRenew, id, u.Key, about(name, u.Hook.Reads), func() (bus.HookCreated, error) { return l.Store.RenewHook(ctx, id, name, ttl) })
+	return l.recordSecretChange(ctx, HookRenew, id, u.Key, hookAuditDetail(name, u.Hook.Reads),
+		func() (bus.HookCreated, error) { return l.Store.RenewHook(ctx, id, name, ttl) })
 }
 
-// about names a hook in the audit, and says if it gives the messages of the room away.
-func about(name bus.HookName, reads bool) string {
+// hookAuditDetail describes a hook for the audit log, and says whether it is a read token.
+func hookAuditDetail(name bus.HookName, reads bool) string {
 	if reads {
 		return "hook " + string(name) + ", which reads the room"
 	}
 	return "hook " + string(name)
 }
 
-// showSecret makes and records a change that returns a secret. No record contains the
-// secret.
-func (l *Live) showSecret(ctx context.Context, action string, id bus.RoomID, key bus.UserKey, about string, do func() (bus.HookCreated, error)) (made bus.HookCreated, err error) {
-	_, err = l.Record(ctx, action, bus.AuditEntry{User: key.NKey(), Room: id, Detail: about}, func() (bus.Change, error) {
+// recordSecretChange makes and audits a change that returns a secret. The secret is never stored or logged.
+func (l *Live) recordSecretChange(
+	ctx context.Context, action string, id bus.RoomID, key bus.UserKey, detail string, do func() (bus.HookCreated, error),
+) (created bus.HookCreated, err error) {
+	_, err = l.Record(ctx, action, bus.AuditEntry{User: key.NKey(), Room: id, Detail: detail}, func() (bus.Change, error) {
 		var err error
-		made, err = do()
-		return made.Change, err
+		created, err = do()
+		return created.Change, err
 	})
-	return made, err
+	return created, err
 }
 
-// RevokeHook ends a hook for good.
+// RevokeHook revokes a hook permanently.
 func (l *Live) RevokeHook(ctx context.Context, id bus.RoomID, name bus.HookName) (bus.Change, error) {
 	u, err := l.View.State().Hook(id, name)
 	if err != nil {
 		return bus.Change{}, err
 	}
-	return l.Change(ctx, HookRevoke, bus.AuditEntry{User: u.Key.NKey(), Room: id, Detail: about(name, u.Hook.Reads)}, func() (change.Result, error) {
+	return l.Change(ctx, HookRevoke, bus.AuditEntry{
+		User: u.Key.NKey(), Room: id,
+		Detail: hookAuditDetail(name, u.Hook.Reads),
+	}, func() (change.Result, error) {
 		return l.Store.RevokeHook(ctx, id, name)
 	})
 }

@@ -20,13 +20,11 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Direct is the actor of changes that are made with the ops seed. Records and the
-// audit contain this name.
+// Direct is the actor name of changes that are made with the ops seed, in records and in the audit log.
 const Direct = "direct"
 
-// attemptWithin is the longest time for writing an attempt to the audit, before its
-// change begins.
-const attemptWithin = 1500 * time.Millisecond
+// auditWriteTimeout is the default timeout for writing an attempt to the audit log, before the change begins.
+const auditWriteTimeout = 1500 * time.Millisecond
 
 // Live administers the live KV, based on the data in a View. It writes the attempt of
 // a change to the audit before the change begins, and the outcome after it. A Live is
@@ -45,17 +43,16 @@ type Config struct {
 	Audit *audit.Writer
 	Now   func() time.Time
 
-	Patience time.Duration // as in Link
+	Patience time.Duration // timeout for writing an attempt to the audit log; 0 means 1.5 s
 
 	// Contents creates and deletes the contents of rooms as part of a change. If it is
 	// nil, the membership services do that when they see the new record.
 	Contents Contents
 
-	// Unrecorded is called with each attempt that the audit did not accept. goesOn
-	// reports whether the change is made anyway. Unrecorded may be nil.
-	Unrecorded func(attempt bus.AuditEntry, goesOn bool, err error)
-	// Changed is called with each committed change, and the time from its write to its
-	// proof. It may be nil.
+	// Unrecorded is called with each attempt that could not be written to the audit log. proceeds reports whether the
+	// change is made anyway. Unrecorded may be nil.
+	Unrecorded func(attempt bus.AuditEntry, proceeds bool, err error)
+	// Changed is called with each committed change, and the time from its write to its confirmation. It may be nil.
 	Changed func(c bus.Change, took time.Duration)
 }
 
@@ -64,7 +61,7 @@ type Config struct {
 // write.
 type Caller struct {
 	change.Caller
-	From    string // address
+	From    string // remote address
 	Request string // id in all audit entries of one request; empty means a new id for each change
 }
 
@@ -91,35 +88,36 @@ func (l *Live) As(c Caller) *Live {
 type Link struct {
 	Conn *nats.Conn // in account CTRL; Close closes it, and so does a failed Open
 	Now  func() time.Time
-	By   time.Time // deadline for the first proof
+	By   time.Time // deadline for the first barrier
 	// Loading, if not nil, lets Open wait beyond By while records arrive. It is called whenever
 	// that happens, with the numbers of lease.View.Loading.
 	Loading func(loaded, total uint64)
-	// Patience is the longest time for writing an attempt to the audit; 0: 1.5 s.
+	// Patience is the timeout for writing an attempt to the audit log; 0 means 1.5 s.
 	Patience time.Duration
 	Raw      bool // the View also keeps records as they are stored
 
 	Contents   Contents                                 // as in Config
 	Waiting    func(h lease.Holder, left time.Duration) // called when a change waits for the lease of h; left is the longest possible wait
-	Unrecorded func(attempt bus.AuditEntry, goesOn bool, err error)
+	Unrecorded func(attempt bus.AuditEntry, proceeds bool, err error)
 	// Raised is called for each full stream that gets a higher limit, with both limits
 	// in bytes. A full stream prevents every change and every proof. If Raised is nil,
 	// Open changes no limit.
 	Raised func(stream string, from, to int64)
 }
 
-// Open returns a Live for a command with the ops seed. It needs a quorum, but no
-// service of unibus. It starts its own View, and returns when the View is proven to
-// contain everything that was committed before the call. The Live works until Close,
-// also after ctx has ended: an interrupted command still has to prove its change and to
-// record the outcome.
+// Open returns a Live for a command with the ops seed. It needs a quorum, but no unibus service. It starts its own
+// View, and returns once the View contains everything that was committed before the call. The Live works until Close,
+// even after ctx has ended: an interrupted command still has to confirm its change and record the outcome.
 func Open(ctx context.Context, link Link) (l *Live, err error) {
 	defer func() {
 		if err != nil {
 			link.Conn.Close()
 		}
 	}()
-	view, err := lease.New(lease.Config{Conn: link.Conn, Service: "unibusctl", Node: Direct, Keep: access.Keep{EncryptionKeys: true, Raw: link.Raw}, Brief: true})
+	view, err := lease.New(lease.Config{
+		Conn: link.Conn, Service: "unibusctl", Node: Direct,
+		Keep: access.Keep{EncryptionKeys: true, Raw: link.Raw}, Brief: true,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -127,32 +125,35 @@ func Open(ctx context.Context, link Link) (l *Live, err error) {
 	if err != nil {
 		return nil, err
 	}
-	record := audit.NewWriter(audit.Config{Conn: link.Conn, Instance: view.Instance(), Now: link.Now})
-	l = New(Config{Conn: link.Conn, View: view, Store: store, Audit: record, Now: link.Now, Patience: link.Patience, Contents: link.Contents, Unrecorded: link.Unrecorded})
-	run, stop := context.WithCancel(context.WithoutCancel(ctx))
+	auditWriter := audit.NewWriter(audit.Config{Conn: link.Conn, Instance: view.Instance(), Now: link.Now})
+	l = New(Config{
+		Conn: link.Conn, View: view, Store: store, Audit: auditWriter, Now: link.Now, Patience: link.Patience,
+		Contents: link.Contents, Unrecorded: link.Unrecorded,
+	})
+	runCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var running sync.WaitGroup
-	running.Go(func() { view.Run(run) })
-	running.Go(func() { record.Run(run) })
+	running.Go(func() { view.Run(runCtx) })
+	running.Go(func() { auditWriter.Run(runCtx) })
 	l.close = func() { stop(); running.Wait(); link.Conn.Close() }
-	proving, cancel := context.WithDeadline(ctx, link.By)
+	barrierCtx, cancel := context.WithDeadline(ctx, link.By)
 	defer cancel()
 	// The limits are raised while the barrier runs, which repeats its write until a
 	// full stream accepts it.
 	var raising sync.WaitGroup
-	var full error
+	var raiseErr error
 	if link.Raised != nil {
-		raising.Go(func() { full = stream.Raise(proving, link.Conn, link.Raised) })
+		raising.Go(func() { raiseErr = stream.Raise(barrierCtx, link.Conn, link.Raised) })
 	}
-	loading := proving
+	loadCtx := barrierCtx
 	if link.Loading != nil {
 		var cancel context.CancelFunc
-		loading, cancel = view.WithLoadDeadline(ctx, link.By, func() { link.Loading(view.Loading()) })
+		loadCtx, cancel = view.WithLoadDeadline(ctx, link.By, func() { link.Loading(view.Loading()) })
 		defer cancel()
 	}
-	err = view.Barrier(loading)
+	err = view.Barrier(loadCtx)
 	raising.Wait()
-	if err != nil && bus.CodeOf(full) == bus.Conflict {
-		err = full
+	if err != nil && bus.CodeOf(raiseErr) == bus.Conflict {
+		err = raiseErr
 	}
 	if err != nil {
 		l.Close()
@@ -161,69 +162,73 @@ func Open(ctx context.Context, link Link) (l *Live, err error) {
 	return l, nil
 }
 
-// Close writes the waiting entries to the audit, and disconnects. It does nothing if
-// the Live comes from New.
+// Close flushes pending entries to the audit log, and disconnects. It does nothing if the Live comes from New.
 func (l *Live) Close() { l.close() }
 
-// narrows lists the changes that only take access away. They are made even if the
-// audit accepts no entries. Otherwise an attacker who stops the audit could prevent
-// every revoke.
-var narrows = []string{UserRevoke, UserSuspend, RoomArchive, RoomHide, MemberRemove, MemberShiftEnd, InviteWithdraw, HookRevoke}
+// accessRemovingActions lists the actions that only remove access. They proceed even if the audit log accepts no
+// entries. Otherwise an attacker who stops the audit log could prevent every revoke.
+var accessRemovingActions = []string{
+	UserRevoke, UserSuspend, RoomArchive, RoomHide, MemberRemove, MemberShiftEnd,
+	InviteWithdraw, HookRevoke,
+}
 
 // ErrUnrecorded is in the chain of the Unavailable error for a change that was not
 // made because its attempt could not be recorded.
 var ErrUnrecorded = errors.New("not recorded, and not begun")
 
-// Record makes a change by calling do, and records it in the audit. A quorum must have
-// stored the attempt before the call, unless the change only takes access away. The
-// outcome follows after the call. about contains User, Room and Detail, and must not
-// contain a secret.
-func (l *Live) Record(ctx context.Context, action string, about bus.AuditEntry, do func() (bus.Change, error)) (bus.Change, error) {
-	e := about
-	e.At, e.Kind, e.Action, e.Actor, e.From, e.Request = l.stamp(), bus.AuditAttempt, action, l.caller.Name, l.caller.From, l.caller.Request
+// Record makes a change by calling do, and records it in the audit log. A quorum must have stored the attempt before
+// the call, unless the change only removes access. The outcome is written after the call. entry supplies User, Room and
+// Detail, and must not contain a secret.
+func (l *Live) Record(
+	ctx context.Context, action string, entry bus.AuditEntry, do func() (bus.Change, error),
+) (bus.Change, error) {
+	e := entry
+	e.At, e.Kind, e.Action = l.timestamp(), bus.AuditAttempt, action
+	e.Actor, e.From, e.Request = l.caller.Name, l.caller.From, l.caller.Request
 	if e.Request == "" {
 		var id [8]byte
 		_, _ = rand.Read(id[:]) // never fails
 		e.Request = hex.EncodeToString(id[:])
 	}
-	if err := l.attempt(ctx, e); err != nil {
+	if err := l.recordAttempt(ctx, e); err != nil {
 		return bus.Change{}, err
 	}
 	change, err := do()
 	if err != nil {
 		// A caller who is no longer a user learns only that, and not why the change
 		// failed.
-		if gone := l.caller.Allowed(l.View); bus.CodeOf(gone) == bus.Unauthenticated {
-			err = gone
+		if callerErr := l.caller.Allowed(l.View); bus.CodeOf(callerErr) == bus.Unauthenticated {
+			err = callerErr
 		}
 	}
 	if change.Ended != nil {
 		e.User = change.Ended.NKey()
 	}
-	e.At, e.Kind, e.Code, e.Revision, e.Result = l.stamp(), bus.AuditOutcome, bus.CodeOf(err), change.Revision, resultOf(change, err)
+	e.At, e.Kind, e.Code, e.Revision, e.Result = l.timestamp(), bus.AuditOutcome, bus.CodeOf(err), change.Revision, auditResult(change, err)
 	l.Config.Audit.Note(e)
 	return change, err
 }
 
-func (l *Live) attempt(ctx context.Context, e bus.AuditEntry) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(l.Patience, attemptWithin))
+func (l *Live) recordAttempt(ctx context.Context, e bus.AuditEntry) error {
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(l.Patience, auditWriteTimeout))
 	defer cancel()
 	err := l.Config.Audit.Record(ctx, e)
 	if err == nil {
 		return nil
 	}
-	goesOn := slices.Contains(narrows, e.Action)
-	l.Unrecorded(e, goesOn, err)
-	if goesOn {
+	proceeds := slices.Contains(accessRemovingActions, e.Action)
+	l.Unrecorded(e, proceeds, err)
+	if proceeds {
 		return nil
 	}
-	refusal := bus.E(bus.Unavailable, "the audit cannot be written, so nothing was changed: %w", err).WithHint("unibusctl cluster status; if all nodes serve: unibusctl --direct cluster check")
+	refusal := bus.E(bus.Unavailable, "the audit cannot be written, so nothing was changed: %w", err).
+		WithHint("unibusctl cluster status; if all nodes serve: unibusctl --direct cluster check")
 	refusal.Err = errors.Join(ErrUnrecorded, err)
 	return refusal
 }
 
-// resultOf returns the result of a change for its audit entry.
-func resultOf(c bus.Change, err error) string {
+// auditResult returns the result of a change for its audit entry.
+func auditResult(c bus.Change, err error) string {
 	switch code := bus.CodeOf(err); {
 	case code == bus.Unavailable || code == bus.Internal:
 		return "failed"
@@ -237,28 +242,29 @@ func resultOf(c bus.Change, err error) string {
 	return "ok"
 }
 
-// Change is Record for one change of the Store. If the change is committed but not
-// proven, there is no error and Verified is false. If the change concerns another user
-// than the caller, or takes access away, Hooks lists the hooks through which that user can
-// still send. Remains lists what else somebody leaves behind whose access or ownership has
-// ended.
-func (l *Live) Change(ctx context.Context, action string, about bus.AuditEntry, do func() (change.Result, error)) (bus.Change, error) {
-	k, unnamed := bus.ParseUserKey(about.User)
+// Change is Record for one change of the Store. If the change is committed but not confirmed, there is no error and
+// Verified is false. If the change concerns another user than the caller, or removes access, Hooks lists the hooks
+// through which that user can still post. Remains lists the invites, invitations and rooms that the loss of access or
+// ownership affects.
+func (l *Live) Change(
+	ctx context.Context, action string, entry bus.AuditEntry, do func() (change.Result, error),
+) (bus.Change, error) {
+	k, parseErr := bus.ParseUserKey(entry.User)
 	was, _, known := l.View.State().User(k)
-	c, err := l.Record(ctx, action, about, func() (bus.Change, error) { return l.changed(do()) })
-	if err != nil || unnamed != nil {
+	c, err := l.Record(ctx, action, entry, func() (bus.Change, error) { return l.toChange(do()) })
+	if err != nil || parseErr != nil {
 		return c, err
 	}
-	if k != l.caller.Key || slices.Contains(narrows, action) {
-		c.Hooks = l.View.State().HooksKept(k, about.Room)
+	if k != l.caller.Key || slices.Contains(accessRemovingActions, action) {
+		c.Hooks = l.View.State().HooksKept(k, entry.Room)
 	}
 	if known {
-		c.Remains = l.Store.Remains(ctx, was, about.Room)
+		c.Remains = l.Store.Remains(ctx, was, entry.Room)
 	}
 	return c, nil
 }
 
-func (l *Live) changed(res change.Result, err error) (bus.Change, error) {
+func (l *Live) toChange(res change.Result, err error) (bus.Change, error) {
 	c, err := change.Answer(res, err)
 	if err == nil {
 		l.Changed(c, res.Elapsed)
@@ -266,9 +272,9 @@ func (l *Live) changed(res change.Result, err error) (bus.Change, error) {
 	return c, err
 }
 
-func (l *Live) stamp() time.Time { return l.Now().UTC().Truncate(time.Millisecond) }
+func (l *Live) timestamp() time.Time { return l.Now().UTC().Truncate(time.Millisecond) }
 
-// Audit returns one page of the audit.
+// Audit returns one page of the audit log.
 func (l *Live) Audit(ctx context.Context, q bus.AuditQuery) (records []bus.AuditRecord, next string, err error) {
 	return audit.Read(ctx, l.Conn, q, func(user string) (nkeys []string, err error) {
 		if user == Direct {
@@ -282,8 +288,7 @@ func (l *Live) Audit(ctx context.Context, q bus.AuditQuery) (records []bus.Audit
 	})
 }
 
-// VerifyAudit reads the whole audit from all replicas, and verifies it in this
-// process.
+// VerifyAudit reads the whole audit log from all replicas, and verifies it in this process.
 func (l *Live) VerifyAudit(ctx context.Context, signers ...string) (bus.AuditReport, error) {
 	return audit.Verify(ctx, l.Conn, signers)
 }

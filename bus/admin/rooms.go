@@ -17,15 +17,15 @@ import (
 // Contents creates and deletes the messages and files of rooms. They are in account
 // BUS, and the records of the rooms are in account CTRL.
 type Contents interface {
-	// Ensure creates the stream of a durable room, or changes its limits to keep. A new
-	// stream gives no message a number in hidden. The error is ErrLater if only a membership
-	// service can do it, which does when it reads the record.
-	Ensure(ctx context.Context, id bus.RoomID, keep bus.Retention, hidden bus.Sequences) error
+	// Ensure creates the stream of a durable room, or sets its limits to retention. A new stream skips the sequence
+	// numbers in hidden. The error is ErrLater if only a membership service can do this, which it does once it sees the
+	// record.
+	Ensure(ctx context.Context, id bus.RoomID, retention bus.Retention, hidden bus.Sequences) error
 	// Purge removes the messages and files of an archived room. It may be repeated.
 	Purge(ctx context.Context, id bus.RoomID) error
-	// Erase removes one message of a durable room, with its bytes. away has the nodes that
-	// may still have them. It may be repeated.
-	Erase(ctx context.Context, id bus.RoomID, seq uint64) (away []string, err error)
+	// Erase removes one message of a durable room and overwrites its bytes. offline lists the nodes that may still have
+	// them. It may be repeated.
+	Erase(ctx context.Context, id bus.RoomID, seq uint64) (offline []string, err error)
 	// Oldest returns the lowest sequence that a message of a durable room can have on
 	// any node, or 0 if that is unknown.
 	Oldest(ctx context.Context, id bus.RoomID) uint64
@@ -34,8 +34,10 @@ type Contents interface {
 // ErrLater is the error of Contents.Ensure if a membership service has to do the work.
 var ErrLater = errors.New("a membership service does it")
 
-func (l *Live) ensure(ctx context.Context, id bus.RoomID, keep bus.Retention, hidden bus.Sequences) (done bool, err error) {
-	err = l.Contents.Ensure(ctx, id, keep, hidden)
+func (l *Live) ensureStream(
+	ctx context.Context, id bus.RoomID, retention bus.Retention, hidden bus.Sequences,
+) (done bool, err error) {
+	err = l.Contents.Ensure(ctx, id, retention, hidden)
 	if errors.Is(err, ErrLater) {
 		return false, nil
 	}
@@ -47,7 +49,7 @@ func (l *Live) ensure(ctx context.Context, id bus.RoomID, keep bus.Retention, hi
 func (l *Live) Rooms(_ context.Context, q bus.RoomQuery) (rooms []bus.RoomInfo, next string, err error) {
 	if q.After != "" {
 		if _, err := bus.ParseRoomID(q.After); err != nil {
-			return nil, "", errCursor
+			return nil, "", errInvalidCursor
 		}
 	}
 	var ids []bus.RoomID
@@ -63,7 +65,7 @@ func (l *Live) Rooms(_ context.Context, q bus.RoomQuery) (rooms []bus.RoomInfo, 
 		}
 	}
 	slices.Sort(ids)
-	page, next := cut(ids, q.Limit, q.After, func(id bus.RoomID) string { return string(id) })
+	page, next := paginate(ids, q.Limit, q.After, func(id bus.RoomID) string { return string(id) })
 	rooms = make([]bus.RoomInfo, 0, len(page))
 	for _, id := range page {
 		if r, ok := access.RoomInfo(l.View.State(), id); ok {
@@ -80,7 +82,7 @@ func (l *Live) AllRooms(ctx context.Context, q bus.RoomQuery) ([]bus.RoomInfo, e
 	return rooms, err
 }
 
-func (l *Live) room(id bus.RoomID) (bus.RoomInfo, error) {
+func (l *Live) roomInfo(id bus.RoomID) (bus.RoomInfo, error) {
 	r, ok := access.RoomInfo(l.View.State(), id)
 	if !ok {
 		return bus.RoomInfo{}, bus.E(bus.NotFound, "no room %s", id).WithHint("unibusctl room list")
@@ -90,33 +92,32 @@ func (l *Live) room(id bus.RoomID) (bus.RoomInfo, error) {
 
 // Room returns one room with its members.
 func (l *Live) Room(_ context.Context, id bus.RoomID) (bus.RoomDetail, error) {
-	r, err := l.room(id)
+	r, err := l.roomInfo(id)
 	if err != nil {
 		return bus.RoomDetail{}, err
 	}
 	return bus.RoomDetail{RoomInfo: r, Members: access.MemberInfos(l.View.State(), id, false)}, nil
 }
 
-// Members lists the members of a room. With gone it includes former members.
-func (l *Live) Members(_ context.Context, id bus.RoomID, gone bool) ([]bus.MemberInfo, error) {
-	if _, err := l.room(id); err != nil {
+// Members lists the members of a room, including former ones if includeFormer is set.
+func (l *Live) Members(_ context.Context, id bus.RoomID, includeFormer bool) ([]bus.MemberInfo, error) {
+	if _, err := l.roomInfo(id); err != nil {
 		return nil, err
 	}
-	return access.MemberInfos(l.View.State(), id, gone), nil
+	return access.MemberInfos(l.View.State(), id, includeFormer), nil
 }
 
-// makeStream creates the stream of a new durable room, before the room. If that order
-// were reversed, an interruption could leave a room that stores nothing. A stream
-// without a room reserves its space for ever. So may returns an error if the Store would
-// refuse the user, or a member could use up the space with refused rooms.
-func (l *Live) makeStream(ctx context.Context, id bus.RoomID, o *bus.RoomOptions, may func() error) (err error) {
-	if _, _, there := l.View.State().Room(id); there || !o.Durable || l.Contents == nil { // the Store refuses a room that exists
+// createStream creates the stream of a new durable room before the room's record. In the reverse order, an interruption
+// could leave a room that stores nothing. A stream without a room reserves its space permanently, so precheck must
+// return an error if the Store would reject the user; otherwise a member could use up the space with rejected rooms.
+func (l *Live) createStream(ctx context.Context, id bus.RoomID, o *bus.RoomOptions, precheck func() error) (err error) {
+	if _, _, exists := l.View.State().Room(id); exists || !o.Durable || l.Contents == nil { // the Store refuses a room that exists
 		return nil
 	}
-	if err := may(); err != nil {
+	if err := precheck(); err != nil {
 		return err
 	}
-	o.Begun, err = l.ensure(ctx, id, o.Retention, "")
+	o.Begun, err = l.ensureStream(ctx, id, o.Retention, "")
 	return err
 }
 
@@ -134,7 +135,7 @@ func (l *Live) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error
 		if err := r.Validate(); err != nil {
 			return change.Result{}, err
 		}
-		if err := l.makeStream(ctx, r.Room, &r.RoomOptions, func() error { return l.Store.MayOwnRoom(owner) }); err != nil {
+		if err := l.createStream(ctx, r.Room, &r.RoomOptions, func() error { return l.Store.MayOwnRoom(owner) }); err != nil {
 			return change.Result{}, err
 		}
 		return l.Store.CreateRoom(ctx, r.Room, owner, r.RoomOptions)
@@ -146,7 +147,7 @@ func (l *Live) ImportRoom(ctx context.Context, i change.ImportedRoom) (bus.Chang
 	return l.Change(ctx, RoomImport, bus.AuditEntry{User: i.Creator.NKey(), Room: i.ID}, func() (change.Result, error) {
 		if !i.Archived {
 			known := func() error { _, _, err := l.View.State().Find(i.Creator.Hex()); return err }
-			if err := l.makeStream(ctx, i.ID, &i.RoomOptions, known); err != nil {
+			if err := l.createStream(ctx, i.ID, &i.RoomOptions, known); err != nil {
 				return change.Result{}, err
 			}
 		}
@@ -161,42 +162,42 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (b
 	return l.Record(ctx, RoomSet, bus.AuditEntry{Room: id}, func() (bus.Change, error) {
 		room, _, _ := l.View.State().Room(id)
 		next, err := p.Apply(room)
-		grows := next.Durable && !room.Durable
-		if err = cmp.Or(err, change.MayGrow(l.View.State(), room, p)); err != nil || p.Retention == nil && !grows || room.Status != bus.RoomActive || l.Contents == nil {
-			return l.changed(l.Store.PatchRoom(ctx, id, p))
+		becomesDurable := next.Durable && !room.Durable
+		if err = cmp.Or(err, change.MayGrow(l.View.State(), room, p)); err != nil ||
+			p.Retention == nil && !becomesDurable || room.Status != bus.RoomActive || l.Contents == nil {
+			return l.toChange(l.Store.PatchRoom(ctx, id, p))
 		}
 		if next.Reserves() > room.Reserves() {
-			if grows {
+			if becomesDurable {
 				room.Retention = next.Retention
 			}
 			room.Retention.MaxBytes = next.Retention.MaxBytes
-			if _, err := l.ensure(ctx, id, room.Retention, room.Hidden); err != nil {
+			if _, err := l.ensureStream(ctx, id, room.Retention, room.Hidden); err != nil {
 				return bus.Change{}, err
 			}
 		}
-		c, err := l.changed(l.Store.PatchRoom(ctx, id, p))
-		if err != nil { // the stream gets back the limits of the record
+		c, err := l.toChange(l.Store.PatchRoom(ctx, id, p))
+		if err != nil { // restore the stream's limits from the record
 			if next, _, _ = l.View.State().Room(id); !next.Durable { // the stream stays for the next attempt
 				return c, err
 			}
 		}
-		if _, kept := l.ensure(ctx, id, next.Retention, next.Hidden); err == nil {
-			err = kept
+		if _, streamErr := l.ensureStream(ctx, id, next.Retention, next.Hidden); err == nil {
+			err = streamErr
 		}
 		return c, err
 	})
 }
 
-// ArchiveRoom ends a room for good. After an error with purge, the room may be
-// archived although some of its messages or files remain. The membership services
-// delete them later.
+// ArchiveRoom closes a room permanently. After an error with purge, the room may be archived although some of its
+// messages or files remain. The membership services delete them later.
 func (l *Live) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (bus.Change, error) {
 	detail := "messages keep"
 	if purge {
 		detail = "messages purge"
 	}
 	return l.Record(ctx, RoomArchive, bus.AuditEntry{Room: id, Detail: detail}, func() (bus.Change, error) {
-		c, err := l.changed(l.Store.ArchiveRoom(ctx, id, purge))
+		c, err := l.toChange(l.Store.ArchiveRoom(ctx, id, purge))
 		if err == nil && purge && l.Contents != nil {
 			err = l.Contents.Purge(ctx, id)
 		}
@@ -204,55 +205,56 @@ func (l *Live) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (bus.
 	})
 }
 
-// PurgeDue deletes what an archived room has stored, if the time has come that its owners have
-// set. The membership services delete the messages and files.
+// PurgeDue marks an archived room as purged once its retention period has passed. The membership services delete the
+// messages and files.
 func (l *Live) PurgeDue(ctx context.Context, r bus.Room) (bus.Change, error) {
 	kept := time.Duration(r.Retention.ArchivedSeconds) * time.Second
-	about := bus.AuditEntry{Room: r.ID, Detail: fmt.Sprintf("messages purge, as the room says: %s after it was archived", kept)}
-	return l.Record(ctx, RoomPurge, about, func() (bus.Change, error) { return l.changed(change.PurgeDue(ctx, l.Store, r.ID)) })
+	entry := bus.AuditEntry{Room: r.ID, Detail: fmt.Sprintf("messages purge, as the room says: %s after it was archived", kept)}
+	return l.Record(ctx, RoomPurge, entry, func() (bus.Change, error) { return l.toChange(change.PurgeDue(ctx, l.Store, r.ID)) })
 }
 
-// erasedWithin is the longest time for which the servers' logs for replication still
-// contain an erased message. The servers shorten these logs every two to three
-// minutes.
-const erasedWithin = 5 * time.Minute
+// maxEraseDelay is how long the servers' Raft logs can still contain an erased message. The servers compact these logs
+// every two to three minutes.
+const maxEraseDelay = 5 * time.Minute
 
 // HideMessage deletes one message. It writes the record first, so that no node returns
 // the message any more. If this call does not erase the bytes, the membership services
 // do it later.
 func (l *Live) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
-	return l.Record(ctx, RoomHide, bus.AuditEntry{Room: id, Detail: fmt.Sprintf("message %d", seq)}, func() (bus.Change, error) {
-		c, err := l.changed(l.Store.HideMessage(ctx, id, seq, 0))
-		if bus.CodeOf(err) == bus.Conflict && l.Contents != nil { // the record may be full of messages that have expired
-			c, err = l.changed(l.Store.HideMessage(ctx, id, seq, l.Contents.Oldest(ctx, id)))
-		}
-		if err != nil || l.Contents == nil {
+	return l.Record(ctx, RoomHide, bus.AuditEntry{Room: id, Detail: fmt.Sprintf("message %d", seq)},
+		func() (bus.Change, error) {
+			c, err := l.toChange(l.Store.HideMessage(ctx, id, seq, 0))
+			if bus.CodeOf(err) == bus.Conflict && l.Contents != nil { // the record may be full of messages that have expired
+				c, err = l.toChange(l.Store.HideMessage(ctx, id, seq, l.Contents.Oldest(ctx, id)))
+			}
+			if err != nil || l.Contents == nil {
+				return c, err
+			}
+			offline, err := l.Contents.Erase(ctx, id, seq)
+			if err != nil {
+				return c, err
+			}
+			if c.UnerasedOn, err = l.Store.Unerased(ctx, id, seq, offline); err == nil && len(c.UnerasedOn) == 0 {
+				c.GoneBy = new(l.timestamp().Add(maxEraseDelay))
+			}
 			return c, err
-		}
-		away, err := l.Contents.Erase(ctx, id, seq)
-		if err != nil {
-			return c, err
-		}
-		if c.UnerasedOn, err = l.Store.Unerased(ctx, id, seq, away); err == nil && len(c.UnerasedOn) == 0 {
-			c.GoneBy = new(l.stamp().Add(erasedWithin))
-		}
-		return c, err
-	})
+		})
 }
 
-// SetMember is AdmitMember without an end, for a room that is not encrypted.
+// SetMember is AdmitMember without an expiry, for a room that is not encrypted.
 func (l *Live) SetMember(ctx context.Context, id bus.RoomID, user string, role bus.RoomRole) (bus.Change, error) {
 	return l.AdmitMember(ctx, id, user, bus.MemberGrant{Role: role})
 }
 
-// AdmitMember adds a user to a room or changes their role there, with or without an
-// end.
+// AdmitMember adds a user to a room or changes their role there, with or without an expiry.
 func (l *Live) AdmitMember(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (bus.Change, error) {
 	detail := "role " + string(g.Role)
 	if g.ExpiresAt != nil {
 		detail += " until " + g.ExpiresAt.UTC().Format(time.RFC3339)
 	}
-	return l.changeMember(ctx, MemberSet, id, user, detail, func(k bus.UserKey) (change.Result, error) { return l.Store.AdmitMember(ctx, id, k, g) })
+	return l.changeMember(ctx, MemberSet, id, user, detail, func(k bus.UserKey) (change.Result, error) {
+		return l.Store.AdmitMember(ctx, id, k, g)
+	})
 }
 
 // AcceptRoom accepts the caller's invitation to a room.
@@ -264,24 +266,28 @@ func (l *Live) AcceptRoom(ctx context.Context, id bus.RoomID) (bus.Change, error
 
 // RemoveMember removes a user from a room.
 func (l *Live) RemoveMember(ctx context.Context, id bus.RoomID, user string) (bus.Change, error) {
-	return l.changeMember(ctx, MemberRemove, id, user, "", func(k bus.UserKey) (change.Result, error) { return l.Store.RemoveMember(ctx, id, k) })
+	return l.changeMember(ctx, MemberRemove, id, user, "", func(k bus.UserKey) (change.Result, error) {
+		return l.Store.RemoveMember(ctx, id, k)
+	})
 }
 
-// EndShift records that a shift has ended, and proves that no service uses it any
-// more.
+// EndShift records that a temporary membership has expired, and confirms that no service uses it any more.
 func (l *Live) EndShift(ctx context.Context, e access.EndedShift) (bus.Change, error) {
-	about := bus.AuditEntry{User: e.User.NKey(), Room: e.Room, Detail: "at " + e.At.UTC().Format(time.RFC3339)}
-	return l.Change(ctx, MemberShiftEnd, about, func() (change.Result, error) { return l.Store.EndShift(ctx, e) })
+	entry := bus.AuditEntry{User: e.User.NKey(), Room: e.Room, Detail: "at " + e.At.UTC().Format(time.RFC3339)}
+	return l.Change(ctx, MemberShiftEnd, entry, func() (change.Result, error) { return l.Store.EndShift(ctx, e) })
 }
 
-func (l *Live) changeMember(ctx context.Context, action string, id bus.RoomID, user, detail string, do func(bus.UserKey) (change.Result, error)) (bus.Change, error) {
-	now := l.View.State()
-	if _, _, there := now.Room(id); !there {
+func (l *Live) changeMember(
+	ctx context.Context, action string, id bus.RoomID, user, detail string, do func(bus.UserKey) (change.Result, error),
+) (bus.Change, error) {
+	state := l.View.State()
+	if _, _, exists := state.Room(id); !exists {
 		return bus.Change{}, change.NoRoom(id)
 	}
-	u, _, err := now.Find(user)
+	u, _, err := state.Find(user)
 	if err != nil {
 		return bus.Change{}, err
 	}
-	return l.Change(ctx, action, bus.AuditEntry{User: u.Key.NKey(), Room: id, Detail: detail}, func() (change.Result, error) { return do(u.Key) })
+	return l.Change(ctx, action, bus.AuditEntry{User: u.Key.NKey(), Room: id, Detail: detail},
+		func() (change.Result, error) { return do(u.Key) })
 }

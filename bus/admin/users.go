@@ -14,13 +14,13 @@ import (
 	"unibus.internal/bus/change"
 )
 
-// defaultPage is the number of entries in a page if the query has no limit.
-const defaultPage = 100
+// defaultPageSize is the number of entries in a page if the query has no limit.
+const defaultPageSize = 100
 
-// cut returns the page of a sorted list that follows the cursor after. The list must
+// paginate returns the page of a sorted list that follows the cursor after. The list must
 // be sorted by names that never change. An entry that exists throughout is then on
 // exactly one page, even if others are added or removed between two pages.
-func cut[T any](sorted []T, limit int, after string, name func(T) string) (page []T, next string) {
+func paginate[T any](sorted []T, limit int, after string, name func(T) string) (page []T, next string) {
 	from := 0
 	if after != "" {
 		from, _ = slices.BinarySearchFunc(sorted, after, func(t T, s string) int { return strings.Compare(name(t), s) })
@@ -29,27 +29,27 @@ func cut[T any](sorted []T, limit int, after string, name func(T) string) (page 
 		}
 	}
 	sorted = sorted[from:]
-	if limit = cmp.Or(limit, defaultPage); len(sorted) <= limit {
+	if limit = cmp.Or(limit, defaultPageSize); len(sorted) <= limit {
 		return sorted, ""
 	}
 	return sorted[:limit], name(sorted[limit-1])
 }
 
-var errCursor = bus.E(bus.Invalid, "after is not a cursor that this list gave")
+var errInvalidCursor = bus.E(bus.Invalid, "after is not a cursor that this list gave")
 
 // Users returns one page of users, sorted by key. next is the cursor for the next
 // page, and is empty at the end.
 func (l *Live) Users(_ context.Context, q bus.UserQuery) (users []bus.UserInfo, next string, err error) {
 	if q.After != "" {
 		if _, err := bus.ParseUserKey(q.After); err != nil {
-			return nil, "", errCursor
+			return nil, "", errInvalidCursor
 		}
 	}
 	all := slices.DeleteFunc(l.View.State().Users(), func(u access.UserRevision) bool {
 		return q.Status != "" && u.Status != q.Status || q.Role != "" && u.Role != q.Role
 	})
 	slices.SortFunc(all, func(x, y access.UserRevision) int { return slices.Compare(x.Key[:], y.Key[:]) })
-	page, next := cut(all, q.Limit, q.After, func(u access.UserRevision) string { return u.Key.Hex() })
+	page, next := paginate(all, q.Limit, q.After, func(u access.UserRevision) string { return u.Key.Hex() })
 	users = make([]bus.UserInfo, len(page))
 	for i, u := range page {
 		users[i] = access.UserInfoOf(u, l.Now())
@@ -84,28 +84,35 @@ func (l *Live) Access(_ context.Context, user string) (bus.AccessInfo, error) {
 
 // Bootstrap creates the first admin. Without it nobody could use the API.
 func (l *Live) Bootstrap(ctx context.Context, key bus.UserKey, handle bus.Handle) (bus.Change, error) {
-	return l.Change(ctx, UserBootstrap, bus.AuditEntry{User: key.NKey(), Detail: "handle " + string(handle)}, func() (change.Result, error) {
-		return l.Store.Bootstrap(ctx, key, handle)
-	})
+	return l.Change(ctx, UserBootstrap, bus.AuditEntry{User: key.NKey(), Detail: "handle " + string(handle)},
+		func() (change.Result, error) {
+			return l.Store.Bootstrap(ctx, key, handle)
+		})
 }
 
 // AddUser registers a key.
 func (l *Live) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (bus.Change, error) {
-	return l.Change(ctx, UserAdd, bus.AuditEntry{User: key.NKey(), Detail: fmt.Sprintf("handle %s role %s", handle, role)}, func() (change.Result, error) {
+	return l.Change(ctx, UserAdd, bus.AuditEntry{
+		User:   key.NKey(),
+		Detail: fmt.Sprintf("handle %s role %s", handle, role),
+	}, func() (change.Result, error) {
 		return l.Store.AddUser(ctx, key, handle, role)
 	})
 }
 
 // changeUser makes and records a change of one user.
-func (l *Live) changeUser(ctx context.Context, action, user, detail string, do func(bus.UserKey) (change.Result, error)) (bus.Change, error) {
+func (l *Live) changeUser(
+	ctx context.Context, action, user, detail string, do func(bus.UserKey) (change.Result, error),
+) (bus.Change, error) {
 	u, _, err := l.View.State().Find(user)
 	if err != nil {
 		return bus.Change{}, err
 	}
-	return l.Change(ctx, action, bus.AuditEntry{User: u.Key.NKey(), Detail: detail}, func() (change.Result, error) { return do(u.Key) })
+	return l.Change(ctx, action, bus.AuditEntry{User: u.Key.NKey(), Detail: detail},
+		func() (change.Result, error) { return do(u.Key) })
 }
 
-// PatchUser changes a user's handle, role, expiry or budget.
+// PatchUser changes a user's handle, role, expiry or quota.
 func (l *Live) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus.Change, error) {
 	var words []string
 	if p.Handle != nil {
@@ -120,15 +127,18 @@ func (l *Live) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus
 	if p.NoAccount {
 		words = append(words, "no account")
 	}
-	return l.changeUser(ctx, UserSet, user, strings.Join(words, " "), func(k bus.UserKey) (change.Result, error) { return l.Store.PatchUser(ctx, k, p) })
+	return l.changeUser(ctx, UserSet, user, strings.Join(words, " "), func(k bus.UserKey) (change.Result, error) {
+		return l.Store.PatchUser(ctx, k, p)
+	})
 }
 
-// RevokeUser ends a user's access for good: see Admin.
+// RevokeUser revokes a user permanently: see Admin.
 func (l *Live) RevokeUser(ctx context.Context, user string, onlyThisKey bool) (bus.Change, error) {
 	detail, revoke := "", func(bus.UserKey) (change.Result, error) { return l.Store.RevokePerson(ctx, user) }
 	if onlyThisKey {
 		if _, err := bus.ParseUserKey(user); err != nil {
-			return bus.Change{}, bus.E(bus.Invalid, "a handle is a person, and no single key").WithHint("unibusctl user show %s", user)
+			return bus.Change{}, bus.E(bus.Invalid, "a handle is a person, and no single key").
+				WithHint("unibusctl user show %s", user)
 		}
 		detail, revoke = "only this key", func(k bus.UserKey) (change.Result, error) { return l.Store.RevokeUser(ctx, k) }
 	}
@@ -137,18 +147,23 @@ func (l *Live) RevokeUser(ctx context.Context, user string, onlyThisKey bool) (b
 
 // SuspendUser takes a user's access away until ResumeUser.
 func (l *Live) SuspendUser(ctx context.Context, user string) (bus.Change, error) {
-	return l.changeUser(ctx, UserSuspend, user, "", func(k bus.UserKey) (change.Result, error) { return l.Store.SuspendUser(ctx, k) })
+	return l.changeUser(ctx, UserSuspend, user, "", func(k bus.UserKey) (change.Result, error) {
+		return l.Store.SuspendUser(ctx, k)
+	})
 }
 
 // ResumeUser ends a suspension.
 func (l *Live) ResumeUser(ctx context.Context, user string) (bus.Change, error) {
-	return l.changeUser(ctx, UserResume, user, "", func(k bus.UserKey) (change.Result, error) { return l.Store.ResumeUser(ctx, k) })
+	return l.changeUser(ctx, UserResume, user, "",
+		func(k bus.UserKey) (change.Result, error) { return l.Store.ResumeUser(ctx, k) })
 }
 
 // RotateUser gives a user's handle, role and rooms to a new key, and revokes the old
 // one. After an interruption, a repeated call continues.
 func (l *Live) RotateUser(ctx context.Context, user string, to bus.UserKey) (bus.Change, error) {
-	return l.changeUser(ctx, UserRotate, user, "to "+to.NKey(), func(k bus.UserKey) (change.Result, error) { return l.Store.RotateUser(ctx, k, to) })
+	return l.changeUser(ctx, UserRotate, user, "to "+to.NKey(), func(k bus.UserKey) (change.Result, error) {
+		return l.Store.RotateUser(ctx, k, to)
+	})
 }
 
 // Connections lists the open connections of users.
@@ -162,27 +177,29 @@ func (l *Live) Kick(ctx context.Context, user, server string, cid uint64) (bus.C
 	if cid != 0 {
 		which += "/" + strconv.FormatUint(cid, 10)
 	}
-	return l.changeUser(ctx, ConnectionKick, user, which, func(k bus.UserKey) (change.Result, error) { return l.Store.Kick(ctx, k, server, cid) })
+	return l.changeUser(ctx, ConnectionKick, user, which, func(k bus.UserKey) (change.Result, error) {
+		return l.Store.Kick(ctx, k, server, cid)
+	})
 }
 
-// CreateInvite creates an invite. Only this answer contains its token.
-func (l *Live) CreateInvite(ctx context.Context, i bus.NewInvite) (made bus.InviteCreated, err error) {
+// CreateInvite creates an invite. Its token is returned only once.
+func (l *Live) CreateInvite(ctx context.Context, i bus.NewInvite) (created bus.InviteCreated, err error) {
 	detail := "role " + string(i.Role)
 	if i.Handle != "" {
 		detail += " handle " + string(i.Handle)
 	}
 	_, err = l.Record(ctx, InviteCreate, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
 		var err error
-		made, err = l.Store.CreateInvite(ctx, i)
-		return bus.Change{Revision: made.Revision, Verified: true}, err
+		created, err = l.Store.CreateInvite(ctx, i)
+		return bus.Change{Revision: created.Revision, Verified: true}, err
 	})
-	return made, err
+	return created, err
 }
 
 // Invites lists the invites whose records still exist, newest first.
 func (l *Live) Invites(ctx context.Context) ([]bus.InviteInfo, error) { return l.Store.Invites(ctx) }
 
-// WithdrawInvite ends an open invite.
+// WithdrawInvite invalidates an open invite.
 func (l *Live) WithdrawInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
 	c, err := l.Record(ctx, InviteWithdraw, bus.AuditEntry{Detail: "invite " + id}, func() (bus.Change, error) {
 		var already bool
@@ -193,7 +210,7 @@ func (l *Live) WithdrawInvite(ctx context.Context, id string) (info bus.InviteIn
 	return info, c.Already, err
 }
 
-// FormerNames returns the handles that people had before, which nobody else can have.
+// FormerNames returns the previous handles of renamed users, which stay reserved for them.
 func (l *Live) FormerNames(ctx context.Context) ([]bus.FormerName, error) {
 	return l.Store.FormerNames(ctx)
 }

@@ -9,34 +9,33 @@ import (
 	"unibus.internal/bus/change"
 )
 
-// Accounts administers the company's provider of accounts. Live and client.Client have it
-// beside them, as [LiveAccounts] and client.Accounts.
+// Accounts administers single sign-on (OIDC). [LiveAccounts] and client.Accounts implement it.
 type Accounts interface {
-	// SSO returns the record of the provider. Its Issuer is empty if nobody can sign in.
+	// SSO returns the single sign-on settings. Issuer is empty if SSO is off.
 	SSO(ctx context.Context) (bus.SSO, error)
-	// SetSSO changes it, and returns when the change has acted on everybody with an account.
+	// SetSSO changes the settings, and returns once they are applied to every user with an SSO account.
 	SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Change, error)
 }
 
-// LiveAccounts implements Accounts on the records.
+// LiveAccounts implements Accounts directly on the KV records.
 type LiveAccounts struct{ Live *Live }
 
 var _ Accounts = LiveAccounts{}
 
-// SSO returns the record of the provider.
+// SSO returns the single sign-on settings.
 func (a LiveAccounts) SSO(context.Context) (bus.SSO, error) {
-	now := a.Live.View.State()
-	if err := now.Unreadable(access.SSOKey); err != nil {
+	state := a.Live.View.State()
+	if err := state.Unreadable(access.SSOKey); err != nil {
 		return bus.SSO{}, err
 	}
-	sso, _ := access.SSO(now)
+	sso, _ := access.SSO(state)
 	if sso.Groups == nil {
 		sso.Groups = []bus.SSOGroup{}
 	}
 	return sso, nil
 }
 
-// SetSSO changes the record of the provider.
+// SetSSO changes the single sign-on settings.
 func (a LiveAccounts) SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Change, error) {
 	detail := fmt.Sprintf("issuer %s client %s groups %d", to.Issuer, to.Client, len(to.Groups))
 	for _, p := range to.Previous {
@@ -45,11 +44,15 @@ func (a LiveAccounts) SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Chang
 	if to.Issuer == "" {
 		detail = "nobody signs in any more"
 	}
-	return a.Live.Change(ctx, SSOSet, bus.AuditEntry{Detail: detail}, func() (change.Result, error) { return change.SetSSO(ctx, a.Live.Store, to) })
+	return a.Live.Change(ctx, SSOSet, bus.AuditEntry{Detail: detail}, func() (change.Result, error) {
+		return change.SetSSO(ctx, a.Live.Store, to)
+	})
 }
 
-// SignIn lets a person in whom the provider vouches for, or prolongs their access.
-func (a LiveAccounts) SignIn(ctx context.Context, t access.Token, k bus.UserKey, handle bus.Handle, replace bool) (bus.Change, error) {
+// SignIn registers the user whom an OIDC token identifies, or refreshes their access.
+func (a LiveAccounts) SignIn(
+	ctx context.Context, t access.Token, k bus.UserKey, handle bus.Handle, replace bool,
+) (bus.Change, error) {
 	action, detail := UserSignIn, "account "+t.Subject
 	if t.SignedIn.IsZero() {
 		action = UserRenew
@@ -58,6 +61,6 @@ func (a LiveAccounts) SignIn(ctx context.Context, t access.Token, k bus.UserKey,
 		detail += ", in place of the key on another machine"
 	}
 	return a.Live.Record(ctx, action, bus.AuditEntry{User: k.NKey(), Detail: detail}, func() (bus.Change, error) {
-		return a.Live.changed(change.SignIn(ctx, a.Live.Store, t, k, handle, replace))
+		return a.Live.toChange(change.SignIn(ctx, a.Live.Store, t, k, handle, replace))
 	})
 }

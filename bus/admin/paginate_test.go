@@ -8,7 +8,7 @@ import (
 
 // An entry that exists throughout is on exactly one page, even if others are added or
 // removed between two pages.
-func TestCut(t *testing.T) {
+func TestPaginateIsStableUnderChanges(t *testing.T) {
 	list := []string{"b", "d", "f", "h", "j", "l"}
 	steps := []func(){
 		func() { list = slices.Insert(list, 0, "a") },
@@ -17,7 +17,7 @@ func TestCut(t *testing.T) {
 	var seen []string
 	after := ""
 	for _, step := range append(steps, func() {}) {
-		page, next := cut(list, 2, after, func(s string) string { return s })
+		page, next := paginate(list, 2, after, func(s string) string { return s })
 		seen = append(seen, page...)
 		if after = next; after == "" {
 			break
