@@ -8,21 +8,20 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file has the rule of continuity: what a person leaves behind counts only while they have
-// held the right behind it without a break. Nobody knows whether they or a thief of their key made
-// it, so nothing that happens to their key or account later brings it back.
+// This file has the continuity rule: a read token, invitation or other lasting grant is valid only while its creator
+// has held the required right without interruption. A thief of the key may have created the grant, so no later change
+// of the key or account makes it valid again.
 
-// Right is what a person needs for something that they leave behind. The zero Right is access to
-// the bus.
+// Right is the permission that the creator of a lasting grant must keep. The zero Right is access to the bus.
 type Right struct {
-	Room  bus.RoomID // a member of this room has it
-	Owner bool       // but only an owner
-	Admin bool       // an admin has it
+	Room  bus.RoomID // if set, requires membership of this room
+	Owner bool       // the member must be an owner
+	Admin bool       // being an admin also suffices
 }
 
-// HeldSince decides whether the person behind a key has held a right from a time until now,
-// with that key and those that replaced it. If not, why completes a sentence about them.
-func HeldSince(s State, k bus.UserKey, r Right, since time.Time) (held bool, why string) {
+// HeldSince reports whether the user with key k has held a right continuously from since until now, across key
+// rotations. If not, reason completes a sentence that begins with the user's name.
+func HeldSince(s State, k bus.UserKey, r Right, since time.Time) (held bool, reason string) {
 	after := func(t *time.Time) bool { return t != nil && t.After(since) }
 	var (
 		u                                  bus.User
@@ -30,12 +29,12 @@ func HeldSince(s State, k bus.UserKey, r Right, since time.Time) (held bool, why
 		interrupted, left, promoted, admin bool
 	)
 	// Before level 8 a rotation dropped these times, so every key has to be read.
-	keys := s.continuedBy(k)
+	keys := s.keyChain(k)
 	for i := range keys {
 		u = keys[i]
 		m, _, _ = s.Membership(r.Room, u.Key)
 		interrupted = interrupted || after(u.InterruptedAt)
-		left = left || after(&m.AddedAt) && (i == 0 || !s.copiedFrom(keys[i-1], m))
+		left = left || after(&m.AddedAt) && (i == 0 || !s.isCopiedFrom(keys[i-1], m))
 		promoted = promoted || after(m.OwnerSince)
 		admin = u.Role == bus.Admin && !after(u.AdminSince)
 	}
@@ -60,9 +59,9 @@ func HeldSince(s State, k bus.UserKey, r Right, since time.Time) (held bool, why
 	return true, ""
 }
 
-// continuedBy returns the record of a key, and of those that replaced it while it was valid. A key
-// that was revoked first has no continuation, because a thief may have had it.
-func (s State) continuedBy(k bus.UserKey) []bus.User {
+// keyChain returns the record of a key, and those of the keys that replaced it while it was valid. The chain ends at a
+// key that was revoked before its rotation, because a thief may have had it.
+func (s State) keyChain(k bus.UserKey) []bus.User {
 	u, _, _ := s.User(k)
 	keys := []bus.User{u}
 	for next := range s.successors(u) {
@@ -76,14 +75,13 @@ func (s State) continuedBy(k bus.UserKey) []bus.User {
 
 // currentKey returns the newest key that continues a key.
 func (s State) currentKey(k bus.UserKey) bus.User {
-	keys := s.continuedBy(k)
+	keys := s.keyChain(k)
 	return keys[len(keys)-1]
 }
 
-// copiedFrom reports whether a rotation has made a membership from that of the former key. It copies
-// them before it revokes that key, and removes the originals afterwards. Nobody else can add the new
-// key until then.
-func (s State) copiedFrom(former bus.User, m bus.Membership) bool {
+// isCopiedFrom reports whether a rotation copied a membership from the former key. A rotation copies memberships before
+// it revokes that key, and removes the originals afterwards. Nobody else can add the new key to a room until then.
+func (s State) isCopiedFrom(former bus.User, m bus.Membership) bool {
 	if former.RevokedAt == nil {
 		return true
 	}
@@ -92,19 +90,19 @@ func (s State) copiedFrom(former bus.User, m bus.Membership) bool {
 	return ok && !endedBefore && !m.AddedAt.After(*former.RevokedAt)
 }
 
-// originals returns a membership and those of former keys from which rotations have copied it, the
+// membershipHistory returns a membership and those of former keys from which rotations have copied it, the
 // newest first.
-func (s State) originals(m bus.Membership) []bus.Membership {
+func (s State) membershipHistory(m bus.Membership) []bus.Membership {
 	out := []bus.Membership{m}
 	for seen := map[bus.UserKey]bool{}; !seen[m.User]; out = append(out, m) {
-		seen[m.User] = true // damaged records may refer to each other in a circle
+		seen[m.User] = true // damaged records may form a cycle
 		u, _, _ := s.User(m.User)
 		if u.Rotates == nil {
 			break
 		}
 		former, _, _ := s.User(*u.Rotates)
 		was, _, ok := s.Membership(m.Room, *u.Rotates)
-		if !ok || !s.copiedFrom(former, m) {
+		if !ok || !s.isCopiedFrom(former, m) {
 			break
 		}
 		m = was
@@ -112,9 +110,8 @@ func (s State) originals(m bus.Membership) []bus.Membership {
 	return out
 }
 
-// MadeAt returns the time to record with something that a user leaves behind now, in a room or
-// none. That is the present, unless the faster clock of another node has dated their right later:
-// then HeldSince would never be true.
+// MadeAt returns the creation time to store with a lasting grant; id may be empty. That is the current time, unless a
+// node with a faster clock has dated the creator's right later, in which case HeldSince would never be true.
 func MadeAt(s State, by bus.UserKey, id bus.RoomID) time.Time {
 	u, _, _ := s.User(by)
 	m, _, _ := s.Membership(id, by)
@@ -127,11 +124,11 @@ func MadeAt(s State, by bus.UserKey, id bus.RoomID) time.Time {
 	return at
 }
 
-// RemovedBy returns whose decision keeps a person out of a room whatever their groups are, or "".
-// A temporary membership or an invitation does not undo it.
+// RemovedBy returns who removed a user from a room by hand, or "". Such a removal overrides SSO groups, and a temporary
+// membership or an invitation does not undo it.
 func RemovedBy(s State, id bus.RoomID, k bus.UserKey) string {
 	for seen := map[bus.UserKey]bool{}; !seen[k]; {
-		seen[k] = true // damaged records may refer to each other in a circle
+		seen[k] = true // damaged records may form a cycle
 		if m, _, ok := s.Membership(id, k); ok {
 			return m.RemovedBy
 		}
@@ -142,16 +139,17 @@ func RemovedBy(s State, id bus.RoomID, k bus.UserKey) string {
 	return ""
 }
 
-// GrantTo returns the room whose members get into a room by asking, and the latest end of their
-// access; nil: any. It is empty if there is none, and then why says whether one has ended.
-func GrantTo(s State, r bus.Room) (trusted bus.RoomID, until *time.Time, why string) {
+// GrantTo returns the room whose members' access requests for r are approved automatically, and the latest expiry of
+// such access (nil for no limit). trusted is empty if there is no such room; reason is then set if the setting was
+// invalidated.
+func GrantTo(s State, r bus.Room) (trusted bus.RoomID, until *time.Time, reason string) {
 	k, err := bus.ParseUserKey(r.GrantToBy)
 	if r.GrantTo == "" || err != nil || r.GrantToAt == nil { // set by an operator, or before level 8
 		return r.GrantTo, nil, ""
 	}
 	by := s.currentKey(k)
-	if held, why := HeldSince(s, k, Right{Room: r.ID, Owner: true, Admin: true}, *r.GrantToAt); !held {
-		return "", nil, fmt.Sprintf("%s, who set it, %s", cmp.Or(string(by.Handle), "somebody"), why)
+	if held, reason := HeldSince(s, k, Right{Room: r.ID, Owner: true, Admin: true}, *r.GrantToAt); !held {
+		return "", nil, fmt.Sprintf("%s, who set it, %s", cmp.Or(string(by.Handle), "somebody"), reason)
 	}
 	return r.GrantTo, FixedEnd(by), ""
 }

@@ -13,13 +13,12 @@ type Delegation struct {
 	Room  bus.RoomID // empty: access to the bus itself
 	Until *time.Time // nil: permanently
 
-	// To is the user who gets it, as they will be. Their own expiry ends the grant too. It is
-	// zero for a hook, and for whoever may come.
+	// To is the recipient's record after the change. The recipient's own expiry also ends the grant. It is zero for a
+	// hook, and if the recipient is not known yet.
 	To bus.User
 
-	// Control marks a grant with which the grantor could get back in after they have lost their
-	// own right: the role of an owner or admin, grant_to, and whatever frees somebody from the
-	// identity provider.
+	// Control marks a grant with which the grantor could regain access after losing their own right: the owner or admin
+	// role, grant_to, and anything that detaches a user from the identity provider.
 	Control bool
 }
 
@@ -38,34 +37,39 @@ func MayDelegate(s State, by string, d Delegation) error {
 	u, _, _ := s.User(k)
 	own, _, _ := s.Membership(d.Room, k)
 	asOwner := u.Role != bus.Admin
-	renewed := u.Account != nil && d.Control && outlasts(d.Until, u.ExpiresAt)
+	renewed := u.Account != nil && d.Control && expiresAfter(d.Until, u.ExpiresAt)
 	switch {
 	case asOwner && d.Room == "":
 		return bus.E(bus.Forbidden, "only an admin may do this")
 	case asOwner && (own.Status != bus.Present || own.Role != bus.Owner):
 		return bus.E(bus.Forbidden, "only an owner of the room or an admin may do this")
-	case asOwner && own.Lasting() != bus.Owner && outlasts(d.Until, own.ExpiresAt):
-		return tooLong(d, own.ExpiresAt, "you are owner of room %s until %s, and give nothing beyond that", d.Room, rfc3339(own.ExpiresAt))
-	case outlasts(earlier(d.Until, FixedEnd(d.To)), FixedEnd(u)):
-		return tooLong(d, FixedEnd(u), "your own access ends at %s, and you give nothing beyond that", rfc3339(FixedEnd(u)))
+	case asOwner && own.Lasting() != bus.Owner && expiresAfter(d.Until, own.ExpiresAt):
+		return grantTooLongError(d, own.ExpiresAt, "you are owner of room %s until %s, and give nothing beyond that",
+			d.Room, formatRFC3339(own.ExpiresAt))
+	case expiresAfter(earlierExpiry(d.Until, FixedEnd(d.To)), FixedEnd(u)):
+		return grantTooLongError(d, FixedEnd(u), "your own access ends at %s, and you give nothing beyond that",
+			formatRFC3339(FixedEnd(u)))
 	case renewed && asOwner && own.Lasting() == bus.Owner && own.AddedBy == bus.BySSO:
-		return tooLong(d, u.ExpiresAt, "you own room %s through a single sign-on group, and this would outlast the group", d.Room)
+		return grantTooLongError(d, u.ExpiresAt,
+			"you own room %s through a single sign-on group, and this would outlast the group", d.Room)
 	case renewed && d.Room == "" && d.To.Account == nil:
-		return tooLong(d, u.ExpiresAt, "your own access ends at %s unless you sign in again, and this would outlast it", rfc3339(u.ExpiresAt))
+		return grantTooLongError(d, u.ExpiresAt,
+			"your own access ends at %s unless you sign in again, and this would outlast it", formatRFC3339(u.ExpiresAt))
 	}
 	return nil
 }
 
-func tooLong(d Delegation, end *time.Time, format string, args ...any) error {
+func grantTooLongError(d Delegation, end *time.Time, format string, args ...any) error {
 	e := bus.E(bus.Forbidden, format, args...)
 	if d.Room == "" || d.To.Key == (bus.UserKey{}) && d.Control {
 		return e.WithHint("an admin without an expiry can do it")
 	}
-	return e.WithHint("the same command with an --expires that ends by %s; or ask a permanent owner or admin", rfc3339(end))
+	return e.WithHint("the same command with an --expires that ends by %s; or ask a permanent owner or admin",
+		formatRFC3339(end))
 }
 
-// FixedEnd returns the end of a user's access that only an admin can move, or nil. Each sign-in
-// moves ExpiresAt of a user of single sign-on, so that is none.
+// FixedEnd returns the expiry of a user that only an admin can change, or nil. For a single sign-on user that is not
+// ExpiresAt, which every sign-in extends.
 func FixedEnd(u bus.User) *time.Time {
 	if u.Account != nil {
 		return u.Account.Until
@@ -73,39 +77,40 @@ func FixedEnd(u bus.User) *time.Time {
 	return u.ExpiresAt
 }
 
-// UserGain returns what a change of a user's record grants. ok is false if it grants nothing.
-// was is zero for a new user, and for a new key, which somebody else may hold. by makes the change.
-func UserGain(was, is bus.User, by bus.UserKey) (d Delegation, ok bool) {
-	if is.Status == bus.Revoked {
+// UserGain returns what a change of a user record grants. ok is false if it grants nothing. oldUser is zero for a new
+// user, and for a new key, which somebody else may hold. by is the caller.
+func UserGain(oldUser, newUser bus.User, by bus.UserKey) (d Delegation, ok bool) {
+	if newUser.Status == bus.Revoked {
 		return d, false
 	}
-	ok = was.Key != is.Key ||
-		is.Status == bus.Active && was.Status != bus.Active ||
-		is.Role == bus.Admin && was.Role != bus.Admin ||
-		is.Account == nil && was.Account != nil ||
-		outlasts(FixedEnd(is), FixedEnd(was))
-	return Delegation{To: is, Until: FixedEnd(is), Control: is.Role == bus.Admin || is.Key == by}, ok
+	ok = oldUser.Key != newUser.Key ||
+		newUser.Status == bus.Active && oldUser.Status != bus.Active ||
+		newUser.Role == bus.Admin && oldUser.Role != bus.Admin ||
+		newUser.Account == nil && oldUser.Account != nil ||
+		expiresAfter(FixedEnd(newUser), FixedEnd(oldUser))
+	return Delegation{To: newUser, Until: FixedEnd(newUser), Control: newUser.Role == bus.Admin || newUser.Key == by}, ok
 }
 
-// MemberGain returns what a role in a room grants to a user whose membership is was. ok is false
-// if it grants nothing: they have that role for at least as long, and on no weaker terms.
-func MemberGain(was bus.Membership, id bus.RoomID, to bus.User, g bus.MemberGrant) (d Delegation, ok bool) {
-	present := was.Status == bus.Present
-	pins := present && was.AddedBy == bus.BySSO && g.ExpiresAt == nil // no group takes the role away any more
-	has := was.Lasting().Rank() >= g.Role.Rank() ||
-		was.Through == "" && was.Role.Rank() >= g.Role.Rank() && !outlasts(g.ExpiresAt, was.ExpiresAt)
-	return Delegation{Room: id, To: to, Until: g.ExpiresAt, Control: pins || g.Role == bus.Owner}, pins || !present || !has
+// MemberGain returns what g grants to a user whose current membership is existing. ok is false if it grants nothing:
+// the user has that role for at least as long, and on no weaker terms.
+func MemberGain(existing bus.Membership, id bus.RoomID, to bus.User, g bus.MemberGrant) (d Delegation, ok bool) {
+	present := existing.Status == bus.Present
+	makesPermanent := present && existing.AddedBy == bus.BySSO && g.ExpiresAt == nil // no SSO group can remove the role afterwards
+	hasRole := existing.Lasting().Rank() >= g.Role.Rank() ||
+		existing.Through == "" && existing.Role.Rank() >= g.Role.Rank() && !expiresAfter(g.ExpiresAt, existing.ExpiresAt)
+	return Delegation{Room: id, To: to, Until: g.ExpiresAt, Control: makesPermanent ||
+		g.Role == bus.Owner}, makesPermanent || !present || !hasRole
 }
 
-// outlasts reports whether the end a is after the end b. nil is never.
-func outlasts(a, b *time.Time) bool { return b != nil && (a == nil || a.After(*b)) }
+// expiresAfter reports whether the expiry a is after the expiry b. nil means never.
+func expiresAfter(a, b *time.Time) bool { return b != nil && (a == nil || a.After(*b)) }
 
-// earlier returns the earlier of two ends. nil is never.
-func earlier(a, b *time.Time) *time.Time {
-	if outlasts(a, b) {
+// earlierExpiry returns the earlier of two expiry times. nil means never.
+func earlierExpiry(a, b *time.Time) *time.Time {
+	if expiresAfter(a, b) {
 		return b
 	}
 	return a
 }
 
-func rfc3339(t *time.Time) string { return t.UTC().Format(time.RFC3339) }
+func formatRFC3339(t *time.Time) string { return t.UTC().Format(time.RFC3339) }

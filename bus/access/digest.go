@@ -12,7 +12,7 @@ import (
 )
 
 // Digest returns a hash of all records. It is the same for two States that differ only by routine
-// writes, which nobody decided and which take no access away: see withoutRoutine. A record that is
+// writes, which nobody decided and which take no access away: see withoutRoutineFields. A record that is
 // written again with the same content does not change it either. The Table must keep encryption keys.
 func Digest(s State) string {
 	sso, _ := SSO(s)
@@ -22,7 +22,7 @@ func Digest(s State) string {
 		var content any = e.revision // unreadable, deleted, or of a kind that is not listed here: every write counts
 		switch {
 		case e.user != nil:
-			content = withoutRoutine(*e.user, sso.SSOSettings)
+			content = withoutRoutineFields(*e.user, sso.SSOSettings)
 		case e.room != nil:
 			room := *e.room
 			room.Holds = 0 // measured every hour
@@ -41,14 +41,14 @@ func Digest(s State) string {
 	return hex.EncodeToString(hash.Sum(nil))
 }
 
-// doctorProbe matches the test users whose expiry each run of unibusctl doctor extends. Only the ops
+// doctorProbePattern matches the test users whose expiry each run of unibusctl doctor extends. Only the ops
 // seed can create such a handle.
-var doctorProbe = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
+var doctorProbePattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
 
-// withoutRoutine clears the fields that doctor and the refresh of a single sign-on rewrite all day.
+// withoutRoutineFields clears the fields that doctor and the refresh of a single sign-on rewrite all day.
 // Both only move an expiry forward, so an older copy of the record never grants more.
-func withoutRoutine(u bus.User, sso bus.SSOSettings) bus.User {
-	if u.ExpiresAt != nil && doctorProbe.MatchString(string(u.Handle)) {
+func withoutRoutineFields(u bus.User, sso bus.SSOSettings) bus.User {
+	if u.ExpiresAt != nil && doctorProbePattern.MatchString(string(u.Handle)) {
 		return bus.User{Key: u.Key, Handle: u.Handle, Role: u.Role, Status: u.Status}
 	}
 	if u.Account == nil {
@@ -56,7 +56,7 @@ func withoutRoutine(u bus.User, sso bus.SSOSettings) bus.User {
 	}
 	account := *u.Account
 	if u.ExpiresAt != nil && u.ExpiresAt.Equal(account.End(sso)) {
-		u.ExpiresAt = &time.Time{} // it follows from the account; any other expiry is a decision
+		u.ExpiresAt = &time.Time{} // derived from the account; any other expiry was set deliberately
 	}
 	account.SeenAt, account.SignedInAt = time.Time{}, time.Time{}
 	if account.LacksAt != nil {

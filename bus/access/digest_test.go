@@ -12,7 +12,10 @@ import (
 
 func TestDigestIgnoresOnlyRoutineWrites(t *testing.T) {
 	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
-	sso := bus.SSO{V: 1, SSOSettings: bus.SSOSettings{Issuer: "https://id.example.org", Client: "unibus", Lasts: 3600, SignIn: 86400}}
+	sso := bus.SSO{V: 1, SSOSettings: bus.SSOSettings{
+		Issuer: "https://id.example.org", Client: "unibus", Lasts: 3600,
+		SignIn: 86400,
+	}}
 	keys := []bus.UserKey{accesstest.Key(t), accesstest.Key(t), accesstest.Key(t)}
 	type records struct {
 		plain, signedIn, probe bus.User
@@ -27,12 +30,16 @@ func TestDigestIgnoresOnlyRoutineWrites(t *testing.T) {
 	revision := uint64(0)
 	digest := func(edit func(*records)) string {
 		r := records{
-			plain: accesstest.User(keys[0], "doctor-who"), signedIn: accesstest.User(keys[1], "ida"), probe: accesstest.User(keys[2], "doctor-0123abcd-in"),
+			plain: accesstest.User(keys[0], "doctor-who"), signedIn: accesstest.User(keys[1],
+				"ida"), probe: accesstest.User(keys[2], "doctor-0123abcd-in"),
 			room:   bus.Room{V: 1, ID: "ops", Status: bus.RoomActive, Creator: keys[0], CreatedAt: now},
 			member: bus.Membership{V: 1, Room: "ops", User: keys[0], Role: bus.Writer, Status: bus.Present, AddedAt: now},
 		}
 		r.plain.ExpiresAt, r.probe.ExpiresAt = &now, &now
-		r.signedIn.Account = &bus.Account{Issuer: sso.Issuer, Client: sso.Client, Subject: "s", Groups: []string{"oncall"}, SignedInAt: now}
+		r.signedIn.Account = &bus.Account{
+			Issuer: sso.Issuer, Client: sso.Client, Subject: "s",
+			Groups: []string{"oncall"}, SignedInAt: now,
+		}
 		refresh(&r.signedIn, now)
 		edit(&r)
 		table := access.NewTable(access.Keep{EncryptionKeys: true})

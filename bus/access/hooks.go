@@ -8,39 +8,37 @@ import (
 	"unibus.internal/bus"
 )
 
-// A hook is a special user that can only have messages stored in one room, or only read
-// them. All its rights are in its own user record, so one write creates a hook, and one write
-// ends it.
+// A hook (webhook) is a special user that can only post messages to one room, or only read them. All its rights are in
+// its own user record, so one write creates a hook, and one write revokes it.
 
-// Speaks reports whether a message with this secret may be stored for the hook at that
-// time. a may be nil.
+// Speaks reports whether the secret with this hash may post to the hook's room at the time now. a may be nil.
 func (a *Access) Speaks(hash string, now time.Time) bool {
 	if a == nil || a.User.Hook == nil {
 		return false
 	}
-	good := slices.ContainsFunc(a.User.Hook.Good(now), func(s bus.HookSecret) bool { return s.SHA256 == hash })
-	return good && a.Writes(a.User.Hook.Room, now)
+	valid := slices.ContainsFunc(a.User.Hook.Good(now), func(s bus.HookSecret) bool { return s.SHA256 == hash })
+	return valid && a.Writes(a.User.Hook.Room, now)
 }
 
-// Hears returns the hook whose secret lets a program read its room now, or nil. The secret is
-// shared by people, and a room is no place for those who have lost it: it counts while
-// whoever has seen it could read the room themselves, and has been able to ever since.
+// Hears returns the hook for the read token with this hash, or nil if the token is not valid. A token is valid only
+// while the user who saw it has been able to read the room without interruption, so that a former member cannot keep
+// reading.
 func Hears(s State, hash string) *Access {
 	a := s.SecretOf(hash)
 	if a == nil || !a.User.Hook.Reads || !a.User.ActiveAt(s.Now) || len(a.Rooms) == 0 {
 		return nil
 	}
 	for _, secret := range a.User.Hook.Good(s.Now) {
-		if secret.SHA256 == hash && keepsRoom(s, a.User.Hook.Room, secret) {
+		if secret.SHA256 == hash && creatorStayedMember(s, a.User.Hook.Room, secret) {
 			return a
 		}
 	}
 	return nil
 }
 
-// keepsRoom reports whether who has seen a secret has been in the room without a break since
-// then. An operator and an admin who is no member have never been.
-func keepsRoom(s State, id bus.RoomID, secret bus.HookSecret) bool {
+// creatorStayedMember reports whether the user who saw a secret has been a member of the room ever since. It is false
+// for an operator, and for an admin who is not a member.
+func creatorStayedMember(s State, id bus.RoomID, secret bus.HookSecret) bool {
 	k, err := bus.ParseUserKey(secret.SeenBy)
 	if err != nil {
 		return false
@@ -77,11 +75,12 @@ func (s State) HooksOf(id bus.RoomID) (out []UserRevision) {
 	if id != "" {
 		prefix = string(id) + " "
 	}
-	for e := range under(s.table.hooks, prefix) {
+	for e := range withPrefix(s.table.hooks, prefix) {
 		out = append(out, e.asUser())
 	}
 	slices.SortFunc(out, func(a, b UserRevision) int {
-		return cmp.Or(cmp.Compare(a.Hook.Room, b.Hook.Room), cmp.Compare(a.Hook.Name, b.Hook.Name), b.CreatedAt.Compare(a.CreatedAt), cmp.Compare(a.Handle, b.Handle))
+		return cmp.Or(cmp.Compare(a.Hook.Room, b.Hook.Room), cmp.Compare(a.Hook.Name, b.Hook.Name),
+			b.CreatedAt.Compare(a.CreatedAt), cmp.Compare(a.Handle, b.Handle))
 	})
 	return out
 }
@@ -124,16 +123,15 @@ func (s State) Hooks(q bus.HookQuery) ([]bus.HookInfo, error) {
 	return out, nil
 }
 
-// HooksKept returns the hooks through which a user could still send although they may
-// not write in the room themselves, because they have seen a valid secret. "" as the
-// room means all rooms; then it includes the hooks that go on after the user's expiry.
-// It also returns the hooks that read no more because the user has seen their secret.
+// HooksKept returns the hooks through which a user could still post, because they have seen a valid secret, although
+// they may no longer write in the room. An empty id means all rooms, and includes the hooks that outlive the user's
+// expiry. It also returns the user's read tokens that have become invalid.
 func (s State) HooksKept(k bus.UserKey, id bus.RoomID) []bus.HookInfo {
 	u, _, _ := s.User(k)
 	if id == "" && u.ExpiresAt != nil && u.ExpiresAt.After(s.Now) {
 		s.Now = *u.ExpiresAt
 	}
-	admin := u.Role == bus.Admin && u.ActiveAt(s.Now) // who may create hooks in every room
+	admin := u.Role == bus.Admin && u.ActiveAt(s.Now) // admins may create hooks in every room
 	writes := func(k bus.UserKey, id bus.RoomID) bool {
 		a, err := s.Access(k)
 		return err == nil && a != nil && a.Writes(id, s.Now)
@@ -156,9 +154,11 @@ func HookInfo(s State, u UserRevision) bus.HookInfo {
 	if !u.ActiveAt(s.Now) {
 		return h
 	}
-	good := u.Hook.Good(s.Now)
-	h.Stopped = u.Hook.Reads && !slices.ContainsFunc(good, func(secret bus.HookSecret) bool { return keepsRoom(s, h.Room, secret) })
-	for _, secret := range good {
+	validSecrets := u.Hook.Good(s.Now)
+	h.Stopped = u.Hook.Reads && !slices.ContainsFunc(validSecrets, func(secret bus.HookSecret) bool {
+		return creatorStayedMember(s, h.Room, secret)
+	})
+	for _, secret := range validSecrets {
 		shown := bus.HookSecretInfo{SeenBy: secret.SeenBy, MadeAt: secret.MadeAt, Until: u.ExpiresAt}
 		if secret.Until != nil && (u.ExpiresAt == nil || secret.Until.Before(*u.ExpiresAt)) {
 			shown.Until = secret.Until
@@ -174,10 +174,10 @@ func HookInfo(s State, u UserRevision) bus.HookInfo {
 
 // HooksMadeBy returns the number of hooks that a person has created, and that can still send or
 // be renewed.
-func (s State) HooksMadeBy(p Person) int64 { return int64(s.hooksMadeBy(p, true)) }
+func (s State) HooksMadeBy(p Person) int64 { return int64(s.countHooksCreatedBy(p, true)) }
 
-func (s State) hooksMadeBy(p Person, exist bool) (n int) {
-	for e := range under(s.table.hooks, "") {
+func (s State) countHooksCreatedBy(p Person, exist bool) (n int) {
+	for e := range withPrefix(s.table.hooks, "") {
 		room, _, _ := s.Room(e.user.Hook.Room)
 		by, err := bus.ParseUserKey(e.user.CreatedBy)
 		if err == nil && p.Had(by) && exist == (e.user.Status != bus.Revoked && room.Status == bus.RoomActive) {

@@ -6,7 +6,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file converts records into the answers of the API and of unibusctl --direct.
+// This file converts records into the responses of the API and of unibusctl --direct.
 
 // UserInfoOf returns the public data of a user at that time.
 func UserInfoOf(u UserRevision, now time.Time) bus.UserInfo {
@@ -24,7 +24,7 @@ func UserInfoOf(u UserRevision, now time.Time) bus.UserInfo {
 // UserDetail returns one user with their rooms. If the record is unreadable, the
 // error is Internal, not NotFound.
 func UserDetail(s State, k bus.UserKey) (bus.UserDetail, error) {
-	a, err := known(s, k)
+	a, err := requireAccess(s, k)
 	if err != nil {
 		return bus.UserDetail{}, err
 	}
@@ -35,7 +35,7 @@ func UserDetail(s State, k bus.UserKey) (bus.UserDetail, error) {
 	}, nil
 }
 
-func known(s State, k bus.UserKey) (*Access, error) {
+func requireAccess(s State, k bus.UserKey) (*Access, error) {
 	a, err := s.Access(k)
 	if a == nil && err == nil {
 		err = s.NoUser(k)
@@ -61,10 +61,10 @@ func RoomInfo(s State, id bus.RoomID) (bus.RoomInfo, bool) {
 }
 
 func roomInfo(s State, r RoomRevision) bus.RoomInfo {
-	var keep *bus.Retention
+	var retention *bus.Retention
 	if r.Durable {
 		filled := r.Retention.Filled()
-		keep = &filled
+		retention = &filled
 	}
 	grantTo, _, _ := GrantTo(s, r.Room)
 	members := 0
@@ -76,7 +76,7 @@ func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 	return bus.RoomInfo{
 		Room: r.ID, Status: r.Status, Durable: r.Durable, Encrypted: r.Encrypted, Description: r.Description,
 		Creator: r.Creator, CreatedAt: r.CreatedAt, ArchivedAt: r.ArchivedAt,
-		Retention: keep, Purged: r.Purged, Reserved: r.Reserves(), PurgeAt: r.PurgeAt(), GrantTo: grantTo, Members: members, Revision: r.Revision,
+		Retention: retention, Purged: r.Purged, Reserved: r.Reserves(), PurgeAt: r.PurgeAt(), GrantTo: grantTo, Members: members, Revision: r.Revision,
 		DurableSince: r.DurableSince, RestrictQueues: r.RestrictQueues,
 	}
 }
@@ -86,7 +86,7 @@ func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 func MemberInfos(s State, id bus.RoomID, all bool) []bus.MemberInfo {
 	out := []bus.MemberInfo{}
 	for _, m := range s.Members(id) {
-		m.Membership, _ = s.Invitation(m.Membership) // one that does not stand counts as declined
+		m.Membership, _ = s.Invitation(m.Membership) // an invalidated invitation counts as declined
 		if m.Status != bus.Present && !all {
 			continue
 		}
@@ -126,7 +126,7 @@ func MemberKeys(s State, room bus.RoomID) []bus.MemberKey {
 
 // Explain returns the rights of a user on NATS, each with its reason.
 func Explain(s State, k bus.UserKey) (bus.AccessInfo, error) {
-	a, err := known(s, k)
+	a, err := requireAccess(s, k)
 	if err != nil {
 		return bus.AccessInfo{}, err
 	}

@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// Inviter returns the newest key of who has made an invitation; zero for an operator.
+// Inviter returns the newest key of the user who made an invitation, or zero for an operator.
 func (s State) Inviter(m bus.Membership) bus.UserKey {
 	k, err := bus.ParseUserKey(m.AddedBy)
 	if err != nil {
@@ -17,10 +17,9 @@ func (s State) Inviter(m bus.Membership) bus.UserKey {
 	return s.currentKey(k).Key
 }
 
-// Invitation returns a membership as it is now. An invitation stands while whoever made it has
-// never lost the right to, and could make it again. Otherwise it counts as declined, and why is
-// the reason.
-func (s State) Invitation(m bus.Membership) (now bus.Membership, why string) {
+// Invitation returns a membership as it is now. An invitation is valid while its inviter has continuously held the
+// right to invite, and could make it again. Otherwise it counts as declined, for the returned reason.
+func (s State) Invitation(m bus.Membership) (now bus.Membership, reason string) {
 	if m.Status != bus.Invited {
 		return m, ""
 	}
@@ -31,21 +30,21 @@ func (s State) Invitation(m bus.Membership) (now bus.Membership, why string) {
 	by := s.currentKey(k)
 	to, _, _ := s.User(m.User)
 	d, _ := MemberGain(m, m.Room, to, bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt})
-	held, why := HeldSince(s, k, Right{Room: m.Room, Owner: true, Admin: true}, s.invitedAt(m))
+	held, reason := HeldSince(s, k, Right{Room: m.Room, Owner: true, Admin: true}, s.invitedAt(m))
 	if held {
 		if MayDelegate(s, by.Key.NKey(), d) == nil {
 			return m, ""
 		}
-		why = "does not have the room for that long"
+		reason = "does not have the room for that long"
 	}
 	m.Status = bus.Declined
-	return m, fmt.Sprintf("%s, who made it, %s", cmp.Or(string(by.Handle), "somebody"), why)
+	return m, fmt.Sprintf("%s, who made it, %s", cmp.Or(string(by.Handle), "somebody"), reason)
 }
 
 // invitedAt returns when an invitation was made. Earlier releases gave it a new date with each new
 // key of the invited user.
 func (s State) invitedAt(m bus.Membership) time.Time {
-	all := s.originals(m)
+	all := s.membershipHistory(m)
 	return all[len(all)-1].AddedAt
 }
 

@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus/access/accesstest"
 )
 
-// chain puts the keys of one person into a View, each of which replaced the previous
+// putRotatedKeys puts the keys of one person into a View, each of which replaced the previous
 // one. made has the creator of each key from the second on. chain returns the keys.
-func chain(t *testing.T, v *accesstest.Records, handle bus.Handle, at time.Time, made ...string) []bus.UserKey {
+func putRotatedKeys(t *testing.T, v *accesstest.Records, handle bus.Handle, at time.Time, made ...string) []bus.UserKey {
 	t.Helper()
 	users := []bus.User{goodUser(newKey(t), handle)}
 	for _, by := range made {
@@ -34,7 +34,7 @@ func chain(t *testing.T, v *accesstest.Records, handle bus.Handle, at time.Time,
 
 // A revoke by handle ends the newest key of the person. A revoke by key also ends the
 // successors that this key made, but none that an admin made.
-func TestLineage(t *testing.T) {
+func TestLineageSelectsKeysToRevoke(t *testing.T) {
 	admin := newKey(t).NKey()
 	for _, x := range []struct {
 		name  string
@@ -56,17 +56,17 @@ func TestLineage(t *testing.T) {
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			v := accesstest.New(t)
-			keys := chain(t, v, "erin", v.T, x.made...)
+			keys := putRotatedKeys(t, v, "erin", v.T, x.made...)
 			name := "erin"
 			if x.from >= 0 {
 				name = keys[x.from].Hex()
 			}
-			who, err := v.State().Lineage(name)
-			if err != nil || who.Last != keys[x.ends] {
-				t.Errorf("ends %s, %v; want key %d of %v", who.Last, err, x.ends, keys)
+			lineage, err := v.State().Lineage(name)
+			if err != nil || lineage.Last != keys[x.ends] {
+				t.Errorf("ends %s, %v; want key %d of %v", lineage.Last, err, x.ends, keys)
 			}
-			if keeps := who.Kept != (bus.UserKey{}); keeps != (x.keeps >= 0) || keeps && who.Kept != keys[x.keeps] {
-				t.Errorf("keeps %s; want key %d of %v", who.Kept, x.keeps, keys)
+			if keeps := lineage.Kept != (bus.UserKey{}); keeps != (x.keeps >= 0) || keeps && lineage.Kept != keys[x.keeps] {
+				t.Errorf("keeps %s; want key %d of %v", lineage.Kept, x.keeps, keys)
 			}
 			valid := x.ends > 0 && x.ends == len(x.made)
 			if next := v.State().Replacement(keys[0]); x.from == 0 && (next == keys[x.ends]) != valid {
@@ -80,7 +80,7 @@ func TestLineage(t *testing.T) {
 // owner of that handle.
 func TestKeysOf(t *testing.T) {
 	v := accesstest.New(t)
-	keys := chain(t, v, "erin", v.T, newKey(t).NKey(), "itself")
+	keys := putRotatedKeys(t, v, "erin", v.T, newKey(t).NKey(), "itself")
 	slices.Reverse(keys)
 	for name, want := range map[string][]bus.UserKey{"erin": keys, keys[0].Hex(): keys[:1], keys[2].NKey(): keys[2:]} {
 		if got, err := v.State().KeysOf(name); err != nil || !slices.Equal(got, want) {
@@ -94,9 +94,9 @@ func TestKeysOf(t *testing.T) {
 
 // If several new keys wait for the end of a rotation, the handle belongs to the one
 // that the old key names.
-func TestAHandleIsThatOfTheSuccessor(t *testing.T) {
+func TestHandleBelongsToNamedSuccessor(t *testing.T) {
 	v := accesstest.New(t)
-	keys := chain(t, v, "erin", v.T, "itself")
+	keys := putRotatedKeys(t, v, "erin", v.T, "itself")
 	rival := goodUser(newKey(t), "erin")
 	for i, k := range []bus.UserKey{keys[1], rival.Key} {
 		u := goodUser(k, "erin")
@@ -112,7 +112,7 @@ func TestAHandleIsThatOfTheSuccessor(t *testing.T) {
 
 // A revoke also ends the new key of an unfinished rotation. The handle stays with the
 // old key, until an admin gives the person another one.
-func TestAHandleIsThatOfTheReadmitted(t *testing.T) {
+func TestHandleMovesToReadmittedKey(t *testing.T) {
 	v := accesstest.New(t)
 	old, left, next := goodUser(newKey(t), "erin"), goodUser(newKey(t), "erin"), goodUser(newKey(t), "erin")
 	old.Status, old.RevokedAt = bus.Revoked, &v.T

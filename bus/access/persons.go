@@ -7,8 +7,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// ProvenBy is the time after which the end of a replaced key is proven in any case,
-// because no lease lasts that long.
+// ProvenBy is the time after which the revocation of a rotated key is certain to be in effect, because no lease lasts
+// that long.
 const ProvenBy = time.Minute
 
 // Person is a user with all keys that they have ever had. A new key does not make a
@@ -37,8 +37,8 @@ func (s State) Person(k bus.UserKey) Person {
 // Had reports whether a key is or was one of this person.
 func (p Person) Had(k bus.UserKey) bool { return p.keys[k] }
 
-// CoveredBy reports whether a consent covers an addition by this person. A new key does
-// not end a consent that names one of the earlier ones.
+// CoveredBy reports whether a consent allows this person to add its user to a room. A consent that names one of the
+// person's earlier keys still counts.
 func (p Person) CoveredBy(c *bus.Consent, room bus.RoomID) bool {
 	for k := range p.keys {
 		if c.Covers(k, room) {
@@ -48,18 +48,18 @@ func (p Person) CoveredBy(c *bus.Consent, room bus.RoomID) bool {
 	return false
 }
 
-// Replaced reports whether a key is an earlier key of the person who has the other one now.
+// Replaced reports whether former is an earlier key of the person whose current key is by.
 func (s State) Replaced(former, by bus.UserKey) bool {
 	p := s.Person(by)
 	return former != by && p.Key == by && p.Had(former)
 }
 
-// successors yields the keys that have replaced a key, one after the other. A damaged record
-// ends them: it admits nobody.
+// successors yields the keys that have replaced a key, oldest first. It stops at an unreadable record, which grants no
+// access.
 func (s State) successors(u bus.User) func(yield func(bus.User) bool) {
 	return func(yield func(bus.User) bool) {
 		for seen := map[bus.UserKey]bool{}; u.RotatedTo != nil && !seen[u.Key]; {
-			seen[u.Key] = true // damaged records may refer to each other in a circle
+			seen[u.Key] = true // damaged records may form a cycle
 			next, _, ok := s.User(*u.RotatedTo)
 			if u = next; !ok || !yield(next) {
 				return
@@ -72,9 +72,8 @@ func (s State) successors(u bus.User) func(yield func(bus.User) bool) {
 // an admin did.
 func MadeForThemselves(u bus.User) bool { return u.Rotates != nil && u.CreatedBy == u.Rotates.NKey() }
 
-// KeyGiven returns who has given a user their newest key that they did not make
-// themselves, or nil. An admin could so act in the place of a member, and the others
-// must be able to see it.
+// KeyGiven returns the most recent rotation of a user's key that somebody else made, or nil. An admin could impersonate
+// a member in this way, so other members must be able to see it.
 func (s State) KeyGiven(k bus.UserKey) *bus.KeyGiven {
 	u, _, _ := s.User(k)
 	for seen := map[bus.UserKey]bool{}; u.Rotates != nil && !seen[u.Key]; u, _, _ = s.User(*u.Rotates) {
@@ -92,12 +91,12 @@ func (s State) KeyGiven(k bus.UserKey) *bus.KeyGiven {
 	return nil
 }
 
-// Lineage is what a revoke of a user ends.
+// Lineage says which of a user's keys a revoke applies to.
 type Lineage struct {
-	person bool        // the user was named by handle
-	Named  bus.UserKey // the named key
-	Last   bus.UserKey // the key to revoke: the newest one that replaces the named key
-	Kept   bus.UserKey // a newer key that remains valid, or zero
+	byHandle bool        // the user was named by handle
+	Named    bus.UserKey // the named key
+	Last     bus.UserKey // the key to revoke: the newest one that replaces the named key
+	Kept     bus.UserKey // a newer key that remains valid, or zero
 }
 
 // Lineage finds the keys that have replaced the key of a user. A handle names a person,
@@ -108,31 +107,33 @@ func (s State) Lineage(user string) (Lineage, error) {
 		return Lineage{}, err
 	}
 	_, noHandle := bus.ParseHandle(user)
-	who := Lineage{person: noHandle == nil, Named: u.Key, Last: u.Key}
-	ours := true
+	lineage := Lineage{byHandle: noHandle == nil, Named: u.Key, Last: u.Key}
+	included := true
 	for next := range s.successors(u) {
-		if ours = ours && (who.person || MadeForThemselves(next)); ours {
-			who.Last = next.Key
+		if included = included && (lineage.byHandle || MadeForThemselves(next)); included {
+			lineage.Last = next.Key
 		}
 		u = next
 	}
-	if u.Key != who.Last && u.Status != bus.Revoked {
-		who.Kept = u.Key
+	if u.Key != lineage.Last && u.Status != bus.Revoked {
+		lineage.Kept = u.Key
 	}
-	return who, nil
+	return lineage, nil
 }
 
-// Beside returns the other keys that a revoke must end: those of unfinished rotations
-// from the last key, and those that were replaced a moment ago.
-func (s State) Beside(who Lineage) (keys []bus.UserKey) {
+// Beside returns the additional keys that a revoke must include: those of unfinished rotations from the last key, and
+// those that were rotated out within ProvenBy.
+func (s State) Beside(lineage Lineage) (keys []bus.UserKey) {
 	for _, u := range s.Users() {
-		if u.Rotates != nil && *u.Rotates == who.Last && u.Becomes != "" && (who.person || MadeForThemselves(u.User)) {
+		if u.Rotates != nil && *u.Rotates == lineage.Last && u.Becomes != "" &&
+			(lineage.byHandle || MadeForThemselves(u.User)) {
 			keys = append(keys, u.Key)
 		}
 	}
-	for u, _, ok := s.User(who.Last); ok && u.Rotates != nil; {
+	for u, _, ok := s.User(lineage.Last); ok && u.Rotates != nil; {
 		before, _, known := s.User(*u.Rotates)
-		if !known || before.RotatedTo == nil || *before.RotatedTo != u.Key || before.RevokedAt == nil || s.Now.Sub(*before.RevokedAt) > ProvenBy {
+		if !known || before.RotatedTo == nil || *before.RotatedTo != u.Key || before.RevokedAt == nil ||
+			s.Now.Sub(*before.RevokedAt) > ProvenBy {
 			break
 		}
 		keys = append(keys, before.Key)
@@ -144,8 +145,8 @@ func (s State) Beside(who Lineage) (keys []bus.UserKey) {
 // Replacement returns the valid key that a revoke would end for a replaced key, or zero
 // if there is none.
 func (s State) Replacement(k bus.UserKey) bus.UserKey {
-	who, err := s.Lineage(k.Hex())
-	if u, _, ok := s.User(who.Last); err == nil && ok && u.Key != k && u.Status != bus.Revoked {
+	lineage, err := s.Lineage(k.Hex())
+	if u, _, ok := s.User(lineage.Last); err == nil && ok && u.Key != k && u.Status != bus.Revoked {
 		return u.Key
 	}
 	return bus.UserKey{}
@@ -162,7 +163,7 @@ func (s State) KeysOf(user string) ([]bus.UserKey, error) {
 		return nil, err
 	}
 	keys := []bus.UserKey{u.Key}
-	for u.Rotates != nil && !slices.Contains(keys, *u.Rotates) { // damaged records may refer to each other in a circle
+	for u.Rotates != nil && !slices.Contains(keys, *u.Rotates) { // damaged records may form a cycle
 		before, _, ok := s.User(*u.Rotates)
 		if !ok || before.RotatedTo == nil || *before.RotatedTo != u.Key {
 			break

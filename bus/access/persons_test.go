@@ -10,7 +10,7 @@ import (
 
 // The rooms that a person has created count for that person after any number of
 // rotations.
-func TestPerson(t *testing.T) {
+func TestPersonSpansKeyRotations(t *testing.T) {
 	v := accesstest.New(t)
 	keys := []bus.UserKey{newKey(t), newKey(t), newKey(t)}
 	for i, k := range keys {
@@ -27,7 +27,7 @@ func TestPerson(t *testing.T) {
 		put(t, v, uint64(i+1), access.RoomKey(id), encode(t, bus.Room{V: 1, ID: id, Status: bus.RoomActive, Creator: k})) //nolint:gosec // small
 	}
 	now := v.State().Now
-	for i, r := range []bus.Room{ // what is over does not count
+	for i, r := range []bus.Room{ // archived and purged rooms do not count
 		{ID: "archived", Status: bus.RoomArchived, ArchivedAt: &now},
 		{ID: "purged", Status: bus.RoomArchived, ArchivedAt: &now, Durable: true, Purged: true},
 	} {
@@ -52,9 +52,8 @@ func TestPerson(t *testing.T) {
 	}
 }
 
-// Members see who else has replaced a member's key, also after the member, or whoever
-// has the key, has replaced it again.
-func TestKeyGiven(t *testing.T) {
+// Members can see who else has replaced a member's key, even after the key's holder has rotated it again.
+func TestKeyReplacedByOthersStaysVisible(t *testing.T) {
 	v := accesstest.New(t)
 	admin, first, second, third := newKey(t), newKey(t), newKey(t), newKey(t)
 	put(t, v, 1, admin.Hex(), encode(t, goodUser(admin, "root")))
@@ -77,7 +76,8 @@ func TestKeyGiven(t *testing.T) {
 		}
 	}
 	p := v.State().Person(second)
-	if c := (&bus.Consent{Users: []bus.UserKey{first}}); !p.CoveredBy(c, "ops") || (access.Person{}).CoveredBy(c, "ops") || p.CoveredBy(nil, "ops") {
+	if c := (&bus.Consent{Users: []bus.UserKey{first}}); !p.CoveredBy(c, "ops") ||
+		(access.Person{}).CoveredBy(c, "ops") || p.CoveredBy(nil, "ops") {
 		t.Error("a consent covers the person whom it names, and nobody else")
 	}
 }

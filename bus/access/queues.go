@@ -2,8 +2,8 @@ package access
 
 import "unibus.internal/bus"
 
-// ownQueuesOnly decides whether a member may join only their own queue groups in a room. Writers
-// stay free, because workers answer or report, and a writer can disturb them anyway.
+// ownQueuesOnly reports whether a member may join only their own queue groups in a room. Writers are not restricted:
+// workers must publish replies, and a writer can disrupt them anyway.
 func ownQueuesOnly(room bus.Room, role bus.RoomRole) bool {
 	return room.RestrictQueues && !role.MayPublish()
 }
@@ -25,11 +25,14 @@ func (g Grant) subscribeRules(rules []bus.SubjectRule, subject string, user bus.
 // subject: those of the recorder. See bus.RecorderQueue.
 func (a *Access) DeniedQueues() (denied []bus.SubjectRule) {
 	for _, g := range a.Rooms {
-		if g.Role.Rank() > 0 && g.plain() && denied == nil {
+		if g.Role.Rank() > 0 && g.hasPlainSubjects() && denied == nil {
 			denied = append(denied, bus.SubjectRule{Subject: bus.AnyRoomSubscribe, Queue: bus.ServiceQueues})
 		}
 		if g.Grown {
-			denied = append(denied, bus.SubjectRule{Subject: bus.RoomSubscribe(g.Room), Queue: bus.RecorderQueue(bus.Room{}), Room: g.Room})
+			denied = append(denied, bus.SubjectRule{
+				Subject: bus.RoomSubscribe(g.Room),
+				Queue:   bus.RecorderQueue(bus.Room{}), Room: g.Room,
+			})
 		}
 	}
 	return denied

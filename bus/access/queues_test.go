@@ -9,10 +9,13 @@ import (
 
 // A session that may join any queue group ends when its user no longer may, and only then.
 func TestRestrictingQueuesEndsWiderSessions(t *testing.T) {
-	for kind, room := range map[string]access.Grant{"plain": {}, "durable": {Durable: true}, "once plain": {Durable: true, Grown: true}} {
+	for kind, room := range map[string]access.Grant{
+		"plain": {}, "durable": {Durable: true},
+		"once plain": {Durable: true, Grown: true},
+	} {
 		with := func(role bus.RoomRole, ownOnly bool) *access.Access {
 			room.Room, room.Role, room.OwnQueuesOnly = "jobs", role, ownOnly
-			return standing(room)
+			return activeAccess(room)
 		}
 		free, restricted, writer := with(bus.Reader, false), with(bus.Reader, true), with(bus.Writer, false)
 		for _, tt := range []struct {
@@ -26,8 +29,10 @@ func TestRestrictingQueuesEndsWiderSessions(t *testing.T) {
 			{"promoted", restricted, writer, false, true},
 			{"demoted", writer, restricted, true, false},
 		} {
-			if got, lacks := exceeds(t, tt.old, tt.new), session(t, tt.old).Lacks(tt.new, noon); got != tt.exceeds || lacks != tt.lacks {
-				t.Errorf("%s room, %s: exceeds %t and lacks %t, want %t and %t", kind, tt.name, got, lacks, tt.exceeds, tt.lacks)
+			if got, lacks := mustClose(t, tt.old, tt.new), sessionWith(t, tt.old).Lacks(tt.new,
+				noon); got != tt.exceeds || lacks != tt.lacks {
+				t.Errorf("%s room, %s: exceeds %t and lacks %t, want %t and %t", kind, tt.name, got, lacks, tt.exceeds,
+					tt.lacks)
 			}
 		}
 	}

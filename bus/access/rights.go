@@ -15,8 +15,8 @@ type Access struct {
 	Newest   uint64  // newest revision of all records behind this Access
 	Rooms    []Grant // active rooms in which the user is present, sorted by id
 
-	// ShiftEnd is the end of the first of these grants that has an end date; zero:
-	// none has. After it the user has another Access.
+	// ShiftEnd is the earliest expiry of a temporary membership in Rooms, or zero if there is none. The Access must be
+	// recomputed after it.
 	ShiftEnd time.Time
 }
 
@@ -26,18 +26,18 @@ type Grant struct {
 	Role      bus.RoomRole
 	Durable   bool
 	Encrypted bool
-	Grown     bool // the room is durable now and was plain once, so it can also be heard as a plain one
+	Grown     bool // the room was plain and is durable now, so its plain subjects still work
 
 	OwnQueuesOnly bool // the user may join no queue groups but bus.OwnQueues
 }
 
-// plain reports whether the user hears the room on the subjects of one that is not durable.
-func (g Grant) plain() bool { return !g.Durable || g.Grown }
+// hasPlainSubjects reports whether the user may subscribe to the room's plain (non-durable) subjects.
+func (g Grant) hasPlainSubjects() bool { return !g.Durable || g.Grown }
 
-// hears reports whether a grant lets its user hear all that the other one does. A room that
-// becomes durable is a gain for everybody in it.
-func (g Grant) hears(other Grant) bool {
-	return g.Role.Rank() > 0 && (g.Durable || !other.Durable) && (g.plain() || !other.plain()) &&
+// coversSubscriptions reports whether g allows every subscription that other allows. Making a room durable only adds to
+// its members' rights.
+func (g Grant) coversSubscriptions(other Grant) bool {
+	return g.Role.Rank() > 0 && (g.Durable || !other.Durable) && (g.hasPlainSubjects() || !other.hasPlainSubjects()) &&
 		(!g.OwnQueuesOnly || other.OwnQueuesOnly)
 }
 
@@ -77,7 +77,7 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 	return a, nil
 }
 
-// Current reports whether no shift has ended since the Access was computed.
+// Current reports whether no temporary membership has expired since the Access was computed.
 func (a *Access) Current(now time.Time) bool { return a.ShiftEnd.IsZero() || now.Before(a.ShiftEnd) }
 
 // Admitted decides whether a user may use the bus at the given time. The record must
@@ -114,16 +114,17 @@ func (a *Access) Waits(now time.Time) bool {
 func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 	publish = make([]bus.SubjectRule, 0, len(a.Rooms))
 	subscribe = make([]bus.SubjectRule, 0, len(a.Rooms)+2)
-	subscribe = append(subscribe, bus.SubjectRule{Subject: bus.InboxSubscribe(a.User.Key)}, bus.SubjectRule{Subject: bus.NoticeSubscribe(a.User.Key)})
-	say := bus.RoomPublishBy(a.User.Key)
+	subscribe = append(subscribe, bus.SubjectRule{Subject: bus.InboxSubscribe(a.User.Key)},
+		bus.SubjectRule{Subject: bus.NoticeSubscribe(a.User.Key)})
+	publishSubject := bus.RoomPublishBy(a.User.Key)
 	for _, g := range a.Rooms {
 		if g.Role.MayPublish() {
-			publish = append(publish, bus.SubjectRule{Subject: say(g.Room), Room: g.Room, Role: g.Role})
+			publish = append(publish, bus.SubjectRule{Subject: publishSubject(g.Room), Room: g.Room, Role: g.Role})
 		}
 		if g.Role.Rank() == 0 {
 			continue
 		}
-		if g.plain() {
+		if g.hasPlainSubjects() {
 			subscribe = g.subscribeRules(subscribe, bus.RoomSubscribe(g.Room), a.User.Key)
 		}
 		if g.Durable {
@@ -135,17 +136,16 @@ func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 
 // Writes reports whether a user may have a message stored in a room at that time.
 func (a *Access) Writes(room bus.RoomID, now time.Time) bool {
-	standing, _ := a.Admitted(now)
+	active, _ := a.Admitted(now)
 	if a.User.Hook != nil {
-		standing = a.User.ActiveAt(now)
+		active = a.User.ActiveAt(now)
 	}
 	i, found := slices.BinarySearchFunc(a.Rooms, room, func(g Grant, id bus.RoomID) int { return cmp.Compare(g.Room, id) })
-	return standing && found && a.Rooms[i].Role.MayPublish()
+	return active && found && a.Rooms[i].Role.MayPublish()
 }
 
-// Departure returns the owners whom a service must notify that a room needs a new key.
-// It covers the encrypted rooms that the changed user has left, or may have left. In
-// doubt it includes a room.
+// Departure returns the owners whom a service must notify that a room needs a new key. It covers the encrypted rooms
+// that the changed user has left, or may have left. If in doubt, it includes a room.
 func (s State) Departure(c Change) map[bus.RoomID][]bus.UserKey {
 	var rooms []bus.RoomID
 	switch {
@@ -189,7 +189,7 @@ func (s State) Affected(c Change) (users []bus.UserKey) {
 	for _, m := range s.Members(c.Room) {
 		users = append(users, m.User)
 	}
-	for e := range under(s.table.hooks, string(c.Room)+" ") {
+	for e := range withPrefix(s.table.hooks, string(c.Room)+" ") {
 		users = append(users, e.user.Key)
 	}
 	return users

@@ -11,31 +11,27 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Session is a login of a user, with the rights that the user had then. It keeps them until
-// it ends, because a nats-server asks only once. The auth service writes them into the
-// credential as tags, and the servers show these in their events and in lists of
-// connections. So every auth service and every writer of a change judges a session alike,
-// whoever admitted it. A client cannot choose its tags.
+// Session is a login of a user, with the rights that the user had at that time. It keeps them until it ends, because
+// nats-server authorizes a connection only once. The auth service writes the rights into the credential as tags, and
+// the servers include the tags in events and connection lists. So every service evaluates a session in the same way,
+// whichever one authorized it. A client cannot choose its tags.
 type Session struct {
 	Start    time.Time // of the connection, by the server's clock
-	Waits    bool      // in the account of suspended users, where nobody has rights
+	Waits    bool      // in the account for suspended users, which has no rights
 	Revision uint64    // newest record on which the login was based; 0: there are no readable tags
 	Ends     int64     // Unix time at which the credential ends; 0: at the end of the longest session
 	Rooms    []Grant   // sorted by room
 }
 
-// shiftGrace is the time for which a credential is valid after the end of the user's
-// shift. By then an auth service has closed the connection. If none is running, the
-// nats-server closes it.
-const shiftGrace = 5 * time.Second
+// expiryGracePeriod is how long a credential stays valid after a temporary membership expires. By then an auth service
+// has closed the connection. If none is running, nats-server closes it.
+const expiryGracePeriod = 5 * time.Second
 
-// behind is the longest time by which two Views with a lease differ, by clocks that may be
-// wrong.
-const behind = 10*time.Second + stream.ClockTolerance
+// maxViewLag is the longest time by which one View with a lease can lag behind another, allowing for clock skew.
+const maxViewLag = 10*time.Second + stream.ClockTolerance
 
-// Ends returns the Unix time at which a credential with this access ends at the latest. It
-// returns 0 if only the session ends it. The end of a shift does not matter to a suspended
-// user, who has no rights.
+// Ends returns the Unix time at which a credential with this access expires, or 0 if only the session limit applies.
+// Temporary memberships do not matter for a suspended user, who has no rights.
 func (a *Access) Ends() (end int64) {
 	if a.User.ExpiresAt != nil {
 		end = a.User.ExpiresAt.Unix()
@@ -43,7 +39,7 @@ func (a *Access) Ends() (end int64) {
 	if a.ShiftEnd.IsZero() || a.User.Status != bus.Active {
 		return end
 	}
-	if e := a.ShiftEnd.Add(shiftGrace).Unix(); end == 0 || e < end {
+	if e := a.ShiftEnd.Add(expiryGracePeriod).Unix(); end == 0 || e < end {
 		end = e
 	}
 	return end
@@ -117,24 +113,23 @@ func (s State) Exceeds(session Session, a *Access) bool {
 	}
 	allowed, _ := a.Admitted(s.Now)
 	switch {
-	case session.newer(a, s.Now):
+	case session.isAheadOfView(a, s.Now):
 		return false
-	case session.Waits: // after a resume it closes only so that its client connects again
+	case session.Waits: // after a resume, it is closed only to make the client reconnect
 		return !allowed && !a.Waits(s.Now)
 	case session.Revision == 0:
-		return !allowed || s.mayExceed(session, a)
+		return !allowed || s.untaggedExceeds(session, a)
 	}
 	return !allowed || Beyond(a.Rooms, session.Rooms)
 }
 
-// Lacks reports whether a user with this access has a right that the session has not got
-// yet.
+// Lacks reports whether the access a has a right that the session does not have yet.
 func (s Session) Lacks(a *Access, now time.Time) bool {
-	return !s.Waits && !s.newer(a, now) && Beyond(s.Rooms, a.Rooms)
+	return !s.Waits && !s.isAheadOfView(a, now) && Beyond(s.Rooms, a.Rooms)
 }
 
-// Suffices reports whether a session can stay although it may lack a right: it hears a room that
-// has become durable as a plain one.
+// Suffices reports whether a session can stay open although it may lack a right: it receives a room that has become
+// durable on the room's plain subjects.
 func (s Session) Suffices(a *Access) bool {
 	rooms := slices.Clone(a.Rooms)
 	for i := range rooms {
@@ -145,21 +140,20 @@ func (s Session) Suffices(a *Access) bool {
 	return !Beyond(s.Rooms, rooms)
 }
 
-// newer reports whether another service has based the session on a record that is missing
-// here. It will arrive soon, and only then can anybody compare the two. An older session is
-// based on another stream, which was lost.
-func (s Session) newer(a *Access, now time.Time) bool {
-	return s.Revision > a.Newest && now.Sub(s.Start) < behind
+// isAheadOfView reports whether another service authorized the session from a record that has not arrived here yet.
+// Until it arrives, the two cannot be compared. After maxViewLag, the revision must be from another stream, which was
+// lost.
+func (s Session) isAheadOfView(a *Access, now time.Time) bool {
+	return s.Revision > a.Newest && now.Sub(s.Start) < maxViewLag
 }
 
-// Beyond reports whether one of the grants gives more rights than those in have. Both must
-// be sorted by room.
+// Beyond reports whether grants includes a right that have does not. Both must be sorted by room.
 func Beyond(have, grants []Grant) bool {
 	for _, g := range grants {
 		for len(have) > 0 && have[0].Room < g.Room {
 			have = have[1:]
 		}
-		same := len(have) > 0 && have[0].Room == g.Room && have[0].hears(g)
+		same := len(have) > 0 && have[0].Room == g.Room && have[0].coversSubscriptions(g)
 		if g.Role.Rank() > 0 && !same || g.Role.MayPublish() && !have[0].Role.MayPublish() {
 			return true
 		}

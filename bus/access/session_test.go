@@ -16,13 +16,13 @@ import (
 
 var noon = time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
 
-// standing returns the access of an active user.
-func standing(rooms ...access.Grant) *access.Access {
+// activeAccess returns the access of an active user.
+func activeAccess(rooms ...access.Grant) *access.Access {
 	return &access.Access{User: bus.User{Key: bus.UserKey{1}, Status: bus.Active}, Newest: 7, Rooms: rooms}
 }
 
-// session returns a session that began a minute ago with this access, as a server shows it.
-func session(t *testing.T, a *access.Access) access.Session {
+// sessionWith returns a session that began a minute ago with this access, as a server shows it.
+func sessionWith(t *testing.T, a *access.Access) access.Session {
 	t.Helper()
 	var tags []byte
 	if a != nil {
@@ -34,16 +34,16 @@ func session(t *testing.T, a *access.Access) access.Session {
 	return access.ReadSession(tags, noon.Add(-time.Minute), false)
 }
 
-// exceeds reports whether a session that began with the access old has to end when its user
+// mustClose reports whether a session that began with the access old has to end when its user
 // has the access new.
-func exceeds(t *testing.T, old, new *access.Access) bool {
+func mustClose(t *testing.T, old, new *access.Access) bool {
 	t.Helper()
-	return accesstest.New(t).At(noon, stream.NewestLevel).Exceeds(session(t, old), new)
+	return accesstest.New(t).At(noon, stream.NewestLevel).Exceeds(sessionWith(t, old), new)
 }
 
-func TestExceeds(t *testing.T) {
+func TestSessionEndsWhenRightIsLost(t *testing.T) {
 	with := func(change func(*bus.User), rooms ...access.Grant) *access.Access {
-		a := standing(rooms...)
+		a := activeAccess(rooms...)
 		if change != nil {
 			change(&a.User)
 		}
@@ -94,7 +94,7 @@ func TestExceeds(t *testing.T) {
 		{"nothing at all", nil, nil, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			if got := exceeds(t, tt.old, tt.new); got != tt.want {
+			if got := mustClose(t, tt.old, tt.new); got != tt.want {
 				t.Errorf("the session must end: %v, want %v", got, tt.want)
 			}
 		})
@@ -104,13 +104,13 @@ func TestExceeds(t *testing.T) {
 // The comparison must agree with the permissions of the JWTs for every pair of accesses: a
 // session ends exactly if the new permissions lack one of the old ones, and gets a hint
 // exactly if they have another one.
-func TestSessionsSayWhatPermissionsSay(t *testing.T) {
+func TestSessionComparisonMatchesPermissions(t *testing.T) {
 	var all []*access.Access
 	roles := []bus.RoomRole{"", "guest", bus.Reader, bus.Writer, bus.Owner}
 	for _, dev := range roles {
 		for _, ops := range roles {
 			for _, kind := range []access.Grant{{}, {Durable: true}, {Durable: true, Grown: true}} {
-				a := standing()
+				a := activeAccess()
 				if dev != "" {
 					a.Rooms = append(a.Rooms, access.Grant{Room: "dev", Role: dev})
 				}
@@ -133,19 +133,20 @@ func TestSessionsSayWhatPermissionsSay(t *testing.T) {
 	}
 	for _, old := range all {
 		for _, new := range all {
-			if got, lost := exceeds(t, old, new), more(old, new); got != lost {
-				t.Fatalf("from %+v to %+v the session must end: %v, and permissions are lost: %v", old.Rooms, new.Rooms, got, lost)
+			if got, lost := mustClose(t, old, new), more(old, new); got != lost {
+				t.Fatalf("from %+v to %+v the session must end: %v, and permissions are lost: %v", old.Rooms, new.Rooms,
+					got, lost)
 			}
-			if got, won := session(t, old).Lacks(new, noon), more(new, old); got != won {
-				t.Fatalf("from %+v to %+v the session lacks a right: %v, and permissions are new: %v", old.Rooms, new.Rooms, got, won)
+			if got, won := sessionWith(t, old).Lacks(new, noon), more(new, old); got != won {
+				t.Fatalf("from %+v to %+v the session lacks a right: %v, and permissions are new: %v", old.Rooms,
+					new.Rooms, got, won)
 			}
 		}
 	}
 }
 
-// A program in a plain room that becomes durable need not connect again. One that gets another
-// room has to.
-func TestASessionSuffices(t *testing.T) {
+// A client of a plain room that becomes durable need not reconnect. A client that gains another room must.
+func TestSessionSurvivesRoomBecomingDurable(t *testing.T) {
 	dev, plain := access.Grant{Room: "dev", Role: bus.Writer}, access.Grant{Room: "ops", Role: bus.Reader}
 	grown := plain
 	grown.Durable, grown.Grown = true, true
@@ -162,43 +163,46 @@ func TestASessionSuffices(t *testing.T) {
 		"and the right to write": {[]access.Grant{plain}, []access.Grant{writes}, false},
 		"another, durable one":   {[]access.Grant{plain}, []access.Grant{{Room: "ops", Role: bus.Reader, Durable: true}}, false},
 	} {
-		if got := session(t, standing(c.has...)).Suffices(standing(c.gets...)); got != c.want {
+		if got := sessionWith(t, activeAccess(c.has...)).Suffices(activeAccess(c.gets...)); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
 }
 
-// A session is based on a record that this View does not have yet. Nobody closes it until the
-// record is there, but no longer than Views may differ.
-func TestASessionMayBeNewerThanAView(t *testing.T) {
-	now, ops := standing(), standing(access.Grant{Room: "ops", Role: bus.Writer})
+// A session that is based on a record that this View lacks stays open until the record arrives, but no longer than a
+// View can lag.
+func TestSessionMayBeNewerThanView(t *testing.T) {
+	now, ops := activeAccess(), activeAccess(access.Grant{Room: "ops", Role: bus.Writer})
 	ops.Newest = now.Newest + 1
 	for age, want := range map[time.Duration]bool{0: false, 10 * time.Second: false, 12 * time.Second: true} {
-		s := session(t, ops)
+		s := sessionWith(t, ops)
 		s.Start = noon.Add(-age)
 		if got := accesstest.New(t).At(noon, stream.NewestLevel).Exceeds(s, now); got != want {
 			t.Errorf("%s after its beginning it must end: %v, want %v", age, got, want)
 		}
 	}
-	if s := session(t, now); s.Lacks(ops, noon) != true || session(t, ops).Lacks(now, noon) {
+	if s := sessionWith(t, now); s.Lacks(ops, noon) != true || sessionWith(t, ops).Lacks(now, noon) {
 		t.Error("only the older session lacks a right")
 	}
 }
 
-// Nobody knows the rights of a session without readable tags. So it ends if its user may have
-// lost a right since it began, and also if that was a right that it never had. It begins up to
-// a lease after the loss if a service has admitted it on the old state.
+// The rights of a session without readable tags are unknown. So it is closed if its user may have lost any right since
+// it began. A session that was authorized on the old state can begin up to one lease after the loss.
 func TestUnreadableTagsGrantNothing(t *testing.T) {
 	v, alice := accesstest.New(t), newKey(t)
 	put(t, v, 1, alice.Hex(), encode(t, goodUser(alice, "alice")))
 	v.T = noon
-	put(t, v, 2, access.MemberKey("ops", alice), encode(t, bus.Membership{V: 1, Room: "ops", User: alice, Role: bus.Writer, Status: bus.Removed, RemovedAt: &noon}))
+	put(t, v, 2, access.MemberKey("ops", alice),
+		encode(t, bus.Membership{V: 1, Room: "ops", User: alice, Role: bus.Writer, Status: bus.Removed, RemovedAt: &noon}))
 	v.T = noon.Add(time.Minute)
 	a, err := v.State().Access(alice)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, tags := range []string{"", "null", "[]", "{}", `["ops=w"]`, `["@0:0","ops=w"]`, `["@7"]`, `["@x:0"]`, `["@7:x"]`, `["@7:0","ops"]`, `["@7:0","ops=x"]`, `["@7:0","ops=d"]`, `["@7:0",1]`, `["@7:0"`} {
+	for _, tags := range []string{
+		"", "null", "[]", "{}", `["ops=w"]`, `["@0:0","ops=w"]`, `["@7"]`, `["@x:0"]`,
+		`["@7:x"]`, `["@7:0","ops"]`, `["@7:0","ops=x"]`, `["@7:0","ops=d"]`, `["@7:0",1]`, `["@7:0"`,
+	} {
 		for start, want := range map[time.Duration]bool{-time.Hour: true, time.Second: true, 3 * time.Second: false} {
 			s := access.ReadSession([]byte(tags), noon.Add(start), false)
 			if got := v.State().Exceeds(s, a); got != want || s.Revision != 0 || s.Rooms != nil {
@@ -214,14 +218,14 @@ func TestUnreadableTagsGrantNothing(t *testing.T) {
 // The tags of a user with the largest number of rooms stay small beside the 70 KB of their
 // permissions, and are the only data about sessions that every auth service reads.
 func TestTagsOfManyRooms(t *testing.T) {
-	a := standing()
+	a := activeAccess()
 	for i := range bus.MaxRoomsPerUser {
 		a.Rooms = append(a.Rooms, access.Grant{Room: bus.RoomID(fmt.Sprintf("%032d", i)), Role: bus.Writer, Durable: true})
 	}
 	if n := len(strings.Join(a.Tags(), `","`)); n > 20<<10 {
 		t.Errorf("the tags have %d bytes", n)
 	}
-	if exceeds(t, a, a) || !exceeds(t, a, standing(a.Rooms[1:]...)) {
+	if mustClose(t, a, a) || !mustClose(t, a, activeAccess(a.Rooms[1:]...)) {
 		t.Error("a lost room is not seen")
 	}
 }

@@ -11,12 +11,11 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// State is a Table at one moment. Answers of one State belong together, also if the
-// records change meanwhile.
+// State is a consistent snapshot of a Table at one time. Later changes of the records do not affect it.
 type State struct {
 	table *Table
 	Now   time.Time
-	Level stream.Level // of the cluster
+	Level stream.Level // storage level of the cluster
 }
 
 // At returns the State of a Table at a moment, in a cluster of that level.
@@ -41,8 +40,8 @@ func (e *entry) asUser() UserRevision { return UserRevision{*e.user, e.revision}
 
 // Users returns all users, sorted by handle.
 func (s State) Users() []UserRevision {
-	out := make([]UserRevision, 0, s.table.names.Len())
-	s.table.names.Scan(func(_ string, e *entry) bool {
+	out := make([]UserRevision, 0, s.table.usersByHandle.Len())
+	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
 		out = append(out, e.asUser())
 		return true
 	})
@@ -53,21 +52,21 @@ func (s State) Users() []UserRevision {
 // rotations several keys have the same handle. UserByHandle then returns the key that
 // owns it.
 func (s State) UserByHandle(h bus.Handle) (owner bus.User, revision uint64, ok bool) {
-	for e := range under(s.table.names, string(h)+" ") {
-		if !ok || s.standing(*e.user) > s.standing(owner) {
+	for e := range withPrefix(s.table.usersByHandle, string(h)+" ") {
+		if !ok || s.handleRank(*e.user) > s.handleRank(owner) {
 			owner, revision, ok = *e.user, e.revision, true
 		}
 	}
 	return owner, revision, ok
 }
 
-// standing orders the keys that share a handle during and after rotations:
+// handleRank orders the keys that share a handle during and after rotations:
 //
 //	0  a key that has handed the handle over
 //	1  a new key that the old key has not named as its successor
 //	2  a revoked owner, who has the handle until an admin gives it to another key
 //	3  the owner
-func (s State) standing(u bus.User) int {
+func (s State) handleRank(u bus.User) int {
 	named := u.Rotates == nil
 	if !named {
 		before, _, _ := s.User(*u.Rotates)
@@ -84,13 +83,13 @@ func (s State) standing(u bus.User) int {
 	return 3
 }
 
-// NewestUser returns the sequence of the newest user record. A write that depends on all
-// user records expects it.
-func (s State) NewestUser() uint64 { return s.table.newest }
+// NewestUser returns the stream sequence of the newest user record. A write that depends on all user records uses it as
+// its condition.
+func (s State) NewestUser() uint64 { return s.table.newestUserSeq }
 
 // UserRecords returns the number of user records, unreadable ones included.
 func (s State) UserRecords() int {
-	n := s.table.names.Len()
+	n := s.table.usersByHandle.Len()
 	for _, b := range s.Broken() {
 		if bucket, _ := stream.Split(stream.Users, b.Key); bucket == stream.Users {
 			n++
@@ -111,14 +110,14 @@ func (s State) Room(id bus.RoomID) (bus.Room, uint64, bool) {
 // RevisionOf returns the revision of a record in the bucket of the users, readable or not.
 func RevisionOf(s State, key string) uint64 { return s.table.find(key).revision }
 
-// KnownSince returns since when the stream provably has records of a room or its members, by
-// the clock of the stream. After a restore of the records, that is later than the room was
-// created. A change of the room moves it only if all its members have changed too.
+// KnownSince returns the oldest storage time of the records of a room and its members, by the stream's clock. After a
+// restore, that is later than the room's creation. A change of the room moves it only if all its memberships have
+// changed too.
 func KnownSince(s State, id bus.RoomID) time.Time {
-	since := s.table.find(RoomKey(id)).at
-	for e := range under(s.table.records, membersOf(id)) {
-		if e.at.Before(since) {
-			since = e.at
+	since := s.table.find(RoomKey(id)).storedAt
+	for e := range withPrefix(s.table.records, memberKeyPrefix(id)) {
+		if e.storedAt.Before(since) {
+			since = e.storedAt
 		}
 	}
 	return since
@@ -132,7 +131,7 @@ type RoomRevision struct {
 
 // Rooms returns all rooms, sorted by id.
 func (s State) Rooms() (out []RoomRevision) {
-	for e := range under(s.table.records, RoomKey("")) {
+	for e := range withPrefix(s.table.records, RoomKey("")) {
 		if e.room != nil {
 			out = append(out, RoomRevision{*e.room, e.revision})
 		}
@@ -147,7 +146,7 @@ type MembershipRevision struct {
 }
 
 func (s State) asMember(e *entry) MembershipRevision {
-	return MembershipRevision{current(s, *e.member), e.revision}
+	return MembershipRevision{effectiveMembership(s, *e.member), e.revision}
 }
 
 // Membership returns one membership as it is now, and the revision of its record.
@@ -156,24 +155,24 @@ func (s State) Membership(id bus.RoomID, k bus.UserKey) (bus.Membership, uint64,
 	if e.member == nil {
 		return bus.Membership{}, 0, false
 	}
-	return current(s, *e.member), e.revision, true
+	return effectiveMembership(s, *e.member), e.revision, true
 }
 
 // Members returns all present and former members of a room, sorted by key.
 func (s State) Members(id bus.RoomID) (out []MembershipRevision) {
-	return s.memberships(s.table.records, membersOf(id))
+	return s.memberships(s.table.records, memberKeyPrefix(id))
 }
 
 // MembershipsOf returns all memberships of a user, former ones included, sorted by room.
 func (s State) MembershipsOf(k bus.UserKey) []MembershipRevision {
-	return s.memberships(s.table.rooms, k.Hex()+" ")
+	return s.memberships(s.table.memberships, k.Hex()+" ")
 }
 
 // Memberships returns the memberships of all users.
-func (s State) Memberships() []MembershipRevision { return s.memberships(s.table.rooms, "") }
+func (s State) Memberships() []MembershipRevision { return s.memberships(s.table.memberships, "") }
 
 func (s State) memberships(in index[*entry], prefix string) (out []MembershipRevision) {
-	for e := range under(in, prefix) {
+	for e := range withPrefix(in, prefix) {
 		if e.member != nil {
 			out = append(out, s.asMember(e))
 		}
@@ -181,15 +180,15 @@ func (s State) memberships(in index[*entry], prefix string) (out []MembershipRev
 	return out
 }
 
-// membersOf returns the beginning of the keys of a room's memberships.
-func membersOf(id bus.RoomID) string {
+// memberKeyPrefix returns the common prefix of the keys of a room's memberships.
+func memberKeyPrefix(id bus.RoomID) string {
 	return strings.TrimSuffix(MemberKey(id, bus.UserKey{}), bus.UserKey{}.Hex())
 }
 
 // NewestMembership returns the sequence of a user's newest membership record, readable or
 // not.
 func (s State) NewestMembership(k bus.UserKey) (newest uint64) {
-	for e := range under(s.table.rooms, k.Hex()+" ") {
+	for e := range withPrefix(s.table.memberships, k.Hex()+" ") {
 		newest = max(newest, e.revision)
 	}
 	return newest
@@ -222,17 +221,16 @@ func (s State) Raw() iter.Seq[stream.Record] {
 	}
 }
 
-// EndedShift is a membership whose end date has passed, but whose record does not show
-// the end yet.
+// EndedShift is a temporary membership that has expired, but whose record has not been updated yet.
 type EndedShift struct {
 	Room bus.RoomID
 	User bus.UserKey
 	At   time.Time
 }
 
-// EndedShifts returns these memberships, the oldest first.
+// EndedShifts returns the expired memberships whose records are not updated yet, oldest first.
 func (s State) EndedShifts() (out []EndedShift) {
-	s.table.shifts.Scan(func(_ string, e *entry) bool {
+	s.table.expiring.Scan(func(_ string, e *entry) bool {
 		m := e.member
 		if s.Now.Before(*m.ExpiresAt) {
 			return false
@@ -243,7 +241,7 @@ func (s State) EndedShifts() (out []EndedShift) {
 	return out
 }
 
-// EndsShift reports whether a shift is one of these.
+// EndsShift reports whether e is still among the EndedShifts.
 func (s State) EndsShift(e EndedShift) bool {
 	m := s.table.find(MemberKey(e.Room, e.User)).member
 	return m != nil && m.ExpiresAt != nil && m.ExpiresAt.Equal(e.At) && !s.Now.Before(e.At)
@@ -260,7 +258,9 @@ func (s State) Interrupted() (out []UserRevision) {
 		if !ok || u.Rotates == nil || *u.Rotates != old.Key || u.Status == bus.Revoked {
 			continue
 		}
-		if u.Becomes != "" || slices.ContainsFunc(s.MembershipsOf(old.Key), func(m MembershipRevision) bool { return m.Status == bus.Present }) {
+		if u.Becomes != "" || slices.ContainsFunc(s.MembershipsOf(old.Key), func(m MembershipRevision) bool {
+			return m.Status == bus.Present
+		}) {
 			out = append(out, old)
 		}
 	}
@@ -306,7 +306,7 @@ func (s State) KeyOf(name string) (bus.UserKey, error) {
 	return u.Key, err
 }
 
-// NameOf returns the name of a user for people: their handle, or their key.
+// NameOf returns a user's display name: the handle, or else the key.
 func (s State) NameOf(k bus.UserKey) string {
 	u, _, _ := s.User(k)
 	return cmp.Or(string(u.Handle), k.NKey())

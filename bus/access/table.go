@@ -14,37 +14,35 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Table holds the newest record of every key in the bucket of the users. Only its feed
-// changes a Table. A Table that others may read is never changed: its feed continues
-// with a Clone.
+// Table holds the newest record of every key in the users bucket. A Table that has been shared with readers is
+// immutable: its single writer continues with a Clone.
 type Table struct {
-	keep    Keep
-	records index[*entry]      // by key
-	rooms   index[*entry]      // memberships by user and room, unreadable and deleted ones too
-	names   index[*entry]      // users by handle and key: several keys share a handle after a rotation
-	hooks   index[*entry]      // by room and key; revoked ones too
-	secrets index[bus.UserKey] // hooks by the hash of a secret
-	shifts  index[*entry]      // memberships with an end date by this date, even if it has passed
-	broken  index[*entry]      // unreadable records by key
-	newest  uint64             // sequence of the newest record of a user
-	last    *entry             // the newest of all records
-	sum     uint64             // of the revisions of all keys; it never shrinks
+	retain        Keep
+	records       index[*entry]      // by key
+	memberships   index[*entry]      // memberships by user and room, unreadable and deleted ones too
+	usersByHandle index[*entry]      // users by handle and key: several keys share a handle after a rotation
+	hooks         index[*entry]      // by room and key; revoked ones too
+	secrets       index[bus.UserKey] // hooks by the hash of a secret
+	expiring      index[*entry]      // temporary memberships by expiry, including expired ones
+	broken        index[*entry]      // unreadable records by key
+	newestUserSeq uint64             // sequence of the newest record of a user
+	last          *entry             // the newest of all records
+	revisionSum   uint64             // sum of the revisions of all keys; it never decreases
 }
 
-// Keep says what a Table keeps beside the data for its answers.
+// Keep selects optional data that a Table retains, beyond what decisions need.
 type Keep struct {
-	// EncryptionKeys are 1.3 KiB for each user. Whoever writes whole records needs them.
+	// EncryptionKeys retains the users' encryption keys, 1.3 KiB each. Code that rewrites user records needs them.
 	EncryptionKeys bool
 	// Raw keeps every record as it is stored. Backups and restores need this, so that
 	// unreadable records are not lost.
 	Raw bool
 }
 
-// index is a sorted map. A copy of it costs nothing, and shares all that does not change
-// later.
+// index is a sorted copy-on-write map.
 type index[V any] = *btree.Map[string, V]
 
-// newIndex returns an index with small nodes, because each change copies those on its way.
+// newIndex returns an index with small B-tree nodes, because each change copies the nodes on its path.
 func newIndex[V any]() index[V] { return btree.NewMap[string, V](8) }
 
 // entry is the newest record of a key. Of its contents at most one is set: none if the
@@ -52,17 +50,17 @@ func newIndex[V any]() index[V] { return btree.NewMap[string, V](8) }
 type entry struct {
 	key      string
 	revision uint64
-	at       time.Time // of storage, by the clock of the stream
+	storedAt time.Time // when the record was stored, by the stream's clock
 	user     *bus.User
 	room     *bus.Room
-	member   *bus.Membership // as stored; State.now returns the current state
+	member   *bus.Membership // as stored; effectiveMembership applies the expiry
 	sso      *bus.SSO
 	err      error          // why the record is unreadable
 	raw      *stream.Record // only with Keep.Raw
 }
 
-// Broken is a record that cannot be read. It denies its own key. Bucket and Key are
-// those of KV tools.
+// Broken is an unreadable record, which denies access for its own key. Bucket and Key are as the nats kv commands show
+// them.
 type Broken struct {
 	Bucket   string
 	Key      string
@@ -73,16 +71,16 @@ type Broken struct {
 // NewTable returns an empty Table.
 func NewTable(keep Keep) *Table {
 	return &Table{
-		keep: keep, last: &entry{}, records: newIndex[*entry](), rooms: newIndex[*entry](), names: newIndex[*entry](),
-		hooks: newIndex[*entry](), secrets: newIndex[bus.UserKey](), shifts: newIndex[*entry](), broken: newIndex[*entry](),
+		retain: keep, last: &entry{}, records: newIndex[*entry](), memberships: newIndex[*entry](), usersByHandle: newIndex[*entry](),
+		hooks: newIndex[*entry](), secrets: newIndex[bus.UserKey](), expiring: newIndex[*entry](), broken: newIndex[*entry](),
 	}
 }
 
 // Clone returns a Table for further changes. Only one goroutine may clone and change.
 func (t *Table) Clone() *Table {
 	c := *t
-	c.records, c.rooms, c.names, c.hooks = t.records.Copy(), t.rooms.Copy(), t.names.Copy(), t.hooks.Copy()
-	c.secrets, c.shifts, c.broken = t.secrets.Copy(), t.shifts.Copy(), t.broken.Copy()
+	c.records, c.memberships, c.usersByHandle, c.hooks = t.records.Copy(), t.memberships.Copy(), t.usersByHandle.Copy(), t.hooks.Copy()
+	c.secrets, c.expiring, c.broken = t.secrets.Copy(), t.expiring.Copy(), t.broken.Copy()
 	return &c
 }
 
@@ -94,7 +92,7 @@ func (t *Table) Has(key string) bool { _, ok := t.records.Get(key); return ok }
 
 // Newest returns the newest record.
 func (t *Table) Newest() (key string, revision uint64, at time.Time) {
-	return t.last.key, t.last.revision, t.last.at
+	return t.last.key, t.last.revision, t.last.storedAt
 }
 
 // Reaches reports whether the Table has this revision of a key, or a later one.
@@ -102,28 +100,27 @@ func (t *Table) Reaches(key string, revision uint64) bool { return t.find(key).r
 
 // Sum returns the sum of the revisions of all keys. Of two Tables of one stream, only the
 // older one can have the smaller sum.
-func (t *Table) Sum() uint64 { return t.sum }
+func (t *Table) Sum() uint64 { return t.revisionSum }
 
-// Put adds a record. One that cannot be read, or that is stored under the key of another,
-// denies its own key.
+// Put adds a record. A record that is unreadable, or is stored under the wrong key, denies access for that key.
 func (t *Table) Put(r stream.Record) {
-	e := &entry{key: r.Key, revision: r.Revision, at: r.At}
-	if t.keep.Raw {
+	e := &entry{key: r.Key, revision: r.Revision, storedAt: r.At}
+	if t.retain.Raw {
 		e.raw = &r
 	}
-	of := r
+	inBucket := r
 	bucket, key := stream.Split(stream.Users, r.Key)
-	switch of.Key = key; bucket {
+	switch inBucket.Key = key; bucket {
 	case stream.Rooms:
-		e.room, e.err = DecodeRoom(of)
+		e.room, e.err = DecodeRoom(inBucket)
 	case stream.Members:
-		e.member, e.err = decodeMember(of, t.knows)
+		e.member, e.err = decodeMember(inBucket, t.hasValidatedKey)
 	default:
 		if key == SSOKey {
-			e.sso, e.err = DecodeSSO(of)
+			e.sso, e.err = DecodeSSO(inBucket)
 			break
 		}
-		if e.user, e.err = DecodeUser(of); e.user != nil && !t.keep.EncryptionKeys {
+		if e.user, e.err = DecodeUser(inBucket); e.user != nil && !t.retain.EncryptionKeys {
 			e.user.EncryptionKey = nil
 		}
 	}
@@ -138,26 +135,26 @@ func (t *Table) Deny(key string, err error) { t.put(&entry{key: key, err: err}) 
 
 func (t *Table) put(e *entry) {
 	if old, _ := t.records.Set(e.key, e); old != nil {
-		t.sum -= old.revision
-		t.unlist(old)
+		t.revisionSum -= old.revision
+		t.removeFromIndexes(old)
 	}
-	t.sum += e.revision
+	t.revisionSum += e.revision
 	if e.revision > t.last.revision {
 		t.last = e
 	}
 	if !strings.Contains(e.key, ".") {
-		t.newest = max(t.newest, e.revision)
+		t.newestUserSeq = max(t.newestUserSeq, e.revision)
 	}
-	if room, user, ok := memberOf(e.key); ok {
-		t.rooms.Set(user+" "+room, e)
+	if room, user, ok := splitMemberKey(e.key); ok {
+		t.memberships.Set(user+" "+room, e)
 	}
 	switch {
 	case e.err != nil:
 		t.broken.Set(e.key, e)
 	case e.member != nil && e.member.ExpiresAt != nil:
-		t.shifts.Set(shiftKey(e), e)
+		t.expiring.Set(expiryIndexKey(e), e)
 	case e.user != nil:
-		t.names.Set(string(e.user.Handle)+" "+e.key, e)
+		t.usersByHandle.Set(string(e.user.Handle)+" "+e.key, e)
 		if h := e.user.Hook; h != nil {
 			t.hooks.Set(string(h.Room)+" "+e.key, e)
 			for _, s := range h.Secrets {
@@ -167,14 +164,14 @@ func (t *Table) put(e *entry) {
 	}
 }
 
-// unlist removes a replaced record from the indexes in which its successor may be missing.
-func (t *Table) unlist(old *entry) {
+// removeFromIndexes removes a replaced record from the indexes that its replacement may not overwrite.
+func (t *Table) removeFromIndexes(old *entry) {
 	t.broken.Delete(old.key)
 	switch {
 	case old.member != nil && old.member.ExpiresAt != nil:
-		t.shifts.Delete(shiftKey(old))
+		t.expiring.Delete(expiryIndexKey(old))
 	case old.user != nil:
-		t.names.Delete(string(old.user.Handle) + " " + old.key)
+		t.usersByHandle.Delete(string(old.user.Handle) + " " + old.key)
 		if h := old.user.Hook; h != nil {
 			t.hooks.Delete(string(h.Room) + " " + old.key)
 			for _, s := range h.Secrets {
@@ -184,23 +181,23 @@ func (t *Table) unlist(old *entry) {
 	}
 }
 
-// shiftKey sorts memberships by their end date.
-func shiftKey(e *entry) string {
+// expiryIndexKey sorts memberships by their end date.
+func expiryIndexKey(e *entry) string {
 	return e.member.ExpiresAt.UTC().Format("2006-01-02T15:04:05.000000000 ") + e.key
 }
 
-// knows reports whether the Table has a readable membership or record of a user. Then the
-// key has been checked, which costs as much as the rest of a record.
-func (t *Table) knows(user string) bool {
+// hasValidatedKey reports whether the Table has a readable membership of a user. If so, the user's key has been
+// validated, which costs as much as decoding the rest of a record.
+func (t *Table) hasValidatedKey(user string) bool {
 	known := false
-	t.rooms.Ascend(user+" ", func(key string, e *entry) bool {
+	t.memberships.Ascend(user+" ", func(key string, e *entry) bool {
 		known = strings.HasPrefix(key, user+" ") && e.member != nil
 		return false
 	})
 	return known
 }
 
-// find returns the record under a key if it can be read.
+// find returns the entry for a key, or an empty entry if there is none.
 func (t *Table) find(key string) *entry {
 	if e, ok := t.records.Get(key); ok {
 		return e
@@ -208,8 +205,8 @@ func (t *Table) find(key string) *entry {
 	return &entry{}
 }
 
-// under yields the entries whose key begins with prefix, in order.
-func under[V any](in index[V], prefix string) iter.Seq[V] {
+// withPrefix yields the entries whose key begins with prefix, in order.
+func withPrefix[V any](in index[V], prefix string) iter.Seq[V] {
 	return func(yield func(V) bool) {
 		in.Ascend(prefix, func(key string, v V) bool { return strings.HasPrefix(key, prefix) && yield(v) })
 	}
@@ -263,14 +260,14 @@ func RoomKey(id bus.RoomID) string {
 	return key
 }
 
-// MemberKey returns the key of a membership there.
+// MemberKey returns the key of a membership's record in the users bucket.
 func MemberKey(id bus.RoomID, k bus.UserKey) string {
 	_, key := stream.Join(stream.Members, string(id)+"."+k.Hex())
 	return key
 }
 
-// memberOf splits the key of a membership.
-func memberOf(key string) (room, user string, ok bool) {
+// splitMemberKey splits the key of a membership.
+func splitMemberKey(key string) (room, user string, ok bool) {
 	bucket, key := stream.Split(stream.Users, key)
 	if bucket != stream.Members {
 		return "", "", false
@@ -279,16 +276,16 @@ func memberOf(key string) (room, user string, ok bool) {
 }
 
 var (
-	errMisfiled = errors.New("the record names another key than the one it is stored under")
+	errKeyMismatch = errors.New("the record names another key than the one it is stored under")
 	// errDeleted marks a record that somebody deleted by hand.
 	errDeleted = errors.New("the record was deleted")
 )
 
-// DecodeUser reads the record of a user. Keys are those in the bucket of KV tools.
+// DecodeUser decodes a user record. r.Key is the key within its KV bucket.
 func DecodeUser(r stream.Record) (*bus.User, error) {
 	k, err := bus.ParseUserKey(r.Key)
 	if err != nil || k.Hex() != r.Key {
-		return nil, errMisfiled
+		return nil, errKeyMismatch
 	}
 	var stored struct {
 		bus.User
@@ -298,26 +295,26 @@ func DecodeUser(r stream.Record) (*bus.User, error) {
 		return nil, err
 	}
 	if stored.Key != r.Key {
-		return nil, errMisfiled
+		return nil, errKeyMismatch
 	}
 	stored.User.Key = k
-	return valid(stored.User)
+	return validated(stored.User)
 }
 
 // DecodeRoom reads the record of a room.
 func DecodeRoom(r stream.Record) (*bus.Room, error) {
 	id, err := bus.ParseRoomID(r.Key)
 	if err != nil {
-		return nil, errMisfiled
+		return nil, errKeyMismatch
 	}
 	var room bus.Room
 	if err := unmarshal(r, &room); err != nil {
 		return nil, err
 	}
 	if room.ID != id {
-		return nil, errMisfiled
+		return nil, errKeyMismatch
 	}
-	return valid(room)
+	return validated(room)
 }
 
 // DecodeMember reads the record of a membership.
@@ -331,7 +328,7 @@ func decodeMember(r stream.Record, known func(user string) bool) (*bus.Membershi
 	room, user, ok := strings.Cut(r.Key, ".")
 	id, err := bus.ParseRoomID(room)
 	if !ok || err != nil {
-		return nil, errMisfiled
+		return nil, errKeyMismatch
 	}
 	var k bus.UserKey
 	if known(user) {
@@ -340,7 +337,7 @@ func decodeMember(r stream.Record, known func(user string) bool) (*bus.Membershi
 		k, err = bus.ParseUserKey(user)
 	}
 	if err != nil || k.Hex() != user {
-		return nil, errMisfiled
+		return nil, errKeyMismatch
 	}
 	var stored struct {
 		bus.Membership
@@ -350,13 +347,13 @@ func decodeMember(r stream.Record, known func(user string) bool) (*bus.Membershi
 		return nil, err
 	}
 	if stored.Room != id || stored.User != user {
-		return nil, errMisfiled
+		return nil, errKeyMismatch
 	}
 	stored.Membership.User = k
-	return valid(stored.Membership)
+	return validated(stored.Membership)
 }
 
-func valid[T interface{ Validate() error }](v T) (*T, error) {
+func validated[T interface{ Validate() error }](v T) (*T, error) {
 	if err := v.Validate(); err != nil {
 		return nil, err
 	}

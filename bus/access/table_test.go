@@ -72,7 +72,8 @@ func TestMisfiledMembershipGrantsNothing(t *testing.T) {
 			v := accesstest.New(t)
 			put(t, v, 1, alice.Hex(), encode(t, goodUser(alice, "alice")))
 			for i, id := range []bus.RoomID{"ops", "dev", "own"} {
-				put(t, v, uint64(i+1), access.RoomKey(id), encode(t, bus.Room{V: 1, ID: id, Status: bus.RoomActive, Creator: bob}))
+				put(t, v, uint64(i+1), access.RoomKey(id),
+					encode(t, bus.Room{V: 1, ID: id, Status: bus.RoomActive, Creator: bob}))
 			}
 			for rev, member := range []bool{false, true} { // unknown, then known
 				if member {
@@ -92,7 +93,7 @@ func TestMisfiledMembershipGrantsNothing(t *testing.T) {
 }
 
 // An Access contains only active rooms, present memberships and known roles.
-func TestAccessIsTheMembersTruth(t *testing.T) {
+func TestAccessListsOnlyActiveMemberships(t *testing.T) {
 	alice := newKey(t)
 	member := func(room bus.RoomID, role bus.RoomRole, s bus.MembershipStatus) []byte {
 		return encode(t, bus.Membership{V: 1, Room: room, User: alice, Role: role, Status: s})
@@ -128,9 +129,9 @@ func TestAccessIsTheMembersTruth(t *testing.T) {
 	}
 }
 
-// A shift ends at its date without a new record, and its user keeps their permanent
-// role. A user who had been removed before has no access again.
-func TestAShiftEndsByItself(t *testing.T) {
+// A temporary membership expires without a new record, and the user keeps their permanent role. A user who was removed
+// before gets no access back.
+func TestTemporaryMembershipExpiresWithoutWrite(t *testing.T) {
 	v := accesstest.New(t)
 	end := v.T.Add(8 * time.Hour)
 	before := v.T.Add(-time.Hour)
@@ -138,17 +139,21 @@ func TestAShiftEndsByItself(t *testing.T) {
 		bus.Membership
 		want bus.Membership
 	}{
-		"new":     {bus.Membership{Role: bus.Writer, Status: bus.Present}, bus.Membership{Role: bus.Writer, Status: bus.Removed, RemovedAt: &end}},
-		"reader":  {bus.Membership{Role: bus.Owner, Status: bus.Present, Afterwards: bus.Reader}, bus.Membership{Role: bus.Reader, Status: bus.Present}},
-		"removed": {bus.Membership{Role: bus.Writer, Status: bus.Removed, RemovedAt: &before}, bus.Membership{Role: bus.Writer, Status: bus.Removed, RemovedAt: &before}},
+		"new":    {bus.Membership{Role: bus.Writer, Status: bus.Present}, bus.Membership{Role: bus.Writer, Status: bus.Removed, RemovedAt: &end}},
+		"reader": {bus.Membership{Role: bus.Owner, Status: bus.Present, Afterwards: bus.Reader}, bus.Membership{Role: bus.Reader, Status: bus.Present}},
+		"removed": {
+			bus.Membership{Role: bus.Writer, Status: bus.Removed, RemovedAt: &before},
+			bus.Membership{Role: bus.Writer, Status: bus.Removed, RemovedAt: &before},
+		},
 		"invited": {bus.Membership{Role: bus.Writer, Status: bus.Invited}, bus.Membership{Role: bus.Writer, Status: bus.Declined}},
 	} {
 		k := newKey(t)
 		put(t, v, 1, k.Hex(), encode(t, goodUser(k, bus.Handle(name))))
-		put(t, v, 1, access.RoomKey(bus.RoomID(name)), encode(t, bus.Room{V: 1, ID: bus.RoomID(name), Status: bus.RoomActive, Creator: k}))
-		is := m.Membership
-		is.V, is.Room, is.User, is.ExpiresAt = 1, bus.RoomID(name), k, &end
-		put(t, v, 2, access.MemberKey(is.Room, k), encode(t, is))
+		put(t, v, 1, access.RoomKey(bus.RoomID(name)),
+			encode(t, bus.Room{V: 1, ID: bus.RoomID(name), Status: bus.RoomActive, Creator: k}))
+		updated := m.Membership
+		updated.V, updated.Room, updated.User, updated.ExpiresAt = 1, bus.RoomID(name), k, &end
+		put(t, v, 2, access.MemberKey(updated.Room, k), encode(t, updated))
 		v.T = end.Add(-time.Nanosecond)
 		a, _ := v.State().Access(k)
 		if (len(a.Rooms) == 1) != (m.Status == bus.Present) {
@@ -156,14 +161,17 @@ func TestAShiftEndsByItself(t *testing.T) {
 		}
 		v.T = end
 		after, _ := v.State().Access(k)
-		got, _, _ := v.State().Membership(is.Room, k)
-		if got.Status != m.want.Status || got.Role != m.want.Role || !reflect.DeepEqual(got.RemovedAt, m.want.RemovedAt) || got.ExpiresAt != nil {
+		got, _, _ := v.State().Membership(updated.Room, k)
+		if got.Status != m.want.Status || got.Role != m.want.Role ||
+			!reflect.DeepEqual(got.RemovedAt, m.want.RemovedAt) || got.ExpiresAt != nil {
 			t.Errorf("%s, afterwards: %+v, want %+v", name, got, m.want)
 		}
-		if (len(after.Rooms) == 1) != (m.want.Status == bus.Present) || len(after.Rooms) == 1 && after.Rooms[0].Role != m.want.Role {
+		if (len(after.Rooms) == 1) != (m.want.Status == bus.Present) ||
+			len(after.Rooms) == 1 && after.Rooms[0].Role != m.want.Role {
 			t.Errorf("%s, afterwards: %+v", name, after.Rooms)
 		}
-		if lost := m.Status == bus.Present; v.State().NarrowedSince(k, end.Add(-time.Second)) != lost || v.State().NarrowedSince(k, end.Add(time.Second)) {
+		if lost := m.Status == bus.Present; v.State().NarrowedSince(k, end.Add(-time.Second)) != lost ||
+			v.State().NarrowedSince(k, end.Add(time.Second)) {
 			t.Errorf("%s: a session that began before the end, or after it, is judged wrongly", name)
 		}
 		v.T = end.Add(-8 * time.Hour)
@@ -241,13 +249,15 @@ func TestKnownSince(t *testing.T) {
 	room := bus.Room{V: 1, ID: "ops", Status: bus.RoomActive, Durable: true}
 	r.Put(1, access.RoomKey("ops"), encode(t, room))
 	r.T = began.Add(time.Second)
-	r.Put(2, access.MemberKey("ops", owner), encode(t, bus.Membership{V: 1, Room: "ops", User: owner, Role: bus.Owner, Status: bus.Present}))
+	r.Put(2, access.MemberKey("ops", owner), encode(t,
+		bus.Membership{V: 1, Room: "ops", User: owner, Role: bus.Owner, Status: bus.Present}))
 	if got := access.KnownSince(r.State(), "ops"); !got.Equal(began) {
 		t.Errorf("new: since %s", got)
 	}
 	r.T = began.Add(time.Hour)
 	r.Put(3, access.RoomKey("ops"), encode(t, room))
-	r.Put(4, access.MemberKey("ops2", owner), encode(t, bus.Membership{V: 1, Room: "ops2", User: owner, Role: bus.Owner, Status: bus.Present}))
+	r.Put(4, access.MemberKey("ops2", owner), encode(t,
+		bus.Membership{V: 1, Room: "ops2", User: owner, Role: bus.Owner, Status: bus.Present}))
 	if got := access.KnownSince(r.State(), "ops"); !got.Equal(began.Add(time.Second)) {
 		t.Errorf("changed: since %s", got)
 	}

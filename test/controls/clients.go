@@ -4,7 +4,7 @@ package controls
 var clients = []Control{
 	{
 		"reserved-queue", "a reader joins the recorders, and messages are not stored",
-		[]Edit{{"bus/access/queues.go", "g.plain() && denied == nil {", "false {"}},
+		[]Edit{{"bus/access/queues.go", "g.hasPlainSubjects() && denied == nil {", "false {"}},
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/recorder_queue", Says: "a reader has joined the recorders"}},
 	},
 	{

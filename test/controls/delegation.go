@@ -80,7 +80,7 @@ var delegation = []Control{
 	},
 	{
 		"request-continuity", "a request for access outlives a suspension",
-		[]Edit{{"bus/access/asked.go", "a.request.Refused = true", "_ = a"}},
+		[]Edit{{"bus/access/access_requests.go", "a.request.Refused = true", "_ = a"}},
 		accessCase("request_of_a_suspended_user"),
 	},
 	{

@@ -9,22 +9,22 @@ var settings = []Control{
 	},
 	{
 		"sso-previous-left-over", "a forgotten line hands people's accounts to the subjects of another provider",
-		[]Edit{{"bus/access/providers.go", "if p.Same && slices.Contains(to.Previous, p) {", "if false {"}},
+		[]Edit{{"bus/access/sso_providers.go", "if p.Same && slices.Contains(to.Previous, p) {", "if false {"}},
 		[]Test{{Dir: "bus/access", Name: "TestPreviousProviderCannotBeForgottenOrInherited"}},
 	},
 	{
 		"sso-returning-user", "a revoked person of an earlier provider registers with the same subject or name",
-		[]Edit{{"bus/access/accounts.go", "mayRegister(s, sso.SSOSettings, t); err != nil {", "mayRegister(s, sso.SSOSettings, t); false {"}},
-		[]Test{{Dir: "bus/access", Name: "TestRestrictedUserIsNoNewcomerAtANewIssuer"}},
+		[]Edit{{"bus/access/sso.go", "checkNewUser(s, sso.SSOSettings, t); err != nil {", "checkNewUser(s, sso.SSOSettings, t); false {"}},
+		[]Test{{Dir: "bus/access", Name: "TestRestrictedUserCannotRegisterAtNewIssuer"}},
 	},
 	{
 		"sso-last-group", "whoever leaves their last group keeps all rooms",
-		[]Edit{{"bus/access/providers.go", "return lacking < maxWithoutClaim(active)", "return lacking < 0*active"}},
+		[]Edit{{"bus/access/sso_providers.go", "return lacking < maxUsersWithoutClaim(active)", "return lacking < 0*active"}},
 		[]Test{{Dir: "bus/access", Name: "TestTokenWithoutClaim"}},
 	},
 	{
 		"sso-missing-claim", "a misconfigured provider empties all rooms",
-		[]Edit{{"bus/access/accounts.go", "!leftAllGroups(s, sso.SSOSettings, u.Key)", "false"}},
+		[]Edit{{"bus/access/sso.go", "!missingClaimMeansNoGroups(s, sso.SSOSettings, u.Key)", "false"}},
 		[]Test{{Dir: "bus/access", Name: "TestTokenWithoutClaim"}},
 	},
 	{

@@ -166,10 +166,10 @@ var core = []Control{
 	},
 	{
 		"sso-revoked", "a revoked person signs in again",
-		[]Edit{{"bus/access/accounts.go", `case u.Status == bus.Revoked:
+		[]Edit{{"bus/access/sso.go", `case u.Status == bus.Revoked:
 		return bus.E(bus.Forbidden, "%s is revoked", u.Handle)`, `case false:
 		return bus.E(bus.Forbidden, "%s is revoked", u.Handle)`}},
-		[]Test{{Dir: "bus/access", Name: "TestAdmit"}},
+		[]Test{{Dir: "bus/access", Name: "TestAdmitEvaluatesIDTokens"}},
 	},
 
 	// Open connections
@@ -191,7 +191,7 @@ var core = []Control{
 	},
 	{
 		"untagged-session", "a session whose rights nobody can read keeps what its user has lost",
-		[]Edit{{"bus/access/session.go", "|| s.mayExceed(session, a)", ""}},
+		[]Edit{{"bus/access/session.go", "|| s.untaggedExceeds(session, a)", ""}},
 		[]Test{{Dir: "bus/access", Name: "TestUnreadableTagsGrantNothing"}},
 	},
 	{
@@ -280,7 +280,7 @@ var core = []Control{
 		"shift-end", "a colleague for one night keeps the role for ever",
 		[]Edit{{"bus/room.go", "if m.ExpiresAt == nil || now.Before(*m.ExpiresAt) {", "if true {"}},
 		[]Test{
-			{Dir: "bus/access", Name: "TestAShiftEndsByItself"},
+			{Dir: "bus/access", Name: "TestTemporaryMembershipExpiresWithoutWrite"},
 			{Dir: "test/access", Name: "TestEnforce/shift", Says: "is alive"},
 		},
 	},
@@ -337,9 +337,9 @@ var core = []Control{
 	},
 	{
 		"revoke-person", "a thief who replaced the stolen key survives the revoke",
-		[]Edit{before("bus/access/persons.go", "ours := true", "return who, nil")},
+		[]Edit{before("bus/access/persons.go", "included := true", "return lineage, nil")},
 		[]Test{
-			{Dir: "bus/access", Name: "TestLineage"},
+			{Dir: "bus/access", Name: "TestLineageSelectsKeysToRevoke"},
 			{Dir: "test/api", Name: "TestInsiders/T52_a_stolen_key_that_was_replaced", Says: "thief is admitted"},
 		},
 	},
@@ -360,7 +360,7 @@ var core = []Control{
 	},
 	{
 		"own-end", "an admin whose access ends makes it last for ever",
-		[]Edit{{"bus/access/delegation.go", "case outlasts(earlier(", "case false && outlasts(earlier("}},
+		[]Edit{{"bus/access/delegation.go", "case expiresAfter(earlierExpiry(", "case false && expiresAfter(earlierExpiry("}},
 		[]Test{{Dir: "bus/change", Name: "TestExpiringAdminCannotGrantLongerAccess"}},
 	},
 	{
@@ -370,13 +370,13 @@ var core = []Control{
 	},
 	{
 		"own-request", "a user who asks for access to a room lets themselves in",
-		[]Edit{{"bus/access/asked.go", "case !a.own:", "case true:"}},
-		[]Test{{Dir: "bus/access", Name: "TestAskedFor"}},
+		[]Edit{{"bus/access/access_requests.go", "case !a.selfApproval:", "case true:"}},
+		[]Test{{Dir: "bus/access", Name: "TestAccessRequestGrant"}},
 	},
 	{
 		"trusted-room", "a user who was removed from the room that let them into another one stays there",
-		[]Edit{{"bus/access/asked.go", "if m.Through == \"\" ||", "if true ||"}},
-		[]Test{{Dir: "bus/access", Name: "TestThroughAnotherRoom"}},
+		[]Edit{{"bus/access/access_requests.go", "if m.Through == \"\" ||", "if true ||"}},
+		[]Test{{Dir: "bus/access", Name: "TestGrantToAccessEndsWithSourceMembership"}},
 	},
 	{
 		"add-limit", "a member does the same to a user who accepts rooms in advance",
@@ -540,7 +540,7 @@ var core = []Control{
 	},
 	{
 		"hook-standing", "a revoked or expired secret still publishes",
-		[]Edit{before("bus/access/hooks.go", "good := slices.ContainsFunc(", "return true")},
+		[]Edit{before("bus/access/hooks.go", "valid := slices.ContainsFunc(", "return true")},
 		[]Test{
 			{Dir: "bus/change", Name: "TestHookSecretValidity"},
 			{Dir: "test/api", Name: "TestHooks/revoked", Says: ", revoked", Beside: "record-recheck"},
@@ -548,7 +548,7 @@ var core = []Control{
 	},
 	{
 		"hook-reader", "a program goes on reading a room that whoever set it up has lost",
-		[]Edit{{"bus/access/hooks.go", "&& keepsRoom(s, a.User.Hook.Room, secret)", ""}},
+		[]Edit{{"bus/access/hooks.go", "&& creatorStayedMember(s, a.User.Hook.Room, secret)", ""}},
 		[]Test{
 			{Dir: "bus/change", Name: "TestReadTokenRequiresContinuousMembership"},
 			{Dir: "test/api", Name: "TestHooks/reads", Says: "reads after"},

@@ -13,16 +13,19 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Records are those of a cluster, at a time that the test sets.
+// Records are the in-memory records of a cluster, with a clock that the test sets.
 type Records struct {
 	*access.Table
 	T     time.Time
 	Level stream.Level
 }
 
-// New returns no records, at a fixed time.
+// New returns empty Records, at a fixed time.
 func New(*testing.T) *Records {
-	return &Records{access.NewTable(access.Keep{EncryptionKeys: true}), time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC), stream.FirstLevel}
+	return &Records{
+		access.NewTable(access.Keep{EncryptionKeys: true}), time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC),
+		stream.FirstLevel,
+	}
 }
 
 // State returns the records as they are at T.

@@ -61,7 +61,10 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 
 	hook := func(h bus.Hook) bus.User {
 		u, secret := user(""), bus.NewHookSecret()
-		h.Room, h.Secrets = id("ops"), []bus.HookSecret{{SHA256: bus.HashHookSecret(secret), MadeAt: now, SeenBy: owner.Key.NKey()}}
+		h.Room, h.Secrets = id("ops"), []bus.HookSecret{{
+			SHA256: bus.HashHookSecret(secret), MadeAt: now,
+			SeenBy: owner.Key.NKey(),
+		}}
 		if h.Signed {
 			h.Secrets[0].Signing = bus.HookSigningKey(secret)
 		}
@@ -76,7 +79,10 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	}
 	ops, oncall, vault, purged := room("ops"), room("oncall"), room("vault"), room("purged")
 	ops.Durable, ops.Description, ops.GrantTo, ops.Payer, ops.DurableSince = true, "the machines", oncall.ID, owner.Key, &past
-	ops.Retention = bus.Retention{MinAgeSeconds: 180, MaxAgeSeconds: 7 * 86400, MaxBytes: 3<<20 + 1, MaxMessages: 500, ArchivedSeconds: 86400}
+	ops.Retention = bus.Retention{
+		MinAgeSeconds: 180, MaxAgeSeconds: 7 * 86400, MaxBytes: 3<<20 + 1, MaxMessages: 500,
+		ArchivedSeconds: 86400,
+	}
 	ops.ReservedQueue, ops.RestrictQueues = true, true
 	ops.GrantToBy, ops.GrantToAt = owner.Key.NKey(), &now
 	vault.Encrypted = true
@@ -84,9 +90,13 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	purged.Purged, purged.Returns, purged.Holds, purged.Hidden, purged.Unerased = true, true, 1<<20, "7", &bus.Unerased{"n9": "7"}
 
 	member := func(r bus.Room, u bus.User, role bus.RoomRole) bus.Membership {
-		return bus.Membership{V: bus.MembershipVersion, Room: r.ID, User: u.Key, Role: role, Status: bus.Present, AddedAt: past, AddedBy: "direct"}
+		return bus.Membership{
+			V: bus.MembershipVersion, Room: r.ID, User: u.Key, Role: role, Status: bus.Present,
+			AddedAt: past, AddedBy: "direct",
+		}
 	}
-	temporary, through, open := member(ops, paused, bus.Writer), member(ops, guest, bus.Writer), member(ops, invited, bus.Reader)
+	temporary, through, open := member(ops, paused, bus.Writer), member(ops, guest, bus.Writer), member(ops, invited,
+		bus.Reader)
 	temporary.ExpiresAt, temporary.Afterwards, temporary.OwnerSince = &future, bus.Reader, &past
 	through.ExpiresAt, through.Answers, through.Through = &future, &now, oncall.ID
 	open.Status, open.AddedAt, open.AddedBy, open.Adds = bus.Invited, now, owner.Key.NKey(), []bus.MemberAdd{{By: owner.Key, At: now}}

@@ -5,34 +5,34 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 )
 
-// The space of a durable room, and of the files in a room, counts for one person: whoever
-// has last raised it, or else whoever made the room. Otherwise one owner could use up the
-// budget of another. When they are no owner any more, the owner who is there longest pays,
-// so that nobody gets rid of what they have reserved by leaving.
+// The storage of a durable room, and of a room's files, is charged to one person, the payer: the user who last raised
+// its limit, or else the room's creator. Otherwise one owner could use up the quota of another. If the payer is no
+// longer an owner, the longest-standing owner is charged, so that reserved space is never left uncharged.
 
-// pays reports whether a person can pay for a room: they can also free its space. Admins
-// have no limits, so nobody pays for what they have raised.
-func (s State) pays(k bus.UserKey, in bus.Membership) bool {
+// canBeCharged reports whether a user can be charged for a room, which requires that they can also free its space.
+// Admins have no quota, so a limit that an admin has raised counts against nobody.
+func (s State) canBeCharged(k bus.UserKey, in bus.Membership) bool {
 	u, _, _ := s.User(k)
 	return u.ActiveAt(s.Now) && (u.Role == bus.Admin || in.Status == bus.Present && in.Role == bus.Owner)
 }
 
-// Payer returns the newest key of who pays for the space of a room.
+// Payer returns the newest key of the user whose quota a room's storage is charged to.
 func (s State) Payer(id bus.RoomID) bus.UserKey {
 	r, _, _ := s.Room(id)
-	if s.Level < 7 { // older releases charge the creator, whoever raises the space
+	if s.Level < stream.Level7 { // older releases charge the creator, whoever raises the space
 		return s.NewestKey(r.Creator)
 	}
 	first := s.NewestKey(cmp.Or(r.Payer, r.Creator))
 	for _, k := range []bus.UserKey{first, s.NewestKey(r.Creator)} {
-		if m, _, _ := s.Membership(r.ID, k); s.pays(k, m) {
+		if m, _, _ := s.Membership(r.ID, k); s.canBeCharged(k, m) {
 			return k
 		}
 	}
 	owners := slices.DeleteFunc(s.Members(r.ID), func(m MembershipRevision) bool {
-		return m.Status != bus.Present || m.Role != bus.Owner || !s.pays(m.User, m.Membership)
+		return m.Status != bus.Present || m.Role != bus.Owner || !s.canBeCharged(m.User, m.Membership)
 	})
 	if len(owners) == 0 {
 		return first
@@ -42,7 +42,7 @@ func (s State) Payer(id bus.RoomID) bus.UserKey {
 	}).User
 }
 
-// NewestKey follows the replacements of a key.
+// NewestKey follows the rotations of a key, and returns the last key.
 func (s State) NewestKey(k bus.UserKey) bus.UserKey {
 	u, _, _ := s.User(k)
 	for next := range s.successors(u) {
@@ -56,14 +56,14 @@ func (s State) RoomsOf(p Person) (rooms []bus.Room) {
 	return s.roomsWhere(func(r bus.Room) bool { return p.Had(r.Creator) && r.Exists() })
 }
 
-// LeftBy returns the number of rooms and hooks that a person has created and that no longer
-// exist. Their records stay for good.
+// LeftBy returns the number of rooms and hooks that a person has created and that no longer exist. Their records are
+// kept permanently.
 func (s State) LeftBy(p Person) int {
 	gone := s.roomsWhere(func(r bus.Room) bool { return p.Had(r.Creator) && !r.Exists() })
-	return len(gone) + s.hooksMadeBy(p, false)
+	return len(gone) + s.countHooksCreatedBy(p, false)
 }
 
-// PaidBy returns the rooms for whose space a person pays, archived ones included.
+// PaidBy returns the rooms that are charged to a person's quota, including archived ones.
 func (s State) PaidBy(p Person) (rooms []bus.Room) {
 	return s.roomsWhere(func(r bus.Room) bool { return p.Had(s.Payer(r.ID)) })
 }
@@ -74,7 +74,7 @@ func (s State) DurableRooms() []bus.Room {
 }
 
 func (s State) roomsWhere(wanted func(bus.Room) bool) (rooms []bus.Room) {
-	for e := range under(s.table.records, RoomKey("")) {
+	for e := range withPrefix(s.table.records, RoomKey("")) {
 		if e.room != nil && wanted(*e.room) {
 			rooms = append(rooms, *e.room)
 		}

@@ -17,7 +17,7 @@ func sameAccount(sso bus.SSOSettings, a, b bus.Account) bool {
 
 // accountHolders returns the users with an account, each under their present key.
 func accountHolders(s State) (users []bus.User) {
-	s.table.names.Scan(func(_ string, e *entry) bool {
+	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
 		if u := e.user; u.Account != nil && u.RotatedTo == nil && u.Becomes == "" {
 			users = append(users, *u)
 		}
@@ -26,8 +26,8 @@ func accountHolders(s State) (users []bus.User) {
 	return users
 }
 
-// restriction returns the decision that a user would escape by signing in as somebody new, or "".
-func restriction(s State, sso bus.SSOSettings, u bus.User) string {
+// describeRestriction describes the restriction that a user would escape by signing in as a new user, or returns "".
+func describeRestriction(s State, sso bus.SSOSettings, u bus.User) string {
 	switch {
 	case u.Status != bus.Active:
 		return string(u.Status)
@@ -45,9 +45,9 @@ func restriction(s State, sso bus.SSOSettings, u bus.User) string {
 	return ""
 }
 
-// MayChangeProvider refuses settings under which a revoked, suspended or otherwise restricted user could sign in as
-// somebody new, unless they say what has become of that user's provider. It compares with the accounts, not with the
-// settings before, because switching SSO off forgets those. The error is Invalid.
+// MayChangeProvider rejects SSO settings under which a revoked, suspended or otherwise restricted user could sign in as
+// a new user, unless the settings list that user's provider under Previous. It compares with the stored accounts,
+// because switching SSO off discards the old settings. The error is Invalid.
 func MayChangeProvider(s State, to bus.SSOSettings) error {
 	was, _ := SSO(s)
 	moved := was.Issuer != to.Issuer || was.Client != to.Client
@@ -67,11 +67,12 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 	var people []string
 	for _, u := range accountHolders(s) {
 		a := u.Account
-		if _, listed := to.PreviousOf(*a); listed || a.Of(to) || unlisted != nil && (a.Issuer != unlisted.Issuer || a.Client != unlisted.Client) {
+		if _, listed := to.PreviousOf(*a); listed || a.Of(to) ||
+			unlisted != nil && (a.Issuer != unlisted.Issuer || a.Client != unlisted.Client) {
 			continue
 		}
-		if why := restriction(s, to, u); why != "" {
-			unlisted, people = a, append(people, fmt.Sprintf("%s (%s)", u.Handle, why))
+		if reason := describeRestriction(s, to, u); reason != "" {
+			unlisted, people = a, append(people, fmt.Sprintf("%s (%s)", u.Handle, reason))
 		}
 	}
 	if unlisted == nil {
@@ -80,13 +81,14 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 	if len(people) > 10 {
 		people = append(people[:10], fmt.Sprintf("and %d more", len(people)-10))
 	}
-	return bus.E(bus.Invalid, "%s could sign in under a new name: their accounts are of issuer %s, client %s", strings.Join(people, ", "), unlisted.Issuer, unlisted.Client).
+	return bus.E(bus.Invalid, "%s could sign in under a new name: their accounts are of issuer %s, client %s",
+		strings.Join(people, ", "), unlisted.Issuer, unlisted.Client).
 		WithHint("list that issuer and client under previous, with same_provider true if people keep their subjects, and else false")
 }
 
-// mayRegister refuses a newcomer who seems to be a restricted user of an earlier provider: by their name, or by their
-// subject unless an admin has said that the providers differ. A namesake gets in by an invite.
-func mayRegister(s State, sso bus.SSOSettings, t Token) error {
+// checkNewUser rejects a new user who appears to be a restricted user of an earlier provider: by name, or by subject
+// unless an admin has declared the providers to be different. A different person with the same name needs an invite.
+func checkNewUser(s State, sso bus.SSOSettings, t Token) error {
 	for _, u := range accountHolders(s) {
 		if u.Account.Of(sso) {
 			continue
@@ -95,18 +97,19 @@ func mayRegister(s State, sso bus.SSOSettings, t Token) error {
 		if u.Handle != bus.HandleFrom(t.Name) && (differs || u.Account.Subject != t.Subject) {
 			continue
 		}
-		if why := restriction(s, sso, u); why != "" {
-			return bus.E(bus.Forbidden, "your account seems to be that of %s at an earlier provider, who is %s", u.Handle, why).
+		if reason := describeRestriction(s, sso, u); reason != "" {
+			return bus.E(bus.Forbidden, "your account seems to be that of %s at an earlier provider, who is %s", u.Handle,
+				reason).
 				WithHint("ask an admin; if you are somebody else, they invite you: unibusctl invite create")
 		}
 	}
 	return nil
 }
 
-// leftAllGroups decides whether a token without the claim means that its user is in no group. Dex, Keycloak and
-// Entra ID omit an empty claim. But a misconfigured provider omits it for everybody, so only the first few people
-// lose their rooms in this way, until the provider names somebody's groups again.
-func leftAllGroups(s State, sso bus.SSOSettings, user bus.UserKey) bool {
+// missingClaimMeansNoGroups decides whether a token without a groups claim means that its user is in no group. Dex,
+// Keycloak and Entra ID omit an empty claim. But a misconfigured provider omits it for everybody, so only the first few
+// users lose their rooms in this way, until a token has the claim again.
+func missingClaimMeansNoGroups(s State, sso bus.SSOSettings, user bus.UserKey) bool {
 	users := slices.DeleteFunc(accountHolders(s), func(u bus.User) bool { return !u.Account.Of(sso) })
 	if len(users) == 0 {
 		return false
@@ -121,10 +124,11 @@ func leftAllGroups(s State, sso bus.SSOSettings, user bus.UserKey) bool {
 			lacking++
 		}
 	}
-	return lacking < maxWithoutClaim(active)
+	return lacking < maxUsersWithoutClaim(active)
 }
 
-// maxWithoutClaim is how many of so many people may lose their rooms in a row: a tenth or three, but at most half.
-func maxWithoutClaim(people int) int {
+// maxUsersWithoutClaim returns how many consecutive users may lose their rooms through a missing groups claim: a tenth
+// of all users or three, but at most half.
+func maxUsersWithoutClaim(people int) int {
 	return max(1, min(max(3, people/10), people/2))
 }

@@ -1,0 +1,149 @@
+package access
+
+import (
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// This file decides what a request for access to a room grants.
+
+// pendingRequest is an access request, with the current state on which the decision depends.
+type pendingRequest struct {
+	request           bus.AccessRequest
+	room              bus.Room
+	membership        bus.Membership // the requester's membership in the requested room
+	selfApproval      bool           // the requester is also the approver, so only grant_to can approve
+	trustedMembership bus.Membership // the requester's membership in the grant_to room
+	maxExpiry         *time.Time     // the expiry of the user who set grant_to
+}
+
+// maxGrant returns the most that an access request can grant. The role is at most writer. Users cannot approve their own
+// requests, except as members of the room's grant_to room, and only until that membership ends. An encrypted room has
+// no grant_to, because its key comes from an owner's client.
+func (a pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.RoomID, err error) {
+	r, end := a.request, now.Add(a.request.For()).UTC().Truncate(time.Millisecond)
+	answered := r.Refused || a.membership.Answers != nil && !r.At.After(*a.membership.Answers)
+	switch {
+	case answered, r.At.IsZero(), now.Sub(r.At) >= bus.AccessRequestLasts, a.room.Status != bus.RoomActive, r.At.Before(a.room.CreatedAt):
+		return g, "", errNoPendingRequest
+	case r.Role != bus.Reader && r.Role != bus.Writer:
+		return g, "", bus.E(bus.Forbidden, "a request for access gives at most the rights of a writer")
+	case !a.selfApproval:
+	case a.room.GrantTo == "" || a.room.Encrypted || !qualifiesForGrantTo(a.trustedMembership, r.At):
+		return g, "", bus.E(bus.Forbidden, "nobody answers their own request")
+	default:
+		if through = a.room.GrantTo; a.trustedMembership.ExpiresAt != nil && a.trustedMembership.Lasting() == "" &&
+			a.trustedMembership.ExpiresAt.Before(end) {
+			end = *a.trustedMembership.ExpiresAt
+		}
+		end = *earlierExpiry(&end, a.maxExpiry)
+	}
+	return bus.MemberGrant{Role: r.Role, ExpiresAt: &end}, through, nil
+}
+
+var errNoPendingRequest = bus.E(bus.NotFound, "they have not asked for access to this room, or somebody has answered").
+	WithHint("unibusctl room requests")
+
+// AskedFor returns the grant that results if by approves the request of who for access to a room: see
+// pendingRequest.maxGrant. by is zero for an operator with the ops seed.
+func AskedFor(s State, id bus.RoomID, who, by bus.UserKey) (g bus.MemberGrant, through bus.RoomID, at time.Time, err error) {
+	a := loadPendingRequest(s, id, who)
+	a.selfApproval = by != (bus.UserKey{}) && s.Person(by).First == s.Person(who).First
+	g, through, err = a.maxGrant(s.Now)
+	return g, through, a.request.At, err
+}
+
+// qualifiesForGrantTo reports whether a membership in a grant_to room can approve a request: it must predate the
+// request, and must not itself depend on a third room.
+func qualifiesForGrantTo(trusted bus.Membership, requestedAt time.Time) bool {
+	return trusted.Status == bus.Present && !trusted.AddedAt.After(requestedAt) &&
+		(trusted.Through == "" || trusted.Afterwards != "")
+}
+
+func loadPendingRequest(s State, id bus.RoomID, who bus.UserKey) (a pendingRequest) {
+	u, _, _ := s.User(who)
+	for _, r := range u.Requests() { // the newest is the last
+		if r.Room == id {
+			a.request = r
+		}
+	}
+	a.room, _, _ = s.Room(id)
+	a.room.GrantTo, a.maxExpiry, _ = GrantTo(s, a.room)
+	a.membership, _, _ = s.Membership(id, who)
+	if !a.request.At.IsZero() && !RequestStands(s, who, a.request) {
+		a.request.Refused = true
+	}
+	if r, _, _ := s.Room(a.room.GrantTo); r.Status == bus.RoomActive {
+		a.trustedMembership, _, _ = s.Membership(a.room.GrantTo, who)
+	}
+	return a
+}
+
+// RequestStands reports whether an access request is still valid: the user has had uninterrupted access since making
+// it, and it was not decided for one of their former keys.
+func RequestStands(s State, who bus.UserKey, r bus.AccessRequest) bool {
+	requester, _, _ := s.User(who)
+	for seen := map[bus.UserKey]bool{}; requester.Rotates != nil && requester.CreatedAt.After(r.At) && !seen[requester.Key]; {
+		seen[requester.Key] = true // damaged records may form a cycle
+		requester, _, _ = s.User(*requester.Rotates)
+		if m, _, _ := s.Membership(r.Room, requester.Key); m.Answers != nil && !r.At.After(*m.Answers) {
+			return false
+		}
+	}
+	held, _ := HeldSince(s, requester.Key, Right{}, r.At)
+	return held
+}
+
+// AccessRequests returns the pending access requests, and the automatically approved ones that still grant access,
+// oldest first.
+func AccessRequests(s State) []bus.AccessRequestInfo {
+	out := []bus.AccessRequestInfo{}
+	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
+		u := e.user
+		if u.Asks == nil || !u.ActiveAt(s.Now) {
+			return true
+		}
+		all := u.Requests()
+		for i, r := range all {
+			if slices.ContainsFunc(all[i+1:], func(later bus.AccessRequest) bool { return later.Room == r.Room }) {
+				continue
+			}
+			info := bus.AccessRequestInfo{
+				Room: r.Room, SignPub: u.Key, Handle: u.Handle, Role: r.Role,
+				Seconds: r.Seconds, Why: r.Why, At: r.At,
+			}
+			a := loadPendingRequest(s, r.Room, u.Key)
+			switch g, _, err := a.maxGrant(s.Now); {
+			case err == nil:
+				info.ExpiresAt = *g.ExpiresAt
+			case a.membership.Through != "" && a.membership.ExpiresAt != nil && a.membership.Answers != nil &&
+				a.membership.Answers.Equal(r.At):
+				info.Through, info.ExpiresAt = a.membership.Through, *a.membership.ExpiresAt
+			default:
+				continue
+			}
+			out = append(out, info)
+		}
+		return true
+	})
+	slices.SortFunc(out, func(a, b bus.AccessRequestInfo) int { return a.At.Compare(b.At) })
+	return out
+}
+
+// effectiveMembership returns a membership as it is now. One that was granted through another room ends with the
+// membership there, even if the user later rejoins that room.
+func effectiveMembership(s State, m bus.Membership) bus.Membership {
+	if m.Through == "" || m.ExpiresAt == nil || m.Answers == nil {
+		return m.At(s.Now)
+	}
+	room, trusted := s.table.find(RoomKey(m.Through)).room, s.table.find(MemberKey(m.Through, m.User)).member
+	if room != nil && room.Status == bus.RoomActive && trusted != nil && qualifiesForGrantTo(trusted.At(s.Now), *m.Answers) {
+		return m.At(s.Now)
+	}
+	if s.Now.Before(*m.ExpiresAt) {
+		m.ExpiresAt = &s.Now
+	}
+	return m.At(s.Now)
+}

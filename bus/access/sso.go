@@ -1,0 +1,347 @@
+package access
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// This file makes the decisions of single sign-on (OIDC): which user an account belongs to, when their access expires,
+// and which rooms their groups grant.
+
+// SSOKey is the KV key of the single sign-on settings. It cannot collide with a user key.
+const SSOKey = "sso"
+
+// DecodeSSO decodes the single sign-on settings.
+func DecodeSSO(r stream.Record) (*bus.SSO, error) {
+	var s bus.SSO
+	if err := unmarshal(r, &s); err != nil {
+		return nil, err
+	}
+	return validated(s)
+}
+
+// SSO returns the single sign-on settings and their revision. Issuer is empty if SSO is off, or if the record is
+// unreadable.
+func SSO(s State) (bus.SSO, uint64) {
+	e := s.table.find(SSOKey)
+	if e.sso == nil {
+		return bus.SSO{}, e.revision
+	}
+	return *e.sso, e.revision
+}
+
+// Token has the claims of a verified OIDC ID token. The caller must have checked its signature, issuer, client, expiry
+// and nonce.
+type Token struct {
+	Issuer, Client, Subject string
+	Name                    string    // a suggested handle; never used to identify the user
+	At                      time.Time // when the provider issued the token
+	SignedIn                time.Time // a challenge proves an interactive sign-in after this time; zero for a refreshed token
+	Groups                  []string  // nil if the token has no groups claim; empty if the user is in no group
+
+	// GroupsUnreadable means that Groups is nil although the user has groups: the claim has an unknown form, or refers
+	// to another source. Such a token removes no membership.
+	GroupsUnreadable bool
+}
+
+func (t Token) account() bus.Account {
+	return bus.Account{Issuer: t.Issuer, Client: t.Client, Subject: t.Subject}
+}
+
+// Admission is the result of evaluating an ID token for a user key.
+type Admission struct {
+	New      bool        // the key is not registered yet
+	Replaces bus.UserKey // the key that must be rotated out first; zero if none
+	User     bus.User    // the user record with the SSO account; without key and handle if New
+	// Lacks is the error to return after writing the record, if the token has no group that grants access. It is nil if
+	// the sign-in succeeds.
+	Lacks error
+}
+
+// Admit evaluates an ID token for the user with key k. If replace is set, k replaces the key that the account has on
+// another machine. After an error, nothing must be written.
+//
+// Revokes and suspensions win over every token. A token that is not newer than the previous ones changes nothing, so a
+// stolen or replayed token restores no group.
+func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
+	sso, _ := SSO(s)
+	if sso.Issuer == "" || t.Issuer != sso.Issuer || t.Client != sso.Client {
+		return Admission{}, bus.E(bus.Conflict, "the provider of accounts was changed a moment ago").
+			WithHint("unibusctl join")
+	}
+	u, _, known := s.User(k)
+	if !known && s.Unreadable(k.Hex()) != nil {
+		return Admission{}, s.NoUser(k)
+	}
+	out := Admission{New: !known, User: u}
+	holder, found := findAccountHolder(s, sso.SSOSettings, t.account(), k)
+	if found && holder.Key != k {
+		if err := checkKeyReplacement(sso, t, holder, known &&
+			(u.Rotates == nil || *u.Rotates != holder.Key), replace); err != nil {
+			return Admission{}, err
+		}
+		out.Replaces, out.New, out.User, u = holder.Key, false, holder, holder
+	} else if u.Becomes != "" { // an interrupted rotation
+		old, _, _ := s.User(*u.Rotates)
+		if old.RotatedTo == nil || *old.RotatedTo != k {
+			return Admission{}, bus.E(bus.Conflict, "the new key of %s has not taken over yet", u.Handle).
+				WithHint("an admin runs: unibusctl user rotate %s --sign-pub %s", old.Key.NKey(), k.NKey())
+		}
+		out.Replaces = old.Key
+	}
+	if err := checkSignInAllowed(sso, u, t); err != nil {
+		return Admission{}, err
+	}
+	if out.New {
+		if err := checkNewUser(s, sso.SSOSettings, t); err != nil {
+			return Admission{}, err
+		}
+	}
+	a, groupErr := applyToken(s, sso, u, t)
+	end := a.End(sso.SSOSettings)
+	switch {
+	case groupErr != nil && (u.Account == nil || !sameAccount(sso.SSOSettings, *u.Account, a) ||
+		out.Replaces != (bus.UserKey{})):
+		return Admission{}, groupErr
+	case groupErr != nil:
+		out.User.Account, out.Lacks = &a, groupErr
+		return out, nil
+	case a.Until != nil && !s.Now.Before(*a.Until):
+		return Admission{}, bus.E(bus.Forbidden, "an admin has ended the access of %s at %s", u.Handle,
+			a.Until.UTC().Format(time.RFC3339)).
+			WithHint("an admin runs: unibusctl user set %s --expires never", u.Handle)
+	case !s.Now.Before(end):
+		return Admission{}, signInAgainError()
+	}
+	if out.User.ExpiredAt(s.Now) {
+		now := s.Now.UTC().Truncate(time.Millisecond)
+		out.User.InterruptedAt = &now
+	}
+	out.User.Account, out.User.ExpiresAt = &a, &end
+	return out, nil
+}
+
+func signInAgainError() error {
+	return bus.E(bus.Forbidden, "sign in again").WithHint("unibusctl join")
+}
+
+// findAccountHolder returns the user who has an SSO account. During a rotation two keys have the account, and the new
+// one counts once the rotation is complete. A revoked user always counts.
+//
+// Two users share an account if the person registered again before an admin declared two providers to be the same. Then
+// a suspended user counts, and otherwise the one with key k.
+func findAccountHolder(s State, sso bus.SSOSettings, a bus.Account, k bus.UserKey) (holder bus.User, ok bool) {
+	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
+		u := e.user
+		if u.Account == nil || !sameAccount(sso, *u.Account, a) || u.RotatedTo != nil {
+			return true
+		}
+		preferred := holder.Status == bus.Active && u.Becomes == "" && (u.Status == bus.Suspended || u.Key == k)
+		if !ok || holder.Becomes != "" || u.Status == bus.Revoked || preferred {
+			holder, ok = *u, true
+		}
+		return true
+	})
+	return holder, ok
+}
+
+// checkKeyReplacement decides whether a new key may replace the current key of an SSO account. keyInUse reports that
+// the new key belongs to another user.
+func checkKeyReplacement(sso bus.SSO, t Token, holder bus.User, keyInUse, replace bool) error {
+	switch {
+	case holder.Status == bus.Revoked || holder.Status == bus.Suspended && holder.Becomes != bus.Active:
+		return checkSignInAllowed(sso, holder, t)
+	case t.SignedIn.IsZero():
+		return signInAgainError()
+	case keyInUse:
+		return bus.E(bus.Conflict, "this account is that of %s, who has another key", holder.Handle).
+			WithHint("unibusctl join URL --ca-pin HEX, in a new profile: --profile NAME")
+	case !replace:
+		return bus.E(bus.Conflict, "%s has a key on another machine", holder.Handle).
+			WithHint("copy the profile from there, or end that key: unibusctl join ... --replace")
+	case sso.NoReplace || holder.Role == bus.Admin:
+		return bus.E(bus.Forbidden, "%s cannot replace their key by signing in", holder.Handle).
+			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", holder.Handle)
+	}
+	return nil
+}
+
+// checkSignInAllowed rejects a user who is revoked or suspended, has another account, or needs an interactive sign-in.
+// u is zero for a new user.
+func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
+	linked := u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, t.account())
+	switch {
+	case u.Status == bus.Revoked:
+		return bus.E(bus.Forbidden, "%s is revoked", u.Handle).
+			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", u.Handle)
+	case u.Status == bus.Suspended && u.Becomes != bus.Active:
+		return bus.E(bus.Forbidden, "%s is suspended", u.Handle).WithHint("an admin runs: unibusctl user resume %s", u.Handle)
+	case u.Account != nil && !linked && u.Account.Of(sso.SSOSettings):
+		return bus.E(bus.Conflict, "%s has another account", u.Handle).
+			WithHint("an admin runs: unibusctl user set %s --no-account", u.Handle)
+	case t.SignedIn.IsZero() && !linked:
+		return signInAgainError()
+	}
+	return nil
+}
+
+// applyToken returns the user's account updated with a token. groupErr is set if the token has no group that grants
+// access.
+func applyToken(s State, sso bus.SSO, u bus.User, t Token) (a bus.Account, groupErr error) {
+	if a = t.account(); u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, a) {
+		a = *u.Account
+		a.Issuer, a.Client = t.Issuer, t.Client
+	} else if u.Account != nil {
+		a.Until = u.Account.Until
+	} else if u.ExpiresAt != nil { // from an invite, or set by an admin
+		a.Until = u.ExpiresAt
+	}
+	if granting := configuredGroups(sso, t.Groups); t.At.After(a.Newest()) {
+		at := t.At.UTC().Truncate(time.Millisecond)
+		switch {
+		case len(granting) > 0:
+			a.Groups, a.SeenAt, a.LacksAt = granting, at, nil
+		case t.Groups == nil && (t.GroupsUnreadable || !missingClaimMeansNoGroups(s, sso.SSOSettings, u.Key)):
+			a.LacksAt = &at
+		default:
+			a.Groups, a.LacksAt = []string{}, &at
+		}
+	}
+	if a.LacksAt != nil {
+		return a, missingGroupsError(cmp.Or(sso.Claim, bus.SSOClaim), t.Groups)
+	}
+	if t.SignedIn.After(a.SignedInAt) {
+		a.SignedInAt = t.SignedIn.UTC().Truncate(time.Millisecond)
+	}
+	return a, nil
+}
+
+func missingGroupsError(claim string, groups []string) error {
+	if groups == nil {
+		return bus.E(bus.Forbidden, "the provider does not say in which groups your account is: its token has no claim %.60q", claim).
+			WithHint("ask an admin: you may be in no group, or it needs a scope or a setting at the provider")
+	}
+	more := ""
+	if len(groups) > 10 {
+		groups, more = groups[:10], " and others"
+	}
+	return bus.E(bus.Forbidden, "your account is in no group that may use unibus: it is in %.60q%s", groups, more).
+		WithHint("ask an admin for a group that opens rooms")
+}
+
+// configuredGroups returns those of the groups that the SSO settings list, sorted.
+func configuredGroups(sso bus.SSO, groups []string) []string {
+	out := []string{}
+	for _, g := range sso.Groups {
+		if slices.Contains(groups, g.Group) {
+			out = append(out, g.Group)
+		}
+	}
+	slices.Sort(out)
+	return out
+}
+
+// Settled returns the user with the expiry that the current SSO settings imply. The expiry may move in either
+// direction, but access that has already expired is not restored.
+func Settled(s State, u bus.User) bus.User {
+	sso, _ := SSO(s)
+	if u.Account == nil || !u.Account.Of(sso.SSOSettings) || u.Status == bus.Revoked || u.ExpiredAt(s.Now) ||
+		u.RotatedTo != nil {
+		return u
+	}
+	end := u.Account.End(sso.SSOSettings)
+	u.ExpiresAt = &end
+	return u
+}
+
+// EndedBy returns a user with an SSO account after an admin has set or cleared the expiry. The account may still expire
+// earlier.
+func EndedBy(s State, u bus.User, until *time.Time) bus.User {
+	sso, _ := SSO(s)
+	a := *u.Account
+	a.Until = until
+	end := a.End(sso.SSOSettings)
+	if !a.Of(sso.SSOSettings) && u.ExpiresAt != nil { // the account's provider no longer refreshes access
+		if end = *u.ExpiresAt; until != nil && until.Before(end) {
+			end = *until
+		}
+	}
+	u.Account, u.ExpiresAt = &a, &end
+	return u
+}
+
+// GroupRooms returns the memberships of a user that must change to match their SSO groups, sorted by room. If reduce is
+// set, it returns the changes that remove a right, and otherwise the rest.
+//
+// Groups change only the memberships that groups created. A role that was granted by hand stays, and a user who was
+// removed by hand is not added again.
+func GroupRooms(s State, u bus.User, reduce bool) (out []bus.Membership) {
+	if u.Account == nil {
+		return nil
+	}
+	sso, _ := SSO(s)
+	if !u.Account.Of(sso.SSOSettings) {
+		return nil
+	}
+	roles := map[bus.RoomID]bus.RoomRole{}
+	for _, g := range sso.Groups {
+		if !slices.Contains(u.Account.Groups, g.Group) {
+			continue
+		}
+		for _, r := range g.Rooms {
+			if roles[r.Room].Rank() < r.Role.Rank() {
+				roles[r.Room] = r.Role
+			}
+		}
+	}
+	for _, m := range s.MembershipsOf(u.Key) {
+		if m.AddedBy == bus.BySSO && roles[m.Room] == "" {
+			roles[m.Room] = ""
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(roles)) {
+		room, _, _ := s.Room(id)
+		if room.Status != bus.RoomActive || room.Encrypted || s.Unreadable(MemberKey(id, u.Key)) != nil {
+			continue
+		}
+		old, _, known := s.Membership(id, u.Key)
+		if !known && RemovedBy(s, id, u.Key) != "" {
+			continue
+		}
+		if updated, reduced := membershipForGroups(old, roles[id], s.Now); updated != nil && reduced == reduce {
+			updated.V, updated.Room, updated.User = bus.MembershipVersion, id, u.Key
+			out = append(out, *updated)
+		}
+	}
+	return out
+}
+
+// membershipForGroups returns the membership that the SSO groups require, or nil if it needs no change. role is empty
+// if no group grants the room. reduced reports that a right is lost.
+func membershipForGroups(m bus.Membership, role bus.RoomRole, at time.Time) (updated *bus.Membership, reduced bool) {
+	now := at.UTC().Truncate(time.Millisecond)
+	switch {
+	case m.Status != bus.Present:
+		if role == "" || m.RemovedBy != "" {
+			return nil, false
+		}
+		return &bus.Membership{Role: role, Status: bus.Present, AddedAt: now, AddedBy: bus.BySSO, Adds: m.Adds}, false
+	case m.AddedBy != bus.BySSO || m.Lasting() == role:
+		return nil, false
+	case m.ExpiresAt != nil && m.Role.Rank() > role.Rank(): // a temporary role that was granted by hand stays
+		reduced = role.Rank() < m.Afterwards.Rank()
+		m.Afterwards = role
+		return &m, reduced
+	case role == "":
+		m.Status, m.RemovedAt, m.ExpiresAt, m.Afterwards = bus.Removed, &now, nil, ""
+		return &m, true
+	}
+	reduced = role.Rank() < m.Role.Rank()
+	m.Role, m.ExpiresAt, m.Afterwards = role, nil, ""
+	return &m, reduced
+}
