@@ -18,10 +18,10 @@ type Admission struct {
 	Room   bus.RoomID
 	User   bus.UserKey
 	Role   bus.RoomRole // the highest role that the admission allows
-	Epoch  uint64       // the newest one at that time
+	Epoch  uint64       // the newest epoch when the admission was signed
 	Roster Hash         // of that epoch
 	At     time.Time
-	Owner  bus.UserKey // the signer; or a member whose place the user takes: see Succeeds
+	Owner  bus.UserKey // the signer: an owner, or a member whom the user replaces (see Succeeds)
 }
 
 // Sign returns the admission as it is stored:
@@ -46,12 +46,12 @@ func (a Admission) Sign(s sig.Signer) ([]byte, error) {
 func ParseAdmission(raw []byte) (Admission, error) {
 	malformed := bus.E(bus.Invalid, "these %d bytes are not an admission", len(raw))
 	body, signature := cutSignature(raw)
-	p := &reader{rest: body}
+	p := &wireReader{rest: body}
 	p.literal(domainAdmission)
 	a := Admission{Room: bus.RoomID(p.bytes(int(p.u8())))}
 	a.User = p.user()
 	a.Role, a.Epoch, a.Roster, a.At, a.Owner = p.role(), p.u64(), p.hash(), p.time(), p.user()
-	if !p.ended() {
+	if !p.atEnd() {
 		return Admission{}, malformed
 	}
 	if err := bus.CheckUserKey(a.Owner); err != nil {
@@ -69,23 +69,22 @@ func ParseAdmission(raw []byte) (Admission, error) {
 // An admission works once: it ends with the first later roster that contains the
 // user. Otherwise a server could bring back a user whom an owner has removed since.
 func (a Admission) Good(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time) bool {
-	return a.standing(room, user, chain, now) && chain[len(chain)-1].IsOwner(a.Owner)
+	return a.isValidFor(room, user, chain, now) && chain[len(chain)-1].IsOwner(a.Owner)
 }
 
-// Succeeds reports whether an owner may let the user take the place of the member who has
-// signed the admission. Members sign one for their next key before they replace their own,
-// whatever their role is. departed reports whether a member has left, according to the
-// servers: nobody gives a second user a place.
+// Succeeds reports whether an owner may let the user replace the member who signed the admission. Members of any role
+// sign one for their next key before they rotate. departed reports whether a member has left according to the servers,
+// so that one membership never admits a second user.
 func (a Admission) Succeeds(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time, departed func(bus.UserKey) bool) bool {
-	if !a.standing(room, user, chain, now) {
+	if !a.isValidFor(room, user, chain, now) {
 		return false
 	}
 	m, in := chain[len(chain)-1].Member(a.Owner)
 	return in && m.Role.Rank() >= a.Role.Rank() && departed(a.Owner)
 }
 
-// standing is what both kinds of admission have in common.
-func (a Admission) standing(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time) bool {
+// isValidFor makes the validity checks that Good and Succeeds share.
+func (a Admission) isValidFor(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time) bool {
 	if a.Room != room || a.User != user || len(chain) == 0 || a.Epoch < chain[0].Epoch || a.Epoch > chain[len(chain)-1].Epoch {
 		return false
 	}

@@ -33,13 +33,13 @@ type envelope struct {
 }
 
 func parseEnvelope(raw []byte) (e envelope, err error) {
-	if err := newer("the envelope of a room key", raw, envelopeVersion); err != nil {
+	if err := checkVersion("the envelope of a room key", raw, envelopeVersion); err != nil {
 		return e, err
 	}
 	if len(raw) != EnvelopeSize || raw[0] != envelopeVersion {
 		return e, bus.E(bus.Invalid, "these %d bytes are not an envelope", len(raw))
 	}
-	p := &reader{rest: raw[1:]}
+	p := &wireReader{rest: raw[1:]}
 	e.sender, e.n, e.sealed, e.signature = p.user(), p.u64(), p.bytes(sealedSize), p.bytes(ed25519.SignatureSize)
 	return e, bus.CheckUserKey(e.sender)
 }
@@ -58,7 +58,7 @@ func envelopeContext(r *Roster, to Member, sender bus.UserKey) []byte {
 	return append(append(b, to.Key[:]...), sender[:]...)
 }
 
-func envelopeSigned(context, sealed []byte) []byte {
+func envelopeSignedBytes(context, sealed []byte) []byte {
 	sum := sha256.Sum256(sealed)
 	return append(append([]byte(domainEnvelope), context...), sum[:]...)
 }
@@ -74,7 +74,7 @@ func SealEnvelope(s sig.Signer, r *Roster, k Key, user bus.UserKey, public bus.E
 	if k.Commitment(r.Room, r.Epoch) != r.Commitment {
 		return nil, bus.E(bus.Internal, "the key does not match the commitment of the roster")
 	}
-	kem, kdf, aead := suite()
+	kem, kdf, aead := hpkeSuite()
 	pk, err := kem.NewPublicKey(public.Public)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "the encryption key of %s is invalid: %w", user, err)
@@ -84,7 +84,7 @@ func SealEnvelope(s sig.Signer, r *Roster, k Key, user bus.UserKey, public bus.E
 	if err != nil {
 		return nil, bus.E(bus.Internal, "seal a room key: %w", err)
 	}
-	signature, err := s.Sign(envelopeSigned(context, sealed))
+	signature, err := s.Sign(envelopeSignedBytes(context, sealed))
 	if err != nil {
 		return nil, bus.E(bus.Internal, "sign an envelope: %w", err)
 	}
@@ -104,8 +104,10 @@ func CheckEnvelope(raw []byte, r *Roster, sender, user bus.UserKey, public bus.E
 }
 
 func (e *envelope) check(r *Roster, sender bus.UserKey, to Member) error {
-	if e.sender != sender || e.n != to.N || !ed25519.Verify(sender[:], envelopeSigned(envelopeContext(r, to, sender), e.sealed), e.signature) {
-		return bus.E(bus.Unauthenticated, "the envelope for %s, epoch %d of room %s, has no valid signature of %s", to.User, r.Epoch, r.Room, sender)
+	if e.sender != sender || e.n != to.N ||
+		!ed25519.Verify(sender[:], envelopeSignedBytes(envelopeContext(r, to, sender), e.sealed), e.signature) {
+		return bus.E(bus.Unauthenticated, "the envelope for %s, epoch %d of room %s, has no valid signature of %s",
+			to.User, r.Epoch, r.Room, sender)
 	}
 	return nil
 }
@@ -126,17 +128,19 @@ func OpenEnvelope(raw []byte, p *PrivateKey, r, newest *Roster) (Key, error) {
 		return Key{}, err
 	}
 	if !r.IsOwner(e.sender) && !newest.IsOwner(e.sender) && e.sender != p.user {
-		return Key{}, bus.E(bus.Forbidden, "the envelope for epoch %d of room %s is from %s, who is not an owner", r.Epoch, r.Room, e.sender)
+		return Key{}, bus.E(bus.Forbidden, "the envelope for epoch %d of room %s is from %s, who is not an owner",
+			r.Epoch, r.Room, e.sender)
 	}
 	_, hash := p.Public()
 	to := Member{User: p.user, N: p.n, Key: hash}
 	if m, ok := r.Member(p.user); ok && (m.N != to.N || m.Key != to.Key) {
-		return Key{}, bus.E(bus.Unauthenticated, "the roster of room %s, epoch %d, names an encryption key for this user that is not theirs", r.Room, r.Epoch)
+		return Key{}, bus.E(bus.Unauthenticated,
+			"the roster of room %s, epoch %d, names an encryption key for this user that is not theirs", r.Room, r.Epoch)
 	}
 	if err := e.check(r, e.sender, to); err != nil {
 		return Key{}, err
 	}
-	_, kdf, aead := suite()
+	_, kdf, aead := hpkeSuite()
 	plain, err := hpke.Open(p.key, kdf, aead, append([]byte(domainRoomKey), envelopeContext(r, to, e.sender)...), e.sealed)
 	if err != nil || len(plain) != len(Key{}) {
 		return Key{}, bus.E(bus.Unauthenticated, "the envelope for epoch %d of room %s cannot be decrypted: %w", r.Epoch, r.Room, err)
@@ -144,7 +148,8 @@ func OpenEnvelope(raw []byte, p *PrivateKey, r, newest *Roster) (Key, error) {
 	k := Key(bytes.Clone(plain))
 	have := k.Commitment(r.Room, r.Epoch)
 	if subtle.ConstantTimeCompare(have[:], r.Commitment[:]) != 1 {
-		return Key{}, bus.E(bus.Unauthenticated, "the envelope for epoch %d of room %s contains a key that does not match the roster: the sender gives members different keys", r.Epoch, r.Room)
+		return Key{}, bus.E(bus.Unauthenticated,
+			"the envelope for epoch %d of room %s contains a key that does not match the roster: the sender gives members different keys", r.Epoch, r.Room)
 	}
 	return k, nil
 }

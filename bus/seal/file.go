@@ -68,7 +68,7 @@ type File struct {
 
 // NewFile prepares the encryption of a file with that name.
 func NewFile(e Epoch, s sig.Signer, name bus.BlobName, random io.Reader, now time.Time) (*File, error) {
-	if err := e.Roster.writes(s.Key()); err != nil {
+	if err := e.Roster.checkWriter(s.Key()); err != nil {
 		return nil, err
 	}
 	h := appendU64([]byte{fileVersion}, e.Roster.Epoch)
@@ -79,12 +79,12 @@ func NewFile(e Epoch, s sig.Signer, name bus.BlobName, random io.Reader, now tim
 		return nil, bus.E(bus.Internal, "no randomness for a file: %w", err)
 	}
 	h = appendU64(append(h, salt...), uint64(now.UnixMilli())) //nolint:gosec // after 1970
-	f := &File{room: e.Roster.Room, signer: s, header: h, data: fileData(e.Roster, name, h)}
+	f := &File{room: e.Roster.Room, signer: s, header: h, data: fileAssociatedData(e.Roster, name, h)}
 	f.aead, f.mac = fileKeys(e, f.data)
 	return f, nil
 }
 
-func fileData(r *Roster, name bus.BlobName, header []byte) []byte {
+func fileAssociatedData(r *Roster, name bus.BlobName, header []byte) []byte {
 	b := appendRoom([]byte(domainFile), r.Room)
 	b = append(b, r.hash[:]...)
 	b = binary.BigEndian.AppendUint16(b, uint16(min(len(name), math.MaxUint16))) //nolint:gosec // bounded right there
@@ -120,15 +120,15 @@ func (f *File) Encrypt(content io.Reader) io.Reader {
 }
 
 type fileReader struct {
-	file  *File
-	in    *bufio.Reader
-	sum   hash.Hash
-	plain [FileChunk]byte
-	out   []byte // encrypted bytes that nobody has read yet
-	buf   []byte
-	i     uint64
-	ended bool
-	err   error // of content. It stays: another Read would sign a file that lacks a part
+	file       *File
+	in         *bufio.Reader
+	sum        hash.Hash
+	plain      [FileChunk]byte
+	out        []byte // encrypted bytes that nobody has read yet
+	buf        []byte
+	chunkIndex uint64
+	ended      bool
+	err        error // of content. It stays: another Read would sign a file that lacks a part
 }
 
 func (r *fileReader) Read(p []byte) (int, error) {
@@ -137,7 +137,7 @@ func (r *fileReader) Read(p []byte) (int, error) {
 			return 0, io.EOF
 		}
 		if r.err == nil {
-			r.err = r.chunk()
+			r.err = r.encryptChunk()
 		}
 		if r.err != nil {
 			return 0, r.err
@@ -148,7 +148,7 @@ func (r *fileReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-func (r *fileReader) chunk() error {
+func (r *fileReader) encryptChunk() error {
 	// Not io.ReadFull: it reports a short last chunk as io.ErrUnexpectedEOF, which is also how a
 	// source says that it was cut off.
 	var n int
@@ -165,11 +165,11 @@ func (r *fileReader) chunk() error {
 	if err != nil && !last {
 		return err //nolint:wrapcheck // the error of content, unchanged as in io.Reader
 	}
-	position := filePosition(r.i, last)
+	position := filePosition(r.chunkIndex, last)
 	r.buf = append(r.buf[:0], fileNonce(r.file.mac, position, r.plain[:n])...)
 	r.buf = r.file.aead.Seal(r.buf, r.buf[:chacha20poly1305.NonceSizeX], r.plain[:n], position)
 	r.sum.Write(r.buf)
-	if r.i++; last {
+	if r.chunkIndex++; last {
 		r.ended = true
 		signature, err := r.file.sign([sha256.Size]byte(r.sum.Sum(nil)))
 		if err != nil {
@@ -210,16 +210,16 @@ type Opener struct {
 	name  bus.BlobName
 	epoch func(epoch uint64) (Epoch, error)
 
-	buf    []byte // bytes that are not decrypted yet
-	opened bool   // the header has been read
-	file   OpenedFile
-	data   []byte
-	aead   cipher.AEAD
-	mac    []byte
-	i      uint64
-	chunks hash.Hash
-	plain  hash.Hash
-	out    []byte
+	buf        []byte // bytes that are not decrypted yet
+	headerRead bool   // the header has been read
+	file       OpenedFile
+	data       []byte
+	aead       cipher.AEAD
+	mac        []byte
+	chunkIndex uint64
+	chunks     hash.Hash
+	plain      hash.Hash
+	out        []byte
 }
 
 // NewOpener decrypts the file with that name into w. It calls epoch once, for the
@@ -230,17 +230,17 @@ func NewOpener(name bus.BlobName, w io.Writer, epoch func(uint64) (Epoch, error)
 
 func (o *Opener) Write(p []byte) (int, error) {
 	o.buf = append(o.buf, p...)
-	if !o.opened {
+	if !o.headerRead {
 		if len(o.buf) < fileHeaderSize {
 			return len(p), nil
 		}
-		if err := o.begin(); err != nil {
+		if err := o.readHeader(); err != nil {
 			return 0, err
 		}
 	}
 	done := 0
 	for len(o.buf)-done > fileSealedChunk+ed25519.SignatureSize { // more bytes follow, so this is not the last chunk
-		if err := o.chunk(o.buf[done:done+fileSealedChunk], false); err != nil {
+		if err := o.decryptChunk(o.buf[done:done+fileSealedChunk], false); err != nil {
 			return 0, err
 		}
 		done += fileSealedChunk
@@ -249,18 +249,18 @@ func (o *Opener) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (o *Opener) begin() error {
+func (o *Opener) readHeader() error {
 	header := bytes.Clone(o.buf[:fileHeaderSize])
 	o.buf = append(o.buf[:0], o.buf[fileHeaderSize:]...)
-	p := &reader{rest: header}
+	p := &wireReader{rest: header}
 	version := p.u8()
 	o.file.Epoch, o.file.Sender = p.u64(), p.user()
 	p.bytes(fileSaltSize)
 	o.file.CreatedAt = p.time()
-	if err := newer("this file", header, fileVersion); err != nil {
+	if err := checkVersion("this file", header, fileVersion); err != nil {
 		return err
 	}
-	if version != fileVersion || p.bad || bus.CheckUserKey(o.file.Sender) != nil {
+	if version != fileVersion || p.failed || bus.CheckUserKey(o.file.Sender) != nil {
 		return bus.E(bus.Forbidden, "this is not an encrypted file")
 	}
 	e, err := o.epoch(o.file.Epoch)
@@ -271,38 +271,38 @@ func (o *Opener) begin() error {
 	if r.Epoch != o.file.Epoch {
 		return bus.E(bus.Invalid, "the file belongs to epoch %d, not %d", o.file.Epoch, r.Epoch)
 	}
-	if err := r.writes(o.file.Sender); err != nil {
+	if err := r.checkWriter(o.file.Sender); err != nil {
 		return err
 	}
-	o.data = fileData(r, o.name, header)
+	o.data = fileAssociatedData(r, o.name, header)
 	o.aead, o.mac = fileKeys(e, o.data)
-	o.opened = true
+	o.headerRead = true
 	return nil
 }
 
-func (o *Opener) chunk(sealed []byte, last bool) error {
-	position := filePosition(o.i, last)
+func (o *Opener) decryptChunk(sealed []byte, last bool) error {
+	position := filePosition(o.chunkIndex, last)
 	nonce := sealed[:chacha20poly1305.NonceSizeX]
 	plain, err := o.aead.Open(o.out[:0], nonce, sealed[chacha20poly1305.NonceSizeX:], position)
 	if err != nil || subtle.ConstantTimeCompare(nonce, fileNonce(o.mac, position, plain)) != 1 {
-		return o.broken("a chunk cannot be decrypted")
+		return o.tamperedError("a chunk cannot be decrypted")
 	}
-	if len(plain) == 0 && o.i > 0 {
-		return o.broken("it has an empty chunk at its end")
+	if len(plain) == 0 && o.chunkIndex > 0 {
+		return o.tamperedError("it has an empty chunk at its end")
 	}
 	o.chunks.Write(sealed)
 	o.plain.Write(plain)
 	o.file.Size += int64(len(plain))
 	o.out = plain
-	o.i++
+	o.chunkIndex++
 	if _, err := o.w.Write(plain); err != nil {
 		return bus.E(bus.Invalid, "the decrypted file cannot be written: %w", err)
 	}
 	return nil
 }
 
-// broken returns the error for a file that was altered or stored in another place.
-func (o *Opener) broken(why string) error {
+// tamperedError returns the error for a file that was altered or stored in another place.
+func (o *Opener) tamperedError(why string) error {
 	return bus.E(bus.Unauthenticated, "file %s is not what %s stored under this name in this room: %s", o.name, o.file.Sender, why)
 }
 
@@ -310,15 +310,15 @@ func (o *Opener) broken(why string) error {
 // in this room and stored this complete file under this name.
 func (o *Opener) Finish() (OpenedFile, error) {
 	end := len(o.buf) - ed25519.SignatureSize
-	if !o.opened || end < fileChunkOverhead {
+	if !o.headerRead || end < fileChunkOverhead {
 		return OpenedFile{}, bus.E(bus.Forbidden, "this is not an encrypted file, or its end is missing")
 	}
-	if err := o.chunk(o.buf[:end], true); err != nil {
+	if err := o.decryptChunk(o.buf[:end], true); err != nil {
 		return OpenedFile{}, err
 	}
 	signed := o.chunks.Sum(o.data[:len(o.data):len(o.data)])
 	if !ed25519.Verify(o.file.Sender[:], signed, o.buf[end:]) {
-		return OpenedFile{}, o.broken("its signature is wrong")
+		return OpenedFile{}, o.tamperedError("its signature is wrong")
 	}
 	copy(o.file.SHA256[:], o.plain.Sum(nil))
 	return o.file, nil

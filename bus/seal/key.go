@@ -9,10 +9,10 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// suite returns the only HPKE suite in use (RFC 9180, base mode): MLKEM768-X25519
+// hpkeSuite returns the only HPKE suite in use (RFC 9180, base mode): MLKEM768-X25519
 // (X-Wing, KEM 0x647a), HKDF-SHA256 (0x0001), ChaCha20-Poly1305 (0x0003). It is
 // post-quantum: recorded traffic reveals no room key to a later quantum computer.
-func suite() (hpke.KEM, hpke.KDF, hpke.AEAD) {
+func hpkeSuite() (hpke.KEM, hpke.KDF, hpke.AEAD) {
 	return hpke.MLKEM768X25519(), hpke.HKDFSHA256(), hpke.ChaCha20Poly1305()
 }
 
@@ -43,7 +43,7 @@ func NewPrivateKey(id Identity, n uint64) (*PrivateKey, error) {
 	if err != nil {
 		return nil, bus.E(bus.Internal, "derive an encryption key: %w", err)
 	}
-	kem, _, _ := suite()
+	kem, _, _ := hpkeSuite()
 	key, err := kem.NewPrivateKey(seed[:])
 	if err != nil {
 		return nil, bus.E(bus.Internal, "derive an encryption key: %w", err)

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// A later release may add a version, and must read all earlier ones for good. A room's
+	// A later release may add a version, and must read all earlier ones forever. A room's
 	// owner raises it with a new epoch, and only when the signed encryption keys of all
 	// members say that their programs know it: until then a sender writes version 1.
 	messageVersion = 1
@@ -78,10 +78,10 @@ type Plain struct {
 //	sender | topic, with its length before it as two bytes | the 65 bytes of the
 //	header: everything before the ciphertext
 //
-// The signature covers the associated data and payloads of all messages: see tree. All
+// The signature covers the associated data and payloads of all messages: see merkleTree. All
 // members have the key, so without it each could write in the name of every other.
 func (s *Sender) Seal(e Epoch, messages ...Plain) ([][]byte, error) {
-	if err := e.Roster.writes(s.signer.Key()); err != nil {
+	if err := e.Roster.checkWriter(s.signer.Key()); err != nil {
 		return nil, err
 	}
 	if len(messages) == 0 || len(messages) > MaxTogether {
@@ -104,10 +104,10 @@ func (s *Sender) Seal(e Epoch, messages ...Plain) ([][]byte, error) {
 		if _, err := io.ReadFull(s.random, h[headerSize-chacha20poly1305.NonceSizeX:]); err != nil {
 			return nil, bus.E(bus.Internal, "no randomness for a message: %w", err)
 		}
-		headers[i], data[i] = h, messageData(e.Roster, s.signer.Key(), m.Topic, h)
-		leaves[i] = leafOf(data[i], m.Payload)
+		headers[i], data[i] = h, messageAssociatedData(e.Roster, s.signer.Key(), m.Topic, h)
+		leaves[i] = hashLeaf(data[i], m.Payload)
 	}
-	t := newTree(leaves)
+	t := newMerkleTree(leaves)
 	signature, err := s.signer.Sign(signedRoot(t[1]))
 	if err != nil || len(signature) != ed25519.SignatureSize {
 		return nil, bus.E(bus.Internal, "sign a message: %w", err)
@@ -129,7 +129,7 @@ func (e Epoch) aead() cipher.AEAD {
 	return aead
 }
 
-func messageData(r *Roster, sender bus.UserKey, topic string, header []byte) []byte {
+func messageAssociatedData(r *Roster, sender bus.UserKey, topic string, header []byte) []byte {
 	b := appendRoom([]byte(domainMessage), r.Room)
 	b = append(append(b, r.hash[:]...), sender[:]...)
 	b = binary.BigEndian.AppendUint16(b, uint16(len(topic))) //nolint:gosec // callers bound it
@@ -149,7 +149,7 @@ type Message struct {
 // key to use. It proves nothing. The error is Conflict if a newer release has sealed the
 // message.
 func MessageEpoch(raw []byte) (uint64, error) {
-	if err := newer("a message", raw, messageVersion); err != nil {
+	if err := checkVersion("a message", raw, messageVersion); err != nil {
 		return 0, err
 	}
 	if len(raw) < MessageOverhead-1 || raw[0] != messageVersion { // before the first release there was no path
@@ -169,23 +169,24 @@ func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, known *Signatu
 	if epoch != r.Epoch {
 		return Message{}, bus.E(bus.Invalid, "the message belongs to epoch %d, not %d", epoch, r.Epoch)
 	}
-	if err := r.writes(sender); err != nil {
+	if err := r.checkWriter(sender); err != nil {
 		return Message{}, err
 	}
 	if len(topic) > math.MaxUint16 {
 		return Message{}, bus.E(bus.Invalid, "a topic of %d bytes is too long", len(topic))
 	}
 	header := raw[:headerSize]
-	ad := messageData(r, sender, topic, header)
+	ad := messageAssociatedData(r, sender, topic, header)
 	plain, err := e.aead().Open(nil, header[headerSize-chacha20poly1305.NonceSizeX:], raw[headerSize:], ad)
 	if err != nil {
-		return Message{}, bus.E(bus.Unauthenticated, "a message of %s in room %s cannot be decrypted: it was changed, or sent to another place", sender, r.Room)
+		return Message{}, bus.E(bus.Unauthenticated,
+			"a message of %s in room %s cannot be decrypted: it was changed, or sent to another place", sender, r.Room)
 	}
 	rest := plain[ed25519.SignatureSize:]
 	path, payload, ok := cutPath(rest)
 	signed := signature{by: sender, bytes: [ed25519.SignatureSize]byte(plain)}
 	if ok {
-		signed.root = rootOf(leafOf(ad, payload), path)
+		signed.root = rootFromPath(hashLeaf(ad, payload), path)
 	}
 	switch {
 	case ok && known.verify(signed, len(path) > 1):
@@ -194,11 +195,12 @@ func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, known *Signatu
 	case !ok:
 		return Message{}, bus.E(bus.Invalid, "a message of %s in room %s does not lead to its signature", sender, r.Room)
 	default:
-		return Message{}, bus.E(bus.Unauthenticated, "a message in room %s was not sent by %s but by another member in their name", r.Room, sender)
+		return Message{}, bus.E(bus.Unauthenticated,
+			"a message in room %s was not sent by %s but by another member in their name", r.Room, sender)
 	}
-	p := &reader{rest: header[9:]}
+	p := &wireReader{rest: header[9:]}
 	m := Message{Epoch: epoch, Session: Session(p.bytes(sessionSize)), Counter: p.u64(), SentAt: p.time(), Payload: payload}
-	if m.Counter == 0 || p.bad {
+	if m.Counter == 0 || p.failed {
 		return Message{}, bus.E(bus.Invalid, "a message of %s in room %s has an invalid counter or time", sender, r.Room)
 	}
 	return m, nil

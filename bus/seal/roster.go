@@ -17,8 +17,8 @@ import (
 // MaxMembers is the largest number of members in a roster, which then has 146 KB.
 const MaxMembers = 2000
 
-// Member is one line of a roster: a user who gets the key, the user's role, and the
-// encryption key for which the room key is encrypted.
+// Member is one entry of a roster: a user who gets the room key, the user's role, and the encryption key for which the
+// room key is encrypted.
 type Member struct {
 	User bus.UserKey
 	Role bus.RoomRole
@@ -71,7 +71,8 @@ func appointmentBytes(room bus.RoomID, epoch uint64, previous Hash, owner bus.Us
 }
 
 func (a *Appointment) verify(room bus.RoomID, epoch uint64, previous Hash, owner bus.UserKey) error {
-	if len(a.Signature) != ed25519.SignatureSize || !ed25519.Verify(a.Admin[:], appointmentBytes(room, epoch, previous, owner), a.Signature) {
+	if len(a.Signature) != ed25519.SignatureSize ||
+		!ed25519.Verify(a.Admin[:], appointmentBytes(room, epoch, previous, owner), a.Signature) {
 		return bus.E(bus.Unauthenticated, "the appointment of %s as owner of room %s is not signed by %s", owner, room, a.Admin)
 	}
 	return nil
@@ -154,17 +155,17 @@ func (r *Roster) check() error {
 	return nil
 }
 
-var laterRoster = regexp.MustCompile(`^unibus/v([2-9]|[1-9][0-9])/roster\x00`)
+var newerRosterPattern = regexp.MustCompile(`^unibus/v([2-9]|[1-9][0-9])/roster\x00`)
 
 // ParseRoster reads a roster and verifies the signatures in it. Follows checks
 // whether the signer was allowed to sign.
 func ParseRoster(raw []byte) (*Roster, error) {
 	malformed := bus.E(bus.Invalid, "these %d bytes are not a roster", len(raw))
-	if laterRoster.Match(raw) {
-		return nil, newer("the member list of a room", []byte{2}, 1)
+	if newerRosterPattern.Match(raw) {
+		return nil, checkVersion("the member list of a room", []byte{2}, 1)
 	}
 	body, signature := cutSignature(raw)
-	p := &reader{rest: body}
+	p := &wireReader{rest: body}
 	p.literal(domainRoster)
 	r := &Roster{raw: slices.Clone(raw), hash: sha256.Sum256(body)}
 	r.Room = bus.RoomID(p.bytes(int(p.u8())))
@@ -178,14 +179,14 @@ func ParseRoster(raw []byte) (*Roster, error) {
 		return nil, malformed
 	}
 	n := p.u32()
-	if p.bad || n > MaxMembers {
+	if p.failed || n > MaxMembers {
 		return nil, malformed
 	}
 	r.Members = make([]Member, n)
 	for i := range r.Members {
 		r.Members[i] = Member{User: p.user(), Role: p.role(), N: p.u64(), Key: p.hash()}
 	}
-	if !p.ended() {
+	if !p.atEnd() {
 		return nil, malformed
 	}
 	if err := r.check(); err != nil {
@@ -215,7 +216,7 @@ func (r *Roster) Bytes() []byte { return bytes.Clone(r.raw) }
 // Hash returns the hash of the signed bytes.
 func (r *Roster) Hash() Hash { return r.hash }
 
-// Member returns the line of a user.
+// Member returns the roster entry of a user.
 func (r *Roster) Member(u bus.UserKey) (Member, bool) {
 	i, ok := slices.BinarySearchFunc(r.Members, u, func(m Member, u bus.UserKey) int { return bytes.Compare(m.User[:], u[:]) })
 	if !ok {
@@ -230,8 +231,8 @@ func (r *Roster) IsOwner(u bus.UserKey) bool {
 	return ok && m.Role == bus.Owner
 }
 
-// writes returns an error unless the roster lets a user write.
-func (r *Roster) writes(u bus.UserKey) error {
+// checkWriter returns an error unless the roster lets a user write.
+func (r *Roster) checkWriter(u bus.UserKey) error {
 	if m, _ := r.Member(u); !m.Role.MayPublish() {
 		return bus.E(bus.Forbidden, "the roster of room %s, epoch %d, does not let %s write", r.Room, r.Epoch, u)
 	}
@@ -262,14 +263,14 @@ func (r *Roster) Follows(before *Roster, room bus.RoomID, creator bus.UserKey, a
 		return bus.E(bus.Forbidden, "the roster of room %s, epoch %d, depends on an appointment by %s, whom this client does not trust as an admin", room, r.Epoch, r.Appointed.Admin).
 			WithHint("unibusctl user verify %s --admin trusts them, after comparing the number with theirs", r.Appointed.Admin)
 	case r.Appointed == nil && !maySign(r.Signer):
-		return bus.E(bus.Forbidden, "the roster of room %s, epoch %d, is signed by %s, who was not an owner of the room", room, r.Epoch, r.Signer)
+		return bus.E(bus.Forbidden, "the roster of room %s, epoch %d, is signed by %s, who was not an owner of the room",
+			room, r.Epoch, r.Signer)
 	}
 	return nil
 }
 
-// Passed returns the owners of the roster before who are still in r, if an admin has
-// appointed its signer. They could have signed r themselves: appointments are meant for
-// rooms that have lost all owners.
+// Passed returns the owners whom an appointment has bypassed: those of the previous roster who are still in r. They
+// could have signed r themselves, and appointments are meant for rooms that have lost all owners.
 func (r *Roster) Passed(before *Roster) []bus.UserKey {
 	out := []bus.UserKey{}
 	if r.Appointed == nil || before == nil {

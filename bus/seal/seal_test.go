@@ -22,33 +22,33 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-var moment = time.Date(2026, 11, 25, 10, 0, 0, 0, time.UTC)
+var testTime = time.Date(2026, 11, 25, 10, 0, 0, 0, time.UTC)
 
-// person is a test user whose keys are derived from a name, so that the vectors stay
+// testUser is a test user whose keys are derived from a name, so that the vectors stay
 // the same.
-type person struct {
+type testUser struct {
 	*sig.Identity
 	seed    string
 	private *PrivateKey
 	public  bus.EncryptionKey
 }
 
-func someone(t testing.TB, name string) person {
+func newTestUser(t testing.TB, name string) testUser {
 	t.Helper()
 	raw := sha256.Sum256([]byte("unibus test identity " + name))
 	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, raw[:])
 	must(t, err)
 	id, err := sig.ParseIdentity(seed)
 	must(t, err)
-	p := person{Identity: id, seed: string(seed)}
+	p := testUser{Identity: id, seed: string(seed)}
 	p.private, err = NewPrivateKey(id, 1)
 	must(t, err)
-	p.public, err = p.private.Bind(id, moment)
+	p.public, err = p.private.Bind(id, testTime)
 	must(t, err)
 	return p
 }
 
-func (p person) as(role bus.RoomRole) Member {
+func (p testUser) asMember(role bus.RoomRole) Member {
 	return Member{User: p.Key(), Role: role, N: p.public.N, Key: HashOf(p.public.Public)}
 }
 
@@ -68,10 +68,10 @@ func wantCode(t testing.TB, err error, want bus.Code, what string) {
 
 func keyFrom(text string) Key { return sha256.Sum256([]byte(text)) }
 
-// epoch returns a signed roster that follows before, with its key.
-func epoch(t testing.TB, signer person, before *Roster, members ...Member) Epoch {
+// newTestEpoch returns a signed roster that follows before, with its key.
+func newTestEpoch(t testing.TB, signer testUser, before *Roster, members ...Member) Epoch {
 	t.Helper()
-	r := Roster{Room: "ops", Epoch: 1, CreatedAt: moment, Members: members}
+	r := Roster{Room: "ops", Epoch: 1, CreatedAt: testTime, Members: members}
 	if before != nil {
 		r.Room, r.Epoch, r.Previous = before.Room, before.Epoch+1, before.Hash()
 	}
@@ -82,14 +82,14 @@ func epoch(t testing.TB, signer person, before *Roster, members ...Member) Epoch
 	return Epoch{signed, k}
 }
 
-func sender(t testing.TB, p person) *Sender {
+func newTestSender(t testing.TB, p testUser) *Sender {
 	t.Helper()
-	s, err := NewSender(p, rand.Reader, func() time.Time { return moment })
+	s, err := NewSender(p, rand.Reader, func() time.Time { return testTime })
 	must(t, err)
 	return s
 }
 
-func one(s *Sender, e Epoch, topic string, payload []byte) ([]byte, error) {
+func sealOne(s *Sender, e Epoch, topic string, payload []byte) ([]byte, error) {
 	raw, err := s.Seal(e, Plain{topic, payload})
 	if err != nil {
 		return nil, err
@@ -98,32 +98,35 @@ func one(s *Sender, e Epoch, topic string, payload []byte) ([]byte, error) {
 }
 
 // A roster is valid only if an owner in the previous roster has signed it. Members who
-// are not owners, removed members and strangers must not get in by a roster that names
+// are not owners, removed members and outsiders must not get in by a roster that names
 // them as owners.
 func TestFollows(t *testing.T) {
-	alice, bob, carol, mallory := someone(t, "alice"), someone(t, "bob"), someone(t, "carol"), someone(t, "mallory")
-	first := epoch(t, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer), carol.as(bus.Owner)).Roster
-	second := epoch(t, carol, first, alice.as(bus.Owner), carol.as(bus.Owner)).Roster
+	alice, bob, carol, mallory := newTestUser(t, "alice"), newTestUser(t, "bob"), newTestUser(t, "carol"), newTestUser(t, "mallory")
+	first := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer), carol.asMember(bus.Owner)).Roster
+	second := newTestEpoch(t, carol, first, alice.asMember(bus.Owner), carol.asMember(bus.Owner)).Roster
 	follows := func(r, before *Roster) error { return r.Follows(before, "ops", alice.Key(), nil) }
 	must(t, follows(first, nil))
 	must(t, follows(second, first))
 
 	for what, c := range map[string]struct{ r, before *Roster }{
-		"a first roster by another than the creator": {epoch(t, mallory, nil, mallory.as(bus.Owner)).Roster, nil},
-		"a ghost who makes himself owner":            {epoch(t, mallory, first, alice.as(bus.Owner), mallory.as(bus.Owner)).Roster, first},
-		"a member who makes himself owner":           {epoch(t, bob, first, alice.as(bus.Owner), bob.as(bus.Owner)).Roster, first},
-		"a roll back to the first":                   {first, second},
-		"the same once more":                         {second, second},
-		"an epoch left out":                          {epoch(t, carol, second, carol.as(bus.Owner)).Roster, first},
-		"a second beginning":                         {first, first},
-		"no beginning":                               {second, nil},
+		"a first roster by another than the creator": {newTestEpoch(t, mallory, nil, mallory.asMember(bus.Owner)).Roster, nil},
+		"a ghost who makes himself owner": {newTestEpoch(t, mallory, first, alice.asMember(bus.Owner),
+			mallory.asMember(bus.Owner)).Roster, first},
+		"a member who makes himself owner": {newTestEpoch(t, bob, first, alice.asMember(bus.Owner),
+			bob.asMember(bus.Owner)).Roster, first},
+		"a roll back to the first": {first, second},
+		"the same once more":       {second, second},
+		"an epoch left out":        {newTestEpoch(t, carol, second, carol.asMember(bus.Owner)).Roster, first},
+		"a second beginning":       {first, first},
+		"no beginning":             {second, nil},
 	} {
 		wantCode(t, follows(c.r, c.before), bus.Forbidden, what)
 	}
 
-	rival := epoch(t, alice, first, alice.as(bus.Owner)).Roster
+	rival := newTestEpoch(t, alice, first, alice.asMember(bus.Owner)).Roster
 	must(t, follows(rival, first)) // a fork is valid by itself; a reader who knows second notices it
-	wantCode(t, follows(epoch(t, alice, rival, alice.as(bus.Owner)).Roster, second), bus.Forbidden, "a successor of the other branch")
+	wantCode(t, follows(newTestEpoch(t, alice, rival, alice.asMember(bus.Owner)).Roster, second), bus.Forbidden,
+		"a successor of the other branch")
 
 	wantCode(t, first.Follows(nil, "dev", alice.Key(), nil), bus.Forbidden, "the roster of another room")
 }
@@ -131,18 +134,22 @@ func TestFollows(t *testing.T) {
 // If all owners are lost, an admin whom the reader trusts can appoint an owner. The
 // appointment must be valid for one roster only.
 func TestAppointment(t *testing.T) {
-	alice, bob, root := someone(t, "alice"), someone(t, "bob"), someone(t, "root")
-	first := epoch(t, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer)).Roster
+	alice, bob, root := newTestUser(t, "alice"), newTestUser(t, "bob"), newTestUser(t, "root")
+	first := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer)).Roster
 	trusted := func(k bus.UserKey) bool { return k == root.Key() }
 	a, err := Appoint(root, "ops", 2, first.Hash(), bob.Key())
 	must(t, err)
 	k := keyFrom("2")
-	next := Roster{Room: "ops", Epoch: 2, Previous: first.Hash(), CreatedAt: moment, Commitment: k.Commitment("ops", 2), Appointed: a, Members: []Member{bob.as(bus.Owner)}}
+	next := Roster{
+		Room: "ops", Epoch: 2, Previous: first.Hash(), CreatedAt: testTime, Commitment: k.Commitment("ops", 2),
+		Appointed: a, Members: []Member{bob.asMember(bus.Owner)},
+	}
 	signed, err := next.Sign(bob)
 	must(t, err)
 	must(t, signed.Follows(first, "ops", alice.Key(), trusted))
 	wantCode(t, signed.Follows(first, "ops", alice.Key(), nil), bus.Forbidden, "nobody trusted")
-	wantCode(t, signed.Follows(first, "ops", alice.Key(), func(k bus.UserKey) bool { return k == bob.Key() }), bus.Forbidden, "another admin trusted")
+	wantCode(t, signed.Follows(first, "ops", alice.Key(), func(k bus.UserKey) bool { return k == bob.Key() }),
+		bus.Forbidden, "another admin trusted")
 
 	for what, change := range map[string]func(*Roster){
 		"another epoch":  func(r *Roster) { r.Epoch = 3 },
@@ -155,7 +162,7 @@ func TestAppointment(t *testing.T) {
 		wantCode(t, err, bus.Unauthenticated, what)
 	}
 	other := next
-	other.Members = []Member{alice.as(bus.Owner)}
+	other.Members = []Member{alice.asMember(bus.Owner)}
 	_, err = other.Sign(alice)
 	wantCode(t, err, bus.Unauthenticated, "another owner than the one appointed")
 }
@@ -164,13 +171,13 @@ func TestAppointment(t *testing.T) {
 // must be valid for that user and room only, for a limited time, once, and while its
 // signer is an owner. A user who was removed since then needs a new one.
 func TestAdmission(t *testing.T) {
-	alice, bob, carol := someone(t, "alice"), someone(t, "bob"), someone(t, "carol")
-	first := epoch(t, alice, nil, alice.as(bus.Owner), carol.as(bus.Owner)).Roster
-	with := epoch(t, alice, first, alice.as(bus.Owner), carol.as(bus.Owner), bob.as(bus.Writer)).Roster
-	without := epoch(t, alice, with, alice.as(bus.Owner), carol.as(bus.Owner)).Roster
-	alone := epoch(t, alice, first, alice.as(bus.Owner)).Roster
-	given := func(by person, edit func(*Admission)) Admission {
-		a := Admission{Room: "ops", User: bob.Key(), Role: bus.Writer, Epoch: 1, Roster: first.Hash(), At: moment}
+	alice, bob, carol := newTestUser(t, "alice"), newTestUser(t, "bob"), newTestUser(t, "carol")
+	first := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), carol.asMember(bus.Owner)).Roster
+	with := newTestEpoch(t, alice, first, alice.asMember(bus.Owner), carol.asMember(bus.Owner), bob.asMember(bus.Writer)).Roster
+	without := newTestEpoch(t, alice, with, alice.asMember(bus.Owner), carol.asMember(bus.Owner)).Roster
+	alone := newTestEpoch(t, alice, first, alice.asMember(bus.Owner)).Roster
+	given := func(by testUser, edit func(*Admission)) Admission {
+		a := Admission{Room: "ops", User: bob.Key(), Role: bus.Writer, Epoch: 1, Roster: first.Hash(), At: testTime}
 		if edit != nil {
 			edit(&a)
 		}
@@ -209,7 +216,7 @@ func TestAdmission(t *testing.T) {
 		"who is in already":         {given(alice, nil), []*Roster{first, with}, 0, false},
 		"who was removed meanwhile": {given(alice, nil), []*Roster{first, with, without}, 0, false},
 	} {
-		if got := c.word.Good("ops", bob.Key(), c.chain, moment.Add(c.after)); got != c.want {
+		if got := c.word.Good("ops", bob.Key(), c.chain, testTime.Add(c.after)); got != c.want {
 			t.Errorf("%s: %v", what, got)
 		}
 	}
@@ -218,9 +225,9 @@ func TestAdmission(t *testing.T) {
 func keyHash(s string) Hash { return sha256.Sum256([]byte(s)) }
 
 // A roster with any changed bit is refused.
-func TestRosterBits(t *testing.T) {
-	alice, bob := someone(t, "alice"), someone(t, "bob")
-	r := epoch(t, alice, nil, alice.as(bus.Owner), bob.as(bus.Reader)).Roster
+func TestRosterRejectsAnyFlippedBit(t *testing.T) {
+	alice, bob := newTestUser(t, "alice"), newTestUser(t, "bob")
+	r := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Reader)).Roster
 	raw := r.Bytes()
 	for i := range raw {
 		bad := bytes.Clone(raw)
@@ -235,20 +242,23 @@ func TestRosterBits(t *testing.T) {
 			t.Fatal("a roster of another length is accepted")
 		}
 	}
-	if _, err := (Roster{Room: "ops", Epoch: 1, Members: []Member{alice.as(bus.Owner), alice.as(bus.Reader)}}).Sign(alice); err == nil {
+	if _, err := (Roster{
+		Room: "ops", Epoch: 1,
+		Members: []Member{alice.asMember(bus.Owner), alice.asMember(bus.Reader)},
+	}).Sign(alice); err == nil {
 		t.Fatal("somebody may be in a roster twice")
 	}
-	if _, err := (Roster{Room: "ops", Epoch: 1, Members: []Member{alice.as(bus.Writer)}}).Sign(alice); err == nil {
+	if _, err := (Roster{Room: "ops", Epoch: 1, Members: []Member{alice.asMember(bus.Writer)}}).Sign(alice); err == nil {
 		t.Fatal("a roster may be without an owner")
 	}
 }
 
 // An envelope must open only for its recipient, in its room, epoch and roster, and
 // from its sender.
-func TestEnvelopeMoved(t *testing.T) {
-	alice, bob, carol := someone(t, "alice"), someone(t, "bob"), someone(t, "carol")
-	e1 := epoch(t, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer), carol.as(bus.Owner))
-	e2 := epoch(t, alice, e1.Roster, alice.as(bus.Owner), bob.as(bus.Writer), carol.as(bus.Owner))
+func TestEnvelopeIsBoundToItsContext(t *testing.T) {
+	alice, bob, carol := newTestUser(t, "alice"), newTestUser(t, "bob"), newTestUser(t, "carol")
+	e1 := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer), carol.asMember(bus.Owner))
+	e2 := newTestEpoch(t, alice, e1.Roster, alice.asMember(bus.Owner), bob.asMember(bus.Writer), carol.asMember(bus.Owner))
 	raw, err := SealEnvelope(alice, e1.Roster, e1.Key, bob.Key(), bob.public)
 	must(t, err)
 	if len(raw) != EnvelopeSize {
@@ -261,7 +271,7 @@ func TestEnvelopeMoved(t *testing.T) {
 		t.Fatal("another key came out")
 	}
 
-	elsewhere := Roster{Room: "dev", Epoch: 1, CreatedAt: moment, Commitment: e1.Roster.Commitment, Members: e1.Roster.Members}
+	elsewhere := Roster{Room: "dev", Epoch: 1, CreatedAt: testTime, Commitment: e1.Roster.Commitment, Members: e1.Roster.Members}
 	dev, err := elsewhere.Sign(alice)
 	must(t, err)
 	bob2, err := NewPrivateKey(bob, 2)
@@ -270,11 +280,14 @@ func TestEnvelopeMoved(t *testing.T) {
 		p *PrivateKey
 		r *Roster
 	}{
-		"to another epoch":            {bob.private, e2.Roster},
-		"to another room":             {bob.private, dev},
-		"to another member":           {carol.private, e1.Roster},
-		"to a key of another number":  {bob2, e1.Roster},
-		"to another roster of epoch1": {bob.private, epoch(t, alice, nil, alice.as(bus.Owner), bob.as(bus.Owner)).Roster},
+		"to another epoch":           {bob.private, e2.Roster},
+		"to another room":            {bob.private, dev},
+		"to another member":          {carol.private, e1.Roster},
+		"to a key of another number": {bob2, e1.Roster},
+		"to another roster of epoch1": {
+			bob.private,
+			newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Owner)).Roster,
+		},
 	} {
 		_, err := OpenEnvelope(raw, c.p, c.r, e2.Roster)
 		if code := bus.CodeOf(err); code != bus.Unauthenticated && code != bus.Forbidden {
@@ -296,8 +309,8 @@ func TestEnvelopeMoved(t *testing.T) {
 	wantCode(t, err, bus.Forbidden, "an envelope of a writer")
 
 	// A current owner may give older keys to a new member.
-	dave := someone(t, "dave")
-	e3 := epoch(t, alice, e2.Roster, alice.as(bus.Owner), bob.as(bus.Owner), dave.as(bus.Reader))
+	dave := newTestUser(t, "dave")
+	e3 := newTestEpoch(t, alice, e2.Roster, alice.asMember(bus.Owner), bob.asMember(bus.Owner), dave.asMember(bus.Reader))
 	grant, err := SealEnvelope(bob, e1.Roster, e1.Key, dave.Key(), dave.public)
 	must(t, err)
 	_, err = OpenEnvelope(grant, dave.private, e1.Roster, e3.Roster)
@@ -309,8 +322,8 @@ func TestEnvelopeMoved(t *testing.T) {
 // A member must notice if an owner sends a key that does not match the commitment in
 // the roster.
 func TestCommitment(t *testing.T) {
-	alice, bob := someone(t, "alice"), someone(t, "bob")
-	e := epoch(t, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer))
+	alice, bob := newTestUser(t, "alice"), newTestUser(t, "bob")
+	e := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer))
 	_, err := SealEnvelope(alice, e.Roster, keyFrom("another"), bob.Key(), bob.public)
 	wantCode(t, err, bus.Internal, "sealing another key")
 
@@ -328,23 +341,23 @@ func TestCommitment(t *testing.T) {
 }
 
 // A message must open only in its room, epoch and topic, and from its sender.
-func TestMessageMoved(t *testing.T) {
-	alice, bob, carol := someone(t, "alice"), someone(t, "bob"), someone(t, "carol")
-	members := []Member{alice.as(bus.Owner), bob.as(bus.Writer), carol.as(bus.Reader)}
-	e1 := epoch(t, alice, nil, members...)
-	e2 := epoch(t, alice, e1.Roster, members...)
-	raw, err := one(sender(t, bob), e1, "disk", []byte("full"))
+func TestMessageIsBoundToItsContext(t *testing.T) {
+	alice, bob, carol := newTestUser(t, "alice"), newTestUser(t, "bob"), newTestUser(t, "carol")
+	members := []Member{alice.asMember(bus.Owner), bob.asMember(bus.Writer), carol.asMember(bus.Reader)}
+	e1 := newTestEpoch(t, alice, nil, members...)
+	e2 := newTestEpoch(t, alice, e1.Roster, members...)
+	raw, err := sealOne(newTestSender(t, bob), e1, "disk", []byte("full"))
 	must(t, err)
 	if len(raw) != MessageOverhead+4 {
 		t.Fatalf("the message has %d bytes", len(raw))
 	}
 	m, err := e1.Open(bob.Key(), "disk", raw, nil)
 	must(t, err)
-	if string(m.Payload) != "full" || m.Counter != 1 || m.Epoch != 1 || !m.SentAt.Equal(moment) {
+	if string(m.Payload) != "full" || m.Counter != 1 || m.Epoch != 1 || !m.SentAt.Equal(testTime) {
 		t.Fatalf("%+v came out", m)
 	}
 
-	open := func(e Epoch, from person, topic string, raw []byte) error {
+	open := func(e Epoch, from testUser, topic string, raw []byte) error {
 		_, err := e.Open(from.Key(), topic, raw, nil)
 		return err
 	}
@@ -355,7 +368,7 @@ func TestMessageMoved(t *testing.T) {
 	moved[8] = 2
 	wantCode(t, open(e2, bob, "disk", moved), bus.Unauthenticated, "as of another epoch")
 	wantCode(t, open(Epoch{e1.Roster, e2.Key}, bob, "disk", raw), bus.Unauthenticated, "with another key")
-	fork := epoch(t, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer))
+	fork := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer))
 	wantCode(t, open(Epoch{fork.Roster, e1.Key}, bob, "disk", raw), bus.Unauthenticated, "under another roster with the same key")
 	for i := range raw {
 		bad := bytes.Clone(raw)
@@ -369,18 +382,18 @@ func TestMessageMoved(t *testing.T) {
 			t.Fatalf("a message may be cut to %d bytes", n)
 		}
 	}
-	_, err = one(sender(t, carol), e1, "disk", nil)
+	_, err = sealOne(newTestSender(t, carol), e1, "disk", nil)
 	wantCode(t, err, bus.Forbidden, "a reader who sends")
 }
 
 // All members have the key. It must not let them send messages in each other's names.
 func TestMemberForgesMember(t *testing.T) {
-	alice, bob := someone(t, "alice"), someone(t, "bob")
-	e := epoch(t, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer))
+	alice, bob := newTestUser(t, "alice"), newTestUser(t, "bob")
+	e := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer))
 	// Bob signs the message and claims that alice sent it.
-	forger, err := NewSender(inTheNameOf{bob, alice.Key()}, rand.Reader, func() time.Time { return moment })
+	forger, err := NewSender(impersonator{bob, alice.Key()}, rand.Reader, func() time.Time { return testTime })
 	must(t, err)
-	raw, err := one(forger, e, "x", []byte("I resign"))
+	raw, err := sealOne(forger, e, "x", []byte("I resign"))
 	must(t, err)
 	_, err = e.Open(alice.Key(), "x", raw, nil)
 	wantCode(t, err, bus.Unauthenticated, "a message in another's name")
@@ -393,9 +406,9 @@ func TestMemberForgesMember(t *testing.T) {
 // can neither change one nor take the place of one, even for a reader who has already
 // verified their common signature.
 func TestSealedTogether(t *testing.T) {
-	alice, bob := someone(t, "alice"), someone(t, "bob")
-	e := epoch(t, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer))
-	s := sender(t, alice)
+	alice, bob := newTestUser(t, "alice"), newTestUser(t, "bob")
+	e := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer))
+	s := newTestSender(t, alice)
 	counted := uint64(0)
 	for n := 1; n <= MaxTogether; n++ {
 		var messages []Plain
@@ -422,13 +435,13 @@ func TestSealedTogether(t *testing.T) {
 				"a deep node":     func(p []byte) []byte { return append(append(p[:64:64], 32), make([]byte, 160)...) },
 				"another place":   func(p []byte) []byte { p[64] ^= 1; return p },
 				"another one's path": func([]byte) []byte {
-					return rewritten(t, e, alice.Key(), messages[(i+1)%n].Topic, other, nil)
+					return reencrypt(t, e, alice.Key(), messages[(i+1)%n].Topic, other, nil)
 				},
 			} {
 				if n == 1 && what == "another one's path" {
 					continue
 				}
-				raw := rewritten(t, e, alice.Key(), messages[i].Topic, sealed[i], change)
+				raw := reencrypt(t, e, alice.Key(), messages[i].Topic, sealed[i], change)
 				if _, err := e.Open(alice.Key(), messages[i].Topic, raw, known); err == nil {
 					t.Errorf("message %d of %d opens with %s", i, n, what)
 				}
@@ -440,15 +453,15 @@ func TestSealedTogether(t *testing.T) {
 	wantCode(t, err, bus.Internal, "too many together")
 }
 
-// rewritten decrypts a message as a member can, and encrypts it again after a change.
+// reencrypt decrypts a message as a member can, and encrypts it again after a change.
 // Without a change it returns the plaintext.
-func rewritten(t *testing.T, e Epoch, from bus.UserKey, topic string, raw []byte, change func([]byte) []byte) []byte {
+func reencrypt(t *testing.T, e Epoch, from bus.UserKey, topic string, raw []byte, change func([]byte) []byte) []byte {
 	t.Helper()
 	key := e.Key.Derive("message-key", e.Roster.Room, e.Roster.Epoch)
 	aead, err := chacha20poly1305.NewX(key[:])
 	must(t, err)
 	header := raw[:headerSize:headerSize]
-	nonce, data := header[headerSize-chacha20poly1305.NonceSizeX:], messageData(e.Roster, from, topic, header)
+	nonce, data := header[headerSize-chacha20poly1305.NonceSizeX:], messageAssociatedData(e.Roster, from, topic, header)
 	plain, err := aead.Open(nil, nonce, raw[headerSize:], data)
 	must(t, err)
 	if change == nil {
@@ -457,19 +470,19 @@ func rewritten(t *testing.T, e Epoch, from bus.UserKey, topic string, raw []byte
 	return aead.Seal(header, nonce, change(plain), data)
 }
 
-type inTheNameOf struct {
-	person
+type impersonator struct {
+	testUser
 	name bus.UserKey
 }
 
-func (f inTheNameOf) Key() bus.UserKey { return f.name }
+func (f impersonator) Key() bus.UserKey { return f.name }
 
 // The tracker must refuse a repeated message, and report missing and late ones.
 func TestTracker(t *testing.T) {
-	alice, bob := someone(t, "alice").Key(), someone(t, "bob").Key()
+	alice, bob := newTestUser(t, "alice").Key(), newTestUser(t, "bob").Key()
 	tr := NewTracker()
 	see := func(who bus.UserKey, session byte, n uint64) (Order, error) {
-		return tr.See(who, Message{Session: Session{session}, Counter: n, SentAt: moment.Add(time.Duration(n) * time.Second)})
+		return tr.See(who, Message{Session: Session{session}, Counter: n, SentAt: testTime.Add(time.Duration(n) * time.Second)})
 	}
 	steps := []struct {
 		n    uint64
@@ -510,11 +523,11 @@ func TestTracker(t *testing.T) {
 
 // The tracker forgets old sessions of a sender with many sessions. It must still
 // refuse their messages.
-func TestTrackerForgets(t *testing.T) {
-	alice := someone(t, "alice").Key()
+func TestTrackerRejectsEvictedSessions(t *testing.T) {
+	alice := newTestUser(t, "alice").Key()
 	tr := NewTracker()
 	at := func(i int) Message {
-		return Message{Session: Session{byte(i), byte(i >> 8)}, Counter: 1, SentAt: moment.Add(time.Duration(i) * time.Second)}
+		return Message{Session: Session{byte(i), byte(i >> 8)}, Counter: 1, SentAt: testTime.Add(time.Duration(i) * time.Second)}
 	}
 	for i := range 3 * maxSessions {
 		_, err := tr.See(alice, at(i))
@@ -530,8 +543,8 @@ func TestTrackerForgets(t *testing.T) {
 }
 
 // Two users must see the same number. With another user they must see another number.
-func TestNumbers(t *testing.T) {
-	a, b, c := someone(t, "alice").Key(), someone(t, "bob").Key(), someone(t, "mallory").Key()
+func TestFingerprints(t *testing.T) {
+	a, b, c := newTestUser(t, "alice").Key(), newTestUser(t, "bob").Key(), newTestUser(t, "mallory").Key()
 	if UserNumber(a, b) != UserNumber(b, a) || UserNumber(a, b) == UserNumber(a, c) {
 		t.Error("the numbers of users are wrong")
 	}
@@ -545,21 +558,22 @@ func TestKeyIsNotPrinted(t *testing.T) {
 	k := keyFrom("secret")
 	e := Epoch{Key: k}
 	for _, verb := range []string{"%v", "%+v", "%#v", "%x", "%s", "%d"} {
-		if s := fmt.Sprintf(verb, k) + fmt.Sprintf(verb, e); strings.Contains(s, fmt.Sprintf("%x", k[:4])) || strings.Contains(s, fmt.Sprint(k[0], " ", k[1])) {
+		if s := fmt.Sprintf(verb, k) + fmt.Sprintf(verb, e); strings.Contains(s, fmt.Sprintf("%x", k[:4])) ||
+			strings.Contains(s, fmt.Sprint(k[0], " ", k[1])) {
 			t.Errorf("%s prints the key: %s", verb, s)
 		}
 	}
 }
 
-// signed is a person who records all bytes that they sign.
-type signed struct {
-	person
+// recordingSigner is a person who records all bytes that they sign.
+type recordingSigner struct {
+	testUser
 	all *[][]byte
 }
 
-func (s signed) Sign(b []byte) ([]byte, error) {
+func (s recordingSigner) Sign(b []byte) ([]byte, error) {
 	*s.all = append(*s.all, bytes.Clone(b))
-	return s.person.Sign(b)
+	return s.testUser.Sign(b)
 }
 
 // The bytes of each kind of signature must begin differently, and never look like the
@@ -567,19 +581,22 @@ func (s signed) Sign(b []byte) ([]byte, error) {
 // signed.
 func TestNothingSignedIsANonce(t *testing.T) {
 	var all [][]byte
-	alice := signed{someone(t, "alice"), &all}
-	_, err := alice.private.Bind(alice, moment)
+	alice := recordingSigner{newTestUser(t, "alice"), &all}
+	_, err := alice.private.Bind(alice, testTime)
 	must(t, err)
 	k := keyFrom("k")
-	r, err := Roster{Room: "ops", Epoch: 1, CreatedAt: moment, Commitment: k.Commitment("ops", 1), Members: []Member{alice.as(bus.Owner)}}.Sign(alice)
+	r, err := Roster{
+		Room: "ops", Epoch: 1, CreatedAt: testTime, Commitment: k.Commitment("ops", 1),
+		Members: []Member{alice.asMember(bus.Owner)},
+	}.Sign(alice)
 	must(t, err)
 	_, err = SealEnvelope(alice, r, k, alice.Key(), alice.public)
 	must(t, err)
 	_, err = Appoint(alice, "ops", 2, r.Hash(), alice.Key())
 	must(t, err)
-	s, err := NewSender(alice, rand.Reader, func() time.Time { return moment })
+	s, err := NewSender(alice, rand.Reader, func() time.Time { return testTime })
 	must(t, err)
-	_, err = one(s, Epoch{r, k}, "x", nil)
+	_, err = sealOne(s, Epoch{r, k}, "x", nil)
 	must(t, err)
 	if len(all) != 5 {
 		t.Fatalf("%d signatures, want one of each kind", len(all))
@@ -692,8 +709,8 @@ func TestVectors(t *testing.T) {
 	var have vectors
 	must(t, json.Unmarshal(raw, &have))
 
-	alice, bob := someone(t, "alice"), someone(t, "bob")
-	people := map[string]person{"alice": alice, "bob": bob}
+	alice, bob := newTestUser(t, "alice"), newTestUser(t, "bob")
+	people := map[string]testUser{"alice": alice, "bob": bob}
 	var rosters []*Roster
 	for _, v := range have.Rosters {
 		r, err := ParseRoster(v.Roster)
@@ -715,13 +732,14 @@ func TestVectors(t *testing.T) {
 		e := Epoch{rosters[v.Epoch-1], Key(have.RoomKeys[v.Epoch-1].Key)}
 		m, err := e.Open(people[v.Sender].Key(), v.Topic, v.Message, nil)
 		must(t, err)
-		if !bytes.Equal(m.Payload, v.Payload) || m.Counter != v.Counter || m.SentAt.UnixMilli() != v.SentAt || !bytes.Equal(m.Session[:], v.Session) {
+		if !bytes.Equal(m.Payload, v.Payload) || m.Counter != v.Counter || m.SentAt.UnixMilli() != v.SentAt ||
+			!bytes.Equal(m.Session[:], v.Session) {
 			t.Errorf("%+v was read where %+v was written", m, v)
 		}
 	}
 	for _, v := range have.Files {
 		e := Epoch{rosters[v.Epoch-1], Key(have.RoomKeys[v.Epoch-1].Key)}
-		got, f, err := opened(e, bus.BlobName(v.Name), v.File, 1000)
+		got, f, err := decryptFile(e, bus.BlobName(v.Name), v.File, 1000)
 		must(t, err)
 		if !bytes.Equal(got, v.Content) || f.Sender != people[v.Sender].Key() || f.CreatedAt.UnixMilli() != v.CreatedAt {
 			t.Errorf("%+v was read where %+v was written", f, v)
@@ -754,18 +772,18 @@ func TestBeforeFirstRelease(t *testing.T) {
 		r, err := ParseRoster(now.Rosters[v.Epoch-1].Roster)
 		must(t, err)
 		e := Epoch{r, Key(now.RoomKeys[v.Epoch-1].Key)}
-		m, err := e.Open(someone(t, v.Sender).Key(), v.Topic, v.Message, nil)
+		m, err := e.Open(newTestUser(t, v.Sender).Key(), v.Topic, v.Message, nil)
 		must(t, err)
 		if !bytes.Equal(m.Payload, v.Payload) || m.Counter != v.Counter {
 			t.Errorf("%+v was read where %+v was written", m, v)
 		}
 	}
 
-	alice, bob := someone(t, "alice"), someone(t, "bob")
-	e := epoch(t, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer))
+	alice, bob := newTestUser(t, "alice"), newTestUser(t, "bob")
+	e := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer))
 	header := append([]byte{messageVersion}, make([]byte, headerSize-1)...)
 	header[8], header[32] = 1, 1 // epoch and counter
-	data := messageData(e.Roster, alice.Key(), "disk", header)
+	data := messageAssociatedData(e.Roster, alice.Key(), "disk", header)
 	forged, err := bob.Sign(append(bytes.Clone(data), "full"...))
 	must(t, err)
 	key := e.Key.Derive("message-key", "ops", 1)
@@ -777,9 +795,9 @@ func TestBeforeFirstRelease(t *testing.T) {
 }
 
 func makeVectors(t *testing.T) vectors {
-	alice, bob, root := someone(t, "alice"), someone(t, "bob"), someone(t, "root")
+	alice, bob, root := newTestUser(t, "alice"), newTestUser(t, "bob"), newTestUser(t, "root")
 	v := vectors{Note: "See docs/reference/encryption.md. Bytes are base64, hashes and sign_pub hex.", Users: map[string]vectorUser{}}
-	for name, p := range map[string]person{"alice": alice, "bob": bob, "root": root} {
+	for name, p := range map[string]testUser{"alice": alice, "bob": bob, "root": root} {
 		seed, err := p.Derive(appendU64([]byte(domainIdentity), 1))
 		must(t, err)
 		v.Users[name] = vectorUser{
@@ -787,12 +805,15 @@ func makeVectors(t *testing.T) vectors {
 			SignedBytes: p.public.SignedBytes(p.Key()), KeyHash: HashOf(p.public.Public),
 		}
 	}
-	e1 := epoch(t, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer))
-	e2 := epoch(t, alice, e1.Roster, alice.as(bus.Owner), bob.as(bus.Writer))
+	e1 := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer))
+	e2 := newTestEpoch(t, alice, e1.Roster, alice.asMember(bus.Owner), bob.asMember(bus.Writer))
 	a, err := Appoint(root, "ops", 3, e2.Roster.Hash(), bob.Key())
 	must(t, err)
 	k3 := keyFrom("key ops 3")
-	next := Roster{Room: "ops", Epoch: 3, Previous: e2.Roster.Hash(), CreatedAt: moment, Commitment: k3.Commitment("ops", 3), Appointed: a, Members: []Member{bob.as(bus.Owner)}}
+	next := Roster{
+		Room: "ops", Epoch: 3, Previous: e2.Roster.Hash(), CreatedAt: testTime,
+		Commitment: k3.Commitment("ops", 3), Appointed: a, Members: []Member{bob.asMember(bus.Owner)},
+	}
 	r3, err := next.Sign(bob)
 	must(t, err)
 	v.Appointment = vectorSigned{appointmentBytes("ops", 3, e2.Roster.Hash(), bob.Key()), a.Signature}
@@ -805,24 +826,33 @@ func makeVectors(t *testing.T) vectors {
 	}
 	for _, c := range []struct {
 		e        Epoch
-		from, to person
+		from, to testUser
 		names    [2]string
-	}{{e1, alice, bob, [2]string{"alice", "bob"}}, {e2, alice, alice, [2]string{"alice", "alice"}}, {Epoch{r3, k3}, bob, bob, [2]string{"bob", "bob"}}} {
+	}{
+		{e1, alice, bob, [2]string{"alice", "bob"}},
+		{e2, alice, alice, [2]string{"alice", "alice"}},
+		{Epoch{r3, k3}, bob, bob, [2]string{"bob", "bob"}},
+	} {
 		raw, err := SealEnvelope(c.from, c.e.Roster, c.e.Key, c.to.Key(), c.to.public)
 		must(t, err)
 		m, _ := c.e.Roster.Member(c.to.Key())
-		v.Envelopes = append(v.Envelopes, vectorEnvelope{c.e.Roster.Epoch, c.names[0], c.names[1], envelopeContext(c.e.Roster, m, c.from.Key()), raw, c.e.Key[:]})
+		v.Envelopes = append(v.Envelopes,
+			vectorEnvelope{
+				c.e.Roster.Epoch, c.names[0], c.names[1], envelopeContext(c.e.Roster, m, c.from.Key()), raw,
+				c.e.Key[:],
+			})
 	}
 	random := bytes.NewReader(bytes.Repeat([]byte("0123456789abcdef"), 64))
-	s, err := NewSender(bob, random, func() time.Time { return moment })
+	s, err := NewSender(bob, random, func() time.Time { return testTime })
 	must(t, err)
 	for i, payload := range []string{"full", "", "disk sda is full \u2014 90 %"} {
 		e, topic := epochs[i%2], []string{"disk", "a", "disk.sda"}[i]
-		raw, err := one(s, e, topic, []byte(payload))
+		raw, err := sealOne(s, e, topic, []byte(payload))
 		must(t, err)
 		v.Messages = append(v.Messages, vectorMessage{
 			Epoch: e.Roster.Epoch, Sender: "bob", Topic: topic, Payload: []byte(payload), Session: s.session[:], Counter: uint64(i + 1),
-			SentAt: moment.UnixMilli(), Nonce: slices.Clone(raw[41:65]), AD: messageData(e.Roster, bob.Key(), topic, raw[:headerSize]), Message: raw,
+			SentAt: testTime.UnixMilli(), Nonce: slices.Clone(raw[41:65]),
+			AD: messageAssociatedData(e.Roster, bob.Key(), topic, raw[:headerSize]), Message: raw,
 		})
 	}
 	plain := []Plain{{"disk", []byte("first of three")}, {"disk.sda", []byte("second")}, {"disk", nil}}
@@ -831,26 +861,27 @@ func makeVectors(t *testing.T) vectors {
 	for i, raw := range together {
 		v.Messages = append(v.Messages, vectorMessage{
 			Epoch: 2, Sender: "bob", Topic: plain[i].Topic, Payload: plain[i].Payload, Session: s.session[:], Counter: uint64(i + 4),
-			SentAt: moment.UnixMilli(), Nonce: slices.Clone(raw[41:65]), AD: messageData(e2.Roster, bob.Key(), plain[i].Topic, raw[:headerSize]), Message: raw,
+			SentAt: testTime.UnixMilli(), Nonce: slices.Clone(raw[41:65]),
+			AD: messageAssociatedData(e2.Roster, bob.Key(), plain[i].Topic, raw[:headerSize]), Message: raw,
 		})
 	}
 	for i, content := range [][]byte{[]byte("in case of fire"), nil} {
 		e, name := epochs[i], []bus.BlobName{"runbook.txt", "empty"}[i]
-		f, err := NewFile(e, bob, name, random, moment)
+		f, err := NewFile(e, bob, name, random, testTime)
 		must(t, err)
 		raw, err := io.ReadAll(f.Encrypt(bytes.NewReader(content)))
 		must(t, err)
 		key := e.Key.Derive("file-key", "ops", e.Roster.Epoch)
 		v.Files = append(v.Files, vectorOfFile{
 			Epoch: e.Roster.Epoch, Sender: "bob", Name: string(name), Content: content, Salt: slices.Clone(raw[41:73]),
-			CreatedAt: moment.UnixMilli(), FileKey: key[:], Data: f.data, File: raw,
+			CreatedAt: testTime.UnixMilli(), FileKey: key[:], Data: f.data, File: raw,
 		})
 	}
 	v.UserNumber, v.RoomNumber = UserNumber(alice.Key(), bob.Key()), RoomNumber(e2.Roster)
 	return v
 }
 
-func seeds(f *testing.F, pick func(vectors) [][]byte) {
+func addFuzzSeeds(f *testing.F, pick func(vectors) [][]byte) {
 	raw, err := os.ReadFile(vectorFile)
 	must(f, err)
 	var v vectors
@@ -862,7 +893,7 @@ func seeds(f *testing.F, pick func(vectors) [][]byte) {
 
 // An accepted roster must have only one encoding.
 func FuzzRoster(f *testing.F) {
-	seeds(f, func(v vectors) (out [][]byte) {
+	addFuzzSeeds(f, func(v vectors) (out [][]byte) {
 		for _, r := range v.Rosters {
 			out = append(out, r.Roster)
 		}
@@ -881,10 +912,10 @@ func FuzzRoster(f *testing.F) {
 
 // Only the original envelope may open.
 func FuzzEnvelope(f *testing.F) {
-	alice, bob := someone(f, "alice"), someone(f, "bob")
-	e := epoch(f, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer))
+	alice, bob := newTestUser(f, "alice"), newTestUser(f, "bob")
+	e := newTestEpoch(f, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer))
 	var good []byte
-	seeds(f, func(v vectors) [][]byte { good = v.Envelopes[0].Envelope; return [][]byte{good} })
+	addFuzzSeeds(f, func(v vectors) [][]byte { good = v.Envelopes[0].Envelope; return [][]byte{good} })
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if _, err := OpenEnvelope(raw, bob.private, e.Roster, e.Roster); (err == nil) != bytes.Equal(raw, good) {
 			t.Errorf("%x opens: %v", raw, err)
@@ -894,10 +925,10 @@ func FuzzEnvelope(f *testing.F) {
 
 // Only the original message may open.
 func FuzzMessage(f *testing.F) {
-	alice, bob := someone(f, "alice"), someone(f, "bob")
-	e := epoch(f, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer))
+	alice, bob := newTestUser(f, "alice"), newTestUser(f, "bob")
+	e := newTestEpoch(f, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer))
 	var good []byte
-	seeds(f, func(v vectors) [][]byte { good = v.Messages[0].Message; return [][]byte{good} })
+	addFuzzSeeds(f, func(v vectors) [][]byte { good = v.Messages[0].Message; return [][]byte{good} })
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if _, err := e.Open(bob.Key(), "disk", raw, nil); (err == nil) != bytes.Equal(raw, good) {
 			t.Errorf("%x opens: %v", raw, err)
@@ -906,8 +937,8 @@ func FuzzMessage(f *testing.F) {
 }
 
 func BenchmarkSealEnvelope(b *testing.B) {
-	alice, bob := someone(b, "alice"), someone(b, "bob")
-	e := epoch(b, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer))
+	alice, bob := newTestUser(b, "alice"), newTestUser(b, "bob")
+	e := newTestEpoch(b, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer))
 	for b.Loop() {
 		if _, err := SealEnvelope(alice, e.Roster, e.Key, bob.Key(), bob.public); err != nil {
 			b.Fatal(err)
@@ -916,14 +947,14 @@ func BenchmarkSealEnvelope(b *testing.B) {
 }
 
 func BenchmarkMessage(b *testing.B) {
-	alice, bob := someone(b, "alice"), someone(b, "bob")
-	e := epoch(b, alice, nil, alice.as(bus.Owner), bob.as(bus.Writer))
-	s, payload := sender(b, bob), make([]byte, 256)
-	raw, err := one(s, e, "disk", payload)
+	alice, bob := newTestUser(b, "alice"), newTestUser(b, "bob")
+	e := newTestEpoch(b, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer))
+	s, payload := newTestSender(b, bob), make([]byte, 256)
+	raw, err := sealOne(s, e, "disk", payload)
 	must(b, err)
 	b.Run("seal", func(b *testing.B) {
 		for b.Loop() {
-			_, _ = one(s, e, "disk", payload)
+			_, _ = sealOne(s, e, "disk", payload)
 		}
 	})
 	b.Run("open", func(b *testing.B) {
@@ -933,8 +964,8 @@ func BenchmarkMessage(b *testing.B) {
 	})
 }
 
-// What a later release writes is neither forged nor damaged. A text that somebody sent
-// without encryption is not from a later release.
+// Data from a later release is reported as newer, not as forged or damaged. Unencrypted text is not mistaken for such
+// data.
 func TestNewerVersions(t *testing.T) {
 	for what, read := range map[string]func(version byte) error{
 		"message":  func(v byte) error { _, err := MessageEpoch(bytes.Repeat([]byte{v}, 400)); return err },

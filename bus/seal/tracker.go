@@ -32,25 +32,25 @@ type Order struct {
 // a reader who joins late has missed nothing.
 type Tracker struct {
 	mu      sync.Mutex
-	senders map[bus.UserKey]*sessions
+	senders map[bus.UserKey]*senderSessions
 }
 
-type sessions struct {
-	seen      map[Session]*window
-	forgotten time.Time // time of the newest message of all removed sessions
+type senderSessions struct {
+	seen         map[Session]*replayWindow
+	evictedUntil time.Time // time of the newest message of all removed sessions
 }
 
-type window struct {
-	highest uint64
-	bits    [windowSize / 64]uint64
-	last    time.Time // the newest SentAt
-	// forgotten is that of sessions when the window was made. The session may have had a
-	// window before, so its messages up to this time may have been accepted.
-	forgotten time.Time
+type replayWindow struct {
+	highest    uint64
+	bits       [windowSize / 64]uint64
+	lastSentAt time.Time // the newest SentAt
+	// evictedUntil is the sender's value of that field when the window was created. The session may have had an earlier
+	// window, so its messages up to this time may already have been accepted.
+	evictedUntil time.Time
 }
 
 // NewTracker returns an empty Tracker.
-func NewTracker() *Tracker { return &Tracker{senders: map[bus.UserKey]*sessions{}} }
+func NewTracker() *Tracker { return &Tracker{senders: map[bus.UserKey]*senderSessions{}} }
 
 // See records a decrypted message. The error Conflict means that the message has
 // arrived before, or is too old to tell.
@@ -59,75 +59,77 @@ func (t *Tracker) See(sender bus.UserKey, m Message) (Order, error) {
 	defer t.mu.Unlock()
 	s := t.senders[sender]
 	if s == nil {
-		s = &sessions{seen: map[Session]*window{}}
+		s = &senderSessions{seen: map[Session]*replayWindow{}}
 		t.senders[sender] = s
 	}
 	w := s.seen[m.Session]
 	if w == nil {
-		if !m.SentAt.After(s.forgotten) {
-			return Order{}, replayed(sender, m)
+		if !m.SentAt.After(s.evictedUntil) {
+			return Order{}, replayError(sender, m)
 		}
-		w = &window{highest: m.Counter, last: m.SentAt, forgotten: s.forgotten}
-		s.makeRoom()
+		w = &replayWindow{highest: m.Counter, lastSentAt: m.SentAt, evictedUntil: s.evictedUntil}
+		s.evictOldest()
 		w.mark(m.Counter)
 		s.seen[m.Session] = w
 		return Order{}, nil
 	}
-	if !m.SentAt.After(w.forgotten) {
-		return Order{}, replayed(sender, m)
+	if !m.SentAt.After(w.evictedUntil) {
+		return Order{}, replayError(sender, m)
 	}
-	if m.SentAt.After(w.last) {
-		w.last = m.SentAt
+	if m.SentAt.After(w.lastSentAt) {
+		w.lastSentAt = m.SentAt
 	}
 	switch {
 	case m.Counter > w.highest:
 		missing := m.Counter - w.highest - 1
 		w.advance(m.Counter)
 		return Order{Missing: missing}, nil
-	case w.highest-m.Counter >= windowSize, w.marked(m.Counter):
-		return Order{}, replayed(sender, m)
+	case w.highest-m.Counter >= windowSize, w.isMarked(m.Counter):
+		return Order{}, replayError(sender, m)
 	}
 	w.mark(m.Counter)
 	return Order{Late: true}, nil
 }
 
-func replayed(sender bus.UserKey, m Message) error {
+func replayError(sender bus.UserKey, m Message) error {
 	return bus.E(bus.Conflict, "message %d of %s has arrived before", m.Counter, sender)
 }
 
-// makeRoom removes the session whose newest message is the oldest.
-func (s *sessions) makeRoom() {
+// evictOldest removes the session whose newest message is the oldest.
+func (s *senderSessions) evictOldest() {
 	if len(s.seen) < maxSessions {
 		return
 	}
-	oldest := slices.MinFunc(slices.Collect(maps.Keys(s.seen)), func(a, b Session) int { return s.seen[a].last.Compare(s.seen[b].last) })
-	if last := s.seen[oldest].last; last.After(s.forgotten) {
-		s.forgotten = last
+	oldest := slices.MinFunc(slices.Collect(maps.Keys(s.seen)), func(a, b Session) int {
+		return s.seen[a].lastSentAt.Compare(s.seen[b].lastSentAt)
+	})
+	if last := s.seen[oldest].lastSentAt; last.After(s.evictedUntil) {
+		s.evictedUntil = last
 	}
 	delete(s.seen, oldest)
 }
 
-func (w *window) at(n uint64) (*uint64, uint64) {
+func (w *replayWindow) bitFor(n uint64) (*uint64, uint64) {
 	i := n % windowSize
 	return &w.bits[i/64], 1 << (i % 64)
 }
 
-func (w *window) mark(n uint64) {
-	word, bit := w.at(n)
+func (w *replayWindow) mark(n uint64) {
+	word, bit := w.bitFor(n)
 	*word |= bit
 }
 
-func (w *window) marked(n uint64) bool {
-	word, bit := w.at(n)
+func (w *replayWindow) isMarked(n uint64) bool {
+	word, bit := w.bitFor(n)
 	return *word&bit != 0
 }
 
-func (w *window) advance(to uint64) {
+func (w *replayWindow) advance(to uint64) {
 	if to-w.highest >= windowSize {
 		clear(w.bits[:])
 	} else {
 		for n := w.highest + 1; n < to; n++ {
-			word, bit := w.at(n)
+			word, bit := w.bitFor(n)
 			*word &^= bit
 		}
 	}

@@ -15,11 +15,11 @@ import (
 
 // A source that breaks off, such as an HTTP body, must not become a signed shorter file.
 func TestEncryptFailsIfTheSourceIsCutOff(t *testing.T) {
-	alice := someone(t, "alice")
-	e := epoch(t, alice, nil, alice.as(bus.Owner))
+	alice := newTestUser(t, "alice")
+	e := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner))
 	for _, size := range []int{0, 10, FileChunk, FileChunk + 10} {
 		for _, cause := range []error{io.ErrUnexpectedEOF, fmt.Errorf("read body: %w", io.EOF)} {
-			f, err := NewFile(e, alice, "x", rand.Reader, moment)
+			f, err := NewFile(e, alice, "x", rand.Reader, testTime)
 			must(t, err)
 			r := f.Encrypt(io.MultiReader(bytes.NewReader(make([]byte, size)), iotest.ErrReader(cause)))
 			for range 2 {
@@ -33,7 +33,7 @@ func TestEncryptFailsIfTheSourceIsCutOff(t *testing.T) {
 
 // A session that the tracker has forgotten and then sees again must not bring back its old messages.
 func TestTrackerRefusesAReplayInAReturningSession(t *testing.T) {
-	alice, tr, now := someone(t, "alice").Key(), NewTracker(), moment
+	alice, tr, now := newTestUser(t, "alice").Key(), NewTracker(), testTime
 	message := func(session byte, counter uint64) Message {
 		now = now.Add(time.Second)
 		return Message{Session: Session{session}, Counter: counter, SentAt: now}

@@ -31,14 +31,14 @@ const (
 	domainRoomNumber  = "unibus/v1/room-number\x00"
 )
 
-// mostVersions is one more than the highest version byte of any format. The bytes from
-// there on begin texts, which somebody may have sent without encryption.
-const mostVersions = 32
+// versionByteLimit is one more than the highest version byte of any format. Higher bytes are printable text, which somebody
+// may have sent unencrypted.
+const versionByteLimit = 32
 
-// newer returns an error if data begins with a version that this build does not know yet.
-// Its sender is neither a forger nor is the data damaged.
-func newer(what string, data []byte, known byte) error {
-	if len(data) == 0 || data[0] <= known || data[0] >= mostVersions {
+// checkVersion returns an error if data starts with a version that this build does not know yet. Such data is neither forged
+// nor damaged.
+func checkVersion(what string, data []byte, known byte) error {
+	if len(data) == 0 || data[0] <= known || data[0] >= versionByteLimit {
 		return nil
 	}
 	return bus.E(bus.Conflict, "%s was written by a newer release of unibus: upgrade this program", what)
@@ -103,51 +103,51 @@ func appendRoom(b []byte, room bus.RoomID) []byte {
 
 func appendU64(b []byte, n uint64) []byte { return binary.BigEndian.AppendUint64(b, n) }
 
-// reader decodes a format. After the first failure every call fails.
-type reader struct {
-	rest []byte
-	bad  bool
+// wireReader decodes a format. After the first failure every call fails.
+type wireReader struct {
+	rest   []byte
+	failed bool
 }
 
-func (r *reader) bytes(n int) []byte {
-	if r.bad || n > len(r.rest) {
-		r.bad = true
-		return make([]byte, min(n, 64)) // so that callers check bad only once
+func (r *wireReader) bytes(n int) []byte {
+	if r.failed || n > len(r.rest) {
+		r.failed = true
+		return make([]byte, min(n, 64)) // so that callers check failed only once
 	}
 	out := r.rest[:n]
 	r.rest = r.rest[n:]
 	return out
 }
 
-func (r *reader) u8() byte { return r.bytes(1)[0] }
+func (r *wireReader) u8() byte { return r.bytes(1)[0] }
 
-func (r *reader) u32() uint32 { return binary.BigEndian.Uint32(r.bytes(4)) }
+func (r *wireReader) u32() uint32 { return binary.BigEndian.Uint32(r.bytes(4)) }
 
-func (r *reader) u64() uint64 { return binary.BigEndian.Uint64(r.bytes(8)) }
+func (r *wireReader) u64() uint64 { return binary.BigEndian.Uint64(r.bytes(8)) }
 
-func (r *reader) hash() Hash { return Hash(r.bytes(32)) }
+func (r *wireReader) hash() Hash { return Hash(r.bytes(32)) }
 
-func (r *reader) user() bus.UserKey { return bus.UserKey(r.bytes(32)) }
+func (r *wireReader) user() bus.UserKey { return bus.UserKey(r.bytes(32)) }
 
 // time reads Unix milliseconds.
-func (r *reader) time() time.Time {
+func (r *wireReader) time() time.Time {
 	millis := r.u64()
-	r.bad = r.bad || millis > 1<<53
+	r.failed = r.failed || millis > 1<<53
 	return time.UnixMilli(int64(millis)).UTC() //nolint:gosec // or bad
 }
 
 // role reads 1 for a reader, 2 for a writer, 3 for an owner.
-func (r *reader) role() bus.RoomRole {
+func (r *wireReader) role() bus.RoomRole {
 	n := r.u8()
 	if n < 1 || n > 3 {
-		r.bad = true
+		r.failed = true
 		return ""
 	}
 	return []bus.RoomRole{bus.Reader, bus.Writer, bus.Owner}[n-1]
 }
 
-// ended reports whether all was as expected, and nothing is left.
-func (r *reader) ended() bool { return !r.bad && len(r.rest) == 0 }
+// atEnd reports whether all was as expected, and nothing is left.
+func (r *wireReader) atEnd() bool { return !r.failed && len(r.rest) == 0 }
 
 // cutSignature splits data from the signature at its end. Data that are shorter than one
 // have no body.
@@ -156,8 +156,8 @@ func cutSignature(raw []byte) (body, signature []byte) {
 	return raw[:end], raw[end:]
 }
 
-func (r *reader) literal(s string) {
+func (r *wireReader) literal(s string) {
 	if string(r.bytes(len(s))) != s {
-		r.bad = true
+		r.failed = true
 	}
 }

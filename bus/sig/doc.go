@@ -22,7 +22,7 @@
 // A Verified request was signed by the holder of its key, within Window of now. Verify
 // does not check that the key belongs to a user, nor that the nonce is new. The
 // caller must first look up the user and then consume (key, nonce), once for all
-// nodes. In the opposite order strangers could fill the store of nonces.
+// nodes. In the opposite order unregistered keys could fill the store of nonces.
 //
 // Every error of Verify has the code Unauthenticated. Its text is for the log only:
 // clients get the same answer to every refused request.

@@ -30,7 +30,7 @@ const (
 	MaxBody = 64 << 10
 )
 
-const tooLarge = "the body is larger than 64 KiB"
+const reasonTooLarge = "the body is larger than 64 KiB"
 
 const (
 	components = `("@method" "@authority" "@path" "@query" "content-digest")`
@@ -54,9 +54,9 @@ type Verified struct {
 	Created time.Time // whole seconds, at most Window from now
 }
 
-// statement holds the signed values. Both sides build the signed text and both
+// signedValues holds the signed values. Both sides build the signed text and both
 // headers from it alone.
-type statement struct {
+type signedValues struct {
 	method    string
 	authority string
 	path      string // as on the wire, percent-encoded
@@ -67,14 +67,14 @@ type statement struct {
 	key       bus.UserKey
 }
 
-func (s *statement) params() string {
+func (s *signedValues) params() string {
 	return components + ";created=" + strconv.FormatInt(s.created, 10) + `;nonce="` + s.nonce +
 		`";keyid="` + s.key.NKey() + `";alg="ed25519";tag="` + Tag + `"`
 }
 
 // base returns the signature base of RFC 9421 section 2.5. No value in it can contain
 // a line feed, so two different statements never have the same base.
-func (s *statement) base() []byte {
+func (s *signedValues) base() []byte {
 	return []byte(`"@method": ` + s.method +
 		"\n\"@authority\": " + s.authority +
 		"\n\"@path\": " + s.path +
@@ -83,7 +83,7 @@ func (s *statement) base() []byte {
 		"\n\"@signature-params\": " + s.params())
 }
 
-func (s *statement) input() string { return Label + "=" + s.params() }
+func (s *signedValues) input() string { return Label + "=" + s.params() }
 
 func signatureField(signature []byte) string {
 	return Label + "=:" + base64.StdEncoding.EncodeToString(signature) + ":"
@@ -120,7 +120,7 @@ func ParseDigest(field string) (d Digest, ok bool) {
 // If no server would accept the request, Sign returns Invalid and changes nothing.
 func Sign(req *http.Request, body []byte, s Signer, created time.Time, nonce string) error {
 	if len(body) > MaxBody {
-		return bus.E(bus.Invalid, "cannot sign this request: %s", tooLarge)
+		return bus.E(bus.Invalid, "cannot sign this request: %s", reasonTooLarge)
 	}
 	return SignStream(req, DigestOf(body), s, created, nonce)
 }
@@ -128,8 +128,8 @@ func Sign(req *http.Request, body []byte, s Signer, created time.Time, nonce str
 // SignStream is Sign for a body of any length, on a route that accepts one. The
 // caller may send the body while reading it, and needs only its digest in advance.
 func SignStream(req *http.Request, body Digest, s Signer, created time.Time, nonce string) error {
-	st := statement{
-		method: cmp.Or(req.Method, http.MethodGet), authority: lower(cmp.Or(req.Host, req.URL.Host)), digest: body.Field(),
+	st := signedValues{
+		method: cmp.Or(req.Method, http.MethodGet), authority: lowerASCII(cmp.Or(req.Host, req.URL.Host)), digest: body.Field(),
 		created: created.Unix(), nonce: nonce, key: s.Key(),
 	}
 	if req.URL.Scheme == "https" {
@@ -138,15 +138,15 @@ func SignStream(req *http.Request, body Digest, s Signer, created time.Time, non
 	if req.URL.Fragment != "" || req.URL.User != nil {
 		return bus.E(bus.Invalid, "cannot sign a request whose URL has a fragment or a user")
 	}
-	why := checkFraming(req)
-	if why == "" {
-		st.path, st.query, why = splitTarget(req.URL.RequestURI())
+	reason := checkFraming(req)
+	if reason == "" {
+		st.path, st.query, reason = splitTarget(req.URL.RequestURI())
 	}
-	if why == "" {
-		why = st.check()
+	if reason == "" {
+		reason = st.check()
 	}
-	if why != "" {
-		return bus.E(bus.Invalid, "cannot sign this request: %s", why)
+	if reason != "" {
+		return bus.E(bus.Invalid, "cannot sign this request: %s", reason)
 	}
 	signature, err := s.Sign(st.base())
 	if err != nil {
@@ -174,14 +174,14 @@ func SignStream(req *http.Request, body Digest, s Signer, created time.Time, non
 // All errors are Unauthenticated. A client can repair only ErrSkew.
 func Verify(r *http.Request, body []byte, authorities []string, now time.Time) (Verified, error) {
 	if len(body) > MaxBody {
-		return Verified{}, refusal(tooLarge)
+		return Verified{}, unauthenticatedError(reasonTooLarge)
 	}
 	v, digest, err := VerifyStream(r, authorities, now)
 	if err != nil && !errors.Is(err, ErrSkew) {
 		return v, err
 	}
 	if digest != DigestOf(body) {
-		return Verified{}, refusal("Content-Digest does not match the body")
+		return Verified{}, unauthenticatedError("Content-Digest does not match the body")
 	}
 	return v, err
 }
@@ -190,43 +190,46 @@ func Verify(r *http.Request, body []byte, authorities []string, now time.Time) (
 // acts on the request, it must read the whole body, compare its digest with the
 // returned one, and check that no trailers came.
 func VerifyStream(r *http.Request, authorities []string, now time.Time) (Verified, Digest, error) {
-	st, signature, why := parse(r)
-	if why == "" && !accepted(st.authority, authorities) {
-		why = "the authority is not a name of this server"
+	st, signature, reason := parseHeaders(r)
+	if reason == "" && !isKnownAuthority(st.authority, authorities) {
+		reason = "the authority is not a name of this server"
 	}
-	if why != "" {
-		return Verified{}, Digest{}, refusal(why)
+	if reason != "" {
+		return Verified{}, Digest{}, unauthenticatedError(reason)
 	}
 	if !ed25519.Verify(st.key[:], st.base(), signature) {
-		return Verified{}, Digest{}, refusal("wrong signature of " + st.key.NKey())
+		return Verified{}, Digest{}, unauthenticatedError("wrong signature of " + st.key.NKey())
 	}
 	digest, _ := ParseDigest(st.digest) // parse has checked the form
 	// The window is checked last, so that only a genuine request gets ErrSkew.
 	created := time.Unix(st.created, 0)
 	if age := now.Sub(created); age > Window || age < -Window {
-		return Verified{}, digest, bus.E(bus.Unauthenticated, "request of %s refused: %w by %s", st.key, ErrSkew, (age.Abs() - Window).Round(time.Millisecond))
+		return Verified{}, digest, bus.E(bus.Unauthenticated, "request of %s refused: %w by %s", st.key, ErrSkew,
+			(age.Abs() - Window).Round(time.Millisecond))
 	}
 	run, _, _ := cutRun(st.nonce) // parse has checked the form
 	return Verified{Key: st.key, Run: run, Nonce: st.nonce, Created: created}, digest, nil
 }
 
-func refusal(why string) error { return bus.E(bus.Unauthenticated, "request refused: %s", why) }
+func unauthenticatedError(reason string) error {
+	return bus.E(bus.Unauthenticated, "request refused: %s", reason)
+}
 
 // Named reports whether a request names this server by one of these authorities. It
 // proves nothing and serves only to answer a refused request.
 func Named(r *http.Request, authorities []string) bool {
-	return accepted(lower(r.Host), authorities)
+	return isKnownAuthority(lowerASCII(r.Host), authorities)
 }
 
-func accepted(authority string, authorities []string) bool {
-	return slices.ContainsFunc(authorities, func(a string) bool { return lower(a) == authority })
+func isKnownAuthority(authority string, authorities []string) bool {
+	return slices.ContainsFunc(authorities, func(a string) bool { return lowerASCII(a) == authority })
 }
 
-// parse reads the three headers of a request and accounts for each of their bytes. why
+// parseHeaders reads the three headers of a request and accounts for each of their bytes. reason
 // is the reason for a refusal, or empty.
-func parse(r *http.Request) (st statement, signature []byte, why string) {
-	if why = checkFraming(r); why != "" {
-		return st, nil, why
+func parseHeaders(r *http.Request) (st signedValues, signature []byte, reason string) {
+	if reason = checkFraming(r); reason != "" {
+		return st, nil, reason
 	}
 	inputs, signatures, digests := r.Header.Values("Signature-Input"), r.Header.Values("Signature"), r.Header.Values("Content-Digest")
 	if len(inputs) != 1 || len(signatures) != 1 || len(digests) != 1 {
@@ -234,9 +237,9 @@ func parse(r *http.Request) (st statement, signature []byte, why string) {
 	}
 	input, sigText, digest := inputs[0], signatures[0], digests[0]
 
-	st.method, st.authority = r.Method, lower(r.Host)
-	if st.path, st.query, why = splitTarget(r.RequestURI); why != "" {
-		return st, nil, why
+	st.method, st.authority = r.Method, lowerASCII(r.Host)
+	if st.path, st.query, reason = splitTarget(r.RequestURI); reason != "" {
+		return st, nil, reason
 	}
 	// The signed URL must be the one that the router uses.
 	if r.URL == nil || r.URL.Host != "" || r.URL.EscapedPath() != st.path || "?"+r.URL.RawQuery != st.query {
@@ -261,8 +264,8 @@ func parse(r *http.Request) (st statement, signature []byte, why string) {
 	if st.key, err = bus.ParseUserKey(keyid); err != nil {
 		return st, nil, "keyid: " + err.Error()
 	}
-	if why = st.check(); why != "" {
-		return st, nil, why
+	if reason = st.check(); reason != "" {
+		return st, nil, reason
 	}
 	if input != st.input() {
 		return st, nil, "Signature-Input is not of the profile " + Tag
@@ -278,7 +281,7 @@ func parse(r *http.Request) (st statement, signature []byte, why string) {
 
 // checkFraming refuses a request whose digested bytes may differ from the bytes that
 // the handler reads.
-func checkFraming(r *http.Request) (why string) {
+func checkFraming(r *http.Request) (reason string) {
 	switch {
 	case len(r.Header.Values("Content-Encoding")) > 0:
 		return "Content-Encoding is not part of the profile"
@@ -290,17 +293,17 @@ func checkFraming(r *http.Request) (why string) {
 
 // check returns an error text if a value does not have its required form. Without
 // this check a quote or a line feed could extend one value into the next.
-func (s *statement) check() (why string) {
+func (s *signedValues) check() (reason string) {
 	switch {
-	case len(s.method) == 0 || len(s.method) > maxMethod || !all(s.method, func(c byte) bool { return 'A' <= c && c <= 'Z' }):
+	case len(s.method) == 0 || len(s.method) > maxMethod || !allBytes(s.method, func(c byte) bool { return 'A' <= c && c <= 'Z' }):
 		return "the method is not 1 to 16 capital letters"
-	case s.authority == "" || !all(s.authority, inAuthority):
+	case s.authority == "" || !allBytes(s.authority, isAuthorityChar):
 		return "the authority is not host:port"
 	case s.created <= 0:
 		return "created is not after 1970"
 	}
 	run, nonce, bound := cutRun(s.nonce)
-	if len(nonce) < minNonce || len(nonce) > maxNonce || !all(nonce, inNonce) {
+	if len(nonce) < minNonce || len(nonce) > maxNonce || !allBytes(nonce, isNonceChar) {
 		return "the nonce is not 22 to 64 characters of base64url"
 	}
 	if bound && !IsRun(run) {
@@ -312,16 +315,16 @@ func (s *statement) check() (why string) {
 // Bind returns a nonce for a request that only one process of the API may accept. run
 // is the name that this process gives itself in its answers (bus.RunHeader), and has the
 // form of a nonce from NewNonce.
-func Bind(run, nonce string) string { return run + runEnd + nonce }
+func Bind(run, nonce string) string { return run + runSeparator + nonce }
 
 // IsRun reports whether s can be the run of a process.
-func IsRun(s string) bool { return len(s) == runLength && all(s, inNonce) }
+func IsRun(s string) bool { return len(s) == runLength && allBytes(s, isNonceChar) }
 
-// runEnd separates a run from the nonce. No nonce without a run contains it.
-const runEnd = "."
+// runSeparator separates a run from the nonce. No nonce without a run contains it.
+const runSeparator = "."
 
 func cutRun(bound string) (run, nonce string, ok bool) {
-	if run, nonce, ok = strings.Cut(bound, runEnd); ok {
+	if run, nonce, ok = strings.Cut(bound, runSeparator); ok {
 		return run, nonce, true
 	}
 	return "", bound, false
@@ -330,16 +333,16 @@ func cutRun(bound string) (run, nonce string, ok bool) {
 // splitTarget splits a request target that has only one interpretation: origin form,
 // strictly by RFC 3986, no segment that a proxy would merge or resolve, no encoded
 // separator, dot or control byte, and no question mark without a query.
-func splitTarget(target string) (path, query, why string) {
+func splitTarget(target string) (path, query, reason string) {
 	path, raw, has := strings.Cut(target, "?")
 	switch {
 	case !strings.HasPrefix(path, "/"):
 		return "", "", "the request target is not a path"
 	case has && raw == "":
 		return "", "", "the query is empty"
-	case !encoded(path, `/\.`):
+	case !isValidEncoding(path, `/\.`):
 		return "", "", "the path contains a forbidden byte, plain or encoded"
-	case !encoded(strings.ReplaceAll(raw, "?", ""), ""):
+	case !isValidEncoding(strings.ReplaceAll(raw, "?", ""), ""):
 		return "", "", "the query contains a forbidden byte, plain or encoded"
 	}
 	segments := strings.Split(path[1:], "/")
@@ -351,12 +354,12 @@ func splitTarget(target string) (path, query, why string) {
 	return path, "?" + raw, ""
 }
 
-// encoded reports whether s contains only characters that RFC 3986 allows in a path,
+// isValidEncoding reports whether s contains only characters that RFC 3986 allows in a path,
 // and neither an escaped control byte nor an escaped byte of never.
-func encoded(s, never string) bool {
+func isValidEncoding(s, never string) bool {
 	for i := 0; i < len(s); i++ {
 		if s[i] != '%' {
-			if !inPath(s[i]) {
+			if !isPathChar(s[i]) {
 				return false
 			}
 			continue
@@ -373,9 +376,9 @@ func encoded(s, never string) bool {
 	return true
 }
 
-// lower changes ASCII letters only. strings.ToLower turns the Kelvin sign into a k,
+// lowerASCII changes ASCII letters only. strings.ToLower turns the Kelvin sign into a k,
 // so two different hosts would become equal.
-func lower(s string) string {
+func lowerASCII(s string) string {
 	b := []byte(s)
 	for i, c := range b {
 		if 'A' <= c && c <= 'Z' {
@@ -385,17 +388,19 @@ func lower(s string) string {
 	return string(b)
 }
 
-func alphanumeric(c byte) bool {
+func isAlphanumeric(c byte) bool {
 	return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
 }
 
-func inPath(c byte) bool { return alphanumeric(c) || strings.IndexByte("-._~!$&'()*+,;=:@/", c) >= 0 }
+func isPathChar(c byte) bool {
+	return isAlphanumeric(c) || strings.IndexByte("-._~!$&'()*+,;=:@/", c) >= 0
+}
 
-func inNonce(c byte) bool { return alphanumeric(c) || c == '-' || c == '_' }
+func isNonceChar(c byte) bool { return isAlphanumeric(c) || c == '-' || c == '_' }
 
-func inAuthority(c byte) bool { return alphanumeric(c) || strings.IndexByte("-._:[]", c) >= 0 }
+func isAuthorityChar(c byte) bool { return isAlphanumeric(c) || strings.IndexByte("-._:[]", c) >= 0 }
 
-func all(s string, in func(byte) bool) bool {
+func allBytes(s string, in func(byte) bool) bool {
 	for i := range len(s) {
 		if !in(s[i]) {
 			return false

@@ -149,7 +149,8 @@ func TestTheProtocolPageShowsAVector(t *testing.T) {
 	}
 	all, _ := loadVectors(t)
 	v := all.Requests[2]
-	headers := fmt.Sprintf("\nContent-Digest: %s\nSignature-Input: %s\nSignature: %s\n", v.Headers["Content-Digest"], v.Headers["Signature-Input"], v.Headers["Signature"])
+	headers := fmt.Sprintf("\nContent-Digest: %s\nSignature-Input: %s\nSignature: %s\n", v.Headers["Content-Digest"],
+		v.Headers["Signature-Input"], v.Headers["Signature"])
 	for _, text := range []string{all.Seed, v.Method + " " + v.URL, "`" + v.Body + "`", "\n" + v.Base + "\n", headers} {
 		if !bytes.Contains(page, []byte(text)) {
 			t.Errorf("docs/reference/protocol.md does not show %q", text)
@@ -240,7 +241,8 @@ func digestOf(body string) string {
 func (a *attempt) sign(tb testing.TB, id *sig.Identity) *message {
 	tb.Helper()
 	if a.params == "" {
-		a.params = fmt.Sprintf(`%s;created=%s;nonce="%s";keyid="%s";alg="%s";tag="%s"`, a.covered, a.created, a.nonce, a.keyid, a.alg, a.tag)
+		a.params = fmt.Sprintf(`%s;created=%s;nonce="%s";keyid="%s";alg="%s";tag="%s"`, a.covered, a.created, a.nonce,
+			a.keyid, a.alg, a.tag)
 	}
 	path, query, _ := strings.Cut(a.target, "?")
 	if a.path == "" {
@@ -444,10 +446,14 @@ func TestOneShapeOnly(t *testing.T) {
 		"a body too large":           func(a *attempt) { a.body = strings.Repeat("x", 64<<10+1); a.digest = digestOf(a.body) },
 	}
 	for _, target := range []string{
-		"", "*", "v1/users", "https://" + host + "/v1/users", "http://evil.example/v1/users", "//evil.example/v1/users", "//v1/users", "/v1//users", "/v1/users//",
-		"/v1/./users", "/v1/../users", "/..", "/.", "/v1/users/..", "/v1/users/.", "/v1/%2e%2e/users", "/v1/%2E./users", "/v1/a%2fb", "/v1/a%2Fb",
-		"/v1/a%5cb", "/v1/a%5Cb", `/v1/a\b`, "/v1/a%00b", "/v1/a%0ab", "/v1/a%1Fb", "/v1/a%7fb", "/v1/users#top", "/v1/users?a#top", "/v1/a b", "/v1/a\tb", "/v1/a\x00b",
-		"/v1/a\x7fb", "/v1/ä", "/v1/%", "/v1/%4", "/v1/%zz", "/v1/%+4", `/v1/"`, "/v1/<a>", "/v1/{room}", "/v1/a|b", "/v1/a^b", "/v1/[a]", "/v1/`",
+		"", "*", "v1/users", "https://" + host + "/v1/users", "http://evil.example/v1/users", "//evil.example/v1/users",
+		"//v1/users", "/v1//users", "/v1/users//",
+		"/v1/./users", "/v1/../users", "/..", "/.", "/v1/users/..", "/v1/users/.", "/v1/%2e%2e/users", "/v1/%2E./users",
+		"/v1/a%2fb", "/v1/a%2Fb",
+		"/v1/a%5cb", "/v1/a%5Cb", `/v1/a\b`, "/v1/a%00b", "/v1/a%0ab", "/v1/a%1Fb", "/v1/a%7fb", "/v1/users#top",
+		"/v1/users?a#top", "/v1/a b", "/v1/a\tb", "/v1/a\x00b",
+		"/v1/a\x7fb", "/v1/ä", "/v1/%", "/v1/%4", "/v1/%zz", "/v1/%+4", `/v1/"`, "/v1/<a>", "/v1/{room}", "/v1/a|b",
+		"/v1/a^b", "/v1/[a]", "/v1/`",
 		"/v1?a=%", "/v1?a=%zz", "/v1?a=\"", "/v1?a=%00", "/v1?a=%0d%0a", "/v1?a=ä", "/v1?a=[]", "/v1?a b", `/v1?a\`,
 	} {
 		signed[fmt.Sprintf("target %q", target)] = func(a *attempt) { a.target = target }
@@ -457,26 +463,30 @@ func TestOneShapeOnly(t *testing.T) {
 		change(a)
 		if got, err := verify(t, a.sign(t, id), moment); err == nil {
 			t.Errorf("%s: accepted as %+v", name, got)
-		} else if strings.Contains(err.Error(), "wrong signature") && !strings.Contains(name, "authority") && !strings.Contains(name, "Host") {
+		} else if strings.Contains(err.Error(), "wrong signature") && !strings.Contains(name, "authority") &&
+			!strings.Contains(name, "Host") {
 			t.Errorf("%s: refused for its signature only: %v", name, err)
 		}
 	}
 
 	afterwards := map[string]func(*message){
-		"no digest":                     func(m *message) { m.digest = "" },
-		"no input":                      func(m *message) { m.input = "" },
-		"no signature":                  func(m *message) { m.signature = "" },
-		"nothing":                       func(m *message) { m.digest, m.input, m.signature = "", "", "" },
-		"the digest twice":              func(m *message) { m.lines = []string{"Content-Digest: " + m.digest} },
-		"the input twice":               func(m *message) { m.lines = []string{"Signature-Input: " + m.input} },
-		"the signature twice":           func(m *message) { m.lines = []string{"Signature: " + m.signature} },
-		"an empty second digest":        func(m *message) { m.lines = []string{"content-digest:"} },
-		"an empty second input":         func(m *message) { m.lines = []string{"signature-input:"} },
-		"an empty second signature":     func(m *message) { m.lines = []string{"SIGNATURE:"} },
-		"two inputs in one line":        func(m *message) { m.input += ", " + m.input },
-		"two signatures in one line":    func(m *message) { m.signature += ", " + m.signature },
-		"another label beside":          func(m *message) { m.input += `, ub2=("@method")`; m.signature += ", ub2=:AAAA:" },
-		"another label before":          func(m *message) { m.input = `sig=("@method"), ` + m.input; m.signature = "sig=:AAAA:, " + m.signature },
+		"no digest":                  func(m *message) { m.digest = "" },
+		"no input":                   func(m *message) { m.input = "" },
+		"no signature":               func(m *message) { m.signature = "" },
+		"nothing":                    func(m *message) { m.digest, m.input, m.signature = "", "", "" },
+		"the digest twice":           func(m *message) { m.lines = []string{"Content-Digest: " + m.digest} },
+		"the input twice":            func(m *message) { m.lines = []string{"Signature-Input: " + m.input} },
+		"the signature twice":        func(m *message) { m.lines = []string{"Signature: " + m.signature} },
+		"an empty second digest":     func(m *message) { m.lines = []string{"content-digest:"} },
+		"an empty second input":      func(m *message) { m.lines = []string{"signature-input:"} },
+		"an empty second signature":  func(m *message) { m.lines = []string{"SIGNATURE:"} },
+		"two inputs in one line":     func(m *message) { m.input += ", " + m.input },
+		"two signatures in one line": func(m *message) { m.signature += ", " + m.signature },
+		"another label beside":       func(m *message) { m.input += `, ub2=("@method")`; m.signature += ", ub2=:AAAA:" },
+		"another label before": func(m *message) {
+			m.input = `sig=("@method"), ` + m.input
+			m.signature = "sig=:AAAA:, " + m.signature
+		},
 		"another label":                 func(m *message) { m.input, m.signature = "ub2"+m.input[3:], "ub2"+m.signature[3:] },
 		"the label in capitals":         func(m *message) { m.input, m.signature = "UB1"+m.input[3:], "UB1"+m.signature[3:] },
 		"labels that differ":            func(m *message) { m.signature = "ub2" + m.signature[3:] },
@@ -487,7 +497,9 @@ func TestOneShapeOnly(t *testing.T) {
 		"the signature without its end": func(m *message) { m.signature = m.signature[:len(m.signature)-1] },
 		"the signature without padding": func(m *message) { m.signature = strings.Replace(m.signature, "==:", ":", 1) },
 		"the signature with a space":    func(m *message) { m.signature = m.signature[:20] + " " + m.signature[20:] },
-		"a signature of 63 bytes":       func(m *message) { m.signature = reencode(t, m.signature, func(b []byte) []byte { return b[:63] }) },
+		"a signature of 63 bytes": func(m *message) {
+			m.signature = reencode(t, m.signature, func(b []byte) []byte { return b[:63] })
+		},
 		"a signature of 65 bytes": func(m *message) {
 			m.signature = reencode(t, m.signature, func(b []byte) []byte { return append(b, 0) })
 		},
@@ -582,7 +594,10 @@ func TestWhatIsAccepted(t *testing.T) {
 		}
 	}
 	m := honest(id).sign(t, id)
-	m.lines = []string{"X-Forwarded-Host: evil.example", "X-Forwarded-For: 10.0.0.1", "Forwarded: host=evil.example", "X-HTTP-Method-Override: DELETE", "Content-Type: text/plain", "Authorization: Bearer x"}
+	m.lines = []string{
+		"X-Forwarded-Host: evil.example", "X-Forwarded-For: 10.0.0.1", "Forwarded: host=evil.example",
+		"X-HTTP-Method-Override: DELETE", "Content-Type: text/plain", "Authorization: Bearer x",
+	}
 	if _, err := verify(t, m, moment); err != nil {
 		t.Errorf("headers that are never read: %v", err)
 	}
@@ -606,7 +621,10 @@ func TestEveryByteOfARequestIsSigned(t *testing.T) {
 		original := *part(honest(id).sign(t, id))
 		for i := range len(original) {
 			variants := []string{original[:i] + original[i+1:], original[:i] + original[i:i+1] + original[i:]}
-			for _, c := range []byte{original[i] ^ 1, original[i] ^ 0x20, original[i] ^ 0x80, original[i] + 1, 'A', '0', '"', ';', '/', ' ', 0, '\n'} {
+			for _, c := range []byte{
+				original[i] ^ 1, original[i] ^ 0x20, original[i] ^ 0x80, original[i] + 1, 'A', '0',
+				'"', ';', '/', ' ', 0, '\n',
+			} {
 				variants = append(variants, original[:i]+string([]byte{c})+original[i+1:])
 			}
 			for _, v := range variants {
@@ -941,7 +959,9 @@ func TestOverTheWire(t *testing.T) {
 			"trailer": {method: "PUT", target: "/v1/users", body: "x", refused: true, after: func(r *http.Request) {
 				r.ContentLength, r.Trailer = -1, http.Header{"X": {"y"}}
 			}},
-			"other path": {method: "PUT", target: "/v1/users", body: "x", refused: true, after: func(r *http.Request) { r.URL.Path = "/v1/rooms" }},
+			"other path": {method: "PUT", target: "/v1/users", body: "x", refused: true, after: func(r *http.Request) {
+				r.URL.Path = "/v1/rooms"
+			}},
 		} {
 			req, err := http.NewRequestWithContext(t.Context(), tc.method, srv.URL+tc.target, strings.NewReader(tc.body))
 			if err != nil {
@@ -959,7 +979,8 @@ func TestOverTheWire(t *testing.T) {
 			}
 			said, _ := io.ReadAll(res.Body)
 			_ = res.Body.Close()
-			if want := map[bool]int{false: 200, true: 401}[tc.refused]; res.StatusCode != want || res.Proto != proto || want == 200 && string(said) != proto {
+			if want := map[bool]int{false: 200, true: 401}[tc.refused]; res.StatusCode != want || res.Proto != proto ||
+				want == 200 && string(said) != proto {
 				t.Errorf("%s over %s: %d, %s: %s", name, proto, res.StatusCode, res.Proto, said)
 			}
 		}
@@ -970,8 +991,12 @@ func TestOverTheWire(t *testing.T) {
 // private key, and no error quotes the seed.
 func TestIdentity(t *testing.T) {
 	all, id := loadVectors(t)
-	for _, text := range []string{fmt.Sprint(id), fmt.Sprintf("%+v", id), fmt.Sprintf("%#v", id), fmt.Sprintf("%x", id), fmt.Sprintf("%v", *id), fmt.Sprintf("%v", struct{ I *sig.Identity }{id})} {
-		if !strings.Contains(text, id.Key().NKey()) && !strings.Contains(text, "0x") || strings.Contains(text, "000102030405") || strings.Contains(text, "0 1 2 3 4 5") {
+	for _, text := range []string{
+		fmt.Sprint(id), fmt.Sprintf("%+v", id), fmt.Sprintf("%#v", id), fmt.Sprintf("%x", id),
+		fmt.Sprintf("%v", *id), fmt.Sprintf("%v", struct{ I *sig.Identity }{id}),
+	} {
+		if !strings.Contains(text, id.Key().NKey()) && !strings.Contains(text, "0x") ||
+			strings.Contains(text, "000102030405") || strings.Contains(text, "0 1 2 3 4 5") {
 			t.Errorf("prints as %q", text)
 		}
 	}
@@ -979,7 +1004,10 @@ func TestIdentity(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, bad := range []string{"", "SU", all.Key, all.Seed[:57], all.Seed + "A", all.Seed + "\n" + all.Seed, strings.ToLower(all.Seed), string(account)} {
+	for _, bad := range []string{
+		"", "SU", all.Key, all.Seed[:57], all.Seed + "A", all.Seed + "\n" + all.Seed,
+		strings.ToLower(all.Seed), string(account),
+	} {
 		if _, err := sig.ParseIdentity([]byte(bad)); bus.CodeOf(err) != bus.Invalid || len(bad) > 10 && strings.Contains(err.Error(), bad) {
 			t.Errorf("%q: %v", bad, err)
 		}
@@ -1041,10 +1069,12 @@ func FuzzVerify(f *testing.F) {
 			return
 		}
 		path, _, _ := strings.Cut(r.RequestURI, "?")
-		if !fuzzedTarget.MatchString(r.RequestURI) || fuzzedPath.MatchString(strings.ToLower(path)) || !fuzzedInput.MatchString(r.Header.Get("Signature-Input")) {
+		if !fuzzedTarget.MatchString(r.RequestURI) || fuzzedPath.MatchString(strings.ToLower(path)) ||
+			!fuzzedInput.MatchString(r.Header.Get("Signature-Input")) {
 			t.Errorf("accepted %q", wire)
 		}
-		if got.Key != id.Key() || moment.Sub(got.Created).Abs() > sig.Window || len(r.Trailer) > 0 || len(r.Header["Content-Encoding"]) > 0 {
+		if got.Key != id.Key() || moment.Sub(got.Created).Abs() > sig.Window || len(r.Trailer) > 0 ||
+			len(r.Header["Content-Encoding"]) > 0 {
 			t.Errorf("accepted as %+v: %q", got, wire)
 		}
 		again, err := http.NewRequest(r.Method, "http://x"+r.RequestURI, nil)
@@ -1126,7 +1156,10 @@ func TestStreamsAreSignedAlike(t *testing.T) {
 	if _, err := sig.Verify(stream, []byte("other"), []string{"n1.example.org:8470"}, now); err == nil {
 		t.Error("another body is accepted")
 	}
-	for _, field := range []string{"", "sha-256=", "sha-512=:" + strings.Repeat("A", 43) + "=:", "sha-256=:" + strings.Repeat("A", 43) + ":", sig.DigestOf(body).Field() + " ", "sha-256=:AAAA:"} {
+	for _, field := range []string{
+		"", "sha-256=", "sha-512=:" + strings.Repeat("A", 43) + "=:",
+		"sha-256=:" + strings.Repeat("A", 43) + ":", sig.DigestOf(body).Field() + " ", "sha-256=:AAAA:",
+	} {
 		if _, ok := sig.ParseDigest(field); ok {
 			t.Errorf("%q is a digest", field)
 		}

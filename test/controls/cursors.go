@@ -14,7 +14,7 @@ var cursors = []Control{
 	},
 	{
 		"returning-session", "the servers repeat a message of a session that the reader had forgotten",
-		[]Edit{{"bus/seal/tracker.go", "if !m.SentAt.After(w.forgotten) {", "if false {"}},
+		[]Edit{{"bus/seal/tracker.go", "if !m.SentAt.After(w.evictedUntil) {", "if false {"}},
 		[]Test{{Dir: "bus/seal", Name: "TestTrackerRefusesAReplayInAReturningSession"}},
 	},
 	{

@@ -655,7 +655,7 @@ var core = []Control{
 	{
 		"replicas-differ", "nobody notices a damaged disk, and a refill spreads the damage",
 		[]Edit{{"bus/replica/read.go", "if len(found[f]) < maxSequences {", "if false {"}},
-		[]Test{{Dir: "bus/replica", Name: "TestJudge"}},
+		[]Test{{Dir: "bus/replica", Name: "TestMergeFindsDamagedReplica"}},
 	},
 	{
 		"refill-from-equal", "a refill copies a loss to the last intact node",
@@ -749,7 +749,7 @@ var core = []Control{
 	{
 		"envelope-context", "the servers pass off a key of one room or epoch as that of another",
 		[]Edit{before("bus/seal/envelope.go", "b := appendU64(appendRoom(nil, r.Room), r.Epoch)", "return nil")},
-		[]Test{{Dir: "bus/seal", Name: "TestEnvelopeMoved"}},
+		[]Test{{Dir: "bus/seal", Name: "TestEnvelopeIsBoundToItsContext"}},
 	},
 	{
 		"message-sender", "a member writes in another member's name",

@@ -9,36 +9,35 @@ import (
 	"unibus.internal/bus"
 )
 
-// Messages that a sender seals together share one signature, because making and
-// checking it costs more than everything else. It covers the root of a binary tree of
-// hashes, whose leaves are the messages. Each message contains the hashes that lead from
-// its leaf to the root, so that it can be checked alone.
+// Messages that a sender seals in one batch share one signature, because signing and verifying cost more than
+// everything else. The signature covers the root of a Merkle tree whose leaves are the messages. Each message contains
+// its Merkle path, so that it can be verified alone.
 
 // MaxTogether is the largest number of messages that share a signature.
 const MaxTogether = 16
 
-// pathEntry is the size of one hash on the way to the root.
-const pathEntry = sha256.Size
+// pathEntrySize is the size of one hash on the way to the root.
+const pathEntrySize = sha256.Size
 
-// tree has the root at 1, and the children of node n at 2n and 2n+1. Its lowest level
+// merkleTree has the root at 1, and the children of node n at 2n and 2n+1. Its lowest level
 // has the leaves, followed by zeros up to a power of two.
-type tree []Hash
+type merkleTree []Hash
 
-func newTree(leaves []Hash) tree {
+func newMerkleTree(leaves []Hash) merkleTree {
 	width := 1
 	for width < len(leaves) {
 		width *= 2
 	}
-	t := make(tree, 2*width)
+	t := make(merkleTree, 2*width)
 	copy(t[width:], leaves)
 	for n := width - 1; n > 0; n-- {
-		t[n] = above(t[2*n], t[2*n+1])
+		t[n] = hashChildren(t[2*n], t[2*n+1])
 	}
 	return t
 }
 
-// leafOf and above begin with different bytes, so that no message is taken for a node.
-func leafOf(data, payload []byte) Hash {
+// hashLeaf and hashChildren use different prefix bytes, so that no message can pass for an inner node.
+func hashLeaf(data, payload []byte) Hash {
 	h := sha256.New()
 	_, _ = h.Write([]byte{0})
 	_, _ = h.Write(data)
@@ -46,7 +45,7 @@ func leafOf(data, payload []byte) Hash {
 	return Hash(h.Sum(nil))
 }
 
-func above(left, right Hash) Hash {
+func hashChildren(left, right Hash) Hash {
 	var b [1 + 2*sha256.Size]byte
 	b[0] = 1
 	copy(b[1:], left[:])
@@ -56,7 +55,7 @@ func above(left, right Hash) Hash {
 
 // path returns the node of a leaf as one byte, and the sibling of each node on the way
 // from there to the root.
-func (t tree) path(leaf int) []byte {
+func (t merkleTree) path(leaf int) []byte {
 	n := len(t)/2 + leaf
 	out := []byte{byte(n)} //nolint:gosec // below 2*MaxTogether
 	for ; n > 1; n /= 2 {
@@ -70,23 +69,23 @@ func cutPath(b []byte) (path, payload []byte, ok bool) {
 	if len(b) == 0 || b[0] == 0 || b[0] >= 2*MaxTogether {
 		return nil, nil, false
 	}
-	size := 1 + (bits.Len8(b[0])-1)*pathEntry
+	size := 1 + (bits.Len8(b[0])-1)*pathEntrySize
 	if len(b) < size {
 		return nil, nil, false
 	}
 	return b[:size], b[size:], true
 }
 
-// rootOf follows a path from a leaf.
-func rootOf(leaf Hash, path []byte) Hash {
+// rootFromPath follows a path from a leaf.
+func rootFromPath(leaf Hash, path []byte) Hash {
 	n, rest := path[0], path[1:]
 	for ; n > 1; n /= 2 {
-		sibling := Hash(rest[:pathEntry])
-		rest = rest[pathEntry:]
+		sibling := Hash(rest[:pathEntrySize])
+		rest = rest[pathEntrySize:]
 		if n%2 == 1 {
-			leaf = above(sibling, leaf)
+			leaf = hashChildren(sibling, leaf)
 		} else {
-			leaf = above(leaf, sibling)
+			leaf = hashChildren(leaf, sibling)
 		}
 	}
 	return leaf
@@ -97,7 +96,7 @@ func signedRoot(root Hash) []byte { return append([]byte(domainMessages), root[:
 // Signatures remembers verified signatures, because the next messages may share them. A
 // reader needs one for each subscription. The zero value is ready for use, and safe for
 // concurrent use. A nil *Signatures remembers nothing.
-type Signatures struct{ known [64]atomic.Pointer[signature] }
+type Signatures struct{ cache [64]atomic.Pointer[signature] }
 
 type signature struct {
 	by    bus.UserKey
@@ -111,13 +110,13 @@ func (k *Signatures) verify(s signature, shared bool) bool {
 	if k == nil || !shared {
 		return ed25519.Verify(s.by[:], signedRoot(s.root), s.bytes[:])
 	}
-	place := &k.known[int(s.root[0])%len(k.known)]
-	if known := place.Load(); known != nil && *known == s {
+	slot := &k.cache[int(s.root[0])%len(k.cache)]
+	if known := slot.Load(); known != nil && *known == s {
 		return true
 	}
 	if !ed25519.Verify(s.by[:], signedRoot(s.root), s.bytes[:]) {
 		return false
 	}
-	place.Store(&s)
+	slot.Store(&s)
 	return true
 }

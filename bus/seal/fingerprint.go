@@ -22,7 +22,7 @@ func UserNumber(a, b bus.UserKey) string {
 	if bytes.Compare(a[:], b[:]) > 0 {
 		a, b = b, a
 	}
-	return number(append(append([]byte(domainUserNumber), a[:]...), b[:]...))
+	return formatFingerprint(append(append([]byte(domainUserNumber), a[:]...), b[:]...))
 }
 
 // RoomNumber returns 40 digits for members to compare. If they see the same digits,
@@ -32,10 +32,10 @@ func UserNumber(a, b bus.UserKey) string {
 //	epoch, 8 bytes | hash of the roster
 func RoomNumber(r *Roster) string {
 	h := r.Hash()
-	return number(append(appendU64(appendRoom([]byte(domainRoomNumber), r.Room), r.Epoch), h[:]...))
+	return formatFingerprint(append(appendU64(appendRoom([]byte(domainRoomNumber), r.Room), r.Epoch), h[:]...))
 }
 
-func number(of []byte) string {
+func formatFingerprint(of []byte) string {
 	sum := sha256.Sum256(of)
 	groups := make([]string, 8)
 	for i := range groups {
