@@ -11,42 +11,42 @@ import (
 )
 
 const (
-	// archivedEvery is the interval at which a node looks for work with archived rooms.
-	archivedEvery = 5 * time.Second
-	// quietAfter is the time after which no message is on its way into an archived room.
-	quietAfter = 20 * time.Second
-	// measureAgain is the time after which a node measures an archived room again: its messages
+	// archiveScanInterval is the interval at which a node looks for work with archived rooms.
+	archiveScanInterval = 5 * time.Second
+	// archiveSettleDelay is how long after a room is archived messages may still be in flight to it.
+	archiveSettleDelay = 20 * time.Second
+	// archiveRemeasureInterval is the time after which a node measures an archived room again: its messages
 	// may expire.
-	measureAgain = time.Hour
-	// failedPause is the pause after a failure.
-	failedPause = 30 * time.Second
+	archiveRemeasureInterval = time.Hour
+	// archiveRetryDelay is the pause after a failure.
+	archiveRetryDelay = 30 * time.Second
 )
 
-// tidyArchived makes archived rooms give back the space that they do not need, also those that
-// an earlier release has archived. It purges the rooms whose owners have set a time for that.
-// The first node with a lease does this.
-func tidyArchived(ctx context.Context, log *slog.Logger, p parts) {
+// reclaimArchivedRooms frees the unused reserved space of archived rooms, including rooms archived by an
+// earlier release, and purges those whose purge time has come. Only the primary node does this.
+func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, p components) {
 	live := admin.New(admin.Config{Conn: p.nc, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
 	measured, failed := map[bus.RoomID]time.Time{}, map[bus.RoomID]time.Time{}
-	every(ctx, archivedEvery, func() {
-		if p.view.Level() < 7 || !first(p.view) {
+	runEvery(ctx, archiveScanInterval, func() {
+		if p.view.Level() < 7 || !isPrimary(p.view) {
 			return
 		}
 		for _, r := range p.view.State().DurableRooms() {
 			now := time.Now()
-			if r.Status != bus.RoomArchived || r.Purged || ctx.Err() != nil || now.Sub(failed[r.ID]) < failedPause {
+			if r.Status != bus.RoomArchived || r.Purged || ctx.Err() != nil || now.Sub(failed[r.ID]) < archiveRetryDelay {
 				continue
 			}
 			var err error
-			bound, cancel := context.WithTimeout(ctx, 30*time.Second)
+			opCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
 			switch at := r.PurgeAt(); {
 			case at != nil && !now.Before(*at):
-				_, err = live.PurgeDue(bound, r)
-			case r.ArchivedAt != nil && now.Sub(*r.ArchivedAt) < quietAfter, r.Holds != 0 && now.Sub(measured[r.ID]) < measureAgain, !p.self.Alike(bus.RoomStream(r.ID)):
+				_, err = live.PurgeDue(opCtx, r)
+			case r.ArchivedAt != nil && now.Sub(*r.ArchivedAt) < archiveSettleDelay, r.Holds != 0 &&
+				now.Sub(measured[r.ID]) < archiveRemeasureInterval, !p.node.ReplicasMatch(bus.RoomStream(r.ID)):
 			default:
 				var holds int64
-				if holds, err = p.recorder.Shrink(bound, r.ID); err == nil {
-					err = change.HoldRoom(bound, p.store, r.ID, holds)
+				if holds, err = p.recorder.Shrink(opCtx, r.ID); err == nil {
+					err = change.HoldRoom(opCtx, p.store, r.ID, holds)
 				}
 				if err == nil {
 					measured[r.ID] = now

@@ -28,7 +28,8 @@ func TestConfig(t *testing.T) {
 	if want := []string{"127.0.0.1:9999", "localhost:9999", "[::1]:9999"}; !slices.Equal(c.authorities, want) {
 		t.Errorf("authorities %q, want %q", c.authorities, want)
 	}
-	if c.rateKey != (api.Rate{PerSecond: 50, Burst: 200}) || c.rateAddress != (api.Rate{PerSecond: 200, Burst: 800}) || c.maxRequests != 256 || c.proxies != nil {
+	if c.keyRate != (api.Rate{PerSecond: 50, Burst: 200}) || c.addressRate != (api.Rate{PerSecond: 200, Burst: 800}) ||
+		c.maxRequests != 256 || c.proxies != nil {
 		t.Errorf("defaults %+v", c)
 	}
 	c, err = parse(map[string]string{
@@ -41,7 +42,10 @@ func TestConfig(t *testing.T) {
 	if want := []string{"n1.corp.net:8470", "bus.corp.net", "[fd00::1]:8470"}; !slices.Equal(c.authorities, want) {
 		t.Errorf("authorities %q, want %q", c.authorities, want)
 	}
-	if want := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::5/128")}; !slices.Equal(c.proxies, want) {
+	if want := []netip.Prefix{
+		netip.MustParsePrefix("10.0.0.0/8"),
+		netip.MustParsePrefix("fd00::5/128"),
+	}; !slices.Equal(c.proxies, want) {
 		t.Errorf("proxies %v, want %v", c.proxies, want)
 	}
 	for name, values := range map[string][]string{
@@ -67,37 +71,41 @@ func TestConfig(t *testing.T) {
 }
 
 // systemd must not kill a service that still answers 503 for a long drain delay.
-func TestALongDrainGetsItsTime(t *testing.T) {
-	got := stopping(config{drainDelay: 2 * time.Minute, lease: 10 * time.Second})
+func TestLongDrainExtendsStopTimeout(t *testing.T) {
+	got := stoppingNotification(config{drainDelay: 2 * time.Minute, lease: 10 * time.Second})
 	if want := "STOPPING=1\nEXTEND_TIMEOUT_USEC=150000000"; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}
 }
 
-// If the end of a shift is recorded but not proven, that is logged, and repeated until
-// it is proven. The View returns the shift only once.
-func TestTheEndOfAShiftIsTriedUntilItIsProven(t *testing.T) {
-	var said strings.Builder
+// An expiry that is recorded but not confirmed is logged, and retried until it is confirmed. The View
+// returns the expired membership only once.
+func TestMembershipExpiryIsRetriedUntilConfirmed(t *testing.T) {
+	var logs strings.Builder
 	at := time.Date(2027, 1, 1, 6, 0, 0, 0, time.UTC)
 	answers := []struct {
 		change bus.Change
 		err    error
 	}{{change: bus.Change{Unproven: []string{"n3"}}}, {err: errors.New("no quorum")}, {change: bus.Change{Verified: true}}}
 	tries := 0
-	ends := shiftEnds{slog.New(slog.NewTextHandler(&said, nil)), func(context.Context, access.EndedShift) (bus.Change, error) {
-		tries++
-		return answers[tries-1].change, answers[tries-1].err
-	}, map[access.EndedShift]time.Time{}}
+	ends := membershipExpirer{
+		slog.New(slog.NewTextHandler(&logs, nil)),
+		func(context.Context, access.EndedShift) (bus.Change, error) {
+			tries++
+			return answers[tries-1].change, answers[tries-1].err
+		},
+		map[access.EndedShift]time.Time{},
+	}
 	ended := []access.EndedShift{{Room: "ops", At: at}}
-	ends.prove(t.Context(), ended, at.Add(time.Second))
-	if !strings.Contains(said.String(), "unproven=[n3]") {
-		t.Errorf("the log says %q", said.String())
+	ends.expireAndConfirm(t.Context(), ended, at.Add(time.Second))
+	if !strings.Contains(logs.String(), "unproven=[n3]") {
+		t.Errorf("the log says %q", logs.String())
 	}
 	for second := 2; second < 60; second++ {
-		ends.prove(t.Context(), nil, at.Add(time.Duration(second)*time.Second))
+		ends.expireAndConfirm(t.Context(), nil, at.Add(time.Duration(second)*time.Second))
 	}
-	if tries != 3 || len(ends.unproven) > 0 {
-		t.Errorf("%d tries, and %d are left", tries, len(ends.unproven))
+	if tries != 3 || len(ends.unconfirmed) > 0 {
+		t.Errorf("%d tries, and %d are left", tries, len(ends.unconfirmed))
 	}
 }
 
@@ -105,10 +113,11 @@ func TestTheEndOfAShiftIsTriedUntilItIsProven(t *testing.T) {
 // earlier releases have ignored stops no service.
 func TestLogFormat(t *testing.T) {
 	for value, want := range map[string]string{"json": `"level":"ERROR"`, "JSON": `"level":"ERROR"`, "text": "level=ERROR", "": "level=ERROR", "xml": "level=WARN"} {
-		var said strings.Builder
+		var logs strings.Builder
 		getenv := func(k string) string { return map[string]string{"UNIBUS_LOG_FORMAT": value}[k] }
-		if code := run(t.Context(), nil, getenv, &said); code != exitConfig || !strings.Contains(said.String(), want) || !strings.Contains(said.String(), "no name") {
-			t.Errorf("%q: exit %d, %s", value, code, said.String())
+		if code := run(t.Context(), nil, getenv, &logs); code != exitConfig || !strings.Contains(logs.String(), want) ||
+			!strings.Contains(logs.String(), "no name") {
+			t.Errorf("%q: exit %d, %s", value, code, logs.String())
 		}
 	}
 }

@@ -12,8 +12,8 @@ const stateBackupInterval = 10 * time.Second
 
 // watchStateBackups exports the age of the oldest such change. Every node does, so that the alert
 // outlives any one of them.
-func watchStateBackups(ctx context.Context, p parts) {
+func watchStateBackups(ctx context.Context, p components) {
 	monitor := statebackup.NewMonitor(p.view)
 	p.registry.MustRegister(monitor)
-	every(ctx, stateBackupInterval, func() { monitor.Refresh(ctx) })
+	runEvery(ctx, stateBackupInterval, func() { monitor.Refresh(ctx) })
 }

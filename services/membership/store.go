@@ -55,7 +55,10 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 	}
 	log := slog.New(slog.NewTextHandler(stderr, nil))
 	store := storecheck.Open(*dir, log, time.Now)
-	change := map[string]func(context.Context, string) error{"mark": store.Mark, "clear": store.Clear, "put-back": store.PutBack}[command]
+	change := map[string]func(context.Context, string) error{
+		"mark": store.Mark, "clear": store.Clear,
+		"put-back": store.PutBack,
+	}[command]
 	if change == nil && (command != "check" && command != "watch" || fs.NArg() != 0) || change != nil && fs.NArg() != 1 {
 		fs.Usage()
 		return exitUsage

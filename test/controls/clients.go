@@ -25,7 +25,7 @@ var clients = []Control{
 	{
 		"clear-text", "an encrypted room stores messages and files in the clear",
 		[]Edit{
-			{"services/membership/recorder/recorder.go", "if n.encrypted && ", "if false && "},
+			{"services/membership/recorder/store.go", "if n.encrypted && ", "if false && "},
 			{"services/membership/api/blobs.go", "if encrypted && left == size", "if false && left == size"},
 		},
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/clear_text", Says: "clear text over the subjects"}},
@@ -37,7 +37,7 @@ var clients = []Control{
 	},
 	{
 		"frame-memory", "messages without a payload fill the memory of a node with their headers",
-		[]Edit{{"services/membership/recorder/recorder.go", "max(m.received, len(m.Data))", "len(m.Data)"}},
+		[]Edit{{"services/membership/recorder/store.go", "max(m.wireSize, len(m.Data))", "len(m.Data)"}},
 		[]Test{{Dir: "services/membership/recorder", Name: "TestWholeFramesCountAgainstTheMemoryLimit"}},
 	},
 }

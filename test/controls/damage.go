@@ -11,7 +11,7 @@ var damageControls = []Control{
 	},
 	{
 		"witnesses", "a deleted block passes for retention, and with it a revoke",
-		[]Edit{{storeCheck + "/inspect.go", "if !in.removalOf(w, m.config, log, highest).explained() {", "if false {"}},
+		[]Edit{{storeCheck + "/inspect.go", "if !in.removalOf(w, m.config, log, highest).isExplained() {", "if false {"}},
 		[]Test{{Dir: storeCheck, Name: "TestWatchFindsDamageThatTheServerForgets"}},
 	},
 	{

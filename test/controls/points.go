@@ -17,7 +17,7 @@ var Points = slices.Concat(
 	return now().Round(0).Add(skew)`},
 	},
 	pause("services/authcallout/callout/callout.go", "// The process may have been paused since the lease was checked", "REPLY", "true"),
-	pause("services/membership/recorder/recorder.go", "r.store(n, message, func", "RECORD", "true"),
+	pause("services/membership/recorder/store.go", "r.storeMessage(n, message, func", "RECORD", "true"),
 	pause("bus/admin/live.go", "change, err := do()", "MUTATE", "true"),
 	pause("services/membership/api/blobs.go", "stored, err = up.Commit(", "BLOB", "true"),
 	// A View pauses before each record that it applies. Pausing at barriers too would keep

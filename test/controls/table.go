@@ -157,12 +157,12 @@ var core = []Control{
 	{
 		"sso-key", "whoever gets hold of somebody's ID token is in with a key of their own",
 		[]Edit{{"services/membership/sso/sso.go", `in.Challenge != "" && token.Nonce != bus.SSONonce(k, in.Challenge)`, "false"}},
-		[]Test{{Dir: "services/membership/sso", Name: "TestProve"}},
+		[]Test{{Dir: "services/membership/sso", Name: "TestVerifyIDToken"}},
 	},
 	{
 		"sso-fresh", "an old token, which a provider repeats for disabled accounts, counts as a sign-in",
-		[]Edit{{"services/membership/sso/sso.go", "now.Sub(made) > challengeFor || ", ""}},
-		[]Test{{Dir: "services/membership/sso", Name: "TestProve"}},
+		[]Edit{{"services/membership/sso/sso.go", "now.Sub(made) > challengeTTL || ", ""}},
+		[]Test{{Dir: "services/membership/sso", Name: "TestVerifyIDToken"}},
 	},
 	{
 		"sso-revoked", "a revoked person signs in again",
@@ -413,13 +413,13 @@ var core = []Control{
 	},
 	{
 		"sender-share", "one member fills a room, and nobody else can write there",
-		[]Edit{{"services/membership/recorder/space.go", "young+s.now+size > keep.MaxBytes/senderShare", "false && young > 0"}},
-		[]Test{{Dir: "services/membership/recorder", Name: "TestShareOfARoom"}},
+		[]Edit{{"services/membership/recorder/space.go", "young+s.current+size > retention.MaxBytes/senderShareDivisor", "false && young > 0"}},
+		[]Test{{Dir: "services/membership/recorder", Name: "TestSenderShareLimit"}},
 	},
 	{
 		"sender-rate", "one sender uses the full speed of the disks",
-		[]Edit{{"services/membership/recorder/space.go", "if !idle && !r.pace(m.Pace).allows(int(size), m.tokens(), now) {", "if false {"}},
-		[]Test{{Dir: "services/membership/recorder", Name: "TestOneSenderHasTheirPart"}},
+		[]Edit{{"services/membership/recorder/space.go", "if !idle && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {", "if false {"}},
+		[]Test{{Dir: "services/membership/recorder", Name: "TestSenderRateLimit"}},
 	},
 	{
 		"reserve", "members fill a bucket, and then nobody can log in or be revoked",
@@ -474,21 +474,21 @@ var core = []Control{
 	{
 		"clean-headers", "a member's message header stops or truncates the room's stream",
 		[]Edit{
-			{"services/membership/recorder/recorder.go", "if strings.HasPrefix(name, bus.HeaderPrefix) {", "if true {"},
-			{"services/membership/recorder/recorder.go", "bus.CheckHeaders(out.Header)", "error(nil)"},
+			{"services/membership/recorder/store.go", "if strings.HasPrefix(name, bus.HeaderPrefix) {", "if true {"},
+			{"services/membership/recorder/store.go", "bus.CheckHeaders(out.Header)", "error(nil)"},
 		},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/headers", Says: "has the header"}},
 	},
 	{
 		"own-inbox", "a member makes the recorder publish to foreign rooms or to JetStream",
-		[]Edit{{"services/membership/recorder/recorder.go", "|| !bus.OwnInbox(who, reply)", ""}},
+		[]Edit{{"services/membership/recorder/store.go", "|| !bus.OwnInbox(sender, reply)", ""}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/replies", Says: "alice heard"}},
 	},
 	{
 		"minimum-age", "one member pushes out everybody's messages",
-		[]Edit{{"services/membership/recorder/space.go", "if s.at.IsZero() {", "if true {"}},
+		[]Edit{{"services/membership/recorder/space.go", "if s.measuredAt.IsZero() {", "if true {"}},
 		[]Test{
-			{Dir: "services/membership/recorder", Name: "TestPushesOut"},
+			{Dir: "services/membership/recorder", Name: "TestFullRoomKeepsRetainedMessages"},
 			{Dir: "test/api", Name: "TestThreats/a_wiped_history", Says: "what alice has said is gone"},
 		},
 	},
@@ -507,17 +507,17 @@ var core = []Control{
 	},
 	{
 		"record-recheck", "the recorder stores messages of a member who was removed meanwhile",
-		[]Edit{{"services/membership/recorder/recorder.go", "&& a.Writes(id, now.Now)", ""}},
+		[]Edit{{"services/membership/recorder/store.go", "&& a.Writes(id, state.Now)", ""}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/removed", Says: "nothing more of who was removed"}},
 	},
 	{
 		"line-ends", "whoever may no longer write keeps a line to the recorder",
-		[]Edit{{"services/membership/main.go", "record.Lines.Changed(ch)", ""}},
+		[]Edit{{"services/membership/main.go", "rec.PublishStreams.Changed(ch)", ""}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/line_ends", Says: "is still open after the change"}},
 	},
 	{
 		"line-recheck", "a removal returns, and messages that come over lines are stored all the same",
-		[]Edit{{"services/membership/recorder/recorder.go", "a, err := view.Access(m.Sender)\n", "a, err := view.Access(m.Sender)\n\tif m.line {\n\t\treturn err == nil\n\t}\n"}},
+		[]Edit{{"services/membership/recorder/store.go", "a, err := view.Access(m.Sender)\n", "a, err := view.Access(m.Sender)\n\tif m.viaStream {\n\t\treturn err == nil\n\t}\n"}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/lined", Says: "nothing more of who was removed, also over lines", Beside: "line-ends"}},
 	},
 	{
@@ -627,15 +627,15 @@ var core = []Control{
 	{
 		"two-serve", "a fault that all nodes share, such as full disks, takes all of them out of service",
 		[]Edit{
-			before("services/membership/node/judge.go", "serve := 0", `return ""`),
-			{"services/membership/node/supervisor.go", "case !tried && e.covered:", "case !tried:"},
+			before("services/membership/node/decision.go", "serve := 0", `return ""`),
+			{"services/membership/node/supervisor.go", "case !tried && e.peersServing:", "case !tried:"},
 		},
-		[]Test{{Dir: "services/membership/node", Name: "TestJudge"}, {Dir: "services/membership/node", Name: "TestKeeper"}},
+		[]Test{{Dir: "services/membership/node", Name: "TestLeavingServiceNeedsPeerAgreement"}, {Dir: "services/membership/node", Name: "TestSupervisorStopsAndStartsServer"}},
 	},
 	{
 		"one-node-leaves", "two faulty nodes leave service at the same moment",
-		[]Edit{{"services/membership/node/judge.go", "case p.Grant != f.node:", "case false:"}},
-		[]Test{{Dir: "services/membership/node", Name: "TestOneNodeLeaves"}},
+		[]Edit{{"services/membership/node/decision.go", "case p.Grant != f.node:", "case false:"}},
+		[]Test{{Dir: "services/membership/node", Name: "TestAtMostOneNodeLeavesService"}},
 	},
 
 	// Backup, repair, import

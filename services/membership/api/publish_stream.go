@@ -65,7 +65,7 @@ func publishStreamOperation() operation {
 					line.Shut(conn)
 					return
 				}
-				a.recorder.Lines.Serve(conn, who)
+				a.recorder.PublishStreams.Serve(conn, who)
 			}()
 			return nil
 		})

@@ -282,7 +282,7 @@ func (a *api) hideMessage(x *exchange, in *messagePath) error {
 	return a.applyChange(x, http.StatusOK, admin.RoomHide, func(ctx context.Context) (any, error) {
 		change, err := c.admin.HideMessage(ctx, in.Room, in.Seq)
 		if err == nil {
-			a.recorder.Hid(in.Room, in.Seq)
+			a.recorder.NotifyHidden(in.Room, in.Seq)
 		}
 		return change, err
 	})

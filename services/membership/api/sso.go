@@ -98,7 +98,7 @@ func (g *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
 	}
 	ctx, cancel := context.WithTimeout(x.r.Context(), tokenVerifyTimeout)
 	defer cancel()
-	token, err := g.ssoVerifier.Prove(ctx, provider, revision, x.key, bus.SignIn{IDToken: in.IDToken, Challenge: in.Challenge})
+	token, err := g.ssoVerifier.VerifyToken(ctx, provider, revision, x.key, bus.SignIn{IDToken: in.IDToken, Challenge: in.Challenge})
 	if bus.CodeOf(err) == bus.Unauthenticated {
 		g.cfg.Log.Info("the token of an account proves nothing", "request", x.id, "err", err)
 		return x.rejectAuth("account", err)

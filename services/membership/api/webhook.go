@@ -265,7 +265,7 @@ func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic stri
 	}
 	m.Text += expiryWarning(a.User, g.cfg.Now())
 	room, _, _ := g.cfg.View.State().Room(h.Room)
-	data, original := m.Payload(s.recorder.Largest(room.Retention))
+	data, original := m.Payload(s.recorder.MaxPayload(room.Retention))
 	if !m.Alerts { // a hook cannot tell a repeated request from a repeated state, so it stores both
 		m.ID = nuid.Next()
 	}
@@ -274,18 +274,18 @@ func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic stri
 		header[bus.OriginalHeader] = []string{strconv.Itoa(original)}
 	}
 	// Many programs send an event only once, so it is stored even if they have hung up.
-	ctx, msg := context.WithoutCancel(x.r.Context()), recorder.Speech{
-		Sender: a.User.Key, Pace: rateKey, Topic: topic,
+	ctx, msg := context.WithoutCancel(x.r.Context()), recorder.Message{
+		Sender: a.User.Key, RateKey: rateKey, Topic: topic,
 		Header: header, Data: data,
 	}
-	stored := s.recorder.SpeakPatiently(ctx, h.Room, msg)
+	stored := s.recorder.PublishWithRetry(ctx, h.Room, msg)
 	if stored.Duplicate {
-		if last, err := s.recorder.Newest(ctx, h.Room, a.User.Key, topic); err == nil {
+		if last, err := s.recorder.LastMessage(ctx, h.Room, a.User.Key, topic); err == nil {
 			if _, document := bus.SplitOriginal(last.Header.Get(bus.OriginalHeader), last.Data); hook.Returned(document,
 				m.Original) {
 				// the same for all who repeat it
 				header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", m.ID[:40], last.Sequence)}
-				stored = s.recorder.SpeakPatiently(ctx, h.Room, msg)
+				stored = s.recorder.PublishWithRetry(ctx, h.Room, msg)
 			}
 		}
 	}
@@ -356,7 +356,7 @@ func (s *Server) WarnExpiringHooks(ctx context.Context) {
 			continue
 		}
 		s.webhooks.publishWarning(ctx, h, fmt.Sprintf("expires-%d", a.User.ExpiresAt.Unix()), text[1:], func() (bool, error) {
-			last, err := s.webhooks.recorder.Newest(ctx, h.Room, h.SignPub, h.Topic)
+			last, err := s.webhooks.recorder.LastMessage(ctx, h.Room, h.SignPub, h.Topic)
 			return err == nil && last.Time.Before(from), err
 		})
 	}
@@ -371,11 +371,11 @@ func (s *webhookHandler) publishWarning(ctx context.Context, h bus.HookInfo, id,
 	}
 	need, err := needed()
 	if err == nil && need {
-		m := recorder.Speech{
-			Sender: h.SignPub, Pace: h.SignPub, Topic: h.Topic,
+		m := recorder.Message{
+			Sender: h.SignPub, RateKey: h.SignPub, Topic: h.Topic,
 			Header: nats.Header{bus.MessageIDHeader: {id}}, Data: []byte(text),
 		}
-		need = s.recorder.Speak(ctx, h.Room, m).Seq == 0
+		need = s.recorder.Publish(ctx, h.Room, m).Seq == 0
 	}
 	s.warned[warningKey] = err == nil && !need
 }

@@ -17,12 +17,12 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// measuresSuffix follows bus.NodeSubject in the subject of a node's measurements.
-const measuresSuffix = ".measures"
+// statsSubjectSuffix follows bus.NodeSubject in the subject of a node's measurements.
+const statsSubjectSuffix = ".measures"
 
-// learnMembers asks for the nodes of the cluster, if one is silent. A server does not
-// know the name of a dead node that it has never met. Then the answer is useless.
-func (n *Node) learnMembers(ctx context.Context) {
+// refreshMembers fetches the cluster's member list if a node is silent. A server does not know the name of
+// a dead node that it has never seen; such a list is discarded.
+func (n *Node) refreshMembers(ctx context.Context) {
 	var members []string
 	if slices.ContainsFunc(n.Cluster().Nodes, func(c bus.ClusterNode) bool { return c.Status == bus.NodeSilent }) {
 		members, _ = stream.Peers(ctx, n.cfg.Conn) // nil after an error
@@ -30,7 +30,8 @@ func (n *Node) learnMembers(ctx context.Context) {
 			members = m.Names // a node without a replica is a member too
 		}
 	}
-	if len(members) < others || slices.ContainsFunc(members, func(name string) bool { return strings.Contains(name, " ") }) {
+	if len(members) < minServingPeers ||
+		slices.ContainsFunc(members, func(name string) bool { return strings.Contains(name, " ") }) {
 		members = nil
 	}
 	n.mu.Lock()
@@ -38,47 +39,48 @@ func (n *Node) learnMembers(ctx context.Context) {
 	n.members = members
 }
 
-// measure measures the own server every ten seconds and publishes the result.
-func (n *Node) measure(ctx context.Context) {
-	m := meter{node: n.cfg.Node, monitor: n.cfg.Monitor, api: n.cfg.Expires, closed: n.cfg.Closed}
+// publishStats collects the local server's stats every ten seconds and publishes them.
+func (n *Node) publishStats(ctx context.Context) {
+	m := statsCollector{node: n.cfg.Node, monitor: n.cfg.Monitor, apiCertExpiry: n.cfg.CertExpiry, isArchived: n.cfg.IsArchived}
 	for {
 		began := time.Now()
-		n.learnMembers(ctx)
-		if out, err := m.measure(ctx, n.cfg.Now()); err == nil { // check reports a server that does not answer
+		n.refreshMembers(ctx)
+		if out, err := m.collect(ctx, n.cfg.Now()); err == nil { // runChecks reports an unresponsive server
 			n.mu.Lock()
-			out.Records, out.Damage = n.records, n.store.Notices[:min(len(n.store.Notices), maxNotices)]
-			out.Warnings = append(out.Warnings, storeWarnings(n.cfg.Node, n.store)...)
+			out.Records, out.Damage = n.recordCounts, n.storeReport.Notices[:min(len(n.storeReport.Notices), maxNotices)]
+			out.Warnings = append(out.Warnings, storeWarnings(n.cfg.Node, n.storeReport)...)
 			n.mu.Unlock()
 			if data, err := json.Marshal(out); err == nil {
-				_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node)+measuresSuffix, data) // this node receives the message too, through its server
+				// this node receives the message too, through its server
+				_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node)+statsSubjectSuffix, data)
 			}
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextBeat(began, measureEvery):
+		case <-bus.NextBeat(began, statsInterval):
 		}
 	}
 }
 
-// note stores the measurements of a node, and returns the streams that this node
+// recordPeerStats stores the measurements of a node, and returns the streams that this node
 // lacks. The server itself may not notice a missing stream, if its own list of
 // streams is damaged.
-func (n *Node) note(data []byte) (lacks []string) {
-	var m measures
+func (n *Node) recordPeerStats(data []byte) (missing []string) {
+	var m nodeStats
 	if json.Unmarshal(data, &m) != nil || m.Node == "" {
-		return n.health.lacks
+		return n.health.unknownStreams
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	known := n.measured[m.Node]
+	known := n.stats[m.Node]
 	if known == nil {
-		known = &measured{}
-		n.measured[m.Node] = known
+		known = &peerStats{}
+		n.stats[m.Node] = known
 	}
-	known.measures, known.heard = m, n.cfg.Now()
+	known.nodeStats, known.lastSeen = m, n.cfg.Now()
 	if m.Node == n.cfg.Node && m.Store != "" {
-		n.health.store = m.Store
+		n.health.storeDir = m.Store
 	}
 	known.reports = append(known.reports, m.Replicas)
 	known.reports = known.reports[max(0, len(known.reports)-replica.Reports):]
@@ -87,23 +89,23 @@ func (n *Node) note(data []byte) (lacks []string) {
 		if d.Node != n.cfg.Node {
 			continue
 		}
-		if _, there := n.measured[d.Node].Replicas[d.Stream]; !there {
-			lacks = append(lacks, d.Stream)
+		if _, there := n.stats[d.Node].Replicas[d.Stream]; !there {
+			missing = append(missing, d.Stream)
 		}
 	}
-	return lacks
+	return missing
 }
 
-// Alike reports whether the replicas of a stream on at least three nodes are known to hold the
+// ReplicasMatch reports whether the replicas of a stream on at least three nodes are known to hold the
 // same messages, and no other node has one.
-func (n *Node) Alike(name string) bool {
+func (n *Node) ReplicasMatch(name string) bool {
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	held := map[sys.ReplicaState]int{}
-	for _, m := range n.measured {
+	for _, m := range n.stats {
 		if state, there := m.Replicas[name]; there {
-			if now.Sub(m.heard) >= 2*measureEvery {
+			if now.Sub(m.lastSeen) >= 2*statsInterval {
 				return false
 			}
 			held[state]++
@@ -117,8 +119,8 @@ func (n *Node) Alike(name string) bool {
 func (n *Node) differencesLocked() []replica.Difference {
 	now := n.cfg.Now()
 	reports, records, servers := map[string][]replica.Report{}, map[string][]replica.Report{}, 0
-	for node, m := range n.measured {
-		if now.Sub(m.heard) < 2*measureEvery {
+	for node, m := range n.stats {
+		if now.Sub(m.lastSeen) < 2*statsInterval {
 			reports[node], servers = m.reports, max(servers, m.Servers)
 			records[node] = m.Records
 		}
@@ -132,31 +134,34 @@ func (n *Node) Cluster() bus.Cluster {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	out := bus.Cluster{Node: n.cfg.Node, Nodes: []bus.ClusterNode{}}
-	for _, p := range n.shown {
-		status := statusOf(p, now)
+	for _, p := range n.allNodes {
+		status := peerStatus(p, now)
 		c := bus.ClusterNode{
 			Node: p.Node, Status: status, Faults: append([]bus.NodeFault{}, p.Faults...), Warnings: []bus.NodeFault{},
-			HeardMS: now.Sub(p.heard).Milliseconds(), AheadMS: p.ahead.Milliseconds(), Streams: []bus.NodeStream{}, Certificates: []bus.NodeCertificate{}, Messages: []int64{},
+			HeardMS: now.Sub(p.lastSeen).Milliseconds(), AheadMS: p.clockOffset.Milliseconds(),
+			Streams: []bus.NodeStream{}, Certificates: []bus.NodeCertificate{}, Messages: []int64{},
 		}
 		if status != bus.NodeServes {
-			c.Why = whyOf(p, status)
+			c.Why = statusReason(p, status)
 		}
-		if m := n.measured[p.Node]; m != nil {
+		if m := n.stats[p.Node]; m != nil {
 			c.Server, c.MetaLeader, c.Replicas, c.Leads, c.Space = m.Server, m.MetaLeader, len(m.Replicas), m.Leads, m.Space
 			c.Memory = m.Memory
 			c.Streams = append(c.Streams, m.Streams...)
-			c.Warnings, c.Certificates, c.Messages = append(c.Warnings, m.Warnings...), append(c.Certificates, m.Certificates...), append(c.Messages, m.Messages...)
+			c.Warnings, c.Certificates, c.Messages = append(c.Warnings, m.Warnings...), append(c.Certificates,
+				m.Certificates...), append(c.Messages, m.Messages...)
 		}
-		if p.ahead.Abs() > stream.ClockTolerance/2 {
+		if p.clockOffset.Abs() > stream.ClockTolerance/2 {
 			c.Warnings = append(c.Warnings, bus.NodeFault{
-				What: fmt.Sprintf("its clock and that of %s are %s apart", n.cfg.Node, p.ahead.Abs().Round(100*time.Millisecond)), Next: bus.Command(clockCommand, p.Node),
+				What: fmt.Sprintf("its clock and that of %s are %s apart", n.cfg.Node,
+					p.clockOffset.Abs().Round(100*time.Millisecond)), Next: bus.Command(clockCommand, p.Node),
 			})
 		}
 		out.Nodes = append(out.Nodes, c)
 	}
 	for _, d := range n.differencesLocked() {
 		for i := range out.Nodes {
-			if c := &out.Nodes[i]; concerns(d, c.Node) {
+			if c := &out.Nodes[i]; affectsNode(d, c.Node) {
 				c.Warnings = append(c.Warnings, differenceWarning(d))
 			}
 		}
@@ -165,12 +170,16 @@ func (n *Node) Cluster() bus.Cluster {
 }
 
 var (
-	descServes  = prometheus.NewDesc("unibus_node_serves", "1 if the last report of a node says that it serves.", []string{"peer"}, nil)
+	descServes = prometheus.NewDesc("unibus_node_serves", "1 if the last report of a node says that it serves.",
+		[]string{"peer"}, nil)
 	descFaults  = prometheus.NewDesc("unibus_node_faults", "Faults that a node reports about itself.", []string{"peer"}, nil)
 	descWarns   = prometheus.NewDesc("unibus_node_warnings", "Warnings that a node reports about itself.", []string{"peer"}, nil)
-	descDamaged = prometheus.NewDesc("unibus_node_damaged_replicas", "Replicas of a node that are damaged or differ from the others, until they are repaired.", []string{"peer"}, nil)
-	descAhead   = prometheus.NewDesc("unibus_node_clock_ahead_seconds", "Seconds by which the clock of a node is ahead of this node's clock.", []string{"peer"}, nil)
-	descFree    = prometheus.NewDesc("unibus_node_free_bytes", "Free space on the file system of a node's store.", []string{"peer"}, nil)
+	descDamaged = prometheus.NewDesc("unibus_node_damaged_replicas",
+		"Replicas of a node that are damaged or differ from the others, until they are repaired.", []string{"peer"}, nil)
+	descAhead = prometheus.NewDesc("unibus_node_clock_ahead_seconds",
+		"Seconds by which the clock of a node is ahead of this node's clock.", []string{"peer"}, nil)
+	descFree = prometheus.NewDesc("unibus_node_free_bytes", "Free space on the file system of a node's store.",
+		[]string{"peer"}, nil)
 )
 
 // Collector returns metrics about all nodes. It does no I/O.
@@ -191,7 +200,8 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		c.n.mu.Unlock()
 		for d, value := range map[*prometheus.Desc]float64{
 			descDamaged: float64(damaged),
-			descServes:  serves, descFaults: float64(len(p.Faults)), descWarns: float64(len(p.Warnings)), descAhead: float64(p.AheadMS) / 1000, descFree: float64(p.Space.Free),
+			descServes:  serves, descFaults: float64(len(p.Faults)), descWarns: float64(len(p.Warnings)),
+			descAhead: float64(p.AheadMS) / 1000, descFree: float64(p.Space.Free),
 		} {
 			ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, p.Node)
 		}

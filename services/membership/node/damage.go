@@ -35,22 +35,32 @@ func (n *Node) readStoreReport(started time.Time) {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.store = r
+	n.storeReport = r
 }
 
 // storeWarnings returns the warnings for the report of a node's store check.
 func storeWarnings(node string, r storecheck.Report) (out []bus.NodeFault) {
 	for _, d := range r.Notices[:min(len(r.Notices), maxNotices)] {
 		what := map[storecheck.State]string{
-			storecheck.InUse: "is damaged", storecheck.SetAside: "was damaged, and is replaced", storecheck.PutBack: "is damaged, and was put back",
+			storecheck.InUse: "is damaged", storecheck.SetAside: "was damaged, and is replaced",
+			storecheck.PutBack: "is damaged, and was put back",
 		}[d.State]
-		out = append(out, bus.NodeFault{What: fmt.Sprintf("its replica of %s %s: %s", d.Stream, what, d.What), Next: refillCommand(node, d.Stream)})
+		out = append(out, bus.NodeFault{
+			What: fmt.Sprintf("its replica of %s %s: %s", d.Stream, what, d.What),
+			Next: refillCommand(node, d.Stream),
+		})
 	}
 	if more := len(r.Notices) - maxNotices; more > 0 {
-		out = append(out, bus.NodeFault{What: fmt.Sprintf("%d more of its replicas are damaged", more), Next: bus.Command("unibusctl cluster refill %s --anyway", node)})
+		out = append(out, bus.NodeFault{
+			What: fmt.Sprintf("%d more of its replicas are damaged", more),
+			Next: bus.Command("unibusctl cluster refill %s --anyway", node),
+		})
 	}
 	if r.Problem != "" {
-		out = append(out, bus.NodeFault{What: "its store is not checked for damage: " + r.Problem, Next: "systemctl status unibus-store unibus-nats, on " + node})
+		out = append(out, bus.NodeFault{
+			What: "its store is not checked for damage: " + r.Problem,
+			Next: "systemctl status unibus-store unibus-nats, on " + node,
+		})
 	}
 	return out
 }
@@ -73,7 +83,7 @@ func (n *Node) damagedLocked(node string) int {
 		streams[d.Stream] = true
 	}
 	for _, d := range n.differences {
-		if concerns(d, node) && provesDamage(d) {
+		if affectsNode(d, node) && provesDamage(d) {
 			streams[d.Stream] = true
 		}
 	}
@@ -82,9 +92,9 @@ func (n *Node) damagedLocked(node string) int {
 
 func (n *Node) noticesLocked(node string) []storecheck.Notice {
 	if node == n.cfg.Node {
-		return n.store.Notices
+		return n.storeReport.Notices
 	}
-	if m := n.measured[node]; m != nil {
+	if m := n.stats[node]; m != nil {
 		return m.Damage
 	}
 	return nil
@@ -96,9 +106,9 @@ func provesDamage(d replica.Difference) bool {
 	return !d.Lags && (d.Stream == stream.Name(stream.Users) || !strings.HasPrefix(d.Stream, "KV_"))
 }
 
-// concerns reports whether a node must warn of a difference. If no single node is to blame, two may be damaged, and
-// all warn.
-func concerns(d replica.Difference, node string) bool {
+// affectsNode reports whether a node must warn of a replica difference. If no single node can be
+// identified, two may be damaged, so all nodes warn.
+func affectsNode(d replica.Difference, node string) bool {
 	return d.Node == node || d.Node == "" && provesDamage(d)
 }
 
@@ -108,13 +118,20 @@ func differenceWarning(d replica.Difference) bus.NodeFault {
 	case d.Node == "":
 		return bus.NodeFault{What: "the replicas of " + d.Stream + " differ: " + d.Found, Next: "unibusctl cluster check --deep"}
 	case d.Lags:
-		return bus.NodeFault{What: "its replica of " + d.Stream + " lags behind the others: " + d.Found, Next: "unibusctl cluster check --deep"}
+		return bus.NodeFault{
+			What: "its replica of " + d.Stream + " lags behind the others: " + d.Found,
+			Next: "unibusctl cluster check --deep",
+		}
 	}
-	return bus.NodeFault{What: "its replica of " + d.Stream + " differs from the others: " + d.Found, Next: refillCommand(d.Node, d.Stream)}
+	return bus.NodeFault{
+		What: "its replica of " + d.Stream + " differs from the others: " + d.Found,
+		Next: refillCommand(d.Node, d.Stream),
+	}
 }
 
-// unsafeLocked returns the streams of which a node must not be the source.
-func (n *Node) unsafeLocked(node string) (streams []string) {
+// damagedStreamsLocked returns the streams whose replica on a node is damaged, and must not be the source
+// of a catch-up.
+func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 	for _, d := range n.noticesLocked(node) {
 		if d.State != storecheck.SetAside {
 			streams = append(streams, d.Stream)
@@ -128,24 +145,24 @@ func (n *Node) unsafeLocked(node string) (streams []string) {
 	return streams
 }
 
-// betterNodeLocked returns another node that reports and whose replica of a stream is not known to be damaged, or "".
-func (n *Node) betterNodeLocked(name string) string {
+// healthyPeerLocked returns another node that reports and whose replica of a stream is not known to be damaged, or "".
+func (n *Node) healthyPeerLocked(name string) string {
 	now := n.cfg.Now()
-	for _, p := range n.shown {
-		if p.Node != n.cfg.Node && now.Sub(p.heard) < freshFor && !slices.Contains(n.unsafeLocked(p.Node), name) {
+	for _, p := range n.allNodes {
+		if p.Node != n.cfg.Node && now.Sub(p.lastSeen) < reportTTL && !slices.Contains(n.damagedStreamsLocked(p.Node), name) {
 			return p.Node
 		}
 	}
 	return ""
 }
 
-// stepDown gives up the leadership of damaged replicas. Only a leader is the source of a catch-up. The server has no
+// stepDownDamaged gives up the leadership of damaged replicas. Only a leader is the source of a catch-up. The server has no
 // way to refuse the next election, so this repeats until the replica is replaced.
-func (n *Node) stepDown(ctx context.Context) {
+func (n *Node) stepDownDamaged(ctx context.Context) {
 	successors := map[string]string{}
 	n.mu.Lock()
-	for _, name := range n.unsafeLocked(n.cfg.Node) {
-		if to := n.betterNodeLocked(name); to != "" {
+	for _, name := range n.damagedStreamsLocked(n.cfg.Node) {
+		if to := n.healthyPeerLocked(name); to != "" {
 			successors[name] = to
 		}
 	}
@@ -157,7 +174,7 @@ func (n *Node) stepDown(ctx context.Context) {
 	defer cancel()
 	j, err := n.cfg.Monitor.JszStreams(ctx)
 	if err != nil {
-		return // check reports a server that does not answer
+		return // runChecks reports an unresponsive server
 	}
 	for _, a := range j.Accounts {
 		nc := n.cfg.Rooms
@@ -171,7 +188,7 @@ func (n *Node) stepDown(ctx context.Context) {
 			}
 			answer, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN."+s.Name, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, to))
 			if err == nil {
-				err = refusalIn(answer.Data)
+				err = parseAPIError(answer.Data)
 			}
 			if err != nil {
 				n.cfg.Log.Error("this node leads a damaged replica, and cannot step down", "stream", s.Name, "err", err)
@@ -182,8 +199,8 @@ func (n *Node) stepDown(ctx context.Context) {
 	}
 }
 
-// refusalIn returns the error in an answer of the JetStream API.
-func refusalIn(answer []byte) error {
+// parseAPIError returns the error in a response of the JetStream API.
+func parseAPIError(answer []byte) error {
 	var a struct{ Error *struct{ Description string } }
 	if err := json.Unmarshal(answer, &a); err != nil || a.Error == nil {
 		return err
@@ -196,35 +213,36 @@ func (n *Node) watchStore(ctx context.Context) {
 	for started := n.cfg.Now(); ; {
 		began := time.Now()
 		n.readStoreReport(started)
-		n.stepDown(ctx)
+		n.stepDownDamaged(ctx)
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextBeat(began, checkEvery):
+		case <-bus.NextBeat(began, checkInterval):
 		}
 	}
 }
 
-// restartFault returns the fault with which this node asks the others to let it restart its server, if it should ask
-// now. The server gets one restart for each notice: if that does not help, another one would not either.
-func (n *Node) restartFault(f facts) []fault {
-	asking := slices.ContainsFunc(n.verdict.faults, func(f fault) bool { return f.What == restartForDamage })
-	stopped := !n.health.unreachable.IsZero() && strings.HasSuffix(n.supervisor.stopped, restartForDamage)
+// restartFault returns the fault with which this node requests a restart of its server, if it should
+// request one now. The server is restarted once per damage notice: if that does not help, a second restart
+// would not either.
+func (n *Node) restartFault(f healthInput) []fault {
+	requested := slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.What == restartForDamage })
+	stopped := !n.health.unreachableSince.IsZero() && strings.HasSuffix(n.supervisor.stopReason, restartForDamage)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	needed, complete := false, true
-	for _, d := range n.store.Notices {
+	for _, d := range n.storeReport.Notices {
 		if stopped {
 			n.restarted[d.Stream] = d.Since
 		}
 		if d.State == storecheck.InUse && !n.restarted[d.Stream].Equal(d.Since) {
-			needed = needed || asking && n.verdict.away || n.betterNodeLocked(d.Stream) != ""
+			needed = needed || requested && n.decision.outOfService || n.healthyPeerLocked(d.Stream) != ""
 		}
 	}
-	for node, m := range n.measured {
-		complete = complete && (node == n.cfg.Node || !m.CatchesUp || f.now.Sub(m.heard) > forgetAfter)
+	for node, m := range n.stats {
+		complete = complete && (node == n.cfg.Node || !m.CatchesUp || f.now.Sub(m.lastSeen) > peerExpiry)
 	}
-	if !needed || len(n.cfg.Server) == 0 || !(asking && n.verdict.away || complete && f.mayAskForRestart()) {
+	if !needed || len(n.cfg.ServerCommand) == 0 || !(requested && n.decision.outOfService || complete && f.mayAskForRestart()) {
 		return nil
 	}
 	return []fault{{bus.NodeFault{What: restartForDamage, Next: "unibusctl cluster status"}, true}}
@@ -232,17 +250,17 @@ func (n *Node) restartFault(f facts) []fault {
 
 // mayAskForRestart reports whether this node may treat its damage as a fault now. A faulty node lets no other one
 // leave. So it asks only while all others serve, and of two that ask at once, the later by name waits.
-func (f facts) mayAskForRestart() bool {
+func (f healthInput) mayAskForRestart() bool {
 	serve := 0
 	for _, p := range f.peers {
 		waits := p.Node > f.node && !p.Away && len(p.Faults) == 1 && p.Faults[0].What == restartForDamage
 		switch {
-		case f.now.Sub(p.heard) > forgetAfter:
-		case f.fresh(p) && p.Why == "" && (p.Able || waits):
+		case f.now.Sub(p.lastSeen) > peerExpiry:
+		case f.isFresh(p) && p.Why == "" && (p.Able || waits):
 			serve++
 		default:
 			return false
 		}
 	}
-	return serve >= others
+	return serve >= minServingPeers
 }

@@ -27,7 +27,13 @@ func TestRestartForDamageWaitsForTheOthers(t *testing.T) {
 		"it asks, and comes second": {bus.NodeReport{Node: "n3", Faults: asks}, 0, true},
 		"it restarts already":       {bus.NodeReport{Node: "n3", Faults: asks, Away: true}, 0, false},
 	} {
-		f := facts{now: now, node: "n2", peers: []peer{{NodeReport: c.other, heard: now.Add(-c.heard)}, {NodeReport: bus.NodeReport{Node: "n4", Able: true}, heard: now}}}
+		f := healthInput{
+			now: now, node: "n2",
+			peers: []peer{
+				{NodeReport: c.other, lastSeen: now.Add(-c.heard)},
+				{NodeReport: bus.NodeReport{Node: "n4", Able: true}, lastSeen: now},
+			},
+		}
 		if got := f.mayAskForRestart(); got != c.want {
 			t.Errorf("%s: n2 asks: %v", name, got)
 		}
@@ -38,15 +44,18 @@ func TestRestartForDamageWaitsForTheOthers(t *testing.T) {
 func TestLeadershipGoesToAnUndamagedNode(t *testing.T) {
 	now := time.Now()
 	damage := []storecheck.Notice{{Stream: "ROOM_ops", State: storecheck.InUse}}
-	n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return now }}, measured: map[string]*measured{"n2": {measures: measures{Damage: damage}}}}
-	for _, name := range []string{"n1", "n2", "n3"} {
-		n.shown = append(n.shown, peer{NodeReport: bus.NodeReport{Node: name}, heard: now})
+	n := &Node{
+		cfg:   Config{Node: "n1", Now: func() time.Time { return now }},
+		stats: map[string]*peerStats{"n2": {nodeStats: nodeStats{Damage: damage}}},
 	}
-	if got := n.betterNodeLocked("ROOM_ops"); got != "n3" {
+	for _, name := range []string{"n1", "n2", "n3"} {
+		n.allNodes = append(n.allNodes, peer{NodeReport: bus.NodeReport{Node: name}, lastSeen: now})
+	}
+	if got := n.healthyPeerLocked("ROOM_ops"); got != "n3" {
 		t.Errorf("n2 is damaged too, and %q gets the leadership", got)
 	}
 	n.differences = []replica.Difference{{Stream: "ROOM_ops", Node: "n3"}}
-	if got := n.betterNodeLocked("ROOM_ops"); got != "" {
+	if got := n.healthyPeerLocked("ROOM_ops"); got != "" {
 		t.Errorf("all are damaged, and %q gets the leadership", got)
 	}
 }
@@ -54,11 +63,11 @@ func TestLeadershipGoesToAnUndamagedNode(t *testing.T) {
 // With two damaged nodes no single one is to blame, and the warning must not disappear.
 func TestAllNodesWarnOfTwoDamagedReplicas(t *testing.T) {
 	now := time.Now()
-	n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return now }}, measured: map[string]*measured{}}
+	n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return now }}, stats: map[string]*peerStats{}}
 	for name, messages := range map[string]uint64{"n1": 10, "n2": 8, "n3": 5} {
 		r := replica.Report{"ROOM_ops": {Messages: messages, FirstSeq: 1, LastSeq: 10}}
-		n.measured[name] = &measured{heard: now, reports: []replica.Report{r, r, r}}
-		n.shown = append(n.shown, peer{NodeReport: bus.NodeReport{Node: name}, heard: now})
+		n.stats[name] = &peerStats{lastSeen: now, reports: []replica.Report{r, r, r}}
+		n.allNodes = append(n.allNodes, peer{NodeReport: bus.NodeReport{Node: name}, lastSeen: now})
 	}
 	n.differences = n.differencesLocked()
 	for _, c := range n.Cluster().Nodes {
@@ -69,12 +78,16 @@ func TestAllNodesWarnOfTwoDamagedReplicas(t *testing.T) {
 }
 
 func TestLastingFaultOfARoomIsAWarning(t *testing.T) {
-	m, now := meter{node: "n3"}, time.Now()
-	faults := []sys.StoreFault{{Kind: sys.Missing, Stream: "ROOM_ops", Detail: "is not current: stream not found"}, {Kind: sys.Copying, Stream: "ROOM_new"}}
+	m, now := statsCollector{node: "n3"}, time.Now()
+	faults := []sys.StoreFault{
+		{Kind: sys.Missing, Stream: "ROOM_ops", Detail: "is not current: stream not found"},
+		{Kind: sys.Copying, Stream: "ROOM_new"},
+	}
 	if got := m.lastingFaults(faults, now); len(got) > 0 {
 		t.Errorf("at once: %+v", got)
 	}
-	if got := m.lastingFaults(faults, now.Add(missesFor)); len(got) != 1 || got[0].Next != "unibusctl cluster refill n3 --stream ROOM_ops" {
+	if got := m.lastingFaults(faults, now.Add(missingStreamTimeout)); len(got) != 1 ||
+		got[0].Next != "unibusctl cluster refill n3 --stream ROOM_ops" {
 		t.Errorf("after 30 s: %+v", got)
 	}
 }
@@ -82,19 +95,23 @@ func TestLastingFaultOfARoomIsAWarning(t *testing.T) {
 func TestMissingStoreReportIsAWarning(t *testing.T) {
 	now := time.Now()
 	n := &Node{cfg: Config{Node: "n1", StoreReport: t.TempDir() + "/report.json", Now: func() time.Time { return now }}}
-	if n.readStoreReport(now); n.store.Problem != "" {
-		t.Errorf("at the start: %+v", n.store)
+	if n.readStoreReport(now); n.storeReport.Problem != "" {
+		t.Errorf("at the start: %+v", n.storeReport)
 	}
 	n.readStoreReport(now.Add(-3 * time.Minute))
-	if got := storeWarnings("n1", n.store); len(got) != 1 || !strings.Contains(got[0].What, "the background check does not run") {
+	if got := storeWarnings("n1", n.storeReport); len(got) != 1 ||
+		!strings.Contains(got[0].What, "the background check does not run") {
 		t.Errorf("after three minutes: %+v", got)
 	}
 }
 
 // Two killed servers may keep the same expired probes in a bucket. The third one is not damaged for lacking them.
 func TestExpiredMessagesOfOthersAreNoDamage(t *testing.T) {
-	n := &Node{cfg: Config{Node: "n3"}, differences: []replica.Difference{{Stream: "KV_UNIBUS_handles", Node: "n3"}, {Stream: "ROOM_ops", Node: "n3", Lags: true}}}
-	if n.Damaged() != 0 || len(n.unsafeLocked("n3")) != 0 {
+	n := &Node{
+		cfg:         Config{Node: "n3"},
+		differences: []replica.Difference{{Stream: "KV_UNIBUS_handles", Node: "n3"}, {Stream: "ROOM_ops", Node: "n3", Lags: true}},
+	}
+	if n.Damaged() != 0 || len(n.damagedStreamsLocked("n3")) != 0 {
 		t.Errorf("%d replicas count as damaged", n.Damaged())
 	}
 }

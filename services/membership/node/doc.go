@@ -1,5 +1,4 @@
-// Package node lets each node judge its own health, and collects the reports of all
-// nodes.
+// Package node lets each node evaluate its own health, and collects the reports of all nodes.
 //
 // A faulty machine does more harm than a dead one. With a disk that refuses writes or
 // with a wrong clock, its server stays in the cluster and answers wrongly or not at

@@ -14,10 +14,12 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// TestEye: a fault counts as long as the server reports it. A busy or a starting
-// server is not faulty.
-func TestEye(t *testing.T) {
-	write := []sys.StoreFault{{Kind: sys.Unwritten, Stream: "KV_UNIBUS_users", Detail: "node write error: write /var/lib/x/1.blk: input/output error"}}
+// A fault counts as long as the server reports it. A busy or a starting server is not faulty.
+func TestServerFaultDetection(t *testing.T) {
+	write := []sys.StoreFault{{
+		Kind: sys.Unwritten, Stream: "KV_UNIBUS_users",
+		Detail: "node write error: write /var/lib/x/1.blk: input/output error",
+	}}
 	missing := []sys.StoreFault{{Kind: sys.Missing, Stream: "KV_UNIBUS_users", Detail: "stream not found"}}
 	behind := []sys.StoreFault{{Kind: sys.Behind, Detail: "JetStream is still recovering meta layer"}}
 	hangs, refused := context.DeadlineExceeded, errors.New("connection refused")
@@ -45,83 +47,85 @@ func TestEye(t *testing.T) {
 		{"lacks a stream", []answer{{0, missing, nil}, {30, missing, nil}}, 30, "lacks KV_UNIBUS_users", false},
 		{"does not run", []answer{{0, nil, refused}, {60, nil, refused}}, 60, "", false},
 	} {
-		e := health{node: "n3"}
+		e := serverHealth{node: "n3"}
 		for _, a := range c.answers {
-			e.observe(noon.Add(time.Duration(a.at)*time.Second), a.faults, a.err)
+			e.observe(testStart.Add(time.Duration(a.at)*time.Second), a.faults, a.err)
 		}
-		got := e.faults(noon.Add(time.Duration(c.at) * time.Second))
-		if (len(got) == 0) != (c.says == "") || len(got) > 0 && (!strings.Contains(got[0].What, c.says) || got[0].stop != c.stop || got[0].Next == "" || strings.Contains(got[0].What, "/var/lib")) {
+		got := e.faults(testStart.Add(time.Duration(c.at) * time.Second))
+		if (len(got) == 0) != (c.says == "") ||
+			len(got) > 0 && (!strings.Contains(got[0].What, c.says) || got[0].mustStop != c.stop || got[0].Next == "" ||
+				strings.Contains(got[0].What, "/var/lib")) {
 			t.Errorf("%s: %+v", c.name, got)
 		}
 	}
 }
 
-// TestKeeper: a server that does harm is stopped when its node may leave service. The
-// node reports that until the server answers again.
-func TestKeeper(t *testing.T) {
-	now := noon
-	k := newSupervisor(Config{Node: "n3", Server: []string{"true"}, Now: func() time.Time { return now }})
-	harm := []fault{{stop: true}}
+// A server that does harm is stopped when its node may leave service. The node reports that until the
+// server answers again.
+func TestSupervisorStopsAndStartsServer(t *testing.T) {
+	now := testStart
+	k := newSupervisor(Config{Node: "n3", ServerCommand: []string{"true"}, Now: func() time.Time { return now }})
+	harm := []fault{{mustStop: true}}
 	harm[0].What = "disk"
-	e := &health{}
-	wants := func(word string) {
+	e := &serverHealth{}
+	wants := func(action string) {
 		t.Helper()
 		got := ""
 		select {
-		case got = <-k.wanted:
+		case got = <-k.actions:
 		default:
 		}
-		if got != word {
-			t.Errorf("after %s: %q, want %q", now.Sub(noon), got, word)
+		if got != action {
+			t.Errorf("after %s: %q, want %q", now.Sub(testStart), got, action)
 		}
 	}
-	step := func(seconds int, v verdict, says, word string) {
+	step := func(seconds int, v decision, says, action string) {
 		t.Helper()
 		now = now.Add(time.Duration(seconds) * time.Second)
 		if got := k.decide(v, e); !strings.Contains(got, says) || says == "" && got != "" {
-			t.Errorf("after %s: %q, want %q", now.Sub(noon), got, says)
+			t.Errorf("after %s: %q, want %q", now.Sub(testStart), got, says)
 		}
-		wants(word)
+		wants(action)
 	}
-	step(1, verdict{faults: harm, stays: "n1 has not agreed"}, "", "")
-	step(1, verdict{faults: harm, away: true}, "stopped: disk", "stop")
-	step(2, verdict{faults: harm, away: true}, "stopped: disk", "")
+	step(1, decision{faults: harm, stayReason: "n1 has not agreed"}, "", "")
+	step(1, decision{faults: harm, outOfService: true}, "stopped: disk", "stop")
+	step(2, decision{faults: harm, outOfService: true}, "stopped: disk", "")
 	linked := true
-	k.linked = func() bool { return linked }
-	e.hangs = now // the server waits for its disk
-	step(40, verdict{faults: harm, stays: "n1 does not report"}, "stopped: disk", "")
-	e.hangs, e.unreachable = time.Time{}, now
-	step(1, verdict{}, "stopped: disk", "")
-	step(5, verdict{}, "stopped: disk", "start")
-	step(5, verdict{}, "stopped: disk", "")
-	step(5, verdict{}, "stopped: disk", "start")
-	e.unreachable = time.Time{}
-	step(1, verdict{}, "", "")
-	e.hangs = now
-	step(60, verdict{faults: harm, stays: "n1 has not agreed"}, "", "") // it still answers clients
+	k.isConnected = func() bool { return linked }
+	e.hangingSince = now // the server waits for its disk
+	step(40, decision{faults: harm, stayReason: "n1 does not report"}, "stopped: disk", "")
+	e.hangingSince, e.unreachableSince = time.Time{}, now
+	step(1, decision{}, "stopped: disk", "")
+	step(5, decision{}, "stopped: disk", "start")
+	step(5, decision{}, "stopped: disk", "")
+	step(5, decision{}, "stopped: disk", "start")
+	e.unreachableSince = time.Time{}
+	step(1, decision{}, "", "")
+	e.hangingSince = now
+	step(60, decision{faults: harm, stayReason: "n1 has not agreed"}, "", "") // it still answers clients
 	linked = false
-	step(1, verdict{faults: harm, stays: "nothing is heard of n1"}, "", "") // the other nodes may have the same fault
-	e.covered = true
-	step(1, verdict{faults: harm, stays: "nothing is heard of n1"}, "it was frozen", "stop")
+	step(1, decision{faults: harm, stayReason: "nothing is heard of n1"}, "", "") // the other nodes may have the same fault
+	e.peersServing = true
+	step(1, decision{faults: harm, stayReason: "nothing is heard of n1"}, "it was frozen", "stop")
 	for range 5 { // it is unknown whether the server runs, so it is started; that does not affect a running one
-		step(10, verdict{faults: harm, stays: "nothing is heard of n1"}, "it was frozen", "start")
+		step(10, decision{faults: harm, stayReason: "nothing is heard of n1"}, "it was frozen", "start")
 	}
-	e.hangs = now // it was started, and hangs again
-	step(30, verdict{faults: harm, stays: "nothing is heard of n1"}, "it was frozen", "stop")
-	e.hangs = time.Time{}
-	step(1, verdict{}, "", "")
+	e.hangingSince = now // it was started, and hangs again
+	step(30, decision{faults: harm, stayReason: "nothing is heard of n1"}, "it was frozen", "stop")
+	e.hangingSince = time.Time{}
+	step(1, decision{}, "", "")
 	lacks := []fault{{}}
-	step(60, verdict{faults: lacks, away: true}, "", "") // this fault does no harm
-	e.disabled = true                                    // all disks were full, so no node agrees
-	step(60, verdict{faults: harm, stays: "n1 has not agreed"}, "", "")
-	e.store = t.TempDir() // there is space again
-	step(1, verdict{faults: harm, stays: "n1 has not agreed"}, "restarts", "stop")
+	step(60, decision{faults: lacks, outOfService: true}, "", "") // this fault does no harm
+	e.jetStreamDisabled = true                                    // all disks were full, so no node agrees
+	step(60, decision{faults: harm, stayReason: "n1 has not agreed"}, "", "")
+	e.storeDir = t.TempDir() // there is space again
+	step(1, decision{faults: harm, stayReason: "n1 has not agreed"}, "restarts", "stop")
 }
 
-// TestOthersAnswer: a node without its server asks the APIs of the other nodes for the
-// time and whether they serve. Its server stays stopped only if two nodes contradict
-// its clock, and a frozen server is stopped only if two nodes serve.
-func TestOthersAnswer(t *testing.T) {
+// A node without its server asks the APIs of the other nodes for the time and whether they serve. Its
+// server stays stopped only if two nodes contradict its clock, and a frozen server is stopped only if two
+// nodes serve.
+func TestSupervisorQueriesPeers(t *testing.T) {
 	roots := x509.NewCertPool()
 	k := newSupervisor(Config{Now: time.Now, Roots: func() (*x509.CertPool, error) { return roots, nil }})
 	off, status := [2]time.Duration{}, [2]int{http.StatusOK, http.StatusOK}
@@ -137,26 +141,29 @@ func TestOthersAnswer(t *testing.T) {
 	for _, c := range []struct {
 		n1, n2 time.Duration
 		wrong  bool
-	}{{0, 0, false}, {time.Minute, time.Minute, true}, {-time.Minute, -time.Minute, true}, {time.Minute, 0, false}, {time.Second, time.Second, false}} {
+	}{{0, 0, false}, {time.Minute, time.Minute, true}, {-time.Minute, -time.Minute, true}, {
+		time.Minute, 0,
+		false,
+	}, {time.Second, time.Second, false}} {
 		off = [2]time.Duration{c.n1, c.n2}
-		if got := k.clockWrong(t.Context()); got != c.wrong {
+		if got := k.isClockWrong(t.Context()); got != c.wrong {
 			t.Errorf("off by %v: %v", off, got)
 		}
 	}
-	if !k.othersServe(t.Context()) {
+	if !k.peersAreServing(t.Context()) {
 		t.Error("two that serve do not count")
 	}
 	status[0] = http.StatusServiceUnavailable
-	if k.othersServe(t.Context()) {
+	if k.peersAreServing(t.Context()) {
 		t.Error("one that does not serve counts")
 	}
 	status[0] = http.StatusOK
 	k.setAPI("n2", "127.0.0.1:1") // does not answer
-	if k.othersServe(t.Context()) {
+	if k.peersAreServing(t.Context()) {
 		t.Error("one that does not answer counts")
 	}
 	off = [2]time.Duration{time.Minute, time.Minute}
-	if k.clockWrong(t.Context()) {
+	if k.isClockWrong(t.Context()) {
 		t.Error("one node alone contradicts the clock")
 	}
 }

@@ -22,9 +22,9 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-// silentAfter is the time without a report after which a node is called silent. A
+// silenceTimeout is the time without a report after which a node is called silent. A
 // restart of its membership service takes less.
-const silentAfter = 12 * time.Second
+const silenceTimeout = 12 * time.Second
 
 // Config configures a Node.
 type Config struct {
@@ -32,96 +32,102 @@ type Config struct {
 	Conn    *nats.Conn // account CTRL
 	Rooms   *nats.Conn // account BUS
 	Monitor *sys.Monitor
-	Server  []string                       // command for the own nats-server, to which "stop" or "start" is appended; nil: none
-	API     string                         // host:port under which the other nodes reach the API of this one
-	Roots   func() (*x509.CertPool, error) // CAs of the other nodes' APIs
-	Able    func() bool                    // reports whether the services of this node run and are connected
-	Ready   func() (bool, string)          // reports whether the node may serve, and else the reason
-	Expires func() time.Time               // end of the API certificate
-	Closed  func(stream string) bool       // reports whether a stream is that of an archived room, which is as large as its content
-	Record  func(e bus.AuditEntry)         // writes to the audit; must not block
-	Changed func(away string)              // called when Away changes
+	// command for the local nats-server, to which "stop" or "start" is appended; nil: none
+	ServerCommand []string
+	APIAddress    string                         // host:port under which the other nodes reach the API of this one
+	Roots         func() (*x509.CertPool, error) // CAs of the other nodes' APIs
+	IsOperational func() bool                    // reports whether the services of this node run and are connected
+	Ready         func() (bool, string)          // reports whether the node may serve, and else the reason
+	CertExpiry    func() time.Time               // end of the API certificate
+	// reports whether a stream is that of an archived room, which is as large as its content
+	IsArchived      func(stream string) bool
+	Audit           func(e bus.AuditEntry) // writes to the audit log; must not block
+	OnServiceChange func(away string)      // called when OutOfServiceReason changes
 
 	// StoreReport is the file in which the background check of the store reports; "": there is no such check.
 	StoreReport string
 
-	// Released waits until no service of this node has a lease. Only then is the server
+	// WaitReleased waits until no service of this node has a lease. Only then is the server
 	// stopped, because the services could not release their leases without it.
-	Released func(context.Context) error
+	WaitReleased func(context.Context) error
 
 	Log *slog.Logger
 	Now func() time.Time
 }
 
-// Node judges the health of this node while Run runs. It is safe for concurrent use.
+// Node evaluates the health of this node while Run runs. It is safe for concurrent use.
 type Node struct {
 	cfg Config
 
 	// Only Run uses the following fields.
-	health     health
-	peers      map[string]*peer
-	verdict    verdict
-	sent       bus.NodeReport
-	sentAt     time.Time
-	recorded   map[string]bus.NodeStatus // status of the other nodes in the audit
-	supervisor *supervisor
-	stuck      time.Time            // since when this node is faulty and may not leave
-	restarted  map[string]time.Time // by stream: Since of the notice for which the server was restarted
+	health        serverHealth
+	peers         map[string]*peer
+	decision      decision
+	lastReport    bus.NodeReport
+	lastReportAt  time.Time
+	auditedStatus map[string]bus.NodeStatus // status of the other nodes in the audit log
+	supervisor    *supervisor
+	blockedSince  time.Time            // since when this node is faulty and may not leave
+	restarted     map[string]time.Time // by stream: Since of the notice for which the server was restarted
 
-	mu       sync.Mutex
-	away     string // why the node has left service; "" while it serves
-	stays    string // the node's fault, and why it serves in spite of it
-	shown    []peer // all nodes, this one included
-	measured map[string]*measured
-	members  []string // nodes of the cluster, while one is silent; nil: unknown
+	mu           sync.Mutex
+	outOfService string // why the node has left service; "" while it serves
+	degraded     string // the node's fault, and why it serves in spite of it
+	allNodes     []peer // all nodes, this one included
+	stats        map[string]*peerStats
+	members      []string // nodes of the cluster, while one is silent; nil: unknown
 
-	differences []replica.Difference // between the replicas of all nodes, at the last measurement
-	store       storecheck.Report
-	records     []replica.Report // the newest counts of the users' records
+	differences  []replica.Difference // between the replicas of all nodes, at the last measurement
+	storeReport  storecheck.Report
+	recordCounts []replica.Report // the newest counts of the users' records
 }
 
-// measured holds the newest measurements of a node.
-type measured struct {
-	measures
-	heard   time.Time
-	reports []replica.Report
+// peerStats holds the newest measurements of a node.
+type peerStats struct {
+	nodeStats
+	lastSeen time.Time
+	reports  []replica.Report
 }
 
 // New prepares a Node.
 func New(cfg Config) *Node {
 	return &Node{
-		cfg: cfg, health: health{node: cfg.Node}, peers: map[string]*peer{}, recorded: map[string]bus.NodeStatus{}, measured: map[string]*measured{},
+		cfg: cfg, health: serverHealth{node: cfg.Node}, peers: map[string]*peer{},
+		auditedStatus: map[string]bus.NodeStatus{}, stats: map[string]*peerStats{},
 		supervisor: newSupervisor(cfg), restarted: map[string]time.Time{},
 	}
 }
 
-// Away returns the reason why this node has left service, or "".
-func (n *Node) Away() string {
+// OutOfServiceReason returns the reason why this node has left service, or "".
+func (n *Node) OutOfServiceReason() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.away
+	return n.outOfService
 }
 
-// Stays returns the fault of this node and the reason why it still serves. It returns
+// DegradedReason returns the fault of this node and the reason why it still serves. It returns
 // "" if the node is healthy or has left service.
-func (n *Node) Stays() string {
+func (n *Node) DegradedReason() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.stays
+	return n.degraded
 }
 
-// checkResult is the result of one check of the own server.
+// checkResult is the result of one check of the local server.
 type checkResult struct {
-	at      time.Time // time of the request
-	faults  []sys.StoreFault
-	err     error
-	covered bool // see health
+	at           time.Time // time of the request
+	faults       []sys.StoreFault
+	err          error
+	peersServing bool // see serverHealth
 }
 
 // Run checks and reports until ctx ends.
 func (n *Node) Run(ctx context.Context) {
-	reports, states := make(chan *nats.Msg, 256), make(chan *nats.Msg, 64)
-	for subject, to := range map[string]chan *nats.Msg{bus.NodeSubjects: reports, bus.NodeSubject("*") + measuresSuffix: states} {
+	reports, statsMsgs := make(chan *nats.Msg, 256), make(chan *nats.Msg, 64)
+	for subject, to := range map[string]chan *nats.Msg{
+		bus.NodeSubjects: reports,
+		bus.NodeSubject("*") + statsSubjectSuffix: statsMsgs,
+	} {
 		sub, err := n.cfg.Conn.ChanSubscribe(subject, to)
 		if err != nil {
 			n.cfg.Log.Error("this node does not check its own health", "err", err)
@@ -129,46 +135,47 @@ func (n *Node) Run(ctx context.Context) {
 		}
 		defer func() { _ = sub.Unsubscribe() }()
 	}
-	var beside sync.WaitGroup
-	defer beside.Wait()
-	checks, dispute := make(chan checkResult), time.NewTimer(disputeFor)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	checks, dispute := make(chan checkResult), time.NewTimer(clockSkewGrace)
 	defer dispute.Stop()
-	beside.Go(func() { n.check(ctx, checks) })
-	beside.Go(func() { n.measure(ctx) })
-	beside.Go(func() { n.supervisor.run(ctx) })
-	beside.Go(func() { n.watchStore(ctx) })
-	beside.Go(func() { n.countRecords(ctx) })
+	wg.Go(func() { n.runChecks(ctx, checks) })
+	wg.Go(func() { n.publishStats(ctx) })
+	wg.Go(func() { n.supervisor.run(ctx) })
+	wg.Go(func() { n.watchStore(ctx) })
+	wg.Go(func() { n.countRecords(ctx) })
 	for {
-		if open := n.cfg.Now().Sub(n.verdict.disputed); open < disputeFor {
-			dispute.Reset(disputeFor - open)
+		if open := n.cfg.Now().Sub(n.decision.skewSince); open < clockSkewGrace {
+			dispute.Reset(clockSkewGrace - open)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case s := <-checks:
 			n.health.observe(s.at, s.faults, s.err)
-			n.health.covered = s.covered
-			n.judge(true)
+			n.health.peersServing = s.peersServing
+			n.evaluateAndReport(true)
 		case m := <-reports:
-			if news, differ := n.receive(m.Data); news || differ {
-				n.judge(differ)
+			if news, differ := n.handleReport(m.Data); news || differ {
+				n.evaluateAndReport(differ)
 			}
 		case <-dispute.C:
-			n.judge(false)
-		case m := <-states:
-			n.health.lacks = n.note(m.Data)
+			n.evaluateAndReport(false)
+		case m := <-statsMsgs:
+			n.health.unknownStreams = n.recordPeerStats(m.Data)
 		}
 	}
 }
 
-// check asks the own server for its state every two seconds. It has its own
-// goroutine, because a server whose disk hangs delays its answer.
-func (n *Node) check(ctx context.Context, to chan<- checkResult) {
+// runChecks asks the local server for its state every two seconds. It has its own goroutine, because a
+// server whose disk hangs delays its response.
+func (n *Node) runChecks(ctx context.Context, to chan<- checkResult) {
 	for {
 		began := time.Now()
 		s := checkResult{at: n.cfg.Now()}
-		s.faults, s.err = check(ctx, n.cfg.Monitor)
-		s.covered = errors.Is(s.err, context.DeadlineExceeded) && !n.cfg.Conn.IsConnected() && n.supervisor.othersServe(ctx)
+		s.faults, s.err = checkServer(ctx, n.cfg.Monitor)
+		s.peersServing = errors.Is(s.err, context.DeadlineExceeded) && !n.cfg.Conn.IsConnected() &&
+			n.supervisor.peersAreServing(ctx)
 		select {
 		case <-ctx.Done():
 			return
@@ -177,19 +184,18 @@ func (n *Node) check(ctx context.Context, to chan<- checkResult) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextBeat(began, checkEvery):
+		case <-bus.NextBeat(began, checkInterval):
 		}
 	}
 }
 
-// wall returns the wall clock, which the other nodes judge.
-func wall(now func() time.Time) time.Time { return now().Round(0) }
+// wallClock returns the wall clock time, which peers compare with their own.
+func wallClock(now func() time.Time) time.Time { return now().Round(0) }
 
-// receive processes the report of another node. news is true if the report differs from
-// the previous one, or if the two clocks seem to differ: this node must judge again.
-// differ is true if this node must also report at once, because clockFault needs new
-// reports of both.
-func (n *Node) receive(data []byte) (news, differ bool) {
+// handleReport processes a peer's report. changed is true if it differs from the previous one or the
+// clocks seem to differ, so this node must evaluate again. reportNow is true if this node must also report
+// at once, because clockFault needs fresh reports from both sides.
+func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
 	var r bus.NodeReport
 	if json.Unmarshal(data, &r) != nil || r.V != 1 || r.Node == "" || r.Node == n.cfg.Node {
 		return false, false
@@ -199,95 +205,97 @@ func (n *Node) receive(data []byte) (news, differ bool) {
 		p = &peer{}
 		n.peers[r.Node] = p
 	}
-	news = r.Away != p.Away || r.Able != p.Able || r.Grant != p.Grant || len(r.Faults) != len(p.Faults)
-	before := p.offset
-	p.NodeReport, p.heard, p.offset = r, n.cfg.Now(), r.Time.Sub(wall(n.cfg.Now))
-	seen := max(p.offset.Abs(), (time.Duration(r.Ahead[n.cfg.Node]) * time.Millisecond).Abs())
+	changed = r.Away != p.Away || r.Able != p.Able || r.Grant != p.Grant || len(r.Faults) != len(p.Faults)
+	before := p.rawClockOffset
+	p.NodeReport, p.lastSeen, p.rawClockOffset = r, n.cfg.Now(), r.Time.Sub(wallClock(n.cfg.Now))
+	seen := max(p.rawClockOffset.Abs(), (time.Duration(r.Ahead[n.cfg.Node]) * time.Millisecond).Abs())
 	apart := seen > stream.ClockTolerance
-	jumped := (p.offset - before).Abs() > stream.ClockTolerance // our last report does not say so yet
-	differ = apart && (jumped || p.heard.Sub(n.sentAt) > disputeFor/2)
+	jumped := (p.rawClockOffset - before).Abs() > stream.ClockTolerance // our last report does not say so yet
+	reportNow = apart && (jumped || p.lastSeen.Sub(n.lastReportAt) > clockSkewGrace/2)
 	// The delay of a report makes the sender's clock look behind, for both nodes
 	// alike. Half the difference of the two views cancels the delay.
 	if theirs, ok := r.Ahead[n.cfg.Node]; ok {
-		p.ahead, p.timed = (p.offset-time.Duration(theirs)*time.Millisecond)/2, true
+		p.clockOffset, p.hasClockOffset = (p.rawClockOffset-time.Duration(theirs)*time.Millisecond)/2, true
 	}
 	n.supervisor.setAPI(r.Node, r.API)
-	return news || apart, differ
+	return changed || apart, reportNow
 }
 
-// forget drops the silent nodes that the operator has removed from the cluster. Their
+// dropRemovedPeers drops the silent nodes that the operator has removed from the cluster. Their
 // last report could contain a fault, and the alert about it would never end.
-func (n *Node) forget(now time.Time) {
+func (n *Node) dropRemovedPeers(now time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for name, p := range n.peers {
-		if n.members != nil && now.Sub(p.heard) >= silentAfter && !slices.Contains(n.members, name) {
+		if n.members != nil && now.Sub(p.lastSeen) >= silenceTimeout && !slices.Contains(n.members, name) {
 			delete(n.peers, name)
-			delete(n.recorded, name)
-			delete(n.measured, name)
+			delete(n.auditedStatus, name)
+			delete(n.stats, name)
 		}
 	}
 }
 
-// judge decides whether this node serves. It publishes a report if one is due or if
+// evaluateAndReport decides whether this node serves. It publishes a report if one is due or if
 // the decision has changed.
-func (n *Node) judge(due bool) {
+func (n *Node) evaluateAndReport(due bool) {
 	now := n.cfg.Now()
-	n.forget(now)
-	f := facts{
-		now: now, node: n.cfg.Node, able: n.cfg.Able(), faults: n.health.faults(now), grant: n.verdict.grant, disputed: n.verdict.disputed,
+	n.dropRemovedPeers(now)
+	f := healthInput{
+		now: now, node: n.cfg.Node, operational: n.cfg.IsOperational(), faults: n.health.faults(now),
+		grant: n.decision.grant, skewSince: n.decision.skewSince,
 	}
 	for _, name := range slices.Sorted(maps.Keys(n.peers)) {
 		f.peers = append(f.peers, *n.peers[name])
 	}
 	f.faults = append(f.faults, n.restartFault(f)...)
-	v := judge(f)
-	n.apply(now, v)
+	v := evaluate(f)
+	n.applyDecision(now, v)
 	ready, why := n.cfg.Ready()
-	r := bus.NodeReport{V: 1, Node: n.cfg.Node, Able: f.able && len(v.faults) == 0, Away: n.Away() != "", Grant: v.grant.holder(now), API: n.cfg.API}
+	r := bus.NodeReport{V: 1, Node: n.cfg.Node, Able: f.operational &&
+		len(v.faults) == 0, Away: n.OutOfServiceReason() != "", Grant: v.grant.holder(now), API: n.cfg.APIAddress}
 	if !ready {
 		r.Why = why
 	}
 	for _, fault := range v.faults {
 		r.Faults = append(r.Faults, fault.NodeFault)
 	}
-	if !due && reflect.DeepEqual(r, n.sent) {
+	if !due && reflect.DeepEqual(r, n.lastReport) {
 		return
 	}
-	n.sent, n.sentAt = r, now
-	r.Time, r.Ahead = wall(n.cfg.Now), map[string]int64{}
+	n.lastReport, n.lastReportAt = r, now
+	r.Time, r.Ahead = wallClock(n.cfg.Now), map[string]int64{}
 	for name, p := range n.peers {
-		if f.fresh(*p) {
-			r.Ahead[name] = p.offset.Milliseconds()
+		if f.isFresh(*p) {
+			r.Ahead[name] = p.rawClockOffset.Milliseconds()
 		}
 	}
 	if data, err := json.Marshal(r); err == nil {
 		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node), data) // without a connection the report is lost
 	}
-	n.show(f, r)
+	n.updateClusterView(f, r)
 }
 
-// apply puts a verdict into effect.
-func (n *Node) apply(now time.Time, v verdict) {
-	n.verdict = v
+// applyDecision puts a decision into effect.
+func (n *Node) applyDecision(now time.Time, v decision) {
+	n.decision = v
 	why := n.supervisor.decide(v, &n.health)
-	if v.away {
+	if v.outOfService {
 		why = v.faults[0].What
 	}
 	stays := ""
-	if v.stays == "" || why != "" {
-		n.stuck = time.Time{}
-	} else if n.stuck.IsZero() {
-		n.stuck = now
-	} else if now.Sub(n.stuck) >= freshFor { // the others need this time to agree
-		stays = v.faults[0].What + "; it stays in service: " + v.stays
+	if v.stayReason == "" || why != "" {
+		n.blockedSince = time.Time{}
+	} else if n.blockedSince.IsZero() {
+		n.blockedSince = now
+	} else if now.Sub(n.blockedSince) >= reportTTL { // the others need this time to agree
+		stays = v.faults[0].What + "; it stays in service: " + v.stayReason
 	}
 	n.mu.Lock()
-	before := [2]string{n.away, n.stays}
-	n.away, n.stays = why, stays
+	before := [2]string{n.outOfService, n.degraded}
+	n.outOfService, n.degraded = why, stays
 	n.mu.Unlock()
 	if stays != "" && before[1] == "" {
-		n.cfg.Log.Error("this node is faulty but stays in service", "fault", v.faults[0].What, "because", v.stays)
+		n.cfg.Log.Error("this node is faulty but stays in service", "fault", v.faults[0].What, "because", v.stayReason)
 	}
 	switch {
 	case why != "" && before[0] == "":
@@ -297,43 +305,43 @@ func (n *Node) apply(now time.Time, v verdict) {
 	default:
 		return
 	}
-	n.cfg.Changed(why)
+	n.cfg.OnServiceChange(why)
 }
 
-// show stores the result of Cluster, and writes to the audit which nodes have failed
-// or recovered.
-func (n *Node) show(f facts, own bus.NodeReport) {
-	all := append(slices.Clone(f.peers), peer{NodeReport: own, heard: f.now, timed: true})
+// updateClusterView stores the node list for Cluster, and writes node failures and recoveries to the audit
+// log.
+func (n *Node) updateClusterView(f healthInput, own bus.NodeReport) {
+	all := append(slices.Clone(f.peers), peer{NodeReport: own, lastSeen: f.now, hasClockOffset: true})
 	slices.SortFunc(all, func(a, b peer) int { return cmp.Compare(a.Node, b.Node) })
 	n.mu.Lock()
-	n.shown = all
+	n.allNodes = all
 	n.mu.Unlock()
 	first := n.cfg.Node // only one node writes: the first working one by name
 	for _, p := range f.peers {
-		if p.Able && f.fresh(p) {
+		if p.Able && f.isFresh(p) {
 			first = min(first, p.Node)
 		}
 	}
 	for _, p := range f.peers {
-		was, status := n.recorded[p.Node], statusOf(p, f.now)
+		was, status := n.auditedStatus[p.Node], peerStatus(p, f.now)
 		failed := status == bus.NodeAway || status == bus.NodeSilent
 		if status == bus.NodeUnavailable || failed == (was != "") {
 			continue // a node that is not ready may just be starting
 		}
 		e := bus.AuditEntry{Kind: bus.AuditNode, Action: "node.back", Result: "ok", Detail: p.Node + " serves again"}
-		if delete(n.recorded, p.Node); failed {
-			n.recorded[p.Node] = status
-			e.Action, e.Result, e.Detail = "node.failed", "failed", p.Node+": "+whyOf(p, status)
+		if delete(n.auditedStatus, p.Node); failed {
+			n.auditedStatus[p.Node] = status
+			e.Action, e.Result, e.Detail = "node.failed", "failed", p.Node+": "+statusReason(p, status)
 		}
-		if first == n.cfg.Node && f.able {
-			n.cfg.Record(e)
+		if first == n.cfg.Node && f.operational {
+			n.cfg.Audit(e)
 		}
 	}
 }
 
-func statusOf(p peer, now time.Time) bus.NodeStatus {
+func peerStatus(p peer, now time.Time) bus.NodeStatus {
 	switch {
-	case now.Sub(p.heard) >= silentAfter:
+	case now.Sub(p.lastSeen) >= silenceTimeout:
 		return bus.NodeSilent
 	case p.Away:
 		return bus.NodeAway
@@ -343,7 +351,7 @@ func statusOf(p peer, now time.Time) bus.NodeStatus {
 	return bus.NodeServes
 }
 
-func whyOf(p peer, status bus.NodeStatus) string {
+func statusReason(p peer, status bus.NodeStatus) string {
 	switch {
 	case status == bus.NodeSilent && len(p.Faults) > 0:
 		return "it no longer reports; its last report says: " + p.Faults[0].What

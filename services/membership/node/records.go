@@ -15,38 +15,40 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// countInterval is the time between two counts of the records. It is long, because a count needs a consumer, which
-// all servers write down.
+// countInterval is the time between two counts of the records. It is long, because a count needs a
+// consumer, which all servers must persist.
 const countInterval = time.Minute
 
-// countRecords counts the records in the own replica of the users bucket until ctx ends. The server's own count is
-// useless for a comparison, because it includes barriers, and a server that was killed keeps old ones for ever.
+// countRecords counts the records in the local replica of the users bucket until ctx ends. The server's
+// own count is useless for a comparison, because it includes barriers, and a server that was killed keeps
+// old ones for ever.
 func (n *Node) countRecords(ctx context.Context) {
 	users := stream.Name(stream.Users)
 	for {
 		n.mu.Lock()
 		interval := countInterval
 		if slices.ContainsFunc(n.differences, func(d replica.Difference) bool { return d.Stream == users }) {
-			interval = measureEvery // so that the warning ends soon after the repair
+			interval = statsInterval // so that the warning ends soon after the repair
 		}
 		n.mu.Unlock()
-		if stream.Pause(ctx, interval+rand.N(time.Second)) != nil { // not on the beat of the barriers
+		if stream.Pause(ctx, interval+rand.N(time.Second)) != nil { // jitter, to avoid coinciding with the barriers
 			return
 		}
 		state, err := n.countOnce(ctx)
-		if errors.Is(err, errChanged) {
+		if errors.Is(err, errStreamChanged) {
 			state, err = n.countOnce(ctx)
 		}
 		if err != nil {
 			continue
 		}
 		n.mu.Lock()
-		n.records = append(slices.Clone(n.records[max(0, len(n.records)+1-replica.Reports):]), replica.Report{replica.UserRecords: state})
+		n.recordCounts = append(slices.Clone(n.recordCounts[max(0, len(n.recordCounts)+1-replica.Reports):]),
+			replica.Report{replica.UserRecords: state})
 		n.mu.Unlock()
 	}
 }
 
-var errChanged = errors.New("the stream has changed during the count")
+var errStreamChanged = errors.New("the stream has changed during the count")
 
 func (n *Node) countOnce(ctx context.Context) (sys.ReplicaState, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
@@ -56,7 +58,8 @@ func (n *Node) countOnce(ctx context.Context) (sys.ReplicaState, error) {
 		return before, err
 	}
 	barriers, err := stream.Open(ctx, n.cfg.Conn, stream.Name(stream.Users), n.cfg.Node, nats.ConsumerConfig{
-		DeliverPolicy: nats.DeliverAllPolicy, FilterSubject: stream.Subject(stream.Users, stream.BarrierPrefix+">"), HeadersOnly: true,
+		DeliverPolicy: nats.DeliverAllPolicy, FilterSubject: stream.Subject(stream.Users, stream.BarrierPrefix+">"),
+		HeadersOnly: true,
 	})
 	if err != nil {
 		return before, err
@@ -67,7 +70,7 @@ func (n *Node) countOnce(ctx context.Context) (sys.ReplicaState, error) {
 		return before, err
 	}
 	if after != before || barriers.Node != n.cfg.Node || barriers.Pending > after.Messages {
-		return before, errChanged
+		return before, errStreamChanged
 	}
 	records := after.Messages - barriers.Pending
 	return sys.ReplicaState{Messages: records, FirstSeq: after.LastSeq + 1 - records, LastSeq: after.LastSeq}, nil

@@ -15,15 +15,15 @@ import (
 )
 
 const (
-	// stopAgain is the interval at which the stop command is repeated if the server
+	// stopRetryInterval is the interval at which the stop command is repeated if the server
 	// still runs.
-	stopAgain = 30 * time.Second
-	// The start command runs when the server has been unreachable for startAfter, and
-	// then every startAgain.
-	startAfter, startAgain = 5 * time.Second, 10 * time.Second
-	// frozenFor is how long a server must answer nothing at all before this node stops
+	stopRetryInterval = 30 * time.Second
+	// The start command runs when the server has been unreachable for startDelay, and then every
+	// startRetryInterval.
+	startDelay, startRetryInterval = 5 * time.Second, 10 * time.Second
+	// frozenTimeout is how long a server must answer nothing at all before this node stops
 	// it without the agreement of the others.
-	frozenFor = 20 * time.Second
+	frozenTimeout = 20 * time.Second
 	// commandTimeout is longer than a stop takes: after 2 s the stop command kills
 	// the server.
 	commandTimeout = 20 * time.Second
@@ -31,28 +31,27 @@ const (
 	// leases. After it the others wait until the leases end.
 	releaseTimeout = 2 * time.Second
 
-	frozen = "its nats-server was stopped: it was frozen"
+	frozenText = "its nats-server was stopped: it was frozen"
 )
 
-// supervisor asks for a stop of the own nats-server while it does harm, and for a start
-// whenever it is down. This process has no right to do either, so the operator's
-// command does both. The one in deploy/systemd starts only a server that it has
-// stopped itself.
+// supervisor asks for a stop of the local nats-server while it does harm, and for a start whenever it is
+// down. This process has no right to do either, so the operator's command does both. The one in
+// deploy/systemd starts only a server that it has stopped itself.
 type supervisor struct {
-	cfg    Config
-	linked func() bool // this process has a connection to the server
-	wanted chan string // the next word for the command
+	cfg         Config
+	isConnected func() bool // this process has a connection to the server
+	actions     chan string // the next argument for the command: "start" or "stop"
 
-	stopped string // why the server was stopped; "" once it answers again
-	asked   time.Time
+	stopReason  string // why the server was stopped; "" once it answers again
+	requestedAt time.Time
 
-	mu   sync.Mutex
-	apis map[string]string // host:port by node
+	mu       sync.Mutex
+	peerAPIs map[string]string // host:port by node
 }
 
 func newSupervisor(cfg Config) *supervisor {
 	return &supervisor{
-		cfg: cfg, linked: cfg.Conn.IsConnected, wanted: make(chan string, 1), apis: map[string]string{},
+		cfg: cfg, isConnected: cfg.Conn.IsConnected, actions: make(chan string, 1), peerAPIs: map[string]string{},
 	}
 }
 
@@ -60,65 +59,65 @@ func newSupervisor(cfg Config) *supervisor {
 func (k *supervisor) setAPI(node, api string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.apis[node] = api
+	k.peerAPIs[node] = api
 }
 
-// decide requests a stop or a start if the verdict needs one. It returns the reason
-// if the server is stopped.
-func (k *supervisor) decide(v verdict, e *health) string {
+// decide requests a stop or a start if the decision needs one. It returns the reason if the server is
+// stopped.
+func (k *supervisor) decide(v decision, e *serverHealth) string {
 	now := k.cfg.Now()
-	ask := func(word string, every time.Duration) {
-		if now.Sub(k.asked) < every {
+	request := func(action string, every time.Duration) {
+		if now.Sub(k.requestedAt) < every {
 			return
 		}
 		select {
-		case k.wanted <- word:
-			k.asked = now
+		case k.actions <- action:
+			k.requestedAt = now
 		default:
 		}
 	}
 	switch {
-	case len(k.cfg.Server) == 0:
-	case !e.unreachable.IsZero():
-		if now.Sub(e.unreachable) >= startAfter {
-			ask("start", startAgain)
+	case len(k.cfg.ServerCommand) == 0:
+	case !e.unreachableSince.IsZero():
+		if now.Sub(e.unreachableSince) >= startDelay {
+			request("start", startRetryInterval)
 		}
-	case v.away && v.harm() != "":
-		k.stopped = "its nats-server was stopped: " + v.harm()
-		ask("stop", stopAgain)
-	case e.disabled && hasSpace(e.store):
+	case v.outOfService && v.stopReason() != "":
+		k.stopReason = "its nats-server was stopped: " + v.stopReason()
+		request("stop", stopRetryInterval)
+	case e.jetStreamDisabled && hasSpace(e.storeDir):
 		// If all disks were full, no node has agreed. A restart harms no stream, because
 		// this server serves none, and nothing else brings them back.
-		k.stopped = "its nats-server restarts: " + disabled
-		ask("stop", stopAgain)
-	case !e.hangs.IsZero() && now.Sub(e.hangs) >= frozenFor && !k.linked():
-		switch tried := k.asked.After(e.hangs); {
-		case tried && k.stopped == frozen:
+		k.stopReason = "its nats-server restarts: " + jetStreamDisabledText
+		request("stop", stopRetryInterval)
+	case !e.hangingSince.IsZero() && now.Sub(e.hangingSince) >= frozenTimeout && !k.isConnected():
+		switch tried := k.requestedAt.After(e.hangingSince); {
+		case tried && k.stopReason == frozenText:
 			// A firewall that drops packets looks like a frozen server, but a stop does not
 			// help. The server may be down now, or somebody has started it.
-			ask("start", startAgain)
-		case !tried && e.covered:
+			request("start", startRetryInterval)
+		case !tried && e.peersServing:
 			// The other nodes serve without this server. They cannot agree to anything over
 			// it, and lose nothing. Its clients wait until it closes.
-			k.stopped = frozen
-			ask("stop", stopAgain)
+			k.stopReason = frozenText
+			request("stop", stopRetryInterval)
 		}
-	case e.hangs.IsZero():
-		k.stopped, k.asked = "", time.Time{} // a later fault is a new one
+	case e.hangingSince.IsZero():
+		k.stopReason, k.requestedAt = "", time.Time{} // a later fault is a new one
 	}
-	return k.stopped
+	return k.stopReason
 }
 
 // hasSpace reports whether a server may write into this directory for a while.
 func hasSpace(dir string) bool {
-	free, size := fileSystem(dir)
+	free, size := diskSpace(dir)
 	return free > 0 && free > min(size/10, 1<<30)
 }
 
-// harm returns the fault for which the server must be stopped, or "".
-func (v verdict) harm() string {
+// stopReason returns the fault for which the server must be stopped, or "".
+func (v decision) stopReason() string {
 	for _, f := range v.faults {
-		if f.stop {
+		if f.mustStop {
 			return f.What
 		}
 	}
@@ -130,61 +129,65 @@ func (k *supervisor) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case word := <-k.wanted:
-			if word == "start" && k.clockWrong(ctx) {
+		case action := <-k.actions:
+			if action == "start" && k.isClockWrong(ctx) {
 				k.cfg.Log.Warn("this node's nats-server stays stopped: the clock is wrong")
 				continue
 			}
-			if word == "stop" {
+			if action == "stop" {
 				releasing, cancel := context.WithTimeout(ctx, releaseTimeout)
-				_ = k.cfg.Released(releasing)
+				_ = k.cfg.WaitReleased(releasing)
 				cancel()
 			}
-			k.runCommand(ctx, word)
+			k.runCommand(ctx, action)
 		}
 	}
 }
 
-func (k *supervisor) runCommand(ctx context.Context, word string) {
+func (k *supervisor) runCommand(ctx context.Context, action string) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, k.cfg.Server[0], append(k.cfg.Server[1:len(k.cfg.Server):len(k.cfg.Server)], word)...) //nolint:gosec // the operator's own setting
-	said, err := cmd.CombinedOutput()
-	said = bytes.TrimSpace(said)
+	cmd := exec.CommandContext(ctx, k.cfg.ServerCommand[0], append(k.cfg.ServerCommand[1:len(k.cfg.ServerCommand):len(k.cfg.ServerCommand)], action)...) //nolint:gosec // the operator's own setting
+	output, err := cmd.CombinedOutput()
+	output = bytes.TrimSpace(output)
 	if err != nil {
-		k.cfg.Log.Error("the command for this node's nats-server failed", "word", word, "err", err, "said", string(said))
-	} else if len(said) > 0 {
-		k.cfg.Log.Info("the command for this node's nats-server succeeded", "word", word, "said", string(said))
+		k.cfg.Log.Error("the command for this node's nats-server failed", "word", action, "err", err, "said", string(output))
+	} else if len(output) > 0 {
+		k.cfg.Log.Info("the command for this node's nats-server succeeded", "word", action, "said", string(output))
 	}
 }
 
-// clockWrong reports whether two other nodes contradict our clock.
-func (k *supervisor) clockWrong(ctx context.Context) bool {
-	return k.twoAnswer(ctx, func(r *http.Response) bool {
+// isClockWrong reports whether two other nodes contradict our clock.
+func (k *supervisor) isClockWrong(ctx context.Context) bool {
+	return k.twoPeersMatch(ctx, func(r *http.Response) bool {
 		at, err := http.ParseTime(r.Header.Get("Date"))
-		return err == nil && wall(k.cfg.Now).Sub(at.Add(time.Second/2)).Abs() > stream.ClockTolerance+time.Second // the Date header has whole seconds
+		// the Date header has whole seconds
+		return err == nil && wallClock(k.cfg.Now).Sub(at.Add(time.Second/2)).Abs() > stream.ClockTolerance+time.Second
 	})
 }
 
-// othersServe reports whether two other nodes serve.
-func (k *supervisor) othersServe(ctx context.Context) bool {
-	return k.twoAnswer(ctx, func(r *http.Response) bool { return r.StatusCode == http.StatusOK })
+// peersAreServing reports whether two other nodes serve.
+func (k *supervisor) peersAreServing(ctx context.Context) bool {
+	return k.twoPeersMatch(ctx, func(r *http.Response) bool { return r.StatusCode == http.StatusOK })
 }
 
-// twoAnswer reports whether two other nodes answer so at /healthz. It asks their public
-// APIs, because without its server this node receives no reports. A node that does not
-// answer does not count.
-func (k *supervisor) twoAnswer(ctx context.Context, so func(*http.Response) bool) bool {
+// twoPeersMatch reports whether the /healthz responses of two peers satisfy match. It uses their public
+// APIs, because this node receives no reports without its server. A peer that does not respond does not
+// count.
+func (k *supervisor) twoPeersMatch(ctx context.Context, match func(*http.Response) bool) bool {
 	roots, err := k.cfg.Roots()
 	if err != nil {
 		return false
 	}
 	client := &http.Client{
-		Timeout:   checkTimeout,
-		Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}},
+		Timeout: checkTimeout,
+		Transport: &http.Transport{
+			DisableKeepAlives: true,
+			TLSClientConfig:   &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12},
+		},
 	}
 	k.mu.Lock()
-	apis := slices.Collect(maps.Values(k.apis))
+	apis := slices.Collect(maps.Values(k.peerAPIs))
 	k.mu.Unlock()
 	count := 0
 	for _, api := range apis {
@@ -194,10 +197,10 @@ func (k *supervisor) twoAnswer(ctx context.Context, so func(*http.Response) bool
 		}
 		if resp, err := client.Do(req); err == nil {
 			_ = resp.Body.Close()
-			if so(resp) {
+			if match(resp) {
 				count++
 			}
 		}
 	}
-	return count >= others
+	return count >= minServingPeers
 }

@@ -15,17 +15,17 @@ import (
 )
 
 const (
-	// MaxMessages limits the number of messages in one page of a history. pageBytes
-	// limits their payload; the last message may exceed it.
-	MaxMessages = 1000
-	pageBytes   = 1 << 20
+	// MaxMessages limits the number of messages in one page of a history. maxPageBytes limits their
+	// payload; the last message may exceed it.
+	MaxMessages  = 1000
+	maxPageBytes = 1 << 20
 )
 
 // Page is a part of the history of a room. No list is nil.
 type Page struct {
 	Messages []bus.StoredMessage // the oldest first
 	Hidden   []uint64            // the hidden messages in the same range
-	Lost     []history.Gap       // what no replica has in that range, although it should
+	Lost     []history.Gap       // gaps in that range that no replica has and retention does not explain
 	Last     uint64              // only from Latest: the newest sequence, even if that is no longer stored
 
 	full bool // more may follow
@@ -39,7 +39,7 @@ type Page struct {
 // if it lacks messages that the leader has, Messages reads them from the other
 // replicas. Its errors are Unavailable.
 func (r *Recorder) Messages(ctx context.Context, room bus.RoomID, after uint64, since time.Time, limit int) (Page, error) {
-	page, err := r.page(ctx, room, after, since, limit)
+	page, err := r.readPage(ctx, room, after, since, limit)
 	if err != nil {
 		return Page{}, err
 	}
@@ -49,13 +49,13 @@ func (r *Recorder) Messages(ctx context.Context, room bus.RoomID, after uint64, 
 // Latest returns the newest messages of a room, at most limit, and fewer if they are
 // large. Its errors are Unavailable.
 func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page, error) {
-	last, err := r.newest(ctx, room)
+	last, err := r.lastSequence(ctx, room)
 	if err != nil {
 		return Page{}, err
 	}
 	for {
 		after := last - min(last, uint64(limit)) //nolint:gosec // a limit is positive
-		page, err := r.page(ctx, room, after, time.Time{}, limit)
+		page, err := r.readPage(ctx, room, after, time.Time{}, limit)
 		if err != nil {
 			return Page{}, err
 		}
@@ -75,24 +75,26 @@ func (r *Recorder) StreamCreated(ctx context.Context, room bus.RoomID) (created 
 	defer cancel()
 	s, err := r.js.Stream(ctx, bus.RoomStream(room))
 	if err != nil {
-		return time.Time{}, 0, noHistory(room, err)
+		return time.Time{}, 0, historyUnavailable(room, err)
 	}
 	return history.Created(s.CachedInfo()), s.CachedInfo().State.LastSeq, nil
 }
 
-// withoutHidden completes a page by the record of its room as it is now: a message that was
-// hidden during the read is no gap.
+// withoutHidden filters a page by the room's current record, so that a message hidden during the read is
+// not reported as a gap.
 func (r *Recorder) withoutHidden(room bus.RoomID, page Page, after uint64, since time.Time) Page {
 	rec, _, _ := r.cfg.View.State().Room(room)
-	page.Messages, page.Hidden = shown(rec, page.Messages, page.full, after, since)
+	page.Messages, page.Hidden = filterHidden(rec, page.Messages, page.full, after, since)
 	if page.Lost == nil {
 		page.Lost = []history.Gap{}
 	}
 	return page
 }
 
-// shown removes the hidden messages from a page, and returns their sequences.
-func shown(rec bus.Room, page []bus.StoredMessage, full bool, after uint64, since time.Time) (messages []bus.StoredMessage, hidden []uint64) {
+// filterHidden removes the hidden messages from a page, and returns their sequences.
+func filterHidden(
+	rec bus.Room, page []bus.StoredMessage, full bool, after uint64, since time.Time,
+) (messages []bus.StoredMessage, hidden []uint64) {
 	first, last := after+1, uint64(math.MaxInt64)
 	if !since.IsZero() {
 		if first = last; len(page) > 0 {
@@ -107,8 +109,8 @@ func shown(rec bus.Room, page []bus.StoredMessage, full bool, after uint64, sinc
 	return page, rec.Hidden.Between(first, last, MaxMessages)
 }
 
-// page reads a page with all messages that are still stored, including hidden ones.
-func (r *Recorder) page(ctx context.Context, room bus.RoomID, after uint64, since time.Time, limit int) (Page, error) {
+// readPage reads a page with all messages that are still stored, including hidden ones.
+func (r *Recorder) readPage(ctx context.Context, room bus.RoomID, after uint64, since time.Time, limit int) (Page, error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
 	type get struct {
@@ -118,29 +120,29 @@ func (r *Recorder) page(ctx context.Context, room bus.RoomID, after uint64, sinc
 		MaxBytes  int        `json:"max_bytes"`
 		Next      string     `json:"next_by_subj"`
 	}
-	ask := get{Seq: after + 1, Batch: min(limit, MaxMessages), MaxBytes: pageBytes, Next: bus.StoreSubscribe(room)}
+	req := get{Seq: after + 1, Batch: min(limit, MaxMessages), MaxBytes: maxPageBytes, Next: bus.StoreSubscribe(room)}
 	if !since.IsZero() {
-		ask.Seq, ask.StartTime = 0, &since
+		req.Seq, req.StartTime = 0, &since
 	}
-	msgs, more, err := stream.Direct(ctx, r.cfg.Conn, bus.RoomStream(room), ask)
+	msgs, more, err := stream.Direct(ctx, r.cfg.Conn, bus.RoomStream(room), req)
 	if err != nil {
-		return Page{}, noHistory(room, err)
+		return Page{}, historyUnavailable(room, err)
 	}
 	out := make([]bus.StoredMessage, len(msgs))
 	for i, m := range msgs {
-		if out[i], err = r.storedMessage(room, m); err != nil {
+		if out[i], err = r.toStoredMessage(room, m); err != nil {
 			return Page{}, err
 		}
 	}
-	return r.whole(ctx, room, ask.Seq, ask.Batch, Page{Messages: out, full: more || len(out) == ask.Batch})
+	return r.fillGaps(ctx, room, req.Seq, req.Batch, Page{Messages: out, full: more || len(out) == req.Batch})
 }
 
 // errPageFull ends the reading of a page.
 var errPageFull = errors.New("the page is full")
 
-// lacks reports whether a sequence from first to last is neither in the page nor
+// hasGap reports whether a sequence from first to last is neither in the page nor
 // hidden.
-func lacks(page []bus.StoredMessage, first, last uint64, hidden bus.Sequences) bool {
+func hasGap(page []bus.StoredMessage, first, last uint64, hidden bus.Sequences) bool {
 	for _, m := range page {
 		for ; first < m.Seq && first <= last; first++ {
 			if !hidden.Has(first) {
@@ -157,53 +159,53 @@ func lacks(page []bus.StoredMessage, first, last uint64, hidden bus.Sequences) b
 	return false
 }
 
-// whole adds to a page the messages that the answering replica has lost. The page was
-// to begin at the sequence first (0: unknown).
+// fillGaps adds the messages that the responding replica has lost to a page. first is the sequence at
+// which the page should begin, or 0 if unknown.
 //
 // Except for hidden messages, a room loses only its oldest ones. So a page without
 // another gap is complete. What the other replicas lack too is lost.
-func (r *Recorder) whole(ctx context.Context, room bus.RoomID, first uint64, limit int, read Page) (Page, error) {
+func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, limit int, read Page) (Page, error) {
 	rec, _, _ := r.cfg.View.State().Room(room)
 	page, full, hidden := read.Messages, read.full, rec.Hidden
 	n := len(page)
 	if n > 0 && first == 0 {
 		first = page[0].Seq
 	}
-	dense := n == 0 || !lacks(page, page[0].Seq, page[n-1].Seq, hidden)
-	if first == 0 || dense && full && n > 0 && !lacks(page, first, page[0].Seq, hidden) {
+	dense := n == 0 || !hasGap(page, page[0].Seq, page[n-1].Seq, hidden)
+	if first == 0 || dense && full && n > 0 && !hasGap(page, first, page[0].Seq, hidden) {
 		return read, nil
 	}
 	s, err := r.js.Stream(ctx, bus.RoomStream(room))
 	switch {
-	case err != nil && dense && (n == 0 || first <= 1 || !lacks(page, first, page[0].Seq, hidden)):
-		// There is no leader, and its newest messages may be missing for a moment. But whoever goes
-		// on from a place must not pass over messages that only this replica has lost.
+	case err != nil && dense && (n == 0 || first <= 1 || !hasGap(page, first, page[0].Seq, hidden)):
+		// The stream has no leader, so its newest messages may be missing for a moment. But a reader that
+		// resumes from a cursor must not skip messages that only this replica has lost.
 		return read, nil
 	case err != nil:
-		return Page{}, noHistory(room, err)
+		return Page{}, historyUnavailable(room, err)
 	}
 	state := s.CachedInfo().State
 	last := state.LastSeq
 	if full && n > 0 {
 		last = page[n-1].Seq
 	}
-	if first = max(first, state.FirstSeq); state.Msgs == 0 || !lacks(page, first, last, hidden) {
+	if first = max(first, state.FirstSeq); state.Msgs == 0 || !hasGap(page, first, last, hidden) {
 		return read, nil
 	}
 	out, size := []bus.StoredMessage{}, 0
 	err = replica.Between(ctx, r.cfg.Conn, bus.RoomStream(room), first, last, func(m stream.Message) error {
-		s, err := r.storedMessage(room, m)
+		s, err := r.toStoredMessage(room, m)
 		if err != nil {
 			return err
 		}
 		out = append(out, s)
-		if size += len(m.Data); len(out) == limit || size >= pageBytes {
+		if size += len(m.Data); len(out) == limit || size >= maxPageBytes {
 			return errPageFull
 		}
 		return nil
 	})
 	if err != nil && !errors.Is(err, errPageFull) {
-		return Page{}, noHistory(room, err)
+		return Page{}, historyUnavailable(room, err)
 	}
 	if !dense && len(out) > n {
 		r.cfg.Log.Warn("a node has lost messages of a room: unibusctl cluster check --deep", "room", room)
@@ -217,13 +219,15 @@ func (r *Recorder) whole(ctx context.Context, room bus.RoomID, first uint64, lim
 
 // lostBetween returns the gaps from first to last that prove a loss. page has all messages that
 // any replica stores in that range.
-func (r *Recorder) lostBetween(ctx context.Context, room bus.RoomID, page []bus.StoredMessage, first, last uint64) (lost []history.Gap, err error) {
-	if rec, _, _ := r.cfg.View.State().Room(room); !lacks(page, first, last, rec.Hidden) {
+func (r *Recorder) lostBetween(
+	ctx context.Context, room bus.RoomID, page []bus.StoredMessage, first, last uint64,
+) (lost []history.Gap, err error) {
+	if rec, _, _ := r.cfg.View.State().Room(room); !hasGap(page, first, last, rec.Hidden) {
 		return nil, nil
 	}
 	s, err := r.js.Stream(ctx, bus.RoomStream(room)) // again, because retention goes on during the read
 	if err != nil {
-		return nil, noHistory(room, err)
+		return nil, historyUnavailable(room, err)
 	}
 	rec, _, _ := r.cfg.View.State().Room(room)
 	oldest := s.CachedInfo().State.FirstSeq
@@ -236,30 +240,33 @@ func (r *Recorder) lostBetween(ctx context.Context, room bus.RoomID, page []bus.
 	return append(lost, history.Unexplained(history.Gap{First: first, Last: last}, oldest, rec.Hidden)...), nil
 }
 
-// newest returns the sequence of the newest message of a room, even if that is no
+// lastSequence returns the sequence of the newest message of a room, even if that is no
 // longer stored; 0 if there was none. It asks the leader. Its errors are Unavailable.
-func (r *Recorder) newest(ctx context.Context, room bus.RoomID) (uint64, error) {
+func (r *Recorder) lastSequence(ctx context.Context, room bus.RoomID) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
 	s, err := r.js.Stream(ctx, bus.RoomStream(room))
 	if err != nil {
-		return 0, noHistory(room, err)
+		return 0, historyUnavailable(room, err)
 	}
 	return s.CachedInfo().State.LastSeq, nil
 }
 
-func noHistory(room bus.RoomID, err error) error {
+func historyUnavailable(room bus.RoomID, err error) error {
 	return bus.E(bus.Unavailable, "the messages of room %s cannot be read now: %w", room, err).WithHint("unibusctl cluster status")
 }
 
-// storedMessage converts a message from the server. It keeps the headers that begin
+// toStoredMessage converts a message from the server. It keeps the headers that begin
 // with Unibus-; the server may have added others.
-func (r *Recorder) storedMessage(room bus.RoomID, m stream.Message) (bus.StoredMessage, error) {
+func (r *Recorder) toStoredMessage(room bus.RoomID, m stream.Message) (bus.StoredMessage, error) {
 	in, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
 	if err != nil || in != room {
 		return bus.StoredMessage{}, bus.E(bus.Internal, "the server returned no message of room %s: %w", room, err)
 	}
-	s := bus.StoredMessage{Seq: m.Sequence, Time: m.At.UTC(), Sender: sender, NKey: sender.NKey(), Topic: topic, Headers: []bus.MessageHeader{}, Data: m.Data}
+	s := bus.StoredMessage{
+		Seq: m.Sequence, Time: m.At.UTC(), Sender: sender, NKey: sender.NKey(), Topic: topic,
+		Headers: []bus.MessageHeader{}, Data: m.Data,
+	}
 	if s.Data == nil {
 		s.Data = []byte{}
 	}

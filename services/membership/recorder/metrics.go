@@ -7,16 +7,16 @@ import (
 
 // metrics holds the metrics of a Recorder. No label contains a room or a user.
 type metrics struct {
-	rooms      prometheus.Gauge
-	unrecorded prometheus.Gauge
-	reserved   prometheus.Gauge
-	reservable prometheus.Gauge
-	recorded   prometheus.Counter
-	duplicates prometheus.Counter
-	refused    *prometheus.CounterVec
-	streams    prometheus.Counter
-	took       prometheus.Histogram
-	lines      prometheus.Gauge
+	rooms          prometheus.Gauge
+	unrecorded     prometheus.Gauge
+	reserved       prometheus.Gauge
+	reservable     prometheus.Gauge
+	recorded       prometheus.Counter
+	duplicates     prometheus.Counter
+	rejected       *prometheus.CounterVec
+	streamErrors   prometheus.Counter
+	storeDuration  prometheus.Histogram
+	publishStreams prometheus.Gauge
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -28,24 +28,29 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		return made.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
 	}
 	m := &metrics{
-		rooms:      gauge("unibus_recorder_rooms", "Durable rooms that this node knows."),
-		unrecorded: gauge("unibus_recorder_unrecorded_rooms", "Durable rooms that this node cannot record. It tries again every 10 s; the other nodes record them meanwhile."),
-		reserved:   gauge("unibus_recorder_reserved_bytes", "Space that durable rooms and files reserve on each node."),
-		reservable: gauge("unibus_recorder_reserved_limit_bytes", "Limit of that space. Members can use 0.8 of it."),
-		recorded:   counter("unibus_recorder_messages_total", "Messages that this node has stored."),
-		duplicates: counter("unibus_recorder_duplicates_total", "Repeated messages that were stored already."),
-		streams:    counter("unibus_recorder_stream_errors_total", "Failed attempts to open the stream of a durable room."),
-		lines:      gauge("unibus_recorder_lines", "Open lines: connections over which clients store many messages."),
-		refused: made.NewCounterVec(prometheus.CounterOpts{
-			Name: "unibus_recorder_refused_total", Help: "Messages that were not stored, by reason. unknown: there was no answer in time.",
+		rooms: gauge("unibus_recorder_rooms", "Durable rooms that this node knows."),
+		unrecorded: gauge("unibus_recorder_unrecorded_rooms",
+			"Durable rooms that this node cannot record. It tries again every 10 s; the other nodes record them meanwhile."),
+		reserved:       gauge("unibus_recorder_reserved_bytes", "Space that durable rooms and files reserve on each node."),
+		reservable:     gauge("unibus_recorder_reserved_limit_bytes", "Limit of that space. Members can use 0.8 of it."),
+		recorded:       counter("unibus_recorder_messages_total", "Messages that this node has stored."),
+		duplicates:     counter("unibus_recorder_duplicates_total", "Repeated messages that were stored already."),
+		streamErrors:   counter("unibus_recorder_stream_errors_total", "Failed attempts to open the stream of a durable room."),
+		publishStreams: gauge("unibus_recorder_lines", "Open lines: connections over which clients store many messages."),
+		rejected: made.NewCounterVec(prometheus.CounterOpts{
+			Name: "unibus_recorder_refused_total",
+			Help: "Messages that were not stored, by reason. unknown: there was no answer in time.",
 		}, []string{"why"}),
-		took: made.NewHistogram(prometheus.HistogramOpts{
+		storeDuration: made.NewHistogram(prometheus.HistogramOpts{
 			Name: "unibus_recorder_duration_seconds", Help: "Time from the arrival of a message until a quorum has stored it.",
 			Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2},
 		}),
 	}
-	for _, why := range []string{"malformed", "clear_text", "forbidden", "unavailable", "quota", "full", "share", "rate", "not_sent", "no_leader", "not_stored", "lost", "unknown"} {
-		m.refused.WithLabelValues(why) // start at zero, so that a monitor sees the first one as an increase
+	for _, why := range []string{
+		"malformed", "clear_text", "forbidden", "unavailable", "quota", "full", "share",
+		"rate", "not_sent", "no_leader", "not_stored", "lost", "unknown",
+	} {
+		m.rejected.WithLabelValues(why) // start at zero, so that a monitor sees the first one as an increase
 	}
 	return m
 }

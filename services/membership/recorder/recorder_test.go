@@ -33,10 +33,10 @@ func newKey(t *testing.T) bus.UserKey {
 	return k
 }
 
-// dress copies only headers that begin with Unibus-, and only within the limits. It
-// puts the sender's key before the message id.
-func TestDress(t *testing.T) {
-	who := newKey(t)
+// copyHeaders copies only headers that begin with Unibus-, and only within the limits. It puts the
+// sender's key before the message id.
+func TestCopyHeaders(t *testing.T) {
+	sender := newKey(t)
 	many := nats.Header{}
 	for i := range bus.MaxHeaders + 1 {
 		many[fmt.Sprintf("Unibus-%d", i)] = []string{"x"}
@@ -48,7 +48,7 @@ func TestDress(t *testing.T) {
 		"none":           {nil, nats.Header{}},
 		"ours":           {nats.Header{"Unibus-A": {"b c"}}, nats.Header{"Unibus-A": {"b c"}}},
 		"others'":        {nats.Header{"Nats-Msg-Id": {"x"}, "Status": {"503"}, "Content-Type": {"text/plain"}, "unibus-a": {"b"}}, nats.Header{}},
-		"an id":          {nats.Header{"Unibus-Msg-Id": {"a.b:C_1-"}}, nats.Header{"Unibus-Msg-Id": {"a.b:C_1-"}, "Nats-Msg-Id": {who.NKey() + ":a.b:C_1-"}}},
+		"an id":          {nats.Header{"Unibus-Msg-Id": {"a.b:C_1-"}}, nats.Header{"Unibus-Msg-Id": {"a.b:C_1-"}, "Nats-Msg-Id": {sender.NKey() + ":a.b:C_1-"}}},
 		"a bad id":       {nats.Header{"Unibus-Msg-Id": {"a b"}}, nil},
 		"a long id":      {nats.Header{"Unibus-Msg-Id": {strings.Repeat("a", 65)}}, nil},
 		"two values":     {nats.Header{"Unibus-A": {"b", "c"}}, nil},
@@ -59,7 +59,7 @@ func TestDress(t *testing.T) {
 		"too long":       {nats.Header{"Unibus-A": {strings.Repeat("x", bus.MaxHeaderBytes)}}, nil},
 	} {
 		out := nats.NewMsg("x")
-		err := (&Recorder{}).dress(out, who, c.in)
+		err := (&Recorder{}).copyHeaders(out, sender, c.in)
 		switch {
 		case c.want == nil:
 			if bus.CodeOf(err) != bus.Invalid {
@@ -73,63 +73,69 @@ func TestDress(t *testing.T) {
 
 // The messages that wait for their stream are limited for one room and for all, in
 // number and in bytes. A room at its limit does not affect another room.
-func TestQuota(t *testing.T) {
-	r := &Recorder{pending: map[string]*pending{}, metrics: newMetrics(prometheus.NewRegistry())}
+func TestPendingLimits(t *testing.T) {
+	r := &Recorder{pending: map[string]*pendingMessage{}, metrics: newMetrics(prometheus.NewRegistry())}
 	begun := time.Unix(1e9, 0)
 	full := func(n *room, size int) (in []string) {
 		for {
-			token, refusal := r.enter(&pending{room: n, size: size, begun: begun}, Speech{Pace: bus.UserKey{byte(len(in))}})
-			if refusal != nil {
+			token, rejection := r.addPending(&pendingMessage{room: n, size: size, sentAt: begun},
+				Message{RateKey: bus.UserKey{byte(len(in))}})
+			if rejection != nil {
 				return in
 			}
 			in = append(in, token)
 		}
 	}
-	newRoom := func(per rate.Limit, burst int) *room { return &room{limit: rate.NewLimiter(nodes*per, nodes*burst)} }
+	newRoom := func(per rate.Limit, burst int) *room {
+		return &room{limiter: rate.NewLimiter(clusterSize*per, clusterSize*burst)}
+	}
 	a, b := newRoom(rate.Inf, 1), newRoom(rate.Inf, 1)
 	first := full(a, 10)
-	if len(first) != roomMessages {
-		t.Errorf("%d messages of one room, want %d", len(first), roomMessages)
+	if len(first) != maxPendingMsgsPerRoom {
+		t.Errorf("%d messages of one room, want %d", len(first), maxPendingMsgsPerRoom)
 	}
 	large := full(b, 1<<20)
-	if len(large) != roomBytes>>20 {
+	if len(large) != maxPendingBytesPerRoom>>20 {
 		t.Errorf("%d MiB of one room", len(large))
 	}
 	if got := len(full(newRoom(1, 5), 1)); got != 5 {
 		t.Errorf("%d messages at a rate of 5 at once", got)
 	}
-	for r.messages < allMessages {
+	for r.pendingMsgs < maxPendingMsgs {
 		if len(full(newRoom(rate.Inf, 1), 1)) == 0 {
 			break
 		}
 	}
-	if r.messages != allMessages || r.bytes > allBytes {
-		t.Errorf("%d messages, %d bytes of all rooms", r.messages, r.bytes)
+	if r.pendingMsgs != maxPendingMsgs || r.pendingBytes > maxPendingBytes {
+		t.Errorf("%d messages, %d bytes of all rooms", r.pendingMsgs, r.pendingBytes)
 	}
 	for _, token := range append(first, large...) {
-		if r.exit(token) == nil || r.exit(token) != nil {
+		if r.removePending(token) == nil || r.removePending(token) != nil {
 			t.Fatal("a message leaves exactly once")
 		}
 	}
-	a.doubtful = true // to check its stream again must not change the limits
-	if a.messages+a.bytes+b.messages+b.bytes != 0 || len(full(a, 1)) != roomMessages {
-		t.Errorf("left: %d and %d messages", a.messages, b.messages)
+	a.needsStreamCheck = true // to check its stream again must not change the limits
+	if a.pendingMsgs+a.pendingBytes+b.pendingMsgs+b.pendingBytes != 0 || len(full(a, 1)) != maxPendingMsgsPerRoom {
+		t.Errorf("left: %d and %d messages", a.pendingMsgs, b.pendingMsgs)
 	}
 }
 
 // A message waits while its room is at the limit, and continues when another message
 // is stored. If the queue has waited too long, the message is refused. The messages
 // behind it are then refused at once, until the queue is empty.
-func TestAwaitPlace(t *testing.T) {
+func TestWaitForCapacity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &Recorder{cfg: Config{Now: time.Now}, pending: map[string]*pending{}, metrics: newMetrics(prometheus.NewRegistry())}
-		n := &room{limit: rate.NewLimiter(rate.Inf, 1)}
+		r := &Recorder{
+			cfg: Config{Now: time.Now}, pending: map[string]*pendingMessage{},
+			metrics: newMetrics(prometheus.NewRegistry()),
+		}
+		n := &room{limiter: rate.NewLimiter(rate.Inf, 1)}
 		enter := func() (token string, ok bool) {
-			token, refusal := r.enter(&pending{room: n, size: 1, begun: time.Now()}, Speech{})
-			return token, refusal == nil
+			token, rejection := r.addPending(&pendingMessage{room: n, size: 1, sentAt: time.Now()}, Message{})
+			return token, rejection == nil
 		}
 		var in []string
-		for range roomMessages {
+		for range maxPendingMsgsPerRoom {
 			token, ok := enter()
 			if !ok {
 				t.Fatal("the room is full too early")
@@ -138,21 +144,21 @@ func TestAwaitPlace(t *testing.T) {
 		}
 		arrives := func(more bool) (waited time.Duration, ok bool) {
 			begun := time.Now()
-			r.awaitPlace(n, 1, &n.full, func() bool { return more })
+			r.waitForCapacity(n, 1, &n.blockedSince, func() bool { return more })
 			_, ok = enter()
 			return time.Since(begun), ok
 		}
 		after := func(d time.Duration, token string) {
 			go func() {
 				<-time.After(d)
-				r.exit(token)
+				r.removePending(token)
 			}()
 		}
 		after(300*time.Millisecond, in[0])
 		if waited, ok := arrives(true); waited != 300*time.Millisecond || !ok {
 			t.Errorf("the first is let in %v after %s", ok, waited)
 		}
-		if waited, ok := arrives(true); waited != queuePatience-300*time.Millisecond || ok {
+		if waited, ok := arrives(true); waited != maxQueueWait-300*time.Millisecond || ok {
 			t.Errorf("the second is let in %v after %s", ok, waited)
 		}
 		if waited, ok := arrives(false); waited != 0 || ok {
@@ -162,37 +168,41 @@ func TestAwaitPlace(t *testing.T) {
 		if waited, ok := arrives(false); waited != time.Millisecond || !ok {
 			t.Errorf("the first of another queue is let in %v after %s", ok, waited)
 		}
-		r.exit(in[2])
+		r.removePending(in[2])
 		if waited, ok := arrives(false); waited != 0 || !ok {
 			t.Errorf("with a place free, one is let in %v after %s", ok, waited)
 		}
 	})
 }
 
-// A message that was sent after another was stored gets a higher sequence. If not, the room has
-// lost messages, and somebody must hear of it once.
-func TestNotice(t *testing.T) {
+// A message that was sent after another was stored gets a higher sequence. If not, the room has lost
+// messages, and somebody must be told once.
+func TestSequenceResetIsReportedOnce(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	said := &strings.Builder{}
-	r := &Recorder{cfg: Config{Now: func() time.Time { return now }, Log: slog.New(slog.NewTextHandler(said, nil))}, rooms: map[bus.RoomID]*room{}}
-	n := &room{id: "ops", last: 1300}
+	r := &Recorder{
+		cfg:   Config{Now: func() time.Time { return now }, Log: slog.New(slog.NewTextHandler(said, nil))},
+		rooms: map[bus.RoomID]*room{},
+	}
+	n := &room{id: "ops", lastSeq: 1300}
 	r.rooms[n.id] = n
-	r.notice(&pending{room: n, after: 1298}, 1299) // an answer that was overtaken
-	if r.Lost() != "" {
-		t.Errorf("a whole room: %s", r.Lost())
+	r.detectSequenceReset(&pendingMessage{room: n, lastSeqAtSend: 1298}, 1299) // a response that was overtaken
+	if r.MessageLoss() != "" {
+		t.Errorf("a whole room: %s", r.MessageLoss())
 	}
-	first, second := &pending{room: n, after: 1300}, &pending{room: n, after: 1300}
-	r.notice(first, 1)
-	r.notice(second, 2)
-	if !strings.Contains(r.Lost(), "1 durable rooms have lost stored messages") || strings.Count(said.String(), "room=ops") != 1 || n.last != 1 {
-		t.Errorf("%q, last %d, log:\n%s", r.Lost(), n.last, said)
+	first, second := &pendingMessage{room: n, lastSeqAtSend: 1300}, &pendingMessage{room: n, lastSeqAtSend: 1300}
+	r.detectSequenceReset(first, 1)
+	r.detectSequenceReset(second, 2)
+	if !strings.Contains(r.MessageLoss(), "1 durable rooms have lost stored messages") ||
+		strings.Count(said.String(), "room=ops") != 1 || n.lastSeq != 1 {
+		t.Errorf("%q, last %d, log:\n%s", r.MessageLoss(), n.lastSeq, said)
 	}
-	r.closeLocked(n, true)
-	if got := r.Lost(); !strings.Contains(got, "take no new ones") || strings.Contains(got, "ops") {
+	r.setStreamLostLocked(n, true)
+	if got := r.MessageLoss(); !strings.Contains(got, "take no new ones") || strings.Contains(got, "ops") {
 		t.Errorf("a closed room, in public: %q", got)
 	}
-	r.closeLocked(n, false)
-	if now = now.Add(2 * heardFor); r.Lost() != "" {
-		t.Errorf("later: %s", r.Lost())
+	r.setStreamLostLocked(n, false)
+	if now = now.Add(2 * lossReportPeriod); r.MessageLoss() != "" {
+		t.Errorf("later: %s", r.MessageLoss())
 	}
 }

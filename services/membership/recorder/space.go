@@ -16,221 +16,225 @@ import (
 // a full stream drops its oldest messages, even young ones.
 
 const (
-	// measureEvery is the time for which a measurement of a room is valid. If the room
-	// is more than half full, it is valid only for measureFull. Before a message of
-	// more than 1/64 of the limit (largeMessage) the room is always measured.
-	measureEvery, measureFull, largeMessage = 250 * time.Millisecond, 20 * time.Millisecond, 64
-	// measureWithin limits the time of one measurement. If the leader did not answer,
-	// measureAgain is the time until the next one.
-	measureWithin, measureAgain = 300 * time.Millisecond, time.Second
+	// usageMaxAge is how long a room's measured usage is valid, or usageMaxAgeNearFull if the room is more
+	// than half full. The usage is always refreshed before a message larger than 1/64 of the limit
+	// (largeMessageDivisor).
+	usageMaxAge, usageMaxAgeNearFull, largeMessageDivisor = 250 * time.Millisecond, 20 * time.Millisecond, 64
+	// usageTimeout limits the time of one measurement. If the leader did not answer, usageRetryDelay is
+	// the time until the next one.
+	usageTimeout, usageRetryDelay = 300 * time.Millisecond, time.Second
 	// recordOverhead is the space that a stream needs for a message besides its subject,
 	// headers and payload: fileStoreMsgSizeRaw of nats-server.
 	recordOverhead = 34
-	// maxPaces limits the number of senders in paces, and in the shares of each room.
-	maxPaces = 10_000
-	// senderShare is the part of a room that one sender may fill through one node within
-	// the minimum age: a quarter. A sender who fills a room through all three nodes thus
-	// leaves a quarter to the others.
-	senderShare = 4
+	// maxTrackedSenders limits the number of senders in senderLimiters, and in the shares of each room.
+	maxTrackedSenders = 10_000
+	// senderShareDivisor limits one sender to a quarter of a room, per node and minimum age. A sender who
+	// publishes through all three nodes thus leaves a quarter to the others.
+	senderShareDivisor = 4
 )
 
-// space is the last measurement of a room.
-type space struct {
-	at     time.Time // time of the measurement; zero: none yet
-	bytes  int64
-	oldest time.Time // time of the oldest message
-	since  int64     // bytes that this node has recorded since the measurement
-	leader string    // name of the node that has answered
+// roomUsage is the last measured size of a room's stream.
+type roomUsage struct {
+	measuredAt time.Time // time of the measurement; zero: none yet
+	bytes      int64
+	oldest     time.Time // time of the oldest message
+	bytesSince int64     // bytes that this node has recorded since the measurement
+	leader     string    // name of the node that has answered
 }
 
-// spaceOf returns the bytes by which a message enlarges its stream. The headers count,
+// storedSizeOf returns the bytes by which a message enlarges its stream. The headers count,
 // because those of a short message are larger than its payload.
-func spaceOf(m *nats.Msg) int64 { return int64(m.Size()) + recordOverhead }
+func storedSizeOf(m *nats.Msg) int64 { return int64(m.Size()) + recordOverhead }
 
-// with returns the largest possible size of the room with one more message. It assumes
+// projectedSize returns the largest possible size of the room with one more message. It assumes
 // that the two other nodes have recorded as much as this one since the measurement.
-func (s space) with(size int64) int64 { return s.bytes + 3*s.since + size }
+func (s roomUsage) projectedSize(size int64) int64 { return s.bytes + 3*s.bytesSince + size }
 
-// outdated reports whether the room must be measured before this message.
-func (s space) outdated(limit, size int64, now time.Time) bool {
-	age := now.Sub(s.at)
-	return age > measureEvery || age > measureFull && s.with(size) > limit/2 || age >= 0 && large(limit, size)
+// isStale reports whether the room must be measured before this message.
+func (s roomUsage) isStale(limit, size int64, now time.Time) bool {
+	age := now.Sub(s.measuredAt)
+	return age > usageMaxAge || age > usageMaxAgeNearFull && s.projectedSize(size) > limit/2 ||
+		age >= 0 && isLargeMessage(limit, size)
 }
 
-func large(limit, size int64) bool { return size > limit/largeMessage }
+func isLargeMessage(limit, size int64) bool { return size > limit/largeMessageDivisor }
 
-// pushesOut reports whether one more message would push out a message that the room
-// must still keep, because it is younger than the minimum age.
-func pushesOut(keep bus.Retention, s space, size int64, now time.Time) bool {
-	if s.at.IsZero() {
+// evictsRetained reports whether one more message would evict a message that the room must still keep, because
+// it is younger than the minimum age.
+func evictsRetained(retention bus.Retention, s roomUsage, size int64, now time.Time) bool {
+	if s.measuredAt.IsZero() {
 		return false
 	}
-	keep = keep.Filled()
-	return s.with(size) > keep.MaxBytes && now.Sub(s.oldest) < time.Duration(keep.MinAgeSeconds)*time.Second
+	retention = retention.Filled()
+	return s.projectedSize(size) > retention.MaxBytes && now.Sub(s.oldest) < time.Duration(retention.MinAgeSeconds)*time.Second
 }
 
-// admit returns nil if the limits allow a sender to store a message in a room, and
-// else the refusal. size is the result of spaceOf.
-func (r *Recorder) admit(n *room, m Speech, size int64) *bus.Recorded {
+// checkLimits returns nil if the limits allow a sender to store a message in a room, and else the
+// rejection. size is the result of storedSizeOf.
+func (r *Recorder) checkLimits(n *room, m Message, size int64) *bus.Recorded {
 	now := r.cfg.Now()
 	r.mu.Lock()
-	if n.loss.closed {
+	if n.loss.streamLost {
 		r.mu.Unlock()
-		return r.refuse("lost", bus.Conflict, closedDetail)
+		return r.reject("lost", bus.Conflict, streamLostText)
 	}
-	limit := n.keep.Filled().MaxBytes
-	outdated := n.space.outdated(limit, size, now)
+	limit := n.retention.Filled().MaxBytes
+	outdated := n.usage.isStale(limit, size, now)
 	r.mu.Unlock()
 	if outdated {
-		r.measure(n)
+		r.refreshRoomUsage(n)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s := &n.space
-	if s.at.After(r.cfg.Now()) && large(limit, size) { // the leader did not answer
-		return r.refuse("unavailable", bus.Unavailable, "how full the room is cannot be known now; try again")
+	s := &n.usage
+	if s.measuredAt.After(r.cfg.Now()) && isLargeMessage(limit, size) { // the leader did not answer
+		return r.reject("unavailable", bus.Unavailable, "how full the room is cannot be known now; try again")
 	}
-	if pushesOut(n.keep, *s, size, now) {
-		return r.refuse("full", bus.Conflict, "the room is full of messages that it promises to keep; an owner gives it more space: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
+	if evictsRetained(n.retention, *s, size, now) {
+		return r.reject("full", bus.Conflict,
+			"the room is full of messages that it promises to keep; an owner gives it more space: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
 	}
-	idle := m.line && now.Sub(r.crowd.senders) > aloneAfter
-	if !idle && !r.pace(m.Pace).allows(int(size), m.tokens(), now) {
-		return r.refuse("rate", bus.Unavailable, tooMuch)
+	idle := m.viaStream && now.Sub(r.contention.otherSenderAt) > uncontendedAfter
+	if !idle && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {
+		return r.reject("rate", bus.Unavailable, senderRateText)
 	}
-	s.since += size
+	s.bytesSince += size
 	return nil
 }
 
-// share counts the bytes of one sender in a room: in the present period, and in the one
+// senderShareDivisor counts the bytes of one sender in a room: in the present period, and in the one
 // before. A period is as long as the minimum age of the room's messages.
-type share struct {
-	began       time.Time
-	now, before int64
+type senderShare struct {
+	periodStart       time.Time
+	current, previous int64
 }
 
-// take counts size bytes. It returns false if the sender would have more than their part
+// reserve counts size bytes. It returns false if the sender would have more than their part
 // of the room.
-func (s *share) take(size int64, keep bus.Retention, now time.Time) bool {
-	period := time.Duration(keep.MinAgeSeconds) * time.Second
-	switch age := now.Sub(s.began); {
+func (s *senderShare) reserve(size int64, retention bus.Retention, now time.Time) bool {
+	period := time.Duration(retention.MinAgeSeconds) * time.Second
+	switch age := now.Sub(s.periodStart); {
 	case age >= 2*period:
-		*s = share{began: now}
+		*s = senderShare{periodStart: now}
 	case age >= period:
-		*s = share{began: s.began.Add(period), before: s.now}
+		*s = senderShare{periodStart: s.periodStart.Add(period), previous: s.current}
 	}
-	young := s.before - int64(float64(s.before)*now.Sub(s.began).Seconds()/period.Seconds())
-	if young+s.now+size > keep.MaxBytes/senderShare {
+	young := s.previous - int64(float64(s.previous)*now.Sub(s.periodStart).Seconds()/period.Seconds())
+	if young+s.current+size > retention.MaxBytes/senderShareDivisor {
 		return false
 	}
-	s.now += size
+	s.current += size
 	return true
 }
 
-// give undoes a take of size bytes at the time taken.
-func (s *share) give(size int64, taken time.Time) {
-	period := &s.now
-	if taken.Before(s.began) {
-		period = &s.before
+// refund undoes a reservation of size bytes made at the time taken.
+func (s *senderShare) refund(size int64, taken time.Time) {
+	period := &s.current
+	if taken.Before(s.periodStart) {
+		period = &s.previous
 	}
-	*period = max(0, *period-size) // it is 0 if the take was two periods ago
+	*period = max(0, *period-size) // it is 0 if the reservation was two periods ago
 }
 
-// share returns the share of a sender. The caller must hold the recorder's mu.
-func (n *room) share(who bus.UserKey) *share {
-	s := n.shares[who]
+// shareFor returns the share of a sender. The caller must hold the recorder's mu.
+func (n *room) shareFor(sender bus.UserKey) *senderShare {
+	s := n.shares[sender]
 	if s == nil {
-		if n.shares == nil || len(n.shares) >= maxPaces {
-			n.shares = map[bus.UserKey]*share{}
+		if n.shares == nil || len(n.shares) >= maxTrackedSenders {
+			n.shares = map[bus.UserKey]*senderShare{}
 		}
-		s = &share{}
-		n.shares[who] = s
+		s = &senderShare{}
+		n.shares[sender] = s
 	}
 	return s
 }
 
-// aloneAfter is how long nobody else may have needed the node until a room or a sender may
-// use lines beyond the limits of their rate.
-const aloneAfter = time.Second
+// uncontendedAfter is how long a room or sender must be the only one on this node before its publish
+// streams may exceed the rate limits.
+const uncontendedAfter = time.Second
 
-// crowd remembers when somebody else has needed this node. The limits of rates are there for
-// them, so whoever is alone may use what is idle, and leaves the limits untouched.
-type crowd struct {
-	room           *room
-	sender         bus.UserKey
-	rooms, senders time.Time // when another room, or another sender, had a message
+// contention records when other rooms and senders last used this node. The rate limits exist to protect
+// them, so a sole sender may use the idle capacity without spending tokens.
+type contention struct {
+	room                       *room
+	sender                     bus.UserKey
+	otherRoomAt, otherSenderAt time.Time // when another room, or another sender, had a message
 }
 
-func (c *crowd) saw(n *room, who bus.UserKey, now time.Time) {
+func (c *contention) observe(n *room, sender bus.UserKey, now time.Time) {
 	if c.room != n {
-		c.room, c.rooms = n, now
+		c.room, c.otherRoomAt = n, now
 	}
-	if c.sender != who {
-		c.sender, c.senders = who, now
+	if c.sender != sender {
+		c.sender, c.otherSenderAt = sender, now
 	}
 }
 
-// pace limits the rate of one sender in all rooms, in bytes and in messages. The limit
+// senderLimiter limits the rate of one sender in all rooms, in bytes and in messages. The limit
 // of messages is half of that of a room, so that the rest remains for others.
-type pace struct{ bytes, messages *rate.Limiter }
+type senderLimiter struct{ bytes, messages *rate.Limiter }
 
-func (p pace) allows(size, tokens int, now time.Time) bool {
+func (p senderLimiter) allows(size, tokens int, now time.Time) bool {
 	size *= tokens
 	return p.bytes.TokensAt(now) >= float64(size) && p.messages.AllowN(now, tokens) && p.bytes.AllowN(now, size)
 }
 
-// pace returns the limits of a sender. The caller must hold mu.
-func (r *Recorder) pace(who bus.UserKey) pace {
-	p, known := r.paces[who]
+// limiterFor returns the limits of a sender. The caller must hold mu.
+func (r *Recorder) limiterFor(sender bus.UserKey) senderLimiter {
+	p, known := r.senderLimiters[sender]
 	if !known {
-		if len(r.paces) >= maxPaces {
-			clear(r.paces)
+		if len(r.senderLimiters) >= maxTrackedSenders {
+			clear(r.senderLimiters)
 		}
-		p = pace{rate.NewLimiter(nodes*r.cfg.SenderRate, nodes*r.cfg.SenderBurst), rate.NewLimiter(nodes*r.cfg.Rate/2, nodes*r.cfg.Burst/2)}
-		r.paces[who] = p
+		p = senderLimiter{
+			rate.NewLimiter(clusterSize*r.cfg.SenderRate, clusterSize*r.cfg.SenderBurst),
+			rate.NewLimiter(clusterSize*r.cfg.Rate/2, clusterSize*r.cfg.Burst/2),
+		}
+		r.senderLimiters[sender] = p
 	}
 	return p
 }
 
-// Space returns the bytes that rooms and files reserve on each node, and the bytes
-// that they may reserve. may is 0 while it is unknown.
-func (r *Recorder) Space(ctx context.Context) (reserved, may int64) {
-	if reserved, may = r.knownSpace(); may != 0 {
-		return reserved, may
+// Space returns the bytes that rooms and files reserve on each node, and the bytes that they may reserve.
+// capacity is 0 while it is unknown.
+func (r *Recorder) Space(ctx context.Context) (reserved, capacity int64) {
+	if reserved, capacity = r.knownSpace(); capacity != 0 {
+		return reserved, capacity
 	}
-	r.measureSpace(ctx) // the node has just started
+	r.refreshStorageLimit(ctx) // the node has just started
 	return r.knownSpace()
 }
 
-func (r *Recorder) knownSpace() (reserved, may int64) {
+func (r *Recorder) knownSpace() (reserved, capacity int64) {
 	reserved = files.StreamBytes
 	for _, room := range r.cfg.View.State().DurableRooms() {
 		reserved += room.Reserves()
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return reserved, r.limit
+	return reserved, r.storageLimit
 }
 
-// measureSpace reads the storage limit of the account. That limit counts every
-// replica. It reports whether a room may have lost its stream: see count.
-func (r *Recorder) measureSpace(ctx context.Context) (fewer bool) {
+// refreshStorageLimit reads the storage limit of the account. That limit counts every replica. It reports whether
+// a room may have lost its stream: see detectMissingStreams.
+func (r *Recorder) refreshStorageLimit(ctx context.Context) (fewer bool) {
 	info, err := r.js.AccountInfo(ctx)
 	if err != nil {
 		return false // keep the previous value
 	}
-	fewer = r.count(info.Streams)
+	fewer = r.detectMissingStreams(info.Streams)
 	r.mu.Lock()
-	r.limit = info.Limits.MaxStore / stream.Replicas
+	r.storageLimit = info.Limits.MaxStore / stream.Replicas
 	r.mu.Unlock()
-	reserved, may := r.knownSpace()
+	reserved, capacity := r.knownSpace()
 	r.metrics.reserved.Set(float64(reserved))
-	r.metrics.reservable.Set(float64(may))
+	r.metrics.reservable.Set(float64(capacity))
 	return fewer
 }
 
-// measure reads the size of a room from its leader. Without an answer it keeps the
-// previous measurement. All who need it at the same time share one.
-func (r *Recorder) measure(n *room) {
+// refreshRoomUsage reads the size of a room from its leader. Without a response it keeps the previous
+// measurement. All who need it at the same time share one.
+func (r *Recorder) refreshRoomUsage(n *room) {
 	r.mu.Lock()
 	running := n.measuring
 	if running == nil {
@@ -248,19 +252,20 @@ func (r *Recorder) measure(n *room) {
 		<-running
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), measureWithin) //nolint:forbidigo // a message has no context
+	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout) //nolint:forbidigo // a message has no context
 	defer cancel()
 	at := r.cfg.Now()
 	s, err := r.js.Stream(ctx, bus.RoomStream(n.id))
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err != nil {
-		n.space.at = at.Add(measureAgain)
+		n.usage.measuredAt = at.Add(usageRetryDelay)
 		return
 	}
 	state := s.CachedInfo().State
-	n.space = space{at: at, bytes: int64(state.Bytes), oldest: state.FirstTime} //nolint:gosec // it fits
-	if of := s.CachedInfo().Cluster; of != nil && !n.grown {                    // senders open a line to it
-		n.space.leader = of.Leader
+	n.usage = roomUsage{measuredAt: at, bytes: int64(state.Bytes), oldest: state.FirstTime} //nolint:gosec // it fits
+	if of := s.CachedInfo().Cluster; of != nil && !n.wasPlain {
+		// senders open publish streams to the leader
+		n.usage.leader = of.Leader
 	}
 }

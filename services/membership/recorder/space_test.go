@@ -16,7 +16,8 @@ import (
 // newRecorder returns a Recorder without a server, so it never has a lease.
 func newRecorder(t *testing.T) *Recorder {
 	t.Helper()
-	nc, err := nats.Connect("nats://127.0.0.1:1", nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1), nats.ReconnectBufSize(-1))
+	nc, err := nats.Connect("nats://127.0.0.1:1", nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1),
+		nats.ReconnectBufSize(-1))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,30 +35,30 @@ func newRecorder(t *testing.T) *Recorder {
 
 // newRoom returns a room that was measured just now, and is empty.
 func newRoom() *room {
-	return &room{id: "ops", limit: rate.NewLimiter(rate.Inf, 1), space: space{at: time.Now()}}
+	return &room{id: "ops", limiter: rate.NewLimiter(rate.Inf, 1), usage: roomUsage{measuredAt: time.Now()}}
 }
 
 // A full room drops messages that are older than its minimum age. It refuses a new
 // message if a younger one would have to be dropped.
-func TestPushesOut(t *testing.T) {
+func TestFullRoomKeepsRetainedMessages(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	keep := bus.Retention{MaxBytes: 1 << 20, MinAgeSeconds: 60}
+	retention := bus.Retention{MaxBytes: 1 << 20, MinAgeSeconds: 60}
 	ago := func(d time.Duration) time.Time { return now.Add(-d) }
 	for what, c := range map[string]struct {
 		keep bus.Retention
-		s    space
+		s    roomUsage
 		want bool
 	}{
-		"not measured yet":               {keep, space{bytes: 1 << 20}, false},
-		"with space":                     {keep, space{at: now, bytes: 1 << 19, oldest: ago(time.Second)}, false},
-		"full, and young":                {keep, space{at: now, bytes: 1 << 20, oldest: ago(59 * time.Second)}, true},
-		"full, and old":                  {keep, space{at: now, bytes: 1 << 20, oldest: ago(60 * time.Second)}, false},
-		"full by what came since":        {keep, space{at: now, bytes: 1 << 19, since: 1 << 18, oldest: ago(time.Second)}, true},
-		"full by default, and young":     {bus.Retention{}, space{at: now, bytes: 32 << 20, oldest: ago(9 * time.Minute)}, true},
-		"full by default, and old":       {bus.Retention{}, space{at: now, bytes: 32 << 20, oldest: ago(10 * time.Minute)}, false},
-		"as large as the limit, and new": {keep, space{at: now}, false},
+		"not measured yet":               {retention, roomUsage{bytes: 1 << 20}, false},
+		"with space":                     {retention, roomUsage{measuredAt: now, bytes: 1 << 19, oldest: ago(time.Second)}, false},
+		"full, and young":                {retention, roomUsage{measuredAt: now, bytes: 1 << 20, oldest: ago(59 * time.Second)}, true},
+		"full, and old":                  {retention, roomUsage{measuredAt: now, bytes: 1 << 20, oldest: ago(60 * time.Second)}, false},
+		"full by what came since":        {retention, roomUsage{measuredAt: now, bytes: 1 << 19, bytesSince: 1 << 18, oldest: ago(time.Second)}, true},
+		"full by default, and young":     {bus.Retention{}, roomUsage{measuredAt: now, bytes: 32 << 20, oldest: ago(9 * time.Minute)}, true},
+		"full by default, and old":       {bus.Retention{}, roomUsage{measuredAt: now, bytes: 32 << 20, oldest: ago(10 * time.Minute)}, false},
+		"as large as the limit, and new": {retention, roomUsage{measuredAt: now}, false},
 	} {
-		if got := pushesOut(c.keep, c.s, 1000, now); got != c.want {
+		if got := evictsRetained(c.keep, c.s, 1000, now); got != c.want {
 			t.Errorf("%s: %v", what, got)
 		}
 	}
@@ -65,11 +66,11 @@ func TestPushesOut(t *testing.T) {
 
 // A sender who has filled their part of a room waits until their messages are older than
 // the minimum age. Other senders are not affected.
-func TestShareOfARoom(t *testing.T) {
+func TestSenderShareLimit(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	n, keep := &room{}, bus.Retention{MaxBytes: 400, MinAgeSeconds: 60}
+	n, retention := &room{}, bus.Retention{MaxBytes: 400, MinAgeSeconds: 60}
 	sent := func(who byte) (messages int) {
-		for n.share(bus.UserKey{who}).take(10, keep, now) && messages < 100 {
+		for n.shareFor(bus.UserKey{who}).reserve(10, retention, now) && messages < 100 {
 			messages++
 		}
 		return messages
@@ -90,15 +91,16 @@ func TestShareOfARoom(t *testing.T) {
 
 // A sender who exceeds the rate is refused for a while. Other senders are not
 // affected.
-func TestOneSenderHasTheirPart(t *testing.T) {
+func TestSenderRateLimit(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	r := &Recorder{
-		cfg: Config{Now: func() time.Time { return now }, SenderRate: 1000, SenderBurst: 5000, Rate: 40, Burst: 80}, metrics: newMetrics(prometheus.NewRegistry()),
-		paces: map[bus.UserKey]pace{},
+		cfg:            Config{Now: func() time.Time { return now }, SenderRate: 1000, SenderBurst: 5000, Rate: 40, Burst: 80},
+		metrics:        newMetrics(prometheus.NewRegistry()),
+		senderLimiters: map[bus.UserKey]senderLimiter{},
 	}
-	n := &room{id: "ops", space: space{at: now}}
+	n := &room{id: "ops", usage: roomUsage{measuredAt: now}}
 	sent := func(who byte, size int64) (messages int) {
-		for r.admit(n, Speech{Pace: bus.UserKey{who}}, size) == nil && messages < 100 {
+		for r.checkLimits(n, Message{RateKey: bus.UserKey{who}}, size) == nil && messages < 100 {
 			messages++
 		}
 		return messages
@@ -107,7 +109,7 @@ func TestOneSenderHasTheirPart(t *testing.T) {
 		t.Errorf("%d and %d messages of 1,000 bytes, and 5,000 bytes may come at once", a, b)
 	}
 	now = now.Add(2 * time.Second)
-	n.space.at = now
+	n.usage.measuredAt = now
 	if a := sent(1, 1000); a != 2 {
 		t.Errorf("%d messages after two seconds, at 1,000 bytes a second", a)
 	}
@@ -119,28 +121,34 @@ func TestOneSenderHasTheirPart(t *testing.T) {
 // A message counts with all bytes that it takes in the stream. Otherwise one member could
 // fill a room with short messages, whose headers are larger than their payload.
 func TestHeadersTakeSpace(t *testing.T) {
-	who := newKey(t)
+	sender := newKey(t)
 	r, n := newRecorder(t), newRoom()
-	r.store(n, Speech{Sender: who, Pace: who, Topic: "x", Header: nats.Header{"Unibus-Msg-Id": {"7"}}, Data: []byte("hi")}, func(bus.Recorded) {})
-	stored := "store.ops." + who.NKey() + ".x" + "NATS/1.0\r\n" + "Unibus-Msg-Id: 7\r\n" + "Nats-Msg-Id: " + who.NKey() + ":7\r\n" + "\r\n" + "hi"
-	if want := int64(len(stored) + 34); n.space.since != want {
-		t.Errorf("a message takes %d bytes, want %d", n.space.since, want)
+	r.storeMessage(n, Message{
+		Sender: sender, RateKey: sender, Topic: "x", Header: nats.Header{"Unibus-Msg-Id": {"7"}},
+		Data: []byte("hi"),
+	}, func(bus.Recorded) {})
+	stored := "store.ops." + sender.NKey() + ".x" + "NATS/1.0\r\n" + "Unibus-Msg-Id: 7\r\n" + "Nats-Msg-Id: " + sender.NKey() + ":7\r\n" + "\r\n" + "hi"
+	if want := int64(len(stored) + 34); n.usage.bytesSince != want {
+		t.Errorf("a message takes %d bytes, want %d", n.usage.bytesSince, want)
 	}
-	r.enter(&pending{room: n, size: 2, space: 300, begun: time.Now()}, Speech{Pace: who})
-	if got := n.share(who).now; got != 300 {
+	r.addPending(&pendingMessage{room: n, size: 2, storedSize: 300, sentAt: time.Now()}, Message{RateKey: sender})
+	if got := n.shareFor(sender).current; got != 300 {
 		t.Errorf("%d bytes of the sender's share, want 300", got)
 	}
 }
 
-// Only a message that is stored uses up the share of its sender, however often the sender
-// has to repeat it. Without an answer it may be stored.
-func TestAttemptsTakeNoShare(t *testing.T) {
-	r, n, who := newRecorder(t), newRoom(), newKey(t)
-	used := n.share(who)
+// Only a message that is stored uses up the share of its sender, however often the sender has to repeat
+// it. Without a response it may be stored.
+func TestFailedPublishRefundsShare(t *testing.T) {
+	r, n, sender := newRecorder(t), newRoom(), newKey(t)
+	used := n.shareFor(sender)
 	attempt := func() (token string) {
-		token, refusal := r.enter(&pending{room: n, release: r.cfg.View.Hold(who), tell: func(bus.Recorded) {}, space: 300, begun: r.cfg.Now()}, Speech{Pace: who})
-		if refusal != nil {
-			t.Fatal(refusal)
+		token, rejection := r.addPending(&pendingMessage{
+			room: n, release: r.cfg.View.Hold(sender),
+			onResult: func(bus.Recorded) {}, storedSize: 300, sentAt: r.cfg.Now(),
+		}, Message{RateKey: sender})
+		if rejection != nil {
+			t.Fatal(rejection)
 		}
 		return token
 	}
@@ -154,43 +162,44 @@ func TestAttemptsTakeNoShare(t *testing.T) {
 		{nats.Msg{Data: []byte(`{"stream":"ROOM_ops","seq":8}`)}, 300},
 	} {
 		c.answer.Subject = "x." + attempt()
-		if r.stored(&c.answer); used.now != c.want {
-			t.Errorf("%s %v: %d bytes, want %d", c.answer.Data, c.answer.Header, used.now, c.want)
+		if r.handlePubAck(&c.answer); used.current != c.want {
+			t.Errorf("%s %v: %d bytes, want %d", c.answer.Data, c.answer.Header, used.current, c.want)
 		}
 	}
 	attempt()
-	if r.expire(r.cfg.Now().Add(time.Minute)); used.now != 600 {
-		t.Errorf("without an answer: %d bytes, want 600", used.now)
+	if r.expirePending(r.cfg.Now().Add(time.Minute)); used.current != 600 {
+		t.Errorf("without an answer: %d bytes, want 600", used.current)
 	}
 
-	keep, now := bus.Retention{MaxBytes: 400, MinAgeSeconds: 60}, time.Unix(1e9, 0)
-	s := &share{}
-	s.take(30, keep, now)
-	s.take(10, keep, now.Add(time.Minute))
-	if s.give(30, now); s.before != 0 || s.now != 10 {
+	retention, now := bus.Retention{MaxBytes: 400, MinAgeSeconds: 60}, time.Unix(1e9, 0)
+	s := &senderShare{}
+	s.reserve(30, retention, now)
+	s.reserve(10, retention, now.Add(time.Minute))
+	if s.refund(30, now); s.previous != 0 || s.current != 10 {
 		t.Errorf("given back in the next period: %+v", s)
 	}
 }
 
-// Messages of lines all come to one node, so a sender may store three times as many there.
-// Beyond that they may use what is idle, until somebody else needs the node.
-func TestLinesMeetAtOneNode(t *testing.T) {
+// Publish stream messages all arrive at one node, so a sender may store three times as many there. Beyond
+// that a sender may use idle capacity until another one appears.
+func TestPublishStreamRateLimit(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	r := &Recorder{
 		cfg:     Config{Now: func() time.Time { return now }, SenderRate: 1 << 20, SenderBurst: 1 << 20, Rate: 40, Burst: 80},
-		metrics: newMetrics(prometheus.NewRegistry()), paces: map[bus.UserKey]pace{}, pending: map[string]*pending{},
+		metrics: newMetrics(prometheus.NewRegistry()), senderLimiters: map[bus.UserKey]senderLimiter{},
+		pending: map[string]*pendingMessage{},
 	}
-	n := &room{id: "ops", limit: rate.NewLimiter(nodes*40, nodes*80), space: space{at: now}}
+	n := &room{id: "ops", limiter: rate.NewLimiter(clusterSize*40, clusterSize*80), usage: roomUsage{measuredAt: now}}
 	store := func(who byte, line bool) bool {
-		m := Speech{Pace: bus.UserKey{who}, line: line}
-		if r.admit(n, m, 1) != nil {
+		m := Message{RateKey: bus.UserKey{who}, viaStream: line}
+		if r.checkLimits(n, m, 1) != nil {
 			return false
 		}
-		token, refusal := r.enter(&pending{room: n, begun: now}, m)
-		if refusal != nil {
+		token, rejection := r.addPending(&pendingMessage{room: n, sentAt: now}, m)
+		if rejection != nil {
 			return false
 		}
-		r.exit(token)
+		r.removePending(token)
 		return true
 	}
 	all := func(who byte, line bool) (n int) {
@@ -202,12 +211,12 @@ func TestLinesMeetAtOneNode(t *testing.T) {
 	if a, b := all(1, false), all(2, true); a != 40 || b != 120 {
 		t.Errorf("%d messages of one sender, and %d over a line", a, b)
 	}
-	now = now.Add(aloneAfter + 1)
-	n.space.at = now
+	now = now.Add(uncontendedAfter + 1)
+	n.usage.measuredAt = now
 	if got := all(2, true); got != 1000 {
 		t.Errorf("%d messages of who is alone", got)
 	}
-	if !store(1, false) || all(2, true) > nodes*40 {
+	if !store(1, false) || all(2, true) > clusterSize*40 {
 		t.Error("somebody else sends, and there is no limit")
 	}
 }

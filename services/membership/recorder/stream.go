@@ -8,25 +8,26 @@ import (
 	"unibus.internal/bus/history"
 )
 
-// Ensure creates the stream of a new durable room, or updates its limits. Its errors are
-// those of history.Keep. A plain room is about to become durable: then this node also begins to
-// record it, so that a message of whoever learns of it first is stored.
-func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, keep bus.Retention, hidden bus.Sequences) error {
-	if err := ensure(ctx, r, room, keep, hidden); err != nil {
+// Ensure creates the stream of a new durable room, or updates its limits. Its errors are those of
+// history.Keep. A plain room is about to become durable: then this node also begins to record it, so that
+// messages are stored as soon as the first client sees the change.
+func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {
+	if err := ensureStream(ctx, r, room, retention, hidden); err != nil {
 		return err
 	}
 	plain, _, known := r.cfg.View.State().Room(room)
-	if plain.Retention = keep; !known || plain.Durable || r.record(ctx, plain) && r.cfg.Conn.FlushTimeout(streamTimeout) == nil {
+	if plain.Retention = retention; !known || plain.Durable ||
+		r.recordRoom(ctx, plain) && r.cfg.Conn.FlushTimeout(streamTimeout) == nil {
 		return nil
 	}
 	return bus.E(bus.Unavailable, "this node cannot record room %s now", room).WithHint("unibusctl cluster status")
 }
 
-func ensure(ctx context.Context, r *Recorder, room bus.RoomID, keep bus.Retention, hidden bus.Sequences) error {
+func ensureStream(ctx context.Context, r *Recorder, room bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {
 	r.mu.Lock()
 	recorded := r.rooms[room] != nil
 	r.mu.Unlock()
-	return history.Keep(ctx, r.cfg.Conn, r.cfg.View.State(), room, keep, hidden, r.cfg.View.Level(), recorded)
+	return history.Keep(ctx, r.cfg.Conn, r.cfg.View.State(), room, retention, hidden, r.cfg.View.Level(), recorded)
 }
 
 // Shrink reduces the stream of an archived room to its content; see history.Shrink.
@@ -39,10 +40,9 @@ func (r *Recorder) Erase(ctx context.Context, room bus.RoomID, seq uint64) (away
 	return history.Erase(ctx, r.cfg.Conn, room, seq)
 }
 
-// Hid tells the members who listen that a message was hidden, so that their programs stop
-// showing it.
-func (r *Recorder) Hid(room bus.RoomID, seq uint64) {
-	if err := r.publish(bus.FeedTip(room), bus.Tip{Seq: seq, Hidden: seq}); err != nil {
+// NotifyHidden tells subscribers that a message was hidden, so that they stop showing it.
+func (r *Recorder) NotifyHidden(room bus.RoomID, seq uint64) {
+	if err := r.publishJSON(bus.FeedTip(room), bus.Tip{Seq: seq, Hidden: seq}); err != nil {
 		r.cfg.Log.Warn("members are not told of a hidden message", "room", room, "seq", seq, "err", err)
 	}
 }

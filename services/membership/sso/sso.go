@@ -1,8 +1,8 @@
-// Package sso proves who signs in with a company account (OpenID Connect). It keeps no
-// session and decides nothing about access: package access does, with what an ID token says.
+// Package sso verifies single sign-on (OpenID Connect) ID tokens. It keeps no session and makes no access
+// decisions: package access does, from the token's claims.
 //
-// A challenge is a time that a node has signed. The nonce of the token contains it, and the
-// key of the newcomer. So the token fits one key, and proves a sign-in after that time.
+// A challenge is a timestamp signed by a node. The token's nonce covers the challenge and the user's key,
+// so a token is valid for one key only, and proves a sign-in after that time.
 package sso
 
 import (
@@ -31,17 +31,17 @@ import (
 )
 
 const (
-	challengeFor  = time.Hour
-	challengeForm = "unibus/v1/sso-challenge\x00"
-	// ahead is how far the clock of the provider, or of another node, may be ahead of ours.
-	ahead = 2 * time.Minute
-	// providerFor is how long the provider's keys are used without asking for them again. A
-	// key that it has withdrawn counts for so long.
-	providerFor = time.Hour
-	// askWithin limits one request to the provider, and maxAnswer its answer.
-	askWithin = 5 * time.Second
-	askAgain  = 2 * time.Second // after a failure
-	maxAnswer = 1 << 20
+	challengeTTL    = time.Hour
+	challengePrefix = "unibus/v1/sso-challenge\x00"
+	// maxClockSkew is how far the clock of the provider, or of another node, may be ahead of ours.
+	maxClockSkew = 2 * time.Minute
+	// providerCacheTTL is how long the provider's signing keys are cached. A withdrawn key stays valid for
+	// that long.
+	providerCacheTTL = time.Hour
+	// providerTimeout limits one request to the provider, and maxResponseSize its response.
+	providerTimeout    = 5 * time.Second
+	providerRetryDelay = 2 * time.Second // after a failure
+	maxResponseSize    = 1 << 20
 )
 
 // Signer signs with the key of the service, which is the same on every node.
@@ -54,19 +54,19 @@ type Verifier struct {
 	signer Signer
 	now    func() time.Time
 
-	mu        sync.Mutex
-	challenge string // of the second at
-	at        int64
+	mu          sync.Mutex
+	challenge   string // cached for the Unix second challengeAt
+	challengeAt int64
 
-	asking   chan struct{} // held while the provider is asked for its configuration; guards the rest
-	provider provider
-	failed   time.Time // of the last attempt that has failed, and why
-	why      error
+	fetchLock chan struct{} // held while the provider is asked for its configuration; guards the rest
+	provider  cachedProvider
+	failedAt  time.Time // time of the last failed fetch
+	lastErr   error
 }
 
 // New returns a Verifier.
 func New(signer Signer, now func() time.Time) *Verifier {
-	return &Verifier{signer: signer, now: now, asking: make(chan struct{}, 1)}
+	return &Verifier{signer: signer, now: now, fetchLock: make(chan struct{}, 1)}
 }
 
 // Challenge returns the challenge of this second. Everybody may ask for one, so each second
@@ -75,108 +75,119 @@ func (v *Verifier) Challenge() (string, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	at := v.now().Unix()
-	if v.at == at && v.challenge != "" {
+	if v.challengeAt == at && v.challenge != "" {
 		return v.challenge, nil
 	}
-	c, err := v.sign(strconv.FormatInt(at, 10))
+	c, err := v.signChallenge(strconv.FormatInt(at, 10))
 	if err == nil {
-		v.at, v.challenge = at, c
+		v.challengeAt, v.challenge = at, c
 	}
 	return c, err
 }
 
-func (v *Verifier) sign(at string) (string, error) {
-	s, err := v.signer.Sign([]byte(challengeForm + at))
+func (v *Verifier) signChallenge(at string) (string, error) {
+	s, err := v.signer.Sign([]byte(challengePrefix + at))
 	if err != nil {
 		return "", bus.E(bus.Internal, "the challenge cannot be signed: %w", err)
 	}
 	return at + "." + base64.RawURLEncoding.EncodeToString(s), nil
 }
 
-// signedIn returns the time of a challenge.
-func (v *Verifier) signedIn(challenge string) (time.Time, error) {
+// verifyChallenge checks the signature and age of a challenge, and returns its timestamp.
+func (v *Verifier) verifyChallenge(challenge string) (time.Time, error) {
 	text, _, _ := strings.Cut(challenge, ".")
 	at, err := strconv.ParseInt(text, 10, 64)
 	if err != nil || strconv.FormatInt(at, 10) != text {
-		return time.Time{}, unproven("this is no challenge")
+		return time.Time{}, invalidToken("this is no challenge")
 	}
-	want, err := v.sign(text) // the signature of a text is always the same
+	want, err := v.signChallenge(text) // the signature of a text is always the same
 	if err != nil {
 		return time.Time{}, err
 	}
 	if subtle.ConstantTimeCompare([]byte(want), []byte(challenge)) != 1 {
-		return time.Time{}, unproven("no node of this cluster has signed the challenge")
+		return time.Time{}, invalidToken("no node of this cluster has signed the challenge")
 	}
 	made, now := time.Unix(at, 0).UTC(), v.now()
-	if now.Sub(made) > challengeFor || made.Sub(now) > ahead {
-		return time.Time{}, unproven("the challenge of %s is not valid any more", made.Format(time.RFC3339))
+	if now.Sub(made) > challengeTTL || made.Sub(now) > maxClockSkew {
+		return time.Time{}, invalidToken("the challenge of %s is not valid any more", made.Format(time.RFC3339))
 	}
 	return made, nil
 }
 
-// unproven returns the error for a token that proves nothing. The text is for the log.
-func unproven(format string, args ...any) error { return bus.E(bus.Unauthenticated, format, args...) }
+// invalidToken returns the error for an invalid token. The text is for the log.
+func invalidToken(format string, args ...any) error {
+	return bus.E(bus.Unauthenticated, format, args...)
+}
 
-// Prove verifies the token that a person has sent with their key. revision is that of the
+// VerifyToken verifies the token that a person has sent with their key. revision is that of the
 // record of the provider. The error is Unauthenticated, or Unavailable if the provider cannot
 // be asked for its keys.
-func (v *Verifier) Prove(ctx context.Context, of bus.SSO, revision uint64, k bus.UserKey, in bus.SignIn) (access.Token, error) {
+func (v *Verifier) VerifyToken(
+	ctx context.Context, settings bus.SSO, revision uint64, k bus.UserKey, in bus.SignIn,
+) (access.Token, error) {
 	var none access.Token
-	if of.Issuer == "" {
-		return none, unproven("nobody can sign in with an account")
+	if settings.Issuer == "" {
+		return none, invalidToken("nobody can sign in with an account")
 	}
 	var signedIn time.Time
 	if in.Challenge != "" { // first, because it costs no request
 		var err error
-		if signedIn, err = v.signedIn(in.Challenge); err != nil {
+		if signedIn, err = v.verifyChallenge(in.Challenge); err != nil {
 			return none, err
 		}
 	}
-	known, err := v.providerOf(ctx, of.SSOSettings, revision)
+	known, err := v.providerKeys(ctx, settings.SSOSettings, revision)
 	if err != nil {
-		return none, cannotAsk(of.Issuer, err)
+		return none, providerUnavailable(settings.Issuer, err)
 	}
 	keys := &keySet{keys: known}
-	token, err := oidc.NewVerifier(of.Issuer, keys, &oidc.Config{ClientID: of.Client, SupportedSigningAlgs: algorithms, Now: v.now}).Verify(ctx, in.IDToken)
+	token, err := oidc.NewVerifier(settings.Issuer, keys,
+		&oidc.Config{ClientID: settings.Client, SupportedSigningAlgs: allowedAlgorithms, Now: v.now}).Verify(ctx, in.IDToken)
 	switch {
-	case keys.unasked != nil:
-		return none, cannotAsk(of.Issuer, keys.unasked)
+	case keys.fetchErr != nil:
+		return none, providerUnavailable(settings.Issuer, keys.fetchErr)
 	case err != nil:
-		return none, unproven("%w", err)
+		return none, invalidToken("%w", err)
 	}
 	claims := map[string]json.RawMessage{}
 	if err := token.Claims(&claims); err != nil {
-		return none, unproven("its claims cannot be read: %w", err)
+		return none, invalidToken("its claims cannot be read: %w", err)
 	}
-	if why := noIDToken(in.IDToken, of.Client, token.Audience, claims); why != "" {
-		return none, unproven("%s", why)
+	if why := checkTokenType(in.IDToken, settings.Client, token.Audience, claims); why != "" {
+		return none, invalidToken("%s", why)
 	}
 	switch {
 	case in.Challenge != "" && token.Nonce != bus.SSONonce(k, in.Challenge):
-		return none, unproven("the token is for another key, or for another challenge")
+		return none, invalidToken("the token is for another key, or for another challenge")
 	case token.Subject == "" || token.IssuedAt.Unix() <= 0:
-		return none, unproven("the token has no subject or no time")
-	case token.IssuedAt.Sub(v.now()) > ahead:
-		return none, unproven("the token is from the future: the clocks of the provider and this node differ by %s", token.IssuedAt.Sub(v.now()).Round(time.Second))
+		return none, invalidToken("the token has no subject or no time")
+	case token.IssuedAt.Sub(v.now()) > maxClockSkew:
+		return none, invalidToken("the token is from the future: the clocks of the provider and this node differ by %s",
+			token.IssuedAt.Sub(v.now()).Round(time.Second))
 	}
 	return access.Token{
-		Issuer: of.Issuer, Client: of.Client, Subject: token.Subject, At: token.IssuedAt.UTC(), SignedIn: signedIn,
-		Name: nameIn(claims), Groups: groupsIn(claims, of.Claim), GroupsUnreadable: groupsUnreadable(claims, of.Claim),
+		Issuer: settings.Issuer, Client: settings.Client, Subject: token.Subject, At: token.IssuedAt.UTC(), SignedIn: signedIn,
+		Name: preferredName(claims), Groups: parseGroups(claims, settings.Claim),
+		GroupsUnreadable: groupsUnreadable(claims, settings.Claim),
 	}, nil
 }
 
-func cannotAsk(issuer string, err error) error {
-	return bus.E(bus.Unavailable, "this node cannot ask %s for its keys: %w", issuer, err).WithHint("repeat the command: another node may be able to")
+func providerUnavailable(issuer string, err error) error {
+	return bus.E(bus.Unavailable, "this node cannot ask %s for its keys: %w", issuer, err).
+		WithHint("repeat the command: another node may be able to")
 }
 
-// algorithms are those whose keys are public. "none", and keys that both sides share, are not
-// among them.
-var algorithms = []string{oidc.RS256, oidc.RS384, oidc.RS512, oidc.ES256, oidc.ES384, oidc.ES512, oidc.PS256, oidc.PS384, oidc.PS512, oidc.EdDSA}
+// allowedAlgorithms lists the asymmetric signature algorithms. "none" and shared-secret algorithms are
+// excluded.
+var allowedAlgorithms = []string{
+	oidc.RS256, oidc.RS384, oidc.RS512, oidc.ES256, oidc.ES384, oidc.ES512, oidc.PS256,
+	oidc.PS384, oidc.PS512, oidc.EdDSA,
+}
 
-// noIDToken returns why a token that the provider has signed is no ID token for this client, or
-// "". Providers sign other tokens with the same key: those for resources, which a person's
-// programs hand to strangers, and those that end a session.
-func noIDToken(raw, client string, audience []string, claims map[string]json.RawMessage) string {
+// checkTokenType returns why a token that the provider has signed is no ID token for this client, or "".
+// Providers sign other tokens with the same key: those for resources, which a person's programs pass to
+// third parties, and those that end a session.
+func checkTokenType(raw, client string, audience []string, claims map[string]json.RawMessage) string {
 	text := func(name string) (s string) { _ = json.Unmarshal(claims[name], &s); return s }
 	head, _, _ := strings.Cut(raw, ".")
 	var header struct {
@@ -201,9 +212,9 @@ func noIDToken(raw, client string, audience []string, claims map[string]json.Raw
 	return ""
 }
 
-// groupsIn returns the groups of a token: a list or a single text. Nil means that the token does
+// parseGroups returns the groups of a token: a list or a single text. Nil means that the token does
 // not say.
-func groupsIn(claims map[string]json.RawMessage, claim string) []string {
+func parseGroups(claims map[string]json.RawMessage, claim string) []string {
 	if claim == "" {
 		claim = bus.SSOClaim
 	}
@@ -229,12 +240,12 @@ func groupsUnreadable(claims map[string]json.RawMessage, claim string) bool {
 	var elsewhere map[string]json.RawMessage
 	_ = json.Unmarshal(claims["_claim_names"], &elsewhere) // most tokens have none
 	raw, there := claims[claim]
-	return groupsIn(claims, claim) == nil &&
+	return parseGroups(claims, claim) == nil &&
 		(there && string(raw) != "null" || elsewhere[claim] != nil || claim == bus.SSOClaim && claims["hasgroups"] != nil)
 }
 
-// nameIn returns how a person is called, for the proposal of a handle.
-func nameIn(claims map[string]json.RawMessage) string {
+// preferredName returns the user's name from the claims, from which a handle is suggested.
+func preferredName(claims map[string]json.RawMessage) string {
 	for _, claim := range []string{"preferred_username", "nickname", "email", "name"} {
 		var s string
 		if json.Unmarshal(claims[claim], &s) == nil && bus.HandleFrom(s) != "" {
@@ -244,46 +255,46 @@ func nameIn(claims map[string]json.RawMessage) string {
 	return ""
 }
 
-// provider is what a node remembers of the provider.
-type provider struct {
-	revision uint64
-	until    time.Time
-	keys     *oidc.RemoteKeySet
+// cachedProvider holds the cached signing keys of the identity provider.
+type cachedProvider struct {
+	revision  uint64
+	expiresAt time.Time
+	keys      *oidc.RemoteKeySet
 }
 
-// providerOf returns the keys of the provider. It asks for them again after a change of its
-// record, and after providerFor. One request at a time asks, and after a failure none does for
-// a moment: everybody may send tokens.
-func (v *Verifier) providerOf(ctx context.Context, of bus.SSOSettings, revision uint64) (*oidc.RemoteKeySet, error) {
+// providerKeys returns the provider's signing keys. It refetches them when the provider's record changes,
+// and after providerCacheTTL. Only one fetch runs at a time, with a delay after a failure, because any
+// client can send tokens.
+func (v *Verifier) providerKeys(ctx context.Context, settings bus.SSOSettings, revision uint64) (*oidc.RemoteKeySet, error) {
 	select {
-	case v.asking <- struct{}{}:
-		defer func() { <-v.asking }()
+	case v.fetchLock <- struct{}{}:
+		defer func() { <-v.fetchLock }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 	now := v.now()
-	if v.provider.revision == revision && now.Before(v.provider.until) {
+	if v.provider.revision == revision && now.Before(v.provider.expiresAt) {
 		return v.provider.keys, nil
 	}
-	if now.Sub(v.failed) < askAgain {
-		return nil, v.why
+	if now.Sub(v.failedAt) < providerRetryDelay {
+		return nil, v.lastErr
 	}
-	keys, err := keysOf(context.WithoutCancel(ctx), of) // somebody who hangs up must not make others wait
+	keys, err := discoverKeys(context.WithoutCancel(ctx), settings) // a client that disconnects must not fail the fetch for others
 	if err != nil {
-		v.failed, v.why = now, err
+		v.failedAt, v.lastErr = now, err
 		return nil, err
 	}
-	v.provider = provider{revision, now.Add(providerFor), keys}
+	v.provider = cachedProvider{revision, now.Add(providerCacheTTL), keys}
 	return keys, nil
 }
 
-func keysOf(ctx context.Context, of bus.SSOSettings) (*oidc.RemoteKeySet, error) {
-	client, err := clientOf(of)
+func discoverKeys(ctx context.Context, settings bus.SSOSettings) (*oidc.RemoteKeySet, error) {
+	client, err := newProviderClient(settings)
 	if err != nil {
 		return nil, err
 	}
 	ctx = oidc.ClientContext(ctx, client)
-	found, err := oidc.NewProvider(ctx, of.Issuer)
+	found, err := oidc.NewProvider(ctx, settings.Issuer)
 	if err != nil {
 		return nil, err
 	}
@@ -296,53 +307,56 @@ func keysOf(ctx context.Context, of bus.SSOSettings) (*oidc.RemoteKeySet, error)
 	return oidc.NewRemoteKeySet(ctx, doc.Keys), nil
 }
 
-// clientOf returns an HTTP client for the provider.
-func clientOf(of bus.SSOSettings) (*http.Client, error) {
+// newProviderClient returns an HTTP client for the provider.
+func newProviderClient(settings bus.SSOSettings) (*http.Client, error) {
 	transport, ok := http.DefaultTransport.(*http.Transport)
 	if !ok {
 		return nil, errors.New("no transport")
 	}
 	transport = transport.Clone()
-	if of.CA != "" {
+	if settings.CA != "" {
 		roots := x509.NewCertPool()
-		if !roots.AppendCertsFromPEM([]byte(of.CA)) {
+		if !roots.AppendCertsFromPEM([]byte(settings.CA)) {
 			return nil, errors.New("its CA cannot be read")
 		}
 		transport.TLSClientConfig = &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}
 	}
-	return &http.Client{Timeout: askWithin, Transport: &bounded{transport, rate.NewLimiter(rate.Every(askWithin), 8)}}, nil
+	return &http.Client{
+		Timeout:   providerTimeout,
+		Transport: &limitedTransport{transport, rate.NewLimiter(rate.Every(providerTimeout), 8)},
+	}, nil
 }
 
-// bounded limits the requests to the provider, and the size of its answers. Otherwise everybody
-// could make a node ask by a forged token.
-type bounded struct {
+// limitedTransport limits the request rate to the provider and the size of its responses. Otherwise forged
+// tokens could make a node flood the provider.
+type limitedTransport struct {
 	http.RoundTripper
 	rate *rate.Limiter
 }
 
-func (b *bounded) RoundTrip(r *http.Request) (*http.Response, error) {
+func (b *limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !b.rate.Allow() {
 		return nil, errors.New("this node has asked too often")
 	}
-	answer, err := b.RoundTripper.RoundTrip(r)
+	resp, err := b.RoundTripper.RoundTrip(r)
 	if err == nil {
-		answer.Body = struct {
+		resp.Body = struct {
 			io.Reader
 			io.Closer
-		}{io.LimitReader(answer.Body, maxAnswer), answer.Body}
+		}{io.LimitReader(resp.Body, maxResponseSize), resp.Body}
 	}
-	return answer, err
+	return resp, err
 }
 
-// keySet tells a token with a wrong signature from a provider that does not answer.
+// keySet distinguishes an invalid signature from an unreachable provider.
 type keySet struct {
-	keys    *oidc.RemoteKeySet
-	unasked error
+	keys     *oidc.RemoteKeySet
+	fetchErr error
 }
 
 // VerifySignature implements oidc.KeySet.
 func (s *keySet) VerifySignature(ctx context.Context, jwt string) ([]byte, error) {
 	payload, err := s.keys.VerifySignature(ctx, jwt)
-	s.unasked = errors.Unwrap(err) // only a request that has failed is a cause
+	s.fetchErr = errors.Unwrap(err) // only a request that has failed is a cause
 	return payload, err
 }

@@ -25,32 +25,36 @@ type nodeKey struct{ ed25519.PrivateKey }
 
 func (k nodeKey) Sign(input []byte) ([]byte, error) { return ed25519.Sign(k.PrivateKey, input), nil }
 
-// company is a provider with one key.
-type company struct {
+// fakeProvider is an OIDC provider with one signing key.
+type fakeProvider struct {
 	*httptest.Server
-	key   *rsa.PrivateKey
-	id    atomic.Pointer[string] // of the key
-	asked atomic.Int64           // for its keys
+	key         *rsa.PrivateKey
+	keyID       atomic.Pointer[string] // the kid of the signing key
+	keyRequests atomic.Int64           // requests for the key set
 }
 
-func text(b []byte) string { return base64.RawURLEncoding.EncodeToString(b) }
+func base64URL(b []byte) string { return base64.RawURLEncoding.EncodeToString(b) }
 
-func newCompany(t *testing.T) *company {
+func newFakeProvider(t *testing.T) *fakeProvider {
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &company{key: key}
-	c.id.Store(new("one"))
+	c := &fakeProvider{key: key}
+	c.keyID.Store(new("one"))
 	c.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		if r.URL.Path != "/keys" {
-			_ = json.NewEncoder(w).Encode(map[string]any{"issuer": c.URL, "jwks_uri": c.URL + "/keys", "id_token_signing_alg_values_supported": []string{"RS256"}})
+			_ = json.NewEncoder(w).Encode(map[string]any{
+				"issuer": c.URL, "jwks_uri": c.URL + "/keys",
+				"id_token_signing_alg_values_supported": []string{"RS256"},
+			})
 			return
 		}
-		c.asked.Add(1)
+		c.keyRequests.Add(1)
 		_ = json.NewEncoder(w).Encode(map[string]any{"keys": []any{map[string]string{
-			"kty": "RSA", "use": "sig", "alg": "RS256", "kid": *c.id.Load(), "n": text(key.N.Bytes()), "e": text(big.NewInt(int64(key.E)).Bytes()),
+			"kty": "RSA", "use": "sig", "alg": "RS256", "kid": *c.keyID.Load(), "n": base64URL(key.N.Bytes()),
+			"e": base64URL(big.NewInt(int64(key.E)).Bytes()),
 		}}})
 	}))
 	t.Cleanup(c.Close)
@@ -58,23 +62,23 @@ func newCompany(t *testing.T) *company {
 }
 
 // token returns a signed token.
-func (c *company) token(t *testing.T, header, claims map[string]any) string {
+func (c *fakeProvider) token(t *testing.T, header, claims map[string]any) string {
 	t.Helper()
 	h, err1 := json.Marshal(header)
 	b, err2 := json.Marshal(claims)
-	signed := text(h) + "." + text(b)
+	signed := base64URL(h) + "." + base64URL(b)
 	sum := sha256.Sum256([]byte(signed))
 	s, err3 := rsa.SignPKCS1v15(rand.Reader, c.key, crypto.SHA256, sum[:])
 	if err1 != nil || err2 != nil || err3 != nil {
 		t.Fatal(err1, err2, err3)
 	}
-	return signed + "." + text(s)
+	return signed + "." + base64URL(s)
 }
 
 // A token counts only for the key and the challenge in its nonce, and only if it is an ID token
 // of this provider for this client.
-func TestProve(t *testing.T) {
-	c := newCompany(t)
+func TestVerifyIDToken(t *testing.T) {
+	c := newFakeProvider(t)
 	_, private, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -99,8 +103,8 @@ func TestProve(t *testing.T) {
 		"groups are not said":  {claims: map[string]any{"groups": nil}},
 		"another key":          {key: eve, refused: "for another key"},
 		"no nonce":             {claims: map[string]any{"nonce": nil}, refused: "for another key"},
-		"an old challenge":     {after: challengeFor + time.Second, claims: map[string]any{"exp": now.Add(9 * time.Hour).Unix()}, refused: "not valid any more"},
-		"a forged challenge":   {edit: func(in *bus.SignIn) { in.Challenge = "1764590400." + text(make([]byte, 64)) }, refused: "no node of this cluster"},
+		"an old challenge":     {after: challengeTTL + time.Second, claims: map[string]any{"exp": now.Add(9 * time.Hour).Unix()}, refused: "not valid any more"},
+		"a forged challenge":   {edit: func(in *bus.SignIn) { in.Challenge = "1764590400." + base64URL(make([]byte, 64)) }, refused: "no node of this cluster"},
 		"no challenge at all":  {edit: func(in *bus.SignIn) { in.Challenge = "soon" }, refused: "no challenge"},
 		"expired":              {after: 10 * time.Minute, refused: "expired"},
 		"from the future":      {claims: map[string]any{"iat": now.Add(time.Hour).Unix()}, refused: "from the future"},
@@ -116,7 +120,7 @@ func TestProve(t *testing.T) {
 		"changed claims": {edit: func(in *bus.SignIn) {
 			part := strings.Split(in.IDToken, ".")
 			claims, _ := base64.RawURLEncoding.DecodeString(part[1])
-			part[1] = text([]byte(strings.Replace(string(claims), "oncall", "admins", 1)))
+			part[1] = base64URL([]byte(strings.Replace(string(claims), "oncall", "admins", 1)))
 			in.IDToken = strings.Join(part, ".")
 		}, refused: "verify"},
 		"no person": {claims: map[string]any{"sub": ""}, refused: "no subject"},
@@ -144,14 +148,15 @@ func TestProve(t *testing.T) {
 				k = x.key
 			}
 			now = now.Add(x.after)
-			got, err := v.Prove(t.Context(), sso, 7, k, in)
+			got, err := v.VerifyToken(t.Context(), sso, 7, k, in)
 			if x.refused != "" {
 				if bus.CodeOf(err) != bus.Unauthenticated || !strings.Contains(err.Error(), x.refused) {
 					t.Errorf("%v, not %q", err, x.refused)
 				}
 				return
 			}
-			if err != nil || got.Subject != "8f3a" || !slices.Equal(got.Groups, x.groups) || (got.Groups == nil) != (x.groups == nil) {
+			if err != nil || got.Subject != "8f3a" || !slices.Equal(got.Groups, x.groups) ||
+				(got.Groups == nil) != (x.groups == nil) {
 				t.Fatalf("%+v, %v", got, err)
 			}
 			if signed := got.SignedIn.Equal(began); signed != (in.Challenge != "") || bus.HandleFrom(got.Name) != "ann-berg" {
@@ -160,33 +165,33 @@ func TestProve(t *testing.T) {
 		})
 	}
 
-	// A new key counts at once. But forged tokens do not make a node ask as often as they come,
-	// and a provider that does not answer refuses nobody.
+	// A rotated key is accepted at once. But forged tokens do not cause one fetch each, and an unreachable
+	// provider is reported as Unavailable, not as an invalid token.
 	now = began
 	good := func(id string) bus.SignIn {
 		return bus.SignIn{IDToken: c.token(t, map[string]any{"alg": "RS256", "kid": id}, map[string]any{
 			"iss": c.URL, "aud": "unibus", "sub": "8f3a", "iat": now.Unix(), "exp": now.Add(time.Hour).Unix(),
 		})}
 	}
-	now = now.Add(2 * providerFor) // the keys of before are forgotten, with the questions for them
-	c.id.Store(new("two"))
-	if _, err := v.Prove(t.Context(), sso, 7, ann, good("two")); err != nil {
+	now = now.Add(2 * providerCacheTTL) // the cached keys and their rate limiter expire
+	c.keyID.Store(new("two"))
+	if _, err := v.VerifyToken(t.Context(), sso, 7, ann, good("two")); err != nil {
 		t.Errorf("a new key: %v", err)
 	}
-	asked := c.asked.Load()
+	asked := c.keyRequests.Load()
 	for range 50 {
-		if _, err := v.Prove(t.Context(), sso, 7, ann, good("forged")); err == nil {
+		if _, err := v.VerifyToken(t.Context(), sso, 7, ann, good("forged")); err == nil {
 			t.Fatal("an unknown key counts")
 		}
 	}
-	if n := c.asked.Load() - asked; n > 10 {
+	if n := c.keyRequests.Load() - asked; n > 10 {
 		t.Errorf("50 forged tokens have made %d requests", n)
 	}
-	if _, err := v.Prove(t.Context(), sso, 7, ann, good("two")); err != nil {
+	if _, err := v.VerifyToken(t.Context(), sso, 7, ann, good("two")); err != nil {
 		t.Errorf("after the forged ones: %v", err)
 	}
 	c.Close()
-	if _, err := v.Prove(t.Context(), sso, 8, ann, good("two")); bus.CodeOf(err) != bus.Unavailable {
+	if _, err := v.VerifyToken(t.Context(), sso, 8, ann, good("two")); bus.CodeOf(err) != bus.Unavailable {
 		t.Errorf("without the provider: %v", err)
 	}
 }

@@ -13,11 +13,13 @@ import (
 	"time"
 )
 
-// maxWitnesses is the number of witnesses of a block. A cut takes the newest messages of a file, and a deletion all.
-// There are several, because some may be removed on purpose.
+// maxWitnesses is the number of sample messages (witnesses) remembered per block. Truncation removes the
+// newest messages of a file, and deletion all of them. There are several, because some may be removed on
+// purpose.
 const maxWitnesses = 4
 
-// witness is a message without a lifetime of its own that the node has had on its disk.
+// witness is a sample message, without a TTL, that the node has seen on its disk. Its unexplained absence
+// shows damage.
 type witness struct {
 	Seq     uint64 `json:"seq"`
 	Time    int64  `json:"time"`
@@ -55,7 +57,7 @@ type block struct {
 	Grown bool      `json:"grown,omitempty"` // since then
 }
 
-func (b *block) torn() bool { return b.Fault == errTorn.Error() }
+func (b *block) isTorn() bool { return b.Fault == errTorn.Error() }
 
 func (b *block) name() string { return strconv.Itoa(b.Index) + ".blk" }
 

@@ -25,8 +25,8 @@ type streamConfig struct {
 	Compression   string        `json:"compression"`
 }
 
-// aged reports whether the server may have expired a message by now.
-func (c streamConfig) aged(w witness, now time.Time) bool {
+// mayHaveExpired reports whether the server may have expired a message by now.
+func (c streamConfig) mayHaveExpired(w witness, now time.Time) bool {
 	return c.MaxAge > 0 && now.Sub(time.Unix(0, w.Time)) > c.MaxAge-ageMargin
 }
 
@@ -100,14 +100,14 @@ type removal struct {
 	newerSeqs    int64 // the sequences after it, on the disk or in the snapshot
 }
 
-// explained reports whether the server can have removed the message on purpose. It does no I/O. After a power cut
+// isExplained reports whether the server can have removed the message on purpose. It does no I/O. After a power cut
 // the newest messages may be only in the log, so these count twice: in doubt it is no damage.
-func (r removal) explained() bool {
+func (r removal) isExplained() bool {
 	c, log := r.config, r.log
 	switch {
 	case log.unknown, log.deleted[r.Seq], c.Retention != "limits", c.AllowRollup && log.messages > 0:
 		return true
-	case slices.ContainsFunc(log.purged, func(filter string) bool { return matches(filter, r.Subject) }):
+	case slices.ContainsFunc(log.purged, func(filter string) bool { return matchesFilter(filter, r.Subject) }):
 		return true
 	case c.MaxPerSubject > 0 && (log.written[r.Subject] > r.Time || r.reconfigured):
 		return true
@@ -120,8 +120,8 @@ func (r removal) explained() bool {
 		(c.MaxBytes > 0 && r.Size+r.newerBytes+log.bytes > c.MaxBytes || c.MaxMsgs > 0 && r.newerSeqs+log.messages >= c.MaxMsgs)
 }
 
-// matches reports whether a subject matches the filter of a purge. An empty filter matches all.
-func matches(filter, subject string) bool {
+// matchesFilter reports whether a subject matches the filter of a purge. An empty filter matches all.
+func matchesFilter(filter, subject string) bool {
 	if filter == "" {
 		return true
 	}

@@ -71,7 +71,7 @@ func (f *fixture) edit(path string, change func([]byte) []byte) {
 	f.must(os.Chtimes(path, info.ModTime(), info.ModTime()))
 }
 
-func flip(data []byte) []byte { data[len(data)/2] ^= 1; return data }
+func flipBit(data []byte) []byte { data[len(data)/2] ^= 1; return data }
 
 // keepRecords returns an edit that cuts a block of total equal records after n of them.
 func keepRecords(n, total int) func([]byte) []byte {

@@ -45,8 +45,8 @@ func newHash(key string) hash.Hash64 {
 // blockKey returns the key of the checksums in a block file of a stream or of a Raft log.
 func blockKey(name string, index int) string { return fmt.Sprintf("%s-%d", name, index) }
 
-// verified returns data without the checksum at its end, and reports whether that is right.
-func verified(key string, data []byte) ([]byte, bool) {
+// verifyChecksum returns data without the checksum at its end, and reports whether that is right.
+func verifyChecksum(key string, data []byte) ([]byte, bool) {
 	if len(data) < checksumLen {
 		return nil, false
 	}
@@ -66,8 +66,8 @@ type record struct {
 	checksum                 uint64
 }
 
-// expires reports whether the message has a lifetime of its own.
-func (r *record) expires() bool { return bytes.Contains(r.header, []byte("Nats-TTL:")) }
+// hasTTL reports whether the message has a lifetime of its own.
+func (r *record) hasTTL() bool { return bytes.Contains(r.header, []byte("Nats-TTL:")) }
 
 // readRecords calls each for the records of a block file. The error is errTorn, errBadRecord, or one of the disk.
 func readRecords(from io.Reader, key string, each func(*record)) error {
@@ -108,7 +108,8 @@ func (r *record) parse(buf []byte, h hash.Hash64) bool {
 	}
 	seq := le.Uint64(buf[4:])
 	*r = record{
-		seq: seq &^ (erasedBit | tombstoneBit), time: int64(le.Uint64(buf[12:])), message: seq != 0 && seq&(erasedBit|tombstoneBit) == 0,
+		seq: seq &^ (erasedBit | tombstoneBit), time: int64(le.Uint64(buf[12:])), message: seq != 0 &&
+			seq&(erasedBit|tombstoneBit) == 0,
 		subject: body[:subjectLen], size: int64(len(buf)), checksum: le.Uint64(buf[len(buf)-checksumLen:]),
 	}
 	body = body[subjectLen:]
@@ -171,8 +172,8 @@ type snapshot struct {
 // seqRange includes both ends.
 type seqRange struct{ first, last uint64 }
 
-// removed reports whether the snapshot says that a message was removed.
-func (s *snapshot) removed(seq uint64) bool {
+// isRemoved reports whether the snapshot says that a message was removed.
+func (s *snapshot) isRemoved(seq uint64) bool {
 	_, found := slices.BinarySearchFunc(s.deleted, seq, func(r seqRange, seq uint64) int {
 		switch {
 		case r.last < seq:
@@ -187,7 +188,7 @@ func (s *snapshot) removed(seq uint64) bool {
 
 // parseSnapshot parses the file of a snapshot. The error is errBadChecksum or errUnknownFormat.
 func parseSnapshot(group string, data []byte) (snapshot, error) {
-	body, ok := verified(group, data)
+	body, ok := verifyChecksum(group, data)
 	if !ok {
 		return snapshot{}, errBadChecksum
 	}
@@ -259,7 +260,7 @@ func (s *snapshot) addDeleted(first, last uint64) {
 // without a sync, so a crash may leave it empty, cut at a sector, or with zeros in its last sector. That is no error.
 func parseIndex(name string, data []byte) (lastSeq uint64, err error) {
 	const sector, indexMagic = 512, 11
-	body, ok := verified(name, data)
+	body, ok := verifyChecksum(name, data)
 	if !ok {
 		if len(bytes.Trim(data[len(data)/sector*sector:], "\x00")) == 0 {
 			return 0, nil
@@ -276,8 +277,8 @@ func parseIndex(name string, data []byte) (lastSeq uint64, err error) {
 	return d.uvarint(), nil
 }
 
-// commitOf returns the index up to which the log was committed when this entry was written.
-func commitOf(r *record) uint64 {
+// commitIndex returns the index up to which the log was committed when this entry was written.
+func commitIndex(r *record) uint64 {
 	d := decoder{data: r.payload}
 	d.take(16) // leader, term
 	return min(d.u64(), r.seq-1)

@@ -62,21 +62,21 @@ type replica struct {
 	// Files that are parsed again only when they have changed.
 	cachedAt time.Time
 	snapshot snapshot
-	config   cached[streamConfig]
-	indexes  [2]cached[uint64] // of the stream and of the log
-	term     cached[uint64]
-	peers    cached[bool]
+	config   cachedFile[streamConfig]
+	indexes  [2]cachedFile[uint64] // of the stream and of the log
+	term     cachedFile[uint64]
+	peers    cachedFile[bool]
 }
 
-// cached is the parsed content of a small file.
-type cached[T any] struct {
+// cachedFile is the parsed content of a small file.
+type cachedFile[T any] struct {
 	file  fileInfo
 	value T
 	err   error
 }
 
 // load returns the content of the file. The error is fs.ErrNotExist, one of the disk, or that of parse.
-func (c *cached[T]) load(path string, parse func([]byte) (T, error)) (value T, err error) {
+func (c *cachedFile[T]) load(path string, parse func([]byte) (T, error)) (value T, err error) {
 	info, err := stat(path)
 	if err != nil {
 		return value, err
@@ -93,8 +93,8 @@ func (c *cached[T]) load(path string, parse func([]byte) (T, error)) (value T, e
 }
 
 func (r *replica) dropCaches() {
-	r.snapshot, r.config, r.indexes = snapshot{}, cached[streamConfig]{}, [2]cached[uint64]{}
-	r.term, r.peers = cached[uint64]{}, cached[bool]{}
+	r.snapshot, r.config, r.indexes = snapshot{}, cachedFile[streamConfig]{}, [2]cachedFile[uint64]{}
+	r.term, r.peers = cachedFile[uint64]{}, cachedFile[bool]{}
 }
 
 // inspection is one comparison of a replica with its ledger.
@@ -111,7 +111,7 @@ type inspection struct {
 // errBusy means that the server has written a snapshot during the inspection, whose findings prove nothing.
 var errBusy = errors.New("the server has changed the files meanwhile")
 
-func (in *inspection) report(part Part, file, format string, args ...any) {
+func (in *inspection) addDamage(part Part, file, format string, args ...any) {
 	in.found = append(in.found, damage{part, file, fmt.Sprintf(format, args...)})
 }
 
@@ -130,22 +130,22 @@ func (in *inspection) run() error {
 	if err != nil {
 		return err
 	}
-	if err := in.checkRaft(); err != nil || messages == nil || in.has(Log) {
+	if err := in.checkRaft(); err != nil || messages == nil || in.hasDamage(Log) {
 		return err
 	}
 	return in.checkMessages(messages)
 }
 
-func (in *inspection) has(part Part) bool {
+func (in *inspection) hasDamage(part Part) bool {
 	return slices.ContainsFunc(in.found, func(d damage) bool { return d.part == part })
 }
 
 // readIndex returns the last sequence in the index of a directory, or 0.
-func (in *inspection) readIndex(c *cached[uint64], dir, name, of string) (uint64, error) {
+func (in *inspection) readIndex(c *cachedFile[uint64], dir, name, of string) (uint64, error) {
 	path := filepath.Join(dir, "msgs", "index.db")
 	lastSeq, err := c.load(path, func(data []byte) (uint64, error) { return parseIndex(name, data) })
 	if errors.Is(err, errBadChecksum) {
-		in.report(Index, path, "the index of its %s has a wrong checksum", of)
+		in.addDamage(Index, path, "the index of its %s has a wrong checksum", of)
 		return 0, nil
 	}
 	return lastSeq, ignoreMissing(err)
@@ -158,18 +158,18 @@ func (in *inspection) checkRaft() (err error) {
 	}
 	in.next.Log, _, err = blockReader{
 		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, now: in.now, reread: in.reread,
-		visit: func(b *block, r *record) { b.Commit = max(b.Commit, commitOf(r)) },
+		visit: func(b *block, r *record) { b.Commit = max(b.Commit, commitIndex(r)) },
 	}.update(in.Log)
 	if err != nil {
 		return err
 	}
 	switch err := in.loadSnapshot(); {
 	case errors.Is(err, errBadChecksum):
-		in.report(Log, "", "its Raft snapshot has a wrong checksum")
+		in.addDamage(Log, "", "its Raft snapshot has a wrong checksum")
 	case err != nil:
 		return err
 	case in.snapshot.index < in.Snapshot:
-		in.report(Log, "", "its Raft snapshot is gone")
+		in.addDamage(Log, "", "its Raft snapshot is gone")
 	default:
 		in.checkLog()
 	}
@@ -182,17 +182,17 @@ func (in *inspection) checkLog() {
 		// The server syncs each entry, so a crash can spoil only the last one, which the node has not acknowledged.
 		last := i == len(in.next.Log)-1
 		switch {
-		case b.Fault != "" && (!last || !b.torn() && !in.mayBeUnsynced(b)):
-			in.report(Log, "", "%s of its Raft log: %s, at byte %d", b.name(), b.Fault, b.Valid)
+		case b.Fault != "" && (!last || !b.isTorn() && !in.mayBeUnsynced(b)):
+			in.addDamage(Log, "", "%s of its Raft log: %s, at byte %d", b.name(), b.Fault, b.Valid)
 			return
 		case b.First > end+1:
-			in.report(Log, "", "its Raft log lacks the entries %d to %d", end+1, b.First-1)
+			in.addDamage(Log, "", "its Raft log lacks the entries %d to %d", end+1, b.First-1)
 			return
 		}
 		end, committed = max(end, b.Last), max(committed, b.Commit)
 	}
 	if end < committed {
-		in.report(Log, "", "its Raft log ends at entry %d, and had reached %d", end, committed)
+		in.addDamage(Log, "", "its Raft log ends at entry %d, and had reached %d", end, committed)
 	}
 	in.next.Snapshot, in.next.Committed = in.snapshot.index, committed
 }
@@ -269,14 +269,14 @@ func (in *inspection) checkTermAndPeers() error {
 	case !unreadable && ignoreMissing(err) != nil:
 		return err
 	case unreadable, term < in.Term:
-		in.report(Term, path, "its Raft term is lost; it was %d", in.Term)
+		in.addDamage(Term, path, "its Raft term is lost; it was %d", in.Term)
 	default:
 		in.next.Term = term
 	}
 	path = filepath.Join(in.raftDir, "peers.idx")
 	valid, err := in.peers.load(path, func(data []byte) (bool, error) { return validPeers(data), nil })
 	if err == nil && !valid {
-		in.report(Peers, path, "the list of its Raft peers cannot be read")
+		in.addDamage(Peers, path, "the list of its Raft peers cannot be read")
 	}
 	return ignoreMissing(err)
 }
@@ -289,7 +289,7 @@ type messageFiles struct {
 	seen     map[uint64]bool // for each known witness: whether it was read again
 }
 
-// errNotReplicated is the error for a stream with one replica. Nobody could fill it again.
+// errNotReplicated is the error for a stream with one replica. It could not be refilled.
 var errNotReplicated = errors.New("the stream has no other replica")
 
 // readMessages returns nil if there are no messages to check.
@@ -307,7 +307,7 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 	case missing && len(in.Blocks) == 0: // the server has not made the stream yet
 		return nil, nil
 	case missing, errors.Is(err, errBadChecksum):
-		in.report(Messages, "", "the file with its settings is gone or cannot be read")
+		in.addDamage(Messages, "", "the file with its settings is gone or cannot be read")
 		return nil, nil
 	case err != nil:
 		return nil, err
@@ -331,7 +331,7 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 			if _, known := m.seen[r.seq]; known {
 				m.seen[r.seq] = true
 			}
-			if !r.expires() && !in.snapshot.removed(r.seq) {
+			if !r.hasTTL() && !in.snapshot.isRemoved(r.seq) {
 				b.addWitness(r)
 			}
 		},
@@ -339,9 +339,9 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 	return m, err
 }
 
-// replays reports whether the server stores this message again from its log, whatever the blocks have. A starting
+// willReplay reports whether the server stores this message again from its log, whatever the blocks have. A starting
 // server does that with all messages after its snapshot.
-func (in *inspection) replays(seq uint64) bool {
+func (in *inspection) willReplay(seq uint64) bool {
 	return seq > in.snapshot.lastSeq && (in.stopped || seq <= in.Replayed)
 }
 
@@ -352,17 +352,17 @@ func (in *inspection) checkMessages(m *messageFiles) error {
 	highest := uint64(0)
 	for i, b := range in.next.Blocks {
 		// The server cuts a torn end off, and gets those messages again. If it had synced them, a witness is missing.
-		tornEnd := b.torn() && i == len(in.next.Blocks)-1
+		tornEnd := b.isTorn() && i == len(in.next.Blocks)-1
 		unsynced := in.stopped && b.Valid == 0 && b.File.ModTime > in.snapshot.file.ModTime
 		highest = max(highest, b.Highest)
-		if b.Fault != "" && !tornEnd && !unsynced && !in.replays(highest+1) && !in.acceptedFault(in.Blocks, b) {
-			in.report(Messages, "", "%s: %s, at byte %d", b.name(), b.Fault, b.Valid)
+		if b.Fault != "" && !tornEnd && !unsynced && !in.willReplay(highest+1) && !in.acceptedFault(in.Blocks, b) {
+			in.addDamage(Messages, "", "%s: %s, at byte %d", b.name(), b.Fault, b.Valid)
 			return nil
 		}
 	}
 	// The server would believe its index, and mark the missing end as deleted.
 	if end := min(max(m.indexEnd, in.Synced), in.snapshot.lastSeq); end > highest {
-		in.report(Messages, "", "its messages end at %d, and had reached %d", highest, end)
+		in.addDamage(Messages, "", "its messages end at %d, and had reached %d", highest, end)
 		return nil
 	}
 	if highest >= in.snapshot.lastSeq { // otherwise the snapshot is the leader's, and the replica still catches up
@@ -377,23 +377,24 @@ func (in *inspection) checkMessages(m *messageFiles) error {
 // acceptedFault reports whether the check before the start has accepted the fault of a block, and the starting server
 // has not cut it off yet.
 func (in *inspection) acceptedFault(known []block, b block) bool {
-	return !in.stopped && slices.ContainsFunc(known, func(k block) bool { return k.Index == b.Index && k.Fault != "" && k.File == b.File })
+	return !in.stopped && slices.ContainsFunc(known,
+		func(k block) bool { return k.Index == b.Index && k.Fault != "" && k.File == b.File })
 }
 
 func (in *inspection) checkWitnesses(m *messageFiles, highest uint64) error {
 	var log *logChanges
 	for _, b := range m.stale {
 		for _, w := range b.Witnesses {
-			if m.seen[w.Seq] || in.replays(w.Seq) && !in.lostSyncedPart(b) || in.stopped && w.Seq > max(highest, in.Synced) {
+			if m.seen[w.Seq] || in.willReplay(w.Seq) && !in.lostSyncedPart(b) || in.stopped && w.Seq > max(highest, in.Synced) {
 				continue
 			}
 			// To remove messages the server writes a new file. It cuts a file only where it finds damage, and its
 			// next snapshot then calls the lost messages deleted.
 			if w.Seq <= in.Synced && in.cutInPlace(b) {
-				in.report(Messages, "", "%s was cut, and message %d is gone", b.name(), w.Seq)
+				in.addDamage(Messages, "", "%s was cut, and message %d is gone", b.name(), w.Seq)
 				return nil
 			}
-			if in.snapshot.removed(w.Seq) || m.config.aged(w, in.now) {
+			if in.snapshot.isRemoved(w.Seq) || m.config.mayHaveExpired(w, in.now) {
 				continue
 			}
 			if log == nil {
@@ -402,8 +403,8 @@ func (in *inspection) checkWitnesses(m *messageFiles, highest uint64) error {
 					return err
 				}
 			}
-			if !in.removalOf(w, m.config, log, highest).explained() {
-				in.report(Messages, "", "message %d of %s is gone, and nothing has removed it", w.Seq, b.name())
+			if !in.removalOf(w, m.config, log, highest).isExplained() {
+				in.addDamage(Messages, "", "message %d of %s is gone, and nothing has removed it", w.Seq, b.name())
 				return nil
 			}
 		}

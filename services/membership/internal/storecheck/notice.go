@@ -49,7 +49,7 @@ func ReadReport(path string) (r Report, checked time.Time, err error) {
 	return r, info.ModTime(), err
 }
 
-func (s *Store) noticeDir(stream string) string { return filepath.Join(s.own, "damaged", stream) }
+func (s *Store) noticeDir(stream string) string { return filepath.Join(s.stateDir, "damaged", stream) }
 
 // notices returns the stored notices by stream. One that cannot be read still counts.
 func (s *Store) notices() (map[string]Notice, error) {
@@ -91,8 +91,8 @@ func addFindings(old Notice, stream string, found []damage, now time.Time) Notic
 	return n
 }
 
-// copies are the directories, inside that of a notice, for the files of the first damage and of the latest one.
-var copies = [2]string{"first", "latest"}
+// backupDirNames are the directories, inside that of a notice, for the files of the first damage and of the latest one.
+var backupDirNames = [2]string{"first", "latest"}
 
 // movedPaths returns the files of a replica that may be set aside, by their names in a copy. The stream comes first:
 // if the move is interrupted, an empty log must not stand beside old messages.
@@ -111,9 +111,9 @@ func (r *replica) movedPaths(log bool) (paths [][2]string) {
 // setAside moves the messages of a replica away, and with log its Raft log too. The server must be stopped.
 func (s *Store) setAside(r *replica, log bool) error {
 	paths := r.movedPaths(log)
-	to := filepath.Join(s.noticeDir(r.Stream), copies[0])
+	to := filepath.Join(s.noticeDir(r.Stream), backupDirNames[0])
 	if slices.ContainsFunc(paths, func(p [2]string) bool { return exists(p[1]) && exists(filepath.Join(to, p[0])) }) {
-		to = filepath.Join(s.noticeDir(r.Stream), copies[1])
+		to = filepath.Join(s.noticeDir(r.Stream), backupDirNames[1])
 		if err := os.RemoveAll(to); err != nil {
 			return err
 		}
@@ -157,7 +157,7 @@ func ValidName(stream string) bool {
 // Mark makes the next Check set a replica aside with its Raft log, whatever it finds. The caller must know that two
 // other replicas are complete.
 func (s *Store) Mark(ctx context.Context, stream string) error {
-	return s.change(ctx, stream, func(n Notice, r *replica) error {
+	return s.updateNotice(ctx, stream, func(n Notice, r *replica) error {
 		if r == nil {
 			return nil // the server makes a missing replica when it starts
 		}
@@ -172,7 +172,7 @@ func (s *Store) Mark(ctx context.Context, stream string) error {
 // Clear removes the notice of a replica and the files that were set aside. It refuses while the server uses damaged
 // files. Without a notice it does nothing.
 func (s *Store) Clear(ctx context.Context, stream string) error {
-	return s.change(ctx, stream, func(n Notice, r *replica) error {
+	return s.updateNotice(ctx, stream, func(n Notice, r *replica) error {
 		if n.State == InUse && r != nil {
 			return fmt.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", stream)
 		}
@@ -183,8 +183,8 @@ func (s *Store) Clear(ctx context.Context, stream string) error {
 // PutBack returns the files that were set aside first to the server, which must be stopped. They stay in use until
 // Mark or Clear. This is the last resort when no node has an undamaged replica.
 func (s *Store) PutBack(ctx context.Context, stream string) error {
-	return s.change(ctx, stream, func(n Notice, r *replica) error {
-		from := filepath.Join(s.noticeDir(stream), copies[0])
+	return s.updateNotice(ctx, stream, func(n Notice, r *replica) error {
+		from := filepath.Join(s.noticeDir(stream), backupDirNames[0])
 		if r == nil || !exists(from) {
 			return fmt.Errorf("no files of %s are set aside here", stream)
 		}
@@ -205,8 +205,8 @@ func (s *Store) PutBack(ctx context.Context, stream string) error {
 	})
 }
 
-// change calls do with the notice and the replica of a stream, which may be the zero value and nil.
-func (s *Store) change(ctx context.Context, stream string, do func(Notice, *replica) error) error {
+// updateNotice calls do with the notice and the replica of a stream, which may be the zero value and nil.
+func (s *Store) updateNotice(ctx context.Context, stream string, do func(Notice, *replica) error) error {
 	if !ValidName(stream) {
 		return fmt.Errorf("%q is not the name of a stream", stream)
 	}

@@ -22,10 +22,10 @@ import (
 
 // Store is the store of one nats-server. Several processes may use it at once, but only one goroutine in each.
 type Store struct {
-	root string // the directory "jetstream" in the server's store_dir
-	own  string // ledgers and notices
-	log  *slog.Logger
-	now  func() time.Time
+	root     string // the directory "jetstream" in the server's store_dir
+	stateDir string // ledgers and notices
+	log      *slog.Logger
+	now      func() time.Time
 
 	replicas map[string]*replica // by stream
 	ledgers  map[string]fileInfo // their files, as this process has last read or written them
@@ -44,7 +44,7 @@ type group struct {
 func Open(dir string, log *slog.Logger, now func() time.Time) *Store {
 	root := filepath.Join(dir, "jetstream")
 	return &Store{
-		root: root, own: filepath.Join(root, "_unibus"), log: log, now: now,
+		root: root, stateDir: filepath.Join(root, "_unibus"), log: log, now: now,
 		replicas: map[string]*replica{}, ledgers: map[string]fileInfo{}, groups: map[string]group{},
 	}
 }
@@ -72,10 +72,11 @@ func (s *Store) lock(ctx context.Context) (unlock func(), err error) {
 }
 
 func (s *Store) ledgerPath(stream string) string {
-	return filepath.Join(s.own, "ledger", stream+".json")
+	return filepath.Join(s.stateDir, "ledger", stream+".json")
 }
 
-// ledgerFile is the stored form of a ledger. The ledger is on the same disk, and a wrong one would accuse good files.
+// ledgerFile is the stored form of a ledger. The ledger is on the same disk, and a corrupt one would
+// report good files as damaged.
 type ledgerFile struct {
 	Version  int             `json:"version"`
 	Checksum uint64          `json:"checksum"`
@@ -125,7 +126,8 @@ func (s *Store) loadLedgers() error {
 		s.ledgers[name] = info
 		var f ledgerFile
 		r := &replica{}
-		if readJSON(s.ledgerPath(name), &f) != nil || f.Version != 1 || f.Checksum != ledgerChecksum(f.Ledger) || json.Unmarshal(f.Ledger, &r.ledger) != nil {
+		if readJSON(s.ledgerPath(name), &f) != nil || f.Version != 1 || f.Checksum != ledgerChecksum(f.Ledger) ||
+			json.Unmarshal(f.Ledger, &r.ledger) != nil {
 			s.log.Warn("a ledger cannot be read, and begins anew", "stream", name)
 			delete(s.replicas, name)
 			continue
@@ -171,7 +173,7 @@ func (s *Store) findReplicas() error {
 			r.streamDir = filepath.Join(s.root, r.Account, "streams", name)
 		}
 		if newest[name] == "" && !exists(r.raftDir) && !exists(r.streamDir) {
-			if err := s.forget(name); err != nil {
+			if err := s.removeLedger(name); err != nil {
 				return err
 			}
 		}
@@ -179,7 +181,7 @@ func (s *Store) findReplicas() error {
 	return nil
 }
 
-func (s *Store) forget(stream string) error {
+func (s *Store) removeLedger(stream string) error {
 	delete(s.replicas, stream)
 	delete(s.ledgers, stream)
 	return ignoreMissing(os.Remove(s.ledgerPath(stream)))
@@ -199,8 +201,8 @@ func (s *Store) inspect(r *replica, stopped bool, reread func(*block) bool) (*in
 // barriers all the time, and a sync at each check would be much of what an idle node costs.
 const saveInterval = time.Minute
 
-// advance stores what an inspection has learnt.
-func (s *Store) advance(in *inspection) error {
+// commitInspection stores what an inspection has learnt.
+func (s *Store) commitInspection(in *inspection) error {
 	_, stored := s.ledgers[in.Stream]
 	in.unsaved = in.unsaved || !stored || !reflect.DeepEqual(in.ledger, in.next)
 	sameWitnesses := func(a, b block) bool { return slices.Equal(a.Witnesses, b.Witnesses) }
@@ -217,8 +219,8 @@ func (s *Store) advance(in *inspection) error {
 	return err
 }
 
-// sorted returns the replicas, those that decide about access first.
-func (s *Store) sorted() []*replica {
+// replicasByPriority returns the replicas, those that decide about access first.
+func (s *Store) replicasByPriority() []*replica {
 	all := slices.Collect(maps.Values(s.replicas))
 	slices.SortFunc(all, func(a, b *replica) int {
 		return cmp.Or(-strings.Compare(a.Account, b.Account), strings.Compare(a.Stream, b.Stream)) // CTRL before BUS
@@ -226,7 +228,7 @@ func (s *Store) sorted() []*replica {
 	return all
 }
 
-func (s *Store) failurePath() string { return filepath.Join(s.own, "failure") }
+func (s *Store) failurePath() string { return filepath.Join(s.stateDir, "failure") }
 
 // Check checks the store while the server is stopped, and sets damaged replicas aside. It reads all that has changed
 // since the last check, and for the time given as thorough what has not. It returns the notices that it has made or
@@ -243,7 +245,7 @@ func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []No
 	if err == nil {
 		return changed, ignoreMissing(os.Remove(s.failurePath()))
 	}
-	if s.mkdir(s.own) == nil {
+	if s.mkdir(s.stateDir) == nil {
 		_ = writeFile(s.failurePath(), []byte(firstLine(err)), 0o600, false) // the caller logs it too
 	}
 	return changed, err
@@ -258,7 +260,7 @@ func (s *Store) checkAll(ctx context.Context, thoroughUntil time.Time) (changed 
 		return nil, err
 	}
 	var errs []error
-	for _, r := range s.sorted() {
+	for _, r := range s.replicasByPriority() {
 		if ctx.Err() != nil {
 			return changed, errors.Join(append(errs, context.Cause(ctx))...)
 		}
@@ -281,7 +283,7 @@ func (s *Store) checkReplica(r *replica, n Notice, reread func(*block) bool) (No
 	if len(in.found) > 0 {
 		n = addFindings(n, r.Stream, in.found, in.now)
 	} else if n.State != InUse {
-		return n, s.advance(in)
+		return n, s.commitInspection(in)
 	}
 	if err := s.saveNotice(n); err != nil {
 		return n, err
@@ -291,9 +293,9 @@ func (s *Store) checkReplica(r *replica, n Notice, reread func(*block) bool) (No
 			return n, err
 		}
 	}
-	// A log that is whole now stays, although it was damaged: the server has replaced that part with a snapshot. But
-	// messages that seem whole may have lost some, which the server then has recorded as deleted.
-	log := in.has(Log) || n.Forced || err != nil && n.Part == Log
+	// A log that was damaged but is intact now is kept: the server has replaced that part with a snapshot.
+	// But messages that look intact may still have gaps, which the server has recorded as deletions.
+	log := in.hasDamage(Log) || n.Forced || err != nil && n.Part == Log
 	if log || n.State == InUse && n.Part == Messages {
 		if err := s.setAside(r, log); err != nil {
 			return n, err

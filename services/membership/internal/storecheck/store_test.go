@@ -17,7 +17,7 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 		part   Part
 		damage func(*fixture)
 	}{
-		"a bit in an older block":   {Messages, func(f *fixture) { f.edit(f.stream("msgs/1.blk"), flip) }},
+		"a bit in an older block":   {Messages, func(f *fixture) { f.edit(f.stream("msgs/1.blk"), flipBit) }},
 		"a cut inside a record":     {Messages, func(f *fixture) { f.edit(f.stream("msgs/1.blk"), func(b []byte) []byte { return b[:200] }) }},
 		"a cut between records":     {Messages, func(f *fixture) { f.edit(f.stream("msgs/2.blk"), keepRecords(5, 10)) }},
 		"a cut in the newest block": {Messages, func(f *fixture) { f.edit(f.stream("msgs/3.blk"), keepRecords(2, 10)) }},
@@ -29,14 +29,14 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 			f.edit(f.stream("msgs/2.blk"), keepRecords(5, 10))
 			f.snapshot(30, 1, 30, seqRange{16, 20})
 		}},
-		"a bit in the snapshot": {Log, func(f *fixture) { f.edit(f.raft("snapshots/snap.7.25"), flip) }},
+		"a bit in the snapshot": {Log, func(f *fixture) { f.edit(f.raft("snapshots/snap.7.25"), flipBit) }},
 		"the snapshot gone":     {Log, func(f *fixture) { f.remove(f.raft("snapshots")) }},
-		"a bit in the log":      {Log, func(f *fixture) { f.edit(f.raft("msgs/1.blk"), flip) }},
+		"a bit in the log":      {Log, func(f *fixture) { f.edit(f.raft("msgs/1.blk"), flipBit) }},
 		"a cut in the log":      {Log, func(f *fixture) { f.edit(f.raft("msgs/1.blk"), keepRecords(2, 5)) }},
 		"all Raft files gone":   {Log, func(f *fixture) { f.remove(f.raft("")) }},
 		"the term gone":         {Term, func(f *fixture) { f.remove(f.raft("tav.idx")) }},
 		"the peers cut":         {Peers, func(f *fixture) { f.edit(f.raft("peers.idx"), func(b []byte) []byte { return b[:12] }) }},
-		"a bit in the index":    {Index, func(f *fixture) { f.index(30); f.edit(f.stream("msgs/index.db"), flip) }},
+		"a bit in the index":    {Index, func(f *fixture) { f.index(30); f.edit(f.stream("msgs/index.db"), flipBit) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, `,"max_bytes":1000000`)
@@ -71,7 +71,7 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 	}
 }
 
-func TestCheckTakesNoNormalChangeForDamage(t *testing.T) {
+func TestCheckIgnoresNormalChanges(t *testing.T) {
 	dropBlock := func(index string, operations ...[]byte) func(*fixture) {
 		return func(f *fixture) { f.remove(f.stream("msgs/" + index + ".blk")); f.log(operations...) }
 	}
@@ -138,7 +138,8 @@ func TestWatchReportsAFailedCheck(t *testing.T) {
 		t.Fatalf("encrypted files must be left alone with an error: %v", err)
 	}
 	f.remove(f.stream("meta.key"))
-	if r := newWatcher(f.open()).checkAll(t.Context()); !strings.Contains(r.Problem, "before the server's start has failed: ROOM_ops: its files are encrypted") {
+	if r := newWatcher(f.open()).checkAll(t.Context()); !strings.Contains(r.Problem,
+		"before the server's start has failed: ROOM_ops: its files are encrypted") {
 		t.Errorf("%+v", r)
 	}
 	f.check()
@@ -179,7 +180,7 @@ func TestWatchRereadsUnchangedFiles(t *testing.T) {
 		f := newFixture(t, "")
 		w := newWatcher(f.open())
 		w.checkAll(t.Context())
-		f.edit(f.stream("msgs/1.blk"), flip)
+		f.edit(f.stream("msgs/1.blk"), flipBit)
 		f.now = f.now.Add(WatchInterval)
 		if r := w.checkAll(t.Context()); len(r.Notices) > 0 {
 			t.Fatalf("an unchanged file was read again at once: %+v", r)
@@ -206,7 +207,7 @@ func TestReadBudgetLimitsTheRate(t *testing.T) {
 
 func TestPutBackReturnsTheFirstFiles(t *testing.T) {
 	f := newFixture(t, "")
-	f.edit(f.stream("msgs/1.blk"), flip)
+	f.edit(f.stream("msgs/1.blk"), flipBit)
 	damaged, _ := os.ReadFile(f.stream("msgs/1.blk"))
 	f.check()
 	f.write(f.stream("meta.inf"), []byte(`{"num_replicas":3}`)) // the server makes an empty replica

@@ -18,13 +18,13 @@ import (
 )
 
 const (
-	// WatchInterval is the time between two checks beside the server. With many streams it grows up to maxInterval,
-	// so that the checks take no more than one part in maxShare of the time.
-	WatchInterval = 5 * time.Second
-	maxInterval   = 30 * time.Second
-	maxShare      = 100
+	// WatchInterval is the time between two checks beside the server. With many streams it grows up to
+	// maxInterval, so that the checks take no more than one part in cpuShareDivisor of the time.
+	WatchInterval   = 5 * time.Second
+	maxInterval     = 30 * time.Second
+	cpuShareDivisor = 100
 
-	// confirmDelay is the time for which a finding must last. The server changes its files in several steps.
+	// confirmDelay is how long a finding must last. The server changes its files in several steps.
 	confirmDelay = time.Second
 
 	// Damage that changes neither the size nor the time of a file is found by reading it again. A block that grows
@@ -43,7 +43,8 @@ func (b *readBudget) refill(elapsed time.Duration) {
 	b.left = min(b.left+b.rate*elapsed.Seconds(), b.rate*burstTime.Seconds())
 }
 
-// spend adds to chosen the inodes of the blocks for which the budget suffices, those that were read longest ago first.
+// spend adds to chosen the inodes of the blocks for which the quota suffices, those that were read longest
+// ago first.
 func (b *readBudget) spend(due []*block, chosen map[uint64]bool) {
 	slices.SortFunc(due, func(x, y *block) int { return x.Read.Compare(y.Read) })
 	for _, block := range due {
@@ -60,11 +61,14 @@ type watcher struct {
 	*Store
 	grown, scrub readBudget
 	last         time.Time
-	unsaved      map[string]Notice // the disk has refused them
+	unsaved      map[string]Notice // notices that could not be written to disk
 }
 
 func newWatcher(s *Store) *watcher {
-	return &watcher{Store: s, grown: readBudget{rate: grownRate}, scrub: readBudget{rate: scrubRate}, last: s.now(), unsaved: map[string]Notice{}}
+	return &watcher{
+		Store: s, grown: readBudget{rate: grownRate}, scrub: readBudget{rate: scrubRate}, last: s.now(),
+		unsaved: map[string]Notice{},
+	}
 }
 
 // Watch checks the store beside the running server until ctx ends, or until stop reports true. After each check it
@@ -86,7 +90,7 @@ func (s *Store) Watch(ctx context.Context, reportPath string, stop func() bool) 
 		written = &r
 	}
 	notices, _ := s.notices() // at once, because the first check may take long; it reports an error too
-	publish(reportOf(notices, nil))
+	publish(newReport(notices, nil))
 	for !stop() {
 		began := cpuTime()
 		r := w.checkAll(ctx)
@@ -94,7 +98,7 @@ func (s *Store) Watch(ctx context.Context, reportPath string, stop func() bool) 
 			return
 		}
 		publish(r)
-		if stream.Pause(ctx, min(max(WatchInterval, maxShare*(cpuTime()-began)), maxInterval)) != nil {
+		if stream.Pause(ctx, min(max(WatchInterval, cpuShareDivisor*(cpuTime()-began)), maxInterval)) != nil {
 			return
 		}
 	}
@@ -107,8 +111,9 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-func reportOf(notices map[string]Notice, err error) Report {
-	r := Report{Notices: slices.SortedFunc(maps.Values(notices), func(a, b Notice) int { return strings.Compare(a.Stream, b.Stream) })}
+func newReport(notices map[string]Notice, err error) Report {
+	r := Report{Notices: slices.SortedFunc(maps.Values(notices),
+		func(a, b Notice) int { return strings.Compare(a.Stream, b.Stream) })}
 	if err != nil {
 		r.Problem = firstLine(err)
 	}
@@ -127,10 +132,10 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	notices, unread := w.notices()
 	maps.Copy(notices, w.unsaved)
 	if err = errors.Join(err, unread); err != nil {
-		return reportOf(notices, err)
+		return newReport(notices, err)
 	}
 	var errs []error
-	suspects := w.checkReplicas(w.sorted(), notices, w.chooseRereads(), &errs)
+	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
 	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.findReplicas() == nil {
 		var again []*replica
 		for _, in := range suspects {
@@ -140,11 +145,12 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 			}
 		}
 		for _, in := range w.checkReplicas(again, notices, suspectBlocks(suspects), &errs) {
-			notices[in.Stream] = w.record(in, notices[in.Stream])
+			notices[in.Stream] = w.recordFinding(in, notices[in.Stream])
 		}
 	}
 	for name, n := range notices {
-		if w.replicas[name] == nil && n.State == InUse && !exists(filepath.Join(w.noticeDir(name), copies[0])) { // the stream was deleted
+		if w.replicas[name] == nil && n.State == InUse && !exists(filepath.Join(w.noticeDir(name), backupDirNames[0])) {
+			// the stream was deleted
 			delete(notices, name)
 			errs = append(errs, os.RemoveAll(w.noticeDir(name)))
 			delete(w.unsaved, name)
@@ -158,11 +164,13 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	if failure, err := os.ReadFile(w.failurePath()); err == nil {
 		errs = append(errs, fmt.Errorf("the check before the server's start has failed: %s", failure))
 	}
-	return reportOf(notices, errors.Join(errs...))
+	return newReport(notices, errors.Join(errs...))
 }
 
 // checkReplicas returns the inspections that have found something. Their ledgers stay as they were.
-func (w *watcher) checkReplicas(all []*replica, notices map[string]Notice, reread func(*block) bool, errs *[]error) (suspects []*inspection) {
+func (w *watcher) checkReplicas(
+	all []*replica, notices map[string]Notice, reread func(*block) bool, errs *[]error,
+) (suspects []*inspection) {
 	for _, r := range all {
 		if n := notices[r.Stream]; n.State == PutBack || n.State == InUse && n.Part == Messages {
 			continue
@@ -172,8 +180,8 @@ func (w *watcher) checkReplicas(all []*replica, notices map[string]Notice, rerea
 		case errors.Is(err, errBusy):
 			continue
 		case err == nil && len(in.found) == 0:
-			err = w.advance(in)
-		case err == nil && (notices[r.Stream].State != InUse || in.has(Messages)):
+			err = w.commitInspection(in)
+		case err == nil && (notices[r.Stream].State != InUse || in.hasDamage(Messages)):
 			suspects = append(suspects, in)
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) { // somebody has just moved the store away
@@ -196,8 +204,8 @@ func suspectBlocks(suspects []*inspection) func(*block) bool {
 	return func(b *block) bool { return chosen[b.File.Inode] }
 }
 
-// record makes the notice for a confirmed finding.
-func (w *watcher) record(in *inspection, old Notice) Notice {
+// recordFinding makes the notice for a confirmed finding.
+func (w *watcher) recordFinding(in *inspection, old Notice) Notice {
 	n := addFindings(old, in.Stream, in.found, in.now)
 	for _, d := range in.found {
 		w.log.Error("a replica is damaged", "stream", in.Stream, "what", d.what)

@@ -10,21 +10,21 @@ import (
 	"unibus.internal/bus"
 )
 
-var noon = time.Date(2026, 12, 17, 12, 0, 0, 0, time.UTC)
+var testStart = time.Date(2026, 12, 17, 12, 0, 0, 0, time.UTC)
 
-// TestJudge: a node leaves service only for a fault that stops its work now, and only
-// while two others serve and have agreed.
-func TestJudge(t *testing.T) {
+// A node leaves service only for a fault that stops its work now, and only while two others serve and have
+// agreed.
+func TestLeavingServiceNeedsPeerAgreement(t *testing.T) {
 	disk := []fault{{bus.NodeFault{What: "disk"}, true}}
 	healthy := func(name string, change func(*peer)) peer {
-		p := peer{NodeReport: bus.NodeReport{Node: name, Able: true, Grant: "n3"}, heard: noon, timed: true}
+		p := peer{NodeReport: bus.NodeReport{Node: name, Able: true, Grant: "n3"}, lastSeen: testStart, hasClockOffset: true}
 		if change != nil {
 			change(&p)
 		}
 		return p
 	}
-	off := func(by time.Duration) func(*peer) { return func(p *peer) { p.ahead = by } }
-	long := noon.Add(-time.Minute)
+	off := func(by time.Duration) func(*peer) { return func(p *peer) { p.clockOffset = by } }
+	long := testStart.Add(-time.Minute)
 	for _, c := range []struct {
 		name     string
 		faults   []fault
@@ -39,59 +39,65 @@ func TestJudge(t *testing.T) {
 		{"one lets another go", disk, time.Time{}, healthy("n1", func(p *peer) { p.Grant = "n2" }), healthy("n2", nil), false, "n1 has not agreed"},
 		{"one is away", disk, time.Time{}, healthy("n1", func(p *peer) { p.Away = true }), healthy("n2", nil), false, "n1 does not serve"},
 		{"one is starting", disk, time.Time{}, healthy("n1", nil), healthy("n2", func(p *peer) { p.Able = false }), false, "n2 does not serve"},
-		{"one is silent", disk, time.Time{}, healthy("n1", nil), healthy("n2", func(p *peer) { p.heard = noon.Add(-freshFor) }), false, "n2 does not report"},
-		{"one is gone", disk, time.Time{}, healthy("n1", nil), healthy("n2", func(p *peer) { p.heard = noon.Add(-time.Hour) }), false, "fewer than two"},
+		{"one is silent", disk, time.Time{}, healthy("n1", nil), healthy("n2", func(p *peer) { p.lastSeen = testStart.Add(-reportTTL) }), false, "n2 does not report"},
+		{"one is gone", disk, time.Time{}, healthy("n1", nil), healthy("n2", func(p *peer) { p.lastSeen = testStart.Add(-time.Hour) }), false, "fewer than two"},
 		{"two contradict the clock", nil, long, healthy("n1", off(5*time.Minute)), healthy("n2", off(5*time.Minute+time.Second)), true, "5m0s behind n1 and n2"},
 		{"it is ahead", nil, long, healthy("n1", off(-5*time.Minute)), healthy("n2", off(-5*time.Minute)), true, "5m0s ahead of n1 and n2"},
 		{"they do so since now", nil, time.Time{}, healthy("n1", off(time.Hour)), healthy("n2", off(time.Hour)), false, ""},
 		{"one contradicts it", nil, long, healthy("n1", off(time.Hour)), healthy("n2", nil), false, ""},
 		{"all three differ", nil, long, healthy("n1", off(time.Hour)), healthy("n2", off(time.Minute)), false, ""},
 		{"they differ by what is allowed", nil, long, healthy("n1", off(time.Second)), healthy("n2", off(2*time.Second)), false, ""},
-		{"one of two has not been heard for long", nil, long, healthy("n1", off(time.Hour)), healthy("n2", func(p *peer) { p.ahead, p.heard = time.Hour, noon.Add(-time.Minute) }), false, ""},
+		{"one of two has not been heard for long", nil, long, healthy("n1", off(time.Hour)), healthy("n2", func(p *peer) { p.clockOffset, p.lastSeen = time.Hour, testStart.Add(-time.Minute) }), false, ""},
 	} {
-		v := judge(facts{now: noon, node: "n3", able: true, faults: c.faults, peers: []peer{c.n1, c.n2}, disputed: c.disputed})
-		said := v.stays
-		if v.away {
+		v := evaluate(healthInput{
+			now: testStart, node: "n3", operational: true, faults: c.faults,
+			peers: []peer{c.n1, c.n2}, skewSince: c.disputed,
+		})
+		said := v.stayReason
+		if v.outOfService {
 			said = v.faults[0].What
 		}
-		if v.away != c.away || !strings.Contains(said, c.says) || c.says == "" && said != "" {
-			t.Errorf("%s: away %v, %q", c.name, v.away, said)
+		if v.outOfService != c.away || !strings.Contains(said, c.says) || c.says == "" && said != "" {
+			t.Errorf("%s: away %v, %q", c.name, v.outOfService, said)
 		}
 	}
 }
 
-// TestOneNodeLeaves: three nodes fail and recover at random, lose reports and restart.
-// Two of them must never have left service at the same time.
-func TestOneNodeLeaves(t *testing.T) {
+// Three nodes fail and recover at random, lose reports and restart. Two of them must never have left
+// service at the same time.
+func TestAtMostOneNodeLeavesService(t *testing.T) {
 	const step = 250 * time.Millisecond
 	left := 0
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		type machine struct {
-			facts
-			verdict verdict
+			healthInput
+			verdict decision
 			report  bus.NodeReport
 			ill     bool
 		}
 		nodes, cut := []*machine{}, [3][3]bool{}
 		for i := range 3 {
-			nodes = append(nodes, &machine{facts: facts{node: fmt.Sprintf("n%d", i+1), able: true}})
+			nodes = append(nodes, &machine{healthInput: healthInput{node: fmt.Sprintf("n%d", i+1), operational: true}})
 		}
-		for now := noon; now.Before(noon.Add(5 * time.Minute)); now = now.Add(step) {
+		for now := testStart; now.Before(testStart.Add(5 * time.Minute)); now = now.Add(step) {
 			for i, m := range nodes {
 				if random.IntN(60) == 0 {
 					m.ill = !m.ill
 				}
 				if random.IntN(800) == 0 { // a restart, after which it remembers nothing
-					m.facts, m.verdict = facts{node: m.node, able: true}, verdict{}
+					m.healthInput, m.verdict = healthInput{node: m.node, operational: true}, decision{}
 				}
-				m.now, m.faults, m.grant, m.disputed = now, nil, m.verdict.grant, m.verdict.disputed
+				m.now, m.faults, m.grant, m.skewSince = now, nil, m.verdict.grant, m.verdict.skewSince
 				if m.ill {
 					m.faults = []fault{{bus.NodeFault{What: "ill"}, true}}
 				}
-				was := m.verdict.away
-				m.verdict = judge(m.facts)
-				m.report = bus.NodeReport{Node: m.node, Able: len(m.verdict.faults) == 0, Away: m.verdict.away, Grant: m.verdict.grant.holder(now)}
+				was := m.verdict.outOfService
+				m.verdict = evaluate(m.healthInput)
+				m.report = bus.NodeReport{
+					Node: m.node, Able: len(m.verdict.faults) == 0, Away: m.verdict.outOfService,
+					Grant: m.verdict.grant.holder(now),
+				}
 				for _, f := range m.verdict.faults {
 					m.report.Faults = append(m.report.Faults, f.NodeFault)
 				}
@@ -109,17 +115,17 @@ func TestOneNodeLeaves(t *testing.T) {
 					if k == len(to.peers) {
 						to.peers = append(to.peers, peer{})
 					}
-					to.peers[k] = peer{NodeReport: m.report, heard: now, timed: true}
+					to.peers[k] = peer{NodeReport: m.report, lastSeen: now, hasClockOffset: true}
 				}
-				if !m.verdict.away {
+				if !m.verdict.outOfService {
 					continue
 				}
 				if !was {
 					left++
 				}
 				for _, o := range nodes {
-					if o != m && o.verdict.away {
-						t.Fatalf("seed %d, after %s: %s and %s are both away", seed, now.Sub(noon), m.node, o.node)
+					if o != m && o.verdict.outOfService {
+						t.Fatalf("seed %d, after %s: %s and %s are both away", seed, now.Sub(testStart), m.node, o.node)
 					}
 				}
 			}
@@ -132,15 +138,15 @@ func TestOneNodeLeaves(t *testing.T) {
 
 // A node gets a grant at once if it fails again soon after it has recovered. Another
 // node must wait until the first one knows that its grant has ended.
-func TestGrantAgain(t *testing.T) {
+func TestLeaveGrantRenewal(t *testing.T) {
 	report := func(node string, ill bool, at time.Time) peer {
-		p := peer{NodeReport: bus.NodeReport{Node: node, Able: !ill}, heard: at, timed: true}
+		p := peer{NodeReport: bus.NodeReport{Node: node, Able: !ill}, lastSeen: at, hasClockOffset: true}
 		if ill {
 			p.Faults = []bus.NodeFault{{What: "ill"}}
 		}
 		return p
 	}
-	var g grant
+	var g leaveGrant
 	for _, c := range []struct {
 		after  time.Duration
 		n2, n3 bool // ill
@@ -155,8 +161,11 @@ func TestGrantAgain(t *testing.T) {
 		{25 * time.Second, true, false, ""},
 		{26 * time.Second, true, false, "n2"},
 	} {
-		now := noon.Add(c.after)
-		g = judge(facts{now: now, node: "n1", able: true, grant: g, peers: []peer{report("n2", c.n2, now), report("n3", c.n3, now)}}).grant
+		now := testStart.Add(c.after)
+		g = evaluate(healthInput{
+			now: now, node: "n1", operational: true, grant: g,
+			peers: []peer{report("n2", c.n2, now), report("n3", c.n3, now)},
+		}).grant
 		if got := g.holder(now); got != c.holder {
 			t.Errorf("after %s: %q may leave, want %q", c.after, got, c.holder)
 		}

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"unibus.internal/bus/lease"
+)
+
+// This file checkpoints the position of the users stream on the node's disk, outside JetStream. A node
+// that was down while the others came back with old data can then detect the rollback.
+
+const (
+	checkpointFile     = "newest.json"
+	checkpointInterval = 10 * time.Second
+	// idleCheckpointInterval applies while only barriers are written. No access depends on them, so an
+	// idle cluster need not write more often.
+	idleCheckpointInterval = 5 * time.Minute
+)
+
+// loadCheckpoint returns the position that this node had seen before it last stopped. Without a directory
+// or a readable file it returns the zero value; the other nodes may still have theirs.
+func loadCheckpoint(dir string, log *slog.Logger) (m lease.Memory) {
+	if dir == "" {
+		return m
+	}
+	data, err := os.ReadFile(filepath.Join(dir, checkpointFile))
+	if err == nil {
+		err = json.Unmarshal(data, &m)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		log.Warn("this node does not know how far the records had come", "err", err)
+	}
+	return m
+}
+
+// saveCheckpoints periodically writes the newest position to disk until ctx ends.
+func saveCheckpoints(ctx context.Context, dir string, log *slog.Logger, memory func() lease.Memory) {
+	if dir == "" {
+		return
+	}
+	var saved lease.Memory
+	lastErr := ""
+	save := func() {
+		m := memory()
+		idle := ctx.Err() == nil && m.Record == saved.Record && m.Newest.At.Sub(saved.Newest.At).Abs() < idleCheckpointInterval
+		if m == saved || m.Newest.Seq == 0 || idle {
+			return
+		}
+		err := writeCheckpoint(filepath.Join(dir, checkpointFile), m)
+		switch {
+		case err == nil:
+			saved, lastErr = m, ""
+		case err.Error() != lastErr:
+			lastErr = err.Error()
+			log.Warn("this node forgets at its next start how far the records had come", "err", err)
+		}
+	}
+	runEvery(ctx, checkpointInterval, save)
+	save()
+}
+
+func writeCheckpoint(file string, m lease.Memory) error {
+	data, err := json.Marshal(m)
+	if err == nil {
+		err = os.WriteFile(file+".new", data, 0o600)
+	}
+	if err == nil {
+		err = os.Rename(file+".new", file)
+	}
+	return err
+}

@@ -1,0 +1,200 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"math"
+	"net"
+	"net/netip"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/api"
+)
+
+// config holds the operator's settings. Each has a flag and an environment variable.
+type config struct {
+	node, natsURL, caFile, credsDir string
+	monitor                         *sys.Monitor
+	listen, adminListen             string
+	certFile, keyFile               string
+	lease, drainDelay               time.Duration
+	authorities                     []string
+	proxies                         []netip.Prefix
+	keyRate, addressRate            api.Rate
+	roomRate                        api.Rate
+	maxRequests                     int
+	maxConnections                  int
+	senderRate                      api.Rate // in KiB
+	memberLimits                    bus.MemberLimits
+	blobLimits                      bus.BlobLimits
+	stopServer                      []string
+	stateDir, storeReport           string
+	logFormat                       string
+	checkOnly                       bool
+}
+
+func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (config, error) {
+	var c config
+	fs := flag.NewFlagSet("unibus-membership", flag.ContinueOnError)
+	fs.SetOutput(stderr)
+	env := func(name, fallback string) string { return cmp.Or(getenv(name), fallback) }
+	text := func(into *string, name, variable, fallback, help string) {
+		fs.StringVar(into, name, env(variable, fallback), help+" ($"+variable+")")
+	}
+	var parsers []func() error // in this order, when all flags are read
+	parsed := func(name, variable, fallback, help string, parse func(string) error) {
+		value := new(string)
+		text(value, name, variable, fallback, help)
+		parsers = append(parsers, func() error { return parse(*value) })
+	}
+	text(&c.node, "node", "UNIBUS_NODE", "", "name of this node")
+	text(&c.natsURL, "nats-url", "UNIBUS_NATS_URL", "tls://127.0.0.1:4250", "this node's nats-server")
+	text(&c.caFile, "ca", "UNIBUS_CA", "/etc/unibus/tls/client-ca.crt", "client CA")
+	fs.StringVar(&c.credsDir, "creds-dir", env("UNIBUS_CREDS_DIR", env("CREDENTIALS_DIRECTORY", "/etc/unibus/creds")),
+		"directory of membership-ctrl.nk and membership-bus.nk ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
+	text(&c.listen, "listen", "UNIBUS_LISTEN", "0.0.0.0:8470", "HTTPS address")
+	text(&c.certFile, "api-cert", "UNIBUS_API_CERT", "/etc/unibus/tls/api.crt", "certificate")
+	text(&c.keyFile, "api-key", "UNIBUS_API_KEY", "/etc/unibus/tls/api.key", "its key file")
+	text(&c.logFormat, "log-format", "UNIBUS_LOG_FORMAT", "text", "text or json")
+	fs.BoolVar(&c.checkOnly, "check", false, "check the configuration and exit")
+	parsed("lease", "UNIBUS_LEASE", "10s", "how long a barrier allows decisions, 1s to 10s",
+		parseInRange(&c.lease, time.ParseDuration, lease.Shortest, lease.Longest, "lease %q is not a duration from 1s to 10s"))
+	parsed("drain-delay", "UNIBUS_DRAIN_DELAY", "15s", "how long to say 503 before stopping",
+		parseInRange(&c.drainDelay, time.ParseDuration, 0, math.MaxInt64, "drain delay %q is not a duration"))
+	parsed("authorities", "UNIBUS_AUTHORITIES", "",
+		"comma list of host:port under which clients reach this node, load balancers included; default: loopback", func(s string) (err error) {
+			c.authorities, err = parseAuthorities(s, c.listen)
+			return err
+		})
+	parsed("trusted-proxies", "UNIBUS_TRUSTED_PROXIES", "",
+		"comma list of addresses or networks whose X-Forwarded-For is believed for rate limits and audit", parseInto(&c.proxies,
+			parseProxies))
+	parsed("rate-key", "UNIBUS_RATE_KEY", "50:200", "requests of one user, PER_SECOND:BURST", parseInto(&c.keyRate, api.ParseRate))
+	parsed("rate-address", "UNIBUS_RATE_ADDRESS", "200:800", "requests of one address, PER_SECOND:BURST",
+		parseInto(&c.addressRate, api.ParseRate))
+	parsed("rate-room", "UNIBUS_RATE_ROOM", "2000:4000",
+		"messages that this node records of one durable room, PER_SECOND:BURST", parseInto(&c.roomRate, api.ParseRate))
+	parsed("max-requests", "UNIBUS_MAX_REQUESTS", "256", "signed requests in flight at most",
+		parseInRange(&c.maxRequests, strconv.Atoi, 1, 1<<16, "max requests %q is not 1 to 65536"))
+	parsed("max-connections", "UNIBUS_MAX_CONNECTIONS", "0",
+		"connections to the API at most; 0: three quarters of the files that this process may have open",
+		parseInRange(&c.maxConnections, strconv.Atoi, 0, math.MaxInt, "max connections %q is no number"))
+	parsed("rate-sender", "UNIBUS_RATE_SENDER", "2048:16384",
+		"KiB that this node records of one sender, in all durable rooms, PER_SECOND:BURST", parseInto(&c.senderRate, api.ParseRate))
+	parsed("member-limits", "UNIBUS_MEMBER_LIMITS", "500:5000:512MiB:2GiB",
+		"what one member may cause, the same on every node: ROOMS that are not purged, CHANGES a day at one node, bytes that their durable rooms RESERVE, and bytes that their rooms have STORED as files", parseInto(&c.memberLimits,
+			bus.ParseMemberLimits))
+	var stop string
+	text(&stop, "stop-server", "UNIBUS_STOP_SERVER", "",
+		"command that has this node's nats-server stopped while its disk or clock does harm: it is run with the word stop or start behind it; default: nobody stops it")
+	parsed("monitor-url", "UNIBUS_MONITOR_URL", "http://127.0.0.1:8222",
+		"monitor listener of this node's nats-server, for metrics", parseInto(&c.monitor, sys.NewMonitor))
+	parsed("blob-limits", "UNIBUS_BLOB_LIMITS", "2GiB:1000",
+		"how much one room may store, SIZE:FILES; the same on every node", parseInto(&c.blobLimits, bus.ParseBlobLimits))
+	text(&c.stateDir, "state-dir", "UNIBUS_STATE_DIR", getenv("STATE_DIRECTORY"),
+		"directory in which this node remembers how far the records of the cluster had come; it must not be that of nats-server")
+	text(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
+		"file in which \"unibus-membership store watch\" reports damaged replicas; default: nobody checks the store")
+	text(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470", "metrics and profiles, loopback only")
+	if err := fs.Parse(args); err != nil {
+		return c, err
+	}
+	switch {
+	case fs.NArg() > 0:
+		return c, fmt.Errorf("unexpected argument %q", fs.Arg(0))
+	case c.node == "":
+		return c, errors.New("the node has no name; set UNIBUS_NODE")
+	}
+	for _, parse := range parsers {
+		if err := parse(); err != nil {
+			return c, err
+		}
+	}
+	c.stopServer = strings.Fields(stop)
+	return c, errors.Join(requireLoopback("admin", c.adminListen), requireLoopback("monitor", c.monitor.Address()))
+}
+
+// parseInto returns a function that parses a setting into a field.
+func parseInto[T any](field *T, parse func(string) (T, error)) func(string) error {
+	return func(s string) (err error) {
+		*field, err = parse(s)
+		return err
+	}
+}
+
+// parseInRange is parseInto for a value with bounds. errFormat is the error text, with %q for the setting.
+func parseInRange[T cmp.Ordered](
+	field *T, parse func(string) (T, error), minValue, maxValue T, errFormat string,
+) func(string) error {
+	return func(s string) (err error) {
+		if *field, err = parse(s); err != nil || *field < minValue || *field > maxValue {
+			return fmt.Errorf(errFormat, s)
+		}
+		return nil
+	}
+}
+
+func parseProxies(s string) (proxies []netip.Prefix, err error) {
+	for _, text := range splitList(s) {
+		p, err := netip.ParsePrefix(text)
+		if a, notNetwork := netip.ParseAddr(text); notNetwork == nil {
+			p, err = netip.PrefixFrom(a, a.BitLen()), nil
+		}
+		if err != nil {
+			return nil, fmt.Errorf("trusted proxy %q is neither an address nor a network", text)
+		}
+		proxies = append(proxies, p.Masked())
+	}
+	return proxies, nil
+}
+
+func splitList(s string) []string {
+	var out []string
+	for part := range strings.SplitSeq(s, ",") {
+		if part = strings.TrimSpace(part); part != "" {
+			out = append(out, part)
+		}
+	}
+	return out
+}
+
+// parseAuthorities returns the names for which a request may be signed. Clients omit
+// the default port, so it is omitted here too.
+func parseAuthorities(s, listen string) ([]string, error) {
+	names := splitList(s)
+	if len(names) == 0 {
+		_, port, err := net.SplitHostPort(listen)
+		if err != nil {
+			return nil, fmt.Errorf("listen address %q is not HOST:PORT", listen)
+		}
+		names = []string{net.JoinHostPort("127.0.0.1", port), net.JoinHostPort("localhost", port), net.JoinHostPort("::1", port)}
+	}
+	for i, name := range names {
+		u, err := url.Parse("https://" + name)
+		if err != nil || u.Host != name || u.Hostname() == "" {
+			return nil, fmt.Errorf("authority %q is not HOST or HOST:PORT", name)
+		}
+		names[i] = strings.ToLower(strings.TrimSuffix(name, ":443"))
+	}
+	return names, nil
+}
+
+// requireLoopback returns an error if an address is not on loopback. Other machines must
+// not read metrics and profiles, and another machine must not answer for the node's
+// own server.
+func requireLoopback(what, addr string) error {
+	host, _, err := net.SplitHostPort(addr)
+	if ip := net.ParseIP(host); err != nil || ip == nil || !ip.IsLoopback() {
+		return fmt.Errorf("%s address %q is not on loopback", what, addr)
+	}
+	return nil
+}

@@ -1,0 +1,183 @@
+package node
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+const (
+	// reportTTL is how long a peer's report stays valid. It tolerates one lost report.
+	reportTTL = 5 * time.Second
+	// A leave grant expires grantTTL after its holder's last report of a fault. Another node can get one
+	// after grantCooldown. The difference exceeds reportTTL, so by then the first holder knows that its
+	// grant has expired.
+	grantTTL, grantCooldown = 8 * time.Second, 15 * time.Second
+	// clockSkewGrace is how long two peers must disagree with the local clock before that is a fault. Both
+	// send a new report within that time; a process that was paused first receives stale ones.
+	clockSkewGrace = time.Second
+	// peerExpiry is the time after which a silent node no longer has a vote. A
+	// restart takes less.
+	peerExpiry = 2 * time.Minute
+	// minServingPeers is the number of other nodes that must serve before a node may leave:
+	// the quorum of three replicas.
+	minServingPeers = 2
+)
+
+const clockCommand = "timedatectl timesync-status, on %s"
+
+// healthInput holds all inputs of evaluate.
+type healthInput struct {
+	now         time.Time
+	node        string
+	operational bool    // the services of this node run and its server answers
+	faults      []fault // current faults of its server
+	peers       []peer  // all other nodes that have ever reported, sorted by name
+
+	// From the previous decision:
+	grant     leaveGrant
+	skewSince time.Time
+}
+
+// fault is a bus.NodeFault with its consequence.
+type fault struct {
+	bus.NodeFault
+	mustStop bool // the running server harms the cluster, and must be stopped
+}
+
+// peer is the last report of another node.
+type peer struct {
+	bus.NodeReport
+	lastSeen       time.Time     // time of its last report, by our clock
+	rawClockOffset time.Duration // its clock minus ours, too low by the delay of the report
+	clockOffset    time.Duration // rawClockOffset, corrected for that delay
+	hasClockOffset bool          // clockOffset is known
+}
+
+// leaveGrant is this node's permission for another node to leave service.
+type leaveGrant struct {
+	node      string
+	renewedAt time.Time // time of the last report in which that node had a fault
+}
+
+// holder returns the node that may leave now, or "".
+func (g leaveGrant) holder(now time.Time) string {
+	if now.Sub(g.renewedAt) < grantTTL {
+		return g.node
+	}
+	return ""
+}
+
+// decision is the result of evaluate.
+type decision struct {
+	faults       []fault
+	outOfService bool   // the node must leave service, or stay out of it
+	stayReason   string // why the node serves in spite of its faults
+
+	grant     leaveGrant
+	skewSince time.Time // since when peers disagree with the local clock; zero if they agree
+}
+
+// evaluate decides whether a node serves. It does no I/O. Every node calls it every two
+// seconds, and whenever the report of another node changes, and reports the result.
+//
+// A node may leave while every other node grants it, and at least two do. A faulty
+// node gives no new grants, and each node gives only one grant at a time. So two
+// nodes never leave together: each would need the other's grant.
+func evaluate(f healthInput) decision {
+	v := decision{faults: f.faults}
+	if wrong, why := f.clockFault(); wrong {
+		if v.skewSince = f.skewSince; v.skewSince.IsZero() {
+			v.skewSince = f.now
+		}
+		if f.now.Sub(v.skewSince) >= clockSkewGrace {
+			v.faults = append(slices.Clip(v.faults), why)
+		}
+	}
+	v.grant = f.nextGrant(len(v.faults) == 0)
+	if len(v.faults) == 0 {
+		return v
+	}
+	v.stayReason = f.leaveBlocker()
+	v.outOfService = v.stayReason == ""
+	return v
+}
+
+func (f healthInput) isFresh(p peer) bool { return f.now.Sub(p.lastSeen) < reportTTL }
+
+// clockFault reports whether two others contradict our clock and agree with each
+// other.
+func (f healthInput) clockFault() (bool, fault) {
+	var off []time.Duration
+	var who []string
+	for _, p := range f.peers {
+		if f.isFresh(p) && p.hasClockOffset {
+			off, who = append(off, p.clockOffset), append(who, p.Node)
+		}
+	}
+	if len(off) < minServingPeers || slices.Max(off)-slices.Min(off) > stream.ClockTolerance {
+		return false, fault{}
+	}
+	nearest := slices.MinFunc(off, func(a, b time.Duration) int { return int(a.Abs() - b.Abs()) })
+	if nearest.Abs() <= stream.ClockTolerance {
+		return false, fault{}
+	}
+	direction := "ahead of"
+	if nearest > 0 {
+		direction = "behind"
+	}
+	return true, fault{bus.NodeFault{
+		What: fmt.Sprintf("its clock is %s %s %s", nearest.Abs().Round(time.Second), direction, strings.Join(who, " and ")),
+		Next: bus.Command(clockCommand, f.node),
+	}, true}
+}
+
+// grantCooldown returns the permission that this node gives from now on.
+func (f healthInput) nextGrant(healthy bool) leaveGrant {
+	needs := func(p peer) bool { return f.isFresh(p) && len(p.Faults) > 0 }
+	g, free := f.grant, healthy && f.operational
+	for _, p := range f.peers {
+		// A node that fails again need not wait, because nobody else has got a grant since.
+		if p.Node == g.node && needs(p) && (free || g.holder(f.now) != "") {
+			g.renewedAt = f.now
+		}
+	}
+	switch {
+	case f.now.Sub(g.renewedAt) < grantCooldown:
+		return g
+	case !free:
+		return leaveGrant{}
+	}
+	for _, p := range f.peers {
+		if needs(p) {
+			return leaveGrant{p.Node, f.now}
+		}
+	}
+	return leaveGrant{}
+}
+
+// leaveBlocker returns the reason why a faulty node may not leave, or "".
+func (f healthInput) leaveBlocker() string {
+	serve := 0
+	for _, p := range f.peers {
+		switch {
+		case f.now.Sub(p.lastSeen) > peerExpiry:
+		case !f.isFresh(p):
+			return p.Node + " does not report"
+		case p.Away || !p.Able:
+			return p.Node + " does not serve"
+		case p.Grant != f.node:
+			return p.Node + " has not agreed to it"
+		default:
+			serve++
+		}
+	}
+	if serve < minServingPeers {
+		return "fewer than two other nodes serve"
+	}
+	return ""
+}

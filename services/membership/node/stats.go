@@ -1,0 +1,199 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/sys"
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+const (
+	statsInterval  = 10 * time.Second
+	minutesPerHour = 60 // minutes
+	// The node warns when less than lowSpaceRatio of a file system is free, and from certExpiryWarning
+	// before a certificate expires.
+	lowSpaceRatio     = 0.1
+	certExpiryWarning = 30 * 24 * time.Hour
+	// maxReportedStreams is the number of streams that a node reports, the fullest first.
+	maxReportedStreams = 20
+)
+
+// nodeStats holds the measurements that a node publishes every ten seconds: the part
+// of bus.ClusterNode that takes longer to find out or grows with the number of rooms.
+type nodeStats struct {
+	Node         string                `json:"node"`
+	Warnings     []bus.NodeFault       `json:"warnings"`
+	Server       string                `json:"server"`
+	Store        string                `json:"store"` // directory of its streams
+	MetaLeader   bool                  `json:"meta_leader"`
+	Servers      int                   `json:"servers"` // of the cluster, dead ones included
+	Leads        int                   `json:"leads"`
+	Replicas     replica.Report        `json:"replicas"`
+	Space        bus.NodeSpace         `json:"space"`
+	Memory       bus.NodeMemory        `json:"memory"`
+	Streams      []bus.NodeStream      `json:"streams"`
+	Certificates []bus.NodeCertificate `json:"certificates"`
+	Messages     []int64               `json:"messages"`
+
+	Records   []replica.Report    `json:"records,omitempty"` // its newest counts of the users' records
+	Damage    []storecheck.Notice `json:"damage,omitempty"`
+	CatchesUp bool                `json:"catches_up,omitempty"` // its server copies a stream from another one
+}
+
+// statsCollector collects the stats of the local nats-server.
+type statsCollector struct {
+	node          string
+	monitor       *sys.Monitor
+	apiCertExpiry func() time.Time // when the certificate of the API expires
+	isArchived    func(stream string) bool
+
+	varz         sys.Varz // read at sampledAt, at most a minute ago
+	lastReceived int64    // number of received messages at that time
+	sampledAt    time.Time
+	perMinute    []int64 // messages of each minute, oldest first
+
+	faultySince map[string]time.Time // since when the server has called each stream of the users' account unhealthy
+}
+
+// collect reads the measurements from the local server.
+func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeStats, err error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	if m.sampledAt.IsZero() || now.Sub(m.sampledAt) >= time.Minute {
+		if m.varz, err = m.monitor.Varz(ctx); err != nil {
+			return out, err
+		}
+		received, err := m.monitor.Received(ctx, sys.UserAccount)
+		if err != nil {
+			return out, err
+		}
+		m.recordMessageRate(now, received)
+	}
+	j, err := m.monitor.JszStreams(ctx)
+	if err != nil {
+		return out, err
+	}
+	v := &m.varz
+	out = nodeStats{
+		Node: m.node, Server: v.Version, Store: j.Config.Directory, MetaLeader: j.Meta != nil &&
+			j.Meta.Leader == v.Name, Replicas: j.Replicas(),
+		Space:        bus.NodeSpace{Reserved: j.ReservedStorage, Limit: uint64(max(0, j.Config.MaxStorage))}, //nolint:gosec // not negative
+		Memory:       bus.NodeMemory{Used: v.Mem, Limit: v.MemLimit},
+		Certificates: []bus.NodeCertificate{{Role: "api", NotAfter: m.apiCertExpiry().UTC()}},
+		Messages:     append([]int64{}, m.perMinute...),
+	}
+	if j.Meta != nil {
+		out.Servers = j.Meta.Size
+	}
+	for role, at := range map[string]time.Time{"server": v.CertNotAfter, "route": v.Cluster.CertNotAfter} {
+		if !at.IsZero() {
+			out.Certificates = append(out.Certificates, bus.NodeCertificate{Role: role, NotAfter: at.UTC()})
+		}
+	}
+	for _, a := range j.Accounts {
+		out.Space.Used += a.Storage
+		for _, s := range a.Streams {
+			if s.Cluster.Leader != v.Name {
+				continue
+			}
+			out.Leads++
+			if s.Config.MaxBytes > 0 && !m.isArchived(s.Name) {
+				out.Streams = append(out.Streams,
+					bus.NodeStream{Stream: s.Name, Bytes: s.State.Bytes, MaxBytes: uint64(s.Config.MaxBytes)})
+			}
+		}
+	}
+	filled := func(s bus.NodeStream) float64 { return float64(s.Bytes) / float64(s.MaxBytes) }
+	slices.SortFunc(out.Streams, func(a, b bus.NodeStream) int { return cmp.Compare(filled(b), filled(a)) })
+	out.Streams = out.Streams[:min(len(out.Streams), maxReportedStreams)]
+	size := uint64(0)
+	out.Space.Free, size = diskSpace(j.Config.Directory)
+	out.Warnings = resourceWarnings(m.node, out, size, now)
+	if faults, err := m.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // runChecks reports an unresponsive server
+		out.CatchesUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.Copying })
+		out.Warnings = append(out.Warnings, m.lastingFaults(faults, now)...)
+	}
+	return out, nil
+}
+
+// lastingFaults returns warnings for the streams of rooms and files that have been unhealthy for
+// missingStreamTimeout. A fault in one room does not take the node out of service.
+func (m *statsCollector) lastingFaults(faults []sys.StoreFault, now time.Time) (out []bus.NodeFault) {
+	since := map[string]time.Time{}
+	for _, f := range faults {
+		if _, again := since[f.Stream]; again || f.Stream == "" || f.Kind == sys.Copying {
+			continue
+		}
+		since[f.Stream] = cmp.Or(m.faultySince[f.Stream], now)
+		if now.Sub(since[f.Stream]) >= missingStreamTimeout && len(out) < maxReportedStreams {
+			out = append(out, bus.NodeFault{
+				What: "its replica of " + f.Stream + " does not work: " + shortCause(f.Detail),
+				Next: refillCommand(m.node, f.Stream),
+			})
+		}
+	}
+	m.faultySince = since
+	return out
+}
+
+// recordMessageRate keeps the number of messages of each minute, for an hour.
+func (m *statsCollector) recordMessageRate(now time.Time, received int64) {
+	if !m.sampledAt.IsZero() && received >= m.lastReceived { // after a restart the server counts from 0
+		m.perMinute = append(m.perMinute, int64(float64(received-m.lastReceived)/now.Sub(m.sampledAt).Minutes()+0.5))
+		m.perMinute = m.perMinute[max(0, len(m.perMinute)-minutesPerHour):]
+	}
+	m.lastReceived, m.sampledAt = received, now
+}
+
+// diskSpace returns the space on the file system of a directory, in bytes. This
+// process may not read the store itself. It then asks about the parent directory,
+// which is usually on the same file system.
+func diskSpace(dir string) (free, size uint64) {
+	for ; dir != "" && dir != "."; dir = filepath.Dir(dir) {
+		var fs syscall.Statfs_t
+		err := syscall.Statfs(dir, &fs)
+		if err == nil {
+			return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize) //nolint:gosec // a block has a size
+		}
+		if !os.IsPermission(err) || dir == "/" {
+			break
+		}
+	}
+	return 0, 0
+}
+
+// resourceWarnings returns the problems that need an operator soon. Disks often fill up on
+// all nodes at once, so no warning takes a node out of service.
+func resourceWarnings(node string, m nodeStats, size uint64, now time.Time) []bus.NodeFault {
+	out := []bus.NodeFault{}
+	if float64(m.Space.Free) < lowSpaceRatio*float64(size) {
+		out = append(out, bus.NodeFault{
+			What: fmt.Sprintf("its disk has %d MiB of %d MiB left", m.Space.Free>>20, size>>20),
+			Next: "df -h /var/lib/unibus, on " + node,
+		})
+	}
+	if m.Space.Limit > 0 && float64(m.Space.Used) > (1-lowSpaceRatio)*float64(m.Space.Limit) {
+		out = append(out, bus.NodeFault{
+			What: "its streams have nearly reached the limit of JetStream",
+			Next: "unibusctl room list",
+		})
+	}
+	for _, c := range m.Certificates {
+		if c.NotAfter.Sub(now) < certExpiryWarning {
+			out = append(out, bus.NodeFault{
+				What: fmt.Sprintf("its %s certificate ends on %s", c.Role, c.NotAfter.Format(time.DateOnly)),
+				Next: "unibusctl pki renew --dir pki --inventory nodes.env",
+			})
+		}
+	}
+	return out
+}

@@ -1,0 +1,113 @@
+package recorder
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// This file detects that a room has lost its stored messages. A deleted stream must not be recreated empty
+// without an alarm; in a quiet room nobody would notice.
+
+// lossReportPeriod is how long /healthz reports a loss in a room that still accepts messages.
+const lossReportPeriod = time.Hour
+
+// messageLoss describes the data loss of a room.
+type messageLoss struct {
+	streamLost bool      // there is no stream, and the room takes no messages until somebody restores it
+	resetAt    time.Time // when a sequence reset was detected; zero: never
+}
+
+const streamLostText = "the room has lost its stored messages, and takes no new ones until an admin restores it"
+
+// setStreamLostLocked closes a room whose stream is gone, or opens it again. The caller holds mu.
+func (r *Recorder) setStreamLostLocked(n *room, lost bool) {
+	switch {
+	case lost && !n.loss.streamLost:
+		r.cfg.Log.Error("a room has lost its stored messages, and takes no new ones", "room", n.id, "next", restoreHint(n.id))
+	case !lost && n.loss.streamLost:
+		r.cfg.Log.Info("a room that had lost its messages has a stream again", "room", n.id)
+	}
+	n.loss.streamLost, n.needsStreamCheck = lost, lost
+}
+
+func restoreHint(id bus.RoomID) string {
+	return bus.Command("unibusctl --direct restore FILE --merge; without a backup: unibusctl --direct cluster repair %s --empty",
+		bus.RoomStream(id))
+}
+
+// detectSequenceReset checks the sequence of a message that was just stored. If it is not above the last
+// one known when the message was sent, the stream was reset: an older release has recreated a lost stream,
+// or it was rolled back. The caller holds mu.
+func (r *Recorder) detectSequenceReset(p *pendingMessage, seq uint64) {
+	if seq <= p.lastSeqAtSend && p.room.lastSeq >= p.lastSeqAtSend { // otherwise the reset was already recorded
+		r.recordSequenceReset(p.room, seq)
+	}
+}
+
+// recordSequenceReset records that the stream of a room was reset, and is now at this sequence. The caller holds
+// mu.
+func (r *Recorder) recordSequenceReset(n *room, seq uint64) {
+	r.cfg.Log.Error("a room has lost stored messages, and gives their numbers to new ones", "room", n.id, "from", seq,
+		"to", n.lastSeq, "next", restoreHint(n.id))
+	n.loss.resetAt, n.lastSeq = r.cfg.Now(), seq
+}
+
+// wasRecreatedEmpty reports whether a room's lost stream has been replaced by an empty one. Operator
+// commands never do that, but an older release does, and so does a service that never saw the room.
+func (r *Recorder) wasRecreatedEmpty(ctx context.Context, n *room) bool {
+	r.mu.Lock()
+	closed, had := n.loss.streamLost, n.lastSeq > 0
+	r.mu.Unlock()
+	if !closed || !had {
+		return false
+	}
+	newest, err := r.lastSequence(ctx, n.id)
+	return err == nil && newest == 0
+}
+
+// detectMissingStreams reports whether the account has lost a stream, allowing for rooms that were created
+// or purged. If so, recordRoom checks the stream of every room. While nothing is lost this costs no
+// request.
+func (r *Recorder) detectMissingStreams(streams int) (fewer bool) {
+	for _, room := range r.cfg.View.State().DurableRooms() {
+		if !room.Purged {
+			streams--
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	fewer = streams < r.otherStreams
+	if fewer {
+		for _, n := range r.rooms {
+			n.needsStreamCheck = true
+		}
+	}
+	r.otherStreams = streams
+	return fewer
+}
+
+// MessageLoss returns a text with the number of rooms that have lost stored messages, or "". It
+// names none, because /healthz is public.
+func (r *Recorder) MessageLoss() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	closed, anew := 0, 0
+	for _, n := range r.rooms {
+		if n.loss.streamLost {
+			closed++
+		} else if r.cfg.Now().Sub(n.loss.resetAt) < lossReportPeriod {
+			anew++
+		}
+	}
+	switch {
+	case closed > 0:
+		return fmt.Sprintf("%d durable rooms have lost their stored messages and take no new ones: unibusctl cluster check --deep",
+			closed)
+	case anew > 0:
+		return fmt.Sprintf("%d durable rooms have lost stored messages: journalctl -u unibus-membership | grep lost", anew)
+	}
+	return ""
+}

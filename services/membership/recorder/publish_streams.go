@@ -1,0 +1,348 @@
+package recorder
+
+import (
+	"bufio"
+	"errors"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/line"
+)
+
+const (
+	streamReadBufferSize = 16 << 10
+	// maxQueuedPerStream is how many messages of one publish stream may wait for their batch.
+	maxQueuedPerStream = 512
+	// maxUnreadAckBytes is how many bytes of acks may be buffered for a client.
+	maxUnreadAckBytes = 256 << 10
+	// streamIdleTimeout closes an idle publish stream. Clients close theirs earlier.
+	streamIdleTimeout = 5 * time.Minute
+	// maxStreamLifetime limits the age of a publish stream, like that of a session on a nats-server.
+	maxStreamLifetime = 12 * time.Hour
+	// firstCID is higher than any connection ID of a nats-server, so that the IDs do not collide.
+	firstCID = 1 << 40
+)
+
+// PublishStreams holds the open publish streams of a Recorder: see package line. Their messages pass the
+// same checks and limits as any other, so a stream that stays open after a revoke does no harm. It is
+// closed only so that the client learns that it has lost access.
+type PublishStreams struct {
+	r *Recorder
+
+	mu      sync.Mutex
+	conns   map[*streamConn]struct{}
+	lastCID uint64
+	closed  bool // the recorder has ended
+
+	queuedBytes int // size of all messages that wait for a batch; guarded by the recorder's mu
+}
+
+// Caller is the user who signed the request for a publish stream.
+type Caller struct {
+	Key    bus.UserKey
+	Access *access.Access // at the time of authentication
+	From   string         // address with the port
+	Name   string         // connection name chosen by the client
+}
+
+// streamConn is the connection of one publish stream.
+type streamConn struct {
+	caller   Caller
+	session  access.Session
+	conn     net.Conn
+	out      *line.Outbox
+	cid      uint64
+	closed   chan struct{} // closed when the stream ends
+	close    func()
+	slots    chan struct{} // semaphore: one slot per queued message
+	queuedWG sync.WaitGroup
+
+	messages, bytes, acks atomic.Int64
+	lastActive            atomic.Int64 // Unix time in ns
+}
+
+func newPublishStreams(r *Recorder) *PublishStreams {
+	return &PublishStreams{r: r, conns: map[*streamConn]struct{}{}, lastCID: firstCID}
+}
+
+// Serve accepts a publish stream and stores its messages until it is closed. The HTTP request, and nothing
+// else, must have been read from conn.
+func (l *PublishStreams) Serve(conn net.Conn, who Caller) {
+	now := l.r.cfg.Now()
+	o := &streamConn{
+		caller: who, conn: conn, out: line.NewOutbox(conn, maxUnreadAckBytes), closed: make(chan struct{}),
+		slots:   make(chan struct{}, maxQueuedPerStream),
+		session: access.Session{Start: now, Revision: who.Access.Newest, Ends: who.Access.Ends(), Rooms: who.Access.Rooms},
+	}
+	o.lastActive.Store(now.UnixNano())
+	o.close = sync.OnceFunc(func() {
+		close(o.closed)
+		line.Shut(conn)
+	})
+	defer o.close()
+	if !l.addConn(o) {
+		return
+	}
+	defer l.removeConn(o)
+	// From here on Changed sees the stream. This check covers the access changes made since the request
+	// was authenticated.
+	if err := l.r.cfg.View.Recheck(func(state access.State) error {
+		if l.exceedsAccess(state, o) {
+			return errWriteForbidden
+		}
+		return nil
+	}); err != nil {
+		return
+	}
+	left := maxStreamLifetime
+	if o.session.Ends != 0 {
+		left = min(left, time.Unix(o.session.Ends, 0).Sub(now))
+	}
+	defer time.AfterFunc(left, o.close).Stop()
+	if _, err := conn.Write([]byte("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + line.Protocol + "\r\n\r\n")); err != nil {
+		return
+	}
+	l.readLoop(o)
+}
+
+func (l *PublishStreams) addConn(o *streamConn) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed {
+		return false
+	}
+	l.lastCID++
+	o.cid = l.lastCID
+	l.conns[o] = struct{}{}
+	l.r.metrics.publishStreams.Inc()
+	return true
+}
+
+func (l *PublishStreams) removeConn(o *streamConn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.conns, o)
+	l.r.metrics.publishStreams.Dec()
+}
+
+// exceedsAccess reports whether a stream has a permission that its user has lost.
+func (l *PublishStreams) exceedsAccess(state access.State, o *streamConn) bool {
+	a, _ := l.r.cfg.View.Access(o.caller.Key) // nil after an error
+	return state.Exceeds(o.session, a)
+}
+
+// Changed closes the publish streams of users who lost a permission in a change. Call it after the View
+// has applied the change, and before the change is acknowledged.
+func (l *PublishStreams) Changed(c access.Change) {
+	state := l.r.cfg.View.State()
+	l.r.mu.Lock()
+	// reapply rate limits, so that the change is not delayed
+	l.r.contention.otherRoomAt, l.r.contention.otherSenderAt = state.Now, state.Now
+	l.r.mu.Unlock()
+	l.closeMatching(func(o *streamConn) bool {
+		return (c.User == bus.UserKey{} || c.User == o.caller.Key) && l.exceedsAccess(state, o)
+	})
+}
+
+// closeMatching closes the streams for which match returns true.
+func (l *PublishStreams) closeMatching(match func(*streamConn) bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for o := range l.conns {
+		select {
+		case <-o.closed: // already closed; waiting for its last messages
+		default:
+			if match(o) {
+				o.close()
+			}
+		}
+	}
+}
+
+// shutdown closes all streams, and accepts no new ones.
+func (l *PublishStreams) shutdown() {
+	l.mu.Lock()
+	l.closed = true
+	l.mu.Unlock()
+	l.closeMatching(func(*streamConn) bool { return true })
+}
+
+// listConns returns the matching streams, and closes them if the query says so.
+func (l *PublishStreams) listConns(q line.Query) []bus.ConnectionInfo {
+	out := []bus.ConnectionInfo{}
+	l.closeMatching(func(o *streamConn) bool {
+		if q.User != nil && *q.User != o.caller.Key || q.CID != 0 && q.CID != o.cid {
+			return false
+		}
+		out = append(out, bus.ConnectionInfo{
+			Server: l.r.cfg.View.Config().Node, CID: o.cid, SignPub: o.caller.Key, NKey: o.caller.Key.NKey(), Line: true,
+			Address: o.caller.From, Since: o.session.Start.UTC(), LastActivity: time.Unix(0, o.lastActive.Load()).UTC(),
+			Name:   o.caller.Name,
+			InMsgs: o.messages.Load(), InBytes: o.bytes.Load(), OutMsgs: o.acks.Load(),
+		})
+		return q.Close
+	})
+	return out
+}
+
+// readLoop stores messages until the stream is closed.
+func (l *PublishStreams) readLoop(o *streamConn) {
+	in := bufio.NewReaderSize(o.conn, streamReadBufferSize)
+	var until time.Time
+	for {
+		now := l.r.cfg.Now()
+		if until.Sub(now) < streamIdleTimeout/2 {
+			until = now.Add(streamIdleTimeout)
+			_ = o.conn.SetReadDeadline(until) // fails only if it is closed
+		}
+		m, size, err := line.NextMessage(in)
+		if limit, ok := errors.AsType[*line.LimitError](err); ok {
+			(&queuedMessage{conn: o, id: limit.ID}).sendAck(*l.r.reject("malformed", bus.Invalid, limit.Reason))
+			continue
+		}
+		if err != nil {
+			o.queuedWG.Wait() // store the queued messages even if the client has disconnected
+			return
+		}
+		select {
+		case o.slots <- struct{}{}:
+		case <-o.closed: // what is left in the buffer came too late
+			return
+		}
+		o.lastActive.Store(now.UnixNano())
+		o.messages.Add(1)
+		o.bytes.Add(int64(len(m.Data)))
+		o.queuedWG.Add(1)
+		message := Message{
+			Sender: o.caller.Key, RateKey: o.caller.Key, Topic: m.Topic, Header: m.Header, Data: m.Data,
+			viaStream: true, wireSize: size,
+		}
+		l.enqueue(&queuedMessage{conn: o, id: m.ID, receivedAt: now, Message: message}, m.Room)
+	}
+}
+
+// queuedMessage is a message received on a publish stream.
+type queuedMessage struct {
+	Message
+	conn       *streamConn
+	id         uint64
+	receivedAt time.Time
+}
+
+func (q *queuedMessage) sendAck(result bus.Recorded) {
+	q.conn.acks.Add(1)
+	if !q.conn.out.Put(line.Answer{ID: q.id, Recorded: result}) {
+		q.conn.close() // the client is not reading its acks
+	}
+}
+
+// batch holds a room's publish stream messages that are in flight together. Messages that arrive meanwhile
+// wait, and are sent when the last one in flight is acked or times out, so the servers handle several
+// messages per wakeup. Guarded by the recorder's mu.
+type batch struct {
+	last     *pendingMessage // nil if nothing is in flight
+	waiting  []*queuedMessage
+	flushing bool // flushBatch is running
+}
+
+// complete notes that a message was acked or has timed out. It reports whether the next batch must be
+// flushed.
+func (g *batch) complete(p *pendingMessage) bool {
+	if p != g.last {
+		return false
+	}
+	g.last = nil
+	if g.flushing || len(g.waiting) == 0 {
+		return false
+	}
+	g.flushing = true
+	return true
+}
+
+// enqueue sends a message at once, or queues it for the next batch.
+func (l *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
+	r := l.r
+	r.mu.Lock()
+	n := r.rooms[id]
+	if n != nil && n.wasPlain {
+		n = nil
+	}
+	waits := n != nil && (n.batch.last != nil || n.batch.flushing)
+	full := waits && l.queuedBytes+q.size() > maxPendingBytes
+	if waits && !full {
+		n.batch.waiting = append(n.batch.waiting, q)
+		l.queuedBytes += q.size()
+	}
+	r.mu.Unlock()
+	switch {
+	case n == nil:
+		l.finishMessage(q, func() {
+			q.sendAck(bus.Recorded{Code: bus.Unavailable, Detail: "this node takes nothing for the room over a line now"})
+		})
+	case full:
+		l.finishMessage(q, func() { q.sendAck(*r.reject("quota", bus.Unavailable, roomOverloadText)) })
+	case !waits:
+		l.finishMessage(q, func() { l.sendQueued(n, q, new(time.Time), func() bool { return false }) })
+	}
+}
+
+// finishMessage runs the last step for a message, and frees its queue slot.
+func (l *PublishStreams) finishMessage(q *queuedMessage, do func()) {
+	do()
+	<-q.conn.slots
+	q.conn.queuedWG.Done()
+}
+
+// flushBatch sends the next batch of a room.
+func (l *PublishStreams) flushBatch(n *room) {
+	r := l.r
+	var blockedSince time.Time // see waitForCapacity
+	for again := true; again; {
+		r.mu.Lock()
+		next := n.batch.waiting
+		n.batch.waiting = nil
+		for _, q := range next {
+			l.queuedBytes -= q.size()
+		}
+		r.mu.Unlock()
+		for i, q := range next {
+			l.finishMessage(q, func() { l.sendQueued(n, q, &blockedSince, func() bool { return i < len(next)-1 }) })
+		}
+		r.mu.Lock()
+		again = n.batch.last == nil && len(n.batch.waiting) > 0 // all of them were refused, or answered already
+		n.batch.flushing = again
+		r.mu.Unlock()
+	}
+}
+
+// sendQueued sends a message to JetStream if its publish stream is still open. The sender is authorized
+// here rather than on receipt, so that access changes never wait for queued messages.
+func (l *PublishStreams) sendQueued(n *room, q *queuedMessage, blockedSince *time.Time, more func() bool) {
+	r := l.r
+	select {
+	case <-q.conn.closed:
+		return // its sender repeats it elsewhere
+	default:
+	}
+	if _, err := bus.ParseTopic(q.Topic); err != nil {
+		q.sendAck(*r.reject("malformed", bus.Invalid, err.Error()))
+		return
+	}
+	r.waitForCapacity(n, q.size(), blockedSince, more)
+	if r.cfg.Now().Sub(q.receivedAt) > maxQueueWait { // the sender has repeated it already
+		q.sendAck(*r.reject("quota", bus.Unavailable, roomOverloadText))
+		return
+	}
+	r.storeMessage(n, q.Message, q.sendAck)
+}
+
+// subscribeQueries subscribes to the requests that list or close publish streams.
+func (l *PublishStreams) subscribeQueries() (stop func(), err error) {
+	cfg := l.r.cfg.View.Config()
+	sub, err := line.Tell(cfg.Conn, cfg.Node, l.listConns)
+	return func() { _ = sub.Unsubscribe() }, err
+}

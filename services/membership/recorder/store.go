@@ -1,0 +1,359 @@
+package recorder
+
+import (
+	"encoding/json"
+	"errors"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/seal"
+	"unibus.internal/bus/stream"
+)
+
+// handleMsg handles one message of a room. The calls for a room come one after the other,
+// in the order in which the server received the messages.
+func (r *Recorder) handleMsg(n *room, m *nats.Msg) {
+	sender, topic, err := r.parseSubject(n.id, m)
+	if err != nil {
+		r.replyToSender(m.Reply, sender, *r.reject("malformed", bus.Invalid, err.Error()))
+		return
+	}
+	message := Message{Sender: sender, RateKey: sender, Topic: topic, Header: m.Header, Data: m.Data, wireSize: m.Size()}
+	r.waitForCapacity(n, message.size(), &n.blockedSince, func() bool {
+		queued, _, err := m.Sub.Pending()
+		return err == nil && queued > 1 // the number includes m
+	})
+	r.storeMessage(n, message, func(result bus.Recorded) { r.replyToSender(m.Reply, sender, result) })
+}
+
+// Message is a message to be stored in a durable room.
+type Message struct {
+	Sender     bus.UserKey
+	RateKey    bus.UserKey // the user whose rate limit it uses
+	Topic      string
+	Header     nats.Header // as set by the sender
+	Data       []byte
+	fromSystem bool // a system notice; only Announce sets this
+	viaStream  bool // received on a publish stream
+	// wireSize is the size in which the message arrived, with its topic and all headers; 0: unknown.
+	wireSize int
+}
+
+// size returns the memory that a message holds while it waits.
+func (m Message) size() int { return max(m.wireSize, len(m.Data)) }
+
+// canWrite reports whether a message may be stored in a room.
+func canWrite(view *lease.View, state access.State, id bus.RoomID, m Message) bool {
+	if m.fromSystem {
+		return access.Announces(state, id)
+	}
+	a, err := view.Access(m.Sender)
+	return err == nil && a != nil && a.Writes(id, state.Now)
+}
+
+// clusterSize is the number of nodes that share a room's subject traffic. Publish stream messages all
+// arrive at one node, which may therefore accept as many as the whole cluster: each costs one rate limit
+// token, and any other message costs clusterSize tokens.
+const clusterSize = 3
+
+func (m Message) rateTokens() int {
+	if m.viaStream {
+		return 1
+	}
+	return clusterSize
+}
+
+// storeMessage checks whether a message may be stored, and sends it to the room's stream. It calls onResult once
+// with the result, or never if the result stays unknown.
+func (r *Recorder) storeMessage(n *room, m Message, onResult func(bus.Recorded)) {
+	if rejection := r.publishToStream(n, m, onResult); rejection != nil {
+		onResult(*rejection)
+	}
+}
+
+// publishToStream returns nil if the message was sent; onResult is then called when the ack arrives.
+func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorded)) (rejection *bus.Recorded) {
+	if n.encrypted && !seal.IsMessage(m.Data) {
+		return r.reject("clear_text", bus.Invalid,
+			"the room is encrypted, and the message is not: send it with unibusctl room pub or the Go SDK")
+	}
+	out := nats.NewMsg(bus.StoreSubject(n.id, m.Sender, m.Topic))
+	out.Data = m.Data
+	if err := r.copyHeaders(out, m.Sender, m.Header); err != nil {
+		return r.reject("malformed", bus.Invalid, err.Error())
+	}
+	space := storedSizeOf(out)
+	if rejection := r.checkLimits(n, m, space); rejection != nil {
+		return rejection
+	}
+	release, err := r.cfg.View.Decide(m.Sender, func(state access.State) error {
+		// last, because checkLimits can take longer than the lease lasts
+		// The server has checked this too, but the message may have waited in a queue since.
+		if !canWrite(r.cfg.View, state, n.id, m) {
+			return errWriteForbidden
+		}
+		return nil
+	})
+	switch {
+	case errors.Is(err, errWriteForbidden):
+		return r.reject("forbidden", bus.Forbidden, errWriteForbidden.Msg)
+	case err != nil:
+		return r.reject("unavailable", bus.Unavailable, "this node cannot decide now")
+	}
+	token, rejection := r.addPending(&pendingMessage{
+		room: n, release: release, onResult: onResult, size: m.size(),
+		storedSize: space, sentAt: r.cfg.Now(),
+	}, m)
+	if rejection != nil {
+		release()
+		return rejection
+	}
+	out.Reply = r.inbox + "." + token
+	if err = r.cfg.Conn.PublishMsg(out); err == nil {
+		return nil
+	}
+	p := r.removePending(token)
+	if p == nil {
+		return nil
+	}
+	r.refundShare(p)
+	release()
+	if errors.Is(err, nats.ErrMaxPayload) {
+		return r.reject("not_sent", bus.Invalid, "the message is larger than the servers take")
+	}
+	return r.reject("not_sent", bus.Unavailable, "this node has no connection to its server")
+}
+
+// reject counts a rejection, and returns it for the sender.
+func (r *Recorder) reject(why string, code bus.Code, detail string) *bus.Recorded {
+	r.metrics.rejected.WithLabelValues(why).Inc()
+	return &bus.Recorded{Code: code, Detail: detail}
+}
+
+// parseSubject returns the sender and the topic of a message. The sender is proven,
+// because the server lets only that user publish on this subject.
+func (r *Recorder) parseSubject(id bus.RoomID, m *nats.Msg) (sender bus.UserKey, topic string, err error) {
+	in, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
+	if err == nil && in != id {
+		err = bus.E(bus.Invalid, "this is another room")
+	}
+	return sender, topic, err
+}
+
+// errWriteForbidden is the rejection of a sender without the right to write.
+var errWriteForbidden = bus.E(bus.Forbidden, "not allowed to write into this room")
+
+// copyHeaders sets the headers of a message. Of the sender's headers it copies only those
+// that begin with Unibus-, which have no meaning to a server.
+func (r *Recorder) copyHeaders(out *nats.Msg, sender bus.UserKey, in nats.Header) error {
+	for name, values := range in {
+		if strings.HasPrefix(name, bus.HeaderPrefix) {
+			out.Header[name] = values
+		}
+	}
+	if err := bus.CheckHeaders(out.Header); err != nil {
+		return err
+	}
+	id := in.Get(bus.MessageIDHeader)
+	if id == "" {
+		return nil
+	}
+	if _, err := bus.ParseMessageID(id); err != nil {
+		return err
+	}
+	// The id contains the sender's key, so that no other user can use up an id.
+	out.Header.Set(nats.MsgIdHdr, sender.NKey()+":"+id)
+	return nil
+}
+
+// waitForCapacity makes a message wait while too many others wait for their stream. If it
+// were refused at once, its sender would repeat it after later messages, and
+// subscribers would have to wait for it to restore the order.
+//
+// The messages behind it wait too. So maxQueueWait applies to the whole queue, and begins when the first
+// message had to wait, which the queue keeps in blockedSince. After that time all messages in the queue
+// are refused. Otherwise the recorder would only record messages that their senders have already given up.
+// more reports whether the queue has further messages.
+func (r *Recorder) waitForCapacity(n *room, size int, blockedSince *time.Time, more func() bool) {
+	for {
+		r.mu.Lock()
+		fits := r.hasCapacity(n, size)
+		if !fits && r.slotFreed == nil {
+			r.slotFreed = make(chan struct{})
+		}
+		freed := r.slotFreed
+		r.mu.Unlock()
+		if fits {
+			break
+		}
+		now := r.cfg.Now()
+		if blockedSince.IsZero() {
+			*blockedSince = now
+		}
+		left := maxQueueWait - now.Sub(*blockedSince)
+		if left <= 0 {
+			break
+		}
+		late := time.NewTimer(left)
+		select {
+		case <-freed:
+		case <-late.C:
+		}
+		late.Stop()
+	}
+	if !more() {
+		*blockedSince = time.Time{}
+	}
+}
+
+// hasCapacity reports whether the limits allow one more message of this size. The caller must
+// hold mu.
+func (r *Recorder) hasCapacity(n *room, size int) bool {
+	return n.pendingMsgs < maxPendingMsgsPerRoom && n.pendingBytes+size <= maxPendingBytesPerRoom &&
+		r.pendingMsgs < maxPendingMsgs && r.pendingBytes+size <= maxPendingBytes
+}
+
+// addPending adds a message to pending, or returns the rejection. Only an accepted message counts for the
+// share of its sender, because senders repeat refused ones.
+func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejection *bus.Recorded) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	n := p.room
+	r.contention.observe(n, m.RateKey, p.sentAt)
+	idle := m.viaStream && p.sentAt.Sub(r.contention.otherRoomAt) > uncontendedAfter
+	if !r.hasCapacity(n, p.size) || !idle && !n.limiter.AllowN(p.sentAt, m.rateTokens()) {
+		return "", r.reject("quota", bus.Unavailable, roomOverloadText)
+	}
+	p.share = n.shareFor(m.RateKey)
+	if !p.share.reserve(p.storedSize, n.retention.Filled(), p.sentAt) {
+		return "", r.reject("share", bus.Conflict,
+			"you have filled your part of this room, which keeps messages for a while; an owner gives it more space: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
+	}
+	p.lastSeqAtSend = n.lastSeq
+	n.pendingMsgs, n.pendingBytes, r.pendingMsgs, r.pendingBytes = n.pendingMsgs+1, n.pendingBytes+p.size, r.pendingMsgs+1, r.pendingBytes+p.size
+	r.lastToken++
+	token = strconv.FormatUint(r.lastToken, 36)
+	r.pending[token] = p
+	if m.viaStream {
+		n.batch.last = p
+	}
+	r.wakeTimerLoop()
+	return token, nil
+}
+
+// wakeTimerLoop wakes runTimers.
+func (r *Recorder) wakeTimerLoop() {
+	select {
+	case r.wakeTimers <- struct{}{}:
+	default:
+	}
+}
+
+// refundShare corrects the share of a sender after an attempt that has stored nothing. The
+// sender repeats the message, and would otherwise use up the share during an election.
+func (r *Recorder) refundShare(p *pendingMessage) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	p.share.refund(p.storedSize, p.sentAt)
+}
+
+// removePending removes a message from pending. It returns nil if the message is not there any
+// more.
+func (r *Recorder) removePending(token string) *pendingMessage {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	p := r.pending[token]
+	if p == nil {
+		return nil
+	}
+	delete(r.pending, token)
+	if r.slotFreed != nil {
+		close(r.slotFreed)
+		r.slotFreed = nil
+	}
+	n := p.room
+	if n.batch.complete(p) {
+		go r.PublishStreams.flushBatch(n)
+	}
+	n.pendingMsgs, n.pendingBytes, r.pendingMsgs, r.pendingBytes = n.pendingMsgs-1, n.pendingBytes-p.size, r.pendingMsgs-1, r.pendingBytes-p.size
+	return p
+}
+
+// pubAck is JetStream's acknowledgement of a published message.
+type pubAck struct {
+	Stream    string              `json:"stream"`
+	Seq       uint64              `json:"seq"`
+	Duplicate bool                `json:"duplicate"`
+	Error     *jetstream.APIError `json:"error"`
+}
+
+// handlePubAck handles JetStream's ack for a pending message.
+func (r *Recorder) handlePubAck(m *nats.Msg) {
+	p := r.removePending(m.Subject[strings.LastIndexByte(m.Subject, '.')+1:])
+	if p == nil {
+		return // too late: the message was given up, and the sender may have repeated it
+	}
+	defer p.release()
+	var ack pubAck
+	switch err := json.Unmarshal(m.Data, &ack); {
+	case len(m.Data) == 0 && m.Header.Get("Status") == "503":
+		r.refundShare(p)
+		p.onResult(*r.reject("no_leader", bus.Unavailable, "the room has no leader now; try again"))
+		r.mu.Lock()
+		p.room.needsStreamCheck = true
+		r.mu.Unlock()
+	case err != nil || ack.Error != nil || ack.Stream != bus.RoomStream(p.room.id) || ack.Seq == 0:
+		r.refundShare(p)
+		if ack.Error == nil || !stream.IsTaken(ack.Error) { // a slow stream gets each message again while it stores it
+			r.cfg.Log.Warn("a message is not stored", "room", p.room.id, "answer", string(m.Data[:min(len(m.Data), 200)]))
+		}
+		p.onResult(*r.reject("not_stored", bus.Unavailable, "not stored; try again"))
+	default:
+		r.metrics.recorded.Inc()
+		if ack.Duplicate {
+			r.metrics.duplicates.Inc()
+			r.refundShare(p)
+		}
+		r.metrics.storeDuration.Observe(r.cfg.Now().Sub(p.sentAt).Seconds())
+		r.mu.Lock()
+		leader := p.room.usage.leader
+		r.mu.Unlock()
+		p.onResult(bus.Recorded{Seq: ack.Seq, Duplicate: ack.Duplicate, Leader: leader})
+		r.mu.Lock()
+		if !ack.Duplicate {
+			r.detectSequenceReset(p, ack.Seq)
+		}
+		if n := p.room; ack.Seq > n.lastSeq {
+			n.lastSeq, n.tipsSent, n.nextTipAt = ack.Seq, 0, r.cfg.Now().Add(tipDelays[0])
+			r.wakeTimerLoop()
+		}
+		r.mu.Unlock()
+	}
+}
+
+// replyToSender sends the result to the sender's own inbox. It ignores every other reply
+// subject, because a sender could use one to make this service publish in its own
+// name.
+func (r *Recorder) replyToSender(reply string, sender bus.UserKey, result bus.Recorded) {
+	if reply == "" || !bus.OwnInbox(sender, reply) {
+		return
+	}
+	if err := r.publishJSON(reply, result); err != nil {
+		r.cfg.Log.Debug("a sender is not answered", "err", err)
+	}
+}
+
+func (r *Recorder) publishJSON(subject string, v any) error {
+	raw, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return r.cfg.Conn.Publish(subject, raw)
+}
