@@ -37,7 +37,7 @@ const (
 type placement struct {
 	replicaIndex   int            // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
 	incomplete     []string       // nodes whose replica lacks a record
-	outdated       bool           // lacking has only nodes for which that is proven: see errReplicaOutdated
+	outdated       bool           // incomplete lists only proven losses: see errReplicaOutdated
 	failedAttempts int            // failed attempts since a majority was found lacking
 	localReader    *stream.Reader // a consumer on our own node for the next attempt; may be nil
 }

@@ -200,14 +200,14 @@ func VerifyStream(r *http.Request, authorities []string, now time.Time) (Verifie
 	if !ed25519.Verify(st.key[:], st.base(), signature) {
 		return Verified{}, Digest{}, unauthenticatedError("wrong signature of " + st.key.NKey())
 	}
-	digest, _ := ParseDigest(st.digest) // parse has checked the form
+	digest, _ := ParseDigest(st.digest) // parseHeaders has checked the form
 	// The window is checked last, so that only a genuine request gets ErrSkew.
 	created := time.Unix(st.created, 0)
 	if age := now.Sub(created); age > Window || age < -Window {
 		return Verified{}, digest, bus.E(bus.Unauthenticated, "request of %s refused: %w by %s", st.key, ErrSkew,
 			(age.Abs() - Window).Round(time.Millisecond))
 	}
-	run, _, _ := cutRun(st.nonce) // parse has checked the form
+	run, _, _ := cutRun(st.nonce) // parseHeaders has checked the form
 	return Verified{Key: st.key, Run: run, Nonce: st.nonce, Created: created}, digest, nil
 }
 

@@ -41,7 +41,7 @@ type process struct {
 	authConns      []*nats.Conn
 	ctrlConn       *nats.Conn
 	busConn        *nats.Conn
-	busKey         string // nkey of bus
+	busKey         string // nkey of busConn
 	view           *lease.View
 	audit          *audit.Writer
 	service        *callout.Service

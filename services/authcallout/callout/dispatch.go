@@ -180,7 +180,7 @@ func (d *dispatcher) isStalled(now time.Time) bool {
 type recentSet[K comparable] struct {
 	mu                sync.Mutex
 	current, previous map[K]bool
-	rotatedAt         time.Time // of newer
+	rotatedAt         time.Time // when current was started
 }
 
 func (r *recentSet[K]) add(k K, now time.Time) {
