@@ -125,7 +125,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 			log.Error("cannot go on", "err", err)
 		}
 	}
-	// a change may still wait for its proof
+	// a change may still wait for its confirmation
 	opCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.lease+api.ProofMargin)
 	defer cancel()
 	if err := errors.Join(p.server.Shutdown(opCtx), admin.Shutdown(opCtx)); err != nil {

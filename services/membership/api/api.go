@@ -101,10 +101,12 @@ func NewServer(cfg Config) *Server {
 		addressLimiter: newRateLimiter[netip.Prefix](cfg.AddressRate), adminLimiter: newRateLimiter[bus.UserKey](cfg.KeyRate),
 		memberLimiter: newRateLimiter[bus.UserKey](Rate{cfg.KeyRate.PerSecond / adminRateFactor, cfg.KeyRate.Burst}),
 		bodyReaders: newSemaphore("requests in flight", readersPerSlot*cfg.MaxRequests,
-			readersPerSlot*cfg.MaxRequests), inFlight: newSemaphore("requests in flight", cfg.MaxRequests, cfg.MaxRequests),
-		nonces: &nonceCache{capacity: maxCachedNonces}, ssoVerifier: sso.New(cfg.Signer, cfg.Now),
+			readersPerSlot*cfg.MaxRequests),
+		inFlight: newSemaphore("requests in flight", cfg.MaxRequests, cfg.MaxRequests),
+		nonces:   &nonceCache{capacity: maxCachedNonces}, ssoVerifier: sso.New(cfg.Signer, cfg.Now),
 		memberInFlight: newSemaphore("requests of members in flight", max(1, cfg.MaxRequests*7/8),
-			max(1, cfg.MaxRequests/4)), conns: newConnLimiter(cfg.MaxConnections, cfg.Proxies),
+			max(1, cfg.MaxRequests/4)),
+		conns: newConnLimiter(cfg.MaxConnections, cfg.Proxies),
 	}
 	g.runID, _ = sig.NewNonce(rand.Reader)
 	f := &capacityForecaster{cfg: cfg, metrics: m}
@@ -135,7 +137,8 @@ func NewServer(cfg Config) *Server {
 			largeBodies: newSemaphore("large messages of hooks", maxLargeBodies, maxLargeBodiesPerUser),
 			inFlight:    newSemaphore("messages of hooks in flight", max(1, cfg.MaxRequests/2), max(1, cfg.MaxRequests/4)),
 			longPolls: newSemaphore("programs that read by hooks", max(1, cfg.MaxRequests/4),
-				max(1, cfg.MaxRequests/16)), stopping: make(chan struct{}),
+				max(1, cfg.MaxRequests/16)),
+			stopping:   make(chan struct{}),
 			shortPolls: newSemaphore("reads by hooks in flight", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/16)),
 		},
 	}

@@ -54,11 +54,13 @@ func newTestServer(t *testing.T, edit func(*Config)) (*Server, *prometheus.Regis
 			Node: "n1", View: view, Conn: nc, Log: log, Now: time.Now,
 			OutOfServiceReason: func() string { return "" }, DegradedReason: func() string { return "" },
 			MessageLoss: func() string { return "" }, OnMeasured: store.Measured,
-		}), Log: log,
+		}),
+		Log:  log,
 		View: view, Store: store, Audit: audit.NewWriter(audit.Config{
 			Conn: nc, Instance: "membership-n1", Log: log,
 			Now: time.Now,
-		}), Conn: nc,
+		}),
+		Conn:  nc,
 		Lease: lease.Longest, Authorities: []string{"127.0.0.1:8470"},
 		KeyRate: Rate{50, 200}, AddressRate: Rate{200, 800}, MaxRequests: 4, Metrics: reg,
 	}

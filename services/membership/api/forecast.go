@@ -211,12 +211,14 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 		add(bus.Limit{
 			Name: limitBudget + " rooms " + u.Key.NKey(),
 			What: fmt.Sprintf("the rooms that %s may make",
-				u.Handle), Used: successStatus[u.Key], Limit: limits.Rooms, Next: raise,
+				u.Handle),
+			Used: successStatus[u.Key], Limit: limits.Rooms, Next: raise,
 		})
 		add(bus.Limit{
 			Name: limitBudget + " space " + u.Key.NKey(),
 			What: fmt.Sprintf("the space of the rooms of %s",
-				u.Handle), Used: reserved[u.Key], Limit: limits.Reserved, Next: raise,
+				u.Handle),
+			Used: reserved[u.Key], Limit: limits.Reserved, Next: raise,
 		})
 	}
 	slices.SortFunc(out, func(a, b bus.Limit) int {

@@ -115,7 +115,7 @@ func (h *Health) triggerProbe() {
 // IsOperational reports whether the services of this node are started and connected to
 // their server. Another node may leave service only if this holds for the rest.
 // The lease does not matter here: a faulty node may prevent all others from
-// getting one, and then it must leave all the more.
+// getting one, and then it is all the more important that it leaves.
 func (h *Health) IsOperational() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -188,7 +188,7 @@ func (h *Health) probeStreams(ctx context.Context) {
 	began := h.cfg.Now()
 	started, _ := h.startupStatus() // before that a stream may not be there yet
 	nctx, stop := context.WithTimeout(pctx, probeTimeout/3)
-	near, _ := h.cfg.Monitor.Streams(nctx, "CTRL") // without a response all streams are asked
+	near, _ := h.cfg.Monitor.Streams(nctx, "CTRL") // if this fails, every stream is queried
 	stop()
 	reports := stream.HealthNear(pctx, h.cfg.Conn, near)
 	cancel()

@@ -126,7 +126,8 @@ func keyOperations() []operation {
 				Why:     []bus.RekeyReason{{Why: bus.RekeyDeparted, User: new(exampleAlice)}},
 				Waiting: []bus.WaitingMember{{User: exampleAlice, Handle: "alice", Role: bus.Writer, Key: true}},
 				Epochs:  []bus.RoomEpoch{{Epoch: 1, Roster: []byte{}, Envelope: []byte{}, CreatedAt: exampleTime}},
-			}}, errors: []int{http.StatusNotFound, http.StatusConflict},
+			}},
+			errors: []int{http.StatusNotFound, http.StatusConflict},
 		}, roomKeys, (*api).getRoomKeys),
 		readOperation(operationSpec{
 			id: "memberKeys", method: http.MethodGet, path: "/v1/rooms/{room}/encryption-keys", tag: "keys",
@@ -135,7 +136,8 @@ func keyOperations() []operation {
 			response: memberKeysAnswer{
 				"ops",
 				[]bus.MemberKey{{SignPub: exampleAlice, Handle: "alice", Role: bus.Owner}},
-			}, errors: []int{http.StatusNotFound},
+			},
+			errors: []int{http.StatusNotFound},
 		}, roomKeys, (*api).listMemberKeys),
 		epoch,
 		writeOperation(operationSpec{

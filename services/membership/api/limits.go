@@ -16,7 +16,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// Rate limits how often somebody may send a request.
+// Rate limits how often a client may send a request.
 type Rate struct {
 	PerSecond float64
 	Burst     int

@@ -76,7 +76,7 @@ type api struct {
 	metrics        *metrics
 }
 
-// handler answers a request that the caller may make. c.admin makes changes on their behalf.
+// handler serves an authorized request. c.admin makes changes on their behalf.
 type handler[In, Out any] func(a *api, ctx context.Context, c *caller, in *In) (Out, error)
 
 // A request type may implement these interfaces. Their methods run in this order.

@@ -270,7 +270,7 @@ func (a *api) hideMessage(x *exchange, in *messagePath) error {
 	}
 	sender, err := a.recorder.Sender(x.r.Context(), in.Room, in.Seq)
 	if bus.CodeOf(err) == bus.NotFound && r.Hidden.Has(in.Seq) {
-		sender, err = c.key, nil // every member sees that the message is hidden, and may repeat the command to prove it
+		sender, err = c.key, nil // every member sees that the message is hidden, and may repeat the command to confirm the change
 	}
 	if err != nil {
 		return err
@@ -364,7 +364,8 @@ func roomOperations() []operation {
 				[]uint64{},
 				0,
 				[]history.Gap{{First: 7, Last: 9}},
-			}, errors: []int{http.StatusNotFound, http.StatusConflict},
+			},
+			errors: []int{http.StatusNotFound, http.StatusConflict},
 		}, roomMessages, (*api).listMessages),
 		newOperation[messagePath, bus.Change](operationSpec{
 			id: "hideMessage", method: http.MethodDelete, path: "/v1/rooms/{room}/messages/{seq}", tag: "rooms",

@@ -134,7 +134,8 @@ func ssoOperations() []operation {
 			response: ssoAnswer{bus.SSO{
 				V: bus.SSOVersion, SSOSettings: example, ChangedAt: exampleTime,
 				ChangedBy: exampleAlice.NKey(),
-			}}, errors: []int{http.StatusForbidden},
+			}},
+			errors: []int{http.StatusForbidden},
 		}, ssoShow, func(_ *api, ctx context.Context, c *caller, _ *emptyRequest) (ssoAnswer, error) {
 			provider, err := admin.LiveAccounts{Live: c.admin}.SSO(ctx)
 			return ssoAnswer{provider}, err

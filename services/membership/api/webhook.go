@@ -181,7 +181,7 @@ func (s *webhookHandler) unavailable(x *exchange, reason string) hookResponse {
 	return unavailableResponse
 }
 
-// reasonHeader names the cause of a 503. That answer has no body, because curl --retry does not
+// reasonHeader names the cause of a 503. That response has no body, because curl --retry does not
 // always retry one that has.
 const reasonHeader = "Unibus-Reason"
 

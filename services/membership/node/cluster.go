@@ -154,7 +154,8 @@ func (n *Node) Cluster() bus.Cluster {
 		if p.clockOffset.Abs() > stream.ClockTolerance/2 {
 			c.Warnings = append(c.Warnings, bus.NodeFault{
 				What: fmt.Sprintf("its clock and that of %s are %s apart", n.cfg.Node,
-					p.clockOffset.Abs().Round(100*time.Millisecond)), Next: bus.Command(clockCommand, p.Node),
+					p.clockOffset.Abs().Round(100*time.Millisecond)),
+				Next: bus.Command(clockCommand, p.Node),
 			})
 		}
 		out.Nodes = append(out.Nodes, c)

@@ -249,7 +249,7 @@ func (n *Node) restartFault(f healthInput) []fault {
 }
 
 // mayAskForRestart reports whether this node may treat its damage as a fault now. A faulty node lets no other one
-// leave. So it asks only while all others serve, and of two that ask at once, the later by name waits.
+// leave. So it asks only while all others serve, and if two ask at once, the one whose name sorts last waits.
 func (f healthInput) mayAskForRestart() bool {
 	serve := 0
 	for _, p := range f.peers {

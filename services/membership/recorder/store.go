@@ -137,7 +137,7 @@ func (r *Recorder) reject(why string, code bus.Code, detail string) *bus.Recorde
 	return &bus.Recorded{Code: code, Detail: detail}
 }
 
-// parseSubject returns the sender and the topic of a message. The sender is proven,
+// parseSubject returns the sender and the topic of a message. The sender is authenticated,
 // because the server lets only that user publish on this subject.
 func (r *Recorder) parseSubject(id bus.RoomID, m *nats.Msg) (sender bus.UserKey, topic string, err error) {
 	in, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
@@ -298,7 +298,7 @@ type pubAck struct {
 func (r *Recorder) handlePubAck(m *nats.Msg) {
 	p := r.removePending(m.Subject[strings.LastIndexByte(m.Subject, '.')+1:])
 	if p == nil {
-		return // too late: the message was given up, and the sender may have repeated it
+		return // too late: the message has timed out, and the sender may have retried it
 	}
 	defer p.release()
 	var ack pubAck

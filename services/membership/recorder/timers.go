@@ -46,7 +46,7 @@ func (r *Recorder) isIdle() bool {
 	return len(r.pending) == 0
 }
 
-// expirePending gives up the messages whose stream has not answered in time. Their senders get no
+// expirePending drops the messages that JetStream has not acked in time. Their senders get no
 // response, because the result is unknown. Such a message may be stored, so it still counts for the share
 // of its sender.
 func (r *Recorder) expirePending(now time.Time) {

@@ -117,12 +117,15 @@ func TestVerifyIDToken(t *testing.T) {
 		"a scope":              {claims: map[string]any{"scope": "openid"}, refused: "an access token"},
 		"a logout token":       {claims: map[string]any{"events": map[string]any{}}, refused: "a logout token"},
 		"without a signature":  {header: map[string]any{"alg": "none"}, refused: "malformed jwt"},
-		"changed claims": {edit: func(in *bus.SignIn) {
-			part := strings.Split(in.IDToken, ".")
-			claims, _ := base64.RawURLEncoding.DecodeString(part[1])
-			part[1] = base64URL([]byte(strings.Replace(string(claims), "oncall", "admins", 1)))
-			in.IDToken = strings.Join(part, ".")
-		}, refused: "verify"},
+		"changed claims": {
+			edit: func(in *bus.SignIn) {
+				part := strings.Split(in.IDToken, ".")
+				claims, _ := base64.RawURLEncoding.DecodeString(part[1])
+				part[1] = base64URL([]byte(strings.Replace(string(claims), "oncall", "admins", 1)))
+				in.IDToken = strings.Join(part, ".")
+			},
+			refused: "verify",
+		},
 		"no person": {claims: map[string]any{"sub": ""}, refused: "no subject"},
 	} {
 		t.Run(name, func(t *testing.T) {
