@@ -92,7 +92,7 @@ testreport:
 # These tests mostly wait: for a new cluster that is too young to prove a change,
 # for elections, leases and expiries. So all folders are tested at the same time.
 # How many tests have a cluster at once follows from the use of the processors,
-# test/cluster/busy.go. A test that hangs is named last, below the goroutines.
+# test/cluster/scheduler.go. A test that hangs is named last, below the goroutines.
 # $(call clusters,FLAGS): the .json beside the log has the time of each test.
 clusters = @cd test && $(CLEAN_ENV) $(RACE) -json -count=1 -p 8 -parallel 32 -timeout 20m $(1) ./... 2>&1 | \
 	tee $(BIN)/$@.json | $(REPORT) | tee $(BIN)/$@.log || { sed -n '/^	running tests:/,/^$$/p' $(BIN)/$@.log; exit 1; }

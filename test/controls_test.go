@@ -27,67 +27,67 @@ func TestControls(t *testing.T) {
 	for _, c := range controls.Table {
 		for _, test := range c.Tests {
 			t.Run(c.Name+" "+test.Name, func(t *testing.T) {
-				if test.Live() {
+				if test.NeedsCluster() {
 					t.Parallel() // these tests wait for their turn, like those of make test
 				}
-				tests, without := controls.Together(c, test)
+				tests, without := controls.GroupSubtests(c, test)
 				if in := runs.run(t, test, tests, nil); in.err != nil {
-					t.Fatalf("%s fails with the protection in place: %v\n%s", tests, in.err, tail(in.out))
+					t.Fatalf("%s fails with the protection in place: %v\n%s", tests, in.err, reportTail(in.out))
 				}
 				out := runs.run(t, test, tests, without)
-				switch said, failed := failure(out.out, test.Name); {
+				switch message, failed := findFailure(out.out, test.Name); {
 				case !failed && out.err != nil:
-					t.Errorf("%s without %s: %v\n%s", test.Name, c.Name, out.err, tail(out.out))
+					t.Errorf("%s without %s: %v\n%s", test.Name, c.Name, out.err, reportTail(out.out))
 				case !failed:
-					t.Errorf("%s passes without %s: it would not notice\n%s", test.Name, c.Name, tail(out.out))
-				case !strings.Contains(said, test.Says):
-					t.Errorf("%s fails without %s, but does not say %q:\n%s", test.Name, c.Name, test.Says, tail(said))
+					t.Errorf("%s passes without %s: it would not notice\n%s", test.Name, c.Name, reportTail(out.out))
+				case !strings.Contains(message, test.WantMessage):
+					t.Errorf("%s fails without %s, but does not say %q:\n%s", test.Name, c.Name, test.WantMessage, reportTail(message))
 				default:
-					t.Logf("without %s:\n%s", c.Name, said[:min(len(said), 500)])
+					t.Logf("without %s:\n%s", c.Name, message[:min(len(message), 500)])
 				}
 			})
 		}
 	}
 }
 
-// failure returns what a test has reported, and whether it has failed.
-func failure(out, test string) (said string, failed bool) {
+// findFailure returns what a test has reported, and whether it has failed.
+func findFailure(out, test string) (message string, failed bool) {
 	_, rest, failed := strings.Cut(out, "--- FAIL: "+test+" (")
 	indent := strings.Repeat("    ", strings.Count(test, "/"))
-	said, _, _ = strings.Cut(rest, "\n"+indent+"--- ")
-	return said, failed
+	message, _, _ = strings.Cut(rest, "\n"+indent+"--- ")
+	return message, failed
 }
 
 // controlRuns has the results of all runs, because several controls share one.
 type controlRuns struct{ done sync.Map }
 
-type finished struct {
+type runResult struct {
 	out string
 	err error
 }
 
 // run runs tests without some protections.
-func (r *controlRuns) run(t *testing.T, test controls.Test, tests string, without []string) finished {
-	if test.Beside != "" {
-		without = append([]string{test.Beside}, without...)
+func (r *controlRuns) run(t *testing.T, test controls.Test, tests string, without []string) runResult {
+	if test.AlsoWithout != "" {
+		without = append([]string{test.AlsoWithout}, without...)
 	}
-	result, _ := r.done.LoadOrStore(fmt.Sprint(test.Dir, tests, without), sync.OnceValue(func() finished {
-		bound, cancel := context.WithTimeout(t.Context(), time.Hour) // much of it may pass before it is their turn
+	result, _ := r.done.LoadOrStore(fmt.Sprint(test.Dir, tests, without), sync.OnceValue(func() runResult {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour) // includes waiting for a CPU slot
 		defer cancel()
-		run, err := build(bound, t.TempDir(), test, without)
+		run, err := buildTest(ctx, t.TempDir(), test, without)
 		if err != nil {
-			return finished{err: err}
+			return runResult{err: err}
 		}
 		run.Args = append(run.Args, "-test.count=1", "-test.timeout=1h", "-test.run="+tests)
 		out, err := run.CombinedOutput()
-		return finished{string(out), err}
+		return runResult{string(out), err}
 	}))
-	return result.(func() finished)()
+	return result.(func() runResult)()
 }
 
-// build builds a test, and the programs of its cluster if they lack a protection. It
+// buildTest builds a test, and the programs of its cluster if they lack a protection. It
 // returns the command that runs all tests of the package.
-func build(ctx context.Context, dir string, test controls.Test, without []string) (*exec.Cmd, error) {
+func buildTest(ctx context.Context, dir string, test controls.Test, without []string) (*exec.Cmd, error) {
 	var edits []controls.Edit
 	if len(without) > 0 {
 		edits = slices.Concat(controls.Points, controls.Without(without...))
@@ -98,7 +98,7 @@ func build(ctx context.Context, dir string, test controls.Test, without []string
 	}
 	// Without cgo, like the programs, so that Go can reuse what it has compiled for them.
 	env := append(os.Environ(), "UNIBUS_FULL=", "GOWORK=off", "CGO_ENABLED=0")
-	if test.Live() && overlay != "" {
+	if test.NeedsCluster() && overlay != "" {
 		if err := cluster.Build(dir, overlay); err != nil {
 			return nil, err
 		}
@@ -116,12 +116,12 @@ func build(ctx context.Context, dir string, test controls.Test, without []string
 	return run, nil
 }
 
-// tail returns the end of a test's report, without the logs of the nodes.
-func tail(s string) string {
+// reportTail returns the end of a test's report, without the logs of the nodes.
+func reportTail(s string) string {
 	s, _, _ = strings.Cut(s, "--- nats of n1 ---")
-	const most = 3000
-	if len(s) > most {
-		return "..." + s[len(s)-most:]
+	const maxLen = 3000
+	if len(s) > maxLen {
+		return "..." + s[len(s)-maxLen:]
 	}
 	return s
 }

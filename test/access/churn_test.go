@@ -91,7 +91,7 @@ func (c *churn) aUser(ctx context.Context, n int) error {
 	if _, err := c.admin.AddUser(ctx, p.Key(), handle, bus.Member); err != nil {
 		return err
 	}
-	if v, err := c.Attempt(1+n%3, p); v != team.Admitted {
+	if v, err := c.TryLogin(1+n%3, p); v != team.LoginAccepted {
 		return errors.Join(fmt.Errorf("n%d: %s", 1+n%3, v), err)
 	}
 	_, err := c.admin.RevokeUser(ctx, string(handle), false)
@@ -121,7 +121,7 @@ func (c *churn) aRoom(ctx context.Context, n int) error {
 // aConnection connects a member, who publishes in both rooms.
 func (c *churn) aConnection(ctx context.Context, n int) error {
 	who := 4 + n%8
-	conn, err := sdk.Dial(ctx, sdk.DialConfig{URLs: []string{c.NATSURL(1 + n%3)}, TLS: c.Trust, Identity: c.team[who], API: c.apis[who], Name: "churn"})
+	conn, err := sdk.Dial(ctx, sdk.DialConfig{URLs: []string{c.NATSURL(1 + n%3)}, TLS: c.TLSConfig, Identity: c.team[who], API: c.apis[who], Name: "churn"})
 	if err != nil {
 		return err
 	}
@@ -157,7 +157,7 @@ func (c *churn) look(t *testing.T, minute int) {
 		var most need
 		for _, i := range c.Nodes() {
 			pid := c.PID(i, s)
-			kib, err := cluster.MemoryOf(pid, "VmRSS")
+			kib, err := cluster.ProcessMemoryKiB(pid, "VmRSS")
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -199,7 +199,7 @@ func holdTo(t *testing.T, conn *wire.Conn, u staticUser) {
 func dialStatic(t *testing.T, c *cluster.Cluster, node int, name string) *wire.Conn {
 	t.Helper()
 	conn := dialWire(t, c, node, 5*time.Second)
-	if err := conn.Connect(wire.Proof(seedOf(t, c, name), conn.Info.Nonce)); err != nil {
+	if err := conn.Connect(wire.AuthFields(seedOf(t, c, name), conn.Info.Nonce)); err != nil {
 		t.Fatalf("connect as %s to n%d: %v", name, node, err)
 	}
 	return conn
@@ -207,7 +207,7 @@ func dialStatic(t *testing.T, c *cluster.Cluster, node int, name string) *wire.C
 
 func dialWire(t *testing.T, c *cluster.Cluster, node int, timeout time.Duration) *wire.Conn {
 	t.Helper()
-	trust, err := wire.Trust(c.CA())
+	trust, err := wire.LoadTLSConfig(c.CA())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -250,8 +250,8 @@ func refuseStrangers(t *testing.T, c *cluster.Cluster) {
 	}
 	knocks := map[string]func(nonce string) map[string]any{
 		"anonymous":                 func(string) map[string]any { return nil },
-		"unknown key":               func(nonce string) map[string]any { return wire.Proof(stranger, nonce) },
-		"listed key, own signature": func(nonce string) map[string]any { return forged(wire.Proof(stranger, nonce), "nkey", ops) },
+		"unknown key":               func(nonce string) map[string]any { return wire.AuthFields(stranger, nonce) },
+		"listed key, own signature": func(nonce string) map[string]any { return forged(wire.AuthFields(stranger, nonce), "nkey", ops) },
 		"listed key, no signature":  func(string) map[string]any { return map[string]any{"nkey": ops} },
 		"user and password":         func(string) map[string]any { return map[string]any{"user": "ops", "pass": "ops"} },
 		"token":                     func(string) map[string]any { return map[string]any{"auth_token": "s3cr3t"} },
@@ -292,7 +292,7 @@ func forged(fields map[string]any, key, value string) map[string]any {
 // refuseRoutes opens routes with the route certificate of a node, as a thief of that
 // certificate would. The server must refuse them without the password.
 func refuseRoutes(t *testing.T, c *cluster.Cluster) {
-	trust, err := wire.Trust(filepath.Join(c.PKI(), "cluster-ca.crt"))
+	trust, err := wire.LoadTLSConfig(filepath.Join(c.PKI(), "cluster-ca.crt"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -34,7 +34,7 @@ func TestConnect(t *testing.T) {
 	w := newWorld(t, cluster.Options{})
 	d := &door{world: w, alice: w.AddUser("alice"), bob: w.AddUser("bob")}
 	w.AddRoom("ops", d.alice, bus.RoomOptions{})
-	w.WaitAdmits(d.alice, w.Nodes()...)
+	w.WaitForLogin(d.alice, w.Nodes()...)
 	t.Run("listeners", func(t *testing.T) { listensNowhereElse(t, w.Cluster.In(t)) })
 	t.Run("without TLS", func(t *testing.T) { refusesPlaintext(t, w.Cluster.In(t)) })
 	t.Run("without a signature", func(t *testing.T) { servesNothingUnsigned(t, w.Cluster.In(t)) })
@@ -49,7 +49,7 @@ func TestConnect(t *testing.T) {
 			t.Run("not the protocol", func(t *testing.T) { d.refusesNoise(t, i) })
 			t.Run("another name beside the proof", func(t *testing.T) { d.grantsTheProofOnly(t, i) })
 			t.Run("a second CONNECT", func(t *testing.T) { d.secondConnect(t, i) })
-			if v, err := w.Attempt(i, d.alice); v != team.Admitted {
+			if v, err := w.TryLogin(i, d.alice); v != team.LoginAccepted {
 				t.Errorf("a good user right after: %s: %v", v, err)
 			}
 		})
@@ -88,22 +88,22 @@ func (d *door) unproven(t *testing.T) []trespass {
 		sig("64 zero bytes", base64.RawURLEncoding.EncodeToString(make([]byte, 64))),
 		sig("signature that is no base64", strings.Repeat("%", 86)),
 		{"half a signature", "signature", func(nonce string) map[string]any {
-			f := wire.Proof(alice.Pair, nonce)
+			f := wire.AuthFields(alice.Pair, nonce)
 			f["sig"] = f["sig"].(string)[:43]
 			return f
 		}},
-		{"signature of another nonce", "signature", func(string) map[string]any { return wire.Proof(alice.Pair, rand.Text()[:15]) }},
-		{"signature of the empty nonce", "signature", func(string) map[string]any { return wire.Proof(alice.Pair, "") }},
+		{"signature of another nonce", "signature", func(string) map[string]any { return wire.AuthFields(alice.Pair, rand.Text()[:15]) }},
+		{"signature of the empty nonce", "signature", func(string) map[string]any { return wire.AuthFields(alice.Pair, "") }},
 		{"signature by another key", "signature", func(nonce string) map[string]any {
-			f := wire.Proof(d.bob.Pair, nonce)
+			f := wire.AuthFields(d.bob.Pair, nonce)
 			f["nkey"] = key
 			return f
 		}},
 		{"signature without a key", "key", func(nonce string) map[string]any {
-			return map[string]any{"sig": wire.Proof(alice.Pair, nonce)["sig"]}
+			return map[string]any{"sig": wire.AuthFields(alice.Pair, nonce)["sig"]}
 		}},
 		{"key in hex", "key", func(nonce string) map[string]any {
-			f := wire.Proof(alice.Pair, nonce)
+			f := wire.AuthFields(alice.Pair, nonce)
 			f["nkey"] = alice.Key().Hex()
 			return f
 		}},
@@ -114,7 +114,7 @@ func (d *door) unproven(t *testing.T) []trespass {
 		with("JWT of one's own making", "anonymous", map[string]any{"jwt": selfMade(t, alice)}),
 		with("bearer of another's JWT", "signature", map[string]any{"jwt": selfMade(t, d.bob), "nkey": key, "sig": "x"}),
 		{"account of one's choice", "", func(nonce string) map[string]any {
-			f := wire.Proof(alice.Pair, nonce)
+			f := wire.AuthFields(alice.Pair, nonce)
 			f["account"] = "CTRL"
 			return f
 		}},
@@ -122,7 +122,7 @@ func (d *door) unproven(t *testing.T) []trespass {
 	for _, service := range []string{"ops", "sys", "authcallout-auth", "membership-ctrl"} { // the servers verify these keys themselves
 		name := d.serviceKey(t, service)
 		all = append(all, trespass{"key of " + service + " with alice's signature", "", func(nonce string) map[string]any {
-			f := wire.Proof(alice.Pair, nonce)
+			f := wire.AuthFields(alice.Pair, nonce)
 			f["nkey"] = name
 			return f
 		}})
@@ -168,7 +168,7 @@ func selfMade(t *testing.T, p *team.Person) string {
 // also returns those of lowOrder.
 func (d *door) disallowed(t *testing.T) []trespass {
 	proof := func(name, reason string, p *team.Person) trespass {
-		return trespass{name, reason, func(nonce string) map[string]any { return wire.Proof(p.Pair, nonce) }}
+		return trespass{name, reason, func(nonce string) map[string]any { return wire.AuthFields(p.Pair, nonce) }}
 	}
 	anHourAgo := time.Now().Add(-time.Hour)
 	revoked := d.AddUser("mallory")
@@ -244,7 +244,7 @@ func (d *door) put(t *testing.T, k bus.UserKey, value []byte) {
 
 func (d *door) dial(t *testing.T, i int) *wire.Conn {
 	t.Helper()
-	c, err := wire.Dial(d.NATSURL(i), d.Trust, 5*time.Second)
+	c, err := wire.Dial(d.NATSURL(i), d.TLSConfig, 5*time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -256,7 +256,7 @@ func (d *door) dial(t *testing.T, i int) *wire.Conn {
 // the server.
 func wantDenied(t *testing.T, started time.Time, err error) {
 	t.Helper()
-	if took := time.Since(started); took > team.DenialWithin {
+	if took := time.Since(started); took > team.MaxDenialLatency {
 		t.Errorf("the verdict took %s", took)
 	}
 	if !errors.Is(err, wire.ErrDenied) || err.Error() != "denied: "+denialText {
@@ -302,7 +302,7 @@ func (d *door) waitLogged(t *testing.T, node int, client uint64, reason string) 
 // refusesReplay sends the proof that opened one connection again, on new connections.
 func (d *door) refusesReplay(t *testing.T, i int) {
 	first := d.dial(t, i)
-	recorded := wire.Proof(d.alice.Pair, first.Info.Nonce)
+	recorded := wire.AuthFields(d.alice.Pair, first.Info.Nonce)
 	if err := first.Connect(recorded); err != nil {
 		t.Fatalf("the original is not admitted: %v", err)
 	}
@@ -318,8 +318,8 @@ func (d *door) refusesReplay(t *testing.T, i int) {
 // in this way.
 func (d *door) refusesForeignNonce(t *testing.T, i int) {
 	elsewhere := d.dial(t, i%3+1)
-	d.refuses(t, i, trespass{"", "signature", func(string) map[string]any { return wire.Proof(d.alice.Pair, elsewhere.Info.Nonce) }})
-	if err := elsewhere.Connect(wire.Proof(d.alice.Pair, elsewhere.Info.Nonce)); err != nil {
+	d.refuses(t, i, trespass{"", "signature", func(string) map[string]any { return wire.AuthFields(d.alice.Pair, elsewhere.Info.Nonce) }})
+	if err := elsewhere.Connect(wire.AuthFields(d.alice.Pair, elsewhere.Info.Nonce)); err != nil {
 		t.Errorf("the challenge on its own connection: %v", err)
 	}
 }
@@ -328,7 +328,7 @@ func (d *door) refusesForeignNonce(t *testing.T, i int) {
 // connection soon.
 func (d *door) refusesNoise(t *testing.T, i int) {
 	good := func(c *wire.Conn) string {
-		b, _ := json.Marshal(wire.Proof(d.alice.Pair, c.Info.Nonce))
+		b, _ := json.Marshal(wire.AuthFields(d.alice.Pair, c.Info.Nonce))
 		return string(b)
 	}
 	for name, say := range map[string]func(*wire.Conn) error{
@@ -349,7 +349,7 @@ func (d *door) refusesNoise(t *testing.T, i int) {
 			if err == nil {
 				t.Fatal("answered PONG")
 			}
-			if took := time.Since(started); took > team.DenialWithin {
+			if took := time.Since(started); took > team.MaxDenialLatency {
 				t.Errorf("closed only after %s: %v", took, err)
 			}
 			if err := c.Sub(">", "", "2"); err == nil {
@@ -368,7 +368,7 @@ func (d *door) grantsTheProofOnly(t *testing.T, i int) {
 	name := d.bob.Key().NKey()
 	c := d.dial(t, i)
 	fields := map[string]any{"user": name, "pass": name, "auth_token": name, "name": name}
-	maps.Copy(fields, wire.Proof(d.alice.Pair, c.Info.Nonce))
+	maps.Copy(fields, wire.AuthFields(d.alice.Pair, c.Info.Nonce))
 	if err := c.Connect(fields); err != nil {
 		t.Fatal(err)
 	}
@@ -400,21 +400,21 @@ func wantAlice(t *testing.T, c *wire.Conn, d *door) {
 func (d *door) secondConnect(t *testing.T, i int) {
 	connected := func(t *testing.T) *wire.Conn {
 		c := d.dial(t, i)
-		if err := c.Connect(wire.Proof(d.alice.Pair, c.Info.Nonce)); err != nil {
+		if err := c.Connect(wire.AuthFields(d.alice.Pair, c.Info.Nonce)); err != nil {
 			t.Fatal(err)
 		}
 		return c
 	}
 	t.Run("same proof", func(t *testing.T) {
 		c := connected(t)
-		if err := c.Connect(wire.Proof(d.alice.Pair, c.Info.Nonce)); err != nil {
+		if err := c.Connect(wire.AuthFields(d.alice.Pair, c.Info.Nonce)); err != nil {
 			t.Fatal(err)
 		}
 		wantAlice(t, c, d)
 	})
 	t.Run("forged", func(t *testing.T) {
 		c := connected(t)
-		f := wire.Proof(d.bob.Pair, c.Info.Nonce)
+		f := wire.AuthFields(d.bob.Pair, c.Info.Nonce)
 		f["nkey"] = d.alice.Key().NKey()
 		started := time.Now()
 		wantDenied(t, started, c.Connect(f))
@@ -427,7 +427,7 @@ func (d *door) secondConnect(t *testing.T, i int) {
 		if err := c.Sub("room.ops.>", "", "1"); err != nil {
 			t.Fatal(err)
 		}
-		if err := c.Connect(wire.Proof(d.bob.Pair, c.Info.Nonce)); err != nil {
+		if err := c.Connect(wire.AuthFields(d.bob.Pair, c.Info.Nonce)); err != nil {
 			t.Fatal(err)
 		}
 		sender := d.ConnectRaw(i, d.alice)
@@ -461,14 +461,14 @@ func (d *door) flood(t *testing.T) {
 	for n := range strangers {
 		ready.Add(1)
 		gone.Go(func() {
-			c, err := wire.Dial(d.NATSURL(n%3+1), d.Trust, 15*time.Second)
+			c, err := wire.Dial(d.NATSURL(n%3+1), d.TLSConfig, 15*time.Second)
 			ready.Done()
 			if err != nil {
 				refusals <- fmt.Errorf("dial: %w", err)
 				return
 			}
 			defer c.Close()
-			fields := wire.Proof(unknown.Pair, c.Info.Nonce)
+			fields := wire.AuthFields(unknown.Pair, c.Info.Nonce)
 			if n%2 == 0 {
 				fields["nkey"] = d.alice.Key().NKey()
 			}
@@ -484,7 +484,7 @@ func (d *door) flood(t *testing.T) {
 	close(knock)
 	for i, c := range guests {
 		started := time.Now()
-		if err := c.Connect(wire.Proof(d.alice.Pair, c.Info.Nonce)); err != nil {
+		if err := c.Connect(wire.AuthFields(d.alice.Pair, c.Info.Nonce)); err != nil {
 			t.Errorf("n%d, amid the flood: %v", i+1, err)
 		}
 		if took := time.Since(started); took > 2*time.Second {
@@ -506,7 +506,7 @@ func (d *door) flood(t *testing.T) {
 	}
 	t.Logf("%d strangers, %d of them without a verdict", strangers, other)
 	for _, i := range d.Nodes() {
-		if v, err := d.Attempt(i, d.alice); v != team.Admitted {
+		if v, err := d.TryLogin(i, d.alice); v != team.LoginAccepted {
 			t.Errorf("n%d after the flood: %s: %v", i, v, err)
 		}
 	}

@@ -21,11 +21,11 @@ import (
 )
 
 // crowd makes n attempts to connect to one node at once.
-func (w *world) crowd(node int, p *team.Person, n int) []team.Verdict {
-	out := make([]team.Verdict, n)
+func (w *world) crowd(node int, p *team.Person, n int) []team.LoginResult {
+	out := make([]team.LoginResult, n)
 	var wg sync.WaitGroup
 	for i := range out {
-		wg.Go(func() { out[i], _ = w.Attempt(node, p) })
+		wg.Go(func() { out[i], _ = w.TryLogin(node, p) })
 	}
 	wg.Wait()
 	return out
@@ -36,21 +36,21 @@ func (w *world) crowd(node int, p *team.Person, n int) []team.Verdict {
 // after the revoke has returned.
 func (w *world) round(n int) error {
 	p := team.NewPerson(w.T, fmt.Sprintf("u%d", n))
-	w.Patiently("add", func(ctx context.Context) (change.Result, error) {
+	w.RetryChange("add", func(ctx context.Context) (change.Result, error) {
 		res, err := w.Store.AddUser(ctx, p.Key(), bus.Handle(p.Name), bus.Member)
 		if bus.CodeOf(err) == bus.Conflict { // an earlier attempt was stored; this change waits for every lease holder again
 			_, err = w.Store.SetMember(ctx, "probe", p.Key(), bus.Reader)
 		}
 		return res, err
 	})
-	for i, v := range w.Everywhere(p) {
-		if v == team.Refused {
+	for i, v := range w.TryLoginOnAllNodes(p) {
+		if v == team.LoginDenied {
 			return fmt.Errorf("round %d: n%d refused %s after the add had returned", n, i+1, p.Name)
 		}
 	}
-	w.Patiently("revoke", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, p.Key()) })
-	for i, v := range w.Everywhere(p) {
-		if v == team.Admitted {
+	w.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, p.Key()) })
+	for i, v := range w.TryLoginOnAllNodes(p) {
+		if v == team.LoginAccepted {
 			return fmt.Errorf("round %d: n%d admitted %s after the revoke had returned", n, i+1, p.Name)
 		}
 	}
@@ -88,7 +88,7 @@ func TestCurrency(t *testing.T) {
 	close(stop)
 	t.Logf("%d rounds, %d of them under %d faults", n, n-calm, <-done)
 	w.WaitHealthy(60 * time.Second)
-	w.WaitAdmits(w.Admin, 1, 2, 3)
+	w.WaitForLogin(w.Admin, 1, 2, 3)
 }
 
 // faults pauses or kills processes, one after another, and starts them again. It ends
@@ -180,10 +180,10 @@ func (w *world) rewrittenWithinALag(t *testing.T) {
 		t.Errorf("expired = %+v, want authcallout-n2 only", res.Expired)
 	}
 	t.Logf("revoke returned %s after the pause began", time.Since(started).Round(time.Millisecond))
-	resumed := make(chan team.Verdict)
-	go func() { v, _ := w.Attempt(2, p); resumed <- v }()
+	resumed := make(chan team.LoginResult)
+	go func() { v, _ := w.TryLogin(2, p); resumed <- v }()
 	w.Resume(2, cluster.Authcallout)
-	if v := <-resumed; v == team.Admitted {
+	if v := <-resumed; v == team.LoginAccepted {
 		t.Error("the woken callout admitted a revoked user")
 	}
 }
@@ -192,12 +192,12 @@ func (w *world) rewrittenWithinALag(t *testing.T) {
 // for that node.
 func (w *world) calloutKilled(t *testing.T) {
 	p := w.AddUser("alice")
-	w.WaitAdmits(p, 1, 2, 3)
+	w.WaitForLogin(p, 1, 2, 3)
 	defer w.StartNode(2, cluster.Authcallout)
 	w.Kill(2, cluster.Authcallout)
-	w.WaitAdmits(p, 2)
+	w.WaitForLogin(p, 2)
 	for range 20 {
-		if v, err := w.Attempt(2, p); v != team.Admitted {
+		if v, err := w.TryLogin(2, p); v != team.LoginAccepted {
 			t.Fatalf("n2 without a callout of its own: %s: %v", v, err)
 		}
 	}
@@ -215,7 +215,7 @@ func (w *world) clockOff(t *testing.T) {
 			if err := w.CalloutReady(t.Context(), 2); err == nil {
 				return errors.New("callout n2 is ready")
 			}
-			if v, err := w.Attempt(2, p); v != team.Admitted {
+			if v, err := w.TryLogin(2, p); v != team.LoginAccepted {
 				return fmt.Errorf("n2: %s: %w", v, err)
 			}
 			return nil
@@ -242,17 +242,17 @@ func TestCurrencyStreamMadeAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	root := team.NewPerson(t, "root")
-	w.Patiently("bootstrap", func(ctx context.Context) (change.Result, error) {
+	w.RetryChange("bootstrap", func(ctx context.Context) (change.Result, error) {
 		return w.Store.Bootstrap(ctx, root.Key(), "root")
 	})
 	for range 20 {
-		for i, v := range w.Everywhere(p) {
-			if v == team.Admitted {
+		for i, v := range w.TryLoginOnAllNodes(p) {
+			if v == team.LoginAccepted {
 				t.Fatalf("n%d admitted a user of the deleted stream", i+1)
 			}
 		}
 	}
-	w.WaitAdmits(root, 1, 2, 3)
+	w.WaitForLogin(root, 1, 2, 3)
 }
 
 // TestCurrencyWithoutQuorum kills two of three nodes. After one lease the last node
@@ -262,18 +262,18 @@ func TestCurrencyWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	p := w.AddUser("alice")
-	w.WaitAdmits(p, 1)
+	w.WaitForLogin(p, 1)
 	w.Kill(2)
 	w.Kill(3)
 	lost := time.Now()
 	for time.Since(lost) < lease.Longest+500*time.Millisecond {
-		if v, _ := w.Attempt(1, p); v == team.Refused {
+		if v, _ := w.TryLogin(1, p); v == team.LoginDenied {
 			t.Fatal("a member was refused, not met with silence, without a quorum")
 		}
 		cluster.Wait(t.Context(), 100*time.Millisecond) // leave processor time for the other tests
 	}
 	for _, v := range w.crowd(1, p, 50) {
-		if v != team.Silent {
+		if v != team.LoginTimedOut {
 			t.Fatalf("%s %s after the quorum was lost", v, time.Since(lost).Round(time.Millisecond))
 		}
 	}
@@ -292,9 +292,9 @@ func TestCurrencyWithoutQuorum(t *testing.T) {
 	w.StartNode(2)
 	back := time.Now()
 	w.WaitHealthy(30*time.Second, 1, 2)
-	w.WaitAdmits(p, 1, 2)
+	w.WaitForLogin(p, 1, 2)
 	t.Logf("recovered %s after the second node came back", time.Since(back).Round(time.Millisecond))
-	if v, _ := w.Attempt(1, team.NewPerson(t, "stranger")); v == team.Admitted {
+	if v, _ := w.TryLogin(1, team.NewPerson(t, "stranger")); v == team.LoginAccepted {
 		t.Error("a stranger was admitted")
 	}
 }
@@ -315,12 +315,12 @@ func TestCurrencyLateAnswer(t *testing.T) {
 // lateAnswerIsRefused waits for the late answer much longer than a normal client does,
 // as an attacker could.
 func (w *world) lateAnswerIsRefused(p *team.Person) error {
-	c, err := wire.Dial(w.NATSURL(1), w.Trust, 12*time.Second)
+	c, err := wire.Dial(w.NATSURL(1), w.TLSConfig, 12*time.Second)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	if err := c.Connect(wire.Proof(p.Pair, c.Info.Nonce)); err == nil {
+	if err := c.Connect(wire.AuthFields(p.Pair, c.Info.Nonce)); err == nil {
 		return errors.New("an answer that came late opened a connection")
 	}
 	return nil

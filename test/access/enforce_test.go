@@ -30,7 +30,7 @@ func TestEnforce(t *testing.T) {
 	e := &enforced{world: w, sys: w.Sys(), speaker: w.AddUser("speaker")}
 	w.AddRoom("ops", e.speaker, bus.RoomOptions{})
 	w.AddRoom("dev", e.speaker, bus.RoomOptions{})
-	e.bystanders = w.RawEverywhere(e.speaker)
+	e.bystanders = w.ConnectRawToAllNodes(e.speaker)
 	t.Run("revoke", e.revoke)
 	t.Run("revoke at once", e.revokeAtOnce)
 	t.Run("removal", e.removal)
@@ -41,7 +41,7 @@ func TestEnforce(t *testing.T) {
 	t.Run("shift", e.shift)
 	t.Run("add", e.add)
 	team.WantOpen(t, e.bystanders...)
-	w.FoundNothing()
+	w.WantNoSweepFindings()
 	if n := w.Metric(cluster.Authcallout, "unibus_enforce_unproven_total"); n != 0 {
 		t.Errorf("%v closings were not proven", n)
 	}
@@ -139,22 +139,22 @@ func (l *listener) await(t *testing.T, d time.Duration, what string, want func(*
 // returned, and that no node admits the user again.
 func (e *enforced) revoke(t *testing.T) {
 	p := e.AddUser("revoked")
-	raw := e.RawEverywhere(p)
+	raw := e.ConnectRawToAllNodes(p)
 	var clients []*listener
 	for _, i := range e.Nodes() {
 		clients = append(clients, e.listen(t, i, p))
 	}
-	if got := e.Live(e.sys, p); len(got) != 6 {
+	if got := e.OpenConnections(e.sys, p); len(got) != 6 {
 		t.Fatalf("open are %v", got)
 	}
 	e.cli(t, "user", "revoke", "revoked", "--yes")
 	team.WantClosed(t, raw...)
 	cluster.Hold(t, 3*time.Second, "nothing of theirs is open", func() error {
-		if got := e.Live(e.sys, p); len(got) > 0 {
+		if got := e.OpenConnections(e.sys, p); len(got) > 0 {
 			return fmt.Errorf("open are %v", got)
 		}
-		for i, v := range e.Everywhere(p) {
-			if v == team.Admitted {
+		for i, v := range e.TryLoginOnAllNodes(p) {
+			if v == team.LoginAccepted {
 				return fmt.Errorf("n%d admits", i+1)
 			}
 		}
@@ -191,7 +191,7 @@ func (e *enforced) removal(t *testing.T) {
 	p := e.AddUser("removed")
 	e.Join("ops", p, bus.Writer)
 	e.Join("dev", p, bus.Writer)
-	raw := e.RawEverywhere(p)
+	raw := e.ConnectRawToAllNodes(p)
 	l := e.listen(t, 2, p, "room.ops.>", "room.dev.>")
 	say := func(room, text string) { e.say(t, room, text) }
 	e.hears(t, l, "dev")
@@ -246,17 +246,17 @@ func (e *enforced) roleDown(t *testing.T) {
 // wait. A resume or a revoke must close the waiting connections.
 func (e *enforced) suspend(t *testing.T) {
 	p := e.AddUser("suspended")
-	raw := e.RawEverywhere(p)
+	raw := e.ConnectRawToAllNodes(p)
 	if _, err := e.Store.SuspendUser(t.Context(), p.Key()); err != nil {
 		t.Fatal(err)
 	}
 	team.WantClosed(t, raw...)
-	for i, v := range e.Everywhere(p) {
-		if v == team.Admitted {
+	for i, v := range e.TryLoginOnAllNodes(p) {
+		if v == team.LoginAccepted {
 			t.Errorf("n%d admits", i+1)
 		}
 	}
-	waiting := e.RawEverywhere(p)
+	waiting := e.ConnectRawToAllNodes(p)
 	e.silence(t, p, waiting[0])
 	if r := e.In(t).CLI("--direct", "conn", "list", "--user", "suspended"); strings.Count(r.Stdout, "suspended (suspended)") != 3 {
 		t.Errorf("conn list: %s%s", r.Stdout, r.Stderr)
@@ -265,12 +265,12 @@ func (e *enforced) suspend(t *testing.T) {
 		t.Fatal(err)
 	}
 	team.WantClosed(t, waiting...) // so that their clients connect again with their rights
-	team.WantOpen(t, e.RawEverywhere(p)...)
+	team.WantOpen(t, e.ConnectRawToAllNodes(p)...)
 
 	if _, err := e.Store.SuspendUser(t.Context(), p.Key()); err != nil {
 		t.Fatal(err)
 	}
-	waiting = e.RawEverywhere(p)
+	waiting = e.ConnectRawToAllNodes(p)
 	for _, c := range waiting {
 		if err := c.Sub(bus.NoticeSubscribe(p.Key()), "", "1"); err != nil {
 			t.Fatal(err)
@@ -286,7 +286,7 @@ func (e *enforced) suspend(t *testing.T) {
 	}
 	team.WantClosed(t, waiting...)
 	for _, i := range e.Nodes() {
-		if v, err := e.Attempt(i, p); v != team.Refused || errors.Is(err, team.ErrWaits) {
+		if v, err := e.TryLogin(i, p); v != team.LoginDenied || errors.Is(err, team.ErrSuspended) {
 			t.Errorf("n%d, revoked: %s: %v", i, v, err)
 		}
 	}
@@ -341,13 +341,13 @@ func (e *enforced) archive(t *testing.T) {
 // and not before.
 func (e *enforced) expiry(t *testing.T) {
 	p := e.AddUser("expiring")
-	raw := e.RawEverywhere(p)
+	raw := e.ConnectRawToAllNodes(p)
 	at := time.Now().Add(2 * time.Second).Truncate(time.Millisecond)
 	if _, err := e.Store.PatchUser(t.Context(), p.Key(), bus.UserPatch{Expires: true, ExpiresAt: &at}); err != nil {
 		t.Fatal(err)
 	}
 	for time.Until(at) > 200*time.Millisecond {
-		closed := team.ClosedOf(raw)
+		closed := team.ClosedIndexes(raw)
 		if left := time.Until(at); len(closed) > 0 && left > 0 { // the check itself may last until after the expiry
 			t.Fatalf("closed are %v, %s before the expiry", closed, left)
 		}
@@ -380,13 +380,13 @@ func (e *enforced) shift(t *testing.T) {
 		admit(p, end)
 	}
 	e.cli(t, "room", "add", "ops", "shift-new")
-	moved := e.RawEverywhere(longer)
+	moved := e.ConnectRawToAllNodes(longer)
 	admit(longer, end.Add(time.Hour))
 	team.WantClosed(t, moved...)
-	kept := append(e.RawEverywhere(owner), e.RawEverywhere(longer)...)
+	kept := append(e.ConnectRawToAllNodes(owner), e.ConnectRawToAllNodes(longer)...)
 	var raw []*wire.Conn
 	for _, p := range []*team.Person{fresh, reader, back} {
-		for _, c := range e.RawEverywhere(p) {
+		for _, c := range e.ConnectRawToAllNodes(p) {
 			if err := c.Pub("room.ops."+p.Key().NKey()+".x", "", "on shift"); err != nil || c.Flush() != nil {
 				t.Fatalf("%s may not speak: %v", p.Name, err)
 			}
@@ -394,7 +394,7 @@ func (e *enforced) shift(t *testing.T) {
 		}
 	}
 	cluster.Wait(t.Context(), time.Until(end)-100*time.Millisecond)
-	if closed := team.ClosedOf(raw); len(closed) > 0 && time.Now().Before(end) {
+	if closed := team.ClosedIndexes(raw); len(closed) > 0 && time.Now().Before(end) {
 		t.Fatalf("closed are %v before the end", closed)
 	}
 	if cluster.Full { // the end is proven only after the lease of this service has expired
@@ -439,24 +439,24 @@ func (e *enforced) crowded(t *testing.T) {
 		mine = append(mine, w.ConnectRaw(n%3+1, greedy))
 	}
 	cluster.WaitFor(t, 10*time.Second, "fifty connections", func() error {
-		if n := len(w.Live(e.sys, greedy)); n != 50 {
+		if n := len(w.OpenConnections(e.sys, greedy)); n != 50 {
 			return fmt.Errorf("%d are open", n)
 		}
 		return nil
 	})
-	if got := team.ClosedOf(mine); !slices.Equal(got, []int{0, 1, 2, 3, 4, 5, 6, 7, 8, 9}) {
+	if got := team.ClosedIndexes(mine); !slices.Equal(got, []int{0, 1, 2, 3, 4, 5, 6, 7, 8, 9}) {
 		t.Errorf("closed are %v, want the ten oldest", got)
 	}
 	cluster.Hold(t, 2*time.Second, "the rest stays", func() error {
-		if n := len(team.ClosedOf(mine)); n != 10 {
+		if n := len(team.ClosedIndexes(mine)); n != 10 {
 			return fmt.Errorf("%d are closed", n)
 		}
 		return nil
 	})
-	if got := team.ClosedOf(theirs); len(got) > 0 {
+	if got := team.ClosedIndexes(theirs); len(got) > 0 {
 		t.Errorf("another user lost %v", got)
 	}
-	w.FoundNothing()
+	w.WantNoSweepFindings()
 	t.Run("everybody concerned is told", func(t *testing.T) {
 		told := make(chan int, 1)
 		w.Connect(t, greedy, func(cfg *sdk.DialConfig) { cfg.API, cfg.OnCrowded = nil, func(most int) { told <- most } })
@@ -493,7 +493,7 @@ func (e *enforced) add(t *testing.T) {
 	p := e.AddUser("added")
 	e.Join("ops", p, bus.Writer)
 	l := e.listen(t, 3, p, "room.ops.>", bus.NoticeSubscribe(p.Key()))
-	before := e.Live(e.sys, p)
+	before := e.OpenConnections(e.sys, p)
 	const messages = 300
 	e.hears(t, l, "ops")
 	for n := range messages {
@@ -530,7 +530,7 @@ func (e *enforced) add(t *testing.T) {
 		t.Error("no hint to connect again")
 	}
 	cluster.Hold(t, 1500*time.Millisecond, "the same connection goes on", func() error {
-		if after := e.Live(e.sys, p); !slices.Equal(after, before) {
+		if after := e.OpenConnections(e.sys, p); !slices.Equal(after, before) {
 			return fmt.Errorf("open are %v, were %v", after, before)
 		}
 		if len(l.hints) > 0 || len(l.heard) > 0 {
@@ -575,7 +575,7 @@ func TestEnforceMany(t *testing.T) {
 	for n := range people {
 		people[n] = w.AddUser(fmt.Sprintf("p%d", n))
 		w.Join("all", people[n], bus.Writer)
-		conns[n] = w.RawEverywhere(people[n])
+		conns[n] = w.ConnectRawToAllNodes(people[n])
 		for _, c := range conns[n] {
 			c.KeepAlive()
 		}
@@ -585,10 +585,10 @@ func TestEnforceMany(t *testing.T) {
 	var took []time.Duration
 	done := func(n int, f func(context.Context) (change.Result, error)) {
 		began := time.Now()
-		w.Patiently(people[n].Name, f)
+		w.RetryChange(people[n].Name, f)
 		took = append(took, time.Since(began))
 		for began = time.Now(); ; {
-			if len(team.ClosedOf(conns[n])) == len(conns[n]) {
+			if len(team.ClosedIndexes(conns[n])) == len(conns[n]) {
 				return
 			}
 			if time.Since(began) > 5*time.Second {
@@ -608,7 +608,7 @@ func TestEnforceMany(t *testing.T) {
 	times := <-killed
 	untouched := 0
 	for _, cs := range conns[revokes+removals:] {
-		if closed := team.ClosedOf(cs); len(closed) > 0 {
+		if closed := team.ClosedIndexes(cs); len(closed) > 0 {
 			t.Errorf("somebody else lost %d connections", len(closed))
 		}
 		untouched += len(cs)
@@ -654,7 +654,7 @@ func TestEnforceRace(t *testing.T) {
 	var dialled sync.WaitGroup
 	for n := range conns {
 		dialled.Go(func() {
-			c, err := wire.Dial(w.NATSURL(n%3+1), w.Trust, 15*time.Second)
+			c, err := wire.Dial(w.NATSURL(n%3+1), w.TLSConfig, 15*time.Second)
 			if err != nil {
 				t.Errorf("dial: %v", err)
 				return
@@ -672,7 +672,7 @@ func TestEnforceRace(t *testing.T) {
 	some := make(chan struct{})
 	for _, c := range conns {
 		racing.Go(func() {
-			if c.Connect(wire.Proof(p.Pair, c.Info.Nonce)) == nil && in.Add(1) == 5 {
+			if c.Connect(wire.AuthFields(p.Pair, c.Info.Nonce)) == nil && in.Add(1) == 5 {
 				close(some)
 			}
 		})
@@ -682,24 +682,24 @@ func TestEnforceRace(t *testing.T) {
 	case <-time.After(30 * time.Second):
 		t.Fatal("nobody is admitted")
 	}
-	w.Patiently("revoke racer", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, p.Key()) })
+	w.RetryChange("revoke racer", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, p.Key()) })
 	returned := time.Now()
 	inAtReturn := in.Load()
 	sys := w.Sys()
-	for open := w.Live(sys, p); len(open) > 0; open = w.Live(sys, p) {
-		if time.Since(returned) > team.ClosedWithin {
-			t.Fatalf("%d connections live %s after the revoke returned", len(open), team.ClosedWithin)
+	for open := w.OpenConnections(sys, p); len(open) > 0; open = w.OpenConnections(sys, p) {
+		if time.Since(returned) > team.CloseTimeout {
+			t.Fatalf("%d connections live %s after the revoke returned", len(open), team.CloseTimeout)
 		}
 	}
 	t.Logf("%d of %d were in when the revoke returned; none lived %s later", inAtReturn, racers, time.Since(returned).Round(time.Millisecond))
 	racing.Wait()
 	cluster.Hold(t, 3*time.Second, "none comes back", func() error {
-		if open := w.Live(sys, p); len(open) > 0 {
+		if open := w.OpenConnections(sys, p); len(open) > 0 {
 			return fmt.Errorf("open are %v", open)
 		}
 		return nil
 	})
-	w.FoundNothing()
+	w.WantNoSweepFindings()
 }
 
 // TestEnforceAcrossRestarts ends the access of connected users while no auth service
@@ -710,8 +710,8 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: time.Second})
 	expired, expiring := w.AddUser("expired"), w.AddUser("expiring")
-	kept := append(w.RawEverywhere(w.AddUser("other")), w.RawEverywhere(w.Admin)...)
-	lost, timed := w.RawEverywhere(expired), w.RawEverywhere(expiring)
+	kept := append(w.ConnectRawToAllNodes(w.AddUser("other")), w.ConnectRawToAllNodes(w.Admin)...)
+	lost, timed := w.ConnectRawToAllNodes(expired), w.ConnectRawToAllNodes(expiring)
 	shifted := w.AddUser("shifted")
 	w.AddRoom("night", w.AddUser("owner"), bus.RoomOptions{})
 	end := time.Now().Add(2 * time.Second)
@@ -719,14 +719,14 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 	if _, err := w.Store.AdmitMember(t.Context(), "night", shifted.Key(), bus.MemberGrant{Role: bus.Writer, ExpiresAt: &end, Asked: true}); err != nil {
 		t.Fatal(err)
 	}
-	night := w.RawEverywhere(shifted)
+	night := w.ConnectRawToAllNodes(shifted)
 	resumed, revoked := w.AddUser("resumed"), w.AddUser("revoked")
 	for _, p := range []*team.Person{resumed, revoked} {
 		if _, err := w.Store.SuspendUser(t.Context(), p.Key()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	waiting, doomed := w.RawEverywhere(resumed), w.RawEverywhere(revoked)
+	waiting, doomed := w.ConnectRawToAllNodes(resumed), w.ConnectRawToAllNodes(revoked)
 	for _, i := range w.Nodes() {
 		w.Kill(i, cluster.Authcallout, cluster.Membership)
 	}
@@ -757,7 +757,7 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 		t.Fatal("the restart took longer than the expiry")
 	}
 	cluster.Hold(t, time.Until(expiry)-500*time.Millisecond, "the connections live until they expire", func() error {
-		if closed := team.ClosedOf(timed); len(closed) > 0 {
+		if closed := team.ClosedIndexes(timed); len(closed) > 0 {
 			return fmt.Errorf("closed are %v, %s before", closed, time.Until(expiry))
 		}
 		return nil
@@ -774,7 +774,7 @@ func TestEnforceSilentServer(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Lease: 2 * time.Second})
 	first, second, third, other := w.AddUser("first"), w.AddUser("second"), w.AddUser("third"), w.AddUser("other")
-	one, two, three, kept := w.RawEverywhere(first), w.RawEverywhere(second), w.RawEverywhere(third), w.RawEverywhere(other)
+	one, two, three, kept := w.ConnectRawToAllNodes(first), w.ConnectRawToAllNodes(second), w.ConnectRawToAllNodes(third), w.ConnectRawToAllNodes(other)
 
 	// Here the stream leader pauses right after it has committed the revoke. The
 	// revoke must return without waiting for this leader.
@@ -806,7 +806,7 @@ func TestEnforceSilentServer(t *testing.T) {
 	team.WantOpen(t, kept...)
 
 	w.Pause(3, cluster.NATS)
-	w.Patiently("revoke", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, first.Key()) })
+	w.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, first.Key()) })
 	team.WantClosed(t, one[:2]...)
 	if n := w.Metric(cluster.Authcallout, `unibus_enforce_unproven_total`); n == 0 {
 		t.Error("closing a connection of a paused server counts as proven")
@@ -814,8 +814,8 @@ func TestEnforceSilentServer(t *testing.T) {
 	w.Resume(3, cluster.NATS)
 	resumed := time.Now()
 	for { // the server must admit nobody before it has closed the old connections
-		v, _ := w.Attempt(3, other)
-		if v == team.Admitted {
+		v, _ := w.TryLogin(3, other)
+		if v == team.LoginAccepted {
 			break
 		}
 		if time.Since(resumed) > 20*time.Second {
@@ -835,24 +835,24 @@ func TestEnforceSilentServer(t *testing.T) {
 	team.WantOpen(t, kept...)
 
 	w.Kill(3)
-	w.Patiently("revoke", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, second.Key()) })
+	w.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, second.Key()) })
 	team.WantClosed(t, two[:2]...)
 	w.StartNode(3)
 	w.WaitHealthy(30 * time.Second)
 	kept = append(kept[:2], w.ConnectRaw(3, other))
 	sys := w.Sys()
 	cluster.WaitFor(t, 10*time.Second, "the table to be that of the servers", func() error {
-		want := float64(len(w.Live(sys, other)) * len(w.Nodes())) // each auth service knows every connection
+		want := float64(len(w.OpenConnections(sys, other)) * len(w.Nodes())) // each auth service knows every connection
 		if got := w.Metric(cluster.Authcallout, "unibus_enforce_connections"); got != want {
 			return fmt.Errorf("known are %v, want %v", got, want)
 		}
 		return nil
 	})
 	for _, p := range []*team.Person{first, second, third} {
-		if open := w.Live(sys, p); len(open) > 0 {
+		if open := w.OpenConnections(sys, p); len(open) > 0 {
 			t.Errorf("%s has %v open", p.Name, open)
 		}
 	}
 	team.WantOpen(t, kept...)
-	w.FoundNothing()
+	w.WantNoSweepFindings()
 }

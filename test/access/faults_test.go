@@ -107,7 +107,7 @@ type endings struct {
 func (e *endings) seed(users int) {
 	e.people, e.conns = e.AddUsers(users, "p", "all"), make([][]*wire.Conn, users)
 	for n, p := range e.people {
-		e.conns[n] = e.RawEverywhere(p)
+		e.conns[n] = e.ConnectRawToAllNodes(p)
 		for _, c := range e.conns[n] {
 			c.KeepAlive()
 		}
@@ -280,13 +280,13 @@ func TestEnforceRaceMany(t *testing.T) {
 		racing.Go(func() {
 			for n := next.Add(1) - 1; n < racers; n = next.Add(1) - 1 {
 				after := revoked.Load()
-				c, err := w.Knock(int(n)%3+1, 15*time.Second)
+				c, err := w.DialRaw(int(n)%3+1, 15*time.Second)
 				if err != nil {
 					t.Errorf("dial: %v", err)
 					return
 				}
 				conns[n] = c
-				if c.Connect(wire.Proof(p.Pair, c.Info.Nonce)) != nil {
+				if c.Connect(wire.AuthFields(p.Pair, c.Info.Nonce)) != nil {
 					continue
 				}
 				if after != nil {
@@ -317,15 +317,15 @@ func TestEnforceRaceMany(t *testing.T) {
 	returned := time.Now()
 	revoked.Store(&returned)
 	atReturn := in.Load()
-	for open := w.Live(sys, p); len(open) > 0; open = w.Live(sys, p) {
-		if time.Since(returned) > team.ClosedWithin {
-			t.Fatalf("%d or more connections live %s after the revoke returned", len(open), team.ClosedWithin)
+	for open := w.OpenConnections(sys, p); len(open) > 0; open = w.OpenConnections(sys, p) {
+		if time.Since(returned) > team.CloseTimeout {
+			t.Fatalf("%d or more connections live %s after the revoke returned", len(open), team.CloseTimeout)
 		}
 	}
 	gone := time.Since(returned)
 	racing.Wait()
 	cluster.Hold(t, 3*time.Second, "none comes back", func() error {
-		if open := w.Live(sys, p); len(open) > 0 {
+		if open := w.OpenConnections(sys, p); len(open) > 0 {
 			return fmt.Errorf("open are %v", open)
 		}
 		return nil
@@ -335,5 +335,5 @@ func TestEnforceRaceMany(t *testing.T) {
 	if late.Load() > 0 {
 		t.Errorf("%d that began after the revoke had returned were admitted", late.Load())
 	}
-	w.FoundNothing()
+	w.WantNoSweepFindings()
 }

@@ -49,7 +49,7 @@ func TestFigures(t *testing.T) {
 		rounds = 20
 	}
 	w := newWorld(t, cluster.Options{Long: true})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	w.AddRoom("log", w.Admin, bus.RoomOptions{Durable: true})
 	changes := &figure{what: "one node is lost, until a change has ended with exit code 0", limit: 15 * time.Second}
 	refusal := &figure{what: "two are lost, until --direct refuses a change", limit: 3 * time.Second}
@@ -111,12 +111,12 @@ func TestFigures(t *testing.T) {
 		began = time.Now()
 		w.WaitHealthy(2 * time.Minute)
 		recovery.add(time.Since(began))
-		w.WaitAdmits(w.Admin, w.Nodes()...)
+		w.WaitForLogin(w.Admin, w.Nodes()...)
 	}
 	if t.Logf("one node is lost: %s; the survivors lost %d leases", all, leasesLost); all.failed*50 > all.tried || leasesLost > 0 {
 		t.Error("the loss of one node interrupts the others")
 	}
-	r := team.Decided(func() cluster.Result { return w.CLI("room", "history", "log", "--limit", "1000") })
+	r := team.RetryCommand(func() cluster.Result { return w.CLI("room", "history", "log", "--limit", "1000") })
 	if stored := strings.Count(r.Stdout, "round "); stored != rounds {
 		t.Errorf("%d of %d confirmed messages are stored once:\n%s%s", stored, rounds, r.Stdout, r.Stderr)
 	}
@@ -125,10 +125,10 @@ func TestFigures(t *testing.T) {
 // store sends a message to a durable room until it is confirmed.
 func (w *world) store(room bus.RoomID, text string) {
 	w.T.Helper()
-	nc := w.Plain(w.T, 1, w.Admin)
+	nc := w.ConnectNATS(w.T, 1, w.Admin)
 	defer nc.Close()
 	cluster.WaitFor(w.T, time.Minute, "a confirmation", func() error {
-		said, err := team.Record(nc, room, w.Admin, "t", strings.ReplaceAll(text, " ", "-"), text, nil)
+		said, err := team.PublishDurable(nc, room, w.Admin, "t", strings.ReplaceAll(text, " ", "-"), text, nil)
 		if err == nil && said.Seq == 0 {
 			err = fmt.Errorf("%+v", said)
 		}

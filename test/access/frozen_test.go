@@ -33,10 +33,10 @@ func (w *world) keepLoggingIn(p *team.Person, nodes ...int) (stop func() logins)
 	var work sync.WaitGroup
 	attempt := func(node int) {
 		began := time.Now()
-		v, _ := w.Attempt(node, p)
+		v, _ := w.TryLogin(node, p)
 		mu.Lock()
 		defer mu.Unlock()
-		if out.tried++; v != team.Admitted {
+		if out.tried++; v != team.LoginAccepted {
 			out.failed++
 			return
 		}
@@ -59,7 +59,7 @@ func (w *world) keepLoggingIn(p *team.Person, nodes ...int) (stop func() logins)
 func (w *world) loginsBesideFrozen(during time.Duration, nodes []int, services ...cluster.Service) {
 	w.T.Helper()
 	w.WaitHealthy(time.Minute)
-	w.WaitAdmits(w.Admin, w.Nodes()...)
+	w.WaitForLogin(w.Admin, w.Nodes()...)
 	w.Pause(3, services...)
 	stop := w.keepLoggingIn(w.Admin, nodes...)
 	cluster.Wait(w.T.Context(), during)
@@ -114,7 +114,7 @@ func TestFrozenNodeDuringUpgrade(t *testing.T) {
 		w.StartNode(node)
 		w.WaitHealthy(time.Minute)
 		p := w.AddUser(fmt.Sprint("user", node))
-		w.Answers(team.Admitted, p)
+		w.WantLoginResult(team.LoginAccepted, p)
 		cluster.Hold(t, time.Second, "one answer to each login", func() error {
 			answers := 0
 			for _, i := range w.Nodes() {

@@ -41,7 +41,7 @@ func TestHeavyMember(t *testing.T) {
 	}
 	length := lengthOr(t, "UNIBUS_HEAVY_FOR", 30*time.Minute)
 	h := &heavy{world: newWorld(t, cluster.Options{})}
-	h.Precede()
+	h.RaisePriority()
 	h.member = h.AddUser("heavy")
 	h.AddRoom("talk", h.Admin, bus.RoomOptions{})
 	h.AddRoom("log", h.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 64 << 20}})
@@ -208,7 +208,7 @@ func (h *heavy) habits() map[string]func(ctx context.Context, api *team.Client, 
 		"fill a history": h.speaks("log", 900<<10),
 		"fill a room":    h.speaks("talk", 64<<10),
 		"connect": func(ctx context.Context, api *team.Client, n int) (*team.Response, error) {
-			c, err := sdk.Dial(ctx, sdk.DialConfig{URLs: []string{h.NATSURL(1 + n%3)}, TLS: h.Trust, Identity: h.member, Name: "heavy"})
+			c, err := sdk.Dial(ctx, sdk.DialConfig{URLs: []string{h.NATSURL(1 + n%3)}, TLS: h.TLSConfig, Identity: h.member, Name: "heavy"})
 			if err == nil {
 				c.Close()
 			}
@@ -220,7 +220,7 @@ func (h *heavy) habits() map[string]func(ctx context.Context, api *team.Client, 
 // speaks returns an action that publishes a message of size bytes and waits for the
 // answer.
 func (h *heavy) speaks(id bus.RoomID, size int) func(context.Context, *team.Client, int) (*team.Response, error) {
-	room := sync.OnceValue(func() *sdk.Room { return h.Enter(h.T.(*testing.T), h.member, id) })
+	room := sync.OnceValue(func() *sdk.Room { return h.OpenRoom(h.T.(*testing.T), h.member, id) })
 	return func(ctx context.Context, _ *team.Client, _ int) (*team.Response, error) {
 		_, err := room().Publish(ctx, "heavy", make([]byte, size))
 		return &team.Response{Status: http.StatusOK}, err

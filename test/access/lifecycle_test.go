@@ -61,12 +61,12 @@ func suspends(w *world) {
 	ctx := w.T.Context()
 	p := w.AddUser("susi")
 	w.Must(w.Store.SuspendUser(ctx, p.Key()))
-	w.Answers(team.Refused, p)
+	w.WantLoginResult(team.LoginDenied, p)
 	if res := w.Must(w.Store.SuspendUser(ctx, p.Key())); !res.Already || res.What != "already_suspended susi" {
 		w.T.Errorf("second suspend: %+v", res)
 	}
 	w.Must(w.Store.ResumeUser(ctx, p.Key()))
-	w.Answers(team.Admitted, p)
+	w.WantLoginResult(team.LoginAccepted, p)
 	if res := w.Must(w.Store.ResumeUser(ctx, p.Key())); !res.Already {
 		w.T.Errorf("second resume: %+v", res)
 	}
@@ -75,7 +75,7 @@ func suspends(w *world) {
 		res, err := change(ctx, p.Key())
 		w.refuses(bus.Conflict, res, err)
 	}
-	w.Answers(team.Refused, p)
+	w.WantLoginResult(team.LoginDenied, p)
 }
 
 func patches(w *world) {
@@ -85,7 +85,7 @@ func patches(w *world) {
 	w.Must(w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Handle: name("pauline")}))
 	res, err := w.Store.PatchUser(ctx, other.Key(), bus.UserPatch{Handle: name("pauline")})
 	w.refuses(bus.Conflict, res, err)
-	u, rev, err := w.Proven().State().Find("pauline")
+	u, rev, err := w.CurrentView().State().Find("pauline")
 	if err != nil || u.Key != p.Key() {
 		w.T.Fatalf("pauline is %v, %v", u.Key, err)
 	}
@@ -94,15 +94,15 @@ func patches(w *world) {
 
 	soon := time.Now().Add(1500 * time.Millisecond)
 	w.Must(w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Expires: true, ExpiresAt: &soon}))
-	w.Answers(team.Admitted, p)
+	w.WantLoginResult(team.LoginAccepted, p)
 	cluster.WaitFor(w.T, 5*time.Second, "the expiry to act", func() error {
-		if v, err := w.Attempt(1, p); v != team.Refused {
+		if v, err := w.TryLogin(1, p); v != team.LoginDenied {
 			return fmt.Errorf("%s: %w", v, err)
 		}
 		return nil
 	})
 	w.Must(w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Expires: true}))
-	w.Answers(team.Admitted, p)
+	w.WantLoginResult(team.LoginAccepted, p)
 	past := time.Now().Add(-time.Second)
 	res, err = w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Expires: true, ExpiresAt: &past})
 	w.refuses(bus.Invalid, res, err)
@@ -124,13 +124,13 @@ func lastAdminStays(w *world) {
 		res, err := change()
 		w.refuses(bus.Conflict, res, err)
 	}
-	w.Answers(team.Admitted, w.Admin)
+	w.WantLoginResult(team.LoginAccepted, w.Admin)
 
 	// A rotation may end the last admin's key, because the new key is an admin too.
 	next := team.NewPerson(w.T, "admin-next")
 	w.Must(w.Store.RotateUser(ctx, w.Admin.Key(), next.Key()))
-	w.Answers(team.Refused, w.Admin)
-	w.Answers(team.Admitted, next)
+	w.WantLoginResult(team.LoginDenied, w.Admin)
+	w.WantLoginResult(team.LoginAccepted, next)
 	next.Name = w.Admin.Name
 	*w.Admin = *next
 	res, err := w.Store.RevokeUser(ctx, w.Admin.Key())
@@ -145,9 +145,9 @@ func rotates(w *world) {
 	w.Join("rot-b", p, bus.Reader)
 	next := team.NewPerson(w.T, "rosa-next")
 	w.Must(w.Store.RotateUser(ctx, p.Key(), next.Key()))
-	w.Answers(team.Refused, p)
-	w.Answers(team.Admitted, next)
-	d, err := access.UserDetail(w.Proven().State(), next.Key())
+	w.WantLoginResult(team.LoginDenied, p)
+	w.WantLoginResult(team.LoginAccepted, next)
+	d, err := access.UserDetail(w.CurrentView().State(), next.Key())
 	want := []bus.RoomGrant{{Room: "rot-a", Role: bus.Owner}, {Room: "rot-b", Role: bus.Reader}}
 	if err != nil || d.Handle != "rosa" || !slices.Equal(d.Rooms, want) {
 		w.T.Errorf("after the rotation: %+v, %v", d, err)
@@ -169,16 +169,16 @@ func rotates(w *world) {
 	w.Must(w.Store.RevokeUser(ctx, next.Key()))
 	third := team.NewPerson(w.T, "rosa-third")
 	w.Must(w.Store.RotateUser(ctx, next.Key(), third.Key()))
-	w.Answers(team.Admitted, third)
-	w.Answers(team.Refused, next)
+	w.WantLoginResult(team.LoginAccepted, third)
+	w.WantLoginResult(team.LoginDenied, next)
 
 	// A new key does not end a suspension.
 	w.Must(w.Store.SuspendUser(ctx, third.Key()))
 	fourth := team.NewPerson(w.T, "rosa-fourth")
 	w.Must(w.Store.RotateUser(ctx, third.Key(), fourth.Key()))
-	w.Answers(team.Refused, fourth)
+	w.WantLoginResult(team.LoginDenied, fourth)
 	w.Must(w.Store.ResumeUser(ctx, fourth.Key()))
-	w.Answers(team.Admitted, fourth)
+	w.WantLoginResult(team.LoginAccepted, fourth)
 }
 
 func archives(w *world) {
@@ -188,7 +188,7 @@ func archives(w *world) {
 	c := w.ConnectRaw(1, p)
 	c.Close()
 	w.Must(w.Store.ArchiveRoom(ctx, "arc", false))
-	if a, err := w.Proven().Access(p.Key()); err != nil || len(a.Rooms) != 0 {
+	if a, err := w.CurrentView().Access(p.Key()); err != nil || len(a.Rooms) != 0 {
 		w.T.Errorf("access to an archived room: %+v, %v", a, err)
 	}
 	if res := w.Must(w.Store.ArchiveRoom(ctx, "arc", false)); !res.Already || res.What != "already_archived room arc" {
@@ -221,8 +221,8 @@ func invites(w *world) {
 	first := make(bus.NewInvite{Role: bus.Member, Rooms: rooms})
 	p, thief := team.NewPerson(w.T, "newcomer"), team.NewPerson(w.T, "thief")
 	w.Must(w.Store.RedeemInvite(ctx, first.Token, p.Key(), "newcomer"))
-	w.Answers(team.Admitted, p)
-	if a, err := w.Proven().Access(p.Key()); err != nil || len(a.Rooms) != 1 || a.Rooms[0].Role != bus.Reader {
+	w.WantLoginResult(team.LoginAccepted, p)
+	if a, err := w.CurrentView().Access(p.Key()); err != nil || len(a.Rooms) != 1 || a.Rooms[0].Role != bus.Reader {
 		w.T.Errorf("access by invite: %+v, %v", a, err)
 	}
 	if res := w.Must(w.Store.RedeemInvite(ctx, first.Token, p.Key(), "newcomer")); !res.Already {
@@ -253,7 +253,7 @@ func invites(w *world) {
 	}
 	guest := team.NewPerson(w.T, "inv-guest")
 	w.Must(w.Store.RedeemInvite(ctx, limited.Token, guest.Key(), "inv-guest"))
-	if u, _, _ := w.Proven().State().User(guest.Key()); u.ExpiresAt == nil || !u.ExpiresAt.Equal(until) {
+	if u, _, _ := w.CurrentView().State().User(guest.Key()); u.ExpiresAt == nil || !u.ExpiresAt.Equal(until) {
 		w.T.Errorf("the access of the guest ends at %v, want %s", u.ExpiresAt, until)
 	}
 
@@ -261,7 +261,7 @@ func invites(w *world) {
 	w.Must(w.Store.RevokeUser(ctx, inviter.Key())) // this must also end the invites that the inviter created
 	res, err = w.Store.RedeemInvite(ctx, third.Token, thief.Key(), "thief")
 	w.refuses(bus.Unauthenticated, res, err)
-	w.Answers(team.Refused, thief)
+	w.WantLoginResult(team.LoginDenied, thief)
 
 	list, err := w.Store.Invites(ctx)
 	if err != nil || len(list) != 4 {
@@ -327,10 +327,10 @@ func names(w *world) {
 	nobody("ida", "reserved for whoever has the invite "+again.ID)
 	ida := team.NewPerson(w.T, "ida")
 	w.Must(w.Store.RedeemInvite(ctx, again.Token, ida.Key(), ""))
-	w.Proven()
+	w.CurrentView()
 
 	w.Must(rename(ida.Key(), "idina"))
-	w.Proven()
+	w.CurrentView()
 	nobody("ida", "was that of idina")
 	if former, err := w.Store.FormerNames(ctx); err != nil || !slices.Contains(former, bus.FormerName{Handle: "ida", User: ida.Key(), Now: "idina"}) {
 		w.T.Errorf("former names: %v, %v", former, err)
@@ -342,12 +342,12 @@ func names(w *world) {
 	next := team.NewPerson(w.T, "ida-next")
 	w.Must(w.Store.RotateUser(ctx, ida.Key(), next.Key()))
 	w.Must(rename(next.Key(), "idola"))
-	w.Proven()
+	w.CurrentView()
 	nobody("ida", "was that of idola")
 	w.Must(rename(next.Key(), "ida")) // also with a new key
 	w.Must(rename(next.Key(), "idola"))
 	w.Must(w.Store.RevokeUser(ctx, next.Key()))
-	w.Proven()
+	w.CurrentView()
 	nobody("ida", "was that of idola")
 	nobody("idola", "belongs to a revoked user")
 
@@ -379,7 +379,7 @@ func deadInvites(w *world) {
 			w.T.Fatal(err)
 		}
 		shown := func() bus.InviteInfo {
-			w.Proven()
+			w.CurrentView()
 			all, err := w.Store.Invites(ctx)
 			i := slices.IndexFunc(all, func(i bus.InviteInfo) bool { return i.ID == made.ID })
 			if err != nil || i < 0 {
@@ -390,7 +390,7 @@ func deadInvites(w *world) {
 		if i := shown(); i.Dead != "" {
 			w.T.Errorf("a good invite is dead: %s", i.Dead)
 		}
-		was, _, _ := w.Proven().State().User(ann.Key())
+		was, _, _ := w.CurrentView().State().User(ann.Key())
 		w.Must(step[0]())
 		if left := w.Store.Remains(ctx, was, ""); left == nil || len(left.Invites) != 1 || left.Invites[0].ID != made.ID {
 			w.T.Errorf("%s: what remains is %+v", why, left)
@@ -414,7 +414,7 @@ func guestAdmin(w *world) {
 	w.Must(w.Store.AddUser(ctx, guest.Key(), "guest-admin", bus.Admin))
 	end := time.Now().Add(time.Hour)
 	w.Must(w.Store.PatchUser(ctx, guest.Key(), bus.UserPatch{Expires: true, ExpiresAt: &end}))
-	w.Proven()
+	w.CurrentView()
 	s := w.Store.As(change.Caller{Name: guest.Key().NKey(), Key: guest.Key()})
 	res, err := s.PatchUser(ctx, guest.Key(), bus.UserPatch{Expires: true})
 	w.refuses(bus.Forbidden, res, err)
@@ -425,7 +425,7 @@ func guestAdmin(w *world) {
 	}
 	friend := team.NewPerson(w.T, "guests-friend").Key()
 	w.Must(s.AddUser(ctx, friend, "guests-friend", bus.Member))
-	if u, _, _ := w.Proven().State().User(friend); u.ExpiresAt == nil || u.ExpiresAt.After(end) {
+	if u, _, _ := w.CurrentView().State().User(friend); u.ExpiresAt == nil || u.ExpiresAt.After(end) {
 		w.T.Errorf("the access of the guest ends at %s, and that of their friend at %v", end, u.ExpiresAt)
 	}
 }
@@ -436,9 +436,9 @@ func leftBehind(w *world) {
 	w.AddRoom("left", owner, bus.RoomOptions{})
 	end := time.Now().Add(time.Hour)
 	w.Must(w.Store.AdmitMember(ctx, "left", w.AddUser("left-shift").Key(), bus.MemberGrant{Role: bus.Owner, ExpiresAt: &end}))
-	w.Store.Measured(time.Now(), stream.HealthOfAll(ctx, w.Link)) // as membership does all the time
+	w.Store.Measured(time.Now(), stream.HealthOfAll(ctx, w.StoreConn)) // as membership does all the time
 	w.Must(w.Store.As(change.Caller{Name: owner.Key().NKey(), Key: owner.Key()}).SetMember(ctx, "left", guest.Key(), bus.Writer))
-	was, _, _ := w.Proven().State().User(owner.Key())
+	was, _, _ := w.CurrentView().State().User(owner.Key())
 	if left := w.Store.Remains(ctx, was, ""); left != nil {
 		w.T.Errorf("nothing has ended, and %+v remains", left)
 	}
@@ -460,7 +460,7 @@ func nonces(w *world) {
 	ctx := w.T.Context()
 	nonce := "AAAAAAAAAAAAAAAAAAAAAA"
 	p, q := team.NewPerson(w.T, "p"), team.NewPerson(w.T, "q")
-	w.Store.Measured(time.Now(), stream.HealthOfAll(ctx, w.Link)) // as membership does all the time
+	w.Store.Measured(time.Now(), stream.HealthOfAll(ctx, w.StoreConn)) // as membership does all the time
 	for _, c := range []struct {
 		who  *team.Person
 		want bus.Code
@@ -506,8 +506,8 @@ func callerRevoked(w *world) {
 	if err := <-answer; bus.CodeOf(err) != bus.Forbidden {
 		w.T.Errorf("the change of a revoked caller: %v", err)
 	}
-	w.Answers(team.Refused, p)
-	if a, err := w.Proven().Access(p.Key()); a != nil || err != nil {
+	w.WantLoginResult(team.LoginDenied, p)
+	if a, err := w.CurrentView().Access(p.Key()); a != nil || err != nil {
 		w.T.Errorf("the friend is registered: %+v, %v", a, err)
 	}
 }
@@ -603,7 +603,7 @@ func interrupted(w *world) {
 				if err := w.Store.Reconcile(ctx); err != nil {
 					w.T.Fatal(err)
 				}
-				w.Proven()
+				w.CurrentView()
 			}
 			w.Must(ch.do(w.Store))
 			after := w.rights(ch.people)
@@ -638,7 +638,7 @@ func interruptedRotation(w *world) {
 		if !errors.Is(err, errCut) {
 			w.T.Fatalf("cut before write %d: %v", cut, err)
 		}
-		u, _, err := w.Proven().State().Find(string(handle))
+		u, _, err := w.CurrentView().State().Find(string(handle))
 		if err != nil {
 			w.T.Fatal(err)
 		}
@@ -664,7 +664,7 @@ func interruptedRotation(w *world) {
 		}
 		return nil
 	}}).RotateUser(ctx, p.Key(), q.Key()))
-	if d, err := access.UserDetail(w.Proven().State(), q.Key()); err != nil || len(d.Rooms) > 0 {
+	if d, err := access.UserDetail(w.CurrentView().State(), q.Key()); err != nil || len(d.Rooms) > 0 {
 		w.T.Errorf("after a removal during the rotation, the new key has %v, %v", d.Rooms, err)
 	}
 }
@@ -675,7 +675,7 @@ func (w *world) rights(people []*team.Person) [][]string {
 	w.T.Helper()
 	out := make([][]string, len(people))
 	for i, p := range people {
-		x, err := access.Explain(w.Proven().State(), p.Key())
+		x, err := access.Explain(w.CurrentView().State(), p.Key())
 		if bus.CodeOf(err) == bus.NotFound {
 			continue
 		}

@@ -226,7 +226,7 @@ func (w *world) newRegistry(n int) *registry {
 	ctx := w.T.Context()
 	if n > 0 { // revoke the admins of the previous round, whom the model does not know
 		w.Must(w.Store.ResumeUser(ctx, w.Admin.Key()))
-		for _, u := range w.Proven().State().Users() {
+		for _, u := range w.CurrentView().State().Users() {
 			if u.Key != w.Admin.Key() && u.Role == bus.Admin && u.Status != bus.Revoked {
 				w.Must(w.Store.RevokeUser(ctx, u.Key))
 			}
@@ -332,8 +332,8 @@ func (r *registry) knock() {
 		r.mu.Lock()
 		closed := r.closed[i]
 		r.mu.Unlock()
-		v, _ := r.Attempt(1+rnd.IntN(3), r.people[i])
-		if v == team.Admitted && !closed.IsZero() {
+		v, _ := r.TryLogin(1+rnd.IntN(3), r.people[i])
+		if v == team.LoginAccepted && !closed.IsZero() {
 			r.T.Errorf("round %d: %s was admitted after a revoke had returned at %s", r.n, r.people[i].Name, closed)
 		}
 	}
@@ -377,7 +377,7 @@ func (r *registry) check() int {
 		r.T.Errorf("round %d: no order explains these answers: %s", r.n, verdict)
 	}
 	left := 0
-	for _, u := range r.Proven().State().Users() {
+	for _, u := range r.CurrentView().State().Users() {
 		if u.Role == bus.Admin && u.Status == bus.Active {
 			left++
 		}

@@ -21,7 +21,7 @@ import (
 // that has found no quorum.
 func (w *world) wantCLI(code int, words string, args ...string) {
 	w.T.Helper()
-	r := team.Decided(func() cluster.Result { return w.CLI(args...) })
+	r := team.RetryCommand(func() cluster.Result { return w.CLI(args...) })
 	if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, words) {
 		w.T.Fatalf("unibusctl %v: exit %d, want %d and %q\n%s%s", args, r.Code, code, words, r.Stdout, r.Stderr)
 	}
@@ -31,7 +31,7 @@ func (w *world) wantCLI(code int, words string, args ...string) {
 // is the newest again. The servers do that for a record with a TTL, as after damage that has spread.
 func (w *world) loseRevoke(p *team.Person) {
 	w.T.Helper()
-	u, _, _ := w.Proven().State().User(p.Key())
+	u, _, _ := w.CurrentView().State().User(p.Key())
 	now := time.Now().UTC().Truncate(time.Millisecond)
 	u.Status, u.RevokedAt = bus.Revoked, &now
 	value, err := json.Marshal(u)
@@ -44,7 +44,7 @@ func (w *world) loseRevoke(p *team.Person) {
 		w.T.Fatal(err)
 	}
 	w.AddRoom("later", w.Admin, bus.RoomOptions{}) // so the revoke is not the newest record
-	w.Answers(team.Refused, p)
+	w.WantLoginResult(team.LoginDenied, p)
 	s, err := js.Stream(w.T.Context(), stream.Name(stream.Users))
 	if err != nil {
 		w.T.Fatal(err)
@@ -63,7 +63,7 @@ func (w *world) loseRevoke(p *team.Person) {
 // taken the access away again and accepted the loss.
 func lostRevokeStopsAllNodes(t *testing.T, w *world) {
 	w.WaitHealthy(time.Minute)
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	mallory := w.AddUser("mallory")
 	w.loseRevoke(mallory)
 	stop := w.keepLoggingIn(mallory, w.Nodes()...)
@@ -92,8 +92,8 @@ func lostRevokeStopsAllNodes(t *testing.T, w *world) {
 	w.wantCLI(0, "WARNING: access records are lost", "--direct", "user", "suspend", "mallory")
 	w.wantCLI(0, "accepted", "--direct", "cluster", "accept", "--yes")
 	w.WaitHealthy(time.Minute)
-	w.Answers(team.Admitted, w.Admin)
-	w.Answers(team.Refused, mallory)
+	w.WantLoginResult(team.LoginAccepted, w.Admin)
+	w.WantLoginResult(team.LoginDenied, mallory)
 }
 
 // TestDirectWithManyUsers: --direct and doctor load 20,000 users and their memberships, however

@@ -16,12 +16,12 @@ func TestFourthNodeCountsInProofs(t *testing.T) {
 	t.Parallel()
 	w := &world{team.Open(t, cluster.Start(t, cluster.Options{Nodes: 4, Start: []int{1, 2, 3}, Authcallout: true, Membership: true}))}
 	w.Admin = team.NewPerson(t, "admin")
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	w.wantCLI(0, "", "--direct", "bootstrap", "--handle", "admin", "--sign-pub", w.Admin.Key().NKey())
 	alice := w.AddUser("alice")
 	w.StartNode(4, cluster.NATS) // the auth services of the others answer for it
 	cluster.WaitFor(t, time.Minute, "n4 to join", func() error { return w.NATSHealthy(t.Context(), 4) })
-	w.WaitAdmits(alice, 4)
+	w.WaitForLogin(alice, 4)
 	there := w.ConnectRaw(4, alice)
 	w.Pause(4, cluster.NATS)
 	revoke := func(code int, words string, how ...string) {

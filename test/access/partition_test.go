@@ -55,7 +55,7 @@ type partition struct {
 // node.
 func (w *world) lonely(n int) int {
 	for i := range 3 {
-		if node := (n+i)%3 + 1; w.NATSURL(node) != w.Link.ConnectedUrl() {
+		if node := (n+i)%3 + 1; w.NATSURL(node) != w.StoreConn.ConnectedUrl() {
 			return node
 		}
 	}
@@ -68,7 +68,7 @@ func (pt *partition) once(t *testing.T, n int, how cluster.Cut, apart time.Durat
 	others := slices.DeleteFunc(w.Nodes(), func(i int) bool { return i == cut })
 	revoked, removed, stays := w.AddUser(fmt.Sprintf("revoked%d", n)), w.AddUser(fmt.Sprintf("removed%d", n)), w.AddUser(fmt.Sprintf("stays%d", n))
 	w.Join("ops", removed, bus.Reader)
-	w.WaitAdmits(stays, cut)
+	w.WaitForLogin(stays, cut)
 	stale := []*wire.Conn{w.ConnectRaw(cut, revoked), w.ConnectRaw(cut, removed)}
 	kept := []*wire.Conn{w.ConnectRaw(cut, stays)}
 	var gone []*wire.Conn
@@ -101,21 +101,21 @@ func (pt *partition) once(t *testing.T, n int, how cluster.Cut, apart time.Durat
 	tries, unanswered := 0, 0
 	for time.Since(began) < apart {
 		for _, i := range others {
-			v, err := w.Attempt(i, stays)
-			if v == team.Refused {
+			v, err := w.TryLogin(i, stays)
+			if v == team.LoginDenied {
 				t.Errorf("n%d of the majority refused a member: %v", i, err)
 			}
-			if tries++; v == team.Silent {
+			if tries++; v == team.LoginTimedOut {
 				unanswered++
 			}
-			if v, _ := w.Attempt(i, revoked); v == team.Admitted {
+			if v, _ := w.TryLogin(i, revoked); v == team.LoginAccepted {
 				t.Errorf("n%d of the majority admitted a revoked user", i)
 			}
 		}
 		cluster.Wait(t.Context(), 200*time.Millisecond)
 	}
 	t.Logf("of %d attempts at the majority %d had no answer", tries, unanswered)
-	w.WaitAdmits(stays, others...)
+	w.WaitForLogin(stays, others...)
 	// These connections must still be open, or the checks below prove nothing. The
 	// threat model states this limit. With CutOut the node still receives, so it may
 	// have closed them already.
@@ -145,7 +145,7 @@ func (pt *partition) once(t *testing.T, n int, how cluster.Cut, apart time.Durat
 	})
 	in := guests.firstAfter(over)
 	w.WaitHealthy(time.Minute)
-	w.WaitAdmits(stays, w.Nodes()...)
+	w.WaitForLogin(stays, w.Nodes()...)
 	t.Logf("n%d: %d attempts, the last admitted one began %s after the cut; %s after the healing the node answered the others, after %s the stale connections were closed, the first one let in began after %s",
 		cut, guests.count(), guests.lastBefore(healed).Sub(began).Round(time.Millisecond),
 		joined.Sub(healed).Round(time.Millisecond), closed.Sub(healed).Round(time.Millisecond), in.Sub(healed).Round(time.Millisecond))
@@ -153,7 +153,7 @@ func (pt *partition) once(t *testing.T, n int, how cluster.Cut, apart time.Durat
 		t.Errorf("closed %s after the node was back, want %s", late, sweptWithin)
 	}
 	team.WantOpen(t, kept...)
-	if open := w.Live(sys, revoked); len(open) > 0 {
+	if open := w.OpenConnections(sys, revoked); len(open) > 0 {
 		t.Errorf("%s has %v open", revoked.Name, open)
 	}
 }
@@ -234,10 +234,10 @@ func visitors(w *world, node int, p *team.Person) *guests {
 		for {
 			g.done.Go(func() {
 				began := time.Now()
-				v, _ := w.Attempt(node, p)
+				v, _ := w.TryLogin(node, p)
 				g.mu.Lock()
 				defer g.mu.Unlock()
-				if g.tries++; v == team.Admitted {
+				if g.tries++; v == team.LoginAccepted {
 					g.in = append(g.in, began)
 				}
 			})

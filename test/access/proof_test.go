@@ -25,9 +25,9 @@ import (
 func TestProof(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: proofLease})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	pr := &proof{world: w, owner: w.AddUser("owner")}
-	pr.kept = w.RawEverywhere(w.AddUser("bystander"))
+	pr.kept = w.ConnectRawToAllNodes(w.AddUser("bystander"))
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
@@ -44,7 +44,7 @@ func TestProof(t *testing.T) {
 	} {
 		t.Run(s.name, s.test)
 	}
-	w.FoundNothing()
+	w.WantNoSweepFindings()
 }
 
 const proofLease = 2 * time.Second
@@ -78,7 +78,7 @@ func (pr *proof) whole(t *testing.T) {
 		p := pr.AddUser(fmt.Sprintf("whole-%d", n))
 		room := bus.RoomID(p.Name)
 		pr.room(room, p, bus.Writer)
-		cs := pr.RawEverywhere(p)
+		cs := pr.ConnectRawToAllNodes(p)
 		path := fmt.Sprintf(c.path, p.Key().NKey(), room)
 		got := admin.Want(t, http.StatusOK, c.method, path, c.body).Change(t)
 		if got.Closed != c.closed || got.Servers != "3/3" || got.Callouts != "3/3" || !got.Verified || got.Unproven != nil || got.Already {
@@ -104,7 +104,7 @@ func (pr *proof) whole(t *testing.T) {
 // servers.
 func (pr *proof) widening(t *testing.T) {
 	p := pr.AddUser("wider")
-	cs := pr.RawEverywhere(p)
+	cs := pr.ConnectRawToAllNodes(p)
 	pr.AddRoom("wider", pr.owner, bus.RoomOptions{})
 	got := pr.API(2, pr.Admin).Want(t, http.StatusOK, "PUT", "/v1/rooms/wider/members/wider", dict{"role": "writer"}).Change(t)
 	if got.Servers != "" || got.Closed != 0 || !got.Verified {
@@ -124,7 +124,7 @@ func (pr *proof) many(t *testing.T) {
 	pr.AddRoom("many", pr.owner, bus.RoomOptions{})
 	people, conns := pr.AddUsers(users, "many", "many"), make([][]*wire.Conn, users)
 	for n, p := range people { // last, because they answer no ping while the test does something else
-		conns[n] = pr.RawEverywhere(p)
+		conns[n] = pr.ConnectRawToAllNodes(p)
 	}
 	closedBefore, provenBefore := pr.counted("unibus_connections_closed_total"), pr.counted(`unibus_proof_duration_seconds_count{change="narrows"}`)
 	for n, p := range people[:revokes+removals] {
@@ -139,7 +139,7 @@ func (pr *proof) many(t *testing.T) {
 		team.WantClosed(t, conns[n]...)
 	}
 	for n, cs := range conns[revokes+removals:] {
-		if lost := team.ClosedOf(cs); len(lost) > 0 {
+		if lost := team.ClosedIndexes(cs); len(lost) > 0 {
 			t.Errorf("%s, of whom nothing was asked, lost %v", people[revokes+removals+n].Name, lost)
 		}
 	}
@@ -157,7 +157,7 @@ func (pr *proof) many(t *testing.T) {
 func (pr *proof) returns(t *testing.T) {
 	p := pr.AddUser("returns")
 	pr.room("returns", p, bus.Writer)
-	cs := pr.RawEverywhere(p)
+	cs := pr.ConnectRawToAllNodes(p)
 	pr.Pause(3, cluster.Authcallout)
 	removed := make(chan change.Result, 1)
 	go func() {
@@ -168,7 +168,7 @@ func (pr *proof) returns(t *testing.T) {
 		removed <- res
 	}()
 	cluster.WaitFor(t, 10*time.Second, "the connections to the room to be closed", func() error {
-		if n := len(team.ClosedOf(cs)); n < len(cs) {
+		if n := len(team.ClosedIndexes(cs)); n < len(cs) {
 			return fmt.Errorf("%d are", n)
 		}
 		return nil
@@ -199,7 +199,7 @@ func (pr *proof) counted(name string) (sum float64) { return pr.Metric(cluster.M
 func (pr *proof) direct(t *testing.T) {
 	gone, removed, before := pr.AddUser("gone"), pr.AddUser("removed"), pr.AddUser("before")
 	pr.room("left", removed, bus.Writer)
-	g, r, b := pr.RawEverywhere(gone), pr.RawEverywhere(removed), pr.RawEverywhere(before)
+	g, r, b := pr.ConnectRawToAllNodes(gone), pr.ConnectRawToAllNodes(removed), pr.ConnectRawToAllNodes(before)
 	for _, i := range pr.Nodes() {
 		pr.Kill(i, cluster.Authcallout)
 	}
@@ -226,7 +226,7 @@ func (pr *proof) direct(t *testing.T) {
 		pr.StartNode(i, cluster.Authcallout)
 	}
 	pr.WaitHealthy(30 * time.Second)
-	pr.WaitAdmits(pr.owner, 1, 2, 3)
+	pr.WaitForLogin(pr.owner, 1, 2, 3)
 }
 
 // paused revokes a user while one server is paused. The answer must name this server.
@@ -234,7 +234,7 @@ func (pr *proof) direct(t *testing.T) {
 // proven.
 func (pr *proof) paused(t *testing.T) {
 	p := pr.AddUser("paused")
-	cs := pr.RawEverywhere(p)
+	cs := pr.ConnectRawToAllNodes(p)
 	pr.Pause(3, cluster.NATS)
 	cluster.WaitFor(t, 30*time.Second, "a revoke beside a paused server", func() error { // the paused server may be the stream leader
 		r := pr.In(t).CLI("user", "revoke", "paused", "--yes")
@@ -259,7 +259,7 @@ func (pr *proof) paused(t *testing.T) {
 // node.
 func (pr *proof) dead(t *testing.T) {
 	p := pr.AddUser("dead")
-	cs := pr.RawEverywhere(p)
+	cs := pr.ConnectRawToAllNodes(p)
 	pr.Kill(3)
 	var got bus.Change
 	cluster.WaitFor(t, 30*time.Second, "a revoke beside a dead node", func() error { // the dead node may have been the stream leader
@@ -276,7 +276,7 @@ func (pr *proof) dead(t *testing.T) {
 	team.WantClosed(t, cs[:2]...)
 	pr.StartNode(3)
 	pr.WaitHealthy(time.Minute)
-	again := pr.Patiently("revoke", func(ctx context.Context) (change.Result, error) { return pr.Store.RevokeUser(ctx, p.Key()) })
+	again := pr.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return pr.Store.RevokeUser(ctx, p.Key()) })
 	if c, err := change.Answer(again, nil); err != nil || c.Servers != "3/3" || !c.Verified {
 		t.Errorf("after n3 is back: %+v %v", c, err)
 	}
@@ -303,7 +303,7 @@ func (pr *proof) away(t *testing.T) {
 	for _, i := range w.Nodes() {
 		lost := 0
 		for range tries {
-			if v, _ := w.Attempt(i, w.Admin); v != team.Admitted {
+			if v, _ := w.TryLogin(i, w.Admin); v != team.LoginAccepted {
 				lost++
 			}
 			if lost > 2 {
@@ -322,7 +322,7 @@ func (pr *proof) away(t *testing.T) {
 // the same name and an empty disk must be able to take its place.
 func (pr *proof) forgotten(t *testing.T) {
 	p, q := pr.AddUser("given-up"), pr.AddUser("after")
-	pr.RawEverywhere(p)
+	pr.ConnectRawToAllNodes(p)
 	for node, words := range map[string]string{"n3": "n3 is running", "N3": "not a valid name of a node"} {
 		if r := pr.In(t).CLI("cluster", "forget", node, "--yes"); r.Code != 1 || !strings.Contains(r.Stderr, words) {
 			t.Errorf("forget %s of three that run: exit %d: %s%s", node, r.Code, r.Stdout, r.Stderr)
@@ -364,8 +364,8 @@ func (pr *proof) forgotten(t *testing.T) {
 	}
 	pr.StartNode(3)
 	pr.WaitHealthy(time.Minute)
-	pr.WaitAdmits(q, 1, 2, 3)
-	cs := pr.RawEverywhere(q)
+	pr.WaitForLogin(q, 1, 2, 3)
+	cs := pr.ConnectRawToAllNodes(q)
 	cluster.WaitFor(t, time.Minute, "three nodes to prove again", func() error {
 		r := pr.In(t).CLI("user", "suspend", "after")
 		if r.Code != 0 || !strings.Contains(r.Stdout, "servers 3/3") {

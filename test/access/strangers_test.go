@@ -37,7 +37,7 @@ func listensNowhereElse(t *testing.T, c *cluster.Cluster) {
 				}
 			}
 			slices.Sort(seen)
-			want := slices.Sorted(slices.Values(p.Of(s)))
+			want := slices.Sorted(slices.Values(p.ForService(s)))
 			if !slices.Equal(slices.Compact(seen), want) {
 				t.Errorf("%s of n%d listens on %v, want %v", s, i, seen, want)
 			}

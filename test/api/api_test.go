@@ -86,7 +86,7 @@ func (a *apiWorld) crowd(t *testing.T) {
 // An admin says who vouches for people. Everybody learns where to sign in, and that a provider
 // which does not answer is no refusal.
 func (a *apiWorld) accounts(t *testing.T) {
-	a.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "company"})
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "company"})
 	set := func(issuer string, room string) dict {
 		return dict{"sso": dict{
 			"issuer": issuer, "client": "unibus", "lasts_seconds": 3600, "sign_in_seconds": 7200,
@@ -96,21 +96,21 @@ func (a *apiWorld) accounts(t *testing.T) {
 	nobody := fmt.Sprintf("http://127.0.0.1:%d", cluster.FreePort(t))
 	a.As(a.Alice).Want(t, http.StatusForbidden, "GET", "/v1/sso", nil)
 	a.As(a.Alice).Want(t, http.StatusForbidden, "PUT", "/v1/sso", set(nobody, "company"))
-	a.Root.Want(t, http.StatusBadRequest, "PUT", "/v1/sso", set("http://id.example.org", "company"))
-	a.Root.Want(t, http.StatusNotFound, "PUT", "/v1/sso", set(nobody, "nowhere"))
-	if c := a.Root.Changes(t, "PUT", "/v1/sso", set(nobody, "company")); c.Already {
+	a.AdminClient.Want(t, http.StatusBadRequest, "PUT", "/v1/sso", set("http://id.example.org", "company"))
+	a.AdminClient.Want(t, http.StatusNotFound, "PUT", "/v1/sso", set(nobody, "nowhere"))
+	if c := a.AdminClient.MustChange(t, "PUT", "/v1/sso", set(nobody, "company")); c.Already {
 		t.Errorf("a new provider: %+v", c)
 	}
-	if c := a.Root.Changes(t, "PUT", "/v1/sso", set(nobody, "company")); !c.Already {
+	if c := a.AdminClient.MustChange(t, "PUT", "/v1/sso", set(nobody, "company")); !c.Already {
 		t.Errorf("the same provider: %+v", c)
 	}
 	var out struct{ SSO bus.SSO }
-	a.Root.Want(t, 200, "GET", "/v1/sso", nil).Decode(t, &out)
+	a.AdminClient.Want(t, 200, "GET", "/v1/sso", nil).Decode(t, &out)
 	if out.SSO.Issuer != nobody || len(out.SSO.Groups) != 1 || out.SSO.ChangedBy != a.Admin.Key().NKey() {
 		t.Errorf("%+v", out.SSO)
 	}
 	a.As(a.Alice).Want(t, http.StatusServiceUnavailable, "POST", "/v1/enroll", dict{"id_token": "a.b.c"})
-	a.Root.Changes(t, "PUT", "/v1/sso", dict{"sso": dict{"issuer": "", "client": "", "lasts_seconds": 0, "sign_in_seconds": 0, "groups": []dict{}}})
+	a.AdminClient.MustChange(t, "PUT", "/v1/sso", dict{"sso": dict{"issuer": "", "client": "", "lasts_seconds": 0, "sign_in_seconds": 0, "groups": []dict{}}})
 	a.As(a.Alice).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", dict{"id_token": "a.b.c"})
 }
 
@@ -122,9 +122,9 @@ func (a *apiWorld) users(t *testing.T) {
 	if me := out.User; me.SignPub != a.Alice.Key() || me.Handle != "alice" || me.Role != bus.Member || me.Rooms == nil {
 		t.Errorf("me: %+v", me)
 	}
-	a.Root.Want(t, 200, "GET", "/v1/names", nil)
+	a.AdminClient.Want(t, 200, "GET", "/v1/names", nil)
 	a.As(a.Alice).Want(t, http.StatusForbidden, "GET", "/v1/names", nil)
-	again := a.Root.Want(t, http.StatusConflict, "POST", "/v1/users", dict{"sign_pub": a.Alice.Key().Hex(), "handle": "other", "role": "admin"})
+	again := a.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users", dict{"sign_pub": a.Alice.Key().Hex(), "handle": "other", "role": "admin"})
 	if !strings.Contains(again.String(), "already registered") {
 		t.Errorf("add again: %s", again)
 	}
@@ -133,7 +133,7 @@ func (a *apiWorld) users(t *testing.T) {
 	state := func(want bus.Status) {
 		t.Helper()
 		var out struct{ User bus.UserDetail }
-		a.Root.Want(t, 200, "GET", "/v1/users/carol", nil).Decode(t, &out)
+		a.AdminClient.Want(t, 200, "GET", "/v1/users/carol", nil).Decode(t, &out)
 		if out.User.Status != want {
 			t.Errorf("carol is %s, want %s", out.User.Status, want)
 		}
@@ -142,28 +142,28 @@ func (a *apiWorld) users(t *testing.T) {
 		verb string
 		then bus.Status
 	}{{"suspend", bus.Suspended}, {"resume", bus.Active}, {"revoke", bus.Revoked}} {
-		if c := a.Root.Changes(t, "POST", "/v1/users/carol/"+step.verb, nil); c.Already {
+		if c := a.AdminClient.MustChange(t, "POST", "/v1/users/carol/"+step.verb, nil); c.Already {
 			t.Errorf("%s: %+v", step.verb, c)
 		}
 		state(step.then)
-		if c := a.Root.Changes(t, "POST", "/v1/users/"+carol.Key().Hex()+"/"+step.verb, nil); !c.Already || !strings.HasPrefix(c.What, "already_") {
+		if c := a.AdminClient.MustChange(t, "POST", "/v1/users/"+carol.Key().Hex()+"/"+step.verb, nil); !c.Already || !strings.HasPrefix(c.What, "already_") {
 			t.Errorf("%s again: %+v", step.verb, c)
 		}
 	}
 	a.As(carol).Want(t, http.StatusUnauthorized, "GET", "/v1/me", nil)
 
 	dave := a.Add(t, "dave")
-	a.Root.Changes(t, "PATCH", "/v1/users/dave", dict{"handle": "david", "role": "admin", "expires_at": time.Now().Add(time.Hour).UTC()})
+	a.AdminClient.MustChange(t, "PATCH", "/v1/users/dave", dict{"handle": "david", "role": "admin", "expires_at": time.Now().Add(time.Hour).UTC()})
 	a.As(dave).Want(t, 200, "GET", "/v1/users", nil)
-	a.Root.Changes(t, "PATCH", "/v1/users/david", dict{"role": "member", "expires_at": nil})
-	a.Root.Want(t, 200, "GET", "/v1/users/david", nil).Decode(t, &out)
+	a.AdminClient.MustChange(t, "PATCH", "/v1/users/david", dict{"role": "member", "expires_at": nil})
+	a.AdminClient.Want(t, 200, "GET", "/v1/users/david", nil).Decode(t, &out)
 	if out.User.Role != bus.Member || out.User.ExpiresAt != nil {
 		t.Errorf("david: %+v", out.User)
 	}
 
 	k := bus.EncryptionKey{N: 1, Public: make([]byte, bus.EncryptionKeySize), CreatedAt: time.Now().UTC().Truncate(time.Millisecond)}
 	k.Signature, _ = a.Alice.Sign(k.SignedBytes(a.Alice.Key()))
-	a.As(a.Alice).Changes(t, "PUT", "/v1/me/encryption-key", k)
+	a.As(a.Alice).MustChange(t, "PUT", "/v1/me/encryption-key", k)
 	a.As(a.Bob).Want(t, http.StatusBadRequest, "PUT", "/v1/me/encryption-key", k) // not signed by bob
 	a.As(a.Bob).Want(t, 200, "GET", "/v1/users/alice", nil).Decode(t, &out)
 	if out.User.EncryptionKey == nil || !bytes.Equal(out.User.EncryptionKey.Public, k.Public) {
@@ -179,9 +179,9 @@ func (a *apiWorld) users(t *testing.T) {
 
 // An invite creates one user, with the key that redeems it.
 func (a *apiWorld) invites(t *testing.T) {
-	a.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "welcome"})
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "welcome"})
 	invite := func(body dict) (made struct{ Invite bus.InviteCreated }) {
-		a.Root.Want(t, http.StatusCreated, "POST", "/v1/invites", body).Decode(t, &made)
+		a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", body).Decode(t, &made)
 		return made
 	}
 	made := invite(dict{"role": "member", "rooms": []dict{{"room": "welcome", "role": "reader"}}, "expires_in_seconds": 3600})
@@ -192,7 +192,7 @@ func (a *apiWorld) invites(t *testing.T) {
 	if !c.Verified {
 		t.Errorf("enroll: %+v", c)
 	}
-	if c := a.As(eve).Changes(t, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": "eve"}); !c.Already {
+	if c := a.As(eve).MustChange(t, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": "eve"}); !c.Already {
 		t.Errorf("enroll again: %+v", c)
 	}
 	a.As(team.NewPerson(t, "late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": "late"})
@@ -204,15 +204,15 @@ func (a *apiWorld) invites(t *testing.T) {
 		Already bool
 	}
 	for _, already := range []bool{false, true} {
-		a.Root.Want(t, 200, "DELETE", "/v1/invites/"+gone.Invite.ID, nil).Decode(t, &w)
+		a.AdminClient.Want(t, 200, "DELETE", "/v1/invites/"+gone.Invite.ID, nil).Decode(t, &w)
 		if w.Already != already || w.Invite.Status != bus.InviteWithdrawn {
 			t.Errorf("withdraw: %+v", w)
 		}
 	}
 	a.As(team.NewPerson(t, "late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", dict{"token": gone.Invite.Token, "handle": "late"})
-	a.Root.Want(t, http.StatusConflict, "DELETE", "/v1/invites/"+made.Invite.ID, nil)
-	a.Root.Want(t, http.StatusNotFound, "DELETE", "/v1/invites/0123456789abcdef", nil)
-	list := a.Root.Want(t, 200, "GET", "/v1/invites", nil)
+	a.AdminClient.Want(t, http.StatusConflict, "DELETE", "/v1/invites/"+made.Invite.ID, nil)
+	a.AdminClient.Want(t, http.StatusNotFound, "DELETE", "/v1/invites/0123456789abcdef", nil)
+	list := a.AdminClient.Want(t, 200, "GET", "/v1/invites", nil)
 	if !bytes.Contains(list.Body, []byte(made.Invite.ID)) || bytes.Contains(list.Body, []byte("ubi_")) {
 		t.Errorf("invites: %s", list)
 	}
@@ -230,22 +230,22 @@ func (a *apiWorld) rooms(t *testing.T) {
 	alice.Want(t, http.StatusConflict, "GET", "/v1/rooms/ops/messages", nil)
 	bob.Want(t, http.StatusNotFound, "GET", "/v1/rooms/ops/messages", nil)
 	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "minutes", "durable": true, "retention": dict{"max_age_seconds": 3600, "max_bytes": 0, "max_messages": 10}})
-	if said, err := team.Record(a.Plain(t, 1, a.Alice), "minutes", a.Alice, "x", "", "a password", nil); err != nil || said.Seq != 1 {
+	if said, err := team.PublishDurable(a.ConnectNATS(t, 1, a.Alice), "minutes", a.Alice, "x", "", "a password", nil); err != nil || said.Seq != 1 {
 		t.Fatalf("a message: %+v %v", said, err)
 	}
 	if c := alice.Want(t, http.StatusOK, "DELETE", "/v1/rooms/minutes/messages/1", nil).Change(t); c.GoneBy == nil {
 		t.Errorf("hide: %+v", c)
 	}
 	alice.Want(t, http.StatusOK, "GET", "/v1/rooms/minutes/messages", nil)
-	if c := alice.Changes(t, "PUT", "/v1/rooms/ops/members/bob", dict{"role": "reader"}); !c.Invited {
+	if c := alice.MustChange(t, "PUT", "/v1/rooms/ops/members/bob", dict{"role": "reader"}); !c.Invited {
 		t.Errorf("add: %+v", c)
 	}
-	if c := alice.Changes(t, "PUT", "/v1/rooms/ops/members/"+a.Bob.Key().NKey(), dict{"role": "reader"}); !c.Already {
+	if c := alice.MustChange(t, "PUT", "/v1/rooms/ops/members/"+a.Bob.Key().NKey(), dict{"role": "reader"}); !c.Already {
 		t.Errorf("add again: %+v", c)
 	}
 	bob.Want(t, http.StatusNotFound, "GET", "/v1/rooms/ops", nil)
-	bob.Changes(t, "POST", "/v1/rooms/ops/accept", nil)
-	if c := bob.Changes(t, "POST", "/v1/rooms/ops/accept", nil); !c.Already {
+	bob.MustChange(t, "POST", "/v1/rooms/ops/accept", nil)
+	if c := bob.MustChange(t, "POST", "/v1/rooms/ops/accept", nil); !c.Already {
 		t.Errorf("accept again: %+v", c)
 	}
 	var room struct {
@@ -261,9 +261,9 @@ func (a *apiWorld) rooms(t *testing.T) {
 	}
 	bob.Want(t, http.StatusForbidden, "PATCH", "/v1/rooms/ops", dict{"description": "mine"})
 	bob.Want(t, http.StatusForbidden, "GET", "/v1/rooms/ops/audit", nil)
-	alice.Changes(t, "PATCH", "/v1/rooms/ops", dict{"description": "what happened"})
-	bob.Changes(t, "DELETE", "/v1/rooms/ops/members/bob", nil)
-	if c := bob.Changes(t, "DELETE", "/v1/rooms/ops/members/bob", nil); !c.Already {
+	alice.MustChange(t, "PATCH", "/v1/rooms/ops", dict{"description": "what happened"})
+	bob.MustChange(t, "DELETE", "/v1/rooms/ops/members/bob", nil)
+	if c := bob.MustChange(t, "DELETE", "/v1/rooms/ops/members/bob", nil); !c.Already {
 		t.Errorf("leave again: %+v", c)
 	}
 	bob.Want(t, http.StatusNotFound, "GET", "/v1/rooms/ops/members", nil)
@@ -277,7 +277,7 @@ func (a *apiWorld) rooms(t *testing.T) {
 	if len(rooms.Rooms) != 2 {
 		t.Errorf("alice's rooms: %+v", rooms)
 	}
-	a.Root.Want(t, 200, "GET", "/v1/rooms?all=true", nil).Decode(t, &rooms)
+	a.AdminClient.Want(t, 200, "GET", "/v1/rooms?all=true", nil).Decode(t, &rooms)
 	if len(rooms.Rooms) != 3 {
 		t.Errorf("all rooms: %+v", rooms)
 	}
@@ -290,22 +290,22 @@ func (a *apiWorld) rooms(t *testing.T) {
 		}
 		return nil
 	})
-	alice.Changes(t, "DELETE", "/v1/rooms/ops", nil)
-	if c := alice.Changes(t, "DELETE", "/v1/rooms/ops", nil); !c.Already {
+	alice.MustChange(t, "DELETE", "/v1/rooms/ops", nil)
+	if c := alice.MustChange(t, "DELETE", "/v1/rooms/ops", nil); !c.Already {
 		t.Errorf("archive again: %+v", c)
 	}
 	alice.Want(t, http.StatusConflict, "PUT", "/v1/rooms/ops/members/bob", dict{"role": "reader"})
-	a.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "given", "owner": "bob"})
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "given", "owner": "bob"})
 	bob.Want(t, http.StatusForbidden, "POST", "/v1/rooms", dict{"room": "not-mine", "owner": "alice"})
 	// An invitation ends with the right of whoever made it.
-	bob.Changes(t, "PUT", "/v1/rooms/given/members/alice", dict{"role": "owner"})
-	a.Root.Changes(t, "DELETE", "/v1/rooms/given/members/bob", nil)
+	bob.MustChange(t, "PUT", "/v1/rooms/given/members/alice", dict{"role": "owner"})
+	a.AdminClient.MustChange(t, "DELETE", "/v1/rooms/given/members/bob", nil)
 	if r := alice.Want(t, http.StatusConflict, "POST", "/v1/rooms/given/accept", nil); !strings.Contains(r.String(), "bob, who made it, is no owner of the room any more") {
 		t.Error(r)
 	}
-	a.Root.Changes(t, "PUT", "/v1/rooms/given/members/bob", dict{"role": "owner"})
+	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/given/members/bob", dict{"role": "owner"})
 	alice.Want(t, http.StatusConflict, "POST", "/v1/rooms/given/accept", nil) // he did not invite her again
-	bob.Changes(t, "PUT", "/v1/rooms/given/members/alice", dict{"role": "owner"})
+	bob.MustChange(t, "PUT", "/v1/rooms/given/members/alice", dict{"role": "owner"})
 }
 
 // An owner can create, list, renew and revoke a hook. Its secret is shown when it is
@@ -325,7 +325,7 @@ func (a *apiWorld) hooks(t *testing.T) {
 	if len(out.Hooks) != 1 || len(out.Hooks[0].Secrets) != 2 || out.Hooks[0].ExpiresAt == nil || bytes.Contains(listed.Body, []byte(bus.HookPrefix)) {
 		t.Errorf("listed: %s", listed)
 	}
-	if owner.Changes(t, "DELETE", "/v1/rooms/hooked/hooks/cron", nil); !owner.Changes(t, "DELETE", "/v1/rooms/hooked/hooks/cron", nil).Already {
+	if owner.MustChange(t, "DELETE", "/v1/rooms/hooked/hooks/cron", nil); !owner.MustChange(t, "DELETE", "/v1/rooms/hooked/hooks/cron", nil).Already {
 		t.Error("a hook is revoked twice")
 	}
 }
@@ -336,7 +336,7 @@ func (a *apiWorld) hooks(t *testing.T) {
 func (a *apiWorld) forwards(t *testing.T) {
 	alice, bob := a.As(a.Alice), a.As(a.Bob)
 	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "forwarded", "durable": true})
-	a.Root.Changes(t, "PUT", "/v1/rooms/forwarded/members/bob", dict{"role": "reader"})
+	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/forwarded/members/bob", dict{"role": "reader"})
 	const path = "/v1/rooms/forwarded/forwards/call"
 	type answer struct {
 		Forward bus.ForwardInfo
@@ -370,8 +370,8 @@ func (a *apiWorld) forwards(t *testing.T) {
 	if len(list.Forwards) != bus.ForwardsPerUser {
 		t.Errorf("%d are left", len(list.Forwards))
 	}
-	a.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "forgets"})
-	a.Root.Want(t, http.StatusConflict, "PUT", "/v1/rooms/forgets/forwards/call", dict{"next": 1, "since": since})
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "forgets"})
+	a.AdminClient.Want(t, http.StatusConflict, "PUT", "/v1/rooms/forgets/forwards/call", dict{"next": 1, "since": since})
 }
 
 // Whoever asks for access learns nothing about the room, and is in it when an owner answers. They
@@ -384,7 +384,7 @@ func (a *apiWorld) requests(t *testing.T) {
 	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "on-call"})
 	ask := func(room string) string {
 		t.Helper()
-		c := asks.Changes(t, "POST", "/v1/requests", dict{"room": room, "role": "writer", "seconds": 7200, "why": "restore db1"})
+		c := asks.MustChange(t, "POST", "/v1/requests", dict{"room": room, "role": "writer", "seconds": 7200, "why": "restore db1"})
 		return strings.ReplaceAll(c.What, room, "ROOM")
 	}
 	if there, nowhere := ask("restored"), ask("nothing"); there != nowhere || there != "asked to be writer of room ROOM for 2h, once an owner agrees" {
@@ -405,7 +405,7 @@ func (a *apiWorld) requests(t *testing.T) {
 	alice.Want(t, http.StatusBadRequest, "PUT", own, dict{"role": "writer", "asked": true})
 	alice.Want(t, http.StatusConflict, "PUT", own, dict{"role": "owner", "expires_at": soon, "asked": true})
 	alice.Want(t, http.StatusNotFound, "PUT", "/v1/rooms/on-call/members/carl", dict{"role": "writer", "expires_at": soon, "asked": true})
-	if c := alice.Changes(t, "PUT", own, dict{"role": "writer", "expires_at": late, "asked": true}); c.Invited {
+	if c := alice.MustChange(t, "PUT", own, dict{"role": "writer", "expires_at": late, "asked": true}); c.Invited {
 		t.Errorf("somebody who has asked is only invited: %+v", c)
 	}
 	end := func(room string) *time.Time {
@@ -422,13 +422,13 @@ func (a *apiWorld) requests(t *testing.T) {
 	if at := end("restored"); at == nil || time.Until(*at) > 2*time.Hour || time.Until(*at) < time.Hour {
 		t.Errorf("two hours end at %v", at)
 	}
-	alice.Changes(t, "DELETE", own, nil)
+	alice.MustChange(t, "DELETE", own, nil)
 	alice.Want(t, http.StatusNotFound, "PUT", own, dict{"role": "writer", "expires_at": soon, "asked": true}) // one answer for one request
 
 	alice.Want(t, http.StatusNotFound, "PATCH", "/v1/rooms/restored", dict{"grant_to": "nothing"})
-	alice.Changes(t, "PATCH", "/v1/rooms/restored", dict{"grant_to": "on-call"})
+	alice.MustChange(t, "PATCH", "/v1/rooms/restored", dict{"grant_to": "on-call"})
 	ask("restored") // too early; he asks again when he is on call
-	a.Root.Changes(t, "PUT", "/v1/rooms/on-call/members/carl", dict{"role": "reader", "expires_at": soon})
+	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/on-call/members/carl", dict{"role": "reader", "expires_at": soon})
 	if what := ask("restored"); !strings.HasPrefix(what, "carl is writer until ") {
 		t.Errorf("a member of the other room: %q", what)
 	}
@@ -438,18 +438,18 @@ func (a *apiWorld) requests(t *testing.T) {
 	if told := list(alice); len(told) != 1 || told[0].Through != "on-call" {
 		t.Errorf("alice is not told: %+v", told)
 	}
-	a.WaitAdmits(carl, 1)
+	a.WaitForLogin(carl, 1)
 	raw := a.ConnectRaw(1, carl)
 	if err := raw.Pub("room.restored."+carl.Key().NKey()+".x", "", "in"); err != nil || raw.Flush() != nil {
 		t.Fatalf("carl may not speak: %v", err)
 	}
-	alice.Changes(t, "DELETE", "/v1/rooms/on-call/members/carl", nil)
+	alice.MustChange(t, "DELETE", "/v1/rooms/on-call/members/carl", nil)
 	team.WantClosed(t, raw)
 	if at := end("restored"); at != nil {
 		t.Errorf("carl is still in, until %s", at)
 	}
-	asks.Changes(t, "DELETE", "/v1/rooms/nothing/requests/carl", nil)
-	alice.Changes(t, "DELETE", "/v1/rooms/restored/requests/carl", nil)
+	asks.MustChange(t, "DELETE", "/v1/rooms/nothing/requests/carl", nil)
+	alice.MustChange(t, "DELETE", "/v1/rooms/restored/requests/carl", nil)
 	ask("a")
 	if r := asks.Want(t, http.StatusConflict, "POST", "/v1/requests", dict{"room": "restored", "role": "writer", "seconds": 60}); !strings.Contains(r.String(), "5 times within 12 hours") {
 		t.Error(r)
@@ -460,20 +460,20 @@ func (a *apiWorld) requests(t *testing.T) {
 // becomes invalid before its last step.
 func (a *apiWorld) rotate(t *testing.T) {
 	old := a.Add(t, "frank")
-	a.Root.Changes(t, "PUT", "/v1/rooms/welcome/members/frank", dict{"role": "writer"})
+	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/welcome/members/frank", dict{"role": "writer"})
 	next := team.NewPerson(t, "frank")
 	a.As(a.Alice).Want(t, http.StatusForbidden, "POST", "/v1/users/frank/rotate", dict{"sign_pub": next.Key().NKey()})
-	a.As(old).Changes(t, "POST", "/v1/users/frank/rotate", dict{"sign_pub": next.Key().NKey()})
+	a.As(old).MustChange(t, "POST", "/v1/users/frank/rotate", dict{"sign_pub": next.Key().NKey()})
 	a.As(old).Want(t, http.StatusUnauthorized, "GET", "/v1/me", nil)
 	var out struct{ User bus.UserDetail }
 	a.As(next).Want(t, 200, "GET", "/v1/me", nil).Decode(t, &out)
 	if me := out.User; me.Handle != "frank" || len(me.Rooms) != 1 || me.Rooms[0].Role != bus.Writer {
 		t.Errorf("after the rotation: %+v", me)
 	}
-	a.Root.Changes(t, "PUT", "/v1/rooms/welcome/members/frank", dict{"role": "reader"})
+	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/welcome/members/frank", dict{"role": "reader"})
 	cluster.WaitFor(t, 10*time.Second, "what was done to both keys of frank", func() error {
 		var p struct{ Records []bus.AuditRecord }
-		a.Root.Want(t, 200, "GET", "/v1/audit?user=frank&action=room.member.set&result=ok", nil).Decode(t, &p)
+		a.AdminClient.Want(t, 200, "GET", "/v1/audit?user=frank&action=room.member.set&result=ok", nil).Decode(t, &p)
 		var keys []string
 		for _, r := range p.Records {
 			keys = append(keys, r.User)
@@ -494,7 +494,7 @@ func (a *apiWorld) audit(t *testing.T) {
 	}
 	var p page
 	cluster.WaitFor(t, 10*time.Second, "attempt and outcome of the revoke", func() error {
-		a.Root.Want(t, 200, "GET", "/v1/audit?action=user.revoke&limit=500", nil).Decode(t, &p)
+		a.AdminClient.Want(t, 200, "GET", "/v1/audit?action=user.revoke&limit=500", nil).Decode(t, &p)
 		kinds := map[bus.AuditKind]string{}
 		for _, r := range p.Records {
 			if r.Result == "" || r.Result == "ok" {
@@ -510,7 +510,7 @@ func (a *apiWorld) audit(t *testing.T) {
 		return nil
 	})
 	cluster.WaitFor(t, 10*time.Second, "denial of bob", func() error {
-		a.Root.Want(t, 200, "GET", "/v1/audit?kind=denial&actor=bob", nil).Decode(t, &p)
+		a.AdminClient.Want(t, 200, "GET", "/v1/audit?kind=denial&actor=bob", nil).Decode(t, &p)
 		if !slices.ContainsFunc(p.Records, func(r bus.AuditRecord) bool {
 			return r.Action == "room.set" && r.Room == "ops" && r.Code == bus.Forbidden
 		}) {
@@ -519,23 +519,23 @@ func (a *apiWorld) audit(t *testing.T) {
 		return nil
 	})
 	cluster.WaitFor(t, 10*time.Second, "denial of the revoked", func() error {
-		a.Root.Want(t, 200, "GET", "/v1/audit?kind=denial&user=carol", nil).Decode(t, &p)
+		a.AdminClient.Want(t, 200, "GET", "/v1/audit?kind=denial&user=carol", nil).Decode(t, &p)
 		if len(p.Records) == 0 || p.Records[0].Detail != "revoked" {
 			return fmt.Errorf("records %+v", p.Records)
 		}
 		return nil
 	})
-	all := a.Root.Want(t, 200, "GET", "/v1/audit?limit=500", nil)
+	all := a.AdminClient.Want(t, 200, "GET", "/v1/audit?limit=500", nil)
 	if found := regexp.MustCompile(`ubi_|ub1=|\bSU[A-Z2-7]{56}\b`).Find(all.Body); found != nil {
 		t.Errorf("the audit holds %s", found)
 	}
 	var stored bus.AuditBlocks
-	a.Root.Want(t, 200, "GET", "/v1/audit/blocks", nil).Decode(t, &stored)
+	a.AdminClient.Want(t, 200, "GET", "/v1/audit/blocks", nil).Decode(t, &stored)
 	if len(stored.Blocks) == 0 || stored.Blocks[0].Seq != stored.First || len(stored.Blocks[0].Data) == 0 {
 		t.Errorf("the audit as it is stored: %d blocks, from %d", len(stored.Blocks), stored.First)
 	}
 	var report struct{ Report bus.AuditReport }
-	a.Root.Want(t, 200, "GET", "/v1/audit/verify", nil).Decode(t, &report)
+	a.AdminClient.Want(t, 200, "GET", "/v1/audit/verify", nil).Decode(t, &report)
 	if !report.Report.OK {
 		t.Errorf("verify: %+v", report.Report)
 	}
@@ -545,7 +545,7 @@ func (a *apiWorld) audit(t *testing.T) {
 func (a *apiWorld) nodes(t *testing.T) {
 	cluster.WaitFor(t, 15*time.Second, "the measures of all nodes", func() error {
 		var c bus.Cluster
-		a.Root.Want(t, 200, "GET", "/v1/cluster", nil).Decode(t, &c)
+		a.AdminClient.Want(t, 200, "GET", "/v1/cluster", nil).Decode(t, &c)
 		leads, meta := 0, 0
 		for _, n := range c.Nodes {
 			if n.Status != bus.NodeServes || len(n.Faults) > 0 || n.HeardMS > 3000 || n.AheadMS < -500 || n.AheadMS > 500 ||
@@ -570,11 +570,11 @@ func (a *apiWorld) pages(t *testing.T) {
 		Users []bus.UserInfo
 		Next  string
 	}
-	a.Root.Want(t, 200, "GET", "/v1/users", nil).Decode(t, &whole)
+	a.AdminClient.Want(t, 200, "GET", "/v1/users", nil).Decode(t, &whole)
 	seen := map[bus.UserKey]int{}
 	for after, n := "", 0; ; n++ {
 		page.Next = ""
-		a.Root.Want(t, 200, "GET", "/v1/users?limit=2&after="+after, nil).Decode(t, &page)
+		a.AdminClient.Want(t, 200, "GET", "/v1/users?limit=2&after="+after, nil).Decode(t, &page)
 		for _, u := range page.Users {
 			seen[u.SignPub]++
 		}
@@ -590,14 +590,14 @@ func (a *apiWorld) pages(t *testing.T) {
 			t.Errorf("%s was on %d pages", u.Handle, seen[u.SignPub])
 		}
 	}
-	a.Root.Want(t, 200, "GET", "/v1/users?status=revoked&role=member", nil).Decode(t, &page)
+	a.AdminClient.Want(t, 200, "GET", "/v1/users?status=revoked&role=member", nil).Decode(t, &page)
 	for _, u := range page.Users {
 		if u.Status != bus.Revoked || u.Role != bus.Member {
 			t.Errorf("filtered: %+v", u)
 		}
 	}
 	for _, bad := range []string{"limit=0", "limit=501", "limit=x", "after=alice", "status=none", "unknown=1", "limit=1&limit=2"} {
-		a.Root.Want(t, http.StatusBadRequest, "GET", "/v1/users?"+bad, nil)
+		a.AdminClient.Want(t, http.StatusBadRequest, "GET", "/v1/users?"+bad, nil)
 	}
 }
 
@@ -608,12 +608,12 @@ func (a *apiWorld) ifMatch(t *testing.T) {
 		if strings.Contains(path, "rooms") {
 			body = []byte(`{"description":"new"}`)
 		}
-		tag := a.Root.Want(t, 200, "GET", path, nil).Header.Get("ETag")
+		tag := a.AdminClient.Want(t, 200, "GET", path, nil).Header.Get("ETag")
 		for _, step := range []struct {
 			tag  string
 			want int
 		}{{tag, 200}, {tag, 409}, {"*", 200}, {"W/" + tag, 400}, {"2", 400}, {`"99999999999999999999"`, 400}} {
-			r, err := a.Root.Send(t.Context(), team.Request{Method: "PATCH", Path: path, Body: body, Header: http.Header{"If-Match": {step.tag}}})
+			r, err := a.AdminClient.Send(t.Context(), team.Request{Method: "PATCH", Path: path, Body: body, Header: http.Header{"If-Match": {step.tag}}})
 			if err != nil || r.Status != step.want {
 				t.Errorf("PATCH %s with If-Match %s: %v %v, want %d", path, step.tag, r, err, step.want)
 			}
@@ -707,28 +707,28 @@ func (a *apiWorld) strictRequests(t *testing.T) {
 		if q.Path == "" {
 			q.Path = "/v1/users"
 		}
-		r, err := a.Root.Send(t.Context(), q)
+		r, err := a.AdminClient.Send(t.Context(), q)
 		if err != nil || r.Status != http.StatusBadRequest || r.Code() != bus.Invalid || bytes.Contains(r.Body, []byte(canary)) {
 			t.Errorf("%s: %v %v", name, r, err)
 		}
 	}
-	if r := a.Root.Do(t, "POST", "/v1/users/bob/suspend", dict{}); r.Status != http.StatusBadRequest {
+	if r := a.AdminClient.Do(t, "POST", "/v1/users/bob/suspend", dict{}); r.Status != http.StatusBadRequest {
 		t.Errorf("a body where none belongs: %s", r)
 	}
-	r := a.Root.Do(t, "PUT", "/v1/users", nil)
+	r := a.AdminClient.Do(t, "PUT", "/v1/users", nil)
 	if allow := slices.Sorted(slices.Values(r.Header.Values("Allow"))); r.Status != http.StatusMethodNotAllowed || !slices.Equal(allow, []string{"GET", "POST"}) {
 		t.Errorf("PUT /v1/users: %s, Allow %v", r, allow)
 	}
-	a.Root.Want(t, http.StatusNotFound, "GET", "/v1/nothing", nil)
+	a.AdminClient.Want(t, http.StatusNotFound, "GET", "/v1/nothing", nil)
 }
 
 // Every request without valid credentials gets the same 401.
 func (a *apiWorld) one401(t *testing.T) {
 	carol := team.NewPerson(t, "revoked")
-	a.Root.Want(t, http.StatusCreated, "POST", "/v1/users", dict{"sign_pub": carol.Key().NKey(), "handle": "revoked", "role": "member"})
-	a.Root.Changes(t, "POST", "/v1/users/revoked/revoke", nil)
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/users", dict{"sign_pub": carol.Key().NKey(), "handle": "revoked", "role": "member"})
+	a.AdminClient.MustChange(t, "POST", "/v1/users/revoked/revoke", nil)
 	suspended := a.Add(t, "suspended")
-	a.Root.Changes(t, "POST", "/v1/users/suspended/suspend", nil)
+	a.AdminClient.MustChange(t, "POST", "/v1/users/suspended/suspend", nil)
 	nonce, err := sig.NewNonce(rand.Reader)
 	if err != nil {
 		t.Fatal(err)
@@ -801,7 +801,7 @@ func (a *apiWorld) one401(t *testing.T) {
 // line.
 func (a *apiWorld) http2(t *testing.T) {
 	c := a.API(1, a.Bob)
-	transport := &http.Transport{TLSClientConfig: a.Trust.Clone(), ForceAttemptHTTP2: true}
+	transport := &http.Transport{TLSClientConfig: a.TLSConfig.Clone(), ForceAttemptHTTP2: true}
 	c.HTTP = &http.Client{Transport: protocol{t, transport, 2}, Timeout: 10 * time.Second}
 	t.Cleanup(transport.CloseIdleConnections)
 	c.Want(t, 200, "GET", "/v1/rooms?limit=5", nil)
@@ -851,7 +851,7 @@ func (a *apiWorld) limits(t *testing.T) {
 	}
 	// Users can repeat their invite, and have the same limit then.
 	var made struct{ Invite bus.InviteCreated }
-	a.Root.Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member", "handle": "again"}).Decode(t, &made)
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member", "handle": "again"}).Decode(t, &made)
 	again := a.API(3, team.NewPerson(t, "again"))
 	for _, status := range []int{http.StatusCreated, http.StatusOK, http.StatusOK, http.StatusTooManyRequests} {
 		r = again.Want(t, status, "POST", "/v1/enroll", dict{"token": made.Invite.Token})
@@ -865,7 +865,7 @@ func (a *apiWorld) limits(t *testing.T) {
 
 	var p struct{ Records []bus.AuditRecord }
 	cluster.WaitFor(t, 10*time.Second, "the forwarded address in the audit", func() error {
-		a.Root.Want(t, 200, "GET", "/v1/audit?kind=denial&action=user.*&actor=bob&limit=500", nil).Decode(t, &p)
+		a.AdminClient.Want(t, 200, "GET", "/v1/audit?kind=denial&action=user.*&actor=bob&limit=500", nil).Decode(t, &p)
 		if !slices.ContainsFunc(p.Records, func(r bus.AuditRecord) bool { return r.From == "198.18.7.7" && r.Instance == "membership-n3" }) {
 			return fmt.Errorf("records %+v", p.Records)
 		}
@@ -895,8 +895,8 @@ func (a *apiWorld) putFile(t *testing.T, p *team.Person, path string, data []byt
 func (a *apiWorld) files(t *testing.T) {
 	alice, bob := a.As(a.Alice), a.As(a.Bob)
 	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "files"})
-	bob.Changes(t, "PUT", "/v1/me/consent", dict{"users": []string{"alice"}, "rooms": []string{}})
-	if c := alice.Changes(t, "PUT", "/v1/rooms/files/members/bob", dict{"role": "reader"}); c.Invited {
+	bob.MustChange(t, "PUT", "/v1/me/consent", dict{"users": []string{"alice"}, "rooms": []string{}})
+	if c := alice.MustChange(t, "PUT", "/v1/rooms/files/members/bob", dict{"role": "reader"}); c.Invited {
 		t.Errorf("bob is asked about a room of alice's: %+v", c)
 	}
 	const path = "/v1/rooms/files/blobs/a%20file.txt"
@@ -928,7 +928,7 @@ func (a *apiWorld) files(t *testing.T) {
 	}
 	cluster.WaitFor(t, 10*time.Second, "two files stored and two deletions in the audit", func() error {
 		var out struct{ Records []bus.AuditRecord }
-		a.Root.Want(t, 200, "GET", "/v1/audit?action=room.blob.*&kind=outcome", nil).Decode(t, &out)
+		a.AdminClient.Want(t, 200, "GET", "/v1/audit?action=room.blob.*&kind=outcome", nil).Decode(t, &out)
 		if len(out.Records) != 4 {
 			return fmt.Errorf("%+v", out.Records)
 		}
@@ -941,7 +941,7 @@ func (a *apiWorld) complete(t *testing.T) {
 	for path, item := range a.Doc.Raw["paths"].(map[string]any) {
 		for method, op := range item.(map[string]any) {
 			id := op.(map[string]any)["operationId"].(string)
-			if strings.HasPrefix(path, "/v1/") && !a.Doc.Seen[id] {
+			if strings.HasPrefix(path, "/v1/") && !a.Doc.Succeeded[id] {
 				t.Errorf("%s %s (%s) never succeeded", method, path, id)
 			}
 		}

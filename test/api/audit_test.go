@@ -277,14 +277,14 @@ func (a *auditors) export(t *testing.T) {
 func (a *auditors) connects(t *testing.T) {
 	started := time.Now()
 	alice, stranger := a.AddUser("alice"), team.NewPerson(t, "stranger")
-	a.WaitAdmits(alice, 1, 2, 3)
-	if v, err := a.Attempt(2, stranger); v != team.Refused {
+	a.WaitForLogin(alice, 1, 2, 3)
+	if v, err := a.TryLogin(2, stranger); v != team.LoginDenied {
 		t.Fatalf("a stranger: %s: %v", v, err)
 	}
 	if _, err := a.Store.RevokeUser(t.Context(), alice.Key()); err != nil {
 		t.Fatal(err)
 	}
-	if v, err := a.Attempt(3, alice); v != team.Refused {
+	if v, err := a.TryLogin(3, alice); v != team.LoginDenied {
 		t.Fatalf("after the revoke: %s: %v", v, err)
 	}
 	for _, want := range []bus.AuditEntry{

@@ -12,7 +12,7 @@ import (
 // A batch answers each of its requests as if it had come alone: with the rights of its
 // sender, and an entry of its own in the audit. It opens no way around the checks.
 func (a *apiWorld) batch(t *testing.T) {
-	a.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "batch"})
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "batch"})
 	ask := func(method, path string, body any) bus.BatchRequest {
 		r := bus.BatchRequest{Method: method, Path: path, Body: []byte{}}
 		if body != nil {
@@ -43,7 +43,7 @@ func (a *apiWorld) batch(t *testing.T) {
 		sent = append(sent, r.BatchRequest)
 	}
 	var got bus.BatchAnswers
-	a.Root.Want(t, http.StatusOK, "POST", "/v1/batch", dict{"requests": sent}).Decode(t, &got)
+	a.AdminClient.Want(t, http.StatusOK, "POST", "/v1/batch", dict{"requests": sent}).Decode(t, &got)
 	if len(got.Answers) != len(asked) {
 		t.Fatalf("%d answers to %d requests", len(got.Answers), len(asked))
 	}

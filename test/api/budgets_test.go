@@ -98,7 +98,7 @@ func (th *threats) fullBuckets(t *testing.T) {
 			t.Errorf("no barrier while alice fills %s: %v", bucket, err)
 		}
 		cancel()
-		th.GoesOn(t, "while alice fills "+bucket)
+		th.WantClusterWorks(t, "while alice fills "+bucket)
 	}
 	if was := limits[stream.Nonces]; was != 0 {
 		th.limit(t, stream.Nonces, func(jetstream.StreamInfo) int64 { return was })
@@ -223,7 +223,7 @@ func (th *threats) scarcePlaces(t *testing.T) {
 			t.Errorf("bob: %s", r)
 		}
 	}
-	th.GoesOn(t, "beside slow requests")
+	th.WantClusterWorks(t, "beside slow requests")
 }
 
 // silence is a request body that never sends a byte.
@@ -243,7 +243,7 @@ func (th *threats) wipedHistory(t *testing.T) {
 	carol := th.AddUser("carol-floods")
 	th.Join("log", th.bob, bus.Writer)
 	th.Join("log", carol, bus.Writer)
-	connections := map[*team.Person]*nats.Conn{th.alice: th.Plain(t, 1, th.alice), th.bob: th.Plain(t, 1, th.bob), carol: th.Plain(t, 1, carol)}
+	connections := map[*team.Person]*nats.Conn{th.alice: th.ConnectNATS(t, 1, th.alice), th.bob: th.ConnectNATS(t, 1, th.bob), carol: th.ConnectNATS(t, 1, carol)}
 	say := func(p *team.Person, text string) (said bus.Recorded) {
 		t.Helper()
 		nc := connections[p]
@@ -285,7 +285,7 @@ func (th *threats) wipedHistory(t *testing.T) {
 	if !slices.ContainsFunc(page.Messages, func(m bus.StoredMessage) bool { return m.Seq == first.Seq }) {
 		t.Errorf("what alice has said is gone: %d messages are left", len(page.Messages))
 	}
-	th.GoesOn(t, "beside a full room")
+	th.WantClusterWorks(t, "beside a full room")
 }
 
 // A member who has used up a part of their budget is refused, also with another key,
@@ -322,7 +322,7 @@ func (th *threats) budget(t *testing.T) {
 	if r := durable(th.bob, "small", 1<<20); r.Status != http.StatusCreated {
 		t.Errorf("bob: %s", r)
 	}
-	th.GoesOn(t, "beside those who have used up their budgets")
+	th.WantClusterWorks(t, "beside those who have used up their budgets")
 	successor := team.NewPerson(t, "carol")
 	th.API(1, carol).Want(t, http.StatusOK, "POST", "/v1/users/carol/rotate", dict{"sign_pub": successor.Key().NKey()})
 	if r := durable(successor, "another-key", 1<<20); r.Status != http.StatusConflict {
@@ -369,7 +369,7 @@ func (th *threats) connectLoop(t *testing.T) {
 	for range 20 {
 		loops.Go(func() {
 			for range 50 {
-				if v, _ := th.Attempt(1, dave); v != team.Admitted {
+				if v, _ := th.TryLogin(1, dave); v != team.LoginAccepted {
 					return
 				}
 				in.Add(1)
@@ -381,7 +381,7 @@ func (th *threats) connectLoop(t *testing.T) {
 		t.Errorf("%d connects of a loop were answered, of 1,000", n)
 	}
 	began := time.Now()
-	if v, err := th.Attempt(1, th.bob); v != team.Admitted || time.Since(began) > time.Second {
+	if v, err := th.TryLogin(1, th.bob); v != team.LoginAccepted || time.Since(began) > time.Second {
 		t.Errorf("bob is %s beside it, after %s: %v", v, time.Since(began), err)
 	}
 }

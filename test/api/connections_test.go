@@ -20,12 +20,12 @@ import (
 // The API lists the open connections page by page, and closes one or all of a user.
 func (a *apiWorld) connections(t *testing.T) {
 	p := a.Add(t, "connected")
-	a.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "connected", "owner": "connected"})
-	cs := a.RawEverywhere(p)
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "connected", "owner": "connected"})
+	cs := a.ConnectRawToAllNodes(p)
 	var page bus.ConnectionList
 	var seen []string
 	for after := ""; ; after = page.Next {
-		a.Root.Want(t, 200, "GET", "/v1/connections?room=connected&limit=1&after="+after, nil).Decode(t, &page)
+		a.AdminClient.Want(t, 200, "GET", "/v1/connections?room=connected&limit=1&after="+after, nil).Decode(t, &page)
 		for _, c := range page.Connections {
 			if c.Handle != "connected" || c.SignPub != p.Key() || c.NKey != p.Key().NKey() || !strings.HasPrefix(c.Address, "127.0.0.1:") || c.Since.IsZero() || c.Lang != "wire" {
 				t.Errorf("listed is %+v", c)
@@ -39,7 +39,7 @@ func (a *apiWorld) connections(t *testing.T) {
 	if !slices.Equal(seen, []string{"n1", "n2", "n3"}) || page.Servers != "3/3" || len(page.Missing) != 0 {
 		t.Errorf("listed are %v, servers %s, missing %v", seen, page.Servers, page.Missing)
 	}
-	a.Root.Want(t, 200, "GET", "/v1/users/connected/connections", nil).Decode(t, &page)
+	a.AdminClient.Want(t, 200, "GET", "/v1/users/connected/connections", nil).Decode(t, &page)
 	if len(page.Connections) != 3 {
 		t.Fatalf("of the user: %+v", page)
 	}
@@ -48,22 +48,22 @@ func (a *apiWorld) connections(t *testing.T) {
 		"/v1/connections?user=nobody": 404, "/v1/users/nobody/connections": 404, "/v1/connections?server=N%2F": 400,
 		"/v1/connections?server=n9": 404,
 	} {
-		a.Root.Want(t, want, "GET", path, nil)
+		a.AdminClient.Want(t, want, "GET", path, nil)
 	}
 	one := page.Connections[1]
-	a.Root.Want(t, 400, "DELETE", fmt.Sprintf("/v1/users/connected/connections?cid=%d", one.CID), nil)
+	a.AdminClient.Want(t, 400, "DELETE", fmt.Sprintf("/v1/users/connected/connections?cid=%d", one.CID), nil)
 	for query, want := range map[string]int{"server=n1&cid=0": 400, "server=n1&cid=": 400, "server=": 400, "server=n9": 404} {
-		a.Root.Want(t, want, "DELETE", "/v1/users/connected/connections?"+query, nil) // an empty parameter must not mean all
+		a.AdminClient.Want(t, want, "DELETE", "/v1/users/connected/connections?"+query, nil) // an empty parameter must not mean all
 	}
 	team.WantOpen(t, cs...)
-	got := a.Root.Want(t, 200, "DELETE", fmt.Sprintf("/v1/users/connected/connections?server=%s&cid=%d", one.Server, one.CID), nil).Change(t)
+	got := a.AdminClient.Want(t, 200, "DELETE", fmt.Sprintf("/v1/users/connected/connections?server=%s&cid=%d", one.Server, one.CID), nil).Change(t)
 	if got.Closed != 1 || got.Servers != "1/1" || !got.Verified { // only that server has to confirm it
 		t.Errorf("closing one: %+v", got)
 	}
 	cluster.WaitFor(t, 10*time.Second, "the audit to name what was closed", func() error {
 		want := fmt.Sprintf("%s/%d", one.Server, one.CID)
 		var audit struct{ Records []bus.AuditRecord }
-		a.Root.Want(t, 200, "GET", "/v1/audit?action=connection.kick&user=connected", nil).Decode(t, &audit)
+		a.AdminClient.Want(t, 200, "GET", "/v1/audit?action=connection.kick&user=connected", nil).Decode(t, &audit)
 		for _, r := range audit.Records {
 			if r.Kind == bus.AuditOutcome && r.Detail == want && r.Result == "ok" {
 				return nil
@@ -73,16 +73,16 @@ func (a *apiWorld) connections(t *testing.T) {
 	})
 	team.WantClosed(t, cs[1])
 	team.WantOpen(t, cs[0], cs[2])
-	if got = a.Root.Want(t, 200, "DELETE", "/v1/users/connected/connections", nil).Change(t); got.Closed != 2 {
+	if got = a.AdminClient.Want(t, 200, "DELETE", "/v1/users/connected/connections", nil).Change(t); got.Closed != 2 {
 		t.Errorf("closing all: %+v", got)
 	}
 	team.WantClosed(t, cs...)
-	a.Root.Want(t, 404, "DELETE", "/v1/users/nobody/connections", nil)
+	a.AdminClient.Want(t, 404, "DELETE", "/v1/users/nobody/connections", nil)
 	for _, path := range []string{"/v1/connections", "/v1/users/connected/connections"} {
 		a.As(p).Want(t, 403, "GET", path, nil)
 	}
 	a.As(p).Want(t, 403, "DELETE", "/v1/users/connected/connections", nil)
-	a.WaitAdmits(p, 1, 2, 3) // closing connections takes no access away
+	a.WaitForLogin(p, 1, 2, 3) // closing connections takes no access away
 }
 
 // TestConnections checks that the list is complete while many users are connected and
@@ -95,7 +95,7 @@ func TestConnections(t *testing.T) {
 		total = 3000
 	}
 	w := newWorld(t, cluster.Options{Long: true})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	// The connections that will be closed are opened first. So each one that is closed
 	// moves all others in the lists of the servers. At full numbers these lists are
 	// longer than a page.
@@ -103,7 +103,7 @@ func TestConnections(t *testing.T) {
 	for n := range total / 90 {
 		p := w.AddUser(fmt.Sprintf("leaving-%d", n))
 		for range 10 {
-			leaving = append(leaving, w.RawEverywhere(p)...)
+			leaving = append(leaving, w.ConnectRawToAllNodes(p)...)
 		}
 	}
 	leave := func(cs []*wire.Conn) {
@@ -124,7 +124,7 @@ func TestConnections(t *testing.T) {
 			w.AddRoom("steady", p, bus.RoomOptions{})
 		}
 		for range 10 {
-			for _, c := range w.RawEverywhere(p) {
+			for _, c := range w.ConnectRawToAllNodes(p) {
 				c.KeepAlive()
 				open = append(open, c)
 			}
@@ -192,7 +192,7 @@ func TestConnections(t *testing.T) {
 		if r.Code != 0 || !strings.Contains(r.Stdout, "closed 10 of steady-0") {
 			t.Errorf("%v: exit %d: %s%s", flags, r.Code, r.Stdout, r.Stderr)
 		}
-		if got := len(team.ClosedOf(open)); got != 10*(i+1) {
+		if got := len(team.ClosedIndexes(open)); got != 10*(i+1) {
 			t.Errorf("%v: %d connections are closed, want %d", flags, got, 10*(i+1))
 		}
 	}

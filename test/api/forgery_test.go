@@ -72,7 +72,7 @@ func (th *threats) replays(t *testing.T) {
 	all := make([]captured, requests)
 	for n := range all {
 		making.Go(func() {
-			th.Does(t, "POST", "/v1/rooms", dict{"room": fmt.Sprintf("rep-%d", n), "owner": "alice"})
+			th.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": fmt.Sprintf("rep-%d", n), "owner": "alice"})
 		})
 		// This request writes the record each time it is carried out, even if the text
 		// is the same.
@@ -80,7 +80,7 @@ func (th *threats) replays(t *testing.T) {
 	}
 	making.Wait()
 	captured := time.Now()
-	made := th.Written(t, stream.Rooms, "*")
+	made := th.CountRevisions(t, stream.Rooms, "*")
 	type sending struct{ request, node int }
 	var sendings []sending // all copies of one request follow each other, so that they race
 	for k := range requests * copies {
@@ -113,7 +113,7 @@ func (th *threats) replays(t *testing.T) {
 	workers.Wait()
 	once := func(when string) {
 		t.Helper()
-		doubts, now := int64(0), th.Written(t, stream.Rooms, "*")
+		doubts, now := int64(0), th.CountRevisions(t, stream.Rooms, "*")
 		for n := range all {
 			id := fmt.Sprintf("rep-%d", n)
 			effects, ok, doubt := now[id]-made[id], served[n].Load(), unsure[n].Load()
@@ -300,7 +300,7 @@ func (th *threats) burnedNonces(t *testing.T) {
 // goroutine.
 func (th *threats) raw(t testing.TB, i int, text string) string {
 	t.Helper()
-	c, err := tls.DialWithDialer(&net.Dialer{Timeout: 5 * time.Second}, "tcp", strings.TrimPrefix(th.APIURL(i), "https://"), th.Trust)
+	c, err := tls.DialWithDialer(&net.Dialer{Timeout: 5 * time.Second}, "tcp", strings.TrimPrefix(th.APIURL(i), "https://"), th.TLSConfig)
 	if err != nil {
 		t.Error(err)
 		return ""
@@ -353,8 +353,8 @@ func spell(r *http.Request, body []byte) []byte {
 // used for another request, node or key. In the end the unchanged request is accepted,
 // which proves that the others were refused for their changes.
 func (th *threats) changedRequests(t *testing.T) {
-	th.Does(t, "POST", "/v1/rooms", dict{"room": "forge", "owner": "alice"})
-	th.Does(t, "POST", "/v1/rooms", dict{"room": "forgf", "owner": "alice"})
+	th.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "forge", "owner": "alice"})
+	th.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "forgf", "owner": "alice"})
 	body := []byte(`{"description":"as it was written"}`)
 	build := func(q team.Request) *http.Request {
 		t.Helper()
@@ -453,10 +453,10 @@ func (th *threats) changedRequests(t *testing.T) {
 	if said := th.raw(t, 1, string(wire)); !slices.Equal(statuses(said), []int{200}) {
 		t.Errorf("the request itself: %s", said)
 	}
-	if n := th.Written(t, stream.Rooms, "forge")["forge"]; n != 2 {
+	if n := th.CountRevisions(t, stream.Rooms, "forge")["forge"]; n != 2 {
 		t.Errorf("the room was written %d times, not twice", n)
 	}
-	if n := th.Written(t, stream.Rooms, "forgf")["forgf"]; n != 1 {
+	if n := th.CountRevisions(t, stream.Rooms, "forgf")["forgf"]; n != 1 {
 		t.Errorf("the other room was written %d times, not once", n)
 	}
 }
@@ -584,7 +584,7 @@ func (th *threats) downgrades(t *testing.T) {
 // A node carries out only what was signed, even if a proxy adds headers to the
 // request. Nobody can hide a second request in it or behind it.
 func (th *threats) smuggling(t *testing.T) {
-	th.Does(t, "POST", "/v1/rooms", dict{"room": "smuggle", "owner": "alice"})
+	th.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "smuggle", "owner": "alice"})
 	alice := th.API(1, th.alice)
 	// Other servers believe these headers. If a node did too, the audit would have the
 	// address that they name.

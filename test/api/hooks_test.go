@@ -40,7 +40,7 @@ func TestHooks(t *testing.T) {
 	}})}
 	owner := h.As(h.Alice)
 	owner.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "alerts", "durable": true})
-	h.Root.Changes(t, "PUT", "/v1/rooms/alerts/members/bob", dict{"role": "reader"})
+	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/bob", dict{"role": "reader"})
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
@@ -174,7 +174,7 @@ func (h *hooks) write(t *testing.T, u bus.User) {
 // node is off. Members receive its message under the name of the hook.
 func (h *hooks) byCurl(t *testing.T) {
 	heard := make(chan sdk.Message, 10)
-	hearing, err := h.Enter(t, h.Bob, "alerts").Subscribe(t.Context(), sdk.Hear{}, func(m sdk.Message) { heard <- m })
+	hearing, err := h.OpenRoom(t, h.Bob, "alerts").Subscribe(t.Context(), sdk.Hear{}, func(m sdk.Message) { heard <- m })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -250,7 +250,7 @@ func (h *hooks) once(t *testing.T) {
 	if end == seqs[0] {
 		t.Error("the end of an alert is taken for its beginning")
 	}
-	history, err := h.Enter(t, h.Bob, "alerts").History(t.Context(), sdk.MessageQuery{Newest: true, Limit: 2})
+	history, err := h.OpenRoom(t, h.Bob, "alerts").History(t.Context(), sdk.MessageQuery{Newest: true, Limit: 2})
 	if err != nil || len(history) != 2 {
 		t.Fatal(history, err)
 	}
@@ -353,7 +353,7 @@ func (h *hooks) nothingElse(t *testing.T) {
 	})
 	h.AddUser("later") // this returns when all services have the records before it, too
 	for _, node := range h.Nodes() {
-		if v, err := h.Attempt(node, p); v != team.Refused {
+		if v, err := h.TryLogin(node, p); v != team.LoginDenied {
 			t.Errorf("n%d: a hook connects: %s %v", node, v, err)
 		}
 		for _, path := range []string{"/v1/me", "/v1/users", "/v1/rooms/alerts/messages"} {
@@ -363,7 +363,7 @@ func (h *hooks) nothingElse(t *testing.T) {
 		}
 	}
 	h.stored(t, 1, secret, "", "as a hook")
-	h.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "ops"})
+	h.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "ops"})
 	for _, c := range []struct {
 		method, path string
 		body         any
@@ -374,11 +374,11 @@ func (h *hooks) nothingElse(t *testing.T) {
 		{"PATCH", "/v1/users/" + p.Name, dict{"role": "member"}},
 		{"POST", "/v1/users/" + p.Name + "/rotate", dict{"sign_pub": team.NewPerson(t, "next").Key().NKey()}},
 	} {
-		if r := h.Root.Do(t, c.method, c.path, c.body); r.Status != http.StatusConflict || !strings.Contains(string(r.Body), "hook held") {
+		if r := h.AdminClient.Do(t, c.method, c.path, c.body); r.Status != http.StatusConflict || !strings.Contains(string(r.Body), "hook held") {
 			t.Errorf("%s %s: %s", c.method, c.path, r)
 		}
 	}
-	h.Root.Changes(t, "POST", "/v1/users/"+p.Name+"/revoke", nil)
+	h.AdminClient.MustChange(t, "POST", "/v1/users/"+p.Name+"/revoke", nil)
 }
 
 // After a revoke has returned or a hook has expired, no node accepts its secrets. A
@@ -400,7 +400,7 @@ func (h *hooks) revoked(t *testing.T) {
 		owner.Want(t, http.StatusOK, "POST", "/v1/rooms/alerts/hooks/short/renew", dict{}).Decode(t, &renewed)
 		everywhere("replaced", made.Secret, http.StatusOK)
 		everywhere("new", renewed.Secret, http.StatusOK)
-		owner.Changes(t, "DELETE", "/v1/rooms/alerts/hooks/short", nil)
+		owner.MustChange(t, "DELETE", "/v1/rooms/alerts/hooks/short", nil)
 		everywhere("revoked", renewed.Secret, http.StatusNotFound)
 		everywhere("revoked and replaced", made.Secret, http.StatusNotFound)
 	}
@@ -418,7 +418,7 @@ func (h *hooks) revoked(t *testing.T) {
 // flag --hooks revokes these hooks too.
 func (h *hooks) seen(t *testing.T) {
 	carol := h.Add(t, "carol")
-	h.Root.Changes(t, "PUT", "/v1/rooms/alerts/members/carol", dict{"role": "owner"})
+	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/carol", dict{"role": "owner"})
 	var made bus.HookCreated
 	h.As(carol).Want(t, http.StatusCreated, "POST", "/v1/rooms/alerts/hooks", dict{"name": "carols"}).Decode(t, &made)
 	as, file := map[string]string{"UNIBUS_IDENTITY": h.Admin.SeedFile(t)}, "rooms: {alerts: {durable: true, members: {carol: reader}}}"
@@ -462,7 +462,7 @@ func (h *hooks) read(ctx context.Context, t *testing.T, node int, secret, query 
 // every message once, while another hook writes and the nodes die in turn.
 func (h *hooks) reads(t *testing.T) {
 	dave := h.Add(t, "dave")
-	h.Root.Changes(t, "PUT", "/v1/rooms/alerts/members/dave", dict{"role": "owner"})
+	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/dave", dict{"role": "owner"})
 	writes := h.create(t, "source", 0)
 	dir := t.TempDir()
 	as := map[string]string{"UNIBUS_IDENTITY": dave.SeedFile(t)}
@@ -543,7 +543,7 @@ func (h *hooks) reads(t *testing.T) {
 			t.Errorf("n%d reads after dave has left: %s", i+1, got)
 		}
 	}
-	h.Root.Changes(t, "PUT", "/v1/rooms/alerts/members/dave", dict{"role": "owner"})
+	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/dave", dict{"role": "owner"})
 	if status, answer := h.read(t.Context(), t, 1, secret, "?wait=0"); status != http.StatusNotFound {
 		t.Errorf("it reads after dave has left and returned: %d %s", status, answer)
 	}
@@ -694,13 +694,13 @@ func (h *hooks) storm(t *testing.T) {
 		t.Error("nothing was beyond what a hook may send")
 	}
 	seq := h.stored(t, 2, made.Secret, "", `{"text":"many alerts","more":"`+strings.Repeat("y", 1300<<10)+`"}`)
-	history, err := h.Enter(t, h.Bob, "alerts").History(t.Context(), sdk.MessageQuery{After: seq - 1, Limit: 1})
+	history, err := h.OpenRoom(t, h.Bob, "alerts").History(t.Context(), sdk.MessageQuery{After: seq - 1, Limit: 1})
 	if err != nil || len(history) != 1 || !bytes.HasPrefix(history[0].Data, []byte("many alerts\n[cut: ")) {
 		t.Errorf("%d messages, %v", len(history), err)
 	}
 	// The newest messages include the newest one, however large the ones before it
 	// are.
-	history, err = h.Enter(t, h.Bob, "alerts").History(t.Context(), sdk.MessageQuery{Newest: true, Limit: 100})
+	history, err = h.OpenRoom(t, h.Bob, "alerts").History(t.Context(), sdk.MessageQuery{Newest: true, Limit: 100})
 	if n := len(history); err != nil || n == 0 || history[n-1].Seq != seq {
 		t.Errorf("the newest of %d messages is not %d: %v", n, seq, err)
 	}
@@ -798,7 +798,7 @@ func (h *hooks) election(t *testing.T) {
 		h.StartNode(leader)
 		h.WaitHealthy(time.Minute)
 	}
-	room, twice := h.Enter(t, h.Bob, "alerts"), 0
+	room, twice := h.OpenRoom(t, h.Bob, "alerts"), 0
 	cluster.WaitFor(t, 20*time.Second, "all events", func() error {
 		for {
 			page, err := room.History(t.Context(), sdk.MessageQuery{After: after, Limit: 100})
@@ -932,7 +932,7 @@ func (h *hooks) alertmanager(t *testing.T) {
 	}
 	made := h.create(t, "alertmanager", 0)
 	alert, log := h.startAlertmanager(t, made.Secret, "  group_wait: 1s\n  group_interval: 1s\n")
-	room := h.Enter(t, h.Bob, "alerts")
+	room := h.OpenRoom(t, h.Bob, "alerts")
 	told := func(what string) (n int) {
 		history, err := room.History(t.Context(), sdk.MessageQuery{Newest: true, Limit: 100})
 		if err != nil {

@@ -35,9 +35,9 @@ import (
 func TestInsiders(t *testing.T) {
 	t.Parallel()
 	n := &insiders{apiWorld: newAPIWorld(t, cluster.Options{})}
-	n.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "ops"})
-	n.Root.Changes(t, "PUT", "/v1/rooms/ops/members/alice", dict{"role": "writer"})
-	n.Root.Changes(t, "PUT", "/v1/rooms/ops/members/bob", dict{"role": "reader"})
+	n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "ops"})
+	n.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/alice", dict{"role": "writer"})
+	n.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/bob", dict{"role": "reader"})
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
@@ -139,7 +139,7 @@ func (n *insiders) slowReader(t *testing.T) {
 		t.Fatal(err)
 	}
 	sys := n.Sys()
-	if got := len(n.Live(sys, n.Bob)); got != 1 {
+	if got := len(n.OpenConnections(sys, n.Bob)); got != 1 {
 		t.Fatalf("bob has %d connections", got)
 	}
 	client := func(p *team.Person, node int) *nats.Conn {
@@ -174,7 +174,7 @@ func (n *insiders) slowReader(t *testing.T) {
 		if err := writer.FlushTimeout(10 * time.Second); err != nil {
 			return err
 		}
-		if got := n.Live(sys, n.Bob); len(got) > 0 {
+		if got := n.OpenConnections(sys, n.Bob); len(got) > 0 {
 			return fmt.Errorf("open are %v", got)
 		}
 		return nil
@@ -353,7 +353,7 @@ func (n *insiders) stolenCallout(t *testing.T) {
 	}
 	wg.Wait()
 	n.unchanged(t, before)
-	n.WaitAdmits(n.Alice, 1, 2, 3)
+	n.WaitForLogin(n.Alice, 1, 2, 3)
 }
 
 // If three requests add the same key at the same moment, exactly one of them succeeds.
@@ -377,17 +377,17 @@ func (n *insiders) twoAdds(t *testing.T) {
 			t.Fatalf("nobody won: %v", answers)
 		}
 		var out struct{ User bus.UserDetail }
-		n.Root.Want(t, 200, "GET", "/v1/users/"+p.Key().Hex(), nil).Decode(t, &out)
+		n.AdminClient.Want(t, 200, "GET", "/v1/users/"+p.Key().Hex(), nil).Decode(t, &out)
 		if u := out.User; string(u.Handle) != fmt.Sprintf("twice-%d-%d", round, winner) || (u.Role == bus.Admin) != (winner == 2) {
 			t.Errorf("node %d won, and the record is %+v", winner, u)
 		}
 		// Adding the key again is refused, also with another role.
-		again := n.Root.Want(t, http.StatusConflict, "POST", "/v1/users", dict{"sign_pub": p.Key().Hex(), "handle": "other", "role": "admin"})
+		again := n.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users", dict{"sign_pub": p.Key().Hex(), "handle": "other", "role": "admin"})
 		if !strings.Contains(again.String(), "already registered") {
 			t.Error(again)
 		}
-		n.Root.Changes(t, "POST", "/v1/users/"+p.Key().Hex()+"/revoke", nil)
-		n.Root.Want(t, http.StatusConflict, "POST", "/v1/users", dict{"sign_pub": p.Key().Hex(), "handle": "other", "role": "member"})
+		n.AdminClient.MustChange(t, "POST", "/v1/users/"+p.Key().Hex()+"/revoke", nil)
+		n.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users", dict{"sign_pub": p.Key().Hex(), "handle": "other", "role": "member"})
 	}
 }
 
@@ -414,7 +414,7 @@ func (n *insiders) secondBootstrap(t *testing.T) {
 	for i := range 3 {
 		p := team.NewPerson(t, "usurper")
 		wg.Go(func() {
-			r := team.Decided(func() cluster.Result {
+			r := team.RetryCommand(func() cluster.Result {
 				return n.CLI("--direct", "bootstrap", "--handle", fmt.Sprintf("usurper-%d", i), "--sign-pub", p.Key().NKey())
 			})
 			if r.Code != 1 || !strings.Contains(r.Stderr, "already bootstrapped") {
@@ -424,7 +424,7 @@ func (n *insiders) secondBootstrap(t *testing.T) {
 	}
 	wg.Wait()
 	for _, path := range []string{"/v1/bootstrap", "/v1/users/bootstrap"} {
-		if r := n.Root.Do(t, "POST", path, dict{"handle": "usurper"}); r.Status/100 != 4 {
+		if r := n.AdminClient.Do(t, "POST", path, dict{"handle": "usurper"}); r.Status/100 != 4 {
 			t.Errorf("%s: %s", path, r)
 		}
 	}
@@ -449,7 +449,7 @@ func (n *insiders) out(t *testing.T, people ...*team.Person) {
 	t.Helper()
 	for _, p := range people {
 		for _, i := range n.Nodes() {
-			if v, err := n.Attempt(i, p); v != team.Refused {
+			if v, err := n.TryLogin(i, p); v != team.LoginDenied {
 				t.Errorf("%s is %s on n%d: %v", p.Name, v, i, err)
 			}
 		}
@@ -486,7 +486,7 @@ func (n *insiders) replacedKey(t *testing.T) {
 		if by == "key" {
 			name = stolen.Key().Hex()
 		}
-		c2 := n.Root.Changes(t, "POST", "/v1/users/"+name+"/revoke", nil)
+		c2 := n.AdminClient.MustChange(t, "POST", "/v1/users/"+name+"/revoke", nil)
 		if c2.Already || by == "key" && (c2.Ended == nil || *c2.Ended != thief.Key()) {
 			t.Errorf("revoke by %s: %+v", by, c2)
 		}
@@ -497,15 +497,15 @@ func (n *insiders) replacedKey(t *testing.T) {
 	if r, err := n.replace(t.Context(), 3, old, own); err != nil || r.Status != http.StatusOK {
 		t.Fatalf("rotate: %v, %v", r, err)
 	}
-	n.Root.Changes(t, "POST", "/v1/users/"+old.Key().Hex()+"/revoke?only_this_key=true", nil)
+	n.AdminClient.MustChange(t, "POST", "/v1/users/"+old.Key().Hex()+"/revoke?only_this_key=true", nil)
 	n.As(own).Want(t, http.StatusOK, "GET", "/v1/me", nil)
-	n.Root.Want(t, http.StatusBadRequest, "POST", "/v1/users/careful/revoke?only_this_key=true", nil)
-	n.Root.Changes(t, "POST", "/v1/users/careful/rotate", dict{"sign_pub": given.Key().NKey()})
-	if c := n.Root.Changes(t, "POST", "/v1/users/"+old.Key().Hex()+"/revoke", nil); c.Kept == nil || *c.Kept != given.Key() || !strings.Contains(c.What, given.Key().NKey()) {
+	n.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/users/careful/revoke?only_this_key=true", nil)
+	n.AdminClient.MustChange(t, "POST", "/v1/users/careful/rotate", dict{"sign_pub": given.Key().NKey()})
+	if c := n.AdminClient.MustChange(t, "POST", "/v1/users/"+old.Key().Hex()+"/revoke", nil); c.Kept == nil || *c.Kept != given.Key() || !strings.Contains(c.What, given.Key().NKey()) {
 		t.Errorf("revoke of a key that an admin replaced: %+v", c)
 	}
 	n.out(t, old, own)
-	n.WaitAdmits(given, n.Nodes()...)
+	n.WaitForLogin(given, n.Nodes()...)
 
 	last := given
 	for i := range 4 {
@@ -518,7 +518,7 @@ func (n *insiders) replacedKey(t *testing.T) {
 			last = next
 		}
 	}
-	n.Root.Changes(t, "POST", "/v1/users/careful/rotate", dict{"sign_pub": team.NewPerson(t, "by an admin").Key().NKey()})
+	n.AdminClient.MustChange(t, "POST", "/v1/users/careful/rotate", dict{"sign_pub": team.NewPerson(t, "by an admin").Key().NKey()})
 }
 
 // A thief who keeps replacing the key through other nodes, while an admin revokes the
@@ -542,7 +542,7 @@ func (n *insiders) replacedAllTheTime(t *testing.T) {
 			}
 		})
 		<-began
-		n.Root.Changes(t, "POST", "/v1/users/"+keys[0].Name+"/revoke", nil)
+		n.AdminClient.MustChange(t, "POST", "/v1/users/"+keys[0].Name+"/revoke", nil)
 		n.out(t, keys...)
 		running.Wait()
 		n.out(t, keys...)
@@ -564,7 +564,7 @@ func (n *insiders) revokeBeside(t *testing.T) {
 		}
 		asking.Wait()
 		var out struct{ User bus.UserDetail }
-		n.Root.Want(t, 200, "GET", user, nil).Decode(t, &out)
+		n.AdminClient.Want(t, 200, "GET", user, nil).Decode(t, &out)
 		if out.User.Status != bus.Revoked {
 			t.Fatalf("round %d: revoked, and %s", i, out.User.Status)
 		}
@@ -575,11 +575,11 @@ func (n *insiders) revokeBeside(t *testing.T) {
 func (n *insiders) programNames(t *testing.T) {
 	p, taker := team.NewPerson(t, "p"), n.Add(t, "taker")
 	for _, name := range []string{"direct", "hook-deploy", "authcallout-n1"} {
-		n.Root.Want(t, http.StatusBadRequest, "POST", "/v1/users", dict{"sign_pub": p.Key().NKey(), "handle": name, "role": "member"})
-		n.Root.Want(t, http.StatusBadRequest, "PATCH", "/v1/users/taker", dict{"handle": name})
-		n.Root.Want(t, http.StatusBadRequest, "POST", "/v1/invites", dict{"role": "member", "handle": name})
+		n.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/users", dict{"sign_pub": p.Key().NKey(), "handle": name, "role": "member"})
+		n.AdminClient.Want(t, http.StatusBadRequest, "PATCH", "/v1/users/taker", dict{"handle": name})
+		n.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/invites", dict{"role": "member", "handle": name})
 		var made struct{ Invite bus.InviteCreated }
-		n.Root.Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member"}).Decode(t, &made)
+		n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member"}).Decode(t, &made)
 		n.spoken = append(n.spoken, []byte(made.Invite.Token[len("ubi_0123456789abcdef_"):]))
 		n.As(p).Want(t, http.StatusBadRequest, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": name})
 	}
@@ -601,7 +601,7 @@ func (n *insiders) inAndOut(t *testing.T, by, whom *team.Person, room string, ti
 		default:
 			t.Fatalf("add: %s", r)
 		}
-		mallory.Changes(t, "DELETE", "/v1/rooms/"+room+"/members/"+whom.Key().NKey(), nil) // removals are not limited
+		mallory.MustChange(t, "DELETE", "/v1/rooms/"+room+"/members/"+whom.Key().NKey(), nil) // removals are not limited
 	}
 	return added
 }
@@ -613,7 +613,7 @@ func (n *insiders) strangersRooms(t *testing.T) {
 	mallory, victim, speaker := n.Add(t, "trapper"), n.Add(t, "guest"), n.ConnectRaw(1, n.Alice)
 	n.As(mallory).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "trap"})
 	for _, p := range []*team.Person{victim, n.Admin} {
-		n.Root.Changes(t, "PUT", "/v1/rooms/ops/members/"+p.Key().NKey(), dict{"role": "reader"})
+		n.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/"+p.Key().NKey(), dict{"role": "reader"})
 		c := n.ConnectRaw(2, p)
 		for i, subject := range []string{bus.NoticeSubscribe(p.Key()), bus.RoomSubscribe("ops")} {
 			if err := c.Sub(subject, "", fmt.Sprint(i)); err != nil {
@@ -665,11 +665,11 @@ func (n *insiders) strangersRooms(t *testing.T) {
 		}
 		heard("on we go", times)
 	}
-	n.GoesOn(t, "beside a member who adds and removes people")
+	n.WantClusterWorks(t, "beside a member who adds and removes people")
 
 	host := n.Add(t, "host")
 	n.As(host).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "party"})
-	if c := n.As(host).Changes(t, "PUT", "/v1/rooms/party/members/guest", dict{"role": "writer"}); !c.Invited {
+	if c := n.As(host).MustChange(t, "PUT", "/v1/rooms/party/members/guest", dict{"role": "writer"}); !c.Invited {
 		t.Errorf("invited by another member: %+v", c)
 	}
 	me := func() (out bus.UserDetail) {
@@ -682,19 +682,19 @@ func (n *insiders) strangersRooms(t *testing.T) {
 	}
 	n.As(victim).Want(t, http.StatusNotFound, "GET", "/v1/rooms/party", nil)
 	n.As(victim).Want(t, http.StatusNotFound, "POST", "/v1/rooms/trap/accept", nil) // the invitation was withdrawn
-	n.As(victim).Changes(t, "POST", "/v1/rooms/party/accept", nil)
+	n.As(victim).MustChange(t, "POST", "/v1/rooms/party/accept", nil)
 	if u := me(); len(u.Rooms) != 2 || len(u.Invitations) != 0 {
 		t.Errorf("after: %+v", u)
 	}
-	n.As(host).Changes(t, "DELETE", "/v1/rooms/party/members/guest", nil)
-	if c := n.As(host).Changes(t, "PUT", "/v1/rooms/party/members/guest", dict{"role": "writer"}); !c.Invited {
+	n.As(host).MustChange(t, "DELETE", "/v1/rooms/party/members/guest", nil)
+	if c := n.As(host).MustChange(t, "PUT", "/v1/rooms/party/members/guest", dict{"role": "writer"}); !c.Invited {
 		t.Errorf("who was removed is not asked again: %+v", c)
 	}
-	n.As(victim).Changes(t, "DELETE", "/v1/rooms/party/members/guest", nil)
+	n.As(victim).MustChange(t, "DELETE", "/v1/rooms/party/members/guest", nil)
 	if u := me(); len(u.Rooms) != 1 || len(u.Invitations) != 0 {
 		t.Errorf("declined: %+v", u)
 	}
-	if c := n.Root.Changes(t, "PUT", "/v1/rooms/party/members/guest", dict{"role": "writer"}); c.Invited || len(me().Rooms) != 2 {
+	if c := n.AdminClient.MustChange(t, "PUT", "/v1/rooms/party/members/guest", dict{"role": "writer"}); c.Invited || len(me().Rooms) != 2 {
 		t.Errorf("an admin: %+v", c)
 	}
 }
@@ -704,7 +704,7 @@ func (n *insiders) manyRooms(t *testing.T) {
 	mallory, added := n.Add(t, "hostess"), 0
 	rooms := func() int {
 		var out struct{ User bus.UserDetail }
-		n.Root.Want(t, http.StatusOK, "GET", "/v1/me", nil).Decode(t, &out)
+		n.AdminClient.Want(t, http.StatusOK, "GET", "/v1/me", nil).Decode(t, &out)
 		return len(out.User.Rooms)
 	}
 	before := rooms()
@@ -718,7 +718,7 @@ func (n *insiders) manyRooms(t *testing.T) {
 	if after := rooms(); added != 3 || after != before {
 		t.Errorf("the admin was added %d times, was in %d rooms and is in %d", added, before, after)
 	}
-	n.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "one-more"})
+	n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "one-more"})
 }
 
 // A user who has accepted the rooms of another user in advance is added at once. The
@@ -726,11 +726,11 @@ func (n *insiders) manyRooms(t *testing.T) {
 // reconnect.
 func (n *insiders) acceptedInAdvance(t *testing.T) {
 	friend, robot := n.Add(t, "friend"), n.Add(t, "robot")
-	n.As(robot).Changes(t, "PUT", "/v1/me/consent", dict{"users": []string{"friend"}, "rooms": []string{}})
+	n.As(robot).MustChange(t, "PUT", "/v1/me/consent", dict{"users": []string{"friend"}, "rooms": []string{}})
 	for _, room := range []string{"first", "second"} {
 		n.As(friend).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": room})
 	}
-	if c := n.As(friend).Changes(t, "PUT", "/v1/rooms/first/members/robot", dict{"role": "writer"}); c.Invited {
+	if c := n.As(friend).MustChange(t, "PUT", "/v1/rooms/first/members/robot", dict{"role": "writer"}); c.Invited {
 		t.Errorf("asked all the same: %+v", c)
 	}
 	if added := n.inAndOut(t, friend, robot, "second", 6); added != 2 {
@@ -741,13 +741,13 @@ func (n *insiders) acceptedInAdvance(t *testing.T) {
 		t.Errorf("added %d times, far too often", added)
 	}
 	cluster.Hold(t, 3*time.Second, "the connection, while the removal is repeated", func() error {
-		n.As(friend).Changes(t, "DELETE", "/v1/rooms/second/members/robot", nil)
+		n.As(friend).MustChange(t, "DELETE", "/v1/rooms/second/members/robot", nil)
 		return c.Flush()
 	})
 	// The same limit holds for raising their role in a room that they have accepted.
-	n.As(friend).Changes(t, "PUT", "/v1/rooms/first/members/robot", dict{"role": "reader"})
+	n.As(friend).MustChange(t, "PUT", "/v1/rooms/first/members/robot", dict{"role": "reader"})
 	n.As(friend).Want(t, http.StatusConflict, "PUT", "/v1/rooms/first/members/robot", dict{"role": "writer"})
-	n.Root.Changes(t, "PUT", "/v1/rooms/first/members/robot", dict{"role": "writer"})
+	n.AdminClient.MustChange(t, "PUT", "/v1/rooms/first/members/robot", dict{"role": "writer"})
 }
 
 // The last active admin cannot be revoked, suspended, demoted or given an expiry.
@@ -761,11 +761,11 @@ func (n *insiders) lastAdmin(t *testing.T) {
 		{"PATCH", "/v1/users/admin", dict{"role": "member"}},
 		{"PATCH", "/v1/users/admin", dict{"expires_at": time.Now().Add(time.Hour).UTC()}},
 	} {
-		if r := n.Root.Want(t, http.StatusConflict, q.method, q.path, q.body); !strings.Contains(r.String(), "last active admin") {
+		if r := n.AdminClient.Want(t, http.StatusConflict, q.method, q.path, q.body); !strings.Contains(r.String(), "last active admin") {
 			t.Errorf("%s %s: %s", q.method, q.path, r)
 		}
 	}
-	n.Root.Want(t, 200, "GET", "/v1/users", nil)
+	n.AdminClient.Want(t, 200, "GET", "/v1/users", nil)
 }
 
 // If two admins revoke each other at the same moment through two nodes, one of them
@@ -773,7 +773,7 @@ func (n *insiders) lastAdmin(t *testing.T) {
 func (n *insiders) twoAdmins(t *testing.T) {
 	for round := range 4 {
 		other := team.NewPerson(t, fmt.Sprintf("second-%d", round))
-		n.Root.Want(t, http.StatusCreated, "POST", "/v1/users", dict{"sign_pub": other.Key().NKey(), "handle": other.Name, "role": "admin"})
+		n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/users", dict{"sign_pub": other.Key().NKey(), "handle": other.Name, "role": "admin"})
 		victim := []string{other.Key().Hex(), n.Admin.Key().Hex()}
 		answers := n.together(t, func(node int) team.Request {
 			return team.Request{Method: "POST", Path: "/v1/users/" + victim[node-1] + "/revoke"}
@@ -793,7 +793,7 @@ func (n *insiders) twoAdmins(t *testing.T) {
 		}
 		if answers[1].Status == http.StatusOK {
 			n.Admin = other
-			n.Root = n.As(other)
+			n.AdminClient = n.As(other)
 		}
 		cluster.WaitFor(t, 10*time.Second, "one admin", func() error {
 			if left := n.admins(t); len(left) != 1 {
@@ -808,7 +808,7 @@ func (n *insiders) twoAdmins(t *testing.T) {
 // not in the arguments or the environment of a service, in a log, or in a stored
 // record.
 func (n *insiders) secrets(t *testing.T) {
-	n.AdminSeed(n.Admin)
+	n.WriteAdminSeed(n.Admin)
 	n.daysWork(t)
 	secrets := n.allSecrets(t)
 	find := func(where string, text []byte) {
@@ -890,11 +890,11 @@ func (n *insiders) daysWork(t *testing.T) {
 			n.As(p).Want(t, http.StatusCreated, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": p.Name})
 			n.As(team.NewPerson(t, "late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": "late"})
 		case 1: // the token in wrong places
-			n.Root.Do(t, "DELETE", "/v1/invites/"+made.Invite.Token, nil)
-			n.Root.Do(t, "GET", "/v1/users?after="+made.Invite.Token, nil)
-			n.Root.Do(t, "GET", "/v1/audit?action="+made.Invite.Token, nil)
-			n.Root.Do(t, "POST", "/v1/rooms", dict{"room": made.Invite.Token})
-			n.Root.Do(t, "GET", "/v1/rooms/"+made.Invite.Token, nil)
+			n.AdminClient.Do(t, "DELETE", "/v1/invites/"+made.Invite.Token, nil)
+			n.AdminClient.Do(t, "GET", "/v1/users?after="+made.Invite.Token, nil)
+			n.AdminClient.Do(t, "GET", "/v1/audit?action="+made.Invite.Token, nil)
+			n.AdminClient.Do(t, "POST", "/v1/rooms", dict{"room": made.Invite.Token})
+			n.AdminClient.Do(t, "GET", "/v1/rooms/"+made.Invite.Token, nil)
 		case 2:
 			run(0, "invite", "withdraw", made.Invite.ID, "--yes")
 		}
@@ -903,8 +903,8 @@ func (n *insiders) daysWork(t *testing.T) {
 			t.Fatal(err)
 		}
 		n.spoken = append(n.spoken, seed)
-		n.Root.Do(t, "POST", "/v1/users", dict{"sign_pub": string(seed), "handle": "pasted", "role": "member"})
-		n.Root.Do(t, "GET", "/v1/users/"+string(seed), nil)
+		n.AdminClient.Do(t, "POST", "/v1/users", dict{"sign_pub": string(seed), "handle": "pasted", "role": "member"})
+		n.AdminClient.Do(t, "GET", "/v1/users/"+string(seed), nil)
 		run(1, "user", "add", "--handle", "pasted", "--sign-pub", string(seed))
 	}
 	run(0, "room", "create", "secret-room")
@@ -925,8 +925,8 @@ func (n *insiders) daysWork(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	n.WaitAdmits(n.Alice, 1, 2, 3)
-	if v, _ := n.Attempt(1, team.NewPerson(t, "stranger")); v != team.Refused {
+	n.WaitForLogin(n.Alice, 1, 2, 3)
+	if v, _ := n.TryLogin(1, team.NewPerson(t, "stranger")); v != team.LoginDenied {
 		t.Errorf("a stranger is %s", v)
 	}
 }
@@ -994,16 +994,16 @@ func (n *insiders) pushed(t *testing.T) {
 	if all := a.all(t, bus.AuditQuery{Actor: mallory.Key().NKey(), Access: true, Since: started}); len(all) != 1 || all[0].Action != "room.create" {
 		t.Errorf("changes of access by the member: %+v", all)
 	}
-	was := team.Shrink(t, a.Ops(), stream.Audit, 8<<10)
-	defer team.Shrink(t, a.Ops(), stream.Audit, was)
+	was := team.SetStreamMaxBytes(t, a.Ops(), stream.Audit, 8<<10)
+	defer team.SetStreamMaxBytes(t, a.Ops(), stream.Audit, was)
 	if n := len(a.all(t, suspended)); n != 0 {
 		t.Fatal("nothing was pushed out, and nothing is shown")
 	}
 	if n := len(a.all(t, changes)); n != 1 {
 		t.Errorf("%d entries say who was suspended", n)
 	}
-	n.GoesOn(t, "with a full audit")
-	n.AdminSeed(n.Admin)
+	n.WantClusterWorks(t, "with a full audit")
+	n.WriteAdminSeed(n.Admin)
 	said := a.CLI("audit", "verify")
 	if said.Code != 1 || !strings.Contains(said.Stdout, "has dropped some earlier") || !strings.Contains(said.Stdout, "oldest in UNIBUS_ACCESS") {
 		t.Errorf("audit verify: exit %d: %s%s", said.Code, said.Stdout, said.Stderr)

@@ -176,7 +176,7 @@ func (w *world) killedAmidChanges(t *testing.T) {
 	working.Wait()
 	w.WaitHealthy(time.Minute)
 
-	v := w.Proven()
+	v := w.CurrentView()
 	attempts := map[string]bool{}
 	for _, r := range (&auditors{world: w}).all(t, bus.AuditQuery{Kind: bus.AuditAttempt, Limit: 500}) {
 		attempts[r.Action+" "+string(r.Room)+" "+r.User] = true
@@ -187,7 +187,7 @@ func (w *world) killedAmidChanges(t *testing.T) {
 			t.Errorf("the audit has no attempt of %s %s %s, and it is done", action, room, user)
 		}
 	}
-	users, rooms := w.Written(t, stream.Users, "*"), w.Written(t, stream.Rooms, "*")
+	users, rooms := w.CountRevisions(t, stream.Users, "*"), w.CountRevisions(t, stream.Rooms, "*")
 	acked, lost, unfinished := 0, 0, 0
 	for _, j := range all {
 		for i, ok := range j.acked {

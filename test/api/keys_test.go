@@ -107,13 +107,13 @@ func (a *apiWorld) keys(t *testing.T) {
 	as(alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "vault", "encrypted": true})
 	as(alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "glass"})
 	for p, role := range map[*team.Person]string{bob: "owner", carol: "reader"} {
-		as(alice).Changes(t, "PUT", room+"/members/"+p.Name, dict{"role": role})
-		as(p).Changes(t, "POST", room+"/accept", nil)
+		as(alice).MustChange(t, "PUT", room+"/members/"+p.Name, dict{"role": role})
+		as(p).MustChange(t, "POST", room+"/accept", nil)
 	}
 	for _, p := range []*team.Person{alice, bob, carol, dave} {
 		if p != carol {
 			_, k := p.SealKey(t, 1)
-			as(p).Changes(t, "PUT", "/v1/me/encryption-key", k)
+			as(p).MustChange(t, "PUT", "/v1/me/encryption-key", k)
 		}
 	}
 	look := func(p *team.Person, after int) bus.RoomKeys {
@@ -151,14 +151,14 @@ func (a *apiWorld) keys(t *testing.T) {
 	as(dave).Want(t, 404, "POST", room+"/epochs", first)
 	as(dave).Want(t, 404, "GET", room+"/keys", nil)
 	as(dave).Want(t, 404, "GET", room+"/encryption-keys", nil)
-	a.Root.Want(t, 403, "POST", room+"/epochs", first)
+	a.AdminClient.Want(t, 403, "POST", room+"/epochs", first)
 	why(bus.RekeyFirst)
 	a.largeBodies(t, alice, room+"/epochs", first)
 
-	if c := as(alice).Changes(t, "POST", room+"/epochs", first); c.Already {
+	if c := as(alice).MustChange(t, "POST", room+"/epochs", first); c.Already {
 		t.Errorf("%+v", c)
 	}
-	if c := as(alice).Changes(t, "POST", room+"/epochs", first); !c.Already {
+	if c := as(alice).MustChange(t, "POST", room+"/epochs", first); !c.Already {
 		t.Errorf("%+v", c)
 	}
 	why()
@@ -177,7 +177,7 @@ func (a *apiWorld) keys(t *testing.T) {
 	// Carol publishes a key and is in the next epoch. A rival of this epoch is
 	// refused.
 	_, ck := carol.SealKey(t, 1)
-	as(carol).Changes(t, "PUT", "/v1/me/encryption-key", ck)
+	as(carol).MustChange(t, "PUT", "/v1/me/encryption-key", ck)
 	var members struct{ Members []bus.MemberKey }
 	as(carol).Want(t, 200, "GET", room+"/encryption-keys", nil).Decode(t, &members)
 	if len(members.Members) != 3 {
@@ -188,7 +188,7 @@ func (a *apiWorld) keys(t *testing.T) {
 	_, _, rival := epochOf(t, alice, "vault", r1, all)
 	_, _, above := epochOf(t, alice, "vault", r1, map[*team.Person]bus.RoomRole{alice: bus.Owner, carol: bus.Writer})
 	as(alice).Want(t, 409, "POST", room+"/epochs", above) // carol is no writer
-	as(bob).Changes(t, "POST", room+"/epochs", second)
+	as(bob).MustChange(t, "POST", room+"/epochs", second)
 	as(alice).Want(t, 409, "POST", room+"/epochs", rival)
 	as(alice).Want(t, 409, "POST", room+"/epochs", first)
 	why()
@@ -205,7 +205,7 @@ func (a *apiWorld) keys(t *testing.T) {
 	as(carol).Want(t, 403, "PUT", room+"/keys/seal-carol", granted)
 	as(bob).Want(t, 404, "PUT", room+"/keys/seal-carol", dict{"envelopes": []dict{{"epoch": 9, "envelope": grant}}})
 	as(bob).Want(t, 409, "PUT", room+"/keys/seal-carol", dict{"envelopes": []dict{{"epoch": 2, "envelope": grant}}})
-	as(bob).Changes(t, "PUT", room+"/keys/seal-carol", granted)
+	as(bob).MustChange(t, "PUT", room+"/keys/seal-carol", granted)
 	cp, _ := carol.SealKey(t, 1)
 	k = look(carol, 0)
 	if got, err := seal.OpenEnvelope(k.Epochs[0].Envelope, cp, r1, r2); err != nil || got != k1 {
@@ -216,22 +216,22 @@ func (a *apiWorld) keys(t *testing.T) {
 	}
 
 	// Another key is needed whenever a member departs or returns.
-	a.Root.Changes(t, "POST", "/v1/users/seal-bob/suspend", nil)
+	a.AdminClient.MustChange(t, "POST", "/v1/users/seal-bob/suspend", nil)
 	why(bus.RekeyDeparted)
-	a.Root.Changes(t, "POST", "/v1/users/seal-bob/resume", nil)
+	a.AdminClient.MustChange(t, "POST", "/v1/users/seal-bob/resume", nil)
 	why(bus.RekeyReturned)
 	_, k2 := carol.SealKey(t, 2)
-	as(carol).Changes(t, "PUT", "/v1/me/encryption-key", k2)
-	as(alice).Changes(t, "PUT", room+"/members/seal-bob", dict{"role": "writer"})
+	as(carol).MustChange(t, "PUT", "/v1/me/encryption-key", k2)
+	as(alice).MustChange(t, "PUT", room+"/members/seal-bob", dict{"role": "writer"})
 	got := look(alice, 0)
 	if len(got.Why) != 2 {
 		t.Fatalf("%+v", got.Why)
 	}
-	as(carol).Changes(t, "DELETE", room+"/members/seal-carol", nil)
-	a.Root.Changes(t, "POST", "/v1/users/seal-bob/revoke", nil)
+	as(carol).MustChange(t, "DELETE", room+"/members/seal-carol", nil)
+	a.AdminClient.MustChange(t, "POST", "/v1/users/seal-bob/revoke", nil)
 	why(bus.RekeyDeparted, bus.RekeyDeparted)
 	_, _, third := epochOf(t, alice, "vault", r2, map[*team.Person]bus.RoomRole{alice: bus.Owner})
-	as(alice).Changes(t, "POST", room+"/epochs", third)
+	as(alice).MustChange(t, "POST", room+"/epochs", third)
 	why()
 	if as(carol).Want(t, 404, "GET", room+"/keys", nil); len(look(alice, 2).Epochs) != 1 {
 		t.Fatal("the third epoch is not there")

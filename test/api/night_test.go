@@ -29,13 +29,13 @@ const (
 // ringing is what the phone of somebody on call has shown about each alert.
 type ringing struct {
 	mu    sync.Mutex
-	rings map[string][]external.Note // by the name of the alert, while nobody had it
-	over  map[string]bool            // somebody has it, or it has ended
+	rings map[string][]external.Notification // by the name of the alert, while nobody had it
+	over  map[string]bool                    // somebody has it, or it has ended
 	wrong []string
 }
 
 // show takes a notification. Each line is an alert that nobody has, or says who has it.
-func (r *ringing) show(n external.Note) {
+func (r *ringing) show(n external.Notification) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	open := map[string]bool{}
@@ -51,14 +51,14 @@ func (r *ringing) show(n external.Note) {
 		if r.over[name] {
 			r.wrong = append(r.wrong, fmt.Sprintf("called for %s, which was taken or over: %q", name, n.Message))
 		}
-		if n.Rings() {
+		if n.IsUrgent() {
 			r.rings[name] = append(r.rings[name], n)
 		}
 	}
 }
 
 // await waits until the phone has rung so often for an alert, and returns that notification.
-func (r *ringing) await(t *testing.T, name string, times int) (n external.Note) {
+func (r *ringing) await(t *testing.T, name string, times int) (n external.Notification) {
 	t.Helper()
 	cluster.WaitFor(t, 45*time.Second, fmt.Sprintf("call %d for %s", times, name), func() error {
 		r.mu.Lock()
@@ -113,10 +113,10 @@ func (h *hooks) night(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("UNIBUS_FULL is not set: make monitoring. TestRooms/called is shorter")
 	}
-	server, caller := external.NewPhones(t), h.Add(t, "caller")
+	server, caller := external.StartNtfy(t), h.Add(t, "caller")
 	h.Add(t, "ann")
 	for _, who := range []string{"caller", "ann"} {
-		h.Root.Changes(t, "PUT", "/v1/rooms/alerts/members/"+who, dict{"role": "writer"})
+		h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/"+who, dict{"role": "writer"})
 	}
 	env := map[string]string{"UNIBUS_IDENTITY": caller.SeedFile(t)}
 	call := []string{"room", "call", "alerts", "--ntfy", server.URL, "--wait", nextStep.String()}
@@ -124,11 +124,11 @@ func (h *hooks) night(t *testing.T) {
 	if res := h.CLIEnvironment(env, nil, append(call, "--link", "ann", "--json")...); json.Unmarshal([]byte(res.Stdout), &link) != nil {
 		t.Fatalf("%+v", res)
 	}
-	phone := &ringing{rings: map[string][]external.Note{}, over: map[string]bool{}}
+	phone := &ringing{rings: map[string][]external.Notification{}, over: map[string]bool{}}
 	hearing, deaf := context.WithCancel(t.Context())
 	var ear sync.WaitGroup
 	ear.Go(func() {
-		if err := server.Hear(hearing, filepath.Base(link.Page), phone.show); hearing.Err() == nil {
+		if err := server.Subscribe(hearing, filepath.Base(link.Page), phone.show); hearing.Err() == nil {
 			t.Errorf("the phone hears nothing: %v", err)
 		}
 	})
@@ -172,7 +172,7 @@ func (h *hooks) night(t *testing.T) {
 	made := h.create(t, "night", 0)
 	alert, _ := h.startAlertmanager(t, made.Secret, "  group_by: [alertname]\n  group_wait: 0s\n  group_interval: 1s\n")
 
-	room := h.Enter(t, h.Bob, "alerts")
+	room := h.OpenRoom(t, h.Bob, "alerts")
 	const calm, processDies, nodeDies, bothDie = "nobody dies", "the machine that calls dies", "its node dies", "the machine that calls and the leading server die"
 	took := map[string][]time.Duration{}
 	faults := []string{calm, processDies, calm, nodeDies, calm, bothDie}
@@ -187,7 +187,7 @@ func (h *hooks) night(t *testing.T) {
 			kill(1 - working()) // what is connected now belongs to the other
 			var at []string
 			cluster.WaitFor(t, 10*time.Second, "one connection of the caller", func() error {
-				if at = h.Live(h.Sys(), caller); len(at) != 1 {
+				if at = h.OpenConnections(h.Sys(), caller); len(at) != 1 {
 					return fmt.Errorf("%q", at)
 				}
 				return nil
@@ -218,7 +218,7 @@ func (h *hooks) night(t *testing.T) {
 		}
 		switch n % 3 {
 		case 0:
-			server.Press(t, first, "")
+			server.PressButton(t, first, "")
 		case 1:
 			alert(name, time.Now())
 		case 2: // nobody does anything until the next step
@@ -242,7 +242,7 @@ func (h *hooks) night(t *testing.T) {
 			if late := second.At.Sub(due); late > 5*time.Second || late < -time.Second {
 				t.Errorf("%s: the next step comes %s after its time, or after the takeover", name, late)
 			}
-			server.Press(t, second, "")
+			server.PressButton(t, second, "")
 		}
 		phone.settled(t, name)
 	}
@@ -266,5 +266,5 @@ func (h *hooks) night(t *testing.T) {
 		t.Errorf("half of the calls take over %s", all[len(all)/2])
 	}
 	h.WaitHealthy(time.Minute)
-	h.Root.Want(t, http.StatusOK, "GET", "/v1/rooms/alerts", nil)
+	h.AdminClient.Want(t, http.StatusOK, "GET", "/v1/rooms/alerts", nil)
 }

@@ -137,16 +137,16 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 	}
 	alice := f.As(f.Alice)
 	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "ops"})
-	f.Root.Changes(t, "PUT", "/v1/rooms/ops/members/bob", dict{"role": "reader"})
+	f.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/bob", dict{"role": "reader"})
 	for _, room := range []string{"lab", "gone-0", "gone-1"} {
-		f.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": room, "durable": room == "lab"})
+		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": room, "durable": room == "lab"})
 	}
 	f.sealer = f.Add(t, "sealer")
 	_, public := f.sealer.SealKey(t, 1)
-	f.As(f.sealer).Changes(t, "PUT", "/v1/me/encryption-key", public)
+	f.As(f.sealer).MustChange(t, "PUT", "/v1/me/encryption-key", public)
 	f.As(f.sealer).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "vault", "encrypted": true})
 	roster, _, body := epochOf(t, f.sealer, "vault", nil, map[*team.Person]bus.RoomRole{f.sealer: bus.Owner})
-	f.As(f.sealer).Changes(t, "POST", "/v1/rooms/vault/epochs", body)
+	f.As(f.sealer).MustChange(t, "POST", "/v1/rooms/vault/epochs", body)
 	_, _, f.epoch = epochOf(t, f.sealer, "vault", roster, map[*team.Person]bus.RoomRole{f.sealer: bus.Owner})
 	for _, name := range []string{"file", "refuse"} {
 		if r := f.putFile(t, f.Admin, "/v1/rooms/lab/blobs/"+name, []byte("contents")); r.Status != http.StatusCreated {
@@ -154,23 +154,23 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 		}
 	}
 	for _, name := range []string{"renewed", "revoked"} {
-		f.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms/lab/hooks", dict{"name": name})
+		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms/lab/hooks", dict{"name": name})
 	}
 	for range 3 {
-		if _, err := team.Record(f.Plain(t, 1, f.Admin), "lab", f.Admin, "x", "", "hidden soon", nil); err != nil {
+		if _, err := team.PublishDurable(f.ConnectNATS(t, 1, f.Admin), "lab", f.Admin, "x", "", "hidden soon", nil); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for i := range 16 {
 		var made struct{ Invite bus.InviteCreated }
-		f.Root.Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member"}).Decode(t, &made)
+		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member"}).Decode(t, &made)
 		if i%2 == 0 {
 			f.tokens = append(f.tokens, made.Invite.Token)
 		} else {
 			f.invites = append(f.invites, made.Invite.ID)
 		}
 	}
-	f.Doc.Seen = map[string]bool{} // only what the fuzzer reaches counts
+	f.Doc.Succeeded = map[string]bool{} // only what the fuzzer reaches counts
 	paths := f.Doc.Raw["paths"].(map[string]any)
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
 		item := paths[path].(map[string]any)
@@ -183,7 +183,7 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 
 func (f *schemaFuzz) operation(t *testing.T, path, method string, raw map[string]any) *fuzzOp {
 	compile := func(at string) *jsonschema.Schema {
-		s, err := f.Doc.Schema("#/paths/" + openapi.Escape(path) + "/" + method + at)
+		s, err := f.Doc.Schema("#/paths/" + openapi.EscapePointer(path) + "/" + method + at)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -201,7 +201,7 @@ func (f *schemaFuzz) operation(t *testing.T, path, method string, raw map[string
 		document, ok := body["content"].(map[string]any)["application/json"].(map[string]any)
 		if o.file = !ok; ok {
 			o.body = document["schema"].(map[string]any)
-			o.check = compile("/requestBody/content/" + openapi.Escape("application/json") + "/schema")
+			o.check = compile("/requestBody/content/" + openapi.EscapePointer("application/json") + "/schema")
 		}
 	}
 	return o
@@ -736,7 +736,7 @@ func seededPerson(rng *rand.Rand) *team.Person {
 	if err != nil {
 		panic(err)
 	}
-	p, err := team.PersonOf("newcomer", kp)
+	p, err := team.PersonFromKeyPair("newcomer", kp)
 	if err != nil {
 		panic(err)
 	}
@@ -829,7 +829,7 @@ func (f *schemaFuzz) unreached() (missing []string) {
 	defer f.mu.Unlock()
 	for _, o := range f.ops {
 		statuses := f.statuses[o.id]
-		if !f.Doc.Seen[o.id] {
+		if !f.Doc.Succeeded[o.id] {
 			missing = append(missing, fmt.Sprintf("%s never succeeded: %v", o.id, statuses))
 		}
 		if strings.HasPrefix(o.path, "/v1/") && (statuses[http.StatusBadRequest] == 0 && o.id != "enroll" || statuses[http.StatusUnauthorized] == 0) {
@@ -857,7 +857,7 @@ func (f *schemaFuzz) unharmed(t *testing.T) {
 		}
 	}
 	var report struct{ Report bus.AuditReport }
-	f.Root.Want(t, 200, "GET", "/v1/audit/verify", nil).Decode(t, &report)
+	f.AdminClient.Want(t, 200, "GET", "/v1/audit/verify", nil).Decode(t, &report)
 	if !report.Report.OK {
 		t.Errorf("verify: %+v", report.Report)
 	}

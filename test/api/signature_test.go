@@ -32,7 +32,7 @@ type nodeSigned struct {
 func signWithNode(t testing.TB, n *external.Script, seedFile, method, url string, body []byte) http.Header {
 	t.Helper()
 	var signed nodeSigned
-	n.Ask(t, map[string]any{"op": "sign", "seed_file": seedFile, "method": method, "url": url, "body": body}, &signed)
+	n.MustCall(t, map[string]any{"op": "sign", "seed_file": seedFile, "method": method, "url": url, "body": body}, &signed)
 	h := http.Header{}
 	for name, value := range signed.Headers {
 		h.Set(name, value)
@@ -131,7 +131,7 @@ func TestSignatureInterop(t *testing.T) {
 				want   bool
 			}{{tc.method, true}, {"OPTIONS", false}} {
 				var answer struct{ Verified bool }
-				n.Ask(t, map[string]any{"op": "verify", "key": id.Key().NKey(), "method": try.method, "url": tc.url, "headers": headers}, &answer)
+				n.MustCall(t, map[string]any{"op": "verify", "key": id.Key().NKey(), "method": try.method, "url": tc.url, "headers": headers}, &answer)
 				if answer.Verified != try.want {
 					t.Errorf("node verifies %s as %s: %t, want %t", tc.method, try.method, answer.Verified, try.want)
 				}
@@ -165,7 +165,7 @@ func TestSignatureInterop(t *testing.T) {
 		}
 		for _, v := range vectors.Requests {
 			var got nodeSigned
-			n.Ask(t, map[string]any{
+			n.MustCall(t, map[string]any{
 				"op": "sign", "seed_file": seedFile, "method": v.Method, "url": v.URL, "body": []byte(v.Body), "created": v.Created, "nonce": v.Nonce,
 			}, &got)
 			if got.Base != v.Base {

@@ -99,11 +99,11 @@ func (th *threats) probing(t *testing.T) {
 	if cluster.Full {
 		few, rounds = 200, 200
 	}
-	revoked, suspended, expired := th.Registers(t, "p-revoked", bus.Member), th.Registers(t, "p-suspended", bus.Member), th.Registers(t, "p-expired", bus.Member)
-	th.Does(t, "POST", "/v1/users/p-revoked/revoke", nil)
-	th.Does(t, "POST", "/v1/users/p-suspended/suspend", nil)
+	revoked, suspended, expired := th.RegisterViaAPI(t, "p-revoked", bus.Member), th.RegisterViaAPI(t, "p-suspended", bus.Member), th.RegisterViaAPI(t, "p-expired", bus.Member)
+	th.MustAdminRequest(t, "POST", "/v1/users/p-revoked/revoke", nil)
+	th.MustAdminRequest(t, "POST", "/v1/users/p-suspended/suspend", nil)
 	soon := time.Now().Add(time.Second)
-	th.Does(t, "PATCH", "/v1/users/p-expired", dict{"expires_at": soon.UTC()})
+	th.MustAdminRequest(t, "PATCH", "/v1/users/p-expired", dict{"expires_at": soon.UTC()})
 	stranger := team.NewPerson(t, "stranger")
 	invite := func() string {
 		var made struct{ Invite bus.InviteCreated }
@@ -112,7 +112,7 @@ func (th *threats) probing(t *testing.T) {
 	}
 	open, used, withdrawn := invite(), invite(), invite()
 	th.API(1, team.NewPerson(t, "p-newcomer")).Want(t, http.StatusCreated, "POST", "/v1/enroll", dict{"token": used, "handle": "p-newcomer"})
-	th.Does(t, "DELETE", "/v1/invites/"+strings.Split(withdrawn, "_")[1], nil)
+	th.MustAdminRequest(t, "DELETE", "/v1/invites/"+strings.Split(withdrawn, "_")[1], nil)
 	wrongSecret := func(token string) string { return token[:21] + strings.Repeat("a", 32) }
 
 	type probe struct {
@@ -200,7 +200,7 @@ func (th *threats) probing(t *testing.T) {
 				if err != nil {
 					t.Fatalf("%s: %v", p.name, err)
 				}
-				if resp.Undecided(http.MethodPost) { // a node without a lease answers everybody like this
+				if resp.IsRetryable(http.MethodPost) { // a node without a lease answers everybody like this
 					if undecided++; undecided > rounds/10 {
 						t.Fatalf("%s: %s, for the %dth time", p.name, resp, undecided)
 					}
@@ -228,9 +228,9 @@ func (th *threats) probing(t *testing.T) {
 // A request with an unknown field, a repeated field or another spelling of a field is
 // refused, and changes nothing.
 func (th *threats) massAssignment(t *testing.T) {
-	mass := th.Registers(t, "mass", bus.Member)
+	mass := th.RegisterViaAPI(t, "mass", bus.Member)
 	th.API(1, mass).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "mass"})
-	th.Does(t, "PUT", "/v1/rooms/mass/members/alice", dict{"role": "reader"})
+	th.MustAdminRequest(t, "PUT", "/v1/rooms/mass/members/alice", dict{"role": "reader"})
 	fresh := func() string { return team.NewPerson(t, "x").Key().Hex() }
 	extras := dict{
 		"role": "admin", "status": "active", "key": mass.Key().Hex(), "sign_pub": mass.Key().Hex(), "v": 2, "id": "mass", "created_by": "direct",
@@ -306,19 +306,19 @@ func (th *threats) massAssignment(t *testing.T) {
 // The table lists everything that each kind of user may do on each route. It holds on
 // every node.
 func (th *threats) roles(t *testing.T) {
-	admin := th.Registers(t, "m-admin", bus.Admin)
-	owner, writer, reader := th.Registers(t, "m-owner", bus.Member), th.Registers(t, "m-writer", bus.Member), th.Registers(t, "m-reader", bus.Member)
-	outsider, removed := th.Registers(t, "m-outsider", bus.Member), th.Registers(t, "m-removed", bus.Member)
-	suspended, stranger := th.Registers(t, "m-suspended", bus.Member), team.NewPerson(t, "m-stranger")
+	admin := th.RegisterViaAPI(t, "m-admin", bus.Admin)
+	owner, writer, reader := th.RegisterViaAPI(t, "m-owner", bus.Member), th.RegisterViaAPI(t, "m-writer", bus.Member), th.RegisterViaAPI(t, "m-reader", bus.Member)
+	outsider, removed := th.RegisterViaAPI(t, "m-outsider", bus.Member), th.RegisterViaAPI(t, "m-removed", bus.Member)
+	suspended, stranger := th.RegisterViaAPI(t, "m-suspended", bus.Member), team.NewPerson(t, "m-stranger")
 	for _, handle := range []string{"m-guest", "m-victim", "m-turned", "m-named"} {
-		th.Registers(t, handle, bus.Member)
+		th.RegisterViaAPI(t, handle, bus.Member)
 	}
-	th.Does(t, "POST", "/v1/rooms", dict{"room": "matrix", "owner": "m-owner", "durable": true, "encrypted": true})
+	th.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "matrix", "owner": "m-owner", "durable": true, "encrypted": true})
 	for handle, role := range map[string]bus.RoomRole{"m-writer": bus.Writer, "m-reader": bus.Reader, "m-removed": bus.Owner, "m-suspended": bus.Owner, "m-guest": bus.Reader} {
-		th.Does(t, "PUT", "/v1/rooms/matrix/members/"+handle, dict{"role": role})
+		th.MustAdminRequest(t, "PUT", "/v1/rooms/matrix/members/"+handle, dict{"role": role})
 	}
-	th.Does(t, "DELETE", "/v1/rooms/matrix/members/m-removed", nil)
-	th.Does(t, "POST", "/v1/users/m-suspended/suspend", nil)
+	th.MustAdminRequest(t, "DELETE", "/v1/rooms/matrix/members/m-removed", nil)
+	th.MustAdminRequest(t, "POST", "/v1/users/m-suspended/suspend", nil)
 	var made struct{ Invite bus.InviteCreated }
 	th.API(1, th.Admin).Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member"}).Decode(t, &made)
 
@@ -432,7 +432,7 @@ func (th *threats) roles(t *testing.T) {
 				body = row.body(p)
 			}
 			path := strings.ReplaceAll(row.path, "ME", p.Key().NKey())
-			if r := th.API(1+i%3, p).Answered(t, row.method, path, body); r.Status != row.want[i] {
+			if r := th.API(1+i%3, p).DoWithRetry(t, row.method, path, body); r.Status != row.want[i] {
 				t.Errorf("%s %s by %s: %s, want %d", row.method, path, p.Name, r, row.want[i])
 			}
 		}
@@ -456,8 +456,8 @@ func encryptionKeyOf(p *team.Person) any {
 // lower role there now, gets nothing back by redeeming it again. An invite is void
 // when its author is no longer an admin.
 func (th *threats) inviteAgain(t *testing.T) {
-	th.Does(t, "POST", "/v1/rooms", dict{"room": "invited"})
-	host := th.Registers(t, "i-host", bus.Admin)
+	th.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "invited"})
+	host := th.RegisterViaAPI(t, "i-host", bus.Admin)
 	guest := team.NewPerson(t, "i-guest")
 	var made, late struct{ Invite bus.InviteCreated }
 	th.API(2, host).Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member", "rooms": []dict{{"room": "invited", "role": "owner"}}}).Decode(t, &made)
@@ -468,19 +468,19 @@ func (th *threats) inviteAgain(t *testing.T) {
 	}
 	enroll(http.StatusCreated)
 	th.API(1, guest).Want(t, 200, "GET", "/v1/rooms/invited", nil)
-	th.Does(t, "PUT", "/v1/rooms/invited/members/i-guest", dict{"role": "reader"})
+	th.MustAdminRequest(t, "PUT", "/v1/rooms/invited/members/i-guest", dict{"role": "reader"})
 	enroll(http.StatusOK)
 	if r := th.API(1, guest).Do(t, "PATCH", "/v1/rooms/invited", dict{"description": "mine again"}); r.Status != http.StatusForbidden {
 		t.Errorf("repeating the invite gave the role back: %s", r)
 	}
-	th.Does(t, "DELETE", "/v1/rooms/invited/members/i-guest", nil)
+	th.MustAdminRequest(t, "DELETE", "/v1/rooms/invited/members/i-guest", nil)
 	enroll(http.StatusOK)
 	if r := th.API(1, guest).Do(t, "GET", "/v1/rooms/invited", nil); r.Status != http.StatusNotFound {
 		t.Errorf("repeating the invite led back into the room: %s", r)
 	}
-	th.Does(t, "PATCH", "/v1/users/i-host", dict{"role": "member"})
+	th.MustAdminRequest(t, "PATCH", "/v1/users/i-host", dict{"role": "member"})
 	th.API(1, team.NewPerson(t, "i-late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", dict{"token": late.Invite.Token, "handle": "i-late"})
-	th.Does(t, "POST", "/v1/users/i-guest/revoke", nil)
+	th.MustAdminRequest(t, "POST", "/v1/users/i-guest/revoke", nil)
 	enroll(http.StatusUnauthorized)
 }
 
@@ -517,7 +517,7 @@ func (th *threats) revokedCallers(t *testing.T) {
 	}
 	for n, verb := range []string{"revoke", "suspend", "demote", "rotate", "expire"} {
 		handle := "r-" + verb
-		p := th.Registers(t, handle, bus.Admin)
+		p := th.RegisterViaAPI(t, handle, bus.Admin)
 		// The user sends requests to every node all the time. last is the time at which
 		// the newest successful one began.
 		var last atomic.Int64
@@ -654,7 +654,7 @@ func (th *threats) greedyClients(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	dial := func() *tls.Conn {
-		d := tls.Dialer{Config: th.Trust}
+		d := tls.Dialer{Config: th.TLSConfig}
 		c, err := d.DialContext(ctx, "tcp", strings.TrimPrefix(th.APIURL(1), "https://"))
 		if err != nil {
 			t.Errorf("dial: %v", err)
@@ -775,7 +775,7 @@ func (th *threats) usedUp(t *testing.T, node, connections int) {
 	if took := time.Since(began); took > 3*time.Second {
 		t.Errorf("answered after %s", took)
 	}
-	th.GoesOn(t, "beside idle connections")
+	th.WantClusterWorks(t, "beside idle connections")
 }
 
 // A key or an address that sends too many requests gets 429, and no other does.
@@ -813,7 +813,7 @@ func (th *threats) tooMany(t *testing.T) {
 	from := func(address string, p *team.Person) *team.Client {
 		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(address)}}
 		c := th.API(3, p)
-		c.HTTP = &http.Client{Transport: &http.Transport{TLSClientConfig: th.Trust.Clone(), DialContext: d.DialContext}, Timeout: 20 * time.Second}
+		c.HTTP = &http.Client{Transport: &http.Transport{TLSClientConfig: th.TLSConfig.Clone(), DialContext: d.DialContext}, Timeout: 20 * time.Second}
 		t.Cleanup(c.HTTP.CloseIdleConnections)
 		return c
 	}

@@ -177,11 +177,11 @@ func (w *world) connecting(users []*team.Person, atATime int, want error) storm 
 }
 
 func (w *world) connectOnce(i int, p *team.Person) (*wire.Conn, error) {
-	c, err := wire.Dial(w.NATSURL(i), w.Trust, 10*time.Second)
+	c, err := wire.Dial(w.NATSURL(i), w.TLSConfig, 10*time.Second)
 	if err != nil {
 		return nil, err
 	}
-	return c, c.Connect(wire.Proof(p.Pair, c.Info.Nonce))
+	return c, c.Connect(wire.AuthFields(p.Pair, c.Info.Nonce))
 }
 
 // measureIdle returns the processor time that the leases need while nobody connects,
@@ -345,7 +345,7 @@ func (b *bench) closings() {
 	for i := range took {
 		p := b.AddUser(fmt.Sprintf("closing-%d", i))
 		closed := make(chan time.Time, len(b.Nodes()))
-		for _, c := range b.RawEverywhere(p) {
+		for _, c := range b.ConnectRawToAllNodes(p) {
 			go func() {
 				_, _ = c.Await(func(wire.Message) bool { return false })
 				closed <- time.Now()
@@ -491,7 +491,7 @@ func processCPU(pid int) (float64, error) {
 // memory returns the mean resident memory of a service over all nodes, in MiB.
 func (w *world) memory(s cluster.Service) (mean float64) {
 	for _, i := range w.Nodes() {
-		kib, err := cluster.MemoryOf(w.PID(i, s), "VmRSS")
+		kib, err := cluster.ProcessMemoryKiB(w.PID(i, s), "VmRSS")
 		if err != nil {
 			w.T.Fatal(err)
 		}

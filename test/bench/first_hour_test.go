@@ -34,7 +34,7 @@ func BenchmarkFirstHour(b *testing.B) {
 		in := func(name, programs string, s size) (m moved) {
 			b.Run(way.name+"/"+name, func(b *testing.B) { // its cluster ends with it
 				w := newWorld(b, cluster.Options{Bin: programs})
-				w.AdminSeed(w.Admin)
+				w.WriteAdminSeed(w.Admin)
 				w.WaitHealthy(time.Minute)
 				m = way.moves(w, s)
 			})

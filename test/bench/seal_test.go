@@ -79,7 +79,7 @@ func (w *world) measureRekey(t testing.TB, out table, n int) (first, another tim
 	var admit []sdk.Admission
 	var last *team.Person
 	now := time.Now().UTC().Truncate(time.Millisecond)
-	w.Load(func(put team.Put) {
+	w.BulkLoad(func(put team.Put) {
 		for i := range n - 1 {
 			last = team.NewPerson(t, fmt.Sprintf("rekeyed-%d-%d", n, i))
 			_, public := last.SealKey(t, 1)
@@ -92,7 +92,7 @@ func (w *world) measureRekey(t testing.TB, out table, n int) (first, another tim
 			admit = append(admit, sdk.Admission{User: last.Key(), Role: bus.Writer})
 		}
 	})
-	w.Patiently("load the members", func(ctx context.Context) (change.Result, error) {
+	w.RetryChange("load the members", func(ctx context.Context) (change.Result, error) {
 		return w.Store.SetMember(ctx, room, owner.Key(), bus.Owner)
 	})
 	timed := func(what string, o sdk.RekeyOptions, members int) time.Duration {
@@ -109,6 +109,6 @@ func (w *world) measureRekey(t testing.TB, out table, n int) (first, another tim
 		return took
 	}
 	first = timed("first key", sdk.RekeyOptions{Admit: admit}, n)
-	w.Patiently("remove one", func(ctx context.Context) (change.Result, error) { return w.Store.RemoveMember(ctx, room, last.Key()) })
+	w.RetryChange("remove one", func(ctx context.Context) (change.Result, error) { return w.Store.RemoveMember(ctx, room, last.Key()) })
 	return first, timed("another key after a removal", sdk.RekeyOptions{}, n-1)
 }

@@ -32,7 +32,7 @@ func roomsOf(n, count int) []bus.RoomID {
 
 func (b *bench) seedRooms() {
 	now := time.Now().UTC()
-	b.Load(func(put team.Put) {
+	b.BulkLoad(func(put team.Put) {
 		for n := range benchRooms {
 			id := benchRoom(n)
 			put(stream.Rooms, string(id), bus.Room{V: bus.RoomVersion, ID: id, Status: bus.RoomActive, Creator: b.Admin.Key(), CreatedAt: now})
@@ -48,7 +48,7 @@ func (b *bench) seedUsers(first, n, rooms int) []*team.Person {
 	for i := range people {
 		people[i] = team.NewPerson(b.T, fmt.Sprintf("bench-%d", first+i))
 	}
-	b.Load(func(put team.Put) {
+	b.BulkLoad(func(put team.Put) {
 		for i, p := range people {
 			put(stream.Users, p.Key().Hex(), bus.User{V: bus.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, CreatedAt: now})
 			for _, id := range roomsOf(first+i, rooms) {
@@ -61,13 +61,13 @@ func (b *bench) seedUsers(first, n, rooms int) []*team.Person {
 	// The stream is ordered. So a service that acknowledges this change has applied
 	// all records before it. The change may have to be repeated, because 20,000
 	// records may take longer than a change waits for its barrier.
-	res := b.Patiently("load the users", func(ctx context.Context) (change.Result, error) {
+	res := b.RetryChange("load the users", func(ctx context.Context) (change.Result, error) {
 		return b.Store.SetMember(ctx, benchRoom(0), b.Admin.Key(), bus.Writer)
 	})
 	if len(res.Expired) > 0 {
 		b.T.Fatalf("not everybody has loaded the users: waited for %v", res.Expired)
 	}
-	b.WaitAdmits(people[n-1], b.Nodes()...)
+	b.WaitForLogin(people[n-1], b.Nodes()...)
 	return people
 }
 
@@ -92,11 +92,11 @@ func startRival(t testing.TB, users []*team.Person) *world {
 		}
 		return nil
 	}})
-	trust, err := wire.Trust(c.CA())
+	trust, err := wire.LoadTLSConfig(c.CA())
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{&team.World{Cluster: c, T: t, Trust: trust}}
+	w := &world{&team.World{Cluster: c, T: t, TLSConfig: trust}}
 	w.mustAuthenticate(users[0])
 	return w
 }
@@ -133,7 +133,7 @@ func list(subjects []string) []byte {
 // rooms, because it is compared for this work.
 func (w *world) mustAuthenticate(p *team.Person) {
 	w.T.Helper()
-	if v, err := w.Attempt(1, team.NewPerson(w.T, "stranger")); v == team.Admitted {
+	if v, err := w.TryLogin(1, team.NewPerson(w.T, "stranger")); v == team.LoginAccepted {
 		w.T.Fatalf("a stranger to the static cluster is %s: %v", v, err)
 	}
 	c := w.ConnectRaw(1, p)

@@ -150,7 +150,7 @@ func (y *year) settle() {
 	for _, c := range y.crew[1:9] {
 		y.writers = append(y.writers, y.Connect(y.T, c.Person, func(cfg *sdk.DialConfig) { cfg.API, cfg.Keys = c.api, c.keys }))
 	}
-	y.audit = audit.NewWriter(audit.Config{Conn: y.Link, Instance: "unibusctl-direct", Admin: func(string) bool { return true }})
+	y.audit = audit.NewWriter(audit.Config{Conn: y.StoreConn, Instance: "unibusctl-direct", Admin: func(string) bool { return true }})
 	ctx, stop := context.WithCancel(context.WithoutCancel(y.T.Context()))
 	done := make(chan struct{})
 	go func() { y.audit.Run(ctx); close(done) }()
@@ -184,7 +184,7 @@ func (y *year) open(w *world, crew []*colleague) (rooms []bus.RoomID) {
 		rooms = append(rooms, id)
 	}
 	y.encrypted(w, vault, crew)
-	w.Load(func(put team.Put) {
+	w.BulkLoad(func(put team.Put) {
 		for _, id := range rooms {
 			for _, c := range crew {
 				put(stream.Members, string(id)+"."+c.Key().Hex(), bus.Membership{
@@ -424,7 +424,7 @@ func (y *year) timed(args ...string) float64 {
 
 // commandsAreQuick compares commands in the cluster's old age with those in a new room.
 func (y *year) commandsAreQuick() {
-	y.AdminSeed(y.lead.Person)
+	y.WriteAdminSeed(y.lead.Person)
 	y.encrypted(y.world, "fresh", y.crew)
 	pub := func(id bus.RoomID) float64 { return y.timed("room", "pub", string(id), "hello") }
 	y.row("room pub in the encrypted room, by a new program", "", "%.2f s", pub(vault))
@@ -439,7 +439,7 @@ func (y *year) commandsAreQuick() {
 		y.T.Errorf("room pub takes %.1f times as long as in a new room: %v, %v", ratio, old, fresh)
 	}
 
-	y.AdminSeed(y.Admin)
+	y.WriteAdminSeed(y.Admin)
 	var listed, whoami []float64
 	for range 9 {
 		listed, whoami = append(listed, y.timed("audit", "list", "--limit", "20")), append(whoami, y.timed("whoami"))
@@ -551,7 +551,7 @@ func (y *year) crowd(t *testing.T, o cluster.Options) *year {
 		rekey(sdk.Admission{User: who.Key(), Role: bus.Writer})
 	}
 	y.row("a change of members in a room of 500", "", "%.2f s", time.Since(began).Seconds()/(2*shifts))
-	c.AdminSeed(c.crew[len(c.crew)-1].Person)
+	c.WriteAdminSeed(c.crew[len(c.crew)-1].Person)
 	y.row("  room pub by the last who has joined", "", "%.2f s", c.timed("room", "pub", string(vault), "hello"))
 	return c
 }

@@ -1,5 +1,5 @@
-// Package browser controls a real Chromium or Firefox for tests, without a library: the one by
-// its debugging pipe, the other by Marionette. Neither resolves a name outside this machine.
+// Package browser controls a real Chromium or Firefox for tests, without a library: Chromium through its
+// debugging pipe, Firefox through Marionette. Neither resolves a name outside this machine.
 package browser
 
 import (
@@ -27,12 +27,12 @@ type Browser struct {
 	T   testing.TB // the test that fails if a page does; a subtest may set its own
 	out io.Writer
 
-	mu      sync.Mutex
-	last    int
-	waiting map[int]chan reply
-	broken  error
-	asked   map[string]bool // addresses that pages have requested
-	faults  []string        // exceptions of pages, and errors on their consoles
+	mu            sync.Mutex
+	lastID        int
+	pending       map[int]chan reply
+	readErr       error
+	requestedURLs map[string]bool // addresses that pages have requested
+	pageErrors    []string        // exceptions of pages, and errors on their consoles
 }
 
 type message struct {
@@ -69,7 +69,8 @@ func Start(t *testing.T) *Browser {
 		t.Fatal(err)
 	}
 	home := newHome(t)
-	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), program, "--headless=new", "--disable-gpu", "--hide-scrollbars", "--disable-dev-shm-usage",
+	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), program, "--headless=new", "--disable-gpu",
+		"--hide-scrollbars", "--disable-dev-shm-usage",
 		"--no-first-run", "--disable-extensions", "--disable-component-update", "--disable-background-networking", "--disable-sync", "--disable-quic", "--disable-breakpad",
 		"--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE *.localhost, EXCLUDE 127.0.0.1",
 		"--user-data-dir="+home, "--remote-debugging-pipe", "about:blank")
@@ -78,7 +79,7 @@ func Start(t *testing.T) *Browser {
 	}
 	cmd.ExtraFiles = []*os.File{read, write}
 	launch(t, cmd, home)
-	b := &Browser{T: t, out: out, waiting: map[int]chan reply{}, asked: map[string]bool{}}
+	b := &Browser{T: t, out: out, pending: map[int]chan reply{}, requestedURLs: map[string]bool{}}
 	var reading sync.WaitGroup
 	reading.Go(func() { b.read(in) })
 	t.Cleanup(func() {
@@ -89,8 +90,7 @@ func Start(t *testing.T) *Browser {
 	return b
 }
 
-// read handles the messages of the browser: answers, requests of pages, and their
-// errors.
+// read handles the messages of the browser: command replies, requests of pages, and their errors.
 func (b *Browser) read(in io.Reader) {
 	lines := bufio.NewReader(in)
 	for {
@@ -102,9 +102,9 @@ func (b *Browser) read(in io.Reader) {
 		b.mu.Lock()
 		switch {
 		case err != nil:
-			b.broken = err
-			for id, c := range b.waiting {
-				delete(b.waiting, id)
+			b.readErr = err
+			for id, c := range b.pending {
+				delete(b.pending, id)
 				close(c)
 			}
 			b.mu.Unlock()
@@ -112,47 +112,48 @@ func (b *Browser) read(in io.Reader) {
 		case r.Method == "Network.requestWillBeSent":
 			var e struct{ Request struct{ URL string } }
 			if json.Unmarshal(r.Params, &e) == nil {
-				b.asked[e.Request.URL] = true
+				b.requestedURLs[e.Request.URL] = true
 			}
-		case r.Method == "Runtime.exceptionThrown", r.Method == "Runtime.consoleAPICalled" && bytes.Contains(r.Params, []byte(`"type":"error"`)):
-			b.faults = append(b.faults, string(r.Params))
-		case r.ID != 0 && b.waiting[r.ID] != nil:
-			b.waiting[r.ID] <- r
-			delete(b.waiting, r.ID)
+		case r.Method == "Runtime.exceptionThrown", r.Method == "Runtime.consoleAPICalled" &&
+			bytes.Contains(r.Params, []byte(`"type":"error"`)):
+			b.pageErrors = append(b.pageErrors, string(r.Params))
+		case r.ID != 0 && b.pending[r.ID] != nil:
+			b.pending[r.ID] <- r
+			delete(b.pending, r.ID)
 		}
 		b.mu.Unlock()
 	}
 }
 
-// Asked returns the addresses that pages have requested.
-func (b *Browser) Asked() []string {
+// RequestedURLs returns the addresses that pages have requested.
+func (b *Browser) RequestedURLs() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	var all []string
-	for url := range b.asked {
+	for url := range b.requestedURLs {
 		all = append(all, url)
 	}
 	return all
 }
 
-// Faults returns the exceptions of pages, and the errors on their consoles.
-func (b *Browser) Faults() []string {
+// PageErrors returns the exceptions of pages, and the errors on their consoles.
+func (b *Browser) PageErrors() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return slices.Clone(b.faults)
+	return slices.Clone(b.pageErrors)
 }
 
 func (b *Browser) call(session, method string, params, into any) error {
 	answer := make(chan reply, 1)
 	b.mu.Lock()
-	b.last++
-	id := b.last
+	b.lastID++
+	id := b.lastID
 	data, err := json.Marshal(message{ID: id, SessionID: session, Method: method, Params: params})
-	if err == nil && b.broken == nil {
-		b.waiting[id] = answer
+	if err == nil && b.readErr == nil {
+		b.pending[id] = answer
 		_, err = b.out.Write(append(data, 0))
 	}
-	err = errors.Join(err, b.broken)
+	err = errors.Join(err, b.readErr)
 	b.mu.Unlock()
 	if err != nil {
 		return fmt.Errorf("%s: %w", method, err)
@@ -180,25 +181,25 @@ type Page struct {
 	session, context string
 }
 
-// Look is the size and the colour scheme of a page.
-type Look struct {
+// Viewport is the size and the colour scheme of a page.
+type Viewport struct {
 	Width, Height int
 	Dark          bool
-	Moves         bool // with animations, which most people have
+	Animations    bool // with animations, which most people have
 }
 
 // Open opens an address in a new tab that shares nothing with the others.
-func (b *Browser) Open(url string, look Look) *Page {
+func (b *Browser) Open(url string, viewport Viewport) *Page {
 	b.T.Helper()
 	var context struct{ BrowserContextID string }
 	if err := b.call("", "Target.createBrowserContext", map[string]any{}, &context); err != nil {
 		b.T.Fatal(err)
 	}
-	return b.open(context.BrowserContextID, url, look)
+	return b.open(context.BrowserContextID, url, viewport)
 }
 
-// Opens returns the tab that something opens, such as a click with Ctrl.
-func (p *Page) Opens(something func()) *Page {
+// WaitForNewTab runs action, such as a Ctrl-click, and returns the tab that it opens.
+func (p *Page) WaitForNewTab(action func()) *Page {
 	p.b.T.Helper()
 	tabs := func() (all []string) {
 		var out struct {
@@ -216,7 +217,7 @@ func (p *Page) Opens(something func()) *Page {
 	}
 	var fresh []string
 	before := tabs()
-	something()
+	action()
 	cluster.WaitFor(p.b.T, 10*time.Second, "another tab", func() error {
 		if fresh = slices.DeleteFunc(tabs(), func(id string) bool { return slices.Contains(before, id) }); len(fresh) == 0 {
 			return errors.New("there is none")
@@ -226,22 +227,23 @@ func (p *Page) Opens(something func()) *Page {
 	return p.b.attach(p.context, fresh[0])
 }
 
-// Allow grants permissions, such as notifications, to all tabs of the page's window.
-func (p *Page) Allow(permissions ...string) {
+// GrantPermissions grants permissions, such as notifications, to all tabs of the page's window.
+func (p *Page) GrantPermissions(permissions ...string) {
 	p.b.T.Helper()
-	if err := p.b.call("", "Browser.grantPermissions", map[string]any{"permissions": permissions, "browserContextId": p.context}, nil); err != nil {
+	if err := p.b.call("", "Browser.grantPermissions",
+		map[string]any{"permissions": permissions, "browserContextId": p.context}, nil); err != nil {
 		p.b.T.Fatal(err)
 	}
 }
 
-func (b *Browser) open(context, url string, look Look) *Page {
+func (b *Browser) open(context, url string, viewport Viewport) *Page {
 	b.T.Helper()
 	var target struct{ TargetID string }
 	if err := b.call("", "Target.createTarget", map[string]any{"url": "about:blank", "browserContextId": context}, &target); err != nil {
 		b.T.Fatal(err)
 	}
 	p := b.attach(context, target.TargetID)
-	p.Show(look)
+	p.SetViewport(viewport)
 	p.Do("Page.navigate", map[string]any{"url": url})
 	return p
 }
@@ -255,7 +257,7 @@ func (b *Browser) attach(context, target string) *Page {
 	p := &Page{b: b, session: attached.SessionID, context: context}
 	p.Tab = Tab{
 		t: &b.T, eval: p.evaluate,
-		another: func(url string) Tab { return b.open(context, url, Look{Width: 1400, Height: 800}).Tab },
+		openTab: func(url string) Tab { return b.open(context, url, Viewport{Width: 1400, Height: 800}).Tab },
 		close:   func() error { return b.call("", "Target.closeTarget", map[string]any{"targetId": target}, nil) },
 	}
 	p.Do("Network.enable", nil)
@@ -275,9 +277,8 @@ func (p *Page) Do(method string, params map[string]any) {
 	}
 }
 
-// Heap returns the memory that scripts of the page hold, in bytes, after the garbage is
-// gone.
-func (p *Page) Heap() int {
+// HeapBytes returns the memory that scripts of the page hold, in bytes, after a garbage collection.
+func (p *Page) HeapBytes() int {
 	p.b.T.Helper()
 	var out struct{ UsedSize float64 }
 	p.Do("HeapProfiler.collectGarbage", nil)
@@ -287,8 +288,8 @@ func (p *Page) Heap() int {
 	return int(out.UsedSize)
 }
 
-// Paint loads the page again, and returns when something was on the screen.
-func (p *Page) Paint() time.Duration {
+// MeasureFirstPaint reloads the page and returns the time to its first paint.
+func (p *Page) MeasureFirstPaint() time.Duration {
 	p.b.T.Helper()
 	p.Do("Page.bringToFront", nil) // a tab behind others is not painted
 	p.Eval("window.old = true")
@@ -298,21 +299,26 @@ func (p *Page) Paint() time.Duration {
 	return time.Duration(ms * float64(time.Millisecond))
 }
 
-// Downloads has the page save files in a directory.
-func (p *Page) Downloads(dir string) {
+// SetDownloadDir has the page save files in a directory.
+func (p *Page) SetDownloadDir(dir string) {
 	p.b.T.Helper()
-	if err := p.b.call("", "Browser.setDownloadBehavior", map[string]any{"behavior": "allow", "downloadPath": dir, "browserContextId": p.context}, nil); err != nil {
+	if err := p.b.call("", "Browser.setDownloadBehavior",
+		map[string]any{"behavior": "allow", "downloadPath": dir, "browserContextId": p.context}, nil); err != nil {
 		p.b.T.Fatal(err)
 	}
 }
 
-// Show changes the size and the colour scheme.
-func (p *Page) Show(l Look) {
+// SetViewport changes the size and the colour scheme.
+func (p *Page) SetViewport(l Viewport) {
 	p.b.T.Helper()
 	scheme := map[bool]string{false: "light", true: "dark"}[l.Dark]
-	motion := map[bool]string{false: "reduce", true: "no-preference"}[l.Moves]
-	p.Do("Emulation.setDeviceMetricsOverride", map[string]any{"width": l.Width, "height": l.Height, "deviceScaleFactor": 1, "mobile": false})
-	p.Do("Emulation.setEmulatedMedia", map[string]any{"features": []map[string]string{{"name": "prefers-color-scheme", "value": scheme}, {"name": "prefers-reduced-motion", "value": motion}}})
+	motion := map[bool]string{false: "reduce", true: "no-preference"}[l.Animations]
+	p.Do("Emulation.setDeviceMetricsOverride",
+		map[string]any{"width": l.Width, "height": l.Height, "deviceScaleFactor": 1, "mobile": false})
+	p.Do("Emulation.setEmulatedMedia", map[string]any{"features": []map[string]string{{
+		"name":  "prefers-color-scheme",
+		"value": scheme,
+	}, {"name": "prefers-reduced-motion", "value": motion}}})
 }
 
 func (p *Page) evaluate(expression string) (any, error) {
@@ -323,7 +329,8 @@ func (p *Page) evaluate(expression string) (any, error) {
 			Exception struct{ Description string }
 		}
 	}
-	err := p.b.call(p.session, "Runtime.evaluate", map[string]any{"expression": expression, "awaitPromise": true, "returnByValue": true, "userGesture": true}, &out)
+	err := p.b.call(p.session, "Runtime.evaluate",
+		map[string]any{"expression": expression, "awaitPromise": true, "returnByValue": true, "userGesture": true}, &out)
 	if err == nil && out.ExceptionDetails != nil {
 		err = fmt.Errorf("%s: %s %s", expression, out.ExceptionDetails.Text, out.ExceptionDetails.Exception.Description)
 	}
@@ -336,7 +343,7 @@ func (p *Page) Type(text string) {
 	p.Do("Input.insertText", map[string]any{"text": text})
 }
 
-var codes = map[string]int{"Enter": 13, "Tab": 9, "Escape": 27, "ArrowDown": 40, "ArrowUp": 38, " ": 32}
+var keyCodes = map[string]int{"Enter": 13, "Tab": 9, "Escape": 27, "ArrowDown": 40, "ArrowUp": 38, " ": 32}
 
 // Press presses keys, one after the other: Enter, Tab, Shift+Tab, j.
 func (p *Page) Press(keys ...string) {
@@ -346,19 +353,22 @@ func (p *Page) Press(keys ...string) {
 		if k, shift := strings.CutPrefix(key, "Shift+"); shift {
 			key, modifiers = k, 8
 		}
-		params := map[string]any{"type": "keyDown", "key": key, "modifiers": modifiers, "windowsVirtualKeyCode": codes[key]}
+		params := map[string]any{"type": "keyDown", "key": key, "modifiers": modifiers, "windowsVirtualKeyCode": keyCodes[key]}
 		if key == "Enter" {
 			params["text"] = "\r"
 		} else if len(key) == 1 {
 			params["text"] = key
 		}
 		p.Do("Input.dispatchKeyEvent", params)
-		p.Do("Input.dispatchKeyEvent", map[string]any{"type": "keyUp", "key": key, "modifiers": modifiers, "windowsVirtualKeyCode": codes[key]})
+		p.Do("Input.dispatchKeyEvent", map[string]any{
+			"type": "keyUp", "key": key, "modifiers": modifiers,
+			"windowsVirtualKeyCode": keyCodes[key],
+		})
 	}
 }
 
-// middle returns where the first element is that a selector finds.
-func (p *Page) middle(css string) (x, y any) {
+// elementCenter returns the center of the first element that matches a selector.
+func (p *Page) elementCenter(css string) (x, y any) {
 	p.b.T.Helper()
 	quoted, _ := json.Marshal(css)
 	p.Wait(5*time.Second, fmt.Sprintf("!!document.querySelector(%s)", quoted))
@@ -372,10 +382,10 @@ func (p *Page) middle(css string) (x, y any) {
 // Ctrl is a key that is held during a click.
 const Ctrl = 2
 
-// Hold presses the button of the mouse on an element, with some keys or 0, until release.
-func (p *Page) Hold(css string, keys int) (release func()) {
+// MouseDown holds the mouse button down on an element, with the given modifier keys, until release is called.
+func (p *Page) MouseDown(css string, keys int) (release func()) {
 	p.b.T.Helper()
-	x, y := p.middle(css)
+	x, y := p.elementCenter(css)
 	mouse := func(kind string) {
 		p.Do("Input.dispatchMouseEvent", map[string]any{"type": kind, "x": x, "y": y, "button": "left", "clickCount": 1, "modifiers": keys})
 	}
@@ -386,13 +396,13 @@ func (p *Page) Hold(css string, keys int) (release func()) {
 // Click clicks on an element, as a mouse does.
 func (p *Page) Click(css string) {
 	p.b.T.Helper()
-	p.Hold(css, 0)()
+	p.MouseDown(css, 0)()
 }
 
 // Tap touches the screen where an element is, as a finger does. again touches the same spot.
 func (p *Page) Tap(css string) (again func()) {
 	p.b.T.Helper()
-	x, y := p.middle(css)
+	x, y := p.elementCenter(css)
 	again = func() {
 		p.Do("Input.dispatchTouchEvent", map[string]any{"type": "touchStart", "touchPoints": []map[string]any{{"x": x, "y": y}}})
 		p.Do("Input.dispatchTouchEvent", map[string]any{"type": "touchEnd", "touchPoints": []any{}})
@@ -401,8 +411,8 @@ func (p *Page) Tap(css string) (again func()) {
 	return again
 }
 
-// Picture saves a screenshot as a PNG.
-func (p *Page) Picture(path string) {
+// Screenshot saves a screenshot as a PNG.
+func (p *Page) Screenshot(path string) {
 	p.b.T.Helper()
 	p.Eval("new Promise(drawn => requestAnimationFrame(() => requestAnimationFrame(drawn)))")
 	var out struct{ Data string }

@@ -16,9 +16,9 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// quiet keeps Firefox from asking anybody. What it does with names under localhost, with caches
-// and with workers is as people have it.
-const quiet = `user_pref("marionette.port", %d);
+// firefoxPrefs disables Firefox's background network traffic. The handling of *.localhost, caches and workers
+// keeps its defaults.
+const firefoxPrefs = `user_pref("marionette.port", %d);
 user_pref("network.dns.disabled", true);
 user_pref("network.trr.mode", 5);
 user_pref("network.proxy.type", 0);
@@ -35,7 +35,7 @@ user_pref("datareporting.healthreport.uploadEnabled", false);
 user_pref("toolkit.telemetry.enabled", false);
 `
 
-// firefox speaks Marionette: each message is JSON, behind its length and a colon.
+// firefox is a Marionette client. Each message is JSON, prefixed with its length and a colon.
 type firefox struct {
 	t    testing.TB
 	conn net.Conn
@@ -51,10 +51,11 @@ func Firefox(t *testing.T) Tab {
 		t.Skip("there is no firefox-esr (Debian: apt-get install firefox-esr)")
 	}
 	home, port := newHome(t), cluster.FreePort(t)
-	if err := os.WriteFile(filepath.Join(home, "user.js"), fmt.Appendf(nil, quiet, port), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(home, "user.js"), fmt.Appendf(nil, firefoxPrefs, port), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), program, "--headless", "--marionette", "--no-remote", "--profile", home, "about:blank")
+	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), program, "--headless", "--marionette", "--no-remote",
+		"--profile", home, "about:blank")
 	cmd.Env = []string{"MOZ_CRASHREPORTER_DISABLE=1", "MOZ_DISABLE_NONLOCAL_CONNECTIONS=1"}
 	launch(t, cmd, home)
 	f := &firefox{t: t}
@@ -68,8 +69,8 @@ func Firefox(t *testing.T) Tab {
 		t.Fatal(err)
 	}
 	var first struct{ Value string }
-	f.must("NewSession", map[string]any{}, nil)
-	f.must("GetWindowHandle", map[string]any{}, &first)
+	f.mustCall("NewSession", map[string]any{}, nil)
+	f.mustCall("GetWindowHandle", map[string]any{}, &first)
 	return f.tab(first.Value)
 }
 
@@ -88,20 +89,20 @@ func (f *firefox) tab(handle string) Tab {
 			err := in("ExecuteScript", map[string]any{"script": "return (" + expression + ")", "args": []any{}}, &out)
 			return out.Value, err
 		},
-		another: func(url string) Tab {
+		openTab: func(url string) Tab {
 			var made struct{ Handle string }
 			if err := in("NewWindow", map[string]any{"type": "tab", "focus": true}, &made); err != nil {
 				f.t.Fatal(err)
 			}
-			f.must("SwitchToWindow", map[string]any{"handle": made.Handle}, nil)
-			f.must("Navigate", map[string]any{"url": url}, nil)
+			f.mustCall("SwitchToWindow", map[string]any{"handle": made.Handle}, nil)
+			f.mustCall("Navigate", map[string]any{"url": url}, nil)
 			return f.tab(made.Handle)
 		},
 		close: func() error { return in("CloseWindow", map[string]any{}, nil) },
 	}
 }
 
-func (f *firefox) must(command string, params map[string]any, into any) {
+func (f *firefox) mustCall(command string, params map[string]any, into any) {
 	f.t.Helper()
 	if err := f.call(command, params, into); err != nil {
 		f.t.Fatal(err)

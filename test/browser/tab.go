@@ -18,14 +18,14 @@ import (
 type Tab struct {
 	t       *testing.TB
 	eval    func(expression string) (any, error)
-	another func(url string) Tab
+	openTab func(url string) Tab
 	close   func() error
 }
 
-// Another opens an address in a tab in front of this one, with the same cache and storage.
-func (p Tab) Another(url string) Tab {
+// OpenTab opens an address in a tab in front of this one, with the same cache and storage.
+func (p Tab) OpenTab(url string) Tab {
 	(*p.t).Helper()
-	return p.another(url)
+	return p.openTab(url)
 }
 
 // Close closes the tab.
@@ -48,7 +48,7 @@ func (p Tab) Eval(expression string) any {
 }
 
 // Wait waits until an expression is true, and returns how long that took.
-func (p Tab) Wait(within time.Duration, expression string) time.Duration {
+func (p Tab) Wait(timeout time.Duration, expression string) time.Duration {
 	(*p.t).Helper()
 	began := time.Now()
 	for {
@@ -56,25 +56,25 @@ func (p Tab) Wait(within time.Duration, expression string) time.Duration {
 		if v == true {
 			return time.Since(began)
 		}
-		if time.Since(began) > within {
+		if time.Since(began) > timeout {
 			text, _ := p.eval("document.body?.innerText.slice(0, 3000)")
-			(*p.t).Fatalf("after %s it is not so: %s (%v, %v)\n%v", within, expression, v, err, text)
+			(*p.t).Fatalf("after %s it is not so: %s (%v, %v)\n%v", timeout, expression, v, err, text)
 		}
 		<-time.After(20 * time.Millisecond)
 	}
 }
 
-// See waits until the page shows a text.
-func (p Tab) See(within time.Duration, text string) time.Duration {
+// WaitForText waits until the page shows a text.
+func (p Tab) WaitForText(timeout time.Duration, text string) time.Duration {
 	(*p.t).Helper()
 	quoted, _ := json.Marshal(text)
-	return p.Wait(within, fmt.Sprintf("!!document.body?.innerText.includes(%s)", quoted))
+	return p.Wait(timeout, fmt.Sprintf("!!document.body?.innerText.includes(%s)", quoted))
 }
 
 // newHome returns a directory for all that a browser writes.
 func newHome(t *testing.T) string {
 	t.Helper()
-	home, err := os.MkdirTemp("", "browser-*") // a short one, because it has sockets
+	home, err := os.MkdirTemp("", "browser-*") // a short path, because it holds Unix sockets
 	if err != nil {
 		t.Fatal(err)
 	}

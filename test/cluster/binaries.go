@@ -17,8 +17,7 @@ import (
 	"unibus.internal/test/controls"
 )
 
-// The programs of a cluster: name of the binary, directory of the module, and
-// package.
+// programs lists the binaries of a cluster, each with its module directory and package.
 var programs = []struct{ name, module, pkg string }{
 	{"nats-server", "test", "github.com/nats-io/nats-server/v2"}, // at the version in test/go.mod
 	{"unibusctl", "cli/unibusctl", "."},
@@ -27,11 +26,11 @@ var programs = []struct{ name, module, pkg string }{
 	{"unibus-local", "test", "./cmd/unibus-local"},
 }
 
-// ProgramsEnv names a directory with programs for all clusters of a test process: the run
-// of a negative control has programs without the protection.
+// ProgramsEnv is the environment variable that overrides the directory of the binaries for all clusters of a
+// test process. A negative control uses it to run binaries built without a protection.
 const ProgramsEnv = "UNIBUS_TEST_PROGRAMS"
 
-var built sync.Map // by edits: func() (dir string, err error)
+var buildCache sync.Map // by edits: func() (dir string, err error)
 
 // Binaries builds every program of the repository as for a release, once per test
 // process, and returns their directory. With edits it builds them from edited sources.
@@ -44,15 +43,15 @@ func Binaries(t testing.TB, edits ...controls.Edit) string {
 	if len(edits) > 0 {
 		kind = fmt.Sprint(edits)
 	}
-	build, _ := built.LoadOrStore(kind, sync.OnceValues(func() (string, error) {
+	build, _ := buildCache.LoadOrStore(kind, sync.OnceValues(func() (string, error) {
 		// In the user's cache directory the next go build finds the programs up to date.
 		// The lock lets two test runs share them.
-		dir, unlock, err := binaryCache(kind)
+		dir, unlock, err := lockBinaryCache(kind)
 		if err != nil {
 			return "", err
 		}
 		defer unlock()
-		overlay, err := controls.Overlay(repository(), dir, edits)
+		overlay, err := controls.Overlay(repositoryRoot(), dir, edits)
 		if err != nil {
 			return "", err
 		}
@@ -69,8 +68,9 @@ func Binaries(t testing.TB, edits ...controls.Edit) string {
 func Build(dir, overlay string) error {
 	for _, p := range programs {
 		// GOFLAGS of the Makefile apply, and the binaries are the same as those of make.
-		cmd := exec.CommandContext(context.Background(), "go", "build", "-trimpath", "-buildvcs=false", "-overlay="+overlay, "-o", filepath.Join(dir, p.name), p.pkg)
-		cmd.Dir = filepath.Join(repository(), p.module)
+		cmd := exec.CommandContext(context.Background(), "go", "build", "-trimpath", "-buildvcs=false", "-overlay="+overlay,
+			"-o", filepath.Join(dir, p.name), p.pkg)
+		cmd.Dir = filepath.Join(repositoryRoot(), p.module)
 		cmd.Env = append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0")
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("build %s: %w\n%s", p.name, err, bytes.TrimSpace(out))
@@ -108,7 +108,7 @@ func install(t testing.TB, name, pkg, version string) string {
 }
 
 func installOnce(name, pkg, version string) (string, error) {
-	dir, unlock, err := binaryCache(name + " " + version)
+	dir, unlock, err := lockBinaryCache(name + " " + version)
 	if err != nil {
 		return "", err
 	}
@@ -128,7 +128,7 @@ func installOnce(name, pkg, version string) (string, error) {
 
 // pinnedVersion reads a variable of tools.mk.
 func pinnedVersion(name string) (string, error) {
-	b, err := os.ReadFile(filepath.Join(repository(), "tools.mk"))
+	b, err := os.ReadFile(filepath.Join(repositoryRoot(), "tools.mk"))
 	if err != nil {
 		return "", err
 	}
@@ -143,7 +143,7 @@ func pinnedVersion(name string) (string, error) {
 // RepositoryFile returns the path of a file of the repository, such as
 // "docs/reference/metrics.md".
 func RepositoryFile(name string) string {
-	return filepath.Join(repository(), filepath.FromSlash(name))
+	return filepath.Join(repositoryRoot(), filepath.FromSlash(name))
 }
 
 // ReadRepositoryFile returns the content of a file of the repository.
@@ -156,9 +156,9 @@ func ReadRepositoryFile(t testing.TB, name string) string {
 	return string(text)
 }
 
-// repository returns the root of the repository. The Go tool starts tests in the
+// repositoryRoot returns the root of the repository. The Go tool starts tests in the
 // directory of their package.
-func repository() string {
+func repositoryRoot() string {
 	dir, err := os.Getwd()
 	if err != nil {
 		return ""
@@ -172,16 +172,16 @@ func repository() string {
 	return dir
 }
 
-// binaryCache returns a directory of this user for one kind of binaries of this
+// lockBinaryCache returns a directory of this user for one kind of binaries of this
 // checkout. It is locked until unlock is called.
-func binaryCache(kind string) (dir string, unlock func(), err error) {
-	id := sha256.Sum256([]byte(repository() + "\x00" + kind))
-	return userCache(hex.EncodeToString(id[:8]))
+func lockBinaryCache(kind string) (dir string, unlock func(), err error) {
+	id := sha256.Sum256([]byte(repositoryRoot() + "\x00" + kind))
+	return lockUserCache(hex.EncodeToString(id[:8]))
 }
 
-// userCache returns a directory that outlives the tests, and that all checkouts of
+// lockUserCache returns a directory that outlives the tests, and that all checkouts of
 // this user share. It is locked until unlock is called.
-func userCache(name string) (dir string, unlock func(), err error) {
+func lockUserCache(name string) (dir string, unlock func(), err error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		cache = os.TempDir()

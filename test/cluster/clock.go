@@ -11,15 +11,14 @@ import (
 	"testing"
 )
 
-// ClockFile is an environment variable for the programs that WrongClock builds.
-// It names a file with the offset of their wall clock in seconds. The offset may
-// change while they run.
+// ClockFile is an environment variable for the programs that BuildWithClockSkew builds. It names a file with
+// the offset of their wall clock in seconds. The offset may change while they run.
 const ClockFile = "UNIBUS_TEST_CLOCK"
 
-// wrongTime is added to package time. It reads the file five times a second,
+// skewedTimeSource is added to package time. It reads the file five times a second,
 // because the clock of a machine can also be set while programs run. Now must not
 // read it, because timers call Now where nothing may block.
-const wrongTime = `package time
+const skewedTimeSource = `package time
 
 import "syscall"
 
@@ -57,13 +56,13 @@ func secondsIn(path string, otherwise int64) int64 {
 }
 `
 
-// CLI is unibusctl. No node runs it; WrongClock builds it.
+// CLI is unibusctl. No node runs it; BuildWithClockSkew builds it.
 const CLI Service = "unibusctl"
 
-// WrongClock builds services, or CLI, with a changed package time, whose clock has
+// BuildWithClockSkew builds services, or CLI, with a changed package time, whose clock has
 // the offset in ClockFile. It returns the path of each program. A container or a
 // namespace would not help, because the kernel has only one wall clock.
-func WrongClock(t testing.TB, services ...Service) map[Service]string {
+func BuildWithClockSkew(t testing.TB, services ...Service) map[Service]string {
 	t.Helper()
 	dir := t.TempDir()
 	root, err := exec.CommandContext(t.Context(), "go", "env", "GOROOT").Output()
@@ -81,7 +80,7 @@ func WrongClock(t testing.TB, services ...Service) map[Service]string {
 	}
 	text = bytes.Replace(text, []byte(now), []byte(now+"\tsec += wrongBy\n"), 1)
 	replace := map[string]string{}
-	for name, content := range map[string][]byte{"time.go": text, "wrong.go": []byte(wrongTime)} {
+	for name, content := range map[string][]byte{"time.go": text, "wrong.go": []byte(skewedTimeSource)} {
 		replace[filepath.Join(std, name)] = filepath.Join(dir, name)
 		err = errors.Join(err, os.WriteFile(filepath.Join(dir, name), content, 0o600))
 	}
@@ -98,10 +97,12 @@ func WrongClock(t testing.TB, services ...Service) map[Service]string {
 			CLI:         {"cli/unibusctl", "."},
 		}[service]
 		out[service] = filepath.Join(dir, string(service))
-		build := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-overlay", filepath.Join(dir, "overlay.json"), "-o", out[service], from[1])
-		build.Dir, build.Env = filepath.Join(repository(), filepath.FromSlash(from[0])), append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0")
-		if said, err := build.CombinedOutput(); err != nil {
-			t.Fatal(fmt.Errorf("build %s: %w\n%s", service, err, said))
+		build := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-overlay",
+			filepath.Join(dir, "overlay.json"), "-o", out[service], from[1])
+		build.Dir, build.Env = filepath.Join(repositoryRoot(), filepath.FromSlash(from[0])), append(os.Environ(),
+			"GOWORK=off", "CGO_ENABLED=0")
+		if output, err := build.CombinedOutput(); err != nil {
+			t.Fatal(fmt.Errorf("build %s: %w\n%s", service, err, output))
 		}
 	}
 	return out

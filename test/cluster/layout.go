@@ -33,7 +33,7 @@ const (
 // Services returns all services in the order in which a node starts them.
 func Services() []Service { return []Service{NATS, Authcallout, Membership} }
 
-var binaryOf = map[Service]string{
+var binaryNames = map[Service]string{
 	NATS: "nats-server", Authcallout: "unibus-authcallout", Membership: "unibus-membership",
 }
 
@@ -91,13 +91,13 @@ func (l *Layout) Host(i int) string {
 	return l.network.host(i)
 }
 
-func (l *Layout) at(i, port int) string { return net.JoinHostPort(l.Host(i), strconv.Itoa(port)) }
+func (l *Layout) hostPort(i, port int) string { return net.JoinHostPort(l.Host(i), strconv.Itoa(port)) }
 
 // NATSURL returns the URL of node i for NATS clients.
-func (l *Layout) NATSURL(i int) string { return "tls://" + l.at(i, l.Ports[i-1].NATS) }
+func (l *Layout) NATSURL(i int) string { return "tls://" + l.hostPort(i, l.Ports[i-1].NATS) }
 
 // APIURL returns the URL of the membership API of node i.
-func (l *Layout) APIURL(i int) string { return "https://" + l.at(i, l.Ports[i-1].API) }
+func (l *Layout) APIURL(i int) string { return "https://" + l.hostPort(i, l.Ports[i-1].API) }
 
 // MonitorURL returns the URL of the monitor of node i's nats-server, on loopback.
 func (l *Layout) MonitorURL(i int) string { return "http://" + Loopback(l.Ports[i-1].Monitor) }
@@ -112,10 +112,10 @@ func (l *Layout) AdminURL(i int, s Service) string {
 }
 
 // URLs returns one URL of every node, separated by commas.
-func (l *Layout) URLs(of func(i int) string) string {
+func (l *Layout) URLs(nodeURL func(i int) string) string {
 	urls := make([]string, len(l.Ports))
 	for i := range urls {
-		urls[i] = of(i + 1)
+		urls[i] = nodeURL(i + 1)
 	}
 	return strings.Join(urls, ",")
 }
@@ -145,10 +145,10 @@ func (l *Layout) Prepare(ctx context.Context) error {
 	if err := WriteFile(l.Inventory(), l.inventory(), 0o600); err != nil {
 		return err
 	}
-	if err := l.makeOnce(ctx, l.Seed("issuer"), "config", "init", "--dir", l.Secrets()); err != nil {
+	if err := l.runIfMissing(ctx, l.Seed("issuer"), "config", "init", "--dir", l.Secrets()); err != nil {
 		return err
 	}
-	if err := l.makeOnce(ctx, l.CA(), "pki", "init", "--dir", l.PKI(), "--inventory", l.Inventory()); err != nil {
+	if err := l.runIfMissing(ctx, l.CA(), "pki", "init", "--dir", l.PKI(), "--inventory", l.Inventory()); err != nil {
 		return err
 	}
 	for i := range l.Ports {
@@ -161,7 +161,7 @@ func (l *Layout) Prepare(ctx context.Context) error {
 
 func (l *Layout) prepareNode(ctx context.Context, i int) error {
 	name := l.Node(i)
-	err := l.makeOnce(ctx, filepath.Join(l.PKI(), name, "server.crt"),
+	err := l.runIfMissing(ctx, filepath.Join(l.PKI(), name, "server.crt"),
 		"pki", "issue", "--dir", l.PKI(), "--inventory", l.Inventory(), "--node", name)
 	if err != nil {
 		return err
@@ -185,8 +185,8 @@ func (l *Layout) inventory() []byte {
 	return b.Bytes()
 }
 
-// makeOnce runs a command that makes the file product, unless that exists.
-func (l *Layout) makeOnce(ctx context.Context, product string, args ...string) error {
+// runIfMissing runs a command that makes the file product, unless that exists.
+func (l *Layout) runIfMissing(ctx context.Context, product string, args ...string) error {
 	switch _, err := os.Stat(product); {
 	case err == nil:
 		return nil
@@ -200,8 +200,8 @@ func (l *Layout) unibusctl(ctx context.Context, args ...string) error {
 	cmd := exec.CommandContext(ctx, filepath.Join(l.Bin, "unibusctl"), args...)
 	cmd.Env = baseEnv(l.Dir)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		said := strings.TrimPrefix(string(bytes.TrimSpace(out)), "unibusctl: ")
-		return fmt.Errorf("unibusctl %s %s: %w: %s", args[0], args[1], err, said)
+		message := strings.TrimPrefix(string(bytes.TrimSpace(out)), "unibusctl: ")
+		return fmt.Errorf("unibusctl %s %s: %w: %s", args[0], args[1], err, message)
 	}
 	return nil
 }
@@ -219,7 +219,7 @@ func baseEnv(home string) []string {
 // They are the same as in its unit file.
 func (l *Layout) Command(i int, s Service) (Command, error) {
 	c := Command{
-		Path: filepath.Join(l.Bin, binaryOf[s]),
+		Path: filepath.Join(l.Bin, binaryNames[s]),
 		Env:  baseEnv(l.NodeDir(i)),
 		Log:  l.LogFile(i, s),
 	}
@@ -260,7 +260,7 @@ func (l *Layout) Digest(i int, s Service) (string, error) {
 	h := sha256.New()
 	fmt.Fprintf(h, "%q %q\n", c.Args, c.Env[len(baseEnv("")):])
 	files := []string{c.Path}
-	for _, sub := range configOf[s] {
+	for _, sub := range configDirs[s] {
 		found, err := regularFiles(filepath.Join(l.Etc(i), sub))
 		if err != nil {
 			return "", err
@@ -275,8 +275,8 @@ func (l *Layout) Digest(i int, s Service) (string, error) {
 	return hex.EncodeToString(h.Sum(nil)), nil
 }
 
-// configOf lists the subdirectories of a node's etc that a service reads.
-var configOf = map[Service][]string{
+// configDirs lists the subdirectories of a node's etc that a service reads.
+var configDirs = map[Service][]string{
 	NATS: {"nats", "tls"}, Authcallout: {"creds", "tls"}, Membership: {"creds", "tls"},
 }
 

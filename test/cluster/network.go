@@ -21,8 +21,8 @@ import (
 // Cut is a kind of network failure that isolates a node.
 type Cut int
 
-// The kinds. In all of them packets are dropped, as by a broken switch, so nobody
-// gets an error or a reset.
+// The kinds. In all of them packets are dropped, as by a broken switch, so neither side gets an error or a
+// reset.
 const (
 	CutBoth Cut = iota // packets are dropped in both directions
 	CutOut             // packets from the node to the others are dropped
@@ -34,19 +34,19 @@ func (c Cut) String() string { return [...]string{"both directions", "outwards",
 // network has a network namespace for each node. A bridge connects them with each
 // other and with this process. It needs root.
 type network struct {
-	name   string // prefix of all kernel objects, with our process id
-	prefix string // of the addresses, with the last dot
-	spaces []*os.File
+	name           string // prefix of all kernel objects, with our process id
+	prefix         string // of the addresses, with the last dot
+	namespaceFiles []*os.File
 }
 
-// networkName matches the names of our kernel objects. They contain the process
+// networkNamePattern matches the names of our kernel objects. They contain the process
 // id, so that a later run can remove those of killed processes.
-var networkName = regexp.MustCompile(`^ub(\d+)x\d+[bnv]\d*$`)
+var networkNamePattern = regexp.MustCompile(`^ub(\d+)x\d+[bnv]\d*$`)
 
-var networks atomic.Int64 // number of networks that this process has made
+var networkCount atomic.Int64 // number of networks that this process has made
 
-// needNetworks skips the test if this machine cannot make network namespaces.
-func needNetworks(t testing.TB) {
+// requireNamespaces skips the test if this machine cannot make network namespaces.
+func requireNamespaces(t testing.TB) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("network namespaces need root")
@@ -55,79 +55,79 @@ func needNetworks(t testing.TB) {
 		t.Skip("there is no ip (Debian: apt-get install iproute2)")
 	}
 	probe := nextNetworkName() + "n0"
-	if err := ip("netns", "add", probe); err != nil {
+	if err := runIP("netns", "add", probe); err != nil {
 		t.Skipf("no network namespace can be made here: %v", err)
 	}
-	if err := ip("netns", "del", probe); err != nil {
+	if err := runIP("netns", "del", probe); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func nextNetworkName() string { return fmt.Sprintf("ub%dx%d", os.Getpid(), networks.Add(1)) }
+func nextNetworkName() string { return fmt.Sprintf("ub%dx%d", os.Getpid(), networkCount.Add(1)) }
 
 // startNetwork makes a network of n nodes for the time of the test. No other
 // running test may use the same number.
 func startNetwork(t testing.TB, number, n int) *network {
 	t.Helper()
-	removeLeftovers()
+	removeStaleNetworks()
 	// RFC 2544 reserves 198.18.0.0/15 for tests, so no real network has these
 	// addresses.
 	w := &network{name: nextNetworkName(), prefix: fmt.Sprintf("198.%d.%d.", 18+number/256, number%256)}
 	t.Cleanup(w.close)
-	if err := w.make(n); err != nil {
+	if err := w.create(n); err != nil {
 		t.Fatal(err)
 	}
 	return w
 }
 
-func (w *network) make(n int) error {
+func (w *network) create(n int) error {
 	for _, args := range [][]string{
 		{"link", "add", w.bridge(), "type", "bridge"},
 		{"addr", "add", w.prefix + "254/24", "dev", w.bridge()},
 		{"link", "set", w.bridge(), "up"},
 	} {
-		if err := ip(args...); err != nil {
+		if err := runIP(args...); err != nil {
 			return err
 		}
 	}
 	for i := 1; i <= n; i++ {
-		ns := w.space(i)
+		ns := w.namespaceName(i)
 		for _, args := range [][]string{
 			{"netns", "add", ns},
-			{"link", "add", w.wire(i), "type", "veth", "peer", "name", "eth0", "netns", ns},
-			{"link", "set", w.wire(i), "master", w.bridge(), "up"},
+			{"link", "add", w.vethName(i), "type", "veth", "peer", "name", "eth0", "netns", ns},
+			{"link", "set", w.vethName(i), "master", w.bridge(), "up"},
 			{"-n", ns, "addr", "add", w.host(i) + "/24", "dev", "eth0"},
 			{"-n", ns, "link", "set", "lo", "up"},
 			{"-n", ns, "link", "set", "eth0", "up"},
 		} {
-			if err := ip(args...); err != nil {
+			if err := runIP(args...); err != nil {
 				return err
 			}
 		}
-		f, err := os.Open(filepath.Join(namespaces, ns))
+		f, err := os.Open(filepath.Join(netnsDir, ns))
 		if err != nil {
 			return err
 		}
-		w.spaces = append(w.spaces, f)
+		w.namespaceFiles = append(w.namespaceFiles, f)
 	}
 	return nil
 }
 
-func (w *network) bridge() string     { return w.name + "b" }
-func (w *network) space(i int) string { return fmt.Sprintf("%sn%d", w.name, i) }
-func (w *network) wire(i int) string  { return fmt.Sprintf("%sv%d", w.name, i) }
-func (w *network) host(i int) string  { return w.prefix + strconv.Itoa(i) }
+func (w *network) bridge() string             { return w.name + "b" }
+func (w *network) namespaceName(i int) string { return fmt.Sprintf("%sn%d", w.name, i) }
+func (w *network) vethName(i int) string      { return fmt.Sprintf("%sv%d", w.name, i) }
+func (w *network) host(i int) string          { return w.prefix + strconv.Itoa(i) }
 
 // cut isolates node i from the other nodes. With CutBoth this process cannot
 // reach it either.
 func (w *network) cut(i int, how Cut) error {
 	switch how {
 	case CutBoth: // removes the port of the bridge, so the node does not see its link go down
-		return ip("link", "set", w.wire(i), "nomaster")
+		return runIP("link", "set", w.vethName(i), "nomaster")
 	case CutOut:
-		return w.others(i, func(j int) error { return w.blackhole("add", i, j) })
+		return w.forEachPeer(i, func(j int) error { return w.blackhole("add", i, j) })
 	case CutIn:
-		return w.others(i, func(j int) error { return w.blackhole("add", j, i) })
+		return w.forEachPeer(i, func(j int) error { return w.blackhole("add", j, i) })
 	}
 	return fmt.Errorf("there is no cut %d", how)
 }
@@ -135,22 +135,22 @@ func (w *network) cut(i int, how Cut) error {
 func (w *network) heal(i int, how Cut) error {
 	switch how {
 	case CutBoth:
-		return ip("link", "set", w.wire(i), "master", w.bridge())
+		return runIP("link", "set", w.vethName(i), "master", w.bridge())
 	case CutOut:
-		return w.others(i, func(j int) error { return w.blackhole("del", i, j) })
+		return w.forEachPeer(i, func(j int) error { return w.blackhole("del", i, j) })
 	case CutIn:
-		return w.others(i, func(j int) error { return w.blackhole("del", j, i) })
+		return w.forEachPeer(i, func(j int) error { return w.blackhole("del", j, i) })
 	}
 	return fmt.Errorf("there is no cut %d", how)
 }
 
 // blackhole makes node from drop its packets to node to.
 func (w *network) blackhole(verb string, from, to int) error {
-	return ip("-n", w.space(from), "route", verb, "blackhole", w.host(to)+"/32")
+	return runIP("-n", w.namespaceName(from), "route", verb, "blackhole", w.host(to)+"/32")
 }
 
-func (w *network) others(i int, do func(j int) error) error {
-	for j := 1; j <= len(w.spaces); j++ {
+func (w *network) forEachPeer(i int, do func(j int) error) error {
+	for j := 1; j <= len(w.namespaceFiles); j++ {
 		if j == i {
 			continue
 		}
@@ -162,30 +162,30 @@ func (w *network) others(i int, do func(j int) error) error {
 }
 
 // close removes everything. It removes the links first, because a namespace with
-// its processes exists as long as anybody has a socket in it.
+// its processes exists as long as a socket in it is open.
 func (w *network) close() {
-	for i, f := range w.spaces {
-		_ = ip("link", "del", w.wire(i+1))
+	for i, f := range w.namespaceFiles {
+		_ = runIP("link", "del", w.vethName(i+1))
 		_ = f.Close()
 	}
-	for i := range w.spaces {
-		_ = ip("netns", "del", w.space(i+1))
+	for i := range w.namespaceFiles {
+		_ = runIP("netns", "del", w.namespaceName(i+1))
 	}
-	_ = ip("link", "del", w.bridge())
+	_ = runIP("link", "del", w.bridge())
 }
 
-const namespaces = "/run/netns" // the ip command keeps them here
+const netnsDir = "/run/netns" // the ip command keeps them here
 
-// removeLeftovers removes the networks of processes that have ended.
-func removeLeftovers() {
-	for dir, verbs := range map[string][]string{"/sys/class/net": {"link", "del"}, namespaces: {"netns", "del"}} {
-		removeDead(dir, networkName, func(name string) {
-			_ = ip(append(verbs, name)...) // fails for a link that has gone with its other end
+// removeStaleNetworks removes the networks of processes that have ended.
+func removeStaleNetworks() {
+	for dir, verbs := range map[string][]string{"/sys/class/net": {"link", "del"}, netnsDir: {"netns", "del"}} {
+		removeStaleEntries(dir, networkNamePattern, func(name string) {
+			_ = runIP(append(verbs, name)...) // fails for a link that has gone with its other end
 		})
 	}
 }
 
-func ip(args ...string) error {
+func runIP(args ...string) error {
 	cmd := exec.CommandContext(context.Background(), "ip", args...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("ip %v: %w: %s", args, err, bytes.TrimSpace(out))
@@ -193,21 +193,21 @@ func ip(args ...string) error {
 	return nil
 }
 
-// enter moves the calling thread into the namespace of node i. The goroutine must
+// enterNamespace moves the calling thread into the namespace of node i. The goroutine must
 // have locked its thread. back returns the thread to its own namespace.
-func (w *network) enter(i int) (back func() error, err error) {
+func (w *network) enterNamespace(i int) (back func() error, err error) {
 	home, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Setns(int(w.spaces[i-1].Fd()), unix.CLONE_NEWNET); err != nil {
+	if err := unix.Setns(int(w.namespaceFiles[i-1].Fd()), unix.CLONE_NEWNET); err != nil {
 		_ = home.Close()
-		return nil, fmt.Errorf("enter %s: %w", w.space(i), err)
+		return nil, fmt.Errorf("enter %s: %w", w.namespaceName(i), err)
 	}
 	return func() error {
 		defer func() { _ = home.Close() }()
 		if err := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); err != nil {
-			return fmt.Errorf("leave %s: %w", w.space(i), err)
+			return fmt.Errorf("leave %s: %w", w.namespaceName(i), err)
 		}
 		return nil
 	}, nil
@@ -226,7 +226,7 @@ func (w *network) dial(ctx context.Context, i int, network, address string) (net
 		// The goroutine never unlocks its thread, so the thread ends here and
 		// nobody reuses it in the wrong namespace.
 		runtime.LockOSThread()
-		if _, err := w.enter(i); err != nil {
+		if _, err := w.enterNamespace(i); err != nil {
 			dialled <- result{nil, err}
 			return
 		}

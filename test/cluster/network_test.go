@@ -16,13 +16,13 @@ import (
 
 // A process of a node runs in the node's namespace, has the recorded pid, and
 // reaches the other nodes until it is cut off, for each kind of Cut.
-func TestNetwork(t *testing.T) {
-	needNetworks(t)
+func TestNetworkCutAndHeal(t *testing.T) {
+	requireNamespaces(t)
 	base := ReservePorts(t)
 	w := startNetwork(t, (base-firstBlock)/blockSize, 2)
-	n := newNursery()
+	n := newProcessSpawner()
 	defer n.close()
-	c := sleeper(t)
+	c := sleepCommand(t)
 	ch, err := n.start(c, w, 1)
 	if err != nil {
 		t.Fatal(err)
@@ -30,7 +30,7 @@ func TestNetwork(t *testing.T) {
 	defer func() { _ = ch.Signal(syscall.SIGKILL); <-ch.exited }()
 	var space, its, ours syscall.Stat_t
 	for path, st := range map[string]*syscall.Stat_t{
-		filepath.Join(namespaces, w.space(1)): &space, fmt.Sprintf("/proc/%d/ns/net", ch.PID): &its, "/proc/self/ns/net": &ours,
+		filepath.Join(netnsDir, w.namespaceName(1)): &space, fmt.Sprintf("/proc/%d/ns/net", ch.PID): &its, "/proc/self/ns/net": &ours,
 	} {
 		if err := syscall.Stat(path, st); err != nil {
 			t.Fatal(err)
@@ -39,32 +39,31 @@ func TestNetwork(t *testing.T) {
 	if its.Ino != space.Ino || its.Ino == ours.Ino || ch.Exe != c.Path {
 		t.Errorf("%s runs in namespace %d, want %d and not ours, %d", ch.Exe, its.Ino, space.Ino, ours.Ino)
 	}
-	// Nobody listens there. A reset shows that the packets arrive; a timeout
-	// shows a cut.
-	answers := func(from, to int) bool {
+	// Nothing listens on port 9. A reset shows that the packets arrive; a timeout shows a cut.
+	isReachable := func(from, to int) bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
 		_, err := w.dial(ctx, from, "tcp", net.JoinHostPort(w.host(to), "9"))
 		return err != nil && strings.Contains(err.Error(), "refused")
 	}
-	if !answers(1, 2) || !answers(2, 1) {
+	if !isReachable(1, 2) || !isReachable(2, 1) {
 		t.Fatal("the nodes do not reach each other")
 	}
 	for _, how := range []Cut{CutBoth, CutOut, CutIn} {
 		if err := w.cut(1, how); err != nil {
 			t.Fatal(err)
 		}
-		if answers(1, 2) || answers(2, 1) {
+		if isReachable(1, 2) || isReachable(2, 1) {
 			t.Errorf("%s: the nodes reach each other", how)
 		}
-		if !answers(1, 1) {
+		if !isReachable(1, 1) {
 			t.Errorf("%s: a node does not reach itself", how)
 		}
 		if err := w.heal(1, how); err != nil {
 			t.Fatal(err)
 		}
 		WaitFor(t, 5*time.Second, "the nodes to reach each other again", func() error {
-			if !answers(1, 2) || !answers(2, 1) {
+			if !isReachable(1, 2) || !isReachable(2, 1) {
 				return fmt.Errorf("not after %s", how)
 			}
 			return nil
@@ -73,14 +72,14 @@ func TestNetwork(t *testing.T) {
 }
 
 // A killed test leaves its network behind. The next test removes it.
-func TestLeftoversOfAKilledTest(t *testing.T) {
-	needNetworks(t)
+func TestStaleNetworkIsRemoved(t *testing.T) {
+	requireNamespaces(t)
 	if os.Getenv("UNIBUS_TEST_NETWORK") != "" {
 		w := startNetwork(t, blockNumberOfTest, 1)
 		fmt.Fprintf(os.Stdout, "name=%s\n", w.name)
 		select {}
 	}
-	cmd := exec.Command(os.Args[0], "-test.run=^TestLeftoversOfAKilledTest$")
+	cmd := exec.Command(os.Args[0], "-test.run=^TestStaleNetworkIsRemoved$")
 	cmd.Env = append(os.Environ(), "UNIBUS_TEST_NETWORK=1")
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -99,14 +98,14 @@ func TestLeftoversOfAKilledTest(t *testing.T) {
 		t.Fatal("the other process made no network")
 	}
 	left := func() (found int) {
-		for _, path := range []string{filepath.Join(namespaces, name+"n1"), "/sys/class/net/" + name + "v1", "/sys/class/net/" + name + "b"} {
+		for _, path := range []string{filepath.Join(netnsDir, name+"n1"), "/sys/class/net/" + name + "v1", "/sys/class/net/" + name + "b"} {
 			if _, err := os.Stat(path); err == nil {
 				found++
 			}
 		}
 		return found
 	}
-	removeLeftovers()
+	removeStaleNetworks()
 	if n := left(); n != 3 {
 		t.Errorf("%d of 3 parts of a living process's network are there", n)
 	}
@@ -114,7 +113,7 @@ func TestLeftoversOfAKilledTest(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = cmd.Wait()
-	removeLeftovers()
+	removeStaleNetworks()
 	if n := left(); n != 0 {
 		t.Errorf("%d parts of a dead process's network are left", n)
 	}

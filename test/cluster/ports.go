@@ -31,8 +31,8 @@ func BlockPorts(i, base int) Ports {
 	return Ports{NATS: n, Route: n + 1, Monitor: n + 2, API: n + 3, MembershipAdmin: n + 4, AuthcalloutAdmin: n + 5}
 }
 
-// Of returns the ports of one service.
-func (p Ports) Of(s Service) []int {
+// ForService returns the ports of one service.
+func (p Ports) ForService(s Service) []int {
 	switch s {
 	case NATS:
 		return []int{p.NATS, p.Route, p.Monitor}
@@ -77,7 +77,7 @@ func reservePorts() (base int, release func(), err error) {
 		if err != nil {
 			return 0, nil, err
 		}
-		if syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil && blockFree(base) {
+		if syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil && isBlockFree(base) {
 			return base, func() { _ = lock.Close() }, nil
 		}
 		_ = lock.Close()
@@ -85,7 +85,7 @@ func reservePorts() (base int, release func(), err error) {
 	return 0, nil, fmt.Errorf("no free block of %d ports between %d and %d", blockSize, firstBlock, lastBlock)
 }
 
-func blockFree(base int) bool {
+func isBlockFree(base int) bool {
 	for port := base; port < base+blockSize; port++ {
 		if !PortFree(port) {
 			return false
@@ -104,7 +104,7 @@ func PortFree(port int) bool {
 	return l.Close() == nil
 }
 
-// FreePort returns a port on which nobody listens now.
+// FreePort returns a port that is currently unused.
 func FreePort(t testing.TB) int {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// Health is the answer of the membership service at /healthz.
+// Health is the response of the membership service at /healthz.
 type Health struct {
 	Code     int    `json:"-"`
 	Status   string `json:"status"`
@@ -63,8 +63,8 @@ func (l *Layout) dialContext(i int) func(context.Context, string, string) (net.C
 	return l.From(i).DialContext
 }
 
-// probe returns an HTTP client for the loopback listeners of node i.
-func (l *Layout) probe(i int) *http.Client {
+// probeClient returns an HTTP client for the loopback listeners of node i.
+func (l *Layout) probeClient(i int) *http.Client {
 	client := &http.Client{Timeout: probeTimeout}
 	if l.network != nil {
 		client.Transport = &http.Transport{DialContext: l.dialContext(i), DisableKeepAlives: true}
@@ -72,14 +72,13 @@ func (l *Layout) probe(i int) *http.Client {
 	return client
 }
 
-// Healthz returns the health of node i. A 503 is an answer; an error means that
-// there was none.
+// Healthz returns the health of node i. A 503 is a valid result; an error means that the node did not respond.
 func (l *Layout) Healthz(ctx context.Context, i int) (Health, error) {
 	client, err := l.client(i)
 	if err != nil {
 		return Health{}, err
 	}
-	code, body, err := get(ctx, client, l.APIURL(i)+"/healthz")
+	code, body, err := httpGet(ctx, client, l.APIURL(i)+"/healthz")
 	if err != nil {
 		return Health{}, err
 	}
@@ -105,7 +104,7 @@ func (l *Layout) Healthy(ctx context.Context, i int) error {
 // NATSHealthy returns nil if the nats-server of node i knows the leader of
 // JetStream and has caught up.
 func (l *Layout) NATSHealthy(ctx context.Context, i int) error {
-	code, body, err := get(ctx, l.probe(i), l.MonitorURL(i)+"/healthz")
+	code, body, err := httpGet(ctx, l.probeClient(i), l.MonitorURL(i)+"/healthz")
 	if err != nil {
 		return err
 	}
@@ -117,7 +116,7 @@ func (l *Layout) NATSHealthy(ctx context.Context, i int) error {
 
 // CalloutReady returns nil if the auth service of node i answers requests.
 func (l *Layout) CalloutReady(ctx context.Context, i int) error {
-	code, body, err := get(ctx, l.probe(i), l.AdminURL(i, Authcallout)+"/readyz")
+	code, body, err := httpGet(ctx, l.probeClient(i), l.AdminURL(i, Authcallout)+"/readyz")
 	if err != nil {
 		return err
 	}
@@ -127,16 +126,16 @@ func (l *Layout) CalloutReady(ctx context.Context, i int) error {
 	return nil
 }
 
-// Monitor returns an answer of the monitor of node i's nats-server.
+// Monitor returns the body of a monitoring endpoint of node i's nats-server.
 func (l *Layout) Monitor(ctx context.Context, i int, path string) ([]byte, error) {
-	code, body, err := get(ctx, l.probe(i), l.MonitorURL(i)+path)
+	code, body, err := httpGet(ctx, l.probeClient(i), l.MonitorURL(i)+path)
 	if err == nil && code != http.StatusOK {
 		err = fmt.Errorf("%s%s: %d", l.MonitorURL(i), path, code)
 	}
 	return body, err
 }
 
-func get(ctx context.Context, client *http.Client, url string) (int, []byte, error) {
+func httpGet(ctx context.Context, client *http.Client, url string) (int, []byte, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return 0, nil, err
@@ -153,24 +152,24 @@ func get(ctx context.Context, client *http.Client, url string) (int, []byte, err
 // The first pause is short, because most conditions are true within milliseconds,
 // and a test waits for hundreds of them.
 const (
-	firstPoll, pollInterval = 5 * time.Millisecond, 100 * time.Millisecond
-	// longestPoll limits the pause after a condition that took long, such as a
+	firstPollInterval, pollInterval = 5 * time.Millisecond, 100 * time.Millisecond
+	// maxPollInterval limits the pause after a condition that took long, such as a
 	// command.
-	longestPoll = 500 * time.Millisecond
-	// holdInterval is the pause between two looks at a condition that must hold.
+	maxPollInterval = 500 * time.Millisecond
+	// holdInterval is the interval at which Hold checks its condition.
 	holdInterval = 200 * time.Millisecond
 )
 
-// Poll calls cond until it returns nil or ctx ends. Then the error contains the
-// last one of cond. The pauses grow to a tenth of a second, or to the time that cond
-// took. So waiting never costs more than half of a processor.
+// Poll calls cond until it returns nil or ctx ends. In the latter case the error wraps the last error of cond.
+// The pauses grow to a tenth of a second, or to the time that cond took. So waiting never costs more than half
+// of a processor.
 func Poll(ctx context.Context, cond func(context.Context) error) error {
 	return poll(ctx, pollInterval, cond)
 }
 
 func poll(ctx context.Context, interval time.Duration, cond func(context.Context) error) error {
 	var last error
-	for pause := firstPoll; ; pause = min(2*pause, interval) {
+	for pause := firstPollInterval; ; pause = min(2*pause, interval) {
 		began := time.Now()
 		err := cond(ctx)
 		if err == nil {
@@ -182,12 +181,12 @@ func poll(ctx context.Context, interval time.Duration, cond func(context.Context
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", context.Cause(ctx), last)
-		case <-time.After(max(pause, min(time.Since(began), longestPoll))):
+		case <-time.After(max(pause, min(time.Since(began), maxPollInterval))):
 		}
 	}
 }
 
-// Get sends a GET request, and returns the status and the body of the answer.
+// Get sends a GET request, and returns the status and the body of the response.
 func Get(ctx context.Context, url string) (int, string, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {

@@ -50,8 +50,8 @@ type Process struct {
 	Exe   string `json:"exe"`
 }
 
-// MemoryOf returns a memory value of a process from /proc, such as VmRSS, in KiB.
-func MemoryOf(pid int, field string) (int64, error) {
+// ProcessMemoryKiB returns a memory value of a process from /proc, such as VmRSS, in KiB.
+func ProcessMemoryKiB(pid int, field string) (int64, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return 0, err
@@ -70,7 +70,7 @@ func (p Process) Alive() bool {
 	if p.PID <= 0 {
 		return false
 	}
-	now, state, err := inspect(p.PID)
+	now, state, err := inspectProcess(p.PID)
 	return err == nil && state != 'Z' && state != 'X' && now == p
 }
 
@@ -112,8 +112,8 @@ func (p Process) Stopped() bool {
 	return true
 }
 
-// inspect returns the identity and the state letter of a process.
-func inspect(pid int) (Process, byte, error) {
+// inspectProcess returns the identity and the state letter of a process.
+func inspectProcess(pid int) (Process, byte, error) {
 	stat, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))
 	if err != nil {
 		return Process{}, 0, err
@@ -145,7 +145,7 @@ func Launch(c Command) (Process, error) {
 	if err != nil {
 		return Process{}, err
 	}
-	p, _, err := inspect(cmd.Process.Pid)
+	p, _, err := inspectProcess(cmd.Process.Pid)
 	if err != nil {
 		return Process{}, fmt.Errorf("%s ended at once: see %s", filepath.Base(c.Path), c.Log)
 	}
@@ -167,17 +167,17 @@ func (c Command) start(attr *syscall.SysProcAttr) (*exec.Cmd, error) {
 	return cmd, nil
 }
 
-// nursery starts child processes that the kernel kills when this process ends,
+// processSpawner starts child processes that the kernel kills when this process ends,
 // for whatever reason. The kernel sends that signal when the *thread* that forked
 // a child ends. So one goroutine starts all children and keeps its thread.
-type nursery struct {
-	jobs chan func()
-	done chan struct{}
-	used atomic.Int64 // processor time of all ended children, in nanoseconds
+type processSpawner struct {
+	jobs     chan func()
+	done     chan struct{}
+	cpuNanos atomic.Int64 // processor time of all ended children, in nanoseconds
 }
 
-func newNursery() *nursery {
-	n := &nursery{jobs: make(chan func()), done: make(chan struct{})}
+func newProcessSpawner() *processSpawner {
+	n := &processSpawner{jobs: make(chan func()), done: make(chan struct{})}
 	go func() {
 		defer close(n.done)
 		runtime.LockOSThread()
@@ -198,7 +198,7 @@ type child struct {
 // start starts c as a child process. With a network it runs in the namespace of
 // node i: the forking thread enters the namespace itself, so that no wrapper is
 // needed and the pid is that of the program.
-func (n *nursery) start(c Command, w *network, i int) (*child, error) {
+func (n *processSpawner) start(c Command, w *network, i int) (*child, error) {
 	var cmd *exec.Cmd
 	err := errors.New("not started")
 	started := make(chan struct{})
@@ -206,7 +206,7 @@ func (n *nursery) start(c Command, w *network, i int) (*child, error) {
 		defer close(started)
 		back := func() error { return nil }
 		if w != nil {
-			if back, err = w.enter(i); err != nil {
+			if back, err = w.enterNamespace(i); err != nil {
 				return
 			}
 		}
@@ -218,21 +218,21 @@ func (n *nursery) start(c Command, w *network, i int) (*child, error) {
 		return nil, err
 	}
 	// The child was not reaped yet, so no other process can have its pid.
-	p, _, err := inspect(cmd.Process.Pid)
+	p, _, err := inspectProcess(cmd.Process.Pid)
 	if err != nil {
 		return nil, err
 	}
 	ch := &child{Process: p, exited: make(chan struct{})}
 	go func() {
 		_ = cmd.Wait() // a killed service has no exit code of interest
-		n.used.Add(int64(cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()))
+		n.cpuNanos.Add(int64(cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()))
 		close(ch.exited)
 	}()
 	return ch, nil
 }
 
 // close ends the thread. All children must have ended before.
-func (n *nursery) close() {
+func (n *processSpawner) close() {
 	close(n.jobs)
 	<-n.done
 }

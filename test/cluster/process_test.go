@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// sleeper returns a command that sleeps for longer than any test.
-func sleeper(t *testing.T) Command {
+// sleepCommand returns a command that sleeps for longer than any test.
+func sleepCommand(t *testing.T) Command {
 	t.Helper()
 	path, err := exec.LookPath("sleep")
 	if err == nil {
@@ -38,16 +38,16 @@ func launch(t *testing.T, c Command) Process {
 }
 
 // A signal never reaches a later process with the same pid.
-func TestSignalSparesAStranger(t *testing.T) {
-	p := launch(t, sleeper(t))
+func TestSignalIgnoresReusedPID(t *testing.T) {
+	p := launch(t, sleepCommand(t))
 	older, other := p, p
 	older.Start--
 	other.Exe = "/bin/other"
-	for _, stranger := range []Process{older, other, {}} {
-		if stranger.Alive() {
-			t.Errorf("%+v is taken for %+v", p, stranger)
+	for _, reused := range []Process{older, other, {}} {
+		if reused.Alive() {
+			t.Errorf("%+v is taken for %+v", p, reused)
 		}
-		if err := stranger.Signal(syscall.SIGKILL); !errors.Is(err, os.ErrProcessDone) {
+		if err := reused.Signal(syscall.SIGKILL); !errors.Is(err, os.ErrProcessDone) {
 			t.Errorf("Signal = %v, want ErrProcessDone", err)
 		}
 	}
@@ -57,7 +57,7 @@ func TestSignalSparesAStranger(t *testing.T) {
 }
 
 func TestPausedIsAliveAndZombieIsNot(t *testing.T) {
-	p := launch(t, sleeper(t))
+	p := launch(t, sleepCommand(t))
 	if err := p.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +89,7 @@ func TestPausedIsAliveAndZombieIsNot(t *testing.T) {
 // clean up.
 func TestChildrenDieWithTheirTest(t *testing.T) {
 	if os.Getenv("UNIBUS_TEST_NURSERY") != "" {
-		ch, err := newNursery().start(sleeper(t), nil, 0)
+		ch, err := newProcessSpawner().start(sleepCommand(t), nil, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -111,7 +111,7 @@ func TestChildrenDieWithTheirTest(t *testing.T) {
 			pid, _ = strconv.Atoi(s)
 		}
 	}
-	p, _, err := inspect(pid)
+	p, _, err := inspectProcess(pid)
 	if err != nil || !p.Alive() {
 		t.Fatalf("the child does not run: %v", err)
 	}

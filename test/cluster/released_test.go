@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The first run on a machine unpacks a release, and no later one does.
+// ReleasedTree unpacks a release when the cache is empty, as in the first run on a machine.
 func TestReleasedTreeWithEmptyCache(t *testing.T) {
 	t.Setenv("XDG_CACHE_HOME", t.TempDir())
 	if _, err := os.Stat(filepath.Join(ReleasedTree(t, Release7), "go.work")); err != nil {
@@ -16,7 +16,7 @@ func TestReleasedTreeWithEmptyCache(t *testing.T) {
 	}
 }
 
-// A commit that a whole clone lacks is an error. It must not skip the comparison with a release.
+// A commit that is missing from a full clone is an error. It must not skip the comparison with a release.
 func TestUnknownCommitFails(t *testing.T) {
 	_, err := findCommit(t.Context(), Release6)
 	requireHistory(t, err)
@@ -42,18 +42,18 @@ func TestSourceWithoutHistory(t *testing.T) {
 	}
 }
 
-// An interrupted run leaves nothing that the next one takes for complete.
-func TestComplete(t *testing.T) {
+// An interrupted run leaves no partial directory that the next run could mistake for a complete one.
+func TestCreateDirAtomically(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "made")
 	half := func(d string) error {
 		return os.WriteFile(filepath.Join(d, "half"), nil, 0o600)
 	}
-	if err := complete(dir, func(d string) error { _ = half(d); return os.ErrDeadlineExceeded }); err == nil {
+	if err := createDirAtomically(dir, func(d string) error { _ = half(d); return os.ErrDeadlineExceeded }); err == nil {
 		t.Fatal("no error")
 	}
 	whole := 0
 	for range 2 {
-		if err := complete(dir, func(string) error { whole++; return nil }); err != nil {
+		if err := createDirAtomically(dir, func(string) error { whole++; return nil }); err != nil {
 			t.Fatal(err)
 		}
 	}

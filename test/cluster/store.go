@@ -6,7 +6,8 @@ import (
 	"syscall"
 )
 
-// StoreCheck is the check of a node's store. It is none of Services: it starts and ends with nats-server.
+// StoreCheck is the check of a node's store. It is not listed in Services: it starts and ends with
+// nats-server.
 const StoreCheck Service = "store"
 
 // StoreDir returns the store_dir of the nats-server of node i.
@@ -17,7 +18,7 @@ func (l *Layout) StoreReport(i int) string { return filepath.Join(l.NodeDir(i), 
 
 // StoreCommand returns "unibus-membership store VERB" for node i, as the units run it.
 func (l *Layout) StoreCommand(i int, verb string, args ...string) (Command, error) {
-	path, err := filepath.EvalSymlinks(filepath.Join(l.Bin, binaryOf[Membership]))
+	path, err := filepath.EvalSymlinks(filepath.Join(l.Bin, binaryNames[Membership]))
 	return Command{
 		Path: path, Args: append([]string{"store", verb, "--dir", l.StoreDir(i), "--report", l.StoreReport(i)}, args...),
 		// Without this setting a program with the race detector waits a second at its end.
@@ -39,7 +40,7 @@ func (c Command) Run() error {
 
 func (c *Cluster) storeCommand(i int, verb string, args ...string) (Command, error) {
 	cmd, err := c.StoreCommand(i, verb, args...)
-	return c.customized(procKey{i, Membership}, cmd), err
+	return c.applyOverrides(procKey{i, Membership}, cmd), err
 }
 
 // checkStore checks the store of a stopped server. As in its unit, a failure is only logged. Older releases have no
@@ -58,7 +59,7 @@ func (c *Cluster) startStoreWatch(i int) error {
 	if err != nil {
 		return err
 	}
-	_ = c.launch(procKey{i, StoreCheck}, cmd) // that of an older release may have ended already
+	_ = c.launch(procKey{i, StoreCheck}, cmd) // an older release lacks the command and exits at once
 	return nil
 }
 

@@ -5,17 +5,17 @@ var clients = []Control{
 	{
 		"reserved-queue", "a reader joins the recorders, and messages are not stored",
 		[]Edit{{"bus/access/queues.go", "g.hasPlainSubjects() && denied == nil {", "false {"}},
-		[]Test{{Dir: "test/rooms", Name: "TestStockClients/recorder_queue", Says: "a reader has joined the recorders"}},
+		[]Test{{Dir: "test/rooms", Name: "TestStockClients/recorder_queue", WantMessage: "a reader has joined the recorders"}},
 	},
 	{
 		"old-recorder-queue", "the same in a room that became durable before level 8",
 		[]Edit{{"bus/access/queues.go", "if g.Grown {", "if false {"}},
-		[]Test{{Dir: "test/rooms", Name: "TestStockClients/recorder_queue_from_level_7", Says: "has joined the recorders"}},
+		[]Test{{Dir: "test/rooms", Name: "TestStockClients/recorder_queue_from_level_7", WantMessage: "has joined the recorders"}},
 	},
 	{
 		"restricted-queues", "a reader takes jobs from workers although the room forbids it",
 		[]Edit{{"bus/access/queues.go", "if g.OwnQueuesOnly {", "if false {"}},
-		[]Test{{Dir: "test/rooms", Name: "TestStockClients/restricted_queues", Says: "a reader joins the queue group"}},
+		[]Test{{Dir: "test/rooms", Name: "TestStockClients/restricted_queues", WantMessage: "a reader joins the queue group"}},
 	},
 	{
 		"restricting-closes", "a reader who is in a queue group stays there when the room forbids it",
@@ -28,12 +28,12 @@ var clients = []Control{
 			{"services/membership/recorder/store.go", "if n.encrypted && ", "if false && "},
 			{"services/membership/api/blobs.go", "if encrypted && left == size", "if false && left == size"},
 		},
-		[]Test{{Dir: "test/rooms", Name: "TestStockClients/clear_text", Says: "clear text over the subjects"}},
+		[]Test{{Dir: "test/rooms", Name: "TestStockClients/clear_text", WantMessage: "clear text over the subjects"}},
 	},
 	{
 		"foreign-listener", "a node with a leaf node listener says that it enforces access",
 		[]Edit{{"services/membership/api/health.go", `&& bypass == ""`, `|| bypass != ""`}},
-		[]Test{{Dir: "test/rooms", Name: "TestStockClients/foreign_listener", Says: "/healthz to name the listener"}},
+		[]Test{{Dir: "test/rooms", Name: "TestStockClients/foreign_listener", WantMessage: "/healthz to name the listener"}},
 	},
 	{
 		"frame-memory", "messages without a payload fill the memory of a node with their headers",

@@ -12,8 +12,8 @@ import (
 
 const root = "../.."
 
-// Each edit fits the source of today, also beside those with which it is built, and each
-// test exists. Who changes a protected line corrects the edit here, and runs its control.
+// Each edit matches the current source, also in combination with the edits it is built with, and each named
+// test exists. If you change a protected line, update its edit and run its control.
 func TestTable(t *testing.T) {
 	if _, err := Apply(root, Points); err != nil {
 		t.Fatalf("test/controls/points.go no longer fits: %v", err)
@@ -31,12 +31,12 @@ func TestTable(t *testing.T) {
 		}
 		for _, test := range c.Tests {
 			name, part, _ := strings.Cut(test.Name, "/")
-			if !says(t, test.Dir, "\nfunc "+name+"(") || part != "" && !says(t, test.Dir, `"`+strings.ReplaceAll(part, "_", " ")+`"`) {
+			if !testSourceContains(t, test.Dir, "\nfunc "+name+"(") || part != "" && !testSourceContains(t, test.Dir, `"`+strings.ReplaceAll(part, "_", " ")+`"`) {
 				t.Errorf("test/controls/table.go: %s: %s has no test %s", c.Name, test.Dir, test.Name)
 			}
-			_, without := Together(c, test)
-			if test.Beside != "" {
-				without = append(without, test.Beside)
+			_, without := GroupSubtests(c, test)
+			if test.AlsoWithout != "" {
+				without = append(without, test.AlsoWithout)
 			}
 			if _, err := Apply(root, slices.Concat(Points, Without(without...))); err != nil {
 				t.Errorf("test/controls/table.go: %s cannot be taken away at the same time: %v", without, err)
@@ -45,8 +45,8 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// says reports whether the source of some test in dir contains text.
-func says(t *testing.T, dir, want string) bool {
+// testSourceContains reports whether the source of some test in dir contains text.
+func testSourceContains(t *testing.T, dir, want string) bool {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(root, dir, "*_test.go"))
 	if err != nil {

@@ -2,7 +2,7 @@ package controls
 
 // accessCase is a sequence of TestAccessCases, which compares unibus with a model of access.
 func accessCase(name string) []Test {
-	return []Test{{Dir: "bus/change", Name: "TestAccessCases", Says: "FAIL: TestAccessCases/" + name}}
+	return []Test{{Dir: "bus/change", Name: "TestAccessCases", WantMessage: "FAIL: TestAccessCases/" + name}}
 }
 
 // delegation has the controls of the two rules about grants: nobody grants more or for longer than

@@ -1,6 +1,6 @@
 // Package controls has the negative controls: the product without one protection each,
-// and the test that must then fail. A protection is taken away in copies of the source
-// files, which go build -overlay puts in their place. So the product knows nothing of it.
+// and the test that must then fail. A protection is removed in copies of the source files, which go build
+// -overlay substitutes, so the product needs no test hooks.
 package controls
 
 import (

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// An edit that does not fit is refused, never skipped: the control would prove nothing.
+// An edit that does not match the source is rejected, never skipped: the control would prove nothing.
 func TestApply(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "a.go")

@@ -30,11 +30,11 @@ var leases = []Control{
 	{
 		"every-member", "a revoke calls itself proven while the user reads on a node without a replica",
 		[]Edit{{"bus/lease/nodes.go", "case errors.Is(err, sys.ErrNoMembers):", "case true || errors.Is(err, sys.ErrNoMembers):"}},
-		[]Test{{Dir: "test/access", Name: "TestFourthNodeCountsInProofs", Says: "calls itself proven while n4 is silent"}},
+		[]Test{{Dir: "test/access", Name: "TestFourthNodeCountsInProofs", WantMessage: "calls itself proven while n4 is silent"}},
 	},
 	{
 		"standby", "a frozen auth service stops the logins of its node",
 		[]Edit{before("services/authcallout/callout/dispatch.go", "j.standby = true", "return")},
-		[]Test{{Dir: "test/access", Name: "TestFrozenNodeAndLostRecords/frozen_auth_service", Says: "logins wait for a frozen process"}},
+		[]Test{{Dir: "test/access", Name: "TestFrozenNodeAndLostRecords/frozen_auth_service", WantMessage: "logins wait for a frozen process"}},
 	},
 }

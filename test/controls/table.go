@@ -19,16 +19,16 @@ type Test struct {
 	Dir  string // of its package, from the root of the repository
 	Name string // as in the output of go test, so with _ for a space
 
-	// Says is a part of the test's message without the protection. It proves that the
+	// WantMessage is a part of the test's message without the protection. It proves that the
 	// test fails for this reason. Only tests with a cluster need it.
-	Says string
+	WantMessage string
 
-	// Beside names a second protection that would hide the loss of the first one. It is
+	// AlsoWithout names a second protection that would hide the loss of the first one. It is
 	// missing in both runs, so that the test can pass only because of the first one.
-	Beside string
+	AlsoWithout string
 }
 
-// Without returns the edits that take protections away.
+// Without returns the edits that remove the named protections.
 func Without(names ...string) []Edit {
 	var edits []Edit
 	for _, name := range names {
@@ -41,13 +41,13 @@ func Without(names ...string) []Edit {
 	return edits
 }
 
-// Live reports whether a test starts a cluster.
-func (t Test) Live() bool { return strings.HasPrefix(t.Dir, "test/") }
+// NeedsCluster reports whether a test starts a cluster.
+func (t Test) NeedsCluster() bool { return strings.HasPrefix(t.Dir, "test/") }
 
-// Together returns a pattern for the test of a control, and the protections to take
+// GroupSubtests returns a pattern for the test of a control, and the protections to take
 // away. Subtests of one test share its cluster, so their controls run together. Each
 // subtest must still fail with its own message.
-func Together(c Control, test Test) (tests string, without []string) {
+func GroupSubtests(c Control, test Test) (tests string, without []string) {
 	top, _, isPart := strings.Cut(test.Name, "/")
 	if !isPart {
 		return "^" + top + "$", []string{c.Name}
@@ -55,7 +55,7 @@ func Together(c Control, test Test) (tests string, without []string) {
 	var parts []string
 	for _, other := range Table {
 		for _, o := range other.Tests {
-			if its, part, _ := strings.Cut(o.Name, "/"); its == top && part != "" && o.Dir == test.Dir && o.Beside == test.Beside {
+			if its, part, _ := strings.Cut(o.Name, "/"); its == top && part != "" && o.Dir == test.Dir && o.AlsoWithout == test.AlsoWithout {
 				parts, without = append(parts, part), append(without, other.Name)
 			}
 		}
@@ -151,7 +151,7 @@ var core = []Control{
 			{Dir: "test/access", Name: "TestLifecycle"},
 			{Dir: "test/api", Name: "TestInterrupted/paused_while_asked"},
 			{Dir: "test/api", Name: "TestInterrupted/stopped_while_asked"},
-			{Dir: "test/rooms", Name: "TestBlobs/revoked_in_mid_upload", Says: "stored all the same"},
+			{Dir: "test/rooms", Name: "TestBlobs/revoked_in_mid_upload", WantMessage: "stored all the same"},
 		},
 	},
 	{
@@ -182,12 +182,12 @@ var core = []Control{
 		"wait-in-silence", "suspended users can send messages to each other",
 		[]Edit{before("services/authcallout/callout/mint.go", "return m.admitToAccount(c, req, a, sys.WaitAccount, perms, expires)",
 			"perms = []byte(`\"pub\":{},\"sub\":{},\"subs\":-1,\"data\":-1,\"payload\":-1`)")},
-		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend", Says: "who waits publishes to"}},
+		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend", WantMessage: "who waits publishes to"}},
 	},
 	{
 		"connect-recheck", "a user stays connected who logged in during the revoke",
 		[]Edit{{"services/authcallout/callout/enforce.go", `e.checkUser(c.owner, reason)`, ""}},
-		[]Test{{Dir: "test/access", Name: "TestEnforceRace", Beside: "writer-sweep"}}, // which would close the connection too
+		[]Test{{Dir: "test/access", Name: "TestEnforceRace", AlsoWithout: "writer-sweep"}}, // which would close the connection too
 	},
 	{
 		"untagged-session", "a session whose rights nobody can read keeps what its user has lost",
@@ -200,7 +200,7 @@ var core = []Control{
 			before("services/authcallout/callout/sweep.go", "e.refreshPeers(ctx)\n\tlists :=", "return"),
 			before("services/authcallout/callout/sweep.go", "ctx, cancel := context.WithTimeout(ctx, kickTimeout)", "return true"),
 		},
-		[]Test{{Dir: "test/access", Name: "TestEnforceAcrossRestarts", Says: "is alive"}},
+		[]Test{{Dir: "test/access", Name: "TestEnforceAcrossRestarts", WantMessage: "is alive"}},
 	},
 	{
 		"sweep-first", "a server that returns from a network failure admits users before its old connections are checked",
@@ -271,7 +271,7 @@ var core = []Control{
 		[]Edit{before("services/authcallout/callout/ratelimit.go", "every := time.Second / time.Duration(c.limit.PerSecond)", "return true")},
 		[]Test{
 			{Dir: "services/authcallout/callout", Name: "TestConnectRateLimit"},
-			{Dir: "test/api", Name: "TestThreats/connects_in_a_loop", Says: "connects of a loop were answered"},
+			{Dir: "test/api", Name: "TestThreats/connects_in_a_loop", WantMessage: "connects of a loop were answered"},
 		},
 	},
 
@@ -281,7 +281,7 @@ var core = []Control{
 		[]Edit{{"bus/room.go", "if m.ExpiresAt == nil || now.Before(*m.ExpiresAt) {", "if true {"}},
 		[]Test{
 			{Dir: "bus/access", Name: "TestTemporaryMembershipExpiresWithoutWrite"},
-			{Dir: "test/access", Name: "TestEnforce/shift", Says: "is alive"},
+			{Dir: "test/access", Name: "TestEnforce/shift", WantMessage: "is alive"},
 		},
 	},
 	{
@@ -294,7 +294,7 @@ var core = []Control{
 		[]Edit{before("cli/unibusctl/access/plan.go", "if p.admins() == 0 && before > 0 {", "return")},
 		[]Test{
 			{Dir: "cli/unibusctl/access", Name: "TestPlan"},
-			{Dir: "test/operate", Name: "TestCLI/access_as_a_file", Says: "would lose all their access"},
+			{Dir: "test/operate", Name: "TestCLI/access_as_a_file", WantMessage: "would lose all their access"},
 		},
 	},
 	{
@@ -302,7 +302,7 @@ var core = []Control{
 		[]Edit{{"bus/access/session.go", "if a.ShiftEnd.IsZero() ||", "if true || a.ShiftEnd.IsZero() ||"}},
 		[]Test{
 			{Dir: "services/authcallout/callout", Name: "TestCredentialExpiresWithTemporaryMembership"},
-			{Dir: "test/access", Name: "TestEnforceAcrossRestarts", Says: "is alive"},
+			{Dir: "test/access", Name: "TestEnforceAcrossRestarts", WantMessage: "is alive"},
 		},
 	},
 	{
@@ -313,14 +313,14 @@ var core = []Control{
 	{
 		"own-run", "an attacker can resend a captured request to another node",
 		[]Edit{{"services/membership/api/auth.go", `if v.Run != "" &&`, `if false && v.Run != "" &&`}},
-		[]Test{{Dir: "test/api", Name: "TestThreats/T29_bound_replays", Says: "to n2"}},
+		[]Test{{Dir: "test/api", Name: "TestThreats/T29_bound_replays", WantMessage: "to n2"}},
 	},
 	{
 		"request-signature", "anyone can send or alter requests in somebody's name",
 		[]Edit{{"bus/sig/sig.go", "!ed25519.Verify(", "false && !ed25519.Verify("}},
 		[]Test{
 			{Dir: "bus/sig", Name: "TestEveryByteOfARequestIsSigned"},
-			{Dir: "test/api", Name: "TestThreats/T31_changed_requests", Says: "instead of"},
+			{Dir: "test/api", Name: "TestThreats/T31_changed_requests", WantMessage: "instead of"},
 		},
 	},
 	{
@@ -331,7 +331,7 @@ var core = []Control{
 		},
 		[]Test{
 			{Dir: "test/access", Name: "TestLifecycle"},
-			{Dir: "test/api", Name: "TestThreats/T29_replays", Says: "times, with"},
+			{Dir: "test/api", Name: "TestThreats/T29_replays", WantMessage: "times, with"},
 			{Dir: "services/membership/api", Name: "TestNonceCacheRejectsReplays"},
 		},
 	},
@@ -340,7 +340,7 @@ var core = []Control{
 		[]Edit{before("bus/access/persons.go", "included := true", "return lineage, nil")},
 		[]Test{
 			{Dir: "bus/access", Name: "TestLineageSelectsKeysToRevoke"},
-			{Dir: "test/api", Name: "TestInsiders/T52_a_stolen_key_that_was_replaced", Says: "thief is admitted"},
+			{Dir: "test/api", Name: "TestInsiders/T52_a_stolen_key_that_was_replaced", WantMessage: "thief is admitted"},
 		},
 	},
 	{
@@ -356,7 +356,7 @@ var core = []Control{
 	{
 		"dead-invites", "the old invites of a former admin let people in when they become an admin again",
 		[]Edit{{"bus/change/users.go", "cannotInviteReason(newUser, state.Now) == \"\"", "false"}},
-		[]Test{{Dir: "test/access", Name: "TestLifecycle/dead_invites_stay_dead", Says: "and back: the invite is open"}},
+		[]Test{{Dir: "test/access", Name: "TestLifecycle/dead_invites_stay_dead", WantMessage: "and back: the invite is open"}},
 	},
 	{
 		"own-end", "an admin whose access ends makes it last for ever",
@@ -366,7 +366,7 @@ var core = []Control{
 	{
 		"consent", "a member forces a colleague into rooms and so closes their connections",
 		[]Edit{{"bus/change/members.go", "; needsConsent && !state.Person(by)", "; false && !state.Person(by)"}},
-		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_rooms_of_strangers", Says: "hears of no invitation"}},
+		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_rooms_of_strangers", WantMessage: "hears of no invitation"}},
 	},
 	{
 		"own-request", "a user who asks for access to a room lets themselves in",
@@ -381,7 +381,7 @@ var core = []Control{
 	{
 		"add-limit", "a member does the same to a user who accepts rooms in advance",
 		[]Edit{{"bus/change/consent.go", "if len(times) < maxAddsPerCaller {", "if true {"}},
-		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_rooms_accepted_in_advance", Says: "far too often"}},
+		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_rooms_accepted_in_advance", WantMessage: "far too often"}},
 	},
 
 	// Limits
@@ -393,7 +393,7 @@ var core = []Control{
 	{
 		"access-kept", "a member pushes out the entries about changes of access",
 		[]Edit{{"bus/audit/writer.go", "if a.accessWriter != nil && changesAccess(e) {", "if false {"}},
-		[]Test{{Dir: "test/api", Name: "TestInsiders/T64_an_audit_that_is_full", Says: "1 and 0 entries"}},
+		[]Test{{Dir: "test/api", Name: "TestInsiders/T64_an_audit_that_is_full", WantMessage: "1 and 0 entries"}},
 	},
 	{
 		"places", "one user's slow requests block all others",
@@ -401,7 +401,7 @@ var core = []Control{
 			{"services/membership/api/limits.go", "case p.perUser[k] >= p.maxPerUser:", "case false:"},
 			{"services/membership/api/operation.go", "err = a.authorize(x.caller, act, x.caller.roomTarget(room, bus.UserKey{}))", "_ = room"},
 		},
-		[]Test{{Dir: "test/api", Name: "TestThreats/scarce_places", Says: "answered were"}},
+		[]Test{{Dir: "test/api", Name: "TestThreats/scarce_places", WantMessage: "answered were"}},
 	},
 	{
 		"door", "strangers use up the API's connections",
@@ -429,14 +429,14 @@ var core = []Control{
 		},
 		[]Test{
 			{Dir: "bus/change", Name: "TestBucketQuotaReservesSpaceForAdmins"},
-			{Dir: "test/api", Name: "TestThreats/full_buckets", Says: "maximum bytes exceeded"},
+			{Dir: "test/api", Name: "TestThreats/full_buckets", WantMessage: "maximum bytes exceeded"},
 		},
 	},
 
 	{
 		"budgets", "one member takes the space of all rooms",
 		[]Edit{{"services/membership/api/quota.go", "if person.Role == bus.Admin {", "if true {"}},
-		[]Test{{Dir: "test/api", Name: "TestThreats/a_budget", Says: "beyond the budget"}},
+		[]Test{{Dir: "test/api", Name: "TestThreats/a_budget", WantMessage: "beyond the budget"}},
 	},
 
 	// Rooms and files
@@ -445,7 +445,7 @@ var core = []Control{
 		[]Edit{{"cli/unibusctl/forward/forward.go", `"-c", f.Command`, `"-c", f.Command+" "+string(m.Data)`}},
 		[]Test{
 			{Dir: "cli/unibusctl/forward", Name: "TestAMessageIsNoCommand"},
-			{Dir: "test/rooms", Name: "TestRooms/forwarded", Says: "handed on"},
+			{Dir: "test/rooms", Name: "TestRooms/forwarded", WantMessage: "handed on"},
 		},
 	},
 	{
@@ -459,17 +459,17 @@ var core = []Control{
 	{
 		"blob-barrier", "a stale replica decides which files exist",
 		[]Edit{before("bus/files/store.go", "ack, err := b.js.Publish(ctx, barrier,", "return b.getLastMessages(ctx, filters)")},
-		[]Test{{Dir: "test/rooms", Name: "TestBlobs/a_killed_node", Says: "without a quorum"}},
+		[]Test{{Dir: "test/rooms", Name: "TestBlobs/a_killed_node", WantMessage: "without a quorum"}},
 	},
 	{
 		"blob-limits", "one room takes the space for all files",
 		[]Edit{before("bus/files/upload.go", "case len(blobs) > min(l.Count, bus.MaxBlobCount):", "case true:")},
-		[]Test{{Dir: "test/rooms", Name: "TestBlobs/limits", Says: "files of"}},
+		[]Test{{Dir: "test/rooms", Name: "TestBlobs/limits", WantMessage: "files of"}},
 	},
 	{
 		"blob-reserve", "no file can be deleted from a full store",
 		[]Edit{{"bus/files/store.go", "if int64(i.State.Bytes)+size+reservedBytes >", "if false && int64(i.State.Bytes)+size+reservedBytes >"}},
-		[]Test{{Dir: "test/rooms", Name: "TestBlobs/a_full_store", Says: "nobody was refused"}},
+		[]Test{{Dir: "test/rooms", Name: "TestBlobs/a_full_store", WantMessage: "nobody was refused"}},
 	},
 	{
 		"clean-headers", "a member's message header stops or truncates the room's stream",
@@ -477,19 +477,19 @@ var core = []Control{
 			{"services/membership/recorder/store.go", "if strings.HasPrefix(name, bus.HeaderPrefix) {", "if true {"},
 			{"services/membership/recorder/store.go", "bus.CheckHeaders(out.Header)", "error(nil)"},
 		},
-		[]Test{{Dir: "test/rooms", Name: "TestRooms/headers", Says: "has the header"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRooms/headers", WantMessage: "has the header"}},
 	},
 	{
 		"own-inbox", "a member makes the recorder publish to foreign rooms or to JetStream",
 		[]Edit{{"services/membership/recorder/store.go", "|| !bus.OwnInbox(sender, reply)", ""}},
-		[]Test{{Dir: "test/rooms", Name: "TestRooms/replies", Says: "alice heard"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRooms/replies", WantMessage: "alice heard"}},
 	},
 	{
 		"minimum-age", "one member pushes out everybody's messages",
 		[]Edit{{"services/membership/recorder/space.go", "if s.measuredAt.IsZero() {", "if true {"}},
 		[]Test{
 			{Dir: "services/membership/recorder", Name: "TestFullRoomKeepsRetainedMessages"},
-			{Dir: "test/api", Name: "TestThreats/a_wiped_history", Says: "what alice has said is gone"},
+			{Dir: "test/api", Name: "TestThreats/a_wiped_history", WantMessage: "what alice has said is gone"},
 		},
 	},
 	{
@@ -498,27 +498,27 @@ var core = []Control{
 			{"services/membership/recorder/history.go", "return rec.Hidden.Has(m.Seq)", "return false"},
 			{"bus/history/history.go", "err = s.SecureDeleteMsg(ctx, seq)", ""},
 		},
-		[]Test{{Dir: "test/rooms", Name: "TestRooms/hidden", Says: "messages, and calls"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRooms/hidden", WantMessage: "messages, and calls"}},
 	},
 	{
 		"blob-digest", "the cluster stores a file that differs from the signed one",
 		[]Edit{{"services/membership/api/blobs.go", "; got != x.digest {", "; false && got != x.digest {"}},
-		[]Test{{Dir: "test/rooms", Name: "TestBlobs/not_what_was_signed", Says: "stored all the same"}},
+		[]Test{{Dir: "test/rooms", Name: "TestBlobs/not_what_was_signed", WantMessage: "stored all the same"}},
 	},
 	{
 		"record-recheck", "the recorder stores messages of a member who was removed meanwhile",
 		[]Edit{{"services/membership/recorder/store.go", "&& a.Writes(id, state.Now)", ""}},
-		[]Test{{Dir: "test/rooms", Name: "TestRooms/removed", Says: "nothing more of who was removed"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRooms/removed", WantMessage: "nothing more of who was removed"}},
 	},
 	{
 		"line-ends", "whoever may no longer write keeps a line to the recorder",
 		[]Edit{{"services/membership/main.go", "rec.PublishStreams.Changed(ch)", ""}},
-		[]Test{{Dir: "test/rooms", Name: "TestRooms/line_ends", Says: "is still open after the change"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRooms/line_ends", WantMessage: "is still open after the change"}},
 	},
 	{
 		"line-recheck", "a removal returns, and messages that come over lines are stored all the same",
 		[]Edit{{"services/membership/recorder/store.go", "a, err := view.Access(m.Sender)\n", "a, err := view.Access(m.Sender)\n\tif m.viaStream {\n\t\treturn err == nil\n\t}\n"}},
-		[]Test{{Dir: "test/rooms", Name: "TestRooms/lined", Says: "nothing more of who was removed, also over lines", Beside: "line-ends"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRooms/lined", WantMessage: "nothing more of who was removed, also over lines", AlsoWithout: "line-ends"}},
 	},
 	{
 		"line-binding", "a load balancer that ends TLS stores messages in the name of all who pass",
@@ -535,7 +535,7 @@ var core = []Control{
 		},
 		[]Test{
 			{Dir: "bus/change", Name: "TestHookCanOnlyWriteToItsRoom"},
-			{Dir: "test/api", Name: "TestHooks/nothing_else", Says: "a hook connects"},
+			{Dir: "test/api", Name: "TestHooks/nothing_else", WantMessage: "a hook connects"},
 		},
 	},
 	{
@@ -543,7 +543,7 @@ var core = []Control{
 		[]Edit{before("bus/access/hooks.go", "valid := slices.ContainsFunc(", "return true")},
 		[]Test{
 			{Dir: "bus/change", Name: "TestHookSecretValidity"},
-			{Dir: "test/api", Name: "TestHooks/revoked", Says: ", revoked", Beside: "record-recheck"},
+			{Dir: "test/api", Name: "TestHooks/revoked", WantMessage: ", revoked", AlsoWithout: "record-recheck"},
 		},
 	},
 	{
@@ -551,7 +551,7 @@ var core = []Control{
 		[]Edit{{"bus/access/hooks.go", "&& creatorStayedMember(s, a.User.Hook.Room, secret)", ""}},
 		[]Test{
 			{Dir: "bus/change", Name: "TestReadTokenRequiresContinuousMembership"},
-			{Dir: "test/api", Name: "TestHooks/reads", Says: "reads after"},
+			{Dir: "test/api", Name: "TestHooks/reads", WantMessage: "reads after"},
 		},
 	},
 	{

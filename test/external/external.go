@@ -20,7 +20,7 @@ import (
 // is one.
 func Find(t testing.TB, name, debian string) string {
 	t.Helper()
-	path := find(name)
+	path := findProgram(name)
 	if path == "" && debian == "" {
 		t.Skipf("there is no %s (make tools)", name)
 	}
@@ -30,7 +30,7 @@ func Find(t testing.TB, name, debian string) string {
 	return path
 }
 
-func find(name string) string {
+func findProgram(name string) string {
 	path := cluster.RepositoryFile("bin/tools/" + name)
 	if _, err := os.Stat(path); err == nil {
 		return path
@@ -71,11 +71,11 @@ func Start(t testing.TB, path string, args ...string) (logFile string) {
 const BalancerName = "bus.test"
 
 // BehindBalancer is an Edit of cluster.Options that adds BalancerName.
-func BehindBalancer(l *cluster.Layout) error { return AlsoCalled(BalancerName)(l) }
+func BehindBalancer(l *cluster.Layout) error { return WithAPINames(BalancerName)(l) }
 
-// AlsoCalled returns an Edit of cluster.Options. It adds names of the API, HOST or
+// WithAPINames returns an Edit of cluster.Options. It adds names of the API, HOST or
 // HOST:PORT, to every node, so that the nodes accept requests that are signed for them.
-func AlsoCalled(names ...string) func(*cluster.Layout) error {
+func WithAPINames(names ...string) func(*cluster.Layout) error {
 	return func(l *cluster.Layout) error {
 		for i := range l.Ports {
 			file := filepath.Join(l.Etc(i+1), "membership.env")
@@ -130,7 +130,8 @@ func HAProxy(t testing.TB, c *cluster.Cluster) (port int, socket, log string) {
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.CommandContext(t.Context(), path, "-c", "-f", file).CombinedOutput(); err != nil || bytes.Contains(out, []byte("WARNING")) {
+	if out, err := exec.CommandContext(t.Context(), path, "-c", "-f", file).CombinedOutput(); err != nil ||
+		bytes.Contains(out, []byte("WARNING")) {
 		t.Fatalf("haproxy -c: %v\n%s", err, out)
 	}
 	return port, socket, Start(t, path, "-f", file, "-db")

@@ -18,22 +18,22 @@ func Proxies(t testing.TB, c *cluster.Cluster) map[string]int {
 	ports := map[string]int{}
 	for _, program := range []string{"haproxy", "nginx", "caddy", "traefik"} {
 		switch {
-		case find(program) == "":
+		case findProgram(program) == "":
 			t.Logf("there is no %s (make tools)", program)
 		case program == "haproxy":
 			ports[program], _, _ = HAProxy(t, c)
 		default:
-			ports[program] = proxy(t, c, program)
+			ports[program] = startProxy(t, c, program)
 		}
 	}
 	return ports
 }
 
-// proxy starts caddy, nginx or traefik in front of the nodes, with the lines of
+// startProxy starts caddy, nginx or traefik in front of the nodes, with the configuration from
 // docs/operate/load-balancer.md. It returns its port.
-func proxy(t testing.TB, c *cluster.Cluster, program string) (port int) {
+func startProxy(t testing.TB, c *cluster.Cluster, program string) (port int) {
 	t.Helper()
-	path, dir := find(program), t.TempDir()
+	path, dir := findProgram(program), t.TempDir()
 	port = cluster.FreePort(t)
 	api := func(i int) string { return strings.TrimPrefix(c.APIURL(i), "https://") }
 	lines := func(language, first string) string {
@@ -61,9 +61,11 @@ func proxy(t testing.TB, c *cluster.Cluster, program string) (port int) {
 		for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
 			temporary += kind + "_temp_path " + filepath.Join(dir, kind) + ";\n"
 		}
-		Start(t, path, "-p", dir, "-c", write("nginx.conf", "daemon off; master_process off; pid "+dir+"/pid; error_log stderr;\nevents {}\nhttp {\naccess_log off;\n"+temporary+lines("nginx", "upstream")+"}\n"))
+		Start(t, path, "-p", dir, "-c", write("nginx.conf",
+			"daemon off; master_process off; pid "+dir+"/pid; error_log stderr;\nevents {}\nhttp {\naccess_log off;\n"+temporary+lines("nginx", "upstream")+"}\n"))
 	case "caddy":
-		Start(t, path, "run", "--adapter", "caddyfile", "--config", write("Caddyfile", "{\n\tadmin off\n\tauto_https disable_redirects\n\tdefault_bind 127.0.0.1\n\tstorage file_system "+dir+"\n}\n"+lines("caddyfile", "bus")))
+		Start(t, path, "run", "--adapter", "caddyfile", "--config",
+			write("Caddyfile", "{\n\tadmin off\n\tauto_https disable_redirects\n\tdefault_bind 127.0.0.1\n\tstorage file_system "+dir+"\n}\n"+lines("caddyfile", "bus")))
 	case "traefik":
 		write("unibus.yml", lines("yaml", "http:"))
 		Start(t, path, "--configFile="+write("traefik.yml", lines("yaml", "entryPoints:")))

@@ -12,7 +12,7 @@ import (
 )
 
 // S3 starts SeaweedFS, an S3 server, on loopback until the test ends. It returns the variables that
-// give rclone a remote of this name. The server needs some seconds until it takes files.
+// give rclone a remote of this name. The server needs some seconds before it accepts uploads.
 func S3(t testing.TB, remote string) map[string]string {
 	t.Helper()
 	weed, dir, secret := Find(t, "weed", ""), t.TempDir(), rand.Text()

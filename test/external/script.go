@@ -23,10 +23,10 @@ import (
 // one request a line and answers each with one line. Its modules are installed once,
 // from a lock file that pins their content, and kept in the user's cache directory.
 type Script struct {
-	mu      sync.Mutex
-	stdin   io.Writer
-	answers *bufio.Reader
-	kill    func() error
+	mu        sync.Mutex
+	stdin     io.Writer
+	responses *bufio.Reader
+	kill      func() error
 }
 
 // NewScript starts a program of testdata, which runs until the test ends. Beside it
@@ -52,7 +52,7 @@ func NewScript(t testing.TB, program string) *Script {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 	})
-	return &Script{stdin: stdin, answers: bufio.NewReader(stdout), kill: cmd.Process.Kill}
+	return &Script{stdin: stdin, responses: bufio.NewReader(stdout), kill: cmd.Process.Kill}
 }
 
 // installModules returns the directory of the modules of a program.
@@ -99,7 +99,8 @@ func installModules(t testing.TB, program string) string {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, "npm", "ci", "--prefix", fresh, "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-fund").CombinedOutput()
+	out, err := exec.CommandContext(ctx, "npm", "ci", "--prefix", fresh, "--ignore-scripts", "--prefer-offline",
+		"--no-audit", "--no-fund").CombinedOutput()
 	if err != nil && bytes.Contains(out, []byte("EINTEGRITY")) {
 		t.Fatalf("the modules are not those of package-lock.json: %s", out)
 	}
@@ -114,18 +115,18 @@ func installModules(t testing.TB, program string) string {
 	return dir
 }
 
-// Ask sends a request to the program, and reads its answer. It fails the test if the
-// program reports an error.
-func (s *Script) Ask(t testing.TB, request map[string]any, answer any) {
+// MustCall sends a request to the program, and decodes its response. It fails the test if the program reports
+// an error.
+func (s *Script) MustCall(t testing.TB, request map[string]any, response any) {
 	t.Helper()
-	if err := s.Try(request, answer); err != nil {
+	if err := s.Call(request, response); err != nil {
 		t.Fatalf("node: %v", err)
 	}
 }
 
-// Try is Ask, but returns the error. It may be called from any goroutine. It kills a
-// program that does not answer within a minute.
-func (s *Script) Try(request map[string]any, answer any) error {
+// Call is like MustCall, but returns the error. It may be called from any goroutine. It kills a program that
+// does not answer within a minute.
+func (s *Script) Call(request map[string]any, response any) error {
 	in, err := json.Marshal(request)
 	if err != nil {
 		return err
@@ -136,7 +137,7 @@ func (s *Script) Try(request map[string]any, answer any) error {
 	if _, err := s.stdin.Write(append(in, '\n')); err != nil {
 		return err
 	}
-	out, err := s.answers.ReadBytes('\n')
+	out, err := s.responses.ReadBytes('\n')
 	if err != nil {
 		return err
 	}
@@ -147,5 +148,5 @@ func (s *Script) Try(request map[string]any, answer any) error {
 	if failed.Error != "" {
 		return errors.New(failed.Error)
 	}
-	return json.Unmarshal(out, answer)
+	return json.Unmarshal(out, response)
 }

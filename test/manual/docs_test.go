@@ -339,7 +339,7 @@ func TestDocs(t *testing.T) {
 	}
 	t.Parallel()
 	r := &reader{World: team.Start(t, cluster.Options{Long: true})}
-	r.AdminSeed(r.Admin)
+	r.WriteAdminSeed(r.Admin)
 	tools := t.TempDir()
 	if err := os.Symlink(cluster.NatsCLI(t), filepath.Join(tools, "nats")); err != nil {
 		t.Fatal(err)

@@ -1,5 +1,5 @@
 // Package openapi sends requests to the API of a cluster. It fails the test if the
-// document of the node, /openapi.json, does not describe an answer.
+// document of the node, /openapi.json, does not describe a response.
 package openapi
 
 import (
@@ -20,9 +20,9 @@ import (
 // World is a cluster with an admin and two members.
 type World struct {
 	*team.World
-	Doc        *Document
-	Root       *Client      // of the admin
-	Alice, Bob *team.Person // members
+	Doc         *Document
+	AdminClient *Client      // of the admin
+	Alice, Bob  *team.Person // members
 }
 
 // Start starts a cluster, reads the document of node 1, and adds alice and bob.
@@ -30,7 +30,7 @@ func Start(t testing.TB, o cluster.Options) *World {
 	t.Helper()
 	w := &World{World: team.Start(t, o)}
 	w.Doc = Read(t, w.World)
-	w.Root = w.As(w.Admin)
+	w.AdminClient = w.As(w.Admin)
 	w.Alice, w.Bob = w.Add(t, "alice"), w.Add(t, "bob")
 	return w
 }
@@ -42,7 +42,8 @@ func (w *World) As(p *team.Person) *Client { return &Client{w.API(1, p), w.Doc} 
 func (w *World) Add(t testing.TB, handle string) *team.Person {
 	t.Helper()
 	p := team.NewPerson(t, handle)
-	c := w.Root.Want(t, http.StatusCreated, "POST", "/v1/users", map[string]any{"sign_pub": p.Key().NKey(), "handle": handle, "role": "member"}).Change(t)
+	c := w.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/users",
+		map[string]any{"sign_pub": p.Key().NKey(), "handle": handle, "role": "member"}).Change(t)
 	if !c.Verified || c.Revision == 0 || c.Already {
 		t.Fatalf("add %s: %+v", handle, c)
 	}
@@ -51,9 +52,9 @@ func (w *World) Add(t testing.TB, handle string) *team.Person {
 
 // Document is /openapi.json.
 type Document struct {
-	Raw    map[string]any
-	Seen   map[string]bool // the operationIds that have succeeded
-	schema *jsonschema.Compiler
+	Raw       map[string]any
+	Succeeded map[string]bool // the operationIds that have succeeded
+	schema    *jsonschema.Compiler
 }
 
 const documentURL = "https://unibus.internal/openapi.json"
@@ -66,7 +67,7 @@ func Read(t testing.TB, w *team.World) *Document {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &Document{Raw: parsed.(map[string]any), schema: jsonschema.NewCompiler(), Seen: map[string]bool{}}
+	d := &Document{Raw: parsed.(map[string]any), schema: jsonschema.NewCompiler(), Succeeded: map[string]bool{}}
 	d.schema.DefaultDraft(jsonschema.Draft2020)
 	d.schema.AssertFormat()
 	if err := d.schema.AddResource(documentURL, parsed); err != nil {
@@ -95,8 +96,8 @@ func (d *Document) Schema(pointer string) (*jsonschema.Schema, error) {
 	return d.schema.Compile(documentURL + pointer)
 }
 
-// Check returns an error unless the document describes this answer. If the document
-// does not have the operation, Check accepts every answer.
+// Check returns an error unless the document describes this response. If the document does not have the
+// operation, Check accepts every response.
 func (d *Document) Check(method, path string, r *team.Response) error {
 	template, op := d.Operation(method, path)
 	if op == nil {
@@ -107,13 +108,13 @@ func (d *Document) Check(method, path string, r *team.Response) error {
 	if !ok {
 		return fmt.Errorf("status %s is not documented", status)
 	}
-	d.Seen[op["operationId"].(string)] = d.Seen[op["operationId"].(string)] || r.Status < 300
-	location := "#/paths/" + Escape(template) + "/" + strings.ToLower(method) + "/responses/" + status
+	d.Succeeded[op["operationId"].(string)] = d.Succeeded[op["operationId"].(string)] || r.Status < 300
+	location := "#/paths/" + EscapePointer(template) + "/" + strings.ToLower(method) + "/responses/" + status
 	if ref, ok := documented["$ref"].(string); ok {
 		location = ref
 	}
 	kind := r.Header.Get("Content-Type")
-	schema, err := d.Schema(location + "/content/" + Escape(kind) + "/schema")
+	schema, err := d.Schema(location + "/content/" + EscapePointer(kind) + "/schema")
 	if err != nil {
 		return fmt.Errorf("content type %q is not documented: %w", kind, err)
 	}
@@ -130,14 +131,13 @@ func (d *Document) Check(method, path string, r *team.Response) error {
 	return schema.Validate(value)
 }
 
-// Escape returns a key as one part of a JSON pointer in a URL.
-func Escape(key string) string {
+// EscapePointer returns a key as one part of a JSON pointer in a URL.
+func EscapePointer(key string) string {
 	key = strings.ReplaceAll(strings.ReplaceAll(key, "~", "~0"), "/", "~1")
 	return strings.NewReplacer("{", "%7B", "}", "%7D", "+", "%2B").Replace(key)
 }
 
-// Client is a team.Client that fails the test if the document does not describe an
-// answer.
+// Client is a team.Client that fails the test if the document does not describe a response.
 type Client struct {
 	*team.Client
 	doc *Document
@@ -163,8 +163,8 @@ func (c *Client) check(t testing.TB, method, path string, r *team.Response) *tea
 	return r
 }
 
-// Changes asks for a change, and fails the test unless it is proven.
-func (c *Client) Changes(t testing.TB, method, path string, body any) bus.Change {
+// MustChange requests a change, and fails the test unless the change is confirmed on all nodes.
+func (c *Client) MustChange(t testing.TB, method, path string, body any) bus.Change {
 	t.Helper()
 	ch := c.Want(t, http.StatusOK, method, path, body).Change(t)
 	if !ch.Verified || ch.Revision == 0 {

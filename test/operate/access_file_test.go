@@ -112,7 +112,7 @@ func everyFeature(t *testing.T, y *way, people []*team.Person) {
 		}
 	}
 	gone := team.NewPerson(t, "file-gone")
-	y.Load(func(put team.Put) { // nobody can give somebody an end in the past
+	y.BulkLoad(func(put team.Put) { // nobody can give somebody an end in the past
 		put(stream.Users, gone.Key().Hex(), bus.User{V: bus.UserVersion, Key: gone.Key(), Handle: "file-gone", Role: bus.Member, Status: bus.Active, CreatedAt: past, ExpiresAt: &past})
 		put(stream.Members, "file-1."+gone.Key().Hex(), bus.Membership{V: bus.MembershipVersion, Room: "file-1", User: gone.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: past, ExpiresAt: &past, Afterwards: bus.Reader})
 	})
@@ -132,7 +132,7 @@ func everyFeature(t *testing.T, y *way, people []*team.Person) {
 	change(y.API(1, owner), "PUT", "/v1/rooms/0100/members/"+people[5].Name, dict{"role": "writer"}) // only invited
 	change(root, "POST", "/v1/invites", dict{"role": "admin", "handle": "file-boss", "access_until": future, "rooms": []dict{{"room": "0100", "role": "writer"}}})
 	change(root, "POST", "/v1/invites", dict{"role": "member"})
-	former := y.Registers(t, "file-former", bus.Admin)
+	former := y.RegisterViaAPI(t, "file-former", bus.Admin)
 	change(y.API(1, former), "POST", "/v1/invites", dict{"role": "member", "handle": "file-dead"})
 	change(root, "PATCH", "/v1/users/file-former", dict{"role": "member"})
 }

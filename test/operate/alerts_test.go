@@ -151,7 +151,7 @@ func keyReplaced(t *testing.T, m *monitored, _ *prometheus) func() {
 }
 
 func providerGone(t *testing.T, m *monitored, _ *prometheus) func() {
-	m.AdminSeed(m.Admin)
+	m.WriteAdminSeed(m.Admin)
 	c := newCompany(t)
 	m.provider(t, c.issuer, "  params: prompt=consent\n  sign_in: 1h\n  lasts: 30s\n")
 	c.as(t, "1", "ida", "oncall")
@@ -186,7 +186,7 @@ func serverDead(_ *testing.T, m *monitored, _ *prometheus) func() {
 
 func serverHangs(t *testing.T, m *monitored, _ *prometheus) func() {
 	there := m.newcomer("there")
-	m.WaitAdmits(there, 3)
+	m.WaitForLogin(there, 3)
 	var known float64
 	cluster.WaitFor(t, 10*time.Second, "all callouts to agree on the open connections", func() error {
 		if known = m.Metric(cluster.Authcallout, "unibus_enforce_connections"); int(known)%len(m.Nodes()) != 0 {
@@ -312,7 +312,7 @@ func fullInWeeks(t *testing.T, m *monitored, _ *prometheus) func() {
 // auditTooSmall lowers the limit of the stream of access changes, so that it drops all
 // but its newest entries.
 func auditTooSmall(t *testing.T, m *monitored, _ *prometheus) func() {
-	team.Shrink(t, m.Ops(), stream.Access, 1<<10)
+	team.SetStreamMaxBytes(t, m.Ops(), stream.Access, 1<<10)
 	return nil
 }
 
@@ -376,7 +376,7 @@ func forwardLeft(t *testing.T, m *monitored, _ *prometheus) func() {
 }
 
 func forwardRefused(t *testing.T, m *monitored, _ *prometheus) func() {
-	m.AdminSeed(m.Admin)
+	m.WriteAdminSeed(m.Admin)
 	m.API(1, m.Admin).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "refused", "durable": true})
 	forward := m.CLICommand(nil, "room", "forward", "refused", "--from", "start", "--exec", "exit 1")
 	if err := forward.Start(); err != nil {
@@ -444,7 +444,7 @@ func unprovable(t *testing.T, m *monitored, _ *prometheus) func() {
 	for range 40 {
 		p := team.NewPerson(t, "stranger")
 		knocking.Go(func() {
-			if v, _ := m.Attempt(1, p); v == team.Admitted {
+			if v, _ := m.TryLogin(1, p); v == team.LoginAccepted {
 				t.Error("a stranger was admitted")
 			}
 		})
@@ -494,7 +494,7 @@ func (m *monitored) accounts(t *testing.T, nodes []int, gone string) (back func(
 // it away.
 func auditRefused(t *testing.T, m *monitored, _ *prometheus) func() {
 	leaves := m.newcomer("leaves")
-	m.WaitAdmits(leaves, 1)
+	m.WaitForLogin(leaves, 1)
 	back := m.accounts(t, []int{1}, `"unibus.audit.membership-n1", `)
 	cluster.WaitFor(t, 30*time.Second, "n1 to refuse what it cannot record", func() error {
 		if resp := m.API(1, m.Admin).Do(t, "POST", "/v1/users/leaves/suspend", nil); resp.Status >= 300 {
@@ -538,7 +538,7 @@ func eventsLost(t *testing.T, m *monitored, _ *prometheus) func() {
 	back := m.accounts(t, m.Nodes(), `{ stream: { account: SYS, subject: "$SYS.ACCOUNT.BUS.*" } }`)
 	for n := range 3 { // a periodic sweep may have run in between
 		stays := m.newcomer(fmt.Sprintf("stays%d", n))
-		m.WaitAdmits(stays, 1)
+		m.WaitForLogin(stays, 1)
 		cluster.Wait(t.Context(), 6*time.Second) // after a change, more sweeps follow for some seconds
 		c := m.ConnectRaw(1, stays)
 		cluster.Wait(t.Context(), 4*time.Second)
@@ -569,7 +569,7 @@ func eventsLost(t *testing.T, m *monitored, _ *prometheus) func() {
 func slowConsumer(t *testing.T, m *monitored, _ *prometheus) func() {
 	slow := m.newcomer("slow")
 	m.Join(bus.RoomID(m.room), slow, bus.Reader)
-	m.WaitAdmits(slow, 1)
+	m.WaitForLogin(slow, 1)
 	c := m.ConnectRaw(1, slow)
 	if err := c.Sub("room."+m.room+".>", "", "1"); err != nil {
 		t.Fatal(err)

@@ -65,7 +65,7 @@ type site struct {
 func newSite(t *testing.T, o cluster.Options) *site {
 	t.Helper()
 	w := newWorld(t, o)
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	s := &site{world: w, dir: t.TempDir(), offsite: t.TempDir(), signer: team.PublicKey(t, w.Seed("membership-ctrl"))}
 	s.key, s.nightly = filepath.Join(s.dir, "backup.key"), filepath.Join(s.dir, "nightly.backup")
 	s.command = fmt.Sprintf(`cat >'%s'/"$UNIBUS_BACKUP_NAME"`, s.offsite)
@@ -77,7 +77,7 @@ func newSite(t *testing.T, o cluster.Options) *site {
 // want runs unibusctl, and expects an exit code and some words.
 func (s *site) want(t *testing.T, code int, words string, args ...string) cluster.Result {
 	t.Helper()
-	r := team.Decided(func() cluster.Result { return s.In(t).CLI(args...) })
+	r := team.RetryCommand(func() cluster.Result { return s.In(t).CLI(args...) })
 	if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, words) {
 		t.Fatalf("unibusctl %s: exit %d, want %d and %q:\n%s%s", strings.Join(args, " "), r.Code, code, words, r.Stdout, r.Stderr)
 	}
@@ -330,10 +330,10 @@ func waitForText(t *testing.T, file, words string) {
 func (s *site) checkRestored(t *testing.T) {
 	t.Helper()
 	w := s.In(t)
-	w.WaitAdmits(w.Admin, w.Nodes()...)
-	w.Answers(team.Admitted, s.stays)
-	w.Answers(team.Admitted, s.newcomer)
-	w.Answers(team.Refused, s.revoked)
+	w.WaitForLogin(w.Admin, w.Nodes()...)
+	w.WantLoginResult(team.LoginAccepted, s.stays)
+	w.WantLoginResult(team.LoginAccepted, s.newcomer)
+	w.WantLoginResult(team.LoginDenied, s.revoked)
 	s.want(t, 0, `"status": "suspended"`, "user", "show", "suspended", "--json")
 	s.want(t, 0, `"role": "member"`, "user", "show", "demoted", "--json")
 	for _, c := range []struct {
@@ -351,7 +351,7 @@ func (s *site) checkRestored(t *testing.T) {
 		if c.who != w.Admin {
 			as["UNIBUS_IDENTITY"] = c.who.SeedFile(t)
 		}
-		r := team.Decided(func() cluster.Result { return w.CLIEnvironment(as, nil, "room", "history", c.room) })
+		r := team.RetryCommand(func() cluster.Result { return w.CLIEnvironment(as, nil, "room", "history", c.room) })
 		if got := regexp.MustCompile("first|a password|third|sealed yesterday").FindAllString(r.Stdout, -1); !slices.Equal(got, c.want) {
 			t.Errorf("room %s shows %q, want %q: %s", c.room, got, c.want, r.Stderr)
 		}
@@ -463,7 +463,7 @@ func TestStateBackupAtLevel7(t *testing.T) {
 	s.tick(t, 1, false)
 	s.want(t, 0, "", "room", "create", "ops")
 	s.tick(t, 1, true)
-	if stored := s.Written(t, "UNIBUS_invites", "backup.*"); len(stored) > 0 {
+	if stored := s.CountRevisions(t, "UNIBUS_invites", "backup.*"); len(stored) > 0 {
 		t.Errorf("a cluster of level 7 stores %v", stored)
 	}
 	s.want(t, 0, "rooms 1", "backup", "verify", s.newest(t), "--signer", team.PublicKey(t, c.Seed("membership-ctrl")), "--age-identity", s.key)
@@ -477,10 +477,10 @@ func stateBackupFails(t *testing.T, m *monitored, _ *prometheus) func() {
 	if r := s.runUnit(t, 1, "exit 1"); !strings.Contains(r.Stderr, "the command failed") {
 		t.Fatal(r)
 	}
-	cursor, err := rescue.LoadStateCursor(t.Context(), m.Link)
+	cursor, err := rescue.LoadStateCursor(t.Context(), m.StoreConn)
 	if err == nil {
 		cursor.PendingSince = cursor.PendingSince.Add(-5 * time.Minute)
-		_, err = rescue.StoreStateCursor(t.Context(), m.Link, cursor)
+		_, err = rescue.StoreStateCursor(t.Context(), m.StoreConn, cursor)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -40,7 +40,7 @@ import (
 func TestBackup(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	b := &backups{world: w, dir: t.TempDir()}
 	b.people()
 	for _, s := range []struct {
@@ -118,7 +118,7 @@ func (b *backups) people() {
 		"$KV.UNIBUS_users." + team.NewPerson(b.T, "x").Key().Hex():                  `{"v":99,"status":"of tomorrow"}`,
 		stream.Subject(stream.Members, "ops."+team.NewPerson(b.T, "y").Key().Hex()): `nonsense`,
 	} {
-		if _, err := b.Link.Request(subject, []byte(value), 2*time.Second); err != nil {
+		if _, err := b.StoreConn.Request(subject, []byte(value), 2*time.Second); err != nil {
 			b.T.Fatal(err)
 		}
 	}
@@ -128,7 +128,7 @@ func (b *backups) people() {
 // messages.
 func (b *backups) talk(t *testing.T) {
 	var err error
-	ops, short := b.Enter(t, b.alice, "ops"), b.Enter(t, b.frank, "short")
+	ops, short := b.OpenRoom(t, b.alice, "ops"), b.OpenRoom(t, b.frank, "short")
 	for n := range 12 {
 		for _, room := range []*sdk.Room{ops, short} {
 			if _, err := room.Publish(t.Context(), "t", bytes.Repeat([]byte{byte(n)}, 10_000*n)); err != nil {
@@ -170,7 +170,7 @@ func (b *backups) unreadableRoom(t *testing.T) {
 	b.run(t, 0, "lost", "room", "create", "lost", "--owner", "alice", "--durable")
 	out := filepath.Join(b.dir, "lacking.backup")
 	create := []string{"--direct", "backup", "create", "--out", out, "--recipients-file", b.key + ".pub"}
-	room := b.Enter(t, b.alice, "lost")
+	room := b.OpenRoom(t, b.alice, "lost")
 	if _, err := room.Publish(t.Context(), "t", []byte("before")); err != nil {
 		t.Fatal(err)
 	}
@@ -257,7 +257,7 @@ func (b *backups) lostRoomRestored(t *testing.T) {
 // consistent takes snapshots while changes are made. A snapshot that contains a change
 // must contain all earlier ones, although rooms and members are in different streams.
 func (b *backups) consistent(t *testing.T) {
-	view, err := lease.New(lease.Config{Conn: b.Link, Service: "unibusctl", Node: "raw", Keep: access.Keep{EncryptionKeys: true, Raw: true}})
+	view, err := lease.New(lease.Config{Conn: b.StoreConn, Service: "unibusctl", Node: "raw", Keep: access.Keep{EncryptionKeys: true, Raw: true}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -451,16 +451,16 @@ func (b *backups) merge(t *testing.T) {
 	restore := []string{"--direct", "restore", b.file, "--age-identity", b.key}
 	b.run(t, 1, "not empty", append(restore, "--yes")...)
 	b.run(t, 2, "needs --yes", append(restore, "--merge")...)
-	before := b.Written(t, stream.Users, "*")
+	before := b.CountRevisions(t, stream.Users, "*")
 	for _, how := range []string{"--dry-run", "--yes"} {
 		r := b.run(t, 0, "dave is revoked here", append(restore, "--merge", how)...)
 		if !strings.Contains(r.Stdout, "skipped users "+b.dave.Key().Hex()) {
 			t.Errorf("%s: %s", how, r.Stdout)
 		}
 	}
-	b.Answers(team.Refused, b.dave)
-	b.Answers(team.Admitted, b.alice)
-	if after := b.Written(t, stream.Users, "*"); fmt.Sprint(before) != fmt.Sprint(after) {
+	b.WantLoginResult(team.LoginDenied, b.dave)
+	b.WantLoginResult(team.LoginAccepted, b.alice)
+	if after := b.CountRevisions(t, stream.Users, "*"); fmt.Sprint(before) != fmt.Sprint(after) {
 		t.Errorf("a restore has written over users: %v, then %v", before, after)
 	}
 }
@@ -592,11 +592,11 @@ func (b *backups) frozen(t *testing.T) {
 		t.Errorf("the audit was right and is not: %s, then %s", audited.Stdout, r.Stdout)
 	}
 	b.run(t, 0, "cluster.repair", "--direct", "audit", "list")
-	b.WaitAdmits(b.alice, b.Nodes()...)
-	b.Answers(team.Refused, b.bob)
+	b.WaitForLogin(b.alice, b.Nodes()...)
+	b.WantLoginResult(team.LoginDenied, b.bob)
 	late := team.NewPerson(t, "late")
 	b.run(t, 0, "registered", "--direct", "user", "add", "--handle", "late", "--sign-pub", late.Key().NKey())
-	b.WaitAdmits(late, b.Nodes()...)
+	b.WaitForLogin(late, b.Nodes()...)
 	if !cluster.Full {
 		return
 	}
@@ -676,7 +676,7 @@ func (b *backups) nodeWiped(t *testing.T) {
 	b.StartNode(3)
 	started := time.Now()
 	cluster.WaitFor(t, 90*time.Second, "three current replicas of everything", func() error {
-		for _, h := range stream.HealthOfAll(t.Context(), b.Link) {
+		for _, h := range stream.HealthOfAll(t.Context(), b.StoreConn) {
 			if h.Err != nil || h.Leader == "" || h.FollowersCurrent != 2 {
 				return fmt.Errorf("%s: leader %q, %d followers current: %w", h.Stream, h.Leader, h.FollowersCurrent, h.Err)
 			}
@@ -778,7 +778,7 @@ func (b *backups) wiped(t *testing.T) {
 	}
 	b.WaitHealthy(90 * time.Second)
 	cluster.WaitFor(t, 30*time.Second, "nobody to be admitted", func() error {
-		if v, err := b.Attempt(1, b.alice); v != team.Refused {
+		if v, err := b.TryLogin(1, b.alice); v != team.LoginDenied {
 			return fmt.Errorf("%s: %w", v, err)
 		}
 		return nil
@@ -791,7 +791,7 @@ func (b *backups) wiped(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.run(t, 0, "archived rooms get no stream", append([]string{"--ops-seed", alone}, append(restore, "--dry-run", "--without-messages", "--without-files")...)...)
-	b.Answers(team.Refused, b.Admin)
+	b.WantLoginResult(team.LoginDenied, b.Admin)
 	// A restore refuses a room whose stream has other messages. It continues one that
 	// an interrupted restore has left half full.
 	b.fill(t, "short", stream.Record{Key: bus.StoreSubject("short", b.frank.Key(), "t"), Revision: 8, At: time.Now(), Value: []byte("another")})
@@ -812,10 +812,10 @@ func (b *backups) wiped(t *testing.T) {
 		}
 	}
 	b.settings(t)
-	b.WaitAdmits(b.Admin, b.Nodes()...)
-	b.Answers(team.Admitted, b.erin)
+	b.WaitForLogin(b.Admin, b.Nodes()...)
+	b.WantLoginResult(team.LoginAccepted, b.erin)
 	for _, p := range []*team.Person{b.alice, b.bob, b.carol, b.dave} {
-		b.Answers(team.Refused, p)
+		b.WantLoginResult(team.LoginDenied, p)
 	}
 	now := b.everything(t)
 	key := "users " + b.alice.Key().Hex()
@@ -826,7 +826,7 @@ func (b *backups) wiped(t *testing.T) {
 	delete(now, key)
 	b.compare(t, old, now)
 	b.goesOn(t)
-	b.Answers(team.Admitted, ida)
+	b.WantLoginResult(team.LoginAccepted, ida)
 	if r := b.run(t, 0, "issuer: https://id.example.org", "access", "export"); strings.Contains(r.Stdout, "ida") {
 		t.Errorf("the export names a user with an account:\n%s", r.Stdout)
 	}
@@ -851,7 +851,7 @@ func (b *backups) wiped(t *testing.T) {
 	b.run(t, 1, "belongs to a revoked user", "--direct", "user", "add", "--handle", "bob", "--sign-pub", team.NewPerson(t, "z").Key().NKey())
 	if p := team.NewPerson(t, "new"); true {
 		b.run(t, 0, "registered", "--direct", "user", "add", "--handle", "new", "--sign-pub", p.Key().NKey())
-		b.WaitAdmits(p, b.Nodes()...)
+		b.WaitForLogin(p, b.Nodes()...)
 	}
 	b.run(t, 1, "not empty", append(restore, "--yes")...)
 }
@@ -875,7 +875,7 @@ func (w *world) signIn(t *testing.T, p *team.Person, room bus.RoomID) {
 func (b *backups) listens(t *testing.T) <-chan string {
 	t.Helper()
 	heard := make(chan string, 100)
-	room := b.Enter(t, b.frank, "ops")
+	room := b.OpenRoom(t, b.frank, "ops")
 	_, err := room.Subscribe(t.Context(), sdk.Hear{}, func(m sdk.Message) { heard <- string(m.Data) })
 	if err == nil {
 		_, err = room.Publish(t.Context(), "t", []byte("to be lost"))
@@ -935,7 +935,7 @@ func (b *backups) killed(t *testing.T, restore ...string) {
 	if r.Code == 0 || !strings.Contains(r.Stderr, "room large") {
 		t.Errorf("it was not killed in time: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
-	b.Answers(team.Refused, b.Admin)
+	b.WantLoginResult(team.LoginDenied, b.Admin)
 }
 
 // watched runs unibusctl, and calls look with its process and output every 20 ms.
@@ -1025,14 +1025,14 @@ func (b *backups) settings(t *testing.T) {
 // goesOn checks that a member of a restored room finds its messages and files, and
 // receives new messages after them.
 func (b *backups) goesOn(t *testing.T) {
-	b.WaitAdmits(b.frank, b.Nodes()...)
+	b.WaitForLogin(b.frank, b.Nodes()...)
 	api := b.SDK(t, b.frank)
 	history, _, err := api.Messages(t.Context(), "ops", sdk.MessageQuery{})
 	if err != nil || len(history) != 12 || history[11].Seq != 12 || len(history[11].Data) != 110_000 || history[11].NKey != b.alice.Key().NKey() {
 		t.Errorf("%d messages, %v", len(history), err)
 	}
 	heard := make(chan uint64, 100)
-	room := b.Enter(t, b.frank, "ops")
+	room := b.OpenRoom(t, b.frank, "ops")
 	hearing, err := room.Subscribe(t.Context(), sdk.Hear{From: sdk.FromSequence(11)}, func(m sdk.Message) { heard <- m.Seq })
 	if err != nil {
 		t.Fatal(err)

@@ -100,7 +100,7 @@ func lostBucket(t *testing.T, c *cluster.Cluster) {
 	run(3, repair, "cluster", "status")
 	run(3, repair, "--direct", "user", "list")
 	run(0, "missing", "--direct", "cluster", "repair", "users", "--dry-run")
-	team.Shrink(t, c.Ops(), stream.Name(stream.RoomKeys), 900<<20) // less is left than the users had
+	team.SetStreamMaxBytes(t, c.Ops(), stream.Name(stream.RoomKeys), 900<<20) // less is left than the users had
 	run(0, "restore FILE --merge", "--direct", "cluster", "repair", "users", "--empty", "--yes")
 	says(1, "all users are lost")
 	run(0, "root", "--direct", "bootstrap", "--handle", "root", "--sign-pub", team.NewPerson(t, "root").Key().NKey())

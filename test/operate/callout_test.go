@@ -273,7 +273,7 @@ func refusesToBeBypassed(t *testing.T, w *world) {
 	}
 	w.reconfigure(t, file, string(original))
 	w.StartNode(1, cluster.Authcallout)
-	w.WaitAdmits(w.Admin, 1, 2, 3)
+	w.WaitForLogin(w.Admin, 1, 2, 3)
 }
 
 // reconfigure restarts the server of node 1 with a new text in one of its files.
@@ -292,7 +292,7 @@ func (w *world) reconfigure(t *testing.T, file, text string) {
 // service.
 func stopsWithoutHarm(t *testing.T, w *world) {
 	p := w.AddUser("alice")
-	w.WaitAdmits(p, 1, 2, 3)
+	w.WaitForLogin(p, 1, 2, 3)
 	w.Reload(1, cluster.Authcallout) // the service must ignore SIGHUP
 
 	stop := make(chan struct{})
@@ -307,11 +307,11 @@ func stopsWithoutHarm(t *testing.T, w *world) {
 					return
 				case <-time.After(20 * time.Millisecond):
 				}
-				v, err := w.Attempt(i, p)
+				v, err := w.TryLogin(i, p)
 				mu.Lock()
 				counts[v]++
 				mu.Unlock()
-				if v != team.Admitted {
+				if v != team.LoginAccepted {
 					t.Logf("n%d: %s: %v", i, v, err)
 				}
 			}
@@ -332,14 +332,14 @@ func stopsWithoutHarm(t *testing.T, w *world) {
 	}
 	close(stop)
 	guests.Wait()
-	t.Logf("admitted %d, refused %d, unanswered %d", counts[team.Admitted], counts[team.Refused], counts[team.Silent])
-	if counts[team.Refused] > 0 || counts[team.Admitted] == 0 {
-		t.Errorf("%d members were refused, %d admitted", counts[team.Refused], counts[team.Admitted])
+	t.Logf("admitted %d, refused %d, unanswered %d", counts[team.LoginAccepted], counts[team.LoginDenied], counts[team.LoginTimedOut])
+	if counts[team.LoginDenied] > 0 || counts[team.LoginAccepted] == 0 {
+		t.Errorf("%d members were refused, %d admitted", counts[team.LoginDenied], counts[team.LoginAccepted])
 	}
 	// When the last auth service of a server stops, a request may already be on its
 	// way to it. At most one request per stop may stay unanswered.
-	if counts[team.Silent] > 3 {
-		t.Errorf("%d members had no answer", counts[team.Silent])
+	if counts[team.LoginTimedOut] > 3 {
+		t.Errorf("%d members had no answer", counts[team.LoginTimedOut])
 	}
 }
 
@@ -355,10 +355,10 @@ func TestCalloutKeyRotation(t *testing.T) {
 	w := newWorld(t, cluster.Options{})
 	p := w.AddUser("alice")
 	stranger := team.NewPerson(t, "stranger")
-	stolen := &thiefOfIssuer{w: w, issuer: team.PairOf(t, w.Seed("issuer"))}
+	stolen := &thiefOfIssuer{w: w, issuer: team.ReadKeyPair(t, w.Seed("issuer"))}
 	stolen.answering(t, func() {
 		for _, i := range w.Nodes() {
-			if v, err := w.Attempt(i, stranger); v != team.Admitted {
+			if v, err := w.TryLogin(i, stranger); v != team.LoginAccepted {
 				t.Errorf("n%d: with the issuer's seed anybody gets in, before the rotation: %s: %v", i, v, err)
 			}
 		}
@@ -383,15 +383,15 @@ func TestCalloutKeyRotation(t *testing.T) {
 			w.Term(i, cluster.NATS)
 			w.StartNode(i)
 			w.WaitHealthy(60 * time.Second)
-			w.WaitAdmits(p, 1, 2, 3) // old and new keys are in use
+			w.WaitForLogin(p, 1, 2, 3) // old and new keys are in use
 			// While a restarted server is not up to date, it may leave a stranger
 			// unanswered.
 			cluster.WaitFor(w.T, 20*time.Second, fmt.Sprintf("n%d to refuse a stranger", i), func() error {
-				v, err := w.Attempt(i, stranger)
-				if v == team.Admitted {
+				v, err := w.TryLogin(i, stranger)
+				if v == team.LoginAccepted {
 					t.Errorf("n%d admits a stranger", i)
 				}
-				if v != team.Refused {
+				if v != team.LoginDenied {
 					return fmt.Errorf("%s: %w", v, err)
 				}
 				return nil
@@ -410,11 +410,11 @@ func TestCalloutKeyRotation(t *testing.T) {
 	rotate("retire")
 	render()
 	restart() // the old keys are gone
-	w.FoundNothing()
+	w.WantNoSweepFindings()
 
 	stolen.answering(t, func() {
 		for _, i := range w.Nodes() {
-			if v, _ := w.Attempt(i, stranger); v == team.Admitted {
+			if v, _ := w.TryLogin(i, stranger); v == team.LoginAccepted {
 				t.Errorf("n%d admits by the old seed", i)
 			}
 		}
@@ -435,7 +435,7 @@ func (h *thiefOfIssuer) answering(t *testing.T, do func()) {
 		h.w.Term(i, cluster.Authcallout)
 	}
 	creds := filepath.Join(h.w.Etc(1), "creds")
-	xkey := team.PairOf(t, filepath.Join(creds, "xkey.nk"))
+	xkey := team.ReadKeyPair(t, filepath.Join(creds, "xkey.nk"))
 	nc, err := sys.Connect(sys.Link{
 		URL: h.w.URLs(h.w.NATSURL), SeedFile: filepath.Join(creds, "authcallout-auth.nk"), CAFile: h.w.CA(), Name: "thief",
 		Inbox: "_INBOX_authcallout", Timeout: 5 * time.Second, Once: true,
@@ -465,7 +465,7 @@ func (h *thiefOfIssuer) answering(t *testing.T, do func()) {
 	for _, i := range h.w.Nodes() {
 		h.w.StartNode(i, cluster.Authcallout)
 	}
-	h.w.WaitAdmits(h.w.Admin, h.w.Nodes()...)
+	h.w.WaitForLogin(h.w.Admin, h.w.Nodes()...)
 }
 
 // answer admits any user, with all permissions in account BUS.

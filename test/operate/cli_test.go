@@ -34,7 +34,7 @@ import (
 func TestCLI(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease, Env: map[cluster.Service]map[string]string{cluster.NATS: {"GOMEMLIMIT": "1GiB"}}})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	w.WaitHealthy(30 * time.Second)
 	direct := &way{world: w, tag: "d", flags: []string{"--direct"}}
 	api := &way{world: w, tag: "a"}
@@ -459,7 +459,7 @@ func causes(t *testing.T, y *way) {
 	// One proxy changes the Host header, as nginx does by default. The other one
 	// passes it on.
 	proxy := func(rewrites bool, most int64) (address, ca string) {
-		p := &httputil.ReverseProxy{Transport: &http.Transport{TLSClientConfig: y.Trust}, Rewrite: func(r *httputil.ProxyRequest) {
+		p := &httputil.ReverseProxy{Transport: &http.Transport{TLSClientConfig: y.TLSConfig}, Rewrite: func(r *httputil.ProxyRequest) {
 			r.SetURL(target)
 			if !rewrites {
 				r.Out.Host = r.In.Host
@@ -511,7 +511,7 @@ func causes(t *testing.T, y *way) {
 	}
 	// A client whose clock is wrong by five minutes can still do everything, even if
 	// it sends its first requests at the same time.
-	api, err := sdk.New(sdk.Config{URLs: strings.Split(y.URLs(y.APIURL), ","), TLS: y.Trust, Identity: owner, Now: func() time.Time { return time.Now().Add(5 * time.Minute) }})
+	api, err := sdk.New(sdk.Config{URLs: strings.Split(y.URLs(y.APIURL), ","), TLS: y.TLSConfig, Identity: owner, Now: func() time.Time { return time.Now().Add(5 * time.Minute) }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -582,7 +582,7 @@ func races(t *testing.T, direct, api *way) {
 	}
 	if results[0].Code == 0 {
 		direct.Admin = other
-		direct.AdminSeed(other)
+		direct.WriteAdminSeed(other)
 	}
 	if r := api.run("user", "list", "--role", "admin", "--status", "active", "--names"); r.Code != 0 || r.Stdout != direct.Admin.Name+"\n" {
 		t.Errorf("active admins: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
@@ -787,8 +787,8 @@ func withoutAudit(t *testing.T, direct, api *way) {
 				t.Errorf("%v without an audit: exit %d: %s%s", verb, r.Code, r.Stdout, r.Stderr)
 			}
 		}
-		for i, v := range y.Everywhere(people[y]) {
-			if v == team.Admitted {
+		for i, v := range y.TryLoginOnAllNodes(people[y]) {
+			if v == team.LoginAccepted {
 				t.Errorf("n%d admits %s", i+1, name)
 			}
 		}

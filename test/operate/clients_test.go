@@ -342,7 +342,7 @@ func (c *clients) program(t *testing.T, l *library, command []string, name strin
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := team.PersonOf(name, pair)
+	p, err := team.PersonFromKeyPair(name, pair)
 	if err == nil {
 		_, err = c.Store.AddUser(t.Context(), p.Key(), bus.Handle(name), bus.Member)
 	}

@@ -45,7 +45,7 @@ func TestQuorum(t *testing.T) {
 	// keepAdmitting logs one user in 80 times a second, which the usual pace would stop.
 	w := newWorld(t, cluster.Options{Long: true, Quiet: true, Env: map[cluster.Service]map[string]string{cluster.Authcallout: {"UNIBUS_USER_CONNECTS": "1000:1000"}}})
 	alice := w.AddUser("alice")
-	w.WaitAdmits(alice, w.Nodes()...)
+	w.WaitForLogin(alice, w.Nodes()...)
 	old := t.TempDir()
 	parts := []part{
 		{"one node killed", func(t *testing.T, c *cluster.Cluster) { oneNodeKilled(t, c, w, alice) }},
@@ -120,7 +120,7 @@ func oneNodeKilled(t *testing.T, c *cluster.Cluster, w *world, p *team.Person) {
 		})
 		t.Logf("kill n%d, the %s", lost, v.what)
 		stop := keepServing(t, c, others(c, lost)...)
-		w.WaitAdmits(p, others(c, lost)...)
+		w.WaitForLogin(p, others(c, lost)...)
 		c.Kill(lost)
 		admitting := keepAdmitting(t, w, p, others(c, lost)...)
 		cluster.WaitFor(t, writesGoOn, "a write without the "+v.what, func() error { return write(ops) })
@@ -217,7 +217,7 @@ func twoDisksLost(t *testing.T, c *cluster.Cluster, w *world, alice *team.Person
 	c.StartNode(1)
 	c.StartNode(2)
 	c.WaitHealthy(10 * time.Minute)
-	w.WaitAdmits(alice, c.Nodes()...)
+	w.WaitForLogin(alice, c.Nodes()...)
 }
 
 // twoNodesFromSnapshots revokes alice, and brings two machines back to an older state. As a
@@ -257,8 +257,8 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *world, alice *te
 	if r := c.CLI("cluster", "status"); r.Code != 3 || !strings.Contains(r.Stderr, "unibusctl --direct cluster accept") {
 		t.Errorf("the status does not lead on: exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
-	for i, v := range w.Everywhere(alice) {
-		if v == team.Admitted {
+	for i, v := range w.TryLoginOnAllNodes(alice) {
+		if v == team.LoginAccepted {
 			t.Errorf("n%d has admitted a revoked user", i+1)
 		}
 	}
@@ -292,8 +292,8 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *world, alice *te
 		cancel()
 	}
 	c.WaitHealthy(backUnaided)
-	for i, v := range w.Everywhere(alice) {
-		if v != team.Refused {
+	for i, v := range w.TryLoginOnAllNodes(alice) {
+		if v != team.LoginDenied {
 			t.Errorf("n%d, after the second revoke: %s", i+1, v)
 		}
 	}
@@ -374,7 +374,7 @@ func keepAdmitting(t *testing.T, w *world, p *team.Person, nodes ...int) (stop f
 			tick := time.NewTicker(every)
 			defer tick.Stop()
 			for {
-				if v, err := w.Attempt(i, p); v != team.Admitted {
+				if v, err := w.TryLogin(i, p); v != team.LoginAccepted {
 					t.Errorf("n%d: %s, %s after the node was killed: %v", i, v, time.Since(began).Round(time.Millisecond), err)
 					return
 				}

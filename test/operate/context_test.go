@@ -197,7 +197,7 @@ func (s *stock) opsWorks(t *testing.T) {
 		for _, i := range s.w.Nodes() {
 			s.w.StartNode(i, cluster.Authcallout)
 		}
-		s.w.WaitAdmits(s.w.Admin, s.w.Nodes()...)
+		s.w.WaitForLogin(s.w.Admin, s.w.Nodes()...)
 	}()
 	if r := s.context("user", "context", "ops"); r.Code != 0 {
 		t.Fatalf("exit %d: %s", r.Code, r.Stderr)

@@ -49,7 +49,7 @@ func newDamageWorld(t *testing.T, streams []string) *damageWorld {
 		started: map[int]func(){}, confirmed: map[string][]uint64{}, files: map[string]string{},
 	}
 	w.ops, w.rooms = w.Ops(), roomsLink(t, w.Cluster)
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	for _, name := range streams {
 		if room, ok := strings.CutPrefix(name, bus.RoomStream("")); ok {
 			w.cli(0, "", "room", "create", room, "--durable", "--max-bytes", "512MiB")
@@ -131,7 +131,7 @@ func (w *damageWorld) confirmMore() {
 		switch name {
 		case stream.Name(stream.Users):
 			p := w.AddUser(fmt.Sprint("mallory", len(w.revoked)))
-			w.Patiently("revoke", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, p.Key()) })
+			w.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, p.Key()) })
 			w.revoked = append(w.revoked, p)
 		case files.Stream:
 			for range 3 {
@@ -190,8 +190,8 @@ func (w *damageWorld) verify() {
 		}
 	}
 	for _, p := range w.revoked {
-		w.Answers(team.Refused, p)
-		if n := w.Written(t, stream.Users, p.Key().Hex())[p.Key().Hex()]; n < 2 {
+		w.WantLoginResult(team.LoginDenied, p)
+		if n := w.CountRevisions(t, stream.Users, p.Key().Hex())[p.Key().Hex()]; n < 2 {
 			t.Fatalf("a revoke is lost: %s has %d records", p.Key().NKey(), n)
 		}
 	}

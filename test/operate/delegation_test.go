@@ -23,7 +23,7 @@ func TestDelegationAcrossAnUpgrade(t *testing.T) {
 	t.Parallel()
 	old, now := cluster.Released(t, cluster.Release7), cluster.Binaries(t)
 	w := newWorld(t, cluster.Options{Bin: old, Long: true})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	provider := httptest.NewServer(http.NotFoundHandler()) // the test hands in its tokens itself
 	defer provider.Close()
 
@@ -120,7 +120,7 @@ func (o *overreach) run(code int, as *team.Person, line string) string {
 	for word := range strings.FieldsSeq(strings.ReplaceAll(line, "@", o.prefix+"-")) {
 		args = append(args, strings.Trim(word, "'"))
 	}
-	r := team.Decided(func() cluster.Result { return o.CLI(args...) })
+	r := team.RetryCommand(func() cluster.Result { return o.CLI(args...) })
 	if r.Code != code {
 		o.t.Fatalf("%s runs %s: want exit code %d: %+v", as.Name, line, code, r)
 	}
@@ -128,7 +128,7 @@ func (o *overreach) run(code int, as *team.Person, line string) string {
 }
 
 func (o *overreach) register(name string, role bus.Role) *team.Person {
-	return o.Registers(o.t, o.prefix+"-"+name, role)
+	return o.RegisterViaAPI(o.t, o.prefix+"-"+name, role)
 }
 
 // attempt takes the steps. code is the exit code of those that break a rule.

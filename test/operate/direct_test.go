@@ -94,7 +94,7 @@ func (d *direct) atOnce(lines ...[]string) []cluster.Result {
 	out := make([]cluster.Result, len(lines))
 	var wg sync.WaitGroup
 	for i, args := range lines {
-		wg.Go(func() { out[i] = team.Decided(func() cluster.Result { return d.run(args...) }) })
+		wg.Go(func() { out[i] = team.RetryCommand(func() cluster.Result { return d.run(args...) }) })
 	}
 	wg.Wait()
 	return out
@@ -178,9 +178,9 @@ func (d *direct) bootstraps(t *testing.T) {
 	if again, _ := os.ReadFile(out); err != nil || !bytes.HasPrefix(seed, []byte("SU")) || !bytes.Equal(seed, again) {
 		t.Errorf("a second attempt with a new key (%v): another seed", err)
 	}
-	d.WaitAdmits(d.Admin, 1, 2, 3)
+	d.WaitForLogin(d.Admin, 1, 2, 3)
 	for _, p := range people {
-		if v, err := d.Attempt(1, p); (v == team.Admitted) != (p == d.Admin) {
+		if v, err := d.TryLogin(1, p); (v == team.LoginAccepted) != (p == d.Admin) {
 			t.Errorf("a bootstrap that won, %t: %s (%v)", p == d.Admin, v, err)
 		}
 	}
@@ -338,7 +338,7 @@ func (d *direct) keys(t *testing.T) {
 // revokes checks that a revoke is final, can be repeated, and reserves the handle.
 func (d *direct) revokes(t *testing.T) {
 	p := d.add(t, "gone")
-	d.WaitAdmits(p, 1, 2, 3)
+	d.WaitForLogin(p, 1, 2, 3)
 	for n, spelling := range []string{"gone", p.Key().Hex(), p.Key().NKey()} {
 		words := "revoked gone"
 		if n > 0 {
@@ -348,8 +348,8 @@ func (d *direct) revokes(t *testing.T) {
 		if !strings.Contains(r.Stdout, "proven by") {
 			t.Errorf("revoke %d proves nothing: %s", n, r.Stdout)
 		}
-		for i, v := range d.Everywhere(p) {
-			if v != team.Refused {
+		for i, v := range d.TryLoginOnAllNodes(p) {
+			if v != team.LoginDenied {
 				t.Errorf("n%d: %s after revoke %d", i+1, v, n)
 			}
 		}
@@ -369,7 +369,7 @@ func (d *direct) lastAdmin(t *testing.T) {
 	if after := d.user(t, d.Admin); after != before {
 		t.Errorf("the refused revoke changed %+v to %+v", before, after)
 	}
-	d.WaitAdmits(d.Admin, 1)
+	d.WaitForLogin(d.Admin, 1)
 }
 
 // admins lets the only two admins revoke each other at the same moment. One of them
@@ -605,7 +605,7 @@ func (d *direct) roomLimit(t *testing.T) {
 	if _, err := d.contents(t).Stream(t.Context(), bus.RoomStream("toomany")); !errors.Is(err, jetstream.ErrStreamNotFound) {
 		t.Errorf("the refused room has a stream, which nobody deletes: %v", err)
 	}
-	d.WaitAdmits(p, 1, 2, 3) // the permissions for all rooms fit into the credentials
+	d.WaitForLogin(p, 1, 2, 3) // the permissions for all rooms fit into the credentials
 	d.want(t, 0, "is removed", "room", "remove", "busy0", "busy", "--yes")
 	d.want(t, 0, "is writer", "room", "add", "den", "busy")
 }
@@ -642,14 +642,14 @@ func (d *direct) badRecords(t *testing.T) {
 	s.must("--context", "unibus-ops", "kv", "del", stream.Users, erased.Key().Hex(), "--force")
 	bad := []*team.Person{victim, copied, future, odd, garbage, erased}
 	for _, p := range bad {
-		for i, v := range d.Everywhere(p) {
-			if v != team.Refused {
+		for i, v := range d.TryLoginOnAllNodes(p) {
+			if v != team.LoginDenied {
 				t.Errorf("n%d: %s, whose record is bad: %s", i+1, p.Name, v)
 			}
 		}
 	}
-	d.WaitAdmits(neighbour, 1, 2, 3)
-	d.WaitAdmits(d.Admin, 1, 2, 3)
+	d.WaitForLogin(neighbour, 1, 2, 3)
+	d.WaitForLogin(d.Admin, 1, 2, 3)
 
 	r := d.want(t, 0, "WARNING", "user", "list")
 	for _, p := range bad {
@@ -669,7 +669,7 @@ func (d *direct) badRecords(t *testing.T) {
 	}
 	d.add(t, "unharmed")
 	s.must("--context", "unibus-ops", "kv", "revert", stream.Users, victim.Key().Hex(), fmt.Sprint(before.User.Revision), "--force") // as doctor says
-	d.WaitAdmits(victim, 1, 2, 3)
+	d.WaitForLogin(victim, 1, 2, 3)
 	d.metric(t, 1, cluster.Authcallout, "unibus_kv_broken_records", len(bad)-1)
 }
 
@@ -699,7 +699,7 @@ func (d *direct) metric(t *testing.T, i int, s cluster.Service, name string, wan
 // until its lease has expired, and still hold when the service continues.
 func (d *direct) silentHolder(t *testing.T) {
 	p := d.add(t, "slow")
-	d.WaitAdmits(p, 1, 2, 3)
+	d.WaitForLogin(p, 1, 2, 3)
 	d.Pause(2, cluster.Authcallout)
 	defer d.Resume(2, cluster.Authcallout)
 	started := time.Now()
@@ -713,14 +713,14 @@ func (d *direct) silentHolder(t *testing.T) {
 		t.Errorf("it said:\n%s%s", r.Stdout, r.Stderr)
 	}
 	t.Logf("a revoke with a silent holder: %s", took.Round(time.Millisecond))
-	for i, v := range d.Everywhere(p) {
-		if v == team.Admitted {
+	for i, v := range d.TryLoginOnAllNodes(p) {
+		if v == team.LoginAccepted {
 			t.Errorf("n%d admitted after the revoke", i+1)
 		}
 	}
 	d.Resume(2, cluster.Authcallout)
-	for i, v := range d.Everywhere(p) {
-		if v == team.Admitted {
+	for i, v := range d.TryLoginOnAllNodes(p) {
+		if v == team.LoginAccepted {
 			t.Errorf("n%d admitted after the callout woke up", i+1)
 		}
 	}
@@ -786,8 +786,8 @@ func (d *direct) interrupted(t *testing.T) {
 	d.Resume(2, cluster.Authcallout)
 	d.want(t, 0, "user.revoke", "audit", "list", "--user", "cut", "--kind", "outcome", "--result", "unproven")
 	d.want(t, 0, "already_revoked cut", "user", "revoke", "cut", "--yes")
-	for i, v := range d.Everywhere(p) {
-		if v == team.Admitted {
+	for i, v := range d.TryLoginOnAllNodes(p) {
+		if v == team.LoginAccepted {
 			t.Errorf("n%d admitted a revoked user", i+1)
 		}
 	}
@@ -804,7 +804,7 @@ func (d *direct) fullStreams(t *testing.T) {
 		streams[stream.Audit] = 60 << 10
 	} else {
 		for name := range streams {
-			team.Shrink(t, d.Ops(), name, 4<<20)
+			team.SetStreamMaxBytes(t, d.Ops(), name, 4<<20)
 		}
 	}
 	for name, size := range streams {
@@ -816,11 +816,11 @@ func (d *direct) fullStreams(t *testing.T) {
 	}
 	d.fillReservation(t)
 	p := d.add(t, "fits")
-	d.WaitAdmits(p, 1, 2, 3)
+	d.WaitForLogin(p, 1, 2, 3)
 	d.want(t, 0, "is writer of room den", "room", "add", "den", "fits")
 	d.want(t, 0, "revoked fits", "user", "revoke", "fits", "--yes")
-	for i, v := range d.Everywhere(p) {
-		if v != team.Refused {
+	for i, v := range d.TryLoginOnAllNodes(p) {
+		if v != team.LoginDenied {
 			t.Errorf("n%d: %s after the revoke", i+1, v)
 		}
 	}

@@ -46,13 +46,13 @@ func TestEdges(t *testing.T) {
 	}
 	t.Parallel()
 	e := &edges{proxies: map[string]int{"default": cluster.FreePort(t), "unknown": cluster.FreePort(t), "small": cluster.FreePort(t), "right": cluster.FreePort(t)}}
-	e.World = openapi.Start(t, cluster.Options{Edit: external.AlsoCalled(cluster.Loopback(e.proxies["small"]), cluster.Loopback(e.proxies["right"]))})
-	e.AdminSeed(e.Admin)
+	e.World = openapi.Start(t, cluster.Options{Edit: external.WithAPINames(cluster.Loopback(e.proxies["small"]), cluster.Loopback(e.proxies["right"]))})
+	e.WriteAdminSeed(e.Admin)
 	e.env = map[string]string{"UNIBUS_IDENTITY": e.Alice.SeedFile(t)}
 	for _, room := range []dict{{"room": "ops"}, {"room": "keep", "durable": true}} {
-		e.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", room)
-		e.Root.Changes(t, "PUT", fmt.Sprintf("/v1/rooms/%s/members/alice", room["room"]), dict{"role": "owner"})
-		e.Root.Changes(t, "PUT", fmt.Sprintf("/v1/rooms/%s/members/bob", room["room"]), dict{"role": "reader"})
+		e.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", room)
+		e.AdminClient.MustChange(t, "PUT", fmt.Sprintf("/v1/rooms/%s/members/alice", room["room"]), dict{"role": "owner"})
+		e.AdminClient.MustChange(t, "PUT", fmt.Sprintf("/v1/rooms/%s/members/bob", room["room"]), dict{"role": "reader"})
 	}
 	for _, s := range []struct {
 		name string
@@ -119,7 +119,7 @@ func (e *edges) fails(t *testing.T, code int, cause, mends string, env map[strin
 func (e *edges) saidAndKilled(t *testing.T) {
 	const messages = 30
 	heard := make(chan string, messages)
-	hearing, err := e.Enter(t, e.Bob, "ops").Subscribe(t.Context(), sdk.Hear{}, func(m sdk.Message) { heard <- string(m.Data) })
+	hearing, err := e.OpenRoom(t, e.Bob, "ops").Subscribe(t.Context(), sdk.Hear{}, func(m sdk.Message) { heard <- string(m.Data) })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,7 +158,7 @@ func (e *edges) slowReader(t *testing.T) {
 	if err := errors.Join(err, sub.Start()); err != nil {
 		t.Fatal(err)
 	}
-	alice, subject := e.Plain(t, 1, e.Alice), bus.RoomSubject("ops", e.Alice.Key(), "x")
+	alice, subject := e.ConnectNATS(t, 1, e.Alice), bus.RoomSubject("ops", e.Alice.Key(), "x")
 	lines := bufio.NewReader(out)
 	hears := make(chan struct{})
 	go func() { _, _ = lines.ReadString('\n'); close(hears) }()
@@ -220,7 +220,7 @@ func (e *edges) reloads(t *testing.T) {
 	if err := sub.Start(); err != nil {
 		t.Fatal(err)
 	}
-	alice := e.Enter(t, e.Alice, "keep")
+	alice := e.OpenRoom(t, e.Alice, "keep")
 	hears := func(text string) {
 		t.Helper()
 		cluster.WaitFor(t, 20*time.Second, "the listener to hear "+text, func() error {
@@ -399,7 +399,7 @@ func (e *edges) variables(t *testing.T) {
 // A wrong clock stops no command, and one line warns about it. This was once broken
 // for commands that send their first two requests at the same time.
 func (e *edges) wrongClock(t *testing.T) {
-	program, clock := cluster.WrongClock(t, cluster.CLI)[cluster.CLI], filepath.Join(t.TempDir(), "clock")
+	program, clock := cluster.BuildWithClockSkew(t, cluster.CLI)[cluster.CLI], filepath.Join(t.TempDir(), "clock")
 	set := func(seconds int) {
 		if err := os.WriteFile(clock, []byte(strconv.Itoa(seconds)), 0o600); err != nil {
 			t.Fatal(err)

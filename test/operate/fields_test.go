@@ -29,7 +29,7 @@ import (
 func TestFieldsSurvive(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	standby := &world{team.Open(t, cluster.Start(t, cluster.Options{Authcallout: true, Membership: true}))}
 	ca, err := os.ReadFile(w.CA())
 	if err != nil {
@@ -64,7 +64,7 @@ type roundTrips struct {
 
 func (w *world) mustRun(t *testing.T, args ...string) cluster.Result {
 	t.Helper()
-	r := team.Decided(func() cluster.Result { return w.CLI(args...) })
+	r := team.RetryCommand(func() cluster.Result { return w.CLI(args...) })
 	if r.Code != 0 {
 		t.Fatalf("%v: exit %d:\n%s%s", args, r.Code, r.Stdout, r.Stderr)
 	}
@@ -83,7 +83,7 @@ func (r *roundTrips) write(t *testing.T, name, text string) string {
 // load stores new samples as they are.
 func (r *roundTrips) load(t *testing.T, prefix string) accesstest.Samples {
 	s := accesstest.NewSamples(t, prefix, r.now, r.ca)
-	r.Load(func(put team.Put) {
+	r.BulkLoad(func(put team.Put) {
 		for _, u := range s.Users {
 			put(stream.Users, u.Key.Hex(), u)
 		}
@@ -129,7 +129,7 @@ func copyOf(state access.State, sample any) (record any, ok bool) {
 // It returns the number of copies.
 func compareFields(t *testing.T, w *world, samples []any, kept func(accesstest.Field) bool) (copies int) {
 	t.Helper()
-	state, shown := w.In(t).Proven().State(), map[string]bool{}
+	state, shown := w.In(t).CurrentView().State(), map[string]bool{}
 	for _, sample := range samples {
 		record, ok := copyOf(state, sample)
 		if !ok {
@@ -313,7 +313,7 @@ func (r *roundTrips) move(t *testing.T) {
 func (r *roundTrips) expiredMember(t *testing.T) {
 	user := r.source.Users[2]
 	hooks := slices.DeleteFunc(slices.Clone(r.source.Users), func(u bus.User) bool { return u.Hook == nil })
-	r.Load(func(put team.Put) { // nobody can give somebody an end in the past
+	r.BulkLoad(func(put team.Put) { // nobody can give somebody an end in the past
 		for _, u := range []bus.User{user, hooks[0]} {
 			u.ExpiresAt = &u.CreatedAt
 			put(stream.Users, u.Key.Hex(), u)

@@ -320,8 +320,8 @@ func (m *migration) registered(t *testing.T) []string {
 // beforeTheFirstAdmin checks that a new cluster admits nobody, and that only the ops
 // seed can create the first admin.
 func (m *migration) beforeTheFirstAdmin(t *testing.T) {
-	for i, v := range m.Everywhere(m.old.people["boss"]) {
-		if v != team.Refused {
+	for i, v := range m.TryLoginOnAllNodes(m.old.people["boss"]) {
+		if v != team.LoginDenied {
 			t.Errorf("n%d before there is an admin: %s", i+1, v)
 		}
 	}
@@ -332,7 +332,7 @@ func (m *migration) beforeTheFirstAdmin(t *testing.T) {
 	}
 	m.want(t, 0, "first admin boss", "bootstrap", "--handle", "boss", "--sign-pub", m.old.hex("boss"))
 	m.want(t, 1, "already bootstrapped", "bootstrap", "--handle", "alice", "--sign-pub", m.old.hex("alice"))
-	m.WaitAdmits(m.old.people["boss"], m.Nodes()...)
+	m.WaitForLogin(m.old.people["boss"], m.Nodes()...)
 }
 
 // buckets copies the buckets of the old system with the recipes, and shows their
@@ -503,10 +503,10 @@ func (m *migration) clientsMove(t *testing.T) {
 		}
 	}
 	alice, bob := m.old.people["alice"], m.old.people["bob"]
-	m.WaitAdmits(alice, m.Nodes()...)
+	m.WaitForLogin(alice, m.Nodes()...)
 	for _, name := range []string{"carol", "eve"} {
-		for i, v := range m.Everywhere(m.old.people[name]) {
-			if v != team.Refused {
+		for i, v := range m.TryLoginOnAllNodes(m.old.people[name]) {
+			if v != team.LoginDenied {
 				t.Errorf("n%d answers %s, who has no access in the old system: %s", i+1, name, v)
 			}
 		}
@@ -569,8 +569,8 @@ func (m *migration) ended(t *testing.T) {
 		return nil
 	})
 	for _, name := range []string{"dan", "bob"} {
-		for i, v := range m.Everywhere(m.old.people[name]) {
-			if v != team.Refused {
+		for i, v := range m.TryLoginOnAllNodes(m.old.people[name]) {
+			if v != team.LoginDenied {
 				t.Errorf("n%d answers %s: %s", i+1, name, v)
 			}
 		}

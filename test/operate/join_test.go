@@ -19,7 +19,7 @@ import (
 // joins checks that one pasted command takes a new user from an invite to a working nats
 // CLI.
 func joins(t *testing.T, w *world) {
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	w.WaitHealthy(30 * time.Second)
 	j := &newcomers{stock: newStock(w)}
 	t.Run("one command", j.oneCommand)

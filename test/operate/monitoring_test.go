@@ -349,7 +349,7 @@ func (m *monitored) metricsAreThere(t *testing.T) {
 		promtool = external.Find(t, "promtool", "prometheus")
 	}
 	someone := m.newcomer("someone")
-	m.WaitAdmits(someone, m.Nodes()...)
+	m.WaitForLogin(someone, m.Nodes()...)
 	rows := documentedMetrics(t)
 	for _, i := range m.Nodes() {
 		m.API(i, someone).Want(t, http.StatusOK, "GET", "/v1/me", nil)

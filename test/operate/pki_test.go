@@ -122,7 +122,7 @@ func trust(t *testing.T, c *cluster.Cluster, authority string) *x509.CertPool {
 func TestAuthorities(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	w.WaitHealthy(30 * time.Second)
 	p := &authorities{w: w, t: t, users: filepath.Join(w.Dir, "users-ca.crt")}
 	p.give()
@@ -201,7 +201,7 @@ func TestAuthorities(t *testing.T) {
 	w.StartNode(1, cluster.NATS)
 	w.WaitHealthy(60 * time.Second)
 	p.all()
-	w.FoundNothing()
+	w.WantNoSweepFindings()
 }
 
 // authorities runs the stages of the rotation while users connect all the time.

@@ -26,7 +26,7 @@ import (
 func TestClusterReload(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	t.Run("what closes users", func(t *testing.T) { reloadClosesUsers(t, &world{w.In(t)}) })
 	w.WaitHealthy(30 * time.Second)
 	edit := func(i int, name, old, new string) {
@@ -131,7 +131,7 @@ func TestClusterReload(t *testing.T) {
 		t.Errorf("%d times was a client cut off, want each of %d at least once", times, len(gaps))
 	}
 	t.Logf("30 clients were cut off %d times, the longest gap took %s", times, worst.Round(time.Millisecond))
-	w.FoundNothing()
+	w.WantNoSweepFindings()
 
 	// The command reports a smaller message limit once. If it is repeated, the change
 	// is taken as intended.

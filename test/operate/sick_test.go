@@ -280,7 +280,7 @@ func (w *world) steadyLoad(t *testing.T, p *team.Person, nodes ...int) *workload
 	for _, i := range nodes {
 		again(200*time.Millisecond, fmt.Sprintf("n%d is healthy", i), func() error { return w.Healthy(ctx, i) })
 		again(200*time.Millisecond, fmt.Sprintf("n%d admits", i), func() error {
-			if v, err := w.Attempt(i, p); v != team.Admitted {
+			if v, err := w.TryLogin(i, p); v != team.LoginAccepted {
 				return fmt.Errorf("%s: %w", v, err)
 			}
 			return nil
@@ -420,7 +420,7 @@ func TestSickClock(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for s, program := range cluster.WrongClock(t, cluster.Services()...) {
+	for s, program := range cluster.BuildWithClockSkew(t, cluster.Services()...) {
 		w.SetBinary(3, s, program)
 		w.SetEnv(3, s, cluster.ClockFile, clock)
 	}

@@ -49,7 +49,7 @@ func providerMoves(t *testing.T, w *world, old *company) {
 		people[name].join(t, 0, name+", member")
 	}
 	for _, name := range names {
-		moved.Ask(t, dict{"op": "person", "subject": name, "name": name}, &struct{}{})
+		moved.MustCall(t, dict{"op": "person", "subject": name, "name": name}, &struct{}{})
 		cluster.WaitFor(t, 20*time.Second, "a token of a later second", func() error {
 			if r := w.CLIEnvironment(people[name].env(curl), nil, "join"); r.Code != 1 || !strings.Contains(r.Stderr, "its token has no claim") {
 				return fmt.Errorf("exit %d: %s", r.Code, r.Stderr)

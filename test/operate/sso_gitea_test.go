@@ -36,7 +36,7 @@ func TestSSO(t *testing.T) {
 	t.Parallel()
 	f := newForge(t)
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	c := &guests{world: w, forge: f}
 	c.provider(t, "")
 	for _, s := range []struct {
@@ -147,7 +147,7 @@ func (c *guests) chromium(t *testing.T) {
 	n := c.newcomer(t)
 	began := time.Now()
 	s := n.begin(t, n.line...)
-	p := b.Open(s.page, browser.Look{Width: 1000, Height: 800})
+	p := b.Open(s.page, browser.Viewport{Width: 1000, Height: 800})
 	p.Wait(20*time.Second, "!!document.querySelector('#user_name')")
 	p.Click("#user_name")
 	p.Type("ann")
@@ -156,7 +156,7 @@ func (c *guests) chromium(t *testing.T) {
 	p.Press("Enter")
 	p.Wait(20*time.Second, "!!document.querySelector('#authorize-app')")
 	p.Click("#authorize-app")
-	p.See(20*time.Second, "You can close this page")
+	p.WaitForText(20*time.Second, "You can close this page")
 	if out, err := s.end(); err != nil || !strings.Contains(out, "ann, member, who is now connected") {
 		t.Fatalf("%v: %s", err, out)
 	}
@@ -169,10 +169,10 @@ func (c *guests) chromium(t *testing.T) {
 	c.in(t, "ann", "sso-alerts:reader sso-ops:writer")
 	page, _ := (&faces{world: c.world, Browser: b}).page(t, c.Admin)
 	at(page, "people")
-	page.See(10*time.Second, "by account: company:oncall")
+	page.WaitForText(10*time.Second, "by account: company:oncall")
 	at(page, "people/ann")
-	page.See(10*time.Second, "signed in")
-	if faults := b.Faults(); len(faults) > 0 {
+	page.WaitForText(10*time.Second, "signed in")
+	if faults := b.PageErrors(); len(faults) > 0 {
 		t.Errorf("the page: %v", faults)
 	}
 }

@@ -39,21 +39,21 @@ func newCompany(t *testing.T) *company {
 func (c *company) start(t *testing.T) {
 	t.Helper()
 	var made struct{ Issuer string }
-	c.Ask(t, dict{"op": "start", "client": "unibus"}, &made)
+	c.MustCall(t, dict{"op": "start", "client": "unibus"}, &made)
 	c.issuer = made.Issuer
 }
 
-func (c *company) do(t *testing.T, op string) { t.Helper(); c.Ask(t, dict{"op": op}, &struct{}{}) }
+func (c *company) do(t *testing.T, op string) { t.Helper(); c.MustCall(t, dict{"op": op}, &struct{}{}) }
 
 // as names who signs in next, and in which groups they are from now on.
 func (c *company) as(t *testing.T, subject, name string, groups ...string) {
 	t.Helper()
-	c.Ask(t, dict{"op": "person", "subject": subject, "name": name, "groups": append([]string{}, groups...)}, &struct{}{})
+	c.MustCall(t, dict{"op": "person", "subject": subject, "name": name, "groups": append([]string{}, groups...)}, &struct{}{})
 }
 
 func (c *company) disable(t *testing.T, subject string) {
 	t.Helper()
-	c.Ask(t, dict{"op": "disable", "subject": subject}, &struct{}{})
+	c.MustCall(t, dict{"op": "disable", "subject": subject}, &struct{}{})
 }
 
 // curl is a browser for pages without forms.
@@ -158,7 +158,7 @@ func (w *world) told(t *testing.T, text string) {
 
 // accounts is the short form: one provider, one line, and what happens afterwards by itself.
 func accounts(t *testing.T, w *world) {
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	c := newCompany(t)
 	ann := w.newcomer(t)
 	ann.join(t, 1, "nobody signs in with a company account here")

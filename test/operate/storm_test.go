@@ -96,7 +96,7 @@ func TestNoClientIsLost(t *testing.T) {
 		for _, i := range w.Nodes() {
 			w.StartNode(i, cluster.Authcallout)
 		}
-		w.WaitAdmits(p, 1, 2, 3)
+		w.WaitForLogin(p, 1, 2, 3)
 		w.backWithin(cs, 5*time.Second)
 	})
 	t.Run("quorum lost", func(t *testing.T) {

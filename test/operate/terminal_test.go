@@ -24,7 +24,7 @@ func TestTerminalOutput(t *testing.T) {
 		t.Skip("script (util-linux) is not installed")
 	}
 	w := team.Start(t, cluster.Options{})
-	admin, bob := w.Admin.SeedFile(t), w.Registers(t, "bob", bus.Member).SeedFile(t)
+	admin, bob := w.Admin.SeedFile(t), w.RegisterViaAPI(t, "bob", bus.Member).SeedFile(t)
 
 	// shows runs a line at a terminal, and compares its exit code and all that it prints.
 	shows := func(identity, line string, code int, pattern string) error {

@@ -26,7 +26,7 @@ func TestUIDoor(t *testing.T) {
 	for _, room := range []bus.RoomID{"one", "two"} {
 		f.AddRoom(room, f.alice, bus.RoomOptions{Durable: true})
 		f.Join(room, f.bob, bus.Writer)
-		if _, err := f.Enter(t, f.bob, room).Publish(t.Context(), "text", []byte("news in "+room)); err != nil {
+		if _, err := f.OpenRoom(t, f.bob, room).Publish(t.Context(), "text", []byte("news in "+room)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -57,8 +57,8 @@ type door struct {
 // visit opens an address, and waits for a text.
 func (d *door) visit(address, text string) browser.Tab {
 	d.t.Helper()
-	tab := d.first.Another(address)
-	tab.See(20*time.Second, text)
+	tab := d.first.OpenTab(address)
+	tab.WaitForText(20*time.Second, text)
 	return tab
 }
 
@@ -116,7 +116,7 @@ func (d *door) earlier() {
 	}
 	second := d.visit(d.address(s.link).String()+"#/rooms/two", "alice") // as a tab of her own does
 	second.Eval(`location.hash = "#/rooms/%"`)
-	second.See(10*time.Second, "You are not in this room.")
+	second.WaitForText(10*time.Second, "You are not in this room.")
 	second.Close()
 }
 
@@ -184,7 +184,7 @@ func (d *door) twoPages() {
 	for i, room := range rooms {
 		tab := d.visit(runs[i].link, "alice")
 		tab.Eval(fmt.Sprintf(`location.hash = "#/rooms/%s"`, room))
-		tab.See(10*time.Second, "news in "+string(room))
+		tab.WaitForText(10*time.Second, "news in "+string(room))
 		tab.Wait(10*time.Second, "!"+unread(room))
 		tab.Close()
 	}

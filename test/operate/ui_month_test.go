@@ -101,7 +101,7 @@ func TestUIMonth(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			n.t, f.T = t, t
 			n.page.Do("Page.bringToFront", nil)
-			n.page.Show(desk)
+			n.page.SetViewport(desk)
 			t.Logf("before: %s. Now: %s", row.before, row.now())
 		})
 	}
@@ -112,11 +112,11 @@ func TestUIOffline(t *testing.T) {
 	f := newFaces(t, cluster.Options{Networks: true})
 	page, _ := f.page(t, f.alice)
 	at(page, "cluster")
-	page.See(20*time.Second, "All three nodes serve.")
+	page.WaitForText(20*time.Second, "All three nodes serve.")
 	for _, i := range f.Nodes() {
 		f.Cut(i, cluster.CutBoth)
 	}
-	took := page.See(30*time.Second, "This machine reaches no node.")
+	took := page.WaitForText(30*time.Second, "This machine reaches no node.")
 	if page.Eval(`/systemctl|down/.test(document.body.innerText)`) != false {
 		t.Error("the page blames the nodes")
 	}
@@ -150,7 +150,7 @@ func act(p *browser.Page, what string, about dict) {
 func (n *night) live() {
 	for _, name := range n.month.People {
 		if n.people[name] == nil {
-			n.people[name] = n.Registers(n.t, name, bus.Member)
+			n.people[name] = n.RegisterViaAPI(n.t, name, bus.Member)
 		}
 	}
 	for room, about := range n.month.Rooms {
@@ -191,10 +191,10 @@ func (n *night) live() {
 	n.his, _ = n.faces.page(n.t, n.bob) // which has his key for encrypted rooms
 	n.page, _ = n.pageOf(n.t, n.alice, n.seed)
 	n.serves = n.last
-	n.page.Allow("notifications", "clipboardReadWrite", "clipboardSanitizedWrite")
+	n.page.GrantPermissions("notifications", "clipboardReadWrite", "clipboardSanitizedWrite")
 	act(n.page, "make", dict{"room": "vault", "durable": true, "encrypted": true})
 	act(n.page, "add", dict{"room": "vault", "user": "bob", "role": "writer"})
-	n.his.See(20*time.Second, "vault")
+	n.his.WaitForText(20*time.Second, "vault")
 	act(n.his, "say", dict{"room": "vault", "text": "The key of the certificate is in /etc/ssl/shop."})
 }
 
@@ -260,7 +260,7 @@ func unreadIn(room string) string {
 // fires: from the link it takes one screen to know what is broken, on a desk and on a phone.
 func (n *night) fires() string {
 	var took []any
-	for _, look := range []browser.Look{desk, phone} {
+	for _, look := range []browser.Viewport{desk, phone} {
 		s, began := n.serve(n.t, n.seed), time.Now()
 		page := n.Open(s.link, look)
 		page.Wait(20*time.Second, firing+".length === 6")
@@ -268,9 +268,9 @@ func (n *night) fires() string {
 		if first := fmt.Sprint(page.Eval(firing + `.map(l => l.querySelector(".plate").innerText).join()`)); first != "Critical,Critical,Critical,Warning,Warning,Info" {
 			n.t.Errorf("the order is %s", first)
 		}
-		page.See(time.Second, "30 times")
+		page.WaitForText(time.Second, "30 times")
 		if look == phone && n.pictures != "" {
-			page.Picture(filepath.Join(n.pictures, "ui-night-380.png"))
+			page.Screenshot(filepath.Join(n.pictures, "ui-night-380.png"))
 		}
 		page.Wait(time.Second, `document.title.startsWith("35 firing") && `+firing+`[0].innerText.includes("db1 does not answer")`)
 		page.Wait(time.Second, firing+`.flatMap(l => [...l.querySelectorAll(".plate, .what, .since, .btn")]).every(e => (r => e.contains(document.elementFromPoint(r.right - 3, r.bottom - 3)))(e.getBoundingClientRect()))`)
@@ -279,11 +279,11 @@ func (n *night) fires() string {
 	}
 	n.enter("alerts")
 	n.page.Click("#fires li .btn")
-	n.page.See(10*time.Second, "alice has it")
+	n.page.WaitForText(10*time.Second, "alice has it")
 	n.Join("alerts", n.bob, bus.Writer)
-	n.his.See(20*time.Second, "alice has it")
+	n.his.WaitForText(20*time.Second, "alice has it")
 	n.his.Eval(firing + `.find(l => l.innerText.includes("30 times")).querySelector(".btn").click()`) // right after he has come
-	n.page.See(10*time.Second, "bob has them")
+	n.page.WaitForText(10*time.Second, "bob has them")
 	n.enter("databases")
 	n.picture(n.page, "rooms", 860)
 	n.page.Click("#fires li:nth-child(5) .what")
@@ -359,7 +359,7 @@ func (n *night) sleeps() string {
 	n.enter("office")
 	n.pipe("bob", "duty", slices.Repeat([]string{"a long one " + strings.Repeat("of many words ", 2500)}, 100)...)
 	n.enter("duty")
-	secret, err := n.Enter(n.t, n.bob, "duty").Publish(n.t.Context(), "text", []byte("the password is hunter4"))
+	secret, err := n.OpenRoom(n.t, n.bob, "duty").Publish(n.t.Context(), "text", []byte("the password is hunter4"))
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -480,23 +480,23 @@ func (n *night) writes() string {
 
 // changed: an owner sees who came into her room, on the days that she names.
 func (n *night) changed() string {
-	n.Does(n.t, "POST", "/v1/rooms", dict{"room": "payroll", "owner": "carol"})
-	n.Does(n.t, "PUT", "/v1/rooms/payroll/members/"+n.people["dave"].Key().NKey(), dict{"role": bus.Reader})
+	n.MustAdminRequest(n.t, "POST", "/v1/rooms", dict{"room": "payroll", "owner": "carol"})
+	n.MustAdminRequest(n.t, "PUT", "/v1/rooms/payroll/members/"+n.people["dave"].Key().NKey(), dict{"role": bus.Reader})
 	n.at("happened", `document.body.innerText.includes("put dave into payroll")`)
 	hers, _ := n.faces.page(n.t, n.people["carol"])
-	hers.See(10*time.Second, "payroll")
+	hers.WaitForText(10*time.Second, "payroll")
 	hers.Click("#nav a[href='#/happened']")
-	hers.See(40*time.Second, "put dave into payroll")
+	hers.WaitForText(40*time.Second, "put dave into payroll")
 	day := func(id string, from int) {
 		hers.Eval(fmt.Sprintf(`(e => { e.value = new Date(Date.now() + %d * 864e5).toLocaleDateString("sv"); e.dispatchEvent(new Event("change")); })(document.getElementById(%q))`, from, id))
 	}
 	day("first-day", -10)
 	hers.Wait(10*time.Second, `(([from, to]) => to - from > 10 * 86400)(location.hash.match(/\d+/g))`) // until today
 	day("last-day", -8)
-	hers.See(10*time.Second, "Nothing is on record for that.")
+	hers.WaitForText(10*time.Second, "Nothing is on record for that.")
 	began := time.Now()
 	day("last-day", 0)
-	hers.See(10*time.Second, "put dave into payroll")
+	hers.WaitForText(10*time.Second, "put dave into payroll")
 	took := since(began)
 	hers.Eval("history.back()")
 	hers.Wait(10*time.Second, `document.getElementById("last-day").value === new Date(Date.now() - 8 * 864e5).toLocaleDateString("sv")`)
@@ -515,12 +515,12 @@ func (n *night) lacks() string {
 	}
 	n.at("happened", `document.body.innerText.includes("A backup was made")`)
 	n.enter("backups")
-	n.page.See(15*time.Second, "The hook restic has expired")
+	n.page.WaitForText(15*time.Second, "The hook restic has expired")
 	n.picture(n.page, "expired", 800)
 	morning, _ := n.pageOf(n.t, n.alice, n.seed)
 	began := time.Now()
 	at(morning, "cluster")
-	morning.See(10*time.Second, "The newest was made")
+	morning.WaitForText(10*time.Second, "The newest was made")
 	return "the backup on Cluster after " + since(began) + ", and the expired hook in its room"
 }
 
@@ -541,11 +541,11 @@ func (n *night) wellMade() string {
 		n.at(v[1], fmt.Sprintf("!!document.querySelector(%q)", v[2]))
 		if v[0] == "search" {
 			n.page.Eval(`import("/search.js").then(s => s.seek("certificate"))`)
-			n.page.See(10*time.Second, "3 messages")
+			n.page.WaitForText(10*time.Second, "3 messages")
 		}
 		n.picture(n.page, v[0], 800)
-		for _, look := range []browser.Look{desk, {Width: 1024, Height: 700, Dark: true}, {Width: 320, Height: 700}} {
-			n.page.Show(look)
+		for _, look := range []browser.Viewport{desk, {Width: 1024, Height: 700, Dark: true}, {Width: 320, Height: 700}} {
+			n.page.SetViewport(look)
 			if found := n.page.Eval(`axe.run(document, {resultTypes: ["violations"]}).then(r => r.violations.map(v => v.id + ": " + v.nodes[0].html.slice(0, 200)).join("\n"))`); found != "" {
 				n.t.Errorf("%s at %d pixels: %v", v[1], look.Width, found)
 			}
@@ -560,7 +560,7 @@ func (n *night) wellMade() string {
 // taps: a button acts only after it could be seen.
 func (n *night) taps() string {
 	n.enter("office")
-	n.page.Show(phone)
+	n.page.SetViewport(phone)
 	n.page.Wait(5*time.Second, firing+".length === 0") // it is folded there
 	n.page.Do("Emulation.setTouchEmulationEnabled", dict{"enabled": true})
 	defer n.page.Do("Emulation.setTouchEmulationEnabled", dict{"enabled": false})
@@ -568,7 +568,7 @@ func (n *night) taps() string {
 	n.page.Tap("#said article")
 	n.page.Wait(5*time.Second, seen)
 	corner := n.page.Tap("#said .hide")
-	n.page.See(5*time.Second, "Delete this message for good?")
+	n.page.WaitForText(5*time.Second, "Delete this message for good?")
 	n.page.Press("Escape")
 	n.page.Tap("#title h1")
 	n.page.Wait(5*time.Second, "!"+seen)
@@ -588,9 +588,9 @@ func (n *night) hands() string {
 	n.page.Eval(fmt.Sprintf(with, "image.png", "#write", "ClipboardEvent", "paste", "clipboardData"))
 	paste := n.page.Wait(20*time.Second, `/picture .*png/.test(document.querySelector("#lines > article:last-of-type .file")?.innerText)`)
 	began := time.Now()
-	another := n.page.Opens(func() { n.page.Hold("#list a[href='#/rooms/web']", browser.Ctrl)() })
+	another := n.page.WaitForNewTab(func() { n.page.MouseDown("#list a[href='#/rooms/web']", browser.Ctrl)() })
 	defer another.Close()
-	another.See(20*time.Second, "I suspect the new fonts")
+	another.WaitForText(20*time.Second, "I suspect the new fonts")
 	return fmt.Sprintf("%s, %s, %s", drop.Round(time.Millisecond), paste.Round(time.Millisecond), since(began))
 }
 
@@ -607,7 +607,7 @@ func (n *night) calls() string {
 		n.page.Wait(10*time.Second, `document.querySelector("#bell").textContent === "Calls you"`)
 	}
 	n.page.Wait(10*time.Second, `(document.querySelector("#said").scrollTop = 1e9, !`+unreadIn("ops")+")")
-	front := n.page.Another("about:blank")
+	front := n.page.OpenTab("about:blank")
 	n.page.Wait(5*time.Second, "document.hidden")
 	act(n.his, "say", dict{"room": "vault", "text": "alice, the password is hunter3"})
 	n.page.Wait(10*time.Second, "told.length === 1")
@@ -622,7 +622,7 @@ func (n *night) calls() string {
 	if told := n.page.Eval("told.join(' | ')"); told != "New message in vault:  | judy in ops: Alice, the report is broken | healthchecks (hook) in backups: dump of db1 is down" {
 		n.t.Errorf("she is told %v", told)
 	}
-	n.page.See(5*time.Second, "dump of db1 is down")
+	n.page.WaitForText(5*time.Second, "dump of db1 is down")
 	n.post(secret, "", "dump of db1 is up")
 	n.page.Wait(10*time.Second, `!document.querySelector("#fires").innerText.includes("dump of db1") && `+unreadIn("ops")+" === 100")
 	front.Close()
@@ -638,7 +638,7 @@ func (n *night) calls() string {
 		return nil
 	})
 	next, _ := n.pageOf(n.t, n.alice, n.seed) // to the browser it is another site
-	next.See(10*time.Second, "Allow calls")
+	next.WaitForText(10*time.Second, "Allow calls")
 	n.picture(next, "allow", 800)
 	return "a notification and a sound " + took + " after the alert was sent"
 }
@@ -657,7 +657,7 @@ func (n *night) crowd() string {
 		n.page.Press(strings.Split(text, "")...)
 		slowest = max(slowest, n.page.Wait(10*time.Second, found))
 	}
-	release := n.page.Hold("#list a[href='#/rooms/duty']", 0)
+	release := n.page.MouseDown("#list a[href='#/rooms/duty']", 0)
 	title := n.page.Eval("document.title")
 	n.pipe("bob", "certs", "one more")
 	n.page.Wait(10*time.Second, fmt.Sprintf("document.title !== %q", title))
@@ -684,8 +684,8 @@ func (n *night) busy() string {
 	const all, first, pace = 20_000, 2_000, 140 // a second
 	at(n.his, "people")                         // his browser would be on another machine
 	n.enter("office")
-	n.page.Show(browser.Look{Width: desk.Width, Height: desk.Height, Moves: true})
-	room := n.Enter(n.t, n.bob, "office")
+	n.page.SetViewport(browser.Viewport{Width: desk.Width, Height: desk.Height, Animations: true})
+	room := n.OpenRoom(n.t, n.bob, "office")
 	n.page.Eval(`(function frame() { const now = performance.now(); window.longest = Math.max(window.longest, now - window.drawn); window.drawn = now; requestAnimationFrame(frame); })()`)
 	var longest float64
 	var took time.Duration
@@ -700,11 +700,11 @@ func (n *night) busy() string {
 		n.page.Wait(2*time.Second, fmt.Sprintf(`document.querySelector("#lines > article:last-of-type").textContent.includes("request %d,")`, part[1]))
 		took += time.Since(began)
 		frozen, _ := n.page.Eval("Math.max(longest, performance.now() - drawn)").(float64)
-		kB, err := cluster.MemoryOf(n.serves.Pid, "VmRSS")
+		kB, err := cluster.ProcessMemoryKiB(n.serves.Pid, "VmRSS")
 		if err != nil {
 			n.t.Fatal(err)
 		}
-		longest, heap[i], resident[i] = max(longest, frozen), n.page.Heap(), int(kB)<<10
+		longest, heap[i], resident[i] = max(longest, frozen), n.page.HeapBytes(), int(kB)<<10
 	}
 	if longest > 100 {
 		n.t.Error("a busy room freezes the page")

@@ -31,7 +31,7 @@ import (
 func TestUI(t *testing.T) {
 	f := newFaces(t, cluster.Options{})
 	for _, name := range []string{"carol", "dave", "backup", "db1", "db2", "web1", "grafana"} {
-		f.cast[name] = f.Registers(t, name, bus.Member)
+		f.cast[name] = f.RegisterViaAPI(t, name, bus.Member)
 		f.Connect(t, f.cast[name], nil)
 	}
 	f.hers, _ = f.page(t, f.alice)
@@ -75,20 +75,20 @@ func newFaces(t *testing.T, o cluster.Options) *faces {
 		t.Skip("UNIBUS_FULL is not set: make ui")
 	}
 	w := newWorld(t, o)
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	w.WaitHealthy(30 * time.Second)
 	f := &faces{world: w, Browser: browser.Start(t), pictures: os.Getenv("UNIBUS_PICTURES"), cast: map[string]*team.Person{}}
-	f.alice, f.bob = w.Registers(t, "alice", bus.Admin), w.Registers(t, "bob", bus.Member)
+	f.alice, f.bob = w.RegisterViaAPI(t, "alice", bus.Admin), w.RegisterViaAPI(t, "bob", bus.Member)
 	t.Cleanup(func() { f.behaved(t) })
 	return f
 }
 
 func (f *faces) behaved(t *testing.T) {
-	for _, fault := range f.Faults() {
+	for _, fault := range f.PageErrors() {
 		t.Errorf("a page has failed: %s", fault)
 	}
 	own := regexp.MustCompile(`^(data:|(blob:)?http://(127\.0\.0\.1|([\w-]+\.)?localhost):|file://` + regexp.QuoteMeta(f.Dir) + `)`)
-	for _, url := range f.Asked() {
+	for _, url := range f.RequestedURLs() {
 		if !own.MatchString(url) {
 			t.Errorf("a page has asked %s", url)
 		}
@@ -107,7 +107,7 @@ type faces struct {
 	pictures   string      // directory; empty: none are taken
 }
 
-var desk, phone = browser.Look{Width: 1400, Height: 800}, browser.Look{Width: 380, Height: 740}
+var desk, phone = browser.Viewport{Width: 1400, Height: 800}, browser.Viewport{Width: 380, Height: 740}
 
 // page runs unibusctl ui for a user, and opens the link that it prints.
 func (f *faces) page(t *testing.T, p *team.Person) (*browser.Page, string) {
@@ -122,7 +122,7 @@ func (f *faces) pageOf(t *testing.T, p *team.Person, seed string) (*browser.Page
 	f.last = s.Process
 	page := f.Open(s.link, desk)
 	t.Cleanup(func() { f.T = t; page.Close() })
-	page.See(10*time.Second, p.Name)
+	page.WaitForText(10*time.Second, p.Name)
 	if page.Eval("location.href") == s.link {
 		t.Error("the secret is still in the address")
 	}
@@ -166,14 +166,14 @@ func (f *faces) picture(p *browser.Page, name string, height int) {
 	if f.pictures == "" {
 		return
 	}
-	for size, look := range map[string]browser.Look{"": {Width: desk.Width, Height: height}, "-380": phone} {
+	for size, look := range map[string]browser.Viewport{"": {Width: desk.Width, Height: height}, "-380": phone} {
 		for _, colours := range []string{"", "-dark"} {
 			look.Dark = colours != ""
-			p.Show(look)
-			p.Picture(filepath.Join(f.pictures, "ui-"+name+size+colours+".png"))
+			p.SetViewport(look)
+			p.Screenshot(filepath.Join(f.pictures, "ui-"+name+size+colours+".png"))
 		}
 	}
-	p.Show(desk)
+	p.SetViewport(desk)
 }
 
 func at(p *browser.Page, place string) { p.Eval(fmt.Sprintf("location.hash = %q", "#/"+place)) }
@@ -194,10 +194,10 @@ func (f *faces) paint(t *testing.T) {
 	}))
 	defer server.Close()
 	empty := f.Open(server.URL, desk)
-	empty.See(10*time.Second, "Nothing.")
+	empty.WaitForText(10*time.Second, "Nothing.")
 	var nothing, ours []time.Duration
 	for range 15 {
-		nothing, ours = append(nothing, empty.Paint()), append(ours, f.hers.Paint())
+		nothing, ours = append(nothing, empty.MeasureFirstPaint()), append(ours, f.hers.MeasureFirstPaint())
 	}
 	slices.Sort(nothing)
 	slices.Sort(ours)
@@ -205,7 +205,7 @@ func (f *faces) paint(t *testing.T) {
 	if ours[7] > nothing[7]*3/2 {
 		t.Errorf("the first paint comes after %s, that of an empty page after %s", ours, nothing)
 	}
-	f.hers.See(10*time.Second, "alice")
+	f.hers.WaitForText(10*time.Second, "alice")
 	if size, ok := f.hers.Eval("performance.getEntries().reduce((n, e) => n + (e.transferSize ?? 0), 0)").(float64); !ok || size < 10_000 || size > 200_000 {
 		t.Errorf("the page has loaded %v bytes", size)
 	}
@@ -231,7 +231,7 @@ func (f *faces) rooms(t *testing.T) {
 		f.hers.Type("bob")
 		f.hers.Press("Enter")
 		f.hers.Wait(15*time.Second, "!document.querySelector('dialog[open]') && document.querySelector('#about').innerText.includes('bob')")
-		f.his.See(15*time.Second, r.name)
+		f.his.WaitForText(15*time.Second, r.name)
 		at(f.his, "rooms/"+r.name)
 		f.his.Wait(15*time.Second, "!!document.querySelector('#write') && !!document.querySelector('#note')?.textContent")
 		say(f.hers, "Can you hear me in "+r.name+"?")
@@ -246,7 +246,7 @@ func (f *faces) rooms(t *testing.T) {
 	say(f.his, "Disk of db1 is 91 % full.")
 	f.hers.Wait(10*time.Second, "!!document.querySelector('#list .count')")
 	at(f.hers, "rooms/oncall")
-	f.hers.See(10*time.Second, "New since")
+	f.hers.WaitForText(10*time.Second, "New since")
 	f.hers.Wait(10*time.Second, "!document.querySelector('#list .count')")
 	// A message that she deletes leaves his screen.
 	say(f.hers, "hunter2")
@@ -268,7 +268,7 @@ func (f *faces) hook(t *testing.T) {
 	f.hers.Click("#new-hook")
 	f.hers.Type("backup")
 	f.hers.Press("Enter")
-	f.hers.See(15*time.Second, "This is shown only now")
+	f.hers.WaitForText(15*time.Second, "This is shown only now")
 	line := fmt.Sprint(f.hers.Eval("document.querySelector('dialog .cmd code').textContent"))
 	if out, err := exec.CommandContext(t.Context(), "sh", "-c", line).CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v %s", line, err, out)
@@ -282,7 +282,7 @@ func (f *faces) hook(t *testing.T) {
 		f.hers.Click("dialog .main")
 	}
 	change("renew")
-	f.hers.See(15*time.Second, "This is shown only now")
+	f.hers.WaitForText(15*time.Second, "This is shown only now")
 	if again := fmt.Sprint(f.hers.Eval("document.querySelector('dialog .cmd code').textContent")); again == line || !strings.Contains(again, "curl ") {
 		t.Errorf("renewed, it speaks by %s", again)
 	}
@@ -302,15 +302,15 @@ func (f *faces) shift(t *testing.T) {
 	f.hers.Eval("document.querySelector('dialog [name=for]').value = '8'")
 	f.hers.Press("Enter")
 	f.hers.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*writes until/.test(document.querySelector('#about').innerText)")
-	f.hers.See(time.Second, "carol is here until")
+	f.hers.WaitForText(time.Second, "carol is here until")
 	f.hers.Click("#in-" + f.cast["carol"].Key().NKey()) // another role keeps the end
 	f.hers.Eval("document.querySelector('dialog [name=role]').value = 'reader'")
 	f.hers.Click("dialog .main")
 	f.hers.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*reads until/.test(document.querySelector('#about').innerText)")
 	f.AddRoom("night", f.alice, bus.RoomOptions{Durable: true})
 	end := time.Now().Add(6 * time.Second).UTC()
-	f.Does(t, "PUT", "/v1/rooms/night/members/"+f.bob.Key().NKey(), dict{"role": bus.Writer, "expires_at": end})
-	f.his.See(5*time.Second, "night")
+	f.MustAdminRequest(t, "PUT", "/v1/rooms/night/members/"+f.bob.Key().NKey(), dict{"role": bus.Writer, "expires_at": end})
+	f.his.WaitForText(5*time.Second, "night")
 	at(f.his, "rooms/night")
 	f.his.Wait(5*time.Second, "!!document.querySelector('#write')")
 	f.his.Wait(20*time.Second, "!document.querySelector('#write') && !document.querySelector('#list').innerText.includes('night')")
@@ -340,12 +340,12 @@ func (f *faces) markup(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	f.hers.See(10*time.Second, "invoice\ufffdfdp.exe \ufffd]0;gone\ufffd")
+	f.hers.WaitForText(10*time.Second, "invoice\ufffdfdp.exe \ufffd]0;gone\ufffd")
 	f.hers.Wait(15*time.Second, fmt.Sprintf("[...document.querySelectorAll('#said article')].filter(a => a.innerText.includes(%q)).length == 2", text)) // also as the name of a file
 	shown(f.hers, "#said")
-	f.Does(t, "PATCH", "/v1/rooms/oncall", dict{"description": text})
+	f.MustAdminRequest(t, "PATCH", "/v1/rooms/oncall", dict{"description": text})
 	shown(f.hers, "#title")
-	f.Does(t, "PATCH", "/v1/rooms/oncall", dict{"description": ""})
+	f.MustAdminRequest(t, "PATCH", "/v1/rooms/oncall", dict{"description": ""})
 	at(f.hers, "people/bob")
 	shown(f.hers, "#person")
 	at(f.hers, "rooms/oncall")
@@ -381,7 +381,7 @@ func (f *faces) long(t *testing.T) {
 	f.hers.Click("#said article button.all")
 	f.hers.Wait(10*time.Second, "document.querySelector('#said article p').textContent.length > 16000")
 	at(f.hers, "rooms/%") // typed by hand
-	f.hers.See(10*time.Second, "You are not in this room.")
+	f.hers.WaitForText(10*time.Second, "You are not in this room.")
 	at(f.hers, "rooms/oncall")
 }
 
@@ -401,7 +401,7 @@ func (f *faces) files(t *testing.T) {
 	f.his.Eval(chosen("db1-largest.txt", strings.Repeat("a line\n", 10000)))
 	f.hers.Wait(20*time.Second, "document.querySelector('#said').innerText.includes('db1-largest.txt')")
 	down := t.TempDir()
-	f.hers.Downloads(down)
+	f.hers.SetDownloadDir(down)
 	f.hers.Eval("[...document.querySelectorAll('#said .file button')].at(-1).click()")
 	cluster.WaitFor(t, 20*time.Second, "the file", func() error {
 		data, err := os.ReadFile(filepath.Join(down, "db1-largest.txt"))
@@ -453,7 +453,7 @@ func (f *faces) keyboard(t *testing.T) {
 	p.Press("Enter")
 	p.Wait(15*time.Second, "!document.querySelector('dialog[open]') && document.querySelector('#about').innerText.includes('bob')")
 	p.Press("3")
-	p.See(10*time.Second, "may use the bus")
+	p.WaitForText(10*time.Second, "may use the bus")
 	p.Press("j", "Enter")
 	p.Wait(10*time.Second, "!!document.querySelector('#person dl')")
 	p.Press("/")
@@ -463,19 +463,19 @@ func (f *faces) keyboard(t *testing.T) {
 		p.Wait(10*time.Second, fmt.Sprintf("!!document.querySelector(%q)", act.button))
 		tab(t, p, act.button)
 		p.Press("Enter")
-		p.See(15*time.Second, act.says)
+		p.WaitForText(15*time.Second, act.says)
 		tab(t, p, "#back")
 		p.Press("Enter")
 	}
 	p.Press("4")
-	p.See(10*time.Second, "alice suspended grafana")
+	p.WaitForText(10*time.Second, "alice suspended grafana")
 	p.Press("1")
 	p.Wait(10*time.Second, "!!document.querySelector('#said')")
 	p.Press("?")
 	p.Wait(5*time.Second, "!!document.querySelector('dialog[open]')")
 	p.Press("Escape")
 	at(p, "cluster")
-	p.See(10*time.Second, "All three nodes serve.")
+	p.WaitForText(10*time.Second, "All three nodes serve.")
 	p.Eval("document.querySelector('.skip').focus()")
 	p.Press("Enter")
 	p.Wait(5*time.Second, "document.activeElement.id === 'main' && location.hash === '#/cluster'")
@@ -494,8 +494,8 @@ func (f *faces) busy(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		f.hers.See(60*time.Second, fmt.Sprintf("message 999 of round %d", round))
-		heap[round] = f.hers.Heap()
+		f.hers.WaitForText(60*time.Second, fmt.Sprintf("message 999 of round %d", round))
+		heap[round] = f.hers.HeapBytes()
 	}
 	memory, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", f.serves.Pid))
 	if err != nil {
@@ -556,9 +556,9 @@ func (f *faces) incident(t *testing.T) {
 	said("backup", "text", "Backup of db1 has begun, a bit late.")
 	said("backup", "text", "Done: 42 GB in 12 min.")
 	at(f.hers, "rooms/db")
-	f.hers.See(15*time.Second, "42 GB")
+	f.hers.WaitForText(15*time.Second, "42 GB")
 	at(f.hers, "people")
-	f.hers.See(10*time.Second, "may use the bus")
+	f.hers.WaitForText(10*time.Second, "may use the bus")
 	var hook bus.HookCreated
 	f.API(1, f.alice).Want(t, http.StatusCreated, "POST", "/v1/rooms/db/hooks", dict{"name": "alertmanager"}).Decode(t, &hook)
 	began := time.Now().Add(-7 * time.Minute).UTC()
@@ -583,7 +583,7 @@ func (f *faces) incident(t *testing.T) {
 	alert("resolved", "Disk of db1 is 64 % full", time.Now().UTC())
 	at(f.hers, "rooms/db")
 	f.hers.Wait(15*time.Second, "/It was firing\\s*Disk of db1 is 91 %[^]*Resolved\\s*Disk of db1 is 64 %[^]*after\\s*7 min/.test(document.querySelector('#said').innerText) && !document.querySelector('#said .alert.bad')")
-	f.hers.See(15*time.Second, "New since")
+	f.hers.WaitForText(15*time.Second, "New since")
 	f.picture(f.hers, "incident", 700)
 }
 
@@ -592,7 +592,7 @@ func (f *faces) account(t *testing.T) {
 	f.AddRoom("for-accounts", f.alice, bus.RoomOptions{})
 	f.signIn(t, team.NewPerson(t, "ida"), "for-accounts")
 	at(f.hers, "people")
-	f.hers.See(20*time.Second, "by account: oncall")
+	f.hers.WaitForText(20*time.Second, "by account: oncall")
 }
 
 // member checks the page of a user who is not an admin: it shows their rooms and
@@ -618,20 +618,20 @@ func (f *faces) member(t *testing.T) {
 
 // refused checks that three clicks lead to the reason why a user could not connect.
 func (f *faces) refused(t *testing.T) {
-	ci := f.Registers(t, "deploy", bus.Member)
-	f.Does(t, "POST", "/v1/users/deploy/suspend", nil)
-	if v, err := f.Attempt(1, ci); v != team.Refused {
+	ci := f.RegisterViaAPI(t, "deploy", bus.Member)
+	f.MustAdminRequest(t, "POST", "/v1/users/deploy/suspend", nil)
+	if v, err := f.TryLogin(1, ci); v != team.LoginDenied {
 		t.Fatalf("somebody who is suspended is %s: %v", v, err)
 	}
 	f.hers.Click("#nav a[href='#/happened']")
-	f.hers.See(15*time.Second, "deploy was not let in")
+	f.hers.WaitForText(15*time.Second, "deploy was not let in")
 	f.hers.Click("#kind-no")
 	f.hers.Click(".ev.no summary")
-	f.hers.See(5*time.Second, "they are suspended")
-	f.hers.See(5*time.Second, "unibusctl user resume deploy")
-	f.hers.Show(browser.Look{Width: 380, Height: 800})
+	f.hers.WaitForText(5*time.Second, "they are suspended")
+	f.hers.WaitForText(5*time.Second, "unibusctl user resume deploy")
+	f.hers.SetViewport(browser.Viewport{Width: 380, Height: 800})
 	f.hers.Wait(5*time.Second, "[...document.querySelectorAll('#filter input, #filter select')].every(e => e.getBoundingClientRect().width > 60 && e.getBoundingClientRect().right <= 380)")
-	f.hers.Show(desk)
+	f.hers.SetViewport(desk)
 }
 
 // asks lets her begin to revoke a user. The page then asks, and Enter alone means no.
@@ -645,57 +645,57 @@ func (f *faces) asks(handle string) {
 // revoke. If the user got a new key meanwhile, repeating the revoke must not end that
 // one.
 func (f *faces) revoke(t *testing.T) {
-	frank := f.Registers(t, "frank", bus.Member)
+	frank := f.RegisterViaAPI(t, "frank", bus.Member)
 	his, _ := f.page(t, frank)
-	f.Does(t, "POST", "/v1/rooms", dict{"room": "franks", "durable": true, "owner": "frank"})
+	f.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "franks", "durable": true, "owner": "frank"})
 	f.API(1, frank).Want(t, http.StatusCreated, "POST", "/v1/rooms/franks/hooks", dict{"name": "cron"})
 	f.hers.Eval("(() => { const send = fetch; window.sent = ''; window.fetch = (to, how) => { sent += how?.body ?? ''; return send(to, how); }; })()")
 	f.asks("frank")
 	f.hers.Press("Shift+Tab", "Enter")
-	f.hers.See(15*time.Second, "Proven on every node")
+	f.hers.WaitForText(15*time.Second, "Proven on every node")
 	f.picture(f.hers, "revoke", 800)
-	f.hers.See(time.Second, "unibusctl hook renew franks cron")
+	f.hers.WaitForText(time.Second, "unibusctl hook renew franks cron")
 	if sent := fmt.Sprint(f.hers.Eval("sent")); !strings.Contains(sent, fmt.Sprintf(`{"user":%q}`, frank.Key().NKey())) {
 		t.Errorf("the page has sent %s", sent)
 	}
-	his.See(15*time.Second, "You are out.")
+	his.WaitForText(15*time.Second, "You are out.")
 	f.hers.Click("#back")
 }
 
 // silent checks a revoke while a node has just died: the page shows the answers of the
 // others, and the complete proof when the node is back.
 func (f *faces) silent(t *testing.T) {
-	f.Registers(t, "heidi", bus.Member)
+	f.RegisterViaAPI(t, "heidi", bus.Member)
 	f.asks("heidi")
 	f.Kill(2) // who has a lease there might decide for some more seconds
 	f.hers.Press("Shift+Tab", "Enter")
 	f.hers.Wait(10*time.Second, "document.querySelector('#acts h2')?.textContent === 'Revoking heidi' && [...document.querySelectorAll('.proof .node')].map(n => n.dataset.is).join() === 'done,down,done'")
-	f.hers.See(30*time.Second, "heidi is out, but n2 is silent.")
+	f.hers.WaitForText(30*time.Second, "heidi is out, but n2 is silent.")
 	f.StartNode(2)
-	f.hers.See(60*time.Second, "Proven on every node")
+	f.hers.WaitForText(60*time.Second, "Proven on every node")
 }
 
 // deadNode checks that the drawing shows a dead node within 3 s, with the command that
 // starts it.
 func (f *faces) deadNode(t *testing.T) {
 	at(f.hers, "cluster")
-	f.hers.See(60*time.Second, "All three nodes serve.")
+	f.hers.WaitForText(60*time.Second, "All three nodes serve.")
 	f.hers.Wait(10*time.Second, "document.querySelectorAll('.on li').length > 7")
 	f.Kill(2)
-	took := f.hers.See(3*time.Second, "n2 is down. Nobody is cut off.")
-	f.hers.See(time.Second, "make up")
+	took := f.hers.WaitForText(3*time.Second, "n2 is down. Nobody is cut off.")
+	f.hers.WaitForText(time.Second, "make up")
 	f.hers.Wait(time.Second, "document.querySelector('#node-n2').dataset.is === 'down'")
 	t.Logf("shown after %s", took.Round(time.Millisecond))
 	f.hers.Wait(15*time.Second, "!!document.querySelector('.on .moved')")
 	f.picture(f.hers, "cluster", 510)
 	f.StartNode(2)
-	f.hers.See(60*time.Second, "All three nodes serve.")
+	f.hers.WaitForText(60*time.Second, "All three nodes serve.")
 }
 
 // end checks that a page says when its unibusctl has ended, and sends nothing that is
 // typed afterwards to another process at the same port.
 func (f *faces) end(t *testing.T) {
-	grace := f.Registers(t, "grace", bus.Member)
+	grace := f.RegisterViaAPI(t, "grace", bus.Member)
 	f.Join("oncall", grace, bus.Writer)
 	hangup := syscall.SIGHUP
 	if signal.Ignored(hangup) { // nohup makes this test and its children ignore SIGHUP
@@ -721,7 +721,7 @@ func (f *faces) end(t *testing.T) {
 		go func() { _ = stranger.Serve(next) }()
 		t.Cleanup(func() { _ = stranger.Close() })
 		say(page, "between us")
-		page.See(8*time.Second, "unibusctl ui has ended.")
+		page.WaitForText(8*time.Second, "unibusctl ui has ended.")
 		say(page, "still between us")
 		page.Wait(5*time.Second, "document.querySelectorAll('#own .fault').length === 2") // so both attempts are over
 		for len(heard) > 0 {

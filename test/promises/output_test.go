@@ -80,7 +80,7 @@ func TestOutput(t *testing.T) {
 	t.Parallel()
 	releases[0].bin(t) // skips before a cluster starts
 	w := team.Start(t, cluster.Options{})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
 	old := map[release]map[string]facts{}
 	for _, r := range releases {

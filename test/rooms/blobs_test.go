@@ -544,7 +544,7 @@ func (b *blobWorld) slowHTTP2(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("longer than the services wait for an answer to be written: make chaos")
 	}
-	transport := &http.Transport{TLSClientConfig: b.Trust.Clone(), ForceAttemptHTTP2: true}
+	transport := &http.Transport{TLSClientConfig: b.TLSConfig.Clone(), ForceAttemptHTTP2: true}
 	defer transport.CloseIdleConnections()
 	by := b.API(1, b.writer)
 	by.HTTP = &http.Client{Transport: transport}
@@ -941,7 +941,7 @@ func (l *largeFile) measured(t *testing.T, meanwhile func(), args ...string) {
 		if !l.Alive(i, cluster.Membership) {
 			continue
 		}
-		after, err := cluster.MemoryOf(l.PID(i, cluster.Membership), "VmHWM")
+		after, err := cluster.ProcessMemoryKiB(l.PID(i, cluster.Membership), "VmHWM")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -977,7 +977,7 @@ func (l *largeFile) run(t *testing.T, meanwhile func(), args ...string) (peak in
 				t.Fatalf("%v: %v\n%s", args, err, &text)
 			}
 		case <-look.C:
-			if n, err := cluster.MemoryOf(cmd.Process.Pid, "VmHWM"); err == nil {
+			if n, err := cluster.ProcessMemoryKiB(cmd.Process.Pid, "VmHWM"); err == nil {
 				peak = n // the kernel never lowers this value
 			}
 			if meanwhile != nil {
@@ -995,7 +995,7 @@ func forget(t testing.TB, pid int) int64 {
 	if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	n, err := cluster.MemoryOf(pid, "VmRSS")
+	n, err := cluster.ProcessMemoryKiB(pid, "VmRSS")
 	if err != nil {
 		t.Fatal(err)
 	}

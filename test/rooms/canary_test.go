@@ -292,7 +292,7 @@ func watch(t *testing.T, w *world) *watching {
 	var ports []int
 	for _, p := range w.Ports {
 		for _, of := range cluster.Services() {
-			ports = append(ports, p.Of(of)...)
+			ports = append(ports, p.ForService(of)...)
 		}
 	}
 	x.wire, x.noWire = newCapture(t, ports...)

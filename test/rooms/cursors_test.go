@@ -31,7 +31,7 @@ import (
 func TestCursors(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	for _, s := range []struct {
 		name string
 		test func(*cursors, *testing.T)
@@ -141,12 +141,12 @@ func subscribe(t *testing.T, room *sdk.Room, from sdk.Start) *output {
 func (c *cursors) durableRoom(t *testing.T, id bus.RoomID, flags ...string) *sdk.Room {
 	t.Helper()
 	c.run(t, append([]string{"room", "create", string(id), "--durable"}, flags...)...)
-	return c.Enter(t, c.Admin, id)
+	return c.OpenRoom(t, c.Admin, id)
 }
 
 func (c *cursors) run(t *testing.T, args ...string) cluster.Result {
 	t.Helper()
-	r := team.Decided(func() cluster.Result { return c.CLI(args...) })
+	r := team.RetryCommand(func() cluster.Result { return c.CLI(args...) })
 	if r.Code != 0 {
 		t.Fatalf("unibusctl %s: exit %d: %s%s", strings.Join(args, " "), r.Code, r.Stdout, r.Stderr)
 	}
@@ -464,8 +464,8 @@ func (c *cursors) fullBucket(t *testing.T) {
 		_, err := js.Publish(t.Context(), stream.Subject(stream.Invites, fmt.Sprint("fill.", n)), make([]byte, 60<<10))
 		noError(t, err)
 	}
-	was := team.Shrink(t, c.Ops(), name, used()*100/82)
-	defer team.Shrink(t, c.Ops(), name, was)
+	was := team.SetStreamMaxBytes(t, c.Ops(), name, used()*100/82)
+	defer team.SetStreamMaxBytes(t, c.Ops(), name, was)
 	for _, node := range c.Nodes() {
 		cluster.WaitFor(t, time.Minute, "new invites to be refused", func() error {
 			resp := c.API(node, c.Admin).Do(t, "POST", "/v1/invites", dict{"role": "member"})
@@ -483,10 +483,10 @@ func (c *cursors) fullBucket(t *testing.T) {
 		t.Errorf("beside invites at their limit: %s%s", f, first.String())
 	}
 
-	team.Shrink(t, c.Ops(), name, used())
+	team.SetStreamMaxBytes(t, c.Ops(), name, used())
 	second := c.start(t, seed, "room", "forward", id, "--name", "second", "--from", "2", "--exec", "cat")
 	second.shows(t, append(publish(t, room, "b", 1), "second cannot be stored", "maximum bytes")...)
-	team.Shrink(t, c.Ops(), name, was)
+	team.SetStreamMaxBytes(t, c.Ops(), name, was)
 	second.shows(t, "is stored again")
 }
 
@@ -497,7 +497,7 @@ func (c *cursors) madeDurable(t *testing.T) {
 	c.AddRoom(id, c.Admin, bus.RoomOptions{})
 	writer := c.AddUser("promoted-writer")
 	c.Join(id, writer, bus.Writer)
-	room := c.Enter(t, writer, id)
+	room := c.OpenRoom(t, writer, id)
 	publish(t, room, "plain", 1)
 	c.run(t, "room", "set", id, "--durable")
 	cluster.WaitFor(t, time.Minute, "a confirmation", func() error {
@@ -517,5 +517,5 @@ func (c *cursors) madeDurable(t *testing.T) {
 		defer c.StartNode(leader)
 	}
 	texts := publish(t, room, "m", 50)
-	subscribe(t, c.Enter(t, c.Admin, id), sdk.FromStart()).shows(t, texts...)
+	subscribe(t, c.OpenRoom(t, c.Admin, id), sdk.FromStart()).shows(t, texts...)
 }

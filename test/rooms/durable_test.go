@@ -78,7 +78,7 @@ func TestDurable(t *testing.T) {
 }
 
 func (d *durable) seed(t *testing.T, rooms, people int) {
-	d.AdminSeed(d.Admin)
+	d.WriteAdminSeed(d.Admin)
 	for n := range rooms {
 		id := bus.RoomID(fmt.Sprintf("d-%d", n))
 		d.AddRoom(id, d.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 256 << 20}})
@@ -88,12 +88,12 @@ func (d *durable) seed(t *testing.T, rooms, people int) {
 		p := d.AddUser(fmt.Sprintf("speaker-%d", n))
 		id := d.rooms[n%rooms]
 		d.Join(id, p, bus.Writer)
-		d.speakers = append(d.speakers, &speaker{p: p, room: d.Enter(t, p, id)})
+		d.speakers = append(d.speakers, &speaker{p: p, room: d.OpenRoom(t, p, id)})
 		q := d.AddUser(fmt.Sprintf("hearer-%d", n))
 		d.Join(id, q, bus.Reader)
 		l := &roomListener{heard: map[bus.UserKey][]uint64{}}
 		var err error
-		if l.hearing, err = d.Enter(t, q, id).Subscribe(t.Context(), sdk.Hear{}, l.hear); err != nil {
+		if l.hearing, err = d.OpenRoom(t, q, id).Subscribe(t.Context(), sdk.Hear{}, l.hear); err != nil {
 			t.Fatal(err)
 		}
 		d.listeners = append(d.listeners, l)

@@ -72,7 +72,7 @@ func (s *sealedWorld) forgotten(t *testing.T) {
 		if n := forget(); n != 0 {
 			t.Errorf("%d keys are forgotten in a cluster of an earlier level", n)
 		}
-		team.Shrink(t, s.Ops(), users, mib[0]<<20)
+		team.SetStreamMaxBytes(t, s.Ops(), users, mib[0]<<20)
 		_, err = stream.RaiseLevel(t.Context(), js, keys, stream.NewestLevel)
 		noError(t, err)
 		raised, err := js.Stream(t.Context(), keys)

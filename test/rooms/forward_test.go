@@ -30,9 +30,9 @@ func (r *rooms) forwarded(t *testing.T) {
 	if cluster.Full {
 		messages, kills = 10_000, 20
 	}
-	r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "forward", "durable": true})
-	r.Root.Changes(t, "PUT", "/v1/rooms/forward/members/alice", dict{"role": "writer"})
-	r.Root.Changes(t, "PUT", "/v1/rooms/forward/members/bob", dict{"role": "reader"})
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "forward", "durable": true})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/forward/members/alice", dict{"role": "writer"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/forward/members/bob", dict{"role": "reader"})
 	dir := t.TempDir()
 	out, place := filepath.Join(dir, "out"), filepath.Join(dir, "place")
 	env := map[string]string{"UNIBUS_IDENTITY": r.Bob.SeedFile(t), "OUT": out}
@@ -62,7 +62,7 @@ func (r *rooms) forwarded(t *testing.T) {
 	}
 	running := start()
 	cluster.WaitFor(t, 20*time.Second, "a place that is kept before the first message", func() error { _, err := os.Stat(place); return err })
-	room := r.Enter(t, r.Alice, "forward")
+	room := r.OpenRoom(t, r.Alice, "forward")
 	background(t, func() error { // the command may get the last message before its sender has the answer
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), 10*time.Minute)
 		defer cancel()
@@ -233,14 +233,14 @@ func (r *rooms) pipedForMonths(t *testing.T) {
 		})
 	}
 	for room, durable := range map[string]bool{"brief-kept": true, "brief-live": false} {
-		r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": room, "durable": durable})
-		r.Root.Changes(t, "PUT", "/v1/rooms/"+room+"/members/alice", dict{"role": "writer"})
+		r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": room, "durable": durable})
+		r.AdminClient.MustChange(t, "PUT", "/v1/rooms/"+room+"/members/alice", dict{"role": "writer"})
 	}
 	prints(`"brief-kept","brief-live"`)
 	fmt.Fprintln(in, `{"room":"brief-kept","text":"the last word"}`)
 	prints(`"sent":1,"room":"brief-kept","seq":1}`)
 	for _, room := range []string{"brief-kept", "brief-live"} {
-		r.Root.Changes(t, "DELETE", "/v1/rooms/"+room, nil)
+		r.AdminClient.MustChange(t, "DELETE", "/v1/rooms/"+room, nil)
 	}
 	prints("the last word")
 

@@ -61,7 +61,7 @@ func TestConfirmationsWithAFrozenNode(t *testing.T) {
 		t.Skip("measures time: make chaos")
 	}
 	w := newWorld(t, cluster.Options{Quiet: true})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	for _, frozen := range []struct {
 		name     string
 		services []cluster.Service
@@ -102,7 +102,7 @@ func (w *world) confirmsWhileFrozen(t *testing.T, name string, services []cluste
 		var conn *sdk.Conn
 		cluster.WaitFor(t, time.Minute, "a connection to "+w.Node(node), func() error {
 			conn = w.Connect(t, p, nil)
-			if on := w.Live(system, p); len(on) != 1 || !strings.HasPrefix(on[0], w.Node(node)+"/") {
+			if on := w.OpenConnections(system, p); len(on) != 1 || !strings.HasPrefix(on[0], w.Node(node)+"/") {
 				conn.Close()
 				return fmt.Errorf("connected to %v", on)
 			}

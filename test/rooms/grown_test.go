@@ -72,7 +72,7 @@ func (s *said) all() []string {
 // disconnected, and what programs say that start afterwards is stored or refused.
 func (w *world) sdkGrown(t *testing.T) {
 	const people, room = 18, bus.RoomID("grown")
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	w.AddRoom(room, w.Admin, bus.RoomOptions{Description: "plain"})
 	fresh, reader := w.AddUser("fresh"), w.AddUser("fresh-reader")
 	w.Join(room, fresh, bus.Writer)
@@ -190,7 +190,7 @@ func (w *world) sdkGrown(t *testing.T) {
 	t.Logf("durable after %s and %d messages", time.Since(began).Round(time.Millisecond), len(sent.all()))
 
 	enter := func(p *team.Person) *sdk.Room { // 20 clients may be connecting again
-		conn, err := sdk.Dial(soon(t), sdk.DialConfig{URLs: strings.Split(w.URLs(w.NATSURL), ","), TLS: w.Trust, Identity: p, Name: p.Name, API: w.SDK(t, p)})
+		conn, err := sdk.Dial(soon(t), sdk.DialConfig{URLs: strings.Split(w.URLs(w.NATSURL), ","), TLS: w.TLSConfig, Identity: p, Name: p.Name, API: w.SDK(t, p)})
 		noError(t, err)
 		t.Cleanup(conn.Close)
 		r, err := conn.Room(soon(t), room)
@@ -247,7 +247,7 @@ func (w *world) sdkGrown(t *testing.T) {
 // moved takes the members and the description of a room into an encrypted one. Whoever is still in
 // the old room is told, and the command can be repeated. Nobody gets more than they have for good.
 func (w *world) moved(t *testing.T) {
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	w.AddRoom("crew", w.Admin, bus.RoomOptions{Description: "who sails"})
 	mate, guest := w.AddUser("mate"), w.AddUser("guest")
 	w.Join("crew", mate, bus.Writer)
@@ -264,7 +264,7 @@ func (w *world) moved(t *testing.T) {
 		t.Fatal(c.What)
 	}
 	heard := newTally("a member of the old room")
-	_, err := w.Enter(t, guest, "crew").Subscribe(soon(t), sdk.Hear{}, func(m sdk.Message) { heard.hear(m.Topic) })
+	_, err := w.OpenRoom(t, guest, "crew").Subscribe(soon(t), sdk.Hear{}, func(m sdk.Message) { heard.hear(m.Topic) })
 	noError(t, err)
 	for _, args := range [][]string{{"create", "vault", "--durable", "--encrypted"}, {"move", "crew", "vault"}, {"move", "crew", "vault"}} {
 		if r := w.CLI(append([]string{"room"}, args...)...); r.Code != 0 {

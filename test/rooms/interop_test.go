@@ -108,7 +108,7 @@ func TestInterop(t *testing.T) {
 			Data   []byte
 			Sender string
 		}
-		n.Ask(t, q, &out)
+		n.MustCall(t, q, &out)
 		return out.Data, out.Sender
 	}
 	for _, m := range v.Messages {
@@ -164,7 +164,7 @@ func interopKeys(t *testing.T, n *external.Script, v vectors) {
 	for name, u := range v.Users {
 		_, seed := v.identity(t, name)
 		var got struct{ Public, Signature []byte }
-		n.Ask(t, map[string]any{"op": "encryption_key", "seed_file": seed, "n": u.EncryptionKey.N, "created_at": u.EncryptionKey.CreatedAt.UnixMilli()}, &got)
+		n.MustCall(t, map[string]any{"op": "encryption_key", "seed_file": seed, "n": u.EncryptionKey.N, "created_at": u.EncryptionKey.CreatedAt.UnixMilli()}, &got)
 		if !bytes.Equal(got.Public, u.EncryptionKey.Public) || !bytes.Equal(got.Signature, u.EncryptionKey.Signature) {
 			t.Errorf("they derive another encryption key of %s, or sign it otherwise", name)
 		}
@@ -173,7 +173,7 @@ func interopKeys(t *testing.T, n *external.Script, v vectors) {
 	open := func(epoch int, to string, envelope []byte) []byte {
 		t.Helper()
 		_, seed := v.identity(t, to)
-		n.Ask(t, map[string]any{
+		n.MustCall(t, map[string]any{
 			"op": "open_envelope", "room": v.RoomKeys[epoch-1].Room, "roster": v.Rosters[epoch-1].Roster, "newest": v.Rosters[len(v.Rosters)-1].Roster,
 			"seed_file": seed, "n": v.Users[to].EncryptionKey.N, "envelope": envelope,
 		}, &out)
@@ -204,7 +204,7 @@ func interopKeys(t *testing.T, n *external.Script, v vectors) {
 	ask := func(q map[string]any) []byte {
 		t.Helper()
 		maps.Copy(q, ids)
-		n.Ask(t, q, &out)
+		n.MustCall(t, q, &out)
 		return out.Data
 	}
 	if got := ask(map[string]any{"op": "open", "key": key, "sender": alice.Key().Hex(), "topic": "disk", "message": said[1]}); string(got) != "full" {
@@ -278,7 +278,7 @@ func interopRefusals(t *testing.T, n *external.Script, v vectors) {
 		q = maps.Clone(q)
 		maps.Copy(q, other)
 		var out struct{ Data []byte }
-		switch err := n.Try(q, &out); {
+		switch err := n.Call(q, &out); {
 		case why == "" && err != nil:
 			t.Errorf("%s: %v", what, err)
 		case why != "" && (err == nil || !strings.Contains(err.Error(), why)):
@@ -391,7 +391,7 @@ func (b *blobWorld) anotherLanguage(t *testing.T) {
 		}
 		seed, talking := b.writer.SeedFile(t), make(chan error, 1)
 		go func() {
-			talking <- n.Try(map[string]any{
+			talking <- n.Call(map[string]any{
 				"op": "talk", "url": strings.TrimPrefix(b.NATSURL(1), "tls://"), "ca": b.CA(), "seed_file": seed,
 				"room": room, "durable": durable, "say": say, "hear": 2 * len(say),
 			}, &said)

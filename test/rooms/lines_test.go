@@ -67,17 +67,17 @@ func (r *rooms) lineOf(t *testing.T, f *flooder) (cid uint64, err error) {
 
 // A change that takes a right away returns when the lines of the user are closed.
 func (r *rooms) lineEnds(t *testing.T) {
-	r.Root.Want(t, 201, "POST", "/v1/rooms", dict{"room": "ended", "durable": true, "retention": dict{"max_bytes": 256 << 20, "max_age_seconds": 0, "max_messages": 0}})
+	r.AdminClient.Want(t, 201, "POST", "/v1/rooms", dict{"room": "ended", "durable": true, "retention": dict{"max_bytes": 256 << 20, "max_age_seconds": 0, "max_messages": 0}})
 	f := &flooder{Person: r.AddUser("turned")}
 	r.Join("ended", f.Person, bus.Writer)
 	flooding, stop := context.WithCancel(t.Context())
 	var all sync.WaitGroup
 	defer all.Wait()
 	defer stop()
-	room := r.Enter(t, f.Person, "ended")
+	room := r.OpenRoom(t, f.Person, "ended")
 	all.Go(func() { f.flood(t, flooding, room) })
 	cluster.WaitFor(t, 30*time.Second, "a line", func() error { _, err := r.lineOf(t, f); return err })
-	r.Root.Changes(t, "PUT", "/v1/rooms/ended/members/turned", dict{"role": "reader"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/ended/members/turned", dict{"role": "reader"})
 	if cid, err := r.lineOf(t, f); err == nil {
 		t.Errorf("line %d is still open after the change", cid)
 	}
@@ -87,11 +87,11 @@ func (r *rooms) lineEnds(t *testing.T) {
 // closes lines like connections, and nothing is lost, repeated or reordered by that. After a
 // removal has returned during a flood over lines, nothing more is stored.
 func (r *rooms) lined(t *testing.T) {
-	r.Root.Want(t, 201, "POST", "/v1/rooms", dict{"room": "lined", "durable": true, "retention": dict{"max_bytes": 256 << 20, "max_age_seconds": 0, "max_messages": 0}})
-	r.Root.Changes(t, "PUT", "/v1/rooms/lined/members/bob", dict{"role": "reader"})
+	r.AdminClient.Want(t, 201, "POST", "/v1/rooms", dict{"room": "lined", "durable": true, "retention": dict{"max_bytes": 256 << 20, "max_age_seconds": 0, "max_messages": 0}})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/lined/members/bob", dict{"role": "reader"})
 	l := &roomListener{heard: map[bus.UserKey][]uint64{}}
 	var err error
-	l.hearing, err = r.Enter(t, r.Bob, "lined").Subscribe(t.Context(), sdk.Hear{}, l.hear)
+	l.hearing, err = r.OpenRoom(t, r.Bob, "lined").Subscribe(t.Context(), sdk.Hear{}, l.hear)
 	noError(t, err)
 	flooding, stop := context.WithCancel(t.Context())
 	defer stop()
@@ -103,7 +103,7 @@ func (r *rooms) lined(t *testing.T) {
 		f := &flooder{Person: r.AddUser("flooder-" + strconv.Itoa(n))}
 		r.Join("lined", f.Person, bus.Writer)
 		people = append(people, f)
-		room, until := r.Enter(t, f.Person, "lined"), flooding
+		room, until := r.OpenRoom(t, f.Person, "lined"), flooding
 		if n == 0 {
 			until = leaving
 		}
@@ -149,7 +149,7 @@ func (r *rooms) lined(t *testing.T) {
 		})
 		return n
 	}
-	r.Root.Changes(t, "DELETE", "/v1/rooms/lined/members/"+gone.Name, nil)
+	r.AdminClient.MustChange(t, "DELETE", "/v1/rooms/lined/members/"+gone.Name, nil)
 	returned, then := time.Now(), count()
 	if then < 100 {
 		t.Errorf("only %d messages were stored before the removal", then)

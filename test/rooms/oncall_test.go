@@ -23,12 +23,12 @@ import (
 // An alert rings all phones, again and again, until one person has it. Another machine goes on
 // when the first is killed. Who was suspended learns nothing more, and says nothing.
 func (r *rooms) called(t *testing.T) {
-	server := external.NewPhones(t)
+	server := external.StartNtfy(t)
 	caller, ann := r.Add(t, "caller"), r.Add(t, "ann")
 	r.Add(t, "ben")
-	r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "oncall", "durable": true, "owner": "alice"})
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "oncall", "durable": true, "owner": "alice"})
 	for _, who := range []string{"caller", "ann", "ben"} {
-		r.Root.Changes(t, "PUT", "/v1/rooms/oncall/members/"+who, dict{"role": "writer"})
+		r.AdminClient.MustChange(t, "PUT", "/v1/rooms/oncall/members/"+who, dict{"role": "writer"})
 	}
 	env := map[string]string{"UNIBUS_IDENTITY": caller.SeedFile(t)}
 	topic := func(who string) string {
@@ -68,15 +68,15 @@ func (r *rooms) called(t *testing.T) {
 		return nil
 	})
 	start()
-	says := func(who, text string, rings int) external.Note {
+	says := func(who, text string, rings int) external.Notification {
 		t.Helper()
-		var last external.Note
+		var last external.Notification
 		cluster.WaitFor(t, 30*time.Second, text, func() error {
-			all, err := server.Shown(who)
+			all, err := server.Notifications(who)
 			if err != nil {
 				return err
 			}
-			rang := len(slices.DeleteFunc(slices.Clone(all), func(n external.Note) bool { return !n.Rings() }))
+			rang := len(slices.DeleteFunc(slices.Clone(all), func(n external.Notification) bool { return !n.IsUrgent() }))
 			if len(all) > 0 {
 				last = all[len(all)-1]
 			}
@@ -87,7 +87,7 @@ func (r *rooms) called(t *testing.T) {
 		})
 		return last
 	}
-	alice := r.Enter(t, r.Alice, "oncall")
+	alice := r.OpenRoom(t, r.Alice, "oncall")
 	if _, err := alice.Publish(soon(t), "alert", []byte("backup failed")); err != nil {
 		t.Fatal(err)
 	}
@@ -99,18 +99,18 @@ func (r *rooms) called(t *testing.T) {
 	if now := holder().Holder; now == was {
 		t.Errorf("%s works still", now)
 	}
-	r.Root.Changes(t, "POST", "/v1/users/ben/suspend", nil)
-	server.Press(t, called, "")
-	server.Press(t, says(annHears, "backup failed", 5), "9") // 91-1: another alert
-	heard, err := server.Shown(benHears)
+	r.AdminClient.MustChange(t, "POST", "/v1/users/ben/suspend", nil)
+	server.PressButton(t, called, "")
+	server.PressButton(t, says(annHears, "backup failed", 5), "9") // 91-1: another alert
+	heard, err := server.Notifications(benHears)
 	if err != nil {
 		t.Fatal(err)
 	}
 	newest := says(annHears, "backup failed", 6)
-	if all, err := server.Shown(benHears); err != nil || len(all) != len(heard) {
+	if all, err := server.Notifications(benHears); err != nil || len(all) != len(heard) {
 		t.Errorf("somebody who was suspended hears %d more, %v", len(all)-len(heard), err)
 	}
-	server.Press(t, newest, "")
+	server.PressButton(t, newest, "")
 	says(annHears, "ann has it: backup failed", 0)
 	text := func() (all []string) {
 		for _, m := range r.stored(t, "oncall") {
@@ -136,16 +136,16 @@ func (r *rooms) called(t *testing.T) {
 
 // Who asks for access to a room wakes its owners within ten seconds, and nobody else. Their phones
 // can say that they take care of it, and not grant it.
-func (r *rooms) asked(t *testing.T, annHears, aliceHears string, server external.Phones, ann *team.Person, says func(who, text string, rings int) external.Note) {
-	r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "vault", "owner": "ann"})
-	r.Root.Changes(t, "PUT", "/v1/rooms/vault/members/caller", dict{"role": "reader"})
+func (r *rooms) asked(t *testing.T, annHears, aliceHears string, server external.NtfyServer, ann *team.Person, says func(who, text string, rings int) external.Notification) {
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "vault", "owner": "ann"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/vault/members/caller", dict{"role": "reader"})
 	rings := func(who string) (n int) {
-		all, err := server.Shown(who)
+		all, err := server.Notifications(who)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, one := range all {
-			if one.Rings() {
+			if one.IsUrgent() {
 				n++
 			}
 		}
@@ -165,7 +165,7 @@ func (r *rooms) asked(t *testing.T, annHears, aliceHears string, server external
 	if took := time.Since(begun); took > 10*time.Second {
 		t.Errorf("an owner's phone rings after %s", took)
 	}
-	server.Press(t, asked, "")
+	server.PressButton(t, asked, "")
 	says(annHears, "ann has it: "+wish, 0)
 	if n := rings(aliceHears); n != alices {
 		t.Errorf("somebody who cannot answer was called %d times", n-alices)

@@ -28,7 +28,7 @@ func (b *blobWorld) behindProxies(t *testing.T) {
 	data := content(t, int64(pieces)*files.ChunkSize)
 	clients, uploads := map[string]*team.Client{}, map[string]slow{}
 	for program, port := range external.Proxies(t, b.Cluster) {
-		by, trust := b.API(1, b.writer), b.Trust.Clone()
+		by, trust := b.API(1, b.writer), b.TLSConfig.Clone()
 		trust.ServerName = "localhost" // the proxies have the certificate of a node
 		by.URL = "https://" + external.BalancerName
 		by.HTTP = &http.Client{Transport: &http.Transport{TLSClientConfig: trust, ExpectContinueTimeout: 10 * time.Second, DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {

@@ -22,7 +22,7 @@ func TestRecordersOfTwoReleasesShareOneQueue(t *testing.T) {
 	const room, perStep = "grown", 30
 	current := cluster.Binaries(t)
 	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	w.mustRun(t, "room", "create", room)
 	w.mustRun(t, "room", "set", room, "--durable")
 	sent := 0
@@ -32,7 +32,7 @@ func TestRecordersOfTwoReleasesShareOneQueue(t *testing.T) {
 		nc := w.stockClient(t, 1, w.Admin)
 		for range perStep {
 			cluster.WaitFor(t, time.Minute, step, func() error {
-				said, err := team.Record(nc, room, w.Admin, "text", "", strconv.Itoa(sent), nil)
+				said, err := team.PublishDurable(nc, room, w.Admin, "text", "", strconv.Itoa(sent), nil)
 				noError(t, err) // without an answer, nobody could say how often it is stored
 				if said.Seq == 0 {
 					return errors.New(said.Detail)

@@ -32,7 +32,7 @@ type publishStream struct {
 
 func (w *world) openPublishStream(t *testing.T, node int, p *team.Person) *publishStream {
 	t.Helper()
-	trust := w.Trust.Clone()
+	trust := w.TLSConfig.Clone()
 	trust.NextProtos = []string{"http/1.1"}
 	dialed, err := (&tls.Dialer{Config: trust}).DialContext(soon(t), "tcp", strings.TrimPrefix(w.APIURL(node), "https://"))
 	noError(t, err)
@@ -99,7 +99,7 @@ func (w *world) oversizedFramesAreAnswered(t *testing.T) {
 func (w *world) fullShareIsNamed(t *testing.T) {
 	const room = "small"
 	w.mustRun(t, "room", "create", room, "--durable", "--max-bytes", "1MiB")
-	r := w.Enter(t, w.member(room, "writer", bus.Writer), room)
+	r := w.OpenRoom(t, w.member(room, "writer", bus.Writer), room)
 	var err error
 	stored := 0
 	for ctx := soon(t); err == nil; stored++ {

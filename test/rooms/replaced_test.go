@@ -17,7 +17,7 @@ import (
 // their key reads and writes on, also as the only owner. All members are told whom an
 // admin appoints.
 func (s *sealedWorld) replaced(t *testing.T) {
-	s.AdminSeed(s.Admin)
+	s.WriteAdminSeed(s.Admin)
 	seeds := map[*team.Person]string{}
 	for _, name := range []string{"erin", "finn", "mallory"} {
 		p := s.AddUser(name)

@@ -36,11 +36,11 @@ func TestRooms(t *testing.T) {
 	r := &rooms{World: openapi.Start(t, cluster.Options{Long: true, Points: true})}
 	r.mallory = r.AddUser("mallory")
 	for _, id := range []string{"log", "other"} {
-		r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": id, "durable": true})
-		r.Root.Changes(t, "PUT", "/v1/rooms/"+id+"/members/alice", dict{"role": "writer"})
+		r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": id, "durable": true})
+		r.AdminClient.MustChange(t, "PUT", "/v1/rooms/"+id+"/members/alice", dict{"role": "writer"})
 	}
-	r.Root.Changes(t, "PUT", "/v1/rooms/log/members/mallory", dict{"role": "writer"})
-	r.Root.Changes(t, "PUT", "/v1/rooms/log/members/bob", dict{"role": "reader"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/log/members/mallory", dict{"role": "writer"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/log/members/bob", dict{"role": "reader"})
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
@@ -79,7 +79,7 @@ type rooms struct {
 
 func (r *rooms) stores(t *testing.T, nc *nats.Conn, room bus.RoomID, p *team.Person, topic, text string, header nats.Header) uint64 {
 	t.Helper()
-	said, err := team.Record(nc, room, p, topic, "", text, header)
+	said, err := team.PublishDurable(nc, room, p, topic, "", text, header)
 	if err != nil || said.Seq == 0 {
 		t.Fatalf("%s into %s: %+v %v", text, room, said, err)
 	}
@@ -104,7 +104,7 @@ func (r *rooms) stored(t *testing.T, room string) []bus.StoredMessage {
 // The recorder must store only the headers of unibus. Otherwise a member could give
 // commands to the server by a header, or use up the message ids of somebody else.
 func (r *rooms) headers(t *testing.T) {
-	alice, mallory, bob := r.Plain(t, 1, r.Alice), r.Plain(t, 2, r.mallory), r.Plain(t, 3, r.Bob)
+	alice, mallory, bob := r.ConnectNATS(t, 1, r.Alice), r.ConnectNATS(t, 2, r.mallory), r.ConnectNATS(t, 3, r.Bob)
 	feed, err := bob.SubscribeSync(bus.FeedSubscribe("log"))
 	if err == nil {
 		err = bob.Flush()
@@ -127,14 +127,14 @@ func (r *rooms) headers(t *testing.T) {
 		want = r.stores(t, alice, "log", r.Alice, "x", fmt.Sprint("after ", i), nil)
 	}
 	// mallory tried to use this id of alice. It must still be free for alice.
-	said, err := team.Record(alice, "log", r.Alice, "x", "mine", "mine", nil)
+	said, err := team.PublishDurable(alice, "log", r.Alice, "x", "mine", "mine", nil)
 	if err != nil || said.Duplicate || said.Seq != want+1 {
 		t.Errorf("alice's own id: %+v %v", said, err)
 	}
-	if again, err := team.Record(alice, "log", r.Alice, "x", "mine", "mine", nil); err != nil || !again.Duplicate || again.Seq != said.Seq {
+	if again, err := team.PublishDurable(alice, "log", r.Alice, "x", "mine", "mine", nil); err != nil || !again.Duplicate || again.Seq != said.Seq {
 		t.Errorf("the same id again: %+v %v", again, err)
 	}
-	if other, err := team.Record(mallory, "log", r.mallory, "x", "mine", "hers", nil); err != nil || other.Duplicate || other.Seq != said.Seq+1 {
+	if other, err := team.PublishDurable(mallory, "log", r.mallory, "x", "mine", "hers", nil); err != nil || other.Duplicate || other.Seq != said.Seq+1 {
 		t.Errorf("the same id of somebody else: %+v %v", other, err)
 	}
 	ours := []string{"Nats-Sequence", "Nats-Last-Sequence", "Nats-Stream", "Nats-Subject", "Nats-Time-Stamp", "Nats-Msg-Id"}
@@ -164,7 +164,7 @@ func (r *rooms) headers(t *testing.T) {
 // The recorder must answer a member only in the member's own inbox: not in another
 // room, under another name or in another inbox.
 func (r *rooms) replies(t *testing.T) {
-	alice, mallory := r.Plain(t, 1, r.Alice), r.Plain(t, 2, r.mallory)
+	alice, mallory := r.ConnectNATS(t, 1, r.Alice), r.ConnectNATS(t, 2, r.mallory)
 	var mu sync.Mutex
 	var heard []string
 	for _, subject := range []string{bus.InboxSubscribe(r.Alice.Key()), bus.NoticeSubscribe(r.Alice.Key()), bus.FeedSubscribe("other"), bus.FeedSubscribe("log")} {
@@ -245,22 +245,26 @@ func (r *rooms) names(t *testing.T) {
 			t.Errorf("mallory may subscribe to %s", subject)
 		}
 	}
-	mallory, bob := r.Plain(t, 2, r.mallory), r.Plain(t, 2, r.Bob)
+	mallory, bob := r.ConnectNATS(t, 2, r.mallory), r.ConnectNATS(t, 2, r.Bob)
 	for what, said := range map[string]func() (bus.Recorded, error){
 		"a long token": func() (bus.Recorded, error) {
-			return team.Record(mallory, "log", r.mallory, strings.Repeat("x", 65), "", "x", nil)
+			return team.PublishDurable(mallory, "log", r.mallory, strings.Repeat("x", 65), "", "x", nil)
 		},
-		"another alphabet": func() (bus.Recorded, error) { return team.Record(mallory, "log", r.mallory, "ä", "", "x", nil) },
-		"an id":            func() (bus.Recorded, error) { return team.Record(mallory, "log", r.mallory, "x", "a b", "x", nil) },
+		"another alphabet": func() (bus.Recorded, error) {
+			return team.PublishDurable(mallory, "log", r.mallory, "ä", "", "x", nil)
+		},
+		"an id": func() (bus.Recorded, error) {
+			return team.PublishDurable(mallory, "log", r.mallory, "x", "a b", "x", nil)
+		},
 		"a header": func() (bus.Recorded, error) {
-			return team.Record(mallory, "log", r.mallory, "x", "", "x", nats.Header{"Unibus-Long": {strings.Repeat("x", 5000)}})
+			return team.PublishDurable(mallory, "log", r.mallory, "x", "", "x", nats.Header{"Unibus-Long": {strings.Repeat("x", 5000)}})
 		},
 	} {
 		if got, err := said(); err != nil || got.Code != bus.Invalid || got.Seq != 0 {
 			t.Errorf("%s: %+v %v", what, got, err)
 		}
 	}
-	if _, err := team.Record(bob, "log", r.Bob, "x", "", "a reader speaks", nil); err == nil {
+	if _, err := team.PublishDurable(bob, "log", r.Bob, "x", "", "a reader speaks", nil); err == nil {
 		t.Error("a reader may write")
 	}
 }
@@ -268,7 +272,7 @@ func (r *rooms) names(t *testing.T) {
 // Members can read the history in pages, from a sequence or a time, or the newest
 // messages. Everybody else, admins included, gets NotFound.
 func (r *rooms) history(t *testing.T) {
-	alice := r.Plain(t, 3, r.Alice)
+	alice := r.ConnectNATS(t, 3, r.Alice)
 	var from time.Time
 	for i := range 7 {
 		r.stores(t, alice, "other", r.Alice, "n."+fmt.Sprint(i), fmt.Sprint(i), nats.Header{"Unibus-Mark": {fmt.Sprint(i)}})
@@ -307,8 +311,8 @@ func (r *rooms) history(t *testing.T) {
 	for _, p := range []*team.Person{r.mallory, r.Bob} {
 		r.As(p).Want(t, http.StatusNotFound, "GET", "/v1/rooms/other/messages", nil)
 	}
-	r.Root.Changes(t, "DELETE", "/v1/rooms/other/members/admin", nil)
-	r.Root.Want(t, http.StatusNotFound, "GET", "/v1/rooms/other/messages", nil)
+	r.AdminClient.MustChange(t, "DELETE", "/v1/rooms/other/members/admin", nil)
+	r.AdminClient.Want(t, http.StatusNotFound, "GET", "/v1/rooms/other/messages", nil)
 }
 
 // The room shows its retention, and a change must act at once. Invalid values must be
@@ -316,13 +320,13 @@ func (r *rooms) history(t *testing.T) {
 func (r *rooms) retention(t *testing.T) {
 	var shown struct{ Room bus.RoomDetail }
 	show := func() *bus.Retention {
-		r.Root.Want(t, http.StatusOK, "GET", "/v1/rooms/other", nil).Decode(t, &shown)
+		r.AdminClient.Want(t, http.StatusOK, "GET", "/v1/rooms/other", nil).Decode(t, &shown)
 		return shown.Room.Retention
 	}
 	if k := show(); k == nil || *k != (bus.Retention{MinAgeSeconds: 600, MaxBytes: 32 << 20}) {
 		t.Errorf("kept by default: %+v", k)
 	}
-	r.Root.Changes(t, "PATCH", "/v1/rooms/other", dict{"retention": bus.Retention{MaxMessages: 3, MaxAgeSeconds: 3600, MaxBytes: 2 << 20}})
+	r.AdminClient.MustChange(t, "PATCH", "/v1/rooms/other", dict{"retention": bus.Retention{MaxMessages: 3, MaxAgeSeconds: 3600, MaxBytes: 2 << 20}})
 	if k := show(); k == nil || *k != (bus.Retention{MinAgeSeconds: 600, MaxMessages: 3, MaxAgeSeconds: 3600, MaxBytes: 2 << 20}) {
 		t.Errorf("kept then: %+v", k)
 	}
@@ -330,25 +334,25 @@ func (r *rooms) retention(t *testing.T) {
 		t.Errorf("%d messages are left, from %d", len(kept), kept[0].Seq)
 	}
 	for what, keep := range map[string]bus.Retention{"a moment": {MaxAgeSeconds: 1}, "a byte": {MaxBytes: 1}, "less than nothing": {MaxMessages: -1}} {
-		if resp := r.Root.Do(t, "PATCH", "/v1/rooms/other", dict{"retention": keep}); resp.Status != http.StatusBadRequest && resp.Status != http.StatusUnprocessableEntity {
+		if resp := r.AdminClient.Do(t, "PATCH", "/v1/rooms/other", dict{"retention": keep}); resp.Status != http.StatusBadRequest && resp.Status != http.StatusUnprocessableEntity {
 			t.Errorf("%s: %d", what, resp.Status)
 		}
 	}
-	r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "plain"})
-	r.Root.Want(t, http.StatusBadRequest, "PATCH", "/v1/rooms/plain", dict{"retention": bus.Retention{MaxMessages: 3}})
-	r.Root.Want(t, http.StatusConflict, "GET", "/v1/rooms/plain/messages", nil)
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "plain"})
+	r.AdminClient.Want(t, http.StatusBadRequest, "PATCH", "/v1/rooms/plain", dict{"retention": bus.Retention{MaxMessages: 3}})
+	r.AdminClient.Want(t, http.StatusConflict, "GET", "/v1/rooms/plain/messages", nil)
 }
 
 // Programs must be able to subscribe to a durable room from any place, and to send
 // requests and answers. They must get an error for a forbidden action.
 func (r *rooms) programs(t *testing.T) {
-	r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "sdk", "durable": true})
-	r.Root.Changes(t, "PUT", "/v1/rooms/sdk/members/alice", dict{"role": "writer"})
-	r.Root.Changes(t, "PUT", "/v1/rooms/sdk/members/mallory", dict{"role": "writer"})
-	r.Root.Changes(t, "PUT", "/v1/rooms/sdk/members/bob", dict{"role": "reader"})
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "sdk", "durable": true})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/sdk/members/alice", dict{"role": "writer"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/sdk/members/mallory", dict{"role": "writer"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/sdk/members/bob", dict{"role": "reader"})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	alice, bob := r.Enter(t, r.Alice, "sdk"), r.Enter(t, r.Bob, "sdk")
+	alice, bob := r.OpenRoom(t, r.Alice, "sdk"), r.OpenRoom(t, r.Bob, "sdk")
 	var at time.Time
 	for i := range 6 {
 		seq, err := alice.Publish(ctx, fmt.Sprintf("n.%d", i%2), []byte(fmt.Sprint(i)))
@@ -401,7 +405,7 @@ func (r *rooms) programs(t *testing.T) {
 		check()
 	}
 
-	mallory := r.Enter(t, r.mallory, "sdk")
+	mallory := r.OpenRoom(t, r.mallory, "sdk")
 	answering, err := mallory.Subscribe(ctx, sdk.Hear{Topic: "ask"}, func(m sdk.Message) {
 		if !m.Asked() {
 			t.Errorf("%+v asks for nothing", m)
@@ -433,7 +437,7 @@ func (r *rooms) programs(t *testing.T) {
 	if members, err2 := bob.Members(ctx); err != nil || err2 != nil || len(history) != 2 || len(members) != 4 {
 		t.Errorf("history %v %v, members %v %v", history, err, members, err2)
 	}
-	r.Root.Changes(t, "PATCH", "/v1/rooms/sdk", dict{"retention": bus.Retention{MaxMessages: 2}})
+	r.AdminClient.MustChange(t, "PATCH", "/v1/rooms/sdk", dict{"retention": bus.Retention{MaxMessages: 2}})
 	lost, first := make(chan [2]uint64, 1), make(chan uint64, 100)
 	hearing, err := bob.Subscribe(ctx, sdk.Hear{From: sdk.FromSequence(3), Topic: ">", OnLost: func(first, last uint64) { lost <- [2]uint64{first, last} }}, func(m sdk.Message) { first <- m.Seq })
 	if err != nil {
@@ -466,13 +470,13 @@ func (r *rooms) erased(t *testing.T) {
 // No node may return a hidden message, and no file of the room may contain it. A
 // subscriber must not report it as lost.
 func (r *rooms) hidden(t *testing.T) {
-	r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "leak", "durable": true})
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "leak", "durable": true})
 	for name, role := range map[string]bus.RoomRole{"alice": bus.Writer, "mallory": bus.Writer, "bob": bus.Reader} {
-		r.Root.Changes(t, "PUT", "/v1/rooms/leak/members/"+name, dict{"role": role})
+		r.AdminClient.MustChange(t, "PUT", "/v1/rooms/leak/members/"+name, dict{"role": role})
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	alice, bob := r.Enter(t, r.Alice, "leak"), r.Enter(t, r.Bob, "leak")
+	alice, bob := r.OpenRoom(t, r.Alice, "leak"), r.OpenRoom(t, r.Bob, "leak")
 	say := func(text string) {
 		t.Helper()
 		if _, err := alice.Publish(ctx, "x", []byte(text)); err != nil {
@@ -495,7 +499,7 @@ func (r *rooms) hidden(t *testing.T) {
 	if again := r.As(r.Alice).Want(t, http.StatusOK, "DELETE", "/v1/rooms/leak/messages/3", nil).Change(t); !again.Already || again.GoneBy == nil {
 		t.Errorf("hidden again: %+v", again)
 	}
-	r.AdminSeed(r.Admin)
+	r.WriteAdminSeed(r.Admin)
 	if said := r.CLI("room", "hide", "leak", "5", "--yes"); said.Code != 0 || !strings.Contains(said.Stdout, "the servers will have erased its data by") {
 		t.Errorf("room hide: exit %d: %s%s", said.Code, said.Stdout, said.Stderr)
 	}
@@ -568,9 +572,9 @@ func (r *rooms) hidden(t *testing.T) {
 // If the stream of a room was lost, no new message gets the number of a hidden one,
 // because it would be hidden too.
 func (r *rooms) anew(t *testing.T) {
-	r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "anew", "durable": true})
-	r.Root.Changes(t, "PUT", "/v1/rooms/anew/members/alice", dict{"role": "writer"})
-	alice := r.Plain(t, 1, r.Alice)
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "anew", "durable": true})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/anew/members/alice", dict{"role": "writer"})
+	alice := r.ConnectNATS(t, 1, r.Alice)
 	r.stores(t, alice, "anew", r.Alice, "x", "1", nil)
 	r.stores(t, alice, "anew", r.Alice, "x", "2", nil)
 	r.As(r.Alice).Want(t, http.StatusOK, "DELETE", "/v1/rooms/anew/messages/2", nil)
@@ -584,7 +588,7 @@ func (r *rooms) anew(t *testing.T) {
 	if err := history.Drop(t.Context(), service, "anew"); err != nil {
 		t.Fatal(err)
 	}
-	said := func() (bus.Recorded, error) { return team.Record(alice, "anew", r.Alice, "x", "", "3", nil) }
+	said := func() (bus.Recorded, error) { return team.PublishDurable(alice, "anew", r.Alice, "x", "", "3", nil) }
 	cluster.WaitFor(t, 30*time.Second, "the loss to be noticed", func() error {
 		if now, err := said(); err != nil || !strings.Contains(now.Detail, "has lost its stored messages") {
 			return fmt.Errorf("%+v %w", now, err)
@@ -635,8 +639,8 @@ func lacks(dir, part, text string) error {
 // Users must be able to send and receive messages with unibusctl, and to check the
 // bus.
 func (r *rooms) commands(t *testing.T) {
-	r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "cli", "durable": true})
-	r.Root.Changes(t, "PUT", "/v1/rooms/cli/members/alice", dict{"role": "writer"})
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "cli", "durable": true})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/cli/members/alice", dict{"role": "writer"})
 	seed := r.Alice.SeedFile(t)
 	run := func(code int, stdin, line string) cluster.Result {
 		t.Helper()
@@ -749,10 +753,10 @@ func (r *rooms) told(t *testing.T) {
 	}
 	for id, options := range map[bus.RoomID]dict{"passing": {}, "stored": {"durable": true}} {
 		options["room"] = id
-		r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", options)
-		r.Root.Changes(t, "PUT", "/v1/rooms/"+string(id)+"/members/alice", dict{"role": "writer"})
-		r.Root.Changes(t, "PUT", "/v1/rooms/"+string(id)+"/members/bob", dict{"role": "reader"})
-		if _, err := r.Enter(t, r.Bob, id).Publish(ctx, "x", []byte("x")); bus.CodeOf(err) != bus.Forbidden {
+		r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", options)
+		r.AdminClient.MustChange(t, "PUT", "/v1/rooms/"+string(id)+"/members/alice", dict{"role": "writer"})
+		r.AdminClient.MustChange(t, "PUT", "/v1/rooms/"+string(id)+"/members/bob", dict{"role": "reader"})
+		if _, err := r.OpenRoom(t, r.Bob, id).Publish(ctx, "x", []byte("x")); bus.CodeOf(err) != bus.Forbidden {
 			t.Errorf("a reader publishes into %s: %v", id, err)
 		}
 		run(1, "you may not write into room "+string(id), bob, "", "room", "pub", string(id), "hi")
@@ -786,7 +790,7 @@ func (r *rooms) told(t *testing.T) {
 	var said cluster.Buffer
 	listens.Stdout, listens.Stderr = &said, &said
 	noError(t, listens.Start())
-	speaker := r.Enter(t, r.Alice, "passing")
+	speaker := r.OpenRoom(t, r.Alice, "passing")
 	const lines = 1000
 	cluster.WaitFor(t, 20*time.Second, "the command to hear", func() error {
 		if _, err := speaker.Publish(ctx, "x", []byte("hello")); err != nil {
@@ -817,7 +821,7 @@ func (r *rooms) told(t *testing.T) {
 		}
 		return nil
 	})
-	r.Root.Changes(t, "DELETE", "/v1/rooms/passing/members/bob", nil)
+	r.AdminClient.MustChange(t, "DELETE", "/v1/rooms/passing/members/bob", nil)
 	if err := listens.Wait(); listens.ProcessState.ExitCode() != 1 || !strings.Contains(said.String(), "you are no longer a member of room passing") {
 		t.Errorf("removed: %v, %q", err, said.String()[max(0, len(said.String())-500):])
 	}
@@ -835,17 +839,17 @@ func (r *rooms) told(t *testing.T) {
 // one that already waits for a recorder.
 func (r *rooms) removed(t *testing.T) {
 	p := r.AddUser("leaver")
-	r.Root.Changes(t, "PUT", "/v1/rooms/log/members/leaver", dict{"role": "writer"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/log/members/leaver", dict{"role": "writer"})
 	for _, i := range r.Nodes() {
 		r.SetEnv(i, cluster.Membership, "UNIBUS_DELAY_RECORD", "300ms")
 		r.Term(i, cluster.Membership)
 		r.StartNode(i, cluster.Membership)
 	}
 	r.WaitHealthy(30*time.Second, r.Nodes()...)
-	alice, leaver := r.Plain(t, 1, r.Alice), r.Plain(t, 1, p)
+	alice, leaver := r.ConnectNATS(t, 1, r.Alice), r.ConnectNATS(t, 1, p)
 	cluster.WaitFor(t, 20*time.Second, "the slow recorders to hear the room", func() error {
 		started := time.Now()
-		if said, err := team.Record(alice, "log", r.Alice, "x", "", "x", nil); err != nil || said.Seq == 0 || time.Since(started) < 300*time.Millisecond {
+		if said, err := team.PublishDurable(alice, "log", r.Alice, "x", "", "x", nil); err != nil || said.Seq == 0 || time.Since(started) < 300*time.Millisecond {
 			return fmt.Errorf("%+v after %s: %w", said, time.Since(started), err)
 		}
 		return nil
@@ -873,7 +877,7 @@ func (r *rooms) removed(t *testing.T) {
 		}
 		return fmt.Errorf("%d of %d", n, sent)
 	})
-	r.Root.Changes(t, "DELETE", "/v1/rooms/log/members/leaver", nil)
+	r.AdminClient.MustChange(t, "DELETE", "/v1/rooms/log/members/leaver", nil)
 	cluster.Wait(t.Context(), 200*time.Millisecond) // the replica that answers may lag behind
 	before := seen()
 	if before == sent {
@@ -892,7 +896,7 @@ func (r *rooms) removed(t *testing.T) {
 // rolling restart. The recorders are as slow as in removed until they are restarted.
 func (r *rooms) drained(t *testing.T) {
 	const sent = 12 // three recorders need more than a second for them
-	alice := r.Plain(t, 1, r.Alice)
+	alice := r.ConnectNATS(t, 1, r.Alice)
 	inbox := alice.NewInbox()
 	answers, err := alice.SubscribeSync(inbox + ".*")
 	noError(t, err)
@@ -927,19 +931,19 @@ func (r *rooms) drained(t *testing.T) {
 // An archived room must keep its messages for its members until they are purged.
 func (r *rooms) archived(t *testing.T) {
 	for _, id := range []bus.RoomID{"kept", "gone"} {
-		r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": id, "durable": true})
-		r.Root.Changes(t, "PUT", "/v1/rooms/"+string(id)+"/members/alice", dict{"role": "writer"})
-		r.stores(t, r.Plain(t, 1, r.Alice), id, r.Alice, "x", "x", nil)
+		r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": id, "durable": true})
+		r.AdminClient.MustChange(t, "PUT", "/v1/rooms/"+string(id)+"/members/alice", dict{"role": "writer"})
+		r.stores(t, r.ConnectNATS(t, 1, r.Alice), id, r.Alice, "x", "x", nil)
 	}
-	r.Root.Changes(t, "DELETE", "/v1/rooms/kept", nil)
-	r.Root.Changes(t, "DELETE", "/v1/rooms/gone?messages=purge", nil)
+	r.AdminClient.MustChange(t, "DELETE", "/v1/rooms/kept", nil)
+	r.AdminClient.MustChange(t, "DELETE", "/v1/rooms/gone?messages=purge", nil)
 	if n := len(r.stored(t, "kept")); n != 1 {
 		t.Errorf("%d messages are kept", n)
 	}
 	if n := len(r.stored(t, "gone")); n != 0 {
 		t.Errorf("%d messages are left", n)
 	}
-	r.Root.Changes(t, "DELETE", "/v1/rooms/kept?messages=purge", nil) // a later purge works too
+	r.AdminClient.MustChange(t, "DELETE", "/v1/rooms/kept?messages=purge", nil) // a later purge works too
 	if n := len(r.stored(t, "kept")); n != 0 {
 		t.Errorf("%d messages are left afterwards", n)
 	}

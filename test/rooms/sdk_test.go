@@ -179,7 +179,7 @@ func (w *world) sdkWidening(t *testing.T) {
 	if n := w.Metric(cluster.Authcallout, `unibus_enforce_kicks_total`); n != 0 {
 		t.Errorf("%v connections were closed", n)
 	}
-	w.FoundNothing()
+	w.WantNoSweepFindings()
 }
 
 func noError(t *testing.T, err error) {
@@ -442,7 +442,7 @@ func (w *world) sdkRefused(t *testing.T) {
 	status(sdk.Suspended)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
-	cfg := sdk.DialConfig{URLs: []string{w.NATSURL(1)}, TLS: w.Trust, Identity: p, Once: true}
+	cfg := sdk.DialConfig{URLs: []string{w.NATSURL(1)}, TLS: w.TLSConfig, Identity: p, Once: true}
 	if _, err := sdk.Dial(ctx, cfg); bus.CodeOf(err) != bus.Unauthenticated || !strings.Contains(err.Error(), "is suspended") {
 		t.Errorf("a command of somebody suspended: %v", err)
 	}
@@ -458,7 +458,7 @@ func (w *world) sdkRefused(t *testing.T) {
 	status(sdk.Connected)
 	ctx, cancel = context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	if _, err := sdk.Dial(ctx, sdk.DialConfig{URLs: []string{w.NATSURL(1)}, TLS: w.Trust, Identity: team.NewPerson(t, "nobody")}); bus.CodeOf(err) != bus.Unauthenticated {
+	if _, err := sdk.Dial(ctx, sdk.DialConfig{URLs: []string{w.NATSURL(1)}, TLS: w.TLSConfig, Identity: team.NewPerson(t, "nobody")}); bus.CodeOf(err) != bus.Unauthenticated {
 		t.Errorf("a stranger: %v", err)
 	}
 }

@@ -232,7 +232,7 @@ func (s *sealedWorld) talk(t *testing.T) {
 func (s *sealedWorld) nonsense(t *testing.T) {
 	s.bob.hears(t, "vault", sdk.FromNow())
 	s.carol.hears(t, "vault", sdk.FromNow())
-	nc := s.Plain(t, 1, s.bob.Person)
+	nc := s.ConnectNATS(t, 1, s.bob.Person)
 	ctx, cancel := context.WithCancel(t.Context())
 	var flooding sync.WaitGroup
 	defer flooding.Wait()
@@ -383,7 +383,7 @@ func (s *sealedWorld) stored(t *testing.T) {
 		}
 		return fmt.Errorf("it says %q", said.String())
 	})
-	s.Patiently("dave to be an owner", func(ctx context.Context) (change.Result, error) {
+	s.RetryChange("dave to be an owner", func(ctx context.Context) (change.Result, error) {
 		return s.Store.SetMember(ctx, "ledger", s.dave.Key(), bus.Owner)
 	})
 	cluster.WaitFor(t, 5*time.Second, "admin to see what an appointment names", func() error {
@@ -405,7 +405,7 @@ func (s *sealedWorld) removed(t *testing.T) {
 		t.Fatal(err)
 	}
 	began := time.Now()
-	s.Patiently("remove bob", func(ctx context.Context) (change.Result, error) {
+	s.RetryChange("remove bob", func(ctx context.Context) (change.Result, error) {
 		return s.Store.RemoveMember(ctx, "vault", s.bob.Key())
 	})
 	var now sdk.RoomStanding
@@ -420,7 +420,7 @@ func (s *sealedWorld) removed(t *testing.T) {
 	// This captures a message after the removal, and reads all keys that the servers
 	// store.
 	wire := make(chan *nats.Msg, 16)
-	nc := s.Plain(t, 1, s.carol.Person)
+	nc := s.ConnectNATS(t, 1, s.carol.Person)
 	if _, err := nc.ChanSubscribe(bus.RoomSubscribe("vault"), wire); err != nil {
 		t.Fatal(err)
 	}
@@ -591,7 +591,7 @@ func (s *sealedWorld) commands(t *testing.T) {
 	}
 	// If a known name gets a new key, the key must be refused until the user accepts
 	// it.
-	s.Patiently("rotate bert", func(ctx context.Context) (change.Result, error) {
+	s.RetryChange("rotate bert", func(ctx context.Context) (change.Result, error) {
 		return s.Store.RotateUser(ctx, bob.Key(), team.NewPerson(t, "bert").Key())
 	})
 	want(alice, 1, "had another key before", "user", "verify", "bert")

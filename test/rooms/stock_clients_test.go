@@ -26,7 +26,7 @@ import (
 func TestStockClients(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
-	w.AdminSeed(w.Admin)
+	w.WriteAdminSeed(w.Admin)
 	for _, s := range []struct {
 		name string
 		test func(*world, *testing.T)
@@ -56,7 +56,7 @@ func (w *world) member(room bus.RoomID, name string, role bus.RoomRole) *team.Pe
 // mustRun runs unibusctl as the admin.
 func (w *world) mustRun(t *testing.T, args ...string) string {
 	t.Helper()
-	r := team.Decided(func() cluster.Result { return w.CLI(args...) })
+	r := team.RetryCommand(func() cluster.Result { return w.CLI(args...) })
 	if r.Code != 0 {
 		t.Fatalf("%v: exit %d: %s%s", args, r.Code, r.Stdout, r.Stderr)
 	}
@@ -106,7 +106,7 @@ func (w *world) storesAll(t *testing.T, room bus.RoomID, writer *team.Person) {
 	const count = 50
 	nc := w.stockClient(t, 1, writer)
 	cluster.WaitFor(t, time.Minute, "a recorder", func() error {
-		said, err := team.Record(nc, room, writer, "text", "first", "first", nil)
+		said, err := team.PublishDurable(nc, room, writer, "text", "first", "first", nil)
 		if err == nil && said.Seq == 0 {
 			err = errors.New(said.Detail)
 		}
@@ -147,12 +147,12 @@ func (w *world) recorderQueueIsClosed(t *testing.T) {
 func (w *world) oldRecorderQueueIsClosed(t *testing.T) {
 	const room = "grown-early"
 	now := time.Now().UTC().Truncate(time.Second)
-	w.Load(func(put team.Put) {
+	w.BulkLoad(func(put team.Put) {
 		put(stream.Users, access.RoomKey(room), bus.Room{
 			V: bus.RoomVersion, ID: room, Status: bus.RoomActive, Creator: w.Admin.Key(), CreatedAt: now, Durable: true, DurableSince: &now,
 		})
 	})
-	w.Proven()
+	w.CurrentView()
 	w.Join(room, w.Admin, bus.Owner)
 	writer := w.member(room, "writer", bus.Writer)
 	for _, p := range []*team.Person{writer, w.member(room, "reader", bus.Reader)} {
@@ -220,7 +220,7 @@ func (w *world) clearTextIsRefused(t *testing.T) {
 	w.mustRun(t, "room", "pub", room, "sealed")
 	nc, frames := w.stockClient(t, 1, w.Admin), w.openPublishStream(t, 1, w.Admin)
 	for _, text := range []string{secret, "\n" + strings.Repeat(secret, 20), ""} {
-		said, err := team.Record(nc, room, w.Admin, "text", "", text, nil)
+		said, err := team.PublishDurable(nc, room, w.Admin, "text", "", text, nil)
 		if err != nil || said.Code != bus.Invalid || !strings.Contains(said.Detail, "encrypted") {
 			t.Errorf("clear text over the subjects: %+v, %v", said, err)
 		}

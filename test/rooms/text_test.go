@@ -16,8 +16,8 @@ import (
 // Messages must be read with the lines, the characters and in the order in which they were
 // sent, also if many are in flight.
 func (r *rooms) asTyped(t *testing.T) {
-	r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "typed", "durable": true, "description": "10\u00a0000 fichiers\u00a0! 障害\u3000発生 👩\u200d🔬"})
-	r.Root.Changes(t, "PUT", "/v1/rooms/typed/members/alice", dict{"role": "writer"})
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "typed", "durable": true, "description": "10\u00a0000 fichiers\u00a0! 障害\u3000発生 👩\u200d🔬"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/typed/members/alice", dict{"role": "writer"})
 	run := func(stdin string, args ...string) string {
 		t.Helper()
 		res := r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": r.Alice.SeedFile(t)}, strings.NewReader(stdin), args...)
@@ -60,14 +60,14 @@ func (r *rooms) asTyped(t *testing.T) {
 	}
 
 	// Nobody checks what a NATS client publishes in a plain room.
-	r.Root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "untyped"})
-	r.Root.Changes(t, "PUT", "/v1/rooms/untyped/members/alice", dict{"role": "writer"})
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "untyped"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/untyped/members/alice", dict{"role": "writer"})
 	heard := make(chan string, 1)
 	background(t, func() error {
 		heard <- run("", "room", "sub", "untyped", "--count", "1")
 		return nil
 	})
-	alice := r.Plain(t, 1, r.Alice)
+	alice := r.ConnectNATS(t, 1, r.Alice)
 	var got string
 	cluster.WaitFor(t, 20*time.Second, "the message", func() error {
 		if err := alice.Publish("room.untyped."+r.Alice.Key().NKey()+".disk\u2028Bcc:<!channel>", []byte("hi")); err != nil {

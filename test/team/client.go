@@ -19,8 +19,8 @@ import (
 )
 
 // Client sends requests to the API of one node for one person, exactly as a test
-// builds them. Unlike the SDK, Send neither repeats requests nor interprets answers.
-// It is safe for concurrent use.
+// builds them. Unlike the SDK, Send neither retries requests nor interprets responses. It is safe for
+// concurrent use.
 type Client struct {
 	URL    string     // https://host:port of the node
 	Signer sig.Signer // nil: requests are not signed
@@ -36,28 +36,31 @@ func (w *World) API(i int, p *Person) *Client {
 	return c
 }
 
-// Does sends a request of the admin to node 1, and fails the test unless it succeeds.
-func (w *World) Does(t testing.TB, method, path string, body any) {
+// MustAdminRequest sends a request of the admin to node 1, and fails the test unless it succeeds.
+func (w *World) MustAdminRequest(t testing.TB, method, path string, body any) {
 	t.Helper()
 	if r := w.API(1, w.Admin).Do(t, method, path, body); r.Status > 299 {
 		t.Fatalf("%s %s: %s", method, path, r)
 	}
 }
 
-// Registers adds a new person over the API, as the admin.
-func (w *World) Registers(t testing.TB, handle string, role bus.Role) *Person {
+// RegisterViaAPI adds a new person over the API, as the admin.
+func (w *World) RegisterViaAPI(t testing.TB, handle string, role bus.Role) *Person {
 	t.Helper()
 	p := NewPerson(t, handle)
-	w.Does(t, "POST", "/v1/users", map[string]any{"sign_pub": p.key.NKey(), "handle": handle, "role": role})
+	w.MustAdminRequest(t, "POST", "/v1/users", map[string]any{"sign_pub": p.key.NKey(), "handle": handle, "role": role})
 	return p
 }
 
-// apiHTTP returns the HTTP client that all clients of a test share, so that thousands
+// newHTTPClient returns the HTTP client that all clients of a test share, so that thousands
 // of requests do not open thousands of connections.
-func apiHTTP(t testing.TB, trust *tls.Config) *http.Client {
+func newHTTPClient(t testing.TB, trust *tls.Config) *http.Client {
 	c := &http.Client{
-		Timeout:       30 * time.Second,
-		Transport:     &http.Transport{TLSClientConfig: trust.Clone(), MaxIdleConnsPerHost: 256, MaxConnsPerHost: 256, ExpectContinueTimeout: 5 * time.Second},
+		Timeout: 30 * time.Second,
+		Transport: &http.Transport{
+			TLSClientConfig: trust.Clone(), MaxIdleConnsPerHost: 256, MaxConnsPerHost: 256,
+			ExpectContinueTimeout: 5 * time.Second,
+		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	t.Cleanup(c.CloseIdleConnections)
@@ -76,7 +79,7 @@ type Request struct {
 	Edit         func(r *http.Request) // after signing; may be nil
 }
 
-// Response is the answer to a Request.
+// Response is the HTTP response to a Request.
 type Response struct {
 	Status int
 	Header http.Header
@@ -181,8 +184,7 @@ func (c *Client) Send(ctx context.Context, q Request) (*Response, error) {
 // File is a body that Do sends as it is.
 type File []byte
 
-// Do sends body as JSON, or nothing if it is nil. It fails the test if there is no
-// answer at all.
+// Do sends body as JSON, or nothing if it is nil. It fails the test if there is no response.
 func (c *Client) Do(t testing.TB, method, path string, body any) *Response {
 	t.Helper()
 	q := Request{Method: method, Path: path}
@@ -202,15 +204,15 @@ func (c *Client) Do(t testing.TB, method, path string, body any) *Response {
 	return resp
 }
 
-// Answered repeats a request until the node knows the answer, for up to 30 s. If the
-// machine pauses for longer than a lease, the node has no lease for a moment, and must
-// answer 503. Only a request that has changed nothing is repeated.
-func (c *Client) Answered(t testing.TB, method, path string, body any) (resp *Response) {
+// DoWithRetry retries a request while the node is temporarily unavailable, for up to 30 s. If the machine
+// pauses for longer than a lease, the node has no lease for a moment, and must answer 503. Only a request that
+// has changed nothing is repeated.
+func (c *Client) DoWithRetry(t testing.TB, method, path string, body any) (resp *Response) {
 	t.Helper()
-	bound, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	_ = cluster.Poll(bound, func(context.Context) error {
-		if resp = c.Do(t, method, path, body); resp.Undecided(method) {
+	_ = cluster.Poll(ctx, func(context.Context) error {
+		if resp = c.Do(t, method, path, body); resp.IsRetryable(method) {
 			return errors.New("undecided")
 		}
 		return nil
@@ -218,22 +220,21 @@ func (c *Client) Answered(t testing.TB, method, path string, body any) (resp *Re
 	return resp
 }
 
-// Undecided reports whether the node could not answer the request, and has changed
-// nothing.
-func (r *Response) Undecided(method string) bool {
+// IsRetryable reports whether the request failed with 503 without changing anything.
+func (r *Response) IsRetryable(method string) bool {
 	return r.Status == http.StatusServiceUnavailable && r.Code() == bus.Unavailable && (method == http.MethodGet ||
-		withoutLease(string(r.Body)) || bytes.Contains(r.Body, []byte("the nonce was not recorded")))
+		isNoLeaseError(string(r.Body)) || bytes.Contains(r.Body, []byte("the nonce was not recorded")))
 }
 
-// Want sends a request like Do, and fails the test unless the answer has this
-// status. It repeats a request to a node that has no lease for a moment.
+// Want sends a request like Do, and fails the test unless the response has this status. It retries while the
+// node is briefly without a lease.
 func (c *Client) Want(t testing.TB, status int, method, path string, body any) *Response {
 	t.Helper()
-	ask := c.Answered
+	send := c.DoWithRetry
 	if status == http.StatusServiceUnavailable {
-		ask = c.Do
+		send = c.Do
 	}
-	resp := ask(t, method, path, body)
+	resp := send(t, method, path, body)
 	if resp.Status != status {
 		t.Fatalf("%s %s: %s, want %d", method, path, resp, status)
 	}

@@ -18,65 +18,65 @@ import (
 	"unibus.internal/test/wire"
 )
 
-// Verdict is the outcome of one attempt to connect.
-type Verdict int
+// LoginResult is the outcome of one attempt to connect.
+type LoginResult int
 
-// The verdicts.
+// The possible results of a login.
 const (
-	Admitted Verdict = iota
-	Refused          // an explicit denial
-	Silent           // no answer in time: the service did not know, or the node is away
+	LoginAccepted LoginResult = iota
+	LoginDenied               // an explicit denial
+	LoginTimedOut             // no response in time: the auth service could not decide, or the node is down
 )
 
-func (v Verdict) String() string { return [...]string{"admitted", "refused", "silent"}[v] }
+func (v LoginResult) String() string { return [...]string{"admitted", "refused", "silent"}[v] }
 
-// DenialWithin separates a denial from silence. The auth service denies at once. If it
+// MaxDenialLatency distinguishes an explicit denial from a timeout. The auth service denies at once. If it
 // does not answer, the server sends the same error, but only after its own deadline.
-const DenialWithin = 1900 * time.Millisecond
+const MaxDenialLatency = 1900 * time.Millisecond
 
-// Knock opens a connection to node i, from inside the node's network namespace if it
+// DialRaw opens a connection to node i, from inside the node's network namespace if it
 // has one. It does not log in. It may be called from any goroutine.
-func (w *World) Knock(i int, timeout time.Duration) (*wire.Conn, error) {
+func (w *World) DialRaw(i int, timeout time.Duration) (*wire.Conn, error) {
 	raw, err := w.From(i).Dial("tcp", strings.TrimPrefix(w.NATSURL(i), "tls://"))
 	if err != nil {
 		return nil, err
 	}
-	return wire.Over(raw, w.Trust, timeout)
+	return wire.NewConn(raw, w.TLSConfig, timeout)
 }
 
-// ErrWaits means that the server has admitted a suspended user, but to an account in
+// ErrSuspended means that the server has admitted a suspended user, but to an account in
 // which nobody can send messages.
-var ErrWaits = errors.New("suspended, and waits")
+var ErrSuspended = errors.New("suspended, and waits")
 
-// Attempt connects once to node i with a valid signature, and returns the outcome. It
+// TryLogin connects once to node i with a valid signature, and returns the outcome. It
 // may be called from any goroutine.
-func (w *World) Attempt(i int, p *Person) (Verdict, error) {
-	c, err := w.Knock(i, 3*time.Second)
+func (w *World) TryLogin(i int, p *Person) (LoginResult, error) {
+	c, err := w.DialRaw(i, 3*time.Second)
 	if err != nil {
-		return Silent, err
+		return LoginTimedOut, err
 	}
 	defer c.Close()
 	started := time.Now()
-	err = c.Connect(wire.Proof(p.Pair, c.Info.Nonce))
+	err = c.Connect(wire.AuthFields(p.Pair, c.Info.Nonce))
 	if err == nil && errors.Is(c.Sub(bus.NoticeSubject(p.key, bus.NoticeAdmitted), "", "1"), wire.ErrDenied) {
-		return Refused, ErrWaits
+		return LoginDenied, ErrSuspended
 	}
 	switch {
 	case err == nil:
-		return Admitted, nil
-	case errors.Is(err, wire.ErrDenied) && time.Since(started) < DenialWithin:
-		return Refused, err
+		return LoginAccepted, nil
+	case errors.Is(err, wire.ErrDenied) && time.Since(started) < MaxDenialLatency:
+		return LoginDenied, err
 	}
-	return Silent, err
+	return LoginTimedOut, err
 }
 
-// WaitAdmits waits until each of the nodes admits p.
-func (w *World) WaitAdmits(p *Person, nodes ...int) {
+// WaitForLogin waits until each of the nodes admits p.
+func (w *World) WaitForLogin(p *Person, nodes ...int) {
 	w.T.Helper()
 	for _, i := range nodes {
 		cluster.WaitFor(w.T, 30*time.Second, fmt.Sprintf("n%d to admit %s", i, p.Name), func() error {
-			v, err := w.Attempt(i, p)
-			if v != Admitted {
+			v, err := w.TryLogin(i, p)
+			if v != LoginAccepted {
 				return fmt.Errorf("%s: %w", v, err)
 			}
 			return nil
@@ -84,16 +84,16 @@ func (w *World) WaitAdmits(p *Person, nodes ...int) {
 	}
 }
 
-// Answers fails the test unless every node gives this verdict. A node that does not
-// know is silent, as on a machine that stands still for a moment; it is asked again.
-func (w *World) Answers(want Verdict, p *Person) {
+// WantLoginResult fails the test unless every node gives this login result. A login that times out, as when
+// the machine stalls briefly, is retried.
+func (w *World) WantLoginResult(want LoginResult, p *Person) {
 	w.T.Helper()
 	for _, i := range w.Nodes() {
-		var got Verdict
+		var got LoginResult
 		var err error
-		within, cancel := context.WithTimeout(w.T.Context(), 20*time.Second)
-		_ = cluster.Poll(within, func(context.Context) error {
-			if got, err = w.Attempt(i, p); got == Silent {
+		ctx, cancel := context.WithTimeout(w.T.Context(), 20*time.Second)
+		_ = cluster.Poll(ctx, func(context.Context) error {
+			if got, err = w.TryLogin(i, p); got == LoginTimedOut {
 				return err
 			}
 			return nil
@@ -105,13 +105,13 @@ func (w *World) Answers(want Verdict, p *Person) {
 	}
 }
 
-// Everywhere attempts a connection to all nodes at once, and returns the verdict of
-// each. It may be called from any goroutine.
-func (w *World) Everywhere(p *Person) [3]Verdict {
-	var out [3]Verdict
+// TryLoginOnAllNodes attempts a connection to all nodes at once, and returns the result for each node. It may
+// be called from any goroutine.
+func (w *World) TryLoginOnAllNodes(p *Person) [3]LoginResult {
+	var out [3]LoginResult
 	var wg sync.WaitGroup
 	for n := range out {
-		wg.Go(func() { out[n], _ = w.Attempt(n+1, p) })
+		wg.Go(func() { out[n], _ = w.TryLogin(n+1, p) })
 	}
 	wg.Wait()
 	return out
@@ -121,18 +121,18 @@ func (w *World) Everywhere(p *Person) [3]Verdict {
 // the node does not answer, and fails the test if the node refuses.
 func (w *World) ConnectRaw(i int, p *Person) (c *wire.Conn) {
 	w.T.Helper()
-	bound, cancel := context.WithTimeout(w.T.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(w.T.Context(), 30*time.Second)
 	defer cancel()
 	var err error
-	_ = cluster.Poll(bound, func(context.Context) error {
-		if c, err = w.Knock(i, 5*time.Second); err != nil {
+	_ = cluster.Poll(ctx, func(context.Context) error {
+		if c, err = w.DialRaw(i, 5*time.Second); err != nil {
 			return err
 		}
 		began := time.Now()
-		if err = c.Connect(wire.Proof(p.Pair, c.Info.Nonce)); err != nil {
+		if err = c.Connect(wire.AuthFields(p.Pair, c.Info.Nonce)); err != nil {
 			c.Close()
 		}
-		if errors.Is(err, wire.ErrDenied) && time.Since(began) < DenialWithin {
+		if errors.Is(err, wire.ErrDenied) && time.Since(began) < MaxDenialLatency {
 			return nil
 		}
 		return err
@@ -144,17 +144,17 @@ func (w *World) ConnectRaw(i int, p *Person) (c *wire.Conn) {
 	return c
 }
 
-// RawEverywhere connects p to each node with package wire.
-func (w *World) RawEverywhere(p *Person) (out []*wire.Conn) {
+// ConnectRawToAllNodes connects p to each node with package wire.
+func (w *World) ConnectRawToAllNodes(p *Person) (out []*wire.Conn) {
 	for _, i := range w.Nodes() {
 		out = append(out, w.ConnectRaw(i, p))
 	}
 	return out
 }
 
-// ClosedWithin is the time after a change has returned within which the
+// CloseTimeout is the time after a change has returned within which the
 // connections that it ends are closed.
-const ClosedWithin = time.Second
+const CloseTimeout = time.Second
 
 // WantClosed waits until the server has closed every connection. It fails the test
 // if that takes longer than a second.
@@ -163,8 +163,8 @@ func WantClosed(t testing.TB, cs ...*wire.Conn) {
 	began := time.Now()
 	for i, c := range cs {
 		for c.Flush() == nil {
-			if time.Since(began) > ClosedWithin {
-				t.Fatalf("connection %d is alive %s after the change returned", i, ClosedWithin)
+			if time.Since(began) > CloseTimeout {
+				t.Fatalf("connection %d is alive %s after the change returned", i, CloseTimeout)
 			}
 			cluster.Wait(t.Context(), time.Millisecond)
 		}
@@ -182,8 +182,8 @@ func WantOpen(t testing.TB, cs ...*wire.Conn) {
 	}
 }
 
-// ClosedOf returns the indexes of the connections that the server has closed.
-func ClosedOf(cs []*wire.Conn) (closed []int) {
+// ClosedIndexes returns the indexes of the connections that the server has closed.
+func ClosedIndexes(cs []*wire.Conn) (closed []int) {
 	for i, c := range cs {
 		if c.Flush() != nil {
 			closed = append(closed, i)
@@ -192,8 +192,8 @@ func ClosedOf(cs []*wire.Conn) (closed []int) {
 	return closed
 }
 
-// Plain connects p to node i as any NATS client would.
-func (w *World) Plain(t testing.TB, i int, p *Person) *nats.Conn {
+// ConnectNATS connects p to node i as any NATS client would.
+func (w *World) ConnectNATS(t testing.TB, i int, p *Person) *nats.Conn {
 	t.Helper()
 	nc, err := w.Dial(i, p.Options(w.CA())...)
 	if err != nil {
@@ -206,7 +206,7 @@ func (w *World) Plain(t testing.TB, i int, p *Person) *nats.Conn {
 // SDK returns a client of the API for p, as in a Go program. It uses all nodes.
 func (w *World) SDK(t testing.TB, p *Person) *sdk.Client {
 	t.Helper()
-	c, err := sdk.New(sdk.Config{URLs: strings.Split(w.URLs(w.APIURL), ","), TLS: w.Trust, Identity: p})
+	c, err := sdk.New(sdk.Config{URLs: strings.Split(w.URLs(w.APIURL), ","), TLS: w.TLSConfig, Identity: p})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -218,7 +218,7 @@ func (w *World) SDK(t testing.TB, p *Person) *sdk.Client {
 // be nil.
 func (w *World) Connect(t testing.TB, p *Person, edit func(*sdk.DialConfig)) *sdk.Conn {
 	t.Helper()
-	cfg := sdk.DialConfig{URLs: strings.Split(w.URLs(w.NATSURL), ","), TLS: w.Trust, Identity: p, Name: p.Name, API: w.SDK(t, p)}
+	cfg := sdk.DialConfig{URLs: strings.Split(w.URLs(w.NATSURL), ","), TLS: w.TLSConfig, Identity: p, Name: p.Name, API: w.SDK(t, p)}
 	if edit != nil {
 		edit(&cfg)
 	}
@@ -232,8 +232,8 @@ func (w *World) Connect(t testing.TB, p *Person, edit func(*sdk.DialConfig)) *sd
 	return c
 }
 
-// Enter connects p with the SDK, and returns one of their rooms.
-func (w *World) Enter(t testing.TB, p *Person, id bus.RoomID) *sdk.Room {
+// OpenRoom connects p with the SDK, and returns one of their rooms.
+func (w *World) OpenRoom(t testing.TB, p *Person, id bus.RoomID) *sdk.Room {
 	t.Helper()
 	conn := w.Connect(t, p, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -245,9 +245,9 @@ func (w *World) Enter(t testing.TB, p *Person, id bus.RoomID) *sdk.Room {
 	return room
 }
 
-// Record sends a message into a durable room, and returns the answer of the recorder.
-// id is the message's own id; it may be empty.
-func Record(nc *nats.Conn, room bus.RoomID, p *Person, topic, id, text string, header nats.Header) (bus.Recorded, error) {
+// PublishDurable sends a message into a durable room, and returns the recorder's acknowledgement. id is the
+// message's own id; it may be empty.
+func PublishDurable(nc *nats.Conn, room bus.RoomID, p *Person, topic, id, text string, header nats.Header) (bus.Recorded, error) {
 	m := nats.NewMsg(bus.RoomSubject(room, p.key, topic))
 	m.Data = []byte(text)
 	for k, v := range header {
@@ -256,10 +256,10 @@ func Record(nc *nats.Conn, room bus.RoomID, p *Person, topic, id, text string, h
 	if id != "" {
 		m.Header.Set(bus.MessageIDHeader, id)
 	}
-	var said bus.Recorded
-	answer, err := nc.RequestMsg(m, 5*time.Second)
+	var recorded bus.Recorded
+	reply, err := nc.RequestMsg(m, 5*time.Second)
 	if err == nil {
-		err = json.Unmarshal(answer.Data, &said)
+		err = json.Unmarshal(reply.Data, &recorded)
 	}
-	return said, err
+	return recorded, err
 }

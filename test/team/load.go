@@ -14,9 +14,9 @@ import (
 // Put stores a record in a bucket of account CTRL.
 type Put = func(bucket, key string, record any)
 
-// Load stores records without the Store, which proves each change and needs
-// milliseconds for it. It returns when all of them are stored.
-func (w *World) Load(fill func(put Put)) {
+// BulkLoad stores records directly, bypassing the Store, which confirms each change and needs milliseconds for
+// it. It returns when all of them are stored.
+func (w *World) BulkLoad(fill func(put Put)) {
 	w.T.Helper()
 	js, err := jetstream.New(w.Ops(), jetstream.WithPublishAsyncMaxPending(1000), jetstream.WithPublishAsyncTimeout(30*time.Second))
 	if err != nil {
@@ -49,14 +49,17 @@ func (w *World) Load(fill func(put Put)) {
 func (w *World) AddUsers(n int, prefix string, room bus.RoomID) []*Person {
 	w.T.Helper()
 	people, now := make([]*Person, n), time.Now().UTC().Truncate(time.Millisecond)
-	w.Load(func(put Put) {
+	w.BulkLoad(func(put Put) {
 		for i := range people[:n-1] {
 			p := NewPerson(w.T, fmt.Sprintf("%s-%d", prefix, i))
 			people[i] = p
 			put(stream.Handles, p.Name, map[string]any{"v": 1, "user": p.key.Hex(), "handle": p.Name})
-			put(stream.Users, p.key.Hex(), bus.User{V: bus.UserVersion, Key: p.key, Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, CreatedAt: now})
+			put(stream.Users, p.key.Hex(), bus.User{
+				V: bus.UserVersion, Key: p.key, Handle: bus.Handle(p.Name),
+				Role: bus.Member, Status: bus.Active, CreatedAt: now,
+			})
 			if room != "" {
-				joined(put, room, p, bus.Writer, now)
+				putMembership(put, room, p, bus.Writer, now)
 			}
 		}
 	})
@@ -73,16 +76,20 @@ func (w *World) AddRooms(n int, prefix string, owner *Person) {
 	w.T.Helper()
 	id := func(i int) bus.RoomID { return bus.RoomID(fmt.Sprintf("%s%d", prefix, i)) }
 	now := time.Now().UTC().Truncate(time.Millisecond)
-	w.Load(func(put Put) {
+	w.BulkLoad(func(put Put) {
 		for i := range n - 1 {
-			put(stream.Rooms, string(id(i)), bus.Room{V: bus.RoomVersion, ID: id(i), Status: bus.RoomActive, Creator: owner.key, CreatedAt: now})
-			joined(put, id(i), owner, bus.Owner, now)
+			put(stream.Rooms, string(id(i)), bus.Room{
+				V: bus.RoomVersion, ID: id(i), Status: bus.RoomActive,
+				Creator: owner.key, CreatedAt: now,
+			})
+			putMembership(put, id(i), owner, bus.Owner, now)
 		}
 	})
 	w.AddRoom(id(n-1), owner, bus.RoomOptions{})
 }
 
-// joined stores a membership.
-func joined(put Put, room bus.RoomID, p *Person, role bus.RoomRole, at time.Time) {
-	put(stream.Members, string(room)+"."+p.key.Hex(), bus.Membership{V: bus.MembershipVersion, Room: room, User: p.key, Role: role, Status: bus.Present, AddedAt: at})
+// putMembership stores a membership.
+func putMembership(put Put, room bus.RoomID, p *Person, role bus.RoomRole, at time.Time) {
+	put(stream.Members, string(room)+"."+p.key.Hex(),
+		bus.Membership{V: bus.MembershipVersion, Room: room, User: p.key, Role: role, Status: bus.Present, AddedAt: at})
 }

@@ -15,7 +15,7 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// Person is somebody with a key. It is a sig.Signer.
+// Person is a test user with a key pair. It is a sig.Signer.
 type Person struct {
 	Name string
 	Pair nkeys.KeyPair
@@ -29,15 +29,15 @@ func NewPerson(t testing.TB, name string) *Person {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := PersonOf(name, pair)
+	p, err := PersonFromKeyPair(name, pair)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return p
 }
 
-// PersonOf returns the owner of a key pair of the kind user.
-func PersonOf(name string, pair nkeys.KeyPair) (*Person, error) {
+// PersonFromKeyPair returns the owner of a key pair of the kind user.
+func PersonFromKeyPair(name string, pair nkeys.KeyPair) (*Person, error) {
 	public, err := pair.PublicKey()
 	if err != nil {
 		return nil, err
@@ -107,8 +107,8 @@ func (p *Person) SealKey(t testing.TB, n uint64) (*seal.PrivateKey, bus.Encrypti
 	return private, public
 }
 
-// PairOf reads the key pair of a seed file of any kind.
-func PairOf(t testing.TB, file string) nkeys.KeyPair {
+// ReadKeyPair reads the key pair of a seed file of any kind.
+func ReadKeyPair(t testing.TB, file string) nkeys.KeyPair {
 	t.Helper()
 	raw, err := os.ReadFile(file)
 	if err != nil {
@@ -128,7 +128,7 @@ func PairOf(t testing.TB, file string) nkeys.KeyPair {
 // PublicKey returns the public key of a seed file.
 func PublicKey(t testing.TB, file string) string {
 	t.Helper()
-	public, err := PairOf(t, file).PublicKey()
+	public, err := ReadKeyPair(t, file).PublicKey()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,10 +20,10 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// Live returns the connections of a user that the servers report as open, as
+// OpenConnections returns the connections of a user that the servers report as open, as
 // "n1/17": node and connection id. Every node must answer. sys is a connection of
 // the system account.
-func (w *World) Live(sys *nats.Conn, p *Person) []string {
+func (w *World) OpenConnections(sys *nats.Conn, p *Person) []string {
 	w.T.Helper()
 	inbox := sys.NewInbox()
 	sub, err := sys.SubscribeSync(inbox)
@@ -89,18 +89,18 @@ func (w *World) Metric(s cluster.Service, name string) (sum float64) {
 	return sum
 }
 
-// FoundNothing fails the test if a sweep has found a connection that should have
+// WantNoSweepFindings fails the test if a sweep has found a connection that should have
 // been closed before.
-func (w *World) FoundNothing() {
+func (w *World) WantNoSweepFindings() {
 	w.T.Helper()
 	if n := w.Metric(cluster.Authcallout, "unibus_enforce_sweep_findings_total"); n != 0 {
 		w.T.Errorf("sweeps found %v connections that should have been closed before", n)
 	}
 }
 
-// Written returns the number of records of each key in a bucket. keys is a pattern
+// CountRevisions returns the number of records of each key in a bucket. keys is a pattern
 // such as "*".
-func (w *World) Written(t testing.TB, bucket, keys string) map[string]uint64 {
+func (w *World) CountRevisions(t testing.TB, bucket, keys string) map[string]uint64 {
 	t.Helper()
 	var info *jetstream.StreamInfo
 	cluster.WaitFor(t, 30*time.Second, "the bucket to be read", func() error { // its leader may have died just now
@@ -132,8 +132,8 @@ func (w *World) DeleteStream(name string) error {
 	return js.DeleteStream(name)
 }
 
-// Shrink sets the limit of a stream, in bytes, and returns the limit from before.
-func Shrink(t testing.TB, ops *nats.Conn, name string, bytes int64) (was int64) {
+// SetStreamMaxBytes sets the limit of a stream, in bytes, and returns the previous limit.
+func SetStreamMaxBytes(t testing.TB, ops *nats.Conn, name string, bytes int64) (previous int64) {
 	t.Helper()
 	js, err := jetstream.New(ops)
 	if err != nil {
@@ -144,17 +144,17 @@ func Shrink(t testing.TB, ops *nats.Conn, name string, bytes int64) (was int64) 
 		t.Fatal(err)
 	}
 	config := s.CachedInfo().Config
-	was, config.MaxBytes = config.MaxBytes, bytes
+	previous, config.MaxBytes = config.MaxBytes, bytes
 	if _, err := js.UpdateStream(t.Context(), config); err != nil {
 		t.Fatal(err)
 	}
-	return was
+	return previous
 }
 
 // MetaLeader returns the node that leads the JetStream cluster, if all servers that
 // answer agree.
 func MetaLeader(ctx context.Context, c *cluster.Cluster) (int, error) {
-	return agreed(ctx, c, "/jsz", func(body []byte) (string, error) {
+	return agreedLeader(ctx, c, "/jsz", func(body []byte) (string, error) {
 		var j struct {
 			Meta struct {
 				Leader string `json:"leader"`
@@ -172,7 +172,7 @@ func UsersLeader(ctx context.Context, c *cluster.Cluster) (int, error) {
 
 // StreamLeader returns the node that leads a stream of account CTRL.
 func StreamLeader(ctx context.Context, c *cluster.Cluster, name string) (int, error) {
-	return agreed(ctx, c, "/jsz?acc=CTRL&streams=true", func(body []byte) (string, error) {
+	return agreedLeader(ctx, c, "/jsz?acc=CTRL&streams=true", func(body []byte) (string, error) {
 		var j struct {
 			Accounts []struct {
 				Streams []struct {
@@ -195,10 +195,10 @@ func StreamLeader(ctx context.Context, c *cluster.Cluster, name string) (int, er
 	})
 }
 
-// agreed asks every server for the leader. It returns an error unless all that answer
+// agreedLeader asks every server for the leader. It returns an error unless all that answer
 // name the same node.
-func agreed(ctx context.Context, c *cluster.Cluster, path string, leader func([]byte) (string, error)) (int, error) {
-	said := map[string]bool{}
+func agreedLeader(ctx context.Context, c *cluster.Cluster, path string, leader func([]byte) (string, error)) (int, error) {
+	leaders := map[string]bool{}
 	for _, i := range c.Nodes() {
 		body, err := c.Monitor(ctx, i, path)
 		if err != nil {
@@ -208,33 +208,34 @@ func agreed(ctx context.Context, c *cluster.Cluster, path string, leader func([]
 		if err != nil {
 			return 0, err
 		}
-		said[name] = true
+		leaders[name] = true
 	}
 	for _, i := range c.Nodes() {
-		if len(said) == 1 && said[c.Node(i)] {
+		if len(leaders) == 1 && leaders[c.Node(i)] {
 			return i, nil
 		}
 	}
-	return 0, fmt.Errorf("no agreed leader: %v", said)
+	return 0, fmt.Errorf("no agreed leader: %v", leaders)
 }
 
-// GoesOn checks that the cluster works for others while a test misuses it. A revoke
+// WantClusterWorks checks that the cluster works for others while a test misuses it. A revoke
 // must return within 5 s and close the user's connection. Then every node must refuse
 // that user and admit the admin.
-func (w *World) GoesOn(t testing.TB, when string) {
+func (w *World) WantClusterWorks(t testing.TB, when string) {
 	t.Helper()
-	root, gone := w.API(1, w.Admin), NewPerson(t, "gone")
-	user := "/v1/users/" + gone.Key().Hex()
-	root.Want(t, http.StatusCreated, "POST", "/v1/users", map[string]any{"sign_pub": gone.Key().Hex(), "handle": "gone-" + gone.Key().Hex()[:12], "role": "member"})
-	open := w.ConnectRaw(2, gone)
+	root, revoked := w.API(1, w.Admin), NewPerson(t, "gone")
+	user := "/v1/users/" + revoked.Key().Hex()
+	root.Want(t, http.StatusCreated, "POST", "/v1/users",
+		map[string]any{"sign_pub": revoked.Key().Hex(), "handle": "gone-" + revoked.Key().Hex()[:12], "role": "member"})
+	open := w.ConnectRaw(2, revoked)
 	began := time.Now()
 	if c := root.Want(t, http.StatusOK, "POST", user+"/revoke", nil).Change(t); !c.Verified || time.Since(began) > 5*time.Second {
 		t.Errorf("%s, a revoke after %s: %+v", when, time.Since(began), c)
 	}
 	WantClosed(t, open)
 	for _, i := range w.Nodes() {
-		for p, want := range map[*Person]Verdict{gone: Refused, w.Admin: Admitted} {
-			if v, err := w.Attempt(i, p); v != want {
+		for p, want := range map[*Person]LoginResult{revoked: LoginDenied, w.Admin: LoginAccepted} {
+			if v, err := w.TryLogin(i, p); v != want {
 				t.Errorf("%s, %s is %s on n%d: %v", when, p.Name, v, i, err)
 			}
 		}
@@ -246,10 +247,10 @@ func (w *World) GoesOn(t testing.TB, when string) {
 func (w *World) AgeEpochs(room bus.RoomID, age func(epoch uint64) time.Duration) {
 	w.T.Helper()
 	js := stream.JetStream(w.Ops())
-	of, err := js.Stream(w.T.Context(), stream.Name(stream.RoomKeys))
+	keyStream, err := js.Stream(w.T.Context(), stream.Name(stream.RoomKeys))
 	for epoch := uint64(1); err == nil; epoch++ {
 		subject := stream.Subject(stream.RoomKeys, fmt.Sprintf("%s.%d", room, epoch))
-		m, last := of.GetLastMsgForSubject(w.T.Context(), subject)
+		m, last := keyStream.GetLastMsgForSubject(w.T.Context(), subject)
 		if errors.Is(last, jetstream.ErrMsgNotFound) {
 			return
 		}

@@ -1,6 +1,6 @@
-// Package team has the users of a test. They connect to its cluster, use the API and
-// change records. Methods without a testing.TB fail the test of their World. They must
-// be called in its goroutine, unless their comment says otherwise.
+// Package team provides test users that connect to a cluster, call the API and change control-plane state.
+// Methods without a testing.TB fail the test of their World. They must be called in its goroutine, unless
+// their comment says otherwise.
 package team
 
 import (
@@ -25,17 +25,17 @@ import (
 	"unibus.internal/test/wire"
 )
 
-// World is a cluster with a View and a Store of the test's own. They obey the
-// same rules as unibusctl --direct.
+// World is a test cluster together with a lease.View and a change.Store for the test. They obey the same rules
+// as unibusctl --direct.
 type World struct {
 	*cluster.Cluster
-	T     testing.TB
-	Store *change.Store
-	View  *lease.View
-	Link  *nats.Conn // of Store and View
-	Trust *tls.Config
-	Admin *Person      // nil before there is one
-	HTTP  *http.Client // of all requests to the API
+	T         testing.TB
+	Store     *change.Store
+	View      *lease.View
+	StoreConn *nats.Conn // used by Store and View
+	TLSConfig *tls.Config
+	Admin     *Person      // nil until bootstrap
+	HTTP      *http.Client // shared by all API requests
 }
 
 // Start starts a cluster with all services, and registers its first admin.
@@ -44,18 +44,18 @@ func Start(t testing.TB, o cluster.Options) *World {
 	o.Authcallout, o.Membership = true, true
 	w := Open(t, cluster.Start(t, o))
 	w.Admin = NewPerson(t, "admin")
-	w.Given("bootstrap", func(ctx context.Context) error {
+	w.MustSetUp("bootstrap", func(ctx context.Context) error {
 		_, err := w.Store.Bootstrap(ctx, w.Admin.key, "admin")
 		return err
 	})
-	w.WaitAdmits(w.Admin, w.Nodes()...)
+	w.WaitForLogin(w.Admin, w.Nodes()...)
 	return w
 }
 
 // Open returns the World of a running cluster, which may have no admin yet.
 func Open(t testing.TB, c *cluster.Cluster) *World {
 	t.Helper()
-	trust, err := wire.Trust(c.CA())
+	trust, err := wire.LoadTLSConfig(c.CA())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,7 +77,7 @@ func Open(t testing.TB, c *cluster.Cluster) *World {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &World{Cluster: c, T: t, Store: store, View: view, Link: link, Trust: trust, HTTP: apiHTTP(t, trust)}
+	return &World{Cluster: c, T: t, Store: store, View: view, StoreConn: link, TLSConfig: trust, HTTP: newHTTPClient(t, trust)}
 }
 
 // In returns the same World for a subtest. A failure then ends only that subtest.
@@ -87,14 +87,14 @@ func (w *World) In(t testing.TB) *World {
 	return &in
 }
 
-// AdminSeed writes a person's seed to the file that Cluster.CLI uses as its identity.
-func (w *World) AdminSeed(p *Person) {
+// WriteAdminSeed writes a person's seed to the file that Cluster.CLI uses as its identity.
+func (w *World) WriteAdminSeed(p *Person) {
 	w.T.Helper()
 	p.writeSeed(w.T, filepath.Join(w.Dir, "admin.nk"))
 }
 
-// Patiently repeats a change until the cluster has the quorum for it.
-func (w *World) Patiently(what string, do func(context.Context) (change.Result, error)) change.Result {
+// RetryChange repeats a change until the cluster has the quorum for it.
+func (w *World) RetryChange(what string, do func(context.Context) (change.Result, error)) change.Result {
 	w.T.Helper()
 	ctx, cancel := context.WithTimeout(w.T.Context(), 90*time.Second)
 	defer cancel()
@@ -116,7 +116,7 @@ func (w *World) Patiently(what string, do func(context.Context) (change.Result, 
 func (w *World) AddUser(name string) *Person {
 	w.T.Helper()
 	p := NewPerson(w.T, name)
-	w.Given("add "+name, func(ctx context.Context) error {
+	w.MustSetUp("add "+name, func(ctx context.Context) error {
 		_, err := w.Store.AddUser(ctx, p.key, bus.Handle(name), bus.Member)
 		return err
 	})
@@ -126,7 +126,7 @@ func (w *World) AddUser(name string) *Person {
 // AddRoom creates a room.
 func (w *World) AddRoom(id bus.RoomID, owner *Person, o bus.RoomOptions) {
 	w.T.Helper()
-	w.Given(fmt.Sprintf("create room %s", id), func(ctx context.Context) error {
+	w.MustSetUp(fmt.Sprintf("create room %s", id), func(ctx context.Context) error {
 		_, err := w.Store.CreateRoom(ctx, id, owner.key, o)
 		return err
 	})
@@ -135,21 +135,21 @@ func (w *World) AddRoom(id bus.RoomID, owner *Person, o bus.RoomOptions) {
 // Join gives a person a role in a room.
 func (w *World) Join(id bus.RoomID, p *Person, role bus.RoomRole) {
 	w.T.Helper()
-	w.Given(fmt.Sprintf("add %s to %s", p.Name, id), func(ctx context.Context) error {
+	w.MustSetUp(fmt.Sprintf("add %s to %s", p.Name, id), func(ctx context.Context) error {
 		_, err := w.Store.SetMember(ctx, id, p.key, role)
 		return err
 	})
 }
 
-// Given makes a change that the test needs before it begins. While the View of the
+// MustSetUp makes a change that the test needs before it begins. While the View of the
 // test has no lease, nothing is written, and Given tries again for up to 30 s.
-func (w *World) Given(what string, change func(context.Context) error) {
+func (w *World) MustSetUp(what string, change func(context.Context) error) {
 	w.T.Helper()
-	bound, cancel := context.WithTimeout(w.T.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(w.T.Context(), 30*time.Second)
 	defer cancel()
 	var err error
-	_ = cluster.Poll(bound, func(context.Context) error {
-		if err = change(w.T.Context()); bus.CodeOf(err) == bus.Unavailable && withoutLease(err.Error()) {
+	_ = cluster.Poll(ctx, func(context.Context) error {
+		if err = change(w.T.Context()); bus.CodeOf(err) == bus.Unavailable && isNoLeaseError(err.Error()) {
 			return err
 		}
 		return nil
@@ -159,9 +159,9 @@ func (w *World) Given(what string, change func(context.Context) error) {
 	}
 }
 
-// withoutLease reports whether an error says that a View has no lease. This happens if
+// isNoLeaseError reports whether an error says that a View has no lease. This happens if
 // the View is new, or if the machine has paused for longer than a lease.
-func withoutLease(text string) bool {
+func isNoLeaseError(text string) bool {
 	for _, fault := range []string{"no barrier within the lease", "no barrier yet", "the stream has not answered yet"} {
 		if strings.Contains(text, fault) {
 			return true
@@ -170,14 +170,14 @@ func withoutLease(text string) bool {
 	return false
 }
 
-// Decided repeats a command while it ends with exit code 3 and reports that it has
+// RetryCommand repeats a command while it ends with exit code 3 and reports that it has
 // changed nothing, for up to 30 s. This happens if the machine pauses for a moment:
-// the command then has no lease, or gets no answer from the audit.
-func Decided(run func() cluster.Result) (r cluster.Result) {
+// the command then has no lease, or cannot write to the audit log.
+func RetryCommand(run func() cluster.Result) (r cluster.Result) {
 	for began := time.Now(); ; {
 		r = run()
-		nothing := withoutLease(r.Stderr) || strings.Contains(r.Stderr, "so nothing was changed")
-		if r.Code != 3 || !nothing || time.Since(began) > 30*time.Second {
+		unchanged := isNoLeaseError(r.Stderr) || strings.Contains(r.Stderr, "so nothing was changed")
+		if r.Code != 3 || !unchanged || time.Since(began) > 30*time.Second {
 			return r
 		}
 	}
@@ -192,8 +192,8 @@ func (w *World) Must(res change.Result, err error) change.Result {
 	return res
 }
 
-// Proven returns the View after a barrier has proven that it is current.
-func (w *World) Proven() *lease.View {
+// CurrentView returns the View after a barrier has proven that it is current.
+func (w *World) CurrentView() *lease.View {
 	w.T.Helper()
 	if err := w.View.Barrier(w.T.Context()); err != nil {
 		w.T.Fatal(err)

@@ -40,22 +40,22 @@ type Message struct {
 
 // Conn is one connection. Only Flush and Close are safe for concurrent use.
 type Conn struct {
-	Info     Info
-	Messages []Message // delivered so far
-	conn     net.Conn
-	r        *bufio.Reader
-	timeout  time.Duration
-	pending  []string // -ERR lines not yet taken
-	flushing sync.Mutex
-	closed   chan struct{}
-	closing  sync.Once
+	Info         Info
+	Messages     []Message // delivered so far
+	conn         net.Conn
+	r            *bufio.Reader
+	timeout      time.Duration
+	serverErrors []string // -ERR lines not yet taken
+	flushMu      sync.Mutex
+	closed       chan struct{}
+	closeOnce    sync.Once
 }
 
 // ErrDenied is the server's refusal of a connection or an operation.
 var ErrDenied = errors.New("denied")
 
-// Trust returns a TLS configuration that trusts the CA in a file.
-func Trust(caFile string) (*tls.Config, error) {
+// LoadTLSConfig returns a TLS configuration that trusts the CA in a file.
+func LoadTLSConfig(caFile string) (*tls.Config, error) {
 	pem, err := os.ReadFile(caFile)
 	if err != nil {
 		return nil, err
@@ -74,12 +74,12 @@ func Dial(url string, trust *tls.Config, timeout time.Duration) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return Over(raw, trust, timeout)
+	return NewConn(raw, trust, timeout)
 }
 
-// Over does the same as Dial on an open connection. On an error it closes the
+// NewConn does the same as Dial on an open connection. On an error it closes the
 // connection.
-func Over(raw net.Conn, trust *tls.Config, timeout time.Duration) (_ *Conn, err error) {
+func NewConn(raw net.Conn, trust *tls.Config, timeout time.Duration) (_ *Conn, err error) {
 	c := &Conn{conn: raw, r: bufio.NewReader(raw), timeout: timeout, closed: make(chan struct{})}
 	_ = raw.SetDeadline(time.Now().Add(timeout))
 	line, err := c.r.ReadString('\n')
@@ -100,7 +100,7 @@ func Over(raw net.Conn, trust *tls.Config, timeout time.Duration) (_ *Conn, err 
 
 // Close closes the connection.
 func (c *Conn) Close() {
-	c.closing.Do(func() { close(c.closed) })
+	c.closeOnce.Do(func() { close(c.closed) })
 	_ = c.conn.Close()
 }
 
@@ -108,12 +108,12 @@ func (c *Conn) Close() {
 // that do not answer its pings, in our configuration after 40 to 60 s.
 func (c *Conn) KeepAlive() {
 	go func() {
-		for again := time.NewTicker(10 * time.Second); ; {
+		for ticker := time.NewTicker(10 * time.Second); ; {
 			select {
 			case <-c.closed:
-				again.Stop()
+				ticker.Stop()
 				return
-			case <-again.C:
+			case <-ticker.C:
 				_ = c.Flush() // the next operation returns the error too
 			}
 		}
@@ -124,7 +124,10 @@ func (c *Conn) KeepAlive() {
 // client, an error that wraps ErrDenied if the server refuses, and another error if
 // there is no answer in time.
 func (c *Conn) Connect(fields map[string]any) error {
-	all := map[string]any{"verbose": false, "pedantic": false, "lang": "wire", "version": "1", "protocol": 1, "headers": true, "no_responders": true, "tls_required": true}
+	all := map[string]any{
+		"verbose": false, "pedantic": false, "lang": "wire", "version": "1", "protocol": 1,
+		"headers": true, "no_responders": true, "tls_required": true,
+	}
 	for k, v := range fields {
 		all[k] = v
 	}
@@ -143,8 +146,8 @@ func (c *Conn) ConnectRaw(text string) error {
 	return c.Flush()
 }
 
-// Proof returns the two fields of CONNECT that prove the possession of a key.
-func Proof(kp nkeys.KeyPair, nonce string) map[string]any {
+// AuthFields returns the two fields of CONNECT that prove the possession of a key.
+func AuthFields(kp nkeys.KeyPair, nonce string) map[string]any {
 	pub, _ := kp.PublicKey()
 	sig, _ := kp.Sign([]byte(nonce))
 	return map[string]any{"nkey": pub, "sig": base64.RawURLEncoding.EncodeToString(sig)}
@@ -154,28 +157,28 @@ func Proof(kp nkeys.KeyPair, nonce string) map[string]any {
 // text in an error that wraps ErrDenied. Messages that arrive before the PONG are
 // kept.
 func (c *Conn) Flush() error {
-	c.flushing.Lock()
-	defer c.flushing.Unlock()
+	c.flushMu.Lock()
+	defer c.flushMu.Unlock()
 	if err := c.write("PING\r\n"); err != nil {
-		return c.verdict(err)
+		return c.takeServerError(err)
 	}
 	for {
 		line, err := c.read()
 		if err != nil {
-			return c.verdict(err)
+			return c.takeServerError(err)
 		}
 		if line == "PONG" {
-			return c.verdict(nil)
+			return c.takeServerError(nil)
 		}
 	}
 }
 
-// verdict returns the errors that the server has sent, or else err.
-func (c *Conn) verdict(err error) error {
-	if len(c.pending) > 0 {
-		said := strings.Join(c.pending, "; ")
-		c.pending = nil
-		return fmt.Errorf("%w: %s", ErrDenied, said)
+// takeServerError returns the errors that the server has sent, or else err.
+func (c *Conn) takeServerError(err error) error {
+	if len(c.serverErrors) > 0 {
+		text := strings.Join(c.serverErrors, "; ")
+		c.serverErrors = nil
+		return fmt.Errorf("%w: %s", ErrDenied, text)
 	}
 	return err
 }
@@ -197,16 +200,16 @@ func (c *Conn) read() (string, error) {
 	word, rest, _ := strings.Cut(line, " ")
 	switch word {
 	case "-ERR":
-		c.pending = append(c.pending, rest)
+		c.serverErrors = append(c.serverErrors, rest)
 	case "PING":
 		return line, c.write("PONG\r\n")
 	case "MSG", "HMSG":
-		return line, c.message(word, strings.Fields(rest))
+		return line, c.readMessage(word, strings.Fields(rest))
 	}
 	return line, nil
 }
 
-func (c *Conn) message(word string, f []string) error {
+func (c *Conn) readMessage(word string, f []string) error {
 	sizes := 1
 	if word == "HMSG" {
 		sizes = 2

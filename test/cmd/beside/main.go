@@ -19,28 +19,28 @@ import (
 
 // goal is one line of the table.
 type goal struct {
-	measure string
-	row     string  // of the benchmark; "a > b" is row b below row a
-	was     string  // the row of the older build, if that has another name
-	figure  int     // which number of that row
-	unit    string  // behind the number
-	least   float64 // wanted; 0: see most
-	most    float64 // wanted; 0: no limit
-	older   bool    // least is a multiple of the older build's figure
+	measure         string
+	row             string  // row of the benchmark output; "a > b" is row b below row a
+	olderRow        string  // the row of the older build, if that has another name
+	figureIndex     int     // index of the number within that row
+	unit            string  // suffix of the number
+	atLeast         float64 // lower bound; 0: see atMost
+	atMost          float64 // upper bound; 0: no limit
+	relativeToOlder bool    // atLeast is a multiple of the older build's figure
 }
 
 var goals = []goal{
-	{measure: "stored a second, 32 senders who wait for each answer, beside bare JetStream", row: "stored a second, 32 senders, 1 in flight each, durable room", was: "stored a second, 32 at a time, durable room", figure: 1, unit: "x", least: 0.95},
-	{measure: "the same with 16 messages in flight for each", row: "stored a second, 32 senders, 16 in flight each, durable room", figure: 1, unit: "x", least: 0.65},
-	{measure: "heard a second, beside a bare consumer", row: "heard a second, of bare publishers, durable room", figure: 1, unit: "x", least: 0.8},
-	{measure: "published and heard a second, beside bare JetStream", row: "heard a second, 32 publishers, durable room", figure: 1, unit: "x"},
-	{measure: "stored one after the other, p50 beside a bare publish", row: "stored, one after the other, durable room", figure: 2, unit: "x", most: 1.6},
-	{measure: "the same 31 beside one who repeats ids, beside one who does not", row: "stored a second by the others, beside one who repeats ids", figure: 1, unit: "x", least: 0.9},
-	{measure: "CPU of the auth services for a login, in its four signatures", row: "4 ed25519 operations of it: the floor, and how far above", figure: 1, unit: "x", most: 2.6},
+	{measure: "stored a second, 32 senders who wait for each answer, beside bare JetStream", row: "stored a second, 32 senders, 1 in flight each, durable room", olderRow: "stored a second, 32 at a time, durable room", figureIndex: 1, unit: "x", atLeast: 0.95},
+	{measure: "the same with 16 messages in flight for each", row: "stored a second, 32 senders, 16 in flight each, durable room", figureIndex: 1, unit: "x", atLeast: 0.65},
+	{measure: "heard a second, beside a bare consumer", row: "heard a second, of bare publishers, durable room", figureIndex: 1, unit: "x", atLeast: 0.8},
+	{measure: "published and heard a second, beside bare JetStream", row: "heard a second, 32 publishers, durable room", figureIndex: 1, unit: "x"},
+	{measure: "stored one after the other, p50 beside a bare publish", row: "stored, one after the other, durable room", figureIndex: 2, unit: "x", atMost: 1.6},
+	{measure: "the same 31 beside one who repeats ids, beside one who does not", row: "stored a second by the others, beside one who repeats ids", figureIndex: 1, unit: "x", atLeast: 0.9},
+	{measure: "CPU of the auth services for a login, in its four signatures", row: "4 ed25519 operations of it: the floor, and how far above", figureIndex: 1, unit: "x", atMost: 2.6},
 	{measure: "logins a second, beside static users", row: "callout / static, same round", unit: "x"},
-	{measure: "change of a member's role, p50 in raw writes", row: "PUT .../members/{user}, 1 client: p50 / p99 > p50 in raw puts", unit: "x", most: 4},
-	{measure: "changes of a role a second, 32 clients", row: "PUT .../members/{user}, 32 clients, three nodes: a second", least: 0.9, older: true},
-	{measure: "heard a second by one listener in an encrypted room", row: "heard a second, 32 publishers, encrypted room", least: 0.9, older: true},
+	{measure: "change of a member's role, p50 in raw writes", row: "PUT .../members/{user}, 1 client: p50 / p99 > p50 in raw puts", unit: "x", atMost: 4},
+	{measure: "changes of a role a second, 32 clients", row: "PUT .../members/{user}, 32 clients, three nodes: a second", atLeast: 0.9, relativeToOlder: true},
+	{measure: "heard a second by one listener in an encrypted room", row: "heard a second, 32 publishers, encrypted room", atLeast: 0.9, relativeToOlder: true},
 }
 
 func main() {
@@ -54,61 +54,61 @@ func main() {
 		if err != nil {
 			log.Fatal(err)
 		}
-		runs[i], names = read(string(text))
+		runs[i], names = parseResults(string(text))
 	}
 	fmt.Printf("\n| %-100s | %-28s | %-28s |\n| --- | --- | --- |\n", "measure", "older", "this")
 	for _, name := range names {
-		if was := runs[0][name]; number.MatchString(was) && !strings.HasSuffix(name, "bound by") {
+		if was := runs[0][name]; numberPattern.MatchString(was) && !strings.HasSuffix(name, "bound by") {
 			fmt.Printf("| %-100s | %-28s | %-28s |\n", name, was, runs[1][name])
 		}
 	}
 	fmt.Printf("\n| %-80s | %8s | %8s | %-12s | |\n| --- | --- | --- | --- | --- |\n", "measure", "older", "this", "wanted")
 	for _, g := range goals {
-		fmt.Println(g.line(runs[0], runs[1]))
+		fmt.Println(g.formatRow(runs[0], runs[1]))
 	}
 }
 
-// line returns the line of the table for the goal.
-func (g goal) line(older, newer map[string]string) string {
-	was, unknown := g.of(older[cmp.Or(g.was, g.row)])
-	is, err := g.of(newer[g.row])
-	if err != nil || unknown != nil && g.older {
+// formatRow returns the line of the table for the goal.
+func (g goal) formatRow(older, newer map[string]string) string {
+	olderValue, olderErr := g.parseFigure(older[cmp.Or(g.olderRow, g.row)])
+	newerValue, err := g.parseFigure(newer[g.row])
+	if err != nil || olderErr != nil && g.relativeToOlder {
 		return fmt.Sprintf("| %-80s | not measured |", g.measure)
 	}
 	show := func(f float64) string { return strconv.FormatFloat(f, 'f', -1, 64) + g.unit }
 	wanted, met := "", true
 	switch {
-	case g.older:
-		wanted, met = fmt.Sprintf(">= %gx older", g.least), is >= g.least*was
-	case g.least > 0:
-		wanted, met = ">= "+show(g.least), is >= g.least
-	case g.most > 0:
-		wanted, met = "<= "+show(g.most), is <= g.most
+	case g.relativeToOlder:
+		wanted, met = fmt.Sprintf(">= %gx older", g.atLeast), newerValue >= g.atLeast*olderValue
+	case g.atLeast > 0:
+		wanted, met = ">= "+show(g.atLeast), newerValue >= g.atLeast
+	case g.atMost > 0:
+		wanted, met = "<= "+show(g.atMost), newerValue <= g.atMost
 	}
-	before, verdict := show(was), ""
-	if unknown != nil { // the older build has no such benchmark
+	before, verdict := show(olderValue), ""
+	if olderErr != nil { // the older build has no such benchmark
 		before = ""
 	}
 	if !met {
 		above, _, _ := strings.Cut(g.row, " > ")
 		verdict = "missed, bound by " + newer[above+" > bound by"]
 	}
-	return fmt.Sprintf("| %-80s | %8s | %8s | %-12s | %s |", g.measure, before, show(is), wanted, verdict)
+	return fmt.Sprintf("| %-80s | %8s | %8s | %-12s | %s |", g.measure, before, show(newerValue), wanted, verdict)
 }
 
-var number = regexp.MustCompile(`\d+(\.\d+)?`)
+var numberPattern = regexp.MustCompile(`\d+(\.\d+)?`)
 
-func (g goal) of(result string) (float64, error) {
-	all := number.FindAllString(result, -1)
-	if g.figure >= len(all) {
+func (g goal) parseFigure(result string) (float64, error) {
+	all := numberPattern.FindAllString(result, -1)
+	if g.figureIndex >= len(all) {
 		return 0, fmt.Errorf("no row %q", g.row)
 	}
-	return strconv.ParseFloat(all[g.figure], 64)
+	return strconv.ParseFloat(all[g.figureIndex], 64)
 }
 
-// read returns the results of all rows, and their names in order. An indented row belongs to the last row before
+// parseResults returns the results of all rows, and their names in order. An indented row belongs to the last row before
 // it that is not indented.
-func read(text string) (rows map[string]string, names []string) {
+func parseResults(text string) (rows map[string]string, names []string) {
 	rows, above := map[string]string{}, ""
 	for line := range strings.Lines(text) {
 		cells := strings.Split(line, "|")

@@ -7,18 +7,18 @@ import (
 
 // A goal is compared with the figure that it names, or with its ratio to the older
 // build. If the goal is missed, the line has the resource that limits the figure.
-func TestLine(t *testing.T) {
-	older, _ := read("| heard, encrypted | 5700, 0.05x | |\n| PUT | 7.0 / 16.0 ms | |\n|   in raw puts | 7.0x | |\n")
-	newer, _ := read("| heard, encrypted | 9100, 0.09x | |\n|   bound by | processors (idle 3 %) | |\n| PUT | 4.0 / 9.0 ms | |\n|   bound by | disks | |\n|   in raw puts | 3.9x | |\n| new | 1 | |\n|   in raw puts | 3.9x | |\n")
+func TestGoalRowShowsWhetherGoalIsMet(t *testing.T) {
+	older, _ := parseResults("| heard, encrypted | 5700, 0.05x | |\n| PUT | 7.0 / 16.0 ms | |\n|   in raw puts | 7.0x | |\n")
+	newer, _ := parseResults("| heard, encrypted | 9100, 0.09x | |\n|   bound by | processors (idle 3 %) | |\n| PUT | 4.0 / 9.0 ms | |\n|   bound by | disks | |\n|   in raw puts | 3.9x | |\n| new | 1 | |\n|   in raw puts | 3.9x | |\n")
 	for want, g := range map[string]goal{
-		"5700 | 9100 | >= 2x older | missed, bound by processors (idle 3 %) |": {row: "heard, encrypted", least: 2, older: true},
-		"0.05x | 0.09x | >= 0.08x | |":                                         {row: "heard, encrypted", figure: 1, unit: "x", least: 0.08},
-		"7x | 3.9x | <= 4x | |":                                                {row: "PUT > in raw puts", unit: "x", most: 4},
-		"7x | 3.9x | <= 3x | missed, bound by disks |":                         {row: "PUT > in raw puts", unit: "x", most: 3},
-		"| 3.9x | <= 4x | |":                                                   {row: "new > in raw puts", unit: "x", most: 4},
+		"5700 | 9100 | >= 2x older | missed, bound by processors (idle 3 %) |": {row: "heard, encrypted", atLeast: 2, relativeToOlder: true},
+		"0.05x | 0.09x | >= 0.08x | |":                                         {row: "heard, encrypted", figureIndex: 1, unit: "x", atLeast: 0.08},
+		"7x | 3.9x | <= 4x | |":                                                {row: "PUT > in raw puts", unit: "x", atMost: 4},
+		"7x | 3.9x | <= 3x | missed, bound by disks |":                         {row: "PUT > in raw puts", unit: "x", atMost: 3},
+		"| 3.9x | <= 4x | |":                                                   {row: "new > in raw puts", unit: "x", atMost: 4},
 		"not measured |":                                                       {row: "nothing"},
 	} {
-		if got := strings.Join(strings.Fields(g.line(older, newer)), " "); !strings.HasSuffix(got, want) {
+		if got := strings.Join(strings.Fields(g.formatRow(older, newer)), " "); !strings.HasSuffix(got, want) {
 			t.Errorf("%s, want %s", got, want)
 		}
 	}

@@ -2,7 +2,7 @@
 // SIGTERM or SIGINT. Then it prints one line of JSON, which shows how a rolling
 // restart, a rotation or a lost node has affected the clients.
 //
-// With --people it connects many clients at once instead, and ends: see Crowd.
+// With --people it connects many clients at once instead, and ends: see StormReport.
 //
 // Exit codes: 0 every client is connected and receives its own messages at the end, 1
 // some client does not, or an error, 2 usage.
@@ -29,16 +29,16 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// silence is how long a client may receive nothing at the end and still counts as
+// maxIdle is how long a client may receive nothing at the end and still counts as
 // connected.
-const silence = 3 * time.Second
+const maxIdle = 3 * time.Second
 
 // Report is the output. A gap is the time between two of its own messages that a
 // client received. It includes every cause of a delay.
 type Report struct {
 	Clients    int    `json:"clients"`
 	Lost       int    `json:"lost"`       // clients that do not receive their own messages at the end
-	Heard      int    `json:"heard"`      // own messages that all clients have received
+	Received   int    `json:"heard"`      // own messages that all clients have received
 	Reconnects uint64 `json:"reconnects"` // of all clients
 	Denials    int    `json:"denials"`    // connects answered with an authorization error
 	LongestMS  int64  `json:"longest_gap_ms"`
@@ -58,16 +58,16 @@ func run(ctx context.Context, args []string) int {
 	identity := flags.String("identity", "", "file of the user's seed")
 	room := flags.String("room", "", "room in which the user may write")
 	n := flags.Int("clients", 30, "number of connections, at most 50")
-	every := flags.Duration("every", 100*time.Millisecond, "pause between two messages of a client")
-	many := flags.Int("people", 0, "connect the clients at once, as that many users with keys of their own")
-	if err := flags.Parse(args); err != nil || *identity == "" || *many == 0 && (*urls == "" || *room == "") {
+	interval := flags.Duration("every", 100*time.Millisecond, "pause between two messages of a client")
+	userCount := flags.Int("people", 0, "connect the clients at once, as that many users with keys of their own")
+	if err := flags.Parse(args); err != nil || *identity == "" || *userCount == 0 && (*urls == "" || *room == "") {
 		flags.Usage()
 		return 2
 	}
-	if *many > 0 {
-		return runCrowd(ctx, *identity, *urls, *ca, *many, *n)
+	if *userCount > 0 {
+		return runConnectStorm(ctx, *identity, *urls, *ca, *userCount, *n)
 	}
-	report, err := load(ctx, *urls, *ca, *identity, bus.RoomID(*room), *n, *every)
+	report, err := runLoad(ctx, *urls, *ca, *identity, bus.RoomID(*room), *n, *interval)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "unibus-load:", err)
 		return 1
@@ -78,24 +78,24 @@ func run(ctx context.Context, args []string) int {
 	return 0
 }
 
-func load(ctx context.Context, urls, ca, identity string, room bus.RoomID, n int, every time.Duration) (*Report, error) {
+func runLoad(ctx context.Context, urls, ca, identity string, room bus.RoomID, n int, interval time.Duration) (*Report, error) {
 	seed, err := os.ReadFile(identity)
 	if err != nil {
 		return nil, err
 	}
-	who, err := sig.ParseIdentity(seed)
+	user, err := sig.ParseIdentity(seed)
 	if err != nil {
 		return nil, err
 	}
 	clients := make([]*client, n)
 	for i := range clients {
-		c := &client{subject: bus.RoomSubject(room, who.Key(), fmt.Sprintf("load.%d", i))}
+		c := &client{subject: bus.RoomSubject(room, user.Key(), fmt.Sprintf("load.%d", i))}
 		clients[i] = c
 		opts := []nats.Option{
-			nats.Nkey(who.Key().NKey(), who.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(who.Key())), nats.Name("unibus-load"),
+			nats.Nkey(user.Key().NKey(), user.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(user.Key())), nats.Name("unibus-load"),
 			nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(), nats.ReconnectWait(250 * time.Millisecond),
 			nats.ReconnectJitter(250*time.Millisecond, 250*time.Millisecond), nats.ReconnectBufSize(-1), nats.Timeout(5 * time.Second),
-			nats.ErrorHandler(c.failed), nats.ReconnectErrHandler(func(nc *nats.Conn, err error) { c.failed(nc, nil, err) }),
+			nats.ErrorHandler(c.handleError), nats.ReconnectErrHandler(func(nc *nats.Conn, err error) { c.handleError(nc, nil, err) }),
 		}
 		if ca != "" {
 			// The CA is read at each connect, because it may be rotated while this
@@ -107,17 +107,17 @@ func load(ctx context.Context, urls, ca, identity string, room bus.RoomID, n int
 			return nil, err
 		}
 		defer c.nc.Close()
-		if _, err := c.nc.Subscribe(c.subject, c.heardItself); err != nil {
+		if _, err := c.nc.Subscribe(c.subject, c.handleMessage); err != nil {
 			return nil, err
 		}
 	}
 	fmt.Fprintf(os.Stderr, "unibus-load: %d clients talk in %s\n", n, room)
-	var talking sync.WaitGroup
+	var publishers sync.WaitGroup
 	for _, c := range clients {
-		talking.Go(func() { c.talk(ctx, every) })
+		publishers.Go(func() { c.publishLoop(ctx, interval) })
 	}
-	talking.Wait()
-	return reportOf(clients, time.Now()), nil
+	publishers.Wait()
+	return buildReport(clients, time.Now()), nil
 }
 
 // client receives only its own messages.
@@ -125,15 +125,15 @@ type client struct {
 	nc      *nats.Conn
 	subject string
 
-	mu      sync.Mutex
-	last    time.Time
-	heard   int
-	longest time.Duration
-	denials int
+	mu           sync.Mutex
+	lastReceived time.Time
+	received     int
+	longestGap   time.Duration
+	denials      int
 }
 
-func (c *client) talk(ctx context.Context, every time.Duration) {
-	tick := time.NewTicker(every)
+func (c *client) publishLoop(ctx context.Context, interval time.Duration) {
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
 		select {
@@ -145,17 +145,17 @@ func (c *client) talk(ctx context.Context, every time.Duration) {
 	}
 }
 
-func (c *client) heardItself(*nats.Msg) {
+func (c *client) handleMessage(*nats.Msg) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	if c.heard++; c.heard > 1 {
-		c.longest = max(c.longest, now.Sub(c.last))
+	if c.received++; c.received > 1 {
+		c.longestGap = max(c.longestGap, now.Sub(c.lastReceived))
 	}
-	c.last = now
+	c.lastReceived = now
 }
 
-func (c *client) failed(_ *nats.Conn, _ *nats.Subscription, err error) {
+func (c *client) handleError(_ *nats.Conn, _ *nats.Subscription, err error) {
 	if errors.Is(err, nats.ErrAuthorization) {
 		c.mu.Lock()
 		c.denials++
@@ -163,17 +163,17 @@ func (c *client) failed(_ *nats.Conn, _ *nats.Subscription, err error) {
 	}
 }
 
-func reportOf(clients []*client, now time.Time) *Report {
+func buildReport(clients []*client, now time.Time) *Report {
 	r := &Report{Clients: len(clients)}
 	longest := make([]time.Duration, 0, len(clients))
 	for _, c := range clients {
 		c.mu.Lock()
-		quiet := now.Sub(c.last)
-		if !c.nc.IsConnected() || quiet > silence {
+		quiet := now.Sub(c.lastReceived)
+		if !c.nc.IsConnected() || quiet > maxIdle {
 			r.Lost++
 		}
-		longest = append(longest, max(c.longest, quiet))
-		r.Heard += c.heard
+		longest = append(longest, max(c.longestGap, quiet))
+		r.Received += c.received
 		r.Denials += c.denials
 		c.mu.Unlock()
 		r.Reconnects += c.nc.Stats().Reconnects

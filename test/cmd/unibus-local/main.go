@@ -78,24 +78,24 @@ func run(ctx context.Context, args []string, getenv func(string) string, out, er
 	}
 	switch args[0] {
 	case "up":
-		return l.exclusive(func() error { return l.up(ctx) })
+		return l.withLock(func() error { return l.up(ctx) })
 	case "down":
-		return l.exclusive(func() error { return l.down(ctx) })
+		return l.withLock(func() error { return l.down(ctx) })
 	case "status":
 		return l.status(ctx)
 	case "render":
-		return l.exclusive(func() error { l.stay(); return l.layout.Prepare(ctx) })
+		return l.withLock(func() error { l.keepPorts(); return l.layout.Prepare(ctx) })
 	case "server":
-		if err := l.load(); err != nil || args[1] == "start" && len(l.state.Halted) == 0 {
+		if err := l.loadState(); err != nil || args[1] == "start" && len(l.state.Halted) == 0 {
 			return err // a membership service calls this every few seconds, and must not delay the command up
 		}
-		return l.exclusive(func() error { return l.server(ctx, getenv("UNIBUS_NODE"), args[1]) })
+		return l.withLock(func() error { return l.controlServer(ctx, getenv("UNIBUS_NODE"), args[1]) })
 	case "kill":
-		return l.exclusive(func() error { return l.kill(ctx, args[1]) })
+		return l.withLock(func() error { return l.kill(ctx, args[1]) })
 	case "empty":
-		return l.exclusive(func() error { return l.empty(ctx, args[1]) })
+		return l.withLock(func() error { return l.emptyStore(ctx, args[1]) })
 	case "replace":
-		return l.exclusive(func() error { return l.replace(ctx, args[1], args[2]) })
+		return l.withLock(func() error { return l.replaceReplica(ctx, args[1], args[2]) })
 	case "clear":
 		return l.storeCommand(args[1], "clear", args[2])
 	}
@@ -104,7 +104,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, out, er
 
 // newLocal returns the cluster in the directory and on the ports that the environment
 // names. Its binaries are in the directory of this program.
-func newLocal(getenv func(string) string, out, errw io.Writer) (*local, error) {
+func newLocal(getenv func(string) string, out, errw io.Writer) (*localCluster, error) {
 	dir := getenv("UNIBUS_RUN_DIR")
 	if dir == "" {
 		dir = ".run"
@@ -122,7 +122,7 @@ func newLocal(getenv func(string) string, out, errw io.Writer) (*local, error) {
 		return nil, err
 	}
 	l := openLocal(dir, filepath.Dir(self), ports, out, errw)
-	l.moves = getenv("UNIBUS_PORT_BASE") != "" || getenv("UNIBUS_PORT_OFFSET") != ""
+	l.portsFromEnv = getenv("UNIBUS_PORT_BASE") != "" || getenv("UNIBUS_PORT_OFFSET") != ""
 	return l, nil
 }
 

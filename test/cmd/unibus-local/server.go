@@ -13,17 +13,16 @@ import (
 )
 
 const (
-	serverStop   = 2 * time.Second // after which a nats-server is killed
-	storeAnswers = 5 * time.Second
+	serverStopTimeout = 2 * time.Second // a nats-server is killed after this
+	diskProbeTimeout  = 5 * time.Second
 )
 
-// server stops or starts the nats-server of a node, as its membership service
+// controlServer stops or starts the nats-server of a node, as its membership service
 // requests. The service requests a stop while the disk or the clock is faulty, and a
-// start when they may work again. server starts only a nats-server that it has stopped
-// itself.
-func (l *local) server(ctx context.Context, node, word string) error {
+// start when they may work again. controlServer starts only a nats-server that it has stopped itself.
+func (l *localCluster) controlServer(ctx context.Context, node, action string) error {
 	i := 0
-	for n := 1; n <= nodes; n++ {
+	for n := 1; n <= nodeCount; n++ {
 		if l.layout.Node(n) == node {
 			i = n
 		}
@@ -32,7 +31,7 @@ func (l *local) server(ctx context.Context, node, word string) error {
 		return fmt.Errorf("%w: UNIBUS_NODE=%q is no node that up has started", errUsage, node)
 	}
 	l.layout.Ports = l.state.Ports
-	switch word {
+	switch action {
 	case "stop":
 		return l.stopServer(ctx, i)
 	case "start":
@@ -41,9 +40,9 @@ func (l *local) server(ctx context.Context, node, word string) error {
 	return fmt.Errorf("%w: unibus-local server stop|start", errUsage)
 }
 
-func (l *local) stopServer(ctx context.Context, i int) error {
-	k := key(i, cluster.NATS)
-	if l.alive(i, cluster.NATS) == nil {
+func (l *localCluster) stopServer(ctx context.Context, i int) error {
+	k := processKey(i, cluster.NATS)
+	if l.runningProcess(i, cluster.NATS) == nil {
 		return nil
 	}
 	l.state.Halted = append(l.state.Halted, k)
@@ -51,8 +50,8 @@ func (l *local) stopServer(ctx context.Context, i int) error {
 		if err := l.signal([]string{k}, sig); err != nil {
 			return err
 		}
-		bound, cancel := context.WithTimeout(ctx, serverStop)
-		err := l.waitGone(bound, []string{k})
+		stopCtx, cancel := context.WithTimeout(ctx, serverStopTimeout)
+		err := l.waitExited(stopCtx, []string{k})
 		cancel()
 		if err == nil {
 			delete(l.state.Processes, k)
@@ -60,24 +59,24 @@ func (l *local) stopServer(ctx context.Context, i int) error {
 		}
 	}
 	l.stopWatch(i)
-	l.say("stop %s", k) // a server that waits for a frozen disk ends when the disk answers
-	return errors.Join(l.save(), l.describe())
+	l.logf("stop %s", k) // a server that waits for a frozen disk ends when the disk answers
+	return errors.Join(l.saveState(), l.writeDescription())
 }
 
-func (l *local) startServer(i int) error {
-	k := key(i, cluster.NATS)
-	if !l.halted(k) || l.alive(i, cluster.NATS) != nil {
+func (l *localCluster) startServer(i int) error {
+	k := processKey(i, cluster.NATS)
+	if !l.isHalted(k) || l.runningProcess(i, cluster.NATS) != nil {
 		return nil
 	}
-	if err := storeWrites(filepath.Join(l.layout.NodeDir(i), "state")); err != nil {
+	if err := probeDisk(filepath.Join(l.layout.NodeDir(i), "state")); err != nil {
 		return fmt.Errorf("%s stays stopped: its store takes no writes: %w", k, err)
 	}
-	return errors.Join(l.start(i, cluster.NATS), l.describe())
+	return errors.Join(l.start(i, cluster.NATS), l.writeDescription())
 }
 
-// storeWrites returns an error if the disk does not store 8 MiB in a directory within
+// probeDisk returns an error if the disk does not store 8 MiB in a directory within
 // 5 s.
-func storeWrites(dir string) error {
+func probeDisk(dir string) error {
 	done := make(chan error, 1)
 	go func() {
 		f, err := os.CreateTemp(dir, ".probe-*")
@@ -91,7 +90,7 @@ func storeWrites(dir string) error {
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(storeAnswers):
+	case <-time.After(diskProbeTimeout):
 		return errors.New("no answer")
 	}
 }

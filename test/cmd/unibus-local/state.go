@@ -19,14 +19,14 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-const nodes = 3
+const nodeCount = 3
 
-// local is the cluster in one run directory.
-type local struct {
-	layout    *cluster.Layout
-	moves     bool // the environment names its ports; otherwise it keeps them
-	state     state
-	out, errw io.Writer
+// localCluster is the cluster in one run directory.
+type localCluster struct {
+	layout       *cluster.Layout
+	portsFromEnv bool // the environment names its ports; otherwise it keeps them
+	state        state
+	out, errw    io.Writer
 }
 
 // state has everything that is needed to stop the cluster. It is kept in
@@ -46,13 +46,16 @@ type process struct {
 	Digest string `json:"digest"`
 }
 
-func openLocal(dir, bin string, ports []cluster.Ports, out, errw io.Writer) *local {
+func openLocal(dir, bin string, ports []cluster.Ports, out, errw io.Writer) *localCluster {
 	env := map[cluster.Service]map[string]string{
 		cluster.NATS:        {"GOMEMLIMIT": "512MiB"},
 		cluster.Authcallout: {"GOMEMLIMIT": "128MiB"},
-		cluster.Membership:  {"GOMEMLIMIT": "256MiB", "UNIBUS_STOP_SERVER": filepath.Join(bin, "unibus-local") + " server", "UNIBUS_RUN_DIR": dir},
+		cluster.Membership: {
+			"GOMEMLIMIT": "256MiB", "UNIBUS_STOP_SERVER": filepath.Join(bin, "unibus-local") + " server",
+			"UNIBUS_RUN_DIR": dir,
+		},
 	}
-	return &local{
+	return &localCluster{
 		layout: &cluster.Layout{Dir: dir, Bin: bin, Ports: ports, Env: env},
 		out:    out, errw: errw,
 	}
@@ -61,7 +64,7 @@ func openLocal(dir, bin string, ports []cluster.Ports, out, errw io.Writer) *loc
 // portsFrom returns the fixed ports of a local cluster. If a test sets
 // UNIBUS_PORT_BASE, it returns a block of free ports instead.
 func portsFrom(getenv func(string) string) ([]cluster.Ports, error) {
-	ports := make([]cluster.Ports, nodes)
+	ports := make([]cluster.Ports, nodeCount)
 	if base, err := strconv.Atoi(getenv("UNIBUS_PORT_BASE")); err == nil {
 		for i := range ports {
 			ports[i] = cluster.BlockPorts(i+1, base)
@@ -78,14 +81,14 @@ func portsFrom(getenv func(string) string) ([]cluster.Ports, error) {
 	return ports, nil
 }
 
-func key(i int, s cluster.Service) string { return fmt.Sprintf("n%d/%s", i, s) }
+func processKey(i int, s cluster.Service) string { return fmt.Sprintf("n%d/%s", i, s) }
 
-func (l *local) halted(k string) bool { return slices.Contains(l.state.Halted, k) }
+func (l *localCluster) isHalted(k string) bool { return slices.Contains(l.state.Halted, k) }
 
-func (l *local) file(name string) string { return filepath.Join(l.layout.Dir, name) }
+func (l *localCluster) file(name string) string { return filepath.Join(l.layout.Dir, name) }
 
-// exclusive runs work, unless another command is working on the same run directory.
-func (l *local) exclusive(work func() error) error {
+// withLock runs work, unless another command is working on the same run directory.
+func (l *localCluster) withLock(work func() error) error {
 	if err := os.MkdirAll(l.layout.Dir, 0o700); err != nil {
 		return err
 	}
@@ -97,13 +100,13 @@ func (l *local) exclusive(work func() error) error {
 	if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil {
 		return fmt.Errorf("another up or down works on %s: wait until it is done", l.layout.Dir)
 	}
-	if err := l.load(); err != nil {
+	if err := l.loadState(); err != nil {
 		return err
 	}
 	return work()
 }
 
-func (l *local) load() error {
+func (l *localCluster) loadState() error {
 	l.state = state{Processes: map[string]*process{}, Watchers: map[int]cluster.Process{}}
 	b, err := os.ReadFile(l.file("processes.json"))
 	// A machine that loses its power may leave the file without its content. Then no process
@@ -120,11 +123,11 @@ func (l *local) load() error {
 	return nil
 }
 
-func (l *local) save() error {
+func (l *localCluster) saveState() error {
 	return l.writeJSON("processes.json", l.state)
 }
 
-func (l *local) writeJSON(name string, v any) error {
+func (l *localCluster) writeJSON(name string, v any) error {
 	b, err := json.MarshalIndent(v, "", "  ")
 	if err != nil {
 		return err
@@ -132,9 +135,9 @@ func (l *local) writeJSON(name string, v any) error {
 	return cluster.WriteFile(l.file(name), append(b, '\n'), 0o600)
 }
 
-// alive returns the running process of a service, or nil.
-func (l *local) alive(i int, s cluster.Service) *process {
-	if p := l.state.Processes[key(i, s)]; p != nil && p.Alive() {
+// runningProcess returns the running process of a service, or nil.
+func (l *localCluster) runningProcess(i int, s cluster.Service) *process {
+	if p := l.state.Processes[processKey(i, s)]; p != nil && p.Alive() {
 		return p
 	}
 	return nil
@@ -164,13 +167,13 @@ type nodeDescription struct {
 	PIDs                map[cluster.Service]int `json:"pids"` // 0: not running
 }
 
-// describe writes cluster.json and env.
-func (l *local) describe() error {
+// writeDescription writes cluster.json and env.
+func (l *localCluster) writeDescription() error {
 	y := l.layout
 	d := description{
-		Name: "unibus", CA: y.CA(), AdminIdentity: l.admin(), OpsSeed: y.Seed("ops"), SysSeed: y.Seed("sys"),
+		Name: "unibus", CA: y.CA(), AdminIdentity: l.adminSeedPath(), OpsSeed: y.Seed("ops"), SysSeed: y.Seed("sys"),
 	}
-	for i := 1; i <= nodes; i++ {
+	for i := 1; i <= nodeCount; i++ {
 		d.NATSURLs = append(d.NATSURLs, y.NATSURL(i))
 		d.APIURLs = append(d.APIURLs, y.APIURL(i))
 		n := nodeDescription{
@@ -181,7 +184,7 @@ func (l *local) describe() error {
 		}
 		for _, s := range cluster.Services() {
 			n.PIDs[s] = 0
-			if p := l.alive(i, s); p != nil {
+			if p := l.runningProcess(i, s); p != nil {
 				n.PIDs[s] = p.PID
 			}
 		}
@@ -193,13 +196,13 @@ func (l *local) describe() error {
 	return cluster.WriteFile(l.file("env"), l.envLines(), 0o600)
 }
 
-// enlist makes the run directory a profile of unibusctl. Its name is local, or local-2
+// registerProfile makes the run directory a profile of unibusctl. Its name is local, or local-2
 // if another cluster has that name. It is selected if no other profile is selected,
 // and disappears with the directory.
-func (l *local) enlist(getenv func(string) string) (name string, err error) {
+func (l *localCluster) registerProfile(getenv func(string) string) (name string, err error) {
 	y := l.layout
 	p := client.Profile{
-		Name: "local", Dir: y.Dir, CA: y.CA(), Identity: l.admin(), OpsSeed: y.Seed("ops"),
+		Name: "local", Dir: y.Dir, CA: y.CA(), Identity: l.adminSeedPath(), OpsSeed: y.Seed("ops"),
 		APIURLs: strings.Split(y.URLs(y.APIURL), ","), NATSURLs: strings.Split(y.URLs(y.NATSURL), ","),
 	}
 	home := client.ProfilesDir(getenv)
@@ -228,12 +231,12 @@ func (l *local) enlist(getenv func(string) string) (name string, err error) {
 	return p.Name, nil
 }
 
-// admin returns the path of the first admin's identity file.
-func (l *local) admin() string { return l.file("admin.nk") }
+// adminSeedPath returns the path of the first admin's identity file.
+func (l *localCluster) adminSeedPath() string { return l.file("admin.nk") }
 
 // envLines returns the content of .run/env, which a shell can source.
-func (l *local) envLines() []byte {
-	env := l.layout.CLIEnv(l.admin())
+func (l *localCluster) envLines() []byte {
+	env := l.layout.CLIEnv(l.adminSeedPath())
 	var b strings.Builder
 	for _, k := range slices.Sorted(maps.Keys(env)) {
 		fmt.Fprintf(&b, "export %s='%s'\n", k, strings.ReplaceAll(env[k], "'", `'\''`))

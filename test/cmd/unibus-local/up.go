@@ -22,15 +22,15 @@ import (
 )
 
 const (
-	healthyBound = 3 * time.Minute // the services' own bootstrap budget is 120 s
-	stopBound    = 15 * time.Second
+	healthyTimeout = 3 * time.Minute // the services' own bootstrap budget is 120 s
+	stopTimeout    = 15 * time.Second
 )
 
 // up starts services that do not run, and restarts those whose binary or configuration
 // has changed. It leaves the others alone.
-func (l *local) up(ctx context.Context) error {
-	l.stay()
-	l.say("keys, certificates and configuration in %s", l.layout.Dir)
+func (l *localCluster) up(ctx context.Context) error {
+	l.keepPorts()
+	l.logf("keys, certificates and configuration in %s", l.layout.Dir)
 	if err := l.layout.Prepare(ctx); err != nil {
 		return err
 	}
@@ -38,8 +38,8 @@ func (l *local) up(ctx context.Context) error {
 	if err := l.stopStale(ctx); err != nil {
 		return err
 	}
-	started, err := l.startDead()
-	if err := errors.Join(err, l.describe()); err != nil {
+	started, err := l.startMissing()
+	if err := errors.Join(err, l.writeDescription()); err != nil {
 		return err
 	}
 	if err := l.waitHealthy(ctx); err != nil {
@@ -50,50 +50,50 @@ func (l *local) up(ctx context.Context) error {
 		return err
 	}
 	if started == 0 && !bootstrapped {
-		l.say("nothing to do: all processes run, are healthy and current")
+		l.logf("nothing to do: all processes run, are healthy and current")
 	}
-	profile, err := l.enlist(os.Getenv)
+	profile, err := l.registerProfile(os.Getenv)
 	if err != nil {
 		return err
 	}
-	l.summary(profile)
+	l.printSummary(profile)
 	return nil
 }
 
-// stay keeps the cluster on its ports, unless the environment names others. Another
+// keepPorts keeps the cluster on its ports, unless the environment names others. Another
 // shell may not have the variables with which the cluster was started.
-func (l *local) stay() {
-	if l.state.Ports != nil && !l.moves {
+func (l *localCluster) keepPorts() {
+	if l.state.Ports != nil && !l.portsFromEnv {
 		l.layout.Ports = l.state.Ports
 	}
 }
 
 // stopStale stops running services whose binary or configuration changed.
-func (l *local) stopStale(ctx context.Context) error {
+func (l *localCluster) stopStale(ctx context.Context) error {
 	var stale []string
 	for _, s := range cluster.Services() {
-		for i := 1; i <= nodes; i++ {
+		for i := 1; i <= nodeCount; i++ {
 			digest, err := l.layout.Digest(i, s)
 			if err != nil {
 				return err
 			}
-			if p := l.alive(i, s); p != nil && p.Digest != digest {
-				l.say("stop %s: its binary or configuration changed", key(i, s))
-				stale = append(stale, key(i, s))
+			if p := l.runningProcess(i, s); p != nil && p.Digest != digest {
+				l.logf("stop %s: its binary or configuration changed", processKey(i, s))
+				stale = append(stale, processKey(i, s))
 			}
 		}
 	}
 	return l.stop(ctx, stale)
 }
 
-// startDead starts every service that does not run and returns their number.
-func (l *local) startDead() (started int, err error) {
-	if err := l.portsFree(); err != nil {
+// startMissing starts every service that does not run and returns their number.
+func (l *localCluster) startMissing() (started int, err error) {
+	if err := l.checkPortsFree(); err != nil {
 		return 0, err
 	}
 	for _, s := range cluster.Services() {
-		for i := 1; i <= nodes; i++ {
-			if l.alive(i, s) != nil {
+		for i := 1; i <= nodeCount; i++ {
+			if l.runningProcess(i, s) != nil {
 				continue
 			}
 			if err := l.start(i, s); err != nil {
@@ -105,7 +105,7 @@ func (l *local) startDead() (started int, err error) {
 	return started, nil
 }
 
-func (l *local) start(i int, s cluster.Service) error {
+func (l *localCluster) start(i int, s cluster.Service) error {
 	cmd, err := l.layout.Command(i, s)
 	if err != nil {
 		return err
@@ -121,21 +121,21 @@ func (l *local) start(i int, s cluster.Service) error {
 	if err != nil {
 		return err
 	}
-	l.say("start %-14s pid %d", key(i, s), p.PID)
-	l.state.Processes[key(i, s)] = &process{Process: p, Digest: digest}
-	l.state.Halted = slices.DeleteFunc(l.state.Halted, func(k string) bool { return k == key(i, s) })
-	return errors.Join(l.watchStore(i, s), l.save())
+	l.logf("start %-14s pid %d", processKey(i, s), p.PID)
+	l.state.Processes[processKey(i, s)] = &process{Process: p, Digest: digest}
+	l.state.Halted = slices.DeleteFunc(l.state.Halted, func(k string) bool { return k == processKey(i, s) })
+	return errors.Join(l.watchStore(i, s), l.saveState())
 }
 
-// portsFree checks all ports before anything is started, so that no half of a cluster
-// runs.
-func (l *local) portsFree() error {
-	for i := 1; i <= nodes; i++ {
+// checkPortsFree checks all ports before anything is started, so that a port conflict cannot leave a partial
+// cluster.
+func (l *localCluster) checkPortsFree() error {
+	for i := 1; i <= nodeCount; i++ {
 		for _, s := range cluster.Services() {
-			if l.alive(i, s) != nil {
+			if l.runningProcess(i, s) != nil {
 				continue
 			}
-			for _, port := range l.layout.Ports[i-1].Of(s) {
+			for _, port := range l.layout.Ports[i-1].ForService(s) {
 				if !cluster.PortFree(port) {
 					return fmt.Errorf("port %d (%s of n%d) is taken by another program: stop it, or move this cluster: UNIBUS_PORT_OFFSET=100 make up", port, s, i)
 				}
@@ -145,41 +145,41 @@ func (l *local) portsFree() error {
 	return nil
 }
 
-func (l *local) waitHealthy(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, healthyBound, fmt.Errorf("not healthy after %s", healthyBound))
+func (l *localCluster) waitHealthy(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, healthyTimeout, fmt.Errorf("not healthy after %s", healthyTimeout))
 	defer cancel()
-	l.say("wait until all nodes are healthy")
-	said := ""
+	l.logf("wait until all nodes are healthy")
+	lastMessage := ""
 	var died error
 	err := cluster.Poll(ctx, func(ctx context.Context) error {
-		if died = l.dead(); died != nil {
+		if died = l.checkNoneExited(); died != nil {
 			return nil
 		}
-		err := l.healthy(ctx)
-		if err != nil && err.Error() != said && ctx.Err() == nil {
-			said = err.Error()
-			l.say("  %s", said)
+		err := l.checkHealth(ctx)
+		if err != nil && err.Error() != lastMessage && ctx.Err() == nil {
+			lastMessage = err.Error()
+			l.logf("  %s", lastMessage)
 		}
 		return err
 	})
 	return errors.Join(died, err)
 }
 
-// dead returns an error if a process has ended by itself, with the end of its log.
-func (l *local) dead() error {
+// checkNoneExited returns an error if a process has ended by itself, with the end of its log.
+func (l *localCluster) checkNoneExited() error {
 	for _, s := range cluster.Services() {
-		for i := 1; i <= nodes; i++ {
-			if l.alive(i, s) == nil {
+		for i := 1; i <= nodeCount; i++ {
+			if l.runningProcess(i, s) == nil {
 				log := l.layout.LogFile(i, s)
-				return fmt.Errorf("%s ended, the last lines of %s are:\n%s", key(i, s), log, cluster.Tail(log, 5))
+				return fmt.Errorf("%s ended, the last lines of %s are:\n%s", processKey(i, s), log, cluster.Tail(log, 5))
 			}
 		}
 	}
 	return nil
 }
 
-func (l *local) healthy(ctx context.Context) error {
-	for i := 1; i <= nodes; i++ {
+func (l *localCluster) checkHealth(ctx context.Context) error {
+	for i := 1; i <= nodeCount; i++ {
 		for _, s := range cluster.Services() {
 			if err := l.serviceHealthy(ctx, i, s); err != nil {
 				return err
@@ -189,7 +189,7 @@ func (l *local) healthy(ctx context.Context) error {
 	return nil
 }
 
-func (l *local) serviceHealthy(ctx context.Context, i int, s cluster.Service) error {
+func (l *localCluster) serviceHealthy(ctx context.Context, i int, s cluster.Service) error {
 	switch s {
 	case cluster.NATS:
 		return l.layout.NATSHealthy(ctx, i)
@@ -201,20 +201,20 @@ func (l *local) serviceHealthy(ctx context.Context, i int, s cluster.Service) er
 }
 
 // bootstrap makes the first admin, and reports whether there was none yet.
-func (l *local) bootstrap(ctx context.Context) (bool, error) {
-	if _, err := os.Stat(l.admin()); errors.Is(err, fs.ErrNotExist) {
-		if out, err := l.unibusctl(ctx, "identity", "new", "--out", l.admin()); err != nil {
+func (l *localCluster) bootstrap(ctx context.Context) (bool, error) {
+	if _, err := os.Stat(l.adminSeedPath()); errors.Is(err, fs.ErrNotExist) {
+		if out, err := l.unibusctl(ctx, "identity", "new", "--out", l.adminSeedPath()); err != nil {
 			return false, fmt.Errorf("make the first admin's identity: %w: %s", err, out)
 		}
 	}
-	pub, err := publicKey(l.admin())
+	pub, err := publicKey(l.adminSeedPath())
 	if err != nil {
 		return false, err
 	}
 	out, err := l.unibusctl(ctx, "--direct", "bootstrap", "--handle", "admin", "--sign-pub", pub)
 	switch {
 	case err == nil:
-		l.say("first admin: %s", pub)
+		l.logf("first admin: %s", pub)
 		return true, nil
 	case strings.Contains(out, "already bootstrapped"):
 		return false, nil
@@ -235,17 +235,17 @@ func publicKey(seedFile string) (string, error) {
 	return pair.PublicKey()
 }
 
-func (l *local) unibusctl(ctx context.Context, args ...string) (string, error) {
+func (l *localCluster) unibusctl(ctx context.Context, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, filepath.Join(l.layout.Bin, "unibusctl"), args...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + l.layout.Dir}
-	for k, v := range l.layout.CLIEnv(l.admin()) {
+	for k, v := range l.layout.CLIEnv(l.adminSeedPath()) {
 		cmd.Env = append(cmd.Env, k+"="+v)
 	}
 	out, err := cmd.CombinedOutput()
 	return string(bytes.TrimSpace(out)), err
 }
 
-func (l *local) summary(profile string) {
+func (l *localCluster) printSummary(profile string) {
 	choose := ""
 	if client.SelectedProfile(os.Getenv) != profile {
 		choose = "\n  export UNIBUS_PROFILE=" + profile + "     in this shell be its first admin, not who you are otherwise"
@@ -260,7 +260,7 @@ The cluster is up: three nodes, clients at %s.
 
 // down stops every started process. It stops the services first, so that they can
 // release their leases while the nats-servers still run.
-func (l *local) down(ctx context.Context) error {
+func (l *localCluster) down(ctx context.Context) error {
 	var services, servers []string
 	for k := range l.state.Processes {
 		if strings.HasSuffix(k, "/"+string(cluster.NATS)) {
@@ -270,81 +270,81 @@ func (l *local) down(ctx context.Context) error {
 		}
 	}
 	if len(services)+len(servers) == 0 {
-		l.say("nothing is running")
+		l.logf("nothing is running")
 		return nil
 	}
 	if err := errors.Join(l.stop(ctx, services), l.stop(ctx, servers)); err != nil {
 		return err
 	}
-	l.say("stopped; the data stays in %s", l.layout.Dir)
+	l.logf("stopped; the data stays in %s", l.layout.Dir)
 	l.layout.Ports = l.state.Ports
-	return l.describe()
+	return l.writeDescription()
 }
 
 // stop ends processes with SIGTERM, and after 15 s with SIGKILL. It removes them from
 // the state only when they have ended.
-func (l *local) stop(ctx context.Context, keys []string) error {
+func (l *localCluster) stop(ctx context.Context, keys []string) error {
 	slices.Sort(keys)
 	if err := l.signal(keys, syscall.SIGTERM, syscall.SIGCONT); err != nil { // a paused process must continue to receive it
 		return err
 	}
-	term, cancel := context.WithTimeout(ctx, stopBound)
+	term, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
-	if l.waitGone(term, keys) != nil {
+	if l.waitExited(term, keys) != nil {
 		if err := l.signal(keys, syscall.SIGKILL); err != nil {
 			return err
 		}
-		kill, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopBound)
+		kill, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer cancel()
-		if err := l.waitGone(kill, keys); err != nil {
+		if err := l.waitExited(kill, keys); err != nil {
 			return err
 		}
 	}
 	for _, k := range keys {
 		delete(l.state.Processes, k)
 	}
-	for i := 1; i <= nodes; i++ {
-		if slices.Contains(keys, key(i, cluster.NATS)) {
+	for i := 1; i <= nodeCount; i++ {
+		if slices.Contains(keys, processKey(i, cluster.NATS)) {
 			l.checkStore(i, "--thorough=0")
 		}
 	}
-	return l.save()
+	return l.saveState()
 }
 
 // kill ends every process of one node with SIGKILL, for demonstrations. It returns an
 // error if none is running.
-func (l *local) kill(ctx context.Context, node string) error {
+func (l *localCluster) kill(ctx context.Context, node string) error {
 	var running []string
-	for i := 1; i <= nodes; i++ {
+	for i := 1; i <= nodeCount; i++ {
 		for _, s := range cluster.Services() {
-			if l.layout.Node(i) == node && l.alive(i, s) != nil {
-				running = append(running, key(i, s))
+			if l.layout.Node(i) == node && l.runningProcess(i, s) != nil {
+				running = append(running, processKey(i, s))
 			}
 		}
 	}
 	if len(running) == 0 {
-		return fmt.Errorf("nothing of node %q is running: it is one of n1 to n%d, see unibus-local status", node, nodes)
+		return fmt.Errorf("nothing of node %q is running: it is one of n1 to n%d, see unibus-local status", node, nodeCount)
 	}
 	if err := l.signal(running, syscall.SIGKILL); err != nil {
 		return err
 	}
 	for _, k := range running {
-		l.say("kill -9 %-14s pid %d", k, l.state.Processes[k].PID)
+		l.logf("kill -9 %-14s pid %d", k, l.state.Processes[k].PID)
 	}
-	ctx, cancel := context.WithTimeout(ctx, stopBound)
+	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
-	if err := l.waitGone(ctx, running); err != nil {
+	if err := l.waitExited(ctx, running); err != nil {
 		return err
 	}
-	l.stopWatch(l.number(node))
+	l.stopWatch(l.nodeNumber(node))
 	l.layout.Ports = l.state.Ports
-	return l.describe()
+	return l.writeDescription()
 }
 
-// empty stops a node, the services first, and starts it with an empty store. It moves
+// emptyStore stops a node, the services first, and starts it with an empty store. It moves
 // the old store away in one step before deleting it, so that the server never starts
 // with a part of it.
-func (l *local) empty(ctx context.Context, node string) error {
+func (l *localCluster) emptyStore(ctx context.Context, node string) error {
 	i, err := l.stopNode(ctx, node)
 	if err != nil {
 		return err
@@ -362,9 +362,9 @@ func (l *local) empty(ctx context.Context, node string) error {
 	return os.RemoveAll(damaged)
 }
 
-// number returns the number of a node, or 0.
-func (l *local) number(node string) int {
-	for n := range nodes {
+// nodeNumber returns the number of a node, or 0.
+func (l *localCluster) nodeNumber(node string) int {
+	for n := range nodeCount {
 		if l.layout.Node(n+1) == node {
 			return n + 1
 		}
@@ -373,8 +373,8 @@ func (l *local) number(node string) int {
 }
 
 // stopNode stops a node, the services first, and returns its number.
-func (l *local) stopNode(ctx context.Context, node string) (int, error) {
-	i := l.number(node)
+func (l *localCluster) stopNode(ctx context.Context, node string) (int, error) {
+	i := l.nodeNumber(node)
 	if i == 0 || l.state.Ports == nil {
 		return 0, fmt.Errorf("no node %q was started here: see unibus-local status", node)
 	}
@@ -382,8 +382,8 @@ func (l *local) stopNode(ctx context.Context, node string) (int, error) {
 	for _, stop := range [][]cluster.Service{{cluster.Membership, cluster.Authcallout}, {cluster.NATS}} {
 		var running []string
 		for _, s := range stop {
-			if l.state.Processes[key(i, s)] != nil {
-				running = append(running, key(i, s))
+			if l.state.Processes[processKey(i, s)] != nil {
+				running = append(running, processKey(i, s))
 			}
 		}
 		if err := l.stop(ctx, running); err != nil {
@@ -393,16 +393,16 @@ func (l *local) stopNode(ctx context.Context, node string) (int, error) {
 	return i, nil
 }
 
-func (l *local) startNode(i int) error {
+func (l *localCluster) startNode(i int) error {
 	for _, s := range cluster.Services() {
 		if err := l.start(i, s); err != nil {
 			return err
 		}
 	}
-	return l.describe()
+	return l.writeDescription()
 }
 
-func (l *local) signal(keys []string, signals ...syscall.Signal) error {
+func (l *localCluster) signal(keys []string, signals ...syscall.Signal) error {
 	for _, k := range keys {
 		for _, sig := range signals {
 			if err := l.state.Processes[k].Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
@@ -413,7 +413,7 @@ func (l *local) signal(keys []string, signals ...syscall.Signal) error {
 	return nil
 }
 
-func (l *local) waitGone(ctx context.Context, keys []string) error {
+func (l *localCluster) waitExited(ctx context.Context, keys []string) error {
 	return cluster.Poll(ctx, func(context.Context) error {
 		for _, k := range keys {
 			if p := l.state.Processes[k]; p.Alive() {
@@ -425,8 +425,8 @@ func (l *local) waitGone(ctx context.Context, keys []string) error {
 }
 
 // status shows every process and asks each for its health.
-func (l *local) status(ctx context.Context) error {
-	if err := l.load(); err != nil {
+func (l *localCluster) status(ctx context.Context) error {
+	if err := l.loadState(); err != nil {
 		return err
 	}
 	if l.state.Ports != nil {
@@ -435,29 +435,29 @@ func (l *local) status(ctx context.Context) error {
 	table := tabwriter.NewWriter(l.out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "NODE\tSERVICE\tPID\tPORT\tSTATE")
 	healthy := true
-	for i := 1; i <= nodes; i++ {
+	for i := 1; i <= nodeCount; i++ {
 		for _, s := range cluster.Services() {
 			pid, state := "-", "not running"
-			if p := l.alive(i, s); p != nil {
+			if p := l.runningProcess(i, s); p != nil {
 				pid, state = fmt.Sprint(p.PID), "healthy"
 				if err := l.serviceHealthy(ctx, i, s); err != nil {
 					state = err.Error()
 				}
 			}
 			healthy = healthy && state == "healthy"
-			fmt.Fprintf(table, "n%d\t%s\t%s\t%d\t%s\n", i, s, pid, l.layout.Ports[i-1].Of(s)[0], state)
+			fmt.Fprintf(table, "n%d\t%s\t%s\t%d\t%s\n", i, s, pid, l.layout.Ports[i-1].ForService(s)[0], state)
 		}
 	}
 	if err := table.Flush(); err != nil {
 		return err
 	}
 	if !healthy {
-		l.say("not healthy: make up starts what is missing")
+		l.logf("not healthy: make up starts what is missing")
 		return errUnhealthy
 	}
 	return nil
 }
 
-func (l *local) say(format string, args ...any) {
+func (l *localCluster) logf(format string, args ...any) {
 	fmt.Fprintf(l.errw, format+"\n", args...)
 }

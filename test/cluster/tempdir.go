@@ -11,17 +11,17 @@ import (
 )
 
 const (
-	memory     = "/dev/shm"
-	memoryFree = 4 << 30 // bytes; a test rarely stores more than 300 MB
-	tmpfsMagic = 0x01021994
+	tmpfsDir          = "/dev/shm"
+	minTmpfsFreeBytes = 4 << 30 // bytes; a test rarely stores more than 300 MB
+	tmpfsMagic        = 0x01021994
 )
 
 // Full is true in long runs, such as make chaos and make bench.
 var Full = os.Getenv("UNIBUS_FULL") != ""
 
-// memoryName matches the names of our directories. They contain the process id,
+// tempDirPattern matches the names of our directories. They contain the process id,
 // so that a later run can remove those of killed processes.
-var memoryName = regexp.MustCompile(`^unibus-test-(\d+)-`)
+var tempDirPattern = regexp.MustCompile(`^unibus-test-(\d+)-`)
 
 // TempDir returns a temporary directory for the stores of a cluster. It is
 // removed when the test ends. If there is space, it is in memory, because each
@@ -31,11 +31,11 @@ var memoryName = regexp.MustCompile(`^unibus-test-(\d+)-`)
 func TempDir(t testing.TB) string {
 	t.Helper()
 	var fs syscall.Statfs_t
-	if Full || syscall.Statfs(memory, &fs) != nil || fs.Type != tmpfsMagic || fs.Bavail*uint64(fs.Bsize) < memoryFree { //nolint:gosec // a block has a size
+	if Full || syscall.Statfs(tmpfsDir, &fs) != nil || fs.Type != tmpfsMagic || fs.Bavail*uint64(fs.Bsize) < minTmpfsFreeBytes { //nolint:gosec // a block has a size
 		return t.TempDir()
 	}
-	removeDead(memory, memoryName, func(name string) { _ = os.RemoveAll(filepath.Join(memory, name)) })
-	dir, err := os.MkdirTemp(memory, fmt.Sprintf("unibus-test-%d-", os.Getpid()))
+	removeStaleEntries(tmpfsDir, tempDirPattern, func(name string) { _ = os.RemoveAll(filepath.Join(tmpfsDir, name)) })
+	dir, err := os.MkdirTemp(tmpfsDir, fmt.Sprintf("unibus-test-%d-", os.Getpid()))
 	if err != nil {
 		return t.TempDir()
 	}
@@ -47,9 +47,9 @@ func TempDir(t testing.TB) string {
 	return dir
 }
 
-// removeDead removes the entries of dir whose names contain the id of a process
+// removeStaleEntries removes the entries of dir whose names contain the id of a process
 // that has ended.
-func removeDead(dir string, names *regexp.Regexp, remove func(name string)) {
+func removeStaleEntries(dir string, names *regexp.Regexp, remove func(name string)) {
 	entries, _ := os.ReadDir(dir) // if dir does not exist, there is nothing to remove
 	for _, e := range entries {
 		if m := names.FindStringSubmatch(e.Name()); m != nil {

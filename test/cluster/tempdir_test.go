@@ -13,14 +13,14 @@ import (
 // TempDir removes the directories of killed processes, and no others.
 func TestTempDirRemovesLeftovers(t *testing.T) {
 	dir := TempDir(t)
-	if filepath.Dir(dir) != memory {
-		t.Skipf("this machine has too little room in %s", memory)
+	if filepath.Dir(dir) != tmpfsDir {
+		t.Skipf("this machine has too little room in %s", tmpfsDir)
 	}
 	dead := exec.Command("true")
 	if err := dead.Run(); err != nil {
 		t.Fatal(err)
 	}
-	left := filepath.Join(memory, fmt.Sprintf("unibus-test-%d-x", dead.Process.Pid))
+	left := filepath.Join(tmpfsDir, fmt.Sprintf("unibus-test-%d-x", dead.Process.Pid))
 	if err := os.Mkdir(left, 0o700); err != nil {
 		t.Fatal(err)
 	}

@@ -22,35 +22,35 @@ import (
 	"unibus.internal/bus"
 )
 
-// patience is longer than any server of unibus lets a connection wait for its login. So a
+// connectTimeout is longer than any server of unibus lets a connection wait for its login. So a
 // client without an answer after this time would have waited for ever.
-const patience = time.Minute
+const connectTimeout = time.Minute
 
-// crowdWithin is the time after which the clients give up.
-const crowdWithin = 5 * time.Minute
+// stormTimeout is the time after which the clients give up.
+const stormTimeout = 5 * time.Minute
 
-// Crowd is the output with --people: how long many clients need that connect at once. Each try
-// ends with a connection, with an answer of the server, or unanswered.
-type Crowd struct {
+// StormReport is the output with --people: how long many clients take to connect at once. Each attempt ends
+// with a connection, an error from the server, or a timeout.
+type StormReport struct {
 	Clients    int    `json:"clients"`
 	Connected  int    `json:"connected"`
 	Tries      int    `json:"tries"`
 	Unanswered int    `json:"unanswered"`
-	Why        string `json:"why,omitempty"` // the last answer that was no connection
+	LastError  string `json:"why,omitempty"` // the last error from a server
 	HalfMS     int64  `json:"half_ms"`
 	LastMS     int64  `json:"last_ms"`
 }
 
-// runCrowd prints the users for unibusctl apply, if there are no urls, and else a Crowd.
-func runCrowd(ctx context.Context, identity, urls, ca string, many, n int) int {
+// runConnectStorm prints the users for unibusctl apply, if there are no urls, and otherwise a StormReport.
+func runConnectStorm(ctx context.Context, identity, urls, ca string, userCount, n int) int {
 	seed, err := os.ReadFile(identity)
 	if err == nil {
 		var keys []nkeys.KeyPair
-		if keys, err = people(seed, many); err == nil && urls == "" {
-			err = printPeople(os.Stdout, keys)
+		if keys, err = deriveUserKeys(seed, userCount); err == nil && urls == "" {
+			err = printUsers(os.Stdout, keys)
 		} else if err == nil {
-			var c *Crowd
-			if c, err = crowd(ctx, urls, ca, keys, n); err == nil {
+			var c *StormReport
+			if c, err = connectAll(ctx, urls, ca, keys, n); err == nil {
 				err = json.NewEncoder(os.Stdout).Encode(c)
 			}
 			if err == nil && (c.Connected < n || c.Unanswered > 0) {
@@ -65,8 +65,8 @@ func runCrowd(ctx context.Context, identity, urls, ca string, many, n int) int {
 	return 0
 }
 
-// people derives the keys of n users from a seed.
-func people(seed []byte, n int) (keys []nkeys.KeyPair, err error) {
+// deriveUserKeys derives the keys of n users from a seed.
+func deriveUserKeys(seed []byte, n int) (keys []nkeys.KeyPair, err error) {
 	for i := range n {
 		raw := sha256.Sum256(binary.BigEndian.AppendUint64(slices.Clone(seed), uint64(i))) //nolint:gosec // i is positive
 		kp, err := nkeys.FromRawSeed(nkeys.PrefixByteUser, raw[:])
@@ -78,8 +78,8 @@ func people(seed []byte, n int) (keys []nkeys.KeyPair, err error) {
 	return keys, nil
 }
 
-// printPeople writes the users for unibusctl apply.
-func printPeople(w io.Writer, keys []nkeys.KeyPair) error {
+// printUsers writes the users for unibusctl apply.
+func printUsers(w io.Writer, keys []nkeys.KeyPair) error {
 	fmt.Fprintln(w, "users:")
 	for i, kp := range keys {
 		key, err := kp.PublicKey()
@@ -91,19 +91,19 @@ func printPeople(w io.Writer, keys []nkeys.KeyPair) error {
 	return nil
 }
 
-// crowd connects n clients at the same moment, spread over the servers, until all are
+// connectAll connects n clients at the same moment, spread over the servers, until all are
 // connected or the time is over.
-func crowd(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n int) (*Crowd, error) {
+func connectAll(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n int) (*StormReport, error) {
 	roots, err := bus.Roots(ca)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, crowdWithin)
+	ctx, cancel := context.WithTimeout(ctx, stormTimeout)
 	defer cancel()
 	servers := strings.Split(urls, ",")
-	c := &Crowd{Clients: n}
+	c := &StormReport{Clients: n}
 	var mu sync.Mutex
-	var back []time.Duration
+	var connectTimes []time.Duration
 	var open []*nats.Conn
 	defer func() {
 		for _, nc := range open {
@@ -115,9 +115,10 @@ func crowd(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n int) (*
 	for i := range n {
 		all.Go(func() {
 			kp := keys[i%len(keys)]
-			key, _ := kp.PublicKey() // printPeople has done it too
+			key, _ := kp.PublicKey() // already succeeded in printUsers
 			for ctx.Err() == nil {
-				nc, err := nats.Connect(servers[i%len(servers)], nats.Nkey(key, kp.Sign), nats.Timeout(patience), nats.NoReconnect(), nats.Name("unibus-load"),
+				nc, err := nats.Connect(servers[i%len(servers)], nats.Nkey(key, kp.Sign), nats.Timeout(connectTimeout),
+					nats.NoReconnect(), nats.Name("unibus-load"),
 					nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}), // a try that fails is counted below
 					nats.Secure(&tls.Config{MinVersion: tls.VersionTLS13, RootCAs: roots}))
 				mu.Lock()
@@ -125,11 +126,11 @@ func crowd(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n int) (*
 				switch {
 				case err == nil:
 					c.Connected++
-					open, back = append(open, nc), append(back, time.Since(began))
+					open, connectTimes = append(open, nc), append(connectTimes, time.Since(began))
 				case errors.Is(err, nats.ErrTimeout), errors.Is(err, os.ErrDeadlineExceeded):
 					c.Unanswered++
 				default:
-					c.Why = err.Error()
+					c.LastError = err.Error()
 				}
 				mu.Unlock()
 				if err == nil {
@@ -145,8 +146,8 @@ func crowd(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n int) (*
 		})
 	}
 	all.Wait()
-	if len(back) > 0 {
-		c.HalfMS, c.LastMS = back[len(back)/2].Milliseconds(), back[len(back)-1].Milliseconds()
+	if len(connectTimes) > 0 {
+		c.HalfMS, c.LastMS = connectTimes[len(connectTimes)/2].Milliseconds(), connectTimes[len(connectTimes)-1].Milliseconds()
 	}
 	return c, nil
 }
