@@ -5,9 +5,8 @@ import (
 	"time"
 )
 
-// This file defines the documents of the HTTP API. Membership, the SDK and unibusctl
-// --json share these types, so that they cannot differ. Times are UTC. Lists are never
-// null.
+// This file defines the JSON documents of the HTTP API. The membership service, the SDK and unibusctl --json share
+// these types, so that they cannot differ. Times are UTC. Lists are never null.
 
 // UserInfo is one user, as the API describes them.
 type UserInfo struct {
@@ -19,10 +18,10 @@ type UserInfo struct {
 	ExpiresAt *time.Time `json:"expires_at"`
 	CreatedAt time.Time  `json:"created_at"`
 	RevokedAt *time.Time `json:"revoked_at"`
-	Budget    int        `json:"budget,omitempty"`  // multiple of a member's usual limits; 0 means 1
+	Budget    int        `json:"budget,omitempty"`  // quota, as a multiple of the default member limits; 0 means 1
 	Hook      string     `json:"hook,omitempty"`    // ROOM/NAME, if the user is a hook
 	Expired   bool       `json:"expired,omitempty"` // ExpiresAt has passed; Status may still be active
-	Account   *Account   `json:"account,omitempty"` // the company account that prolongs their access; only admins and the user see it
+	Account   *Account   `json:"account,omitempty"` // single sign-on account; visible only to admins and the user
 	Revision  uint64     `json:"revision"`
 }
 
@@ -33,8 +32,8 @@ type UserDetail struct {
 	EncryptionKey *EncryptionKey `json:"encryption_key"`
 	RotatedTo     *UserKey       `json:"rotated_to"` // the key that replaced this one, with its handle, role and rooms
 
-	Invitations []RoomInvitation `json:"invitations"` // rooms to which the user is invited and has not answered yet
-	Consent     Consent          `json:"consent"`     // additions to rooms that the user accepts in advance
+	Invitations []RoomInvitation `json:"invitations"` // pending invitations to rooms
+	Consent     Consent          `json:"consent"`     // invitations that the user accepts automatically
 }
 
 // RoomInvitation is a room into which somebody has invited a user.
@@ -69,12 +68,12 @@ type RoomInfo struct {
 	Retention   *Retention `json:"retention"`          // null if the room is not durable
 	Purged      bool       `json:"purged"`             // the stored messages and files are deleted, or will be
 	Reserved    int64      `json:"reserved"`           // space for its messages on each node, in bytes
-	PurgeAt     *time.Time `json:"purge_at"`           // when the messages and files of an archived room are deleted by themselves; null: never
-	GrantTo     RoomID     `json:"grant_to,omitempty"` // the members of this room need no answer when they ask for access
+	PurgeAt     *time.Time `json:"purge_at"`           // when an archived room is purged automatically; null: never
+	GrantTo     RoomID     `json:"grant_to,omitempty"` // access requests from members of this room are approved automatically
 	Members     int        `json:"members"`            // number of present members
 	Revision    uint64     `json:"revision"`
 
-	DurableSince *time.Time `json:"durable_since,omitempty"` // a plain room became durable then; absent: it never changed
+	DurableSince *time.Time `json:"durable_since,omitempty"` // when a plain room was made durable; absent if it never changed
 
 	RestrictQueues bool `json:"restrict_queues,omitempty"` // readers may join only their own queue groups
 }
@@ -89,15 +88,18 @@ type RoomDetail struct {
 // RoomKeys contains the stored keys of an encrypted room, for one member. The servers
 // may have changed them, so clients must verify them before use: see package seal.
 type RoomKeys struct {
-	Room          RoomID          `json:"room"`
-	Creator       UserKey         `json:"creator"`
-	Epoch         uint64          `json:"epoch"`          // newest epoch, or 0 if the room has no key yet; only owners, and admins who can appoint one, see an incomplete one
-	RekeyRequired bool            `json:"rekey_required"` // an owner must create the next epoch
-	Why           []RekeyReason   `json:"why"`
-	Waiting       []WaitingMember `json:"waiting"`         // members who are missing from the newest signed member list, or have a lower role there
-	Epochs        []RoomEpoch     `json:"epochs"`          // in ascending order
-	Next          uint64          `json:"next"`            // cursor for the next page, which begins after this epoch; 0 on the last page
-	Begin         uint64          `json:"begin,omitempty"` // a client that does not know the room may begin at this epoch, since none up to it has an appointment; 0: at the first
+	Room    RoomID  `json:"room"`
+	Creator UserKey `json:"creator"`
+	// newest epoch, or 0 if the room has no key yet; only owners, and admins who can appoint one, see an incomplete one
+	Epoch         uint64        `json:"epoch"`
+	RekeyRequired bool          `json:"rekey_required"` // an owner must create the next epoch
+	Why           []RekeyReason `json:"why"`
+	// members who are missing from the newest signed member list, or have a lower role there
+	Waiting []WaitingMember `json:"waiting"`
+	Epochs  []RoomEpoch     `json:"epochs"` // in ascending order
+	Next    uint64          `json:"next"`   // cursor for the next page, which begins after this epoch; 0 on the last page
+	// a new client may start at this epoch, because no admin appointed an owner up to it; 0: at the first
+	Begin uint64 `json:"begin,omitempty"`
 }
 
 // RoomEpoch is one epoch of a room: its signed member list, and the room's key
@@ -118,7 +120,7 @@ const (
 	RekeyFirst      RekeyWhy = "no_key"     // the room has no key yet
 	RekeyIncomplete RekeyWhy = "incomplete" // the client that created the newest epoch did not finish it
 	RekeyDeparted   RekeyWhy = "departed"   // the member left, was removed, revoked or suspended, or has expired
-	RekeyReturned   RekeyWhy = "returned"   // the member was away, and has the key of messages from that time
+	RekeyReturned   RekeyWhy = "returned"   // the member lost access for a time, and has the key for that time's messages
 	RekeyDemoted    RekeyWhy = "demoted"    // the member's role is lower than in the signed member list
 	RekeyNewKey     RekeyWhy = "new_key"    // the member has another encryption key, or none
 	RekeyOld        RekeyWhy = "old"        // the newest key is too old; this concerns no single member
@@ -140,7 +142,8 @@ type WaitingMember struct {
 	Has    RoomRole `json:"has,omitempty"` // role in the newest signed member list; absent if the member is not in it
 	Key    bool     `json:"key"`           // the member has published an encryption key; without it they cannot get the room's key
 
-	Admission []byte `json:"admission,omitempty"` // an owner's signed consent that the member gets the room's key; not verified (package seal)
+	// an owner's signed consent that the member gets the room's key; not verified (package seal)
+	Admission []byte `json:"admission,omitempty"`
 }
 
 // MemberKey is an active member with the public key to which room keys are sealed.
@@ -168,18 +171,18 @@ type MemberInfo struct {
 	Status     MembershipStatus `json:"status"`
 	UserStatus Status           `json:"user_status"`
 	Expired    bool             `json:"user_expired,omitempty"` // the user's access has expired; UserStatus may still be active
-	KeyGiven   *KeyGiven        `json:"key_given,omitempty"`    // somebody else has replaced the member's key; absent if they always did themselves
+	KeyGiven   *KeyGiven        `json:"key_given,omitempty"`    // set if somebody else, such as an admin, has rotated the member's key
 	Hook       HookName         `json:"hook,omitempty"`         // name of the hook, if the member is one
 	AddedAt    time.Time        `json:"added_at"`
 	RemovedAt  *time.Time       `json:"removed_at"`
-	ExpiresAt  *time.Time       `json:"expires_at,omitempty"` // end of a shift; absent if the role has no end
+	ExpiresAt  *time.Time       `json:"expires_at,omitempty"` // expiry of a temporary role; absent if the role is permanent
 	Afterwards RoomRole         `json:"afterwards,omitempty"` // role after ExpiresAt; absent if the member then leaves the room
-	Through    RoomID           `json:"through,omitempty"`    // the shift ends with their membership in that room
-	ByGroup    bool             `json:"by_group,omitempty"`   // the role ends with a group of their company account
+	Through    RoomID           `json:"through,omitempty"`    // the temporary role ends with the user's membership in this room
+	ByGroup    bool             `json:"by_group,omitempty"`   // the role comes from a single sign-on group, and ends with it
 	Revision   uint64           `json:"revision"`
 }
 
-// Called returns the name of a member to show to people.
+// Called returns the display name of a member.
 func (m MemberInfo) Called() string {
 	if m.Hook != "" {
 		return string(m.Hook) + " (hook)"
@@ -187,40 +190,39 @@ func (m MemberInfo) Called() string {
 	return string(m.Handle)
 }
 
-// UnknownNodes stands in Change.Unproven for all nodes if their names are unknown.
+// UnknownNodes is the placeholder in Change.Unproven when the list of nodes cannot be read.
 const UnknownNodes = "unknown nodes (their list cannot be read)"
 
-// Change describes a change and its proof: how many services have confirmed that they
-// no longer use the state before it, and how many of the old connections are closed.
+// Change is the result of a change and its confirmation: how many services have confirmed that they no longer use the
+// previous state, and how many of the old connections are closed.
 type Change struct {
 	What      string   `json:"what"`
 	Revision  uint64   `json:"revision"`
 	Already   bool     `json:"already"`
 	Holders   int      `json:"holders"`            // services that had a lease at the time of the change
-	Expired   []string `json:"expired"`            // of these, the services that did not answer; the change waited until their lease ended
+	Expired   []string `json:"expired"`            // services that did not respond; the change waited until their lease expired
 	Callouts  string   `json:"callouts"`           // "2/3": auth services that acknowledged the change, of those with a lease
 	Closed    int      `json:"closed"`             // number of closed connections
 	Servers   string   `json:"servers,omitempty"`  // "2/3": servers without such a connection, of all servers; empty if nobody lost access
-	ElapsedMS int64    `json:"elapsed_ms"`         // time from the write to the proof
-	Verified  bool     `json:"verified"`           // false if the change is committed but not proven; a repeated call proves it
-	Waiting   []string `json:"waiting,omitempty"`  // services that did not answer in time
+	ElapsedMS int64    `json:"elapsed_ms"`         // time from the write to its confirmation
+	Verified  bool     `json:"verified"`           // false if the change is committed but not confirmed; repeat the call to confirm it
+	Waiting   []string `json:"waiting,omitempty"`  // services that did not respond in time
 	Unproven  []string `json:"unproven,omitempty"` // nodes whose server did not confirm that such connections are closed
 	Invited   bool     `json:"invited,omitempty"`  // after room add: the user becomes a member when they accept
 	Ended     *UserKey `json:"ended,omitempty"`    // after a revoke: the revoked key, if it is a successor of the named one
 	Kept      *UserKey `json:"kept,omitempty"`     // after a revoke: a successor that an admin created, and that stays valid
 
-	// Hooks lists the hooks through which the user can still send, although they have
-	// just lost the right to write in the room: they have seen a valid secret.
+	// Hooks lists the hooks through which the user can still post, because they have seen a valid secret, although they
+	// have just lost the right to write in the room.
 	Hooks []HookInfo `json:"hooks,omitempty"`
 
 	Remains *Remains `json:"remains,omitempty"`
 
-	// UnerasedOn lists the nodes that may keep the bytes of a hidden message on their disks
-	// until they are filled anew.
+	// UnerasedOn lists the nodes that may keep a deleted message on disk until they are wiped and resynced.
 	UnerasedOn []string `json:"unerased_on,omitempty"`
 
-	// GoneBy is the time by which no server stores the bytes of a hidden message any
-	// more. It is absent for other changes, and if UnerasedOn names a node.
+	// GoneBy is the time by which every server has erased a deleted message. It is absent for other changes, and if
+	// UnerasedOn names a node.
 	GoneBy *time.Time `json:"gone_by,omitempty"`
 }
 
@@ -244,8 +246,8 @@ type ConnectionInfo struct {
 	OutMsgs       int64     `json:"out_msgs"`
 	InBytes       int64     `json:"in_bytes"`
 	OutBytes      int64     `json:"out_bytes"`
-	PendingBytes  int64     `json:"pending_bytes"` // the server holds them until the client reads them
-	Line          bool      `json:"line"`          // it goes to the recorder of the node, for messages to durable rooms
+	PendingBytes  int64     `json:"pending_bytes"` // buffered by the server until the client reads them
+	Line          bool      `json:"line"`          // the connection is a publish stream to the node's recorder, for durable rooms
 }
 
 // ConnectionList lists open connections, sorted by server and cid. The connections to
@@ -259,16 +261,16 @@ type ConnectionList struct {
 
 // Cluster is the state of all nodes, as far as one node knows it.
 type Cluster struct {
-	Node  string        `json:"node"` // the node that answers
+	Node  string        `json:"node"` // the node that responded
 	Nodes []ClusterNode `json:"nodes"`
 
-	// An upgrade is not finished while Level is below NewestLevel: the cluster writes as
-	// an older release did, so that any node can go back to it.
+	// Level is the cluster's storage format. While it is below NewestLevel, an upgrade is unfinished: the cluster
+	// writes in the older format, so that any node can be rolled back.
 	Level       int      `json:"level"`
-	NewestLevel int      `json:"newest_level"` // that the answering node can read
-	Older       []string `json:"older"`        // services of a release that cannot read it
+	NewestLevel int      `json:"newest_level"` // newest level that the responding node can read
+	Older       []string `json:"older"`        // services of a release that cannot read NewestLevel
 
-	Limits []Limit `json:"limits"` // what can become full; of single rooms and users only those that are used to a quarter
+	Limits []Limit `json:"limits"` // capacity limits; those of single rooms and users only if at least 25 % is used
 }
 
 // NodeStatus is the state of a node, as another node sees it.
@@ -278,12 +280,12 @@ type NodeStatus string
 const (
 	NodeServes      NodeStatus = "serves"
 	NodeUnavailable NodeStatus = "unavailable" // its /healthz is 503
-	NodeAway        NodeStatus = "away"        // it has left service because of a fault
-	NodeSilent      NodeStatus = "silent"      // it does not report
+	NodeAway        NodeStatus = "away"        // the node took itself out of service because of a fault
+	NodeSilent      NodeStatus = "silent"      // the node sends no reports
 )
 
-// ClusterNode is one node. Its measurements may be ten seconds older than its status.
-// For a silent node they are the last ones that arrived.
+// ClusterNode is the status of one node. Its measurements may be ten seconds older than its status. For a node that
+// sends no reports, they are the last ones that arrived.
 type ClusterNode struct {
 	Node         string            `json:"node"`
 	Status       NodeStatus        `json:"status"`
@@ -318,8 +320,8 @@ type NodeSpace struct {
 	Free     uint64 `json:"free"`     // on the file system
 }
 
-// NodeMemory is the memory of a node's nats-server, in bytes. Near Limit it spends its time on
-// freeing memory. 0: the server has no limit.
+// NodeMemory is the memory use of a node's nats-server, in bytes. Near Limit, the server spends its time on garbage
+// collection. A Limit of 0 means no limit.
 type NodeMemory struct {
 	Used  int64 `json:"used"`
 	Limit int64 `json:"limit"`
@@ -363,12 +365,11 @@ const (
 	InviteWithdrawn InviteStatus = "withdrawn"
 )
 
-// FormerName is a handle that somebody had before. They can have it back, and nobody else
-// gets it.
+// FormerName is a previous handle of a renamed user. It stays reserved for that user.
 type FormerName struct {
 	Handle Handle  `json:"handle"`
 	User   UserKey `json:"sign_pub"` // the newest key of that person
-	Now    Handle  `json:"now"`      // their present handle
+	Now    Handle  `json:"now"`      // the user's current handle
 }
 
 // InviteInfo is one invite, without its secret. Only InviteCreated contains the
@@ -380,13 +381,14 @@ type InviteInfo struct {
 	Handle    Handle        `json:"handle,omitempty"` // empty if the new user chooses it
 	Rooms     []InvitedRoom `json:"rooms"`
 	ExpiresAt time.Time     `json:"expires_at"`
-	Access    int64         `json:"access_seconds,omitempty"` // how long the new user has access after registration; absent if there is no such limit
-	Until     *time.Time    `json:"access_until,omitempty"`   // alternative to Access: the end of that access
-	CreatedAt time.Time     `json:"created_at"`
-	CreatedBy string        `json:"created_by"` // nkey of the admin, or "direct"
-	UsedBy    *UserKey      `json:"used_by"`
-	Dead      string        `json:"dead,omitempty"` // why an open invite admits nobody, such as "ann, who made it, is revoked"
-	Revision  uint64        `json:"revision"`
+	// how long the new user has access after registration; absent if there is no such limit
+	Access    int64      `json:"access_seconds,omitempty"`
+	Until     *time.Time `json:"access_until,omitempty"` // alternative to Access: the end of that access
+	CreatedAt time.Time  `json:"created_at"`
+	CreatedBy string     `json:"created_by"` // nkey of the admin, or "direct"
+	UsedBy    *UserKey   `json:"used_by"`
+	Dead      string     `json:"dead,omitempty"` // why an open invite is no longer valid, such as "ann, who made it, is revoked"
+	Revision  uint64     `json:"revision"`
 }
 
 // HookInfo is one hook, without its secrets. Only HookCreated contains a secret.
@@ -403,9 +405,10 @@ type HookInfo struct {
 	ExpiresAt *time.Time       `json:"expires_at"`
 	Secrets   []HookSecretInfo `json:"secrets"` // the valid ones, newest first; none if the hook has expired
 	Signed    bool             `json:"signed,omitempty"`
-	Reads     bool             `json:"reads,omitempty"`   // its secret gets the messages of the room, and sends none
-	Stopped   bool             `json:"stopped,omitempty"` // it reads no more until it is renewed: whoever has seen its secret has lost the room
-	Revision  uint64           `json:"revision"`
+	Reads     bool             `json:"reads,omitempty"` // the hook is a read token: it can read the room, and cannot post
+	// the read token is invalid until renewed, because the user who saw it lost access
+	Stopped  bool   `json:"stopped,omitempty"`
+	Revision uint64 `json:"revision"`
 }
 
 // HookSecretInfo names the user to whom a secret was shown, and the time at which the
@@ -417,7 +420,7 @@ type HookSecretInfo struct {
 	Until  *time.Time `json:"until"` // null if it never expires
 }
 
-// HookCreated is a hook with its newest secret. No later answer contains the secret.
+// HookCreated is a hook with its newest secret. The secret is returned only once.
 type HookCreated struct {
 	Hook   HookInfo `json:"hook"`
 	Secret string   `json:"secret"` // ubh_...: its holder can send as the hook, or read the room
@@ -430,13 +433,13 @@ type InvitedRoom struct {
 	Role RoomRole `json:"role"`
 }
 
-// InviteCreated is a new invite with its token. No later answer contains the token.
+// InviteCreated is a new invite with its token. The token is returned only once.
 type InviteCreated struct {
 	InviteInfo
 	Token string `json:"token"` // ubi_<id>_<secret>: its holder can register as a user
 }
 
-// Problem is an error in an answer of the API: a document of RFC 9457.
+// Problem is an error response of the API, in the format of RFC 9457.
 type Problem struct {
 	Type      string `json:"type"` // urn:unibus:error:<code>
 	Title     string `json:"title"`
@@ -449,17 +452,16 @@ type Problem struct {
 // ProblemType is the part of Problem.Type before the code.
 const ProblemType = "urn:unibus:error:"
 
-// If an answer has EffectHeader with the value EffectNone, the request has changed
-// nothing. The client may then send it again to another node, even if it is a write.
+// If a response has EffectHeader with the value EffectNone, the request has changed nothing. The client may then retry
+// it on another node, even if it is a write.
 const (
 	EffectHeader = "Unibus-Effect"
 	EffectNone   = "none"
 )
 
-// The signature of a request covers the name of the server. The API refuses a wrong
-// name without giving a reason, and people would suspect their key. So a client may
-// send the host[:port] that it has used in AskedHeader. The refusal then says in
-// NameHeader whether this name is the problem. Neither header proves anything.
+// A request's signature covers the server's host name. The API rejects a wrong name without giving a reason, which
+// looks like a bad key. So a client may send the host[:port] that it used in AskedHeader. The error response then says
+// in NameHeader whether that name is the problem. Neither header is authenticated.
 const (
 	AskedHeader = "Unibus-Asked"
 	NameHeader  = "Unibus-Name"
@@ -467,9 +469,8 @@ const (
 	NameChanged = "changed" // the Host of the request differs from AskedHeader
 )
 
-// RunHeader names the process that answers, in the answer to each request that it has
-// admitted: 22 random characters. A client can sign the next request for this process
-// alone (sig.Bind), which saves the cluster a write.
+// RunHeader identifies the server process, in the response to each authenticated request: 22 random characters. A
+// client can bind its next request to this process (sig.Bind), which saves the cluster a nonce write.
 const RunHeader = "Unibus-Run"
 
 // MaxBatch is the largest number of requests in one batch.
@@ -482,29 +483,28 @@ type BatchRequest struct {
 	Body   []byte `json:"body"` // a JSON document, or empty
 }
 
-// BatchAnswers are the answers to a batch, in the order of its requests.
+// BatchAnswers are the responses to a batch, in the order of its requests.
 type BatchAnswers struct {
 	Answers []BatchAnswer `json:"answers"`
 }
 
-// BatchAnswer is the answer to one request in a batch.
+// BatchAnswer is the response to one request in a batch.
 type BatchAnswer struct {
 	Status int    `json:"status"`
 	Effect string `json:"effect,omitempty"` // as in EffectHeader
 	Body   []byte `json:"body"`             // a JSON document
 }
 
-// Remains is what somebody leaves behind whose access, or role in a room, has ended. It
-// is nil if that is nothing.
+// Remains lists what is affected when a user loses access, or a role in a room. It is nil if nothing is.
 type Remains struct {
-	Invites     []InviteInfo     `json:"invites,omitempty"`             // open invites that they made: nobody can use them any more
-	Invitations []OpenInvitation `json:"invitations,omitempty"`         // people whom they invited into rooms, and who had not answered: these invitations are void
-	Rooms       []RoomID         `json:"rooms_without_owner,omitempty"` // rooms in which no owner is left who stays
+	Invites     []InviteInfo     `json:"invites,omitempty"`             // the user's open invites, which are now invalid
+	Invitations []OpenInvitation `json:"invitations,omitempty"`         // the user's pending invitations to rooms, which are now invalid
+	Rooms       []RoomID         `json:"rooms_without_owner,omitempty"` // rooms that are left without a permanent owner
 
-	GrantTo []EndedGrantTo `json:"grant_to,omitempty"` // settings that they made, and that let nobody in any more
+	GrantTo []EndedGrantTo `json:"grant_to,omitempty"` // the user's grant_to settings, which are now invalid
 }
 
-// EndedGrantTo is the grant_to of a room, which has ended with the right of whoever set it.
+// EndedGrantTo is a room's grant_to setting that is invalid, because the user who set it has lost the right to.
 type EndedGrantTo struct {
 	Room    RoomID `json:"room"`
 	GrantTo RoomID `json:"grant_to"`
@@ -519,21 +519,21 @@ type OpenInvitation struct {
 	Role   RoomRole `json:"role"`
 }
 
-// Owns reports whether a member is an owner who stays: one for a shift, or one without
-// access, leaves the room without anybody who can admit members.
+// Owns reports whether a member is a permanent, active owner. A room whose owners are all temporary or inactive will be
+// left without anybody who can add members.
 func (m MemberInfo) Owns() bool {
 	return m.Status == Present && m.Role == Owner && m.ExpiresAt == nil && m.UserStatus == Active && !m.Expired
 }
 
-// KeyGiven tells that somebody else has replaced a member's key. Whoever made the new key
-// can act in that member's place.
+// KeyGiven records that somebody else has rotated a member's key. Whoever created the new key can impersonate that
+// member.
 type KeyGiven struct {
 	By     string    `json:"by"` // nkey of an admin, or "direct"
 	Handle Handle    `json:"by_handle,omitempty"`
 	At     time.Time `json:"at"`
 }
 
-// Giver returns who has given the key, for people.
+// Giver returns a display name for whoever rotated the key.
 func (g KeyGiven) Giver() string {
 	if g.By == BySSO {
 		return "a sign-in with their company account"

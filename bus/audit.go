@@ -2,7 +2,7 @@ package bus
 
 import "time"
 
-// AuditKind is the kind of an audit entry.
+// AuditKind is the kind of an audit log entry.
 type AuditKind string
 
 // The kinds of entries. Each change has an attempt, which is written before it, and an
@@ -30,17 +30,16 @@ func AuditResults() []string {
 	return []string{"ok", "already", "unproven", "refused", "failed", "allow", "deny"}
 }
 
-// VerifyWithin is the time limit for reading and verifying the whole audit, which can
-// have 512 MiB on each node.
+// VerifyWithin is the timeout for reading and verifying the whole audit log, which can take 512 MiB on each node.
 const VerifyWithin = 2 * time.Minute
 
-// AuditEntry is one entry of the audit. It never contains a secret: no token, seed,
-// signature, payload or request body.
+// AuditEntry is one entry of the audit log. It never contains a secret: no token, seed, signature, payload or request
+// body.
 type AuditEntry struct {
 	At       time.Time `json:"at"`
 	Kind     AuditKind `json:"kind"`
 	Action   string    `json:"action"`            // user.add, room.member.remove, connect, ...
-	Actor    string    `json:"actor,omitempty"`   // proven nkey of the caller, or "direct"
+	Actor    string    `json:"actor,omitempty"`   // authenticated nkey of the caller, or "direct"
 	User     string    `json:"user,omitempty"`    // nkey of the affected user
 	Room     RoomID    `json:"room,omitempty"`    // the affected room
 	From     string    `json:"from,omitempty"`    // address of the caller
@@ -48,7 +47,7 @@ type AuditEntry struct {
 	Result   string    `json:"result"`            // empty for an attempt; otherwise one of AuditResults
 	Code     Code      `json:"code,omitempty"`    // reason if it was refused or failed
 	Revision uint64    `json:"revision,omitempty"`
-	Detail   string    `json:"detail,omitempty"` // one short line for people
+	Detail   string    `json:"detail,omitempty"` // one short human-readable line
 }
 
 // AuditRecord is an entry with its position: the stream sequence of its block and its
@@ -60,22 +59,21 @@ type AuditRecord struct {
 	Instance string `json:"instance"` // the writer: membership-n1, authcallout-n2, unibusctl-direct
 }
 
-// AuditBlock is a message of the audit as it is stored: docs/reference/audit.md.
+// AuditBlock is one raw message of the audit log's stream: see docs/reference/audit.md.
 type AuditBlock struct {
 	Seq     uint64 `json:"seq"`
 	Subject string `json:"subject"`
 	Data    []byte `json:"data"`
 }
 
-// AuditBlocks are some of these in their order, with the sequences at which the audit begins
-// and ends now.
+// AuditBlocks is a page of blocks in order, with the current first and last sequence numbers of the audit log.
 type AuditBlocks struct {
 	Blocks []AuditBlock `json:"blocks"`
 	First  uint64       `json:"first"`
 	Last   uint64       `json:"last"`
 }
 
-// AuditReport is the result of checking the whole audit.
+// AuditReport is the result of verifying the whole audit log.
 type AuditReport struct {
 	OK          bool           `json:"ok"`
 	Blocks      int            `json:"blocks"`
@@ -91,8 +89,8 @@ type AuditReport struct {
 	Kept        []AuditKept    `json:"kept"`
 }
 
-// AuditKept says how far back a stream of the audit reaches. The stream must contain
-// all entries since its creation, or at least those of the last PromisedSeconds.
+// AuditKept describes the retention of one stream of the audit log. The stream must contain all entries since its
+// creation, or at least those of the last PromisedSeconds.
 type AuditKept struct {
 	Stream          string     `json:"stream"`
 	Oldest          *time.Time `json:"oldest"` // null if the stream is empty
@@ -107,7 +105,7 @@ type AuditChain struct {
 	Head     string `json:"head"` // hash of the last block, hex
 }
 
-// AuditFinding is one fault in the audit, with its position.
+// AuditFinding is one integrity problem in the audit log, with its position.
 type AuditFinding struct {
 	Seq      uint64 `json:"seq"` // sequence of the block; 0 if the finding concerns no stored block
 	Instance string `json:"instance"`

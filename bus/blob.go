@@ -17,35 +17,32 @@ type BlobName string
 // MaxBlobName is the longest name of a blob, in bytes. File systems have the same limit.
 const MaxBlobName = 255
 
-// ParseBlobName accepts the names that people give to their files, in any script. It
-// refuses only what is no name on some system, or would deceive a reader: slashes and
-// characters that [Characters] does not allow, white space around the name, and a dash at
-// its beginning, which commands take for an option.
+// ParseBlobName accepts file names in any script. It rejects only names that are invalid on some system or could
+// deceive a reader: slashes, characters that [Characters] does not allow, surrounding white space, and a leading dash,
+// which commands would read as an option.
 //
-// macOS writes an umlaut as two characters, and others as one. The result always has one,
-// so that a file has the same name for everybody.
+// The result is in Unicode NFC, so that a file has the same name on macOS, which decomposes umlauts, as elsewhere.
 func ParseBlobName(s string) (BlobName, error) {
 	s = norm.NFC.String(s)
-	if why := noBlobName(s); why != "" {
-		return "", E(Invalid, "file name %s is refused: %s%s", quoted(s), why, instead(blobNameLike(s)))
+	if why := blobNameProblem(s); why != "" {
+		return "", E(Invalid, "file name %s is refused: %s%s", quoteInput(s), why, suggestionSuffix(suggestBlobName(s)))
 	}
 	return BlobName(s), nil
 }
 
-// BlobNamePattern is what a regular expression can say of the names that ParseBlobName
-// accepts, for the documentation.
+// BlobNamePattern approximates the names that ParseBlobName accepts, as a regular expression for the documentation.
 const BlobNamePattern = `^[^-/\\\x00-\x20\x7f]([^/\\\x00-\x1f\x7f]{0,253}[^/\\\x00-\x20\x7f])?$`
 
-// noBlobName returns why s is no name of a file, or "".
-func noBlobName(s string) string {
+// blobNameProblem returns why s is not a valid file name, or "" if it is valid.
+func blobNameProblem(s string) string {
 	if s == "" || s == "." || s == ".." {
 		return "it is empty, or the name of a folder"
 	}
 	if len(s) > MaxBlobName {
 		return fmt.Sprintf("a name has at most %d bytes, and this one %d", MaxBlobName, len(s))
 	}
-	if bad, n := misfit(s); n > 0 {
-		return fmt.Sprintf("its character %d is %s", n, named(bad))
+	if bad, n := firstUnprintable(s); n > 0 {
+		return fmt.Sprintf("its character %d is %s", n, describeChar(bad))
 	}
 	switch at := strings.IndexAny(s, `/\`); {
 	case at >= 0:
@@ -58,14 +55,15 @@ func noBlobName(s string) string {
 	return ""
 }
 
-// segment reports whether s is one segment of a path on every system.
-func segment(s string) bool {
-	return s != "" && s != "." && s != ".." && utf8.ValidString(s) && !strings.ContainsAny(s, `/\`) && !strings.ContainsFunc(s, unicode.IsControl)
+// isPathSegment reports whether s is one segment of a path on every system.
+func isPathSegment(s string) bool {
+	return s != "" && s != "." && s != ".." && utf8.ValidString(s) && !strings.ContainsAny(s, `/\`) &&
+		!strings.ContainsFunc(s, unicode.IsControl)
 }
 
-// blobNameLike returns the most similar name that is accepted, or "".
-func blobNameLike(refused string) string {
-	if secret.MatchString(refused) {
+// suggestBlobName returns the most similar name that is accepted, or "".
+func suggestBlobName(refused string) string {
+	if secretPattern.MatchString(refused) {
 		return ""
 	}
 	var b strings.Builder
@@ -78,17 +76,17 @@ func blobNameLike(refused string) string {
 		}
 	}
 	s := strings.TrimLeft(strings.TrimSpace(b.String()), "- ")
-	if strings.Trim(s, "-. ") == "" || noBlobName(s) != "" {
+	if strings.Trim(s, "-. ") == "" || blobNameProblem(s) != "" {
 		return ""
 	}
 	return s
 }
 
-// Old reports whether services before level 7 can read a directory with this name: see
-// stream.Level. They know only ASCII letters and digits, some punctuation and inner
-// spaces.
+// Old reports whether services before level 7 can read a directory that contains this name: see stream.Level. They
+// accept only ASCII letters and digits, some punctuation and inner spaces.
 func (n BlobName) Old() bool {
-	return n != "" && len(n) <= 128 && spelled(string(n), "_+=@,~-. ") && !strings.ContainsRune("+=@,~-. ", rune(n[0])) && !strings.ContainsRune(". ", rune(n[len(n)-1]))
+	return n != "" && len(n) <= 128 && isAlphanumericOr(string(n), "_+=@,~-. ") &&
+		!strings.ContainsRune("+=@,~-. ", rune(n[0])) && !strings.ContainsRune(". ", rune(n[len(n)-1]))
 }
 
 // BlobInfo is one file of a room. Its size and hash are those of the stored bytes,
@@ -147,8 +145,8 @@ func (d BlobDirectory) Validate() error {
 	}
 	last := BlobName("")
 	for _, b := range d.Blobs {
-		if !segment(string(b.Name)) { // a later build may accept more names than ParseBlobName
-			return E(Invalid, "the directory of room %s names a file %s", d.Room, quoted(string(b.Name)))
+		if !isPathSegment(string(b.Name)) { // a later build may accept more names than ParseBlobName
+			return E(Invalid, "the directory of room %s names a file %s", d.Room, quoteInput(string(b.Name)))
 		}
 		switch {
 		case b.Name <= last:
@@ -196,5 +194,6 @@ func ParseBlobLimits(s string) (BlobLimits, error) {
 			}
 		}
 	}
-	return BlobLimits{}, E(Invalid, "limit %s is not SIZE:FILES, such as 2GiB:1000 (MiB or GiB; at most %d files)", quoted(s), MaxBlobCount)
+	return BlobLimits{}, E(Invalid, "limit %s is not SIZE:FILES, such as 2GiB:1000 (MiB or GiB; at most %d files)",
+		quoteInput(s), MaxBlobCount)
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// A name is a name, in every script, and the same one on every system.
+// File names in any script are accepted, and normalized to the same name on every system.
 func TestBlobNames(t *testing.T) {
 	pattern := regexp.MustCompile(BlobNamePattern)
 	for name, old := range map[string]bool{
@@ -17,7 +17,8 @@ func TestBlobNames(t *testing.T) {
 	} {
 		got, err := ParseBlobName(name)
 		if err != nil || string(got) != name || !pattern.MatchString(name) || got.Old() != old {
-			t.Errorf("%q becomes %q, %v; the pattern %t, the old rule %t", name, got, err, pattern.MatchString(name), got.Old())
+			t.Errorf("%q becomes %q, %v; the pattern %t, the old rule %t", name, got, err, pattern.MatchString(name),
+				got.Old())
 		}
 	}
 	if got, err := ParseBlobName("Sto\u0308rung.txt"); got != "St\u00f6rung.txt" || err != nil {
@@ -42,7 +43,8 @@ func FuzzBlobName(f *testing.F) {
 	f.Add("Sto\u0308rung")
 	f.Fuzz(func(t *testing.T, s string) {
 		name, err := ParseBlobName(s)
-		if again, err2 := ParseBlobName(string(name)); err == nil && (err2 != nil || again != name || !pattern.MatchString(string(name)) || !segment(string(name))) {
+		if again, err2 := ParseBlobName(string(name)); err == nil &&
+			(err2 != nil || again != name || !pattern.MatchString(string(name)) || !isPathSegment(string(name))) {
 			t.Errorf("%q becomes %q, and that %q: %v", s, name, again, err2)
 		}
 	})

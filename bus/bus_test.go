@@ -15,9 +15,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// lowOrder lists all encodings of the points of order 1, 2, 4 and 8, canonical and
+// lowOrderPoints lists all encodings of the points of order 1, 2, 4 and 8, canonical and
 // not. Anybody can sign for these points without a private key.
-var lowOrder = []string{
+var lowOrderPoints = []string{
 	"0100000000000000000000000000000000000000000000000000000000000000",
 	"ecffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
 	"0000000000000000000000000000000000000000000000000000000000000000",
@@ -34,8 +34,8 @@ var lowOrder = []string{
 	"eeffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff",
 }
 
-func TestKeysThatAnyoneCouldSignForAreRefused(t *testing.T) {
-	for _, h := range lowOrder {
+func TestLowOrderKeysAreRejected(t *testing.T) {
+	for _, h := range lowOrderPoints {
 		if _, err := bus.ParseUserKey(h); bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("%s: %v, want invalid", h, err)
 		}
@@ -50,7 +50,7 @@ func TestKeysThatAnyoneCouldSignForAreRefused(t *testing.T) {
 	}
 }
 
-func TestNamesOfProgramsAreNobodys(t *testing.T) {
+func TestProgramNamesAreReservedHandles(t *testing.T) {
 	for h, want := range map[bus.Handle][2]bus.Code{ // the result for a user, and with the ops seed
 		"direct":         {bus.Invalid, bus.Invalid},
 		"reconciler":     {bus.Invalid, bus.Invalid},
@@ -73,7 +73,7 @@ func TestNamesOfProgramsAreNobodys(t *testing.T) {
 
 // CheckUserKey agrees with a full decoding and encoding of the point. The test tries
 // keys near the field's prime, where some points have two encodings, and random keys.
-func TestCheckUserKeyAgreesWithThePoint(t *testing.T) {
+func TestCheckUserKeyMatchesFullDecoding(t *testing.T) {
 	var keys []bus.UserKey
 	for low := range 256 {
 		for _, next := range []byte{0x00, 0xfe, 0xff} {
@@ -95,7 +95,8 @@ func TestCheckUserKeyAgreesWithThePoint(t *testing.T) {
 	good := 0
 	for _, k := range keys {
 		p, err := new(edwards25519.Point).SetBytes(k[:])
-		want := err == nil && bytes.Equal(p.Bytes(), k[:]) && new(edwards25519.Point).MultByCofactor(p).Equal(edwards25519.NewIdentityPoint()) == 0
+		want := err == nil && bytes.Equal(p.Bytes(), k[:]) &&
+			new(edwards25519.Point).MultByCofactor(p).Equal(edwards25519.NewIdentityPoint()) == 0
 		if got := bus.CheckUserKey(k) == nil; got != want {
 			t.Errorf("%s: accepted %t, want %t", k.Hex(), got, want)
 		}
@@ -108,8 +109,9 @@ func TestCheckUserKeyAgreesWithThePoint(t *testing.T) {
 	}
 }
 
-func TestNobodyHasTheKeyOfTheNodes(t *testing.T) {
-	if text := bus.Nodes().NKey(); text[:39] != "UBUS2NODES2SAY2THIS2AND2NOBODY2ELSE2CAN" || bus.CheckUserKey(bus.Nodes()) != nil {
+func TestNodesKeyAndHandleAreReserved(t *testing.T) {
+	if text := bus.Nodes().NKey(); text[:39] != "UBUS2NODES2SAY2THIS2AND2NOBODY2ELSE2CAN" ||
+		bus.CheckUserKey(bus.Nodes()) != nil {
 		t.Errorf("it is %s", text)
 	}
 	if bus.MayBear(bus.NodesHandle, true) == nil {
@@ -117,7 +119,7 @@ func TestNobodyHasTheKeyOfTheNodes(t *testing.T) {
 	}
 }
 
-func TestUserKeyHasTwoSpellings(t *testing.T) {
+func TestUserKeyParsesHexAndNKey(t *testing.T) {
 	kp, _ := nkeys.CreateUser()
 	pub, _ := kp.PublicKey()
 	k, err := bus.ParseUserKey(pub)
@@ -127,14 +129,17 @@ func TestUserKeyHasTwoSpellings(t *testing.T) {
 	if again, err := bus.ParseUserKey(k.Hex()); err != nil || again != k || again.NKey() != pub {
 		t.Errorf("hex spelling: %v, %v", again, err)
 	}
-	for _, bad := range []string{"", "x", strings.ToUpper(k.Hex()), k.Hex()[:62], pub[:55], pub + "A", strings.ToLower(pub), "A" + pub[1:], k.Hex() + "\n", " " + k.Hex()} {
+	for _, bad := range []string{
+		"", "x", strings.ToUpper(k.Hex()), k.Hex()[:62], pub[:55], pub + "A",
+		strings.ToLower(pub), "A" + pub[1:], k.Hex() + "\n", " " + k.Hex(),
+	} {
 		if _, err := bus.ParseUserKey(bad); bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("%q: %v, want invalid", bad, err)
 		}
 	}
 }
 
-func TestNamesThatCouldLeaveTheirTokenAreRefused(t *testing.T) {
+func TestNamesRejectSubjectMetacharacters(t *testing.T) {
 	for _, bad := range []string{
 		"", "a.b", "a*", ">", "*", "a b", "a\tb", "a\nb", "a\r", "\x00", "A", "Alice", "ä", "-", "$KV", "a/b", strings.Repeat("a", 33), "a\x1b[31m",
 	} {
@@ -144,10 +149,14 @@ func TestNamesThatCouldLeaveTheirTokenAreRefused(t *testing.T) {
 		if _, err := bus.ParseRoomID(bad); bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("room id %q is accepted", bad)
 		}
-		if _, err := bus.ParseTopic(bad); bad != "A" && bad != "Alice" && bad != "a.b" && bad != "-" && len(bad) != 33 && bus.CodeOf(err) != bus.Invalid {
+		if _, err := bus.ParseTopic(bad); bad != "A" && bad != "Alice" && bad != "a.b" && bad != "-" && len(bad) != 33 &&
+			bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("topic %q is accepted", bad)
 		}
-		if err := func() error { _, err := bus.ParseHandle(bad); return err }(); err != nil && strings.ContainsAny(err.Error(), "\n\r\x1b\x00") {
+		if err := func() error {
+			_, err := bus.ParseHandle(bad)
+			return err
+		}(); err != nil && strings.ContainsAny(err.Error(), "\n\r\x1b\x00") {
 			t.Errorf("the error for %q carries its control bytes", bad)
 		}
 	}
@@ -173,7 +182,7 @@ func TestNamesThatCouldLeaveTheirTokenAreRefused(t *testing.T) {
 	}
 }
 
-func TestForeignErrorsAreNeverADecision(t *testing.T) {
+func TestUnknownErrorsAreInternal(t *testing.T) {
 	if got := bus.CodeOf(errors.New("x")); got != bus.Internal {
 		t.Errorf("code = %s", got)
 	}
@@ -220,10 +229,12 @@ func FuzzParseNeverYieldsASubjectMetacharacter(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		h, err1 := bus.ParseHandle(s)
 		r, err2 := bus.ParseRoomID(s)
-		if err1 == nil && strings.ContainsAny(string(h), ".*> \t\r\n$") || err2 == nil && strings.ContainsAny(string(r), ".*> \t\r\n$") {
+		if err1 == nil && strings.ContainsAny(string(h), ".*> \t\r\n$") ||
+			err2 == nil && strings.ContainsAny(string(r), ".*> \t\r\n$") {
 			t.Errorf("%q passes", s)
 		}
-		if top, err := bus.ParseTopic(s); err == nil && (strings.ContainsAny(top, "*> \t\r\n$") || strings.Contains(top, "..")) {
+		if top, err := bus.ParseTopic(s); err == nil &&
+			(strings.ContainsAny(top, "*> \t\r\n$") || strings.Contains(top, "..")) {
 			t.Errorf("topic %q passes", s)
 		}
 		if k, err := bus.ParseUserKey(s); err == nil && (len(k.NKey()) != 56 || strings.ContainsAny(k.NKey(), ".*>")) {
@@ -233,7 +244,7 @@ func FuzzParseNeverYieldsASubjectMetacharacter(f *testing.F) {
 }
 
 // The error for a refused name proposes a valid one, and never repeats a secret.
-func TestRefusedNamesHaveAProposal(t *testing.T) {
+func TestInvalidNamesGetASuggestion(t *testing.T) {
 	handle := func(s string) error { _, err := bus.ParseHandle(s); return err }
 	room := func(s string) error { _, err := bus.ParseRoomID(s); return err }
 	file := func(s string) error { _, err := bus.ParseBlobName(s); return err }
@@ -251,7 +262,10 @@ func TestRefusedNamesHaveAProposal(t *testing.T) {
 		{file, "März/Bericht.pdf", "; März-Bericht.pdf would do"},
 		{file, "..", "the name of a folder"},
 		{room, "SUA" + strings.Repeat("SEED", 14), "room id \"[a secret]\" is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit"},
-		{handle, "ubi_0123456789abcdef_" + strings.Repeat("a", 32), "handle \"[a secret]\" is refused: a handle is 1 to 32 of a-z 0-9 _ - and starts with a letter"},
+		{
+			handle, "ubi_0123456789abcdef_" + strings.Repeat("a", 32),
+			"handle \"[a secret]\" is refused: a handle is 1 to 32 of a-z 0-9 _ - and starts with a letter",
+		},
 	} {
 		if err := tt.parse(tt.name); err == nil || !strings.HasSuffix(err.Error(), tt.want) {
 			t.Errorf("%q: %v, want %q at the end", tt.name, err, tt.want)

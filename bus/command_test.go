@@ -36,8 +36,9 @@ func TestCommandsAreQuoted(t *testing.T) {
 	}
 }
 
-func TestCommandKeepsWhatIsOurs(t *testing.T) {
-	hint := E(Conflict, "x").WithHint("%s --node %s, %d times: %s", Typed("unibusctl cluster reload"), "n 1", 3, []string{"a", "b c"}).Hint
+func TestCommandLeavesTypedArgsUnquoted(t *testing.T) {
+	hint := E(Conflict, "x").WithHint("%s --node %s, %d times: %s", Typed("unibusctl cluster reload"), "n 1", 3,
+		[]string{"a", "b c"}).Hint
 	if want := "unibusctl cluster reload --node 'n 1', 3 times: a 'b c'"; hint != want {
 		t.Errorf("hint %s, want %s", hint, want)
 	}

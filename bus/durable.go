@@ -27,9 +27,8 @@ const (
 	// base whether it was stored. A message from base on may still arrive after later
 	// ones, so a subscriber that lacks it may wait for it.
 	OrderHeader = HeaderPrefix + "Order"
-	// OriginalHeader is in a message that a hook has made from a document. The payload
-	// contains the text for people, a separator byte and the document. The value is
-	// the position of the document in the payload, in bytes.
+	// OriginalHeader is set on a message that a hook has rendered from a document. The payload contains the rendered
+	// text, a separator byte and the document. The value is the byte offset of the document in the payload.
 	OriginalHeader = HeaderPrefix + "Original"
 )
 
@@ -41,7 +40,7 @@ const MaxHeaders, MaxHeaderBytes = 16, 4 << 10
 func CheckHeaders(headers map[string][]string) error {
 	size := 0
 	for name, values := range headers {
-		if len(values) != 1 || len(name) > 64 || !spelled(name, "-") || !printable(values[0]) {
+		if len(values) != 1 || len(name) > 64 || !isAlphanumericOr(name, "-") || !isPrintableASCII(values[0]) {
 			return E(Invalid, "a header is a name of a-z A-Z 0-9 - with one line of printable ASCII")
 		}
 		size += len(name) + len(values[0])
@@ -52,7 +51,7 @@ func CheckHeaders(headers map[string][]string) error {
 	return nil
 }
 
-func printable(s string) bool {
+func isPrintableASCII(s string) bool {
 	return !strings.ContainsFunc(s, func(c rune) bool { return c < ' ' || c > '~' })
 }
 
@@ -79,16 +78,15 @@ const DuplicateWindow = 2 * time.Minute
 // RoomStream returns the name of a durable room's stream, which is in account BUS.
 func RoomStream(room RoomID) string { return "ROOM_" + string(room) }
 
-// Recorded is the recorder's answer to a sender. Seq is the sequence with which a
-// quorum has stored the message. If the recorder has not tried to store it, Code is
-// the reason. Without an answer the result is unknown, and the sender must repeat the
-// message with the same id.
+// Recorded is the recorder's acknowledgement to a sender. Seq is the sequence number with which a quorum has stored the
+// message. If the recorder did not try to store it, Code is the reason. Without an acknowledgement the result is
+// unknown, and the sender must retry with the same message ID.
 type Recorded struct {
 	Seq       uint64 `json:"seq,omitempty"`
 	Duplicate bool   `json:"duplicate,omitempty"` // a message with this id was stored before
 	Code      Code   `json:"code,omitempty"`      // Unavailable: try again
 	Detail    string `json:"detail,omitempty"`
-	// Leader is the node that leads the room's stream. A line to it is the shortest way.
+	// Leader is the node that leads the room's stream. A publish stream to that node has the lowest latency.
 	Leader string `json:"leader,omitempty"`
 }
 
@@ -97,7 +95,7 @@ type Recorded struct {
 // messages.
 type Tip struct {
 	Seq    uint64 `json:"seq"`
-	Hidden uint64 `json:"hidden,omitempty"` // this message was hidden a moment ago; a hint, which may be lost
+	Hidden uint64 `json:"hidden,omitempty"` // a message that was just deleted; a best-effort hint
 }
 
 // StoredMessage is one message of a durable room, as the API returns it.
@@ -117,18 +115,18 @@ type MessageHeader struct {
 	Value string `json:"value"`
 }
 
-// HeardMessage is a message as programs that read a room get it, one on each line.
+// HeardMessage is a received message, in the form in which programs read a room as JSON lines.
 type HeardMessage struct {
 	Room   RoomID   `json:"room"`
-	Handle Handle   `json:"handle"`         // of the sender; empty if they are no member
+	Handle Handle   `json:"handle"`         // the sender's handle; empty if the sender is not a member
 	Hook   HookName `json:"hook,omitempty"` // set if the sender is a hook
 	StoredMessage
 	Text     *string         `json:"text,omitempty"`     // Data as text, if it is UTF-8; without Original
 	Original json.RawMessage `json:"original,omitempty"` // the JSON from which a hook made the text
-	Next     uint64          `json:"next,omitempty"`     // in a durable room: the place to continue from after this message
+	Next     uint64          `json:"next,omitempty"`     // in a durable room, the cursor for resuming after this message
 }
 
-// Heard adds to a message what people and programs ask for first.
+// Heard converts a stored message to a HeardMessage, adding the sender's handle and the payload as text.
 func (m StoredMessage) Heard(room RoomID, by Handle, hook HookName, next uint64) HeardMessage {
 	out := HeardMessage{Room: room, Handle: by, Hook: hook, StoredMessage: m, Next: next}
 	header := ""
@@ -137,8 +135,8 @@ func (m StoredMessage) Heard(room RoomID, by Handle, hook HookName, next uint64)
 	}
 	text, original := SplitOriginal(header, m.Data)
 	if utf8.Valid(m.Data) {
-		said := string(text)
-		out.Text = &said
+		payloadText := string(text)
+		out.Text = &payloadText
 	}
 	if json.Valid(original) {
 		out.Original = original
@@ -146,11 +144,10 @@ func (m StoredMessage) Heard(room RoomID, by Handle, hook HookName, next uint64)
 	return out
 }
 
-// Retention limits what a durable room stores. At a limit, the room deletes its oldest
-// messages. 0 means no limit, but for MaxBytes and MinAgeSeconds it means the default.
-// If all messages are younger than MinAgeSeconds when MaxBytes is reached, the room
-// refuses new ones instead. So nobody can push out what others have just written.
-// MaxMessages deletes messages of any age.
+// Retention limits what a durable room stores. At a limit, the room deletes its oldest messages. 0 means no limit, but
+// for MaxBytes and MinAgeSeconds it means the default. If all messages are younger than MinAgeSeconds when MaxBytes is
+// reached, the room rejects new ones instead, so that nobody can evict recent messages by flooding. MaxMessages deletes
+// messages of any age.
 type Retention struct {
 	MinAgeSeconds int64 `json:"min_age_seconds,omitempty"`
 	MaxAgeSeconds int64 `json:"max_age_seconds"`
@@ -198,8 +195,8 @@ func (r Retention) Filled() Retention {
 
 // ParseMessageID accepts the ids that MessageIDHeader describes.
 func ParseMessageID(s string) (string, error) {
-	if s == "" || len(s) > 64 || !spelled(s, "_-.:") {
-		return "", E(Invalid, "message id %s is refused: an id is 1 to 64 of a-z A-Z 0-9 _ - . : :", quoted(s))
+	if s == "" || len(s) > 64 || !isAlphanumericOr(s, "_-.:") {
+		return "", E(Invalid, "message id %s is refused: an id is 1 to 64 of a-z A-Z 0-9 _ - . : :", quoteInput(s))
 	}
 	return s, nil
 }

@@ -17,9 +17,9 @@ const (
 	Invalid         Code = "invalid"         // the request can never succeed as written
 	Unauthenticated Code = "unauthenticated" // the caller did not prove their identity
 	Forbidden       Code = "forbidden"       // the caller is known, but not allowed to do this
-	NotFound        Code = "not_found"       // proven absent; a timeout never has this code
+	NotFound        Code = "not_found"       // definitely absent; a timeout never has this code
 	Conflict        Code = "conflict"        // the current state does not allow the request
-	Unavailable     Code = "unavailable"     // the result cannot be known now, without a quorum, lease or answer; try again
+	Unavailable     Code = "unavailable"     // no quorum, lease or response, so the result is unknown; retry
 	Internal        Code = "internal"        // a fault in unibus
 )
 
@@ -68,18 +68,17 @@ func CodeOf(err error) Code {
 // unibus, or a result of Command or [Word].
 type Typed string
 
-// Command formats a command that a person may paste into a shell. format must be a
-// constant. Each argument becomes one word of the shell, and so does each element of a
-// []string. Otherwise a name could contain another command. Numbers and [Typed] stay
-// unchanged.
+// Command formats a command that is safe to paste into a shell. format must be a constant. Each argument is quoted as
+// one shell word, and so is each element of a []string, so that a name cannot inject another command. Numbers and
+// [Typed] stay unchanged.
 func Command(format string, args ...any) string {
 	for i, arg := range args {
-		args[i] = typed(arg)
+		args[i] = quoteArg(arg)
 	}
 	return fmt.Sprintf(format, args...)
 }
 
-func typed(arg any) any {
+func quoteArg(arg any) any {
 	switch v := arg.(type) {
 	case Typed, int, int64, uint64:
 		return v
@@ -98,9 +97,9 @@ func typed(arg any) any {
 // most programs, so no name of unibus may begin with one.
 func Word(s string) string {
 	switch {
-	case s != "" && !strings.ContainsFunc(s, special):
+	case s != "" && !strings.ContainsFunc(s, needsQuoting):
 		return s
-	case isLine(s):
+	case isPrintableLine(s):
 		return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 	}
 	// This is the ANSI-C quoting of bash, zsh and ksh. Other shells read it as
@@ -118,7 +117,7 @@ func Word(s string) string {
 	return b.String()
 }
 
-func special(r rune) bool {
+func needsQuoting(r rune) bool {
 	plain := 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("_-./:@%+=,", r)
 	return !plain
 }

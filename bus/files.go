@@ -36,43 +36,43 @@ func Untrusted(address string, err error) *Error {
 	var invalid x509.CertificateInvalidError
 	var signer x509.UnknownAuthorityError
 	var name x509.HostnameError
-	var why *Error
+	var explained *Error
 	switch {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired && strings.Contains(invalid.Detail, " is before "):
-		why = E(Unauthenticated, "the certificate of %s is good from %s on: the clock of this machine is behind, or that of the CA was ahead",
+		explained = E(Unauthenticated, "the certificate of %s is good from %s on: the clock of this machine is behind, or that of the CA was ahead",
 			address, invalid.Cert.NotBefore.UTC().Format(time.RFC3339)).WithHint("date; run NTP")
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		said, _, _ := strings.Cut(strings.TrimPrefix(invalid.Detail, "current time "), " ")
-		now, _ := time.Parse(time.RFC3339, said)
-		form := time.DateOnly
+		clockText, _, _ := strings.Cut(strings.TrimPrefix(invalid.Detail, "current time "), " ")
+		now, _ := time.Parse(time.RFC3339, clockText)
+		layout := time.DateOnly
 		if end := invalid.Cert.NotAfter; now.Sub(end) < 24*time.Hour {
-			form = time.RFC3339
+			layout = time.RFC3339
 		}
-		why = E(Unauthenticated, "the certificate of %s has expired on %s, and here it is %s", address, invalid.Cert.NotAfter.UTC().Format(form), now.UTC().Format(form)).
+		explained = E(Unauthenticated, "the certificate of %s has expired on %s, and here it is %s", address,
+			invalid.Cert.NotAfter.UTC().Format(layout), now.UTC().Format(layout)).
 			WithHint("unibusctl pki renew --dir pki --inventory nodes.env --yes, as an operator")
 	case errors.As(err, &signer):
-		why = E(Unauthenticated, "%s shows a certificate that the CA in use has not signed", address).WithHint("unibusctl env shows the CA in use")
+		explained = E(Unauthenticated, "%s shows a certificate that the CA in use has not signed", address).
+			WithHint("unibusctl env shows the CA in use")
 	case errors.As(err, &name):
-		why = E(Unauthenticated, "%s shows the certificate of another name: %s", address, name.Error()).WithHint("ask it by one of these names; unibusctl env shows the address in use")
+		explained = E(Unauthenticated, "%s shows the certificate of another name: %s", address, name.Error()).
+			WithHint("ask it by one of these names; unibusctl env shows the address in use")
 	default:
 		return nil
 	}
-	why.Err = err
-	return why
+	explained.Err = err
+	return explained
 }
 
-// ReadText reads a file that a person may have written, as [Text]. Errors are those of
-// os.ReadFile.
+// ReadText reads a text file and normalizes it with [Text]. Errors are those of os.ReadFile.
 func ReadText(path string) ([]byte, error) {
 	data, err := os.ReadFile(path)
 	return Text(data), err
 }
 
-// Text returns a text file as its author sees it: in UTF-8, without a byte order mark,
-// and with line feeds at the ends of lines. Notepad and PowerShell save marks, UTF-16
-// and carriage returns. Everything that unibus reads from a file of settings, keys,
-// people or rooms passes through Text. What people send to each other does not: its
-// bytes belong to its author.
+// Text normalizes the contents of a text file to UTF-8, without a byte order mark and with LF line endings. Notepad and
+// PowerShell save byte order marks, UTF-16 and carriage returns. Every file of settings, keys, users or rooms passes
+// through Text. Message payloads do not.
 //
 // The result may share the memory of data.
 func Text(data []byte) []byte {
@@ -90,7 +90,7 @@ func Text(data []byte) []byte {
 	switch {
 	case bytes.Contains(data, []byte("\r\n")):
 		data = bytes.ReplaceAll(data, []byte("\r\n"), []byte("\n"))
-	case !bytes.Contains(data, []byte("\n")): // old programs of a Mac
+	case !bytes.Contains(data, []byte("\n")): // classic Mac OS line endings
 		data = bytes.ReplaceAll(data, []byte("\r"), []byte("\n"))
 	}
 	return data
@@ -112,11 +112,10 @@ func utf16Order(data []byte) binary.ByteOrder {
 	return nil
 }
 
-// OverwriteMount writes a file in place if the file is itself a mount, and reports
-// whether it is one. Containers get single files in this way, and nothing can replace
-// them. After a crash such a file may hold a part of data, so use this only in place of
-// a replacement, and for small files.
-func OverwriteMount(path string, data []byte) (is bool, err error) {
+// OverwriteMount writes a file in place if the file is a mount point, and reports whether it is one. Containers get
+// single files as bind mounts, which cannot be replaced by a rename. The write is not atomic, so use this only as a
+// fallback for an atomic replacement, and for small files.
+func OverwriteMount(path string, data []byte) (mounted bool, err error) {
 	if !isMount(path) {
 		return false, nil
 	}
@@ -134,8 +133,8 @@ func OverwriteMount(path string, data []byte) (is bool, err error) {
 	return true, nil
 }
 
-// isMount reports whether a path is the place of a mount. Other systems than Linux have
-// no such list, and mount no single files.
+// isMount reports whether a path is a mount point. It is always false outside Linux, where single files are not
+// mounted.
 func isMount(path string) bool {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -147,9 +146,9 @@ func isMount(path string) bool {
 	if real, err := filepath.EvalSymlinks(path); err == nil {
 		path = real
 	}
-	place := strings.NewReplacer(" ", `\040`, "\t", `\011`, "\n", `\012`, `\`, `\134`).Replace(path)
+	mountPoint := strings.NewReplacer(" ", `\040`, "\t", `\011`, "\n", `\012`, `\`, `\134`).Replace(path)
 	for line := range strings.Lines(string(mounts)) {
-		if fields := strings.Fields(line); len(fields) > 4 && fields[4] == place { // proc(5)
+		if fields := strings.Fields(line); len(fields) > 4 && fields[4] == mountPoint { // proc(5)
 			return true
 		}
 	}

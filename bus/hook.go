@@ -16,13 +16,14 @@ import (
 // revoked.
 type HookName string
 
-var hookNameGrammar = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,31}$`)
+var hookNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,31}$`)
 
 // ParseHookName accepts only names without a special meaning in a path, a log line or
 // a shell.
 func ParseHookName(s string) (HookName, error) {
-	if !hookNameGrammar.MatchString(s) {
-		return "", E(Invalid, "hook name %s is refused: it is 1 to 32 of a-z 0-9 _ - and starts with a letter or digit%s", quoted(s), instead(proposal(strings.ToLower(s), 32, hookNameGrammar.MatchString)))
+	if !hookNamePattern.MatchString(s) {
+		return "", E(Invalid, "hook name %s is refused: it is 1 to 32 of a-z 0-9 _ - and starts with a letter or digit%s",
+			quoteInput(s), suggestionSuffix(suggestName(strings.ToLower(s), 32, hookNamePattern.MatchString)))
 	}
 	return HookName(s), nil
 }
@@ -39,13 +40,11 @@ const (
 	maxHookSecrets = 8
 )
 
-// Hook is the part of a user record that makes the user a hook. A program that sends a
-// secret of the hook to the API stores a message in the room, and the hook is its
-// sender. The private half of the hook's key has never existed, so a hook can neither
-// connect nor sign.
+// Hook is the part of a user record that makes the user a webhook. A program that posts to the API with the hook's
+// secret stores a message in the room, with the hook as its sender. The hook's key has no private half, so a hook can
+// neither connect nor sign.
 //
-// A hook that Reads is the other way round: its secret gets the messages of the room, and
-// stores none.
+// If Reads is set, the hook is a read token: its secret can read the room, and cannot post.
 type Hook struct {
 	Room     RoomID       `json:"room"`
 	Name     HookName     `json:"name"`
@@ -53,14 +52,12 @@ type Hook struct {
 	Template string       `json:"template,omitempty"` // text/template: see package hook
 	Secrets  []HookSecret `json:"secrets"`            // newest first
 
-	// Signed means that programs can also prove a message by a signature, as GitHub and
-	// Gitea do. Then no secret has to stand in a URL, but the record has the key with which
-	// the services verify. From level 7 on.
+	// Signed means that programs can also authenticate a message with a signature, as GitHub and Gitea do. Then the URL
+	// needs no secret, but the record contains the verification key. From level 7 on.
 	Signed bool `json:"signed,omitempty"`
 
-	// Reads means that a program with the secret gets the messages of the room, and can send
-	// none. Such a hook has no topic: builds that do not know the field refuse the record, and
-	// so let nobody write with it. From level 7 on.
+	// Reads makes the hook a read token: its secret can read the room, and cannot post. Such a hook has no topic, so
+	// builds that do not know this field reject the record instead of allowing writes. From level 7 on.
 	Reads bool `json:"reads,omitempty"`
 }
 
@@ -71,10 +68,10 @@ type HookSecret struct {
 	SeenBy string     `json:"seen_by"`         // nkey of the user who has seen the secret, or "direct"
 	Until  *time.Time `json:"until,omitempty"` // end of its validity; nil for the newest secret
 
-	Signing string `json:"signing,omitempty"` // of a signed hook: see HookSigningKey
+	Signing string `json:"signing,omitempty"` // verification key of a signed hook: see HookSigningKey
 }
 
-var errHookReads error = E(Invalid, "a hook that reads sends nothing: it has no topic, no template and no signature")
+var errReadTokenOptions error = E(Invalid, "a hook that reads sends nothing: it has no topic, no template and no signature")
 
 // Validate checks every field that a decision depends on.
 func (h Hook) Validate() error {
@@ -84,7 +81,7 @@ func (h Hook) Validate() error {
 	if h.Reads {
 		topic = nil
 		if h.Topic != "" || h.Template != "" || h.Signed {
-			topic = errHookReads
+			topic = errReadTokenOptions
 		}
 	}
 	if err := cmp.Or(room, name, topic); err != nil {
@@ -112,7 +109,8 @@ func (h Hook) Role() RoomRole {
 // Good returns the secrets that are valid at that time. It does not check whether the
 // hook has expired: that date is in its user record.
 func (h Hook) Good(now time.Time) []HookSecret {
-	return slices.DeleteFunc(slices.Clone(h.Secrets), func(s HookSecret) bool { return s.Until != nil && !now.Before(*s.Until) })
+	return slices.DeleteFunc(slices.Clone(h.Secrets),
+		func(s HookSecret) bool { return s.Until != nil && !now.Before(*s.Until) })
 }
 
 // WithSecret returns the hook with a new secret. The old secret stays valid for
@@ -135,8 +133,7 @@ func (h Hook) WithSecret(s HookSecret, expired bool) Hook {
 // HookHandle returns the handle of a hook's user.
 func HookHandle(k UserKey) Handle { return Handle("hook-" + k.Hex()[:10]) }
 
-// UnheldKey returns a user key whose private half nobody has. It is a random point of
-// the curve, and is not made from a private key.
+// UnheldKey returns a public key without a known private key. It is a random point of the curve.
 func UnheldKey() UserKey {
 	for {
 		var k UserKey
@@ -150,20 +147,20 @@ func UnheldKey() UserKey {
 // HookPrefix begins every secret of a hook.
 const HookPrefix = "ubh_"
 
-var hookText = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
+var hookSecretEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // NewHookSecret returns 160 random bits as ubh_ and 32 characters of a-z 2-7.
 func NewHookSecret() string {
 	var raw [20]byte
 	_, _ = rand.Read(raw[:]) // never fails
-	return HookPrefix + hookText.EncodeToString(raw[:])
+	return HookPrefix + hookSecretEncoding.EncodeToString(raw[:])
 }
 
 // HookSigningKey returns the key with which a program signs its messages, if the hook of a
 // secret is signed. Nobody can find the secret from it.
 func HookSigningKey(secret string) string {
 	sum := sha256.Sum256([]byte("unibus/v1/hook-signature\x00" + secret))
-	return "ubs_" + hookText.EncodeToString(sum[:20])
+	return "ubs_" + hookSecretEncoding.EncodeToString(sum[:20])
 }
 
 // HashHookSecret returns the hash that is stored for a secret, and that finds its

@@ -18,8 +18,7 @@ import (
 // can be the key of a map.
 type UserKey [32]byte
 
-// ParseUserKey accepts both spellings. It refuses a key if anybody could sign for it:
-// see CheckUserKey.
+// ParseUserKey accepts hex and nkey encodings. It rejects a key for which anybody could sign: see CheckUserKey.
 func ParseUserKey(s string) (UserKey, error) {
 	var b []byte
 	var err error
@@ -40,9 +39,9 @@ func ParseUserKey(s string) (UserKey, error) {
 	return k, nil
 }
 
-// Nodes returns the key under which the nodes themselves speak in rooms. It was chosen by its
-// nkey, UBUS2NODES2SAY2THIS2AND2NOBODY2ELSE2CAN2..., and the first such text that is a valid
-// point was taken. So everybody can see that it was not made from a private key.
+// Nodes returns the key that the nodes use as the sender of their own notices in rooms. It is the first valid point
+// whose nkey begins with UBUS2NODES2SAY2THIS2AND2NOBODY2ELSE2CAN2, which shows that it was not derived from a private
+// key.
 func Nodes() UserKey {
 	return UserKey{
 		0x69, 0x2d, 0x35, 0xc3, 0x24, 0xb5, 0x20, 0x63, 0x53, 0x3a, 0x25, 0xa0, 0x34, 0x7a, 0x6b, 0x82,
@@ -58,32 +57,31 @@ const NodesHandle Handle = "unibus"
 // one signature is valid for every message (RFC 8032 section 5.1.7 without the
 // cofactor check). With a non-canonical encoding, one key could belong to two users.
 func CheckUserKey(k UserKey) error {
-	place := &accepted[binary.LittleEndian.Uint16(k[:])%uint16(len(accepted))]
-	if known := place.Load(); known != nil && *known == k {
+	slot := &validKeyCache[binary.LittleEndian.Uint16(k[:])%uint16(len(validKeyCache))]
+	if known := slot.Load(); known != nil && *known == k {
 		return nil
 	}
 	p, err := new(edwards25519.Point).SetBytes(k[:])
-	if err != nil || !k.reduced() {
+	if err != nil || !k.isCanonical() {
 		return E(Invalid, "this user key is not a canonical ed25519 public key")
 	}
 	if new(edwards25519.Point).MultByCofactor(p).Equal(edwards25519.NewIdentityPoint()) == 1 {
 		return E(Invalid, "this user key has low order: anyone could sign for it")
 	}
-	fine := k // &k would make every call allocate
-	place.Store(&fine)
+	validKey := k // &k would make every call allocate
+	slot.Store(&validKey)
 	return nil
 }
 
-// accepted caches keys that CheckUserKey has accepted. The first bytes of a key select
-// its place. The check takes a tenth of the time of a signature, and each request and
-// each record repeats it several times.
-var accepted [4096]atomic.Pointer[UserKey]
+// validKeyCache caches keys that CheckUserKey has accepted, in slots chosen by the key's first bytes. The check takes a
+// tenth of the time of a signature, and each request and each record repeats it several times.
+var validKeyCache [4096]atomic.Pointer[UserKey]
 
-// reduced reports whether the y coordinate is less than the field's prime 2^255 - 19.
+// isCanonical reports whether the y coordinate is less than the field's prime 2^255 - 19.
 // It compares bytes, because encoding the point again would double the time to load a
 // View. The only other second encodings, x = 0 with a sign, belong to points of low
 // order.
-func (k UserKey) reduced() bool {
+func (k UserKey) isCanonical() bool {
 	for _, b := range k[1:31] {
 		if b != 0xff {
 			return true
@@ -92,10 +90,10 @@ func (k UserKey) reduced() bool {
 	return k[31]&0x7f != 0x7f || k[0] < 0xed
 }
 
-// Hex returns the spelling for storage and JSON.
+// Hex returns the encoding for storage and JSON.
 func (k UserKey) Hex() string { return hex.EncodeToString(k[:]) }
 
-// NKey returns the spelling for NATS: U and 55 characters of base32.
+// NKey returns the encoding for NATS: U and 55 characters of base32.
 func (k UserKey) NKey() string {
 	b, err := nkeys.Encode(nkeys.PrefixByteUser, k[:])
 	if err != nil { // impossible: prefix and length are always right
@@ -107,7 +105,7 @@ func (k UserKey) NKey() string {
 // String returns NKey.
 func (k UserKey) String() string { return k.NKey() }
 
-// MarshalText returns the hex spelling.
+// MarshalText returns the hex encoding.
 func (k UserKey) MarshalText() ([]byte, error) { return []byte(k.Hex()), nil }
 
 // UnmarshalText uses ParseUserKey, so that no record can contain a key that
@@ -169,5 +167,5 @@ func (k EncryptionKey) Verify(user UserKey) error {
 // member list of a room instead, and get it signed. Nothing else that the key signs
 // has the form of a nonce.
 func ServerNonce(nonce []byte) bool {
-	return 11 <= len(nonce) && len(nonce) <= 64 && spelled(string(nonce), "_-")
+	return 11 <= len(nonce) && len(nonce) <= 64 && isAlphanumericOr(string(nonce), "_-")
 }

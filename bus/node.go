@@ -21,10 +21,10 @@ type NodeReport struct {
 	V      int              `json:"v"`
 	Node   string           `json:"node"`
 	Time   time.Time        `json:"time"`             // by the node's wall clock, when it sent the report
-	Able   bool             `json:"able"`             // its services and its server work, without a fault
+	Able   bool             `json:"able"`             // the node's services and its nats-server are healthy
 	Why    string           `json:"why,omitempty"`    // why its /healthz answers 503; empty if it answers 200
 	Faults []NodeFault      `json:"faults,omitempty"` // what the node cannot do now
-	Away   bool             `json:"away,omitempty"`   // it has left service because of a fault
+	Away   bool             `json:"away,omitempty"`   // the node took itself out of service because of a fault
 	Grant  string           `json:"grant,omitempty"`  // the node that this node allows to leave service
 	Ahead  map[string]int64 `json:"ahead,omitempty"`  // ms by which the clocks of other nodes seem ahead, transmission time included
 	API    string           `json:"api,omitempty"`    // host:port of its API
@@ -37,12 +37,10 @@ type NodeFault struct {
 	Next string `json:"next"`
 }
 
-// LeaveProcessors makes a service use only half of the processors, unless GOMAXPROCS is
-// set. A request passes through several goroutines. At each step Go wakes another thread
-// if a processor is free; that thread finds no work and sleeps again. This costs a
-// twentieth of an admission, a seventh of a refusal, and a quarter of the work without
-// load. Half of the processors is enough, because nats-server needs several times as much
-// time for a request as our services.
+// LeaveProcessors limits a service to half of the CPUs, unless GOMAXPROCS is set. A request passes through several
+// goroutines. At each step Go wakes another thread if a CPU is idle; that thread finds no work and sleeps again. This
+// costs 5 % of the CPU time of an accepted login, 14 % of a denied one, and 25 % of an idle service. Half of the CPUs
+// is enough, because nats-server needs several times as much time for a request as the services do.
 func LeaveProcessors(getenv func(string) string) {
 	if getenv("GOMAXPROCS") == "" {
 		runtime.GOMAXPROCS(max(1, runtime.GOMAXPROCS(0)/2))

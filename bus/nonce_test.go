@@ -8,7 +8,7 @@ import (
 // A client signs the nonce of a server only if the key signs nothing else of that
 // form. The signed text of an HTTP request begins with a quotation mark, and every
 // other signed text of unibus with "unibus/v1/".
-func TestServerNonceTakesNothingElse(t *testing.T) {
+func TestServerNonceRejectsOtherPayloads(t *testing.T) {
 	for _, good := range []string{"AAAAAAAAAAA", "Zm9vYmFyLTEyMw", "a-b_c-d_e-f", strings.Repeat("x", 64)} {
 		if !ServerNonce([]byte(good)) {
 			t.Errorf("%q is refused", good)

@@ -13,11 +13,10 @@ const (
 
 // RecorderQueue returns the queue group in which the recorders of all nodes subscribe to a room.
 //
-// It never changes for a durable room: while recorders were in two groups, each message without an
-// id would be stored twice. Users cannot join it for one of three reasons. They cannot subscribe
-// to the subjects of a room that was always durable. The reserved name is denied to every
-// connection, also to those from before the room became durable. And in the remaining rooms, the
-// other name is denied to connections made since.
+// It never changes for a durable room: while recorders were in two groups, each message without an ID would be stored
+// twice. Users cannot join the group. In a room that was always durable, they cannot subscribe to its subjects. The
+// reserved name is denied to every connection, even one from before the room became durable. In the remaining rooms,
+// the legacy name is denied to connections made since the room became durable.
 func RecorderQueue(r Room) string {
 	if r.ReservedQueue {
 		return reservedRecorderQueue

@@ -2,9 +2,9 @@ package bus
 
 import "time"
 
-// This file defines the requests about users, rooms, invites, connections and the
-// audit. The API, the SDK and the store share these types. A request names a user by
-// handle, hex key or nkey. An empty field of a query selects everything.
+// This file defines the requests about users, rooms, invites, connections and the audit log. The API, the SDK and the
+// store share these types. A request names a user by handle, hex key or nkey. An empty field of a query selects
+// everything.
 
 // UserQuery selects a page of users, sorted by key.
 type UserQuery struct {
@@ -20,13 +20,12 @@ type UserPatch struct {
 	Role      *Role
 	Expires   bool       // set the expiry to ExpiresAt
 	ExpiresAt *time.Time // nil if the access never expires
-	Budget    *int       // multiple of a member's usual limits
-	NoAccount bool       // the user is an ordinary one from now on: no company account ends or prolongs their access
+	Budget    *int       // quota, as a multiple of the default member limits
+	NoAccount bool       // unlink the single sign-on account, so that it no longer controls access
 	Revision  uint64     // revision of the record that the caller has read: Conflict if it has changed since; 0 accepts any
 }
 
-// Validate refuses an invalid budget, and an expiry that is not after now or that is
-// after the year 9999.
+// Validate rejects an invalid quota, and an expiry that is not after now or that is after the year 9999.
 func (p UserPatch) Validate(now time.Time) error {
 	switch {
 	case p.Budget != nil && (*p.Budget < 1 || *p.Budget > MaxBudget):
@@ -66,8 +65,8 @@ type RoomOptions struct {
 
 	RestrictQueues bool // see Room.RestrictQueues
 
-	// Begun says that the stream of a durable room exists already. Only the services and
-	// unibusctl --direct know; a request to the API does not have it.
+	// Begun says that the stream of a durable room exists already. Only the services and unibusctl --direct set it; the
+	// API does not accept it.
 	Begun bool
 }
 
@@ -80,19 +79,19 @@ func (o RoomOptions) Validate() error {
 		return err
 	}
 	if !o.Durable && o.Retention != (Retention{}) {
-		return errNothingKept
+		return errNotDurable
 	}
 	return nil
 }
 
-var errNothingKept = E(Invalid, "the room is not durable: it keeps nothing").WithHint("unibusctl room set ROOM --durable")
+var errNotDurable = E(Invalid, "the room is not durable: it keeps nothing").WithHint("unibusctl room set ROOM --durable")
 
 // RoomPatch contains changes of a room. A nil field changes nothing.
 type RoomPatch struct {
 	Description *string
-	Durable     bool       // a plain room becomes durable, for good
+	Durable     bool       // make a plain room durable; this cannot be undone
 	Retention   *Retention // for a durable room; a lower limit deletes the oldest messages at once
-	GrantTo     *RoomID    // the members of this room need no answer when they ask for access; empty: everybody does
+	GrantTo     *RoomID    // access requests from members of this room are approved automatically; empty: off
 	Revision    uint64     // revision of the record that the caller has read: Conflict if it has changed since; 0 accepts any
 
 	RestrictQueues *bool // see Room.RestrictQueues; true closes the connections of the room's readers
@@ -109,7 +108,8 @@ func (p RoomPatch) Apply(r Room) (Room, error) {
 		r.Description = d
 	}
 	if p.Durable && r.Encrypted && !r.Durable {
-		return r, E(Conflict, "room %s is encrypted, and stays as it is", r.ID).WithHint("make another one, which takes over its members: unibusctl room move %s NEW", r.ID)
+		return r, E(Conflict, "room %s is encrypted, and stays as it is", r.ID).
+			WithHint("make another one, which takes over its members: unibusctl room move %s NEW", r.ID)
 	}
 	r.Durable = r.Durable || p.Durable
 	if p.Retention != nil {
@@ -117,7 +117,7 @@ func (p RoomPatch) Apply(r Room) (Room, error) {
 			return r, err
 		}
 		if !r.Durable {
-			return r, errNothingKept
+			return r, errNotDurable
 		}
 		r.Retention = *p.Retention
 	}
@@ -136,13 +136,12 @@ func (p RoomPatch) Apply(r Room) (Room, error) {
 // MemberGrant is the request to add a user to a room, or to change their role.
 type MemberGrant struct {
 	Role RoomRole
-	// ExpiresAt makes the role a shift. When the shift ends, the user gets back the
-	// role that they had without an end, or leaves the room. Nil means that the role
-	// has no end.
+	// ExpiresAt makes the role temporary. When it expires, the user returns to their permanent role, or leaves the
+	// room. Nil means that the role is permanent.
 	ExpiresAt *time.Time
 	Admission []byte // for an encrypted room: an owner's signed consent that the user gets the room's key (package seal)
-	// Asked answers the user's request for access: they need not accept, and get no more than
-	// they have asked for. Without such a request, the error is NotFound.
+	// Asked approves the user's access request: the user need not accept an invitation, and gets no more than they
+	// requested. Without a pending request, the error is NotFound.
 	Asked bool
 }
 
@@ -164,7 +163,7 @@ type NewInvite struct {
 	Handle Handle        // empty if the new user chooses it
 	Rooms  []InvitedRoom // with the role in each
 	TTL    time.Duration // in whole seconds; 0 means DefaultInvite
-	Access time.Duration // how long the new user has access after registration, in whole seconds; 0 means without an end
+	Access time.Duration // duration of the new user's access after registration, in whole seconds; 0: no expiry
 	Until  *time.Time    // alternative to Access: the end of that access; the invite expires then, if not earlier
 }
 
@@ -177,16 +176,15 @@ const (
 
 	MaxInvitedRooms = 50
 
-	maxAccess = 36500 * 24 * time.Hour
+	maxInviteAccess = 36500 * 24 * time.Hour
 )
 
-// Validate refuses times that are out of bounds, two ends of the access, and too many
-// rooms.
+// Validate rejects durations that are out of bounds, both Access and Until being set, and too many rooms.
 func (i NewInvite) Validate() error {
 	if i.TTL != 0 && (i.TTL < MinInvite || i.TTL > MaxInvite) {
 		return E(Invalid, "an invite is good for 1m to 720h, not %s", i.TTL)
 	}
-	if i.Access < 0 || i.Access > maxAccess || i.Access != 0 && i.Access < MinInvite {
+	if i.Access < 0 || i.Access > maxInviteAccess || i.Access != 0 && i.Access < MinInvite {
 		return E(Invalid, "a newcomer's access lasts 1m to 36500d, or for good")
 	}
 	if i.Access != 0 && i.Until != nil {
@@ -205,7 +203,7 @@ type NewHook struct {
 	Template string        // empty: see package hook
 	TTL      time.Duration // in whole seconds; 0 if it never expires
 	Signed   bool          // programs can sign their messages: see Hook.Signed
-	Reads    bool          // programs read the room, and send nothing: see Hook.Reads
+	Reads    bool          // create a read token, which cannot post: see Hook.Reads
 }
 
 // maxHookTTL is the longest time after which a hook may expire.
@@ -220,7 +218,7 @@ func (h NewHook) Validate() error {
 		return E(Invalid, "a template has at most %d bytes, and this one %d", MaxHookTemplate, len(h.Template))
 	}
 	if h.Reads && (h.Topic != "" || h.Template != "" || h.Signed) {
-		return errHookReads
+		return errReadTokenOptions
 	}
 	if h.Topic != "" {
 		if _, err := ParseTopic(h.Topic); err != nil {
@@ -272,7 +270,7 @@ type AuditQuery struct {
 	// oldest entry first. Services of earlier releases return Invalid.
 	Newest bool
 
-	// Access selects from the second stream of the audit. It contains only changes of
-	// access that had an effect, and keeps them longer.
+	// Access selects from the audit log's second stream, which has only effective changes of access, and a longer
+	// retention.
 	Access bool
 }

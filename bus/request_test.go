@@ -40,7 +40,8 @@ func TestRequestsAreValidated(t *testing.T) {
 	}
 	before := Room{ID: "ops", Description: "old", Durable: true}
 	after, err := RoomPatch{Retention: &Retention{MaxMessages: 7}}.Apply(before)
-	if want := (Room{ID: "ops", Description: "old", Durable: true, Retention: Retention{MaxMessages: 7}}); err != nil || after != want {
+	if want := (Room{ID: "ops", Description: "old", Durable: true, Retention: Retention{MaxMessages: 7}}); err != nil ||
+		after != want {
 		t.Errorf("%+v, %v; want %+v", after, err, want)
 	}
 }

@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// RoomID identifies a room for ever. The id of an archived room is never used again.
+// RoomID identifies a room permanently. The ID of an archived room is never used again.
 type RoomID string
 
 // ParseRoomID accepts only ids that are exactly one token of a subject.
 func ParseRoomID(s string) (RoomID, error) {
 	if !isRoomID(s) {
-		return "", E(Invalid, "room id %s is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit%s", quoted(s), instead(proposal(s, 32, isRoomID)))
+		return "", E(Invalid, "room id %s is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit%s", quoteInput(s), suggestionSuffix(suggestName(s, 32, isRoomID)))
 	}
 	return RoomID(s), nil
 }
@@ -48,7 +48,7 @@ func ParseRoomRole(s string) (RoomRole, error) {
 	case Reader, Writer, Owner:
 		return r, nil
 	}
-	return "", E(Invalid, "room role %s is refused: a room role is reader, writer or owner", quoted(s))
+	return "", E(Invalid, "room role %s is refused: a room role is reader, writer or owner", quoteInput(s))
 }
 
 // MayPublish reports whether a member with this role may send messages to the room.
@@ -98,20 +98,23 @@ type Room struct {
 	ArchivedAt  *time.Time `json:"archived_at,omitempty"`
 	Retention   Retention  `json:"retention,omitzero"` // for a durable room; a zero field means its default
 	Purged      bool       `json:"purged,omitempty"`   // the room is archived, and its messages and files must be deleted
-	Returns     bool       `json:"returns,omitempty"`  // from level 7 on, with Purged: a restore brings them back, so nobody deletes them
-	Hidden      Sequences  `json:"hidden,omitempty"`   // messages that were hidden one by one
-	Payer       UserKey    `json:"payer,omitzero"`     // who has last raised the space of the room; from level 7 on
-	Unerased    *Unerased  `json:"unerased,omitempty"` // from level 7 on; nil: nothing
-	Begun       bool       `json:"begun,omitempty"`    // from level 7 on: the stream of the room was there first, so a missing one is lost
-	GrantTo     RoomID     `json:"grant_to,omitempty"` // the members of this room need no answer when they ask for access; from level 7 on
+	// with Purged: a restore is in progress, so the data must not be deleted; from level 7 on
+	Returns  bool      `json:"returns,omitempty"`
+	Hidden   Sequences `json:"hidden,omitempty"`   // messages that were deleted individually
+	Payer    UserKey   `json:"payer,omitzero"`     // the user who last raised the room's size limit; from level 7 on
+	Unerased *Unerased `json:"unerased,omitempty"` // from level 7 on; nil: nothing
+	// the stream was created before the record, so a missing one was lost; from level 7 on
+	Begun bool `json:"begun,omitempty"`
+	// access requests from members of this room are approved automatically; from level 7 on
+	GrantTo RoomID `json:"grant_to,omitempty"`
 
-	// GrantToBy is who has set GrantTo, an nkey or "direct", and GrantToAt when. GrantTo lets people
-	// in only while they have owned the room, or been an admin, ever since. From level 8 on.
+	// GrantToBy is who set GrantTo, an nkey or "direct", and GrantToAt is when. GrantTo is valid only while that user
+	// has been an owner of the room, or an admin, without interruption. From level 8 on.
 	GrantToBy string     `json:"grant_to_by,omitempty"`
 	GrantToAt *time.Time `json:"grant_to_at,omitempty"`
 
-	// DurableSince is when a room became durable that was plain before. Programs that have not
-	// noticed it may use it as a plain one for ever. From level 7 on; nil: it never changed.
+	// DurableSince is when a plain room was made durable, or nil if it never changed. Clients may keep using such a
+	// room as a plain one. From level 7 on.
 	DurableSince *time.Time `json:"durable_since,omitempty"`
 
 	// ReservedQueue says that the recorders use the reserved queue group: see RecorderQueue. It is
@@ -122,13 +125,13 @@ type Room struct {
 	// messages away from workers: see OwnQueues. From level 8 on.
 	RestrictQueues bool `json:"restrict_queues,omitempty"`
 
-	// Holds is the space that the stream of an archived room reserves: what it stores, and no
-	// longer what it may store. From level 7 on; 0: not reduced yet.
+	// Holds is the space in bytes that the stream of an archived room reserves, after it was shrunk to its contents. It
+	// is 0 until then. From level 7 on.
 	Holds int64 `json:"holds,omitempty"`
 }
 
-// Unerased has, for each node, the hidden messages that may still be on its disks: the node
-// was away when they were deleted. One that returns may catch up without overwriting them.
+// Unerased lists, for each node, the deleted messages that may still be on its disks because the node was offline at
+// the time. A node that rejoins may catch up without overwriting them.
 type Unerased map[string]Sequences
 
 // Validate checks every field that a decision depends on.
@@ -140,7 +143,7 @@ func (r Room) Validate() error {
 		return err
 	}
 	if r.Status != RoomActive && r.Status != RoomArchived {
-		return E(Invalid, "unknown room status %s", quoted(string(r.Status)))
+		return E(Invalid, "unknown room status %s", quoteInput(string(r.Status)))
 	}
 	return r.Hidden.Validate()
 }
@@ -156,12 +159,10 @@ func (r Room) Reserves() int64 {
 	return cmp.Or(r.Holds, r.Retention.Filled().MaxBytes)
 }
 
-// Exists reports whether the room counts in the budget of its creator. An archived room
-// without messages is only a record.
+// Exists reports whether the room counts toward its creator's quota. An archived room without messages does not.
 func (r Room) Exists() bool { return r.Status == RoomActive || r.Reserves() > 0 }
 
-// PurgeAt returns the time from which the messages and files of an archived room are
-// deleted by themselves, or nil if somebody has to do it.
+// PurgeAt returns when the messages and files of an archived room are deleted automatically, or nil if they are not.
 func (r Room) PurgeAt() *time.Time {
 	if r.ArchivedAt == nil || r.Purged || r.Retention.ArchivedSeconds == 0 {
 		return nil
@@ -190,13 +191,14 @@ type Membership struct {
 	User      UserKey          `json:"user"`
 	Role      RoomRole         `json:"role"`
 	Status    MembershipStatus `json:"status"`
-	AddedAt   time.Time        `json:"added_at"`             // time of the addition or invitation
-	AddedBy   string           `json:"added_by,omitempty"`   // nkey of the user who added or invited them, or "direct"
-	RemovedAt *time.Time       `json:"removed_at"`           // when an absent user last left the room; null if they were never in it
-	RemovedBy string           `json:"removed_by,omitempty"` // whose decision that was, also their own: no group lets them in again; from level 7 on
+	AddedAt   time.Time        `json:"added_at"`           // time of the addition or invitation
+	AddedBy   string           `json:"added_by,omitempty"` // nkey of the user who added or invited them, or "direct"
+	RemovedAt *time.Time       `json:"removed_at"`         // when an absent user last left the room; null if they were never in it
+	// who removed the user by hand, possibly the user; overrides SSO groups; from level 7 on
+	RemovedBy string `json:"removed_by,omitempty"`
 
-	// ExpiresAt is the end of a shift. From then on the member has the role
-	// Afterwards. If that is empty, the member has left the room: see At.
+	// ExpiresAt is the expiry of a temporary role. From then on the member has the role Afterwards. If that is empty,
+	// the member has left the room: see At.
 	ExpiresAt  *time.Time `json:"expires_at,omitempty"`
 	Afterwards RoomRole   `json:"afterwards,omitempty"`
 
@@ -204,14 +206,14 @@ type Membership struct {
 	// invalid. From level 8 on; nil: never, or at an earlier level.
 	OwnerSince *time.Time `json:"owner_since,omitempty"`
 
-	// Answers is the time of the newest request for access that this record answers. Through is
-	// the room whose members need no answer: the shift ends with the membership there. Both from
-	// level 7 on.
+	// Answers is the time of the newest access request that this record approves. Through is the grant_to room that
+	// approved it automatically: the temporary role ends with the membership there. Both from level 7 on.
 	Answers *time.Time `json:"answers,omitempty"`
 	Through RoomID     `json:"through,omitempty"`
 
-	Adds      []MemberAdd `json:"adds,omitempty"`      // recent additions by users who are not admins
-	Admission []byte      `json:"admission,omitempty"` // for an encrypted room: an owner's signed consent that the user gets the room's key (package seal)
+	Adds []MemberAdd `json:"adds,omitempty"` // recent additions by users who are not admins
+	// for an encrypted room: an owner's signed consent that the user gets the room's key (package seal)
+	Admission []byte `json:"admission,omitempty"`
 }
 
 // MemberAdd records that a user has added another one to a room, or raised their role
@@ -235,13 +237,13 @@ func (m Membership) Validate() error {
 		return err
 	}
 	if !slices.Contains([]MembershipStatus{Present, Removed, Invited, Declined}, m.Status) {
-		return E(Invalid, "unknown membership status %s", quoted(string(m.Status)))
+		return E(Invalid, "unknown membership status %s", quoteInput(string(m.Status)))
 	}
 	return nil
 }
 
-// At returns the membership as it is at that time. A shift ends on time, even if
-// nobody has updated the record.
+// At returns the membership as it is at that time. A temporary role expires on time, even if the record has not been
+// updated.
 func (m Membership) At(now time.Time) Membership {
 	if m.ExpiresAt == nil || now.Before(*m.ExpiresAt) {
 		return m
@@ -260,8 +262,7 @@ func (m Membership) At(now time.Time) Membership {
 	return m
 }
 
-// Lasting returns the role that a present member has without an end, or "" if they are
-// in the room only for a shift.
+// Lasting returns the permanent role of a present member, or "" if the membership is only temporary.
 func (m Membership) Lasting() RoomRole {
 	if m.ExpiresAt != nil {
 		return m.Afterwards
@@ -269,21 +270,20 @@ func (m Membership) Lasting() RoomRole {
 	return m.Role
 }
 
-// Consent lists additions to rooms that a user accepts in advance: each addition by
-// one of these users, and each addition to one of these rooms. All others need an
-// answer to an invitation.
+// Consent lists the invitations that a user accepts automatically: those from one of these users, and those to one of
+// these rooms. The user must accept all others explicitly.
 type Consent struct {
 	Users []UserKey `json:"users"`
 	Rooms []RoomID  `json:"rooms"`
 }
 
-// maxConsent is the largest number of users and rooms in a Consent.
-const maxConsent = 100
+// maxConsentEntries is the largest number of users and rooms in a Consent.
+const maxConsentEntries = 100
 
 // Validate refuses too many names, and invalid ones.
 func (c Consent) Validate() error {
-	if len(c.Users)+len(c.Rooms) > maxConsent {
-		return E(Invalid, "at most %d users and rooms are accepted in advance", maxConsent)
+	if len(c.Users)+len(c.Rooms) > maxConsentEntries {
+		return E(Invalid, "at most %d users and rooms are accepted in advance", maxConsentEntries)
 	}
 	for _, k := range c.Users {
 		if err := CheckUserKey(k); err != nil {
@@ -316,17 +316,17 @@ func (c *Consent) Covers(by UserKey, room RoomID) bool {
 	return c != nil && (slices.Contains(c.Users, by) || slices.Contains(c.Rooms, room))
 }
 
-// secret matches seeds and tokens, which people sometimes paste into the wrong place.
-var secret = regexp.MustCompile(`S[A-Z2-7]{20,}|ub[a-z]_[0-9a-z_]{20,}`)
+// secretPattern matches seeds and tokens, which people sometimes paste into the wrong place.
+var secretPattern = regexp.MustCompile(`S[A-Z2-7]{20,}|ub[a-z]_[0-9a-z_]{20,}`)
 
-// quoted returns untrusted input as one short line. Control characters could forge log
+// quoteInput returns untrusted input as one short line. Control characters could forge log
 // lines or move a terminal's cursor, so it escapes them. It removes secrets, because
 // error messages end up in logs and tickets.
-func quoted(s string) string {
-	const most = 64
-	s = secret.ReplaceAllString(s, "[a secret]")
-	if len(s) > most {
-		return fmt.Sprintf("%q...", strings.ToValidUTF8(s[:most], "?"))
+func quoteInput(s string) string {
+	const limit = 64
+	s = secretPattern.ReplaceAllString(s, "[a secret]")
+	if len(s) > limit {
+		return fmt.Sprintf("%q...", strings.ToValidUTF8(s[:limit], "?"))
 	}
 	return fmt.Sprintf("%q", s)
 }

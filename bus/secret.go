@@ -13,8 +13,8 @@ import (
 	"github.com/nats-io/nkeys"
 )
 
-// mostSecret is the largest size of a file with a secret, in bytes.
-const mostSecret = 64 << 10
+// maxSecretFileSize is the largest size of a file with a secret, in bytes.
+const maxSecretFileSize = 64 << 10
 
 // ReadSecret reads a file that contains a key or a password. The error is Invalid if
 // anybody but the owner can read the file. That secret must be replaced, because
@@ -39,14 +39,14 @@ func ReadSecret(path string) ([]byte, error) {
 	if !info.Mode().IsRegular() {
 		return nil, E(Invalid, "%s is not a regular file", path)
 	}
-	if err := onlyOwnerReads(path, info); err != nil {
+	if err := checkSecretFileMode(path, info); err != nil {
 		return nil, err
 	}
-	data, err := io.ReadAll(io.LimitReader(f, mostSecret+1))
+	data, err := io.ReadAll(io.LimitReader(f, maxSecretFileSize+1))
 	if err != nil {
 		return nil, fmt.Errorf("read a secret: %w", err)
 	}
-	if len(data) > mostSecret {
+	if len(data) > maxSecretFileSize {
 		return nil, E(Invalid, "%s is no key: it has %d bytes", path, info.Size())
 	}
 	text := bytes.Clone(Text(data)) // an editor of Windows may have saved it
@@ -54,12 +54,13 @@ func ReadSecret(path string) ([]byte, error) {
 	return text, nil
 }
 
-func onlyOwnerReads(path string, info fs.FileInfo) error {
-	if runtime.GOOS == "windows" || filepath.Dir(path) == os.Getenv("CREDENTIALS_DIRECTORY") || strings.HasPrefix(filepath.Clean(path), "/run/secrets/") {
+func checkSecretFileMode(path string, info fs.FileInfo) error {
+	if runtime.GOOS == "windows" || filepath.Dir(path) == os.Getenv("CREDENTIALS_DIRECTORY") ||
+		strings.HasPrefix(filepath.Clean(path), "/run/secrets/") {
 		return nil
 	}
 	mode := info.Mode().Perm()
-	if mode&0o077 == 0 || mode&0o037 == 0 && anothers(info) {
+	if mode&0o077 == 0 || mode&0o037 == 0 && ownedByOtherUser(info) {
 		return nil
 	}
 	return E(Invalid, "%s is a secret that others can read (mode %04o)", path, mode).WithHint("chmod 600 %s", path)
@@ -78,7 +79,8 @@ func ReadSeed(path string) (nkeys.KeyPair, error) {
 	kind, _, err := nkeys.DecodeSeed(seed)
 	switch {
 	case err != nil:
-		return nil, E(Invalid, "%s holds no nkey seed: one line SU... is expected", path).WithHint("unibusctl identity new --out FILE")
+		return nil, E(Invalid, "%s holds no nkey seed: one line SU... is expected", path).
+			WithHint("unibusctl identity new --out FILE")
 	case kind != nkeys.PrefixByteUser:
 		return nil, E(Invalid, "%s holds the seed of a key of type %s, not of a user (SU...)", path, kind)
 	}

@@ -4,4 +4,4 @@ package bus
 
 import "io/fs"
 
-func anothers(fs.FileInfo) bool { return false }
+func ownedByOtherUser(fs.FileInfo) bool { return false }

@@ -42,7 +42,7 @@ func TestReadSeed(t *testing.T) {
 		"world":   {string(seed), 0o604, "others can read (mode 0604)"},
 		"account": {string(wrong), 0o600, "not of a user"},
 		"text":    {"my diary", 0o600, "holds no nkey seed"},
-		"long":    {strings.Repeat("a", mostSecret+1), 0o600, "is no key: it has 65537 bytes"},
+		"long":    {strings.Repeat("a", maxSecretFileSize+1), 0o600, "is no key: it has 65537 bytes"},
 	} {
 		path := filepath.Join(dir, name)
 		if err := errors.Join(os.WriteFile(path, []byte(f.data), f.mode), os.Chmod(path, f.mode)); err != nil {
@@ -50,7 +50,8 @@ func TestReadSeed(t *testing.T) {
 		}
 		got, err := ReadSeed(path)
 		switch {
-		case f.want != "" && (CodeOf(err) != Invalid || !strings.Contains(err.Error(), f.want) || strings.Contains(err.Error(), f.data)):
+		case f.want != "" && (CodeOf(err) != Invalid || !strings.Contains(err.Error(), f.want) ||
+			strings.Contains(err.Error(), f.data)):
 			t.Errorf("%s: %v, want %q", name, err, f.want)
 		case f.want == "" && err != nil:
 			t.Errorf("%s: %v", name, err)
@@ -72,7 +73,7 @@ func TestReadSeed(t *testing.T) {
 // A service may read a file of another user through its group, because root gives it
 // keys in this way. The mode of a container's secret does not matter. A file with
 // other readers is refused.
-func TestSecretsThatAreGiven(t *testing.T) {
+func TestSecretFilePermissions(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "key")
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -96,7 +97,7 @@ func TestSecretsThatAreGiven(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := onlyOwnerReads(c.at, info); (err != nil) != c.refused {
+		if err := checkSecretFileMode(c.at, info); (err != nil) != c.refused {
 			t.Errorf("%s of mode %04o: %v", c.at, c.mode, err)
 		}
 	}

@@ -8,9 +8,9 @@ import (
 	"syscall"
 )
 
-// anothers reports whether a file belongs to another user than the one of this
+// ownedByOtherUser reports whether a file belongs to another user than the one of this
 // process.
-func anothers(info fs.FileInfo) bool {
+func ownedByOtherUser(info fs.FileInfo) bool {
 	stat, ok := info.Sys().(*syscall.Stat_t)
 	return ok && int(stat.Uid) != os.Geteuid()
 }

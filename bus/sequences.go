@@ -12,19 +12,19 @@ import (
 // as ranges in ascending order: "7 12-14". The zero value is the empty set.
 type Sequences string
 
-// The largest lengths of sets in the record of a room, in bytes. MaxHidden is for the hidden
-// messages, of which about 6,000 single ones fit; before level 7 it was MaxSequences. All
-// sets of a room must fit into one record of 64 KiB.
+// The maximum encoded lengths of sets in the record of a room, in bytes. MaxHidden is for deleted messages, of which
+// about 6,000 non-adjacent ones fit; before level 7 that limit was MaxSequences. All sets of a room must fit into one
+// record of 64 KiB.
 const (
 	MaxSequences = 4 << 10
 	MaxHidden    = 40 << 10
 )
 
-type span struct{ first, last uint64 }
+type sequenceRange struct{ first, last uint64 }
 
-// spans parses the ranges. ok is false if they are invalid, out of order or not
+// parseRanges parses the ranges. ok is false if they are invalid, out of order or not
 // merged.
-func (s Sequences) spans() (out []span, ok bool) {
+func (s Sequences) parseRanges() (out []sequenceRange, ok bool) {
 	if s == "" {
 		return nil, true
 	}
@@ -35,23 +35,24 @@ func (s Sequences) spans() (out []span, ok bool) {
 		}
 		first, err1 := strconv.ParseUint(low, 10, 63)
 		last, err2 := strconv.ParseUint(high, 10, 63)
-		if err1 != nil || err2 != nil || first == 0 || ranged && last <= first || len(out) > 0 && first <= out[len(out)-1].last+1 {
+		if err1 != nil || err2 != nil || first == 0 || ranged && last <= first ||
+			len(out) > 0 && first <= out[len(out)-1].last+1 {
 			return nil, false
 		}
-		out = append(out, span{first, last})
+		out = append(out, sequenceRange{first, last})
 	}
 	return out, true
 }
 
-// Validate returns Invalid if With cannot have made this set.
+// Validate returns Invalid if the set is not in the canonical form that With produces.
 func (s Sequences) Validate() error {
-	if spans, ok := s.spans(); !ok || len(s) > MaxHidden || written(spans) != s {
-		return E(Invalid, "%s are no sequences of messages", quoted(string(s)))
+	if spans, ok := s.parseRanges(); !ok || len(s) > MaxHidden || formatRanges(spans) != s {
+		return E(Invalid, "%s are no sequences of messages", quoteInput(string(s)))
 	}
 	return nil
 }
 
-func written(spans []span) Sequences {
+func formatRanges(spans []sequenceRange) Sequences {
 	var b strings.Builder
 	for i, p := range spans {
 		if i > 0 {
@@ -71,7 +72,7 @@ func (s Sequences) Has(seq uint64) bool {
 	for s != "" {
 		begin := strings.LastIndexByte(string(s[:len(s)/2]), ' ') + 1
 		middle, rest, _ := strings.Cut(string(s[begin:]), " ")
-		spans, ok := Sequences(middle).spans()
+		spans, ok := Sequences(middle).parseRanges()
 		switch {
 		case !ok:
 			return false
@@ -88,7 +89,7 @@ func (s Sequences) Has(seq uint64) bool {
 
 // Last returns the highest sequence of the set, or 0 if the set is empty.
 func (s Sequences) Last() uint64 {
-	spans, _ := s[strings.LastIndexByte(string(s), ' ')+1:].spans()
+	spans, _ := s[strings.LastIndexByte(string(s), ' ')+1:].parseRanges()
 	if len(spans) == 0 {
 		return 0
 	}
@@ -99,7 +100,7 @@ func (s Sequences) Last() uint64 {
 // limit.
 func (s Sequences) Between(first, last uint64, limit int) []uint64 {
 	out := []uint64{}
-	spans, _ := s.spans()
+	spans, _ := s.parseRanges()
 	for _, p := range spans {
 		for seq := max(p.first, first); seq <= min(p.last, last) && len(out) < limit; seq++ {
 			out = append(out, seq)
@@ -110,31 +111,31 @@ func (s Sequences) Between(first, last uint64, limit int) []uint64 {
 
 // From returns the set without the ranges that end before first.
 func (s Sequences) From(first uint64) Sequences {
-	spans, _ := s.spans()
-	return written(slices.DeleteFunc(spans, func(p span) bool { return p.last < first }))
+	spans, _ := s.parseRanges()
+	return formatRanges(slices.DeleteFunc(spans, func(p sequenceRange) bool { return p.last < first }))
 }
 
-// With returns the set with one more sequence. The error is Conflict if the set would be
-// longer than most bytes.
-func (s Sequences) With(seq uint64, most int) (Sequences, error) {
-	spans, ok := s.spans()
+// With returns the set with one more sequence number. The error is Conflict if the set would be longer than limit
+// bytes.
+func (s Sequences) With(seq uint64, limit int) (Sequences, error) {
+	spans, ok := s.parseRanges()
 	if !ok || seq == 0 || seq > 1<<62 {
 		return s, E(Invalid, "%d is no sequence of a message", seq)
 	}
 	if s.Has(seq) {
 		return s, nil
 	}
-	at, _ := slices.BinarySearchFunc(spans, seq, func(p span, seq uint64) int { return cmp.Compare(p.first, seq) })
-	out := []span{}
-	for _, p := range slices.Insert(spans, at, span{seq, seq}) {
+	at, _ := slices.BinarySearchFunc(spans, seq, func(p sequenceRange, seq uint64) int { return cmp.Compare(p.first, seq) })
+	out := []sequenceRange{}
+	for _, p := range slices.Insert(spans, at, sequenceRange{seq, seq}) {
 		if n := len(out); n > 0 && out[n-1].last+1 == p.first {
 			out[n-1].last = p.last
 		} else {
 			out = append(out, p)
 		}
 	}
-	if now := written(out); len(now) <= most {
-		return now, nil
+	if updated := formatRanges(out); len(updated) <= limit {
+		return updated, nil
 	}
 	return s, E(Conflict, "the room has hidden as many messages as it can; the last places are for its owners and admins")
 }

@@ -13,12 +13,12 @@ import (
 	"unicode/utf8"
 )
 
-// BySSO is the name in records of what a company account has caused: in CreatedBy of its
-// user, and in AddedBy of memberships that its groups give.
+// BySSO is the actor name of single sign-on in records: in CreatedBy of the users that it registers, and in AddedBy of
+// the memberships that groups grant.
 const BySSO = "sso"
 
-// SSO is the record of the company's provider of accounts (OpenID Connect). The bucket
-// UNIBUS_users stores it under the key sso. From level 7 on.
+// SSO is the record of the single sign-on (OIDC) settings. The bucket UNIBUS_users stores it under the key sso. From
+// level 7 on.
 type SSO struct {
 	V int `json:"v"`
 	SSOSettings
@@ -29,10 +29,11 @@ type SSO struct {
 // SSOVersion is the only version of that record: see UserVersion.
 const SSOVersion = 1
 
-// SSOSettings say who vouches for people, for how long, and what their groups mean.
+// SSOSettings configure single sign-on: the OIDC provider, how long a sign-in is valid, and which rooms each group
+// grants.
 type SSOSettings struct {
-	Issuer string     `json:"issuer"` // URL of the provider; empty: nobody signs in any more
-	Client string     `json:"client"` // id of unibus at the provider
+	Issuer string     `json:"issuer"` // URL of the provider; empty turns single sign-on off
+	Client string     `json:"client"` // OIDC client ID of unibus
 	Lasts  int64      `json:"lasts_seconds" doc:"how long access lasts after the provider's newest token"`
 	SignIn int64      `json:"sign_in_seconds" doc:"how long it lasts at most after the last sign-in at the provider's page"`
 	Groups []SSOGroup `json:"groups"`
@@ -49,7 +50,7 @@ type SSOSettings struct {
 	Previous []SSOProvider `json:"previous,omitzero" doc:"earlier values of issuer and client; if absent, the list stays unless these change"`
 }
 
-// SSOProvider is an issuer and client under which people got their accounts earlier.
+// SSOProvider is an issuer and client ID that were configured earlier, and that existing accounts may still refer to.
 type SSOProvider struct {
 	Issuer string `json:"issuer"`
 	Client string `json:"client"`
@@ -66,7 +67,7 @@ func (s SSOSettings) PreviousOf(a Account) (p SSOProvider, listed bool) {
 	return p, false
 }
 
-// SSOGroup is a group of the provider, and the rooms that it opens.
+// SSOGroup maps a group of the identity provider to the rooms that it grants.
 type SSOGroup struct {
 	Group string        `json:"group"`
 	Rooms []InvitedRoom `json:"rooms"`
@@ -84,8 +85,11 @@ const (
 	maxSSORooms    = 500 // in all groups
 )
 
-// ssoReserved are the parameters of the provider's page that unibusctl sets.
-var ssoReserved = []string{"client_id", "response_type", "redirect_uri", "scope", "state", "nonce", "code_challenge", "code_challenge_method"}
+// reservedAuthParams are the parameters of the authorization request that unibusctl sets itself.
+var reservedAuthParams = []string{
+	"client_id", "response_type", "redirect_uri", "scope", "state", "nonce",
+	"code_challenge", "code_challenge_method",
+}
 
 // Validate checks every field.
 func (s SSOSettings) Validate() error {
@@ -95,16 +99,18 @@ func (s SSOSettings) Validate() error {
 	lasts, signIn := time.Duration(s.Lasts)*time.Second, time.Duration(s.SignIn)*time.Second
 	params, badParams := url.ParseQuery(s.Params)
 	switch {
-	case !webAddress(s.Issuer):
-		return E(Invalid, "issuer %s is refused: it is the https:// address of the provider", quoted(s.Issuer))
-	case !isName(s.Client):
-		return E(Invalid, "client %s is refused: it is the id of unibus at the provider", quoted(s.Client))
+	case !isSecureURL(s.Issuer):
+		return E(Invalid, "issuer %s is refused: it is the https:// address of the provider", quoteInput(s.Issuer))
+	case !isValidSSOName(s.Client):
+		return E(Invalid, "client %s is refused: it is the id of unibus at the provider", quoteInput(s.Client))
 	case s.Lasts < 1 || s.SignIn < 1 || lasts < minSSO || s.SignIn > int64(maxSSO/time.Second) || lasts > signIn:
 		return E(Invalid, "lasts is at least 10s and at most sign_in, which is at most 366d")
-	case s.Redirect != "" && !loopback(s.Redirect):
-		return E(Invalid, "redirect %s is refused: it is http://127.0.0.1/ or http://localhost/, with a port or without", quoted(s.Redirect))
-	case badParams != nil || slices.ContainsFunc(ssoReserved, params.Has):
-		return E(Invalid, "params %s are refused: they are NAME=VALUE&..., without those that a sign-in sets itself", quoted(s.Params))
+	case s.Redirect != "" && !isLoopbackURL(s.Redirect):
+		return E(Invalid, "redirect %s is refused: it is http://127.0.0.1/ or http://localhost/, with a port or without",
+			quoteInput(s.Redirect))
+	case badParams != nil || slices.ContainsFunc(reservedAuthParams, params.Has):
+		return E(Invalid, "params %s are refused: they are NAME=VALUE&..., without those that a sign-in sets itself",
+			quoteInput(s.Params))
 	case s.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(s.CA)):
 		return E(Invalid, "ca has no certificate: it is the text of a PEM file")
 	case len(s.Groups) > maxSSOGroups:
@@ -115,15 +121,16 @@ func (s SSOSettings) Validate() error {
 	providers := map[[2]string]bool{{s.Issuer, s.Client}: true}
 	for _, p := range s.Previous {
 		key := [2]string{p.Issuer, p.Client}
-		if !webAddress(p.Issuer) || !isName(p.Client) || providers[key] {
-			return E(Invalid, "previous %s is refused: each entry has an earlier issuer and client, and is listed once", quoted(p.Issuer))
+		if !isSecureURL(p.Issuer) || !isValidSSOName(p.Client) || providers[key] {
+			return E(Invalid, "previous %s is refused: each entry has an earlier issuer and client, and is listed once",
+				quoteInput(p.Issuer))
 		}
 		providers[key] = true
 	}
 	rooms, seen := 0, map[string]bool{}
 	for _, g := range s.Groups {
-		if !isName(g.Group) || seen[g.Group] {
-			return E(Invalid, "group %s is refused: a group has a name, and is listed once", quoted(g.Group))
+		if !isValidSSOName(g.Group) || seen[g.Group] {
+			return E(Invalid, "group %s is refused: a group has a name, and is listed once", quoteInput(g.Group))
 		}
 		seen[g.Group] = true
 		for _, r := range g.Rooms {
@@ -149,24 +156,25 @@ func (s SSO) Validate() error {
 	return s.SSOSettings.Validate()
 }
 
-// Renews reports whether a client must prolong access between two sign-ins.
+// Renews reports whether a client must refresh its token between two interactive sign-ins.
 func (s SSOSettings) Renews() bool { return s.Lasts < s.SignIn }
 
-func isName(s string) bool {
-	return s != "" && len(s) <= 200 && utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == 0x7f })
+func isValidSSOName(s string) bool {
+	return s != "" && len(s) <= 200 && utf8.ValidString(s) &&
+		!strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == 0x7f })
 }
 
-// webAddress reports whether an address is protected on its way. Only this machine needs no
-// protection.
-func webAddress(s string) bool {
+// isSecureURL reports whether s is an https URL, or an http URL of a loopback host.
+func isSecureURL(s string) bool {
 	u, err := url.Parse(s)
 	return err == nil && u.Host != "" && u.User == nil && u.RawQuery == "" && u.Fragment == "" && len(s) <= 500 &&
 		(u.Scheme == "https" || u.Scheme == "http" && isLoopback(u.Hostname()))
 }
 
-func loopback(s string) bool {
+func isLoopbackURL(s string) bool {
 	u, err := url.Parse(s)
-	return err == nil && u.Scheme == "http" && u.User == nil && u.RawQuery == "" && u.Fragment == "" && isLoopback(u.Hostname())
+	return err == nil && u.Scheme == "http" && u.User == nil && u.RawQuery == "" && u.Fragment == "" &&
+		isLoopback(u.Hostname())
 }
 
 func isLoopback(host string) bool {
@@ -174,20 +182,20 @@ func isLoopback(host string) bool {
 	return host == "localhost" || ip != nil && ip.IsLoopback()
 }
 
-// Account is the company account of a user. Issuer, client and subject are the person; no
-// name or address is.
+// Account is the single sign-on account of a user. Issuer, client and subject identify the person; names and email
+// addresses do not.
 type Account struct {
 	Issuer     string    `json:"issuer"`
 	Client     string    `json:"client"`
 	Subject    string    `json:"subject"`
-	Groups     []string  `json:"groups"`       // in the newest token; only those that open rooms
-	SignedInAt time.Time `json:"signed_in_at"` // at the provider's page, by the clock of a node
-	SeenAt     time.Time `json:"seen_at"`      // when the provider made the newest token with one of these groups
+	Groups     []string  `json:"groups"`       // from the newest token; only those that the settings list
+	SignedInAt time.Time `json:"signed_in_at"` // time of the last interactive sign-in, by a node's clock
+	SeenAt     time.Time `json:"seen_at"`      // issue time of the newest token with one of these groups
 
-	// LacksAt is the time of a newer token without them. If Groups is not empty, that token
-	// did not say which groups there are, the provider seemed misconfigured, and access runs out.
+	// LacksAt is the issue time of a newer token without any configured group. If Groups is not empty, that token had
+	// no groups claim and the provider seemed misconfigured, so access is left to expire.
 	LacksAt *time.Time `json:"lacks_at,omitempty"`
-	// Until is an end that an admin has set. The account does not prolong access beyond it.
+	// Until is an expiry that an admin has set. Signing in does not extend access beyond it.
 	Until *time.Time `json:"until,omitempty"`
 }
 
@@ -204,15 +212,15 @@ func (a Account) Same(b Account) bool {
 	return a.Issuer == b.Issuer && a.Client == b.Client && a.Subject == b.Subject
 }
 
-// Of reports whether this provider gives the account, under its present issuer and client or under earlier ones.
-// Another provider may have the same subjects.
+// Of reports whether the account belongs to the configured provider, under its current issuer and client or under
+// earlier ones. A different provider may use the same subjects.
 func (a Account) Of(s SSOSettings) bool {
 	previous, _ := s.PreviousOf(a)
 	return a.Issuer == s.Issuer && a.Client == s.Client || previous.Same && s.Issuer != ""
 }
 
-// End returns the end of access. It depends only on the times in the record, so a token that
-// is sent again changes nothing.
+// End returns when the account's access expires. It depends only on the times in the record, so a replayed token
+// changes nothing.
 func (a Account) End(s SSOSettings) time.Time {
 	end := a.SeenAt.Add(time.Duration(s.Lasts) * time.Second)
 	if last := a.SignedInAt.Add(time.Duration(s.SignIn) * time.Second); last.Before(end) {
@@ -224,7 +232,7 @@ func (a Account) End(s SSOSettings) time.Time {
 	return end
 }
 
-// Newest returns the time of the newest token that has counted.
+// Newest returns the issue time of the newest token that was applied to the account.
 func (a Account) Newest() time.Time {
 	if a.LacksAt != nil && a.LacksAt.After(a.SeenAt) {
 		return *a.LacksAt
@@ -232,12 +240,12 @@ func (a Account) Newest() time.Time {
 	return a.SeenAt
 }
 
-// SSOOffer is what everybody may know before signing in.
+// SSOOffer has the public settings that a client needs to sign in.
 type SSOOffer struct {
 	Issuer       string `json:"issuer"`
 	ClientID     string `json:"client_id"`
 	Redirect     string `json:"redirect"`
-	Renews       bool   `json:"renews"`    // access ends before the next sign-in unless the client prolongs it
+	Renews       bool   `json:"renews"`    // the client must refresh its token, or access expires before the next sign-in
 	Challenge    string `json:"challenge"` // UNIX_TIME.SIGNATURE, valid for an hour
 	Scopes       string `json:"scopes,omitempty"`
 	Params       string `json:"params,omitempty"`
@@ -245,12 +253,12 @@ type SSOOffer struct {
 	CA           string `json:"ca,omitempty"`
 }
 
-// SignIn is the request of a person whom the company's provider vouches for.
+// SignIn is the request to sign in with an OIDC ID token.
 type SignIn struct {
 	IDToken   string `json:"id_token"`
 	Challenge string `json:"challenge,omitempty"` // empty for a refreshed token
 	Handle    Handle `json:"handle,omitempty"`
-	Replace   bool   `json:"replace,omitempty"` // this key takes the place of the one on another machine
+	Replace   bool   `json:"replace,omitempty"` // this key replaces the account's key on another machine
 }
 
 // SSONonce returns the nonce of a sign-in. It binds the provider's token to one key and one
@@ -260,11 +268,11 @@ func SSONonce(k UserKey, challenge string) string {
 	return base64.RawURLEncoding.EncodeToString(sum[:])
 }
 
-// HandleFrom returns a handle like a name, or "" if there is none.
+// HandleFrom derives a handle from a name or email address. It returns "" if that is not possible.
 func HandleFrom(name string) Handle {
 	name, _, _ = strings.Cut(name, "@")
 	if isHandle(name) {
 		return Handle(name)
 	}
-	return Handle(proposal(name, 32, isHandle))
+	return Handle(suggestName(name, 32, isHandle))
 }

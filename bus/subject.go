@@ -19,8 +19,8 @@ func RoomPublish(room RoomID, user UserKey) string { return RoomPublishBy(user)(
 // key only once, because that takes most of the time when permissions for many rooms
 // are made.
 func RoomPublishBy(user UserKey) func(RoomID) string {
-	behind := "." + user.NKey() + ".>"
-	return func(room RoomID) string { return "room." + string(room) + behind }
+	suffix := "." + user.NKey() + ".>"
+	return func(room RoomID) string { return "room." + string(room) + suffix }
 }
 
 // RoomSubject returns the subject of one message. topic must be valid: see ParseTopic.
@@ -62,18 +62,18 @@ func ParseRoomSubject(s string) (room RoomID, user UserKey, topic string, err er
 // safe for concurrent use.
 type Senders struct {
 	mu    sync.Mutex
-	known map[string]UserKey
+	cache map[string]UserKey
 }
 
-// manySenders is the largest size of the cache. Otherwise an attacker who invents keys
+// maxCachedSenders is the largest size of the cache. Otherwise an attacker who invents keys
 // could fill the memory.
-const manySenders = 4096
+const maxCachedSenders = 4096
 
 // Key parses the token of a subject that names the sender. It accepts only the
 // spelling of NATS, so each sender has exactly one token.
 func (s *Senders) Key(token string) (UserKey, error) {
 	s.mu.Lock()
-	k, ok := s.known[token]
+	k, ok := s.cache[token]
 	s.mu.Unlock()
 	if ok {
 		return k, nil
@@ -83,14 +83,14 @@ func (s *Senders) Key(token string) (UserKey, error) {
 		return UserKey{}, err
 	}
 	if k.NKey() != token {
-		return UserKey{}, E(Invalid, "%s is not how a sender is spelled", quoted(token))
+		return UserKey{}, E(Invalid, "%s is not how a sender is spelled", quoteInput(token))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.known == nil || len(s.known) == manySenders {
-		s.known = map[string]UserKey{}
+	if s.cache == nil || len(s.cache) == maxCachedSenders {
+		s.cache = map[string]UserKey{}
 	}
-	s.known[strings.Clone(token)] = k // a part of the subject would keep all of it in memory
+	s.cache[strings.Clone(token)] = k // a part of the subject would keep all of it in memory
 	return k, nil
 }
 
@@ -98,7 +98,7 @@ func (s *Senders) Key(token string) (UserKey, error) {
 func (s *Senders) ParseRoomSubject(subject string) (room RoomID, user UserKey, topic string, err error) {
 	token := strings.SplitN(subject, ".", 4)
 	if len(token) != 4 {
-		return "", UserKey{}, "", E(Invalid, "%s is no subject of a room", quoted(subject))
+		return "", UserKey{}, "", E(Invalid, "%s is no subject of a room", quoteInput(subject))
 	}
 	if room, err = ParseRoomID(token[1]); err != nil {
 		return "", UserKey{}, "", err
@@ -110,9 +110,8 @@ func (s *Senders) ParseRoomSubject(subject string) (room RoomID, user UserKey, t
 	return room, user, topic, err
 }
 
-// InboxPrefix returns the prefix of the only inbox to which a user may subscribe.
-// Services send answers to no other subject. Otherwise a member could make a service
-// publish a message that seems to come from another user.
+// InboxPrefix returns the prefix of the only inbox to which a user may subscribe. Services send replies to no other
+// subject. Otherwise a member could make a service publish a message that seems to come from another user.
 func InboxPrefix(user UserKey) string { return "_INBOX_" + user.NKey() }
 
 // InboxSubscribe returns the subjects in a user's own inbox.
@@ -126,7 +125,8 @@ func OwnInbox(user UserKey, subject string) bool {
 		return false
 	}
 	for token := range strings.SplitSeq(rest, ".") {
-		if token == "" || strings.ContainsFunc(token, func(c rune) bool { return c <= ' ' || c > '~' || c == '*' || c == '>' }) {
+		if token == "" || strings.ContainsFunc(token,
+			func(c rune) bool { return c <= ' ' || c > '~' || c == '*' || c == '>' }) {
 			return false
 		}
 	}
@@ -148,16 +148,17 @@ func NoticeSubject(user UserKey, kind NoticeKind) string {
 func ParseTopic(s string) (string, error) {
 	tokens := 0
 	for token := range strings.SplitSeq(s, ".") {
-		if tokens++; token == "" || len(token) > 64 || tokens > 16 || !spelled(token, "_-") {
-			return "", E(Invalid, "topic %s is refused: a topic is 1 to 16 tokens of a-z A-Z 0-9 _ - joined by dots", quoted(s))
+		if tokens++; token == "" || len(token) > 64 || tokens > 16 || !isAlphanumericOr(token, "_-") {
+			return "", E(Invalid, "topic %s is refused: a topic is 1 to 16 tokens of a-z A-Z 0-9 _ - joined by dots",
+				quoteInput(s))
 		}
 	}
 	return s, nil
 }
 
-// ReceivedTopic returns the topic of a message in a room that is not durable. Nobody checks
-// what a member publishes there with a NATS client, so all other characters become dashes:
-// a line feed, for example, could add a header to a mail that a program makes of it.
+// ReceivedTopic sanitizes the topic of a message in a room that is not durable. Nothing validates what a member
+// publishes there with a NATS client, so invalid characters become dashes: a line feed, for example, could inject a
+// header into an email that a program builds from the message.
 func ReceivedTopic(s string) string {
 	if _, err := ParseTopic(s); err == nil {
 		return s

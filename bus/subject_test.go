@@ -33,15 +33,15 @@ func TestSenders(t *testing.T) {
 			t.Errorf("%q is a sender: %v", token, err)
 		}
 	}
-	if len(s.known) != 1 {
-		t.Errorf("%d senders are remembered", len(s.known))
+	if len(s.cache) != 1 {
+		t.Errorf("%d senders are remembered", len(s.cache))
 	}
-	s.known = map[string]UserKey{}
-	for i := range manySenders {
-		s.known[strconv.Itoa(i)] = UserKey{}
+	s.cache = map[string]UserKey{}
+	for i := range maxCachedSenders {
+		s.cache[strconv.Itoa(i)] = UserKey{}
 	}
-	if got, err := s.Key(k.NKey()); err != nil || got != k || len(s.known) != 1 {
-		t.Errorf("beyond what is remembered: %v %v, %d", got, err, len(s.known))
+	if got, err := s.Key(k.NKey()); err != nil || got != k || len(s.cache) != 1 {
+		t.Errorf("beyond what is remembered: %v %v, %d", got, err, len(s.cache))
 	}
 }
 
@@ -63,8 +63,7 @@ func BenchmarkSenders(b *testing.B) {
 	})
 }
 
-// What a NATS client publishes in a room that is not durable arrives under a topic that no
-// reader can take for more than that.
+// Any topic that a NATS client publishes in a plain room is sanitized to a valid one.
 func TestReceivedTopics(t *testing.T) {
 	for sent, want := range map[string]string{
 		"log.n1":                  "log.n1",

@@ -6,8 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// What people write is shown as it is.
-func TestCharactersOfPeople(t *testing.T) {
+// Text in any script is safe to display.
+func TestCharactersAllowsAllScripts(t *testing.T) {
 	for name, text := range map[string]string{
 		"ASCII":                     "df -h /dev/sda1 42%",
 		"French":                    "10\u00a0000\u202ffichiers\u00a0!",
@@ -28,14 +28,14 @@ func TestCharactersOfPeople(t *testing.T) {
 		"Japanese names":            "葛\U000e0100城",
 		"a character that was lost": "\ufffd",
 	} {
-		if c, n := misfit(text); n > 0 {
-			t.Errorf("%s: character %d of %q is %s", name, n, text, named(c))
+		if c, n := firstUnprintable(text); n > 0 {
+			t.Errorf("%s: character %d of %q is %s", name, n, text, describeChar(c))
 		}
 	}
 }
 
-// Whatever forges, moves or hides text is not shown as it is.
-func TestCharactersThatDeceive(t *testing.T) {
+// Characters that forge, move or hide text are not safe to display.
+func TestCharactersFlagsDeceptiveText(t *testing.T) {
 	for text, bad := range map[string]string{
 		"a\x1b[2Jb": "\x1b", "a\rb": "\r", "a\x00": "\x00", "a\x7f": "\x7f", "a\u009b2J": "\u009b", "a\u0085b": "\u0085",
 		"a\u2028b": "\u2028", "a\u2029b": "\u2029", // lines, for a browser
@@ -53,7 +53,7 @@ func TestCharactersThatDeceive(t *testing.T) {
 		"👩\u200d":                         "\u200d",
 		"\u06dd\U0001d173":                "\U0001d173",
 	} {
-		if got, _ := misfit(text); got != bad {
+		if got, _ := firstUnprintable(text); got != bad {
 			t.Errorf("%q: %q is found, not %q", text, got, bad)
 		}
 	}
@@ -75,9 +75,12 @@ func FuzzCharacters(f *testing.F) {
 	})
 }
 
-// A description is accepted, or the character and its place are named.
+// A description is accepted, or the error names the bad character and its position.
 func TestDescriptions(t *testing.T) {
-	for _, good := range []string{"", "10\u00a0000 fichiers\u00a0! 障害\u3000発生 👩\u200d🔬", strings.Repeat("ö", MaxDescription)} {
+	for _, good := range []string{
+		"", "10\u00a0000 fichiers\u00a0! 障害\u3000発生 👩\u200d🔬",
+		strings.Repeat("ö", MaxDescription),
+	} {
 		if got, err := ParseDescription(good); err != nil || got != good {
 			t.Errorf("%q: %q, %v", good, got, err)
 		}

@@ -6,9 +6,8 @@ import (
 	"time"
 )
 
-// times are the forms of a time that people write, after their date and time are joined
-// by a T.
-var times = []string{
+// timeLayouts are the accepted formats of a time, after its date and time are joined by a T.
+var timeLayouts = []string{
 	time.RFC3339, "2006-01-02T15:04:05Z0700",
 	"2006-01-02T15:04Z07:00", "2006-01-02T15:04Z0700",
 	time.DateOnly, "20060102",
@@ -22,17 +21,18 @@ func ParseTime(s string) (time.Time, error) {
 	if len(text) > 11 && text[10] == ' ' { // as date(1) prints it
 		text = text[:10] + "T" + strings.ReplaceAll(strings.ReplaceAll(text[10:], " ", ""), "UTC", "Z")
 	}
-	for _, layout := range times {
+	for _, layout := range timeLayouts {
 		if t, err := time.Parse(layout, text); err == nil {
 			return t.UTC(), nil
 		}
 	}
 	for _, layout := range []string{"2006-01-02T15:04:05", "2006-01-02T15:04"} {
 		if t, err := time.Parse(layout, text); err == nil {
-			return time.Time{}, E(Invalid, "%s has no time zone: in UTC it is %s", quoted(s), t.Format("2006-01-02T15:04:05Z"))
+			return time.Time{}, E(Invalid, "%s has no time zone: in UTC it is %s", quoteInput(s),
+				t.Format("2006-01-02T15:04:05Z"))
 		}
 	}
-	return time.Time{}, E(Invalid, "%s is no time: 2027-01-31, or 2027-01-31T18:00Z", quoted(s))
+	return time.Time{}, E(Invalid, "%s is no time: 2027-01-31, or 2027-01-31T18:00Z", quoteInput(s))
 }
 
 // ParseDuration parses a positive duration: 90m, 24h, or 30d for days of 24 hours.
@@ -45,7 +45,7 @@ func ParseDuration(s string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d <= 0 {
-		return 0, E(Invalid, "%s is not a duration such as 90m, 24h or 30d", quoted(s))
+		return 0, E(Invalid, "%s is not a duration such as 90m, 24h or 30d", quoteInput(s))
 	}
 	return d, nil
 }
@@ -55,15 +55,14 @@ func ParseDuration(s string) (time.Duration, error) {
 func ParseSeconds(s string) (time.Duration, error) {
 	d, err := ParseDuration(s)
 	if err == nil && d%time.Second != 0 {
-		return 0, E(Invalid, "%s is refused: whole seconds only", quoted(s))
+		return 0, E(Invalid, "%s is refused: whole seconds only", quoteInput(s))
 	}
 	return d, err
 }
 
-// Beat returns the time from began until the next multiple of every on the wall clock.
-// All processes of a cluster do their regular work at these moments, and sleep in
-// between. An idle process needs most of its processor time for waking up, and each
-// message also wakes the servers.
+// Beat returns the time from began until the next multiple of every on the wall clock. All processes of a cluster align
+// their periodic work to these ticks, and sleep in between: an idle process spends most of its CPU time on waking up,
+// and each message also wakes the servers.
 func Beat(began time.Time, every time.Duration) time.Duration {
 	left := every - time.Duration(began.UnixNano())%every
 	if left < every/100 { // a timer may end just before its beat
@@ -72,13 +71,13 @@ func Beat(began time.Time, every time.Duration) time.Duration {
 	return left
 }
 
-// NextBeat returns a channel that receives at the first beat after began. If began is
-// the start of the last work, slow work does not delay the next.
+// NextBeat returns a channel that receives at the first tick after began: see Beat. If began is the start of the last
+// run, a slow run does not delay the next.
 func NextBeat(began time.Time, every time.Duration) <-chan time.Time {
 	return time.After(time.Until(began.Add(Beat(began, every))))
 }
 
-// BriefDuration returns a duration as people write it: 2h, not 2h0m0s.
+// BriefDuration formats a duration without trailing zero units: 2h, not 2h0m0s.
 func BriefDuration(d time.Duration) string {
 	s := d.String()
 	if strings.HasSuffix(s, "m0s") {

@@ -8,15 +8,16 @@ import (
 	"time"
 )
 
-// Handle is a user's short name. It is unique, and only for people to read: no subject
-// contains it, and no key of a record that grants access.
+// Handle is a user's unique short name. It is only for display and lookup: no subject contains it, and no key of a
+// record that grants access.
 type Handle string
 
 // ParseHandle accepts only handles without a special meaning in a subject, a key, a
 // log line or a shell.
 func ParseHandle(s string) (Handle, error) {
 	if !isHandle(s) {
-		return "", E(Invalid, "handle %s is refused: a handle is 1 to 32 of a-z 0-9 _ - and starts with a letter%s", quoted(s), instead(proposal(s, 32, isHandle)))
+		return "", E(Invalid, "handle %s is refused: a handle is 1 to 32 of a-z 0-9 _ - and starts with a letter%s",
+			quoteInput(s), suggestionSuffix(suggestName(s, 32, isHandle)))
 	}
 	return Handle(s), nil
 }
@@ -34,26 +35,25 @@ func isHandle(s string) bool {
 
 // NoUserName returns the error for a text that is neither a handle nor a key.
 func NoUserName(s string) error {
-	instead := instead(proposal(s, 32, isHandle))
+	suffix := suggestionSuffix(suggestName(s, 32, isHandle))
 	if len(s) > 32 { // a long text is more likely a key with a mistake
-		instead = ""
+		suffix = ""
 	}
-	return E(Invalid, "%s is neither a handle nor a user key%s", quoted(s), instead)
+	return E(Invalid, "%s is neither a handle nor a user key%s", quoteInput(s), suffix)
 }
 
-// programs lists the names of programs in the audit, the log and the documentation. A
+// reservedHandles lists the names of programs in the audit, the log and the documentation. A
 // name with a dash at its end reserves every handle that begins with it. Instances of
 // a service have such names, and so do users that a program creates for itself.
-var programs = []string{
+var reservedHandles = []string{
 	"direct", "reconciler", "recorder", "authcallout", "membership", "unibusctl", "unibus",
 	"authcallout-", "membership-", "unibusctl-", "unibus-", "doctor-", "hook-",
 }
 
-// MayBear refuses a handle with which a person could pass for a program. With the ops
-// seed (byOps), a program may create users for itself, so names with a dash are
-// allowed.
+// MayBear rejects a handle with which a user could impersonate a unibus program. With the ops seed (byOps), a program
+// may create users for itself, so the reserved prefixes are allowed.
 func MayBear(h Handle, byOps bool) error {
-	for _, name := range programs {
+	for _, name := range reservedHandles {
 		prefix := strings.HasSuffix(name, "-")
 		if string(h) == name || prefix && !byOps && strings.HasPrefix(string(h), name) {
 			return E(Invalid, "handle %s is refused: %s is the name of a program", h, strings.TrimSuffix(name, "-"))
@@ -77,7 +77,7 @@ func ParseRole(s string) (Role, error) {
 	case Member, Admin:
 		return r, nil
 	}
-	return "", E(Invalid, "role %s is refused: a role is member or admin", quoted(s))
+	return "", E(Invalid, "role %s is refused: a role is member or admin", quoteInput(s))
 }
 
 // Status is the state of a user. Revoked is final.
@@ -109,24 +109,24 @@ type User struct {
 	// before that time stay invalid.
 	InterruptedAt *time.Time `json:"interrupted_at,omitempty"`
 
-	// AdminSince is when a member was last promoted to admin. What they left behind before that
-	// stays invalid. From level 8 on; nil: never, or at an earlier level.
+	// AdminSince is when a member was last promoted to admin. Invites and other grants from before that stay invalid.
+	// From level 8 on; nil: never, or at an earlier level.
 	AdminSince *time.Time `json:"admin_since,omitempty"`
 
 	EncryptionKey *EncryptionKey `json:"encryption_key,omitempty"`
 
-	// Budget is the user's multiple of the usual limits of a member. 0 means 1.
+	// Budget is the user's quota, as a multiple of the default member limits. 0 means 1.
 	Budget int `json:"budget,omitempty"`
 
 	Consent *Consent `json:"consent,omitempty"` // nil if the user must accept every invitation
 
-	// Asks are the user's requests for access within AccessRequestLasts, the newest last; from
-	// level 7 on. Call Requests: a slice would end that programs compare two users.
+	// Asks are the user's access requests within AccessRequestLasts, the newest last; from level 7 on. Read them with
+	// Requests. The field is a pointer so that User stays comparable.
 	Asks *[]AccessRequest `json:"asks,omitempty"`
 
 	Hook *Hook `json:"hook,omitempty"` // nil if the user is not a hook
 
-	Account *Account `json:"account,omitempty"` // the company account that prolongs their access; from level 7 on
+	Account *Account `json:"account,omitempty"` // single sign-on account; from level 7 on
 
 	// A rotation moves the handle, role and rooms of a user from an old key to a new
 	// one. The record of the old key contains RotatedTo. The record of the new key
@@ -171,10 +171,10 @@ func (u User) Validate() error {
 		}
 	}
 	if u.Becomes != "" && (u.Status != Suspended || u.Rotates == nil) {
-		return E(Invalid, "a rotation under way is no status %s", quoted(string(u.Status)))
+		return E(Invalid, "a rotation under way is no status %s", quoteInput(string(u.Status)))
 	}
 	if !slices.Contains([]Status{Active, Suspended, Revoked}, u.Status) {
-		return E(Invalid, "unknown user status %s", quoted(string(u.Status)))
+		return E(Invalid, "unknown user status %s", quoteInput(string(u.Status)))
 	}
 	return nil
 }
@@ -185,11 +185,10 @@ func (u User) ActiveAt(now time.Time) bool {
 	return u.Status == Active && !u.ExpiredAt(now)
 }
 
-// ExpiredAt reports whether the user's access has an end, and that time has come.
+// ExpiredAt reports whether the user has an expiry that has passed at that time.
 func (u User) ExpiredAt(now time.Time) bool { return u.ExpiresAt != nil && !now.Before(*u.ExpiresAt) }
 
-// Budget is what a person has used with all the keys that they have had, and their
-// limits. An admin has no limits.
+// Budget is a person's quota and its usage, across all keys that they have had. An admin has no limits.
 type Budget struct {
 	Rooms    Share `json:"rooms"`          // created by the person, including archived ones
 	Hooks    Share `json:"hooks"`          // created by the person, including revoked ones
@@ -198,19 +197,19 @@ type Budget struct {
 	Stored   Share `json:"stored_bytes"`   // bytes of the files in the rooms of the person
 }
 
-// Share is one part of a Budget. A Limit of 0 means that there is no limit.
+// Share is the usage and limit of one resource in a Budget. A Limit of 0 means that there is no limit.
 type Share struct {
 	Used  int64 `json:"used"`
 	Limit int64 `json:"limit"`
 }
 
-// Allows reports whether the limit allows so much more. It always allows less, because a
-// user above the limit must be able to free space.
+// Allows reports whether usage may grow by more. It always allows a decrease, because a user above the limit must be
+// able to free space.
 func (s Share) Allows(more int64) bool {
 	return more <= 0 || s.Limit == 0 || s.Used+more <= s.Limit
 }
 
-// MemberLimits are the limits of a member whose budget no admin has raised.
+// MemberLimits are the default quota of a member.
 type MemberLimits struct {
 	Rooms, Changes   int64 // Rooms is also the limit for hooks
 	Reserved, Stored int64 // bytes
@@ -235,8 +234,10 @@ func ParseMemberLimits(s string) (MemberLimits, error) {
 	_, err := fmt.Sscanf(s, "%d:%d:%d%3s:%d%3s", &m.Rooms, &m.Changes, &sizes[0], &units[0], &sizes[1], &units[1])
 	same := fmt.Sprintf("%d:%d:%d%s:%d%s", m.Rooms, m.Changes, sizes[0], units[0], sizes[1], units[1]) == s
 	m.Reserved, m.Stored = sizes[0]*bytes[units[0]], sizes[1]*bytes[units[1]]
-	if err != nil || !same || min(m.Rooms, m.Changes, m.Reserved, m.Stored) < 1 || max(m.Rooms, m.Changes, sizes[0], sizes[1]) > 1<<20 {
-		return MemberLimits{}, E(Invalid, "limits %s are not ROOMS:CHANGES:RESERVED:STORED, such as 500:5000:512MiB:2GiB", quoted(s))
+	if err != nil || !same || min(m.Rooms, m.Changes, m.Reserved, m.Stored) < 1 ||
+		max(m.Rooms, m.Changes, sizes[0], sizes[1]) > 1<<20 {
+		return MemberLimits{}, E(Invalid, "limits %s are not ROOMS:CHANGES:RESERVED:STORED, such as 500:5000:512MiB:2GiB",
+			quoteInput(s))
 	}
 	return m, nil
 }

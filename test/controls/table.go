@@ -228,12 +228,12 @@ var core = []Control{
 	{
 		"nonce-grammar", "a malicious server gets a request signed in place of a nonce",
 		[]Edit{before("bus/key.go", "return 11 <= len(nonce)", "return true")},
-		[]Test{{Dir: "bus/client", Name: "TestDialSignsNonces"}, {Dir: "bus", Name: "TestServerNonceTakesNothingElse"}},
+		[]Test{{Dir: "bus/client", Name: "TestDialSignsNonces"}, {Dir: "bus", Name: "TestServerNonceRejectsOtherPayloads"}},
 	},
 	{
 		"low-order-key", "a user can register a key for which everyone can sign",
-		[]Edit{before("bus/key.go", "place := &accepted[", "return nil")},
-		[]Test{{Dir: "bus", Name: "TestKeysThatAnyoneCouldSignForAreRefused"}},
+		[]Edit{before("bus/key.go", "slot := &validKeyCache[", "return nil")},
+		[]Test{{Dir: "bus", Name: "TestLowOrderKeysAreRejected"}},
 	},
 	{
 		"client-signature", "anyone can log in with somebody's public key",
@@ -286,8 +286,8 @@ var core = []Control{
 	},
 	{
 		"reserved-handles", "a member takes the name of a program and misleads readers of the audit",
-		[]Edit{before("bus/user.go", "for _, name := range programs {", "return nil")},
-		[]Test{{Dir: "bus", Name: "TestNamesOfProgramsAreNobodys"}},
+		[]Edit{before("bus/user.go", "for _, name := range reservedHandles {", "return nil")},
+		[]Test{{Dir: "bus", Name: "TestProgramNamesAreReservedHandles"}},
 	},
 	{
 		"access-loss", "a mistake in an access file suspends half the team, or the last admin",
@@ -616,7 +616,7 @@ var core = []Control{
 	},
 	{
 		"quoted-commands", "a member's name puts a command into a line that the operator pastes",
-		[]Edit{{"bus/error.go", `case s != "" && !strings.ContainsFunc(s, special):`, "case true:"}},
+		[]Edit{{"bus/error.go", "case s != \"\" && !strings.ContainsFunc(s, needsQuoting):", "case true:"}},
 		[]Test{{Dir: "bus", Name: "TestCommandsAreQuoted"}},
 	},
 	{

@@ -9,7 +9,10 @@ func TestMemberLimits(t *testing.T) {
 	if m, err := ParseMemberLimits("500:5000:512MiB:2GiB"); err != nil || m != want {
 		t.Errorf("%+v %v", m, err)
 	}
-	for _, s := range []string{"", "500", "0:1:1MiB:1MiB", "1:1:1:1", "1:1:1KiB:1MiB", "1:1:1MiB:1MiB ", "1:1:1MiB:-1MiB", "1:1:1MiB:9999999GiB", "01:1:1MiB:1MiB"} {
+	for _, s := range []string{
+		"", "500", "0:1:1MiB:1MiB", "1:1:1:1", "1:1:1KiB:1MiB", "1:1:1MiB:1MiB ", "1:1:1MiB:-1MiB",
+		"1:1:1MiB:9999999GiB", "01:1:1MiB:1MiB",
+	} {
 		if m, err := ParseMemberLimits(s); err == nil {
 			t.Errorf("%q is %+v", s, m)
 		}
@@ -21,7 +24,13 @@ func TestMemberLimits(t *testing.T) {
 		share Share
 		more  int64
 		want  bool
-	}{{Share{Used: 9}, 1 << 40, true}, {Share{9, 10}, 1, true}, {Share{9, 10}, 2, false}, {Share{12, 10}, 0, true}, {Share{12, 10}, -1, true}} {
+	}{
+		{Share{Used: 9}, 1 << 40, true},
+		{Share{9, 10}, 1, true},
+		{Share{9, 10}, 2, false},
+		{Share{12, 10}, 0, true},
+		{Share{12, 10}, -1, true},
+	} {
 		if got := c.share.Allows(c.more); got != c.want {
 			t.Errorf("%+v allows %d more: %v", c.share, c.more, got)
 		}

@@ -9,8 +9,8 @@ import (
 	"unicode/utf16"
 )
 
-// A text is the same, however an editor has saved it.
-func TestTextAsSaved(t *testing.T) {
+// Text gives the same result for every encoding and line ending that editors use.
+func TestTextNormalizesEncodings(t *testing.T) {
 	const want = "# Z\u00fcrich \U0001F469\nNODE_1=\"n1\"\n"
 	wide := func(order binary.AppendByteOrder, s string) []byte {
 		var b []byte
@@ -58,7 +58,10 @@ func TestParseTime(t *testing.T) {
 			t.Errorf("%q is %s, %v", s, got, err)
 		}
 	}
-	for _, s := range []string{"", "2027-01-05T18:00", "2027-01-05 18:00:00", "05/01/2027", "05.01.2027", "2027-13-05", "2027-02-30", "18:00", "tomorrow", "1767000000"} {
+	for _, s := range []string{
+		"", "2027-01-05T18:00", "2027-01-05 18:00:00", "05/01/2027", "05.01.2027", "2027-13-05",
+		"2027-02-30", "18:00", "tomorrow", "1767000000",
+	} {
 		if got, err := ParseTime(s); err == nil {
 			t.Errorf("%q is accepted as %s", s, got)
 		}
@@ -66,7 +69,10 @@ func TestParseTime(t *testing.T) {
 }
 
 func TestParseDuration(t *testing.T) {
-	for s, want := range map[string]time.Duration{"90m": 90 * time.Minute, "30d": 720 * time.Hour, "030d": 720 * time.Hour, "1h30m": 90 * time.Minute, "500ms": time.Second / 2} {
+	for s, want := range map[string]time.Duration{
+		"90m": 90 * time.Minute, "30d": 720 * time.Hour,
+		"030d": 720 * time.Hour, "1h30m": 90 * time.Minute, "500ms": time.Second / 2,
+	} {
 		if got, err := ParseDuration(s); err != nil || got != want {
 			t.Errorf("%q is %s, %v", s, got, err)
 		}

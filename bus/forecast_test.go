@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// A team that makes a room on each working day learns weeks before when there is no space
-// left. One import is no pace, and neither is the first day.
+// Steady growth gives a forecast weeks ahead. A single import gives none, and neither does the first day.
 func TestFullAt(t *testing.T) {
 	monday := time.Date(2027, 1, 4, 9, 0, 0, 0, time.UTC)
 	days := func(used ...int64) (out []Sample) {

@@ -3,35 +3,33 @@ package bus
 import "time"
 
 const (
-	// MaxAccessRequests is how often a user can ask for access within AccessRequestLasts. Each
-	// time may wake somebody.
+	// MaxAccessRequests is how many access requests a user can make within AccessRequestLasts. Each may page somebody.
 	MaxAccessRequests = 5
-	// AccessRequestLasts is how long a request waits for an answer.
+	// AccessRequestLasts is how long an access request stays pending.
 	AccessRequestLasts = 12 * time.Hour
-	// MaxAccessFor is the longest time for which somebody can ask for access.
+	// MaxAccessFor is the longest duration of access that a user can request.
 	MaxAccessFor = 30 * 24 * time.Hour
 )
 
-// AccessRequest is the wish of a user to be in a room for a time, whether there is such a room
-// or not. It is part of their own record, from level 7 on, and counts as consent: see
-// access.Answer.
+// AccessRequest is a user's request for temporary access to a room, which need not exist. It is stored in the user's
+// record from level 7 on, and counts as consent to be added: see access.AskedFor.
 type AccessRequest struct {
 	Room    RoomID    `json:"room"`
 	Role    RoomRole  `json:"role"`
 	Seconds int64     `json:"seconds"`
 	Why     string    `json:"why,omitempty"`
 	At      time.Time `json:"at"`
-	Refused bool      `json:"refused,omitempty"` // by an owner, or by the user
+	Refused bool      `json:"refused,omitempty"` // denied by an owner, or withdrawn by the user
 }
 
-// Validate refuses more than the rights of a writer, and a text that is too long.
+// Validate rejects a role above writer, a duration out of bounds, and a reason that is too long.
 func (r AccessRequest) Validate() error {
 	if _, err := ParseRoomID(string(r.Room)); err != nil {
 		return err
 	}
 	switch {
 	case r.Role != Reader && r.Role != Writer:
-		return E(Invalid, "you can ask to be reader or writer, not %s", quoted(string(r.Role)))
+		return E(Invalid, "you can ask to be reader or writer, not %s", quoteInput(string(r.Role)))
 	case r.For() < time.Minute || r.For() > MaxAccessFor:
 		return E(Invalid, "you can ask for 1m to 30d")
 	}
@@ -41,12 +39,12 @@ func (r AccessRequest) Validate() error {
 	return nil
 }
 
-// For returns how long the access is to last after the answer.
+// For returns the requested duration of access, counted from the approval.
 func (r AccessRequest) For() time.Duration {
 	return time.Duration(min(r.Seconds, int64(MaxAccessFor/time.Second)+1)) * time.Second
 }
 
-// AccessRequestInfo is a request for access as those see it who are in the room.
+// AccessRequestInfo is an access request as the members of the room see it.
 type AccessRequestInfo struct {
 	Room      RoomID    `json:"room"`
 	SignPub   UserKey   `json:"sign_pub"`
@@ -55,6 +53,6 @@ type AccessRequestInfo struct {
 	Seconds   int64     `json:"seconds"`
 	Why       string    `json:"why"`
 	At        time.Time `json:"at"`
-	ExpiresAt time.Time `json:"expires_at"`        // end of the access, if somebody answers now
-	Through   RoomID    `json:"through,omitempty"` // they needed no answer, as a member of this room, and are in until ExpiresAt
+	ExpiresAt time.Time `json:"expires_at"`        // when the access would expire, if approved now
+	Through   RoomID    `json:"through,omitempty"` // set if approved automatically for a member of this room, until ExpiresAt
 }

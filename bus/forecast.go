@@ -1,0 +1,91 @@
+package bus
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// Limit is a capacity limit and its current usage.
+type Limit struct {
+	Name  string     `json:"name"` // stable identifier, such as "rooms" or "memory n1"
+	What  string     `json:"what"` // human-readable description
+	Used  int64      `json:"used"`
+	Limit int64      `json:"limit"`
+	Full  *time.Time `json:"full_at"` // forecast from recent growth; null: never, or not known yet
+	Next  string     `json:"next"`    // the command that frees space or raises the limit
+}
+
+// LimitRooms is the name of the Limit of the space for durable rooms and files.
+const LimitRooms = "rooms"
+
+// MemberPart is the part of a store that members may fill, and the Limit of that store. The
+// rest is for admins.
+const MemberPart = 0.8
+
+// FullSoon is how far ahead a forecast triggers a warning: long enough to order a disk.
+const FullSoon = 42 * 24 * time.Hour
+
+// Soon reports whether the limit will be reached within FullSoon.
+func (l Limit) Soon(now time.Time) bool { return l.Full != nil && l.Full.Sub(now) < FullSoon }
+
+func (l Limit) String() string {
+	if l.Used >= l.Limit {
+		return l.What + ": full"
+	}
+	return fmt.Sprintf("%s: %d %% used, and full on %s at the pace of the last weeks", l.What, 100*l.Used/l.Limit,
+		l.Full.Format(time.DateOnly))
+}
+
+// Sample is how much was used at a time.
+type Sample struct {
+	At   time.Time
+	Used int64
+}
+
+const (
+	// minForecastHistory is the shortest history that gives a forecast, because a team's first days are not typical.
+	minForecastHistory = 7 * 24 * time.Hour
+	// minSampleInterval is the shortest time between two samples that are compared.
+	minSampleInterval = 12 * time.Hour
+	// maxForecastHorizon is how far ahead a forecast may be.
+	maxForecastHorizon = 10 * 366 * 24 * time.Hour
+)
+
+// FullAt forecasts when a limit will be reached, from samples whose last one is of today. It returns nil if that is
+// never, too far away, or not known yet. The growth rate is a median, so that a single import or cleanup does not
+// distort it. FullAt takes the higher of two medians: that of consecutive days, and that of all pairs of samples, which
+// also captures weekly growth.
+func FullAt(samples []Sample, limit int64) *time.Time {
+	if len(samples) == 0 {
+		return nil
+	}
+	latest := samples[len(samples)-1]
+	if latest.Used >= limit {
+		return &latest.At
+	}
+	var daily, all []float64 // growth per second
+	for i, from := range samples {
+		next := true
+		for _, to := range samples[i+1:] {
+			passed := to.At.Sub(from.At)
+			if passed < minSampleInterval {
+				continue
+			}
+			rate := float64(to.Used-from.Used) / passed.Seconds()
+			if all = append(all, rate); next {
+				daily, next = append(daily, rate), false
+			}
+		}
+	}
+	if len(all) == 0 || latest.At.Sub(samples[0].At) < minForecastHistory {
+		return nil
+	}
+	slices.Sort(daily)
+	slices.Sort(all)
+	rate := max(daily[len(daily)/2], all[len(all)/2])
+	if left := float64(limit-latest.Used) / rate; rate > 0 && left < maxForecastHorizon.Seconds() {
+		return new(latest.At.Add(time.Duration(left) * time.Second))
+	}
+	return nil
+}

@@ -1,0 +1,72 @@
+package bus
+
+import (
+	"time"
+	"unicode/utf8"
+)
+
+const (
+	// MaxForwards limits the forwarders of a cluster, and ForwardsPerUser those of one user. Each takes up to 60 KB of
+	// the 32 MiB that they share with invites. A removed forwarder counts until its record expires, a month later.
+	MaxForwards, ForwardsPerUser = 200, 20
+	// ForwardSilence is the age of a forwarder's record after which it counts as having no active worker. The worker
+	// renews the record every 2 s, and a failover takes less than this.
+	ForwardSilence = 30 * time.Second
+)
+
+// Forward is the state of a forwarder: its cursor in a durable room, and its active worker. It belongs to one user;
+// several machines with the same identity share it.
+type Forward struct {
+	V      int        `json:"v"`
+	Room   RoomID     `json:"room"`
+	User   UserKey    `json:"user"`
+	Name   HookName   `json:"name"`
+	Next   uint64     `json:"next"`            // sequence number of the first message that is not delivered yet
+	At     time.Time  `json:"at,omitzero"`     // time of the message before it; zero: there was none
+	Holder string     `json:"holder"`          // the active worker, as MACHINE/PROCESS; empty after a clean stop
+	Since  time.Time  `json:"since"`           // when the holder took over
+	Stuck  *time.Time `json:"stuck,omitempty"` // since when delivery has been failing; nil if it works
+	Why    string     `json:"why,omitempty"`   // the target's error; empty for an encrypted room
+	Ended  bool       `json:"ended,omitempty"` // the forwarder was removed
+}
+
+// Validate checks the fields. Nobody's access depends on them.
+func (f Forward) Validate() error {
+	if _, err := ParseRoomID(string(f.Room)); err != nil {
+		return err
+	}
+	if _, err := ParseHookName(string(f.Name)); err != nil {
+		return err
+	}
+	if f.V != 1 || f.Next == 0 || len(f.Holder) > 100 || len(f.Why) > 300 || !utf8.ValidString(f.Holder+f.Why) {
+		return E(Invalid, "the state of forward %s is refused", f.Name)
+	}
+	return nil
+}
+
+// The states of a forwarder.
+const (
+	ForwardWorks  = "works"
+	ForwardStuck  = "stuck"  // stalled: delivery to the target fails
+	ForwardUnheld = "unheld" // no active worker
+)
+
+// ForwardInfo is a forwarder as the API describes it.
+type ForwardInfo struct {
+	Forward
+	Handle   Handle    `json:"handle"`
+	Seen     time.Time `json:"seen"` // when the worker last updated the record
+	Is       string    `json:"is"`   // works, stuck or unheld
+	Revision uint64    `json:"revision"`
+}
+
+// Standing returns the status of a forwarder whose record was last updated at seen.
+func (f Forward) Standing(seen, now time.Time) string {
+	switch {
+	case f.Holder == "" || now.Sub(seen) > ForwardSilence:
+		return ForwardUnheld
+	case f.Stuck != nil:
+		return ForwardStuck
+	}
+	return ForwardWorks
+}
