@@ -84,7 +84,8 @@ func keyReplacedNotices(s State, since time.Time) (out []Announcement) {
 			if m.Status == bus.Present {
 				out = append(out, Announcement{
 					m.Room, "unibus.key-replaced." + given.Key.Hex()[:10],
-					fmt.Sprintf("a sign-in with the company account of %s has replaced their key. Ask %s; if it was somebody else, an admin runs: %s", u.Handle, u.Handle, bus.Command("unibusctl user revoke %s", u.Handle)), given.CreatedAt,
+					fmt.Sprintf("a sign-in with the company account of %s has replaced their key. Ask %s; if it was somebody else, an admin runs: %s",
+						u.Handle, u.Handle, bus.Command("unibusctl user revoke %s", u.Handle)), given.CreatedAt,
 				})
 			}
 		}

@@ -148,8 +148,10 @@ func (s State) HooksKept(k bus.UserKey, id bus.RoomID) []bus.HookInfo {
 // HookInfo returns the public data of a hook.
 func HookInfo(s State, u UserRevision) bus.HookInfo {
 	h := bus.HookInfo{
-		Room: u.Hook.Room, Name: u.Hook.Name, Handle: u.Handle, SignPub: u.Key, NKey: u.Key.NKey(), Topic: u.Hook.Topic, Template: u.Hook.Template,
-		CreatedAt: u.CreatedAt, CreatedBy: u.CreatedBy, ExpiresAt: u.ExpiresAt, Secrets: []bus.HookSecretInfo{}, Revision: u.Revision, Signed: u.Hook.Signed, Reads: u.Hook.Reads,
+		Room: u.Hook.Room, Name: u.Hook.Name, Handle: u.Handle, SignPub: u.Key, NKey: u.Key.NKey(),
+		Topic: u.Hook.Topic, Template: u.Hook.Template,
+		CreatedAt: u.CreatedAt, CreatedBy: u.CreatedBy, ExpiresAt: u.ExpiresAt, Secrets: []bus.HookSecretInfo{},
+		Revision: u.Revision, Signed: u.Hook.Signed, Reads: u.Hook.Reads,
 	}
 	if !u.ActiveAt(s.Now) {
 		return h

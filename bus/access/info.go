@@ -76,7 +76,8 @@ func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 	return bus.RoomInfo{
 		Room: r.ID, Status: r.Status, Durable: r.Durable, Encrypted: r.Encrypted, Description: r.Description,
 		Creator: r.Creator, CreatedAt: r.CreatedAt, ArchivedAt: r.ArchivedAt,
-		Retention: retention, Purged: r.Purged, Reserved: r.Reserves(), PurgeAt: r.PurgeAt(), GrantTo: grantTo, Members: members, Revision: r.Revision,
+		Retention: retention, Purged: r.Purged, Reserved: r.Reserves(), PurgeAt: r.PurgeAt(), GrantTo: grantTo,
+		Members: members, Revision: r.Revision,
 		DurableSince: r.DurableSince, RestrictQueues: r.RestrictQueues,
 	}
 }
@@ -104,7 +105,8 @@ func MemberInfos(s State, id bus.RoomID, all bool) []bus.MemberInfo {
 		}
 		if status == bus.Present || all {
 			out = append(out, bus.MemberInfo{
-				SignPub: u.Key, NKey: u.Key.NKey(), Handle: u.Handle, Hook: u.Hook.Name, Role: u.Hook.Role(), Status: status, UserStatus: u.Status,
+				SignPub: u.Key, NKey: u.Key.NKey(), Handle: u.Handle, Hook: u.Hook.Name, Role: u.Hook.Role(),
+				Status: status, UserStatus: u.Status,
 				AddedAt: u.CreatedAt, RemovedAt: u.RevokedAt, Revision: u.Revision, Expired: u.ExpiredAt(s.Now),
 			})
 		}

@@ -205,7 +205,8 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 			}, want: "conflict: the provider of accounts was changed",
 		},
 		"in none of our groups any more": {
-			token: func(s *ssoFixture) access.Token { return s.token(false, "hr") }, lacks: "forbidden: your account is in no group", lasts: 3 * day,
+			token: func(s *ssoFixture) access.Token { return s.token(false, "hr") },
+			lacks: "forbidden: your account is in no group", lasts: 3 * day,
 		},
 		"a token that does not say": {
 			token: func(s *ssoFixture) access.Token {

@@ -180,7 +180,8 @@ func (r *violationFinder) checkMembership(room bus.Room, m bus.Membership, suspe
 			room.ID, formatRFC3339(end), by.Handle)
 	case m.Lasting() == bus.Owner && own.AddedBy == bus.BySSO && own.Role == bus.Owner && by.Role != bus.Admin &&
 		!own.AddedAt.After(grant.AddedAt):
-		r.report(remove, "%s is a permanent owner of room %s, added by %s, who was owner only through a single sign-on group", to.Handle, room.ID, by.Handle)
+		r.report(remove, "%s is a permanent owner of room %s, added by %s, who was owner only through a single sign-on group",
+			to.Handle, room.ID, by.Handle)
 	}
 }
 

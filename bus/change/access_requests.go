@@ -29,7 +29,9 @@ func AskForAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessRequ
 		})
 		if r.At = access.MadeAt(state, k, ""); len(requests) > 0 {
 			last := requests[len(requests)-1]
-			if again := r; state.Now.Sub(last.At) < requestRetryWindow && !joinedRoomSince(state, k, last) && access.RequestStands(state, k, last) { // a retry after a lost response
+			if again := r; state.Now.Sub(last.At) < requestRetryWindow && !joinedRoomSince(state, k, last) &&
+				access.RequestStands(state, k, last) {
+				// a retry after a lost response
 				if again.At = last.At; again == last {
 					return false, nil
 				}

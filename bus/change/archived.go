@@ -79,7 +79,8 @@ func applyRoomPatch(state access.State, oldRoom bus.Room, p bus.RoomPatch) (bus.
 	}
 	oldRoom.Retention.ArchivedSeconds = later.ArchivedSeconds
 	if at := oldRoom.PurgeAt(); at != nil && at.Before(state.Now) {
-		return oldRoom, bus.E(bus.Conflict, "room %s was archived on %s, so that would delete its messages and files at once", oldRoom.ID, oldRoom.ArchivedAt.Format(time.DateOnly)).
+		return oldRoom, bus.E(bus.Conflict, "room %s was archived on %s, so that would delete its messages and files at once",
+			oldRoom.ID, oldRoom.ArchivedAt.Format(time.DateOnly)).
 			WithHint("a longer time; or, to delete them now: unibusctl room archive %s --messages purge", oldRoom.ID)
 	}
 	return oldRoom, nil

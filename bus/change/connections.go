@@ -158,7 +158,8 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 				Server: l.Node, CID: c.CID, SignPub: k, NKey: k.NKey(), Handle: u.Handle, Suspended: c.Waits(),
 				Address: net.JoinHostPort(string(c.Host),
 					strconv.Itoa(t.Port)), Since: c.Start.UTC(), LastActivity: t.LastActivity.UTC(),
-				Name: truncateClientText(string(c.Name)), Lang: truncateClientText(t.Lang), Version: truncateClientText(t.Version), Subscriptions: t.Subs,
+				Name: truncateClientText(string(c.Name)), Lang: truncateClientText(t.Lang),
+				Version: truncateClientText(t.Version), Subscriptions: t.Subs,
 				InMsgs: t.InMsgs, OutMsgs: t.OutMsgs, InBytes: t.InBytes, OutBytes: t.OutBytes, PendingBytes: t.Pending,
 			})
 		}

@@ -44,7 +44,8 @@ func (i invite) info(rev uint64) bus.InviteInfo {
 	}
 	return bus.InviteInfo{
 		ID: i.ID, Status: i.Status, Role: i.Role, Handle: i.Handle, Rooms: rooms,
-		ExpiresAt: i.ExpiresAt, Access: i.Access, Until: i.Until, CreatedAt: i.CreatedAt, CreatedBy: i.CreatedBy, UsedBy: i.UsedBy, Revision: rev,
+		ExpiresAt: i.ExpiresAt, Access: i.Access, Until: i.Until, CreatedAt: i.CreatedAt, CreatedBy: i.CreatedBy,
+		UsedBy: i.UsedBy, Revision: rev,
 	}
 }
 
@@ -216,7 +217,7 @@ func isAbandonedInvite(state access.State, i invite) bool {
 }
 
 // invalidInviteError returns the error for an invalid token. All of them get the same
-// public answer, so guessing reveals nothing; why is for the log.
+// public answer, so guessing reveals nothing; reason is for the log.
 func invalidInviteError(reason string) *bus.Error {
 	return bus.E(bus.Unauthenticated, "this invite cannot be redeemed: %s", reason)
 }
@@ -320,7 +321,8 @@ func (a *Attempt) withdrawInvitesOf(ctx context.Context, by bus.UserKey) error {
 				continue
 			}
 		}
-		if _, _, err := a.withdrawInvite(ctx, i.ID); err != nil && bus.CodeOf(err) != bus.Conflict { // Conflict: somebody has joined with it
+		if _, _, err := a.withdrawInvite(ctx, i.ID); err != nil && bus.CodeOf(err) != bus.Conflict {
+			// Conflict: somebody has joined with it
 			return err
 		}
 	}

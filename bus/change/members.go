@@ -115,7 +115,8 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 			case keepsRole:
 			case addedByGroup && g.ExpiresAt == nil: // from now on no group takes this role away
 				old.AddedBy, already = a.caller.Name, false
-			case !addedByGroup && delegationErr == nil && by != k && m.Afterwards == "": // the caller is now responsible for the whole membership
+			case !addedByGroup && delegationErr == nil && by != k && m.Afterwards == "":
+				// the caller is now responsible for the whole membership
 				old.AddedBy = a.caller.Name
 			}
 			if m.ExpiresAt == nil {

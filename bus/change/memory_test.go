@@ -46,7 +46,8 @@ func NewMemory(now time.Time) *Memory {
 	noServers := func(context.Context) ([]string, error) { return nil, errors.New("no servers") }
 	m.Store = &Store{
 		core: &storeCore{
-			bucketReader: m, view: m, proofs: m, js: m, log: log, now: clock, servers: &serverClient{fetchNodes: noServers, log: log, now: clock},
+			bucketReader: m, view: m, proofs: m, js: m, log: log, now: clock,
+			servers:  &serverClient{fetchNodes: noServers, log: log, now: clock},
 			keyLocks: map[string]chan struct{}{}, bucketUsage: map[string]usageSample{},
 		},
 		caller: Caller{Name: "direct"}, onWait: func(lease.Holder, time.Duration) {},

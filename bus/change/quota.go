@@ -38,7 +38,8 @@ func checkBucketQuota(role bus.Role, exempt bool, bucket string, filled float64,
 	case filled < memberShare:
 		return nil
 	}
-	return bus.E(bus.Forbidden, "bucket %s is filled to %.0f %%, and members may fill %.0f %% of it: the rest is for admins", bucket, 100*filled, 100*memberShare).
+	return bus.E(bus.Forbidden, "bucket %s is filled to %.0f %%, and members may fill %.0f %% of it: the rest is for admins",
+		bucket, 100*filled, 100*memberShare).
 		WithHint("an admin raises its limit: nats --context unibus-ops stream edit %s --max-bytes SIZE", stream.Name(bucket))
 }
 

@@ -37,7 +37,8 @@ func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey
 			}
 		} else if _, err := a.newRoom(ctx, bus.Room{
 			V: bus.RoomVersion, ID: id, Status: bus.RoomActive, Durable: o.Durable, Encrypted: o.Encrypted,
-			Description: o.Description, Creator: owner, CreatedAt: a.timestamp(), Retention: o.Retention, Begun: o.Begun && state.Level >= stream.Level7,
+			Description: o.Description, Creator: owner, CreatedAt: a.timestamp(), Retention: o.Retention,
+			Begun:          o.Begun && state.Level >= stream.Level7,
 			RestrictQueues: o.RestrictQueues,
 		}); err != nil {
 			return Result{}, err

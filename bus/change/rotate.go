@@ -72,7 +72,8 @@ func (a *Attempt) unfinishedRotationError(from bus.UserKey, err error) error {
 	if old, _, _ := a.State().User(from); old.RotatedTo != nil || !errors.As(err, &u) {
 		return err
 	}
-	return bus.E(bus.Unavailable, "the rotation has only begun, and has not revoked the old key yet: still waiting for %s", u.Waiting[0].Instance).
+	return bus.E(bus.Unavailable, "the rotation has only begun, and has not revoked the old key yet: still waiting for %s",
+		u.Waiting[0].Instance).
 		WithHint("repeat the command")
 }
 

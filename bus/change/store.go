@@ -117,7 +117,8 @@ func New(cfg Config) (*Store, error) {
 		cfg.OnWait = func(lease.Holder, time.Duration) {}
 	}
 	h := &storeCore{
-		bucketReader: leaderReader{viewConfig.Conn}, view: cfg.View, proofs: proofs, conn: viewConfig.Conn, js: js, log: viewConfig.Log, now: viewConfig.Now,
+		bucketReader: leaderReader{viewConfig.Conn}, view: cfg.View, proofs: proofs, conn: viewConfig.Conn, js: js,
+		log: viewConfig.Log, now: viewConfig.Now,
 		servers: &serverClient{
 			fetchNodes: cfg.View.Nodes, holders: cfg.View.Holders, conn: viewConfig.Conn,
 			log: viewConfig.Log, now: viewConfig.Now,

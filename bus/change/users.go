@@ -390,7 +390,8 @@ func checkLastAdmin(state access.State, oldUser, newUser bus.User) error {
 	e := bus.E(bus.Conflict, "%s is the last active admin without an expiry, and cannot be %s", oldUser.Handle,
 		describeAdminLoss(newUser))
 	if newUser.Status == bus.Revoked {
-		return e.WithHint("unibusctl user rotate %s --sign-pub KEY, if the key was stolen; otherwise make another admin first", oldUser.Handle)
+		return e.WithHint("unibusctl user rotate %s --sign-pub KEY, if the key was stolen; otherwise make another admin first",
+			oldUser.Handle)
 	}
 	return e.WithHint("unibusctl user add --handle NAME --sign-pub KEY --role admin")
 }
