@@ -21,31 +21,31 @@ import (
 
 // Limits of a file. A file that exceeds one is refused, never cut.
 const (
-	maxDocuments = 1_000_000
-	maxLine      = 16 << 10 // bytes; the longest valid document has 3 KiB
-	maxRefusals  = 20       // reading stops after so many refused lines
+	maxDocuments  = 1_000_000
+	maxLineBytes  = 16 << 10 // bytes; the longest valid document has 3 KiB
+	maxLineErrors = 20       // reading stops after so many refused lines
 )
 
 // Documents are the parsed lines of a file.
 type Documents struct {
-	name    string               // of the file
+	name    string               // file name, for error messages
 	admins  map[bus.UserKey]bool // users of the file who may become admins here
-	users   []user
-	rooms   []room
-	members []member
+	users   []userDocument
+	rooms   []roomDocument
+	members []memberDocument
 }
 
-// line is the number of the document's line, from 1.
+// In each document type, line is the 1-based line number in the file.
 type (
-	user struct {
+	userDocument struct {
 		line int
 		change.ImportedUser
 	}
-	room struct {
+	roomDocument struct {
 		line int
 		change.ImportedRoom
 	}
-	member struct {
+	memberDocument struct {
 		line int
 		memberID
 		role    bus.RoomRole
@@ -61,14 +61,14 @@ func (d *Documents) counts() Counts {
 	return Counts{Users: len(d.users), Rooms: len(d.rooms), Members: len(d.members)}
 }
 
-// refusal says why a line is invalid, or which earlier line it contradicts.
-type refusal struct {
-	line int
-	why  string
+// lineError says why a line is invalid, or which earlier line it contradicts.
+type lineError struct {
+	line   int
+	reason string
 }
 
 // openDocuments reads a file; "-" is stdin.
-func openDocuments(path string, stdin func() io.Reader) (*Documents, []refusal, error) {
+func openDocuments(path string, stdin func() io.Reader) (*Documents, []lineError, error) {
 	if path == "-" {
 		return readDocuments("stdin", stdin())
 	}
@@ -82,18 +82,18 @@ func openDocuments(path string, stdin func() io.Reader) (*Documents, []refusal, 
 
 // readDocuments parses a file. It ignores blank lines, because editors add them. Every
 // other line gives a document or a refusal.
-func readDocuments(name string, from io.Reader) (*Documents, []refusal, error) {
+func readDocuments(name string, from io.Reader) (*Documents, []lineError, error) {
 	d := &Documents{name: name}
-	from, err := plain(from)
+	from, err := decodeText(from)
 	if err != nil {
 		return nil, nil, fmt.Errorf("read %s: %w", name, err)
 	}
-	var refused []refusal
+	var refused []lineError
 	lineOf := map[string]int{} // key, handle, room or membership -> the line that has it
 	lines := bufio.NewScanner(from)
-	lines.Buffer(nil, maxLine)
+	lines.Buffer(nil, maxLineBytes)
 	n := 0
-	for lines.Scan() && len(refused) < maxRefusals {
+	for lines.Scan() && len(refused) < maxLineErrors {
 		n++
 		line := bytes.TrimSpace(lines.Bytes())
 		if len(line) == 0 {
@@ -102,105 +102,103 @@ func readDocuments(name string, from io.Reader) (*Documents, []refusal, error) {
 		if len(d.users)+len(d.rooms)+len(d.members) == maxDocuments {
 			return nil, nil, bus.E(bus.Invalid, "%s has more than %d documents", name, maxDocuments)
 		}
-		once, wrong := d.add(line, n)
-		for _, what := range once {
+		uniqueIDs, problems := d.parseLine(line, n)
+		for _, what := range uniqueIDs {
 			if other := lineOf[what]; other > 0 {
-				wrong = append(wrong, fmt.Sprintf("%s is on line %d already", what, other))
+				problems = append(problems, fmt.Sprintf("%s is on line %d already", what, other))
 			}
 			lineOf[what] = n
 		}
-		if len(wrong) > 0 {
-			refused = append(refused, refusal{n, strings.Join(wrong, "; ")})
+		if len(problems) > 0 {
+			refused = append(refused, lineError{n, strings.Join(problems, "; ")})
 		}
 	}
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
-		refused = append(refused, refusal{n + 1, fmt.Sprintf("it has more than %d bytes", maxLine)})
+		refused = append(refused, lineError{n + 1, fmt.Sprintf("it has more than %d bytes", maxLineBytes)})
 	case err != nil:
 		return nil, nil, fmt.Errorf("read %s: %w", name, err)
 	}
 	return d, refused, nil
 }
 
-// plain returns a file as bus.Text does. It reads only files with marks or in UTF-16
-// whole, because a large one comes from a program, which writes neither.
-func plain(from io.Reader) (io.Reader, error) {
+// decodeText normalizes the encoding as bus.Text does. Only files with a byte order mark or in UTF-16 are read into
+// memory; large files come from programs, which write neither.
+func decodeText(from io.Reader) (io.Reader, error) {
 	in := bufio.NewReader(from)
 	if first, _ := in.Peek(2); !slices.ContainsFunc(first, func(b byte) bool { return b == 0 || b >= 0x80 }) {
-		return in, nil // an error of Peek comes again
+		return in, nil // the next read returns any error of Peek
 	}
 	data, err := io.ReadAll(in)
 	return bytes.NewReader(bus.Text(data)), err
 }
 
-// add parses line n. wrong lists the errors of the line. once lists its
-// identifiers, which no other line may have: if one document says that a key is
-// active and another that it is revoked, neither can be trusted.
-func (d *Documents) add(line []byte, n int) (once, wrong []string) {
-	f, err := fieldsOf(line)
+// parseLine parses line n. problems lists the line's errors. uniqueIDs lists its identifiers, which no other line may
+// have: if one document says that a key is active and another that it is revoked, neither can be trusted.
+func (d *Documents) parseLine(line []byte, n int) (uniqueIDs, problems []string) {
+	f, err := parseFields(line)
 	if err != nil {
 		return nil, []string{err.Error()}
 	}
-	switch text(f, "kind", word("user", "room", "member")) {
+	switch takeString(f, "kind", oneOf("user", "room", "member")) {
 	case "user":
-		u := user{line: n}
-		u.Key = text(f, "sign_pub", bus.ParseUserKey)
-		u.Handle = text(f, "handle", bus.ParseHandle)
-		u.Role = text(f, "role", bus.ParseRole)
-		u.Status = text(f, "status", word(bus.Active, bus.Suspended, bus.Revoked))
-		u.ExpiresAt = f.moment("expires_at")
+		u := userDocument{line: n}
+		u.Key = takeString(f, "sign_pub", bus.ParseUserKey)
+		u.Handle = takeString(f, "handle", bus.ParseHandle)
+		u.Role = takeString(f, "role", bus.ParseRole)
+		u.Status = takeString(f, "status", oneOf(bus.Active, bus.Suspended, bus.Revoked))
+		u.ExpiresAt = f.takeTime("expires_at")
 		d.users = append(d.users, u)
-		once = []string{"the key " + u.Key.NKey(), "the handle " + string(u.Handle)}
+		uniqueIDs = []string{"the key " + u.Key.NKey(), "the handle " + string(u.Handle)}
 	case "room":
-		r := room{line: n}
-		r.ID = text(f, "room", bus.ParseRoomID)
-		r.Creator = text(f, "creator", bus.ParseUserKey)
-		r.Archived = text(f, "status", word(bus.RoomActive, bus.RoomArchived)) == bus.RoomArchived
-		r.Durable = f.flag("durable")
-		r.Encrypted = f.flag("encrypted")
-		r.Description = text(f, "description", bus.ParseDescription)
-		if _, given := f.left["restrict_queues"]; given { // optional, because older documents lack it
-			r.RestrictQueues = f.flag("restrict_queues")
+		r := roomDocument{line: n}
+		r.ID = takeString(f, "room", bus.ParseRoomID)
+		r.Creator = takeString(f, "creator", bus.ParseUserKey)
+		r.Archived = takeString(f, "status", oneOf(bus.RoomActive, bus.RoomArchived)) == bus.RoomArchived
+		r.Durable = f.takeBool("durable")
+		r.Encrypted = f.takeBool("encrypted")
+		r.Description = takeString(f, "description", bus.ParseDescription)
+		if _, given := f.remaining["restrict_queues"]; given { // optional, because older documents lack it
+			r.RestrictQueues = f.takeBool("restrict_queues")
 		}
 		d.rooms = append(d.rooms, r)
-		once = []string{"the room " + string(r.ID)}
+		uniqueIDs = []string{"the room " + string(r.ID)}
 	case "member":
-		m := member{line: n}
-		m.room = text(f, "room", bus.ParseRoomID)
-		m.user = text(f, "sign_pub", bus.ParseUserKey)
-		m.role = text(f, "role", bus.ParseRoomRole)
-		m.removed = text(f, "status", word(bus.Present, bus.Removed)) == bus.Removed
+		m := memberDocument{line: n}
+		m.room = takeString(f, "room", bus.ParseRoomID)
+		m.user = takeString(f, "sign_pub", bus.ParseUserKey)
+		m.role = takeString(f, "role", bus.ParseRoomRole)
+		m.removed = takeString(f, "status", oneOf(bus.Present, bus.Removed)) == bus.Removed
 		d.members = append(d.members, m)
-		once = []string{fmt.Sprintf("the member %s of room %s", m.user, m.room)}
+		uniqueIDs = []string{fmt.Sprintf("the member %s of room %s", m.user, m.room)}
 	default:
-		clear(f.left) // without a valid kind the valid fields are unknown
+		clear(f.remaining) // without a valid kind the valid fields are unknown
 	}
-	for _, name := range slices.Sorted(maps.Keys(f.left)) {
-		f.refuse(name, errors.New("unknown field"))
+	for _, name := range slices.Sorted(maps.Keys(f.remaining)) {
+		f.addProblem(name, errors.New("unknown field"))
 	}
-	if len(f.wrong) > 0 {
-		return nil, f.wrong
+	if len(f.problems) > 0 {
+		return nil, f.problems
 	}
-	return once, nil
+	return uniqueIDs, nil
 }
 
-// fields holds the fields of one document that were not taken yet, and the errors
-// of the others.
-type fields struct {
-	left  map[string]any
-	wrong []string
+// fieldParser holds the fields of one document that have not been consumed yet, and the errors found so far.
+type fieldParser struct {
+	remaining map[string]any
+	problems  []string
 }
 
-// fieldsOf parses one flat JSON object. It is stricter than json.Unmarshal, which
+// parseFields parses one flat JSON object. It is stricter than json.Unmarshal, which
 // accepts "Role" for "role" and takes the last of two roles.
-func fieldsOf(line []byte) (*fields, error) {
+func parseFields(line []byte) (*fieldParser, error) {
 	if !utf8.Valid(line) {
 		return nil, errors.New("it is not UTF-8")
 	}
 	if line[0] != '{' || !json.Valid(line) {
 		return nil, errors.New("it is not one complete JSON object; jq -c writes one per line")
 	}
-	f := &fields{left: map[string]any{}}
+	f := &fieldParser{remaining: map[string]any{}}
 	d := json.NewDecoder(bytes.NewReader(line))
 	d.UseNumber()    // otherwise a number that is too large for a float would fail here and look like null
 	_, _ = d.Token() // the opening brace; json.Valid has checked the line, so Token cannot fail
@@ -211,52 +209,52 @@ func fieldsOf(line []byte) (*fields, error) {
 		if _, nested := value.(json.Delim); nested {
 			return nil, fmt.Errorf("%s is a list or an object", term.Quote(name))
 		}
-		if _, twice := f.left[name]; twice {
+		if _, twice := f.remaining[name]; twice {
 			return nil, fmt.Errorf("%s is in it twice", term.Quote(name))
 		}
-		f.left[name] = value
+		f.remaining[name] = value
 	}
 	return f, nil
 }
 
-func (f *fields) refuse(name string, why error) {
-	f.wrong = append(f.wrong, term.Quote(name)+": "+why.Error())
+func (f *fieldParser) addProblem(name string, why error) {
+	f.problems = append(f.problems, term.Quote(name)+": "+why.Error())
 }
 
-// take removes a field of type T and returns it. A missing field is an error.
-func take[T any](f *fields, name string) (v T, ok bool) {
-	value, there := f.left[name]
-	delete(f.left, name)
+// takeField removes a field of type T and returns it. A missing field is an error.
+func takeField[T any](f *fieldParser, name string) (v T, ok bool) {
+	value, there := f.remaining[name]
+	delete(f.remaining, name)
 	v, ok = value.(T)
 	switch {
 	case !there:
-		f.refuse(name, errors.New("missing"))
+		f.addProblem(name, errors.New("missing"))
 	case !ok:
-		f.refuse(name, fmt.Errorf("not a %T", v))
+		f.addProblem(name, fmt.Errorf("not a %T", v))
 	}
 	return v, ok
 }
 
-func (f *fields) flag(name string) bool {
-	v, _ := take[bool](f, name)
+func (f *fieldParser) takeBool(name string) bool {
+	v, _ := takeField[bool](f, name)
 	return v
 }
 
-// text takes a string field and parses it.
-func text[T any](f *fields, name string, parse func(string) (T, error)) (out T) {
-	s, ok := take[string](f, name)
+// takeString takes a string field and parses it.
+func takeString[T any](f *fieldParser, name string, parse func(string) (T, error)) (out T) {
+	s, ok := takeField[string](f, name)
 	if !ok {
 		return out
 	}
 	out, err := parse(s)
 	if err != nil {
-		f.refuse(name, err)
+		f.addProblem(name, err)
 	}
 	return out
 }
 
-// word returns a parser that accepts only the given words.
-func word[T ~string](words ...T) func(string) (T, error) {
+// oneOf returns a parser that accepts only the given words.
+func oneOf[T ~string](words ...T) func(string) (T, error) {
 	return func(s string) (T, error) {
 		if slices.Contains(words, T(s)) {
 			return T(s), nil
@@ -265,13 +263,13 @@ func word[T ~string](words ...T) func(string) (T, error) {
 	}
 }
 
-// moment takes a time, or null, which gives nil.
-func (f *fields) moment(name string) *time.Time {
-	if v, there := f.left[name]; there && v == nil {
-		delete(f.left, name)
+// takeTime takes a time, or null, which gives nil.
+func (f *fieldParser) takeTime(name string) *time.Time {
+	if v, there := f.remaining[name]; there && v == nil {
+		delete(f.remaining, name)
 		return nil
 	}
-	at := text(f, name, func(s string) (time.Time, error) {
+	at := takeString(f, name, func(s string) (time.Time, error) {
 		at, err := bus.ParseTime(s)
 		if err != nil || at.UTC().Year() > 9999 { // JSON cannot represent later years
 			return at, fmt.Errorf("%s is not null and not a time such as 2027-01-31T12:00:00Z", term.Quote(s))

@@ -58,7 +58,7 @@ func Read(con *term.Console, o Options) (*Documents, error) {
 		return nil, err
 	}
 	if len(refused) > 0 {
-		return nil, refuse(con, docs.name, refused)
+		return nil, reportLineErrors(con, docs.name, refused)
 	}
 	if got := docs.counts(); o.Expect != nil && got.String() != o.Expect.String() {
 		return nil, bus.E(bus.Invalid, "nothing was changed: %s has %s, and --expect says %s", docs.name, got, o.Expect).
@@ -67,7 +67,7 @@ func Read(con *term.Console, o Options) (*Documents, error) {
 	if o.Expect == nil && len(docs.users)+len(docs.rooms)+len(docs.members) == 0 { // the report would show no conflict
 		return nil, bus.E(bus.Invalid, "nothing was changed: %s has no documents", docs.name).WithHint("check the command that wrote it")
 	}
-	docs.admins, err = docs.adminsOf(o.Admins)
+	docs.admins, err = docs.resolveAdmins(o.Admins)
 	return docs, err
 }
 
@@ -75,27 +75,27 @@ func Read(con *term.Console, o Options) (*Documents, error) {
 // an interruption a new run continues: the same file gives the same plan, without
 // the finished changes.
 func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documents, o Options) error {
-	p := &planner{here: live.View.State(), there: docs}
+	p := &planner{state: live.View.State(), docs: docs}
 	wanted := map[bus.Handle]bus.UserKey{}
 	for _, u := range docs.users {
-		if _, _, known := p.here.User(u.Key); !known {
+		if _, _, known := p.state.User(u.Key); !known {
 			wanted[u.Handle] = u.Key
 		}
 	}
 	var err error
-	if p.refused, err = live.Store.RefusedHandles(ctx, wanted); err != nil {
+	if p.refusedHandles, err = live.Store.RefusedHandles(ctx, wanted); err != nil {
 		return err
 	}
 	p.plan()
 	r := &Report{Source: docs.name, Items: p.items, OnlyHere: p.onlyHere}
-	noAdmin := len(p.here.Users()) == 0 && len(p.here.Broken()) == 0
-	r.DryRun = !o.Write || noAdmin || r.conflicts() > 0 && !o.Partial
+	noAdmin := len(p.state.Users()) == 0 && len(p.state.Broken()) == 0
+	r.DryRun = !o.Write || noAdmin || r.countConflicts() > 0 && !o.Partial
 	var failed error
 	if !r.DryRun {
 		failed = r.write(ctx, con, live, o.Within)
 	}
-	conflicts := r.conflicts() // a write can add conflicts
-	r.Counts, r.Complete = summed(r.Items), conflicts == 0 && failed == nil
+	conflicts := r.countConflicts() // a write can add conflicts
+	r.Counts, r.Complete = countOutcomes(r.Items), conflicts == 0 && failed == nil
 	if err := r.print(con); err != nil {
 		return err
 	}
@@ -105,28 +105,31 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 	case noAdmin:
 		return bus.E(bus.Conflict, "nothing was changed: there is no first admin yet").WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 	case conflicts > 0 && r.DryRun:
-		return bus.E(bus.Conflict, "nothing was changed: %d documents are in conflict", conflicts).WithHint("see the report for each of them; --partial writes the others")
+		return bus.E(bus.Conflict, "nothing was changed: %d documents are in conflict",
+			conflicts).WithHint("see the report for each of them; --partial writes the others")
 	case conflicts > 0 && !o.Partial:
-		return bus.E(bus.Conflict, "%d documents are in conflict, the others are written", conflicts).WithHint("see the report for each of them")
+		return bus.E(bus.Conflict, "%d documents are in conflict, the others are written",
+			conflicts).WithHint("see the report for each of them")
 	case r.DryRun:
 		con.Say("nothing was changed. Next: the same with --yes")
 	}
 	return nil
 }
 
-// refuse reports all refused lines. The first one is in the returned error,
+// reportLineErrors reports all refused lines. The first one is in the returned error,
 // because --quiet prints only that.
-func refuse(con *term.Console, name string, refused []refusal) error {
+func reportLineErrors(con *term.Console, name string, refused []lineError) error {
 	for _, r := range refused[1:] {
-		con.Say("%s:%d: %s", name, r.line, r.why)
+		con.Say("%s:%d: %s", name, r.line, r.reason)
 	}
-	if len(refused) == maxRefusals {
+	if len(refused) == maxLineErrors {
 		con.Say("%s: the lines after that were not read", name)
 	}
-	return bus.E(bus.Invalid, "nothing was changed: %s:%d: %s", name, refused[0].line, refused[0].why).WithHint("unibusctl import --help")
+	return bus.E(bus.Invalid, "nothing was changed: %s:%d: %s", name, refused[0].line,
+		refused[0].reason).WithHint("unibusctl import --help")
 }
 
-func (r *Report) conflicts() (n int) {
+func (r *Report) countConflicts() (n int) {
 	for _, i := range r.Items {
 		if i.Outcome == Conflict {
 			n++
@@ -135,23 +138,22 @@ func (r *Report) conflicts() (n int) {
 	return n
 }
 
-// progressEvery is the pause between two lines about the progress of an import.
-const progressEvery = 3 * time.Second
+// progressInterval is the pause between two lines about the progress of an import.
+const progressInterval = 3 * time.Second
 
-// written is the result of one change.
-type written struct {
+// writeResult is the result of one change.
+type writeResult struct {
 	bus.Change
 	err error
 }
 
-// write makes the planned changes, and waits for the proof of each. Revokes come first,
-// then users, rooms and members. The changes of one stage are made side by side. If
-// somebody has changed a record since the plan was made, its document is in conflict. An
-// error whose outcome is unknown ends the run. A revoke that some node has not confirmed
-// does not stop the next revokes, because each of them takes access away.
-func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live, within time.Duration) error {
+// write applies the planned changes and waits until each is confirmed. Revokes come first, then users, rooms and
+// members; the changes of one stage run concurrently. If a record has changed since the plan was made, its document is
+// in conflict. An error with an unknown outcome ends the run. A revoke that a node has not confirmed does not stop
+// later revokes, because each of them only removes access.
+func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live, timeout time.Duration) error {
 	var stages [4][]*Item
-	due, done := 0, 0
+	total, done := 0, 0
 	for n := range r.Items {
 		i := &r.Items[n]
 		stage := 1 + slices.Index(kinds, i.Kind)
@@ -163,76 +165,78 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 			continue
 		}
 		stages[stage] = append(stages[stage], i)
-		due++
+		total++
 	}
-	var unproven []string
-	told := con.Now()
+	var unconfirmed []string
+	lastProgress := con.Now()
 	for stage, items := range stages {
-		most := admin.AtOnce
+		concurrency := admin.AtOnce
 		if stage < 2 {
-			most = admin.UsersAtOnce
+			concurrency = admin.UsersAtOnce
 		}
-		err := admin.Several(len(items), most, func(n int) string { return items[n].about(n) }, func(n int) (written, error) {
-			if err := ctx.Err(); err != nil {
-				err = bus.E(bus.Unavailable, "interrupted: %w", err)
-				return written{err: err}, err
-			}
-			// An interrupt does not end a change that has begun.
-			change, err := items[n].write(context.WithoutCancel(ctx), live, within)
-			if code := bus.CodeOf(err); code == bus.Unavailable || code == bus.Internal {
-				return written{change, err}, err
-			}
-			return written{change, err}, nil
-		}, func(n int, w written) error {
-			i := items[n]
-			switch code := bus.CodeOf(w.err); {
-			case code == bus.Unavailable || code == bus.Internal:
+		err := admin.Several(len(items), concurrency, func(n int) string { return items[n].conflictKey(n) },
+			func(n int) (writeResult, error) {
+				if err := ctx.Err(); err != nil {
+					err = bus.E(bus.Unavailable, "interrupted: %w", err)
+					return writeResult{err: err}, err
+				}
+				// An interrupt does not end a change that has begun.
+				change, err := items[n].write(context.WithoutCancel(ctx), live, timeout)
+				if code := bus.CodeOf(err); code == bus.Unavailable || code == bus.Internal {
+					return writeResult{change, err}, err
+				}
+				return writeResult{change, err}, nil
+			}, func(n int, w writeResult) error {
+				i := items[n]
+				switch code := bus.CodeOf(w.err); {
+				case code == bus.Unavailable || code == bus.Internal:
+					return nil
+				case w.err != nil:
+					i.Outcome, i.Detail = Conflict, w.err.Error()
+					return nil
+				}
+				i.Done = true
+				done++
+				if now := con.Now(); now.Sub(lastProgress) > progressInterval {
+					lastProgress = now
+					con.Say("%d of %d done", done, total)
+				}
+				switch {
+				case w.Verified:
+				case i.Outcome == Revoke && len(w.Waiting) == 0:
+					unconfirmed = append(unconfirmed, i.Name)
+				default:
+					return bus.E(bus.Unavailable, "%s: committed, not proven: still waiting for %s", w.What, strings.Join(w.Waiting, ", "))
+				}
 				return nil
-			case w.err != nil:
-				i.Outcome, i.Detail = Conflict, w.err.Error()
-				return nil
-			}
-			i.Done = true
-			done++
-			if now := con.Now(); now.Sub(told) > progressEvery {
-				told = now
-				con.Say("%d of %d done", done, due)
-			}
-			switch {
-			case w.Verified:
-			case i.Outcome == Revoke && len(w.Waiting) == 0:
-				unproven = append(unproven, i.Name)
-			default:
-				return bus.E(bus.Unavailable, "%s: committed, not proven: still waiting for %s", w.What, strings.Join(w.Waiting, ", "))
-			}
-			return nil
-		})
+			})
 		if err != nil {
-			return bus.E(bus.CodeOf(err), "%d of %d done: %w", done, due, err).WithHint("repeat the command to continue")
+			return bus.E(bus.CodeOf(err), "%d of %d done: %w", done, total, err).WithHint("repeat the command to continue")
 		}
 	}
-	if len(unproven) > 0 {
-		return bus.E(bus.Unavailable, "all done, but these revokes are not proven on every node: %s", strings.Join(unproven, ", ")).
-			WithHint("unibusctl user revoke %s --yes proves it again", unproven[0])
+	if len(unconfirmed) > 0 {
+		return bus.E(bus.Unavailable, "all done, but these revokes are not proven on every node: %s", strings.Join(unconfirmed, ", ")).
+			WithHint("unibusctl user revoke %s --yes proves it again", unconfirmed[0])
 	}
 	return nil
 }
 
-// about names what other changes of the same stage must not touch at the same time. Only
-// a few durable rooms are made at a time, because each needs a stream.
-func (i *Item) about(n int) string {
+// conflictKey returns a key for item n; changes with the same key do not run concurrently. This limits how many durable
+// rooms are created at a time, because each needs a stream.
+func (i *Item) conflictKey(n int) string {
 	if i.room != nil && i.room.Durable && !i.room.Archived {
 		return fmt.Sprint("stream ", n%admin.StreamsAtOnce)
 	}
 	return fmt.Sprint(n)
 }
 
-func (i *Item) write(ctx context.Context, live *admin.Live, within time.Duration) (bus.Change, error) {
-	ctx, cancel := context.WithTimeout(ctx, within)
+func (i *Item) write(ctx context.Context, live *admin.Live, timeout time.Duration) (bus.Change, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	switch {
 	case i.user != nil:
-		about := bus.AuditEntry{User: i.user.Key.NKey(), Detail: fmt.Sprintf("handle %s role %s status %s", i.user.Handle, i.user.Role, i.user.Status)}
+		about := bus.AuditEntry{User: i.user.Key.NKey(), Detail: fmt.Sprintf("handle %s role %s status %s", i.user.Handle,
+			i.user.Role, i.user.Status)}
 		return live.Change(ctx, "user.import", about, func() (change.Result, error) { return live.Store.ImportUser(ctx, *i.user) })
 	case i.room != nil:
 		return live.ImportRoom(ctx, *i.room)

@@ -18,8 +18,8 @@ import (
 	"unibus.internal/bus/access/accesstest"
 )
 
-// key returns the key that belongs to a letter.
-func key(letter byte) bus.UserKey {
+// testKey returns the key that belongs to a letter.
+func testKey(letter byte) bus.UserKey {
 	var k bus.UserKey
 	copy(k[:], ed25519.NewKeyFromSeed(bytes.Repeat([]byte{letter}, 32)).Public().(ed25519.PublicKey))
 	return k
@@ -28,18 +28,19 @@ func key(letter byte) bus.UserKey {
 // These functions return one line of a file. more is JSON that replaces or adds
 // fields.
 func userLine(letter byte, handle, more string) string {
-	return line(fmt.Sprintf(`{"kind":"user","sign_pub":%q,"handle":%q,"role":"member","status":"active","expires_at":null}`, key(letter).Hex(), handle), more)
+	return mergeJSON(fmt.Sprintf(`{"kind":"user","sign_pub":%q,"handle":%q,"role":"member","status":"active","expires_at":null}`, testKey(letter).Hex(), handle), more)
 }
 
 func roomLine(id string, creator byte, more string) string {
-	return line(fmt.Sprintf(`{"kind":"room","room":%q,"creator":%q,"status":"active","durable":false,"encrypted":false,"description":""}`, id, key(creator).Hex()), more)
+	return mergeJSON(fmt.Sprintf(`{"kind":"room","room":%q,"creator":%q,"status":"active","durable":false,"encrypted":false,"description":""}`, id, testKey(creator).Hex()), more)
 }
 
 func memberLine(id string, letter byte, role, more string) string {
-	return line(fmt.Sprintf(`{"kind":"member","room":%q,"sign_pub":%q,"role":%q,"status":"present"}`, id, key(letter).Hex(), role), more)
+	return mergeJSON(fmt.Sprintf(`{"kind":"member","room":%q,"sign_pub":%q,"role":%q,"status":"present"}`, id,
+		testKey(letter).Hex(), role), more)
 }
 
-func line(of, more string) string {
+func mergeJSON(of, more string) string {
 	fields := map[string]any{}
 	if json.Unmarshal([]byte(of), &fields) != nil || more != "" && json.Unmarshal([]byte("{"+more+"}"), &fields) != nil {
 		panic(of + more)
@@ -50,16 +51,16 @@ func line(of, more string) string {
 
 // planOf plans the import of lines into h. It returns the items, and each of them
 // as "KIND NAME OUTCOME: DETAIL".
-func planOf(t testing.TB, h *cluster, admins []string, lines ...string) ([]Item, []string) {
+func planOf(t testing.TB, h *testCluster, admins []string, lines ...string) ([]Item, []string) {
 	t.Helper()
 	docs, refused, err := readDocuments("old", strings.NewReader(strings.Join(lines, "\n")))
 	if err != nil || len(refused) > 0 {
 		t.Fatalf("%v, refused %v", err, refused)
 	}
-	if docs.admins, err = docs.adminsOf(admins); err != nil {
+	if docs.admins, err = docs.resolveAdmins(admins); err != nil {
 		t.Fatal(err)
 	}
-	p := &planner{here: h.State(), there: docs}
+	p := &planner{state: h.State(), docs: docs}
 	p.plan()
 	var out []string
 	for _, i := range p.items {
@@ -73,43 +74,51 @@ func planOf(t testing.TB, h *cluster, admins []string, lines ...string) ([]Item,
 	return p.items, out
 }
 
-var now = time.Date(2026, 11, 25, 12, 0, 0, 0, time.UTC)
+var testNow = time.Date(2026, 11, 25, 12, 0, 0, 0, time.UTC)
 
-// cluster holds the records of this cluster.
-type cluster struct {
+// testCluster holds the records of the cluster that is imported into.
+type testCluster struct {
 	*accesstest.Records
 	writes uint64
 }
 
-func emptyHere(t *testing.T) *cluster {
+func newEmptyCluster(t *testing.T) *testCluster {
 	records := accesstest.New(t)
-	records.T = now
-	return &cluster{Records: records}
+	records.T = testNow
+	return &testCluster{Records: records}
 }
 
-func (c *cluster) with(t *testing.T, key string, record any) *cluster {
+func (c *testCluster) withRecord(t *testing.T, key string, record any) *testCluster {
 	c.writes++
 	c.Put(c.writes, key, accesstest.Encode(t, record))
 	return c
 }
 
-func (c *cluster) withUser(t *testing.T, letter byte, handle bus.Handle, role bus.Role, status bus.Status) *cluster {
-	return c.with(t, key(letter).Hex(), bus.User{V: bus.UserVersion, Key: key(letter), Handle: handle, Role: role, Status: status})
+func (c *testCluster) withUser(t *testing.T, letter byte, handle bus.Handle, role bus.Role, status bus.Status) *testCluster {
+	return c.withRecord(t, testKey(letter).Hex(),
+		bus.User{V: bus.UserVersion, Key: testKey(letter), Handle: handle, Role: role, Status: status})
 }
 
-// withReplaced adds a user who made a new key for themselves.
-func (c *cluster) withReplaced(t *testing.T, before, after byte, handle bus.Handle) *cluster {
-	was, is := key(before), key(after)
-	c.with(t, was.Hex(), bus.User{V: bus.UserVersion, Key: was, Handle: handle, Role: bus.Member, Status: bus.Revoked, RotatedTo: &is})
-	return c.with(t, is.Hex(), bus.User{V: bus.UserVersion, Key: is, Handle: handle, Role: bus.Member, Status: bus.Active, Rotates: &was, CreatedBy: was.NKey()})
+// withRotatedKey adds a user who has rotated their own key.
+func (c *testCluster) withRotatedKey(t *testing.T, before, after byte, handle bus.Handle) *testCluster {
+	was, is := testKey(before), testKey(after)
+	c.withRecord(t, was.Hex(), bus.User{
+		V: bus.UserVersion, Key: was, Handle: handle, Role: bus.Member,
+		Status: bus.Revoked, RotatedTo: &is,
+	})
+	return c.withRecord(t, is.Hex(), bus.User{
+		V: bus.UserVersion, Key: is, Handle: handle, Role: bus.Member,
+		Status: bus.Active, Rotates: &was, CreatedBy: was.NKey(),
+	})
 }
 
-func (c *cluster) withRoom(t *testing.T, id bus.RoomID, status bus.RoomStatus) *cluster {
-	return c.with(t, access.RoomKey(id), bus.Room{V: bus.RoomVersion, ID: id, Creator: key('z'), Status: status})
+func (c *testCluster) withRoom(t *testing.T, id bus.RoomID, status bus.RoomStatus) *testCluster {
+	return c.withRecord(t, access.RoomKey(id), bus.Room{V: bus.RoomVersion, ID: id, Creator: testKey('z'), Status: status})
 }
 
-func (c *cluster) withMember(t *testing.T, id bus.RoomID, letter byte, role bus.RoomRole, status bus.MembershipStatus) *cluster {
-	return c.with(t, access.MemberKey(id, key(letter)), bus.Membership{V: bus.MembershipVersion, Room: id, User: key(letter), Role: role, Status: status})
+func (c *testCluster) withMember(t *testing.T, id bus.RoomID, letter byte, role bus.RoomRole, status bus.MembershipStatus) *testCluster {
+	return c.withRecord(t, access.MemberKey(id, testKey(letter)),
+		bus.Membership{V: bus.MembershipVersion, Room: id, User: testKey(letter), Role: role, Status: status})
 }
 
 // wantLines compares a whole plan. In want, K<a> stands for the key of the letter
@@ -118,7 +127,7 @@ func wantLines(t *testing.T, got []string, want ...string) {
 	t.Helper()
 	for i, w := range want {
 		for l := byte('a'); l <= 'z'; l++ {
-			w = strings.ReplaceAll(w, "K<"+string(l)+">", key(l).NKey())
+			w = strings.ReplaceAll(w, "K<"+string(l)+">", testKey(l).NKey())
 		}
 		want[i] = w
 	}
@@ -130,7 +139,7 @@ func wantLines(t *testing.T, got []string, want ...string) {
 // An import into a new cluster creates every user with the status of the other
 // system. Its admins become members.
 func TestImportFresh(t *testing.T) {
-	h := emptyHere(t).withUser(t, 'z', "boss", bus.Admin, bus.Active)
+	h := newEmptyCluster(t).withUser(t, 'z', "boss", bus.Admin, bus.Active)
 	_, got := planOf(
 		t, h, nil,
 		userLine('z', "boss", `"role":"admin"`),
@@ -172,7 +181,7 @@ func TestImportFresh(t *testing.T) {
 // Only users whom --admins names become admins, and only if they are active
 // admins in the other system.
 func TestImportAdmins(t *testing.T) {
-	h := emptyHere(t).withUser(t, 'z', "boss", bus.Admin, bus.Active)
+	h := newEmptyCluster(t).withUser(t, 'z', "boss", bus.Admin, bus.Active)
 	lines := []string{
 		userLine('a', "alice", `"role":"admin"`), userLine('b', "bob", `"role":"admin"`), userLine('c', "carol", ""),
 		userLine('d', "dan", `"role":"admin","status":"revoked"`),
@@ -182,7 +191,10 @@ func TestImportAdmins(t *testing.T) {
 	for _, i := range items {
 		roles[i.Name] = i.user.Role
 	}
-	if want := map[string]bus.Role{"alice": bus.Member, "bob": bus.Admin, "carol": bus.Member, "dan": bus.Member}; !maps.Equal(roles, want) {
+	if want := map[string]bus.Role{
+		"alice": bus.Member, "bob": bus.Admin, "carol": bus.Member,
+		"dan": bus.Member,
+	}; !maps.Equal(roles, want) {
 		t.Errorf("roles %v, want %v", roles, want)
 	}
 	docs, _, err := readDocuments("old", strings.NewReader(strings.Join(lines, "\n")))
@@ -190,9 +202,9 @@ func TestImportAdmins(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, accepted := range map[string]bool{
-		"carol": false, "dan": false, "nobody": false, "": false, key('d').Hex(): false, key('a').Hex(): true, key('a').NKey(): true,
+		"carol": false, "dan": false, "nobody": false, "": false, testKey('d').Hex(): false, testKey('a').Hex(): true, testKey('a').NKey(): true,
 	} {
-		if _, err := docs.adminsOf([]string{name}); (err == nil) != accepted {
+		if _, err := docs.resolveAdmins([]string{name}); (err == nil) != accepted {
 			t.Errorf("--admins %s: %v", name, err)
 		}
 	}
@@ -200,7 +212,7 @@ func TestImportAdmins(t *testing.T) {
 
 // An import never restores a user, room or membership that has ended here.
 func TestImportTombstones(t *testing.T) {
-	h := emptyHere(t).withUser(t, 'z', "boss", bus.Admin, bus.Active).withUser(t, 'a', "alice", bus.Member, bus.Revoked).
+	h := newEmptyCluster(t).withUser(t, 'z', "boss", bus.Admin, bus.Active).withUser(t, 'a', "alice", bus.Member, bus.Revoked).
 		withUser(t, 'b', "bob", bus.Member, bus.Active).withUser(t, 'c', "carol", bus.Member, bus.Active).
 		withUser(t, 'd', "dan", bus.Member, bus.Suspended).withRoom(t, "ops", bus.RoomActive).withRoom(t, "old", bus.RoomArchived).
 		withMember(t, "ops", 'b', bus.Writer, bus.Removed)
@@ -239,12 +251,13 @@ func TestImportTombstones(t *testing.T) {
 	)
 }
 
-// If the other system has revoked a key that its owner replaced here, the import ends
-// the new key too, unless the other system admits that one.
+// If the source system has revoked a key that its owner has rotated in this cluster, the import revokes the new key
+// too, unless the source system lists that key as valid.
 func TestImportReplacedKeys(t *testing.T) {
-	h := emptyHere(t).withReplaced(t, 'a', 'b', "alice").withReplaced(t, 'c', 'd', "carol")
-	items, got := planOf(t, h, nil, userLine('a', "alice", `"status":"revoked"`), userLine('c', "carol", `"status":"revoked"`), userLine('d', "carol2", ""))
-	if items[0].revoke != key('a') {
+	h := newEmptyCluster(t).withRotatedKey(t, 'a', 'b', "alice").withRotatedKey(t, 'c', 'd', "carol")
+	items, got := planOf(t, h, nil, userLine('a', "alice", `"status":"revoked"`),
+		userLine('c', "carol", `"status":"revoked"`), userLine('d', "carol2", ""))
+	if items[0].revoke != testKey('a') {
 		t.Errorf("revokes %s", items[0].revoke)
 	}
 	wantLines(
@@ -260,12 +273,12 @@ func TestImportReplacedKeys(t *testing.T) {
 // on it are in conflict too. A suggested command names a user by the handle that
 // the user has here.
 func TestImportConflicts(t *testing.T) {
-	h := emptyHere(t).withUser(t, 'z', "boss", bus.Admin, bus.Active).withUser(t, 'y', "alice", bus.Member, bus.Active).
+	h := newEmptyCluster(t).withUser(t, 'z', "boss", bus.Admin, bus.Active).withUser(t, 'y', "alice", bus.Member, bus.Active).
 		withUser(t, 'e', "eve", bus.Member, bus.Active).withUser(t, 'm', "mia", bus.Member, bus.Active).
 		withRoom(t, "ops", bus.RoomActive).withRoom(t, "mine", bus.RoomActive).withRoom(t, "late", bus.RoomActive).
 		withMember(t, "ops", 'e', bus.Owner, bus.Present).withMember(t, "late", 'e', bus.Writer, bus.Present).
 		withMember(t, "late", 'm', bus.Writer, bus.Present).withMember(t, "late", 'z', bus.Owner, bus.Present)
-	h.Put(99, key('x').Hex(), []byte("damaged"))
+	h.Put(99, testKey('x').Hex(), []byte("damaged"))
 	_, got := planOf(
 		t, h, nil,
 		userLine('a', "alice", ""),
@@ -319,30 +332,31 @@ func TestDocuments(t *testing.T) {
 		strings.Replace(whole, `"role"`, `"Role"`, 1):                                       `"role": missing; "Role": unknown field`,
 		strings.Replace(whole, `"role":"member"`, `"role":"member","r\u006fle":"admin"`, 1): `"role" is in it twice`,
 		strings.Replace(whole, `"role":"member",`, "", 1):                                   `"role": missing`,
-		line(whole, `"role":"operator"`):                                                    `"role": role "operator" is refused: a role is member or admin`,
-		line(whole, `"role":null`):                                                          `"role": not a string`,
-		line(whole, `"role":["admin"]`):                                                     `"role" is a list or an object`,
-		line(whole, `"status":"on"`):                                                        `"status": "on" is not one of active suspended revoked`,
-		line(whole, `"handle":"Al"`):                                                        `"handle": handle "Al" is refused: a handle is 1 to 32 of a-z 0-9 _ - and starts with a letter; al would do`,
-		line(whole, `"sign_pub":"x"`):                                                       `"sign_pub": a user key is 64 lower-case hex digits or an nkey U... of 56 characters`,
-		line(whole, `"expires_at":"tomorrow"`):                                              `"expires_at": "tomorrow" is not null and not a time such as 2027-01-31T12:00:00Z`,
-		line(whole, `"expires_at":1767225600`):                                              `"expires_at": not a string`,
+		mergeJSON(whole, `"role":"operator"`):                                               `"role": role "operator" is refused: a role is member or admin`,
+		mergeJSON(whole, `"role":null`):                                                     `"role": not a string`,
+		mergeJSON(whole, `"role":["admin"]`):                                                `"role" is a list or an object`,
+		mergeJSON(whole, `"status":"on"`):                                                   `"status": "on" is not one of active suspended revoked`,
+		mergeJSON(whole, `"handle":"Al"`):                                                   `"handle": handle "Al" is refused: a handle is 1 to 32 of a-z 0-9 _ - and starts with a letter; al would do`,
+		mergeJSON(whole, `"sign_pub":"x"`):                                                  `"sign_pub": a user key is 64 lower-case hex digits or an nkey U... of 56 characters`,
+		mergeJSON(whole, `"expires_at":"tomorrow"`):                                         `"expires_at": "tomorrow" is not null and not a time such as 2027-01-31T12:00:00Z`,
+		mergeJSON(whole, `"expires_at":1767225600`):                                         `"expires_at": not a string`,
 		strings.Replace(whole, "null", "1e999", 1):                                          `"expires_at": not a string`,
-		line(whole, `"kind":"robot"`):                                                       `"kind": "robot" is not one of user room member`,
+		mergeJSON(whole, `"kind":"robot"`):                                                  `"kind": "robot" is not one of user room member`,
 		`{}`:                                                                                `"kind": missing`,
-		line(roomLine("ops", 'a', ""), `"durable":1`):                                       `"durable": not a bool`,
-		line(roomLine("Ops", 'a', ""), `"description":"a\nb"`):                              `"room": room id "Ops" is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit; ops would do; "description": a description is one line of text, and character 2 of this one is a line break`,
-		line(memberLine("ops", 'a', "write", ""), `"status":"gone"`):                        `"role": room role "write" is refused: a room role is reader, writer or owner; "status": "gone" is not one of present removed`,
-		whole + whole:                          "it is not one complete JSON object; jq -c writes one per line",
-		whole[:50]:                             "it is not one complete JSON object; jq -c writes one per line",
-		"[" + whole + "]":                      "it is not one complete JSON object; jq -c writes one per line",
-		"{\"a\":\"\xff\"}":                     "it is not UTF-8",
-		strings.Repeat(" ", maxLine+1) + whole: "it has more than 16384 bytes",
+		mergeJSON(roomLine("ops", 'a', ""), `"durable":1`):                                  `"durable": not a bool`,
+		mergeJSON(roomLine("Ops", 'a', ""), `"description":"a\nb"`):                         `"room": room id "Ops" is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit; ops would do; "description": a description is one line of text, and character 2 of this one is a line break`,
+		mergeJSON(memberLine("ops", 'a', "write", ""),
+			`"status":"gone"`): `"role": room role "write" is refused: a room role is reader, writer or owner; "status": "gone" is not one of present removed`,
+		whole + whole:      "it is not one complete JSON object; jq -c writes one per line",
+		whole[:50]:         "it is not one complete JSON object; jq -c writes one per line",
+		"[" + whole + "]":  "it is not one complete JSON object; jq -c writes one per line",
+		"{\"a\":\"\xff\"}": "it is not UTF-8",
+		strings.Repeat(" ", maxLineBytes+1) + whole: "it has more than 16384 bytes",
 	} {
 		_, refused, err := readDocuments("f", strings.NewReader(in))
 		got := ""
 		if len(refused) > 0 {
-			got = refused[0].why
+			got = refused[0].reason
 		}
 		if err != nil || got != want || len(refused) > 1 {
 			t.Errorf("%.200s\n got %v %v\nwant %s", in, err, refused, want)
@@ -352,8 +366,9 @@ func TestDocuments(t *testing.T) {
 
 // A byte order mark, carriage returns and blank lines are no documents, and the
 // other lines keep their numbers.
-func TestDocumentsOfAnEditor(t *testing.T) {
-	in := "\ufeff" + userLine('a', "alice", "") + "\r\n\r\n" + userLine('b', "bob", "") + "\r\n  \r\n\n\n" + userLine('c', "carol", "") + "\r\n\r\n\n"
+func TestDocumentsTolerateEditorEncodings(t *testing.T) {
+	in := "\ufeff" + userLine('a', "alice", "") + "\r\n\r\n" + userLine('b', "bob", "") + "\r\n  \r\n\n\n" + userLine('c',
+		"carol", "") + "\r\n\r\n\n"
 	docs, refused, err := readDocuments("f", strings.NewReader(in))
 	if err != nil || len(refused) > 0 {
 		t.Fatal(err, refused)
@@ -366,7 +381,8 @@ func TestDocumentsOfAnEditor(t *testing.T) {
 		t.Errorf("lines %v", lines)
 	}
 	wide := []byte("\xff\xfe") // as PowerShell writes a file
-	for _, unit := range utf16.Encode([]rune(userLine('a', "alice", "") + "\r\n" + roomLine("ops", 'a', `"description":"Störung\u00a0👩‍🔬"`) + "\r\n")) {
+	for _, unit := range utf16.Encode([]rune(userLine('a', "alice", "") + "\r\n" + roomLine("ops", 'a',
+		`"description":"Störung\u00a0👩‍🔬"`) + "\r\n")) {
 		wide = binary.LittleEndian.AppendUint16(wide, unit)
 	}
 	docs, refused, err = readDocuments("f", bytes.NewReader(wide))
@@ -377,10 +393,11 @@ func TestDocumentsOfAnEditor(t *testing.T) {
 
 // If two lines have the same key, handle, room or membership, the file is
 // refused.
-func TestDocumentsTwice(t *testing.T) {
+func TestDuplicateDocumentsAreRejected(t *testing.T) {
 	_, refused, err := readDocuments("f", strings.NewReader(strings.Join([]string{
 		userLine('a', "alice", ""), userLine('b', "bob", ""),
-		line(userLine('a', "al", ""), fmt.Sprintf(`"sign_pub":%q,"status":"revoked"`, key('a').NKey())), // the same key, written as an nkey
+		// the same key, written as an nkey
+		mergeJSON(userLine('a', "al", ""), fmt.Sprintf(`"sign_pub":%q,"status":"revoked"`, testKey('a').NKey())),
 		userLine('c', "bob", ""),
 		roomLine("ops", 'a', ""), roomLine("ops", 'b', ""),
 		memberLine("ops", 'a', "owner", ""), memberLine("ops", 'b', "owner", ""), memberLine("ops", 'a', "reader", ""),
@@ -390,7 +407,7 @@ func TestDocumentsTwice(t *testing.T) {
 	}
 	var got []string
 	for _, r := range refused {
-		got = append(got, fmt.Sprintf("%d: %s", r.line, r.why))
+		got = append(got, fmt.Sprintf("%d: %s", r.line, r.reason))
 	}
 	wantLines(
 		t, got,
@@ -437,10 +454,10 @@ func FuzzImport(f *testing.F) {
 				n++
 			}
 		}
-		h := emptyHere(t).withUser(t, 'z', "boss", bus.Admin, bus.Active).withUser(t, 'r', "rosa", bus.Member, bus.Revoked).
+		h := newEmptyCluster(t).withUser(t, 'z', "boss", bus.Admin, bus.Active).withUser(t, 'r', "rosa", bus.Member, bus.Revoked).
 			withRoom(t, "gone", bus.RoomArchived).withRoom(t, "live", bus.RoomActive).withMember(t, "live", 'z', bus.Writer, bus.Removed)
 		here := h.State()
-		p := &planner{here: here, there: docs}
+		p := &planner{state: here, docs: docs}
 		p.plan()
 		if len(p.items) != n {
 			t.Errorf("%d items of %d documents", len(p.items), n)
@@ -460,7 +477,10 @@ func FuzzImport(f *testing.F) {
 			seen[what] = true
 			switch {
 			case i.user != nil:
-				u := bus.User{V: bus.UserVersion, Key: i.user.Key, Handle: i.user.Handle, Role: i.user.Role, Status: i.user.Status, ExpiresAt: i.user.ExpiresAt}
+				u := bus.User{
+					V: bus.UserVersion, Key: i.user.Key, Handle: i.user.Handle, Role: i.user.Role,
+					Status: i.user.Status, ExpiresAt: i.user.ExpiresAt,
+				}
 				_, _, known := here.User(u.Key)
 				if err := u.Validate(); err != nil || u.Role == bus.Admin || known {
 					t.Errorf("%+v: %v", u, err)
@@ -475,7 +495,7 @@ func FuzzImport(f *testing.F) {
 				}
 			default:
 				_, _, known := here.Membership(i.member.room, i.member.user)
-				if i.member.user == key('r') || i.member.room == "gone" || known || i.member.role.Rank() == 0 {
+				if i.member.user == testKey('r') || i.member.room == "gone" || known || i.member.role.Rank() == 0 {
 					t.Errorf("%+v", i)
 				}
 			}

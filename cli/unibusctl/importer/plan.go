@@ -32,9 +32,9 @@ type Outcome string
 const (
 	Create   Outcome = "create"
 	Revoke   Outcome = "revoke"   // revoked in the other system, but not here
-	Already  Outcome = "already"  // the same here
-	Kept     Outcome = "kept"     // differs here, and stays as it is
-	Skipped  Outcome = "skipped"  // has ended in the other system, and is not created
+	Already  Outcome = "already"  // identical in this cluster
+	Kept     Outcome = "kept"     // differs in this cluster, and is left unchanged
+	Skipped  Outcome = "skipped"  // expired or removed in the source system, so not created
 	Conflict Outcome = "conflict" // the operator has to decide
 )
 
@@ -51,198 +51,200 @@ type Item struct {
 
 	user   *change.ImportedUser // at most one of these four is set: the record to write, or the user to revoke
 	room   *change.ImportedRoom
-	member *member
+	member *memberDocument
 	revoke bus.UserKey
 }
 
 // planner decides what to do with each document. It makes no requests: the same
 // state and the same file always give the same plan.
 type planner struct {
-	here    access.State         // read after a barrier
-	refused map[bus.Handle]error // handles that somebody had here, or that an invite names
-	there   *Documents
+	state          access.State         // this cluster's state, read after a barrier
+	refusedHandles map[bus.Handle]error // handles that were used in this cluster before, or that an invite reserves
+	docs           *Documents
 
-	names    map[bus.UserKey]bus.Handle // handles, from here if the user is known here, else from the file
-	gone     map[bus.UserKey]string     // users of the file whom the import leaves out, and the reason
-	inDoubt  map[any]bool               // users and rooms in conflict; so is every document that depends on them
-	will     map[bus.UserKey]bus.Status // status after the import, of every user
-	open     map[bus.RoomID]bool        // every room after the import; true: active, so it takes members
-	owners   map[bus.RoomID][]bus.UserKey
-	inRooms  map[bus.UserKey]int
-	items    []Item
-	onlyHere map[Kind][]string
+	names           map[bus.UserKey]bus.Handle // handles by key; this cluster's handle wins over the file's
+	skippedUsers    map[bus.UserKey]string     // users of the file whom the import leaves out, and the reason
+	inConflict      map[any]bool               // users and rooms in conflict; so is every document that depends on them
+	statusAfter     map[bus.UserKey]bus.Status // each user's status after the import
+	roomActiveAfter map[bus.RoomID]bool        // whether each room is active after the import, and so accepts members
+	owners          map[bus.RoomID][]bus.UserKey
+	roomCounts      map[bus.UserKey]int
+	items           []Item
+	onlyHere        map[Kind][]string
 }
 
 // plan decides about all documents, in the order in which they are written.
 func (p *planner) plan() {
-	p.names, p.gone, p.will = map[bus.UserKey]bus.Handle{}, map[bus.UserKey]string{}, map[bus.UserKey]bus.Status{}
-	p.inDoubt = map[any]bool{}
-	p.open, p.owners, p.inRooms = map[bus.RoomID]bool{}, map[bus.RoomID][]bus.UserKey{}, map[bus.UserKey]int{}
-	for _, u := range p.there.users {
+	p.names, p.skippedUsers, p.statusAfter = map[bus.UserKey]bus.Handle{}, map[bus.UserKey]string{}, map[bus.UserKey]bus.Status{}
+	p.inConflict = map[any]bool{}
+	p.roomActiveAfter, p.owners, p.roomCounts = map[bus.RoomID]bool{}, map[bus.RoomID][]bus.UserKey{}, map[bus.UserKey]int{}
+	for _, u := range p.docs.users {
 		p.names[u.Key] = u.Handle
 	}
-	for _, u := range p.here.Users() {
-		p.will[u.Key], p.names[u.Key] = u.Status, u.Handle
+	for _, u := range p.state.Users() {
+		p.statusAfter[u.Key], p.names[u.Key] = u.Status, u.Handle
 	}
-	for _, r := range p.here.Rooms() {
-		p.open[r.ID] = r.Status == bus.RoomActive
+	for _, r := range p.state.Rooms() {
+		p.roomActiveAfter[r.ID] = r.Status == bus.RoomActive
 	}
-	for _, m := range p.here.Memberships() {
-		if m.Status == bus.Present && p.open[m.Room] {
-			p.inRooms[m.User]++
+	for _, m := range p.state.Memberships() {
+		if m.Status == bus.Present && p.roomActiveAfter[m.Room] {
+			p.roomCounts[m.User]++
 		}
 	}
-	for _, m := range p.there.members {
+	for _, m := range p.docs.members {
 		if !m.removed && m.role == bus.Owner {
 			p.owners[m.room] = append(p.owners[m.room], m.user)
 		}
 	}
-	slices.SortFunc(p.there.users, func(x, y user) int { return cmp.Compare(x.Handle, y.Handle) })
-	slices.SortFunc(p.there.rooms, func(x, y room) int { return cmp.Compare(x.ID, y.ID) })
-	slices.SortFunc(p.there.members, func(x, y member) int {
+	slices.SortFunc(p.docs.users, func(x, y userDocument) int { return cmp.Compare(x.Handle, y.Handle) })
+	slices.SortFunc(p.docs.rooms, func(x, y roomDocument) int { return cmp.Compare(x.ID, y.ID) })
+	slices.SortFunc(p.docs.members, func(x, y memberDocument) int {
 		return cmp.Or(cmp.Compare(x.room, y.room), cmp.Compare(p.nameOf(x.user), p.nameOf(y.user)))
 	})
-	for _, u := range p.there.users {
-		i := p.user(u)
+	for _, u := range p.docs.users {
+		i := p.planUser(u)
 		if i.Outcome == Conflict {
-			delete(p.will, u.Key)
-			p.inDoubt[u.Key] = true
+			delete(p.statusAfter, u.Key)
+			p.inConflict[u.Key] = true
 		}
 		p.add(i, Users, string(u.Handle), u.line)
 	}
-	for _, r := range p.there.rooms {
-		i := p.room(r)
+	for _, r := range p.docs.rooms {
+		i := p.planRoom(r)
 		if i.Outcome == Conflict {
-			delete(p.open, r.ID)
-			p.inDoubt[r.ID] = true
+			delete(p.roomActiveAfter, r.ID)
+			p.inConflict[r.ID] = true
 		}
 		p.add(i, Rooms, string(r.ID), r.line)
 	}
-	for _, m := range p.there.members {
-		p.add(p.membership(m), Members, string(m.room)+"/"+p.nameOf(m.user), m.line)
+	for _, m := range p.docs.members {
+		p.add(p.planMembership(m), Members, string(m.room)+"/"+p.nameOf(m.user), m.line)
 	}
 	p.listOnlyHere()
 }
 
-// absent returns the conflict of a document that refers to a missing user or
+// missingDependency returns the conflict of a document that refers to a missing user or
 // room.
-func (p *planner) absent(what string, id any) Item {
-	if p.inDoubt[id] {
-		return outcome(Conflict, "%s is in conflict", what)
+func (p *planner) missingDependency(what string, id any) Item {
+	if p.inConflict[id] {
+		return newItem(Conflict, "%s is in conflict", what)
 	}
-	return outcome(Conflict, "%s is neither here nor in the file", what)
+	return newItem(Conflict, "%s is neither here nor in the file", what)
 }
 
 func (p *planner) nameOf(k bus.UserKey) string { return cmp.Or(string(p.names[k]), k.NKey()) }
 
 func (p *planner) add(i Item, kind Kind, name string, line int) {
-	i.Kind, i.Name, i.Source = kind, name, fmt.Sprintf("%s:%d", p.there.name, line)
+	i.Kind, i.Name, i.Source = kind, name, fmt.Sprintf("%s:%d", p.docs.name, line)
 	p.items = append(p.items, i)
 }
 
-func outcome(o Outcome, format string, args ...any) Item {
+func newItem(o Outcome, format string, args ...any) Item {
 	return Item{Outcome: o, Detail: fmt.Sprintf(format, args...)}
 }
 
-func (p *planner) user(u user) Item {
-	if p.here.Unreadable(u.Key.Hex()) != nil {
-		return outcome(Conflict, "the record here cannot be read: unibusctl user show %s", u.Key)
+func (p *planner) planUser(u userDocument) Item {
+	if p.state.Unreadable(u.Key.Hex()) != nil {
+		return newItem(Conflict, "the record here cannot be read: unibusctl user show %s", u.Key)
 	}
-	if now, _, ok := p.here.User(u.Key); ok {
-		return p.knownUser(u, now)
+	if current, _, ok := p.state.User(u.Key); ok {
+		return p.planExistingUser(u, current)
 	}
 	if err := bus.MayBear(u.Handle, true); err != nil {
-		return outcome(Conflict, "%v: write another one into this line", err)
+		return newItem(Conflict, "%v: write another one into this line", err)
 	}
-	if owner, _, ok := p.here.UserByHandle(u.Handle); ok && owner.Key != u.Key {
-		return outcome(Conflict, "the handle belongs to %s here: write another one into this line", owner.Key)
+	if owner, _, ok := p.state.UserByHandle(u.Handle); ok && owner.Key != u.Key {
+		return newItem(Conflict, "the handle belongs to %s here: write another one into this line", owner.Key)
 	}
-	if err := p.refused[u.Handle]; err != nil {
-		return outcome(Conflict, "%v: write another one into this line", err)
+	if err := p.refusedHandles[u.Handle]; err != nil {
+		return newItem(Conflict, "%v: write another one into this line", err)
 	}
-	if u.ExpiresAt != nil && !u.ExpiresAt.After(p.here.Now) && u.Status != bus.Revoked {
-		p.gone[u.Key] = "expired there at " + term.Stamp(u.ExpiresAt)
-		return outcome(Skipped, "%s", p.gone[u.Key])
+	if u.ExpiresAt != nil && !u.ExpiresAt.After(p.state.Now) && u.Status != bus.Revoked {
+		p.skippedUsers[u.Key] = "expired there at " + term.Stamp(u.ExpiresAt)
+		return newItem(Skipped, "%s", p.skippedUsers[u.Key])
 	}
 	made := u.ImportedUser
 	if u.Status == bus.Revoked {
 		made.ExpiresAt = nil
 	}
-	i := outcome(Create, "%s, %s, %s", u.Key, u.Role, u.Status)
+	i := newItem(Create, "%s, %s, %s", u.Key, u.Role, u.Status)
 	if made.ExpiresAt != nil {
 		i.Detail += ", until " + term.Stamp(u.ExpiresAt)
 	}
-	if u.Role == bus.Admin && !p.there.admins[u.Key] {
+	if u.Role == bus.Admin && !p.docs.admins[u.Key] {
 		made.Role = bus.Member
 		i.Detail = fmt.Sprintf("%s, %s; an admin there, and a member here without --admins %s", u.Key, u.Status, u.Handle)
 	}
 	i.user = &made
-	p.will[u.Key] = u.Status
+	p.statusAfter[u.Key] = u.Status
 	return i
 }
 
-// knownUser decides about a user whom this cluster knows, or knew. An import
+// planExistingUser decides about a user whom this cluster knows, or knew. An import
 // gives such a user no access. It only revokes the user here if the other system
 // has done so.
-func (p *planner) knownUser(u user, now bus.User) Item {
-	next := p.here.Replacement(u.Key) // whose owner made it themselves, and which is still valid
-	admitted := func(o user) bool { return o.Key == next && o.Status != bus.Revoked }
+func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
+	next := p.state.Replacement(u.Key) // the valid key to which the user has rotated, if any
+	admitted := func(o userDocument) bool { return o.Key == next && o.Status != bus.Revoked }
 	switch {
-	case next != (bus.UserKey{}) && u.Status == bus.Revoked && !slices.ContainsFunc(p.there.users, admitted):
-		i := outcome(Revoke, "replaced here by the key %s, revoked there", next)
+	case next != (bus.UserKey{}) && u.Status == bus.Revoked && !slices.ContainsFunc(p.docs.users, admitted):
+		i := newItem(Revoke, "replaced here by the key %s, revoked there", next)
 		i.revoke = u.Key
 		return i
-	case now.Status == bus.Revoked && u.Status == bus.Revoked:
-		return outcome(Already, "revoked")
-	case now.Status == bus.Revoked && now.RotatedTo != nil:
-		return outcome(Kept, "moved here to the key %s", *now.RotatedTo)
-	case now.Status == bus.Revoked:
-		return outcome(Kept, "revoked here, which is final; %s there", u.Status)
+	case current.Status == bus.Revoked && u.Status == bus.Revoked:
+		return newItem(Already, "revoked")
+	case current.Status == bus.Revoked && current.RotatedTo != nil:
+		return newItem(Kept, "moved here to the key %s", *current.RotatedTo)
+	case current.Status == bus.Revoked:
+		return newItem(Kept, "revoked here, which is final; %s there", u.Status)
 	case u.Status == bus.Revoked:
-		p.will[u.Key] = bus.Revoked
-		i := outcome(Revoke, "%s here, revoked there", now.Status)
+		p.statusAfter[u.Key] = bus.Revoked
+		i := newItem(Revoke, "%s here, revoked there", current.Status)
 		i.revoke = u.Key
 		return i
-	case u.Status == bus.Suspended && now.Status == bus.Active:
-		return outcome(Conflict, "suspended there, active here: unibusctl user suspend %s", now.Handle)
-	case p.there.admins[u.Key] && now.Role != bus.Admin:
-		return outcome(Conflict, "a member here already: unibusctl user set %s --role admin", now.Handle)
-	case now.Handle != u.Handle:
-		return outcome(Kept, "called %s here", now.Handle)
-	case now.Status != u.Status:
-		return outcome(Kept, "%s here, %s there", now.Status, u.Status)
-	case now.Role == bus.Admin && u.Role != bus.Admin:
-		return outcome(Kept, "an admin here")
-	case (now.ExpiresAt == nil) != (u.ExpiresAt == nil) || now.ExpiresAt != nil && now.ExpiresAt.Sub(*u.ExpiresAt).Abs() >= time.Second:
-		return outcome(Kept, "expires here %s, there %s", expiry(now.ExpiresAt), expiry(u.ExpiresAt))
+	case u.Status == bus.Suspended && current.Status == bus.Active:
+		return newItem(Conflict, "suspended there, active here: unibusctl user suspend %s", current.Handle)
+	case p.docs.admins[u.Key] && current.Role != bus.Admin:
+		return newItem(Conflict, "a member here already: unibusctl user set %s --role admin", current.Handle)
+	case current.Handle != u.Handle:
+		return newItem(Kept, "called %s here", current.Handle)
+	case current.Status != u.Status:
+		return newItem(Kept, "%s here, %s there", current.Status, u.Status)
+	case current.Role == bus.Admin && u.Role != bus.Admin:
+		return newItem(Kept, "an admin here")
+	case (current.ExpiresAt == nil) != (u.ExpiresAt == nil) || current.ExpiresAt != nil &&
+		current.ExpiresAt.Sub(*u.ExpiresAt).Abs() >= time.Second:
+		return newItem(Kept, "expires here %s, there %s", formatExpiry(current.ExpiresAt), formatExpiry(u.ExpiresAt))
 	}
-	return outcome(Already, "%s, %s", now.Role, now.Status)
+	return newItem(Already, "%s, %s", current.Role, current.Status)
 }
 
-func (p *planner) room(r room) Item {
-	if p.here.Unreadable(access.RoomKey(r.ID)) != nil {
-		return outcome(Conflict, "the record here cannot be read: unibusctl room show %s", r.ID)
+func (p *planner) planRoom(r roomDocument) Item {
+	if p.state.Unreadable(access.RoomKey(r.ID)) != nil {
+		return newItem(Conflict, "the record here cannot be read: unibusctl room show %s", r.ID)
 	}
-	if now, _, ok := p.here.Room(r.ID); ok {
-		return knownRoom(r, now)
+	if current, _, ok := p.state.Room(r.ID); ok {
+		return planExistingRoom(r, current)
 	}
 	owners := p.owners[r.ID]
-	if left := p.gone[r.Creator]; left != "" {
-		return outcome(Conflict, "its creator %s %s: write another one into this line", p.nameOf(r.Creator), left)
+	if left := p.skippedUsers[r.Creator]; left != "" {
+		return newItem(Conflict, "its creator %s %s: write another one into this line", p.nameOf(r.Creator), left)
 	}
-	if _, known := p.will[r.Creator]; !known {
-		return p.absent("its creator "+p.nameOf(r.Creator), r.Creator)
+	if _, known := p.statusAfter[r.Creator]; !known {
+		return p.missingDependency("its creator "+p.nameOf(r.Creator), r.Creator)
 	}
 	if r.Encrypted && !r.Archived && !slices.Contains(owners, r.Creator) {
-		return outcome(Conflict, "its creator %s has to make its first key, and is not an owner there: write an owner into this line", p.nameOf(r.Creator))
+		return newItem(Conflict, "its creator %s has to make its first key, and is not an owner there: write an owner into this line", p.nameOf(r.Creator))
 	}
-	p.open[r.ID] = !r.Archived
-	i := outcome(Create, "made by %s", p.nameOf(r.Creator))
+	p.roomActiveAfter[r.ID] = !r.Archived
+	i := newItem(Create, "made by %s", p.nameOf(r.Creator))
 	i.room = &r.ImportedRoom
 	for _, w := range []struct {
 		is   bool
 		word string
-	}{{r.Durable, "durable"}, {r.Encrypted, "encrypted"}, {r.Archived, "archived"}, {len(owners) == 0 && !r.Archived, "without an owner: an admin has to name one"}} {
+	}{{r.Durable, "durable"}, {r.Encrypted, "encrypted"}, {r.Archived, "archived"}, {len(owners) == 0 &&
+		!r.Archived, "without an owner: an admin has to name one"}} {
 		if w.is {
 			i.Detail += ", " + w.word
 		}
@@ -250,65 +252,66 @@ func (p *planner) room(r room) Item {
 	return i
 }
 
-func knownRoom(r room, now bus.Room) Item {
+func planExistingRoom(r roomDocument, current bus.Room) Item {
 	switch {
-	case now.Status == bus.RoomArchived && r.Archived:
-		return outcome(Already, "archived")
-	case now.Status == bus.RoomArchived:
-		return outcome(Kept, "archived here, which is final")
+	case current.Status == bus.RoomArchived && r.Archived:
+		return newItem(Already, "archived")
+	case current.Status == bus.RoomArchived:
+		return newItem(Kept, "archived here, which is final")
 	case r.Archived:
-		return outcome(Conflict, "archived there, active here: unibusctl room archive %s", r.ID)
-	case now.Encrypted != r.Encrypted || now.Durable && !r.Durable && now.DurableSince == nil:
-		return outcome(Conflict, "durable %v and encrypted %v here, durable %v and encrypted %v there, which cannot be changed", now.Durable, now.Encrypted, r.Durable, r.Encrypted)
-	case r.Durable && !now.Durable:
-		return outcome(Conflict, "durable there, and not here: unibusctl room set %s --durable", r.ID)
-	case r.RestrictQueues && !now.RestrictQueues:
-		return outcome(Conflict, "its queue groups are restricted there, and not here: unibusctl room set %s --restrict-queues", r.ID)
-	case now.Description != r.Description:
-		return outcome(Kept, "has another description here")
+		return newItem(Conflict, "archived there, active here: unibusctl room archive %s", r.ID)
+	case current.Encrypted != r.Encrypted || current.Durable && !r.Durable && current.DurableSince == nil:
+		return newItem(Conflict, "durable %v and encrypted %v here, durable %v and encrypted %v there, which cannot be changed", current.Durable, current.Encrypted, r.Durable, r.Encrypted)
+	case r.Durable && !current.Durable:
+		return newItem(Conflict, "durable there, and not here: unibusctl room set %s --durable", r.ID)
+	case r.RestrictQueues && !current.RestrictQueues:
+		return newItem(Conflict, "its queue groups are restricted there, and not here: unibusctl room set %s --restrict-queues", r.ID)
+	case current.Description != r.Description:
+		return newItem(Kept, "has another description here")
 	}
-	return outcome(Already, "active")
+	return newItem(Already, "active")
 }
 
-func (p *planner) membership(m member) Item {
-	if p.here.Unreadable(access.MemberKey(m.room, m.user)) != nil {
-		return outcome(Conflict, "the record here cannot be read: unibusctl room members %s --all", m.room)
+func (p *planner) planMembership(m memberDocument) Item {
+	if p.state.Unreadable(access.MemberKey(m.room, m.user)) != nil {
+		return newItem(Conflict, "the record here cannot be read: unibusctl room members %s --all", m.room)
 	}
-	now, _, known := p.here.Membership(m.room, m.user)
-	status, registered := p.will[m.user]
-	open, exists := p.open[m.room]
-	left := p.gone[m.user]
+	current, _, known := p.state.Membership(m.room, m.user)
+	status, registered := p.statusAfter[m.user]
+	open, exists := p.roomActiveAfter[m.room]
+	left := p.skippedUsers[m.user]
 	switch {
-	case known && now.Status == bus.Present && now.Role == m.role && !m.removed:
-		return outcome(Already, "%s", m.role)
-	case known && now.Status == bus.Present && m.removed:
-		return outcome(Conflict, "removed there, %s here: unibusctl room remove %s %s", now.Role, m.room, p.nameOf(m.user))
+	case known && current.Status == bus.Present && current.Role == m.role && !m.removed:
+		return newItem(Already, "%s", m.role)
+	case known && current.Status == bus.Present && m.removed:
+		return newItem(Conflict, "removed there, %s here: unibusctl room remove %s %s", current.Role, m.room, p.nameOf(m.user))
 	case m.removed:
-		return outcome(Skipped, "removed there")
+		return newItem(Skipped, "removed there")
 	case left != "":
-		return outcome(Skipped, "the user %s", left)
+		return newItem(Skipped, "the user %s", left)
 	case !registered:
-		return p.absent("the user", m.user)
+		return p.missingDependency("the user", m.user)
 	case !exists:
-		return p.absent("the room", m.room)
-	case known && now.Status == bus.Removed:
-		return outcome(Kept, "removed here")
+		return p.missingDependency("the room", m.room)
+	case known && current.Status == bus.Removed:
+		return newItem(Kept, "removed here")
 	case status == bus.Revoked:
-		return outcome(Skipped, "the user is revoked")
+		return newItem(Skipped, "the user is revoked")
 	case !open:
-		return outcome(Skipped, "the room is archived")
-	case known && now.Status == bus.Present:
-		return outcome(Conflict, "%s there, %s here: unibusctl room add %s %s --role %s", m.role, now.Role, m.room, p.nameOf(m.user), m.role)
-	case p.inRooms[m.user] >= bus.MaxRoomsPerUser:
-		return outcome(Conflict, "the user would be in more than %d rooms", bus.MaxRoomsPerUser)
+		return newItem(Skipped, "the room is archived")
+	case known && current.Status == bus.Present:
+		return newItem(Conflict, "%s there, %s here: unibusctl room add %s %s --role %s", m.role, current.Role, m.room,
+			p.nameOf(m.user), m.role)
+	case p.roomCounts[m.user] >= bus.MaxRoomsPerUser:
+		return newItem(Conflict, "the user would be in more than %d rooms", bus.MaxRoomsPerUser)
 	}
-	p.inRooms[m.user]++
-	i := outcome(Create, "%s", m.role)
+	p.roomCounts[m.user]++
+	i := newItem(Create, "%s", m.role)
 	i.member = &m
 	return i
 }
 
-func expiry(t *time.Time) string {
+func formatExpiry(t *time.Time) string {
 	if t == nil {
 		return "never"
 	}
@@ -321,32 +324,32 @@ func expiry(t *time.Time) string {
 func (p *planner) listOnlyHere() {
 	p.onlyHere = map[Kind][]string{Users: {}, Rooms: {}, Members: {}}
 	there := map[any]bool{}
-	for _, u := range p.there.users {
+	for _, u := range p.docs.users {
 		there[u.Key] = true
 	}
-	for _, r := range p.there.rooms {
+	for _, r := range p.docs.rooms {
 		there[r.ID] = true
 	}
-	for _, m := range p.there.members {
+	for _, m := range p.docs.members {
 		there[m.memberID] = true
 	}
 	only := func(kind Kind, id any, name string) {
-		if p.there.counts()[kind] > 0 && !there[id] {
+		if p.docs.counts()[kind] > 0 && !there[id] {
 			p.onlyHere[kind] = append(p.onlyHere[kind], name)
 		}
 	}
-	for _, u := range p.here.Users() {
+	for _, u := range p.state.Users() {
 		if u.Status != bus.Revoked {
 			only(Users, u.Key, string(u.Handle))
 		}
 	}
-	for _, r := range p.here.Rooms() {
+	for _, r := range p.state.Rooms() {
 		if r.Status == bus.RoomActive {
 			only(Rooms, r.ID, string(r.ID))
 		}
 	}
-	for _, m := range p.here.Memberships() {
-		if u, _, _ := p.here.User(m.User); m.Status == bus.Present && there[m.Room] && u.Status != bus.Revoked {
+	for _, m := range p.state.Memberships() {
+		if u, _, _ := p.state.User(m.User); m.Status == bus.Present && there[m.Room] && u.Status != bus.Revoked {
 			only(Members, memberID{m.Room, m.User}, string(m.Room)+"/"+p.nameOf(m.User))
 		}
 	}
@@ -355,8 +358,8 @@ func (p *planner) listOnlyHere() {
 	}
 }
 
-// summed counts the outcomes of each kind.
-func summed(items []Item) map[Kind]map[Outcome]int {
+// countOutcomes counts the outcomes of each kind.
+func countOutcomes(items []Item) map[Kind]map[Outcome]int {
 	out := map[Kind]map[Outcome]int{}
 	for _, k := range kinds {
 		out[k] = map[Outcome]int{}
@@ -370,9 +373,9 @@ func summed(items []Item) map[Kind]map[Outcome]int {
 	return out
 }
 
-// adminsOf finds the users of --admins. Each must be an active admin in the other
+// resolveAdmins finds the users of --admins. Each must be an active admin in the other
 // system.
-func (d *Documents) adminsOf(names []string) (map[bus.UserKey]bool, error) {
+func (d *Documents) resolveAdmins(names []string) (map[bus.UserKey]bool, error) {
 	admins := map[string]bus.UserKey{}
 	var handles []string
 	for _, u := range d.users {

@@ -42,8 +42,8 @@ func (n NATSContext) Write(con *term.Console, label, name string, selected bool)
 	}
 	if name == "" {
 		name = "unibus-" + label
-		if ofAnother(filepath.Join(dir, "context", name+".json"), n) {
-			name = apart(name, n.URL)
+		if isOtherClusterContext(filepath.Join(dir, "context", name+".json"), n) {
+			name = withServerSuffix(name, n.URL)
 		}
 	}
 	if _, err := ParseContextName(name); err != nil {
@@ -68,16 +68,16 @@ func (n NATSContext) Write(con *term.Console, label, name string, selected bool)
 	return name, path, nil
 }
 
-// ofAnother reports whether a file is the context of another cluster, which means that
+// isOtherClusterContext reports whether a file is the context of another cluster, which means that
 // it has no server in common with n.
-func ofAnother(path string, n NATSContext) bool {
+func isOtherClusterContext(path string, n NATSContext) bool {
 	data, err := bus.ReadText(path)
-	var there NATSContext
-	if err != nil || json.Unmarshal(data, &there) != nil {
+	var existing NATSContext
+	if err != nil || json.Unmarshal(data, &existing) != nil {
 		return false
 	}
 	ours := strings.Split(n.URL, ",")
-	for server := range strings.SplitSeq(there.URL, ",") {
+	for server := range strings.SplitSeq(existing.URL, ",") {
 		if slices.Contains(ours, server) {
 			return false
 		}
@@ -85,24 +85,24 @@ func ofAnother(path string, n NATSContext) bool {
 	return true
 }
 
-// apart adds the first server of a cluster to a name, because another cluster uses the
+// withServerSuffix adds the first server of a cluster to a name, because another cluster uses the
 // name alone.
-func apart(name, urls string) string {
+func withServerSuffix(name, urls string) string {
 	server, _, _ := strings.Cut(urls, ",")
-	return name + "-" + strings.Trim(noName.ReplaceAllString(strings.TrimPrefix(server, "tls://"), "-"), "-")
+	return name + "-" + strings.Trim(nonAlphanumericPattern.ReplaceAllString(strings.TrimPrefix(server, "tls://"), "-"), "-")
 }
 
-var noName = regexp.MustCompile(`[^A-Za-z0-9]+`)
+var nonAlphanumericPattern = regexp.MustCompile(`[^A-Za-z0-9]+`)
 
 // ParseContextName checks the name of a context.
 func ParseContextName(s string) (string, error) {
-	if !contextName.MatchString(s) {
+	if !contextNamePattern.MatchString(s) {
 		return "", term.Usagef("context name %s is refused: use a-z A-Z 0-9 _ -", term.Quote(s))
 	}
 	return s, nil
 }
 
-var contextName = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
+var contextNamePattern = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
 
 // natsConfigDir returns the directory in which the nats CLI looks:
 // $XDG_CONFIG_HOME/nats, or else .config/nats in the home directory that the password

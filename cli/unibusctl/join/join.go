@@ -1,5 +1,5 @@
-// Package join makes a person a user of a cluster: it takes the CA, redeems the invite with
-// a key, and keeps all that in a profile, and in a context of the stock nats CLI.
+// Package join enrolls a user in a cluster: it obtains the CA, redeems an invite with the user's key, and saves the
+// result in a profile and in a context of the stock nats CLI.
 package join
 
 import (
@@ -31,28 +31,27 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Joining is one run of unibusctl join. All of it is checked before the first method that
-// needs a context changes anything.
+// Joining is one run of unibusctl join. All input is validated before the methods that take a context change anything.
 type Joining struct {
 	*term.Console
 	URLs, NATSURL string // comma lists
-	Token         string // the invite: see ParseInvite; empty: the person signs in
+	Token         string // the invite (see ParseInvite); empty for single sign-on
 	Handle        bus.Handle
-	Admin         bus.UserKey    // who has made the invite; may be zero
-	Context       string         // of nats; empty: the default name
+	Admin         bus.UserKey    // the admin who created the invite; may be zero
+	Context       string         // name of the nats CLI context; empty for the default
 	Selected      bool           // make it the context that nats uses by default
 	CA, Pin       string         // file or fingerprint in hex; both are empty if the profile has the CA
 	Profile       client.Profile // as it will be saved: see FindProfile
 	NewKey        bool           // this run has made the key in the profile
-	Replace       bool           // the key takes the place of the one that the account has on another machine
+	Replace       bool           // replace the key that the account has on another machine
 }
 
-var inviteForm = regexp.MustCompile(`^ubi_[0-9a-f]{16}_[a-z2-7]{32}$`)
+var invitePattern = regexp.MustCompile(`^ubi_[0-9a-f]{16}_[a-z2-7]{32}$`)
 
 // ParseInvite parses the text of an invite.
 func ParseInvite(s string) (string, error) {
 	s = strings.ToLower(strings.TrimSpace(s))
-	if !inviteForm.MatchString(s) {
+	if !invitePattern.MatchString(s) {
 		return "", &term.UsageError{
 			Problem: "the invite is incomplete or mistyped: it must be ubi_, 16 hex digits, _ and 32 letters or digits",
 			Next:    "copy the whole command again, as one line",
@@ -61,14 +60,14 @@ func ParseInvite(s string) (string, error) {
 	return s, nil
 }
 
-// unnamed is the prefix of a profile's name until the servers have sent the user's
+// tempProfilePrefix is the prefix of a profile's name until the servers have sent the user's
 // handle.
-const unnamed = "joining-"
+const tempProfilePrefix = "joining-"
 
-// hasTemporaryProfile reports whether join has chosen the directory of the profile. It renames or
-// removes no other one, even if the user's name for it begins the same way.
+// hasTemporaryProfile reports whether join generated the profile's directory name. Only such a directory is renamed or
+// removed, even if a user-chosen name has the same prefix.
 func (j *Joining) hasTemporaryProfile() bool {
-	id, prefixed := strings.CutPrefix(j.Profile.Name, unnamed)
+	id, prefixed := strings.CutPrefix(j.Profile.Name, tempProfilePrefix)
 	_, err := hex.DecodeString(id)
 	return prefixed && len(id) == 16 && err == nil && filepath.Dir(j.Profile.Dir) == client.ProfilesDir(j.Getenv)
 }
@@ -79,7 +78,7 @@ func (j *Joining) hasTemporaryProfile() bool {
 func (j *Joining) FindProfile(name, file string) error {
 	invite := strings.Split(j.Token, "_")[1]
 	if name == "" {
-		name = unnamed + invite
+		name = tempProfilePrefix + invite
 		all, err := client.Profiles(j.Getenv)
 		if err != nil {
 			return err
@@ -102,12 +101,14 @@ func (j *Joining) FindProfile(name, file string) error {
 		}
 		p.Identity = file
 	}
-	switch begun, err := client.OpenProfile(j.Getenv, dir); {
-	case err == nil && begun.Invite != invite:
-		return bus.E(bus.Conflict, "profile %s is there already", p.Name).WithHint("%s ... --profile NAME, with another name", bus.Typed(j.Command))
+	switch existing, err := client.OpenProfile(j.Getenv, dir); {
+	case err == nil && existing.Invite != invite:
+		return bus.E(bus.Conflict, "profile %s is there already",
+			p.Name).WithHint("%s ... --profile NAME, with another name", bus.Typed(j.Command))
 	case err == nil:
-		if p = begun; file != "" && file != p.Identity {
-			return bus.E(bus.Conflict, "profile %s has redeemed this invite, with the key %s", p.Name, p.Identity).WithHint("the same command without --out")
+		if p = existing; file != "" && file != p.Identity {
+			return bus.E(bus.Conflict, "profile %s has redeemed this invite, with the key %s", p.Name,
+				p.Identity).WithHint("the same command without --out")
 		}
 	case bus.CodeOf(err) != bus.NotFound:
 		return err
@@ -117,8 +118,7 @@ func (j *Joining) FindProfile(name, file string) error {
 	return nil
 }
 
-// CheckCA checks the CA file, or the fingerprint that stands for it. Pin stays only if the CA
-// must be taken from a node.
+// CheckCA validates the CA file or its fingerprint. Pin stays set only if the CA must be fetched from a node.
 func (j *Joining) CheckCA() error {
 	pin := j.Pin[strings.LastIndexByte(j.Pin, '=')+1:] // openssl prints "sha256 Fingerprint=5F:2C:..."
 	pin = strings.NewReplacer(":", "", " ", "").Replace(strings.TrimPrefix(strings.ToLower(pin), "sha256:"))
@@ -135,18 +135,18 @@ func (j *Joining) CheckCA() error {
 	if raw, err := hex.DecodeString(pin); err != nil || len(raw) != sha256.Size {
 		return term.Usagef("--ca-pin is no SHA-256 in hex")
 	}
-	if j.CA != "" && !holdsOnly(j.CA, pin) {
+	if j.CA != "" && !containsOnlyCert(j.CA, pin) {
 		return bus.E(bus.Invalid, "%s is not the CA with the fingerprint %s, and nothing else", j.CA, pin).WithHint("leave --ca out")
 	}
-	if j.CA == "" && !holdsOnly(j.Profile.CA, pin) {
+	if j.CA == "" && !containsOnlyCert(j.Profile.CA, pin) {
 		j.Pin = pin
 	}
 	return nil
 }
 
-// holdsOnly reports whether a file contains the certificate with that fingerprint and
+// containsOnlyCert reports whether a file contains the certificate with that fingerprint and
 // no other one. A second certificate in the file would be trusted without a check.
-func holdsOnly(file, pin string) bool {
+func containsOnlyCert(file, pin string) bool {
 	certs, err := pki.ReadCerts(file)
 	return err == nil && len(certs) == 1 && Fingerprint(certs[0]) == pin
 }
@@ -179,7 +179,7 @@ func (j *Joining) SaveCA(ctx context.Context) error {
 	answers := make(chan shown, len(j.Profile.APIURLs))
 	for _, raw := range j.Profile.APIURLs {
 		go func() {
-			ca, err := pinnedCA(ctx, raw, j.Pin, j.Now())
+			ca, err := fetchPinnedCA(ctx, raw, j.Pin, j.Now())
 			answers <- shown{ca, err}
 		}()
 	}
@@ -204,18 +204,21 @@ func (j *Joining) SaveCA(ctx context.Context) error {
 
 func (j *Joining) writeCA(data []byte) error {
 	// --profile may name a directory of the user's, in which ca.crt is a common name.
-	if there, err := bus.ReadText(j.Profile.CA); err == nil && !bytes.Equal(there, data) && filepath.Dir(j.Profile.Dir) != client.ProfilesDir(j.Getenv) {
+	if existing, err := bus.ReadText(j.Profile.CA); err == nil && !bytes.Equal(existing, data) &&
+		filepath.Dir(j.Profile.Dir) != client.ProfilesDir(j.Getenv) {
 		if _, err := client.OpenProfile(j.Getenv, j.Profile.Dir); err != nil {
-			return bus.E(bus.Conflict, "%s exists already, and is not the CA of this cluster", j.Profile.CA).WithHint("--profile DIR, with another directory")
+			return bus.E(bus.Conflict, "%s exists already, and is not the CA of this cluster",
+				j.Profile.CA).WithHint("--profile DIR, with another directory")
 		}
 	}
 	if err := os.MkdirAll(j.Profile.Dir, 0o700); err != nil {
-		return bus.E(bus.Invalid, "the profile cannot be written: %w", err).WithHint("--profile DIR, with a directory that you can write to")
+		return bus.E(bus.Invalid, "the profile cannot be written: %w",
+			err).WithHint("--profile DIR, with a directory that you can write to")
 	}
 	return term.WriteFile(j.Profile.CA, data, 0o644, true)
 }
 
-func pinnedCA(ctx context.Context, raw, pin string, now time.Time) (*x509.Certificate, error) {
+func fetchPinnedCA(ctx context.Context, raw, pin string, now time.Time) (*x509.Certificate, error) {
 	u, err := url.Parse(raw)
 	if err != nil {
 		return nil, err
@@ -291,7 +294,7 @@ func (j *Joining) Redeem(ctx context.Context, api *client.Client) (r Joined, err
 		r.User, err = api.Me(ctx)
 	}
 	if err == nil {
-		err = j.nameProfile(string(r.User.Handle))
+		err = j.renameAndSelectProfile(string(r.User.Handle))
 	}
 	r.Profile, r.Identity, r.CA = j.Profile.Name, j.Profile.Identity, j.Profile.CA
 	return r, err
@@ -300,15 +303,16 @@ func (j *Joining) Redeem(ctx context.Context, api *client.Client) (r Joined, err
 // Connect writes the nats context of a new user, and connects once.
 func (j *Joining) Connect(ctx context.Context, r *Joined) (err error) {
 	c := NATSContext{URL: j.NATSURL, NKey: r.Identity, CA: r.CA, InboxPrefix: bus.InboxPrefix(r.User.SignPub)}
-	if r.Context, r.ContextFile, err = c.Write(j.Console, string(r.User.Handle), j.Context, j.Selected); err != nil { // unibusctl and Go programs need no context
+	// unibusctl and Go programs need no context
+	if r.Context, r.ContextFile, err = c.Write(j.Console, string(r.User.Handle), j.Context, j.Selected); err != nil {
 		j.Say("WARNING: the stock nats CLI gets no context: %v", err)
 	}
 	trust, err := sys.Trust(r.CA)
 	if err != nil {
 		return err
 	}
-	knocking, done := context.WithTimeout(ctx, 2*time.Second)
-	err = sys.CheckServers(knocking, j.Profile.NATSURLs, trust)
+	checkCtx, done := context.WithTimeout(ctx, 2*time.Second)
+	err = sys.CheckServers(checkCtx, j.Profile.NATSURLs, trust)
 	done()
 	var nc *nats.Conn
 	if err == nil {
@@ -326,18 +330,18 @@ func (j *Joining) Connect(ctx context.Context, r *Joined) (err error) {
 	return nil
 }
 
-// nameProfile renames a new profile to the handle of its user. If another profile has
+// renameAndSelectProfile renames a new profile to the handle of its user. If another profile has
 // that name, it adds a server of the cluster.
 //
-// It then selects the profile. It does not if another one is selected and the user has
-// chosen the place of this one or of its key, because this one may be for a program.
-func (j *Joining) nameProfile(handle string) error {
+// It then selects the profile, unless another one is selected and the user chose the location of this profile or its
+// key, since it may then be meant for a service.
+func (j *Joining) renameAndSelectProfile(handle string) error {
 	own := j.hasTemporaryProfile()
 	if own {
 		name := handle
 		dir := filepath.Dir(j.Profile.Dir)
 		for n := 1; term.Exists(filepath.Join(dir, name)); n++ {
-			if name = apart(handle, j.NATSURL); n > 1 {
+			if name = withServerSuffix(handle, j.NATSURL); n > 1 {
 				name += fmt.Sprintf("-%d", n)
 			}
 		}

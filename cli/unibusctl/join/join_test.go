@@ -68,7 +68,7 @@ func TestPinnedCA(t *testing.T) {
 			srv.TLS = &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12}
 			srv.StartTLS()
 			defer srv.Close()
-			ca, err := pinnedCA(t.Context(), srv.URL, tt.pin, time.Now())
+			ca, err := fetchPinnedCA(t.Context(), srv.URL, tt.pin, time.Now())
 			switch {
 			case tt.why == "" && (err != nil || !ca.Equal(ours.Cert)):
 				t.Errorf("not taken: %v", err)

@@ -9,7 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-func joiningInto(t *testing.T, profile string) *Joining {
+func newTestJoin(t *testing.T, profile string) *Joining {
 	t.Helper()
 	env := map[string]string{"XDG_CONFIG_HOME": t.TempDir()}
 	j := &Joining{Console: &term.Console{Getenv: func(name string) string { return env[name] }}, Token: "ubi_0123456789abcdef_secret"}
@@ -19,17 +19,21 @@ func joiningInto(t *testing.T, profile string) *Joining {
 	return j
 }
 
-// A refused invite removes a temporary profile with all that is in it, and an accepted one renames it.
+// Only a generated profile is temporary. A rejected invite removes it with its contents, and an accepted one renames
+// it.
 func TestOnlyAGeneratedProfileIsTemporary(t *testing.T) {
-	for profile, want := range map[string]bool{"": true, "joining-staff": false, filepath.Join(t.TempDir(), "joining-0123456789abcdef"): false} {
-		if got := joiningInto(t, profile).hasTemporaryProfile(); got != want {
+	for profile, want := range map[string]bool{
+		"": true, "joining-staff": false,
+		filepath.Join(t.TempDir(), "joining-0123456789abcdef"): false,
+	} {
+		if got := newTestJoin(t, profile).hasTemporaryProfile(); got != want {
 			t.Errorf("--profile %q is temporary: %v, want %v", profile, got, want)
 		}
 	}
 }
 
 func TestJoinKeepsAnotherCAInTheUsersDirectory(t *testing.T) {
-	j := joiningInto(t, t.TempDir())
+	j := newTestJoin(t, t.TempDir())
 	if err := os.WriteFile(j.Profile.CA, []byte("the CA of the mail server\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}

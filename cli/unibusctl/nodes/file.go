@@ -24,7 +24,7 @@ type File struct {
 	Once bool // belongs to the operator: created if it is missing, never changed
 }
 
-func (f File) sum() string {
+func (f File) checksum() string {
 	sum := sha256.Sum256(f.Data)
 	return hex.EncodeToString(sum[:])
 }

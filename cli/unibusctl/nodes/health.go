@@ -17,7 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Health is the answer of one node at /healthz.
+// Health is one node's response at /healthz.
 type Health struct {
 	URL      string `json:"url"`
 	Node     string `json:"node"`
@@ -29,27 +29,27 @@ type Health struct {
 	ACL      bool   `json:"acl"`
 	TLS      bool   `json:"tls"`
 	Cluster  bool   `json:"cluster"`
-	Ready    bool   `json:"ready"`   // the node may serve
-	Reached  bool   `json:"reached"` // the node has answered
+	Ready    bool   `json:"ready"`   // the node is ready to serve requests
+	Reached  bool   `json:"reached"` // the node responded
 	// Until is the expiry of the API's certificate. It is nil without a
 	// successful TLS connection.
 	Until *time.Time `json:"certificate_until"`
-	// CA has signed that certificate, and is in Reach.CA.
+	// CA is the trusted CA that signed the API's certificate.
 	CA   *x509.Certificate `json:"-"`
 	Date string            `json:"-"` // the node's time, as in the HTTP header
 
-	Next string `json:"next,omitempty"` // a command that helps, if only one does
+	Next string `json:"next,omitempty"` // a suggested command, if there is exactly one fix
 	// Damaged is the number of its replicas that were found damaged and are not repaired.
 	Damaged int `json:"damaged,omitempty"`
 }
 
-// renewWithin is the remaining lifetime at which a certificate is due for
+// renewThreshold is the remaining lifetime at which a certificate is due for
 // renewal. pki renew uses the same value.
-const renewWithin = 30 * 24 * time.Hour
+const renewThreshold = 30 * 24 * time.Hour
 
-// Why returns the node's current or next problem, or "".
+// Why returns the node's current error, or else a warning that its certificate expires soon, or "".
 func (h Health) Why(now time.Time) string {
-	if h.Error == "" && h.Until != nil && h.Until.Sub(now) < renewWithin {
+	if h.Error == "" && h.Until != nil && h.Until.Sub(now) < renewThreshold {
 		return fmt.Sprintf("its certificate expires on %s: %s", h.Until.Format(time.DateOnly), Renew(h.Node))
 	}
 	return h.Error
@@ -60,9 +60,8 @@ func Renew(node string) string {
 	return bus.Command("unibusctl pki renew --node %s --dir pki --inventory nodes.env", node)
 }
 
-// Third returns what two nodes may lack if neither may serve, or "". A server whose store
-// is empty does not count for a quorum until the servers have filled it, and for that they
-// need one.
+// Third returns a hint for when two of three nodes are reachable and neither is ready, or "". A server with an empty
+// store does not count toward a quorum until it has been refilled, and refilling needs a quorum.
 func Third(nodes []Health) string {
 	reached := 0
 	for _, n := range nodes {
@@ -76,7 +75,7 @@ func Third(nodes []Health) string {
 	return " (if one of the two has an empty store, start the third node too, even an empty one)"
 }
 
-// Next returns a command that helps with the first node that may not serve.
+// Next returns a suggested command for the first node that is not ready.
 func Next(nodes []Health) string {
 	for _, h := range nodes {
 		if h.Next != "" {
@@ -90,15 +89,14 @@ func Next(nodes []Health) string {
 }
 
 const (
-	healthWithin  = 2 * time.Second         // limit for one node
-	streamsWithin = 2400 * time.Millisecond // limit for all streams together
+	healthTimeout  = 2 * time.Second         // limit for one node
+	streamsTimeout = 2400 * time.Millisecond // limit for all streams together
 )
 
-// Health asks every node at once, and returns the answers in the order of r.API.
-// If a node does not answer, its Reached is false. An error means that the CA
-// file is missing or wrong.
+// Health queries all nodes concurrently, and returns the results in the order of r.API. An unreachable node is marked
+// in its result. An error means that the CA file is missing or wrong.
 func (r Reach) Health(ctx context.Context) ([]Health, error) {
-	if err := r.needCA(); err != nil {
+	if err := r.requireCA(); err != nil {
 		return nil, err
 	}
 	trust, err := sys.Trust(r.CA)
@@ -106,15 +104,15 @@ func (r Reach) Health(ctx context.Context) ([]Health, error) {
 		return nil, err
 	}
 	client := &http.Client{
-		Timeout:       healthWithin,
+		Timeout:       healthTimeout,
 		Transport:     &http.Transport{TLSClientConfig: trust, DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	return AtOnce(r.API, func(u string) (Health, error) { return askHealth(ctx, client, u), nil })
+	return AtOnce(r.API, func(u string) (Health, error) { return fetchHealth(ctx, client, u), nil })
 }
 
-// askHealth asks one API. Its URL must not end with a slash.
-func askHealth(ctx context.Context, client *http.Client, url string) Health {
+// fetchHealth queries /healthz of one node. url must not end with a slash.
+func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 	h := Health{URL: url, Status: "unreachable"}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url+"/healthz", nil)
 	if err != nil {
@@ -143,8 +141,8 @@ func askHealth(ctx context.Context, client *http.Client, url string) Health {
 	return h
 }
 
-// NameSilent finds the name of a node that does not answer. That is possible only
-// if one node is silent and all others of the known nodes have answered.
+// NameSilent fills in the name of an unreachable node by elimination. That works only if exactly one of the known nodes
+// did not respond.
 func NameSilent(health []Health, known []bus.ClusterNode) {
 	var silent []*Health
 	answers := map[string]bool{}
@@ -161,7 +159,7 @@ func NameSilent(health []Health, known []bus.ClusterNode) {
 	}
 }
 
-// CountReady returns the number of nodes that may serve.
+// CountReady returns the number of ready nodes.
 func CountReady(nodes []Health) (ready int) {
 	for _, n := range nodes {
 		if n.Ready {
@@ -171,7 +169,7 @@ func CountReady(nodes []Health) (ready int) {
 	return ready
 }
 
-// AllReady returns an error unless every node may serve.
+// AllReady returns an error unless every node is ready.
 func (r Reach) AllReady(ctx context.Context) error {
 	nodes, err := r.Health(ctx)
 	if err != nil {
@@ -191,7 +189,7 @@ type StreamHealth struct {
 
 // Streams reads the health of every stream. It connects with the key ops.
 func (r Reach) Streams(ctx context.Context) ([]StreamHealth, error) {
-	ctx, cancel := context.WithTimeout(ctx, streamsWithin)
+	ctx, cancel := context.WithTimeout(ctx, streamsTimeout)
 	defer cancel()
 	nc, err := r.DialOps(ctx)
 	if err != nil {
@@ -256,18 +254,20 @@ func Judge(nodes []Health, streams []StreamHealth, writes map[string]error) term
 		return term.Verdict{Code: 2, Line: bus.Command("CRITICAL: stream %s takes no write: %s; next: unibusctl --direct cluster repair %[1]s --dry-run", name, bus.Typed(err.Error()))}
 	}
 	if ready < len(nodes) {
-		return term.Verdict{Code: 1, Line: fmt.Sprintf("WARNING: %d of %d nodes may serve: %s", ready, len(nodes), strings.Join(down, "; "))}
+		return term.Verdict{Code: 1, Line: fmt.Sprintf("WARNING: %d of %d nodes may serve: %s", ready, len(nodes),
+			strings.Join(down, "; "))}
 	}
 	for _, s := range streams {
 		if s.FollowersCurrent < stream.Replicas-1 || s.Leader == "" {
-			return term.Verdict{Code: 1, Line: fmt.Sprintf("WARNING: stream %s: leader=%s followers_current=%d/%d", s.Stream, s.Leader, s.FollowersCurrent, stream.Replicas-1)}
+			return term.Verdict{Code: 1, Line: fmt.Sprintf("WARNING: stream %s: leader=%s followers_current=%d/%d",
+				s.Stream, s.Leader, s.FollowersCurrent, stream.Replicas-1)}
 		}
 	}
 	return term.Verdict{Code: 0, Line: fmt.Sprintf("OK: %d of %d nodes may serve", ready, len(nodes))}
 }
 
-// JudgeServing returns a warning if a node serves and still reports a problem. Judge
-// ignores such problems, because they must not stop a rollout.
+// JudgeServing returns a warning if a ready node reports a problem. [Judge] ignores such problems, because they must
+// not stop a rollout.
 func JudgeServing(nodes []Health) term.Verdict {
 	var troubled []string
 	for _, n := range nodes {

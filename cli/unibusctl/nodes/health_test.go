@@ -31,7 +31,7 @@ import (
 // The code is that of the worst problem, and the line names it. A cluster is
 // critical if no node may serve or a stream refuses writes. One missing node or
 // replica is a warning.
-func TestJudge(t *testing.T) {
+func TestEvaluateHealth(t *testing.T) {
 	up := Health{Node: "n1", Reached: true, Ready: true}
 	down := Health{URL: "https://n2:8470", Error: "no connection"}
 	sick := Health{Node: "n2", Reached: true, Error: "no lease"}
@@ -65,7 +65,7 @@ func TestJudge(t *testing.T) {
 
 // An error of the comparison is critical only if it proves a loss. It does not hide a
 // damaged node that was found before.
-func TestJudgeReplicas(t *testing.T) {
+func TestEvaluateReplicas(t *testing.T) {
 	damaged := []replica.Comparison{{Stream: "ROOM_a", Differences: []replica.Difference{{Node: "n3"}}}, {}}
 	slow := []replica.Comparison{{Stream: "ROOM_a", Missing: []string{"n3"}}, {}}
 	lost, unread := bus.E(bus.NotFound, "stream ROOM_b does not exist"), bus.E(bus.Unavailable, "stream ROOM_b cannot be read")
@@ -85,16 +85,16 @@ func TestJudgeReplicas(t *testing.T) {
 	}
 }
 
-// A node that was heard about another stream runs, so it is asked again. One that was heard
-// about none costs no more time.
-func TestUnheard(t *testing.T) {
+// A node that responded for another stream is running, so its comparisons are retried. A node that never responded is
+// not retried.
+func TestComparisonsToRetry(t *testing.T) {
 	all := []replica.Comparison{
 		{Nodes: []string{"n1", "n2"}, Missing: []string{"n3"}},
 		{Nodes: []string{"n1", "n3"}, Missing: []string{"n2"}},
 		{Nodes: []string{"n1", "n2", "n3"}},
 		{Nodes: []string{"n1", "n2", "n3"}, Missing: []string{"n4"}},
 	}
-	if got := unheard(all); !slices.Equal(got, []int{0, 1}) {
+	if got := comparisonsToRetry(all); !slices.Equal(got, []int{0, 1}) {
 		t.Errorf("asked again: %v", got)
 	}
 }
@@ -118,8 +118,8 @@ func TestUnlessPurged(t *testing.T) {
 	}
 }
 
-// A problem of a node that serves is a warning, but no reason to stop a rollout.
-func TestJudgeServing(t *testing.T) {
+// A problem on a ready node is a warning, but does not stop a rollout.
+func TestEvaluateServing(t *testing.T) {
 	up, troubled := Health{Node: "n1", Reached: true, Ready: true}, Health{Node: "n2", Reached: true, Ready: true, Error: "no auth service"}
 	if got := JudgeServing([]Health{up, troubled}); got.Code != 1 || got.Line != "WARNING: n2: no auth service" {
 		t.Errorf("%+v", got)

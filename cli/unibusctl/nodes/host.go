@@ -42,12 +42,14 @@ func (inv *Inventory) Hosts(by Access) ([]*Host, error) {
 		if by.Local != "" {
 			h.Etc, h.State = filepath.Join(by.Local, n.Name, "etc"), filepath.Join(by.Local, n.Name, "state")
 			if _, err := os.Stat(filepath.Join(h.Etc, "tls")); err != nil {
-				return nil, bus.E(bus.NotFound, "%s is not the directory of a node: %w", h.Etc, err).WithHint("--local DIR: config render wrote to DIR/NODE/etc")
+				return nil, bus.E(bus.NotFound, "%s is not the directory of a node: %w", h.Etc,
+					err).WithHint("--local DIR: config render wrote to DIR/NODE/etc")
 			}
 			continue
 		}
 		if n.SSH == "" {
-			return nil, bus.E(bus.Invalid, "%s:%d: %s: ssh=USER@HOST is missing", inv.Path, n.Line, n.Name).WithHint("write how the node is reached by ssh")
+			return nil, bus.E(bus.Invalid, "%s:%d: %s: ssh=USER@HOST is missing", inv.Path, n.Line,
+				n.Name).WithHint("write how the node is reached by ssh")
 		}
 		if other := seen[n.SSH]; other != "" {
 			return nil, bus.E(bus.Invalid, "%s:%d: %s and %s are the same machine %s", inv.Path, n.Line, other, n.Name, n.SSH).
@@ -80,7 +82,8 @@ func (h *Host) Compare(ctx context.Context, files []File) ([]Change, error) {
 		return nil, err
 	}
 	if p.Name == "" {
-		return nil, bus.E(bus.Conflict, "%s was never deployed, and the inventory calls it %s", h.SSH, h.Name).WithHint("unibusctl deploy plan --inventory nodes.env --secrets secrets --pki pki")
+		return nil, bus.E(bus.Conflict, "%s was never deployed, and the inventory calls it %s", h.SSH,
+			h.Name).WithHint("unibusctl deploy plan --inventory nodes.env --secrets secrets --pki pki")
 	}
 	return p.Changes, h.Takes(p)
 }
@@ -109,14 +112,13 @@ func (h *Host) Read(ctx context.Context, names ...string) (map[string][]byte, er
 // sort by time.
 func BackupID(now time.Time) string { return now.UTC().Format("20060102T150405.000Z") }
 
-// Place installs the changes that Send has transferred, each file atomically. It
-// keeps the replaced files as the backup id. If it continues an interrupted run,
-// it returns the id of that run's backup. The verb is place, or renew for certificates,
-// which a rollback restores only if somebody names their backup.
+// Place installs the changes that Send has transferred, each file atomically, and saves the replaced files in the
+// backup named id. If it resumes an interrupted run, it returns the ID of that run's backup. verb is "place", or
+// "renew" for certificates, which a rollback restores only if their backup is named explicitly.
 func (h *Host) Place(ctx context.Context, verb string, changes []Change, id string) (backup string, err error) {
 	if !h.Local() {
-		answer, err := h.Run(ctx, verb, id)
-		return answer.Get("backup"), err
+		output, err := h.Run(ctx, verb, id)
+		return output.Get("backup"), err
 	}
 	for _, c := range changes { // all backups first: without space for them nothing changes
 		if c.What == "create" {
@@ -188,7 +190,7 @@ func (a Answer) Units() []Unit {
 
 // Probe is the state of a node that is reached by ssh.
 type Probe struct {
-	Name       string           // of the node that was deployed there; empty: none
+	Name       string           // name of the node that is deployed there; empty if none
 	Arch       string           // architecture, as uname -m prints it
 	Machine    string           // its machine-id, or "unknown"
 	Missing    []string         // missing programs that a deployment needs
@@ -204,13 +206,16 @@ func (h *Host) Probe(ctx context.Context, files []File) (*Probe, error) {
 	for _, f := range files {
 		words = append(words, f.Target().Path)
 	}
-	answer, err := h.Run(ctx, words...)
+	output, err := h.Run(ctx, words...)
 	if err != nil {
 		return nil, err
 	}
-	p := &Probe{Name: answer.Get("node"), Arch: answer.Get("arch"), Machine: answer.Get("machine"), Unfinished: answer.Get("unfinished") != "", Free: map[string]int64{}}
-	there := map[string]found{}
-	for _, l := range answer {
+	p := &Probe{
+		Name: output.Get("node"), Arch: output.Get("arch"), Machine: output.Get("machine"),
+		Unfinished: output.Get("unfinished") != "", Free: map[string]int64{},
+	}
+	existing := map[string]remoteFile{}
+	for _, l := range output {
 		f := strings.Fields(l)
 		switch {
 		case len(f) == 2 && f[0] == "missing":
@@ -222,28 +227,28 @@ func (h *Host) Probe(ctx context.Context, files []File) (*Probe, error) {
 			}
 			p.Free[f[2]] = kib << 10
 		case len(f) == 5 && f[0] == "file":
-			there[f[4]] = found{sum: f[1], mode: f[2], owner: f[3]}
+			existing[f[4]] = remoteFile{sum: f[1], mode: f[2], owner: f[3]}
 		}
 	}
-	p.Changes = differing(files, there)
+	p.Changes = diffFiles(files, existing)
 	return p, nil
 }
 
-// found is the state of a file on a node.
-type found struct{ sum, mode, owner string }
+// remoteFile is the state of a file on a node.
+type remoteFile struct{ sum, mode, owner string }
 
-func differing(files []File, there map[string]found) []Change {
+func diffFiles(files []File, existing map[string]remoteFile) []Change {
 	changes := []Change{}
 	for _, f := range files {
 		c := Change{File: f, Target: f.Target()}
-		now, ok := there[c.Target.Path]
+		remote, ok := existing[c.Target.Path]
 		switch {
 		case !ok:
 			c.What = "create"
 		case f.Once:
-		case now.sum != f.sum():
+		case remote.sum != f.checksum():
 			c.What = "replace"
-		case now.mode != strconv.FormatInt(int64(c.Target.Mode), 8) || now.owner != c.Target.Owner:
+		case remote.mode != strconv.FormatInt(int64(c.Target.Mode), 8) || remote.owner != c.Target.Owner:
 			c.What = "owner"
 		}
 		if c.What != "" {
@@ -263,17 +268,17 @@ func (h *Host) Takes(p *Probe) error {
 		return bus.E(bus.Conflict, "%s is node %s already, and %s:%d calls it %s: one store under two names would split the cluster", h.SSH, p.Name, h.inventory, h.Line, h.Name).
 			WithHint("correct the rows of the inventory")
 	}
-	return h.fits(p)
+	return h.checkFreeSpace(p)
 }
 
-// spare is the space that must stay free after a stage, in bytes. A full disk
+// minFreeBytes is the space that must stay free after a stage, in bytes. A full disk
 // stops the servers, and with them the bus.
-const spare = 64 << 20
+const minFreeBytes = 64 << 20
 
-// fits checks the free space. It counts each file three times: the transferred
+// checkFreeSpace checks the free space. It counts each file three times: the transferred
 // file, its copy beside the target, and the backup of the replaced file. Usually all
 // directories are on one file system, so /var/lib needs space for all three.
-func (h *Host) fits(p *Probe) error {
+func (h *Host) checkFreeSpace(p *Probe) error {
 	need := map[string]int64{}
 	for _, c := range p.Changes {
 		size := int64(len(c.Data))
@@ -285,8 +290,9 @@ func (h *Host) fits(p *Probe) error {
 		}
 	}
 	for _, dir := range []string{"/var/lib", "/usr", "/etc"} {
-		if want := need[dir]; want > 0 && p.Free[dir] < want+spare {
-			return bus.E(bus.Conflict, "%s has %d MiB free in %s, and a stage needs %d", h.Name, p.Free[dir]>>20, dir, (want+spare)>>20).
+		if want := need[dir]; want > 0 && p.Free[dir] < want+minFreeBytes {
+			return bus.E(bus.Conflict, "%s has %d MiB free in %s, and a stage needs %d", h.Name, p.Free[dir]>>20, dir,
+				(want+minFreeBytes)>>20).
 				WithHint("make room on %s", h.SSH)
 		}
 	}
@@ -304,8 +310,8 @@ func (h *Host) Empty(ctx context.Context) error {
 	return h.runLocal(ctx, "empty")
 }
 
-// ReplaceReplica restarts the node, which sets its replica of a stream aside. The other
-// nodes then fill a new one.
+// ReplaceReplica restarts the node so that it moves its replica of a stream aside. The other nodes then fill a new
+// replica.
 func (h *Host) ReplaceReplica(ctx context.Context, stream string) error {
 	if h.Local() {
 		return h.runLocal(ctx, "replace", stream)
@@ -314,8 +320,8 @@ func (h *Host) ReplaceReplica(ctx context.Context, stream string) error {
 	return err
 }
 
-// ClearDamage ends the node's warning about a replica, and deletes the files that it has
-// set aside. If its server still uses the damaged files, it changes nothing and reports that.
+// ClearDamage clears the node's warning about a damaged replica, and deletes the files that were moved aside. If the
+// server still uses the damaged files, it changes nothing and returns inUse.
 func (h *Host) ClearDamage(ctx context.Context, stream string) (inUse bool, err error) {
 	if h.Local() {
 		err = h.runLocal(ctx, "clear", stream)
@@ -337,8 +343,8 @@ func (h *Host) runLocal(ctx context.Context, verb string, args ...string) error 
 	}
 	cmd := exec.CommandContext(ctx, filepath.Join(filepath.Dir(self), "unibus-local"), append([]string{verb, h.Name}, args...)...)
 	cmd.Env = append(os.Environ(), "UNIBUS_RUN_DIR="+h.access.Local)
-	if said, err := cmd.CombinedOutput(); err != nil {
-		return h.failed(ctx, "unibus-local", err, string(said))
+	if output, err := cmd.CombinedOutput(); err != nil {
+		return h.commandError(ctx, "unibus-local", err, string(output))
 	}
 	return nil
 }

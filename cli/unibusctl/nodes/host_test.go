@@ -13,7 +13,7 @@ import (
 
 // A compromised node can send any amount of output without filling the operator's
 // memory.
-func TestANodeThatAnswersWithoutEnd(t *testing.T) {
+func TestRunLimitsNodeOutput(t *testing.T) {
 	dir := t.TempDir()
 	for name, script := range map[string]string{
 		"stdout": "head -c 200000000 /dev/zero",
@@ -24,9 +24,9 @@ func TestANodeThatAnswersWithoutEnd(t *testing.T) {
 		}
 		t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))
 		h := &Host{Node: Node{Name: "n1", SSH: "root@n1"}}
-		answer, err := h.Run(t.Context(), "report")
+		output, err := h.Run(t.Context(), "report")
 		if name == "stdout" && (bus.CodeOf(err) != bus.Unavailable || !strings.Contains(err.Error(), "more than 16 MiB")) {
-			t.Errorf("%s: %d lines, %.200v", name, len(answer), err)
+			t.Errorf("%s: %d lines, %.200v", name, len(output), err)
 		}
 		if name == "stderr" && err != nil {
 			t.Errorf("%s: %.200v", name, err)
@@ -50,7 +50,10 @@ func TestSSHForwardsNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	settings := strings.Split(strings.ToLower(string(said)), "\n")
-	for _, want := range []string{"forwardagent no", "forwardx11 no", "clearallforwardings yes", "permitlocalcommand no", "tunnel false", "requesttty false"} {
+	for _, want := range []string{
+		"forwardagent no", "forwardx11 no", "clearallforwardings yes", "permitlocalcommand no",
+		"tunnel false", "requesttty false",
+	} {
 		if !slices.Contains(settings, want) {
 			t.Errorf("ssh does not say %q", want)
 		}
@@ -59,7 +62,7 @@ func TestSSHForwardsNothing(t *testing.T) {
 
 // A unit without a status text has a shorter line, and is listed too.
 func TestUnits(t *testing.T) {
-	answer := Answer{
+	output := Answer{
 		"config 5f2c", "unit nats active no 0 ", "unit authcallout active program 0 answering",
 		"unit membership failed no 3 not ready: no lease", "placed /etc/unibus/node.env",
 	}
@@ -68,7 +71,7 @@ func TestUnits(t *testing.T) {
 		{Name: "unibus-authcallout", State: "active", Stale: "program", Restarts: "0", Status: "answering"},
 		{Name: "unibus-membership", State: "failed", Restarts: "3", Status: "not ready: no lease"},
 	}
-	if got := answer.Units(); !slices.Equal(got, want) {
+	if got := output.Units(); !slices.Equal(got, want) {
 		t.Errorf("units %+v, want %+v", got, want)
 	}
 	for i, current := range []bool{true, false, false} {
@@ -76,24 +79,24 @@ func TestUnits(t *testing.T) {
 			t.Errorf("%+v: current is %v", want[i], !current)
 		}
 	}
-	if got := answer.Get("config"); got != "5f2c" {
+	if got := output.Get("config"); got != "5f2c" {
 		t.Errorf("config %q", got)
 	}
-	if got := answer.Get("fault"); got != "" {
+	if got := output.Get("fault"); got != "" {
 		t.Errorf("fault %q", got)
 	}
 }
 
 // A file differs if it is missing, or has another content, owner or mode. The
 // operator's own file differs only if it is missing.
-func TestDiffering(t *testing.T) {
+func TestDiffFiles(t *testing.T) {
 	file := func(name, data string) File { return File{Name: name, Mode: 0o755, Data: []byte(data)} }
-	sum := func(data string) string { return file("", data).sum() }
+	sum := func(data string) string { return file("", data).checksum() }
 	local := file("nats/conf.d/local.conf", "c")
 	local.Once = true
-	changes := differing([]File{
+	changes := diffFiles([]File{
 		file("authcallout.env", "a"), file("creds/issuer.nk", "b"), local, file("tls/api.key", "d"), file("/usr/bin/unibusctl", "e"),
-	}, map[string]found{
+	}, map[string]remoteFile{
 		"/etc/unibus/authcallout.env":        {sum("a0"), "640", "root:root"},
 		"/etc/unibus/creds/issuer.nk":        {sum("b"), "644", "root:root"},
 		"/etc/unibus/nats/conf.d/local.conf": {sum("c0"), "600", "root:root"},
@@ -111,13 +114,13 @@ func TestDiffering(t *testing.T) {
 
 // Changes that would leave less than the spare space are refused, also if
 // /var/lib, /usr and /etc are on one file system.
-func TestChangesHaveToFit(t *testing.T) {
+func TestChangesRequireFreeSpace(t *testing.T) {
 	const mib = 1 << 20
 	h := &Host{Node: Node{Name: "n1"}}
 	program := File{Name: "/usr/bin/unibusctl", Data: make([]byte, 10*mib)}
 	p := &Probe{
 		Changes: []Change{{File: program, Target: program.Target(), What: "create"}},
-		Free:    map[string]int64{"/usr": 200 * mib, "/etc": 200 * mib, "/var/lib": 30*mib + spare},
+		Free:    map[string]int64{"/usr": 200 * mib, "/etc": 200 * mib, "/var/lib": 30*mib + minFreeBytes},
 	}
 	if err := h.Takes(p); err != nil {
 		t.Errorf("refused: %v", err)
@@ -137,13 +140,14 @@ func TestChangesHaveToFit(t *testing.T) {
 func TestRollbackAfterNewCertificates(t *testing.T) {
 	dir := t.TempDir()
 	for _, name := range []string{"systemctl", "systemd-sysusers", "systemd-tmpfiles", "sync"} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n[ \"$2\" != is-active ] || [ \"$3\" = unibus-nats.service ]\n"), 0o700); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, name),
+			[]byte("#!/bin/sh\n[ \"$2\" != is-active ] || [ \"$3\" = unibus-nats.service ]\n"), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
 	t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))
 	cmd := exec.CommandContext(t.Context(), "sh", "-s", dir)
-	cmd.Stdin = strings.NewReader(script + `
+	cmd.Stdin = strings.NewReader(nodeScript + `
 		base=$1/deploy incoming=$1/deploy/incoming file=$1/file
 		bring() (
 			mkdir -p "$base/backups" "$incoming/tree$(dirname "$file")"
@@ -169,7 +173,7 @@ func TestRollbackAfterNewCertificates(t *testing.T) {
 
 // In a directory of this machine, Place keeps the replaced files in a backup that
 // only their owner can read, and changes nothing else.
-func TestPlaceKeepsWhatItReplaces(t *testing.T) {
+func TestInstallBacksUpReplacedFiles(t *testing.T) {
 	local := t.TempDir()
 	etc := filepath.Join(local, "n1", "etc")
 	files := []File{
@@ -209,9 +213,12 @@ func TestPlaceKeepsWhatItReplaces(t *testing.T) {
 }
 
 // Place changes no file before everything that it replaces is kept.
-func TestPlaceChangesNothingWithoutABackup(t *testing.T) {
+func TestInstallChangesNothingWithoutBackup(t *testing.T) {
 	local := t.TempDir()
-	files := []File{{Name: "tls/server.crt", Mode: 0o644, Data: []byte("old")}, {Name: "nats/nats-server.conf", Mode: 0o644, Data: []byte("old")}}
+	files := []File{
+		{Name: "tls/server.crt", Mode: 0o644, Data: []byte("old")},
+		{Name: "nats/nats-server.conf", Mode: 0o644, Data: []byte("old")},
+	}
 	if _, err := Install(files, filepath.Join(local, "n1", "etc"), false); err != nil {
 		t.Fatal(err)
 	}
@@ -259,9 +266,9 @@ func TestRsyncShell(t *testing.T) {
 	}
 }
 
-// machine puts a program ssh into the PATH. It runs shell, which gets what ssh would run on
+// hostWithFakeSSH puts a program ssh into the PATH. It runs shell, which gets what ssh would run on
 // the node as $command, and the script on stdin.
-func machine(t *testing.T, shell string) *Host {
+func hostWithFakeSSH(t *testing.T, shell string) *Host {
 	t.Helper()
 	dir := t.TempDir()
 	text := "#!/bin/sh\nfor command; do :; done\n" + shell + "\n"
@@ -272,8 +279,8 @@ func machine(t *testing.T, shell string) *Host {
 	return &Host{Node: Node{Name: "n1", SSH: "root@n1"}}
 }
 
-// A node answers whatever its login shell is, and whatever the profile of that shell
-// prints. Otherwise the error has the words of the machine.
+// Run works with any login shell, whatever the shell's profile prints. If the login fails, the error includes the
+// machine's message.
 func TestLoginShells(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("the script needs root")
@@ -282,10 +289,10 @@ func TestLoginShells(t *testing.T) {
 		if _, err := exec.LookPath(shell); err != nil {
 			continue
 		}
-		h := machine(t, `printf 'Welcome!\nfault you have mail\nend'; echo; exec `+shell+` -c "$command"`)
-		answer, err := h.Run(t.Context(), "contents", "/etc/hostname")
-		if err != nil || len(answer) != 1 || !strings.HasPrefix(answer[0], "content /etc/hostname ") {
-			t.Errorf("%s: %q, %v", shell, answer, err)
+		h := hostWithFakeSSH(t, `printf 'Welcome!\nfault you have mail\nend'; echo; exec `+shell+` -c "$command"`)
+		output, err := h.Run(t.Context(), "contents", "/etc/hostname")
+		if err != nil || len(output) != 1 || !strings.HasPrefix(output[0], "content /etc/hostname ") {
+			t.Errorf("%s: %q, %v", shell, output, err)
 		}
 	}
 	for said, want := range map[string]string{
@@ -293,7 +300,7 @@ func TestLoginShells(t *testing.T) {
 		`echo 'This account is currently not available.'; exit 1`:                                                                                    "n1: ssh failed: This account is currently not available.",
 		`echo 'root@n1: Permission denied (publickey).' >&2; exit 255`:                                                                               "n1 is not reached by ssh root@n1: root@n1: Permission denied (publickey).",
 	} {
-		if _, err := machine(t, said).Run(t.Context(), "contents"); err == nil || err.Error() != want {
+		if _, err := hostWithFakeSSH(t, said).Run(t.Context(), "contents"); err == nil || err.Error() != want {
 			t.Errorf("%v, want %s", err, want)
 		}
 	}
@@ -307,7 +314,7 @@ func TestModesOfDirectories(t *testing.T) {
 	}
 	dir := t.TempDir()
 	lib := dir + "/usr/lib/unibus"
-	put := script + "incoming=" + dir + "/in\nput 0755 root:root " + lib + "/nats-server\nput 0644 root:root " + dir + "/usr/share/unibus/x.conf\n"
+	put := nodeScript + "incoming=" + dir + "/in\nput 0755 root:root " + lib + "/nats-server\nput 0644 root:root " + dir + "/usr/share/unibus/x.conf\n"
 	for _, file := range []string{lib + "/nats-server", dir + "/usr/share/unibus/x.conf"} {
 		if err := os.MkdirAll(filepath.Dir(dir+"/in/tree"+file), 0o700); err != nil {
 			t.Fatal(err)

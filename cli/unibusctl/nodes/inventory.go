@@ -35,9 +35,9 @@ type Inventory struct {
 	StorageGB      int      // what JetStream may store on each node, in GiB
 }
 
-// leastStorageGB is the default and the smallest value of StorageGB. Account CTRL
+// minStorageGB is the default and the smallest value of StorageGB. Account CTRL
 // gets an eighth of it, and its streams need that.
-const leastStorageGB = 16
+const minStorageGB = 16
 
 // Node is one machine of the cluster. Several nodes can share a machine if their
 // ports differ.
@@ -48,11 +48,10 @@ type Node struct {
 	Private string // IP address or DNS name for other nodes; may be empty if routes are public
 	Also    string // more names and IP addresses that clients use, separated by commas
 	Ports   Ports
-	Line    int // of its row, for error messages
+	Line    int // line of the node's row, for error messages
 
-	// Shared lists the names of all nodes, separated by spaces, if the public
-	// address of at least one of them is an IP address. Else it is empty.
-	// shareNames says why.
+	// Shared lists the names of all nodes, separated by spaces, if any node's public address is an IP address.
+	// Otherwise it is empty. See setSharedNames.
 	Shared string
 }
 
@@ -126,8 +125,8 @@ func (n Node) NATSURL() string { return "tls://" + n.NATSAddress() }
 
 func (n Node) APIURL() string { return "https://" + n.APIAddress() }
 
-// named maps the keys in a node's row to the ports.
-func (p *Ports) named() map[string]*int {
+// byName maps the keys in a node's row to the ports.
+func (p *Ports) byName() map[string]*int {
 	return map[string]*int{
 		"nats": &p.NATS, "route": &p.Route, "monitor": &p.Monitor, "api": &p.API,
 		"membership_admin": &p.MembershipAdmin, "authcallout_admin": &p.AuthcalloutAdmin,
@@ -143,7 +142,7 @@ func ReadInventory(path string) (*Inventory, error) {
 		return nil, bus.E(bus.Invalid, "cannot read the inventory of nodes: %w", err).WithHint("name it: --inventory FILE")
 	}
 	p := &inventoryParser{
-		inv:  &Inventory{Path: path, StorageGB: leastStorageGB},
+		inv:  &Inventory{Path: path, StorageGB: minStorageGB},
 		rows: map[int]assignment{}, seen: map[string]int{},
 		defaults: Ports{NATS: 4250, Route: 6250, Monitor: 8222, API: 8470, MembershipAdmin: 9470, AuthcalloutAdmin: 9480},
 	}
@@ -173,9 +172,10 @@ var (
 	networkPattern    = regexp.MustCompile(`^(public|private)$`)
 	namePattern       = regexp.MustCompile(`^[a-z][a-z0-9-]{0,31}$`)
 	hostPattern       = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?(\.[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)*$`)
-	sshPattern        = regexp.MustCompile(`^([A-Za-z0-9_][A-Za-z0-9._+@-]*@)?[A-Za-z0-9_][A-Za-z0-9._:-]*$`) // HOST may be an alias of ssh, and USER that of a domain
-	nodeKeyPattern    = regexp.MustCompile(`^NODE_([1-9][0-9]{0,2})$`)
-	placeholder       = regexp.MustCompile(`(?i)change[_-]?me|replace[_-]?me|<[^>]*>|\btodo\b|\bxxx+\b|(^|\.)example(\.(com|net|org))?$|your[_-](host|server|address|ip)`)
+	// HOST may be an alias of ssh, and USER that of a domain
+	sshPattern         = regexp.MustCompile(`^([A-Za-z0-9_][A-Za-z0-9._+@-]*@)?[A-Za-z0-9_][A-Za-z0-9._:-]*$`)
+	nodeKeyPattern     = regexp.MustCompile(`^NODE_([1-9][0-9]{0,2})$`)
+	placeholderPattern = regexp.MustCompile(`(?i)change[_-]?me|replace[_-]?me|<[^>]*>|\btodo\b|\bxxx+\b|(^|\.)example(\.(com|net|org))?$|your[_-](host|server|address|ip)`)
 )
 
 // IsName reports whether s is a valid name of a node.
@@ -190,7 +190,7 @@ func IsLoopback(host string) bool {
 
 // IsPlaceholder reports whether s looks like a value of an example file that the
 // operator has to replace.
-func IsPlaceholder(s string) bool { return placeholder.MatchString(s) }
+func IsPlaceholder(s string) bool { return placeholderPattern.MatchString(s) }
 
 // splitAssignments splits a line as a shell would. It refuses everything that
 // needs a real shell, because this file must have the same meaning for both.
@@ -250,14 +250,15 @@ func (p *inventoryParser) assign(a assignment) error {
 		return p.errorf(a.line, "%s=%q is a placeholder: write the real value", a.key, a.value)
 	}
 	settings := map[string]func(string) error{
-		"UNIBUS_CLUSTER":  matching(&p.inv.Cluster, wordPattern, "UNIBUS_CLUSTER is letters, digits, dots and dashes, not %q"),
-		"ROUTE_NETWORK":   matching(&p.inv.RouteNetwork, networkPattern, "ROUTE_NETWORK is public or private, not %q"),
-		"STORAGE_GB":      within(&p.inv.StorageGB, leastStorageGB, math.MaxInt, fmt.Sprintf("STORAGE_GB is a number from %d, not %%q", leastStorageGB)),
+		"UNIBUS_CLUSTER": stringSetter(&p.inv.Cluster, wordPattern, "UNIBUS_CLUSTER is letters, digits, dots and dashes, not %q"),
+		"ROUTE_NETWORK":  stringSetter(&p.inv.RouteNetwork, networkPattern, "ROUTE_NETWORK is public or private, not %q"),
+		"STORAGE_GB": intSetter(&p.inv.StorageGB, minStorageGB, math.MaxInt,
+			fmt.Sprintf("STORAGE_GB is a number from %d, not %%q", minStorageGB)),
 		"API_AUTHORITIES": p.setAuthorities,
 	}
-	for name, port := range p.defaults.named() {
+	for name, port := range p.defaults.byName() {
 		key := strings.ToUpper(name) + "_PORT"
-		settings[key] = within(port, 1, 65535, key+notPort)
+		settings[key] = intSetter(port, 1, 65535, key+invalidPortFormat)
 	}
 	set := settings[a.key]
 	if set == nil {
@@ -274,25 +275,26 @@ func (p *inventoryParser) assign(a assignment) error {
 	return nil
 }
 
-const notPort = "=%s is not a port (1 to 65535)"
+const invalidPortFormat = "=%s is not a port (1 to 65535)"
 
-// matching returns a function that stores a value of this form, and else the error wrong.
-func matching(to *string, form *regexp.Regexp, wrong string) func(string) error {
+// stringSetter returns a function that stores a value if it matches form, and otherwise returns an error made from
+// errFormat.
+func stringSetter(to *string, form *regexp.Regexp, errFormat string) func(string) error {
 	return func(value string) error {
 		if !form.MatchString(value) {
-			return fmt.Errorf(wrong, value)
+			return fmt.Errorf(errFormat, value)
 		}
 		*to = value
 		return nil
 	}
 }
 
-// within does the same for a number.
-func within(to *int, least, most int, wrong string) func(string) error {
+// intSetter is like stringSetter, for a number in an inclusive range.
+func intSetter(to *int, lowest, highest int, errFormat string) func(string) error {
 	return func(value string) error {
 		n, err := strconv.Atoi(value)
-		if err != nil || n < least || n > most {
-			return fmt.Errorf(wrong, value)
+		if err != nil || n < lowest || n > highest {
+			return fmt.Errorf(errFormat, value)
 		}
 		*to = n
 		return nil
@@ -304,7 +306,7 @@ func within(to *int, least, most int, wrong string) func(string) error {
 func (p *inventoryParser) setAuthorities(list string) error {
 	for name := range strings.SplitSeq(list, ",") {
 		host, port, given := strings.Cut(name, ":")
-		if given && within(new(int), 1, 65535, "%s")(port) != nil {
+		if given && intSetter(new(int), 1, 65535, "%s")(port) != nil {
 			return fmt.Errorf("API_AUTHORITIES: %q is not HOST or HOST:PORT", name)
 		}
 		if IsPlaceholder(host) {
@@ -339,15 +341,15 @@ func (p *inventoryParser) finish() (*Inventory, error) {
 		}
 		p.inv.Nodes = append(p.inv.Nodes, n)
 	}
-	p.inv.shareNames()
+	p.inv.setSharedNames()
 	return p.inv, p.checkCollisions()
 }
 
-// shareNames sets Shared, which pki adds to the certificates of all nodes. A node
+// setSharedNames sets Shared, which pki adds to the certificates of all nodes. A node
 // tells its clients the public addresses of all nodes. If such an address is a
 // name, a client expects that name in the certificate. If it is an IP address,
 // the client expects the name under which it found its first node.
-func (inv *Inventory) shareNames() {
+func (inv *Inventory) setSharedNames() {
 	var names []string
 	byAddress := false
 	for _, n := range inv.Nodes {
@@ -390,7 +392,7 @@ func (p *inventoryParser) parseNode(row assignment) (Node, error) {
 			return n, p.errorf(row.line, "%s: %s is given twice", n.Name, key)
 		}
 		given[key] = true
-		if err := n.set(key, value); err != nil {
+		if err := n.setField(key, value); err != nil {
 			return n, p.errorf(row.line, "%s: %w", n.Name, err)
 		}
 	}
@@ -403,17 +405,18 @@ func (p *inventoryParser) parseNode(row assignment) (Node, error) {
 	return n, nil
 }
 
-// set stores a field of a row.
-func (n *Node) set(key, value string) error {
+// setField stores a field of a row.
+func (n *Node) setField(key, value string) error {
 	if value == "" || IsPlaceholder(value) {
 		return fmt.Errorf("%s=%s is a placeholder: write the real value", key, value)
 	}
 	text := map[string]*string{"public": &n.Public, "private": &n.Private, "also": &n.Also, "ssh": &n.SSH}[key]
-	switch port := n.Ports.named()[key]; {
+	switch port := n.Ports.byName()[key]; {
 	case port != nil:
-		return within(port, 1, 65535, key+notPort)(value)
+		return intSetter(port, 1, 65535, key+invalidPortFormat)(value)
 	case text == nil:
-		return fmt.Errorf("unknown key %q: expected ssh, public, private, also, %s", key, strings.Join(slices.Sorted(maps.Keys(n.Ports.named())), ", "))
+		return fmt.Errorf("unknown key %q: expected ssh, public, private, also, %s", key,
+			strings.Join(slices.Sorted(maps.Keys(n.Ports.byName())), ", "))
 	case key == "also":
 		for name := range strings.SplitSeq(value, ",") {
 			if err := checkAddress(name); err != nil {
@@ -472,8 +475,8 @@ func (p *inventoryParser) checkCollisions() error {
 		if n.Private != "" {
 			machine = n.Private
 		}
-		for _, name := range slices.Sorted(maps.Keys(n.Ports.named())) {
-			port := *n.Ports.named()[name]
+		for _, name := range slices.Sorted(maps.Keys(n.Ports.byName())) {
+			port := *n.Ports.byName()[name]
 			addresses := []string{machine}
 			if n.Public != machine && (name == "nats" || name == "route" || name == "api") {
 				addresses = append(addresses, n.Public)

@@ -39,7 +39,11 @@ func TestInventory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := Node{"n2", "root@h2", "198.18.0.2", "10.0.0.2", "bus2.lan,198.18.0.2,10.9.9.2", Ports{4251, 6250, 8222, 8500, 9470, 9480}, 5, "n1 n2 bus2.lan n10 node10.bus.internal"}
+	want := Node{
+		"n2", "root@h2", "198.18.0.2", "10.0.0.2", "bus2.lan,198.18.0.2,10.9.9.2",
+		Ports{4251, 6250, 8222, 8500, 9470, 9480},
+		5, "n1 n2 bus2.lan n10 node10.bus.internal",
+	}
 	if n != want || inv.Nodes[1] != want {
 		t.Errorf("got %+v, want %+v", n, want)
 	}
@@ -116,7 +120,8 @@ func TestRefusedInventories(t *testing.T) {
 // domain.
 func TestAddressesOfSSH(t *testing.T) {
 	for _, address := range []string{"web_1", "root@db_2.lan", "anna@corp.net@n1", "root@2001:470::1"} {
-		inv, err := ReadInventory(writeInventory(t, "UNIBUS_CLUSTER=u\nROUTE_NETWORK=public\nNODE_1=\"n1 ssh="+address+" public=198.18.0.1\"\n"))
+		inv, err := ReadInventory(writeInventory(t,
+			"UNIBUS_CLUSTER=u\nROUTE_NETWORK=public\nNODE_1=\"n1 ssh="+address+" public=198.18.0.1\"\n"))
 		if err != nil || inv.Nodes[0].SSH != address {
 			t.Errorf("%s: %v", address, err)
 		}

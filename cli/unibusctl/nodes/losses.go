@@ -24,7 +24,7 @@ func findLosses(ctx context.Context, ops, membership *nats.Conn, all []replica.C
 	}) {
 		return nil
 	}
-	rooms, err := rescue.KeptRooms(ctx, ops) // again: messages may have been deleted during the comparison
+	rooms, err := rescue.KeptRooms(ctx, ops) // reload, because messages may have been deleted during the comparison
 	if err != nil {
 		return err
 	}
@@ -34,7 +34,7 @@ func findLosses(ctx context.Context, ops, membership *nats.Conn, all []replica.C
 		if i < 0 || describeLoss(room, all[i].Gaps, 0) == "" {
 			continue
 		}
-		limited, cancel := context.WithTimeout(ctx, streamsWithin)
+		limited, cancel := context.WithTimeout(ctx, streamsTimeout)
 		s, err := stream.Find(limited, stream.JetStream(membership), all[i].Stream)
 		cancel()
 		if err != nil {

@@ -45,8 +45,8 @@ func HostPort(raw string) string {
 	return raw
 }
 
-// lookWithin limits the time for all ports of one node.
-const lookWithin = 5 * time.Second
+// handshakeTimeout limits the time for all ports of one node.
+const handshakeTimeout = 5 * time.Second
 
 // Shown is the result of a TLS handshake with a port.
 type Shown struct {
@@ -97,12 +97,13 @@ func (p Port) Look(ctx context.Context) (*Shown, error) {
 // LookAt reads the certificates of all TLS ports of a node at once. If one port
 // does not answer, it returns an error.
 func (inv *Inventory) LookAt(ctx context.Context, n Node) ([]*Shown, error) {
-	ctx, cancel := context.WithTimeout(ctx, lookWithin)
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	out, err := AtOnce(inv.TLSPorts(n), func(p Port) (*Shown, error) {
 		shown, err := p.Look(ctx)
 		if err != nil {
-			return nil, bus.E(bus.Unavailable, "%s does not show the certificate of its %s port %s: %w", n.Name, p.Leaf, p.Address, err).WithHint("unibusctl cluster status")
+			return nil, bus.E(bus.Unavailable, "%s does not show the certificate of its %s port %s: %w", n.Name, p.Leaf,
+				p.Address, err).WithHint("unibusctl cluster status")
 		}
 		return shown, nil
 	})

@@ -8,7 +8,7 @@ import (
 
 func TestStagePrunesOnlyItsOwnBackups(t *testing.T) {
 	cmd := exec.CommandContext(t.Context(), "sh", "-s", t.TempDir())
-	cmd.Stdin = strings.NewReader(script + `
+	cmd.Stdin = strings.NewReader(nodeScript + `
 		sync() { :; }
 		base=$1 incoming=$1/incoming id=20260106T000000.000Z
 		mkdir "$base/backups" && cd "$base/backups"

@@ -20,18 +20,17 @@ import (
 )
 
 const (
-	// comparedAtOnce is the number of streams that Compare reads at the same time.
-	comparedAtOnce = 4
-	// A replica that was not heard in time is read again, with nothing else beside it: at
-	// most unheardTries times, and no more of them after unheardWithin.
-	unheardTries, unheardWithin = 3, time.Minute
+	// maxConcurrentCompares is the number of streams that Compare reads at the same time.
+	maxConcurrentCompares = 4
+	// A stream whose replica did not respond in time is compared again on its own, at most maxCompareRetries times. No
+	// retry starts after compareRetryTimeout.
+	maxCompareRetries, compareRetryTimeout = 3, time.Minute
 )
 
-// Compare compares the replicas of every stream, message by message. It reads the
-// buckets and the audit with the key ops, and the messages and files of rooms
-// with the key of membership in account BUS, whose seed is in the file busSeed.
-// It stops at the first stream that it cannot read. A busy node may not be heard in time. If
-// it was heard about other streams, Compare asks it again.
+// Compare compares the replicas of every stream, message by message. It reads the buckets and the audit log with the
+// ops key, and the messages and files of rooms with membership's key for account BUS, whose seed is in the file
+// busSeed. It stops at the first stream that it cannot read. A node that times out on one stream but responded for
+// others is retried.
 func (r Reach) Compare(ctx context.Context, busSeed string) ([]replica.Comparison, error) {
 	ops, err := r.DialOps(ctx)
 	if err != nil {
@@ -64,7 +63,7 @@ func (r Reach) Compare(ctx context.Context, busSeed string) ([]replica.Compariso
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	free := make(chan struct{}, comparedAtOnce)
+	free := make(chan struct{}, maxConcurrentCompares)
 	out, _ := AtOnce(jobs, func(j job) (replica.Comparison, error) {
 		free <- struct{}{}
 		defer func() { <-free }()
@@ -73,16 +72,16 @@ func (r Reach) Compare(ctx context.Context, busSeed string) ([]replica.Compariso
 			compared = replica.Comparison{}
 			if err = unlessPurged(err, j.name, func() ([]bus.Room, error) { return rescue.KeptRooms(ctx, ops) }); err != nil {
 				if bus.CodeOf(err) == bus.NotFound {
-					err = bus.E(bus.NotFound, "%w", err).WithHint("%s", bus.Typed(next(j.name)))
+					err = bus.E(bus.NotFound, "%w", err).WithHint("%s", bus.Typed(lostStreamHint(j.name)))
 				}
 				cancel(err) // Cause returns only the first error
 			}
 		}
 		return compared, nil
 	})
-	until := time.Now().Add(unheardWithin)
-	for _, i := range unheard(out) {
-		for try := 0; try < unheardTries && len(out[i].Missing) > 0 && time.Now().Before(until); try++ {
+	until := time.Now().Add(compareRetryTimeout)
+	for _, i := range comparisonsToRetry(out) {
+		for try := 0; try < maxCompareRetries && len(out[i].Missing) > 0 && time.Now().Before(until); try++ {
 			if again, err := replica.Read(ctx, jobs[i].nc, jobs[i].name, nil); err == nil {
 				out[i] = again
 			}
@@ -109,17 +108,17 @@ func (r Reach) CompareStream(ctx context.Context, busSeed, name string) (replica
 	return replica.Read(ctx, nc, name, nil)
 }
 
-// unheard returns the comparisons without a node that was heard in others: it runs, and
-// may just be busy.
-func unheard(all []replica.Comparison) (again []int) {
-	heard := map[string]bool{}
+// comparisonsToRetry returns the indexes of comparisons that lack a node which responded in other comparisons. Such a
+// node is running, and may just be busy.
+func comparisonsToRetry(all []replica.Comparison) (again []int) {
+	responded := map[string]bool{}
 	for _, c := range all {
 		for _, node := range c.Nodes {
-			heard[node] = true
+			responded[node] = true
 		}
 	}
 	for i, c := range all {
-		if slices.ContainsFunc(c.Missing, func(node string) bool { return heard[node] }) {
+		if slices.ContainsFunc(c.Missing, func(node string) bool { return responded[node] }) {
 			again = append(again, i)
 		}
 	}
@@ -143,17 +142,16 @@ func unlessPurged(err error, name string, kept func() ([]bus.Room, error)) error
 	return err
 }
 
-// next returns the command that follows the loss of a stream.
-func next(name string) string {
+// lostStreamHint returns the command that follows the loss of a stream.
+func lostStreamHint(name string) string {
 	if strings.HasPrefix(name, bus.RoomStream("")) {
 		return bus.Command("unibusctl --direct restore FILE --merge; without a backup: unibusctl --direct cluster repair %s --empty", name)
 	}
 	return bus.Command("unibusctl --direct cluster repair %s --dry-run", name)
 }
 
-// JudgeReplicas returns a Nagios code and its line for the results of Compare. An error is
-// critical only if it proves that a stream is lost. No refill is proposed for a node that was
-// only not heard.
+// JudgeReplicas returns a Nagios code and status line for a comparison of replicas. An error is critical only if it
+// proves that a stream is lost. No refill is suggested for a node that merely timed out.
 func JudgeReplicas(all []replica.Comparison, err error) term.Verdict {
 	damaged, missing, unclear := map[string]int{}, map[string]int{}, ""
 	var lost []string
@@ -181,7 +179,8 @@ func JudgeReplicas(all []replica.Comparison, err error) term.Verdict {
 	case len(damaged) == 1:
 		return term.Verdict{Code: 2, Line: bus.Command("CRITICAL: %s is damaged; fix: unibusctl cluster refill %[1]s", name(damaged))}
 	case len(lost) > 0:
-		return term.Verdict{Code: 2, Line: "CRITICAL: " + strings.Join(lost[:min(len(lost), 3)], "; ") + "; keep the backups from before: only they have these messages"}
+		return term.Verdict{Code: 2, Line: "CRITICAL: " + strings.Join(lost[:min(len(lost), 3)],
+			"; ") + "; keep the backups from before: only they have these messages"}
 	case bus.CodeOf(err) == bus.NotFound:
 		line := "CRITICAL: " + err.Error()
 		if e := new(bus.Error); errors.As(err, &e) && e.Hint != "" {
@@ -191,7 +190,7 @@ func JudgeReplicas(all []replica.Comparison, err error) term.Verdict {
 	case err != nil:
 		return term.Verdict{Code: 3, Line: "UNKNOWN: " + err.Error()}
 	case len(missing) > 0:
-		// Slow is not missing, and nothing here tells the two apart: a refill asks the servers.
+		// A slow replica cannot be told from a missing one here; refill checks that with the servers.
 		return term.Verdict{Code: 1, Line: fmt.Sprintf("WARNING: %s was not heard in time about %d streams, which proves no damage; ask again: unibusctl cluster check --deep", name(missing), missing[name(missing)])}
 	}
 	return term.Verdict{Code: 0, Line: fmt.Sprintf("OK: all nodes have the same data in %d streams", len(all))}

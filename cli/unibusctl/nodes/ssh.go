@@ -18,25 +18,25 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// script is node.sh, which runs on the node. Every call sends it again, so its
+// nodeScript is node.sh, which runs on the node. Every call sends it again, so its
 // version is always that of unibusctl.
 //
 //go:embed node.sh
-var script string
+var nodeScript string
 
-// sshWithin limits one call. Installing all files takes about a second.
-const sshWithin = 2 * time.Minute
+// sshTimeout limits one call. Installing all files takes about a second.
+const sshTimeout = 2 * time.Minute
 
 // becomeRoot is the command that ssh runs. It reads the script from stdin, so
 // that no part of it is visible in a process list of the node. The login shell may be
 // fish or csh, so it gets nothing but a program and a word in single quotes.
 const becomeRoot = `sh -c 'if [ "$(id -u)" = 0 ]; then exec sh -s; else exec sudo -n sh -s; fi'`
 
-// These limits protect the operator's memory from a compromised node. A good
-// answer contains configuration files at most.
+// These limits protect the operator's memory from a compromised node. Legitimate output contains at most configuration
+// files.
 const (
-	mostAnswer     = 16 << 20 // bytes
-	mostComplaints = 64 << 10
+	maxStdoutBytes = 16 << 20 // bytes
+	maxStderrBytes = 64 << 10
 )
 
 // sshOptions returns the options for every call of ssh. ssh must not ask for
@@ -54,20 +54,19 @@ func (h *Host) sshOptions() []string {
 	return out
 }
 
-// Run calls a function of node.sh as root. The machine first compares the name of its
-// node with that of the inventory, because an address can lead to another machine. words are the function's name and its
-// arguments, which are paths and ids without quotes or spaces. If the function
-// reports a fault, Run returns bus.Conflict. If the answer is incomplete, it
-// returns bus.Unavailable, and the function may or may not have done its work.
+// Run calls a function of node.sh as root. The script first checks that the machine has the node name from the
+// inventory, because an address can point at another machine. words are the function's name and its arguments, which
+// are paths and IDs without quotes or spaces. If the function reports a fault, Run returns bus.Conflict. If the output
+// is incomplete, it returns bus.Unavailable, and the function may or may not have done its work.
 func (h *Host) Run(ctx context.Context, words ...string) (Answer, error) {
 	if h.Local() {
 		return nil, bus.E(bus.Invalid, "%s is a directory of this machine: it has no units", h.Name)
 	}
-	ctx, cancel := context.WithTimeout(ctx, sshWithin)
+	ctx, cancel := context.WithTimeout(ctx, sshTimeout)
 	defer cancel()
 	var in bytes.Buffer
-	stdout, stderr := bounded{most: mostAnswer}, bounded{most: mostComplaints, rest: true}
-	in.WriteString(script)
+	stdout, stderr := limitedBuffer{limit: maxStdoutBytes}, limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
+	in.WriteString(nodeScript)
 	in.WriteString("main")
 	for _, w := range append([]string{h.Name}, words...) {
 		fmt.Fprintf(&in, " '%s'", strings.ReplaceAll(w, "'", `'\''`))
@@ -76,64 +75,65 @@ func (h *Host) Run(ctx context.Context, words ...string) (Answer, error) {
 	cmd := exec.CommandContext(ctx, "ssh", append(h.sshOptions(), "--", h.SSH, becomeRoot)...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = &in, &stdout, &stderr
 	err := cmd.Run()
-	if stdout.full {
-		return nil, bus.E(bus.Unavailable, "%s sends more than %d MiB, which no healthy node does", h.Name, mostAnswer>>20).WithHint("look at the machine %s: it may be compromised", h.SSH)
+	if stdout.overflowed {
+		return nil, bus.E(bus.Unavailable, "%s sends more than %d MiB, which no healthy node does", h.Name,
+			maxStdoutBytes>>20).WithHint("look at the machine %s: it may be compromised", h.SSH)
 	}
-	said, text, begun := strings.Cut("\n"+stdout.String(), "\nbegin\n")
+	preamble, text, begun := strings.Cut("\n"+stdout.String(), "\nbegin\n")
 	if !begun {
 		text = stdout.String()
 	}
-	answer := Answer(strings.Split(strings.TrimSuffix(text, "\n"), "\n"))
-	if why := answer.Get("fault"); why != "" {
+	output := Answer(strings.Split(strings.TrimSuffix(text, "\n"), "\n"))
+	if why := output.Get("fault"); why != "" {
 		return nil, bus.E(bus.Conflict, "%s: %s", h.Name, why)
 	}
 	// A complete answer ends with "end".
-	if err != nil || answer[len(answer)-1] != "end" {
+	if err != nil || output[len(output)-1] != "end" {
 		if begun {
-			said = ""
+			preamble = ""
 		}
-		return nil, h.failed(ctx, "ssh", err, said+"\n"+stderr.String()) // images of clouds say on stdout who may log in
+		return nil, h.commandError(ctx, "ssh", err, preamble+"\n"+stderr.String()) // cloud images print the permitted login user on stdout
 	}
-	return answer[:len(answer)-1], nil
+	return output[:len(output)-1], nil
 }
 
-// bounded keeps the first most bytes of a program's output. If more comes, it
-// fails the write, which ends the program. With rest it drops the remaining
-// output instead.
-type bounded struct {
+// limitedBuffer keeps the first limit bytes of a program's output. Beyond that, writes fail, which ends the program;
+// with discardOverflow the excess is dropped instead.
+type limitedBuffer struct {
 	strings.Builder
-	most       int
-	rest, full bool
+	limit                       int
+	discardOverflow, overflowed bool
 }
 
-var errTooMuch = errors.New("too much output")
+var errOutputTooLarge = errors.New("too much output")
 
-func (b *bounded) Write(p []byte) (int, error) {
-	keep := min(len(p), b.most-b.Len())
+func (b *limitedBuffer) Write(p []byte) (int, error) {
+	keep := min(len(p), b.limit-b.Len())
 	b.Builder.Write(p[:keep])
 	if keep == len(p) {
 		return keep, nil
 	}
-	b.full = true
-	if b.rest {
+	b.overflowed = true
+	if b.discardOverflow {
 		return len(p), nil
 	}
-	return keep, errTooMuch
+	return keep, errOutputTooLarge
 }
 
-// failed returns an error with the node's name and the most useful line of the
+// commandError returns an error with the node's name and the most useful line of the
 // program's output.
-func (h *Host) failed(ctx context.Context, program string, err error, said string) error {
+func (h *Host) commandError(ctx context.Context, program string, err error, output string) error {
 	var exit *exec.ExitError
 	if ctx.Err() != nil {
 		err = ctx.Err()
 	}
-	lines := strings.Split(strings.TrimSpace(said), "\n")
+	lines := strings.Split(strings.TrimSpace(output), "\n")
 	detail := lines[len(lines)-1]
 	for _, l := range lines { // rsync prints the reason before its last line, and ssh may print a warning behind it
 		switch {
 		case strings.Contains(l, "lease login as"):
-			return bus.E(bus.Unavailable, "%s: %s", h.Name, term.OneLine(l)).WithHint("ssh=USER@HOST in the row of %s in the inventory: that user needs sudo without a password", h.Name)
+			return bus.E(bus.Unavailable, "%s: %s", h.Name,
+				term.OneLine(l)).WithHint("ssh=USER@HOST in the row of %s in the inventory: that user needs sudo without a password", h.Name)
 		case strings.Contains(l, "is your shell clean"):
 			return bus.E(bus.Unavailable, "%s: the profile of the login shell prints something, which rsync takes for an answer", h.Name).WithHint("ssh %s true must print nothing: correct .bashrc there", h.SSH)
 		case strings.Contains(l, "No space left"), strings.Contains(l, "ermission denied"), strings.Contains(l, "verification failed"):
@@ -146,7 +146,8 @@ func (h *Host) failed(ctx context.Context, program string, err error, said strin
 	if errors.As(err, &exit) && exit.ExitCode() == 255 {
 		return bus.E(bus.Unavailable, "%s is not reached by ssh %s: %s", h.Name, h.SSH, detail).WithHint("ssh %s true", h.SSH)
 	}
-	return bus.E(bus.Unavailable, "%s: %s failed: %s", h.Name, program, detail).WithHint("unibusctl deploy status --node %s --inventory nodes.env; repeat the command to continue", h.Name)
+	return bus.E(bus.Unavailable, "%s: %s failed: %s", h.Name, program,
+		detail).WithHint("unibusctl deploy status --node %s --inventory nodes.env; repeat the command to continue", h.Name)
 }
 
 func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte, error) {
@@ -162,11 +163,11 @@ func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte
 		}
 		called[at], words = name, append(words, at)
 	}
-	answer, err := h.Run(ctx, words...)
+	output, err := h.Run(ctx, words...)
 	if err != nil {
 		return nil, err
 	}
-	for _, l := range answer {
+	for _, l := range output {
 		if f := strings.Fields(l); len(f) >= 2 && f[0] == "content" {
 			data, err := base64.StdEncoding.DecodeString(strings.Join(f[2:], ""))
 			if err != nil {
@@ -199,25 +200,25 @@ func (h *Host) Send(ctx context.Context, changes []Change) error {
 		if err := os.WriteFile(target, c.Data, 0o600); err != nil {
 			return fmt.Errorf("write what is to be sent: %w", err)
 		}
-		fmt.Fprintf(&manifest, "%s %04o %s %s\n", c.sum(), c.Target.Mode, c.Target.Owner, c.Target.Path)
+		fmt.Fprintf(&manifest, "%s %04o %s %s\n", c.checksum(), c.Target.Mode, c.Target.Owner, c.Target.Path)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "manifest"), []byte(manifest.String()), 0o600); err != nil {
 		return fmt.Errorf("write what is to be sent: %w", err)
 	}
-	answer, err := h.Run(ctx, "prepare")
+	output, err := h.Run(ctx, "prepare")
 	if err != nil {
 		return err
 	}
 	ssh := append([]string{"ssh"}, h.sshOptions()...)
 	args := []string{"-rt", "-z", "--checksum", "--partial", "--delete", "--chmod=D700,F600", "--timeout=60", "-e", rsyncShell(ssh)}
-	if answer.Get("uid") != "0" {
+	if output.Get("uid") != "0" {
 		args = append(args, "--rsync-path", "sudo -n rsync")
 	}
-	stderr := bounded{most: mostComplaints, rest: true}
+	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
 	cmd := exec.CommandContext(ctx, "rsync", append(args, dir+"/", rsyncHost(h.SSH)+":/var/lib/unibus-deploy/incoming/")...)
 	cmd.Stderr = &stderr
 	if err := cmd.Run(); err != nil {
-		return h.failed(ctx, "rsync", err, stderr.String())
+		return h.commandError(ctx, "rsync", err, stderr.String())
 	}
 	return nil
 }
@@ -235,7 +236,7 @@ func rsyncShell(words []string) string {
 // rsyncHost puts an IPv6 address into brackets. rsync needs them, and ssh does
 // not accept them.
 func rsyncHost(ssh string) string {
-	at := strings.LastIndexByte(ssh, '@') // a user of a domain has one, too
+	at := strings.LastIndexByte(ssh, '@') // a domain user's name contains an @ too
 	user, host := ssh[:at+1], ssh[at+1:]
 	if strings.Contains(host, ":") {
 		host = "[" + host + "]"

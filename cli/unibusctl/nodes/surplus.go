@@ -6,7 +6,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Surplus returns what the operator of a cluster with this many nodes should know, or "" for three.
+// Surplus returns a note for operators of a cluster with more than three nodes, or "".
 func Surplus(count int) string {
 	if count <= stream.Replicas {
 		return ""

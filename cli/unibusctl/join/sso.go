@@ -26,17 +26,16 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// This file signs a person in with their company account. Their browser shows the provider's
-// page, and ends at an address of this machine. Over ssh the browser is on another machine:
-// then the person pastes that address.
+// This file implements single sign-on (OIDC). The browser shows the provider's login page and is redirected to a
+// listener on this machine. Over ssh the browser runs on another machine, so the user pastes the redirect URL instead.
 
-// FindAccount finds the profile of somebody who signs in: the one of these addresses from which
-// they have signed in before, or else a new one. name and file are as for FindProfile.
+// FindAccount selects the profile for single sign-on: the one that has signed in at these API URLs before, or else a
+// new one. name and file are as for FindProfile.
 func (j *Joining) FindAccount(name, file string) error {
 	urls := nodes.SplitURLs(j.URLs)
 	if name == "" {
 		sum := sha256.Sum256([]byte(strings.Join(slices.Sorted(slices.Values(urls)), ",")))
-		name = unnamed + hex.EncodeToString(sum[:8])
+		name = tempProfilePrefix + hex.EncodeToString(sum[:8])
 		all, err := client.Profiles(j.Getenv)
 		if err != nil {
 			return err
@@ -59,11 +58,12 @@ func (j *Joining) FindAccount(name, file string) error {
 			return err
 		}
 	}
-	switch begun, err := client.OpenProfile(j.Getenv, dir); {
-	case err == nil && !slices.Equal(begun.APIURLs, urls):
-		return bus.E(bus.Conflict, "profile %s is there already, for another cluster", p.Name).WithHint("%s ... --profile NAME, with another name", bus.Typed(j.Command))
+	switch existing, err := client.OpenProfile(j.Getenv, dir); {
+	case err == nil && !slices.Equal(existing.APIURLs, urls):
+		return bus.E(bus.Conflict, "profile %s is there already, for another cluster",
+			p.Name).WithHint("%s ... --profile NAME, with another name", bus.Typed(j.Command))
 	case err == nil:
-		p = begun
+		p = existing
 	case bus.CodeOf(err) != bus.NotFound:
 		return err
 	}
@@ -72,61 +72,65 @@ func (j *Joining) FindAccount(name, file string) error {
 	return nil
 }
 
-// Page is a sign-in at the provider's page that has begun.
+// Page holds the result of an OIDC authorization, before it is presented to the cluster.
 type Page struct {
-	offer    bus.SSOOffer
+	ssoOffer bus.SSOOffer
 	provider client.Provider
 	tokens   client.Tokens
 }
 
-// pageWithin is how long a person may need at the provider's page.
-const pageWithin = 10 * time.Minute
+// signInTimeout limits how long the user may take on the provider's login page.
+const signInTimeout = 10 * time.Minute
 
-// OpenPage lets the person sign in at the provider's page, for their key.
+// OpenPage runs the OIDC authorization code flow with PKCE. The nonce binds the ID token to the user's key.
 func (j *Joining) OpenPage(ctx context.Context, api *client.Client) (p Page, err error) {
-	if p.offer, err = (client.Accounts{API: api}).Offer(ctx); err != nil {
+	if p.ssoOffer, err = (client.Accounts{API: api}).Offer(ctx); err != nil {
 		return p, err
 	}
-	if p.provider, err = client.FindProvider(ctx, p.offer); err != nil {
+	if p.provider, err = client.FindProvider(ctx, p.ssoOffer); err != nil {
 		return p, err
 	}
-	back, err := listen(ctx, p.offer.Redirect)
+	listener, err := listenForRedirect(ctx, p.ssoOffer.Redirect)
 	if err != nil {
 		return p, err
 	}
-	defer back.Close() //nolint:errcheck // the command ends
-	query, err := url.ParseQuery(p.offer.Params)
+	defer listener.Close() //nolint:errcheck // the command ends
+	query, err := url.ParseQuery(p.ssoOffer.Params)
 	if err != nil {
-		return p, bus.E(bus.Invalid, "the parameters of the provider's page are wrong: %w", err).WithHint("ask an admin: params in the access file")
+		return p, bus.E(bus.Invalid, "the parameters of the provider's page are wrong: %w",
+			err).WithHint("ask an admin: params in the access file")
 	}
 	state, verifier := rand.Text(), rand.Text()+rand.Text()
 	sum := sha256.Sum256([]byte(verifier))
 	for name, value := range map[string]string{
-		"client_id": p.provider.ClientID, "response_type": "code", "redirect_uri": back.uri, "scope": p.provider.Scopes, "state": state,
-		"nonce": bus.SSONonce(api.Key(), p.offer.Challenge), "code_challenge": base64.RawURLEncoding.EncodeToString(sum[:]), "code_challenge_method": "S256",
+		"client_id": p.provider.ClientID, "response_type": "code", "redirect_uri": listener.uri, "scope": p.provider.Scopes, "state": state,
+		"nonce": bus.SSONonce(api.Key(), p.ssoOffer.Challenge), "code_challenge": base64.RawURLEncoding.EncodeToString(sum[:]), "code_challenge_method": "S256",
 	} {
 		query.Set(name, value)
 	}
 	page := p.provider.PageURL + map[bool]string{true: "&", false: "?"}[strings.Contains(p.provider.PageURL, "?")] + query.Encode()
-	ctx, cancel := context.WithTimeout(ctx, pageWithin)
+	ctx, cancel := context.WithTimeout(ctx, signInTimeout)
 	defer cancel()
-	code, err := j.signedIn(ctx, back, page, state, p.provider.Issuer)
+	code, err := j.waitForAuthCode(ctx, listener, page, state, p.provider.Issuer)
 	if err != nil {
 		return p, err
 	}
-	p.tokens, err = p.provider.Exchange(ctx, url.Values{"grant_type": {"authorization_code"}, "code": {code}, "redirect_uri": {back.uri}, "code_verifier": {verifier}})
+	p.tokens, err = p.provider.Exchange(ctx, url.Values{
+		"grant_type": {"authorization_code"}, "code": {code},
+		"redirect_uri": {listener.uri}, "code_verifier": {verifier},
+	})
 	return p, err
 }
 
-// signedIn shows the page and returns the code with which the browser comes back, or which is in
-// the pasted address.
-func (j *Joining) signedIn(ctx context.Context, back *landing, page, state, issuer string) (string, error) {
+// waitForAuthCode opens the login page and returns the authorization code, from the browser's redirect or from a pasted
+// redirect URL.
+func (j *Joining) waitForAuthCode(ctx context.Context, listener *redirectListener, page, state, issuer string) (string, error) {
 	j.Say("sign in with single sign-on, on this machine or another one:")
 	j.Say("%s", page)
 	j.Say("a browser on another machine ends at a page that it cannot open: paste the address of that page here")
-	j.browse(ctx, page)
-	came := make(chan url.Values)
-	go back.serve(ctx, state, came)
+	j.openBrowser(ctx, page)
+	callbacks := make(chan url.Values)
+	go listener.serve(ctx, state, callbacks)
 	go func() {
 		for lines := bufio.NewScanner(j.In); lines.Scan(); {
 			u, err := url.Parse(strings.TrimSpace(lines.Text()))
@@ -137,19 +141,20 @@ func (j *Joining) signedIn(ctx context.Context, back *landing, page, state, issu
 				continue
 			}
 			select {
-			case came <- u.Query():
+			case callbacks <- u.Query():
 			case <-ctx.Done():
 			}
 			return
 		}
 	}()
 	select {
-	case q := <-came:
+	case q := <-callbacks:
 		switch by := q.Get("iss"); {
 		case by != "" && by != issuer:
 			return "", bus.E(bus.Unauthenticated, "another provider has answered: %.100q", by).WithHint("%s", bus.Typed(j.Command))
 		case q.Get("code") == "":
-			return "", bus.E(bus.Unauthenticated, "the provider of accounts refuses: %.200q", cmp.Or(q.Get("error_description"), q.Get("error"), "no reason")).
+			return "", bus.E(bus.Unauthenticated, "the provider of accounts refuses: %.200q",
+				cmp.Or(q.Get("error_description"), q.Get("error"), "no reason")).
 				WithHint("%s; if it refuses again, ask an admin", bus.Typed(j.Command))
 		}
 		return q.Get("code"), nil
@@ -158,17 +163,19 @@ func (j *Joining) signedIn(ctx context.Context, back *landing, page, state, issu
 	}
 }
 
-// landing is the address at which the browser ends.
-type landing struct {
+// redirectListener receives the OIDC redirect from the browser.
+type redirectListener struct {
 	net.Listener
 	uri string
 }
 
-// listen takes a port of this machine. Providers accept any, unless the address names one.
-func listen(ctx context.Context, redirect string) (*landing, error) {
+// listenForRedirect listens on the port of the redirect URL, or on a free port if the URL names none. Providers accept
+// any loopback port in that case.
+func listenForRedirect(ctx context.Context, redirect string) (*redirectListener, error) {
 	u, err := url.Parse(redirect)
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "the redirect of the provider is wrong: %w", err).WithHint("ask an admin: redirect in the access file")
+		return nil, bus.E(bus.Invalid, "the redirect of the provider is wrong: %w",
+			err).WithHint("ask an admin: redirect in the access file")
 	}
 	host := u.Hostname()
 	if host == "localhost" {
@@ -176,17 +183,18 @@ func listen(ctx context.Context, redirect string) (*landing, error) {
 	}
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(host, cmp.Or(u.Port(), "0")))
 	if err != nil {
-		return nil, bus.E(bus.Unavailable, "the browser cannot come back to %s: %w", redirect, err).WithHint("end the program that uses this port, and repeat the command")
+		return nil, bus.E(bus.Unavailable, "the browser cannot come back to %s: %w", redirect,
+			err).WithHint("end the program that uses this port, and repeat the command")
 	}
 	_, port, _ := net.SplitHostPort(l.Addr().String())
 	u.Host = net.JoinHostPort(u.Hostname(), port)
 	u.Path = cmp.Or(u.Path, "/")
-	return &landing{l, u.String()}, nil
+	return &redirectListener{l, u.String()}, nil
 }
 
-// serve waits for the browser. Any page can send it here, so only the answer with the right
-// state counts.
-func (l *landing) serve(ctx context.Context, state string, came chan<- url.Values) {
+// serve waits for the browser's redirect. Any web page can send the browser here, so only a request with the right
+// state is accepted.
+func (l *redirectListener) serve(ctx context.Context, state string, callbacks chan<- url.Values) {
 	s := &http.Server{ReadHeaderTimeout: 5 * time.Second, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 		w.Header().Set("Connection", "close")
@@ -197,15 +205,15 @@ func (l *landing) serve(ctx context.Context, state string, came chan<- url.Value
 		_, _ = w.Write([]byte("unibusctl goes on in your terminal. You can close this page.\n"))
 		_ = http.NewResponseController(w).Flush()
 		select {
-		case came <- r.URL.Query():
+		case callbacks <- r.URL.Query():
 		case <-ctx.Done():
 		}
 	})}
 	_ = s.Serve(l) // until the listener is closed
 }
 
-// browse opens the page in the person's browser, if there is one on this machine.
-func (j *Joining) browse(ctx context.Context, page string) {
+// openBrowser opens the page in the person's browser, if there is one on this machine.
+func (j *Joining) openBrowser(ctx context.Context, page string) {
 	program := strings.Fields(strings.Split(j.Getenv("BROWSER"), ":")[0])
 	if len(program) == 0 {
 		program = map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]
@@ -225,12 +233,13 @@ func (j *Joining) browse(ctx context.Context, page string) {
 	go func() { _ = browser.Wait() }()
 }
 
-// SignIn registers the key in the profile for the account, or prolongs the access of its user.
+// SignIn registers the profile's key for the SSO account, or refreshes the access of its existing user.
 func (j *Joining) SignIn(ctx context.Context, api *client.Client, p Page) (r Joined, err error) {
 	if err := j.Profile.Save(); err != nil {
 		return r, err
 	}
-	r.Change, err = client.Accounts{API: api}.SignIn(ctx, bus.SignIn{IDToken: p.tokens.ID, Challenge: p.offer.Challenge, Handle: j.Handle, Replace: j.Replace})
+	r.Change, err = client.Accounts{API: api}.SignIn(ctx,
+		bus.SignIn{IDToken: p.tokens.ID, Challenge: p.ssoOffer.Challenge, Handle: j.Handle, Replace: j.Replace})
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
 		return r, bus.E(bus.Unauthenticated, "the nodes do not accept what the provider says").
 			WithHint("%s; if they refuse again, an admin finds the reason in the log of the node: journalctl -u unibus-membership", bus.Typed(j.Command))
@@ -239,27 +248,27 @@ func (j *Joining) SignIn(ctx context.Context, api *client.Client, p Page) (r Joi
 		r.User, err = api.Me(ctx)
 	}
 	if err == nil {
-		err = j.nameProfile(string(r.User.Handle))
+		err = j.renameAndSelectProfile(string(r.User.Handle))
 	}
 	r.Profile, r.Identity, r.CA = j.Profile.Name, j.Profile.Identity, j.Profile.CA
 	if err != nil {
 		return r, err
 	}
-	kept := client.SignedIn{V: 1, User: api.Key(), Provider: p.provider}
-	if p.offer.Renews {
-		kept.Refresh = p.tokens.Refresh
+	session := client.SignedIn{V: 1, User: api.Key(), Provider: p.provider}
+	if p.ssoOffer.Renews {
+		session.Refresh = p.tokens.Refresh
 	}
 	if r.User.ExpiresAt != nil {
-		kept.Prolonged(j.Now(), *r.User.ExpiresAt)
-		j.Say("access lasts until %s%s", term.Stamp(r.User.ExpiresAt), prolongs(p.offer, kept))
+		session.Prolonged(j.Now(), *r.User.ExpiresAt)
+		j.Say("access lasts until %s%s", term.Stamp(r.User.ExpiresAt), refreshAdvice(p.ssoOffer, session))
 	}
-	return r, kept.Save(j.Profile.SignIn())
+	return r, session.Save(j.Profile.SignIn())
 }
 
-// prolongs tells the person what to do before their access ends.
-func prolongs(o bus.SSOOffer, kept client.SignedIn) string {
+// refreshAdvice returns the text that tells the user what to do before their access expires.
+func refreshAdvice(o bus.SSOOffer, session client.SignedIn) string {
 	switch {
-	case kept.Refresh != "":
+	case session.Refresh != "":
 		return ", and unibus prolongs it while it is used on this machine"
 	case o.Renews:
 		return fmt.Sprintf("; then run unibusctl join again. The provider gives no refresh token: an admin can add the scope offline_access (%s)", "scopes in the access file")

@@ -20,16 +20,15 @@ import (
 )
 
 const (
-	dialTimeout = 900 * time.Millisecond // limit for one connection to one server
-	mostDialing = 10 * time.Second       // the same for a caller with more patience
-	varzWithin  = 3 * time.Second
-	// leaderWithin is the limit for the question whether a server is cut off. One that is
-	// answers at once.
-	leaderWithin = 300 * time.Millisecond
+	dialTimeout    = 900 * time.Millisecond // limit for one connection to one server
+	maxDialTimeout = 10 * time.Second       // upper limit for one connection when the caller's deadline allows more
+	varzTimeout    = 3 * time.Second
+	// leaderCheckTimeout limits the check whether a server is cut off from its cluster. An isolated server responds
+	// immediately.
+	leaderCheckTimeout = 300 * time.Millisecond
 )
 
-// Reach says how to reach a cluster over the network. A command builds it from
-// its settings. At changes the URLs to those of an inventory.
+// Reach holds the URLs and credentials for connecting to a cluster. Commands build it from their settings.
 type Reach struct {
 	NATS []string // URLs of the servers
 	API  []string // URLs of the membership APIs
@@ -47,8 +46,8 @@ func (r Reach) At(inv *Inventory) Reach {
 	return r
 }
 
-// needCA returns a usage error if no CA is set.
-func (r Reach) needCA() error {
+// requireCA returns a usage error if no CA is set.
+func (r Reach) requireCA() error {
 	if r.CA == "" {
 		return &term.UsageError{Problem: "the CA is not known: set --ca FILE or UNIBUS_CA", Next: "unibusctl env"}
 	}
@@ -58,16 +57,16 @@ func (r Reach) needCA() error {
 // DialOps connects to account CTRL with the key ops. It refuses a seed file that
 // others can read.
 func (r Reach) DialOps(ctx context.Context) (*nats.Conn, error) {
-	return r.dialSafely(ctx, r.OpsSeed, "_INBOX_ops")
+	return r.dialWithSeedCheck(ctx, r.OpsSeed, "_INBOX_ops")
 }
 
 // DialSys connects to the system account with the key sys. It refuses a seed file
 // that others can read.
 func (r Reach) DialSys(ctx context.Context) (*nats.Conn, error) {
-	return r.dialSafely(ctx, r.SysSeed, sysInbox)
+	return r.dialWithSeedCheck(ctx, r.SysSeed, sysInbox)
 }
 
-func (r Reach) dialSafely(ctx context.Context, seed, inbox string) (*nats.Conn, error) {
+func (r Reach) dialWithSeedCheck(ctx context.Context, seed, inbox string) (*nats.Conn, error) {
 	if _, err := bus.ReadSecret(seed); err != nil {
 		return nil, err
 	}
@@ -92,8 +91,8 @@ func (r Reach) DialSysAt(ctx context.Context, node string) (*nats.Conn, error) {
 	return r.DialSys(ctx)
 }
 
-func (r Reach) dialOne(url, seed, inbox string, within time.Duration) (*nats.Conn, error) {
-	return sys.Connect(sys.Link{URL: url, SeedFile: seed, CAFile: r.CA, Name: term.Program, Inbox: inbox, Timeout: within, Once: true})
+func (r Reach) dialOne(url, seed, inbox string, timeout time.Duration) (*nats.Conn, error) {
+	return sys.Connect(sys.Link{URL: url, SeedFile: seed, CAFile: r.CA, Name: term.Program, Inbox: inbox, Timeout: timeout, Once: true})
 }
 
 // Varz asks the server at one URL for its VARZ. It connects with the key sys.
@@ -108,21 +107,21 @@ func (r Reach) Varz(ctx context.Context, url string) (sys.Varz, error) {
 
 // VarzOf returns the VARZ of one node's server. It waits for at most 3 s.
 func (r Reach) VarzOf(ctx context.Context, n Node) (sys.Varz, error) {
-	ctx, cancel := context.WithTimeout(ctx, varzWithin)
+	ctx, cancel := context.WithTimeout(ctx, varzTimeout)
 	defer cancel()
 	z, err := r.Varz(ctx, n.NATSURL())
 	if err != nil {
-		return z, bus.E(bus.Unavailable, "the server of %s does not report its configuration: %w", n.Name, err).WithHint("unibusctl deploy status --node %s --inventory nodes.env", n.Name)
+		return z, bus.E(bus.Unavailable, "the server of %s does not report its configuration: %w", n.Name,
+			err).WithHint("unibusctl deploy status --node %s --inventory nodes.env", n.Name)
 	}
 	return z, nil
 }
 
-// Dial connects to all servers at once and keeps the first successful connection,
-// so that a hanging node does not delay the caller. A server that is cut off from the
-// others gets its turn last: it knows of no quorum. Dial does not check the mode of the
-// seed file.
+// Dial connects to all servers concurrently and keeps the first successful connection, so that a hanging node does not
+// delay the caller. A server that is cut off from the others is used only as a last resort, because it has no quorum.
+// Dial does not check the seed file's mode.
 func (r Reach) Dial(ctx context.Context, seed, inbox string) (*nats.Conn, error) {
-	if err := r.needCA(); err != nil {
+	if err := r.requireCA(); err != nil {
 		return nil, err
 	}
 	type dialed struct {
@@ -130,30 +129,30 @@ func (r Reach) Dial(ctx context.Context, seed, inbox string) (*nats.Conn, error)
 		alone bool
 		err   error
 	}
-	patience := dialTimeout
-	if by, ok := ctx.Deadline(); ok { // no node delays the others, so each may take the time of the caller
-		patience = min(max(time.Until(by), dialTimeout), mostDialing)
+	timeout := dialTimeout
+	if by, ok := ctx.Deadline(); ok { // dials run concurrently, so each may use the caller's whole deadline
+		timeout = min(max(time.Until(by), dialTimeout), maxDialTimeout)
 	}
 	results := make(chan dialed, len(r.NATS))
 	for _, u := range r.NATS {
 		go func() {
-			nc, err := r.dialOne(u, seed, inbox, patience)
-			results <- dialed{nc, err == nil && len(r.NATS) > 1 && sys.Leaderless(nc, leaderWithin), err}
+			nc, err := r.dialOne(u, seed, inbox, timeout)
+			results <- dialed{nc, err == nil && len(r.NATS) > 1 && sys.Leaderless(nc, leaderCheckTimeout), err}
 		}()
 	}
 	var failures []string
-	var alone *nats.Conn
+	var isolated *nats.Conn
 	for n := range r.NATS {
 		select {
 		case d := <-results:
-			if d.alone && alone == nil {
-				alone = d.nc
+			if d.alone && isolated == nil {
+				isolated = d.nc
 				continue
 			}
 			if d.err == nil {
 				go func() {
-					if alone != nil {
-						alone.Close()
+					if isolated != nil {
+						isolated.Close()
 					}
 					for range len(r.NATS) - n - 1 {
 						if late := <-results; late.nc != nil {
@@ -171,8 +170,8 @@ func (r Reach) Dial(ctx context.Context, seed, inbox string) (*nats.Conn, error)
 			failures = append(failures, "no answer in time")
 		}
 	}
-	if alone != nil {
-		return alone, nil
+	if isolated != nil {
+		return isolated, nil
 	}
 	if trust, err := sys.Trust(r.CA); err == nil && ctx.Err() == nil {
 		if err := sys.CheckServers(ctx, r.NATS, trust); err != nil {
@@ -184,16 +183,15 @@ func (r Reach) Dial(ctx context.Context, seed, inbox string) (*nats.Conn, error)
 		WithHint("unibusctl cluster status")
 }
 
-// AtOnce asks all of them at the same time. It returns the answers in the same order, and
-// all errors.
-func AtOnce[T, A any](all []T, ask func(T) (A, error)) ([]A, error) {
-	answers, errs := make([]A, len(all)), make([]error, len(all))
+// AtOnce calls fn for all items concurrently. It returns the results in the same order, and the joined errors.
+func AtOnce[T, A any](all []T, fn func(T) (A, error)) ([]A, error) {
+	results, errs := make([]A, len(all)), make([]error, len(all))
 	var wait sync.WaitGroup
 	for i, one := range all {
-		wait.Go(func() { answers[i], errs[i] = ask(one) })
+		wait.Go(func() { results[i], errs[i] = fn(one) })
 	}
 	wait.Wait()
-	return answers, errors.Join(errs...)
+	return results, errors.Join(errs...)
 }
 
 // SplitURLs splits a comma list.
@@ -224,6 +222,6 @@ func NATSOf(apiURLs string) string {
 
 // WithoutUserinfo hides the password or token that a NATS URL may contain. It is for
 // values that are printed; the setting keeps the password.
-func WithoutUserinfo(urls string) string { return userinfo.ReplaceAllString(urls, "//xxxxx@") }
+func WithoutUserinfo(urls string) string { return userinfoPattern.ReplaceAllString(urls, "//xxxxx@") }
 
-var userinfo = regexp.MustCompile(`//[^/,]*@`)
+var userinfoPattern = regexp.MustCompile(`//[^/,]*@`)
