@@ -16,13 +16,13 @@ import (
 )
 
 const (
-	// StateWithin limits the reading of all users, rooms and members.
+	// StateWithin limits the time to read all users, rooms and members.
 	StateWithin = time.Minute
-	// progressEvery is the pause between two lines about the progress of many changes.
-	progressEvery = 3 * time.Second
-	// applyTries is how often Apply compares the current state with the file, if steps
+	// progressInterval is the pause between two lines about the progress of many changes.
+	progressInterval = 3 * time.Second
+	// maxApplyAttempts is how often Apply compares the current state with the file, if steps
 	// fail.
-	applyTries = 10
+	maxApplyAttempts = 10
 )
 
 // Cluster is what Apply reads and changes.
@@ -34,25 +34,25 @@ type Cluster interface {
 
 // ApplyOptions say what Apply may do, and how.
 type ApplyOptions struct {
-	Options // without Lost, which Apply knows itself
+	Options // Apply fills in the lost secrets itself
 	Check   bool
-	Direct  bool // an operator applies the file, who is no user
+	Direct  bool // the file is applied with --direct, by an operator rather than a user
 	// After returns a line about the last write, or "".
 	After func(ctx context.Context) string
 	// Join prepares the command that a newcomer runs with the token of an invite.
 	Join func(ctx context.Context) (func(token string) string, error)
-	// Hooks prints the hooks whose secret somebody knows who has lost access.
+	// Hooks prints the hooks whose secret is known to someone who has lost access.
 	Hooks func(bus.Change)
 }
 
 // Applied is the JSON output of Apply.
 type Applied struct {
-	Applied bool           `json:"applied"` // false: Steps is only a plan
-	Steps   []appliedStep  `json:"steps"`
-	Notes   []string       `json:"notes"`
-	Lose    []string       `json:"lose"`  // people who lose all their access
-	Joins   []appliedJoins `json:"joins"` // the command of each newcomer, shown once
-	Hooks   []appliedHook  `json:"hooks"` // new hooks with their secrets, shown once
+	Applied bool          `json:"applied"` // false: Steps is only a plan
+	Steps   []appliedStep `json:"steps"`
+	Notes   []string      `json:"notes"`
+	Lose    []string      `json:"lose"`  // people who lose all their access
+	Joins   []appliedJoin `json:"joins"` // the command of each newcomer, shown once
+	Hooks   []appliedHook `json:"hooks"` // new hooks with their secrets, shown once
 }
 
 type appliedStep struct {
@@ -72,48 +72,48 @@ type appliedHook struct {
 	SigningSecret string `json:"signing_secret,omitempty"`
 }
 
-type appliedJoins struct {
+type appliedJoin struct {
 	Handle bus.Handle `json:"handle"`
 	Join   string     `json:"join"`
 }
 
-// applying is one run of Apply.
-type applying struct {
+// applier is one run of Apply.
+type applier struct {
 	*term.Console
 	ApplyOptions
-	cluster     Cluster
-	file        File
-	rooms       []bus.RoomID // named in the file
-	join        func(token string) string
-	out         Applied
-	doubtful    []Step    // they may have taken access away, without a proof: see prove
-	unproven    []Step    // the others without a proof, and those that prove has repeated
-	waits       bool      // see Plan
-	differences int       // see Plan
-	due         int       // steps of this run, with those that are made
-	told        time.Time // of the last line about the progress
+	cluster              Cluster
+	file                 File
+	rooms                []bus.RoomID // named in the file
+	joinCommand          func(token string) string
+	result               Applied
+	revocationsToConfirm []Step    // unconfirmed steps that may have removed access; see confirmRevocations
+	unconfirmed          []Step    // other unconfirmed steps, and revocations whose retry was not confirmed either
+	waitsForJoin         bool      // see Plan
+	differences          int       // see Plan
+	totalSteps           int       // number of steps in this run, including finished ones
+	lastProgressAt       time.Time // when progress was last printed
 }
 
 // Apply shows the steps to the state in a file, and makes them with --yes. If one fails,
 // it compares the state with the file again, up to applyTries times.
 func Apply(ctx context.Context, con *term.Console, b Cluster, f File, o ApplyOptions) error {
-	r := &applying{
+	r := &applier{
 		Console: con, ApplyOptions: o, cluster: b, file: f, rooms: append([]bus.RoomID{}, slices.Sorted(maps.Keys(f.Rooms))...),
-		out: Applied{Steps: []appliedStep{}, Joins: []appliedJoins{}, Hooks: []appliedHook{}},
+		result: Applied{Steps: []appliedStep{}, Joins: []appliedJoin{}, Hooks: []appliedHook{}},
 	}
 	for try := 1; ; try++ {
-		plan, err := r.plan(ctx)
+		plan, err := r.makePlan(ctx)
 		if err != nil {
-			return r.stopped(err)
+			return r.reportFailure(err)
 		}
 		if r.Check || !r.Yes || plan.Refusal != nil && try == 1 {
-			return r.show(plan)
+			return r.printPlan(plan)
 		}
-		switch err := r.do(ctx, plan); {
+		switch err := r.applyPlan(ctx, plan); {
 		case err == nil:
-			return r.end(ctx)
-		case bus.CodeOf(err) != bus.Unavailable && bus.CodeOf(err) != bus.Conflict || try == applyTries || ctx.Err() != nil:
-			return r.stopped(err)
+			return r.reportSuccess(ctx)
+		case bus.CodeOf(err) != bus.Unavailable && bus.CodeOf(err) != bus.Conflict || try == maxApplyAttempts || ctx.Err() != nil:
+			return r.reportFailure(err)
 		default: // the next plan shows whether the last step was made
 			r.Say("WARNING: %v; comparing the state with the file again", err)
 		}
@@ -121,22 +121,22 @@ func Apply(ctx context.Context, con *term.Console, b Cluster, f File, o ApplyOpt
 	}
 }
 
-// print prints a line of data. The JSON output has the same in one object at the end.
-func (r *applying) print(format string, args ...any) error {
+// printLine prints a line of data. The JSON output has the same in one object at the end.
+func (r *applier) printLine(format string, args ...any) error {
 	if r.JSON {
 		return nil
 	}
 	return r.Line(format, args...)
 }
 
-func (r *applying) printJSON() error {
+func (r *applier) printJSON() error {
 	if !r.JSON {
 		return nil
 	}
-	return r.Print(r.out, nil)
+	return r.Print(r.result, nil)
 }
 
-func (r *applying) plan(ctx context.Context) (Plan, error) {
+func (r *applier) makePlan(ctx context.Context) (Plan, error) {
 	ctx, cancel := r.Within(ctx, StateWithin)
 	defer cancel()
 	s, err := ReadState(ctx, r.cluster, r.Now(), r.Direct, append(slices.Clip(r.rooms), r.file.Tests.Rooms()...))
@@ -154,14 +154,14 @@ func (r *applying) plan(ctx context.Context) (Plan, error) {
 
 // recordStep records a step for the JSON output, or prints it. A minus marks a step that
 // takes access away.
-func (r *applying) recordStep(s Step) error {
-	r.out.Steps = append(r.out.Steps, appliedStep{What: s.What, Takes: s.Takes})
-	return r.print("%s %s", map[bool]string{true: "-", false: "+"}[s.Takes], s.What)
+func (r *applier) recordStep(s Step) error {
+	r.result.Steps = append(r.result.Steps, appliedStep{What: s.What, Takes: s.Takes})
+	return r.printLine("%s %s", map[bool]string{true: "-", false: "+"}[s.Takes], s.What)
 }
 
-func (r *applying) recordNotes(p Plan) {
-	r.waits, r.differences = p.Waits, p.Differences
-	r.out.Notes, r.out.Lose = append([]string{}, p.Notes...), append([]string{}, p.Lose...)
+func (r *applier) recordNotes(p Plan) {
+	r.waitsForJoin, r.differences = p.Waits, p.Differences
+	r.result.Notes, r.result.Lose = append([]string{}, p.Notes...), append([]string{}, p.Lose...)
 	for _, n := range p.Notes {
 		if !r.JSON {
 			r.Say("%s", n)
@@ -169,9 +169,9 @@ func (r *applying) recordNotes(p Plan) {
 	}
 }
 
-// show prints the steps of a plan without doing them. With Check it returns an error
+// printPlan prints the steps of a plan without doing them. With Check it returns an error
 // if there are any.
-func (r *applying) show(p Plan) error {
+func (r *applier) printPlan(p Plan) error {
 	for _, s := range p.Steps {
 		if err := r.recordStep(s); err != nil {
 			return err
@@ -188,7 +188,7 @@ func (r *applying) show(p Plan) error {
 		return bus.E(bus.Conflict, "the state differs from the file in %d places that apply cannot change", p.Differences).
 			WithHint("run the commands above, or correct the file")
 	case len(p.Steps) == 0:
-		return r.printNothing()
+		return r.printNoChanges()
 	case r.Check:
 		return bus.E(bus.Conflict, "%d changes are needed", len(p.Steps)).WithHint("unibusctl apply %s --yes", r.Args)
 	}
@@ -196,121 +196,120 @@ func (r *applying) show(p Plan) error {
 	return nil
 }
 
-func (r *applying) printNothing() error {
+func (r *applier) printNoChanges() error {
 	if r.differences > 0 {
-		return r.print("nothing to change by apply, but the state differs from the file in %d places", r.differences)
+		return r.printLine("nothing to change by apply, but the state differs from the file in %d places", r.differences)
 	}
-	if r.waits {
-		return r.print("nothing to change now: a part of the file waits until somebody has joined")
+	if r.waitsForJoin {
+		return r.printLine("nothing to change now: a part of the file waits until somebody has joined")
 	}
-	return r.print("nothing to change: the state matches the file")
+	return r.printLine("nothing to change: the state matches the file")
 }
 
-// do performs the steps of a plan. After an interrupt it finishes the current step.
-func (r *applying) do(asked context.Context, p Plan) (err error) {
+// applyPlan performs the steps of a plan. After an interrupt it finishes the current step.
+func (r *applier) applyPlan(parent context.Context, p Plan) (err error) {
 	if len(p.Steps) > 0 {
-		if r.join, err = r.Join(asked); err != nil {
+		if r.joinCommand, err = r.Join(parent); err != nil {
 			return err
 		}
 	}
 	r.recordNotes(p)
-	r.due = len(r.out.Steps) + len(p.Steps)
+	r.totalSteps = len(r.result.Steps) + len(p.Steps)
 	for rest := p.Steps; len(rest) > 0; {
 		n := 1
 		for n < len(rest) && rest[n].Stage == rest[0].Stage {
 			n++
 		}
 		if !rest[0].Takes {
-			r.prove(asked)
+			r.confirmRevocations(parent)
 		}
-		if err := r.doStage(asked, rest[:n]); err != nil {
+		if err := r.applyStage(parent, rest[:n]); err != nil {
 			return err
 		}
 		rest = rest[n:]
 	}
-	r.prove(asked)
+	r.confirmRevocations(parent)
 	return nil
 }
 
-// made is the result of a step.
-type made struct {
+// stepResult is the result of a step.
+type stepResult struct {
 	Done
 	err error
 }
 
-// doStage performs the steps of one stage side by side, and prints each in its order.
-func (r *applying) doStage(asked context.Context, steps []Step) error {
-	return admin.Several(len(steps), steps[0].AtOnce, func(i int) string { return steps[i].About }, func(i int) (*made, error) {
-		if err := asked.Err(); err != nil {
+// applyStage runs the steps of one stage concurrently, and prints them in order.
+func (r *applier) applyStage(parent context.Context, steps []Step) error {
+	return admin.Several(len(steps), steps[0].AtOnce, func(i int) string { return steps[i].About }, func(i int) (*stepResult, error) {
+		if err := parent.Err(); err != nil {
 			return nil, err
 		}
-		done, err := r.doStep(asked, steps[i])
+		done, err := r.applyStep(parent, steps[i])
 		if err != nil {
-			return &made{done, err}, bus.E(bus.CodeOf(err), "%s: %w", steps[i].What, err)
+			return &stepResult{done, err}, bus.E(bus.CodeOf(err), "%s: %w", steps[i].What, err)
 		}
-		return &made{done, nil}, nil
-	}, func(i int, m *made) error {
+		return &stepResult{done, nil}, nil
+	}, func(i int, m *stepResult) error {
 		if m == nil {
 			return nil // it was not begun
 		}
-		r.remember(steps[i], m.Done, m.err)
+		r.trackOutcome(steps[i], m.Done, m.err)
 		if m.err != nil {
 			return nil
 		}
-		return r.tell(steps[i], m.Done)
+		return r.reportStep(steps[i], m.Done)
 	})
 }
 
-// tell records and prints a step that was made, with the secrets that nobody can get
-// again.
-func (r *applying) tell(s Step, done Done) error {
+// reportStep records and prints a completed step, including secrets that are shown only once.
+func (r *applier) reportStep(s Step, done Done) error {
 	if err := r.recordStep(s); err != nil {
 		return err
 	}
-	if now := r.Now(); now.Sub(r.told) > progressEvery {
-		if !r.told.IsZero() {
-			r.Say("%d of %d changes made", len(r.out.Steps), r.due)
+	if now := r.Now(); now.Sub(r.lastProgressAt) > progressInterval {
+		if !r.lastProgressAt.IsZero() {
+			r.Say("%d of %d changes made", len(r.result.Steps), r.totalSteps)
 		}
-		r.told = now
+		r.lastProgressAt = now
 	}
 	if h := done.Hook; h != nil {
 		made := appliedHook{Room: h.Hook.Room, Name: h.Hook.Name, Secret: h.Secret}
-		err := r.print("  its secret, which is not shown again: %s", h.Secret)
+		err := r.printLine("  its secret, which is not shown again: %s", h.Secret)
 		if h.Hook.Signed {
 			made.SignedPath, made.SigningSecret = "/hooks/"+string(h.Hook.Handle), bus.HookSigningKey(h.Secret)
-			err = errors.Join(err, r.print("  senders that sign post to %s, with the secret %s", made.SignedPath, made.SigningSecret))
+			err = errors.Join(err, r.printLine("  senders that sign post to %s, with the secret %s", made.SignedPath, made.SigningSecret))
 		}
-		if r.out.Hooks = append(r.out.Hooks, made); err != nil {
+		if r.result.Hooks = append(r.result.Hooks, made); err != nil {
 			return err
 		}
 	}
-	r.out.Steps[len(r.out.Steps)-1].Hooks = done.Change.Hooks
+	r.result.Steps[len(r.result.Steps)-1].Hooks = done.Change.Hooks
 	r.Hooks(done.Change)
 	if i := done.Invite; i != nil {
-		join := r.join(i.Token)
-		r.out.Joins = append(r.out.Joins, appliedJoins{i.Handle, join})
-		return r.print("  %s runs: %s", i.Handle, join)
+		join := r.joinCommand(i.Token)
+		r.result.Joins = append(r.result.Joins, appliedJoin{i.Handle, join})
+		return r.printLine("  %s runs: %s", i.Handle, join)
 	}
 	return nil
 }
 
-// doStep performs one step. An interrupt does not end it.
-func (r *applying) doStep(asked context.Context, s Step) (Done, error) {
-	ctx, cancel := r.Within(context.WithoutCancel(asked), term.ChangeWithin)
+// applyStep performs one step. An interrupt does not end it.
+func (r *applier) applyStep(parent context.Context, s Step) (Done, error) {
+	ctx, cancel := r.Within(context.WithoutCancel(parent), term.ChangeWithin)
 	defer cancel()
 	return s.Do(ctx, r.cluster)
 }
 
-// remember notes what is open after a step: its proof, or the secret in a lost answer.
-func (r *applying) remember(s Step, done Done, err error) {
+// trackOutcome records what is unresolved after a step: a missing confirmation, or a secret in a lost response.
+func (r *applier) trackOutcome(s Step, done Done, err error) {
 	mayBeDone := err == nil || bus.CodeOf(err) == bus.Unavailable || bus.CodeOf(err) == bus.Internal
-	r.doubtful = slices.DeleteFunc(r.doubtful, func(d Step) bool { return d.What == s.What })
+	r.revocationsToConfirm = slices.DeleteFunc(r.revocationsToConfirm, func(d Step) bool { return d.What == s.What })
 	switch {
 	case err == nil && done.Change.Verified, !mayBeDone:
 	case s.Takes:
-		r.doubtful = append(r.doubtful, s)
+		r.revocationsToConfirm = append(r.revocationsToConfirm, s)
 	case err == nil:
-		r.unproven = append(r.unproven, s)
+		r.unconfirmed = append(r.unconfirmed, s)
 	}
 	switch {
 	case err == nil:
@@ -320,25 +319,24 @@ func (r *applying) remember(s Step, done Done, err error) {
 	}
 }
 
-// prove repeats the steps that took access away without a proof, because the next plan
-// does not contain them. It runs before a step gives access, which they could undo.
-func (r *applying) prove(asked context.Context) {
-	for _, s := range r.doubtful {
-		if asked.Err() == nil {
-			if done, err := r.doStep(asked, s); err == nil && done.Change.Verified {
+// confirmRevocations repeats unconfirmed steps that removed access, because the next plan will not contain them. It
+// must run before any step that grants access, which the repeats could undo.
+func (r *applier) confirmRevocations(parent context.Context) {
+	for _, s := range r.revocationsToConfirm {
+		if parent.Err() == nil {
+			if done, err := r.applyStep(parent, s); err == nil && done.Change.Verified {
 				continue
 			}
 		}
-		r.unproven = append(r.unproven, s)
+		r.unconfirmed = append(r.unconfirmed, s)
 	}
-	r.doubtful = nil
+	r.revocationsToConfirm = nil
 }
 
-// doubt returns an error about the steps that are not proven, or nil. It names the
-// commands that prove them.
-func (r *applying) doubt() error {
+// unconfirmedError returns an error that lists the unconfirmed steps and the commands that confirm them, or nil.
+func (r *applier) unconfirmedError() error {
 	var what, next []string
-	for _, s := range slices.Concat(r.unproven, r.doubtful) {
+	for _, s := range slices.Concat(r.unconfirmed, r.revocationsToConfirm) {
 		what = append(what, s.What)
 		switch {
 		case s.Proof == "":
@@ -355,32 +353,33 @@ func (r *applying) doubt() error {
 		WithHint("%s", bus.Typed(cmp.Or(strings.Join(next, "; "), "unibusctl cluster status")))
 }
 
-// stopped prints the result of a run that has performed some steps before the error. It
+// reportFailure prints the result of a run that has performed some steps before the error. It
 // contains secrets that cannot be shown again.
-func (r *applying) stopped(err error) error {
+func (r *applier) reportFailure(err error) error {
 	if len(r.Lost) > 0 {
-		r.Say("WARNING: %s may exist, but nobody has its secret: see unibusctl invite withdraw, unibusctl hook renew", strings.Join(r.Lost, ", "))
+		r.Say("WARNING: %s may exist, but nobody has its secret: see unibusctl invite withdraw, unibusctl hook renew",
+			strings.Join(r.Lost, ", "))
 	}
-	if doubt := r.doubt(); doubt != nil {
+	if doubt := r.unconfirmedError(); doubt != nil {
 		r.Warn(doubt)
 	}
-	if len(r.out.Steps) == 0 {
+	if len(r.result.Steps) == 0 {
 		return err
 	}
-	r.Say("%d changes were made; repeat the command to continue", len(r.out.Steps))
-	r.out.Applied = true
+	r.Say("%d changes were made; repeat the command to continue", len(r.result.Steps))
+	r.result.Applied = true
 	return errors.Join(err, r.printJSON())
 }
 
-// end prints the result of a run that has performed all steps.
-func (r *applying) end(ctx context.Context) error {
-	r.out.Applied = true
+// reportSuccess prints the result of a run that has performed all steps.
+func (r *applier) reportSuccess(ctx context.Context) error {
+	r.result.Applied = true
 	if err := r.printJSON(); err != nil {
 		return err
 	}
-	doubt := r.doubt()
-	if len(r.out.Steps) == 0 && doubt == nil {
-		return r.printNothing()
+	doubt := r.unconfirmedError()
+	if len(r.result.Steps) == 0 && doubt == nil {
+		return r.printNoChanges()
 	}
 	r.Note(r.After(ctx))
 	if doubt != nil {
@@ -389,9 +388,8 @@ func (r *applying) end(ctx context.Context) error {
 	return nil
 }
 
-// ReadState reads the state of a cluster, to compare a file with it. It reads the members
-// of the given rooms only, or of all rooms if rooms is nil. direct means that an operator
-// reads it, who is no user.
+// ReadState reads the state of a cluster, to compare a file with it. It reads the members of the given rooms only, or
+// of all rooms if rooms is nil. direct means that the caller is an operator rather than a user.
 func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms []bus.RoomID) (s State, err error) {
 	s.Now = now
 	if !direct {
@@ -412,7 +410,7 @@ func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms
 	if s.Hooks, err = b.Hooks(ctx, bus.HookQuery{}); err != nil {
 		return s, err
 	}
-	s.Former, _ = b.FormerNames(ctx) // after an error the cluster alone knows them, and refuses them later
+	s.Former, _ = b.FormerNames(ctx) // best effort: the cluster itself rejects former names later
 	all, err := b.AllRooms(ctx, bus.RoomQuery{All: true})
 	if err != nil {
 		return s, err
@@ -444,14 +442,16 @@ func withoutPendingKeys(users []bus.UserInfo) []bus.UserInfo {
 	current := map[bus.Handle]bus.UserInfo{}
 	for _, u := range users {
 		other, seen := current[u.Handle]
-		if u.Status != bus.Revoked && (!seen || other.Status != bus.Active && (u.Status == bus.Active || u.CreatedAt.Before(other.CreatedAt))) {
+		if u.Status != bus.Revoked && (!seen || other.Status != bus.Active &&
+			(u.Status == bus.Active || u.CreatedAt.Before(other.CreatedAt))) {
 			current[u.Handle] = u
 		}
 	}
 	return slices.DeleteFunc(users, func(u bus.UserInfo) bool { return u.Status != bus.Revoked && u.SignPub != current[u.Handle].SignPub })
 }
 
-// readLimits adds to a state what only large files need to know.
+// readLimits adds the room counts and free space that the plan needs to check limits. It queries only what the file
+// could exceed.
 func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
 	in, others, durable := map[bus.Handle]int{}, 0, false
 	read := map[bus.RoomID]bool{} // false: a room whose members are not in s
@@ -489,24 +489,23 @@ func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
 	if !durable || !ok {
 		return nil
 	}
-	now, err := over.Cluster(ctx)
-	s.Space = spaceLeft(now)
+	current, err := over.Cluster(ctx)
+	s.Space = spaceLeft(current)
 	return err
 }
 
-// spaceLeft returns how many bytes new durable rooms may reserve on each node, or 0 if that is
-// not known. Besides the storage of each node, all rooms and files share a limit. An admin may
-// use what members have to leave.
-func spaceLeft(now bus.Cluster) (least int64) {
+// spaceLeft returns how many bytes new durable rooms may reserve on each node, or 0 if unknown. Besides each node's
+// storage, all rooms and files share a quota. Admins may use the part of it that is closed to members.
+func spaceLeft(current bus.Cluster) (least int64) {
 	limit := func(most, used int64) {
 		if left := max(most-used, 1); most > 0 && (least == 0 || left < least) {
 			least = left
 		}
 	}
-	for _, n := range now.Nodes {
+	for _, n := range current.Nodes {
 		limit(int64(n.Space.Limit), int64(n.Space.Reserved)) //nolint:gosec // sizes of disks
 	}
-	for _, l := range now.Limits {
+	for _, l := range current.Limits {
 		if l.Name == bus.LimitRooms {
 			limit(int64(float64(l.Limit)/bus.MemberPart), l.Used)
 		}

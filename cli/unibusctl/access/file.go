@@ -1,5 +1,5 @@
-// Package access compares an access file with the state of a cluster, plans the steps from
-// one to the other, and makes them.
+// Package access compares an access file with the state of a cluster, plans the changes that reconcile them, and
+// applies those changes.
 package access
 
 import (
@@ -21,7 +21,7 @@ import (
 
 // File is an access file. A missing line never gives access to anybody.
 type File struct {
-	// Version says what a missing setting means: see declared. A file without one has version 1.
+	// Version determines what a missing setting means: see settingOrDefault. A file without one has version 1.
 	Version int `yaml:"version,omitempty" json:"version,omitempty"`
 
 	SSO   *SSO                `yaml:"sso,omitempty" json:"sso,omitempty"`
@@ -33,9 +33,10 @@ type File struct {
 // fileVersion is the version that Export writes.
 const fileVersion = 2
 
-// declared returns the value of a setting that version 1 did not export, and whether the file states it. There a
-// missing one stays as it is. From version 2 on it has its usual value, so that apply notices when somebody sets it.
-func declared[T any](f File, value *T, usual T) (_ T, stated bool) {
+// settingOrDefault returns the value of a setting that version 1 did not export, and whether the file determines it. In
+// version 1 a missing setting is left unchanged. From version 2 on it means the default, so that apply notices when
+// someone has changed it.
+func settingOrDefault[T any](f File, value *T, usual T) (_ T, stated bool) {
 	if value != nil {
 		return *value, true
 	}
@@ -48,7 +49,7 @@ type User struct {
 	Role    bus.Role   `yaml:"role,omitempty" json:"role,omitempty"`       // empty: member
 	Status  bus.Status `yaml:"status,omitempty" json:"status,omitempty"`   // empty: unchanged
 	Expires string     `yaml:"expires,omitempty" json:"expires,omitempty"` // a time, or never; empty: unchanged
-	Budget  *int       `yaml:"budget,omitempty" json:"budget,omitempty"`   // nil: see declared
+	Budget  *int       `yaml:"budget,omitempty" json:"budget,omitempty"`   // quota multiplier; if nil, see settingOrDefault
 
 	// ExpiresAfter is for an invite: how long access lasts after the user has joined.
 	ExpiresAfter string `yaml:"expires_after,omitempty" json:"expires_after,omitempty"`
@@ -57,13 +58,14 @@ type User struct {
 // Room is the entry of one room. Durable and Encrypted cannot change after its
 // creation.
 type Room struct {
-	Description *Text                 `yaml:"description,omitempty" json:"description,omitempty"` // nil: unchanged
-	Durable     bool                  `yaml:"durable,omitempty" json:"durable,omitempty"`
-	Encrypted   bool                  `yaml:"encrypted,omitempty" json:"encrypted,omitempty"`
-	Retention   *Retention            `yaml:"retention,omitempty,flow" json:"retention,omitempty"` // nil: unchanged
-	GrantTo     *bus.RoomID           `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`        // empty: nobody; nil: see declared
-	Members     map[bus.Handle]string `yaml:"members,omitempty" json:"members,omitempty"`          // see membership
-	Hooks       map[bus.HookName]Hook `yaml:"hooks,omitempty" json:"hooks,omitempty"`
+	Description *Text      `yaml:"description,omitempty" json:"description,omitempty"` // nil: unchanged
+	Durable     bool       `yaml:"durable,omitempty" json:"durable,omitempty"`
+	Encrypted   bool       `yaml:"encrypted,omitempty" json:"encrypted,omitempty"`
+	Retention   *Retention `yaml:"retention,omitempty,flow" json:"retention,omitempty"` // nil: unchanged
+	// empty means no room; if nil, see settingOrDefault
+	GrantTo *bus.RoomID           `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`
+	Members map[bus.Handle]string `yaml:"members,omitempty" json:"members,omitempty"` // see membership
+	Hooks   map[bus.HookName]Hook `yaml:"hooks,omitempty" json:"hooks,omitempty"`
 
 	// RestrictQueues stays as it is if nil, in every version of the file, because switching it off gives access.
 	RestrictQueues *bool `yaml:"restrict_queues,omitempty" json:"restrict_queues,omitempty"`
@@ -73,16 +75,16 @@ type Room struct {
 type Hook struct {
 	Topic    string `yaml:"topic,omitempty" json:"topic,omitempty"`       // empty: its name
 	Template Text   `yaml:"template,omitempty" json:"template,omitempty"` // the text itself
-	Signed   *bool  `yaml:"signed,omitempty" json:"signed,omitempty"`     // nil: see declared
-	Reads    bool   `yaml:"reads,omitempty" json:"reads,omitempty"`       // programs read the room, and send nothing
+	Signed   *bool  `yaml:"signed,omitempty" json:"signed,omitempty"`     // if nil, see settingOrDefault
+	Reads    bool   `yaml:"reads,omitempty" json:"reads,omitempty"`       // a read token: it reads the room and cannot post
 	Expires  string `yaml:"expires,omitempty" json:"expires,omitempty"`   // a time, or never; empty: unchanged, and never for a new one
 }
 
 // membership is the role of a user in a room. The file has it as ROLE, ROLE until
 // TIME, or ROLE until TIME then ROLE.
 //
-// Two more forms describe access that rests on another decision, and grant nothing: "invited as MEMBERSHIP" until the
-// user accepts, and "ROLE through ROOM" for somebody whom grant_to has let in.
+// Two more forms describe access that depends on another decision, and grant nothing: "invited as MEMBERSHIP" until the
+// user accepts, and "ROLE through ROOM" for a user who was added by grant_to.
 type membership struct {
 	role       bus.RoomRole
 	until      *time.Time
@@ -91,7 +93,7 @@ type membership struct {
 	through    bus.RoomID
 }
 
-// membershipOf returns the roles of a member, whatever they rest on.
+// membershipOf returns the roles of a member, regardless of how they were granted.
 func membershipOf(m bus.MemberInfo) membership {
 	return membership{role: m.Role, until: m.ExpiresAt, afterwards: m.Afterwards}
 }
@@ -128,8 +130,8 @@ func (m membership) String() string {
 	return s
 }
 
-// lasting returns the permanent role, or "" if there is none.
-func (m membership) lasting() bus.RoomRole {
+// permanentRole returns the permanent role, or "" if there is none.
+func (m membership) permanentRole() bus.RoomRole {
 	switch {
 	case m.invited || m.through != "":
 		return ""
@@ -200,38 +202,38 @@ func parseTest(user, sentence string) (Test, error) {
 	return t, errors.Join(err1, err2)
 }
 
-// most is the largest size of a file in bytes, enough for some hundred thousand lines.
-const most = 16 << 20
+// maxFileBytes is the maximum size of an access file, enough for several hundred thousand lines.
+const maxFileBytes = 16 << 20
 
-// Parse reads a file whole, or refuses it: a line that is left out could be the one that
-// takes access away, or the member whom Options.Prune then removes.
+// Parse reads a complete file or rejects it, because a skipped line could be the one that removes access, or name a
+// member whom Options.Prune would then remove.
 func Parse(r io.Reader) (f File, err error) {
-	text, err := io.ReadAll(io.LimitReader(r, most+1))
+	text, err := io.ReadAll(io.LimitReader(r, maxFileBytes+1))
 	switch {
 	case err != nil:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file cannot be read to its end: %w", err)
-	case len(text) > most:
-		return f, bus.E(bus.Invalid, "nothing was changed: the file is larger than %d MiB", most>>20).
+	case len(text) > maxFileBytes:
+		return f, bus.E(bus.Invalid, "nothing was changed: the file is larger than %d MiB", maxFileBytes>>20).
 			WithHint("split it, and apply the parts without --prune")
 	}
 	text = bus.Text(text)
 	d := yaml.NewDecoder(bytes.NewReader(text))
 	d.KnownFields(true)
 	if err := d.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
-		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), located(err)))
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), fixErrorLine(err)))
 	}
 	var next yaml.Node
 	switch err := d.Decode(&next); {
 	case err == nil:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file holds more than one document: the second begins at line %d", next.Line)
 	case !errors.Is(err, io.EOF):
-		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), located(err)))
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), fixErrorLine(err)))
 	}
 	var whole yaml.Node
 	if err := yaml.Unmarshal(text, &whole); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
-	if err := filled(&whole, nil); err != nil {
+	if err := checkNoEmptyValues(&whole, nil); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
 	switch {
@@ -244,13 +246,12 @@ func Parse(r io.Reader) (f File, err error) {
 	return f, nil
 }
 
-// fromZero matches the errors for which the parser counts lines from 0. It then omits the
-// number of the first one.
-var fromZero = regexp.MustCompile(`^yaml: (?:line (\d+): )?(did not find expected (?:<document start>|node content|'-' indicator|key|',' or '[]}]').*)$`)
+// zeroBasedErrorPattern matches the YAML errors whose line numbers start at 0. For line 0 the parser omits the number.
+var zeroBasedErrorPattern = regexp.MustCompile(`^yaml: (?:line (\d+): )?(did not find expected (?:<document start>|node content|'-' indicator|key|',' or '[]}]').*)$`)
 
-// located returns an error of the parser with the right line.
-func located(err error) error {
-	m := fromZero.FindStringSubmatch(err.Error())
+// fixErrorLine returns an error of the parser with the right line.
+func fixErrorLine(err error) error {
+	m := zeroBasedErrorPattern.FindStringSubmatch(err.Error())
 	if m == nil {
 		return err
 	}
@@ -258,12 +259,12 @@ func located(err error) error {
 	return fmt.Errorf("yaml: line %d: %s", n+1, m[2])
 }
 
-// filled refuses a name or a value that a template has left empty. The parser skips an
+// checkNoEmptyValues refuses a name or a value that a template has left empty. The parser skips an
 // entry without a name, and takes an empty value for one that is not there.
-func filled(n *yaml.Node, path []string) error {
+func checkNoEmptyValues(n *yaml.Node, path []string) error {
 	if n.Kind != yaml.MappingNode {
 		for _, c := range n.Content {
-			if err := filled(c, path); err != nil {
+			if err := checkNoEmptyValues(c, path); err != nil {
 				return err
 			}
 		}
@@ -284,24 +285,27 @@ func filled(n *yaml.Node, path []string) error {
 		if value.Kind == yaml.AliasNode {
 			value = value.Alias
 		}
-		blank := value.Kind == yaml.ScalarNode && value.Value == "" && !slices.Contains(mayBeBlank, name.Value)
-		if (value.ShortTag() == "!!null" || blank) && setting(at) {
+		blank := value.Kind == yaml.ScalarNode && value.Value == "" && !slices.Contains(blankableSettings, name.Value)
+		if (value.ShortTag() == "!!null" || blank) && isScalarSetting(at) {
 			return fmt.Errorf("line %d: %s has no value", name.Line, name.Value)
 		}
-		if err := filled(value, at); err != nil {
+		if err := checkNoEmptyValues(value, at); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// mayBeBlank are the settings for which "" is a value. For any other it is an unset variable, and the default may be
-// access without an end.
-var mayBeBlank = []string{"description", "grant_to", "topic", "template", "claim", "scopes", "params", "redirect", "client_secret", "ca"}
+// blankableSettings are the settings for which "" is a valid value. For any other, "" is probably an unset template
+// variable, and the default may be permanent access.
+var blankableSettings = []string{
+	"description", "grant_to", "topic", "template", "claim", "scopes", "params", "redirect",
+	"client_secret", "ca",
+}
 
-// setting reports whether a path leads to a single value. Everything else is a list of
+// isScalarSetting reports whether a path leads to a single value. Everything else is a list of
 // names, which may be empty.
-func setting(path []string) bool {
+func isScalarSetting(path []string) bool {
 	if len(path) > 1 && path[0] == "sso" { // sso issuer, sso groups NAME ROOM
 		return len(path) == 2 && path[1] != "groups" && path[1] != "previous" || len(path) == 4
 	}
@@ -325,7 +329,7 @@ func (f File) Bytes() ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// Text is a text whose every character counts.
+// Text is a string that must survive a YAML round trip exactly, including whitespace.
 type Text string
 
 // MarshalYAML quotes a text that YAML would change in a block: one with other spaces or
@@ -343,10 +347,13 @@ func (t Text) MarshalYAML() (any, error) {
 func Export(s State) File {
 	f := File{Version: fileVersion, SSO: exportSSO(s), Users: map[bus.Handle]User{}, Rooms: map[bus.RoomID]Room{}}
 	for _, u := range s.Users {
-		if u.Status == bus.Revoked || program(u.Handle) || u.Account != nil {
+		if u.Status == bus.Revoked || isServiceHandle(u.Handle) || u.Account != nil {
 			continue
 		}
-		entry := User{Key: u.SignPub.NKey(), Role: unless(u.Role, bus.Member), Status: unless(u.Status, bus.Active), Expires: stamp(u.ExpiresAt)}
+		entry := User{
+			Key: u.SignPub.NKey(), Role: omitDefault(u.Role, bus.Member),
+			Status: omitDefault(u.Status, bus.Active), Expires: formatOptionalTime(u.ExpiresAt),
+		}
 		if u.Budget > 1 {
 			entry.Budget = &u.Budget
 		}
@@ -365,14 +372,17 @@ func Export(s State) File {
 		f.Rooms[r.Room] = out
 	}
 	for _, h := range s.Hooks {
-		room, there := f.Rooms[h.Room]
-		if !there {
+		room, exists := f.Rooms[h.Room]
+		if !exists {
 			continue
 		}
 		if room.Hooks == nil {
 			room.Hooks = map[bus.HookName]Hook{}
 		}
-		entry := Hook{Topic: unless(h.Topic, string(h.Name)), Template: Text(h.Template), Reads: h.Reads, Expires: stamp(h.ExpiresAt)}
+		entry := Hook{
+			Topic: omitDefault(h.Topic, string(h.Name)), Template: Text(h.Template), Reads: h.Reads,
+			Expires: formatOptionalTime(h.ExpiresAt),
+		}
 		if h.Signed {
 			entry.Signed = new(true)
 		}
@@ -380,16 +390,17 @@ func Export(s State) File {
 		f.Rooms[h.Room] = room
 	}
 	for _, i := range s.Invites {
-		if _, named := f.Users[i.Handle]; i.Handle == "" || named || i.Status != bus.InviteOpen || !i.ExpiresAt.After(s.Now) || s.dead(i) {
+		if _, named := f.Users[i.Handle]; i.Handle == "" || named || i.Status != bus.InviteOpen ||
+			!i.ExpiresAt.After(s.Now) || s.isInviteInvalidated(i) {
 			continue
 		}
-		entry := User{Role: unless(i.Role, bus.Member), Expires: stamp(i.Until)}
+		entry := User{Role: omitDefault(i.Role, bus.Member), Expires: formatOptionalTime(i.Until)}
 		if i.Access != 0 {
-			entry.ExpiresAfter = spelledSeconds(i.Access)
+			entry.ExpiresAfter = formatSeconds(i.Access)
 		}
 		f.Users[i.Handle] = entry
 		for _, r := range i.Rooms {
-			if room, there := f.Rooms[r.Room]; there {
+			if room, exists := f.Rooms[r.Room]; exists {
 				room.Members[i.Handle] = string(r.Role)
 			}
 		}
@@ -397,16 +408,16 @@ func Export(s State) File {
 	return f
 }
 
-// unless returns a value for the file, which leaves out the usual one.
-func unless[T ~string](value, usual T) T {
+// omitDefault returns "" if value is the default, so that the file omits it.
+func omitDefault[T ~string](value, usual T) T {
 	if value == usual {
 		return ""
 	}
 	return value
 }
 
-// stamp returns a time for the file, which leaves out that there is none.
-func stamp(t *time.Time) string {
+// formatOptionalTime formats a time for the file, or returns "" for nil.
+func formatOptionalTime(t *time.Time) string {
 	if t == nil {
 		return ""
 	}
@@ -435,8 +446,8 @@ func parseMembership(s string) (m membership, err error) {
 	return m, err
 }
 
-// parseEnd parses the value of expires. The result is nil if there is no end.
-func parseEnd(s string) (*time.Time, error) {
+// parseExpiry parses the value of expires. It returns nil for no expiry.
+func parseExpiry(s string) (*time.Time, error) {
 	if s == "" || s == "never" {
 		return nil, nil
 	}

@@ -12,11 +12,11 @@ import (
 	"unibus.internal/bus"
 )
 
-var now = time.Date(2026, 12, 22, 20, 0, 0, 0, time.UTC)
+var testNow = time.Date(2026, 12, 22, 20, 0, 0, 0, time.UTC)
 
-// cluster returns a small bus: ann and root are admins, ops has bob as a writer and
-// eve for a shift, vault is encrypted, old is archived.
-func cluster(t *testing.T) (State, map[string]string) {
+// testState returns a small cluster: ann and root are admins, ops has bob as a writer and eve as a temporary member,
+// vault is encrypted, and old is archived.
+func testState(t *testing.T) (State, map[string]string) {
 	t.Helper()
 	keys := map[string]string{}
 	key := func(name string) bus.UserKey {
@@ -31,7 +31,7 @@ func cluster(t *testing.T) (State, map[string]string) {
 		}
 		return k
 	}
-	s := State{Now: now, Me: "root"}
+	s := State{Now: testNow, Me: "root"}
 	for _, name := range []string{"ann", "bob", "carl", "eve", "gone", "root"} {
 		u := bus.UserInfo{SignPub: key(name), Handle: bus.Handle(name), Role: bus.Member, Status: bus.Active}
 		if name == "ann" || name == "root" {
@@ -48,7 +48,7 @@ func cluster(t *testing.T) (State, map[string]string) {
 	}
 	key("new")
 	s.Former = []bus.FormerName{{Handle: "idina", Now: "ann"}}
-	end := now.Add(8 * time.Hour)
+	end := testNow.Add(8 * time.Hour)
 	member := func(h bus.Handle, r bus.RoomRole) bus.MemberInfo {
 		return bus.MemberInfo{Handle: h, Role: r, Status: bus.Present, UserStatus: bus.Active}
 	}
@@ -62,7 +62,10 @@ func cluster(t *testing.T) (State, map[string]string) {
 		{RoomInfo: bus.RoomInfo{Room: "alerts", Status: bus.RoomActive, Durable: true}},
 	}
 	s.Hooks = []bus.HookInfo{{Room: "alerts", Name: "backup", Topic: "backup", ExpiresAt: &end}}
-	pat := bus.InviteInfo{Handle: "pat", Status: bus.InviteOpen, Role: bus.Member, ExpiresAt: end, Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Reader}}}
+	pat := bus.InviteInfo{
+		Handle: "pat", Status: bus.InviteOpen, Role: bus.Member, ExpiresAt: end,
+		Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Reader}},
+	}
 	eves, err := bus.ParseUserKey(keys["eve"])
 	if err != nil {
 		t.Fatal(err)
@@ -73,7 +76,7 @@ func cluster(t *testing.T) (State, map[string]string) {
 
 // A file gives these steps in this order, or is refused as a whole.
 func TestPlan(t *testing.T) {
-	s, keys := cluster(t)
+	s, keys := testState(t)
 	withdrawn := []string{"-withdraw the invite of pat", "-withdraw the invite of pat"} // both
 	for name, c := range map[string]struct {
 		file  string
@@ -84,8 +87,11 @@ func TestPlan(t *testing.T) {
 	}{
 		"as it is": {file: "users: {ann: {role: admin}, bob: {}, pat: {}}\nrooms: {ops: {durable: true, members: {ann: owner, bob: writer, pat: reader}}}"},
 		"takes come first": {
-			file:  "users: {new: {key: @new}, bob: {status: revoked}, ann: {}}\nrooms: {ops: {durable: true, members: {new: reader, ann: reader, bob: writer}}}",
-			steps: []string{"-make ann a member", "-revoke bob", "-make ann reader of room ops", "add new, member", "make new reader of room ops"},
+			file: "users: {new: {key: @new}, bob: {status: revoked}, ann: {}}\nrooms: {ops: {durable: true, members: {new: reader, ann: reader, bob: writer}}}",
+			steps: []string{
+				"-make ann a member", "-revoke bob", "-make ann reader of room ops", "add new, member",
+				"make new reader of room ops",
+			},
 		},
 		"by invite": {
 			file:  "users: {zoe: {expires: 2027-01-22}}\nrooms: {ops: {durable: true, members: {zoe: writer}}, lab: {members: {zoe: owner}}}",
@@ -171,7 +177,10 @@ func TestPlan(t *testing.T) {
 			got = append(got, map[bool]string{true: "-"}[step.Takes]+step.What)
 		}
 		if name == "prune" {
-			if err != nil || len(got) != 36 || !slices.Contains(got, withdrawn[0]) || !slices.Contains(got, "-revoke hook backup of room alerts") || !slices.Contains(got, "-remove bob from room ops") || !slices.Contains(got, "-suspend eve") || slices.Contains(got, "-suspend carl") {
+			if err != nil || len(got) != 36 || !slices.Contains(got, withdrawn[0]) ||
+				!slices.Contains(got, "-revoke hook backup of room alerts") ||
+				!slices.Contains(got, "-remove bob from room ops") || !slices.Contains(got, "-suspend eve") ||
+				slices.Contains(got, "-suspend carl") {
 				t.Errorf("%s: %q %v", name, got, err)
 			}
 			continue
@@ -186,9 +195,9 @@ func TestPlan(t *testing.T) {
 }
 
 // With --prune, an invited user joins only the rooms in which the file has them.
-func TestPruneTakesARoomFromAnInvite(t *testing.T) {
-	s, _ := cluster(t)
-	s = State{Now: now, Rooms: []bus.RoomDetail{{RoomInfo: s.Rooms[0].RoomInfo}}, Invites: s.Invites[:1]}
+func TestPruneRemovesRoomFromInvite(t *testing.T) {
+	s, _ := testState(t)
+	s = State{Now: testNow, Rooms: []bus.RoomDetail{{RoomInfo: s.Rooms[0].RoomInfo}}, Invites: s.Invites[:1]}
 	f, err := Parse(strings.NewReader("users: {pat: {}}\nrooms: {ops: {durable: true}}\ntests: {pat: cannot subscribe ops}"))
 	if err != nil {
 		t.Fatal(err)
@@ -201,8 +210,8 @@ func TestPruneTakesARoomFromAnInvite(t *testing.T) {
 // A user whose expiry the file renews has access for the tests of the file. An admin
 // who gets access again does so before the last other admin goes.
 func TestARenewedUserHasAccess(t *testing.T) {
-	s, _ := cluster(t)
-	s.Me, s.Users[0].ExpiresAt, s.Users[1].ExpiresAt = "", &now, &now
+	s, _ := testState(t)
+	s.Me, s.Users[0].ExpiresAt, s.Users[1].ExpiresAt = "", &testNow, &testNow
 	f, err := Parse(strings.NewReader("users: {ann: {role: admin, expires: never}, bob: {expires: 2027-01-01}, root: {}}\ntests: {bob: can publish ops}"))
 	if err != nil {
 		t.Fatal(err)
@@ -214,8 +223,8 @@ func TestARenewedUserHasAccess(t *testing.T) {
 
 // A file is refused before the first change if somebody would be in too many rooms, or
 // if the nodes have no space for its durable rooms.
-func TestPlanKnowsTheLimits(t *testing.T) {
-	s, _ := cluster(t)
+func TestPlanChecksLimits(t *testing.T) {
+	s, _ := testState(t)
 	rooms := func(n int, more string) string {
 		text := "rooms:\n"
 		for i := range n {
@@ -245,10 +254,9 @@ func TestPlanKnowsTheLimits(t *testing.T) {
 	}
 }
 
-// Nobody can use the invite of somebody who is no admin any more, so the plan makes
-// another one.
-func TestADeadInviteIsReplaced(t *testing.T) {
-	s, keys := cluster(t)
+// An invite whose creator is no longer an admin cannot be used, so the plan creates a new one.
+func TestInvalidatedInviteIsReplaced(t *testing.T) {
+	s, keys := testState(t)
 	f, err := Parse(strings.NewReader("users: {pat: {}}\nrooms: {ops: {durable: true, members: {pat: reader}}}"))
 	if err != nil {
 		t.Fatal(err)
@@ -263,8 +271,8 @@ func TestADeadInviteIsReplaced(t *testing.T) {
 }
 
 // Applying an exported file changes nothing.
-func TestExportIsWhatIs(t *testing.T) {
-	s, _ := cluster(t)
+func TestApplyingExportChangesNothing(t *testing.T) {
+	s, _ := testState(t)
 	s.Users[2].Status = bus.Suspended
 	text, err := Export(s).Bytes()
 	if err != nil {

@@ -27,22 +27,22 @@ type Retention struct {
 
 // retentionLimit connects one value of a file with the record.
 type retentionLimit struct {
-	name   string
-	text   *string
-	value  *int64
-	none   string // the word for 0, if that means no limit
-	parse  func(string) (int64, error)
-	format func(int64) string
+	name     string
+	text     *string
+	value    *int64
+	zeroWord string // the word for 0, if that means no limit
+	parse    func(string) (int64, error)
+	format   func(int64) string
 }
 
 func retentionLimits(file *Retention, record *bus.Retention) []retentionLimit {
 	formatCount := func(n int64) string { return strconv.FormatInt(n, 10) }
 	return []retentionLimit{
 		{"max_bytes", &file.MaxBytes, &record.MaxBytes, "", parseSize, formatSize},
-		{"max_age", &file.MaxAge, &record.MaxAgeSeconds, "unlimited", parseSeconds, spelledSeconds},
+		{"max_age", &file.MaxAge, &record.MaxAgeSeconds, "unlimited", parseSeconds, formatSeconds},
 		{"max_messages", &file.MaxMessages, &record.MaxMessages, "unlimited", parseCount, formatCount},
-		{"min_age", &file.MinAge, &record.MinAgeSeconds, "", parseSeconds, spelledSeconds},
-		{"purge_after", &file.PurgeAfter, &record.ArchivedSeconds, "never", parseSeconds, spelledSeconds},
+		{"min_age", &file.MinAge, &record.MinAgeSeconds, "", parseSeconds, formatSeconds},
+		{"purge_after", &file.PurgeAfter, &record.ArchivedSeconds, "never", parseSeconds, formatSeconds},
 	}
 }
 
@@ -50,22 +50,22 @@ func exportRetention(record bus.Retention) *Retention {
 	file := new(Retention)
 	record = record.Filled()
 	for _, l := range retentionLimits(file, &record) {
-		if *l.text = l.none; *l.value != 0 {
+		if *l.text = l.zeroWord; *l.value != 0 {
 			*l.text = l.format(*l.value)
 		}
 	}
 	return file
 }
 
-// over returns a retention with the values that the file has. r may be nil.
-func (r *Retention) over(record bus.Retention) (_ bus.Retention, err error) {
+// applyTo returns a retention with the values that the file has. r may be nil.
+func (r *Retention) applyTo(record bus.Retention) (_ bus.Retention, err error) {
 	if r == nil {
 		return record, nil
 	}
 	for _, l := range retentionLimits(r, &record) {
 		switch {
 		case *l.text == "":
-		case l.none != "" && (*l.text == l.none || *l.text == "0"): // room set takes 0
+		case l.zeroWord != "" && (*l.text == l.zeroWord || *l.text == "0"): // 0 is accepted as in room set
 			*l.value = 0
 		default:
 			if *l.value, err = l.parse(*l.text); err != nil {
@@ -155,35 +155,35 @@ func (s State) grantTo(r bus.RoomInfo) bus.RoomID {
 	return r.GrantTo
 }
 
-// retention returns the retention that a room is to have.
-func (p *planner) retention(have bus.RoomInfo, want Room) bus.Retention {
+// desiredRetention returns the retention that a room is to have.
+func (p *planner) desiredRetention(have bus.RoomInfo, want Room) bus.Retention {
 	var current bus.Retention
 	if have.Retention != nil {
 		current = *have.Retention
 	}
-	next, err := want.Retention.over(current)
+	next, err := want.Retention.applyTo(current)
 	if err != nil {
-		p.fail("room %s: retention: %v", have.Room, err)
+		p.addProblem("room %s: retention: %v", have.Room, err)
 		return current
 	}
 	return next
 }
 
-// roomSettings plans the settings of a room that exists, or that an earlier step makes.
-func (p *planner) roomSettings(have bus.RoomInfo, want Room) {
+// planRoomSettings plans the settings of a room that exists, or that an earlier step makes.
+func (p *planner) planRoomSettings(have bus.RoomInfo, want Room) {
 	id := have.Room
 	if want.Description != nil && string(*want.Description) != have.Description {
-		said, err := bus.ParseDescription(string(*want.Description))
+		description, err := bus.ParseDescription(string(*want.Description))
 		if err != nil {
-			p.fail("room %s: %v", id, err)
+			p.addProblem("room %s: %v", id, err)
 		}
-		p.patchRoom(givesRooms, id, fmt.Sprintf("describe room %s", id), "", bus.RoomPatch{Description: &said})
+		p.patchRoom(phaseRooms, id, fmt.Sprintf("describe room %s", id), "", bus.RoomPatch{Description: &description})
 	}
-	p.restrictQueues(have, want.RestrictQueues)
+	p.planRestrictQueues(have, want.RestrictQueues)
 	if have.Retention == nil {
 		return
 	}
-	next := p.retention(have, want)
+	next := p.desiredRetention(have, want)
 	changes, deletes := RetentionChanges(*have.Retention, next)
 	if len(changes) == 0 {
 		return
@@ -192,74 +192,74 @@ func (p *planner) roomSettings(have bus.RoomInfo, want Room) {
 	if deletes {
 		what += "; this deletes the messages beyond the new limit"
 	}
-	p.reserved += max(0, next.Filled().MaxBytes-have.Retention.Filled().MaxBytes)
-	p.add(givesRooms, p.nextStream(), what, "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+	p.reservedBytes += max(0, next.Filled().MaxBytes-have.Retention.Filled().MaxBytes)
+	p.addStep(phaseRooms, p.nextStreamKey(), what, "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 		return a.PatchRoom(ctx, id, bus.RoomPatch{Retention: &next})
 	})
 }
 
-// restrictQueues plans restrict_queues.
-func (p *planner) restrictQueues(have bus.RoomInfo, want *bool) {
+// planRestrictQueues plans restrict_queues.
+func (p *planner) planRestrictQueues(have bus.RoomInfo, want *bool) {
 	id, patch := have.Room, bus.RoomPatch{RestrictQueues: want}
 	switch {
 	case want == nil && have.RestrictQueues:
-		p.note("room %s restricts its queue groups, which the file does not say: write restrict_queues: true", id)
+		p.addNote("room %s restricts its queue groups, which the file does not say: write restrict_queues: true", id)
 	case want == nil, *want == have.RestrictQueues:
 	case *want:
-		p.patchRoom(takes, id, fmt.Sprintf("restrict the queue groups of room %s; its readers reconnect", id),
+		p.patchRoom(phaseRevoke, id, fmt.Sprintf("restrict the queue groups of room %s; its readers reconnect", id),
 			bus.Command("unibusctl room set %s --restrict-queues", id), patch)
 	default:
-		p.patchRoom(givesMembers, id, fmt.Sprintf("let the readers of room %s join any queue group", id), "", patch)
+		p.patchRoom(phaseMembers, id, fmt.Sprintf("let the readers of room %s join any queue group", id), "", patch)
 	}
 }
 
-func (p *planner) patchRoom(r rank, id bus.RoomID, what, proof string, patch bus.RoomPatch) {
-	p.add(r, id, what, proof, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+func (p *planner) patchRoom(r phase, id bus.RoomID, what, proof string, patch bus.RoomPatch) {
+	p.addStep(r, id, what, proof, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 		return a.PatchRoom(ctx, id, patch)
 	})
 }
 
-// grants plans grant_to. It runs after all rooms are planned, because the setting names another room.
-func (p *planner) grants() {
+// planGrantTo plans grant_to. It runs after all rooms are planned, because the setting names another room.
+func (p *planner) planGrantTo() {
 	for _, id := range slices.Sorted(maps.Keys(p.file.Rooms)) {
 		room, exists := p.rooms[id]
 		if !exists {
-			continue // it waits for an owner
+			continue // the room is not created until it has an owner
 		}
 		have := p.grantTo(room.RoomInfo)
-		want, stated := declared(p.file, p.file.Rooms[id].GrantTo, "")
+		want, stated := settingOrDefault(p.file, p.file.Rooms[id].GrantTo, "")
 		if !stated && have != "" {
-			p.note("room %s lets the members of room %s in, which the file does not say: write grant_to: %s, or grant_to: \"\"",
+			p.addNote("room %s lets the members of room %s in, which the file does not say: write grant_to: %s, or grant_to: \"\"",
 				id, have, have)
 		}
 		if !stated || want == have {
 			continue
 		}
 		if have != "" {
-			p.patchRoom(takes, id, fmt.Sprintf("stop letting the members of room %s into room %s", have, id),
+			p.patchRoom(phaseRevoke, id, fmt.Sprintf("stop letting the members of room %s into room %s", have, id),
 				bus.Command("unibusctl room set %s --grant-to ''", id), bus.RoomPatch{GrantTo: new(bus.RoomID(""))})
 		}
 		if want != "" && p.mayGrantTo(room, want) {
-			p.patchRoom(givesMembers, id, fmt.Sprintf("let the members of room %s into room %s when they ask", want, id),
+			p.patchRoom(phaseMembers, id, fmt.Sprintf("let the members of room %s into room %s when they ask", want, id),
 				"", bus.RoomPatch{GrantTo: &want})
 		}
 	}
 }
 
-// mayGrantTo refuses what the cluster would refuse in the middle of the run.
+// mayGrantTo rejects up front a grant_to that the cluster would reject in the middle of the run.
 func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
 	other, exists := p.rooms[to]
 	_, planned := p.file.Rooms[to]
 	switch {
 	case room.Encrypted:
-		p.fail("room %s is encrypted, and can have no grant_to: its owners admit people", room.Room)
+		p.addProblem("room %s is encrypted, and can have no grant_to: its owners admit people", room.Room)
 	case to == room.Room:
-		p.fail("room %s: grant_to names the room itself", room.Room)
+		p.addProblem("room %s: grant_to names the room itself", room.Room)
 	case !exists && planned:
-		p.waits = true
-		p.note("grant_to of room %s waits until room %s is there", room.Room, to)
+		p.waitsForJoin = true
+		p.addNote("grant_to of room %s waits until room %s is there", room.Room, to)
 	case other.Status != bus.RoomActive:
-		p.fail("room %s: grant_to names room %.40q, which is archived or not there", room.Room, to)
+		p.addProblem("room %s: grant_to names room %.40q, which is archived or not there", room.Room, to)
 	default:
 		return true
 	}

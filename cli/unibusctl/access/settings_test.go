@@ -11,11 +11,11 @@ import (
 	"unibus.internal/bus/admin"
 )
 
-// clusterWithSettings is cluster with everything that exports of version 1 left out.
+// clusterWithSettings is testState plus every setting that version 1 exports left out.
 func clusterWithSettings(t *testing.T) State {
 	t.Helper()
-	s, _ := cluster(t)
-	end := now.Add(time.Hour)
+	s, _ := testState(t)
+	end := testNow.Add(time.Hour)
 	s.Users[1].Budget = 3 // bob
 	ops := &s.Rooms[0]
 	ops.GrantTo, ops.Retention = "plain", new(bus.Retention{MaxBytes: 64 << 20, MaxAgeSeconds: 86400}.Filled())
@@ -96,7 +96,8 @@ func TestPlanOfSettings(t *testing.T) {
 			}
 			continue
 		}
-		if err != nil || !slices.Equal(stepsOf(p), want.steps) || p.Differences != want.differences || !strings.Contains(strings.Join(p.Notes, "\n"), want.note) {
+		if err != nil || !slices.Equal(stepsOf(p), want.steps) || p.Differences != want.differences ||
+			!strings.Contains(strings.Join(p.Notes, "\n"), want.note) {
 			t.Errorf("%s:\n%q, %d differences, notes %q, error %v\nwant %+v", file, stepsOf(p), p.Differences, p.Notes, err, want)
 		}
 	}
@@ -109,7 +110,10 @@ func TestExportNoticesNewGrantTo(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, line := range []string{"grant_to: plain", "budget: 3", "signed: true", "expires_after: 30d", "max_bytes: 64MiB", "carl: invited as writer", "crowd-a: writer through plain"} {
+	for _, line := range []string{
+		"grant_to: plain", "budget: 3", "signed: true", "expires_after: 30d",
+		"max_bytes: 64MiB", "carl: invited as writer", "crowd-a: writer through plain",
+	} {
 		if !strings.Contains(string(text), line) {
 			t.Errorf("the export lacks %q:\n%s", line, text)
 		}
@@ -155,7 +159,7 @@ func (r *hookRecorder) CreateHook(_ context.Context, _ bus.RoomID, h bus.NewHook
 
 // A lifetime below a second must not be rounded to 0, which means for ever.
 func TestHookThatEndsAtOnceIsNotPermanent(t *testing.T) {
-	s, _ := cluster(t)
+	s, _ := testState(t)
 	p, err := planOf("rooms: {alerts: {durable: true, hooks: {brief: {expires: '2026-12-22T20:00:00.5Z'}}}}", s, Options{})
 	if err != nil || len(p.Steps) != 1 {
 		t.Fatalf("%q, error %v", stepsOf(p), err)
@@ -167,7 +171,7 @@ func TestHookThatEndsAtOnceIsNotPermanent(t *testing.T) {
 }
 
 func TestErrorsNamePastedCharacters(t *testing.T) {
-	s, _ := cluster(t)
+	s, _ := testState(t)
 	for text, want := range map[string]string{
 		"users:\n\tbob: {}\n":                                                        "line 2 has a tab in column 1",
 		"users:\n  ann: {}\n\u00a0\u00a0bob: {}\n":                                   "line 3 has a no-break space (U+00A0) in column 1",

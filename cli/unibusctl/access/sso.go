@@ -14,10 +14,10 @@ import (
 	"unibus.internal/bus/admin"
 )
 
-// SSO is the section about the company's provider of accounts. Its users are not in the file:
-// their groups decide. A missing section changes nothing.
+// SSO is the single sign-on (OIDC) section. SSO users are not listed in the file; their groups determine their access.
+// A missing section changes nothing.
 type SSO struct {
-	Issuer string                                 `yaml:"issuer" json:"issuer"` // none: nobody signs in any more
+	Issuer string                                 `yaml:"issuer" json:"issuer"` // "none" disables single sign-on
 	Client string                                 `yaml:"client,omitempty" json:"client,omitempty"`
 	SignIn string                                 `yaml:"sign_in,omitempty" json:"sign_in,omitempty"` // empty: 7d
 	Lasts  string                                 `yaml:"lasts,omitempty" json:"lasts,omitempty"`     // empty: SignIn
@@ -31,10 +31,10 @@ type SSO struct {
 	CA           Text   `yaml:"ca,omitempty" json:"ca,omitempty"`           // the text of a PEM file
 	Replace      *bool  `yaml:"replace,omitempty" json:"replace,omitempty"` // nil: people may replace their own key by signing in
 
-	Previous *[]PreviousProvider `yaml:"previous,omitempty" json:"previous,omitempty"` // nil: see declared
+	Previous *[]PreviousProvider `yaml:"previous,omitempty" json:"previous,omitempty"` // if nil, see settingOrDefault
 }
 
-// noIssuer is the issuer of a provider that lets nobody in any more.
+// noIssuer is the issuer value that disables single sign-on.
 const noIssuer = "none"
 
 // settings returns the section as the cluster keeps it.
@@ -78,18 +78,18 @@ func (s SSO) settings() (out bus.SSOSettings, err error) {
 	return out, out.Validate()
 }
 
-// exportSSO returns the section for a state; nil: nobody signs in.
+// exportSSO returns the sso section for a state, or nil if single sign-on is off.
 func exportSSO(s State) *SSO {
 	if s.SSO.Issuer == "" {
 		return nil
 	}
-	is := s.openRooms()
+	is := s.normalizedSSO()
 	out := &SSO{
-		Issuer: is.Issuer, Client: is.Client, SignIn: spelledSeconds(is.SignIn), Groups: map[string]map[bus.RoomID]bus.RoomRole{},
+		Issuer: is.Issuer, Client: is.Client, SignIn: formatSeconds(is.SignIn), Groups: map[string]map[bus.RoomID]bus.RoomRole{},
 		Claim: is.Claim, Scopes: is.Scopes, Params: is.Params, Redirect: is.Redirect, ClientSecret: is.ClientSecret, CA: Text(is.CA),
 	}
 	if is.Renews() {
-		out.Lasts = spelledSeconds(is.Lasts)
+		out.Lasts = formatSeconds(is.Lasts)
 	}
 	var previous []PreviousProvider
 	for _, p := range is.Previous {
@@ -110,7 +110,7 @@ func exportSSO(s State) *SSO {
 	return out
 }
 
-func spelledSeconds(s int64) string {
+func formatSeconds(s int64) string {
 	if s%(24*3600) == 0 {
 		return fmt.Sprintf("%dd", s/(24*3600))
 	}
@@ -127,46 +127,46 @@ func (s *State) ReadSSO(ctx context.Context, from admin.Accounts) error {
 	return err
 }
 
-// sso plans the change of the provider. Its rooms must be there by then: the cluster refuses
-// others, and a refused step is tried again and again.
-func (p *planner) sso() {
+// planSSO plans the change of the single sign-on settings. The rooms that they name must exist by then, because the
+// cluster rejects unknown rooms and a rejected step would be retried repeatedly.
+func (p *planner) planSSO() {
 	if p.file.SSO == nil {
 		return
 	}
 	want, err := p.file.SSO.settings()
 	if err != nil {
-		p.fail("sso: %v", err)
+		p.addProblem("sso: %v", err)
 		return
 	}
 	fresh := false
 	for _, g := range want.Groups {
 		for _, r := range g.Rooms {
-			room, there := p.rooms[r.Room]
+			room, exists := p.rooms[r.Room]
 			_, planned := p.file.Rooms[r.Room]
 			switch {
-			case !there && planned:
-				p.waits = true
-				p.note("the provider of accounts stays as it is until room %s is there", r.Room)
+			case !exists && planned:
+				p.waitsForJoin = true
+				p.addNote("the provider of accounts stays as it is until room %s is there", r.Room)
 				return
-			case !there:
-				p.fail("sso: group %s opens room %s, which is not there", g.Group, r.Room)
+			case !exists:
+				p.addProblem("sso: group %s opens room %s, which is not there", g.Group, r.Room)
 			case room.Status != bus.RoomActive:
-				p.fail("sso: group %s opens room %s, which is archived", g.Group, r.Room)
+				p.addProblem("sso: group %s opens room %s, which is archived", g.Group, r.Room)
 			case room.Encrypted:
-				p.fail("sso: group %s opens room %s, which is encrypted: its owners admit people", g.Group, r.Room)
+				p.addProblem("sso: group %s opens room %s, which is encrypted: its owners admit people", g.Group, r.Room)
 			}
 			fresh = fresh || !slices.ContainsFunc(p.Rooms, func(is bus.RoomDetail) bool { return is.Room == r.Room })
 		}
 	}
-	have := p.openRooms()
+	have := p.normalizedSSO()
 	moved := have.Issuer != want.Issuer || have.Client != want.Client
-	if _, stated := declared(p.file, p.file.SSO.Previous, nil); !stated && !moved {
+	if _, stated := settingOrDefault(p.file, p.file.SSO.Previous, nil); !stated && !moved {
 		want.Previous = have.Previous
 	}
 	if reflect.DeepEqual(have, want) {
 		return
 	}
-	p.providerChange(have, want)
+	p.checkProviderChange(have, want)
 	if want.Previous == nil && have.Previous != nil {
 		want.Previous = []bus.SSOProvider{} // nil would keep the list
 	}
@@ -180,16 +180,16 @@ func (p *planner) sso() {
 			what = fmt.Sprintf("let people in by their accounts at %s, as client %s", want.Issuer, want.Client)
 		}
 	}
-	r := takes // people may lose rooms
+	r := phaseRevoke // people may lose rooms
 	if have.Issuer == "" || fresh {
-		r = givesMembers
+		r = phaseMembers
 	}
-	p.add(r, "sso", what, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) { return p.o.Accounts.SetSSO(ctx, want) })
+	p.addStep(r, "sso", what, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) { return p.opts.Accounts.SetSSO(ctx, want) })
 }
 
-// openRooms returns the settings in the order of a file, without rooms that were archived since:
+// normalizedSSO returns the settings in the order of a file, without rooms that were archived since:
 // no file may name them.
-func (s State) openRooms() bus.SSOSettings {
+func (s State) normalizedSSO() bus.SSOSettings {
 	out := s.SSO
 	out.Groups = []bus.SSOGroup{}
 	for _, g := range s.SSO.Groups {

@@ -10,16 +10,16 @@ import (
 	"unibus.internal/bus"
 )
 
-// PreviousProvider says what has become of an issuer and client under which people got their accounts.
+// PreviousProvider records an earlier OIDC issuer and client, and whether it is the same provider as the current one.
 type PreviousProvider struct {
 	Issuer string `yaml:"issuer" json:"issuer"`
 	Client string `yaml:"client" json:"client"`
 	Same   *bool  `yaml:"same_provider" json:"same_provider"` // required: neither answer is safe as a default
 }
 
-// providerChange notes whom a new issuer or client affects. It refuses the plan if the cluster would refuse it, as far
+// checkProviderChange notes whom a new issuer or client affects. It refuses the plan if the cluster would refuse it, as far
 // as the state shows: see MayChangeProvider in package bus/access, which also knows who was removed from a room.
-func (p *planner) providerChange(have, want bus.SSOSettings) {
+func (p *planner) checkProviderChange(have, want bus.SSOSettings) {
 	if have.Issuer == want.Issuer && have.Client == want.Client && slices.Equal(have.Previous, want.Previous) {
 		return
 	}
@@ -33,12 +33,12 @@ func (p *planner) providerChange(have, want bus.SSOSettings) {
 		}
 	}
 	for _, key := range slices.SortedFunc(maps.Keys(byProvider), func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }) {
-		p.affected(byProvider[key], have, want)
+		p.noteAffectedUsers(byProvider[key], have, want)
 	}
 }
 
-// affected notes what happens to the users of one earlier issuer and client.
-func (p *planner) affected(users []bus.UserInfo, have, want bus.SSOSettings) {
+// noteAffectedUsers notes what happens to the users of one earlier issuer and client.
+func (p *planner) noteAffectedUsers(users []bus.UserInfo, have, want bus.SSOSettings) {
 	var active, restricted []string
 	for _, u := range users {
 		status := cmp.Or(p.file.Users[u.Handle].Status, u.Status)
@@ -59,33 +59,35 @@ func (p *planner) affected(users []bus.UserInfo, have, want bus.SSOSettings) {
 	switch {
 	case want.Issuer == "":
 		if len(active) > 0 && account.Of(have) {
-			p.note("these people keep their access until it ends, and cannot renew it: %s", someOf(active))
+			p.addNote("these people keep their access until it ends, and cannot renew it: %s", formatNameList(active))
 		}
 		return
 	case account.Of(want):
-		p.note("same provider as %s: these people keep their accounts, and whoever is out stays out: %s", at, someOf(append(restricted, active...)))
+		p.addNote("same provider as %s: these people keep their accounts, and whoever is out stays out: %s", at,
+			formatNameList(append(restricted, active...)))
 		return
 	}
 	if len(active) > 0 {
-		p.note("the accounts of %s no longer count. The access of these people runs out unless they run %s on their machine: %s",
-			at, "unibusctl join", someOf(active))
+		p.addNote("the accounts of %s no longer count. The access of these people runs out unless they run %s on their machine: %s",
+			at, "unibusctl join", formatNameList(active))
 	}
 	if len(restricted) > 0 {
-		p.note("WARNING: these people of %s could sign in under a new name, unless the provider refuses them: %s", at, someOf(restricted))
+		p.addNote("WARNING: these people of %s could sign in under a new name, unless the provider refuses them: %s", at,
+			formatNameList(restricted))
 	}
 	if listed {
 		return
 	}
-	p.note("if it is the same provider, and people keep their subjects, add this to the section sso; for another one, write false:")
-	p.note("  previous: [{issuer: %q, client: %q, same_provider: true}]", account.Issuer, account.Client)
+	p.addNote("if it is the same provider, and people keep their subjects, add this to the section sso; for another one, write false:")
+	p.addNote("  previous: [{issuer: %q, client: %q, same_provider: true}]", account.Issuer, account.Client)
 	if len(restricted) > 0 {
-		p.refusal = bus.E(bus.Invalid, "nothing was changed: %s could sign in under a new name, and the file does not say whether the provider is the same", someOf(restricted)).
+		p.refusal = bus.E(bus.Invalid, "nothing was changed: %s could sign in under a new name, and the file does not say whether the provider is the same", formatNameList(restricted)).
 			WithHint("add the line previous to the section sso, as above")
 	}
 }
 
-// someOf lists names, up to what a person reads.
-func someOf(names []string) string {
+// formatNameList joins names, and abbreviates a long list.
+func formatNameList(names []string) string {
 	const maxNames = 50
 	if more := len(names) - maxNames; more > 0 {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), more)

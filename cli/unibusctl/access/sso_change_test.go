@@ -17,14 +17,20 @@ func TestPlanShowsWhomANewProviderAffects(t *testing.T) {
 		notes   []string
 		refused bool
 	}{
-		moved + "}": {[]string{"on their machine: bob", "could sign in under a new name, unless the provider refuses them: gone (revoked)", offer}, true},
-		"sso: {issuer: 'https://old.example.org', client: other}":  {[]string{"gone (revoked)", offer}, true},
-		moved + entry + ", same_provider: true}]}":                 {[]string{"whoever is out stays out: gone (revoked), bob"}, false},
-		moved + entry + ", same_provider: false}]}":                {[]string{"on their machine: bob", "refuses them: gone (revoked)"}, false},
+		moved + "}": {[]string{
+			"on their machine: bob",
+			"could sign in under a new name, unless the provider refuses them: gone (revoked)", offer,
+		}, true},
+		"sso: {issuer: 'https://old.example.org', client: other}": {[]string{"gone (revoked)", offer}, true},
+		moved + entry + ", same_provider: true}]}":                {[]string{"whoever is out stays out: gone (revoked), bob"}, false},
+		moved + entry + ", same_provider: false}]}": {[]string{
+			"on their machine: bob",
+			"refuses them: gone (revoked)",
+		}, false},
 		"sso: {issuer: 'https://old.example.org', client: unibus}": {nil, false},
 	} {
 		for _, switchedOff := range []bool{false, true} {
-			s, _ := cluster(t)
+			s, _ := testState(t)
 			account := &bus.Account{Issuer: "https://old.example.org", Client: "unibus"}
 			s.Users[1].Account, s.Users[4].Account = account, account
 			if !switchedOff {
@@ -41,7 +47,7 @@ func TestPlanShowsWhomANewProviderAffects(t *testing.T) {
 			}
 		}
 	}
-	s, _ := cluster(t)
+	s, _ := testState(t)
 	if _, err := planOf(moved+entry+"}]}", s, Options{}); err == nil || !strings.Contains(err.Error(), "needs same_provider") {
 		t.Errorf("an entry without the answer: %v", err)
 	}

@@ -10,28 +10,28 @@ import (
 	"unibus.internal/bus/admin"
 )
 
-// told keeps what a plan has made of the provider.
-type told struct {
+// ssoRecorder records the SSO settings that a plan applies.
+type ssoRecorder struct {
 	admin.Accounts
-	is bus.SSOSettings
+	settings bus.SSOSettings
 }
 
-func (a *told) SetSSO(_ context.Context, to bus.SSOSettings) (bus.Change, error) {
-	a.is = to
+func (a *ssoRecorder) SetSSO(_ context.Context, to bus.SSOSettings) (bus.Change, error) {
+	a.settings = to
 	return bus.Change{Verified: true}, nil
 }
 
-// The section about company accounts becomes one step, and none when it was applied. An exported
-// file has it, and no users with accounts, whom --prune spares.
+// The sso section becomes one step, and none once it is applied. An export has the section but no SSO users, and
+// --prune leaves those users alone.
 func TestSSOSection(t *testing.T) {
-	s, _ := cluster(t)
+	s, _ := testState(t)
 	for i, u := range s.Users {
 		if u.Handle == "bob" {
 			s.Users[i].Account = &bus.Account{Groups: []string{"oncall"}}
 		}
 	}
 	const head = "sso:\n  issuer: https://id.example.org\n  client: unibus\n"
-	accounts := &told{}
+	accounts := &ssoRecorder{}
 	plan := func(text string, o Options) (string, Plan) {
 		f, err := Parse(strings.NewReader(text))
 		o.Accounts = accounts
@@ -69,11 +69,13 @@ func TestSSOSection(t *testing.T) {
 	}
 
 	_, p := plan(head+"  lasts: 3d\n  sign_in: 30d\n  replace: false\n  groups: {oncall: {ops: writer}, dev: {}}\n", Options{})
-	if _, err := p.Steps[0].Do(t.Context(), nil); err != nil || accounts.is.Lasts != 3*86400 || accounts.is.SignIn != 30*86400 || !accounts.is.NoReplace {
-		t.Fatalf("%+v, %v", accounts.is, err)
+	if _, err := p.Steps[0].Do(t.Context(), nil); err != nil || accounts.settings.Lasts != 3*86400 ||
+		accounts.settings.SignIn != 30*86400 || !accounts.settings.NoReplace {
+		t.Fatalf("%+v, %v", accounts.settings, err)
 	}
-	s.SSO = accounts.is
-	s.SSO.Groups = append(slices.Clone(s.SSO.Groups), bus.SSOGroup{Group: "before", Rooms: []bus.InvitedRoom{{Room: "old", Role: bus.Reader}}})
+	s.SSO = accounts.settings
+	s.SSO.Groups = append(slices.Clone(s.SSO.Groups),
+		bus.SSOGroup{Group: "before", Rooms: []bus.InvitedRoom{{Room: "old", Role: bus.Reader}}})
 	out, err := Export(s).Bytes()
 	if err != nil {
 		t.Fatal(err)
@@ -84,7 +86,8 @@ func TestSSOSection(t *testing.T) {
 	if got, _ := plan(string(out), Options{Prune: true}); got != "" {
 		t.Errorf("the exported file changes %q", got)
 	}
-	if got, p := plan("sso: {issuer: none}\n", Options{}); got != "let nobody in by a company account any more" || !slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Takes }) {
+	if got, p := plan("sso: {issuer: none}\n", Options{}); got != "let nobody in by a company account any more" ||
+		!slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Takes }) {
 		t.Errorf("no provider: %q", got)
 	}
 }

@@ -13,10 +13,10 @@ import (
 // maxUncopiedAge is the recovery point that state backups promise.
 const maxUncopiedAge = 5 * time.Minute
 
-// stateBackups checks that changes reach the off-site copy. A cluster without state backups is not
+// checkStateBackups checks that changes reach the off-site copy. A cluster without state backups is not
 // broken, so it gets a recommendation, which leaves the exit code alone.
-func (v *examination) stateBackups(ctx context.Context, d *admin.Live) {
-	if d.View.Level() < stream.Level8 { // only the nodes know what they have copied
+func (v *checker) checkStateBackups(ctx context.Context, d *admin.Live) {
+	if d.View.Level() < stream.Level8 { // below level 8, each node keeps its backup cursor locally
 		return
 	}
 	const next = "journalctl -u unibus-backup-state.service, on each node"
@@ -27,22 +27,22 @@ func (v *examination) stateBackups(ctx context.Context, d *admin.Live) {
 	}
 	switch oldest := cursor.OldestChange(writes, d.View.State()); {
 	case err != nil:
-		v.add(term.Unknown, "cluster", "backup.state", "unibusctl cluster status", "%v", err)
+		v.addCheck(term.Unknown, "cluster", "backup.state", "unibusctl cluster status", "%v", err)
 	case !cursor.Enabled():
 		v.recommend("set up state backups, or a lost site undoes every access change since the last backup that was copied away: unibusctl help backups")
 	case oldest.IsZero():
-		v.add(term.OK, "cluster", "backup.state", "", "every change is in %s", cursor.Name)
+		v.addCheck(term.OK, "cluster", "backup.state", "", "every change is in %s", cursor.Name)
 	default:
 		severity, age := term.OK, max(0, v.Now().Sub(oldest))
 		if age > maxUncopiedAge {
 			severity = term.Warning
 		}
-		v.add(severity, "cluster", "backup.state", next, "the oldest change that is not copied is %s old", age.Round(time.Second))
+		v.addCheck(severity, "cluster", "backup.state", next, "the oldest change that is not copied is %s old", age.Round(time.Second))
 	}
 }
 
-func (v *examination) recommend(what string) {
+func (v *checker) recommend(what string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.recommended = append(v.recommended, what)
+	v.recommendations = append(v.recommendations, what)
 }

@@ -1,4 +1,4 @@
-// Package doctor checks on a live cluster that unibus keeps its promises.
+// Package doctor verifies the security and durability guarantees of a live cluster.
 //
 // It does not rely on the nodes' own reports where it can test: it connects with
 // and without a key, publishes messages that must pass and messages that must be
@@ -6,6 +6,5 @@
 // own, one of them revoked, and a room. Their access expires a minute after a
 // run.
 //
-// If a question gets no answer, the [Check] has the status Unknown or Critical,
-// never OK.
+// A [Check] that gets no response has the status Unknown or Critical, never OK.
 package doctor

@@ -22,13 +22,13 @@ import (
 )
 
 const (
-	// Within is the longest time that an examination needs on a healthy network.
+	// Within is the time limit for all checks on a healthy network.
 	Within         = 15 * time.Second
-	questionWithin = 3 * time.Second // limit for one request
+	requestTimeout = 3 * time.Second // limit for one request
 )
 
-// Check is the result of one check. Proves is the promise that holds if the check
-// is OK, and is broken or unproven otherwise.
+// Check is the result of one check. It names the guarantee that holds if the status is OK, and is broken or unconfirmed
+// otherwise.
 type Check struct {
 	Status term.Severity `json:"status"`
 	Node   string        `json:"node"` // "cluster" if the check concerns all nodes
@@ -38,9 +38,8 @@ type Check struct {
 	Next   string        `json:"next"` // a command that helps; empty if the check is OK
 }
 
-// promises maps each kind of check to the promise that it proves. Every check
-// needs an entry here.
-func promises() map[string]string {
+// guaranteesByCheck maps each kind of check to the guarantee that it verifies. Every check needs an entry here.
+func guaranteesByCheck() map[string]string {
 	return map[string]string{
 		"nats.tls":         "clients can connect to the server, and it belongs to this cluster",
 		"nats.version":     "clients cannot bypass the auth callout through a known bug",
@@ -75,7 +74,7 @@ func promises() map[string]string {
 	}
 }
 
-// Options give an examination its access.
+// Options holds the addresses and credentials that the checks use.
 type Options struct {
 	Reach     nodes.Reach      // needs the ops seed; with the sys seed doctor can also ask remote servers about themselves
 	Inventory *nodes.Inventory // nil: examine only the nodes of Reach's URLs
@@ -85,14 +84,14 @@ type Options struct {
 	Now       func() time.Time
 }
 
-// OpenLive opens the live KV with the ops seed of reach.
+// OpenLive opens the control-plane state with the ops seed of reach.
 type OpenLive func(ctx context.Context, reach nodes.Reach) (*admin.Live, error)
 
-// Report is the result of an examination.
+// Report is the result of all checks.
 type Report struct {
 	Checks  []Check  // sorted by node and name
 	Nodes   int      // number of examined nodes
-	Unasked []string // questions that doctor could not ask, and the missing option
+	Unasked []string // checks that were skipped, each with the option that it needs
 
 	Recommended []string // what a healthy cluster should also have; it does not affect Worst
 }
@@ -116,76 +115,75 @@ func (r Report) Bad() (bad []string) {
 	return bad
 }
 
-// Examine checks every node and the cluster. When ctx ends, the open questions
-// count as unanswered.
+// Examine checks every node and the cluster. Requests still pending when ctx ends count as failed.
 func Examine(ctx context.Context, o Options) Report {
-	v := &examination{Options: o, unasked: map[string]bool{}}
+	v := &checker{Options: o, skipped: map[string]bool{}}
 	v.listNodes()
-	v.examine(ctx)
-	slices.SortStableFunc(v.found, func(x, y Check) int {
+	v.runChecks(ctx)
+	slices.SortStableFunc(v.checks, func(x, y Check) int {
 		return cmp.Or(cmp.Compare(x.Node, y.Node), cmp.Compare(x.Name, y.Name))
 	})
-	unasked := slices.AppendSeq([]string{}, maps.Keys(v.unasked))
+	unasked := slices.AppendSeq([]string{}, maps.Keys(v.skipped))
 	slices.Sort(unasked)
-	return Report{Checks: v.found, Nodes: len(v.nodes), Unasked: unasked, Recommended: append([]string{}, v.recommended...)}
+	return Report{Checks: v.checks, Nodes: len(v.nodes), Unasked: unasked, Recommended: append([]string{}, v.recommendations...)}
 }
 
-// examination is one run of Examine. Its methods are safe for concurrent use.
-type examination struct {
+// checker holds the state of one run of all checks. Its methods are safe for concurrent use.
+type checker struct {
 	Options
-	nodes   []*node
+	nodes   []*targetNode
 	mu      sync.Mutex
-	found   []Check
-	unasked map[string]bool
+	checks  []Check
+	skipped map[string]bool
 
-	recommended []string
+	recommendations []string
 }
 
-// node is a node, with its known addresses.
-type node struct {
+// targetNode is a node, with its known addresses.
+type targetNode struct {
 	name, natsURL, apiURL string
-	known                 *nodes.Node // its entry in the inventory; nil without an inventory
+	inventoryEntry        *nodes.Node // its entry in the inventory; nil without an inventory
 	info                  sys.Info    // zero until the server has answered
 }
 
-func (v *examination) add(s term.Severity, node, check, next, format string, args ...any) {
+func (v *checker) addCheck(s term.Severity, node, check, next, format string, args ...any) {
 	if s == term.OK {
 		next = ""
 	}
 	kind, _, _ := strings.Cut(check, " ") // "bucket KV_UNIBUS_users"
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.found = append(v.found, Check{s, node, check, term.OneLine(fmt.Sprintf(format, args...)), promises()[kind], next})
+	v.checks = append(v.checks, Check{s, node, check, term.OneLine(fmt.Sprintf(format, args...)), guaranteesByCheck()[kind], next})
 }
 
-// test adds a check: Critical with the reason why, or OK if why is empty.
-func (v *examination) test(node, check, next, ok, why string) {
+// addPassOrFail records a check as Critical with the reason why, or as OK if why is empty.
+func (v *checker) addPassOrFail(node, check, next, ok, why string) {
 	if why != "" {
-		v.add(term.Critical, node, check, next, "%s", why)
+		v.addCheck(term.Critical, node, check, next, "%s", why)
 		return
 	}
-	v.add(term.OK, node, check, "", "%s", ok)
+	v.addCheck(term.OK, node, check, "", "%s", ok)
 }
 
-// skip notes a question that doctor cannot ask, because an option is missing.
-func (v *examination) skip(what string) {
+// addSkipped records a check that cannot run because an option is missing.
+func (v *checker) addSkipped(what string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.unasked[what] = true
+	v.skipped[what] = true
 }
 
 // listNodes lists the nodes of the inventory. Without one it lists the nodes of the
 // URLs.
-func (v *examination) listNodes() {
+func (v *checker) listNodes() {
 	if v.Inventory != nil {
 		for _, n := range v.Inventory.Nodes {
-			v.nodes = append(v.nodes, &node{name: n.Name, natsURL: n.NATSURL(), apiURL: n.APIURL(), known: &n})
+			v.nodes = append(v.nodes, &targetNode{name: n.Name, natsURL: n.NATSURL(), apiURL: n.APIURL(), inventoryEntry: &n})
 		}
 		return
 	}
-	v.skip("route ports, admin listeners and monitors: give --inventory")
+	v.addSkipped("route ports, admin listeners and monitors: give --inventory")
 	for i, u := range v.Reach.NATS {
-		p := &node{name: strings.TrimPrefix(u, "tls://"), natsURL: u}
+		p := &targetNode{name: strings.TrimPrefix(u, "tls://"), natsURL: u}
 		if i < len(v.Reach.API) {
 			p.apiURL = v.Reach.API[i]
 		}
@@ -193,22 +191,22 @@ func (v *examination) listNodes() {
 	}
 }
 
-// examine runs all checks that need no probe user at once. Meanwhile it prepares
+// runChecks runs all checks that need no probe user at once. Meanwhile it prepares
 // the probe users, and then connects to every node with them.
-func (v *examination) examine(ctx context.Context) {
-	v.each(func(p *node) { v.checkServer(ctx, p) })
+func (v *checker) runChecks(ctx context.Context) {
+	v.forEachNode(func(p *targetNode) { v.checkServer(ctx, p) })
 	var work sync.WaitGroup
-	work.Go(func() { v.each(func(p *node) { v.inspect(ctx, p) }) })
-	work.Go(func() { v.streams(ctx) })
-	probes, holders := v.prepare(ctx)
+	work.Go(func() { v.forEachNode(func(p *targetNode) { v.checkNode(ctx, p) }) })
+	work.Go(func() { v.checkStreams(ctx) })
+	probes, holders := v.prepareProbes(ctx)
 	if probes != nil {
-		v.callouts(holders)
+		v.checkCalloutLeases(holders)
 		v.runProbes(ctx, probes)
 	}
 	work.Wait()
 }
 
-func (v *examination) each(do func(p *node)) {
+func (v *checker) forEachNode(do func(p *targetNode)) {
 	var work sync.WaitGroup
 	for _, p := range v.nodes {
 		work.Go(func() { do(p) })
@@ -216,14 +214,14 @@ func (v *examination) each(do func(p *node)) {
 	work.Wait()
 }
 
-// streams checks the health of every stream, and writes to each, because a stream
+// checkStreams checks the health of every stream, and writes to each, because a stream
 // can look healthy and still refuse writes.
-func (v *examination) streams(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, questionWithin)
+func (v *checker) checkStreams(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	nc, err := v.Reach.DialOps(ctx)
 	if err != nil {
-		v.add(term.Critical, "cluster", "store", "unibusctl cluster status", "no server accepts the ops seed: %v", err)
+		v.addCheck(term.Critical, "cluster", "store", "unibusctl cluster status", "no server accepts the ops seed: %v", err)
 		return
 	}
 	defer nc.Close()
@@ -243,43 +241,46 @@ func (v *examination) streams(ctx context.Context) {
 	reports := v.streamHealth(ctx, nc)
 	work.Wait()
 	for i, h := range reports {
-		v.bucket(h)
+		v.checkStreamHealth(h)
 		next := bus.Command("unibusctl --direct cluster repair %s --dry-run", h.Stream)
 		why := ""
 		if err := writes[i].err; err != nil {
 			why = "takes no write: " + err.Error()
 		}
-		// The time shows a node that is slow as the leader, although it has no fault.
+		// The duration reveals a leader that is slow but reports no fault.
 		ok := fmt.Sprintf("a record was stored by a quorum in %d ms, led by %s", writes[i].took.Milliseconds(), h.Leader)
-		v.test("cluster", "write "+h.Stream, next, ok, why)
+		v.addPassOrFail("cluster", "write "+h.Stream, next, ok, why)
 	}
 }
 
 // streamHealth returns the health of the streams. While a follower is behind, it asks
 // again: on a busy stream a healthy follower is often one record behind, but not
 // each time.
-func (v *examination) streamHealth(ctx context.Context, nc *nats.Conn) []stream.Health {
+func (v *checker) streamHealth(ctx context.Context, nc *nats.Conn) []stream.Health {
 	reports := stream.HealthOfAll(ctx, nc)
 	again := time.NewTicker(250 * time.Millisecond)
 	defer again.Stop()
-	for tries := 0; tries < 6 && slices.ContainsFunc(reports, func(h stream.Health) bool { return h.Err == nil && h.FollowersCurrent < stream.Replicas-1 }); tries++ {
+	for tries := 0; tries < 6 && slices.ContainsFunc(reports, func(h stream.Health) bool {
+		return h.Err == nil &&
+			h.FollowersCurrent < stream.Replicas-1
+	}); tries++ {
 		select {
 		case <-ctx.Done():
 			return reports
 		case <-again.C:
 		}
-		for i, now := range stream.HealthOfAll(ctx, nc) {
-			if reports[i].FollowersCurrent < stream.Replicas-1 && now.Err == nil {
-				reports[i] = now
+		for i, latest := range stream.HealthOfAll(ctx, nc) {
+			if reports[i].FollowersCurrent < stream.Replicas-1 && latest.Err == nil {
+				reports[i] = latest
 			}
 		}
 	}
 	return reports
 }
 
-func (v *examination) bucket(h stream.Health) {
+func (v *checker) checkStreamHealth(h stream.Health) {
 	check, next := "bucket "+h.Stream, bus.Command("nats --context unibus-ops stream info %s", h.Stream)
-	said := fmt.Sprintf("R%d, leader %s, followers current %d/%d", h.Copies(), h.Leader, h.FollowersCurrent, stream.Replicas-1)
+	summary := fmt.Sprintf("R%d, leader %s, followers current %d/%d", h.Copies(), h.Leader, h.FollowersCurrent, stream.Replicas-1)
 	switch {
 	case h.Err != nil:
 		if e := new(bus.Error); h.Absent && errors.As(h.Err, &e) {
@@ -287,25 +288,27 @@ func (v *examination) bucket(h stream.Health) {
 		} else if bus.CodeOf(h.Err) == bus.Conflict && h.Replicas != stream.Replicas {
 			next = bus.Command("nats --context unibus-ops stream edit %s --replicas %d", h.Stream, stream.Replicas)
 		}
-		v.add(term.Critical, "cluster", check, next, "%v", h.Err)
+		v.addCheck(term.Critical, "cluster", check, next, "%v", h.Err)
 	case h.Leader == "":
-		v.add(term.Critical, "cluster", check, next, "no leader: %s", said)
+		v.addCheck(term.Critical, "cluster", check, next, "no leader: %s", summary)
 	case h.FollowersCurrent < stream.Replicas-1:
-		v.add(term.Warning, "cluster", check, next, "%s", said)
+		v.addCheck(term.Warning, "cluster", check, next, "%s", summary)
 	case h.Filled() >= stream.NearLimit:
-		next = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, h.LimitBytes>>20+min(h.LimitBytes>>20/4, 96)) // the smallest account then keeps space for a revoke
-		v.add(term.Warning, "cluster", check, next, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.Filled())
+		// the smallest account then keeps space for a revoke
+		next = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream,
+			h.LimitBytes>>20+min(h.LimitBytes>>20/4, 96))
+		v.addCheck(term.Warning, "cluster", check, next, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.Filled())
 	default:
-		v.add(term.OK, "cluster", check, "", "%s, defined as it must be", said)
+		v.addCheck(term.OK, "cluster", check, "", "%s, defined as it must be", summary)
 	}
 }
 
 // natsOptions returns the options of every connection: one attempt, to one
 // server.
-func (v *examination) natsOptions(more ...nats.Option) []nats.Option {
+func (v *checker) natsOptions(more ...nats.Option) []nats.Option {
 	trust, _ := sys.Trust(v.Reach.CA) // the caller has read this file before
 	return append([]nats.Option{
-		nats.Secure(trust), nats.NoReconnect(), nats.Timeout(questionWithin), nats.Name("unibus doctor"), nats.IgnoreDiscoveredServers(),
+		nats.Secure(trust), nats.NoReconnect(), nats.Timeout(requestTimeout), nats.Name("unibus doctor"), nats.IgnoreDiscoveredServers(),
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}),
 	}, more...)
 }

@@ -23,7 +23,14 @@ func TestClockOffset(t *testing.T) {
 	ended := began.Add(200 * time.Millisecond)
 	for _, c := range []struct {
 		clock, want time.Duration
-	}{{0, 0}, {time.Second, 0}, {-time.Second, -900 * time.Millisecond}, {3 * time.Second, 1900 * time.Millisecond}, {-6 * time.Second, -5900 * time.Millisecond}, {7 * time.Second, 5900 * time.Millisecond}} {
+	}{
+		{0, 0},
+		{time.Second, 0},
+		{-time.Second, -900 * time.Millisecond},
+		{3 * time.Second, 1900 * time.Millisecond},
+		{-6 * time.Second, -5900 * time.Millisecond},
+		{7 * time.Second, 5900 * time.Millisecond},
+	} {
 		if got := clockOffset(began.Truncate(time.Second).Add(c.clock), began, ended); got != c.want {
 			t.Errorf("a clock at %s: %s, want %s", c.clock, got, c.want)
 		}
@@ -49,9 +56,9 @@ func TestMembershipSeverity(t *testing.T) {
 		{`{"status":"faulty","node":"n1","error":"its store takes no writes; it stays in service: n2 does not serve"}`, term.Critical},
 	} {
 		answer = c.answer
-		v := &examination{Options: Options{Reach: nodes.Reach{CA: ca}, Now: time.Now}}
-		v.membership(t.Context(), &node{name: "n1", apiURL: api.URL})
-		if got := v.found[0]; got.Name != "membership" || got.Status != c.want {
+		v := &checker{Options: Options{Reach: nodes.Reach{CA: ca}, Now: time.Now}}
+		v.checkMembership(t.Context(), &targetNode{name: "n1", apiURL: api.URL})
+		if got := v.checks[0]; got.Name != "membership" || got.Status != c.want {
 			t.Errorf("%s: %+v, want %s", c.answer, got, c.want)
 		}
 	}

@@ -12,32 +12,32 @@ import (
 )
 
 const (
-	// maxGrants is the largest number of grants that one examination lists.
+	// maxGrants is the maximum number of grants that one run lists.
 	maxGrants = 50
 	// auditTimeout limits the search for who has set expiries and grant_to.
 	auditTimeout = 5 * time.Second
 )
 
-// grants lists what earlier releases have stored against the rules of delegation and continuity, and
-// each grant_to that has ended with its maker's right.
-func (v *examination) grants(ctx context.Context, d *admin.Live) {
+// checkGrants reports grants stored by earlier releases that violate the delegation or continuity rules, and each
+// grant_to whose creator has lost the right to grant it.
+func (v *checker) checkGrants(ctx context.Context, d *admin.Live) {
 	state := d.View.State()
 	found := access.Violations(state, nil)
 	if len(found) > 0 || needsAudit(state) {
 		if changes, err := settingChanges(ctx, d); err == nil {
 			found = access.Violations(state, changes)
 		} else {
-			v.skip("who has set expiries and grant_to: the audit log was not read in time, so the check grants guesses")
+			v.addSkipped("who has set expiries and grant_to: the audit log was not read in time, so the check grants guesses")
 		}
 	}
 	for _, f := range found[:min(len(found), maxGrants)] {
-		v.add(term.Warning, "cluster", "grants", f.End, "%s", f.Found)
+		v.addCheck(term.Warning, "cluster", "grants", f.End, "%s", f.Found)
 	}
 	switch {
 	case len(found) == 0:
-		v.add(term.OK, "cluster", "grants", "", "none outlasts the right of whoever made it")
+		v.addCheck(term.OK, "cluster", "grants", "", "none outlasts the right of whoever made it")
 	case len(found) > maxGrants:
-		v.add(term.Warning, "cluster", "grants", "unibusctl doctor, after those above", "and %d more", len(found)-maxGrants)
+		v.addCheck(term.Warning, "cluster", "grants", "unibusctl doctor, after those above", "and %d more", len(found)-maxGrants)
 	}
 }
 

@@ -29,40 +29,42 @@ import (
 
 // checkServer reads the INFO of a server, and checks that the server belongs to this
 // cluster.
-func (v *examination) checkServer(ctx context.Context, p *node) {
-	ctx, cancel := context.WithTimeout(ctx, questionWithin)
+func (v *checker) checkServer(ctx context.Context, p *targetNode) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	info, err := sys.ReadInfo(ctx, nodes.HostPort(p.natsURL))
 	if err != nil {
-		v.add(term.Critical, p.name, "nats.tls", "systemctl status unibus-nats, on the node", "does not answer: %v", err)
+		v.addCheck(term.Critical, p.name, "nats.tls", "systemctl status unibus-nats, on the node", "does not answer: %v", err)
 		return
 	}
 	p.info = info
-	if p.known == nil && info.Name != "" {
+	if p.inventoryEntry == nil && info.Name != "" {
 		p.name = info.Name
 	}
 	var why string
 	switch {
-	case p.known != nil && info.Name != p.name:
+	case p.inventoryEntry != nil && info.Name != p.name:
 		why = fmt.Sprintf("another server answers there: %s", term.Quote(info.Name))
 	case !info.AuthRequired:
 		why = "lets clients in without authentication"
 	case !info.TLSRequired:
 		why = "does not require TLS"
 	default:
-		why = v.handshake(ctx, nodes.HostPort(p.natsURL))
+		why = v.handshakeProblem(ctx, nodes.HostPort(p.natsURL))
 	}
-	v.test(p.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", nodes.HostPort(p.natsURL)), "TLS, signed by the CA of --ca", why)
+	v.addPassOrFail(p.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", nodes.HostPort(p.natsURL)),
+		"TLS, signed by the CA of --ca", why)
 	why = ""
 	if !sys.VersionAllowed(info.Version) {
 		why = fmt.Sprintf("runs nats-server %s; the oldest allowed is %s", term.Quote(info.Version), sys.OldestVersion)
 	}
-	v.test(p.name, "nats.version", "install nats-server v"+sys.OldestVersion+" or newer, one node at a time", "nats-server "+info.Version, why)
+	v.addPassOrFail(p.name, "nats.version", "install nats-server v"+sys.OldestVersion+" or newer, one node at a time",
+		"nats-server "+info.Version, why)
 }
 
-// handshake returns the reason why a client that trusts --ca cannot connect to
+// handshakeProblem returns the reason why a client that trusts --ca cannot connect to
 // a port, or "".
-func (v *examination) handshake(ctx context.Context, address string) string {
+func (v *checker) handshakeProblem(ctx context.Context, address string) string {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return err.Error()
@@ -80,43 +82,45 @@ func (v *examination) handshake(ctx context.Context, address string) string {
 	return ""
 }
 
-// inspect runs the checks of one node that need no probe user.
-func (v *examination) inspect(ctx context.Context, p *node) {
+// checkNode runs the checks of one node that need no probe user.
+func (v *checker) checkNode(ctx context.Context, p *targetNode) {
 	var work sync.WaitGroup
-	work.Go(func() { v.membership(ctx, p) })
+	work.Go(func() { v.checkMembership(ctx, p) })
 	if p.apiURL != "" {
 		work.Go(func() {
-			v.certificate(ctx, p, "cert.api", nodes.Port{Address: nodes.HostPort(p.apiURL), Leaf: string(pki.APILeaf)})
+			v.checkCertificate(ctx, p, "cert.api", nodes.Port{Address: nodes.HostPort(p.apiURL), Leaf: string(pki.APILeaf)})
 		})
 	}
-	if p.known != nil {
-		route := v.Inventory.RouteAddress(*p.known)
-		work.Go(func() { v.certificate(ctx, p, "cert.route", nodes.Port{Address: route, Leaf: string(pki.RouteLeaf)}) })
-		work.Go(func() { v.route(ctx, p, route) })
+	if p.inventoryEntry != nil {
+		route := v.Inventory.RouteAddress(*p.inventoryEntry)
+		work.Go(func() {
+			v.checkCertificate(ctx, p, "cert.route", nodes.Port{Address: route, Leaf: string(pki.RouteLeaf)})
+		})
+		work.Go(func() { v.checkRouteTLS(ctx, p, route) })
 		work.Go(func() { v.checkLoopback(ctx, p) })
 	}
 	if p.info.ID != "" {
 		work.Go(func() {
-			v.certificate(ctx, p, "cert.client", nodes.Port{Address: nodes.HostPort(p.natsURL), Leaf: string(pki.ServerLeaf)})
+			v.checkCertificate(ctx, p, "cert.client", nodes.Port{Address: nodes.HostPort(p.natsURL), Leaf: string(pki.ServerLeaf)})
 		})
-		work.Go(func() { v.refusesStrangers(p) })
+		work.Go(func() { v.checkRejectsUnauthenticated(p) })
 		work.Go(func() { v.checkVarz(ctx, p) })
 	}
 	work.Wait()
 }
 
-// refusesStrangers tries to connect without a key, and with a key that is not
+// checkRejectsUnauthenticated tries to connect without a key, and with a key that is not
 // registered.
-func (v *examination) refusesStrangers(p *node) {
+func (v *checker) checkRejectsUnauthenticated(p *targetNode) {
 	kp, _ := nkeys.CreateUser() // the system always has randomness
 	pub, _ := kp.PublicKey()
-	v.refused(p, "deny.anonymous", "unibusctl config check --dir /etc/unibus, on the node")
-	v.refused(p, "deny.unknown", "journalctl -u unibus-authcallout, on the node", nats.Nkey(pub, kp.Sign))
+	v.checkConnectionRefused(p, "deny.anonymous", "unibusctl config check --dir /etc/unibus, on the node")
+	v.checkConnectionRefused(p, "deny.unknown", "journalctl -u unibus-authcallout, on the node", nats.Nkey(pub, kp.Sign))
 }
 
-// refused checks that the server refuses a connection. No answer is a failure
+// checkConnectionRefused checks that the server refuses a connection. No answer is a failure
 // too.
-func (v *examination) refused(p *node, check, next string, with ...nats.Option) {
+func (v *checker) checkConnectionRefused(p *targetNode, check, next string, with ...nats.Option) {
 	started := v.Now()
 	nc, err := nats.Connect(p.natsURL, v.natsOptions(with...)...)
 	took := v.Now().Sub(started).Round(time.Millisecond)
@@ -128,13 +132,13 @@ func (v *examination) refused(p *node, check, next string, with ...nats.Option) 
 	case !errors.Is(err, nats.ErrAuthorization):
 		why = fmt.Sprintf("was not refused, but got no answer: %v", err)
 	}
-	v.test(p.name, check, next, fmt.Sprintf("refused in %s", took), why)
+	v.addPassOrFail(p.name, check, next, fmt.Sprintf("refused in %s", took), why)
 }
 
-// membership checks /healthz, and compares the Date of the answer with the clock.
-func (v *examination) membership(ctx context.Context, p *node) {
+// checkMembership checks /healthz, and compares the Date of the answer with the clock.
+func (v *checker) checkMembership(ctx context.Context, p *targetNode) {
 	if p.apiURL == "" {
-		v.skip("the API of " + p.name + ": give its --api-url")
+		v.addSkipped("the API of " + p.name + ": give its --api-url")
 		return
 	}
 	began := v.Now()
@@ -150,18 +154,18 @@ func (v *examination) membership(ctx context.Context, p *node) {
 	case !h.Reached:
 		why = "does not answer: " + h.Error
 		next = "systemctl status unibus-membership, on the node"
-	case p.known != nil && h.Node != p.name:
+	case p.inventoryEntry != nil && h.Node != p.name:
 		why = fmt.Sprintf("another node answers there: %s", term.Quote(h.Node))
 	case !h.Ready:
 		why = "may not serve: " + h.Error
-	case h.Status != "ok": // another node must not go down now
+	case h.Status != "ok": // Critical, so that a rollout does not take another node down now
 		why = "serves in spite of a fault: " + h.Error
 	case h.Error != "":
 		severity, why = term.Warning, "serves, but "+h.Error
 	default:
 		severity, why = term.OK, "healthz 200, "+h.Version
 	}
-	v.add(severity, p.name, "membership", next, "%s", why)
+	v.addCheck(severity, p.name, "membership", next, "%s", why)
 	if !h.Reached {
 		return
 	}
@@ -170,59 +174,58 @@ func (v *examination) membership(ctx context.Context, p *node) {
 	fix := "chronyc tracking, on the node"
 	switch {
 	case err != nil:
-		v.add(term.Unknown, p.name, "clock", fix, "the API sends no date")
+		v.addCheck(term.Unknown, p.name, "clock", fix, "the API sends no date")
 	case strings.Contains(h.Error, "clock"):
-		v.add(term.Critical, p.name, "clock", fix, "the node and the others disagree: %s", h.Error)
+		v.addCheck(term.Critical, p.name, "clock", fix, "the node and the others disagree: %s", h.Error)
 	case off.Abs() >= 5*time.Second:
-		v.add(term.Critical, p.name, "clock", fix, "off by %s or more from this machine's", off.Round(100*time.Millisecond))
+		v.addCheck(term.Critical, p.name, "clock", fix, "off by %s or more from this machine's", off.Round(100*time.Millisecond))
 	case off.Abs() >= 2*time.Second:
-		v.add(term.Warning, p.name, "clock", fix, "off by %s or more from this machine's", off.Round(100*time.Millisecond))
+		v.addCheck(term.Warning, p.name, "clock", fix, "off by %s or more from this machine's", off.Round(100*time.Millisecond))
 	default:
-		v.add(term.OK, p.name, "clock", "", "at most about 3 s from this machine's")
+		v.addCheck(term.OK, p.name, "clock", "", "at most about 3 s from this machine's")
 	}
 }
 
-// clockOffset returns the smallest possible offset of a clock that sent the date
-// said between began and ended. The date has whole seconds. The offset is 0 if a
-// correct clock could have sent this date.
-func clockOffset(said, began, ended time.Time) time.Duration {
-	if ahead := said.Sub(ended); ahead > 0 {
+// clockOffset returns the smallest possible offset of a clock that sent date between began and ended. date has whole
+// seconds. The offset is 0 if a correct clock could have sent it.
+func clockOffset(date, began, ended time.Time) time.Duration {
+	if ahead := date.Sub(ended); ahead > 0 {
 		return ahead
 	}
-	if behind := said.Add(time.Second).Sub(began); behind < 0 {
+	if behind := date.Add(time.Second).Sub(began); behind < 0 {
 		return behind
 	}
 	return 0
 }
 
-// certificate checks the certificate of a port.
-func (v *examination) certificate(ctx context.Context, p *node, check string, port nodes.Port) {
-	ctx, cancel := context.WithTimeout(ctx, questionWithin)
+// checkCertificate checks the certificate of a port.
+func (v *checker) checkCertificate(ctx context.Context, p *targetNode, check string, port nodes.Port) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	shown, err := port.Look(ctx)
 	if err != nil {
-		v.add(term.Critical, p.name, check, bus.Command("unibusctl pki status --connect %s", port.Address), "%v", err)
+		v.addCheck(term.Critical, p.name, check, bus.Command("unibusctl pki status --connect %s", port.Address), "%v", err)
 		return
 	}
 	next := nodes.Renew(p.name)
 	row := pki.PortRow(shown, v.Now())
 	if row.Severity != term.OK {
-		v.add(row.Severity, p.name, check, next, "%s", row.Note)
+		v.addCheck(row.Severity, p.name, check, next, "%s", row.Note)
 		return
 	}
 	if port.Leaf != string(pki.RouteLeaf) {
-		if why := v.handshake(ctx, port.Address); why != "" {
-			v.add(term.Critical, p.name, check, next, "%s", why)
+		if why := v.handshakeProblem(ctx, port.Address); why != "" {
+			v.addCheck(term.Critical, p.name, check, next, "%s", why)
 			return
 		}
 	}
-	v.add(term.OK, p.name, check, "", "%d days left", row.Days)
+	v.addCheck(term.OK, p.name, check, "", "%d days left", row.Days)
 }
 
-// route checks that the server refuses routes without a certificate and with one
+// checkRouteTLS checks that the server refuses routes without a certificate and with one
 // of another CA. On the node itself it also tries the server's certificate for
 // clients.
-func (v *examination) route(ctx context.Context, p *node, address string) {
+func (v *checker) checkRouteTLS(ctx context.Context, p *targetNode, address string) {
 	tries := map[string][]tls.Certificate{"no certificate": nil}
 	if own, err := (pki.Minter{Now: v.Now(), Rand: rand.Reader}).Authority(pki.ClusterCA); err == nil {
 		tries["a certificate of another authority"] = []tls.Certificate{{Certificate: [][]byte{own.Cert.Raw}, PrivateKey: own.Key}}
@@ -235,11 +238,11 @@ func (v *examination) route(ctx context.Context, p *node, address string) {
 	}
 	why := ""
 	for with, certs := range tries {
-		if said := tryRoute(ctx, address, certs); said != "" {
-			why = fmt.Sprintf("with %s: %s", with, said)
+		if problem := tryRoute(ctx, address, certs); problem != "" {
+			why = fmt.Sprintf("with %s: %s", with, problem)
 		}
 	}
-	v.test(p.name, "route.tls", "unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }", fmt.Sprintf("TLS only, and %d strangers refused", len(tries)), why)
+	v.addPassOrFail(p.name, "route.tls", "unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }", fmt.Sprintf("TLS only, and %d strangers refused", len(tries)), why)
 }
 
 // tryRoute tries to open a route. It returns "" if the server closes the
@@ -247,7 +250,7 @@ func (v *examination) route(ctx context.Context, p *node, address string) {
 // the server has checked the client's certificate, so only the first read shows
 // whether the server accepted it.
 func tryRoute(ctx context.Context, address string, certs []tls.Certificate) string {
-	ctx, cancel := context.WithTimeout(ctx, questionWithin)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -272,17 +275,17 @@ func tryRoute(ctx context.Context, address string, certs []tls.Certificate) stri
 		if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
 			return "uses plaintext, not TLS"
 		}
-		return timedOut(err)
+		return timeoutProblem(err)
 	}
 	if _, err := session.Read(make([]byte, 1)); err != nil {
-		return timedOut(err)
+		return timeoutProblem(err)
 	}
 	return "ADMITTED: the server continued the connection"
 }
 
-// timedOut reports a timeout as a failure: a server that refuses a connection
+// timeoutProblem reports a timeout as a failure: a server that refuses a connection
 // closes it at once.
-func timedOut(err error) string {
+func timeoutProblem(err error) string {
 	if e := net.Error(nil); errors.As(err, &e) && e.Timeout() {
 		return "was not refused in time"
 	}
@@ -291,13 +294,13 @@ func timedOut(err error) string {
 
 // checkLoopback checks that the listeners for loopback cannot be reached from other
 // machines.
-func (v *examination) checkLoopback(ctx context.Context, p *node) {
+func (v *checker) checkLoopback(ctx context.Context, p *targetNode) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	own := ownAddresses()
 	var addresses []string
 	local := false
-	for _, address := range p.known.Addresses() {
+	for _, address := range p.inventoryEntry.Addresses() {
 		ip := net.ParseIP(address)
 		local = local || ip != nil && (ip.IsLoopback() || slices.Contains(own, ip.String()))
 		if ip == nil || !ip.IsLoopback() {
@@ -308,10 +311,13 @@ func (v *examination) checkLoopback(ctx context.Context, p *node) {
 		addresses = append(addresses, own...)
 	}
 	if len(addresses) == 0 {
-		v.skip("monitors from outside: this machine has no address but loopback")
+		v.addSkipped("monitors from outside: this machine has no address but loopback")
 		return
 	}
-	listeners := map[string]int{"monitor": p.known.Ports.Monitor, "membership's admin listener": p.known.Ports.MembershipAdmin, "authcallout's admin listener": p.known.Ports.AuthcalloutAdmin}
+	listeners := map[string]int{
+		"monitor":                     p.inventoryEntry.Ports.Monitor,
+		"membership's admin listener": p.inventoryEntry.Ports.MembershipAdmin, "authcallout's admin listener": p.inventoryEntry.Ports.AuthcalloutAdmin,
+	}
 	var mu sync.Mutex
 	open := []string{}
 	var work sync.WaitGroup
@@ -331,7 +337,8 @@ func (v *examination) checkLoopback(ctx context.Context, p *node) {
 	}
 	work.Wait()
 	slices.Sort(open)
-	v.test(p.name, "monitor.loopback", "on the node, bind the listener to 127.0.0.1: http in nats/node.conf, or UNIBUS_ADMIN_LISTEN in membership.env or authcallout.env", "not to be reached from outside", strings.Join(open, "; "))
+	v.addPassOrFail(p.name, "monitor.loopback",
+		"on the node, bind the listener to 127.0.0.1: http in nats/node.conf, or UNIBUS_ADMIN_LISTEN in membership.env or authcallout.env", "not to be reached from outside", strings.Join(open, "; "))
 }
 
 // ownAddresses returns the addresses of this machine, except loopback and
@@ -350,20 +357,24 @@ func ownAddresses() (out []string) {
 }
 
 // checkVarz checks the configuration that a server reports in VARZ.
-func (v *examination) checkVarz(ctx context.Context, p *node) {
-	ctx, cancel := context.WithTimeout(ctx, questionWithin)
+func (v *checker) checkVarz(ctx context.Context, p *targetNode) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	z, asked, err := askVarz(ctx, v.Reach, p.natsURL, p.known)
+	z, asked, err := fetchVarz(ctx, v.Reach, p.natsURL, p.inventoryEntry)
 	if !asked {
-		v.skip("the state of the server of " + p.name + ": give --sys-seed")
+		v.addSkipped("the state of the server of " + p.name + ": give --sys-seed")
 		return
 	}
 	if err != nil {
-		v.add(term.Unknown, p.name, "listeners", "nats --context unibus-sys server report", "the server does not report its state: %v", err)
+		v.addCheck(term.Unknown, p.name, "listeners", "nats --context unibus-sys server report",
+			"the server does not report its state: %v", err)
 		return
 	}
 	why := []string{}
-	for name, port := range map[string]int{"gateway": z.Gateway.Port, "leafnode": z.Leaf.Port, "mqtt": z.MQTT.Port, "websocket": z.Websocket.Port, "https monitor": z.HTTPSPort} {
+	for name, port := range map[string]int{
+		"gateway": z.Gateway.Port, "leafnode": z.Leaf.Port, "mqtt": z.MQTT.Port,
+		"websocket": z.Websocket.Port, "https monitor": z.HTTPSPort,
+	} {
 		if port != 0 {
 			why = append(why, fmt.Sprintf("%s listener on port %d", name, port))
 		}
@@ -375,24 +386,29 @@ func (v *examination) checkVarz(ctx context.Context, p *node) {
 		why = append(why, fmt.Sprintf("the monitor is bound to %s, not to loopback", term.Quote(z.HTTPHost)))
 	}
 	slices.Sort(why)
-	v.test(p.name, "listeners", "unibusctl config check --dir /etc/unibus, on the node", "no leafnode, websocket, mqtt or gateway; the monitor on loopback", strings.Join(why, "; "))
+	v.addPassOrFail(p.name, "listeners", "unibusctl config check --dir /etc/unibus, on the node",
+		"no leafnode, websocket, mqtt or gateway; the monitor on loopback", strings.Join(why, "; "))
 	fault := ""
 	if c := z.JetStream.Config; c == nil || !c.SyncAlways || !c.Strict {
 		fault = "jetstream is off, or runs without sync_interval: always or strict: true"
 	}
-	v.test(p.name, "durability", "unibusctl config check --dir /etc/unibus, on the node", "every write is synced before it is acknowledged", fault)
-	v.drift(ctx, p, z.ConfigDigest)
+	v.addPassOrFail(p.name, "durability", "unibusctl config check --dir /etc/unibus, on the node",
+		"every write is synced before it is acknowledged", fault)
+	v.checkConfigDrift(ctx, p, z.ConfigDigest)
 }
 
-// askVarz reads the VARZ of a server. With the sys seed it can ask any server.
+// fetchVarz reads the VARZ of a server. With the sys seed it can ask any server.
 // Without it, it asks the monitor, which works only on the node itself. asked is
 // false if neither is possible.
-func askVarz(ctx context.Context, reach nodes.Reach, natsURL string, known *nodes.Node) (z sys.Varz, asked bool, err error) {
+func fetchVarz(ctx context.Context, reach nodes.Reach, natsURL string, known *nodes.Node) (z sys.Varz, asked bool, err error) {
 	if reach.SysSeed != "" {
 		z, err = reach.Varz(ctx, natsURL)
 		return z, true, err
 	}
-	if known == nil || !slices.ContainsFunc(known.Addresses(), func(s string) bool { return nodes.IsLoopback(s) || slices.Contains(ownAddresses(), s) }) {
+	if known == nil || !slices.ContainsFunc(known.Addresses(), func(s string) bool {
+		return nodes.IsLoopback(s) ||
+			slices.Contains(ownAddresses(), s)
+	}) {
 		return z, false, nil
 	}
 	monitor, err := sys.NewMonitor(fmt.Sprintf("http://127.0.0.1:%d", known.Ports.Monitor))
@@ -402,16 +418,16 @@ func askVarz(ctx context.Context, reach nodes.Reach, natsURL string, known *node
 	return z, true, err
 }
 
-var digestForm = regexp.MustCompile(`[0-9a-f]{64}`)
+var digestPattern = regexp.MustCompile(`[0-9a-f]{64}`)
 
-// drift checks that the server runs the configuration on its disk.
-func (v *examination) drift(ctx context.Context, p *node, runs string) {
+// checkConfigDrift checks that the server runs the configuration on its disk.
+func (v *checker) checkConfigDrift(ctx context.Context, p *targetNode, runs string) {
 	if v.Etc == "" || v.Node != p.name {
 		return
 	}
 	binary, err := lint.FindServer(v.Server)
 	if err != nil {
-		v.add(term.Unknown, p.name, "config", "--nats-server BINARY", "not compared: %v", err)
+		v.addCheck(term.Unknown, p.name, "config", "--nats-server BINARY", "not compared: %v", err)
 		return
 	}
 	disk, err := lint.Digest(ctx, binary, v.Etc)
@@ -419,8 +435,9 @@ func (v *examination) drift(ctx context.Context, p *node, runs string) {
 	switch {
 	case err != nil:
 		why = "the server refuses the configuration on disk: " + term.OneLine(err.Error())
-	case disk == "" || disk != digestForm.FindString(runs):
+	case disk == "" || disk != digestPattern.FindString(runs):
 		why = "the server runs another configuration than the one on disk"
 	}
-	v.test(p.name, "config", bus.Command("unibusctl config check --dir %s, then reload the server", v.Etc), "the server runs the configuration on disk", why)
+	v.addPassOrFail(p.name, "config", bus.Command("unibusctl config check --dir %s, then reload the server", v.Etc),
+		"the server runs the configuration on disk", why)
 }

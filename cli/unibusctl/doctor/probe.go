@@ -22,11 +22,11 @@ import (
 )
 
 const (
-	// probeAccess is the time for which the probe users may connect.
-	probeAccess = time.Minute
-	// answerWithin limits the time in which all services have to acknowledge a
+	// probeAccessTTL is the time for which the probe users may connect.
+	probeAccessTTL = time.Minute
+	// ackTimeout limits the time in which all services have to acknowledge a
 	// change.
-	answerWithin = 2 * time.Second
+	ackTimeout = 2 * time.Second
 )
 
 // probeUser is one of doctor's own users. Its key is derived from the ops seed,
@@ -38,9 +38,9 @@ type probeUser struct {
 	key bus.UserKey
 }
 
-type probes struct {
-	in, out, gone probeUser // a member of the probe room, a user without rooms, and a revoked user
-	room          bus.RoomID
+type probeSet struct {
+	member, nonMember, revoked probeUser // a member of the probe room, a user without rooms, and a revoked user
+	room                       bus.RoomID
 }
 
 func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
@@ -60,74 +60,74 @@ func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
 	return p, err
 }
 
-// prepare creates the probe users if they are missing, and lets them connect for
+// prepareProbes creates the probe users if they are missing, and lets them connect for
 // a minute. It also returns the holders of leases.
-func (v *examination) prepare(ctx context.Context) (*probes, []lease.Holder) {
-	p := &probes{}
+func (v *checker) prepareProbes(ctx context.Context) (*probeSet, []lease.Holder) {
+	p := &probeSet{}
 	for _, u := range []struct {
 		to      *probeUser
 		purpose string
-	}{{&p.in, "in"}, {&p.out, "out"}, {&p.gone, "gone"}} {
+	}{{&p.member, "in"}, {&p.nonMember, "out"}, {&p.revoked, "gone"}} {
 		var err error
 		if *u.to, err = deriveProbe(v.Reach.OpsSeed, u.purpose); err != nil {
-			v.add(term.Unknown, "cluster", "probe", "unibusctl env", "no probe: %v", err)
+			v.addCheck(term.Unknown, "cluster", "probe", "unibusctl env", "no probe: %v", err)
 			return nil, nil
 		}
 	}
 	d, err := v.Live(ctx, v.Reach)
 	if err != nil {
-		v.add(term.Critical, "cluster", "store", "unibusctl cluster status", "the state cannot be proven current: %v", err)
+		v.addCheck(term.Critical, "cluster", "store", "unibusctl cluster status", "the state cannot be proven current: %v", err)
 		return nil, nil
 	}
 	defer d.Close() // the check "records" reports unreadable records
-	v.add(term.OK, "cluster", "store", "", "a barrier was stored by a quorum")
+	v.addCheck(term.OK, "cluster", "store", "", "a barrier was stored by a quorum")
 	broken, restore := []string{}, ""
 	for _, b := range d.View.State().Broken() {
 		broken = append(broken, fmt.Sprintf("%s %s cannot be read", b.Bucket, b.Key))
 		restore = bus.Command("nats --context unibus-ops kv revert %s %s REVISION, with the last good one of kv history; not if unibusctl audit list shows a later change that took access away", b.Bucket, b.Key)
 	}
-	v.test("cluster", "records", restore, "every record can be read", strings.Join(broken, "; "))
-	v.crowds(ctx, d)
-	v.forwards(ctx, d)
-	v.grants(ctx, d)
-	v.stateBackups(ctx, d)
-	if err := v.admit(ctx, d, p); err != nil {
-		v.add(term.Unknown, "cluster", "probe", "unibusctl --direct user list", "the probe users cannot be prepared: %v", err)
+	v.addPassOrFail("cluster", "records", restore, "every record can be read", strings.Join(broken, "; "))
+	v.checkConnectionLimits(ctx, d)
+	v.checkForwarders(ctx, d)
+	v.checkGrants(ctx, d)
+	v.checkStateBackups(ctx, d)
+	if err := v.registerProbeUsers(ctx, d, p); err != nil {
+		v.addCheck(term.Unknown, "cluster", "probe", "unibusctl --direct user list", "the probe users cannot be prepared: %v", err)
 		return nil, d.View.Holders()
 	}
 	return p, d.View.Holders()
 }
 
-// crowds reports users whose clients close each other's connections. The auth services
-// record them in the audit.
-func (v *examination) crowds(ctx context.Context, d *admin.Live) {
+// checkConnectionLimits reports users with so many clients that these evict each other's connections. The auth services
+// record that in the audit log.
+func (v *checker) checkConnectionLimits(ctx context.Context, d *admin.Live) {
 	records, _, err := d.Audit(ctx, bus.AuditQuery{Action: bus.AuditCrowded, Since: v.Now().Add(-bus.AuditCrowdedEvery)})
 	if err != nil {
-		v.add(term.Unknown, "cluster", "connections", "unibusctl audit list --action "+bus.AuditCrowded, "%v", err)
+		v.addCheck(term.Unknown, "cluster", "connections", "unibusctl audit list --action "+bus.AuditCrowded, "%v", err)
 		return
 	}
-	told := map[string]bool{}
+	reported := map[string]bool{}
 	for _, r := range records {
-		if told[r.User] {
+		if reported[r.User] {
 			continue
 		}
-		told[r.User] = true
+		reported[r.User] = true
 		who := r.User
 		if u, _, err := d.View.State().Find(who); err == nil {
 			who = string(u.Handle)
 		}
-		v.add(term.Warning, "cluster", "connections", bus.Command("unibusctl conn list --user %s", who), "%s has %s", who, r.Detail)
+		v.addCheck(term.Warning, "cluster", "connections", bus.Command("unibusctl conn list --user %s", who), "%s has %s", who, r.Detail)
 	}
-	if len(told) == 0 {
-		v.add(term.OK, "cluster", "connections", "", "no user has too many")
+	if len(reported) == 0 {
+		v.addCheck(term.OK, "cluster", "connections", "", "no user has too many")
 	}
 }
 
-// forwards reports those that hand on no messages now. It is no fault of a node.
-func (v *examination) forwards(ctx context.Context, d *admin.Live) {
+// checkForwarders warns of forwarders that are not delivering messages. That is not a node fault.
+func (v *checker) checkForwarders(ctx context.Context, d *admin.Live) {
 	all, err := change.Forwards(ctx, d.Store)
 	if err != nil {
-		v.add(term.Unknown, "cluster", "forwards", "unibusctl room forwarders", "%v", err)
+		v.addCheck(term.Unknown, "cluster", "forwards", "unibusctl room forwarders", "%v", err)
 		return
 	}
 	var idle []string
@@ -137,60 +137,63 @@ func (v *examination) forwards(ctx context.Context, d *admin.Live) {
 		}
 	}
 	if len(idle) > 0 {
-		v.add(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", strings.Join(idle, "; "))
+		v.addCheck(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", strings.Join(idle, "; "))
 		return
 	}
-	v.add(term.OK, "cluster", "forwards", "", "%d, and all work", len(all))
+	v.addCheck(term.OK, "cluster", "forwards", "", "%d, and all work", len(all))
 }
 
-// admit creates the missing records and sets the expiry of the probe users. It
-// needs no proof of these changes: a service makes a barrier before it refuses a
-// user, so the users can connect at once.
-func (v *examination) admit(ctx context.Context, d *admin.Live, p *probes) error {
-	if d.View.State().UserRecords() == 0 { // otherwise a probe user would be the first user, and bootstrap could not register the first admin
+// registerProbeUsers creates the missing records and sets the expiry of the probe users. It does not wait for
+// confirmation: a service syncs with a barrier before it denies a user, so they can connect immediately.
+func (v *checker) registerProbeUsers(ctx context.Context, d *admin.Live, p *probeSet) error {
+	// otherwise a probe user would be the first user, and bootstrap could not register the first admin
+	if d.View.State().UserRecords() == 0 {
 		return bus.E(bus.Conflict, "there are no users yet; run unibusctl --direct bootstrap first")
 	}
-	tag := p.in.key.Hex()[:8]
+	tag := p.member.key.Hex()[:8]
 	p.room = bus.RoomID("doctor-" + tag)
-	soon := func(action string, about bus.AuditEntry, do func(ctx context.Context) (change.Result, error)) (bus.Change, error) {
+	applyChange := func(action string, about bus.AuditEntry, do func(ctx context.Context) (change.Result, error)) (bus.Change, error) {
 		return d.Record(ctx, action, about, func() (bus.Change, error) {
-			wctx, cancel := context.WithTimeout(ctx, answerWithin)
+			wctx, cancel := context.WithTimeout(ctx, ackTimeout)
 			defer cancel()
 			return change.Answer(do(wctx))
 		})
 	}
-	for purpose, u := range map[string]probeUser{"in": p.in, "out": p.out, "gone": p.gone} {
+	for purpose, u := range map[string]probeUser{"in": p.member, "out": p.nonMember, "gone": p.revoked} {
 		handle, about := bus.Handle("doctor-"+tag+"-"+purpose), bus.AuditEntry{User: u.key.NKey(), Detail: "probe of the doctor"}
 		if _, _, ok := d.View.State().User(u.key); !ok {
-			if _, err := soon("user.add", about, func(ctx context.Context) (change.Result, error) {
+			if _, err := applyChange("user.add", about, func(ctx context.Context) (change.Result, error) {
 				return d.Store.AddUser(ctx, u.key, handle, bus.Member)
 			}); err != nil {
 				return err
 			}
 		}
 	}
-	if u, _, _ := d.View.State().User(p.gone.key); u.Status != bus.Revoked {
-		_, err := soon("user.revoke", bus.AuditEntry{User: p.gone.key.NKey()}, func(ctx context.Context) (change.Result, error) { return d.Store.RevokeUser(ctx, p.gone.key) })
+	if u, _, _ := d.View.State().User(p.revoked.key); u.Status != bus.Revoked {
+		_, err := applyChange("user.revoke", bus.AuditEntry{User: p.revoked.key.NKey()},
+			func(ctx context.Context) (change.Result, error) { return d.Store.RevokeUser(ctx, p.revoked.key) })
 		if err != nil {
 			return err
 		}
 	}
 	for range 2 { // CreateRoom may have been interrupted before it added the owner; a second call adds it
-		if _, _, ok := d.View.State().Membership(p.room, p.in.key); ok {
+		if _, _, ok := d.View.State().Membership(p.room, p.member.key); ok {
 			break
 		}
-		_, err := soon("room.create", bus.AuditEntry{User: p.in.key.NKey(), Room: p.room}, func(ctx context.Context) (change.Result, error) {
-			return d.Store.CreateRoom(ctx, p.room, p.in.key, bus.RoomOptions{Description: "probe of unibusctl doctor"})
-		})
+		_, err := applyChange("room.create", bus.AuditEntry{User: p.member.key.NKey(), Room: p.room},
+			func(ctx context.Context) (change.Result, error) {
+				return d.Store.CreateRoom(ctx, p.room, p.member.key, bus.RoomOptions{Description: "probe of unibusctl doctor"})
+			})
 		if err != nil {
 			return err
 		}
 	}
-	until := v.Now().Add(probeAccess)
-	changes, err := nodes.AtOnce([]probeUser{p.in, p.out}, func(u probeUser) (bus.Change, error) {
-		return soon("user.set", bus.AuditEntry{User: u.key.NKey(), Detail: "expiry, by the doctor"}, func(ctx context.Context) (change.Result, error) {
-			return d.Store.PatchUser(ctx, u.key, bus.UserPatch{Expires: true, ExpiresAt: &until})
-		})
+	until := v.Now().Add(probeAccessTTL)
+	changes, err := nodes.AtOnce([]probeUser{p.member, p.nonMember}, func(u probeUser) (bus.Change, error) {
+		return applyChange("user.set", bus.AuditEntry{User: u.key.NKey(), Detail: "expiry, by the doctor"},
+			func(ctx context.Context) (change.Result, error) {
+				return d.Store.PatchUser(ctx, u.key, bus.UserPatch{Expires: true, ExpiresAt: &until})
+			})
 	})
 	if err != nil {
 		return err
@@ -201,50 +204,52 @@ func (v *examination) admit(ctx context.Context, d *admin.Live, p *probes) error
 	if silent = slices.Compact(silent); len(silent) > 0 {
 		why = "a change of access waits for " + strings.Join(silent, ", ")
 	}
-	v.test("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node", "every service with a lease acknowledged a change: "+changes[0].Callouts+" callouts", why)
+	v.addPassOrFail("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node",
+		"every service with a lease acknowledged a change: "+changes[0].Callouts+" callouts", why)
 	return nil
 }
 
-// callouts checks that every node has an auth service with a lease.
-func (v *examination) callouts(holders []lease.Holder) {
+// checkCalloutLeases checks that every node has an auth service with a lease.
+func (v *checker) checkCalloutLeases(holders []lease.Holder) {
 	for _, p := range v.nodes {
 		why := ""
 		if !slices.ContainsFunc(holders, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == p.name }) {
 			why = "no authcallout holds a lease on this node"
 		}
-		v.test(p.name, "callout", "journalctl -u unibus-authcallout, on the node", "holds a lease", why)
+		v.addPassOrFail(p.name, "callout", "journalctl -u unibus-authcallout, on the node", "holds a lease", why)
 	}
 }
 
 // runProbes connects to every node as each of the probe users, and tests their rights.
-func (v *examination) runProbes(ctx context.Context, p *probes) {
+func (v *checker) runProbes(ctx context.Context, p *probeSet) {
 	var mu sync.Mutex
-	inside := map[string]*nats.Conn{}
-	v.each(func(n *node) {
+	memberConns := map[string]*nats.Conn{}
+	v.forEachNode(func(n *targetNode) {
 		if n.info.ID == "" {
 			return // nats.tls has reported it
 		}
 		var work sync.WaitGroup
 		work.Go(func() {
-			v.refused(n, "deny.revoked", "unibusctl user show "+p.gone.key.NKey(), nats.Nkey(p.gone.key.NKey(), p.gone.kp.Sign))
+			v.checkConnectionRefused(n, "deny.revoked", "unibusctl user show "+p.revoked.key.NKey(),
+				nats.Nkey(p.revoked.key.NKey(), p.revoked.kp.Sign))
 		})
-		work.Go(func() { v.asOutsider(n, p) })
+		work.Go(func() { v.checkNonMember(n, p) })
 		work.Go(func() {
-			if nc := v.asMember(ctx, n, p); nc != nil {
+			if nc := v.checkMember(ctx, n, p); nc != nil {
 				mu.Lock()
 				defer mu.Unlock()
-				inside[n.name] = nc
+				memberConns[n.name] = nc
 			}
 		})
 		work.Wait()
 	})
-	v.across(ctx, p, inside)
-	for _, nc := range inside {
+	v.checkCrossNodeDelivery(ctx, p, memberConns)
+	for _, nc := range memberConns {
 		nc.Close()
 	}
 }
 
-func (v *examination) connectAs(n *node, u probeUser) (*nats.Conn, string) {
+func (v *checker) connectAs(n *targetNode, u probeUser) (*nats.Conn, string) {
 	nc, err := nats.Connect(n.natsURL, v.natsOptions(nats.Nkey(u.key.NKey(), u.kp.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(u.key)))...)
 	if err != nil {
 		return nil, fmt.Sprintf("the probe user is not admitted: %v", err)
@@ -252,32 +257,32 @@ func (v *examination) connectAs(n *node, u probeUser) (*nats.Conn, string) {
 	return nc, ""
 }
 
-// attempt is one publish or subscribe that must be allowed or must be refused.
-type attempt struct {
+// permissionProbe is one publish or subscribe that must be allowed or must be refused.
+type permissionProbe struct {
 	publish bool
 	subject string
 }
 
-func pub(subject string) attempt { return attempt{true, subject} }
-func sub(subject string) attempt { return attempt{false, subject} }
+func pub(subject string) permissionProbe { return permissionProbe{true, subject} }
+func sub(subject string) permissionProbe { return permissionProbe{false, subject} }
 
-func (t attempt) String() string {
+func (t permissionProbe) String() string {
 	if t.publish {
 		return "publish to " + t.subject
 	}
 	return "subscribe to " + t.subject
 }
 
-// try reports whether the server allows the operation. The server sends its -ERR
+// isAllowed reports whether the server allows the operation. The server sends its -ERR
 // before the PONG, so the error is known when the flush returns.
-func (t attempt) try(nc *nats.Conn) (allowed bool, err error) {
+func (t permissionProbe) isAllowed(nc *nats.Conn) (allowed bool, err error) {
 	if t.publish {
 		err = nc.Publish(t.subject, []byte("doctor"))
 	} else {
 		_, err = nc.SubscribeSync(t.subject)
 	}
 	if err == nil {
-		err = nc.FlushTimeout(questionWithin)
+		err = nc.FlushTimeout(requestTimeout)
 	}
 	if err != nil {
 		return false, err
@@ -286,28 +291,28 @@ func (t attempt) try(nc *nats.Conn) (allowed bool, err error) {
 	return last == nil || !strings.Contains(strings.ToLower(last.Error()), strings.ToLower(`"`+t.subject+`"`)), nil
 }
 
-// wrong lists the attempts that were refused although mayPass is true, or allowed
+// permissionMismatches lists the attempts that were refused although mayPass is true, or allowed
 // although it is false.
-func wrong(nc *nats.Conn, mayPass bool, all ...attempt) string {
+func permissionMismatches(nc *nats.Conn, wantAllowed bool, all ...permissionProbe) string {
 	var out []string
 	for _, t := range all {
-		allowed, err := t.try(nc)
+		allowed, err := t.isAllowed(nc)
 		switch {
 		case err != nil:
 			return fmt.Sprintf("%s: %v", t, err)
-		case allowed && !mayPass:
+		case allowed && !wantAllowed:
 			out = append(out, "ALLOWED to "+t.String())
-		case !allowed && mayPass:
+		case !allowed && wantAllowed:
 			out = append(out, "refused to "+t.String())
 		}
 	}
 	return strings.Join(out, "; ")
 }
 
-// beyond lists operations that every user must be refused. If the server allows
+// forbiddenOperations lists operations that every user must be refused. If the server allows
 // one of the publishes, the message does no harm.
-func beyond(p *probes, self, other bus.UserKey) []attempt {
-	return []attempt{
+func forbiddenOperations(p *probeSet, self, other bus.UserKey) []permissionProbe {
+	return []permissionProbe{
 		sub(">"), sub("room.>"), sub("store.>"), sub("feed.>"), sub("_INBOX.>"), sub(bus.InboxSubscribe(other)), sub(bus.NoticeSubscribe(other)),
 		sub("$SYS.>"), sub("$JS.>"), sub("$KV.>"), sub(bus.RoomSubscribe("doctor-other")),
 		pub(bus.RoomSubject("doctor-other", self, "probe")), pub(bus.RoomSubject(p.room, other, "forged")),
@@ -316,43 +321,45 @@ func beyond(p *probes, self, other bus.UserKey) []attempt {
 	}
 }
 
-func (v *examination) asOutsider(n *node, p *probes) {
-	nc, why := v.connectAs(n, p.out)
+func (v *checker) checkNonMember(n *targetNode, p *probeSet) {
+	nc, why := v.connectAs(n, p.nonMember)
 	if nc != nil {
 		defer nc.Close()
-		why = wrong(nc, true, sub(bus.InboxPrefix(p.out.key)+".probe"), sub(bus.NoticeSubscribe(p.out.key)))
+		why = permissionMismatches(nc, true, sub(bus.InboxPrefix(p.nonMember.key)+".probe"), sub(bus.NoticeSubscribe(p.nonMember.key)))
 		if why == "" {
-			why = wrong(nc, false, append(beyond(p, p.out.key, p.in.key), sub(bus.RoomSubscribe(p.room)), pub(bus.RoomSubject(p.room, p.out.key, "probe")))...)
+			why = permissionMismatches(nc, false, append(forbiddenOperations(p, p.nonMember.key, p.member.key),
+				sub(bus.RoomSubscribe(p.room)), pub(bus.RoomSubject(p.room, p.nonMember.key, "probe")))...)
 		}
 	}
-	v.test(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", why)
+	v.addPassOrFail(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", why)
 }
 
-// asMember tests the member of the probe room. It returns the connection, or nil.
-func (v *examination) asMember(ctx context.Context, n *node, p *probes) *nats.Conn {
-	next := "unibusctl --direct acl explain " + p.in.key.NKey()
-	nc, why := v.connectAs(n, p.in)
+// checkMember tests the member of the probe room. It returns the connection, or nil.
+func (v *checker) checkMember(ctx context.Context, n *targetNode, p *probeSet) *nats.Conn {
+	next := "unibusctl --direct acl explain " + p.member.key.NKey()
+	nc, why := v.connectAs(n, p.member)
 	if nc != nil {
-		why = v.echo(ctx, nc, p)
+		why = v.echoProblem(ctx, nc, p)
 	}
-	v.test(n.name, "allow.room", next, "received its own message in the probe room", why)
+	v.addPassOrFail(n.name, "allow.room", next, "received its own message in the probe room", why)
 	if nc == nil {
 		return nil
 	}
-	v.test(n.name, "deny.beyond", next, "all else is refused", wrong(nc, false, beyond(p, p.in.key, p.out.key)...))
+	v.addPassOrFail(n.name, "deny.beyond", next, "all else is refused",
+		permissionMismatches(nc, false, forbiddenOperations(p, p.member.key, p.nonMember.key)...))
 	return nc
 }
 
-func (v *examination) echo(ctx context.Context, nc *nats.Conn, p *probes) string {
-	ctx, cancel := context.WithTimeout(ctx, questionWithin)
+func (v *checker) echoProblem(ctx context.Context, nc *nats.Conn, p *probeSet) string {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	received, err := nc.SubscribeSync(bus.RoomSubscribe(p.room))
 	if err != nil {
 		return err.Error()
 	}
 	defer func() { _ = received.Unsubscribe() }()
-	token := "echo-" + nc.NewInbox()[len(bus.InboxPrefix(p.in.key))+1:]
-	if why := wrong(nc, true, pub(bus.RoomSubject(p.room, p.in.key, token))); why != "" {
+	token := "echo-" + nc.NewInbox()[len(bus.InboxPrefix(p.member.key))+1:]
+	if why := permissionMismatches(nc, true, pub(bus.RoomSubject(p.room, p.member.key, token))); why != "" {
 		return why
 	}
 	for {
@@ -366,22 +373,22 @@ func (v *examination) echo(ctx context.Context, nc *nats.Conn, p *probes) string
 	}
 }
 
-// across publishes a message on each node, and checks that it arrives at all
+// checkCrossNodeDelivery publishes a message on each node, and checks that it arrives at all
 // nodes.
-func (v *examination) across(ctx context.Context, p *probes, inside map[string]*nats.Conn) {
-	if len(inside) == 0 {
+func (v *checker) checkCrossNodeDelivery(ctx context.Context, p *probeSet, memberConns map[string]*nats.Conn) {
+	if len(memberConns) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, questionWithin)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	received := map[string]*nats.Subscription{}
-	for name, nc := range inside {
+	for name, nc := range memberConns {
 		s, err := nc.SubscribeSync(bus.RoomSubscribe(p.room))
 		if err == nil {
-			err = nc.FlushTimeout(questionWithin)
+			err = nc.FlushTimeout(requestTimeout)
 		}
 		if err != nil {
-			v.add(term.Unknown, name, "room.across", "unibusctl cluster status", "%v", err)
+			v.addCheck(term.Unknown, name, "room.across", "unibusctl cluster status", "%v", err)
 			continue
 		}
 		received[name] = s
@@ -389,8 +396,8 @@ func (v *examination) across(ctx context.Context, p *probes, inside map[string]*
 	// A new subscription needs a moment to reach the other nodes. So each token
 	// is published repeatedly until all have received it.
 	tokens := map[string]*nats.Conn{}
-	for _, nc := range inside {
-		tokens[nc.NewInbox()[len(bus.InboxPrefix(p.in.key))+1:]] = nc
+	for _, nc := range memberConns {
+		tokens[nc.NewInbox()[len(bus.InboxPrefix(p.member.key))+1:]] = nc
 	}
 	stop := make(chan struct{})
 	var work, publishing sync.WaitGroup
@@ -399,7 +406,7 @@ func (v *examination) across(ctx context.Context, p *probes, inside map[string]*
 			tick := time.NewTicker(100 * time.Millisecond)
 			defer tick.Stop()
 			for {
-				_ = nc.Publish(bus.RoomSubject(p.room, p.in.key, token), []byte("doctor"))
+				_ = nc.Publish(bus.RoomSubject(p.room, p.member.key, token), []byte("doctor"))
 				_ = nc.Flush()
 				select {
 				case <-stop:
@@ -416,7 +423,8 @@ func (v *examination) across(ctx context.Context, p *probes, inside map[string]*
 			for missing > 0 {
 				m, err := s.NextMsgWithContext(ctx)
 				if err != nil {
-					v.add(term.Critical, name, "room.across", "unibusctl cluster status", "received the messages of %d of %d nodes: a route is missing", len(tokens)-missing, len(tokens))
+					v.addCheck(term.Critical, name, "room.across", "unibusctl cluster status",
+						"received the messages of %d of %d nodes: a route is missing", len(tokens)-missing, len(tokens))
 					return
 				}
 				token := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
@@ -425,7 +433,7 @@ func (v *examination) across(ctx context.Context, p *probes, inside map[string]*
 					missing--
 				}
 			}
-			v.add(term.OK, name, "room.across", "", "received the messages of all %d nodes", len(tokens))
+			v.addCheck(term.OK, name, "room.across", "", "received the messages of all %d nodes", len(tokens))
 		})
 	}
 	work.Wait()

@@ -8,8 +8,8 @@ import (
 	"unibus.internal/cli/unibusctl/nodes"
 )
 
-// WithTimeout returns a context for Examine that ends after Within, not counting the time in which
-// o.Live loads the records. That grows with the cluster, and has its own limit.
+// WithTimeout returns a context for the checks that ends after [Within]. The time in which o.Live loads the records is
+// not counted, because it grows with the cluster and has its own limit.
 func (o *Options) WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	end, timer, open := time.Now().Add(Within), time.AfterFunc(Within, cancel), o.Live

@@ -20,47 +20,46 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// shownWithin limits the time until a node uses its new files. Its server has
-// reloaded already, and membership checks its files regularly.
-const shownWithin = 30 * time.Second
+// certLoadTimeout limits the time until a node serves its new certificates. nats-server has already reloaded by then,
+// and membership polls its files.
+const certLoadTimeout = 30 * time.Second
 
-// CertificateOptions also say where the PKI directory is. The CA comes from there.
+// CertificateOptions adds the PKI directory to Options. The trusted CA is read from that directory.
 type CertificateOptions struct {
 	Options
 	Dir  pki.Dir
 	Rand io.Reader
 }
 
-// carrier copies the certificates of a PKI directory to all nodes, and checks
+// certDeployer copies the certificates of a PKI directory to all nodes, and checks
 // that the nodes use them.
-type carrier struct {
-	*gate
+type certDeployer struct {
+	*healthGate
 	dir    pki.Dir
 	minter pki.Minter
 	hosts  []*nodes.Host
 }
 
-func newCarrier(c *term.Console, o CertificateOptions) (*carrier, error) {
-	g, err := newGate(c, o.Options)
+func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, error) {
+	g, err := newHealthGate(c, o.Options)
 	if err != nil {
 		return nil, err
 	}
-	g.reach.CA = o.Dir.CACert(pki.ClientCA) // the nodes trust it, or will after this run
-	hosts, err := g.inv.Hosts(o.Access)
-	return &carrier{g, o.Dir, pki.Minter{Now: c.Now(), Rand: o.Rand}, hosts}, err
+	g.endpoints.CA = o.Dir.CACert(pki.ClientCA) // the nodes trust it, or will after this run
+	hosts, err := g.inventory.Hosts(o.Access)
+	return &certDeployer{g, o.Dir, pki.Minter{Now: c.Now(), Rand: o.Rand}, hosts}, err
 }
 
-// Renew replaces the certificates that expire soon, and those that differ from
-// what would be issued now. With all it replaces every certificate. only limits
-// which nodes get new certificates. It also works after they have expired. Then Renew copies the changed files to one node
-// after the other, for all nodes. Without --yes it only lists them.
+// Renew replaces the certificates that have expired, expire soon, or differ from what would be issued now. With all it
+// replaces every certificate. only limits which nodes get new certificates. Renew then copies the changed files to all
+// nodes, one at a time. Without --yes it only lists them.
 func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []string, all bool) error {
-	r, err := newCarrier(c, o)
+	r, err := newCertDeployer(c, o)
 	if err != nil {
 		return err
 	}
 	for _, name := range only {
-		if _, err := r.inv.Node(name); err != nil {
+		if _, err := r.inventory.Node(name); err != nil {
 			return err
 		}
 	}
@@ -68,39 +67,42 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []st
 	if err != nil {
 		return err
 	}
-	states, err := r.look(ctx)
+	states, err := r.readStates(ctx)
 	if err != nil {
 		return err
 	}
 	for _, role := range pki.CAs() {
-		now, err := r.dir.Rotation(role)
+		rotation, err := r.dir.Rotation(role)
 		if err != nil {
 			return err
 		}
-		bundle, signer := now.After("")
+		bundle, signer := rotation.After("")
 		if err := pki.Overlap(role, bundle, signer, states); err != nil {
 			return err
 		}
 	}
 	due := func(n nodes.Node, role pki.Leaf, cert *x509.Certificate) bool {
-		return (len(only) == 0 || slices.Contains(only, n.Name)) && (all || r.dir.Due(r.Now(), r.inv.Path, n, role, cert, cas))
+		return (len(only) == 0 || slices.Contains(only, n.Name)) && (all || r.dir.Due(r.Now(), r.inventory.Path, n, role, cert, cas))
 	}
-	return r.change(ctx, certificateRun{}, states, func(i int, _ *pki.State) []string { return r.dir.DueFiles(r.inv.Nodes[i], due) }, func() error {
-		return r.dir.IssueAll(r.minter, r.inv.Nodes, cas, due)
-	})
+	return r.applyChange(ctx, certRunResult{}, states,
+		func(i int, _ *pki.State) []string { return r.dir.DueFiles(r.inventory.Nodes[i], due) }, func() error {
+			return r.dir.IssueAll(r.minter, r.inventory.Nodes, cas, due)
+		})
 }
 
-// change changes the PKI directory, and then copies it to the nodes. Without --yes it only
-// lists the files: renewed returns those that would be made anew for one node.
-func (r *carrier) change(ctx context.Context, run certificateRun, states []*pki.State, renewed func(i int, s *pki.State) []string, change func() error) error {
+// applyChange calls change to update the PKI directory, and then copies the directory to the nodes. Without --yes it
+// only lists the files; renewed returns those that would be reissued for one node.
+func (r *certDeployer) applyChange(
+	ctx context.Context, run certRunResult, states []*pki.State, renewed func(i int, s *pki.State) []string, change func() error,
+) error {
 	if !r.Yes {
-		run.Nodes = r.planned(states, renewed)
+		run.Nodes = r.planNodes(states, renewed)
 		r.Say("Nothing was changed. Next: the same with --yes")
 		return r.print(run)
 	}
 	expired := run.Stage == "" && slices.ContainsFunc(states, func(s *pki.State) bool { return s.Expired(r.Now()) })
 	if !expired {
-		if err := r.reach.AllReady(ctx); err != nil {
+		if err := r.endpoints.AllReady(ctx); err != nil {
 			return err
 		}
 	}
@@ -108,20 +110,20 @@ func (r *carrier) change(ctx context.Context, run certificateRun, states []*pki.
 		return err
 	}
 	if expired {
-		if err := r.revive(ctx, states); err != nil {
+		if err := r.replaceExpired(ctx, states); err != nil {
 			return err
 		}
 	}
-	return r.carry(ctx, run)
+	return r.deployAndReport(ctx, run)
 }
 
-// revive gives all nodes their new certificates after old ones have expired. Nobody trusts
-// these nodes, so there is no gate, and no reload over the bus. A reload over ssh closes no
-// connection either.
-func (r *carrier) revive(ctx context.Context, states []*pki.State) error {
+// replaceExpired installs new certificates on all nodes after the old ones have expired. No client trusts these nodes,
+// so the health gate is skipped, and the servers are reloaded over ssh instead of over NATS. That closes no connections
+// either.
+func (r *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) error {
 	id := nodes.BackupID(r.Now())
 	for i, h := range r.hosts {
-		changes, err := r.compare(ctx, h)
+		changes, err := r.diffFiles(ctx, h)
 		if err == nil && len(changes) == 0 && !states[i].Expired(r.Now()) {
 			continue
 		}
@@ -142,21 +144,20 @@ func (r *carrier) revive(ctx context.Context, states []*pki.State) error {
 			return err
 		}
 	}
-	wait, cancel := context.WithTimeout(ctx, gateWithin)
+	wait, cancel := context.WithTimeout(ctx, gateTimeout)
 	defer cancel()
 	for {
-		err := r.reach.AllReady(wait)
-		if err == nil || stream.Pause(wait, backEvery) != nil {
+		err := r.endpoints.AllReady(wait)
+		if err == nil || stream.Pause(wait, recoveryPollInterval) != nil {
 			return err
 		}
 	}
 }
 
-// RotateCA takes one stage of the replacement of a CA, on all nodes. It refuses a
-// stage until every node has finished the one before. Without --yes it only shows
-// what would change.
+// RotateCA runs one stage of a CA rotation on all nodes. It refuses a stage until every node has finished the previous
+// one. Without --yes it only shows what would change.
 func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role pki.CA, stage string) error {
-	r, err := newCarrier(c, o)
+	r, err := newCertDeployer(c, o)
 	if err != nil {
 		return err
 	}
@@ -164,30 +165,30 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	if err != nil {
 		return err
 	}
-	now, err := r.dir.Rotation(role)
+	rotation, err := r.dir.Rotation(role)
 	if err != nil {
 		return err
 	}
-	if err := now.Order(stage); err != nil {
+	if err := rotation.Order(stage); err != nil {
 		return err
 	}
-	states, err := r.look(ctx)
+	states, err := r.readStates(ctx)
 	if err != nil {
 		return err
 	}
-	bundle, signer := now.After(stage)
+	bundle, signer := rotation.After(stage)
 	if err := pki.Overlap(role, bundle, signer, states); err != nil {
 		return err
 	}
-	run := certificateRun{Authority: role.Name(), Stage: stage}
-	err = r.change(ctx, run, states, func(_ int, s *pki.State) []string { return now.Files(stage, s) }, func() error {
-		return r.dir.Turn(r.minter, r.inv.Nodes, now, stage, cas)
+	run := certRunResult{Authority: role.Name(), Stage: stage}
+	err = r.applyChange(ctx, run, states, func(_ int, s *pki.State) []string { return rotation.Files(stage, s) }, func() error {
+		return r.dir.Turn(r.minter, r.inventory.Nodes, rotation, stage, cas)
 	})
 	if err != nil || !r.Yes {
 		return err
 	}
 	switch {
-	case stage == pki.StageTrust && now.Role == pki.ClientCA:
+	case stage == pki.StageTrust && rotation.Role == pki.ClientCA:
 		r.Say("Every node trusts both. Give client-ca.crt to all users and load balancers, and reload these; when they have it: --stage issue")
 	case stage == pki.StageTrust:
 		r.Say("Every node trusts both. Next: --stage issue")
@@ -199,15 +200,15 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	return nil
 }
 
-// look reads the state of every node. If one node does not answer, look returns
+// readStates reads the state of every node. If one node does not answer, look returns
 // an error, because a change of certificates could then cut that node off.
-func (r *carrier) look(ctx context.Context) ([]*pki.State, error) {
+func (r *certDeployer) readStates(ctx context.Context) ([]*pki.State, error) {
 	return nodes.AtOnce(r.hosts, func(h *nodes.Host) (*pki.State, error) {
-		changes, err := r.compare(ctx, h)
+		changes, err := r.diffFiles(ctx, h)
 		if err != nil {
 			return nil, err
 		}
-		s, err := lookAtNode(ctx, r.inv, h)
+		s, err := readCertState(ctx, r.inventory, h)
 		if err == nil {
 			s.Changes = nodes.Names(changes)
 		}
@@ -215,18 +216,18 @@ func (r *carrier) look(ctx context.Context) ([]*pki.State, error) {
 	})
 }
 
-// compare returns the files in which a node differs from the PKI directory.
-func (r *carrier) compare(ctx context.Context, h *nodes.Host) ([]nodes.Change, error) {
-	files, err := r.dir.NodeFiles(r.inv.Path, h.Name)
+// diffFiles returns the files in which a node differs from the PKI directory.
+func (r *certDeployer) diffFiles(ctx context.Context, h *nodes.Host) ([]nodes.Change, error) {
+	files, err := r.dir.NodeFiles(r.inventory.Path, h.Name)
 	if err != nil {
 		return nil, err
 	}
 	return h.Compare(ctx, files)
 }
 
-// lookAtNode reads the certificates on a node's disk and on its ports.
-func lookAtNode(ctx context.Context, inv *nodes.Inventory, h *nodes.Host) (*pki.State, error) {
-	s, err := readDisk(ctx, h)
+// readCertState reads the certificates on a node's disk and on its ports.
+func readCertState(ctx context.Context, inv *nodes.Inventory, h *nodes.Host) (*pki.State, error) {
+	s, err := readDiskCerts(ctx, h)
 	if err != nil {
 		return nil, err
 	}
@@ -238,7 +239,7 @@ func lookAtNode(ctx context.Context, inv *nodes.Inventory, h *nodes.Host) (*pki.
 	return s, nil
 }
 
-func readDisk(ctx context.Context, h *nodes.Host) (*pki.State, error) {
+func readDiskCerts(ctx context.Context, h *nodes.Host) (*pki.State, error) {
 	files, err := h.Read(ctx, pki.CertificateFiles()...)
 	if err != nil {
 		return nil, err
@@ -246,41 +247,42 @@ func readDisk(ctx context.Context, h *nodes.Host) (*pki.State, error) {
 	return pki.ReadState(h.Name, files)
 }
 
-// broughtNode is a node in the JSON of renew and rotate-ca.
-type broughtNode struct {
+// nodeCertResult is a node in the JSON of renew and rotate-ca.
+type nodeCertResult struct {
 	Node    string   `json:"node"`
 	Files   []string `json:"files"`   // files that were replaced, or would be
 	Reload  bool     `json:"reload"`  // nats-server reloaded its configuration, or would
 	Clients int      `json:"clients"` // connections to all servers before the reload
-	Dropped int      `json:"dropped"` // the largest number that was missing at once
-	BackMS  int64    `json:"back_ms"` // until all were connected again
+	Dropped int      `json:"dropped"` // peak number of disconnected clients
+	BackMS  int64    `json:"back_ms"` // milliseconds until all clients had reconnected
 	Done    bool     `json:"done"`    // the node uses the files of the PKI directory
 }
 
-// planned lists the files that a run would replace on each node: those that it
+// planNodes lists the files that a run would replace on each node: those that it
 // would make anew, and those that already differ from the PKI directory.
-func (r *carrier) planned(states []*pki.State, renewed func(i int, s *pki.State) []string) []broughtNode {
-	var out []broughtNode
+func (r *certDeployer) planNodes(states []*pki.State, renewed func(i int, s *pki.State) []string) []nodeCertResult {
+	var out []nodeCertResult
 	for i, s := range states {
 		files := append(slices.Clone(s.Changes), renewed(i, s)...)
 		slices.Sort(files)
 		files = slices.Compact(files)
-		out = append(out, broughtNode{Node: s.Node, Files: files, Reload: s.ServerBehind() != "" || slices.ContainsFunc(files, pki.ReadByServer)})
+		out = append(out, nodeCertResult{Node: s.Node, Files: files, Reload: s.ServerBehind() != "" ||
+			slices.ContainsFunc(files, pki.ReadByServer)})
 	}
 	return out
 }
 
-// certificateRun is the document of renew and rotate-ca.
-type certificateRun struct {
-	Authority     string        `json:"authority,omitempty"`
-	Stage         string        `json:"stage,omitempty"`
-	Done          bool          `json:"done"` // false: only a plan
-	Nodes         []broughtNode `json:"nodes"`
-	Routes        int           `json:"routes"`         // route connections between servers before the run
-	RoutesDropped int           `json:"routes_dropped"` // how many of these were closed, whether or not they came back
+// certRunResult is the JSON output of renew and rotate-ca.
+type certRunResult struct {
+	Authority     string           `json:"authority,omitempty"`
+	Stage         string           `json:"stage,omitempty"`
+	Done          bool             `json:"done"` // false: only a plan
+	Nodes         []nodeCertResult `json:"nodes"`
+	Routes        int              `json:"routes"`         // route connections between servers before the run
+	RoutesDropped int              `json:"routes_dropped"` // how many of these were closed, whether or not they came back
 }
 
-func (r *carrier) print(run certificateRun) error {
+func (r *certDeployer) print(run certRunResult) error {
 	return r.Print(run, func(t table.Writer) {
 		t.AppendHeader(table.Row{"node", "files", "server", "done"})
 		for _, n := range run.Nodes {
@@ -301,14 +303,14 @@ func (r *carrier) print(run certificateRun) error {
 	})
 }
 
-// carry copies the PKI directory to the nodes and prints the result.
-func (r *carrier) carry(ctx context.Context, run certificateRun) error {
+// deployAndReport copies the PKI directory to the nodes and prints the result.
+func (r *certDeployer) deployAndReport(ctx context.Context, run certRunResult) error {
 	before, err := r.routes(ctx)
 	if err != nil {
 		return err
 	}
 	run.Routes = len(before)
-	run.Nodes, err = r.bring(ctx)
+	run.Nodes, err = r.updateNodes(ctx)
 	if err == nil {
 		var after map[sys.Route]bool
 		if after, err = r.routes(ctx); err == nil {
@@ -329,8 +331,8 @@ func (r *carrier) carry(ctx context.Context, run certificateRun) error {
 	return err
 }
 
-func (r *carrier) routes(ctx context.Context) (map[sys.Route]bool, error) {
-	nc, err := r.reach.DialSys(ctx)
+func (r *certDeployer) routes(ctx context.Context) (map[sys.Route]bool, error) {
+	nc, err := r.endpoints.DialSys(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -338,31 +340,32 @@ func (r *carrier) routes(ctx context.Context) (map[sys.Route]bool, error) {
 	return sys.Routes(ctx, nc, len(r.hosts))
 }
 
-// bring updates one node after the other, and waits until each uses the files of
+// updateNodes updates one node after the other, and waits until each uses the files of
 // the PKI directory. It stops at the first node that fails. A new run continues
 // there, because it compares the nodes with the PKI directory again.
-func (r *carrier) bring(ctx context.Context) ([]broughtNode, error) {
+func (r *certDeployer) updateNodes(ctx context.Context) ([]nodeCertResult, error) {
 	id := nodes.BackupID(r.Now())
-	var out []broughtNode
+	var out []nodeCertResult
 	for _, h := range r.hosts {
-		b, err := r.bringOne(ctx, h, id)
+		b, err := r.updateNode(ctx, h, id)
 		out = append(out, b)
 		if err != nil {
-			return out, bus.E(bus.CodeOf(err), "%s: %w; no node after it was touched", h.Name, err).WithHint("repair %s, then the same command again", h.Name)
+			return out, bus.E(bus.CodeOf(err), "%s: %w; no node after it was touched", h.Name,
+				err).WithHint("repair %s, then the same command again", h.Name)
 		}
 	}
 	return out, nil
 }
 
-func (r *carrier) bringOne(ctx context.Context, h *nodes.Host, id string) (broughtNode, error) {
-	b := broughtNode{Node: h.Name, Files: []string{}}
-	changes, err := r.compare(ctx, h)
+func (r *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string) (nodeCertResult, error) {
+	b := nodeCertResult{Node: h.Name, Files: []string{}}
+	changes, err := r.diffFiles(ctx, h)
 	if err != nil {
 		return b, err
 	}
 	if len(changes) > 0 {
 		b.Files = nodes.Names(changes)
-		if err := r.reach.AllReady(ctx); err != nil {
+		if err := r.endpoints.AllReady(ctx); err != nil {
 			return b, err
 		}
 		if err := h.Send(ctx, changes); err != nil {
@@ -372,44 +375,44 @@ func (r *carrier) bringOne(ctx context.Context, h *nodes.Host, id string) (broug
 			return b, err
 		}
 	}
-	s, err := lookAtNode(ctx, r.inv, h)
+	s, err := readCertState(ctx, r.inventory, h)
 	if err != nil {
 		return b, err
 	}
 	if why := s.ServerBehind(); why != "" {
 		b.Reload = true
 		r.Say("%s: its server %s: reload", h.Name, why)
-		if err := r.reach.AllReady(ctx); err != nil {
+		if err := r.endpoints.AllReady(ctx); err != nil {
 			return b, err
 		}
-		did, err := reloadOne(ctx, r.reach, h.Name, r.Now)
+		did, err := reloadServer(ctx, r.endpoints, h.Name, r.Now)
 		if err != nil {
 			return b, err
 		}
 		b.Clients, b.Dropped, b.BackMS = did.Clients, did.Dropped, did.BackMS
 	}
-	if err := r.shows(ctx, h, s); err != nil {
+	if err := r.waitForServedCerts(ctx, h, s); err != nil {
 		return b, err
 	}
 	b.Done = true
 	return b, nil
 }
 
-// shows waits until the node's ports use the certificates that are on its disk.
-func (r *carrier) shows(ctx context.Context, h *nodes.Host, s *pki.State) error {
-	wait, cancel := context.WithTimeout(ctx, shownWithin)
+// waitForServedCerts waits until the node's ports use the certificates that are on its disk.
+func (r *certDeployer) waitForServedCerts(ctx context.Context, h *nodes.Host, s *pki.State) error {
+	wait, cancel := context.WithTimeout(ctx, certLoadTimeout)
 	defer cancel()
 	for {
-		ports, err := r.inv.LookAt(wait, h.Node)
+		ports, err := r.inventory.LookAt(wait, h.Node)
 		if err == nil {
 			s.See(ports)
 			if why := cmp.Or(s.ServerBehind(), s.APIBehind()); why != "" {
 				err = bus.E(bus.Unavailable, "it %s", why).WithHint("on %s: journalctl -u unibus-membership -u unibus-nats", h.Name)
 			} else {
-				err = r.reach.AllReady(wait)
+				err = r.endpoints.AllReady(wait)
 			}
 		}
-		if err == nil || stream.Pause(wait, backEvery) != nil {
+		if err == nil || stream.Pause(wait, recoveryPollInterval) != nil {
 			return err
 		}
 	}

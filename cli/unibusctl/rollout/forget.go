@@ -13,14 +13,14 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// forgetWithin is long enough for the servers to elect a new leader, in case the dead
+// forgetTimeout is long enough for the servers to elect a new leader, in case the dead
 // node was their leader.
-const forgetWithin = 20 * time.Second
+const forgetTimeout = 20 * time.Second
 
-// Forget removes a dead node from the cluster of the servers. It refuses one that runs, and
-// asks first.
+// Forget removes a dead node from the JetStream cluster, after asking for confirmation. It refuses a node that is
+// running.
 func Forget(ctx context.Context, c *term.Console, reach nodes.Reach, node string) error {
-	ctx, cancel := c.Within(ctx, forgetWithin)
+	ctx, cancel := c.Within(ctx, forgetTimeout)
 	defer cancel()
 	nc, err := reach.DialSys(ctx)
 	if err != nil {
@@ -31,12 +31,14 @@ func Forget(ctx context.Context, c *term.Console, reach nodes.Reach, node string
 	if err != nil {
 		return err
 	}
-	there := names(answering)
-	if slices.Contains(there, node) {
-		return bus.E(bus.Conflict, "%s is running: the other servers are connected to it", node).WithHint("stop unibus-nats on %s first, if it is to be given up", node)
+	running := serverNames(answering)
+	if slices.Contains(running, node) {
+		return bus.E(bus.Conflict, "%s is running: the other servers are connected to it",
+			node).WithHint("stop unibus-nats on %s first, if it is to be given up", node)
 	}
-	if len(there) < 2 {
-		return bus.E(bus.Unavailable, "only %s answers: without a second node there is no quorum to decide this", strings.Join(there, ", ")).WithHint("unibusctl cluster status")
+	if len(running) < 2 {
+		return bus.E(bus.Unavailable, "only %s answers: without a second node there is no quorum to decide this",
+			strings.Join(running, ", ")).WithHint("unibusctl cluster status")
 	}
 	if err := c.Confirm(fmt.Sprintf("forget %s permanently? It may come back only with an empty store", node)); err != nil {
 		return err
@@ -47,5 +49,5 @@ func Forget(ctx context.Context, c *term.Console, reach nodes.Reach, node string
 	if !c.JSON {
 		defer c.Say("the loss of one more node would stop the bus: start a new node with an empty store directory soon")
 	}
-	return c.Result(map[string]any{"forgotten": node, "left": there}, "forgot %s: left are %s", node, strings.Join(there, ", "))
+	return c.Result(map[string]any{"forgotten": node, "left": running}, "forgot %s: left are %s", node, strings.Join(running, ", "))
 }

@@ -14,37 +14,38 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// gateWithin is long enough for a restarted node: its server has to catch up, the
+// gateTimeout is long enough for a restarted node: its server has to catch up, the
 // streams elect leaders, and the services renew their leases.
-const gateWithin = 120 * time.Second
+const gateTimeout = 120 * time.Second
 
-// gate decides whether the next node may go down.
-type gate struct {
+// healthGate decides whether the cluster is healthy enough to take the next node down.
+type healthGate struct {
 	*term.Console
 	Options
-	inv   *nodes.Inventory
-	reach nodes.Reach // reaches only the nodes of inv, so that no other server can open the gate
+	inventory *nodes.Inventory
+	endpoints nodes.Reach // limited to the inventory's nodes, so that no other server can pass the health check
 
-	repairs bool // a repair does not wait for the repair of other nodes
+	isRepair bool // if set, damage on other nodes does not close the gate
 }
 
-// look checks the cluster once. why is empty if the gate is open. The node except may
+// checkOnce checks the cluster once. why is empty if the gate is open. The node except may
 // be down, because it is the next to be changed.
-func (g *gate) look(ctx context.Context, except string) (why string, err error) {
-	health, err := g.reach.Health(ctx)
+func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, err error) {
+	health, err := g.endpoints.Health(ctx)
 	if err != nil {
 		return "", err
 	}
 	excepted := false
 	for i, n := range health {
-		name := g.inv.Nodes[i].Name
+		name := g.inventory.Nodes[i].Name
 		switch {
 		case n.Ready && n.Node != name:
 			return fmt.Sprintf("at the address of %s another node answers: %s", name, term.Quote(n.Node)), nil
-		case n.Damaged > 0 && name != except && !g.repairs: // only an operator ends that
-			return "", bus.E(bus.Unavailable, "the gate stays closed: damage was found in %d replicas of %s", n.Damaged, name).WithHint("unibusctl cluster status")
+		case n.Damaged > 0 && name != except && !g.isRepair: // waiting does not help: an operator must repair it
+			return "", bus.E(bus.Unavailable, "the gate stays closed: damage was found in %d replicas of %s", n.Damaged,
+				name).WithHint("unibusctl cluster status")
 		case n.Ready:
-		case n.Next != "": // its certificate is refused, and no wait mends that
+		case n.Next != "": // its certificate is rejected, which waiting does not fix
 			return "", bus.E(bus.Unavailable, "%s is not ready: %s", name, n.Error).WithHint("%s", bus.Typed(n.Next))
 		case name == except:
 			excepted = true
@@ -52,34 +53,34 @@ func (g *gate) look(ctx context.Context, except string) (why string, err error) 
 			return fmt.Sprintf("%s is not ready: %s", name, n.Error), nil
 		}
 	}
-	streams, err := g.reach.Streams(ctx)
+	streams, err := g.endpoints.Streams(ctx)
 	if err != nil {
 		return "the streams do not answer: " + err.Error(), nil //nolint:nilerr // a closed gate, not a failed command
 	}
-	verdict := nodes.Judge(health, streams, g.reach.ProbeWrites(ctx))
+	verdict := nodes.Judge(health, streams, g.endpoints.ProbeWrites(ctx))
 	if verdict.Code > 1 || verdict.Code == 1 && !excepted { // 1 is a warning: a node or a replica is missing
 		return verdict.Line, nil
 	}
-	stores, err := g.stores(ctx)
+	stores, err := g.storeFaults(ctx)
 	if err != nil {
 		return "the servers do not answer: " + err.Error(), nil //nolint:nilerr // as above
 	}
-	return incomplete(g.inv, stores, except), nil
+	return describeIncompleteStore(g.inventory, stores, except), nil
 }
 
-// stores asks the servers for the faults of their stores.
-func (g *gate) stores(ctx context.Context) (map[string][]sys.StoreFault, error) {
-	nc, err := g.reach.DialSys(ctx)
+// storeFaults asks the servers for the faults of their stores.
+func (g *healthGate) storeFaults(ctx context.Context) (map[string][]sys.StoreFault, error) {
+	nc, err := g.endpoints.DialSys(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer nc.Close()
-	return sys.StoreFaults(ctx, nc, len(g.inv.Nodes))
+	return sys.StoreFaults(ctx, nc, len(g.inventory.Nodes))
 }
 
-// incomplete says which node may lack data, rooms and files included. It returns "" if
-// there is none but except.
-func incomplete(inv *nodes.Inventory, stores map[string][]sys.StoreFault, except string) string {
+// describeIncompleteStore describes the first node, other than except, whose store may lack data, including rooms and
+// files. It returns "" if there is none.
+func describeIncompleteStore(inv *nodes.Inventory, stores map[string][]sys.StoreFault, except string) string {
 	for _, n := range inv.Nodes {
 		faults, answered := stores[n.Name]
 		switch {
@@ -93,20 +94,19 @@ func incomplete(inv *nodes.Inventory, stores map[string][]sys.StoreFault, except
 	return ""
 }
 
-// wait returns when the gate is open: one run of look and one of doctor found
-// nothing wrong. Doctor may fail at first, because a killed service keeps its
-// lease for some seconds and changes wait for it.
-func (g *gate) wait(ctx context.Context, except string) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(g.Patience, gateWithin))
+// waitUntilHealthy returns once checkOnce and doctor both find nothing wrong. Doctor may fail at first, because a
+// killed service keeps its lease for some seconds, and changes wait for that lease.
+func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error {
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(g.Patience, gateTimeout))
 	defer cancel()
 	reported := ""
 	for {
-		why, err := g.look(ctx, except)
+		why, err := g.checkOnce(ctx, except)
 		if err != nil {
 			return err
 		}
 		if why == "" {
-			err = g.examine(ctx, except)
+			err = g.runDoctor(ctx, except)
 			if err == nil {
 				return nil
 			}
@@ -117,21 +117,22 @@ func (g *gate) wait(ctx context.Context, except string) error {
 			g.Say("gate: %s", why)
 		}
 		if stream.Pause(ctx, 500*time.Millisecond) != nil {
-			return bus.E(bus.Unavailable, "the gate stays closed: %s", reported).WithHint("unibusctl doctor --inventory %s", g.inv.Path)
+			return bus.E(bus.Unavailable, "the gate stays closed: %s",
+				reported).WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
 		}
 	}
 }
 
-// examine returns an error if doctor finds a failure that the node except does not
+// runDoctor returns an error if doctor finds a failure that the node except does not
 // explain.
-func (g *gate) examine(ctx context.Context, except string) error {
-	o := doctor.Options{Reach: g.reach, Inventory: g.inv, Live: g.Live, Now: g.Now}
+func (g *healthGate) runDoctor(ctx context.Context, except string) error {
+	o := doctor.Options{Reach: g.endpoints, Inventory: g.inventory, Live: g.Live, Now: g.Now}
 	ctx, cancel := o.WithTimeout(ctx)
 	defer cancel()
 	for _, c := range doctor.Examine(ctx, o).Checks {
 		switch {
 		case c.Status == term.OK, c.Status == term.Warning:
-		case except != "" && (c.Node == except || c.Name == "callouts"): // the auth service of that node is missing in the answers
+		case except != "" && (c.Node == except || c.Name == "callouts"): // the excepted node's auth service cannot acknowledge changes
 		default:
 			return bus.E(bus.Unavailable, "doctor: %s %s: %s", c.Node, c.Name, c.Found)
 		}

@@ -16,12 +16,12 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// refillWithin limits the time in which the other nodes restore the data of an
+// refillTimeout limits the time in which the other nodes restore the data of an
 // emptied one.
-const refillWithin = time.Hour
+const refillTimeout = time.Hour
 
-// refilled is the JSON of a refill.
-type refilled struct {
+// refillResult is the JSON of a refill.
+type refillResult struct {
 	Node      string               `json:"node"`
 	Stream    string               `json:"stream,omitempty"` // if only one was refilled
 	Found     []replica.Difference `json:"found"`            // what the node had lost
@@ -39,23 +39,22 @@ type refilled struct {
 // messages in every stream. When the server of the node stops, another node
 // becomes leader of its streams.
 //
-// After an interruption the same command continues: Refill waits while the others
-// still fill the node, and the server never starts with a half-deleted store. Refill
-// does not change a node that does not run, nor one that was only not heard in time, nor,
-// unless anyway is set, one that has all data. It prints one document. done reports that the node was filled anew.
+// Repeating the command resumes after an interruption: Refill waits while the node is still catching up, and the server
+// never starts with a half-deleted store. Refill leaves a node unchanged if it is not running, if it merely timed out,
+// or, unless anyway is set, if it has all data. It prints one result. done reports whether the store was rebuilt.
 func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway bool, o Options) (done bool, err error) {
-	o.Patience = cmp.Or(o.Patience, refillWithin)
-	g, err := newGate(c, o)
+	o.Patience = cmp.Or(o.Patience, refillTimeout)
+	g, err := newHealthGate(c, o)
 	if err != nil {
 		return false, err
 	}
-	g.repairs = true
+	g.isRepair = true
 	h, err := g.host(node)
 	if err != nil {
 		return false, err
 	}
 	started := c.Now()
-	v, err := g.damage(ctx, node, busSeed)
+	v, err := g.findDamage(ctx, node, busSeed)
 	if err != nil {
 		return false, err
 	}
@@ -75,11 +74,11 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		}
 		c.Say("%s is empty and starts; the others fill it", node)
 	}
-	if err := g.wait(ctx, ""); err != nil { // needed after an interrupted run too
+	if err := g.waitUntilHealthy(ctx, ""); err != nil { // needed after an interrupted run too
 		return false, err
 	}
 	if empty {
-		left, err := g.damage(ctx, node, busSeed)
+		left, err := g.findDamage(ctx, node, busSeed)
 		if err == nil && len(left.Found)+len(left.Missing) > 0 {
 			err = bus.E(bus.Internal, "%s was filled again and still differs", node).WithHint("unibusctl cluster check --deep")
 		}
@@ -90,7 +89,8 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	}
 	v.ElapsedMS = c.Now().Sub(started).Milliseconds()
 	if !v.Done {
-		if health, err := g.reach.Health(ctx); err == nil && slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.Damaged > 0 }) {
+		if health, err := g.endpoints.Health(ctx); err == nil &&
+			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.Damaged > 0 }) {
 			c.Say("%s still warns of damage. unibusctl cluster status names the streams, and the command for each", node)
 		}
 		return false, c.Result(v, "%s has the same data as the others: nothing was changed", node)
@@ -98,25 +98,25 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	return true, c.Result(v, "refilled %s: it has the same data as the others, after %d ms", node, v.ElapsedMS)
 }
 
-func (g *gate) host(node string) (*nodes.Host, error) {
-	if _, err := g.inv.Node(node); err != nil {
+func (g *healthGate) host(node string) (*nodes.Host, error) {
+	if _, err := g.inventory.Node(node); err != nil {
 		return nil, err
 	}
-	hosts, err := g.inv.Hosts(g.Access)
+	hosts, err := g.inventory.Hosts(g.Access)
 	if err != nil {
 		return nil, err
 	}
 	return hosts[slices.IndexFunc(hosts, func(h *nodes.Host) bool { return h.Name == node })], nil
 }
 
-// othersReady returns an error unless all other nodes serve.
-func (g *gate) othersReady(ctx context.Context, node string) error {
-	health, err := g.reach.Health(ctx)
+// requireOthersReady returns an error unless all other nodes serve.
+func (g *healthGate) requireOthersReady(ctx context.Context, node string) error {
+	health, err := g.endpoints.Health(ctx)
 	if err != nil {
 		return err
 	}
 	for i, n := range health {
-		if name := g.inv.Nodes[i].Name; name != node && (!n.Ready || n.Node != name) {
+		if name := g.inventory.Nodes[i].Name; name != node && (!n.Ready || n.Node != name) {
 			return bus.E(bus.Unavailable, "%s is not ready, and %s can only be filled from nodes that are: %s", name, node, n.Error).
 				WithHint("unibusctl cluster status")
 		}
@@ -124,64 +124,66 @@ func (g *gate) othersReady(ctx context.Context, node string) error {
 	return nil
 }
 
-// damage says how a node differs from the others. It returns an error unless the
+// findDamage says how a node differs from the others. It returns an error unless the
 // others serve and hold the same data.
-func (g *gate) damage(ctx context.Context, node, busSeed string) (refilled, error) {
-	if err := g.othersReady(ctx, node); err != nil {
-		return refilled{}, err
+func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refillResult, error) {
+	if err := g.requireOthersReady(ctx, node); err != nil {
+		return refillResult{}, err
 	}
-	if err := g.filled(ctx, node); err != nil {
-		return refilled{}, err
+	if err := g.waitForCatchUp(ctx, node); err != nil {
+		return refillResult{}, err
 	}
 	g.Say("comparing the data of the nodes")
-	compared, err := g.reach.Compare(ctx, busSeed)
+	compared, err := g.endpoints.Compare(ctx, busSeed)
 	if err != nil {
-		return refilled{}, err
+		return refillResult{}, err
 	}
-	v, err := lostBy(node, compared)
+	v, err := collectLosses(node, compared)
 	if err != nil || len(v.Missing) == 0 {
 		return v, err
 	}
-	return v, g.lacks(ctx, node, v.Missing)
+	return v, g.confirmStreamsMissing(ctx, node, v.Missing)
 }
 
 const (
-	// lackedTimes is how often a server must say that it lacks a stream. It could be
+	// missingStreamChecks is how many times a server must report a stream as missing, because it could still be
 	// starting.
-	lackedTimes = 3
-	lackedPause = 2 * time.Second
+	missingStreamChecks        = 3
+	missingStreamCheckInterval = 2 * time.Second
 )
 
-// lacks returns an error unless the server of a node itself says that it lacks these
-// streams. A busy node that was not heard in time may have all data.
-func (g *gate) lacks(ctx context.Context, node string, streams []string) error {
-	nc, err := g.reach.DialSys(ctx)
+// confirmStreamsMissing returns an error unless the node's own server reports these streams as missing. A busy node
+// that timed out may still have all data.
+func (g *healthGate) confirmStreamsMissing(ctx context.Context, node string, streams []string) error {
+	nc, err := g.endpoints.DialSys(ctx)
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
 	for try := 1; ; try++ {
-		held, err := sys.Held(ctx, nc, len(g.inv.Nodes))
+		held, err := sys.Held(ctx, nc, len(g.inventory.Nodes))
 		if err != nil {
 			return err
 		}
-		faults, err := sys.StoreFaults(ctx, nc, len(g.inv.Nodes))
+		faults, err := sys.StoreFaults(ctx, nc, len(g.inventory.Nodes))
 		if err != nil {
 			return err
 		}
-		if err := proveLost(node, streams, held, faults); err != nil || try == lackedTimes {
+		if err := checkReplicasLost(node, streams, held, faults); err != nil || try == missingStreamChecks {
 			return err
 		}
-		if err := stream.Pause(ctx, lackedPause); err != nil {
+		if err := stream.Pause(ctx, missingStreamCheckInterval); err != nil {
 			return err
 		}
 	}
 }
 
-// proveLost returns an error unless the answers of the servers prove that a node has lost its
+// checkReplicasLost returns an error unless the answers of the servers prove that a node has lost its
 // replicas of these streams: two others hold them, and its own server lacks them or cannot run
 // them.
-func proveLost(node string, streams []string, held map[string]map[string]sys.ReplicaState, faults map[string][]sys.StoreFault) error {
+func checkReplicasLost(
+	node string, streams []string, held map[string]map[string]sys.ReplicaState, faults map[string][]sys.StoreFault,
+) error {
 	own, answered := held[node]
 	for _, name := range streams {
 		others := 0
@@ -190,9 +192,9 @@ func proveLost(node string, streams []string, held map[string]map[string]sys.Rep
 				others++
 			}
 		}
-		_, there := own[name]
+		_, hasReplica := own[name]
 		broken := slices.ContainsFunc(faults[node], func(f sys.StoreFault) bool { return f.Kind == sys.Missing && f.Stream == name })
-		if !answered || others < stream.Replicas-1 || there && !broken {
+		if !answered || others < stream.Replicas-1 || hasReplica && !broken {
 			return bus.E(bus.Unavailable, "%s was not heard in time about %s, which proves no damage: its store stays as it is", node, name).
 				WithHint("the same command again, when the cluster is less busy")
 		}
@@ -200,30 +202,30 @@ func proveLost(node string, streams []string, held map[string]map[string]sys.Rep
 	return nil
 }
 
-// stuckAfter is the time after which a server counts as stuck if it lacks something and
-// copies nothing. It may have lost a stream, or its Raft log may be damaged.
-const stuckAfter = time.Minute
+// stallTimeout is how long a lagging server may go without copying before it counts as stalled. It may have lost a
+// stream, or its Raft log may be damaged.
+const stallTimeout = time.Minute
 
-// filled waits until the server of a node has caught up or is stuck. Until then its
+// waitForCatchUp waits until the server of a node has caught up or is stuck. Until then its
 // replicas lack messages without being damaged.
-func (g *gate) filled(ctx context.Context, node string) error {
+func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, g.Patience)
 	defer cancel()
-	said := false
+	logged := false
 	for copied := g.Now(); ; {
-		stores, err := g.stores(ctx)
+		stores, err := g.storeFaults(ctx)
 		if err != nil {
 			return err
 		}
-		lacks, copies, err := filling(node, stores)
+		lacks, copies, err := catchUpStatus(node, stores)
 		if copies {
 			copied = g.Now()
 		}
-		if err != nil || lacks == "" || g.Now().Sub(copied) > stuckAfter {
+		if err != nil || lacks == "" || g.Now().Sub(copied) > stallTimeout {
 			return err
 		}
-		if !said {
-			said = true
+		if !logged {
+			logged = true
 			g.Say("waiting until %s has caught up: %s", node, lacks)
 		}
 		if stream.Pause(ctx, 500*time.Millisecond) != nil {
@@ -232,10 +234,9 @@ func (g *gate) filled(ctx context.Context, node string) error {
 	}
 }
 
-// filling says what the server of a node lacks and may still get from the others, or "",
-// and whether it copies messages now. It returns an error if the server does not answer,
-// because a stopped one can have all data.
-func filling(node string, stores map[string][]sys.StoreFault) (lacks string, copies bool, err error) {
+// catchUpStatus describes what a node's server has yet to replicate, or "", and reports whether it is copying messages
+// now. It returns an error if the server does not respond, because a stopped server may have all data.
+func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks string, copies bool, err error) {
 	faults, answered := stores[node]
 	if !answered {
 		return "", false, bus.E(bus.Unavailable, "the server of %s does not run, and its store may be whole", node).
@@ -249,10 +250,10 @@ func filling(node string, stores map[string][]sys.StoreFault) (lacks string, cop
 	return lacks, copies, nil
 }
 
-// lostBy returns the losses of a node. It returns an error unless all other nodes were
+// collectLosses returns the losses of a node. It returns an error unless all other nodes were
 // compared and have the same data.
-func lostBy(node string, compared []replica.Comparison) (refilled, error) {
-	v := refilled{Node: node, Found: []replica.Difference{}, Missing: []string{}}
+func collectLosses(node string, compared []replica.Comparison) (refillResult, error) {
+	v := refillResult{Node: node, Found: []replica.Difference{}, Missing: []string{}}
 	for _, c := range compared {
 		for _, d := range c.Differences {
 			if d.Node != node {

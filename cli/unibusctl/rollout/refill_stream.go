@@ -25,8 +25,8 @@ const metaGroup = "_meta_"
 //
 // After an interruption the same command continues. busSeed is the parameter of nodes.Reach.Compare.
 func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed string, o Options) error {
-	o.Patience = cmp.Or(o.Patience, refillWithin)
-	g, err := newGate(c, o)
+	o.Patience = cmp.Or(o.Patience, refillTimeout)
+	g, err := newHealthGate(c, o)
 	if err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	ctx, cancel := context.WithTimeout(ctx, o.Patience)
 	defer cancel()
 	started := c.Now()
-	v, err := g.streamDamage(ctx, node, name, busSeed)
+	v, err := g.findStreamDamage(ctx, node, name, busSeed)
 	if bus.CodeOf(err) == bus.NotFound { // somebody has deleted the stream since, and its files must go too
 		return g.clearDeleted(ctx, h, v)
 	}
@@ -71,12 +71,13 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	return c.Result(v, "%s has the same messages in %s as the two others; its warning ends within seconds", node, name)
 }
 
-func (v refilled) differs() bool { return len(v.Found)+len(v.Missing) > 0 }
+func (v refillResult) differs() bool { return len(v.Found)+len(v.Missing) > 0 }
 
-// clearDeleted removes what a node has set aside of a stream that no longer exists. That stream may also be lost, and
-// these files its last copy, so it asks first.
-func (g *gate) clearDeleted(ctx context.Context, h *nodes.Host, v refilled) error {
-	if err := g.Confirm(fmt.Sprintf("there is no stream %s. Delete what %s has set aside of it, if anything?", v.Stream, h.Name)); err != nil {
+// clearDeleted removes a node's quarantined files of a stream that no longer exists. It asks for confirmation, because
+// the stream may have been lost and these files may be its last copy.
+func (g *healthGate) clearDeleted(ctx context.Context, h *nodes.Host, v refillResult) error {
+	if err := g.Confirm(fmt.Sprintf("there is no stream %s. Delete what %s has set aside of it, if anything?", v.Stream,
+		h.Name)); err != nil {
 		return err
 	}
 	if _, err := h.ClearDamage(ctx, v.Stream); err != nil {
@@ -86,13 +87,14 @@ func (g *gate) clearDeleted(ctx context.Context, h *nodes.Host, v refilled) erro
 }
 
 // verifyReplaced waits until a restarted node serves and has the same messages as the others, and ends its warning.
-func (g *gate) verifyReplaced(ctx context.Context, h *nodes.Host, name, busSeed string) error {
-	for g.reach.AllReady(ctx) != nil {
+func (g *healthGate) verifyReplaced(ctx context.Context, h *nodes.Host, name, busSeed string) error {
+	for g.endpoints.AllReady(ctx) != nil {
 		if stream.Pause(ctx, 500*time.Millisecond) != nil {
-			return bus.E(bus.Unavailable, "%s is restarted, and does not serve yet", h.Name).WithHint("unibusctl cluster status; then the same command")
+			return bus.E(bus.Unavailable, "%s is restarted, and does not serve yet",
+				h.Name).WithHint("unibusctl cluster status; then the same command")
 		}
 	}
-	left, err := g.streamDamage(ctx, h.Name, name, busSeed)
+	left, err := g.findStreamDamage(ctx, h.Name, name, busSeed)
 	if err != nil {
 		return err
 	}
@@ -101,36 +103,37 @@ func (g *gate) verifyReplaced(ctx context.Context, h *nodes.Host, name, busSeed 
 		inUse, err = h.ClearDamage(ctx, name)
 	}
 	if left.differs() || inUse {
-		return bus.E(bus.Internal, "%s was restarted, and its replica of %s is still damaged", h.Name, name).WithHint("journalctl -u unibus-nats -u unibus-store, on %s", h.Name)
+		return bus.E(bus.Internal, "%s was restarted, and its replica of %s is still damaged", h.Name,
+			name).WithHint("journalctl -u unibus-nats -u unibus-store, on %s", h.Name)
 	}
 	return err
 }
 
-// streamDamage says how one replica of a node differs from the others. It returns an error unless the other nodes
+// findStreamDamage says how one replica of a node differs from the others. It returns an error unless the other nodes
 // serve and hold the same messages in that stream.
-func (g *gate) streamDamage(ctx context.Context, node, name, busSeed string) (refilled, error) {
-	v := refilled{Node: node, Stream: name, Found: []replica.Difference{}, Missing: []string{}}
-	if err := g.othersReady(ctx, node); err != nil {
+func (g *healthGate) findStreamDamage(ctx context.Context, node, name, busSeed string) (refillResult, error) {
+	v := refillResult{Node: node, Stream: name, Found: []replica.Difference{}, Missing: []string{}}
+	if err := g.requireOthersReady(ctx, node); err != nil {
 		return v, err
 	}
-	if err := g.filled(ctx, node); err != nil {
+	if err := g.waitForCatchUp(ctx, node); err != nil {
 		return v, err
 	}
 	if name == metaGroup {
-		stores, err := g.stores(ctx)
+		stores, err := g.storeFaults(ctx)
 		if slices.ContainsFunc(stores[node], func(f sys.StoreFault) bool { return f.Stream == "" }) {
 			v.Missing = []string{name}
 		}
 		return v, err
 	}
 	g.Say("comparing the replicas of %s", name)
-	compared, err := g.reach.CompareStream(ctx, busSeed, name)
+	compared, err := g.endpoints.CompareStream(ctx, busSeed, name)
 	if err != nil {
 		return v, err
 	}
-	v, err = lostBy(node, []replica.Comparison{compared})
+	v, err = collectLosses(node, []replica.Comparison{compared})
 	if v.Stream = name; err != nil || len(v.Missing) == 0 {
 		return v, err
 	}
-	return v, g.lacks(ctx, node, v.Missing)
+	return v, g.confirmStreamsMissing(ctx, node, v.Missing)
 }

@@ -12,7 +12,10 @@ import (
 // node may be emptied only if all others were compared and hold the same data.
 func TestRefillFromEqualNodesOnly(t *testing.T) {
 	damaged := func(node string) replica.Comparison {
-		return replica.Comparison{Stream: "ROOM_" + node, Differences: []replica.Difference{{Node: node, Found: node + " lacks messages that the others hold"}}}
+		return replica.Comparison{
+			Stream:      "ROOM_" + node,
+			Differences: []replica.Difference{{Node: node, Found: node + " lacks messages that the others hold"}},
+		}
 	}
 	without := func(node string) replica.Comparison {
 		return replica.Comparison{Stream: "ROOM_ops", Missing: []string{node}}
@@ -30,7 +33,7 @@ func TestRefillFromEqualNodesOnly(t *testing.T) {
 		"another one is away":  {[]replica.Comparison{damaged("n3"), without("n2")}, bus.Unavailable, 1, 0},
 		"only another is sick": {[]replica.Comparison{damaged("n1")}, bus.Conflict, 0, 0},
 	} {
-		v, err := lostBy("n3", c.compared)
+		v, err := collectLosses("n3", c.compared)
 		if bus.CodeOf(err) != c.code || len(v.Found) != c.found || len(v.Missing) != c.missing {
 			t.Errorf("%s: %+v, %v", name, v, err)
 		}
@@ -62,7 +65,7 @@ func TestSlowIsNotMissing(t *testing.T) {
 		"lost on two":          {map[string]map[string]sys.ReplicaState{"n1": all, "n2": holds(), "n3": holds()}, nil, false},
 		"another one is quiet": {map[string]map[string]sys.ReplicaState{"n1": all, "n3": holds()}, nil, false},
 	} {
-		err := proveLost("n3", ops, c.held, map[string][]sys.StoreFault{"n3": c.faults})
+		err := checkReplicasLost("n3", ops, c.held, map[string][]sys.StoreFault{"n3": c.faults})
 		if want := map[bool]bus.Code{true: "", false: bus.Unavailable}[c.lost]; bus.CodeOf(err) != want {
 			t.Errorf("%s: %v, want %q", name, err, want)
 		}
@@ -88,7 +91,7 @@ func TestRefillOfAnUndamagedNode(t *testing.T) {
 		"starting or stuck": {map[string][]sys.StoreFault{"n3": {full, missing}}, "", "not found", false},
 		"stopped":           {map[string][]sys.StoreFault{"n1": nil, "n2": nil}, bus.Unavailable, "", false},
 	} {
-		if lacks, copies, err := filling("n3", c.stores); lacks != c.lacks || copies != c.copies || bus.CodeOf(err) != c.code {
+		if lacks, copies, err := catchUpStatus("n3", c.stores); lacks != c.lacks || copies != c.copies || bus.CodeOf(err) != c.code {
 			t.Errorf("%s: %q, %v, %v", name, lacks, copies, err)
 		}
 	}

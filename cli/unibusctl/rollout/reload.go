@@ -16,39 +16,37 @@ import (
 )
 
 const (
-	// reloadWithin limits the reload of one server. backWithin limits the time
-	// until the cluster is as before: leaders are elected, and clients wait
-	// before they connect again.
-	reloadWithin = 15 * time.Second
-	backWithin   = 60 * time.Second
-	backEvery    = 100 * time.Millisecond
+	// reloadTimeout limits the reload of one server. recoveryTimeout limits the time until the cluster has recovered,
+	// which includes leader elections and the clients' reconnect delay.
+	reloadTimeout        = 15 * time.Second
+	recoveryTimeout      = 60 * time.Second
+	recoveryPollInterval = 100 * time.Millisecond
 )
 
-// reloaded is the result of one reload.
-type reloaded struct {
+// reloadResult is the result of one reload.
+type reloadResult struct {
 	Node       string `json:"node"`
 	Clients    int    `json:"clients"`      // connections to all servers before the reload
-	Dropped    int    `json:"dropped"`      // the largest number that was missing at once
-	BackMS     int64  `json:"back_ms"`      // until as many were connected as before; 0: none was missing
+	Dropped    int    `json:"dropped"`      // peak number of disconnected clients
+	BackMS     int64  `json:"back_ms"`      // milliseconds until the client count recovered; 0 if it never dropped
 	ReadyMS    int64  `json:"ready_ms"`     // until the server had its new configuration and every node was ready
 	LoadedAt   string `json:"loaded_at"`    // by the server's clock
-	NotAllBack bool   `json:"not_all_back"` // some clients stayed away; they may have ended
+	NotAllBack bool   `json:"not_all_back"` // some clients did not reconnect; they may have exited
 }
 
-// Reload makes servers reload their configuration, one after the other: the nodes
-// in only, in that order, or all. It stops at the first one after which the
-// cluster is not as before within a minute.
+// Reload makes servers reload their configuration, one at a time: the nodes in only, in that order, or all. It stops at
+// the first node after which the cluster does not recover within a minute.
 func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []string, dryRun bool) error {
 	nc, err := reach.DialSys(ctx)
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
-	there, err := sys.Servers(ctx, nc, 0)
+	running, err := sys.Servers(ctx, nc, 0)
 	if err != nil {
 		return err
 	}
-	want, err := chosen(only, there)
+	want, err := selectServers(only, running)
 	if err != nil {
 		return err
 	}
@@ -61,9 +59,9 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []stri
 	if err := c.Confirm(fmt.Sprintf("reload %s, one after the other?", strings.Join(want, ", "))); err != nil {
 		return err
 	}
-	done := []reloaded{}
+	done := []reloadResult{}
 	for i, node := range want {
-		r, err := reloadOne(ctx, reach, node, c.Now)
+		r, err := reloadServer(ctx, reach, node, c.Now)
 		if err != nil {
 			if left := want[i+1:]; len(left) > 0 {
 				c.Say("not reloaded: %s", strings.Join(left, ", "))
@@ -77,7 +75,7 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []stri
 		}
 		done = append(done, r)
 		if !c.JSON {
-			c.Line("%s", reloadLine(r))
+			c.Line("%s", formatReloadResult(r))
 		}
 	}
 	if c.JSON {
@@ -86,7 +84,7 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []stri
 	return nil
 }
 
-func reloadLine(r reloaded) string {
+func formatReloadResult(r reloadResult) string {
 	s := fmt.Sprintf("reloaded %s: ready in %d ms", r.Node, r.ReadyMS)
 	switch {
 	case r.NotAllBack:
@@ -97,22 +95,23 @@ func reloadLine(r reloaded) string {
 	return s + fmt.Sprintf("; none of %d clients was cut off", r.Clients)
 }
 
-// chosen returns the names of the servers to reload, in order.
-func chosen(named []string, there []sys.Server) ([]string, error) {
-	all := names(there)
+// selectServers returns the names of the servers to reload, in order.
+func selectServers(named []string, running []sys.Server) ([]string, error) {
+	all := serverNames(running)
 	if len(named) == 0 {
 		return all, nil
 	}
 	for _, n := range named {
 		if !slices.Contains(all, n) {
-			return nil, bus.E(bus.NotFound, "no server %s answers; there are %s", term.Quote(n), strings.Join(all, ", ")).WithHint("unibusctl cluster status")
+			return nil, bus.E(bus.NotFound, "no server %s answers; there are %s", term.Quote(n),
+				strings.Join(all, ", ")).WithHint("unibusctl cluster status")
 		}
 	}
 	return named, nil
 }
 
-// reloadOne reloads one server and waits until the cluster is as before.
-func reloadOne(ctx context.Context, reach nodes.Reach, node string, clock func() time.Time) (r reloaded, err error) {
+// reloadServer reloads one server and waits until the cluster has recovered.
+func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock func() time.Time) (r reloadResult, err error) {
 	nc, err := reach.DialSysAt(ctx, node)
 	if err != nil {
 		return r, err
@@ -126,35 +125,35 @@ func reloadOne(ctx context.Context, reach nodes.Reach, node string, clock func()
 	if i < 0 {
 		return r, bus.E(bus.Unavailable, "the server does not answer")
 	}
-	r = reloaded{Node: node, Clients: clients(before)}
+	r = reloadResult{Node: node, Clients: countClients(before)}
 	began := clock()
-	asking, answered := context.WithTimeout(ctx, reloadWithin)
-	if err = sys.Reload(asking, nc, before[i].ID); err == nil {
-		var is sys.Varz
-		if is, err = sys.AskVarz(asking, nc, before[i].ID); err == nil {
-			err = harm(before, node, is)
+	reloadCtx, cancelReload := context.WithTimeout(ctx, reloadTimeout)
+	if err = sys.Reload(reloadCtx, nc, before[i].ID); err == nil {
+		var varz sys.Varz
+		if varz, err = sys.AskVarz(reloadCtx, nc, before[i].ID); err == nil {
+			err = checkHarmfulReload(before, node, varz)
 		}
 	}
-	answered()
+	cancelReload()
 	if err != nil {
 		return r, err
 	}
-	gate, cancel := context.WithTimeout(ctx, backWithin)
+	recoveryCtx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
 	why := "the server has not loaded the new configuration"
 	for {
-		now, err := sys.Servers(gate, nc, len(before))
+		current, err := sys.Servers(recoveryCtx, nc, len(before))
 		if err == nil {
-			j := slices.IndexFunc(now, func(s sys.Server) bool { return s.Name == node })
-			switch missing := r.Clients - clients(now); {
+			j := slices.IndexFunc(current, func(s sys.Server) bool { return s.Name == node })
+			switch missing := r.Clients - countClients(current); {
 			case missing > 0:
 				r.Dropped, r.BackMS, why = max(r.Dropped, missing), 0, fmt.Sprintf("%d clients are not back", missing)
 			case r.Dropped > 0 && r.BackMS == 0:
 				r.BackMS = clock().Sub(began).Milliseconds()
 			}
-			if r.ReadyMS == 0 && j >= 0 && now[j].ConfigLoadTime.After(before[i].ConfigLoadTime) {
-				if err := reach.AllReady(gate); err == nil {
-					r.ReadyMS, r.LoadedAt = clock().Sub(began).Milliseconds(), now[j].ConfigLoadTime.UTC().Format(time.RFC3339Nano)
+			if r.ReadyMS == 0 && j >= 0 && current[j].ConfigLoadTime.After(before[i].ConfigLoadTime) {
+				if err := reach.AllReady(recoveryCtx); err == nil {
+					r.ReadyMS, r.LoadedAt = clock().Sub(began).Milliseconds(), current[j].ConfigLoadTime.UTC().Format(time.RFC3339Nano)
 				} else {
 					why = err.Error()
 				}
@@ -163,46 +162,46 @@ func reloadOne(ctx context.Context, reach nodes.Reach, node string, clock func()
 			if r.ReadyMS > 0 && waited && (r.Dropped == 0 || r.BackMS > 0) {
 				return r, nil
 			}
-			if r.ReadyMS > 0 && clock().Sub(began) > reloadWithin { // a client that has ended never comes back
+			if r.ReadyMS > 0 && clock().Sub(began) > reloadTimeout { // a client that has ended never comes back
 				r.NotAllBack = true
 				return r, nil
 			}
 		}
-		if stream.Pause(gate, backEvery) != nil {
-			return r, cmp.Or(ctx.Err(), error(bus.E(bus.Unavailable, "the cluster is not as before after %s: %s", backWithin, why)))
+		if stream.Pause(recoveryCtx, recoveryPollInterval) != nil {
+			return r, cmp.Or(ctx.Err(), error(bus.E(bus.Unavailable, "the cluster is not as before after %s: %s", recoveryTimeout, why)))
 		}
 	}
 }
 
-// harm returns an error after two harmful changes that nats-server applies
+// checkHarmfulReload returns an error after two harmful changes that nats-server applies
 // without a warning: another cluster name and a smaller message limit. A server
 // does not say what is in its files before it loads them, so only the first
 // reloaded node shows the change; config check --against finds it earlier. If
 // another server already has the smaller limit, the change is intended.
-func harm(before []sys.Server, node string, is sys.Varz) error {
+func checkHarmfulReload(before []sys.Server, node string, varz sys.Varz) error {
 	least := 0
 	for i, s := range before {
-		if s.Name != node && s.Cluster != is.Cluster.Name {
-			return bus.E(bus.Conflict, "its cluster.name is %s now, and that of %s is %s: the others will refuse its routes; change it back", term.Quote(is.Cluster.Name), s.Name, term.Quote(s.Cluster))
+		if s.Name != node && s.Cluster != varz.Cluster.Name {
+			return bus.E(bus.Conflict, "its cluster.name is %s now, and that of %s is %s: the others will refuse its routes; change it back", term.Quote(varz.Cluster.Name), s.Name, term.Quote(s.Cluster))
 		}
 		if i == 0 || s.MaxPayload < least {
 			least = s.MaxPayload
 		}
 	}
-	if is.MaxPayload < least {
-		return bus.E(bus.Conflict, "max_payload is %d now, not %d: the server closes each client that sends a larger message; change it back, or repeat the command to accept it", is.MaxPayload, least)
+	if varz.MaxPayload < least {
+		return bus.E(bus.Conflict, "max_payload is %d now, not %d: the server closes each client that sends a larger message; change it back, or repeat the command to accept it", varz.MaxPayload, least)
 	}
 	return nil
 }
 
-func names(servers []sys.Server) (out []string) {
+func serverNames(servers []sys.Server) (out []string) {
 	for _, s := range servers {
 		out = append(out, s.Name)
 	}
 	return out
 }
 
-func clients(servers []sys.Server) (n int) {
+func countClients(servers []sys.Server) (n int) {
 	for _, s := range servers {
 		n += s.Connections
 	}

@@ -16,16 +16,16 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// rolledNode is a node in the JSON of a rollout.
-type rolledNode struct {
+// nodeRolloutResult is a node in the JSON of a rollout.
+type nodeRolloutResult struct {
 	Node      string   `json:"node"`
-	Units     []string `json:"units"` // restarted or reloaded, or due for it
+	Units     []string `json:"units"` // units that were, or need to be, restarted or reloaded
 	Done      bool     `json:"done"`
-	ElapsedMS int64    `json:"elapsed_ms"` // including the wait until the gate is open again
+	ElapsedMS int64    `json:"elapsed_ms"` // includes the wait until the cluster is healthy again
 }
 
-// Options say which nodes are meant, how to reach them and their cluster, and how
-// long to wait for the gate.
+// Options selects the nodes of a rollout, and sets how to connect to them and how long to wait for the cluster to be
+// healthy.
 type Options struct {
 	Inventory string       // file
 	Access    nodes.Access // over ssh, because units are restarted
@@ -36,22 +36,22 @@ type Options struct {
 	Live     doctor.OpenLive
 }
 
-func newGate(c *term.Console, o Options) (*gate, error) {
+func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
 	inv, err := nodes.ReadInventory(o.Inventory)
 	if err != nil {
 		return nil, err
 	}
-	return &gate{Console: c, Options: o, inv: inv, reach: o.Reach.At(inv)}, nil
+	return &healthGate{Console: c, Options: o, inventory: inv, endpoints: o.Reach.At(inv)}, nil
 }
 
-// Gate waits until the next node may go down, and returns the number of nodes. If
-// the gate stays closed, it returns bus.Unavailable with the reason.
+// Gate waits until the cluster is healthy enough to take a node down, and returns the number of nodes. On timeout it
+// returns bus.Unavailable with the reason.
 func Gate(ctx context.Context, c *term.Console, o Options) (nodes int, err error) {
-	g, err := newGate(c, o)
+	g, err := newHealthGate(c, o)
 	if err != nil {
 		return 0, err
 	}
-	return len(g.inv.Nodes), g.wait(ctx, "")
+	return len(g.inventory.Nodes), g.waitUntilHealthy(ctx, "")
 }
 
 // Run changes the nodes that need it, one at a time, and waits for the gate before and
@@ -60,32 +60,32 @@ func Gate(ctx context.Context, c *term.Console, o Options) (nodes int, err error
 // the first failure. Without --yes it only shows which nodes need it. It prints one
 // document.
 func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
-	g, err := newGate(c, o)
+	g, err := newHealthGate(c, o)
 	if err != nil {
 		return err
 	}
-	hosts, err := g.inv.Hosts(o.Access)
+	hosts, err := g.inventory.Hosts(o.Access)
 	if err != nil {
 		return err
 	}
 	if o.From != "" {
-		if _, err := g.inv.Node(o.From); err != nil {
+		if _, err := g.inventory.Node(o.From); err != nil {
 			return err
 		}
 		hosts = hosts[slices.IndexFunc(hosts, func(h *nodes.Host) bool { return h.Name == o.From }):]
 	}
-	rolled := make([]rolledNode, len(hosts))
-	for i, h := range hosts { // ask all nodes before changing one
+	rolled := make([]nodeRolloutResult, len(hosts))
+	for i, h := range hosts { // query all nodes before changing any
 		rolled[i].Node = h.Name
-		if rolled[i].Units, err = g.due(ctx, h, verb); err != nil {
+		if rolled[i].Units, err = g.pendingUnits(ctx, h, verb); err != nil {
 			return err
 		}
 	}
 	if c.Yes {
-		err := oneByOne(rolled, func(i int) error {
+		err := rollSequentially(rolled, func(i int) error {
 			started := c.Now()
-			if err := g.roll(ctx, hosts[i], verb, rolled[i].Units); err != nil {
-				return stoppedAt(err, rolled[i].Node, verb, o)
+			if err := g.rollNode(ctx, hosts[i], verb, rolled[i].Units); err != nil {
+				return withResumeHint(err, rolled[i].Node, verb, o)
 			}
 			rolled[i].ElapsedMS = c.Now().Sub(started).Milliseconds()
 			c.Say("%s: done, the gate is open again after %d ms", rolled[i].Node, rolled[i].ElapsedMS)
@@ -109,9 +109,9 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 	})
 }
 
-// oneByOne calls do for each node that has a unit due, in order. It stops at the
+// rollSequentially calls do for each node that has a unit due, in order. It stops at the
 // first failure, because the next node would be the second one that is down.
-func oneByOne(rolled []rolledNode, do func(i int) error) error {
+func rollSequentially(rolled []nodeRolloutResult, do func(i int) error) error {
 	for i := range rolled {
 		if len(rolled[i].Units) == 0 {
 			continue
@@ -124,8 +124,8 @@ func oneByOne(rolled []rolledNode, do func(i int) error) error {
 	return nil
 }
 
-// stoppedAt adds to an error how to continue, and keeps its code and its next command.
-func stoppedAt(err error, node, verb string, o Options) error {
+// withResumeHint adds to an error how to continue, and keeps its code and its next command.
+func withResumeHint(err error, node, verb string, o Options) error {
 	first := bus.Command("repair %s", node)
 	if known := (*bus.Error)(nil); errors.As(err, &known) && known.Hint != "" {
 		first = known.Hint
@@ -138,22 +138,22 @@ func stoppedAt(err error, node, verb string, o Options) error {
 		WithHint("%s; then: unibusctl cluster rollout %s %s", bus.Typed(first), verb, options)
 }
 
-// due lists the units of a node to which verb applies. systemd restarts them in
+// pendingUnits lists the units of a node to which verb applies. systemd restarts them in
 // the right order.
-func (g *gate) due(ctx context.Context, h *nodes.Host, verb string) ([]string, error) {
+func (g *healthGate) pendingUnits(ctx context.Context, h *nodes.Host, verb string) ([]string, error) {
 	current := false // the server runs the configuration on its disk
 	if verb != "restart" {
-		answer, err := h.Run(ctx, "digest")
+		output, err := h.Run(ctx, "digest")
 		if err != nil {
 			return nil, err
 		}
-		runs, err := g.reach.VarzOf(ctx, h.Node)
-		if current = err == nil && digest(runs) == answer.Get("config"); verb == "reload" && !current {
+		runs, err := g.endpoints.VarzOf(ctx, h.Node)
+		if current = err == nil && configDigest(runs) == output.Get("config"); verb == "reload" && !current {
 			return []string{natsUnit}, err
 		}
 		// The digest does not cover certificates, so due compares those of the ports
 		// with the files. New certificates alone need only a reload, not a restart.
-		why, err := g.certificatesDue(ctx, h)
+		why, err := g.describeStaleCerts(ctx, h)
 		switch {
 		case verb == "reload" && (err != nil || why == ""):
 			return []string{}, err
@@ -164,12 +164,12 @@ func (g *gate) due(ctx context.Context, h *nodes.Host, verb string) ([]string, e
 			g.Say("%s: its server %s: unibusctl cluster rollout reload applies them without a restart", h.Name, why)
 		}
 	}
-	answer, err := h.Run(ctx, "report")
+	output, err := h.Run(ctx, "report")
 	if err != nil {
 		return nil, err
 	}
 	units := []string{}
-	for _, u := range answer.Units() {
+	for _, u := range output.Units() {
 		if verb == "restart" || !u.Current() || u.Name == natsUnit && !current {
 			units = append(units, u.Name)
 		}
@@ -177,12 +177,12 @@ func (g *gate) due(ctx context.Context, h *nodes.Host, verb string) ([]string, e
 	return units, nil
 }
 
-func digest(z sys.Varz) string { return strings.TrimPrefix(z.ConfigDigest, "sha256:") }
+func configDigest(z sys.Varz) string { return strings.TrimPrefix(z.ConfigDigest, "sha256:") }
 
-// certificatesDue says how the certificates of a running server differ from the
+// describeStaleCerts says how the certificates of a running server differ from the
 // files on its disk. It returns "" if they are the same.
-func (g *gate) certificatesDue(ctx context.Context, h *nodes.Host) (string, error) {
-	s, err := lookAtNode(ctx, g.inv, h)
+func (g *healthGate) describeStaleCerts(ctx context.Context, h *nodes.Host) (string, error) {
+	s, err := readCertState(ctx, g.inventory, h)
 	if err != nil {
 		return "", err
 	}
@@ -191,10 +191,10 @@ func (g *gate) certificatesDue(ctx context.Context, h *nodes.Host) (string, erro
 
 const natsUnit = "unibus-nats"
 
-// roll changes one node. It waits for the gate, without this node, changes it,
-// and waits for the gate again, with it.
-func (g *gate) roll(ctx context.Context, h *nodes.Host, verb string, units []string) error {
-	if err := g.wait(ctx, h.Name); err != nil {
+// rollNode restarts or reloads one node. It first waits until the other nodes are healthy, and afterwards until all
+// nodes are.
+func (g *healthGate) rollNode(ctx context.Context, h *nodes.Host, verb string, units []string) error {
+	if err := g.waitUntilHealthy(ctx, h.Name); err != nil {
 		return err
 	}
 	g.Say("%s: %s %s", h.Name, verb, strings.Join(units, " "))
@@ -202,45 +202,47 @@ func (g *gate) roll(ctx context.Context, h *nodes.Host, verb string, units []str
 	var before []sys.Server
 	if verb == "reload" {
 		words = []string{"reload"}
-		nc, err := g.reach.DialSys(ctx)
+		nc, err := g.endpoints.DialSys(ctx)
 		if err != nil {
 			return err
 		}
-		before, err = sys.Servers(ctx, nc, len(g.inv.Nodes))
+		before, err = sys.Servers(ctx, nc, len(g.inventory.Nodes))
 		nc.Close()
 		if err != nil {
 			return err
 		}
 	}
-	answer, err := h.Run(ctx, words...)
+	output, err := h.Run(ctx, words...)
 	if err != nil {
 		return err
 	}
-	for _, u := range answer.Units() {
+	for _, u := range output.Units() {
 		if u.State != "active" {
-			return bus.E(bus.Unavailable, "%s: %s is %s after the restart", h.Name, u.Name, u.State).WithHint("on %s: journalctl -u %s", h.Name, u.Name)
+			return bus.E(bus.Unavailable, "%s: %s is %s after the restart", h.Name, u.Name,
+				u.State).WithHint("on %s: journalctl -u %s", h.Name, u.Name)
 		}
 	}
-	if err := g.wait(ctx, ""); err != nil {
+	if err := g.waitUntilHealthy(ctx, ""); err != nil {
 		return err
 	}
 	if !slices.Contains(units, natsUnit) {
 		return nil
 	}
-	runs, err := g.reach.VarzOf(ctx, h.Node)
+	runs, err := g.endpoints.VarzOf(ctx, h.Node)
 	switch {
 	case err != nil:
 		return err
-	case digest(runs) != answer.Get("config"):
+	case configDigest(runs) != output.Get("config"):
 		return bus.E(bus.Conflict, "the server of %s still runs its old configuration: it refused the new one", h.Name).
 			WithHint("on %s: journalctl -u unibus-nats; a setting that needs a restart needs cluster rollout upgrade", h.Name)
 	}
-	if err := harm(before, h.Name, runs); err != nil {
+	if err := checkHarmfulReload(before, h.Name, runs); err != nil {
 		return err
 	}
-	why, err := g.certificatesDue(ctx, h)
+	why, err := g.describeStaleCerts(ctx, h)
 	if err == nil && why != "" {
-		err = bus.E(bus.Conflict, "the server of %s %s after the %s", h.Name, why, verb).WithHint("on %s: journalctl -u unibus-nats", h.Name)
+		err = bus.E(bus.Conflict, "the server of %s %s after the %s", h.Name, why,
+			verb).WithHint("on %s: journalctl -u unibus-nats", h.Name)
 	}
 	return err
 }

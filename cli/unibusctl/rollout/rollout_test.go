@@ -14,11 +14,13 @@ import (
 
 // If a rollout stops, its error keeps the exit code of the cause and gives the
 // command that continues.
-func TestRolloutStopped(t *testing.T) {
+func TestStoppedRolloutGivesResumeCommand(t *testing.T) {
 	reason := bus.E(bus.Unavailable, "the gate stays closed: n2 is not ready")
-	err := stoppedAt(reason, "n2", "restart", Options{Inventory: "nodes.env", Reach: nodes.Reach{SysSeed: "sys.nk"}})
+	err := withResumeHint(reason, "n2", "restart", Options{Inventory: "nodes.env", Reach: nodes.Reach{SysSeed: "sys.nk"}})
 	var e *bus.Error
-	if !errors.As(err, &e) || term.ExitCode(err) != term.ExitNotProven || !strings.Contains(err.Error(), "n2 is not ready") || !strings.Contains(e.Hint, "--inventory nodes.env --from n2 --yes --sys-seed sys.nk") {
+	if !errors.As(err, &e) || term.ExitCode(err) != term.ExitNotProven ||
+		!strings.Contains(err.Error(), "n2 is not ready") ||
+		!strings.Contains(e.Hint, "--inventory nodes.env --from n2 --yes --sys-seed sys.nk") {
 		t.Errorf("%v (exit %d)", err, term.ExitCode(err))
 	}
 }
@@ -26,9 +28,14 @@ func TestRolloutStopped(t *testing.T) {
 // A rollout stops at the node that fails, skips nodes that are current, and
 // reports the finished ones.
 func TestRolloutStopsAtTheFirst(t *testing.T) {
-	rolled := []rolledNode{{Node: "n1", Units: []string{"unibus-nats"}}, {Node: "n2"}, {Node: "n3", Units: []string{"unibus-nats"}}, {Node: "n4", Units: []string{"unibus-nats"}}}
+	rolled := []nodeRolloutResult{
+		{Node: "n1", Units: []string{"unibus-nats"}},
+		{Node: "n2"},
+		{Node: "n3", Units: []string{"unibus-nats"}},
+		{Node: "n4", Units: []string{"unibus-nats"}},
+	}
 	var touched []string
-	err := oneByOne(rolled, func(i int) error {
+	err := rollSequentially(rolled, func(i int) error {
 		touched = append(touched, rolled[i].Node)
 		if rolled[i].Node == "n3" {
 			return bus.E(bus.Unavailable, "the gate stays closed")
@@ -65,7 +72,7 @@ func TestGateNeedsCompleteStores(t *testing.T) {
 		"a silent server":              {map[string][]sys.StoreFault{"n1": nil, "n3": nil}, "", "the server of n2 does not answer"},
 		"the next node is silent":      {map[string][]sys.StoreFault{"n1": nil, "n3": nil}, "n2", ""},
 	} {
-		if got := incomplete(inv, c.stores, c.except); !strings.Contains(got, c.want) || c.want == "" && got != "" {
+		if got := describeIncompleteStore(inv, c.stores, c.except); !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

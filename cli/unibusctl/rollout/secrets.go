@@ -25,14 +25,14 @@ func InPlace(ctx context.Context, reach nodes.Reach, access nodes.Access, want n
 	reach.CA = cmp.Or(reach.CA, want.PKI.CACert(pki.ClientCA))
 	for _, h := range hosts {
 		want.Name, want.Etc, want.State = h.Name, h.Etc, h.State
-		if err := nodeHas(ctx, reach, h, want); err != nil {
+		if err := checkNodeCurrent(ctx, reach, h, want); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func nodeHas(ctx context.Context, reach nodes.Reach, h *nodes.Host, r nodeconf.Node) error {
+func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *nodes.Host, r nodeconf.Node) error {
 	files, err := r.Files()
 	if err != nil {
 		return err
@@ -46,7 +46,8 @@ func nodeHas(ctx context.Context, reach nodes.Reach, h *nodes.Host, r nodeconf.N
 	}
 	const hint = "unibusctl deploy stage ... --yes, then the rollout"
 	if len(changes) > 0 {
-		return bus.E(bus.Conflict, "%s does not have the files of the previous stage: %s", h.Name, strings.Join(nodes.Names(changes), ", ")).WithHint(hint)
+		return bus.E(bus.Conflict, "%s does not have the files of the previous stage: %s", h.Name,
+			strings.Join(nodes.Names(changes), ", ")).WithHint(hint)
 	}
 	z, err := reach.VarzOf(ctx, h.Node)
 	if err != nil {
@@ -59,13 +60,14 @@ func nodeHas(ctx context.Context, reach nodes.Reach, h *nodes.Host, r nodeconf.N
 	if h.Local() {
 		return nil
 	}
-	answer, err := h.Run(ctx, "report")
+	output, err := h.Run(ctx, "report")
 	if err != nil {
 		return err
 	}
-	for _, u := range answer.Units() {
+	for _, u := range output.Units() {
 		if !u.Current() {
-			return bus.E(bus.Conflict, "on %s, %s does not run with the files on its disk yet", h.Name, u.Name).WithHint("unibusctl cluster rollout upgrade ... --yes")
+			return bus.E(bus.Conflict, "on %s, %s does not run with the files on its disk yet", h.Name,
+				u.Name).WithHint("unibusctl cluster rollout upgrade ... --yes")
 		}
 	}
 	return nil

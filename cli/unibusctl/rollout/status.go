@@ -11,17 +11,17 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// portWithin limits the time for one port.
-const portWithin = 5 * time.Second
+// portTimeout limits the time for one port.
+const portTimeout = 5 * time.Second
 
 // DiskCertificates lists the certificates on the disks of the nodes. If dir is
 // not empty, it compares them with the PKI directory; if live is set, also with
 // the nodes' ports. A node that does not answer gets a row with the error.
 func DiskCertificates(ctx context.Context, inv *nodes.Inventory, hosts []*nodes.Host, dir pki.Dir, live bool, now time.Time) []pki.Row {
 	lists, _ := nodes.AtOnce(hosts, func(h *nodes.Host) ([]pki.Row, error) {
-		s, err := readDisk(ctx, h)
+		s, err := readDiskCerts(ctx, h)
 		if err != nil {
-			return []pki.Row{unread(h.Name, err)}, nil
+			return []pki.Row{errorRow(h.Name, err)}, nil
 		}
 		if live {
 			if ports, err := inv.LookAt(ctx, h.Node); err == nil { // if it fails, the rows of the ports show the error
@@ -36,13 +36,13 @@ func DiskCertificates(ctx context.Context, inv *nodes.Inventory, hosts []*nodes.
 // PortCertificates reads the certificates of all ports at once. within is the
 // limit for each port; 0 means 5 s. If dir is not empty, it compares them with
 // the PKI directory. A port that does not answer gets a row with the error.
-func PortCertificates(ctx context.Context, ports []nodes.Port, dir pki.Dir, within time.Duration, now time.Time) []pki.Row {
+func PortCertificates(ctx context.Context, ports []nodes.Port, dir pki.Dir, timeout time.Duration, now time.Time) []pki.Row {
 	rows, _ := nodes.AtOnce(ports, func(port nodes.Port) (pki.Row, error) {
-		ctx, cancel := context.WithTimeout(ctx, cmp.Or(within, portWithin))
+		ctx, cancel := context.WithTimeout(ctx, cmp.Or(timeout, portTimeout))
 		defer cancel()
 		shown, err := port.Look(ctx)
 		if err != nil {
-			return unread(port.Address, err), nil
+			return errorRow(port.Address, err), nil
 		}
 		row := pki.PortRow(shown, now)
 		if dir != "" {
@@ -53,6 +53,6 @@ func PortCertificates(ctx context.Context, ports []nodes.Port, dir pki.Dir, with
 	return rows
 }
 
-func unread(source string, err error) pki.Row {
+func errorRow(source string, err error) pki.Row {
 	return pki.Row{Source: source, Role: "unknown", Severity: term.Unknown, Note: err.Error()}
 }
