@@ -52,7 +52,7 @@ var settings = []Control{
 	},
 	{
 		"export-grant-to", "apply --check does not notice that a room lets the members of another one in",
-		[]Edit{{"cli/unibusctl/access/plan.go", "\tp.grants()\n", ""}},
+		[]Edit{{"cli/unibusctl/access/plan.go", "\tp.planGrantTo()\n", ""}},
 		[]Test{{Dir: "cli/unibusctl/access", Name: "TestExportNoticesNewGrantTo"}},
 	},
 }

@@ -291,7 +291,7 @@ var core = []Control{
 	},
 	{
 		"access-loss", "a mistake in an access file suspends half the team, or the last admin",
-		[]Edit{before("cli/unibusctl/access/plan.go", "if p.admins() == 0 && before > 0 {", "return")},
+		[]Edit{before("cli/unibusctl/access/plan.go", "if p.countAdmins() == 0 && before > 0 {", "return")},
 		[]Test{
 			{Dir: "cli/unibusctl/access", Name: "TestPlan"},
 			{Dir: "test/operate", Name: "TestCLI/access_as_a_file", WantMessage: "would lose all their access"},
@@ -621,8 +621,8 @@ var core = []Control{
 	},
 	{
 		"bounded-ssh", "a compromised node fills the operator's memory",
-		[]Edit{{"cli/unibusctl/nodes/ssh.go", "keep := min(len(p), b.most-b.Len())", "keep := len(p)"}},
-		[]Test{{Dir: "cli/unibusctl/nodes", Name: "TestANodeThatAnswersWithoutEnd"}},
+		[]Edit{{"cli/unibusctl/nodes/ssh.go", "keep := min(len(p), b.limit-b.Len())", "keep := len(p)"}},
+		[]Test{{Dir: "cli/unibusctl/nodes", Name: "TestRunLimitsNodeOutput"}},
 	},
 	{
 		"two-serve", "a fault that all nodes share, such as full disks, takes all of them out of service",
@@ -664,7 +664,7 @@ var core = []Control{
 	},
 	{
 		"slow-not-missing", "a refill empties a healthy node that was only busy",
-		[]Edit{{"cli/unibusctl/rollout/refill.go", "|| there && !broken {", "|| false && there && !broken {"}},
+		[]Edit{{"cli/unibusctl/rollout/refill.go", "|| hasReplica && !broken {", "|| false && hasReplica && !broken {"}},
 		[]Test{{Dir: "cli/unibusctl/rollout", Name: "TestSlowIsNotMissing"}},
 	},
 	{
@@ -680,16 +680,16 @@ var core = []Control{
 	{
 		"import-tombstone", "an import brings back revoked users and removed members",
 		[]Edit{
-			{"cli/unibusctl/importer/plan.go", "p.here.User(u.Key); ok", "p.here.User(u.Key); ok && now.Status != bus.Revoked"},
-			{"cli/unibusctl/importer/plan.go", "p.here.Room(r.ID); ok", "p.here.Room(r.ID); ok && now.Status == bus.RoomActive"},
-			{"cli/unibusctl/importer/plan.go", "case known && now.Status == bus.Removed:", "case false:"},
+			{"cli/unibusctl/importer/plan.go", "p.state.User(u.Key); ok", "p.state.User(u.Key); ok && current.Status != bus.Revoked"},
+			{"cli/unibusctl/importer/plan.go", "p.state.Room(r.ID); ok", "p.state.Room(r.ID); ok && current.Status == bus.RoomActive"},
+			{"cli/unibusctl/importer/plan.go", "case known && current.Status == bus.Removed:", "case false:"},
 			{"cli/unibusctl/importer/plan.go", "case status == bus.Revoked:", "case false && status == bus.Revoked:"},
 		},
 		[]Test{{Dir: "cli/unibusctl/importer", Name: "TestImportTombstones"}},
 	},
 	{
 		"import-admins", "an admin of the old system becomes one here unasked",
-		[]Edit{{"cli/unibusctl/importer/plan.go", "&& !p.there.admins[u.Key]", "&& false"}},
+		[]Edit{{"cli/unibusctl/importer/plan.go", "&& !p.docs.admins[u.Key]", "&& false"}},
 		[]Test{{Dir: "cli/unibusctl/importer", Name: "TestImportAdmins"}},
 	},
 	{
