@@ -37,7 +37,7 @@ func (r *roomKeys) signAdmission(user bus.UserKey, role bus.RoomRole) ([]byte, e
 // Accept accepts an invitation to an encrypted room. The user gets the room's key when
 // the Conn of an owner has made the next epoch.
 func (k *Keys) Accept(ctx context.Context, id bus.RoomID) (bus.Change, error) {
-	if _, err := k.Announce(ctx); err != nil { // first, because owners need the encryption key to admit the user
+	if _, err := k.PublishEncryptionKey(ctx); err != nil { // first, because owners need the encryption key to admit the user
 		return bus.Change{}, err
 	}
 	return k.cfg.API.AcceptRoom(ctx, id)
@@ -48,16 +48,16 @@ func (k *Keys) Accept(ctx context.Context, id bus.RoomID) (bus.Change, error) {
 //
 // If the user has to accept an invitation first, Change.Invited is true. The Conn of
 // an owner makes the next epoch after that.
-func (k *Keys) AddMember(ctx context.Context, id bus.RoomID, user string, role bus.RoomRole) (bus.Change, Rekeyed, error) {
+func (k *Keys) AddMember(ctx context.Context, id bus.RoomID, user string, role bus.RoomRole) (bus.Change, RekeyResult, error) {
 	return k.AdmitMember(ctx, id, user, bus.MemberGrant{Role: role})
 }
 
 // AdmitMember is AddMember for a membership that can end at a set time. It sets
 // g.Admission itself.
-func (k *Keys) AdmitMember(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (bus.Change, Rekeyed, error) {
+func (k *Keys) AdmitMember(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (bus.Change, RekeyResult, error) {
 	key, err := k.Resolve(ctx, user)
 	if err != nil {
-		return bus.Change{}, Rekeyed{}, err
+		return bus.Change{}, RekeyResult{}, err
 	}
 	a, err := k.Admit(ctx, id, key.NKey(), g)
 	if err == nil && !a.Change.Invited {
@@ -66,26 +66,26 @@ func (k *Keys) AdmitMember(ctx context.Context, id bus.RoomID, user string, g bu
 	return a.Change, a.Rekeyed, err
 }
 
-// Admitted is the result of Keys.Admit.
-type Admitted struct {
+// AdmitResult is the result of Keys.Admit.
+type AdmitResult struct {
 	Change  bus.Change
-	Rekeyed Rekeyed
+	Rekeyed RekeyResult
 	// Keyless is the reason why the caller could not give the user the room's key. It is nil if the
 	// user has the key, or will get it from an online owner after accepting the invitation.
 	Keyless error
 }
 
 // Admit is AdmitMember for a caller who may not be an owner, such as an admin. If the room's key
-// cannot be shared, the user still becomes a member, and Admitted.Keyless has the reason. After an
+// cannot be shared, the user still becomes a member, and AdmitResult.Keyless has the reason. After an
 // error nothing was changed.
-func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (a Admitted, err error) {
+func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (a AdmitResult, err error) {
 	key, unknown := k.Resolve(ctx, user)
 	if a.Keyless = unknown; unknown == nil {
 		user = key.NKey()
 		g.Admission, a.Keyless = k.Admission(ctx, id, key, g.Role)
 		if a.Keyless != nil && bus.CodeOf(a.Keyless) != bus.Forbidden {
 			// before the first key there is no roster, so there can be no admission
-			return Admitted{}, a.Keyless
+			return AdmitResult{}, a.Keyless
 		}
 	}
 	a.Change, err = k.cfg.API.AdmitMember(ctx, id, user, g)

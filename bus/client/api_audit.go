@@ -23,8 +23,8 @@ func (c *Client) Audit(ctx context.Context, q bus.AuditQuery) (records []bus.Aud
 
 // RoomAudit returns one page of a room's audit log, for the owners of the room. Only the time range
 // and the paging fields of q apply.
-func RoomAudit(
-	ctx context.Context, c *Client, id bus.RoomID, q bus.AuditQuery,
+func (c *Client) RoomAudit(
+	ctx context.Context, id bus.RoomID, q bus.AuditQuery,
 ) (records []bus.AuditRecord, next string, err error) {
 	out, err := getJSON[struct {
 		Records []bus.AuditRecord
@@ -55,6 +55,6 @@ func (c *Client) VerifyAudit(ctx context.Context, signers ...string) (bus.AuditR
 
 // AuditBlocks returns raw messages of the audit log after a sequence number, oldest first. An empty
 // list marks the end. Only admins may call it.
-func AuditBlocks(ctx context.Context, c *Client, after uint64) (bus.AuditBlocks, error) {
+func (c *Client) AuditBlocks(ctx context.Context, after uint64) (bus.AuditBlocks, error) {
 	return getJSON[bus.AuditBlocks](ctx, c, pathOf("/v1/audit/blocks").withQuery("after", after))
 }

@@ -52,9 +52,9 @@ func (c *Client) fetchMessages(ctx context.Context, id bus.RoomID, q MessageQuer
 		"after", q.After, "limit", q.Limit))
 }
 
-// HideMessage removes a message from a durable room. Change.GoneBy is the time from
+// DeleteMessage removes a message from a durable room. Change.GoneBy is the time from
 // which no server has it on disk, and Change.UnerasedOn has the nodes that may keep it.
 // Its sender, the owners of the room and admins may call it. It is retried.
-func (c *Client) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
+func (c *Client) DeleteMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, roomPath(id).join("/messages/"+strconv.FormatUint(seq, 10)), nil)
 }

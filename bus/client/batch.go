@@ -23,10 +23,10 @@ const (
 	batchRetryInterval = time.Minute
 )
 
-// Together makes the Client combine concurrent calls into one HTTP request, which costs the cluster
+// EnableBatching makes the Client combine concurrent calls into one HTTP request, which costs the cluster
 // much less. Each call returns when its whole batch is complete. It is meant for admins who make many
 // changes at once. Nodes of older releases get the calls one after the other.
-func (c *Client) Together() {
+func (c *Client) EnableBatching() {
 	c.batcher.CompareAndSwap(nil, &batcher{
 		cluster: c.cluster, unbatchedLock: make(chan struct{}, 1),
 		inFlight: make(chan struct{}, maxBatchesInFlight), pending: map[bool]*batch{},

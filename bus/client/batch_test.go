@@ -17,7 +17,7 @@ import (
 // own response.
 func makeConcurrentChanges(t *testing.T, c *Client, n int) {
 	t.Helper()
-	c.Together()
+	c.EnableBatching()
 	var running sync.WaitGroup
 	for i := range n {
 		running.Go(func() {

@@ -440,17 +440,17 @@ func TestForwarderRoutesSkipOldNodes(t *testing.T) {
 		_, _ = io.WriteString(w, `{"forward":{"next":7,"revision":3},"now":"2027-01-01T00:00:00Z","forwards":[{"next":7}]}`)
 	})
 	c := newClient(t, old.URL, now.URL)
-	f, at, err := c.Forward("alerts", "call").Read(t.Context())
+	f, at, err := c.Forwarder(t.Context(), "alerts", "call")
 	if err != nil || f.Revision != 3 || at.Year() != 2027 {
 		t.Errorf("%+v at %s, %v", f, at, err)
 	}
-	if f, _, err = c.Forward("alerts", "call").Keep(t.Context(), bus.Forward{Next: 7}, 2); err != nil || f.Next != 7 {
+	if f, _, err = c.UpdateForwarder(t.Context(), "alerts", "call", bus.Forward{Next: 7}, 2); err != nil || f.Next != 7 {
 		t.Errorf("%+v, %v", f, err)
 	}
-	if all, err := c.Forwards(t.Context(), ""); err != nil || len(all) != 1 {
+	if all, err := c.Forwarders(t.Context(), ""); err != nil || len(all) != 1 {
 		t.Errorf("%+v, %v", all, err)
 	}
-	if _, _, err := newClient(t, old.URL).Forward("alerts", "call").Read(t.Context()); bus.CodeOf(err) != bus.NotFound {
+	if _, _, err := newClient(t, old.URL).Forwarder(t.Context(), "alerts", "call"); bus.CodeOf(err) != bus.NotFound {
 		t.Errorf("only old nodes: %v", err)
 	}
 }

@@ -87,7 +87,7 @@ type DialConfig struct {
 	//   - Unavailable: messages were dropped, because they arrived faster than the
 	//     handler took them, or they wait for a key that no node has returned yet.
 	//   - Conflict: an older state of the room was restored.
-	//   - NotFound: a durable room no longer stores messages: see Hear.OnGap.
+	//   - NotFound: a durable room no longer stores messages: see SubscribeOptions.OnGap.
 	//   - Invalid: messages of an encrypted room cannot be decrypted.
 	//
 	// A room that is not durable also loses the messages that are sent between
@@ -124,7 +124,7 @@ type Message struct {
 	Time time.Time
 
 	// Next is for programs that continue after a restart. Store Next and Time once the
-	// message has been processed, and pass them to FromPlace. Then no message is
+	// message has been processed, and pass them to FromCursor. Then no message is
 	// missed, and a few may be delivered twice.
 	Next uint64
 }

@@ -334,22 +334,23 @@ func TestRoomLeaksNoGoroutines(t *testing.T) {
 		if same, err := c.Room(t.Context(), "d"); err != nil || same != room {
 			t.Errorf("another Room of the same room: %v", err)
 		}
-		hearing, err := room.Subscribe(t.Context(), Hear{}, func(Message) {})
+		sub, err := room.Subscribe(t.Context(), SubscribeOptions{}, func(Message) {})
 		if err != nil {
 			t.Fatal(err)
 		}
-		sending := room.Send(t.Context(), Outgoing{Topic: "x"})
+		sending := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "x"})
 		c.Close()
 		if _, err := sending.Wait(t.Context()); bus.CodeOf(err) != bus.Unavailable {
 			t.Errorf("sent into the end: %v", err)
 		}
-		if _, err := room.Send(t.Context(), Outgoing{Topic: "x"}).Wait(t.Context()); bus.CodeOf(err) != bus.Unavailable {
+		if _, err := room.PublishAsync(t.Context(),
+			OutgoingMessage{Topic: "x"}).Wait(t.Context()); bus.CodeOf(err) != bus.Unavailable {
 			t.Errorf("sent after the end: %v", err)
 		}
-		if _, err := room.Subscribe(t.Context(), Hear{}, func(Message) {}); bus.CodeOf(err) != bus.Unavailable {
+		if _, err := room.Subscribe(t.Context(), SubscribeOptions{}, func(Message) {}); bus.CodeOf(err) != bus.Unavailable {
 			t.Errorf("heard after the end: %v", err)
 		}
-		hearing.Unsubscribe()
+		sub.Unsubscribe()
 	}
 	for range 3 {
 		round()

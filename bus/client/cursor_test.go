@@ -114,7 +114,7 @@ func (d *fakeDurableRoom) onGap(g Gap) {
 	d.events <- fmt.Sprintf("%s %d-%d", g.Reason, g.First, g.Last)
 }
 
-func (d *fakeDurableRoom) subscribe(opts Hear) *Hearing {
+func (d *fakeDurableRoom) subscribe(opts SubscribeOptions) *RoomSubscription {
 	d.t.Helper()
 	h, err := d.room.Subscribe(d.t.Context(), opts, func(m Message) { d.events <- string(m.Data) })
 	requireNoError(d.t, err)
@@ -147,7 +147,7 @@ func TestSubscriptionFollowsRapidKeyChanges(t *testing.T) {
 	_, alice, bob, _ := newEncryptedRoom(t)
 	bob.advanceClock(0) // the clock stands still, so the limit never recovers
 	d := newFakeDurableRoom(t, bob)
-	d.subscribe(Hear{From: FromStart()})
+	d.subscribe(SubscribeOptions{From: FromStart()})
 	for n := range 3 * keyRequestBurst {
 		requireNoError(t, alice.rekey(t, RekeyOptions{Force: true}))
 		d.send(alice, fmt.Sprint(n))
@@ -177,7 +177,7 @@ func TestInvalidMessagesDoNotStallASubscription(t *testing.T) {
 	}
 	d.send(alice, "fire")
 	before := v.keyRequests.Load()
-	d.subscribe(Hear{From: FromStart(), OnGap: d.onGap})
+	d.subscribe(SubscribeOptions{From: FromStart(), OnGap: d.onGap})
 	d.expect(append(want, "fire")...)
 	if n := v.keyRequests.Load() - before; n > 100 {
 		t.Errorf("%d key requests for 500 invalid messages", n)
@@ -228,7 +228,7 @@ func TestFailedKeyRequestIsRetried(t *testing.T) {
 	d.send(alice, "fire")
 	_, err := d.room.History(t.Context(), MessageQuery{})
 	requireError(t, err, bus.Invalid, "cannot be written")
-	d.subscribe(Hear{From: FromStart(), OnStall: func(why error) { d.events <- fmt.Sprint("stalled: ", why != nil) }})
+	d.subscribe(SubscribeOptions{From: FromStart(), OnStall: func(why error) { d.events <- fmt.Sprint("stalled: ", why != nil) }})
 	requireError(t, receive(t, d.missed, "the report"), bus.Unavailable, "wait for their key: the file cannot be written")
 	trust.broken.Store(false)
 	d.expect("stalled: true", "stalled: false", "fire")
@@ -239,7 +239,7 @@ func TestFailedKeyRequestIsRetried(t *testing.T) {
 func TestMessagesUnderAReplacedEpochWait(t *testing.T) {
 	v, alice, bob, _ := newEncryptedRoom(t)
 	d := newFakeDurableRoom(t, bob)
-	d.subscribe(Hear{From: FromStart()})
+	d.subscribe(SubscribeOptions{From: FromStart()})
 	requireNoError(t, alice.rekey(t, RekeyOptions{Force: true}))
 	d.send(alice, "before")
 	d.expect("before")
@@ -264,15 +264,17 @@ func TestGapsAreReported(t *testing.T) {
 	})
 	const expired, lost = "messages 2 to 3 of room ops are no longer stored", "messages 5 to 7 of room ops are lost"
 
-	d.subscribe(Hear{From: FromSequence(2), OnGap: d.onGap})
+	d.subscribe(SubscribeOptions{From: FromSequence(2), OnGap: d.onGap})
 	d.expect("expired 2-3", "4", "lost 5-7", "8", "9")
 
-	d.subscribe(Hear{From: FromSequence(2)})
+	d.subscribe(SubscribeOptions{From: FromSequence(2)})
 	d.expect("4", "8", "9")
 	requireError(t, receive(t, d.missed, expired), bus.NotFound, expired)
 	requireError(t, receive(t, d.missed, lost), bus.NotFound, lost)
 
-	d.subscribe(Hear{From: FromSequence(2), OnLost: func(first, last uint64) { d.events <- fmt.Sprint(first, "-", last) }})
+	d.subscribe(SubscribeOptions{From: FromSequence(2), OnLost: func(first, last uint64) {
+		d.events <- fmt.Sprint(first, "-", last)
+	}})
 	d.expect("2-3", "4", "5-7", "8", "9")
 	requireError(t, receive(t, d.missed, lost), bus.NotFound, lost)
 
@@ -302,7 +304,7 @@ func TestRestoreIsNoticedInABurst(t *testing.T) {
 	d := newFakeDurableRoom(t, reader)
 	d.store(reader.Key(), []byte("1"))
 	burstArrived := make(chan struct{})
-	h, err := d.room.Subscribe(t.Context(), Hear{From: FromStart()}, func(m Message) {
+	h, err := d.room.Subscribe(t.Context(), SubscribeOptions{From: FromStart()}, func(m Message) {
 		if d.events <- string(m.Data); string(m.Data) == "3" {
 			<-burstArrived
 		}

@@ -30,7 +30,7 @@ func withEpoch(epoch uint64, raw []byte) []byte {
 }
 
 // subscribeTo subscribes the user to room ops on a server that sends all letters at once.
-func (s *testUser) subscribeTo(t testing.TB, letters []encryptedMessage, handler func(Message)) *Hearing {
+func (s *testUser) subscribeTo(t testing.TB, letters []encryptedMessage, handler func(Message)) *RoomSubscription {
 	t.Helper()
 	url, trust := scriptedServer(t, "Zm9vYmFyLTEyMw", func(say func(string), line string) bool {
 		switch words := strings.Fields(line); {
@@ -48,7 +48,7 @@ func (s *testUser) subscribeTo(t testing.TB, letters []encryptedMessage, handler
 	requireNoError(t, err)
 	t.Cleanup(conn.Close)
 	room := &Room{conn: conn, id: "ops", encrypted: true, keys: s.keys.keysForRoom("ops")}
-	h, err := room.Subscribe(t.Context(), Hear{}, handler)
+	h, err := room.Subscribe(t.Context(), SubscribeOptions{}, handler)
 	requireNoError(t, err)
 	return h
 }
@@ -94,7 +94,7 @@ func TestEncryptedInOrder(t *testing.T) {
 	}
 	h.Unsubscribe()
 	heard := next.Load()
-	if s := h.Stats(); s.Heard != uint64(heard) || s.Unopened != messages/50 {
+	if s := h.Stats(); s.Delivered != uint64(heard) || s.Undecryptable != messages/50 {
 		t.Errorf("%+v", s)
 	}
 }

@@ -14,7 +14,7 @@ import (
 // In an encrypted room, decryption takes longer than everything else. So several
 // goroutines decrypt messages at the same time, and one goroutine calls the handler in
 // the order in which the messages came.
-func (h *Hearing) dispatch(ctx context.Context, m Message) {
+func (h *RoomSubscription) dispatch(ctx context.Context, m Message) {
 	selected := TopicMatches(h.opts.Topic, m.Topic)
 	if ctx.Err() != nil || !selected && (h.decryptor == nil || h.decryptor.partial) {
 		return
@@ -60,14 +60,14 @@ func (h *Hearing) dispatch(ctx context.Context, m Message) {
 	})
 }
 
-func (h *Hearing) callHandler(m Message) {
+func (h *RoomSubscription) callHandler(m Message) {
 	h.delivered.Add(1)
 	h.handler(m)
 }
 
 // runInOrder runs do after all earlier deliveries. In an encrypted room it only queues the call, and
 // blocks if decryptQueueSize calls are already queued.
-func (h *Hearing) runInOrder(ctx context.Context, do func()) {
+func (h *RoomSubscription) runInOrder(ctx context.Context, do func()) {
 	if h.deliveryQueue == nil {
 		do()
 		return
@@ -84,7 +84,7 @@ func (h *Hearing) runInOrder(ctx context.Context, do func()) {
 //
 // In other rooms a message waits for liveKeyTimeout at most. After that, no message waits for the same
 // time again, so that a member who names unknown keys cannot block the messages of others.
-func (h *Hearing) waitForKeyAndDecrypt(ctx context.Context, m Message) (seal.Message, error) {
+func (h *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) (seal.Message, error) {
 	began := time.Now()
 	if began.Before(h.skipKeyWaitUntil) {
 		return seal.Message{}, errNoKey
@@ -131,8 +131,8 @@ func errWaitsForKey(room bus.RoomID, why error) error {
 	return e
 }
 
-// isDraining reports whether Finish was called.
-func (h *Hearing) isDraining() bool {
+// isDraining reports whether Drain was called.
+func (h *RoomSubscription) isDraining() bool {
 	select {
 	case <-h.drainRequested:
 		return true

@@ -1,6 +1,16 @@
 // Package client is the unibus SDK for Go programs. A Conn sends and receives messages
 // in rooms. A Client manages users, rooms and files over HTTPS.
 //
+// # Packages
+//
+// The SDK is this package and three that its signatures use:
+//
+//   - [unibus.internal/bus] has the ids, the request and response types, and the errors.
+//   - [unibus.internal/bus/sig] loads an identity and signs requests with it.
+//   - [unibus.internal/bus/seal] has the cryptographic types of encrypted rooms.
+//
+// The module's other packages implement the services and unibusctl. A program does not need them.
+//
 // # Messages
 //
 // Dial connects a user to the bus and keeps the connection open until Close. A Room
@@ -10,7 +20,7 @@
 //	conn, err := client.Dial(ctx, cfg)
 //	defer conn.Close()
 //	room, err := conn.Room(ctx, "ops")
-//	sub, err := room.Subscribe(ctx, client.Hear{}, func(m client.Message) {
+//	sub, err := room.Subscribe(ctx, client.SubscribeOptions{}, func(m client.Message) {
 //		fmt.Println(m.Sender, m.Topic, string(m.Data))
 //	})
 //	defer sub.Unsubscribe()
@@ -43,15 +53,15 @@
 //
 //	room, err := conn.Room(ctx, "ops") // from: unibusctl room create ops --durable
 //	seq, err := room.Publish(ctx, "deploy", []byte("begins"))
-//	hear := client.Hear{From: client.FromTime(yesterday), Topic: "log.>"}
-//	sub, err := room.Subscribe(ctx, hear, func(m client.Message) {
+//	opts := client.SubscribeOptions{From: client.FromTime(yesterday), Topic: "log.>"}
+//	sub, err := room.Subscribe(ctx, opts, func(m client.Message) {
 //		fmt.Println(m.Seq, m.Time, m.Sender, m.Topic, string(m.Data))
 //	})
 //	defer sub.Unsubscribe()
 //
 // Room.History reads one page of stored messages. The following methods work in all
-// rooms: Room.Send publishes without waiting for the result, so that a program can
-// have many messages in flight. Room.Request asks the members a question, and
+// rooms: Room.PublishAsync publishes without waiting for the result, so that a program can
+// have many messages in flight. Room.Request sends a request to the members, and
 // Room.Reply answers one, always in the same room: it ignores NATS reply subjects.
 //
 // # Encrypted rooms

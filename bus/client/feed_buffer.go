@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// feedBuffer holds the messages of a room's live feed that a Hearing has not delivered yet. It is safe
+// feedBuffer holds the messages of a room's live feed that a RoomSubscription has not delivered yet. It is safe
 // for concurrent use.
 type feedBuffer struct {
 	ready chan struct{} // signaled after each put or tip
@@ -64,7 +64,7 @@ func (b *feedBuffer) release(m Message) {
 
 // handleFeedMessage buffers a message or a tip from the feed. It never blocks. If the buffer is full,
 // only the sequence number is kept, and the message is fetched from the API later.
-func (h *Hearing) handleFeedMessage(m *nats.Msg) {
+func (h *RoomSubscription) handleFeedMessage(m *nats.Msg) {
 	if m.Subject == bus.FeedTip(h.room.id) {
 		var tip bus.Tip
 		if json.Unmarshal(m.Data, &tip) == nil {

@@ -34,9 +34,9 @@ func (k *Keys) lookupUser(ctx context.Context, name string) (key bus.UserKey, na
 	return u.SignPub, true, err
 }
 
-// UserNumber holds the fingerprint that two users compare, for example by phone. If both see the same
+// UserFingerprint holds the fingerprint that two users compare, for example by phone. If both see the same
 // fingerprint, each has the other's real key.
-type UserNumber struct {
+type UserFingerprint struct {
 	User     bus.UserKey  `json:"sign_pub"`
 	NKey     string       `json:"nkey"`
 	Number   string       `json:"number"`
@@ -45,14 +45,14 @@ type UserNumber struct {
 	Admin    bool         `json:"admin"`    // this user trusts them to appoint owners
 }
 
-// Number returns the fingerprint to compare with a user, who is named by handle or key. Unlike
+// Fingerprint returns the fingerprint to compare with a user, who is named by handle or key. Unlike
 // Resolve, it accepts a handle whose key has changed, and returns the old key in Was.
-func (k *Keys) Number(ctx context.Context, name string) (UserNumber, error) {
+func (k *Keys) Fingerprint(ctx context.Context, name string) (UserFingerprint, error) {
 	key, _, err := k.lookupUser(ctx, name)
 	if err != nil {
-		return UserNumber{}, err
+		return UserFingerprint{}, err
 	}
-	out := UserNumber{User: key, NKey: key.NKey(), Number: seal.UserNumber(k.cfg.Identity.Key(), key)}
+	out := UserFingerprint{User: key, NKey: key.NKey(), Number: seal.UserNumber(k.cfg.Identity.Key(), key)}
 	err = k.updateTrust(func(t *Trust) {
 		if was, ok := t.Handles[bus.Handle(name)]; ok && was != key {
 			out.Was = &was
@@ -91,7 +91,7 @@ func (k *Keys) TrustAdmin(admin bus.UserKey) error {
 
 // ConfirmRoom records that the members have compared a room's fingerprint, and that it matches. The
 // error is Conflict if the room has a newer epoch.
-func (k *Keys) ConfirmRoom(s RoomStanding) error {
+func (k *Keys) ConfirmRoom(s RoomKeyStatus) error {
 	now := k.nowInSeconds()
 	return k.cfg.Trust.Update(func(t *Trust) error {
 		r := t.Rooms[s.Room]

@@ -117,7 +117,7 @@ func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Mess
 
 // reportGap tells the owner of a subscription about messages that the room no longer stores,
 // before any later message is delivered.
-func (h *Hearing) reportGap(ctx context.Context, g Gap) {
+func (h *RoomSubscription) reportGap(ctx context.Context, g Gap) {
 	h.runInOrder(ctx, func() {
 		if h.opts.OnLost != nil {
 			h.opts.OnLost(g.First, g.Last)

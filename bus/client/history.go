@@ -49,11 +49,11 @@ func (r *Room) decryptPage(ctx context.Context, page messagePage) ([]Message, er
 	return out, nil
 }
 
-// Place converts a Start into the arguments of FromPlace. A program that stores its
-// position should call Place before it subscribes for the first time, and store the
-// result. Otherwise a Start such as "an hour ago" or "now" would mean another position
+// Cursor converts a StartPosition into the arguments of FromCursor. A program that stores its
+// position should call Cursor before it subscribes for the first time, and store the
+// result. Otherwise a StartPosition such as "an hour ago" or "now" would mean another position
 // after a restart.
-func (r *Room) Place(ctx context.Context, from Start) (next uint64, at time.Time, err error) {
+func (r *Room) Cursor(ctx context.Context, from StartPosition) (next uint64, at time.Time, err error) {
 	if from.kind == fromSequence {
 		return from.seq, from.at, nil
 	}
@@ -78,7 +78,7 @@ func (r *Room) Place(ctx context.Context, from Start) (next uint64, at time.Time
 // restored. A subscription behind that number would take new messages for known ones.
 func (r *Room) checkSeqReached(ctx context.Context, seq uint64) error {
 	for n := 0; ; n++ {
-		next, _, err := r.Place(ctx, FromNow())
+		next, _, err := r.Cursor(ctx, FromNow())
 		if err != nil || seq < next {
 			return err
 		}
@@ -102,9 +102,9 @@ func messageFromStored(room bus.RoomID, s bus.StoredMessage) Message {
 	return m
 }
 
-// Hidden reports whether a message of a durable room has been deleted. A program that retries
+// IsDeleted reports whether a message of a durable room has been deleted. A program that retries
 // forwarding a message should check before each attempt.
-func (r *Room) Hidden(ctx context.Context, seq uint64) (bool, error) {
+func (r *Room) IsDeleted(ctx context.Context, seq uint64) (bool, error) {
 	page, err := r.conn.cfg.API.fetchMessages(ctx, r.id, MessageQuery{After: max(seq, 1) - 1, Limit: 1})
 	return slices.Contains(page.Hidden, seq), err
 }

@@ -60,7 +60,7 @@ func Ordered(messages []Message) []Message {
 // same session, which disturbs the order of other messages as little as possible.
 type orderedReader struct {
 	order     *reorderer
-	stats     HearingStats
+	stats     SubscriptionStats
 	slots     []sessionKey             // the session of each buffered message, in storage order
 	ready     map[sessionKey][]Message // in the order of their sender
 	unyielded seqIndex[bool]           // sequence numbers of the buffered messages

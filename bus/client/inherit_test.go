@@ -84,7 +84,7 @@ func TestInheritSealsForOwnKey(t *testing.T) {
 		requireNoError(t, err)
 		next := member.rotateIdentity(t, v)
 		if !owner {
-			requireNoError(t, alice.keys.Duty(t.Context(), "ops"))
+			requireNoError(t, alice.keys.RekeyIfNeeded(t.Context(), "ops"))
 		}
 		v.set(func() {
 			before := v.tamperKeys
@@ -115,7 +115,7 @@ func TestSuccessorIsAdmitted(t *testing.T) {
 	for _, member := range []*testUser{bob, carol} {
 		role := v.members[member.Key()]
 		next := member.rotateIdentity(t, v)
-		requireNoError(t, alice.keys.Duty(t.Context(), "ops"))
+		requireNoError(t, alice.keys.RekeyIfNeeded(t.Context(), "ops"))
 		newest := v.rosters[len(v.rosters)-1]
 		if m, _ := newest.Member(next.Key()); m.Role != role {
 			t.Errorf("%s was %s, and is %q", member.name, role, m.Role)
@@ -153,7 +153,7 @@ func TestOnlyOneSuccessorIsAdmitted(t *testing.T) {
 			}
 		}
 	})
-	requireNoError(t, alice.keys.Duty(t.Context(), "ops"))
+	requireNoError(t, alice.keys.RekeyIfNeeded(t.Context(), "ops"))
 	newest := v.rosters[len(v.rosters)-1]
 	_, first := newest.Member(next.Key())
 	if _, second := newest.Member(rival.Key()); !first || second {

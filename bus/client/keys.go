@@ -115,10 +115,10 @@ func (k *Keys) privateKey(n uint64) (*seal.PrivateKey, error) {
 	return p, err
 }
 
-// Announce returns the user's encryption key, and publishes it if the servers have
+// PublishEncryptionKey returns the user's encryption key, and publishes it if the servers have
 // none. The error is Forbidden if the servers have a key that does not belong to this
 // identity.
-func (k *Keys) Announce(ctx context.Context) (bus.EncryptionKey, error) {
+func (k *Keys) PublishEncryptionKey(ctx context.Context) (bus.EncryptionKey, error) {
 	me, err := k.cfg.API.Me(ctx)
 	if err != nil {
 		return bus.EncryptionKey{}, err
@@ -142,10 +142,10 @@ func (k *Keys) Announce(ctx context.Context) (bus.EncryptionKey, error) {
 	return k.publishKey(ctx, n)
 }
 
-// Renew publishes a new encryption key of the user. Owners use it from the next epoch
+// RotateEncryptionKey publishes a new encryption key of the user. Owners use it from the next epoch
 // of their rooms on. The previous key still opens what was encrypted for it.
-func (k *Keys) Renew(ctx context.Context) (bus.EncryptionKey, error) {
-	has, err := k.Announce(ctx)
+func (k *Keys) RotateEncryptionKey(ctx context.Context) (bus.EncryptionKey, error) {
+	has, err := k.PublishEncryptionKey(ctx)
 	if err != nil {
 		return bus.EncryptionKey{}, err
 	}

@@ -209,7 +209,7 @@ func (v *hostileServer) user(t testing.TB, name string) *testUser {
 	s := &testUser{Identity: newIdentity(t), name: name, trust: MemoryTrust()}
 	v.set(func() { v.users[s.Key()] = &bus.MemberKey{SignPub: s.Key(), Handle: bus.Handle(name)} })
 	s.restart(t, v)
-	if _, err := s.keys.Announce(t.Context()); err != nil {
+	if _, err := s.keys.PublishEncryptionKey(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	return s
@@ -317,7 +317,7 @@ func TestKeysAdmissionWorksOnce(t *testing.T) {
 				v.members[dave.Key()] = bus.Owner
 			}
 		})
-		requireNoError(t, carol.keys.Duty(t.Context(), "ops"))
+		requireNoError(t, carol.keys.RekeyIfNeeded(t.Context(), "ops"))
 		m, _ := v.rosters[len(v.rosters)-1].Member(dave.Key())
 		return m.Role
 	}
@@ -406,11 +406,11 @@ func TestKeysEncryptAndGrant(t *testing.T) {
 	// Bob leaves. The next owner who is online makes a new key. Bob cannot open it
 	// with his keys, whatever the servers give him.
 	v.set(func() { delete(v.members, bob.Key()); v.rekeyRequired = true })
-	requireNoError(t, bob.keys.Duty(t.Context(), "ops")) // a writer must not make a key
+	requireNoError(t, bob.keys.RekeyIfNeeded(t.Context(), "ops")) // a writer must not make a key
 	if v.rekeyRequired != true {
 		t.Fatal("a writer made a key")
 	}
-	requireNoError(t, carol.keys.Duty(t.Context(), "ops"))
+	requireNoError(t, carol.keys.RekeyIfNeeded(t.Context(), "ops"))
 	alice.advanceClock(2 * keyRefreshInterval)
 	raw, err = alice.seal(t, "after bob")
 	requireNoError(t, err)
@@ -446,7 +446,10 @@ func TestDurableMessageWaitsForKey(t *testing.T) {
 		keys, err := NewKeys(KeysConfig{API: api, Identity: bob.Identity, Trust: MemoryTrust()})
 		requireNoError(t, err)
 		conn := &Conn{cfg: DialConfig{OnMissed: func(bus.RoomID, error) {}}, callbacks: make(chan func(), 9)}
-		h := &Hearing{room: &Room{conn: conn, id: "ops", durable: true}, decryptor: keys.keysForRoom("ops").newDecryptor(false)}
+		h := &RoomSubscription{
+			room:      &Room{conn: conn, id: "ops", durable: true},
+			decryptor: keys.keysForRoom("ops").newDecryptor(false),
+		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		if _, err := h.waitForKeyAndDecrypt(ctx, Message{
@@ -495,7 +498,7 @@ func TestRekeyAfterInterruptedEpoch(t *testing.T) {
 	v.set(func() {
 		v.tamperKeys = func(_ bus.UserKey, k *bus.RoomKeys) { k.Epochs[len(k.Epochs)-1].Envelope = nil }
 	})
-	requireError(t, alice.keys.Duty(t.Context(), "ops"), bus.Unavailable, "is not there yet")
+	requireError(t, alice.keys.RekeyIfNeeded(t.Context(), "ops"), bus.Unavailable, "is not there yet")
 	v.set(func() { v.rekeyRequired = true })
 	epochs := len(v.raw)
 	v.before = func(r *http.Request) {
@@ -503,7 +506,7 @@ func TestRekeyAfterInterruptedEpoch(t *testing.T) {
 			v.set(func() { v.tamperKeys = nil })
 		}
 	}
-	requireNoError(t, alice.keys.Duty(t.Context(), "ops"))
+	requireNoError(t, alice.keys.RekeyIfNeeded(t.Context(), "ops"))
 	if len(v.raw) != epochs+1 {
 		t.Error("no next epoch was made")
 	}
@@ -537,7 +540,7 @@ func TestConcurrentRekey(t *testing.T) {
 	})
 	for _, s := range []*testUser{alice, carol} {
 		both.Go(func() {
-			if err := s.keys.Duty(context.Background(), "ops"); err != nil {
+			if err := s.keys.RekeyIfNeeded(context.Background(), "ops"); err != nil {
 				t.Error(err)
 			}
 		})
@@ -561,7 +564,7 @@ func TestKeysServerCannotAddMembers(t *testing.T) {
 		v.members[ghost.Key()], v.members[bob.Key()] = bus.Owner, bus.Owner
 		v.rekeyRequired = true
 	})
-	requireNoError(t, carol.keys.Duty(t.Context(), "ops"))
+	requireNoError(t, carol.keys.RekeyIfNeeded(t.Context(), "ops"))
 	requireNoError(t, alice.rekey(t, RekeyOptions{Force: true}))
 	newest := v.rosters[len(v.rosters)-1]
 	if _, in := newest.Member(ghost.Key()); in {
@@ -691,12 +694,12 @@ func TestKeysDetectRollback(t *testing.T) {
 	// there. It stays encrypted.
 	v.set(func() { v.tamperKeys, v.raw, v.rosters = nil, v.raw[:n-1], v.rosters[:n-1] })
 	for _, s := range []*testUser{alice, bob} {
-		_, err := s.keys.Room(t.Context(), "ops")
+		_, err := s.keys.RoomStatus(t.Context(), "ops")
 		requireError(t, err, bus.Forbidden, "an old state")
 		requireNoError(t, s.keys.ForgetRoom(t.Context(), "ops"))
 		_, err = s.keys.checkEncrypted("ops", false)
 		requireError(t, err, bus.Forbidden, "not encrypted, and it is")
-		now, err := s.keys.Room(t.Context(), "ops")
+		now, err := s.keys.RoomStatus(t.Context(), "ops")
 		if requireNoError(t, err); now.Epoch != uint64(n-1) || !now.HasKey {
 			t.Errorf("%+v", now)
 		}
@@ -743,11 +746,11 @@ func TestKeysRejectSwappedEncryptionKey(t *testing.T) {
 	mallory := v.user(t, "mallory")
 	stolen := v.users[mallory.Key()].EncryptionKey
 	first := *v.users[bob.Key()].EncryptionKey
-	if _, err := bob.keys.Renew(t.Context()); err != nil {
+	if _, err := bob.keys.RotateEncryptionKey(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	v.set(func() { v.rekeyRequired = true })
-	requireNoError(t, alice.keys.Duty(t.Context(), "ops"))
+	requireNoError(t, alice.keys.RekeyIfNeeded(t.Context(), "ops"))
 	epochs := len(v.raw)
 	for name, swap := range map[string]*bus.EncryptionKey{
 		"another's key":       stolen,
@@ -779,7 +782,7 @@ func TestKeysRejectSwappedEncryptionKey(t *testing.T) {
 	})
 	_, _, err := alice.keys.AddMember(t.Context(), "ops", "bob", bus.Owner)
 	requireError(t, err, bus.Forbidden, "the servers say that bob has another key")
-	n, err := alice.keys.Number(t.Context(), "bob")
+	n, err := alice.keys.Fingerprint(t.Context(), "bob")
 	requireNoError(t, err)
 	if n.Was == nil || *n.Was != bob.Key() || n.User != mallory.Key() {
 		t.Fatalf("%+v", n)
@@ -787,7 +790,7 @@ func TestKeysRejectSwappedEncryptionKey(t *testing.T) {
 	// The servers also cannot swap the key of the client's own user.
 	v.set(func() { v.users[bob.Key()].EncryptionKey = stolen })
 	bob.restart(t, v)
-	_, err = bob.keys.Announce(t.Context())
+	_, err = bob.keys.PublishEncryptionKey(t.Context())
 	requireError(t, err, bus.Forbidden, "it is not ours")
 }
 
@@ -859,7 +862,7 @@ func TestKeysRejectReplayedMessages(t *testing.T) {
 	requireNoError(t, err)
 	requireNoError(t, carol.rekey(t, RekeyOptions{Force: true}))
 	bob.restart(t, v)
-	if _, err := bob.keys.Room(t.Context(), "ops"); err != nil {
+	if _, err := bob.keys.RoomStatus(t.Context(), "ops"); err != nil {
 		t.Fatal(err)
 	}
 	l = bob.keys.keysForRoom("ops").newDecryptor(true)
@@ -977,7 +980,7 @@ func TestKeysOfALongHistory(t *testing.T) {
 	bob.checkRostersRead(t, v, 1)
 	for _, most := range []int64{5, 1} { // the number needs the whole history, once
 		before := v.keyRequests.Load()
-		_, err = bob.keys.Room(t.Context(), "ops")
+		_, err = bob.keys.RoomStatus(t.Context(), "ops")
 		if requireNoError(t, err); v.keyRequests.Load()-before != most || len(bob.keys.keysForRoom("ops").chain) != 1 {
 			t.Errorf("%d requests, want %d; %d rosters are kept", v.keyRequests.Load()-before, most,
 				len(bob.keys.keysForRoom("ops").chain))
@@ -994,7 +997,7 @@ func TestKeysOfALongHistory(t *testing.T) {
 	v.set(func() { v.creator = carol.Key() }) // who has not signed the first roster
 	bob.trust = MemoryTrust()
 	bob.checkRostersRead(t, v, 1)
-	_, err = bob.keys.Room(t.Context(), "ops")
+	_, err = bob.keys.RoomStatus(t.Context(), "ops")
 	requireError(t, err, bus.Forbidden, "was not an owner")
 }
 
@@ -1025,7 +1028,7 @@ func TestKeysAppointmentInALongHistory(t *testing.T) {
 	v.skipHistoryTo(2*minRosterPage + 2)
 	carol.trust = MemoryTrust()
 	carol.checkRostersRead(t, v, 1)
-	_, err = carol.keys.Room(t.Context(), "ops")
+	_, err = carol.keys.RoomStatus(t.Context(), "ops")
 	requireError(t, err, bus.Forbidden, "the servers have hidden that admin")
 }
 
@@ -1073,7 +1076,7 @@ func TestKeysAppointmentBesideOwners(t *testing.T) {
 		if got := told(member); len(got) != 1 {
 			t.Errorf("%s hears %q in the next program", member.name, got)
 		}
-		standing, err := member.keys.Room(t.Context(), "ops")
+		standing, err := member.keys.RoomStatus(t.Context(), "ops")
 		requireNoError(t, err)
 		if len(standing.Appointed) != 1 || len(standing.Appointed[0].Passed) != 2 || standing.Appointed[0].Admin != root.Key() {
 			t.Errorf("%+v", standing.Appointed)

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"crypto/tls"
+	"flag"
 	"io"
 	"net/http"
 	"strings"
@@ -16,8 +17,19 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// No goroutine may be left when the tests of this package have ended.
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+// TestMain checks that no goroutine outlives the tests. It skips the examples, which would create
+// rooms on the cluster of the developer's own profile: test/rooms runs them.
+func TestMain(m *testing.M) {
+	flag.Parse()
+	skip := "^Example"
+	if other := flag.Lookup("test.skip").Value.String(); other != "" {
+		skip += "|" + other
+	}
+	if err := flag.Set("test.skip", skip); err != nil {
+		panic(err)
+	}
+	goleak.VerifyTestMain(m)
+}
 
 // checkNoGoroutineLeak fails a test if one of its goroutines still runs after all cleanups. The test
 // must not run in parallel with others.
@@ -113,9 +125,9 @@ func (w *flakyBus) room(c *Conn, id bus.RoomID) *Room {
 	return r
 }
 
-func (w *flakyBus) subscribe(r *Room) *Hearing {
+func (w *flakyBus) subscribe(r *Room) *RoomSubscription {
 	w.t.Helper()
-	h, err := r.Subscribe(w.t.Context(), Hear{}, func(Message) {})
+	h, err := r.Subscribe(w.t.Context(), SubscribeOptions{}, func(Message) {})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -156,11 +168,11 @@ func (w *flakyBus) checkCode(what string, err error, code bus.Code) {
 // or fail to begin.
 func TestFailuresLeakNoGoroutines(t *testing.T) {
 	for name, do := range map[string]func(*flakyBus){
-		"closed under its hearings": func(w *flakyBus) {
+		"closed under its subscriptions": func(w *flakyBus) {
 			c := w.dial(nil, nil)
 			w.subscribe(w.room(c, "d"))
 			w.subscribe(w.room(c, "plain"))
-			w.room(c, "d").Send(w.t.Context(), Outgoing{Topic: "x"})
+			w.room(c, "d").PublishAsync(w.t.Context(), OutgoingMessage{Topic: "x"})
 			c.Close()
 			c.Close()
 		},
@@ -178,8 +190,8 @@ func TestFailuresLeakNoGoroutines(t *testing.T) {
 			defer c.Close()
 			ctx, cancel := w.shortContext()
 			defer cancel()
-			_, err := w.room(c, "slow").Subscribe(ctx, Hear{}, func(Message) {})
-			w.checkCode("hear a room whose API is stuck", err, bus.Unavailable)
+			_, err := w.room(c, "slow").Subscribe(ctx, SubscribeOptions{}, func(Message) {})
+			w.checkCode("subscribe to a room whose API is stuck", err, bus.Unavailable)
 			c.mu.Lock()
 			if n := len(c.subs); n != 0 {
 				w.t.Errorf("%d subscriptions of who hears nothing", n)
@@ -197,8 +209,8 @@ func TestFailuresLeakNoGoroutines(t *testing.T) {
 			cancel()
 			_, err = c.Room(ended, "other")
 			w.checkCode("a room", err, bus.Unavailable)
-			_, err = w.room(c, "d").Subscribe(ended, Hear{}, func(Message) {})
-			w.checkCode("hear", err, bus.Unavailable)
+			_, err = w.room(c, "d").Subscribe(ended, SubscribeOptions{}, func(Message) {})
+			w.checkCode("subscribe", err, bus.Unavailable)
 			_, err = Dial(ended, c.cfg)
 			w.checkCode("dial", err, bus.Unavailable)
 		},
@@ -237,8 +249,8 @@ func TestFailuresLeakNoGoroutines(t *testing.T) {
 			before.Unsubscribe()
 			ctx, cancel := w.shortContext()
 			defer cancel()
-			_, err := d.Subscribe(ctx, Hear{}, func(Message) {})
-			w.checkCode("hear during the outage", err, bus.Unavailable)
+			_, err := d.Subscribe(ctx, SubscribeOptions{}, func(Message) {})
+			w.checkCode("subscribe during the outage", err, bus.Unavailable)
 			w.subscribe(plain).Unsubscribe()
 			ctx, cancel = w.shortContext()
 			defer cancel()
@@ -295,7 +307,7 @@ func TestFailuresLeakNoGoroutines(t *testing.T) {
 			_, alice, _, _ := newEncryptedRoom(w.t)
 			c := w.dial(alice.Identity, alice.keys)
 			w.subscribe(w.room(c, "ops"))
-			w.room(c, "ops").Send(w.t.Context(), Outgoing{Topic: "x", Data: []byte("x")})
+			w.room(c, "ops").PublishAsync(w.t.Context(), OutgoingMessage{Topic: "x", Data: []byte("x")})
 			c.Close()
 			requireNoError(w.t, alice.rekey(w.t, RekeyOptions{})) // Keys work after their connection is closed
 		},

@@ -18,13 +18,13 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// Outgoing is a message to send.
-type Outgoing struct {
+// OutgoingMessage is a message to send.
+type OutgoingMessage struct {
 	Topic string // one or more tokens, such as log.n1
 	Data  []byte
 	// ID lets a program repeat a message after a restart: the room stores messages of
 	// one user with the same ID only once within two minutes. It has up to 64
-	// characters of a-z A-Z 0-9 _ - . and a colon. If it is empty, Send makes a new
+	// characters of a-z A-Z 0-9 _ - . and a colon. If it is empty, PublishAsync makes a new
 	// one. In a durable room, the first message with an ID is sent alone, and so is
 	// each one after a repetition or an error.
 	ID string
@@ -43,7 +43,7 @@ type Outgoing struct {
 // nothing twice: see Conn.Publish. The error is Forbidden if the user may not write in
 // the room.
 func (r *Room) Publish(ctx context.Context, topic string, data []byte) (seq uint64, err error) {
-	return r.Send(ctx, Outgoing{Topic: topic, Data: data}).Wait(ctx)
+	return r.PublishAsync(ctx, OutgoingMessage{Topic: topic, Data: data}).Wait(ctx)
 }
 
 // ErrRoomFull is the cause of a Conflict with which a durable room refuses a message for now: the
@@ -51,8 +51,8 @@ func (r *Room) Publish(ctx context.Context, topic string, data []byte) (seq uint
 // errors.Is. A later attempt can succeed.
 var ErrRoomFull = errors.New("the room takes no more messages now")
 
-// Sending is the pending result of Room.Send.
-type Sending struct {
+// PublishFuture is the pending result of Room.PublishAsync.
+type PublishFuture struct {
 	room        *Room
 	hasCallerID bool   // the caller has chosen the ID
 	duplicate   bool   // the room had already stored the message
@@ -66,7 +66,7 @@ type Sending struct {
 
 // Wait waits for the message and returns the same results as Room.Publish. It returns
 // Unavailable if ctx ends first; the message may still be sent then.
-func (s *Sending) Wait(ctx context.Context) (seq uint64, err error) {
+func (s *PublishFuture) Wait(ctx context.Context) (seq uint64, err error) {
 	select {
 	case <-s.done:
 	case <-ctx.Done():
@@ -81,16 +81,16 @@ func (s *Sending) Wait(ctx context.Context) (seq uint64, err error) {
 
 // Done returns a channel that is closed when the result is known and Wait returns at
 // once.
-func (s *Sending) Done() <-chan struct{} { return s.done }
+func (s *PublishFuture) Done() <-chan struct{} { return s.done }
 
-func (s *Sending) complete(seq uint64, err error) {
+func (s *PublishFuture) complete(seq uint64, err error) {
 	s.seq, s.err = seq, err
 	close(s.done)
 }
 
 // errUnconfirmed returns the error for a message that was neither acknowledged nor rejected before ctx
 // or the connection ended. end is the error of ctx.
-func (s *Sending) errUnconfirmed(end error) error {
+func (s *PublishFuture) errUnconfirmed(end error) error {
 	if !s.room.durable {
 		return errNotReceived(s.room.id, s.withLastError(end))
 	}
@@ -104,29 +104,29 @@ func (s *Sending) errUnconfirmed(end error) error {
 }
 
 // withLastError adds the reason why the last attempt failed to the error of a context.
-func (s *Sending) withLastError(end error) error {
+func (s *PublishFuture) withLastError(end error) error {
 	if last := s.lastErr.Load(); last != nil {
 		return fmt.Errorf("%w: %w", *last, end)
 	}
 	return end
 }
 
-// Send starts to send a message, and keeps trying until ctx ends. Call Wait to know
+// PublishAsync starts to send a message, and keeps trying until ctx ends. Call Wait to know
 // the result. If the program ends before Wait has returned, the message may be lost.
 //
-// Up to 256 messages can be in flight, or one that is sent alone: see Outgoing.ID. Send
+// Up to 256 messages can be in flight, or one that is sent alone: see OutgoingMessage.ID. PublishAsync
 // then blocks until the oldest one has a result. Subscriptions receive the messages of
-// one Room in the order of the calls of Send, even if nodes fail and the messages are
+// one Room in the order of the calls of PublishAsync, even if nodes fail and the messages are
 // stored in another order. In a room that is not durable, this order holds only for
 // messages of one connection.
 //
 // In an encrypted room, messages that are sent in quick succession share a signature,
 // which makes them much faster.
-func (r *Room) Send(ctx context.Context, o Outgoing) *Sending {
+func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFuture {
 	if durable := r.durableSender.Load(); durable != nil {
-		return durable.Send(ctx, o)
+		return durable.PublishAsync(ctx, o)
 	}
-	s := &Sending{room: r, hasCallerID: o.ID != "", done: make(chan struct{})}
+	s := &PublishFuture{room: r, hasCallerID: o.ID != "", done: make(chan struct{})}
 	topic, m, err := r.buildMessage(o)
 	if err != nil {
 		s.complete(0, err)
@@ -161,7 +161,7 @@ func (r *Room) Send(ctx context.Context, o Outgoing) *Sending {
 // slots: if the room already has it, its number in this session is never stored. A later message that
 // was already in flight would mark that number as missing, and subscribers would hold it back for
 // reorderTimeout.
-func (r *Room) acquireWindow(ctx context.Context, s *Sending) error {
+func (r *Room) acquireWindow(ctx context.Context, s *PublishFuture) error {
 	if s.exclusive = s.hasCallerID && r.durable && !r.idsAreNew.Load(); s.exclusive {
 		select {
 		case r.exclusiveLock <- struct{}{}: // two messages with half of the slots each would deadlock
@@ -182,7 +182,7 @@ func (r *Room) acquireWindow(ctx context.Context, s *Sending) error {
 }
 
 // windowSlots returns how many slots of the send window the message needs.
-func (s *Sending) windowSlots() int {
+func (s *PublishFuture) windowSlots() int {
 	if s.exclusive {
 		return cap(s.room.window)
 	}
@@ -196,12 +196,12 @@ func (r *Room) releaseWindow(places int) {
 	}
 }
 
-// unsealedMessage is a message of Send that has to be encrypted.
+// unsealedMessage is a message of PublishAsync that has to be encrypted.
 type unsealedMessage struct {
 	ctx     context.Context
 	plain   seal.Plain
 	message *nats.Msg
-	sending *Sending
+	sending *PublishFuture
 }
 
 // maxSharedSignatureSize is the size above which a message has its own signature. The others gain from
@@ -248,7 +248,7 @@ func (r *Room) sealWaiting() {
 }
 
 // finishUnnumbered completes a message that holds a window slot but has no number in the session.
-func (r *Room) finishUnnumbered(s *Sending, err error) {
+func (r *Room) finishUnnumbered(s *PublishFuture, err error) {
 	r.releaseWindow(s.windowSlots())
 	s.complete(0, err)
 }
@@ -304,7 +304,7 @@ func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) 
 
 // startSend makes the first attempt to send a message that holds a window slot. Retries run in the
 // background.
-func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *Sending) {
+func (r *Room) startSend(ctx context.Context, m *nats.Msg, s *PublishFuture) {
 	if !r.durable {
 		waitReceipt, err := r.conn.publishPlain(ctx, r.id, m)
 		if err != nil {
@@ -383,7 +383,7 @@ func (r *Room) lowestUnacked() uint64 {
 }
 
 // buildMessage returns the NATS message for o, not encrypted, and its topic.
-func (r *Room) buildMessage(o Outgoing) (topic string, m *nats.Msg, err error) {
+func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err error) {
 	if topic, err = bus.ParseTopic(o.Topic); err != nil {
 		return "", nil, err
 	}
@@ -411,7 +411,7 @@ func (r *Room) buildMessage(o Outgoing) (topic string, m *nats.Msg, err error) {
 }
 
 // retryUntilStored sends a message again until it is stored or refused, or ctx ends.
-func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendingAck, s *Sending) (uint64, error) {
+func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendingAck, s *PublishFuture) (uint64, error) {
 	wait, started := minRetryDelay, time.Now()
 	conflicts, maybeStored := 0, false // maybeStored: an attempt got no ack
 	for {

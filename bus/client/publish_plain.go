@@ -126,7 +126,7 @@ func (c *Conn) awaitReceipt(ctx context.Context, id bus.RoomID, m *nats.Msg, wai
 //
 // Publish returns Forbidden if the user may not write in the room. It returns
 // Unavailable if the connection breaks before the server has confirmed the message.
-// The room may then have received it, and Publish does not send it again. Room.Send
+// The room may then have received it, and Publish does not send it again. Room.PublishAsync
 // does not wait for the server.
 func (c *Conn) Publish(ctx context.Context, room bus.RoomID, topic string, data []byte) error {
 	topic, err := bus.ParseTopic(topic)

@@ -244,7 +244,7 @@ func TestPublishWaitsWhileSuspended(t *testing.T) {
 		w.waitForStatus(c, want)
 	}
 	change(true, Suspended)
-	sending := room.Send(t.Context(), Outgoing{Topic: "x"})
+	sending := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "x"})
 	for end := time.Now().Add(10 * time.Second); sending.lastErr.Load() == nil && time.Now().Before(end); runtime.Gosched() {
 	}
 	if err := c.checkWriteDenied("plain", time.Time{}, true); err != nil {
@@ -278,12 +278,12 @@ func TestAckArrivesDuringHandover(t *testing.T) {
 	c := w.dial(nil, nil)
 	defer c.Close()
 	room, old := w.room(c, "d"), c.liveConn().nc
-	first := room.Send(t.Context(), Outgoing{Topic: "x"})
+	first := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "x"})
 	answerFirst := <-asked
 	notify(c.handoverSignal)
 	for end := time.Now().Add(10 * time.Second); c.liveConn().nc == old && time.Now().Before(end); runtime.Gosched() {
 	}
-	second := room.Send(t.Context(), Outgoing{Topic: "x"})
+	second := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "x"})
 	(<-asked)()
 	_, err := second.Wait(t.Context())
 	requireNoError(t, err)
@@ -401,7 +401,7 @@ func TestPossibleDuplicateIsSentAlone(t *testing.T) {
 		{"f", `{"seq":10}`, "7 7", maxInFlight},
 		{"", `{"seq":11}`, "8 8", 1},
 	} {
-		sending := room.Send(t.Context(), Outgoing{Topic: "x", ID: m.id})
+		sending := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "x", ID: m.id})
 		<-asked
 		if places, got := len(room.window), <-order; places != m.places || got != m.order {
 			t.Errorf("message %q has %d places and the order %s, want %d and %s", m.id, places, got, m.places, m.order)
@@ -409,20 +409,20 @@ func TestPossibleDuplicateIsSentAlone(t *testing.T) {
 		answer(m.answer)
 		<-sending.Done()
 	}
-	for _, o := range []Outgoing{
+	for _, o := range []OutgoingMessage{
 		{Topic: "x", Data: make([]byte, 1<<20)},
 		{Topic: "x", Header: map[string][]string{"Unibus-A": {"\n"}}},
 	} {
-		if _, err := room.Send(t.Context(), o).Wait(t.Context()); bus.CodeOf(err) != bus.Invalid || room.sent != 8 {
+		if _, err := room.PublishAsync(t.Context(), o).Wait(t.Context()); bus.CodeOf(err) != bus.Invalid || room.sent != 8 {
 			t.Errorf("refused before it is sent: %v, and %d numbers are used", err, room.sent)
 		}
 	}
 	ctx, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
-	first := room.Send(ctx, Outgoing{Topic: "x"})
+	first := room.PublishAsync(ctx, OutgoingMessage{Topic: "x"})
 	<-asked
 	<-order
-	second := room.Send(t.Context(), Outgoing{Topic: "x"})
+	second := room.PublishAsync(t.Context(), OutgoingMessage{Topic: "x"})
 	<-asked
 	before := <-order
 	giveUp()
@@ -543,7 +543,7 @@ func TestBatchEncryptionKeepsMessagesIndependent(t *testing.T) {
 	var messages []unsealedMessage
 	for range 3 {
 		r.window <- struct{}{}
-		messages = append(messages, unsealedMessage{ctx: t.Context(), sending: &Sending{room: r, done: make(chan struct{})}})
+		messages = append(messages, unsealedMessage{ctx: t.Context(), sending: &PublishFuture{room: r, done: make(chan struct{})}})
 	}
 	first, second, third := messages[0].sending, messages[1].sending, messages[2].sending
 	messages[0].ctx = ended
@@ -553,7 +553,7 @@ func TestBatchEncryptionKeepsMessagesIndependent(t *testing.T) {
 	if rest := r.sealAndSend(t.Context(), messages); len(rest) != 1 || rest[0].sending != third || len(r.window) != 1 {
 		t.Errorf("%d messages are left, and %d places taken", len(rest), len(r.window))
 	}
-	for _, s := range []*Sending{first, second} {
+	for _, s := range []*PublishFuture{first, second} {
 		if _, err := s.Wait(t.Context()); bus.CodeOf(err) != bus.Unavailable {
 			t.Errorf("a message whose context has ended: %v", err)
 		}

@@ -29,8 +29,8 @@ type RekeyOptions struct {
 	preAdmitted []Admission // members whom an owner has admitted in advance
 }
 
-// Rekeyed is the result of Keys.Rekey.
-type Rekeyed struct {
+// RekeyResult is the result of Keys.Rekey.
+type RekeyResult struct {
 	Room    bus.RoomID        `json:"room"`
 	Epoch   uint64            `json:"epoch"`
 	Members int               `json:"members"`
@@ -50,21 +50,21 @@ type Rekeyed struct {
 // If another owner makes an epoch at the same time, Rekey uses that one if it is
 // sufficient, and otherwise tries again. The error is Unavailable if the newest epoch was
 // interrupted within the last ten seconds.
-func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (Rekeyed, error) {
+func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyResult, error) {
 	r := k.keysForRoom(id)
 	if err := r.lock(ctx); err != nil {
-		return Rekeyed{}, err
+		return RekeyResult{}, err
 	}
 	defer r.unlock()
 	force, waited := o.Force, false
 	for try := 1; ; try++ {
 		if err := r.refresh(ctx); err != nil {
-			return Rekeyed{}, err
+			return RekeyResult{}, err
 		}
 		before, o := r.newest(), o
 		promised, err := r.preAdmitted(ctx)
 		if err != nil {
-			return Rekeyed{}, err
+			return RekeyResult{}, err
 		}
 		o.Force, o.preAdmitted = force, promised
 		if before.Epoch > 0 && !r.lastResponse.RekeyRequired && !o.Force && o.Appointment == nil &&
@@ -72,20 +72,20 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (Rekeye
 			_, in := before.Member(k.cfg.Identity.Key())
 			if _, has := r.secrets[before.Epoch]; in && !has {
 				if waited { // the epoch was interrupted: soon the room will need the next one
-					return Rekeyed{}, r.errMissingKey(before)
+					return RekeyResult{}, r.errMissingKey(before)
 				}
 				waited = true
 				sleep(ctx, time.Second) // another owner is probably making the epoch
 				continue
 			}
-			return Rekeyed{
+			return RekeyResult{
 				Room: id, Epoch: before.Epoch, Members: len(before.Members), Changes: []seal.Difference{},
 				Already: true, Number: seal.RoomNumber(before),
 			}, nil
 		}
 		next, err := r.nextEpoch(ctx, before, o)
 		if err != nil {
-			return Rekeyed{}, err
+			return RekeyResult{}, err
 		}
 		_, err = k.cfg.API.NewEpoch(ctx, id, next.Bytes(), next.envelopes)
 		if bus.CodeOf(err) == bus.Conflict && try < maxRekeyAttempts {
@@ -94,18 +94,18 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (Rekeye
 			continue
 		}
 		if err != nil {
-			return Rekeyed{}, err
+			return RekeyResult{}, err
 		}
 		if o.Appointment != nil { // the user has just accepted it
 			if err := r.recordOwnAppointment(next.Epoch); err != nil {
-				return Rekeyed{}, err
+				return RekeyResult{}, err
 			}
 		}
 		if err := r.adoptEpoch(ctx, next); err != nil {
-			return Rekeyed{}, err
+			return RekeyResult{}, err
 		}
 		changes := append([]seal.Difference{}, next.Differences(before)...)
-		return Rekeyed{
+		return RekeyResult{
 			Room: id, Epoch: next.Epoch, Members: len(next.Members), Changes: changes,
 			Number: seal.RoomNumber(next.Roster),
 		}, nil
@@ -262,10 +262,10 @@ func (r *roomKeys) nextMembers(before *seal.Roster, listed []bus.MemberKey, o Re
 	return roles, nil
 }
 
-// Duty makes the next epoch of a room if the room needs one and this user is an owner.
+// RekeyIfNeeded makes the next epoch of a room if the room needs one and this user is an owner.
 // The Conn of an owner calls it. Of the new members, it admits only those whom an
 // owner has admitted in advance.
-func (k *Keys) Duty(ctx context.Context, id bus.RoomID) error {
+func (k *Keys) RekeyIfNeeded(ctx context.Context, id bus.RoomID) error {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {
 		return err

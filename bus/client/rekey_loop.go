@@ -21,7 +21,7 @@ const (
 // rekeyLoop publishes the user's encryption key, and makes new keys for the encrypted
 // rooms that the user owns.
 func (c *Conn) rekeyLoop(ctx context.Context) {
-	_, publishErr := c.cfg.Keys.Announce(ctx)
+	_, publishErr := c.cfg.Keys.PublishEncryptionKey(ctx)
 	for {
 		wait := rekeyCheckInterval/2 + rand.N(rekeyCheckInterval)
 		if publishErr != nil { // without the encryption key, no owner can give the user a room's key
@@ -42,7 +42,7 @@ func (c *Conn) rekeyLoop(ctx context.Context) {
 			return
 		}
 		if publishErr != nil {
-			_, publishErr = c.cfg.Keys.Announce(ctx)
+			_, publishErr = c.cfg.Keys.PublishEncryptionKey(ctx)
 		}
 	}
 }
@@ -50,7 +50,7 @@ func (c *Conn) rekeyLoop(ctx context.Context) {
 func (c *Conn) rekeyIfNeeded(ctx context.Context, room bus.RoomID) {
 	ctx, cancel := context.WithTimeout(ctx, rekeyTimeout)
 	defer cancel()
-	err := c.cfg.Keys.Duty(ctx, room)
+	err := c.cfg.Keys.RekeyIfNeeded(ctx, room)
 	if err != nil && ctx.Err() == nil {
 		c.log.Warn("a room may need another key, and has none", "room", room, "err", err)
 	}

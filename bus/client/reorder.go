@@ -55,7 +55,7 @@ type reorderer struct {
 	maxHeld     int                   // maximum held messages per sender
 	held        seqIndex[heldMessage] // the messages that wait for earlier ones of their sender
 	deliver     func(Message)
-	stats       *HearingStats
+	stats       *SubscriptionStats
 }
 
 // heldMessage identifies a message that waits for earlier ones, and its delivery deadline. Each
@@ -107,7 +107,7 @@ type session struct {
 	skipped map[uint64]struct{} // numbers before next that were not delivered
 }
 
-func newReorderer(hand func(Message), stats *HearingStats) *reorderer {
+func newReorderer(hand func(Message), stats *SubscriptionStats) *reorderer {
 	return &reorderer{
 		senders: map[bus.UserKey]*senderState{}, maxSessions: maxSessions, maxHeld: maxHeld,
 		held: seqIndex[heldMessage]{values: map[uint64]heldMessage{}}, deliver: hand, stats: stats,

@@ -49,7 +49,7 @@ func TestReordererRestoresSenderOrder(t *testing.T) {
 		"a gap beyond counting": {[]step{{1, 1, 0}, {1 << 60, 1 << 60, 0}}, []uint64{1, 1 << 60}, 0, 0},
 	} {
 		var got []uint64
-		stats := HearingStats{}
+		stats := SubscriptionStats{}
 		o, now := newReorderer(func(m Message) { got = append(got, m.Seq) }, &stats), t0
 		for _, s := range c.steps {
 			now = now.Add(s.after)
@@ -67,7 +67,7 @@ func TestReordererRestoresSenderOrder(t *testing.T) {
 // one that is still held. Both are delivered.
 func TestReordererAfterRestore(t *testing.T) {
 	handed := 0
-	o, now := newReorderer(func(Message) { handed++ }, &HearingStats{}), time.Unix(1e9, 0)
+	o, now := newReorderer(func(Message) { handed++ }, &SubscriptionStats{}), time.Unix(1e9, 0)
 	for _, session := range []string{"before", "after"} {
 		o.add(numberedMessage(session, 7, 1), now)
 	}
@@ -80,7 +80,7 @@ func TestReordererAfterRestore(t *testing.T) {
 // held forever.
 func TestReordererBoundsHostileSender(t *testing.T) {
 	handed := 0
-	stats := HearingStats{}
+	stats := SubscriptionStats{}
 	o, now := newReorderer(func(Message) { handed++ }, &stats), time.Unix(1e9, 0)
 	const sent = 5_000
 	r := rand.New(rand.NewPCG(1, 2))
@@ -114,7 +114,7 @@ func TestReordererBoundsHostileSender(t *testing.T) {
 // This holds if a tip was faster than its message, and if messages came during a read.
 func TestBufferedMessagesAreNotFetched(t *testing.T) {
 	var heard []uint64
-	h := &Hearing{feed: newFeedBuffer()}
+	h := &RoomSubscription{feed: newFeedBuffer()}
 	a := &sequencer{sub: h, nextSeq: 5, highestSeq: 4, pending: map[uint64]Message{}}
 	a.order = newReorderer(func(m Message) { heard = append(heard, m.Seq) }, &a.stats)
 	for seq := uint64(5); seq <= 9; seq++ {
@@ -135,7 +135,7 @@ func TestBufferedMessagesAreNotFetched(t *testing.T) {
 // after them.
 func TestDeletedMessagesAreSkipped(t *testing.T) {
 	var heard []uint64
-	a := &sequencer{sub: &Hearing{feed: newFeedBuffer()}, nextSeq: 5, highestSeq: 9, pending: map[uint64]Message{}}
+	a := &sequencer{sub: &RoomSubscription{feed: newFeedBuffer()}, nextSeq: 5, highestSeq: 9, pending: map[uint64]Message{}}
 	a.order = newReorderer(func(m Message) { heard = append(heard, m.Seq) }, &a.stats)
 	for _, seq := range []uint64{6, 7, 8} {
 		a.pending[seq] = Message{Seq: seq}

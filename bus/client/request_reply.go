@@ -18,7 +18,8 @@ func (r *Room) Request(ctx context.Context, topic string, data []byte) (Message,
 	}
 	id, answer, forget := r.requests.register()
 	defer forget()
-	if _, err := r.Send(ctx, Outgoing{Topic: topic, Data: data, Header: nats.Header{requestHeader: {id}}}).Wait(ctx); err != nil {
+	if _, err := r.PublishAsync(ctx,
+		OutgoingMessage{Topic: topic, Data: data, Header: nats.Header{requestHeader: {id}}}).Wait(ctx); err != nil {
 		return Message{}, err
 	}
 	select {
@@ -35,21 +36,21 @@ func (r *Room) subscribeReplies(ctx context.Context) error {
 		return nil
 	}
 	mine := replyTopicPrefix + "." + r.conn.key.NKey() + "."
-	hearing, err := r.Subscribe(ctx, Hear{Topic: mine + "*"}, func(m Message) {
+	sub, err := r.Subscribe(ctx, SubscribeOptions{Topic: mine + "*"}, func(m Message) {
 		r.requests.deliver(strings.TrimPrefix(m.Topic, mine), m)
 	})
 	if err != nil {
 		return err
 	}
-	if !r.replySub.CompareAndSwap(nil, hearing) { // another Request has subscribed meanwhile
-		go hearing.Unsubscribe()
+	if !r.replySub.CompareAndSwap(nil, sub) { // another Request has subscribed meanwhile
+		go sub.Unsubscribe()
 	}
 	return nil
 }
 
-// Asked reports whether the message was sent with Room.Request, so that its sender waits for
+// IsRequest reports whether the message was sent with Room.Request, so that its sender waits for
 // Room.Reply.
-func (m Message) Asked() bool { return m.Header.Get(requestHeader) != "" }
+func (m Message) IsRequest() bool { return m.Header.Get(requestHeader) != "" }
 
 // Reply replies to a message that was sent with Request. The error is Invalid if the message is not a
 // request in this room, and otherwise that of Publish.
@@ -58,6 +59,9 @@ func (r *Room) Reply(ctx context.Context, to Message, data []byte) error {
 	if to.Room != r.id || id == "" || strings.ContainsRune(id, '.') {
 		return bus.E(bus.Invalid, "the message asks for no answer in room %s", r.id)
 	}
-	_, err := r.Send(ctx, Outgoing{Topic: replyTopicPrefix + "." + to.Sender.NKey() + "." + id, Data: data}).Wait(ctx)
+	_, err := r.PublishAsync(ctx, OutgoingMessage{
+		Topic: replyTopicPrefix + "." + to.Sender.NKey() + "." + id,
+		Data:  data,
+	}).Wait(ctx)
 	return err
 }

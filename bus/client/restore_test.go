@@ -145,7 +145,7 @@ func TestSubscriptionSurvivesRestore(t *testing.T) {
 	for _, text := range []string{"1", "2", "3", "4"} {
 		s.publish(text)
 	}
-	h, err := room.Subscribe(t.Context(), Hear{From: FromStart()}, func(m Message) { heard <- m })
+	h, err := room.Subscribe(t.Context(), SubscribeOptions{From: FromStart()}, func(m Message) { heard <- m })
 	requireNoError(t, err)
 	hears("1", "2", "3", "4")
 
@@ -164,10 +164,10 @@ func TestSubscriptionSurvivesRestore(t *testing.T) {
 	isTold()
 
 	h.Unsubscribe()
-	place := FromPlace(newest.Next, newest.Time)
+	place := FromCursor(newest.Next, newest.Time)
 	s.restore(3, false)
 	s.publish("newest 4")
-	h, err = room.Subscribe(t.Context(), Hear{From: place}, func(m Message) { heard <- m })
+	h, err = room.Subscribe(t.Context(), SubscribeOptions{From: place}, func(m Message) { heard <- m })
 	requireNoError(t, err)
 	defer h.Unsubscribe()
 	s.publish("newest 5")

@@ -52,9 +52,9 @@ type Room struct {
 	leader        atomic.Value  // the name of the node that leads the room's stream; nil: unknown
 	lastAckedSend latestTime    // when the newest acknowledged message was last published over NATS
 
-	idsAreNew atomic.Bool             // the next message with a caller's ID is presumably no duplicate
-	requests  replyWaiters[Message]   // calls of Request that wait for a reply
-	replySub  atomic.Pointer[Hearing] // receives the replies; nil before the first Request
+	idsAreNew atomic.Bool                      // the next message with a caller's ID is presumably no duplicate
+	requests  replyWaiters[Message]            // calls of Request that wait for a reply
+	replySub  atomic.Pointer[RoomSubscription] // receives the replies; nil before the first Request
 
 	mu           sync.Mutex
 	sent         uint64              // number of messages sent in this session
@@ -113,7 +113,7 @@ func (c *Conn) newRoom(id bus.RoomID, durable, encrypted bool) *Room {
 func (r *Room) ID() bus.RoomID { return r.id }
 
 // Durable reports whether the room stored its messages when Conn.Room first returned it. If it
-// becomes durable later, Publish and Send wait for confirmations from then on, and
+// becomes durable later, Publish and PublishAsync wait for confirmations from then on, and
 // subscriptions stay those of a plain room.
 func (r *Room) Durable() bool { return r.durable }
 

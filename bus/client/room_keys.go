@@ -13,9 +13,9 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// RoomStanding is the state of an encrypted room. All fields are verified, except
+// RoomKeyStatus is the state of an encrypted room. All fields are verified, except
 // RekeyRequired, Why and Waiting, which come from the servers.
-type RoomStanding struct {
+type RoomKeyStatus struct {
 	Room   bus.RoomID `json:"room"`
 	Epoch  uint64     `json:"epoch"` // 0: the room has no key yet
 	Roster seal.Hash  `json:"roster"`
@@ -34,16 +34,16 @@ type RoomStanding struct {
 	Appointed     []Appointed         `json:"appointed"` // owners whom admins have appointed since the fingerprints were compared
 }
 
-// Room reads the keys of a room from the servers, verifies them, and returns the state of the room. A
+// RoomStatus reads the keys of a room from the servers, verifies them, and returns the state of the room. A
 // user's first call reads the room's whole history. If ctx ends before, the next call continues.
-func (k *Keys) Room(ctx context.Context, id bus.RoomID) (RoomStanding, error) {
+func (k *Keys) RoomStatus(ctx context.Context, id bus.RoomID) (RoomKeyStatus, error) {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {
-		return RoomStanding{}, err
+		return RoomKeyStatus{}, err
 	}
 	defer r.unlock()
 	if err := r.checkSkipped(ctx); err != nil {
-		return RoomStanding{}, err
+		return RoomKeyStatus{}, err
 	}
 	return r.status(ctx)
 }
@@ -128,8 +128,8 @@ func (r *roomKeys) unlock() { <-r.lockCh }
 
 func (r *roomKeys) newest() *seal.Roster { return r.chain.newest() }
 
-func (r *roomKeys) status(ctx context.Context) (RoomStanding, error) {
-	s := RoomStanding{
+func (r *roomKeys) status(ctx context.Context) (RoomKeyStatus, error) {
+	s := RoomKeyStatus{
 		Room: r.id, RekeyRequired: r.lastResponse.RekeyRequired, Why: r.lastResponse.Why,
 		Waiting: r.lastResponse.Waiting, Owner: r.lastResponse.Creator == r.keys.cfg.Identity.Key(), Appointed: []Appointed{},
 	}

@@ -10,41 +10,41 @@ import (
 )
 
 const (
-	// These limit the messages that a Hearing buffers while the handler runs or an earlier message is
+	// These limit the messages that a RoomSubscription buffers while the handler runs or an earlier message is
 	// fetched. Messages beyond the limits are fetched from the API later, which costs the nodes much
 	// more.
 	maxBufferedMessages, maxBufferedBytes = 16 << 10, 16 << 20
 
 	fetchPageSize = 1000
-	// lookBackMessages is how many messages before its start a Hearing reads. They show which messages
+	// lookBackMessages is how many messages before its start a RoomSubscription reads. They show which messages
 	// of a sender are already known, if that sender had several in flight.
 	lookBackMessages = 256
 	// gapCheckInterval is the average time between two checks for missing messages when nothing else
 	// causes one.
 	gapCheckInterval = time.Minute
 	fetchTimeout     = 10 * time.Second
-	// keyRetriesBeforeReport is how often a Hearing asks for the key of a stored message before it
+	// keyRetriesBeforeReport is how often a RoomSubscription asks for the key of a stored message before it
 	// calls DialConfig.OnMissed. This takes about 15 s.
 	keyRetriesBeforeReport = 8
 	// liveKeyTimeout is how long a message waits for its key in a room that is not durable.
 	liveKeyTimeout = 5 * time.Second
 	// decryptQueueSize is how many messages of an encrypted room are decrypted before their turn.
 	decryptQueueSize = 32
-	// maxLastSeqChecks is how often a Hearing checks a room whose last sequence number is below the
+	// maxLastSeqChecks is how often a RoomSubscription checks a room whose last sequence number is below the
 	// cursor. A server that has just gained or lost leadership may not know the newest messages.
 	maxLastSeqChecks = 6
 	// maxTipFetchFailures is how many fetches may fail to find a message that a tip (the feed's notice
 	// of the newest sequence number) announced, before the tip is ignored.
 	maxTipFetchFailures = 10
-	// maxRestoreChecks is how often a Hearing checks whether an older state of a room was restored,
+	// maxRestoreChecks is how often a RoomSubscription checks whether an older state of a room was restored,
 	// after a message suggests it. The node that answers may not have the restored state yet.
 	maxRestoreChecks = 5
 )
 
-// Hear selects the messages of a subscription. The zero value selects all new messages except the
+// SubscribeOptions selects the messages of a subscription. The zero value selects all new messages except the
 // replies to requests.
-type Hear struct {
-	From Start // zero: FromNow
+type SubscribeOptions struct {
+	From StartPosition // zero: FromNow
 	// Topic selects topics. It consists of dot-separated tokens. The token * matches any one token,
 	// and > at the end matches one or more. Empty selects every topic except those of replies to
 	// requests.
@@ -65,29 +65,34 @@ type Hear struct {
 	// OnHidden is called when a message of a durable room is deleted. A program that still shows the
 	// message, or works on it, should stop. The call can come while the handler runs, more than once,
 	// and for messages that were never delivered. Calls are missed while the Conn is disconnected;
-	// Room.Hidden checks a message. OnHidden must not block. May be nil.
+	// Room.IsDeleted checks a message. OnHidden must not block. May be nil.
 	OnHidden func(seq uint64)
 }
 
-// HearingStats counts the messages of a subscription. Fetched, Duplicates, Reordered,
+// SubscriptionStats counts the messages of a subscription. Fetched, Duplicates, Reordered,
 // Late, Lost and Hidden count only in durable rooms.
-type HearingStats struct {
-	Heard      uint64 // passed to the handler
-	Fetched    uint64 // read from the API, because the subscription had not delivered them
-	Duplicates uint64 // dropped, because they had arrived before
-	Reordered  uint64 // held until the earlier messages of their sender had arrived
-	Late       uint64 // delivered after later messages of their sender, which had waited too long for them
-	Lost       uint64 // no longer stored by the room when they were due
-	Hidden     uint64 // deleted before they were delivered
-	Unopened   uint64 // dropped in an encrypted room, because they could not be decrypted
-	Dropped    uint64 // dropped in a room that is not durable, because they came faster than the handler took them
+type SubscriptionStats struct {
+	Delivered     uint64 // passed to the handler
+	Fetched       uint64 // read from the API, because the subscription had not delivered them
+	Duplicates    uint64 // dropped, because they had arrived before
+	Reordered     uint64 // held until the earlier messages of their sender had arrived
+	Late          uint64 // delivered after later messages of their sender, which had waited too long for them
+	Lost          uint64 // no longer stored by the room when they were due
+	Hidden        uint64 // deleted before they were delivered
+	Undecryptable uint64 // dropped in an encrypted room, because they could not be decrypted
+	Dropped       uint64 // dropped in a room that is not durable, because they came faster than the handler took them
+
+	// Deprecated: Use Delivered.
+	Heard uint64
+	// Deprecated: Use Undecryptable.
+	Unopened uint64
 }
 
-// Hearing is a subscription to a room. Room.Subscribe returns it. It is safe for
+// RoomSubscription is a subscription to a room. Room.Subscribe returns it. It is safe for
 // concurrent use.
-type Hearing struct {
+type RoomSubscription struct {
 	room      *Room
-	opts      Hear
+	opts      SubscribeOptions
 	handler   func(Message)
 	sub       *Subscription
 	decryptor *decryptor // nil unless the room is encrypted
@@ -109,14 +114,14 @@ type Hearing struct {
 	drained        chan struct{} // closed when deliveryLoop has delivered the newest message
 
 	delivered, undecryptable atomic.Uint64
-	sequencerStats           atomic.Pointer[HearingStats] // the latest copy of the sequencer's counters
+	sequencerStats           atomic.Pointer[SubscriptionStats] // the latest copy of the sequencer's counters
 }
 
 // Subscribe receives messages of a room until Unsubscribe, and calls handler with one
 // message at a time. ctx limits only the call of Subscribe, not the subscription.
 //
-// In a durable room, every message from hear.From on is delivered once, unless the
-// room no longer stores it or it cannot be decrypted: see Hear.OnGap. If its key cannot be
+// In a durable room, every message from opts.From on is delivered once, unless the
+// room no longer stores it or it cannot be decrypted: see SubscribeOptions.OnGap. If its key cannot be
 // fetched, delivery waits, and DialConfig.OnMissed says why. The messages of one sender arrive
 // in the order in which their Room sent them. The sequence numbers show whether a
 // message is missing, and the client then reads it from the API. While the handler
@@ -127,9 +132,9 @@ type Hearing struct {
 // and delivery continues with the messages that are stored after that. Some of their sequence numbers
 // were in use before.
 //
-// In a room that is not durable, hear.From must be FromNow, and messages can be
+// In a room that is not durable, opts.From must be FromNow, and messages can be
 // missed: see Conn.Subscribe.
-func (r *Room) Subscribe(ctx context.Context, opts Hear, handler func(Message)) (*Hearing, error) {
+func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler func(Message)) (*RoomSubscription, error) {
 	if err := validateTopicFilter(opts.Topic); err != nil {
 		return nil, err
 	}
@@ -137,12 +142,12 @@ func (r *Room) Subscribe(ctx context.Context, opts Hear, handler func(Message)) 
 		return nil, bus.E(bus.Invalid, "room %s is not durable: it has nothing from before", r.id)
 	}
 	run, stop := context.WithCancel(r.conn.openCtx) // it ends with Unsubscribe or Close, not with ctx
-	h := &Hearing{
+	h := &RoomSubscription{
 		room: r, opts: opts, handler: handler, stop: stop, feed: newFeedBuffer(),
 		drainRequested: make(chan struct{}), drained: make(chan struct{}),
 	}
 	h.startDrain = sync.OnceFunc(func() { close(h.drainRequested) })
-	h.sequencerStats.Store(&HearingStats{})
+	h.sequencerStats.Store(&SubscriptionStats{})
 	if r.encrypted {
 		h.decryptor = r.keys.newDecryptor(!r.durable)
 		h.decryptor.partial = opts.Topic != "" && opts.Topic != ">"
@@ -177,7 +182,7 @@ func (r *Room) Subscribe(ctx context.Context, opts Hear, handler func(Message)) 
 }
 
 // startDurable begins to deliver the messages of a durable room.
-func (h *Hearing) startDurable(ctx, run context.Context) error {
+func (h *RoomSubscription) startDurable(ctx, run context.Context) error {
 	if err := h.room.conn.Flush(ctx); err != nil { // from here on the feed delivers every new message
 		return err
 	}
@@ -190,7 +195,7 @@ func (h *Hearing) startDurable(ctx, run context.Context) error {
 
 // startWorker runs f in a goroutine that Unsubscribe and Conn.Close wait for. It returns
 // false if the connection is closed.
-func (h *Hearing) startWorker(f func()) bool {
+func (h *RoomSubscription) startWorker(f func()) bool {
 	h.workers.Add(1)
 	if !h.room.conn.startWorker(func() { defer h.workers.Done(); f() }) {
 		h.workers.Done()
@@ -202,17 +207,17 @@ func (h *Hearing) startWorker(f func()) bool {
 // Unsubscribe ends the subscription. In durable and encrypted rooms it waits for the
 // running handler, so the handler must not call it. In other rooms the handler may
 // still run when Unsubscribe returns.
-func (h *Hearing) Unsubscribe() {
+func (h *RoomSubscription) Unsubscribe() {
 	h.stop()
 	h.sub.Unsubscribe()
 	h.workers.Wait()
 }
 
-// Finish is Unsubscribe after the handler has got every message that the room has now. It
+// Drain is Unsubscribe after the handler has got every message that the room has now. It
 // is for an archived room: nobody writes there any more, and the servers refuse the
 // subscription at each connection. If ctx ends before that, the subscription stays, and the
 // error is Unavailable.
-func (h *Hearing) Finish(ctx context.Context) error {
+func (h *RoomSubscription) Drain(ctx context.Context) error {
 	h.startDrain()
 	wait := func(done <-chan struct{}) error {
 		select {
@@ -239,12 +244,13 @@ func (h *Hearing) Finish(ctx context.Context) error {
 }
 
 // Stats returns the counts up to now.
-func (h *Hearing) Stats() HearingStats {
+func (h *RoomSubscription) Stats() SubscriptionStats {
 	s := *h.sequencerStats.Load()
-	s.Heard, s.Unopened, s.Dropped = h.delivered.Load(), h.undecryptable.Load(), h.sub.Dropped()
+	s.Delivered, s.Undecryptable, s.Dropped = h.delivered.Load(), h.undecryptable.Load(), h.sub.Dropped()
+	s.Heard, s.Unopened = s.Delivered, s.Undecryptable
 	return s
 }
 
 // Err returns the newest reason why messages were missed, or nil. It is an error as
 // for DialConfig.OnMissed. Err also works after Unsubscribe.
-func (h *Hearing) Err() error { return h.sub.Err() }
+func (h *RoomSubscription) Err() error { return h.sub.Err() }

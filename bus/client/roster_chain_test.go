@@ -85,7 +85,7 @@ func TestKeysShareTrustFile(t *testing.T) {
 		return s
 	}
 	first, second := program(), program()
-	_, err := first.keys.Room(t.Context(), "ops")
+	_, err := first.keys.RoomStatus(t.Context(), "ops")
 	requireNoError(t, err)
 	var once atomic.Bool
 	v.after = func(r *http.Request) {
@@ -95,7 +95,7 @@ func TestKeysShareTrustFile(t *testing.T) {
 			}
 		}
 	}
-	now, err := first.keys.Room(t.Context(), "ops")
+	now, err := first.keys.RoomStatus(t.Context(), "ops")
 	if requireNoError(t, err); now.Epoch != uint64(len(v.raw)) || first.alertCount()+second.alertCount() > 0 {
 		t.Fatalf("epoch %d of %d, alerts %v %v", now.Epoch, len(v.raw), first.alerts, second.alerts)
 	}
@@ -119,7 +119,7 @@ func TestKeysShareTrustFile(t *testing.T) {
 	}
 	v.set(func() { v.raw, v.rosters = v.raw[:len(v.raw)-1], v.rosters[:len(v.rosters)-1] })
 	for _, s := range append(programs, program()) {
-		_, err := s.keys.Room(t.Context(), "ops")
+		_, err := s.keys.RoomStatus(t.Context(), "ops")
 		requireError(t, err, bus.Forbidden, "an old state")
 	}
 }

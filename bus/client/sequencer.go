@@ -11,7 +11,7 @@ import (
 
 // sequencer puts the messages of a durable room in order. Only one goroutine uses it.
 type sequencer struct {
-	sub               *Hearing
+	sub               *RoomSubscription
 	ctx               context.Context
 	order             *reorderer
 	nextSeq           uint64             // the sequence number to deliver next
@@ -19,7 +19,7 @@ type sequencer struct {
 	pending           map[uint64]Message // received messages that wait for earlier ones
 	lastStoredAt      time.Time          // storage time of the newest message before nextSeq
 	restoreChecksLeft int                // how many more times to check whether the room was restored
-	stats             HearingStats
+	stats             SubscriptionStats
 	handlerTime       time.Duration // time spent in the handler
 
 	// These are nextSeq and lastStoredAt from when a restore was first suspected. Messages delivered
@@ -41,17 +41,17 @@ func (a *sequencer) suspectRestore(checks int) {
 func (a *sequencer) now() time.Time { return time.Now().Add(-a.handlerTime) }
 
 // newSequencer determines the start position, and reads the messages just before it.
-func (h *Hearing) newSequencer(ctx, run context.Context) (*sequencer, error) {
+func (h *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, error) {
 	a := &sequencer{sub: h, ctx: run, pending: map[uint64]Message{}}
 	a.order = newReorderer(func(m Message) {
-		m.Next = min(a.order.held.lowest(a.nextSeq), m.Seq+1) // FromPlace needs the time of the message before Message.Next
+		m.Next = min(a.order.held.lowest(a.nextSeq), m.Seq+1) // FromCursor needs the time of the message before Message.Next
 		began := time.Now()
 		h.dispatch(run, m)
 		a.handlerTime += time.Since(began)
 	}, &a.stats)
 	api, room, from := h.room.conn.cfg.API, h.room.id, h.opts.From
 	if from.kind == fromTime {
-		seq, _, err := h.room.Place(ctx, from)
+		seq, _, err := h.room.Cursor(ctx, from)
 		if err != nil {
 			return nil, err
 		}
@@ -146,7 +146,7 @@ func (a *sequencer) recordEarlier(page []bus.StoredMessage) {
 
 // deliveryLoop delivers the messages of the feed, and reads those from the API that the feed
 // has left out.
-func (h *Hearing) deliveryLoop(ctx context.Context, a *sequencer) {
+func (h *RoomSubscription) deliveryLoop(ctx context.Context, a *sequencer) {
 	var retry <-chan time.Time // when to try again after a failure
 	failures, suspectedGap := 0, uint64(0)
 	fetchAll := h.opts.From.kind != fromNow // read at once, because earlier messages may exist

@@ -7,13 +7,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// Accounts groups the API calls for single sign-on (OIDC): see admin.Accounts.
-type Accounts struct{ API *Client }
-
-// Offer returns the single sign-on (OIDC) provider to use, with a fresh challenge. It needs no
+// SSOOffer returns the single sign-on (OIDC) provider to use, with a fresh challenge. It needs no
 // registered user. The error is NotFound if single sign-on is not configured.
-func (a Accounts) Offer(ctx context.Context) (bus.SSOOffer, error) {
-	out, err := requestJSON[bus.SSOOffer](ctx, a.API,
+func (c *Client) SSOOffer(ctx context.Context) (bus.SSOOffer, error) {
+	out, err := requestJSON[bus.SSOOffer](ctx, c,
 		request{method: http.MethodGet, apiPath: pathOf("/sso"), idempotent: true, newRoute: true}, nil)
 	if code := bus.CodeOf(err); code == bus.Unauthenticated { // nodes of older releases reject all unauthenticated requests
 		err = bus.E(bus.NotFound, "nobody signs in with a company account here: %w", err).
@@ -24,20 +21,20 @@ func (a Accounts) Offer(ctx context.Context) (bus.SSOOffer, error) {
 
 // SignIn registers the caller's key for a single sign-on account, or refreshes the access of its user.
 // It is retried, because the same token has the same effect.
-func (a Accounts) SignIn(ctx context.Context, in bus.SignIn) (bus.Change, error) {
-	return sendIdempotent[bus.Change](ctx, a.API, http.MethodPost, pathOf("/v1/enroll"), in)
+func (c *Client) SignIn(ctx context.Context, in bus.SignIn) (bus.Change, error) {
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, pathOf("/v1/enroll"), in)
 }
 
 // SSO returns the single sign-on settings. Only admins may call it.
-func (a Accounts) SSO(ctx context.Context) (bus.SSO, error) {
-	out, err := requestJSON[struct{ SSO bus.SSO }](ctx, a.API,
+func (c *Client) SSO(ctx context.Context) (bus.SSO, error) {
+	out, err := requestJSON[struct{ SSO bus.SSO }](ctx, c,
 		request{method: http.MethodGet, apiPath: pathOf("/v1/sso"), idempotent: true, newRoute: true}, nil)
 	return out.SSO, err
 }
 
 // SetSSO changes the single sign-on settings. Only admins may call it. It is retried.
-func (a Accounts) SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Change, error) {
-	return requestJSON[bus.Change](ctx, a.API, request{
+func (c *Client) SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Change, error) {
+	return requestJSON[bus.Change](ctx, c, request{
 		method: http.MethodPut, apiPath: pathOf("/v1/sso"),
 		idempotent: true, newRoute: true,
 	}, map[string]any{"sso": to})

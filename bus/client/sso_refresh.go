@@ -20,8 +20,8 @@ import (
 // SignInFile is the name of the file in a profile that has the refresh token.
 const SignInFile = "sign-in.json"
 
-// SignedIn is the content of SignInFile. Several processes share the file, under a lock.
-type SignedIn struct {
+// SSOSession is the content of SignInFile. Several processes share the file, under a lock.
+type SSOSession struct {
 	V    int         `json:"v"`
 	User bus.UserKey `json:"user"`
 	Provider
@@ -40,15 +40,15 @@ const (
 	refreshPollInterval              = 10 * time.Second
 )
 
-// Prolonged records that access now lasts until the given time. The next refresh is due after a third
+// MarkRefreshed records that access now lasts until the given time. The next refresh is due after a third
 // of that period, so that access survives a provider outage of more than half of it.
-func (s *SignedIn) Prolonged(now, until time.Time) {
+func (s *SSOSession) MarkRefreshed(now, until time.Time) {
 	s.Done, s.Ends, s.Tried, s.Why = now, until, time.Time{}, ""
 	s.Next = now.Add(max(minRefreshDelay, until.Sub(now)/3))
 }
 
 // nextAttempt returns when the next attempt may begin.
-func (s *SignedIn) nextAttempt() time.Time {
+func (s *SSOSession) nextAttempt() time.Time {
 	if s.Tried.IsZero() {
 		return s.Next
 	}
@@ -56,7 +56,7 @@ func (s *SignedIn) nextAttempt() time.Time {
 }
 
 // Save writes the file, which only its owner can read.
-func (s *SignedIn) Save(file string) error {
+func (s *SSOSession) Save(file string) error {
 	data, err := json.MarshalIndent(s, "", "  ")
 	if err == nil {
 		err = replaceFile(file, append(data, '\n'))
@@ -69,7 +69,7 @@ func (s *SignedIn) Save(file string) error {
 
 // ReadSignIn reads the file. The error is os.ErrNotExist if nobody has signed in with this
 // profile.
-func ReadSignIn(file string) (s SignedIn, err error) {
+func ReadSignIn(file string) (s SSOSession, err error) {
 	data, err := os.ReadFile(file)
 	if err == nil {
 		err = json.Unmarshal(data, &s)
@@ -77,9 +77,9 @@ func ReadSignIn(file string) (s SignedIn, err error) {
 	return s, err
 }
 
-// EndsSoon reports whether the user should sign in again: access is in its last quarter, and cannot be
+// ExpiresSoon reports whether the user should sign in again: access is in its last quarter, and cannot be
 // refreshed automatically.
-func (s SignedIn) EndsSoon(now time.Time) bool {
+func (s SSOSession) ExpiresSoon(now time.Time) bool {
 	left := s.Ends.Sub(now)
 	return left > 0 && left < s.Ends.Sub(s.Done)/4 && (s.Refresh == "" || s.Why != "")
 }
@@ -178,7 +178,7 @@ func (r *ssoRefresher) refresh(ctx context.Context, refused time.Time) (done boo
 
 // refresh gets a new token and sends it to a node. A provider may accept each refresh token once, so
 // the new one is saved before anything else can fail.
-func (r *ssoRefresher) exchangeToken(ctx context.Context, s *SignedIn) error {
+func (r *ssoRefresher) exchangeToken(ctx context.Context, s *SSOSession) error {
 	t, err := s.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {s.Refresh}})
 	if bus.CodeOf(err) == bus.Unauthenticated {
 		s.Refresh = ""
@@ -193,12 +193,12 @@ func (r *ssoRefresher) exchangeToken(ctx context.Context, s *SignedIn) error {
 		}
 	}
 	api := &Client{cluster: r.cluster} // has no refresher, which avoids recursion
-	if _, err := (Accounts{api}).SignIn(ctx, bus.SignIn{IDToken: t.ID}); err != nil {
+	if _, err := api.SignIn(ctx, bus.SignIn{IDToken: t.ID}); err != nil {
 		return err
 	}
 	me, err := api.Me(ctx)
 	if err == nil && me.ExpiresAt != nil {
-		s.Prolonged(r.cluster.now(), *me.ExpiresAt)
+		s.MarkRefreshed(r.cluster.now(), *me.ExpiresAt)
 	}
 	return err
 }

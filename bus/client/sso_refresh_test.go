@@ -9,13 +9,13 @@ import (
 // time, and the user is warned only if no automatic refresh is possible.
 func TestSSORefreshSchedule(t *testing.T) {
 	began := time.Date(2026, 12, 1, 8, 0, 0, 0, time.UTC)
-	s := SignedIn{Refresh: "r"}
-	s.Prolonged(began, began.Add(72*time.Hour))
+	s := SSOSession{Refresh: "r"}
+	s.MarkRefreshed(began, began.Add(72*time.Hour))
 	if got := s.nextAttempt().Sub(began); got != 24*time.Hour {
 		t.Errorf("due after %s", got)
 	}
 	late := began.Add(60 * time.Hour)
-	if s.EndsSoon(late) {
+	if s.ExpiresSoon(late) {
 		t.Error("a person is told although the program prolongs access")
 	}
 	for after, pause := range map[time.Duration]time.Duration{
@@ -27,7 +27,7 @@ func TestSSORefreshSchedule(t *testing.T) {
 			t.Errorf("after %s the next attempt is due in %s, not %s", after, got, pause)
 		}
 	}
-	if !s.EndsSoon(late) || s.EndsSoon(began) || s.EndsSoon(began.Add(73*time.Hour)) {
+	if !s.ExpiresSoon(late) || s.ExpiresSoon(began) || s.ExpiresSoon(began.Add(73*time.Hour)) {
 		t.Error("a person is told too early, too late or never")
 	}
 }

@@ -4,9 +4,9 @@ import (
 	"time"
 )
 
-// Start is the position in a room at which a subscription begins. The zero value is
+// StartPosition is the position in a room at which a subscription begins. The zero value is
 // FromNow.
-type Start struct {
+type StartPosition struct {
 	seq  uint64
 	at   time.Time
 	kind startKind
@@ -22,23 +22,25 @@ const (
 )
 
 // FromNow starts with the next message.
-func FromNow() Start { return Start{} }
+func FromNow() StartPosition { return StartPosition{} }
 
 // FromStart starts with the oldest message that a durable room stores.
-func FromStart() Start { return Start{kind: fromStart} }
+func FromStart() StartPosition { return StartPosition{kind: fromStart} }
 
 // FromSequence starts with the message of that sequence number in a durable room.
 // Room.Subscribe returns Conflict if the room has never had the message before it.
 // This happens after an older state of the room was restored.
-func FromSequence(seq uint64) Start { return Start{seq: max(seq, 1), kind: fromSequence} }
+func FromSequence(seq uint64) StartPosition {
+	return StartPosition{seq: max(seq, 1), kind: fromSequence}
+}
 
-// FromPlace continues in a durable room after a restart of the program. next and at
+// FromCursor continues in a durable room after a restart of the program. next and at
 // are Message.Next and Message.Time of the last message that the program has
 // processed. Unlike FromSequence, it also works if an older state of the room was
 // restored meanwhile.
-func FromPlace(next uint64, at time.Time) Start {
-	return Start{seq: max(next, 1), at: at, kind: fromSequence}
+func FromCursor(next uint64, at time.Time) StartPosition {
+	return StartPosition{seq: max(next, 1), at: at, kind: fromSequence}
 }
 
 // FromTime starts with the first message that a durable room stored at t or later.
-func FromTime(t time.Time) Start { return Start{at: t, kind: fromTime} }
+func FromTime(t time.Time) StartPosition { return StartPosition{at: t, kind: fromTime} }

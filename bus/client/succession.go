@@ -59,8 +59,8 @@ func (r *roomKeys) isSuccessor(a seal.Admission, user bus.UserKey) bool {
 	})
 }
 
-// Inherited says what a user has taken over from an earlier identity in one room.
-type Inherited struct {
+// InheritResult says what a user has taken over from an earlier identity in one room.
+type InheritResult struct {
 	Room   bus.RoomID `json:"room"`
 	Epochs int        `json:"epochs"` // number of epochs whose messages the user can read again
 	HasKey bool       `json:"has_key"`
@@ -74,8 +74,8 @@ type Inherited struct {
 // leaves out rooms in which the earlier identity had no key, or whose keys this one has
 // already. Afterwards every program with the new identity can read the messages, and the
 // old identity is not needed any more.
-func (k *Keys) Inherit(ctx context.Context, former seal.Identity) ([]Inherited, error) {
-	public, err := k.Announce(ctx)
+func (k *Keys) Inherit(ctx context.Context, former seal.Identity) ([]InheritResult, error) {
+	public, err := k.PublishEncryptionKey(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -83,14 +83,14 @@ func (k *Keys) Inherit(ctx context.Context, former seal.Identity) ([]Inherited, 
 	if err != nil {
 		return nil, err
 	}
-	out := []Inherited{}
+	out := []InheritResult{}
 	for _, info := range rooms {
 		if !info.Encrypted || info.Purged {
 			continue
 		}
 		got, err := k.keysForRoom(info.Room).inherit(ctx, former, public, info.Status == bus.RoomActive)
 		if got.Err = err; err == nil && got.HasKey && info.Status == bus.RoomActive {
-			got.Err = k.Duty(ctx, info.Room) // the next roster is without the old key
+			got.Err = k.RekeyIfNeeded(ctx, info.Room) // the next roster is without the old key
 		}
 		if got.Err != nil {
 			got.Why = got.Err.Error()
@@ -102,10 +102,12 @@ func (k *Keys) Inherit(ctx context.Context, former seal.Identity) ([]Inherited, 
 	return out, nil
 }
 
-// inherit takes over one room. public is this user's encryption key, as Announce has checked
+// inherit takes over one room. public is this user's encryption key, as PublishEncryptionKey has checked
 // it. One that the servers name later could be their own.
-func (r *roomKeys) inherit(ctx context.Context, former seal.Identity, public bus.EncryptionKey, active bool) (Inherited, error) {
-	out := Inherited{Room: r.id}
+func (r *roomKeys) inherit(
+	ctx context.Context, former seal.Identity, public bus.EncryptionKey, active bool,
+) (InheritResult, error) {
+	out := InheritResult{Room: r.id}
 	if err := r.lock(ctx); err != nil {
 		return out, err
 	}

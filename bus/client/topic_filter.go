@@ -6,7 +6,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// validateTopicFilter checks the syntax of Hear.Topic.
+// validateTopicFilter checks the syntax of SubscribeOptions.Topic.
 func validateTopicFilter(s string) error {
 	if s == "" || s == ">" {
 		return nil
@@ -25,7 +25,7 @@ func validateTopicFilter(s string) error {
 }
 
 // TopicMatches reports whether the filter selects the topic. The filter has the syntax
-// of Hear.Topic.
+// of SubscribeOptions.Topic.
 func TopicMatches(filter, topic string) bool {
 	if filter == "" {
 		return topic != replyTopicPrefix && !strings.HasPrefix(topic, replyTopicPrefix+".")
