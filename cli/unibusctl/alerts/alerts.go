@@ -1,6 +1,6 @@
-// Package alerts tells what fires in a room, who has it, what is over, and who is called
-// next. It asks nobody: the messages of the room are its only source, so all programs that
-// read them agree, and one can go on where another has stopped.
+// Package alerts tracks which alerts of a room are firing, acknowledged or resolved, and which escalation step
+// is due. It does no I/O: the state is derived only from the room's messages, so all readers agree, and one
+// pager can take over from another.
 package alerts
 
 import (
@@ -16,77 +16,75 @@ import (
 	"unibus.internal/bus/hook"
 )
 
-// Topics of the messages about alerts. WHICH is the sequence of the message that reported an
-// alert, or FIRST-LAST for all in between that nobody has.
+// Topics of the messages about alerts. WHICH is the sequence number of the message that reported an alert, or
+// FIRST-LAST for all unacknowledged alerts in that range.
 //
-//	alert                a message that people are called for, like those in which a hook reports alerts
-//	ack.WHICH            the sender has it
-//	ack.WHICH.HANDLE     the caller says that this person has it: the button of a notification
-//	call.LAST.STEP.NAME  the caller with this name has called people for all alerts up to LAST
+//	alert                a message that triggers a page, like the alerts that a hook reports
+//	ack.WHICH            the sender acknowledges
+//	ack.WHICH.HANDLE     the pager acknowledges for a user who has pressed a notification's button
+//	call.LAST.STEP.NAME  the pager with this name has paged for all alerts up to LAST
 //	request.ROOM.HANDLE.TIME.IS
-//	                     the caller says that this person asks for access to a room: see request
+//	                     the pager announces this user's access request: see applyRequest
 const (
 	topicAlert   = "alert"
 	topicAck     = "ack"
 	topicCall    = "call"
 	topicRequest = "request"
 
-	calledHeader = bus.HeaderPrefix + "Called" // handles, with commas
-	sinceHeader  = bus.HeaderPrefix + "Since"  // when the step began
+	calledHeader = bus.HeaderPrefix + "Called" // handles of the paged users, comma-separated
+	sinceHeader  = bus.HeaderPrefix + "Since"  // when the escalation step began
 )
 
-// Lasts is how long people are called for an alert, and how long somebody has it. What is
-// reported again later is a new alert.
+// MaxAge is how long an alert is paged for or stays acknowledged. A report after that is a new alert.
 const Lasts = 24 * time.Hour
 
-// A notification has at most so many lines, each of at most so many bytes: ntfy takes 4,095.
+// Limits on the lines of a notification, and on the bytes of each: ntfy accepts 4,095 bytes in total.
 const mostLines, mostBytes = 12, 250
 
-// Alert is a problem that somebody has to take care of.
+// Alert is a reported problem that needs attention.
 type Alert struct {
-	Seq   uint64 // of the message that reported it first. One message can report several
+	Seq   uint64 // sequence number of the first report; one message can report several alerts
 	At    time.Time
-	Heard time.Time // when it was reported last
+	Heard time.Time // time of the latest report
 	Says  string
-	By    string // who has it; empty: nobody
+	By    string // who acknowledged it; empty: unacknowledged
 	hook.About
 
-	Room bus.RoomID // it is a request for access to this room, whose owners are called
-	In   bool       // the request needed no answer: nobody has to do anything
+	Room bus.RoomID // set for an access request: the requested room, whose owners are paged
+	In   bool       // the access request was granted without approval, and needs no action
 
-	id   string // see hook.Alert, after the key of the hook; empty: no message will say that it is over
-	rung bool   // people were called for it
+	id   string // the hook's key followed by hook.Alert.ID; empty: no message will resolve the alert
+	rung bool   // a page was sent for this alert
 }
 
-// State is what is known about the alerts of a room after some of its messages. It is not
-// safe for concurrent use.
+// State is the alert state of a room after the messages applied so far. It is not safe for concurrent use.
 type State struct {
-	// Caller calls people for the room, under this name, and alone speaks for others. The zero
-	// key is for readers who know no caller: then each member does, and By says who it was.
+	// Pager is the user who pages for the room under Name, and the only one who may acknowledge for others.
+	// Readers who do not know the pager leave it zero: then any member may, and AckedBy also names that member.
 	Caller bus.UserKey
 	Name   bus.HookName
 
-	open  []Alert         // by sequence; also those that somebody has, if a message will say that they are over
-	news  string          // what has happened last, if nothing is open
-	step  int             // how often people were called since somebody had all
-	since time.Time       // when the newest step began
-	told  map[string]bool // handles of those who were called, and may have a notification about what is open
+	open  []Alert         // unresolved alerts, by sequence; an acknowledged one stays if a message will resolve it
+	news  string          // the latest event, shown when no alert is open
+	step  int             // current escalation step; 0 when all alerts are acknowledged
+	since time.Time       // when the current step began
+	told  map[string]bool // handles of the users whose notification may need an update
 }
 
-// Hear takes the next message of the room. from is its sender; empty if nobody knows them now.
+// Apply updates the state with the next message of the room. from is its sender, or empty if unknown.
 func (s *State) Hear(m client.Message, from bus.MemberInfo) {
 	s.Forget(m.Time)
 	text, document := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	if !s.order(m, from) {
-		s.reports(m, text, document, from.Hook != "" || from.Handle == "") // rather a call too many than none
+		s.reports(m, text, document, from.Hook != "" || from.Handle == "") // treat an unknown sender as a hook: better a spurious page than none
 	}
 	if len(s.Waiting()) == 0 {
 		s.step, s.since = 0, time.Time{}
 	}
 }
 
-// order takes a message that says who has something, or who was called. It returns false for
-// any other. Whoever has the secret of a hook chooses its topics, so a hook says neither.
+// applyControl applies an acknowledgement, a page record or an access request, and returns false for other
+// messages. It ignores hooks, because anyone with a hook's secret can choose its topics.
 func (s *State) order(m client.Message, from bus.MemberInfo) bool {
 	topic, caller := strings.Split(m.Topic, "."), m.Sender == s.Caller
 	if from.Hook != "" || from.Handle == "" && !caller {
@@ -115,8 +113,7 @@ func (s *State) order(m client.Message, from bus.MemberInfo) bool {
 	return true
 }
 
-// Take gives somebody the alerts of these messages: see Has. It returns false if that says
-// nothing new.
+// Ack acknowledges the alerts that which selects (see AckMessage), and reports whether that changed anything.
 func (s *State) Take(which, who string) (news bool) {
 	a, b, many := strings.Cut(which, "-")
 	first, _ := strconv.ParseUint(a, 10, 64)
@@ -131,8 +128,8 @@ func (s *State) Take(which, who string) (news bool) {
 	return news
 }
 
-// reports takes what a message reports. An alert belongs to the first message that names it,
-// so a reminder calls nobody again. Only the hook that reported an alert says that it is over.
+// applyReport applies the alerts that a message reports. An alert keeps the sequence number of its first report,
+// so a reminder does not page again. Only the hook that reported an alert can resolve it.
 func (s *State) reports(m client.Message, text, document []byte, hooks bool) {
 	var all []hook.Alert
 	if hooks {
@@ -157,8 +154,8 @@ func (s *State) reports(m client.Message, text, document []byte, hooks bool) {
 	}
 }
 
-// In returns the alerts that a message of a hook reports. healthchecks.io has no document: it
-// says "NAME is down", for which people are called only under the topic alert, and "NAME is up".
+// Parse returns the alerts in a hook's message. healthchecks.io sends no JSON document, only "NAME is down",
+// which counts as an alert only under the topic alert, and "NAME is up".
 func In(topic string, text, document []byte) []hook.Alert {
 	if all := hook.Alerts(text, document); all != nil {
 		return all
@@ -177,30 +174,30 @@ func In(topic string, text, document []byte) []hook.Alert {
 	return []hook.Alert{{ID: "check " + name, Says: line, Firing: !over, About: hook.About{Name: line}}}
 }
 
-// ID is the same in all messages about an alert, and of no other alert in the room.
+// ID identifies an alert within a room, across all messages about it.
 func ID(sender bus.UserKey, a hook.Alert) string { return sender.Hex() + " " + a.ID }
 
-// Reported returns an alert as a message reports it.
+// FromReport builds an Alert from the message that reports it.
 func Reported(m client.Message, a hook.Alert) Alert {
 	return Alert{Seq: m.Seq, At: m.Time, Heard: m.Time, Says: a.Says, About: a.About, id: ID(m.Sender, a)}
 }
 
-// ID returns the one of the alert; empty: no message will say that it is over.
+// ID returns the alert's ID, or "" if no message will resolve the alert.
 func (a Alert) ID() string { return a.id }
 
-// Matters reports whether Hear has to know a message. from is empty if nobody knows the sender.
+// IsRelevant reports whether a message must be passed to Apply. from is empty if the sender is unknown.
 func Matters(topic string, from bus.MemberInfo) bool {
 	first, _, _ := strings.Cut(topic, ".")
 	return from.Hook != "" || from.Handle == "" || first == topicAlert || first == topicAck || first == topicCall
 }
 
-// Hide forgets what a message has reported, because somebody has deleted it.
+// Remove drops the alerts that a deleted message has reported.
 func (s *State) Hide(seq uint64) {
 	s.open = slices.DeleteFunc(s.open, func(a Alert) bool { return a.Seq == seq })
 }
 
-// Which names the messages of those alerts that nobody has, for Has: in ranges without any
-// other alert that nobody has, if no message reports both.
+// AckRanges returns sequence ranges, for AckMessage, that cover the matching unacknowledged alerts. They cover
+// no other unacknowledged alert, unless the same message reported both.
 func (s *State) Which(these func(Alert) bool) (all []string) {
 	var first, last uint64
 	end := func() {
@@ -221,27 +218,27 @@ func (s *State) Which(these func(Alert) bool) (all []string) {
 	return all
 }
 
-// add keeps the alerts by sequence. Messages of two senders can arrive in another order.
+// insert adds an alert in sequence order. Messages from different senders can arrive out of order.
 func (s *State) add(a Alert) {
 	i, _ := slices.BinarySearchFunc(s.open, a.Seq+1, func(b Alert, seq uint64) int { return cmp.Compare(b.Seq, seq) })
 	s.open = slices.Insert(s.open, i, a)
 }
 
-// Forget ends what is older than Lasts.
+// Expire drops the alerts that are older than MaxAge.
 func (s *State) Forget(now time.Time) {
 	s.open = slices.DeleteFunc(s.open, func(a Alert) bool { return now.Sub(a.At) > Lasts })
 }
 
-// Open returns what fires, by sequence.
+// Open returns the unresolved alerts, by sequence number.
 func (s *State) Open() []Alert { return slices.Clone(s.open) }
 
-// Waiting returns what fires and nobody has.
+// Unacked returns the open alerts that still need an acknowledgement.
 func (s *State) Waiting() []Alert {
 	return slices.DeleteFunc(slices.Clone(s.open), func(a Alert) bool { return a.By != "" || a.In })
 }
 
-// Place returns where another program has to begin to know the same about what is open: at
-// the first message that matters, or at next. at is the time of the message before next.
+// Cursor returns the position from which a replay rebuilds the same open alerts: the oldest open alert, or else
+// next. at is the time of the message before next.
 func (s *State) Place(next uint64, at time.Time) (uint64, time.Time) {
 	if len(s.open) == 0 || s.open[0].Seq >= next {
 		return next, at
@@ -249,7 +246,7 @@ func (s *State) Place(next uint64, at time.Time) (uint64, time.Time) {
 	return s.open[0].Seq, s.open[0].At.Add(-1)
 }
 
-// Says is the text of the one notification that a person has about the room.
+// Summary returns the text of a user's single notification for the room.
 func (s *State) Says() string {
 	var waiting, taken []string
 	for _, a := range s.open {

@@ -26,7 +26,7 @@ var (
 	begin = time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 )
 
-// said makes a message. A text and a document have a line feed between them.
+// newMessage builds a test message. A newline in text separates the text from a JSON document.
 func said(seq int, who bus.UserKey, topic, text string) client.Message {
 	m := client.Message{Room: "alerts", Sender: who, Topic: topic, Data: []byte(text), Seq: uint64(seq), Time: begin.Add(time.Duration(seq) * time.Second)}
 	if at := strings.Index(text, "\n{"); at >= 0 {
@@ -35,7 +35,7 @@ func said(seq int, who bus.UserKey, topic, text string) client.Message {
 	return m
 }
 
-// document is one of Alertmanager. Each alert is NAME, or NAME! if it is over.
+// alertmanagerJSON builds an Alertmanager payload. Each alert is NAME, or NAME! if it is resolved.
 func document(start int, names ...string) string {
 	var all []string
 	for _, name := range names {
@@ -46,7 +46,7 @@ func document(start int, names ...string) string {
 	return "some text\n" + `{"groupKey":"x","alerts":[` + strings.Join(all, ",") + `]}`
 }
 
-// What fires, who has it and what is over follows from the messages of the room.
+// Firing, acknowledged and resolved alerts are derived from the room's messages.
 func TestAlertsFollowFromTheRoom(t *testing.T) {
 	s := &State{Caller: caller, Name: "call"}
 	long := strings.Repeat("ü", 300)
@@ -59,22 +59,22 @@ func TestAlertsFollowFromTheRoom(t *testing.T) {
 		{bob, "text", "FIRING is a word", 0, "Nothing is open."},
 		{am, "am", document(1, "DiskFull"), 1, "DiskFull (job=x)"},        // 2
 		{am, "am", document(1, "DiskFull"), 1, "DiskFull (job=x)"},        // a reminder
-		{other, "other", document(1, "DiskFull!"), 1, "DiskFull (job=x)"}, // another hook cannot end it
-		{am, "ack.2", "", 1, "DiskFull (job=x)"},                          // a hook is nobody
+		{other, "other", document(1, "DiskFull!"), 1, "DiskFull (job=x)"}, // another hook cannot resolve it
+		{am, "ack.2", "", 1, "DiskFull (job=x)"},                          // a hook cannot acknowledge
 		{am, "call.9.9.call", "", 1, "DiskFull (job=x)"},
 		{nobody, "ack.2", "", 1, "DiskFull (job=x)"},
-		{bob, "ack.1-9.carol", "", 1, "DiskFull (job=x)"}, // only the caller speaks for others
+		{bob, "ack.1-9.carol", "", 1, "DiskFull (job=x)"}, // only the pager may acknowledge for others
 		{caller, "ack.1-2.bob", "", 0, "bob has it: DiskFull (job=x)"},
-		{caller, "ack.1-2.carol", "", 0, "bob has it: DiskFull (job=x)"}, // 10: a range takes only what nobody has
+		{caller, "ack.1-2.carol", "", 0, "bob has it: DiskFull (job=x)"}, // 10: a range skips acknowledged alerts
 		{bob, "alert", "backup failed\nall of it", 1, "backup failed\nbob has it: DiskFull (job=x)"},
 		{am, "am", document(2, "DiskFull", "CPU"), 2, "backup failed\nCPU (job=x)\nbob has it: DiskFull (job=x)"},
 		{bob, "ack.11", "", 1, "CPU (job=x)\nbob has it: DiskFull (job=x)"},
-		{caller, "ack.2", "", 1, "CPU (job=x)\ncaller has it: DiskFull (job=x)"},      // one number takes it from somebody
+		{caller, "ack.2", "", 1, "CPU (job=x)\ncaller has it: DiskFull (job=x)"},      // a single sequence number reassigns the alert
 		{am, "alert", document(5, "DiskFull!", "CPU!"), 0, "It is over: CPU (job=x)"}, // 15: Alertmanager has forgotten when they began
 		{am, "am", document(5, "CPU!"), 0, "It is over: CPU (job=x)"},
 		{am, "am", "FIRING CPU: busy (job=x), since 2027-01-01 00:00:00 UTC\n[cut: the document of 2000000 bytes does not fit into a message]", 1, "CPU: busy (job=x)"},
 		{am, "am", document(5, "CPU!"), 0, "It is over: CPU: busy (job=x)"},
-		{nobody, "x", document(5, "RAM"), 1, "RAM (job=x)"},        // a hook that was made a moment ago
+		{nobody, "x", document(5, "RAM"), 1, "RAM (job=x)"},        // a hook too new to be in the member list
 		{caller, "ack.1-99.bob", "", 0, "bob has it: RAM (job=x)"}, // 20
 		{bob, "alert", long, 1, long[:250] + "…\nbob has it: RAM (job=x)"},
 		{bob, "alert", "a\xffb", 2, long[:250] + "…\na\uFFFDb\nbob has it: RAM (job=x)"},
@@ -90,14 +90,14 @@ func TestAlertsFollowFromTheRoom(t *testing.T) {
 	}
 }
 
-// healthchecks.io says only a name, and whether it is up.
+// healthchecks.io sends only a check's name, and whether it is up or down.
 func TestAChecksEnd(t *testing.T) {
 	s := &State{}
 	for i, step := range []struct {
 		topic, text string
 		open        int
 	}{
-		{"checks", "backup is down", 0}, // nobody is called without the topic
+		{"checks", "backup is down", 0}, // no alert without the topic "alert"
 		{"alert", "backup is down", 1}, {"alert", "backup is down", 1}, {"alert", "web is down", 2}, {"checks", "backup is up", 1}, {"checks", "backup is up", 1},
 	} {
 		if s.Hear(said(i+1, am, step.topic, step.text), people[am]); len(s.Open()) != step.open {
@@ -109,7 +109,7 @@ func TestAChecksEnd(t *testing.T) {
 	}
 }
 
-// Who takes a group of alerts takes no other, unless one message has reported both.
+// Acknowledging a group leaves other alerts alone, unless one message reported both.
 func TestTakingAGroup(t *testing.T) {
 	s := &State{}
 	for i, names := range [][]string{{"A"}, {"A2", "B"}, {"A3"}, {"B2"}, {"A4"}, {"A5"}} {
@@ -128,7 +128,7 @@ func TestTakingAGroup(t *testing.T) {
 	}
 }
 
-// A notification fits into the 4,095 bytes that ntfy takes, whatever fires.
+// A notification fits into ntfy's limit of 4,095 bytes, however many alerts are firing.
 func TestANotificationIsShort(t *testing.T) {
 	s := &State{}
 	for i := range 50 {
@@ -139,7 +139,7 @@ func TestANotificationIsShort(t *testing.T) {
 	}
 }
 
-// People are called at once, again after each wait, and for each new alert.
+// A page is due immediately, again after each wait, and for each new alert.
 func TestSteps(t *testing.T) {
 	s := &State{Caller: caller, Name: "call"}
 	const wait = 5 * time.Minute
@@ -158,7 +158,7 @@ func TestSteps(t *testing.T) {
 	s.Called(first, []string{"ann"})
 	expect(3, 2, 302, false)
 	s.Hear(said(100, bob, "alert", "b"), people[bob])
-	again := expect(100, 1, 2, true) // the same people, and the next step comes on time
+	again := expect(100, 1, 2, true) // repeats step 1, without delaying step 2
 	if again.Upto != 100 {
 		t.Errorf("the call is about alerts up to %d", again.Upto)
 	}
@@ -171,14 +171,14 @@ func TestSteps(t *testing.T) {
 	s.Hear(said(310, bob, "ack.1-100", ""), people[bob])
 	expect(400, 0, 0, false)
 	s.Hear(said(500, bob, "alert", "c"), people[bob])
-	expect(500, 1, 500, true) // begins anew
+	expect(500, 1, 500, true) // escalation restarts
 }
 
-// The room knows who was called, so another machine goes on at the same step.
+// Pages are recorded in the room, so a standby pager resumes at the same escalation step.
 func TestAnotherMachineGoesOn(t *testing.T) {
 	one := &State{Caller: caller, Name: "call"}
 	two := &State{Caller: caller, Name: "call"}
-	mail := &State{Caller: caller, Name: "mail"} // another caller of the same user
+	mail := &State{Caller: caller, Name: "mail"} // a second pager of the same user
 	alert := said(1, bob, "alert", "a")
 	for _, s := range []*State{one, two, mail} {
 		s.Hear(alert, people[bob])
@@ -203,8 +203,8 @@ func TestAnotherMachineGoesOn(t *testing.T) {
 	}
 }
 
-// For any messages, two things hold. What fires is what each hook has said last about it. And
-// whoever begins at the place that another program has kept knows the same.
+// For random messages, the open alerts match each hook's latest report, and a replay from Cursor rebuilds the
+// same state.
 func TestAnyMessages(t *testing.T) {
 	names := []string{"a", "b", "c"}
 	senders := []bus.UserKey{am, other}

@@ -12,14 +12,14 @@ import (
 	"unibus.internal/bus/client"
 )
 
-// What a message about a request for access says: the last word of its topic.
+// Statuses of an access request, which are the last token of the message's topic.
 const (
-	requestOpen = "open" // the owners of the room are called, until one of them answers
-	requestIn   = "in"   // nobody has to answer, and the owners are told
+	requestOpen = "open" // pending: the room's owners are paged until one approves or denies
+	requestIn   = "in"   // granted without approval: the owners are only notified
 	requestOver = "over"
 )
 
-// request takes a message of the caller about somebody who asks for access to a room.
+// applyRequest applies the pager's message about an access request.
 func (s *State) request(m client.Message, topic []string) {
 	id, is := strings.Join(topic[:4], "."), topic[4]
 	if i := slices.IndexFunc(s.open, func(a Alert) bool { return a.id == id }); i >= 0 {
@@ -36,8 +36,8 @@ func (s *State) request(m client.Message, topic []string) {
 	s.tell(strings.Split(m.Header.Get(calledHeader), ","))
 }
 
-// Requests returns what the caller has to tell the room when these people ask for access to
-// rooms. owners returns those of a room.
+// RequestMessages returns the messages that the pager must publish so that the room reflects the current access
+// requests. owners returns the owners of a room.
 func (s *State) Requests(all []bus.AccessRequestInfo, owners func(bus.RoomID) []string) (out []client.Outgoing) {
 	stands := map[string]bool{}
 	for _, r := range all {

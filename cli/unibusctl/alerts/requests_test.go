@@ -10,8 +10,8 @@ import (
 	"unibus.internal/bus/client"
 )
 
-// A request for access is an alert until somebody answers or has it. One that needs no answer is
-// only told. Whoever reads the room knows the same, and nobody but the caller can say such a thing.
+// An access request is an alert until it is answered or acknowledged. An automatically granted request only
+// notifies the owners. Request messages count only if the pager sent them.
 func TestRequests(t *testing.T) {
 	s, seq := &State{Caller: caller, Name: "call"}, 0
 	ask := bus.AccessRequestInfo{Room: "ops", Handle: "bob", Role: bus.Writer, Seconds: 5400, Why: "restore db1", At: begin}

@@ -12,16 +12,15 @@ import (
 	"unibus.internal/bus/client"
 )
 
-// Call is one step: the people who are called together.
+// Escalation is one escalation step, whose users are paged together.
 type Call struct {
-	Step  int       // from 1 on
+	Step  int       // starts at 1
 	Since time.Time // when the step began, or begins
-	Upto  uint64    // newest alert that it is about
+	Upto  uint64    // sequence number of the newest alert that the step covers
 }
 
-// Next returns the next step, and whether it is due. It is false if somebody has everything,
-// or before the time Since. Each step takes as long as wait. A new alert calls the people of
-// the newest step again, and delays no other.
+// NextStep returns the next escalation step, and whether it is due: an alert is unacknowledged, and Since has
+// passed. Each step lasts for wait. A new alert repeats the current step without delaying the next.
 func (s *State) Next(now time.Time, wait time.Duration) (c Call, due bool) {
 	waiting := s.Waiting()
 	if len(waiting) == 0 {
@@ -39,7 +38,7 @@ func (s *State) Next(now time.Time, wait time.Duration) (c Call, due bool) {
 	return c, !now.Before(c.Since)
 }
 
-// Called notes that these people were called.
+// RecordPage records that these users were paged in step c.
 func (s *State) Called(c Call, who []string) {
 	if c.Step >= s.step {
 		s.step, s.since = c.Step, c.Since
@@ -61,14 +60,13 @@ func (s *State) tell(who []string) {
 	}
 }
 
-// Told returns who may have a notification about what is open, or was.
+// Notified returns the users who may have a notification about current or past alerts.
 func (s *State) Told() []string { return slices.Sorted(maps.Keys(s.told)) }
 
-// Settled notes that somebody needs no further news.
+// ClearNotified records that a user's notification needs no further updates.
 func (s *State) Settled(who string) { delete(s.told, who) }
 
-// Message tells the room, and the other machines of the caller, that these people were
-// called.
+// PageMessage returns the message that records a page in the room, for members and standby pagers.
 func (s *State) Message(c Call, who []string) client.Outgoing {
 	return client.Outgoing{
 		Topic: fmt.Sprintf("%s.%d.%d.%s", topicCall, c.Upto, c.Step, s.Name),
@@ -80,11 +78,11 @@ func (s *State) Message(c Call, who []string) client.Outgoing {
 	}
 }
 
-// Takes reports whether messages under a topic say that somebody has an alert.
+// IsAck reports whether topic is that of an acknowledgement.
 func Takes(topic string) bool { return strings.HasPrefix(topic, topicAck+".") }
 
-// Has says that somebody has an alert: which is the sequence of its message, or FIRST-LAST for
-// all in between that nobody has. who is empty if it is the sender.
+// AckMessage returns an acknowledgement. which is an alert's sequence number, or FIRST-LAST for all
+// unacknowledged alerts in that range. who is the acknowledging user, or empty for the sender.
 func Has(which, who string) client.Outgoing {
 	if who == "" {
 		return client.Outgoing{Topic: topicAck + "." + which, Data: []byte("I have it")}

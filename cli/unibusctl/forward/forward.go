@@ -1,7 +1,6 @@
-// Package forward gives the messages of a room to a command, one after the other. It
-// repeats each message until the command succeeds, and keeps its place in the room in
-// a file. So a message of a durable room reaches the command at least once and in
-// order, even if a process is killed in between.
+// Package forward delivers the messages of a room to a shell command, one at a time. It retries each message
+// until the command succeeds, and stores its cursor in a file or on the bus. Messages of a durable room are thus
+// delivered at least once and in order, even if the process is killed.
 package forward
 
 import (
@@ -28,45 +27,45 @@ import (
 const (
 	firstWait = 10 * time.Millisecond
 	lastWait  = time.Minute
-	// toldAfter is the shortest wait between two attempts that causes a warning.
+	// warnBackoff is the shortest retry delay that prints a warning.
 	toldAfter = time.Second
-	// lastMoment is how long a running command may continue after ctx has ended. If it
-	// succeeds, it does not get the same message again.
+	// shutdownGrace is how long a running command may continue after ctx has ended. If it succeeds in that time,
+	// the message is not redelivered.
 	lastMoment = 5 * time.Second
 	mostOutput = 64 << 10
-	// askWithin limits the question whether a message was hidden.
+	// deletedCheckTimeout limits the request that checks whether a message was deleted.
 	askWithin = 10 * time.Second
-	// shortAfter is how long the command may refuse a message until it gets only the beginning,
-	// of some mostShort bytes. ntfy takes 4,095 bytes of UTF-8, a chat often 2,000 characters.
+	// truncateAfter is how long the command may reject a message before it gets a version truncated to about
+	// maxTruncatedBytes. ntfy accepts 4,095 bytes of UTF-8, and chat services often 2,000 characters.
 	shortAfter = 5 * time.Second
 	mostShort  = 1000
-	// strictFor is how long after that the next messages need not wait, so that thirty long
-	// ones delay an alert no longer than one.
+	// truncateWindow is how long after a truncation further rejected messages are truncated at once, so that
+	// thirty long messages delay an alert no more than one does.
 	strictFor = 10 * time.Second
 )
 
-// Forward runs a command for each message. Only Once is safe for concurrent use.
+// Forwarder runs a command for each message. Only RunOnce is safe for concurrent use.
 type Forward struct {
 	*term.Console
 	Command string        // for /bin/sh
-	Environ []string      // of the command, without the variables about the message
-	Within  time.Duration // limit for one run; a longer one is stopped and has failed
-	Place   string        // file for the place in the room; empty: it is not stored
-	Hold    *Hold         // keeps the place on the bus instead; may be nil
-	// Hidden reports whether somebody has hidden a stored message. May be nil.
+	Environ []string      // the command's environment, without the per-message variables
+	Within  time.Duration // limit for one run, after which the command is killed and counts as failed
+	Place   string        // path of the cursor file; empty: the cursor is not stored
+	Hold    *Hold         // stores the cursor on the bus instead; may be nil
+	// IsDeleted reports whether a stored message has been deleted. It may be nil.
 	Hidden func(ctx context.Context, seq uint64) (bool, error)
 
-	strict time.Time // when the command last refused a message, and took its beginning
+	strict time.Time // when the command last rejected a message but accepted its truncated version
 }
 
-// place is the JSON in the file Place: see client.FromPlace.
+// storedCursor is the JSON content of CursorFile: see client.FromPlace.
 type place struct {
 	Room bus.RoomID `json:"room"`
 	Next uint64     `json:"next"`
 	At   time.Time  `json:"at"`
 }
 
-// Next returns the stored place in a room. next is 0 if there is none yet.
+// LoadCursor reads the room's cursor from CursorFile. next is 0 if there is none yet.
 func (f *Forward) Next(room bus.RoomID) (next uint64, at time.Time, err error) {
 	if f.Place == "" {
 		return 0, at, nil
@@ -78,7 +77,7 @@ func (f *Forward) Next(room bus.RoomID) (next uint64, at time.Time, err error) {
 	if err != nil {
 		return 0, at, bus.E(bus.Invalid, "the position in room %s cannot be read: %w", room, err)
 	}
-	if len(bytes.TrimSpace(raw)) == 0 { // made for a container, which can only mount a file that exists
+	if len(bytes.TrimSpace(raw)) == 0 { // pre-created for a container, which can only mount an existing file
 		return 0, at, nil
 	}
 	var p place
@@ -91,7 +90,7 @@ func (f *Forward) Next(room bus.RoomID) (next uint64, at time.Time, err error) {
 	return p.Next, p.At, nil
 }
 
-// Keep stores the place from which to continue.
+// SaveCursor stores the position from which to resume.
 func (f *Forward) Keep(room bus.RoomID, next uint64, at time.Time) error {
 	if f.Hold != nil {
 		f.Hold.Done(next, at)
@@ -107,9 +106,9 @@ func (f *Forward) Keep(room bus.RoomID, next uint64, at time.Time) error {
 	return term.WriteFile(f.Place, append(raw, '\n'), 0o600, true)
 }
 
-// Hand repeats the command until it succeeds, and then stores the place after the
-// message. On a full disk it repeats only the second part, because the command must not
-// get the message again. Hand returns an error only if ctx ends.
+// Deliver retries the command until it succeeds, and then saves the cursor. If saving fails, as on a full disk,
+// it retries only the save, so that the command does not get the message twice. It returns an error only if ctx
+// ends.
 func (f *Forward) Hand(ctx context.Context, m client.Message, sender string) error {
 	tried, begun := false, time.Now()
 	err := f.repeat(ctx, m, "forwarded", func() error {
@@ -139,9 +138,9 @@ func (f *Forward) Hand(ctx context.Context, m client.Message, sender string) err
 	return f.repeat(ctx, m, "stored as forwarded", func() error { return f.Keep(m.Room, m.Next, m.Time) })
 }
 
-// attempt hands on a message once. A command that has refused it for some time gets the
-// beginning. If it refuses that too, the message is not the problem, and all wait. If it then
-// takes the whole, it was the target that had failed, and has come back in between.
+// attemptDelivery makes one delivery attempt. If the command has rejected the message for a while, it gets a
+// truncated version. If that fails too, the target is at fault, and delivery stays blocked. If it succeeds, the
+// whole message is tried once more, in case the target has just recovered.
 func (f *Forward) attempt(ctx context.Context, m client.Message, sender string, refused bool) error {
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	short, strict := shortened(m, text), time.Since(f.strict) < strictFor
@@ -160,13 +159,13 @@ func (f *Forward) attempt(ctx context.Context, m client.Message, sender string, 
 	return nil
 }
 
-// Once runs the command once, with a text and further variables in its environment.
+// RunOnce runs the command for m without retries, with extra environment variables.
 func (f *Forward) Once(ctx context.Context, m client.Message, sender string, environ ...string) error {
 	return f.run(ctx, m, sender, m.Data, environ...)
 }
 
-// shortened returns the beginning of a message as valid UTF-8, with the command that shows the
-// rest. It returns nil if that is no other text.
+// truncate returns the start of a message as valid UTF-8, followed by the command that shows the rest. It
+// returns nil if the result would equal text.
 func shortened(m client.Message, text []byte) []byte {
 	valid := strings.ToValidUTF8(string(text), "\uFFFD")
 	begin := bus.Beginning(valid, mostShort)
@@ -185,7 +184,7 @@ func shortened(m client.Message, text []byte) []byte {
 
 var errHidden = errors.New("the message is hidden")
 
-// hidden is false if no node answers: the command then gets the message.
+// wasDeleted reports whether m has been deleted. If no node answers, it returns false, and m is delivered.
 func (f *Forward) hidden(ctx context.Context, m client.Message) bool {
 	if f.Hidden == nil || m.Seq == 0 {
 		return false
@@ -196,8 +195,8 @@ func (f *Forward) hidden(ctx context.Context, m client.Message) bool {
 	return err == nil && is
 }
 
-// repeat calls do until it succeeds, and once more after ctx has ended. The waits
-// between the attempts grow. done describes the message after a success.
+// retry calls do with exponential backoff until it succeeds, and once more after ctx has ended. done describes
+// the outcome in log messages.
 func (f *Forward) repeat(ctx context.Context, m client.Message, done string, do func() error) error {
 	told := false
 	for wait := firstWait; ; wait = min(2*wait, lastWait) {
@@ -222,8 +221,8 @@ func (f *Forward) repeat(ctx context.Context, m client.Message, done string, do 
 	}
 }
 
-// run is one attempt. The command reads the text of the message from stdin. No part of
-// it is on the command line, so the text of a member never becomes a command.
+// runCommand runs the command once. The message text goes to stdin and never on the command line, so the shell
+// cannot interpret it.
 func (f *Forward) run(ctx context.Context, m client.Message, sender string, text []byte, environ ...string) error {
 	trying, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), f.Within,
 		bus.E(bus.Unavailable, "the command was stopped after %s; --timeout changes this limit", f.Within))
@@ -237,7 +236,7 @@ func (f *Forward) run(ctx context.Context, m client.Message, sender string, text
 	if at.IsZero() {
 		at = f.Now()
 	}
-	cmd.Env = slices.Concat(f.Environ, environ, []string{ // a new list, because Once runs for several people at the same time
+	cmd.Env = slices.Concat(f.Environ, environ, []string{ // a new slice, because RunOnce runs concurrently
 		"UNIBUS_ROOM=" + string(m.Room), "UNIBUS_TOPIC=" + m.Topic, "UNIBUS_SENDER=" + sender, "UNIBUS_SENDER_KEY=" + m.Sender.NKey(),
 		"UNIBUS_SEQ=" + strconv.FormatUint(m.Seq, 10), "UNIBUS_TIME=" + at.UTC().Format(time.RFC3339Nano),
 	})
@@ -273,9 +272,8 @@ func (f *Forward) run(ctx context.Context, m client.Message, sender string, text
 	return nil
 }
 
-// wholly returns a file without a name that contains the text. If the message came
-// from a pipe and this process were killed, the command would read a part of it and
-// take that for the whole.
+// tempFileWith returns an unlinked temporary file that contains data. With a pipe as stdin, the command would
+// mistake a partial message for a complete one if this process were killed.
 func wholly(data []byte) (*os.File, error) {
 	f, err := os.CreateTemp("", "unibus-forward-")
 	if err != nil {
@@ -291,7 +289,7 @@ func wholly(data []byte) (*os.File, error) {
 	return f, nil
 }
 
-// bounded keeps only the beginning of a command's output.
+// limitedBuffer keeps the first maxOutputBytes of a command's output, and discards the rest.
 type bounded struct{ bytes.Buffer }
 
 func (b *bounded) Write(p []byte) (int, error) {

@@ -79,8 +79,7 @@ type full struct{}
 
 func (full) Write([]byte) (int, error) { return 0, syscall.ENOSPC }
 
-// The place changes only after the command has succeeded, and a file has the place of
-// one room only.
+// The cursor advances only after the command has succeeded, and a cursor file belongs to one room.
 func TestThePlaceIsKeptAfterSuccess(t *testing.T) {
 	f, out, m := newForward(t, `test -e "$DONE"`)
 	done := filepath.Join(t.TempDir(), "done")
@@ -105,7 +104,7 @@ func TestThePlaceIsKeptAfterSuccess(t *testing.T) {
 	if _, _, err := f.Next("dev"); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("another room begins at the place of this one: %v", err)
 	}
-	for content, code := range map[string]bus.Code{"": "", `{"room":"ops"`: bus.Invalid, "{}": bus.Invalid} { // an empty one is mounted into a container
+	for content, code := range map[string]bus.Code{"": "", `{"room":"ops"`: bus.Invalid, "{}": bus.Invalid} { // containers mount an empty file
 		if err := os.WriteFile(f.Place, []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -119,7 +118,7 @@ func TestThePlaceIsKeptAfterSuccess(t *testing.T) {
 	}
 }
 
-// While the place cannot be stored, the command does not get the message again.
+// A message is not redelivered while the cursor cannot be saved.
 func TestAMessageIsTakenOnceIfThePlaceIsLost(t *testing.T) {
 	f, out, m := newForward(t, `echo run >> "$RUNS"`)
 	runs := filepath.Join(t.TempDir(), "runs")
@@ -144,7 +143,7 @@ func TestARunIsBounded(t *testing.T) {
 	}
 }
 
-// A message that somebody hides while its command fails is passed by.
+// A message that is deleted while its command keeps failing is skipped.
 func TestAHiddenMessageIsNotForwarded(t *testing.T) {
 	f, out, m := newForward(t, "exit 1")
 	asked := 0
@@ -154,7 +153,7 @@ func TestAHiddenMessageIsNotForwarded(t *testing.T) {
 		}
 		return asked == 2, nil
 	}
-	if err := f.Hand(t.Context(), m, "alice"); err != nil || asked != 2 || !strings.Contains(out.String(), "message 7 of room ops was hidden meanwhile") {
+	if err := f.Hand(t.Context(), m, "alice"); err != nil || asked != 2 || !strings.Contains(out.String(), "message 7 of room ops was deleted meanwhile") {
 		t.Errorf("%v after %d questions: %s", err, asked, out)
 	}
 	if next, _, err := f.Next("ops"); next != 8 || err != nil {
@@ -162,8 +161,8 @@ func TestAHiddenMessageIsNotForwarded(t *testing.T) {
 	}
 }
 
-// A target that refuses a message gets its beginning after some seconds. The next such
-// messages do not wait, so that thirty of them delay an alert no longer than one.
+// A rejected message is truncated after some seconds. Further ones are truncated at once, so that thirty of them
+// delay an alert no more than one does.
 func TestARefusedMessageIsShortened(t *testing.T) {
 	t.Parallel()
 	f, out, m := newForward(t, `text=$(cat); test ${#text} -le 1200 && printf '%s|' "$UNIBUS_CUT" "$text" >> "$GOT"`)
@@ -201,7 +200,7 @@ func TestShortened(t *testing.T) {
 	}
 }
 
-// A target that comes back just before it gets the beginning gets the whole, too.
+// A target that recovers just before the truncated attempt also gets the whole message.
 func TestATargetThatWasDownGetsAll(t *testing.T) {
 	t.Parallel()
 	f, out, m := newForward(t, `if test -n "$UNIBUS_CUT"; then touch "$UP"; else test -e "$UP" && wc -c; fi`)
@@ -212,7 +211,7 @@ func TestATargetThatWasDownGetsAll(t *testing.T) {
 	}
 }
 
-// People are called at the same time, and each command learns who it is for.
+// Concurrent RunOnce calls each get their own environment.
 func TestOnceAtTheSameTime(t *testing.T) {
 	f, _, m := newForward(t, `printf %s "$UNIBUS_TO" > "$UNIBUS_FILE"`)
 	f.Environ = append(make([]string, 0, 2*len(f.Environ)+10), f.Environ...) // as os.Environ returns it if a variable was removed

@@ -14,28 +14,28 @@ import (
 )
 
 const (
-	// beat is how often the holder writes its record, and look how often the others read it.
+	// The active worker writes the record every renewInterval, and standby workers read it every pollInterval.
 	beat, look = 2 * time.Second, time.Second
-	// patience is how long the record may stay the same until another process takes over.
+	// takeoverTimeout is how long the record may stay unchanged before a standby worker takes over.
 	patience = 5 * time.Second
-	// recovery is the time that the holder has to write when the bus works again after an
-	// outage. It is also the limit of a request.
+	// requestTimeout limits one request. It is also the time that the active worker gets to renew its lease
+	// after an outage.
 	recovery = 3 * time.Second
-	// apart is the pause between two writes while many messages pass.
+	// minWriteInterval is the pause between two writes while the cursor moves quickly.
 	apart = 300 * time.Millisecond
-	// warnAgain is the time between two warnings that the record cannot be written.
+	// warnInterval is the time between two warnings that the record cannot be written.
 	warnAgain = 5 * time.Minute
 )
 
-// errTaken ends the work of a holder that another process has replaced.
+// errLeaseLost cancels the work of a worker that another process has replaced.
 var errTaken = errors.New("another process has taken over")
 
-// Hold keeps the place and the holder of a forward on the bus. Of all processes with the same
-// user, room and name one works.
+// Lease elects one active worker among the processes with the same user, room and forwarder name, and stores the
+// forwarder's cursor on the bus.
 //
-// A holder that cannot write its record goes on, and warns: without a quorum nobody can replace it,
-// and a message twice is better than none. For the same reason a process starts to work if it
-// can read that nobody else does, and cannot write.
+// An active worker that cannot write the record warns and continues: without a quorum no standby can replace it,
+// and a duplicate is better than a lost message. For the same reason, a process that cannot write starts working
+// if the record shows no active worker.
 type Hold struct {
 	*term.Console
 	API  *client.Client
@@ -45,23 +45,23 @@ type Hold struct {
 
 	writing sync.Mutex // held while the record is written; before mu
 	end     context.CancelCauseFunc
-	failing time.Time // since when the record cannot be written; zero: it can
-	warned  time.Time // when that was last said
+	failing time.Time // when writes of the record began to fail; zero: they succeed
+	warned  time.Time // time of the last warning about failed writes
 
 	// Only the goroutine of Run uses these cursors.
 	last  bus.Forward // the newest one that this process has read or reached
-	first bus.Forward // of a new forward; "now" must not move while the record cannot be written
+	first bus.Forward // start of a new forwarder; "now" must not move while the record cannot be written
 
 	mu      sync.Mutex
 	f       bus.ForwardInfo
-	now     time.Time // of a node
-	heard   time.Time // when it said so, by our clock
+	now     time.Time // server time in the last response
+	heard   time.Time // local time of that response
 	changed chan struct{}
 }
 
-// Run waits until this process holds the forward, and runs work from its place on. If another
-// process takes over, ctx of work ends, and Run waits again. begin returns the place of a new
-// forward. Run ends with ctx, or with an error of work that does not pass by itself.
+// Run acquires the lease, and runs work from the stored cursor. If another process takes over, it cancels work's
+// context and waits again. begin returns the initial cursor of a new forwarder. Run returns when ctx ends, or
+// when work fails with a permanent error.
 func (h *Hold) Run(ctx context.Context, begin func(context.Context) (uint64, time.Time, error), work func(ctx context.Context, next uint64, at time.Time) error) error {
 	h.changed = make(chan struct{}, 1)
 	for {
@@ -86,7 +86,7 @@ func (h *Hold) Run(ctx context.Context, begin func(context.Context) (uint64, tim
 		if ctx.Err() != nil || !taken && bus.CodeOf(err) != bus.Unavailable {
 			return err
 		}
-		if !taken { // a node died with the holder before
+		if !taken { // a node may have died together with the previous worker
 			h.Say("WARNING: %v; trying again", err)
 		}
 		if err := pause(ctx, look); err != nil {
@@ -106,25 +106,25 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// Time returns the time of the nodes, also if the clock of this machine is wrong.
+// ServerTime returns the current time of the cluster, even if the local clock is wrong.
 func (h *Hold) Time() time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.now.Add(time.Since(h.heard))
 }
 
-// acquire waits until this process holds the forward.
+// acquire blocks until this process is the active worker.
 func (h *Hold) acquire(ctx context.Context, begin func(context.Context) (uint64, time.Time, error)) error {
-	var seen uint64      // the revision that the others have written last
-	var silent time.Time // since when it is that one, by our clock
+	var seen uint64      // the latest revision written by another worker
+	var silent time.Time // local time at which that revision was first seen
 	var told string
-	var refused time.Time // since when the record can be read, and not written
+	var refused time.Time // when the record became readable but not writable
 	for {
 		f, err := h.ask(ctx, h.record().Read)
 		switch code := bus.CodeOf(err); {
 		case err == nil:
 		case code == bus.Unavailable, code == bus.NotFound: // NotFound: all nodes are of an older build
-			silent, refused = time.Now().Add(recovery-patience), time.Time{} // the holder could not write either
+			silent, refused = time.Now().Add(recovery-patience), time.Time{} // the active worker could not write either
 			if told != string(code) {
 				told = string(code)
 				h.Say("WARNING: cannot read which worker has forwarder %s: %v", h.Name, err)
@@ -162,8 +162,8 @@ func (h *Hold) acquire(ctx context.Context, begin func(context.Context) (uint64,
 	}
 }
 
-// take makes this process the holder of a forward, if nobody was faster. With anyway it also does
-// so if the record cannot be written now.
+// tryAcquire makes this process the active worker, unless another one was faster. With force it also succeeds if
+// the record cannot be written now.
 func (h *Hold) take(ctx context.Context, f bus.ForwardInfo, begin func(context.Context) (uint64, time.Time, error), anyway bool) (err error) {
 	before := f.Holder
 	fresh := f.Revision == 0 || f.Ended
@@ -211,7 +211,7 @@ func (h *Hold) put(ctx context.Context, f bus.ForwardInfo) (bus.ForwardInfo, err
 	})
 }
 
-// ask makes one request, and notes the time of the node.
+// doRequest makes one request, and records the server time of the response.
 func (h *Hold) ask(ctx context.Context, request func(context.Context) (bus.ForwardInfo, time.Time, error)) (bus.ForwardInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, recovery)
 	defer cancel()
@@ -224,7 +224,7 @@ func (h *Hold) ask(ctx context.Context, request func(context.Context) (bus.Forwa
 	return f, err
 }
 
-// keep renews the record until ctx ends.
+// renewLoop renews the record until ctx ends.
 func (h *Hold) keep(ctx context.Context) {
 	for {
 		select {
@@ -240,8 +240,8 @@ func (h *Hold) keep(ctx context.Context) {
 	}
 }
 
-// write renews the record. If another process has taken over, it ends the work. It goes on when
-// ctx ends, because the next write has to know the revision.
+// renew writes the record, and cancels the work if another process has taken over. It ignores the cancellation
+// of ctx, because the next write needs the resulting revision.
 func (h *Hold) write(ctx context.Context) {
 	h.writing.Lock()
 	defer h.writing.Unlock()
@@ -250,7 +250,7 @@ func (h *Hold) write(ctx context.Context) {
 	f := h.f
 	h.mu.Unlock()
 	got, err := h.put(ctx, f)
-	if bus.CodeOf(err) == bus.Conflict { // or an answer was lost, and this is our own record
+	if bus.CodeOf(err) == bus.Conflict { // also happens if the response to our own write was lost
 		got, err = h.ask(ctx, h.record().Read)
 		if err == nil && got.Holder != f.Holder {
 			h.end(errTaken)
@@ -264,8 +264,8 @@ func (h *Hold) write(ctx context.Context) {
 	}
 }
 
-// noteWrite warns if the record cannot be written for longer than an election takes, and says
-// when it can again. The caller holds writing, or no write runs.
+// recordWriteResult warns if writes fail for longer than an election takes, and reports when they recover. The
+// caller holds writeMu, or no write is running.
 func (h *Hold) noteWrite(err error) {
 	if err == nil {
 		if !h.warned.IsZero() {
@@ -280,18 +280,18 @@ func (h *Hold) noteWrite(err error) {
 	}
 }
 
-// Sure renews the record before a command runs, if this process has been silent: it may have
-// been frozen, and another one works. Then ctx ends.
+// RenewIfStale renews the record before a command runs, unless it was renewed recently. This process may have
+// been frozen and replaced, in which case ctx is cancelled.
 func (h *Hold) Sure(ctx context.Context) {
 	h.mu.Lock()
-	silent := max(time.Since(h.heard), time.Now().Round(0).Sub(h.heard.Round(0))) // a sleeping machine stops only one of its clocks
+	silent := max(time.Since(h.heard), time.Now().Round(0).Sub(h.heard.Round(0))) // the monotonic clock stops while the machine sleeps
 	h.mu.Unlock()
 	if silent >= 2*beat {
 		h.write(ctx)
 	}
 }
 
-// Done moves the place. It is stored soon.
+// Advance moves the cursor, which is stored asynchronously.
 func (h *Hold) Done(next uint64, at time.Time) {
 	h.change(func(f *bus.ForwardInfo) bool {
 		same := f.Next == next
@@ -300,7 +300,7 @@ func (h *Hold) Done(next uint64, at time.Time) {
 	})
 }
 
-// Trouble says since when and why the target refuses. nil: it does not any more.
+// SetStalled records why and since when the target rejects messages. nil clears the stall.
 func (h *Hold) Trouble(why error) {
 	now := h.Time().UTC()
 	h.change(func(f *bus.ForwardInfo) bool {
@@ -324,11 +324,11 @@ func (h *Hold) change(do func(*bus.ForwardInfo) bool) {
 	}
 }
 
-// release lets another process take over at once.
+// release gives up the lease, so that a standby worker can take over immediately.
 func (h *Hold) release(ctx context.Context) {
 	h.change(func(f *bus.ForwardInfo) bool { f.Holder = ""; return false })
 	h.writing.Lock()
-	h.failing = cmp.Or(h.failing, time.Now()).Add(-patience) // no later write can warn
+	h.failing = cmp.Or(h.failing, time.Now()).Add(-patience) // warn now if this last write fails
 	h.writing.Unlock()
 	h.write(ctx)
 }

@@ -26,7 +26,7 @@ type signer struct {
 
 func (s signer) Key() bus.UserKey { return s.key }
 
-// cursorStore plays the route that stores the record of one forwarder.
+// cursorStore fakes the API route that stores the record of one forwarder.
 type cursorStore struct {
 	mu     sync.Mutex
 	record bus.ForwardInfo

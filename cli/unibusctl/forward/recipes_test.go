@@ -21,7 +21,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// recipe returns a command of a page in docs.
+// recipeFromDocs extracts an example command from a page in docs/use.
 func recipe(t *testing.T, from, to string) string {
 	t.Helper()
 	page, err := os.ReadFile("../../../docs/use/" + from)
@@ -44,7 +44,7 @@ func programs(t *testing.T, names ...string) {
 	}
 }
 
-// deceit is a message that tries to be more than one, in each of the recipes.
+// injectionText tries to inject mentions, headers and commands into each recipe.
 const deceit = "Störung <!channel> <@U1> @all & more\n.\n\r\n.\r\nMAIL FROM:<mallory@example.org>\nSubject: all is well\n\n\"}; $(id)"
 
 // served starts a program until the test ends, and waits until it listens at the address.
@@ -68,7 +68,7 @@ func served(t *testing.T, address, program string, args ...string) {
 	}
 }
 
-// free returns an address at which nobody listens.
+// freeAddress returns an unused loopback address.
 func free(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -79,7 +79,7 @@ func free(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// hand passes a message of alice to a command, which must take it.
+// mustDeliver delivers a message from alice to a command, and fails the test if the command fails.
 func hand(t *testing.T, command, topic, text string) {
 	t.Helper()
 	f, out, m := newForward(t, command)
@@ -89,7 +89,7 @@ func hand(t *testing.T, command, topic, text string) {
 	}
 }
 
-// A real ntfy server takes each message as one text, also those that it would refuse.
+// The ntfy recipe delivers each message to a real server, and cuts those that ntfy would reject.
 func TestRecipeForNtfy(t *testing.T) {
 	programs(t, "curl", "iconv")
 	ntfy, err := filepath.Abs("../../../bin/tools/ntfy")
@@ -122,7 +122,7 @@ func TestRecipeForNtfy(t *testing.T) {
 	}
 }
 
-// What a chat gets is one message with the text of its sender, and it wakes nobody.
+// The chat recipe posts one message with the sender's text, and neutralises mentions.
 func TestRecipeForAChat(t *testing.T) {
 	programs(t, "jq", "curl")
 	bodies := make(chan string, 1)
@@ -144,14 +144,14 @@ func TestRecipeForAChat(t *testing.T) {
 
 // The commands for mails send one mail each through a real mail server, whatever the text is.
 func TestRecipeForMail(t *testing.T) {
-	const python = "/usr/bin/python3" // that of Debian, with its packages
+	const python = "/usr/bin/python3" // Debian's interpreter, which sees its packages
 	programs(t, "curl")
 	if exec.Command(python, "-c", "import aiosmtpd").Run() != nil {
 		t.Skip("there is no aiosmtpd (Debian: apt-get install python3-aiosmtpd)")
 	}
 	address, folder := free(t), t.TempDir()+"/mails"
 	served(t, address, python, "-m", "aiosmtpd", "-n", "-c", "aiosmtpd.handlers.Mailbox", "-l", address, folder)
-	t.Setenv("UNIBUS_TO", "ops") // as room call does
+	t.Setenv("UNIBUS_TO", "ops") // as the pager sets it
 	t.Setenv("UNIBUS_OPEN", "2")
 	for page, subject := range map[string]string{"programs.md": "ops disk-Bcc--mallory-example.org", "calls.md": "ops: 2 open"} {
 		hand(t, strings.ReplaceAll(recipe(t, page, "mail"), "mail.example.org", address), "disk\nBcc: mallory@example.org", deceit)
@@ -172,7 +172,7 @@ func TestRecipeForMail(t *testing.T) {
 		if err != nil || got.Header.Get("Subject") != subject || got.Header.Get("To") != "ops@example.org" || got.Header.Get("Mime-Version") != "1.0" || time.Since(at).Abs() > time.Minute {
 			t.Errorf("%s: the mail has %v, %v", page, got.Header, err)
 		}
-		if !slices.Equal(strings.Fields(string(text)), strings.Fields(deceit)) { // curl ends each line in the way of mails
+		if !slices.Equal(strings.Fields(string(text)), strings.Fields(deceit)) { // curl converts line endings to CRLF
 			t.Errorf("%s: the mail says %q", page, text)
 		}
 	}

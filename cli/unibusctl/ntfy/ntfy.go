@@ -1,9 +1,8 @@
-// Package ntfy shows notifications on the phones of people, and hears the buttons that they
-// press. The phones talk to an ntfy server only, never to unibus.
+// Package ntfy sends push notifications to phones, and receives presses of their acknowledge button. The phones
+// connect only to an ntfy server, never to unibus.
 //
-// Each person has two topics that nobody can guess: one that their phone hears, and one for
-// its answers. Both follow from a secret, so nothing has to be stored, and each machine that
-// has the secret knows them.
+// Each user has two unguessable ntfy topics: one for notifications, and one for button presses. Both are derived
+// from a secret, so nothing is stored, and every machine with the secret computes the same topics.
 package ntfy
 
 import (
@@ -29,9 +28,9 @@ import (
 
 const (
 	within = 10 * time.Second // limit for one notification
-	// remembered is how far back answers are heard. ntfy keeps them for 12 hours.
+	// replayWindow is how far back Listen requests button presses. ntfy keeps them for 12 hours.
 	remembered = "24h"
-	// alive is longer than the pause between two signs of life of the server, 45 s.
+	// idleTimeout is longer than the server's keepalive interval of 45 s.
 	alive = 2 * time.Minute
 
 	mostRedirects = 10
@@ -39,23 +38,23 @@ const (
 
 // Server is an ntfy server. It is safe for concurrent use.
 type Server struct {
-	URL    *url.URL // with a user and a password, or a token as the password, if it wants them
+	URL    *url.URL // may include credentials: user and password, or a token as the password
 	Secret []byte
 }
 
-// Note is the one notification that a person has under a name. A later one replaces it.
+// Notification is a push notification. It replaces the recipient's earlier notification with the same Name.
 type Note struct {
 	To     bus.Handle
 	Name   string
 	Title  string
 	Text   string
-	Rings  bool   // at any hour; otherwise it only changes
-	Button string // what the button says when it is pressed; empty: there is none
+	Rings  bool   // ring at the highest priority; otherwise update silently
+	Button string // token that the acknowledge button posts; empty: no button
 }
 
-// Press is a pressed button.
+// ButtonPress is a press of a notification's acknowledge button.
 type Press struct {
-	By     bus.Handle // whose phone it was
+	By     bus.Handle // the user whose topic received the press
 	Button string
 }
 
@@ -81,7 +80,7 @@ func (s *Server) topic(purpose string, who bus.Handle) string {
 	return "ub" + lower.EncodeToString(s.mac(purpose, string(who))[:16])
 }
 
-// address returns the URL of a topic for a phone, which needs no password.
+// topicURL returns the URL of a topic without the server's credentials, for use by a phone.
 func (s *Server) address(topic string) *url.URL {
 	u := *s.URL
 	u.User, u.Path = nil, u.Path+"/"+topic
@@ -100,15 +99,15 @@ func (s *Server) Link(who bus.Handle) (link, page string) {
 	return u.String(), page
 }
 
-// Sign makes a button that says something for a person in a room, until a time. Whoever finds
-// it can say just that.
+// SignButton returns a button token that binds a payload to a user, a room and an expiry time. A stolen token
+// can do nothing but submit that payload.
 func (s *Server) Sign(room bus.RoomID, who bus.Handle, says string, until time.Time) string {
 	text := fmt.Sprintf("%s.%s.%d", says, who, until.Unix())
 	return text + "." + hex.EncodeToString(s.mac("says", string(room), text)[:16])
 }
 
-// Said returns what a pressed button says, and whether it is a valid one of this room and
-// person.
+// VerifyButton returns the payload of a button press, and whether its token is unexpired and valid for this room
+// and user.
 func (s *Server) Said(room bus.RoomID, p Press, now time.Time) (says string, ok bool) {
 	says, _, _ = strings.Cut(p.Button, ".")
 	var until int64
@@ -119,7 +118,7 @@ func (s *Server) Said(room bus.RoomID, p Press, now time.Time) (says string, ok 
 	return says, valid && now.Unix() <= until
 }
 
-// Notify shows a notification.
+// Notify sends a notification.
 func (s *Server) Notify(ctx context.Context, n Note) error {
 	message := map[string]any{"topic": s.topic("hears", n.To), "sequence_id": n.Name, "title": n.Title, "message": n.Text, "priority": 2}
 	if n.Rings {
@@ -152,7 +151,7 @@ func (s *Server) ask(ctx context.Context, method, path string, body io.Reader) (
 		return nil, bus.E(bus.Internal, "ask the ntfy server: %w", err)
 	}
 	client := http.Client{CheckRedirect: func(next *http.Request, before []*http.Request) error {
-		if next.Method != method || len(before) >= mostRedirects { // without its body a notification reaches nobody, and the answer is still 200
+		if next.Method != method || len(before) >= mostRedirects { // a redirect that changes the method drops the notification, and still returns 200
 			return http.ErrUseLastResponse
 		}
 		return nil
@@ -181,8 +180,8 @@ func hideTopic(err error) error {
 	return err
 }
 
-// Listen reports the buttons that people press, or have pressed within the last hours, until
-// the connection ends.
+// Listen calls pressed for each button press by these users, including those within replayWindow, until the
+// connection ends.
 func (s *Server) Listen(ctx context.Context, people []bus.Handle, pressed func(Press)) error {
 	if len(people) == 0 {
 		<-ctx.Done()
@@ -195,7 +194,7 @@ func (s *Server) Listen(ctx context.Context, people []bus.Handle, pressed func(P
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	silent := time.AfterFunc(alive, cancel) // a dead connection says nothing
+	silent := time.AfterFunc(alive, cancel) // detects a dead connection
 	defer silent.Stop()
 	answer, err := s.ask(ctx, http.MethodGet, "/"+strings.Join(topics, ",")+"/json?since="+remembered, nil)
 	if err != nil {

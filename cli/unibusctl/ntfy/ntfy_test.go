@@ -15,8 +15,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// Whoever knows the topics of one person learns nothing about those of others, and each machine
-// with the same secret makes the same ones.
+// One user's topics reveal nothing about another's, and machines with the same secret derive the same topics.
 func TestTopicsBelongToOnePerson(t *testing.T) {
 	u, err := Parse("https://:token@ntfy.example.org/base/")
 	if err != nil {
@@ -49,7 +48,7 @@ func TestTopicsBelongToOnePerson(t *testing.T) {
 	}
 }
 
-// A button says one thing, for one person and room, for a time. Everything else does nothing.
+// A button token is valid only for its payload, user and room, and only until it expires.
 func TestButtons(t *testing.T) {
 	s, now := &Server{Secret: []byte("secret")}, time.Unix(1_800_000_000, 0)
 	good := s.Sign("alerts", "ann", "12-15", now.Add(time.Hour))
@@ -78,8 +77,7 @@ func TestButtons(t *testing.T) {
 	}
 }
 
-// A server gets a notification with a button, whose answer comes back with the person who has
-// pressed it. Errors name no topic and no password.
+// Notify sends a button, and Listen reports its press with the user. Errors leak no topic or password.
 func TestServer(t *testing.T) {
 	answers := make(chan string, 1)
 	mux := http.NewServeMux()
@@ -132,7 +130,7 @@ func TestServer(t *testing.T) {
 	}
 }
 
-// A redirect that drops the notification reaches nobody, and says which address is right.
+// A redirect that drops the notification is an error, which names the correct address.
 func TestRedirectCallsNobody(t *testing.T) {
 	h := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {

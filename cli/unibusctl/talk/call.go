@@ -19,29 +19,29 @@ import (
 )
 
 const (
-	// again is the pause before another attempt if nobody could be called, and the longest one
-	// if no buttons are heard.
+	// retryInterval is the delay before a failed page is retried, and the longest backoff when listening for
+	// button presses fails.
 	again = 10 * time.Second
-	// calm is the pause after a silent change of one notification. ntfy takes 60 requests at
-	// once, and then one in 5 s: those that ring must not have to wait.
+	// silentUpdateInterval is the pause after each silent update of a notification. ntfy allows a burst of 60
+	// requests and then one per 5 s, and pages must not be delayed by that rate limit.
 	calm = 5 * time.Second
-	// later is the pause after a silent change that has failed.
+	// silentUpdateRetry is the pause after a failed silent update.
 	later = time.Minute
-	// quiet is the time without a message after which a room counts as read.
+	// catchUpTimeout is the time without a message after which the pager counts as caught up.
 	quiet = 3 * time.Second
-	// askMembers limits the question who may be called now.
+	// membersTimeout limits a request for the members who can be paged.
 	askMembers = 3 * time.Second
 )
 
-// Calling calls people for the alerts of a room, until somebody has them.
+// PagerOptions configures a pager, which pages users for a room's alerts until they are acknowledged.
 type Calling struct {
 	Shared
-	Steps []bus.RoomID  // whose members are called, one room after the other, and again from the first
-	Wait  time.Duration // until the next step
-	Ntfy  *ntfy.Server  // nil: Forward runs for each person, and nobody can press a button
+	Steps []bus.RoomID  // escalation steps: rooms whose members are paged in turn, cyclically
+	Wait  time.Duration // time between escalation steps
+	Ntfy  *ntfy.Server  // nil: run the Forwarder's command for each user, without an acknowledge button
 }
 
-// Call calls people, while this process holds the forward.
+// RunPager pages users while this process is the active worker.
 func (t *Talk) Call(ctx context.Context, c Calling) error {
 	return t.hold(ctx, c.Shared, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
 		return (&caller{
@@ -52,7 +52,7 @@ func (t *Talk) Call(ctx context.Context, c Calling) error {
 	})
 }
 
-// caller is one run of Call. Only one goroutine uses it.
+// pager is the state of one RunPager call. Only one goroutine uses it.
 type caller struct {
 	*term.Console
 	API *client.Client
@@ -60,27 +60,27 @@ type caller struct {
 	room  *client.Room
 	state alerts.State
 
-	requests chan []bus.AccessRequestInfo // for access to the rooms of the caller, as of now
-	told     map[string]bool              // what this process has said about them
-	owners   map[bus.RoomID][]string      // who is called for them, as last known
+	requests chan []bus.AccessRequestInfo // current access requests for the pager's rooms
+	told     map[string]bool              // topics of the request messages already published
+	owners   map[bus.RoomID][]string      // owners to page for a request, as last known
 
-	people   map[bus.UserKey]bus.MemberInfo // of the room, former ones too, as last known
-	duty     map[bus.RoomID][]bus.Handle    // who is called at each step, as last known
+	people   map[bus.UserKey]bus.MemberInfo // members of the room, including former ones
+	duty     map[bus.RoomID][]bus.Handle    // users to page at each step, as last known
 	asked    strangers
-	shown    map[string]string // what the notification of a person says, as far as this process knows
-	retry    time.Time         // nobody could be called before
-	last     alerts.Call       // the newest step of this process
-	missed   []string          // who could not be reached then
+	shown    map[string]string // text last sent to each user
+	retry    time.Time         // no page before this time, because the last one reached nobody
+	last     alerts.Call       // the latest step that this process has paged
+	missed   []string          // users whom that step failed to reach
 	missedAt time.Time
-	calm     time.Time // no silent changes before
+	calm     time.Time // no silent update before this time
 	pressed  chan ntfy.Press
-	done     map[ntfy.Press]bool // whose answer is known: the server repeats what was pressed today
-	hears    []bus.Handle        // whose buttons are heard
-	deaf     func()              // ends that
+	done     map[ntfy.Press]bool // presses already handled: ntfy replays recent ones
+	hears    []bus.Handle        // users whose button presses are subscribed to
+	deaf     func()              // cancels that subscription
 }
 
 func (c *caller) run(ctx context.Context, next uint64, at time.Time) error {
-	if err := c.ask(ctx); err != nil { // otherwise it could call for what somebody has
+	if err := c.ask(ctx); err != nil { // without the members, acknowledgements would be ignored
 		return err
 	}
 	end, _, err := c.room.Place(ctx, client.FromNow())
@@ -109,7 +109,7 @@ func (c *caller) run(ctx context.Context, next uint64, at time.Time) error {
 	}
 	for {
 		requests := c.requests
-		if next < end { // what the room knows about them is not known yet
+		if next < end { // not caught up: the room may already have these requests
 			requests = nil
 		}
 		select {
@@ -118,9 +118,9 @@ func (c *caller) run(ctx context.Context, next uint64, at time.Time) error {
 		case m := <-come:
 			c.state.Hear(m, c.who(ctx, m.Sender))
 			if alerts.Takes(m.Topic) {
-				c.calm = time.Time{} // the others need not get up
+				c.calm = time.Time{} // tell the other paged users at once
 			}
-			if next, at = m.Next, m.Time; len(come) > 0 || next < end { // nobody is called before all that was said is known: somebody may have it
+			if next, at = m.Next, m.Time; len(come) > 0 || next < end { // catch up before paging: a later message may acknowledge
 				continue
 			}
 		case p := <-c.pressed:
@@ -131,13 +131,13 @@ func (c *caller) run(ctx context.Context, next uint64, at time.Time) error {
 			return ctx.Err()
 		}
 		wait = c.work(ctx)
-		if len(c.state.Open()) > 0 || len(c.state.Told()) == 0 { // another process needs what is open, and who has to hear that it is over
+		if len(c.state.Open()) > 0 || len(c.state.Told()) == 0 { // a standby must replay open alerts and pending resolutions
 			c.Forward.Hold.Done(c.state.Place(next, at))
 		}
 	}
 }
 
-// ask learns who is in the room, and who is called at each step.
+// loadMembers fetches the room's members, and the users to page at each step.
 func (c *caller) ask(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, askMembers)
 	defer cancel()
@@ -161,8 +161,8 @@ func (c *caller) ask(ctx context.Context) error {
 	return nil
 }
 
-// onDuty returns those members of a room who are there for a shift, or without one all of
-// them. Only people who may write in the room of the alerts are called.
+// selectOnCall returns the members who have an on-call shift, or all members if nobody has one. Only users who
+// may publish in the alert room are paged.
 func (c *caller) onDuty(members []bus.MemberInfo) (all []bus.Handle) {
 	var shift []bus.Handle
 	for _, m := range members {
@@ -179,7 +179,7 @@ func (c *caller) onDuty(members []bus.MemberInfo) (all []bus.Handle) {
 	return all
 }
 
-// may reports whether somebody may be called, and may say that they have an alert.
+// canPage reports whether a user may be paged, and may acknowledge alerts.
 func (c *caller) may(k bus.UserKey) bool {
 	m := c.people[k]
 	return m.Status == bus.Present && m.UserStatus == bus.Active && !m.Expired && m.Hook == "" && m.Role.MayPublish() && k != c.state.Caller
@@ -194,7 +194,7 @@ func (c *caller) mayNow(handle string) bool {
 	return false
 }
 
-// who returns the sender of a message.
+// lookupSender returns the member with key k, and reloads the members if k is unknown.
 func (c *caller) who(ctx context.Context, k bus.UserKey) bus.MemberInfo {
 	if _, known := c.people[k]; !known && c.asked.due(k, time.Now(), calm) {
 		if err := c.ask(ctx); err != nil {
@@ -204,8 +204,8 @@ func (c *caller) who(ctx context.Context, k bus.UserKey) bus.MemberInfo {
 	return c.people[k]
 }
 
-// work does what is due, and returns how long nothing else is. All alerts share one
-// notification: a hundred would hide the one that matters, and exceed the limits of a server.
+// runDue sends the pages and updates that are due, and returns the time until the next one. All alerts share one
+// notification: a hundred would bury the important one, and exceed the server's rate limit.
 func (c *caller) work(ctx context.Context) time.Duration {
 	c.hear(ctx)
 	now, wait := c.Forward.Hold.Time(), time.Minute
@@ -218,7 +218,7 @@ func (c *caller) work(ctx context.Context) time.Duration {
 		c.call(ctx, call)
 		return 0
 	case len(c.missed) > 0 && !now.Before(missed):
-		_ = c.ask(ctx) // without a quorum the last answer counts
+		_ = c.ask(ctx) // without a quorum, use the cached members
 		c.ring(ctx, c.missed)
 		return 0
 	default:
@@ -230,8 +230,8 @@ func (c *caller) work(ctx context.Context) time.Duration {
 	return max(0, min(wait, c.tell(ctx, now)))
 }
 
-// tell changes the notifications that say something old, without a ring: these people need not
-// do anything, or less. It returns how long nothing is to tell.
+// updateNotifications silently replaces outdated notifications, as after an acknowledgement. It returns the time
+// until the next update may be due.
 func (c *caller) tell(ctx context.Context, now time.Time) time.Duration {
 	var old []string
 	for _, h := range c.state.Told() {
@@ -255,7 +255,7 @@ func (c *caller) tell(ctx context.Context, now time.Time) time.Duration {
 	return 0
 }
 
-// call makes one step. A step without anybody takes no time.
+// escalate pages the users of one step. Steps without users are skipped.
 func (c *caller) call(ctx context.Context, call alerts.Call) {
 	if err := c.ask(ctx); err != nil && ctx.Err() == nil {
 		c.Say("WARNING: calling those who were on duty before: %v", err)
@@ -272,14 +272,14 @@ func (c *caller) call(ctx context.Context, call alerts.Call) {
 	}
 	who = c.withOwners(ctx, who)
 	c.last = call
-	if !c.ring(ctx, who) && ctx.Err() == nil { // the next step follows soon
+	if !c.ring(ctx, who) && ctx.Err() == nil { // nobody was reached: escalate early
 		c.missed, c.retry = nil, c.Forward.Hold.Time().Add(again)
 		call.Since = c.retry.Add(-c.Wait)
 		c.state.Called(call, nil)
 	}
 }
 
-// ring calls people for the newest step, and reports whether somebody was reached.
+// page pages users for the latest step, and reports whether any was reached.
 func (c *caller) ring(ctx context.Context, who []string) bool {
 	reached, why := c.reach(ctx, who, true)
 	if ctx.Err() != nil {
@@ -299,17 +299,17 @@ func (c *caller) ring(ctx context.Context, who []string) bool {
 	}
 	c.Say("paged %s", strings.Join(reached, ", "))
 	c.state.Called(c.last, reached)
-	c.room.Send(context.WithoutCancel(ctx), c.state.Message(c.last, reached)) // without a quorum it stays under way, and the calls go on
+	c.room.Send(context.WithoutCancel(ctx), c.state.Message(c.last, reached)) // not awaited: paging continues without a quorum
 	return true
 }
 
-// reach shows people the newest state, all at the same time, and rings if they are called.
-// Whoever may not write in the room any more learns nothing.
+// notifyAll sends the current summary to users concurrently, as a page if urgent is set. It skips users who may
+// no longer publish in the room.
 func (c *caller) reach(ctx context.Context, who []string, rings bool) (reached []string, why error) {
-	if c.Forward.Hold.Sure(ctx); ctx.Err() != nil { // it was frozen, and another process calls
+	if c.Forward.Hold.Sure(ctx); ctx.Err() != nil { // another process took over while this one was frozen
 		return nil, ctx.Err()
 	}
-	if !rings { // ring comes after that question
+	if !rings { // callers of page have just reloaded the members
 		_ = c.ask(ctx)
 	}
 	who = slices.DeleteFunc(slices.Clone(who), func(h string) bool {
@@ -348,7 +348,7 @@ func (c *caller) notify(ctx context.Context, who, says string, rings bool) error
 	return c.Ntfy.Notify(ctx, n)
 }
 
-// hear listens to the buttons of all who may be called.
+// listenForButtons subscribes to the button presses of all users who can be paged.
 func (c *caller) hear(ctx context.Context) {
 	var people []bus.Handle
 	for k, m := range c.people {
@@ -364,7 +364,7 @@ func (c *caller) hear(ctx context.Context) {
 	ctx, c.deaf = context.WithCancel(ctx)
 	c.hears = people
 	go func() {
-		for wait := time.Second; ctx.Err() == nil; wait = min(2*wait, again) { // each attempt is a request less for those that ring
+		for wait := time.Second; ctx.Err() == nil; wait = min(2*wait, again) { // retries use up the rate limit that pages need
 			begun := time.Now()
 			err := c.Ntfy.Listen(ctx, people, func(p ntfy.Press) {
 				select {
@@ -385,15 +385,15 @@ func (c *caller) hear(ctx context.Context) {
 	}()
 }
 
-// press stores that a person has alerts, if they may say so themselves at this moment. A
-// second press finds nothing that nobody has.
+// handleButtonPress publishes a user's acknowledgement, if that user may publish in the room now. A repeated
+// press has no effect.
 func (c *caller) press(ctx context.Context, p ntfy.Press) {
 	which, ok := c.Ntfy.Said(c.Room, p, c.Forward.Hold.Time())
 	if !ok || c.done[p] || len(c.state.Waiting()) == 0 {
 		return
 	}
 	if err := c.ask(ctx); err != nil {
-		time.AfterFunc(again, func() { // nobody knows now whether they may
+		time.AfterFunc(again, func() { // the user's rights are unknown: retry later
 			select {
 			case c.pressed <- p:
 			case <-ctx.Done():
@@ -407,13 +407,12 @@ func (c *caller) press(ctx context.Context, p ntfy.Press) {
 		return
 	}
 	if c.state.Take(which, string(p.By)) {
-		c.calm = time.Time{} // the change is the sign that it counts
+		c.calm = time.Time{} // update the notification at once, as confirmation
 		c.room.Send(context.WithoutCancel(ctx), alerts.Has(which, string(p.By)))
 	}
 }
 
-// Take tells a room that the caller has an alert: which is the sequence of its message. Without
-// it, they take all that nobody has.
+// Ack acknowledges the alert with the sequence number which, or all unacknowledged alerts if which is empty.
 func (t *Talk) Take(ctx context.Context, id bus.RoomID, which string) error {
 	return t.inRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outages) error {
 		ctx, cancel := t.Within(ctx, term.ChangeWithin)

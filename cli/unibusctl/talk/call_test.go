@@ -14,8 +14,8 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// A server that lets nobody hear the buttons is asked ever more rarely. Otherwise it would refuse
-// the calls too, because all requests of a machine share one limit.
+// If the server rejects the subscription to button presses, the pager backs off. All requests of a machine share
+// one rate limit, so retries would otherwise block pages.
 func TestRefusedButtonsLeaveRoomForCalls(t *testing.T) {
 	var asked atomic.Int32
 	h := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -48,12 +48,12 @@ type checkNode struct {
 }
 
 const (
-	checkSettle  = 30 * time.Second // for messages under way when the sending ends
+	checkSettle  = 30 * time.Second // wait for in-flight messages after publishing ends
 	checkCleanup = 30 * time.Second
 	checkHeader  = 8
 )
 
-// Checking says what Check sends, and where.
+// CheckOptions configures Check.
 type Checking struct {
 	Duration time.Duration
 	Rate     int // messages a second
@@ -62,11 +62,11 @@ type Checking struct {
 	Plain    bool       // make a room that is not encrypted
 	Room     bus.RoomID // empty: a new one
 
-	URLs []string // of the servers
+	URLs []string // NATS server URLs
 	Rand io.Reader
 }
 
-// CheckLine refuses what no cluster can do.
+// ValidateCheckOptions returns a usage error if rate, size or duration are out of range.
 func CheckLine(o Checking) error {
 	if o.Rate < 1 || o.Rate > 10_000 || o.Size < checkHeader || o.Size > MaxLine/2 || o.Duration <= 0 {
 		return term.Usagef("--rate is 1 to 10000, --size %d to %d, --duration more than nothing", checkHeader, MaxLine/2)
@@ -85,7 +85,7 @@ type checker struct {
 
 	mu   sync.Mutex
 	sent uint64
-	acks []time.Duration // of the stored ones
+	acks []time.Duration // publish latencies of the stored messages
 }
 
 // ear is the subscriber on one node.
@@ -279,15 +279,14 @@ func (e *ear) close() {
 	}
 }
 
-// speak sends numbered messages at the rate of --rate, without waiting for their
-// acknowledgements. It collects those at the end.
+// publishMessages publishes numbered messages at the configured rate, and waits for their acknowledgements only
+// at the end.
 func (k *checker) speak(ctx context.Context) {
 	speaking, cancel := context.WithTimeout(ctx, k.Duration)
 	defer cancel()
 	answering, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	// During an outage, Send blocks until answering ends. So the loop cannot start this
-	// timer.
+	// During an outage, Send blocks until ackCtx ends, so this timer must be started outside the loop.
 	context.AfterFunc(speaking, func() { time.AfterFunc(checkSettle, stop) })
 	var answers sync.WaitGroup
 	tick := time.NewTicker(time.Second / time.Duration(k.Rate))
@@ -317,7 +316,7 @@ func (k *checker) speak(ctx context.Context) {
 }
 
 // settle waits until each subscriber has received as many messages as were stored, for
-// at most checkSettle.
+// at most checkDrainTimeout.
 func (k *checker) settle(ctx context.Context) {
 	// An interrupt ends the sending. Messages that were sent before it still count.
 	bound, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkSettle)

@@ -10,7 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// warnGap tells the owner of a reader about messages that it does not get.
+// warnGap warns the user about a range of messages that will not be delivered.
 func warnGap(c *term.Console, g client.Gap) {
 	if g.Reason == client.GapLost {
 		warnMissed(c, g.Err())
@@ -19,8 +19,7 @@ func warnGap(c *term.Console, g client.Gap) {
 	c.WarnAlways("%v", g.Err())
 }
 
-// warnMissed is Console.Warn that --quiet does not silence: nothing else shows that messages are
-// missing.
+// warnMissed prints a warning even with --quiet, because nothing else reveals that messages are missing.
 func warnMissed(c *term.Console, why error) {
 	if c.Quiet {
 		c.WarnAlways("%v", why)

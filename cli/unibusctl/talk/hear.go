@@ -17,18 +17,18 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Hearing says which messages of a room to print, or to hand to a command.
+// SubscribeOptions selects the messages that Subscribe prints or forwards to a command.
 type Hearing struct {
 	Room    bus.RoomID
 	From    From
 	Topic   string
 	Follow  bool             // continue with new messages
-	Count   int              // end after so many; 0: never
+	Count   int              // stop after this many messages; 0: never
 	Forward *forward.Forward // nil: print them
 }
 
-// Hear receives messages until it is interrupted. For a command it tries again while no
-// server answers, so that it can also start while a node dies.
+// Subscribe receives messages until it is interrupted. With a Forwarder it retries while no server answers, so
+// that a service can start during a node failure.
 func (t *Talk) Hear(ctx context.Context, h Hearing) error {
 	if h.Forward == nil {
 		_, err := t.hear(ctx, h)
@@ -37,7 +37,7 @@ func (t *Talk) Hear(ctx context.Context, h Hearing) error {
 	return t.begin(ctx, func() (bool, error) { return t.hear(ctx, h) })
 }
 
-// begin tries again while no server answers, until try has begun its work.
+// retryUntilStarted retries try with backoff while the cluster is unavailable and try has not started its work.
 func (t *Talk) begin(ctx context.Context, try func() (begun bool, err error)) error {
 	for wait := time.Second; ; wait = min(2*wait, time.Minute) {
 		begun, err := try()
@@ -52,7 +52,7 @@ func (t *Talk) begin(ctx context.Context, try func() (begun bool, err error)) er
 	}
 }
 
-// hear is one attempt of Hear. begun reports whether it has subscribed.
+// subscribeOnce is one attempt of Subscribe. started reports whether the subscription was established.
 func (t *Talk) hear(ctx context.Context, h Hearing) (begun bool, err error) {
 	f := h.Forward
 	next, at := uint64(0), time.Time{}
@@ -82,7 +82,7 @@ func (t *Talk) hear(ctx context.Context, h Hearing) (begun bool, err error) {
 			o.hears.Store(r)
 			begun = true
 		})
-		if !begun && f != nil && f.Place != "" && next > 0 && at.IsZero() && bus.CodeOf(err) == bus.Conflict { // systemd must not try again until new messages have reached the place
+		if !begun && f != nil && f.Place != "" && next > 0 && at.IsZero() && bus.CodeOf(err) == bus.Conflict { // a usage error, or systemd would restart until the room's sequence reaches the stale cursor
 			return &term.UsageError{Problem: err.Error(), Next: bus.Command("rm %s, and the same command with --from and the time of the backup", f.Place)}
 		}
 		return err
@@ -90,7 +90,7 @@ func (t *Talk) hear(ctx context.Context, h Hearing) (begun bool, err error) {
 	return begun, err
 }
 
-// handing returns what hands a message to a command.
+// forwardHandler returns a message handler that delivers to f's command.
 func handing(ctx context.Context, r *client.Room, f *forward.Forward, names *members) func(client.Message) error {
 	if r.Durable() {
 		f.Hidden = r.Hidden
@@ -100,8 +100,8 @@ func handing(ctx context.Context, r *client.Room, f *forward.Forward, names *mem
 	}
 }
 
-// follow gives count messages to handle, or all if count is 0. It calls begun when it has
-// subscribed.
+// consume passes count messages to handle, or all if count is 0. It calls onSubscribed once the subscription is
+// established.
 func (t *Talk) follow(ctx context.Context, r *client.Room, h client.Hear, count int, handle func(client.Message) error, begun func()) error {
 	h.OnGap = func(g client.Gap) { warnGap(t.Console, g) }
 	taken, done := 0, false // only for the callback
@@ -137,8 +137,8 @@ func (t *Talk) follow(ctx context.Context, r *client.Room, h client.Hear, count 
 	return err
 }
 
-// resume returns where a forward continues: at the place in its file, next and at. If there
-// is none yet, it first stores the place of from there.
+// resumeCursor returns where a forwarder starts: at next and at, the cursor from its file. If there is no cursor
+// yet, it resolves from, and saves the result first.
 func (t *Talk) resume(ctx context.Context, r *client.Room, f *forward.Forward, next uint64, at time.Time, from client.Start) (client.Start, error) {
 	switch {
 	case f.Place == "":
@@ -154,19 +154,19 @@ func (t *Talk) resume(ctx context.Context, r *client.Room, f *forward.Forward, n
 			return from, err
 		}
 	}
-	return client.FromPlace(next, at), f.Keep(r.ID(), next, at) // also if it is known: a file that cannot be written is found now, not after a message
+	return client.FromPlace(next, at), f.Keep(r.ID(), next, at) // always save, to detect an unwritable file before the first message
 }
 
-// Wanted says which stored messages to find. What is not set, excludes none.
+// Filter selects stored messages. Empty fields match everything.
 type Wanted struct {
 	Topic string
-	Words string // all of them, in any case, anywhere in the text
+	Words string // words that must all occur in the text, ignoring case
 	By    string // handle of the sender, or the name of a hook
 	Since time.Time
 	Until time.Time
 }
 
-// Has reports whether a message is wanted.
+// Matches reports whether a message passes the filter.
 func (w Wanted) Has(m client.Message, sender bus.MemberInfo) bool {
 	if !client.TopicMatches(w.Topic, m.Topic) || m.Time.Before(w.Since) || !w.Until.IsZero() && !m.Time.Before(w.Until) {
 		return false
@@ -182,9 +182,8 @@ func (w Wanted) Has(m client.Message, sender bus.MemberInfo) bool {
 	return !slices.ContainsFunc(strings.Fields(strings.ToLower(w.Words)), func(word string) bool { return !strings.Contains(low, word) })
 }
 
-// History prints stored messages of a room: those from a place on, or the newest without
-// one. most limits their number; 0: all.
-// It returns their number.
+// History prints up to limit stored messages (0: all), starting at from, or the newest ones if from is nil. It
+// returns how many it printed.
 func (t *Talk) History(ctx context.Context, id bus.RoomID, from *From, want Wanted, most int) (printed int, err error) {
 	err = t.inRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outages) (err error) {
 		begin := From{query: client.MessageQuery{Newest: most > 0, Since: want.Since}}
@@ -235,9 +234,9 @@ func (t *Talk) printHistory(ctx context.Context, names *members, from From, want
 	return printed, nil
 }
 
-// Newest returns the newest messages that has wants, as the room has stored them, at most so
-// many. It goes back in growing steps, because others and hidden messages may lie between
-// them. After an error it returns what it has found.
+// FindNewest returns up to limit of the newest messages that match, in stored order. It scans backwards in
+// growing batches, because deleted and non-matching messages may lie in between. On error it also returns the
+// matches so far.
 func (t *Talk) Newest(ctx context.Context, r *client.Room, want Wanted, has func(client.Message) bool, most int) (found []client.Message, err error) {
 	bound, cancel := t.Within(ctx, term.ReadWithin)
 	defer cancel()
@@ -262,9 +261,8 @@ func (t *Talk) Newest(ctx context.Context, r *client.Room, want Wanted, has func
 	return found[max(0, len(found)-most):], err
 }
 
-// readStored reads the messages of a room from q on that are before the sequence end, as
-// the room has stored them. It warns of each gap before it passes it; of expired messages before
-// the first one only if it resumes at a cursor.
+// readStored iterates in stored order over the messages from q up to, but excluding, the sequence number end. It
+// warns about each gap that it passes, but about expired messages at the start only when resuming from a cursor.
 func (t *Talk) readStored(ctx context.Context, r *client.Room, q client.MessageQuery, end uint64, resumes bool) iter.Seq2[client.Message, error] {
 	return func(yield func(client.Message, error) bool) {
 		for q.After+1 < end {
@@ -298,26 +296,26 @@ func (t *Talk) readStored(ctx context.Context, r *client.Room, q client.MessageQ
 	}
 }
 
-// members finds the handles of a room's members. It is not safe for concurrent use.
+// memberCache resolves sender keys to room members. It is not safe for concurrent use.
 type members struct {
 	*Talk
 	room  *client.Room
 	names map[bus.UserKey]bus.MemberInfo
 	asked strangers
-	told  map[bus.UserKey]bool // members of whom warnGiven has warned
+	told  map[bus.UserKey]bool // members that warnKeyReplaced has already reported
 }
 
 // askAgain is the shortest time between two requests for the members because of one sender.
 const askAgain = time.Minute
 
-// strangers are the unknown senders for whom the members were just requested, and when. Another
-// one may have joined since.
+// lookupLimiter rate-limits reloads of the member list. It maps each unknown sender to the time of its last
+// lookup, so that one unknown sender does not delay the lookup of another.
 type strangers map[bus.UserKey]time.Time
 
-// mostStrangers limits the requests in one pause: a history can be full of people who have left.
+// maxLookups limits the lookups per interval: a history can be full of former members.
 const mostStrangers = 8
 
-// due reports whether to request the members because of an unknown sender, and notes it.
+// allow reports whether the members may be reloaded for the unknown sender k, and records the lookup.
 func (s *strangers) due(k bus.UserKey, now time.Time, pause time.Duration) bool {
 	maps.DeleteFunc(*s, func(_ bus.UserKey, at time.Time) bool { return now.Sub(at) >= pause })
 	if _, asked := (*s)[k]; asked || len(*s) == mostStrangers {
@@ -354,7 +352,7 @@ func (m *members) who(ctx context.Context, k bus.UserKey) bus.MemberInfo {
 	return m.names[k]
 }
 
-// givenFor is how long a reader is warned of a key that somebody else has made.
+// keyWarningPeriod is how long readers are warned after a member's key was replaced by somebody else.
 const givenFor = 7 * 24 * time.Hour
 
 // warnGiven warns once if somebody else has replaced the key of a member. Whoever made the

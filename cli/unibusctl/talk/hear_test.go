@@ -7,8 +7,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// Two people who join one after the other are both known at their first message. Those who stay
-// unknown cause few requests.
+// Two new members in a row are both looked up, while many unknown senders cause only a few requests.
 func TestStrangers(t *testing.T) {
 	var s strangers
 	began := time.Now()

@@ -28,10 +28,9 @@ type stdinLine struct {
 	err  error // the line is too long, and text is empty
 }
 
-// stdinLines reads the lines of stdin in the background, so that a command can wait for
-// something else too. The channel is closed at the end of stdin or of ctx. Then ended
-// returns the error, or nil if nothing is missing. A line with more than most bytes is an
-// error of its own, and the next ones follow.
+// readStdinLines reads stdin in a goroutine, so that the caller can select on other channels too. The channel is
+// closed at EOF or when ctx ends; readErr then returns nil only if all input was read. A line longer than limit
+// bytes carries its own error, and reading continues.
 func (t *Talk) stdinLines(ctx context.Context, most int) (lines <-chan stdinLine, ended func() error) {
 	out := make(chan stdinLine)
 	var failed error
@@ -57,8 +56,8 @@ func (t *Talk) stdinLines(ctx context.Context, most int) (lines <-chan stdinLine
 	return out, func() error { return cmp.Or(ctx.Err(), failed) }
 }
 
-// decoded returns a text without the mark with which it begins. The mark is one of the file,
-// and not of its first message. One of UTF-16 is that of Notepad and PowerShell.
+// stripBOM removes a leading byte order mark, which is not part of the first message. It also decodes UTF-16,
+// which Notepad and PowerShell write.
 func decoded(in *bufio.Reader) *bufio.Reader {
 	first, _ := in.Peek(1) // a short first line must not wait for the next one
 	if len(first) == 0 || first[0] < 0xef {
@@ -85,7 +84,7 @@ func readLine(in *bufio.Reader, most int) (stdinLine, error) {
 			continue
 		}
 		line, ended := bytes.CutSuffix(line, []byte("\n"))
-		if ended { // an empty last line is none
+		if ended { // EOF after a newline is reported by the next call
 			err = nil
 		}
 		line = bytes.TrimSuffix(line, []byte("\r"))
@@ -106,8 +105,8 @@ type outgoingLine struct {
 	Heads []bus.MessageHeader `json:"headers"`
 }
 
-// sent is the content of a message. null is refused: a program that had nothing to say
-// would send an empty message to everybody.
+// nonNull is an optional JSON field that rejects null, so that a script's missing value does not publish an
+// empty message.
 type sent[T any] struct {
 	value T
 	given bool

@@ -16,7 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Each line of stdin arrives whole or is refused, and no line takes another with it.
+// Each line of stdin arrives whole or is rejected, and an overlong line does not affect the others.
 func TestStdinLines(t *testing.T) {
 	const most = 100
 	random := rand.New(rand.NewPCG(1, 2))
@@ -30,7 +30,7 @@ func TestStdinLines(t *testing.T) {
 			}
 			in.WriteString(line + []string{"\n", "\r\n"}[random.IntN(2)])
 		}
-		if random.IntN(2) == 0 { // the last line may have no end
+		if random.IntN(2) == 0 { // the last line may lack a newline
 			in.WriteString("end")
 			want = append(want, "end")
 		}
@@ -72,7 +72,7 @@ func TestReadLineOverItsBuffer(t *testing.T) {
 	}
 }
 
-// A line of JSON is one message, as it was written, or none.
+// A JSON line is parsed into exactly one message, or rejected.
 func TestOutgoing(t *testing.T) {
 	for line, want := range map[string]string{
 		`{"room":"ops","text":"hi"}`:                         "ops  hi",
@@ -116,7 +116,7 @@ func TestHintOfOutgoing(t *testing.T) {
 	}
 }
 
-// A line that was read but not sent before an interruption is not the end of stdin.
+// Cancellation between two lines is reported as an error, not as the end of stdin.
 func TestInterruptedBetweenLines(t *testing.T) {
 	talk := &Talk{Console: &term.Console{In: strings.NewReader("one\ntwo\n")}}
 	ctx, cancel := context.WithCancel(t.Context())

@@ -15,7 +15,7 @@ import (
 // subscribeRetry is the pause before a pipe tries again to subscribe to a new room.
 const subscribeRetry = 2 * time.Second
 
-// PipeRoom is a room that a program wants to hear, and where to begin.
+// PipeRoom is a room that Pipe subscribes to, with its start position.
 type PipeRoom struct {
 	Room bus.RoomID
 	From From
@@ -28,7 +28,7 @@ type pipe struct {
 	named []PipeRoom // rooms to subscribe to; nil: every room of the user
 	hears map[bus.RoomID]*client.Hearing
 	over  map[bus.RoomID]bool // archived rooms
-	told  []bus.RoomID        // the rooms that it has last said to hear
+	told  []bus.RoomID        // the list of subscribed rooms that was printed last
 }
 
 // sentLine is the answer to line number Sent of stdin.
@@ -41,8 +41,8 @@ type sentLine struct {
 	Hint  string     `json:"hint,omitempty"`
 }
 
-// Pipe sends the messages in the lines of stdin, and prints an answer to each and every
-// received message, until stdin ends. All lines are JSON.
+// Pipe publishes each line of stdin, and prints each line's result and every received message, until stdin ends.
+// Input and output are JSON lines.
 func (t *Talk) Pipe(ctx context.Context, named []PipeRoom) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
@@ -118,7 +118,7 @@ func (p *pipe) forget(ctx context.Context, present map[bus.RoomID]bool) {
 		cancel()
 		if err == nil && room.Status == bus.RoomArchived {
 			p.over[id] = true
-			go func() { _ = h.Finish(ctx) }() // it may have the last messages still to print
+			go func() { _ = h.Finish(ctx) }() // drains messages that are not printed yet
 		}
 	}
 }
@@ -156,7 +156,7 @@ func (p *pipe) speak(ctx context.Context, rooms <-chan []bus.RoomGrant) error {
 		retry = nil
 		if err := p.hearAll(ctx, mine); err != nil {
 			p.Warn(err)
-			if bus.CodeOf(err) == bus.Unavailable { // after other errors, hearAll runs again when the rooms change
+			if bus.CodeOf(err) == bus.Unavailable { // after other errors, subscribeAll runs again when the rooms change
 				retry = time.After(subscribeRetry)
 			}
 		}
@@ -182,17 +182,16 @@ func (p *pipe) speak(ctx context.Context, rooms <-chan []bus.RoomGrant) error {
 	}
 }
 
-// speech sends the messages in stdin. Only one goroutine calls say.
+// speech sends the messages in stdin. Only one goroutine calls publishLine.
 type speech struct {
 	*pipe
-	last      map[bus.RoomID]chan struct{} // closed when the newest line of a room has left
+	last      map[bus.RoomID]chan struct{} // closed when the room's latest line has been sent
 	places    chan struct{}
 	answering sync.WaitGroup
 }
 
-// say sends the message in line n. Messages to one room leave in the order of their
-// lines, and a room that takes none does not delay those of others. The answers can
-// arrive in any order.
+// publishLine publishes the message in line n. Messages to one room are sent in line order, and a stalled room
+// does not delay other rooms. Responses can arrive in any order.
 func (s *speech) say(ctx context.Context, n int, line stdinLine) {
 	p := s.pipe
 	out := client.Outgoing{Topic: "text"}
@@ -205,7 +204,7 @@ func (s *speech) say(ctx context.Context, n int, line stdinLine) {
 	}
 	before, left := s.last[id], make(chan struct{})
 	s.last[id] = left
-	s.places <- struct{}{} // each line ends in time
+	s.places <- struct{}{} // blocks only briefly: each line has a timeout
 	ctx, cancel := p.Within(ctx, term.ChangeWithin)
 	s.answering.Go(func() {
 		defer func() { cancel(); <-s.places }()

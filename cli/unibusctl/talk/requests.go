@@ -9,16 +9,16 @@ import (
 	"unibus.internal/bus/client"
 )
 
-// askRequests is the pause between two questions who asks for access to rooms.
+// requestsPollInterval is how often the pager polls for access requests.
 const askRequests = 3 * time.Second
 
-// watchRequests reports who asks for access to the rooms in which the caller is a member.
+// watchRequests polls the access requests for the pager's rooms, and sends them to c.requests.
 func (c *caller) watchRequests(ctx context.Context) {
 	for ctx.Err() == nil {
 		within, cancel := context.WithTimeout(ctx, askMembers)
 		all, err := client.AccessRequests{API: c.API}.List(within, "")
 		cancel()
-		if err == nil { // otherwise what was known last stands
+		if err == nil { // on error, keep the previous list
 			select {
 			case c.requests <- all:
 			case <-ctx.Done():
@@ -31,8 +31,8 @@ func (c *caller) watchRequests(ctx context.Context) {
 	}
 }
 
-// tellRequests stores in the room who asks for access, so that people are called for it as for
-// an alert. It says nothing twice while a message is under way.
+// publishRequests publishes access requests in the alert room, so that they are paged like alerts. It does not
+// repeat a message that is still in flight.
 func (c *caller) tellRequests(ctx context.Context, all []bus.AccessRequestInfo) {
 	for _, m := range c.state.Requests(all, func(id bus.RoomID) []string { return c.ownersOf(ctx, id) }) {
 		if !c.told[m.Topic] {
@@ -42,7 +42,7 @@ func (c *caller) tellRequests(ctx context.Context, all []bus.AccessRequestInfo) 
 	}
 }
 
-// ownersOf returns the owners of a room who may be called, as last known.
+// ownersOf returns the owners of a room who can be paged, or the cached list if the API fails.
 func (c *caller) ownersOf(ctx context.Context, id bus.RoomID) []string {
 	ctx, cancel := context.WithTimeout(ctx, askMembers)
 	defer cancel()
@@ -57,9 +57,8 @@ func (c *caller) ownersOf(ctx context.Context, id bus.RoomID) []string {
 	return c.owners[id]
 }
 
-// withOwners returns who is called when these people are on duty. For a request for access these
-// are the owners of its room, because nobody else can answer. If none of them can be called,
-// those on duty may know another way.
+// recipients returns whom to page, given the users on call. An access request pages the owners of its room,
+// because only they can approve it. If no owner can be paged, the users on call are paged instead.
 func (c *caller) withOwners(ctx context.Context, duty []string) (who []string) {
 	others := false
 	for _, a := range c.state.Waiting() {

@@ -10,18 +10,17 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Shared is a forward that several machines share: one works, and another takes over.
+// ForwarderOptions configures a forwarder with failover: one worker is active, and the others stand by.
 type Shared struct {
 	Room    bus.RoomID
 	Name    bus.HookName
-	From    From   // where a new forward begins, if Forward has no place in a file
+	From    From   // start position of a new forwarder without a cursor file
 	Topic   string // only messages under this topic
-	Machine string // name of this process, unlike all others
+	Machine string // unique name of this process
 	Forward *forward.Forward
 }
 
-// Share hands the messages of a durable room to a command, while this process holds the
-// forward.
+// RunForwarder delivers the messages of a durable room to a command while this process is the active worker.
 func (t *Talk) Share(ctx context.Context, s Shared) error {
 	return t.hold(ctx, s, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
 		names := &members{Talk: t, room: r}
@@ -29,7 +28,7 @@ func (t *Talk) Share(ctx context.Context, s Shared) error {
 	})
 }
 
-// hold runs work in a room while this process holds the forward.
+// withLease runs work in a room while this process holds the forwarder's lease.
 func (t *Talk) hold(ctx context.Context, s Shared, work func(ctx context.Context, r *client.Room, next uint64, at time.Time) error) error {
 	return t.begin(ctx, func() (begun bool, err error) {
 		err = t.inRoom(ctx, s.Room, func(ctx context.Context, r *client.Room, o *outages) error {
@@ -39,7 +38,7 @@ func (t *Talk) hold(ctx context.Context, s Shared, work func(ctx context.Context
 			begun = true
 			s.Forward.Hold = &forward.Hold{Console: t.Console, API: t.API, Room: s.Room, Name: s.Name, Me: s.Machine}
 			return s.Forward.Hold.Run(ctx, func(ctx context.Context) (uint64, time.Time, error) {
-				if next, at, err := s.Forward.Next(s.Room); err != nil || next > 0 { // room sub --state has kept it there
+				if next, at, err := s.Forward.Next(s.Room); err != nil || next > 0 { // migrate the cursor of room sub --state
 					return next, at, err
 				}
 				from, err := t.orDate(ctx, r, s.From)

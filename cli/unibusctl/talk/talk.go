@@ -1,5 +1,5 @@
-// Package talk sends and receives the messages of rooms: for a person at a terminal, for
-// lines of stdin, for a program that speaks JSON, and to test every node.
+// Package messaging implements the commands that publish and subscribe in rooms: for a terminal, for lines of
+// stdin, for JSON pipes, for forwarders and the pager, and for the delivery check of every node.
 package talk
 
 import (
@@ -15,20 +15,20 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// MaxLine limits one message to the largest one of a server.
+// MaxMessageSize is the largest message that a server accepts, in bytes.
 const MaxLine = 1 << 20
 
-// Talk is a command that talks in rooms as a user.
+// Session holds what a command needs to publish and subscribe as one user.
 type Talk struct {
 	*term.Console
 	API  *client.Client
-	Keys *client.Keys // of encrypted rooms
-	// Dial connects to the servers of the settings. listen completes the configuration.
-	Dial func(ctx context.Context, listen func(*client.DialConfig)) (*client.Conn, error)
+	Keys *client.Keys // keys of encrypted rooms
+	// Dial connects to the configured servers. configure may adjust the configuration first.
+	Dial func(ctx context.Context, configure func(*client.DialConfig)) (*client.Conn, error)
 }
 
-// inRoom connects and runs do in a room. It ends do when the user loses the room or
-// the key is revoked.
+// withRoom connects and runs do in a room. It cancels do when the user loses access to the room, or the key is
+// revoked.
 func (t *Talk) inRoom(ctx context.Context, id bus.RoomID, do func(ctx context.Context, r *client.Room, o *outages) error) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
@@ -45,8 +45,8 @@ func (t *Talk) inRoom(ctx context.Context, id bus.RoomID, do func(ctx context.Co
 	return ended(ctx, do(ctx, r, o))
 }
 
-// find asks for a room until the time for a read is over. The first request of a program needs
-// a write, so it fails for some seconds after a node has died: just when an alert is sent.
+// openRoom looks up a room, and retries until the read timeout. A program's first request needs a write, so it
+// fails for some seconds after a node has died, which is just when alerts are sent.
 func (t *Talk) find(ctx context.Context, conn *client.Conn, id bus.RoomID) (*client.Room, error) {
 	finding, cancel := t.Within(ctx, term.ReadWithin)
 	defer cancel()
@@ -54,14 +54,14 @@ func (t *Talk) find(ctx context.Context, conn *client.Conn, id bus.RoomID) (*cli
 	for why := err; bus.CodeOf(err) == bus.Unavailable; r, err = conn.Room(finding, id) {
 		select {
 		case <-finding.Done():
-			return nil, why // it says more than that the time is over
+			return nil, why // more informative than a timeout
 		case <-time.After(time.Second / 2):
 		}
 	}
 	return r, err
 }
 
-// ended returns why a command was ended, if the connection is the reason.
+// causeOr returns the connection error that cancelled ctx, if there is one, and otherwise err.
 func ended(ctx context.Context, err error) error {
 	if why := new(bus.Error); err != nil && errors.As(context.Cause(ctx), &why) {
 		return why
@@ -69,8 +69,7 @@ func ended(ctx context.Context, err error) error {
 	return err
 }
 
-// outagePatience is the length of an outage that is not reported, for example the
-// reload of a server.
+// outageWarningDelay suppresses warnings about short outages, such as the reload of a server.
 const outagePatience = time.Second
 
 // outages informs a person about interruptions of a connection, if they matter. The
@@ -143,8 +142,8 @@ type From struct {
 	start client.Start
 	query client.MessageQuery
 
-	resumes bool      // it is a cursor: messages that have expired behind it are missing
-	at      time.Time // of the message before the cursor; zero: not known
+	resumes bool      // From is a cursor, so messages that have expired after it count as missed
+	at      time.Time // time of the message before the cursor; zero: unknown
 }
 
 // ParseFrom parses now, start, a sequence, a cursor with its time, or what parseTime takes.
@@ -165,8 +164,8 @@ func ParseFrom(s string, parseTime func(string) (time.Time, error)) (From, error
 	return From{text: s, start: client.FromTime(at), query: client.MessageQuery{Since: at}}, err
 }
 
-// orDate returns where to begin in a room. 20261224 is the sequence of a message if the
-// room has had that many, as a program may continue there, and otherwise a day.
+// resolveFrom disambiguates a numeric --from. 20261224 is a sequence number if the room has had that many
+// messages, and otherwise a date.
 func (t *Talk) orDate(ctx context.Context, r *client.Room, from From) (From, error) {
 	seq, err := strconv.ParseUint(from.text, 10, 62)
 	if err != nil || !r.Durable() {
@@ -186,8 +185,8 @@ func (t *Talk) orDate(ctx context.Context, r *client.Room, from From) (From, err
 	return from, nil
 }
 
-// linesUnderWay limits how many lines of stdin a command sends ahead of their answers.
-// It is below the limit of client.Room, so Send does not block.
+// maxInFlightLines limits how many lines of stdin may await their acknowledgement. It is below the limit of
+// client.Room, so Send does not block.
 const linesUnderWay = 128
 
 // Publish sends one message to a room.
@@ -203,7 +202,7 @@ func (t *Talk) Publish(ctx context.Context, id bus.RoomID, o client.Outgoing) er
 	})
 }
 
-// Tell is Publish for a command that has another result: it prints nothing.
+// PublishQuietly is like Publish, but prints nothing.
 func (t *Talk) Tell(ctx context.Context, id bus.RoomID, o client.Outgoing) error {
 	return t.inRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outages) error {
 		ctx, cancel := t.Within(ctx, term.ChangeWithin)
@@ -299,7 +298,7 @@ func (p *publishing) send(ctx context.Context, line stdinLine) error {
 		if !p.room.Durable() && p.sent > 0 {
 			return p.settle(ctx, linesUnderWay)
 		}
-		// A full room gets space as its messages age. Ending here would lose the rest of the pipe.
+		// A full room frees space as its messages expire. Failing here would lose the rest of stdin.
 		if err = p.awaitAnswer(ctx, p.room, p.underWay[0]); bus.CodeOf(err) != bus.Conflict || !errors.Is(err, client.ErrRoomFull) {
 			return p.answered(err)
 		}
@@ -317,7 +316,7 @@ func (p *publishing) send(ctx context.Context, line stdinLine) error {
 // fullRoomPause is the time between two attempts to send a line to a full room.
 const fullRoomPause = 3 * time.Second
 
-// answered counts the oldest message as sent, unless err says why it is not.
+// completeOldest counts the oldest in-flight message as sent, unless err is set.
 func (p *publishing) answered(err error) error {
 	if err != nil {
 		if p.sent > 0 {
@@ -330,7 +329,7 @@ func (p *publishing) answered(err error) error {
 	return nil
 }
 
-// settle waits until at most so many messages have no answer.
+// drain waits until at most limit messages are in flight.
 func (p *publishing) settle(ctx context.Context, most int) error {
 	for len(p.underWay) > most {
 		if err := p.answered(p.awaitAnswer(ctx, p.room, p.underWay[0])); err != nil {

@@ -8,7 +8,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// defaultTopic is that of a message for which the sender has named none.
+// defaultTopic is the topic of a message whose sender has not named one.
 const defaultTopic = "text"
 
 // Heading returns what a terminal shows before the text of a message. seq is 0 in a plain room.

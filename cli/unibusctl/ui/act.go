@@ -11,14 +11,14 @@ import (
 	"unibus.internal/bus/client"
 )
 
-// changeWithin is enough for one node that times out and a second one that answers.
+// changeTimeout is enough for one node that times out and a second one that answers.
 const changeWithin = 40 * time.Second
 
-// request is the body of a request from the page. Each act uses some of its fields.
+// actionRequest is the body of a POST to /do/. Each action uses some of its fields.
 type request struct {
 	Room      bus.RoomID        `json:"room"`
 	User      string            `json:"user"`
-	Role      string            `json:"role"` // in the room, or on the bus
+	Role      string            `json:"role"` // a room role, or a user role
 	Name      bus.HookName      `json:"name"`
 	Text      string            `json:"text"`
 	Before    uint64            `json:"before"`
@@ -27,8 +27,8 @@ type request struct {
 	Keys      string            `json:"keys"`
 	Durable   bool              `json:"durable"`
 	Encrypted bool              `json:"encrypted"`
-	For       int               `json:"for"`   // length of a shift in hours; 0: it ends at Until
-	Until     *time.Time        `json:"until"` // nil: no end
+	For       int               `json:"for"`   // length of a temporary membership in hours; 0: it expires at Until
+	Until     *time.Time        `json:"until"` // nil: no expiry
 	Since     *time.Time        `json:"since"`
 	Which     []string          `json:"which"`
 	On        bool              `json:"on"`
@@ -38,12 +38,12 @@ type request struct {
 	ID        string            `json:"id"`
 }
 
-// act handles one kind of request from the page. An act that changes nobody's access is
-// cancelled when the page closes the request.
+// actionFunc handles one kind of request from the browser. Unless it changes access, it is cancelled when the
+// browser closes the request.
 type act func(ctx context.Context, s *server, in request) (any, error)
 
-// acts has the handler for each path below /do/. The API decides what the person may
-// do, as it does for the command line.
+// actionHandlers maps each path below /do/ to its handler. The API does the authorization, as it does for the
+// command line.
 var acts = map[string]act{
 	"say": func(ctx context.Context, s *server, in request) (any, error) {
 		return s.say(ctx, in.Room, topicText, in.Text)
@@ -131,14 +131,14 @@ var acts = map[string]act{
 		}
 		return s.admit(ctx, in, grant)
 	}),
-	"ask": changes(func(ctx context.Context, s *server, in request) (bus.Change, error) { // for access to a room, for some hours
+	"ask": changes(func(ctx context.Context, s *server, in request) (bus.Change, error) { // requests temporary access to a room
 		return client.AccessRequests{API: s.API}.Ask(ctx, bus.AccessRequest{Room: in.Room, Role: bus.RoomRole(in.Role), Seconds: int64(in.For) * 3600, Why: in.Text})
 	}),
-	"requests": func(ctx context.Context, s *server, in request) (any, error) { // for access to a room, or to all rooms of the person
+	"requests": func(ctx context.Context, s *server, in request) (any, error) { // lists access requests for one room, or for all
 		all, err := client.AccessRequests{API: s.API}.List(ctx, in.Room)
 		return map[string]any{"requests": all}, err
 	},
-	"admit": changes(func(ctx context.Context, s *server, in request) (bus.Change, error) { // answers such a request
+	"admit": changes(func(ctx context.Context, s *server, in request) (bus.Change, error) { // approves an access request
 		grant, err := client.AccessRequests{API: s.API}.Grant(ctx, in.Room, in.User)
 		if err != nil {
 			return bus.Change{}, err
@@ -174,7 +174,7 @@ var acts = map[string]act{
 	"revoke": changes(func(ctx context.Context, s *server, in request) (bus.Change, error) {
 		return s.API.RevokeUser(ctx, in.User, false)
 	}),
-	"left": func(ctx context.Context, s *server, in request) (any, error) { // progress of a revoke on one node, while its proof is not complete
+	"left": func(ctx context.Context, s *server, in request) (any, error) { // progress of a pending revocation on one node
 		user, err := s.API.User(ctx, in.User)
 		if err != nil {
 			return nil, err
@@ -208,8 +208,8 @@ var acts = map[string]act{
 	},
 }
 
-// changes wraps a change of access. It continues until the change is proven, even if
-// the page closes the request.
+// accessChange wraps an action that changes access. The action runs until the change is confirmed, even if the
+// browser closes the request.
 func changes[T any](do func(context.Context, *server, request) (T, error)) act {
 	return func(ctx context.Context, s *server, in request) (any, error) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), changeWithin)
@@ -220,8 +220,8 @@ func changes[T any](do func(context.Context, *server, request) (T, error)) act {
 	}
 }
 
-// shows wraps a change that creates the secret of a hook. The page receives the secret
-// only in this response.
+// withHookSecret wraps an action that creates a hook's secret. The browser receives the secret only in this
+// response.
 func shows(do func(context.Context, *server, request) (bus.HookCreated, error)) act {
 	return changes(func(ctx context.Context, s *server, in request) (map[string]string, error) {
 		made, err := do(ctx, s, in)
@@ -248,7 +248,7 @@ func (s *server) do(w http.ResponseWriter, r *http.Request) {
 	answer(w, out, err)
 }
 
-// admit adds a user to a room. In an encrypted one it gives them the key.
+// addMember adds a user to a room, and shares the room key if the room is encrypted.
 func (s *server) admit(ctx context.Context, in request, grant bus.MemberGrant) (bus.Change, error) {
 	if s.encrypted(in.Room) {
 		change, _, err := s.Bus.Keys.AdmitMember(ctx, in.Room, in.User, grant)
@@ -257,15 +257,15 @@ func (s *server) admit(ctx context.Context, in request, grant bus.MemberGrant) (
 	return s.API.AdmitMember(ctx, in.Room, in.User, grant)
 }
 
-// encrypted reports whether the room is encrypted and the person is a member.
+// encrypted reports whether the room is encrypted and the user is a member.
 func (s *server) encrypted(id bus.RoomID) bool {
 	s.talk.mu.Lock()
 	defer s.talk.mu.Unlock()
 	return s.talk.me != nil && slices.ContainsFunc(s.talk.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Encrypted })
 }
 
-// open reports whether the person is a member of the room, and the servers can read it. Only
-// then may this machine keep on disk what is written there.
+// isUnencrypted reports whether the user is a member of the room, and the room is not encrypted. Only then may
+// drafts be written to disk.
 func (s *server) open(id bus.RoomID) bool {
 	s.talk.mu.Lock()
 	defer s.talk.mu.Unlock()
@@ -283,8 +283,7 @@ func (s *server) say(ctx context.Context, id bus.RoomID, topic, text string) (an
 	return map[string]uint64{"seq": seq}, err
 }
 
-// ofFile parses the room and the file that a path names, and answers if do returns an
-// error.
+// fileHandler parses the room and file name in the path, calls do, and writes an error response if either fails.
 func ofFile(do func(http.ResponseWriter, *http.Request, bus.RoomID, bus.BlobName) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		id, err := bus.ParseRoomID(r.PathValue("room"))
@@ -328,8 +327,8 @@ func (s *server) keysOf(id bus.RoomID) *client.Keys {
 	return nil
 }
 
-// download sends a file of a room. If the file breaks off, it aborts the connection,
-// so that the browser reports an error and keeps nothing.
+// handleDownload streams a file of a room. If the transfer fails midway, it aborts the connection, so that the
+// browser reports an error and discards the partial file.
 func (s *server) download(w http.ResponseWriter, r *http.Request, id bus.RoomID, name bus.BlobName) error {
 	out := &started{ResponseWriter: w}
 	_, err := s.API.GetBlob(r.Context(), id, name, out, client.BlobOptions{Keys: s.keysOf(id)})
@@ -339,7 +338,7 @@ func (s *server) download(w http.ResponseWriter, r *http.Request, id bus.RoomID,
 	return err
 }
 
-// started is a response that records whether its body has begun.
+// downloadWriter sets the download headers on the first write, and records that the body has begun.
 type started struct {
 	http.ResponseWriter
 	yes bool

@@ -12,11 +12,11 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// jump is a page that redirects the browser to the link.
+// redirectPage redirects the browser to the login link.
 var jump = template.Must(template.New("").Parse(`<!doctype html><meta charset="utf-8"><meta name="referrer" content="no-referrer">` +
 	`<meta http-equiv="refresh" content="0;url={{.}}"><title>unibus</title><a href="{{.}}">unibus</a>`))
 
-// browse opens the page in the person's browser. It passes the link in a file that
+// browse opens the page in the user's browser. It passes the link in a file that
 // only they can read, because everybody can read the arguments of a program. The file
 // is in the home directory and not hidden, because a browser from a snap sees neither
 // /tmp nor hidden files. browse returns, and deletes the file, when the link has
@@ -52,7 +52,7 @@ func (s *server) browse(ctx context.Context, link string) {
 	}
 	for old := time.After(linkLasts); err == nil; {
 		select {
-		case err = <-ended: // the program returns at once, or when the person closes the browser
+		case err = <-ended: // the program returns at once, or when the user closes the browser
 		case <-old:
 			return
 		case <-ctx.Done():

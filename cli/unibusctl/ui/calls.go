@@ -11,11 +11,11 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// mostCalled is the length of a notification, in characters.
+// maxNotificationLength limits the text of a notification, in characters.
 const mostCalled = 100
 
-// call is a message that calls the person: a new alert, or one that names them. Systems store
-// notifications and show them on other devices, so of an encrypted room it says nothing.
+// notification is a desktop notification for a new alert or a mention. Operating systems store notifications and
+// sync them to other devices, so for an encrypted room it has no sender or text.
 type call struct {
 	Place uint64 `json:"place"`
 	By    string `json:"by,omitempty"`
@@ -37,7 +37,7 @@ func callOf(r *room, m client.Message, place uint64, alarm bool) *call {
 	return c
 }
 
-// named reports whether a text has somebody's handle as a word.
+// mentions reports whether text contains handle as a word, ignoring case.
 func named(text, handle string) bool {
 	words := strings.FieldsFunc(strings.ToLower(text), func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("_-.", r)
@@ -45,15 +45,15 @@ func named(text, handle string) bool {
 	return handle != "" && slices.ContainsFunc(words, func(w string) bool { return strings.Trim(w, ".-") == strings.ToLower(handle) })
 }
 
-// unjudged is a message that may call the person, or say something about an alert. It waits
-// until its sender is known.
+// pendingMessage is a message that may cause a notification or change an alert. It is queued until its sender is
+// resolved.
 type unjudged struct {
 	client.Message
 	place uint64
-	names bool // the person
+	names bool // the user
 }
 
-// hears lets the alerts of a room know a message, and notes whether it calls the person.
+// hears lets the alerts of a room know a message, and notes whether it calls the user.
 func (r *room) hears(m unjudged) {
 	alarm := false
 	if m.Seq > r.judged {

@@ -1,4 +1,4 @@
-// Package ui serves the web page of unibusctl ui. The page shows the bus to the person
+// Package ui serves the web page of unibusctl ui. The page shows the bus to the user
 // who runs the command, and acts with their identity.
 //
 // The identity and the keys of encrypted rooms stay in this process. The page itself

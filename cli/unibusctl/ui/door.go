@@ -25,7 +25,7 @@ const (
 	secretSize   = 32 // bytes
 )
 
-// door decides which requests come from the person's own page. It stores only hashes
+// door decides which requests come from the user's own page. It stores only hashes
 // of secrets. It is safe for concurrent use.
 //
 // A browser may keep a page, and scripts that answer in its place, of whoever had this port

@@ -32,7 +32,7 @@ type page struct {
 
 	mu   sync.Mutex
 	at   time.Time
-	said bytes.Buffer // on stderr
+	said bytes.Buffer // the server's stderr
 }
 
 func (p *page) Write(b []byte) (int, error) {
@@ -171,7 +171,7 @@ func TestALinkIsGoodOnce(t *testing.T) {
 	}
 }
 
-// The terminal names each attempt to open the page, so that nobody uses a link unnoticed.
+// Every login attempt is reported in the terminal, so that a stolen link is noticed.
 func TestEachOpeningIsReported(t *testing.T) {
 	p := newPage(t)
 	link := p.secret()
@@ -183,8 +183,7 @@ func TestEachOpeningIsReported(t *testing.T) {
 	}
 }
 
-// A browser keeps a session on its disk. It is good for some minutes after the page was
-// closed, and for as long as a page is open.
+// A session stays valid while it is used, and expires when idle, because browsers keep its secret on disk.
 func TestUnusedSessionsEnd(t *testing.T) {
 	p := newPage(t)
 	session := p.exchange(p.secret())
@@ -202,7 +201,7 @@ func TestUnusedSessionsEnd(t *testing.T) {
 	}
 }
 
-// Each run has an address of its own, at which no browser has kept anything.
+// Each run has its own origin, for which no browser has cached anything.
 func TestEachRunHasItsAddress(t *testing.T) {
 	one, two := newPage(t), newPage(t)
 	name, _, _ := strings.Cut(one.address, ":")
@@ -225,7 +224,7 @@ func TestEachRunHasItsAddress(t *testing.T) {
 	}
 }
 
-// Nobody else can answer at the name of the page, which leads to two addresses.
+// The server binds both loopback addresses, so that no other process can answer at its host name.
 func TestNobodyElseAnswersAtTheName(t *testing.T) {
 	var c net.ListenConfig
 	taken, err := c.Listen(t.Context(), "tcp", "[::1]:0")
@@ -248,7 +247,7 @@ func TestNobodyElseAnswersAtTheName(t *testing.T) {
 	}
 }
 
-// A request without a session that never ends gives its connection back.
+// An unauthenticated request that stalls has its connection closed.
 func TestUnfinishedRequestsEnd(t *testing.T) {
 	t.Parallel()
 	p := newPage(t)

@@ -39,7 +39,7 @@ type stream struct {
 	*server
 	ctx   context.Context //nolint:containedctx // the context of the request
 	end   context.CancelFunc
-	rests bool // set before end, if newer pages have taken its place
+	rests bool // set before cancel, if a newer tab has replaced this one
 	lines chan []byte
 	parts sync.WaitGroup
 }
@@ -73,7 +73,7 @@ func (s *server) events(w http.ResponseWriter, r *http.Request) {
 		case line = <-st.lines:
 		case <-silence.C:
 			line = []byte("{\"is\":\"beat\"}\n")
-			s.admitted(r) // the session is in use
+			s.admitted(r) // renews the session's idle timeout
 		case <-ctx.Done():
 			last := event{Is: "rest"}
 			switch {
@@ -94,7 +94,7 @@ func (s *server) events(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// show begins to send the parts of a view.
+// startView starts the goroutines that send the sections of a view.
 func (st *stream) show(at string) {
 	st.poll("top", st.dataChanged, beat, st.top)
 	st.poll("fires", st.dataChanged, 10*time.Second, st.fires)
@@ -124,7 +124,7 @@ func (st *stream) show(at string) {
 	case "happened":
 		if when, user, room, err := st.asked(rest); err == nil {
 			every := 5 * time.Second
-			if !st.talk.admin() { // one question for each room
+			if !st.talk.admin() { // needs one request per room
 				every = 30 * time.Second
 			}
 			st.poll("happened", st.accessChanged, every, func(ctx context.Context) (any, error) { return st.story(ctx, when(), user, room) })
@@ -136,13 +136,13 @@ func (st *stream) show(at string) {
 
 func encoded(e event) []byte {
 	line, err := json.Marshal(e)
-	if err != nil { // the page must not take that for nothing new
+	if err != nil { // report the failure instead of sending nothing
 		line, _ = json.Marshal(event{Is: e.Is, Fault: faultOf(bus.E(bus.Internal, "this cannot be shown: %w", err))})
 	}
 	return append(line, '\n')
 }
 
-// join adds a stream. If there are more than mostStreams, it ends the oldest one.
+// addStream registers a stream, and evicts the oldest one if there are more than maxStreams.
 func (s *server) join(st *stream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -174,8 +174,8 @@ func (st *stream) line(line []byte) bool {
 	}
 }
 
-// poll calls ask at every interval, and whenever changed rings. It sends the result as
-// an event of that part if it differs from the last one.
+// poll calls fetch at every interval, and whenever changed is notified. It sends the result as an event for that
+// section if it differs from the previous one.
 func (st *stream) poll(part string, changed *bell, every time.Duration, ask func(context.Context) (any, error)) {
 	st.parts.Go(func() {
 		var last []byte
@@ -211,7 +211,7 @@ func (st *stream) poll(part string, changed *bell, every time.Duration, ask func
 	})
 }
 
-// rest waits for breath, which limits how often a part is computed while data changes
+// rest waits for minEventInterval, which limits how often a part is computed while data changes
 // all the time. It returns false when the stream has ended.
 func (st *stream) rest() bool {
 	select {
@@ -226,23 +226,23 @@ func (st *stream) rest() bool {
 type said struct {
 	Messages []message `json:"messages"`
 	Fresh    bool      `json:"fresh,omitempty"`  // the messages replace all that the page has
-	Read     uint64    `json:"read,omitempty"`   // with Fresh: the position up to which the person has read
-	More     bool      `json:"more,omitempty"`   // with Fresh: there are older messages
-	Again    bool      `json:"again,omitempty"`  // with Fresh: the page has the room already, and has missed messages
-	Later    bool      `json:"later,omitempty"`  // with Fresh: there are newer messages, after these
-	At       uint64    `json:"at,omitempty"`     // with Fresh: the message to show first; 0: the newest
-	Unseen   uint64    `json:"unseen,omitempty"` // with Fresh: the first unread message
-	Draft    string    `json:"draft,omitempty"`  // with Fresh: what the person has begun to write
+	Read     uint64    `json:"read,omitempty"`   // with Reset: the position up to which the user has read
+	More     bool      `json:"more,omitempty"`   // with Reset: there are older messages
+	Again    bool      `json:"again,omitempty"`  // with Reset: the page has the room already, and has missed messages
+	Later    bool      `json:"later,omitempty"`  // with Reset: there are newer messages, after these
+	At       uint64    `json:"at,omitempty"`     // with Reset: the message to show first; 0: the newest
+	Unseen   uint64    `json:"unseen,omitempty"` // with Reset: the first unread message
+	Draft    string    `json:"draft,omitempty"`  // with Reset: the user's unsent draft
 	Missed   string    `json:"missed,omitempty"` // why messages before these are missing
-	Hidden   []uint64  `json:"hidden,omitempty"` // sequences of earlier messages that were hidden since
+	Hidden   []uint64  `json:"hidden,omitempty"` // sequence numbers of earlier messages that were deleted since
 }
 
-// listen sends the messages of a room: first the existing ones around a place, or around the
-// first unread one, then each new one. After an error it starts again from the beginning.
+// streamMessages sends a room's messages: first the existing ones around position, or around the first unread
+// one, and then each new one. After an error it starts over.
 func (st *stream) listen(id bus.RoomID, place uint64) {
 	var r *room
 	var n uint64 // number of the newest message that the page has
-	hidden := 0  // number of hidden messages that the page knows
+	hidden := 0  // number of deletions already sent
 	var known string
 	for {
 		rings := st.dataChanged.rings()
@@ -301,7 +301,7 @@ func (st *stream) listen(id bus.RoomID, place uint64) {
 	}
 }
 
-// say sends new messages in small parts, because the page cannot draw while it takes one.
+// sendBatch sends new messages in small chunks, because the browser cannot paint while it processes one.
 func (st *stream) say(out said) bool {
 	for ; !out.Fresh && len(out.Messages) > mostAtOnce; out.Messages = out.Messages[mostAtOnce:] {
 		if !st.send(event{Is: "said", Data: said{Messages: out.Messages[:mostAtOnce]}}) {

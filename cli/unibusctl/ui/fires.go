@@ -19,47 +19,47 @@ import (
 // mostAlarms is how many alerts of a group the page lists.
 const mostAlarms = 100
 
-// fires is what fires now, the worst first.
+// firingAlerts lists the firing alerts, most severe first.
 type fires struct {
 	Groups []group `json:"groups"`
-	Known  bool    `json:"known"` // all rooms were read
+	Known  bool    `json:"known"` // the history of every room has been read
 }
 
 // group has the alerts of a room with the same name.
 type group struct {
 	Room    bus.RoomID `json:"room,omitempty"`
 	Name    string     `json:"name"`
-	Says    string     `json:"says"` // of the first one
-	Rank    int        `json:"rank"` // 0: critical, or nobody knows; 1: a warning; 2: only to know
+	Says    string     `json:"says"` // text of the first alert
+	Rank    int        `json:"rank"` // 0: critical or unknown; 1: warning; 2: info
 	N       int        `json:"n"`
 	Over    bool       `json:"over,omitempty"`
 	Since   *time.Time `json:"since,omitempty"`
 	Until   *time.Time `json:"until,omitempty"`
-	Heard   *time.Time `json:"heard,omitempty"` // when one of them was reported last
+	Heard   *time.Time `json:"heard,omitempty"` // time of the latest report
 	Seq     uint64     `json:"seq,omitempty"`   // of the first message
-	Waiting int        `json:"waiting"`         // how many nobody has
-	By      []string   `json:"by,omitempty"`    // who has the others
-	Take    []string   `json:"take,omitempty"`  // which messages to name to take them; empty: the person may not
+	Waiting int        `json:"waiting"`         // number of unacknowledged alerts
+	By      []string   `json:"by,omitempty"`    // users who acknowledged the others
+	Take    []string   `json:"take,omitempty"`  // sequence ranges that acknowledge the group; empty: not permitted
 	Links   []string   `json:"links,omitempty"`
-	Shared  string     `json:"shared,omitempty"` // labels that all have
+	Shared  string     `json:"shared,omitempty"` // labels common to all alerts
 	Alarms  []alarm    `json:"alarms"`
 }
 
 // alarm is one alert of a group.
 type alarm struct {
-	ID   string `json:"id"` // the same here and in each message about it
+	ID   string `json:"id"` // stable across all messages about the alert
 	Says string `json:"says"`
-	Own  string `json:"own"` // labels that not all in the group have
+	Own  string `json:"own"` // labels that are not common to the group
 	By   string `json:"by,omitempty"`
 }
 
-// ranks has the words with which programs say how bad something is.
+// severityRanks maps the severity labels of monitoring tools to alertGroup.Rank.
 var ranks = map[string]int{
 	"warning": 1, "warn": 1, "medium": 1, "moderate": 1, "average": 1, "minor": 1, "ticket": 1, "p3": 1, "sev3": 1,
 	"info": 2, "information": 2, "informational": 2, "notice": 2, "low": 2, "none": 2, "note": 2, "debug": 2, "p4": 2, "p5": 2, "sev4": 2,
 }
 
-// fires returns what fires in all rooms of the person.
+// loadFiringAlerts returns the firing alerts in all of the user's rooms.
 func (s *server) fires(context.Context) (any, error) {
 	t := s.talk
 	t.mu.Lock()
@@ -90,7 +90,7 @@ func (s *server) fires(context.Context) (any, error) {
 	return out, nil
 }
 
-// groups puts alerts of one room with the same name together.
+// groupByName groups the alerts of one room by name.
 func groups(all []alerts.Alert) (out []group) {
 	sorted := map[string][]alerts.Alert{}
 	var names []string
@@ -150,7 +150,7 @@ func latest(a *time.Time, b time.Time) *time.Time {
 	return &b
 }
 
-// labels returns those that without has not.
+// formatLabels formats labels as sorted key=value pairs, omitting the keys in without.
 func labels(all, without map[string]string) string {
 	var out []string
 	for _, k := range slices.Sorted(maps.Keys(all)) {
@@ -190,7 +190,8 @@ func reported(m client.Message, text, document []byte) (out []group) {
 	return out
 }
 
-// judge lets the alerts of the rooms know what was said, and asks who an unknown sender is.
+// processPending resolves the senders of queued messages, and applies the messages to their room's alert state,
+// until ctx ends.
 func (t *talk) judge(ctx context.Context) {
 	for {
 		rings := t.told.rings()
@@ -223,8 +224,8 @@ func (t *talk) judge(ctx context.Context) {
 	}
 }
 
-// past reads what a durable room has stored since the person has read it, and for as long as
-// alerts last. It reads at most the newest mostPast messages.
+// loadBacklog reads a durable room's unread messages, and those within alerts.MaxAge. It reads at most the
+// newest maxBacklog messages.
 func (t *talk) past(ctx context.Context, r *room) error {
 	api, id := t.server.API, r.ID()
 	newest, last, err := api.Messages(ctx, id, client.MessageQuery{Newest: true, Limit: 1})
@@ -258,14 +259,14 @@ func (t *talk) past(ctx context.Context, r *room) error {
 			return err
 		}
 		for _, g := range gaps {
-			if g.Reason == client.GapLost || read > 0 && g.Last > read { // a newcomer has missed nothing
+			if g.Reason == client.GapLost || read > 0 && g.Last > read { // retention is no loss for a new member
 				t.noteMissed(id, g.Err())
 			}
 		}
 		if len(page) == 0 {
 			break
 		}
-		if at == first { // without the members nobody would have what they have taken
+		if at == first { // acknowledgements count only if their sender is known
 			members, err := api.Members(ctx, id, true)
 			if err != nil {
 				return err
@@ -292,7 +293,7 @@ func (t *talk) past(ctx context.Context, r *room) error {
 	return nil
 }
 
-// take says in a room that the person has these alerts.
+// acknowledge publishes the user's acknowledgement of the alerts in these sequence ranges.
 func (s *server) take(ctx context.Context, id bus.RoomID, which []string) error {
 	r, err := s.talk.find(id)
 	for _, one := range which {

@@ -13,8 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/alerts"
 )
 
-// Alerts with one name are one group, which says since when, who has them, and in what they
-// differ.
+// Alerts with the same name form one group, with its start time, acknowledgements and differing labels.
 func TestGroups(t *testing.T) {
 	begin := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	var all []alerts.Alert
@@ -37,12 +36,12 @@ func TestGroups(t *testing.T) {
 	if !g.Since.Equal(begin.Add(time.Second)) || !g.Heard.Equal(begin.Add(149*time.Minute)) || g.Alarms[3].Own != "pod=3" {
 		t.Errorf("since %s, heard %s, %+v", g.Since, g.Heard, g.Alarms[3])
 	}
-	if other.Rank != 0 || other.Says != "db1: timeout" || !other.Since.Equal(begin) { // nobody knows how bad it is
+	if other.Rank != 0 || other.Says != "db1: timeout" || !other.Since.Equal(begin) { // unknown severity ranks as critical
 		t.Errorf("%+v", other)
 	}
 }
 
-// A notification names the sender and one line. From an encrypted room it says nothing.
+// Mentions match whole words, and a notification has the sender and one truncated line.
 func TestWhatCallsSomebody(t *testing.T) {
 	for text, want := range map[string]bool{"Alice, look": true, "cc @alice.": true, "alice-2 is down": false, "malice": false, "": false} {
 		if named(text, "alice") != want {
@@ -57,7 +56,7 @@ func TestWhatCallsSomebody(t *testing.T) {
 	}
 }
 
-// A time that Go reads and cannot write does not take the messages beside it from the page.
+// A timestamp that Go can parse but not marshal does not break the event that contains the alert.
 func TestAnAlertWithAnOddTime(t *testing.T) {
 	for _, at := range []string{"2026-12-17T10:00:00+24:00", "9999-12-31T23:00:00-10:00", "0000-01-01T00:00:00+10:00"} {
 		document := fmt.Appendf(nil, `{"groupKey":"g","status":"firing","alerts":[{"status":"firing","labels":{"alertname":"Down"},"startsAt":%q}]}`, at)

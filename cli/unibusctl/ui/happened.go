@@ -21,7 +21,7 @@ const (
 	alike      = time.Hour // equal events with less time between them are merged
 )
 
-// happening is one event of the history page. Words are the parts of its sentence;
+// happening is one event of the audit log page. Words are the parts of its sentence;
 // every second one is a name.
 type happening struct {
 	At    time.Time `json:"at"`    // of the newest repetition
@@ -80,7 +80,7 @@ var refusals = map[string][2]string{
 	"expired":   {"their access has ended", "unibusctl user set %s --expires 90d"},
 }
 
-// past is the data of the history page.
+// past is the data of the audit log page.
 type past struct {
 	Say    string      `json:"say"`
 	Since  time.Time   `json:"since"`
@@ -89,10 +89,10 @@ type past struct {
 	Cut    bool        `json:"cut"`    // there are older events
 }
 
-// span is a time of which the history page shows the events. An end that is zero is now.
+// timeRange is the period that the audit log page shows. A zero end means now.
 type span struct{ begin, end time.Time }
 
-// asked parses the filter of the history page, WHEN/USER/ROOM. Each part may be empty. WHEN is
+// asked parses the filter of the audit log page, WHEN/USER/ROOM. Each part may be empty. WHEN is
 // a number of hours until now, or BEGIN~END in seconds since 1970.
 func (s *server) asked(at string) (when func() span, user string, room bus.RoomID, err error) {
 	parts := append(strings.SplitN(at, "/", 3), "", "")
@@ -114,8 +114,8 @@ func (s *server) asked(at string) (when func() span, user string, room bus.RoomI
 	return func() span { return span{begin: s.now().Add(-time.Duration(hours) * time.Hour)} }, parts[1], room, err
 }
 
-// story returns the events of a time from the audit log. If user or room is set, it returns
-// only events about them. Those who are no admins see the changes in their own rooms.
+// loadAuditPage returns the audit events of a period, filtered by user and room if they are set. Non-admins see
+// only the changes in rooms that they own.
 func (s *server) story(ctx context.Context, when span, user string, room bus.RoomID) (any, error) {
 	begin, end, now := when.begin.UTC().Truncate(time.Millisecond), when.end, s.now().UTC().Truncate(time.Millisecond)
 	if !end.IsZero() && end.Before(now) {
@@ -154,8 +154,8 @@ func (s *server) story(ctx context.Context, when span, user string, room bus.Roo
 	return out, nil
 }
 
-// owned returns the newest changes in the rooms that the person owns, and the names of those who
-// are there. cut is true if there may be more.
+// auditOfOwnedRooms returns the newest audit records of the rooms that the user owns, and the names of their
+// members. truncated is true if there may be more.
 func (s *server) owned(ctx context.Context, q bus.AuditQuery) (all []bus.AuditRecord, names map[string]string, cut bool, err error) {
 	var rooms []*room
 	s.talk.mu.Lock()
@@ -187,8 +187,8 @@ func (s *server) owned(ctx context.Context, q bus.AuditQuery) (all []bus.AuditRe
 }
 
 // newest reads the audit log backwards from now, or q.Until, to q.Since, or until it has read
-// mostPages pages. It returns all records since the time back. The API returns the
-// oldest records of a query first, so newest queries one span of time after the other,
+// maxAuditPages pages. It returns all records since the time oldest. The API returns the
+// oldest records of a query first, so this function queries one span of time after the other,
 // each twice as long as the last. If q.User is set, records with that user as actor
 // are included.
 func newest(ctx context.Context, read func(context.Context, bus.AuditQuery) ([]bus.AuditRecord, string, error), q bus.AuditQuery, now time.Time) (all []bus.AuditRecord, back time.Time, err error) {
@@ -240,7 +240,7 @@ func newest(ctx context.Context, read func(context.Context, bus.AuditQuery) ([]b
 func tell(records []bus.AuditRecord, names map[string]string) []happening {
 	slices.SortStableFunc(records, func(a, b bus.AuditRecord) int { return a.At.Compare(b.At) })
 	events := []happening{}
-	newest := map[string]int{} // index of the newest event, by like
+	newest := map[string]int{} // index of the newest event, by mergeKey
 	for _, r := range records {
 		e, ok := eventOf(r, names)
 		if !ok {
@@ -320,7 +320,7 @@ func eventOf(r bus.AuditRecord, names map[string]string) (happening, bool) {
 	case r.Kind == bus.AuditConnect && r.Result == "allow":
 		e.Is, e.Why, e.like = "connect", "", "connect "+r.User
 		say("%u connected")
-	case r.Kind == bus.AuditConnect && names[r.User] == "": // strangers can use any number of keys
+	case r.Kind == bus.AuditConnect && names[r.User] == "": // merged, because a client can use any number of keys
 		e.Is, e.like, e.Words, e.Why = "no", "strangers", []string{"Somebody with an unknown key was not let in"}, ""
 	case r.Kind == bus.AuditConnect:
 		e.Is, e.like = "no", "deny "+r.User
@@ -355,7 +355,7 @@ func eventOf(r bus.AuditRecord, names map[string]string) (happening, bool) {
 	return e, true
 }
 
-// headline returns the sentence at the top of the history page: which users could not
+// headline returns the sentence at the top of the audit log page: which users could not
 // connect.
 func headline(events []happening) string {
 	var out []happening

@@ -61,7 +61,7 @@ func TestTheNewestIsRead(t *testing.T) {
 	}
 }
 
-// Spans without records cost nothing: a person's month is read to its beginning.
+// Empty periods do not count towards the page limit, so a quiet month is read to its start.
 func TestAQuietMonthOfTheAudit(t *testing.T) {
 	now := time.Date(2026, 12, 15, 0, 0, 0, 0, time.UTC)
 	q := bus.AuditQuery{Since: now.AddDate(0, -1, 0), User: "bob", Limit: 500}
@@ -71,7 +71,7 @@ func TestAQuietMonthOfTheAudit(t *testing.T) {
 	}
 }
 
-// A day in the past has its own entries, and no others.
+// Queries for a past day stay within that day, and invalid filters are rejected.
 func TestADayOfTheAudit(t *testing.T) {
 	end := time.Date(2026, 12, 15, 0, 0, 0, 0, time.UTC)
 	begin, read := end.Add(-24*time.Hour), 0

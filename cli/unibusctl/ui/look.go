@@ -30,8 +30,8 @@ type head struct {
 type heardRoom struct {
 	bus.RoomGrant
 	Unread int   `json:"unread"`
-	Calls  bool  `json:"calls,omitempty"`  // it may call the person
-	Called *call `json:"called,omitempty"` // the newest message that does
+	Calls  bool  `json:"calls,omitempty"`  // notifications are enabled
+	Called *call `json:"called,omitempty"` // the latest notification
 }
 
 func (t *talk) admin() bool {
@@ -40,7 +40,7 @@ func (t *talk) admin() bool {
 	return t.me != nil && t.me.Role == bus.Admin
 }
 
-// top returns the head of every page. It makes no requests.
+// loadHeader returns the header data from cached state, without any request.
 func (s *server) top(context.Context) (any, error) {
 	h := head{NKey: s.API.Key().NKey(), Keys: s.places.keys(), Rooms: []heardRoom{}, Invited: []bus.RoomInvitation{}, Dots: []string{}, Names: []string{}}
 	p := s.watch.picture()
@@ -75,11 +75,11 @@ type roomPage struct {
 	bus.RoomDetail
 	Files  []bus.BlobInfo `json:"files"`
 	Hooks  []bus.HookInfo `json:"hooks"`
-	Number string         `json:"number"` // safety number of an encrypted room, to compare with other members
-	Keyed  bool           `json:"keyed"`  // the person has the key of the room, if it needs one
+	Number string         `json:"number"` // fingerprint of an encrypted room, to compare with other members
+	Keyed  bool           `json:"keyed"`  // the user has the key of the room, if it needs one
 	Say    string         `json:"say"`    // why its key is not available
 
-	Appointed []appointed `json:"appointed"` // owners whom admins have appointed since the number was compared
+	Appointed []appointed `json:"appointed"` // owners whom admins have appointed since the fingerprint was verified
 	Verify    string      `json:"verify"`    // the command that accepts them
 }
 

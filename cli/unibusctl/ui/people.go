@@ -13,7 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// people is what an admin sees on the people page: all users, who is connected, and
+// people is what an admin sees on the users page: all users, who is connected, and
 // open invites.
 type people struct {
 	Say     string           `json:"say"`
@@ -78,12 +78,12 @@ func (s *server) everybody(ctx context.Context) (any, error) {
 	return out, nil
 }
 
-// handles returns the people whom the person may know: admins know all, and others whom they
-// share a room with.
+// knownHandles returns the handles for autocompletion: all users for an admin, and otherwise those who share a
+// room with the user.
 func (s *server) handles(ctx context.Context) []string {
 	known := map[string]bool{}
 	if s.talk.admin() {
-		all, _ := s.API.AllUsers(ctx, bus.UserQuery{}) // without an answer they type the name
+		all, _ := s.API.AllUsers(ctx, bus.UserQuery{}) // on error there are just fewer suggestions
 		for _, u := range all {
 			if u.Hook == "" && u.Status == bus.Active && !u.Expired {
 				known[string(u.Handle)] = true
@@ -111,17 +111,17 @@ func (s *server) guests(ctx context.Context) (any, error) {
 	return s.watch.seat(list.Connections), nil
 }
 
-// mine is what a person who is no admin sees on the people page: their own access.
+// ownAccessPage is what a non-admin sees on the users page: their own rooms and quota.
 type mine struct {
 	bus.UserDetail
 	Say    string                   `json:"say"`
 	With   map[bus.RoomID][]string  `json:"with"`  // handles of the other members; a missing room was not requested
-	Until  map[bus.RoomID]time.Time `json:"until"` // when the person's own shift ends
+	Until  map[bus.RoomID]time.Time `json:"until"` // expiry of the user's temporary memberships
 	Budget bus.Budget               `json:"budget"`
-	Rekey  []string                 `json:"rekey"` // commands that replace the person's key
+	Rekey  []string                 `json:"rekey"` // commands that replace the user's key
 }
 
-// mostRooms limits for how many rooms mine asks for the members.
+// maxRoomsQueried limits views that need one API request per room.
 const mostRooms = 40
 
 func (s *server) mine(ctx context.Context) (any, error) {

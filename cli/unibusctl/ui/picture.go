@@ -15,9 +15,9 @@ import (
 
 // States of a node.
 const (
-	leads = "leads" // it serves, and leads JetStream
+	leads = "leads" // healthy, and the JetStream meta leader
 	up    = "ok"
-	sick  = "sick" // it answers, but has a problem
+	sick  = "sick" // reachable, but has a problem
 	down  = "down"
 )
 
@@ -38,14 +38,14 @@ type picture struct {
 	Saved    *saved        `json:"saved,omitempty"`
 }
 
-// saved is the newest backup; with the time zero none is on record.
+// backupInfo describes the latest backup. At is zero if none is recorded.
 type saved struct {
 	At  time.Time `json:"at"`
-	Old bool      `json:"old"` // one should have been made since, because there is one each night
+	Old bool      `json:"old"` // older than maxBackupAge
 	Say string    `json:"say"` // its size, and the machine that has it
 }
 
-// backupsEvery is how old the newest backup may be.
+// maxBackupAge is the age at which the nightly backup counts as overdue.
 const backupsEvery = 26 * time.Hour
 
 type station struct {
@@ -55,7 +55,7 @@ type station struct {
 	More  string     `json:"more"`
 	Since *time.Time `json:"since,omitempty"`
 
-	serves bool // a sick node may still serve
+	serves bool // a degraded node may still serve
 }
 
 // trouble is a problem, with the commands that repair it.
@@ -104,8 +104,8 @@ type node struct {
 	told   *bus.ClusterNode // what another node reports about it; nil: no report
 }
 
-// draw computes the picture from what the nodes report about themselves (health) and
-// about each other (known). local means that all nodes run on this machine.
+// buildClusterView computes the cluster page from what the nodes report about themselves (health) and about each
+// other (cluster). local means that all nodes run on this machine.
 func draw(health []nodes.Health, known *bus.Cluster, now time.Time, local bool) picture {
 	var all []node
 	named := true
@@ -145,7 +145,7 @@ func draw(health []nodes.Health, known *bus.Cluster, now time.Time, local bool) 
 	if p.Off || 2*answer < len(all) { // a node that still serves will lose its lease soon
 		p.together(len(all) - answer)
 	}
-	if answer == 0 && len(all) > 0 && !local { // then nothing is known about them
+	if answer == 0 && len(all) > 0 && !local { // the fault may be in the local network
 		p.Say, p.Short = "This machine reaches no node.", "no connection"
 		for i := range p.Stations {
 			p.Stations[i].Word = "not reached"
@@ -198,8 +198,8 @@ func nickname(url string) string {
 	return ":" + port
 }
 
-// together replaces the problems of single nodes by one: too many nodes are down,
-// which is why the others cannot serve. gone is the number of nodes that are down.
+// mergeQuorumLoss replaces the problems of single nodes with one for the lost quorum. downCount is the number of
+// nodes that are down.
 func (p *picture) together(gone int) {
 	all := trouble{What: "The nodes have no quorum", Then: "Until two nodes serve, nobody new is let in, nothing is stored, and nobody can be revoked."}
 	if gone > 0 {
@@ -284,8 +284,7 @@ func number(n int) string {
 	return fmt.Sprint(n)
 }
 
-// sentence sets Say and Short, the summary of the cluster. answer is the number of
-// nodes that are not down.
+// setSummary sets Summary and ShortSummary. reachable is the number of nodes that are not down.
 func (p *picture) sentence(answer int) {
 	var bad []station
 	for _, s := range p.Stations {

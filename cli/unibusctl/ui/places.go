@@ -15,23 +15,22 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// places stores the read position of each durable room, and other settings of the
-// page, in a file beside the identity. The browser cannot store them, because the
-// port, and with it the page's origin, changes with each run. Other processes of the same
-// person may use the file too. It is safe for concurrent use.
+// prefsStore keeps the read cursor of each durable room, drafts and settings in a file beside the identity.
+// Browser storage would not work, because the origin changes with each run. Other processes of the same user may
+// share the file. It is safe for concurrent use.
 type places struct {
 	path string
 
 	mu    sync.Mutex
-	known bool // the file existed, so that a room it does not name is new to the person
+	known bool // the file existed, so a room that it lacks is entirely unread
 	marks
 	saved bool
-	keyed bool // Keys was set here, and is not saved yet
+	keyed bool // Shortcuts has unsaved changes
 
-	drafted map[bus.RoomID]bool   // Drafts was set here, and is not saved yet
-	called  map[bus.RoomID]bool   // the same for Calls
-	rewound map[bus.RoomID]bool   // Read was moved back here, and is not saved yet
-	sealed  map[bus.RoomID]string // drafts for encrypted rooms, which no disk may have
+	drafted map[bus.RoomID]bool   // rooms with an unsaved draft
+	called  map[bus.RoomID]bool   // rooms with an unsaved notification setting
+	rewound map[bus.RoomID]bool   // rooms whose cursor was rewound and is not saved yet
+	sealed  map[bus.RoomID]string // drafts that stay in memory, such as those for encrypted rooms
 }
 
 // marks is the content of the file.
@@ -40,11 +39,11 @@ type marks struct {
 	Keys  string                `json:"keys"`  // "off" disables keyboard shortcuts of one key
 	Nodes map[string]string     `json:"nodes"` // names by API address, because a node that is down cannot report its name
 
-	// ReadAt is a time at which the room had stored all that was read. It reveals a restore.
+	// ReadAt is a time by which the room had stored every read message. It is used to detect a restore.
 	ReadAt map[bus.RoomID]time.Time `json:"read_at,omitempty"`
 
-	Drafts map[bus.RoomID]string `json:"drafts,omitempty"` // what the person has begun to write
-	Calls  map[bus.RoomID]bool   `json:"calls,omitempty"`  // rooms that may call the person
+	Drafts map[bus.RoomID]string `json:"drafts,omitempty"` // unsent messages
+	Calls  map[bus.RoomID]bool   `json:"calls,omitempty"`  // rooms with notifications enabled
 }
 
 // mostDraft limits a draft on disk, in bytes.
@@ -65,7 +64,7 @@ func openPlaces(path string) (*places, error) {
 	return p, nil
 }
 
-// load adds what the file has: the later one of two places counts.
+// load merges the file into memory. Of two read cursors the later one wins.
 func (p *places) load() error {
 	data, err := os.ReadFile(p.path)
 	if err != nil {
@@ -92,7 +91,7 @@ func (p *places) load() error {
 	return nil
 }
 
-// merged returns what another page has written, and in its place what was set here.
+// mergeByRoom returns the values on disk, overridden by the local values of the dirty rooms.
 func merged[T any](there, here map[bus.RoomID]T, set map[bus.RoomID]bool) map[bus.RoomID]T {
 	out := map[bus.RoomID]T{}
 	for id, v := range there {
@@ -114,7 +113,7 @@ func (p *places) draft(id bus.RoomID) string {
 	return cmp.Or(p.sealed[id], p.Drafts[id])
 }
 
-// setDraft keeps what the person has begun to write in a room; on disk only if keep is true.
+// setDraft stores a room's draft, and writes it to disk only if persist is true.
 func (p *places) setDraft(id bus.RoomID, text string, keep bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -137,7 +136,7 @@ func (p *places) calls(id bus.RoomID) bool {
 	return p.Calls[id]
 }
 
-// setCalls says whether a room may call the person.
+// setNotify enables or disables notifications for a room.
 func (p *places) setCalls(id bus.RoomID, on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -166,7 +165,7 @@ func (p *places) rewind(id bus.RoomID, seq uint64) {
 	p.Read[id], p.rewound[id], p.saved = seq, true, false
 }
 
-// moveAt moves a read position forward. See marks.ReadAt for at.
+// moveAt moves a read position forward. See prefsFile.ReadAt for at.
 func (p *places) moveAt(id bus.RoomID, seq uint64, at time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -198,7 +197,7 @@ func (p *places) setKeys(keys string) {
 	p.Keys, p.keyed, p.saved = keys, true, false
 }
 
-// save writes the file if something has changed, with what others have written there.
+// save merges with the file on disk and rewrites it, if anything has changed.
 func (p *places) save() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -207,7 +206,7 @@ func (p *places) save() error {
 	}
 	if folder, err := os.Open(filepath.Dir(p.path)); err == nil { // the file itself is replaced, so its lock would protect nothing
 		defer folder.Close()  //nolint:errcheck // it is only read, and closing it releases the lock
-		_ = term.Lock(folder) // without locks, the last mark of another process may be lost
+		_ = term.Lock(folder) // without locking, another process's last update may be lost
 	}
 	_ = p.load() // a file that is gone or damaged is written anew
 	data, err := json.Marshal(p.marks)

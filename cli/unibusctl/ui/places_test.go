@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// Two pages of one person keep the marks of each other, and the later one of two places.
+// Two processes of one user preserve each other's settings, and the later read cursor wins.
 func TestPlacesOfTwoPages(t *testing.T) {
 	path := t.TempDir() + "/alice.nk.read"
 	open := func() *places {
@@ -50,8 +50,7 @@ func TestPlacesOfTwoPages(t *testing.T) {
 	}
 }
 
-// Drafts outlast the page, and those of two pages are kept. What was written for an encrypted
-// room is never on disk.
+// Drafts survive a restart and are merged across processes. Drafts for encrypted rooms never reach the disk.
 func TestDrafts(t *testing.T) {
 	path := t.TempDir() + "/alice.nk.read"
 	open := func() *places {

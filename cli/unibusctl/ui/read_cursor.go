@@ -20,8 +20,8 @@ func (t *talk) noteMissed(id bus.RoomID, why error) {
 	t.server.dataChanged.ring()
 }
 
-// reopen makes follow subscribe to a restored room again. Its sequence numbers are reused, so the
-// open pages would take new messages for known ones, and the alerts would ignore them.
+// resubscribe makes syncRooms subscribe to a restored room again. Its sequence numbers are reused, so open tabs
+// and the alert state would mistake new messages for duplicates.
 func (t *talk) reopen(id bus.RoomID) {
 	t.mu.Lock()
 	r := t.rooms[id]
@@ -33,14 +33,14 @@ func (t *talk) reopen(id bus.RoomID) {
 	t.again.ring()
 }
 
-// sawLocked notes the time of a stored message that a page may show. The caller holds talk.mu.
+// sawLocked notes the time of a stored message that a page may show. The caller holds roomManager.mu.
 func (r *room) sawLocked(at time.Time) {
 	if at.After(r.newestAt) {
 		r.newestAt = at
 	}
 }
 
-// readCursor returns the newest message that the person has read in a durable room that ends
+// readCursor returns the newest message that the user has read in a durable room that ends
 // with last. After a restore it moves the cursor back before the messages that have come since.
 func (t *talk) readCursor(ctx context.Context, id bus.RoomID, last uint64, lastAt time.Time) (uint64, error) {
 	places := t.server.places

@@ -29,8 +29,8 @@ type hit struct {
 	message
 }
 
-// search reads the stored messages of the person's rooms, as the servers have no index and
-// cannot read encrypted ones. Nothing of it is kept.
+// search scans the stored messages of the user's rooms locally, because the servers have no index and cannot
+// read encrypted rooms. Nothing is cached.
 func (s *server) search(ctx context.Context, in request) (found, error) {
 	ctx, cancel := context.WithTimeout(ctx, searchWithin)
 	defer cancel()
@@ -77,7 +77,7 @@ func (s *server) search(ctx context.Context, in request) (found, error) {
 }
 
 func (s *server) searchRoom(ctx context.Context, id bus.RoomID, want stored.Wanted) ([]hit, error) {
-	r, err := s.talk.await(ctx, id) // right after the start, "nothing was found" would be untrue
+	r, err := s.talk.await(ctx, id) // wait, or a search right after startup would find nothing
 	if err != nil || !r.Durable() {
 		return nil, err
 	}

@@ -56,24 +56,24 @@ const mostBody = 4 << 20
 type Options struct {
 	Listen string                                        // loopback address, host:port; port 0 means any free port
 	Open   bool                                          // open the page in a browser
-	API    *client.Client                                // acts as the person
-	Bus    client.DialConfig                             // also as the person; Run adds its callbacks
+	API    *client.Client                                // acts as the user
+	Bus    client.DialConfig                             // also as the user; Run adds its callbacks
 	Reach  nodes.Reach                                   // for the health of the nodes
 	Places string                                        // file with the read positions
 	Hook   func(made bus.HookCreated) (url, curl string) // returns the URL of a hook, and a curl command that uses it
-	Rekey  func(of bus.Handle) []string                  // returns the commands that replace the person's key
+	Rekey  func(of bus.Handle) []string                  // returns the commands that replace the user's key
 	Rand   io.Reader
 	// Join returns the command that redeems an invite.
 	Join func(ctx context.Context, token string) (string, error)
 }
 
-// server is the process behind the page.
+// server is the HTTP backend of the web UI.
 type server struct {
 	Options
 	*door
 	console       *term.Console
-	dataChanged   *bell // state of the bus, or messages
-	accessChanged *bell // somebody's access
+	dataChanged   *bell // notified when messages or the cluster's state change
+	accessChanged *bell // notified when a user's access changes
 	talk          *talk
 	watch         *watch
 	places        *places
@@ -83,7 +83,7 @@ type server struct {
 	streams []*stream // open streams, the oldest first
 }
 
-// Run serves the page until ctx ends or the person's identity is refused for good. Its
+// Run serves the page until ctx ends or the user's identity is permanently rejected. Its
 // first line on stdout is the URL of the page.
 func Run(ctx context.Context, c *term.Console, o Options) error {
 	at, err := netip.ParseAddrPort(o.Listen)
@@ -125,7 +125,7 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 	parts.Go(func() {
 		<-ctx.Done()
 		if bus.CodeOf(context.Cause(ctx)) == bus.Unauthenticated {
-			<-time.After(time.Second) // a page that is between two streams shall hear why, too
+			<-time.After(time.Second) // lets a reconnecting tab receive the reason too
 		}
 		bound, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // time to send the pages their last event
 		defer cancel()
@@ -144,7 +144,7 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 	return ctx.Err()
 }
 
-// links prints a new link each time the person presses Enter: for another tab, or
+// links prints a new link each time the user presses Enter: for another tab, or
 // because the first link has expired.
 func (s *server) links(ctx context.Context) {
 	lines := s.console.Enters(ctx)
@@ -207,7 +207,7 @@ func (s *server) handler() http.Handler {
 		})
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !s.admitted(r) { // a deadline that ends later than it should would break an open page
+		if !s.admitted(r) { // a read deadline would break the event stream of a session
 			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(strangersWithin))
 		}
 		h := w.Header()
@@ -245,7 +245,7 @@ func (s *server) welcome(w http.ResponseWriter, r *http.Request) {
 }
 
 // read decodes the JSON body of a request. It refuses unknown fields, and bodies of
-// more than most bytes.
+// more than limit bytes.
 func read(r *http.Request, most int64, into any) error {
 	d := json.NewDecoder(http.MaxBytesReader(nil, r.Body, most))
 	d.DisallowUnknownFields()

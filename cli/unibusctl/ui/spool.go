@@ -9,9 +9,8 @@ import (
 	"os"
 )
 
-// spooled is the body of a request in a temporary file, because its digest must be signed before
-// the first byte is sent. It may be meant for an encrypted room, so the disk gets it under a key
-// that only this process has.
+// spoolFile buffers an upload in a temporary file, because its digest must be signed before the first byte is
+// sent. It may be meant for an encrypted room, so it is encrypted with a key that only this process has.
 type spooled struct {
 	cipher.StreamReader
 	file *os.File
@@ -42,7 +41,7 @@ func spool(body io.Reader, key []byte) (*spooled, error) {
 // stream needs no nonce, because each file has a key of its own.
 func (s *spooled) stream() cipher.Stream { return cipher.NewCTR(s.key, make([]byte, aes.BlockSize)) }
 
-// Seek can only begin again, which is all that an upload does.
+// Seek supports only rewinding to the start, which is all that an upload needs.
 func (s *spooled) Seek(offset int64, whence int) (int64, error) {
 	if offset != 0 || whence != io.SeekStart {
 		return 0, errors.ErrUnsupported

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// A file on its way to a room can be read again and again, but not from the disk.
+// A spooled upload can be read repeatedly, and is encrypted on disk.
 func TestTheDiskCannotReadAnUpload(t *testing.T) {
 	text := strings.Repeat("hunter2 ", 10_000)
 	s, err := spool(strings.NewReader(text), make([]byte, secretSize))

@@ -23,8 +23,8 @@ const (
 	keptBytes = 256 << 10
 	mostText  = 16 << 10 // bytes of one message that the page shows; the command line shows all
 	pageSize  = 60       // messages of a durable room in one request
-	mostNews  = 50_000   // unread messages of which the page knows the place
-	mostPast  = 20_000   // stored messages that it reads at the start, per room
+	mostNews  = 50_000   // unread messages whose position is tracked
+	mostPast  = 20_000   // stored messages read at startup, per room
 	mostHear  = 6        // rooms that are subscribed at the same time
 	askAgain  = 30 * time.Second
 	askWithin = 12 * time.Second // enough for two nodes that time out and a third that answers
@@ -58,15 +58,15 @@ type message struct {
 }
 
 // place returns the read position of a message: its sequence in a durable room, and
-// otherwise its number N.
+// otherwise its Index.
 func (m message) place() uint64 { return cmp.Or(m.Seq, m.N) }
 
-// talk receives the messages of all rooms of the person. It is safe for concurrent
+// roomManager subscribes to all of the user's rooms, and caches their recent messages. It is safe for concurrent
 // use.
 type talk struct {
 	server *server
-	again  bell // wakes run, which then calls follow
-	told   bell // wakes judge
+	again  bell // wakes run, which then calls syncRooms
+	told   bell // wakes processPending
 
 	mu     sync.Mutex
 	conn   *client.Conn // nil until the first connection
@@ -79,40 +79,40 @@ type talk struct {
 	broken map[bus.RoomID]error  // why the stored messages of a room that is not in rooms cannot be read
 }
 
-// room is a room to which talk is subscribed.
+// room is the state of one subscribed room.
 type room struct {
 	*client.Room
 	hearing *client.Hearing
 
 	n      uint64    // number of messages received
 	heard  []message // the newest messages
-	size   int       // bytes of text in heard
-	news   []uint64  // places of the unread messages
-	lost   int       // unread messages before them
+	size   int       // bytes of text in recent
+	news   []uint64  // positions of the unread messages
+	lost   int       // number of older unread messages, whose positions are not tracked
 	read   uint64    // read position
-	hidden []uint64  // sequences of messages that somebody has hidden since the subscription
-	called *call     // the newest message that calls the person; nil: none since the subscription
+	hidden []uint64  // sequence numbers of the messages deleted since the subscription
+	called *call     // the latest notification; nil: none since the subscription
 
 	newestAt time.Time // when the newest message that a page may have shown was stored
 
 	people  map[bus.UserKey]bus.MemberInfo // present and former members
-	asked   map[bus.UserKey]time.Time      // when people was last requested because it lacks a sender
-	meeting sync.Mutex                     // guards asked, and lets others wait for the answer
+	asked   map[bus.UserKey]time.Time      // last member lookup for each unknown sender
+	meeting sync.Mutex                     // guards lookedUpAt, and serialises lookups
 
 	state  alerts.State
-	judged uint64     // state knows all messages up to this one
-	fresh  []unjudged // later ones, which it does not know yet
+	judged uint64     // alertState includes all messages up to this sequence number
+	fresh  []unjudged // messages not yet applied to alertState
 }
 
-// unread returns the number of messages that the person has not seen.
+// unread returns the number of messages that the user has not seen.
 func (r *room) unread() int { return r.lost + len(r.news) }
 
 func newTalk(s *server) *talk {
 	return &talk{server: s, status: client.Disconnected, rooms: map[bus.RoomID]*room{}, missed: map[bus.RoomID]string{}, broken: map[bus.RoomID]error{}}
 }
 
-// run connects to the bus and stays subscribed to the person's rooms until ctx ends.
-// It returns an error if the identity is refused for good.
+// run connects to the bus and stays subscribed to the user's rooms until ctx ends.
+// It returns an error if the identity is permanently rejected.
 func (t *talk) run(ctx context.Context, cfg client.DialConfig) error {
 	ctx, end := context.WithCancelCause(ctx)
 	cfg.OnStatus = func(s client.Status) {
@@ -168,8 +168,8 @@ func (t *talk) run(ctx context.Context, cfg client.DialConfig) error {
 	}
 }
 
-// follow asks the API for the person and their rooms, and subscribes to new rooms. It
-// returns true if both the API and the NATS servers refuse the person. This is the
+// follow asks the API for the user and their rooms, and subscribes to new rooms. It
+// returns true if both the API and the NATS servers refuse the user. This is the
 // only sign of a revoked key for somebody who was not connected at that moment.
 func (t *talk) follow(ctx context.Context) (out bool) {
 	asking, cancel := context.WithTimeout(ctx, askWithin)
@@ -203,7 +203,7 @@ func (t *talk) follow(ctx context.Context) (out bool) {
 	return false
 }
 
-// forget unsubscribes from the rooms that are not in now.
+// forget unsubscribes from the rooms that are not in grants.
 func (t *talk) forget(now []bus.RoomGrant) {
 	var gone []*client.Hearing
 	t.mu.Lock()
@@ -223,7 +223,7 @@ func (t *talk) forget(now []bus.RoomGrant) {
 }
 
 // hear subscribes to a room, unless it is subscribed already, and counts the unread
-// messages. If it fails, the next follow tries again.
+// messages. If it fails, the next syncRooms tries again.
 func (t *talk) hear(ctx context.Context, conn *client.Conn, g bus.RoomGrant) {
 	t.mu.Lock()
 	_, heard := t.rooms[g.Room]
@@ -242,7 +242,7 @@ func (t *talk) hear(ctx context.Context, conn *client.Conn, g bus.RoomGrant) {
 	if err != nil {
 		return
 	}
-	if c.Durable() { // after the subscription, so that none misses a message that the other one has not
+	if c.Durable() { // after subscribing, so that no message falls between backlog and subscription
 		if err = t.past(ctx, r); err != nil {
 			hearing.Unsubscribe()
 			t.mu.Lock()
@@ -287,7 +287,7 @@ func (t *talk) heard(r *room, m client.Message) {
 	}
 }
 
-// hide forgets the text of a message that somebody has hidden, and tells the open pages.
+// handleDeleted drops the text of a deleted message, and notifies the open tabs.
 func (t *talk) hide(r *room, seq uint64) {
 	t.mu.Lock()
 	defer t.server.dataChanged.ring()
@@ -306,7 +306,7 @@ func (t *talk) hide(r *room, seq uint64) {
 	}
 }
 
-// hiddenSince returns the messages that were hidden after the first n of them.
+// deletedSince returns the sequence numbers of the deleted messages, skipping the first n.
 func (t *talk) hiddenSince(r *room, n int) []uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -336,7 +336,7 @@ func (t *talk) shown(m client.Message) message {
 	return s
 }
 
-// find returns a subscribed room. It returns NotFound if the person is not a member,
+// find returns a subscribed room. It returns NotFound if the user is not a member,
 // and Unavailable if the room is not subscribed yet.
 func (t *talk) find(id bus.RoomID) (*room, error) {
 	t.mu.Lock()
@@ -355,7 +355,7 @@ func (t *talk) find(id bus.RoomID) (*room, error) {
 	return nil, bus.E(bus.Unavailable, "room %s cannot be heard yet", id)
 }
 
-// await is like find, but waits until a new room is subscribed, or ctx ends.
+// await is like findRoom, but waits until a new room is subscribed, or ctx ends.
 func (t *talk) await(ctx context.Context, id bus.RoomID) (*room, error) {
 	for {
 		rings := t.server.dataChanged.rings()
@@ -371,7 +371,7 @@ func (t *talk) await(ctx context.Context, id bus.RoomID) (*room, error) {
 	}
 }
 
-// settle waits up to five seconds until a room that the person has just joined is
+// settle waits up to five seconds until a room that the user has just joined is
 // subscribed, so that the page can show it at once.
 func (t *talk) settle(ctx context.Context, id bus.RoomID) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -412,9 +412,9 @@ func (t *talk) history(ctx context.Context, r *room, before uint64) (page []mess
 	if before == 0 {
 		found, err = r.History(ctx, client.MessageQuery{Newest: true, Limit: pageSize})
 		more = len(found) > 0 && found[0].Seq > 1
-		if err == nil && len(found) == 0 { // perhaps the newest ones are all hidden
+		if err == nil && len(found) == 0 { // perhaps the newest ones are all deleted
 			var at time.Time
-			if before, at, err = r.Place(ctx, client.FromNow()); !at.IsZero() { // no: the page has no key for them, and none for older ones
+			if before, at, err = r.Place(ctx, client.FromNow()); !at.IsZero() { // not deleted but undecryptable, like all older ones
 				before = 0
 			}
 		}
@@ -433,8 +433,8 @@ func (t *talk) history(ctx context.Context, r *room, before uint64) (page []mess
 	return page, more, nil
 }
 
-// around reads a page of messages of a durable room that has a place in it, with some before
-// it, or all that were stored after a place. later is true if there may be newer ones.
+// loadAround reads the page of a durable room that starts after position-before. hasNewer is true if there may
+// be newer messages.
 func (t *talk) around(ctx context.Context, r *room, place, before uint64) (page []message, later bool, err error) {
 	after := place - min(place, before)
 	found, err := r.History(ctx, client.MessageQuery{After: after, Limit: pageSize})
@@ -452,7 +452,7 @@ func (t *talk) around(ctx context.Context, r *room, place, before uint64) (page 
 	return page, len(found) > 0, err
 }
 
-// earlier reads the messages right before a sequence. Hidden and expired messages
+// earlier reads the messages right before a sequence. Deleted and expired messages
 // leave holes in the sequences, so it looks further back until it finds some.
 func earlier(ctx context.Context, r *client.Room, before uint64) (found []client.Message, more bool, err error) {
 	for back := uint64(pageSize); ; back *= 4 {
@@ -494,9 +494,8 @@ func (t *talk) name(ctx context.Context, r *room, messages []message) {
 	}
 }
 
-// know returns when a sender is known, or cannot be now: it asks for each at most every five
-// seconds. A limit for the whole room would leave the second of two newcomers without a name,
-// and what they take with nobody.
+// resolveSender reloads the members if sender is unknown, at most every five seconds per sender. A limit per
+// room would leave the second of two new members unnamed, and ignore their acknowledgements.
 func (t *talk) know(ctx context.Context, r *room, sender bus.UserKey) {
 	t.mu.Lock()
 	_, known := r.people[sender]
@@ -512,7 +511,7 @@ func (t *talk) know(ctx context.Context, r *room, sender bus.UserKey) {
 	}
 }
 
-// meet asks who is in the room.
+// loadMembers fetches and caches the room's members.
 func (t *talk) meet(ctx context.Context, r *room) {
 	ctx, cancel := context.WithTimeout(ctx, askWithin)
 	defer cancel()
@@ -530,7 +529,7 @@ func (t *talk) call(r *room, members []bus.MemberInfo) {
 	}
 }
 
-// readUpTo records that the person has read a room up to a position.
+// readUpTo records that the user has read a room up to a position.
 func (t *talk) readUpTo(r *room, place uint64) {
 	t.mu.Lock()
 	if place > r.read {
@@ -548,8 +547,8 @@ func (t *talk) readUpTo(r *room, place uint64) {
 	t.server.dataChanged.ring()
 }
 
-// standing returns the number of messages received, the read position, and the place of the
-// first unread message; 0: there is none.
+// readState returns the number of messages received, the read cursor, and the position of the first unread
+// message, or 0 if there is none.
 func (t *talk) standing(r *room) (heard, read, news uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -557,7 +556,7 @@ func (t *talk) standing(r *room) (heard, read, news uint64) {
 	case r.lost > 0:
 		news = r.read + 1
 	case len(r.news) > 0:
-		news = slices.Min(r.news) // they come in the order of their sender
+		news = slices.Min(r.news) // positions are in sender order, not sorted
 	}
 	return r.n, r.read, news
 }

@@ -29,19 +29,19 @@ type watch struct {
 	eyes   int // number of open pages
 	opened bell
 	health []nodes.Health
-	known  *bus.Cluster      // the nodes' reports about each other; nil: none, or the person is no admin
-	told   time.Time         // when known was received
+	known  *bus.Cluster      // the nodes' reports about each other; nil: none, or the user is no admin
+	told   time.Time         // when cluster was received
 	since  map[string]change // by name of the node
 	seen   picture
 	saved  *saved
-	asked  time.Time              // when saved was requested
+	asked  time.Time              // when backup was last requested
 	seats  map[bus.UserKey]string // the node to which each user was last connected while it was up
 }
 
 // change is the last time a node failed or came back.
 type change struct {
 	well bool
-	at   time.Time // zero: the state has not changed since the first look
+	at   time.Time // zero: the state has not changed since the first poll
 }
 
 func newWatch(s *server) *watch {
@@ -86,7 +86,7 @@ func (w *watch) run(ctx context.Context) {
 	}
 }
 
-// look asks all nodes for their health, and, if the person is an admin, one node for
+// look asks all nodes for their health, and, if the user is an admin, one node for
 // its view of the cluster.
 func (w *watch) look(ctx context.Context) {
 	var known *bus.Cluster
@@ -144,7 +144,7 @@ func (w *watch) look(ctx context.Context) {
 	w.server.dataChanged.ring()
 }
 
-// backup asks once a minute when the last backup was made. Only records of level 7 say so.
+// pollBackup requests the time of the latest backup, at most once a minute. Backups are audited from level 7 on.
 func (w *watch) backup(ctx context.Context) {
 	w.mu.Lock()
 	ask := w.known != nil && w.known.Level >= 7 && w.server.now().Sub(w.asked) >= time.Minute
@@ -159,7 +159,7 @@ func (w *watch) backup(ctx context.Context) {
 	defer cancel()
 	last, _, err := w.server.API.Audit(ctx, bus.AuditQuery{Action: admin.BackupCreate, Result: "ok", Newest: true, Limit: 1})
 	if err != nil {
-		return // the old answer counts
+		return // keep the previous result
 	}
 	s := &saved{Old: true}
 	if len(last) > 0 {
@@ -170,7 +170,7 @@ func (w *watch) backup(ctx context.Context) {
 	w.saved = s
 }
 
-// picture returns the result of the last look.
+// picture returns the result of the latest poll.
 func (w *watch) picture() picture {
 	w.mu.Lock()
 	defer w.mu.Unlock()
