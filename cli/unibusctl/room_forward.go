@@ -154,7 +154,7 @@ func roomCallCommand(a *app) *cli.Command {
 			"UNIBUS_OPEN and UNIBUS_RINGS in the environment.\n\n" +
 			"   unibusctl room pager alerts --ntfy https://ntfy.example.org --link ann\n   unibusctl room pager alerts --ntfy https://ntfy.example.org",
 		Flags: append(sharedFlags(a, &c.Shared, "call"),
-			&cli.StringFlag{Name: "ntfy", Usage: "page through the ntfy server at this `URL`", Action: orNone(into(&server, ntfy.Parse))},
+			&cli.StringFlag{Name: "ntfy", Usage: "page through the ntfy server at this `URL`", Action: orNone(into(&server, ntfy.ParseURL))},
 			&cli.StringFlag{Name: "link", Usage: "only print the link that subscribes the phone of `USER`", Action: orNone(into(&link, bus.ParseHandle))},
 			&cli.StringFlag{Name: "exec", Usage: "page through this shell `COMMAND`, which runs for each person", Destination: &c.Forward.Command},
 			&cli.StringFlag{Name: "first", Usage: "escalation steps: page the members of these `ROOMS` first, one room after the other (a comma list)", Action: orNone(into(&c.Steps, parseRooms))},
@@ -215,7 +215,7 @@ func printLink(ctx context.Context, a *app, m member, c talk.Calling, who bus.Ha
 	if !slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == who && m.Role.MayPublish() }) {
 		return bus.E(bus.NotFound, "%s may not write in room %s, and is not paged", who, c.Room).WithHint("unibusctl room add %s %s --role writer", c.Room, who)
 	}
-	link, page := c.Ntfy.Link(who)
+	link, page := c.Ntfy.SubscribeLinks(who)
 	if a.JSON {
 		return a.Print(map[string]any{"user": who, "link": link, "page": page}, nil)
 	}

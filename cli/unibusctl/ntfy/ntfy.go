@@ -27,13 +27,13 @@ import (
 )
 
 const (
-	within = 10 * time.Second // limit for one notification
+	notifyTimeout = 10 * time.Second // limit for one notification
 	// replayWindow is how far back Listen requests button presses. ntfy keeps them for 12 hours.
-	remembered = "24h"
+	replayWindow = "24h"
 	// idleTimeout is longer than the server's keepalive interval of 45 s.
-	alive = 2 * time.Minute
+	idleTimeout = 2 * time.Minute
 
-	mostRedirects = 10
+	maxRedirects = 10
 )
 
 // Server is an ntfy server. It is safe for concurrent use.
@@ -43,23 +43,23 @@ type Server struct {
 }
 
 // Notification is a push notification. It replaces the recipient's earlier notification with the same Name.
-type Note struct {
+type Notification struct {
 	To     bus.Handle
 	Name   string
 	Title  string
 	Text   string
-	Rings  bool   // ring at the highest priority; otherwise update silently
+	Urgent bool   // ring at the highest priority; otherwise update silently
 	Button string // token that the acknowledge button posts; empty: no button
 }
 
 // ButtonPress is a press of a notification's acknowledge button.
-type Press struct {
+type ButtonPress struct {
 	By     bus.Handle // the user whose topic received the press
 	Button string
 }
 
-// Parse parses the URL of a server.
-func Parse(s string) (*url.URL, error) {
+// ParseURL parses the URL of a server.
+func ParseURL(s string) (*url.URL, error) {
 	u, err := url.Parse(s)
 	if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "" || u.RawQuery+u.Fragment != "" {
 		return nil, bus.E(bus.Invalid, "the address of an ntfy server looks like https://ntfy.example.org")
@@ -74,23 +74,23 @@ func (s *Server) mac(words ...string) []byte {
 	return mac.Sum(nil)
 }
 
-var lower = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
+var lowerBase32 = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
-func (s *Server) topic(purpose string, who bus.Handle) string {
-	return "ub" + lower.EncodeToString(s.mac(purpose, string(who))[:16])
+func (s *Server) topic(purpose string, user bus.Handle) string {
+	return "ub" + lowerBase32.EncodeToString(s.mac(purpose, string(user))[:16])
 }
 
 // topicURL returns the URL of a topic without the server's credentials, for use by a phone.
-func (s *Server) address(topic string) *url.URL {
+func (s *Server) topicURL(topic string) *url.URL {
 	u := *s.URL
 	u.User, u.Path = nil, u.Path+"/"+topic
 	return &u
 }
 
-// Link returns the link by which the ntfy app of a person subscribes, and the same address for a
+// SubscribeLinks returns the link by which the ntfy app of a person subscribes, and the same address for a
 // browser.
-func (s *Server) Link(who bus.Handle) (link, page string) {
-	u := s.address(s.topic("hears", who))
+func (s *Server) SubscribeLinks(user bus.Handle) (link, page string) {
+	u := s.topicURL(s.topic("hears", user))
 	page = u.String()
 	if u.Scheme == "http" {
 		u.RawQuery = "secure=false"
@@ -101,49 +101,52 @@ func (s *Server) Link(who bus.Handle) (link, page string) {
 
 // SignButton returns a button token that binds a payload to a user, a room and an expiry time. A stolen token
 // can do nothing but submit that payload.
-func (s *Server) Sign(room bus.RoomID, who bus.Handle, says string, until time.Time) string {
-	text := fmt.Sprintf("%s.%s.%d", says, who, until.Unix())
+func (s *Server) SignButton(room bus.RoomID, user bus.Handle, payload string, until time.Time) string {
+	text := fmt.Sprintf("%s.%s.%d", payload, user, until.Unix())
 	return text + "." + hex.EncodeToString(s.mac("says", string(room), text)[:16])
 }
 
 // VerifyButton returns the payload of a button press, and whether its token is unexpired and valid for this room
 // and user.
-func (s *Server) Said(room bus.RoomID, p Press, now time.Time) (says string, ok bool) {
-	says, _, _ = strings.Cut(p.Button, ".")
+func (s *Server) VerifyButton(room bus.RoomID, p ButtonPress, now time.Time) (payload string, ok bool) {
+	payload, _, _ = strings.Cut(p.Button, ".")
 	var until int64
 	if part := strings.Split(p.Button, "."); len(part) == 4 {
 		_, _ = fmt.Sscan(part[2], &until)
 	}
-	valid := hmac.Equal([]byte(s.Sign(room, p.By, says, time.Unix(until, 0))), []byte(p.Button))
-	return says, valid && now.Unix() <= until
+	valid := hmac.Equal([]byte(s.SignButton(room, p.By, payload, time.Unix(until, 0))), []byte(p.Button))
+	return payload, valid && now.Unix() <= until
 }
 
 // Notify sends a notification.
-func (s *Server) Notify(ctx context.Context, n Note) error {
-	message := map[string]any{"topic": s.topic("hears", n.To), "sequence_id": n.Name, "title": n.Title, "message": n.Text, "priority": 2}
-	if n.Rings {
+func (s *Server) Notify(ctx context.Context, n Notification) error {
+	message := map[string]any{
+		"topic": s.topic("hears", n.To), "sequence_id": n.Name, "title": n.Title, "message": n.Text,
+		"priority": 2,
+	}
+	if n.Urgent {
 		message["priority"] = 5
 	}
 	if n.Button != "" {
 		message["actions"] = []map[string]any{{
 			"action": "http", "label": "I have it", "method": http.MethodPost, "clear": true,
-			"url": s.address(s.topic("says", n.To)).String(), "body": n.Button,
+			"url": s.topicURL(s.topic("says", n.To)).String(), "body": n.Button,
 		}}
 	}
 	body, err := json.Marshal(message)
 	if err != nil {
 		return bus.E(bus.Internal, "encode a notification: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, within)
+	ctx, cancel := context.WithTimeout(ctx, notifyTimeout)
 	defer cancel()
-	answer, err := s.ask(ctx, http.MethodPost, "/", bytes.NewReader(body))
+	resp, err := s.doRequest(ctx, http.MethodPost, "/", bytes.NewReader(body))
 	if err == nil {
-		err = answer.Close()
+		err = resp.Close()
 	}
 	return err
 }
 
-func (s *Server) ask(ctx context.Context, method, path string, body io.Reader) (io.ReadCloser, error) {
+func (s *Server) doRequest(ctx context.Context, method, path string, body io.Reader) (io.ReadCloser, error) {
 	to := *s.URL
 	to.Path, to.RawQuery, _ = strings.Cut(to.Path+path, "?")
 	r, err := http.NewRequestWithContext(ctx, method, to.String(), body)
@@ -151,29 +154,30 @@ func (s *Server) ask(ctx context.Context, method, path string, body io.Reader) (
 		return nil, bus.E(bus.Internal, "ask the ntfy server: %w", err)
 	}
 	client := http.Client{CheckRedirect: func(next *http.Request, before []*http.Request) error {
-		if next.Method != method || len(before) >= mostRedirects { // a redirect that changes the method drops the notification, and still returns 200
+		// a redirect that changes the method drops the notification, and still returns 200
+		if next.Method != method || len(before) >= maxRedirects {
 			return http.ErrUseLastResponse
 		}
 		return nil
 	}}
-	answer, err := client.Do(r)
+	resp, err := client.Do(r)
 	if err != nil {
-		return nil, bus.E(bus.Unavailable, "the ntfy server does not answer: %w", hideTopic(err))
+		return nil, bus.E(bus.Unavailable, "the ntfy server does not answer: %w", redactURL(err))
 	}
-	if answer.StatusCode != http.StatusOK {
-		defer answer.Body.Close() //nolint:errcheck // it is read only
-		if to, err := answer.Location(); err == nil {
+	if resp.StatusCode != http.StatusOK {
+		defer resp.Body.Close() //nolint:errcheck // it is read only
+		if to, err := resp.Location(); err == nil {
 			return nil, bus.E(bus.Unavailable, "the ntfy server redirects to %s://%s: use that address", to.Scheme, to.Host)
 		}
 		var why struct{ Error string }
-		_ = json.NewDecoder(io.LimitReader(answer.Body, 4096)).Decode(&why)
-		return nil, bus.E(bus.Unavailable, "the ntfy server answers %s: %s", answer.Status, cmp.Or(why.Error, "no reason"))
+		_ = json.NewDecoder(io.LimitReader(resp.Body, 4096)).Decode(&why)
+		return nil, bus.E(bus.Unavailable, "the ntfy server answers %s: %s", resp.Status, cmp.Or(why.Error, "no reason"))
 	}
-	return answer.Body, nil
+	return resp.Body, nil
 }
 
-// hideTopic removes the URL, which holds topics and a password, from an error of net/http.
-func hideTopic(err error) error {
+// redactURL removes the URL, which holds topics and a password, from an error of net/http.
+func redactURL(err error) error {
 	if e := new(url.Error); errors.As(err, &e) {
 		return e.Err
 	}
@@ -182,29 +186,29 @@ func hideTopic(err error) error {
 
 // Listen calls pressed for each button press by these users, including those within replayWindow, until the
 // connection ends.
-func (s *Server) Listen(ctx context.Context, people []bus.Handle, pressed func(Press)) error {
-	if len(people) == 0 {
+func (s *Server) Listen(ctx context.Context, users []bus.Handle, pressed func(ButtonPress)) error {
+	if len(users) == 0 {
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	of, topics := map[string]bus.Handle{}, []string{}
-	for _, who := range people {
-		topic := s.topic("says", who)
-		of[topic], topics = who, append(topics, topic)
+	userByTopic, topics := map[string]bus.Handle{}, []string{}
+	for _, user := range users {
+		topic := s.topic("says", user)
+		userByTopic[topic], topics = user, append(topics, topic)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	silent := time.AfterFunc(alive, cancel) // detects a dead connection
-	defer silent.Stop()
-	answer, err := s.ask(ctx, http.MethodGet, "/"+strings.Join(topics, ",")+"/json?since="+remembered, nil)
+	idleTimer := time.AfterFunc(idleTimeout, cancel) // detects a dead connection
+	defer idleTimer.Stop()
+	resp, err := s.doRequest(ctx, http.MethodGet, "/"+strings.Join(topics, ",")+"/json?since="+replayWindow, nil)
 	if err != nil {
 		return err
 	}
-	defer answer.Close() //nolint:errcheck // it is read only
-	for lines := bufio.NewScanner(answer); lines.Scan(); silent.Reset(alive) {
+	defer resp.Close() //nolint:errcheck // it is read only
+	for lines := bufio.NewScanner(resp); lines.Scan(); idleTimer.Reset(idleTimeout) {
 		var m struct{ Event, Topic, Message string }
-		if json.Unmarshal(lines.Bytes(), &m) == nil && m.Event == "message" && of[m.Topic] != "" {
-			pressed(Press{of[m.Topic], strings.TrimSpace(m.Message)})
+		if json.Unmarshal(lines.Bytes(), &m) == nil && m.Event == "message" && userByTopic[m.Topic] != "" {
+			pressed(ButtonPress{userByTopic[m.Topic], strings.TrimSpace(m.Message)})
 		}
 	}
 	return bus.E(bus.Unavailable, "the ntfy server has closed the connection")

@@ -16,19 +16,19 @@ import (
 )
 
 // One user's topics reveal nothing about another's, and machines with the same secret derive the same topics.
-func TestTopicsBelongToOnePerson(t *testing.T) {
-	u, err := Parse("https://:token@ntfy.example.org/base/")
+func TestTopicsArePerUser(t *testing.T) {
+	u, err := ParseURL("https://:token@ntfy.example.org/base/")
 	if err != nil {
 		t.Fatal(err)
 	}
 	one, two, other := &Server{u, []byte("secret")}, &Server{u, []byte("secret")}, &Server{u, []byte("another")}
 	seen := map[string]bool{}
 	for _, s := range []*Server{one, other} {
-		for _, who := range []bus.Handle{"ann", "bob"} {
-			link, page := s.Link(who)
-			for _, topic := range []string{strings.TrimPrefix(link, "ntfy://ntfy.example.org/base/"), s.topic("says", who)} {
+		for _, user := range []bus.Handle{"ann", "bob"} {
+			link, page := s.SubscribeLinks(user)
+			for _, topic := range []string{strings.TrimPrefix(link, "ntfy://ntfy.example.org/base/"), s.topic("says", user)} {
 				if seen[topic] || len(topic) != 28 || strings.Contains(topic, "/") {
-					t.Errorf("%s of %s", topic, who)
+					t.Errorf("%s of %s", topic, user)
 				}
 				seen[topic] = true
 			}
@@ -37,48 +37,51 @@ func TestTopicsBelongToOnePerson(t *testing.T) {
 			}
 		}
 	}
-	a, _ := one.Link("ann")
-	if b, _ := two.Link("ann"); a != b {
+	a, _ := one.SubscribeLinks("ann")
+	if b, _ := two.SubscribeLinks("ann"); a != b {
 		t.Error("two machines of the caller call different phones")
 	}
 	for _, bad := range []string{"", "ntfy.example.org", "ftp://x", "https://", "https://x/?a=b"} {
-		if _, err := Parse(bad); bus.CodeOf(err) != bus.Invalid {
+		if _, err := ParseURL(bad); bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("%q: %v", bad, err)
 		}
 	}
 }
 
 // A button token is valid only for its payload, user and room, and only until it expires.
-func TestButtons(t *testing.T) {
+func TestButtonTokenVerification(t *testing.T) {
 	s, now := &Server{Secret: []byte("secret")}, time.Unix(1_800_000_000, 0)
-	good := s.Sign("alerts", "ann", "12-15", now.Add(time.Hour))
-	if says, ok := s.Said("alerts", Press{"ann", good}, now); !ok || says != "12-15" {
-		t.Errorf("%q, %t", says, ok)
+	good := s.SignButton("alerts", "ann", "12-15", now.Add(time.Hour))
+	if payload, ok := s.VerifyButton("alerts", ButtonPress{"ann", good}, now); !ok || payload != "12-15" {
+		t.Errorf("%q, %t", payload, ok)
 	}
 	for what, c := range map[string]struct {
 		room bus.RoomID
-		Press
+		ButtonPress
 		later time.Duration
 	}{
-		"another room":    {"ops", Press{"ann", good}, 0},
-		"another person":  {"alerts", Press{"bob", good}, 0},
-		"too old":         {"alerts", Press{"ann", good}, 2 * time.Hour},
-		"more alerts":     {"alerts", Press{"ann", strings.Replace(good, "12-15", "12-99", 1)}, 0},
-		"a longer time":   {"alerts", Press{"ann", strings.Replace(good, "180000", "190000", 1)}, 0},
-		"another handle":  {"alerts", Press{"bob", strings.Replace(good, "ann", "bob", 1)}, 0},
-		"nothing":         {"alerts", Press{"ann", ""}, 0},
-		"dots":            {"alerts", Press{"ann", "..."}, 0},
-		"another secret":  {"alerts", Press{"ann", (&Server{Secret: []byte("x")}).Sign("alerts", "ann", "12-15", now.Add(time.Hour))}, 0},
-		"a part of a mac": {"alerts", Press{"ann", good[:len(good)-2]}, 0},
+		"another room":   {"ops", ButtonPress{"ann", good}, 0},
+		"another person": {"alerts", ButtonPress{"bob", good}, 0},
+		"too old":        {"alerts", ButtonPress{"ann", good}, 2 * time.Hour},
+		"more alerts":    {"alerts", ButtonPress{"ann", strings.Replace(good, "12-15", "12-99", 1)}, 0},
+		"a longer time":  {"alerts", ButtonPress{"ann", strings.Replace(good, "180000", "190000", 1)}, 0},
+		"another handle": {"alerts", ButtonPress{"bob", strings.Replace(good, "ann", "bob", 1)}, 0},
+		"nothing":        {"alerts", ButtonPress{"ann", ""}, 0},
+		"dots":           {"alerts", ButtonPress{"ann", "..."}, 0},
+		"another secret": {"alerts", ButtonPress{
+			"ann",
+			(&Server{Secret: []byte("x")}).SignButton("alerts", "ann", "12-15", now.Add(time.Hour)),
+		}, 0},
+		"a part of a mac": {"alerts", ButtonPress{"ann", good[:len(good)-2]}, 0},
 	} {
-		if says, ok := s.Said(c.room, c.Press, now.Add(c.later)); ok {
-			t.Errorf("%s counts: %s", what, says)
+		if payload, ok := s.VerifyButton(c.room, c.ButtonPress, now.Add(c.later)); ok {
+			t.Errorf("%s counts: %s", what, payload)
 		}
 	}
 }
 
 // Notify sends a button, and Listen reports its press with the user. Errors leak no topic or password.
-func TestServer(t *testing.T) {
+func TestNotifyAndListen(t *testing.T) {
 	answers := make(chan string, 1)
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST /", func(w http.ResponseWriter, r *http.Request) {
@@ -87,7 +90,8 @@ func TestServer(t *testing.T) {
 			Priority       int
 			Actions        []struct{ URL, Body string }
 		}
-		if _, password, _ := r.BasicAuth(); json.NewDecoder(r.Body).Decode(&m) != nil || password != "token" || m.Priority != 5 || len(m.Actions) != 1 {
+		if _, password, _ := r.BasicAuth(); json.NewDecoder(r.Body).Decode(&m) != nil || password != "token" ||
+			m.Priority != 5 || len(m.Actions) != 1 {
 			t.Errorf("%+v", m)
 		}
 		if m.Message == "refused" {
@@ -109,37 +113,42 @@ func TestServer(t *testing.T) {
 	})
 	h := httptest.NewServer(mux)
 	defer h.Close()
-	u, _ := Parse(strings.Replace(h.URL, "http://", "http://:token@", 1))
+	u, _ := ParseURL(strings.Replace(h.URL, "http://", "http://:token@", 1))
 	s := &Server{u, []byte("secret")}
-	if err := s.Notify(t.Context(), Note{To: "ann", Name: "alerts", Text: "disk full", Rings: true, Button: "1-1"}); err != nil {
+	if err := s.Notify(t.Context(), Notification{
+		To: "ann", Name: "alerts", Text: "disk full", Urgent: true,
+		Button: "1-1",
+	}); err != nil {
 		t.Fatal(err)
 	}
-	var got []Press
-	_ = s.Listen(t.Context(), []bus.Handle{"ann", "bob"}, func(p Press) { got = append(got, p) })
-	if len(got) != 1 || got[0] != (Press{"ann", "1-1"}) {
+	var got []ButtonPress
+	_ = s.Listen(t.Context(), []bus.Handle{"ann", "bob"}, func(p ButtonPress) { got = append(got, p) })
+	if len(got) != 1 || got[0] != (ButtonPress{"ann", "1-1"}) {
 		t.Errorf("heard: %+v", got)
 	}
-	if err := s.Notify(t.Context(), Note{To: "ann", Text: "refused", Rings: true, Button: "x"}); err == nil || !strings.Contains(err.Error(), "limit reached") {
+	if err := s.Notify(t.Context(), Notification{To: "ann", Text: "refused", Urgent: true, Button: "x"}); err == nil ||
+		!strings.Contains(err.Error(), "limit reached") {
 		t.Error(err)
 	}
 	h.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
-	if err := s.Listen(ctx, []bus.Handle{"ann"}, nil); err == nil || strings.Contains(err.Error(), "/ub") || strings.Contains(err.Error(), "token") {
+	if err := s.Listen(ctx, []bus.Handle{"ann"}, nil); err == nil || strings.Contains(err.Error(), "/ub") ||
+		strings.Contains(err.Error(), "token") {
 		t.Errorf("the log would show a secret: %v", err)
 	}
 }
 
 // A redirect that drops the notification is an error, which names the correct address.
-func TestRedirectCallsNobody(t *testing.T) {
+func TestRedirectIsAnError(t *testing.T) {
 	h := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
 			http.Redirect(w, r, "/moved", http.StatusMovedPermanently)
 		}
 	}))
 	defer h.Close()
-	u, _ := Parse(h.URL)
-	err := (&Server{u, []byte("secret")}).Notify(t.Context(), Note{To: "ann", Text: "disk full", Rings: true})
+	u, _ := ParseURL(h.URL)
+	err := (&Server{u, []byte("secret")}).Notify(t.Context(), Notification{To: "ann", Text: "disk full", Urgent: true})
 	if err == nil || !strings.Contains(err.Error(), "redirects to "+h.URL) {
 		t.Errorf("somebody counts as called: %v", err)
 	}

@@ -45,8 +45,8 @@ type Calling struct {
 func (t *Talk) Call(ctx context.Context, c Calling) error {
 	return t.hold(ctx, c.Shared, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
 		return (&caller{
-			Console: t.Console, API: t.API, Calling: c, room: r, pressed: make(chan ntfy.Press, 100),
-			state: alerts.State{Caller: t.API.Key(), Name: c.Name}, duty: map[bus.RoomID][]bus.Handle{}, shown: map[string]string{}, done: map[ntfy.Press]bool{},
+			Console: t.Console, API: t.API, Calling: c, room: r, pressed: make(chan ntfy.ButtonPress, 100),
+			state: alerts.State{Caller: t.API.Key(), Name: c.Name}, duty: map[bus.RoomID][]bus.Handle{}, shown: map[string]string{}, done: map[ntfy.ButtonPress]bool{},
 			requests: make(chan []bus.AccessRequestInfo), told: map[string]bool{}, owners: map[bus.RoomID][]string{},
 		}).run(ctx, next, at)
 	})
@@ -73,10 +73,10 @@ type caller struct {
 	missed   []string          // users whom that step failed to reach
 	missedAt time.Time
 	calm     time.Time // no silent update before this time
-	pressed  chan ntfy.Press
-	done     map[ntfy.Press]bool // presses already handled: ntfy replays recent ones
-	hears    []bus.Handle        // users whose button presses are subscribed to
-	deaf     func()              // cancels that subscription
+	pressed  chan ntfy.ButtonPress
+	done     map[ntfy.ButtonPress]bool // presses already handled: ntfy replays recent ones
+	hears    []bus.Handle              // users whose button presses are subscribed to
+	deaf     func()                    // cancels that subscription
 }
 
 func (c *caller) run(ctx context.Context, next uint64, at time.Time) error {
@@ -340,10 +340,10 @@ func (c *caller) notify(ctx context.Context, who, says string, rings bool) error
 		return c.Forward.Once(ctx, client.Message{Room: c.Room, Topic: "alert", Sender: c.state.Caller, Data: []byte(says)}, string(c.people[c.state.Caller].Handle),
 			"UNIBUS_TO="+who, "UNIBUS_OPEN="+strconv.Itoa(len(waiting)), "UNIBUS_RINGS="+strconv.FormatBool(rings))
 	}
-	n := ntfy.Note{To: bus.Handle(who), Name: string(c.Room), Title: fmt.Sprintf("%s: %d open", c.Room, len(waiting)), Text: says, Rings: rings}
+	n := ntfy.Notification{To: bus.Handle(who), Name: string(c.Room), Title: fmt.Sprintf("%s: %d open", c.Room, len(waiting)), Text: says, Urgent: rings}
 	if len(waiting) > 0 {
 		which := fmt.Sprintf("%d-%d", waiting[0].Seq, waiting[len(waiting)-1].Seq)
-		n.Button = c.Ntfy.Sign(c.Room, n.To, which, c.Forward.Hold.Time().Add(alerts.Lasts))
+		n.Button = c.Ntfy.SignButton(c.Room, n.To, which, c.Forward.Hold.Time().Add(alerts.Lasts))
 	}
 	return c.Ntfy.Notify(ctx, n)
 }
@@ -366,7 +366,7 @@ func (c *caller) hear(ctx context.Context) {
 	go func() {
 		for wait := time.Second; ctx.Err() == nil; wait = min(2*wait, again) { // retries use up the rate limit that pages need
 			begun := time.Now()
-			err := c.Ntfy.Listen(ctx, people, func(p ntfy.Press) {
+			err := c.Ntfy.Listen(ctx, people, func(p ntfy.ButtonPress) {
 				select {
 				case c.pressed <- p:
 				case <-ctx.Done():
@@ -387,8 +387,8 @@ func (c *caller) hear(ctx context.Context) {
 
 // handleButtonPress publishes a user's acknowledgement, if that user may publish in the room now. A repeated
 // press has no effect.
-func (c *caller) press(ctx context.Context, p ntfy.Press) {
-	which, ok := c.Ntfy.Said(c.Room, p, c.Forward.Hold.Time())
+func (c *caller) press(ctx context.Context, p ntfy.ButtonPress) {
+	which, ok := c.Ntfy.VerifyButton(c.Room, p, c.Forward.Hold.Time())
 	if !ok || c.done[p] || len(c.state.Waiting()) == 0 {
 		return
 	}

@@ -23,7 +23,7 @@ func TestRefusedButtonsLeaveRoomForCalls(t *testing.T) {
 		w.WriteHeader(http.StatusForbidden)
 	}))
 	defer h.Close()
-	u, err := ntfy.Parse(h.URL)
+	u, err := ntfy.ParseURL(h.URL)
 	if err != nil {
 		t.Fatal(err)
 	}
