@@ -46,7 +46,7 @@ func (t *Talk) Call(ctx context.Context, c Calling) error {
 	return t.hold(ctx, c.Shared, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
 		return (&caller{
 			Console: t.Console, API: t.API, Calling: c, room: r, pressed: make(chan ntfy.ButtonPress, 100),
-			state: alerts.State{Caller: t.API.Key(), Name: c.Name}, duty: map[bus.RoomID][]bus.Handle{}, shown: map[string]string{}, done: map[ntfy.ButtonPress]bool{},
+			state: alerts.State{Pager: t.API.Key(), Name: c.Name}, duty: map[bus.RoomID][]bus.Handle{}, shown: map[string]string{}, done: map[ntfy.ButtonPress]bool{},
 			requests: make(chan []bus.AccessRequestInfo), told: map[string]bool{}, owners: map[bus.RoomID][]string{},
 		}).run(ctx, next, at)
 	})
@@ -69,7 +69,7 @@ type caller struct {
 	asked    strangers
 	shown    map[string]string // text last sent to each user
 	retry    time.Time         // no page before this time, because the last one reached nobody
-	last     alerts.Call       // the latest step that this process has paged
+	last     alerts.Escalation // the latest step that this process has paged
 	missed   []string          // users whom that step failed to reach
 	missedAt time.Time
 	calm     time.Time // no silent update before this time
@@ -116,8 +116,8 @@ func (c *caller) run(ctx context.Context, next uint64, at time.Time) error {
 		case all := <-requests:
 			c.tellRequests(ctx, all)
 		case m := <-come:
-			c.state.Hear(m, c.who(ctx, m.Sender))
-			if alerts.Takes(m.Topic) {
+			c.state.Apply(m, c.who(ctx, m.Sender))
+			if alerts.IsAck(m.Topic) {
 				c.calm = time.Time{} // tell the other paged users at once
 			}
 			if next, at = m.Next, m.Time; len(come) > 0 || next < end { // catch up before paging: a later message may acknowledge
@@ -131,8 +131,8 @@ func (c *caller) run(ctx context.Context, next uint64, at time.Time) error {
 			return ctx.Err()
 		}
 		wait = c.work(ctx)
-		if len(c.state.Open()) > 0 || len(c.state.Told()) == 0 { // a standby must replay open alerts and pending resolutions
-			c.Forward.Hold.Done(c.state.Place(next, at))
+		if len(c.state.Open()) > 0 || len(c.state.Notified()) == 0 { // a standby must replay open alerts and pending resolutions
+			c.Forward.Hold.Done(c.state.Cursor(next, at))
 		}
 	}
 }
@@ -182,7 +182,7 @@ func (c *caller) onDuty(members []bus.MemberInfo) (all []bus.Handle) {
 // canPage reports whether a user may be paged, and may acknowledge alerts.
 func (c *caller) may(k bus.UserKey) bool {
 	m := c.people[k]
-	return m.Status == bus.Present && m.UserStatus == bus.Active && !m.Expired && m.Hook == "" && m.Role.MayPublish() && k != c.state.Caller
+	return m.Status == bus.Present && m.UserStatus == bus.Active && !m.Expired && m.Hook == "" && m.Role.MayPublish() && k != c.state.Pager
 }
 
 func (c *caller) mayNow(handle string) bool {
@@ -209,8 +209,8 @@ func (c *caller) who(ctx context.Context, k bus.UserKey) bus.MemberInfo {
 func (c *caller) work(ctx context.Context) time.Duration {
 	c.hear(ctx)
 	now, wait := c.Forward.Hold.Time(), time.Minute
-	c.state.Forget(now)
-	call, due := c.state.Next(now, c.Wait)
+	c.state.Expire(now)
+	call, due := c.state.NextStep(now, c.Wait)
 	switch missed := c.missedAt.Add(again); {
 	case call.Step == 0:
 		c.missed = nil
@@ -234,11 +234,11 @@ func (c *caller) work(ctx context.Context) time.Duration {
 // until the next update may be due.
 func (c *caller) tell(ctx context.Context, now time.Time) time.Duration {
 	var old []string
-	for _, h := range c.state.Told() {
-		if c.shown[h] != c.state.Says() {
+	for _, h := range c.state.Notified() {
+		if c.shown[h] != c.state.Summary() {
 			old = append(old, h)
 		} else if len(c.state.Open()) == 0 {
-			c.state.Settled(h)
+			c.state.ClearNotified(h)
 		}
 	}
 	if len(old) == 0 {
@@ -256,7 +256,7 @@ func (c *caller) tell(ctx context.Context, now time.Time) time.Duration {
 }
 
 // escalate pages the users of one step. Steps without users are skipped.
-func (c *caller) call(ctx context.Context, call alerts.Call) {
+func (c *caller) call(ctx context.Context, call alerts.Escalation) {
 	if err := c.ask(ctx); err != nil && ctx.Err() == nil {
 		c.Say("WARNING: calling those who were on duty before: %v", err)
 	}
@@ -275,7 +275,7 @@ func (c *caller) call(ctx context.Context, call alerts.Call) {
 	if !c.ring(ctx, who) && ctx.Err() == nil { // nobody was reached: escalate early
 		c.missed, c.retry = nil, c.Forward.Hold.Time().Add(again)
 		call.Since = c.retry.Add(-c.Wait)
-		c.state.Called(call, nil)
+		c.state.RecordPage(call, nil)
 	}
 }
 
@@ -298,8 +298,8 @@ func (c *caller) ring(ctx context.Context, who []string) bool {
 		return false
 	}
 	c.Say("paged %s", strings.Join(reached, ", "))
-	c.state.Called(c.last, reached)
-	c.room.Send(context.WithoutCancel(ctx), c.state.Message(c.last, reached)) // not awaited: paging continues without a quorum
+	c.state.RecordPage(c.last, reached)
+	c.room.Send(context.WithoutCancel(ctx), c.state.PageMessage(c.last, reached)) // not awaited: paging continues without a quorum
 	return true
 }
 
@@ -316,10 +316,10 @@ func (c *caller) reach(ctx context.Context, who []string, rings bool) (reached [
 		if c.mayNow(h) {
 			return false
 		}
-		c.state.Settled(h)
+		c.state.ClearNotified(h)
 		return true
 	})
-	says, errs := c.state.Says(), make([]error, len(who))
+	says, errs := c.state.Summary(), make([]error, len(who))
 	var all sync.WaitGroup
 	for i, h := range who {
 		all.Go(func() { errs[i] = c.notify(ctx, h, says, rings) })
@@ -335,15 +335,15 @@ func (c *caller) reach(ctx context.Context, who []string, rings bool) (reached [
 }
 
 func (c *caller) notify(ctx context.Context, who, says string, rings bool) error {
-	waiting := c.state.Waiting()
+	waiting := c.state.Unacked()
 	if c.Ntfy == nil {
-		return c.Forward.Once(ctx, client.Message{Room: c.Room, Topic: "alert", Sender: c.state.Caller, Data: []byte(says)}, string(c.people[c.state.Caller].Handle),
+		return c.Forward.Once(ctx, client.Message{Room: c.Room, Topic: "alert", Sender: c.state.Pager, Data: []byte(says)}, string(c.people[c.state.Pager].Handle),
 			"UNIBUS_TO="+who, "UNIBUS_OPEN="+strconv.Itoa(len(waiting)), "UNIBUS_RINGS="+strconv.FormatBool(rings))
 	}
 	n := ntfy.Notification{To: bus.Handle(who), Name: string(c.Room), Title: fmt.Sprintf("%s: %d open", c.Room, len(waiting)), Text: says, Urgent: rings}
 	if len(waiting) > 0 {
 		which := fmt.Sprintf("%d-%d", waiting[0].Seq, waiting[len(waiting)-1].Seq)
-		n.Button = c.Ntfy.SignButton(c.Room, n.To, which, c.Forward.Hold.Time().Add(alerts.Lasts))
+		n.Button = c.Ntfy.SignButton(c.Room, n.To, which, c.Forward.Hold.Time().Add(alerts.MaxAge))
 	}
 	return c.Ntfy.Notify(ctx, n)
 }
@@ -389,7 +389,7 @@ func (c *caller) hear(ctx context.Context) {
 // press has no effect.
 func (c *caller) press(ctx context.Context, p ntfy.ButtonPress) {
 	which, ok := c.Ntfy.VerifyButton(c.Room, p, c.Forward.Hold.Time())
-	if !ok || c.done[p] || len(c.state.Waiting()) == 0 {
+	if !ok || c.done[p] || len(c.state.Unacked()) == 0 {
 		return
 	}
 	if err := c.ask(ctx); err != nil {
@@ -406,9 +406,9 @@ func (c *caller) press(ctx context.Context, p ntfy.ButtonPress) {
 		c.Say("WARNING: %s has pressed a button, but may not write in room %s now", p.By, c.Room)
 		return
 	}
-	if c.state.Take(which, string(p.By)) {
+	if c.state.Ack(which, string(p.By)) {
 		c.calm = time.Time{} // update the notification at once, as confirmation
-		c.room.Send(context.WithoutCancel(ctx), alerts.Has(which, string(p.By)))
+		c.room.Send(context.WithoutCancel(ctx), alerts.AckMessage(which, string(p.By)))
 	}
 }
 
@@ -426,7 +426,7 @@ func (t *Talk) Take(ctx context.Context, id bus.RoomID, which string) error {
 			}
 			which = fmt.Sprintf("1-%d", next-1)
 		}
-		sending := r.Send(ctx, alerts.Has(which, ""))
+		sending := r.Send(ctx, alerts.AckMessage(which, ""))
 		if !t.Pretty() {
 			return t.awaitAnswer(ctx, r, sending)
 		}

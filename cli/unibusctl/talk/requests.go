@@ -34,7 +34,7 @@ func (c *caller) watchRequests(ctx context.Context) {
 // publishRequests publishes access requests in the alert room, so that they are paged like alerts. It does not
 // repeat a message that is still in flight.
 func (c *caller) tellRequests(ctx context.Context, all []bus.AccessRequestInfo) {
-	for _, m := range c.state.Requests(all, func(id bus.RoomID) []string { return c.ownersOf(ctx, id) }) {
+	for _, m := range c.state.RequestMessages(all, func(id bus.RoomID) []string { return c.ownersOf(ctx, id) }) {
 		if !c.told[m.Topic] {
 			c.told[m.Topic] = true
 			c.room.Send(context.WithoutCancel(ctx), m)
@@ -61,7 +61,7 @@ func (c *caller) ownersOf(ctx context.Context, id bus.RoomID) []string {
 // because only they can approve it. If no owner can be paged, the users on call are paged instead.
 func (c *caller) withOwners(ctx context.Context, duty []string) (who []string) {
 	others := false
-	for _, a := range c.state.Waiting() {
+	for _, a := range c.state.Unacked() {
 		owners := []string{}
 		if a.Room != "" {
 			owners = c.ownersOf(ctx, a.Room)

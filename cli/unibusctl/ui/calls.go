@@ -57,8 +57,8 @@ type unjudged struct {
 func (r *room) hears(m unjudged) {
 	alarm := false
 	if m.Seq > r.judged {
-		r.state.Hear(m.Message, r.people[m.Sender])
-		alarm = slices.ContainsFunc(r.state.Waiting(), func(a alerts.Alert) bool { return a.Seq == m.Seq })
+		r.state.Apply(m.Message, r.people[m.Sender])
+		alarm = slices.ContainsFunc(r.state.Unacked(), func(a alerts.Alert) bool { return a.Seq == m.Seq })
 	}
 	if alarm || m.names {
 		r.called = callOf(r, m.Message, m.place, alarm)

@@ -75,11 +75,11 @@ func (s *server) fires(context.Context) (any, error) {
 			out.Known = false
 			continue
 		}
-		r.state.Forget(s.now())
+		r.state.Expire(s.now())
 		for _, one := range groups(r.state.Open()) {
 			one.Room = g.Room
 			if one.Waiting > 0 && g.Role.MayPublish() {
-				one.Take = r.state.Which(func(a alerts.Alert) bool { return a.Name == one.Name })
+				one.Take = r.state.AckRanges(func(a alerts.Alert) bool { return a.Name == one.Name })
 			}
 			out.Groups = append(out.Groups, one)
 		}
@@ -108,7 +108,7 @@ func groups(all []alerts.Alert) (out []group) {
 
 func groupOf(all []alerts.Alert) group {
 	first := all[0]
-	g := group{Name: term.Printable(first.Name), Says: term.Printable(cmp.Or(first.Summary, first.Says)), Rank: 9, N: len(all), Seq: first.Seq}
+	g := group{Name: term.Printable(first.Name), Says: term.Printable(cmp.Or(first.Summary, first.Text)), Rank: 9, N: len(all), Seq: first.Seq}
 	shared := maps.Clone(first.Labels)
 	for _, a := range all {
 		maps.DeleteFunc(shared, func(k, v string) bool { return a.Labels[k] != v })
@@ -116,12 +116,12 @@ func groupOf(all []alerts.Alert) group {
 		if !a.Since.IsZero() {
 			since = a.Since
 		}
-		g.Since, g.Heard, g.Until = earliest(g.Since, since), latest(g.Heard, a.Heard), latest(g.Until, a.Until)
+		g.Since, g.Heard, g.Until = earliest(g.Since, since), latest(g.Heard, a.LastSeen), latest(g.Until, a.Until)
 		g.Rank = min(g.Rank, ranks[strings.ToLower(a.Severity)])
-		if a.By == "" {
+		if a.AckedBy == "" {
 			g.Waiting++
-		} else if !slices.Contains(g.By, a.By) {
-			g.By = append(g.By, a.By)
+		} else if !slices.Contains(g.By, a.AckedBy) {
+			g.By = append(g.By, a.AckedBy)
 		}
 		for _, link := range a.Links {
 			if link = term.Printable(link); !slices.Contains(g.Links, link) && len(g.Links) < 4 {
@@ -131,7 +131,7 @@ func groupOf(all []alerts.Alert) group {
 	}
 	g.Shared = labels(shared, nil)
 	for _, a := range all[:min(len(all), mostAlarms)] {
-		g.Alarms = append(g.Alarms, alarm{ID: mark(a.ID()), Says: term.Printable(cmp.Or(a.Summary, a.Says)), Own: labels(a.Labels, shared), By: a.By})
+		g.Alarms = append(g.Alarms, alarm{ID: mark(a.ID()), Says: term.Printable(cmp.Or(a.Summary, a.Text)), Own: labels(a.Labels, shared), By: a.AckedBy})
 	}
 	return g
 }
@@ -174,8 +174,8 @@ func mark(id string) string {
 // is from a hook.
 func reported(m client.Message, text, document []byte) (out []group) {
 	var firing, over []alerts.Alert
-	for _, a := range alerts.In(m.Topic, text, document) {
-		one := alerts.Reported(m, a)
+	for _, a := range alerts.Parse(m.Topic, text, document) {
+		one := alerts.FromReport(m, a)
 		if a.Firing {
 			firing = append(firing, one)
 		} else {
@@ -242,7 +242,7 @@ func (t *talk) past(ctx context.Context, r *room) error {
 	}
 	r.read, r.judged = read, last
 	first := last + 1
-	if day, _, err := api.Messages(ctx, id, client.MessageQuery{Since: t.server.now().Add(-alerts.Lasts), Limit: 1}); err != nil {
+	if day, _, err := api.Messages(ctx, id, client.MessageQuery{Since: t.server.now().Add(-alerts.MaxAge), Limit: 1}); err != nil {
 		return err
 	} else if len(day) > 0 {
 		first = day[0].Seq
@@ -281,8 +281,8 @@ func (t *talk) past(ctx context.Context, r *room) error {
 			if m.Seq > read && m.Sender != api.Key() {
 				news = append(news, m.Seq)
 			}
-			if alerts.Matters(m.Topic, r.people[m.Sender]) {
-				r.state.Hear(m, r.people[m.Sender])
+			if alerts.IsRelevant(m.Topic, r.people[m.Sender]) {
+				r.state.Apply(m, r.people[m.Sender])
 			}
 		}
 		t.mu.Unlock()
@@ -298,7 +298,7 @@ func (s *server) take(ctx context.Context, id bus.RoomID, which []string) error 
 	r, err := s.talk.find(id)
 	for _, one := range which {
 		if err == nil {
-			_, err = r.Send(ctx, alerts.Has(one, "")).Wait(ctx)
+			_, err = r.Send(ctx, alerts.AckMessage(one, "")).Wait(ctx)
 		}
 	}
 	return err

@@ -18,13 +18,13 @@ func TestGroups(t *testing.T) {
 	begin := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	var all []alerts.Alert
 	for i := range 150 {
-		all = append(all, alerts.Alert{Seq: 5, At: begin.Add(time.Hour), Heard: begin.Add(time.Duration(i) * time.Minute), About: hook.About{
+		all = append(all, alerts.Alert{Seq: 5, At: begin.Add(time.Hour), LastSeen: begin.Add(time.Duration(i) * time.Minute), About: hook.About{
 			Name: "PodCrash", Summary: "It crashes", Severity: "Warning", Labels: map[string]string{"pod": fmt.Sprint(i), "space": "pay"},
 			Since: begin.Add(time.Duration(150-i) * time.Second), Links: []string{"https://wiki.example.org"},
 		}})
 	}
-	all[7].By = "bob"
-	all = append(all, alerts.Alert{Seq: 6, At: begin, Heard: begin, Says: "db1: timeout", About: hook.About{Name: "db1"}})
+	all[7].AckedBy = "bob"
+	all = append(all, alerts.Alert{Seq: 6, At: begin, LastSeen: begin, Text: "db1: timeout", About: hook.About{Name: "db1"}})
 	out := groups(all)
 	if len(out) != 2 {
 		t.Fatalf("%d groups", len(out))

@@ -281,7 +281,7 @@ func (t *talk) heard(r *room, m client.Message) {
 		}
 	}
 	names := !shown.Mine && t.me != nil && named(shown.Text, string(t.me.Handle))
-	if names || r.Durable() && alerts.Matters(m.Topic, r.people[m.Sender]) {
+	if names || r.Durable() && alerts.IsRelevant(m.Topic, r.people[m.Sender]) {
 		r.fresh = append(r.fresh, unjudged{m, shown.place(), names})
 		t.told.ring()
 	}
@@ -293,7 +293,7 @@ func (t *talk) hide(r *room, seq uint64) {
 	defer t.server.dataChanged.ring()
 	defer t.mu.Unlock()
 	r.hidden = append(r.hidden, seq)
-	r.state.Hide(seq)
+	r.state.Remove(seq)
 	if r.called != nil && r.called.Place == seq {
 		r.called = nil
 	}
