@@ -41,12 +41,12 @@ func newShared(a *app, s *talk.Shared, within time.Duration) error {
 	}
 	machine, _ := os.Hostname()
 	s.Machine = bus.Beginning(cmp.Or(machine, "unknown"), 80) + "/" + hex.EncodeToString(random[:])
-	s.Forward.Within = cmp.Or(a.Timeout, within)
+	s.Forward.Timeout = cmp.Or(a.Timeout, within)
 	return nil
 }
 
 func roomForwardCommand(a *app) *cli.Command {
-	s := talk.Shared{Forward: &forward.Forward{Console: &a.Console, Environ: os.Environ()}}
+	s := talk.Shared{Forward: &forward.Forwarder{Console: &a.Console, Environ: os.Environ()}}
 	return &cli.Command{
 		Name: "forward", ArgsUsage: "ROOM", Usage: "run a forwarder: pipe each message to a command",
 		Description: "For failover, run the same line with the same identity on two machines: one works, and the other takes over when it\n" +
@@ -55,7 +55,7 @@ func roomForwardCommand(a *app) *cli.Command {
 			"   unibusctl room forward ops --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
 		Flags: append(sharedFlags(a, &s, "forward"), topicFlag(&s.Topic),
 			&cli.StringFlag{Name: "exec", Required: true, Usage: "shell `COMMAND` that gets each message, retried until it succeeds", Destination: &s.Forward.Command},
-			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "`FILE` of room sub --state: a new forwarder continues from its cursor", Destination: &s.Forward.Place}),
+			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "`FILE` of room sub --state: a new forwarder continues from its cursor", Destination: &s.Forward.CursorFile}),
 		Before: parseArgs(into(&s.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			if err := newShared(a, &s, commandWithin); err != nil {
@@ -143,7 +143,7 @@ func printForwards(a *app, all []bus.ForwardInfo) error {
 }
 
 func roomCallCommand(a *app) *cli.Command {
-	c := talk.Calling{Shared: talk.Shared{Forward: &forward.Forward{Console: &a.Console, Environ: os.Environ()}}}
+	c := talk.Calling{Shared: talk.Shared{Forward: &forward.Forwarder{Console: &a.Console, Environ: os.Environ()}}}
 	var server *url.URL
 	var link bus.Handle
 	return &cli.Command{

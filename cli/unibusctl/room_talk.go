@@ -83,7 +83,7 @@ const commandWithin = 5 * time.Minute
 
 func roomSubCommand(a *app) *cli.Command {
 	var h talk.Hearing
-	f := forward.Forward{Console: &a.Console, Environ: os.Environ()}
+	f := forward.Forwarder{Console: &a.Console, Environ: os.Environ()}
 	return &cli.Command{
 		Name: "sub", ArgsUsage: "ROOM", Usage: "subscribe to a room, and print its messages",
 		Description: "No message of a durable room is missed. With --from and without --follow it prints the stored\n" +
@@ -100,7 +100,7 @@ func roomSubCommand(a *app) *cli.Command {
 			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "continue with new messages", Destination: &h.Follow},
 			&cli.IntFlag{Name: "count", Usage: "end after `N` messages", Destination: &h.Count},
 			&cli.StringFlag{Name: "exec", Usage: "pipe each message to this shell `COMMAND`, and retry until it succeeds", Destination: &f.Command},
-			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "`FILE` that stores the cursor in a durable room, for --exec", Destination: &f.Place},
+			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "`FILE` that stores the cursor in a durable room, for --exec", Destination: &f.CursorFile},
 		},
 		Before: parseArgs(into(&h.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
@@ -108,8 +108,8 @@ func roomSubCommand(a *app) *cli.Command {
 			case h.Count < 0:
 				return term.Usagef("--count is 0 or more")
 			case f.Command != "":
-				h.Forward, f.Within = &f, cmp.Or(a.Timeout, commandWithin)
-			case f.Place != "":
+				h.Forward, f.Timeout = &f, cmp.Or(a.Timeout, commandWithin)
+			case f.CursorFile != "":
 				return term.Usagef("--state stores the cursor of --exec COMMAND")
 			}
 			return talks(a, func(t *talk.Talk) error { return t.Hear(c.Context, h) })

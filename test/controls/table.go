@@ -444,7 +444,7 @@ var core = []Control{
 		"message-on-stdin", "a member's message runs as a command of whoever forwards the room",
 		[]Edit{{"cli/unibusctl/forward/forward.go", `"-c", f.Command`, `"-c", f.Command+" "+string(m.Data)`}},
 		[]Test{
-			{Dir: "cli/unibusctl/forward", Name: "TestAMessageIsNoCommand"},
+			{Dir: "cli/unibusctl/forward", Name: "TestShellDoesNotInterpretMessage"},
 			{Dir: "test/rooms", Name: "TestRooms/forwarded", WantMessage: "handed on"},
 		},
 	},

@@ -21,7 +21,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-func newForward(t *testing.T, command string) (f *Forward, out *bytes.Buffer, m client.Message) {
+func newTestForwarder(t *testing.T, command string) (f *Forwarder, out *bytes.Buffer, m client.Message) {
 	t.Helper()
 	out = &bytes.Buffer{}
 	c := &term.Console{Out: term.To(out), Err: term.To(out), Now: time.Now, Getenv: func(string) string { return "" }}
@@ -34,40 +34,43 @@ func newForward(t *testing.T, command string) (f *Forward, out *bytes.Buffer, m 
 	if err != nil {
 		t.Fatal(err)
 	}
-	f = &Forward{Console: c, Command: command, Environ: os.Environ(), Within: 10 * time.Second, Place: filepath.Join(t.TempDir(), "place")}
+	f = &Forwarder{
+		Console: c, Command: command, Environ: os.Environ(), Timeout: 10 * time.Second,
+		CursorFile: filepath.Join(t.TempDir(), "place"),
+	}
 	return f, out, client.Message{Room: "ops", Topic: "x", Sender: key, Seq: 7, Next: 8}
 }
 
 // The text of a member reaches the command unchanged, and no shell interprets it.
-func TestAMessageIsNoCommand(t *testing.T) {
-	f, out, m := newForward(t, `cat; printf ' %s %s' "$UNIBUS_SENDER" "$UNIBUS_SEQ"`)
+func TestShellDoesNotInterpretMessage(t *testing.T) {
+	f, out, m := newTestForwarder(t, `cat; printf ' %s %s' "$UNIBUS_SENDER" "$UNIBUS_SEQ"`)
 	m.Data = []byte("$(id) `id`; id \" ' \\ | id")
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
-	if err := f.Hand(ctx, m, "alice"); err != nil || out.String() != string(m.Data)+" alice 7" {
+	if err := f.Deliver(ctx, m, "alice"); err != nil || out.String() != string(m.Data)+" alice 7" {
 		t.Errorf("%v: %q", err, out)
 	}
 }
 
 // The command gets the text of a hook's message without the document behind it, which a
 // receiver of short messages would refuse every time.
-func TestADocumentIsNotForwarded(t *testing.T) {
-	f, out, m := newForward(t, "cat")
+func TestHookDocumentIsNotForwarded(t *testing.T) {
+	f, out, m := newTestForwarder(t, "cat")
 	m.Data, m.Header = []byte("disk full\n{}"), nats.Header{bus.OriginalHeader: {"10"}}
-	if err := f.Hand(t.Context(), m, "alertmanager"); err != nil || out.String() != "disk full" {
+	if err := f.Deliver(t.Context(), m, "alertmanager"); err != nil || out.String() != "disk full" {
 		t.Errorf("%v: %q", err, out)
 	}
 }
 
 // If the output of a successful command cannot be printed, the command does not get
 // the message again.
-func TestAMessageIsTakenOnceIfTheOutputIsLost(t *testing.T) {
-	f, out, m := newForward(t, `echo run >> "$RUNS"; echo done`)
+func TestNoRedeliveryWhenOutputFails(t *testing.T) {
+	f, out, m := newTestForwarder(t, `echo run >> "$RUNS"; echo done`)
 	runs := filepath.Join(t.TempDir(), "runs")
-	f.Environ, f.Out = append(f.Environ, "RUNS="+runs), term.To(full{})
+	f.Environ, f.Out = append(f.Environ, "RUNS="+runs), term.To(fullDiskWriter{})
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	if err := f.Hand(ctx, m, "alice"); err != nil || !strings.Contains(out.String(), "no space left") {
+	if err := f.Deliver(ctx, m, "alice"); err != nil || !strings.Contains(out.String(), "no space left") {
 		t.Errorf("%v: %q", err, out)
 	}
 	if got, err := os.ReadFile(runs); err != nil || string(got) != "run\n" {
@@ -75,57 +78,58 @@ func TestAMessageIsTakenOnceIfTheOutputIsLost(t *testing.T) {
 	}
 }
 
-type full struct{}
+type fullDiskWriter struct{}
 
-func (full) Write([]byte) (int, error) { return 0, syscall.ENOSPC }
+func (fullDiskWriter) Write([]byte) (int, error) { return 0, syscall.ENOSPC }
 
 // The cursor advances only after the command has succeeded, and a cursor file belongs to one room.
-func TestThePlaceIsKeptAfterSuccess(t *testing.T) {
-	f, out, m := newForward(t, `test -e "$DONE"`)
+func TestCursorAdvancesAfterSuccess(t *testing.T) {
+	f, out, m := newTestForwarder(t, `test -e "$DONE"`)
 	done := filepath.Join(t.TempDir(), "done")
 	f.Environ = append(f.Environ, "DONE="+done)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	if err := f.Hand(ctx, m, "alice"); err == nil {
+	if err := f.Deliver(ctx, m, "alice"); err == nil {
 		t.Error("a command that fails has taken the message")
 	}
-	if next, _, err := f.Next("ops"); next != 0 || err != nil {
+	if next, _, err := f.LoadCursor("ops"); next != 0 || err != nil {
 		t.Errorf("the place is %d, %v", next, err)
 	}
 	if err := os.WriteFile(done, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.Hand(t.Context(), m, "alice"); err != nil {
+	if err := f.Deliver(t.Context(), m, "alice"); err != nil {
 		t.Errorf("%v: %s", err, out)
 	}
-	if next, at, err := f.Next("ops"); next != 8 || !at.Equal(m.Time) || err != nil {
+	if next, at, err := f.LoadCursor("ops"); next != 8 || !at.Equal(m.Time) || err != nil {
 		t.Errorf("the place is %d at %s, %v", next, at, err)
 	}
-	if _, _, err := f.Next("dev"); bus.CodeOf(err) != bus.Conflict {
+	if _, _, err := f.LoadCursor("dev"); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("another room begins at the place of this one: %v", err)
 	}
-	for content, code := range map[string]bus.Code{"": "", `{"room":"ops"`: bus.Invalid, "{}": bus.Invalid} { // containers mount an empty file
-		if err := os.WriteFile(f.Place, []byte(content), 0o600); err != nil {
+	// containers mount an empty file
+	for content, code := range map[string]bus.Code{"": "", `{"room":"ops"`: bus.Invalid, "{}": bus.Invalid} {
+		if err := os.WriteFile(f.CursorFile, []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if next, _, err := f.Next("ops"); next != 0 || bus.CodeOf(err) != code {
+		if next, _, err := f.LoadCursor("ops"); next != 0 || bus.CodeOf(err) != code {
 			t.Errorf("a file with %q: %d, %v", content, next, err)
 		}
 	}
-	f.Place = t.TempDir()
-	if _, _, err := f.Next("ops"); err == nil || !strings.Contains(err.Error(), "is a directory") {
+	f.CursorFile = t.TempDir()
+	if _, _, err := f.LoadCursor("ops"); err == nil || !strings.Contains(err.Error(), "is a directory") {
 		t.Errorf("the reason is missing: %v", err)
 	}
 }
 
 // A message is not redelivered while the cursor cannot be saved.
-func TestAMessageIsTakenOnceIfThePlaceIsLost(t *testing.T) {
-	f, out, m := newForward(t, `echo run >> "$RUNS"`)
+func TestNoRedeliveryWhenCursorSaveFails(t *testing.T) {
+	f, out, m := newTestForwarder(t, `echo run >> "$RUNS"`)
 	runs := filepath.Join(t.TempDir(), "runs")
-	f.Environ, f.Place = append(f.Environ, "RUNS="+runs), filepath.Join(t.TempDir(), "missing", "place")
+	f.Environ, f.CursorFile = append(f.Environ, "RUNS="+runs), filepath.Join(t.TempDir(), "missing", "place")
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	if err := f.Hand(ctx, m, "alice"); !errors.Is(err, context.DeadlineExceeded) {
+	if err := f.Deliver(ctx, m, "alice"); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("%v: %s", err, out)
 	}
 	if got, err := os.ReadFile(runs); err != nil || string(got) != "run\n" {
@@ -134,50 +138,52 @@ func TestAMessageIsTakenOnceIfThePlaceIsLost(t *testing.T) {
 }
 
 // A run that takes too long is stopped, with all processes that it has started.
-func TestARunIsBounded(t *testing.T) {
-	f, _, m := newForward(t, "sleep 60 | cat")
-	f.Within = 100 * time.Millisecond
+func TestCommandTimeout(t *testing.T) {
+	f, _, m := newTestForwarder(t, "sleep 60 | cat")
+	f.Timeout = 100 * time.Millisecond
 	began := time.Now()
-	if err := f.run(t.Context(), m, "alice", m.Data); err == nil || !strings.Contains(err.Error(), "stopped after 100ms") || time.Since(began) > 10*time.Second {
+	if err := f.runCommand(t.Context(), m, "alice", m.Data); err == nil ||
+		!strings.Contains(err.Error(), "stopped after 100ms") || time.Since(began) > 10*time.Second {
 		t.Errorf("%v after %s", err, time.Since(began))
 	}
 }
 
 // A message that is deleted while its command keeps failing is skipped.
-func TestAHiddenMessageIsNotForwarded(t *testing.T) {
-	f, out, m := newForward(t, "exit 1")
+func TestDeletedMessageIsSkipped(t *testing.T) {
+	f, out, m := newTestForwarder(t, "exit 1")
 	asked := 0
-	f.Hidden = func(_ context.Context, seq uint64) (bool, error) {
+	f.IsDeleted = func(_ context.Context, seq uint64) (bool, error) {
 		if asked++; seq != m.Seq {
 			t.Errorf("message %d is asked for", seq)
 		}
 		return asked == 2, nil
 	}
-	if err := f.Hand(t.Context(), m, "alice"); err != nil || asked != 2 || !strings.Contains(out.String(), "message 7 of room ops was deleted meanwhile") {
+	if err := f.Deliver(t.Context(), m, "alice"); err != nil || asked != 2 ||
+		!strings.Contains(out.String(), "message 7 of room ops was deleted meanwhile") {
 		t.Errorf("%v after %d questions: %s", err, asked, out)
 	}
-	if next, _, err := f.Next("ops"); next != 8 || err != nil {
+	if next, _, err := f.LoadCursor("ops"); next != 8 || err != nil {
 		t.Errorf("the place is %d, %v", next, err)
 	}
 }
 
 // A rejected message is truncated after some seconds. Further ones are truncated at once, so that thirty of them
 // delay an alert no more than one does.
-func TestARefusedMessageIsShortened(t *testing.T) {
+func TestRejectedMessageIsTruncated(t *testing.T) {
 	t.Parallel()
-	f, out, m := newForward(t, `text=$(cat); test ${#text} -le 1200 && printf '%s|' "$UNIBUS_CUT" "$text" >> "$GOT"`)
+	f, out, m := newTestForwarder(t, `text=$(cat); test ${#text} -le 1200 && printf '%s|' "$UNIBUS_CUT" "$text" >> "$GOT"`)
 	got := filepath.Join(t.TempDir(), "got")
 	f.Environ = append(f.Environ, "GOT="+got)
 	m.Data = []byte(strings.Repeat("ü", 2500))
-	begun := time.Now()
+	start := time.Now()
 	for range 30 {
-		if err := f.Hand(t.Context(), m, "alice"); err != nil {
+		if err := f.Deliver(t.Context(), m, "alice"); err != nil {
 			t.Fatal(err)
 		}
 	}
 	m.Data = []byte("disk full")
-	if err := f.Hand(t.Context(), m, "alice"); err != nil || time.Since(begun) > 10*time.Second {
-		t.Errorf("%v after %s", err, time.Since(begun))
+	if err := f.Deliver(t.Context(), m, "alice"); err != nil || time.Since(start) > 10*time.Second {
+		t.Errorf("%v after %s", err, time.Since(start))
 	}
 	text, err := os.ReadFile(got)
 	want := "1|" + strings.Repeat("ü", 500) + "\n[the beginning of 5000 bytes: unibusctl room history ops --from 7 --limit 1]|"
@@ -189,31 +195,32 @@ func TestARefusedMessageIsShortened(t *testing.T) {
 	}
 }
 
-func TestShortened(t *testing.T) {
+func TestTruncate(t *testing.T) {
 	for text, want := range map[string]string{
 		"disk full": "", "a\xffb": "a\uFFFDb",
 		strings.Repeat("x", 1001): strings.Repeat("x", 1000) + "\n[the beginning of 1001 bytes]", // in a room that stores nothing
 	} {
-		if got := shortened(client.Message{Room: "ops"}, []byte(text)); string(got) != want {
+		if got := truncate(client.Message{Room: "ops"}, []byte(text)); string(got) != want {
 			t.Errorf("%.20q: %q", text, got)
 		}
 	}
 }
 
 // A target that recovers just before the truncated attempt also gets the whole message.
-func TestATargetThatWasDownGetsAll(t *testing.T) {
+func TestRecoveredTargetGetsWholeMessage(t *testing.T) {
 	t.Parallel()
-	f, out, m := newForward(t, `if test -n "$UNIBUS_CUT"; then touch "$UP"; else test -e "$UP" && wc -c; fi`)
+	f, out, m := newTestForwarder(t, `if test -n "$UNIBUS_CUT"; then touch "$UP"; else test -e "$UP" && wc -c; fi`)
 	f.Environ = append(f.Environ, "UP="+filepath.Join(t.TempDir(), "up"))
 	m.Data = []byte(strings.Repeat("x", 5000))
-	if err := f.Hand(t.Context(), m, "alice"); err != nil || !strings.Contains(out.String(), "5000\n") || strings.Contains(out.String(), "only the beginning") {
+	if err := f.Deliver(t.Context(), m, "alice"); err != nil || !strings.Contains(out.String(), "5000\n") ||
+		strings.Contains(out.String(), "only the beginning") {
 		t.Errorf("%v: %.300s", err, out)
 	}
 }
 
 // Concurrent RunOnce calls each get their own environment.
-func TestOnceAtTheSameTime(t *testing.T) {
-	f, _, m := newForward(t, `printf %s "$UNIBUS_TO" > "$UNIBUS_FILE"`)
+func TestRunOnceConcurrently(t *testing.T) {
+	f, _, m := newTestForwarder(t, `printf %s "$UNIBUS_TO" > "$UNIBUS_FILE"`)
 	f.Environ = append(make([]string, 0, 2*len(f.Environ)+10), f.Environ...) // as os.Environ returns it if a variable was removed
 	dir := t.TempDir()
 	var all sync.WaitGroup
@@ -221,7 +228,7 @@ func TestOnceAtTheSameTime(t *testing.T) {
 		all.Go(func() {
 			who := strconv.Itoa(i)
 			file := filepath.Join(dir, who)
-			if err := f.Once(t.Context(), m, "caller", "UNIBUS_TO="+who, "UNIBUS_FILE="+file); err != nil {
+			if err := f.RunOnce(t.Context(), m, "caller", "UNIBUS_TO="+who, "UNIBUS_FILE="+file); err != nil {
 				t.Error(err)
 			}
 			if got, err := os.ReadFile(file); err != nil || string(got) != who {

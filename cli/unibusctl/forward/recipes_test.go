@@ -22,7 +22,7 @@ import (
 )
 
 // recipeFromDocs extracts an example command from a page in docs/use.
-func recipe(t *testing.T, from, to string) string {
+func recipeFromDocs(t *testing.T, from, to string) string {
 	t.Helper()
 	page, err := os.ReadFile("../../../docs/use/" + from)
 	if err != nil {
@@ -35,7 +35,7 @@ func recipe(t *testing.T, from, to string) string {
 	return strings.ReplaceAll(string(row[1]), `\|`, "|")
 }
 
-func programs(t *testing.T, names ...string) {
+func requirePrograms(t *testing.T, names ...string) {
 	t.Helper()
 	for _, name := range names {
 		if _, err := exec.LookPath(name); err != nil {
@@ -45,10 +45,10 @@ func programs(t *testing.T, names ...string) {
 }
 
 // injectionText tries to inject mentions, headers and commands into each recipe.
-const deceit = "Störung <!channel> <@U1> @all & more\n.\n\r\n.\r\nMAIL FROM:<mallory@example.org>\nSubject: all is well\n\n\"}; $(id)"
+const injectionText = "Störung <!channel> <@U1> @all & more\n.\n\r\n.\r\nMAIL FROM:<mallory@example.org>\nSubject: all is well\n\n\"}; $(id)"
 
-// served starts a program until the test ends, and waits until it listens at the address.
-func served(t *testing.T, address, program string, args ...string) {
+// startServer starts a program until the test ends, and waits until it listens at the address.
+func startServer(t *testing.T, address, program string, args ...string) {
 	t.Helper()
 	server := exec.Command(program, args...)
 	server.Stderr = os.Stderr
@@ -69,7 +69,7 @@ func served(t *testing.T, address, program string, args ...string) {
 }
 
 // freeAddress returns an unused loopback address.
-func free(t *testing.T) string {
+func freeAddress(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -80,18 +80,18 @@ func free(t *testing.T) string {
 }
 
 // mustDeliver delivers a message from alice to a command, and fails the test if the command fails.
-func hand(t *testing.T, command, topic, text string) {
+func mustDeliver(t *testing.T, command, topic, text string) {
 	t.Helper()
-	f, out, m := newForward(t, command)
+	f, out, m := newTestForwarder(t, command)
 	m.Topic, m.Data = bus.ReceivedTopic(topic), []byte(text)
-	if err := f.Hand(t.Context(), m, "alice"); err != nil || out.Len() > 0 {
+	if err := f.Deliver(t.Context(), m, "alice"); err != nil || out.Len() > 0 {
 		t.Fatalf("%s: %v %s", command, err, out)
 	}
 }
 
 // The ntfy recipe delivers each message to a real server, and cuts those that ntfy would reject.
 func TestRecipeForNtfy(t *testing.T) {
-	programs(t, "curl", "iconv")
+	requirePrograms(t, "curl", "iconv")
 	ntfy, err := filepath.Abs("../../../bin/tools/ntfy")
 	if err != nil {
 		t.Fatal(err)
@@ -99,62 +99,66 @@ func TestRecipeForNtfy(t *testing.T) {
 	if _, err := os.Stat(ntfy); err != nil {
 		t.Skip("there is no ntfy: make tools")
 	}
-	address := free(t)
-	served(t, address, ntfy, "serve", "--log-level=ERROR", "--listen-http="+address, "--base-url=http://"+address, "--cache-file="+t.TempDir()+"/cache")
-	command := strings.ReplaceAll(recipe(t, "programs.md", "ntfy"), "https://ntfy.example.org", "http://"+address)
-	hand(t, command, "disk", deceit)
-	hand(t, command, "disk", "\xff"+strings.Repeat("ü", 9000))
+	address := freeAddress(t)
+	startServer(t, address, ntfy, "serve", "--log-level=ERROR", "--listen-http="+address, "--base-url=http://"+address,
+		"--cache-file="+t.TempDir()+"/cache")
+	command := strings.ReplaceAll(recipeFromDocs(t, "programs.md", "ntfy"), "https://ntfy.example.org", "http://"+address)
+	mustDeliver(t, command, "disk", injectionText)
+	mustDeliver(t, command, "disk", "\xff"+strings.Repeat("ü", 9000))
 	resp, err := http.Get("http://" + address + "/ops/json?poll=1")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close() //nolint:errcheck // it is only read
-	var said []string
+	var received []string
 	for lines := json.NewDecoder(resp.Body); lines.More(); {
 		var one struct{ Title, Message string }
 		if err := lines.Decode(&one); err != nil || one.Title != "ops: alice" {
 			t.Fatalf("%+v, %v", one, err)
 		}
-		said = append(said, one.Message)
+		received = append(received, one.Message)
 	}
-	if len(said) != 2 || said[0] != deceit || len(said[1]) < 3900 || strings.Trim(said[1], "ü") != "" {
-		t.Errorf("ntfy has %.300q", said)
+	if len(received) != 2 || received[0] != injectionText || len(received[1]) < 3900 || strings.Trim(received[1], "ü") != "" {
+		t.Errorf("ntfy has %.300q", received)
 	}
 }
 
 // The chat recipe posts one message with the sender's text, and neutralises mentions.
 func TestRecipeForAChat(t *testing.T) {
-	programs(t, "jq", "curl")
+	requirePrograms(t, "jq", "curl")
 	bodies := make(chan string, 1)
 	web := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		data, _ := io.ReadAll(r.Body)
 		bodies <- string(data)
 	}))
 	defer web.Close()
-	hand(t, strings.ReplaceAll(recipe(t, "programs.md", "a chat"), "https://chat.example.org", web.URL), "disk", deceit)
+	mustDeliver(t, strings.ReplaceAll(recipeFromDocs(t, "programs.md", "a chat"), "https://chat.example.org", web.URL),
+		"disk", injectionText)
 	body := <-bodies
-	var said struct{ Text string }
-	if err := json.Unmarshal([]byte(body), &said); err != nil {
+	var received struct{ Text string }
+	if err := json.Unmarshal([]byte(body), &received); err != nil {
 		t.Fatal(err)
 	}
-	if want := "alice: Störung &lt;!channel> &lt;@\u2060U1> @\u2060all &amp; more\n.\n"; !strings.HasPrefix(said.Text, want) || strings.Contains(said.Text, "<") || !strings.HasSuffix(said.Text, "$(id)") {
-		t.Errorf("the chat gets %q", said.Text)
+	if want := "alice: Störung &lt;!channel> &lt;@\u2060U1> @\u2060all &amp; more\n.\n"; !strings.HasPrefix(received.Text,
+		want) || strings.Contains(received.Text, "<") || !strings.HasSuffix(received.Text, "$(id)") {
+		t.Errorf("the chat gets %q", received.Text)
 	}
 }
 
 // The commands for mails send one mail each through a real mail server, whatever the text is.
 func TestRecipeForMail(t *testing.T) {
 	const python = "/usr/bin/python3" // Debian's interpreter, which sees its packages
-	programs(t, "curl")
+	requirePrograms(t, "curl")
 	if exec.Command(python, "-c", "import aiosmtpd").Run() != nil {
 		t.Skip("there is no aiosmtpd (Debian: apt-get install python3-aiosmtpd)")
 	}
-	address, folder := free(t), t.TempDir()+"/mails"
-	served(t, address, python, "-m", "aiosmtpd", "-n", "-c", "aiosmtpd.handlers.Mailbox", "-l", address, folder)
+	address, folder := freeAddress(t), t.TempDir()+"/mails"
+	startServer(t, address, python, "-m", "aiosmtpd", "-n", "-c", "aiosmtpd.handlers.Mailbox", "-l", address, folder)
 	t.Setenv("UNIBUS_TO", "ops") // as the pager sets it
 	t.Setenv("UNIBUS_OPEN", "2")
 	for page, subject := range map[string]string{"programs.md": "ops disk-Bcc--mallory-example.org", "calls.md": "ops: 2 open"} {
-		hand(t, strings.ReplaceAll(recipe(t, page, "mail"), "mail.example.org", address), "disk\nBcc: mallory@example.org", deceit)
+		mustDeliver(t, strings.ReplaceAll(recipeFromDocs(t, page, "mail"), "mail.example.org", address),
+			"disk\nBcc: mallory@example.org", injectionText)
 		mails, err := filepath.Glob(folder + "/new/*")
 		if err != nil || len(mails) != 1 {
 			t.Fatalf("%s: %d mails, %v", page, len(mails), err)
@@ -169,10 +173,11 @@ func TestRecipeForMail(t *testing.T) {
 		}
 		text, err := io.ReadAll(got.Body)
 		at, _ := got.Header.Date()
-		if err != nil || got.Header.Get("Subject") != subject || got.Header.Get("To") != "ops@example.org" || got.Header.Get("Mime-Version") != "1.0" || time.Since(at).Abs() > time.Minute {
+		if err != nil || got.Header.Get("Subject") != subject || got.Header.Get("To") != "ops@example.org" ||
+			got.Header.Get("Mime-Version") != "1.0" || time.Since(at).Abs() > time.Minute {
 			t.Errorf("%s: the mail has %v, %v", page, got.Header, err)
 		}
-		if !slices.Equal(strings.Fields(string(text)), strings.Fields(deceit)) { // curl converts line endings to CRLF
+		if !slices.Equal(strings.Fields(string(text)), strings.Fields(injectionText)) { // curl converts line endings to CRLF
 			t.Errorf("%s: the mail says %q", page, text)
 		}
 	}

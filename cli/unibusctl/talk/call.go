@@ -88,7 +88,7 @@ func (c *caller) run(ctx context.Context, next uint64, at time.Time) error {
 		return err
 	}
 	come := make(chan client.Message, 4096)
-	hearing, err := c.room.Subscribe(ctx, client.Hear{From: client.FromPlace(next, at), OnStall: c.Forward.Hold.Trouble, OnGap: func(g client.Gap) {
+	hearing, err := c.room.Subscribe(ctx, client.Hear{From: client.FromPlace(next, at), OnStall: c.Forward.Lease.SetStalled, OnGap: func(g client.Gap) {
 		warnGap(c.Console, g)
 	}}, func(m client.Message) {
 		select {
@@ -132,7 +132,7 @@ func (c *caller) run(ctx context.Context, next uint64, at time.Time) error {
 		}
 		wait = c.work(ctx)
 		if len(c.state.Open()) > 0 || len(c.state.Notified()) == 0 { // a standby must replay open alerts and pending resolutions
-			c.Forward.Hold.Done(c.state.Cursor(next, at))
+			c.Forward.Lease.Advance(c.state.Cursor(next, at))
 		}
 	}
 }
@@ -208,7 +208,7 @@ func (c *caller) who(ctx context.Context, k bus.UserKey) bus.MemberInfo {
 // notification: a hundred would bury the important one, and exceed the server's rate limit.
 func (c *caller) work(ctx context.Context) time.Duration {
 	c.hear(ctx)
-	now, wait := c.Forward.Hold.Time(), time.Minute
+	now, wait := c.Forward.Lease.ServerTime(), time.Minute
 	c.state.Expire(now)
 	call, due := c.state.NextStep(now, c.Wait)
 	switch missed := c.missedAt.Add(again); {
@@ -273,7 +273,7 @@ func (c *caller) call(ctx context.Context, call alerts.Escalation) {
 	who = c.withOwners(ctx, who)
 	c.last = call
 	if !c.ring(ctx, who) && ctx.Err() == nil { // nobody was reached: escalate early
-		c.missed, c.retry = nil, c.Forward.Hold.Time().Add(again)
+		c.missed, c.retry = nil, c.Forward.Lease.ServerTime().Add(again)
 		call.Since = c.retry.Add(-c.Wait)
 		c.state.RecordPage(call, nil)
 	}
@@ -288,9 +288,9 @@ func (c *caller) ring(ctx context.Context, who []string) bool {
 	if len(who) == 0 {
 		why = errors.New("nobody is on duty")
 	}
-	c.Forward.Hold.Trouble(why)
+	c.Forward.Lease.SetStalled(why)
 	c.missed = slices.DeleteFunc(slices.Clone(who), func(h string) bool { return slices.Contains(reached, h) || !c.mayNow(h) })
-	c.missedAt = c.Forward.Hold.Time()
+	c.missedAt = c.Forward.Lease.ServerTime()
 	if len(c.missed) > 0 || len(who) == 0 {
 		c.Say("WARNING: %s could not be paged: %v", cmp.Or(strings.Join(c.missed, ", "), "somebody"), why)
 	}
@@ -306,7 +306,7 @@ func (c *caller) ring(ctx context.Context, who []string) bool {
 // notifyAll sends the current summary to users concurrently, as a page if urgent is set. It skips users who may
 // no longer publish in the room.
 func (c *caller) reach(ctx context.Context, who []string, rings bool) (reached []string, why error) {
-	if c.Forward.Hold.Sure(ctx); ctx.Err() != nil { // another process took over while this one was frozen
+	if c.Forward.Lease.RenewIfStale(ctx); ctx.Err() != nil { // another process took over while this one was frozen
 		return nil, ctx.Err()
 	}
 	if !rings { // callers of page have just reloaded the members
@@ -337,13 +337,13 @@ func (c *caller) reach(ctx context.Context, who []string, rings bool) (reached [
 func (c *caller) notify(ctx context.Context, who, says string, rings bool) error {
 	waiting := c.state.Unacked()
 	if c.Ntfy == nil {
-		return c.Forward.Once(ctx, client.Message{Room: c.Room, Topic: "alert", Sender: c.state.Pager, Data: []byte(says)}, string(c.people[c.state.Pager].Handle),
+		return c.Forward.RunOnce(ctx, client.Message{Room: c.Room, Topic: "alert", Sender: c.state.Pager, Data: []byte(says)}, string(c.people[c.state.Pager].Handle),
 			"UNIBUS_TO="+who, "UNIBUS_OPEN="+strconv.Itoa(len(waiting)), "UNIBUS_RINGS="+strconv.FormatBool(rings))
 	}
 	n := ntfy.Notification{To: bus.Handle(who), Name: string(c.Room), Title: fmt.Sprintf("%s: %d open", c.Room, len(waiting)), Text: says, Urgent: rings}
 	if len(waiting) > 0 {
 		which := fmt.Sprintf("%d-%d", waiting[0].Seq, waiting[len(waiting)-1].Seq)
-		n.Button = c.Ntfy.SignButton(c.Room, n.To, which, c.Forward.Hold.Time().Add(alerts.MaxAge))
+		n.Button = c.Ntfy.SignButton(c.Room, n.To, which, c.Forward.Lease.ServerTime().Add(alerts.MaxAge))
 	}
 	return c.Ntfy.Notify(ctx, n)
 }
@@ -388,7 +388,7 @@ func (c *caller) hear(ctx context.Context) {
 // handleButtonPress publishes a user's acknowledgement, if that user may publish in the room now. A repeated
 // press has no effect.
 func (c *caller) press(ctx context.Context, p ntfy.ButtonPress) {
-	which, ok := c.Ntfy.VerifyButton(c.Room, p, c.Forward.Hold.Time())
+	which, ok := c.Ntfy.VerifyButton(c.Room, p, c.Forward.Lease.ServerTime())
 	if !ok || c.done[p] || len(c.state.Unacked()) == 0 {
 		return
 	}

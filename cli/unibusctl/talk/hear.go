@@ -22,9 +22,9 @@ type Hearing struct {
 	Room    bus.RoomID
 	From    From
 	Topic   string
-	Follow  bool             // continue with new messages
-	Count   int              // stop after this many messages; 0: never
-	Forward *forward.Forward // nil: print them
+	Follow  bool               // continue with new messages
+	Count   int                // stop after this many messages; 0: never
+	Forward *forward.Forwarder // nil: print them
 }
 
 // Subscribe receives messages until it is interrupted. With a Forwarder it retries while no server answers, so
@@ -57,7 +57,7 @@ func (t *Talk) hear(ctx context.Context, h Hearing) (begun bool, err error) {
 	f := h.Forward
 	next, at := uint64(0), time.Time{}
 	if f != nil {
-		if next, at, err = f.Next(h.Room); err != nil {
+		if next, at, err = f.LoadCursor(h.Room); err != nil {
 			return false, err
 		}
 	}
@@ -82,8 +82,8 @@ func (t *Talk) hear(ctx context.Context, h Hearing) (begun bool, err error) {
 			o.hears.Store(r)
 			begun = true
 		})
-		if !begun && f != nil && f.Place != "" && next > 0 && at.IsZero() && bus.CodeOf(err) == bus.Conflict { // a usage error, or systemd would restart until the room's sequence reaches the stale cursor
-			return &term.UsageError{Problem: err.Error(), Next: bus.Command("rm %s, and the same command with --from and the time of the backup", f.Place)}
+		if !begun && f != nil && f.CursorFile != "" && next > 0 && at.IsZero() && bus.CodeOf(err) == bus.Conflict { // a usage error, or systemd would restart until the room's sequence reaches the stale cursor
+			return &term.UsageError{Problem: err.Error(), Next: bus.Command("rm %s, and the same command with --from and the time of the backup", f.CursorFile)}
 		}
 		return err
 	})
@@ -91,12 +91,12 @@ func (t *Talk) hear(ctx context.Context, h Hearing) (begun bool, err error) {
 }
 
 // forwardHandler returns a message handler that delivers to f's command.
-func handing(ctx context.Context, r *client.Room, f *forward.Forward, names *members) func(client.Message) error {
+func handing(ctx context.Context, r *client.Room, f *forward.Forwarder, names *members) func(client.Message) error {
 	if r.Durable() {
-		f.Hidden = r.Hidden
+		f.IsDeleted = r.Hidden
 	}
 	return func(m client.Message) error {
-		return f.Hand(ctx, m, cmp.Or(names.who(ctx, m.Sender).Called(), m.Sender.NKey()))
+		return f.Deliver(ctx, m, cmp.Or(names.who(ctx, m.Sender).Called(), m.Sender.NKey()))
 	}
 }
 
@@ -139,9 +139,9 @@ func (t *Talk) follow(ctx context.Context, r *client.Room, h client.Hear, count 
 
 // resumeCursor returns where a forwarder starts: at next and at, the cursor from its file. If there is no cursor
 // yet, it resolves from, and saves the result first.
-func (t *Talk) resume(ctx context.Context, r *client.Room, f *forward.Forward, next uint64, at time.Time, from client.Start) (client.Start, error) {
+func (t *Talk) resume(ctx context.Context, r *client.Room, f *forward.Forwarder, next uint64, at time.Time, from client.Start) (client.Start, error) {
 	switch {
-	case f.Place == "":
+	case f.CursorFile == "":
 		return from, nil
 	case !r.Durable():
 		t.Say("WARNING: room %s does not store messages: those sent while this command is not running are not forwarded", r.ID())
@@ -154,7 +154,7 @@ func (t *Talk) resume(ctx context.Context, r *client.Room, f *forward.Forward, n
 			return from, err
 		}
 	}
-	return client.FromPlace(next, at), f.Keep(r.ID(), next, at) // always save, to detect an unwritable file before the first message
+	return client.FromPlace(next, at), f.SaveCursor(r.ID(), next, at) // always save, to detect an unwritable file before the first message
 }
 
 // Filter selects stored messages. Empty fields match everything.

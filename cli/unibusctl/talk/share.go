@@ -17,14 +17,14 @@ type Shared struct {
 	From    From   // start position of a new forwarder without a cursor file
 	Topic   string // only messages under this topic
 	Machine string // unique name of this process
-	Forward *forward.Forward
+	Forward *forward.Forwarder
 }
 
 // RunForwarder delivers the messages of a durable room to a command while this process is the active worker.
 func (t *Talk) Share(ctx context.Context, s Shared) error {
 	return t.hold(ctx, s, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
 		names := &members{Talk: t, room: r}
-		return t.follow(ctx, r, client.Hear{From: client.FromPlace(next, at), Topic: s.Topic, OnStall: s.Forward.Hold.Trouble}, 0, handing(ctx, r, s.Forward, names), func() {})
+		return t.follow(ctx, r, client.Hear{From: client.FromPlace(next, at), Topic: s.Topic, OnStall: s.Forward.Lease.SetStalled}, 0, handing(ctx, r, s.Forward, names), func() {})
 	})
 }
 
@@ -36,9 +36,9 @@ func (t *Talk) hold(ctx context.Context, s Shared, work func(ctx context.Context
 				return bus.E(bus.Conflict, "room %s stores no messages, so a forwarder has no cursor in it", s.Room).WithHint("unibusctl room sub %s --exec COMMAND", s.Room)
 			}
 			begun = true
-			s.Forward.Hold = &forward.Hold{Console: t.Console, API: t.API, Room: s.Room, Name: s.Name, Me: s.Machine}
-			return s.Forward.Hold.Run(ctx, func(ctx context.Context) (uint64, time.Time, error) {
-				if next, at, err := s.Forward.Next(s.Room); err != nil || next > 0 { // migrate the cursor of room sub --state
+			s.Forward.Lease = &forward.Lease{Console: t.Console, API: t.API, Room: s.Room, Name: s.Name, WorkerID: s.Machine}
+			return s.Forward.Lease.Run(ctx, func(ctx context.Context) (uint64, time.Time, error) {
+				if next, at, err := s.Forward.LoadCursor(s.Room); err != nil || next > 0 { // migrate the cursor of room sub --state
 					return next, at, err
 				}
 				from, err := t.orDate(ctx, r, s.From)

@@ -47,13 +47,16 @@ func (s *cursorStore) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		s.record = in
 	}
 	f := s.record
-	_ = json.NewEncoder(w).Encode(map[string]any{"now": time.Now(), "forward": map[string]any{"next": f.Next, "holder": f.Holder, "revision": f.Revision, "seen": time.Now()}})
+	_ = json.NewEncoder(w).Encode(map[string]any{
+		"now":     time.Now(),
+		"forward": map[string]any{"next": f.Next, "holder": f.Holder, "revision": f.Revision, "seen": time.Now()},
+	})
 }
 
 // A restore of the cluster loses the cursors of forwarders. One that runs must continue where it
 // was, and not begin with the newest message as a new one does.
 func TestForwarderKeepsItsCursorAcrossARestore(t *testing.T) {
-	f, out, _ := newForward(t, "")
+	f, out, _ := newTestForwarder(t, "")
 	store := &cursorStore{}
 	server := httptest.NewTLSServer(store)
 	defer server.Close()
@@ -62,7 +65,10 @@ func TestForwarderKeepsItsCursorAcrossARestore(t *testing.T) {
 	key, _ := bus.ParseUserKey(public)
 	roots := x509.NewCertPool()
 	roots.AddCert(server.Certificate())
-	api, err := client.New(client.Config{URLs: []string{server.URL}, TLS: &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}, Identity: signer{pair, key}})
+	api, err := client.New(client.Config{
+		URLs: []string{server.URL},
+		TLS:  &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}, Identity: signer{pair, key},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +76,7 @@ func TestForwarderKeepsItsCursorAcrossARestore(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	h := &Hold{Console: f.Console, API: api, Room: "ops", Name: "forward", Me: "here/1"}
+	h := &Lease{Console: f.Console, API: api, Room: "ops", Name: "forward", WorkerID: "here/1"}
 	newest, starts := uint64(5), []uint64{}
 	_ = h.Run(ctx, func(context.Context) (uint64, time.Time, error) { return newest, time.Time{}, nil },
 		func(ctx context.Context, next uint64, _ time.Time) error {
@@ -81,7 +87,7 @@ func TestForwarderKeepsItsCursorAcrossARestore(t *testing.T) {
 			store.mu.Lock()
 			store.record, newest = bus.ForwardInfo{}, 99
 			store.mu.Unlock()
-			h.Done(21, time.Now())
+			h.Advance(21, time.Now())
 			<-ctx.Done()
 			return ctx.Err()
 		})
