@@ -236,7 +236,7 @@ linters:
           allow:
             - unibus.internal/cli/unibusctl/term
             - unibus.internal/cli/unibusctl/alerts
-            - unibus.internal/cli/unibusctl/talk
+            - unibus.internal/cli/unibusctl/messaging
             - unibus.internal/cli/unibusctl/nodes
           deny:
             - pkg: unibus.internal/cli
@@ -254,8 +254,8 @@ linters:
               desc: package main reads no certificate; pki and join do
             - pkg: os/exec
               desc: package main runs no program; forward, lint and nodes do
-        talk:
-          files: ["**/cli/unibusctl/talk/*.go"]
+        messaging:
+          files: ["**/cli/unibusctl/messaging/*.go"]
           list-mode: lax
           allow:
             - unibus.internal/cli/unibusctl/term

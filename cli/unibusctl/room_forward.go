@@ -20,13 +20,13 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/forward"
+	"unibus.internal/cli/unibusctl/messaging"
 	"unibus.internal/cli/unibusctl/ntfy"
-	"unibus.internal/cli/unibusctl/talk"
 	"unibus.internal/cli/unibusctl/term"
 )
 
 // sharedFlags are those of the commands that several machines run at once.
-func sharedFlags(a *app, s *talk.Shared, name string) []cli.Flag {
+func sharedFlags(a *app, s *messaging.ForwarderOptions, name string) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "name", Value: name, Usage: "`NAME` of the cursor, if you run several for one room", Action: into(&s.Name, bus.ParseHookName)},
 		&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage + "; only on the first run", Action: into(&s.From, a.parseFrom)},
@@ -34,19 +34,19 @@ func sharedFlags(a *app, s *talk.Shared, name string) []cli.Flag {
 }
 
 // newShared gives this process a name that no other has.
-func newShared(a *app, s *talk.Shared, within time.Duration) error {
+func newShared(a *app, s *messaging.ForwarderOptions, within time.Duration) error {
 	var random [4]byte
 	if _, err := io.ReadFull(a.rand, random[:]); err != nil {
 		return bus.E(bus.Internal, "randomness: %w", err)
 	}
 	machine, _ := os.Hostname()
-	s.Machine = bus.Beginning(cmp.Or(machine, "unknown"), 80) + "/" + hex.EncodeToString(random[:])
-	s.Forward.Timeout = cmp.Or(a.Timeout, within)
+	s.WorkerID = bus.Beginning(cmp.Or(machine, "unknown"), 80) + "/" + hex.EncodeToString(random[:])
+	s.Forwarder.Timeout = cmp.Or(a.Timeout, within)
 	return nil
 }
 
 func roomForwardCommand(a *app) *cli.Command {
-	s := talk.Shared{Forward: &forward.Forwarder{Console: &a.Console, Environ: os.Environ()}}
+	s := messaging.ForwarderOptions{Forwarder: &forward.Forwarder{Console: &a.Console, Environ: os.Environ()}}
 	return &cli.Command{
 		Name: "forward", ArgsUsage: "ROOM", Usage: "run a forwarder: pipe each message to a command",
 		Description: "For failover, run the same line with the same identity on two machines: one works, and the other takes over when it\n" +
@@ -54,14 +54,14 @@ func roomForwardCommand(a *app) *cli.Command {
 			"room sub --exec.\n\n" +
 			"   unibusctl room forward ops --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
 		Flags: append(sharedFlags(a, &s, "forward"), topicFlag(&s.Topic),
-			&cli.StringFlag{Name: "exec", Required: true, Usage: "shell `COMMAND` that gets each message, retried until it succeeds", Destination: &s.Forward.Command},
-			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "`FILE` of room sub --state: a new forwarder continues from its cursor", Destination: &s.Forward.CursorFile}),
+			&cli.StringFlag{Name: "exec", Required: true, Usage: "shell `COMMAND` that gets each message, retried until it succeeds", Destination: &s.Forwarder.Command},
+			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "`FILE` of room sub --state: a new forwarder continues from its cursor", Destination: &s.Forwarder.CursorFile}),
 		Before: parseArgs(into(&s.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			if err := newShared(a, &s, commandWithin); err != nil {
 				return err
 			}
-			return talks(a, func(t *talk.Talk) error { return t.Share(c.Context, s) })
+			return talks(a, func(t *messaging.Session) error { return t.RunForwarder(c.Context, s) })
 		},
 	}
 }
@@ -143,7 +143,7 @@ func printForwards(a *app, all []bus.ForwardInfo) error {
 }
 
 func roomCallCommand(a *app) *cli.Command {
-	c := talk.Calling{Shared: talk.Shared{Forward: &forward.Forwarder{Console: &a.Console, Environ: os.Environ()}}}
+	c := messaging.PagerOptions{ForwarderOptions: messaging.ForwarderOptions{Forwarder: &forward.Forwarder{Console: &a.Console, Environ: os.Environ()}}}
 	var server *url.URL
 	var link bus.Handle
 	return &cli.Command{
@@ -153,16 +153,16 @@ func roomCallCommand(a *app) *cli.Command {
 			"same line with the same identity on two machines: one works. --exec has the text on stdin, and UNIBUS_TO,\n" +
 			"UNIBUS_OPEN and UNIBUS_RINGS in the environment.\n\n" +
 			"   unibusctl room pager alerts --ntfy https://ntfy.example.org --link ann\n   unibusctl room pager alerts --ntfy https://ntfy.example.org",
-		Flags: append(sharedFlags(a, &c.Shared, "call"),
+		Flags: append(sharedFlags(a, &c.ForwarderOptions, "call"),
 			&cli.StringFlag{Name: "ntfy", Usage: "page through the ntfy server at this `URL`", Action: orNone(into(&server, ntfy.ParseURL))},
 			&cli.StringFlag{Name: "link", Usage: "only print the link that subscribes the phone of `USER`", Action: orNone(into(&link, bus.ParseHandle))},
-			&cli.StringFlag{Name: "exec", Usage: "page through this shell `COMMAND`, which runs for each person", Destination: &c.Forward.Command},
+			&cli.StringFlag{Name: "exec", Usage: "page through this shell `COMMAND`, which runs for each person", Destination: &c.Forwarder.Command},
 			&cli.StringFlag{Name: "first", Usage: "escalation steps: page the members of these `ROOMS` first, one room after the other (a comma list)", Action: orNone(into(&c.Steps, parseRooms))},
 			&cli.DurationFlag{Name: "wait", Value: 5 * time.Minute, Usage: "`TIME` until the next escalation step", Destination: &c.Wait}),
 		Before: parseArgs(into(&c.Room, bus.ParseRoomID)),
 		Action: func(ctx *cli.Context) error {
 			switch {
-			case (server == nil) == (c.Forward.Command == ""):
+			case (server == nil) == (c.Forwarder.Command == ""):
 				return term.Usagef("it needs either --ntfy URL or --exec COMMAND")
 			case link != "" && server == nil:
 				return term.Usagef("--link needs --ntfy URL")
@@ -186,8 +186,8 @@ func parseRooms(s string) (rooms []bus.RoomID, err error) {
 	return rooms, nil
 }
 
-func runRoomCall(ctx context.Context, a *app, c talk.Calling, server *url.URL, link bus.Handle) error {
-	if err := newShared(a, &c.Shared, 20*time.Second); err != nil {
+func runRoomCall(ctx context.Context, a *app, c messaging.PagerOptions, server *url.URL, link bus.Handle) error {
+	if err := newShared(a, &c.ForwarderOptions, 20*time.Second); err != nil {
 		return err
 	}
 	return asMember(a, "the pager runs as a member", func(m member) error {
@@ -201,11 +201,11 @@ func runRoomCall(ctx context.Context, a *app, c talk.Calling, server *url.URL, l
 		if link != "" {
 			return printLink(ctx, a, m, c, link)
 		}
-		return newTalk(a, m, term.Program).Call(ctx, c)
+		return newTalk(a, m, term.Program).RunPager(ctx, c)
 	})
 }
 
-func printLink(ctx context.Context, a *app, m member, c talk.Calling, who bus.Handle) error {
+func printLink(ctx context.Context, a *app, m member, c messaging.PagerOptions, who bus.Handle) error {
 	ctx, cancel := a.Within(ctx, term.ReadWithin)
 	defer cancel()
 	members, err := m.api.Members(ctx, c.Room, false)
@@ -253,7 +253,7 @@ func roomAckCommand(a *app) *cli.Command {
 			return s, nil
 		})),
 		Action: func(c *cli.Context) error {
-			return talks(a, func(t *talk.Talk) error { return t.Take(c.Context, room, which) })
+			return talks(a, func(t *messaging.Session) error { return t.Ack(c.Context, room, which) })
 		},
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/access"
-	"unibus.internal/cli/unibusctl/talk"
+	"unibus.internal/cli/unibusctl/messaging"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -185,8 +185,8 @@ func (v roomMove) announce(ctx context.Context, a *app) error {
 		return m.SignPub == v.caller.SignPub && m.Status == bus.Present && m.Role.MayPublish()
 	})
 	if writes {
-		err = talks(a, func(t *talk.Talk) error {
-			return t.Tell(ctx, from, client.Outgoing{Topic: "moved", Data: []byte(text)})
+		err = talks(a, func(t *messaging.Session) error {
+			return t.PublishQuietly(ctx, from, client.Outgoing{Topic: "moved", Data: []byte(text)})
 		})
 	} else {
 		a.Say("WARNING: room %s is not told by a message, because you cannot write there. A member runs: %s",

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/forward"
-	"unibus.internal/cli/unibusctl/talk"
+	"unibus.internal/cli/unibusctl/messaging"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -25,7 +25,7 @@ func topicFlag(to *string) cli.Flag {
 }
 
 // parseFrom parses the place at which to begin in a room.
-func (a *app) parseFrom(s string) (talk.From, error) { return talk.ParseFrom(s, a.parsePast) }
+func (a *app) parseFrom(s string) (messaging.From, error) { return messaging.ParseFrom(s, a.parsePast) }
 
 type roomPubOptions struct {
 	room  bus.RoomID
@@ -61,12 +61,12 @@ func runRoomPub(ctx context.Context, a *app, o roomPubOptions) (err error) {
 		if o.ID != "" {
 			return term.Usagef("--id names one message: give its TEXT, or --lines all")
 		}
-		return talks(a, func(t *talk.Talk) error { return t.PublishLines(ctx, o.room, o.Topic, o.lines == "json") })
+		return talks(a, func(t *messaging.Session) error { return t.PublishLines(ctx, o.room, o.Topic, o.lines == "json") })
 	case piped:
-		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), talk.MaxLine+1)); err != nil {
+		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), messaging.MaxMessageSize+1)); err != nil {
 			return bus.E(bus.Invalid, "stdin: %w", err)
 		}
-		if len(o.Data) > talk.MaxLine {
+		if len(o.Data) > messaging.MaxMessageSize {
 			return bus.E(bus.Invalid, "stdin holds more than the 1 MiB of a message: store it as a file").WithHint("unibusctl room put %s - --name NAME", o.room)
 		}
 	default:
@@ -75,14 +75,14 @@ func runRoomPub(ctx context.Context, a *app, o roomPubOptions) (err error) {
 	if len(o.Data) == 0 {
 		return &term.UsageError{Problem: "the message is empty, and is not sent", Next: bus.Command(`echo '{"text":""}' | unibusctl room pub %s --lines json, if it is meant to be`, o.room)}
 	}
-	return talks(a, func(t *talk.Talk) error { return t.Publish(ctx, o.room, o.Outgoing) })
+	return talks(a, func(t *messaging.Session) error { return t.Publish(ctx, o.room, o.Outgoing) })
 }
 
 // commandWithin limits one run of the --exec command.
 const commandWithin = 5 * time.Minute
 
 func roomSubCommand(a *app) *cli.Command {
-	var h talk.Hearing
+	var h messaging.SubscribeOptions
 	f := forward.Forwarder{Console: &a.Console, Environ: os.Environ()}
 	return &cli.Command{
 		Name: "sub", ArgsUsage: "ROOM", Usage: "subscribe to a room, and print its messages",
@@ -108,24 +108,24 @@ func roomSubCommand(a *app) *cli.Command {
 			case h.Count < 0:
 				return term.Usagef("--count is 0 or more")
 			case f.Command != "":
-				h.Forward, f.Timeout = &f, cmp.Or(a.Timeout, commandWithin)
+				h.Forwarder, f.Timeout = &f, cmp.Or(a.Timeout, commandWithin)
 			case f.CursorFile != "":
 				return term.Usagef("--state stores the cursor of --exec COMMAND")
 			}
-			return talks(a, func(t *talk.Talk) error { return t.Hear(c.Context, h) })
+			return talks(a, func(t *messaging.Session) error { return t.Subscribe(c.Context, h) })
 		},
 	}
 }
 
 func roomPipeCommand(a *app) *cli.Command {
-	var rooms []talk.PipeRoom
+	var rooms []messaging.PipeRoom
 	return &cli.Command{
 		Name: "pipe", ArgsUsage: "[ROOM[@FROM]...]", Usage: "publish and subscribe with JSON lines, for programs",
 		Description: "Each line of JSON on stdin is a message to send, and is acknowledged by a line with its number. Each\n" +
 			"received message is a line on stdout. Without ROOM it receives from all your rooms. It ends when\n" +
 			"stdin ends. FROM is that of room sub; continue with ROOM@NEXT@TIME, fields of the last message.\n\n" +
 			"   echo '{\"room\":\"ops\",\"text\":\"hi\"}' | unibusctl room pipe --json\n   unibusctl room pipe --json ops@4711 dev",
-		Before: parseArgs(add(&rooms, func(s string) (r talk.PipeRoom, err error) {
+		Before: parseArgs(add(&rooms, func(s string) (r messaging.PipeRoom, err error) {
 			name, from, _ := strings.Cut(s, "@")
 			if r.Room, err = bus.ParseRoomID(name); err == nil {
 				r.From, err = a.parseFrom(cmp.Or(from, "now"))
@@ -136,15 +136,15 @@ func roomPipeCommand(a *app) *cli.Command {
 			if !a.JSON {
 				return &term.UsageError{Problem: "room pipe is for programs, and needs --json", Next: "unibusctl room pipe --json; unibusctl room sub ROOM is for people"}
 			}
-			return talks(a, func(t *talk.Talk) error { return t.Pipe(c.Context, rooms) })
+			return talks(a, func(t *messaging.Session) error { return t.Pipe(c.Context, rooms) })
 		},
 	}
 }
 
 func roomHistoryCommand(a *app) *cli.Command {
 	var id bus.RoomID
-	var want talk.Wanted
-	var from *talk.From
+	var want messaging.Filter
+	var from *messaging.From
 	var limit int
 	return &cli.Command{
 		Name: "history", ArgsUsage: "ROOM", Usage: "print the stored messages of a durable room",
@@ -153,7 +153,7 @@ func roomHistoryCommand(a *app) *cli.Command {
 		Flags: []cli.Flag{
 			topicFlag(&want.Topic),
 			&cli.StringFlag{Name: "grep", Usage: "only messages that contain all these `WORDS`, in any case", Destination: &want.Words},
-			&cli.StringFlag{Name: "by", Usage: "only messages of this `HANDLE`, or of the hook with this name", Destination: &want.By},
+			&cli.StringFlag{Name: "by", Usage: "only messages of this `HANDLE`, or of the hook with this name", Destination: &want.Sender},
 			&cli.StringFlag{Name: "since", Usage: "only messages since this `TIME`, or this long ago", Action: orNone(into(&want.Since, a.parsePast))},
 			&cli.StringFlag{Name: "until", Usage: "only messages before this `TIME`, or this long ago", Action: orNone(into(&want.Until, a.parsePast))},
 			&cli.StringFlag{Name: "from", Usage: fromUsage, Action: orNone(intoNew(&from, a.parseFrom))},
@@ -164,7 +164,7 @@ func roomHistoryCommand(a *app) *cli.Command {
 			if limit < 0 {
 				return term.Usagef("--limit is 0 or more")
 			}
-			return talks(a, func(t *talk.Talk) error {
+			return talks(a, func(t *messaging.Session) error {
 				printed, err := t.History(c.Context, id, from, want, limit)
 				if printed == limit && !c.IsSet("limit") {
 					a.Say("these are %d messages, and there may be more: --limit 0 prints all", limit)
@@ -176,7 +176,7 @@ func roomHistoryCommand(a *app) *cli.Command {
 }
 
 func checkCommand(a *app) *cli.Command {
-	var o talk.Checking
+	var o messaging.CheckOptions
 	var room string
 	return &cli.Command{
 		Name: "check", Usage: "test message delivery on every node, as a client",
@@ -195,7 +195,7 @@ func checkCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "room", Usage: "`ROOM` to use, durable, in which you may write; default: a new one", Destination: &room},
 		},
 		Action: func(c *cli.Context) error {
-			if err := talk.CheckLine(o); err != nil {
+			if err := messaging.ValidateCheckOptions(o); err != nil {
 				return err
 			}
 			return runCheck(c.Context, a, o, room)
@@ -203,7 +203,7 @@ func checkCommand(a *app) *cli.Command {
 	}
 }
 
-func runCheck(ctx context.Context, a *app, o talk.Checking, room string) (err error) {
+func runCheck(ctx context.Context, a *app, o messaging.CheckOptions, room string) (err error) {
 	if room != "" {
 		o.Room, err = bus.ParseRoomID(room)
 	}
@@ -218,12 +218,12 @@ func runCheck(ctx context.Context, a *app, o talk.Checking, room string) (err er
 }
 
 // talks runs a command that talks in rooms.
-func talks(a *app, do func(t *talk.Talk) error) error {
+func talks(a *app, do func(t *messaging.Session) error) error {
 	return asMember(a, "messages need the rights of a member", func(m member) error { return do(newTalk(a, m, term.Program)) })
 }
 
 // newTalk returns what a command needs to talk in rooms. name is that of its connections.
-func newTalk(a *app, m member, name string) *talk.Talk {
+func newTalk(a *app, m member, name string) *messaging.Session {
 	cfg := client.DialConfig{
 		URLs: strings.Split(a.set.natsURL, ","), CAFile: a.set.ca, Identity: m.id, Name: name, API: m.api, Keys: m.keys, Once: true,
 		OnRotated: func(to bus.UserKey) {
@@ -233,7 +233,7 @@ func newTalk(a *app, m member, name string) *talk.Talk {
 			a.Say("WARNING: you have more than %d connections, and the servers close the oldest: stop some of your programs that use this key, or ask an admin for keys of their own", most)
 		},
 	}
-	return &talk.Talk{Console: &a.Console, API: m.api, Keys: m.keys, Dial: func(ctx context.Context, listen func(*client.DialConfig)) (*client.Conn, error) {
+	return &messaging.Session{Console: &a.Console, API: m.api, Keys: m.keys, Dial: func(ctx context.Context, listen func(*client.DialConfig)) (*client.Conn, error) {
 		ctx, cancel := a.Within(ctx, 15*time.Second)
 		defer cancel()
 		inheritRooms(ctx, a, m)

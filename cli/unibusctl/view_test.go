@@ -15,8 +15,8 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/doctor"
 	"unibus.internal/cli/unibusctl/join"
+	"unibus.internal/cli/unibusctl/messaging"
 	"unibus.internal/cli/unibusctl/nodes"
-	"unibus.internal/cli/unibusctl/talk"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -127,14 +127,14 @@ func screens() map[string]func(a *app) error {
 			c.Verified, c.Unproven, c.Servers = false, []string{"n3"}, "2/3"
 			return proofOf(c, "repeat unibusctl user revoke to prove it")
 		},
-		"pub": func(a *app) error { return a.Line("%s", talk.Receipt("alerts", 42)) },
+		"pub": func(a *app) error { return a.Line("%s", messaging.Receipt("alerts", 42)) },
 		"pub, two down": func(*app) error {
 			health, _ := viewCluster(2)
 			return quorumError(health)
 		},
 		"history": func(a *app) error {
-			return errors.Join(a.Message(talk.Heading(viewNow, 41, "ann", "text"), "deploy begins"),
-				a.Message(talk.Heading(viewNow, 42, "backup (hook)", "alert"), "the nightly backup of db1 has failed: no space left on device"))
+			return errors.Join(a.Message(messaging.Heading(viewNow, 41, "ann", "text"), "deploy begins"),
+				a.Message(messaging.Heading(viewNow, 42, "backup (hook)", "alert"), "the nightly backup of db1 has failed: no space left on device"))
 		},
 		"join": func(a *app) error { return showJoined(a, join.Joined{User: detail}) },
 		"whoami": func(a *app) error {

@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	stored "unibus.internal/cli/unibusctl/talk"
+	"unibus.internal/cli/unibusctl/messaging"
 )
 
 const (
@@ -34,7 +34,7 @@ type hit struct {
 func (s *server) search(ctx context.Context, in request) (found, error) {
 	ctx, cancel := context.WithTimeout(ctx, searchWithin)
 	defer cancel()
-	want := stored.Wanted{Words: in.Text, By: in.User}
+	want := messaging.Filter{Words: in.Text, Sender: in.User}
 	if in.Until != nil {
 		want.Until = *in.Until
 	}
@@ -76,7 +76,7 @@ func (s *server) search(ctx context.Context, in request) (found, error) {
 	return out, nil
 }
 
-func (s *server) searchRoom(ctx context.Context, id bus.RoomID, want stored.Wanted) ([]hit, error) {
+func (s *server) searchRoom(ctx context.Context, id bus.RoomID, want messaging.Filter) ([]hit, error) {
 	r, err := s.talk.await(ctx, id) // wait, or a search right after startup would find nothing
 	if err != nil || !r.Durable() {
 		return nil, err
@@ -87,8 +87,8 @@ func (s *server) searchRoom(ctx context.Context, id bus.RoomID, want stored.Want
 		defer s.talk.mu.Unlock()
 		return r.people[k]
 	}
-	t := &stored.Talk{Console: s.console}
-	all, err := t.Newest(ctx, r.Room, want, func(m client.Message) bool { return want.Has(m, who(m.Sender)) }, mostFound+1)
+	t := &messaging.Session{Console: s.console}
+	all, err := t.FindNewest(ctx, r.Room, want, func(m client.Message) bool { return want.Matches(m, who(m.Sender)) }, mostFound+1)
 	page := make([]message, 0, len(all))
 	for _, m := range all {
 		page = append(page, s.talk.shown(m))

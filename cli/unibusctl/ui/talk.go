@@ -14,7 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/alerts"
-	stored "unibus.internal/cli/unibusctl/talk"
+	"unibus.internal/cli/unibusctl/messaging"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -122,7 +122,7 @@ func (t *talk) run(ctx context.Context, cfg client.DialConfig) error {
 		t.server.dataChanged.ring()
 		t.again.ring()
 		if s == client.Revoked {
-			end(stored.Revoked())
+			end(messaging.RevokedError())
 		}
 	}
 	cfg.OnRooms = func([]bus.RoomGrant) { t.server.accessChanged.ring(); t.again.ring() }

@@ -1,4 +1,4 @@
-package talk
+package messaging
 
 import (
 	"context"
@@ -10,13 +10,13 @@ import (
 )
 
 // requestsPollInterval is how often the pager polls for access requests.
-const askRequests = 3 * time.Second
+const requestsPollInterval = 3 * time.Second
 
 // watchRequests polls the access requests for the pager's rooms, and sends them to c.requests.
-func (c *caller) watchRequests(ctx context.Context) {
+func (c *pager) watchRequests(ctx context.Context) {
 	for ctx.Err() == nil {
-		within, cancel := context.WithTimeout(ctx, askMembers)
-		all, err := client.AccessRequests{API: c.API}.List(within, "")
+		reqCtx, cancel := context.WithTimeout(ctx, membersTimeout)
+		all, err := client.AccessRequests{API: c.API}.List(reqCtx, "")
 		cancel()
 		if err == nil { // on error, keep the previous list
 			select {
@@ -25,7 +25,7 @@ func (c *caller) watchRequests(ctx context.Context) {
 			}
 		}
 		select {
-		case <-time.After(askRequests):
+		case <-time.After(requestsPollInterval):
 		case <-ctx.Done():
 		}
 	}
@@ -33,23 +33,23 @@ func (c *caller) watchRequests(ctx context.Context) {
 
 // publishRequests publishes access requests in the alert room, so that they are paged like alerts. It does not
 // repeat a message that is still in flight.
-func (c *caller) tellRequests(ctx context.Context, all []bus.AccessRequestInfo) {
+func (c *pager) publishRequests(ctx context.Context, all []bus.AccessRequestInfo) {
 	for _, m := range c.state.RequestMessages(all, func(id bus.RoomID) []string { return c.ownersOf(ctx, id) }) {
-		if !c.told[m.Topic] {
-			c.told[m.Topic] = true
+		if !c.publishedRequests[m.Topic] {
+			c.publishedRequests[m.Topic] = true
 			c.room.Send(context.WithoutCancel(ctx), m)
 		}
 	}
 }
 
 // ownersOf returns the owners of a room who can be paged, or the cached list if the API fails.
-func (c *caller) ownersOf(ctx context.Context, id bus.RoomID) []string {
-	ctx, cancel := context.WithTimeout(ctx, askMembers)
+func (c *pager) ownersOf(ctx context.Context, id bus.RoomID) []string {
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
 	defer cancel()
 	if all, err := c.API.Members(ctx, id, false); err == nil {
 		c.owners[id] = nil
 		for _, m := range all {
-			if m.Role == bus.Owner && c.may(m.SignPub) {
+			if m.Role == bus.Owner && c.canPage(m.SignPub) {
 				c.owners[id] = append(c.owners[id], string(m.Handle))
 			}
 		}
@@ -59,18 +59,18 @@ func (c *caller) ownersOf(ctx context.Context, id bus.RoomID) []string {
 
 // recipients returns whom to page, given the users on call. An access request pages the owners of its room,
 // because only they can approve it. If no owner can be paged, the users on call are paged instead.
-func (c *caller) withOwners(ctx context.Context, duty []string) (who []string) {
-	others := false
+func (c *pager) recipients(ctx context.Context, onCall []string) (who []string) {
+	needsOnCall := false
 	for _, a := range c.state.Unacked() {
 		owners := []string{}
 		if a.Room != "" {
 			owners = c.ownersOf(ctx, a.Room)
 		}
-		others = others || len(owners) == 0
+		needsOnCall = needsOnCall || len(owners) == 0
 		who = append(who, owners...)
 	}
-	if others {
-		who = append(who, duty...)
+	if needsOnCall {
+		who = append(who, onCall...)
 	}
 	slices.Sort(who)
 	return slices.Compact(who)

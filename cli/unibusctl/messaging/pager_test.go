@@ -1,4 +1,4 @@
-package talk
+package messaging
 
 import (
 	"bytes"
@@ -16,7 +16,7 @@ import (
 
 // If the server rejects the subscription to button presses, the pager backs off. All requests of a machine share
 // one rate limit, so retries would otherwise block pages.
-func TestRefusedButtonsLeaveRoomForCalls(t *testing.T) {
+func TestButtonListenerBacksOff(t *testing.T) {
 	var asked atomic.Int32
 	h := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		asked.Add(1)
@@ -28,15 +28,18 @@ func TestRefusedButtonsLeaveRoomForCalls(t *testing.T) {
 		t.Fatal(err)
 	}
 	out := term.To(&bytes.Buffer{})
-	c := &caller{
-		Console: &term.Console{Out: out, Err: out, Now: time.Now, Getenv: func(string) string { return "" }},
-		Calling: Calling{Ntfy: &ntfy.Server{URL: u, Secret: []byte("secret")}},
-		people:  map[bus.UserKey]bus.MemberInfo{{1}: {Handle: "ann", Role: bus.Writer, Status: bus.Present, UserStatus: bus.Active}},
-		deaf:    func() {},
+	c := &pager{
+		Console:      &term.Console{Out: out, Err: out, Now: time.Now, Getenv: func(string) string { return "" }},
+		PagerOptions: PagerOptions{Ntfy: &ntfy.Server{URL: u, Secret: []byte("secret")}},
+		members: map[bus.UserKey]bus.MemberInfo{{1}: {
+			Handle: "ann", Role: bus.Writer, Status: bus.Present,
+			UserStatus: bus.Active,
+		}},
+		stopListening: func() {},
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 3500*time.Millisecond)
 	defer cancel()
-	c.hear(ctx)
+	c.listenForButtons(ctx)
 	<-ctx.Done()
 	if n := asked.Load(); n < 1 || n > 3 { // at once, after 1 s, and after 2 s more
 		t.Errorf("%d requests in 3.5 s", n)

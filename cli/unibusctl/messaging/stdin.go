@@ -1,4 +1,4 @@
-package talk
+package messaging
 
 import (
 	"bufio"
@@ -20,7 +20,7 @@ import (
 
 // maxJSONLine limits a line of JSON. The largest message fits, also if a program escapes
 // each of its characters.
-const maxJSONLine = 6*MaxLine + 64<<10
+const maxJSONLine = 6*MaxMessageSize + 64<<10
 
 // stdinLine is one line of stdin, without its end.
 type stdinLine struct {
@@ -31,14 +31,14 @@ type stdinLine struct {
 // readStdinLines reads stdin in a goroutine, so that the caller can select on other channels too. The channel is
 // closed at EOF or when ctx ends; readErr then returns nil only if all input was read. A line longer than limit
 // bytes carries its own error, and reading continues.
-func (t *Talk) stdinLines(ctx context.Context, most int) (lines <-chan stdinLine, ended func() error) {
+func (t *Session) readStdinLines(ctx context.Context, limit int) (lines <-chan stdinLine, readErr func() error) {
 	out := make(chan stdinLine)
 	var failed error
 	go func() {
 		defer close(out)
-		in := decoded(bufio.NewReaderSize(t.Stdin(), 64<<10))
+		in := stripBOM(bufio.NewReaderSize(t.Stdin(), 64<<10))
 		for {
-			line, err := readLine(in, most)
+			line, err := readLine(in, limit)
 			if err != nil && !errors.Is(err, io.EOF) { // the line may be incomplete
 				failed = err
 				return
@@ -58,7 +58,7 @@ func (t *Talk) stdinLines(ctx context.Context, most int) (lines <-chan stdinLine
 
 // stripBOM removes a leading byte order mark, which is not part of the first message. It also decodes UTF-16,
 // which Notepad and PowerShell write.
-func decoded(in *bufio.Reader) *bufio.Reader {
+func stripBOM(in *bufio.Reader) *bufio.Reader {
 	first, _ := in.Peek(1) // a short first line must not wait for the next one
 	if len(first) == 0 || first[0] < 0xef {
 		return in
@@ -72,24 +72,25 @@ func decoded(in *bufio.Reader) *bufio.Reader {
 }
 
 // readLine reads one line. After the last one, the error is io.EOF.
-func readLine(in *bufio.Reader, most int) (stdinLine, error) {
+func readLine(in *bufio.Reader, limit int) (stdinLine, error) {
 	var line []byte
 	long := false
 	for {
 		part, err := in.ReadSlice('\n')
-		if long = long || len(line)+len(part) > most+len("\r\n"); !long {
+		if long = long || len(line)+len(part) > limit+len("\r\n"); !long {
 			line = append(line, part...)
 		}
 		if errors.Is(err, bufio.ErrBufferFull) {
 			continue
 		}
-		line, ended := bytes.CutSuffix(line, []byte("\n"))
-		if ended { // EOF after a newline is reported by the next call
+		line, readErr := bytes.CutSuffix(line, []byte("\n"))
+		if readErr { // EOF after a newline is reported by the next call
 			err = nil
 		}
 		line = bytes.TrimSuffix(line, []byte("\r"))
-		if long || len(line) > most {
-			return stdinLine{err: bus.E(bus.Invalid, "the line is longer than %d KiB, and was not sent", most>>10).WithHint("unibusctl room put ROOM FILE, for what is no message")}, err
+		if long || len(line) > limit {
+			return stdinLine{err: bus.E(bus.Invalid, "the line is longer than %d KiB, and was not sent",
+				limit>>10).WithHint("unibusctl room put ROOM FILE, for what is no message")}, err
 		}
 		return stdinLine{text: string(line)}, err
 	}
@@ -97,26 +98,26 @@ func readLine(in *bufio.Reader, most int) (stdinLine, error) {
 
 // outgoingLine is a message to send, as one line of JSON.
 type outgoingLine struct {
-	Room  bus.RoomID          `json:"room"`
-	Topic string              `json:"topic"`
-	Data  sent[[]byte]        `json:"data"`
-	Text  sent[string]        `json:"text"`
-	ID    string              `json:"id"`
-	Heads []bus.MessageHeader `json:"headers"`
+	Room    bus.RoomID          `json:"room"`
+	Topic   string              `json:"topic"`
+	Data    nonNull[[]byte]     `json:"data"`
+	Text    nonNull[string]     `json:"text"`
+	ID      string              `json:"id"`
+	Headers []bus.MessageHeader `json:"headers"`
 }
 
 // nonNull is an optional JSON field that rejects null, so that a script's missing value does not publish an
 // empty message.
-type sent[T any] struct {
-	value T
-	given bool
+type nonNull[T any] struct {
+	value   T
+	present bool
 }
 
-func (s *sent[T]) UnmarshalJSON(b []byte) error {
+func (s *nonNull[T]) UnmarshalJSON(b []byte) error {
 	if string(b) == "null" {
 		return errors.New("text and data cannot be null")
 	}
-	s.given = true
+	s.present = true
 	return json.Unmarshal(b, &s.value)
 }
 
@@ -124,10 +125,10 @@ func (s *sent[T]) UnmarshalJSON(b []byte) error {
 var errNoText = bus.E(bus.Invalid, "a line of stdin has neither text nor data").
 	WithHint(`{"room":"ops","text":"disk full"}, or "text":"" for an empty message`)
 
-// outgoing parses one line of JSON. The room is empty if the line names none, and o.Data is nil if
+// parseOutgoing parses one line of JSON. The room is empty if the line names none, and o.Data is nil if
 // it has neither text nor data. Such a line must at least name a topic: programs use room pipe to
 // send signals that have no content.
-func outgoing(line string, o *client.Outgoing) (bus.RoomID, error) {
+func parseOutgoing(line string, o *client.Outgoing) (bus.RoomID, error) {
 	var in outgoingLine
 	d := json.NewDecoder(strings.NewReader(line))
 	d.DisallowUnknownFields()
@@ -140,23 +141,24 @@ func outgoing(line string, o *client.Outgoing) (bus.RoomID, error) {
 	case err != nil:
 	case d.More():
 		err = errors.New("something follows the first object: one line is one message")
-	case in.Text.given && in.Data.given && in.Text.value != string(in.Data.value):
+	case in.Text.present && in.Data.present && in.Text.value != string(in.Data.value):
 		err = errors.New("text and data differ")
 	}
 	if err != nil {
-		return in.Room, bus.E(bus.Invalid, "a line of stdin is no message: %w", err).WithHint(`{"room":"ops","topic":"log.n1","text":"disk full"}`)
+		return in.Room, bus.E(bus.Invalid, "a line of stdin is no message: %w",
+			err).WithHint(`{"room":"ops","topic":"log.n1","text":"disk full"}`)
 	}
-	if !in.Text.given && !in.Data.given && in.Topic == "" {
+	if !in.Text.present && !in.Data.present && in.Topic == "" {
 		return in.Room, errNoText
 	}
 	if in.Topic != "" {
 		o.Topic = in.Topic
 	}
 	o.Data, o.ID = in.Data.value, in.ID
-	if in.Text.given {
+	if in.Text.present {
 		o.Data = []byte(in.Text.value)
 	}
-	for _, h := range in.Heads {
+	for _, h := range in.Headers {
 		if o.Header == nil {
 			o.Header = nats.Header{}
 		}

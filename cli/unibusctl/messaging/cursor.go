@@ -1,4 +1,4 @@
-package talk
+package messaging
 
 import (
 	"context"
@@ -36,12 +36,15 @@ func parseCursor(text, next, at string) (From, error) {
 	if err1 != nil || err2 != nil || seq == 0 {
 		return From{}, bus.E(bus.Invalid, "a cursor is NEXT@TIME with the fields of the last message, such as 43@2027-01-31T12:00:00.123456789Z")
 	}
-	return From{text: text, start: client.FromPlace(seq, stored), query: client.MessageQuery{After: seq - 1}, resumes: true, at: stored}, nil
+	return From{
+		text: text, start: client.FromPlace(seq, stored), query: client.MessageQuery{After: seq - 1},
+		isCursor: true, at: stored,
+	}, nil
 }
 
 // historyQuery returns the first query for the stored messages behind a cursor. After a restore it
 // begins with the first message that has come since, as a subscription does.
-func (t *Talk) historyQuery(ctx context.Context, id bus.RoomID, from From) (client.MessageQuery, error) {
+func (t *Session) historyQuery(ctx context.Context, id bus.RoomID, from From) (client.MessageQuery, error) {
 	if from.at.IsZero() {
 		return from.query, nil
 	}

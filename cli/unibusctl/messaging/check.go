@@ -1,4 +1,4 @@
-package talk
+package messaging
 
 import (
 	"context"
@@ -48,13 +48,13 @@ type checkNode struct {
 }
 
 const (
-	checkSettle  = 30 * time.Second // wait for in-flight messages after publishing ends
-	checkCleanup = 30 * time.Second
-	checkHeader  = 8
+	checkDrainTimeout   = 30 * time.Second // wait for in-flight messages after publishing ends
+	checkCleanupTimeout = 30 * time.Second
+	checkHeaderSize     = 8
 )
 
 // CheckOptions configures Check.
-type Checking struct {
+type CheckOptions struct {
 	Duration time.Duration
 	Rate     int // messages a second
 	Size     int // bytes of a message
@@ -67,9 +67,9 @@ type Checking struct {
 }
 
 // ValidateCheckOptions returns a usage error if rate, size or duration are out of range.
-func CheckLine(o Checking) error {
-	if o.Rate < 1 || o.Rate > 10_000 || o.Size < checkHeader || o.Size > MaxLine/2 || o.Duration <= 0 {
-		return term.Usagef("--rate is 1 to 10000, --size %d to %d, --duration more than nothing", checkHeader, MaxLine/2)
+func ValidateCheckOptions(o CheckOptions) error {
+	if o.Rate < 1 || o.Rate > 10_000 || o.Size < checkHeaderSize || o.Size > MaxMessageSize/2 || o.Duration <= 0 {
+		return term.Usagef("--rate is 1 to 10000, --size %d to %d, --duration more than nothing", checkHeaderSize, MaxMessageSize/2)
 	}
 	return nil
 }
@@ -77,34 +77,34 @@ func CheckLine(o Checking) error {
 // checker is one run of Check.
 type checker struct {
 	*term.Console
-	Checking
-	talk  *Talk
-	ears  []*ear
-	voice *client.Room
-	id    string // random, because two runs may use the same room
+	CheckOptions
+	session     *Session
+	subscribers []*nodeSubscriber
+	publishRoom *client.Room
+	runID       string // random, because two runs may use the same room
 
-	mu   sync.Mutex
-	sent uint64
-	acks []time.Duration // publish latencies of the stored messages
+	mu           sync.Mutex
+	sent         uint64
+	ackLatencies []time.Duration // publish latencies of the stored messages
 }
 
-// ear is the subscriber on one node.
-type ear struct {
-	name    string
-	conn    *client.Conn
-	hearing *client.Hearing
+// nodeSubscriber is the subscriber on one node.
+type nodeSubscriber struct {
+	name string
+	conn *client.Conn
+	sub  *client.Hearing
 
-	mu    sync.Mutex
-	seen  map[uint64]bool
-	last  uint64
-	at    time.Time
-	found checkNode
+	mu             sync.Mutex
+	seen           map[uint64]bool
+	highestSeen    uint64
+	lastReceivedAt time.Time
+	result         checkNode
 }
 
 // Check sends numbered messages to a room, subscribes on each node, and reports lost,
 // doubled and reordered messages. It returns a Verdict.
-func (t *Talk) Check(ctx context.Context, o Checking) error {
-	k := &checker{Console: t.Console, Checking: o, talk: t}
+func (t *Session) Check(ctx context.Context, o CheckOptions) error {
+	k := &checker{Console: t.Console, CheckOptions: o, session: t}
 	r, err := k.run(ctx)
 	if err != nil {
 		return &term.Verdict{Code: 3, Line: "UNKNOWN: " + err.Error()}
@@ -120,7 +120,10 @@ func (t *Talk) Check(ctx context.Context, o Checking) error {
 			if n.Lost+n.Duplicated+n.Reordered == 0 {
 				complete++
 			}
-			t.AppendRow(table.Row{n.Node, n.Received, n.Lost, n.Duplicated, n.Reordered, n.Fetched, fmt.Sprintf("%.0f ms", n.LongestGapMS), n.Disconnects})
+			t.AppendRow(table.Row{
+				n.Node, n.Received, n.Lost, n.Duplicated, n.Reordered, n.Fetched,
+				fmt.Sprintf("%.0f ms", n.LongestGapMS), n.Disconnects,
+			})
 		}
 	}); err != nil {
 		return err
@@ -130,7 +133,7 @@ func (t *Talk) Check(ctx context.Context, o Checking) error {
 }
 
 func (k *checker) run(ctx context.Context) (r checkReport, err error) {
-	conn, err := k.talk.Dial(ctx, func(*client.DialConfig) {})
+	conn, err := k.session.Dial(ctx, func(*client.DialConfig) {})
 	if err != nil {
 		return r, err
 	}
@@ -139,29 +142,29 @@ func (k *checker) run(ctx context.Context) (r checkReport, err error) {
 	if _, err := io.ReadFull(k.Rand, id[:]); err != nil {
 		return r, fmt.Errorf("randomness: %w", err)
 	}
-	k.id = hex.EncodeToString(id[:])
+	k.runID = hex.EncodeToString(id[:])
 	clean, err := k.makeRoom(ctx)
 	if err != nil {
 		return r, err
 	}
 	defer clean()
-	if k.voice, err = k.enter(ctx, conn); err != nil {
+	if k.publishRoom, err = k.openRoom(ctx, conn); err != nil {
 		return r, err
 	}
 	for _, u := range k.URLs {
-		k.ears = append(k.ears, k.listen(ctx, u))
+		k.subscribers = append(k.subscribers, k.subscribeOnNode(ctx, u))
 	}
 	defer func() {
-		for _, e := range k.ears {
+		for _, e := range k.subscribers {
 			e.close()
 		}
 	}()
-	begun := k.Now()
-	k.speak(ctx)
-	r.DurationSecs = k.Now().Sub(begun).Seconds()
-	k.settle(ctx)
+	start := k.Now()
+	k.publishMessages(ctx)
+	r.DurationSecs = k.Now().Sub(start).Seconds()
+	k.awaitDelivery(ctx)
 	r.Room, r.Interrupted = k.Room, ctx.Err() != nil
-	k.sum(&r)
+	k.fillReport(&r)
 	r.CleanedUp = clean()
 	return r, nil
 }
@@ -172,19 +175,19 @@ func (k *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
 	if k.Room != "" {
 		return func() bool { return true }, nil
 	}
-	k.Room = bus.RoomID("check-" + k.id)
-	bound, cancel := k.Within(ctx, term.ChangeWithin)
+	k.Room = bus.RoomID("check-" + k.runID)
+	reqCtx, cancel := k.Within(ctx, term.ChangeWithin)
 	defer cancel()
 	room := bus.NewRoom{Room: k.Room, RoomOptions: bus.RoomOptions{
 		Durable: true, Encrypted: !k.Plain, Description: "unibusctl check", Retention: bus.Retention{MaxAgeSeconds: 3600},
 	}}
-	if _, err := k.talk.API.CreateRoom(bound, room); err != nil {
+	if _, err := k.session.API.CreateRoom(reqCtx, room); err != nil {
 		return nil, err
 	}
 	clean = sync.OnceValue(func() bool {
-		bound, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkCleanup)
+		reqCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkCleanupTimeout)
 		defer cancel()
-		if _, err := k.talk.API.ArchiveRoom(bound, k.Room, true); err != nil {
+		if _, err := k.session.API.ArchiveRoom(reqCtx, k.Room, true); err != nil {
 			k.Say("WARNING: room %s could not be archived: %v", k.Room, err)
 			k.Say("Try: %s", bus.Command("unibusctl room archive %s --messages purge --yes", k.Room))
 			return false
@@ -192,8 +195,8 @@ func (k *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
 		return true
 	})
 	if room.Encrypted {
-		if _, err = k.talk.Keys.Announce(bound); err == nil {
-			_, err = k.talk.Keys.Rekey(bound, k.Room, client.RekeyOptions{})
+		if _, err = k.session.Keys.Announce(reqCtx); err == nil {
+			_, err = k.session.Keys.Rekey(reqCtx, k.Room, client.RekeyOptions{})
 		}
 	}
 	if err != nil {
@@ -203,77 +206,80 @@ func (k *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
 	return clean, nil
 }
 
-func (k *checker) enter(ctx context.Context, conn *client.Conn) (*client.Room, error) {
-	bound, cancel := k.Within(ctx, term.ReadWithin)
+func (k *checker) openRoom(ctx context.Context, conn *client.Conn) (*client.Room, error) {
+	reqCtx, cancel := k.Within(ctx, term.ReadWithin)
 	defer cancel()
-	r, err := conn.Room(bound, k.Room)
+	r, err := conn.Room(reqCtx, k.Room)
 	if err == nil && !r.Durable() {
 		err = bus.E(bus.Invalid, "room %s is not durable", k.Room)
 	}
 	return r, err
 }
 
-// listen subscribes on one node only. If that fails, it prints a warning, and the
+// subscribeOnNode subscribes on one node only. If that fails, it prints a warning, and the
 // subscriber counts as not reached.
-func (k *checker) listen(ctx context.Context, at string) *ear {
-	e := &ear{name: at, seen: map[uint64]bool{}}
+func (k *checker) subscribeOnNode(ctx context.Context, at string) *nodeSubscriber {
+	e := &nodeSubscriber{name: at, seen: map[uint64]bool{}}
 	if u, err := url.Parse(at); err == nil && u.Host != "" {
 		e.name = u.Host
 	}
-	fail := func(err error) *ear {
+	fail := func(err error) *nodeSubscriber {
 		k.Say("WARNING: %s: %v", e.name, err)
 		e.close()
 		e.conn = nil
 		return e
 	}
 	var err error
-	if e.conn, err = k.talk.Dial(ctx, func(cfg *client.DialConfig) { cfg.URLs, cfg.OnStatus = []string{at}, e.status }); err != nil {
+	if e.conn, err = k.session.Dial(ctx, func(cfg *client.DialConfig) {
+		cfg.URLs, cfg.OnStatus = []string{at},
+			e.handleStatus
+	}); err != nil {
 		return fail(err)
 	}
-	room, err := k.enter(ctx, e.conn)
+	room, err := k.openRoom(ctx, e.conn)
 	if err != nil {
 		return fail(err)
 	}
-	bound, cancel := k.Within(ctx, term.ReadWithin)
+	reqCtx, cancel := k.Within(ctx, term.ReadWithin)
 	defer cancel()
-	if e.hearing, err = room.Subscribe(bound, client.Hear{Topic: "check." + k.id}, e.hear); err != nil {
+	if e.sub, err = room.Subscribe(reqCtx, client.Hear{Topic: "check." + k.runID}, e.handleMessage); err != nil {
 		return fail(err)
 	}
-	e.found.Reached = true
+	e.result.Reached = true
 	return e
 }
 
-func (e *ear) status(s client.Status) {
+func (e *nodeSubscriber) handleStatus(s client.Status) {
 	if s == client.Disconnected || s == client.Refused {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		e.found.Disconnects++
+		e.result.Disconnects++
 	}
 }
 
-func (e *ear) hear(m client.Message) {
-	if len(m.Data) < checkHeader {
+func (e *nodeSubscriber) handleMessage(m client.Message) {
+	if len(m.Data) < checkHeaderSize {
 		return
 	}
 	n, now := binary.BigEndian.Uint64(m.Data), time.Now()
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if !e.at.IsZero() {
-		e.found.LongestGapMS = max(e.found.LongestGapMS, float64(now.Sub(e.at).Microseconds())/1000)
+	if !e.lastReceivedAt.IsZero() {
+		e.result.LongestGapMS = max(e.result.LongestGapMS, float64(now.Sub(e.lastReceivedAt).Microseconds())/1000)
 	}
-	e.at = now
+	e.lastReceivedAt = now
 	switch {
 	case e.seen[n]:
-		e.found.Duplicated++
+		e.result.Duplicated++
 		return
-	case n < e.last:
-		e.found.Reordered++
+	case n < e.highestSeen:
+		e.result.Reordered++
 	}
-	e.seen[n], e.last = true, max(e.last, n)
-	e.found.Received++
+	e.seen[n], e.highestSeen = true, max(e.highestSeen, n)
+	e.result.Received++
 }
 
-func (e *ear) close() {
+func (e *nodeSubscriber) close() {
 	if e.conn != nil {
 		e.conn.Close()
 	}
@@ -281,89 +287,89 @@ func (e *ear) close() {
 
 // publishMessages publishes numbered messages at the configured rate, and waits for their acknowledgements only
 // at the end.
-func (k *checker) speak(ctx context.Context) {
-	speaking, cancel := context.WithTimeout(ctx, k.Duration)
+func (k *checker) publishMessages(ctx context.Context) {
+	publishCtx, cancel := context.WithTimeout(ctx, k.Duration)
 	defer cancel()
-	answering, stop := context.WithCancel(context.WithoutCancel(ctx))
+	ackCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	// During an outage, Send blocks until ackCtx ends, so this timer must be started outside the loop.
-	context.AfterFunc(speaking, func() { time.AfterFunc(checkSettle, stop) })
-	var answers sync.WaitGroup
+	context.AfterFunc(publishCtx, func() { time.AfterFunc(checkDrainTimeout, stop) })
+	var pendingAcks sync.WaitGroup
 	tick := time.NewTicker(time.Second / time.Duration(k.Rate))
 	defer tick.Stop()
-	for speaking.Err() == nil {
+	for publishCtx.Err() == nil {
 		select {
-		case <-speaking.Done():
+		case <-publishCtx.Done():
 			continue
 		case <-tick.C:
 		}
 		k.sent++
 		data := make([]byte, k.Size)
 		binary.BigEndian.PutUint64(data, k.sent)
-		begun := time.Now()
-		s := k.voice.Send(answering, client.Outgoing{Topic: "check." + k.id, Data: data})
-		answers.Go(func() {
-			if _, err := s.Wait(answering); err != nil {
+		start := time.Now()
+		s := k.publishRoom.Send(ackCtx, client.Outgoing{Topic: "check." + k.runID, Data: data})
+		pendingAcks.Go(func() {
+			if _, err := s.Wait(ackCtx); err != nil {
 				return
 			}
-			took := time.Since(begun)
+			took := time.Since(start)
 			k.mu.Lock()
 			defer k.mu.Unlock()
-			k.acks = append(k.acks, took)
+			k.ackLatencies = append(k.ackLatencies, took)
 		})
 	}
-	answers.Wait()
+	pendingAcks.Wait()
 }
 
-// settle waits until each subscriber has received as many messages as were stored, for
+// awaitDelivery waits until each subscriber has received as many messages as were stored, for
 // at most checkDrainTimeout.
-func (k *checker) settle(ctx context.Context) {
+func (k *checker) awaitDelivery(ctx context.Context) {
 	// An interrupt ends the sending. Messages that were sent before it still count.
-	bound, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkSettle)
+	reqCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkDrainTimeout)
 	defer cancel()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	stored := uint64(len(k.acks))
+	stored := uint64(len(k.ackLatencies))
 	for {
-		waits := false
-		for _, e := range k.ears {
+		pending := false
+		for _, e := range k.subscribers {
 			e.mu.Lock()
-			waits = waits || e.found.Reached && e.found.Received < stored
+			pending = pending || e.result.Reached && e.result.Received < stored
 			e.mu.Unlock()
 		}
-		if !waits {
+		if !pending {
 			return
 		}
 		select {
-		case <-bound.Done():
+		case <-reqCtx.Done():
 			return
 		case <-tick.C:
 		}
 	}
 }
 
-func (k *checker) sum(r *checkReport) {
+func (k *checker) fillReport(r *checkReport) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	r.Sent, r.Stored = k.sent, uint64(len(k.acks))
-	slices.Sort(k.acks)
-	at := func(q float64) float64 {
-		if len(k.acks) == 0 {
+	r.Sent, r.Stored = k.sent, uint64(len(k.ackLatencies))
+	slices.Sort(k.ackLatencies)
+	percentile := func(q float64) float64 {
+		if len(k.ackLatencies) == 0 {
 			return 0
 		}
-		return float64(k.acks[min(len(k.acks)-1, int(q*float64(len(k.acks))))].Microseconds()) / 1000
+		return float64(k.ackLatencies[min(len(k.ackLatencies)-1, int(q*float64(len(k.ackLatencies))))].Microseconds()) / 1000
 	}
-	r.AckP50MS, r.AckP99MS, r.AckMaxMS = at(.5), at(.99), at(1)
+	r.AckP50MS, r.AckP99MS, r.AckMaxMS = percentile(.5), percentile(.99), percentile(1)
 	if r.Stored < r.Sent {
 		r.Status = term.Critical
 	}
-	for _, e := range k.ears {
+	for _, e := range k.subscribers {
 		e.mu.Lock()
-		n := e.found
+		n := e.result
 		e.mu.Unlock()
 		n.Node = e.name
 		if n.Reached {
-			n.Fetched, n.Lost = e.hearing.Stats().Fetched, r.Stored-min(r.Stored, n.Received)
+			n.Fetched, n.Lost = e.sub.Stats().Fetched, r.Stored-min(r.Stored, n.Received)
 		}
 		switch {
 		case n.Lost+n.Duplicated+n.Reordered > 0:

@@ -1,4 +1,4 @@
-package talk
+package messaging
 
 import (
 	"testing"
@@ -8,11 +8,11 @@ import (
 )
 
 // Two new members in a row are both looked up, while many unknown senders cause only a few requests.
-func TestStrangers(t *testing.T) {
-	var s strangers
+func TestLookupLimiter(t *testing.T) {
+	var s lookupLimiter
 	began := time.Now()
 	due := func(who byte, after time.Duration) bool {
-		return s.due(bus.UserKey{who}, began.Add(after), time.Minute)
+		return s.allow(bus.UserKey{who}, began.Add(after), time.Minute)
 	}
 	if !due(1, 0) || !due(2, time.Second) {
 		t.Error("nobody asks for a newcomer")

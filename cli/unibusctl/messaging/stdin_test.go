@@ -1,4 +1,4 @@
-package talk
+package messaging
 
 import (
 	"bufio"
@@ -18,14 +18,14 @@ import (
 
 // Each line of stdin arrives whole or is rejected, and an overlong line does not affect the others.
 func TestStdinLines(t *testing.T) {
-	const most = 100
+	const limit = 100
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 200 {
 		var in strings.Builder
 		var want []string
 		for range random.IntN(8) {
 			line := strings.Repeat("\u00e4", random.IntN(80))
-			if want = append(want, line); len(line) > most {
+			if want = append(want, line); len(line) > limit {
 				want[len(want)-1] = "too long"
 			}
 			in.WriteString(line + []string{"\n", "\r\n"}[random.IntN(2)])
@@ -35,8 +35,8 @@ func TestStdinLines(t *testing.T) {
 			want = append(want, "end")
 		}
 		mark := []string{"", "\ufeff"}[random.IntN(2)]
-		talk := &Talk{Console: &term.Console{In: strings.NewReader(mark + in.String())}}
-		lines, ended := talk.stdinLines(t.Context(), most)
+		session := &Session{Console: &term.Console{In: strings.NewReader(mark + in.String())}}
+		lines, readErr := session.readStdinLines(t.Context(), limit)
 		var got []string
 		for l := range lines {
 			if l.err != nil {
@@ -44,7 +44,7 @@ func TestStdinLines(t *testing.T) {
 			}
 			got = append(got, l.text)
 		}
-		if err := ended(); err != nil || !slices.Equal(got, want) {
+		if err := readErr(); err != nil || !slices.Equal(got, want) {
 			t.Fatalf("%q: %q, %v, want %q", mark+in.String(), got, err, want)
 		}
 	}
@@ -52,17 +52,20 @@ func TestStdinLines(t *testing.T) {
 
 // Notepad and PowerShell save UTF-16.
 func TestStdinInUTF16(t *testing.T) {
-	for name, in := range map[string]string{"little endian": "\xff\xfeh\x00i\x00\r\x00\n\x00\xe4\x00", "big endian": "\xfe\xff\x00h\x00i\x00\n\x00\xe4"} {
-		talk := &Talk{Console: &term.Console{In: strings.NewReader(in)}}
-		lines, ended := talk.stdinLines(t.Context(), MaxLine)
+	for name, in := range map[string]string{
+		"little endian": "\xff\xfeh\x00i\x00\r\x00\n\x00\xe4\x00",
+		"big endian":    "\xfe\xff\x00h\x00i\x00\n\x00\xe4",
+	} {
+		session := &Session{Console: &term.Console{In: strings.NewReader(in)}}
+		lines, readErr := session.readStdinLines(t.Context(), MaxMessageSize)
 		first, second := <-lines, <-lines
-		if _, more := <-lines; first.text != "hi" || second.text != "\u00e4" || more || ended() != nil {
-			t.Errorf("%s: %q, %q, %v", name, first.text, second.text, ended())
+		if _, more := <-lines; first.text != "hi" || second.text != "\u00e4" || more || readErr() != nil {
+			t.Errorf("%s: %q, %q, %v", name, first.text, second.text, readErr())
 		}
 	}
 }
 
-func TestReadLineOverItsBuffer(t *testing.T) {
+func TestReadLineLongerThanBuffer(t *testing.T) {
 	in := bufio.NewReaderSize(strings.NewReader(strings.Repeat("x", 5000)+"\nafter"), 16)
 	if l, err := readLine(in, 4999); l.err == nil || err != nil {
 		t.Errorf("%v, %v", l.err, err)
@@ -73,7 +76,7 @@ func TestReadLineOverItsBuffer(t *testing.T) {
 }
 
 // A JSON line is parsed into exactly one message, or rejected.
-func TestOutgoing(t *testing.T) {
+func TestParseOutgoing(t *testing.T) {
 	for line, want := range map[string]string{
 		`{"room":"ops","text":"hi"}`:                         "ops  hi",
 		`{"room":"ops","topic":"a.b","data":"aGk="}`:         "ops a.b hi",
@@ -94,7 +97,7 @@ func TestOutgoing(t *testing.T) {
 		``:                                                   "",
 	} {
 		var o client.Outgoing
-		room, err := outgoing(line, &o)
+		room, err := parseOutgoing(line, &o)
 		if got := fmt.Sprintf("%s %s %s", room, o.Topic, o.Data); err == nil && got != want || (err != nil) != (want == "") {
 			t.Errorf("%s: %q, %v", line, got, err)
 		}
@@ -105,27 +108,27 @@ func TestOutgoing(t *testing.T) {
 }
 
 // The example in the hint is itself a line that room pipe accepts.
-func TestHintOfOutgoing(t *testing.T) {
-	_, err := outgoing("hi", new(client.Outgoing))
+func TestParseOutgoingHintIsValidInput(t *testing.T) {
+	_, err := parseOutgoing("hi", new(client.Outgoing))
 	var e *bus.Error
 	if e, _ = err.(*bus.Error); e == nil || !json.Valid([]byte(e.Hint)) { //nolint:errorlint // as outgoing makes it
 		t.Fatal(err)
 	}
-	if room, err := outgoing(e.Hint, new(client.Outgoing)); err != nil || room == "" {
+	if room, err := parseOutgoing(e.Hint, new(client.Outgoing)); err != nil || room == "" {
 		t.Errorf("%s: room %q, %v", e.Hint, room, err)
 	}
 }
 
 // Cancellation between two lines is reported as an error, not as the end of stdin.
 func TestInterruptedBetweenLines(t *testing.T) {
-	talk := &Talk{Console: &term.Console{In: strings.NewReader("one\ntwo\n")}}
+	session := &Session{Console: &term.Console{In: strings.NewReader("one\ntwo\n")}}
 	ctx, cancel := context.WithCancel(t.Context())
-	lines, ended := talk.stdinLines(ctx, MaxLine)
+	lines, readErr := session.readStdinLines(ctx, MaxMessageSize)
 	<-lines
 	cancel()
 	for range lines {
 	}
-	if err := ended(); err == nil {
+	if err := readErr(); err == nil {
 		t.Error("the lines end without an error")
 	}
 }

@@ -1,0 +1,63 @@
+package messaging
+
+import (
+	"context"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/forward"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// ForwarderOptions configures a forwarder with failover: one worker is active, and the others stand by.
+type ForwarderOptions struct {
+	Room      bus.RoomID
+	Name      bus.HookName
+	From      From   // start position of a new forwarder without a cursor file
+	Topic     string // only messages under this topic
+	WorkerID  string // unique name of this process
+	Forwarder *forward.Forwarder
+}
+
+// RunForwarder delivers the messages of a durable room to a command while this process is the active worker.
+func (t *Session) RunForwarder(ctx context.Context, s ForwarderOptions) error {
+	return t.withLease(ctx, s, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
+		names := &memberCache{Session: t, room: r}
+		return t.consume(ctx, r, client.Hear{
+			From: client.FromPlace(next, at), Topic: s.Topic,
+			OnStall: s.Forwarder.Lease.SetStalled,
+		}, 0, forwardHandler(ctx, r, s.Forwarder, names), func() {})
+	})
+}
+
+// withLease runs work in a room while this process holds the forwarder's lease.
+func (t *Session) withLease(
+	ctx context.Context, s ForwarderOptions, work func(ctx context.Context, r *client.Room, next uint64,
+		at time.Time) error,
+) error {
+	return t.retryUntilStarted(ctx, func() (started bool, err error) {
+		err = t.withRoom(ctx, s.Room, func(ctx context.Context, r *client.Room, o *outageReporter) error {
+			if !r.Durable() {
+				return bus.E(bus.Conflict, "room %s stores no messages, so a forwarder has no cursor in it",
+					s.Room).WithHint("unibusctl room sub %s --exec COMMAND", s.Room)
+			}
+			started = true
+			s.Forwarder.Lease = &forward.Lease{Console: t.Console, API: t.API, Room: s.Room, Name: s.Name, WorkerID: s.WorkerID}
+			return s.Forwarder.Lease.Run(ctx, func(ctx context.Context) (uint64, time.Time, error) {
+				// migrate the cursor of room sub --state
+				if next, at, err := s.Forwarder.LoadCursor(s.Room); err != nil || next > 0 {
+					return next, at, err
+				}
+				from, err := t.resolveFrom(ctx, r, s.From)
+				if err != nil {
+					return 0, time.Time{}, err
+				}
+				ctx, cancel := t.Within(ctx, term.ReadWithin)
+				defer cancel()
+				return r.Place(ctx, from.start)
+			}, func(ctx context.Context, next uint64, at time.Time) error { return work(ctx, r, next, at) })
+		})
+		return started, err
+	})
+}

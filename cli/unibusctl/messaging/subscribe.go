@@ -1,0 +1,418 @@
+package messaging
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/forward"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// SubscribeOptions selects the messages that Subscribe prints or forwards to a command.
+type SubscribeOptions struct {
+	Room      bus.RoomID
+	From      From
+	Topic     string
+	Follow    bool               // continue with new messages
+	Count     int                // stop after this many messages; 0: never
+	Forwarder *forward.Forwarder // nil: print them
+}
+
+// Subscribe receives messages until it is interrupted. With a Forwarder it retries while no server answers, so
+// that a service can start during a node failure.
+func (t *Session) Subscribe(ctx context.Context, h SubscribeOptions) error {
+	if h.Forwarder == nil {
+		_, err := t.subscribeOnce(ctx, h)
+		return err
+	}
+	return t.retryUntilStarted(ctx, func() (bool, error) { return t.subscribeOnce(ctx, h) })
+}
+
+// retryUntilStarted retries try with backoff while the cluster is unavailable and try has not started its work.
+func (t *Session) retryUntilStarted(ctx context.Context, try func() (started bool, err error)) error {
+	for wait := time.Second; ; wait = min(2*wait, time.Minute) {
+		started, err := try()
+		if started || bus.CodeOf(err) != bus.Unavailable || ctx.Err() != nil {
+			return err
+		}
+		t.Say("WARNING: %v; trying again in %s", err, wait)
+		select {
+		case <-ctx.Done():
+		case <-time.After(wait):
+		}
+	}
+}
+
+// subscribeOnce is one attempt of Subscribe. started reports whether the subscription was established.
+func (t *Session) subscribeOnce(ctx context.Context, h SubscribeOptions) (started bool, err error) {
+	f := h.Forwarder
+	next, at := uint64(0), time.Time{}
+	if f != nil {
+		if next, at, err = f.LoadCursor(h.Room); err != nil {
+			return false, err
+		}
+	}
+	err = t.withRoom(ctx, h.Room, func(ctx context.Context, r *client.Room, o *outageReporter) error {
+		from, err := t.resolveFrom(ctx, r, h.From)
+		if err != nil {
+			return err
+		}
+		names := &memberCache{Session: t, room: r}
+		if f == nil && h.From.text != "now" && !h.Follow {
+			_, err := t.printHistory(ctx, names, from, Filter{Topic: h.Topic}, h.Count)
+			return err
+		}
+		handle := func(m client.Message) error { return t.printMessage(m, names.lookupSender(ctx, m.Sender)) }
+		if f != nil {
+			handle = forwardHandler(ctx, r, f, names)
+			if from.start, err = t.resumeCursor(ctx, r, f, next, at, from.start); err != nil {
+				return err
+			}
+		}
+		err = t.consume(ctx, r, client.Hear{From: from.start, Topic: h.Topic}, h.Count, handle, func() {
+			o.subscribedRoom.Store(r)
+			started = true
+		})
+		// a usage error, or systemd would restart until the room's sequence reaches the stale cursor
+		if !started && f != nil && f.CursorFile != "" && next > 0 && at.IsZero() && bus.CodeOf(err) == bus.Conflict {
+			return &term.UsageError{
+				Problem: err.Error(), Next: bus.Command("rm %s, and the same command with --from and the time of the backup", f.CursorFile),
+			}
+		}
+		return err
+	})
+	return started, err
+}
+
+// forwardHandler returns a message handler that delivers to f's command.
+func forwardHandler(ctx context.Context, r *client.Room, f *forward.Forwarder, names *memberCache) func(client.Message) error {
+	if r.Durable() {
+		f.IsDeleted = r.Hidden
+	}
+	return func(m client.Message) error {
+		return f.Deliver(ctx, m, cmp.Or(names.lookupSender(ctx, m.Sender).Called(), m.Sender.NKey()))
+	}
+}
+
+// consume passes count messages to handle, or all if count is 0. It calls onSubscribed once the subscription is
+// established.
+func (t *Session) consume(
+	ctx context.Context, r *client.Room, h client.Hear, count int, handle func(client.Message) error, onSubscribed func(),
+) error {
+	h.OnGap = func(g client.Gap) { warnGap(t.Console, g) }
+	handled, done := 0, false // only for the callback
+	result := make(chan error, 1)
+	subscribeCtx, cancel := t.Within(ctx, term.ReadWithin)
+	defer cancel()
+	sub, err := r.Subscribe(subscribeCtx, h, func(m client.Message) {
+		if done {
+			return
+		}
+		err := handle(m)
+		if handled++; err != nil || handled == count {
+			done = true
+			result <- err
+		}
+	})
+	if err != nil {
+		return err
+	}
+	onSubscribed()
+	select {
+	case err = <-result:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	sub.Unsubscribe()
+	switch dropped := sub.Err(); {
+	case err == nil:
+		return dropped
+	case dropped != nil && sub.Stats().Dropped > 0:
+		t.Warn(dropped)
+	}
+	return err
+}
+
+// resumeCursor returns where a forwarder starts: at next and at, the cursor from its file. If there is no cursor
+// yet, it resolves from, and saves the result first.
+func (t *Session) resumeCursor(
+	ctx context.Context, r *client.Room, f *forward.Forwarder, next uint64, at time.Time,
+	from client.Start) (client.Start, error,
+) {
+	switch {
+	case f.CursorFile == "":
+		return from, nil
+	case !r.Durable():
+		t.Say("WARNING: room %s does not store messages: those sent while this command is not running are not forwarded", r.ID())
+		return from, nil
+	case next == 0:
+		ctx, cancel := t.Within(ctx, term.ReadWithin)
+		defer cancel()
+		var err error
+		if next, at, err = r.Place(ctx, from); err != nil {
+			return from, err
+		}
+	}
+	// always save, to detect an unwritable file before the first message
+	return client.FromPlace(next, at), f.SaveCursor(r.ID(), next, at)
+}
+
+// Filter selects stored messages. Empty fields match everything.
+type Filter struct {
+	Topic  string
+	Words  string // words that must all occur in the text, ignoring case
+	Sender string // handle of the sender, or the name of a hook
+	Since  time.Time
+	Until  time.Time
+}
+
+// Matches reports whether a message passes the filter.
+func (w Filter) Matches(m client.Message, sender bus.MemberInfo) bool {
+	if !client.TopicMatches(w.Topic, m.Topic) || m.Time.Before(w.Since) || !w.Until.IsZero() && !m.Time.Before(w.Until) {
+		return false
+	}
+	if w.Sender != "" && !strings.EqualFold(w.Sender, string(sender.Handle)) && !strings.EqualFold(w.Sender, string(sender.Hook)) {
+		return false
+	}
+	if w.Words == "" {
+		return true
+	}
+	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	low := strings.ToLower(string(text))
+	return !slices.ContainsFunc(strings.Fields(strings.ToLower(w.Words)),
+		func(word string) bool { return !strings.Contains(low, word) })
+}
+
+// History prints up to limit stored messages (0: all), starting at from, or the newest ones if from is nil. It
+// returns how many it printed.
+func (t *Session) History(ctx context.Context, id bus.RoomID, from *From, filter Filter, limit int) (printed int, err error) {
+	err = t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) (err error) {
+		begin := From{query: client.MessageQuery{Newest: limit > 0, Since: filter.Since}}
+		if from != nil {
+			if begin, err = t.resolveFrom(ctx, r, *from); err != nil {
+				return err
+			}
+		}
+		printed, err = t.printHistory(ctx, &memberCache{Session: t, room: r}, begin, filter, limit)
+		return err
+	})
+	return printed, err
+}
+
+func (t *Session) printHistory(
+	ctx context.Context, names *memberCache, from From, filter Filter, limit int) (printed int, err error,
+) {
+	q, err := t.historyQuery(ctx, names.room.ID(), from)
+	if err != nil {
+		return 0, err
+	}
+	match := func(m client.Message) bool { return filter.Matches(m, names.lookupSender(ctx, m.Sender)) }
+	show := func(m client.Message) error { return t.printMessage(m, names.lookupSender(ctx, m.Sender)) }
+	if q.Newest {
+		found, err := t.FindNewest(ctx, names.room, filter, match, limit)
+		if err != nil {
+			return printed, err
+		}
+		for _, m := range client.Ordered(found) {
+			if err := show(m); err != nil {
+				return printed, err
+			}
+		}
+		return len(found), nil
+	}
+	for m, err := range client.InOrder(t.readStored(ctx, names.room, q, math.MaxUint64, from.isCursor)) {
+		if err != nil {
+			return printed, err
+		}
+		if !match(m) {
+			continue
+		}
+		if err := show(m); err != nil {
+			return printed, err
+		}
+		if printed++; printed == limit {
+			return printed, nil
+		}
+	}
+	return printed, nil
+}
+
+// FindNewest returns up to limit of the newest messages that match, in stored order. It scans backwards in
+// growing batches, because deleted and non-matching messages may lie in between. On error it also returns the
+// matches so far.
+func (t *Session) FindNewest(
+	ctx context.Context, r *client.Room, filter Filter, match func(client.Message) bool,
+	limit int) (found []client.Message, err error,
+) {
+	reqCtx, cancel := t.Within(ctx, term.ReadWithin)
+	defer cancel()
+	first := uint64(1)
+	end, _, err := r.Place(reqCtx, client.FromNow())
+	if err == nil && !filter.Since.IsZero() {
+		first, _, err = r.Place(reqCtx, client.FromTime(filter.Since))
+	}
+	for step := uint64(limit); err == nil && end > first && len(found) < limit; step *= 4 { //nolint:gosec // not negative
+		begin := end - min(end-first, step)
+		var earlier []client.Message
+		for m, err := range t.readStored(ctx, r, client.MessageQuery{After: begin - 1}, end, false) {
+			if err != nil {
+				return append(earlier, found...), err
+			}
+			if match(m) {
+				earlier = append(earlier, m)
+			}
+		}
+		found, end = append(earlier, found...), begin
+	}
+	return found[max(0, len(found)-limit):], err
+}
+
+// readStored iterates in stored order over the messages from q up to, but excluding, the sequence number end. It
+// warns about each gap that it passes, but about expired messages at the start only when resuming from a cursor.
+func (t *Session) readStored(
+	ctx context.Context, r *client.Room, q client.MessageQuery, end uint64, resumes bool,
+) iter.Seq2[client.Message, error] {
+	return func(yield func(client.Message, error) bool) {
+		for q.After+1 < end {
+			q.Limit = int(min(1000, end-1-q.After)) //nolint:gosec // at most 1000
+			reqCtx, cancel := t.Within(ctx, term.ReadWithin)
+			page, gaps, err := r.HistoryPage(reqCtx, q)
+			cancel()
+			if err != nil {
+				yield(client.Message{}, err)
+				return
+			}
+			warnBefore := func(seq uint64) {
+				for ; len(gaps) > 0 && gaps[0].First < seq; gaps = gaps[1:] {
+					if g := gaps[0]; resumes || g.Reason == client.GapLost {
+						g.Last = min(g.Last, end-1)
+						warnGap(t.Console, g)
+					}
+				}
+			}
+			for _, m := range page {
+				if warnBefore(min(m.Seq, end)); m.Seq >= end || !yield(m, nil) {
+					return
+				}
+			}
+			if len(page) == 0 {
+				warnBefore(end)
+				return
+			}
+			q, resumes = client.MessageQuery{After: page[len(page)-1].Seq}, true
+		}
+	}
+}
+
+// memberCache resolves sender keys to room members. It is not safe for concurrent use.
+type memberCache struct {
+	*Session
+	room    *client.Room
+	byKey   map[bus.UserKey]bus.MemberInfo
+	lookups lookupLimiter
+	warned  map[bus.UserKey]bool // members that warnKeyReplaced has already reported
+}
+
+// memberRefreshInterval is the shortest time between two requests for the members because of one sender.
+const memberRefreshInterval = time.Minute
+
+// lookupLimiter rate-limits reloads of the member list. It maps each unknown sender to the time of its last
+// lookup, so that one unknown sender does not delay the lookup of another.
+type lookupLimiter map[bus.UserKey]time.Time
+
+// maxLookups limits the lookups per interval: a history can be full of former members.
+const maxLookups = 8
+
+// allow reports whether the members may be reloaded for the unknown sender k, and records the lookup.
+func (s *lookupLimiter) allow(k bus.UserKey, now time.Time, pause time.Duration) bool {
+	maps.DeleteFunc(*s, func(_ bus.UserKey, at time.Time) bool { return now.Sub(at) >= pause })
+	if _, asked := (*s)[k]; asked || len(*s) == maxLookups {
+		return false
+	}
+	if *s == nil {
+		*s = lookupLimiter{}
+	}
+	(*s)[k] = now
+	return true
+}
+
+// lookupSender returns the member with that key. The result is empty if the key belongs to no
+// member.
+func (m *memberCache) lookupSender(ctx context.Context, k bus.UserKey) bus.MemberInfo {
+	if k == bus.Nodes() {
+		return bus.MemberInfo{Handle: bus.NodesHandle}
+	}
+	who, known := m.byKey[k]
+	if known || !m.lookups.allow(k, m.Now(), memberRefreshInterval) {
+		return who
+	}
+	ctx, cancel := m.Within(ctx, term.ReadWithin)
+	defer cancel()
+	current, err := m.room.Members(ctx)
+	if err != nil {
+		return bus.MemberInfo{}
+	}
+	m.byKey = map[bus.UserKey]bus.MemberInfo{}
+	for _, member := range current {
+		m.byKey[member.SignPub] = member
+		m.warnKeyReplaced(member)
+	}
+	return m.byKey[k]
+}
+
+// keyWarningPeriod is how long readers are warned after a member's key was replaced by somebody else.
+const keyWarningPeriod = 7 * 24 * time.Hour
+
+// warnKeyReplaced warns once if somebody else has replaced the key of a member. Whoever made the
+// new key can read and write as that member.
+func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
+	g := member.KeyGiven
+	if g == nil || member.Status != bus.Present || member.UserStatus == bus.Revoked ||
+		m.Now().Sub(g.At) > keyWarningPeriod || m.warned[member.SignPub] {
+		return
+	}
+	if m.warned == nil {
+		m.warned = map[bus.UserKey]bool{}
+	}
+	m.warned[member.SignPub] = true
+	m.Say("WARNING: %s has given %s another key at %s, and whoever has it reads this room as %s. Ask %s", g.Giver(),
+		member.Handle, term.Stamp(&g.At), member.Handle, member.Handle)
+}
+
+// printMessage prints one received message.
+func (t *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
+	at := m.Time
+	if at.IsZero() {
+		at = t.Now().UTC()
+	}
+	if !t.JSON {
+		who := cmp.Or(sender.Called(), m.Sender.NKey())
+		text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+		heading := fmt.Sprintf("%s %s %s:", term.Stamp(&at), who, m.Topic)
+		if t.Pretty() {
+			heading = Heading(at, m.Seq, who, m.Topic)
+		}
+		return t.Message(heading, strings.ToValidUTF8(string(text), "\uFFFD"))
+	}
+	headers := []bus.MessageHeader{}
+	for name, values := range m.Header {
+		if strings.HasPrefix(name, bus.HeaderPrefix) && len(values) > 0 {
+			headers = append(headers, bus.MessageHeader{Name: name, Value: values[0]})
+		}
+	}
+	slices.SortFunc(headers, func(a, b bus.MessageHeader) int { return strings.Compare(a.Name, b.Name) })
+	stored := bus.StoredMessage{
+		Seq: m.Seq, Time: at, Sender: m.Sender, NKey: m.Sender.NKey(), Topic: m.Topic, Headers: headers,
+		Data: append([]byte{}, m.Data...),
+	}
+	return t.Record(stored.Heard(m.Room, sender.Handle, sender.Hook, m.Next))
+}
