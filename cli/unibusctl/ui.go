@@ -45,14 +45,14 @@ func runUI(ctx context.Context, a *app, listen string, open bool) error {
 			return err
 		}
 		return ui.Run(ctx, &a.Console, ui.Options{
-			Listen: listen, Open: open, API: m.api, Reach: a.reach(), Places: a.set.identity + placesSuffix, Rand: a.rand,
+			Listen: listen, Open: open, API: m.api, Reach: a.reach(), PrefsFile: a.set.identity + placesSuffix, Rand: a.rand,
 			Bus: client.DialConfig{URLs: strings.Split(a.set.natsURL, ","), CAFile: a.set.ca, Identity: m.id, Name: term.Program + " ui", API: m.api, Keys: m.keys},
-			Join: func(ctx context.Context, token string) (string, error) {
+			JoinCommand: func(ctx context.Context, token string) (string, error) {
 				pin, err := caPin(ctx, a)
 				return joinLine(a, token, pin), err
 			},
-			Hook:  func(made bus.HookCreated) (url, curl string) { return hookLines(a, made, bearer+made.Secret) },
-			Rekey: func(of bus.Handle) []string { return rekeyLines(a, of) },
+			HookExample:    func(made bus.HookCreated) (url, curl string) { return hookLines(a, made, bearer+made.Secret) },
+			RotateCommands: func(of bus.Handle) []string { return rekeyLines(a, of) },
 		})
 	})
 }

@@ -598,13 +598,13 @@ var core = []Control{
 	},
 	{
 		"page-origin", "another website reads or controls unibusctl ui through the operator's browser",
-		[]Edit{before("cli/unibusctl/ui/door.go", `origins := r.Header.Values("Origin")`, "return true")},
-		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestOthersGetTheEmptyPage"}},
+		[]Edit{before("cli/unibusctl/ui/auth.go", `origins := r.Header.Values("Origin")`, "return true")},
+		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestUnauthenticatedGetOnlyStaticFiles"}},
 	},
 	{
 		"page-link", "a copy of the link from the terminal's history opens unibusctl ui",
-		[]Edit{{"cli/unibusctl/ui/door.go", "delete(d.links, key)", ""}},
-		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestALinkIsGoodOnce"}},
+		[]Edit{{"cli/unibusctl/ui/auth.go", "delete(d.links, key)", ""}},
+		[]Test{{Dir: "cli/unibusctl/ui", Name: "TestLoginLinkIsSingleUse"}},
 	},
 	{
 		"printable-output", "a member's text controls the operator's terminal",

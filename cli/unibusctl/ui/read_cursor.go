@@ -11,30 +11,30 @@ import (
 // This file keeps a person's read cursor from passing messages that they have not seen, and
 // tells them of those that they cannot see.
 
-// noteMissed keeps the newest reason why messages of a room are missed, for its page. The room
+// recordMissed keeps the newest reason why messages of a room are missed, for its page. The room
 // need not be subscribed yet.
-func (t *talk) noteMissed(id bus.RoomID, why error) {
+func (t *roomManager) recordMissed(id bus.RoomID, why error) {
 	t.mu.Lock()
 	t.missed[id] = why.Error()
 	t.mu.Unlock()
-	t.server.dataChanged.ring()
+	t.server.dataChanged.notify()
 }
 
 // resubscribe makes syncRooms subscribe to a restored room again. Its sequence numbers are reused, so open tabs
 // and the alert state would mistake new messages for duplicates.
-func (t *talk) reopen(id bus.RoomID) {
+func (t *roomManager) resubscribe(id bus.RoomID) {
 	t.mu.Lock()
 	r := t.rooms[id]
 	delete(t.rooms, id)
 	t.mu.Unlock()
 	if r != nil {
-		r.hearing.Unsubscribe()
+		r.sub.Unsubscribe()
 	}
-	t.again.ring()
+	t.syncNeeded.notify()
 }
 
-// sawLocked notes the time of a stored message that a page may show. The caller holds roomManager.mu.
-func (r *room) sawLocked(at time.Time) {
+// observeTimeLocked notes the time of a stored message that a page may show. The caller holds roomManager.mu.
+func (r *room) observeTimeLocked(at time.Time) {
 	if at.After(r.newestAt) {
 		r.newestAt = at
 	}
@@ -42,14 +42,14 @@ func (r *room) sawLocked(at time.Time) {
 
 // readCursor returns the newest message that the user has read in a durable room that ends
 // with last. After a restore it moves the cursor back before the messages that have come since.
-func (t *talk) readCursor(ctx context.Context, id bus.RoomID, last uint64, lastAt time.Time) (uint64, error) {
-	places := t.server.places
-	read, known := places.of(id)
+func (t *roomManager) readCursor(ctx context.Context, id bus.RoomID, last uint64, lastAt time.Time) (uint64, error) {
+	prefs := t.server.prefs
+	read, known := prefs.readSeq(id)
 	if !known {
-		places.moveAt(id, last, lastAt)
+		prefs.advance(id, last, lastAt)
 		return last, nil
 	}
-	back, at := min(read, last), places.timeOf(id)
+	back, at := min(read, last), prefs.readTime(id)
 	if !at.IsZero() {
 		newer, _, err := t.server.API.Messages(ctx, id, client.MessageQuery{Since: at.Add(1), Limit: 1})
 		if err != nil {
@@ -60,8 +60,8 @@ func (t *talk) readCursor(ctx context.Context, id bus.RoomID, last uint64, lastA
 		}
 	}
 	if back < read {
-		places.rewind(id, back)
-		t.noteMissed(id, bus.E(bus.Conflict, "an older state of room %s was restored: newer messages are lost", id))
+		prefs.rewind(id, back)
+		t.recordMissed(id, bus.E(bus.Conflict, "an older state of room %s was restored: newer messages are lost", id))
 	}
 	return back, nil
 }

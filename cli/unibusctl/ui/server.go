@@ -26,61 +26,62 @@ import (
 )
 
 //go:embed web
-var web embed.FS
+var webFiles embed.FS
 
-// policy is the Content-Security-Policy of the page. It allows the page's own scripts
+// contentSecurityPolicy is the Content-Security-Policy of the page. It allows the page's own scripts
 // and connections, and the one style sheet with this digest. It forbids inline
 // scripts, forms, frames around the page, and markup that is made from strings.
-const policy = "default-src 'none'; script-src 'self'; style-src 'sha256-%s'; img-src data:; connect-src 'self'; " +
+const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'sha256-%s'; img-src data:; connect-src 'self'; " +
 	"form-action 'none'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
-// index returns the page without data, and the policy for all responses. The style
+// buildIndexPage returns the page without data, and the policy for all responses. The style
 // sheet is inlined, so that a browser can paint after one response.
-func index() (page []byte, rules string) {
-	page, _ = web.ReadFile("web/index.html") // the files are embedded in the program
-	style, _ := web.ReadFile("web/ui.css")
+func buildIndexPage() (page []byte, rules string) {
+	page, _ = webFiles.ReadFile("web/index.html") // the files are embedded in the program
+	style, _ := webFiles.ReadFile("web/ui.css")
 	digest := sha256.Sum256(style)
-	page = bytes.Replace(page, []byte(`<link rel="stylesheet" href="ui.css">`), slices.Concat([]byte("<style>"), style, []byte("</style>")), 1)
-	return page, fmt.Sprintf(policy, base64.StdEncoding.EncodeToString(digest[:]))
+	page = bytes.Replace(page, []byte(`<link rel="stylesheet" href="ui.css">`),
+		slices.Concat([]byte("<style>"), style, []byte("</style>")), 1)
+	return page, fmt.Sprintf(contentSecurityPolicy, base64.StdEncoding.EncodeToString(digest[:]))
 }
 
-// strangersWithin limits the time to send a request without a session. Any process of this
+// unauthenticatedReadTimeout limits the time to send a request without a session. Any process of this
 // machine could otherwise hold connections for ever.
-const strangersWithin = 3 * time.Second
+const unauthenticatedReadTimeout = 3 * time.Second
 
-// mostBody limits requests other than files, in bytes. A message of 1 MB is longer as
+// maxBodyBytes limits requests other than files, in bytes. A message of 1 MB is longer as
 // JSON.
-const mostBody = 4 << 20
+const maxBodyBytes = 4 << 20
 
 // Options configure the server of the page.
 type Options struct {
-	Listen string                                        // loopback address, host:port; port 0 means any free port
-	Open   bool                                          // open the page in a browser
-	API    *client.Client                                // acts as the user
-	Bus    client.DialConfig                             // also as the user; Run adds its callbacks
-	Reach  nodes.Reach                                   // for the health of the nodes
-	Places string                                        // file with the read positions
-	Hook   func(made bus.HookCreated) (url, curl string) // returns the URL of a hook, and a curl command that uses it
-	Rekey  func(of bus.Handle) []string                  // returns the commands that replace the user's key
-	Rand   io.Reader
-	// Join returns the command that redeems an invite.
-	Join func(ctx context.Context, token string) (string, error)
+	Listen         string                                        // loopback address, host:port; port 0 means any free port
+	Open           bool                                          // open the page in a browser
+	API            *client.Client                                // acts as the user
+	Bus            client.DialConfig                             // also as the user; Run adds its callbacks
+	Reach          nodes.Reach                                   // for the health of the nodes
+	PrefsFile      string                                        // file with the read positions
+	HookExample    func(made bus.HookCreated) (url, curl string) // returns the URL of a hook, and a curl command that uses it
+	RotateCommands func(of bus.Handle) []string                  // returns the commands that replace the user's key
+	Rand           io.Reader
+	// JoinCommand returns the command that redeems an invite.
+	JoinCommand func(ctx context.Context, token string) (string, error)
 }
 
 // server is the HTTP backend of the web UI.
 type server struct {
 	Options
-	*door
+	*authenticator
 	console       *term.Console
-	dataChanged   *bell // notified when messages or the cluster's state change
-	accessChanged *bell // notified when a user's access changes
-	talk          *talk
-	watch         *watch
-	places        *places
-	end           context.Context //nolint:containedctx // the context of Run: it ends the open streams
+	dataChanged   *notifier // notified when messages or the cluster's state change
+	accessChanged *notifier // notified when a user's access changes
+	manager       *roomManager
+	monitor       *clusterMonitor
+	prefs         *prefsStore
+	runCtx        context.Context //nolint:containedctx // the context of Run: it ends the open streams
 
 	mu      sync.Mutex
-	streams []*stream // open streams, the oldest first
+	streams []*eventStream // open streams, the oldest first
 }
 
 // Run serves the page until ctx ends or the user's identity is permanently rejected. Its
@@ -90,39 +91,42 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 	if err != nil || !at.Addr().IsLoopback() {
 		return term.Usagef("--listen %s is no address of this machine alone, such as 127.0.0.1:8499", term.Quote(o.Listen))
 	}
-	read, err := openPlaces(o.Places)
+	prefs, err := openPrefs(o.PrefsFile)
 	if err != nil {
 		return err
 	}
-	listeners, err := listen(ctx, at)
+	listeners, err := listenLoopback(ctx, at)
 	if err != nil {
 		return bus.E(bus.Conflict, "cannot listen on %s: %w", at, err).WithHint("unibusctl ui")
 	}
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	s := &server{Options: o, door: newDoor(addressOf(listeners[0]), c.Now, o.Rand), console: c, dataChanged: new(bell), accessChanged: new(bell), places: read, end: ctx}
-	s.talk = newTalk(s)
-	s.watch = newWatch(s)
-	link := s.link(s.address)
-	if err := c.Line("%s", link); err != nil {
-		return errors.Join(err, shut(listeners))
+	s := &server{
+		Options: o, authenticator: newAuthenticator(addressOf(listeners[0]), c.Now, o.Rand), console: c,
+		dataChanged: new(notifier), accessChanged: new(notifier), prefs: prefs, runCtx: ctx,
 	}
-	var parts sync.WaitGroup
-	defer parts.Wait()
+	s.manager = newRoomManager(s)
+	s.monitor = newClusterMonitor(s)
+	link := s.newLoginLink(s.address)
+	if err := c.Line("%s", link); err != nil {
+		return errors.Join(err, closeListeners(listeners))
+	}
+	var workers sync.WaitGroup
+	defer workers.Wait()
 	defer end(nil)
 	if o.Open {
-		parts.Go(func() { s.browse(ctx, link) })
+		workers.Go(func() { s.openBrowser(ctx, link) })
 	}
-	parts.Go(func() { end(s.talk.run(ctx, o.Bus)) })
-	parts.Go(func() { s.watch.run(ctx) })
-	parts.Go(func() { s.remember(ctx) })
-	go s.links(ctx)
+	workers.Go(func() { end(s.manager.run(ctx, o.Bus)) })
+	workers.Go(func() { s.monitor.run(ctx) })
+	workers.Go(func() { s.savePrefsLoop(ctx) })
+	go s.printLinksOnEnter(ctx)
 
 	h := &http.Server{
 		Handler: s.handler(), ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
 		BaseContext: func(net.Listener) context.Context { return ctx },
 	}
-	parts.Go(func() {
+	workers.Go(func() {
 		<-ctx.Done()
 		if bus.CodeOf(context.Cause(ctx)) == bus.Unauthenticated {
 			<-time.After(time.Second) // lets a reconnecting tab receive the reason too
@@ -133,7 +137,7 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 		_ = h.Close()
 	})
 	for _, other := range listeners[1:] {
-		parts.Go(func() { _ = h.Serve(other) })
+		workers.Go(func() { _ = h.Serve(other) })
 	}
 	if err := h.Serve(listeners[0]); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("serve the page: %w", err)
@@ -144,36 +148,36 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 	return ctx.Err()
 }
 
-// links prints a new link each time the user presses Enter: for another tab, or
+// printLinksOnEnter prints a new link each time the user presses Enter: for another tab, or
 // because the first link has expired.
-func (s *server) links(ctx context.Context) {
+func (s *server) printLinksOnEnter(ctx context.Context) {
 	lines := s.console.Enters(ctx)
 	if lines == nil {
 		return
 	}
 	s.console.Say("the link works once, within a minute; Enter prints another one, Ctrl-C ends the page")
 	for range lines {
-		if s.console.Line("%s", s.link(s.address)) != nil {
+		if s.console.Line("%s", s.newLoginLink(s.address)) != nil {
 			return
 		}
-		s.console.Say("if your browser does not find that address: %s", s.link(s.numbers))
+		s.console.Say("if your browser does not find that address: %s", s.newLoginLink(s.ipAddress))
 	}
 }
 
-// remember saves the read positions every two seconds, and when ctx ends. It reports
+// savePrefsLoop saves the read positions every two seconds, and when ctx ends. It reports
 // only the first error.
-func (s *server) remember(ctx context.Context) {
+func (s *server) savePrefsLoop(ctx context.Context) {
 	tick := time.NewTicker(2 * time.Second)
 	defer tick.Stop()
-	for said := false; ; {
-		if err := s.places.save(); err != nil && !said {
-			said = true
+	for warned := false; ; {
+		if err := s.prefs.save(); err != nil && !warned {
+			warned = true
 			s.console.Warn(err)
 		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			_ = s.places.save()
+			_ = s.prefs.save()
 			return
 		}
 	}
@@ -182,33 +186,33 @@ func (s *server) remember(ctx context.Context) {
 // handler serves the static files to everybody on this machine, and everything else
 // only with the secret of a session.
 func (s *server) handler() http.Handler {
-	files, _ := fs.Sub(web, "web") // the folder is embedded in the program
+	files, _ := fs.Sub(webFiles, "web") // the folder is embedded in the program
 	inside := http.NewServeMux()
-	inside.HandleFunc("GET /events", s.events)
-	inside.HandleFunc("POST /do/{what}", s.do)
-	inside.HandleFunc("GET /rooms/{room}/files/{name}", ofFile(s.download))
-	inside.HandleFunc("PUT /rooms/{room}/files/{name}", ofFile(s.upload))
+	inside.HandleFunc("GET /events", s.handleEvents)
+	inside.HandleFunc("POST /do/{what}", s.handleAction)
+	inside.HandleFunc("GET /rooms/{room}/files/{name}", fileHandler(s.handleDownload))
+	inside.HandleFunc("PUT /rooms/{room}/files/{name}", fileHandler(s.handleUpload))
 
-	page, rules := index()
+	page, rules := buildIndexPage()
 	all := http.NewServeMux()
 	all.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
 		_, _ = w.Write(page)
 	})
 	all.Handle("/", http.FileServerFS(files))
-	all.HandleFunc("POST /enter", s.welcome)
+	all.HandleFunc("POST /enter", s.handleLogin)
 	for _, path := range []string{"/events", "/do/", "/rooms/"} {
 		all.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
-			if !s.admitted(r) {
-				answer(w, nil, bus.E(bus.Unauthenticated, "this page is not open any more").WithHint("unibusctl ui"))
+			if !s.hasValidSession(r) {
+				writeJSON(w, nil, bus.E(bus.Unauthenticated, "this page is not open any more").WithHint("unibusctl ui"))
 				return
 			}
 			inside.ServeHTTP(w, r)
 		})
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !s.admitted(r) { // a read deadline would break the event stream of a session
-			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(strangersWithin))
+		if !s.hasValidSession(r) { // a read deadline would break the event stream of a session
+			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(unauthenticatedReadTimeout))
 		}
 		h := w.Header()
 		h.Set("Content-Security-Policy", rules)
@@ -217,7 +221,7 @@ func (s *server) handler() http.Handler {
 		h.Set("Cross-Origin-Opener-Policy", "same-origin")
 		h.Set("Cross-Origin-Resource-Policy", "same-origin")
 		h.Set("Cache-Control", "no-store") // another user's process may get this port next
-		if !s.addressed(r) {
+		if !s.hasValidOrigin(r) {
 			w.WriteHeader(http.StatusForbidden)
 			_, _ = fmt.Fprintf(w, "This page is only at http://%s/\n", s.address) // for a person who typed localhost
 			return
@@ -226,28 +230,28 @@ func (s *server) handler() http.Handler {
 	})
 }
 
-// welcome answers POST /enter: it exchanges the secret of a link for a session.
-func (s *server) welcome(w http.ResponseWriter, r *http.Request) {
+// handleLogin answers POST /enter: it exchanges the secret of a link for a session.
+func (s *server) handleLogin(w http.ResponseWriter, r *http.Request) {
 	var in struct {
 		Secret string `json:"secret"`
 	}
-	if err := read(r, 1<<10, &in); err != nil { // the sender may be anybody on this machine
-		answer(w, nil, err)
+	if err := readJSON(r, 1<<10, &in); err != nil { // the sender may be anybody on this machine
+		writeJSON(w, nil, err)
 		return
 	}
-	session, err := s.enter(in.Secret)
+	session, err := s.redeemLink(in.Secret)
 	if err != nil {
 		s.console.Say("WARNING: somebody has tried to open the page: %v", err)
 	} else {
 		s.console.Say("the page is open in a browser. If that was not you, press Ctrl-C")
 	}
-	answer(w, map[string]string{"session": session, "proof": s.proof}, err)
+	writeJSON(w, map[string]string{"session": session, "proof": s.serverProof}, err)
 }
 
-// read decodes the JSON body of a request. It refuses unknown fields, and bodies of
+// readJSON decodes the JSON body of a request. It refuses unknown fields, and bodies of
 // more than limit bytes.
-func read(r *http.Request, most int64, into any) error {
-	d := json.NewDecoder(http.MaxBytesReader(nil, r.Body, most))
+func readJSON(r *http.Request, limit int64, into any) error {
+	d := json.NewDecoder(http.MaxBytesReader(nil, r.Body, limit))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil {
 		return bus.E(bus.Invalid, "this request is not understood: %w", err)
@@ -255,26 +259,26 @@ func read(r *http.Request, most int64, into any) error {
 	return nil
 }
 
-// fault is an error in the form that the page shows.
-type fault struct {
-	Code bus.Code `json:"code"`
-	Say  string   `json:"say"`
-	Next string   `json:"next,omitempty"` // the command that helps
+// errorResponse is an error in the form that the page shows.
+type errorResponse struct {
+	Code    bus.Code `json:"code"`
+	Message string   `json:"say"`
+	Hint    string   `json:"next,omitempty"` // the command that helps
 }
 
-func faultOf(err error) *fault {
-	f := &fault{Code: bus.CodeOf(err), Say: term.Printable(err.Error())}
+func newErrorResponse(err error) *errorResponse {
+	f := &errorResponse{Code: bus.CodeOf(err), Message: term.Printable(err.Error())}
 	if e := new(bus.Error); errors.As(err, &e) {
-		f.Next = term.Printable(e.Hint)
+		f.Hint = term.Printable(e.Hint)
 	}
 	return f
 }
 
-// answer sends v, or the fault if err is set.
-func answer(w http.ResponseWriter, v any, err error) {
+// writeJSON sends v, or the fault if err is set.
+func writeJSON(w http.ResponseWriter, v any, err error) {
 	status := http.StatusOK
 	if err != nil {
-		v, status = faultOf(err), cmp.Or(map[bus.Code]int{
+		v, status = newErrorResponse(err), cmp.Or(map[bus.Code]int{
 			bus.Invalid: http.StatusBadRequest, bus.Unauthenticated: http.StatusUnauthorized, bus.Forbidden: http.StatusForbidden,
 			bus.NotFound: http.StatusNotFound, bus.Conflict: http.StatusConflict, bus.Unavailable: http.StatusServiceUnavailable,
 		}[bus.CodeOf(err)], http.StatusInternalServerError)

@@ -11,13 +11,13 @@ import (
 
 // spoolFile buffers an upload in a temporary file, because its digest must be signed before the first byte is
 // sent. It may be meant for an encrypted room, so it is encrypted with a key that only this process has.
-type spooled struct {
+type spoolFile struct {
 	cipher.StreamReader
 	file *os.File
 	key  cipher.Block
 }
 
-func spool(body io.Reader, key []byte) (*spooled, error) {
+func newSpoolFile(body io.Reader, key []byte) (*spoolFile, error) {
 	block, err := aes.NewCipher(key)
 	if err != nil {
 		return nil, fmt.Errorf("keep the file: %w", err)
@@ -27,7 +27,7 @@ func spool(body io.Reader, key []byte) (*spooled, error) {
 		return nil, fmt.Errorf("keep the file: %w", err)
 	}
 	_ = os.Remove(f.Name()) // Windows refuses it while the file is open
-	s := &spooled{file: f, key: block}
+	s := &spoolFile{file: f, key: block}
 	if _, err = io.Copy(cipher.StreamWriter{S: s.stream(), W: f}, body); err == nil {
 		_, err = s.Seek(0, io.SeekStart)
 	}
@@ -39,10 +39,10 @@ func spool(body io.Reader, key []byte) (*spooled, error) {
 }
 
 // stream needs no nonce, because each file has a key of its own.
-func (s *spooled) stream() cipher.Stream { return cipher.NewCTR(s.key, make([]byte, aes.BlockSize)) }
+func (s *spoolFile) stream() cipher.Stream { return cipher.NewCTR(s.key, make([]byte, aes.BlockSize)) }
 
 // Seek supports only rewinding to the start, which is all that an upload needs.
-func (s *spooled) Seek(offset int64, whence int) (int64, error) {
+func (s *spoolFile) Seek(offset int64, whence int) (int64, error) {
 	if offset != 0 || whence != io.SeekStart {
 		return 0, errors.ErrUnsupported
 	}
@@ -50,7 +50,7 @@ func (s *spooled) Seek(offset int64, whence int) (int64, error) {
 	return s.file.Seek(0, io.SeekStart) //nolint:wrapcheck // as io.Seeker wants it
 }
 
-func (s *spooled) close() {
+func (s *spoolFile) close() {
 	_ = s.file.Close()
 	_ = os.Remove(s.file.Name())
 }

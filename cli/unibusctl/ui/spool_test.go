@@ -7,9 +7,9 @@ import (
 )
 
 // A spooled upload can be read repeatedly, and is encrypted on disk.
-func TestTheDiskCannotReadAnUpload(t *testing.T) {
+func TestSpoolFileIsEncrypted(t *testing.T) {
 	text := strings.Repeat("hunter2 ", 10_000)
-	s, err := spool(strings.NewReader(text), make([]byte, secretSize))
+	s, err := newSpoolFile(strings.NewReader(text), make([]byte, secretSize))
 	if err != nil {
 		t.Fatal(err)
 	}

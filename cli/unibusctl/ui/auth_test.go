@@ -23,44 +23,44 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// page is a server of the page without a cluster, with a clock that the test sets.
-type page struct {
+// testServer is a server of the page without a cluster, with a clock that the test sets.
+type testServer struct {
 	*server
 	t   *testing.T
 	id  *sig.Identity
 	url string
 
-	mu   sync.Mutex
-	at   time.Time
-	said bytes.Buffer // the server's stderr
+	mu     sync.Mutex
+	clock  time.Time
+	stderr bytes.Buffer // the server's stderr
 }
 
-func (p *page) Write(b []byte) (int, error) {
+func (p *testServer) Write(b []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.said.Write(b)
+	return p.stderr.Write(b)
 }
 
-func (p *page) tells(what string) bool {
+func (p *testServer) stderrContains(what string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	defer p.said.Reset()
-	return strings.Contains(p.said.String(), what)
+	defer p.stderr.Reset()
+	return strings.Contains(p.stderr.String(), what)
 }
 
-func (p *page) now() time.Time {
+func (p *testServer) now() time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.at
+	return p.clock
 }
 
-func (p *page) pass(d time.Duration) {
+func (p *testServer) advanceClock(d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.at = p.at.Add(d)
+	p.clock = p.clock.Add(d)
 }
 
-func newPage(t *testing.T) *page {
+func newTestServer(t *testing.T) *testServer {
 	t.Helper()
 	pair, err := nkeys.CreateUser()
 	if err != nil {
@@ -78,15 +78,18 @@ func newPage(t *testing.T) *page {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &page{t: t, id: id, at: time.Now()}
-	read, err := openPlaces(t.TempDir() + "/alice.nk.read")
+	p := &testServer{t: t, id: id, clock: time.Now()}
+	read, err := openPrefs(t.TempDir() + "/alice.nk.read")
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.server = &server{Options: Options{API: api}, console: &term.Console{Err: term.To(p)}, dataChanged: new(bell), accessChanged: new(bell), places: read, end: t.Context()}
+	p.server = &server{
+		Options: Options{API: api}, console: &term.Console{Err: term.To(p)}, dataChanged: new(notifier),
+		accessChanged: new(notifier), prefs: read, runCtx: t.Context(),
+	}
 	h := httptest.NewUnstartedServer(nil)
-	p.door = newDoor(netip.MustParseAddrPort(h.Listener.Addr().String()), p.now, rand.Reader)
-	p.talk, p.watch = newTalk(p.server), newWatch(p.server)
+	p.authenticator = newAuthenticator(netip.MustParseAddrPort(h.Listener.Addr().String()), p.now, rand.Reader)
+	p.manager, p.monitor = newRoomManager(p.server), newClusterMonitor(p.server)
 	h.Config.Handler = p.handler()
 	h.Start()
 	t.Cleanup(h.Close)
@@ -94,8 +97,8 @@ func newPage(t *testing.T) *page {
 	return p
 }
 
-// ask sends a request as the page's browser would, after change has modified it.
-func (p *page) ask(method, path, body string, change func(*http.Request)) (int, string) {
+// doRequest sends a request as the page's browser would, after change has modified it.
+func (p *testServer) doRequest(method, path, body string, change func(*http.Request)) (int, string) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), 2*time.Second) // with a session, GET /events never ends
 	defer cancel()
@@ -109,29 +112,29 @@ func (p *page) ask(method, path, body string, change func(*http.Request)) (int, 
 	if change != nil {
 		change(r)
 	}
-	answer, err := http.DefaultClient.Do(r)
+	resp, err := http.DefaultClient.Do(r)
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	defer answer.Body.Close() //nolint:errcheck // the body was read
-	text, err := io.ReadAll(answer.Body)
+	defer resp.Body.Close() //nolint:errcheck // the body was read
+	text, err := io.ReadAll(resp.Body)
 	if err != nil && ctx.Err() == nil {
 		p.t.Fatal(err)
 	}
-	return answer.StatusCode, string(text)
+	return resp.StatusCode, string(text)
 }
 
-// secret makes a link and returns its secret, the part behind the #.
-func (p *page) secret() string {
+// newLinkSecret makes a link and returns its secret, the part behind the #.
+func (p *testServer) newLinkSecret() string {
 	p.t.Helper()
-	link := p.link(p.numbers)
+	link := p.newLoginLink(p.ipAddress)
 	return link[strings.Index(link, "#")+1:]
 }
 
-func (p *page) exchange(secret string) (session string) {
+func (p *testServer) login(secret string) (session string) {
 	p.t.Helper()
 	body, _ := json.Marshal(map[string]string{"secret": secret})
-	_, text := p.ask("POST", "/enter", string(body), nil)
+	_, text := p.doRequest("POST", "/enter", string(body), nil)
 	var out struct{ Session string }
 	if err := json.Unmarshal([]byte(text), &out); err != nil {
 		p.t.Fatal(err)
@@ -145,70 +148,70 @@ func bearer(session string) func(*http.Request) {
 
 // A link works once, within a minute. A wrong secret is refused, and does not use up
 // the link.
-func TestALinkIsGoodOnce(t *testing.T) {
-	p := newPage(t)
-	link := p.secret()
-	if p.exchange("") != "" || p.exchange(link[1:]) != "" || p.exchange(strings.Repeat("A", len(link))) != "" {
+func TestLoginLinkIsSingleUse(t *testing.T) {
+	p := newTestServer(t)
+	link := p.newLinkSecret()
+	if p.login("") != "" || p.login(link[1:]) != "" || p.login(strings.Repeat("A", len(link))) != "" {
 		t.Error("a guess was good")
 	}
-	session := p.exchange(link)
+	session := p.login(link)
 	if session == "" || session == link {
 		t.Fatalf("the link is exchanged for %q", session)
 	}
-	if p.exchange(link) != "" {
+	if p.login(link) != "" {
 		t.Error("the link was good twice")
 	}
-	if status, text := p.ask("POST", "/do/keys", `{"keys":"off"}`, bearer(session)); status != http.StatusOK {
+	if status, text := p.doRequest("POST", "/do/keys", `{"keys":"off"}`, bearer(session)); status != http.StatusOK {
 		t.Errorf("the session gets %d %s", status, text)
 	}
-	if status, _ := p.ask("POST", "/do/keys", `{"keys":"off"}`, bearer(link)); status != http.StatusUnauthorized {
+	if status, _ := p.doRequest("POST", "/do/keys", `{"keys":"off"}`, bearer(link)); status != http.StatusUnauthorized {
 		t.Errorf("the secret of the link is good as a session: %d", status)
 	}
-	old := p.secret()
-	p.pass(linkLasts)
-	if p.exchange(old) != "" {
+	old := p.newLinkSecret()
+	p.advanceClock(loginLinkTTL)
+	if p.login(old) != "" {
 		t.Error("the link was good after a minute")
 	}
 }
 
 // Every login attempt is reported in the terminal, so that a stolen link is noticed.
-func TestEachOpeningIsReported(t *testing.T) {
-	p := newPage(t)
-	link := p.secret()
-	if p.exchange(link) == "" || !p.tells("the page is open in a browser") {
+func TestLoginAttemptsAreReported(t *testing.T) {
+	p := newTestServer(t)
+	link := p.newLinkSecret()
+	if p.login(link) == "" || !p.stderrContains("the page is open in a browser") {
 		t.Error("nobody hears that the page is open")
 	}
-	if p.exchange(link) != "" || !p.tells("somebody has tried") {
+	if p.login(link) != "" || !p.stderrContains("somebody has tried") {
 		t.Error("nobody hears that a link was used twice")
 	}
 }
 
 // A session stays valid while it is used, and expires when idle, because browsers keep its secret on disk.
-func TestUnusedSessionsEnd(t *testing.T) {
-	p := newPage(t)
-	session := p.exchange(p.secret())
+func TestIdleSessionsExpire(t *testing.T) {
+	p := newTestServer(t)
+	session := p.login(p.newLinkSecret())
 	works := func() bool {
-		status, _ := p.ask("POST", "/do/keys", `{"keys":"off"}`, bearer(session))
+		status, _ := p.doRequest("POST", "/do/keys", `{"keys":"off"}`, bearer(session))
 		return status == http.StatusOK
 	}
 	for range 5 {
-		if p.pass(sessionRests - time.Second); !works() {
+		if p.advanceClock(sessionIdleTimeout - time.Second); !works() {
 			t.Fatal("a session ends while it is used")
 		}
 	}
-	if p.pass(sessionRests); works() {
+	if p.advanceClock(sessionIdleTimeout); works() {
 		t.Error("an unused session is good for ever")
 	}
 }
 
 // Each run has its own origin, for which no browser has cached anything.
-func TestEachRunHasItsAddress(t *testing.T) {
-	one, two := newPage(t), newPage(t)
+func TestEachRunHasItsOwnOrigin(t *testing.T) {
+	one, two := newTestServer(t), newTestServer(t)
 	name, _, _ := strings.Cut(one.address, ":")
 	if !strings.HasSuffix(name, ".localhost") || strings.HasPrefix(two.address, name) {
 		t.Errorf("the addresses are %s and %s", one.address, two.address)
 	}
-	session := one.exchange(one.secret())
+	session := one.login(one.newLinkSecret())
 	named := func(host string) func(*http.Request) {
 		return func(r *http.Request) {
 			bearer(session)(r)
@@ -216,54 +219,56 @@ func TestEachRunHasItsAddress(t *testing.T) {
 			r.Header.Set("Origin", "http://"+one.address)
 		}
 	}
-	if status, text := one.ask("POST", "/do/keys", `{"keys":"off"}`, named(one.address)); status != http.StatusOK {
+	if status, text := one.doRequest("POST", "/do/keys", `{"keys":"off"}`, named(one.address)); status != http.StatusOK {
 		t.Errorf("at its address: %d %s", status, text)
 	}
-	if status, _ := one.ask("POST", "/do/keys", `{"keys":"off"}`, named(one.numbers)); status != http.StatusForbidden {
+	if status, _ := one.doRequest("POST", "/do/keys", `{"keys":"off"}`, named(one.ipAddress)); status != http.StatusForbidden {
 		t.Errorf("from the page of the other address: %d", status)
 	}
 }
 
 // The server binds both loopback addresses, so that no other process can answer at its host name.
-func TestNobodyElseAnswersAtTheName(t *testing.T) {
+func TestListensOnBothLoopbackAddresses(t *testing.T) {
 	var c net.ListenConfig
 	taken, err := c.Listen(t.Context(), "tcp", "[::1]:0")
 	if err != nil {
 		t.Skip("this machine has no [::1]: ", err)
 	}
 	defer taken.Close() //nolint:errcheck // the test is over
-	if _, err := listen(t.Context(), netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), addressOf(taken).Port())); err == nil {
+	if _, err := listenLoopback(t.Context(), netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"),
+		addressOf(taken).Port())); err == nil {
 		t.Error("the page begins although somebody else answers at its name")
 	}
-	all, err := listen(t.Context(), netip.MustParseAddrPort("127.0.0.1:0"))
+	all, err := listenLoopback(t.Context(), netip.MustParseAddrPort("127.0.0.1:0"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer shut(all) //nolint:errcheck // the test is over
+	defer closeListeners(all) //nolint:errcheck // the test is over
 	for _, at := range []string{"127.0.0.1", "::1"} {
-		if l, err := c.Listen(t.Context(), "tcp", netip.AddrPortFrom(netip.MustParseAddr(at), addressOf(all[0]).Port()).String()); err == nil {
+		if l, err := c.Listen(t.Context(), "tcp",
+			netip.AddrPortFrom(netip.MustParseAddr(at), addressOf(all[0]).Port()).String()); err == nil {
 			t.Errorf("somebody else can answer at %s", l.Addr())
 		}
 	}
 }
 
 // An unauthenticated request that stalls has its connection closed.
-func TestUnfinishedRequestsEnd(t *testing.T) {
+func TestStalledRequestsTimeOut(t *testing.T) {
 	t.Parallel()
-	p := newPage(t)
+	p := newTestServer(t)
 	var all sync.WaitGroup
 	defer all.Wait()
 	for _, path := range []string{"/enter", "/do/say", "/nothing"} {
-		conn, err := net.Dial("tcp", p.numbers)
+		conn, err := net.Dial("tcp", p.ipAddress)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err = io.WriteString(conn, "POST "+path+" HTTP/1.1\r\nHost: "+p.numbers+"\r\nOrigin: "+p.url+"\r\nContent-Length: 100\r\n\r\n{"); err != nil {
+		if _, err = io.WriteString(conn, "POST "+path+" HTTP/1.1\r\nHost: "+p.ipAddress+"\r\nOrigin: "+p.url+"\r\nContent-Length: 100\r\n\r\n{"); err != nil {
 			t.Fatal(err)
 		}
 		all.Go(func() {
 			defer conn.Close() //nolint:errcheck // the server closes it
-			_ = conn.SetReadDeadline(time.Now().Add(4 * strangersWithin))
+			_ = conn.SetReadDeadline(time.Now().Add(4 * unauthenticatedReadTimeout))
 			if _, err := io.ReadAll(conn); err != nil {
 				t.Errorf("%s stays open: %v", path, err)
 			}
@@ -273,16 +278,16 @@ func TestUnfinishedRequestsEnd(t *testing.T) {
 
 // The process sends its proof only to a page with a session, so that the page can
 // recognise the process that let it in.
-func TestTheProcessProvesItself(t *testing.T) {
-	p := newPage(t)
-	p.proof = "proof"
-	link, _ := json.Marshal(map[string]string{"secret": p.secret()})
-	_, text := p.ask("POST", "/enter", string(link), nil)
+func TestServerProofNeedsSession(t *testing.T) {
+	p := newTestServer(t)
+	p.serverProof = "proof"
+	link, _ := json.Marshal(map[string]string{"secret": p.newLinkSecret()})
+	_, text := p.doRequest("POST", "/enter", string(link), nil)
 	var in struct{ Session, Proof string }
-	if err := json.Unmarshal([]byte(text), &in); err != nil || in.Proof != p.proof {
+	if err := json.Unmarshal([]byte(text), &in); err != nil || in.Proof != p.serverProof {
 		t.Fatalf("who is let in hears %s: %v", text, err)
 	}
-	for session, want := range map[string]string{in.Session: p.proof, "": ""} {
+	for session, want := range map[string]string{in.Session: p.serverProof, "": ""} {
 		r := httptest.NewRequest("GET", p.url+"/events", nil)
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		bearer(session)(r)
@@ -297,12 +302,15 @@ func TestTheProcessProvesItself(t *testing.T) {
 
 // Requests without a session, from a page of another origin, or with a foreign host
 // name get nothing but the page without data.
-func TestOthersGetTheEmptyPage(t *testing.T) {
-	p := newPage(t)
-	session := p.exchange(p.secret())
-	port := p.numbers[strings.LastIndex(p.numbers, ":"):]
+func TestUnauthenticatedGetOnlyStaticFiles(t *testing.T) {
+	p := newTestServer(t)
+	session := p.login(p.newLinkSecret())
+	port := p.ipAddress[strings.LastIndex(p.ipAddress, ":"):]
 	paths := []struct{ method, path string }{
-		{"GET", "/events"}, {"POST", "/do/say"}, {"POST", "/do/keys"}, {"GET", "/rooms/ops/files/a.txt"}, {"PUT", "/rooms/ops/files/a.txt"},
+		{"GET", "/events"}, {"POST", "/do/say"}, {"POST", "/do/keys"}, {"GET", "/rooms/ops/files/a.txt"}, {
+			"PUT",
+			"/rooms/ops/files/a.txt",
+		},
 	}
 	attacks := map[string]struct {
 		status int
@@ -317,8 +325,11 @@ func TestOthersGetTheEmptyPage(t *testing.T) {
 		"a foreign name": {http.StatusForbidden, func(r *http.Request) { bearer(session)(r); r.Host = "rebound.example" + port }},
 		"another name":   {http.StatusForbidden, func(r *http.Request) { bearer(session)(r); r.Host = "localhost" + port }},
 		"another port":   {http.StatusForbidden, func(r *http.Request) { bearer(session)(r); r.Host = "127.0.0.1:1" }},
-		"another origin": {http.StatusForbidden, func(r *http.Request) { bearer(session)(r); r.Header.Set("Origin", "http://evil.example") }},
-		"a local file":   {http.StatusForbidden, func(r *http.Request) { bearer(session)(r); r.Header.Set("Origin", "null") }},
+		"another origin": {
+			http.StatusForbidden,
+			func(r *http.Request) { bearer(session)(r); r.Header.Set("Origin", "http://evil.example") },
+		},
+		"a local file": {http.StatusForbidden, func(r *http.Request) { bearer(session)(r); r.Header.Set("Origin", "null") }},
 		"two origins": {http.StatusForbidden, func(r *http.Request) {
 			bearer(session)(r)
 			r.Header["Origin"] = []string{p.url, "http://evil.example"}
@@ -326,30 +337,33 @@ func TestOthersGetTheEmptyPage(t *testing.T) {
 	}
 	for name, attack := range attacks {
 		for _, at := range paths {
-			if status, text := p.ask(at.method, at.path, `{}`, attack.change); status != attack.status {
+			if status, text := p.doRequest(at.method, at.path, `{}`, attack.change); status != attack.status {
 				t.Errorf("%s: %s %s gets %d %s, want %d", name, at.method, at.path, status, text, attack.status)
 			}
 		}
 	}
 	noOrigin := func(r *http.Request) { bearer(session)(r); r.Header.Del("Origin") }
-	if status, _ := p.ask("POST", "/do/keys", `{"keys":""}`, noOrigin); status != http.StatusForbidden {
+	if status, _ := p.doRequest("POST", "/do/keys", `{"keys":""}`, noOrigin); status != http.StatusForbidden {
 		t.Errorf("a change without an origin gets %d", status)
 	}
-	if status, text := p.ask("GET", "/", "", nil); status != http.StatusOK || !strings.Contains(text, `<main id="main"`) {
+	if status, text := p.doRequest("GET", "/", "", nil); status != http.StatusOK || !strings.Contains(text, `<main id="main"`) {
 		t.Errorf("the empty page is %d %s", status, text)
 	}
 }
 
 // The page sends a strict Content-Security-Policy, loads nothing from other servers,
 // uses no inline scripts or markup from strings, and is small.
-func TestThePageStandsAlone(t *testing.T) {
-	p := newPage(t)
+func TestContentSecurityPolicy(t *testing.T) {
+	p := newTestServer(t)
 	r, err := http.Get(p.url) //nolint:noctx // of the test
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer r.Body.Close() //nolint:errcheck // nothing is read
-	for _, want := range []string{"default-src 'none'", "script-src 'self'", "connect-src 'self'", "frame-ancestors 'none'", "require-trusted-types-for 'script'"} {
+	for _, want := range []string{
+		"default-src 'none'", "script-src 'self'", "connect-src 'self'",
+		"frame-ancestors 'none'", "require-trusted-types-for 'script'",
+	} {
 		if !strings.Contains(r.Header.Get("Content-Security-Policy"), want) {
 			t.Errorf("the policy lacks %s", want)
 		}
@@ -358,13 +372,16 @@ func TestThePageStandsAlone(t *testing.T) {
 		t.Errorf("the headers are %v", r.Header)
 	}
 	size := 0
-	err = fs.WalkDir(web, ".", func(path string, d fs.DirEntry, err error) error {
+	err = fs.WalkDir(webFiles, ".", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
-		data, err := web.ReadFile(path)
+		data, err := webFiles.ReadFile(path)
 		size += len(data)
-		for _, bad := range []string{"innerHTML", "insertAdjacentHTML", "document.write", "eval(", "<script>", " style=", " onclick=", "https://"} {
+		for _, bad := range []string{
+			"innerHTML", "insertAdjacentHTML", "document.write", "eval(", "<script>", " style=",
+			" onclick=", "https://",
+		} {
 			if bytes.Contains(data, []byte(bad)) {
 				t.Errorf("%s holds %s", path, bad)
 			}

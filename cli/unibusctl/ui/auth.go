@@ -18,41 +18,44 @@ import (
 )
 
 const (
-	linkLasts = time.Minute // how long a link can be used
-	// sessionRests is how long a session can be unused. An open page uses its session all
+	loginLinkTTL = time.Minute // how long a link can be used
+	// sessionIdleTimeout is how long a session can be unused. An open page uses its session all
 	// the time. A browser may keep it on disk for much longer.
-	sessionRests = 5 * time.Minute
-	secretSize   = 32 // bytes
+	sessionIdleTimeout = 5 * time.Minute
+	secretSize         = 32 // bytes
 )
 
-// door decides which requests come from the user's own page. It stores only hashes
+// authenticator decides which requests come from the user's own page. It stores only hashes
 // of secrets. It is safe for concurrent use.
 //
 // A browser may keep a page, and scripts that answer in its place, of whoever had this port
 // before. They belong to the old address, so each run has an address of its own.
-type door struct {
-	address string // host:port, exactly as the browser must name it
-	numbers string // the same without a name, for browsers that do not find that
-	proof   string // sent only to pages with a session, so that they recognise this process
-	now     func() time.Time
-	rand    io.Reader
+type authenticator struct {
+	address     string // host:port, exactly as the browser must name it
+	ipAddress   string // the same without a name, for browsers that do not find that
+	serverProof string // sent only to pages with a session, so that they recognise this process
+	now         func() time.Time
+	rand        io.Reader
 
 	mu       sync.Mutex
 	links    map[[sha256.Size]byte]time.Time // when each link was made
 	sessions map[[sha256.Size]byte]time.Time // when each session was used
 }
 
-// newDoor returns the door of a server that listens on an address of this machine.
-func newDoor(listens netip.AddrPort, now func() time.Time, rand io.Reader) *door {
-	d := &door{numbers: listens.String(), now: now, rand: rand, links: map[[sha256.Size]byte]time.Time{}, sessions: map[[sha256.Size]byte]time.Time{}}
-	d.address = fmt.Sprintf("unibus-%x.localhost:%d", d.random(5), listens.Port())
-	d.proof = d.secret()
+// newAuthenticator returns the door of a server that listens on an address of this machine.
+func newAuthenticator(addr netip.AddrPort, now func() time.Time, rand io.Reader) *authenticator {
+	d := &authenticator{
+		ipAddress: addr.String(), now: now, rand: rand, links: map[[sha256.Size]byte]time.Time{},
+		sessions: map[[sha256.Size]byte]time.Time{},
+	}
+	d.address = fmt.Sprintf("unibus-%x.localhost:%d", d.randomBytes(5), addr.Port())
+	d.serverProof = d.newSecret()
 	return d
 }
 
-// listen opens a port of this machine at both of its loopback addresses. Browsers look for a
+// listenLoopback opens a port of this machine at both of its loopback addresses. Browsers look for a
 // name under localhost at [::1] first, where another user could answer in place of the page.
-func listen(ctx context.Context, at netip.AddrPort) (all []net.Listener, err error) {
+func listenLoopback(ctx context.Context, at netip.AddrPort) (all []net.Listener, err error) {
 	var c net.ListenConfig
 	for range 20 { // another program may have a port at one address only
 		first, err := c.Listen(ctx, "tcp", at.String())
@@ -71,7 +74,7 @@ func listen(ctx context.Context, at netip.AddrPort) (all []net.Listener, err err
 		if none != nil { // the machine has no such address, so nobody can answer there
 			return []net.Listener{first}, nil
 		}
-		if err = errors.Join(err, shut([]net.Listener{first, free})); at.Port() != 0 {
+		if err = errors.Join(err, closeListeners([]net.Listener{first, free})); at.Port() != 0 {
 			return nil, err
 		}
 	}
@@ -80,14 +83,14 @@ func listen(ctx context.Context, at netip.AddrPort) (all []net.Listener, err err
 
 func addressOf(l net.Listener) netip.AddrPort { return l.Addr().(*net.TCPAddr).AddrPort() }
 
-func shut(all []net.Listener) (err error) {
+func closeListeners(all []net.Listener) (err error) {
 	for _, l := range all {
 		err = errors.Join(err, l.Close())
 	}
 	return err
 }
 
-func (d *door) random(size int) []byte {
+func (d *authenticator) randomBytes(size int) []byte {
 	b := make([]byte, size)
 	if _, err := io.ReadFull(d.rand, b); err != nil {
 		panic(err) // the system always has randomness
@@ -95,40 +98,42 @@ func (d *door) random(size int) []byte {
 	return b
 }
 
-func (d *door) secret() string { return base64.RawURLEncoding.EncodeToString(d.random(secretSize)) }
+func (d *authenticator) newSecret() string {
+	return base64.RawURLEncoding.EncodeToString(d.randomBytes(secretSize))
+}
 
-// link returns a URL that opens the page once, at one of the two addresses. The secret is
+// newLoginLink returns a URL that opens the page once, at one of the two addresses. The secret is
 // behind the #, because browsers send that part to no server, so that no log contains it.
-func (d *door) link(address string) string {
-	secret := d.secret()
+func (d *authenticator) newLoginLink(address string) string {
+	secret := d.newSecret()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.links[sha256.Sum256([]byte(secret))] = d.now()
 	return "http://" + address + "/#" + secret
 }
 
-// enter exchanges the secret of a link for the secret of a new session. It returns
+// redeemLink exchanges the secret of a link for the secret of a new session. It returns
 // Unauthenticated if the link was used before or is too old.
-func (d *door) enter(secret string) (string, error) {
-	session, key := d.secret(), sha256.Sum256([]byte(secret))
+func (d *authenticator) redeemLink(secret string) (string, error) {
+	session, key := d.newSecret(), sha256.Sum256([]byte(secret))
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	made, known := d.links[key]
 	delete(d.links, key)
-	if !known || d.now().Sub(made) >= linkLasts {
+	if !known || d.now().Sub(made) >= loginLinkTTL {
 		return "", bus.E(bus.Unauthenticated, "this link was used before, or is older than a minute")
 	}
 	d.sessions[sha256.Sum256([]byte(session))] = d.now()
 	return session, nil
 }
 
-// addressed reports whether the Host and Origin headers of a request name exactly this
+// hasValidOrigin reports whether the Host and Origin headers of a request name exactly this
 // server.
-func (d *door) addressed(r *http.Request) bool {
+func (d *authenticator) hasValidOrigin(r *http.Request) bool {
 	origins := r.Header.Values("Origin")
 	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
 	switch {
-	case r.Host != d.address && r.Host != d.numbers:
+	case r.Host != d.address && r.Host != d.ipAddress:
 		return false
 	case len(origins) == 0:
 		return reads
@@ -136,9 +141,9 @@ func (d *door) addressed(r *http.Request) bool {
 	return len(origins) == 1 && origins[0] == "http://"+r.Host
 }
 
-// admitted reports whether a request has the secret of a session, and notes that the
+// hasValidSession reports whether a request has the secret of a session, and notes that the
 // session is used.
-func (d *door) admitted(r *http.Request) bool {
+func (d *authenticator) hasValidSession(r *http.Request) bool {
 	secret, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	if !ok {
 		return false
@@ -147,7 +152,7 @@ func (d *door) admitted(r *http.Request) bool {
 	defer d.mu.Unlock()
 	key := sha256.Sum256([]byte(secret))
 	used, known := d.sessions[key]
-	if known = known && d.now().Sub(used) < sessionRests; known {
+	if known = known && d.now().Sub(used) < sessionIdleTimeout; known {
 		d.sessions[key] = d.now()
 	} else {
 		delete(d.sessions, key)

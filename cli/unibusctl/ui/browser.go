@@ -13,15 +13,15 @@ import (
 )
 
 // redirectPage redirects the browser to the login link.
-var jump = template.Must(template.New("").Parse(`<!doctype html><meta charset="utf-8"><meta name="referrer" content="no-referrer">` +
+var redirectPage = template.Must(template.New("").Parse(`<!doctype html><meta charset="utf-8"><meta name="referrer" content="no-referrer">` +
 	`<meta http-equiv="refresh" content="0;url={{.}}"><title>unibus</title><a href="{{.}}">unibus</a>`))
 
-// browse opens the page in the user's browser. It passes the link in a file that
+// openBrowser opens the page in the user's browser. It passes the link in a file that
 // only they can read, because everybody can read the arguments of a program. The file
 // is in the home directory and not hidden, because a browser from a snap sees neither
 // /tmp nor hidden files. browse returns, and deletes the file, when the link has
 // expired or ctx ends.
-func (s *server) browse(ctx context.Context, link string) {
+func (s *server) openBrowser(ctx context.Context, link string) {
 	program := map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]
 	if program == nil {
 		if s.console.Getenv("DISPLAY") == "" && s.console.Getenv("WAYLAND_DISPLAY") == "" {
@@ -39,21 +39,22 @@ func (s *server) browse(ctx context.Context, link string) {
 		return
 	}
 	defer os.Remove(f.Name()) //nolint:errcheck // the link in it has expired
-	if err = jump.Execute(f, link); err == nil {
+	if err = redirectPage.Execute(f, link); err == nil {
 		err = f.Close()
 	}
 	ended := make(chan error, 1)
 	if err == nil {
 		browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], f.Name())...) //nolint:gosec // the program is one of three
-		term.OwnGroup(browser)                                                                                   // Ctrl-C must not reach the browser, which may show other pages too
+		// Ctrl-C must not reach the browser, which may show other pages too
+		term.OwnGroup(browser)
 		if err = browser.Start(); err == nil {
 			go func() { ended <- browser.Wait() }()
 		}
 	}
-	for old := time.After(linkLasts); err == nil; {
+	for expired := time.After(loginLinkTTL); err == nil; {
 		select {
 		case err = <-ended: // the program returns at once, or when the user closes the browser
-		case <-old:
+		case <-expired:
 			return
 		case <-ctx.Done():
 			return

@@ -2,16 +2,16 @@ package ui
 
 import "sync"
 
-// bell notifies all waiting goroutines of a change. The zero value is ready for use.
+// notifier notifies all waiting goroutines of a change. The zero value is ready for use.
 // It is safe for concurrent use.
-type bell struct {
+type notifier struct {
 	mu   sync.Mutex
 	next chan struct{}
 }
 
-// rings returns a channel that the next call of ring closes. Call it before you read
+// changed returns a channel that the next call of ring closes. Call it before you read
 // the data, or you miss a change in between.
-func (b *bell) rings() <-chan struct{} {
+func (b *notifier) changed() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.next == nil {
@@ -20,7 +20,7 @@ func (b *bell) rings() <-chan struct{} {
 	return b.next
 }
 
-func (b *bell) ring() {
+func (b *notifier) notify() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.next != nil {

@@ -15,27 +15,33 @@ import (
 // A person whose key was revoked while they were offline gets no notice of it. The
 // page ends when both the NATS servers and the API refuse them, and not if only one
 // does.
-func TestWhoIsRefusedByAllIsOut(t *testing.T) {
+func TestExitsWhenNATSAndAPIReject(t *testing.T) {
 	api := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/problem+json")
 		w.WriteHeader(http.StatusUnauthorized)
-		_ = json.NewEncoder(w).Encode(bus.Problem{Type: bus.ProblemType + string(bus.Unauthenticated), Status: http.StatusUnauthorized})
+		_ = json.NewEncoder(w).Encode(bus.Problem{
+			Type:   bus.ProblemType + string(bus.Unauthenticated),
+			Status: http.StatusUnauthorized,
+		})
 	}))
 	defer api.Close()
-	p := newPage(t)
+	p := newTestServer(t)
 	soon, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if p.talk.status = client.Refused; p.talk.follow(soon) {
+	if p.manager.status = client.Refused; p.manager.syncRooms(soon) {
 		t.Error("out although no API has answered")
 	}
 	var err error
-	p.API, err = client.New(client.Config{URLs: []string{api.URL}, TLS: api.Client().Transport.(*http.Transport).TLSClientConfig, Identity: p.id})
+	p.API, err = client.New(client.Config{
+		URLs: []string{api.URL},
+		TLS:  api.Client().Transport.(*http.Transport).TLSClientConfig, Identity: p.id,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for status, want := range map[client.Status]bool{client.Connected: false, client.Disconnected: false, client.Refused: true} {
-		p.talk.status = status
-		if out := p.talk.follow(t.Context()); out != want {
+		p.manager.status = status
+		if out := p.manager.syncRooms(t.Context()); out != want {
 			t.Errorf("%s, and refused by the API: out is %t", status, out)
 		}
 	}

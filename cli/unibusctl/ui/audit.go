@@ -1,0 +1,389 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+const (
+	maxAuditEvents = 400       // events on one page
+	maxAuditPages  = 20        // pages of the audit log, with 500 records each, that one request reads
+	mergeWindow    = time.Hour // equal events with less time between them are merged
+)
+
+// auditEvent is one event of the audit log page. Words are the parts of its sentence;
+// every second one is a name.
+type auditEvent struct {
+	At     time.Time `json:"at"`    // of the newest repetition
+	First  time.Time `json:"first"` // of the oldest repetition
+	Count  int       `json:"times"`
+	Kind   string    `json:"is"` // change, connect, no (a refusal), down (a node failed) or node (it is back)
+	Words  []string  `json:"words"`
+	Detail string    `json:"why"`
+	From   []string  `json:"from"` // addresses
+	Hint   string    `json:"next"` // the command that helps
+
+	mergeKey string // equal for events that can be merged; empty: never merge
+	user     string
+}
+
+// auditPhrases has two phrases for each change in the audit log: one for a change that was
+// made, and one for a change that was refused or failed. In them, %a is the actor, %u
+// the user who was changed, and %r the room.
+var auditPhrases = map[string][2]string{
+	admin.UserBootstrap:  {"%u is the first admin", "make %u the first admin"},
+	admin.UserAdd:        {"%a registered %u", "register %u"},
+	admin.UserSet:        {"%a changed %u", "change %u"},
+	admin.UserRevoke:     {"%a revoked %u", "revoke %u"},
+	admin.UserSuspend:    {"%a suspended %u", "suspend %u"},
+	admin.UserResume:     {"%a let %u in again", "let %u in again"},
+	admin.UserRotate:     {"%a gave %u another key", "give %u another key"},
+	admin.ConnectionKick: {"%a closed connections of %u", "close connections of %u"},
+	admin.InviteCreate:   {"%a made an invite", "make an invite"},
+	admin.InviteWithdraw: {"%a withdrew an invite", "withdraw an invite"},
+	admin.RoomCreate:     {"%a made the room %r", "make the room %r"},
+	admin.RoomSet:        {"%a changed the room %r", "change the room %r"},
+	admin.RoomArchive:    {"%a closed the room %r for good", "close the room %r"},
+	admin.RoomPurge: {
+		"What the closed room %r had stored was deleted, as its owners have set",
+		"delete what the closed room %r has stored",
+	},
+	admin.RoomHide:       {"%a took a message of %r away", "take a message of %r away"},
+	admin.MemberSet:      {"%a put %u into %r", "put %u into %r"},
+	admin.MemberRemove:   {"%a took %u out of %r", "take %u out of %r"},
+	admin.MemberAccept:   {"%u has joined %r", "join %r"},
+	admin.MemberShiftEnd: {"The shift of %u in %r has ended", "end the shift of %u in %r"},
+	admin.HookCreate:     {"%a made %u", "make a hook in %r"},
+	admin.HookRenew:      {"%a gave %u another secret", "renew a hook of %r"},
+	admin.HookRevoke:     {"%a revoked %u", "revoke a hook of %r"},
+	admin.BackupCreate:   {"A backup was made", "make a backup"},
+	"invite.redeem":      {"%u has joined the bus", "join the bus"},
+	"room.blob.put":      {"%a stored a file in %r", "store a file in %r"},
+	"room.blob.delete":   {"%a deleted a file of %r", "delete a file of %r"},
+	"room.rekey":         {"%a gave %r another key", "give %r another key"},
+	"room.grant":         {"%a let %u read what was said in %r before", "let %u read what was said in %r before"},
+	"user.consent":       {"%a chose whose rooms they join", "choose whose rooms they join"},
+}
+
+// denialReasons has, for each reason why a user could not connect, an explanation and the
+// command that helps.
+var denialReasons = map[string][2]string{
+	"revoked":   {"their key is revoked, for good", "unibusctl user rotate %s --sign-pub KEY"},
+	"suspended": {"they are suspended", "unibusctl user resume %s"},
+	"expired":   {"their access has ended", "unibusctl user set %s --expires 90d"},
+}
+
+// auditPage is the data of the audit log page.
+type auditPage struct {
+	Headline  string       `json:"say"`
+	Since     time.Time    `json:"since"`
+	Until     time.Time    `json:"until"`
+	Events    []auditEvent `json:"events"` // the newest first
+	Truncated bool         `json:"cut"`    // there are older events
+}
+
+// timeRange is the period that the audit log page shows. A zero end means now.
+type timeRange struct{ begin, end time.Time }
+
+// parseAuditFilter parses the filter of the audit log page, WHEN/USER/ROOM. Each part may be empty. WHEN is
+// a number of hours until now, or BEGIN~END in seconds since 1970.
+func (s *server) parseAuditFilter(at string) (when func() timeRange, user string, room bus.RoomID, err error) {
+	parts := append(strings.SplitN(at, "/", 3), "", "")
+	if parts[2] != "" {
+		room, err = bus.ParseRoomID(parts[2])
+	}
+	if from, to, both := strings.Cut(parts[0], "~"); both {
+		begin, parseErr := strconv.ParseInt(from, 10, 64)
+		end, endErr := strconv.ParseInt(to, 10, 64)
+		if parseErr != nil || endErr != nil || end <= begin {
+			return nil, "", "", bus.E(bus.Invalid, "the end is before the beginning")
+		}
+		return func() timeRange { return timeRange{time.Unix(begin, 0), time.Unix(end, 0)} }, parts[1], room, err
+	}
+	hours, parseErr := strconv.Atoi(cmp.Or(parts[0], "24"))
+	if parseErr != nil || hours < 1 || hours > 24*365 {
+		return nil, "", "", bus.E(bus.Invalid, "since when?")
+	}
+	return func() timeRange { return timeRange{begin: s.now().Add(-time.Duration(hours) * time.Hour)} }, parts[1], room, err
+}
+
+// loadAuditPage returns the audit events of a period, filtered by user and room if they are set. Non-admins see
+// only the changes in rooms that they own.
+func (s *server) loadAuditPage(ctx context.Context, when timeRange, user string, room bus.RoomID) (any, error) {
+	begin, end, now := when.begin.UTC().Truncate(time.Millisecond), when.end, s.now().UTC().Truncate(time.Millisecond)
+	if !end.IsZero() && end.Before(now) {
+		now = end.UTC()
+	} else {
+		end = time.Time{}
+	}
+	q := bus.AuditQuery{Since: begin, Until: end, User: user, Room: room, Limit: 500}
+	if !s.manager.isAdmin() {
+		records, names, truncated, err := s.auditOfOwnedRooms(ctx, q)
+		return auditPage{
+			Headline: "What was changed in your rooms.", Since: begin, Until: now,
+			Events: toAuditEvents(records, names), Truncated: truncated,
+		}, err
+	}
+	users, err := s.API.AllUsers(ctx, bus.UserQuery{})
+	if err != nil {
+		return nil, err
+	}
+	names := map[string]string{}
+	for _, u := range users {
+		if u.Status != bus.Revoked || names[u.NKey] == "" {
+			names[u.NKey] = string(u.Handle)
+			if u.Hook != "" {
+				names[u.NKey] = u.Hook + " (hook)"
+			}
+		}
+	}
+	all, oldest, err := readNewestAudit(ctx, s.API.Audit, q, now)
+	if err != nil {
+		return nil, err
+	}
+	out := auditPage{Since: oldest, Until: now, Events: toAuditEvents(all, names), Truncated: oldest.After(begin)}
+	if len(out.Events) > maxAuditEvents {
+		out.Events, out.Truncated = out.Events[:maxAuditEvents], true
+		out.Since = out.Events[maxAuditEvents-1].At
+	}
+	out.Headline = auditHeadline(out.Events)
+	return out, nil
+}
+
+// auditOfOwnedRooms returns the newest audit records of the rooms that the user owns, and the names of their
+// members. truncated is true if there may be more.
+func (s *server) auditOfOwnedRooms(
+	ctx context.Context, q bus.AuditQuery) (all []bus.AuditRecord, names map[string]string, truncated bool, err error,
+) {
+	var rooms []*room
+	s.manager.mu.Lock()
+	if s.manager.me != nil {
+		for _, g := range s.manager.me.Rooms {
+			if r := s.manager.rooms[g.Room]; r != nil && g.Role == bus.Owner && (q.Room == "" || q.Room == g.Room) {
+				rooms = append(rooms, r)
+			}
+		}
+	}
+	s.manager.mu.Unlock()
+	names, q.Newest, truncated = map[string]string{}, true, len(rooms) > maxRoomsQueried
+	for _, r := range rooms[:min(len(rooms), maxRoomsQueried)] {
+		page, _, err := client.RoomAudit(ctx, s.API, r.ID(), q)
+		if err != nil {
+			return nil, nil, false, err
+		}
+		all, truncated = append(all, page...), truncated || len(page) == q.Limit
+		s.manager.loadMembers(ctx, r)
+		s.manager.mu.Lock()
+		for _, m := range r.members {
+			names[m.NKey] = m.Called()
+		}
+		s.manager.mu.Unlock()
+	}
+	return slices.DeleteFunc(all, func(r bus.AuditRecord) bool {
+		return q.User != "" && !strings.EqualFold(names[r.User], q.User) && !strings.EqualFold(names[r.Actor], q.User)
+	}), names, truncated, nil
+}
+
+// readNewestAudit reads the audit log backwards from now, or q.Until, to q.Since, or until it has read
+// maxAuditPages pages. It returns all records since the time oldest. The API returns the
+// oldest records of a query first, so this function queries one span of time after the other,
+// each twice as long as the last. If q.User is set, records with that user as actor
+// are included.
+func readNewestAudit(
+	ctx context.Context, read func(context.Context, bus.AuditQuery) ([]bus.AuditRecord, string, error), q bus.AuditQuery,
+	now time.Time) (all []bus.AuditRecord, oldest time.Time, err error,
+) {
+	queries := []bus.AuditQuery{q}
+	if q.User != "" {
+		did := q
+		did.Actor, did.User = q.User, ""
+		queries = append(queries, did)
+	}
+	type position struct {
+		instance string
+		seq      uint64
+		index    int
+	}
+	known := map[position]bool{}
+	oldest = now
+	end, pages := q.Until, 0
+	for span := 15 * time.Minute; oldest.After(q.Since) && pages < maxAuditPages; span *= 2 {
+		until := oldest
+		if until.Equal(now) {
+			until = end // without one there is no upper limit, because the clocks of nodes may be ahead
+		}
+		if oldest = oldest.Add(-span); oldest.Before(q.Since) {
+			oldest = q.Since
+		}
+		for _, q := range queries {
+			for q.Since, q.Until = oldest, until; ; pages++ {
+				page, next, err := read(ctx, q)
+				if err != nil {
+					return nil, oldest, err
+				}
+				for _, r := range page {
+					if at := (position{r.Instance, r.Seq, r.Index}); !known[at] {
+						known[at] = true
+						all = append(all, r)
+					}
+				}
+				if q.After = next; next == "" {
+					break
+				}
+			}
+		}
+	}
+	return all, oldest, nil
+}
+
+// toAuditEvents turns audit records into events, the newest first, and merges repetitions.
+// names maps nkeys to handles.
+func toAuditEvents(records []bus.AuditRecord, names map[string]string) []auditEvent {
+	slices.SortStableFunc(records, func(a, b bus.AuditRecord) int { return a.At.Compare(b.At) })
+	events := []auditEvent{}
+	newest := map[string]int{} // index of the newest event, by mergeKey
+	for _, r := range records {
+		e, ok := newAuditEvent(r, names)
+		if !ok {
+			continue
+		}
+		if i, before := newest[e.mergeKey]; before && e.mergeKey != "" && e.At.Sub(events[i].At) < mergeWindow {
+			e.First, e.Count = events[i].First, e.Count+events[i].Count
+			e.Detail, e.Hint = cmp.Or(events[i].Detail, e.Detail), cmp.Or(events[i].Hint, e.Hint)
+			e.From = append([]string{}, events[i].From...)
+			for _, from := range sourceAddresses(r) {
+				if !slices.Contains(e.From, from) && len(e.From) < maxEventAddresses {
+					e.From = append(e.From, from)
+				}
+			}
+			events[i].Count = 0 // it is merged into e
+		}
+		newest[e.mergeKey] = len(events)
+		events = append(events, e)
+	}
+	events = slices.DeleteFunc(events, func(e auditEvent) bool { return e.Count == 0 })
+	slices.Reverse(events)
+	return events
+}
+
+// maxEventAddresses is how many addresses an event shows.
+const maxEventAddresses = 5
+
+func sourceAddresses(r bus.AuditRecord) []string {
+	if r.From == "" {
+		return []string{}
+	}
+	return []string{term.Printable(r.From)}
+}
+
+// fillPhrase puts names into a phrase. Every second word of the result is a name.
+func fillPhrase(phrase string, names map[byte]string) (words []string) {
+	for phrase != "" {
+		text, rest, named := strings.Cut(phrase, "%")
+		if words = append(words, text); !named {
+			break
+		}
+		words, phrase = append(words, term.Printable(names[rest[0]])), rest[1:]
+	}
+	return words
+}
+
+func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool) {
+	nameOf := func(nkey string) string { return cmp.Or(names[nkey], nkey[:min(len(nkey), 12)]) }
+	who := nameOf(cmp.Or(r.User, r.Actor))
+	e := auditEvent{
+		At: r.At, First: r.At, Count: 1, Kind: "change", Detail: term.Printable(r.Detail), From: sourceAddresses(r),
+		user: who,
+	}
+	setPhrase := func(phrase string) {
+		e.Words = fillPhrase(phrase, map[byte]string{'a': nameOf(r.Actor), 'u': who, 'r': string(r.Room)})
+	}
+	more := 0 // number of repetitions that the audit log has merged
+	if _, err := fmt.Sscanf(r.Detail, "%d more like this", &more); err == nil {
+		e.Count, e.Detail = more, ""
+	}
+	words, known := auditPhrases[r.Action]
+	if !known {
+		action := strings.ReplaceAll(r.Action, "%", "")
+		words = [2]string{"%a: " + action, "do " + action}
+		if r.Room != "" {
+			words[1] = "see %r"
+		}
+	}
+	switch {
+	case r.Kind == bus.AuditAttempt, r.Action == "user.encryption_key" && r.Result == "ok":
+		return e, false // the outcome is reported instead; and every new user publishes a key
+	case r.Kind == bus.AuditNode:
+		node, why, _ := strings.Cut(term.Printable(r.Detail), ": ")
+		e.Kind, e.Detail, e.Words = "node", why, []string{"", node, " failed"}
+		if r.Action == "node.back" {
+			e.Words, e.Detail = []string{"", strings.TrimSuffix(node, " serves again"), " serves again"}, ""
+		} else {
+			e.Kind = "down"
+		}
+	case r.Kind == bus.AuditConnect && r.Result == "allow":
+		e.Kind, e.Detail, e.mergeKey = "connect", "", "connect "+r.User
+		setPhrase("%u connected")
+	case r.Kind == bus.AuditConnect && names[r.User] == "": // merged, because a client can use any number of keys
+		e.Kind, e.mergeKey, e.Words, e.Detail = "no", "strangers", []string{"Somebody with an unknown key was not let in"}, ""
+	case r.Kind == bus.AuditConnect:
+		e.Kind, e.mergeKey = "no", "deny "+r.User
+		setPhrase("%u was not let in")
+		if why, known := denialReasons[r.Detail]; known {
+			if e.Detail = why[0]; why[1] != "" {
+				e.Hint = bus.Command(why[1], nameOf(r.User))
+			}
+		}
+	case r.Kind == bus.AuditDenial && r.Action == "api":
+		e.Kind, e.mergeKey = "no", "api "+r.User
+		setPhrase("%u was refused by the API")
+	case r.Kind == bus.AuditDenial || r.Result == "refused" || r.Result == "failed":
+		e.Kind, e.mergeKey = "no", strings.Join([]string{r.Action, r.Actor, r.User, string(r.Room)}, " ")
+		setPhrase("%a could not " + words[1])
+		e.Detail = cmp.Or(strings.ReplaceAll(string(r.Code), "_", " "), e.Detail)
+	default:
+		setPhrase(words[0])
+		switch r.Action {
+		case "room.rekey", admin.HookCreate, admin.HookRenew, admin.HookRevoke:
+			e.Detail = "" // Detail is a hash, or repeats the sentence
+		case admin.MemberSet, admin.UserAdd, admin.UserSet, admin.InviteCreate:
+			e.Detail = strings.NewReplacer("role ", "as ", " handle ", ", called ").Replace(e.Detail)
+		}
+		if r.Action == admin.MemberRemove && r.Actor == r.User {
+			setPhrase("%u left %r")
+		}
+		if r.Result == "unproven" {
+			e.Detail = strings.TrimSpace(e.Detail + " not proven on every node")
+		}
+	}
+	return e, true
+}
+
+// auditHeadline returns the sentence at the top of the audit log page: which users could not
+// connect.
+func auditHeadline(events []auditEvent) string {
+	var out []auditEvent
+	for _, e := range events {
+		if e.Kind == "no" && strings.HasPrefix(e.mergeKey, "deny ") &&
+			!slices.ContainsFunc(out, func(x auditEvent) bool { return x.user == e.user }) {
+			out = append(out, e)
+		}
+	}
+	switch len(out) {
+	case 0:
+		return "Nobody was locked out."
+	case 1:
+		return out[0].user + " was not let in."
+	}
+	return numberWord(len(out)) + " were not let in."
+}

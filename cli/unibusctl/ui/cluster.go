@@ -1,0 +1,414 @@
+package ui
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// States of a node.
+const (
+	stateLeader   = "leads" // healthy, and the JetStream meta leader
+	stateHealthy  = "ok"
+	stateDegraded = "sick" // reachable, but has a problem
+	stateDown     = "down"
+)
+
+// clusterView is the data of the cluster page.
+type clusterView struct {
+	Summary        string              `json:"say"`   // the summary in one sentence
+	ShortSummary   string              `json:"short"` // the summary in two words; empty: no problem
+	Down           bool                `json:"off"`   // no node serves
+	Nodes          []nodeStatus        `json:"stations"`
+	Problems       []problem           `json:"wrong"`   // the worst first
+	HealthyNote    string              `json:"calm"`    // shown if there is no problem: the next task
+	Upgrade        string              `json:"upgrade"` // an upgrade that is not finished; empty: there is none
+	UpgradeCommand string              `json:"finish"`  // the next command for it
+	Rate           []float64           `json:"rate"`    // messages per second, for each of the last minutes; empty: not known
+	Certificates   []certificateExpiry `json:"ends"`
+	Disks          []diskUsage         `json:"disks"`
+	Streams        []streamUsage       `json:"streams"` // the fullest first
+	Backup         *backupInfo         `json:"saved,omitempty"`
+}
+
+// backupInfo describes the latest backup. At is zero if none is recorded.
+type backupInfo struct {
+	At      time.Time `json:"at"`
+	Overdue bool      `json:"old"` // older than maxBackupAge
+	Detail  string    `json:"say"` // its size, and the machine that has it
+}
+
+// maxBackupAge is the age at which the nightly backup counts as overdue.
+const maxBackupAge = 26 * time.Hour
+
+type nodeStatus struct {
+	Name   string     `json:"name"`
+	State  string     `json:"is"`
+	Label  string     `json:"word"`
+	Detail string     `json:"more"`
+	Since  *time.Time `json:"since,omitempty"`
+
+	serving bool // a degraded node may still serve
+}
+
+// problem is a problem, with the commands that repair it.
+type problem struct {
+	Nodes    []string `json:"at"` // names of nodes
+	Warn     bool     `json:"warn"`
+	Title    string   `json:"what"`
+	Impact   string   `json:"then"` // the consequence
+	RunOn    string   `json:"on"`   // the node on which to run the commands; empty: any machine
+	Commands []string `json:"next"`
+}
+
+type certificateExpiry struct {
+	Purpose string         `json:"for"`
+	Days    map[string]int `json:"days"` // days left by node; a missing node is not known
+}
+
+type diskUsage struct {
+	Node string `json:"node"`
+	bus.NodeSpace
+}
+
+// streamUsage is a stream, with what happens when it is full.
+type streamUsage struct {
+	Contents string `json:"holds"`
+	Leader   string `json:"led"` // name of the leading node
+	WhenFull string `json:"then"`
+	bus.NodeStream
+}
+
+// pendingUpgrade returns a reminder of an upgrade that is not finished, and the next command.
+func pendingUpgrade(cluster *bus.Cluster) (say, next string) {
+	switch {
+	case cluster.Level >= cluster.NewestLevel:
+		return "", ""
+	case len(cluster.Older) > 0:
+		return "An upgrade is under way: " + strings.Join(cluster.Older,
+			", ") + " run an older release.", "unibusctl cluster rollout upgrade"
+	}
+	return "The upgrade is not finished: the cluster still writes as the older release did. When no node has to go back to it:", "unibusctl cluster rollout finish"
+}
+
+// nodeReports is what is known about one node.
+type nodeReports struct {
+	name       string
+	health     *nodes.Health    // its own answer; nil: its address is not known
+	peerReport *bus.ClusterNode // what another node reports about it; nil: no report
+}
+
+// buildClusterView computes the cluster page from what the nodes report about themselves (health) and about each
+// other (cluster). local means that all nodes run on this machine.
+func buildClusterView(health []nodes.Health, cluster *bus.Cluster, now time.Time, local bool) clusterView {
+	var all []nodeReports
+	named := true
+	for i, h := range health {
+		all = append(all, nodeReports{name: cmp.Or(h.Node, nameFromURL(h.URL)), health: &health[i]})
+		named = named && h.Node != ""
+	}
+	if cluster != nil {
+		for i, k := range cluster.Nodes {
+			at := slices.IndexFunc(all, func(n nodeReports) bool { return n.name == k.Node })
+			if at < 0 {
+				at, all = len(all), append(all, nodeReports{name: k.Node})
+			}
+			all[at].peerReport = &cluster.Nodes[i]
+		}
+	}
+	if named { // otherwise they stay in the order of the settings
+		slices.SortFunc(all, func(a, b nodeReports) int { return cmp.Compare(a.name, b.name) })
+	}
+	p := clusterView{
+		Nodes: []nodeStatus{}, Problems: []problem{}, Rate: []float64{}, Certificates: []certificateExpiry{},
+		Disks: []diskUsage{}, Streams: []streamUsage{},
+	}
+	serving, reachable := 0, 0
+	for _, n := range all {
+		s, t := n.evaluate()
+		if s.serving {
+			serving++
+		}
+		if s.State != stateDown {
+			reachable++
+		}
+		p.Nodes = append(p.Nodes, s)
+		if t != nil {
+			p.Problems = append(p.Problems, *t)
+		}
+	}
+	p.Down = serving == 0 && len(all) > 0
+	p.setSummary(reachable)
+	if p.Down || 2*reachable < len(all) { // a node that still serves will lose its lease soon
+		p.mergeQuorumLoss(len(all) - reachable)
+	}
+	if reachable == 0 && len(all) > 0 && !local { // the fault may be in the local network
+		p.Summary, p.ShortSummary = "This machine reaches no node.", "no connection"
+		for i := range p.Nodes {
+			p.Nodes[i].Label = "not reached"
+		}
+		p.Problems = []problem{{
+			Nodes: nodeNames(all), Title: "No node answers this machine", Impact: "Its network, VPN or name service may be gone. Ask from another machine before you wake anybody.",
+			Commands: []string{"unibusctl cluster status"},
+		}}
+	}
+	for i := range p.Problems {
+		if local { // on this machine make up starts whatever is down
+			p.Problems[i].RunOn, p.Problems[i].Commands = "", []string{"make up"}
+		}
+	}
+	for _, n := range all {
+		if n.peerReport != nil {
+			for _, w := range n.peerReport.Warnings {
+				p.Problems = append(p.Problems, problemFromFault(n.name, w, true))
+			}
+		}
+	}
+	if cluster != nil {
+		for _, l := range cluster.Limits {
+			if l.Soon(now) {
+				what := term.Printable(l.String())
+				p.Problems = append(p.Problems,
+					problem{
+						Nodes: nodeNames(all), Warn: true, Title: strings.ToUpper(what[:1]) + what[1:],
+						Commands: []string{term.Printable(l.Next)},
+					})
+			}
+		}
+	}
+	p.setMetrics(all, now)
+	return p
+}
+
+func nodeNames(all []nodeReports) []string {
+	out := make([]string, len(all))
+	for i, n := range all {
+		out[i] = n.name
+	}
+	return out
+}
+
+// nameFromURL returns a name for a node that has never reported its own: the first part
+// of its host name, or its port.
+func nameFromURL(url string) string {
+	host, port, _ := strings.Cut(nodes.HostPort(url), ":")
+	if net.ParseIP(host) == nil {
+		first, _, _ := strings.Cut(host, ".")
+		return first
+	}
+	return ":" + port
+}
+
+// mergeQuorumLoss replaces the problems of single nodes with one for the lost quorum. downCount is the number of
+// nodes that are down.
+func (p *clusterView) mergeQuorumLoss(downCount int) {
+	all := problem{
+		Title: "The nodes have no quorum", Impact: "Until two nodes serve, nobody new is let in, nothing is stored, and nobody can be revoked.",
+	}
+	if downCount > 0 {
+		all.Title = fmt.Sprintf("%s of %s nodes down", numberWord(downCount), strings.ToLower(numberWord(len(p.Nodes))))
+	}
+	for _, t := range p.Problems {
+		if t.Warn && downCount > 0 {
+			continue // this node only waits for a quorum
+		}
+		all.Nodes = append(all.Nodes, t.Nodes...)
+		all.RunOn = t.RunOn
+		for _, next := range t.Commands {
+			if !slices.Contains(all.Commands, next) {
+				all.Commands = append(all.Commands, next)
+			}
+		}
+	}
+	if len(all.Nodes) > 1 {
+		all.RunOn = strings.Join(all.Nodes, " and ")
+	}
+	p.Problems = []problem{all}
+}
+
+// oneNodeDownImpact is the consequence of losing one node.
+const oneNodeDownImpact = "The others serve everybody. If one more fails, nothing can change."
+
+func (s nodeStatus) isHealthy() bool { return s.State == stateHealthy || s.State == stateLeader }
+
+// evaluate returns the state of a node, and its problem if it has one. The node's own
+// answer takes precedence over what others report, because they wait some seconds
+// before they call a node silent.
+func (n nodeReports) evaluate() (nodeStatus, *problem) {
+	s := nodeStatus{Name: n.name, State: stateHealthy, Label: "serves", serving: true}
+	unhealthy := func(is, word, what, then string, next ...string) (nodeStatus, *problem) {
+		s.State, s.Label, s.serving = is, word, false
+		return s, &problem{
+			Nodes: []string{n.name}, Warn: is == stateDegraded, Title: what, Impact: then, RunOn: n.name,
+			Commands: next,
+		}
+	}
+	start := "sudo systemctl start "
+	switch h := n.health; {
+	case h != nil && !h.Reached:
+		return unhealthy(stateDown, "down", n.name+" does not answer", oneNodeDownImpact, start+"unibus.target")
+	case h != nil && !h.Ready && strings.Contains(h.Error, "own nats-server"):
+		return unhealthy(stateDown, "down", "The server on "+n.name+" does not answer", oneNodeDownImpact, start+"unibus-nats")
+	case n.peerReport != nil && len(n.peerReport.Faults) > 0:
+		f := problemFromFault(n.name, n.peerReport.Faults[0], true)
+		then := "It has left service, and returns by itself after the repair."
+		if s.serving = n.peerReport.Status == bus.NodeServes && (h == nil || h.Ready); s.serving {
+			then = "It stays in service, because the others could not do without it."
+		}
+		f.Impact = then
+		s.State, s.Label, s.Detail = stateDegraded, "sick", n.peerReport.Faults[0].What
+		return s, &f
+	case h != nil && !h.Ready:
+		return unhealthy(stateDegraded, "waits", n.name+" answers, but is not ready", term.Printable(h.Error),
+			"journalctl -u unibus-membership -n 50")
+	case h == nil && n.peerReport.Status == bus.NodeSilent:
+		return unhealthy(stateDown, "silent", "Nothing is heard of "+n.name, oneNodeDownImpact, start+"unibus.target")
+	case h == nil && n.peerReport.Status != bus.NodeServes:
+		return unhealthy(stateDegraded, "waits", n.name+" may not serve", term.Printable(n.peerReport.Why),
+			"journalctl -u unibus-membership -n 50")
+	}
+	if n.peerReport != nil {
+		if s.Label = "up to date"; n.peerReport.MetaLeader {
+			s.State, s.Label = stateLeader, "leads"
+		}
+	}
+	return s, nil
+}
+
+// problemFromFault converts a fault that a node reports about itself. The command in f.Next
+// ends with ", on NODE" unless it can run anywhere.
+func problemFromFault(node string, f bus.NodeFault, warn bool) problem {
+	next, on, _ := strings.Cut(term.Printable(f.Next), ", on ")
+	return problem{
+		Nodes: []string{node}, Warn: warn, Title: node + ": " + term.Printable(f.What), RunOn: on, Commands: []string{next},
+	}
+}
+
+var numberWords = []string{"No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine", "Ten", "Eleven", "Twelve"}
+
+// numberWord returns a number as a word that begins a sentence.
+func numberWord(n int) string {
+	if n < len(numberWords) {
+		return numberWords[n]
+	}
+	return fmt.Sprint(n)
+}
+
+// setSummary sets Summary and ShortSummary. reachable is the number of nodes that are not down.
+func (p *clusterView) setSummary(reachable int) {
+	var bad []nodeStatus
+	for _, s := range p.Nodes {
+		if !s.isHealthy() {
+			bad = append(bad, s)
+		}
+	}
+	names := make([]string, len(bad))
+	for i, s := range bad {
+		names[i] = s.Name
+	}
+	list := strings.Join(names, " and ")
+	switch {
+	case len(p.Nodes) == 0:
+		p.Summary = "The nodes are being asked."
+	case len(bad) == 0 && len(p.Nodes) == 1:
+		p.Summary = p.Nodes[0].Name + " serves."
+	case len(bad) == 0:
+		p.Summary = fmt.Sprintf("All %s nodes serve.", strings.ToLower(numberWord(len(p.Nodes))))
+	case reachable == 0:
+		p.Summary, p.ShortSummary = "No node answers.", "no answer"
+	case p.Down:
+		p.Summary, p.ShortSummary = "No quorum. Nothing can change.", "no quorum"
+	case len(bad) > 1 && slices.ContainsFunc(bad, func(s nodeStatus) bool { return s.serving }):
+		p.Summary, p.ShortSummary = list+" have problems.", fmt.Sprint(len(bad), " faulty")
+	case len(bad) > 1:
+		p.Summary, p.ShortSummary = list+" do not serve.", fmt.Sprint(len(bad), " down")
+	case bad[0].State == stateDown:
+		p.Summary, p.ShortSummary = list+" is down. Nobody is cut off.", list+" down"
+	default:
+		p.Summary, p.ShortSummary = list+" does not serve as it should.", list+" "+bad[0].Label
+	}
+}
+
+// maxStreamsShown is how many streams the page shows, the fullest first.
+const maxStreamsShown = 12
+
+// streamDescriptions says what each stream contains, except for those of rooms, and what happens
+// when it is full. The default is that changes are refused.
+var streamDescriptions = map[string][2]string{
+	"KV_UNIBUS_users":     {"users, rooms and members"},
+	"KV_UNIBUS_room_keys": {"keys of encrypted rooms"}, "KV_UNIBUS_invites": {"invites"}, "KV_UNIBUS_handles": {"names of users"},
+	"KV_UNIBUS_nonces": {"requests of the last minutes", "requests are refused"},
+	"OBJ_UNIBUS_blobs": {"files", "uploads are refused"}, "UNIBUS_AUDIT": {"what happened", "the oldest entries go"},
+	"UNIBUS_ACCESS": {"whose access has changed", "the oldest entries go"},
+}
+
+var certificatePurposes = map[string]string{"server": "users", "api": "the API's callers", "route": "other nodes"}
+
+// setMetrics sets the certificates, disks, streams and message rates. It skips nodes that
+// are down, because nothing is known about them.
+func (p *clusterView) setMetrics(all []nodeReports, now time.Time) {
+	days := map[string]map[string]int{}
+	until := func(role, node string, at time.Time) {
+		if days[role] == nil {
+			days[role] = map[string]int{}
+		}
+		days[role][node] = int(at.Sub(now).Hours() / 24)
+	}
+	for i, n := range all {
+		if p.Nodes[i].State == stateDown {
+			continue
+		}
+		if n.health != nil && n.health.Until != nil {
+			until("api", n.name, *n.health.Until)
+		}
+		if n.peerReport == nil {
+			continue
+		}
+		for _, c := range n.peerReport.Certificates {
+			until(c.Role, n.name, c.NotAfter)
+		}
+		p.Disks = append(p.Disks, diskUsage{n.name, n.peerReport.Space})
+		for _, s := range n.peerReport.Streams {
+			f := streamUsage{Contents: s.Stream, Leader: n.name, WhenFull: "changes are refused", NodeStream: s}
+			if room, is := strings.CutPrefix(s.Stream, bus.RoomStream("")); is {
+				f.Contents, f.WhenFull = "room "+room, "the oldest messages go"
+			} else if known, is := streamDescriptions[s.Stream]; is {
+				f.Contents, f.WhenFull = known[0], cmp.Or(known[1], f.WhenFull)
+			}
+			p.Streams = append(p.Streams, f)
+		}
+		for len(p.Rate) < len(n.peerReport.Messages) {
+			p.Rate = append([]float64{0}, p.Rate...)
+		}
+		for j, m := range n.peerReport.Messages { // the last element is the newest minute
+			p.Rate[len(p.Rate)-len(n.peerReport.Messages)+j] += float64(m) / 60
+		}
+	}
+	slices.SortFunc(p.Streams, func(a, b streamUsage) int {
+		return cmp.Or(cmp.Compare(float64(b.Bytes)/float64(b.MaxBytes), float64(a.Bytes)/float64(a.MaxBytes)),
+			cmp.Compare(a.Contents, b.Contents))
+	})
+	p.Streams = p.Streams[:min(len(p.Streams), maxStreamsShown)]
+	next, first := "", 0
+	for _, role := range []string{"server", "api", "route"} {
+		if days[role] == nil {
+			continue
+		}
+		p.Certificates = append(p.Certificates, certificateExpiry{Purpose: certificatePurposes[role], Days: days[role]})
+		for node, d := range days[role] {
+			if next == "" || d < first || d == first && node < next {
+				next, first = node, d
+			}
+		}
+	}
+	if p.HealthyNote = "Nothing to do."; next != "" {
+		p.HealthyNote += fmt.Sprintf(" Next: a certificate of %s ends in %d days.", next, first)
+	}
+}

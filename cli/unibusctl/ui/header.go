@@ -1,0 +1,137 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// headerData is the data that every page shows.
+type headerData struct {
+	Me         string               `json:"me"`
+	NKey       string               `json:"nkey"`
+	Admin      bool                 `json:"admin"`
+	ConnStatus string               `json:"link"` // status of the connection to the bus
+	APIError   string               `json:"why"`  // why the API does not answer
+	Shortcuts  string               `json:"keys"`
+	Rooms      []roomSummary        `json:"rooms"`
+	Invited    []bus.RoomInvitation `json:"invited"`
+
+	ClusterProblem string   `json:"short"` // the problem of the cluster in two words
+	ClusterDown    bool     `json:"off"`
+	NodeStates     []string `json:"dots"` // state of each node
+	NodeNames      []string `json:"names"`
+}
+
+type roomSummary struct {
+	bus.RoomGrant
+	Unread       int           `json:"unread"`
+	Notify       bool          `json:"calls,omitempty"`  // notifications are enabled
+	Notification *notification `json:"called,omitempty"` // the latest notification
+}
+
+func (t *roomManager) isAdmin() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.me != nil && t.me.Role == bus.Admin
+}
+
+// loadHeader returns the header data from cached state, without any request.
+func (s *server) loadHeader(context.Context) (any, error) {
+	h := headerData{
+		NKey: s.API.Key().NKey(), Shortcuts: s.prefs.shortcuts(), Rooms: []roomSummary{}, Invited: []bus.RoomInvitation{},
+		NodeStates: []string{}, NodeNames: []string{},
+	}
+	p := s.monitor.currentView()
+	h.ClusterProblem, h.ClusterDown = p.ShortSummary, p.Down
+	for _, n := range p.Nodes {
+		h.NodeStates, h.NodeNames = append(h.NodeStates, n.State), append(h.NodeNames, n.Name)
+	}
+	t := s.manager
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	h.ConnStatus = string(t.status)
+	if t.meErr != nil {
+		h.APIError = term.Printable(t.meErr.Error())
+	}
+	if t.me == nil {
+		return h, nil
+	}
+	h.Me, h.Admin, h.Invited = string(t.me.Handle), t.me.Role == bus.Admin, append(h.Invited, t.me.Invitations...)
+	for _, g := range t.me.Rooms {
+		r := roomSummary{RoomGrant: g, Notify: s.prefs.notifyEnabled(g.Room)}
+		if subscribed := t.rooms[g.Room]; subscribed != nil {
+			r.Unread, r.Notification = subscribed.unread(), subscribed.notification
+		}
+		h.Rooms = append(h.Rooms, r)
+	}
+	slices.SortFunc(h.Rooms, func(a, b roomSummary) int { return cmp.Compare(a.Room, b.Room) })
+	return h, nil
+}
+
+// roomPage is what the page of a room shows beside the messages.
+type roomPage struct {
+	bus.RoomDetail
+	Files       []bus.BlobInfo `json:"files"`
+	Hooks       []bus.HookInfo `json:"hooks"`
+	Fingerprint string         `json:"number"` // fingerprint of an encrypted room, to compare with other members
+	HasKey      bool           `json:"keyed"`  // the user has the key of the room, if it needs one
+	KeyError    string         `json:"say"`    // why its key is not available
+
+	Appointed     []ownerAppointment `json:"appointed"` // owners whom admins have appointed since the fingerprint was verified
+	VerifyCommand string             `json:"verify"`    // the command that accepts them
+}
+
+// ownerAppointment is an owner whom an admin has appointed, with both names.
+type ownerAppointment struct {
+	At    time.Time `json:"at"`
+	Owner string    `json:"owner"`
+	Admin string    `json:"admin"`
+}
+
+// loadRoomPage returns the members, files and hooks of a room.
+func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
+	detail, err := s.API.Room(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	if r, err := s.manager.findRoom(id); err == nil {
+		s.manager.cacheMembers(r, detail.Members)
+	}
+	detail.Members = slices.DeleteFunc(detail.Members, func(m bus.MemberInfo) bool {
+		return m.UserStatus == bus.Revoked || m.Hook != "" // revoked users are still in the list; hooks are shown separately
+	})
+	slices.SortFunc(detail.Members, func(a, b bus.MemberInfo) int { return cmp.Compare(a.Handle, b.Handle) })
+	out := roomPage{RoomDetail: detail, Files: []bus.BlobInfo{}, HasKey: true}
+	files, err := s.API.Blobs(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	out.Files = append(out.Files, files.Blobs...)
+	if out.Hooks, err = s.API.Hooks(ctx, bus.HookQuery{Room: id}); err != nil {
+		return nil, err
+	}
+	if detail.Encrypted && s.Bus.Keys != nil {
+		keyStatus, err := s.Bus.Keys.Room(ctx, id)
+		out.Fingerprint, out.HasKey = keyStatus.Number, keyStatus.HasKey
+		nameOf := func(k bus.UserKey) string {
+			i := slices.IndexFunc(detail.Members, func(m bus.MemberInfo) bool { return m.SignPub == k })
+			if i < 0 { // an admin need not be a member
+				return k.NKey()
+			}
+			return detail.Members[i].Called()
+		}
+		for _, a := range keyStatus.Appointed {
+			out.Appointed = append(out.Appointed, ownerAppointment{a.At, nameOf(a.Owner), nameOf(a.Admin)})
+		}
+		out.VerifyCommand = bus.Command("unibusctl room verify %s --yes", string(id))
+		if err != nil {
+			out.KeyError = term.Printable(err.Error())
+		}
+	}
+	return out, nil
+}

@@ -1,0 +1,210 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/cli/unibusctl/nodes"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// clusterReportTTL is how long the page shows the last report of the nodes about each other,
+// while no newer one arrives. What a node reports about itself is never older than a
+// second or so.
+const clusterReportTTL = 20 * time.Second
+
+// clusterMonitor asks the nodes for their health once a second while a page is open. It is safe
+// for concurrent use.
+type clusterMonitor struct {
+	server *server
+	local  bool // all nodes are on this machine, started by make up
+
+	mu             sync.Mutex
+	openTabs       int // number of open pages
+	opened         notifier
+	health         []nodes.Health
+	cluster        *bus.Cluster            // the nodes' reports about each other; nil: none, or the user is no admin
+	clusterAt      time.Time               // when cluster was received
+	lastChange     map[string]healthChange // by name of the node
+	view           clusterView
+	backup         *backupInfo
+	backupPolledAt time.Time              // when backup was last requested
+	lastNodeByUser map[bus.UserKey]string // the node to which each user was last connected while it was up
+}
+
+// healthChange is the last time a node failed or came back.
+type healthChange struct {
+	healthy bool
+	at      time.Time // zero: the state has not changed since the first poll
+}
+
+func newClusterMonitor(s *server) *clusterMonitor {
+	w := &clusterMonitor{
+		server: s, local: true, lastChange: map[string]healthChange{}, lastNodeByUser: map[bus.UserKey]string{}, view: buildClusterView(nil, nil, s.now(), false),
+	}
+	for _, u := range s.Reach.API {
+		host, _, _ := strings.Cut(nodes.HostPort(u), ":")
+		w.local = w.local && nodes.IsLoopback(host)
+	}
+	return w
+}
+
+// setOpenTabs sets how many pages are open.
+func (w *clusterMonitor) setOpenTabs(pages int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.openTabs == 0 && pages > 0 {
+		w.opened.notify()
+	}
+	w.openTabs = pages
+}
+
+func (w *clusterMonitor) run(ctx context.Context) {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for {
+		wake := w.opened.changed()
+		w.mu.Lock()
+		hasViewers := w.openTabs > 0
+		w.mu.Unlock()
+		if hasViewers {
+			w.pollHealth(ctx)
+			w.pollBackup(ctx)
+		}
+		select {
+		case <-wake:
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// pollHealth asks all nodes for their health, and, if the user is an admin, one node for
+// its view of the cluster.
+func (w *clusterMonitor) pollHealth(ctx context.Context) {
+	var cluster *bus.Cluster
+	var both sync.WaitGroup
+	if w.server.manager.isAdmin() {
+		both.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+			defer cancel()
+			if c, err := w.server.API.Cluster(ctx); err == nil {
+				cluster = &c
+			}
+		})
+	}
+	health, err := w.server.Reach.Health(ctx)
+	both.Wait()
+	if err != nil || ctx.Err() != nil {
+		return // cannot happen: the command has read the same settings
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch now := w.server.now(); {
+	case cluster != nil:
+		w.clusterAt = now
+	case now.Sub(w.clusterAt) < clusterReportTTL: // after a node dies, the others need a moment to answer
+		cluster = w.cluster
+	}
+	w.health, w.cluster = health, cluster
+	for i, h := range health {
+		health[i].Node = w.server.prefs.nodeName(h.URL, h.Node)
+	}
+	if cluster != nil {
+		nodes.NameSilent(health, cluster.Nodes)
+	}
+	view := buildClusterView(health, cluster, w.server.now(), w.local)
+	if cluster != nil {
+		view.Upgrade, view.UpgradeCommand = pendingUpgrade(cluster)
+	}
+	for i, s := range view.Nodes {
+		was, before := w.lastChange[s.Name]
+		if !before || was.healthy != s.isHealthy() {
+			was = healthChange{healthy: s.isHealthy()}
+			if before {
+				was.at = w.server.now()
+			}
+			w.lastChange[s.Name] = was
+		}
+		if !s.isHealthy() && !was.at.IsZero() {
+			view.Nodes[i].Since = &was.at
+		}
+	}
+	if cluster != nil {
+		view.Backup = w.backup
+	}
+	w.view = view
+	w.server.dataChanged.notify()
+}
+
+// pollBackup requests the time of the latest backup, at most once a minute. Backups are audited from level 7 on.
+func (w *clusterMonitor) pollBackup(ctx context.Context) {
+	w.mu.Lock()
+	due := w.cluster != nil && w.cluster.Level >= 7 && w.server.now().Sub(w.backupPolledAt) >= time.Minute
+	if due {
+		w.backupPolledAt = w.server.now()
+	}
+	w.mu.Unlock()
+	if !due {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	last, _, err := w.server.API.Audit(ctx, bus.AuditQuery{Action: admin.BackupCreate, Result: "ok", Newest: true, Limit: 1})
+	if err != nil {
+		return // keep the previous result
+	}
+	s := &backupInfo{Overdue: true}
+	if len(last) > 0 {
+		s = &backupInfo{
+			At: last[0].At, Overdue: w.server.now().Sub(last[0].At) > maxBackupAge, Detail: term.Printable(last[0].Detail),
+		}
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.backup = s
+}
+
+// currentView returns the result of the latest poll.
+func (w *clusterMonitor) currentView() clusterView {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.view
+}
+
+// connectedUser is a user who is connected to a node.
+type connectedUser struct {
+	Name  string `json:"name"`
+	Moved bool   `json:"moved,omitempty"` // they were connected to a node that is down now
+}
+
+// usersByNode returns who is connected to each node, each user once per node.
+func (w *clusterMonitor) usersByNode(all []bus.ConnectionInfo) map[string][]connectedUser {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	gone := map[string]bool{}
+	for _, s := range w.view.Nodes {
+		gone[s.Name] = s.State == stateDown
+	}
+	out := map[string][]connectedUser{}
+	for _, c := range all {
+		g := connectedUser{Name: cmp.Or(string(c.Handle), c.NKey[:8]), Moved: gone[w.lastNodeByUser[c.SignPub]]}
+		if !g.Moved {
+			w.lastNodeByUser[c.SignPub] = c.Server
+		}
+		if !slices.ContainsFunc(out[c.Server], func(o connectedUser) bool { return o.Name == g.Name }) {
+			out[c.Server] = append(out[c.Server], g)
+		}
+	}
+	for _, here := range out {
+		slices.SortFunc(here, func(a, b connectedUser) int { return cmp.Compare(a.Name, b.Name) })
+	}
+	return out
+}

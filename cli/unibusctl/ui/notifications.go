@@ -1,0 +1,67 @@
+package ui
+
+import (
+	"slices"
+	"strings"
+	"unicode"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/alerts"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// maxNotificationLength limits the text of a notification, in characters.
+const maxNotificationLength = 100
+
+// notification is a desktop notification for a new alert or a mention. Operating systems store notifications and
+// sync them to other devices, so for an encrypted room it has no sender or text.
+type notification struct {
+	Position uint64 `json:"place"`
+	Sender   string `json:"by,omitempty"`
+	Text     string `json:"says,omitempty"`
+	IsAlert  bool   `json:"alarm,omitempty"`
+}
+
+func newNotification(r *room, m client.Message, position uint64, isAlert bool) *notification {
+	c := &notification{Position: position, IsAlert: isAlert}
+	if r.Encrypted() {
+		return c
+	}
+	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	line := []rune(term.OneLine(string(text[:min(len(text), 10*maxNotificationLength)])))
+	if len(line) > maxNotificationLength {
+		line = append(line[:maxNotificationLength-1], '…')
+	}
+	c.Sender, c.Text = r.members[m.Sender].Called(), string(line)
+	return c
+}
+
+// mentions reports whether text contains handle as a word, ignoring case.
+func mentions(text, handle string) bool {
+	words := strings.FieldsFunc(strings.ToLower(text), func(r rune) bool {
+		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("_-.", r)
+	})
+	return handle != "" && slices.ContainsFunc(words,
+		func(w string) bool { return strings.Trim(w, ".-") == strings.ToLower(handle) })
+}
+
+// pendingMessage is a message that may cause a notification or change an alert. It is queued until its sender is
+// resolved.
+type pendingMessage struct {
+	client.Message
+	position     uint64
+	mentionsUser bool // the user
+}
+
+// applyPending lets the alerts of a room know a message, and notes whether it calls the user.
+func (r *room) applyPending(m pendingMessage) {
+	isAlert := false
+	if m.Seq > r.appliedSeq {
+		r.alertState.Apply(m.Message, r.members[m.Sender])
+		isAlert = slices.ContainsFunc(r.alertState.Unacked(), func(a alerts.Alert) bool { return a.Seq == m.Seq })
+	}
+	if isAlert || m.mentionsUser {
+		r.notification = newNotification(r, m.Message, m.position, isAlert)
+	}
+}

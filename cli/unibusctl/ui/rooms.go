@@ -1,0 +1,571 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/alerts"
+	"unibus.internal/cli/unibusctl/messaging"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+const (
+	maxCachedMessages = 500 // messages kept per room, at most
+	maxCachedBytes    = 256 << 10
+	maxTextBytes      = 16 << 10 // bytes of one message that the page shows; the command line shows all
+	pageSize          = 60       // messages of a durable room in one request
+	maxTrackedUnread  = 50_000   // unread messages whose position is tracked
+	maxBacklog        = 20_000   // stored messages read at startup, per room
+	maxParallelRooms  = 6        // rooms that are subscribed at the same time
+	roomSyncInterval  = 30 * time.Second
+	requestTimeout    = 12 * time.Second // enough for two nodes that time out and a third that answers
+)
+
+// Topics of the messages that the page sends. The text of a message with topicFile is
+// the name of a file in the room.
+const (
+	topicText = "text"
+	topicFile = "file"
+)
+
+// message is one message in the form that the page shows.
+type message struct {
+	Index      uint64    `json:"n"`   // counts the messages received in the room; 0: this one is from the history
+	Seq        uint64    `json:"seq"` // 0: the room is not durable
+	At         time.Time `json:"at"`
+	SenderKey  string    `json:"by"`   // nkey of the sender
+	SenderName string    `json:"name"` // handle of the sender, or the start of their nkey
+	Mine       bool      `json:"mine"`
+	Topic      string    `json:"topic"`
+	Text       string    `json:"text"`
+	Size       int       `json:"size"`           // bytes of the whole message
+	Complete   bool      `json:"whole"`          // Text is the whole message
+	Late       bool      `json:"late,omitempty"` // it was stored while this process had no connection
+
+	Alerts []alertGroup `json:"alerts,omitempty"` // that the message reports
+	Order  string       `json:"order,omitempty"`  // see bus.OrderHeader
+
+	sender bus.UserKey
+}
+
+// position returns the read position of a message: its sequence in a durable room, and
+// otherwise its Index.
+func (m message) position() uint64 { return cmp.Or(m.Seq, m.Index) }
+
+// roomManager subscribes to all of the user's rooms, and caches their recent messages. It is safe for concurrent
+// use.
+type roomManager struct {
+	server       *server
+	syncNeeded   notifier // wakes run, which then calls syncRooms
+	pendingAdded notifier // wakes processPending
+
+	mu              sync.Mutex
+	conn            *client.Conn // nil until the first connection
+	status          client.Status
+	statusChangedAt time.Time       // when the status has changed
+	me              *bus.UserDetail // nil until the API has answered
+	meErr           error           // error of the last request for me
+	rooms           map[bus.RoomID]*room
+	missed          map[bus.RoomID]string // why messages were missed most recently
+	backlogErrs     map[bus.RoomID]error  // why the stored messages of a room that is not in rooms cannot be read
+}
+
+// room is the state of one subscribed room.
+type room struct {
+	*client.Room
+	sub *client.Hearing
+
+	received        uint64        // number of messages received
+	recent          []message     // the newest messages
+	recentBytes     int           // bytes of text in recent
+	unreadPositions []uint64      // positions of the unread messages
+	untrackedUnread int           // number of older unread messages, whose positions are not tracked
+	readCursor      uint64        // read position
+	deleted         []uint64      // sequence numbers of the messages deleted since the subscription
+	notification    *notification // the latest notification; nil: none since the subscription
+
+	newestAt time.Time // when the newest message that a page may have shown was stored
+
+	members    map[bus.UserKey]bus.MemberInfo // present and former members
+	lookedUpAt map[bus.UserKey]time.Time      // last member lookup for each unknown sender
+	lookupMu   sync.Mutex                     // guards lookedUpAt, and serialises lookups
+
+	alertState alerts.State
+	appliedSeq uint64           // alertState includes all messages up to this sequence number
+	pending    []pendingMessage // messages not yet applied to alertState
+}
+
+// unread returns the number of messages that the user has not seen.
+func (r *room) unread() int { return r.untrackedUnread + len(r.unreadPositions) }
+
+func newRoomManager(s *server) *roomManager {
+	return &roomManager{
+		server: s, status: client.Disconnected, rooms: map[bus.RoomID]*room{}, missed: map[bus.RoomID]string{},
+		backlogErrs: map[bus.RoomID]error{},
+	}
+}
+
+// run connects to the bus and stays subscribed to the user's rooms until ctx ends.
+// It returns an error if the identity is permanently rejected.
+func (t *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
+	ctx, end := context.WithCancelCause(ctx)
+	cfg.OnStatus = func(s client.Status) {
+		t.mu.Lock()
+		t.status, t.statusChangedAt = s, t.server.now()
+		t.mu.Unlock()
+		t.server.dataChanged.notify()
+		t.syncNeeded.notify()
+		if s == client.Revoked {
+			end(messaging.RevokedError())
+		}
+	}
+	cfg.OnRooms = func([]bus.RoomGrant) { t.server.accessChanged.notify(); t.syncNeeded.notify() }
+	cfg.OnInvited = func(bus.RoomInvitation) { t.syncNeeded.notify() }
+	cfg.OnMissed = func(id bus.RoomID, why error) {
+		if t.recordMissed(id, why); bus.CodeOf(why) == bus.Conflict {
+			t.resubscribe(id)
+		}
+	}
+	var dialling sync.WaitGroup
+	defer dialling.Wait()
+	defer end(nil)
+	dialling.Go(func() { t.processPending(ctx) })
+	dialling.Go(func() {
+		conn, err := client.Dial(ctx, cfg)
+		if err != nil {
+			end(err)
+			return
+		}
+		t.mu.Lock()
+		t.conn = conn
+		t.mu.Unlock()
+		t.syncNeeded.notify()
+		<-ctx.Done()
+		conn.Close()
+	})
+	tick := time.NewTicker(roomSyncInterval)
+	defer tick.Stop()
+	for {
+		wake := t.syncNeeded.changed()
+		if t.syncRooms(ctx) {
+			end(bus.E(bus.Unauthenticated, "the servers do not let you in any more").WithHint("ask an admin: unibusctl user show %s", t.server.API.Key()))
+		}
+		select {
+		case <-wake:
+		case <-tick.C:
+		case <-ctx.Done():
+			if why := new(bus.Error); errors.As(context.Cause(ctx), &why) {
+				return why
+			}
+			return nil
+		}
+	}
+}
+
+// syncRooms asks the API for the user and their rooms, and subscribes to new rooms. It
+// returns true if both the API and the NATS servers refuse the user. This is the
+// only sign of a revoked key for somebody who was not connected at that moment.
+func (t *roomManager) syncRooms(ctx context.Context) (rejected bool) {
+	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+	me, err := t.server.API.Me(reqCtx)
+	cancel()
+	t.mu.Lock()
+	if t.meErr = err; err == nil {
+		t.me = &me
+	}
+	conn, refused := t.conn, t.status == client.Refused
+	t.mu.Unlock()
+	t.server.dataChanged.notify()
+	if err != nil || conn == nil {
+		return refused && bus.CodeOf(err) == bus.Unauthenticated
+	}
+	t.unsubscribeLeftRooms(me.Rooms)
+	var all sync.WaitGroup
+	defer all.Wait()
+	semaphore := make(chan struct{}, maxParallelRooms)
+	for _, g := range me.Rooms {
+		select {
+		case semaphore <- struct{}{}:
+			all.Go(func() {
+				t.subscribe(ctx, conn, g)
+				<-semaphore
+			})
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return false
+}
+
+// unsubscribeLeftRooms unsubscribes from the rooms that are not in grants.
+func (t *roomManager) unsubscribeLeftRooms(grants []bus.RoomGrant) {
+	var gone []*client.Hearing
+	t.mu.Lock()
+	for id, r := range t.rooms {
+		if !slices.ContainsFunc(grants, func(g bus.RoomGrant) bool { return g.Room == id }) {
+			gone = append(gone, r.sub)
+			delete(t.rooms, id)
+		}
+	}
+	maps.DeleteFunc(t.missed, func(id bus.RoomID, _ string) bool {
+		return !slices.ContainsFunc(grants, func(g bus.RoomGrant) bool { return g.Room == id })
+	})
+	t.mu.Unlock()
+	for _, h := range gone {
+		h.Unsubscribe()
+	}
+}
+
+// subscribe subscribes to a room, unless it is subscribed already, and counts the unread
+// messages. If it fails, the next syncRooms tries again.
+func (t *roomManager) subscribe(ctx context.Context, conn *client.Conn, g bus.RoomGrant) {
+	t.mu.Lock()
+	_, subscribed := t.rooms[g.Room]
+	t.mu.Unlock()
+	if subscribed {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	c, err := conn.Room(ctx, g.Room)
+	if err != nil {
+		return
+	}
+	r := &room{
+		Room: c, members: map[bus.UserKey]bus.MemberInfo{bus.Nodes(): {Handle: bus.NodesHandle}},
+		lookedUpAt: map[bus.UserKey]time.Time{},
+	}
+	sub, err := c.Subscribe(ctx, client.Hear{OnHidden: func(seq uint64) { t.handleDeleted(r, seq) }},
+		func(m client.Message) { t.handleMessage(r, m) })
+	if err != nil {
+		return
+	}
+	if c.Durable() { // after subscribing, so that no message falls between backlog and subscription
+		if err = t.loadBacklog(ctx, r); err != nil {
+			sub.Unsubscribe()
+			t.mu.Lock()
+			t.backlogErrs[g.Room] = err
+			t.mu.Unlock()
+			return
+		}
+	}
+	t.mu.Lock()
+	delete(t.backlogErrs, g.Room)
+	r.sub = sub
+	t.rooms[g.Room] = r // not earlier: a page could read the history before the subscription begins
+	t.mu.Unlock()
+	t.pendingAdded.notify()
+	t.server.dataChanged.notify()
+}
+
+// handleMessage stores a message that was received.
+func (t *roomManager) handleMessage(r *room, m client.Message) {
+	t.mu.Lock()
+	defer t.server.dataChanged.notify()
+	defer t.mu.Unlock()
+	r.received++
+	r.observeTimeLocked(m.Time)
+	shown := t.convertMessage(m)
+	shown.Index, shown.Late = r.received, m.Seq > 0 && (t.status == client.Disconnected || m.Time.Before(t.statusChangedAt))
+	r.recent, r.recentBytes = append(r.recent, shown), r.recentBytes+len(shown.Text)
+	for len(r.recent) > maxCachedMessages || r.recentBytes > maxCachedBytes && len(r.recent) > 1 {
+		r.recentBytes -= len(r.recent[0].Text)
+		r.recent[0] = message{} // frees the text: the array outlives the slice
+		r.recent = r.recent[1:]
+	}
+	if !shown.Mine {
+		if r.unreadPositions = append(r.unreadPositions, shown.position()); len(r.unreadPositions) > maxTrackedUnread {
+			r.untrackedUnread, r.unreadPositions = r.untrackedUnread+1, r.unreadPositions[1:]
+		}
+	}
+	mentioned := !shown.Mine && t.me != nil && mentions(shown.Text, string(t.me.Handle))
+	if mentioned || r.Durable() && alerts.IsRelevant(m.Topic, r.members[m.Sender]) {
+		r.pending = append(r.pending, pendingMessage{m, shown.position(), mentioned})
+		t.pendingAdded.notify()
+	}
+}
+
+// handleDeleted drops the text of a deleted message, and notifies the open tabs.
+func (t *roomManager) handleDeleted(r *room, seq uint64) {
+	t.mu.Lock()
+	defer t.server.dataChanged.notify()
+	defer t.mu.Unlock()
+	r.deleted = append(r.deleted, seq)
+	r.alertState.Remove(seq)
+	if r.notification != nil && r.notification.Position == seq {
+		r.notification = nil
+	}
+	r.unreadPositions = slices.DeleteFunc(r.unreadPositions, func(n uint64) bool { return n == seq })
+	for i, m := range r.recent {
+		if m.Seq == seq {
+			r.recentBytes -= len(m.Text)
+			r.recent[i].Text, r.recent[i].Alerts = "", nil
+		}
+	}
+}
+
+// deletedSince returns the sequence numbers of the deleted messages, skipping the first n.
+func (t *roomManager) deletedSince(r *room, n int) []uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Clone(r.deleted[min(n, len(r.deleted)):])
+}
+
+// convertMessage converts a message to the form that the page shows, without the name of the
+// sender.
+func (t *roomManager) convertMessage(m client.Message) message {
+	body, document := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	s := message{
+		Seq: m.Seq, At: m.Time, sender: m.Sender, SenderKey: m.Sender.NKey(), Mine: m.Sender == t.server.API.Key(),
+		Topic: m.Topic, Size: len(body), Complete: len(body) <= maxTextBytes, Alerts: alertsInMessage(m, body,
+			document), Order: m.Header.Get(bus.OrderHeader),
+	}
+	if s.At.IsZero() {
+		s.At = t.server.now()
+	}
+	text := body[:min(len(body), maxTextBytes)]
+	if !s.Complete { // the cut may be within a character
+		text = []byte(strings.ToValidUTF8(string(text), ""))
+	}
+	if utf8.Valid(text) {
+		s.Text = term.Printable(string(text))
+	} else {
+		s.Complete = false
+	}
+	return s
+}
+
+// findRoom returns a subscribed room. It returns NotFound if the user is not a member,
+// and Unavailable if the room is not subscribed yet.
+func (t *roomManager) findRoom(id bus.RoomID) (*room, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if r := t.rooms[id]; r != nil {
+		return r, nil
+	}
+	if t.me != nil && !slices.ContainsFunc(t.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }) {
+		return nil, bus.E(bus.NotFound, "you are in no room %s", id)
+	}
+	if why := new(bus.Error); errors.As(t.backlogErrs[id], &why) {
+		e := bus.E(bus.Unavailable, "room %s cannot be heard yet: %w", id, why)
+		e.Hint = why.Hint
+		return nil, e
+	}
+	return nil, bus.E(bus.Unavailable, "room %s cannot be heard yet", id)
+}
+
+// awaitRoom is like findRoom, but waits until a new room is subscribed, or ctx ends.
+func (t *roomManager) awaitRoom(ctx context.Context, id bus.RoomID) (*room, error) {
+	for {
+		wake := t.server.dataChanged.changed()
+		r, err := t.findRoom(id)
+		if bus.CodeOf(err) != bus.Unavailable {
+			return r, err
+		}
+		select {
+		case <-wake:
+		case <-ctx.Done():
+			return nil, err
+		}
+	}
+}
+
+// awaitJoinedRoom waits up to five seconds until a room that the user has just joined is
+// subscribed, so that the page can show it at once.
+func (t *roomManager) awaitJoinedRoom(ctx context.Context, id bus.RoomID) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	again := time.NewTicker(500 * time.Millisecond)
+	defer again.Stop()
+	t.syncNeeded.notify()
+	for {
+		wake := t.server.dataChanged.changed()
+		if _, err := t.findRoom(id); err == nil {
+			return
+		}
+		select {
+		case <-wake:
+		case <-again.C:
+			t.syncNeeded.notify()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// messagesSince returns the messages that were received after number n. gap is true if some of
+// them are no longer kept. missed says why messages were missed most recently.
+func (t *roomManager) messagesSince(r *room, n uint64) (messages []message, gap bool, missed string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	first := r.received - uint64(len(r.recent)) + 1
+	gap = n+1 < first
+	return append([]message{}, r.recent[min(max(n+1, first)-first, uint64(len(r.recent))):]...), gap, t.missed[r.ID()]
+}
+
+// loadHistory reads the messages of a durable room before a sequence, or the newest ones
+// if before is 0. more is true if there may be older ones. Those of one sender are in the
+// order in which they were sent.
+func (t *roomManager) loadHistory(ctx context.Context, r *room, before uint64) (page []message, more bool, err error) {
+	var found []client.Message
+	if before == 0 {
+		found, err = r.History(ctx, client.MessageQuery{Newest: true, Limit: pageSize})
+		more = len(found) > 0 && found[0].Seq > 1
+		if err == nil && len(found) == 0 { // perhaps the newest ones are all deleted
+			var at time.Time
+			// not deleted but undecryptable, like all older ones
+			if before, at, err = r.Place(ctx, client.FromNow()); !at.IsZero() {
+				before = 0
+			}
+		}
+	}
+	if err == nil && before != 0 {
+		found, more, err = readBefore(ctx, r.Room, before)
+	}
+	if err != nil {
+		return nil, false, err
+	}
+	page = []message{}
+	for _, m := range client.Ordered(found) {
+		page = append(page, t.convertMessage(m))
+	}
+	t.setSenderNames(ctx, r, page)
+	return page, more, nil
+}
+
+// loadAround reads the page of a durable room that starts after position-before. hasNewer is true if there may
+// be newer messages.
+func (t *roomManager) loadAround(ctx context.Context, r *room, position, before uint64) (page []message, hasNewer bool, err error) {
+	after := position - min(position, before)
+	found, err := r.History(ctx, client.MessageQuery{After: after, Limit: pageSize})
+	if err != nil {
+		return nil, false, err
+	}
+	page = []message{}
+	for _, m := range client.Ordered(found) {
+		page = append(page, t.convertMessage(m))
+	}
+	t.setSenderNames(ctx, r, page)
+	if n := len(found); n > 0 && n < pageSize { // a page also ends at a size, and lacks what cannot be decrypted
+		found, err = r.History(ctx, client.MessageQuery{After: found[n-1].Seq, Limit: 1})
+	}
+	return page, len(found) > 0, err
+}
+
+// readBefore reads the messages right before a sequence. Deleted and expired messages
+// leave holes in the sequences, so it looks further back until it finds some.
+func readBefore(ctx context.Context, r *client.Room, before uint64) (found []client.Message, more bool, err error) {
+	for back := uint64(pageSize); ; back *= 4 {
+		after := max(before, back+1) - back - 1
+		more = after > 0
+		for at := after; ; {
+			page, err := r.History(ctx, client.MessageQuery{After: at, Limit: pageSize})
+			if err != nil {
+				return nil, false, err
+			}
+			older := slices.IndexFunc(page, func(m client.Message) bool { return m.Seq >= before })
+			if older >= 0 {
+				page = page[:older]
+			}
+			if found = append(found, page...); len(found) > pageSize {
+				found, more = found[len(found)-pageSize:], true
+			}
+			if older >= 0 || len(page) == 0 {
+				break
+			}
+			at = page[len(page)-1].Seq
+		}
+		if len(found) > 0 || after == 0 {
+			return found, more, nil
+		}
+	}
+}
+
+// setSenderNames sets the names of the senders, also of those who have left the room.
+func (t *roomManager) setSenderNames(ctx context.Context, r *room, messages []message) {
+	for _, m := range messages {
+		t.resolveSender(ctx, r, m.sender)
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for i, m := range messages {
+		r.observeTimeLocked(m.At)
+		messages[i].SenderName = cmp.Or(r.members[m.sender].Called(), m.SenderKey[:8]) // the handle is not known
+	}
+}
+
+// resolveSender reloads the members if sender is unknown, at most every five seconds per sender. A limit per
+// room would leave the second of two new members unnamed, and ignore their acknowledgements.
+func (t *roomManager) resolveSender(ctx context.Context, r *room, sender bus.UserKey) {
+	t.mu.Lock()
+	_, known := r.members[sender]
+	t.mu.Unlock()
+	if known {
+		return
+	}
+	r.lookupMu.Lock()
+	defer r.lookupMu.Unlock()
+	if t.server.now().Sub(r.lookedUpAt[sender]) > 5*time.Second {
+		t.loadMembers(ctx, r)
+		r.lookedUpAt[sender] = t.server.now()
+	}
+}
+
+// loadMembers fetches and caches the room's members.
+func (t *roomManager) loadMembers(ctx context.Context, r *room) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	if members, err := t.server.API.Members(ctx, r.ID(), true); err == nil {
+		t.cacheMembers(r, members)
+	}
+}
+
+// cacheMembers stores who the members are.
+func (t *roomManager) cacheMembers(r *room, members []bus.MemberInfo) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, m := range members {
+		r.members[m.SignPub] = m
+	}
+}
+
+// markRead records that the user has read a room up to a position.
+func (t *roomManager) markRead(r *room, position uint64) {
+	t.mu.Lock()
+	if position > r.readCursor {
+		if r.untrackedUnread -= int(position - r.readCursor); r.untrackedUnread < 0 || len(r.unreadPositions) > 0 && position >= slices.Min(r.unreadPositions) { //nolint:gosec // no room has so many
+			r.untrackedUnread = 0
+		}
+		r.readCursor = position
+		r.unreadPositions = slices.DeleteFunc(r.unreadPositions, func(n uint64) bool { return n <= position })
+	}
+	at := r.newestAt
+	t.mu.Unlock()
+	if r.Durable() {
+		t.server.prefs.advance(r.ID(), position, at)
+	}
+	t.server.dataChanged.notify()
+}
+
+// readState returns the number of messages received, the read cursor, and the position of the first unread
+// message, or 0 if there is none.
+func (t *roomManager) readState(r *room) (received, read, firstUnread uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case r.untrackedUnread > 0:
+		firstUnread = r.readCursor + 1
+	case len(r.unreadPositions) > 0:
+		firstUnread = slices.Min(r.unreadPositions) // positions are in sender order, not sorted
+	}
+	return r.received, r.readCursor, firstUnread
+}
