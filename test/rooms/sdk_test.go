@@ -31,6 +31,7 @@ func TestSDK(t *testing.T) {
 	t.Run("removal", w.sdkRemoval)
 	t.Run("refused", w.sdkRefused)
 	t.Run("revoked", w.sdkRevoked)
+	t.Run("examples", w.sdkExamples)
 	t.Run("a dead server", w.sdkDeadServer)
 }
 
