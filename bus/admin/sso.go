@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus/change"
 )
 
-// Accounts administers single sign-on (OIDC). [LiveAccounts] and client.Accounts implement it.
+// Accounts administers single sign-on (OIDC). [LiveAccounts] and client.Client implement it.
 type Accounts interface {
 	// SSO returns the single sign-on settings. Issuer is empty if SSO is off.
 	SSO(ctx context.Context) (bus.SSO, error)

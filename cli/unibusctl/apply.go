@@ -95,7 +95,7 @@ func accountsOf(b backend) admin.Accounts {
 		return admin.LiveAccounts{Live: d.Live}
 	}
 	api, _ := b.(*client.Client) // there is no third one
-	return client.Accounts{API: api}
+	return api
 }
 
 // openForMany is open for a command that makes or reads many things side by side.

@@ -291,7 +291,7 @@ func runAuditExport(ctx context.Context, a *app, file, cursor string, once bool)
 		}
 	case *client.Client:
 		source = func(ctx context.Context, after uint64) (bus.AuditBlocks, error) {
-			return client.AuditBlocks(ctx, b, after)
+			return b.AuditBlocks(ctx, after)
 		}
 	}
 	j, err := openJournal(ctx, a, file, cursor)

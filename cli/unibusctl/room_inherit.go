@@ -63,7 +63,7 @@ func roomInheritCommand(a *app) *cli.Command {
 }
 
 // failedFor returns the error of the first room that a later command can still take over.
-func failedFor(rooms []client.Inherited) error {
+func failedFor(rooms []client.InheritResult) error {
 	for _, r := range rooms {
 		if bus.CodeOf(r.Err) == bus.Unavailable {
 			return r.Err
@@ -72,7 +72,7 @@ func failedFor(rooms []client.Inherited) error {
 	return nil
 }
 
-func inherited(r client.Inherited) string {
+func inherited(r client.InheritResult) string {
 	switch {
 	case r.Err == nil:
 		return fmt.Sprintf("your new key has taken over the encrypted room %s", r.Room)

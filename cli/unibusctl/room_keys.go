@@ -146,7 +146,7 @@ func resolveAdmission(ctx context.Context, k *client.Keys, api *client.Client, i
 	return client.Admission{}, bus.E(bus.NotFound, "%s is no member of room %s", name, id).WithHint("unibusctl room add %s %s", id, name)
 }
 
-func printRekeyed(a *app, done client.Rekeyed) error {
+func printRekeyed(a *app, done client.RekeyResult) error {
 	if a.JSON {
 		return a.Print(done, nil)
 	}
@@ -181,7 +181,7 @@ func roomCheckCommand(a *app) *cli.Command {
 }
 
 func runRoomCheck(ctx context.Context, a *app, only bus.RoomID) error {
-	list := []client.RoomStanding{}
+	list := []client.RoomKeyStatus{}
 	err := withKeys(ctx, a, func(ctx context.Context, k *client.Keys, api *client.Client) error {
 		rooms := []bus.RoomID{only}
 		if only == "" {
@@ -233,7 +233,7 @@ func runRoomCheck(ctx context.Context, a *app, only bus.RoomID) error {
 	return a.Judge(map[string]any{"rooms": list}, code, []string{"OK", "WARNING", "CRITICAL"}[code]+": "+term.OneLine(strings.Join(said, "; ")))
 }
 
-func reasons(s client.RoomStanding) string {
+func reasons(s client.RoomKeyStatus) string {
 	var out []string
 	for _, w := range s.Why {
 		if w.User == nil {

@@ -31,7 +31,7 @@ func roomRequestCommand(a *app) *cli.Command {
 				return err
 			}
 			return a.changeByAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
-				return client.AccessRequests{API: api}.Ask(ctx, r)
+				return api.RequestAccess(ctx, r)
 			})
 		},
 	}
@@ -55,7 +55,7 @@ func roomRequestsCommand(a *app) *cli.Command {
 			return asMember(a, "requests for access are answered over the API", func(m member) error {
 				ctx, cancel := a.Within(c.Context, term.ReadWithin)
 				defer cancel()
-				all, err := client.AccessRequests{API: m.api}.List(ctx, room)
+				all, err := m.api.AccessRequests(ctx, room)
 				if err != nil {
 					return err
 				}
@@ -87,7 +87,7 @@ func roomAdmitCommand(a *app) *cli.Command {
 		Before: parseArgs(into(&id, bus.ParseRoomID), into(&user, userName)),
 		Action: func(c *cli.Context) error {
 			return a.changeByAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
-				grant, err := client.AccessRequests{API: api}.Grant(ctx, id, user)
+				grant, err := api.RequestedGrant(ctx, id, user)
 				if err != nil {
 					return bus.Change{}, err
 				}
@@ -106,7 +106,7 @@ func roomRefuseCommand(a *app) *cli.Command {
 		Before:      parseArgs(into(&id, bus.ParseRoomID), into(&user, userName)),
 		Action: func(c *cli.Context) error {
 			return a.changeByAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
-				return client.AccessRequests{API: api}.Refuse(ctx, id, user)
+				return api.DenyAccessRequest(ctx, id, user)
 			})
 		},
 	}

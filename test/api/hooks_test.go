@@ -174,7 +174,7 @@ func (h *hooks) write(t *testing.T, u bus.User) {
 // node is off. Members receive its message under the name of the hook.
 func (h *hooks) byCurl(t *testing.T) {
 	heard := make(chan sdk.Message, 10)
-	hearing, err := h.OpenRoom(t, h.Bob, "alerts").Subscribe(t.Context(), sdk.Hear{}, func(m sdk.Message) { heard <- m })
+	hearing, err := h.OpenRoom(t, h.Bob, "alerts").Subscribe(t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { heard <- m })
 	if err != nil {
 		t.Fatal(err)
 	}

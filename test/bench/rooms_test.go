@@ -266,11 +266,11 @@ func (b *roomBench) ways() []*passage {
 }
 
 func (b *roomBench) roomWay(name string, base int, id bus.RoomID) *passage {
-	under := make([][]*sdk.Sending, b.clients)
+	under := make([][]*sdk.PublishFuture, b.clients)
 	return &passage{
 		name: name, base: base,
 		send: func(c int, topic string, data []byte) error {
-			under[c] = append(under[c], b.mouths[c].rooms[id].Send(b.t.Context(), sdk.Outgoing{Topic: topic, Data: data}))
+			under[c] = append(under[c], b.mouths[c].rooms[id].Send(b.t.Context(), sdk.OutgoingMessage{Topic: topic, Data: data}))
 			return nil
 		},
 		sent: func(c int) error {
@@ -283,7 +283,7 @@ func (b *roomBench) roomWay(name string, base int, id bus.RoomID) *passage {
 			return nil
 		},
 		hear: func(hand func([]byte)) func() {
-			h, err := b.ear.rooms[id].Subscribe(b.t.Context(), sdk.Hear{}, func(m sdk.Message) { hand(m.Data) })
+			h, err := b.ear.rooms[id].Subscribe(b.t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { hand(m.Data) })
 			if err == nil {
 				err = b.ear.conn.Flush(b.t.Context())
 			}
@@ -292,8 +292,8 @@ func (b *roomBench) roomWay(name string, base int, id bus.RoomID) *passage {
 			}
 			return func() {
 				h.Unsubscribe()
-				if s := h.Stats(); s.Fetched > s.Heard/10 { // that costs the nodes more than the feed
-					b.t.Errorf("%s: %d of %d messages were read from the API", name, s.Fetched, s.Heard)
+				if s := h.Stats(); s.Fetched > s.Delivered/10 { // that costs the nodes more than the feed
+					b.t.Errorf("%s: %d of %d messages were read from the API", name, s.Fetched, s.Delivered)
 				}
 			}
 		},

@@ -352,9 +352,9 @@ func (y *year) says(conn *sdk.Conn, id bus.RoomID, n int) (count func()) {
 		return func() { y.does("enter a room", func(context.Context) error { return fmt.Errorf("%s: %w", id, err) }) }
 	}
 	text := []byte(strings.Repeat("disk full on db-7. ", 10))
-	under := make([]*sdk.Sending, n)
+	under := make([]*sdk.PublishFuture, n)
 	for i := range under {
-		under[i] = room.Send(ctx, sdk.Outgoing{Topic: "news", Data: text})
+		under[i] = room.Send(ctx, sdk.OutgoingMessage{Topic: "news", Data: text})
 	}
 	stored := 0
 	for _, s := range under {

@@ -876,7 +876,7 @@ func (b *backups) listens(t *testing.T) <-chan string {
 	t.Helper()
 	heard := make(chan string, 100)
 	room := b.OpenRoom(t, b.frank, "ops")
-	_, err := room.Subscribe(t.Context(), sdk.Hear{}, func(m sdk.Message) { heard <- string(m.Data) })
+	_, err := room.Subscribe(t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { heard <- string(m.Data) })
 	if err == nil {
 		_, err = room.Publish(t.Context(), "t", []byte("to be lost"))
 	}
@@ -1033,7 +1033,7 @@ func (b *backups) goesOn(t *testing.T) {
 	}
 	heard := make(chan uint64, 100)
 	room := b.OpenRoom(t, b.frank, "ops")
-	hearing, err := room.Subscribe(t.Context(), sdk.Hear{From: sdk.FromSequence(11)}, func(m sdk.Message) { heard <- m.Seq })
+	hearing, err := room.Subscribe(t.Context(), sdk.SubscribeOptions{From: sdk.FromSequence(11)}, func(m sdk.Message) { heard <- m.Seq })
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -119,7 +119,7 @@ func (e *edges) fails(t *testing.T, code int, cause, mends string, env map[strin
 func (e *edges) saidAndKilled(t *testing.T) {
 	const messages = 30
 	heard := make(chan string, messages)
-	hearing, err := e.OpenRoom(t, e.Bob, "ops").Subscribe(t.Context(), sdk.Hear{}, func(m sdk.Message) { heard <- string(m.Data) })
+	hearing, err := e.OpenRoom(t, e.Bob, "ops").Subscribe(t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { heard <- string(m.Data) })
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -249,7 +249,7 @@ func (j *newcomers) newShell(t *testing.T) {
 		t.Fatal(err)
 	}
 	heard := make(chan string, 9)
-	if _, err := room.Subscribe(t.Context(), sdk.Hear{}, func(m sdk.Message) { heard <- string(m.Data) }); err != nil {
+	if _, err := room.Subscribe(t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { heard <- string(m.Data) }); err != nil {
 		t.Fatal(err)
 	}
 	shell("unibusctl room pub ops one && nats pub room.ops." + cfg.Identity.Key().NKey() + ".x two")

@@ -235,7 +235,7 @@ func (c *guests) visit(ctx context.Context, t *testing.T, p *team.Person, name s
 	if err != nil {
 		return v, err
 	}
-	if v.offer, err = (sdk.Accounts{API: v.api}).Offer(ctx); err != nil {
+	if v.offer, err = v.api.SSOOffer(ctx); err != nil {
 		return v, err
 	}
 	if c.program != "" {
@@ -267,7 +267,7 @@ func (v arrival) send(ctx context.Context, edit func(in *bus.SignIn)) error {
 	if edit != nil {
 		edit(&in)
 	}
-	_, err := sdk.Accounts{API: v.api}.SignIn(ctx, in)
+	_, err := v.api.SignIn(ctx, in)
 	return err
 }
 

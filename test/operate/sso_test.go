@@ -388,4 +388,4 @@ func elsewhere(ctx context.Context, t *testing.T, page string) string {
 	return answer.Header.Get("Location")
 }
 
-var _ admin.Accounts = sdk.Accounts{}
+var _ admin.Accounts = (*sdk.Client)(nil)

@@ -128,10 +128,10 @@ func (c *cursors) webUI(t *testing.T, seed string, room bus.RoomID) *output {
 }
 
 // subscribe returns what a subscription of the SDK delivers and reports.
-func subscribe(t *testing.T, room *sdk.Room, from sdk.Start) *output {
+func subscribe(t *testing.T, room *sdk.Room, from sdk.StartPosition) *output {
 	t.Helper()
 	o := &output{name: "the SDK"}
-	h, err := room.Subscribe(soon(t), sdk.Hear{From: from, OnGap: func(g sdk.Gap) { _, _ = fmt.Fprintln(&o.Buffer, g.Err()) }}, func(m sdk.Message) { _, _ = o.Write(m.Data) })
+	h, err := room.Subscribe(soon(t), sdk.SubscribeOptions{From: from, OnGap: func(g sdk.Gap) { _, _ = fmt.Fprintln(&o.Buffer, g.Err()) }}, func(m sdk.Message) { _, _ = o.Write(m.Data) })
 	noError(t, err)
 	t.Cleanup(h.Unsubscribe)
 	return o

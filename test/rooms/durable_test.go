@@ -41,7 +41,7 @@ type speaker struct {
 
 // roomListener subscribes to a room and records the numbers of each sender.
 type roomListener struct {
-	hearing *sdk.Hearing
+	hearing *sdk.RoomSubscription
 
 	mu      sync.Mutex
 	heard   map[bus.UserKey][]uint64
@@ -93,7 +93,7 @@ func (d *durable) seed(t *testing.T, rooms, people int) {
 		d.Join(id, q, bus.Reader)
 		l := &roomListener{heard: map[bus.UserKey][]uint64{}}
 		var err error
-		if l.hearing, err = d.OpenRoom(t, q, id).Subscribe(t.Context(), sdk.Hear{}, l.hear); err != nil {
+		if l.hearing, err = d.OpenRoom(t, q, id).Subscribe(t.Context(), sdk.SubscribeOptions{}, l.hear); err != nil {
 			t.Fatal(err)
 		}
 		d.listeners = append(d.listeners, l)
@@ -114,7 +114,7 @@ func (s *speaker) speak(t *testing.T, ctx context.Context, every time.Duration) 
 		s.sent++
 		begun := time.Now()
 		// The message must be stored even if ctx ends before the answer arrives.
-		sending := s.room.Send(context.WithoutCancel(ctx), sdk.Outgoing{Topic: "n", Data: binary.BigEndian.AppendUint64(nil, s.sent)})
+		sending := s.room.Send(context.WithoutCancel(ctx), sdk.OutgoingMessage{Topic: "n", Data: binary.BigEndian.AppendUint64(nil, s.sent)})
 		answers.Go(func() {
 			select {
 			case <-sending.Done():

@@ -66,9 +66,9 @@ func (r *rooms) forwarded(t *testing.T) {
 	background(t, func() error { // the command may get the last message before its sender has the answer
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), 10*time.Minute)
 		defer cancel()
-		var last *sdk.Sending
+		var last *sdk.PublishFuture
 		for n := range messages {
-			last = room.Send(ctx, sdk.Outgoing{Topic: "n", Data: []byte(strconv.Itoa(n) + injected)})
+			last = room.Send(ctx, sdk.OutgoingMessage{Topic: "n", Data: []byte(strconv.Itoa(n) + injected)})
 		}
 		_, err := last.Wait(ctx)
 		return err

@@ -130,7 +130,7 @@ func (w *world) sdkGrown(t *testing.T) {
 		noError(t, err)
 		heard := newTally(p.Name)
 		tallies = append(tallies, heard)
-		_, err = r.Subscribe(soon(t), sdk.Hear{}, func(m sdk.Message) { heard.hear(string(m.Data)) })
+		_, err = r.Subscribe(soon(t), sdk.SubscribeOptions{}, func(m sdk.Message) { heard.hear(string(m.Data)) })
 		noError(t, err)
 		noError(t, conn.Flush(soon(t)))
 		talking.Go(func() {
@@ -202,7 +202,7 @@ func (w *world) sdkGrown(t *testing.T) {
 		t.Fatal("a program that starts afterwards finds a plain room")
 	}
 	since, later := len(sent.all()), newTally("a program that starts afterwards")
-	_, err := r.Subscribe(soon(t), sdk.Hear{From: sdk.FromStart()}, func(m sdk.Message) { later.hear(string(m.Data)) })
+	_, err := r.Subscribe(soon(t), sdk.SubscribeOptions{From: sdk.FromStart()}, func(m sdk.Message) { later.hear(string(m.Data)) })
 	noError(t, err)
 	late := map[string]bool{} // nobody has confirmed them in time, so their sender has repeated them
 	for i := range 50 {
@@ -264,7 +264,7 @@ func (w *world) moved(t *testing.T) {
 		t.Fatal(c.What)
 	}
 	heard := newTally("a member of the old room")
-	_, err := w.OpenRoom(t, guest, "crew").Subscribe(soon(t), sdk.Hear{}, func(m sdk.Message) { heard.hear(m.Topic) })
+	_, err := w.OpenRoom(t, guest, "crew").Subscribe(soon(t), sdk.SubscribeOptions{}, func(m sdk.Message) { heard.hear(m.Topic) })
 	noError(t, err)
 	for _, args := range [][]string{{"create", "vault", "--durable", "--encrypted"}, {"move", "crew", "vault"}, {"move", "crew", "vault"}} {
 		if r := w.CLI(append([]string{"room"}, args...)...); r.Code != 0 {

@@ -371,7 +371,7 @@ func (b *blobWorld) anotherLanguage(t *testing.T) {
 		}
 		var mu sync.Mutex
 		var heard []string
-		h, err := r.Subscribe(ctx, sdk.Hear{}, func(m sdk.Message) {
+		h, err := r.Subscribe(ctx, sdk.SubscribeOptions{}, func(m sdk.Message) {
 			mu.Lock()
 			defer mu.Unlock()
 			if m.Sender == b.writer.Key() {

@@ -30,7 +30,7 @@ type flooder struct {
 }
 
 func (f *flooder) flood(t *testing.T, ctx context.Context, room *sdk.Room) {
-	under := make(chan *sdk.Sending, 16)
+	under := make(chan *sdk.PublishFuture, 16)
 	var waiting sync.WaitGroup
 	waiting.Go(func() {
 		n := uint64(0)
@@ -46,7 +46,7 @@ func (f *flooder) flood(t *testing.T, ctx context.Context, room *sdk.Room) {
 		}
 	})
 	for n := uint64(1); ctx.Err() == nil; n++ {
-		under <- room.Send(context.WithoutCancel(ctx), sdk.Outgoing{Topic: "n", Data: binary.BigEndian.AppendUint64(nil, n)})
+		under <- room.Send(context.WithoutCancel(ctx), sdk.OutgoingMessage{Topic: "n", Data: binary.BigEndian.AppendUint64(nil, n)})
 	}
 	close(under)
 	waiting.Wait()
@@ -91,7 +91,7 @@ func (r *rooms) lined(t *testing.T) {
 	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/lined/members/bob", dict{"role": "reader"})
 	l := &roomListener{heard: map[bus.UserKey][]uint64{}}
 	var err error
-	l.hearing, err = r.OpenRoom(t, r.Bob, "lined").Subscribe(t.Context(), sdk.Hear{}, l.hear)
+	l.hearing, err = r.OpenRoom(t, r.Bob, "lined").Subscribe(t.Context(), sdk.SubscribeOptions{}, l.hear)
 	noError(t, err)
 	flooding, stop := context.WithCancel(t.Context())
 	defer stop()

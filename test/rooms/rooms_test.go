@@ -363,15 +363,15 @@ func (r *rooms) programs(t *testing.T) {
 	at = r.stored(t, "sdk")[3].Time
 	var heard []func()
 	for what, c := range map[string]struct {
-		hear sdk.Hear
+		hear sdk.SubscribeOptions
 		want []uint64
 	}{
-		"from the start":  {sdk.Hear{From: sdk.FromStart()}, []uint64{1, 2, 3, 4, 5, 6, 7}},
-		"from a sequence": {sdk.Hear{From: sdk.FromSequence(5)}, []uint64{5, 6, 7}},
-		"from a time":     {sdk.Hear{From: sdk.FromTime(at)}, []uint64{4, 5, 6, 7}},
-		"from now":        {sdk.Hear{}, []uint64{7}},
-		"one topic":       {sdk.Hear{From: sdk.FromStart(), Topic: "n.1"}, []uint64{2, 4, 6}},
-		"from what comes": {sdk.Hear{From: sdk.FromSequence(7)}, []uint64{7}},
+		"from the start":  {sdk.SubscribeOptions{From: sdk.FromStart()}, []uint64{1, 2, 3, 4, 5, 6, 7}},
+		"from a sequence": {sdk.SubscribeOptions{From: sdk.FromSequence(5)}, []uint64{5, 6, 7}},
+		"from a time":     {sdk.SubscribeOptions{From: sdk.FromTime(at)}, []uint64{4, 5, 6, 7}},
+		"from now":        {sdk.SubscribeOptions{}, []uint64{7}},
+		"one topic":       {sdk.SubscribeOptions{From: sdk.FromStart(), Topic: "n.1"}, []uint64{2, 4, 6}},
+		"from what comes": {sdk.SubscribeOptions{From: sdk.FromSequence(7)}, []uint64{7}},
 	} {
 		var mu sync.Mutex
 		var got []uint64
@@ -406,7 +406,7 @@ func (r *rooms) programs(t *testing.T) {
 	}
 
 	mallory := r.OpenRoom(t, r.mallory, "sdk")
-	answering, err := mallory.Subscribe(ctx, sdk.Hear{Topic: "ask"}, func(m sdk.Message) {
+	answering, err := mallory.Subscribe(ctx, sdk.SubscribeOptions{Topic: "ask"}, func(m sdk.Message) {
 		if !m.Asked() {
 			t.Errorf("%+v asks for nothing", m)
 		}
@@ -439,7 +439,7 @@ func (r *rooms) programs(t *testing.T) {
 	}
 	r.AdminClient.MustChange(t, "PATCH", "/v1/rooms/sdk", dict{"retention": bus.Retention{MaxMessages: 2}})
 	lost, first := make(chan [2]uint64, 1), make(chan uint64, 100)
-	hearing, err := bob.Subscribe(ctx, sdk.Hear{From: sdk.FromSequence(3), Topic: ">", OnLost: func(first, last uint64) { lost <- [2]uint64{first, last} }}, func(m sdk.Message) { first <- m.Seq })
+	hearing, err := bob.Subscribe(ctx, sdk.SubscribeOptions{From: sdk.FromSequence(3), Topic: ">", OnLost: func(first, last uint64) { lost <- [2]uint64{first, last} }}, func(m sdk.Message) { first <- m.Seq })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -525,7 +525,7 @@ func (r *rooms) hidden(t *testing.T) {
 	var mu sync.Mutex
 	var heard []string
 	told := make(chan uint64, 8)
-	hearing, err := bob.Subscribe(ctx, sdk.Hear{
+	hearing, err := bob.Subscribe(ctx, sdk.SubscribeOptions{
 		From: sdk.FromStart(), OnHidden: func(seq uint64) { told <- seq }, OnLost: func(first, last uint64) { t.Errorf("messages %d to %d are said to be lost", first, last) },
 	}, func(m sdk.Message) {
 		mu.Lock()
@@ -781,7 +781,7 @@ func (r *rooms) told(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	hearing, err := room.Subscribe(ctx, sdk.Hear{}, func(sdk.Message) {})
+	hearing, err := room.Subscribe(ctx, sdk.SubscribeOptions{}, func(sdk.Message) {})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -75,9 +75,9 @@ func (k *keyed) room(t *testing.T, id bus.RoomID) *sdk.Room {
 	return r
 }
 
-func (k *keyed) hears(t *testing.T, id bus.RoomID, from sdk.Start) {
+func (k *keyed) hears(t *testing.T, id bus.RoomID, from sdk.StartPosition) {
 	t.Helper()
-	h, err := k.room(t, id).Subscribe(soon(t), sdk.Hear{From: from}, func(m sdk.Message) {
+	h, err := k.room(t, id).Subscribe(soon(t), sdk.SubscribeOptions{From: from}, func(m sdk.Message) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		k.heard = append(k.heard, m)
@@ -203,7 +203,7 @@ func (s *sealedWorld) talk(t *testing.T) {
 		})
 	}
 	// Requests and answers are encrypted messages too.
-	answers, err := s.bob.room(t, "vault").Subscribe(soon(t), sdk.Hear{Topic: "ask"}, func(m sdk.Message) {
+	answers, err := s.bob.room(t, "vault").Subscribe(soon(t), sdk.SubscribeOptions{Topic: "ask"}, func(m sdk.Message) {
 		if err := s.bob.room(t, "vault").Reply(soon(t), m, append([]byte("re: "), m.Data...)); err != nil {
 			t.Error(err)
 		}
@@ -408,7 +408,7 @@ func (s *sealedWorld) removed(t *testing.T) {
 	s.RetryChange("remove bob", func(ctx context.Context) (change.Result, error) {
 		return s.Store.RemoveMember(ctx, "vault", s.bob.Key())
 	})
-	var now sdk.RoomStanding
+	var now sdk.RoomKeyStatus
 	cluster.WaitFor(t, 20*time.Second, "an owner to make another key", func() error {
 		if now, err = s.carol.keys.Room(soon(t), "vault"); err != nil || now.Epoch == before.Epoch || now.RekeyRequired {
 			return fmt.Errorf("%+v %w", now, err)

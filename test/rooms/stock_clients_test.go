@@ -251,7 +251,7 @@ func (w *world) replyStaysInItsRoom(t *testing.T) {
 	room, err := conn.Room(soon(t), public)
 	noError(t, err)
 	results := make(chan error, 8)
-	_, err = room.Subscribe(soon(t), sdk.Hear{Topic: "ping"}, func(m sdk.Message) { results <- room.Reply(soon(t), m, m.Data) })
+	_, err = room.Subscribe(soon(t), sdk.SubscribeOptions{Topic: "ping"}, func(m sdk.Message) { results <- room.Reply(soon(t), m, m.Data) })
 	noError(t, err)
 	watcher := w.stockClient(t, 1, w.Admin)
 	elsewhere, err := watcher.SubscribeSync(bus.RoomSubscribe(private))

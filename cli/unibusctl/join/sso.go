@@ -84,7 +84,7 @@ const signInTimeout = 10 * time.Minute
 
 // OpenPage runs the OIDC authorization code flow with PKCE. The nonce binds the ID token to the user's key.
 func (j *Joining) OpenPage(ctx context.Context, api *client.Client) (p Page, err error) {
-	if p.ssoOffer, err = (client.Accounts{API: api}).Offer(ctx); err != nil {
+	if p.ssoOffer, err = api.SSOOffer(ctx); err != nil {
 		return p, err
 	}
 	if p.provider, err = client.FindProvider(ctx, p.ssoOffer); err != nil {
@@ -238,7 +238,7 @@ func (j *Joining) SignIn(ctx context.Context, api *client.Client, p Page) (r Joi
 	if err := j.Profile.Save(); err != nil {
 		return r, err
 	}
-	r.Change, err = client.Accounts{API: api}.SignIn(ctx,
+	r.Change, err = api.SignIn(ctx,
 		bus.SignIn{IDToken: p.tokens.ID, Challenge: p.ssoOffer.Challenge, Handle: j.Handle, Replace: j.Replace})
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
 		return r, bus.E(bus.Unauthenticated, "the nodes do not accept what the provider says").
@@ -254,19 +254,19 @@ func (j *Joining) SignIn(ctx context.Context, api *client.Client, p Page) (r Joi
 	if err != nil {
 		return r, err
 	}
-	session := client.SignedIn{V: 1, User: api.Key(), Provider: p.provider}
+	session := client.SSOSession{V: 1, User: api.Key(), Provider: p.provider}
 	if p.ssoOffer.Renews {
 		session.Refresh = p.tokens.Refresh
 	}
 	if r.User.ExpiresAt != nil {
-		session.Prolonged(j.Now(), *r.User.ExpiresAt)
+		session.MarkRefreshed(j.Now(), *r.User.ExpiresAt)
 		j.Say("access lasts until %s%s", term.Stamp(r.User.ExpiresAt), refreshAdvice(p.ssoOffer, session))
 	}
 	return r, session.Save(j.Profile.SignIn())
 }
 
 // refreshAdvice returns the text that tells the user what to do before their access expires.
-func refreshAdvice(o bus.SSOOffer, session client.SignedIn) string {
+func refreshAdvice(o bus.SSOOffer, session client.SSOSession) string {
 	switch {
 	case session.Refresh != "":
 		return ", and unibus prolongs it while it is used on this machine"
