@@ -31,8 +31,8 @@ func applyCommand(a *app) *cli.Command {
 		},
 		Before: parseArgs(text(&file)),
 		Action: func(c *cli.Context) error {
-			o.Prune, o.Lose, o.Direct = p.on, p.most, a.set.direct
-			o.Hooks = func(c bus.Change) { printSeenHooks(a, c) }
+			o.Prune, o.MaxLosingAccess, o.Direct = p.on, p.most, a.set.direct
+			o.PrintExposedHooks = func(c bus.Change) { printSeenHooks(a, c) }
 			o.Join = func(ctx context.Context) (func(string) string, error) {
 				pin, err := caPin(ctx, a)
 				return func(token string) string { return joinLine(a, token, pin) }, err
@@ -47,7 +47,7 @@ func applyCommand(a *app) *cli.Command {
 			}
 			defer b.Close()
 			o.Accounts = accountsOf(b)
-			o.After = func(ctx context.Context) string { return replicasOf(ctx, b) }
+			o.AfterWrite = func(ctx context.Context) string { return replicasOf(ctx, b) }
 			return access.Apply(c.Context, &a.Console, b, f, o)
 		},
 	}
@@ -124,7 +124,7 @@ func runAccessExport(ctx context.Context, a *app) error {
 		return err
 	}
 	defer b.Close()
-	ctx, cancel := a.Within(ctx, access.StateWithin)
+	ctx, cancel := a.Within(ctx, access.StateTimeout)
 	defer cancel()
 	s, err := access.ReadState(ctx, b, a.Now(), a.set.direct, nil)
 	if err != nil {

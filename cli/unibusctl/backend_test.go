@@ -145,7 +145,7 @@ func TestNATSOfAPI(t *testing.T) {
 		"https://bus.example.org":         "tls://bus.example.org:4250",
 		"https://bus.example.org:443":     "tls://bus.example.org:4250",
 	} {
-		if got := nodes.NATSOf(api); got != want {
+		if got := nodes.DeriveNATSURLs(api); got != want {
 			t.Errorf("%s: %s, want %s", api, got, want)
 		}
 	}
@@ -156,10 +156,10 @@ func TestNATSOfAPI(t *testing.T) {
 func TestInviteNamesTheCAInUse(t *testing.T) {
 	a, _, _ := testApp()
 	a.Now, a.rand = time.Now, rand.Reader
-	var pairs []*pki.Pair
+	var pairs []*pki.KeyPair
 	var both []byte
 	for range 2 {
-		ca, err := newMinter(a).Authority(pki.ClientCA)
+		ca, err := newMinter(a).NewCA(pki.ClientCA)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -171,7 +171,7 @@ func TestInviteNamesTheCAInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, ca := range pairs {
-		leaf, err := newMinter(a).Leaf(ca, pki.APILeaf, "n1", []string{"127.0.0.1"})
+		leaf, err := newMinter(a).NewLeaf(ca, pki.APILeaf, "n1", []string{"127.0.0.1"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -390,7 +390,7 @@ func TestApplyStopped(t *testing.T) {
 		t.Fatal(err)
 	}
 	code, out, errw := run("apply", file, "--yes", "--json")
-	var made access.Applied
+	var made access.ApplyResult
 	if err := json.Unmarshal([]byte(out), &made); err != nil || code != term.ExitFailed || !made.Applied || len(made.Steps) != 1 ||
 		len(made.Joins) != 1 || !strings.Contains(made.Joins[0].Join, "ubi_1") || !strings.Contains(errw, "1 changes were made") {
 		t.Errorf("exit %d, %v: %q %q", code, err, out, errw)

@@ -122,7 +122,7 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 		}
 	}
 	if o.dir != "" {
-		o.out = filepath.Join(o.dir, backup.Name(a.Now()))
+		o.out = filepath.Join(o.dir, backup.FileName(a.Now()))
 	}
 	to := backup.Target{Path: o.out}
 	if o.out == "-" {
@@ -176,11 +176,11 @@ func printBackup(a *app, v backup.Summary, said string) error {
 	}
 	words := []string{}
 	for _, p := range v.Parts {
-		if !backup.OfRooms(p.Part) {
+		if !backup.IsRoomPart(p.Part) {
 			words = append(words, fmt.Sprintf("%s %d", p.Part, p.Records))
 		}
 	}
-	if said := backup.SayRooms(v.Contents); said != "" {
+	if said := backup.SummarizeRooms(v.Contents); said != "" {
 		words = append(words, said)
 	}
 	a.Line("%s %s: %d bytes, taken %s, signed by %s", said, v.File, v.Bytes, v.CreatedAt.UTC().Format(time.RFC3339), v.Signer)
@@ -375,10 +375,10 @@ func runRestore(ctx context.Context, a *app, from backupSource, o backup.Options
 		return err
 	}
 	defer r.Close()
-	if err := r.Knows(o.Revoked); err != nil {
+	if err := r.CheckUsersExist(o.Revoked); err != nil {
 		return err
 	}
-	if !r.HoldsRooms() {
+	if !r.HasRoomData() {
 		seed = ""
 	} else if seed, err = findBusSeed(seed, a.set.opsSeed, withoutRooms); err != nil {
 		if o.Contents.Any() {
@@ -610,10 +610,10 @@ func warnOfWiderAccess(a *app, wider []rescue.WiderAccess) {
 
 func printContents(a *app, v backup.Report) {
 	for _, r := range v.Contents {
-		word := map[string]string{backup.Write: "written, read back", backup.Same: "there already", backup.Skip: "skipped: " + r.Why}[r.Done]
-		if v.DryRun && r.Done == backup.Write {
+		word := map[string]string{backup.ActionWrite: "written, read back", backup.ActionSame: "there already", backup.ActionSkip: "skipped: " + r.Reason}[r.Action]
+		if v.DryRun && r.Action == backup.ActionWrite {
 			word = "would be written"
 		}
-		a.Line("room %s: %d %s %s", r.Room, r.Count, r.What, word)
+		a.Line("room %s: %d %s %s", r.Room, r.Count, r.Kind, word)
 	}
 }

@@ -236,19 +236,19 @@ func runClusterRepair(ctx context.Context, a *app, o clusterRepairOptions) error
 		return err
 	}
 	defer nc.Close()
-	r, err := backup.StateOf(ctx, nc, o.stream)
+	r, err := backup.InspectStream(ctx, nc, o.stream)
 	switch {
 	case err != nil:
 	case o.dryRun:
 		err = judgeFrozen(ctx, a, nc, r, o.sysSeed)
 	case o.empty:
-		err = r.Empty(ctx, &a.Console, nc)
+		err = r.RecreateEmpty(ctx, &a.Console, nc)
 	case o.save == "":
-		err = r.Remake(ctx, &a.Console, nc, o.from)
+		err = r.Recreate(ctx, &a.Console, nc, o.from)
 	default:
 		var reach nodes.Reach
 		if reach, err = reachSys(a, o.sysSeed); err == nil {
-			err = r.SaveAndRemake(ctx, &a.Console, nc, reach.DialSys, o.save)
+			err = r.SaveAndRecreate(ctx, &a.Console, nc, reach.DialSys, o.save)
 		}
 	}
 	if err != nil {
@@ -269,7 +269,7 @@ func judgeFrozen(ctx context.Context, a *app, nc *nats.Conn, r *backup.Repair, s
 		return err
 	}
 	defer system.Close()
-	return r.Judge(ctx, nc, system)
+	return r.CheckRestart(ctx, nc, system)
 }
 
 func printRepair(a *app, v backup.Repair) error {

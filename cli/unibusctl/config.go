@@ -88,11 +88,11 @@ func configRecoverCommand(a *app) *cli.Command {
 				return err
 			}
 			i := slices.IndexFunc(hosts, func(h *nodes.Host) bool { return h.Name == node })
-			files, err := hosts[i].Read(c.Context, nodeconf.HeldFiles()...)
+			files, err := hosts[i].Read(c.Context, nodeconf.NodeSecretFiles()...)
 			if err != nil {
 				return err
 			}
-			got, open, err := nodeconf.ReadHeld(files).Recover(secrets, a.rand, force)
+			got, open, err := nodeconf.ParseNodeSecrets(files).Recover(secrets, a.rand, force)
 			if err != nil {
 				return err
 			}
@@ -158,7 +158,7 @@ func runConfigRender(a *app, r nodeconf.Node, out string, dryRun bool) error {
 	} else if !dryRun {
 		a.Say("Next: %s", bus.Command("unibusctl config check --dir %s", out))
 	}
-	if note := nodes.Surplus(len(r.Inventory.Nodes)); note != "" {
+	if note := nodes.ExtraNodesNote(len(r.Inventory.Nodes)); note != "" {
 		a.Say("%s", note)
 	}
 	if !a.JSON {
@@ -279,7 +279,7 @@ func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
 	var out []rotatedSecret
 	begins := false
 	for _, s := range o.secrets {
-		due, err := s.Due(dir, stage)
+		due, err := s.IsStagePending(dir, stage)
 		if err != nil {
 			return err
 		}
@@ -293,17 +293,17 @@ func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
 		if o.node.Inventory, err = nodes.ReadInventory(o.inventory); err != nil {
 			return err
 		}
-		if err := rollout.InPlace(ctx, reach, o.access, o.node); err != nil {
+		if err := rollout.CheckDeployed(ctx, reach, o.access, o.node); err != nil {
 			return err
 		}
 	}
 	act := ""
 	for _, s := range o.secrets {
-		act = max(act, s.Act) // a restart applies all that a reload does
+		act = max(act, s.ApplyCommand) // a restart applies all that a reload does
 		if !a.Yes {
 			continue
 		}
-		if err := s.Turn(dir, stage, a.rand); err != nil {
+		if err := s.ApplyStage(dir, stage, a.rand); err != nil {
 			return err
 		}
 	}

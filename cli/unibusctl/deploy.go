@@ -71,7 +71,7 @@ func deployContentCommand(a *app, run func(context.Context, *term.Console, deplo
 		secretsFlag(&content.Secrets),
 		&cli.StringFlag{Name: "pki", Required: true, Usage: "directory of pki init and pki issue", Destination: &content.PKI},
 		&cli.StringFlag{Name: "bin", Usage: "`DIR` of unibusctl, the services and nats-server for the nodes (default: beside this unibusctl, or the installed package)", Destination: &content.Bin},
-		&cli.StringFlag{Name: "units", Value: deploy.Repository, Usage: "`DIR` of the units; without one, those of the installed package"})
+		&cli.StringFlag{Name: "units", Value: deploy.DefaultUnitsDir, Usage: "`DIR` of the units; without one, those of the installed package"})
 	command.Action = func(c *cli.Context) error {
 		if c.IsSet("units") {
 			content.Units = c.String("units")

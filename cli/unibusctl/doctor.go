@@ -68,8 +68,8 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 	}
 	ctx, cancel := limit(ctx)
 	defer cancel()
-	r := doctor.Examine(ctx, o)
-	if note := nodes.Surplus(r.Nodes); note != "" && !a.JSON {
+	r := doctor.Run(ctx, o)
+	if note := nodes.ExtraNodesNote(r.Nodes); note != "" && !a.JSON {
 		a.Say("%s", note)
 	}
 	took := a.Now().Sub(started)
@@ -95,7 +95,7 @@ func (a *app) openLiveAt(ctx context.Context, reach nodes.Reach) (*admin.Live, e
 
 // printExamination prints every check. It returns the exit code of the worst one.
 func printExamination(a *app, r doctor.Report, took time.Duration) error {
-	worst, bad := r.Worst(), r.Bad()
+	worst, bad := r.Worst(), r.Failed()
 	if !a.JSON {
 		words := map[term.Severity]string{term.OK: "OK", term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}
 		for _, c := range r.Checks {
@@ -103,13 +103,13 @@ func printExamination(a *app, r doctor.Report, took time.Duration) error {
 			if c.Status != term.OK {
 				proof = "not proven"
 			}
-			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", words[c.Status], c.Node, c.Name, c.Found, proof, c.Proves)
-			if c.Next != "" {
-				line += "; next: " + c.Next
+			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", words[c.Status], c.Node, c.Name, c.Found, proof, c.Guarantee)
+			if c.Hint != "" {
+				line += "; next: " + c.Hint
 			}
 			a.Line("%s", line)
 		}
-		for _, what := range r.Unasked {
+		for _, what := range r.Skipped {
 			a.Say("not asked: %s", what)
 		}
 		for _, what := range r.Recommended {
@@ -120,5 +120,5 @@ func printExamination(a *app, r doctor.Report, took time.Duration) error {
 	if worst != term.OK {
 		line = fmt.Sprintf("DOCTOR %s - %d of %d checks: %s", strings.ToUpper(worst.String()), len(bad), len(r.Checks), strings.Join(bad, ", "))
 	}
-	return a.Judge(map[string]any{"status": worst, "code": int(worst), "elapsed_ms": took.Milliseconds(), "checks": r.Checks, "unasked": r.Unasked, "recommended": r.Recommended}, int(worst), line)
+	return a.Judge(map[string]any{"status": worst, "code": int(worst), "elapsed_ms": took.Milliseconds(), "checks": r.Checks, "unasked": r.Skipped, "recommended": r.Recommended}, int(worst), line)
 }

@@ -36,7 +36,7 @@ func importCommand(a *app) *cli.Command {
 		},
 		Before: parseArgs(text(&o.File)),
 		Action: func(c *cli.Context) error {
-			o.Write, o.Within = a.Yes && !dryRun, cmp.Or(a.Timeout, term.ChangeWithin)
+			o.Write, o.Timeout = a.Yes && !dryRun, cmp.Or(a.Timeout, term.ChangeWithin)
 			docs, err := importer.Read(&a.Console, o)
 			if err != nil {
 				return err

@@ -105,7 +105,7 @@ func joinLine(a *app, token, pin string) string {
 	if id, err := readSigner(a.set.identity); err == nil && !a.set.direct { // no server can change this line
 		line += " --admin " + id.Key().NKey()
 	}
-	if a.set.natsURL != nodes.NATSOf(a.set.apiURL) && a.from("nats-url") != "default" {
+	if a.set.natsURL != nodes.DeriveNATSURLs(a.set.apiURL) && a.from("nats-url") != "default" {
 		line += bus.Command(" --nats-url %s", nodes.WithoutUserinfo(a.set.natsURL))
 	}
 	return line

@@ -20,7 +20,7 @@ import (
 )
 
 func joinCommand(a *app) *cli.Command {
-	j := join.Joining{Console: &a.Console}
+	j := join.Session{Console: &a.Console}
 	var out string
 	var dryRun bool
 	return &cli.Command{
@@ -42,7 +42,7 @@ func joinCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "ca-pin", Usage: "SHA-256 of the CA's certificate, in `HEX`, in place of --ca", Destination: &j.Pin},
 			&cli.StringFlag{Name: "admin", Usage: "`KEY` of the admin who invites you: you trust them to appoint an owner of an encrypted room that has none", Action: orNone(into(&j.Admin, pastedKey))},
 			&cli.StringFlag{Name: "name", Usage: "`NAME` of the nats context; default unibus-<handle>", Action: orNone(into(&j.Context, join.ParseContextName))},
-			&cli.BoolFlag{Name: "select", Usage: "make it the context that nats uses by default, also if there is one", Destination: &j.Selected},
+			&cli.BoolFlag{Name: "select", Usage: "make it the context that nats uses by default, also if there is one", Destination: &j.SelectContext},
 			&cli.BoolFlag{Name: "replace", Usage: "with single sign-on: revoke your key on another machine", Destination: &j.Replace},
 			term.DryRun(&dryRun),
 		},
@@ -55,14 +55,14 @@ func joinCommand(a *app) *cli.Command {
 				return signInAgain(c.Context, a, &j, dryRun)
 			}
 			if j.CA, j.NATSURL = c.String("ca"), c.String("nats-url"); !c.IsSet("nats-url") {
-				j.NATSURL = nodes.NATSOf(j.URLs)
+				j.NATSURL = nodes.DeriveNATSURLs(j.URLs)
 			}
 			if _, err := newClient(a, client.Config{URLs: strings.Split(j.URLs, ","), Identity: anybody{}}, a.Command+" --help"); err != nil {
 				return err
 			}
 			find := j.FindProfile
 			if j.Token == "" {
-				find = j.FindAccount
+				find = j.FindSSOProfile
 			}
 			if err := find(c.String("profile"), cmp.Or(out, c.String("identity"))); err != nil {
 				return err
@@ -81,7 +81,7 @@ func joinCommand(a *app) *cli.Command {
 var errJoinDirect = &term.UsageError{Problem: "join goes over the API: leave --direct out", Next: "unibusctl --direct user add"}
 
 // signInAgain lets the user of the profile sign in.
-func signInAgain(ctx context.Context, a *app, j *join.Joining, dryRun bool) error {
+func signInAgain(ctx context.Context, a *app, j *join.Session, dryRun bool) error {
 	p := a.set.profile
 	if p.Dir == "" {
 		return term.Usagef("URL is missing")
@@ -117,7 +117,7 @@ func (anybody) Key() bus.UserKey { return bus.UserKey{} }
 
 func (anybody) Sign([]byte) ([]byte, error) { return nil, errors.New("nobody's key") }
 
-func planJoin(a *app, j *join.Joining) error {
+func planJoin(a *app, j *join.Session) error {
 	made := map[bool]string{true: "use the key", false: "make a key"}[term.Exists(j.Profile.Identity)]
 	ca := "trust " + cmp.Or(j.CA, j.Profile.CA)
 	if j.Pin != "" {
@@ -130,7 +130,7 @@ func planJoin(a *app, j *join.Joining) error {
 	return a.Plan("join "+j.URLs, ca, made+" "+j.Profile.Identity, with, "write a context for nats, with the servers "+nodes.WithoutUserinfo(j.NATSURL), "connect once")
 }
 
-func runJoin(asked context.Context, a *app, j *join.Joining) error {
+func runJoin(asked context.Context, a *app, j *join.Session) error {
 	ctx, cancel := a.Within(asked, term.ChangeWithin)
 	defer func() { cancel() }()
 	if err := j.SaveCA(ctx); err != nil {
@@ -150,12 +150,12 @@ func runJoin(asked context.Context, a *app, j *join.Joining) error {
 		return err
 	}
 	defer api.Close()
-	var r join.Joined
+	var r join.Result
 	if j.Token != "" {
 		r, err = j.Redeem(ctx, api)
 	} else {
-		var page join.Page
-		if page, err = j.OpenPage(asked, api); err != nil { // a person has more time
+		var page join.Authorization
+		if page, err = j.Authorize(asked, api); err != nil { // a person has more time
 			return err
 		}
 		cancel()
@@ -181,7 +181,7 @@ func runJoin(asked context.Context, a *app, j *join.Joining) error {
 	return printJoined(a, r)
 }
 
-func printJoined(a *app, r join.Joined) error {
+func printJoined(a *app, r join.Result) error {
 	if a.JSON {
 		if err := a.Print(r, nil); err != nil {
 			return err
@@ -214,7 +214,7 @@ func printJoined(a *app, r join.Joined) error {
 }
 
 // exampleLine returns a command of the nats CLI that this user has the right to run.
-func exampleLine(r join.Joined) string {
+func exampleLine(r join.Result) string {
 	for _, g := range r.User.Rooms {
 		if g.Role.MayPublish() {
 			return bus.Command("nats --context %s pub %s 'hi all'", r.Context, bus.RoomSubject(g.Room, r.User.SignPub, "hello"))

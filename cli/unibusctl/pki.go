@@ -63,7 +63,7 @@ func pkiInitCommand(a *app) *cli.Command {
 }
 
 func runPKIInit(a *app, o pkiInitOptions) (err error) {
-	var client *pki.Pair
+	var client *pki.KeyPair
 	switch {
 	case (o.cert == "") != (o.key == ""):
 		return term.Usagef("--client-ca and --client-ca-key belong together")
@@ -83,7 +83,7 @@ func runPKIInit(a *app, o pkiInitOptions) (err error) {
 		if client == nil {
 			break
 		}
-		if err := newMinter(a).Trial(client, n, pki.ServerLeaf); err != nil { // before anything is written
+		if err := newMinter(a).CheckCanIssue(client, n, pki.ServerLeaf); err != nil { // before anything is written
 			return err
 		}
 	}
@@ -98,7 +98,7 @@ func runPKIInit(a *app, o pkiInitOptions) (err error) {
 	}
 	var rows []pki.Row
 	for _, role := range pki.CAs() {
-		rows = append(rows, pki.RowsOf(o.dir.CACert(role), a.Now())...)
+		rows = append(rows, pki.FileRows(o.dir.CACert(role), a.Now())...)
 	}
 	return printCertificates(&a.Console, term.OK, rows)
 }
@@ -274,7 +274,7 @@ func printCertificates(c *term.Console, s term.Severity, rows []pki.Row) error {
 			state += "; trusts " + strings.Join(r.Trusts, ", ")
 		}
 		if !r.Expires.IsZero() {
-			expires, left = r.Expires.Format(time.DateOnly), r.Left()
+			expires, left = r.Expires.Format(time.DateOnly), r.TimeLeft()
 		}
 		return table.Row{r.Source, r.Role, r.Subject, r.Issuer, expires, left, state}
 	})

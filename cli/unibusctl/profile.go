@@ -101,7 +101,7 @@ func runProfileSave(a *app, name string) error {
 	// If only the API was chosen, the NATS servers in the settings belong to another
 	// cluster.
 	if from := a.from("nats-url"); from != a.from("api-url") && (from == "default" || strings.HasPrefix(from, "profile ")) {
-		p.NATSURLs = nodes.SplitURLs(nodes.NATSOf(a.set.apiURL))
+		p.NATSURLs = nodes.SplitURLs(nodes.DeriveNATSURLs(a.set.apiURL))
 	}
 	for _, file := range []*string{&p.CA, &p.Identity, &p.Trust, &p.OpsSeed} {
 		if a.IsStdin(*file) {

@@ -36,7 +36,7 @@ func (n nodeView) serving() bool {
 
 // down reports whether nothing shows that the node runs.
 func (n nodeView) down() bool {
-	return !n.health.Reached && n.health.Next == "" && (n.report == nil || n.report.Status == bus.NodeSilent || n.health.URL != "")
+	return !n.health.Reached && n.health.Hint == "" && (n.report == nil || n.report.Status == bus.NodeSilent || n.health.URL != "")
 }
 
 func (n nodeView) status() string {
@@ -81,8 +81,8 @@ func problemsOf(n nodeView, now time.Time) (problems []bus.NodeFault) {
 	if n.report != nil {
 		problems = slices.Concat(n.report.Faults, n.report.Warnings)
 	}
-	why, command, named := strings.Cut(n.health.Why(now), ": unibusctl ")
-	own := bus.NodeFault{What: why, Next: n.health.Next}
+	why, command, named := strings.Cut(n.health.Problem(now), ": unibusctl ")
+	own := bus.NodeFault{What: why, Next: n.health.Hint}
 	switch {
 	case named:
 		own.Next = "unibusctl " + command
@@ -124,7 +124,7 @@ func noQuorum(health []nodes.Health) string {
 // nextStep returns what to do about nodes that do not serve. waited says that waiting has not helped.
 func nextStep(health []nodes.Health, waited bool) string {
 	const wait = "unibusctl cluster wait"
-	next := nodes.Next(health)
+	next := nodes.NextCommand(health)
 	silent := slices.DeleteFunc(slices.Clone(health), func(h nodes.Health) bool { return h.Reached })
 	switch {
 	case next != wait:
@@ -149,7 +149,7 @@ func notServing(health []nodes.Health) error {
 	if ready == len(health) {
 		return nil
 	}
-	why := nodes.Third(health)
+	why := nodes.QuorumHint(health)
 	if lacksQuorum(health) {
 		why = "; " + noQuorum(health)
 	}
@@ -167,7 +167,7 @@ func clusterVerdict(views []nodeView, health []nodes.Health, problems int) strin
 	case lacksQuorum(health):
 		return "DOWN: " + noQuorum(health) + ". unibus fails closed: it refuses changes and new connections."
 	case serving == 0:
-		return "DOWN: no node is ready" + nodes.Third(health) + ". unibus fails closed: it refuses changes and new connections."
+		return "DOWN: no node is ready" + nodes.QuorumHint(health) + ". unibus fails closed: it refuses changes and new connections."
 	case len(out) > 0 && serving < quorum && len(views) >= stream.Replicas:
 		return fmt.Sprintf("CRITICAL: only %d of %d nodes is serving. A quorum needs %d NATS servers.", serving, len(views), quorum)
 	case len(out) > 0:

@@ -69,8 +69,8 @@ func showFailedChecks(a *app, failed []doctor.Check, withRemedies bool) (err err
 		}
 		word := map[term.Severity]string{term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}[first.Status]
 		err = errors.Join(err, a.Paragraph("%s %s %s: %s", word, first.Node, name, first.Found))
-		if withRemedies && first.Next != "" && (len(failed) == 0 || failed[0].Next != first.Next) {
-			err = errors.Join(err, a.Paragraph("Next: %s", first.Next))
+		if withRemedies && first.Hint != "" && (len(failed) == 0 || failed[0].Hint != first.Hint) {
+			err = errors.Join(err, a.Paragraph("Next: %s", first.Hint))
 		}
 	}
 	return err
@@ -94,7 +94,7 @@ func printDoctorAdvice(a *app, r doctor.Report) {
 		a.Say("Recommended: %s", what)
 	}
 	var needs []string
-	for _, what := range r.Unasked {
+	for _, what := range r.Skipped {
 		if _, flag, ok := strings.Cut(what, ": give "); !ok {
 			a.Say("Skipped: %s", what)
 		} else if !slices.Contains(needs, flag) {

@@ -69,12 +69,12 @@ func viewCluster(down int) (health []nodes.Health, known *bus.Cluster) {
 }
 
 func viewDoctor(down int) (r doctor.Report) {
-	r.Nodes, r.Unasked = 3, []string{"the state of the server of n1: give --sys-seed", "the state of the server of n2: give --sys-seed"}
+	r.Nodes, r.Skipped = 3, []string{"the state of the server of n1: give --sys-seed", "the state of the server of n2: give --sys-seed"}
 	for i := range 3 {
 		for _, name := range []string{"cert.api", "membership", "nats.tls"} {
 			c := doctor.Check{Node: fmt.Sprintf("n%d", i+1), Name: name}
 			if i >= 3-down {
-				c.Node, c.Status, c.Found, c.Next = c.Node+".example.org:4250", term.Critical, "does not answer: connection refused", "systemctl status unibus-nats"
+				c.Node, c.Status, c.Found, c.Hint = c.Node+".example.org:4250", term.Critical, "does not answer: connection refused", "systemctl status unibus-nats"
 			}
 			r.Checks = append(r.Checks, c)
 		}
@@ -82,7 +82,7 @@ func viewDoctor(down int) (r doctor.Report) {
 	for _, name := range []string{"KV_UNIBUS_handles", "KV_UNIBUS_users"} {
 		r.Checks = append(r.Checks, doctor.Check{
 			Node: "cluster", Name: "bucket " + name, Status: []term.Severity{term.OK, term.Warning, term.Critical}[down],
-			Found: []string{"", "R2, leader n2, followers current 1/2", "no leader"}[down], Next: "nats --context unibus-ops stream info " + name,
+			Found: []string{"", "R2, leader n2, followers current 1/2", "no leader"}[down], Hint: "nats --context unibus-ops stream info " + name,
 		})
 	}
 	return r
@@ -136,7 +136,7 @@ func screens() map[string]func(a *app) error {
 			return errors.Join(a.Message(messaging.Heading(viewNow, 41, "ann", "text"), "deploy begins"),
 				a.Message(messaging.Heading(viewNow, 42, "backup (hook)", "alert"), "the nightly backup of db1 has failed: no space left on device"))
 		},
-		"join": func(a *app) error { return showJoined(a, join.Joined{User: detail}) },
+		"join": func(a *app) error { return showJoined(a, join.Result{User: detail}) },
 		"whoami": func(a *app) error {
 			return printUser(a, detail, &bus.Budget{Rooms: bus.Share{Used: 2, Limit: 500}, Changes: bus.Share{Used: 9, Limit: 5000}, Reserved: bus.Share{Limit: 512 << 20}, Stored: bus.Share{Limit: 2 << 30}})
 		},

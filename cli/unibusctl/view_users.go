@@ -197,7 +197,7 @@ func showAudit(a *app, records []bus.AuditRecord, name func(nkey string) string)
 	})
 }
 
-func showJoined(a *app, r join.Joined) error {
+func showJoined(a *app, r join.Result) error {
 	line := fmt.Sprintf("Joined as %s (%s)", r.User.Handle, r.User.Role)
 	if len(r.User.Rooms) > 0 {
 		line += ", in " + joinEach(r.User.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("room %s as %s", g.Room, g.Role) })

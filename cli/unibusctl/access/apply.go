@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// StateWithin limits the time to read all users, rooms and members.
-	StateWithin = time.Minute
+	// StateTimeout limits the time to read all users, rooms and members.
+	StateTimeout = time.Minute
 	// progressInterval is the pause between two lines about the progress of many changes.
 	progressInterval = 3 * time.Second
 	// maxApplyAttempts is how often Apply compares the current state with the file, if steps
@@ -37,16 +37,16 @@ type ApplyOptions struct {
 	Options // Apply fills in the lost secrets itself
 	Check   bool
 	Direct  bool // the file is applied with --direct, by an operator rather than a user
-	// After returns a line about the last write, or "".
-	After func(ctx context.Context) string
+	// AfterWrite returns a line about the last write, or "".
+	AfterWrite func(ctx context.Context) string
 	// Join prepares the command that a newcomer runs with the token of an invite.
 	Join func(ctx context.Context) (func(token string) string, error)
-	// Hooks prints the hooks whose secret is known to someone who has lost access.
-	Hooks func(bus.Change)
+	// PrintExposedHooks prints the hooks whose secret is known to someone who has lost access.
+	PrintExposedHooks func(bus.Change)
 }
 
-// Applied is the JSON output of Apply.
-type Applied struct {
+// ApplyResult is the JSON output of Apply.
+type ApplyResult struct {
 	Applied bool          `json:"applied"` // false: Steps is only a plan
 	Steps   []appliedStep `json:"steps"`
 	Notes   []string      `json:"notes"`
@@ -85,7 +85,7 @@ type applier struct {
 	file                 File
 	rooms                []bus.RoomID // named in the file
 	joinCommand          func(token string) string
-	result               Applied
+	result               ApplyResult
 	revocationsToConfirm []Step    // unconfirmed steps that may have removed access; see confirmRevocations
 	unconfirmed          []Step    // other unconfirmed steps, and revocations whose retry was not confirmed either
 	waitsForJoin         bool      // see Plan
@@ -95,11 +95,11 @@ type applier struct {
 }
 
 // Apply shows the steps to the state in a file, and makes them with --yes. If one fails,
-// it compares the state with the file again, up to applyTries times.
+// it compares the state with the file again, up to maxApplyAttempts times.
 func Apply(ctx context.Context, con *term.Console, b Cluster, f File, o ApplyOptions) error {
 	r := &applier{
 		Console: con, ApplyOptions: o, cluster: b, file: f, rooms: append([]bus.RoomID{}, slices.Sorted(maps.Keys(f.Rooms))...),
-		result: Applied{Steps: []appliedStep{}, Joins: []appliedJoin{}, Hooks: []appliedHook{}},
+		result: ApplyResult{Steps: []appliedStep{}, Joins: []appliedJoin{}, Hooks: []appliedHook{}},
 	}
 	for try := 1; ; try++ {
 		plan, err := r.makePlan(ctx)
@@ -137,7 +137,7 @@ func (r *applier) printJSON() error {
 }
 
 func (r *applier) makePlan(ctx context.Context) (Plan, error) {
-	ctx, cancel := r.Within(ctx, StateWithin)
+	ctx, cancel := r.Within(ctx, StateTimeout)
 	defer cancel()
 	s, err := ReadState(ctx, r.cluster, r.Now(), r.Direct, append(slices.Clip(r.rooms), r.file.Tests.Rooms()...))
 	if err == nil {
@@ -149,19 +149,19 @@ func (r *applier) makePlan(ctx context.Context) (Plan, error) {
 	if err != nil {
 		return Plan{}, err
 	}
-	return Make(r.file, s, r.Options)
+	return MakePlan(r.file, s, r.Options)
 }
 
 // recordStep records a step for the JSON output, or prints it. A minus marks a step that
 // takes access away.
 func (r *applier) recordStep(s Step) error {
-	r.result.Steps = append(r.result.Steps, appliedStep{What: s.What, Takes: s.Takes})
-	return r.printLine("%s %s", map[bool]string{true: "-", false: "+"}[s.Takes], s.What)
+	r.result.Steps = append(r.result.Steps, appliedStep{What: s.Description, Takes: s.Revokes})
+	return r.printLine("%s %s", map[bool]string{true: "-", false: "+"}[s.Revokes], s.Description)
 }
 
 func (r *applier) recordNotes(p Plan) {
-	r.waitsForJoin, r.differences = p.Waits, p.Differences
-	r.result.Notes, r.result.Lose = append([]string{}, p.Notes...), append([]string{}, p.Lose...)
+	r.waitsForJoin, r.differences = p.WaitsForJoin, p.Differences
+	r.result.Notes, r.result.Lose = append([]string{}, p.Notes...), append([]string{}, p.LosingAccess...)
 	for _, n := range p.Notes {
 		if !r.JSON {
 			r.Say("%s", n)
@@ -220,7 +220,7 @@ func (r *applier) applyPlan(parent context.Context, p Plan) (err error) {
 		for n < len(rest) && rest[n].Stage == rest[0].Stage {
 			n++
 		}
-		if !rest[0].Takes {
+		if !rest[0].Revokes {
 			r.confirmRevocations(parent)
 		}
 		if err := r.applyStage(parent, rest[:n]); err != nil {
@@ -234,35 +234,36 @@ func (r *applier) applyPlan(parent context.Context, p Plan) (err error) {
 
 // stepResult is the result of a step.
 type stepResult struct {
-	Done
+	StepResult
 	err error
 }
 
 // applyStage runs the steps of one stage concurrently, and prints them in order.
 func (r *applier) applyStage(parent context.Context, steps []Step) error {
-	return admin.Several(len(steps), steps[0].AtOnce, func(i int) string { return steps[i].About }, func(i int) (*stepResult, error) {
-		if err := parent.Err(); err != nil {
-			return nil, err
-		}
-		done, err := r.applyStep(parent, steps[i])
-		if err != nil {
-			return &stepResult{done, err}, bus.E(bus.CodeOf(err), "%s: %w", steps[i].What, err)
-		}
-		return &stepResult{done, nil}, nil
-	}, func(i int, m *stepResult) error {
-		if m == nil {
-			return nil // it was not begun
-		}
-		r.trackOutcome(steps[i], m.Done, m.err)
-		if m.err != nil {
-			return nil
-		}
-		return r.reportStep(steps[i], m.Done)
-	})
+	return admin.Several(len(steps), steps[0].Concurrency, func(i int) string { return steps[i].ConflictKey },
+		func(i int) (*stepResult, error) {
+			if err := parent.Err(); err != nil {
+				return nil, err
+			}
+			done, err := r.applyStep(parent, steps[i])
+			if err != nil {
+				return &stepResult{done, err}, bus.E(bus.CodeOf(err), "%s: %w", steps[i].Description, err)
+			}
+			return &stepResult{done, nil}, nil
+		}, func(i int, m *stepResult) error {
+			if m == nil {
+				return nil // it was not begun
+			}
+			r.trackOutcome(steps[i], m.StepResult, m.err)
+			if m.err != nil {
+				return nil
+			}
+			return r.reportStep(steps[i], m.StepResult)
+		})
 }
 
 // reportStep records and prints a completed step, including secrets that are shown only once.
-func (r *applier) reportStep(s Step, done Done) error {
+func (r *applier) reportStep(s Step, done StepResult) error {
 	if err := r.recordStep(s); err != nil {
 		return err
 	}
@@ -284,7 +285,7 @@ func (r *applier) reportStep(s Step, done Done) error {
 		}
 	}
 	r.result.Steps[len(r.result.Steps)-1].Hooks = done.Change.Hooks
-	r.Hooks(done.Change)
+	r.PrintExposedHooks(done.Change)
 	if i := done.Invite; i != nil {
 		join := r.joinCommand(i.Token)
 		r.result.Joins = append(r.result.Joins, appliedJoin{i.Handle, join})
@@ -294,28 +295,28 @@ func (r *applier) reportStep(s Step, done Done) error {
 }
 
 // applyStep performs one step. An interrupt does not end it.
-func (r *applier) applyStep(parent context.Context, s Step) (Done, error) {
+func (r *applier) applyStep(parent context.Context, s Step) (StepResult, error) {
 	ctx, cancel := r.Within(context.WithoutCancel(parent), term.ChangeWithin)
 	defer cancel()
 	return s.Do(ctx, r.cluster)
 }
 
 // trackOutcome records what is unresolved after a step: a missing confirmation, or a secret in a lost response.
-func (r *applier) trackOutcome(s Step, done Done, err error) {
+func (r *applier) trackOutcome(s Step, done StepResult, err error) {
 	mayBeDone := err == nil || bus.CodeOf(err) == bus.Unavailable || bus.CodeOf(err) == bus.Internal
-	r.revocationsToConfirm = slices.DeleteFunc(r.revocationsToConfirm, func(d Step) bool { return d.What == s.What })
+	r.revocationsToConfirm = slices.DeleteFunc(r.revocationsToConfirm, func(d Step) bool { return d.Description == s.Description })
 	switch {
 	case err == nil && done.Change.Verified, !mayBeDone:
-	case s.Takes:
+	case s.Revokes:
 		r.revocationsToConfirm = append(r.revocationsToConfirm, s)
 	case err == nil:
 		r.unconfirmed = append(r.unconfirmed, s)
 	}
 	switch {
 	case err == nil:
-		r.Lost = slices.DeleteFunc(r.Lost, func(secret string) bool { return secret == s.Secret })
-	case s.Secret != "" && mayBeDone && !slices.Contains(r.Lost, s.Secret):
-		r.Lost = append(r.Lost, s.Secret)
+		r.LostSecrets = slices.DeleteFunc(r.LostSecrets, func(secret string) bool { return secret == s.Secret })
+	case s.Secret != "" && mayBeDone && !slices.Contains(r.LostSecrets, s.Secret):
+		r.LostSecrets = append(r.LostSecrets, s.Secret)
 	}
 }
 
@@ -337,13 +338,13 @@ func (r *applier) confirmRevocations(parent context.Context) {
 func (r *applier) unconfirmedError() error {
 	var what, next []string
 	for _, s := range slices.Concat(r.unconfirmed, r.revocationsToConfirm) {
-		what = append(what, s.What)
+		what = append(what, s.Description)
 		switch {
-		case s.Proof == "":
+		case s.ConfirmCommand == "":
 		case r.Direct:
-			next = append(next, strings.Replace(s.Proof, term.Program, term.Program+" --direct", 1))
+			next = append(next, strings.Replace(s.ConfirmCommand, term.Program, term.Program+" --direct", 1))
 		default:
-			next = append(next, s.Proof)
+			next = append(next, s.ConfirmCommand)
 		}
 	}
 	if len(what) == 0 {
@@ -356,9 +357,9 @@ func (r *applier) unconfirmedError() error {
 // reportFailure prints the result of a run that has performed some steps before the error. It
 // contains secrets that cannot be shown again.
 func (r *applier) reportFailure(err error) error {
-	if len(r.Lost) > 0 {
+	if len(r.LostSecrets) > 0 {
 		r.Say("WARNING: %s may exist, but nobody has its secret: see unibusctl invite withdraw, unibusctl hook renew",
-			strings.Join(r.Lost, ", "))
+			strings.Join(r.LostSecrets, ", "))
 	}
 	if doubt := r.unconfirmedError(); doubt != nil {
 		r.Warn(doubt)
@@ -381,7 +382,7 @@ func (r *applier) reportSuccess(ctx context.Context) error {
 	if len(r.result.Steps) == 0 && doubt == nil {
 		return r.printNoChanges()
 	}
-	r.Note(r.After(ctx))
+	r.Note(r.AfterWrite(ctx))
 	if doubt != nil {
 		return &term.Outcome{Err: doubt}
 	}
@@ -397,7 +398,7 @@ func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms
 		if err != nil {
 			return s, err
 		}
-		s.Me = me.Handle
+		s.Caller = me.Handle
 	}
 	if s.Users, err = b.AllUsers(ctx, bus.UserQuery{}); err != nil {
 		return s, err
@@ -410,7 +411,7 @@ func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms
 	if s.Hooks, err = b.Hooks(ctx, bus.HookQuery{}); err != nil {
 		return s, err
 	}
-	s.Former, _ = b.FormerNames(ctx) // best effort: the cluster itself rejects former names later
+	s.FormerNames, _ = b.FormerNames(ctx) // best effort: the cluster itself rejects former names later
 	all, err := b.AllRooms(ctx, bus.RoomQuery{All: true})
 	if err != nil {
 		return s, err
@@ -468,7 +469,7 @@ func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
 			in[h]++
 		}
 	}
-	s.Elsewhere = map[bus.Handle]int{}
+	s.OtherRoomCounts = map[bus.Handle]int{}
 	for _, u := range s.Users {
 		if in[u.Handle] == 0 || in[u.Handle]+others <= bus.MaxRoomsPerUser || u.Status == bus.Revoked {
 			continue
@@ -479,7 +480,7 @@ func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
 		}
 		for _, r := range detail.Rooms {
 			if !read[r.Room] {
-				s.Elsewhere[u.Handle]++
+				s.OtherRoomCounts[u.Handle]++
 			}
 		}
 	}
@@ -490,7 +491,7 @@ func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
 		return nil
 	}
 	current, err := over.Cluster(ctx)
-	s.Space = spaceLeft(current)
+	s.FreeBytes = spaceLeft(current)
 	return err
 }
 

@@ -144,7 +144,7 @@ func (m membership) permanentRole() bus.RoomRole {
 // Test is a condition that must be true after the file was applied.
 type Test struct {
 	User    bus.Handle
-	May     bool
+	Allowed bool
 	Publish bool // false: subscribe
 	Room    bus.RoomID
 	text    string
@@ -153,7 +153,7 @@ type Test struct {
 // Tests are the tests of a file: a list of USER: SENTENCE, or one mapping.
 type Tests []Test
 
-// Rooms returns the rooms in the tests. Make needs their members, even if the file has
+// Rooms returns the rooms in the tests. MakePlan needs their members, even if the file has
 // no other entry for these rooms.
 func (t Tests) Rooms() (ids []bus.RoomID) {
 	for _, one := range t {
@@ -195,7 +195,7 @@ func parseTest(user, sentence string) (Test, error) {
 	if len(w) != 3 || w[0] != "can" && w[0] != "cannot" || w[1] != "publish" && w[1] != "subscribe" {
 		return t, fmt.Errorf("%.80q is no test: USER: can|cannot publish|subscribe ROOM", t.text)
 	}
-	t.May, t.Publish = w[0] == "can", w[1] == "publish"
+	t.Allowed, t.Publish = w[0] == "can", w[1] == "publish"
 	var err1, err2 error
 	t.User, err1 = bus.ParseHandle(user)
 	t.Room, err2 = bus.ParseRoomID(w[2])

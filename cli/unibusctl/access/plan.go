@@ -24,17 +24,17 @@ const (
 
 // State is the current state of a cluster.
 type State struct {
-	Now     time.Time
-	Me      bus.Handle // the user who applies the file; empty: an operator with --direct
-	Users   []bus.UserInfo
-	Rooms   []bus.RoomDetail // with present and invited members
-	Invites []bus.InviteInfo
-	Hooks   []bus.HookInfo
-	Former  []bus.FormerName
-	SSO     bus.SSOSettings // the single sign-on settings; read only if the file has an sso section
+	Now         time.Time
+	Caller      bus.Handle // the user who applies the file; empty: an operator with --direct
+	Users       []bus.UserInfo
+	Rooms       []bus.RoomDetail // with present and invited members
+	Invites     []bus.InviteInfo
+	Hooks       []bus.HookInfo
+	FormerNames []bus.FormerName
+	SSO         bus.SSOSettings // the single sign-on settings; read only if the file has an sso section
 
-	Elsewhere map[bus.Handle]int // number of each user's rooms whose members were not loaded into Rooms
-	Space     int64              // bytes that new durable rooms may reserve on each node; 0: unknown
+	OtherRoomCounts map[bus.Handle]int // number of each user's rooms whose members were not loaded into Rooms
+	FreeBytes       int64              // bytes that new durable rooms may reserve on each node; 0: unknown
 }
 
 // hasAccess reports whether a user has access now.
@@ -57,11 +57,11 @@ func (s State) isInviteInvalidated(i bus.InviteInfo) bool {
 
 // Options say how much access a plan may take away.
 type Options struct {
-	Prune bool // suspend users and remove members that the file does not name
-	Lose  int  // people who may lose all access; 0: at most a tenth, and not the caller
-	// Lost lists the Step.Secret of earlier steps whose response was lost. They may have created an invite or hook
+	Prune           bool // suspend users and remove members that the file does not name
+	MaxLosingAccess int  // people who may lose all access; 0: at most a tenth, and not the caller
+	// LostSecrets lists the Step.Secret of earlier steps whose response was lost. They may have created an invite or hook
 	// whose secret no one has, so the plan creates a new secret.
-	Lost []string
+	LostSecrets []string
 
 	Accounts admin.Accounts // reads and changes the single sign-on settings
 }
@@ -69,18 +69,18 @@ type Options struct {
 // Step is one change. Steps of the same Stage may run concurrently, up to the step's concurrency limit. Steps with the
 // same conflict key run sequentially.
 type Step struct {
-	What   string
-	Stage  int
-	AtOnce int
-	About  string
-	Takes  bool   // the step takes access away
-	Proof  string // for a step that removes access, the command that confirms it again
-	Secret string // names the invite or hook that the step creates, if only the response contains its secret
-	Do     func(ctx context.Context, a admin.Admin) (Done, error)
+	Description    string
+	Stage          int
+	Concurrency    int
+	ConflictKey    string
+	Revokes        bool   // the step takes access away
+	ConfirmCommand string // for a step that removes access, the command that confirms it again
+	Secret         string // names the invite or hook that the step creates, if only the response contains its secret
+	Do             func(ctx context.Context, a admin.Admin) (StepResult, error)
 }
 
-// Done is the result of a step.
-type Done struct {
+// StepResult is the result of a step.
+type StepResult struct {
 	Change bus.Change
 	Invite *bus.InviteCreated // with the token, which is shown only once
 	Hook   *bus.HookCreated   // with the secret, which is shown only once
@@ -88,10 +88,10 @@ type Done struct {
 
 // Plan contains the steps from the current state to the state in the file.
 type Plan struct {
-	Steps []Step   // in order, by Stage; those that take access away come first
-	Notes []string // what a person has to do or to decide
-	Lose  []string // people who lose all their access, now or within a day
-	Waits bool     // part of the file can be applied only after an invited user has joined
+	Steps        []Step   // in order, by Stage; those that take access away come first
+	Notes        []string // what a person has to do or to decide
+	LosingAccess []string // people who lose all their access, now or within a day
+	WaitsForJoin bool     // part of the file can be applied only after an invited user has joined
 	// Differences counts the Notes about differences between the state and the file that no step can fix.
 	Differences int
 	// Refusal, if set, says why the Steps may be shown but not applied. The Notes have the details.
@@ -147,10 +147,10 @@ const (
 	phaseRevokeSelf // the caller needs their rights for all other steps
 )
 
-// Make compares a file with the state and returns the steps. The error lists
+// MakePlan compares a file with the state and returns the steps. The error lists
 // everything that is wrong with the file, including its tests that would fail. After
 // an error nothing may be changed.
-func Make(f File, s State, o Options) (Plan, error) {
+func MakePlan(f File, s State, o Options) (Plan, error) {
 	p := &planner{
 		State: s, file: f, opts: o, users: map[bus.Handle]bus.UserInfo{}, rooms: map[bus.RoomID]bus.RoomDetail{},
 		roles: map[bus.RoomID]map[bus.Handle]bus.RoomRole{}, noAccess: map[bus.Handle]bool{}, isAdmin: map[bus.Handle]bool{},
@@ -218,11 +218,11 @@ func Make(f File, s State, o Options) (Plan, error) {
 		return Plan{}, bus.E(bus.Invalid, "nothing was changed: %s", strings.Join(p.problems, "; "))
 	}
 	slices.SortStableFunc(p.steps, func(a, b phasedStep) int { return cmp.Compare(a.phase, b.phase) })
-	out := Plan{Notes: p.notes, Lose: p.losingAccess, Waits: p.waitsForJoin, Differences: p.differences, Refusal: p.refusal}
+	out := Plan{Notes: p.notes, LosingAccess: p.losingAccess, WaitsForJoin: p.waitsForJoin, Differences: p.differences, Refusal: p.refusal}
 	for _, s := range p.steps {
-		s.Stage, s.AtOnce = int(s.phase), admin.UsersAtOnce
+		s.Stage, s.Concurrency = int(s.phase), admin.UsersAtOnce
 		if s.phase == phaseRooms || s.phase == phaseMembers {
-			s.AtOnce = admin.AtOnce
+			s.Concurrency = admin.AtOnce
 		}
 		out.Steps = append(out.Steps, s.Step)
 	}
@@ -247,17 +247,17 @@ func (p *planner) addDifference(format string, args ...any) {
 	p.addNote(format, args...)
 }
 
-// addStep plans a step. about and proof are for Step.About and Step.Proof.
+// addStep plans a step. about and proof are for Step.ConflictKey and Step.ConfirmCommand.
 func (p *planner) addStep(r phase, about any, what, proof string, do func(ctx context.Context, a admin.Admin) (bus.Change, error)) {
-	step := Step{What: what, About: fmt.Sprint(about), Do: func(ctx context.Context, a admin.Admin) (Done, error) {
+	step := Step{Description: what, ConflictKey: fmt.Sprint(about), Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 		c, err := do(ctx, a)
-		return Done{Change: c}, err
+		return StepResult{Change: c}, err
 	}}
 	if r == phaseRevoke || r == phaseRevokeSelf {
-		step.Takes, step.Proof = true, proof
+		step.Revokes, step.ConfirmCommand = true, proof
 	}
 	if r == phaseRevokeSelf {
-		step.About = "" // one after the other
+		step.ConflictKey = "" // one after the other
 	}
 	p.steps = append(p.steps, phasedStep{r, step})
 }
@@ -268,7 +268,7 @@ func (p *planner) revokePhaseFor(h bus.Handle) phase {
 	switch {
 	case !exists:
 		return phaseRooms // after the step that adds the user
-	case h == p.Me:
+	case h == p.Caller:
 		return phaseRevokeSelf
 	}
 	return phaseRevoke
@@ -443,16 +443,16 @@ func accessAfterJoin(u User) (time.Duration, error) {
 
 // planNewUser plans to add a user. It returns false if that is refused, or left to an invite.
 func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *time.Time) bool {
-	former := slices.IndexFunc(p.Former, func(f bus.FormerName) bool { return f.Handle == h })
+	former := slices.IndexFunc(p.FormerNames, func(f bus.FormerName) bool { return f.Handle == h })
 	other, taken := p.handlesByKey[key]
-	switch err := bus.MayBear(h, p.Me == ""); {
+	switch err := bus.MayBear(h, p.Caller == ""); {
 	case end != nil && !end.After(p.Now):
 		p.noAccess[h] = true // the access expired before the user joined
 		p.addNote("%s is not let in: their access ended at %s", h, end.Format(time.RFC3339))
 	case err != nil:
 		p.addProblem("%v", err)
 	case former >= 0:
-		p.addProblem("%s was the name of %s, who can have it back, and nobody else", h, p.Former[former].Now)
+		p.addProblem("%s was the name of %s, who can have it back, and nobody else", h, p.FormerNames[former].Now)
 	case want.Key == "": // handled by planInvite
 	case taken:
 		p.addProblem("the key of %s is that of %s (%s)", h, other, cmp.Or(p.users[other].Status, bus.Revoked))
@@ -547,7 +547,7 @@ func (p *planner) inviteContradictsFile(i bus.InviteInfo) bool {
 	case want.Key != "": // the invite would block the handle for that key
 		return true
 	case want.Status == bus.Suspended || i.Role != cmp.Or(want.Role, bus.Member) || p.isInviteInvalidated(i) ||
-		slices.Contains(p.opts.Lost, inviteLabel(i.Handle)):
+		slices.Contains(p.opts.LostSecrets, inviteLabel(i.Handle)):
 		return true
 	}
 	if lasts, _ := accessAfterJoin(want); lasts != 0 && lasts != time.Duration(i.Access)*time.Second { // planUser reports the error
@@ -716,7 +716,7 @@ func (p *planner) planNewRoom(id bus.RoomID, owner bus.Handle, want Room) bus.Ro
 	return have
 }
 
-// nextStreamKey names a new stream for Step.About, so that the cluster makes only a few at a time.
+// nextStreamKey names a new stream for Step.ConflictKey, so that the cluster makes only a few at a time.
 func (p *planner) nextStreamKey() string {
 	p.newStreams++
 	return fmt.Sprint("stream ", p.newStreams%admin.StreamsAtOnce)
@@ -739,7 +739,7 @@ func (p *planner) planMakeDurable(have bus.RoomDetail, want Room) bus.RoomDetail
 	return have
 }
 
-// membershipKey names a membership for Step.About.
+// membershipKey names a membership for Step.ConflictKey.
 func membershipKey(id bus.RoomID, h bus.Handle) string { return fmt.Sprintf("%s/%s", id, h) }
 
 // planHooks plans the changes of the hooks of a room. The end date of a hook changes only
@@ -778,7 +778,7 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 		}
 		create, secret := admin.Admin.CreateHook, fmt.Sprintf("hook %s of room %s", name, id)
 		i := slices.IndexFunc(p.Hooks, func(h bus.HookInfo) bool { return h.Room == id && h.Name == name })
-		if i >= 0 && slices.Contains(p.opts.Lost, secret) { // as if it were not there
+		if i >= 0 && slices.Contains(p.opts.LostSecrets, secret) { // as if it were not there
 			i, create = -1, func(a admin.Admin, ctx context.Context, id bus.RoomID, h bus.NewHook) (bus.HookCreated, error) {
 				return a.RenewHook(ctx, id, h.Name, &h.TTL)
 			}
@@ -811,13 +811,13 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 		}
 		planned := time.Now()
 		p.steps = append(p.steps, phasedStep{phaseHooks, Step{
-			What: what, About: secret, Secret: secret,
-			Do: func(ctx context.Context, a admin.Admin) (Done, error) {
+			Description: what, ConflictKey: secret, Secret: secret,
+			Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 				if end != nil { // the steps before this one may have taken minutes
 					h.TTL = hookTTL(*end, p.Now.Add(time.Since(planned)))
 				}
 				made, err := create(a, ctx, id, h)
-				return Done{Change: made.Change, Hook: &made}, err
+				return StepResult{Change: made.Change, Hook: &made}, err
 			},
 		}})
 	}
@@ -939,17 +939,17 @@ func (p *planner) planInvite(h bus.Handle, want User) {
 		p.addProblem("%s: %v", h, err)
 	}
 	p.steps = append(p.steps, phasedStep{phaseInvites, Step{
-		What: what, About: string(h), Secret: inviteLabel(h),
-		Do: func(ctx context.Context, a admin.Admin) (Done, error) {
+		Description: what, ConflictKey: string(h), Secret: inviteLabel(h),
+		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 			made, err := a.CreateInvite(ctx, i)
-			return Done{Change: bus.Change{Revision: made.Revision, Verified: true}, Invite: &made}, err
+			return StepResult{Change: bus.Change{Revision: made.Revision, Verified: true}, Invite: &made}, err
 		},
 	}})
 }
 
 // checkLimits rejects up front what the cluster would reject in the middle of the run.
 func (p *planner) checkLimits() {
-	in := maps.Clone(p.Elsewhere)
+	in := maps.Clone(p.OtherRoomCounts)
 	if in == nil {
 		in = map[bus.Handle]int{}
 	}
@@ -971,8 +971,8 @@ func (p *planner) checkLimits() {
 			p.addProblem("%s would be in %d rooms, and a user may be in %d", h, in[h], bus.MaxRoomsPerUser)
 		}
 	}
-	if p.Space > 0 && p.reservedBytes > p.Space {
-		p.addProblem("the new durable rooms would reserve %d MiB on each node, and %d are left: archive others with --messages purge", p.reservedBytes>>20, p.Space>>20)
+	if p.FreeBytes > 0 && p.reservedBytes > p.FreeBytes {
+		p.addProblem("the new durable rooms would reserve %d MiB on each node, and %d are left: archive others with --messages purge", p.reservedBytes>>20, p.FreeBytes>>20)
 	}
 }
 
@@ -990,21 +990,21 @@ func (p *planner) runFileTests() {
 		if status := p.file.Users[t.User].Status; p.noAccess[t.User] || status == bus.Suspended || status == bus.Revoked {
 			role = ""
 		}
-		if may := role.Rank() > 0 && (!t.Publish || role.MayPublish()); may != t.May {
+		if may := role.Rank() > 0 && (!t.Publish || role.MayPublish()); may != t.Allowed {
 			p.addProblem("the test %q fails", t.text)
 		}
 	}
 }
 
 // checkLockout refuses a file that leaves no admin. It also refuses a file that takes all
-// access from many people, or from the caller, unless Options.Lose allows that number.
+// access from many people, or from the caller, unless Options.MaxLosingAccess allows that number.
 func (p *planner) checkLockout(people, before int) {
 	if p.countAdmins() == 0 && before > 0 {
 		p.addProblem("nobody would be an admin any more")
 		return
 	}
-	me := slices.Contains(p.losingAccess, string(p.Me))
-	if n := len(p.losingAccess); n > p.opts.Lose && (10*n > people || me) {
+	me := slices.Contains(p.losingAccess, string(p.Caller))
+	if n := len(p.losingAccess); n > p.opts.MaxLosingAccess && (10*n > people || me) {
 		also := ""
 		if !p.opts.Prune {
 			also = ", and also suspends users and removes members and hooks that the file does not name"

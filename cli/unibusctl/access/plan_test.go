@@ -31,7 +31,7 @@ func testState(t *testing.T) (State, map[string]string) {
 		}
 		return k
 	}
-	s := State{Now: testNow, Me: "root"}
+	s := State{Now: testNow, Caller: "root"}
 	for _, name := range []string{"ann", "bob", "carl", "eve", "gone", "root"} {
 		u := bus.UserInfo{SignPub: key(name), Handle: bus.Handle(name), Role: bus.Member, Status: bus.Active}
 		if name == "ann" || name == "root" {
@@ -47,7 +47,7 @@ func testState(t *testing.T) (State, map[string]string) {
 		s.Users = append(s.Users, bus.UserInfo{SignPub: key(name), Handle: bus.Handle(name), Role: bus.Member, Status: bus.Active})
 	}
 	key("new")
-	s.Former = []bus.FormerName{{Handle: "idina", Now: "ann"}}
+	s.FormerNames = []bus.FormerName{{Handle: "idina", Now: "ann"}}
 	end := testNow.Add(8 * time.Hour)
 	member := func(h bus.Handle, r bus.RoomRole) bus.MemberInfo {
 		return bus.MemberInfo{Handle: h, Role: r, Status: bus.Present, UserStatus: bus.Active}
@@ -111,12 +111,12 @@ func TestPlan(t *testing.T) {
 		"a longer one":            {file: "rooms: {ops: {durable: true, members: {eve: writer until 2026-12-24}}}", steps: []string{"make eve writer until 2026-12-24T00:00:00Z of room ops"}},
 		"of who has it":           {file: "rooms: {ops: {durable: true, members: {bob: reader until 2026-12-24}}}", notes: "bob is writer of room ops for good"},
 		"and then":                {file: "rooms: {ops: {durable: true, members: {carl: owner until 2026-12-24 then reader}}}", steps: []string{"make carl reader of room ops", "make carl owner until 2026-12-24T00:00:00Z of room ops"}},
-		"prune":                   {file: "users: {ann: {role: admin}, root: {role: admin}, bob: {}, carl: {}}\nrooms: {alerts: {durable: true}, ops: {durable: true, members: {ann: owner}}}", o: Options{Prune: true, Lose: 31}, steps: nil},
+		"prune":                   {file: "users: {ann: {role: admin}, root: {role: admin}, bob: {}, carl: {}}\nrooms: {alerts: {durable: true}, ops: {durable: true, members: {ann: owner}}}", o: Options{Prune: true, MaxLosingAccess: 31}, steps: nil},
 		"half of the team":        {file: "users: {root: {role: admin}}", o: Options{Prune: true}, wrong: "--prune=34 allows it"},
-		"a number too low":        {file: "users: {root: {role: admin}}", o: Options{Prune: true, Lose: 33}, wrong: "--prune=34 allows it"},
+		"a number too low":        {file: "users: {root: {role: admin}}", o: Options{Prune: true, MaxLosingAccess: 33}, wrong: "--prune=34 allows it"},
 		"oneself":                 {file: "users: {root: {status: suspended}}", wrong: "--prune=1 allows it, and also suspends"},
-		"oneself, meant":          {file: "users: {root: {status: revoked}, bob: {status: suspended}}", o: Options{Lose: 2}, steps: []string{"-suspend bob", "-revoke root"}},
-		"the last admin":          {file: "users: {root: {}, ann: {}}", o: Options{Lose: 9}, wrong: "nobody would be an admin"},
+		"oneself, meant":          {file: "users: {root: {status: revoked}, bob: {status: suspended}}", o: Options{MaxLosingAccess: 2}, steps: []string{"-suspend bob", "-revoke root"}},
+		"the last admin":          {file: "users: {root: {}, ann: {}}", o: Options{MaxLosingAccess: 9}, wrong: "nobody would be an admin"},
 		"another admin":           {file: "users: {root: {}, ann: {}, bob: {key: @bob, role: admin}}", steps: []string{"make bob a admin", "-make ann a member", "-make root a member"}},
 		"all by tomorrow":         {file: "users: {ann: {role: admin, expires: 2026-12-23}, bob: {expires: 2026-12-23}, carl: {expires: 2026-12-23}, eve: {expires: 2026-12-23}}", wrong: "--prune=4 allows it, and also suspends"},
 		"all by next week":        {file: "users: {bob: {expires: 2026-12-30}, carl: {expires: 2026-12-30}, eve: {expires: 2026-12-30}, ann: {role: admin, expires: 2026-12-30}}", notes: "a date ends access as that day begins, in UTC: for access through 2026-12-30, write the next day", steps: []string{"-end the access of ann: 2026-12-30T00:00:00Z", "-end the access of bob: 2026-12-30T00:00:00Z", "-end the access of carl: 2026-12-30T00:00:00Z", "-end the access of eve: 2026-12-30T00:00:00Z"}},
@@ -137,7 +137,7 @@ func TestPlan(t *testing.T) {
 		"a hook that reads":       {file: "rooms: {alerts: {durable: true, hooks: {tickets: {reads: true}}}}", notes: "unibusctl hook create alerts --name tickets --read"},
 		"one that reads by topic": {file: "rooms: {alerts: {durable: true, hooks: {tickets: {reads: true, topic: x}}}}", wrong: "a hook that reads sends nothing"},
 		"a later end":             {file: "rooms: {alerts: {durable: true, hooks: {backup: {expires: never}}}}", notes: "unibusctl hook renew alerts backup --expires never"},
-		"lost secrets":            {file: "users: {pat: {}}\nrooms: {alerts: {durable: true, hooks: {backup: {}}}}", o: Options{Lost: []string{"the invite of pat", "hook backup of room alerts"}}, steps: append(slices.Clip(withdrawn), "make hook backup of room alerts", "invite pat, member")},
+		"lost secrets":            {file: "users: {pat: {}}\nrooms: {alerts: {durable: true, hooks: {backup: {}}}}", o: Options{LostSecrets: []string{"the invite of pat", "hook backup of room alerts"}}, steps: append(slices.Clip(withdrawn), "make hook backup of room alerts", "invite pat, member")},
 		"a hook in vault":         {file: "rooms: {vault: {encrypted: true, hooks: {backup: {}}}}", wrong: "can have no hooks"},
 		"an admin by name":        {file: "users: {bob: {role: admin}}", wrong: "bob exists already, and a name makes nobody an admin"},
 		"a name that was chosen":  {file: "users: {eve: {}}\nrooms: {vault: {encrypted: true, members: {eve: reader}}}", wrong: "eve has chosen this name"},
@@ -165,7 +165,7 @@ func TestPlan(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		p, err := Make(f, s, c.o)
+		p, err := MakePlan(f, s, c.o)
 		if c.wrong != "" {
 			if err == nil || !strings.Contains(err.Error(), c.wrong) || len(p.Steps) > 0 {
 				t.Errorf("%s: %v %v, want %q", name, p.Steps, err, c.wrong)
@@ -174,7 +174,7 @@ func TestPlan(t *testing.T) {
 		}
 		var got []string
 		for _, step := range p.Steps {
-			got = append(got, map[bool]string{true: "-"}[step.Takes]+step.What)
+			got = append(got, map[bool]string{true: "-"}[step.Revokes]+step.Description)
 		}
 		if name == "prune" {
 			if err != nil || len(got) != 36 || !slices.Contains(got, withdrawn[0]) ||
@@ -202,7 +202,7 @@ func TestPruneRemovesRoomFromInvite(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if p, err := Make(f, s, Options{Prune: true}); err != nil || len(p.Steps) != 2 || !p.Steps[0].Takes {
+	if p, err := MakePlan(f, s, Options{Prune: true}); err != nil || len(p.Steps) != 2 || !p.Steps[0].Revokes {
 		t.Errorf("%+v %v", p, err)
 	}
 }
@@ -211,12 +211,12 @@ func TestPruneRemovesRoomFromInvite(t *testing.T) {
 // who gets access again does so before the last other admin goes.
 func TestARenewedUserHasAccess(t *testing.T) {
 	s, _ := testState(t)
-	s.Me, s.Users[0].ExpiresAt, s.Users[1].ExpiresAt = "", &testNow, &testNow
+	s.Caller, s.Users[0].ExpiresAt, s.Users[1].ExpiresAt = "", &testNow, &testNow
 	f, err := Parse(strings.NewReader("users: {ann: {role: admin, expires: never}, bob: {expires: 2027-01-01}, root: {}}\ntests: {bob: can publish ops}"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if p, err := Make(f, s, Options{}); err != nil || len(p.Steps) != 3 || !p.Steps[2].Takes {
+	if p, err := MakePlan(f, s, Options{}); err != nil || len(p.Steps) != 3 || !p.Steps[2].Revokes {
 		t.Errorf("%+v %v", p, err)
 	}
 }
@@ -242,15 +242,16 @@ func TestPlanChecksLimits(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s.Space = 100 << 20
-		if _, err := Make(f, s, Options{}); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+		s.FreeBytes = 100 << 20
+		if _, err := MakePlan(f, s, Options{}); want == "" && err != nil || want != "" &&
+			(err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%v, want %q", err, want)
 		}
-		s.Elsewhere = map[bus.Handle]int{"carl": 499}
-		if _, err := Make(f, s, Options{}); err == nil || !strings.Contains(err.Error(), "carl would be in") {
+		s.OtherRoomCounts = map[bus.Handle]int{"carl": 499}
+		if _, err := MakePlan(f, s, Options{}); err == nil || !strings.Contains(err.Error(), "carl would be in") {
 			t.Errorf("with 499 other rooms: %v", err)
 		}
-		s.Elsewhere = nil
+		s.OtherRoomCounts = nil
 	}
 }
 
@@ -264,7 +265,7 @@ func TestInvalidatedInviteIsReplaced(t *testing.T) {
 	for by, steps := range map[string]int{"direct": 0, keys["ann"]: 0, keys["bob"]: 2, keys["gone"]: 2, keys["new"]: 2} {
 		s.Invites = s.Invites[:1]
 		s.Invites[0].CreatedBy = by
-		if p, err := Make(f, s, Options{}); err != nil || len(p.Steps) != steps {
+		if p, err := MakePlan(f, s, Options{}); err != nil || len(p.Steps) != steps {
 			t.Errorf("made by %s: %+v %v, want %d steps", by, p.Steps, err, steps)
 		}
 	}
@@ -282,7 +283,7 @@ func TestApplyingExportChangesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
-	p, err := Make(f, s, Options{Prune: true})
+	p, err := MakePlan(f, s, Options{Prune: true})
 	if err != nil || len(p.Steps)+len(p.Notes) > 0 {
 		t.Errorf("%+v %v\n%s", p, err, text)
 	}

@@ -32,13 +32,13 @@ func planOf(text string, s State, o Options) (Plan, error) {
 	if err != nil {
 		return Plan{}, err
 	}
-	return Make(f, s, o)
+	return MakePlan(f, s, o)
 }
 
 // stepsOf lists the steps, with a minus before those that take access away.
 func stepsOf(p Plan) (steps []string) {
 	for _, step := range p.Steps {
-		steps = append(steps, map[bool]string{true: "-"}[step.Takes]+step.What)
+		steps = append(steps, map[bool]string{true: "-"}[step.Revokes]+step.Description)
 	}
 	return steps
 }

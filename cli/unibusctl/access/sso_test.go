@@ -37,14 +37,14 @@ func TestSSOSection(t *testing.T) {
 		o.Accounts = accounts
 		var p Plan
 		if err == nil {
-			p, err = Make(f, s, o)
+			p, err = MakePlan(f, s, o)
 		}
 		if err != nil {
 			return err.Error(), p
 		}
 		var steps []string
 		for _, step := range p.Steps {
-			steps = append(steps, step.What)
+			steps = append(steps, step.Description)
 		}
 		return strings.Join(steps, "; "), p
 	}
@@ -87,7 +87,7 @@ func TestSSOSection(t *testing.T) {
 		t.Errorf("the exported file changes %q", got)
 	}
 	if got, p := plan("sso: {issuer: none}\n", Options{}); got != "let nobody in by a company account any more" ||
-		!slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Takes }) {
+		!slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Revokes }) {
 		t.Errorf("no provider: %q", got)
 	}
 }

@@ -155,7 +155,7 @@ func TestHoldsRooms(t *testing.T) {
 	} {
 		snap := vectorSnapshot()
 		snap.Part(rescue.PartRooms).Records[0].Value = []byte(`{"v":1,"room":"ops",` + more + `}`)
-		if got := (&Restorable{decodedBackup: decodedBackup{snap: snap}}).HoldsRooms(); got != want {
+		if got := (&Restorable{decodedBackup: decodedBackup{snap: snap}}).HasRoomData(); got != want {
 			t.Errorf("%s: %v", more, got)
 		}
 	}

@@ -137,8 +137,8 @@ func (c *roomValidator) rooms() []*RoomContents {
 	return out
 }
 
-// OfRooms reports whether a part holds messages or files of a room.
-func OfRooms(part string) bool {
+// IsRoomPart reports whether a part holds messages or files of a room.
+func IsRoomPart(part string) bool {
 	return strings.HasPrefix(part, messagesPartPrefix) || strings.HasPrefix(part, filesPartPrefix)
 }
 
@@ -256,23 +256,23 @@ func withSkipFlagHint(err error, flag string) error {
 	return bus.E(code, "%w", err).WithHint("repair it, or leave it out of the backup: %s", bus.Typed(flag))
 }
 
-// The values of RoomReport.Done.
+// The values of RoomReport.Action.
 const (
-	Write = "write"
-	Same  = "same"
-	Skip  = "skip"
+	ActionWrite = "write"
+	ActionSame  = "same"
+	ActionSkip  = "skip"
 )
 
 // RoomReport is the result of a restore, or of its plan, for the messages or files of
 // one room.
 type RoomReport struct {
 	Room     bus.RoomID `json:"room"`
-	What     string     `json:"what"` // messages or files
+	Kind     string     `json:"what"` // messages or files
 	Count    uint64     `json:"count"`
 	LastSeq  uint64     `json:"last_seq,omitempty"`
 	Bytes    int64      `json:"bytes,omitempty"`
-	Done     string     `json:"done"` // write, same or skip
-	Why      string     `json:"why,omitempty"`
+	Action   string     `json:"done"` // write, same or skip
+	Reason   string     `json:"why,omitempty"`
 	Verified bool       `json:"verified"` // written and read back, or already there
 
 	room   bus.Room
@@ -302,7 +302,7 @@ type contentRestorer struct {
 
 // partName returns the name of the part of the backup that the report is about.
 func (r *RoomReport) partName() string {
-	if r.What == "files" {
+	if r.Kind == "files" {
 		return filesPartPrefix + string(r.Room)
 	}
 	return messagesPartPrefix + string(r.Room)
@@ -332,12 +332,12 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 		}
 		if c.LastSeq > 0 && want.Messages {
 			p := &RoomReport{
-				Room: c.Room, What: "messages", Count: c.Messages, LastSeq: c.LastSeq, Done: Write,
+				Room: c.Room, Kind: "messages", Count: c.Messages, LastSeq: c.LastSeq, Action: ActionWrite,
 				room: room, extent: c.Extent,
 			}
 			r.report = append(r.report, p)
 			if why != "" {
-				p.Done, p.Why = Skip, why
+				p.Action, p.Reason = ActionSkip, why
 				continue
 			}
 			switch here, err := r.readExistingStream(ctx, p); {
@@ -357,8 +357,8 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 		return err
 	}
 	for _, p := range r.report {
-		if p.Done == Skip {
-			return bus.E(bus.Conflict, "the cluster is not empty: %s of room %s: %s", p.What, p.Room, p.Why).
+		if p.Action == ActionSkip {
+			return bus.E(bus.Conflict, "the cluster is not empty: %s of room %s: %s", p.Kind, p.Room, p.Reason).
 				WithHint("add --merge to write only what is missing; add --dry-run too, to see the differences first")
 		}
 	}
@@ -397,7 +397,7 @@ func (r *contentRestorer) readExistingStream(ctx context.Context, p *RoomReport)
 func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStream) error {
 	withDeletions := map[string]*RoomReport{}
 	for _, p := range r.report {
-		if p.What == "messages" && p.Done == Write && p.room.Hidden != "" {
+		if p.Kind == "messages" && p.Action == ActionWrite && p.room.Hidden != "" {
 			withDeletions[p.partName()] = p
 		}
 	}
@@ -424,13 +424,14 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 		identical := e.clusterDigest == e.backupDigest.Sum() && !e.recreated
 		switch {
 		case identical && e.clusterExtent.LastSeq >= e.LastSeq:
-			e.Done, e.Verified = Same, true
+			e.Action, e.Verified = ActionSame, true
 		case identical && !e.hasRoomRecord, e.clusterExtent.Messages == 0 && e.room.Status == bus.RoomArchived:
 			e.dropStream = history.Drop
 		case e.clusterExtent.Messages == 0: // the stream was lost and recreated empty
 			e.dropStream = history.DropEmpty
 		default:
-			e.Done, e.Why = Skip, fmt.Sprintf("the room has other messages here, up to %d, and keeps them", e.clusterExtent.LastSeq)
+			e.Action, e.Reason = ActionSkip, fmt.Sprintf("the room has other messages here, up to %d, and keeps them",
+				e.clusterExtent.LastSeq)
 		}
 	}
 	return nil
@@ -439,13 +440,13 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room bus.Room, why string) error {
 	add := func(done, why string) *RoomReport {
 		i := slices.IndexFunc(r.report, func(p *RoomReport) bool {
-			return p.Room == c.Room && p.What == "files" && p.Done == done && p.Why == why
+			return p.Room == c.Room && p.Kind == "files" && p.Action == done && p.Reason == why
 		})
 		if i >= 0 {
 			return r.report[i]
 		}
 		p := &RoomReport{
-			Room: c.Room, What: "files", Done: done, Why: why, Verified: done == Same, room: room,
+			Room: c.Room, Kind: "files", Action: done, Reason: why, Verified: done == ActionSame, room: room,
 			files: map[string]bus.StoredBlob{},
 		}
 		r.report = append(r.report, p)
@@ -469,15 +470,15 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 		var p *RoomReport
 		switch {
 		case why != "":
-			p = add(Skip, why)
+			p = add(ActionSkip, why)
 		case i < 0 && (remembers || deleted[string(s.Name)]):
-			p = add(Skip, "deleted here since; backup extract writes them into a directory")
+			p = add(ActionSkip, "deleted here since; backup extract writes them into a directory")
 		case i < 0:
-			p = add(Write, "")
+			p = add(ActionWrite, "")
 		case stored[i].SHA256 == s.SHA256:
-			p = add(Same, "")
+			p = add(ActionSame, "")
 		default:
-			p = add(Skip, fmt.Sprintf("the room has another file %s here, and keeps it", s.Name))
+			p = add(ActionSkip, fmt.Sprintf("the room has another file %s here, and keeps it", s.Name))
 		}
 		p.Count++
 		p.Bytes += s.Size
@@ -519,7 +520,7 @@ func (r *contentRestorer) filesDeletedSinceBackup(ctx context.Context, id bus.Ro
 func (r *contentRestorer) write(ctx context.Context) error {
 	writes := map[string]*RoomReport{}
 	for _, p := range r.report {
-		if p.Done == Write {
+		if p.Action == ActionWrite {
 			writes[p.partName()] = p
 		}
 	}
@@ -540,7 +541,7 @@ func (r *contentRestorer) write(ctx context.Context) error {
 			if current = writes[part.Name]; current == nil {
 				return nil
 			}
-			if current.What == "files" {
+			if current.Kind == "files" {
 				files = fileRestorer{blobs: r.rooms.files, room: current.Room, want: current.files}
 				return nil
 			}
@@ -565,7 +566,7 @@ func (r *contentRestorer) write(ctx context.Context) error {
 			switch {
 			case current == nil:
 				return nil
-			case current.What == "files":
+			case current.Kind == "files":
 				return files.writeRecord(ctx, m)
 			case current.room.Hidden.Has(m.Revision):
 				return nil
@@ -576,7 +577,7 @@ func (r *contentRestorer) write(ctx context.Context) error {
 			if current == nil {
 				return nil
 			}
-			if current.What == "messages" {
+			if current.Kind == "messages" {
 				if err := room.Finish(ctx); err != nil {
 					return err
 				}
@@ -679,9 +680,9 @@ func (f *fileRestorer) abort(ctx context.Context) {
 	f.upload.Abort(ctx)
 }
 
-// SayRooms sums up the contents of rooms in one line. It returns "" if there are
+// SummarizeRooms sums up the contents of rooms in one line. It returns "" if there are
 // none.
-func SayRooms(rooms []*RoomContents) string {
+func SummarizeRooms(rooms []*RoomContents) string {
 	var messages uint64
 	var durable, files, with int
 	var size int64

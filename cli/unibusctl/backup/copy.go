@@ -45,9 +45,9 @@ func SaveCopy(
 	return extent, commitFile(f.Name(), path)
 }
 
-// Copy returns a function that reads the file of SaveCopy. It may be called
+// OpenCopy returns a function that reads the file of SaveCopy. It may be called
 // repeatedly.
-func Copy(path, name string) rescue.Copy {
+func OpenCopy(path, name string) rescue.Copy {
 	return func(each func(stream.Record) error) error {
 		f, err := os.Open(path)
 		if err != nil {

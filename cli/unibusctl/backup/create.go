@@ -119,8 +119,10 @@ func Verify(path string, f *File, keys []age.Identity) (Summary, error) {
 	return s, nil
 }
 
-// Name returns the file name of a backup that was made at the given time.
-func Name(at time.Time) string { return "unibus-" + at.UTC().Format("20060102T150405Z") + ".backup" }
+// FileName returns the file name of a backup that was made at the given time.
+func FileName(at time.Time) string {
+	return "unibus-" + at.UTC().Format("20060102T150405Z") + ".backup"
+}
 
 // backupName matches the files that `backup create --dir` writes; --keep removes
 // no others. unfinished matches the temporary file of a killed run.

@@ -47,11 +47,11 @@ func (r *Restorable) Overlay(state *Restorable) error {
 		}
 		if c.LastSeq > 0 {
 			r.state.skipped = append(r.state.skipped,
-				&RoomReport{Room: c.Room, What: "messages", Count: c.Messages, LastSeq: c.LastSeq, Done: Skip, Why: why})
+				&RoomReport{Room: c.Room, Kind: "messages", Count: c.Messages, LastSeq: c.LastSeq, Action: ActionSkip, Reason: why})
 		}
 		if c.Files > 0 {
 			r.state.skipped = append(r.state.skipped,
-				&RoomReport{Room: c.Room, What: "files", Count: uint64(c.Files), Bytes: c.Bytes, Done: Skip, Why: why})
+				&RoomReport{Room: c.Room, Kind: "files", Count: uint64(c.Files), Bytes: c.Bytes, Action: ActionSkip, Reason: why})
 		}
 		return true
 	})

@@ -26,26 +26,26 @@ type Repair struct {
 	ElapsedMS int64              `json:"elapsed_ms"`
 }
 
-// StateOf returns the current state of a stream. It changes nothing.
-func StateOf(ctx context.Context, nc *nats.Conn, name string) (*Repair, error) {
+// InspectStream returns the current state of a stream. It changes nothing.
+func InspectStream(ctx context.Context, nc *nats.Conn, name string) (*Repair, error) {
 	state, err := rescue.StateOf(ctx, nc, name)
 	return &Repair{Stream: name, State: state}, err
 }
 
-// Judge checks whether restarting a server may fix a frozen stream, and sets r.Restart. system is a connection to the
+// CheckRestart checks whether restarting a server may fix a frozen stream, and sets r.Restart. system is a connection to the
 // system account.
-func (r *Repair) Judge(ctx context.Context, nc, system *nats.Conn) (err error) {
+func (r *Repair) CheckRestart(ctx context.Context, nc, system *nats.Conn) (err error) {
 	if r.State == rescue.StreamFrozen {
 		r.Restart, err = rescue.RestartFirst(ctx, nc, system, r.Stream)
 	}
 	return err
 }
 
-// SaveAndRemake copies a frozen stream to a file, deletes it, and recreates it from the copy.
+// SaveAndRecreate copies a frozen stream to a file, deletes it, and recreates it from the copy.
 // It deletes the stream only after the copy is on the disk and the operator has confirmed.
 // It refuses while the restart of a server may cure the stream. dialSys connects to the
 // system account.
-func (r *Repair) SaveAndRemake(
+func (r *Repair) SaveAndRecreate(
 	ctx context.Context, con *term.Console, nc *nats.Conn, dialSys func(context.Context) (*nats.Conn, error), path string,
 ) error {
 	if err := r.State.Repairable(r.Stream); err != nil {
@@ -57,7 +57,7 @@ func (r *Repair) SaveAndRemake(
 		return err
 	}
 	defer sys.Close()
-	if err := r.Judge(ctx, nc, sys); err != nil {
+	if err := r.CheckRestart(ctx, nc, sys); err != nil {
 		return err
 	}
 	if r.Restart != "" {
@@ -81,8 +81,8 @@ func (r *Repair) SaveAndRemake(
 	return r.recreateFromFile(ctx, con, nc, path, started)
 }
 
-// Remake recreates a missing stream from a copy.
-func (r *Repair) Remake(ctx context.Context, con *term.Console, nc *nats.Conn, path string) error {
+// Recreate recreates a missing stream from a copy.
+func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn, path string) error {
 	started := con.Now()
 	if err := con.Confirm(fmt.Sprintf("make %s again from %s? What was written after it was made is lost", r.Stream, path)); err != nil {
 		return err
@@ -90,8 +90,8 @@ func (r *Repair) Remake(ctx context.Context, con *term.Console, nc *nats.Conn, p
 	return r.recreateFromFile(ctx, con, nc, path, started)
 }
 
-// Empty recreates a missing stream without records, for when no copy exists.
-func (r *Repair) Empty(ctx context.Context, con *term.Console, nc *nats.Conn) error {
+// RecreateEmpty recreates a missing stream without records, for when no copy exists.
+func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.Conn) error {
 	if r.State != rescue.StreamMissing {
 		return bus.E(bus.Conflict, "stream %s exists, and stays as it is",
 			r.Stream).WithHint("unibusctl --direct cluster repair %s --dry-run", r.Stream)
@@ -105,7 +105,7 @@ func (r *Repair) Empty(ctx context.Context, con *term.Console, nc *nats.Conn) er
 
 func (r *Repair) recreateFromFile(ctx context.Context, con *term.Console, nc *nats.Conn, path string, started time.Time) error {
 	r.Copy = path
-	return r.recreateFrom(ctx, con, nc, Copy(path, r.Stream), started)
+	return r.recreateFrom(ctx, con, nc, OpenCopy(path, r.Stream), started)
 }
 
 func (r *Repair) recreateFrom(ctx context.Context, con *term.Console, nc *nats.Conn, records rescue.Copy, started time.Time) error {

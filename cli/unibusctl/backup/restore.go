@@ -40,9 +40,9 @@ func Read(path string, f *File, keys []age.Identity) (*Restorable, error) {
 	return &Restorable{File: f, path: path, keys: keys, decodedBackup: *in}, nil
 }
 
-// HoldsRooms reports whether a restore writes into account BUS: messages, files, or the
+// HasRoomData reports whether a restore writes into account BUS: messages, files, or the
 // streams of archived rooms.
-func (r *Restorable) HoldsRooms() bool { return len(r.rooms) > 0 || len(r.roomsNeedingStreams()) > 0 }
+func (r *Restorable) HasRoomData() bool { return len(r.rooms) > 0 || len(r.roomsNeedingStreams()) > 0 }
 
 // roomsNeedingStreams returns the rooms whose streams a restore creates even if it has no messages for them.
 // With a state backup these are all durable rooms, because the backup does not know the newest ones.
@@ -58,9 +58,9 @@ func (r *Restorable) archivedRooms() []bus.Room {
 	return slices.DeleteFunc(r.snap.Kept(), func(room bus.Room) bool { return !room.Durable || room.Status != bus.RoomArchived })
 }
 
-// Knows returns NotFound if one of the users is not in the backup. Each is a
+// CheckUsersExist returns NotFound if one of the users is not in the backup. Each is a
 // handle or a key.
-func (r *Restorable) Knows(users []string) error {
+func (r *Restorable) CheckUsersExist(users []string) error {
 	_, err := resolveRevokedKeys(r.snap, users)
 	return err
 }
@@ -97,7 +97,7 @@ func (r Report) Written() (n int) {
 
 // unknownParts lists the parts that this version does not know.
 func (r *Restorable) unknownParts() []PartCount {
-	return slices.DeleteFunc(slices.Clone(r.counts), func(p PartCount) bool { return OfRooms(p.Part) || r.snap.Part(p.Part) != nil })
+	return slices.DeleteFunc(slices.Clone(r.counts), func(p PartCount) bool { return IsRoomPart(p.Part) || r.snap.Part(p.Part) != nil })
 }
 
 // Restore writes the backup into the cluster of live, which must have a raw View. It records the restore in the audit

@@ -69,7 +69,7 @@ func (r *Restorable) RestoreRoom(
 		return out, err
 	}
 	out.Contents = append(out.Contents, contents.report...)
-	writes := slices.ContainsFunc(out.Contents, func(p *RoomReport) bool { return p.Done == Write })
+	writes := slices.ContainsFunc(out.Contents, func(p *RoomReport) bool { return p.Action == ActionWrite })
 	if o.DryRun || !writes && !room.Purged {
 		return out, nil
 	}

@@ -199,7 +199,7 @@ func TestFileCursorLeavesOtherFilesAlone(t *testing.T) {
 
 func TestStateBackupsDisplaceNoNightlyOnes(t *testing.T) {
 	dir, now := t.TempDir(), time.Now()
-	names := []string{Name(now.Add(-24 * time.Hour)), StateName(now.Add(-2 * time.Hour)), StateName(now.Add(-time.Hour)), Name(now)}
+	names := []string{FileName(now.Add(-24 * time.Hour)), StateName(now.Add(-2 * time.Hour)), StateName(now.Add(-time.Hour)), FileName(now)}
 	for _, name := range names {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(magic), 0o600); err != nil {
 			t.Fatal(err)

@@ -27,8 +27,8 @@ type Content struct {
 	root string // filesystem root of the installed package; empty means /
 }
 
-// Repository is the default directory of the units, in a checkout.
-const Repository = "deploy/systemd"
+// DefaultUnitsDir is the default directory of the units, in a checkout.
+const DefaultUnitsDir = "deploy/systemd"
 
 // programPaths maps names in Bin to paths on a node. /usr/sbin/nats-server belongs to
 // the distribution and is too old, so ours has another path.
@@ -91,7 +91,7 @@ func (d Content) commonFiles() (files []nodes.File, arch string, err error) {
 		files = append(files, f)
 	}
 	for _, u := range unitFiles {
-		dir, pattern := cmp.Or(d.Units, Repository), u.pattern
+		dir, pattern := cmp.Or(d.Units, DefaultUnitsDir), u.pattern
 		if _, err := os.Stat(dir); d.Units == "" && errors.Is(err, fs.ErrNotExist) {
 			dir, pattern = d.installedPath(u.dir), path.Base(u.pattern)
 			if !strings.Contains(u.dir, "unibus") { // this directory is shared with other packages

@@ -162,7 +162,7 @@ func (d *deployment) preflight() error {
 			return bus.E(bus.Invalid, "%s is %s, and the programs are for %s", h.Name, h.probe.Arch,
 				d.arch).WithHint("build for that architecture, then deploy with --bin DIR --node %s", h.Name)
 		}
-		if err := h.Takes(h.probe); err != nil {
+		if err := h.CheckDeployable(h.probe); err != nil {
 			return err
 		}
 		if other := machines[h.probe.Machine]; other != "" && h.probe.Machine != "unknown" {
@@ -197,7 +197,7 @@ func (d *deployment) installAll(ctx context.Context) error {
 			continue
 		}
 		var err error
-		if h.backupID, err = h.Place(ctx, "place", h.probe.Changes, id); err != nil {
+		if h.backupID, err = h.InstallChanges(ctx, "place", h.probe.Changes, id); err != nil {
 			return err
 		}
 		d.Say("%s: %d files in place, backup %s", h.Name, len(h.probe.Changes), h.backupID)

@@ -84,7 +84,7 @@ func (d *deployment) printPlan(ctx context.Context, done bool) error {
 	for _, h := range d.hosts {
 		changes := []change{}
 		for _, c := range h.probe.Changes {
-			changes = append(changes, change{c.Target.Path, c.What})
+			changes = append(changes, change{c.Target.Path, c.Action})
 		}
 		total += len(changes)
 		all = append(all, h.newReport(changes, h.probe.Name != "")) // a node that was never staged runs nothing
@@ -125,7 +125,7 @@ func isText(c nodes.Change) bool { return !c.Target.Secret && !bytes.ContainsRun
 func (d *deployment) printDiff(ctx context.Context, h *host) error {
 	var wanted []string
 	for _, c := range h.probe.Changes {
-		if c.What == "replace" && isText(c) {
+		if c.Action == "replace" && isText(c) {
 			wanted = append(wanted, c.Name)
 		}
 	}
@@ -138,7 +138,7 @@ func (d *deployment) printDiff(ctx context.Context, h *host) error {
 		if c.Target.Secret {
 			note = ", secret"
 		}
-		d.Line("%s: %s %s (%04o %s%s)", h.Name, c.What, c.Target.Path, c.Target.Mode, c.Target.Owner, note)
+		d.Line("%s: %s %s (%04o %s%s)", h.Name, c.Action, c.Target.Path, c.Target.Mode, c.Target.Owner, note)
 		old, ok := now[c.Name]
 		if !ok || bytes.ContainsRune(old, 0) {
 			continue

@@ -23,7 +23,7 @@ type trustReport struct {
 // its CAs. A node that restarts with such secrets is cut off from the cluster, and whoever has the key of such a CA
 // would be trusted again.
 func (d *deployment) checkSecretsAndCAs(ctx context.Context, content Content) error {
-	reports, err := nodes.AtOnce(d.allHosts, func(h *nodes.Host) (*trustReport, error) {
+	reports, err := nodes.MapConcurrently(d.allHosts, func(h *nodes.Host) (*trustReport, error) {
 		o, err := readTrustReport(ctx, h, content)
 		if err != nil && !slices.ContainsFunc(d.hosts, func(s *host) bool { return s.Name == h.Name }) {
 			return nil, nil //nolint:nilerr,nilnil // this node does not change, and the others are enough
@@ -48,12 +48,12 @@ func (d *deployment) checkSecretsAndCAs(ctx context.Context, content Content) er
 
 // readTrustReport returns nil for a node that was never deployed.
 func readTrustReport(ctx context.Context, h *nodes.Host, content Content) (*trustReport, error) {
-	files, err := h.Read(ctx, slices.Concat(nodeconf.HeldFiles(), pki.CertificateFiles())...)
+	files, err := h.Read(ctx, slices.Concat(nodeconf.NodeSecretFiles(), pki.CertificateFiles())...)
 	if err != nil || len(files) == 0 {
 		return nil, err
 	}
 	o := &trustReport{node: h.Name}
-	if o.unknownSecrets, err = nodeconf.ReadHeld(files).Unknown(content.Secrets); err != nil {
+	if o.unknownSecrets, err = nodeconf.ParseNodeSecrets(files).Unknown(content.Secrets); err != nil {
 		return nil, err
 	}
 	maps.DeleteFunc(files, func(name string, _ []byte) bool { return !slices.Contains(pki.CertificateFiles(), name) })
@@ -61,7 +61,7 @@ func readTrustReport(ctx context.Context, h *nodes.Host, content Content) (*trus
 	if err != nil {
 		return o, nil //nolint:nilerr // the stage repairs a damaged file
 	}
-	o.untrustedCAs, err = state.Distrusted(pki.Dir(content.PKI))
+	o.untrustedCAs, err = state.UntrustedCAs(pki.Dir(content.PKI))
 	return o, err
 }
 

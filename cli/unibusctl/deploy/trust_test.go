@@ -83,7 +83,7 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 	check("what only that node knows", other, "n1, n2", "--node n1")
 	for _, s := range nodeconf.Secrets() {
 		for _, stage := range []string{pki.StageTrust, pki.StageIssue} {
-			if err := s.Turn(ours.Secrets, stage, rand.Reader); err != nil {
+			if err := s.ApplyStage(ours.Secrets, stage, rand.Reader); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -22,20 +22,20 @@ import (
 )
 
 const (
-	// Within is the time limit for all checks on a healthy network.
-	Within         = 15 * time.Second
+	// Timeout is the time limit for all checks on a healthy network.
+	Timeout        = 15 * time.Second
 	requestTimeout = 3 * time.Second // limit for one request
 )
 
 // Check is the result of one check. It names the guarantee that holds if the status is OK, and is broken or unconfirmed
 // otherwise.
 type Check struct {
-	Status term.Severity `json:"status"`
-	Node   string        `json:"node"` // "cluster" if the check concerns all nodes
-	Name   string        `json:"check"`
-	Found  string        `json:"found"`
-	Proves string        `json:"proves"`
-	Next   string        `json:"next"` // a command that helps; empty if the check is OK
+	Status    term.Severity `json:"status"`
+	Node      string        `json:"node"` // "cluster" if the check concerns all nodes
+	Name      string        `json:"check"`
+	Found     string        `json:"found"`
+	Guarantee string        `json:"proves"`
+	Hint      string        `json:"next"` // a command that helps; empty if the check is OK
 }
 
 // guaranteesByCheck maps each kind of check to the guarantee that it verifies. Every check needs an entry here.
@@ -91,7 +91,7 @@ type OpenLive func(ctx context.Context, reach nodes.Reach) (*admin.Live, error)
 type Report struct {
 	Checks  []Check  // sorted by node and name
 	Nodes   int      // number of examined nodes
-	Unasked []string // checks that were skipped, each with the option that it needs
+	Skipped []string // checks that were skipped, each with the option that it needs
 
 	Recommended []string // what a healthy cluster should also have; it does not affect Worst
 }
@@ -105,8 +105,8 @@ func (r Report) Worst() term.Severity {
 	return worst
 }
 
-// Bad lists the checks that are not OK, as "node check".
-func (r Report) Bad() (bad []string) {
+// Failed lists the checks that are not OK, as "node check".
+func (r Report) Failed() (bad []string) {
 	for _, c := range r.Checks {
 		if c.Status != term.OK {
 			bad = append(bad, c.Node+" "+c.Name)
@@ -115,8 +115,8 @@ func (r Report) Bad() (bad []string) {
 	return bad
 }
 
-// Examine checks every node and the cluster. Requests still pending when ctx ends count as failed.
-func Examine(ctx context.Context, o Options) Report {
+// Run checks every node and the cluster. Requests still pending when ctx ends count as failed.
+func Run(ctx context.Context, o Options) Report {
 	v := &checker{Options: o, skipped: map[string]bool{}}
 	v.listNodes()
 	v.runChecks(ctx)
@@ -125,7 +125,7 @@ func Examine(ctx context.Context, o Options) Report {
 	})
 	unasked := slices.AppendSeq([]string{}, maps.Keys(v.skipped))
 	slices.Sort(unasked)
-	return Report{Checks: v.checks, Nodes: len(v.nodes), Unasked: unasked, Recommended: append([]string{}, v.recommendations...)}
+	return Report{Checks: v.checks, Nodes: len(v.nodes), Skipped: unasked, Recommended: append([]string{}, v.recommendations...)}
 }
 
 // checker holds the state of one run of all checks. Its methods are safe for concurrent use.
@@ -232,7 +232,7 @@ func (v *checker) checkStreams(ctx context.Context) {
 	var writes []write
 	var work sync.WaitGroup
 	work.Go(func() {
-		writes, _ = nodes.AtOnce(stream.Names(), func(name string) (write, error) {
+		writes, _ = nodes.MapConcurrently(stream.Names(), func(name string) (write, error) {
 			began := v.Now()
 			err := stream.Probe(ctx, nc, name)
 			return write{v.Now().Sub(began), err}, nil

@@ -202,12 +202,12 @@ func clockOffset(date, began, ended time.Time) time.Duration {
 func (v *checker) checkCertificate(ctx context.Context, p *targetNode, check string, port nodes.Port) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	shown, err := port.Look(ctx)
+	shown, err := port.Probe(ctx)
 	if err != nil {
 		v.addCheck(term.Critical, p.name, check, bus.Command("unibusctl pki status --connect %s", port.Address), "%v", err)
 		return
 	}
-	next := nodes.Renew(p.name)
+	next := nodes.RenewCommand(p.name)
 	row := pki.PortRow(shown, v.Now())
 	if row.Severity != term.OK {
 		v.addCheck(row.Severity, p.name, check, next, "%s", row.Note)
@@ -227,7 +227,7 @@ func (v *checker) checkCertificate(ctx context.Context, p *targetNode, check str
 // clients.
 func (v *checker) checkRouteTLS(ctx context.Context, p *targetNode, address string) {
 	tries := map[string][]tls.Certificate{"no certificate": nil}
-	if own, err := (pki.Minter{Now: v.Now(), Rand: rand.Reader}).Authority(pki.ClusterCA); err == nil {
+	if own, err := (pki.Minter{Now: v.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
 		tries["a certificate of another authority"] = []tls.Certificate{{Certificate: [][]byte{own.Cert.Raw}, PrivateKey: own.Key}}
 	}
 	if v.Etc != "" && v.Node == p.name {

@@ -189,7 +189,7 @@ func (v *checker) registerProbeUsers(ctx context.Context, d *admin.Live, p *prob
 		}
 	}
 	until := v.Now().Add(probeAccessTTL)
-	changes, err := nodes.AtOnce([]probeUser{p.member, p.nonMember}, func(u probeUser) (bus.Change, error) {
+	changes, err := nodes.MapConcurrently([]probeUser{p.member, p.nonMember}, func(u probeUser) (bus.Change, error) {
 		return applyChange("user.set", bus.AuditEntry{User: u.key.NKey(), Detail: "expiry, by the doctor"},
 			func(ctx context.Context) (change.Result, error) {
 				return d.Store.PatchUser(ctx, u.key, bus.UserPatch{Expires: true, ExpiresAt: &until})

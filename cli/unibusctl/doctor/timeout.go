@@ -8,11 +8,11 @@ import (
 	"unibus.internal/cli/unibusctl/nodes"
 )
 
-// WithTimeout returns a context for the checks that ends after [Within]. The time in which o.Live loads the records is
+// WithTimeout returns a context for the checks that ends after [Timeout]. The time in which o.Live loads the records is
 // not counted, because it grows with the cluster and has its own limit.
 func (o *Options) WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	end, timer, open := time.Now().Add(Within), time.AfterFunc(Within, cancel), o.Live
+	end, timer, open := time.Now().Add(Timeout), time.AfterFunc(Timeout, cancel), o.Live
 	o.Live = func(ctx context.Context, reach nodes.Reach) (*admin.Live, error) {
 		if timer.Stop() {
 			defer timer.Reset(time.Until(end))

@@ -35,7 +35,7 @@ type Options struct {
 	Admins  []string      // handles or keys of admins of the other system who become admins here
 	Write   bool          // false: a dry run
 	Partial bool          // write the other documents if some are in conflict
-	Within  time.Duration // time limit of each change
+	Timeout time.Duration // time limit of each change
 }
 
 // Report is the JSON document of an import.
@@ -92,7 +92,7 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 	r.DryRun = !o.Write || noAdmin || r.countConflicts() > 0 && !o.Partial
 	var failed error
 	if !r.DryRun {
-		failed = r.write(ctx, con, live, o.Within)
+		failed = r.write(ctx, con, live, o.Timeout)
 	}
 	conflicts := r.countConflicts() // a write can add conflicts
 	r.Counts, r.Complete = countOutcomes(r.Items), conflicts == 0 && failed == nil

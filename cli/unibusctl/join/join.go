@@ -31,15 +31,15 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Joining is one run of unibusctl join. All input is validated before the methods that take a context change anything.
-type Joining struct {
+// Session is one run of unibusctl join. All input is validated before the methods that take a context change anything.
+type Session struct {
 	*term.Console
 	URLs, NATSURL string // comma lists
 	Token         string // the invite (see ParseInvite); empty for single sign-on
 	Handle        bus.Handle
 	Admin         bus.UserKey    // the admin who created the invite; may be zero
 	Context       string         // name of the nats CLI context; empty for the default
-	Selected      bool           // make it the context that nats uses by default
+	SelectContext bool           // make it the context that nats uses by default
 	CA, Pin       string         // file or fingerprint in hex; both are empty if the profile has the CA
 	Profile       client.Profile // as it will be saved: see FindProfile
 	NewKey        bool           // this run has made the key in the profile
@@ -66,7 +66,7 @@ const tempProfilePrefix = "joining-"
 
 // hasTemporaryProfile reports whether join generated the profile's directory name. Only such a directory is renamed or
 // removed, even if a user-chosen name has the same prefix.
-func (j *Joining) hasTemporaryProfile() bool {
+func (j *Session) hasTemporaryProfile() bool {
 	id, prefixed := strings.CutPrefix(j.Profile.Name, tempProfilePrefix)
 	_, err := hex.DecodeString(id)
 	return prefixed && len(id) == 16 && err == nil && filepath.Dir(j.Profile.Dir) == client.ProfilesDir(j.Getenv)
@@ -75,7 +75,7 @@ func (j *Joining) hasTemporaryProfile() bool {
 // FindProfile finds the profile that an interrupted run has begun, or else chooses the
 // directory of a new one. name is that of the profile, and file has the key; both may be
 // empty.
-func (j *Joining) FindProfile(name, file string) error {
+func (j *Session) FindProfile(name, file string) error {
 	invite := strings.Split(j.Token, "_")[1]
 	if name == "" {
 		name = tempProfilePrefix + invite
@@ -119,7 +119,7 @@ func (j *Joining) FindProfile(name, file string) error {
 }
 
 // CheckCA validates the CA file or its fingerprint. Pin stays set only if the CA must be fetched from a node.
-func (j *Joining) CheckCA() error {
+func (j *Session) CheckCA() error {
 	pin := j.Pin[strings.LastIndexByte(j.Pin, '=')+1:] // openssl prints "sha256 Fingerprint=5F:2C:..."
 	pin = strings.NewReplacer(":", "", " ", "").Replace(strings.TrimPrefix(strings.ToLower(pin), "sha256:"))
 	if j.Pin = ""; pin == "" {
@@ -161,7 +161,7 @@ func Fingerprint(cert *x509.Certificate) string {
 // sends the CA over a connection that is not trusted. SaveCA accepts that
 // certificate only if it has the fingerprint and has signed the certificate of the
 // server.
-func (j *Joining) SaveCA(ctx context.Context) error {
+func (j *Session) SaveCA(ctx context.Context) error {
 	if j.CA != "" {
 		data, err := bus.ReadText(j.CA)
 		if err != nil {
@@ -202,7 +202,7 @@ func (j *Joining) SaveCA(ctx context.Context) error {
 		WithHint("is this machine in the right network? Repeat it, or try the address of another node")
 }
 
-func (j *Joining) writeCA(data []byte) error {
+func (j *Session) writeCA(data []byte) error {
 	// --profile may name a directory of the user's, in which ca.crt is a common name.
 	if existing, err := bus.ReadText(j.Profile.CA); err == nil && !bytes.Equal(existing, data) &&
 		filepath.Dir(j.Profile.Dir) != client.ProfilesDir(j.Getenv) {
@@ -265,8 +265,8 @@ func fetchPinnedCA(ctx context.Context, raw, pin string, now time.Time) (*x509.C
 		WithHint("compare the fingerprint with the person who invited you, or ask them for the CA and use --ca FILE")
 }
 
-// Joined is the JSON output of join.
-type Joined struct {
+// Result is the JSON output of join.
+type Result struct {
 	Change      bus.Change     `json:"change"`
 	User        bus.UserDetail `json:"user"`
 	Profile     string         `json:"profile"`
@@ -278,7 +278,7 @@ type Joined struct {
 }
 
 // Redeem registers the key in the profile with the invite, and gives the profile its name.
-func (j *Joining) Redeem(ctx context.Context, api *client.Client) (r Joined, err error) {
+func (j *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err error) {
 	if err := j.Profile.Save(); err != nil {
 		return r, err
 	}
@@ -301,10 +301,10 @@ func (j *Joining) Redeem(ctx context.Context, api *client.Client) (r Joined, err
 }
 
 // Connect writes the nats context of a new user, and connects once.
-func (j *Joining) Connect(ctx context.Context, r *Joined) (err error) {
+func (j *Session) Connect(ctx context.Context, r *Result) (err error) {
 	c := NATSContext{URL: j.NATSURL, NKey: r.Identity, CA: r.CA, InboxPrefix: bus.InboxPrefix(r.User.SignPub)}
 	// unibusctl and Go programs need no context
-	if r.Context, r.ContextFile, err = c.Write(j.Console, string(r.User.Handle), j.Context, j.Selected); err != nil {
+	if r.Context, r.ContextFile, err = c.Write(j.Console, string(r.User.Handle), j.Context, j.SelectContext); err != nil {
 		j.Say("WARNING: the stock nats CLI gets no context: %v", err)
 	}
 	trust, err := sys.Trust(r.CA)
@@ -335,7 +335,7 @@ func (j *Joining) Connect(ctx context.Context, r *Joined) (err error) {
 //
 // It then selects the profile, unless another one is selected and the user chose the location of this profile or its
 // key, since it may then be meant for a service.
-func (j *Joining) renameAndSelectProfile(handle string) error {
+func (j *Session) renameAndSelectProfile(handle string) error {
 	own := j.hasTemporaryProfile()
 	if own {
 		name := handle

@@ -23,16 +23,16 @@ import (
 // is a CA certificate, and has signed the certificate of that host.
 func TestPinnedCA(t *testing.T) {
 	minter := pki.Minter{Now: time.Now(), Rand: rand.Reader}
-	ours, err := minter.Authority(pki.ClientCA)
+	ours, err := minter.NewCA(pki.ClientCA)
 	if err != nil {
 		t.Fatal(err)
 	}
-	other, err := minter.Authority(pki.ClientCA)
+	other, err := minter.NewCA(pki.ClientCA)
 	if err != nil {
 		t.Fatal(err)
 	}
-	leafOf := func(ca *pki.Pair, name string) *pki.Pair {
-		leaf, err := minter.Leaf(ca, pki.APILeaf, "n1", []string{name})
+	leafOf := func(ca *pki.KeyPair, name string) *pki.KeyPair {
+		leaf, err := minter.NewLeaf(ca, pki.APILeaf, "n1", []string{name})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -46,7 +46,7 @@ func TestPinnedCA(t *testing.T) {
 	elsewhere := leafOf(ours, "192.0.2.1")
 	for _, tt := range []struct {
 		name  string
-		leaf  *pki.Pair
+		leaf  *pki.KeyPair
 		chain []*x509.Certificate
 		pin   string
 		why   string // the expected error; empty: the CA is accepted

@@ -9,10 +9,10 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-func newTestJoin(t *testing.T, profile string) *Joining {
+func newTestJoin(t *testing.T, profile string) *Session {
 	t.Helper()
 	env := map[string]string{"XDG_CONFIG_HOME": t.TempDir()}
-	j := &Joining{Console: &term.Console{Getenv: func(name string) string { return env[name] }}, Token: "ubi_0123456789abcdef_secret"}
+	j := &Session{Console: &term.Console{Getenv: func(name string) string { return env[name] }}, Token: "ubi_0123456789abcdef_secret"}
 	if err := j.FindProfile(profile, ""); err != nil {
 		t.Fatal(err)
 	}

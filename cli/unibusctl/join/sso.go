@@ -29,9 +29,9 @@ import (
 // This file implements single sign-on (OIDC). The browser shows the provider's login page and is redirected to a
 // listener on this machine. Over ssh the browser runs on another machine, so the user pastes the redirect URL instead.
 
-// FindAccount selects the profile for single sign-on: the one that has signed in at these API URLs before, or else a
+// FindSSOProfile selects the profile for single sign-on: the one that has signed in at these API URLs before, or else a
 // new one. name and file are as for FindProfile.
-func (j *Joining) FindAccount(name, file string) error {
+func (j *Session) FindSSOProfile(name, file string) error {
 	urls := nodes.SplitURLs(j.URLs)
 	if name == "" {
 		sum := sha256.Sum256([]byte(strings.Join(slices.Sorted(slices.Values(urls)), ",")))
@@ -72,8 +72,8 @@ func (j *Joining) FindAccount(name, file string) error {
 	return nil
 }
 
-// Page holds the result of an OIDC authorization, before it is presented to the cluster.
-type Page struct {
+// Authorization holds the result of an OIDC authorization, before it is presented to the cluster.
+type Authorization struct {
 	ssoOffer bus.SSOOffer
 	provider client.Provider
 	tokens   client.Tokens
@@ -82,8 +82,8 @@ type Page struct {
 // signInTimeout limits how long the user may take on the provider's login page.
 const signInTimeout = 10 * time.Minute
 
-// OpenPage runs the OIDC authorization code flow with PKCE. The nonce binds the ID token to the user's key.
-func (j *Joining) OpenPage(ctx context.Context, api *client.Client) (p Page, err error) {
+// Authorize runs the OIDC authorization code flow with PKCE. The nonce binds the ID token to the user's key.
+func (j *Session) Authorize(ctx context.Context, api *client.Client) (p Authorization, err error) {
 	if p.ssoOffer, err = api.SSOOffer(ctx); err != nil {
 		return p, err
 	}
@@ -124,7 +124,7 @@ func (j *Joining) OpenPage(ctx context.Context, api *client.Client) (p Page, err
 
 // waitForAuthCode opens the login page and returns the authorization code, from the browser's redirect or from a pasted
 // redirect URL.
-func (j *Joining) waitForAuthCode(ctx context.Context, listener *redirectListener, page, state, issuer string) (string, error) {
+func (j *Session) waitForAuthCode(ctx context.Context, listener *redirectListener, page, state, issuer string) (string, error) {
 	j.Say("sign in with single sign-on, on this machine or another one:")
 	j.Say("%s", page)
 	j.Say("a browser on another machine ends at a page that it cannot open: paste the address of that page here")
@@ -213,7 +213,7 @@ func (l *redirectListener) serve(ctx context.Context, state string, callbacks ch
 }
 
 // openBrowser opens the page in the person's browser, if there is one on this machine.
-func (j *Joining) openBrowser(ctx context.Context, page string) {
+func (j *Session) openBrowser(ctx context.Context, page string) {
 	program := strings.Fields(strings.Split(j.Getenv("BROWSER"), ":")[0])
 	if len(program) == 0 {
 		program = map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]
@@ -234,7 +234,7 @@ func (j *Joining) openBrowser(ctx context.Context, page string) {
 }
 
 // SignIn registers the profile's key for the SSO account, or refreshes the access of its existing user.
-func (j *Joining) SignIn(ctx context.Context, api *client.Client, p Page) (r Joined, err error) {
+func (j *Session) SignIn(ctx context.Context, api *client.Client, p Authorization) (r Result, err error) {
 	if err := j.Profile.Save(); err != nil {
 		return r, err
 	}

@@ -109,7 +109,7 @@ func (l *linter) checkKeys() {
 		if public, ok := l.checkSeedFile(k, at, missing); ok {
 			l.checkKeyInConfig(k, at, public)
 		}
-		if k.Second() { // while a key is replaced, the auth services accept both generations
+		if k.HasAlternateFile() { // while a key is replaced, the auth services accept both generations
 			l.checkSeedFile(k, confPos{file: l.path("creds/" + k.NextFile())}, "unibus-authcallout does not start without it")
 		}
 	}

@@ -47,7 +47,7 @@ const routePasswordFile = "route.pass"
 func (k Key) File() string { return k.Name + ".nk" }
 
 // NextFile returns the file name of the next generation of the key.
-func (k Key) NextFile() string { return pki.Beside(k.File(), "next") }
+func (k Key) NextFile() string { return pki.GenerationPath(k.File(), "next") }
 
 // Public returns the public key of a seed of this kind.
 func (k Key) Public(seed []byte) (string, error) {
@@ -63,10 +63,10 @@ func (k Key) Public(seed []byte) (string, error) {
 	return pair.PublicKey()
 }
 
-// Second reports whether a node always has two files for this key. Outside a rotation both are identical, because
+// HasAlternateFile reports whether a node always has two files for this key. Outside a rotation both are identical, because
 // systemd does not start a unit with a missing credential, and because the second file must be overwritten after a
 // rotation to erase the old seed.
-func (k Key) Second() bool { return k.Name == "issuer" || k.Name == "xkey" }
+func (k Key) HasAlternateFile() bool { return k.Name == "issuer" || k.Name == "xkey" }
 
 // Init makes every key and the route password in dir. It returns the public keys
 // by name. With force it replaces existing files and removes second generations,
@@ -76,7 +76,7 @@ func Init(dir string, random io.Reader, force bool) (map[string]string, error) {
 	var made, second []string
 	for _, s := range Secrets() {
 		made = append(made, s.file)
-		second = append(second, pki.Beside(s.file, "next"), pki.Beside(s.file, "old"))
+		second = append(second, pki.GenerationPath(s.file, "next"), pki.GenerationPath(s.file, "old"))
 	}
 	if !force {
 		if err := refuseExisting(dir, append(made, second...)); err != nil {
@@ -186,7 +186,7 @@ func readSecrets(dir string) (*secrets, error) {
 		s.seeds[k.Name], s.publicKeys[k.Name] = seed, public
 		s.alternateSeeds[k.Name], s.acceptedPublicKeys[k.Name] = seed, []string{public}
 		for _, word := range []string{"old", "next"} {
-			file := pki.Beside(k.File(), word)
+			file := pki.GenerationPath(k.File(), word)
 			if !term.Exists(filepath.Join(dir, file)) {
 				continue
 			}

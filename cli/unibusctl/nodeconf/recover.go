@@ -17,18 +17,18 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Held maps file names in the secrets directory to the secrets that a node stores. It never has ops.nk or sys.nk, which
+// NodeSecrets maps file names in the secrets directory to the secrets that a node stores. It never has ops.nk or sys.nk, which
 // are not deployed to nodes.
-type Held map[string][]byte
+type NodeSecrets map[string][]byte
 
-// HeldFiles returns the names of the files on a node that contain secrets.
-func HeldFiles() []string {
+// NodeSecretFiles returns the names of the files on a node that contain secrets.
+func NodeSecretFiles() []string {
 	out := []string{SecretsConf}
 	for _, k := range Keys() {
 		if k.OnNode {
 			out = append(out, "creds/"+k.File())
 		}
-		if k.Second() {
+		if k.HasAlternateFile() {
 			out = append(out, "creds/"+k.NextFile())
 		}
 	}
@@ -37,10 +37,10 @@ func HeldFiles() []string {
 
 var routeURLPattern = regexp.MustCompile(`"nats-route://unibus-route:([A-Za-z0-9_-]+)@`)
 
-// ReadHeld returns the secrets in the files of a node. It is empty for a machine that has
+// ParseNodeSecrets returns the secrets in the files of a node. It is empty for a machine that has
 // none.
-func ReadHeld(files map[string][]byte) Held {
-	out := Held{}
+func ParseNodeSecrets(files map[string][]byte) NodeSecrets {
+	out := NodeSecrets{}
 	for _, k := range Keys() {
 		seed, ok := files["creds/"+k.File()]
 		if !ok {
@@ -48,13 +48,13 @@ func ReadHeld(files map[string][]byte) Held {
 		}
 		out[k.File()] = seed
 		if other := files["creds/"+k.NextFile()]; other != nil && !equalTrimmed(other, seed) {
-			out[pki.Beside(k.File(), "old")] = other
+			out[pki.GenerationPath(k.File(), "old")] = other
 		}
 	}
 	if m := routeURLPattern.FindSubmatch(files[SecretsConf]); m != nil {
 		out[routePasswordFile] = append(slices.Clone(m[1]), '\n')
 		if !bytes.Contains(files[SecretsConf], []byte("ROUTE_PASSWORD:")) { // a rotation is in progress
-			out[pki.Beside(routePasswordFile, "old")] = out[routePasswordFile]
+			out[pki.GenerationPath(routePasswordFile, "old")] = out[routePasswordFile]
 		}
 	}
 	return out
@@ -64,7 +64,7 @@ func equalTrimmed(a, b []byte) bool { return bytes.Equal(bytes.TrimSpace(a), byt
 
 // Unknown returns the names of the secrets for which the node's value matches no generation in dir: neither the current
 // one, nor the next or old one of a rotation.
-func (h Held) Unknown(dir string) ([]string, error) {
+func (h NodeSecrets) Unknown(dir string) ([]string, error) {
 	var out []string
 	for _, s := range Secrets() {
 		nodeValue, ok := h[s.file]
@@ -72,7 +72,7 @@ func (h Held) Unknown(dir string) ([]string, error) {
 			continue
 		}
 		knows := false
-		for _, file := range []string{s.file, pki.Beside(s.file, "next"), pki.Beside(s.file, "old")} {
+		for _, file := range []string{s.file, pki.GenerationPath(s.file, "next"), pki.GenerationPath(s.file, "old")} {
 			data, err := bus.ReadSecret(filepath.Join(dir, file))
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return nil, err
@@ -95,7 +95,7 @@ type Recovered struct {
 // Recover completes a secrets directory from the secrets of a running node. It regenerates the ops and sys keys if they
 // are missing, because no node has them. A secret that the node does not know is replaced only with force. rotating
 // lists the secrets whose rotation was in progress.
-func (h Held) Recover(dir string, random io.Reader, force bool) (out []Recovered, rotating []string, err error) {
+func (h NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Recovered, rotating []string, err error) {
 	for _, k := range Keys() {
 		seed := h[k.File()]
 		if _, err := k.Public(seed); k.OnNode && err != nil {
@@ -124,11 +124,11 @@ func (h Held) Recover(dir string, random io.Reader, force bool) (out []Recovered
 	}
 	for _, s := range Secrets() {
 		r := Recovered{s.Name, "kept"}
-		path, old := filepath.Join(dir, s.file), pki.Beside(s.file, "old")
+		path, old := filepath.Join(dir, s.file), pki.GenerationPath(s.file, "old")
 		switch nodeValue := h[s.file]; {
 		case slices.Contains(unknown, s.Name):
 			r.State = "taken"
-			for _, file := range []string{pki.Beside(s.file, "next"), old} {
+			for _, file := range []string{pki.GenerationPath(s.file, "next"), old} {
 				if err := os.Remove(filepath.Join(dir, file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 					return nil, nil, fmt.Errorf("remove a secret that no node knows: %w", err)
 				}

@@ -22,7 +22,7 @@ func nodeSecretFiles(t *testing.T, dir string) map[string][]byte {
 		if k.OnNode {
 			out["creds/"+k.File()] = s.seeds[k.Name]
 		}
-		if k.Second() {
+		if k.HasAlternateFile() {
 			out["creds/"+k.NextFile()] = s.alternateSeeds[k.Name]
 		}
 	}
@@ -43,18 +43,18 @@ func TestRecover(t *testing.T) {
 			must(Init(lost, rand.Reader, false))(t)
 			for _, s := range Secrets() {
 				if stage != "" && !slices.Contains([]string{"ops", "sys"}, s.Name) {
-					if err := s.Turn(lost, pki.StageTrust, rand.Reader); err != nil {
+					if err := s.ApplyStage(lost, pki.StageTrust, rand.Reader); err != nil {
 						t.Fatal(err)
 					}
 				}
 				if stage == pki.StageIssue {
-					if err := s.Turn(lost, stage, rand.Reader); err != nil {
+					if err := s.ApplyStage(lost, stage, rand.Reader); err != nil {
 						t.Fatal(err)
 					}
 				}
 			}
 			was := nodeSecretFiles(t, lost)
-			got, open, err := ReadHeld(was).Recover(dir, rand.Reader, false)
+			got, open, err := ParseNodeSecrets(was).Recover(dir, rand.Reader, false)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -81,7 +81,7 @@ func TestUnknownSecrets(t *testing.T) {
 	dir, other := filepath.Join(t.TempDir(), "secrets"), filepath.Join(t.TempDir(), "other")
 	must(Init(dir, rand.Reader, false))(t)
 	must(Init(other, rand.Reader, false))(t)
-	held := ReadHeld(nodeSecretFiles(t, dir))
+	held := ParseNodeSecrets(nodeSecretFiles(t, dir))
 	unknown := func(dir string, want ...string) {
 		t.Helper()
 		if got := must(held.Unknown(dir))(t); !slices.Equal(got, want) {
@@ -91,7 +91,7 @@ func TestUnknownSecrets(t *testing.T) {
 	unknown(dir)
 	for _, stage := range []string{pki.StageTrust, pki.StageIssue} {
 		for _, s := range Secrets() {
-			if err := s.Turn(dir, stage, rand.Reader); err != nil {
+			if err := s.ApplyStage(dir, stage, rand.Reader); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -87,7 +87,7 @@ func (r Node) Files() ([]nodes.File, error) {
 		if k.OnNode {
 			files = append(files, nodes.File{Name: "creds/" + k.File(), Mode: 0o600, Data: s.seeds[k.Name]})
 		}
-		if k.Second() {
+		if k.HasAlternateFile() {
 			files = append(files, nodes.File{Name: "creds/" + k.NextFile(), Mode: 0o600, Data: s.alternateSeeds[k.Name]})
 		}
 	}
@@ -276,7 +276,7 @@ func withGeneratedHeader(name string, body []byte) nodes.File {
 	f := nodes.File{Name: name, Mode: 0o644, Data: body}
 	switch name {
 	case LocalConf:
-		f.Once = true
+		f.CreateOnly = true
 		return f
 	case SecretsConf:
 		f.Mode = 0o600

@@ -15,10 +15,10 @@ import (
 // Secret is a secret that can be replaced while the nodes are running, because
 // they accept two generations of it.
 type Secret struct {
-	Name     string
-	file     string // in the secrets directory, beside NAME-next and NAME-old
-	generate func(path string, random io.Reader) error
-	Act      string // command that applies a stage on the nodes when they have the new files
+	Name         string
+	file         string // in the secrets directory, beside NAME-next and NAME-old
+	generate     func(path string, random io.Reader) error
+	ApplyCommand string // command that applies a stage on the nodes when they have the new files
 }
 
 // Secrets lists every secret that can be replaced in stages.
@@ -42,17 +42,17 @@ func Secrets() []Secret {
 // it is unfinished while both exist.
 func (s Secret) completedStage(dir string) string {
 	switch {
-	case term.Exists(filepath.Join(dir, pki.Beside(s.file, "next"))):
+	case term.Exists(filepath.Join(dir, pki.GenerationPath(s.file, "next"))):
 		return pki.StageTrust
-	case term.Exists(filepath.Join(dir, pki.Beside(s.file, "old"))):
+	case term.Exists(filepath.Join(dir, pki.GenerationPath(s.file, "old"))):
 		return pki.StageIssue
 	}
 	return ""
 }
 
-// Due reports whether a stage still has to be done. It returns bus.Conflict if
+// IsStagePending reports whether a stage still has to be done. It returns bus.Conflict if
 // another stage has to come first.
-func (s Secret) Due(dir, stage string) (bool, error) {
+func (s Secret) IsStagePending(dir, stage string) (bool, error) {
 	done := s.completedStage(dir)
 	if err := s.checkStageOrder(done, stage); err != nil {
 		return false, err
@@ -61,14 +61,15 @@ func (s Secret) Due(dir, stage string) (bool, error) {
 }
 
 func (s Secret) checkStageOrder(done, want string) error {
-	return pki.InTurn(done, want, "the new "+s.Name+" is in use already", "there is no new "+s.Name, "the new "+s.Name+" is not in use yet")
+	return pki.CheckStageOrder(done, want, "the new "+s.Name+" is in use already", "there is no new "+s.Name,
+		"the new "+s.Name+" is not in use yet")
 }
 
-// Turn updates the secrets directory for a pending rotation stage. After a crash, a second call completes the stage. If
+// ApplyStage updates the secrets directory for a pending rotation stage. After a crash, a second call completes the stage. If
 // the stage is already done, it changes nothing.
-func (s Secret) Turn(dir, stage string, random io.Reader) error {
-	current, next, old := filepath.Join(dir, s.file), filepath.Join(dir, pki.Beside(s.file, "next")), filepath.Join(dir,
-		pki.Beside(s.file, "old"))
+func (s Secret) ApplyStage(dir, stage string, random io.Reader) error {
+	current, next, old := filepath.Join(dir, s.file), filepath.Join(dir, pki.GenerationPath(s.file, "next")), filepath.Join(dir,
+		pki.GenerationPath(s.file, "old"))
 	switch stage {
 	case pki.StageTrust:
 		if term.Exists(next) {
@@ -79,7 +80,7 @@ func (s Secret) Turn(dir, stage string, random io.Reader) error {
 		if !term.Exists(next) {
 			return nil
 		}
-		return pki.Succeed(current, "put the new "+s.Name+" in its place")
+		return pki.PromoteNext(current, "put the new "+s.Name+" in its place")
 	}
 	if err := os.Remove(old); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove the old %s: %w", s.Name, err)

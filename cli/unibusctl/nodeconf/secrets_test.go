@@ -24,7 +24,7 @@ func TestSecretStages(t *testing.T) {
 			read := func(name string) string { return string(must(os.ReadFile(filepath.Join(dir, name)))(t)) }
 			turn := func(stage string) {
 				t.Helper()
-				if err := s.Turn(dir, stage, rand.Reader); err != nil {
+				if err := s.ApplyStage(dir, stage, rand.Reader); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -50,14 +50,14 @@ func TestSecretStages(t *testing.T) {
 			old := read(s.file)
 			want("", old, old)
 			turn(pki.StageTrust)
-			next := read(pki.Beside(s.file, "next"))
+			next := read(pki.GenerationPath(s.file, "next"))
 			if next == old {
 				t.Error("the new one is the old one")
 			}
 			turn(pki.StageTrust)
 			want(pki.StageTrust, old, next)
 			// A crash between the copy and the rename.
-			if err := os.WriteFile(filepath.Join(dir, pki.Beside(s.file, "old")), []byte(old), 0o600); err != nil {
+			if err := os.WriteFile(filepath.Join(dir, pki.GenerationPath(s.file, "old")), []byte(old), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			want(pki.StageTrust, old, next)
@@ -81,7 +81,7 @@ func TestInitCancelsRotation(t *testing.T) {
 		must(Init(dir, rand.Reader, false))(t)
 		for _, s := range Secrets() {
 			for _, due := range []string{pki.StageTrust, stage} {
-				if err := s.Turn(dir, due, rand.Reader); err != nil {
+				if err := s.ApplyStage(dir, due, rand.Reader); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -147,7 +147,7 @@ func TestBothKeysOfAService(t *testing.T) {
 		one, _ := rendered()
 		turn := func(stage string) {
 			t.Helper()
-			if err := s.Turn(dir, stage, rand.Reader); err != nil {
+			if err := s.ApplyStage(dir, stage, rand.Reader); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -37,8 +37,8 @@ type Reach struct {
 	OpsSeed, SysSeed string // files of the nkeys ops and sys; may be empty
 }
 
-// At returns r with the URLs of an inventory, in the order of its nodes.
-func (r Reach) At(inv *Inventory) Reach {
+// ForInventory returns r with the URLs of an inventory, in the order of its nodes.
+func (r Reach) ForInventory(inv *Inventory) Reach {
 	r.NATS, r.API = nil, nil
 	for _, n := range inv.Nodes {
 		r.NATS, r.API = append(r.NATS, n.NATSURL()), append(r.API, n.APIURL())
@@ -183,8 +183,8 @@ func (r Reach) Dial(ctx context.Context, seed, inbox string) (*nats.Conn, error)
 		WithHint("unibusctl cluster status")
 }
 
-// AtOnce calls fn for all items concurrently. It returns the results in the same order, and the joined errors.
-func AtOnce[T, A any](all []T, fn func(T) (A, error)) ([]A, error) {
+// MapConcurrently calls fn for all items concurrently. It returns the results in the same order, and the joined errors.
+func MapConcurrently[T, A any](all []T, fn func(T) (A, error)) ([]A, error) {
 	results, errs := make([]A, len(all)), make([]error, len(all))
 	var wait sync.WaitGroup
 	for i, one := range all {
@@ -202,9 +202,9 @@ func SplitURLs(list string) (urls []string) {
 	return urls
 }
 
-// NATSOf derives the NATS servers from the API's addresses: the same hosts, with a
+// DeriveNATSURLs derives the NATS servers from the API's addresses: the same hosts, with a
 // port that is lower by 4220, as on every node of unibus.
-func NATSOf(apiURLs string) string {
+func DeriveNATSURLs(apiURLs string) string {
 	var out []string
 	for raw := range strings.SplitSeq(apiURLs, ",") {
 		u, err := url.Parse(strings.TrimSpace(raw))

@@ -18,10 +18,10 @@ import (
 
 // File is a file that a node should have.
 type File struct {
-	Name string // with slashes; relative to the node's etc, or absolute
-	Mode fs.FileMode
-	Data []byte
-	Once bool // belongs to the operator: created if it is missing, never changed
+	Name       string // with slashes; relative to the node's etc, or absolute
+	Mode       fs.FileMode
+	Data       []byte
+	CreateOnly bool // belongs to the operator: created if it is missing, never changed
 }
 
 func (f File) checksum() string {
@@ -52,7 +52,7 @@ func Install(files []File, etc string, dryRun bool) ([]Change, error) {
 		if what == "" {
 			continue
 		}
-		changes = append(changes, Change{File: f, Target: Target{Path: target, Mode: f.Mode}, What: what})
+		changes = append(changes, Change{File: f, Target: Target{Path: target, Mode: f.Mode}, Action: what})
 		if dryRun {
 			continue
 		}
@@ -72,7 +72,7 @@ func (f File) compare(target string) (what string, err error) {
 		return "create", nil
 	case err != nil:
 		return "", fmt.Errorf("compare with the rendered file: %w", err)
-	case f.Once:
+	case f.CreateOnly:
 		return "", nil
 	}
 	// If others can read a secret, a render has to correct the mode. Other modes

@@ -38,7 +38,7 @@ type Health struct {
 	CA   *x509.Certificate `json:"-"`
 	Date string            `json:"-"` // the node's time, as in the HTTP header
 
-	Next string `json:"next,omitempty"` // a suggested command, if there is exactly one fix
+	Hint string `json:"next,omitempty"` // a suggested command, if there is exactly one fix
 	// Damaged is the number of its replicas that were found damaged and are not repaired.
 	Damaged int `json:"damaged,omitempty"`
 }
@@ -47,22 +47,22 @@ type Health struct {
 // renewal. pki renew uses the same value.
 const renewThreshold = 30 * 24 * time.Hour
 
-// Why returns the node's current error, or else a warning that its certificate expires soon, or "".
-func (h Health) Why(now time.Time) string {
+// Problem returns the node's current error, or else a warning that its certificate expires soon, or "".
+func (h Health) Problem(now time.Time) string {
 	if h.Error == "" && h.Until != nil && h.Until.Sub(now) < renewThreshold {
-		return fmt.Sprintf("its certificate expires on %s: %s", h.Until.Format(time.DateOnly), Renew(h.Node))
+		return fmt.Sprintf("its certificate expires on %s: %s", h.Until.Format(time.DateOnly), RenewCommand(h.Node))
 	}
 	return h.Error
 }
 
-// Renew returns the command that renews the certificates of a node.
-func Renew(node string) string {
+// RenewCommand returns the command that renews the certificates of a node.
+func RenewCommand(node string) string {
 	return bus.Command("unibusctl pki renew --node %s --dir pki --inventory nodes.env", node)
 }
 
-// Third returns a hint for when two of three nodes are reachable and neither is ready, or "". A server with an empty
+// QuorumHint returns a hint for when two of three nodes are reachable and neither is ready, or "". A server with an empty
 // store does not count toward a quorum until it has been refilled, and refilling needs a quorum.
-func Third(nodes []Health) string {
+func QuorumHint(nodes []Health) string {
 	reached := 0
 	for _, n := range nodes {
 		if n.Reached {
@@ -75,11 +75,11 @@ func Third(nodes []Health) string {
 	return " (if one of the two has an empty store, start the third node too, even an empty one)"
 }
 
-// Next returns a suggested command for the first node that is not ready.
-func Next(nodes []Health) string {
+// NextCommand returns a suggested command for the first node that is not ready.
+func NextCommand(nodes []Health) string {
 	for _, h := range nodes {
-		if h.Next != "" {
-			return h.Next
+		if h.Hint != "" {
+			return h.Hint
 		}
 		if _, command, named := strings.Cut(h.Error, ": unibusctl "); named && !h.Ready {
 			return "unibusctl " + command
@@ -108,7 +108,7 @@ func (r Reach) Health(ctx context.Context) ([]Health, error) {
 		Transport:     &http.Transport{TLSClientConfig: trust, DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	return AtOnce(r.API, func(u string) (Health, error) { return fetchHealth(ctx, client, u), nil })
+	return MapConcurrently(r.API, func(u string) (Health, error) { return fetchHealth(ctx, client, u), nil })
 }
 
 // fetchHealth queries /healthz of one node. url must not end with a slash.
@@ -123,7 +123,7 @@ func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 	if err != nil {
 		h.Error = err.Error()
 		if why := bus.Untrusted(url, err); why != nil {
-			h.Error, h.Next = why.Msg, why.Hint
+			h.Error, h.Hint = why.Msg, why.Hint
 		}
 		return h
 	}
@@ -176,7 +176,7 @@ func (r Reach) AllReady(ctx context.Context) error {
 		return err
 	}
 	if CountReady(nodes) < len(nodes) {
-		return bus.E(bus.Unavailable, "%s", Judge(nodes, nil, nil).Line).WithHint("%s", bus.Typed(Next(nodes)))
+		return bus.E(bus.Unavailable, "%s", EvaluateHealth(nodes, nil, nil).Line).WithHint("%s", bus.Typed(NextCommand(nodes)))
 	}
 	return nil
 }
@@ -222,9 +222,9 @@ func (r Reach) ProbeWrites(ctx context.Context) map[string]error {
 	return stream.ProbeAll(ctx, nc)
 }
 
-// Judge returns a Nagios code and its line for the health of nodes and streams,
+// EvaluateHealth returns a Nagios code and its line for the health of nodes and streams,
 // and for the errors of ProbeWrites.
-func Judge(nodes []Health, streams []StreamHealth, writes map[string]error) term.Verdict {
+func EvaluateHealth(nodes []Health, streams []StreamHealth, writes map[string]error) term.Verdict {
 	ready, reached := CountReady(nodes), 0
 	var down []string
 	for _, n := range nodes {
@@ -243,7 +243,7 @@ func Judge(nodes []Health, streams []StreamHealth, writes map[string]error) term
 	case reached == 0:
 		return term.Verdict{Code: 3, Line: "UNKNOWN: no node answers: " + strings.Join(down, "; ")}
 	case ready == 0:
-		return term.Verdict{Code: 2, Line: "CRITICAL: no node may serve" + Third(nodes) + ": " + strings.Join(down, "; ")}
+		return term.Verdict{Code: 2, Line: "CRITICAL: no node may serve" + QuorumHint(nodes) + ": " + strings.Join(down, "; ")}
 	}
 	for _, s := range streams {
 		if s.Error != "" {
@@ -266,9 +266,9 @@ func Judge(nodes []Health, streams []StreamHealth, writes map[string]error) term
 	return term.Verdict{Code: 0, Line: fmt.Sprintf("OK: %d of %d nodes may serve", ready, len(nodes))}
 }
 
-// JudgeServing returns a warning if a ready node reports a problem. [Judge] ignores such problems, because they must
+// EvaluateServing returns a warning if a ready node reports a problem. [EvaluateHealth] ignores such problems, because they must
 // not stop a rollout.
-func JudgeServing(nodes []Health) term.Verdict {
+func EvaluateServing(nodes []Health) term.Verdict {
 	var troubled []string
 	for _, n := range nodes {
 		if n.Ready && n.Error != "" {

@@ -57,7 +57,7 @@ func TestEvaluateHealth(t *testing.T) {
 		{"two of three, and one may be empty", []Health{sick, sick, down}, nil, nil, 2, "start the third node too"},
 		{"no node answers", []Health{down, down}, nil, nil, 3, "no node answers"},
 	} {
-		if got := Judge(tt.nodes, tt.streams, tt.writes); got.Code != tt.code || !strings.Contains(got.Line, tt.line) {
+		if got := EvaluateHealth(tt.nodes, tt.streams, tt.writes); got.Code != tt.code || !strings.Contains(got.Line, tt.line) {
 			t.Errorf("%s: %d %s, want %d ... %s", tt.name, got.Code, got.Line, tt.code, tt.line)
 		}
 	}
@@ -79,7 +79,7 @@ func TestEvaluateReplicas(t *testing.T) {
 		{Code: 2, Line: "CRITICAL: n3 is damaged; fix: unibusctl cluster refill n3"}:                                                            {damaged, unread},
 		{Code: 1, Line: "WARNING: n3 was not heard in time about 1 streams, which proves no damage; ask again: unibusctl cluster check --deep"}: {slow, nil},
 	} {
-		if got := JudgeReplicas(c.compared, c.err); got != want {
+		if got := EvaluateReplicas(c.compared, c.err); got != want {
 			t.Errorf("%+v, want %+v", got, want)
 		}
 	}
@@ -120,14 +120,17 @@ func TestUnlessPurged(t *testing.T) {
 
 // A problem on a ready node is a warning, but does not stop a rollout.
 func TestEvaluateServing(t *testing.T) {
-	up, troubled := Health{Node: "n1", Reached: true, Ready: true}, Health{Node: "n2", Reached: true, Ready: true, Error: "no auth service"}
-	if got := JudgeServing([]Health{up, troubled}); got.Code != 1 || got.Line != "WARNING: n2: no auth service" {
+	up, troubled := Health{Node: "n1", Reached: true, Ready: true}, Health{
+		Node: "n2", Reached: true, Ready: true,
+		Error: "no auth service",
+	}
+	if got := EvaluateServing([]Health{up, troubled}); got.Code != 1 || got.Line != "WARNING: n2: no auth service" {
 		t.Errorf("%+v", got)
 	}
-	if got := JudgeServing([]Health{up, up}); got.Code != 0 {
+	if got := EvaluateServing([]Health{up, up}); got.Code != 0 {
 		t.Errorf("without a problem: %+v", got)
 	}
-	if got := Judge([]Health{up, troubled}, nil, nil); got.Code != 0 {
+	if got := EvaluateHealth([]Health{up, troubled}, nil, nil); got.Code != 0 {
 		t.Errorf("the gate sees %+v", got)
 	}
 }
@@ -145,7 +148,7 @@ func TestHealthNamesTheCertificate(t *testing.T) {
 		"its certificate expires on 2027-01-30": {Node: "n3", Until: in(29)},
 		"no lease":                              {Node: "n3", Until: in(29), Error: "no lease"},
 	} {
-		if got := h.Why(now); !strings.HasPrefix(got, want) || want == "" && got != "" {
+		if got := h.Problem(now); !strings.HasPrefix(got, want) || want == "" && got != "" {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
@@ -174,7 +177,8 @@ func TestHealthNamesTheCertificate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if next := Next(health); !strings.Contains(health[0].Error, "has expired on") || !strings.HasPrefix(next, "unibusctl pki renew ") {
+	if next := NextCommand(health); !strings.Contains(health[0].Error, "has expired on") ||
+		!strings.HasPrefix(next, "unibusctl pki renew ") {
 		t.Errorf("%+v; next: %s", health[0], next)
 	}
 }

@@ -60,21 +60,21 @@ func (inv *Inventory) Hosts(by Access) ([]*Host, error) {
 	return out, nil
 }
 
-// Local reports whether the node is a directory of this machine. Such a node has
+// IsLocal reports whether the node is a directory of this machine. Such a node has
 // no systemd units.
-func (h *Host) Local() bool { return h.access.Local != "" }
+func (h *Host) IsLocal() bool { return h.access.Local != "" }
 
 // Change is one file that differs on a node.
 type Change struct {
 	File
 	Target Target
-	What   string // create, replace, or owner if only owner or mode differ
+	Action string // create, replace, or owner if only owner or mode differ
 }
 
 // Compare returns the files that differ on the node. It returns an error if the
 // node has another name than in the inventory, or cannot take the changes.
 func (h *Host) Compare(ctx context.Context, files []File) ([]Change, error) {
-	if h.Local() {
+	if h.IsLocal() {
 		return Install(files, h.Etc, true)
 	}
 	p, err := h.Probe(ctx, files)
@@ -85,13 +85,13 @@ func (h *Host) Compare(ctx context.Context, files []File) ([]Change, error) {
 		return nil, bus.E(bus.Conflict, "%s was never deployed, and the inventory calls it %s", h.SSH,
 			h.Name).WithHint("unibusctl deploy plan --inventory nodes.env --secrets secrets --pki pki")
 	}
-	return p.Changes, h.Takes(p)
+	return p.Changes, h.CheckDeployable(p)
 }
 
 // Read returns the contents of files by name. The names are those of [File]. A
 // missing file is left out.
 func (h *Host) Read(ctx context.Context, names ...string) (map[string][]byte, error) {
-	if !h.Local() {
+	if !h.IsLocal() {
 		return h.readBySSH(ctx, names)
 	}
 	out := map[string][]byte{}
@@ -112,16 +112,16 @@ func (h *Host) Read(ctx context.Context, names ...string) (map[string][]byte, er
 // sort by time.
 func BackupID(now time.Time) string { return now.UTC().Format("20060102T150405.000Z") }
 
-// Place installs the changes that Send has transferred, each file atomically, and saves the replaced files in the
+// InstallChanges installs the changes that Send has transferred, each file atomically, and saves the replaced files in the
 // backup named id. If it resumes an interrupted run, it returns the ID of that run's backup. verb is "place", or
 // "renew" for certificates, which a rollback restores only if their backup is named explicitly.
-func (h *Host) Place(ctx context.Context, verb string, changes []Change, id string) (backup string, err error) {
-	if !h.Local() {
+func (h *Host) InstallChanges(ctx context.Context, verb string, changes []Change, id string) (backup string, err error) {
+	if !h.IsLocal() {
 		output, err := h.Run(ctx, verb, id)
 		return output.Get("backup"), err
 	}
 	for _, c := range changes { // all backups first: without space for them nothing changes
-		if c.What == "create" {
+		if c.Action == "create" {
 			continue
 		}
 		data, err := os.ReadFile(c.Target.Path)
@@ -144,12 +144,12 @@ func (h *Host) Place(ctx context.Context, verb string, changes []Change, id stri
 	return id, nil
 }
 
-// Answer is the output of a function of node.sh. Each line begins with a word for
+// ScriptOutput is the output of a function of node.sh. Each line begins with a word for
 // its kind.
-type Answer []string
+type ScriptOutput []string
 
 // Get returns the rest of the first line of a kind, or "".
-func (a Answer) Get(kind string) string {
+func (a ScriptOutput) Get(kind string) string {
 	for _, l := range a {
 		if rest, ok := strings.CutPrefix(l, kind+" "); ok {
 			return rest
@@ -167,11 +167,11 @@ type Unit struct {
 	Status   string `json:"status"`   // status text that the service reports
 }
 
-// Current reports whether the unit is running with the files that are on disk.
-func (u Unit) Current() bool { return u.State == "active" && u.Stale == "" }
+// IsCurrent reports whether the unit is running with the files that are on disk.
+func (u Unit) IsCurrent() bool { return u.State == "active" && u.Stale == "" }
 
 // Units returns the units in the answer to report, start or restart.
-func (a Answer) Units() []Unit {
+func (a ScriptOutput) Units() []Unit {
 	var out []Unit
 	for _, l := range a {
 		rest, ok := strings.CutPrefix(l, "unit ")
@@ -244,23 +244,23 @@ func diffFiles(files []File, existing map[string]remoteFile) []Change {
 		remote, ok := existing[c.Target.Path]
 		switch {
 		case !ok:
-			c.What = "create"
-		case f.Once:
+			c.Action = "create"
+		case f.CreateOnly:
 		case remote.sum != f.checksum():
-			c.What = "replace"
+			c.Action = "replace"
 		case remote.mode != strconv.FormatInt(int64(c.Target.Mode), 8) || remote.owner != c.Target.Owner:
-			c.What = "owner"
+			c.Action = "owner"
 		}
-		if c.What != "" {
+		if c.Action != "" {
 			changes = append(changes, c)
 		}
 	}
 	return changes
 }
 
-// Takes returns an error if the node has another name than in the inventory, if
+// CheckDeployable returns an error if the node has another name than in the inventory, if
 // it lacks a program, or if it has too little space for the changes.
-func (h *Host) Takes(p *Probe) error {
+func (h *Host) CheckDeployable(p *Probe) error {
 	switch {
 	case len(p.Missing) > 0:
 		return bus.E(bus.Invalid, "%s has no %s", h.Name, strings.Join(p.Missing, ", ")).WithHint("ssh %s apt-get install rsync", h.SSH)
@@ -299,11 +299,11 @@ func (h *Host) checkFreeSpace(p *Probe) error {
 	return nil
 }
 
-// Empty stops the services of a node, deletes the data of its nats-server, and
+// WipeStore stops the services of a node, deletes the data of its nats-server, and
 // starts the services again. It renames the whole store before it deletes it, so
 // a call after an interruption never starts a server with half a store.
-func (h *Host) Empty(ctx context.Context) error {
-	if !h.Local() {
+func (h *Host) WipeStore(ctx context.Context) error {
+	if !h.IsLocal() {
 		_, err := h.Run(ctx, "empty")
 		return err
 	}
@@ -313,7 +313,7 @@ func (h *Host) Empty(ctx context.Context) error {
 // ReplaceReplica restarts the node so that it moves its replica of a stream aside. The other nodes then fill a new
 // replica.
 func (h *Host) ReplaceReplica(ctx context.Context, stream string) error {
-	if h.Local() {
+	if h.IsLocal() {
 		return h.runLocal(ctx, "replace", stream)
 	}
 	_, err := h.Run(ctx, "replace", stream)
@@ -323,7 +323,7 @@ func (h *Host) ReplaceReplica(ctx context.Context, stream string) error {
 // ClearDamage clears the node's warning about a damaged replica, and deletes the files that were moved aside. If the
 // server still uses the damaged files, it changes nothing and returns inUse.
 func (h *Host) ClearDamage(ctx context.Context, stream string) (inUse bool, err error) {
-	if h.Local() {
+	if h.IsLocal() {
 		err = h.runLocal(ctx, "clear", stream)
 	} else {
 		_, err = h.Run(ctx, "store", "clear", stream)

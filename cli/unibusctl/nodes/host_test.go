@@ -62,7 +62,7 @@ func TestSSHForwardsNothing(t *testing.T) {
 
 // A unit without a status text has a shorter line, and is listed too.
 func TestUnits(t *testing.T) {
-	output := Answer{
+	output := ScriptOutput{
 		"config 5f2c", "unit nats active no 0 ", "unit authcallout active program 0 answering",
 		"unit membership failed no 3 not ready: no lease", "placed /etc/unibus/node.env",
 	}
@@ -75,7 +75,7 @@ func TestUnits(t *testing.T) {
 		t.Errorf("units %+v, want %+v", got, want)
 	}
 	for i, current := range []bool{true, false, false} {
-		if want[i].Current() != current {
+		if want[i].IsCurrent() != current {
 			t.Errorf("%+v: current is %v", want[i], !current)
 		}
 	}
@@ -93,7 +93,7 @@ func TestDiffFiles(t *testing.T) {
 	file := func(name, data string) File { return File{Name: name, Mode: 0o755, Data: []byte(data)} }
 	sum := func(data string) string { return file("", data).checksum() }
 	local := file("nats/conf.d/local.conf", "c")
-	local.Once = true
+	local.CreateOnly = true
 	changes := diffFiles([]File{
 		file("authcallout.env", "a"), file("creds/issuer.nk", "b"), local, file("tls/api.key", "d"), file("/usr/bin/unibusctl", "e"),
 	}, map[string]remoteFile{
@@ -104,7 +104,7 @@ func TestDiffFiles(t *testing.T) {
 	})
 	var got []string
 	for _, c := range changes {
-		got = append(got, c.What+" "+c.Target.Path)
+		got = append(got, c.Action+" "+c.Target.Path)
 	}
 	want := []string{"replace /etc/unibus/authcallout.env", "owner /etc/unibus/creds/issuer.nk", "create /etc/unibus/tls/api.key"}
 	if !slices.Equal(got, want) {
@@ -119,18 +119,18 @@ func TestChangesRequireFreeSpace(t *testing.T) {
 	h := &Host{Node: Node{Name: "n1"}}
 	program := File{Name: "/usr/bin/unibusctl", Data: make([]byte, 10*mib)}
 	p := &Probe{
-		Changes: []Change{{File: program, Target: program.Target(), What: "create"}},
+		Changes: []Change{{File: program, Target: program.Target(), Action: "create"}},
 		Free:    map[string]int64{"/usr": 200 * mib, "/etc": 200 * mib, "/var/lib": 30*mib + minFreeBytes},
 	}
-	if err := h.Takes(p); err != nil {
+	if err := h.CheckDeployable(p); err != nil {
 		t.Errorf("refused: %v", err)
 	}
 	p.Free["/var/lib"]--
-	if err := h.Takes(p); err == nil {
+	if err := h.CheckDeployable(p); err == nil {
 		t.Error("one byte less is accepted")
 	}
 	p.Free["/var/lib"], p.Free["/usr"] = 200*mib, 10*mib
-	if err := h.Takes(p); err == nil {
+	if err := h.CheckDeployable(p); err == nil {
 		t.Error("a full /usr is accepted")
 	}
 }
@@ -171,7 +171,7 @@ func TestRollbackAfterNewCertificates(t *testing.T) {
 	}
 }
 
-// In a directory of this machine, Place keeps the replaced files in a backup that
+// In a directory of this machine, InstallChanges keeps the replaced files in a backup that
 // only their owner can read, and changes nothing else.
 func TestInstallBacksUpReplacedFiles(t *testing.T) {
 	local := t.TempDir()
@@ -194,7 +194,7 @@ func TestInstallBacksUpReplacedFiles(t *testing.T) {
 		t.Fatalf("%q differ: %v", got, err)
 	}
 	const id = "20260301T120000.000Z"
-	if _, err := hosts[0].Place(t.Context(), "renew", changes, id); err != nil {
+	if _, err := hosts[0].InstallChanges(t.Context(), "renew", changes, id); err != nil {
 		t.Fatal(err)
 	}
 	if left, err := hosts[0].Compare(t.Context(), files); err != nil || len(left) > 0 {
@@ -212,7 +212,7 @@ func TestInstallBacksUpReplacedFiles(t *testing.T) {
 	}
 }
 
-// Place changes no file before everything that it replaces is kept.
+// InstallChanges changes no file before everything that it replaces is kept.
 func TestInstallChangesNothingWithoutBackup(t *testing.T) {
 	local := t.TempDir()
 	files := []File{
@@ -239,7 +239,7 @@ func TestInstallChangesNothingWithoutBackup(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(backup, "tls"), nil, 0o600); err != nil { // where a directory must be
 		t.Fatal(err)
 	}
-	if _, err := hosts[0].Place(t.Context(), "place", changes, id); err == nil {
+	if _, err := hosts[0].InstallChanges(t.Context(), "place", changes, id); err == nil {
 		t.Error("there is no backup, and no error")
 	}
 	if data, err := os.ReadFile(filepath.Join(hosts[0].Etc, "nats/nats-server.conf")); err != nil || string(data) != "old" {

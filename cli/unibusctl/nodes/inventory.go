@@ -42,17 +42,17 @@ const minStorageGB = 16
 // Node is one machine of the cluster. Several nodes can share a machine if their
 // ports differ.
 type Node struct {
-	Name    string // server name, certificate SAN and directory name
-	SSH     string // user@host; empty if the node is not deployed by ssh
-	Public  string // IP address or DNS name that clients and load balancers use
-	Private string // IP address or DNS name for other nodes; may be empty if routes are public
-	Also    string // more names and IP addresses that clients use, separated by commas
-	Ports   Ports
-	Line    int // line of the node's row, for error messages
+	Name     string // server name, certificate SAN and directory name
+	SSH      string // user@host; empty if the node is not deployed by ssh
+	Public   string // IP address or DNS name that clients and load balancers use
+	Private  string // IP address or DNS name for other nodes; may be empty if routes are public
+	AltNames string // more names and IP addresses that clients use, separated by commas
+	Ports    Ports
+	Line     int // line of the node's row, for error messages
 
-	// Shared lists the names of all nodes, separated by spaces, if any node's public address is an IP address.
+	// SharedNames lists the names of all nodes, separated by spaces, if any node's public address is an IP address.
 	// Otherwise it is empty. See setSharedNames.
-	Shared string
+	SharedNames string
 }
 
 // Ports are the ports of one node. The monitor and the admin listeners listen on
@@ -107,7 +107,7 @@ func (inv *Inventory) Node(name string) (Node, error) {
 // Addresses returns the names and IP addresses of the node, without duplicates.
 func (n Node) Addresses() []string {
 	out := []string{n.Public}
-	for _, a := range append([]string{n.Private}, strings.Split(n.Also, ",")...) {
+	for _, a := range append([]string{n.Private}, strings.Split(n.AltNames, ",")...) {
 		if a != "" && !slices.Contains(out, a) {
 			out = append(out, a)
 		}
@@ -363,7 +363,7 @@ func (inv *Inventory) setSharedNames() {
 	}
 	for i := range inv.Nodes {
 		if byAddress {
-			inv.Nodes[i].Shared = strings.Join(names, " ")
+			inv.Nodes[i].SharedNames = strings.Join(names, " ")
 		}
 	}
 }
@@ -410,7 +410,7 @@ func (n *Node) setField(key, value string) error {
 	if value == "" || IsPlaceholder(value) {
 		return fmt.Errorf("%s=%s is a placeholder: write the real value", key, value)
 	}
-	text := map[string]*string{"public": &n.Public, "private": &n.Private, "also": &n.Also, "ssh": &n.SSH}[key]
+	text := map[string]*string{"public": &n.Public, "private": &n.Private, "also": &n.AltNames, "ssh": &n.SSH}[key]
 	switch port := n.Ports.byName()[key]; {
 	case port != nil:
 		return intSetter(port, 1, 65535, key+invalidPortFormat)(value)

@@ -48,19 +48,19 @@ func HostPort(raw string) string {
 // handshakeTimeout limits the time for all ports of one node.
 const handshakeTimeout = 5 * time.Second
 
-// Shown is the result of a TLS handshake with a port.
-type Shown struct {
+// Handshake is the result of a TLS handshake with a port.
+type Handshake struct {
 	Port // if Leaf was unknown and the port greets NATS clients, it is "server"
 	Cert *x509.Certificate
-	// Accepts lists the subjects of the CAs whose client certificates the port
+	// AcceptedCAs lists the subjects of the CAs whose client certificates the port
 	// accepts. Only route ports ask for one.
-	Accepts [][]byte
+	AcceptedCAs [][]byte
 }
 
-// Look reads the certificate of a port in a full handshake, so the port has
-// proven that it has the key. Look sends no credentials and does not verify the
+// Probe reads the certificate of a port in a full handshake, so the port has
+// proven that it has the key. Probe sends no credentials and does not verify the
 // certificate; the caller does.
-func (p Port) Look(ctx context.Context) (*Shown, error) {
+func (p Port) Probe(ctx context.Context) (*Handshake, error) {
 	host, _, err := net.SplitHostPort(p.Address)
 	if err != nil {
 		return nil, fmt.Errorf("is not host:port: %w", err)
@@ -70,14 +70,14 @@ func (p Port) Look(ctx context.Context) (*Shown, error) {
 		return nil, fmt.Errorf("no connection: %w", err)
 	}
 	defer func() { _ = conn.Close() }()
-	greeted, shown := sys.BeforeTLS(conn), &Shown{Port: p}
+	greeted, shown := sys.BeforeTLS(conn), &Handshake{Port: p}
 	session := tls.Client(greeted, &tls.Config{
 		ServerName: host,
 		// The caller wants to see expired and foreign certificates too.
 		InsecureSkipVerify: true,
 		MinVersion:         tls.VersionTLS12,
 		GetClientCertificate: func(asked *tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			shown.Accepts = asked.AcceptableCAs
+			shown.AcceptedCAs = asked.AcceptableCAs
 			return &tls.Certificate{}, nil
 		},
 	})
@@ -94,13 +94,13 @@ func (p Port) Look(ctx context.Context) (*Shown, error) {
 	return shown, nil
 }
 
-// LookAt reads the certificates of all TLS ports of a node at once. If one port
+// ProbePorts reads the certificates of all TLS ports of a node at once. If one port
 // does not answer, it returns an error.
-func (inv *Inventory) LookAt(ctx context.Context, n Node) ([]*Shown, error) {
+func (inv *Inventory) ProbePorts(ctx context.Context, n Node) ([]*Handshake, error) {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	out, err := AtOnce(inv.TLSPorts(n), func(p Port) (*Shown, error) {
-		shown, err := p.Look(ctx)
+	out, err := MapConcurrently(inv.TLSPorts(n), func(p Port) (*Handshake, error) {
+		shown, err := p.Probe(ctx)
 		if err != nil {
 			return nil, bus.E(bus.Unavailable, "%s does not show the certificate of its %s port %s: %w", n.Name, p.Leaf,
 				p.Address, err).WithHint("unibusctl cluster status")

@@ -20,18 +20,18 @@ import (
 )
 
 const (
-	// maxConcurrentCompares is the number of streams that Compare reads at the same time.
+	// maxConcurrentCompares is the number of streams that CompareReplicas reads at the same time.
 	maxConcurrentCompares = 4
 	// A stream whose replica did not respond in time is compared again on its own, at most maxCompareRetries times. No
 	// retry starts after compareRetryTimeout.
 	maxCompareRetries, compareRetryTimeout = 3, time.Minute
 )
 
-// Compare compares the replicas of every stream, message by message. It reads the buckets and the audit log with the
+// CompareReplicas compares the replicas of every stream, message by message. It reads the buckets and the audit log with the
 // ops key, and the messages and files of rooms with membership's key for account BUS, whose seed is in the file
 // busSeed. It stops at the first stream that it cannot read. A node that times out on one stream but responded for
 // others is retried.
-func (r Reach) Compare(ctx context.Context, busSeed string) ([]replica.Comparison, error) {
+func (r Reach) CompareReplicas(ctx context.Context, busSeed string) ([]replica.Comparison, error) {
 	ops, err := r.DialOps(ctx)
 	if err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func (r Reach) Compare(ctx context.Context, busSeed string) ([]replica.Compariso
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	free := make(chan struct{}, maxConcurrentCompares)
-	out, _ := AtOnce(jobs, func(j job) (replica.Comparison, error) {
+	out, _ := MapConcurrently(jobs, func(j job) (replica.Comparison, error) {
 		free <- struct{}{}
 		defer func() { <-free }()
 		compared, err := replica.Read(ctx, j.nc, j.name, nil)
@@ -94,7 +94,7 @@ func (r Reach) Compare(ctx context.Context, busSeed string) ([]replica.Compariso
 	return out, findLosses(ctx, ops, membership, out)
 }
 
-// CompareStream is Compare for one stream. The error is NotFound if it does not exist.
+// CompareStream is CompareReplicas for one stream. The error is NotFound if it does not exist.
 func (r Reach) CompareStream(ctx context.Context, busSeed, name string) (replica.Comparison, error) {
 	dial := r.DialOps
 	if !slices.Contains(stream.Names(), name) {
@@ -150,9 +150,9 @@ func lostStreamHint(name string) string {
 	return bus.Command("unibusctl --direct cluster repair %s --dry-run", name)
 }
 
-// JudgeReplicas returns a Nagios code and status line for a comparison of replicas. An error is critical only if it
+// EvaluateReplicas returns a Nagios code and status line for a comparison of replicas. An error is critical only if it
 // proves that a stream is lost. No refill is suggested for a node that merely timed out.
-func JudgeReplicas(all []replica.Comparison, err error) term.Verdict {
+func EvaluateReplicas(all []replica.Comparison, err error) term.Verdict {
 	damaged, missing, unclear := map[string]int{}, map[string]int{}, ""
 	var lost []string
 	for _, c := range all {

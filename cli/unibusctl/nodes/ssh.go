@@ -58,8 +58,8 @@ func (h *Host) sshOptions() []string {
 // inventory, because an address can point at another machine. words are the function's name and its arguments, which
 // are paths and IDs without quotes or spaces. If the function reports a fault, Run returns bus.Conflict. If the output
 // is incomplete, it returns bus.Unavailable, and the function may or may not have done its work.
-func (h *Host) Run(ctx context.Context, words ...string) (Answer, error) {
-	if h.Local() {
+func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
+	if h.IsLocal() {
 		return nil, bus.E(bus.Invalid, "%s is a directory of this machine: it has no units", h.Name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, sshTimeout)
@@ -83,7 +83,7 @@ func (h *Host) Run(ctx context.Context, words ...string) (Answer, error) {
 	if !begun {
 		text = stdout.String()
 	}
-	output := Answer(strings.Split(strings.TrimSuffix(text, "\n"), "\n"))
+	output := ScriptOutput(strings.Split(strings.TrimSuffix(text, "\n"), "\n"))
 	if why := output.Get("fault"); why != "" {
 		return nil, bus.E(bus.Conflict, "%s: %s", h.Name, why)
 	}
@@ -183,7 +183,7 @@ func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte
 // program reads. After an interruption a new call continues the transfer. For a
 // directory of this machine Send does nothing.
 func (h *Host) Send(ctx context.Context, changes []Change) error {
-	if h.Local() {
+	if h.IsLocal() {
 		return nil
 	}
 	dir, err := os.MkdirTemp("", "unibus-send-")

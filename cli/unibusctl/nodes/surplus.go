@@ -6,8 +6,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Surplus returns a note for operators of a cluster with more than three nodes, or "".
-func Surplus(count int) string {
+// ExtraNodesNote returns a note for operators of a cluster with more than three nodes, or "".
+func ExtraNodesNote(count int) string {
 	if count <= stream.Replicas {
 		return ""
 	}

@@ -107,8 +107,8 @@ type LeafDir string
 func (d LeafDir) Cert(r Leaf) string { return filepath.Join(string(d), string(r)+".crt") }
 func (d LeafDir) Key(r Leaf) string  { return filepath.Join(string(d), string(r)+".key") }
 
-// Pair is a private key with its certificate.
-type Pair struct {
+// KeyPair is a private key with its certificate.
+type KeyPair struct {
 	Cert *x509.Certificate
 	Key  crypto.Signer
 }
@@ -119,8 +119,8 @@ type Minter struct {
 	Rand io.Reader
 }
 
-// Authority makes a new self-signed CA that can sign only leaves.
-func (m Minter) Authority(role CA) (*Pair, error) {
+// NewCA makes a new self-signed CA that can sign only leaves.
+func (m Minter) NewCA(role CA) (*KeyPair, error) {
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), m.Rand) // the system always has randomness
 	template := &x509.Certificate{
 		// The tag distinguishes a CA from its successor in messages and tables.
@@ -133,12 +133,12 @@ func (m Minter) Authority(role CA) (*Pair, error) {
 		IsCA:                  true,
 		MaxPathLenZero:        true,
 	}
-	return m.sign(template, key, &Pair{Cert: template, Key: key})
+	return m.sign(template, key, &KeyPair{Cert: template, Key: key})
 }
 
-// Leaf makes a node's certificate for one role. It is valid for exactly these names
+// NewLeaf makes a node's certificate for one role. It is valid for exactly these names
 // (addresses or DNS names), and never longer than the CA.
-func (m Minter) Leaf(ca *Pair, role Leaf, node string, names []string) (*Pair, error) {
+func (m Minter) NewLeaf(ca *KeyPair, role Leaf, node string, names []string) (*KeyPair, error) {
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), m.Rand)
 	template := &x509.Certificate{
 		Subject:   subject(string(role), node),
@@ -159,7 +159,7 @@ func (m Minter) Leaf(ca *Pair, role Leaf, node string, names []string) (*Pair, e
 	return m.sign(template, key, ca)
 }
 
-func (m Minter) sign(template *x509.Certificate, key crypto.Signer, ca *Pair) (*Pair, error) {
+func (m Minter) sign(template *x509.Certificate, key crypto.Signer, ca *KeyPair) (*KeyPair, error) {
 	template.SerialNumber = m.randomInt(128)
 	der, err := x509.CreateCertificate(m.Rand, template, ca.Cert, key.Public(), ca.Key)
 	if err != nil {
@@ -169,7 +169,7 @@ func (m Minter) sign(template *x509.Certificate, key crypto.Signer, ca *Pair) (*
 	if err != nil {
 		return nil, fmt.Errorf("read back the certificate of %s: %w", template.Subject.CommonName, err)
 	}
-	return &Pair{Cert: cert, Key: key}, nil
+	return &KeyPair{Cert: cert, Key: key}, nil
 }
 
 func (m Minter) randomInt(n int) *big.Int {
@@ -204,7 +204,7 @@ func NodeNames(n nodes.Node, role Leaf) []string {
 	var names []string
 	all := append(n.Addresses(), n.Name, "localhost", "127.0.0.1", "::1")
 	if role == ServerLeaf {
-		all = append(all, strings.Fields(n.Shared)...)
+		all = append(all, strings.Fields(n.SharedNames)...)
 	}
 	for _, name := range all {
 		if name = CanonicalName(name); name != "" && !slices.Contains(names, name) {
@@ -239,14 +239,14 @@ func Names(cert *x509.Certificate) []string {
 // write stores a pair, the key first. After a crash in between, the certificate does
 // not match the key, which every check reports. In the other order, a crash could
 // leave a certificate whose key is lost.
-func (p *Pair) write(certPath, keyPath string, force bool) error {
+func (p *KeyPair) write(certPath, keyPath string, force bool) error {
 	if err := p.writeKey(keyPath, force); err != nil {
 		return err
 	}
 	return term.WriteFile(certPath, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.Cert.Raw}), 0o644, force)
 }
 
-func (p *Pair) writeKey(path string, force bool) error {
+func (p *KeyPair) writeKey(path string, force bool) error {
 	der, err := x509.MarshalPKCS8PrivateKey(p.Key)
 	if err != nil {
 		return fmt.Errorf("encode %s: %w", path, err)

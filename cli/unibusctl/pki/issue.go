@@ -18,7 +18,7 @@ import (
 // Init makes both CAs. If one of the files exists, it makes neither. With force it
 // replaces them, and every certificate that they have signed becomes useless. client
 // is an existing CA that becomes the client CA, or nil.
-func (d Dir) Init(m Minter, client *Pair, force bool) error {
+func (d Dir) Init(m Minter, client *KeyPair, force bool) error {
 	for _, role := range CAs() {
 		for _, path := range []string{d.CAKey(role), d.CACert(role)} {
 			if term.Exists(path) && !force {
@@ -33,7 +33,7 @@ func (d Dir) Init(m Minter, client *Pair, force bool) error {
 	for _, role := range CAs() {
 		pair, err := client, error(nil)
 		if role != ClientCA || client == nil {
-			pair, err = m.Authority(role)
+			pair, err = m.NewCA(role)
 		}
 		if err != nil {
 			return err
@@ -47,7 +47,7 @@ func (d Dir) Init(m Minter, client *Pair, force bool) error {
 
 // ReadAuthority reads a CA of another program, to use it as the client CA. It accepts
 // keys in all forms that OpenSSL writes, except encrypted ones.
-func ReadAuthority(certFile, keyFile string) (*Pair, error) {
+func ReadAuthority(certFile, keyFile string) (*KeyPair, error) {
 	cert, err := ReadCert(certFile)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "%s %w", certFile, err)
@@ -72,7 +72,7 @@ func ReadAuthority(certFile, keyFile string) (*Pair, error) {
 	if !samePublicKey(cert.PublicKey, key.Public()) {
 		return nil, bus.E(bus.Invalid, "%s is not the key of %s", keyFile, certFile)
 	}
-	return &Pair{Cert: cert, Key: key}, nil
+	return &KeyPair{Cert: cert, Key: key}, nil
 }
 
 // parseKey reads the first key of a PEM file, in any form that OpenSSL writes.
@@ -104,13 +104,13 @@ func parseKey(data []byte) (crypto.Signer, error) {
 
 // Signers returns both CAs with their keys. If one of them has a problem, neither may
 // sign, because the two files may have been mixed up.
-func (d Dir) Signers(now time.Time) (map[CA]*Pair, error) {
+func (d Dir) Signers(now time.Time) (map[CA]*KeyPair, error) {
 	check := &checker{dir: d, now: now}
 	check.checkCAs()
 	if f := check.firstCritical(); f != nil {
 		return nil, bus.E(bus.Invalid, "%s %s", f.File, f.Problem).WithHint("%s", bus.Typed(f.Fix))
 	}
-	cas := map[CA]*Pair{}
+	cas := map[CA]*KeyPair{}
 	for _, role := range CAs() {
 		key, err := readKey(d.CAKey(role))
 		if err != nil {
@@ -118,7 +118,7 @@ func (d Dir) Signers(now time.Time) (map[CA]*Pair, error) {
 		}
 		for _, cert := range check.trustedCAs[role] {
 			if samePublicKey(cert.PublicKey, key.Public()) {
-				cas[role] = &Pair{Cert: cert, Key: key}
+				cas[role] = &KeyPair{Cert: cert, Key: key}
 			}
 		}
 	}
@@ -164,7 +164,7 @@ func (d Dir) Issue(m Minter, inventory string, to []nodes.Node, force bool) (iss
 			if issued = append(issued, made); made.State == "kept" {
 				continue
 			}
-			if err := m.Trial(cas[role.authority()], n, role); err != nil {
+			if err := m.CheckCanIssue(cas[role.authority()], n, role); err != nil {
 				return nil, warnings, err
 			}
 			writes = append(writes, func() error {
@@ -185,22 +185,22 @@ func (d Dir) Issue(m Minter, inventory string, to []nodes.Node, force bool) (iss
 }
 
 // issueLeaf makes one certificate and writes it.
-func (d Dir) issueLeaf(m Minter, cas map[CA]*Pair, n nodes.Node, role Leaf, force bool) (*x509.Certificate, error) {
+func (d Dir) issueLeaf(m Minter, cas map[CA]*KeyPair, n nodes.Node, role Leaf, force bool) (*x509.Certificate, error) {
 	dir := d.Node(n.Name)
 	if err := os.MkdirAll(string(dir), 0o700); err != nil {
 		return nil, fmt.Errorf("make the directory of %s: %w", n.Name, err)
 	}
-	pair, err := m.Leaf(cas[role.authority()], role, n.Name, NodeNames(n, role))
+	pair, err := m.NewLeaf(cas[role.authority()], role, n.Name, NodeNames(n, role))
 	if err != nil {
 		return nil, err
 	}
 	return pair.Cert, pair.write(dir.Cert(role), dir.Key(role), force)
 }
 
-// Trial returns an error if clients would reject a certificate that this CA issues for a node. A corporate CA may have
+// CheckCanIssue returns an error if clients would reject a certificate that this CA issues for a node. A corporate CA may have
 // name constraints, and every node certificate also includes the node's name and localhost.
-func (m Minter) Trial(ca *Pair, n nodes.Node, role Leaf) error {
-	leaf, err := m.Leaf(ca, role, n.Name, NodeNames(n, role))
+func (m Minter) CheckCanIssue(ca *KeyPair, n nodes.Node, role Leaf) error {
+	leaf, err := m.NewLeaf(ca, role, n.Name, NodeNames(n, role))
 	if err != nil {
 		return err
 	}
@@ -214,7 +214,7 @@ func (m Minter) Trial(ca *Pair, n nodes.Node, role Leaf) error {
 	return nil
 }
 
-func trustedCerts(cas map[CA]*Pair) map[CA][]*x509.Certificate {
+func trustedCerts(cas map[CA]*KeyPair) map[CA][]*x509.Certificate {
 	trust := map[CA][]*x509.Certificate{}
 	for role, ca := range cas {
 		trust[role] = []*x509.Certificate{ca.Cert}

@@ -94,9 +94,9 @@ func (l *fixture) requireNoFindings() {
 func (l *fixture) minter() Minter { return Minter{Now: l.now, Rand: rand.Reader} }
 
 // ca reads a CA from the disk.
-func (l *fixture) ca(role CA) *Pair {
+func (l *fixture) ca(role CA) *KeyPair {
 	l.t.Helper()
-	return &Pair{Cert: l.cert(l.dir.CACert(role)), Key: must(readKey(l.dir.CAKey(role)))(l.t)}
+	return &KeyPair{Cert: l.cert(l.dir.CACert(role)), Key: must(readKey(l.dir.CAKey(role)))(l.t)}
 }
 
 func (l *fixture) cert(path string) *x509.Certificate {
@@ -105,7 +105,7 @@ func (l *fixture) cert(path string) *x509.Certificate {
 }
 
 // writePair replaces a certificate and its key on the disk.
-func (l *fixture) writePair(p *Pair, certPath, keyPath string) {
+func (l *fixture) writePair(p *KeyPair, certPath, keyPath string) {
 	l.t.Helper()
 	if err := p.write(certPath, keyPath, true); err != nil {
 		l.t.Fatal(err)
@@ -115,7 +115,7 @@ func (l *fixture) writePair(p *Pair, certPath, keyPath string) {
 // replaceLeaf replaces n1's certificate for role with one that ca has signed for the role named by as.
 func (l *fixture) replaceLeaf(ca CA, as, role Leaf, name string, names []string) {
 	l.t.Helper()
-	pair := must(l.minter().Leaf(l.ca(ca), as, name, names))(l.t)
+	pair := must(l.minter().NewLeaf(l.ca(ca), as, name, names))(l.t)
 	l.writePair(pair, l.dir.Node("n1").Cert(role), l.dir.Node("n1").Key(role))
 }
 
@@ -246,7 +246,7 @@ func verifyAs(cert, ca *x509.Certificate, usage x509.ExtKeyUsage, now time.Time)
 // if a node trusts the client CA on routes by mistake.
 func TestClientCACannotSignForRoutes(t *testing.T) {
 	l := newIssuedFixture(t)
-	forged := must(l.minter().Leaf(l.ca(ClientCA), RouteLeaf, "n1", n1Names()))(t)
+	forged := must(l.minter().NewLeaf(l.ca(ClientCA), RouteLeaf, "n1", n1Names()))(t)
 	if !slices.Contains(forged.Cert.ExtKeyUsage, x509.ExtKeyUsageClientAuth) {
 		t.Fatal("the forged leaf does not even ask for clientAuth")
 	}
@@ -300,7 +300,7 @@ func TestVerify(t *testing.T) {
 		{
 			"old and new CA in one file, as during a Rotation",
 			func(l *fixture) {
-				next := must(l.minter().Authority(ClusterCA))(l.t)
+				next := must(l.minter().NewCA(ClusterCA))(l.t)
 				old := must(os.ReadFile(l.dir.CACert(ClusterCA)))(l.t)
 				l.write(l.dir.CACert(ClusterCA),
 					append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: next.Cert.Raw}), old...), 0o644)
@@ -423,8 +423,8 @@ func TestVerify(t *testing.T) {
 		{
 			"a leaf of an unknown authority",
 			func(l *fixture) {
-				unknownCA := must(l.minter().Authority(ClientCA))(l.t)
-				pair := must(l.minter().Leaf(unknownCA, APILeaf, "n1", n1Names()))(l.t)
+				unknownCA := must(l.minter().NewCA(ClientCA))(l.t)
+				pair := must(l.minter().NewLeaf(unknownCA, APILeaf, "n1", n1Names()))(l.t)
 				l.writePair(pair, l.dir.Node("n1").Cert(APILeaf), l.dir.Node("n1").Key(APILeaf))
 			},
 			2, "PKI/n1/api.crt: is not signed by the client CA in PKI",
@@ -515,15 +515,15 @@ func TestVerify(t *testing.T) {
 
 // selfSigned makes a CA certificate for an existing key. change edits it before it is
 // signed.
-func selfSigned(l *fixture, role CA, key *Pair, change func(*x509.Certificate)) *Pair {
+func selfSigned(l *fixture, role CA, key *KeyPair, change func(*x509.Certificate)) *KeyPair {
 	l.t.Helper()
-	template := *must(l.minter().Authority(role))(l.t).Cert
+	template := *must(l.minter().NewCA(role))(l.t).Cert
 	template.PublicKey, template.RawSubject = nil, nil
 	template.SubjectKeyId, template.AuthorityKeyId = nil, nil
 	if change != nil {
 		change(&template)
 	}
-	self := &Pair{Cert: &template, Key: key.Key}
+	self := &KeyPair{Cert: &template, Key: key.Key}
 	return must(l.minter().sign(&template, key.Key, self))(l.t)
 }
 

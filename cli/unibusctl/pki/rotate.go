@@ -40,31 +40,31 @@ type Rotation struct {
 	next  *x509.Certificate // the new CA; nil if none is under way
 }
 
-// Beside returns the path of another generation ("next" or "old") of a secret file.
-func Beside(file, generation string) string {
+// GenerationPath returns the path of another generation ("next" or "old") of a secret file.
+func GenerationPath(file, generation string) string {
 	ext := filepath.Ext(file)
 	return strings.TrimSuffix(file, ext) + "-" + generation + ext
 }
 
-// Succeed makes the next generation of a secret the current one, and keeps the old one. doing describes the operation
+// PromoteNext makes the next generation of a secret the current one, and keeps the old one. doing describes the operation
 // in error messages.
-func Succeed(file, doing string) error {
+func PromoteNext(file, doing string) error {
 	old, err := bus.ReadSecret(file)
 	if err != nil {
 		return err
 	}
-	if err := term.WriteFile(Beside(file, "old"), old, 0o600, true); err != nil {
+	if err := term.WriteFile(GenerationPath(file, "old"), old, 0o600, true); err != nil {
 		return err
 	}
-	if err := os.Rename(Beside(file, "next"), file); err != nil {
+	if err := os.Rename(GenerationPath(file, "next"), file); err != nil {
 		return fmt.Errorf("%s: %w", doing, err)
 	}
 	return nil
 }
 
-// InTurn returns an error if the stage want cannot follow the stage done. used, missing and unused are the error texts
+// CheckStageOrder returns an error if the stage want cannot follow the stage done. used, missing and unused are the error texts
 // for the three possible mistakes.
-func InTurn(done, want, used, missing, unused string) error {
+func CheckStageOrder(done, want, used, missing, unused string) error {
 	switch {
 	case want == StageTrust && done == StageIssue:
 		return bus.E(bus.Conflict, "%s: the stage after issue is retire", used)
@@ -76,9 +76,9 @@ func InTurn(done, want, used, missing, unused string) error {
 	return nil
 }
 
-func (d Dir) nextKeyPath(r CA) string { return Beside(d.CAKey(r), "next") }
+func (d Dir) nextKeyPath(r CA) string { return GenerationPath(d.CAKey(r), "next") }
 
-func (d Dir) oldKeyPath(r CA) string { return Beside(d.CAKey(r), "old") }
+func (d Dir) oldKeyPath(r CA) string { return GenerationPath(d.CAKey(r), "old") }
 
 func (d Dir) Rotation(role CA) (Rotation, error) {
 	r := Rotation{Role: role}
@@ -110,14 +110,14 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 	return r, nil
 }
 
-// Order returns an error if the stage want cannot follow the current one.
-func (r Rotation) Order(want string) error {
-	return InTurn(r.stage, want, fmt.Sprintf("the new %s signs already", r.Role),
+// CheckOrder returns an error if the stage want cannot follow the current one.
+func (r Rotation) CheckOrder(want string) error {
+	return CheckStageOrder(r.stage, want, fmt.Sprintf("the new %s signs already", r.Role),
 		fmt.Sprintf("there is no new %s to issue from", r.Role), fmt.Sprintf("the new %s has signed nothing yet", r.Role))
 }
 
-// After returns the trusted CAs and the signing CA at the end of a stage.
-func (r Rotation) After(stage string) (bundle []*x509.Certificate, signer *x509.Certificate) {
+// TrustAfter returns the trusted CAs and the signing CA at the end of a stage.
+func (r Rotation) TrustAfter(stage string) (bundle []*x509.Certificate, signer *x509.Certificate) {
 	switch {
 	case r.next == nil:
 		return []*x509.Certificate{r.old}, r.old
@@ -129,10 +129,10 @@ func (r Rotation) After(stage string) (bundle []*x509.Certificate, signer *x509.
 	return []*x509.Certificate{r.old, r.next}, r.old
 }
 
-// Overlap returns an error if a certificate change would break connections between nodes or with clients. All nodes
+// CheckTrustOverlap returns an error if a certificate change would break connections between nodes or with clients. All nodes
 // must already trust signer, the CA that will sign. And bundle, the CAs that will be trusted, must verify every
 // certificate that a node still serves or has on disk.
-func Overlap(role CA, bundle []*x509.Certificate, signer *x509.Certificate, states []*State) error {
+func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certificate, states []*State) error {
 	for _, s := range states {
 		if why := s.distrustReason(role, signer); why != "" {
 			e := bus.E(bus.Conflict, "%s does not trust %s: %s", s.Node, signer.Subject.CommonName, why)
@@ -180,14 +180,14 @@ func ReadByServer(name string) bool {
 	return name == caFile(ClusterCA) || strings.HasPrefix(name, "tls/server.") || strings.HasPrefix(name, "tls/route.")
 }
 
-// Turn updates the PKI directory for a rotation stage. After a crash, a second call completes the stage.
-func (d Dir) Turn(m Minter, known []nodes.Node, rotation Rotation, stage string, cas map[CA]*Pair) error {
+// ApplyStage updates the PKI directory for a rotation stage. After a crash, a second call completes the stage.
+func (d Dir) ApplyStage(m Minter, known []nodes.Node, rotation Rotation, stage string, cas map[CA]*KeyPair) error {
 	switch stage {
 	case StageTrust:
 		if rotation.stage != "" {
 			return nil
 		}
-		pair, err := m.Authority(rotation.Role)
+		pair, err := m.NewCA(rotation.Role)
 		if err != nil {
 			return err
 		}
@@ -198,7 +198,7 @@ func (d Dir) Turn(m Minter, known []nodes.Node, rotation Rotation, stage string,
 		return term.WriteFile(d.CACert(rotation.Role), encodeCerts(rotation.old, pair.Cert), 0o644, true)
 	case StageIssue:
 		if rotation.stage == StageTrust {
-			if err := Succeed(d.CAKey(rotation.Role), "switch to the new authority"); err != nil {
+			if err := PromoteNext(d.CAKey(rotation.Role), "switch to the new authority"); err != nil {
 				return err
 			}
 			var err error
@@ -233,7 +233,7 @@ func encodeCerts(certs ...*x509.Certificate) []byte {
 
 // IssueAll makes new certificates in the PKI directory: those that are missing, and
 // those for which due returns true.
-func (d Dir) IssueAll(m Minter, known []nodes.Node, cas map[CA]*Pair, due func(nodes.Node, Leaf, *x509.Certificate) bool) error {
+func (d Dir) IssueAll(m Minter, known []nodes.Node, cas map[CA]*KeyPair, due func(nodes.Node, Leaf, *x509.Certificate) bool) error {
 	for _, n := range known {
 		for _, role := range d.dueLeaves(n, due) {
 			if _, err := d.issueLeaf(m, cas, n, role, true); err != nil {
@@ -260,9 +260,9 @@ func (d Dir) DueFiles(n nodes.Node, due func(nodes.Node, Leaf, *x509.Certificate
 	return out
 }
 
-// Due reports whether a certificate expires soon, or differs from the one that would
+// NeedsRenewal reports whether a certificate expires soon, or differs from the one that would
 // be issued now.
-func (d Dir) Due(now time.Time, inventory string, n nodes.Node, role Leaf, cert *x509.Certificate, cas map[CA]*Pair) bool {
+func (d Dir) NeedsRenewal(now time.Time, inventory string, n nodes.Node, role Leaf, cert *x509.Certificate, cas map[CA]*KeyPair) bool {
 	check := &checker{dir: d, inventory: inventory, trustedCAs: trustedCerts(cas)}
 	s, _ := validity(cert, now)
 	key, err := readKey(d.Node(n.Name).Key(role))

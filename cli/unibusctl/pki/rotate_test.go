@@ -14,7 +14,7 @@ import (
 
 func (l *fixture) advanceRotation(role CA, stage string) {
 	l.t.Helper()
-	l.requireNoError(l.dir.Turn(l.minter(), l.nodes(), l.rotation(role), stage, must(l.dir.Signers(l.now))(l.t)))
+	l.requireNoError(l.dir.ApplyStage(l.minter(), l.nodes(), l.rotation(role), stage, must(l.dir.Signers(l.now))(l.t)))
 }
 
 func (l *fixture) nodes() []nodes.Node {
@@ -79,7 +79,7 @@ func TestRotationStateSurvivesCrashes(t *testing.T) {
 			}
 			// A crash after n1 got its certificate, and before n2 did.
 			other := l.cert(l.dir.Node("n1").Cert(leaf))
-			l.writePair(must(l.minter().Leaf(before, leaf, "n2", NodeNames(l.nodes()[1], leaf)))(t),
+			l.writePair(must(l.minter().NewLeaf(before, leaf, "n2", NodeNames(l.nodes()[1], leaf)))(t),
 				l.dir.Node("n2").Cert(leaf), l.dir.Node("n2").Key(leaf))
 			l.advanceRotation(role, StageIssue)
 			if cert := l.cert(l.dir.Node("n2").Cert(leaf)); !isSignedByAny(cert, []*x509.Certificate{current.next}) {
@@ -91,7 +91,7 @@ func TestRotationStateSurvivesCrashes(t *testing.T) {
 
 			kept := must(os.ReadFile(l.dir.oldKeyPath(role)))(t)
 			l.advanceRotation(role, StageRetire)
-			before = &Pair{Cert: current.next}
+			before = &KeyPair{Cert: current.next}
 			want("")
 			for _, key := range []string{l.dir.oldKeyPath(role), l.dir.nextKeyPath(role)} {
 				if term.Exists(key) {
@@ -112,7 +112,7 @@ func TestRotationStateSurvivesCrashes(t *testing.T) {
 // writeNewKey writes a new private key.
 func (l *fixture) writeNewKey(role CA, path string) {
 	l.t.Helper()
-	l.requireNoError(must(l.minter().Authority(role))(l.t).writeKey(path, true))
+	l.requireNoError(must(l.minter().NewCA(role))(l.t).writeKey(path, true))
 }
 
 func TestRotationStageOrder(t *testing.T) {
@@ -130,7 +130,7 @@ func TestRotationStageOrder(t *testing.T) {
 		{StageIssue, StageIssue, true},
 		{StageIssue, StageRetire, true},
 	} {
-		err := Rotation{Role: ClientCA, stage: test.done}.Order(test.want)
+		err := Rotation{Role: ClientCA, stage: test.done}.CheckOrder(test.want)
 		if (err == nil) != test.allowed || (err != nil && bus.CodeOf(err) != bus.Conflict) {
 			t.Errorf("%s after %q: %v", test.want, test.done, err)
 		}
@@ -148,16 +148,16 @@ func TestOverlap(t *testing.T) {
 	l := newIssuedFixture(t)
 	for _, role := range CAs() {
 		old := l.ca(role)
-		next := must(l.minter().Authority(role))(t)
+		next := must(l.minter().NewCA(role))(t)
 		leaves := []Leaf{ServerLeaf, APILeaf}
 		if role == ClusterCA {
 			leaves = []Leaf{RouteLeaf}
 		}
-		sign := func(ca *Pair, leaf Leaf) *x509.Certificate {
-			return must(l.minter().Leaf(ca, leaf, "n2", []string{"n2"}))(t).Cert
+		sign := func(ca *KeyPair, leaf Leaf) *x509.Certificate {
+			return must(l.minter().NewLeaf(ca, leaf, "n2", []string{"n2"}))(t).Cert
 		}
 		// state returns a node that trusts the given CAs, and serves and stores certificates signed by ca.
-		state := func(ca *Pair, trusts ...*x509.Certificate) *State {
+		state := func(ca *KeyPair, trusts ...*x509.Certificate) *State {
 			s := &State{
 				Node: "n2", trustedCAs: map[CA][]*x509.Certificate{role: trusts},
 				servedCerts: map[Leaf]*x509.Certificate{}, diskCerts: map[Leaf]*x509.Certificate{},
@@ -178,7 +178,7 @@ func TestOverlap(t *testing.T) {
 		halfway.servedCerts[leaves[len(leaves)-1]] = sign(old, leaves[len(leaves)-1])
 		unloaded := state(next, both...)
 		unloaded.diskCerts[leaves[0]] = sign(old, leaves[0])
-		twin := must(l.minter().Authority(role))(t) // has the name of the new CA, but another key
+		twin := must(l.minter().NewCA(role))(t) // has the name of the new CA, but another key
 		twin.Cert.RawSubject = next.Cert.RawSubject
 
 		for name, test := range map[string]struct {
@@ -201,7 +201,7 @@ func TestOverlap(t *testing.T) {
 				if len(states) == 2 && test.want == "" {
 					continue
 				}
-				err := Overlap(role, test.bundle, test.signer, states)
+				err := CheckTrustOverlap(role, test.bundle, test.signer, states)
 				if (test.want == "") != (err == nil) ||
 					(err != nil && (bus.CodeOf(err) != bus.Conflict || !strings.Contains(err.Error(), test.want) ||
 						!strings.Contains(err.Error(), "n2"))) {
@@ -212,7 +212,7 @@ func TestOverlap(t *testing.T) {
 	}
 }
 
-// ServerBehind notices that a running server uses other certificates than its disk
+// StaleServerCerts notices that a running server uses other certificates than its disk
 // has. The digest of the server's configuration does not show this.
 func TestServerBehind(t *testing.T) {
 	l := newIssuedFixture(t)
@@ -243,7 +243,7 @@ func TestServerBehind(t *testing.T) {
 	} {
 		s := state()
 		test.edit(s)
-		if got := s.ServerBehind(); (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
+		if got := s.StaleServerCerts(); (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
 			t.Errorf("%s: %q, want %q", name, got, test.want)
 		}
 	}

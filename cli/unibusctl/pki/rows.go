@@ -32,9 +32,9 @@ type Row struct {
 	timeLeft time.Duration
 }
 
-// Left returns the time until the certificate expires, in days, or in hours below two
+// TimeLeft returns the time until the certificate expires, in days, or in hours below two
 // days.
-func (r Row) Left() string { return formatDays(r.timeLeft) }
+func (r Row) TimeLeft() string { return formatDays(r.timeLeft) }
 
 func newRow(source string, cert *x509.Certificate, now time.Time) Row {
 	left := cert.NotAfter.Sub(now)
@@ -80,7 +80,7 @@ func Rows(dir Dir, known []nodes.Node, now time.Time) []Row {
 	}
 	var rows []Row
 	for _, path := range paths {
-		rows = append(rows, RowsOf(path, now)...)
+		rows = append(rows, FileRows(path, now)...)
 		cert, err := ReadCert(path)
 		if err != nil || cert.IsCA {
 			continue
@@ -94,9 +94,9 @@ func Rows(dir Dir, known []nodes.Node, now time.Time) []Row {
 	return rows
 }
 
-// RowsOf returns all certificates in one file. A CA file contains two while the CA is
+// FileRows returns all certificates in one file. A CA file contains two while the CA is
 // being replaced.
-func RowsOf(path string, now time.Time) []Row {
+func FileRows(path string, now time.Time) []Row {
 	certs, err := ReadCerts(path)
 	if err != nil {
 		role := strings.TrimSuffix(filepath.Base(path), ".crt")
@@ -111,9 +111,9 @@ func RowsOf(path string, now time.Time) []Row {
 
 // PortRow returns the certificate of a live port, with the problems of its dates,
 // names and role.
-func PortRow(shown *nodes.Shown, now time.Time) Row {
+func PortRow(shown *nodes.Handshake, now time.Time) Row {
 	row := newRow(shown.Address, shown.Cert, now)
-	row.Trusts = subjectNames(shown.Accepts)
+	row.Trusts = subjectNames(shown.AcceptedCAs)
 	host, _, _ := net.SplitHostPort(shown.Address)
 	if err := shown.Cert.VerifyHostname(host); err != nil {
 		row.addProblem(term.Critical, "does not name "+host)

@@ -60,9 +60,9 @@ func ReadState(node string, files map[string][]byte) (*State, error) {
 	return s, nil
 }
 
-// Distrusted returns the names of the CAs in a PKI directory that are missing from the node's CA files, because they
+// UntrustedCAs returns the names of the CAs in a PKI directory that are missing from the node's CA files, because they
 // were replaced or are new. A node without a CA file is ignored.
-func (s *State) Distrusted(dir Dir) ([]string, error) {
+func (s *State) UntrustedCAs(dir Dir) ([]string, error) {
 	var out []string
 	for _, role := range CAs() {
 		onDisk, err := ReadCerts(dir.CACert(role))
@@ -78,13 +78,13 @@ func (s *State) Distrusted(dir Dir) ([]string, error) {
 	return out, nil
 }
 
-// See records the certificates and accepted CAs that the node's TLS ports present.
-func (s *State) See(ports []*nodes.Shown) {
+// SetServedCerts records the certificates and accepted CAs that the node's TLS ports present.
+func (s *State) SetServedCerts(ports []*nodes.Handshake) {
 	s.servedCerts = map[Leaf]*x509.Certificate{}
 	for _, p := range ports {
 		s.servedCerts[Leaf(p.Leaf)] = p.Cert
 		if Leaf(p.Leaf) == RouteLeaf {
-			s.acceptedCASubjects = p.Accepts
+			s.acceptedCASubjects = p.AcceptedCAs
 		}
 	}
 }
@@ -159,9 +159,9 @@ func parseCerts(data []byte) ([]*x509.Certificate, error) {
 	return out, nil
 }
 
-// ServerBehind describes the certificates that the node's nats-server still uses although newer ones are on disk, or
+// StaleServerCerts describes the certificates that the node's nats-server still uses although newer ones are on disk, or
 // returns "". The route port reveals the subjects of its trusted CAs; the client CA cannot be observed.
-func (s *State) ServerBehind() string {
+func (s *State) StaleServerCerts() string {
 	for _, role := range []Leaf{ServerLeaf, RouteLeaf} {
 		if d := s.diskCerts[role]; d == nil || !d.Equal(s.servedCerts[role]) {
 			return fmt.Sprintf("shows another %s certificate than %s", role, leafFile(role))
@@ -184,7 +184,7 @@ func sameSubjects(raw [][]byte, certs []*x509.Certificate) bool {
 	return len(without(a, b)) == 0 && len(without(b, a)) == 0
 }
 
-func (s *State) APIBehind() string {
+func (s *State) StaleAPICert() string {
 	if d := s.diskCerts[APILeaf]; d == nil || !d.Equal(s.servedCerts[APILeaf]) {
 		return "shows another api certificate than " + leafFile(APILeaf)
 	}

@@ -76,13 +76,14 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []st
 		if err != nil {
 			return err
 		}
-		bundle, signer := rotation.After("")
-		if err := pki.Overlap(role, bundle, signer, states); err != nil {
+		bundle, signer := rotation.TrustAfter("")
+		if err := pki.CheckTrustOverlap(role, bundle, signer, states); err != nil {
 			return err
 		}
 	}
 	due := func(n nodes.Node, role pki.Leaf, cert *x509.Certificate) bool {
-		return (len(only) == 0 || slices.Contains(only, n.Name)) && (all || r.dir.Due(r.Now(), r.inventory.Path, n, role, cert, cas))
+		return (len(only) == 0 || slices.Contains(only, n.Name)) &&
+			(all || r.dir.NeedsRenewal(r.Now(), r.inventory.Path, n, role, cert, cas))
 	}
 	return r.applyChange(ctx, certRunResult{}, states,
 		func(i int, _ *pki.State) []string { return r.dir.DueFiles(r.inventory.Nodes[i], due) }, func() error {
@@ -129,13 +130,13 @@ func (r *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) 
 		}
 		if err == nil && len(changes) > 0 {
 			if err = h.Send(ctx, changes); err == nil {
-				_, err = h.Place(ctx, "renew", changes, id)
+				_, err = h.InstallChanges(ctx, "renew", changes, id)
 			}
 		}
 		if err != nil {
 			return err
 		}
-		if h.Local() {
+		if h.IsLocal() {
 			r.Say("%s: its certificates have expired, and new ones are in place: reload its nats-server now (SIGHUP)", h.Name)
 			continue
 		}
@@ -169,20 +170,20 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	if err != nil {
 		return err
 	}
-	if err := rotation.Order(stage); err != nil {
+	if err := rotation.CheckOrder(stage); err != nil {
 		return err
 	}
 	states, err := r.readStates(ctx)
 	if err != nil {
 		return err
 	}
-	bundle, signer := rotation.After(stage)
-	if err := pki.Overlap(role, bundle, signer, states); err != nil {
+	bundle, signer := rotation.TrustAfter(stage)
+	if err := pki.CheckTrustOverlap(role, bundle, signer, states); err != nil {
 		return err
 	}
 	run := certRunResult{Authority: role.Name(), Stage: stage}
 	err = r.applyChange(ctx, run, states, func(_ int, s *pki.State) []string { return rotation.Files(stage, s) }, func() error {
-		return r.dir.Turn(r.minter, r.inventory.Nodes, rotation, stage, cas)
+		return r.dir.ApplyStage(r.minter, r.inventory.Nodes, rotation, stage, cas)
 	})
 	if err != nil || !r.Yes {
 		return err
@@ -200,10 +201,10 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	return nil
 }
 
-// readStates reads the state of every node. If one node does not answer, look returns
+// readStates reads the state of every node. If one node does not answer, it returns
 // an error, because a change of certificates could then cut that node off.
 func (r *certDeployer) readStates(ctx context.Context) ([]*pki.State, error) {
-	return nodes.AtOnce(r.hosts, func(h *nodes.Host) (*pki.State, error) {
+	return nodes.MapConcurrently(r.hosts, func(h *nodes.Host) (*pki.State, error) {
 		changes, err := r.diffFiles(ctx, h)
 		if err != nil {
 			return nil, err
@@ -231,11 +232,11 @@ func readCertState(ctx context.Context, inv *nodes.Inventory, h *nodes.Host) (*p
 	if err != nil {
 		return nil, err
 	}
-	ports, err := inv.LookAt(ctx, h.Node)
+	ports, err := inv.ProbePorts(ctx, h.Node)
 	if err != nil {
 		return nil, err
 	}
-	s.See(ports)
+	s.SetServedCerts(ports)
 	return s, nil
 }
 
@@ -266,7 +267,7 @@ func (r *certDeployer) planNodes(states []*pki.State, renewed func(i int, s *pki
 		files := append(slices.Clone(s.Changes), renewed(i, s)...)
 		slices.Sort(files)
 		files = slices.Compact(files)
-		out = append(out, nodeCertResult{Node: s.Node, Files: files, Reload: s.ServerBehind() != "" ||
+		out = append(out, nodeCertResult{Node: s.Node, Files: files, Reload: s.StaleServerCerts() != "" ||
 			slices.ContainsFunc(files, pki.ReadByServer)})
 	}
 	return out
@@ -371,7 +372,7 @@ func (r *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string)
 		if err := h.Send(ctx, changes); err != nil {
 			return b, err
 		}
-		if _, err := h.Place(ctx, "renew", changes, id); err != nil {
+		if _, err := h.InstallChanges(ctx, "renew", changes, id); err != nil {
 			return b, err
 		}
 	}
@@ -379,7 +380,7 @@ func (r *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string)
 	if err != nil {
 		return b, err
 	}
-	if why := s.ServerBehind(); why != "" {
+	if why := s.StaleServerCerts(); why != "" {
 		b.Reload = true
 		r.Say("%s: its server %s: reload", h.Name, why)
 		if err := r.endpoints.AllReady(ctx); err != nil {
@@ -403,10 +404,10 @@ func (r *certDeployer) waitForServedCerts(ctx context.Context, h *nodes.Host, s 
 	wait, cancel := context.WithTimeout(ctx, certLoadTimeout)
 	defer cancel()
 	for {
-		ports, err := r.inventory.LookAt(wait, h.Node)
+		ports, err := r.inventory.ProbePorts(wait, h.Node)
 		if err == nil {
-			s.See(ports)
-			if why := cmp.Or(s.ServerBehind(), s.APIBehind()); why != "" {
+			s.SetServedCerts(ports)
+			if why := cmp.Or(s.StaleServerCerts(), s.StaleAPICert()); why != "" {
 				err = bus.E(bus.Unavailable, "it %s", why).WithHint("on %s: journalctl -u unibus-membership -u unibus-nats", h.Name)
 			} else {
 				err = r.endpoints.AllReady(wait)

@@ -45,8 +45,8 @@ func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, 
 			return "", bus.E(bus.Unavailable, "the gate stays closed: damage was found in %d replicas of %s", n.Damaged,
 				name).WithHint("unibusctl cluster status")
 		case n.Ready:
-		case n.Next != "": // its certificate is rejected, which waiting does not fix
-			return "", bus.E(bus.Unavailable, "%s is not ready: %s", name, n.Error).WithHint("%s", bus.Typed(n.Next))
+		case n.Hint != "": // its certificate is rejected, which waiting does not fix
+			return "", bus.E(bus.Unavailable, "%s is not ready: %s", name, n.Error).WithHint("%s", bus.Typed(n.Hint))
 		case name == except:
 			excepted = true
 		default:
@@ -57,7 +57,7 @@ func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, 
 	if err != nil {
 		return "the streams do not answer: " + err.Error(), nil //nolint:nilerr // a closed gate, not a failed command
 	}
-	verdict := nodes.Judge(health, streams, g.endpoints.ProbeWrites(ctx))
+	verdict := nodes.EvaluateHealth(health, streams, g.endpoints.ProbeWrites(ctx))
 	if verdict.Code > 1 || verdict.Code == 1 && !excepted { // 1 is a warning: a node or a replica is missing
 		return verdict.Line, nil
 	}
@@ -97,7 +97,7 @@ func describeIncompleteStore(inv *nodes.Inventory, stores map[string][]sys.Store
 // waitUntilHealthy returns once checkOnce and doctor both find nothing wrong. Doctor may fail at first, because a
 // killed service keeps its lease for some seconds, and changes wait for that lease.
 func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(g.Patience, gateTimeout))
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(g.GateTimeout, gateTimeout))
 	defer cancel()
 	reported := ""
 	for {
@@ -129,7 +129,7 @@ func (g *healthGate) runDoctor(ctx context.Context, except string) error {
 	o := doctor.Options{Reach: g.endpoints, Inventory: g.inventory, Live: g.Live, Now: g.Now}
 	ctx, cancel := o.WithTimeout(ctx)
 	defer cancel()
-	for _, c := range doctor.Examine(ctx, o).Checks {
+	for _, c := range doctor.Run(ctx, o).Checks {
 		switch {
 		case c.Status == term.OK, c.Status == term.Warning:
 		case except != "" && (c.Node == except || c.Name == "callouts"): // the excepted node's auth service cannot acknowledge changes

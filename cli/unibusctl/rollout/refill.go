@@ -32,7 +32,7 @@ type refillResult struct {
 
 // Refill deletes the JetStream store of one node, so that the other nodes
 // replicate everything to it again. busSeed is the parameter of
-// nodes.Reach.Compare.
+// nodes.Reach.CompareReplicas.
 //
 // A new replica copies the stream's leader, and with it any loss that the leader
 // has. So Refill first checks that the other nodes serve and hold the same
@@ -43,7 +43,7 @@ type refillResult struct {
 // never starts with a half-deleted store. Refill leaves a node unchanged if it is not running, if it merely timed out,
 // or, unless anyway is set, if it has all data. It prints one result. done reports whether the store was rebuilt.
 func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway bool, o Options) (done bool, err error) {
-	o.Patience = cmp.Or(o.Patience, refillTimeout)
+	o.GateTimeout = cmp.Or(o.GateTimeout, refillTimeout)
 	g, err := newHealthGate(c, o)
 	if err != nil {
 		return false, err
@@ -69,7 +69,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		if err := c.Confirm(fmt.Sprintf("empty the store of %s, and fill it from the other nodes?", node)); err != nil {
 			return false, err
 		}
-		if err := h.Empty(ctx); err != nil {
+		if err := h.WipeStore(ctx); err != nil {
 			return false, err
 		}
 		c.Say("%s is empty and starts; the others fill it", node)
@@ -134,7 +134,7 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 		return refillResult{}, err
 	}
 	g.Say("comparing the data of the nodes")
-	compared, err := g.endpoints.Compare(ctx, busSeed)
+	compared, err := g.endpoints.CompareReplicas(ctx, busSeed)
 	if err != nil {
 		return refillResult{}, err
 	}
@@ -209,7 +209,7 @@ const stallTimeout = time.Minute
 // waitForCatchUp waits until the server of a node has caught up or is stuck. Until then its
 // replicas lack messages without being damaged.
 func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
-	ctx, cancel := context.WithTimeout(ctx, g.Patience)
+	ctx, cancel := context.WithTimeout(ctx, g.GateTimeout)
 	defer cancel()
 	logged := false
 	for copied := g.Now(); ; {

@@ -23,9 +23,9 @@ const metaGroup = "_meta_"
 // restarts the node, which sets them aside and copies the stream again. When all three are equal, it ends the node's
 // warning and deletes the files that were set aside.
 //
-// After an interruption the same command continues. busSeed is the parameter of nodes.Reach.Compare.
+// After an interruption the same command continues. busSeed is the parameter of nodes.Reach.CompareReplicas.
 func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed string, o Options) error {
-	o.Patience = cmp.Or(o.Patience, refillTimeout)
+	o.GateTimeout = cmp.Or(o.GateTimeout, refillTimeout)
 	g, err := newHealthGate(c, o)
 	if err != nil {
 		return err
@@ -34,7 +34,7 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, o.Patience)
+	ctx, cancel := context.WithTimeout(ctx, o.GateTimeout)
 	defer cancel()
 	started := c.Now()
 	v, err := g.findStreamDamage(ctx, node, name, busSeed)

@@ -31,9 +31,9 @@ type Options struct {
 	Access    nodes.Access // over ssh, because units are restarted
 	From      string       // name of the first node; empty: the first of the inventory
 
-	Reach    nodes.Reach   // only CA and seeds are used; the URLs come from the inventory
-	Patience time.Duration // limit of each wait for the gate; 0: 120 s
-	Live     doctor.OpenLive
+	Reach       nodes.Reach   // only CA and seeds are used; the URLs come from the inventory
+	GateTimeout time.Duration // limit of each wait for the gate; 0: 120 s
+	Live        doctor.OpenLive
 }
 
 func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
@@ -41,7 +41,7 @@ func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &healthGate{Console: c, Options: o, inventory: inv, endpoints: o.Reach.At(inv)}, nil
+	return &healthGate{Console: c, Options: o, inventory: inv, endpoints: o.Reach.ForInventory(inv)}, nil
 }
 
 // Gate waits until the cluster is healthy enough to take a node down, and returns the number of nodes. On timeout it
@@ -151,7 +151,7 @@ func (g *healthGate) pendingUnits(ctx context.Context, h *nodes.Host, verb strin
 		if current = err == nil && configDigest(runs) == output.Get("config"); verb == "reload" && !current {
 			return []string{natsUnit}, err
 		}
-		// The digest does not cover certificates, so due compares those of the ports
+		// The digest does not cover certificates, so pendingUnits compares those of the ports
 		// with the files. New certificates alone need only a reload, not a restart.
 		why, err := g.describeStaleCerts(ctx, h)
 		switch {
@@ -170,7 +170,7 @@ func (g *healthGate) pendingUnits(ctx context.Context, h *nodes.Host, verb strin
 	}
 	units := []string{}
 	for _, u := range output.Units() {
-		if verb == "restart" || !u.Current() || u.Name == natsUnit && !current {
+		if verb == "restart" || !u.IsCurrent() || u.Name == natsUnit && !current {
 			units = append(units, u.Name)
 		}
 	}
@@ -186,7 +186,7 @@ func (g *healthGate) describeStaleCerts(ctx context.Context, h *nodes.Host) (str
 	if err != nil {
 		return "", err
 	}
-	return s.ServerBehind(), nil
+	return s.StaleServerCerts(), nil
 }
 
 const natsUnit = "unibus-nats"

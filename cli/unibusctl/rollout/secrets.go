@@ -12,12 +12,12 @@ import (
 	"unibus.internal/cli/unibusctl/pki"
 )
 
-// InPlace checks that every node runs with the keys and the configuration of
+// CheckDeployed checks that every node runs with the keys and the configuration of
 // want: its files are the same, its server reports their digest, and its services
 // were started after the files were written. The last check needs ssh. If a node
-// differs, InPlace returns bus.Conflict. It sets Name, Etc and State of want for
+// differs, CheckDeployed returns bus.Conflict. It sets Name, Etc and State of want for
 // each node.
-func InPlace(ctx context.Context, reach nodes.Reach, access nodes.Access, want nodeconf.Node) error {
+func CheckDeployed(ctx context.Context, reach nodes.Reach, access nodes.Access, want nodeconf.Node) error {
 	hosts, err := want.Inventory.Hosts(access)
 	if err != nil {
 		return err
@@ -57,7 +57,7 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *nodes.Host, r n
 	if want := z.Metadata["unibus_config"]; want == "" || !strings.Contains(string(files[i].Data), want) {
 		return bus.E(bus.Conflict, "the server of %s does not run the previous stage yet", h.Name).WithHint(hint)
 	}
-	if h.Local() {
+	if h.IsLocal() {
 		return nil
 	}
 	output, err := h.Run(ctx, "report")
@@ -65,7 +65,7 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *nodes.Host, r n
 		return err
 	}
 	for _, u := range output.Units() {
-		if !u.Current() {
+		if !u.IsCurrent() {
 			return bus.E(bus.Conflict, "on %s, %s does not run with the files on its disk yet", h.Name,
 				u.Name).WithHint("unibusctl cluster rollout upgrade ... --yes")
 		}

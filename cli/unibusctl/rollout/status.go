@@ -18,14 +18,14 @@ const portTimeout = 5 * time.Second
 // not empty, it compares them with the PKI directory; if live is set, also with
 // the nodes' ports. A node that does not answer gets a row with the error.
 func DiskCertificates(ctx context.Context, inv *nodes.Inventory, hosts []*nodes.Host, dir pki.Dir, live bool, now time.Time) []pki.Row {
-	lists, _ := nodes.AtOnce(hosts, func(h *nodes.Host) ([]pki.Row, error) {
+	lists, _ := nodes.MapConcurrently(hosts, func(h *nodes.Host) ([]pki.Row, error) {
 		s, err := readDiskCerts(ctx, h)
 		if err != nil {
 			return []pki.Row{errorRow(h.Name, err)}, nil
 		}
 		if live {
-			if ports, err := inv.LookAt(ctx, h.Node); err == nil { // if it fails, the rows of the ports show the error
-				s.See(ports)
+			if ports, err := inv.ProbePorts(ctx, h.Node); err == nil { // if it fails, the rows of the ports show the error
+				s.SetServedCerts(ports)
 			}
 		}
 		return s.Rows(dir, now), nil
@@ -37,10 +37,10 @@ func DiskCertificates(ctx context.Context, inv *nodes.Inventory, hosts []*nodes.
 // limit for each port; 0 means 5 s. If dir is not empty, it compares them with
 // the PKI directory. A port that does not answer gets a row with the error.
 func PortCertificates(ctx context.Context, ports []nodes.Port, dir pki.Dir, timeout time.Duration, now time.Time) []pki.Row {
-	rows, _ := nodes.AtOnce(ports, func(port nodes.Port) (pki.Row, error) {
+	rows, _ := nodes.MapConcurrently(ports, func(port nodes.Port) (pki.Row, error) {
 		ctx, cancel := context.WithTimeout(ctx, cmp.Or(timeout, portTimeout))
 		defer cancel()
-		shown, err := port.Look(ctx)
+		shown, err := port.Probe(ctx)
 		if err != nil {
 			return errorRow(port.Address, err), nil
 		}
