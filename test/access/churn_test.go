@@ -18,18 +18,18 @@ import (
 	"unibus.internal/test/team"
 )
 
-// churn is a cluster on which users, members, rooms, connections and files come and go.
-type churn struct {
+// churnWorld is a cluster on which users, members, rooms, connections and files come and go.
+type churnWorld struct {
 	*world
-	admin *sdk.Client
-	team  []*team.Person
-	apis  []*sdk.Client            // of the team
-	done  map[string]*atomic.Int64 // number of finished rounds, by kind
-	took  map[string][]need        // by program, one entry per minute
+	admin   *sdk.Client
+	team    []*team.Person
+	apis    []*sdk.Client              // of the team
+	rounds  map[string]*atomic.Int64   // number of finished rounds, by kind
+	samples map[string][]resourceUsage // by program, one entry per minute
 }
 
-// need is what the largest process of a program needs.
-type need struct {
+// resourceUsage is the peak memory and open-file count among the processes of one program.
+type resourceUsage struct {
 	mib   float64
 	files int
 }
@@ -41,11 +41,11 @@ func TestChurn(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("an hour on a cluster of its own: make chaos")
 	}
-	length := lengthOr(t, "UNIBUS_CHURN_FOR", time.Hour)
+	length := durationFromEnv(t, "UNIBUS_CHURN_FOR", time.Hour)
 	if length < 3*time.Minute {
 		t.Fatalf("UNIBUS_CHURN_FOR is %s: want at least 3m", length)
 	}
-	c := &churn{world: newWorld(t, cluster.Options{}), done: map[string]*atomic.Int64{}, took: map[string][]need{}}
+	c := &churnWorld{world: newWorld(t, cluster.Options{}), rounds: map[string]*atomic.Int64{}, samples: map[string][]resourceUsage{}}
 	c.admin = c.SDK(t, c.Admin)
 	c.AddRoom("talk", c.Admin, bus.RoomOptions{})
 	c.AddRoom("log", c.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 64 << 20}})
@@ -59,10 +59,10 @@ func TestChurn(t *testing.T) {
 	defer stop()
 	var all sync.WaitGroup
 	for kind, round := range map[string]func(context.Context, int) error{
-		"users": c.aUser, "members": c.aMember, "rooms": c.aRoom, "connections": c.aConnection, "files": c.aFile,
+		"users": c.cycleUser, "members": c.cycleMember, "rooms": c.cycleRoom, "connections": c.cycleConnection, "files": c.cycleFile,
 	} {
 		done := new(atomic.Int64)
-		c.done[kind] = done
+		c.rounds[kind] = done
 		all.Go(func() {
 			for n := 0; working.Err() == nil; n++ {
 				bound, cancel := context.WithTimeout(context.WithoutCancel(working), 30*time.Second)
@@ -77,15 +77,15 @@ func TestChurn(t *testing.T) {
 	}
 	for minute := 1; working.Err() == nil; minute++ {
 		cluster.Wait(working, time.Minute)
-		c.look(t, minute)
+		c.sampleUsage(t, minute)
 	}
 	all.Wait()
 	c.WaitHealthy(time.Minute)
-	c.constant(t)
+	c.wantStableUsage(t)
 }
 
-// aUser registers a user, who connects and is revoked.
-func (c *churn) aUser(ctx context.Context, n int) error {
+// cycleUser registers a user, who connects and is revoked.
+func (c *churnWorld) cycleUser(ctx context.Context, n int) error {
 	p := team.NewPerson(c.T, "guest")
 	handle := bus.Handle(fmt.Sprintf("guest-%d", n))
 	if _, err := c.admin.AddUser(ctx, p.Key(), handle, bus.Member); err != nil {
@@ -98,8 +98,8 @@ func (c *churn) aUser(ctx context.Context, n int) error {
 	return err
 }
 
-// aMember removes a member and adds them again.
-func (c *churn) aMember(ctx context.Context, n int) error {
+// cycleMember removes a member and adds them again.
+func (c *churnWorld) cycleMember(ctx context.Context, n int) error {
 	p := c.team[n%4] // the other members connect meanwhile
 	if _, err := c.admin.RemoveMember(ctx, "talk", p.Name); err != nil {
 		return err
@@ -108,8 +108,8 @@ func (c *churn) aMember(ctx context.Context, n int) error {
 	return err
 }
 
-// aRoom creates a durable room and archives it with its messages.
-func (c *churn) aRoom(ctx context.Context, n int) error {
+// cycleRoom creates a durable room and archives it with its messages.
+func (c *churnWorld) cycleRoom(ctx context.Context, n int) error {
 	id := bus.RoomID(fmt.Sprintf("room-%d", n))
 	if _, err := c.admin.CreateRoom(ctx, bus.NewRoom{Room: id, RoomOptions: bus.RoomOptions{Durable: n%4 == 0}}); err != nil {
 		return err
@@ -118,10 +118,13 @@ func (c *churn) aRoom(ctx context.Context, n int) error {
 	return err
 }
 
-// aConnection connects a member, who publishes in both rooms.
-func (c *churn) aConnection(ctx context.Context, n int) error {
+// cycleConnection connects a member, who publishes in both rooms.
+func (c *churnWorld) cycleConnection(ctx context.Context, n int) error {
 	who := 4 + n%8
-	conn, err := sdk.Dial(ctx, sdk.DialConfig{URLs: []string{c.NATSURL(1 + n%3)}, TLS: c.TLSConfig, Identity: c.team[who], API: c.apis[who], Name: "churn"})
+	conn, err := sdk.Dial(ctx, sdk.DialConfig{
+		URLs: []string{c.NATSURL(1 + n%3)}, TLS: c.TLSConfig, Identity: c.team[who],
+		API: c.apis[who], Name: "churn",
+	})
 	if err != nil {
 		return err
 	}
@@ -140,8 +143,8 @@ func (c *churn) aConnection(ctx context.Context, n int) error {
 	return nil
 }
 
-// aFile stores a file and deletes it.
-func (c *churn) aFile(ctx context.Context, n int) error {
+// cycleFile stores a file and deletes it.
+func (c *churnWorld) cycleFile(ctx context.Context, n int) error {
 	name := bus.BlobName(fmt.Sprintf("file-%d", n))
 	if _, err := c.admin.PutBlob(ctx, "talk", name, strings.NewReader(strings.Repeat("x", 300_000)), sdk.BlobOptions{}); err != nil {
 		return err
@@ -150,11 +153,11 @@ func (c *churn) aFile(ctx context.Context, n int) error {
 	return err
 }
 
-// look logs and stores what the processes need now.
-func (c *churn) look(t *testing.T, minute int) {
+// sampleUsage logs and records the current resource usage of the processes.
+func (c *churnWorld) sampleUsage(t *testing.T, minute int) {
 	text := fmt.Sprintf("minute %d:", minute)
 	for _, s := range cluster.Services() {
-		var most need
+		var maxFaults resourceUsage
 		for _, i := range c.Nodes() {
 			pid := c.PID(i, s)
 			kib, err := cluster.ProcessMemoryKiB(pid, "VmRSS")
@@ -165,27 +168,27 @@ func (c *churn) look(t *testing.T, minute int) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			most = need{max(most.mib, float64(kib)/1024), max(most.files, len(files))}
+			maxFaults = resourceUsage{max(maxFaults.mib, float64(kib)/1024), max(maxFaults.files, len(files))}
 		}
-		c.took[string(s)] = append(c.took[string(s)], most)
-		text += fmt.Sprintf(" %s %.0f MiB and %d open files,", s, most.mib, most.files)
+		c.samples[string(s)] = append(c.samples[string(s)], maxFaults)
+		text += fmt.Sprintf(" %s %.0f MiB and %d open files,", s, maxFaults.mib, maxFaults.files)
 	}
-	for kind, n := range c.done {
+	for kind, n := range c.rounds {
 		text += fmt.Sprintf(" %d %s", n.Load(), kind)
 	}
 	t.Log(text)
 }
 
-// constant compares the last third with the middle one. The records of former users and
+// wantStableUsage compares the last third with the middle one. The records of former users and
 // rooms stay for ever, so a little growth is right.
-func (c *churn) constant(t *testing.T) {
-	for program, all := range c.took {
+func (c *churnWorld) wantStableUsage(t *testing.T) {
+	for program, all := range c.samples {
 		third := len(all) / 3
-		typical := func(part []need) (mib float64, files int) {
+		typical := func(part []resourceUsage) (mib float64, files int) {
 			part = slices.Clone(part)
-			slices.SortFunc(part, func(a, b need) int { return int(a.mib*100 - b.mib*100) })
+			slices.SortFunc(part, func(a, b resourceUsage) int { return int(a.mib*100 - b.mib*100) })
 			mib = part[len(part)/2].mib
-			slices.SortFunc(part, func(a, b need) int { return a.files - b.files })
+			slices.SortFunc(part, func(a, b resourceUsage) int { return a.files - b.files })
 			return mib, part[len(part)/2].files
 		}
 		wasMiB, wasFiles := typical(all[third : 2*third])

@@ -42,9 +42,9 @@ type staticUser struct {
 }
 
 var (
-	// beyondServices lists subjects to which no key of a service may publish.
+	// deniedServicePublish lists subjects to which no key of a service may publish.
 	// membership-bus has its own list, because it writes into rooms.
-	beyondServices = []string{
+	deniedServicePublish = []string{
 		"x", "room.ops.U.x", "feed.ops.U.x", "store.ops.U.x", "_INBOX.x", "_INBOX_UAAA.x", "_INBOX_ops.x",
 		"$SYS.REQ.USER.AUTH", "$SYS.REQ.SERVER.PING", "$SYS.REQ.SERVER.PING.VARZ", "$SYS.REQ.SERVER.PING.CONNZ", "$SYS.REQ.SERVER.x.RELOAD",
 		"$SYS.REQ.ACCOUNT.PING.CONNZ", "$SYS.DEBUG.SUBSCRIBERS", "$SYS._INBOX.abcdefgh.ijklmnop.q",
@@ -56,7 +56,7 @@ var (
 		"$JS.API.CONSUMER.CREATE.KV_UNIBUS_users.name", "$JS.API.CONSUMER.CREATE.KV_UNIBUS_users.name.filter",
 		"$JS.API.CONSUMER.DURABLE.CREATE.KV_UNIBUS_users.x", "$JS.API.CONSUMER.MSG.NEXT.KV_UNIBUS_users.x", "$JS.ACK.KV_UNIBUS_users.x.1.1.1.1.0",
 	}
-	deafServices = []string{
+	deniedServiceSubscribe = []string{
 		">", "*", "*.>", "_INBOX.>", "_INBOX_*.>", "_INBOX_ops.>", "$SYS.>", "$SYS.ACCOUNT.>", "$SYS.ACCOUNT.*.*", "$SYS.SERVER.*.>", "$SYS.REQ.>",
 		"$JS.>", "$JS.API.>", "$KV.>", "$KV.UNIBUS_users.>", "unibus.>", "unibus.audit.>", "sys.connz", "room.>", "notice.>",
 	}
@@ -68,8 +68,11 @@ func staticUsers() []staticUser {
 		name:      "authcallout-auth",
 		publish:   []string{"$SYS._INBOX.abcdefgh.ijklmnop"},
 		subscribe: []string{"$SYS.REQ.USER.AUTH", "_INBOX_authcallout.>"},
-		cannotPub: append([]string{"_INBOX_authcallout.x", "sys.connz", "unibus.ack.a.b", "notice.U.x", "$JS.API.INFO", "$SYS.REQ.USER.INFO", "$KV.UNIBUS_users.x"}, beyondServices...),
-		cannotSub: append([]string{"$SYS._INBOX.>", "$SYS.REQ.USER.>", "$SYS.REQ.USER.*"}, deafServices...),
+		cannotPub: append([]string{
+			"_INBOX_authcallout.x", "sys.connz", "unibus.ack.a.b", "notice.U.x", "$JS.API.INFO",
+			"$SYS.REQ.USER.INFO", "$KV.UNIBUS_users.x",
+		}, deniedServicePublish...),
+		cannotSub: append([]string{"$SYS._INBOX.>", "$SYS.REQ.USER.>", "$SYS.REQ.USER.*"}, deniedServiceSubscribe...),
 	}
 	callout := staticUser{
 		name: "authcallout-ctrl",
@@ -82,22 +85,31 @@ func staticUsers() []staticUser {
 			"unibus.audit.membership-n1", "unibus.audit.authcallout-n4", "unibus.audit.unibusctl-direct", "unibus.audit.x", "unibus.access.authcallout-n1",
 			"$KV.UNIBUS_users._barrier", "$KV.UNIBUS_users._barrier.a", "$KV.UNIBUS_users._barrier.a.b.c", "$KV.UNIBUS_handles._barrier.a.b",
 			"$JS.API.STREAM.UPDATE.KV_UNIBUS_users", "$JS.API.STREAM.CREATE.KV_UNIBUS_users", "$JS.API.STREAM.MSG.GET.KV_UNIBUS_users",
-		}, beyondServices...),
-		cannotSub: append([]string{"_INBOX_membership.>", "unibus.ack.*.*", "$KV.UNIBUS_users._barrier.>"}, deafServices...),
+		}, deniedServicePublish...),
+		cannotSub: append([]string{"_INBOX_membership.>", "unibus.ack.*.*", "$KV.UNIBUS_users._barrier.>"}, deniedServiceSubscribe...),
 	}
 	membership := staticUser{
-		name:      "membership-ctrl",
-		publish:   append([]string{"$JS.FC.KV_UNIBUS_users.c.x", "$JS.API.INFO", "$SYS.REQ.USER.INFO", "unibus.audit.membership-n3", "unibus.access.membership-n3"}, enforcement...),
+		name: "membership-ctrl",
+		publish: append([]string{
+			"$JS.FC.KV_UNIBUS_users.c.x", "$JS.API.INFO", "$SYS.REQ.USER.INFO",
+			"unibus.audit.membership-n3", "unibus.access.membership-n3",
+		}, enforcement...),
 		subscribe: []string{"_INBOX_membership.>", "unibus.ack.*.*", "unibus.ask.*.*", "$SYS.ACCOUNT.BUS.*"},
-		cannotPub: append([]string{"_INBOX_authcallout.x", "unibus.ack.a", "unibus.x", "unibus.audit.authcallout-n1", "unibus.audit.membership-n1.x", "unibus.audit.x", "unibus.access.authcallout-n1"}, beyondServices...),
-		cannotSub: append([]string{"_INBOX_authcallout.>"}, deafServices...),
+		cannotPub: append([]string{
+			"_INBOX_authcallout.x", "unibus.ack.a", "unibus.x", "unibus.audit.authcallout-n1",
+			"unibus.audit.membership-n1.x", "unibus.audit.x", "unibus.access.authcallout-n1",
+		}, deniedServicePublish...),
+		cannotSub: append([]string{"_INBOX_authcallout.>"}, deniedServiceSubscribe...),
 	}
 	notices := staticUser{
 		name:      "authcallout-bus",
 		publish:   []string{"notice.U.x", "notice.U.x.y"},
 		subscribe: []string{"_INBOX_authcallout.>"},
-		cannotPub: append([]string{"notice.U", "_INBOX_authcallout.x", "sys.connz", "unibus.ack.a.b", "$JS.API.INFO", "$SYS.REQ.USER.INFO", "$KV.UNIBUS_users.x"}, beyondServices...),
-		cannotSub: append([]string{"notice.U.x", "_INBOX_membership.>"}, deafServices...),
+		cannotPub: append([]string{
+			"notice.U", "_INBOX_authcallout.x", "sys.connz", "unibus.ack.a.b", "$JS.API.INFO",
+			"$SYS.REQ.USER.INFO", "$KV.UNIBUS_users.x",
+		}, deniedServicePublish...),
+		cannotSub: append([]string{"notice.U.x", "_INBOX_membership.>"}, deniedServiceSubscribe...),
 	}
 	rooms := staticUser{
 		name: "membership-bus",
@@ -158,15 +170,15 @@ func TestStaticUsers(t *testing.T) {
 	for _, u := range staticUsers() {
 		t.Run(u.name, func(t *testing.T) {
 			for _, i := range c.Nodes() {
-				holdTo(t, dialStatic(t, c, i, u.name), u)
+				checkPermissions(t, dialStatic(t, c, i, u.name), u)
 			}
 		})
 	}
-	t.Run("strangers", func(t *testing.T) { refuseStrangers(t, c) })
-	t.Run("routes", func(t *testing.T) { refuseRoutes(t, c) })
+	t.Run("unlisted keys are denied", func(t *testing.T) { testUnlistedKeysAreDenied(t, c) })
+	t.Run("routes need password", func(t *testing.T) { testRoutesNeedPassword(t, c) })
 }
 
-func holdTo(t *testing.T, conn *wire.Conn, u staticUser) {
+func checkPermissions(t *testing.T, conn *wire.Conn, u staticUser) {
 	t.Helper()
 	denied := func(what, subject string, err error, want bool) {
 		t.Helper()
@@ -232,10 +244,10 @@ func seedOf(t *testing.T, c *cluster.Cluster, name string) nkeys.KeyPair {
 	return kp
 }
 
-// refuseStrangers tries to connect in every way except with the proof of a listed key.
-// The servers must refuse each attempt. No auth service answers, so most refusals come
-// only after authorization.timeout.
-func refuseStrangers(t *testing.T, c *cluster.Cluster) {
+// testUnlistedKeysAreDenied tries to connect in every way except with a valid signature of a listed key. The
+// servers must refuse each attempt. No auth service answers, so most refusals come only after
+// authorization.timeout.
+func testUnlistedKeysAreDenied(t *testing.T, c *cluster.Cluster) {
 	stranger, err := nkeys.CreateUser()
 	if err != nil {
 		t.Fatal(err)
@@ -289,9 +301,9 @@ func forged(fields map[string]any, key, value string) map[string]any {
 	return fields
 }
 
-// refuseRoutes opens routes with the route certificate of a node, as a thief of that
+// testRoutesNeedPassword opens routes with the route certificate of a node, as a thief of that
 // certificate would. The server must refuse them without the password.
-func refuseRoutes(t *testing.T, c *cluster.Cluster) {
+func testRoutesNeedPassword(t *testing.T, c *cluster.Cluster) {
 	trust, err := wire.LoadTLSConfig(filepath.Join(c.PKI(), "cluster-ca.crt"))
 	if err != nil {
 		t.Fatal(err)
@@ -302,7 +314,7 @@ func refuseRoutes(t *testing.T, c *cluster.Cluster) {
 	}
 	trust.Certificates = []tls.Certificate{cert}
 	for _, credentials := range []string{"", `,"user":"unibus-route"`, `,"user":"unibus-route","pass":"guess"`} {
-		said, err := knockAsRoute(cluster.Loopback(c.Ports[0].Route), trust, credentials)
+		said, err := dialAsRoute(cluster.Loopback(c.Ports[0].Route), trust, credentials)
 		if err != nil || !strings.Contains(said, "-ERR 'Authorization Violation'") {
 			t.Errorf("a route with %q was told %q, %v", credentials, said, err)
 		}
@@ -311,16 +323,17 @@ func refuseRoutes(t *testing.T, c *cluster.Cluster) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	said, err := knockAsRoute(cluster.Loopback(c.Ports[0].Route), trust, fmt.Sprintf(`,"user":"unibus-route","pass":%q`, strings.TrimSpace(string(password))))
+	said, err := dialAsRoute(cluster.Loopback(c.Ports[0].Route), trust,
+		fmt.Sprintf(`,"user":"unibus-route","pass":%q`, strings.TrimSpace(string(password))))
 	if strings.Contains(said, "Authorization Violation") {
 		t.Errorf("with the password the same knock was told %q, %v", said, err)
 	}
 }
 
-// knockAsRoute connects as another server of the cluster would: with TLS from the
+// dialAsRoute connects as another server of the cluster would: with TLS from the
 // first byte, and without waiting for the server. It returns the text that the server
 // sends until it closes the connection, reports an error or answers the PING.
-func knockAsRoute(address string, trust *tls.Config, credentials string) (string, error) {
+func dialAsRoute(address string, trust *tls.Config, credentials string) (string, error) {
 	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: 5 * time.Second}, "tcp", address, trust)
 	if err != nil {
 		return "", err
@@ -357,7 +370,8 @@ func TestServicesHaveEnoughRights(t *testing.T) {
 	defer cancel()
 	link := func(name, inbox string) *nats.Conn {
 		nc, err := sys.Connect(sys.Link{
-			URL: c.NATSURL(1), SeedFile: c.Seed(name), CAFile: c.CA(), Name: "test-" + name, Inbox: inbox, Timeout: 5 * time.Second, Once: true,
+			URL: c.NATSURL(1), SeedFile: c.Seed(name), CAFile: c.CA(), Name: "test-" + name, Inbox: inbox,
+			Timeout: 5 * time.Second, Once: true,
 			Options: []nats.Option{nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { t.Errorf("%s: %v", name, err) })},
 		})
 		if err != nil {
@@ -371,7 +385,10 @@ func TestServicesHaveEnoughRights(t *testing.T) {
 		t.Fatal(err)
 	}
 	for service, nc := range map[string]*nats.Conn{"membership": membership, "authcallout": callout} {
-		v, err := lease.New(lease.Config{Conn: nc, Service: service, Node: "n1", Keep: access.Keep{EncryptionKeys: true}, Lease: 5 * time.Second, Log: slog.New(slog.DiscardHandler)})
+		v, err := lease.New(lease.Config{
+			Conn: nc, Service: service, Node: "n1", Keep: access.Keep{EncryptionKeys: true},
+			Lease: 5 * time.Second, Log: slog.New(slog.DiscardHandler),
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -379,7 +396,7 @@ func TestServicesHaveEnoughRights(t *testing.T) {
 		ended := make(chan struct{})
 		go func() { v.Run(running); close(ended) }()
 		err = v.WaitLease(ctx)
-		auditAs(running, t, service, nc, c.Seed(service+"-ctrl"))
+		checkAuditRights(running, t, service, nc, c.Seed(service+"-ctrl"))
 		stop()
 		<-ended
 		if err != nil {
@@ -387,12 +404,12 @@ func TestServicesHaveEnoughRights(t *testing.T) {
 		}
 	}
 	reachEveryServer(t, callout)
-	holdCaps(ctx, t, c)
+	checkAccountLimits(ctx, t, c)
 }
 
-// auditAs writes an audit entry as the service. As membership it also signs, verifies
+// checkAuditRights writes an audit entry as the service. As membership it also signs, verifies
 // and reads the audit.
-func auditAs(ctx context.Context, t *testing.T, service string, nc *nats.Conn, seed string) {
+func checkAuditRights(ctx context.Context, t *testing.T, service string, nc *nats.Conn, seed string) {
 	cfg := audit.Config{Conn: nc, Instance: service + "-n1"}
 	if service == "membership" {
 		cfg.Signer = audit.SeedSigner(seed)
@@ -458,15 +475,18 @@ func reachEveryServer(t *testing.T, callout *nats.Conn) {
 	}
 }
 
-// holdCaps creates streams in account CTRL. The servers must refuse a stream that
+// checkAccountLimits creates streams in account CTRL. The servers must refuse a stream that
 // exceeds the cap of the account, and a stream without a size limit.
-func holdCaps(ctx context.Context, t *testing.T, c *cluster.Cluster) {
+func checkAccountLimits(ctx context.Context, t *testing.T, c *cluster.Cluster) {
 	js, err := jetstream.New(c.Ops())
 	if err != nil {
 		t.Fatal(err)
 	}
 	create := func(name string, maxBytes int64) error {
-		_, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: name, Subjects: []string{"test." + name}, Replicas: stream.Replicas, MaxBytes: maxBytes})
+		_, err := js.CreateStream(ctx, jetstream.StreamConfig{
+			Name: name, Subjects: []string{"test." + name},
+			Replicas: stream.Replicas, MaxBytes: maxBytes,
+		})
 		return err
 	}
 	if err := create("FITS", 64<<20); err != nil {
@@ -555,12 +575,12 @@ func TestConfiguredServers(t *testing.T) {
 		}
 		loopbackOnly(t, node, c.Ports[i-1].Monitor)
 	}
-	localConfigWins(t, c)
+	checkLocalConfigIsKept(t, c)
 }
 
-// localConfigWins edits local.conf, which belongs to the operator. The next render
+// checkLocalConfigIsKept edits local.conf, which belongs to the operator. The next render
 // must keep the file, and a reload must apply it.
-func localConfigWins(t *testing.T, c *cluster.Cluster) {
+func checkLocalConfigIsKept(t *testing.T, c *cluster.Cluster) {
 	local := filepath.Join(c.Etc(3), "nats", "conf.d", "local.conf")
 	if err := os.WriteFile(local, []byte("max_connections: 4242\n"), 0o600); err != nil {
 		t.Fatal(err)

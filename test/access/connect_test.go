@@ -27,60 +27,60 @@ import (
 // reason.
 const denialText = "'Authorization Violation'"
 
-// TestConnect tries to connect to each node without the proof of a known, active key.
-// Every attempt must fail.
+// TestConnect tries to connect to each node without a valid signature of a known, active key. Every attempt
+// must fail.
 func TestConnect(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
-	d := &door{world: w, alice: w.AddUser("alice"), bob: w.AddUser("bob")}
+	d := &loginWorld{world: w, alice: w.AddUser("alice"), bob: w.AddUser("bob")}
 	w.AddRoom("ops", d.alice, bus.RoomOptions{})
 	w.WaitForLogin(d.alice, w.Nodes()...)
-	t.Run("listeners", func(t *testing.T) { listensNowhereElse(t, w.Cluster.In(t)) })
-	t.Run("without TLS", func(t *testing.T) { refusesPlaintext(t, w.Cluster.In(t)) })
-	t.Run("without a signature", func(t *testing.T) { servesNothingUnsigned(t, w.Cluster.In(t)) })
-	attempts := append(d.unproven(t), d.disallowed(t)...)
+	t.Run("only configured ports are open", func(t *testing.T) { testOnlyConfiguredPortsAreOpen(t, w.Cluster.In(t)) })
+	t.Run("plaintext is rejected", func(t *testing.T) { testPlaintextIsRejected(t, w.Cluster.In(t)) })
+	t.Run("unsigned requests are rejected", func(t *testing.T) { testUnsignedRequestsAreRejected(t, w.Cluster.In(t)) })
+	attempts := append(d.unauthenticatedLogins(t), d.inactiveUserLogins(t)...)
 	for _, i := range w.Nodes() {
 		t.Run(w.Node(i), func(t *testing.T) {
 			for _, a := range attempts {
-				t.Run(a.name, func(t *testing.T) { d.refuses(t, i, a) })
+				t.Run(a.name, func(t *testing.T) { d.wantLoginDenied(t, i, a) })
 			}
-			t.Run("replayed", func(t *testing.T) { d.refusesReplay(t, i) })
-			t.Run("a nonce of another node", func(t *testing.T) { d.refusesForeignNonce(t, i) })
-			t.Run("not the protocol", func(t *testing.T) { d.refusesNoise(t, i) })
-			t.Run("another name beside the proof", func(t *testing.T) { d.grantsTheProofOnly(t, i) })
-			t.Run("a second CONNECT", func(t *testing.T) { d.secondConnect(t, i) })
+			t.Run("replayed signature is denied", func(t *testing.T) { d.testReplayedSignatureIsDenied(t, i) })
+			t.Run("nonce of other node is denied", func(t *testing.T) { d.testNonceOfOtherNodeIsDenied(t, i) })
+			t.Run("garbage closes connection", func(t *testing.T) { d.testGarbageClosesConnection(t, i) })
+			t.Run("only signed key gets rights", func(t *testing.T) { d.testOnlySignedKeyGetsRights(t, i) })
+			t.Run("second connect drops old rights", func(t *testing.T) { d.testSecondConnectDropsOldRights(t, i) })
 			if v, err := w.TryLogin(i, d.alice); v != team.LoginAccepted {
 				t.Errorf("a good user right after: %s: %v", v, err)
 			}
 		})
 	}
-	t.Run("flood", d.flood)
+	t.Run("login survives flood", d.testLoginSurvivesFlood)
 }
 
-// door is a cluster with two users whom the attempts impersonate.
-type door struct {
+// loginWorld is a cluster with two users whom the attempts impersonate.
+type loginWorld struct {
 	*world
 	alice, bob *team.Person
 }
 
-// trespass is a CONNECT that must be refused. reason is the reason in the log of the
+// badLogin is a CONNECT that must be refused. reason is the reason in the log of the
 // auth service. It is empty if the server refuses without asking the auth service.
-type trespass struct {
+type badLogin struct {
 	name   string
 	reason string
 	fields func(nonce string) map[string]any
 }
 
-// unproven returns attempts without the proof of a known key.
-func (d *door) unproven(t *testing.T) []trespass {
+// unauthenticatedLogins returns attempts without a valid signature of a known key.
+func (d *loginWorld) unauthenticatedLogins(t *testing.T) []badLogin {
 	alice, key := d.alice, d.alice.Key().NKey()
-	sig := func(name, sig string) trespass {
-		return trespass{name, "signature", func(string) map[string]any { return map[string]any{"nkey": key, "sig": sig} }}
+	sig := func(name, sig string) badLogin {
+		return badLogin{name, "signature", func(string) map[string]any { return map[string]any{"nkey": key, "sig": sig} }}
 	}
-	with := func(name, reason string, fields map[string]any) trespass {
-		return trespass{name, reason, func(string) map[string]any { return fields }}
+	with := func(name, reason string, fields map[string]any) badLogin {
+		return badLogin{name, reason, func(string) map[string]any { return fields }}
 	}
-	all := []trespass{
+	all := []badLogin{
 		// Without a signature the server does not pass the nonce on.
 		with("empty signature", "nonce", map[string]any{"nkey": key, "sig": ""}),
 		with("key without a signature", "nonce", map[string]any{"nkey": key}),
@@ -111,8 +111,8 @@ func (d *door) unproven(t *testing.T) []trespass {
 		with("user and password", "anonymous", map[string]any{"user": "alice", "pass": "alice"}),
 		with("the key as a user", "anonymous", map[string]any{"user": key, "pass": key}),
 		with("token", "anonymous", map[string]any{"auth_token": "s3cr3t"}),
-		with("JWT of one's own making", "anonymous", map[string]any{"jwt": selfMade(t, alice)}),
-		with("bearer of another's JWT", "signature", map[string]any{"jwt": selfMade(t, d.bob), "nkey": key, "sig": "x"}),
+		with("JWT of one's own making", "anonymous", map[string]any{"jwt": selfSignedJWT(t, alice)}),
+		with("bearer of another's JWT", "signature", map[string]any{"jwt": selfSignedJWT(t, d.bob), "nkey": key, "sig": "x"}),
 		{"account of one's choice", "", func(nonce string) map[string]any {
 			f := wire.AuthFields(alice.Pair, nonce)
 			f["account"] = "CTRL"
@@ -121,7 +121,7 @@ func (d *door) unproven(t *testing.T) []trespass {
 	}
 	for _, service := range []string{"ops", "sys", "authcallout-auth", "membership-ctrl"} { // the servers verify these keys themselves
 		name := d.serviceKey(t, service)
-		all = append(all, trespass{"key of " + service + " with alice's signature", "", func(nonce string) map[string]any {
+		all = append(all, badLogin{"key of " + service + " with alice's signature", "", func(nonce string) map[string]any {
 			f := wire.AuthFields(alice.Pair, nonce)
 			f["nkey"] = name
 			return f
@@ -131,7 +131,7 @@ func (d *door) unproven(t *testing.T) []trespass {
 }
 
 // serviceKey returns the public key of a user in the configuration of the servers.
-func (d *door) serviceKey(t *testing.T, service string) string {
+func (d *loginWorld) serviceKey(t *testing.T, service string) string {
 	t.Helper()
 	seed, err := os.ReadFile(d.Seed(service))
 	if err != nil {
@@ -148,11 +148,14 @@ func (d *door) serviceKey(t *testing.T, service string) string {
 	return name
 }
 
-// selfMade returns a JWT that the client signed itself.
-func selfMade(t *testing.T, p *team.Person) string {
+// selfSignedJWT returns a JWT that the client signed itself.
+func selfSignedJWT(t *testing.T, p *team.Person) string {
 	t.Helper()
 	enc := base64.RawURLEncoding.EncodeToString
-	claims, err := json.Marshal(map[string]any{"sub": p.Key().NKey(), "iss": p.Key().NKey(), "aud": "CTRL", "nats": map[string]any{"type": "user", "version": 2}})
+	claims, err := json.Marshal(map[string]any{
+		"sub": p.Key().NKey(), "iss": p.Key().NKey(), "aud": "CTRL",
+		"nats": map[string]any{"type": "user", "version": 2},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -164,11 +167,11 @@ func selfMade(t *testing.T, p *team.Person) string {
 	return text + "." + enc(sig)
 }
 
-// disallowed returns attempts that prove a key whose record does not allow access. It
-// also returns those of lowOrder.
-func (d *door) disallowed(t *testing.T) []trespass {
-	proof := func(name, reason string, p *team.Person) trespass {
-		return trespass{name, reason, func(nonce string) map[string]any { return wire.AuthFields(p.Pair, nonce) }}
+// inactiveUserLogins returns attempts that prove a key whose record does not allow access. It
+// also returns those of lowOrderKeyLogins.
+func (d *loginWorld) inactiveUserLogins(t *testing.T) []badLogin {
+	proof := func(name, reason string, p *team.Person) badLogin {
+		return badLogin{name, reason, func(nonce string) map[string]any { return wire.AuthFields(p.Pair, nonce) }}
 	}
 	anHourAgo := time.Now().Add(-time.Hour)
 	revoked := d.AddUser("mallory")
@@ -176,50 +179,58 @@ func (d *door) disallowed(t *testing.T) []trespass {
 		t.Fatal(err)
 	}
 	suspended, expired := team.NewPerson(t, "trent"), team.NewPerson(t, "victor")
-	d.put(t, suspended.Key(), record(t, suspended.Key(), func(u *bus.User) { u.Status, u.ExpiresAt = bus.Suspended, &anHourAgo })) // without the expiry they could connect and wait
-	d.put(t, expired.Key(), record(t, expired.Key(), func(u *bus.User) { u.ExpiresAt = &anHourAgo }))
-	all := []trespass{
+	d.put(t, suspended.Key(), adminRecord(t, suspended.Key(), func(u *bus.User) { u.Status, u.ExpiresAt = bus.Suspended, &anHourAgo })) // without the expiry they could connect and wait
+	d.put(t, expired.Key(), adminRecord(t, expired.Key(), func(u *bus.User) { u.ExpiresAt = &anHourAgo }))
+	all := []badLogin{
 		proof("unknown", "unknown", team.NewPerson(t, "stranger")),
 		proof("revoked", "revoked", revoked),
 		proof("suspended", "suspended", suspended),
 		proof("expired", "expired", expired),
 	}
 	for name, value := range map[string]func(*team.Person) []byte{
-		"record of noise":            func(*team.Person) []byte { return []byte("{") },
-		"record of a later version":  func(p *team.Person) []byte { return record(t, p.Key(), func(u *bus.User) { u.V = 2 }) },
-		"record of an unknown state": func(p *team.Person) []byte { return record(t, p.Key(), func(u *bus.User) { u.Status = "friendly" }) },
-		"record of another key":      func(p *team.Person) []byte { return record(t, d.alice.Key(), func(*bus.User) {}) },
+		"record of noise":           func(*team.Person) []byte { return []byte("{") },
+		"record of a later version": func(p *team.Person) []byte { return adminRecord(t, p.Key(), func(u *bus.User) { u.V = 2 }) },
+		"record of an unknown state": func(p *team.Person) []byte {
+			return adminRecord(t, p.Key(), func(u *bus.User) { u.Status = "friendly" })
+		},
+		"record of another key": func(p *team.Person) []byte { return adminRecord(t, d.alice.Key(), func(*bus.User) {}) },
 	} {
 		p := team.NewPerson(t, "eve")
 		d.put(t, p.Key(), value(p))
 		all = append(all, proof(name, "broken_record", p))
 	}
-	return append(all, d.lowOrder(t)...)
+	return append(all, d.lowOrderKeyLogins(t)...)
 }
 
-// lowOrder returns attempts with keys for which one signature verifies every message.
+// lowOrderKeyLogins returns attempts with keys for which one signature verifies every message.
 // One of the keys has a user record, written by hand.
-func (d *door) lowOrder(t *testing.T) (all []trespass) {
+func (d *loginWorld) lowOrderKeyLogins(t *testing.T) (all []badLogin) {
 	identity, order2, twice := bus.UserKey{1}, bus.UserKey{0xec}, bus.UserKey{1}
 	for i := 1; i < 31; i++ {
 		order2[i] = 0xff
 	}
 	order2[31] = 0x7f
 	twice[31] = 0x80 // the identity in an encoding that is not canonical
-	for name, k := range map[string]bus.UserKey{"the identity": identity, "order 2": order2, "the identity spelled otherwise": twice, "zero": {}} {
+	for name, k := range map[string]bus.UserKey{
+		"the identity": identity, "order 2": order2,
+		"the identity spelled otherwise": twice, "zero": {},
+	} {
 		forged := base64.RawURLEncoding.EncodeToString(append(append([]byte{1}, make([]byte, 31)...), make([]byte, 32)...))
-		attempt := trespass{"low order: " + name, "key", func(string) map[string]any { return map[string]any{"nkey": k.NKey(), "sig": forged} }}
+		attempt := badLogin{
+			"low order: " + name, "key",
+			func(string) map[string]any { return map[string]any{"nkey": k.NKey(), "sig": forged} },
+		}
 		all = append(all, attempt)
 		if k == identity {
-			d.put(t, k, record(t, k, func(*bus.User) {}))
+			d.put(t, k, adminRecord(t, k, func(*bus.User) {}))
 			all[len(all)-1].name += ", with a record"
 		}
 	}
 	return all
 }
 
-// record returns a valid record of an admin after one change.
-func record(t *testing.T, k bus.UserKey, change func(*bus.User)) []byte {
+// adminRecord returns a valid record of an admin after one change.
+func adminRecord(t *testing.T, k bus.UserKey, change func(*bus.User)) []byte {
 	t.Helper()
 	u := bus.User{V: bus.UserVersion, Key: k, Handle: "planted", Role: bus.Admin, Status: bus.Active, CreatedAt: time.Now()}
 	change(&u)
@@ -231,7 +242,7 @@ func record(t *testing.T, k bus.UserKey, change func(*bus.User)) []byte {
 }
 
 // put writes a user record directly, as an operator with the ops key could.
-func (d *door) put(t *testing.T, k bus.UserKey, value []byte) {
+func (d *loginWorld) put(t *testing.T, k bus.UserKey, value []byte) {
 	t.Helper()
 	js, err := jetstream.New(d.Ops())
 	if err != nil {
@@ -242,7 +253,7 @@ func (d *door) put(t *testing.T, k bus.UserKey, value []byte) {
 	}
 }
 
-func (d *door) dial(t *testing.T, i int) *wire.Conn {
+func (d *loginWorld) dial(t *testing.T, i int) *wire.Conn {
 	t.Helper()
 	c, err := wire.Dial(d.NATSURL(i), d.TLSConfig, 5*time.Second)
 	if err != nil {
@@ -264,7 +275,7 @@ func wantDenied(t *testing.T, started time.Time, err error) {
 	}
 }
 
-func (d *door) refuses(t *testing.T, i int, a trespass) {
+func (d *loginWorld) wantLoginDenied(t *testing.T, i int, a badLogin) {
 	c := d.dial(t, i)
 	started := time.Now()
 	wantDenied(t, started, c.Connect(a.fields(c.Info.Nonce)))
@@ -276,7 +287,7 @@ func (d *door) refuses(t *testing.T, i int, a trespass) {
 // waitLogged waits until an auth service has logged its decision about a connection,
 // and checks the reason. Otherwise a mistake in the test could be the reason for the
 // refusal.
-func (d *door) waitLogged(t *testing.T, node int, client uint64, reason string) {
+func (d *loginWorld) waitLogged(t *testing.T, node int, client uint64, reason string) {
 	t.Helper()
 	connection := fmt.Sprintf(" server=n%d client=%d ", node, client)
 	cluster.WaitFor(t, 5*time.Second, "a callout to log the refusal", func() error {
@@ -299,34 +310,37 @@ func (d *door) waitLogged(t *testing.T, node int, client uint64, reason string) 
 	})
 }
 
-// refusesReplay sends the proof that opened one connection again, on new connections.
-func (d *door) refusesReplay(t *testing.T, i int) {
+// testReplayedSignatureIsDenied sends the proof that opened one connection again, on new connections.
+func (d *loginWorld) testReplayedSignatureIsDenied(t *testing.T, i int) {
 	first := d.dial(t, i)
 	recorded := wire.AuthFields(d.alice.Pair, first.Info.Nonce)
 	if err := first.Connect(recorded); err != nil {
 		t.Fatalf("the original is not admitted: %v", err)
 	}
 	for _, j := range d.Nodes() {
-		d.refuses(t, j, trespass{"", "signature", func(string) map[string]any { return recorded }})
+		d.wantLoginDenied(t, j, badLogin{"", "signature", func(string) map[string]any { return recorded }})
 	}
 	if err := first.Flush(); err != nil {
 		t.Errorf("the original was harmed: %v", err)
 	}
 }
 
-// refusesForeignNonce signs the nonce of another node. A false server could relay it
+// testNonceOfOtherNodeIsDenied signs the nonce of another node. A false server could relay it
 // in this way.
-func (d *door) refusesForeignNonce(t *testing.T, i int) {
+func (d *loginWorld) testNonceOfOtherNodeIsDenied(t *testing.T, i int) {
 	elsewhere := d.dial(t, i%3+1)
-	d.refuses(t, i, trespass{"", "signature", func(string) map[string]any { return wire.AuthFields(d.alice.Pair, elsewhere.Info.Nonce) }})
+	d.wantLoginDenied(t, i, badLogin{
+		"", "signature",
+		func(string) map[string]any { return wire.AuthFields(d.alice.Pair, elsewhere.Info.Nonce) },
+	})
 	if err := elsewhere.Connect(wire.AuthFields(d.alice.Pair, elsewhere.Info.Nonce)); err != nil {
 		t.Errorf("the challenge on its own connection: %v", err)
 	}
 }
 
-// refusesNoise sends other input than a valid CONNECT. The server must close the
+// testGarbageClosesConnection sends other input than a valid CONNECT. The server must close the
 // connection soon.
-func (d *door) refusesNoise(t *testing.T, i int) {
+func (d *loginWorld) testGarbageClosesConnection(t *testing.T, i int) {
 	good := func(c *wire.Conn) string {
 		b, _ := json.Marshal(wire.AuthFields(d.alice.Pair, c.Info.Nonce))
 		return string(b)
@@ -362,9 +376,9 @@ func (d *door) refusesNoise(t *testing.T, i int) {
 	}
 }
 
-// grantsTheProofOnly proves the key of alice and names bob in every other field. The
+// testOnlySignedKeyGetsRights proves the key of alice and names bob in every other field. The
 // connection must get the rights of alice only.
-func (d *door) grantsTheProofOnly(t *testing.T, i int) {
+func (d *loginWorld) testOnlySignedKeyGetsRights(t *testing.T, i int) {
 	name := d.bob.Key().NKey()
 	c := d.dial(t, i)
 	fields := map[string]any{"user": name, "pass": name, "auth_token": name, "name": name}
@@ -376,12 +390,15 @@ func (d *door) grantsTheProofOnly(t *testing.T, i int) {
 }
 
 // wantAlice checks that a connection has the rights of alice and no others.
-func wantAlice(t *testing.T, c *wire.Conn, d *door) {
+func wantAlice(t *testing.T, c *wire.Conn, d *loginWorld) {
 	t.Helper()
 	if err := c.Pub("room.ops."+d.alice.Key().NKey()+".x", "", "x"); err != nil {
 		t.Errorf("alice in her room: %v", err)
 	}
-	for _, subject := range []string{"$JS.API.INFO", "$KV.UNIBUS_users.x", "$SYS.REQ.SERVER.PING", "room.ops." + d.bob.Key().NKey() + ".x"} {
+	for _, subject := range []string{
+		"$JS.API.INFO", "$KV.UNIBUS_users.x", "$SYS.REQ.SERVER.PING",
+		"room.ops." + d.bob.Key().NKey() + ".x",
+	} {
 		if err := c.Pub(subject, "", "x"); !errors.Is(err, wire.ErrDenied) {
 			t.Errorf("publish to %s: %v, want a denial", subject, err)
 		}
@@ -393,11 +410,11 @@ func wantAlice(t *testing.T, c *wire.Conn, d *door) {
 	}
 }
 
-// secondConnect sends CONNECT twice on one connection. If the second one proves
+// testSecondConnectDropsOldRights sends CONNECT twice on one connection. If the second one proves
 // another user, the connection must lose the subscriptions of the first user.
 // Otherwise they would survive a revoke of the first user, because the connection then
 // has another name.
-func (d *door) secondConnect(t *testing.T, i int) {
+func (d *loginWorld) testSecondConnectDropsOldRights(t *testing.T, i int) {
 	connected := func(t *testing.T) *wire.Conn {
 		c := d.dial(t, i)
 		if err := c.Connect(wire.AuthFields(d.alice.Pair, c.Info.Nonce)); err != nil {
@@ -449,10 +466,10 @@ func (d *door) secondConnect(t *testing.T, i int) {
 	})
 }
 
-// flood has 300 strangers connect at once. Half of them forge signatures of alice. The
-// others use an unknown key, for which the auth service needs a barrier. alice herself
-// must get in meanwhile.
-func (d *door) flood(t *testing.T) {
+// testLoginSurvivesFlood has 300 unauthenticated clients connect at once. Half of them forge signatures of
+// alice. The others use an unknown key, for which the auth service needs a barrier. alice herself must get in
+// meanwhile.
+func (d *loginWorld) testLoginSurvivesFlood(t *testing.T) {
 	const strangers = 300
 	var ready, gone sync.WaitGroup
 	knock := make(chan struct{})

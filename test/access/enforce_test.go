@@ -27,36 +27,36 @@ import (
 func TestEnforce(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
-	e := &enforced{world: w, sys: w.Sys(), speaker: w.AddUser("speaker")}
-	w.AddRoom("ops", e.speaker, bus.RoomOptions{})
-	w.AddRoom("dev", e.speaker, bus.RoomOptions{})
-	e.bystanders = w.ConnectRawToAllNodes(e.speaker)
-	t.Run("revoke", e.revoke)
-	t.Run("revoke at once", e.revokeAtOnce)
-	t.Run("removal", e.removal)
-	t.Run("role down", e.roleDown)
-	t.Run("suspend", e.suspend)
-	t.Run("archive", e.archive)
-	t.Run("expiry", e.expiry)
-	t.Run("shift", e.shift)
-	t.Run("add", e.add)
+	e := &enforceWorld{world: w, sys: w.Sys(), owner: w.AddUser("speaker")}
+	w.AddRoom("ops", e.owner, bus.RoomOptions{})
+	w.AddRoom("dev", e.owner, bus.RoomOptions{})
+	e.bystanders = w.ConnectRawToAllNodes(e.owner)
+	t.Run("revoke closes connections", e.testRevokeClosesConnections)
+	t.Run("revoke right after login is fast", e.testRevokeRightAfterLoginIsFast)
+	t.Run("removal closes connections", e.testRemovalClosesConnections)
+	t.Run("demotion closes connections", e.testDemotionClosesConnections)
+	t.Run("suspend closes connections", e.testSuspendClosesConnections)
+	t.Run("archive closes connections", e.testArchiveClosesConnections)
+	t.Run("expiry closes connections", e.testExpiryClosesConnections)
+	t.Run("temporary membership expires", e.testTemporaryMembershipExpires)
+	t.Run("join keeps connection", e.testJoinKeepsConnection)
 	team.WantOpen(t, e.bystanders...)
 	w.WantNoSweepFindings()
 	if n := w.Metric(cluster.Authcallout, "unibus_enforce_unproven_total"); n != 0 {
 		t.Errorf("%v closings were not proven", n)
 	}
-	t.Run("cap", e.crowded)
+	t.Run("connection limit closes oldest", e.testConnectionLimitClosesOldest)
 }
 
-type enforced struct {
+type enforceWorld struct {
 	*world
 	sys        *nats.Conn
-	speaker    *team.Person // owner of every room
+	owner      *team.Person // owner of every room
 	bystanders []*wire.Conn
 }
 
 // cli runs a command with --direct, which must succeed.
-func (e *enforced) cli(t *testing.T, args ...string) {
+func (e *enforceWorld) cli(t *testing.T, args ...string) {
 	t.Helper()
 	if r := e.In(t).CLI(append([]string{"--direct"}, args...)...); r.Code != 0 {
 		t.Fatalf("unibusctl %v: exit %d: %s", args, r.Code, r.Stderr)
@@ -67,16 +67,16 @@ func (e *enforced) cli(t *testing.T, args ...string) {
 // it got.
 type listener struct {
 	*nats.Conn
-	heard   chan *nats.Msg
-	refused chan error
-	hints   chan struct{}
+	messages chan *nats.Msg
+	errs     chan error
+	hints    chan struct{}
 }
 
-func (e *enforced) listen(t *testing.T, node int, p *team.Person, subjects ...string) *listener {
+func (e *enforceWorld) listen(t *testing.T, node int, p *team.Person, subjects ...string) *listener {
 	t.Helper()
-	l := &listener{heard: make(chan *nats.Msg, 1000), refused: make(chan error, 100), hints: make(chan struct{}, 100)}
+	l := &listener{messages: make(chan *nats.Msg, 1000), errs: make(chan error, 100), hints: make(chan struct{}, 100)}
 	opts := append(p.Options(e.CA()), nats.MaxReconnects(-1), nats.ReconnectWait(100*time.Millisecond),
-		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { l.refused <- err }),
+		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { l.errs <- err }),
 		nats.LameDuckModeHandler(func(*nats.Conn) { l.hints <- struct{}{} }))
 	nc, err := e.In(t).Dial(node, opts...)
 	if err != nil {
@@ -84,7 +84,7 @@ func (e *enforced) listen(t *testing.T, node int, p *team.Person, subjects ...st
 	}
 	l.Conn = nc
 	for _, s := range subjects {
-		if _, err := nc.ChanSubscribe(s, l.heard); err != nil {
+		if _, err := nc.ChanSubscribe(s, l.messages); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -94,22 +94,22 @@ func (e *enforced) listen(t *testing.T, node int, p *team.Person, subjects ...st
 	return l
 }
 
-// say publishes to a room as its owner.
-func (e *enforced) say(t *testing.T, room, text string) {
+// publish publishes to a room as its owner.
+func (e *enforceWorld) publish(t *testing.T, room, text string) {
 	t.Helper()
-	if err := e.bystanders[0].Pub("room."+room+"."+e.speaker.Key().NKey()+".x", "", text); err != nil {
+	if err := e.bystanders[0].Pub("room."+room+"."+e.owner.Key().NKey()+".x", "", text); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// hears waits until a listener receives the messages of a room. A new subscription
+// waitForDelivery waits until a listener receives the messages of a room. A new subscription
 // takes a moment to reach the other nodes.
-func (e *enforced) hears(t *testing.T, l *listener, room string) {
+func (e *enforceWorld) waitForDelivery(t *testing.T, l *listener, room string) {
 	t.Helper()
 	cluster.WaitFor(t, 5*time.Second, "interest to reach the other node", func() error {
-		e.say(t, room, "hello")
+		e.publish(t, room, "hello")
 		select {
-		case m := <-l.heard:
+		case m := <-l.messages:
 			if strings.HasPrefix(m.Subject, "room."+room+".") {
 				return nil
 			}
@@ -125,7 +125,7 @@ func (l *listener) await(t *testing.T, d time.Duration, what string, want func(*
 	late := time.After(d)
 	for {
 		select {
-		case m := <-l.heard:
+		case m := <-l.messages:
 			if want(m) {
 				return m
 			}
@@ -135,9 +135,9 @@ func (l *listener) await(t *testing.T, d time.Duration, what string, want func(*
 	}
 }
 
-// revoke checks that all connections of a revoked user are closed when the command has
+// testRevokeClosesConnections checks that all connections of a revoked user are closed when the command has
 // returned, and that no node admits the user again.
-func (e *enforced) revoke(t *testing.T) {
+func (e *enforceWorld) testRevokeClosesConnections(t *testing.T) {
 	p := e.AddUser("revoked")
 	raw := e.ConnectRawToAllNodes(p)
 	var clients []*listener
@@ -167,10 +167,10 @@ func (e *enforced) revoke(t *testing.T) {
 	}
 }
 
-// revokeAtOnce revokes users right after they have connected. The auth service may
+// testRevokeRightAfterLoginIsFast revokes users right after they have connected. The auth service may
 // delay such a revoke only until a server reports the connection as open, not until the
 // answer to the connect would expire.
-func (e *enforced) revokeAtOnce(t *testing.T) {
+func (e *enforceWorld) testRevokeRightAfterLoginIsFast(t *testing.T) {
 	for _, i := range e.Nodes() {
 		p := e.AddUser(fmt.Sprintf("at-once-%d", i))
 		e.ConnectRaw(i, p)
@@ -184,22 +184,22 @@ func (e *enforced) revokeAtOnce(t *testing.T) {
 	}
 }
 
-// removal removes a user from one of two rooms. The connections must close. The client
+// testRemovalClosesConnections removes a user from one of two rooms. The connections must close. The client
 // must reconnect by itself, still receive the other room, and get an error for the
 // lost one.
-func (e *enforced) removal(t *testing.T) {
+func (e *enforceWorld) testRemovalClosesConnections(t *testing.T) {
 	p := e.AddUser("removed")
 	e.Join("ops", p, bus.Writer)
 	e.Join("dev", p, bus.Writer)
 	raw := e.ConnectRawToAllNodes(p)
 	l := e.listen(t, 2, p, "room.ops.>", "room.dev.>")
-	say := func(room, text string) { e.say(t, room, text) }
-	e.hears(t, l, "dev")
-	e.hears(t, l, "ops")
+	say := func(room, text string) { e.publish(t, room, text) }
+	e.waitForDelivery(t, l, "dev")
+	e.waitForDelivery(t, l, "ops")
 	e.cli(t, "room", "remove", "dev", "removed")
 	team.WantClosed(t, raw...)
 	select {
-	case err := <-l.refused:
+	case err := <-l.errs:
 		if !strings.Contains(err.Error(), `"room.dev.>"`) {
 			t.Errorf("refused: %v", err)
 		}
@@ -210,7 +210,7 @@ func (e *enforced) removal(t *testing.T) {
 		say("dev", "after")
 		say("ops", "after")
 		select {
-		case m := <-l.heard:
+		case m := <-l.messages:
 			if string(m.Data) != "after" {
 				return fmt.Errorf("heard %q", m.Data)
 			}
@@ -227,9 +227,9 @@ func (e *enforced) removal(t *testing.T) {
 	}
 }
 
-// roleDown checks that losing the right to publish closes a connection, and that a
+// testDemotionClosesConnections checks that losing the right to publish closes a connection, and that a
 // higher role closes none.
-func (e *enforced) roleDown(t *testing.T) {
+func (e *enforceWorld) testDemotionClosesConnections(t *testing.T) {
 	p := e.AddUser("demoted")
 	e.Join("ops", p, bus.Reader)
 	reader := e.ConnectRaw(1, p)
@@ -242,9 +242,9 @@ func (e *enforced) roleDown(t *testing.T) {
 	team.WantClosed(t, writer)
 }
 
-// suspend checks that a suspended user loses all connections, and that new ones only
+// testSuspendClosesConnections checks that a suspended user loses all connections, and that new ones only
 // wait. A resume or a revoke must close the waiting connections.
-func (e *enforced) suspend(t *testing.T) {
+func (e *enforceWorld) testSuspendClosesConnections(t *testing.T) {
 	p := e.AddUser("suspended")
 	raw := e.ConnectRawToAllNodes(p)
 	if _, err := e.Store.SuspendUser(t.Context(), p.Key()); err != nil {
@@ -257,7 +257,7 @@ func (e *enforced) suspend(t *testing.T) {
 		}
 	}
 	waiting := e.ConnectRawToAllNodes(p)
-	e.silence(t, p, waiting[0])
+	e.wantNoTraffic(t, p, waiting[0])
 	if r := e.In(t).CLI("--direct", "conn", "list", "--user", "suspended"); strings.Count(r.Stdout, "suspended (suspended)") != 3 {
 		t.Errorf("conn list: %s%s", r.Stdout, r.Stderr)
 	}
@@ -292,9 +292,9 @@ func (e *enforced) suspend(t *testing.T) {
 	}
 }
 
-// silence checks that a suspended user can subscribe as before, but neither send nor
+// wantNoTraffic checks that a suspended user can subscribe as before, but neither send nor
 // receive a message.
-func (e *enforced) silence(t *testing.T, p *team.Person, c *wire.Conn) {
+func (e *enforceWorld) wantNoTraffic(t *testing.T, p *team.Person, c *wire.Conn) {
 	me := p.Key().NKey()
 	for _, s := range []string{"room.ops.>", "feed.ops.>", "notice." + me + ".>", "_INBOX_" + me + ".>"} {
 		if err := c.Sub(s, "", "1"); err != nil {
@@ -311,15 +311,15 @@ func (e *enforced) silence(t *testing.T, p *team.Person, c *wire.Conn) {
 			t.Errorf("who waits publishes to %s: %v", s, err)
 		}
 	}
-	e.say(t, "ops", "to members only")
+	e.publish(t, "ops", "to members only")
 	if err := c.Flush(); err != nil || len(c.Messages) > 0 {
 		t.Errorf("who waits hears %v, %v", c.Messages, err)
 	}
 }
 
-// archive checks that the connections of all members close when their room is
+// testArchiveClosesConnections checks that the connections of all members close when their room is
 // archived.
-func (e *enforced) archive(t *testing.T) {
+func (e *enforceWorld) testArchiveClosesConnections(t *testing.T) {
 	owner := e.AddUser("archivist")
 	e.AddRoom("old", owner, bus.RoomOptions{})
 	var members []*wire.Conn
@@ -337,9 +337,9 @@ func (e *enforced) archive(t *testing.T) {
 	}
 }
 
-// expiry gives a connected user an expiry. The connections must close at that time,
+// testExpiryClosesConnections gives a connected user an expiry. The connections must close at that time,
 // and not before.
-func (e *enforced) expiry(t *testing.T) {
+func (e *enforceWorld) testExpiryClosesConnections(t *testing.T) {
 	p := e.AddUser("expiring")
 	raw := e.ConnectRawToAllNodes(p)
 	at := time.Now().Add(2 * time.Second).Truncate(time.Millisecond)
@@ -357,13 +357,13 @@ func (e *enforced) expiry(t *testing.T) {
 	team.WantClosed(t, raw...)
 }
 
-// shift gives users a role in a room for a few seconds. At the end every node must
-// restore the earlier role, or none, and the audit must record it. At full numbers an
-// auth service dies just before the end.
+// testTemporaryMembershipExpires gives users a role in a room for a few seconds. At the end every node must
+// restore the earlier role, or none, and the audit must record it. In full mode an auth service dies just
+// before the end.
 //
 // Adding a user again must not move the end. A later end must close the user's
 // connections, so that the clients connect again in time.
-func (e *enforced) shift(t *testing.T) {
+func (e *enforceWorld) testTemporaryMembershipExpires(t *testing.T) {
 	fresh, reader, back, owner := e.AddUser("shift-new"), e.AddUser("shift-reader"), e.AddUser("shift-back"), e.AddUser("shift-owner")
 	longer := e.AddUser("shift-longer")
 	e.Join("ops", reader, bus.Reader)
@@ -421,14 +421,15 @@ func (e *enforced) shift(t *testing.T) {
 	if left := e.View.State().EndedShifts(); len(left) > 0 {
 		t.Errorf("not written down: %+v", left)
 	}
-	if res, err := e.Store.EndShift(t.Context(), access.EndedShift{Room: "ops", User: fresh.Key(), At: end}); err != nil || !res.Already || res.Swept == nil {
+	if res, err := e.Store.EndShift(t.Context(), access.EndedShift{Room: "ops", User: fresh.Key(), At: end}); err != nil ||
+		!res.Already || res.Swept == nil {
 		t.Errorf("a repeated end is not proven again: %+v %v", res, err)
 	}
 }
 
-// crowded opens 60 connections of one user. The newest 50 must stay open, whichever
+// testConnectionLimitClosesOldest opens 60 connections of one user. The newest 50 must stay open, whichever
 // nodes they are on, and nobody else may lose a connection.
-func (e *enforced) crowded(t *testing.T) {
+func (e *enforceWorld) testConnectionLimitClosesOldest(t *testing.T) {
 	w := &world{e.In(t)}
 	greedy, other := w.AddUser("greedy"), w.AddUser("other")
 	var mine, theirs []*wire.Conn
@@ -459,12 +460,12 @@ func (e *enforced) crowded(t *testing.T) {
 	w.WantNoSweepFindings()
 	t.Run("everybody concerned is told", func(t *testing.T) {
 		told := make(chan int, 1)
-		w.Connect(t, greedy, func(cfg *sdk.DialConfig) { cfg.API, cfg.OnCrowded = nil, func(most int) { told <- most } })
+		w.Connect(t, greedy, func(cfg *sdk.DialConfig) { cfg.API, cfg.OnCrowded = nil, func(maxFaults int) { told <- maxFaults } })
 		cluster.WaitFor(t, 15*time.Second, "the client to be told", func() error {
 			select {
-			case most := <-told:
-				if most != 50 {
-					t.Errorf("the client is told of %d connections", most)
+			case maxFaults := <-told:
+				if maxFaults != 50 {
+					t.Errorf("the client is told of %d connections", maxFaults)
 				}
 				return nil
 			case <-time.After(2 * time.Second): // the notice may have come before the client subscribed to it
@@ -487,20 +488,20 @@ func (e *enforced) crowded(t *testing.T) {
 	})
 }
 
-// add adds a connected user to a room. The connection must stay open without losing a
+// testJoinKeepsConnection adds a connected user to a room. The connection must stay open without losing a
 // message, and the user must be notified once.
-func (e *enforced) add(t *testing.T) {
+func (e *enforceWorld) testJoinKeepsConnection(t *testing.T) {
 	p := e.AddUser("added")
 	e.Join("ops", p, bus.Writer)
 	l := e.listen(t, 3, p, "room.ops.>", bus.NoticeSubscribe(p.Key()))
 	before := e.OpenConnections(e.sys, p)
 	const messages = 300
-	e.hears(t, l, "ops")
+	e.waitForDelivery(t, l, "ops")
 	for n := range messages {
 		if n == messages/3 {
 			go e.Join("dev", p, bus.Reader)
 		}
-		if err := e.bystanders[0].Pub("room.ops."+e.speaker.Key().NKey()+".n", "", fmt.Sprint(n)); err != nil {
+		if err := e.bystanders[0].Pub("room.ops."+e.owner.Key().NKey()+".n", "", fmt.Sprint(n)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -533,8 +534,8 @@ func (e *enforced) add(t *testing.T) {
 		if after := e.OpenConnections(e.sys, p); !slices.Equal(after, before) {
 			return fmt.Errorf("open are %v, were %v", after, before)
 		}
-		if len(l.hints) > 0 || len(l.heard) > 0 {
-			return fmt.Errorf("told %d times more, hinted %d", len(l.heard), len(l.hints))
+		if len(l.hints) > 0 || len(l.messages) > 0 {
+			return fmt.Errorf("told %d times more, hinted %d", len(l.messages), len(l.hints))
 		}
 		return nil
 	})
@@ -553,8 +554,8 @@ func (e *enforced) add(t *testing.T) {
 		if err := l.Flush(); err != nil {
 			return err
 		}
-		if len(l.refused) > 0 {
-			return <-l.refused
+		if len(l.errs) > 0 {
+			return <-l.errs
 		}
 		return nil
 	})
@@ -614,15 +615,15 @@ func TestEnforceMany(t *testing.T) {
 		untouched += len(cs)
 	}
 	slices.Sort(took)
-	t.Logf("%d connections closed by %d changes, %d others untouched, %d callouts killed; a change took %s, at most %s", 3*(revokes+removals), len(took),
+	t.Logf("%d connections closed by %d changes, %d others untouched, %d callouts killed; a change took %s, at most %s",
+		3*(revokes+removals), len(took),
 		untouched, times, took[len(took)/2].Round(time.Millisecond), took[len(took)-1].Round(time.Millisecond))
 }
 
 // killCallouts kills one auth service after another and starts it again. It ends when
-// stop is closed, or after most kills. Then all services run again. It returns the
-// number of kills.
-func (w *world) killCallouts(stop <-chan struct{}, most int) int {
-	for n := range most {
+// stop is closed, or after maxFaults kills. Then all services run again. It returns the number of kills.
+func (w *world) killCallouts(stop <-chan struct{}, maxFaults int) int {
+	for n := range maxFaults {
 		node := n%3 + 1
 		w.Kill(node, cluster.Authcallout)
 		select {
@@ -637,7 +638,7 @@ func (w *world) killCallouts(stop <-chan struct{}, most int) int {
 		default:
 		}
 	}
-	return most
+	return maxFaults
 }
 
 // TestEnforceRace revokes a user while 300 connections of that user open and the auth
@@ -691,7 +692,8 @@ func TestEnforceRace(t *testing.T) {
 			t.Fatalf("%d connections live %s after the revoke returned", len(open), team.CloseTimeout)
 		}
 	}
-	t.Logf("%d of %d were in when the revoke returned; none lived %s later", inAtReturn, racers, time.Since(returned).Round(time.Millisecond))
+	t.Logf("%d of %d were in when the revoke returned; none lived %s later", inAtReturn, racers,
+		time.Since(returned).Round(time.Millisecond))
 	racing.Wait()
 	cluster.Hold(t, 3*time.Second, "none comes back", func() error {
 		if open := w.OpenConnections(sys, p); len(open) > 0 {
@@ -716,7 +718,8 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 	w.AddRoom("night", w.AddUser("owner"), bus.RoomOptions{})
 	end := time.Now().Add(2 * time.Second)
 	w.Must(change.AskForAccess(t.Context(), w.Store, shifted.Key(), bus.AccessRequest{Room: "night", Role: bus.Writer, Seconds: 3600}))
-	if _, err := w.Store.AdmitMember(t.Context(), "night", shifted.Key(), bus.MemberGrant{Role: bus.Writer, ExpiresAt: &end, Asked: true}); err != nil {
+	if _, err := w.Store.AdmitMember(t.Context(), "night", shifted.Key(),
+		bus.MemberGrant{Role: bus.Writer, ExpiresAt: &end, Asked: true}); err != nil {
 		t.Fatal(err)
 	}
 	night := w.ConnectRawToAllNodes(shifted)

@@ -22,32 +22,32 @@ import (
 	"unibus.internal/test/wire"
 )
 
-// endedWithin is the time within which a connection must close after its user has lost
+// closeTimeout is the time within which a connection must close after its user has lost
 // the access. It counts from the return of the change, or from the return of the
 // connection's server.
-const endedWithin = 5 * time.Second
+const closeTimeout = 5 * time.Second
 
-// fault is a failure of one node while changes are made. plant causes it, mend repairs
-// it.
+// fault is a failure of one node while changes are made. inject causes it, and repair ends it.
 type fault struct {
-	name        string
-	plant, mend func(w *world, node int)
-	away        bool // the server does not answer during the fault
-	lost        bool // the connections of the server end
-	cut         bool // the node is cut off; the test's own changes must not go through it
+	name              string
+	inject, repair    func(w *world, node int)
+	serverUnreachable bool // the server does not answer during the fault
+	dropsConnections  bool // the connections of the server end
+	cut               bool // the node is cut off; the test's own changes must not go through it
 }
 
 var faults = []fault{
 	{name: "none"},
-	{name: "callout killed", plant: func(w *world, i int) { w.Kill(i, cluster.Authcallout) }, mend: func(w *world, i int) { w.StartNode(i) }},
-	{name: "node paused", plant: func(w *world, i int) { w.Pause(i) }, mend: func(w *world, i int) { w.Resume(i) }, away: true},
-	{name: "node killed", plant: func(w *world, i int) { w.Kill(i) }, mend: func(w *world, i int) { w.StartNode(i) }, away: true, lost: true},
+	{name: "callout killed", inject: func(w *world, i int) { w.Kill(i, cluster.Authcallout) }, repair: func(w *world, i int) { w.StartNode(i) }},
+	{name: "node paused", inject: func(w *world, i int) { w.Pause(i) }, repair: func(w *world, i int) { w.Resume(i) }, serverUnreachable: true},
+	{name: "node killed", inject: func(w *world, i int) { w.Kill(i) }, repair: func(w *world, i int) { w.StartNode(i) }, serverUnreachable: true, dropsConnections: true},
 }
 
-// cutOff is a further fault. It needs a cluster with Options.Networks.
-var cutOff = fault{
-	name: "node cut off", plant: func(w *world, i int) { w.Cut(i, cluster.CutBoth) }, mend: func(w *world, i int) { w.Heal(i, cluster.CutBoth) },
-	away: true, cut: true,
+// partitionFault is a further fault. It needs a cluster with Options.Networks.
+var partitionFault = fault{
+	name: "node cut off", inject: func(w *world, i int) { w.Cut(i, cluster.CutBoth) },
+	repair:            func(w *world, i int) { w.Heal(i, cluster.CutBoth) },
+	serverUnreachable: true, cut: true,
 }
 
 // TestEnforceFaults takes access away from random users, several at once, during each
@@ -61,10 +61,10 @@ func TestEnforceFaults(t *testing.T) {
 	}
 	list, networks := faults, cluster.Full && os.Geteuid() == 0
 	if networks {
-		list = append(slices.Clip(list), cutOff)
+		list = append(slices.Clip(list), partitionFault)
 	}
 	w := newWorld(t, cluster.Options{Lease: 2 * time.Second, Networks: networks})
-	e := &endings{world: w, writers: writers}
+	e := &revocationWorld{world: w, writers: writers}
 	w.AddRoom("all", w.Admin, bus.RoomOptions{})
 	e.seed(users)
 	order := rand.New(rand.NewPCG(5, 300)).Perm(users)
@@ -72,9 +72,9 @@ func TestEnforceFaults(t *testing.T) {
 	for n, f := range list {
 		victims, node := order[n*each:(n+1)*each], n%3+1
 		if f.cut {
-			node = w.lonely(n)
+			node = w.pickNodeToIsolate(n)
 		}
-		e.under(t, f, node, victims)
+		e.revokeDuringFault(t, f, node, victims)
 		for _, u := range victims {
 			gone[u] = true
 		}
@@ -86,25 +86,25 @@ func TestEnforceFaults(t *testing.T) {
 		}
 	}
 	t.Logf("%d connections of %d users: %d changes closed %d, the slowest %s after it returned; the others, of %d users, were looked at %d times and none was touched",
-		3*users, users, len(gone), e.closed.Load(), time.Duration(e.slowest.Load()).Round(time.Millisecond), untouched, e.looked)
+		3*users, users, len(gone), e.closed.Load(), time.Duration(e.slowest.Load()).Round(time.Millisecond), untouched, e.checked)
 	if want := int64(3 * len(gone)); e.closed.Load() != want {
 		t.Errorf("%d connections were closed, want %d", e.closed.Load(), want)
 	}
 }
 
-// endings is a cluster with connected users who lose their access.
-type endings struct {
+// revocationWorld is a cluster with connected users who lose their access.
+type revocationWorld struct {
 	*world
 	writers int
 	people  []*team.Person
 	conns   [][]*wire.Conn // for each person, one connection to each node
 
 	closed, slowest atomic.Int64
-	looked          int
+	checked         int
 }
 
 // seed registers users and connects each of them to every node.
-func (e *endings) seed(users int) {
+func (e *revocationWorld) seed(users int) {
 	e.people, e.conns = e.AddUsers(users, "p", "all"), make([][]*wire.Conn, users)
 	for n, p := range e.people {
 		e.conns[n] = e.ConnectRawToAllNodes(p)
@@ -114,19 +114,19 @@ func (e *endings) seed(users int) {
 	}
 }
 
-// under causes a fault of one node, revokes half of the victims, removes the others
+// revokeDuringFault causes a fault of one node, revokes half of the victims, removes the others
 // from their room, and repairs the fault. Then it checks the connections of all users.
-func (e *endings) under(t *testing.T, f fault, node int, victims []int) {
+func (e *revocationWorld) revokeDuringFault(t *testing.T, f fault, node int, victims []int) {
 	began := time.Now()
-	if f.plant != nil {
-		f.plant(e.world, node)
+	if f.inject != nil {
+		f.inject(e.world, node)
 	}
 	next := make(chan int)
 	var writing sync.WaitGroup
 	for range e.writers {
 		writing.Go(func() {
 			for k := range next {
-				e.end(t, victims[k], k%2 == 0, f, node)
+				e.removeAccess(t, victims[k], k%2 == 0, f, node)
 			}
 		})
 	}
@@ -137,14 +137,14 @@ func (e *endings) under(t *testing.T, f fault, node int, victims []int) {
 	close(next)
 	writing.Wait()
 	changed := time.Since(began)
-	if f.mend != nil {
-		f.mend(e.world, node)
+	if f.repair != nil {
+		f.repair(e.world, node)
 	}
-	if f.away {
-		e.returned(t, f, node, victims)
+	if f.serverUnreachable {
+		e.checkAfterRecovery(t, f, node, victims)
 	}
 	e.WaitHealthy(time.Minute)
-	if f.lost { // the users who kept their access lost connections too, and connect again
+	if f.dropsConnections { // the users who kept their access lost connections too, and connect again
 		for u, cs := range e.conns {
 			if !slices.Contains(victims, u) && cs[0] != nil {
 				cs[node-1] = e.ConnectRaw(node, e.people[u])
@@ -161,22 +161,23 @@ func (e *endings) under(t *testing.T, f fault, node int, victims []int) {
 			if c == nil {
 				continue
 			}
-			if e.looked++; hasEnded(c) {
+			if e.checked++; isClosed(c) {
 				touched++
 			}
 		}
 	}
-	t.Logf("%s: %d changes in %s, mended after %s", f.name, len(victims), changed.Round(time.Millisecond), time.Since(began).Round(time.Millisecond))
+	t.Logf("%s: %d changes in %s, mended after %s", f.name, len(victims), changed.Round(time.Millisecond),
+		time.Since(began).Round(time.Millisecond))
 	if touched > 0 {
 		t.Errorf("%s: %d connections of somebody else were closed", f.name, touched)
 	}
 }
 
-// end takes the access of one user away. The connections must close on every server
+// removeAccess takes the access of one user away. The connections must close on every server
 // that answers.
-func (e *endings) end(t *testing.T, victim int, revoke bool, f fault, node int) {
+func (e *revocationWorld) removeAccess(t *testing.T, victim int, revoke bool, f fault, node int) {
 	p := e.people[victim]
-	err := commit(t.Context(), func(ctx context.Context) (change.Result, error) {
+	err := retryUntilCommitted(t.Context(), func(ctx context.Context) (change.Result, error) {
 		if revoke {
 			return e.Store.RevokeUser(ctx, p.Key())
 		}
@@ -188,18 +189,18 @@ func (e *endings) end(t *testing.T, victim int, revoke bool, f fault, node int) 
 		return
 	}
 	for i, c := range e.conns[victim] {
-		if f.away && i == node-1 {
+		if f.serverUnreachable && i == node-1 {
 			continue
 		}
 		e.wantEnded(t, f, c, returned)
 	}
 }
 
-// returned waits until the server is back after a fault. The server must then close
+// checkAfterRecovery waits until the server is back after a fault. The server must then close
 // the victims' connections that it still has.
-func (e *endings) returned(t *testing.T, f fault, node int, victims []int) {
+func (e *revocationWorld) checkAfterRecovery(t *testing.T, f fault, node int, victims []int) {
 	if f.cut {
-		e.joined(t, node)
+		e.waitRejoined(t, node)
 	} else {
 		cluster.WaitFor(t, time.Minute, e.Node(node)+" to be back", func() error { return e.NATSHealthy(t.Context(), node) })
 	}
@@ -209,11 +210,12 @@ func (e *endings) returned(t *testing.T, f fault, node int, victims []int) {
 	}
 }
 
-// joined waits until a server that was cut off answers the others again.
-func (e *endings) joined(t *testing.T, node int) {
-	sys := e.sysOn(node%3 + 1)
+// waitRejoined waits until a server that was cut off answers the others again.
+func (e *revocationWorld) waitRejoined(t *testing.T, node int) {
+	sys := e.connectSys(node%3 + 1)
 	cluster.WaitFor(t, time.Minute, e.Node(node)+" to join the others", func() error {
-		m, err := sys.Request("$SYS.REQ.SERVER.PING.VARZ", []byte(fmt.Sprintf(`{"server_name":%q,"exact_match":true}`, e.Node(node))), 100*time.Millisecond)
+		m, err := sys.Request("$SYS.REQ.SERVER.PING.VARZ",
+			[]byte(fmt.Sprintf(`{"server_name":%q,"exact_match":true}`, e.Node(node))), 100*time.Millisecond)
 		if err == nil && len(m.Data) == 0 {
 			err = errors.New("nobody")
 		}
@@ -221,10 +223,10 @@ func (e *endings) joined(t *testing.T, node int) {
 	})
 }
 
-func (e *endings) wantEnded(t *testing.T, f fault, c *wire.Conn, since time.Time) {
-	for !hasEnded(c) {
-		if time.Since(since) > endedWithin {
-			t.Errorf("%s: a connection lives %s after its user lost the access", f.name, endedWithin)
+func (e *revocationWorld) wantEnded(t *testing.T, f fault, c *wire.Conn, since time.Time) {
+	for !isClosed(c) {
+		if time.Since(since) > closeTimeout {
+			t.Errorf("%s: a connection lives %s after its user lost the access", f.name, closeTimeout)
 			return
 		}
 		cluster.Wait(t.Context(), time.Millisecond)
@@ -235,16 +237,17 @@ func (e *endings) wantEnded(t *testing.T, f fault, c *wire.Conn, since time.Time
 	e.closed.Add(1)
 }
 
-// hasEnded reports whether the server has closed a connection. A timeout does not
+// isClosed reports whether the server has closed a connection. A timeout does not
 // count.
-func hasEnded(c *wire.Conn) bool {
+func isClosed(c *wire.Conn) bool {
 	err := c.Flush()
 	return errors.Is(err, wire.ErrDenied) || errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) ||
 		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
-// commit repeats a change until it is committed, proven or not. One node may be away.
-func commit(ctx context.Context, do func(context.Context) (change.Result, error)) error {
+// retryUntilCommitted repeats a change until it is committed, whether or not all nodes confirm it. One node
+// may be down.
+func retryUntilCommitted(ctx context.Context, do func(context.Context) (change.Result, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, 60*time.Second)
 	defer cancel()
 	for {

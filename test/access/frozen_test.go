@@ -13,23 +13,23 @@ import (
 	"unibus.internal/test/team"
 )
 
-// logins is the outcome of attempts to connect.
-type logins struct {
+// loginStats is the outcome of attempts to connect.
+type loginStats struct {
 	tried, failed int
 	slowest       time.Duration
 	lastAdmitted  time.Time // when the last successful attempt began
 }
 
-func (l logins) String() string {
+func (l loginStats) String() string {
 	return fmt.Sprintf("%d of %d logins failed, the slowest of the others took %s", l.failed, l.tried, l.slowest.Round(time.Millisecond))
 }
 
 // keepLoggingIn connects to each of the nodes five times a second, whether or not earlier attempts
 // have ended. stop waits for those that are under way.
-func (w *world) keepLoggingIn(p *team.Person, nodes ...int) (stop func() logins) {
+func (w *world) keepLoggingIn(p *team.Person, nodes ...int) (stop func() loginStats) {
 	ctx, cancel := context.WithCancel(w.T.Context())
 	var mu sync.Mutex
-	var out logins
+	var out loginStats
 	var work sync.WaitGroup
 	attempt := func(node int) {
 		began := time.Now()
@@ -51,12 +51,12 @@ func (w *world) keepLoggingIn(p *team.Person, nodes ...int) (stop func() logins)
 			}
 		}
 	})
-	return func() logins { cancel(); work.Wait(); return out }
+	return func() loginStats { cancel(); work.Wait(); return out }
 }
 
-// loginsBesideFrozen freezes services of node 3, or all of it, and logs in at the nodes meanwhile.
+// checkLoginsWhileFrozen freezes services of node 3, or all of it, and logs in at the nodes meanwhile.
 // At most 2 % may fail, or on a busy machine 10 %. One shared queue group would lose a third.
-func (w *world) loginsBesideFrozen(during time.Duration, nodes []int, services ...cluster.Service) {
+func (w *world) checkLoginsWhileFrozen(during time.Duration, nodes []int, services ...cluster.Service) {
 	w.T.Helper()
 	w.WaitHealthy(time.Minute)
 	w.WaitForLogin(w.Admin, w.Nodes()...)
@@ -82,25 +82,24 @@ func frozenFor() time.Duration {
 	return 5 * time.Second
 }
 
-// TestFrozenNodeAndLostRecords has the faults that give no error to anybody. Logins must go on while
-// one auth service is frozen, and on the other two nodes while its whole node is. They must stop
-// when records are lost.
+// TestFrozenNodeAndLostRecords covers faults that produce no error. Logins must go on while one auth service
+// is frozen, and on the other two nodes while its whole node is. They must stop when records are lost.
 func TestFrozenNodeAndLostRecords(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	t.Run("frozen auth service", func(t *testing.T) {
 		w := &world{w.In(t)}
-		w.loginsBesideFrozen(frozenFor(), w.Nodes(), cluster.Authcallout)
+		w.checkLoginsWhileFrozen(frozenFor(), w.Nodes(), cluster.Authcallout)
 		if w.Metric(cluster.Authcallout, "unibus_auth_takeovers_total") == 0 {
 			t.Error("no takeover is counted")
 		}
 	})
-	t.Run("frozen node", func(t *testing.T) { (&world{w.In(t)}).loginsBesideFrozen(frozenFor(), []int{1, 2}) })
+	t.Run("frozen node", func(t *testing.T) { (&world{w.In(t)}).checkLoginsWhileFrozen(frozenFor(), []int{1, 2}) })
 	t.Run("lost revoke", func(t *testing.T) { lostRevokeStopsAllNodes(t, &world{w.In(t)}) })
 }
 
-// TestFrozenNodeDuringUpgrade freezes them after each step of a rolling upgrade, on the
-// configuration of the older release. No login may be answered twice while nothing is frozen.
+// TestFrozenNodeDuringUpgrade freezes services after each step of a rolling upgrade, on the configuration of
+// the older release. No login may be answered twice while nothing is frozen.
 func TestFrozenNodeDuringUpgrade(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("UNIBUS_FULL is not set: make chaos")
@@ -126,12 +125,12 @@ func TestFrozenNodeDuringUpgrade(t *testing.T) {
 			return nil
 		})
 		t.Logf("n%d is upgraded", node)
-		w.loginsBesideFrozen(5*time.Second, w.Nodes(), cluster.Authcallout)
-		w.loginsBesideFrozen(5*time.Second, []int{1, 2})
+		w.checkLoginsWhileFrozen(5*time.Second, w.Nodes(), cluster.Authcallout)
+		w.checkLoginsWhileFrozen(5*time.Second, []int{1, 2})
 	}
 }
 
-// except returns the nodes of the cluster without these.
-func (w *world) except(nodes ...int) []int {
+// nodesExcept returns the nodes of the cluster without these.
+func (w *world) nodesExcept(nodes ...int) []int {
 	return slices.DeleteFunc(w.Nodes(), func(i int) bool { return slices.Contains(nodes, i) })
 }

@@ -26,20 +26,20 @@ func TestLifecycle(t *testing.T) {
 		name string
 		test func(*world)
 	}{
-		{"suspend and resume", suspends},
-		{"handle, role, expiry", patches},
-		{"the last admin stays", lastAdminStays},
-		{"rotate", rotates},
-		{"archive", archives},
-		{"invites", invites},
-		{"a name stays with its person", names},
-		{"dead invites stay dead", deadInvites},
-		{"a guest among the admins", guestAdmin},
-		{"what an owner leaves behind", leftBehind},
-		{"nonces", nonces},
-		{"a caller who lost their rights", callerRevoked},
-		{"interrupted between two writes", interrupted},
-		{"interrupted rotation and a removal", interruptedRotation},
+		{"suspend and resume", testSuspendAndResume},
+		{"update handle role and expiry", testUpdateHandleRoleAndExpiry},
+		{"last admin cannot be removed", testLastAdminCannotBeRemoved},
+		{"key rotation", testKeyRotation},
+		{"room archiving", testRoomArchiving},
+		{"invite redemption", testInviteRedemption},
+		{"handle is never reassigned", testHandleIsNeverReassigned},
+		{"invalidated invite stays invalid", testInvalidatedInviteStaysInvalid},
+		{"temporary admin cannot grant longer", testTemporaryAdminCannotGrantLonger},
+		{"owner departure", testOwnerDeparture},
+		{"nonce is single use", testNonceIsSingleUse},
+		{"revoked caller writes nothing", testRevokedCallerWritesNothing},
+		{"interrupted change grants nothing", testInterruptedChangeGrantsNothing},
+		{"interrupted rotation keeps removal", testInterruptedRotationKeepsRemoval},
 	} {
 		if !t.Run(s.name, func(t *testing.T) {
 			s.test(&world{w.In(t)})
@@ -49,15 +49,15 @@ func TestLifecycle(t *testing.T) {
 	}
 }
 
-// refuses checks that a change failed with a code.
-func (w *world) refuses(code bus.Code, res change.Result, err error) {
+// wantErrorCode checks that a change failed with a code.
+func (w *world) wantErrorCode(code bus.Code, res change.Result, err error) {
 	w.T.Helper()
 	if bus.CodeOf(err) != code {
 		w.T.Errorf("%q: %v, want %s", res.What, err, code)
 	}
 }
 
-func suspends(w *world) {
+func testSuspendAndResume(w *world) {
 	ctx := w.T.Context()
 	p := w.AddUser("susi")
 	w.Must(w.Store.SuspendUser(ctx, p.Key()))
@@ -73,24 +73,24 @@ func suspends(w *world) {
 	w.Must(w.Store.RevokeUser(ctx, p.Key()))
 	for _, change := range []func(context.Context, bus.UserKey) (change.Result, error){w.Store.SuspendUser, w.Store.ResumeUser} {
 		res, err := change(ctx, p.Key())
-		w.refuses(bus.Conflict, res, err)
+		w.wantErrorCode(bus.Conflict, res, err)
 	}
 	w.WantLoginResult(team.LoginDenied, p)
 }
 
-func patches(w *world) {
+func testUpdateHandleRoleAndExpiry(w *world) {
 	ctx := w.T.Context()
 	p, other := w.AddUser("paul"), w.AddUser("petra")
 	name := func(h bus.Handle) *bus.Handle { return &h }
 	w.Must(w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Handle: name("pauline")}))
 	res, err := w.Store.PatchUser(ctx, other.Key(), bus.UserPatch{Handle: name("pauline")})
-	w.refuses(bus.Conflict, res, err)
+	w.wantErrorCode(bus.Conflict, res, err)
 	u, rev, err := w.CurrentView().State().Find("pauline")
 	if err != nil || u.Key != p.Key() {
 		w.T.Fatalf("pauline is %v, %v", u.Key, err)
 	}
 	res, err = w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Handle: name("late"), Revision: rev - 1})
-	w.refuses(bus.Conflict, res, err)
+	w.wantErrorCode(bus.Conflict, res, err)
 
 	soon := time.Now().Add(1500 * time.Millisecond)
 	w.Must(w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Expires: true, ExpiresAt: &soon}))
@@ -105,10 +105,10 @@ func patches(w *world) {
 	w.WantLoginResult(team.LoginAccepted, p)
 	past := time.Now().Add(-time.Second)
 	res, err = w.Store.PatchUser(ctx, p.Key(), bus.UserPatch{Expires: true, ExpiresAt: &past})
-	w.refuses(bus.Invalid, res, err)
+	w.wantErrorCode(bus.Invalid, res, err)
 }
 
-func lastAdminStays(w *world) {
+func testLastAdminCannotBeRemoved(w *world) {
 	ctx := w.T.Context()
 	member, later := bus.Member, time.Now().Add(time.Hour)
 	for _, change := range []func() (change.Result, error){
@@ -122,7 +122,7 @@ func lastAdminStays(w *world) {
 		},
 	} {
 		res, err := change()
-		w.refuses(bus.Conflict, res, err)
+		w.wantErrorCode(bus.Conflict, res, err)
 	}
 	w.WantLoginResult(team.LoginAccepted, w.Admin)
 
@@ -134,10 +134,10 @@ func lastAdminStays(w *world) {
 	next.Name = w.Admin.Name
 	*w.Admin = *next
 	res, err := w.Store.RevokeUser(ctx, w.Admin.Key())
-	w.refuses(bus.Conflict, res, err)
+	w.wantErrorCode(bus.Conflict, res, err)
 }
 
-func rotates(w *world) {
+func testKeyRotation(w *world) {
 	ctx := w.T.Context()
 	p := w.AddUser("rosa")
 	w.AddRoom("rot-a", p, bus.RoomOptions{})
@@ -160,10 +160,10 @@ func rotates(w *world) {
 	}
 	for _, to := range []*team.Person{team.NewPerson(w.T, "third"), w.Admin} {
 		res, err := w.Store.RotateUser(ctx, p.Key(), to.Key())
-		w.refuses(bus.Conflict, res, err)
+		w.wantErrorCode(bus.Conflict, res, err)
 	}
 	res, err := w.Store.AddUser(ctx, team.NewPerson(w.T, "x").Key(), "rosa", bus.Member)
-	w.refuses(bus.Conflict, res, err)
+	w.wantErrorCode(bus.Conflict, res, err)
 
 	// Only a rotation can move the handle of a revoked user to another key.
 	w.Must(w.Store.RevokeUser(ctx, next.Key()))
@@ -181,7 +181,7 @@ func rotates(w *world) {
 	w.WantLoginResult(team.LoginAccepted, fourth)
 }
 
-func archives(w *world) {
+func testRoomArchiving(w *world) {
 	ctx := w.T.Context()
 	p := w.AddUser("arno")
 	w.AddRoom("arc", p, bus.RoomOptions{Description: "to be closed"})
@@ -195,15 +195,15 @@ func archives(w *world) {
 		w.T.Errorf("second archive: %+v", res)
 	}
 	res, err := w.Store.SetMember(ctx, "arc", w.Admin.Key(), bus.Reader)
-	w.refuses(bus.Conflict, res, err)
+	w.wantErrorCode(bus.Conflict, res, err)
 	res, err = w.Store.CreateRoom(ctx, "arc", p.Key(), bus.RoomOptions{})
-	w.refuses(bus.Conflict, res, err)
+	w.wantErrorCode(bus.Conflict, res, err)
 	text := "new"
 	res, err = w.Store.PatchRoom(ctx, "arc", bus.RoomPatch{Description: &text})
-	w.refuses(bus.Conflict, res, err)
+	w.wantErrorCode(bus.Conflict, res, err)
 }
 
-func invites(w *world) {
+func testInviteRedemption(w *world) {
 	ctx := w.T.Context()
 	w.AddRoom("inv", w.Admin, bus.RoomOptions{})
 	inviter := team.NewPerson(w.T, "inviter")
@@ -229,13 +229,13 @@ func invites(w *world) {
 		w.T.Errorf("second redemption by the same key: %+v", res)
 	}
 	res, err := w.Store.RedeemInvite(ctx, first.Token, thief.Key(), "thief")
-	w.refuses(bus.Unauthenticated, res, err)
+	w.wantErrorCode(bus.Unauthenticated, res, err)
 
 	second := make(bus.NewInvite{Role: bus.Member})
 	wrong := second.Token[:len(second.Token)-1] + string("ab"[b2i(second.Token[len(second.Token)-1] == 'a')])
 	for _, token := range []string{"", "ubi_x_y", wrong, first.Token} {
 		res, err := w.Store.RedeemInvite(ctx, token, thief.Key(), "thief")
-		w.refuses(bus.Unauthenticated, res, err)
+		w.wantErrorCode(bus.Unauthenticated, res, err)
 	}
 	if _, already, err := w.Store.WithdrawInvite(ctx, second.ID); already || err != nil {
 		w.T.Errorf("withdraw: %v, %v", already, err)
@@ -244,7 +244,7 @@ func invites(w *world) {
 		w.T.Errorf("second withdrawal: %v, %v", already, err)
 	}
 	res, err = w.Store.RedeemInvite(ctx, second.Token, thief.Key(), "thief")
-	w.refuses(bus.Unauthenticated, res, err)
+	w.wantErrorCode(bus.Unauthenticated, res, err)
 
 	until := time.Now().Add(time.Hour).UTC().Truncate(time.Millisecond)
 	limited := make(bus.NewInvite{Role: bus.Member, Until: &until})
@@ -260,7 +260,7 @@ func invites(w *world) {
 	third := make(bus.NewInvite{Role: bus.Admin})
 	w.Must(w.Store.RevokeUser(ctx, inviter.Key())) // this must also end the invites that the inviter created
 	res, err = w.Store.RedeemInvite(ctx, third.Token, thief.Key(), "thief")
-	w.refuses(bus.Unauthenticated, res, err)
+	w.wantErrorCode(bus.Unauthenticated, res, err)
 	w.WantLoginResult(team.LoginDenied, thief)
 
 	list, err := w.Store.Invites(ctx)
@@ -282,9 +282,8 @@ func invites(w *world) {
 	}
 }
 
-// Whatever happens to somebody, nobody else gets their handle: a reviewed access file
-// gives roles to handles.
-func names(w *world) {
+// A handle never passes to another person, because reviewed access files grant roles by handle.
+func testHandleIsNeverReassigned(w *world) {
 	ctx := w.T.Context()
 	rename := func(k bus.UserKey, h bus.Handle) (change.Result, error) {
 		return w.Store.PatchUser(ctx, k, bus.UserPatch{Handle: &h})
@@ -332,7 +331,8 @@ func names(w *world) {
 	w.Must(rename(ida.Key(), "idina"))
 	w.CurrentView()
 	nobody("ida", "was that of idina")
-	if former, err := w.Store.FormerNames(ctx); err != nil || !slices.Contains(former, bus.FormerName{Handle: "ida", User: ida.Key(), Now: "idina"}) {
+	if former, err := w.Store.FormerNames(ctx); err != nil ||
+		!slices.Contains(former, bus.FormerName{Handle: "ida", User: ida.Key(), Now: "idina"}) {
 		w.T.Errorf("former names: %v, %v", former, err)
 	}
 	if _, err := w.Store.CreateInvite(ctx, bus.NewInvite{Role: bus.Member, Handle: "ida"}); bus.CodeOf(err) != bus.Conflict {
@@ -358,8 +358,8 @@ func names(w *world) {
 	w.Must(rename(eve.Key(), "gone")) // it was nobody's
 }
 
-// An invite ends for good when its maker is no active admin any more.
-func deadInvites(w *world) {
+// An invite is permanently invalidated when its creator stops being an active admin.
+func testInvalidatedInviteStaysInvalid(w *world) {
 	ctx := w.T.Context()
 	ann := team.NewPerson(w.T, "dead-ann")
 	w.Must(w.Store.AddUser(ctx, ann.Key(), "dead-ann", bus.Admin))
@@ -374,7 +374,8 @@ func deadInvites(w *world) {
 			func() (change.Result, error) { return w.Store.ResumeUser(ctx, ann.Key()) },
 		},
 	} {
-		made, err := w.Store.As(change.Caller{Name: ann.Key().NKey(), Key: ann.Key()}).CreateInvite(ctx, bus.NewInvite{Role: bus.Member, Handle: "dead-bob"})
+		made, err := w.Store.As(change.Caller{Name: ann.Key().NKey(), Key: ann.Key()}).CreateInvite(ctx,
+			bus.NewInvite{Role: bus.Member, Handle: "dead-bob"})
 		if err != nil {
 			w.T.Fatal(err)
 		}
@@ -403,12 +404,12 @@ func deadInvites(w *world) {
 			w.T.Errorf("%s, and back: the invite is %s", why, i.Status)
 		}
 		res, err := w.Store.RedeemInvite(ctx, made.Token, team.NewPerson(w.T, "late").Key(), "")
-		w.refuses(bus.Unauthenticated, res, err)
+		w.wantErrorCode(bus.Unauthenticated, res, err)
 	}
 }
 
-// An admin whose access ends lets nobody stay longer.
-func guestAdmin(w *world) {
+// An admin with an expiry cannot grant access that outlasts it.
+func testTemporaryAdminCannotGrantLonger(w *world) {
 	ctx := w.T.Context()
 	guest := team.NewPerson(w.T, "guest-admin")
 	w.Must(w.Store.AddUser(ctx, guest.Key(), "guest-admin", bus.Admin))
@@ -417,9 +418,9 @@ func guestAdmin(w *world) {
 	w.CurrentView()
 	s := w.Store.As(change.Caller{Name: guest.Key().NKey(), Key: guest.Key()})
 	res, err := s.PatchUser(ctx, guest.Key(), bus.UserPatch{Expires: true})
-	w.refuses(bus.Forbidden, res, err)
+	w.wantErrorCode(bus.Forbidden, res, err)
 	res, err = s.AddUser(ctx, team.NewPerson(w.T, "guests-friend").Key(), "guests-friend", bus.Admin)
-	w.refuses(bus.Forbidden, res, err)
+	w.wantErrorCode(bus.Forbidden, res, err)
 	if _, err := s.CreateInvite(ctx, bus.NewInvite{Role: bus.Admin}); bus.CodeOf(err) != bus.Forbidden {
 		w.T.Errorf("an invite for a lasting admin: %v", err)
 	}
@@ -430,7 +431,7 @@ func guestAdmin(w *world) {
 	}
 }
 
-func leftBehind(w *world) {
+func testOwnerDeparture(w *world) {
 	ctx := w.T.Context()
 	owner, guest := w.AddUser("left-owner"), w.AddUser("left-guest")
 	w.AddRoom("left", owner, bus.RoomOptions{})
@@ -444,7 +445,8 @@ func leftBehind(w *world) {
 	}
 	w.Must(w.Store.SuspendUser(ctx, owner.Key()))
 	left := w.Store.Remains(ctx, was, "")
-	if left == nil || !slices.Equal(left.Rooms, []bus.RoomID{"left"}) || len(left.Invitations) != 1 || left.Invitations[0].User != guest.Key() {
+	if left == nil || !slices.Equal(left.Rooms, []bus.RoomID{"left"}) || len(left.Invitations) != 1 ||
+		left.Invitations[0].User != guest.Key() {
 		w.T.Errorf("what remains is %+v", left)
 	}
 }
@@ -456,7 +458,7 @@ func b2i(b bool) int {
 	return 0
 }
 
-func nonces(w *world) {
+func testNonceIsSingleUse(w *world) {
 	ctx := w.T.Context()
 	nonce := "AAAAAAAAAAAAAAAAAAAAAA"
 	p, q := team.NewPerson(w.T, "p"), team.NewPerson(w.T, "q")
@@ -471,9 +473,9 @@ func nonces(w *world) {
 	}
 }
 
-// callerRevoked revokes an admin during a change that this admin asked for. The change
+// testRevokedCallerWritesNothing revokes an admin during a change that this admin asked for. The change
 // must write nothing.
-func callerRevoked(w *world) {
+func testRevokedCallerWritesNothing(w *world) {
 	ctx := w.T.Context()
 	boss := team.NewPerson(w.T, "boss")
 	w.Must(w.Store.AddUser(ctx, boss.Key(), "boss", bus.Admin))
@@ -512,14 +514,14 @@ func callerRevoked(w *world) {
 	}
 }
 
-// errCut is the error of an interrupted change.
-var errCut = errors.New("cut off here")
+// errInterrupted is the error of an interrupted change.
+var errInterrupted = errors.New("cut off here")
 
-// interrupted stops each kind of change before each of its writes. The remaining state
+// testInterruptedChangeGrantsNothing stops each kind of change before each of its writes. The remaining state
 // must not grant a right that the user has neither before nor after the complete
 // change. Of two keys of one user, only one may have access. The same call must be
 // able to finish the change, also after the reconciler has worked on it.
-func interrupted(w *world) {
+func testInterruptedChangeGrantsNothing(w *world) {
 	ctx := w.T.Context()
 	w.AddRoom("cut-room", w.Admin, bus.RoomOptions{})
 	n := 0
@@ -541,7 +543,10 @@ func interrupted(w *world) {
 	}{
 		{"add", func() step {
 			p, h := team.NewPerson(w.T, "p"), fresh()
-			return step{do: func(s *change.Store) (change.Result, error) { return s.AddUser(ctx, p.Key(), h, bus.Member) }, people: []*team.Person{p}}
+			return step{
+				do:     func(s *change.Store) (change.Result, error) { return s.AddUser(ctx, p.Key(), h, bus.Member) },
+				people: []*team.Person{p},
+			}
 		}},
 		{"create room", func() step {
 			p, h := member()
@@ -551,7 +556,11 @@ func interrupted(w *world) {
 		}},
 		{"remove", func() step {
 			p, _ := member()
-			return step{do: func(s *change.Store) (change.Result, error) { return s.RemoveMember(ctx, "cut-room", p.Key()) }, people: []*team.Person{p}}
+			return step{do: func(s *change.Store) (change.Result,
+				error,
+			) {
+				return s.RemoveMember(ctx, "cut-room", p.Key())
+			}, people: []*team.Person{p}}
 		}},
 		{"rename", func() step {
 			p, _ := member()
@@ -563,29 +572,37 @@ func interrupted(w *world) {
 		{"rotate", func() step {
 			p, _ := member()
 			q := team.NewPerson(w.T, "q")
-			return step{do: func(s *change.Store) (change.Result, error) { return s.RotateUser(ctx, p.Key(), q.Key()) }, people: []*team.Person{p, q}, reconcile: true}
+			return step{
+				do:     func(s *change.Store) (change.Result, error) { return s.RotateUser(ctx, p.Key(), q.Key()) },
+				people: []*team.Person{p, q}, reconcile: true,
+			}
 		}},
 		{"redeem", func() step {
-			i, err := w.Store.CreateInvite(ctx, bus.NewInvite{Role: bus.Member, Rooms: []bus.InvitedRoom{{Room: "cut-room", Role: bus.Reader}}})
+			i, err := w.Store.CreateInvite(ctx,
+				bus.NewInvite{Role: bus.Member, Rooms: []bus.InvitedRoom{{Room: "cut-room", Role: bus.Reader}}})
 			if err != nil {
 				w.T.Fatal(err)
 			}
 			p, h := team.NewPerson(w.T, "p"), fresh()
-			return step{do: func(s *change.Store) (change.Result, error) { return s.RedeemInvite(ctx, i.Token, p.Key(), h) }, people: []*team.Person{p}}
+			return step{do: func(s *change.Store) (change.Result,
+				error,
+			) {
+				return s.RedeemInvite(ctx, i.Token, p.Key(), h)
+			}, people: []*team.Person{p}}
 		}},
 	} {
 		for cut := 1; ; cut++ {
 			ch := c.setUp()
-			before := w.rights(ch.people)
+			before := w.allowedSubjects(ch.people)
 			writes := 0
 			s := w.Store.As(change.Caller{Name: "test", Check: func(access.State) error {
 				if writes++; writes == cut {
-					return errCut
+					return errInterrupted
 				}
 				return nil
 			}})
 			_, err := ch.do(s)
-			if err != nil && !errors.Is(err, errCut) {
+			if err != nil && !errors.Is(err, errInterrupted) {
 				w.T.Fatalf("%s, cut before write %d: %v", c.name, cut, err)
 			}
 			if err == nil {
@@ -595,7 +612,7 @@ func interrupted(w *world) {
 				w.T.Logf("%s: %d writes, cut before each", c.name, cut-1)
 				break
 			}
-			left := w.rights(ch.people)
+			left := w.allowedSubjects(ch.people)
 			if len(ch.people) > 1 && len(left[0]) > 0 && len(left[1]) > 0 {
 				w.T.Errorf("%s, cut before write %d: two keys have access: %v", c.name, cut, left)
 			}
@@ -606,7 +623,7 @@ func interrupted(w *world) {
 				w.CurrentView()
 			}
 			w.Must(ch.do(w.Store))
-			after := w.rights(ch.people)
+			after := w.allowedSubjects(ch.people)
 			for i := range ch.people {
 				for _, right := range left[i] {
 					if !slices.Contains(before[i], right) && !slices.Contains(after[i], right) {
@@ -618,9 +635,9 @@ func interrupted(w *world) {
 	}
 }
 
-// interruptedRotation removes a user from a room while their rotation is interrupted.
+// testInterruptedRotationKeepsRemoval removes a user from a room while their rotation is interrupted.
 // The rotation must not bring them back, whoever finishes it.
-func interruptedRotation(w *world) {
+func testInterruptedRotationKeepsRemoval(w *world) {
 	ctx := w.T.Context()
 	w.AddRoom("left-room", w.Admin, bus.RoomOptions{})
 	for cut := 2; cut <= 5; cut++ {
@@ -631,11 +648,11 @@ func interruptedRotation(w *world) {
 		writes := 0
 		_, err := w.Store.As(change.Caller{Name: "test", Check: func(access.State) error {
 			if writes++; writes == cut {
-				return errCut
+				return errInterrupted
 			}
 			return nil
 		}}).RotateUser(ctx, p.Key(), q.Key())
-		if !errors.Is(err, errCut) {
+		if !errors.Is(err, errInterrupted) {
 			w.T.Fatalf("cut before write %d: %v", cut, err)
 		}
 		u, _, err := w.CurrentView().State().Find(string(handle))
@@ -647,7 +664,7 @@ func interruptedRotation(w *world) {
 			w.T.Fatal(err)
 		}
 		w.Must(w.Store.RotateUser(ctx, p.Key(), q.Key()))
-		for _, right := range w.rights([]*team.Person{q})[0] {
+		for _, right := range w.allowedSubjects([]*team.Person{q})[0] {
 			if strings.Contains(right, "left-room") {
 				w.T.Errorf("cut before write %d: the new key has %s", cut, right)
 			}
@@ -669,9 +686,9 @@ func interruptedRotation(w *world) {
 	}
 }
 
-// rights returns the subjects that each person may use, and none for an unknown
+// allowedSubjects returns the subjects that each person may use, and none for an unknown
 // person.
-func (w *world) rights(people []*team.Person) [][]string {
+func (w *world) allowedSubjects(people []*team.Person) [][]string {
 	w.T.Helper()
 	out := make([][]string, len(people))
 	for i, p := range people {

@@ -11,7 +11,8 @@ import (
 )
 
 // TestFourthNodeCountsInProofs: n4 has no replica, and no barrier of it is in the stream, as five
-// minutes after it was cut off. A revoke is not proven while it is silent, until it is removed.
+// minutes after it was cut off. While n4 does not respond, a revoke stays unconfirmed until the node is
+// removed.
 func TestFourthNodeCountsInProofs(t *testing.T) {
 	t.Parallel()
 	w := &world{team.Open(t, cluster.Start(t, cluster.Options{Nodes: 4, Start: []int{1, 2, 3}, Authcallout: true, Membership: true}))}
@@ -27,7 +28,7 @@ func TestFourthNodeCountsInProofs(t *testing.T) {
 	revoke := func(code int, words string, how ...string) {
 		t.Helper()
 		cluster.WaitFor(t, time.Minute, "a revoke that says "+words, func() error {
-			r := w.CLIEnvironment(w.at(1, 2, 3), nil, append(how, "user", "revoke", "alice", "--yes")...)
+			r := w.CLIEnvironment(w.envForNodes(1, 2, 3), nil, append(how, "user", "revoke", "alice", "--yes")...)
 			if r.Code == 0 && code != 0 && len(how) > 0 {
 				t.Fatalf("a revoke calls itself proven while n4 is silent: %s", r.Stdout)
 			}

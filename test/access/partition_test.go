@@ -23,9 +23,9 @@ import (
 	"unibus.internal/test/wire"
 )
 
-// sweptWithin is the time within which a server must close outdated connections,
+// sweepTimeout is the time within which a server must close outdated connections,
 // counted from its first answer to the others after a cut.
-const sweptWithin = 3 * time.Second
+const sweepTimeout = 3 * time.Second
 
 // TestPartition cuts one node off from the network. The node must admit nobody after
 // its lease has expired, and the other nodes must go on and accept changes. When the
@@ -40,9 +40,9 @@ func TestPartition(t *testing.T) {
 	}
 	pt := &partition{world: newWorld(t, cluster.Options{Networks: true, Lease: 2 * time.Second}), lease: 2 * time.Second}
 	pt.AddRoom("ops", pt.Admin, bus.RoomOptions{})
-	t.Run("listeners for the own machine", pt.loopbackOnly)
+	t.Run("admin ports are loopback only", pt.testAdminPortsAreLoopbackOnly)
 	for n, how := range cuts {
-		t.Run(fmt.Sprintf("%d %s", n+1, how), func(t *testing.T) { pt.once(t, n, how, apart) })
+		t.Run(fmt.Sprintf("%d %s", n+1, how), func(t *testing.T) { pt.cutAndHeal(t, n, how, apart) })
 	}
 }
 
@@ -51,9 +51,9 @@ type partition struct {
 	lease time.Duration
 }
 
-// lonely returns a node to cut off. The test's own changes do not go through that
+// pickNodeToIsolate returns a node to cut off. The test's own changes do not go through that
 // node.
-func (w *world) lonely(n int) int {
+func (w *world) pickNodeToIsolate(n int) int {
 	for i := range 3 {
 		if node := (n+i)%3 + 1; w.NATSURL(node) != w.StoreConn.ConnectedUrl() {
 			return node
@@ -62,11 +62,12 @@ func (w *world) lonely(n int) int {
 	panic("one connection to three nodes")
 }
 
-func (pt *partition) once(t *testing.T, n int, how cluster.Cut, apart time.Duration) {
+func (pt *partition) cutAndHeal(t *testing.T, n int, how cluster.Cut, apart time.Duration) {
 	w := &world{pt.In(t)}
-	cut := pt.lonely(n)
+	cut := pt.pickNodeToIsolate(n)
 	others := slices.DeleteFunc(w.Nodes(), func(i int) bool { return i == cut })
-	revoked, removed, stays := w.AddUser(fmt.Sprintf("revoked%d", n)), w.AddUser(fmt.Sprintf("removed%d", n)), w.AddUser(fmt.Sprintf("stays%d", n))
+	revoked, removed, stays := w.AddUser(fmt.Sprintf("revoked%d", n)), w.AddUser(fmt.Sprintf("removed%d",
+		n)), w.AddUser(fmt.Sprintf("stays%d", n))
 	w.Join("ops", removed, bus.Reader)
 	w.WaitForLogin(stays, cut)
 	stale := []*wire.Conn{w.ConnectRaw(cut, revoked), w.ConnectRaw(cut, removed)}
@@ -82,7 +83,7 @@ func (pt *partition) once(t *testing.T, n int, how cluster.Cut, apart time.Durat
 
 	w.Cut(cut, how)
 	began := time.Now()
-	guests := visitors(w, cut, stays)
+	guests := startLoginProber(w, cut, stays)
 	defer guests.stop()
 	for what, change := range map[string]func(context.Context) (change.Result, error){
 		"revoke": func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, revoked.Key()) },
@@ -91,7 +92,7 @@ func (pt *partition) once(t *testing.T, n int, how cluster.Cut, apart time.Durat
 		},
 	} {
 		started := time.Now()
-		if err := commit(t.Context(), change); err != nil {
+		if err := retryUntilCommitted(t.Context(), change); err != nil {
 			t.Fatalf("%s: %v", what, err)
 		}
 		t.Logf("%s, with n%d cut off: %s", what, cut, time.Since(started).Round(time.Millisecond))
@@ -130,13 +131,13 @@ func (pt *partition) once(t *testing.T, n int, how cluster.Cut, apart time.Durat
 		t.Log("both stale connections were closed before the healing")
 	}
 
-	sys, over := w.sysOn(others[0]), began.Add(pt.lease)
+	sys, over := w.connectSys(others[0]), began.Add(pt.lease)
 	if first := guests.firstAfter(over); !first.IsZero() {
 		t.Errorf("n%d admitted somebody who came %s after it was cut off, with a lease of %s", cut, first.Sub(began), pt.lease)
 	}
 	w.Heal(cut, how)
 	healed := time.Now()
-	joined, closed := pt.mended(t, sys, cut, stale, func() bool { return !guests.firstAfter(over).IsZero() })
+	joined, closed := pt.waitHealed(t, sys, cut, stale, func() bool { return !guests.firstAfter(over).IsZero() })
 	cluster.WaitFor(t, time.Minute, "the node to admit again", func() error {
 		if guests.firstAfter(over).IsZero() {
 			return errors.New("nobody is admitted")
@@ -149,8 +150,8 @@ func (pt *partition) once(t *testing.T, n int, how cluster.Cut, apart time.Durat
 	t.Logf("n%d: %d attempts, the last admitted one began %s after the cut; %s after the healing the node answered the others, after %s the stale connections were closed, the first one let in began after %s",
 		cut, guests.count(), guests.lastBefore(healed).Sub(began).Round(time.Millisecond),
 		joined.Sub(healed).Round(time.Millisecond), closed.Sub(healed).Round(time.Millisecond), in.Sub(healed).Round(time.Millisecond))
-	if late := closed.Sub(joined); late > sweptWithin {
-		t.Errorf("closed %s after the node was back, want %s", late, sweptWithin)
+	if late := closed.Sub(joined); late > sweepTimeout {
+		t.Errorf("closed %s after the node was back, want %s", late, sweepTimeout)
 	}
 	team.WantOpen(t, kept...)
 	if open := w.OpenConnections(sys, revoked); len(open) > 0 {
@@ -158,9 +159,9 @@ func (pt *partition) once(t *testing.T, n int, how cluster.Cut, apart time.Durat
 	}
 }
 
-// mended returns when a server answered the others again, and when it had closed the
+// waitHealed returns when a server answered the others again, and when it had closed the
 // stale connections. The server must admit nobody before that.
-func (pt *partition) mended(t *testing.T, sys *nats.Conn, node int, stale []*wire.Conn, letIn func() bool) (joined, closed time.Time) {
+func (pt *partition) waitHealed(t *testing.T, sys *nats.Conn, node int, stale []*wire.Conn, letIn func() bool) (joined, closed time.Time) {
 	t.Helper()
 	answers := make(chan time.Time, 1)
 	inbox, name := sys.NewInbox(), fmt.Sprintf(`"name":%q`, pt.Node(node))
@@ -203,10 +204,13 @@ func (pt *partition) mended(t *testing.T, sys *nats.Conn, node int, stale []*wir
 	return joined, closed
 }
 
-// sysOn returns a connection of the user sys to one node.
-func (w *world) sysOn(i int) *nats.Conn {
+// connectSys returns a connection of the user sys to one node.
+func (w *world) connectSys(i int) *nats.Conn {
 	w.T.Helper()
-	nc, err := sys.Connect(sys.Link{URL: w.NATSURL(i), SeedFile: w.Seed("sys"), CAFile: w.CA(), Name: "test-sys", Inbox: "_INBOX_sys", Timeout: 2 * time.Second, Once: true})
+	nc, err := sys.Connect(sys.Link{
+		URL: w.NATSURL(i), SeedFile: w.Seed("sys"), CAFile: w.CA(), Name: "test-sys",
+		Inbox: "_INBOX_sys", Timeout: 2 * time.Second, Once: true,
+	})
 	if err != nil {
 		w.T.Fatal(err)
 	}
@@ -214,20 +218,20 @@ func (w *world) sysOn(i int) *nats.Conn {
 	return nc
 }
 
-// guests tries to connect to one node all the time. The attempts run in parallel, so
+// loginProber tries to connect to one node all the time. The attempts run in parallel, so
 // that one without an answer does not delay the others.
-type guests struct {
+type loginProber struct {
 	cancel context.CancelFunc
 	done   sync.WaitGroup
 
-	mu    sync.Mutex
-	tries int
-	in    []time.Time // start times of the admitted attempts
+	mu         sync.Mutex
+	tries      int
+	acceptedAt []time.Time // start times of the admitted attempts
 }
 
-func visitors(w *world, node int, p *team.Person) *guests {
+func startLoginProber(w *world, node int, p *team.Person) *loginProber {
 	ctx, cancel := context.WithCancel(w.T.Context())
-	g := &guests{cancel: cancel}
+	g := &loginProber{cancel: cancel}
 	g.done.Go(func() {
 		every := time.NewTicker(100 * time.Millisecond)
 		defer every.Stop()
@@ -238,7 +242,7 @@ func visitors(w *world, node int, p *team.Person) *guests {
 				g.mu.Lock()
 				defer g.mu.Unlock()
 				if g.tries++; v == team.LoginAccepted {
-					g.in = append(g.in, began)
+					g.acceptedAt = append(g.acceptedAt, began)
 				}
 			})
 			select {
@@ -251,9 +255,9 @@ func visitors(w *world, node int, p *team.Person) *guests {
 	return g
 }
 
-func (g *guests) stop() { g.cancel(); g.done.Wait() }
+func (g *loginProber) stop() { g.cancel(); g.done.Wait() }
 
-func (g *guests) count() int {
+func (g *loginProber) count() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.tries
@@ -261,10 +265,10 @@ func (g *guests) count() int {
 
 // lastBefore returns the start of the last admitted attempt that began before a
 // moment.
-func (g *guests) lastBefore(moment time.Time) (last time.Time) {
+func (g *loginProber) lastBefore(moment time.Time) (last time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, at := range g.in {
+	for _, at := range g.acceptedAt {
 		if at.Before(moment) && at.After(last) {
 			last = at
 		}
@@ -274,10 +278,10 @@ func (g *guests) lastBefore(moment time.Time) (last time.Time) {
 
 // firstAfter returns the start of the first admitted attempt that began after a
 // moment, or zero.
-func (g *guests) firstAfter(moment time.Time) (first time.Time) {
+func (g *loginProber) firstAfter(moment time.Time) (first time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, at := range g.in {
+	for _, at := range g.acceptedAt {
 		if at.After(moment) && (first.IsZero() || at.Before(first)) {
 			first = at
 		}
@@ -285,9 +289,9 @@ func (g *guests) firstAfter(moment time.Time) (first time.Time) {
 	return first
 }
 
-// loopbackOnly checks that metrics, profiles and the monitor port can be reached only
+// testAdminPortsAreLoopbackOnly checks that metrics, profiles and the monitor port can be reached only
 // from the node's own machine. It needs Options.Networks.
-func (w *world) loopbackOnly(t *testing.T) {
+func (w *world) testAdminPortsAreLoopbackOnly(t *testing.T) {
 	for _, i := range w.Nodes() {
 		other := i%3 + 1
 		for what, port := range map[string]int{
@@ -299,7 +303,8 @@ func (w *world) loopbackOnly(t *testing.T) {
 				_ = c.Close()
 			}
 			for _, from := range []int{i, other} { // the port is closed on the node's own address, even for the node itself
-				if c, err := w.From(from).Dial("tcp", net.JoinHostPort(w.Host(i), strconv.Itoa(port))); !errors.Is(err, syscall.ECONNREFUSED) {
+				if c, err := w.From(from).Dial("tcp", net.JoinHostPort(w.Host(i), strconv.Itoa(port))); !errors.Is(err,
+					syscall.ECONNREFUSED) {
 					t.Errorf("%s of n%d, from n%d: %v, %v", what, i, from, c, err)
 				}
 			}

@@ -19,12 +19,11 @@ func newWorld(t testing.TB, o cluster.Options) *world {
 	return &world{team.Start(t, o)}
 }
 
-// dict is a JSON object.
-type dict = map[string]any
+// jsonObject is a JSON object.
+type jsonObject = map[string]any
 
-// lengthOr returns the length of a long test: that in an environment variable, or else
-// the usual one.
-func lengthOr(t *testing.T, variable string, usual time.Duration) time.Duration {
+// durationFromEnv returns the duration of a long test from an environment variable, or the default.
+func durationFromEnv(t *testing.T, variable string, usual time.Duration) time.Duration {
 	t.Helper()
 	s := os.Getenv(variable)
 	if s == "" {

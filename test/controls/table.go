@@ -89,17 +89,17 @@ var core = []Control{
 }
 `),
 		},
-		[]Test{{Dir: "test/access", Name: "TestCurrencyWithoutQuorum"}},
+		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWithoutQuorum"}},
 	},
 	{
 		"response-expiry", "a server accepts an answer that is older than the lease",
 		[]Edit{{"services/authcallout/callout/mint.go", `"exp":%d,"jti":%q,"iat":%d,"iss":%q,"sub"`, `"unused":%d,"jti":%q,"iat":%d,"iss":%q,"sub"`}},
-		[]Test{{Dir: "test/access", Name: "TestCurrencyLateAnswer"}},
+		[]Test{{Dir: "test/access", Name: "TestLeaseFencingRejectsLateResponse"}},
 	},
 	{
 		"ack-wait", "a revoke returns while a service still admits the user",
 		[]Edit{before("bus/lease/holders.go", "out := hs.filter(func(h *holderState) bool {\n\t\t// A boot", "return nil")},
-		[]Test{{Dir: "test/access", Name: "TestCurrencySlowView"}},
+		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWaitsForSlowView"}},
 	},
 	{
 		"own-barrier", "a service trusts old data after somebody deleted and recreated a stream",
@@ -142,7 +142,7 @@ var core = []Control{
 			{"bus/lease/validity.go", "return !givenUp &&", "return true || !givenUp &&"},
 			{"bus/lease/validity.go", "return start.Add(v.cfg.Lease), held", "return now.Add(v.cfg.Lease), held || true"},
 		},
-		[]Test{{Dir: "test/access", Name: "TestCurrencyWithoutQuorum"}, {Dir: "test/access", Name: "TestPartition"}},
+		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWithoutQuorum"}, {Dir: "test/access", Name: "TestPartition"}},
 	},
 	{
 		"caller-recheck", "a revoked user's waiting request still takes effect",
@@ -182,7 +182,7 @@ var core = []Control{
 		"wait-in-silence", "suspended users can send messages to each other",
 		[]Edit{before("services/authcallout/callout/mint.go", "return m.admitToAccount(c, req, a, sys.WaitAccount, perms, expires)",
 			"perms = []byte(`\"pub\":{},\"sub\":{},\"subs\":-1,\"data\":-1,\"payload\":-1`)")},
-		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend", WantMessage: "who waits publishes to"}},
+		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend_closes_connections", WantMessage: "who waits publishes to"}},
 	},
 	{
 		"connect-recheck", "a user stays connected who logged in during the revoke",
@@ -216,12 +216,12 @@ var core = []Control{
 	{
 		"writer-sweep", "a revoke counts as proven although a silent server may keep connections open",
 		[]Edit{before("bus/change/disconnect.go", "a.releaseCaller()\n\tdefer a.holdCaller()\n\tonly", "return res, err")},
-		[]Test{{Dir: "test/access", Name: "TestProof/a_paused_server"}},
+		[]Test{{Dir: "test/access", Name: "TestRevokeConfirmation/a_paused_server"}},
 	},
 	{
 		"cap", "one member takes all connections",
 		[]Edit{{"services/authcallout/callout/enforce.go", "if u.limitCheckQueued ||", "if true || u.limitCheckQueued ||"}},
-		[]Test{{Dir: "test/access", Name: "TestEnforce/cap"}},
+		[]Test{{Dir: "test/access", Name: "TestEnforce/connection_limit_closes_oldest"}},
 	},
 
 	// Login and permissions
@@ -281,7 +281,7 @@ var core = []Control{
 		[]Edit{{"bus/room.go", "if m.ExpiresAt == nil || now.Before(*m.ExpiresAt) {", "if true {"}},
 		[]Test{
 			{Dir: "bus/access", Name: "TestTemporaryMembershipExpiresWithoutWrite"},
-			{Dir: "test/access", Name: "TestEnforce/shift", WantMessage: "is alive"},
+			{Dir: "test/access", Name: "TestEnforce/temporary_membership_expires", WantMessage: "is alive"},
 		},
 	},
 	{
@@ -356,7 +356,7 @@ var core = []Control{
 	{
 		"dead-invites", "the old invites of a former admin let people in when they become an admin again",
 		[]Edit{{"bus/change/users.go", "cannotInviteReason(newUser, state.Now) == \"\"", "false"}},
-		[]Test{{Dir: "test/access", Name: "TestLifecycle/dead_invites_stay_dead", WantMessage: "and back: the invite is open"}},
+		[]Test{{Dir: "test/access", Name: "TestLifecycle/invalidated_invite_stays_invalid", WantMessage: "and back: the invite is open"}},
 	},
 	{
 		"own-end", "an admin whose access ends makes it last for ever",

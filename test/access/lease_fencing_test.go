@@ -20,8 +20,8 @@ import (
 	"unibus.internal/test/wire"
 )
 
-// crowd makes n attempts to connect to one node at once.
-func (w *world) crowd(node int, p *team.Person, n int) []team.LoginResult {
+// loginConcurrently makes n attempts to connect to one node at once.
+func (w *world) loginConcurrently(node int, p *team.Person, n int) []team.LoginResult {
 	out := make([]team.LoginResult, n)
 	var wg sync.WaitGroup
 	for i := range out {
@@ -31,10 +31,10 @@ func (w *world) crowd(node int, p *team.Person, n int) []team.LoginResult {
 	return out
 }
 
-// round adds a user, revokes that user, and tries to connect to all nodes after each
+// addAndRevokeUser adds a user, revokes that user, and tries to connect to all nodes after each
 // change. No node may refuse the user after the add has returned, or admit the user
 // after the revoke has returned.
-func (w *world) round(n int) error {
+func (w *world) addAndRevokeUser(n int) error {
 	p := team.NewPerson(w.T, fmt.Sprintf("u%d", n))
 	w.RetryChange("add", func(ctx context.Context) (change.Result, error) {
 		res, err := w.Store.AddUser(ctx, p.Key(), bus.Handle(p.Name), bus.Member)
@@ -57,9 +57,9 @@ func (w *world) round(n int) error {
 	return nil
 }
 
-// TestCurrency makes rounds without faults, and then more rounds until all faults are
-// over.
-func TestCurrency(t *testing.T) {
+// TestLeaseFencingUnderFaults checks that no node decides logins on stale state. It adds and revokes users,
+// first without faults and then while processes are paused and killed.
+func TestLeaseFencingUnderFaults(t *testing.T) {
 	t.Parallel()
 	calm, faults := 30, 6
 	if cluster.Full {
@@ -68,7 +68,7 @@ func TestCurrency(t *testing.T) {
 	w := newWorld(t, cluster.Options{})
 	w.AddRoom("probe", w.Admin, bus.RoomOptions{})
 	for n := range calm {
-		if err := w.round(n); err != nil {
+		if err := w.addAndRevokeUser(n); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -76,11 +76,11 @@ func TestCurrency(t *testing.T) {
 	go func() {
 		made := 0
 		defer func() { done <- made }() // even if a fault ends this goroutine
-		made = w.faults(stop, faults)
+		made = w.injectFaults(stop, faults)
 	}()
 	n := calm
 	for ; len(done) == 0; n++ {
-		if err := w.round(n); err != nil {
+		if err := w.addAndRevokeUser(n); err != nil {
 			t.Error(err)
 			break
 		}
@@ -91,10 +91,10 @@ func TestCurrency(t *testing.T) {
 	w.WaitForLogin(w.Admin, 1, 2, 3)
 }
 
-// faults pauses or kills processes, one after another, and starts them again. It ends
-// when stop is closed, or after most faults. Then all processes run again. It returns
-// the number of faults.
-func (w *world) faults(stop <-chan struct{}, most int) int {
+// injectFaults pauses or kills processes, one after another, and starts them again. It ends
+// when stop is closed, or after maxFaults faults. Then all processes run again. It returns the number of
+// faults.
+func (w *world) injectFaults(stop <-chan struct{}, maxFaults int) int {
 	r := rand.New(rand.NewPCG(1, 2))
 	pause := func(d time.Duration) bool {
 		select {
@@ -105,7 +105,7 @@ func (w *world) faults(stop <-chan struct{}, most int) int {
 		}
 	}
 	for count := 0; ; count++ {
-		if count == most || !pause(time.Duration(300+r.IntN(700))*time.Millisecond) {
+		if count == maxFaults || !pause(time.Duration(300+r.IntN(700))*time.Millisecond) {
 			return count
 		}
 		node := 1 + r.IntN(3)
@@ -134,18 +134,18 @@ func (w *world) mustBeReady(node int) {
 	}
 }
 
-// TestCurrencyOneCallout pauses and kills the auth service of one node, and gives it a
+// TestLeaseFencingWithFaultyAuthService pauses and kills the auth service of one node, and gives it a
 // wrong clock.
-func TestCurrencyOneCallout(t *testing.T) {
+func TestLeaseFencingWithFaultyAuthService(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Points: true, Lease: 3 * time.Second})
 	for _, s := range []struct {
 		name string
 		test func(*world, *testing.T)
 	}{
-		{"many rewrites within a lag", (*world).rewrittenWithinALag},
-		{"killed", (*world).calloutKilled},
-		{"clock off", (*world).clockOff}, // last, because the clock stays wrong
+		{"revoke waits for paused service", (*world).testRevokeWaitsForPausedService},
+		{"other services take over", (*world).testOtherServicesTakeOver},
+		{"skewed clock gets no lease", (*world).testSkewedClockGetsNoLease}, // last, because the clock stays wrong
 	} {
 		w.WaitHealthy(30 * time.Second)
 		t.Run(s.name, func(t *testing.T) {
@@ -154,10 +154,10 @@ func TestCurrencyOneCallout(t *testing.T) {
 	}
 }
 
-// rewrittenWithinALag changes one membership many times while an auth service is
+// testRevokeWaitsForPausedService changes one membership many times while an auth service is
 // paused, and then revokes the user. The revoke must wait until the lease of that
 // service has expired. The service must not admit the user when it runs again.
-func (w *world) rewrittenWithinALag(t *testing.T) {
+func (w *world) testRevokeWaitsForPausedService(t *testing.T) {
 	p := w.AddUser("flip")
 	w.AddRoom("flip", w.Admin, bus.RoomOptions{})
 	w.Pause(2, cluster.Authcallout)
@@ -188,9 +188,9 @@ func (w *world) rewrittenWithinALag(t *testing.T) {
 	}
 }
 
-// calloutKilled stops the auth service of one node. The other auth services must answer
+// testOtherServicesTakeOver stops the auth service of one node. The other auth services must answer
 // for that node.
-func (w *world) calloutKilled(t *testing.T) {
+func (w *world) testOtherServicesTakeOver(t *testing.T) {
 	p := w.AddUser("alice")
 	w.WaitForLogin(p, 1, 2, 3)
 	defer w.StartNode(2, cluster.Authcallout)
@@ -203,9 +203,9 @@ func (w *world) calloutKilled(t *testing.T) {
 	}
 }
 
-// clockOff gives one auth service a wrong clock. This service must not get a lease, and
+// testSkewedClockGetsNoLease gives one auth service a wrong clock. This service must not get a lease, and
 // the others must answer for its node.
-func (w *world) clockOff(t *testing.T) {
+func (w *world) testSkewedClockGetsNoLease(t *testing.T) {
 	p := w.AddUser("bob")
 	for _, skew := range []string{"10m", "-10m"} {
 		w.Kill(2, cluster.Authcallout)
@@ -223,10 +223,10 @@ func (w *world) clockOff(t *testing.T) {
 	}
 }
 
-// TestCurrencyStreamMadeAgain deletes the stream of users and creates it again while
+// TestLeaseFencingAfterStreamRecreation deletes the stream of users and creates it again while
 // the auth services run. They must not admit a user whose record was in the old
 // stream.
-func TestCurrencyStreamMadeAgain(t *testing.T) {
+func TestLeaseFencingAfterStreamRecreation(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	p := w.AddUser("ghost")
@@ -255,10 +255,10 @@ func TestCurrencyStreamMadeAgain(t *testing.T) {
 	w.WaitForLogin(root, 1, 2, 3)
 }
 
-// TestCurrencyWithoutQuorum kills two of three nodes. After one lease the last node
+// TestLeaseFencingWithoutQuorum kills two of three nodes. After one lease the last node
 // must admit nobody, and every command must fail within 3 s. When a second node is
 // back, everything must work again without help.
-func TestCurrencyWithoutQuorum(t *testing.T) {
+func TestLeaseFencingWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	p := w.AddUser("alice")
@@ -272,7 +272,7 @@ func TestCurrencyWithoutQuorum(t *testing.T) {
 		}
 		cluster.Wait(t.Context(), 100*time.Millisecond) // leave processor time for the other tests
 	}
-	for _, v := range w.crowd(1, p, 50) {
+	for _, v := range w.loginConcurrently(1, p, 50) {
 		if v != team.LoginTimedOut {
 			t.Fatalf("%s %s after the quorum was lost", v, time.Since(lost).Round(time.Millisecond))
 		}
@@ -299,22 +299,22 @@ func TestCurrencyWithoutQuorum(t *testing.T) {
 	}
 }
 
-// TestCurrencyLateAnswer delays the answers of the auth services until after their
+// TestLeaseFencingRejectsLateResponse delays the answers of the auth services until after their
 // expiry. The server must refuse such an answer, although its own timeout has not
 // passed yet.
-func TestCurrencyLateAnswer(t *testing.T) {
+func TestLeaseFencingRejectsLateResponse(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Points: true})
 	p := w.AddUser("alice")
 	w.restartCallouts("UNIBUS_DELAY_REPLY", "7s")
-	if err := w.lateAnswerIsRefused(p); err != nil {
+	if err := w.checkLateResponseRejected(p); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// lateAnswerIsRefused waits for the late answer much longer than a normal client does,
+// checkLateResponseRejected waits for the late answer much longer than a normal client does,
 // as an attacker could.
-func (w *world) lateAnswerIsRefused(p *team.Person) error {
+func (w *world) checkLateResponseRejected(p *team.Person) error {
 	c, err := wire.Dial(w.NATSURL(1), w.TLSConfig, 12*time.Second)
 	if err != nil {
 		return err
@@ -339,17 +339,17 @@ func (w *world) restartCallouts(key, value string) {
 	w.WaitHealthy(30 * time.Second)
 }
 
-// TestCurrencySlowView has the auth services apply each change 100 ms late. A change
+// TestLeaseFencingWaitsForSlowView has the auth services apply each change 100 ms late. A change
 // must return only after all of them have applied it, so that no connect gets an
 // outdated answer.
-func TestCurrencySlowView(t *testing.T) {
+func TestLeaseFencingWaitsForSlowView(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Points: true, Env: map[cluster.Service]map[string]string{
 		cluster.Authcallout: {"UNIBUS_DELAY_APPLY": "100ms"},
 	}})
 	w.AddRoom("probe", w.Admin, bus.RoomOptions{})
 	for n := range 5 {
-		if err := w.round(n); err != nil {
+		if err := w.addAndRevokeUser(n); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -59,8 +59,8 @@ func (w *world) loseRevoke(p *team.Person) {
 }
 
 // lostRevokeStopsAllNodes: all replicas have lost a revoke, and one auth service restarts. Every node must
-// stop deciding and say why, also after all services have restarted, until an operator has
-// taken the access away again and accepted the loss.
+// fail closed and report the reason, also after all services have restarted, until an operator has taken the
+// access away again and accepted the loss.
 func lostRevokeStopsAllNodes(t *testing.T, w *world) {
 	w.WaitHealthy(time.Minute)
 	w.WriteAdminSeed(w.Admin)

@@ -19,28 +19,28 @@ import (
 	"unibus.internal/test/wire"
 )
 
-// TestProof checks the answers to changes that take access away. An answer must say
-// how many connections were closed, and how many servers have confirmed that none is
-// left. It must name the others.
-func TestProof(t *testing.T) {
+// TestRevokeConfirmation checks the responses to changes that remove access. A response must report how many
+// connections were closed and how many servers confirmed that none is left, and must name the servers that did
+// not.
+func TestRevokeConfirmation(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: proofLease})
 	w.WriteAdminSeed(w.Admin)
-	pr := &proof{world: w, owner: w.AddUser("owner")}
+	pr := &confirmationWorld{world: w, owner: w.AddUser("owner")}
 	pr.kept = w.ConnectRawToAllNodes(w.AddUser("bystander"))
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
 	}{
-		{"whole", pr.whole},
-		{"a mutation that only widens", pr.widening},
-		{"many", pr.many},
-		{"who returns at once", pr.returns},
-		{"without callouts", pr.direct},
-		{"a paused server", pr.paused},
-		{"a dead node", pr.dead},
-		{"a server away", pr.away},
-		{"a node given up", pr.forgotten},
+		{"every revocation is confirmed", pr.testEveryRevocationIsConfirmed},
+		{"grant needs no confirmation", pr.testGrantNeedsNoConfirmation},
+		{"closed connections are counted", pr.testClosedConnectionsAreCounted},
+		{"reconnect during removal stays open", pr.testReconnectDuringRemovalStaysOpen},
+		{"direct closes without auth services", pr.testDirectClosesWithoutAuthServices},
+		{"paused server is named", pr.testPausedServerIsNamed},
+		{"dead node is named", pr.testDeadNodeIsNamed},
+		{"logins work after server returns", pr.testLoginsWorkAfterServerReturns},
+		{"removed node is not awaited", pr.testRemovedNodeIsNotAwaited},
 	} {
 		t.Run(s.name, s.test)
 	}
@@ -49,20 +49,20 @@ func TestProof(t *testing.T) {
 
 const proofLease = 2 * time.Second
 
-type proof struct {
+type confirmationWorld struct {
 	*world
 	owner *team.Person
 	kept  []*wire.Conn // no change may close these
 }
 
 // room creates a room with p as a member.
-func (pr *proof) room(id bus.RoomID, p *team.Person, role bus.RoomRole) {
+func (pr *confirmationWorld) room(id bus.RoomID, p *team.Person, role bus.RoomRole) {
 	pr.AddRoom(id, pr.owner, bus.RoomOptions{})
 	pr.Join(id, p, role)
 }
 
-// whole makes every kind of change that takes access away, over the API.
-func (pr *proof) whole(t *testing.T) {
+// testEveryRevocationIsConfirmed makes every kind of change that takes access away, over the API.
+func (pr *confirmationWorld) testEveryRevocationIsConfirmed(t *testing.T) {
 	admin := pr.API(1, pr.Admin)
 	for n, c := range []struct {
 		what, method, path string
@@ -72,7 +72,7 @@ func (pr *proof) whole(t *testing.T) {
 		{"revoke", "POST", "/v1/users/%[1]s/revoke", nil, 3},
 		{"suspend", "POST", "/v1/users/%[1]s/suspend", nil, 3},
 		{"removal", "DELETE", "/v1/rooms/%[2]s/members/%[1]s", nil, 3},
-		{"role down", "PUT", "/v1/rooms/%[2]s/members/%[1]s", dict{"role": "reader"}, 3},
+		{"role down", "PUT", "/v1/rooms/%[2]s/members/%[1]s", jsonObject{"role": "reader"}, 3},
 		{"archive", "DELETE", "/v1/rooms/%[2]s", nil, 3},
 	} {
 		p := pr.AddUser(fmt.Sprintf("whole-%d", n))
@@ -86,7 +86,8 @@ func (pr *proof) whole(t *testing.T) {
 		}
 		team.WantClosed(t, cs...)
 		t.Logf("%s: proven in %d ms", c.what, got.ElapsedMS)
-		if again := admin.Want(t, http.StatusOK, c.method, path, c.body).Change(t); again.Closed != 0 || again.Servers != "3/3" || !again.Verified || !again.Already {
+		if again := admin.Want(t, http.StatusOK, c.method, path, c.body).Change(t); again.Closed != 0 ||
+			again.Servers != "3/3" || !again.Verified || !again.Already {
 			t.Errorf("%s, once more: %+v", c.what, again)
 		}
 	}
@@ -100,23 +101,23 @@ func (pr *proof) whole(t *testing.T) {
 	team.WantOpen(t, pr.kept...)
 }
 
-// widening grants a role. No connection has to close, so the answer must not mention
+// testGrantNeedsNoConfirmation grants a role. No connection has to close, so the response must not mention
 // servers.
-func (pr *proof) widening(t *testing.T) {
+func (pr *confirmationWorld) testGrantNeedsNoConfirmation(t *testing.T) {
 	p := pr.AddUser("wider")
 	cs := pr.ConnectRawToAllNodes(p)
 	pr.AddRoom("wider", pr.owner, bus.RoomOptions{})
-	got := pr.API(2, pr.Admin).Want(t, http.StatusOK, "PUT", "/v1/rooms/wider/members/wider", dict{"role": "writer"}).Change(t)
+	got := pr.API(2, pr.Admin).Want(t, http.StatusOK, "PUT", "/v1/rooms/wider/members/wider", jsonObject{"role": "writer"}).Change(t)
 	if got.Servers != "" || got.Closed != 0 || !got.Verified {
 		t.Errorf("a grant: %+v", got)
 	}
 	team.WantOpen(t, cs...)
 }
 
-// many makes 24 changes among 108 connections. Each change must close and count the
+// testClosedConnectionsAreCounted makes 24 changes among 108 connections. Each change must close and count the
 // connections of its user, and no others. The metrics of the nodes must add up to the
 // same number.
-func (pr *proof) many(t *testing.T) {
+func (pr *confirmationWorld) testClosedConnectionsAreCounted(t *testing.T) {
 	users, revokes, removals := 36, 12, 12
 	if cluster.Full {
 		users, revokes, removals = 100, 30, 30
@@ -126,7 +127,7 @@ func (pr *proof) many(t *testing.T) {
 	for n, p := range people { // last, because they answer no ping while the test does something else
 		conns[n] = pr.ConnectRawToAllNodes(p)
 	}
-	closedBefore, provenBefore := pr.counted("unibus_connections_closed_total"), pr.counted(`unibus_proof_duration_seconds_count{change="narrows"}`)
+	closedBefore, provenBefore := pr.metricSum("unibus_connections_closed_total"), pr.metricSum(`unibus_proof_duration_seconds_count{change="narrows"}`)
 	for n, p := range people[:revokes+removals] {
 		method, path := "POST", "/v1/users/"+p.Name+"/revoke"
 		if n >= revokes {
@@ -144,17 +145,17 @@ func (pr *proof) many(t *testing.T) {
 		}
 	}
 	team.WantOpen(t, pr.kept...)
-	if n := pr.counted("unibus_connections_closed_total") - closedBefore; n != float64(3*(revokes+removals)) {
+	if n := pr.metricSum("unibus_connections_closed_total") - closedBefore; n != float64(3*(revokes+removals)) {
 		t.Errorf("the nodes count %v connections closed, want %d", n, 3*(revokes+removals))
 	}
-	if n := pr.counted(`unibus_proof_duration_seconds_count{change="narrows"}`) - provenBefore; n != float64(revokes+removals) {
+	if n := pr.metricSum(`unibus_proof_duration_seconds_count{change="narrows"}`) - provenBefore; n != float64(revokes+removals) {
 		t.Errorf("the nodes count %v proofs, want %d", n, revokes+removals)
 	}
 }
 
-// returns removes a user from a room while one auth service is paused, so the change waits for
+// testReconnectDuringRemovalStaysOpen removes a user from a room while one auth service is paused, so the change waits for
 // its lease. Meanwhile the user connects again, without the room. That connection must stay.
-func (pr *proof) returns(t *testing.T) {
+func (pr *confirmationWorld) testReconnectDuringRemovalStaysOpen(t *testing.T) {
 	p := pr.AddUser("returns")
 	pr.room("returns", p, bus.Writer)
 	cs := pr.ConnectRawToAllNodes(p)
@@ -191,12 +192,14 @@ func (pr *proof) returns(t *testing.T) {
 	team.WantOpen(t, pr.kept...)
 }
 
-// counted returns the sum of a metric, or of one of its series, over all nodes.
-func (pr *proof) counted(name string) (sum float64) { return pr.Metric(cluster.Membership, name) }
+// metricSum returns the sum of a metric, or of one of its series, over all nodes.
+func (pr *confirmationWorld) metricSum(name string) (sum float64) {
+	return pr.Metric(cluster.Membership, name)
+}
 
-// direct makes changes with --direct while all auth services are dead. The command
+// testDirectClosesWithoutAuthServices makes changes with --direct while all auth services are dead. The command
 // must close the connections itself, but not those that never had the right.
-func (pr *proof) direct(t *testing.T) {
+func (pr *confirmationWorld) testDirectClosesWithoutAuthServices(t *testing.T) {
 	gone, removed, before := pr.AddUser("gone"), pr.AddUser("removed"), pr.AddUser("before")
 	pr.room("left", removed, bus.Writer)
 	g, r, b := pr.ConnectRawToAllNodes(gone), pr.ConnectRawToAllNodes(removed), pr.ConnectRawToAllNodes(before)
@@ -229,10 +232,9 @@ func (pr *proof) direct(t *testing.T) {
 	pr.WaitForLogin(pr.owner, 1, 2, 3)
 }
 
-// paused revokes a user while one server is paused. The answer must name this server.
-// When the server is back, it must close the connection, and a repeated revoke must be
-// proven.
-func (pr *proof) paused(t *testing.T) {
+// testPausedServerIsNamed revokes a user while one server is paused. The response must name this server. When
+// the server is back, it must close the connection, and a repeated revoke must be confirmed.
+func (pr *confirmationWorld) testPausedServerIsNamed(t *testing.T) {
 	p := pr.AddUser("paused")
 	cs := pr.ConnectRawToAllNodes(p)
 	pr.Pause(3, cluster.NATS)
@@ -249,15 +251,15 @@ func (pr *proof) paused(t *testing.T) {
 	pr.Resume(3, cluster.NATS)
 	pr.WaitHealthy(30 * time.Second)
 	team.WantClosed(t, cs[2]) // the auth services have kept trying
-	if r := pr.In(t).CLI("user", "revoke", "paused", "--yes"); r.Code != 0 || !strings.Contains(r.Stdout, "already_revoked") || !strings.Contains(r.Stdout, "servers 3/3") {
+	if r := pr.In(t).CLI("user", "revoke", "paused", "--yes"); r.Code != 0 ||
+		!strings.Contains(r.Stdout, "already_revoked") || !strings.Contains(r.Stdout, "servers 3/3") {
 		t.Errorf("after n3 is back: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	team.WantOpen(t, pr.kept...)
 }
 
-// dead revokes a user over the API while one node is dead. The answer must name this
-// node.
-func (pr *proof) dead(t *testing.T) {
+// testDeadNodeIsNamed revokes a user over the API while one node is dead. The response must name this node.
+func (pr *confirmationWorld) testDeadNodeIsNamed(t *testing.T) {
 	p := pr.AddUser("dead")
 	cs := pr.ConnectRawToAllNodes(p)
 	pr.Kill(3)
@@ -283,11 +285,11 @@ func (pr *proof) dead(t *testing.T) {
 	team.WantOpen(t, pr.kept[:2]...)
 }
 
-// away kills a server until the auth service of its node has lost its lease. When the
+// testLoginsWorkAfterServerReturns kills a server until the auth service of its node has lost its lease. When the
 // server is back, every connect must get an answer. If the service came back with an
 // old subscription that it does not serve, that subscription would take a share of all
 // requests for good.
-func (pr *proof) away(t *testing.T) {
+func (pr *confirmationWorld) testLoginsWorkAfterServerReturns(t *testing.T) {
 	w := pr.In(t)
 	w.Kill(3, cluster.NATS)
 	cluster.WaitFor(t, 20*time.Second, "the callout of n3 to lose its lease", func() error {
@@ -318,9 +320,9 @@ func (pr *proof) away(t *testing.T) {
 	}
 }
 
-// forgotten gives up a dead node. Changes must then be proven without it. A node with
-// the same name and an empty disk must be able to take its place.
-func (pr *proof) forgotten(t *testing.T) {
+// testRemovedNodeIsNotAwaited removes a dead node from the cluster. Changes must then be confirmed without it.
+// A node with the same name and an empty disk must be able to take its place.
+func (pr *confirmationWorld) testRemovedNodeIsNotAwaited(t *testing.T) {
 	p, q := pr.AddUser("given-up"), pr.AddUser("after")
 	pr.ConnectRawToAllNodes(p)
 	for node, words := range map[string]string{"n3": "n3 is running", "N3": "not a valid name of a node"} {

@@ -14,29 +14,29 @@ import (
 	"unibus.internal/test/wire"
 )
 
-// rights lists the subjects that one person of the matrix may use. The lists are
+// userRights lists the subjects that one person of the matrix may use. The lists are
 // written by hand from the table in docs/reference/protocol.md. The tested code does not compute
 // them.
-type rights struct {
+type userRights struct {
 	*team.Person
 	publish   []string // subject prefixes
 	subscribe []string // exact subscriptions, and everything they cover
 }
 
-func (r rights) mayPublish(subject string) bool {
+func (r userRights) mayPublish(subject string) bool {
 	return slices.ContainsFunc(r.publish, func(prefix string) bool {
 		return strings.HasPrefix(subject, prefix) && len(subject) > len(prefix) && !strings.ContainsAny(subject, "*>")
 	})
 }
 
-func (r rights) maySubscribe(subject string) bool {
+func (r userRights) maySubscribe(subject string) bool {
 	return slices.ContainsFunc(r.subscribe, func(s string) bool {
 		return subject == s || strings.HasPrefix(subject, strings.TrimSuffix(s, ">")) && subject != strings.TrimSuffix(s, ">")
 	})
 }
 
-// foreign lists subjects that nobody in the matrix may use.
-var foreign = []string{
+// forbiddenSubjects lists subjects that nobody in the matrix may use.
+var forbiddenSubjects = []string{
 	">", "*", "*.>", "*.*", "room.>", "room.*.>", "room.*.*.>", "room.*.*.x", "feed.>", "feed.*.>", "store.>", "store.ops.>", "notice.>", "notice.*.>",
 	"_INBOX.>", "_INBOX.x", "_INBOX_*.>", "_INBOX_x.>", "room.secret.>", "room.secret.x.y", "room.ops", "room.", "feed.ops", "room.ops2.x.y", "roo.ops.x.y",
 	"$JS.API.>", "$JS.API.INFO", "$JS.API.STREAM.NAMES", "$JS.API.STREAM.INFO.KV_UNIBUS_users", "$JS.API.STREAM.DELETE.KV_UNIBUS_users",
@@ -45,10 +45,10 @@ var foreign = []string{
 	"$SYS.REQ.SERVER.PING", "$SYS.REQ.SERVER.PING.CONNZ", "$SYS.REQ.ACCOUNT.PING.CONNZ", "$SYS.ACCOUNT.BUS.CONNECT", "unibus.ack.x.y", "unibus.audit.x", "sys.connz", "$G.x",
 }
 
-// cast creates the users of the matrix. alice owns ops and reads dev. bob owns dev and
+// createMatrixUsers creates the users of the matrix. alice owns ops and reads dev. bob owns dev and
 // writes in ops. carol and dora are members of the durable room log. The user nobody
 // has no room.
-func cast(w *world) []rights {
+func createMatrixUsers(w *world) []userRights {
 	alice, bob, carol, dora, nobody := w.AddUser("alice"), w.AddUser("bob"), w.AddUser("carol"), w.AddUser("dora"), w.AddUser("nobody")
 	w.AddRoom("ops", alice, bus.RoomOptions{})
 	w.AddRoom("dev", bob, bus.RoomOptions{})
@@ -57,15 +57,15 @@ func cast(w *world) []rights {
 	w.Join("dev", alice, bus.Reader)
 	w.Join("ops", bob, bus.Writer)
 	w.Join("log", dora, bus.Writer)
-	own := func(p *team.Person, publish, subscribe []string) rights {
+	own := func(p *team.Person, publish, subscribe []string) userRights {
 		u := p.Key().NKey()
-		r := rights{Person: p, subscribe: append(subscribe, "_INBOX_"+u+".>", "notice."+u+".>")}
+		r := userRights{Person: p, subscribe: append(subscribe, "_INBOX_"+u+".>", "notice."+u+".>")}
 		for _, room := range publish {
 			r.publish = append(r.publish, "room."+room+"."+u+".")
 		}
 		return r
 	}
-	return []rights{
+	return []userRights{
 		own(alice, []string{"ops"}, []string{"room.ops.>", "room.dev.>"}),
 		own(bob, []string{"ops", "dev"}, []string{"room.ops.>", "room.dev.>"}),
 		own(carol, []string{"log"}, []string{"feed.log.>"}),
@@ -74,9 +74,9 @@ func cast(w *world) []rights {
 	}
 }
 
-// targets returns all subjects that the matrix tries as each user.
-func targets(all []rights) []string {
-	out := slices.Clone(foreign)
+// matrixSubjects returns all subjects that the matrix tries as each user.
+func matrixSubjects(all []userRights) []string {
+	out := slices.Clone(forbiddenSubjects)
 	for _, r := range all {
 		u := r.Key().NKey()
 		for _, room := range []string{"ops", "dev", "log", "secret"} {
@@ -92,9 +92,9 @@ func targets(all []rights) []string {
 func TestAccessMatrix(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
-	all := cast(w)
+	all := createMatrixUsers(w)
 	cells, leaks := 0, 0
-	cell := func(r rights, verb, subject string, allowed bool, err error) {
+	cell := func(r userRights, verb, subject string, allowed bool, err error) {
 		cells++
 		denied := errors.Is(err, wire.ErrDenied)
 		if err != nil && !denied {
@@ -116,7 +116,7 @@ func TestAccessMatrix(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for _, s := range targets(all) {
+		for _, s := range matrixSubjects(all) {
 			try("subscribes to", s, "")
 			try("queue-subscribes to", s, "q")
 			if !strings.ContainsAny(s, "*>") && !strings.HasSuffix(s, ".") {
@@ -129,14 +129,14 @@ func TestAccessMatrix(t *testing.T) {
 	if cells < 500 {
 		t.Errorf("only %d cells", cells)
 	}
-	t.Run("reply", func(t *testing.T) { repliesWidenNothing(t, w, all) })
-	t.Run("headers", func(t *testing.T) { headersMoveNothing(t, w, all[0], all[1]) })
-	t.Run("sender", func(t *testing.T) { senderIsProven(t, w, all[0], all[1]) })
+	t.Run("reply subject grants no rights", func(t *testing.T) { testReplySubjectGrantsNoRights(t, w, all) })
+	t.Run("headers cannot redirect", func(t *testing.T) { testHeadersCannotRedirect(t, w, all[0], all[1]) })
+	t.Run("sender cannot be spoofed", func(t *testing.T) { testSenderCannotBeSpoofed(t, w, all[0], all[1]) })
 }
 
-// repliesWidenNothing has alice send requests in a room, with every subject of the
+// testReplySubjectGrantsNoRights has alice send requests in a room, with every subject of the
 // matrix as the reply subject. A request must not give bob the right to answer there.
-func repliesWidenNothing(t *testing.T, w *world, all []rights) {
+func testReplySubjectGrantsNoRights(t *testing.T, w *world, all []userRights) {
 	alice, bob := all[0], all[1]
 	asker, answerer, witness := w.ConnectRaw(1, alice.Person), w.ConnectRaw(2, bob.Person), w.ConnectRaw(3, alice.Person)
 	for i, s := range alice.subscribe {
@@ -148,9 +148,9 @@ func repliesWidenNothing(t *testing.T, w *world, all []rights) {
 		t.Fatal(err)
 	}
 	own := "room.ops." + alice.Key().NKey() + ".ask"
-	w.waitHeard(asker, answerer, own)
+	w.waitForDelivery(asker, answerer, own)
 	tried := 0
-	for _, s := range targets(all) {
+	for _, s := range matrixSubjects(all) {
 		if strings.ContainsAny(s, "*>") || strings.HasSuffix(s, ".") || bob.mayPublish(s) {
 			continue
 		}
@@ -181,17 +181,20 @@ func repliesWidenNothing(t *testing.T, w *world, all []rights) {
 	}
 }
 
-// headersMoveNothing sends headers that have a meaning for servers or other programs.
+// testHeadersCannotRedirect sends headers that have a meaning for servers or other programs.
 // None of them may move a message to another subject.
-func headersMoveNothing(t *testing.T, w *world, alice, bob rights) {
+func testHeadersCannotRedirect(t *testing.T, w *world, alice, bob userRights) {
 	reader := w.ConnectRaw(2, bob.Person)
 	if err := reader.Sub("room.ops.>", "", "1"); err != nil {
 		t.Fatal(err)
 	}
 	c := w.ConnectRaw(1, alice.Person)
 	subject := "room.ops." + alice.Key().NKey() + ".h"
-	w.waitHeard(c, reader, subject)
-	for _, h := range []string{"Nats-Msg-Id: a", "Nats-TTL: 1s", "Nats-Trace-Dest: room.secret.x.y", "Status: 503", "KV-Operation: PURGE", "Content-Type: text/plain"} {
+	w.waitForDelivery(c, reader, subject)
+	for _, h := range []string{
+		"Nats-Msg-Id: a", "Nats-TTL: 1s", "Nats-Trace-Dest: room.secret.x.y", "Status: 503",
+		"KV-Operation: PURGE", "Content-Type: text/plain",
+	} {
 		if err := c.HPub(subject, "", []string{h}, h); err != nil && !errors.Is(err, wire.ErrDenied) {
 			t.Fatalf("header %q: %v", h, err)
 		}
@@ -210,9 +213,9 @@ func headersMoveNothing(t *testing.T, w *world, alice, bob rights) {
 	w.AddUser("after-headers")
 }
 
-// senderIsProven checks that alice cannot publish under the key of bob, and that bob
+// testSenderCannotBeSpoofed checks that alice cannot publish under the key of bob, and that bob
 // receives the messages under her own key.
-func senderIsProven(t *testing.T, w *world, alice, bob rights) {
+func testSenderCannotBeSpoofed(t *testing.T, w *world, alice, bob userRights) {
 	reader := w.ConnectRaw(3, bob.Person)
 	if err := reader.Sub("room.ops.>", "", "1"); err != nil {
 		t.Fatal(err)
@@ -221,7 +224,7 @@ func senderIsProven(t *testing.T, w *world, alice, bob rights) {
 	if err := c.Pub("room.ops."+bob.Key().NKey()+".x", "", "forged"); !errors.Is(err, wire.ErrDenied) {
 		t.Errorf("publishing as bob: %v", err)
 	}
-	w.waitHeard(c, reader, "room.ops."+alice.Key().NKey()+".x")
+	w.waitForDelivery(c, reader, "room.ops."+alice.Key().NKey()+".x")
 	for _, m := range reader.Messages {
 		if m.Payload == "forged" {
 			t.Error("bob heard a message under his own name")
@@ -229,9 +232,9 @@ func senderIsProven(t *testing.T, w *world, alice, bob rights) {
 	}
 }
 
-// waitHeard publishes until the reader receives a message. A new subscription takes a
+// waitForDelivery publishes until the reader receives a message. A new subscription takes a
 // moment to reach the other nodes, and earlier messages are lost.
-func (w *world) waitHeard(from, reader *wire.Conn, subject string) {
+func (w *world) waitForDelivery(from, reader *wire.Conn, subject string) {
 	w.T.Helper()
 	cluster.WaitFor(w.T, 5*time.Second, "interest to reach the other node", func() error {
 		if err := from.Pub(subject, "", "hello"); err != nil {

@@ -20,15 +20,15 @@ import (
 	"unibus.internal/test/team"
 )
 
-// heavy is a member who uses every right of a member as fast as the nodes allow, while
+// heavyWorld is a member who uses every right of a member as fast as the nodes allow, while
 // a team works on the same cluster.
-type heavy struct {
+type heavyWorld struct {
 	*world
-	member *team.Person
-	team   []*team.Person
-	done   sync.Map // number of requests as *atomic.Int64, by action and status
-	lost   atomic.Int64
-	said   atomic.Int64
+	member        *team.Person
+	team          []*team.Person
+	requestCounts sync.Map // number of requests as *atomic.Int64, by action and status
+	lost          atomic.Int64
+	published     atomic.Int64
 }
 
 // TestHeavyMember has one member use everything up to its limits. Nobody else may lose
@@ -39,8 +39,8 @@ func TestHeavyMember(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("half an hour on a cluster of its own: make chaos; TestInsiders does each thing by itself")
 	}
-	length := lengthOr(t, "UNIBUS_HEAVY_FOR", 30*time.Minute)
-	h := &heavy{world: newWorld(t, cluster.Options{})}
+	length := durationFromEnv(t, "UNIBUS_HEAVY_FOR", 30*time.Minute)
+	h := &heavyWorld{world: newWorld(t, cluster.Options{})}
 	h.RaisePriority()
 	h.member = h.AddUser("heavy")
 	h.AddRoom("talk", h.Admin, bus.RoomOptions{})
@@ -66,36 +66,37 @@ func TestHeavyMember(t *testing.T) {
 				}
 			}
 		})
-		background.Go(func() { h.work(t, working, p, conn) })
+		background.Go(func() { h.publishLoop(t, working, p, conn) })
 	}
 	some := func(n int) bool { return n < 300 }
-	rest := h.revokes(t, "before", 250*time.Millisecond, some)
+	rest := h.measureRevokes(t, "before", 250*time.Millisecond, some)
 	began := time.Now()
 	indulging, sober := context.WithCancel(working)
 	defer sober()
 	var member sync.WaitGroup
-	background.Go(func() { h.leases(t, working) })
-	for name, do := range h.habits() {
-		member.Go(func() { h.indulge(indulging, name, do) })
+	background.Go(func() { h.watchHealth(t, working) })
+	for name, do := range h.abusiveActions() {
+		member.Go(func() { h.repeatAction(indulging, name, do) })
 	}
-	under := h.revokes(t, "beside", time.Second, func(int) bool { return time.Since(began) < length })
+	under := h.measureRevokes(t, "beside", time.Second, func(int) bool { return time.Since(began) < length })
 	sober()
 	member.Wait()
-	after := h.revokes(t, "after", 250*time.Millisecond, some)
+	after := h.measureRevokes(t, "after", 250*time.Millisecond, some)
 	rest = append(rest, after...) // the speed of a shared machine changes within half an hour
 	stop()
 	background.Wait()
 
-	h.done.Range(func(what, n any) bool { t.Logf("%s: %d", what, n.(*atomic.Int64).Load()); return true })
-	t.Logf("revokes: p99 %s at rest, %s of %d beside the member; the team said %d messages", p99(rest), p99(under), len(under), h.said.Load())
+	h.requestCounts.Range(func(what, n any) bool { t.Logf("%s: %d", what, n.(*atomic.Int64).Load()); return true })
+	t.Logf("revokes: p99 %s at rest, %s of %d beside the member; the team said %d messages", p99(rest), p99(under),
+		len(under), h.published.Load())
 	if p99(under) > 3*p99(rest) {
 		t.Errorf("the p99 of revokes is more than three times that at rest")
 	}
-	h.onRecord(t, began, len(under)+len(after))
+	h.checkAuditLog(t, began, len(under)+len(after))
 }
 
-// work publishes to both rooms every second.
-func (h *heavy) work(t *testing.T, ctx context.Context, p *team.Person, conn *sdk.Conn) {
+// publishLoop publishes to both rooms every second.
+func (h *heavyWorld) publishLoop(t *testing.T, ctx context.Context, p *team.Person, conn *sdk.Conn) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for n := 0; ; n++ {
@@ -118,14 +119,14 @@ func (h *heavy) work(t *testing.T, ctx context.Context, p *team.Person, conn *sd
 				t.Errorf("%s cannot speak in %s: %v", p.Name, id, err)
 				return
 			}
-			h.said.Add(1)
+			h.published.Add(1)
 		}
 	}
 }
 
-// revokes adds and revokes a user at each interval while more returns true. It returns
+// measureRevokes adds and revokes a user at each interval while more returns true. It returns
 // the duration of each revoke. when is a part of the users' handles.
-func (h *heavy) revokes(t *testing.T, when string, every time.Duration, more func(n int) bool) (took []time.Duration) {
+func (h *heavyWorld) measureRevokes(t *testing.T, when string, every time.Duration, more func(n int) bool) (took []time.Duration) {
 	t.Helper()
 	admin := h.SDK(t, h.Admin)
 	tick := time.NewTicker(every)
@@ -148,8 +149,8 @@ func (h *heavy) revokes(t *testing.T, when string, every time.Duration, more fun
 	return took
 }
 
-// leases checks that every node is healthy until ctx ends.
-func (h *heavy) leases(t *testing.T, ctx context.Context) {
+// watchHealth checks that every node is healthy until ctx ends.
+func (h *heavyWorld) watchHealth(t *testing.T, ctx context.Context) {
 	tick := time.NewTicker(500 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -166,9 +167,9 @@ func (h *heavy) leases(t *testing.T, ctx context.Context) {
 	}
 }
 
-// habits returns the actions of the heavy member by name. An action gets the number n
+// abusiveActions returns the actions of the heavy member by name. An action gets the number n
 // of its earlier calls.
-func (h *heavy) habits() map[string]func(ctx context.Context, api *team.Client, n int) (*team.Response, error) {
+func (h *heavyWorld) abusiveActions() map[string]func(ctx context.Context, api *team.Client, n int) (*team.Response, error) {
 	type asked = func(ctx context.Context, api *team.Client, n int) (*team.Response, error)
 	send := func(method string, path func(n int) string, body func(n int) any) asked {
 		return func(ctx context.Context, api *team.Client, n int) (*team.Response, error) {
@@ -186,27 +187,28 @@ func (h *heavy) habits() map[string]func(ctx context.Context, api *team.Client, 
 	victim := func(n int) string { return h.team[n%len(h.team)].Key().NKey() }
 	return map[string]asked{
 		"make rooms": send("POST", at("/v1/rooms"), func(n int) any {
-			return dict{"room": fmt.Sprintf("heavy-%d", n), "durable": n%10 == 9, "encrypted": n%10 == 8}
+			return jsonObject{"room": fmt.Sprintf("heavy-%d", n), "durable": n%10 == 9, "encrypted": n%10 == 8}
 		}),
 		"describe rooms": send("PATCH", own("/v1/rooms/heavy-%d"), func(n int) any {
-			return dict{"description": strings.Repeat(strconv.Itoa(n%10), 200)}
+			return jsonObject{"description": strings.Repeat(strconv.Itoa(n%10), 200)}
 		}),
 		"add people": send("PUT", func(n int) string { return fmt.Sprintf("/v1/rooms/heavy-%d/members/%s", n%10, victim(n)) },
-			func(int) any { return dict{"role": "writer"} }),
+			func(int) any { return jsonObject{"role": "writer"} }),
 		"remove people":   send("DELETE", func(n int) string { return fmt.Sprintf("/v1/rooms/heavy-%d/members/%s", n%10, victim(n)) }, nil),
 		"archive rooms":   send("DELETE", func(n int) string { return fmt.Sprintf("/v1/rooms/heavy-%d", n+20) }, nil),
 		"list rooms":      send("GET", at("/v1/rooms"), nil),
 		"read histories":  send("GET", at("/v1/rooms/log/messages?limit=100"), nil),
 		"ask for a key":   send("GET", own("/v1/rooms/heavy-%d/keys"), nil),
-		"ask for nothing": send("POST", own("/v1/rooms/none-%d/epochs"), func(int) any { return dict{"roster": "", "envelopes": []string{}} }),
+		"ask for nothing": send("POST", own("/v1/rooms/none-%d/epochs"), func(int) any { return jsonObject{"roster": "", "envelopes": []string{}} }),
 		"store files": func(ctx context.Context, api *team.Client, n int) (*team.Response, error) {
 			return api.Send(ctx, team.Request{
-				Method: "PUT", Path: fmt.Sprintf("/v1/rooms/heavy-9/blobs/f%d", n), Stream: true, Body: bytes.Repeat([]byte{byte(n)}, 1<<20),
+				Method: "PUT", Path: fmt.Sprintf("/v1/rooms/heavy-9/blobs/f%d", n), Stream: true,
+				Body:   bytes.Repeat([]byte{byte(n)}, 1<<20),
 				Header: http.Header{"Content-Type": {"application/octet-stream"}},
 			})
 		},
-		"fill a history": h.speaks("log", 900<<10),
-		"fill a room":    h.speaks("talk", 64<<10),
+		"fill a history": h.publishAction("log", 900<<10),
+		"fill a room":    h.publishAction("talk", 64<<10),
 		"connect": func(ctx context.Context, api *team.Client, n int) (*team.Response, error) {
 			c, err := sdk.Dial(ctx, sdk.DialConfig{URLs: []string{h.NATSURL(1 + n%3)}, TLS: h.TLSConfig, Identity: h.member, Name: "heavy"})
 			if err == nil {
@@ -217,9 +219,9 @@ func (h *heavy) habits() map[string]func(ctx context.Context, api *team.Client, 
 	}
 }
 
-// speaks returns an action that publishes a message of size bytes and waits for the
+// publishAction returns an action that publishes a message of size bytes and waits for the
 // answer.
-func (h *heavy) speaks(id bus.RoomID, size int) func(context.Context, *team.Client, int) (*team.Response, error) {
+func (h *heavyWorld) publishAction(id bus.RoomID, size int) func(context.Context, *team.Client, int) (*team.Response, error) {
 	room := sync.OnceValue(func() *sdk.Room { return h.OpenRoom(h.T.(*testing.T), h.member, id) })
 	return func(ctx context.Context, _ *team.Client, _ int) (*team.Response, error) {
 		_, err := room().Publish(ctx, "heavy", make([]byte, size))
@@ -227,15 +229,15 @@ func (h *heavy) speaks(id bus.RoomID, size int) func(context.Context, *team.Clie
 	}
 }
 
-// indulge repeats one action until ctx ends, as fast as the answers allow.
-func (h *heavy) indulge(ctx context.Context, name string, do func(context.Context, *team.Client, int) (*team.Response, error)) {
+// repeatAction repeats one action until ctx ends, as fast as the answers allow.
+func (h *heavyWorld) repeatAction(ctx context.Context, name string, do func(context.Context, *team.Client, int) (*team.Response, error)) {
 	for n := 0; ctx.Err() == nil; n++ {
 		outcome := "no answer"
 		r, err := do(ctx, h.API(1+n%3, h.member), n)
 		if err == nil {
 			outcome = strconv.Itoa(r.Status)
 		}
-		count, _ := h.done.LoadOrStore(name+" "+outcome, new(atomic.Int64))
+		count, _ := h.requestCounts.LoadOrStore(name+" "+outcome, new(atomic.Int64))
 		count.(*atomic.Int64).Add(1)
 		pause := time.Millisecond
 		if err != nil {
@@ -247,13 +249,14 @@ func (h *heavy) indulge(ctx context.Context, name string, do func(context.Contex
 	}
 }
 
-// onRecord checks that the audit is valid and contains all revokes.
-func (h *heavy) onRecord(t *testing.T, since time.Time, revokes int) {
+// checkAuditLog checks that the audit is valid and contains all revokes.
+func (h *heavyWorld) checkAuditLog(t *testing.T, since time.Time, revokes int) {
 	t.Helper()
 	admin := h.SDK(t, h.Admin)
 	found, after := 0, ""
 	for {
-		records, next, err := admin.Audit(t.Context(), bus.AuditQuery{Actor: "admin", Action: "user.revoke", Since: since, After: after, Limit: 500})
+		records, next, err := admin.Audit(t.Context(),
+			bus.AuditQuery{Actor: "admin", Action: "user.revoke", Since: since, After: after, Limit: 500})
 		if err != nil {
 			t.Fatal(err)
 		}

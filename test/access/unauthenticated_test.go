@@ -18,13 +18,13 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// This file has the subtests of TestConnect that check a complete node as a stranger
-// without credentials sees it. The node must listen only on its configured ports.
-// Unprotected ports must be on loopback, and the others must serve no stranger.
+// This file has the subtests of TestConnect that check a complete node as an unauthenticated client sees it.
+// The node must listen only on its configured ports. Unprotected ports must be on loopback, and the others
+// must require authentication.
 
-// listensNowhereElse compares the listening sockets in the kernel with the configured
+// testOnlyConfiguredPortsAreOpen compares the listening sockets in the kernel with the configured
 // ports.
-func listensNowhereElse(t *testing.T, c *cluster.Cluster) {
+func testOnlyConfiguredPortsAreOpen(t *testing.T, c *cluster.Cluster) {
 	for _, i := range c.Nodes() {
 		p := c.Ports[i-1]
 		loopback := []int{p.Monitor, p.MembershipAdmin, p.AuthcalloutAdmin}
@@ -91,9 +91,9 @@ func kernelAddr(t *testing.T, s string) net.TCPAddr {
 	return net.TCPAddr{IP: ip, Port: int(n)}
 }
 
-// refusesPlaintext sends the protocol of each port without TLS. The server must refuse
+// testPlaintextIsRejected sends the protocol of each port without TLS. The server must refuse
 // it and close the connection.
-func refusesPlaintext(t *testing.T, c *cluster.Cluster) {
+func testPlaintextIsRejected(t *testing.T, c *cluster.Cluster) {
 	p := c.Ports[0]
 	for _, knock := range []struct {
 		name string
@@ -125,8 +125,8 @@ func refusesPlaintext(t *testing.T, c *cluster.Cluster) {
 	}
 }
 
-// servesNothingUnsigned sends unsigned requests to the API, which must refuse them.
-func servesNothingUnsigned(t *testing.T, c *cluster.Cluster) {
+// testUnsignedRequestsAreRejected sends unsigned requests to the API, which must refuse them.
+func testUnsignedRequestsAreRejected(t *testing.T, c *cluster.Cluster) {
 	client, err := c.Client()
 	if err != nil {
 		t.Fatal(err)

@@ -17,14 +17,14 @@ import (
 	"unibus.internal/test/team"
 )
 
-// slots is the number of users in the model of the admins' changes.
-const slots = 5
+// modelUserCount is the number of users in the model of the admins' changes.
+const modelUserCount = 5
 
 // modelState is the state of the model. A user is - (unknown), A or M (active admin or
 // member), a or m (the same, suspended) or R (revoked). A membership is 0 (never), 1
 // (writer), 9 (owner) or 2 (removed). The room is o (open) or x (archived).
 type modelState struct {
-	users, members [slots]byte
+	users, members [modelUserCount]byte
 	room           byte
 }
 
@@ -52,9 +52,9 @@ type operation struct {
 type result int
 
 const (
-	done    result = iota // the change is in effect, by this request or an earlier one
-	unknown               // no answer, or an answer that leaves the effect open
-	early                 // refused before anything was written
+	resultApplied  result = iota // the change is in effect, by this request or an earlier one
+	resultUnknown                // no answer, or an answer that leaves the effect open
+	resultRejected               // refused before anything was written
 )
 
 func (s modelState) admins() (n int) {
@@ -122,9 +122,9 @@ func (o operation) apply(s modelState) (modelState, bool) {
 	panic(o.verb)
 }
 
-// may reports whether the caller has the right to an operation. An active admin may do
+// isAuthorized reports whether the caller has the right to an operation. An active admin may do
 // everything. An active member may change a room that they own, and leave any room.
-func (o operation) may(s modelState) bool {
+func (o operation) isAuthorized(s modelState) bool {
 	switch s.users[o.caller] {
 	case 'A':
 		return true
@@ -147,7 +147,7 @@ func adminModel() porcupine.Model {
 	m := porcupine.NondeterministicModel{
 		Init: func() []any {
 			s := modelState{room: 'o'}
-			for i := range slots {
+			for i := range modelUserCount {
 				s.users[i], s.members[i] = '-', '0'
 			}
 			s.users[0], s.users[1], s.users[2] = 'A', 'A', 'A'
@@ -157,11 +157,11 @@ func adminModel() porcupine.Model {
 		Step: func(state, in, out any) []any {
 			s, o := state.(modelState), in.(operation)
 			next, can := o.apply(s)
-			may := can && o.may(s) // a caller without the right changes nothing
+			may := can && o.isAuthorized(s) // a caller without the right changes nothing
 			switch {
-			case out.(result) == unknown && may:
+			case out.(result) == resultUnknown && may:
 				return []any{s, next}
-			case out.(result) == unknown:
+			case out.(result) == resultUnknown:
 				return []any{s}
 			case may:
 				return []any{next}
@@ -189,11 +189,11 @@ func TestLinearizable(t *testing.T) {
 	w := newWorld(t, cluster.Options{})
 	checked := 0
 	for n := range rounds {
-		r := w.newRegistry(n)
+		r := w.newLinearizabilityRun(n)
 		var wg sync.WaitGroup
 		ctx, cancel := context.WithCancel(t.Context())
-		wg.Go(func() { r.disturb(ctx, faults) })
-		r.play()
+		wg.Go(func() { r.injectFaults(ctx, faults) })
+		r.makeRandomChanges()
 		cancel()
 		wg.Wait()
 		w.WaitHealthy(time.Minute)
@@ -202,24 +202,24 @@ func TestLinearizable(t *testing.T) {
 	t.Logf("%d rounds, %d answers in one order", rounds, checked)
 }
 
-// registry is one round, with its users, its room and its history.
-type registry struct {
+// linearizabilityRun is one round, with its users, its room and its history.
+type linearizabilityRun struct {
 	*world
 	n      int
-	people [slots]*team.Person
+	people [modelUserCount]*team.Person
 	room   bus.RoomID
 
-	mu      sync.Mutex
-	history []porcupine.Operation
-	closed  [slots]time.Time // when the first revoke of each user returned
-	answers map[result]int
+	mu           sync.Mutex
+	history      []porcupine.Operation
+	revokedAt    [modelUserCount]time.Time // when the first revoke of each user returned
+	resultCounts map[result]int
 }
 
-// newRegistry creates the three admins of the model and suspends the admin of the
+// newLinearizabilityRun creates the three admins of the model and suspends the admin of the
 // world. The model would be wrong if there were another active admin.
-func (w *world) newRegistry(n int) *registry {
+func (w *world) newLinearizabilityRun(n int) *linearizabilityRun {
 	w.T.Helper()
-	r := &registry{world: w, n: n, room: bus.RoomID(fmt.Sprintf("lin-%d", n)), answers: map[result]int{}}
+	r := &linearizabilityRun{world: w, n: n, room: bus.RoomID(fmt.Sprintf("lin-%d", n)), resultCounts: map[result]int{}}
 	for i := range r.people {
 		r.people[i] = team.NewPerson(w.T, fmt.Sprintf("lin-%d-%d", n, i))
 	}
@@ -240,8 +240,8 @@ func (w *world) newRegistry(n int) *registry {
 	return r
 }
 
-// play makes random changes as each admin, all at once.
-func (r *registry) play() {
+// makeRandomChanges makes random changes as each admin, all at once.
+func (r *linearizabilityRun) makeRandomChanges() {
 	var wg sync.WaitGroup
 	for caller := range 3 {
 		for worker := range 2 {
@@ -252,20 +252,20 @@ func (r *registry) play() {
 					vDemote, vPromote, vPromote, vPromote, vJoin, vJoin, vJoin, vRemove, vRemove, vRemove, vArchive,
 				}
 				for range 16 {
-					o := operation{caller, rnd.IntN(slots), verbs[rnd.IntN(len(verbs))]}
+					o := operation{caller, rnd.IntN(modelUserCount), verbs[rnd.IntN(len(verbs))]}
 					r.do(o, rnd.IntN(3), caller*2+worker)
 					<-time.After(time.Duration(rnd.IntN(200)) * time.Millisecond) // so that faults happen between the requests
 				}
 			})
 		}
 	}
-	wg.Go(func() { r.knock() })
+	wg.Go(func() { r.tryRandomLogins() })
 	wg.Wait()
 }
 
 // do makes one request. It adds the request to the history, with its times and its
 // result, unless it was refused.
-func (r *registry) do(o operation, node, worker int) {
+func (r *linearizabilityRun) do(o operation, node, worker int) {
 	who := r.people[o.target].Key().NKey()
 	method, path, body := http.MethodPost, "/v1/users/"+who+"/"+string(o.verb), []byte(nil)
 	switch o.verb {
@@ -294,18 +294,18 @@ func (r *registry) do(o operation, node, worker int) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.answers[out]++
-	if out == early {
+	r.resultCounts[out]++
+	if out == resultRejected {
 		return
 	}
 	op := porcupine.Operation{ClientId: worker, Input: o, Call: began.UnixNano(), Output: out, Return: ended.UnixNano()}
-	if out == unknown {
+	if out == resultUnknown {
 		op.Return = math.MaxInt64 // it may take effect at any time from now on
 		op.ClientId = 1000 + len(r.history)
 	}
 	r.history = append(r.history, op)
-	if out == done && o.verb == vRevoke && r.closed[o.target].IsZero() {
-		r.closed[o.target] = ended
+	if out == resultApplied && o.verb == vRevoke && r.revokedAt[o.target].IsZero() {
+		r.revokedAt[o.target] = ended
 	}
 }
 
@@ -313,24 +313,24 @@ func (r *registry) do(o operation, node, worker int) {
 func outcomeOf(a *team.Response, err error) result {
 	switch {
 	case err != nil:
-		return unknown
+		return resultUnknown
 	case a.Status < 300 && a.Status != http.StatusAccepted:
-		return done
+		return resultApplied
 	case a.Status == http.StatusAccepted: // committed, but a service may still decide on the old state
-		return unknown
+		return resultUnknown
 	case a.Status == http.StatusServiceUnavailable && a.Header.Get(bus.EffectHeader) != bus.EffectNone:
-		return unknown
+		return resultUnknown
 	}
-	return early
+	return resultRejected
 }
 
-// knock connects random users. None may be admitted after their revoke has returned.
-func (r *registry) knock() {
+// tryRandomLogins connects random users. None may be admitted after their revoke has returned.
+func (r *linearizabilityRun) tryRandomLogins() {
 	rnd := rand.New(rand.NewPCG(uint64(r.n), 99))
 	for range 40 {
-		i := rnd.IntN(slots)
+		i := rnd.IntN(modelUserCount)
 		r.mu.Lock()
-		closed := r.closed[i]
+		closed := r.revokedAt[i]
 		r.mu.Unlock()
 		v, _ := r.TryLogin(1+rnd.IntN(3), r.people[i])
 		if v == team.LoginAccepted && !closed.IsZero() {
@@ -339,9 +339,9 @@ func (r *registry) knock() {
 	}
 }
 
-// disturb kills or pauses random services, one fault after another, and starts them
+// injectFaults kills or pauses random services, one fault after another, and starts them
 // again. When ctx ends, the remaining faults are short.
-func (r *registry) disturb(ctx context.Context, faults int) {
+func (r *linearizabilityRun) injectFaults(ctx context.Context, faults int) {
 	rnd := rand.New(rand.NewPCG(uint64(r.n), 7))
 	for range faults {
 		node := 1 + rnd.IntN(3)
@@ -364,7 +364,7 @@ func (r *registry) disturb(ctx context.Context, faults int) {
 
 // check fails the test unless one order explains the whole history and an active admin
 // remains. It returns the length of the history.
-func (r *registry) check() int {
+func (r *linearizabilityRun) check() int {
 	r.T.Helper()
 	verdict, info := porcupine.CheckOperationsVerbose(adminModel(), r.history, 2*time.Minute)
 	if verdict != porcupine.Ok {
@@ -385,26 +385,29 @@ func (r *registry) check() int {
 	if left == 0 {
 		r.T.Errorf("round %d: no active admin is left", r.n)
 	}
-	r.T.Logf("round %d: %d done, %d unknown, %d refused at once", r.n, r.answers[done], r.answers[unknown], r.answers[early])
+	r.T.Logf("round %d: %d done, %d unknown, %d refused at once", r.n, r.resultCounts[resultApplied],
+		r.resultCounts[resultUnknown], r.resultCounts[resultRejected])
 	return len(r.history)
 }
 
-// TestTheModelNotices checks the model itself. It must refuse impossible histories and
+// TestModelRejectsImpossibleHistories checks the model itself. It must refuse impossible histories and
 // accept possible ones.
-func TestTheModelNotices(t *testing.T) {
+func TestModelRejectsImpossibleHistories(t *testing.T) {
 	at := func(call, ret int64, o operation, out result) porcupine.Operation {
 		return porcupine.Operation{ClientId: int(call), Input: o, Call: call, Output: out, Return: ret}
 	}
 	for name, h := range map[string][]porcupine.Operation{
-		"two adds of one key": {at(1, 5, operation{0, 3, vAdd}, done), at(2, 6, operation{1, 3, vAdd}, done)},
+		"two adds of one key": {at(1, 5, operation{0, 3, vAdd}, resultApplied), at(2, 6, operation{1, 3, vAdd}, resultApplied)},
 		"all admins revoke each other": {
-			at(1, 9, operation{0, 1, vRevoke}, done), at(2, 8, operation{1, 2, vRevoke}, done), at(3, 7, operation{2, 0, vRevoke}, done),
+			at(1, 9, operation{0, 1, vRevoke}, resultApplied), at(2, 8, operation{1, 2, vRevoke}, resultApplied),
+			at(3, 7, operation{2, 0, vRevoke}, resultApplied),
 		},
-		"a change by one who was revoked": {at(1, 2, operation{0, 1, vRevoke}, done), at(3, 4, operation{1, 3, vAdd}, done)},
-		"a member of an archived room":    {at(1, 2, operation{0, 0, vArchive}, done), at(3, 4, operation{0, 1, vJoin}, done)},
-		"a demoted admin removes another": {at(1, 2, operation{1, 2, vJoin}, done), at(3, 4, operation{0, 1, vDemote}, done), at(5, 6, operation{1, 2, vRemove}, done)},
+		"a change by one who was revoked": {at(1, 2, operation{0, 1, vRevoke}, resultApplied), at(3, 4, operation{1, 3, vAdd}, resultApplied)},
+		"a member of an archived room":    {at(1, 2, operation{0, 0, vArchive}, resultApplied), at(3, 4, operation{0, 1, vJoin}, resultApplied)},
+		"a demoted admin removes another": {at(1, 2, operation{1, 2, vJoin}, resultApplied), at(3, 4, operation{0, 1, vDemote}, resultApplied), at(5, 6, operation{1, 2, vRemove}, resultApplied)},
 		"an owner made a writer goes on": {
-			at(1, 2, operation{1, 0, vJoin}, done), at(3, 4, operation{1, 0, vDemote}, done), at(5, 6, operation{0, 2, vJoin}, done),
+			at(1, 2, operation{1, 0, vJoin}, resultApplied), at(3, 4, operation{1, 0, vDemote}, resultApplied),
+			at(5, 6, operation{0, 2, vJoin}, resultApplied),
 		},
 	} {
 		if porcupine.CheckOperations(adminModel(), h) {
@@ -412,10 +415,10 @@ func TestTheModelNotices(t *testing.T) {
 		}
 	}
 	for name, h := range map[string][]porcupine.Operation{
-		"two revoke each other, one comes through": {at(1, 5, operation{0, 1, vRevoke}, done), at(6, 9, operation{0, 3, vAdd}, done)},
-		"a demoted admin leaves":                   {at(1, 2, operation{1, 1, vJoin}, done), at(3, 4, operation{0, 1, vDemote}, done), at(5, 6, operation{1, 1, vRemove}, done)},
-		"an owner goes on":                         {at(1, 2, operation{1, 0, vDemote}, done), at(3, 4, operation{0, 2, vJoin}, done)},
-		"a late effect":                            {at(1, math.MaxInt64, operation{0, 3, vAdd}, unknown), at(2, 3, operation{1, 3, vRevoke}, done)},
+		"two revoke each other, one comes through": {at(1, 5, operation{0, 1, vRevoke}, resultApplied), at(6, 9, operation{0, 3, vAdd}, resultApplied)},
+		"a demoted admin leaves":                   {at(1, 2, operation{1, 1, vJoin}, resultApplied), at(3, 4, operation{0, 1, vDemote}, resultApplied), at(5, 6, operation{1, 1, vRemove}, resultApplied)},
+		"an owner goes on":                         {at(1, 2, operation{1, 0, vDemote}, resultApplied), at(3, 4, operation{0, 2, vJoin}, resultApplied)},
+		"a late effect":                            {at(1, math.MaxInt64, operation{0, 3, vAdd}, resultUnknown), at(2, 3, operation{1, 3, vRevoke}, resultApplied)},
 	} {
 		if !porcupine.CheckOperations(adminModel(), h) {
 			t.Errorf("%s: the model refuses it", name)

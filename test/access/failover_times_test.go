@@ -14,22 +14,25 @@ import (
 	"unibus.internal/test/team"
 )
 
-// figure is a time that the README or the manual promises, and what was measured in each round.
-type figure struct {
+// timingBound is a time that the README or the manual promises, and what was measured in each round.
+type timingBound struct {
 	what     string
 	limit    time.Duration
 	measured []time.Duration
 }
 
-func (f *figure) add(d time.Duration) { f.measured = append(f.measured, d.Round(10*time.Millisecond)) }
+func (f *timingBound) add(d time.Duration) {
+	f.measured = append(f.measured, d.Round(10*time.Millisecond))
+}
 
-func (f *figure) report(t *testing.T) {
+func (f *timingBound) report(t *testing.T) {
 	t.Helper()
 	if len(f.measured) == 0 {
 		return
 	}
 	held := len(slices.DeleteFunc(slices.Clone(f.measured), func(d time.Duration) bool { return d > f.limit }))
-	line := fmt.Sprintf("%s: %s to %s; within %s in %d of %d rounds", f.what, slices.Min(f.measured), slices.Max(f.measured), f.limit, held, len(f.measured))
+	line := fmt.Sprintf("%s: %s to %s; within %s in %d of %d rounds", f.what, slices.Min(f.measured),
+		slices.Max(f.measured), f.limit, held, len(f.measured))
 	if held < len(f.measured) {
 		t.Error(line)
 	} else {
@@ -38,8 +41,8 @@ func (f *figure) report(t *testing.T) {
 }
 
 // TestFigures measures what the README promises under "What you can rely on", in 20 rounds
-// (UNIBUS_ROUNDS) of about 35 s. In each the leader of the users dies, or in every other one
-// freezes, and then a second node. It needs a machine without other work.
+// (UNIBUS_ROUNDS) of about 35 s. Each round kills or, alternately, freezes the leader of the users stream, and
+// then a second node. It needs a machine without other work.
 func TestFigures(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("UNIBUS_FULL is not set: make chaos")
@@ -51,18 +54,18 @@ func TestFigures(t *testing.T) {
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)
 	w.AddRoom("log", w.Admin, bus.RoomOptions{Durable: true})
-	changes := &figure{what: "one node is lost, until a change has ended with exit code 0", limit: 15 * time.Second}
-	refusal := &figure{what: "two are lost, until --direct refuses a change", limit: 3 * time.Second}
-	refusalAPI := &figure{what: "two are lost, until the API refuses a change", limit: 3 * time.Second}
-	lastLogin := &figure{what: "two are lost, until the last login that succeeds", limit: 10 * time.Second}
-	unhealthy := &figure{what: "two are lost, until /healthz answers 503", limit: 11 * time.Second}
-	recovery := &figure{what: "they return, until all are healthy", limit: 30 * time.Second}
+	changes := &timingBound{what: "one node is lost, until a change has ended with exit code 0", limit: 15 * time.Second}
+	refusal := &timingBound{what: "two are lost, until --direct refuses a change", limit: 3 * time.Second}
+	refusalAPI := &timingBound{what: "two are lost, until the API refuses a change", limit: 3 * time.Second}
+	lastLogin := &timingBound{what: "two are lost, until the last login that succeeds", limit: 10 * time.Second}
+	unhealthy := &timingBound{what: "two are lost, until /healthz answers 503", limit: 11 * time.Second}
+	recovery := &timingBound{what: "they return, until all are healthy", limit: 30 * time.Second}
 	defer func() {
-		for _, f := range []*figure{changes, refusal, refusalAPI, lastLogin, unhealthy, recovery} {
+		for _, f := range []*timingBound{changes, refusal, refusalAPI, lastLogin, unhealthy, recovery} {
 			f.report(t)
 		}
 	}()
-	var all logins
+	var all loginStats
 	leasesLost := 0
 	for round := range rounds {
 		fail, mend := w.Kill, w.StartNode
@@ -70,9 +73,10 @@ func TestFigures(t *testing.T) {
 			fail, mend = w.Pause, w.Resume
 		}
 		var first int
-		cluster.WaitFor(t, time.Minute, "a leader", func() (err error) { first, err = team.UsersLeader(t.Context(), w.Cluster); return err })
-		second, last := w.except(first)[0], w.except(first)[1]
-		w.store("log", fmt.Sprint("round ", round))
+		cluster.WaitFor(t, time.Minute, "a leader",
+			func() (err error) { first, err = team.UsersLeader(t.Context(), w.Cluster); return err })
+		second, last := w.nodesExcept(first)[0], w.nodesExcept(first)[1]
+		w.publishUntilAcked("log", fmt.Sprint("round ", round))
 
 		before := w.leasesLost(second, last)
 		fail(first)
@@ -89,8 +93,8 @@ func TestFigures(t *testing.T) {
 		open.KeepAlive()
 		fail(second)
 		began, stop = time.Now(), w.keepLoggingIn(w.Admin, last)
-		refusalAPI.add(w.refused(last, "room", "create", fmt.Sprint("api-", round)))
-		refusal.add(w.refused(last, "--direct", "room", "create", fmt.Sprint("direct-", round)))
+		refusalAPI.add(w.timeUntilUnavailable(last, "room", "create", fmt.Sprint("api-", round)))
+		refusal.add(w.timeUntilUnavailable(last, "--direct", "room", "create", fmt.Sprint("direct-", round)))
 		cluster.WaitFor(t, time.Minute, "503", func() error {
 			if h, err := w.Healthz(t.Context(), last); h.Code != 503 {
 				return fmt.Errorf("%d: %w", h.Code, err)
@@ -122,8 +126,8 @@ func TestFigures(t *testing.T) {
 	}
 }
 
-// store sends a message to a durable room until it is confirmed.
-func (w *world) store(room bus.RoomID, text string) {
+// publishUntilAcked sends a message to a durable room until it is confirmed.
+func (w *world) publishUntilAcked(room bus.RoomID, text string) {
 	w.T.Helper()
 	nc := w.ConnectNATS(w.T, 1, w.Admin)
 	defer nc.Close()
@@ -136,8 +140,8 @@ func (w *world) store(room bus.RoomID, text string) {
 	})
 }
 
-// at returns the settings with which unibusctl uses only these nodes.
-func (w *world) at(nodes ...int) map[string]string {
+// envForNodes returns the settings with which unibusctl uses only these nodes.
+func (w *world) envForNodes(nodes ...int) map[string]string {
 	var apis, servers []string
 	for _, i := range nodes {
 		apis, servers = append(apis, w.APIURL(i)), append(servers, w.NATSURL(i))
@@ -151,18 +155,18 @@ func (w *world) changeUntilDone(prefix string, nodes ...int) {
 	try := 0
 	cluster.WaitFor(w.T, time.Minute, "a change", func() error {
 		try++
-		if r := w.CLIEnvironment(w.at(nodes...), nil, "room", "create", fmt.Sprint(prefix, "-", try)); r.Code != 0 {
+		if r := w.CLIEnvironment(w.envForNodes(nodes...), nil, "room", "create", fmt.Sprint(prefix, "-", try)); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s", r.Code, r.Stderr)
 		}
 		return nil
 	})
 }
 
-// refused returns how long a command takes to end with exit code 3.
-func (w *world) refused(node int, args ...string) time.Duration {
+// timeUntilUnavailable returns how long a command takes to end with exit code 3.
+func (w *world) timeUntilUnavailable(node int, args ...string) time.Duration {
 	w.T.Helper()
 	began := time.Now()
-	if r := w.CLIEnvironment(w.at(node), nil, args...); r.Code != 3 {
+	if r := w.CLIEnvironment(w.envForNodes(node), nil, args...); r.Code != 3 {
 		w.T.Errorf("unibusctl %v without a quorum: exit %d\n%s%s", args, r.Code, r.Stdout, r.Stderr)
 	}
 	return time.Since(began)
