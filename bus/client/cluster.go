@@ -102,7 +102,7 @@ type request struct {
 	body        []byte
 	idempotent  bool          // safe to retry even if a node may have applied it
 	anyInstance bool          // do not bind the signature to an instance
-	newRoute    bool          // nodes of an older build do not know the route, and response 404
+	newRoute    bool          // nodes of an older build do not know the route, and return 404
 	timeout     time.Duration // timeout per node; 0: the default of sendOnce
 }
 
@@ -321,7 +321,7 @@ func (c *cluster) correctClock(i int, a *response) bool {
 
 // waitBeforeRetry waits before attempt n+1: up to 50 ms before another node, and at least 100 ms
 // once every node was asked. It returns false if another attempt is of no use, because
-// the context ends before, or because the node asked for more than patience.
+// the context ends before, or because the node asked for more than maxRetryAfter.
 func (c *cluster) waitBeforeRetry(ctx context.Context, n int, lastResponse *response) bool {
 	var b [1]byte
 	_, _ = io.ReadFull(c.rand, b[:]) // if this fails, there is no jitter, which does no harm

@@ -86,7 +86,7 @@ func (c *Conn) handOver(ctx context.Context) error {
 	var settling sync.WaitGroup
 	gone := make(chan struct{})
 	for i, s := range moved {
-		settling.Go(func() { // at once, while the old connection still waits for responses
+		settling.Go(func() { // at once, while the old connection still waits for acks
 			select {
 			case <-emptied[i]:
 			case <-gone: // the subscription had ended before emptied was called

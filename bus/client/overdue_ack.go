@@ -12,7 +12,7 @@ import (
 )
 
 // This file gets messages to a durable room around a frozen node. Such a node keeps its connections
-// open and responses nothing. Servers go on sending a third of all messages to its recorder, and a
+// open and never responds. Servers go on sending a third of all messages to its recorder, and a
 // client that is connected to it receives nothing at all.
 //
 // While a confirmation is overdue, the client opens a publish stream to the room's leader, pings

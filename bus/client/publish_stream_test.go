@@ -19,7 +19,7 @@ import (
 // message is stored exactly once, because a retry has the same id.
 func TestPublishStreamFallsBackToSubjects(t *testing.T) {
 	for name, c := range map[string]struct {
-		status int // instead of a line
+		status int // returned instead of opening a publish stream
 		answer func(conn net.Conn, out *lines.Outbox, n int64, m lines.Message, store func(id string) uint64)
 		serves bool
 	}{

@@ -102,7 +102,7 @@ func accountsOf(b backend) admin.Accounts {
 func openForMany(ctx context.Context, a *app) (backend, error) {
 	b, err := a.open(ctx)
 	if api, ok := b.(*client.Client); ok && err == nil {
-		api.Together()
+		api.EnableBatching()
 	}
 	return b, err
 }

@@ -170,7 +170,7 @@ func runJoin(asked context.Context, a *app, j *join.Session) error {
 		err = k.TrustAdmin(j.Admin)
 	}
 	if err == nil { // so that owners can admit the newcomer to encrypted rooms
-		_, err = k.Announce(ctx)
+		_, err = k.PublishEncryptionKey(ctx)
 	}
 	if err == nil {
 		err = j.Connect(ctx, &r)

@@ -28,7 +28,7 @@ func announceKeys(ctx context.Context, a *app, m member, id bus.RoomID) error {
 	defer cancel()
 	room, err := m.api.Room(ctx, id)
 	if err == nil && room.Encrypted {
-		_, err = m.keys.Announce(ctx)
+		_, err = m.keys.PublishEncryptionKey(ctx)
 	}
 	return err
 }

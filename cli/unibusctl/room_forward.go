@@ -86,7 +86,7 @@ func roomForwardsCommand(a *app) *cli.Command {
 				if remove != "" {
 					return removeForward(ctx, m, room, remove)
 				}
-				all, err := m.api.Forwards(ctx, room)
+				all, err := m.api.Forwarders(ctx, room)
 				if err != nil {
 					return err
 				}
@@ -97,7 +97,7 @@ func roomForwardsCommand(a *app) *cli.Command {
 }
 
 func removeForward(ctx context.Context, m member, room bus.RoomID, name bus.HookName) error {
-	f, _, err := m.api.Forward(room, name).Read(ctx)
+	f, _, err := m.api.Forwarder(ctx, room, name)
 	switch {
 	case err != nil:
 		return err
@@ -107,7 +107,7 @@ func removeForward(ctx context.Context, m member, room bus.RoomID, name bus.Hook
 		return bus.E(bus.Conflict, "%s works on forwarder %s, and would recreate it: stop it there first", f.Holder, name)
 	}
 	f.Ended, f.Holder = true, ""
-	_, _, err = m.api.Forward(room, name).Keep(ctx, f.Forward, f.Revision)
+	_, _, err = m.api.UpdateForwarder(ctx, room, name, f.Forward, f.Revision)
 	return err
 }
 

@@ -77,7 +77,7 @@ func withKeys(ctx context.Context, a *app, do func(ctx context.Context, k *clien
 	return asMember(a, "keys belong to members, and go over the API", func(m member) error {
 		ctx, cancel := a.Within(ctx, term.ChangeWithin)
 		defer cancel()
-		if _, err := m.keys.Announce(ctx); err != nil {
+		if _, err := m.keys.PublishEncryptionKey(ctx); err != nil {
 			return err
 		}
 		inheritRooms(ctx, a, m)
@@ -197,7 +197,7 @@ func runRoomCheck(ctx context.Context, a *app, only bus.RoomID) error {
 			}
 		}
 		for _, id := range rooms {
-			s, err := k.Room(ctx, id)
+			s, err := k.RoomStatus(ctx, id)
 			if err != nil {
 				return err
 			}
@@ -268,7 +268,7 @@ func verifyRoom(ctx context.Context, a *app, k *client.Keys, id bus.RoomID, acce
 			return err
 		}
 	}
-	s, err := k.Room(ctx, id)
+	s, err := k.RoomStatus(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -388,7 +388,7 @@ func userVerifyCommand(a *app) *cli.Command {
 }
 
 func verifyUser(ctx context.Context, a *app, k *client.Keys, o userVerifyOptions) error {
-	n, err := k.Number(ctx, o.user)
+	n, err := k.Fingerprint(ctx, o.user)
 	if err != nil {
 		return err
 	}
@@ -420,7 +420,7 @@ func verifyUser(ctx context.Context, a *app, k *client.Keys, o userVerifyOptions
 func makeDueKey(ctx context.Context, a *app, b backend, id bus.RoomID) {
 	k, err := encryptedKeys(ctx, a, b, id)
 	if err == nil && k != nil {
-		err = k.Duty(ctx, id)
+		err = k.RekeyIfNeeded(ctx, id)
 	}
 	sayNoNewKey(a, id, err)
 }
@@ -443,7 +443,7 @@ func encryptedKeys(ctx context.Context, a *app, b backend, id bus.RoomID) (*clie
 	if err != nil {
 		return nil, err
 	}
-	if _, err = m.keys.Announce(ctx); err != nil {
+	if _, err = m.keys.PublishEncryptionKey(ctx); err != nil {
 		sayNoNewKey(a, id, err)
 		return nil, nil //nolint:nilerr // the change itself is still made
 	}

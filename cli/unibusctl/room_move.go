@@ -186,7 +186,7 @@ func (v roomMove) announce(ctx context.Context, a *app) error {
 	})
 	if writes {
 		err = talks(a, func(t *messaging.Session) error {
-			return t.PublishQuietly(ctx, from, client.Outgoing{Topic: "moved", Data: []byte(text)})
+			return t.PublishQuietly(ctx, from, client.OutgoingMessage{Topic: "moved", Data: []byte(text)})
 		})
 	} else {
 		a.Say("WARNING: room %s is not told by a message, because you cannot write there. A member runs: %s",

@@ -31,7 +31,7 @@ type roomPubOptions struct {
 	room  bus.RoomID
 	words []string // TEXT, or -
 	lines string
-	client.Outgoing
+	client.OutgoingMessage
 }
 
 func roomPubCommand(a *app) *cli.Command {
@@ -75,7 +75,7 @@ func runRoomPub(ctx context.Context, a *app, o roomPubOptions) (err error) {
 	if len(o.Data) == 0 {
 		return &term.UsageError{Problem: "the message is empty, and is not sent", Next: bus.Command(`echo '{"text":""}' | unibusctl room pub %s --lines json, if it is meant to be`, o.room)}
 	}
-	return talks(a, func(t *messaging.Session) error { return t.Publish(ctx, o.room, o.Outgoing) })
+	return talks(a, func(t *messaging.Session) error { return t.Publish(ctx, o.room, o.OutgoingMessage) })
 }
 
 // commandWithin limits one run of the --exec command.

@@ -162,7 +162,7 @@ func (a *app) configure(c *cli.Context) error {
 // again. Otherwise the first sign would be a refusal.
 func warnOfEnd(a *app, p client.Profile) {
 	s, err := client.ReadSignIn(p.SignIn())
-	if err != nil || !s.EndsSoon(a.Now()) || strings.HasPrefix(a.Command, term.Program+" join") {
+	if err != nil || !s.ExpiresSoon(a.Now()) || strings.HasPrefix(a.Command, term.Program+" join") {
 		return
 	}
 	why := ""

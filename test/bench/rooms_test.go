@@ -141,7 +141,7 @@ func (b *roomBench) member(name string, node int) *member {
 	var err error
 	m.keys, err = sdk.NewKeys(sdk.KeysConfig{API: api, Identity: m.Identity(b.t), Trust: sdk.MemoryTrust()})
 	if err == nil {
-		_, err = m.keys.Announce(b.t.Context())
+		_, err = m.keys.PublishEncryptionKey(b.t.Context())
 	}
 	if err != nil {
 		b.t.Fatal(err)
@@ -270,7 +270,7 @@ func (b *roomBench) roomWay(name string, base int, id bus.RoomID) *passage {
 	return &passage{
 		name: name, base: base,
 		send: func(c int, topic string, data []byte) error {
-			under[c] = append(under[c], b.mouths[c].rooms[id].Send(b.t.Context(), sdk.OutgoingMessage{Topic: topic, Data: data}))
+			under[c] = append(under[c], b.mouths[c].rooms[id].PublishAsync(b.t.Context(), sdk.OutgoingMessage{Topic: topic, Data: data}))
 			return nil
 		},
 		sent: func(c int) error {

@@ -70,7 +70,7 @@ func (w *world) measureRekey(t testing.TB, out table, n int) (first, another tim
 	api := w.SDK(t, owner)
 	keys, err := sdk.NewKeys(sdk.KeysConfig{API: api, Identity: owner.Identity(t), Trust: sdk.MemoryTrust()})
 	if err == nil {
-		_, err = keys.Announce(t.Context())
+		_, err = keys.PublishEncryptionKey(t.Context())
 	}
 	if err != nil {
 		t.Fatal(err)

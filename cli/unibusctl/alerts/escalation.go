@@ -67,8 +67,8 @@ func (s *State) Notified() []string { return slices.Sorted(maps.Keys(s.notified)
 func (s *State) ClearNotified(who string) { delete(s.notified, who) }
 
 // PageMessage returns the message that records a page in the room, for members and standby pagers.
-func (s *State) PageMessage(c Escalation, who []string) client.Outgoing {
-	return client.Outgoing{
+func (s *State) PageMessage(c Escalation, who []string) client.OutgoingMessage {
+	return client.OutgoingMessage{
 		Topic: fmt.Sprintf("%s.%d.%d.%s", topicPage, c.LastSeq, c.Step, s.Name),
 		Data:  []byte("called " + strings.Join(who, ", ")),
 		Header: nats.Header{
@@ -83,9 +83,9 @@ func IsAck(topic string) bool { return strings.HasPrefix(topic, topicAck+".") }
 
 // AckMessage returns an acknowledgement. which is an alert's sequence number, or FIRST-LAST for all
 // unacknowledged alerts in that range. who is the acknowledging user, or empty for the sender.
-func AckMessage(which, who string) client.Outgoing {
+func AckMessage(which, who string) client.OutgoingMessage {
 	if who == "" {
-		return client.Outgoing{Topic: topicAck + "." + which, Data: []byte("I have it")}
+		return client.OutgoingMessage{Topic: topicAck + "." + which, Data: []byte("I have it")}
 	}
-	return client.Outgoing{Topic: topicAck + "." + which + "." + who, Data: []byte(who + " has it")}
+	return client.OutgoingMessage{Topic: topicAck + "." + which + "." + who, Data: []byte(who + " has it")}
 }

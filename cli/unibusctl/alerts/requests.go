@@ -41,7 +41,7 @@ func (s *State) applyRequest(m client.Message, topic []string) {
 
 // RequestMessages returns the messages that the pager must publish so that the room reflects the current access
 // requests. owners returns the owners of a room.
-func (s *State) RequestMessages(all []bus.AccessRequestInfo, owners func(bus.RoomID) []string) (out []client.Outgoing) {
+func (s *State) RequestMessages(all []bus.AccessRequestInfo, owners func(bus.RoomID) []string) (out []client.OutgoingMessage) {
 	current := map[string]bool{}
 	for _, r := range all {
 		id := fmt.Sprintf("%s.%s.%s.%d", topicRequest, r.Room, r.Handle, r.At.UnixMilli())
@@ -57,19 +57,19 @@ func (s *State) RequestMessages(all []bus.AccessRequestInfo, owners func(bus.Roo
 			text := fmt.Sprintf("%s asks to be %s of room %s for %s%s\n%s", r.Handle, r.Role, r.Room,
 				bus.BriefDuration(time.Duration(r.Seconds)*time.Second), why,
 				bus.Command("unibusctl room approve %s %s", r.Room, r.Handle))
-			out = append(out, client.Outgoing{Topic: id + "." + requestPending, Data: []byte(text)})
+			out = append(out, client.OutgoingMessage{Topic: id + "." + requestPending, Data: []byte(text)})
 			continue
 		}
 		text := fmt.Sprintf("%s is %s of room %s until %s, as a member of %s%s", r.Handle, r.Role, r.Room,
 			r.ExpiresAt.UTC().Format("15:04 UTC, 2 January"), r.Through, why)
-		out = append(out, client.Outgoing{
+		out = append(out, client.OutgoingMessage{
 			Topic: id + "." + requestAutoGranted, Data: []byte(text),
 			Header: nats.Header{pagedHeader: {strings.Join(owners(r.Room), ",")}},
 		})
 	}
 	for _, a := range s.open {
 		if a.Room != "" && !current[a.id] {
-			out = append(out, client.Outgoing{Topic: a.id + "." + requestClosed, Data: []byte("no answer is needed any more")})
+			out = append(out, client.OutgoingMessage{Topic: a.id + "." + requestClosed, Data: []byte("no answer is needed any more")})
 		}
 	}
 	return out

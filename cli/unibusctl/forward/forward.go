@@ -58,7 +58,7 @@ type Forwarder struct {
 	lastTruncated time.Time // when the command last rejected a message but accepted its truncated version
 }
 
-// storedCursor is the JSON content of CursorFile: see client.FromPlace.
+// storedCursor is the JSON content of CursorFile: see client.FromCursor.
 type storedCursor struct {
 	Room bus.RoomID `json:"room"`
 	Next uint64     `json:"next"`

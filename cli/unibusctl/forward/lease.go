@@ -98,7 +98,10 @@ func (h *Lease) Run(
 	}
 }
 
-func (h *Lease) record() client.Forward { return h.API.Forward(h.Room, h.Name) }
+// readState fetches the stored state of the forwarder.
+func (h *Lease) readState(ctx context.Context) (bus.ForwardInfo, time.Time, error) {
+	return h.API.Forwarder(ctx, h.Room, h.Name)
+}
 
 func sleep(ctx context.Context, d time.Duration) error {
 	select {
@@ -123,7 +126,7 @@ func (h *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64
 	var lastNotice string
 	var unwritableSince time.Time // when the record became readable but not writable
 	for {
-		f, err := h.doRequest(ctx, h.record().Read)
+		f, err := h.doRequest(ctx, h.readState)
 		switch code := bus.CodeOf(err); {
 		case err == nil:
 		case code == bus.Unavailable, code == bus.NotFound: // NotFound: all nodes are of an older build
@@ -213,7 +216,7 @@ func (h *Lease) tryAcquire(
 
 func (h *Lease) putRecord(ctx context.Context, f bus.ForwardInfo) (bus.ForwardInfo, error) {
 	return h.doRequest(ctx, func(ctx context.Context) (bus.ForwardInfo, time.Time, error) {
-		return h.record().Keep(ctx, f.Forward, f.Revision)
+		return h.API.UpdateForwarder(ctx, h.Room, h.Name, f.Forward, f.Revision)
 	})
 }
 
@@ -259,7 +262,7 @@ func (h *Lease) renew(ctx context.Context) {
 	h.mu.Unlock()
 	got, err := h.putRecord(ctx, f)
 	if bus.CodeOf(err) == bus.Conflict { // also happens if the response to our own write was lost
-		got, err = h.doRequest(ctx, h.record().Read)
+		got, err = h.doRequest(ctx, h.readState)
 		if err == nil && got.Holder != f.Holder {
 			h.cancelWork(errLeaseLost)
 			return

@@ -92,7 +92,7 @@ type checker struct {
 type nodeSubscriber struct {
 	name string
 	conn *client.Conn
-	sub  *client.Hearing
+	sub  *client.RoomSubscription
 
 	mu             sync.Mutex
 	seen           map[uint64]bool
@@ -195,7 +195,7 @@ func (k *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
 		return true
 	})
 	if room.Encrypted {
-		if _, err = k.session.Keys.Announce(reqCtx); err == nil {
+		if _, err = k.session.Keys.PublishEncryptionKey(reqCtx); err == nil {
 			_, err = k.session.Keys.Rekey(reqCtx, k.Room, client.RekeyOptions{})
 		}
 	}
@@ -242,7 +242,7 @@ func (k *checker) subscribeOnNode(ctx context.Context, at string) *nodeSubscribe
 	}
 	reqCtx, cancel := k.Within(ctx, term.ReadWithin)
 	defer cancel()
-	if e.sub, err = room.Subscribe(reqCtx, client.Hear{Topic: "check." + k.runID}, e.handleMessage); err != nil {
+	if e.sub, err = room.Subscribe(reqCtx, client.SubscribeOptions{Topic: "check." + k.runID}, e.handleMessage); err != nil {
 		return fail(err)
 	}
 	e.result.Reached = true
@@ -307,7 +307,7 @@ func (k *checker) publishMessages(ctx context.Context) {
 		data := make([]byte, k.Size)
 		binary.BigEndian.PutUint64(data, k.sent)
 		start := time.Now()
-		s := k.publishRoom.Send(ackCtx, client.Outgoing{Topic: "check." + k.runID, Data: data})
+		s := k.publishRoom.PublishAsync(ackCtx, client.OutgoingMessage{Topic: "check." + k.runID, Data: data})
 		pendingAcks.Go(func() {
 			if _, err := s.Wait(ackCtx); err != nil {
 				return

@@ -37,7 +37,7 @@ func parseCursor(text, next, at string) (From, error) {
 		return From{}, bus.E(bus.Invalid, "a cursor is NEXT@TIME with the fields of the last message, such as 43@2027-01-31T12:00:00.123456789Z")
 	}
 	return From{
-		text: text, start: client.FromPlace(seq, stored), query: client.MessageQuery{After: seq - 1},
+		text: text, start: client.FromCursor(seq, stored), query: client.MessageQuery{After: seq - 1},
 		isCursor: true, at: stored,
 	}, nil
 }

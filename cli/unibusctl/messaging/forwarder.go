@@ -24,8 +24,8 @@ type ForwarderOptions struct {
 func (t *Session) RunForwarder(ctx context.Context, s ForwarderOptions) error {
 	return t.withLease(ctx, s, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
 		names := &memberCache{Session: t, room: r}
-		return t.consume(ctx, r, client.Hear{
-			From: client.FromPlace(next, at), Topic: s.Topic,
+		return t.consume(ctx, r, client.SubscribeOptions{
+			From: client.FromCursor(next, at), Topic: s.Topic,
 			OnStall: s.Forwarder.Lease.SetStalled,
 		}, 0, forwardHandler(ctx, r, s.Forwarder, names), func() {})
 	})
@@ -55,7 +55,7 @@ func (t *Session) withLease(
 				}
 				ctx, cancel := t.Within(ctx, term.ReadWithin)
 				defer cancel()
-				return r.Place(ctx, from.start)
+				return r.Cursor(ctx, from.start)
 			}, func(ctx context.Context, next uint64, at time.Time) error { return work(ctx, r, next, at) })
 		})
 		return started, err

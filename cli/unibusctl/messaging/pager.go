@@ -86,13 +86,13 @@ func (c *pager) run(ctx context.Context, next uint64, at time.Time) error {
 	if err := c.loadMembers(ctx); err != nil { // without the members, acknowledgements would be ignored
 		return err
 	}
-	end, _, err := c.room.Place(ctx, client.FromNow())
+	end, _, err := c.room.Cursor(ctx, client.FromNow())
 	if err != nil {
 		return err
 	}
 	incoming := make(chan client.Message, 4096)
-	sub, err := c.room.Subscribe(ctx, client.Hear{
-		From: client.FromPlace(next, at), OnStall: c.Forwarder.Lease.SetStalled,
+	sub, err := c.room.Subscribe(ctx, client.SubscribeOptions{
+		From: client.FromCursor(next, at), OnStall: c.Forwarder.Lease.SetStalled,
 		OnGap: func(g client.Gap) {
 			warnGap(c.Console, g)
 		},
@@ -309,7 +309,7 @@ func (c *pager) page(ctx context.Context, who []string) bool {
 	c.Say("paged %s", strings.Join(reached, ", "))
 	c.state.RecordPage(c.lastStep, reached)
 	// not awaited: paging continues without a quorum
-	c.room.Send(context.WithoutCancel(ctx), c.state.PageMessage(c.lastStep, reached))
+	c.room.PublishAsync(context.WithoutCancel(ctx), c.state.PageMessage(c.lastStep, reached))
 	return true
 }
 
@@ -425,7 +425,7 @@ func (c *pager) handleButtonPress(ctx context.Context, p ntfy.ButtonPress) {
 	}
 	if c.state.Ack(which, string(p.By)) {
 		c.nextUpdateAt = time.Time{} // update the notification at once, as confirmation
-		c.room.Send(context.WithoutCancel(ctx), alerts.AckMessage(which, string(p.By)))
+		c.room.PublishAsync(context.WithoutCancel(ctx), alerts.AckMessage(which, string(p.By)))
 	}
 }
 
@@ -437,13 +437,13 @@ func (t *Session) Ack(ctx context.Context, id bus.RoomID, which string) error {
 		done := "Acknowledged alert #" + which
 		if which == "" {
 			done = "Acknowledged all alerts"
-			next, _, err := r.Place(ctx, client.FromNow())
+			next, _, err := r.Cursor(ctx, client.FromNow())
 			if err != nil {
 				return err
 			}
 			which = fmt.Sprintf("1-%d", next-1)
 		}
-		sending := r.Send(ctx, alerts.AckMessage(which, ""))
+		sending := r.PublishAsync(ctx, alerts.AckMessage(which, ""))
 		if !t.Pretty() {
 			return t.awaitAck(ctx, r, sending)
 		}

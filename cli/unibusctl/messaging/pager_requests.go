@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/client"
 )
 
 // requestsPollInterval is how often the pager polls for access requests.
@@ -16,7 +15,7 @@ const requestsPollInterval = 3 * time.Second
 func (c *pager) watchRequests(ctx context.Context) {
 	for ctx.Err() == nil {
 		reqCtx, cancel := context.WithTimeout(ctx, membersTimeout)
-		all, err := client.AccessRequests{API: c.API}.List(reqCtx, "")
+		all, err := c.API.AccessRequests(reqCtx, "")
 		cancel()
 		if err == nil { // on error, keep the previous list
 			select {
@@ -37,7 +36,7 @@ func (c *pager) publishRequests(ctx context.Context, all []bus.AccessRequestInfo
 	for _, m := range c.state.RequestMessages(all, func(id bus.RoomID) []string { return c.ownersOf(ctx, id) }) {
 		if !c.publishedRequests[m.Topic] {
 			c.publishedRequests[m.Topic] = true
-			c.room.Send(context.WithoutCancel(ctx), m)
+			c.room.PublishAsync(context.WithoutCancel(ctx), m)
 		}
 	}
 }

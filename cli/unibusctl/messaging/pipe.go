@@ -26,7 +26,7 @@ type pipe struct {
 	*Session
 	conn           *client.Conn
 	requestedRooms []PipeRoom // rooms to subscribe to; nil: every room of the user
-	subs           map[bus.RoomID]*client.Hearing
+	subs           map[bus.RoomID]*client.RoomSubscription
 	archived       map[bus.RoomID]bool // archived rooms
 	announcedRooms []bus.RoomID        // the list of subscribed rooms that was printed last
 }
@@ -64,7 +64,7 @@ func (t *Session) Pipe(ctx context.Context, named []PipeRoom) error {
 	}
 	defer conn.Close()
 	p := &pipe{
-		Session: t, conn: conn, requestedRooms: named, subs: map[bus.RoomID]*client.Hearing{},
+		Session: t, conn: conn, requestedRooms: named, subs: map[bus.RoomID]*client.RoomSubscription{},
 		archived: map[bus.RoomID]bool{},
 	}
 	reqCtx, cancel := t.Within(ctx, term.ReadWithin)
@@ -121,7 +121,7 @@ func (p *pipe) unsubscribeArchived(ctx context.Context, present map[bus.RoomID]b
 		cancel()
 		if err == nil && room.Status == bus.RoomArchived {
 			p.archived[id] = true
-			go func() { _ = h.Finish(ctx) }() // drains messages that are not printed yet
+			go func() { _ = h.Drain(ctx) }() // drains messages that are not printed yet
 		}
 	}
 }
@@ -139,7 +139,7 @@ func (p *pipe) subscribeRoom(ctx context.Context, w PipeRoom) error {
 	}
 	names := &memberCache{Session: p.Session, room: r}
 	onGap := func(g client.Gap) { warnGap(p.Console, g) }
-	p.subs[w.Room], err = r.Subscribe(subscribeCtx, client.Hear{From: from.start, OnGap: onGap}, func(m client.Message) {
+	p.subs[w.Room], err = r.Subscribe(subscribeCtx, client.SubscribeOptions{From: from.start, OnGap: onGap}, func(m client.Message) {
 		if err := p.printMessage(m, names.lookupSender(ctx, m.Sender)); err != nil {
 			p.Warn(err)
 		}
@@ -197,7 +197,7 @@ type pipePublisher struct {
 // does not delay other rooms. Responses can arrive in any order.
 func (s *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine) {
 	p := s.pipe
-	out := client.Outgoing{Topic: "text"}
+	out := client.OutgoingMessage{Topic: "text"}
 	id, err := bus.RoomID(""), line.err
 	if err == nil {
 		id, err = parseOutgoing(line.text, &out)
@@ -215,11 +215,11 @@ func (s *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine) 
 			<-before
 		}
 		resp := pipeResponse{Sent: n, Room: id}
-		var sending *client.Sending
+		var sending *client.PublishFuture
 		if err == nil {
 			var r *client.Room
 			if r, err = p.conn.Room(ctx, id); err == nil {
-				sending = r.Send(ctx, out)
+				sending = r.PublishAsync(ctx, out)
 			}
 		}
 		close(sentDone)

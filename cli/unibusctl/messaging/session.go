@@ -142,7 +142,7 @@ func (o *outageReporter) handleMissed(_ bus.RoomID, why error) {
 // From is the value of --from: where to begin in a room.
 type From struct {
 	text  string // as it was typed
-	start client.Start
+	start client.StartPosition
 	query client.MessageQuery
 
 	isCursor bool      // From is a cursor, so messages that have expired after it count as missed
@@ -179,7 +179,7 @@ func (t *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (F
 	}
 	ctx, cancel := t.Within(ctx, term.ReadWithin)
 	defer cancel()
-	next, _, err := r.Place(ctx, client.FromNow())
+	next, _, err := r.Cursor(ctx, client.FromNow())
 	if err != nil || seq <= next {
 		return from, err
 	}
@@ -196,11 +196,11 @@ func (t *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (F
 const maxInFlightLines = 128
 
 // Publish sends one message to a room.
-func (t *Session) Publish(ctx context.Context, id bus.RoomID, o client.Outgoing) error {
+func (t *Session) Publish(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
 	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 		ctx, cancel := t.Within(ctx, term.ChangeWithin)
 		defer cancel()
-		err := t.awaitAck(ctx, r, r.Send(ctx, o))
+		err := t.awaitAck(ctx, r, r.PublishAsync(ctx, o))
 		if err == nil && !r.Durable() && t.Pretty() {
 			return t.Line("%s", Receipt(id, 0))
 		}
@@ -209,11 +209,11 @@ func (t *Session) Publish(ctx context.Context, id bus.RoomID, o client.Outgoing)
 }
 
 // PublishQuietly is like Publish, but prints nothing.
-func (t *Session) PublishQuietly(ctx context.Context, id bus.RoomID, o client.Outgoing) error {
+func (t *Session) PublishQuietly(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
 	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 		ctx, cancel := t.Within(ctx, term.ChangeWithin)
 		defer cancel()
-		_, err := r.Send(ctx, o).Wait(ctx)
+		_, err := r.PublishAsync(ctx, o).Wait(ctx)
 		return err
 	})
 }
@@ -235,7 +235,7 @@ type linePublisher struct {
 	room     *client.Room
 	topic    string
 	asJSON   bool
-	inFlight []*client.Sending
+	inFlight []*client.PublishFuture
 	sent     int
 }
 
@@ -282,7 +282,7 @@ func (p *linePublisher) run(ctx context.Context) error {
 
 // send sends the message in a line. It leaves out blank lines.
 func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
-	o, err := client.Outgoing{Topic: p.topic, Data: []byte(line.text)}, line.err
+	o, err := client.OutgoingMessage{Topic: p.topic, Data: []byte(line.text)}, line.err
 	if err == nil && strings.TrimSpace(line.text) == "" {
 		return nil
 	}
@@ -301,7 +301,7 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 		return err
 	}
 	for warned := false; ; warned = true {
-		p.inFlight = append(p.inFlight, p.room.Send(ctx, o))
+		p.inFlight = append(p.inFlight, p.room.PublishAsync(ctx, o))
 		if !p.room.Durable() && p.sent > 0 {
 			return p.drain(ctx, maxInFlightLines)
 		}
@@ -348,7 +348,7 @@ func (p *linePublisher) drain(ctx context.Context, limit int) error {
 
 // awaitAck waits until the servers have accepted a message. If that takes long, it says
 // why. In a durable room it prints the sequence.
-func (t *Session) awaitAck(ctx context.Context, r *client.Room, s *client.Sending) error {
+func (t *Session) awaitAck(ctx context.Context, r *client.Room, s *client.PublishFuture) error {
 	warnCtx, cancel := t.Within(ctx, term.ReadWithin)
 	defer cancel()
 	seq, err := s.Wait(warnCtx)

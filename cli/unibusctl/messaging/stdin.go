@@ -128,7 +128,7 @@ var errNoText = bus.E(bus.Invalid, "a line of stdin has neither text nor data").
 // parseOutgoing parses one line of JSON. The room is empty if the line names none, and o.Data is nil if
 // it has neither text nor data. Such a line must at least name a topic: programs use room pipe to
 // send signals that have no content.
-func parseOutgoing(line string, o *client.Outgoing) (bus.RoomID, error) {
+func parseOutgoing(line string, o *client.OutgoingMessage) (bus.RoomID, error) {
 	var in outgoingLine
 	d := json.NewDecoder(strings.NewReader(line))
 	d.DisallowUnknownFields()

@@ -78,7 +78,7 @@ func (t *Session) subscribeOnce(ctx context.Context, h SubscribeOptions) (starte
 				return err
 			}
 		}
-		err = t.consume(ctx, r, client.Hear{From: from.start, Topic: h.Topic}, h.Count, handle, func() {
+		err = t.consume(ctx, r, client.SubscribeOptions{From: from.start, Topic: h.Topic}, h.Count, handle, func() {
 			o.subscribedRoom.Store(r)
 			started = true
 		})
@@ -96,7 +96,7 @@ func (t *Session) subscribeOnce(ctx context.Context, h SubscribeOptions) (starte
 // forwardHandler returns a message handler that delivers to f's command.
 func forwardHandler(ctx context.Context, r *client.Room, f *forward.Forwarder, names *memberCache) func(client.Message) error {
 	if r.Durable() {
-		f.IsDeleted = r.Hidden
+		f.IsDeleted = r.IsDeleted
 	}
 	return func(m client.Message) error {
 		return f.Deliver(ctx, m, cmp.Or(names.lookupSender(ctx, m.Sender).Called(), m.Sender.NKey()))
@@ -106,7 +106,7 @@ func forwardHandler(ctx context.Context, r *client.Room, f *forward.Forwarder, n
 // consume passes count messages to handle, or all if count is 0. It calls onSubscribed once the subscription is
 // established.
 func (t *Session) consume(
-	ctx context.Context, r *client.Room, h client.Hear, count int, handle func(client.Message) error, onSubscribed func(),
+	ctx context.Context, r *client.Room, h client.SubscribeOptions, count int, handle func(client.Message) error, onSubscribed func(),
 ) error {
 	h.OnGap = func(g client.Gap) { warnGap(t.Console, g) }
 	handled, done := 0, false // only for the callback
@@ -146,7 +146,7 @@ func (t *Session) consume(
 // yet, it resolves from, and saves the result first.
 func (t *Session) resumeCursor(
 	ctx context.Context, r *client.Room, f *forward.Forwarder, next uint64, at time.Time,
-	from client.Start) (client.Start, error,
+	from client.StartPosition) (client.StartPosition, error,
 ) {
 	switch {
 	case f.CursorFile == "":
@@ -158,12 +158,12 @@ func (t *Session) resumeCursor(
 		ctx, cancel := t.Within(ctx, term.ReadWithin)
 		defer cancel()
 		var err error
-		if next, at, err = r.Place(ctx, from); err != nil {
+		if next, at, err = r.Cursor(ctx, from); err != nil {
 			return from, err
 		}
 	}
 	// always save, to detect an unwritable file before the first message
-	return client.FromPlace(next, at), f.SaveCursor(r.ID(), next, at)
+	return client.FromCursor(next, at), f.SaveCursor(r.ID(), next, at)
 }
 
 // Filter selects stored messages. Empty fields match everything.
@@ -256,9 +256,9 @@ func (t *Session) FindNewest(
 	reqCtx, cancel := t.Within(ctx, term.ReadWithin)
 	defer cancel()
 	first := uint64(1)
-	end, _, err := r.Place(reqCtx, client.FromNow())
+	end, _, err := r.Cursor(reqCtx, client.FromNow())
 	if err == nil && !filter.Since.IsZero() {
-		first, _, err = r.Place(reqCtx, client.FromTime(filter.Since))
+		first, _, err = r.Cursor(reqCtx, client.FromTime(filter.Since))
 	}
 	for step := uint64(limit); err == nil && end > first && len(found) < limit; step *= 4 { //nolint:gosec // not negative
 		begin := end - min(end-first, step)
