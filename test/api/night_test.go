@@ -111,7 +111,7 @@ func (c onCall) kill() {
 // after somebody has taken it or it is over, and the next step comes on time.
 func (h *hooks) night(t *testing.T) {
 	if !cluster.Full {
-		t.Skip("UNIBUS_FULL is not set: make monitoring. TestRooms/called is shorter")
+		t.Skip("UNIBUS_FULL is not set: make monitoring. TestRooms/pager_escalates_until_acknowledged is shorter")
 	}
 	server, caller := external.StartNtfy(t), h.Add(t, "caller")
 	h.Add(t, "ann")

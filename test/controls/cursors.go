@@ -30,7 +30,7 @@ var cursors = []Control{
 	{
 		"restored-cursor", "a read hook skips what a restored room has stored under reused numbers",
 		[]Edit{{"services/membership/api/read_cursor.go", "if q.after >= resume && !q.newest {", "if false {"}},
-		[]Test{{Dir: "test/rooms", Name: "TestCursors/restore", WantMessage: "want status 409"}},
+		[]Test{{Dir: "test/rooms", Name: "TestCursors/restore_is_reported_to_readers", WantMessage: "want status 409"}},
 	},
 	{
 		"shared-buckets", "invites stop forwarders, and new users stop logins and revokes",

@@ -151,7 +151,7 @@ var core = []Control{
 			{Dir: "test/access", Name: "TestLifecycle"},
 			{Dir: "test/api", Name: "TestInterrupted/paused_while_asked"},
 			{Dir: "test/api", Name: "TestInterrupted/stopped_while_asked"},
-			{Dir: "test/rooms", Name: "TestBlobs/revoked_in_mid_upload", WantMessage: "stored all the same"},
+			{Dir: "test/rooms", Name: "TestBlobs/revoke_aborts_upload", WantMessage: "stored all the same"},
 		},
 	},
 	{
@@ -445,7 +445,7 @@ var core = []Control{
 		[]Edit{{"cli/unibusctl/forward/forward.go", `"-c", f.Command`, `"-c", f.Command+" "+string(m.Data)`}},
 		[]Test{
 			{Dir: "cli/unibusctl/forward", Name: "TestShellDoesNotInterpretMessage"},
-			{Dir: "test/rooms", Name: "TestRooms/forwarded", WantMessage: "handed on"},
+			{Dir: "test/rooms", Name: "TestRooms/forwarder_delivers_every_message", WantMessage: "handed on"},
 		},
 	},
 	{
@@ -454,22 +454,22 @@ var core = []Control{
 			{"bus/client/sequencer.go", "if (fetchAll || a.hasMissing() || a.restoreChecksLeft > 0) && retry == nil {", "if false {"},
 			{"bus/client/sequencer.go", "case m.Seq == a.nextSeq:", "case true:"},
 		},
-		[]Test{{Dir: "test/rooms", Name: "TestDurable"}},
+		[]Test{{Dir: "test/rooms", Name: "TestDurableRoomsSurviveNodeFaults"}},
 	},
 	{
 		"blob-barrier", "a stale replica decides which files exist",
 		[]Edit{before("bus/files/store.go", "ack, err := b.js.Publish(ctx, barrier,", "return b.getLastMessages(ctx, filters)")},
-		[]Test{{Dir: "test/rooms", Name: "TestBlobs/a_killed_node", WantMessage: "without a quorum"}},
+		[]Test{{Dir: "test/rooms", Name: "TestBlobs/transfers_survive_node_kill", WantMessage: "without a quorum"}},
 	},
 	{
 		"blob-limits", "one room takes the space for all files",
 		[]Edit{before("bus/files/upload.go", "case len(blobs) > min(l.Count, bus.MaxBlobCount):", "case true:")},
-		[]Test{{Dir: "test/rooms", Name: "TestBlobs/limits", WantMessage: "files of"}},
+		[]Test{{Dir: "test/rooms", Name: "TestBlobs/room_file_limits_hold", WantMessage: "files of"}},
 	},
 	{
 		"blob-reserve", "no file can be deleted from a full store",
 		[]Edit{{"bus/files/store.go", "if int64(i.State.Bytes)+size+reservedBytes >", "if false && int64(i.State.Bytes)+size+reservedBytes >"}},
-		[]Test{{Dir: "test/rooms", Name: "TestBlobs/a_full_store", WantMessage: "nobody was refused"}},
+		[]Test{{Dir: "test/rooms", Name: "TestBlobs/full_store_allows_deletes", WantMessage: "nobody was refused"}},
 	},
 	{
 		"clean-headers", "a member's message header stops or truncates the room's stream",
@@ -477,12 +477,12 @@ var core = []Control{
 			{"services/membership/recorder/store.go", "if strings.HasPrefix(name, bus.HeaderPrefix) {", "if true {"},
 			{"services/membership/recorder/store.go", "bus.CheckHeaders(out.Header)", "error(nil)"},
 		},
-		[]Test{{Dir: "test/rooms", Name: "TestRooms/headers", WantMessage: "has the header"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRooms/foreign_headers_are_dropped", WantMessage: "has the header"}},
 	},
 	{
 		"own-inbox", "a member makes the recorder publish to foreign rooms or to JetStream",
 		[]Edit{{"services/membership/recorder/store.go", "|| !bus.OwnInbox(sender, reply)", ""}},
-		[]Test{{Dir: "test/rooms", Name: "TestRooms/replies", WantMessage: "alice heard"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRooms/recorder_replies_only_to_own_inbox", WantMessage: "alice heard"}},
 	},
 	{
 		"minimum-age", "one member pushes out everybody's messages",
@@ -498,27 +498,27 @@ var core = []Control{
 			{"services/membership/recorder/history.go", "return rec.Hidden.Has(m.Seq)", "return false"},
 			{"bus/history/history.go", "err = s.SecureDeleteMsg(ctx, seq)", ""},
 		},
-		[]Test{{Dir: "test/rooms", Name: "TestRooms/hidden", WantMessage: "messages, and calls"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRooms/deleted_message_is_not_delivered", WantMessage: "messages, and calls"}},
 	},
 	{
 		"blob-digest", "the cluster stores a file that differs from the signed one",
 		[]Edit{{"services/membership/api/blobs.go", "; got != x.digest {", "; false && got != x.digest {"}},
-		[]Test{{Dir: "test/rooms", Name: "TestBlobs/not_what_was_signed", WantMessage: "stored all the same"}},
+		[]Test{{Dir: "test/rooms", Name: "TestBlobs/tampered_upload_is_rejected", WantMessage: "stored all the same"}},
 	},
 	{
 		"record-recheck", "the recorder stores messages of a member who was removed meanwhile",
 		[]Edit{{"services/membership/recorder/store.go", "&& a.Writes(id, state.Now)", ""}},
-		[]Test{{Dir: "test/rooms", Name: "TestRooms/removed", WantMessage: "nothing more of who was removed"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRooms/removed_member_is_not_recorded", WantMessage: "nothing more of who was removed"}},
 	},
 	{
 		"line-ends", "whoever may no longer write keeps a line to the recorder",
 		[]Edit{{"services/membership/main.go", "rec.PublishStreams.Changed(ch)", ""}},
-		[]Test{{Dir: "test/rooms", Name: "TestRooms/line_ends", WantMessage: "is still open after the change"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRooms/removal_closes_publish_stream", WantMessage: "is still open after the change"}},
 	},
 	{
 		"line-recheck", "a removal returns, and messages that come over lines are stored all the same",
 		[]Edit{{"services/membership/recorder/store.go", "a, err := view.Access(m.Sender)\n", "a, err := view.Access(m.Sender)\n\tif m.viaStream {\n\t\treturn err == nil\n\t}\n"}},
-		[]Test{{Dir: "test/rooms", Name: "TestRooms/lined", WantMessage: "nothing more of who was removed, also over lines", AlsoWithout: "line-ends"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRooms/publish_streams_keep_order_and_access", WantMessage: "nothing more of who was removed, also over lines", AlsoWithout: "line-ends"}},
 	},
 	{
 		"line-binding", "a load balancer that ends TLS stores messages in the name of all who pass",

@@ -46,7 +46,7 @@ var notRun = []rule{
 	{`restore .*--state-backup`, "needs an empty cluster; TestStateBackup does the same"},
 	{`cluster (accept|repair|forget)|kv revert`, "needs a damaged cluster; test/operate and test/access damage one for each"},
 	{`cluster convert`, "needs data from before the first release; make convert does the same"},
-	{`--appointment`, "needs a room whose owners are all lost; TestSealed does the same"},
+	{`--appointment`, "needs a room whose owners are all lost; TestEncryptedRooms does the same"},
 	{`--duration 10m`, "takes ten minutes; the same command runs without these flags"},
 }
 

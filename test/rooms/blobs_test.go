@@ -13,7 +13,6 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -36,26 +35,33 @@ import (
 	"unibus.internal/test/team"
 )
 
-// blobWorld is a cluster with members of the room ops, and a stranger.
+// blobWorld is a cluster with members of the room ops, and a non-member.
 type blobWorld struct {
 	*world
-	owner, writer, reader, stranger *team.Person
-	limits                          bus.BlobLimits
-	bus                             *nats.Conn // connected as membership, to see the stored chunks
+	owner, writer, reader, nonMember *team.Person
+	limits                           bus.BlobLimits
+	serviceConn                      *nats.Conn // connected as membership, to see the stored chunks
 }
 
 // TestBlobs stores and reads files in a room of a real cluster, in every allowed way
-// and in several forbidden ones.
+// and in several forbidden ones. The subtest on permissions cannot run alone: it reads the file that the one
+// on range requests stores.
 func TestBlobs(t *testing.T) {
 	t.Parallel()
 	limits := "24MiB:12"
 	if cluster.Full {
 		limits = "2GiB:12"
 	}
-	w := newWorld(t, cluster.Options{Long: true, Edit: external.BehindBalancer, Env: map[cluster.Service]map[string]string{cluster.Membership: {
-		"UNIBUS_BLOB_LIMITS": limits, "UNIBUS_MEMBER_LIMITS": "500:5000:512MiB:4GiB", // more than one room has
-	}}})
-	b := &blobWorld{world: w, owner: w.AddUser("olga"), writer: w.AddUser("willy"), reader: w.AddUser("rita"), stranger: w.AddUser("stranger")}
+	w := newWorld(t, cluster.Options{
+		Long: true, Edit: external.BehindBalancer,
+		Env: map[cluster.Service]map[string]string{cluster.Membership: {
+			"UNIBUS_BLOB_LIMITS": limits, "UNIBUS_MEMBER_LIMITS": "500:5000:512MiB:4GiB", // more than one room has
+		}},
+	})
+	b := &blobWorld{
+		world: w, owner: w.AddUser("olga"), writer: w.AddUser("willy"), reader: w.AddUser("rita"),
+		nonMember: w.AddUser("stranger"),
+	}
 	var err error
 	if b.limits, err = bus.ParseBlobLimits(limits); err != nil {
 		t.Fatal(err)
@@ -63,13 +69,14 @@ func TestBlobs(t *testing.T) {
 	w.AddRoom("ops", b.owner, bus.RoomOptions{})
 	w.Join("ops", b.writer, bus.Writer)
 	w.Join("ops", b.reader, bus.Reader)
-	b.bus, err = sys.Connect(sys.Link{
-		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-files", Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
+	b.serviceConn, err = sys.Connect(sys.Link{
+		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-files",
+		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(b.bus.Close)
+	t.Cleanup(b.serviceConn.Close)
 	cluster.WaitFor(t, 30*time.Second, "the store of files", func() error {
 		_, err := b.SDK(t, b.reader).Blobs(t.Context(), "ops")
 		return err
@@ -78,29 +85,29 @@ func TestBlobs(t *testing.T) {
 		name string
 		test func(*testing.T)
 	}{
-		{"there and back", b.thereAndBack},
-		{"ranges", b.ranges},
-		{"who may", b.whoMay},
-		{"not what was signed", b.notWhatWasSigned},
-		{"limits", b.limited},
-		{"a full store", b.full},
-		{"slowly over HTTP 2", b.slowHTTP2},
-		{"revoked in mid upload", b.revokedInMidUpload},
-		{"removed in mid download", b.removedInMidDownload},
-		{"command line", b.commandLine},
-		{"encrypted", b.encrypted},
-		{"another language", b.anotherLanguage},
-		{"memory", b.memory},
-		{"behind proxies", b.behindProxies},
-		{"leftovers", b.leftovers},
-		{"a killed node", b.killedNode},
+		{"file round trip", b.testFileRoundTrip},
+		{"range requests", b.testRangeRequests},
+		{"file permissions by role", b.testFilePermissionsByRole},
+		{"tampered upload is rejected", b.testTamperedUploadIsRejected},
+		{"room file limits hold", b.testRoomFileLimitsHold},
+		{"full store allows deletes", b.testFullStoreAllowsDeletes},
+		{"slow HTTP2 upload succeeds", b.testSlowHTTP2UploadSucceeds},
+		{"revoke aborts upload", b.testRevokeAbortsUpload},
+		{"removal aborts download", b.testRemovalAbortsDownload},
+		{"file commands", b.testFileCommands},
+		{"encrypted files", b.testEncryptedFiles},
+		{"node client interop", b.testNodeClientInterop},
+		{"large file uses bounded memory", b.testLargeFileUsesBoundedMemory},
+		{"uploads stream through proxies", b.testUploadsStreamThroughProxies},
+		{"orphaned chunks are removed", b.testOrphanedChunksAreRemoved},
+		{"transfers survive node kill", b.testTransfersSurviveNodeKill},
 	} {
 		t.Run(s.name, s.test)
 	}
 }
 
-// content returns size random bytes.
-func content(t testing.TB, size int64) []byte {
+// randomBytes returns size random bytes.
+func randomBytes(t testing.TB, size int64) []byte {
 	t.Helper()
 	data := make([]byte, size)
 	if _, err := rand.Read(data); err != nil {
@@ -109,12 +116,12 @@ func content(t testing.TB, size int64) []byte {
 	return data
 }
 
-func hexOf(data []byte) string {
+func sha256Hex(data []byte) string {
 	sum := sha256.Sum256(data)
 	return hex.EncodeToString(sum[:])
 }
 
-func (b *blobWorld) put(t testing.TB, p *team.Person, name bus.BlobName, data []byte) bus.BlobChange {
+func (b *blobWorld) putFile(t testing.TB, p *team.Person, name bus.BlobName, data []byte) bus.BlobChange {
 	t.Helper()
 	done, err := b.SDK(t, p).PutBlob(t.Context(), "ops", name, bytes.NewReader(data), sdk.BlobOptions{Replace: true})
 	if err != nil {
@@ -123,7 +130,7 @@ func (b *blobWorld) put(t testing.TB, p *team.Person, name bus.BlobName, data []
 	return done
 }
 
-func (b *blobWorld) clear(t testing.TB) {
+func (b *blobWorld) deleteAllFiles(t testing.TB) {
 	t.Helper()
 	c := b.SDK(t, b.owner)
 	list, err := c.Blobs(t.Context(), "ops")
@@ -135,13 +142,13 @@ func (b *blobWorld) clear(t testing.TB) {
 			t.Fatalf("delete %s: %+v %v", f.Name, done, err)
 		}
 	}
-	b.nothingStored(t)
+	b.waitForNoChunks(t)
 }
 
-// stream returns the stream in which the files are stored.
-func (b *blobWorld) stream(t testing.TB) (jetstream.JetStream, jetstream.Stream) {
+// blobStream returns the stream in which the files are stored.
+func (b *blobWorld) blobStream(t testing.TB) (jetstream.JetStream, jetstream.Stream) {
 	t.Helper()
-	js, err := jetstream.New(b.bus)
+	js, err := jetstream.New(b.serviceConn)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -152,10 +159,10 @@ func (b *blobWorld) stream(t testing.TB) (jetstream.JetStream, jetstream.Stream)
 	return js, s
 }
 
-// stored returns the number of chunks and markers that the stream has for a room.
-func (b *blobWorld) stored(t testing.TB, id bus.RoomID) (chunks, markers int) {
+// countChunks returns the number of chunks and markers that the stream has for a room.
+func (b *blobWorld) countChunks(t testing.TB, id bus.RoomID) (chunks, markers int) {
 	t.Helper()
-	_, s := b.stream(t)
+	_, s := b.blobStream(t)
 	info, err := s.Info(t.Context(), jetstream.WithSubjectFilter("$O.UNIBUS_blobs.>"))
 	if err != nil {
 		t.Fatal(err)
@@ -173,11 +180,11 @@ func (b *blobWorld) stored(t testing.TB, id bus.RoomID) (chunks, markers int) {
 	return chunks, markers
 }
 
-// nothingStored waits until no chunk and no marker of the room ops is left.
-func (b *blobWorld) nothingStored(t testing.TB) {
+// waitForNoChunks waits until no chunk and no marker of the room ops is left.
+func (b *blobWorld) waitForNoChunks(t testing.TB) {
 	t.Helper()
 	cluster.WaitFor(t, 10*time.Second, "the last chunk to be removed", func() error {
-		if chunks, markers := b.stored(t, "ops"); chunks+markers > 0 {
+		if chunks, markers := b.countChunks(t, "ops"); chunks+markers > 0 {
 			return fmt.Errorf("%d chunks and %d markers are left", chunks, markers)
 		}
 		return nil
@@ -186,43 +193,46 @@ func (b *blobWorld) nothingStored(t testing.TB) {
 
 // A stored file of any size must come back byte for byte. Storing it again must change
 // nothing.
-func (b *blobWorld) thereAndBack(t *testing.T) {
+func (b *blobWorld) testFileRoundTrip(t *testing.T) {
 	for i, size := range []int64{0, 1, files.ChunkSize - 1, files.ChunkSize, files.ChunkSize + 1, 3*files.ChunkSize + 7, 5 << 20} {
-		data := content(t, size)
+		data := randomBytes(t, size)
 		name := bus.BlobName(fmt.Sprintf("file %d, a+b=c@~_.txt", i))
 		if i > 1 {
 			name = bus.BlobName(fmt.Sprintf("Störung (%d) #1 100%%\u202f障害.txt", i))
 		}
-		done := b.put(t, b.writer, name, data)
-		if done.Already || done.Blob.Size != size || done.Blob.SHA256 != hexOf(data) || done.Blob.CreatedBy != b.writer.Key().NKey() {
+		done := b.putFile(t, b.writer, name, data)
+		if done.Already || done.Blob.Size != size || done.Blob.SHA256 != sha256Hex(data) || done.Blob.CreatedBy != b.writer.Key().NKey() {
 			t.Errorf("%d bytes: %+v", size, done)
 		}
-		if done := b.put(t, b.owner, name, data); !done.Already || done.Blob.CreatedBy != b.writer.Key().NKey() {
+		if done := b.putFile(t, b.owner, name, data); !done.Already || done.Blob.CreatedBy != b.writer.Key().NKey() {
 			t.Errorf("%d bytes again: %+v", size, done)
 		}
 		var out bytes.Buffer
 		info, err := b.SDK(t, b.reader).GetBlob(t.Context(), "ops", name, &out, sdk.BlobOptions{})
-		if err != nil || !bytes.Equal(out.Bytes(), data) || info.SHA256 != hexOf(data) {
+		if err != nil || !bytes.Equal(out.Bytes(), data) || info.SHA256 != sha256Hex(data) {
 			t.Errorf("%d bytes: %+v %v, %d came back", size, info, err, out.Len())
 		}
 	}
 	c := b.SDK(t, b.writer)
-	other := content(t, 100)
-	if _, err := c.PutBlob(t.Context(), "ops", "file 1, a+b=c@~_.txt", bytes.NewReader(other), sdk.BlobOptions{}); bus.CodeOf(err) != bus.Conflict {
+	other := randomBytes(t, 100)
+	if _, err := c.PutBlob(t.Context(), "ops", "file 1, a+b=c@~_.txt", bytes.NewReader(other),
+		sdk.BlobOptions{}); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("another file of that name: %v", err)
 	}
-	// The name is refused before the body is read, so nobody notices its wrong digest.
+	// The name is refused before the body is read, so the wrong digest goes unnoticed.
 	if resp := b.upload(t, 1, b.writer, "PUT", "/v1/rooms/ops/blobs/file%201,%20a+b=c@~_.txt", other, func(r *http.Request) {
 		r.Header.Set("If-None-Match", "*")
 		setBody(r, make([]byte, len(other)))
 	}); resp.Status != http.StatusConflict {
 		t.Errorf("another file of that name, before its body: %s", resp)
 	}
-	if done, err := c.PutBlob(t.Context(), "ops", "file 1, a+b=c@~_.txt", bytes.NewReader(other), sdk.BlobOptions{Replace: true}); err != nil || done.Already {
+	if done, err := c.PutBlob(t.Context(), "ops", "file 1, a+b=c@~_.txt", bytes.NewReader(other),
+		sdk.BlobOptions{Replace: true}); err != nil || done.Already {
 		t.Errorf("replaced: %+v %v", done, err)
 	}
 	list, err := c.Blobs(t.Context(), "ops")
-	if err != nil || len(list.Blobs) != 7 || list.Blobs[6].SHA256 != hexOf(other) || list.MaxBytes != b.limits.Bytes || list.MaxCount != b.limits.Count {
+	if err != nil || len(list.Blobs) != 7 || list.Blobs[6].SHA256 != sha256Hex(other) || list.MaxBytes != b.limits.Bytes ||
+		list.MaxCount != b.limits.Count {
 		t.Errorf("list: %+v %v", list, err)
 	}
 	if done, err := c.DeleteBlob(t.Context(), "ops", "nothing"); err != nil || !done.Already {
@@ -231,14 +241,14 @@ func (b *blobWorld) thereAndBack(t *testing.T) {
 	if _, err := c.GetBlob(t.Context(), "ops", "nothing", io.Discard, sdk.BlobOptions{}); bus.CodeOf(err) != bus.NotFound {
 		t.Errorf("get what is not there: %v", err)
 	}
-	b.clear(t)
+	b.deleteAllFiles(t)
 }
 
 // A stock HTTP client may ask for any part of a file. It must get that part or the
 // whole file.
-func (b *blobWorld) ranges(t *testing.T) {
-	data := content(t, 2*files.ChunkSize+100)
-	b.put(t, b.writer, "r", data)
+func (b *blobWorld) testRangeRequests(t *testing.T) {
+	data := randomBytes(t, 2*files.ChunkSize+100)
+	b.putFile(t, b.writer, "r", data)
 	size, chunk := len(data), files.ChunkSize
 	for _, r := range []struct {
 		header     string
@@ -280,20 +290,25 @@ func (b *blobWorld) ranges(t *testing.T) {
 			want = fmt.Sprintf("bytes %d-%d/%d", r.from, r.upTo-1, size)
 		}
 		if !bytes.Equal(resp.Body, data[r.from:r.upTo]) || resp.Header.Get("Content-Range") != want ||
-			resp.Header.Get("Repr-Digest") != sig.DigestOf(data).Field() || resp.Header.Get("ETag") != strconv.Quote(hexOf(data)) {
+			resp.Header.Get("Repr-Digest") != sig.DigestOf(data).Field() || resp.Header.Get("ETag") != strconv.Quote(sha256Hex(data)) {
 			t.Errorf("%q: %d bytes, %v", r.header, len(resp.Body), resp.Header)
 		}
 	}
-	for tag, want := range map[string]int{strconv.Quote(hexOf(data)): 200, strconv.Quote(hexOf(nil)): 409, "x": 400} {
-		resp, err := b.API(3, b.reader).Send(t.Context(), team.Request{Method: "GET", Path: "/v1/rooms/ops/blobs/r", Header: http.Header{"If-Match": {tag}}})
+	for tag, want := range map[string]int{strconv.Quote(sha256Hex(data)): 200, strconv.Quote(sha256Hex(nil)): 409, "x": 400} {
+		resp, err := b.API(3, b.reader).Send(t.Context(),
+			team.Request{Method: "GET", Path: "/v1/rooms/ops/blobs/r", Header: http.Header{"If-Match": {tag}}})
 		if err != nil || resp.Status != want {
 			t.Errorf("If-Match %s: %d %v, want %d", tag, resp.Status, err, want)
 		}
 	}
 	// The API proposes a command with the name of the file. The name must be quoted as
 	// one word.
-	b.put(t, b.writer, "a .bashrc --force", data)
-	resp, err := b.API(3, b.reader).Send(t.Context(), team.Request{Method: "GET", Path: "/v1/rooms/ops/blobs/a%20.bashrc%20--force", Header: http.Header{"If-Match": {strconv.Quote(hexOf(nil))}}})
+	b.putFile(t, b.writer, "a .bashrc --force", data)
+	resp, err := b.API(3, b.reader).Send(t.Context(),
+		team.Request{
+			Method: "GET", Path: "/v1/rooms/ops/blobs/a%20.bashrc%20--force",
+			Header: http.Header{"If-Match": {strconv.Quote(sha256Hex(nil))}},
+		})
 	if err != nil || !strings.Contains(string(resp.Body), `"unibusctl room get ops 'a .bashrc --force'"`) {
 		t.Errorf("another file now: %s %v", resp, err)
 	}
@@ -301,7 +316,7 @@ func (b *blobWorld) ranges(t *testing.T) {
 
 // All members may read the files of a room. Writers and owners may also change them.
 // Everybody else, admins included, gets NotFound.
-func (b *blobWorld) whoMay(t *testing.T) {
+func (b *blobWorld) testFilePermissionsByRole(t *testing.T) {
 	former := b.AddUser("former")
 	b.Join("ops", former, bus.Writer)
 	if _, err := b.Store.RemoveMember(t.Context(), "ops", former.Key()); err != nil {
@@ -309,15 +324,15 @@ func (b *blobWorld) whoMay(t *testing.T) {
 	}
 	body := []byte("contents")
 	for _, row := range []struct {
-		who       *team.Person
-		get, list int
-		put, del  int
+		who          *team.Person
+		get, list    int
+		putFile, del int
 	}{
 		{b.owner, 200, 200, 201, 200},
 		{b.writer, 200, 200, 201, 200},
 		{b.reader, 200, 200, 403, 403},
 		{former, 404, 404, 404, 404},
-		{b.stranger, 404, 404, 404, 404},
+		{b.nonMember, 404, 404, 404, 404},
 		{b.Admin, 404, 404, 404, 404},
 		{team.NewPerson(t, "nobody"), 401, 401, 401, 401},
 	} {
@@ -327,7 +342,7 @@ func (b *blobWorld) whoMay(t *testing.T) {
 		}{
 			{"GET", "/v1/rooms/ops/blobs/r", row.get},
 			{"GET", "/v1/rooms/ops/blobs", row.list},
-			{"PUT", "/v1/rooms/ops/blobs/by-" + row.who.Name, row.put},
+			{"PUT", "/v1/rooms/ops/blobs/by-" + row.who.Name, row.putFile},
 			{"DELETE", "/v1/rooms/ops/blobs/by-" + row.who.Name, row.del},
 		} {
 			resp := b.upload(t, 1, row.who, q.method, q.path, body, nil)
@@ -360,17 +375,19 @@ func (b *blobWorld) whoMay(t *testing.T) {
 		for _, q := range step.want {
 			words := strings.Fields(q)
 			name := strings.Join(words[1:len(words)-1], "")
-			if resp := b.upload(t, 2, b.owner, words[0], "/v1/rooms/attic/blobs"+name, body, nil); fmt.Sprint(resp.Status) != words[len(words)-1] {
+			if resp := b.upload(t, 2, b.owner, words[0], "/v1/rooms/attic/blobs"+name, body,
+				nil); fmt.Sprint(resp.Status) != words[len(words)-1] {
 				t.Errorf("in an archived room, %s: %s, want %s", step.messages, resp, q)
 			}
 		}
 	}
-	if chunks, _ := b.stored(t, archived); chunks != 0 {
+	if chunks, _ := b.countChunks(t, archived); chunks != 0 {
 		t.Errorf("%d chunks of a purged room are left", chunks)
 	}
 	// A file name must be one segment of a path, and show what it is.
 	for _, name := range []string{"%20a", "a%20", "-rf", "fdp%E2%80%AEexe", "a%FF", strings.Repeat("x", 256)} {
-		if resp := b.upload(t, 1, b.owner, "PUT", "/v1/rooms/ops/blobs/"+name, body, nil); resp.Status != http.StatusBadRequest && resp.Status != http.StatusUnauthorized {
+		if resp := b.upload(t, 1, b.owner, "PUT", "/v1/rooms/ops/blobs/"+name, body,
+			nil); resp.Status != http.StatusBadRequest && resp.Status != http.StatusUnauthorized {
 			t.Errorf("the name %q: %s", name, resp)
 		}
 	}
@@ -396,14 +413,15 @@ func (b *blobWorld) upload(t testing.TB, node int, p *team.Person, method, path 
 	if method != http.MethodPut {
 		body = nil
 	}
-	resp, err := b.API(node, p).Send(t.Context(), team.Request{Method: method, Path: path, Body: body, Stream: body != nil, Edit: func(r *http.Request) {
-		if body != nil {
-			r.Header.Set("Content-Type", "application/octet-stream")
-		}
-		if edit != nil {
-			edit(r)
-		}
-	}})
+	resp, err := b.API(node, p).Send(t.Context(),
+		team.Request{Method: method, Path: path, Body: body, Stream: body != nil, Edit: func(r *http.Request) {
+			if body != nil {
+				r.Header.Set("Content-Type", "application/octet-stream")
+			}
+			if edit != nil {
+				edit(r)
+			}
+		}})
 	if err != nil {
 		t.Fatalf("%s %s: %v", method, path, err)
 	}
@@ -411,9 +429,9 @@ func (b *blobWorld) upload(t testing.TB, node int, p *team.Person, method, path 
 }
 
 // A body that does not match its signature must not be stored, not even a part of it.
-func (b *blobWorld) notWhatWasSigned(t *testing.T) {
-	b.clear(t)
-	data := content(t, 3*files.ChunkSize+1)
+func (b *blobWorld) testTamperedUploadIsRejected(t *testing.T) {
+	b.deleteAllFiles(t)
+	data := randomBytes(t, 3*files.ChunkSize+1)
 	for name, edit := range map[string]func(r *http.Request){
 		"another byte": func(r *http.Request) {
 			other := bytes.Clone(data)
@@ -440,7 +458,7 @@ func (b *blobWorld) notWhatWasSigned(t *testing.T) {
 	if err != nil || len(list.Blobs) > 0 {
 		t.Errorf("stored all the same: %+v %v", list, err)
 	}
-	b.nothingStored(t)
+	b.waitForNoChunks(t)
 }
 
 func setBody(r *http.Request, data []byte) {
@@ -450,9 +468,9 @@ func setBody(r *http.Request, data []byte) {
 
 // A room must never have more files or bytes than its limits allow, however many
 // uploads run at once on all nodes. A refused upload must leave nothing behind.
-func (b *blobWorld) limited(t *testing.T) {
-	b.clear(t)
-	data := content(t, 1000)
+func (b *blobWorld) testRoomFileLimitsHold(t *testing.T) {
+	b.deleteAllFiles(t)
+	data := randomBytes(t, 1000)
 	var mu sync.Mutex
 	codes := map[bus.Code]int{}
 	store := func(n int, size int64) {
@@ -465,7 +483,8 @@ func (b *blobWorld) limited(t *testing.T) {
 				var resp *team.Response
 				for { // one user may have at most four uploads at once
 					var err error
-					resp, err = r.Send(t.Context(), team.Request{Method: "PUT", Path: fmt.Sprintf("/v1/rooms/ops/blobs/f%d-%d", size, i), Body: body})
+					resp, err = r.Send(t.Context(),
+						team.Request{Method: "PUT", Path: fmt.Sprintf("/v1/rooms/ops/blobs/f%d-%d", size, i), Body: body})
 					if err != nil {
 						t.Error(err)
 						return
@@ -490,29 +509,29 @@ func (b *blobWorld) limited(t *testing.T) {
 	if err != nil || len(list.Blobs) != b.limits.Count {
 		t.Errorf("%d files of %d, %v", len(list.Blobs), b.limits.Count, err)
 	}
-	if chunks, _ := b.stored(t, "ops"); chunks != b.limits.Count {
+	if chunks, _ := b.countChunks(t, "ops"); chunks != b.limits.Count {
 		t.Errorf("%d chunks of %d files", chunks, b.limits.Count)
 	}
-	b.clear(t)
+	b.deleteAllFiles(t)
 
 	// A file that is too long must be refused by its Content-Length, before its body
 	// is sent.
 	long := func(n int64) *team.Response {
 		return b.upload(t, 1, b.writer, "PUT", "/v1/rooms/ops/blobs/long", data, func(r *http.Request) {
-			r.Body, r.GetBody, r.ContentLength = io.NopCloser(endless{}), nil, n
+			r.Body, r.GetBody, r.ContentLength = io.NopCloser(endlessReader{}), nil, n
 			r.Header.Set("Expect", "100-continue")
 		})
 	}
 	if resp := long(b.limits.Bytes + 1); resp.Status != http.StatusBadRequest {
 		t.Errorf("one byte too long: %s", resp)
 	}
-	b.nothingStored(t)
+	b.waitForNoChunks(t)
 }
 
 // When uploads have filled the store, members can still list and delete files.
-func (b *blobWorld) full(t *testing.T) {
-	b.clear(t)
-	js, s := b.stream(t)
+func (b *blobWorld) testFullStoreAllowsDeletes(t *testing.T) {
+	b.deleteAllFiles(t)
+	js, s := b.blobStream(t)
 	is := s.CachedInfo()
 	small := is.Config
 	small.MaxBytes = int64(is.State.Bytes) + 35<<19 // 16 MiB more than uploads may use
@@ -526,7 +545,8 @@ func (b *blobWorld) full(t *testing.T) {
 	}()
 	refused := false
 	for size := int64(1 << 20); size > 1<<10; size /= 2 { // until nearly nothing fits
-		_, err := b.SDK(t, b.writer).PutBlob(t.Context(), "ops", bus.BlobName(fmt.Sprint("f", size)), bytes.NewReader(content(t, size)), sdk.BlobOptions{})
+		_, err := b.SDK(t, b.writer).PutBlob(t.Context(), "ops", bus.BlobName(fmt.Sprint("f", size)),
+			bytes.NewReader(randomBytes(t, size)), sdk.BlobOptions{})
 		if bus.CodeOf(err) == bus.Conflict {
 			refused = true
 		} else if err != nil {
@@ -536,11 +556,11 @@ func (b *blobWorld) full(t *testing.T) {
 	if !refused {
 		t.Fatal("nobody was refused")
 	}
-	b.clear(t)
+	b.deleteAllFiles(t)
 }
 
 // An upload over HTTP/2, which curl uses, may take as long as any other.
-func (b *blobWorld) slowHTTP2(t *testing.T) {
+func (b *blobWorld) testSlowHTTP2UploadSucceeds(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("longer than the services wait for an answer to be written: make chaos")
 	}
@@ -548,8 +568,8 @@ func (b *blobWorld) slowHTTP2(t *testing.T) {
 	defer transport.CloseIdleConnections()
 	by := b.API(1, b.writer)
 	by.HTTP = &http.Client{Transport: transport}
-	data := content(t, 4*files.ChunkSize)
-	up := b.slowly(t, by, "slow", data)
+	data := randomBytes(t, 4*files.ChunkSize)
+	up := b.startSlowUpload(t, by, "slow", data)
 	for n := 0; n < len(data); n += files.ChunkSize {
 		cluster.Wait(t.Context(), 12*time.Second)
 		if _, err := up.w.Write(data[n : n+files.ChunkSize]); err != nil {
@@ -557,27 +577,27 @@ func (b *blobWorld) slowHTTP2(t *testing.T) {
 		}
 	}
 	_ = up.w.Close()
-	if r := <-up.answer; r == nil || r.Status != http.StatusCreated {
+	if r := <-up.response; r == nil || r.Status != http.StatusCreated {
 		t.Errorf("answered %v", r)
 	}
-	b.clear(t)
+	b.deleteAllFiles(t)
 }
 
-// endless is a body that never ends.
-type endless struct{}
+// endlessReader is a body that never ends.
+type endlessReader struct{}
 
-func (endless) Read(p []byte) (int, error) { return len(p), nil }
+func (endlessReader) Read(p []byte) (int, error) { return len(p), nil }
 
-// slow is an upload whose body the test writes in parts.
-type slow struct {
-	w      *io.PipeWriter
-	answer chan *team.Response
+// slowUpload is an upload whose body the test writes in parts.
+type slowUpload struct {
+	w        *io.PipeWriter
+	response chan *team.Response
 }
 
-func (b *blobWorld) slowly(t testing.TB, by *team.Client, name string, data []byte) slow {
+func (b *blobWorld) startSlowUpload(t testing.TB, by *team.Client, name string, data []byte) slowUpload {
 	t.Helper()
 	r, w := io.Pipe()
-	s := slow{w: w, answer: make(chan *team.Response, 1)}
+	s := slowUpload{w: w, response: make(chan *team.Response, 1)}
 	req, err := by.Build(t.Context(), team.Request{Method: "PUT", Path: "/v1/rooms/ops/blobs/" + name, Edit: func(*http.Request) {}})
 	if err != nil {
 		t.Fatal(err)
@@ -594,26 +614,26 @@ func (b *blobWorld) slowly(t testing.TB, by *team.Client, name string, data []by
 		resp, err := by.HTTP.Do(req)
 		if err != nil {
 			_ = r.CloseWithError(err)
-			s.answer <- nil
+			s.response <- nil
 			return
 		}
 		body, _ := io.ReadAll(resp.Body)
 		_ = resp.Body.Close()
 		_ = r.CloseWithError(errors.New("answered"))
-		s.answer <- &team.Response{Status: resp.StatusCode, Header: resp.Header, Body: body}
+		s.response <- &team.Response{Status: resp.StatusCode, Header: resp.Header, Body: body}
 	}()
 	return s
 }
 
-// begin writes the first part of the body and waits until it is stored.
-func (b *blobWorld) begin(t testing.TB, s slow, part []byte) {
+// writeFirstPart writes the first part of the body and waits until it is stored.
+func (b *blobWorld) writeFirstPart(t testing.TB, s slowUpload, part []byte) {
 	t.Helper()
-	before, _ := b.stored(t, "ops")
+	before, _ := b.countChunks(t, "ops")
 	if _, err := s.w.Write(part); err != nil {
 		t.Fatal(err)
 	}
 	cluster.WaitFor(t, 10*time.Second, "the first part to be stored", func() error {
-		if chunks, markers := b.stored(t, "ops"); chunks < before+len(part)/files.ChunkSize || markers == 0 {
+		if chunks, markers := b.countChunks(t, "ops"); chunks < before+len(part)/files.ChunkSize || markers == 0 {
 			return fmt.Errorf("%d chunks, %d markers", chunks, markers)
 		}
 		return nil
@@ -622,9 +642,9 @@ func (b *blobWorld) begin(t testing.TB, s slow, part []byte) {
 
 // A user who loses the right to write during an upload must get an error for the rest,
 // and no file may appear. This must be certain when the change of the right returns.
-func (b *blobWorld) revokedInMidUpload(t *testing.T) {
-	b.clear(t)
-	data := content(t, 8*files.ChunkSize)
+func (b *blobWorld) testRevokeAbortsUpload(t *testing.T) {
+	b.deleteAllFiles(t)
+	data := randomBytes(t, 8*files.ChunkSize)
 	revoked, demoted := b.AddUser("revoked"), b.AddUser("demoted")
 	for _, c := range []struct {
 		who    *team.Person
@@ -635,14 +655,14 @@ func (b *blobWorld) revokedInMidUpload(t *testing.T) {
 		{demoted, func() (change.Result, error) { return b.Store.SetMember(t.Context(), "ops", demoted.Key(), bus.Reader) }, http.StatusForbidden},
 	} {
 		b.Join("ops", c.who, bus.Writer)
-		up := b.slowly(t, b.API(1, c.who), c.who.Name, data)
-		b.begin(t, up, data[:4*files.ChunkSize])
+		up := b.startSlowUpload(t, b.API(1, c.who), c.who.Name, data)
+		b.writeFirstPart(t, up, data[:4*files.ChunkSize])
 		if _, err := c.take(); err != nil {
 			t.Fatal(err)
 		}
 		_, _ = up.w.Write(data[4*files.ChunkSize:])
 		_ = up.w.Close()
-		if resp := <-up.answer; resp == nil || resp.Status != c.status {
+		if resp := <-up.response; resp == nil || resp.Status != c.status {
 			t.Errorf("%s: %v, want %d", c.who.Name, resp, c.status)
 		}
 	}
@@ -650,14 +670,14 @@ func (b *blobWorld) revokedInMidUpload(t *testing.T) {
 	if err != nil || len(list.Blobs) > 0 {
 		t.Errorf("stored all the same: %+v %v", list, err)
 	}
-	b.nothingStored(t)
+	b.waitForNoChunks(t)
 }
 
 // A member who is removed during a download must not get the rest of the file.
-func (b *blobWorld) removedInMidDownload(t *testing.T) {
-	b.clear(t)
-	data := content(t, 12<<20)
-	b.put(t, b.writer, "large", data)
+func (b *blobWorld) testRemovalAbortsDownload(t *testing.T) {
+	b.deleteAllFiles(t)
+	data := randomBytes(t, 12<<20)
+	b.putFile(t, b.writer, "large", data)
 	gone := b.AddUser("gone")
 	b.Join("ops", gone, bus.Reader)
 	req, err := b.API(1, gone).Build(t.Context(), team.Request{Method: "GET", Path: "/v1/rooms/ops/blobs/large"})
@@ -684,11 +704,11 @@ func (b *blobWorld) removedInMidDownload(t *testing.T) {
 
 // The file commands must report their results to people and to programs, and never
 // leave an incomplete file.
-func (b *blobWorld) commandLine(t *testing.T) {
-	b.clear(t)
+func (b *blobWorld) testFileCommands(t *testing.T) {
+	b.deleteAllFiles(t)
 	dir := t.TempDir()
 	file, out := filepath.Join(dir, "run book.txt"), filepath.Join(dir, "out")
-	data := content(t, 300_000)
+	data := randomBytes(t, 300_000)
 	if err := os.WriteFile(file, data, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -702,7 +722,8 @@ func (b *blobWorld) commandLine(t *testing.T) {
 		return r
 	}
 	var stored bus.BlobChange
-	if err := json.Unmarshal([]byte(run(b.writer, 0, "room", "put", "ops", file, "--json").Stdout), &stored); err != nil || stored.Blob.SHA256 != hexOf(data) || stored.Blob.Name != "run book.txt" {
+	if err := json.Unmarshal([]byte(run(b.writer, 0, "room", "put", "ops", file, "--json").Stdout), &stored); err != nil ||
+		stored.Blob.SHA256 != sha256Hex(data) || stored.Blob.Name != "run book.txt" {
 		t.Errorf("put: %+v %v", stored, err)
 	}
 	if r := run(b.writer, 0, "room", "put", "ops", file); !strings.Contains(r.Stdout, "already there") || r.Stderr != "" {
@@ -716,10 +737,11 @@ func (b *blobWorld) commandLine(t *testing.T) {
 		t.Errorf("put another: %+v", r)
 	}
 	run(b.reader, 1, "room", "put", "ops", other)
-	run(b.stranger, 1, "room", "files", "ops")
+	run(b.nonMember, 1, "room", "files", "ops")
 	run(b.writer, 1, "room", "put", "ops", dir)
 	run(b.writer, 2, "room", "put", "ops", file, "--direct")
-	if r := run(b.reader, 0, "room", "files", "ops"); !strings.Contains(r.Stdout, "run book.txt") || !strings.Contains(r.Stdout, "293.0 KiB") {
+	if r := run(b.reader, 0, "room", "files", "ops"); !strings.Contains(r.Stdout, "run book.txt") ||
+		!strings.Contains(r.Stdout, "293.0 KiB") {
 		t.Errorf("files: %+v", r)
 	}
 	run(b.reader, 0, "room", "get", "ops", "run book.txt", out)
@@ -759,7 +781,7 @@ func (b *blobWorld) commandLine(t *testing.T) {
 
 // The servers must not be able to read the files of an encrypted room. The reader must
 // notice a file that the servers have changed.
-func (b *blobWorld) encrypted(t *testing.T) {
+func (b *blobWorld) testEncryptedFiles(t *testing.T) {
 	dir := t.TempDir()
 	identity := map[*team.Person]string{b.owner: b.owner.SeedFile(t), b.reader: b.reader.SeedFile(t)}
 	run := func(p *team.Person, code int, args ...string) cluster.Result {
@@ -808,7 +830,8 @@ func (b *blobWorld) encrypted(t *testing.T) {
 	changed := bytes.Clone(raw.Body)
 	changed[len(changed)/2] ^= 1
 	for name, served := range map[string][]byte{"a byte": changed, "cut off": raw.Body[:len(raw.Body)-100], "plain": data} {
-		up, err := b.blobs(t, time.Now).Begin(t.Context(), "vault", bus.BlobInfo{Name: "plan", Size: int64(len(served)), SHA256: hexOf(served), CreatedBy: b.owner.Key().NKey()})
+		up, err := b.fileStore(t, time.Now).Begin(t.Context(), "vault",
+			bus.BlobInfo{Name: "plan", Size: int64(len(served)), SHA256: sha256Hex(served), CreatedBy: b.owner.Key().NKey()})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -832,251 +855,83 @@ func (b *blobWorld) encrypted(t *testing.T) {
 	}
 }
 
-// transferLimit is the growth in memory that a service or unibusctl may have while it
-// transfers a file of any size.
-const transferLimit = 64 << 10 // KiB
-
-// Neither membership nor unibusctl may keep a whole large file in memory, encrypted or
-// not, even if a node dies during the download.
-func (b *blobWorld) memory(t *testing.T) {
-	if !cluster.Full {
-		t.Skip("needs a file that is much larger than transferLimit: make chaos")
-	}
-	b.clear(t)
-	l := &largeFile{blobWorld: b, size: 1 << 30, dir: t.TempDir(), identity: b.writer.SeedFile(t)}
-	f, err := os.Create(l.file())
-	if err != nil {
-		t.Fatal(err)
-	}
-	sum := sha256.New()
-	if _, err := io.CopyN(io.MultiWriter(f, sum), rand.Reader, l.size); err != nil {
-		t.Fatal(err)
-	}
-	if err := f.Close(); err != nil {
-		t.Fatal(err)
-	}
-	l.digest = sum.Sum(nil)
-	l.idle = l.run(t, nil, "room", "files", "ops")
-	l.run(t, nil, "room", "create", "strongbox", "--encrypted")
-	l.run(t, nil, "room", "rekey", "strongbox")
-	for _, room := range []string{"ops", "strongbox"} {
-		t.Run(room, func(t *testing.T) { l.thereAndBack(t, room) })
-	}
-}
-
-// largeFile is a large file that the test sends through the cluster.
-type largeFile struct {
-	*blobWorld
-	size          int64
-	digest        []byte
-	dir, identity string
-	idle          int64 // memory of a unibusctl that transfers no file, in KiB
-}
-
-func (l *largeFile) file() string { return filepath.Join(l.dir, "large") }
-
-func (l *largeFile) thereAndBack(t *testing.T, room string) {
-	l.measured(t, nil, "room", "put", room, l.file())
-	out := filepath.Join(l.dir, "out "+room)
-	l.measured(t, nil, "room", "get", room, "large", out)
-	l.same(t, out)
-	var kill sync.Once
-	l.measured(t, func() {
-		if l.written(t, room) > l.size/4 {
-			kill.Do(func() { l.Kill(1) })
-		}
-	}, "room", "get", room, "large", out, "--force")
-	if l.Alive(1, cluster.Membership) {
-		t.Error("the download ended before its node was killed")
-	}
-	l.same(t, out)
-	l.StartNode(1)
-	l.WaitHealthy(time.Minute, 1, 2, 3)
-	if err := os.Remove(out); err != nil {
-		t.Fatal(err)
-	}
-	l.run(t, nil, "room", "rm", room, "large", "--yes")
-}
-
-// written returns the size on disk of the current download from a room, without
-// earlier downloads.
-func (l *largeFile) written(t *testing.T, room string) (size int64) {
-	entries, err := os.ReadDir(l.dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, e := range entries {
-		if info, err := e.Info(); err == nil && e.Name() != "large" && e.Name() != "out "+room {
-			size += info.Size()
-		}
-	}
-	return size
-}
-
-func (l *largeFile) same(t *testing.T, out string) {
+// fileStore returns a file store that runs inside the test, with its own clock.
+func (b *blobWorld) fileStore(t testing.TB, now func() time.Time) *files.Store {
 	t.Helper()
-	f, err := os.Open(out)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = f.Close() }()
-	got := sha256.New()
-	if _, err := io.Copy(got, f); err != nil || !bytes.Equal(got.Sum(nil), l.digest) {
-		t.Errorf("what came back is something else: %v", err)
-	}
-}
-
-// measured runs unibusctl. The memory of unibusctl and of each membership service may
-// grow by at most transferLimit.
-func (l *largeFile) measured(t *testing.T, meanwhile func(), args ...string) {
-	t.Helper()
-	before := map[int]int64{}
-	for _, i := range l.Nodes() {
-		before[i] = forget(t, l.PID(i, cluster.Membership))
-	}
-	began := time.Now()
-	grew := l.run(t, meanwhile, args...) - l.idle
-	took, service := time.Since(began), int64(0)
-	for i, n := range before {
-		if !l.Alive(i, cluster.Membership) {
-			continue
-		}
-		after, err := cluster.ProcessMemoryKiB(l.PID(i, cluster.Membership), "VmHWM")
-		if err != nil {
-			t.Fatal(err)
-		}
-		service = max(service, after-n)
-	}
-	t.Logf("%s %s: %s, %.1f MiB/s, membership grew by %d KiB, unibusctl by %d", args[1], args[2], took.Round(10*time.Millisecond), float64(l.size)/(1<<20)/took.Seconds(), service, grew)
-	if grew > transferLimit || service > transferLimit {
-		t.Errorf("%v: unibusctl grew by %d KiB, membership by %d KiB", args[:3], grew, service)
-	}
-}
-
-// run runs unibusctl and returns its peak memory in KiB. It calls meanwhile repeatedly
-// until the command ends.
-func (l *largeFile) run(t *testing.T, meanwhile func(), args ...string) (peak int64) {
-	t.Helper()
-	cmd := exec.CommandContext(t.Context(), filepath.Join(l.Bin, "unibusctl"), args...)
-	cmd.Env = append(os.Environ(), "UNIBUS_API_URL="+l.URLs(l.APIURL), "UNIBUS_CA="+l.CA(), "UNIBUS_IDENTITY="+l.identity)
-	var text bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &text, &text
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	// For an ended child the kernel reports at least the memory that its parent had at
-	// the start. So this reads the value while the child runs.
-	ended := make(chan error, 1)
-	go func() { ended <- cmd.Wait() }()
-	look := time.NewTicker(2 * time.Millisecond)
-	defer look.Stop()
-	for running := true; running; {
-		select {
-		case err := <-ended:
-			if running = false; err != nil {
-				t.Fatalf("%v: %v\n%s", args, err, &text)
-			}
-		case <-look.C:
-			if n, err := cluster.ProcessMemoryKiB(cmd.Process.Pid, "VmHWM"); err == nil {
-				peak = n // the kernel never lowers this value
-			}
-			if meanwhile != nil {
-				meanwhile()
-			}
-		}
-	}
-	return peak
-}
-
-// forget resets the peak memory of a process to its current memory, and returns that
-// in KiB.
-func forget(t testing.TB, pid int) int64 {
-	t.Helper()
-	if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	n, err := cluster.ProcessMemoryKiB(pid, "VmRSS")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return n
-}
-
-// blobs returns a file store that runs inside the test, with its own clock.
-func (b *blobWorld) blobs(t testing.TB, now func() time.Time) *files.Store {
-	t.Helper()
-	return files.Open(files.Config{Conn: b.bus, View: b.View, Limits: b.limits, Log: slog.New(slog.DiscardHandler), Now: now})
+	return files.Open(files.Config{Conn: b.serviceConn, View: b.View, Limits: b.limits, Log: slog.New(slog.DiscardHandler), Now: now})
 }
 
 // A membership service that dies during an upload leaves chunks behind. They must be
 // removed when no upload can need them any more. The chunks of existing files must
 // stay.
-func (b *blobWorld) leftovers(t *testing.T) {
-	b.clear(t)
-	data := content(t, 8*files.ChunkSize)
-	kept := b.put(t, b.writer, "kept", data)
+func (b *blobWorld) testOrphanedChunksAreRemoved(t *testing.T) {
+	b.deleteAllFiles(t)
+	data := randomBytes(t, 8*files.ChunkSize)
+	kept := b.putFile(t, b.writer, "kept", data)
 	no := change.Caller{Check: func(access.State) error { return bus.E(bus.Forbidden, "no") }}
-	_, _, err := b.blobs(t, time.Now).Delete(t.Context(), "ops", "kept", no)
-	before, markers := b.stored(t, "ops")
+	_, _, err := b.fileStore(t, time.Now).Delete(t.Context(), "ops", "kept", no)
+	before, markers := b.countChunks(t, "ops")
 	if bus.CodeOf(err) != bus.Forbidden || markers != 0 {
 		t.Errorf("a deletion without the right: %v, and %d markers are left", err, markers)
 	}
-	up := b.slowly(t, b.API(2, b.writer), "cut", data)
-	b.begin(t, up, data[:4*files.ChunkSize])
+	up := b.startSlowUpload(t, b.API(2, b.writer), "cut", data)
+	b.writeFirstPart(t, up, data[:4*files.ChunkSize])
 	b.Kill(2, cluster.Membership)
 	_ = up.w.Close()
-	<-up.answer
+	<-up.response
 	b.StartNode(2)
 
 	// A marker can also remain after the commit of its file.
-	found, err := b.blobs(t, time.Now).Find(t.Context(), "ops", "kept")
+	found, err := b.fileStore(t, time.Now).Find(t.Context(), "ops", "kept")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for n := range 1100 { // more than the servers return at once
-		if err := b.bus.Publish(fmt.Sprintf("$O.UNIBUS_blobs.U.many.%d", n), nil); err != nil {
+		if err := b.serviceConn.Publish(fmt.Sprintf("$O.UNIBUS_blobs.U.many.%d", n), nil); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := b.bus.Publish("$O.UNIBUS_blobs.U.ops."+found.ID, nil); err != nil {
+	if err := b.serviceConn.Publish("$O.UNIBUS_blobs.U.ops."+found.ID, nil); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.bus.Flush(); err != nil {
+	if err := b.serviceConn.Flush(); err != nil {
 		t.Fatal(err)
 	}
 	later := func() time.Time { return time.Now().Add(20 * time.Minute) }
-	if n, err := b.blobs(t, time.Now).Reconcile(t.Context()); n != 0 || err != nil {
+	if n, err := b.fileStore(t, time.Now).Reconcile(t.Context()); n != 0 || err != nil {
 		t.Errorf("at once %d are removed, %v: whose upload was that?", n, err)
 	}
-	if err := b.blobs(t, time.Now).PurgeRoom(t.Context(), "many"); err != nil {
+	if err := b.fileStore(t, time.Now).PurgeRoom(t.Context(), "many"); err != nil {
 		t.Fatal(err)
 	}
-	if chunks, _ := b.stored(t, "ops"); chunks < before+3 {
+	if chunks, _ := b.countChunks(t, "ops"); chunks < before+3 {
 		t.Errorf("%d chunks, of %d before: what should be left is not", chunks, before)
 	}
 
 	// An upload that pauses for longer than its marker is valid must not be committed.
 	clock := time.Now
-	sleeper := b.blobs(t, func() time.Time { return clock() })
-	sleeping, err := sleeper.Begin(t.Context(), "ops", bus.BlobInfo{Name: "sleeper", Size: 1, SHA256: hexOf([]byte{0}), CreatedBy: b.writer.Key().NKey()})
+	sleeper := b.fileStore(t, func() time.Time { return clock() })
+	sleeping, err := sleeper.Begin(t.Context(), "ops",
+		bus.BlobInfo{Name: "sleeper", Size: 1, SHA256: sha256Hex([]byte{0}), CreatedBy: b.writer.Key().NKey()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := sleeping.Write(sleeper.Buffer(), 1); err != nil {
 		t.Fatal(err)
 	}
-	if n, err := b.blobs(t, later).Reconcile(t.Context()); n != 2 || err != nil {
+	if n, err := b.fileStore(t, later).Reconcile(t.Context()); n != 2 || err != nil {
 		t.Errorf("later %d are removed, %v, want 2", n, err)
 	}
 	clock = later
 	if _, err := sleeping.Commit(t.Context(), change.Caller{}, true); bus.CodeOf(err) != bus.Unavailable {
 		t.Errorf("an upload that slept: %v", err)
 	}
-	if chunks, markers := b.stored(t, "ops"); chunks != before || markers != 0 {
+	if chunks, markers := b.countChunks(t, "ops"); chunks != before || markers != 0 {
 		t.Errorf("%d chunks and %d markers are left, want %d and none", chunks, markers, before)
 	}
 	var out bytes.Buffer
-	if _, err := b.SDK(t, b.reader).GetBlob(t.Context(), "ops", "kept", &out, sdk.BlobOptions{}); err != nil || hexOf(out.Bytes()) != kept.Blob.SHA256 {
+	if _, err := b.SDK(t, b.reader).GetBlob(t.Context(), "ops", "kept", &out, sdk.BlobOptions{}); err != nil ||
+		sha256Hex(out.Bytes()) != kept.Blob.SHA256 {
 		t.Errorf("what was kept: %v", err)
 	}
 	b.WaitHealthy(time.Minute, 2)
@@ -1085,14 +940,14 @@ func (b *blobWorld) leftovers(t *testing.T) {
 // When a node dies, its transfers must continue on another node: a download where it
 // stopped, an upload from the beginning. Without a quorum the store must return
 // Unavailable, never NotFound.
-func (b *blobWorld) killedNode(t *testing.T) {
-	b.clear(t)
+func (b *blobWorld) testTransfersSurviveNodeKill(t *testing.T) {
+	b.deleteAllFiles(t)
 	size := int64(16 << 20)
 	if cluster.Full {
 		size = 256 << 20
 	}
-	data := content(t, size)
-	b.put(t, b.writer, "large", data)
+	data := randomBytes(t, size)
+	b.putFile(t, b.writer, "large", data)
 	b.API(1, b.reader).Want(t, 200, "GET", "/v1/rooms/ops/blobs", nil)
 	c := b.SDK(t, b.reader) // asks node 1 first
 	var kill sync.Once
@@ -1107,7 +962,7 @@ func (b *blobWorld) killedNode(t *testing.T) {
 			kill.Do(func() { b.Kill(1) })
 		}
 	}})
-	if err != nil || !bytes.Equal(out.Bytes(), data) || info.SHA256 != hexOf(data) || back {
+	if err != nil || !bytes.Equal(out.Bytes(), data) || info.SHA256 != sha256Hex(data) || back {
 		t.Errorf("download over a killed node: %d bytes of %d, begun again: %v, %v", out.Len(), size, back, err)
 	}
 	t.Logf("download over a killed node: %s", time.Since(began).Round(time.Millisecond))
@@ -1122,12 +977,12 @@ func (b *blobWorld) killedNode(t *testing.T) {
 			kill.Do(func() { b.Kill(1) })
 		}
 	}})
-	if err != nil || done.Blob.SHA256 != hexOf(data[:size/4]) {
+	if err != nil || done.Blob.SHA256 != sha256Hex(data[:size/4]) {
 		t.Errorf("upload over a killed node: %+v %v", done, err)
 	}
 	t.Logf("upload over a killed node: %s", time.Since(began).Round(time.Millisecond))
 
-	local := b.blobs(t, time.Now)
+	local := b.fileStore(t, time.Now)
 	b.Kill(2)
 	if _, err := local.List(t.Context(), "ops"); bus.CodeOf(err) != bus.Unavailable {
 		t.Errorf("list without a quorum: %v", err)

@@ -26,38 +26,38 @@ import (
 	"unibus.internal/test/team"
 )
 
-// TestCursors checks that no kind of reader passes a message of a durable room without
-// delivering it or telling its owner. Each subtest has rooms and users of its own.
+// TestCursors checks that no kind of reader skips a message of a durable room without delivering it or
+// reporting the gap. Each subtest has rooms and users of its own.
 func TestCursors(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)
 	for _, s := range []struct {
 		name string
-		test func(*cursors, *testing.T)
+		test func(*cursorWorld, *testing.T)
 	}{
-		{"key changes", (*cursors).keyChanges},
-		{"restore", (*cursors).restore},
-		{"expired and lost messages", (*cursors).gaps},
-		{"waiting readers", (*cursors).waitingReaders},
-		{"full invites bucket", (*cursors).fullBucket},
-		{"made durable", (*cursors).madeDurable},
+		{"readers survive key changes", (*cursorWorld).testReadersSurviveKeyChanges},
+		{"restore is reported to readers", (*cursorWorld).testRestoreIsReportedToReaders},
+		{"expired and lost messages are reported", (*cursorWorld).testExpiredAndLostMessagesAreReported},
+		{"too many long polls block nobody", (*cursorWorld).testTooManyLongPollsBlockNobody},
+		{"forwarder works with full bucket", (*cursorWorld).testForwarderWorksWithFullBucket},
+		{"open room gets acks once durable", (*cursorWorld).testOpenRoomGetsAcksOnceDurable},
 	} {
-		t.Run(s.name, func(t *testing.T) { s.test(&cursors{&world{w.In(t)}}, t) })
+		t.Run(s.name, func(t *testing.T) { s.test(&cursorWorld{&world{w.In(t)}}, t) })
 	}
 }
 
-type cursors struct{ *world }
+type cursorWorld struct{ *world }
 
-// output is what a reader has printed or delivered so far.
-type output struct {
+// readerOutput is what a reader has printed or delivered so far.
+type readerOutput struct {
 	name string
 	cluster.Buffer
 	stop func()
 }
 
-// shows waits until the output contains all texts.
-func (o *output) shows(t *testing.T, texts ...string) {
+// waitForTexts waits until the output contains all texts.
+func (o *readerOutput) waitForTexts(t *testing.T, texts ...string) {
 	t.Helper()
 	cluster.WaitFor(t, 2*time.Minute, o.name, func() error {
 		got := o.String()
@@ -68,16 +68,17 @@ func (o *output) shows(t *testing.T, texts ...string) {
 			}
 		}
 		if len(absent) > 0 {
-			return fmt.Errorf("%d of %d are absent, first %q. It ends with:\n%s", len(absent), len(texts), absent[0], got[max(0, len(got)-2000):])
+			return fmt.Errorf("%d of %d are absent, first %q. It ends with:\n%s", len(absent), len(texts), absent[0],
+				got[max(0, len(got)-2000):])
 		}
 		return nil
 	})
 }
 
 // start runs unibusctl with an identity until stop, or the end of the test.
-func (c *cursors) start(t *testing.T, seed string, args ...string) *output {
+func (c *cursorWorld) start(t *testing.T, seed string, args ...string) *readerOutput {
 	t.Helper()
-	o := &output{name: "unibusctl " + strings.Join(args, " ")}
+	o := &readerOutput{name: "unibusctl " + strings.Join(args, " ")}
 	cmd := c.CLICommand(map[string]string{"UNIBUS_IDENTITY": seed}, args...)
 	cmd.Stdout, cmd.Stderr, cmd.Cancel = &o.Buffer, &o.Buffer, nil
 	_, err := cmd.StdinPipe() // room pipe ends with its stdin
@@ -92,10 +93,10 @@ func (c *cursors) start(t *testing.T, seed string, args ...string) *output {
 }
 
 // webUI runs unibusctl ui, and returns the events of a page that shows the room.
-func (c *cursors) webUI(t *testing.T, seed string, room bus.RoomID) *output {
+func (c *cursorWorld) webUI(t *testing.T, seed string, room bus.RoomID) *readerOutput {
 	t.Helper()
 	ui := c.start(t, seed, "ui", "--no-open")
-	ui.shows(t, "/#", "\n")
+	ui.waitForTexts(t, "/#", "\n")
 	printed := ui.String()
 	link, err := url.Parse(strings.Fields(printed[strings.Index(printed, "http://"):])[0])
 	noError(t, err)
@@ -118,33 +119,35 @@ func (c *cursors) webUI(t *testing.T, seed string, room bus.RoomID) *output {
 	var in struct{ Session string }
 	(&team.Response{Body: raw}).Decode(t, &in)
 	session = in.Session
-	page, events := &output{name: "the web UI", stop: ui.stop}, request(http.MethodGet, "/events?at=rooms/"+string(room), "")
+	page, events := &readerOutput{name: "the web UI", stop: ui.stop}, request(http.MethodGet, "/events?at=rooms/"+string(room), "")
 	go func() {
 		_, _ = io.Copy(&page.Buffer, events)
 		_ = events.Close()
 	}()
-	page.shows(t, `"fresh":true`)
+	page.waitForTexts(t, `"fresh":true`)
 	return page
 }
 
 // subscribe returns what a subscription of the SDK delivers and reports.
-func subscribe(t *testing.T, room *sdk.Room, from sdk.StartPosition) *output {
+func subscribe(t *testing.T, room *sdk.Room, from sdk.StartPosition) *readerOutput {
 	t.Helper()
-	o := &output{name: "the SDK"}
-	h, err := room.Subscribe(soon(t), sdk.SubscribeOptions{From: from, OnGap: func(g sdk.Gap) { _, _ = fmt.Fprintln(&o.Buffer, g.Err()) }}, func(m sdk.Message) { _, _ = o.Write(m.Data) })
+	o := &readerOutput{name: "the SDK"}
+	h, err := room.Subscribe(timeoutContext(t),
+		sdk.SubscribeOptions{From: from, OnGap: func(g sdk.Gap) { _, _ = fmt.Fprintln(&o.Buffer, g.Err()) }},
+		func(m sdk.Message) { _, _ = o.Write(m.Data) })
 	noError(t, err)
 	t.Cleanup(h.Unsubscribe)
 	return o
 }
 
 // durableRoom creates a room of the admin, and returns it to publish in.
-func (c *cursors) durableRoom(t *testing.T, id bus.RoomID, flags ...string) *sdk.Room {
+func (c *cursorWorld) durableRoom(t *testing.T, id bus.RoomID, flags ...string) *sdk.Room {
 	t.Helper()
 	c.run(t, append([]string{"room", "create", string(id), "--durable"}, flags...)...)
 	return c.OpenRoom(t, c.Admin, id)
 }
 
-func (c *cursors) run(t *testing.T, args ...string) cluster.Result {
+func (c *cursorWorld) run(t *testing.T, args ...string) cluster.Result {
 	t.Helper()
 	r := team.RetryCommand(func() cluster.Result { return c.CLI(args...) })
 	if r.Code != 0 {
@@ -154,7 +157,7 @@ func (c *cursors) run(t *testing.T, args ...string) cluster.Result {
 }
 
 // member adds a new writer to a room, and returns the file of their identity.
-func (c *cursors) member(t *testing.T, room bus.RoomID, name string) string {
+func (c *cursorWorld) member(t *testing.T, room bus.RoomID, name string) string {
 	t.Helper()
 	p := c.AddUser(string(room) + "-" + name)
 	c.Join(room, p, bus.Writer)
@@ -166,32 +169,33 @@ func publish(t *testing.T, room *sdk.Room, prefix string, n int) (texts []string
 	t.Helper()
 	for i := range n {
 		texts = append(texts, fmt.Sprintf("%s-%d;", prefix, i+1))
-		_, err := room.Publish(soon(t), "alert", []byte(texts[i]))
+		_, err := room.Publish(timeoutContext(t), "alert", []byte(texts[i]))
 		noError(t, err)
 	}
 	return texts
 }
 
 // serviceConn connects to the account of the rooms as the membership service does.
-func (c *cursors) serviceConn(t *testing.T) *nats.Conn {
+func (c *cursorWorld) serviceConn(t *testing.T) *nats.Conn {
 	t.Helper()
 	nc, err := sys.Connect(sys.Link{
-		URL: c.URLs(c.NATSURL), SeedFile: c.Seed("membership-bus"), CAFile: c.CA(), Name: "test-cursors", Inbox: "_INBOX_membership", Timeout: 20 * time.Second,
+		URL: c.URLs(c.NATSURL), SeedFile: c.Seed("membership-bus"), CAFile: c.CA(), Name: "test-cursors",
+		Inbox: "_INBOX_membership", Timeout: 20 * time.Second,
 	})
 	noError(t, err)
 	t.Cleanup(nc.Close)
 	return nc
 }
 
-func (c *cursors) readHook(t *testing.T, room bus.RoomID, name bus.HookName) string {
+func (c *cursorWorld) createReadToken(t *testing.T, room bus.RoomID, name bus.HookName) string {
 	t.Helper()
-	made, err := c.SDK(t, c.Admin).CreateHook(soon(t), room, bus.NewHook{Name: name, Reads: true})
+	made, err := c.SDK(t, c.Admin).CreateHook(timeoutContext(t), room, bus.NewHook{Name: name, Reads: true})
 	noError(t, err)
 	return made.Secret
 }
 
 // readOnce makes one request to /read of a node.
-func (c *cursors) readOnce(ctx context.Context, node int, secret, query string) (*team.Response, error) {
+func (c *cursorWorld) readOnce(ctx context.Context, node int, secret, query string) (*team.Response, error) {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, c.APIURL(node)+"/read?"+query, nil)
 	if err != nil {
 		return nil, err
@@ -202,7 +206,7 @@ func (c *cursors) readOnce(ctx context.Context, node int, secret, query string) 
 
 // read repeats a request to /read while the answer is 503, and checks its status and that it has
 // all texts. It returns the last line.
-func (c *cursors) read(t *testing.T, node int, secret, query string, status int, texts ...string) string {
+func (c *cursorWorld) read(t *testing.T, node int, secret, query string, status int, texts ...string) string {
 	t.Helper()
 	var resp *team.Response
 	cluster.WaitFor(t, time.Minute, "an answer of /read", func() (err error) {
@@ -223,94 +227,96 @@ func (c *cursors) read(t *testing.T, node int, secret, query string, status int,
 	return lines[len(lines)-1]
 }
 
-const countAlerts = `echo "open=$UNIBUS_OPEN;"`
+const countAlertsCommand = `echo "open=$UNIBUS_OPEN;"`
 
 // Members come and go as fast as possible, each time with a new key and a message under it.
-// Read hooks are not among the readers, because encrypted rooms refuse them.
-func (c *cursors) keyChanges(t *testing.T) {
+// Read tokens are not tested, because encrypted rooms do not allow them.
+func (c *cursorWorld) testReadersSurviveKeyChanges(t *testing.T) {
 	const id = "vault"
 	changes := 16 // twice the burst of the rate limit on key requests
 	if cluster.Full {
 		changes = 300
 	}
-	owner := c.keyed(t, c.Admin)
+	owner := c.connectWithKeys(t, c.Admin)
 	c.AddRoom(id, c.Admin, bus.RoomOptions{Encrypted: true, Durable: true})
-	_, err := owner.keys.Rekey(soon(t), id, sdk.RekeyOptions{})
+	_, err := owner.keys.Rekey(timeoutContext(t), id, sdk.RekeyOptions{})
 	noError(t, err)
-	admit := func(name string) *keyed {
-		k := c.keyed(t, c.AddUser("vault-"+name))
-		_, _, err := owner.keys.AddMember(soon(t), id, k.Name, bus.Writer)
+	admit := func(name string) *keyedUser {
+		k := c.connectWithKeys(t, c.AddUser("vault-"+name))
+		_, _, err := owner.keys.AddMember(timeoutContext(t), id, k.Name, bus.Writer)
 		noError(t, err)
 		return k
 	}
-	pager := c.start(t, admit("pager").SeedFile(t), "room", "call", id, "--from", "start", "--wait", "10s", "--exec", countAlerts)
+	pager := c.start(t, admit("pager").SeedFile(t), "room", "call", id, "--from", "start", "--wait", "10s", "--exec", countAlertsCommand)
 	forwarder := admit("forward").SeedFile(t)
-	readers := []*output{
+	readers := []*readerOutput{
 		c.start(t, forwarder, "room", "forward", id, "--from", "start", "--exec", "cat"),
 		subscribe(t, admit("sdk").room(t, id), sdk.FromStart()),
 		c.start(t, admit("sub").SeedFile(t), "room", "sub", id, "--from", "start", "--follow"),
 		c.start(t, admit("pipe").SeedFile(t), "room", "pipe", "--json", id+"@start"),
 		c.webUI(t, admit("ui").SeedFile(t), id),
 	}
-	historian, guest := admit("history"), c.keyed(t, c.AddUser("vault-guest"))
+	historian, guest := admit("history"), c.connectWithKeys(t, c.AddUser("vault-guest"))
 	room := owner.room(t, id)
 	texts := publish(t, room, "ready", 1)
 	for _, r := range readers {
-		r.shows(t, texts...)
+		r.waitForTexts(t, texts...)
 	}
 	began := time.Now()
 	for n := range changes {
 		if n%2 == 0 {
-			_, _, err = owner.keys.AddMember(soon(t), id, guest.Name, bus.Reader)
-		} else if _, err = owner.api.RemoveMember(soon(t), id, guest.Name); err == nil {
-			_, err = owner.keys.Rekey(soon(t), id, sdk.RekeyOptions{})
+			_, _, err = owner.keys.AddMember(timeoutContext(t), id, guest.Name, bus.Reader)
+		} else if _, err = owner.api.RemoveMember(timeoutContext(t), id, guest.Name); err == nil {
+			_, err = owner.keys.Rekey(timeoutContext(t), id, sdk.RekeyOptions{})
 		}
 		noError(t, err)
 		texts = append(texts, publish(t, room, fmt.Sprint("change-", n), 1)...)
 	}
 	took := time.Since(began)
 	for _, r := range readers {
-		r.shows(t, texts...)
+		r.waitForTexts(t, texts...)
 	}
-	t.Logf("%d membership changes in %s; all subscribers had every message %s later", changes, took.Round(time.Millisecond), (time.Since(began) - took).Round(time.Millisecond))
-	c.start(t, historian.SeedFile(t), "room", "history", id, "--limit", "0").shows(t, texts...)
-	pager.shows(t, fmt.Sprintf("open=%d;", len(texts)))
+	t.Logf("%d membership changes in %s; all subscribers had every message %s later", changes, took.Round(time.Millisecond),
+		(time.Since(began) - took).Round(time.Millisecond))
+	c.start(t, historian.SeedFile(t), "room", "history", id, "--limit", "0").waitForTexts(t, texts...)
+	pager.waitForTexts(t, fmt.Sprintf("open=%d;", len(texts)))
 
 	// While the forwarder may not use its file of trusted keys, it is stuck, and skips nothing.
 	trust := forwarder + ".trust"
 	noError(t, os.Chmod(trust, 0o666)) //nolint:gosec // the fault
-	_, err = owner.keys.Rekey(soon(t), id, sdk.RekeyOptions{Force: true})
+	_, err = owner.keys.Rekey(timeoutContext(t), id, sdk.RekeyOptions{Force: true})
 	noError(t, err)
 	texts = publish(t, room, "stalled", 1)
 	cluster.WaitFor(t, time.Minute, "a stuck forwarder", func() error {
 		all, err := owner.api.Forwards(t.Context(), id)
-		if err == nil && !slices.ContainsFunc(all, func(f bus.ForwardInfo) bool { return f.Name == "forward" && f.Is == bus.ForwardStuck }) {
+		if err == nil && !slices.ContainsFunc(all,
+			func(f bus.ForwardInfo) bool { return f.Name == "forward" && f.Is == bus.ForwardStuck }) {
 			err = fmt.Errorf("%+v", all)
 		}
 		return err
 	})
 	noError(t, os.Chmod(trust, 0o600))
-	readers[0].shows(t, append(texts, "wait for their key", "chmod 600")...)
+	readers[0].waitForTexts(t, append(texts, "wait for their key", "chmod 600")...)
 }
 
 // A room is restored from a backup that ends with message 3, and grows beyond the cursor 7.
-func (c *cursors) restore(t *testing.T) {
+func (c *cursorWorld) testRestoreIsReportedToReaders(t *testing.T) {
 	const id, restored = "restored", "an older state of room restored was restored"
 	room, dir := c.durableRoom(t, id), t.TempDir()
-	byNumber, byTime, behind := c.readHook(t, id, "number"), c.readHook(t, id, "time"), c.readHook(t, id, "behind")
+	byNumber, byTime, behind := c.createReadToken(t, id, "number"), c.createReadToken(t, id, "time"), c.createReadToken(t, id, "behind")
 	seed, closedSeed := c.member(t, id, "reader"), c.member(t, id, "closed")
 	publish(t, room, "kept", 3)
 	key, backup := filepath.Join(dir, "key"), filepath.Join(dir, "backup")
 	c.run(t, "backup", "key", "--out", key)
 	c.run(t, "--direct", "backup", "create", "--out", backup, "--recipients-file", key+".pub")
 	lost := publish(t, room, "lost", 3)
-	running := []*output{
+	running := []*readerOutput{
 		c.start(t, seed, "room", "sub", id, "--from", "start", "--follow", "--quiet"),
 		c.start(t, seed, "room", "forward", id, "--from", "start", "--exec", "cat"),
 		c.webUI(t, seed, id),
 	}
 	for _, r := range running {
-		r.shows(t, lost...)
+		r.waitForTexts(t, lost...)
 	}
 	c.webUI(t, closedSeed, id).stop() // at its first run, everything counts as read
 	var cursor struct {
@@ -341,7 +347,7 @@ func (c *cursors) restore(t *testing.T) {
 		c.start(t, seed, "room", "pipe", "--json", id+"@"+at),
 		c.webUI(t, closedSeed, id),
 	) {
-		r.shows(t, append(fresh, restored)...)
+		r.waitForTexts(t, append(fresh, restored)...)
 	}
 	c.read(t, 2, byTime, "wait=0&from=7&at="+cursor.At, http.StatusOK, append(fresh, `{"restored":4}`, `{"next":10,"at":"`)...)
 	for _, node := range c.Nodes() {
@@ -351,15 +357,15 @@ func (c *cursors) restore(t *testing.T) {
 	c.read(t, 3, byNumber, "wait=0&from=7", http.StatusOK, "new-4;")
 	c.read(t, 1, behind, "wait=0&from=2", http.StatusOK, fresh...) // it has missed nothing
 	c.read(t, 2, behind, "wait=0&from=10", http.StatusOK)
-	c.read(t, 3, c.readHook(t, id, "later"), "wait=0&from=7", http.StatusOK, "new-4;")
+	c.read(t, 3, c.createReadToken(t, id, "later"), "wait=0&from=7", http.StatusOK, "new-4;")
 }
 
-// Of 12 messages, retention removes 1 and 2, a member hides 5, and 7 and 8 vanish from all nodes.
-func (c *cursors) gaps(t *testing.T) {
+// Of 12 messages, retention removes 1 and 2, a member deletes 5, and 7 and 8 vanish from all nodes.
+func (c *cursorWorld) testExpiredAndLostMessagesAreReported(t *testing.T) {
 	const id = "holes"
 	const expired, lost = "messages 1 to 2 of room holes are no longer stored", "messages 7 to 8 of room holes are lost"
 	room := c.durableRoom(t, id, "--max-messages", "10")
-	secret, seed := c.readHook(t, id, "reader"), c.member(t, id, "reader")
+	secret, seed := c.createReadToken(t, id, "reader"), c.member(t, id, "reader")
 	if last := c.read(t, 1, secret, "from=new", http.StatusOK); last != `{"next":1}` {
 		t.Fatalf("a new room begins at %s", last)
 	}
@@ -379,7 +385,7 @@ func (c *cursors) gaps(t *testing.T) {
 
 	c.read(t, 1, secret, "wait=0&from=1", http.StatusOK, `{"missing":4,"lost":2}`, "m-12;")
 	c.read(t, 2, secret, "wait=0", http.StatusOK, `{"missing":2,"lost":2}`, "m-3;")
-	subscribe(t, room, sdk.FromSequence(1)).shows(t, expired, lost, "m-12;")
+	subscribe(t, room, sdk.FromSequence(1)).waitForTexts(t, expired, lost, "m-12;")
 	for _, args := range [][]string{ // one at a time: each read across the gap searches all replicas
 		{"room", "sub", id, "--from", "1", "--follow", "--quiet"},
 		{"room", "history", id, "--from", "1"},
@@ -387,36 +393,38 @@ func (c *cursors) gaps(t *testing.T) {
 		{"room", "forward", id, "--from", "1", "--exec", "cat"},
 	} {
 		r := c.start(t, seed, args...)
-		if r.shows(t, expired, lost, "m-12;"); strings.Contains(r.String(), "message 5 ") {
+		if r.waitForTexts(t, expired, lost, "m-12;"); strings.Contains(r.String(), "message 5 ") {
 			t.Errorf("%s reports a hidden message: %s", r.name, r.String())
 		}
 		r.stop()
 	}
-	if r := c.run(t, "room", "history", id); !strings.Contains(r.Stderr, lost) || strings.Contains(r.Stderr, "no longer stored") || strings.Count(r.Stdout, "\n") != 7 {
+	if r := c.run(t, "room", "history", id); !strings.Contains(r.Stderr, lost) ||
+		strings.Contains(r.Stderr, "no longer stored") || strings.Count(r.Stdout, "\n") != 7 {
 		t.Errorf("the newest messages: %s%s", r.Stdout, r.Stderr)
 	}
-	c.webUI(t, seed, id).shows(t, lost)
-	c.start(t, seed, "room", "call", id, "--from", "1", "--exec", countAlerts).shows(t, expired, lost, "open=7;")
+	c.webUI(t, seed, id).waitForTexts(t, lost)
+	c.start(t, seed, "room", "call", id, "--from", "1", "--exec", countAlertsCommand).waitForTexts(t, expired, lost, "open=7;")
 
 	// The newest message vanishes too, so that no later one reveals the gap.
 	room = c.durableRoom(t, "tail")
 	publish(t, room, "m", 2)
 	noError(t, history.Remove(t.Context(), service, "tail", 2))
 	cluster.WaitFor(t, time.Minute, "a warning of the lost end", func() error {
-		if r := c.CLI("room", "history", "tail"); r.Code != 0 || !strings.Contains(r.Stdout, "m-1;") || !strings.Contains(r.Stderr, "message 2 of room tail is lost") {
+		if r := c.CLI("room", "history", "tail"); r.Code != 0 || !strings.Contains(r.Stdout, "m-1;") ||
+			!strings.Contains(r.Stderr, "message 2 of room tail is lost") {
 			return fmt.Errorf("%+v", r)
 		}
 		return nil
 	})
-	subscribe(t, room, sdk.FromStart()).shows(t, append(publish(t, room, "later", 1), "message 2 of room tail is lost")...)
+	subscribe(t, room, sdk.FromStart()).waitForTexts(t, append(publish(t, room, "later", 1), "message 2 of room tail is lost")...)
 }
 
-// More readers wait on one hook than may. Neither they nor another hook of the same creator are
-// shut out.
-func (c *cursors) waitingReaders(t *testing.T) {
+// More long polls wait on one read token than its limit allows. Neither they nor another token of the same
+// creator are locked out.
+func (c *cursorWorld) testTooManyLongPollsBlockNobody(t *testing.T) {
 	const id = "crowded"
 	room := c.durableRoom(t, id)
-	crowded, other := c.readHook(t, id, "crowded"), c.readHook(t, id, "other")
+	crowded, other := c.createReadToken(t, id, "crowded"), c.createReadToken(t, id, "other")
 	publish(t, room, "old", 1)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -436,7 +444,8 @@ func (c *cursors) waitingReaders(t *testing.T) {
 	}
 	resp, err := c.readOnce(ctx, 1, other, "since=3")
 	noError(t, err)
-	if got := resp.String(); resp.Status != http.StatusOK || !strings.Contains(got, "old-1;") || !strings.Contains(got, `{"next":2,"warning":"ignored: since.`) {
+	if got := resp.String(); resp.Status != http.StatusOK || !strings.Contains(got, "old-1;") ||
+		!strings.Contains(got, `{"next":2,"warning":"ignored: since.`) {
 		t.Errorf("another hook: %s", got)
 	}
 	publish(t, room, "new", 1)
@@ -449,7 +458,7 @@ func (c *cursors) waitingReaders(t *testing.T) {
 
 // Invites cannot take the space of cursors. If the bucket is full all the same, a new forwarder
 // delivers and warns.
-func (c *cursors) fullBucket(t *testing.T) {
+func (c *cursorWorld) testForwarderWorksWithFullBucket(t *testing.T) {
 	const id = "forwarded"
 	room, name := c.durableRoom(t, id), stream.Name(stream.Invites)
 	seed := c.member(t, id, "reader")
@@ -468,7 +477,7 @@ func (c *cursors) fullBucket(t *testing.T) {
 	defer team.SetStreamMaxBytes(t, c.Ops(), name, was)
 	for _, node := range c.Nodes() {
 		cluster.WaitFor(t, time.Minute, "new invites to be refused", func() error {
-			resp := c.API(node, c.Admin).Do(t, "POST", "/v1/invites", dict{"role": "member"})
+			resp := c.API(node, c.Admin).Do(t, "POST", "/v1/invites", jsonObject{"role": "member"})
 			if resp.Status != http.StatusForbidden || !strings.Contains(resp.String(), "the rest is for cursors") {
 				return fmt.Errorf("%s", resp)
 			}
@@ -476,23 +485,24 @@ func (c *cursors) fullBucket(t *testing.T) {
 		})
 	}
 	first := c.start(t, seed, "room", "forward", id, "--name", "first", "--exec", "cat")
-	first.shows(t, "is new")
-	first.shows(t, publish(t, room, "a", 1)...)
+	first.waitForTexts(t, "is new")
+	first.waitForTexts(t, publish(t, room, "a", 1)...)
 	first.stop()
-	if f := c.CLI("room", "forwards", id, "--json").Stdout; !strings.Contains(f, `"next": 2`) || strings.Contains(first.String(), "WARNING") {
+	if f := c.CLI("room", "forwards", id, "--json").Stdout; !strings.Contains(f, `"next": 2`) ||
+		strings.Contains(first.String(), "WARNING") {
 		t.Errorf("beside invites at their limit: %s%s", f, first.String())
 	}
 
 	team.SetStreamMaxBytes(t, c.Ops(), name, used())
 	second := c.start(t, seed, "room", "forward", id, "--name", "second", "--from", "2", "--exec", "cat")
-	second.shows(t, append(publish(t, room, "b", 1), "second cannot be stored", "maximum bytes")...)
+	second.waitForTexts(t, append(publish(t, room, "b", 1), "second cannot be stored", "maximum bytes")...)
 	team.SetStreamMaxBytes(t, c.Ops(), name, was)
-	second.shows(t, "is stored again")
+	second.waitForTexts(t, "is stored again")
 }
 
 // A program that has opened a plain room gets confirmations once the room is durable, and so
 // loses nothing when the room's leader dies.
-func (c *cursors) madeDurable(t *testing.T) {
+func (c *cursorWorld) testOpenRoomGetsAcksOnceDurable(t *testing.T) {
 	const id = "promoted"
 	c.AddRoom(id, c.Admin, bus.RoomOptions{})
 	writer := c.AddUser("promoted-writer")
@@ -501,14 +511,14 @@ func (c *cursors) madeDurable(t *testing.T) {
 	publish(t, room, "plain", 1)
 	c.run(t, "room", "set", id, "--durable")
 	cluster.WaitFor(t, time.Minute, "a confirmation", func() error {
-		seq, err := room.Publish(soon(t), "text", []byte("stored?"))
+		seq, err := room.Publish(timeoutContext(t), "text", []byte("stored?"))
 		if err == nil && seq == 0 {
 			err = fmt.Errorf("the message is sent as in a plain room")
 		}
 		return err
 	})
 	if cluster.Full {
-		s, err := stream.JetStream(c.serviceConn(t)).Stream(soon(t), bus.RoomStream(id))
+		s, err := stream.JetStream(c.serviceConn(t)).Stream(timeoutContext(t), bus.RoomStream(id))
 		noError(t, err)
 		var leader int
 		_, err = fmt.Sscanf(s.CachedInfo().Cluster.Leader, "n%d", &leader)
@@ -517,5 +527,5 @@ func (c *cursors) madeDurable(t *testing.T) {
 		defer c.StartNode(leader)
 	}
 	texts := publish(t, room, "m", 50)
-	subscribe(t, c.OpenRoom(t, c.Admin, id), sdk.FromStart()).shows(t, texts...)
+	subscribe(t, c.OpenRoom(t, c.Admin, id), sdk.FromStart()).waitForTexts(t, texts...)
 }

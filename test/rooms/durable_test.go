@@ -20,64 +20,64 @@ import (
 	"unibus.internal/test/team"
 )
 
-// durable is a cluster with programs that send and receive in durable rooms while
+// durableWorld is a cluster with programs that send and receive in durable rooms while
 // nodes fail.
-type durable struct {
+type durableWorld struct {
 	*world
-	rooms      []bus.RoomID
-	speakers   []*speaker
-	listeners  []*roomListener
-	background sync.WaitGroup
+	rooms       []bus.RoomID
+	publishers  []*publisher
+	subscribers []*roomSubscriber
+	background  sync.WaitGroup
 }
 
-// speaker sends increasing numbers to a room, without waiting for each answer.
-type speaker struct {
-	p    *team.Person
-	room *sdk.Room
-	sent uint64 // number of messages passed to Send
-	kept atomic.Uint64
-	slow atomic.Int64 // the longest time to an answer, in ns
+// publisher sends increasing numbers to a room without waiting for each ack.
+type publisher struct {
+	p           *team.Person
+	room        *sdk.Room
+	sent        uint64 // number of messages passed to Send
+	confirmed   atomic.Uint64
+	maxAckNanos atomic.Int64 // the longest wait for an ack
 }
 
-// roomListener subscribes to a room and records the numbers of each sender.
-type roomListener struct {
-	hearing *sdk.RoomSubscription
+// roomSubscriber subscribes to a room and records the numbers of each sender.
+type roomSubscriber struct {
+	sub *sdk.RoomSubscription
 
-	mu      sync.Mutex
-	heard   map[bus.UserKey][]uint64
-	last    time.Time
-	longest time.Duration // longest time without a message
+	mu         sync.Mutex
+	received   map[bus.UserKey][]uint64
+	last       time.Time
+	longestGap time.Duration // longest time without a message
 }
 
-// TestDurable sends messages to durable rooms while servers and services are killed,
+// TestDurableRoomsSurviveNodeFaults sends messages to durable rooms while servers and services are killed,
 // paused and stopped, on one node at a time. Each subscriber must receive each message
 // once, and the messages of one sender in order.
-func TestDurable(t *testing.T) {
+func TestDurableRoomsSurviveNodeFaults(t *testing.T) {
 	t.Parallel()
-	rooms, people, length, every := 2, 3, 30*time.Second, 6*time.Millisecond // every: between two messages of anybody
+	rooms, people, length, every := 2, 3, 30*time.Second, 6*time.Millisecond // every: interval between messages, over all publishers
 	if cluster.Full {
 		rooms, people, length, every = 10, 20, 10*time.Minute, 2*time.Millisecond
 	}
 	w := newWorld(t, cluster.Options{Long: true})
-	d := &durable{world: w}
+	d := &durableWorld{world: w}
 	d.seed(t, rooms, people)
 	speaking, stop := context.WithCancel(t.Context())
-	for _, s := range d.speakers {
-		d.background.Go(func() { s.speak(t, speaking, every*time.Duration(len(d.speakers))) })
+	for _, s := range d.publishers {
+		d.background.Go(func() { s.publishLoop(t, speaking, every*time.Duration(len(d.publishers))) })
 	}
-	cluster.WaitFor(t, 30*time.Second, "a line of each speaker", func() error { // the faults make them change ways
+	cluster.WaitFor(t, 30*time.Second, "a line of each speaker", func() error { // the faults make them switch between publish streams and subjects
 		if open := d.Metric(cluster.Membership, "unibus_recorder_lines"); int(open) < people {
 			return fmt.Errorf("%.0f are open", open)
 		}
 		return nil
 	})
-	d.faults(t, length)
+	d.injectFaults(t, length)
 	stop()
 	d.background.Wait()
-	d.check(t)
+	d.checkDelivery(t)
 }
 
-func (d *durable) seed(t *testing.T, rooms, people int) {
+func (d *durableWorld) seed(t *testing.T, rooms, people int) {
 	d.WriteAdminSeed(d.Admin)
 	for n := range rooms {
 		id := bus.RoomID(fmt.Sprintf("d-%d", n))
@@ -88,19 +88,19 @@ func (d *durable) seed(t *testing.T, rooms, people int) {
 		p := d.AddUser(fmt.Sprintf("speaker-%d", n))
 		id := d.rooms[n%rooms]
 		d.Join(id, p, bus.Writer)
-		d.speakers = append(d.speakers, &speaker{p: p, room: d.OpenRoom(t, p, id)})
+		d.publishers = append(d.publishers, &publisher{p: p, room: d.OpenRoom(t, p, id)})
 		q := d.AddUser(fmt.Sprintf("hearer-%d", n))
 		d.Join(id, q, bus.Reader)
-		l := &roomListener{heard: map[bus.UserKey][]uint64{}}
+		l := &roomSubscriber{received: map[bus.UserKey][]uint64{}}
 		var err error
-		if l.hearing, err = d.OpenRoom(t, q, id).Subscribe(t.Context(), sdk.SubscribeOptions{}, l.hear); err != nil {
+		if l.sub, err = d.OpenRoom(t, q, id).Subscribe(t.Context(), sdk.SubscribeOptions{}, l.handleMessage); err != nil {
 			t.Fatal(err)
 		}
-		d.listeners = append(d.listeners, l)
+		d.subscribers = append(d.subscribers, l)
 	}
 }
 
-func (s *speaker) speak(t *testing.T, ctx context.Context, every time.Duration) {
+func (s *publisher) publishLoop(t *testing.T, ctx context.Context, every time.Duration) {
 	var answers sync.WaitGroup
 	defer answers.Wait()
 	tick := time.NewTicker(every)
@@ -126,11 +126,11 @@ func (s *speaker) speak(t *testing.T, ctx context.Context, every time.Duration) 
 				t.Errorf("%s: %v", s.p.Name, err)
 				return
 			}
-			s.kept.Add(1)
+			s.confirmed.Add(1)
 			took := int64(time.Since(begun))
 			for {
-				known := s.slow.Load()
-				if took <= known || s.slow.CompareAndSwap(known, took) {
+				known := s.maxAckNanos.Load()
+				if took <= known || s.maxAckNanos.CompareAndSwap(known, took) {
 					return
 				}
 			}
@@ -138,19 +138,19 @@ func (s *speaker) speak(t *testing.T, ctx context.Context, every time.Duration) 
 	}
 }
 
-func (l *roomListener) hear(m sdk.Message) {
+func (l *roomSubscriber) handleMessage(m sdk.Message) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
 	if !l.last.IsZero() {
-		l.longest = max(l.longest, now.Sub(l.last))
+		l.longestGap = max(l.longestGap, now.Sub(l.last))
 	}
 	l.last = now
-	l.heard[m.Sender] = append(l.heard[m.Sender], binary.BigEndian.Uint64(m.Data))
+	l.received[m.Sender] = append(l.received[m.Sender], binary.BigEndian.Uint64(m.Data))
 }
 
-// faults breaks one node after another, in different ways, until length has passed.
-func (d *durable) faults(t *testing.T, length time.Duration) {
+// injectFaults breaks one node after another, in different ways, until length has passed.
+func (d *durableWorld) injectFaults(t *testing.T, length time.Duration) {
 	ways := []struct {
 		name string
 		fail func(i int)
@@ -215,8 +215,8 @@ func (d *durable) faults(t *testing.T, length time.Duration) {
 	}
 }
 
-// check compares the sent messages with the received ones. No node may speak of a loss.
-func (d *durable) check(t *testing.T) {
+// checkDelivery compares the sent messages with the received ones. No node may report a loss.
+func (d *durableWorld) checkDelivery(t *testing.T) {
 	for _, i := range d.Nodes() {
 		if h, err := d.Healthz(t.Context(), i); err != nil || strings.Contains(h.Error, "lost") {
 			t.Errorf("n%d says %q, %v", i, h.Error, err)
@@ -224,51 +224,52 @@ func (d *durable) check(t *testing.T) {
 	}
 	var sent, fetched, reordered, repeats uint64
 	var slowest time.Duration
-	for _, s := range d.speakers {
+	for _, s := range d.publishers {
 		sent += s.sent
-		slowest = max(slowest, time.Duration(s.slow.Load()))
-		if s.kept.Load() != s.sent {
-			t.Errorf("%s: %d of %d messages are stored", s.p.Name, s.kept.Load(), s.sent)
+		slowest = max(slowest, time.Duration(s.maxAckNanos.Load()))
+		if s.confirmed.Load() != s.sent {
+			t.Errorf("%s: %d of %d messages are stored", s.p.Name, s.confirmed.Load(), s.sent)
 		}
 		want := make([]uint64, s.sent)
 		for n := range want {
 			want[n] = uint64(n + 1)
 		}
-		for n, l := range d.listeners {
+		for n, l := range d.subscribers {
 			if d.rooms[n%len(d.rooms)] != s.room.ID() {
 				continue
 			}
 			cluster.WaitFor(t, time.Minute, fmt.Sprintf("listener %d to hear all of %s", n, s.p.Name), func() error {
 				l.mu.Lock()
 				defer l.mu.Unlock()
-				if got := l.heard[s.p.Key()]; len(got) < len(want) {
-					return fmt.Errorf("%d of %d, %+v", len(got), len(want), l.hearing.Stats())
+				if got := l.received[s.p.Key()]; len(got) < len(want) {
+					return fmt.Errorf("%d of %d, %+v", len(got), len(want), l.sub.Stats())
 				}
 				return nil
 			})
 			l.mu.Lock()
-			got := slices.Clone(l.heard[s.p.Key()])
+			got := slices.Clone(l.received[s.p.Key()])
 			l.mu.Unlock()
 			if !slices.Equal(got, want) {
 				i := 0
 				for i < min(len(got), len(want)) && got[i] == want[i] {
 					i++
 				}
-				t.Errorf("listener %d heard %d messages of %s, which sent %d; from %d on they differ: %v", n, len(got), s.p.Name, len(want), i, got[i:min(len(got), i+10)])
+				t.Errorf("listener %d heard %d messages of %s, which sent %d; from %d on they differ: %v", n, len(got),
+					s.p.Name, len(want), i, got[i:min(len(got), i+10)])
 			}
 		}
 	}
 	var gap time.Duration
-	for _, l := range d.listeners {
-		st := l.hearing.Stats()
+	for _, l := range d.subscribers {
+		st := l.sub.Stats()
 		fetched, reordered, repeats = fetched+st.Fetched, reordered+st.Reordered, repeats+st.Duplicates
 		l.mu.Lock()
-		gap = max(gap, l.longest)
+		gap = max(gap, l.longestGap)
 		l.mu.Unlock()
 		if st.Lost+st.Late > 0 {
 			t.Errorf("a listener: %+v", st)
 		}
 	}
 	t.Logf("%d messages sent by %d, heard by %d in %d rooms: none lost, none twice, in order; longest silence %s, slowest answer %s; fetched %d, put in order %d, dropped as known %d",
-		sent, len(d.speakers), len(d.listeners), len(d.rooms), gap.Round(time.Millisecond), slowest.Round(time.Millisecond), fetched, reordered, repeats)
+		sent, len(d.publishers), len(d.subscribers), len(d.rooms), gap.Round(time.Millisecond), slowest.Round(time.Millisecond), fetched, reordered, repeats)
 }

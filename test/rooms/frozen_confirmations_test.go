@@ -98,7 +98,7 @@ func (w *world) confirmsWhileFrozen(t *testing.T, name string, services []cluste
 	senders := 0
 	sdkOn := func(node int, id bus.RoomID) func(string) error {
 		senders++
-		p := w.member(id, strconv.Itoa(senders), bus.Writer)
+		p := w.addMember(id, strconv.Itoa(senders), bus.Writer)
 		var conn *sdk.Conn
 		cluster.WaitFor(t, time.Minute, "a connection to "+w.Node(node), func() error {
 			conn = w.Connect(t, p, nil)
@@ -108,9 +108,9 @@ func (w *world) confirmsWhileFrozen(t *testing.T, name string, services []cluste
 			}
 			return nil
 		})
-		room, err := conn.Room(soon(t), id)
+		room, err := conn.Room(timeoutContext(t), id)
 		noError(t, err)
-		return func(text string) error { _, err := room.Publish(soon(t), "text", []byte(text)); return err }
+		return func(text string) error { _, err := room.Publish(timeoutContext(t), "text", []byte(text)); return err }
 	}
 	const slow, fast = 1100 * time.Millisecond, 20 * time.Millisecond // only fast senders have a publish stream
 	for where, node := range map[string]int{"a healthy node": healthy, "the frozen node": victim} {
@@ -126,7 +126,8 @@ func (w *world) confirmsWhileFrozen(t *testing.T, name string, services []cluste
 		return nil
 	})
 	m.run("webhook, on a healthy node", 5*fast, func(text string) error {
-		r, _ := http.NewRequestWithContext(soon(t), http.MethodPost, w.APIURL(healthy)+"/hooks/"+hook.Secret, strings.NewReader(text))
+		r, _ := http.NewRequestWithContext(timeoutContext(t), http.MethodPost, w.APIURL(healthy)+"/hooks/"+hook.Secret,
+			strings.NewReader(text))
 		resp, err := w.API(healthy, nil).RoundTrip(r)
 		if err == nil && resp.Status != http.StatusOK {
 			err = fmt.Errorf("%s, %v", resp, resp.Header)

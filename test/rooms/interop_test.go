@@ -94,13 +94,13 @@ func (v *vectors) epoch(t *testing.T, n int) seal.Epoch {
 	return seal.Epoch{Roster: roster, Key: seal.Key(v.RoomKeys[n-1].Key)}
 }
 
-// TestInterop checks that a program in another language can decrypt our messages and
+// TestEncryptionInterop checks that a program in another language can decrypt our messages and
 // files, and that we can decrypt those that it makes.
-func TestInterop(t *testing.T) {
+func TestEncryptionInterop(t *testing.T) {
 	t.Parallel()
 	n, v := external.NewScript(t, memberProgram), readVectors(t)
-	t.Run("keys", func(t *testing.T) { interopKeys(t, n, v) })
-	t.Run("what they refuse", func(t *testing.T) { interopRefusals(t, n, v) })
+	t.Run("keys", func(t *testing.T) { checkInteropKeys(t, n, v) })
+	t.Run("what they refuse", func(t *testing.T) { checkInteropRejectsForgeries(t, n, v) })
 	ask := func(epoch int, q map[string]any) (data []byte, sender string) {
 		t.Helper()
 		q["room"], q["key"], q["roster"] = v.RoomKeys[epoch-1].Room, v.RoomKeys[epoch-1].Key, v.Rosters[epoch-1].Roster
@@ -151,20 +151,26 @@ func TestInterop(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, sender := ask(2, map[string]any{"op": "open_file", "name": "runbook.pdf", "file": sealed}); !bytes.Equal(got, content) || sender != bob.Key().Hex() {
+		if got, sender := ask(2, map[string]any{
+			"op": "open_file", "name": "runbook.pdf",
+			"file": sealed,
+		}); !bytes.Equal(got, content) || sender != bob.Key().Hex() {
 			t.Errorf("a file of ours, %d bytes, was read as %d", len(content), len(got))
 		}
 	}
 }
 
-// interopKeys checks that both programs derive the same keys and open each other's
+// checkInteropKeys checks that both programs derive the same keys and open each other's
 // envelopes. With the keys from these envelopes they must decrypt each other's
 // messages.
-func interopKeys(t *testing.T, n *external.Script, v vectors) {
+func checkInteropKeys(t *testing.T, n *external.Script, v vectors) {
 	for name, u := range v.Users {
 		_, seed := v.identity(t, name)
 		var got struct{ Public, Signature []byte }
-		n.MustCall(t, map[string]any{"op": "encryption_key", "seed_file": seed, "n": u.EncryptionKey.N, "created_at": u.EncryptionKey.CreatedAt.UnixMilli()}, &got)
+		n.MustCall(t, map[string]any{
+			"op": "encryption_key", "seed_file": seed, "n": u.EncryptionKey.N,
+			"created_at": u.EncryptionKey.CreatedAt.UnixMilli(),
+		}, &got)
 		if !bytes.Equal(got.Public, u.EncryptionKey.Public) || !bytes.Equal(got.Signature, u.EncryptionKey.Signature) {
 			t.Errorf("they derive another encryption key of %s, or sign it otherwise", name)
 		}
@@ -207,11 +213,17 @@ func interopKeys(t *testing.T, n *external.Script, v vectors) {
 		n.MustCall(t, q, &out)
 		return out.Data
 	}
-	if got := ask(map[string]any{"op": "open", "key": key, "sender": alice.Key().Hex(), "topic": "disk", "message": said[1]}); string(got) != "full" {
+	if got := ask(map[string]any{
+		"op": "open", "key": key, "sender": alice.Key().Hex(), "topic": "disk",
+		"message": said[1],
+	}); string(got) != "full" {
 		t.Errorf("a message of ours, with the key out of an envelope of ours, was read as %q", got)
 	}
 
-	theirs := ask(map[string]any{"op": "seal_envelope", "key": e.Key[:], "seed_file": aliceSeed, "user": bob.Key().Hex(), "n": v.Users["bob"].EncryptionKey.N, "public": v.Users["bob"].EncryptionKey.Public})
+	theirs := ask(map[string]any{
+		"op": "seal_envelope", "key": e.Key[:], "seed_file": aliceSeed, "user": bob.Key().Hex(),
+		"n": v.Users["bob"].EncryptionKey.N, "public": v.Users["bob"].EncryptionKey.Public,
+	})
 	if err := seal.CheckEnvelope(theirs, e.Roster, alice.Key(), bob.Key(), v.Users["bob"].EncryptionKey); err != nil {
 		t.Errorf("an envelope of theirs: %v", err)
 	}
@@ -224,14 +236,15 @@ func interopKeys(t *testing.T, n *external.Script, v vectors) {
 		t.Fatalf("an envelope of theirs: %v", err)
 	}
 	answer := ask(map[string]any{"op": "seal", "key": key, "seed_file": bobSeed, "topic": "disk.sda", "data": []byte("nearly full")})
-	if m, err := (seal.Epoch{Roster: e.Roster, Key: opened}).Open(bob.Key(), "disk.sda", answer, nil); err != nil || string(m.Payload) != "nearly full" {
+	if m, err := (seal.Epoch{Roster: e.Roster, Key: opened}).Open(bob.Key(), "disk.sda", answer, nil); err != nil ||
+		string(m.Payload) != "nearly full" {
 		t.Errorf("a message of theirs, with the key out of an envelope of theirs: %+v %v", m, err)
 	}
 }
 
-// envelopeByHand makes an envelope as docs/reference/encryption.md describes it. Unlike our own
+// buildEnvelopeFromSpec makes an envelope as docs/reference/encryption.md describes it. Unlike our own
 // code, it also accepts a wrong key.
-func envelopeByHand(t *testing.T, s sig.Signer, r *seal.Roster, to bus.UserKey, n uint64, public []byte, k seal.Key) (context, envelope []byte) {
+func buildEnvelopeFromSpec(t *testing.T, s sig.Signer, r *seal.Roster, to bus.UserKey, n uint64, public []byte, k seal.Key) (context, envelope []byte) {
 	t.Helper()
 	sender, hash, keyHash := s.Key(), r.Hash(), sha256.Sum256(public)
 	context = append([]byte{byte(len(r.Room))}, r.Room...)
@@ -261,9 +274,9 @@ func signedEnvelope(t *testing.T, s sig.Signer, context, unsigned []byte) []byte
 	return append(bytes.Clone(unsigned), signature...)
 }
 
-// interopRefusals checks that the other program refuses the forgeries that
+// checkInteropRejectsForgeries checks that the other program refuses the forgeries that
 // docs/reference/encryption.md names, each for the right reason.
-func interopRefusals(t *testing.T, n *external.Script, v vectors) {
+func checkInteropRejectsForgeries(t *testing.T, n *external.Script, v vectors) {
 	alice, aliceSeed := v.identity(t, "alice")
 	bob, bobSeed := v.identity(t, "bob")
 	alicePublic, bobPublic := v.Users["alice"].EncryptionKey.Public, v.Users["bob"].EncryptionKey.Public
@@ -286,16 +299,16 @@ func interopRefusals(t *testing.T, n *external.Script, v vectors) {
 		}
 	}
 
-	context, good := envelopeByHand(t, alice, e2.Roster, bob.Key(), 1, bobPublic, e2.Key)
-	_, earlier := envelopeByHand(t, alice, e1.Roster, bob.Key(), 1, bobPublic, e1.Key)
-	_, byWriter := envelopeByHand(t, bob, e2.Roster, alice.Key(), 1, alicePublic, e2.Key)
-	_, anotherKey := envelopeByHand(t, alice, e2.Roster, bob.Key(), 1, bobPublic, e1.Key)
+	context, good := buildEnvelopeFromSpec(t, alice, e2.Roster, bob.Key(), 1, bobPublic, e2.Key)
+	_, earlier := buildEnvelopeFromSpec(t, alice, e1.Roster, bob.Key(), 1, bobPublic, e1.Key)
+	_, byWriter := buildEnvelopeFromSpec(t, bob, e2.Roster, alice.Key(), 1, alicePublic, e2.Key)
+	_, anotherKey := buildEnvelopeFromSpec(t, alice, e2.Roster, bob.Key(), 1, bobPublic, e1.Key)
 	second, err := seal.NewPrivateKey(bob, 2)
 	if err != nil {
 		t.Fatal(err)
 	}
 	secondPublic, _ := second.Public()
-	_, unnamed := envelopeByHand(t, alice, e2.Roster, bob.Key(), 2, secondPublic, e2.Key)
+	_, unnamed := buildEnvelopeFromSpec(t, alice, e2.Roster, bob.Key(), 2, secondPublic, e2.Key)
 	envelope := map[string]any{
 		"op": "open_envelope", "room": "ops", "roster": v.Rosters[1].Roster, "newest": v.Rosters[1].Roster,
 		"seed_file": bobSeed, "n": 1, "envelope": good,
@@ -306,9 +319,11 @@ func interopRefusals(t *testing.T, n *external.Script, v vectors) {
 	try("an envelope for another key of theirs", "not an envelope for this key", envelope, map[string]any{"n": 2})
 	try("an envelope of another epoch", unsigned, envelope, map[string]any{"envelope": earlier})
 	try("an envelope of another room", "another room's roster", envelope, map[string]any{"room": "dev"})
-	try("an envelope of who is no owner", "from nobody who may give the key", envelope, map[string]any{"seed_file": aliceSeed, "envelope": byWriter})
+	try("an envelope of who is no owner", "from nobody who may give the key", envelope,
+		map[string]any{"seed_file": aliceSeed, "envelope": byWriter})
 	try("an envelope with another key in it", "not the key of the roster", envelope, map[string]any{"envelope": anotherKey})
-	try("an envelope to a key that the roster does not name", "the roster names another key", envelope, map[string]any{"n": 2, "envelope": unnamed})
+	try("an envelope to a key that the roster does not name", "the roster names another key", envelope,
+		map[string]any{"n": 2, "envelope": unnamed})
 	try("a changed roster", unsigned, envelope, map[string]any{"roster": changed(v.Rosters[1].Roster, 70)})
 	const lattice, curve, cipher, tag, end = 41, 41 + 1088, 41 + 1120, 41 + 1167, 41 + 1168
 	for what, c := range map[string]struct {
@@ -347,14 +362,17 @@ func interopRefusals(t *testing.T, n *external.Script, v vectors) {
 	try("a message of another epoch", "another epoch", message, map[string]any{"roster": v.Rosters[0].Roster, "key": e1.Key[:]})
 	try("a message in another topic", invalid, message, map[string]any{"topic": "disk.sda"})
 	try("a message of somebody else", invalid, message, map[string]any{"sender": bob.Key().Hex()})
-	for what, at := range map[string]int{"the session": 10, "the counter": 32, "the time": 40, "the nonce": 50, "the text": 70, "the tag": len(said[0]) - 1} {
+	for what, at := range map[string]int{
+		"the session": 10, "the counter": 32, "the time": 40, "the nonce": 50,
+		"the text": 70, "the tag": len(said[0]) - 1,
+	} {
 		try("a message changed in "+what, invalid, message, map[string]any{"message": changed(said[0], at)})
 	}
 }
 
 // Members with two different implementations must receive each other's messages, in a
 // durable room and in one that stores nothing.
-func (b *blobWorld) anotherLanguage(t *testing.T) {
+func (b *blobWorld) testNodeClientInterop(t *testing.T) {
 	n := external.NewScript(t, memberProgram)
 	for _, durable := range []bool{false, true} {
 		room, name := bus.RoomID("polyglot"), "a room"
@@ -370,12 +388,12 @@ func (b *blobWorld) anotherLanguage(t *testing.T) {
 			t.Fatal(err)
 		}
 		var mu sync.Mutex
-		var heard []string
+		var received []string
 		h, err := r.Subscribe(ctx, sdk.SubscribeOptions{}, func(m sdk.Message) {
 			mu.Lock()
 			defer mu.Unlock()
 			if m.Sender == b.writer.Key() {
-				heard = append(heard, m.Topic+" "+string(m.Data))
+				received = append(received, m.Topic+" "+string(m.Data))
 			}
 		})
 		if err != nil {
@@ -389,9 +407,9 @@ func (b *blobWorld) anotherLanguage(t *testing.T) {
 			}
 			Seqs []uint64
 		}
-		seed, talking := b.writer.SeedFile(t), make(chan error, 1)
+		seed, publishing := b.writer.SeedFile(t), make(chan error, 1)
 		go func() {
-			talking <- n.Call(map[string]any{
+			publishing <- n.Call(map[string]any{
 				"op": "talk", "url": strings.TrimPrefix(b.NATSURL(1), "tls://"), "ca": b.CA(), "seed_file": seed,
 				"room": room, "durable": durable, "say": say, "hear": 2 * len(say),
 			}, &said)
@@ -399,8 +417,8 @@ func (b *blobWorld) anotherLanguage(t *testing.T) {
 		cluster.WaitFor(t, 20*time.Second, "their messages in "+name, func() error {
 			mu.Lock()
 			defer mu.Unlock()
-			if want := []string{"from.node one", "from.node two", "from.node three"}; !slices.Equal(heard, want) {
-				return bus.E(bus.Unavailable, "heard %q, want %q", heard, want)
+			if want := []string{"from.node one", "from.node two", "from.node three"}; !slices.Equal(received, want) {
+				return bus.E(bus.Unavailable, "heard %q, want %q", received, want)
 			}
 			return nil
 		})
@@ -409,7 +427,7 @@ func (b *blobWorld) anotherLanguage(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := <-talking; err != nil {
+		if err := <-publishing; err != nil {
 			t.Fatal(err)
 		}
 		var theirs []string
@@ -419,7 +437,10 @@ func (b *blobWorld) anotherLanguage(t *testing.T) {
 				t.Errorf("heard from %s", m.Sender)
 			}
 		}
-		if want := []string{"U from.node one", "U from.node two", "U from.node three", "U from.go one", "U from.go two", "U from.go three"}; !slices.Equal(theirs, want) {
+		if want := []string{
+			"U from.node one", "U from.node two", "U from.node three", "U from.go one", "U from.go two",
+			"U from.go three",
+		}; !slices.Equal(theirs, want) {
 			t.Errorf("%s: they heard %q", name, theirs)
 		}
 		if durable && !slices.IsSorted(said.Seqs) || durable != (len(said.Seqs) == len(say)) {

@@ -32,10 +32,10 @@ func TestRecordersOfTwoReleasesShareOneQueue(t *testing.T) {
 		nc := w.stockClient(t, 1, w.Admin)
 		for range perStep {
 			cluster.WaitFor(t, time.Minute, step, func() error {
-				said, err := team.PublishDurable(nc, room, w.Admin, "text", "", strconv.Itoa(sent), nil)
+				ack, err := team.PublishDurable(nc, room, w.Admin, "text", "", strconv.Itoa(sent), nil)
 				noError(t, err) // without an answer, nobody could say how often it is stored
-				if said.Seq == 0 {
-					return errors.New(said.Detail)
+				if ack.Seq == 0 {
+					return errors.New(ack.Detail)
 				}
 				return nil
 			})

@@ -23,23 +23,22 @@ import (
 func TestSDK(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
-	t.Run("widening", w.sdkWidening)
-	t.Run("a plain room becomes durable", w.sdkGrown)
-	t.Run("a room moves", w.moved)
-	t.Run("whoever acts on what is told", w.sdkActsOnRooms)
-	t.Run("a slow handler", w.sdkSlowHandler)
-	t.Run("removal", w.sdkRemoval)
-	t.Run("refused", w.sdkRefused)
-	t.Run("revoked", w.sdkRevoked)
-	t.Run("examples", w.sdkExamples)
-	t.Run("a dead server", w.sdkDeadServer)
+	t.Run("joining rooms keeps connection", w.testJoiningRoomsKeepsConnection)
+	t.Run("plain room becomes durable under load", w.testPlainRoomBecomesDurableUnderLoad)
+	t.Run("room move copies members", w.testRoomMoveCopiesMembers)
+	t.Run("new room is usable when notified", w.testNewRoomIsUsableWhenNotified)
+	t.Run("slow handler loses no messages", w.testSlowHandlerLosesNoMessages)
+	t.Run("removal keeps other rooms", w.testRemovalKeepsOtherRooms)
+	t.Run("suspended client waits for resume", w.testSuspendedClientWaitsForResume)
+	t.Run("revoked client gives up", w.testRevokedClientGivesUp)
+	t.Run("publish survives server kill", w.testPublishSurvivesServerKill)
 }
 
-// sdkWidening adds connected users to rooms while they receive the messages of another
+// testJoiningRoomsKeepsConnection adds connected users to rooms while they receive the messages of another
 // room. Nobody may lose the connection or a message, or get a message twice. The new
 // room must be usable within a second. Other tests can make the machine slow for a
-// moment, so a slow row of adds is measured again.
-func (w *world) sdkWidening(t *testing.T) {
+// moment, so a slow series of adds is measured again.
+func (w *world) testJoiningRoomsKeepsConnection(t *testing.T) {
 	const tries = 3
 	adds, people, percentile, every := 40, 8, 95, 5*time.Millisecond // 40 adds have no 99th percentile
 	if cluster.Full {
@@ -79,7 +78,7 @@ func (w *world) sdkWidening(t *testing.T) {
 		noError(t, l.conn.Flush(t.Context()))
 		all = append(all, l)
 	}
-	says := w.Connect(t, speaker, nil)
+	sender := w.Connect(t, speaker, nil)
 	var owners []*team.Person // a user may be in at most 500 rooms
 	for n := range (tries*adds + 399) / 400 {
 		owners = append(owners, w.AddUser(fmt.Sprintf("founder-%d", n)))
@@ -94,7 +93,7 @@ func (w *world) sdkWidening(t *testing.T) {
 				return
 			case <-tick.C:
 				n := sent.Add(1)
-				if err := says.Publish(t.Context(), "all", "count", binary.BigEndian.AppendUint64(nil, n)); err != nil {
+				if err := sender.Publish(t.Context(), "all", "count", binary.BigEndian.AppendUint64(nil, n)); err != nil {
 					t.Errorf("message %d: %v", n, err)
 					return
 				}
@@ -144,13 +143,15 @@ func (w *world) sdkWidening(t *testing.T) {
 		}
 		slices.Sort(took)
 		slow = took[len(took)*percentile/100]
-		t.Logf("%d adds: a new room is usable after p50 %s, p%d %s, at most %s; %d messages to %d people until now", adds, took[len(took)/2].Round(time.Millisecond), percentile, slow.Round(time.Millisecond), took[len(took)-1].Round(time.Millisecond), sent.Load(), people)
+		t.Logf("%d adds: a new room is usable after p50 %s, p%d %s, at most %s; %d messages to %d people until now", adds,
+			took[len(took)/2].Round(time.Millisecond), percentile, slow.Round(time.Millisecond),
+			took[len(took)-1].Round(time.Millisecond), sent.Load(), people)
 	}
 	if slow > time.Second {
 		t.Errorf("p%d is %s, want at most 1 s", percentile, slow)
 	}
 	quiet()
-	noError(t, says.Flush(t.Context()))
+	noError(t, sender.Flush(t.Context()))
 	for _, l := range all {
 		cluster.WaitFor(t, 5*time.Second, l.p.Name+" to have heard all", func() error {
 			l.mu.Lock()
@@ -190,13 +191,13 @@ func noError(t *testing.T, err error) {
 	}
 }
 
-// sdkActsOnRooms adds a user to one room after another. The program of this user
+// testNewRoomIsUsableWhenNotified adds a user to one room after another. The program of this user
 // subscribes to each new room, and sends one message, as soon as it is notified. Both
 // must work at once.
 //
 // Another part of the program subscribes and unsubscribes all the time, also while the
 // client changes its connection. It must receive each message that it sends.
-func (w *world) sdkActsOnRooms(t *testing.T) {
+func (w *world) testNewRoomIsUsableWhenNotified(t *testing.T) {
 	adds := 12
 	if cluster.Full {
 		adds = 100
@@ -204,8 +205,8 @@ func (w *world) sdkActsOnRooms(t *testing.T) {
 	owner, p := w.AddUser("t-owner"), w.AddUser("t-told")
 	w.AddRoom("t-all", owner, bus.RoomOptions{})
 	w.Join("t-all", p, bus.Writer)
-	heard, told := make(chan bus.RoomID, 2*adds), make(chan []bus.RoomGrant, 2*adds)
-	conn := w.Connect(t, p, func(cfg *sdk.DialConfig) { cfg.OnRooms = func(g []bus.RoomGrant) { told <- g } })
+	received, notified := make(chan bus.RoomID, 2*adds), make(chan []bus.RoomGrant, 2*adds)
+	conn := w.Connect(t, p, func(cfg *sdk.DialConfig) { cfg.OnRooms = func(g []bus.RoomGrant) { notified <- g } })
 	stop, program := make(chan struct{}), sync.WaitGroup{}
 	defer func() { close(stop); program.Wait() }()
 	program.Go(func() {
@@ -214,13 +215,13 @@ func (w *world) sdkActsOnRooms(t *testing.T) {
 			select {
 			case <-stop:
 				return
-			case grants := <-told:
+			case grants := <-notified:
 				for _, g := range grants {
 					if known[g.Room] {
 						continue
 					}
 					known[g.Room] = true
-					if _, err := conn.Subscribe(g.Room, func(m sdk.Message) { heard <- m.Room }); err != nil {
+					if _, err := conn.Subscribe(g.Room, func(m sdk.Message) { received <- m.Room }); err != nil {
 						t.Error(err)
 					}
 					if err := conn.Publish(t.Context(), g.Room, "once", nil); err != nil {
@@ -268,7 +269,7 @@ func (w *world) sdkActsOnRooms(t *testing.T) {
 		w.AddRoom(room, owner, bus.RoomOptions{})
 		w.Join(room, p, bus.Writer)
 		select {
-		case r := <-heard:
+		case r := <-received:
 			if r != room {
 				t.Errorf("heard %s, want %s", r, room)
 			}
@@ -278,31 +279,31 @@ func (w *world) sdkActsOnRooms(t *testing.T) {
 	}
 }
 
-// sdkSlowHandler adds a user to a room while the user's handler still has seconds of
+// testSlowHandlerLosesNoMessages adds a user to a room while the user's handler still has seconds of
 // work. The client must not lose the messages that wait for the handler when it
 // changes its connection.
-func (w *world) sdkSlowHandler(t *testing.T) {
+func (w *world) testSlowHandlerLosesNoMessages(t *testing.T) {
 	owner, p := w.AddUser("slow-owner"), w.AddUser("slow")
 	for _, room := range []bus.RoomID{"slow-1", "slow-2"} {
 		w.AddRoom(room, owner, bus.RoomOptions{})
 	}
 	w.Join("slow-1", p, bus.Reader)
-	conn, says := w.Connect(t, p, nil), w.Connect(t, owner, nil)
+	conn, sender := w.Connect(t, p, nil), w.Connect(t, owner, nil)
 	const messages, each = 400, 10 * time.Millisecond
-	heard, reached := make(chan byte, 2*messages), make(chan struct{}, 100)
+	received, reached := make(chan byte, 2*messages), make(chan struct{}, 100)
 	if _, err := conn.Subscribe("slow-1", func(m sdk.Message) {
 		if m.Topic == "interest" {
 			reached <- struct{}{}
 			return
 		}
 		<-time.After(each)
-		heard <- m.Data[0]
+		received <- m.Data[0]
 	}); err != nil {
 		t.Fatal(err)
 	}
 	noError(t, conn.Flush(t.Context()))
 	cluster.WaitFor(t, 5*time.Second, "interest to reach the other node", func() error {
-		noError(t, says.Publish(t.Context(), "slow-1", "interest", nil))
+		noError(t, sender.Publish(t.Context(), "slow-1", "interest", nil))
 		select {
 		case <-reached:
 			return nil
@@ -311,17 +312,17 @@ func (w *world) sdkSlowHandler(t *testing.T) {
 		}
 	})
 	for n := range messages / 2 {
-		noError(t, says.Publish(t.Context(), "slow-1", "x", []byte{byte(n)}))
+		noError(t, sender.Publish(t.Context(), "slow-1", "x", []byte{byte(n)}))
 	}
-	noError(t, says.Flush(t.Context()))
+	noError(t, sender.Flush(t.Context()))
 	w.Join("slow-2", p, bus.Reader)
 	for n := messages / 2; n < messages; n++ {
-		noError(t, says.Publish(t.Context(), "slow-1", "x", []byte{byte(n)}))
+		noError(t, sender.Publish(t.Context(), "slow-1", "x", []byte{byte(n)}))
 		<-time.After(time.Millisecond)
 	}
 	for n := range messages {
 		select {
-		case got := <-heard:
+		case got := <-received:
 			if got != byte(n) {
 				t.Fatalf("heard %d, want %d", got, byte(n))
 			}
@@ -337,34 +338,34 @@ func (w *world) sdkSlowHandler(t *testing.T) {
 	})
 }
 
-// sdkRemoval removes a user from one of two rooms. The SDK must still receive the
+// testRemovalKeepsOtherRooms removes a user from one of two rooms. The SDK must still receive the
 // other room. A stock client must lose its connection and its subscription.
-func (w *world) sdkRemoval(t *testing.T) {
+func (w *world) testRemovalKeepsOtherRooms(t *testing.T) {
 	owner, p := w.AddUser("r-owner"), w.AddUser("r-removed")
 	for _, room := range []bus.RoomID{"r-kept", "r-lost"} {
 		w.AddRoom(room, owner, bus.RoomOptions{})
 		w.Join(room, p, bus.Writer)
 	}
-	heard := map[bus.RoomID]chan struct{}{"r-kept": make(chan struct{}, 1000), "r-lost": make(chan struct{}, 1000)}
+	received := map[bus.RoomID]chan struct{}{"r-kept": make(chan struct{}, 1000), "r-lost": make(chan struct{}, 1000)}
 	rooms := make(chan []bus.RoomGrant, 64)
 	conn := w.Connect(t, p, func(cfg *sdk.DialConfig) { cfg.OnRooms = func(g []bus.RoomGrant) { rooms <- g } })
-	for room := range heard {
-		if _, err := conn.Subscribe(room, func(m sdk.Message) { heard[m.Room] <- struct{}{} }); err != nil {
+	for room := range received {
+		if _, err := conn.Subscribe(room, func(m sdk.Message) { received[m.Room] <- struct{}{} }); err != nil {
 			t.Fatal(err)
 		}
 	}
 	noError(t, conn.Flush(t.Context()))
-	says := w.Connect(t, owner, nil)
+	sender := w.Connect(t, owner, nil)
 	reaches := func(room bus.RoomID) bool {
-		noError(t, says.Publish(t.Context(), room, "x", []byte("x")))
+		noError(t, sender.Publish(t.Context(), room, "x", []byte("x")))
 		select {
-		case <-heard[room]:
+		case <-received[room]:
 			return true
 		case <-time.After(300 * time.Millisecond):
 			return false
 		}
 	}
-	for room := range heard {
+	for room := range received {
 		cluster.WaitFor(t, 5*time.Second, "interest to reach the other node", func() error {
 			if !reaches(room) {
 				return fmt.Errorf("%s is deaf", room)
@@ -373,16 +374,17 @@ func (w *world) sdkRemoval(t *testing.T) {
 		})
 	}
 	// This stock client subscribes to the room that the user will lose.
-	raw := exec.Command(cluster.NatsCLI(t), "--server", w.NATSURL(1), "--nkey", p.SeedFile(t), "--tlsca", w.CA(), "--inbox-prefix", bus.InboxPrefix(p.Key()), "sub", "room.r-lost.>")
-	var said cluster.Buffer
-	raw.Stdout, raw.Stderr = &said, &said
+	raw := exec.Command(cluster.NatsCLI(t), "--server", w.NATSURL(1), "--nkey", p.SeedFile(t), "--tlsca", w.CA(),
+		"--inbox-prefix", bus.InboxPrefix(p.Key()), "sub", "room.r-lost.>")
+	var printed cluster.Buffer
+	raw.Stdout, raw.Stderr = &printed, &printed
 	raw.Env = []string{"HOME=" + t.TempDir()} // the user who runs the tests may have selected a context that is gone
 	noError(t, raw.Start())
 	t.Cleanup(func() { _ = raw.Process.Kill(); _ = raw.Wait() })
 	cluster.WaitFor(t, 10*time.Second, "the stock client to hear", func() error {
-		noError(t, says.Publish(t.Context(), "r-lost", "x", []byte("to the stock client")))
-		if !strings.Contains(said.String(), "to the stock client") {
-			return fmt.Errorf("it says %q", said.String())
+		noError(t, sender.Publish(t.Context(), "r-lost", "x", []byte("to the stock client")))
+		if !strings.Contains(printed.String(), "to the stock client") {
+			return fmt.Errorf("it says %q", printed.String())
 		}
 		return nil
 	})
@@ -390,29 +392,29 @@ func (w *world) sdkRemoval(t *testing.T) {
 	if _, err := w.Store.RemoveMember(t.Context(), "r-lost", p.Key()); err != nil {
 		t.Fatal(err)
 	}
-	before := strings.Count(said.String(), "after the removal")
+	before := strings.Count(printed.String(), "after the removal")
 	cluster.WaitFor(t, 5*time.Second, "the kept room to go on", func() error {
 		if !reaches("r-kept") {
 			return fmt.Errorf("deaf, %s", conn.Status())
 		}
 		return nil
 	})
-	for len(heard["r-lost"]) > 0 {
-		<-heard["r-lost"]
+	for len(received["r-lost"]) > 0 {
+		<-received["r-lost"]
 	}
 	for range 5 {
-		noError(t, says.Publish(t.Context(), "r-lost", "x", []byte("after the removal")))
+		noError(t, sender.Publish(t.Context(), "r-lost", "x", []byte("after the removal")))
 	}
 	if reaches("r-lost") {
 		t.Error("the lost room is heard")
 	}
 	cluster.WaitFor(t, 10*time.Second, "the stock client to be refused", func() error {
-		if !strings.Contains(strings.ToLower(said.String()), "permissions violation") {
-			return fmt.Errorf("it says %q", said.String())
+		if !strings.Contains(strings.ToLower(printed.String()), "permissions violation") {
+			return fmt.Errorf("it says %q", printed.String())
 		}
 		return nil
 	})
-	if n := strings.Count(said.String(), "after the removal"); n != before {
+	if n := strings.Count(printed.String(), "after the removal"); n != before {
 		t.Errorf("the stock client heard %d messages after the removal", n)
 	}
 	cluster.WaitFor(t, 5*time.Second, "the rooms to be known", func() error {
@@ -423,9 +425,9 @@ func (w *world) sdkRemoval(t *testing.T) {
 	})
 }
 
-// sdkRefused suspends a user. The program must wait with the status Suspended, and
+// testSuspendedClientWaitsForResume suspends a user. The program must wait with the status Suspended, and
 // connect again after the resume.
-func (w *world) sdkRefused(t *testing.T) {
+func (w *world) testSuspendedClientWaitsForResume(t *testing.T) {
 	p := w.AddUser("s-suspended")
 	conn := w.Connect(t, p, nil)
 	if _, err := w.Store.SuspendUser(t.Context(), p.Key()); err != nil {
@@ -459,14 +461,17 @@ func (w *world) sdkRefused(t *testing.T) {
 	status(sdk.Connected)
 	ctx, cancel = context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	if _, err := sdk.Dial(ctx, sdk.DialConfig{URLs: []string{w.NATSURL(1)}, TLS: w.TLSConfig, Identity: team.NewPerson(t, "nobody")}); bus.CodeOf(err) != bus.Unauthenticated {
+	if _, err := sdk.Dial(ctx, sdk.DialConfig{
+		URLs: []string{w.NATSURL(1)}, TLS: w.TLSConfig,
+		Identity: team.NewPerson(t, "nobody"),
+	}); bus.CodeOf(err) != bus.Unauthenticated {
 		t.Errorf("a stranger: %v", err)
 	}
 }
 
-// sdkRevoked revokes connected users. All their programs must be refused. Almost all
+// testRevokedClientGivesUp revokes connected users. All their programs must be refused. Almost all
 // of them must learn that this is final, and give up.
-func (w *world) sdkRevoked(t *testing.T) {
+func (w *world) testRevokedClientGivesUp(t *testing.T) {
 	const people = 9
 	var conns []*sdk.Conn
 	for n := range people {
@@ -498,23 +503,23 @@ func (w *world) sdkRevoked(t *testing.T) {
 	}
 }
 
-// sdkDeadServer kills the server of a program that publishes. Publish must wait for
+// testPublishSurvivesServerKill kills the server of a program that publishes. Publish must wait for
 // the next connection.
-func (w *world) sdkDeadServer(t *testing.T) {
+func (w *world) testPublishSurvivesServerKill(t *testing.T) {
 	p := w.AddUser("d-speaker")
 	w.AddRoom("d-room", p, bus.RoomOptions{})
-	var heard atomic.Int64
+	var received atomic.Int64
 	conn := w.Connect(t, p, nil)
-	if _, err := conn.Subscribe("d-room", func(sdk.Message) { heard.Add(1) }); err != nil {
+	if _, err := conn.Subscribe("d-room", func(sdk.Message) { received.Add(1) }); err != nil {
 		t.Fatal(err)
 	}
 	noError(t, conn.Flush(t.Context()))
 	w.AddRoom("d-more", p, bus.RoomOptions{}) // the client changes its connection, so that the killed one is not the first
-	had := heard.Load()
+	had := received.Load()
 	cluster.WaitFor(t, 5*time.Second, "the new room", func() error {
 		noError(t, conn.Publish(t.Context(), "d-more", "x", nil))
 		noError(t, conn.Publish(t.Context(), "d-room", "x", nil))
-		if len(conn.Rooms()) != 2 || heard.Load() == had {
+		if len(conn.Rooms()) != 2 || received.Load() == had {
 			return fmt.Errorf("rooms %v", conn.Rooms())
 		}
 		return nil
@@ -536,10 +541,10 @@ func (w *world) sdkDeadServer(t *testing.T) {
 		w.StartNode(i+1, cluster.NATS)
 		w.WaitHealthy(time.Minute)
 	}
-	before := heard.Load()
+	before := received.Load()
 	noError(t, conn.Publish(t.Context(), "d-room", "x", nil))
 	cluster.WaitFor(t, 10*time.Second, "the subscription to be there", func() error {
-		if heard.Load() == before {
+		if received.Load() == before {
 			return fmt.Errorf("deaf, %s", conn.Status())
 		}
 		return nil

@@ -21,8 +21,8 @@ import (
 	"unibus.internal/test/team"
 )
 
-// TestStockClients checks on one cluster that clients which follow none of our conventions harm
-// nobody else, and learn why they are refused.
+// TestStockClients checks on one cluster that clients which follow none of our conventions cannot harm other
+// users, and get an error that explains each rejection.
 func TestStockClients(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
@@ -46,8 +46,8 @@ func TestStockClients(t *testing.T) {
 	}
 }
 
-// member adds a new user to a room.
-func (w *world) member(room bus.RoomID, name string, role bus.RoomRole) *team.Person {
+// addMember adds a new user to a room.
+func (w *world) addMember(room bus.RoomID, name string, role bus.RoomRole) *team.Person {
 	p := w.AddUser(string(room) + "-" + name)
 	w.Join(room, p, role)
 	return p
@@ -90,7 +90,7 @@ func joinsQueue(t *testing.T, nc *nats.Conn, subject, queue string) bool {
 func (w *world) history(t *testing.T, room bus.RoomID) (texts []string, err error) {
 	api := w.SDK(t, w.Admin)
 	for after := uint64(0); ; {
-		page, _, err := api.Messages(soon(t), room, sdk.MessageQuery{After: after, Limit: 500})
+		page, _, err := api.Messages(timeoutContext(t), room, sdk.MessageQuery{After: after, Limit: 500})
 		if err != nil || len(page) == 0 {
 			return texts, err
 		}
@@ -100,15 +100,15 @@ func (w *world) history(t *testing.T, room bus.RoomID) (texts []string, err erro
 	}
 }
 
-// storesAll publishes 50 messages without an id or a reply subject. Each must be stored once.
-func (w *world) storesAll(t *testing.T, room bus.RoomID, writer *team.Person) {
+// wantEachStoredOnce publishes 50 messages without an id or a reply subject. Each must be stored once.
+func (w *world) wantEachStoredOnce(t *testing.T, room bus.RoomID, writer *team.Person) {
 	t.Helper()
 	const count = 50
 	nc := w.stockClient(t, 1, writer)
 	cluster.WaitFor(t, time.Minute, "a recorder", func() error {
-		said, err := team.PublishDurable(nc, room, writer, "text", "first", "first", nil)
-		if err == nil && said.Seq == 0 {
-			err = errors.New(said.Detail)
+		ack, err := team.PublishDurable(nc, room, writer, "text", "first", "first", nil)
+		if err == nil && ack.Seq == 0 {
+			err = errors.New(ack.Detail)
 		}
 		return err
 	})
@@ -129,7 +129,7 @@ func (w *world) storesAll(t *testing.T, room bus.RoomID, writer *team.Person) {
 func (w *world) recorderQueueIsClosed(t *testing.T) {
 	const room = "growing"
 	w.AddRoom(room, w.Admin, bus.RoomOptions{})
-	writer, reader := w.member(room, "writer", bus.Writer), w.member(room, "reader", bus.Reader)
+	writer, reader := w.addMember(room, "writer", bus.Writer), w.addMember(room, "reader", bus.Reader)
 	early := w.stockClient(t, 1, reader)
 	if !joinsQueue(t, early, bus.RoomSubscribe(room), "recorder") {
 		t.Error("a plain room refuses the queue group recorder")
@@ -140,7 +140,7 @@ func (w *world) recorderQueueIsClosed(t *testing.T) {
 			t.Fatal("a reader has joined the recorders")
 		}
 	}
-	w.storesAll(t, room, writer)
+	w.wantEachStoredOnce(t, room, writer)
 }
 
 // In a room that became durable before level 8, the recorders keep their name, and it is denied.
@@ -154,8 +154,8 @@ func (w *world) oldRecorderQueueIsClosed(t *testing.T) {
 	})
 	w.CurrentView()
 	w.Join(room, w.Admin, bus.Owner)
-	writer := w.member(room, "writer", bus.Writer)
-	for _, p := range []*team.Person{writer, w.member(room, "reader", bus.Reader)} {
+	writer := w.addMember(room, "writer", bus.Writer)
+	for _, p := range []*team.Person{writer, w.addMember(room, "reader", bus.Reader)} {
 		nc := w.stockClient(t, 2, p)
 		if joinsQueue(t, nc, bus.RoomSubscribe(room), "recorder") {
 			t.Fatalf("%s has joined the recorders", p.Name)
@@ -164,7 +164,7 @@ func (w *world) oldRecorderQueueIsClosed(t *testing.T) {
 			t.Errorf("%s cannot join another queue group", p.Name)
 		}
 	}
-	w.storesAll(t, room, writer)
+	w.wantEachStoredOnce(t, room, writer)
 }
 
 // Readers share queue groups until the room restricts them. That closes their connections and no
@@ -172,7 +172,7 @@ func (w *world) oldRecorderQueueIsClosed(t *testing.T) {
 func (w *world) restrictedQueues(t *testing.T) {
 	const room, jobs = "jobs", 50
 	w.AddRoom(room, w.Admin, bus.RoomOptions{})
-	worker, reader := w.member(room, "worker", bus.Writer), w.member(room, "reader", bus.Reader)
+	worker, reader := w.addMember(room, "worker", bus.Writer), w.addMember(room, "reader", bus.Reader)
 	all, own := bus.RoomSubscribe(room), reader.Key().NKey()
 	working, before := w.stockClient(t, 1, worker), w.stockClient(t, 2, reader)
 	received, err := working.QueueSubscribeSync("room."+room+".*.job", "workers")
@@ -185,7 +185,8 @@ func (w *world) restrictedQueues(t *testing.T) {
 	if before.Flush() == nil {
 		t.Fatal("the reader's connection is still in the queue group")
 	}
-	if shown := w.mustRun(t, "room", "show", room, "--json"); !strings.Contains(strings.ReplaceAll(shown, " ", ""), `"restrict_queues":true`) {
+	if shown := w.mustRun(t, "room", "show", room, "--json"); !strings.Contains(strings.ReplaceAll(shown, " ", ""),
+		`"restrict_queues":true`) {
 		t.Errorf("room show: %s", shown)
 	}
 	after := w.stockClient(t, 1, reader)
@@ -207,7 +208,7 @@ func (w *world) restrictedQueues(t *testing.T) {
 	}
 
 	w.mustRun(t, "room", "create", "stored-jobs", "--durable", "--restrict-queues")
-	if joinsQueue(t, w.stockClient(t, 3, w.member("stored-jobs", "reader", bus.Reader)), bus.FeedSubscribe("stored-jobs"), "workers") {
+	if joinsQueue(t, w.stockClient(t, 3, w.addMember("stored-jobs", "reader", bus.Reader)), bus.FeedSubscribe("stored-jobs"), "workers") {
 		t.Error("a reader joins the workers of a durable room")
 	}
 }
@@ -220,16 +221,17 @@ func (w *world) clearTextIsRefused(t *testing.T) {
 	w.mustRun(t, "room", "pub", room, "sealed")
 	nc, frames := w.stockClient(t, 1, w.Admin), w.openPublishStream(t, 1, w.Admin)
 	for _, text := range []string{secret, "\n" + strings.Repeat(secret, 20), ""} {
-		said, err := team.PublishDurable(nc, room, w.Admin, "text", "", text, nil)
-		if err != nil || said.Code != bus.Invalid || !strings.Contains(said.Detail, "encrypted") {
-			t.Errorf("clear text over the subjects: %+v, %v", said, err)
+		ack, err := team.PublishDurable(nc, room, w.Admin, "text", "", text, nil)
+		if err != nil || ack.Code != bus.Invalid || !strings.Contains(ack.Detail, "encrypted") {
+			t.Errorf("clear text over the subjects: %+v, %v", ack, err)
 		}
-		if said := frames.publish(t, room, nil, []byte(text)); said.Code != bus.Invalid || !strings.Contains(said.Detail, "encrypted") {
-			t.Errorf("clear text over a publish stream: %+v", said)
+		if ack := frames.publish(t, room, nil, []byte(text)); ack.Code != bus.Invalid || !strings.Contains(ack.Detail, "encrypted") {
+			t.Errorf("clear text over a publish stream: %+v", ack)
 		}
 	}
 	upload := team.Request{Method: "PUT", Path: "/v1/rooms/vault/blobs/plan", Stream: true, Body: []byte(strings.Repeat(secret, 20))}
-	if resp, err := w.API(2, w.Admin).Send(t.Context(), upload); err != nil || resp.Status != http.StatusBadRequest || !strings.Contains(resp.String(), "encrypted") {
+	if resp, err := w.API(2, w.Admin).Send(t.Context(), upload); err != nil || resp.Status != http.StatusBadRequest ||
+		!strings.Contains(resp.String(), "encrypted") {
 		t.Errorf("clear text as a file: %v, %v", resp, err)
 	}
 	empty := filepath.Join(t.TempDir(), "empty") // the shortest encrypted file
@@ -245,13 +247,14 @@ func (w *world) replyStaysInItsRoom(t *testing.T) {
 	const public, private = "helpdesk", "commands"
 	w.AddRoom(public, w.Admin, bus.RoomOptions{})
 	w.AddRoom(private, w.Admin, bus.RoomOptions{})
-	requester, responder := w.member(public, "requester", bus.Writer), w.member(public, "responder", bus.Writer)
+	requester, responder := w.addMember(public, "requester", bus.Writer), w.addMember(public, "responder", bus.Writer)
 	w.Join(private, responder, bus.Writer)
 	conn := w.Connect(t, responder, nil)
-	room, err := conn.Room(soon(t), public)
+	room, err := conn.Room(timeoutContext(t), public)
 	noError(t, err)
 	results := make(chan error, 8)
-	_, err = room.Subscribe(soon(t), sdk.SubscribeOptions{Topic: "ping"}, func(m sdk.Message) { results <- room.Reply(soon(t), m, m.Data) })
+	_, err = room.Subscribe(timeoutContext(t), sdk.SubscribeOptions{Topic: "ping"},
+		func(m sdk.Message) { results <- room.Reply(timeoutContext(t), m, m.Data) })
 	noError(t, err)
 	watcher := w.stockClient(t, 1, w.Admin)
 	elsewhere, err := watcher.SubscribeSync(bus.RoomSubscribe(private))
@@ -260,7 +263,10 @@ func (w *world) replyStaysInItsRoom(t *testing.T) {
 
 	nc, target := w.stockClient(t, 1, requester), bus.RoomSubject(private, responder.Key(), "run")
 	request := func(id string) (result error) {
-		m := &nats.Msg{Subject: bus.RoomSubject(public, requester.Key(), "ping"), Reply: target, Data: []byte("reboot"), Header: nats.Header{"Unibus-Request": {id}}}
+		m := &nats.Msg{
+			Subject: bus.RoomSubject(public, requester.Key(), "ping"), Reply: target, Data: []byte("reboot"),
+			Header: nats.Header{"Unibus-Request": {id}},
+		}
 		cluster.WaitFor(t, time.Minute, "the responder", func() error {
 			noError(t, nc.PublishMsg(m))
 			select {
@@ -279,7 +285,7 @@ func (w *world) replyStaysInItsRoom(t *testing.T) {
 	}
 	noError(t, request("1"))
 	cluster.WaitFor(t, time.Minute, "a later message of the responder", func() error { // it would follow a stray answer
-		noError(t, conn.Publish(soon(t), private, "end", nil))
+		noError(t, conn.Publish(timeoutContext(t), private, "end", nil))
 		m, err := elsewhere.NextMsg(time.Second)
 		if err == nil && !strings.HasSuffix(m.Subject, ".end") {
 			t.Fatalf("the answer has left its room: %s", m.Subject)
@@ -323,10 +329,12 @@ func (w *world) foreignListenerIsReported(t *testing.T) {
 		w.Term(2, cluster.NATS)
 		w.StartNode(2, cluster.NATS)
 	}
-	restart(fmt.Sprintf("%s\nleafnodes { listen: %q, authorization { user: branch, password: trial, account: BUS } }\n", good, cluster.Loopback(cluster.FreePort(t))))
+	restart(fmt.Sprintf("%s\nleafnodes { listen: %q, authorization { user: branch, password: trial, account: BUS } }\n",
+		good, cluster.Loopback(cluster.FreePort(t))))
 	cluster.WaitFor(t, time.Minute, "/healthz to name the listener", func() error {
 		resp := w.API(2, nil).Do(t, "GET", "/healthz", nil)
-		if body := string(resp.Body); resp.Status != http.StatusServiceUnavailable || !strings.Contains(body, `"enforce":false`) || !strings.Contains(body, why) {
+		if body := string(resp.Body); resp.Status != http.StatusServiceUnavailable ||
+			!strings.Contains(body, `"enforce":false`) || !strings.Contains(body, why) {
 			return errors.New(body)
 		}
 		return nil

@@ -15,9 +15,10 @@ import (
 
 // Messages must be read with the lines, the characters and in the order in which they were
 // sent, also if many are in flight.
-func (r *rooms) asTyped(t *testing.T) {
-	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "typed", "durable": true, "description": "10\u00a0000 fichiers\u00a0! 障害\u3000発生 👩\u200d🔬"})
-	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/typed/members/alice", dict{"role": "writer"})
+func (r *roomsWorld) testTextAndOrderArePreserved(t *testing.T) {
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms",
+		jsonObject{"room": "typed", "durable": true, "description": "10\u00a0000 fichiers\u00a0! 障害\u3000発生 👩\u200d🔬"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/typed/members/alice", jsonObject{"role": "writer"})
 	run := func(stdin string, args ...string) string {
 		t.Helper()
 		res := r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": r.Alice.SeedFile(t)}, strings.NewReader(stdin), args...)
@@ -34,11 +35,16 @@ func (r *rooms) asTyped(t *testing.T) {
 		fmt.Fprintf(&in, "{\"room\":\"typed\",\"text\":\"%d\"}\n", i)
 	}
 	run(in.String(), "room", "pipe", "--json", "typed")
-	stored := r.stored(t, "typed")
+	stored := r.storedMessages(t, "typed")
 	if slices.IsSortedFunc(stored, func(a, b bus.StoredMessage) int { return len(a.Data) - len(b.Data) }) {
 		t.Log("the nodes have stored all messages in order, so that this test shows little")
 	}
-	for _, line := range [][]string{{"history", "typed", "--limit", "0"}, {"sub", "typed", "--from", "start"}, {"history", "typed", "--limit", fmt.Sprint(many)}, {"sub", "typed", "--from", "start", "--follow", "--count", fmt.Sprint(many)}} {
+	for _, line := range [][]string{
+		{"history", "typed", "--limit", "0"},
+		{"sub", "typed", "--from", "start"},
+		{"history", "typed", "--limit", fmt.Sprint(many)},
+		{"sub", "typed", "--from", "start", "--follow", "--count", fmt.Sprint(many)},
+	} {
 		var got []string
 		for text := range strings.Lines(run("", append([]string{"room"}, append(line, "--json")...)...)) {
 			var m struct {
@@ -55,16 +61,17 @@ func (r *rooms) asTyped(t *testing.T) {
 		}
 	}
 	run("Température : 10\u00a0000\r\n  障害\u3000発生 👩\u200d🔬\r\n", "room", "pub", "typed", "-", "--lines", "all")
-	if got := run("", "room", "history", "typed", "--limit", "1"); !strings.HasSuffix(got, " alice text:\n  Température : 10\u00a0000\n    障害\u3000発生 👩\u200d🔬\n") {
+	if got := run("", "room", "history", "typed", "--limit", "1"); !strings.HasSuffix(got,
+		" alice text:\n  Température : 10\u00a0000\n    障害\u3000発生 👩\u200d🔬\n") {
 		t.Errorf("lines are printed as %q", got)
 	}
 
-	// Nobody checks what a NATS client publishes in a plain room.
-	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "untyped"})
-	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/untyped/members/alice", dict{"role": "writer"})
-	heard := make(chan string, 1)
-	background(t, func() error {
-		heard <- run("", "room", "sub", "untyped", "--count", "1")
+	// No service validates what a NATS client publishes in a plain room.
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "untyped"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/untyped/members/alice", jsonObject{"role": "writer"})
+	received := make(chan string, 1)
+	runInBackground(t, func() error {
+		received <- run("", "room", "sub", "untyped", "--count", "1")
 		return nil
 	})
 	alice := r.ConnectNATS(t, 1, r.Alice)
@@ -74,7 +81,7 @@ func (r *rooms) asTyped(t *testing.T) {
 			return err
 		}
 		select {
-		case got = <-heard:
+		case got = <-received:
 			return nil
 		case <-time.After(100 * time.Millisecond):
 			return fmt.Errorf("nothing is heard")

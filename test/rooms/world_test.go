@@ -19,12 +19,12 @@ func newWorld(t testing.TB, o cluster.Options) *world {
 	return &world{team.Start(t, o)}
 }
 
-// dict is a JSON object.
-type dict = map[string]any
+// jsonObject is a JSON object.
+type jsonObject = map[string]any
 
-// soon returns a context for one call that must not hang. Without a deadline the client
-// tries for ever, and nobody learns which call it was.
-func soon(t testing.TB) context.Context {
+// timeoutContext returns a context for one call that must not hang. Without a deadline the client
+// tries for ever, and the test would not show which call hung.
+func timeoutContext(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	context.AfterFunc(ctx, cancel)
 	return ctx

@@ -18,59 +18,61 @@ import (
 	"unibus.internal/test/team"
 )
 
-// firstRelease is the first commit in use, whose programs go on working.
+// firstRelease is the oldest released commit whose clients must keep working.
 const firstRelease = "a62de10"
 
-// tally counts how often somebody has heard each text. Texts have no spaces.
-type tally struct {
-	name string
-	mu   sync.Mutex
-	of   map[string]int
+// receiveCounter counts how often one subscriber has received each text. Texts have no spaces.
+type receiveCounter struct {
+	name   string
+	mu     sync.Mutex
+	counts map[string]int
 }
 
-func newTally(name string) *tally { return &tally{name: name, of: map[string]int{}} }
+func newReceiveCounter(name string) *receiveCounter {
+	return &receiveCounter{name: name, counts: map[string]int{}}
+}
 
-func (c *tally) hear(text string) {
+func (c *receiveCounter) record(text string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.of[text]++
+	c.counts[text]++
 }
 
-// lacks returns what was not heard exactly once. Some texts may be heard again.
-func (c *tally) lacks(sent []string, again map[string]bool) (wrong []string) {
+// mismatches returns what was not heard exactly once. Some texts may be heard again.
+func (c *receiveCounter) mismatches(sent []string, again map[string]bool) (wrong []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, text := range sent {
-		if n := c.of[text]; n != 1 && (n == 0 || !again[text]) {
+		if n := c.counts[text]; n != 1 && (n == 0 || !again[text]) {
 			wrong = append(wrong, fmt.Sprintf("%s %d times", text, n))
 		}
 	}
 	return wrong
 }
 
-// said has all texts that were sent.
-type said struct {
+// sentLog has all texts that were sent.
+type sentLog struct {
 	mu    sync.Mutex
 	texts []string
 }
 
-func (s *said) add(text string) int {
+func (s *sentLog) add(text string) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.texts = append(s.texts, text)
 	return len(s.texts)
 }
 
-func (s *said) all() []string {
+func (s *sentLog) all() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.texts[:len(s.texts):len(s.texts)]
 }
 
-// sdkGrown makes a plain room durable while 20 clients say a hundred messages a second there.
-// Two of them are programs of the first release. Everybody hears each message once, nobody is
-// disconnected, and what programs say that start afterwards is stored or refused.
-func (w *world) sdkGrown(t *testing.T) {
+// testPlainRoomBecomesDurableUnderLoad makes a plain room durable while 20 clients publish a hundred messages
+// a second to it. Two clients are from the first release. Each client must receive each message once and stay
+// connected. Messages of clients that start afterwards must be stored or rejected.
+func (w *world) testPlainRoomBecomesDurableUnderLoad(t *testing.T) {
 	const people, room = 18, bus.RoomID("grown")
 	w.WriteAdminSeed(w.Admin)
 	w.AddRoom(room, w.Admin, bus.RoomOptions{Description: "plain"})
@@ -78,11 +80,11 @@ func (w *world) sdkGrown(t *testing.T) {
 	w.Join(room, fresh, bus.Writer)
 	w.Join(room, reader, bus.Reader)
 	ctx, stop := context.WithCancel(t.Context())
-	var sent said
-	var tallies []*tally
+	var sent sentLog
+	var tallies []*receiveCounter
 	var down atomic.Int64
-	var talking sync.WaitGroup
-	defer func() { stop(); talking.Wait() }()
+	var publishing sync.WaitGroup
+	defer func() { stop(); publishing.Wait() }()
 
 	old := func(args ...string) (p *team.Person, start func(), in *os.File, out *bufio.Scanner) {
 		p = w.AddUser(fmt.Sprintf("former-%d", len(args)))
@@ -105,14 +107,14 @@ func (w *world) sdkGrown(t *testing.T) {
 	}
 	_, listen, _, lines := old("room", "sub", string(room))
 	_, speak, in, _ := old("room", "pub", string(room), "-")
-	former := newTally("room sub of " + firstRelease)
+	former := newReceiveCounter("room sub of " + firstRelease)
 	tallies = append(tallies, former)
 	listen()
 	speak()
 	go func() {
 		for lines.Scan() {
 			words := strings.Fields(lines.Text())
-			former.hear(words[len(words)-1])
+			former.record(words[len(words)-1])
 		}
 	}()
 
@@ -126,14 +128,14 @@ func (w *world) sdkGrown(t *testing.T) {
 				}
 			}
 		})
-		r, err := conn.Room(soon(t), room)
+		r, err := conn.Room(timeoutContext(t), room)
 		noError(t, err)
-		heard := newTally(p.Name)
-		tallies = append(tallies, heard)
-		_, err = r.Subscribe(soon(t), sdk.SubscribeOptions{}, func(m sdk.Message) { heard.hear(string(m.Data)) })
+		received := newReceiveCounter(p.Name)
+		tallies = append(tallies, received)
+		_, err = r.Subscribe(timeoutContext(t), sdk.SubscribeOptions{}, func(m sdk.Message) { received.record(string(m.Data)) })
 		noError(t, err)
-		noError(t, conn.Flush(soon(t)))
-		talking.Go(func() {
+		noError(t, conn.Flush(timeoutContext(t)))
+		publishing.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
 				select {
 				case <-ctx.Done():
@@ -141,7 +143,7 @@ func (w *world) sdkGrown(t *testing.T) {
 				case <-time.After((people + 1) * 10 * time.Millisecond):
 				}
 				text := fmt.Sprintf("%s/%d", p.Name, i)
-				if _, err := r.Publish(soon(t), "text", []byte(text)); err != nil {
+				if _, err := r.Publish(timeoutContext(t), "text", []byte(text)); err != nil {
 					t.Errorf("%s: %v", text, err)
 				}
 				sent.add(text)
@@ -151,7 +153,7 @@ func (w *world) sdkGrown(t *testing.T) {
 	cluster.WaitFor(t, time.Minute, "the old program hears the room", func() error {
 		former.mu.Lock()
 		defer former.mu.Unlock()
-		if len(former.of) == 0 {
+		if len(former.counts) == 0 {
 			return fmt.Errorf("nothing yet")
 		}
 		return nil
@@ -168,7 +170,7 @@ func (w *world) sdkGrown(t *testing.T) {
 	}
 	more(2 * people)
 	before := len(sent.all()) // the old program may have begun after some of them
-	talking.Go(func() {
+	publishing.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			text := fmt.Sprintf("former/%d", i)
 			if _, err := fmt.Fprintln(in, text); err != nil {
@@ -190,10 +192,14 @@ func (w *world) sdkGrown(t *testing.T) {
 	t.Logf("durable after %s and %d messages", time.Since(began).Round(time.Millisecond), len(sent.all()))
 
 	enter := func(p *team.Person) *sdk.Room { // 20 clients may be connecting again
-		conn, err := sdk.Dial(soon(t), sdk.DialConfig{URLs: strings.Split(w.URLs(w.NATSURL), ","), TLS: w.TLSConfig, Identity: p, Name: p.Name, API: w.SDK(t, p)})
+		conn, err := sdk.Dial(timeoutContext(t),
+			sdk.DialConfig{
+				URLs: strings.Split(w.URLs(w.NATSURL), ","), TLS: w.TLSConfig, Identity: p, Name: p.Name,
+				API: w.SDK(t, p),
+			})
 		noError(t, err)
 		t.Cleanup(conn.Close)
-		r, err := conn.Room(soon(t), room)
+		r, err := conn.Room(timeoutContext(t), room)
 		noError(t, err)
 		return r
 	}
@@ -201,13 +207,13 @@ func (w *world) sdkGrown(t *testing.T) {
 	if !r.Durable() {
 		t.Fatal("a program that starts afterwards finds a plain room")
 	}
-	since, later := len(sent.all()), newTally("a program that starts afterwards")
-	_, err := r.Subscribe(soon(t), sdk.SubscribeOptions{From: sdk.FromStart()}, func(m sdk.Message) { later.hear(string(m.Data)) })
+	since, later := len(sent.all()), newReceiveCounter("a program that starts afterwards")
+	_, err := r.Subscribe(timeoutContext(t), sdk.SubscribeOptions{From: sdk.FromStart()}, func(m sdk.Message) { later.record(string(m.Data)) })
 	noError(t, err)
-	late := map[string]bool{} // nobody has confirmed them in time, so their sender has repeated them
+	late := map[string]bool{} // messages that were resent because their ack was late
 	for i := range 50 {
 		text, begun := fmt.Sprintf("fresh/%d", i), time.Now()
-		if seq, err := r.Publish(soon(t), "text", []byte(text)); err != nil || seq == 0 {
+		if seq, err := r.Publish(timeoutContext(t), "text", []byte(text)); err != nil || seq == 0 {
 			t.Errorf("%s is stored as %d: %v", text, seq, err)
 		}
 		sent.add(text)
@@ -216,17 +222,17 @@ func (w *world) sdkGrown(t *testing.T) {
 			late[text] = true
 		}
 	}
-	if _, err := enter(reader).Publish(soon(t), "text", []byte("no")); bus.CodeOf(err) != bus.Forbidden {
+	if _, err := enter(reader).Publish(timeoutContext(t), "text", []byte("no")); bus.CodeOf(err) != bus.Forbidden {
 		t.Errorf("a reader's message: %v", err)
 	}
 	more(200)
 	stop()
-	talking.Wait()
+	publishing.Wait()
 
 	all := sent.all()
-	hears := func(who *tally, sent []string, again map[string]bool) {
+	hears := func(who *receiveCounter, sent []string, again map[string]bool) {
 		cluster.WaitFor(t, time.Minute, who.name+" hears each message once", func() error {
-			if wrong := who.lacks(sent, again); len(wrong) > 0 {
+			if wrong := who.mismatches(sent, again); len(wrong) > 0 {
 				return fmt.Errorf("%d of %d: %.200q", len(wrong), len(sent), wrong)
 			}
 			return nil
@@ -244,9 +250,9 @@ func (w *world) sdkGrown(t *testing.T) {
 	}
 }
 
-// moved takes the members and the description of a room into an encrypted one. Whoever is still in
-// the old room is told, and the command can be repeated. Nobody gets more than they have for good.
-func (w *world) moved(t *testing.T) {
+// testRoomMoveCopiesMembers copies the members and the description of a room to an encrypted room. Subscribers
+// of the old room are notified, and the command is idempotent. Only permanent roles are copied.
+func (w *world) testRoomMoveCopiesMembers(t *testing.T) {
 	w.WriteAdminSeed(w.Admin)
 	w.AddRoom("crew", w.Admin, bus.RoomOptions{Description: "who sails"})
 	mate, guest := w.AddUser("mate"), w.AddUser("guest")
@@ -255,16 +261,20 @@ func (w *world) moved(t *testing.T) {
 	passer := w.AddUser("passer")
 	w.AddRoom("watch", w.Admin, bus.RoomOptions{})
 	w.Join("watch", passer, bus.Reader)
-	for _, args := range [][]string{{"set", "crew", "--grant-to", "watch"}, {"add", "crew", "guest", "--role", "writer", "--expires", "1h"}} {
+	for _, args := range [][]string{
+		{"set", "crew", "--grant-to", "watch"},
+		{"add", "crew", "guest", "--role", "writer", "--expires", "1h"},
+	} {
 		if r := w.CLI(append([]string{"room"}, args...)...); r.Code != 0 {
 			t.Fatalf("%v: %+v", args, r)
 		}
 	}
-	if c := w.API(1, passer).Want(t, 200, "POST", "/v1/requests", dict{"room": "crew", "role": "writer", "seconds": 3600}).Change(t); !strings.HasPrefix(c.What, "passer is writer") {
+	if c := w.API(1, passer).Want(t, 200, "POST", "/v1/requests",
+		jsonObject{"room": "crew", "role": "writer", "seconds": 3600}).Change(t); !strings.HasPrefix(c.What, "passer is writer") {
 		t.Fatal(c.What)
 	}
-	heard := newTally("a member of the old room")
-	_, err := w.OpenRoom(t, guest, "crew").Subscribe(soon(t), sdk.SubscribeOptions{}, func(m sdk.Message) { heard.hear(m.Topic) })
+	received := newReceiveCounter("a member of the old room")
+	_, err := w.OpenRoom(t, guest, "crew").Subscribe(timeoutContext(t), sdk.SubscribeOptions{}, func(m sdk.Message) { received.record(m.Topic) })
 	noError(t, err)
 	for _, args := range [][]string{{"create", "vault", "--durable", "--encrypted"}, {"move", "crew", "vault"}, {"move", "crew", "vault"}} {
 		if r := w.CLI(append([]string{"room"}, args...)...); r.Code != 0 {
@@ -277,13 +287,14 @@ func (w *world) moved(t *testing.T) {
 		vault, _, _ := now.Room("vault")
 		m, _, _ := now.Membership("vault", mate.Key())
 		g, _, _ := now.Membership("vault", guest.Key())
-		if old.Description != "moved to room vault: who sails" || vault.Description != "who sails" || m.Role != bus.Writer || m.Status != bus.Present || g.Role != bus.Reader || g.ExpiresAt != nil {
+		if old.Description != "moved to room vault: who sails" || vault.Description != "who sails" ||
+			m.Role != bus.Writer || m.Status != bus.Present || g.Role != bus.Reader || g.ExpiresAt != nil {
 			return fmt.Errorf("%q, %q, %+v, %+v", old.Description, vault.Description, m, g)
 		}
 		if p, _, there := now.Membership("vault", passer.Key()); there {
 			return fmt.Errorf("access through another room outlives it: %+v", p)
 		}
-		if wrong := heard.lacks([]string{"moved"}, nil); len(wrong) > 0 {
+		if wrong := received.mismatches([]string{"moved"}, nil); len(wrong) > 0 {
 			return fmt.Errorf("heard: %v", wrong)
 		}
 		return nil

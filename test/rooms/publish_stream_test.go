@@ -23,13 +23,13 @@ import (
 	"unibus.internal/test/team"
 )
 
-// flooder sends numbers to a room as fast as it may, most of them over a line.
+// flooder sends numbers to a room as fast as it may, mostly over a publish stream.
 type flooder struct {
 	*team.Person
 	stored atomic.Uint64 // the newest confirmed number
 }
 
-func (f *flooder) flood(t *testing.T, ctx context.Context, room *sdk.Room) {
+func (f *flooder) publishLoop(t *testing.T, ctx context.Context, room *sdk.Room) {
 	under := make(chan *sdk.PublishFuture, 16)
 	var waiting sync.WaitGroup
 	waiting.Go(func() {
@@ -52,8 +52,8 @@ func (f *flooder) flood(t *testing.T, ctx context.Context, room *sdk.Room) {
 	waiting.Wait()
 }
 
-// lineOf returns the number of the line over which most messages of a flooder go.
-func (r *rooms) lineOf(t *testing.T, f *flooder) (cid uint64, err error) {
+// publishStreamID returns the number of the line over which most messages of a flooder go.
+func (r *roomsWorld) publishStreamID(t *testing.T, f *flooder) (cid uint64, err error) {
 	list, err := r.Store.Connections(t.Context(), bus.ConnectionQuery{User: f.Name})
 	if err != nil || len(list.Missing) > 0 {
 		return 0, fmt.Errorf("%v do not answer: %w", list.Missing, err)
@@ -66,8 +66,12 @@ func (r *rooms) lineOf(t *testing.T, f *flooder) (cid uint64, err error) {
 }
 
 // A change that takes a right away returns when the lines of the user are closed.
-func (r *rooms) lineEnds(t *testing.T) {
-	r.AdminClient.Want(t, 201, "POST", "/v1/rooms", dict{"room": "ended", "durable": true, "retention": dict{"max_bytes": 256 << 20, "max_age_seconds": 0, "max_messages": 0}})
+func (r *roomsWorld) testRemovalClosesPublishStream(t *testing.T) {
+	r.AdminClient.Want(t, 201, "POST", "/v1/rooms",
+		jsonObject{
+			"room": "ended", "durable": true,
+			"retention": jsonObject{"max_bytes": 256 << 20, "max_age_seconds": 0, "max_messages": 0},
+		})
 	f := &flooder{Person: r.AddUser("turned")}
 	r.Join("ended", f.Person, bus.Writer)
 	flooding, stop := context.WithCancel(t.Context())
@@ -75,23 +79,27 @@ func (r *rooms) lineEnds(t *testing.T) {
 	defer all.Wait()
 	defer stop()
 	room := r.OpenRoom(t, f.Person, "ended")
-	all.Go(func() { f.flood(t, flooding, room) })
-	cluster.WaitFor(t, 30*time.Second, "a line", func() error { _, err := r.lineOf(t, f); return err })
-	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/ended/members/turned", dict{"role": "reader"})
-	if cid, err := r.lineOf(t, f); err == nil {
+	all.Go(func() { f.publishLoop(t, flooding, room) })
+	cluster.WaitFor(t, 30*time.Second, "a line", func() error { _, err := r.publishStreamID(t, f); return err })
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/ended/members/turned", jsonObject{"role": "reader"})
+	if cid, err := r.publishStreamID(t, f); err == nil {
 		t.Errorf("line %d is still open after the change", cid)
 	}
 }
 
-// Programs that send much get a line to the node that leads their room. An admin sees and
-// closes lines like connections, and nothing is lost, repeated or reordered by that. After a
-// removal has returned during a flood over lines, nothing more is stored.
-func (r *rooms) lined(t *testing.T) {
-	r.AdminClient.Want(t, 201, "POST", "/v1/rooms", dict{"room": "lined", "durable": true, "retention": dict{"max_bytes": 256 << 20, "max_age_seconds": 0, "max_messages": 0}})
-	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/lined/members/bob", dict{"role": "reader"})
-	l := &roomListener{heard: map[bus.UserKey][]uint64{}}
+// Fast publishers get a publish stream to the node that leads their room. An admin can list and close publish
+// streams like connections, without any message being lost, duplicated or reordered. After a removal has
+// returned during a flood over publish streams, nothing more is stored.
+func (r *roomsWorld) testPublishStreamsKeepOrderAndAccess(t *testing.T) {
+	r.AdminClient.Want(t, 201, "POST", "/v1/rooms",
+		jsonObject{
+			"room": "lined", "durable": true,
+			"retention": jsonObject{"max_bytes": 256 << 20, "max_age_seconds": 0, "max_messages": 0},
+		})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/lined/members/bob", jsonObject{"role": "reader"})
+	l := &roomSubscriber{received: map[bus.UserKey][]uint64{}}
 	var err error
-	l.hearing, err = r.OpenRoom(t, r.Bob, "lined").Subscribe(t.Context(), sdk.SubscribeOptions{}, l.hear)
+	l.sub, err = r.OpenRoom(t, r.Bob, "lined").Subscribe(t.Context(), sdk.SubscribeOptions{}, l.handleMessage)
 	noError(t, err)
 	flooding, stop := context.WithCancel(t.Context())
 	defer stop()
@@ -107,19 +115,19 @@ func (r *rooms) lined(t *testing.T) {
 		if n == 0 {
 			until = leaving
 		}
-		all.Go(func() { f.flood(t, until, room) })
+		all.Go(func() { f.publishLoop(t, until, room) })
 	}
 	for _, f := range people {
-		cluster.WaitFor(t, 30*time.Second, "a line of "+f.Name, func() error { _, err := r.lineOf(t, f); return err })
+		cluster.WaitFor(t, 30*time.Second, "a line of "+f.Name, func() error { _, err := r.publishStreamID(t, f); return err })
 	}
 	kicked := people[1]
-	before, err := r.lineOf(t, kicked)
+	before, err := r.publishStreamID(t, kicked)
 	noError(t, err)
 	if r := r.CLI("--direct", "conn", "kick", kicked.Name, "--yes"); r.Code != 0 {
 		t.Errorf("kick: %+v", r)
 	}
 	cluster.WaitFor(t, 30*time.Second, "another line of "+kicked.Name, func() error {
-		now, err := r.lineOf(t, kicked)
+		now, err := r.publishStreamID(t, kicked)
 		if err == nil && now == before {
 			err = errors.New("it is the same")
 		}
@@ -128,7 +136,8 @@ func (r *rooms) lined(t *testing.T) {
 
 	gone := people[0]
 	nc, err := sys.Connect(sys.Link{
-		URL: r.URLs(r.NATSURL), SeedFile: r.Seed("membership-bus"), CAFile: r.CA(), Name: "test-lines", Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
+		URL: r.URLs(r.NATSURL), SeedFile: r.Seed("membership-bus"), CAFile: r.CA(), Name: "test-lines",
+		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})
 	noError(t, err)
 	defer nc.Close()
@@ -167,9 +176,9 @@ func (r *rooms) lined(t *testing.T) {
 		cluster.WaitFor(t, 30*time.Second, "all of "+f.Name, func() error {
 			l.mu.Lock()
 			defer l.mu.Unlock()
-			got := l.heard[f.Key()]
+			got := l.received[f.Key()]
 			if n := f.stored.Load(); uint64(len(got)) < n {
-				return fmt.Errorf("%d of %d, %+v", len(got), n, l.hearing.Stats())
+				return fmt.Errorf("%d of %d, %+v", len(got), n, l.sub.Stats())
 			}
 			for i, n := range got {
 				if n != uint64(i+1) {
@@ -179,9 +188,11 @@ func (r *rooms) lined(t *testing.T) {
 			return nil
 		})
 	}
-	if cut := r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": r.Bob.SeedFile(t)}, nil, "room", "history", "lined"); !strings.Contains(cut.Stderr, "--limit 0 prints all") {
+	if cut := r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": r.Bob.SeedFile(t)}, nil, "room", "history",
+		"lined"); !strings.Contains(cut.Stderr, "--limit 0 prints all") {
 		t.Errorf("the history does not say that it is cut: %s", cut.Stderr)
 	}
-	t.Logf("%d, %d, %d and %d messages; the removal returned after %d, and nothing came within %s", people[0].stored.Load(), people[1].stored.Load(),
+	t.Logf("%d, %d, %d and %d messages; the removal returned after %d, and nothing came within %s", people[0].stored.Load(),
+		people[1].stored.Load(),
 		people[2].stored.Load(), people[3].stored.Load(), then, time.Since(returned).Round(time.Second))
 }

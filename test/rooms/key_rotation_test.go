@@ -13,10 +13,10 @@ import (
 	"unibus.internal/test/team"
 )
 
-// replaced gives people other keys, and an encrypted room other owners. Whoever replaces
-// their key reads and writes on, also as the only owner. All members are told whom an
-// admin appoints.
-func (s *sealedWorld) replaced(t *testing.T) {
+// testKeyRotationAndAppointedOwners rotates users' keys and changes the owners of an encrypted room. A user
+// can still read and write after a rotation, even as the only owner. All members are warned when an admin
+// appoints an owner.
+func (s *encryptedWorld) testKeyRotationAndAppointedOwners(t *testing.T) {
 	s.WriteAdminSeed(s.Admin)
 	seeds := map[*team.Person]string{}
 	for _, name := range []string{"erin", "finn", "mallory"} {
@@ -31,16 +31,17 @@ func (s *sealedWorld) replaced(t *testing.T) {
 		}
 		return s.Admin
 	}
-	run := func(who string, code int, says []string, args ...string) string {
+	run := func(who string, code int, wantText []string, args ...string) string {
 		t.Helper()
 		env := map[string]string{}
 		if who != "" {
 			env["UNIBUS_IDENTITY"] = seeds[person(who)]
 		}
 		r := s.CLIEnvironment(env, nil, args...)
-		missing := slices.ContainsFunc(says, func(text string) bool { return !strings.Contains(r.Stdout+r.Stderr, text) })
+		missing := slices.ContainsFunc(wantText, func(text string) bool { return !strings.Contains(r.Stdout+r.Stderr, text) })
 		if r.Code != code || missing {
-			t.Fatalf("%s: unibusctl %s: exit %d, want %d with %q:\n%s\n%s", who, strings.Join(args, " "), r.Code, code, says, r.Stdout, r.Stderr)
+			t.Fatalf("%s: unibusctl %s: exit %d, want %d with %q:\n%s\n%s", who, strings.Join(args, " "), r.Code, code,
+				wantText, r.Stdout, r.Stderr)
 		}
 		return r.Stdout
 	}
@@ -74,13 +75,14 @@ func (s *sealedWorld) replaced(t *testing.T) {
 	var appointed struct{ Appointment string }
 	noError(t, json.Unmarshal([]byte(run("", 0, nil, "--json", "room", "appoint", "safe", "mallory")), &appointed))
 	run("mallory", 0, nil, "room", "rekey", "safe", "--appointment", appointed.Appointment)
-	told := []string{"WARNING", "admin admin has appointed", "mallory (" + person("mallory").Key().NKey(), "although erin ("}
-	run("finn", 0, told, "room", "pub", "safe", "x")
-	run("finn", 0, told[:3], "room", "history", "safe")
+	notified := []string{"WARNING", "admin admin has appointed", "mallory (" + person("mallory").Key().NKey(), "although erin ("}
+	run("finn", 0, notified, "room", "pub", "safe", "x")
+	run("finn", 0, notified[:3], "room", "history", "safe")
 	run("erin", 1, []string{"an admin has appointed"}, "room", "check", "safe")
 	run("erin", 0, nil, "room", "verify", "safe", "--yes")
 	run("erin", 0, []string{"OK"}, "room", "check", "safe")
-	if r := s.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": seeds[person("erin")]}, nil, "room", "pub", "safe", "x"); strings.Contains(r.Stderr, "appointed") {
+	if r := s.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": seeds[person("erin")]}, nil, "room", "pub", "safe",
+		"x"); strings.Contains(r.Stderr, "appointed") {
 		t.Errorf("erin has confirmed the room, and hears: %s", r.Stderr)
 	}
 }

@@ -17,10 +17,10 @@ import (
 	"unibus.internal/test/team"
 )
 
-// Keys that nothing in the room needs go after some time. Members still read all that is
-// stored, also with a new program, and the room goes on. A purged room keeps no key.
-func (s *sealedWorld) forgotten(t *testing.T) {
-	s.make(t, "aged", true)
+// Room keys that no stored message needs are pruned after some time. Members can still read the whole history,
+// also with a new client, and can still publish. A purged room keeps no key.
+func (s *encryptedWorld) testUnusedKeysArePruned(t *testing.T) {
+	s.createRoom(t, "aged", true)
 	rekey := func() uint64 {
 		t.Helper()
 		done, err := s.alice.keys.Rekey(t.Context(), "aged", sdk.RekeyOptions{Force: true})
@@ -45,7 +45,8 @@ func (s *sealedWorld) forgotten(t *testing.T) {
 	})
 
 	service, err := sys.Connect(sys.Link{
-		URL: s.URLs(s.NATSURL), SeedFile: s.Seed("membership-bus"), CAFile: s.CA(), Name: "test-aged", Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
+		URL: s.URLs(s.NATSURL), SeedFile: s.Seed("membership-bus"), CAFile: s.CA(), Name: "test-aged",
+		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})
 	noError(t, err)
 	defer service.Close()
@@ -96,16 +97,16 @@ func (s *sealedWorld) forgotten(t *testing.T) {
 	if page, err := s.bob.api.RoomKeys(t.Context(), "aged", 0); err != nil || page.Begin != newest {
 		t.Errorf("a new client begins at %d of %d epochs: %v", page.Begin, newest, err)
 	}
-	again := s.keyed(t, s.bob.Person)
-	again.hears(t, "aged", sdk.FromStart())
-	again.has(t, "of long ago")
+	again := s.connectWithKeys(t, s.bob.Person)
+	again.subscribe(t, "aged", sdk.FromStart())
+	again.waitForText(t, "of long ago")
 	if next := rekey(); next != newest+1 {
 		t.Errorf("epoch %d follows %d", next, newest)
 	}
 	if _, err := again.room(t, "aged").Publish(t.Context(), "news", []byte("of today")); err != nil {
 		t.Error(err)
 	}
-	again.has(t, "of today")
+	again.waitForText(t, "of today")
 	if len(again.alerts) > 0 {
 		t.Errorf("%+v", again.alerts)
 	}

@@ -28,28 +28,28 @@ import (
 	"unibus.internal/test/team"
 )
 
-// sealedWorld is a cluster with members of encrypted rooms.
-type sealedWorld struct {
+// encryptedWorld is a cluster with members of encrypted rooms.
+type encryptedWorld struct {
 	*world
-	alice, bob, carol, dave *keyed
-	said                    *watching
+	alice, bob, carol, dave *keyedUser
+	monitor                 *leakMonitor
 }
 
-// keyed is a connected user with encryption keys.
-type keyed struct {
+// keyedUser is a connected user with encryption keys.
+type keyedUser struct {
 	*team.Person
 	api  *sdk.Client
 	keys *sdk.Keys
 	conn *sdk.Conn
 
-	mu     sync.Mutex
-	heard  []sdk.Message
-	alerts []sdk.Alert
+	mu       sync.Mutex
+	received []sdk.Message
+	alerts   []sdk.Alert
 }
 
-func (w *world) keyed(t *testing.T, p *team.Person) *keyed {
+func (w *world) connectWithKeys(t *testing.T, p *team.Person) *keyedUser {
 	t.Helper()
-	k := &keyed{Person: p, api: w.SDK(t, p)}
+	k := &keyedUser{Person: p, api: w.SDK(t, p)}
 	var err error
 	k.keys, err = sdk.NewKeys(sdk.KeysConfig{API: k.api, Identity: p.Identity(t), Trust: sdk.MemoryTrust(), OnAlert: func(a sdk.Alert) {
 		k.mu.Lock()
@@ -57,7 +57,7 @@ func (w *world) keyed(t *testing.T, p *team.Person) *keyed {
 		k.alerts = append(k.alerts, a)
 	}})
 	if err == nil {
-		_, err = k.keys.Announce(soon(t))
+		_, err = k.keys.Announce(timeoutContext(t))
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -66,24 +66,24 @@ func (w *world) keyed(t *testing.T, p *team.Person) *keyed {
 	return k
 }
 
-func (k *keyed) room(t *testing.T, id bus.RoomID) *sdk.Room {
+func (k *keyedUser) room(t *testing.T, id bus.RoomID) *sdk.Room {
 	t.Helper()
-	r, err := k.conn.Room(soon(t), id)
+	r, err := k.conn.Room(timeoutContext(t), id)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return r
 }
 
-func (k *keyed) hears(t *testing.T, id bus.RoomID, from sdk.StartPosition) {
+func (k *keyedUser) subscribe(t *testing.T, id bus.RoomID, from sdk.StartPosition) {
 	t.Helper()
-	h, err := k.room(t, id).Subscribe(soon(t), sdk.SubscribeOptions{From: from}, func(m sdk.Message) {
+	h, err := k.room(t, id).Subscribe(timeoutContext(t), sdk.SubscribeOptions{From: from}, func(m sdk.Message) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		k.heard = append(k.heard, m)
+		k.received = append(k.received, m)
 	})
 	if err == nil {
-		err = k.conn.Flush(soon(t))
+		err = k.conn.Flush(timeoutContext(t))
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -91,46 +91,47 @@ func (k *keyed) hears(t *testing.T, id bus.RoomID, from sdk.StartPosition) {
 	t.Cleanup(h.Unsubscribe)
 }
 
-func (k *keyed) heardText(text string) bool {
+func (k *keyedUser) hasReceived(text string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return slices.ContainsFunc(k.heard, func(m sdk.Message) bool { return string(m.Data) == text })
+	return slices.ContainsFunc(k.received, func(m sdk.Message) bool { return string(m.Data) == text })
 }
 
-// has waits until k has received a text.
-func (k *keyed) has(t *testing.T, text string) {
+// waitForText waits until k has received a text.
+func (k *keyedUser) waitForText(t *testing.T, text string) {
 	t.Helper()
 	cluster.WaitFor(t, 15*time.Second, fmt.Sprintf("%s to hear %q", k.Name, text), func() error {
-		if k.heardText(text) {
+		if k.hasReceived(text) {
 			return nil
 		}
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		return fmt.Errorf("%d messages, %d alerts: %+v", len(k.heard), len(k.alerts), k.alerts)
+		return fmt.Errorf("%d messages, %d alerts: %+v", len(k.received), len(k.alerts), k.alerts)
 	})
 }
 
-// TestSealed uses encrypted rooms on a live cluster, both durable and not. A removed
+// TestEncryptedRooms uses encrypted rooms on a live cluster, both durable and not. A removed
 // member must not be able to read new messages, even with all data of the servers. The
-// data and the output of the servers must contain no secret in readable form.
-func TestSealed(t *testing.T) {
+// data and the output of the servers must contain no secret in readable form. The subtests cannot run alone:
+// later ones use the rooms and secrets of earlier ones.
+func TestEncryptedRooms(t *testing.T) {
 	t.Parallel()
-	s := &sealedWorld{world: newWorld(t, cluster.Options{})}
-	s.said = watch(t, s.world)
-	s.alice, s.bob = s.keyed(t, s.AddUser("alice")), s.keyed(t, s.AddUser("bob"))
-	s.carol, s.dave = s.keyed(t, s.AddUser("carol")), s.keyed(t, s.AddUser("dave"))
+	s := &encryptedWorld{world: newWorld(t, cluster.Options{})}
+	s.monitor = startLeakMonitor(t, s.world)
+	s.alice, s.bob = s.connectWithKeys(t, s.AddUser("alice")), s.connectWithKeys(t, s.AddUser("bob"))
+	s.carol, s.dave = s.connectWithKeys(t, s.AddUser("carol")), s.connectWithKeys(t, s.AddUser("dave"))
 	for _, step := range []struct {
 		name string
 		test func(*testing.T)
 	}{
-		{"talk", s.talk},
-		{"nonsense", s.nonsense},
-		{"stored", s.stored},
-		{"removed", s.removed},
-		{"forgotten", s.forgotten},
-		{"commands", s.commands},
-		{"replaced", s.replaced},
-		{"canaries", s.canaries},
+		{"members exchange messages", s.testMembersExchangeMessages},
+		{"unknown epoch flood blocks nothing", s.testUnknownEpochFloodBlocksNothing},
+		{"encrypted history", s.testEncryptedHistory},
+		{"removed member cannot decrypt", s.testRemovedMemberCannotDecrypt},
+		{"unused keys are pruned", s.testUnusedKeysArePruned},
+		{"encrypted room commands", s.testEncryptedRoomCommands},
+		{"key rotation and appointed owners", s.testKeyRotationAndAppointedOwners},
+		{"servers hold no plaintext", s.testServersHoldNoPlaintext},
 	} {
 		if !t.Run(step.name, step.test) {
 			t.FailNow()
@@ -138,47 +139,47 @@ func TestSealed(t *testing.T) {
 	}
 }
 
-// make creates an encrypted room with alice (owner), bob (writer) and carol (owner).
-func (s *sealedWorld) make(t *testing.T, id bus.RoomID, durable bool) {
+// createRoom creates an encrypted room with alice (owner), bob (writer) and carol (owner).
+func (s *encryptedWorld) createRoom(t *testing.T, id bus.RoomID, durable bool) {
 	t.Helper()
 	s.AddRoom(id, s.alice.Person, bus.RoomOptions{Encrypted: true, Durable: durable})
-	if _, err := s.alice.keys.Rekey(soon(t), id, sdk.RekeyOptions{}); err != nil {
+	if _, err := s.alice.keys.Rekey(timeoutContext(t), id, sdk.RekeyOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	s.invites(t, id, s.bob, bus.Writer)
-	s.invites(t, id, s.carol, bus.Owner)
+	s.inviteAndAccept(t, id, s.bob, bus.Writer)
+	s.inviteAndAccept(t, id, s.carol, bus.Owner)
 }
 
-// invites has alice add a user to her room, and the user accept. The client of alice
+// inviteAndAccept has alice add a user to her room, and the user accept. The client of alice
 // is online and must make the next key by itself.
-func (s *sealedWorld) invites(t *testing.T, id bus.RoomID, who *keyed, role bus.RoomRole) {
+func (s *encryptedWorld) inviteAndAccept(t *testing.T, id bus.RoomID, who *keyedUser, role bus.RoomRole) {
 	t.Helper()
-	change, _, err := s.alice.keys.AddMember(soon(t), id, who.Name, role)
+	change, _, err := s.alice.keys.AddMember(timeoutContext(t), id, who.Name, role)
 	if err != nil || !change.Invited {
 		t.Fatalf("%s: %+v, %v", who.Name, change, err)
 	}
-	if _, err := who.keys.Accept(soon(t), id); err != nil {
+	if _, err := who.keys.Accept(timeoutContext(t), id); err != nil {
 		t.Fatal(err)
 	}
 	cluster.WaitFor(t, 20*time.Second, who.Name+" to get the key", func() error {
-		r, err := who.keys.Room(soon(t), id)
+		r, err := who.keys.Room(timeoutContext(t), id)
 		if err == nil && !r.HasKey {
 			err = fmt.Errorf("%+v", r)
 		}
 		return err
 	})
-	if _, err := s.alice.keys.Room(soon(t), id); err != nil { // the client of carol may have made the key
+	if _, err := s.alice.keys.Room(timeoutContext(t), id); err != nil { // the client of carol may have made the key
 		t.Fatal(err)
 	}
 }
 
-func (s *sealedWorld) talk(t *testing.T) {
-	s.make(t, "vault", false)
-	s.bob.hears(t, "vault", sdk.FromNow())
-	s.carol.hears(t, "vault", sdk.FromNow())
+func (s *encryptedWorld) testMembersExchangeMessages(t *testing.T) {
+	s.createRoom(t, "vault", false)
+	s.bob.subscribe(t, "vault", sdk.FromNow())
+	s.carol.subscribe(t, "vault", sdk.FromNow())
 	say := func(text string) {
 		t.Helper()
-		if _, err := s.alice.room(t, "vault").Publish(soon(t), "news", []byte(text)); err != nil {
+		if _, err := s.alice.room(t, "vault").Publish(timeoutContext(t), "news", []byte(text)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -186,31 +187,31 @@ func (s *sealedWorld) talk(t *testing.T) {
 	// other servers.
 	cluster.WaitFor(t, 15*time.Second, "what alice says to reach both", func() error {
 		say("ready")
-		if !s.bob.heardText("ready") || !s.carol.heardText("ready") {
+		if !s.bob.hasReceived("ready") || !s.carol.hasReceived("ready") {
 			return errors.New("not yet")
 		}
 		return nil
 	})
-	say(s.said.live)
-	s.bob.has(t, s.said.live)
-	s.carol.has(t, s.said.live)
-	if err := s.alice.conn.Publish(soon(t), "vault", "news", []byte("x")); err == nil {
+	say(s.monitor.live)
+	s.bob.waitForText(t, s.monitor.live)
+	s.carol.waitForText(t, s.monitor.live)
+	if err := s.alice.conn.Publish(timeoutContext(t), "vault", "news", []byte("x")); err == nil {
 		cluster.WaitFor(t, 10*time.Second, "alice's rooms to be known", func() error {
-			if bus.CodeOf(s.alice.conn.Publish(soon(t), "vault", "news", []byte("x"))) != bus.Invalid {
+			if bus.CodeOf(s.alice.conn.Publish(timeoutContext(t), "vault", "news", []byte("x"))) != bus.Invalid {
 				return fmt.Errorf("a plain message may be published into an encrypted room")
 			}
 			return nil
 		})
 	}
 	// Requests and answers are encrypted messages too.
-	answers, err := s.bob.room(t, "vault").Subscribe(soon(t), sdk.SubscribeOptions{Topic: "ask"}, func(m sdk.Message) {
-		if err := s.bob.room(t, "vault").Reply(soon(t), m, append([]byte("re: "), m.Data...)); err != nil {
+	answers, err := s.bob.room(t, "vault").Subscribe(timeoutContext(t), sdk.SubscribeOptions{Topic: "ask"}, func(m sdk.Message) {
+		if err := s.bob.room(t, "vault").Reply(timeoutContext(t), m, append([]byte("re: "), m.Data...)); err != nil {
 			t.Error(err)
 		}
 	})
 	if err == nil {
 		defer answers.Unsubscribe()
-		err = s.bob.conn.Flush(soon(t))
+		err = s.bob.conn.Flush(timeoutContext(t))
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -222,16 +223,16 @@ func (s *sealedWorld) talk(t *testing.T) {
 		t.Fatalf("%q from %s: %v", m.Data, m.Sender, err)
 	}
 	stranger := s.Connect(t, s.AddUser("keyless"), nil)
-	if _, err := stranger.Room(soon(t), "vault"); bus.CodeOf(err) != bus.NotFound {
+	if _, err := stranger.Room(timeoutContext(t), "vault"); bus.CodeOf(err) != bus.NotFound {
 		t.Fatalf("a stranger: %v", err)
 	}
 }
 
-// nonsense has a member flood the room with messages of epochs that do not exist. The
+// testUnknownEpochFloodBlocksNothing has a member flood the room with messages of epochs that do not exist. The
 // others must still receive every message, also the first one of a new epoch.
-func (s *sealedWorld) nonsense(t *testing.T) {
-	s.bob.hears(t, "vault", sdk.FromNow())
-	s.carol.hears(t, "vault", sdk.FromNow())
+func (s *encryptedWorld) testUnknownEpochFloodBlocksNothing(t *testing.T) {
+	s.bob.subscribe(t, "vault", sdk.FromNow())
+	s.carol.subscribe(t, "vault", sdk.FromNow())
 	nc := s.ConnectNATS(t, 1, s.bob.Person)
 	ctx, cancel := context.WithCancel(t.Context())
 	var flooding sync.WaitGroup
@@ -251,7 +252,7 @@ func (s *sealedWorld) nonsense(t *testing.T) {
 			}
 		}
 	})
-	for _, k := range []*keyed{s.bob, s.carol} {
+	for _, k := range []*keyedUser{s.bob, s.carol} {
 		cluster.WaitFor(t, time.Minute, k.Name+" to have heard nonsense", func() error {
 			k.mu.Lock()
 			defer k.mu.Unlock()
@@ -262,50 +263,50 @@ func (s *sealedWorld) nonsense(t *testing.T) {
 		})
 	}
 	for n := range 3 {
-		if _, err := s.alice.keys.Rekey(soon(t), "vault", sdk.RekeyOptions{Force: true}); err != nil {
+		if _, err := s.alice.keys.Rekey(timeoutContext(t), "vault", sdk.RekeyOptions{Force: true}); err != nil {
 			t.Fatal(err)
 		}
 		text := fmt.Sprint("fire ", n)
-		if _, err := s.alice.room(t, "vault").Publish(soon(t), "news", []byte(text)); err != nil {
+		if _, err := s.alice.room(t, "vault").Publish(timeoutContext(t), "news", []byte(text)); err != nil {
 			t.Fatal(err)
 		}
-		s.bob.has(t, text)
-		s.carol.has(t, text)
+		s.bob.waitForText(t, text)
+		s.carol.waitForText(t, text)
 	}
 }
 
-func (s *sealedWorld) stored(t *testing.T) {
-	s.make(t, "ledger", true)
+func (s *encryptedWorld) testEncryptedHistory(t *testing.T) {
+	s.createRoom(t, "ledger", true)
 	s.Join("ledger", s.Admin, bus.Writer)
 	room := s.alice.room(t, "ledger")
 	for i := range 20 {
 		text := fmt.Sprint("entry ", i)
 		if i == 10 {
-			text = s.said.stored
-			if _, err := s.carol.keys.Rekey(soon(t), "ledger", sdk.RekeyOptions{Force: true}); err != nil {
+			text = s.monitor.stored
+			if _, err := s.carol.keys.Rekey(timeoutContext(t), "ledger", sdk.RekeyOptions{Force: true}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if _, err := room.Publish(soon(t), "entry", []byte(text)); err != nil {
+		if _, err := room.Publish(timeoutContext(t), "entry", []byte(text)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	s.bob.hears(t, "ledger", sdk.FromStart())
-	s.bob.has(t, "entry 0")
-	s.bob.has(t, s.said.stored)
-	s.bob.has(t, "entry 19")
-	h, err := s.carol.room(t, "ledger").History(soon(t), sdk.MessageQuery{})
-	if err != nil || len(h) != 20 || string(h[10].Data) != s.said.stored {
+	s.bob.subscribe(t, "ledger", sdk.FromStart())
+	s.bob.waitForText(t, "entry 0")
+	s.bob.waitForText(t, s.monitor.stored)
+	s.bob.waitForText(t, "entry 19")
+	h, err := s.carol.room(t, "ledger").History(timeoutContext(t), sdk.MessageQuery{})
+	if err != nil || len(h) != 20 || string(h[10].Data) != s.monitor.stored {
 		t.Fatalf("%d messages in carol's history: %v", len(h), err)
 	}
 	// Dave joins later. He can read the messages from then on. For earlier ones he
 	// needs a grant.
-	s.invites(t, "ledger", s.dave, bus.Reader)
-	if _, err := room.Publish(soon(t), "entry", []byte("for dave")); err != nil {
+	s.inviteAndAccept(t, "ledger", s.dave, bus.Reader)
+	if _, err := room.Publish(timeoutContext(t), "entry", []byte("for dave")); err != nil {
 		t.Fatal(err)
 	}
 	texts := func() (out []string) {
-		h, err := s.dave.room(t, "ledger").History(soon(t), sdk.MessageQuery{})
+		h, err := s.dave.room(t, "ledger").History(timeoutContext(t), sdk.MessageQuery{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -317,7 +318,7 @@ func (s *sealedWorld) stored(t *testing.T) {
 	if got := texts(); !slices.Equal(got, []string{"for dave"}) {
 		t.Fatalf("dave reads %q", got)
 	}
-	if _, err := s.carol.keys.Grant(soon(t), "ledger", s.dave.Key(), 1); err != nil {
+	if _, err := s.carol.keys.Grant(timeoutContext(t), "ledger", s.dave.Key(), 1); err != nil {
 		t.Fatal(err)
 	}
 	cluster.WaitFor(t, 10*time.Second, "dave to read what was before", func() error {
@@ -330,8 +331,8 @@ func (s *sealedWorld) stored(t *testing.T) {
 	// could send messages that others cannot open. Until then, a writer goes on with the
 	// epoch before. An owner sees that there is a newer one, and so does an admin who can
 	// appoint an owner.
-	newest := func(k *keyed) bus.RoomEpoch {
-		keys, err := k.api.RoomKeys(soon(t), "ledger", 0)
+	newest := func(k *keyedUser) bus.RoomEpoch {
+		keys, err := k.api.RoomKeys(timeoutContext(t), "ledger", 0)
 		noError(t, err)
 		if n := keys.Epochs[len(keys.Epochs)-1]; n.Epoch == keys.Epoch {
 			return n
@@ -341,15 +342,16 @@ func (s *sealedWorld) stored(t *testing.T) {
 	}
 	js, err := jetstream.New(s.Ops())
 	noError(t, err)
-	epochs, err := js.KeyValue(soon(t), stream.RoomKeys)
+	epochs, err := js.KeyValue(timeoutContext(t), stream.RoomKeys)
 	noError(t, err)
 	var n uint64
 	var record jetstream.KeyValueEntry
 	interrupt := func() {
 		n = newest(s.bob).Epoch
-		record, err = epochs.Get(soon(t), fmt.Sprint("ledger.", n))
+		record, err = epochs.Get(timeoutContext(t), fmt.Sprint("ledger.", n))
 		noError(t, err)
-		_, err = epochs.Put(soon(t), record.Key(), bytes.Replace(record.Value(), []byte(`"complete":true`), []byte(`"complete":false`), 1))
+		_, err = epochs.Put(timeoutContext(t), record.Key(),
+			bytes.Replace(record.Value(), []byte(`"complete":true`), []byte(`"complete":false`), 1))
 		noError(t, err)
 	}
 	interrupt()
@@ -359,21 +361,21 @@ func (s *sealedWorld) stored(t *testing.T) {
 	if e := newest(s.carol); e.Epoch != n || e.Envelope != nil {
 		t.Errorf("epoch %d is interrupted, and its owner sees %d", n, e.Epoch)
 	}
-	admin := &keyed{Person: s.Admin, api: s.SDK(t, s.Admin)}
+	admin := &keyedUser{Person: s.Admin, api: s.SDK(t, s.Admin)}
 	if e := newest(admin); e.Epoch != n-1 {
 		t.Errorf("epoch %d is interrupted, and admin sees %d", n, e.Epoch)
 	}
 	// A command that waits for the key says so.
-	var said cluster.Buffer
+	var printed cluster.Buffer
 	var pub *exec.Cmd
 	late := func() {
 		pub = s.CLICommand(map[string]string{"UNIBUS_IDENTITY": s.carol.SeedFile(t)}, "room", "pub", "ledger", "--timeout", "2s")
-		pub.Stdin, pub.Stderr = strings.NewReader("late\n"), &said
+		pub.Stdin, pub.Stderr = strings.NewReader("late\n"), &printed
 		noError(t, pub.Start())
 	}
 	late()
 	cluster.WaitFor(t, time.Minute, "a warning", func() error {
-		if strings.Contains(said.String(), "is not there yet; still trying") {
+		if strings.Contains(printed.String(), "is not there yet; still trying") {
 			return nil
 		}
 		if newest(s.carol).Epoch > n { // an owner's client looks after the room now and then, and has made the next key
@@ -381,7 +383,7 @@ func (s *sealedWorld) stored(t *testing.T) {
 			interrupt()
 			late()
 		}
-		return fmt.Errorf("it says %q", said.String())
+		return fmt.Errorf("it says %q", printed.String())
 	})
 	s.RetryChange("dave to be an owner", func(ctx context.Context) (change.Result, error) {
 		return s.Store.SetMember(ctx, "ledger", s.dave.Key(), bus.Owner)
@@ -392,15 +394,15 @@ func (s *sealedWorld) stored(t *testing.T) {
 		}
 		return nil
 	})
-	_, err = epochs.Put(soon(t), record.Key(), record.Value())
+	_, err = epochs.Put(timeoutContext(t), record.Key(), record.Value())
 	noError(t, errors.Join(err, pub.Wait()))
 }
 
-// removed removes bob from a room. The client of an owner is online and must make the
+// testRemovedMemberCannotDecrypt removes bob from a room. The client of an owner is online and must make the
 // next key by itself. Bob must not be able to read new messages with his keys and all
 // data of the servers.
-func (s *sealedWorld) removed(t *testing.T) {
-	before, err := s.carol.keys.Room(soon(t), "vault")
+func (s *encryptedWorld) testRemovedMemberCannotDecrypt(t *testing.T) {
+	before, err := s.carol.keys.Room(timeoutContext(t), "vault")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -410,7 +412,7 @@ func (s *sealedWorld) removed(t *testing.T) {
 	})
 	var now sdk.RoomKeyStatus
 	cluster.WaitFor(t, 20*time.Second, "an owner to make another key", func() error {
-		if now, err = s.carol.keys.Room(soon(t), "vault"); err != nil || now.Epoch == before.Epoch || now.RekeyRequired {
+		if now, err = s.carol.keys.Room(timeoutContext(t), "vault"); err != nil || now.Epoch == before.Epoch || now.RekeyRequired {
 			return fmt.Errorf("%+v %w", now, err)
 		}
 		return nil
@@ -427,7 +429,7 @@ func (s *sealedWorld) removed(t *testing.T) {
 	noError(t, nc.Flush())
 	var raw []byte
 	cluster.WaitFor(t, 20*time.Second, "a message to be captured", func() error { // the other nodes may not know the subscription yet
-		if _, err := s.carol.room(t, "vault").Publish(soon(t), "news", []byte("bob is gone")); err != nil {
+		if _, err := s.carol.room(t, "vault").Publish(timeoutContext(t), "news", []byte("bob is gone")); err != nil {
 			return err
 		}
 		select {
@@ -442,7 +444,7 @@ func (s *sealedWorld) removed(t *testing.T) {
 		t.Fatalf("the message is under epoch %d (%v), not %d", epoch, err, now.Epoch)
 	}
 	private, _ := s.bob.SealKey(t, 1)
-	rosters, envelopes := s.bucket(t, "vault")
+	rosters, envelopes := s.readStoredKeys(t, "vault")
 	newest := rosters[now.Epoch]
 	if _, in := newest.Member(s.bob.Key()); in {
 		t.Fatal("bob is in the newest roster")
@@ -477,14 +479,15 @@ func (s *sealedWorld) removed(t *testing.T) {
 	t.Fatal("carol has no envelope of the newest epoch")
 }
 
-// bucket returns all rosters and envelopes of a room that the servers store.
-func (s *sealedWorld) bucket(t *testing.T, room bus.RoomID) (rosters map[uint64]*seal.Roster, envelopes [][]byte) {
+// readStoredKeys returns all rosters and envelopes of a room that the servers store.
+func (s *encryptedWorld) readStoredKeys(t *testing.T, room bus.RoomID) (rosters map[uint64]*seal.Roster, envelopes [][]byte) {
 	t.Helper()
 	js, err := jetstream.New(s.Ops())
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := js.OrderedConsumer(soon(t), stream.Name(stream.RoomKeys), jetstream.OrderedConsumerConfig{FilterSubjects: []string{"$KV." + stream.RoomKeys + "." + string(room) + ".>"}})
+	c, err := js.OrderedConsumer(timeoutContext(t), stream.Name(stream.RoomKeys),
+		jetstream.OrderedConsumerConfig{FilterSubjects: []string{"$KV." + stream.RoomKeys + "." + string(room) + ".>"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -528,24 +531,24 @@ func (s *sealedWorld) bucket(t *testing.T, room bus.RoomID) (rosters map[uint64]
 	return rosters, envelopes
 }
 
-// commands does the same with unibusctl: it creates a room, adds a member, compares
-// numbers, and removes the member.
-func (s *sealedWorld) commands(t *testing.T) {
+// testEncryptedRoomCommands does the same with unibusctl: it creates a room, adds a member, compares
+// fingerprints, and removes the member.
+func (s *encryptedWorld) testEncryptedRoomCommands(t *testing.T) {
 	alice, bob := s.AddUser("anna"), s.AddUser("bert")
 	seeds := map[*team.Person]string{alice: alice.SeedFile(t), bob: bob.SeedFile(t)}
 	run := func(p *team.Person, args ...string) cluster.Result {
 		t.Helper()
 		r := s.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": seeds[p]}, nil, args...)
 		if !slices.Contains(args, "history") { // history shows the messages on purpose
-			s.said.commands = append(s.said.commands, r.Stdout+r.Stderr...)
+			s.monitor.cliOutput = append(s.monitor.cliOutput, r.Stdout+r.Stderr...)
 		}
 		return r
 	}
-	want := func(p *team.Person, code int, says string, args ...string) string {
+	want := func(p *team.Person, code int, wantText string, args ...string) string {
 		t.Helper()
 		r := run(p, args...)
-		if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, says) {
-			t.Fatalf("unibusctl %s: exit %d, want %d with %q:\n%s\n%s", strings.Join(args, " "), r.Code, code, says, r.Stdout, r.Stderr)
+		if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, wantText) {
+			t.Fatalf("unibusctl %s: exit %d, want %d with %q:\n%s\n%s", strings.Join(args, " "), r.Code, code, wantText, r.Stdout, r.Stderr)
 		}
 		return r.Stdout
 	}
@@ -558,11 +561,12 @@ func (s *sealedWorld) commands(t *testing.T) {
 	want(alice, 1, "1 wait", "room", "check", "desk") // no client of an owner is online to make the key
 	want(alice, 0, "has epoch 2", "room", "rekey", "desk")
 	want(alice, 0, "OK", "room", "check")
-	want(alice, 0, "", "room", "pub", "desk", s.said.stored, "--topic", "greeting")
-	want(bob, 0, s.said.stored, "room", "history", "desk")
+	want(alice, 0, "", "room", "pub", "desk", s.monitor.stored, "--topic", "greeting")
+	want(bob, 0, s.monitor.stored, "room", "history", "desk")
 	number := func(p *team.Person) string {
 		var out struct{ Number string }
-		if err := json.Unmarshal([]byte(want(p, 0, "number", "--json", "room", "verify", "desk")), &out); err != nil || len(out.Number) != 47 {
+		if err := json.Unmarshal([]byte(want(p, 0, "number", "--json", "room", "verify", "desk")), &out); err != nil ||
+			len(out.Number) != 47 {
 			t.Fatalf("%q %v", out.Number, err)
 		}
 		return out.Number

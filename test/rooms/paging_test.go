@@ -20,15 +20,15 @@ import (
 	"unibus.internal/test/team"
 )
 
-// An alert rings all phones, again and again, until one person has it. Another machine goes on
-// when the first is killed. Who was suspended learns nothing more, and says nothing.
-func (r *rooms) called(t *testing.T) {
+// An alert pages all phones repeatedly until one person acknowledges it. A standby pager takes over when the
+// first is killed. A suspended user gets no further pages and cannot acknowledge.
+func (r *roomsWorld) testPagerEscalatesUntilAcknowledged(t *testing.T) {
 	server := external.StartNtfy(t)
 	caller, ann := r.Add(t, "caller"), r.Add(t, "ann")
 	r.Add(t, "ben")
-	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "oncall", "durable": true, "owner": "alice"})
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "oncall", "durable": true, "owner": "alice"})
 	for _, who := range []string{"caller", "ann", "ben"} {
-		r.AdminClient.MustChange(t, "PUT", "/v1/rooms/oncall/members/"+who, dict{"role": "writer"})
+		r.AdminClient.MustChange(t, "PUT", "/v1/rooms/oncall/members/"+who, jsonObject{"role": "writer"})
 	}
 	env := map[string]string{"UNIBUS_IDENTITY": caller.SeedFile(t)}
 	topic := func(who string) string {
@@ -68,7 +68,7 @@ func (r *rooms) called(t *testing.T) {
 		return nil
 	})
 	start()
-	says := func(who, text string, rings int) external.Notification {
+	wantText := func(who, text string, rings int) external.Notification {
 		t.Helper()
 		var last external.Notification
 		cluster.WaitFor(t, 30*time.Second, text, func() error {
@@ -88,32 +88,32 @@ func (r *rooms) called(t *testing.T) {
 		return last
 	}
 	alice := r.OpenRoom(t, r.Alice, "oncall")
-	if _, err := alice.Publish(soon(t), "alert", []byte("backup failed")); err != nil {
+	if _, err := alice.Publish(timeoutContext(t), "alert", []byte("backup failed")); err != nil {
 		t.Fatal(err)
 	}
-	says(annHears, "backup failed", 1)
-	called := says(benHears, "backup failed", 2) // the next step
+	wantText(annHears, "backup failed", 1)
+	called := wantText(benHears, "backup failed", 2) // the next step
 	was := holder().Holder
 	_ = first.Process.Signal(syscall.SIGKILL)
-	says(annHears, "backup failed", 4) // by the other machine
+	wantText(annHears, "backup failed", 4) // by the other machine
 	if now := holder().Holder; now == was {
 		t.Errorf("%s works still", now)
 	}
 	r.AdminClient.MustChange(t, "POST", "/v1/users/ben/suspend", nil)
 	server.PressButton(t, called, "")
-	server.PressButton(t, says(annHears, "backup failed", 5), "9") // 91-1: another alert
-	heard, err := server.Notifications(benHears)
+	server.PressButton(t, wantText(annHears, "backup failed", 5), "9") // 91-1: another alert
+	received, err := server.Notifications(benHears)
 	if err != nil {
 		t.Fatal(err)
 	}
-	newest := says(annHears, "backup failed", 6)
-	if all, err := server.Notifications(benHears); err != nil || len(all) != len(heard) {
-		t.Errorf("somebody who was suspended hears %d more, %v", len(all)-len(heard), err)
+	newest := wantText(annHears, "backup failed", 6)
+	if all, err := server.Notifications(benHears); err != nil || len(all) != len(received) {
+		t.Errorf("somebody who was suspended hears %d more, %v", len(all)-len(received), err)
 	}
 	server.PressButton(t, newest, "")
-	says(annHears, "ann has it: backup failed", 0)
+	wantText(annHears, "ann has it: backup failed", 0)
 	text := func() (all []string) {
-		for _, m := range r.stored(t, "oncall") {
+		for _, m := range r.storedMessages(t, "oncall") {
 			if strings.HasPrefix(m.Topic, "ack.") {
 				all = append(all, m.Topic)
 			}
@@ -123,22 +123,22 @@ func (r *rooms) called(t *testing.T) {
 	if all := text(); len(all) != 1 || all[0] != "ack.1-1.ann" {
 		t.Errorf("who has it: %q", all)
 	}
-	if _, err := alice.Publish(soon(t), "alert", []byte("disk full")); err != nil {
+	if _, err := alice.Publish(timeoutContext(t), "alert", []byte("disk full")); err != nil {
 		t.Fatal(err)
 	}
-	says(annHears, "disk full", 0)
+	wantText(annHears, "disk full", 0)
 	if res := r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": ann.SeedFile(t)}, nil, "room", "ack", "oncall"); res.Code != 0 {
 		t.Errorf("%+v", res)
 	}
-	says(annHears, "ann has it: disk full", 0)
-	r.asked(t, annHears, topic("alice"), server, ann, says)
+	wantText(annHears, "ann has it: disk full", 0)
+	r.checkAccessRequestPagesOwners(t, annHears, topic("alice"), server, ann, wantText)
 }
 
-// Who asks for access to a room wakes its owners within ten seconds, and nobody else. Their phones
-// can say that they take care of it, and not grant it.
-func (r *rooms) asked(t *testing.T, annHears, aliceHears string, server external.NtfyServer, ann *team.Person, says func(who, text string, rings int) external.Notification) {
-	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "vault", "owner": "ann"})
-	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/vault/members/caller", dict{"role": "reader"})
+// An access request pages the room's owners within ten seconds, and no other users. From the phone an owner
+// can acknowledge the request, but not approve it.
+func (r *roomsWorld) checkAccessRequestPagesOwners(t *testing.T, annHears, aliceHears string, server external.NtfyServer, ann *team.Person, wantText func(who, text string, rings int) external.Notification) {
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "vault", "owner": "ann"})
+	r.AdminClient.MustChange(t, "PUT", "/v1/rooms/vault/members/caller", jsonObject{"role": "reader"})
 	rings := func(who string) (n int) {
 		all, err := server.Notifications(who)
 		if err != nil {
@@ -160,18 +160,18 @@ func (r *rooms) asked(t *testing.T, annHears, aliceHears string, server external
 	const wish = "bob asks to be writer of room vault for 2h: restore db1"
 	anns, alices, begun := rings(annHears), rings(aliceHears), time.Now()
 	as(r.Bob, "room", "request", "vault", "--for", "2h", "--why", "restore db1")
-	asked := says(annHears, wish, anns+1)
+	asked := wantText(annHears, wish, anns+1)
 	t.Logf("an owner's phone rings after %s", time.Since(begun).Round(time.Millisecond))
 	if took := time.Since(begun); took > 10*time.Second {
 		t.Errorf("an owner's phone rings after %s", took)
 	}
 	server.PressButton(t, asked, "")
-	says(annHears, "ann has it: "+wish, 0)
+	wantText(annHears, "ann has it: "+wish, 0)
 	if n := rings(aliceHears); n != alices {
 		t.Errorf("somebody who cannot answer was called %d times", n-alices)
 	}
 	r.As(r.Bob).Want(t, http.StatusNotFound, "GET", "/v1/rooms/vault", nil)
 	as(ann, "room", "admit", "vault", "bob")
 	r.As(r.Bob).Want(t, http.StatusOK, "GET", "/v1/rooms/vault", nil)
-	says(annHears, "It is over: "+wish, 0)
+	wantText(annHears, "It is over: "+wish, 0)
 }

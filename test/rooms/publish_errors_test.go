@@ -22,7 +22,7 @@ import (
 	"unibus.internal/test/team"
 )
 
-// publishStream is a line to a recorder, as a client without our SDK opens it.
+// publishStream is a publish stream to a recorder, opened without our SDK.
 type publishStream struct {
 	conn *tls.Conn
 	in   *bufio.Reader
@@ -34,7 +34,7 @@ func (w *world) openPublishStream(t *testing.T, node int, p *team.Person) *publi
 	t.Helper()
 	trust := w.TLSConfig.Clone()
 	trust.NextProtos = []string{"http/1.1"}
-	dialed, err := (&tls.Dialer{Config: trust}).DialContext(soon(t), "tcp", strings.TrimPrefix(w.APIURL(node), "https://"))
+	dialed, err := (&tls.Dialer{Config: trust}).DialContext(timeoutContext(t), "tcp", strings.TrimPrefix(w.APIURL(node), "https://"))
 	noError(t, err)
 	conn := dialed.(*tls.Conn)
 	t.Cleanup(func() { line.Shut(conn) })
@@ -52,7 +52,7 @@ func (w *world) openPublishStream(t *testing.T, node int, p *team.Person) *publi
 }
 
 // publish returns the first answer to a message that is not "try again".
-func (s *publishStream) publish(t *testing.T, room bus.RoomID, header map[string][]string, data []byte) (said bus.Recorded) {
+func (s *publishStream) publish(t *testing.T, room bus.RoomID, header map[string][]string, data []byte) (ack bus.Recorded) {
 	t.Helper()
 	cluster.WaitFor(t, time.Minute, "a final answer", func() error {
 		s.id++
@@ -64,12 +64,12 @@ func (s *publishStream) publish(t *testing.T, room bus.RoomID, header map[string
 		if err != nil || answer.ID != s.id {
 			t.Fatalf("the answer to message %d: %+v, %v", s.id, answer, err)
 		}
-		if said = answer.Recorded; said.Code == bus.Unavailable {
-			return fmt.Errorf("%+v", said)
+		if ack = answer.Recorded; ack.Code == bus.Unavailable {
+			return fmt.Errorf("%+v", ack)
 		}
 		return nil
 	})
-	return said
+	return ack
 }
 
 // A publish stream answers a message beyond its limits with the cause, and stays open.
@@ -82,27 +82,27 @@ func (w *world) oversizedFramesAreAnswered(t *testing.T) {
 		headers["Unibus-"+strconv.Itoa(i)] = []string{"x"}
 	}
 	for _, size := range []int{line.MaxPayload + 1, 500_000} {
-		if said := s.publish(t, room, nil, make([]byte, size)); said.Code != bus.Invalid || !strings.Contains(said.Detail, "64 KiB") {
-			t.Errorf("%d bytes: %+v", size, said)
+		if ack := s.publish(t, room, nil, make([]byte, size)); ack.Code != bus.Invalid || !strings.Contains(ack.Detail, "64 KiB") {
+			t.Errorf("%d bytes: %+v", size, ack)
 		}
 	}
-	if said := s.publish(t, room, headers, nil); said.Code != bus.Invalid || !strings.Contains(said.Detail, "16 headers") {
-		t.Errorf("17 headers: %+v", said)
+	if ack := s.publish(t, room, headers, nil); ack.Code != bus.Invalid || !strings.Contains(ack.Detail, "16 headers") {
+		t.Errorf("17 headers: %+v", ack)
 	}
-	if said := s.publish(t, room, nil, make([]byte, line.MaxPayload)); said.Seq != 1 {
-		t.Errorf("the largest message: %+v", said)
+	if ack := s.publish(t, room, nil, make([]byte, line.MaxPayload)); ack.Seq != 1 {
+		t.Errorf("the largest message: %+v", ack)
 	}
 }
 
-// A sender who has filled their share of a room is told so, long before their deadline, and after
-// they have got the share of more than one node.
+// A sender who has used up their quota in a room gets an error that says so, well before the deadline, and
+// only after using the quota of more than one node.
 func (w *world) fullShareIsNamed(t *testing.T) {
 	const room = "small"
 	w.mustRun(t, "room", "create", room, "--durable", "--max-bytes", "1MiB")
-	r := w.OpenRoom(t, w.member(room, "writer", bus.Writer), room)
+	r := w.OpenRoom(t, w.addMember(room, "writer", bus.Writer), room)
 	var err error
 	stored := 0
-	for ctx := soon(t); err == nil; stored++ {
+	for ctx := timeoutContext(t); err == nil; stored++ {
 		_, err = r.Publish(ctx, "log", make([]byte, 15_000))
 	}
 	// On a busy machine an attempt can stay unanswered. Then the SDK cannot know that nothing is stored.
@@ -110,11 +110,11 @@ func (w *world) fullShareIsNamed(t *testing.T) {
 	if (bus.CodeOf(err) == bus.Conflict) == unsure || !strings.Contains(err.Error(), "room set small --max-bytes") || stored < 20 {
 		t.Errorf("after %d messages: %v", stored, err)
 	}
-	if _, err = r.Publish(soon(t), "log", make([]byte, 200_000)); bus.CodeOf(err) != bus.Conflict {
+	if _, err = r.Publish(timeoutContext(t), "log", make([]byte, 200_000)); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("one more: %s: %v", bus.CodeOf(err), err)
 	}
 
-	// A pipe says why it waits, and goes on when there is space.
+	// room pub reports why it is waiting, and continues when there is space.
 	pub, stderr := w.CLICommand(nil, "room", "pub", room, "-"), new(cluster.Buffer)
 	pub.Stdin, pub.Stderr = strings.NewReader(strings.Repeat("x", 300_000)+"\n"), stderr
 	noError(t, pub.Start())
@@ -141,7 +141,7 @@ func (w *world) webhookRefusalsArrive(t *testing.T) {
 	curl := func(secret, path string, args ...string) (status string) {
 		args = append(args, "-sS", "--http2", "-o", os.DevNull, "-w", "%{http_code}", "--cacert", w.CA(), "--noproxy", "*",
 			"-H", "Authorization: Bearer "+secret, w.APIURL(1)+path)
-		out, err := exec.CommandContext(soon(t), "curl", args...).CombinedOutput()
+		out, err := exec.CommandContext(timeoutContext(t), "curl", args...).CombinedOutput()
 		if err != nil {
 			t.Errorf("curl %s: %v: %s", path, err, out)
 		}

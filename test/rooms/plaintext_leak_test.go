@@ -36,18 +36,18 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// canaries is a set of secrets. It finds all of them in one pass over any bytes.
-type canaries struct {
-	begins [1 << 16]bool // the first two bytes of each spelling
-	spelt  map[[8]byte][]spelling
+// canarySet is a set of secrets. It finds all of them in one pass over any bytes.
+type canarySet struct {
+	prefixes [1 << 16]bool // the first two bytes of each encoded secret
+	byPrefix map[[8]byte][]encodedSecret
 }
 
-type spelling struct {
-	what  string
+type encodedSecret struct {
+	label string
 	bytes []byte
 }
 
-func (c *canaries) add(what string, secret []byte) {
+func (c *canarySet) add(what string, secret []byte) {
 	spelt := [][]byte{secret, []byte(hex.EncodeToString(secret)), []byte(strings.ToUpper(hex.EncodeToString(secret)))}
 	// A secret has three forms in base64, because base64 encodes groups of three
 	// bytes. The characters at both ends also depend on the bytes beside the secret,
@@ -58,37 +58,37 @@ func (c *canaries) add(what string, secret []byte) {
 			spelt = append(spelt, []byte(whole[(8*shift+5)/6:8*(shift+len(secret))/6]))
 		}
 	}
-	if c.spelt == nil {
-		c.spelt = map[[8]byte][]spelling{}
+	if c.byPrefix == nil {
+		c.byPrefix = map[[8]byte][]encodedSecret{}
 	}
 	for _, b := range spelt {
-		c.begins[binary.BigEndian.Uint16(b)] = true
-		c.spelt[[8]byte(b)] = append(c.spelt[[8]byte(b)], spelling{what, b})
+		c.prefixes[binary.BigEndian.Uint16(b)] = true
+		c.byPrefix[[8]byte(b)] = append(c.byPrefix[[8]byte(b)], encodedSecret{what, b})
 	}
 }
 
-// in returns the names of the secrets that data contains.
-func (c *canaries) in(data []byte) (found []string) {
+// findIn returns the names of the secrets that data contains.
+func (c *canarySet) findIn(data []byte) (found []string) {
 	for i := 0; i+8 <= len(data); i++ {
-		if !c.begins[binary.BigEndian.Uint16(data[i:])] {
+		if !c.prefixes[binary.BigEndian.Uint16(data[i:])] {
 			continue
 		}
-		for _, s := range c.spelt[[8]byte(data[i:])] {
-			if bytes.HasPrefix(data[i:], s.bytes) && !slices.Contains(found, s.what) {
-				found = append(found, s.what)
+		for _, s := range c.byPrefix[[8]byte(data[i:])] {
+			if bytes.HasPrefix(data[i:], s.bytes) && !slices.Contains(found, s.label) {
+				found = append(found, s.label)
 			}
 		}
 	}
 	return found
 }
 
-// TestCanariesAreFoundHoweverTheyAreSpelt checks that the search also finds a secret
+// TestCanarySearchFindsEncodedSecrets checks that the search also finds a secret
 // in hex and base64, at any position. Otherwise the tests that use the search would
 // prove nothing.
-func TestCanariesAreFoundHoweverTheyAreSpelt(t *testing.T) {
+func TestCanarySearchFindsEncodedSecrets(t *testing.T) {
 	t.Parallel()
 	secret := []byte("it is \xfb\xff\xfe a secret")
-	var c canaries
+	var c canarySet
 	c.add("it", secret)
 	for before := range 4 {
 		beside := bytes.Join([][]byte{bytes.Repeat([]byte{'b'}, before), secret, []byte("beside")}, nil)
@@ -96,18 +96,18 @@ func TestCanariesAreFoundHoweverTheyAreSpelt(t *testing.T) {
 			string(beside), hex.EncodeToString(beside), fmt.Sprintf("%X", beside),
 			base64.StdEncoding.EncodeToString(beside), base64.RawURLEncoding.EncodeToString(beside),
 		} {
-			if got := c.in([]byte(spelt)); len(got) != 1 {
+			if got := c.findIn([]byte(spelt)); len(got) != 1 {
 				t.Errorf("not found in %q", spelt)
 			}
 		}
 	}
-	if got := c.in(bytes.Replace(secret, []byte("is"), []byte("was"), 1)); got != nil {
+	if got := c.findIn(bytes.Replace(secret, []byte("is"), []byte("was"), 1)); got != nil {
 		t.Errorf("found what is not there: %v", got)
 	}
 }
 
-// capture records the TCP traffic of some ports on the loopback interface.
-type capture struct {
+// packetCapture records the TCP traffic of some ports on the loopback interface.
+type packetCapture struct {
 	fd   int
 	done sync.WaitGroup
 	stop atomic.Bool
@@ -121,11 +121,11 @@ type capture struct {
 // flow is one direction of a connection.
 type flow struct{ from, to uint16 }
 
-// captureLimit is the number of bytes that a capture keeps in memory.
-const captureLimit = 512 << 20
+// maxCaptureBytes is the number of bytes that a capture keeps in memory.
+const maxCaptureBytes = 512 << 20
 
 // newCapture starts a capture. It needs CAP_NET_RAW.
-func newCapture(t *testing.T, ports ...int) (*capture, error) {
+func newCapture(t *testing.T, ports ...int) (*packetCapture, error) {
 	t.Helper()
 	lo, err := net.InterfaceByName("lo")
 	if err != nil {
@@ -145,14 +145,14 @@ func newCapture(t *testing.T, ports ...int) (*capture, error) {
 	); err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
 	}
-	c := &capture{fd: fd, ports: map[uint16]bool{}, flows: map[flow][]byte{}}
+	c := &packetCapture{fd: fd, ports: map[uint16]bool{}, flows: map[flow][]byte{}}
 	c.watch(ports...)
 	c.done.Go(c.run)
-	t.Cleanup(c.end)
+	t.Cleanup(c.close)
 	return c, nil
 }
 
-func (c *capture) watch(ports ...int) {
+func (c *packetCapture) watch(ports ...int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, p := range ports {
@@ -160,25 +160,25 @@ func (c *capture) watch(ports ...int) {
 	}
 }
 
-func (c *capture) run() {
+func (c *packetCapture) run() {
 	buf := make([]byte, 1<<17)
 	for !c.stop.Load() {
 		n, _, err := unix.Recvfrom(c.fd, buf, 0)
 		if err == nil {
-			c.take(buf[:n])
+			c.handlePacket(buf[:n])
 		}
 	}
 	_ = unix.Close(c.fd)
 }
 
-// end stops the capture. It may be called twice.
-func (c *capture) end() {
+// close stops the capture. It may be called twice.
+func (c *packetCapture) close() {
 	c.stop.Store(true)
 	c.done.Wait()
 }
 
-// take keeps the payload of a TCP packet over IPv4, if one of its ports is watched.
-func (c *capture) take(p []byte) {
+// handlePacket keeps the payload of a TCP packet over IPv4, if one of its ports is watched.
+func (c *packetCapture) handlePacket(p []byte) {
 	if len(p) < 40 || p[0]>>4 != 4 || p[9] != unix.IPPROTO_TCP {
 		return
 	}
@@ -193,13 +193,13 @@ func (c *capture) take(p []byte) {
 	if !c.ports[f.from] && !c.ports[f.to] {
 		return
 	}
-	if c.size += len(payload); c.size <= captureLimit {
+	if c.size += len(payload); c.size <= maxCaptureBytes {
 		c.flows[f] = append(c.flows[f], payload...)
 	}
 }
 
-// each calls look for each direction of every connection.
-func (c *capture) each(look func(flow, []byte)) {
+// forEachFlow calls the callback for each direction of every connection.
+func (c *packetCapture) forEachFlow(look func(flow, []byte)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for f, data := range c.flows {
@@ -207,8 +207,8 @@ func (c *capture) each(look func(flow, []byte)) {
 	}
 }
 
-// sees sends data in plaintext and waits until the capture contains it.
-func (c *capture) sees(t *testing.T, clear []byte) {
+// verifyCapturing sends data in plaintext and waits until the capture contains it.
+func (c *packetCapture) verifyCapturing(t *testing.T, clear []byte) {
 	t.Helper()
 	l, err := net.Listen("tcp4", "127.0.0.1:0")
 	if err != nil {
@@ -227,7 +227,7 @@ func (c *capture) sees(t *testing.T, clear []byte) {
 			return err
 		}
 		err = errors.New("it is not there")
-		c.each(func(f flow, data []byte) {
+		c.forEachFlow(func(f flow, data []byte) {
 			if int(f.to) == port && bytes.Contains(data, clear) {
 				err = nil
 			}
@@ -236,29 +236,30 @@ func (c *capture) sees(t *testing.T, clear []byte) {
 	})
 }
 
-// tap subscribes to all rooms with the key of membership. It gets each message as the
+// messageTap subscribes to all rooms with the key of membership. It gets each message as the
 // servers have it, without TLS.
-type tap struct {
+type messageTap struct {
 	nc *nats.Conn
 
-	mu    sync.Mutex
-	heard []byte
+	mu       sync.Mutex
+	received []byte
 }
 
-func newTap(t *testing.T, w *world) *tap {
+func newTap(t *testing.T, w *world) *messageTap {
 	t.Helper()
 	nc, err := sys.Connect(sys.Link{
-		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-tap", Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
+		URL: w.URLs(w.NATSURL), SeedFile: w.Seed("membership-bus"), CAFile: w.CA(), Name: "test-tap",
+		Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(nc.Close)
-	x := &tap{nc: nc}
+	x := &messageTap{nc: nc}
 	_, err = nc.Subscribe("room.*.>", func(m *nats.Msg) {
 		x.mu.Lock()
 		defer x.mu.Unlock()
-		x.heard = fmt.Appendf(x.heard, "\n%s %v\n%s", m.Subject, m.Header, m.Data)
+		x.received = fmt.Appendf(x.received, "\n%s %v\n%s", m.Subject, m.Header, m.Data)
 	})
 	if err == nil {
 		err = nc.Flush()
@@ -272,20 +273,20 @@ func newTap(t *testing.T, w *world) *tap {
 // secret returns a text that occurs nowhere else.
 func secret(what string) string { return what + " " + rand.Text() }
 
-// watching holds the secrets of a test, and records messages and traffic from the
+// leakMonitor holds the secrets of a test, and records messages and traffic from the
 // start.
-type watching struct {
+type leakMonitor struct {
 	live, stored, file string // sent in encrypted rooms
 	open, openFile     string // sent in a room without encryption
-	tap                *tap
-	wire               *capture // nil if noWire is set
-	noWire             error
-	commands           []byte // output of unibusctl
+	tap                *messageTap
+	capture            *packetCapture // nil if noWire is set
+	captureErr         error
+	cliOutput          []byte // output of unibusctl
 }
 
-func watch(t *testing.T, w *world) *watching {
+func startLeakMonitor(t *testing.T, w *world) *leakMonitor {
 	t.Helper()
-	x := &watching{
+	x := &leakMonitor{
 		live: secret("said in a live room"), stored: secret("said in a durable room"), file: secret("a file of an encrypted room"),
 		open: secret("said in an open room"), openFile: secret("a file of an open room"), tap: newTap(t, w),
 	}
@@ -295,63 +296,64 @@ func watch(t *testing.T, w *world) *watching {
 			ports = append(ports, p.ForService(of)...)
 		}
 	}
-	x.wire, x.noWire = newCapture(t, ports...)
+	x.capture, x.captureErr = newCapture(t, ports...)
 	return x
 }
 
-// canaries searches everything that the servers received, wrote, sent and backed up.
+// testServersHoldNoPlaintext searches everything that the servers received, wrote, sent and backed up.
 // It must not find a text of an encrypted room, a room key or a seed of a member. The
 // same search must find the texts of an open room, or it would prove nothing.
-func (s *sealedWorld) canaries(t *testing.T) {
+func (s *encryptedWorld) testServersHoldNoPlaintext(t *testing.T) {
 	s.AddRoom("open", s.alice.Person, bus.RoomOptions{Durable: true})
 	cluster.WaitFor(t, 15*time.Second, "the tap to hear an open room", func() error {
-		if _, err := s.alice.room(t, "open").Publish(t.Context(), "x", []byte(s.said.open)); err != nil {
+		if _, err := s.alice.room(t, "open").Publish(t.Context(), "x", []byte(s.monitor.open)); err != nil {
 			return err
 		}
-		s.said.tap.mu.Lock()
-		defer s.said.tap.mu.Unlock()
-		if !bytes.Contains(s.said.tap.heard, []byte(s.said.open)) {
+		s.monitor.tap.mu.Lock()
+		defer s.monitor.tap.mu.Unlock()
+		if !bytes.Contains(s.monitor.tap.received, []byte(s.monitor.open)) {
 			return errors.New("not yet")
 		}
 		return nil
 	})
-	for room, file := range map[bus.RoomID]string{"ledger": s.said.file, "open": s.said.openFile} {
-		if _, err := s.alice.api.PutBlob(t.Context(), room, "plan", strings.NewReader(strings.Repeat(file, 10_000)), sdk.BlobOptions{Keys: s.alice.keys}); err != nil {
+	for room, file := range map[bus.RoomID]string{"ledger": s.monitor.file, "open": s.monitor.openFile} {
+		if _, err := s.alice.api.PutBlob(t.Context(), room, "plan", strings.NewReader(strings.Repeat(file, 10_000)),
+			sdk.BlobOptions{Keys: s.alice.keys}); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	var of canaries
+	var of canarySet
 	secrets := s.secrets(t)
 	for what, b := range secrets {
 		of.add(what, b)
 	}
-	of.add("open", []byte(s.said.open))
-	of.add("open file", []byte(s.said.openFile))
+	of.add("open", []byte(s.monitor.open))
+	of.add("open file", []byte(s.monitor.openFile))
 	found := map[string][]string{}
 	bytesOf := map[string]int{}
-	look := func(kind, where string, data []byte) {
+	scan := func(kind, where string, data []byte) {
 		bytesOf[kind] += len(data)
-		for _, what := range of.in(data) {
+		for _, what := range of.findIn(data) {
 			found[what] = append(found[what], kind)
 			if _, hidden := secrets[what]; hidden {
 				t.Errorf("%s is in %s", what, where)
 			}
 		}
 	}
-	s.onDisk(t, look)
-	s.inStreams(t, look)
-	s.inBackup(t, look)
-	s.said.tap.mu.Lock()
+	s.scanDisks(t, scan)
+	s.scanStreams(t, scan)
+	s.scanBackup(t, scan)
+	s.monitor.tap.mu.Lock()
 	for _, room := range []string{"vault", "ledger"} {
-		if !bytes.Contains(s.said.tap.heard, []byte("\nroom."+room+".")) {
+		if !bytes.Contains(s.monitor.tap.received, []byte("\nroom."+room+".")) {
 			t.Errorf("the tap has heard nothing of room %s", room)
 		}
 	}
-	look("the tap", "what servers hear", s.said.tap.heard)
-	s.said.tap.mu.Unlock()
-	look("unibusctl", "what unibusctl has said", s.said.commands)
-	t.Run("capture", func(t *testing.T) { s.onTheWire(t, look) })
+	scan("the tap", "what servers hear", s.monitor.tap.received)
+	s.monitor.tap.mu.Unlock()
+	scan("unibusctl", "what unibusctl has said", s.monitor.cliOutput)
+	t.Run("capture", func(t *testing.T) { s.scanTraffic(t, scan) })
 
 	for what, want := range map[string][]string{
 		"open":      {"a disk", "a stream", "the backup", "the tap"},
@@ -370,12 +372,15 @@ func (s *sealedWorld) canaries(t *testing.T) {
 }
 
 // secrets returns the secrets that only members may have, by name.
-func (s *sealedWorld) secrets(t *testing.T) map[string][]byte {
+func (s *encryptedWorld) secrets(t *testing.T) map[string][]byte {
 	t.Helper()
-	out := map[string][]byte{"the live text": []byte(s.said.live), "the stored text": []byte(s.said.stored), "the file": []byte(s.said.file)}
+	out := map[string][]byte{
+		"the live text": []byte(s.monitor.live), "the stored text": []byte(s.monitor.stored),
+		"the file": []byte(s.monitor.file),
+	}
 	private, _ := s.carol.SealKey(t, 1)
 	for _, room := range []bus.RoomID{"vault", "ledger"} {
-		rosters, envelopes := s.bucket(t, room)
+		rosters, envelopes := s.readStoredKeys(t, room)
 		for epoch, r := range rosters {
 			for _, e := range envelopes {
 				if k, err := seal.OpenEnvelope(e, private, r, r); err == nil {
@@ -387,7 +392,7 @@ func (s *sealedWorld) secrets(t *testing.T) map[string][]byte {
 	if len(out) < 3+3 {
 		t.Fatalf("only %d secrets are known", len(out))
 	}
-	for _, p := range []*keyed{s.alice, s.bob, s.carol, s.dave} {
+	for _, p := range []*keyedUser{s.alice, s.bob, s.carol, s.dave} {
 		seed, err := p.Pair.Seed()
 		if err != nil {
 			t.Fatal(err)
@@ -405,8 +410,8 @@ func (s *sealedWorld) secrets(t *testing.T) map[string][]byte {
 	return out
 }
 
-// onDisk calls look for every file of all nodes: stored data, logs and configurations.
-func (s *sealedWorld) onDisk(t *testing.T, look func(kind, where string, data []byte)) {
+// scanDisks calls the callback for every file of all nodes: stored data, logs and configurations.
+func (s *encryptedWorld) scanDisks(t *testing.T, scan func(kind, where string, data []byte)) {
 	t.Helper()
 	for _, i := range s.Nodes() {
 		if err := filepath.WalkDir(s.NodeDir(i), func(path string, d fs.DirEntry, err error) error {
@@ -414,7 +419,7 @@ func (s *sealedWorld) onDisk(t *testing.T, look func(kind, where string, data []
 				return nil //nolint:nilerr // files come and go under a running server
 			}
 			if data, err := os.ReadFile(path); err == nil {
-				look("a disk", path, data)
+				scan("a disk", path, data)
 			}
 			return nil
 		}); err != nil {
@@ -423,15 +428,15 @@ func (s *sealedWorld) onDisk(t *testing.T, look func(kind, where string, data []
 	}
 }
 
-// inStreams calls look for every message in the streams of CTRL, and in those of BUS
-// that hold rooms and files.
-func (s *sealedWorld) inStreams(t *testing.T, look func(kind, where string, data []byte)) {
+// scanStreams calls the callback for every message in the streams of CTRL, and in those of BUS that hold rooms
+// and files.
+func (s *encryptedWorld) scanStreams(t *testing.T, scan func(kind, where string, data []byte)) {
 	t.Helper()
 	ctrl, err := jetstream.New(s.Ops())
 	if err != nil {
 		t.Fatal(err)
 	}
-	users, err := jetstream.New(s.said.tap.nc)
+	users, err := jetstream.New(s.monitor.tap.nc)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -466,7 +471,7 @@ func (s *sealedWorld) inStreams(t *testing.T, look func(kind, where string, data
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
-			look("a stream", name+", "+m.Subject(), fmt.Appendf(nil, "%s %v\n%s", m.Subject(), m.Headers(), m.Data()))
+			scan("a stream", name+", "+m.Subject(), fmt.Appendf(nil, "%s %v\n%s", m.Subject(), m.Headers(), m.Data()))
 			if md, err := m.Metadata(); err != nil || md.NumPending == 0 {
 				return
 			}
@@ -480,9 +485,9 @@ func (s *sealedWorld) inStreams(t *testing.T, look func(kind, where string, data
 	}
 }
 
-// inBackup creates a complete backup and searches it, encrypted and decrypted. It also
+// scanBackup creates a complete backup and searches it, encrypted and decrypted. It also
 // decodes the base64 values of the records, because these can contain base64 again.
-func (s *sealedWorld) inBackup(t *testing.T, look func(kind, where string, data []byte)) {
+func (s *encryptedWorld) scanBackup(t *testing.T, scan func(kind, where string, data []byte)) {
 	t.Helper()
 	dir := t.TempDir()
 	key, file := filepath.Join(dir, "backup.key"), filepath.Join(dir, "all.backup")
@@ -498,7 +503,7 @@ func (s *sealedWorld) inBackup(t *testing.T, look func(kind, where string, data 
 	if err != nil {
 		t.Fatal(err)
 	}
-	look("the backup as it lies there", file, raw)
+	scan("the backup as it lies there", file, raw)
 	text, err := os.ReadFile(key)
 	if err != nil {
 		t.Fatal(err)
@@ -517,13 +522,13 @@ func (s *sealedWorld) inBackup(t *testing.T, look func(kind, where string, data 
 	lines := bufio.NewReader(plain)
 	for {
 		line, err := lines.ReadBytes('\n')
-		look("the backup", "the backup", line)
+		scan("the backup", "the backup", line)
 		var record map[string]any
 		if json.Unmarshal(line, &record) == nil {
 			for name, v := range record {
 				if text, ok := v.(string); ok {
 					if inner, err := base64.StdEncoding.DecodeString(text); err == nil {
-						look("the backup", "the backup, "+name, inner)
+						scan("the backup", "the backup, "+name, inner)
 					}
 				}
 			}
@@ -537,23 +542,23 @@ func (s *sealedWorld) inBackup(t *testing.T, look func(kind, where string, data 
 	}
 }
 
-// onTheWire searches all traffic on the loopback interface since the start of the
+// scanTraffic searches all traffic on the loopback interface since the start of the
 // cluster.
-func (s *sealedWorld) onTheWire(t *testing.T, look func(kind, where string, data []byte)) {
-	c := s.said.wire
+func (s *encryptedWorld) scanTraffic(t *testing.T, scan func(kind, where string, data []byte)) {
+	c := s.monitor.capture
 	if c == nil {
-		t.Skipf("nothing was captured, which takes CAP_NET_RAW: %v", s.said.noWire)
+		t.Skipf("nothing was captured, which takes CAP_NET_RAW: %v", s.monitor.captureErr)
 	}
-	c.sees(t, []byte(secret("in the clear")))
-	c.end()
+	c.verifyCapturing(t, []byte(secret("in the clear")))
+	c.close()
 	greetings := 0
-	c.each(func(f flow, data []byte) {
-		look("the wire", fmt.Sprintf("what port %d sent to port %d", f.from, f.to), data)
+	c.forEachFlow(func(f flow, data []byte) {
+		scan("the wire", fmt.Sprintf("what port %d sent to port %d", f.from, f.to), data)
 		if bytes.HasPrefix(data, []byte(`INFO {"server_id"`)) { // sent before TLS begins
 			greetings++
 		}
 	})
-	if greetings < 10 || c.size > captureLimit {
-		t.Errorf("%d connections of servers were captured from their beginning, %d bytes in all, of which %d are kept at most", greetings, c.size, captureLimit)
+	if greetings < 10 || c.size > maxCaptureBytes {
+		t.Errorf("%d connections of servers were captured from their beginning, %d bytes in all, of which %d are kept at most", greetings, c.size, maxCaptureBytes)
 	}
 }
