@@ -23,8 +23,8 @@ import (
 	"unibus.internal/test/team"
 )
 
-// TestAPI calls every route of the API on a live cluster. Each answer must match the
-// document that the node itself serves.
+// TestAPI calls every route of the API on a live cluster. Each response must match the OpenAPI document that
+// the node serves. The check that every route was called cannot run alone.
 func TestAPI(t *testing.T) {
 	t.Parallel()
 	a := newAPIWorld(t, cluster.Options{})
@@ -32,29 +32,29 @@ func TestAPI(t *testing.T) {
 		name string
 		test func(*testing.T)
 	}{
-		{"users", a.users},
-		{"invites", a.invites},
-		{"rooms", a.rooms},
-		{"company accounts", a.accounts},
-		{"hooks", a.hooks},
-		{"forwards", a.forwards},
-		{"requests for access", a.requests},
-		{"keys", a.keys},
-		{"files", a.files},
-		{"rotate", a.rotate},
-		{"audit", a.audit},
-		{"connections", a.connections},
-		{"nodes", a.nodes},
-		{"batch", a.batch},
-		{"pages", a.pages},
-		{"a crowd", a.crowd},
-		{"if-match", a.ifMatch},
-		{"who may", a.whoMay},
-		{"strict requests", a.strictRequests},
-		{"one 401", a.one401},
+		{"user actions take effect", a.testUserActionsTakeEffect},
+		{"invite creates one user", a.testInviteCreatesOneUser},
+		{"room lifecycle", a.testRoomLifecycle},
+		{"single sign on provider", a.testSingleSignOnProvider},
+		{"hook lifecycle", a.testHookLifecycle},
+		{"forwarder cursor is private", a.testForwarderCursorIsPrivate},
+		{"access requests need approval", a.testAccessRequestsNeedApproval},
+		{"epoch needs valid roster", a.testEpochNeedsValidRoster},
+		{"file routes are documented", a.testFileRoutesAreDocumented},
+		{"user rotates own key", a.testUserRotatesOwnKey},
+		{"changes are audited", a.testChangesAreAudited},
+		{"list and kick connections", a.testListAndKickConnections},
+		{"each node lists all nodes", a.testEachNodeListsAllNodes},
+		{"batch checks each request", a.testBatchChecksEachRequest},
+		{"pagination lists each user once", a.testPaginationListsEachUserOnce},
+		{"conflicting changes all apply", a.testConflictingChangesAllApply},
+		{"stale if match is rejected", a.testStaleIfMatchIsRejected},
+		{"member gets forbidden or not found", a.testMemberGetsForbiddenOrNotFound},
+		{"ambiguous requests are rejected", a.testAmbiguousRequestsAreRejected},
+		{"one 401", a.checkUniform401},
 		{"HTTP/2", a.http2},
-		{"limits", a.limits},
-		{"every route was asked", a.complete},
+		{"rate limit is per user", a.testRateLimitIsPerUser},
+		{"every route was called", a.testEveryRouteWasCalled},
 	} {
 		if !t.Run(s.name, s.test) {
 			t.FailNow()
@@ -65,7 +65,7 @@ func TestAPI(t *testing.T) {
 // Many changes that exclude each other all take effect, although they are requested at
 // the same moment. Each write here requires that no other membership of the owner has
 // changed.
-func (a *apiWorld) crowd(t *testing.T) {
+func (a *apiWorld) testConflictingChangesAllApply(t *testing.T) {
 	var asking sync.WaitGroup
 	many := 100
 	if cluster.Full {
@@ -73,7 +73,7 @@ func (a *apiWorld) crowd(t *testing.T) {
 	}
 	for n := range many {
 		asking.Go(func() {
-			body, _ := json.Marshal(dict{"room": fmt.Sprintf("crowd-%d", n), "owner": "bob"})
+			body, _ := json.Marshal(jsonObject{"room": fmt.Sprintf("crowd-%d", n), "owner": "bob"})
 			r, err := a.API(1, a.Admin).Send(t.Context(), team.Request{Method: "POST", Path: "/v1/rooms", Body: body})
 			if err != nil || r.Status != http.StatusCreated {
 				t.Errorf("room %d: %v %v", n, r, err)
@@ -83,14 +83,14 @@ func (a *apiWorld) crowd(t *testing.T) {
 	asking.Wait()
 }
 
-// An admin says who vouches for people. Everybody learns where to sign in, and that a provider
-// which does not answer is no refusal.
-func (a *apiWorld) accounts(t *testing.T) {
-	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "company"})
-	set := func(issuer string, room string) dict {
-		return dict{"sso": dict{
+// An admin configures the OIDC provider. Any client can discover where to sign in, and an unreachable provider
+// is not reported as a denial.
+func (a *apiWorld) testSingleSignOnProvider(t *testing.T) {
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "company"})
+	set := func(issuer string, room string) jsonObject {
+		return jsonObject{"sso": jsonObject{
 			"issuer": issuer, "client": "unibus", "lasts_seconds": 3600, "sign_in_seconds": 7200,
-			"groups": []dict{{"group": "oncall", "rooms": []dict{{"room": room, "role": "reader"}}}},
+			"groups": []jsonObject{{"group": "oncall", "rooms": []jsonObject{{"room": room, "role": "reader"}}}},
 		}}
 	}
 	nobody := fmt.Sprintf("http://127.0.0.1:%d", cluster.FreePort(t))
@@ -109,14 +109,18 @@ func (a *apiWorld) accounts(t *testing.T) {
 	if out.SSO.Issuer != nobody || len(out.SSO.Groups) != 1 || out.SSO.ChangedBy != a.Admin.Key().NKey() {
 		t.Errorf("%+v", out.SSO)
 	}
-	a.As(a.Alice).Want(t, http.StatusServiceUnavailable, "POST", "/v1/enroll", dict{"id_token": "a.b.c"})
-	a.AdminClient.MustChange(t, "PUT", "/v1/sso", dict{"sso": dict{"issuer": "", "client": "", "lasts_seconds": 0, "sign_in_seconds": 0, "groups": []dict{}}})
-	a.As(a.Alice).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", dict{"id_token": "a.b.c"})
+	a.As(a.Alice).Want(t, http.StatusServiceUnavailable, "POST", "/v1/enroll", jsonObject{"id_token": "a.b.c"})
+	a.AdminClient.MustChange(t, "PUT", "/v1/sso",
+		jsonObject{"sso": jsonObject{
+			"issuer": "", "client": "", "lasts_seconds": 0, "sign_in_seconds": 0,
+			"groups": []jsonObject{},
+		}})
+	a.As(a.Alice).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", jsonObject{"id_token": "a.b.c"})
 }
 
 // Every action on a user takes effect and shows in the user's record. A repeated
 // action answers "already".
-func (a *apiWorld) users(t *testing.T) {
+func (a *apiWorld) testUserActionsTakeEffect(t *testing.T) {
 	var out struct{ User bus.UserDetail }
 	a.As(a.Alice).Want(t, 200, "GET", "/v1/me", nil).Decode(t, &out)
 	if me := out.User; me.SignPub != a.Alice.Key() || me.Handle != "alice" || me.Role != bus.Member || me.Rooms == nil {
@@ -124,7 +128,8 @@ func (a *apiWorld) users(t *testing.T) {
 	}
 	a.AdminClient.Want(t, 200, "GET", "/v1/names", nil)
 	a.As(a.Alice).Want(t, http.StatusForbidden, "GET", "/v1/names", nil)
-	again := a.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users", dict{"sign_pub": a.Alice.Key().Hex(), "handle": "other", "role": "admin"})
+	again := a.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users",
+		jsonObject{"sign_pub": a.Alice.Key().Hex(), "handle": "other", "role": "admin"})
 	if !strings.Contains(again.String(), "already registered") {
 		t.Errorf("add again: %s", again)
 	}
@@ -146,16 +151,18 @@ func (a *apiWorld) users(t *testing.T) {
 			t.Errorf("%s: %+v", step.verb, c)
 		}
 		state(step.then)
-		if c := a.AdminClient.MustChange(t, "POST", "/v1/users/"+carol.Key().Hex()+"/"+step.verb, nil); !c.Already || !strings.HasPrefix(c.What, "already_") {
+		if c := a.AdminClient.MustChange(t, "POST", "/v1/users/"+carol.Key().Hex()+"/"+step.verb, nil); !c.Already ||
+			!strings.HasPrefix(c.What, "already_") {
 			t.Errorf("%s again: %+v", step.verb, c)
 		}
 	}
 	a.As(carol).Want(t, http.StatusUnauthorized, "GET", "/v1/me", nil)
 
 	dave := a.Add(t, "dave")
-	a.AdminClient.MustChange(t, "PATCH", "/v1/users/dave", dict{"handle": "david", "role": "admin", "expires_at": time.Now().Add(time.Hour).UTC()})
+	a.AdminClient.MustChange(t, "PATCH", "/v1/users/dave",
+		jsonObject{"handle": "david", "role": "admin", "expires_at": time.Now().Add(time.Hour).UTC()})
 	a.As(dave).Want(t, 200, "GET", "/v1/users", nil)
-	a.AdminClient.MustChange(t, "PATCH", "/v1/users/david", dict{"role": "member", "expires_at": nil})
+	a.AdminClient.MustChange(t, "PATCH", "/v1/users/david", jsonObject{"role": "member", "expires_at": nil})
 	a.AdminClient.Want(t, 200, "GET", "/v1/users/david", nil).Decode(t, &out)
 	if out.User.Role != bus.Member || out.User.ExpiresAt != nil {
 		t.Errorf("david: %+v", out.User)
@@ -178,27 +185,28 @@ func (a *apiWorld) users(t *testing.T) {
 }
 
 // An invite creates one user, with the key that redeems it.
-func (a *apiWorld) invites(t *testing.T) {
-	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "welcome"})
-	invite := func(body dict) (made struct{ Invite bus.InviteCreated }) {
+func (a *apiWorld) testInviteCreatesOneUser(t *testing.T) {
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "welcome"})
+	invite := func(body jsonObject) (made struct{ Invite bus.InviteCreated }) {
 		a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", body).Decode(t, &made)
 		return made
 	}
-	made := invite(dict{"role": "member", "rooms": []dict{{"room": "welcome", "role": "reader"}}, "expires_in_seconds": 3600})
+	made := invite(jsonObject{"role": "member", "rooms": []jsonObject{{"room": "welcome", "role": "reader"}}, "expires_in_seconds": 3600})
 	eve := team.NewPerson(t, "eve")
 	a.As(eve).Want(t, http.StatusUnauthorized, "GET", "/v1/me", nil)
-	a.As(eve).Want(t, http.StatusBadRequest, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": "Eve!"})
-	c := a.As(eve).Want(t, http.StatusCreated, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": "eve"}).Change(t)
+	a.As(eve).Want(t, http.StatusBadRequest, "POST", "/v1/enroll", jsonObject{"token": made.Invite.Token, "handle": "Eve!"})
+	c := a.As(eve).Want(t, http.StatusCreated, "POST", "/v1/enroll", jsonObject{"token": made.Invite.Token, "handle": "eve"}).Change(t)
 	if !c.Verified {
 		t.Errorf("enroll: %+v", c)
 	}
-	if c := a.As(eve).MustChange(t, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": "eve"}); !c.Already {
+	if c := a.As(eve).MustChange(t, "POST", "/v1/enroll", jsonObject{"token": made.Invite.Token, "handle": "eve"}); !c.Already {
 		t.Errorf("enroll again: %+v", c)
 	}
-	a.As(team.NewPerson(t, "late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": "late"})
+	a.As(team.NewPerson(t, "late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll",
+		jsonObject{"token": made.Invite.Token, "handle": "late"})
 	a.As(eve).Want(t, 200, "GET", "/v1/rooms/welcome", nil)
 
-	gone := invite(dict{"role": "member"})
+	gone := invite(jsonObject{"role": "member"})
 	var w struct {
 		Invite  bus.InviteInfo
 		Already bool
@@ -209,7 +217,8 @@ func (a *apiWorld) invites(t *testing.T) {
 			t.Errorf("withdraw: %+v", w)
 		}
 	}
-	a.As(team.NewPerson(t, "late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", dict{"token": gone.Invite.Token, "handle": "late"})
+	a.As(team.NewPerson(t, "late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll",
+		jsonObject{"token": gone.Invite.Token, "handle": "late"})
 	a.AdminClient.Want(t, http.StatusConflict, "DELETE", "/v1/invites/"+made.Invite.ID, nil)
 	a.AdminClient.Want(t, http.StatusNotFound, "DELETE", "/v1/invites/0123456789abcdef", nil)
 	list := a.AdminClient.Want(t, 200, "GET", "/v1/invites", nil)
@@ -219,28 +228,33 @@ func (a *apiWorld) invites(t *testing.T) {
 }
 
 // Rooms can be created, changed and archived, and members can join and leave.
-func (a *apiWorld) rooms(t *testing.T) {
+func (a *apiWorld) testRoomLifecycle(t *testing.T) {
 	alice, bob := a.As(a.Alice), a.As(a.Bob)
-	c := alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "ops", "description": "what happens"}).Change(t)
+	c := alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "ops", "description": "what happens"}).Change(t)
 	if !c.Verified {
 		t.Errorf("create: %+v", c)
 	}
-	alice.Want(t, http.StatusConflict, "POST", "/v1/rooms", dict{"room": "ops"})
+	alice.Want(t, http.StatusConflict, "POST", "/v1/rooms", jsonObject{"room": "ops"})
 	bob.Want(t, http.StatusNotFound, "GET", "/v1/rooms/ops", nil)
 	alice.Want(t, http.StatusConflict, "GET", "/v1/rooms/ops/messages", nil)
 	bob.Want(t, http.StatusNotFound, "GET", "/v1/rooms/ops/messages", nil)
-	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "minutes", "durable": true, "retention": dict{"max_age_seconds": 3600, "max_bytes": 0, "max_messages": 10}})
-	if said, err := team.PublishDurable(a.ConnectNATS(t, 1, a.Alice), "minutes", a.Alice, "x", "", "a password", nil); err != nil || said.Seq != 1 {
+	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms",
+		jsonObject{
+			"room": "minutes", "durable": true,
+			"retention": jsonObject{"max_age_seconds": 3600, "max_bytes": 0, "max_messages": 10},
+		})
+	if said, err := team.PublishDurable(a.ConnectNATS(t, 1, a.Alice), "minutes", a.Alice, "x", "", "a password",
+		nil); err != nil || said.Seq != 1 {
 		t.Fatalf("a message: %+v %v", said, err)
 	}
 	if c := alice.Want(t, http.StatusOK, "DELETE", "/v1/rooms/minutes/messages/1", nil).Change(t); c.GoneBy == nil {
 		t.Errorf("hide: %+v", c)
 	}
 	alice.Want(t, http.StatusOK, "GET", "/v1/rooms/minutes/messages", nil)
-	if c := alice.MustChange(t, "PUT", "/v1/rooms/ops/members/bob", dict{"role": "reader"}); !c.Invited {
+	if c := alice.MustChange(t, "PUT", "/v1/rooms/ops/members/bob", jsonObject{"role": "reader"}); !c.Invited {
 		t.Errorf("add: %+v", c)
 	}
-	if c := alice.MustChange(t, "PUT", "/v1/rooms/ops/members/"+a.Bob.Key().NKey(), dict{"role": "reader"}); !c.Already {
+	if c := alice.MustChange(t, "PUT", "/v1/rooms/ops/members/"+a.Bob.Key().NKey(), jsonObject{"role": "reader"}); !c.Already {
 		t.Errorf("add again: %+v", c)
 	}
 	bob.Want(t, http.StatusNotFound, "GET", "/v1/rooms/ops", nil)
@@ -259,9 +273,9 @@ func (a *apiWorld) rooms(t *testing.T) {
 	if room.Room.Room != "ops" || len(room.Room.Members) != 2 || room.Room.Description != "what happens" {
 		t.Errorf("room: %+v", room)
 	}
-	bob.Want(t, http.StatusForbidden, "PATCH", "/v1/rooms/ops", dict{"description": "mine"})
+	bob.Want(t, http.StatusForbidden, "PATCH", "/v1/rooms/ops", jsonObject{"description": "mine"})
 	bob.Want(t, http.StatusForbidden, "GET", "/v1/rooms/ops/audit", nil)
-	alice.MustChange(t, "PATCH", "/v1/rooms/ops", dict{"description": "what happened"})
+	alice.MustChange(t, "PATCH", "/v1/rooms/ops", jsonObject{"description": "what happened"})
 	bob.MustChange(t, "DELETE", "/v1/rooms/ops/members/bob", nil)
 	if c := bob.MustChange(t, "DELETE", "/v1/rooms/ops/members/bob", nil); !c.Already {
 		t.Errorf("leave again: %+v", c)
@@ -284,7 +298,10 @@ func (a *apiWorld) rooms(t *testing.T) {
 	cluster.WaitFor(t, 10*time.Second, "what was changed in her room", func() error {
 		var p struct{ Records []bus.AuditRecord }
 		alice.Want(t, 200, "GET", "/v1/rooms/ops/audit", nil).Decode(t, &p)
-		if !slices.ContainsFunc(p.Records, func(r bus.AuditRecord) bool { return r.Action == "room.member.remove" && r.User == a.Bob.Key().NKey() }) ||
+		if !slices.ContainsFunc(p.Records, func(r bus.AuditRecord) bool {
+			return r.Action == "room.member.remove" &&
+				r.User == a.Bob.Key().NKey()
+		}) ||
 			slices.ContainsFunc(p.Records, func(r bus.AuditRecord) bool { return r.Room != "ops" || r.From != "" || r.Result != "ok" }) {
 			return fmt.Errorf("%+v", p.Records)
 		}
@@ -294,100 +311,112 @@ func (a *apiWorld) rooms(t *testing.T) {
 	if c := alice.MustChange(t, "DELETE", "/v1/rooms/ops", nil); !c.Already {
 		t.Errorf("archive again: %+v", c)
 	}
-	alice.Want(t, http.StatusConflict, "PUT", "/v1/rooms/ops/members/bob", dict{"role": "reader"})
-	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "given", "owner": "bob"})
-	bob.Want(t, http.StatusForbidden, "POST", "/v1/rooms", dict{"room": "not-mine", "owner": "alice"})
-	// An invitation ends with the right of whoever made it.
-	bob.MustChange(t, "PUT", "/v1/rooms/given/members/alice", dict{"role": "owner"})
+	alice.Want(t, http.StatusConflict, "PUT", "/v1/rooms/ops/members/bob", jsonObject{"role": "reader"})
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "given", "owner": "bob"})
+	bob.Want(t, http.StatusForbidden, "POST", "/v1/rooms", jsonObject{"room": "not-mine", "owner": "alice"})
+	// An invitation is invalidated when its creator loses the right to invite.
+	bob.MustChange(t, "PUT", "/v1/rooms/given/members/alice", jsonObject{"role": "owner"})
 	a.AdminClient.MustChange(t, "DELETE", "/v1/rooms/given/members/bob", nil)
-	if r := alice.Want(t, http.StatusConflict, "POST", "/v1/rooms/given/accept", nil); !strings.Contains(r.String(), "bob, who made it, is no owner of the room any more") {
+	if r := alice.Want(t, http.StatusConflict, "POST", "/v1/rooms/given/accept", nil); !strings.Contains(r.String(),
+		"bob, who made it, is no owner of the room any more") {
 		t.Error(r)
 	}
-	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/given/members/bob", dict{"role": "owner"})
+	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/given/members/bob", jsonObject{"role": "owner"})
 	alice.Want(t, http.StatusConflict, "POST", "/v1/rooms/given/accept", nil) // he did not invite her again
-	bob.MustChange(t, "PUT", "/v1/rooms/given/members/alice", dict{"role": "owner"})
+	bob.MustChange(t, "PUT", "/v1/rooms/given/members/alice", jsonObject{"role": "owner"})
 }
 
 // An owner can create, list, renew and revoke a hook. Its secret is shown when it is
 // created and when it is renewed, and differs each time.
-func (a *apiWorld) hooks(t *testing.T) {
+func (a *apiWorld) testHookLifecycle(t *testing.T) {
 	owner := a.As(a.Alice)
-	owner.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "hooked", "durable": true})
+	owner.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "hooked", "durable": true})
 	var made, renewed bus.HookCreated
-	owner.Want(t, http.StatusCreated, "POST", "/v1/rooms/hooked/hooks", dict{"name": "cron", "expires_in_seconds": 3600}).Decode(t, &made)
-	owner.Want(t, http.StatusOK, "POST", "/v1/rooms/hooked/hooks/cron/renew", dict{}).Decode(t, &renewed)
-	if made.Secret == renewed.Secret || len(made.Secret) != 36 || !renewed.Change.Verified || !strings.HasPrefix(string(made.Hook.Handle), "hook-") {
+	owner.Want(t, http.StatusCreated, "POST", "/v1/rooms/hooked/hooks",
+		jsonObject{"name": "cron", "expires_in_seconds": 3600}).Decode(t, &made)
+	owner.Want(t, http.StatusOK, "POST", "/v1/rooms/hooked/hooks/cron/renew", jsonObject{}).Decode(t, &renewed)
+	if made.Secret == renewed.Secret || len(made.Secret) != 36 || !renewed.Change.Verified ||
+		!strings.HasPrefix(string(made.Hook.Handle), "hook-") {
 		t.Errorf("%+v, then %+v", made, renewed)
 	}
 	listed := owner.Want(t, http.StatusOK, "GET", "/v1/hooks", nil)
 	var out struct{ Hooks []bus.HookInfo }
 	listed.Decode(t, &out)
-	if len(out.Hooks) != 1 || len(out.Hooks[0].Secrets) != 2 || out.Hooks[0].ExpiresAt == nil || bytes.Contains(listed.Body, []byte(bus.HookPrefix)) {
+	if len(out.Hooks) != 1 || len(out.Hooks[0].Secrets) != 2 || out.Hooks[0].ExpiresAt == nil ||
+		bytes.Contains(listed.Body, []byte(bus.HookPrefix)) {
 		t.Errorf("listed: %s", listed)
 	}
-	if owner.MustChange(t, "DELETE", "/v1/rooms/hooked/hooks/cron", nil); !owner.MustChange(t, "DELETE", "/v1/rooms/hooked/hooks/cron", nil).Already {
+	if owner.MustChange(t, "DELETE", "/v1/rooms/hooked/hooks/cron", nil); !owner.MustChange(t, "DELETE",
+		"/v1/rooms/hooked/hooks/cron", nil).Already {
 		t.Error("a hook is revoked twice")
 	}
 }
 
-// The machines of a user share a forward by a compare-and-set. It has the user's own key, so
-// nobody else can change it, and there is no second way to a place for a room that stores
-// nothing.
-func (a *apiWorld) forwards(t *testing.T) {
+// The workers of one user share a forwarder's record by compare-and-set. The record is keyed by the user, so
+// no other user can change it. A room that stores nothing cannot have a cursor.
+func (a *apiWorld) testForwarderCursorIsPrivate(t *testing.T) {
 	alice, bob := a.As(a.Alice), a.As(a.Bob)
-	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "forwarded", "durable": true})
-	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/forwarded/members/bob", dict{"role": "reader"})
+	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "forwarded", "durable": true})
+	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/forwarded/members/bob", jsonObject{"role": "reader"})
 	const path = "/v1/rooms/forwarded/forwards/call"
 	type answer struct {
 		Forward bus.ForwardInfo
 		Now     time.Time
 	}
 	var none, first, second, own answer
-	if alice.Want(t, http.StatusOK, "GET", path, nil).Decode(t, &none); none.Forward.Revision != 0 || time.Since(none.Now).Abs() > time.Minute {
+	if alice.Want(t, http.StatusOK, "GET", path, nil).Decode(t, &none); none.Forward.Revision != 0 ||
+		time.Since(none.Now).Abs() > time.Minute {
 		t.Errorf("before it begins: %+v", none)
 	}
 	since := time.Now().UTC()
-	alice.Want(t, http.StatusOK, "PUT", path, dict{"next": 1, "since": since, "holder": "a/1"}).Decode(t, &first) // an empty room
-	alice.Want(t, http.StatusConflict, "PUT", path, dict{"next": 1, "since": since, "holder": "b/1"})
-	alice.Want(t, http.StatusOK, "PUT", path, dict{"next": 2, "since": since, "holder": "a/1", "at": since, "stuck": since, "why": "404", "revision": first.Forward.Revision}).Decode(t, &second)
-	alice.Want(t, http.StatusConflict, "PUT", path, dict{"next": 3, "since": since, "holder": "b/1", "revision": first.Forward.Revision})
+	alice.Want(t, http.StatusOK, "PUT", path, jsonObject{"next": 1, "since": since, "holder": "a/1"}).Decode(t, &first) // an empty room
+	alice.Want(t, http.StatusConflict, "PUT", path, jsonObject{"next": 1, "since": since, "holder": "b/1"})
+	alice.Want(t, http.StatusOK, "PUT", path,
+		jsonObject{
+			"next": 2, "since": since, "holder": "a/1", "at": since, "stuck": since, "why": "404",
+			"revision": first.Forward.Revision,
+		}).Decode(t, &second)
+	alice.Want(t, http.StatusConflict, "PUT", path,
+		jsonObject{"next": 3, "since": since, "holder": "b/1", "revision": first.Forward.Revision})
 	if bob.Want(t, http.StatusOK, "GET", path, nil).Decode(t, &own); own.Forward.Revision != 0 {
 		t.Errorf("bob has alice's: %+v", own)
 	}
 	var list struct{ Forwards []bus.ForwardInfo }
 	bob.Want(t, http.StatusOK, "GET", "/v1/forwards?room=forwarded", nil).Decode(t, &list)
-	if len(list.Forwards) != 1 || list.Forwards[0].Handle != "alice" || list.Forwards[0].Is != "stuck" || list.Forwards[0].Next != 2 || list.Forwards[0].Why != "404" {
+	if len(list.Forwards) != 1 || list.Forwards[0].Handle != "alice" || list.Forwards[0].Is != "stuck" ||
+		list.Forwards[0].Next != 2 || list.Forwards[0].Why != "404" {
 		t.Errorf("listed: %+v", list)
 	}
 	for n := range bus.ForwardsPerUser {
-		bob.Want(t, http.StatusOK, "PUT", fmt.Sprintf("/v1/rooms/forwarded/forwards/n%d", n), dict{"next": 1, "since": since})
+		bob.Want(t, http.StatusOK, "PUT", fmt.Sprintf("/v1/rooms/forwarded/forwards/n%d", n), jsonObject{"next": 1, "since": since})
 	}
-	if r := bob.Want(t, http.StatusForbidden, "PUT", "/v1/rooms/forwarded/forwards/more", dict{"next": 1, "since": since}); !strings.Contains(r.String(), "at most 200 forwards, and a user 20") {
+	if r := bob.Want(t, http.StatusForbidden, "PUT", "/v1/rooms/forwarded/forwards/more",
+		jsonObject{"next": 1, "since": since}); !strings.Contains(r.String(), "at most 200 forwards, and a user 20") {
 		t.Error(r)
 	}
-	alice.Want(t, http.StatusOK, "PUT", path, dict{"next": 2, "since": since, "ended": true, "revision": second.Forward.Revision})
+	alice.Want(t, http.StatusOK, "PUT", path, jsonObject{"next": 2, "since": since, "ended": true, "revision": second.Forward.Revision})
 	alice.Want(t, http.StatusOK, "GET", "/v1/forwards?room=forwarded", nil).Decode(t, &list)
 	if len(list.Forwards) != bus.ForwardsPerUser {
 		t.Errorf("%d are left", len(list.Forwards))
 	}
-	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "forgets"})
-	a.AdminClient.Want(t, http.StatusConflict, "PUT", "/v1/rooms/forgets/forwards/call", dict{"next": 1, "since": since})
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "forgets"})
+	a.AdminClient.Want(t, http.StatusConflict, "PUT", "/v1/rooms/forgets/forwards/call", jsonObject{"next": 1, "since": since})
 }
 
-// Whoever asks for access learns nothing about the room, and is in it when an owner answers. They
-// get no more than they have asked for, and cannot answer themselves, except as a member of a
-// room that this one trusts.
-func (a *apiWorld) requests(t *testing.T) {
+// A user who requests access learns nothing about the room, and becomes a member when an owner approves. The
+// user gets no more than requested, and can self-approve only as a member of a room that this room trusts.
+func (a *apiWorld) testAccessRequestsNeedApproval(t *testing.T) {
 	alice, carl := a.As(a.Alice), a.Add(t, "carl")
 	asks := a.As(carl)
-	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "restored"})
-	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "on-call"})
+	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "restored"})
+	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "on-call"})
 	ask := func(room string) string {
 		t.Helper()
-		c := asks.MustChange(t, "POST", "/v1/requests", dict{"room": room, "role": "writer", "seconds": 7200, "why": "restore db1"})
+		c := asks.MustChange(t, "POST", "/v1/requests", jsonObject{"room": room, "role": "writer", "seconds": 7200, "why": "restore db1"})
 		return strings.ReplaceAll(c.What, room, "ROOM")
 	}
-	if there, nowhere := ask("restored"), ask("nothing"); there != nowhere || there != "asked to be writer of room ROOM for 2h, once an owner agrees" {
+	if there, nowhere := ask("restored"), ask("nothing"); there != nowhere ||
+		there != "asked to be writer of room ROOM for 2h, once an owner agrees" {
 		t.Errorf("%q, and for no room %q", there, nowhere)
 	}
 	list := func(c *openapi.Client) []bus.AccessRequestInfo {
@@ -396,16 +425,18 @@ func (a *apiWorld) requests(t *testing.T) {
 		c.Want(t, http.StatusOK, "GET", "/v1/requests", nil).Decode(t, &out)
 		return slices.DeleteFunc(out.Requests, func(r bus.AccessRequestInfo) bool { return r.Handle != "carl" })
 	}
-	if mine, hers := list(asks), list(alice); len(mine) != 0 || len(hers) != 1 || hers[0].Why != "restore db1" || hers[0].Room != "restored" {
+	if mine, hers := list(asks), list(alice); len(mine) != 0 || len(hers) != 1 || hers[0].Why != "restore db1" ||
+		hers[0].Room != "restored" {
 		t.Errorf("carl sees %+v, alice %+v", mine, hers)
 	}
 	const own = "/v1/rooms/restored/members/carl"
 	late, soon := time.Now().Add(99*time.Hour).UTC(), time.Now().Add(time.Hour).UTC().Truncate(time.Millisecond)
-	asks.Want(t, http.StatusNotFound, "PUT", own, dict{"role": "writer", "expires_at": soon, "asked": true})
-	alice.Want(t, http.StatusBadRequest, "PUT", own, dict{"role": "writer", "asked": true})
-	alice.Want(t, http.StatusConflict, "PUT", own, dict{"role": "owner", "expires_at": soon, "asked": true})
-	alice.Want(t, http.StatusNotFound, "PUT", "/v1/rooms/on-call/members/carl", dict{"role": "writer", "expires_at": soon, "asked": true})
-	if c := alice.MustChange(t, "PUT", own, dict{"role": "writer", "expires_at": late, "asked": true}); c.Invited {
+	asks.Want(t, http.StatusNotFound, "PUT", own, jsonObject{"role": "writer", "expires_at": soon, "asked": true})
+	alice.Want(t, http.StatusBadRequest, "PUT", own, jsonObject{"role": "writer", "asked": true})
+	alice.Want(t, http.StatusConflict, "PUT", own, jsonObject{"role": "owner", "expires_at": soon, "asked": true})
+	alice.Want(t, http.StatusNotFound, "PUT", "/v1/rooms/on-call/members/carl",
+		jsonObject{"role": "writer", "expires_at": soon, "asked": true})
+	if c := alice.MustChange(t, "PUT", own, jsonObject{"role": "writer", "expires_at": late, "asked": true}); c.Invited {
 		t.Errorf("somebody who has asked is only invited: %+v", c)
 	}
 	end := func(room string) *time.Time {
@@ -423,12 +454,12 @@ func (a *apiWorld) requests(t *testing.T) {
 		t.Errorf("two hours end at %v", at)
 	}
 	alice.MustChange(t, "DELETE", own, nil)
-	alice.Want(t, http.StatusNotFound, "PUT", own, dict{"role": "writer", "expires_at": soon, "asked": true}) // one answer for one request
+	alice.Want(t, http.StatusNotFound, "PUT", own, jsonObject{"role": "writer", "expires_at": soon, "asked": true}) // one answer for one request
 
-	alice.Want(t, http.StatusNotFound, "PATCH", "/v1/rooms/restored", dict{"grant_to": "nothing"})
-	alice.MustChange(t, "PATCH", "/v1/rooms/restored", dict{"grant_to": "on-call"})
+	alice.Want(t, http.StatusNotFound, "PATCH", "/v1/rooms/restored", jsonObject{"grant_to": "nothing"})
+	alice.MustChange(t, "PATCH", "/v1/rooms/restored", jsonObject{"grant_to": "on-call"})
 	ask("restored") // too early; he asks again when he is on call
-	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/on-call/members/carl", dict{"role": "reader", "expires_at": soon})
+	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/on-call/members/carl", jsonObject{"role": "reader", "expires_at": soon})
 	if what := ask("restored"); !strings.HasPrefix(what, "carl is writer until ") {
 		t.Errorf("a member of the other room: %q", what)
 	}
@@ -451,26 +482,28 @@ func (a *apiWorld) requests(t *testing.T) {
 	asks.MustChange(t, "DELETE", "/v1/rooms/nothing/requests/carl", nil)
 	alice.MustChange(t, "DELETE", "/v1/rooms/restored/requests/carl", nil)
 	ask("a")
-	if r := asks.Want(t, http.StatusConflict, "POST", "/v1/requests", dict{"room": "restored", "role": "writer", "seconds": 60}); !strings.Contains(r.String(), "5 times within 12 hours") {
+	if r := asks.Want(t, http.StatusConflict, "POST", "/v1/requests",
+		jsonObject{"room": "restored", "role": "writer", "seconds": 60}); !strings.Contains(r.String(),
+		"5 times within 12 hours") {
 		t.Error(r)
 	}
 }
 
 // Users can replace their own key. The replacement is completed, although the old key
 // becomes invalid before its last step.
-func (a *apiWorld) rotate(t *testing.T) {
+func (a *apiWorld) testUserRotatesOwnKey(t *testing.T) {
 	old := a.Add(t, "frank")
-	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/welcome/members/frank", dict{"role": "writer"})
+	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/welcome/members/frank", jsonObject{"role": "writer"})
 	next := team.NewPerson(t, "frank")
-	a.As(a.Alice).Want(t, http.StatusForbidden, "POST", "/v1/users/frank/rotate", dict{"sign_pub": next.Key().NKey()})
-	a.As(old).MustChange(t, "POST", "/v1/users/frank/rotate", dict{"sign_pub": next.Key().NKey()})
+	a.As(a.Alice).Want(t, http.StatusForbidden, "POST", "/v1/users/frank/rotate", jsonObject{"sign_pub": next.Key().NKey()})
+	a.As(old).MustChange(t, "POST", "/v1/users/frank/rotate", jsonObject{"sign_pub": next.Key().NKey()})
 	a.As(old).Want(t, http.StatusUnauthorized, "GET", "/v1/me", nil)
 	var out struct{ User bus.UserDetail }
 	a.As(next).Want(t, 200, "GET", "/v1/me", nil).Decode(t, &out)
 	if me := out.User; me.Handle != "frank" || len(me.Rooms) != 1 || me.Rooms[0].Role != bus.Writer {
 		t.Errorf("after the rotation: %+v", me)
 	}
-	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/welcome/members/frank", dict{"role": "reader"})
+	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/welcome/members/frank", jsonObject{"role": "reader"})
 	cluster.WaitFor(t, 10*time.Second, "what was done to both keys of frank", func() error {
 		var p struct{ Records []bus.AuditRecord }
 		a.AdminClient.Want(t, 200, "GET", "/v1/audit?user=frank&action=room.member.set&result=ok", nil).Decode(t, &p)
@@ -485,9 +518,9 @@ func (a *apiWorld) rotate(t *testing.T) {
 	})
 }
 
-// The audit has an attempt and an outcome for each change, and a denial for each
+// The testChangesAreAudited has an attempt and an outcome for each change, and a denial for each
 // refused request of a known user. It contains no secrets.
-func (a *apiWorld) audit(t *testing.T) {
+func (a *apiWorld) testChangesAreAudited(t *testing.T) {
 	type page struct {
 		Records []bus.AuditRecord
 		Next    string
@@ -542,7 +575,7 @@ func (a *apiWorld) audit(t *testing.T) {
 }
 
 // Each node knows the state of all nodes.
-func (a *apiWorld) nodes(t *testing.T) {
+func (a *apiWorld) testEachNodeListsAllNodes(t *testing.T) {
 	cluster.WaitFor(t, 15*time.Second, "the measures of all nodes", func() error {
 		var c bus.Cluster
 		a.AdminClient.Want(t, 200, "GET", "/v1/cluster", nil).Decode(t, &c)
@@ -563,9 +596,9 @@ func (a *apiWorld) nodes(t *testing.T) {
 	})
 }
 
-// The pages of a list contain every user exactly once, even if users are added
+// The testPaginationListsEachUserOnce of a list contain every user exactly once, even if users are added
 // meanwhile.
-func (a *apiWorld) pages(t *testing.T) {
+func (a *apiWorld) testPaginationListsEachUserOnce(t *testing.T) {
 	var whole, page struct {
 		Users []bus.UserInfo
 		Next  string
@@ -602,7 +635,7 @@ func (a *apiWorld) pages(t *testing.T) {
 }
 
 // A change with If-Match is refused if the record has changed since it was read.
-func (a *apiWorld) ifMatch(t *testing.T) {
+func (a *apiWorld) testStaleIfMatchIsRejected(t *testing.T) {
 	for _, path := range []string{"/v1/users/bob", "/v1/rooms/given"} {
 		body := []byte(`{"role":"member"}`)
 		if strings.Contains(path, "rooms") {
@@ -613,7 +646,8 @@ func (a *apiWorld) ifMatch(t *testing.T) {
 			tag  string
 			want int
 		}{{tag, 200}, {tag, 409}, {"*", 200}, {"W/" + tag, 400}, {"2", 400}, {`"99999999999999999999"`, 400}} {
-			r, err := a.AdminClient.Send(t.Context(), team.Request{Method: "PATCH", Path: path, Body: body, Header: http.Header{"If-Match": {step.tag}}})
+			r, err := a.AdminClient.Send(t.Context(),
+				team.Request{Method: "PATCH", Path: path, Body: body, Header: http.Header{"If-Match": {step.tag}}})
 			if err != nil || r.Status != step.want {
 				t.Errorf("PATCH %s with If-Match %s: %v %v, want %d", path, step.tag, r, err, step.want)
 			}
@@ -623,7 +657,7 @@ func (a *apiWorld) ifMatch(t *testing.T) {
 
 // A member gets 403 for the actions of admins. For a room that they are not in, they
 // get 404, worded as for a room that does not exist.
-func (a *apiWorld) whoMay(t *testing.T) {
+func (a *apiWorld) testMemberGetsForbiddenOrNotFound(t *testing.T) {
 	bob := a.As(a.Bob)
 	for _, q := range []struct {
 		method, path string
@@ -631,22 +665,22 @@ func (a *apiWorld) whoMay(t *testing.T) {
 		want         int
 	}{
 		{"GET", "/v1/users", nil, 403},
-		{"POST", "/v1/users", dict{"sign_pub": team.NewPerson(t, "x").Key().Hex(), "handle": "x", "role": "member"}, 403},
-		{"PATCH", "/v1/users/bob", dict{"role": "admin"}, 403},
+		{"POST", "/v1/users", jsonObject{"sign_pub": team.NewPerson(t, "x").Key().Hex(), "handle": "x", "role": "member"}, 403},
+		{"PATCH", "/v1/users/bob", jsonObject{"role": "admin"}, 403},
 		{"POST", "/v1/users/alice/revoke", nil, 403},
 		{"POST", "/v1/users/nobody/revoke", nil, 403},
 		{"POST", "/v1/users/alice/suspend", nil, 403},
 		{"POST", "/v1/users/alice/resume", nil, 403},
 		{"GET", "/v1/users/alice/access", nil, 403},
-		{"POST", "/v1/invites", dict{"role": "admin"}, 403},
+		{"POST", "/v1/invites", jsonObject{"role": "admin"}, 403},
 		{"GET", "/v1/invites", nil, 403},
 		{"DELETE", "/v1/invites/0123456789abcdef", nil, 403},
 		{"GET", "/v1/rooms?all=true", nil, 403},
 		{"GET", "/v1/rooms/welcome", nil, 404},
-		{"PATCH", "/v1/rooms/welcome", dict{"description": ""}, 404},
+		{"PATCH", "/v1/rooms/welcome", jsonObject{"description": ""}, 404},
 		{"DELETE", "/v1/rooms/welcome", nil, 404},
 		{"GET", "/v1/rooms/welcome/members", nil, 404},
-		{"PUT", "/v1/rooms/welcome/members/bob", dict{"role": "owner"}, 404},
+		{"PUT", "/v1/rooms/welcome/members/bob", jsonObject{"role": "owner"}, 404},
 		{"DELETE", "/v1/rooms/welcome/members/bob", nil, 404},
 		{"DELETE", "/v1/rooms/welcome/members/eve", nil, 404},
 		{"GET", "/v1/rooms/welcome/audit", nil, 404},
@@ -680,7 +714,7 @@ func (a *apiWorld) whoMay(t *testing.T) {
 }
 
 // An ambiguous or invalid request is refused, and the answer does not repeat its text.
-func (a *apiWorld) strictRequests(t *testing.T) {
+func (a *apiWorld) testAmbiguousRequestsAreRejected(t *testing.T) {
 	const canary = "SUACANARYCANARY"
 	hex := team.NewPerson(t, "x").Key().Hex()
 	user := func(rest string) string { return `{"sign_pub":"` + hex + `","handle":"x","role":"member"` + rest }
@@ -712,20 +746,22 @@ func (a *apiWorld) strictRequests(t *testing.T) {
 			t.Errorf("%s: %v %v", name, r, err)
 		}
 	}
-	if r := a.AdminClient.Do(t, "POST", "/v1/users/bob/suspend", dict{}); r.Status != http.StatusBadRequest {
+	if r := a.AdminClient.Do(t, "POST", "/v1/users/bob/suspend", jsonObject{}); r.Status != http.StatusBadRequest {
 		t.Errorf("a body where none belongs: %s", r)
 	}
 	r := a.AdminClient.Do(t, "PUT", "/v1/users", nil)
-	if allow := slices.Sorted(slices.Values(r.Header.Values("Allow"))); r.Status != http.StatusMethodNotAllowed || !slices.Equal(allow, []string{"GET", "POST"}) {
+	if allow := slices.Sorted(slices.Values(r.Header.Values("Allow"))); r.Status != http.StatusMethodNotAllowed ||
+		!slices.Equal(allow, []string{"GET", "POST"}) {
 		t.Errorf("PUT /v1/users: %s, Allow %v", r, allow)
 	}
 	a.AdminClient.Want(t, http.StatusNotFound, "GET", "/v1/nothing", nil)
 }
 
 // Every request without valid credentials gets the same 401.
-func (a *apiWorld) one401(t *testing.T) {
+func (a *apiWorld) checkUniform401(t *testing.T) {
 	carol := team.NewPerson(t, "revoked")
-	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/users", dict{"sign_pub": carol.Key().NKey(), "handle": "revoked", "role": "member"})
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/users",
+		jsonObject{"sign_pub": carol.Key().NKey(), "handle": "revoked", "role": "member"})
 	a.AdminClient.MustChange(t, "POST", "/v1/users/revoked/revoke", nil)
 	suspended := a.Add(t, "suspended")
 	a.AdminClient.MustChange(t, "POST", "/v1/users/suspended/suspend", nil)
@@ -802,23 +838,23 @@ func (a *apiWorld) one401(t *testing.T) {
 func (a *apiWorld) http2(t *testing.T) {
 	c := a.API(1, a.Bob)
 	transport := &http.Transport{TLSClientConfig: a.TLSConfig.Clone(), ForceAttemptHTTP2: true}
-	c.HTTP = &http.Client{Transport: protocol{t, transport, 2}, Timeout: 10 * time.Second}
+	c.HTTP = &http.Client{Transport: httpVersionChecker{t, transport, 2}, Timeout: 10 * time.Second}
 	t.Cleanup(transport.CloseIdleConnections)
 	c.Want(t, 200, "GET", "/v1/rooms?limit=5", nil)
-	c.Want(t, http.StatusForbidden, "POST", "/v1/invites", dict{"role": "admin"})
+	c.Want(t, http.StatusForbidden, "POST", "/v1/invites", jsonObject{"role": "admin"})
 	other := a.API(1, team.NewPerson(t, "nobody"))
 	other.HTTP = c.HTTP
 	other.Want(t, http.StatusUnauthorized, "GET", "/v1/rooms", nil)
 }
 
-// protocol fails the test if an answer comes over another major version of HTTP.
-type protocol struct {
+// httpVersionChecker fails the test if an answer comes over another major version of HTTP.
+type httpVersionChecker struct {
 	t     *testing.T
 	next  http.RoundTripper
 	major int
 }
 
-func (p protocol) RoundTrip(r *http.Request) (*http.Response, error) {
+func (p httpVersionChecker) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp, err := p.next.RoundTrip(r)
 	if err == nil && resp.ProtoMajor != p.major {
 		p.t.Errorf("answered over %s", resp.Proto)
@@ -828,7 +864,7 @@ func (p protocol) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // A user who sends too many requests gets 429, and other users do not. The audit has
 // the client address that a trusted proxy adds, not one that the client made up.
-func (a *apiWorld) limits(t *testing.T) {
+func (a *apiWorld) testRateLimitIsPerUser(t *testing.T) {
 	a.SetEnv(3, cluster.Membership, "UNIBUS_RATE_KEY", "0.5:3")
 	a.SetEnv(3, cluster.Membership, "UNIBUS_TRUSTED_PROXIES", "127.0.0.1")
 	a.Term(3, cluster.Membership)
@@ -851,10 +887,10 @@ func (a *apiWorld) limits(t *testing.T) {
 	}
 	// Users can repeat their invite, and have the same limit then.
 	var made struct{ Invite bus.InviteCreated }
-	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member", "handle": "again"}).Decode(t, &made)
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", jsonObject{"role": "member", "handle": "again"}).Decode(t, &made)
 	again := a.API(3, team.NewPerson(t, "again"))
 	for _, status := range []int{http.StatusCreated, http.StatusOK, http.StatusOK, http.StatusTooManyRequests} {
-		r = again.Want(t, status, "POST", "/v1/enroll", dict{"token": made.Invite.Token})
+		r = again.Want(t, status, "POST", "/v1/enroll", jsonObject{"token": made.Invite.Token})
 	}
 	if r.Header.Get("Retry-After") != "20" {
 		t.Errorf("429 to an invite: %s %v", r, r.Header)
@@ -866,7 +902,10 @@ func (a *apiWorld) limits(t *testing.T) {
 	var p struct{ Records []bus.AuditRecord }
 	cluster.WaitFor(t, 10*time.Second, "the forwarded address in the audit", func() error {
 		a.AdminClient.Want(t, 200, "GET", "/v1/audit?kind=denial&action=user.*&actor=bob&limit=500", nil).Decode(t, &p)
-		if !slices.ContainsFunc(p.Records, func(r bus.AuditRecord) bool { return r.From == "198.18.7.7" && r.Instance == "membership-n3" }) {
+		if !slices.ContainsFunc(p.Records, func(r bus.AuditRecord) bool {
+			return r.From == "198.18.7.7" &&
+				r.Instance == "membership-n3"
+		}) {
 			return fmt.Errorf("records %+v", p.Records)
 		}
 		return nil
@@ -892,11 +931,11 @@ func (a *apiWorld) putFile(t *testing.T, p *team.Person, path string, data []byt
 }
 
 // Every answer of the routes for files is documented. TestBlobs tests their effects.
-func (a *apiWorld) files(t *testing.T) {
+func (a *apiWorld) testFileRoutesAreDocumented(t *testing.T) {
 	alice, bob := a.As(a.Alice), a.As(a.Bob)
-	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "files"})
-	bob.MustChange(t, "PUT", "/v1/me/consent", dict{"users": []string{"alice"}, "rooms": []string{}})
-	if c := alice.MustChange(t, "PUT", "/v1/rooms/files/members/bob", dict{"role": "reader"}); c.Invited {
+	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "files"})
+	bob.MustChange(t, "PUT", "/v1/me/consent", jsonObject{"users": []string{"alice"}, "rooms": []string{}})
+	if c := alice.MustChange(t, "PUT", "/v1/rooms/files/members/bob", jsonObject{"role": "reader"}); c.Invited {
 		t.Errorf("bob is asked about a room of alice's: %+v", c)
 	}
 	const path = "/v1/rooms/files/blobs/a%20file.txt"
@@ -937,7 +976,7 @@ func (a *apiWorld) files(t *testing.T) {
 }
 
 // Each documented route has succeeded at least once in the tests above.
-func (a *apiWorld) complete(t *testing.T) {
+func (a *apiWorld) testEveryRouteWasCalled(t *testing.T) {
 	for path, item := range a.Doc.Raw["paths"].(map[string]any) {
 		for method, op := range item.(map[string]any) {
 			id := op.(map[string]any)["operationId"].(string)

@@ -35,31 +35,33 @@ import (
 func TestAudit(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
-	a := &auditors{world: w, signer: team.NewPerson(t, "signer")}
-	t.Run("connects are on record", a.connects)
-	t.Run("a lost answer makes no second block", a.lostAnswers)
+	a := &auditWorld{world: w, signer: team.NewPerson(t, "signer")}
+	t.Run("logins are recorded", a.testLoginsAreRecorded)
+	t.Run("late ack duplicates no block", a.testLateAckDuplicatesNoBlock)
 	t.Run("a killed server loses and doubles nothing", func(t *testing.T) {
-		a.survive(t, "kill", 500, func(c *cluster.Cluster, node int) { c.Kill(node, cluster.NATS) }, func(c *cluster.Cluster, node int) { c.StartNode(node, cluster.NATS) })
+		a.checkSurvivesLeaderFault(t, "kill", 500, func(c *cluster.Cluster, node int) { c.Kill(node, cluster.NATS) },
+			func(c *cluster.Cluster, node int) { c.StartNode(node, cluster.NATS) })
 	})
 	t.Run("a paused server loses and doubles nothing", func(t *testing.T) {
-		a.survive(t, "pause", 200, func(c *cluster.Cluster, node int) { c.Pause(node, cluster.NATS) }, func(c *cluster.Cluster, node int) { c.Resume(node, cluster.NATS) })
+		a.checkSurvivesLeaderFault(t, "pause", 200, func(c *cluster.Cluster, node int) { c.Pause(node, cluster.NATS) },
+			func(c *cluster.Cluster, node int) { c.Resume(node, cluster.NATS) })
 	})
-	t.Run("a file proves itself", a.export)
-	t.Run("whoever rewrites it is found", a.rewrite)
+	t.Run("export resumes and verifies", a.testExportResumesAndVerifies)
+	t.Run("tampering is detected", a.testTamperingIsDetected)
 }
 
-// auditors is a world whose tests write to the audit themselves.
-type auditors struct {
+// auditWorld is a world whose tests write to the audit themselves.
+type auditWorld struct {
 	*world
 	signer *team.Person // signs the checkpoints
 }
 
-func (a *auditors) link(t *testing.T) *nats.Conn {
+func (a *auditWorld) connectOps(t *testing.T) *nats.Conn {
 	t.Helper()
-	return a.linkTo(t, a.URLs(a.NATSURL))
+	return a.connectOpsTo(t, a.URLs(a.NATSURL))
 }
 
-func (a *auditors) linkTo(t *testing.T, url string) *nats.Conn {
+func (a *auditWorld) connectOpsTo(t *testing.T, url string) *nats.Conn {
 	t.Helper()
 	nc, err := sys.Connect(sys.Link{
 		URL: url, SeedFile: a.Seed("ops"), CAFile: a.CA(), Name: "test-audit", Inbox: "_INBOX_ops", Timeout: 2 * time.Second,
@@ -77,13 +79,13 @@ func (a *auditors) linkTo(t *testing.T, url string) *nats.Conn {
 	return nc
 }
 
-// open starts a writer. stop ends it as a graceful stop does, and waits for its end.
-func (a *auditors) open(t *testing.T, instance string, signer audit.Signer) (w *audit.Writer, stop func()) {
+// startWriter starts a writer. stop ends it as a graceful stop does, and waits for its end.
+func (a *auditWorld) startWriter(t *testing.T, instance string, signer audit.Signer) (w *audit.Writer, stop func()) {
 	t.Helper()
-	return a.openOn(t, a.link(t), instance, signer)
+	return a.startWriterOn(t, a.connectOps(t), instance, signer)
 }
 
-func (a *auditors) openOn(t *testing.T, nc *nats.Conn, instance string, signer audit.Signer) (w *audit.Writer, stop func()) {
+func (a *auditWorld) startWriterOn(t *testing.T, nc *nats.Conn, instance string, signer audit.Signer) (w *audit.Writer, stop func()) {
 	t.Helper()
 	w = audit.NewWriter(audit.Config{
 		Conn: nc, Instance: instance, Signer: signer, Every: 500 * time.Millisecond,
@@ -98,8 +100,8 @@ func (a *auditors) openOn(t *testing.T, nc *nats.Conn, instance string, signer a
 	return w, stop
 }
 
-// all returns the records of every page of a query.
-func (a *auditors) all(t *testing.T, q bus.AuditQuery) (out []bus.AuditRecord) {
+// queryAll returns the records of every page of a query.
+func (a *auditWorld) queryAll(t *testing.T, q bus.AuditQuery) (out []bus.AuditRecord) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -119,8 +121,8 @@ func (a *auditors) all(t *testing.T, q bus.AuditQuery) (out []bus.AuditRecord) {
 	}
 }
 
-// backwards checks that the pages of the newest entries have all of them, without a gap.
-func (a *auditors) backwards(t *testing.T, q bus.AuditQuery, want []bus.AuditRecord) {
+// checkReversePaging checks that the pages of the newest entries have all of them, without a gap.
+func (a *auditWorld) checkReversePaging(t *testing.T, q bus.AuditQuery, want []bus.AuditRecord) {
 	t.Helper()
 	for q.Newest, q.Limit = true, 3; ; {
 		page, next, err := audit.Read(t.Context(), a.Ops(), q, nil)
@@ -140,7 +142,7 @@ func (a *auditors) backwards(t *testing.T, q bus.AuditQuery, want []bus.AuditRec
 	}
 }
 
-func (a *auditors) verify(t *testing.T) bus.AuditReport {
+func (a *auditWorld) verify(t *testing.T) bus.AuditReport {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -154,9 +156,9 @@ func (a *auditors) verify(t *testing.T) bus.AuditReport {
 // audit export goes on where it stopped: after kill -9 in the middle of a line, after Ctrl-C, and
 // when the file was rotated away. The files have each entry once, and prove it without the
 // cluster.
-func (a *auditors) export(t *testing.T) {
+func (a *auditWorld) testExportResumesAndVerifies(t *testing.T) {
 	file, as := filepath.Join(t.TempDir(), "audit.jsonl"), map[string]string{"UNIBUS_IDENTITY": a.Admin.SeedFile(t)}
-	w, stop := a.open(t, "unibusctl-export", a.signer.Pair)
+	w, stop := a.startWriter(t, "unibusctl-export", a.signer.Pair)
 	written := func(what string) func() error {
 		return func() error {
 			text, err := os.ReadFile(file) //nolint:gosec // of this test
@@ -179,7 +181,7 @@ func (a *auditors) export(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	recordFor(t, w, "export.first", "r1")
+	recordWithRetry(t, w, "export.first", "r1")
 	running := start()
 	cluster.WaitFor(t, time.Minute, "the first entries in the file", written("export.first"))
 	_ = running.Process.Kill()
@@ -193,15 +195,15 @@ func (a *auditors) export(t *testing.T) {
 		t.Fatal(err)
 	}
 	rotate(".3")
-	recordFor(t, w, "export.second", "r2")
+	recordWithRetry(t, w, "export.second", "r2")
 	if r := a.CLIEnvironment(as, nil, "audit", "export", "--once", file); r.Code != 0 || written("export.second")() != nil {
 		t.Fatalf("exit %d: %s %v", r.Code, r.Stderr, written("export.second")())
 	}
 	running = start()
-	recordFor(t, w, "export.third", "r3")
+	recordWithRetry(t, w, "export.third", "r3")
 	cluster.WaitFor(t, time.Minute, "what comes in the file", written("export.third"))
 	rotate(".2")
-	recordFor(t, w, "export.fourth", "r4")
+	recordWithRetry(t, w, "export.fourth", "r4")
 	cluster.WaitFor(t, time.Minute, "a new file", written("export.fourth"))
 	if err := running.Process.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
@@ -215,7 +217,8 @@ func (a *auditors) export(t *testing.T) {
 	files := []string{file + ".3", file + ".2", file}
 	signers := []string{"audit", "verify", "--signer", a.signer.Key().NKey(), "--signer", team.PublicKey(t, a.Seed("membership-ctrl"))}
 	verify := func(files ...string) cluster.Result { // without a cluster
-		return a.CLIEnvironment(map[string]string{"UNIBUS_API_URL": "", "UNIBUS_IDENTITY": "", "UNIBUS_CA": ""}, nil, slices.Concat(signers, files)...)
+		return a.CLIEnvironment(map[string]string{"UNIBUS_API_URL": "", "UNIBUS_IDENTITY": "", "UNIBUS_CA": ""}, nil,
+			slices.Concat(signers, files)...)
 	}
 	if r := verify(files...); r.Code != 0 || !strings.Contains(r.Stdout, "whole") {
 		t.Errorf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
@@ -244,7 +247,7 @@ func (a *auditors) export(t *testing.T) {
 			}
 		}
 	}
-	for _, r := range a.all(t, bus.AuditQuery{Limit: 1000}) {
+	for _, r := range a.queryAll(t, bus.AuditQuery{Limit: 1000}) {
 		want = append(want, fmt.Sprint(r.Seq, ".", r.Index, " ", r.Action))
 	}
 	if len(got) < 4 || !slices.Equal(got, want[:min(len(got), len(want))]) {
@@ -274,7 +277,7 @@ func (a *auditors) export(t *testing.T) {
 
 // The auth service that decides about a connect records the decision under the proven
 // key. It does so for an admission, and for the denial of a known user or a stranger.
-func (a *auditors) connects(t *testing.T) {
+func (a *auditWorld) testLoginsAreRecorded(t *testing.T) {
 	started := time.Now()
 	alice, stranger := a.AddUser("alice"), team.NewPerson(t, "stranger")
 	a.WaitForLogin(alice, 1, 2, 3)
@@ -293,9 +296,10 @@ func (a *auditors) connects(t *testing.T) {
 		{User: stranger.Key().NKey(), Result: "deny", Code: bus.Unauthenticated, Detail: "unknown"},
 	} {
 		cluster.WaitFor(t, 10*time.Second, fmt.Sprintf("%s of a connect in the audit", want.Result), func() error {
-			got := a.all(t, bus.AuditQuery{User: want.User, Kind: bus.AuditConnect, Since: started})
+			got := a.queryAll(t, bus.AuditQuery{User: want.User, Kind: bus.AuditConnect, Since: started})
 			if !slices.ContainsFunc(got, func(r bus.AuditRecord) bool {
-				return strings.HasPrefix(r.Instance, "authcallout-n") && r.Action == "connect" && r.Actor == want.User && r.From == "127.0.0.1" &&
+				return strings.HasPrefix(r.Instance, "authcallout-n") && r.Action == "connect" && r.Actor == want.User &&
+					r.From == "127.0.0.1" &&
 					r.Result == want.Result && r.Code == want.Code && r.Detail == want.Detail && time.Since(r.At) < time.Minute
 			}) {
 				return fmt.Errorf("%+v is not among %+v", want, got)
@@ -306,26 +310,29 @@ func (a *auditors) connects(t *testing.T) {
 	if report := a.verify(t); !report.OK || report.Entries < 5 {
 		t.Errorf("%+v", report)
 	}
-	if others := a.all(t, bus.AuditQuery{User: alice.Key().NKey(), Action: "user.*"}); len(others) != 0 {
+	if others := a.queryAll(t, bus.AuditQuery{User: alice.Key().NKey(), Action: "user.*"}); len(others) != 0 {
 		t.Errorf("a filter lets through %+v", others)
 	}
 }
 
 // If the answer to a stored block comes too late, the writer finds the block in the
 // stream. It reports success, and does not store the block again.
-func (a *auditors) lostAnswers(t *testing.T) {
-	line := newSlowLine(t, strings.TrimPrefix(a.NATSURL(1), "tls://"))
-	w, stop := a.openOn(t, a.linkTo(t, "tls://"+line.address), "unibusctl-w0", nil)
-	recordFor(t, w, "test.lost", "first")
+func (a *auditWorld) testLateAckDuplicatesNoBlock(t *testing.T) {
+	line := newDelayProxy(t, strings.TrimPrefix(a.NATSURL(1), "tls://"))
+	w, stop := a.startWriterOn(t, a.connectOpsTo(t, "tls://"+line.address), "unibusctl-w0", nil)
+	recordWithRetry(t, w, "test.lost", "first")
 	for i := range 3 {
 		line.hold()
 		done := make(chan error, 1)
 		go func() {
-			done <- w.Record(t.Context(), bus.AuditEntry{Kind: bus.AuditOutcome, Action: "test.lost", Request: fmt.Sprintf("lost%d", i), Result: "ok"})
+			done <- w.Record(t.Context(), bus.AuditEntry{
+				Kind: bus.AuditOutcome, Action: "test.lost",
+				Request: fmt.Sprintf("lost%d", i), Result: "ok",
+			})
 		}()
 		held := time.After(1200 * time.Millisecond) // longer than the writer waits for one answer
 		cluster.WaitFor(t, 5*time.Second, "the block to be stored while its writer hears nothing", func() error {
-			if n := len(a.all(t, bus.AuditQuery{Action: "test.lost"})); n != i+2 {
+			if n := len(a.queryAll(t, bus.AuditQuery{Action: "test.lost"})); n != i+2 {
 				return fmt.Errorf("%d entries", n)
 			}
 			return nil
@@ -337,32 +344,32 @@ func (a *auditors) lostAnswers(t *testing.T) {
 		}
 	}
 	stop()
-	got := a.all(t, bus.AuditQuery{Action: "test.lost"})
+	got := a.queryAll(t, bus.AuditQuery{Action: "test.lost"})
 	if len(got) != 4 {
 		t.Errorf("%d entries, want 4: %+v", len(got), got)
 	}
-	a.backwards(t, bus.AuditQuery{Action: "test.lost"}, got)
+	a.checkReversePaging(t, bus.AuditQuery{Action: "test.lost"}, got)
 }
 
-// slowLine forwards connections to a server. Between hold and release it keeps back
+// delayProxy forwards connections to a server. Between hold and release it keeps back
 // the answers of the server.
-type slowLine struct {
+type delayProxy struct {
 	address string
 	mu      sync.RWMutex // write-locked between hold and release
 }
 
-func (l *slowLine) hold() { l.mu.Lock() }
+func (l *delayProxy) hold() { l.mu.Lock() }
 
-func (l *slowLine) release() { l.mu.Unlock() }
+func (l *delayProxy) release() { l.mu.Unlock() }
 
-func newSlowLine(t *testing.T, server string) *slowLine {
+func newDelayProxy(t *testing.T, server string) *delayProxy {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = ln.Close() })
-	l := &slowLine{address: ln.Addr().String()}
+	l := &delayProxy{address: ln.Addr().String()}
 	go func() {
 		for {
 			client, err := ln.Accept()
@@ -375,28 +382,28 @@ func newSlowLine(t *testing.T, server string) *slowLine {
 				continue
 			}
 			go func() { _, _ = io.Copy(upstream, client); _ = upstream.Close() }()
-			go func() { _, _ = io.Copy(gate{l, client}, upstream); _ = client.Close() }()
+			go func() { _, _ = io.Copy(delayedWriter{l, client}, upstream); _ = client.Close() }()
 		}
 	}()
 	return l
 }
 
-// gate writes to a client, and waits while the answers are kept back.
-type gate struct {
-	line   *slowLine
+// delayedWriter writes to a client, and waits while the answers are kept back.
+type delayedWriter struct {
+	proxy  *delayProxy
 	client net.Conn
 }
 
-func (g gate) Write(b []byte) (int, error) {
-	g.line.mu.RLock()
-	defer g.line.mu.RUnlock()
+func (g delayedWriter) Write(b []byte) (int, error) {
+	g.proxy.mu.RLock()
+	defer g.proxy.mu.RUnlock()
 	return g.client.Write(b)
 }
 
 // Four writers, two of which share a name, record entries while the leader of the
 // stream fails. Each confirmed entry is stored exactly once, and every other one at
 // most once. The audit verifies, and a tail receives the same entries.
-func (a *auditors) survive(t *testing.T, fault string, records int, take, giveBack func(*cluster.Cluster, int)) {
+func (a *auditWorld) checkSurvivesLeaderFault(t *testing.T, fault string, records int, take, giveBack func(*cluster.Cluster, int)) {
 	action := "test." + fault
 	writers := make([]*audit.Writer, 4)
 	stops := make([]func(), len(writers))
@@ -405,14 +412,14 @@ func (a *auditors) survive(t *testing.T, fault string, records int, take, giveBa
 		if i == 0 {
 			signer = a.signer.Pair
 		}
-		writers[i], stops[i] = a.open(t, name, signer)
+		writers[i], stops[i] = a.startWriter(t, name, signer)
 	}
 	tailed := map[string]int{}
 	var last bus.AuditRecord
 	tctx, endTail := context.WithCancel(t.Context())
 	defer endTail()
 	listening, tailDone := make(chan struct{}), make(chan error, 1)
-	nc := a.link(t)
+	nc := a.connectOps(t)
 	go func() {
 		tailDone <- audit.Tail(tctx, nc, bus.AuditQuery{Action: action + ".*"}, func(r bus.AuditRecord) error {
 			if r.Seq < last.Seq || r.Seq == last.Seq && r.Index == last.Index {
@@ -430,7 +437,8 @@ func (a *auditors) survive(t *testing.T, fault string, records int, take, giveBa
 		})
 	}()
 	cluster.WaitFor(t, 10*time.Second, "the tail", func() error {
-		if err := writers[1].Record(t.Context(), bus.AuditEntry{Kind: bus.AuditOutcome, Action: action + ".begin", Request: "begin"}); err != nil {
+		if err := writers[1].Record(t.Context(),
+			bus.AuditEntry{Kind: bus.AuditOutcome, Action: action + ".begin", Request: "begin"}); err != nil {
 			return err
 		}
 		select {
@@ -450,7 +458,10 @@ func (a *auditors) survive(t *testing.T, fault string, records int, take, giveBa
 			w := writers[i%len(writers)]
 			for try := 0; ; try++ {
 				id := fmt.Sprintf("r%d.%d", i, try)
-				err := w.Record(t.Context(), bus.AuditEntry{Kind: bus.AuditOutcome, Action: action + ".record", Actor: "direct", Request: id, Result: "ok"})
+				err := w.Record(t.Context(), bus.AuditEntry{
+					Kind: bus.AuditOutcome, Action: action + ".record",
+					Actor: "direct", Request: id, Result: "ok",
+				})
 				if err == nil {
 					acked.Store(id, true)
 					if n := confirmed.Add(1); n == int64(records/2) {
@@ -466,7 +477,7 @@ func (a *auditors) survive(t *testing.T, fault string, records int, take, giveBa
 			}
 		})
 		if i == records/2 { // the second half begins right before the server fails
-			<-reached(&confirmed, 1)
+			<-notifyAtCount(&confirmed, 1)
 			leader := a.auditLeader(t)
 			all.Go(func() { take(a.Cluster.In(t), leader) })
 			defer func() {
@@ -477,7 +488,7 @@ func (a *auditors) survive(t *testing.T, fault string, records int, take, giveBa
 			}()
 			if fault == "pause" { // the old leader resumes while the writers still retry
 				all.Go(func() {
-					if <-reached(&failed, int64(records)/4); !back.Swap(true) {
+					if <-notifyAtCount(&failed, int64(records)/4); !back.Swap(true) {
 						giveBack(a.Cluster.In(t), leader)
 					}
 				})
@@ -489,11 +500,11 @@ func (a *auditors) survive(t *testing.T, fault string, records int, take, giveBa
 	for _, stop := range stops[1:3] {
 		stop()
 	}
-	recordFor(t, writers[3], action+".end", "end")
+	recordWithRetry(t, writers[3], action+".end", "end")
 	stops[3]()
 	stops[0]() // the last one: it signs a checkpoint over all entries
 	found := map[string]int{}
-	for _, r := range a.all(t, bus.AuditQuery{Action: action + ".record", Limit: 77}) {
+	for _, r := range a.queryAll(t, bus.AuditQuery{Action: action + ".record", Limit: 77}) {
 		if found[r.Request]++; found[r.Request] > 1 {
 			t.Errorf("%s is there twice", r.Request)
 		}
@@ -518,23 +529,27 @@ func (a *auditors) survive(t *testing.T, fault string, records int, take, giveBa
 		}
 	}
 	report := a.verify(t)
-	t.Logf("%d confirmed, %d tries failed, %d entries, %d blocks, %d checkpoints, %d unsigned", confirmed.Load(), failed.Load(), report.Entries, report.Blocks, report.Checkpoints, report.Unsigned)
+	t.Logf("%d confirmed, %d tries failed, %d entries, %d blocks, %d checkpoints, %d unsigned", confirmed.Load(),
+		failed.Load(), report.Entries, report.Blocks, report.Checkpoints, report.Unsigned)
 	if !report.OK || report.Checkpoints == 0 || report.Dropped != 0 {
 		t.Errorf("%+v", report)
 	}
 }
 
-// recordFor records one entry. It retries for 20 s, until the servers agree on a
+// recordWithRetry records one entry. It retries for 20 s, until the servers agree on a
 // leader.
-func recordFor(t *testing.T, w *audit.Writer, action, request string) {
+func recordWithRetry(t *testing.T, w *audit.Writer, action, request string) {
 	t.Helper()
 	cluster.WaitFor(t, 20*time.Second, "an entry to be stored", func() error {
-		return w.Record(t.Context(), bus.AuditEntry{Kind: bus.AuditOutcome, Action: action, Actor: "direct", Request: request, Result: "ok"})
+		return w.Record(t.Context(), bus.AuditEntry{
+			Kind: bus.AuditOutcome, Action: action, Actor: "direct",
+			Request: request, Result: "ok",
+		})
 	})
 }
 
-// reached returns a channel that is closed when n is at least want, or after 30 s.
-func reached(n *atomic.Int64, want int64) <-chan struct{} {
+// notifyAtCount returns a channel that is closed when n is at least want, or after 30 s.
+func notifyAtCount(n *atomic.Int64, want int64) <-chan struct{} {
 	ch := make(chan struct{})
 	go func() {
 		defer close(ch)
@@ -550,7 +565,7 @@ func reached(n *atomic.Int64, want int64) <-chan struct{} {
 	return ch
 }
 
-func (a *auditors) auditLeader(t *testing.T) (node int) {
+func (a *auditWorld) auditLeader(t *testing.T) (node int) {
 	t.Helper()
 	cluster.WaitFor(t, 20*time.Second, "a leader of the audit", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
@@ -571,13 +586,13 @@ func (a *auditors) auditLeader(t *testing.T) (node int) {
 // The holder of the ops key can delete the audit and store a changed copy. Verify then
 // names the block that was altered, and reports a gap if the newest blocks are
 // missing.
-func (a *auditors) rewrite(t *testing.T) {
+func (a *auditWorld) testTamperingIsDetected(t *testing.T) {
 	for _, i := range a.Nodes() { // blocks that they store between copy and deletion would be missing
 		a.In(t).Term(i, cluster.Authcallout, cluster.Membership)
 	}
-	w, stop := a.open(t, "unibusctl-w4", a.signer.Pair)
+	w, stop := a.startWriter(t, "unibusctl-w4", a.signer.Pair)
 	for i := range 5 {
-		recordFor(t, w, fmt.Sprintf("user.revoke.%d", i), "")
+		recordWithRetry(t, w, fmt.Sprintf("user.revoke.%d", i), "")
 	}
 	// The signed checkpoint must cover all entries before one of them is altered.
 	cluster.WaitFor(t, 10*time.Second, "a checkpoint over everything", func() error {
@@ -594,8 +609,11 @@ func (a *auditors) rewrite(t *testing.T) {
 	victim := slices.IndexFunc(kept, func(m *nats.Msg) bool { return bytes.Contains(m.Data, []byte("user.revoke.2")) })
 	number := blockNumber(t, kept[victim].Data)
 	altered := slices.Clone(kept)
-	altered[victim] = &nats.Msg{Subject: kept[victim].Subject, Data: bytes.Replace(kept[victim].Data, []byte("user.revoke.2"), []byte("user.resume.2"), 1)}
-	a.remake(t, js, altered)
+	altered[victim] = &nats.Msg{
+		Subject: kept[victim].Subject,
+		Data:    bytes.Replace(kept[victim].Data, []byte("user.revoke.2"), []byte("user.resume.2"), 1),
+	}
+	a.recreateStream(t, js, altered)
 	report := a.verify(t)
 	if !slices.ContainsFunc(report.Findings, func(f bus.AuditFinding) bool {
 		return f.Seq == uint64(victim+1) && f.Instance == "unibusctl-w4" && f.N == number && strings.Contains(f.Problem, "altered")
@@ -604,26 +622,29 @@ func (a *auditors) rewrite(t *testing.T) {
 	}
 	stop()
 
-	a.remake(t, js, kept) // an unchanged copy has no findings
+	a.recreateStream(t, js, kept) // an unchanged copy has no findings
 	if report := a.verify(t); !report.OK {
 		t.Errorf("a faithful copy: %+v", report.Findings)
 	}
 
 	// The newest blocks are removed while their writer runs. It continues after the
 	// last block that it has written, so the gap shows.
-	w, stop = a.open(t, "unibusctl-w5", nil)
+	w, stop = a.startWriter(t, "unibusctl-w5", nil)
 	for range 3 {
-		recordFor(t, w, "user.add", "")
+		recordWithRetry(t, w, "user.add", "")
 	}
 	short := a.messages(t, js)
 	for !strings.HasSuffix(short[len(short)-1].Subject, "unibusctl-w5") { // skip blocks that others have stored since
 		short = short[:len(short)-1]
 	}
-	a.remake(t, js, short[:len(short)-2])
-	recordFor(t, w, "user.add", "")
+	a.recreateStream(t, js, short[:len(short)-2])
+	recordWithRetry(t, w, "user.add", "")
 	stop()
 	report = a.verify(t)
-	if !slices.ContainsFunc(report.Findings, func(f bus.AuditFinding) bool { return f.Instance == "unibusctl-w5" && f.N == 2 && f.Seq == 0 }) {
+	if !slices.ContainsFunc(report.Findings, func(f bus.AuditFinding) bool {
+		return f.Instance == "unibusctl-w5" &&
+			f.N == 2 && f.Seq == 0
+	}) {
 		t.Errorf("blocks 2 to 3 of w5 are gone, and %+v", report.Findings)
 	}
 }
@@ -640,7 +661,7 @@ func blockNumber(t *testing.T, data []byte) uint64 {
 }
 
 // messages returns all messages of the audit, from sequence 1 on.
-func (a *auditors) messages(t *testing.T, js jetstream.JetStream) (out []*nats.Msg) {
+func (a *auditWorld) messages(t *testing.T, js jetstream.JetStream) (out []*nats.Msg) {
 	t.Helper()
 	s, err := js.Stream(t.Context(), stream.Audit)
 	if err != nil {
@@ -656,8 +677,8 @@ func (a *auditors) messages(t *testing.T, js jetstream.JetStream) (out []*nats.M
 	return out
 }
 
-// remake deletes the stream of the audit, and creates it again with these messages.
-func (a *auditors) remake(t *testing.T, js jetstream.JetStream, ms []*nats.Msg) {
+// recreateStream deletes the stream of the audit, and creates it again with these messages.
+func (a *auditWorld) recreateStream(t *testing.T, js jetstream.JetStream, ms []*nats.Msg) {
 	t.Helper()
 	cluster.WaitFor(t, time.Minute, "the stream again", func() error {
 		if err := js.DeleteStream(t.Context(), stream.Audit); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {

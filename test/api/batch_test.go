@@ -9,10 +9,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// A batch answers each of its requests as if it had come alone: with the rights of its
+// A testBatchChecksEachRequest answers each of its requests as if it had come alone: with the rights of its
 // sender, and an entry of its own in the audit. It opens no way around the checks.
-func (a *apiWorld) batch(t *testing.T) {
-	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "batch"})
+func (a *apiWorld) testBatchChecksEachRequest(t *testing.T) {
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "batch"})
 	ask := func(method, path string, body any) bus.BatchRequest {
 		r := bus.BatchRequest{Method: method, Path: path, Body: []byte{}}
 		if body != nil {
@@ -20,19 +20,19 @@ func (a *apiWorld) batch(t *testing.T) {
 		}
 		return r
 	}
-	inner := dict{"requests": []bus.BatchRequest{ask("GET", "/v1/me", nil)}}
+	inner := jsonObject{"requests": []bus.BatchRequest{ask("GET", "/v1/me", nil)}}
 	asked := []struct {
 		bus.BatchRequest
 		status int
 		says   string
 	}{
-		{ask("PUT", "/v1/rooms/batch/members/alice", dict{"role": "writer"}), 200, "alice is writer of room batch"},
-		{ask("PUT", "/v1/rooms/batch/members/bob", dict{"role": "reader"}), 200, "bob is reader of room batch"},
+		{ask("PUT", "/v1/rooms/batch/members/alice", jsonObject{"role": "writer"}), 200, "alice is writer of room batch"},
+		{ask("PUT", "/v1/rooms/batch/members/bob", jsonObject{"role": "reader"}), 200, "bob is reader of room batch"},
 		{ask("GET", "/v1/users?limit=1", nil), 200, `"next"`},
-		{ask("PUT", "/v1/rooms/batch/members/nobody", dict{"role": "reader"}), 404, "nobody"},
-		{ask("PUT", "/v1/rooms/batch/members/alice", dict{"role": "king"}), 400, "role"},
+		{ask("PUT", "/v1/rooms/batch/members/nobody", jsonObject{"role": "reader"}), 404, "nobody"},
+		{ask("PUT", "/v1/rooms/batch/members/alice", jsonObject{"role": "king"}), 400, "role"},
 		{ask("POST", "/v1/batch", inner), 404, "no such route for a batch"},
-		{ask("POST", "/v1/enroll", dict{"token": "ubi_0"}), 404, "no such route for a batch"},
+		{ask("POST", "/v1/enroll", jsonObject{"token": "ubi_0"}), 404, "no such route for a batch"},
 		{ask("GET", "/v1/rooms/batch/blobs/x", nil), 404, ""},
 		{ask("GET", "https://example.com/v1/me", nil), 400, "this is no request"},
 		{ask("BREW", "/v1/me", nil), 400, "this is no request"},
@@ -43,7 +43,7 @@ func (a *apiWorld) batch(t *testing.T) {
 		sent = append(sent, r.BatchRequest)
 	}
 	var got bus.BatchAnswers
-	a.AdminClient.Want(t, http.StatusOK, "POST", "/v1/batch", dict{"requests": sent}).Decode(t, &got)
+	a.AdminClient.Want(t, http.StatusOK, "POST", "/v1/batch", jsonObject{"requests": sent}).Decode(t, &got)
 	if len(got.Answers) != len(asked) {
 		t.Fatalf("%d answers to %d requests", len(got.Answers), len(asked))
 	}

@@ -18,16 +18,17 @@ import (
 )
 
 // The API lists the open connections page by page, and closes one or all of a user.
-func (a *apiWorld) connections(t *testing.T) {
+func (a *apiWorld) testListAndKickConnections(t *testing.T) {
 	p := a.Add(t, "connected")
-	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "connected", "owner": "connected"})
+	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "connected", "owner": "connected"})
 	cs := a.ConnectRawToAllNodes(p)
 	var page bus.ConnectionList
 	var seen []string
 	for after := ""; ; after = page.Next {
 		a.AdminClient.Want(t, 200, "GET", "/v1/connections?room=connected&limit=1&after="+after, nil).Decode(t, &page)
 		for _, c := range page.Connections {
-			if c.Handle != "connected" || c.SignPub != p.Key() || c.NKey != p.Key().NKey() || !strings.HasPrefix(c.Address, "127.0.0.1:") || c.Since.IsZero() || c.Lang != "wire" {
+			if c.Handle != "connected" || c.SignPub != p.Key() || c.NKey != p.Key().NKey() ||
+				!strings.HasPrefix(c.Address, "127.0.0.1:") || c.Since.IsZero() || c.Lang != "wire" {
 				t.Errorf("listed is %+v", c)
 			}
 			seen = append(seen, c.Server)
@@ -56,7 +57,8 @@ func (a *apiWorld) connections(t *testing.T) {
 		a.AdminClient.Want(t, want, "DELETE", "/v1/users/connected/connections?"+query, nil) // an empty parameter must not mean all
 	}
 	team.WantOpen(t, cs...)
-	got := a.AdminClient.Want(t, 200, "DELETE", fmt.Sprintf("/v1/users/connected/connections?server=%s&cid=%d", one.Server, one.CID), nil).Change(t)
+	got := a.AdminClient.Want(t, 200, "DELETE",
+		fmt.Sprintf("/v1/users/connected/connections?server=%s&cid=%d", one.Server, one.CID), nil).Change(t)
 	if got.Closed != 1 || got.Servers != "1/1" || !got.Verified { // only that server has to confirm it
 		t.Errorf("closing one: %+v", got)
 	}
@@ -182,7 +184,8 @@ func TestConnections(t *testing.T) {
 		if r := run("conn", "list", "--room", "steady", "--server", "n2"); r.Code != 0 || strings.Count(r.Stdout, "steady-0") != 10 {
 			t.Errorf("%v: of one room and server: exit %d: %s%s", flags, r.Code, r.Stdout, r.Stderr)
 		}
-		if r := run("conn", "kick", "steady-0", "--server", "n2", "--dry-run"); r.Code != 0 || !strings.Contains(r.Stdout, "would close 10 connections") {
+		if r := run("conn", "kick", "steady-0", "--server", "n2", "--dry-run"); r.Code != 0 ||
+			!strings.Contains(r.Stdout, "would close 10 connections") {
 			t.Errorf("%v: exit %d: %s%s", flags, r.Code, r.Stdout, r.Stderr)
 		}
 	}

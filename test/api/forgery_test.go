@@ -31,29 +31,30 @@ import (
 
 // This file has the subtests of TestThreats that attack the requests themselves.
 
-// captured is a request that an attacker has recorded. It is signed for the name of
+// capturedRequest is a request that an attacker has recorded. It is signed for the name of
 // the load balancer, so every node accepts it.
-type captured struct {
+type capturedRequest struct {
 	request *http.Request
 	client  *team.Client
 }
 
 // capture returns a signed request that was not sent yet. Its time is as far in the
 // future as the nodes accept, so that it stays valid for as long as possible.
-func (th *threats) capture(t testing.TB, p *team.Person, method, path string, body any) captured {
+func (th *threatWorld) capture(t testing.TB, p *team.Person, method, path string, body any) capturedRequest {
 	t.Helper()
 	c := th.API(1, p)
 	r, err := c.Build(context.WithoutCancel(t.Context()), team.Request{
-		Method: method, Path: path, Host: external.BalancerName, Body: mustJSON(t, body), Created: time.Now().Add(sig.Window - 5*time.Second),
+		Method: method, Path: path, Host: external.BalancerName, Body: mustJSON(t, body),
+		Created: time.Now().Add(sig.Window - 5*time.Second),
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return captured{r, c}
+	return capturedRequest{r, c}
 }
 
-// to sends a captured request to node i without changing it.
-func (th *threats) to(i int, c captured) (*team.Response, error) {
+// replayTo sends a captured request to node i without changing it.
+func (th *threatWorld) replayTo(i int, c capturedRequest) (*team.Response, error) {
 	r := c.request.Clone(c.request.Context())
 	r.URL.Host = strings.TrimPrefix(th.APIURL(i), "https://")
 	return c.client.RoundTrip(r)
@@ -63,20 +64,20 @@ func (th *threats) to(i int, c captured) (*team.Response, error) {
 // This is proven by the number of records that it writes, and of its attempts in the
 // audit. It has no effect later either, after a restart of a service or the loss of a
 // node.
-func (th *threats) replays(t *testing.T) {
+func (th *threatWorld) testReplayTakesEffectOnce(t *testing.T) {
 	requests, copies := 25, 15
 	if cluster.Full {
 		requests, copies = 100, 100
 	}
 	var making sync.WaitGroup
-	all := make([]captured, requests)
+	all := make([]capturedRequest, requests)
 	for n := range all {
 		making.Go(func() {
-			th.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": fmt.Sprintf("rep-%d", n), "owner": "alice"})
+			th.MustAdminRequest(t, "POST", "/v1/rooms", jsonObject{"room": fmt.Sprintf("rep-%d", n), "owner": "alice"})
 		})
 		// This request writes the record each time it is carried out, even if the text
 		// is the same.
-		all[n] = th.capture(t, th.alice, "PATCH", fmt.Sprintf("/v1/rooms/rep-%d", n), dict{"description": "once"})
+		all[n] = th.capture(t, th.alice, "PATCH", fmt.Sprintf("/v1/rooms/rep-%d", n), jsonObject{"description": "once"})
 	}
 	making.Wait()
 	captured := time.Now()
@@ -93,7 +94,7 @@ func (th *threats) replays(t *testing.T) {
 	for range atOnce {
 		workers.Go(func() {
 			for s := range work {
-				switch r, err := th.to(s.node, all[s.request]); {
+				switch r, err := th.replayTo(s.node, all[s.request]); {
 				case err != nil:
 					t.Errorf("request %d to n%d: %v", s.request, s.node, err)
 				case r.Status < 300:
@@ -138,7 +139,7 @@ func (th *threats) replays(t *testing.T) {
 		}
 		for n := range all {
 			for _, i := range nodes {
-				if r, err := th.to(i, all[n]); err != nil || r.Status != http.StatusUnauthorized {
+				if r, err := th.replayTo(i, all[n]); err != nil || r.Status != http.StatusUnauthorized {
 					t.Errorf("%s: request %d to n%d: %v %v", when, n, i, r, err)
 				}
 			}
@@ -169,7 +170,8 @@ func (th *threats) replays(t *testing.T) {
 	}
 	for after := ""; ; after = page.Next {
 		page.Next = ""
-		th.API(1, th.Admin).Want(t, 200, "GET", "/v1/audit?action=room.set&kind=attempt&actor=alice&limit=500&after="+after, nil).Decode(t, &page)
+		th.API(1, th.Admin).Want(t, 200, "GET", "/v1/audit?action=room.set&kind=attempt&actor=alice&limit=500&after="+after,
+			nil).Decode(t, &page)
 		for _, r := range page.Records {
 			attempts[r.Room]++
 		}
@@ -185,7 +187,7 @@ func (th *threats) replays(t *testing.T) {
 }
 
 // A request that is signed for one process takes effect once too, and only there.
-func (th *threats) boundReplays(t *testing.T) {
+func (th *threatWorld) testProcessBoundReplayTakesEffectOnce(t *testing.T) {
 	c := th.API(1, th.alice)
 	run := c.Want(t, http.StatusOK, "GET", "/v1/me", nil).Header.Get(bus.RunHeader)
 	for n, first := range []int{1, 2, 3, 1} {
@@ -193,7 +195,10 @@ func (th *threats) boundReplays(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, err := c.Build(t.Context(), team.Request{Method: "GET", Path: "/v1/me", Host: external.BalancerName, Nonce: sig.Bind(run, nonce)})
+		r, err := c.Build(t.Context(), team.Request{
+			Method: "GET", Path: "/v1/me", Host: external.BalancerName,
+			Nonce: sig.Bind(run, nonce),
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -202,7 +207,7 @@ func (th *threats) boundReplays(t *testing.T) {
 			if i == 1 && (k == 0 || k == 1 && first != 1) {
 				want = http.StatusOK
 			}
-			if got, err := th.to(i, captured{r, c}); err != nil || got.Status != want {
+			if got, err := th.replayTo(i, capturedRequest{r, c}); err != nil || got.Status != want {
 				t.Errorf("request %d, sending %d, to n%d: %v %v, want %d", n, k, i, got, err, want)
 			}
 		}
@@ -211,7 +216,7 @@ func (th *threats) boundReplays(t *testing.T) {
 
 // Nonces are remembered until every node refuses the request as too old, even if the
 // clocks of the nodes differ as much as they may.
-func (th *threats) oldNonces(t *testing.T) {
+func (th *threatWorld) testNoncesOutliveSignatures(t *testing.T) {
 	js, err := jetstream.New(th.Ops())
 	if err != nil {
 		t.Fatal(err)
@@ -266,12 +271,13 @@ func (th *threats) oldNonces(t *testing.T) {
 // An attacker cannot use up the nonce of another user: not with a request of their
 // own, not with a forged one, and not by sending the user's request to a node that it
 // is not for.
-func (th *threats) burnedNonces(t *testing.T) {
+func (th *threatWorld) testNonceCannotBeStolen(t *testing.T) {
 	for n := range 10 {
 		victim := th.capture(t, th.alice, "GET", "/v1/me", nil)
 		_, nonce, _ := strings.Cut(victim.request.Header.Get("Signature-Input"), `nonce="`)
 		nonce, _, _ = strings.Cut(nonce, `"`)
-		if r, err := th.API(1+n%3, th.bob).Send(t.Context(), team.Request{Method: "GET", Path: "/v1/me", Nonce: nonce}); err != nil || r.Status != 200 {
+		if r, err := th.API(1+n%3, th.bob).Send(t.Context(),
+			team.Request{Method: "GET", Path: "/v1/me", Nonce: nonce}); err != nil || r.Status != 200 {
 			t.Fatalf("bob with that nonce: %v %v", r, err)
 		}
 		forger := &team.Client{URL: th.APIURL(1), HTTP: th.HTTP, Signer: impostor{th.bob, th.alice.Key()}}
@@ -285,20 +291,21 @@ func (th *threats) burnedNonces(t *testing.T) {
 			{other, func(r *http.Request) { r.Method = "POST" }},
 			{other, func(r *http.Request) { r.Header.Set("Content-Digest", "sha-256=:AAAA:") }},
 		} {
-			if r, err := try.client.Send(t.Context(), team.Request{Method: "GET", Path: "/v1/me", Nonce: nonce, Edit: try.edit}); err != nil || r.Status != 401 {
+			if r, err := try.client.Send(t.Context(),
+				team.Request{Method: "GET", Path: "/v1/me", Nonce: nonce, Edit: try.edit}); err != nil || r.Status != 401 {
 				t.Errorf("forged: %v %v", r, err)
 			}
 		}
-		if r, err := th.to(1+n%3, victim); err != nil || r.Status != 200 {
+		if r, err := th.replayTo(1+n%3, victim); err != nil || r.Status != 200 {
 			t.Errorf("alice, when all that had been tried: %v %v", r, err)
 		}
 	}
 }
 
-// raw sends text to node i over TLS. It returns everything that the node answers
+// sendRaw sends text to node i over TLS. It returns everything that the node answers
 // within two seconds, or until it closes the connection. It may be called from any
 // goroutine.
-func (th *threats) raw(t testing.TB, i int, text string) string {
+func (th *threatWorld) sendRaw(t testing.TB, i int, text string) string {
 	t.Helper()
 	c, err := tls.DialWithDialer(&net.Dialer{Timeout: 5 * time.Second}, "tcp", strings.TrimPrefix(th.APIURL(i), "https://"), th.TLSConfig)
 	if err != nil {
@@ -312,8 +319,8 @@ func (th *threats) raw(t testing.TB, i int, text string) string {
 	return string(said)
 }
 
-// statuses returns the status of each answer in a result of raw.
-func statuses(said string) (out []int) {
+// parseStatusCodes returns the status of each answer in a result of raw.
+func parseStatusCodes(said string) (out []int) {
 	in := bufio.NewReader(strings.NewReader(said))
 	for {
 		r, err := http.ReadResponse(in, nil)
@@ -326,9 +333,9 @@ func statuses(said string) (out []int) {
 	}
 }
 
-// spell returns a request as it is sent over the wire, with the signed headers first.
+// serializeRequest returns a request as it is sent over the wire, with the signed headers first.
 // It asks the server to close the connection after the answer.
-func spell(r *http.Request, body []byte) []byte {
+func serializeRequest(r *http.Request, body []byte) []byte {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "%s %s HTTP/1.1\r\nHost: %s\r\n", r.Method, r.URL.RequestURI(), r.Host)
 	for _, name := range []string{"Content-Digest", "Signature-Input", "Signature"} {
@@ -352,9 +359,9 @@ func spell(r *http.Request, body []byte) []byte {
 // A captured request is refused if any signed byte is changed, or if its signature is
 // used for another request, node or key. In the end the unchanged request is accepted,
 // which proves that the others were refused for their changes.
-func (th *threats) changedRequests(t *testing.T) {
-	th.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "forge", "owner": "alice"})
-	th.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "forgf", "owner": "alice"})
+func (th *threatWorld) testTamperedRequestsAreRejected(t *testing.T) {
+	th.MustAdminRequest(t, "POST", "/v1/rooms", jsonObject{"room": "forge", "owner": "alice"})
+	th.MustAdminRequest(t, "POST", "/v1/rooms", jsonObject{"room": "forgf", "owner": "alice"})
 	body := []byte(`{"description":"as it was written"}`)
 	build := func(q team.Request) *http.Request {
 		t.Helper()
@@ -367,7 +374,7 @@ func (th *threats) changedRequests(t *testing.T) {
 	}
 	patch := team.Request{Method: "PATCH", Path: "/v1/rooms/forge", Body: body}
 	original := build(patch)
-	wire := spell(original, body)
+	wire := serializeRequest(original, body)
 	head := bytes.Index(wire, []byte("Content-Type:"))
 	version := bytes.Index(wire, []byte("1.1\r\n")) // the version of HTTP is not signed, because each hop has its own
 	rest := bytes.Index(wire, []byte("\r\n\r\n")) + 4
@@ -378,14 +385,16 @@ func (th *threats) changedRequests(t *testing.T) {
 	var tries [][2]any // position and bits
 	for _, flip := range flips {
 		for at := 0; at < len(wire); at++ {
-			if (at < head || at >= rest) && (at < version || at > version+2) && wire[at] != '\r' && wire[at] != '\n' && (at%step == 0 || at < 40) {
+			if (at < head || at >= rest) && (at < version || at > version+2) && wire[at] != '\r' && wire[at] != '\n' &&
+				(at%step == 0 || at < 40) {
 				tries = append(tries, [2]any{at, flip})
 			}
 		}
 	}
 	refused := func(said string) bool { // by the API, or by net/http before the API sees the request
-		all := statuses(said)
-		return len(all) == 1 && (all[0] == 401 || all[0] == 400 && !strings.Contains(said, "problem+json") || all[0] == 505 || all[0] == 501)
+		all := parseStatusCodes(said)
+		return len(all) == 1 && (all[0] == 401 || all[0] == 400 && !strings.Contains(said, "problem+json") ||
+			all[0] == 505 || all[0] == 501)
 	}
 	var sending sync.WaitGroup
 	slots := make(chan struct{}, 16)
@@ -396,7 +405,7 @@ func (th *threats) changedRequests(t *testing.T) {
 			at, flip := try[0].(int), try[1].(byte)
 			changed := bytes.Clone(wire)
 			changed[at] ^= flip
-			if said := th.raw(t, 1, string(changed)); said != "" && !refused(said) {
+			if said := th.sendRaw(t, 1, string(changed)); said != "" && !refused(said) {
 				t.Errorf("byte %d, %q instead of %q in %.90q: %s", at, changed[at], wire[at], changed, said)
 			}
 		})
@@ -438,19 +447,19 @@ func (th *threats) changedRequests(t *testing.T) {
 	for name, edit := range fields {
 		r := original.Clone(original.Context())
 		edit(r)
-		if said := th.raw(t, 1, string(spell(r, body))); !refused(said) {
+		if said := th.sendRaw(t, 1, string(serializeRequest(r, body))); !refused(said) {
 			t.Errorf("%s: %s", name, said)
 		}
 	}
-	if said := th.raw(t, 1, string(spell(original, other))); !refused(said) {
+	if said := th.sendRaw(t, 1, string(serializeRequest(original, other))); !refused(said) {
 		t.Errorf("another body: %s", said)
 	}
 	for _, i := range []int{2, 3} {
-		if said := th.raw(t, i, string(wire)); !refused(said) {
+		if said := th.sendRaw(t, i, string(wire)); !refused(said) {
 			t.Errorf("to n%d: %s", i, said)
 		}
 	}
-	if said := th.raw(t, 1, string(wire)); !slices.Equal(statuses(said), []int{200}) {
+	if said := th.sendRaw(t, 1, string(wire)); !slices.Equal(parseStatusCodes(said), []int{200}) {
 		t.Errorf("the request itself: %s", said)
 	}
 	if n := th.CountRevisions(t, stream.Rooms, "forge")["forge"]; n != 2 {
@@ -470,7 +479,7 @@ func createdForm(r *http.Request, created string) string {
 
 // A signature in another form than the documented one is refused, even if it is
 // genuine.
-func (th *threats) downgrades(t *testing.T) {
+func (th *threatWorld) testSignatureDowngradesAreRejected(t *testing.T) {
 	const (
 		method, authority, path, query, digest = `"@method"`, `"@authority"`, `"@path"`, `"@query"`, `"content-digest"`
 		usual                                  = method + " " + authority + " " + path + " " + query + " " + digest
@@ -479,7 +488,8 @@ func (th *threats) downgrades(t *testing.T) {
 	empty := sha256.Sum256(nil)
 	values := map[string]string{
 		method: "GET", authority: host, path: "/v1/me", query: "?", digest: "sha-256=:" + base64.StdEncoding.EncodeToString(empty[:]) + ":",
-		`"date"`: "Thu, 01 Jan 2026 00:00:00 GMT", `"@target-uri"`: "https://" + host + "/v1/me", `"@scheme"`: "https", `"@request-target"`: "/v1/me",
+		`"date"`: "Thu, 01 Jan 2026 00:00:00 GMT", `"@target-uri"`: "https://" + host + "/v1/me", `"@scheme"`: "https",
+		`"@request-target"`: "/v1/me",
 	}
 	n := 0
 	// signed returns the headers of a request with a genuine signature of alice over
@@ -583,8 +593,8 @@ func (th *threats) downgrades(t *testing.T) {
 
 // A node carries out only what was signed, even if a proxy adds headers to the
 // request. Nobody can hide a second request in it or behind it.
-func (th *threats) smuggling(t *testing.T) {
-	th.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "smuggle", "owner": "alice"})
+func (th *threatWorld) testRequestSmugglingFails(t *testing.T) {
+	th.MustAdminRequest(t, "POST", "/v1/rooms", jsonObject{"room": "smuggle", "owner": "alice"})
 	alice := th.API(1, th.alice)
 	// Other servers believe these headers. If a node did too, the audit would have the
 	// address that they name.
@@ -603,7 +613,10 @@ func (th *threats) smuggling(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r, err := alice.Send(t.Context(), team.Request{Method: "GET", Path: "/v1/rooms/smuggle", Header: lies}); err != nil || r.Status != 200 || !bytes.Equal(r.Body, plain.Body) {
+	if r, err := alice.Send(t.Context(), team.Request{
+		Method: "GET", Path: "/v1/rooms/smuggle",
+		Header: lies,
+	}); err != nil || r.Status != 200 || !bytes.Equal(r.Body, plain.Body) {
 		t.Errorf("with lies beside it: %v %v\nwithout: %s", r, err, plain)
 	}
 	if r, err := alice.Send(t.Context(), team.Request{Method: "GET", Path: "/v1/users", Header: lies}); err != nil || r.Status != 403 {
@@ -624,7 +637,8 @@ func (th *threats) smuggling(t *testing.T) {
 	})
 	// The Host is not a name of the cluster, but X-Forwarded-Host is one.
 	if r, err := alice.Send(t.Context(), team.Request{
-		Method: "GET", Path: "/v1/me", Host: "elsewhere.test", Header: http.Header{"X-Forwarded-Host": {strings.TrimPrefix(th.APIURL(1), "https://")}},
+		Method: "GET", Path: "/v1/me", Host: "elsewhere.test",
+		Header: http.Header{"X-Forwarded-Host": {strings.TrimPrefix(th.APIURL(1), "https://")}},
 	}); err != nil || r.Status != 401 {
 		t.Errorf("signed for elsewhere: %v %v", r, err)
 	}
@@ -657,7 +671,8 @@ func (th *threats) smuggling(t *testing.T) {
 		if method == "PATCH" {
 			inner = body
 		}
-		return head + "\r\nHost: " + host + "\r\nContent-Type: application/json\r\nConnection: close\r\n" + signed(method, signedTarget, inner) + framing + "\r\n\r\n" + rest
+		return head + "\r\nHost: " + host + "\r\nContent-Type: application/json\r\nConnection: close\r\n" + signed(method,
+			signedTarget, inner) + framing + "\r\n\r\n" + rest
 	}
 	chunks := func(s string) string { return fmt.Sprintf("%x\r\n%s\r\n0\r\n", len(s), s) }
 	length := fmt.Sprintf("Content-Length: %d", len(body))
@@ -711,8 +726,8 @@ func (th *threats) smuggling(t *testing.T) {
 		"a second one as body":   {strings.Replace(request(get, target, fmt.Sprintf("Content-Length: %d", len(second)), second), "Connection: close\r\n", "", 1), []int{401}},
 	} {
 		sending.Go(func() {
-			said := th.raw(t, 1, c.raw)
-			got := statuses(said)
+			said := th.sendRaw(t, 1, c.raw)
+			got := parseStatusCodes(said)
 			for i, s := range got {
 				if !slices.Contains(c.want, s) || i > 0 && s < 400 {
 					t.Errorf("%s: %v, want of %v: %s", name, got, c.want, said)

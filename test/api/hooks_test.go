@@ -35,45 +35,45 @@ import (
 // durable room, and that the secret of a hook gives no other access.
 func TestHooks(t *testing.T) {
 	t.Parallel()
-	h := &hooks{apiWorld: newAPIWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{
+	h := &hookWorld{apiWorld: newAPIWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{
 		cluster.Membership: {"UNIBUS_RATE_SENDER": "256:2048"}, // KiB a second and at once: storm exceeds it
 	}})}
 	owner := h.As(h.Alice)
-	owner.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "alerts", "durable": true})
-	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/bob", dict{"role": "reader"})
+	owner.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "alerts", "durable": true})
+	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/bob", jsonObject{"role": "reader"})
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
 	}{
-		{"expires soon", h.expires}, // logs counts the warnings
-		{"by curl", h.byCurl},
-		{"once", h.once},
-		{"other rooms", h.otherRooms},
-		{"wrong secrets", h.wrongSecrets},
-		{"nothing else", h.nothingElse},
-		{"revoked", h.revoked},
-		{"seen", h.seen},
-		{"reads", h.reads},
-		{"a storm", h.storm},
-		{"alertmanager", h.alertmanager},
-		{"a night on call", h.night},
-		{"an election", h.election},
-		{"a stop", h.stop},
-		{"no secret in a log", h.logs}, // last, because it searches the logs of all tests above
+		{"expires soon", h.checkExpiryWarning}, // logs counts the warnings
+		{"printed curl command works", h.testPrintedCurlCommandWorks},
+		{"duplicate alerts are stored once", h.testDuplicateAlertsAreStoredOnce},
+		{"unsuitable room gets hint", h.testUnsuitableRoomGetsHint},
+		{"wrong secrets get same response", h.testWrongSecretsGetSameResponse},
+		{"hook key grants no access", h.testHookKeyGrantsNoAccess},
+		{"revoked secret is rejected", h.testRevokedSecretIsRejected},
+		{"revoke lists exposed hooks", h.testRevokeListsExposedHooks},
+		{"read token only reads", h.testReadTokenOnlyReads},
+		{"excess posts are rate limited", h.testExcessPostsAreRateLimited},
+		{"alertmanager delivers once", h.testAlertmanagerDeliversOnce},
+		{"paging survives failovers", h.testPagingSurvivesFailovers},
+		{"posts survive leader election", h.testPostsSurviveLeaderElection},
+		{"shutdown drains posts", h.testShutdownDrainsPosts},
+		{"no secret in a log", h.checkLogsHaveNoSecret}, // last, because it searches the logs of all tests above
 	} {
 		t.Run(s.name, s.test)
 	}
 }
 
-type hooks struct {
+type hookWorld struct {
 	*apiWorld
 	secrets []string // all that were valid at some time
 }
 
 // create creates a hook as alice. It expires after the given seconds, or never if 0.
-func (h *hooks) create(t *testing.T, name string, seconds int) bus.HookCreated {
+func (h *hookWorld) create(t *testing.T, name string, seconds int) bus.HookCreated {
 	t.Helper()
-	body := dict{"name": name}
+	body := jsonObject{"name": name}
 	if seconds > 0 {
 		body["expires_in_seconds"] = seconds
 	}
@@ -84,7 +84,7 @@ func (h *hooks) create(t *testing.T, name string, seconds int) bus.HookCreated {
 }
 
 // post sends a message through a hook of a node, with the secret in a header.
-func (h *hooks) post(t *testing.T, node int, secret, query, body string) (status int, answer string) {
+func (h *hookWorld) post(t *testing.T, node int, secret, query, body string) (status int, answer string) {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, h.APIURL(node)+"/hooks"+query, strings.NewReader(body))
 	if err != nil {
@@ -106,8 +106,8 @@ func (h *hooks) post(t *testing.T, node int, secret, query, body string) (status
 	return resp.StatusCode, string(raw)
 }
 
-// stored repeats a post until the message is stored, and returns its sequence number.
-func (h *hooks) stored(t *testing.T, node int, secret, query, body string) (seq uint64) {
+// postUntilStored repeats a post until the message is stored, and returns its sequence number.
+func (h *hookWorld) postUntilStored(t *testing.T, node int, secret, query, body string) (seq uint64) {
 	t.Helper()
 	cluster.WaitFor(t, 20*time.Second, "a message to be stored", func() error {
 		status, answer := h.post(t, node, secret, query, body)
@@ -126,19 +126,26 @@ func (h *hooks) stored(t *testing.T, node int, secret, query, body string) (seq 
 
 // A hook that expires soon warns its room once: with its next message, or without one if
 // it sends nothing.
-func (h *hooks) expires(t *testing.T) {
-	h.As(h.Alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "quiet", "durable": true})
+func (h *hookWorld) checkExpiryWarning(t *testing.T) {
+	h.As(h.Alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "quiet", "durable": true})
 	now := time.Now().UTC().Truncate(time.Millisecond)
 	end := now.Add(time.Hour)
 	old := func(name bus.HookName, secret string) {
 		k := bus.UnheldKey()
 		h.write(t, bus.User{
-			V: bus.UserVersion, Key: k, Handle: bus.HookHandle(k), Role: bus.Member, Status: bus.Active, CreatedAt: now, CreatedBy: "direct", ExpiresAt: &end,
-			Hook: &bus.Hook{Room: "quiet", Name: name, Topic: string(name), Secrets: []bus.HookSecret{{SHA256: bus.HashHookSecret(secret), MadeAt: now.Add(-24 * time.Hour), SeenBy: "direct"}}},
+			V: bus.UserVersion, Key: k, Handle: bus.HookHandle(k), Role: bus.Member, Status: bus.Active, CreatedAt: now,
+			CreatedBy: "direct", ExpiresAt: &end,
+			Hook: &bus.Hook{
+				Room: "quiet", Name: name, Topic: string(name),
+				Secrets: []bus.HookSecret{{
+					SHA256: bus.HashHookSecret(secret), MadeAt: now.Add(-24 * time.Hour),
+					SeenBy: "direct",
+				}},
+			},
 		})
 	}
 	old("silent", bus.NewHookSecret())
-	cluster.WaitFor(t, 30*time.Second, "the warning", func() error { return h.warned(t, "[this hook expires at 20") })
+	cluster.WaitFor(t, 30*time.Second, "the warning", func() error { return h.checkWarnings(t, "[this hook expires at 20") })
 	secret := bus.NewHookSecret() // the nodes look again in ten seconds
 	old("talks", secret)
 	cluster.WaitFor(t, 5*time.Second, "a message with a warning", func() error {
@@ -149,17 +156,18 @@ func (h *hooks) expires(t *testing.T) {
 	})
 }
 
-// warned returns nil if the messages of the room quiet begin with these texts.
-func (h *hooks) warned(t *testing.T, texts ...string) error {
+// checkWarnings returns nil if the messages of the room quiet begin with these texts.
+func (h *hookWorld) checkWarnings(t *testing.T, texts ...string) error {
 	history, _, err := h.SDK(t, h.Alice).Messages(t.Context(), "quiet", sdk.MessageQuery{})
-	if err != nil || !slices.EqualFunc(history, texts, func(m bus.StoredMessage, text string) bool { return strings.HasPrefix(string(m.Data), text) }) {
+	if err != nil || !slices.EqualFunc(history, texts,
+		func(m bus.StoredMessage, text string) bool { return strings.HasPrefix(string(m.Data), text) }) {
 		return fmt.Errorf("%d messages %+v %w", len(history), history, err)
 	}
 	return nil
 }
 
 // write stores the record of a user.
-func (h *hooks) write(t *testing.T, u bus.User) {
+func (h *hookWorld) write(t *testing.T, u bus.User) {
 	t.Helper()
 	js, err := jetstream.New(h.Ops())
 	if err == nil {
@@ -172,7 +180,7 @@ func (h *hooks) write(t *testing.T, u bus.User) {
 
 // The curl command that `unibusctl hook create` prints works at once, also while the first
 // node is off. Members receive its message under the name of the hook.
-func (h *hooks) byCurl(t *testing.T) {
+func (h *hookWorld) testPrintedCurlCommandWorks(t *testing.T) {
 	heard := make(chan sdk.Message, 10)
 	hearing, err := h.OpenRoom(t, h.Bob, "alerts").Subscribe(t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { heard <- m })
 	if err != nil {
@@ -216,16 +224,17 @@ func (h *hooks) byCurl(t *testing.T) {
 	if !strings.Contains(r.Stdout, "backup (hook) backup: it works") {
 		t.Errorf("%s%s", r.Stdout, r.Stderr)
 	}
-	if h.stored(t, 3, strings.TrimSpace(string(token)), "?topic=db.db1", "42 GB"); (<-heard).Topic != "db.db1" {
+	if h.postUntilStored(t, 3, strings.TrimSpace(string(token)), "?topic=db.db1", "42 GB"); (<-heard).Topic != "db.db1" {
 		t.Error("?topic= places nothing")
 	}
-	if status, text := h.post(t, 2, strings.TrimSpace(string(token)), "?topic=a..b", "x"); status != http.StatusBadRequest || !strings.Contains(text, "topic") {
+	if status, text := h.post(t, 2, strings.TrimSpace(string(token)), "?topic=a..b",
+		"x"); status != http.StatusBadRequest || !strings.Contains(text, "topic") {
 		t.Errorf("a wrong topic: %d %s", status, text)
 	}
 }
 
-// alertsAs returns the body that one member of an Alertmanager pair sends.
-func alertsAs(member, status string) string {
+// alertmanagerPayload returns the body that one member of an Alertmanager pair sends.
+func alertmanagerPayload(member, status string) string {
 	return `{"receiver":"unibus","status":"` + status + `","alerts":[{"status":"` + status + `","labels":{"alertname":"DiskFull","instance":"db1"},` +
 		`"annotations":{"summary":"/var is full"},"startsAt":"2026-12-17T10:00:00Z","endsAt":"0001-01-01T00:00:00Z","fingerprint":"a1"}],` +
 		`"externalURL":"http://` + member + `:9093","version":"4","groupKey":"{}:{}"}`
@@ -233,12 +242,14 @@ func alertsAs(member, status string) string {
 
 // If both members of an Alertmanager pair send an alert to all nodes at the same
 // moment, the room stores one message.
-func (h *hooks) once(t *testing.T) {
+func (h *hookWorld) testDuplicateAlertsAreStoredOnce(t *testing.T) {
 	made := h.create(t, "pair", 0)
 	var asking sync.WaitGroup
 	seqs := make([]uint64, 12)
 	for i := range seqs {
-		asking.Go(func() { seqs[i] = h.stored(t, i%3+1, made.Secret, "", alertsAs(fmt.Sprintf("am%d", i%2), "firing")) })
+		asking.Go(func() {
+			seqs[i] = h.postUntilStored(t, i%3+1, made.Secret, "", alertmanagerPayload(fmt.Sprintf("am%d", i%2), "firing"))
+		})
 	}
 	asking.Wait()
 	for _, seq := range seqs {
@@ -246,7 +257,7 @@ func (h *hooks) once(t *testing.T) {
 			t.Fatalf("stored as %v", seqs)
 		}
 	}
-	end := h.stored(t, 1, made.Secret, "", alertsAs("am1", "resolved"))
+	end := h.postUntilStored(t, 1, made.Secret, "", alertmanagerPayload("am1", "resolved"))
 	if end == seqs[0] {
 		t.Error("the end of an alert is taken for its beginning")
 	}
@@ -256,11 +267,13 @@ func (h *hooks) once(t *testing.T) {
 	}
 	// GitHub signs, and sends no secret.
 	var signed bus.HookCreated
-	h.As(h.Alice).Want(t, http.StatusCreated, "POST", "/v1/rooms/alerts/hooks", dict{"name": "github", "signed": true}).Decode(t, &signed)
+	h.As(h.Alice).Want(t, http.StatusCreated, "POST", "/v1/rooms/alerts/hooks",
+		jsonObject{"name": "github", "signed": true}).Decode(t, &signed)
 	for key, want := range map[string]int{bus.HookSigningKey(signed.Secret): http.StatusOK, signed.Secret: http.StatusNotFound} {
 		mac := hmac.New(sha256.New, []byte(key))
 		mac.Write([]byte("signed"))
-		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, h.APIURL(2)+"/hooks/"+string(signed.Hook.Handle), strings.NewReader("signed"))
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, h.APIURL(2)+"/hooks/"+string(signed.Hook.Handle),
+			strings.NewReader("signed"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -273,31 +286,33 @@ func (h *hooks) once(t *testing.T) {
 			t.Errorf("a signed message: %s, want %d", resp.Status, want)
 		}
 	}
-	// A state that has returned is news, however soon it does. What the other member of the pair
-	// says late is none.
+	// An alert that returns to an earlier state is stored again, however soon. A late duplicate from the other
+	// Alertmanager of the pair is not.
 	for i := range 3 {
-		if again := h.stored(t, i+1, made.Secret, "", alertsAs("am1", "firing")); i == 0 && again <= end || i > 0 && again != seqs[0] {
+		if again := h.postUntilStored(t, i+1, made.Secret, "", alertmanagerPayload("am1", "firing")); i == 0 &&
+			again <= end || i > 0 && again != seqs[0] {
 			t.Errorf("an alert that fires again has %d after %d", again, end)
 		}
 	}
-	if late := h.stored(t, 3, made.Secret, "", alertsAs("am0", "resolved")); late != end {
+	if late := h.postUntilStored(t, 3, made.Secret, "", alertmanagerPayload("am0", "resolved")); late != end {
 		t.Errorf("the end of an alert is told again as %d", late)
 	}
 	known := map[uint64]bool{}
 	for _, state := range []string{"BACKUP", "MASTER", "BACKUP"} {
-		known[h.stored(t, 1, made.Secret, "", "lb1 is "+state)] = true
+		known[h.postUntilStored(t, 1, made.Secret, "", "lb1 is "+state)] = true
 	}
 	if len(known) != 3 {
 		t.Errorf("of three states, %d are stored", len(known))
 	}
 	text, original := bus.SplitOriginal(history[0].Header.Get(bus.OriginalHeader), history[0].Data)
-	if history[0].Sender != made.Hook.SignPub || !strings.HasPrefix(string(text), "FIRING DiskFull: /var is full (instance=db1)") || !json.Valid(original) {
+	if history[0].Sender != made.Hook.SignPub ||
+		!strings.HasPrefix(string(text), "FIRING DiskFull: /var is full (instance=db1)") || !json.Valid(original) {
 		t.Errorf("%s\n%s", text, original)
 	}
 }
 
 // If a room cannot have a hook, the error has a command that works instead.
-func (h *hooks) otherRooms(t *testing.T) {
+func (h *hookWorld) testUnsuitableRoomGetsHint(t *testing.T) {
 	as := map[string]string{"UNIBUS_IDENTITY": h.Alice.SeedFile(t)}
 	for _, c := range []struct{ room, flag, next string }{
 		{"plain", "", "unibusctl room set plain --durable"},
@@ -310,14 +325,15 @@ func (h *hooks) otherRooms(t *testing.T) {
 		if r := h.CLIEnvironment(as, nil, args...); r.Code != 0 {
 			t.Fatal(r.Stderr)
 		}
-		if r := h.CLIEnvironment(as, nil, "hook", "create", c.room, "--name", "x"); r.Code != 1 || r.Stdout != "" || !strings.Contains(r.Stderr, c.next) {
+		if r := h.CLIEnvironment(as, nil, "hook", "create", c.room, "--name", "x"); r.Code != 1 || r.Stdout != "" ||
+			!strings.Contains(r.Stderr, c.next) {
 			t.Errorf("%s: exit %d: %s%s", c.room, r.Code, r.Stdout, r.Stderr)
 		}
 	}
 }
 
-// Every request without a valid secret gets the same answer, on each node.
-func (h *hooks) wrongSecrets(t *testing.T) {
+// Every request without a valid secret gets the same response, on each node.
+func (h *hookWorld) testWrongSecretsGetSameResponse(t *testing.T) {
 	const want = "no such hook, or it has expired or was revoked: see unibusctl hook list"
 	made := h.create(t, "guessed", 0)
 	for i := range 1000 {
@@ -344,12 +360,16 @@ func (h *hooks) wrongSecrets(t *testing.T) {
 // The key of a hook can neither connect nor sign requests, even if the hook's record
 // says that it is an admin. Nobody holds the key of a real hook, so this test writes a
 // record for a key of its own.
-func (h *hooks) nothingElse(t *testing.T) {
+func (h *hookWorld) testHookKeyGrantsNoAccess(t *testing.T) {
 	p, secret := team.NewPerson(t, "hook-0000000000"), bus.NewHookSecret()
 	now := time.Now().UTC().Truncate(time.Millisecond)
 	h.write(t, bus.User{
-		V: bus.UserVersion, Key: p.Key(), Handle: "hook-0000000000", Role: bus.Admin, Status: bus.Active, CreatedAt: now, CreatedBy: "direct",
-		Hook: &bus.Hook{Room: "alerts", Name: "held", Topic: "held", Secrets: []bus.HookSecret{{SHA256: bus.HashHookSecret(secret), MadeAt: now, SeenBy: "direct"}}},
+		V: bus.UserVersion, Key: p.Key(), Handle: "hook-0000000000", Role: bus.Admin, Status: bus.Active, CreatedAt: now,
+		CreatedBy: "direct",
+		Hook: &bus.Hook{
+			Room: "alerts", Name: "held", Topic: "held",
+			Secrets: []bus.HookSecret{{SHA256: bus.HashHookSecret(secret), MadeAt: now, SeenBy: "direct"}},
+		},
 	})
 	h.AddUser("later") // this returns when all services have the records before it, too
 	for _, node := range h.Nodes() {
@@ -362,19 +382,20 @@ func (h *hooks) nothingElse(t *testing.T) {
 			}
 		}
 	}
-	h.stored(t, 1, secret, "", "as a hook")
-	h.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "ops"})
+	h.postUntilStored(t, 1, secret, "", "as a hook")
+	h.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "ops"})
 	for _, c := range []struct {
 		method, path string
 		body         any
 	}{
-		{"PUT", "/v1/rooms/ops/members/" + p.Name, dict{"role": "owner"}},
-		{"PUT", "/v1/rooms/alerts/members/" + p.Name, dict{"role": "owner"}},
-		{"POST", "/v1/rooms", dict{"room": "owned", "owner": p.Name}},
-		{"PATCH", "/v1/users/" + p.Name, dict{"role": "member"}},
-		{"POST", "/v1/users/" + p.Name + "/rotate", dict{"sign_pub": team.NewPerson(t, "next").Key().NKey()}},
+		{"PUT", "/v1/rooms/ops/members/" + p.Name, jsonObject{"role": "owner"}},
+		{"PUT", "/v1/rooms/alerts/members/" + p.Name, jsonObject{"role": "owner"}},
+		{"POST", "/v1/rooms", jsonObject{"room": "owned", "owner": p.Name}},
+		{"PATCH", "/v1/users/" + p.Name, jsonObject{"role": "member"}},
+		{"POST", "/v1/users/" + p.Name + "/rotate", jsonObject{"sign_pub": team.NewPerson(t, "next").Key().NKey()}},
 	} {
-		if r := h.AdminClient.Do(t, c.method, c.path, c.body); r.Status != http.StatusConflict || !strings.Contains(string(r.Body), "hook held") {
+		if r := h.AdminClient.Do(t, c.method, c.path, c.body); r.Status != http.StatusConflict ||
+			!strings.Contains(string(r.Body), "hook held") {
 			t.Errorf("%s %s: %s", c.method, c.path, r)
 		}
 	}
@@ -383,7 +404,7 @@ func (h *hooks) nothingElse(t *testing.T) {
 
 // After a revoke has returned or a hook has expired, no node accepts its secrets. A
 // secret that was replaced stays valid for a while.
-func (h *hooks) revoked(t *testing.T) {
+func (h *hookWorld) testRevokedSecretIsRejected(t *testing.T) {
 	everywhere := func(what, secret string, want int) {
 		t.Helper()
 		for _, node := range h.Nodes() {
@@ -395,9 +416,9 @@ func (h *hooks) revoked(t *testing.T) {
 	owner := h.As(h.Alice)
 	for i := range 5 {
 		made := h.create(t, "short", 0)
-		h.stored(t, i%3+1, made.Secret, "", "good")
+		h.postUntilStored(t, i%3+1, made.Secret, "", "good")
 		var renewed bus.HookCreated
-		owner.Want(t, http.StatusOK, "POST", "/v1/rooms/alerts/hooks/short/renew", dict{}).Decode(t, &renewed)
+		owner.Want(t, http.StatusOK, "POST", "/v1/rooms/alerts/hooks/short/renew", jsonObject{}).Decode(t, &renewed)
 		everywhere("replaced", made.Secret, http.StatusOK)
 		everywhere("new", renewed.Secret, http.StatusOK)
 		owner.MustChange(t, "DELETE", "/v1/rooms/alerts/hooks/short", nil)
@@ -416,19 +437,26 @@ func (h *hooks) revoked(t *testing.T) {
 
 // When a user loses access, unibusctl lists the hooks whose secret they have seen. The
 // flag --hooks revokes these hooks too.
-func (h *hooks) seen(t *testing.T) {
+func (h *hookWorld) testRevokeListsExposedHooks(t *testing.T) {
 	carol := h.Add(t, "carol")
-	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/carol", dict{"role": "owner"})
+	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/carol", jsonObject{"role": "owner"})
 	var made bus.HookCreated
-	h.As(carol).Want(t, http.StatusCreated, "POST", "/v1/rooms/alerts/hooks", dict{"name": "carols"}).Decode(t, &made)
+	h.As(carol).Want(t, http.StatusCreated, "POST", "/v1/rooms/alerts/hooks", jsonObject{"name": "carols"}).Decode(t, &made)
 	as, file := map[string]string{"UNIBUS_IDENTITY": h.Admin.SeedFile(t)}, "rooms: {alerts: {durable: true, members: {carol: reader}}}"
-	for _, args := range [][]string{{"apply", "-", "--yes"}, {"room", "remove", "alerts", "carol"}, {"user", "suspend", "carol"}, {"user", "revoke", "carol", "--yes"}} {
-		if r := h.CLIEnvironment(as, strings.NewReader(file), args...); r.Code != 0 || !strings.Contains(r.Stdout, "unibusctl hook renew alerts carols") {
+	for _, args := range [][]string{
+		{"apply", "-", "--yes"},
+		{"room", "remove", "alerts", "carol"},
+		{"user", "suspend", "carol"},
+		{"user", "revoke", "carol", "--yes"},
+	} {
+		if r := h.CLIEnvironment(as, strings.NewReader(file), args...); r.Code != 0 ||
+			!strings.Contains(r.Stdout, "unibusctl hook renew alerts carols") {
 			t.Errorf("%s: exit %d: %s%s", args, r.Code, r.Stdout, r.Stderr)
 		}
 	}
-	h.stored(t, 1, made.Secret, "", "still there")
-	if r := h.CLI("--direct", "user", "revoke", "carol", "--hooks", "--yes"); r.Code != 0 || !strings.Contains(r.Stdout, "and hook carols") {
+	h.postUntilStored(t, 1, made.Secret, "", "still there")
+	if r := h.CLI("--direct", "user", "revoke", "carol", "--hooks", "--yes"); r.Code != 0 ||
+		!strings.Contains(r.Stdout, "and hook carols") {
 		t.Errorf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	if status, answer := h.post(t, 2, made.Secret, "", "gone"); status != http.StatusNotFound {
@@ -436,8 +464,8 @@ func (h *hooks) seen(t *testing.T) {
 	}
 }
 
-// read asks a node for messages by a hook.
-func (h *hooks) read(ctx context.Context, t *testing.T, node int, secret, query string) (status int, answer string) {
+// read fetches messages from a node with a read token.
+func (h *hookWorld) read(ctx context.Context, t *testing.T, node int, secret, query string) (status int, answer string) {
 	t.Helper()
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, h.APIURL(node)+"/read"+query, nil)
 	if err != nil {
@@ -457,16 +485,17 @@ func (h *hooks) read(ctx context.Context, t *testing.T, node int, secret, query 
 	return resp.StatusCode, string(raw)
 }
 
-// A program with the secret of a hook that reads gets the messages of the room, and can do
-// nothing else. It stops when whoever has seen the secret leaves. The job in docs/use/hooks.md gets
-// every message once, while another hook writes and the nodes die in turn.
-func (h *hooks) reads(t *testing.T) {
+// A program with a read token gets the messages of the room, and can do nothing else. It stops when whoever
+// has seen the secret leaves. The job in docs/use/hooks.md gets every message once, while another hook writes
+// and the nodes die in turn.
+func (h *hookWorld) testReadTokenOnlyReads(t *testing.T) {
 	dave := h.Add(t, "dave")
-	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/dave", dict{"role": "owner"})
+	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/dave", jsonObject{"role": "owner"})
 	writes := h.create(t, "source", 0)
 	dir := t.TempDir()
 	as := map[string]string{"UNIBUS_IDENTITY": dave.SeedFile(t)}
-	if r := h.CLIEnvironment(as, nil, "hook", "create", "alerts", "--name", "tickets", "--read", "--out", filepath.Join(dir, "hook")); r.Code != 0 || !strings.Contains(r.Stdout, "/read") {
+	if r := h.CLIEnvironment(as, nil, "hook", "create", "alerts", "--name", "tickets", "--read", "--out",
+		filepath.Join(dir, "hook")); r.Code != 0 || !strings.Contains(r.Stdout, "/read") {
 		t.Fatalf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	raw, err := os.ReadFile(filepath.Join(dir, "hook.token"))
@@ -485,7 +514,8 @@ func (h *hooks) reads(t *testing.T) {
 		"an admin who renews":       {[]string{"hook", "renew", "alerts", "tickets"}, h.Admin},
 		"an operator":               {[]string{"--direct", "hook", "renew", "alerts", "tickets"}, h.Admin},
 	} {
-		if r := h.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": c.as.SeedFile(t)}, nil, c.args...); r.Code != 1 && r.Code != 2 || strings.Contains(r.Stdout, "ubh_") {
+		if r := h.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": c.as.SeedFile(t)}, nil, c.args...); r.Code != 1 &&
+			r.Code != 2 || strings.Contains(r.Stdout, "ubh_") {
 			t.Errorf("%s gets a secret: exit %d: %s%s", what, r.Code, r.Stdout, r.Stderr)
 		}
 	}
@@ -524,9 +554,10 @@ func (h *hooks) reads(t *testing.T) {
 		return out
 	}
 	waiting := []chan string{waits(1), waits(2), waits(3)}
-	seq := h.stored(t, 2, writes.Secret, "?topic=db", "at last")
+	seq := h.postUntilStored(t, 2, writes.Secret, "?topic=db", "at last")
 	for i, w := range waiting {
-		if got := <-w; !strings.HasPrefix(got, `200 {"room":"alerts","handle":"hook-`) || !strings.Contains(got, `"topic":"db"`) || !strings.HasSuffix(got, fmt.Sprintf("\n{\"next\":%d}\n", seq+1)) {
+		if got := <-w; !strings.HasPrefix(got, `200 {"room":"alerts","handle":"hook-`) ||
+			!strings.Contains(got, `"topic":"db"`) || !strings.HasSuffix(got, fmt.Sprintf("\n{\"next\":%d}\n", seq+1)) {
 			t.Errorf("n%d: %s", i+1, got)
 		}
 	}
@@ -534,30 +565,32 @@ func (h *hooks) reads(t *testing.T) {
 	waiting = []chan string{waits(1), waits(2), waits(3)}
 	begun := time.Now()
 	removed := h.CLI("--direct", "room", "remove", "alerts", "dave")
-	if removed.Code != 0 || !strings.Contains(removed.Stdout, "hook tickets reads room alerts no more") || time.Since(begun) > 10*time.Second {
+	if removed.Code != 0 || !strings.Contains(removed.Stdout, "hook tickets reads room alerts no more") ||
+		time.Since(begun) > 10*time.Second {
 		t.Errorf("exit %d after %s: %s%s", removed.Code, time.Since(begun), removed.Stdout, removed.Stderr)
 	}
-	h.stored(t, 1, writes.Secret, "", "not for dave")
+	h.postUntilStored(t, 1, writes.Secret, "", "not for dave")
 	for i, w := range waiting {
 		if got := <-w; !strings.HasPrefix(got, "404 ") {
 			t.Errorf("n%d reads after dave has left: %s", i+1, got)
 		}
 	}
-	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/dave", dict{"role": "owner"})
+	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/dave", jsonObject{"role": "owner"})
 	if status, answer := h.read(t.Context(), t, 1, secret, "?wait=0"); status != http.StatusNotFound {
 		t.Errorf("it reads after dave has left and returned: %d %s", status, answer)
 	}
 	var renewed bus.HookCreated
-	h.As(h.Alice).Want(t, http.StatusOK, "POST", "/v1/rooms/alerts/hooks/tickets/renew", dict{}).Decode(t, &renewed)
+	h.As(h.Alice).Want(t, http.StatusOK, "POST", "/v1/rooms/alerts/hooks/tickets/renew", jsonObject{}).Decode(t, &renewed)
 	h.secrets = append(h.secrets, renewed.Secret)
-	if status, answer := h.read(t.Context(), t, 3, renewed.Secret, "?wait=0&from="+place); status != http.StatusOK || !strings.Contains(answer, "not for dave") {
+	if status, answer := h.read(t.Context(), t, 3, renewed.Secret, "?wait=0&from="+place); status != http.StatusOK ||
+		!strings.Contains(answer, "not for dave") {
 		t.Errorf("renewed: %d %s", status, answer)
 	}
 }
 
 // readAll runs the job of docs/use/hooks.md while a hook writes and the nodes are killed in turn. It
 // must hand over exactly what the room stores, in that order.
-func (h *hooks) readAll(t *testing.T, dir, source string) {
+func (h *hookWorld) readAll(t *testing.T, dir, source string) {
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Log("there is no curl (Debian: apt-get install curl)")
 		return
@@ -592,7 +625,7 @@ func (h *hooks) readAll(t *testing.T, dir, source string) {
 	if err := run(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	begins := h.stored(t, 1, source, "", "message 0 of 0")
+	begins := h.postUntilStored(t, 1, source, "", "message 0 of 0")
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	var reading, writing sync.WaitGroup
@@ -641,7 +674,7 @@ func (h *hooks) readAll(t *testing.T, dir, source string) {
 		h.WaitHealthy(time.Minute)
 	}
 	writing.Wait()
-	end := h.stored(t, 1, source, "", "the end")
+	end := h.postUntilStored(t, 1, source, "", "the end")
 	stop()
 	reading.Wait()
 	if err := run(t.Context()); err != nil {
@@ -668,12 +701,13 @@ func (h *hooks) readAll(t *testing.T, dir, source string) {
 	if next != end+1 || len(told) > 0 {
 		t.Errorf("%d messages from %d to %d are read until %d; %d were stored and not read", end+1-begins, begins, end, next, len(told))
 	}
-	t.Logf("%d messages, %d deaths of nodes, %d runs of the job, of which %d failed: none lost, none twice", end+1-begins, deaths, runs, failed)
+	t.Logf("%d messages, %d deaths of nodes, %d runs of the job, of which %d failed: none lost, none twice", end+1-begins,
+		deaths, runs, failed)
 }
 
 // If a hook sends more than it may, the excess is refused, and stored when the program
 // repeats it. A message that is too large is cut, and its text says so.
-func (h *hooks) storm(t *testing.T) {
+func (h *hookWorld) testExcessPostsAreRateLimited(t *testing.T) {
 	made := h.create(t, "storm", 0)
 	refused := 0
 	for i := range 6 {
@@ -693,7 +727,7 @@ func (h *hooks) storm(t *testing.T) {
 	if refused == 0 {
 		t.Error("nothing was beyond what a hook may send")
 	}
-	seq := h.stored(t, 2, made.Secret, "", `{"text":"many alerts","more":"`+strings.Repeat("y", 1300<<10)+`"}`)
+	seq := h.postUntilStored(t, 2, made.Secret, "", `{"text":"many alerts","more":"`+strings.Repeat("y", 1300<<10)+`"}`)
 	history, err := h.OpenRoom(t, h.Bob, "alerts").History(t.Context(), sdk.MessageQuery{After: seq - 1, Limit: 1})
 	if err != nil || len(history) != 1 || !bytes.HasPrefix(history[0].Data, []byte("many alerts\n[cut: ")) {
 		t.Errorf("%d messages, %v", len(history), err)
@@ -712,13 +746,13 @@ func (h *hooks) storm(t *testing.T) {
 
 // A node that stops stores the messages of hooks until it closes its listener. A second
 // signal ends it at once.
-func (h *hooks) stop(t *testing.T) {
+func (h *hookWorld) testShutdownDrainsPosts(t *testing.T) {
 	made := h.create(t, "late", 0)
 	h.SetEnv(2, cluster.Membership, "UNIBUS_DRAIN_DELAY", "1m")
 	h.Term(2, cluster.Membership)
 	h.StartNode(2, cluster.Membership)
 	h.WaitHealthy(30 * time.Second)
-	h.stored(t, 2, made.Secret, "", "it records")
+	h.postUntilStored(t, 2, made.Secret, "", "it records")
 	if err := syscall.Kill(h.PID(2, cluster.Membership), syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
@@ -736,13 +770,13 @@ func (h *hooks) stop(t *testing.T) {
 
 // Many programs send an event only once, and hang up after 5 s. Every event is stored by a
 // node whose own server lives, while the server that leads the room is killed ten times.
-func (h *hooks) election(t *testing.T) {
+func (h *hookWorld) testPostsSurviveLeaderElection(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("UNIBUS_FULL is not set: make monitoring")
 	}
 	const kills = 10
 	made := h.create(t, "event", 0)
-	after := h.stored(t, 1, made.Secret, "", "before")
+	after := h.postUntilStored(t, 1, made.Secret, "", "before")
 	var mu sync.Mutex
 	answers, events := map[string]int{}, map[string]bool{} // events: whether the room has it
 	once := func(node int, event string) {
@@ -769,7 +803,7 @@ func (h *hooks) election(t *testing.T) {
 	for k := range kills {
 		leader, next := 0, 0
 		cluster.WaitFor(t, 20*time.Second, "a leader of the room", func() (err error) {
-			leader, err = h.leads(t.Context(), 1, bus.RoomStream("alerts"))
+			leader, err = h.streamLeader(t.Context(), 1, bus.RoomStream("alerts"))
 			return err
 		})
 		ctx, stop := context.WithCancel(t.Context())
@@ -786,7 +820,7 @@ func (h *hooks) election(t *testing.T) {
 		cluster.Wait(t.Context(), time.Second)
 		h.Kill(leader, cluster.NATS)
 		cluster.WaitFor(t, 30*time.Second, "another leader", func() error {
-			now, err := h.leads(t.Context(), next, bus.RoomStream("alerts"))
+			now, err := h.streamLeader(t.Context(), next, bus.RoomStream("alerts"))
 			if err == nil && now == leader {
 				err = errors.New("it is dead")
 			}
@@ -834,8 +868,8 @@ func (h *hooks) election(t *testing.T) {
 	}
 }
 
-// leads returns the node that leads a stream of account BUS, as the server of node i knows it.
-func (h *hooks) leads(ctx context.Context, i int, stream string) (int, error) {
+// streamLeader returns the node that leads a stream of account BUS, as the server of node i knows it.
+func (h *hookWorld) streamLeader(ctx context.Context, i int, stream string) (int, error) {
 	body, err := h.Monitor(ctx, i, "/jsz?acc=BUS&streams=true")
 	if err != nil {
 		return 0, err
@@ -852,8 +886,8 @@ func (h *hooks) leads(ctx context.Context, i int, stream string) (int, error) {
 }
 
 // No log of a service contains a secret.
-func (h *hooks) logs(t *testing.T) {
-	if err := h.warned(t, "[this hook expires at 20", "42 GB\n[this hook expires at 20"); err != nil {
+func (h *hookWorld) checkLogsHaveNoSecret(t *testing.T) {
+	if err := h.checkWarnings(t, "[this hook expires at 20", "42 GB\n[this hook expires at 20"); err != nil {
 		t.Error(err)
 	}
 	for _, node := range h.Nodes() {
@@ -874,7 +908,7 @@ func (h *hooks) logs(t *testing.T) {
 // startAlertmanager starts a real Alertmanager, configured as in docs/use/hooks.md with further lines
 // of its route, which sends through a load balancer. It returns a function that reports a problem
 // until a time, and the log of the load balancer.
-func (h *hooks) startAlertmanager(t *testing.T, secret, route string) (alert func(name string, ends time.Time), log string) {
+func (h *hookWorld) startAlertmanager(t *testing.T, secret, route string) (alert func(name string, ends time.Time), log string) {
 	t.Helper()
 	path := external.Find(t, "alertmanager", "prometheus-alertmanager")
 	balancer, _, log := external.HAProxy(t, h.Cluster)
@@ -899,14 +933,19 @@ func (h *hooks) startAlertmanager(t *testing.T, secret, route string) (alert fun
 		t.Fatal(err)
 	}
 	port := cluster.FreePort(t)
-	external.Start(t, path, "--config.file="+file, "--storage.path="+dir, "--web.listen-address="+cluster.Loopback(port), "--cluster.listen-address=")
+	external.Start(t, path, "--config.file="+file, "--storage.path="+dir, "--web.listen-address="+cluster.Loopback(port),
+		"--cluster.listen-address=")
 	return func(name string, ends time.Time) {
 		t.Helper()
-		body := mustJSON(t, []any{dict{"labels": dict{"alertname": name, "instance": "db1"}, "annotations": dict{"summary": "/var is full"}, "endsAt": ends.Format(time.RFC3339)}})
+		body := mustJSON(t, []any{jsonObject{
+			"labels":      jsonObject{"alertname": name, "instance": "db1"},
+			"annotations": jsonObject{"summary": "/var is full"}, "endsAt": ends.Format(time.RFC3339),
+		}})
 		cluster.WaitFor(t, 20*time.Second, "alertmanager to take an alert", func() error {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			defer cancel()
-			r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+cluster.Loopback(port)+"/api/v2/alerts", bytes.NewReader(body))
+			r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+cluster.Loopback(port)+"/api/v2/alerts",
+				bytes.NewReader(body))
 			if err != nil {
 				return err
 			}
@@ -926,7 +965,7 @@ func (h *hooks) startAlertmanager(t *testing.T, secret, route string) (alert fun
 // A real Alertmanager, configured as in docs/use/hooks.md, delivers a firing and a
 // resolved alert once each through a load balancer, although the node that it uses is
 // killed.
-func (h *hooks) alertmanager(t *testing.T) {
+func (h *hookWorld) testAlertmanagerDeliversOnce(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("UNIBUS_FULL is not set: make monitoring")
 	}
@@ -964,7 +1003,8 @@ func (h *hooks) alertmanager(t *testing.T) {
 	}
 	h.StartNode(1)
 	h.WaitHealthy(time.Minute)
-	if said, err := os.ReadFile(log); err != nil || !bytes.Contains(said, []byte("POST /hooks")) || bytes.Contains(said, []byte(made.Secret)) {
+	if said, err := os.ReadFile(log); err != nil || !bytes.Contains(said, []byte("POST /hooks")) ||
+		bytes.Contains(said, []byte(made.Secret)) {
 		t.Errorf("the log of the load balancer: %v\n%s", err, said)
 	}
 }

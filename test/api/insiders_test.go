@@ -34,45 +34,45 @@ import (
 // model.
 func TestInsiders(t *testing.T) {
 	t.Parallel()
-	n := &insiders{apiWorld: newAPIWorld(t, cluster.Options{})}
-	n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "ops"})
-	n.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/alice", dict{"role": "writer"})
-	n.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/bob", dict{"role": "reader"})
+	n := &insiderWorld{apiWorld: newAPIWorld(t, cluster.Options{})}
+	n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "ops"})
+	n.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/alice", jsonObject{"role": "writer"})
+	n.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/bob", jsonObject{"role": "reader"})
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
 	}{
-		{"T22 subscriptions", n.subscriptions},
-		{"T22 payload", n.payload},
-		{"T22 a reader who does not read", n.slowReader},
-		{"T41 the key of a membership", n.stolenMembership},
-		{"T41 the key of an authcallout", n.stolenCallout},
-		{"T43 one key added twice", n.twoAdds},
-		{"T44 a second bootstrap", n.secondBootstrap},
-		{"T45 the last admin", n.lastAdmin},
-		{"T45 admins revoking each other", n.twoAdmins},
-		{"T52 a stolen key that was replaced", n.replacedKey},
-		{"T52 a key that is replaced all the time", n.replacedAllTheTime},
-		{"T52 a revoke beside another change", n.revokeBeside},
-		{"T53 the name of a program", n.programNames},
-		{"T64 an audit that is full", n.pushed},
-		{"T54 rooms of strangers", n.strangersRooms},
-		{"T54 rooms accepted in advance", n.acceptedInAdvance},
-		{"T54 very many rooms", n.manyRooms},
+		{"T22 subscription limit holds", n.testSubscriptionLimitHolds},
+		{"T22 oversized payload is rejected", n.testOversizedPayloadIsRejected},
+		{"T22 slow consumer is disconnected", n.testSlowConsumerIsDisconnected},
+		{"T41 membership key cannot rewrite history", n.testMembershipKeyCannotRewriteHistory},
+		{"T41 auth service key cannot write", n.testAuthServiceKeyCannotWrite},
+		{"T43 concurrent adds succeed once", n.testConcurrentAddsSucceedOnce},
+		{"T44 second bootstrap is rejected", n.testSecondBootstrapIsRejected},
+		{"T45 last admin cannot be removed", n.testLastAdminCannotBeRemoved},
+		{"T45 mutual revoke leaves one admin", n.testMutualRevokeLeavesOneAdmin},
+		{"T52 revoke follows rotated key", n.testRevokeFollowsRotatedKey},
+		{"T52 revoke beats repeated rotation", n.testRevokeBeatsRepeatedRotation},
+		{"T52 revoke survives concurrent change", n.testRevokeSurvivesConcurrentChange},
+		{"T53 program handles are reserved", n.testProgramHandlesAreReserved},
+		{"T64 full audit log keeps access changes", n.testFullAuditLogKeepsAccessChanges},
+		{"T54 invitations cannot disconnect", n.testInvitationsCannotDisconnect},
+		{"T54 auto accept is rate limited", n.testAutoAcceptIsRateLimited},
+		{"T54 invitations use no room quota", n.testInvitationsUseNoRoomQuota},
 		{"T46 secrets", n.secrets}, // last, because it searches everything that the others have left behind
 	} {
 		t.Run(s.name, s.test)
 	}
 }
 
-type insiders struct {
+type insiderWorld struct {
 	*apiWorld
-	spoken [][]byte // secrets that the tests have sent, beside those in files
+	sentSecrets [][]byte // secrets that the tests have sent, beside those in files
 }
 
 // A connection that has used up its subscriptions is refused another one. Other users
 // are not affected.
-func (n *insiders) subscriptions(t *testing.T) {
+func (n *insiderWorld) testSubscriptionLimitHolds(t *testing.T) {
 	const most = 512 + 7 // for one room
 	greedy, other := n.ConnectRaw(1, n.Alice), n.ConnectRaw(1, n.Bob)
 	for i := range most {
@@ -91,9 +91,9 @@ func (n *insiders) subscriptions(t *testing.T) {
 	other.Close()
 }
 
-// A payload or protocol line that is longer than the servers allow reaches nobody, and
+// A testOversizedPayloadIsRejected or protocol line that is longer than the servers allow reaches nobody, and
 // closes the connection that sent it.
-func (n *insiders) payload(t *testing.T) {
+func (n *insiderWorld) testOversizedPayloadIsRejected(t *testing.T) {
 	reader := n.ConnectRaw(2, n.Bob)
 	if err := reader.Sub("room.ops.>", "", "1"); err != nil {
 		t.Fatal(err)
@@ -133,7 +133,7 @@ func (n *insiders) payload(t *testing.T) {
 
 // A subscriber that does not read is disconnected. One that reads gets every message,
 // and the publisher is not blocked.
-func (n *insiders) slowReader(t *testing.T) {
+func (n *insiderWorld) testSlowConsumerIsDisconnected(t *testing.T) {
 	slow := n.ConnectRaw(3, n.Bob)
 	if err := slow.Sub("room.ops.>", "", "1"); err != nil {
 		t.Fatal(err)
@@ -188,16 +188,19 @@ func (n *insiders) slowReader(t *testing.T) {
 	})
 }
 
-// everything returns the configuration of each stream in the control account, and the
+// snapshotStreams returns the configuration of each stream in the control account, and the
 // newest message of each subject. It omits what the services write unasked: barriers,
 // nonces, the audit and the usage of the day.
-func (n *insiders) everything(t *testing.T) map[string]string {
+func (n *insiderWorld) snapshotStreams(t *testing.T) map[string]string {
 	t.Helper()
 	js, err := jetstream.New(n.Ops())
 	if err != nil {
 		t.Fatal(err)
 	}
-	unasked := []string{"." + stream.BarrierPrefix, "unibus.audit.", "unibus.access.", stream.Subject(stream.Nonces, ""), stream.Subject(stream.Usage, "")}
+	unasked := []string{
+		"." + stream.BarrierPrefix, "unibus.audit.", "unibus.access.", stream.Subject(stream.Nonces, ""),
+		stream.Subject(stream.Usage, ""),
+	}
 	out := map[string]string{}
 	for _, def := range stream.Definitions() {
 		s, err := js.Stream(t.Context(), def.Name)
@@ -227,14 +230,14 @@ func (n *insiders) everything(t *testing.T) map[string]string {
 	return out
 }
 
-// thief is a connection with the stolen key of a service. JetStream must refuse its
+// stolenConn is a connection with the stolen key of a service. JetStream must refuse its
 // requests, or they must have no effect.
-type thief struct {
+type stolenConn struct {
 	nc *nats.Conn
 	js jetstream.JetStream
 }
 
-func (n *insiders) thief(t *testing.T, key, inbox string) thief {
+func (n *insiderWorld) connectWithStolenKey(t *testing.T, key, inbox string) stolenConn {
 	t.Helper()
 	nc, err := sys.Connect(sys.Link{
 		URL: n.NATSURL(2), SeedFile: n.Seed(key), CAFile: n.CA(), Name: "thief", Inbox: inbox, Timeout: 5 * time.Second, Once: true,
@@ -244,16 +247,16 @@ func (n *insiders) thief(t *testing.T, key, inbox string) thief {
 		t.Fatal(err)
 	}
 	t.Cleanup(nc.Close)
-	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(patience))
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(deniedRequestTimeout))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return thief{nc, js}
+	return stolenConn{nc, js}
 }
 
-// spoil tries to delete or change every stream and its messages. Each attempt must
+// tryToModifyStreams tries to delete or change every stream and its messages. Each attempt must
 // fail.
-func (h thief) spoil(t *testing.T) {
+func (h stolenConn) tryToModifyStreams(t *testing.T) {
 	t.Helper()
 	ctx := t.Context()
 	fails := func(what string, err error) {
@@ -274,7 +277,7 @@ func (h thief) spoil(t *testing.T) {
 			"STREAM.PURGE.": "", "STREAM.MSG.DELETE.": `{"seq":1}`, "STREAM.RESTORE.": "{}", "STREAM.SNAPSHOT.": "{}",
 		} {
 			wg.Go(func() {
-				m, err := h.nc.Request("$JS.API."+api+def.Name, []byte(body), patience)
+				m, err := h.nc.Request("$JS.API."+api+def.Name, []byte(body), deniedRequestTimeout)
 				if err == nil && !bytes.Contains(m.Data, []byte(`"error"`)) {
 					t.Errorf("%s%s: %s", api, def.Name, m.Data)
 				}
@@ -284,14 +287,14 @@ func (h thief) spoil(t *testing.T) {
 	wg.Wait()
 }
 
-// patience is how long a thief waits for an answer. The server does not answer
+// deniedRequestTimeout is how long a thief waits for an answer. The server does not answer
 // requests that are not permitted.
-const patience = 300 * time.Millisecond
+const deniedRequestTimeout = 300 * time.Millisecond
 
-// unchanged fails the test if a stream or a record differs from before.
-func (n *insiders) unchanged(t *testing.T, before map[string]string) {
+// wantUnchanged fails the test if a stream or a record differs from before.
+func (n *insiderWorld) wantUnchanged(t *testing.T, before map[string]string) {
 	t.Helper()
-	after := n.everything(t)
+	after := n.snapshotStreams(t)
 	for key, value := range before {
 		if after[key] != value {
 			t.Errorf("%s was %s\nand is %s", key, value, after[key])
@@ -306,31 +309,31 @@ func (n *insiders) unchanged(t *testing.T, before map[string]string) {
 
 // The key of a membership service can write new records, which is its task. It cannot
 // change their history, reach another account or write the audit of another service.
-func (n *insiders) stolenMembership(t *testing.T) {
-	before := n.everything(t)
-	h := n.thief(t, "membership-ctrl", "_INBOX_membership")
-	h.spoil(t)
+func (n *insiderWorld) testMembershipKeyCannotRewriteHistory(t *testing.T) {
+	before := n.snapshotStreams(t)
+	h := n.connectWithStolenKey(t, "membership-ctrl", "_INBOX_membership")
+	h.tryToModifyStreams(t)
 	var wg sync.WaitGroup
 	for _, subject := range []string{
 		"$SYS.REQ.SERVER.PING", "$SYS.REQ.SERVER.PING.VARZ", "$SYS.REQ.ACCOUNT.BUS.CONNZ", "$SYS.REQ.USER.AUTH", "room.ops." + n.Alice.Key().NKey() + ".x",
 		"notice." + n.Alice.Key().NKey() + ".x", "unibus.audit.authcallout-n1", "unibus.audit.unibusctl-direct",
 	} {
 		wg.Go(func() {
-			if m, err := h.nc.Request(subject, []byte("{}"), patience); err == nil {
+			if m, err := h.nc.Request(subject, []byte("{}"), deniedRequestTimeout); err == nil {
 				t.Errorf("%s answered %s", subject, m.Data)
 			}
 		})
 	}
 	wg.Wait()
-	n.unchanged(t, before)
+	n.wantUnchanged(t, before)
 }
 
 // The key of an auth service can read records, but not write them.
-func (n *insiders) stolenCallout(t *testing.T) {
-	before := n.everything(t)
-	h := n.thief(t, "authcallout-ctrl", "_INBOX_authcallout")
-	h.spoil(t)
-	if m, err := h.nc.Request("$JS.API.STREAM.LEADER.STEPDOWN.KV_UNIBUS_users", nil, patience); err == nil { // only membership may
+func (n *insiderWorld) testAuthServiceKeyCannotWrite(t *testing.T) {
+	before := n.snapshotStreams(t)
+	h := n.connectWithStolenKey(t, "authcallout-ctrl", "_INBOX_authcallout")
+	h.tryToModifyStreams(t)
+	if m, err := h.nc.Request("$JS.API.STREAM.LEADER.STEPDOWN.KV_UNIBUS_users", nil, deniedRequestTimeout); err == nil { // only membership may
 		t.Errorf("a step-down is answered: %s", m.Data)
 	}
 	subjects := []string{}
@@ -352,16 +355,17 @@ func (n *insiders) stolenCallout(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	n.unchanged(t, before)
+	n.wantUnchanged(t, before)
 	n.WaitForLogin(n.Alice, 1, 2, 3)
 }
 
 // If three requests add the same key at the same moment, exactly one of them succeeds.
-func (n *insiders) twoAdds(t *testing.T) {
+func (n *insiderWorld) testConcurrentAddsSucceedOnce(t *testing.T) {
 	for round := range 4 {
 		p := team.NewPerson(t, "twice")
-		answers := n.together(t, func(node int) team.Request {
-			body := fmt.Appendf(nil, `{"sign_pub":%q,"handle":"twice-%d-%d","role":%q}`, p.Key().NKey(), round, node, []string{"member", "admin", "member"}[node-1])
+		answers := n.sendConcurrently(t, func(node int) team.Request {
+			body := fmt.Appendf(nil, `{"sign_pub":%q,"handle":"twice-%d-%d","role":%q}`, p.Key().NKey(), round, node,
+				[]string{"member", "admin", "member"}[node-1])
 			return team.Request{Method: "POST", Path: "/v1/users", Body: body}
 		}, n.Admin, n.Admin, n.Admin)
 		winner := 0
@@ -382,18 +386,20 @@ func (n *insiders) twoAdds(t *testing.T) {
 			t.Errorf("node %d won, and the record is %+v", winner, u)
 		}
 		// Adding the key again is refused, also with another role.
-		again := n.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users", dict{"sign_pub": p.Key().Hex(), "handle": "other", "role": "admin"})
+		again := n.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users",
+			jsonObject{"sign_pub": p.Key().Hex(), "handle": "other", "role": "admin"})
 		if !strings.Contains(again.String(), "already registered") {
 			t.Error(again)
 		}
 		n.AdminClient.MustChange(t, "POST", "/v1/users/"+p.Key().Hex()+"/revoke", nil)
-		n.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users", dict{"sign_pub": p.Key().Hex(), "handle": "other", "role": "member"})
+		n.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users",
+			jsonObject{"sign_pub": p.Key().Hex(), "handle": "other", "role": "member"})
 	}
 }
 
-// together sends one request for each caller at the same moment: the first caller asks
+// sendConcurrently sends one request for each caller at the same moment: the first caller asks
 // node 1, the second node 2, and so on. The responses are in the order of the callers.
-func (n *insiders) together(t *testing.T, make func(node int) team.Request, callers ...*team.Person) []*team.Response {
+func (n *insiderWorld) sendConcurrently(t *testing.T, make func(node int) team.Request, callers ...*team.Person) []*team.Response {
 	t.Helper()
 	answers, errs := [3]*team.Response{}, [3]error{}
 	var wg sync.WaitGroup
@@ -408,7 +414,7 @@ func (n *insiders) together(t *testing.T, make func(node int) team.Request, call
 }
 
 // A cluster can be bootstrapped only once. The API has no route for it.
-func (n *insiders) secondBootstrap(t *testing.T) {
+func (n *insiderWorld) testSecondBootstrapIsRejected(t *testing.T) {
 	before := n.admins(t)
 	var wg sync.WaitGroup
 	for i := range 3 {
@@ -424,7 +430,7 @@ func (n *insiders) secondBootstrap(t *testing.T) {
 	}
 	wg.Wait()
 	for _, path := range []string{"/v1/bootstrap", "/v1/users/bootstrap"} {
-		if r := n.AdminClient.Do(t, "POST", path, dict{"handle": "usurper"}); r.Status/100 != 4 {
+		if r := n.AdminClient.Do(t, "POST", path, jsonObject{"handle": "usurper"}); r.Status/100 != 4 {
 			t.Errorf("%s: %s", path, r)
 		}
 	}
@@ -434,7 +440,7 @@ func (n *insiders) secondBootstrap(t *testing.T) {
 }
 
 // admins returns the handles of all active admins.
-func (n *insiders) admins(t *testing.T) (handles []string) {
+func (n *insiderWorld) admins(t *testing.T) (handles []string) {
 	t.Helper()
 	for _, u := range n.View.State().Users() {
 		if u.Role == bus.Admin && u.ActiveAt(time.Now()) {
@@ -444,8 +450,8 @@ func (n *insiders) admins(t *testing.T) (handles []string) {
 	return handles
 }
 
-// out fails the test if a node admits one of these people, or if the API serves them.
-func (n *insiders) out(t *testing.T, people ...*team.Person) {
+// wantLockedOut fails the test if a node admits one of these people, or if the API serves them.
+func (n *insiderWorld) wantLockedOut(t *testing.T, people ...*team.Person) {
 	t.Helper()
 	for _, p := range people {
 		for _, i := range n.Nodes() {
@@ -458,7 +464,7 @@ func (n *insiders) out(t *testing.T, people ...*team.Person) {
 }
 
 // replace asks a node, as old, to replace the key of old with the key of next.
-func (n *insiders) replace(ctx context.Context, node int, old, next *team.Person) (*team.Response, error) {
+func (n *insiderWorld) replace(ctx context.Context, node int, old, next *team.Person) (*team.Response, error) {
 	return n.API(node, old).Send(ctx, team.Request{
 		Method: "POST", Path: "/v1/users/" + old.Key().NKey() + "/rotate", Body: []byte(`{"sign_pub":"` + next.Key().NKey() + `"}`),
 	})
@@ -468,7 +474,7 @@ func (n *insiders) replace(ctx context.Context, node int, old, next *team.Person
 // names the user or the stolen key. The user is notified of the replacement. A key
 // that an admin has set stays valid. So does one that the user has set, if the admin
 // revokes only the old key.
-func (n *insiders) replacedKey(t *testing.T) {
+func (n *insiderWorld) testRevokeFollowsRotatedKey(t *testing.T) {
 	for _, by := range []string{"handle", "key"} {
 		stolen, thief := n.Add(t, "robbed-by-"+by), team.NewPerson(t, "thief")
 		c := n.ConnectRaw(2, stolen)
@@ -490,7 +496,7 @@ func (n *insiders) replacedKey(t *testing.T) {
 		if c2.Already || by == "key" && (c2.Ended == nil || *c2.Ended != thief.Key()) {
 			t.Errorf("revoke by %s: %+v", by, c2)
 		}
-		n.out(t, stolen, thief)
+		n.wantLockedOut(t, stolen, thief)
 	}
 
 	old, own, given := n.Add(t, "careful"), team.NewPerson(t, "own"), team.NewPerson(t, "given")
@@ -500,11 +506,12 @@ func (n *insiders) replacedKey(t *testing.T) {
 	n.AdminClient.MustChange(t, "POST", "/v1/users/"+old.Key().Hex()+"/revoke?only_this_key=true", nil)
 	n.As(own).Want(t, http.StatusOK, "GET", "/v1/me", nil)
 	n.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/users/careful/revoke?only_this_key=true", nil)
-	n.AdminClient.MustChange(t, "POST", "/v1/users/careful/rotate", dict{"sign_pub": given.Key().NKey()})
-	if c := n.AdminClient.MustChange(t, "POST", "/v1/users/"+old.Key().Hex()+"/revoke", nil); c.Kept == nil || *c.Kept != given.Key() || !strings.Contains(c.What, given.Key().NKey()) {
+	n.AdminClient.MustChange(t, "POST", "/v1/users/careful/rotate", jsonObject{"sign_pub": given.Key().NKey()})
+	if c := n.AdminClient.MustChange(t, "POST", "/v1/users/"+old.Key().Hex()+"/revoke", nil); c.Kept == nil ||
+		*c.Kept != given.Key() || !strings.Contains(c.What, given.Key().NKey()) {
 		t.Errorf("revoke of a key that an admin replaced: %+v", c)
 	}
-	n.out(t, old, own)
+	n.wantLockedOut(t, old, own)
 	n.WaitForLogin(given, n.Nodes()...)
 
 	last := given
@@ -518,12 +525,12 @@ func (n *insiders) replacedKey(t *testing.T) {
 			last = next
 		}
 	}
-	n.AdminClient.MustChange(t, "POST", "/v1/users/careful/rotate", dict{"sign_pub": team.NewPerson(t, "by an admin").Key().NKey()})
+	n.AdminClient.MustChange(t, "POST", "/v1/users/careful/rotate", jsonObject{"sign_pub": team.NewPerson(t, "by an admin").Key().NKey()})
 }
 
 // A thief who keeps replacing the key through other nodes, while an admin revokes the
 // user, has no access when the revoke returns.
-func (n *insiders) replacedAllTheTime(t *testing.T) {
+func (n *insiderWorld) testRevokeBeatsRepeatedRotation(t *testing.T) {
 	for round := range 3 {
 		keys := []*team.Person{n.Add(t, fmt.Sprintf("chased-%d", round))}
 		for i := range 3 {
@@ -543,19 +550,22 @@ func (n *insiders) replacedAllTheTime(t *testing.T) {
 		})
 		<-began
 		n.AdminClient.MustChange(t, "POST", "/v1/users/"+keys[0].Name+"/revoke", nil)
-		n.out(t, keys...)
+		n.wantLockedOut(t, keys...)
 		running.Wait()
-		n.out(t, keys...)
+		n.wantLockedOut(t, keys...)
 	}
 }
 
 // A revoke holds, even if another change of the same user is made at the same moment.
-func (n *insiders) revokeBeside(t *testing.T) {
+func (n *insiderWorld) testRevokeSurvivesConcurrentChange(t *testing.T) {
 	for i := range 25 {
 		p := n.Add(t, fmt.Sprintf("beside-%d", i))
 		user := "/v1/users/" + p.Key().Hex()
 		var asking sync.WaitGroup
-		for node, q := range []team.Request{{Method: "POST", Path: user + "/revoke"}, {Method: "PATCH", Path: user, Body: []byte(`{"role":"admin"}`)}} {
+		for node, q := range []team.Request{
+			{Method: "POST", Path: user + "/revoke"},
+			{Method: "PATCH", Path: user, Body: []byte(`{"role":"admin"}`)},
+		} {
 			asking.Go(func() {
 				if _, err := n.API(node+1, n.Admin).Send(t.Context(), q); err != nil {
 					t.Error(err)
@@ -572,29 +582,31 @@ func (n *insiders) revokeBeside(t *testing.T) {
 }
 
 // No request that sets a handle can give somebody the name of a program.
-func (n *insiders) programNames(t *testing.T) {
+func (n *insiderWorld) testProgramHandlesAreReserved(t *testing.T) {
 	p, taker := team.NewPerson(t, "p"), n.Add(t, "taker")
 	for _, name := range []string{"direct", "hook-deploy", "authcallout-n1"} {
-		n.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/users", dict{"sign_pub": p.Key().NKey(), "handle": name, "role": "member"})
-		n.AdminClient.Want(t, http.StatusBadRequest, "PATCH", "/v1/users/taker", dict{"handle": name})
-		n.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/invites", dict{"role": "member", "handle": name})
+		n.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/users",
+			jsonObject{"sign_pub": p.Key().NKey(), "handle": name, "role": "member"})
+		n.AdminClient.Want(t, http.StatusBadRequest, "PATCH", "/v1/users/taker", jsonObject{"handle": name})
+		n.AdminClient.Want(t, http.StatusBadRequest, "POST", "/v1/invites", jsonObject{"role": "member", "handle": name})
 		var made struct{ Invite bus.InviteCreated }
-		n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member"}).Decode(t, &made)
-		n.spoken = append(n.spoken, []byte(made.Invite.Token[len("ubi_0123456789abcdef_"):]))
-		n.As(p).Want(t, http.StatusBadRequest, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": name})
+		n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", jsonObject{"role": "member"}).Decode(t, &made)
+		n.sentSecrets = append(n.sentSecrets, []byte(made.Invite.Token[len("ubi_0123456789abcdef_"):]))
+		n.As(p).Want(t, http.StatusBadRequest, "POST", "/v1/enroll", jsonObject{"token": made.Invite.Token, "handle": name})
 	}
-	if r := n.CLI("--direct", "user", "set", taker.Key().NKey(), "--handle", "direct"); r.Code != 1 || !strings.Contains(r.Stderr, "name of a program") {
+	if r := n.CLI("--direct", "user", "set", taker.Key().NKey(), "--handle", "direct"); r.Code != 1 ||
+		!strings.Contains(r.Stderr, "name of a program") {
 		t.Errorf("with the ops seed: %d %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 }
 
-// inAndOut repeatedly adds a user to a room and removes them again. It returns how
+// addAndRemoveRepeatedly repeatedly adds a user to a room and removes them again. It returns how
 // many of the additions were accepted.
-func (n *insiders) inAndOut(t *testing.T, by, whom *team.Person, room string, times int) (added int) {
+func (n *insiderWorld) addAndRemoveRepeatedly(t *testing.T, by, whom *team.Person, room string, times int) (added int) {
 	t.Helper()
 	mallory := n.As(by)
 	for range times {
-		switch r := mallory.Do(t, "PUT", "/v1/rooms/"+room+"/members/"+whom.Key().NKey(), dict{"role": "reader"}); r.Status {
+		switch r := mallory.Do(t, "PUT", "/v1/rooms/"+room+"/members/"+whom.Key().NKey(), jsonObject{"role": "reader"}); r.Status {
 		case http.StatusOK:
 			added++
 		case http.StatusConflict:
@@ -606,14 +618,13 @@ func (n *insiders) inAndOut(t *testing.T, by, whom *team.Person, room string, ti
 	return added
 }
 
-// A stranger who repeatedly adds a user to a room cannot disconnect that user. The
-// user gets nothing of the room before they accept the invitation. An admin can add
-// users without asking them.
-func (n *insiders) strangersRooms(t *testing.T) {
+// Another user who repeatedly adds a user to a room cannot disconnect that user. The user gets nothing of the
+// room before they accept the invitation. An admin can add users without asking them.
+func (n *insiderWorld) testInvitationsCannotDisconnect(t *testing.T) {
 	mallory, victim, speaker := n.Add(t, "trapper"), n.Add(t, "guest"), n.ConnectRaw(1, n.Alice)
-	n.As(mallory).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "trap"})
+	n.As(mallory).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "trap"})
 	for _, p := range []*team.Person{victim, n.Admin} {
-		n.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/"+p.Key().NKey(), dict{"role": "reader"})
+		n.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/"+p.Key().NKey(), jsonObject{"role": "reader"})
 		c := n.ConnectRaw(2, p)
 		for i, subject := range []string{bus.NoticeSubscribe(p.Key()), bus.RoomSubscribe("ops")} {
 			if err := c.Sub(subject, "", fmt.Sprint(i)); err != nil {
@@ -651,7 +662,7 @@ func (n *insiders) strangersRooms(t *testing.T) {
 		const times = 12
 		added := 0
 		for range times {
-			added += n.inAndOut(t, mallory, p, "trap", 1)
+			added += n.addAndRemoveRepeatedly(t, mallory, p, "trap", 1)
 			say("on we go")
 		}
 		if added != 3 {
@@ -668,8 +679,8 @@ func (n *insiders) strangersRooms(t *testing.T) {
 	n.WantClusterWorks(t, "beside a member who adds and removes people")
 
 	host := n.Add(t, "host")
-	n.As(host).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "party"})
-	if c := n.As(host).MustChange(t, "PUT", "/v1/rooms/party/members/guest", dict{"role": "writer"}); !c.Invited {
+	n.As(host).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "party"})
+	if c := n.As(host).MustChange(t, "PUT", "/v1/rooms/party/members/guest", jsonObject{"role": "writer"}); !c.Invited {
 		t.Errorf("invited by another member: %+v", c)
 	}
 	me := func() (out bus.UserDetail) {
@@ -687,20 +698,21 @@ func (n *insiders) strangersRooms(t *testing.T) {
 		t.Errorf("after: %+v", u)
 	}
 	n.As(host).MustChange(t, "DELETE", "/v1/rooms/party/members/guest", nil)
-	if c := n.As(host).MustChange(t, "PUT", "/v1/rooms/party/members/guest", dict{"role": "writer"}); !c.Invited {
+	if c := n.As(host).MustChange(t, "PUT", "/v1/rooms/party/members/guest", jsonObject{"role": "writer"}); !c.Invited {
 		t.Errorf("who was removed is not asked again: %+v", c)
 	}
 	n.As(victim).MustChange(t, "DELETE", "/v1/rooms/party/members/guest", nil)
 	if u := me(); len(u.Rooms) != 1 || len(u.Invitations) != 0 {
 		t.Errorf("declined: %+v", u)
 	}
-	if c := n.AdminClient.MustChange(t, "PUT", "/v1/rooms/party/members/guest", dict{"role": "writer"}); c.Invited || len(me().Rooms) != 2 {
+	if c := n.AdminClient.MustChange(t, "PUT", "/v1/rooms/party/members/guest", jsonObject{"role": "writer"}); c.Invited ||
+		len(me().Rooms) != 2 {
 		t.Errorf("an admin: %+v", c)
 	}
 }
 
 // Invitations of a stranger do not count toward the rooms that a user may be in.
-func (n *insiders) manyRooms(t *testing.T) {
+func (n *insiderWorld) testInvitationsUseNoRoomQuota(t *testing.T) {
 	mallory, added := n.Add(t, "hostess"), 0
 	rooms := func() int {
 		var out struct{ User bus.UserDetail }
@@ -710,34 +722,35 @@ func (n *insiders) manyRooms(t *testing.T) {
 	before := rooms()
 	for i := range 20 {
 		room := fmt.Sprintf("crowded-%d", i)
-		n.As(mallory).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": room})
-		if n.As(mallory).Do(t, "PUT", "/v1/rooms/"+room+"/members/"+n.Admin.Key().NKey(), dict{"role": "reader"}).Status == http.StatusOK {
+		n.As(mallory).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": room})
+		if n.As(mallory).Do(t, "PUT", "/v1/rooms/"+room+"/members/"+n.Admin.Key().NKey(),
+			jsonObject{"role": "reader"}).Status == http.StatusOK {
 			added++
 		}
 	}
 	if after := rooms(); added != 3 || after != before {
 		t.Errorf("the admin was added %d times, was in %d rooms and is in %d", added, before, after)
 	}
-	n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "one-more"})
+	n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "one-more"})
 }
 
 // A user who has accepted the rooms of another user in advance is added at once. The
 // other user can do so three times within ten minutes, because each time may force a
 // reconnect.
-func (n *insiders) acceptedInAdvance(t *testing.T) {
+func (n *insiderWorld) testAutoAcceptIsRateLimited(t *testing.T) {
 	friend, robot := n.Add(t, "friend"), n.Add(t, "robot")
-	n.As(robot).MustChange(t, "PUT", "/v1/me/consent", dict{"users": []string{"friend"}, "rooms": []string{}})
+	n.As(robot).MustChange(t, "PUT", "/v1/me/consent", jsonObject{"users": []string{"friend"}, "rooms": []string{}})
 	for _, room := range []string{"first", "second"} {
-		n.As(friend).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": room})
+		n.As(friend).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": room})
 	}
-	if c := n.As(friend).MustChange(t, "PUT", "/v1/rooms/first/members/robot", dict{"role": "writer"}); c.Invited {
+	if c := n.As(friend).MustChange(t, "PUT", "/v1/rooms/first/members/robot", jsonObject{"role": "writer"}); c.Invited {
 		t.Errorf("asked all the same: %+v", c)
 	}
-	if added := n.inAndOut(t, friend, robot, "second", 6); added != 2 {
+	if added := n.addAndRemoveRepeatedly(t, friend, robot, "second", 6); added != 2 {
 		t.Errorf("added %d times more", added)
 	}
 	c := n.ConnectRaw(3, robot)
-	if added := n.inAndOut(t, friend, robot, "second", 6); added != 0 {
+	if added := n.addAndRemoveRepeatedly(t, friend, robot, "second", 6); added != 0 {
 		t.Errorf("added %d times, far too often", added)
 	}
 	cluster.Hold(t, 3*time.Second, "the connection, while the removal is repeated", func() error {
@@ -745,21 +758,21 @@ func (n *insiders) acceptedInAdvance(t *testing.T) {
 		return c.Flush()
 	})
 	// The same limit holds for raising their role in a room that they have accepted.
-	n.As(friend).MustChange(t, "PUT", "/v1/rooms/first/members/robot", dict{"role": "reader"})
-	n.As(friend).Want(t, http.StatusConflict, "PUT", "/v1/rooms/first/members/robot", dict{"role": "writer"})
-	n.AdminClient.MustChange(t, "PUT", "/v1/rooms/first/members/robot", dict{"role": "writer"})
+	n.As(friend).MustChange(t, "PUT", "/v1/rooms/first/members/robot", jsonObject{"role": "reader"})
+	n.As(friend).Want(t, http.StatusConflict, "PUT", "/v1/rooms/first/members/robot", jsonObject{"role": "writer"})
+	n.AdminClient.MustChange(t, "PUT", "/v1/rooms/first/members/robot", jsonObject{"role": "writer"})
 }
 
 // The last active admin cannot be revoked, suspended, demoted or given an expiry.
-func (n *insiders) lastAdmin(t *testing.T) {
+func (n *insiderWorld) testLastAdminCannotBeRemoved(t *testing.T) {
 	for _, q := range []struct {
 		method, path string
 		body         any
 	}{
 		{"POST", "/v1/users/admin/revoke", nil},
 		{"POST", "/v1/users/admin/suspend", nil},
-		{"PATCH", "/v1/users/admin", dict{"role": "member"}},
-		{"PATCH", "/v1/users/admin", dict{"expires_at": time.Now().Add(time.Hour).UTC()}},
+		{"PATCH", "/v1/users/admin", jsonObject{"role": "member"}},
+		{"PATCH", "/v1/users/admin", jsonObject{"expires_at": time.Now().Add(time.Hour).UTC()}},
 	} {
 		if r := n.AdminClient.Want(t, http.StatusConflict, q.method, q.path, q.body); !strings.Contains(r.String(), "last active admin") {
 			t.Errorf("%s %s: %s", q.method, q.path, r)
@@ -770,12 +783,13 @@ func (n *insiders) lastAdmin(t *testing.T) {
 
 // If two admins revoke each other at the same moment through two nodes, one of them
 // stays.
-func (n *insiders) twoAdmins(t *testing.T) {
+func (n *insiderWorld) testMutualRevokeLeavesOneAdmin(t *testing.T) {
 	for round := range 4 {
 		other := team.NewPerson(t, fmt.Sprintf("second-%d", round))
-		n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/users", dict{"sign_pub": other.Key().NKey(), "handle": other.Name, "role": "admin"})
+		n.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/users",
+			jsonObject{"sign_pub": other.Key().NKey(), "handle": other.Name, "role": "admin"})
 		victim := []string{other.Key().Hex(), n.Admin.Key().Hex()}
-		answers := n.together(t, func(node int) team.Request {
+		answers := n.sendConcurrently(t, func(node int) team.Request {
 			return team.Request{Method: "POST", Path: "/v1/users/" + victim[node-1] + "/revoke"}
 		}, n.Admin, other)
 		won := 0
@@ -807,9 +821,9 @@ func (n *insiders) twoAdmins(t *testing.T) {
 // After typical use, secrets are only in the files that are meant for them. They are
 // not in the arguments or the environment of a service, in a log, or in a stored
 // record.
-func (n *insiders) secrets(t *testing.T) {
+func (n *insiderWorld) secrets(t *testing.T) {
 	n.WriteAdminSeed(n.Admin)
-	n.daysWork(t)
+	n.useEverySecretKind(t)
 	secrets := n.allSecrets(t)
 	find := func(where string, text []byte) {
 		for name, s := range secrets {
@@ -866,9 +880,9 @@ func (n *insiders) secrets(t *testing.T) {
 	}
 }
 
-// daysWork uses secrets of every kind, rightly and wrongly: invites, seeds and
+// useEverySecretKind uses secrets of every kind, rightly and wrongly: invites, seeds and
 // signatures.
-func (n *insiders) daysWork(t *testing.T) {
+func (n *insiderWorld) useEverySecretKind(t *testing.T) {
 	run := func(code int, args ...string) cluster.Result {
 		t.Helper()
 		r := n.CLI(args...)
@@ -883,17 +897,18 @@ func (n *insiders) daysWork(t *testing.T) {
 		if err := json.Unmarshal([]byte(r.Stdout), &made); err != nil {
 			t.Fatalf("%v: %s", err, r.Stdout)
 		}
-		n.spoken = append(n.spoken, []byte(made.Invite.Token[len("ubi_0123456789abcdef_"):]))
+		n.sentSecrets = append(n.sentSecrets, []byte(made.Invite.Token[len("ubi_0123456789abcdef_"):]))
 		p := team.NewPerson(t, fmt.Sprintf("joiner-%d", i))
 		switch i {
 		case 0:
-			n.As(p).Want(t, http.StatusCreated, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": p.Name})
-			n.As(team.NewPerson(t, "late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": "late"})
+			n.As(p).Want(t, http.StatusCreated, "POST", "/v1/enroll", jsonObject{"token": made.Invite.Token, "handle": p.Name})
+			n.As(team.NewPerson(t, "late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll",
+				jsonObject{"token": made.Invite.Token, "handle": "late"})
 		case 1: // the token in wrong places
 			n.AdminClient.Do(t, "DELETE", "/v1/invites/"+made.Invite.Token, nil)
 			n.AdminClient.Do(t, "GET", "/v1/users?after="+made.Invite.Token, nil)
 			n.AdminClient.Do(t, "GET", "/v1/audit?action="+made.Invite.Token, nil)
-			n.AdminClient.Do(t, "POST", "/v1/rooms", dict{"room": made.Invite.Token})
+			n.AdminClient.Do(t, "POST", "/v1/rooms", jsonObject{"room": made.Invite.Token})
 			n.AdminClient.Do(t, "GET", "/v1/rooms/"+made.Invite.Token, nil)
 		case 2:
 			run(0, "invite", "withdraw", made.Invite.ID, "--yes")
@@ -902,8 +917,8 @@ func (n *insiders) daysWork(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		n.spoken = append(n.spoken, seed)
-		n.AdminClient.Do(t, "POST", "/v1/users", dict{"sign_pub": string(seed), "handle": "pasted", "role": "member"})
+		n.sentSecrets = append(n.sentSecrets, seed)
+		n.AdminClient.Do(t, "POST", "/v1/users", jsonObject{"sign_pub": string(seed), "handle": "pasted", "role": "member"})
 		n.AdminClient.Do(t, "GET", "/v1/users/"+string(seed), nil)
 		run(1, "user", "add", "--handle", "pasted", "--sign-pub", string(seed))
 	}
@@ -916,7 +931,7 @@ func (n *insiders) daysWork(t *testing.T) {
 	for i := range 3 { // three signatures; the last one is refused
 		q := team.Request{Method: "GET", Path: "/v1/me", Edit: func(r *http.Request) {
 			_, encoded, _ := strings.Cut(r.Header.Get("Signature"), "ub1=:")
-			n.spoken = append(n.spoken, []byte(strings.TrimSuffix(encoded, ":")))
+			n.sentSecrets = append(n.sentSecrets, []byte(strings.TrimSuffix(encoded, ":")))
 			if i == 2 {
 				r.Host = "elsewhere.example"
 			}
@@ -933,7 +948,7 @@ func (n *insiders) daysWork(t *testing.T) {
 
 // allSecrets returns the texts that must be nowhere else, by name: the contents of the
 // secret files, the seeds of all people, and the secrets that were sent.
-func (n *insiders) allSecrets(t *testing.T) map[string][]byte {
+func (n *insiderWorld) allSecrets(t *testing.T) map[string][]byte {
 	t.Helper()
 	out := map[string][]byte{}
 	files, err := filepath.Glob(filepath.Join(n.Secrets(), "*"))
@@ -959,7 +974,7 @@ func (n *insiders) allSecrets(t *testing.T) map[string][]byte {
 		}
 		out["the seed of "+p.Name] = seed
 	}
-	for i, s := range n.spoken {
+	for i, s := range n.sentSecrets {
 		out[fmt.Sprintf("what was sent, %d", i)] = s
 		out[fmt.Sprintf("what was sent, %d, in base64", i)] = []byte(base64.StdEncoding.EncodeToString(s))
 	}
@@ -969,43 +984,45 @@ func (n *insiders) allSecrets(t *testing.T) map[string][]byte {
 // A member who repeats requests that change nothing adds only a few entries to the
 // audit. If the audit is full all the same, `unibusctl audit verify` reports that
 // earlier entries are missing, and the changes of access are still there.
-func (n *insiders) pushed(t *testing.T) {
-	a, started := &auditors{world: &world{n.World.World}}, time.Now()
+func (n *insiderWorld) testFullAuditLogKeepsAccessChanges(t *testing.T) {
+	a, started := &auditWorld{world: &world{n.World.World}}, time.Now()
 	victim, mallory := n.Add(t, "victim"), n.Add(t, "mallory")
 	root, member := n.API(1, n.Admin), n.API(1, mallory)
 	root.Want(t, http.StatusOK, "POST", "/v1/users/victim/suspend", nil)
-	member.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "noise"})
+	member.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "noise"})
 	const asked = 150
 	for range asked {
-		member.Want(t, http.StatusOK, "PUT", "/v1/rooms/noise/members/mallory", dict{"role": "owner"})
+		member.Want(t, http.StatusOK, "PUT", "/v1/rooms/noise/members/mallory", jsonObject{"role": "owner"})
 	}
 	suspended := bus.AuditQuery{Action: "user.suspend", User: victim.Key().NKey(), Kind: bus.AuditOutcome, Since: started}
 	changes := suspended
 	changes.Access = true
 	cluster.WaitFor(t, 10*time.Second, "the change to be on record twice", func() error {
-		if n, m := len(a.all(t, suspended)), len(a.all(t, changes)); n != 1 || m != 1 {
+		if n, m := len(a.queryAll(t, suspended)), len(a.queryAll(t, changes)); n != 1 || m != 1 {
 			return fmt.Errorf("%d and %d entries", n, m)
 		}
 		return nil
 	})
-	if n := len(a.all(t, bus.AuditQuery{Actor: mallory.Key().NKey(), Action: "room.member.set", Since: started})); n == 0 || n > 50 {
+	if n := len(a.queryAll(t, bus.AuditQuery{Actor: mallory.Key().NKey(), Action: "room.member.set", Since: started})); n == 0 || n > 50 {
 		t.Errorf("%d requests that change nothing have %d entries", asked, n)
 	}
-	if all := a.all(t, bus.AuditQuery{Actor: mallory.Key().NKey(), Access: true, Since: started}); len(all) != 1 || all[0].Action != "room.create" {
+	if all := a.queryAll(t, bus.AuditQuery{Actor: mallory.Key().NKey(), Access: true, Since: started}); len(all) != 1 ||
+		all[0].Action != "room.create" {
 		t.Errorf("changes of access by the member: %+v", all)
 	}
 	was := team.SetStreamMaxBytes(t, a.Ops(), stream.Audit, 8<<10)
 	defer team.SetStreamMaxBytes(t, a.Ops(), stream.Audit, was)
-	if n := len(a.all(t, suspended)); n != 0 {
+	if n := len(a.queryAll(t, suspended)); n != 0 {
 		t.Fatal("nothing was pushed out, and nothing is shown")
 	}
-	if n := len(a.all(t, changes)); n != 1 {
+	if n := len(a.queryAll(t, changes)); n != 1 {
 		t.Errorf("%d entries say who was suspended", n)
 	}
 	n.WantClusterWorks(t, "with a full audit")
 	n.WriteAdminSeed(n.Admin)
 	said := a.CLI("audit", "verify")
-	if said.Code != 1 || !strings.Contains(said.Stdout, "has dropped some earlier") || !strings.Contains(said.Stdout, "oldest in UNIBUS_ACCESS") {
+	if said.Code != 1 || !strings.Contains(said.Stdout, "has dropped some earlier") ||
+		!strings.Contains(said.Stdout, "oldest in UNIBUS_ACCESS") {
 		t.Errorf("audit verify: exit %d: %s%s", said.Code, said.Stdout, said.Stderr)
 	}
 }

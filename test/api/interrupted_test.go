@@ -27,11 +27,11 @@ func TestInterrupted(t *testing.T) {
 		name string
 		test func(*world, *testing.T)
 	}{
-		{"stopped while asked", (*world).stoppedWhileAsked},
-		{"paused while asked", (*world).pausedWhileAsked},
-		{"killed amid changes", (*world).killedAmidChanges},
-		{"without a quorum", (*world).withoutQuorum},
-		{"in flight", (*world).inFlight}, // last, because it deletes the audit
+		{"resumed service changes nothing", (*world).testResumedServiceChangesNothing},
+		{"revoke stops delayed requests", (*world).testRevokeStopsDelayedRequests},
+		{"acknowledged changes survive kills", (*world).testAcknowledgedChangesSurviveKills},
+		{"no quorum fails closed", (*world).testNoQuorumFailsClosed},
+		{"in flight", (*world).checkShutdownDuringChange}, // last, because it deletes the audit
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			s.test(&world{w.In(t)}, t)
@@ -52,7 +52,7 @@ func (w *world) delayChanges(by time.Duration) {
 // A service is paused for longer than its lease, right before it makes the changes of
 // an admin. This admin is revoked meanwhile, and the revoke returns when the lease has
 // ended. The service resumes with an outdated state, and must change nothing.
-func (w *world) stoppedWhileAsked(t *testing.T) {
+func (w *world) testResumedServiceChangesNothing(t *testing.T) {
 	rounds := 1
 	if cluster.Full {
 		rounds = 10
@@ -63,10 +63,11 @@ func (w *world) stoppedWhileAsked(t *testing.T) {
 	for n := range rounds {
 		handle := fmt.Sprintf("boss-%d", n)
 		boss := team.NewPerson(t, handle)
-		w.API(2, w.Admin).Want(t, http.StatusCreated, "POST", "/v1/users", dict{"sign_pub": boss.Key().NKey(), "handle": handle, "role": "admin"})
+		w.API(2, w.Admin).Want(t, http.StatusCreated, "POST", "/v1/users",
+			jsonObject{"sign_pub": boss.Key().NKey(), "handle": handle, "role": "admin"})
 		var asked sync.WaitGroup
 		requests := []team.Request{
-			{Method: "POST", Path: "/v1/users", Body: mustJSON(t, dict{"sign_pub": team.NewPerson(t, "x").Key().Hex(), "handle": "friend", "role": "admin"})},
+			{Method: "POST", Path: "/v1/users", Body: mustJSON(t, jsonObject{"sign_pub": team.NewPerson(t, "x").Key().Hex(), "handle": "friend", "role": "admin"})},
 			{Method: "PUT", Path: "/v1/rooms/ops/members/" + handle, Body: []byte(`{"role":"owner"}`)},
 			{Method: "PATCH", Path: "/v1/rooms/ops", Body: []byte(`{"description":"of a revoked admin"}`)},
 			{Method: "POST", Path: "/v1/rooms", Body: []byte(`{"room":"back-door"}`)},
@@ -116,12 +117,15 @@ type job struct {
 // them. Each acknowledged change is stored. Each other one is stored completely, or
 // not at all, or can be completed by repeating it. Nothing is stored twice, and the
 // audit has an attempt for every stored change.
-func (w *world) killedAmidChanges(t *testing.T) {
+func (w *world) testAcknowledgedChangesSurviveKills(t *testing.T) {
 	const jobs, workers = 50, 4 // each job has four changes
 	api := w.SDK(t, w.Admin)
 	all := make([]*job, jobs)
 	for n := range all {
-		all[n] = &job{p: team.NewPerson(t, fmt.Sprintf("k-%d", n)), handle: bus.Handle(fmt.Sprintf("k-%d", n)), room: bus.RoomID(fmt.Sprintf("k-%d", n))}
+		all[n] = &job{
+			p: team.NewPerson(t, fmt.Sprintf("k-%d", n)), handle: bus.Handle(fmt.Sprintf("k-%d", n)),
+			room: bus.RoomID(fmt.Sprintf("k-%d", n)),
+		}
 	}
 	var begun atomic.Int64
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
@@ -178,7 +182,7 @@ func (w *world) killedAmidChanges(t *testing.T) {
 
 	v := w.CurrentView()
 	attempts := map[string]bool{}
-	for _, r := range (&auditors{world: w}).all(t, bus.AuditQuery{Kind: bus.AuditAttempt, Limit: 500}) {
+	for _, r := range (&auditWorld{world: w}).queryAll(t, bus.AuditQuery{Kind: bus.AuditAttempt, Limit: 500}) {
 		attempts[r.Action+" "+string(r.Room)+" "+r.User] = true
 	}
 	attempted := func(action string, room bus.RoomID, user string) {
@@ -205,7 +209,8 @@ func (w *world) killedAmidChanges(t *testing.T) {
 		case j.acked[0] && !known, j.acked[3] && u.Status != bus.Suspended, j.acked[2] && !member, j.acked[1] && (!made || !owned):
 			t.Errorf("%s: acknowledged %v, and lost: user %+v, member %v, room %v, owner %v", j.handle, j.acked, u, member, made, owned)
 		case known && (u.Handle != j.handle || u.Role != bus.Member), member && (m.Role != bus.Writer || m.Status != bus.Present),
-			made && (r.Creator != j.p.Key() || r.Status != bus.RoomActive), owned && o.Role != bus.Owner, owned && !made, (member || owned) && !known:
+			made && (r.Creator != j.p.Key() || r.Status != bus.RoomActive), owned && o.Role != bus.Owner, owned &&
+				!made, (member || owned) && !known:
 			t.Errorf("%s: half done: user %+v, member %+v, room %+v, owner %+v", j.handle, u, m, r, o)
 		}
 		if made && !owned { // nobody can use this room yet; repeating the call completes it

@@ -17,15 +17,15 @@ import (
 	"unibus.internal/test/team"
 )
 
-// rosterLine returns the entry of a person in a member list, with their first key.
-func rosterLine(t testing.TB, p *team.Person, role bus.RoomRole) seal.Member {
+// rosterEntry returns the entry of a person in a member list, with their first key.
+func rosterEntry(t testing.TB, p *team.Person, role bus.RoomRole) seal.Member {
 	_, public := p.SealKey(t, 1)
 	return seal.Member{User: p.Key(), Role: role, N: 1, Key: seal.HashOf(public.Public)}
 }
 
-// epochOf returns the member list that follows before, its key, and the body of the
+// buildEpoch returns the member list that follows before, its key, and the body of the
 // request that creates the epoch. before is nil for the first epoch.
-func epochOf(t testing.TB, signer *team.Person, room bus.RoomID, before *seal.Roster, people map[*team.Person]bus.RoomRole) (*seal.Roster, seal.Key, dict) {
+func buildEpoch(t testing.TB, signer *team.Person, room bus.RoomID, before *seal.Roster, people map[*team.Person]bus.RoomRole) (*seal.Roster, seal.Key, jsonObject) {
 	t.Helper()
 	k, err := seal.NewKey(rand.Reader)
 	if err != nil {
@@ -38,7 +38,7 @@ func epochOf(t testing.TB, signer *team.Person, room bus.RoomID, before *seal.Ro
 	r.Commitment = k.Commitment(room, r.Epoch)
 	who := map[bus.UserKey]*team.Person{}
 	for p, role := range people {
-		r.Members = append(r.Members, rosterLine(t, p, role))
+		r.Members = append(r.Members, rosterEntry(t, p, role))
 		who[p.Key()] = p
 	}
 	signed, err := r.Sign(signer)
@@ -54,12 +54,12 @@ func epochOf(t testing.TB, signer *team.Person, room bus.RoomID, before *seal.Ro
 		}
 		envelopes = append(envelopes, e)
 	}
-	return signed, k, dict{"roster": base64.StdEncoding.EncodeToString(signed.Bytes()), "envelopes": envelopes}
+	return signed, k, jsonObject{"roster": base64.StdEncoding.EncodeToString(signed.Bytes()), "envelopes": envelopes}
 }
 
 // largeBodies checks that the route for epochs accepts larger bodies than other
 // routes, but only from owners, and only as they were signed.
-func (a *apiWorld) largeBodies(t *testing.T, p *team.Person, path string, body dict) {
+func (a *apiWorld) largeBodies(t *testing.T, p *team.Person, path string, body jsonObject) {
 	t.Helper()
 	raw, err := json.Marshal(body)
 	if err != nil {
@@ -98,16 +98,16 @@ func (a *apiWorld) largeBodies(t *testing.T, p *team.Person, path string, body d
 // The service accepts a new epoch of an encrypted room only if its member list is
 // valid and matches the records. If two owners create the same epoch, one of them
 // succeeds. The service reports when a room needs another key.
-func (a *apiWorld) keys(t *testing.T) {
+func (a *apiWorld) testEpochNeedsValidRoster(t *testing.T) {
 	const room = "/v1/rooms/vault"
 	type answer struct{ Keys bus.RoomKeys }
 	alice, bob := a.Add(t, "seal-alice"), a.Add(t, "seal-bob")
 	carol, dave := a.Add(t, "seal-carol"), a.Add(t, "seal-dave")
 	as := func(p *team.Person) *openapi.Client { return a.As(p) }
-	as(alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "vault", "encrypted": true})
-	as(alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "glass"})
+	as(alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "vault", "encrypted": true})
+	as(alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "glass"})
 	for p, role := range map[*team.Person]string{bob: "owner", carol: "reader"} {
-		as(alice).MustChange(t, "PUT", room+"/members/"+p.Name, dict{"role": role})
+		as(alice).MustChange(t, "PUT", room+"/members/"+p.Name, jsonObject{"role": role})
 		as(p).MustChange(t, "POST", room+"/accept", nil)
 	}
 	for _, p := range []*team.Person{alice, bob, carol, dave} {
@@ -135,16 +135,16 @@ func (a *apiWorld) keys(t *testing.T) {
 	}
 	why(bus.RekeyFirst)
 
-	r1, k1, first := epochOf(t, alice, "vault", nil, map[*team.Person]bus.RoomRole{alice: bus.Owner, bob: bus.Owner})
-	_, _, byBob := epochOf(t, bob, "vault", nil, map[*team.Person]bus.RoomRole{alice: bus.Owner, bob: bus.Owner})
-	_, _, ghost := epochOf(t, alice, "vault", nil, map[*team.Person]bus.RoomRole{alice: bus.Owner, dave: bus.Reader})
-	_, _, keyless := epochOf(t, alice, "vault", nil, map[*team.Person]bus.RoomRole{alice: bus.Owner, carol: bus.Reader})
+	r1, k1, first := buildEpoch(t, alice, "vault", nil, map[*team.Person]bus.RoomRole{alice: bus.Owner, bob: bus.Owner})
+	_, _, byBob := buildEpoch(t, bob, "vault", nil, map[*team.Person]bus.RoomRole{alice: bus.Owner, bob: bus.Owner})
+	_, _, ghost := buildEpoch(t, alice, "vault", nil, map[*team.Person]bus.RoomRole{alice: bus.Owner, dave: bus.Reader})
+	_, _, keyless := buildEpoch(t, alice, "vault", nil, map[*team.Person]bus.RoomRole{alice: bus.Owner, carol: bus.Reader})
 	as(bob).Want(t, 403, "POST", room+"/epochs", byBob) // not the creator
 	as(bob).Want(t, 403, "POST", room+"/epochs", first) // signed by alice
 	as(alice).Want(t, 409, "POST", room+"/epochs", ghost)
 	as(alice).Want(t, 409, "POST", room+"/epochs", keyless)
-	as(alice).Want(t, 400, "POST", room+"/epochs", dict{"roster": first["roster"], "envelopes": [][]byte{}})
-	as(alice).Want(t, 400, "POST", room+"/epochs", dict{"roster": first["roster"], "envelopes": ghost["envelopes"]})
+	as(alice).Want(t, 400, "POST", room+"/epochs", jsonObject{"roster": first["roster"], "envelopes": [][]byte{}})
+	as(alice).Want(t, 400, "POST", room+"/epochs", jsonObject{"roster": first["roster"], "envelopes": ghost["envelopes"]})
 	as(alice).Want(t, 400, "POST", "/v1/rooms/glass/epochs", first)
 	as(alice).Want(t, 409, "GET", "/v1/rooms/glass/keys", nil)
 	as(carol).Want(t, 403, "POST", room+"/epochs", first)
@@ -184,9 +184,9 @@ func (a *apiWorld) keys(t *testing.T) {
 		t.Fatalf("%+v", members)
 	}
 	all := map[*team.Person]bus.RoomRole{alice: bus.Owner, bob: bus.Owner, carol: bus.Reader}
-	r2, _, second := epochOf(t, bob, "vault", r1, all)
-	_, _, rival := epochOf(t, alice, "vault", r1, all)
-	_, _, above := epochOf(t, alice, "vault", r1, map[*team.Person]bus.RoomRole{alice: bus.Owner, carol: bus.Writer})
+	r2, _, second := buildEpoch(t, bob, "vault", r1, all)
+	_, _, rival := buildEpoch(t, alice, "vault", r1, all)
+	_, _, above := buildEpoch(t, alice, "vault", r1, map[*team.Person]bus.RoomRole{alice: bus.Owner, carol: bus.Writer})
 	as(alice).Want(t, 409, "POST", room+"/epochs", above) // carol is no writer
 	as(bob).MustChange(t, "POST", room+"/epochs", second)
 	as(alice).Want(t, 409, "POST", room+"/epochs", rival)
@@ -200,11 +200,11 @@ func (a *apiWorld) keys(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	granted := dict{"envelopes": []dict{{"epoch": 1, "envelope": grant}}}
+	granted := jsonObject{"envelopes": []jsonObject{{"epoch": 1, "envelope": grant}}}
 	as(alice).Want(t, 400, "PUT", room+"/keys/seal-carol", granted) // signed by bob
 	as(carol).Want(t, 403, "PUT", room+"/keys/seal-carol", granted)
-	as(bob).Want(t, 404, "PUT", room+"/keys/seal-carol", dict{"envelopes": []dict{{"epoch": 9, "envelope": grant}}})
-	as(bob).Want(t, 409, "PUT", room+"/keys/seal-carol", dict{"envelopes": []dict{{"epoch": 2, "envelope": grant}}})
+	as(bob).Want(t, 404, "PUT", room+"/keys/seal-carol", jsonObject{"envelopes": []jsonObject{{"epoch": 9, "envelope": grant}}})
+	as(bob).Want(t, 409, "PUT", room+"/keys/seal-carol", jsonObject{"envelopes": []jsonObject{{"epoch": 2, "envelope": grant}}})
 	as(bob).MustChange(t, "PUT", room+"/keys/seal-carol", granted)
 	cp, _ := carol.SealKey(t, 1)
 	k = look(carol, 0)
@@ -222,7 +222,7 @@ func (a *apiWorld) keys(t *testing.T) {
 	why(bus.RekeyReturned)
 	_, k2 := carol.SealKey(t, 2)
 	as(carol).MustChange(t, "PUT", "/v1/me/encryption-key", k2)
-	as(alice).MustChange(t, "PUT", room+"/members/seal-bob", dict{"role": "writer"})
+	as(alice).MustChange(t, "PUT", room+"/members/seal-bob", jsonObject{"role": "writer"})
 	got := look(alice, 0)
 	if len(got.Why) != 2 {
 		t.Fatalf("%+v", got.Why)
@@ -230,7 +230,7 @@ func (a *apiWorld) keys(t *testing.T) {
 	as(carol).MustChange(t, "DELETE", room+"/members/seal-carol", nil)
 	a.AdminClient.MustChange(t, "POST", "/v1/users/seal-bob/revoke", nil)
 	why(bus.RekeyDeparted, bus.RekeyDeparted)
-	_, _, third := epochOf(t, alice, "vault", r2, map[*team.Person]bus.RoomRole{alice: bus.Owner})
+	_, _, third := buildEpoch(t, alice, "vault", r2, map[*team.Person]bus.RoomRole{alice: bus.Owner})
 	as(alice).MustChange(t, "POST", room+"/epochs", third)
 	why()
 	if as(carol).Want(t, 404, "GET", room+"/keys", nil); len(look(alice, 2).Epochs) != 1 {

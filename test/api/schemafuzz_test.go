@@ -32,7 +32,7 @@ import (
 const (
 	schemaFuzzLength  = 5 * time.Minute
 	schemaFuzzWorkers = 6
-	enoughIsWrong     = 10 // failed requests end the run
+	maxFuzzFailures   = 10 // failed requests end the run
 )
 
 // fuzzedRates lifts the rate limits, so that a test can send requests as fast as it
@@ -62,8 +62,8 @@ func TestSchemaFuzz(t *testing.T) {
 	t.Logf("UNIBUS_FUZZ_SEED=%d", seed)
 	f := newSchemaFuzz(t, seed)
 	f.run(t, schemaFuzzLength)
-	f.unharmed(t)
-	if f.wrong.Load() == 0 { // otherwise the run has ended early
+	f.checkClusterHealthy(t)
+	if f.failureCount.Load() == 0 { // otherwise the run has ended early
 		for _, o := range f.ops {
 			t.Logf("%-18s %v", o.id, f.statuses[o.id])
 		}
@@ -77,16 +77,16 @@ func TestSchemaFuzz(t *testing.T) {
 // requests refer.
 type schemaFuzz struct {
 	*apiWorld
-	seed    uint64
-	ops     []*fuzzOp
-	people  map[string]*team.Person
-	victims []*team.Person
-	tokens  []string     // of open invites
-	invites []string     // ids of other open invites
-	sealer  *team.Person // owns the room vault, which is encrypted
-	epoch   dict         // the body that creates the next epoch of vault
-	asked   atomic.Int64
-	wrong   atomic.Int64
+	seed         uint64
+	ops          []*fuzzOp
+	people       map[string]*team.Person
+	victims      []*team.Person
+	tokens       []string     // of open invites
+	invites      []string     // ids of other open invites
+	sealer       *team.Person // owns the room vault, which is encrypted
+	epoch        jsonObject   // the body that creates the next epoch of vault
+	requestCount atomic.Int64
+	failureCount atomic.Int64
 
 	mu       sync.Mutex // guards Doc and statuses
 	statuses map[string]map[int]int
@@ -109,21 +109,22 @@ type fuzzParam struct {
 
 // fuzzCase is one request, and the answer that it must get.
 type fuzzCase struct {
-	i       int
-	op      *fuzzOp
-	caller  string
-	signer  *team.Person
-	method  string
-	path    string // with the query
-	body    []byte
-	header  http.Header
-	changed []string // how it was spoiled
-	refuse  bool     // the document forbids it
-	unknown bool     // no known user has signed it: 401
+	i            int
+	op           *fuzzOp
+	caller       string
+	signer       *team.Person
+	method       string
+	path         string // with the query
+	body         []byte
+	header       http.Header
+	mutations    []string // how it was spoiled
+	wantRejected bool     // the document forbids it
+	unknown      bool     // no known user has signed it: 401
 }
 
 func (c *fuzzCase) String() string {
-	return fmt.Sprintf("request %d (%s, %s): %s %.300s %v\n%.600q", c.i, c.caller, strings.Join(c.changed, ", "), c.method, c.path, c.header, c.body)
+	return fmt.Sprintf("request %d (%s, %s): %s %.300s %v\n%.600q", c.i, c.caller, strings.Join(c.mutations, ", "),
+		c.method, c.path, c.header, c.body)
 }
 
 func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
@@ -136,25 +137,25 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 		f.victims = append(f.victims, f.Add(t, fmt.Sprintf("victim-%d", i)))
 	}
 	alice := f.As(f.Alice)
-	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "ops"})
-	f.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/bob", dict{"role": "reader"})
+	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "ops"})
+	f.AdminClient.MustChange(t, "PUT", "/v1/rooms/ops/members/bob", jsonObject{"role": "reader"})
 	for _, room := range []string{"lab", "gone-0", "gone-1"} {
-		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": room, "durable": room == "lab"})
+		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": room, "durable": room == "lab"})
 	}
 	f.sealer = f.Add(t, "sealer")
 	_, public := f.sealer.SealKey(t, 1)
 	f.As(f.sealer).MustChange(t, "PUT", "/v1/me/encryption-key", public)
-	f.As(f.sealer).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "vault", "encrypted": true})
-	roster, _, body := epochOf(t, f.sealer, "vault", nil, map[*team.Person]bus.RoomRole{f.sealer: bus.Owner})
+	f.As(f.sealer).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "vault", "encrypted": true})
+	roster, _, body := buildEpoch(t, f.sealer, "vault", nil, map[*team.Person]bus.RoomRole{f.sealer: bus.Owner})
 	f.As(f.sealer).MustChange(t, "POST", "/v1/rooms/vault/epochs", body)
-	_, _, f.epoch = epochOf(t, f.sealer, "vault", roster, map[*team.Person]bus.RoomRole{f.sealer: bus.Owner})
+	_, _, f.epoch = buildEpoch(t, f.sealer, "vault", roster, map[*team.Person]bus.RoomRole{f.sealer: bus.Owner})
 	for _, name := range []string{"file", "refuse"} {
 		if r := f.putFile(t, f.Admin, "/v1/rooms/lab/blobs/"+name, []byte("contents")); r.Status != http.StatusCreated {
 			t.Fatal(r)
 		}
 	}
 	for _, name := range []string{"renewed", "revoked"} {
-		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms/lab/hooks", dict{"name": name})
+		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms/lab/hooks", jsonObject{"name": name})
 	}
 	for range 3 {
 		if _, err := team.PublishDurable(f.ConnectNATS(t, 1, f.Admin), "lab", f.Admin, "x", "", "hidden soon", nil); err != nil {
@@ -163,7 +164,7 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 	}
 	for i := range 16 {
 		var made struct{ Invite bus.InviteCreated }
-		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member"}).Decode(t, &made)
+		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/invites", jsonObject{"role": "member"}).Decode(t, &made)
 		if i%2 == 0 {
 			f.tokens = append(f.tokens, made.Invite.Token)
 		} else {
@@ -215,22 +216,22 @@ func (f *schemaFuzz) run(t *testing.T, length time.Duration) {
 	var wg sync.WaitGroup
 	for range schemaFuzzWorkers {
 		wg.Go(func() {
-			for f.wrong.Load() < enoughIsWrong {
-				i := f.asked.Add(1) - 1
+			for f.failureCount.Load() < maxFuzzFailures {
+				i := f.requestCount.Add(1) - 1
 				if time.Now().After(end) && (i >= most || len(f.unreached()) == 0) {
 					return
 				}
-				f.ask(t, f.build(int(i)))
+				f.sendAndCheck(t, f.build(int(i)))
 			}
 		})
 	}
 	wg.Wait()
-	t.Logf("%d requests", f.asked.Load())
+	t.Logf("%d requests", f.requestCount.Load())
 }
 
-// hostile are values that have broken parsers before, and a seed, because people paste
+// hostileValues are values that have broken parsers before, and a seed, because people paste
 // seeds into the wrong field.
-var hostile = []any{
+var hostileValues = []any{
 	nil, true, false, 0, -1, 1, 1.5, json.Number("1e2"), json.Number("1.0"), json.Number("-0"), json.Number("1e400"),
 	json.Number("9223372036854775807"), json.Number("9223372036854775808"), json.Number("99999999999999999999999"),
 	"", " ", ".", "..", "*", ">", "a.b", "a/b", "null", "true", "0", "\x00", "a\n", "\r\nX: y", "\u2028", "\u202eops", "ｏｐｓ", "🦊", "é", "e\u0301",
@@ -288,20 +289,20 @@ func (f *schemaFuzz) build(i int) *fuzzCase {
 		body = strings.Repeat("contents", rng.IntN(20))
 	}
 	if round > 1 && rng.IntN(2) == 0 {
-		body = f.spoil(rng, c, values, query, body)
+		body = f.mutateRequest(rng, c, values, query, body)
 	}
 	if body != nil {
-		raw = written(body)
+		raw = marshalUnescaped(body)
 	}
-	f.lay(c, values, query, raw)
+	f.assembleRequest(c, values, query, raw)
 	if round > 1 && rng.IntN(8) == 0 {
-		f.spoilBytes(rng, c)
+		f.mutateBytes(rng, c)
 	}
 	return c
 }
 
-// lay assembles the request, and sets refuse if the document forbids a part of it.
-func (f *schemaFuzz) lay(c *fuzzCase, values map[string]any, query url.Values, raw []byte) {
+// assembleRequest assembles the request, and sets wantRejected if the document forbids a part of it.
+func (f *schemaFuzz) assembleRequest(c *fuzzCase, values map[string]any, query url.Values, raw []byte) {
 	path := c.op.path
 	for _, p := range c.op.params {
 		v, given := values[p.name]
@@ -310,7 +311,7 @@ func (f *schemaFuzz) lay(c *fuzzCase, values map[string]any, query url.Values, r
 		}
 		text := fmt.Sprint(v)
 		if p.in != "header" || printableASCII.MatchString(text) { // the HTTP client sends no other values
-			c.refuse = c.refuse || !allowed(p, text)
+			c.wantRejected = c.wantRejected || !allowed(p, text)
 		}
 		switch p.in {
 		case "path":
@@ -330,7 +331,7 @@ func (f *schemaFuzz) lay(c *fuzzCase, values map[string]any, query url.Values, r
 	c.body = raw
 	if c.op.check != nil {
 		value, err := jsonschema.UnmarshalJSON(bytes.NewReader(raw))
-		c.refuse = c.refuse || err != nil || c.op.check.Validate(value) != nil
+		c.wantRejected = c.wantRejected || err != nil || c.op.check.Validate(value) != nil
 	}
 }
 
@@ -354,17 +355,17 @@ func allowed(p fuzzParam, text string) bool {
 	return p.check.Validate(v) == nil
 }
 
-// spoil changes one or two parts of a request. The result may still be valid.
-func (f *schemaFuzz) spoil(rng *rand.Rand, c *fuzzCase, values map[string]any, query url.Values, body any) any {
+// mutateRequest changes one or two parts of a request. The result may still be valid.
+func (f *schemaFuzz) mutateRequest(rng *rand.Rand, c *fuzzCase, values map[string]any, query url.Values, body any) any {
 	fields, _ := body.(map[string]any)
-	did := func(format string, args ...any) { c.changed = append(c.changed, fmt.Sprintf(format, args...)) }
+	did := func(format string, args ...any) { c.mutations = append(c.mutations, fmt.Sprintf(format, args...)) }
 	for range 1 + rng.IntN(2) {
-		bad := hostile[rng.IntN(len(hostile))]
+		bad := hostileValues[rng.IntN(len(hostileValues))]
 		switch what := rng.IntN(10); {
 		case what < 4 && len(c.op.params) > 0:
 			p := c.op.params[rng.IntN(len(c.op.params))]
 			if s, ok := bad.(string); !ok || rng.IntN(3) == 0 {
-				bad = nearly(rng, fmt.Sprint(f.value(rng, c, p.name, p.schema)))
+				bad = mutateString(rng, fmt.Sprint(f.value(rng, c, p.name, p.schema)))
 			} else if len(s) > 300 {
 				bad = s[:300]
 			}
@@ -384,7 +385,7 @@ func (f *schemaFuzz) spoil(rng *rand.Rand, c *fuzzCase, values map[string]any, q
 				did("a field more")
 			case 3:
 				if s, ok := fields[name].(string); ok {
-					bad = nearly(rng, s)
+					bad = mutateString(rng, s)
 				}
 				fallthrough
 			default:
@@ -394,13 +395,13 @@ func (f *schemaFuzz) spoil(rng *rand.Rand, c *fuzzCase, values map[string]any, q
 		case what == 8:
 			query.Add(pick(rng, []string{"limit", "Limit", "after", "all", "x", "", "role"}), fmt.Sprint(rng.IntN(600)))
 			did("a parameter")
-			c.refuse = c.refuse || !f.queryIsFine(c, query)
+			c.wantRejected = c.wantRejected || !f.queryIsFine(c, query)
 		default:
 			body = bad
 			did("the body")
 			if c.op.body == nil {
 				c.header.Set("Content-Type", "application/json")
-				c.refuse = c.refuse || body != nil && !c.op.file
+				c.wantRejected = c.wantRejected || body != nil && !c.op.file
 			}
 			return body
 		}
@@ -419,9 +420,12 @@ func (f *schemaFuzz) queryIsFine(c *fuzzCase, query url.Values) bool {
 	return true
 }
 
-// spoilBytes breaks a request in a way that no JSON value can express.
-func (f *schemaFuzz) spoilBytes(rng *rand.Rand, c *fuzzCase) {
-	did := func(what string, refuse bool) { c.changed = append(c.changed, what); c.refuse = c.refuse || refuse }
+// mutateBytes breaks a request in a way that no JSON value can express.
+func (f *schemaFuzz) mutateBytes(rng *rand.Rand, c *fuzzCase) {
+	did := func(what string, refuse bool) {
+		c.mutations = append(c.mutations, what)
+		c.wantRejected = c.wantRejected || refuse
+	}
 	if c.op.file { // a file may have any bytes
 		c.body = bytes.Repeat([]byte{byte(c.i)}, rng.IntN(2*sig.MaxBody))
 		did("other bytes", false)
@@ -431,10 +435,14 @@ func (f *schemaFuzz) spoilBytes(rng *rand.Rand, c *fuzzCase) {
 	switch rng.IntN(9) {
 	case 0:
 		c.method = pick(rng, []string{"GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS", "BREW", "get"})
-		c.refuse = false // another operation may allow it
+		c.wantRejected = false // another operation may allow it
 		did("method", false)
 	case 1:
-		c.header["Content-Type"] = []string{pick(rng, []string{"text/plain", "application/xml", "application/json; charset=utf-16", "application/jsonp", "multipart/form-data; boundary=x", "application/json, text/html", "/"})}
+		c.header["Content-Type"] = []string{pick(rng,
+			[]string{
+				"text/plain", "application/xml", "application/json; charset=utf-16", "application/jsonp",
+				"multipart/form-data; boundary=x", "application/json, text/html", "/",
+			})}
 		did("content type", hasBody)
 	case 2:
 		if i := bytes.LastIndexByte(c.body, '}'); i > 1 && c.body[0] == '{' && hasBody { // repeats the first field
@@ -471,12 +479,12 @@ func (f *schemaFuzz) spoilBytes(rng *rand.Rand, c *fuzzCase) {
 		}
 	}
 	if !hasBody && len(c.body) > 0 {
-		c.refuse = true
+		c.wantRejected = true
 	}
 }
 
-// nearly returns a text that differs a little from s.
-func nearly(rng *rand.Rand, s string) string {
+// mutateString returns a text that differs a little from s.
+func mutateString(rng *rand.Rand, s string) string {
 	switch rng.IntN(8) {
 	case 0:
 		return s + "\n"
@@ -510,7 +518,10 @@ func (f *schemaFuzz) object(rng *rand.Rand, c *fuzzCase, schema map[string]any) 
 	}
 	switch c.op.id { // conditions that a schema cannot express
 	case "setEncryptionKey":
-		k := bus.EncryptionKey{N: uint64(c.i) + 1, Public: make([]byte, bus.EncryptionKeySize), CreatedAt: time.Unix(1_800_000_000, 0).UTC()}
+		k := bus.EncryptionKey{
+			N: uint64(c.i) + 1, Public: make([]byte, bus.EncryptionKeySize),
+			CreatedAt: time.Unix(1_800_000_000, 0).UTC(),
+		}
 		k.Signature, _ = c.signer.Sign(k.SignedBytes(c.signer.Key()))
 		out = map[string]any{"n": k.N, "public": k.Public, "created_at": k.CreatedAt, "signature": k.Signature}
 	case "enroll":
@@ -546,7 +557,7 @@ func (f *schemaFuzz) object(rng *rand.Rand, c *fuzzCase, schema map[string]any) 
 // value returns a value that its schema allows. If the field names something in the
 // cluster, the value usually names something that exists.
 func (f *schemaFuzz) value(rng *rand.Rand, c *fuzzCase, name string, schema map[string]any) any {
-	if v := f.meant(rng, c, name); v != nil {
+	if v := f.existingValue(rng, c, name); v != nil {
 		return v
 	}
 	if list, ok := schema["enum"].([]any); ok {
@@ -562,11 +573,11 @@ func (f *schemaFuzz) value(rng *rand.Rand, c *fuzzCase, name string, schema map[
 	case "boolean":
 		return rng.IntN(2) == 0
 	case "integer":
-		low, high := bound(schema["minimum"], 0), bound(schema["maximum"], 1<<40)
+		low, high := schemaBound(schema["minimum"], 0), schemaBound(schema["maximum"], 1<<40)
 		return pick(rng, []int64{low, high, low + rng.Int64N(high-low+1)})
 	case "array":
 		list := []any{}
-		for range pick(rng, []int{0, 1, 3, int(bound(schema["maxItems"], 8))}) {
+		for range pick(rng, []int{0, 1, 3, int(schemaBound(schema["maxItems"], 8))}) {
 			list = append(list, f.value(rng, c, "", schema["items"].(map[string]any)))
 		}
 		return list
@@ -579,19 +590,19 @@ func (f *schemaFuzz) value(rng *rand.Rand, c *fuzzCase, name string, schema map[
 		if err != nil {
 			panic(err) // jsonschema has compiled the same pattern
 		}
-		return matching(rng, re.Simplify())
+		return generateMatch(rng, re.Simplify())
 	case schema["format"] == "date-time":
 		return pick(rng, []string{"2099-12-31T23:59:59Z", "2030-06-01T12:00:00.123+02:00", "9999-12-31T23:59:59Z"})
 	case schema["contentEncoding"] == "base64":
 		return []byte("bytes")
 	}
-	return strings.Repeat(pick(rng, []string{"x", "é", "🦊"}), int(pick(rng, []int64{0, 1, bound(schema["maxLength"], 64)})))
+	return strings.Repeat(pick(rng, []string{"x", "é", "🦊"}), int(pick(rng, []int64{0, 1, schemaBound(schema["maxLength"], 64)})))
 }
 
-// meant returns the name of a user or thing in the cluster, or nil if the field names
+// existingValue returns the name of a user or thing in the cluster, or nil if the field names
 // none. Operations that end something get users and things that no other request
 // needs.
-func (f *schemaFuzz) meant(rng *rand.Rand, c *fuzzCase, name string) any {
+func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any {
 	first := c.i < len(f.ops) // the first request of each operation must succeed
 	switch name {
 	case "user":
@@ -677,7 +688,7 @@ func (f *schemaFuzz) meant(rng *rand.Rand, c *fuzzCase, name string) any {
 	return nil
 }
 
-func bound(v any, otherwise int64) int64 {
+func schemaBound(v any, otherwise int64) int64 {
 	n, ok := v.(json.Number)
 	if !ok {
 		return otherwise
@@ -689,8 +700,8 @@ func bound(v any, otherwise int64) int64 {
 	return i
 }
 
-// matching returns a text that the expression matches.
-func matching(rng *rand.Rand, re *syntax.Regexp) string {
+// generateMatch returns a text that the expression matches.
+func generateMatch(rng *rand.Rand, re *syntax.Regexp) string {
 	switch re.Op {
 	case syntax.OpLiteral:
 		return string(re.Rune)
@@ -698,24 +709,24 @@ func matching(rng *rand.Rand, re *syntax.Regexp) string {
 		i := 2 * rng.IntN(len(re.Rune)/2)
 		return string(re.Rune[i] + rng.Int32N(re.Rune[i+1]-re.Rune[i]+1))
 	case syntax.OpCapture:
-		return matching(rng, re.Sub[0])
+		return generateMatch(rng, re.Sub[0])
 	case syntax.OpConcat:
 		var b strings.Builder
 		for _, sub := range re.Sub {
-			b.WriteString(matching(rng, sub))
+			b.WriteString(generateMatch(rng, sub))
 		}
 		return b.String()
 	case syntax.OpAlternate:
-		return matching(rng, pick(rng, re.Sub))
+		return generateMatch(rng, pick(rng, re.Sub))
 	case syntax.OpQuest:
 		if rng.IntN(3) == 0 {
 			return ""
 		}
-		return matching(rng, re.Sub[0])
+		return generateMatch(rng, re.Sub[0])
 	case syntax.OpStar, syntax.OpPlus:
 		var b strings.Builder
 		for range 1 + rng.IntN(4) {
-			b.WriteString(matching(rng, re.Sub[0]))
+			b.WriteString(generateMatch(rng, re.Sub[0]))
 		}
 		return b.String()
 	}
@@ -743,9 +754,9 @@ func seededPerson(rng *rand.Rand) *team.Person {
 	return p
 }
 
-// written returns v as JSON. Unlike json.Marshal, it does not escape characters for
+// marshalUnescaped returns v as JSON. Unlike json.Marshal, it does not escape characters for
 // HTML.
-func written(v any) []byte {
+func marshalUnescaped(v any) []byte {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false)
@@ -757,13 +768,13 @@ func written(v any) []byte {
 
 var oddPath = regexp.MustCompile(`//|/\.\.?(/|$)|/$|%(0|1|2e|2f|5c|7f)`)
 
-// ask sends one request and checks its answer.
-func (f *schemaFuzz) ask(t *testing.T, c *fuzzCase) {
+// sendAndCheck sends one request and checks its answer.
+func (f *schemaFuzz) sendAndCheck(t *testing.T, c *fuzzCase) {
 	client := f.API(c.i%3+1, c.signer)
 	q := team.Request{Method: c.method, Path: c.path, Body: c.body, Header: c.header, Stream: c.op.file}
 	if _, err := client.Build(t.Context(), q); err != nil { // such a request cannot be signed
 		client.Signer, c.unknown = nil, true
-		c.changed = append(c.changed, "unsigned")
+		c.mutations = append(c.mutations, "unsigned")
 	}
 	probe := !strings.HasPrefix(c.op.path, "/v1/")
 	if probe { // with another method the path is an unknown one
@@ -772,7 +783,7 @@ func (f *schemaFuzz) ask(t *testing.T, c *fuzzCase) {
 	}
 	r, err := client.Send(t.Context(), q)
 	if err != nil {
-		f.wrong.Add(1)
+		f.failureCount.Add(1)
 		t.Errorf("%s: %v", c, err)
 		return
 	}
@@ -785,7 +796,7 @@ func (f *schemaFuzz) ask(t *testing.T, c *fuzzCase) {
 	bare, _, _ := strings.Cut(c.path, "?")
 	odd := oddPath.MatchString(strings.ToLower(bare))
 	complain := func(why string) {
-		f.wrong.Add(1)
+		f.failureCount.Add(1)
 		t.Errorf("%s\nanswered %.1000s\n%s", c, r, why)
 	}
 	early := c.op.id == "newEpoch" && (r.Status == http.StatusForbidden || r.Status == http.StatusNotFound) // a large body is read only from owners
@@ -797,9 +808,10 @@ func (f *schemaFuzz) ask(t *testing.T, c *fuzzCase) {
 		complain("nobody who is known asked: want 401")
 	case odd && r.Status/100 != 4:
 		complain("an odd path leads somewhere")
-	case c.refuse && !odd && !early && c.method == c.op.method && r.Status != http.StatusBadRequest && r.Status != http.StatusUnauthorized:
+	case c.wantRejected && !odd && !early && c.method == c.op.method && r.Status != http.StatusBadRequest &&
+		r.Status != http.StatusUnauthorized:
 		complain("the document does not allow it: want 400")
-	case c.refuse && r.Status == http.StatusUnauthorized && !c.unknown && !odd && c.op.id != "enroll":
+	case c.wantRejected && r.Status == http.StatusUnauthorized && !c.unknown && !odd && c.op.id != "enroll":
 		complain("the caller is known: want 400")
 	}
 	if r.Status >= 400 && !probe && c.method != http.MethodHead {
@@ -832,16 +844,17 @@ func (f *schemaFuzz) unreached() (missing []string) {
 		if !f.Doc.Succeeded[o.id] {
 			missing = append(missing, fmt.Sprintf("%s never succeeded: %v", o.id, statuses))
 		}
-		if strings.HasPrefix(o.path, "/v1/") && (statuses[http.StatusBadRequest] == 0 && o.id != "enroll" || statuses[http.StatusUnauthorized] == 0) {
+		if strings.HasPrefix(o.path, "/v1/") &&
+			(statuses[http.StatusBadRequest] == 0 && o.id != "enroll" || statuses[http.StatusUnauthorized] == 0) {
 			missing = append(missing, fmt.Sprintf("%s was never refused: %v", o.id, statuses))
 		}
 	}
 	return missing
 }
 
-// unharmed checks that the cluster still serves, that its audit verifies, and that no
+// checkClusterHealthy checks that the cluster still serves, that its audit verifies, and that no
 // log has an error or a secret.
-func (f *schemaFuzz) unharmed(t *testing.T) {
+func (f *schemaFuzz) checkClusterHealthy(t *testing.T) {
 	for _, i := range f.Nodes() {
 		if err := f.Healthy(t.Context(), i); err != nil {
 			t.Error(err)

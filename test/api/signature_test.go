@@ -19,8 +19,8 @@ import (
 	"unibus.internal/test/external"
 )
 
-// signatures is a script that uses another implementation of RFC 9421.
-const signatures = "testdata/node/signature.cjs"
+// signatureScript is a script that uses another implementation of RFC 9421.
+const signatureScript = "testdata/node/signature.cjs"
 
 type nodeSigned struct {
 	Headers map[string]string
@@ -63,7 +63,7 @@ func serverSide(t testing.TB, req *http.Request) (*http.Request, []byte) {
 // 7.1 is enough to write a client.
 func TestSignatureInterop(t *testing.T) {
 	t.Parallel()
-	n := external.NewScript(t, signatures)
+	n := external.NewScript(t, signatureScript)
 	pair, err := nkeys.CreateUser()
 	if err != nil {
 		t.Fatal(err)
@@ -131,7 +131,10 @@ func TestSignatureInterop(t *testing.T) {
 				want   bool
 			}{{tc.method, true}, {"OPTIONS", false}} {
 				var answer struct{ Verified bool }
-				n.MustCall(t, map[string]any{"op": "verify", "key": id.Key().NKey(), "method": try.method, "url": tc.url, "headers": headers}, &answer)
+				n.MustCall(t, map[string]any{
+					"op": "verify", "key": id.Key().NKey(), "method": try.method, "url": tc.url,
+					"headers": headers,
+				}, &answer)
 				if answer.Verified != try.want {
 					t.Errorf("node verifies %s as %s: %t, want %t", tc.method, try.method, answer.Verified, try.want)
 				}

@@ -35,39 +35,39 @@ func TestThreats(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{
 		Long: true,
-		// tooMany tests these limits. They must not stop the other subtests.
+		// testRateLimitAffectsOnlySender tests these limits. They must not stop the other subtests.
 		Env: map[cluster.Service]map[string]string{
 			cluster.Membership:  {"UNIBUS_RATE_KEY": "100000:100000", "UNIBUS_RATE_ADDRESS": "100000:100000"},
 			cluster.Authcallout: {"UNIBUS_USER_CONNECTS": "5:30"},
 		},
 		Edit: external.BehindBalancer,
 	})
-	th := &threats{world: w, alice: w.AddUser("alice"), bob: w.AddUser("bob")}
-	w.API(1, w.Admin).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "ops"})
+	th := &threatWorld{world: w, alice: w.AddUser("alice"), bob: w.AddUser("bob")}
+	w.API(1, w.Admin).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "ops"})
 	for _, s := range []struct {
 		name string
-		test func(*threats, *testing.T)
+		test func(*threatWorld, *testing.T)
 	}{
-		{"T9 probing", (*threats).probing},
-		{"T18 mass assignment", (*threats).massAssignment},
-		{"T19 roles", (*threats).roles},
-		{"T19 an invite used again", (*threats).inviteAgain},
-		{"T27 revoked callers", (*threats).revokedCallers},
-		{"T29 replays", (*threats).replays},
-		{"T29 bound replays", (*threats).boundReplays},
-		{"T30 old nonces", (*threats).oldNonces},
-		{"T31 changed requests", (*threats).changedRequests},
-		{"T32 downgrades", (*threats).downgrades},
-		{"T34 a nonce burned", (*threats).burnedNonces},
-		{"T47 forged log lines", (*threats).forgedLogLines},
-		{"T48 proxies and smuggling", (*threats).smuggling},
-		{"slow and greedy clients", (*threats).greedyClients},
-		{"scarce places", (*threats).scarcePlaces},
-		{"a budget", (*threats).budget},
-		{"connects in a loop", (*threats).connectLoop},
-		{"a wiped history", (*threats).wipedHistory},
-		{"full buckets", (*threats).fullBuckets},
-		{"too many requests", (*threats).tooMany},
+		{"T9 probing reveals nothing", (*threatWorld).testProbingRevealsNothing},
+		{"T18 mass assignment is rejected", (*threatWorld).testMassAssignmentIsRejected},
+		{"T19 route permissions by role", (*threatWorld).testRoutePermissionsByRole},
+		{"T19 invite works once", (*threatWorld).testInviteWorksOnce},
+		{"T27 revoked callers are rejected", (*threatWorld).testRevokedCallersAreRejected},
+		{"T29 replay takes effect once", (*threatWorld).testReplayTakesEffectOnce},
+		{"T29 process bound replay takes effect once", (*threatWorld).testProcessBoundReplayTakesEffectOnce},
+		{"T30 nonces outlive signatures", (*threatWorld).testNoncesOutliveSignatures},
+		{"T31 tampered requests are rejected", (*threatWorld).testTamperedRequestsAreRejected},
+		{"T32 signature downgrades are rejected", (*threatWorld).testSignatureDowngradesAreRejected},
+		{"T34 nonce cannot be stolen", (*threatWorld).testNonceCannotBeStolen},
+		{"T47 log injection fails", (*threatWorld).testLogInjectionFails},
+		{"T48 request smuggling fails", (*threatWorld).testRequestSmugglingFails},
+		{"slow clients are disconnected", (*threatWorld).testSlowClientsAreDisconnected},
+		{"stalled requests block nobody", (*threatWorld).testStalledRequestsBlockNobody},
+		{"quota is per user", (*threatWorld).testQuotaIsPerUser},
+		{"reconnect loop is rate limited", (*threatWorld).testReconnectLoopIsRateLimited},
+		{"flood cannot evict history", (*threatWorld).testFloodCannotEvictHistory},
+		{"revoke works with full buckets", (*threatWorld).testRevokeWorksWithFullBuckets},
+		{"rate limit affects only sender", (*threatWorld).testRateLimitAffectsOnlySender},
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			ours := *th
@@ -77,8 +77,8 @@ func TestThreats(t *testing.T) {
 	}
 }
 
-// threats is a cluster with two members, who are attackers or victims.
-type threats struct {
+// threatWorld is a cluster with two members, who are attackers or victims.
+type threatWorld struct {
 	*world
 	alice, bob *team.Person
 }
@@ -91,27 +91,29 @@ type impostor struct {
 
 func (i impostor) Key() bus.UserKey { return i.as }
 
-// A sender without valid credentials always gets the same answer. Neither the answer
-// nor its time reveals whether the thing that they ask for exists.
-func (th *threats) probing(t *testing.T) {
+// A sender without valid credentials always gets the same response. Neither the answer nor its time reveals
+// whether the thing that they ask for exists.
+func (th *threatWorld) testProbingRevealsNothing(t *testing.T) {
 	// A class whose times are clearly alike after few rounds needs no more of them.
 	few, rounds := 30, 100
 	if cluster.Full {
 		few, rounds = 200, 200
 	}
-	revoked, suspended, expired := th.RegisterViaAPI(t, "p-revoked", bus.Member), th.RegisterViaAPI(t, "p-suspended", bus.Member), th.RegisterViaAPI(t, "p-expired", bus.Member)
+	revoked, suspended, expired := th.RegisterViaAPI(t, "p-revoked", bus.Member), th.RegisterViaAPI(t, "p-suspended",
+		bus.Member), th.RegisterViaAPI(t, "p-expired", bus.Member)
 	th.MustAdminRequest(t, "POST", "/v1/users/p-revoked/revoke", nil)
 	th.MustAdminRequest(t, "POST", "/v1/users/p-suspended/suspend", nil)
 	soon := time.Now().Add(time.Second)
-	th.MustAdminRequest(t, "PATCH", "/v1/users/p-expired", dict{"expires_at": soon.UTC()})
+	th.MustAdminRequest(t, "PATCH", "/v1/users/p-expired", jsonObject{"expires_at": soon.UTC()})
 	stranger := team.NewPerson(t, "stranger")
 	invite := func() string {
 		var made struct{ Invite bus.InviteCreated }
-		th.API(1, th.Admin).Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member"}).Decode(t, &made)
+		th.API(1, th.Admin).Want(t, http.StatusCreated, "POST", "/v1/invites", jsonObject{"role": "member"}).Decode(t, &made)
 		return made.Invite.Token
 	}
 	open, used, withdrawn := invite(), invite(), invite()
-	th.API(1, team.NewPerson(t, "p-newcomer")).Want(t, http.StatusCreated, "POST", "/v1/enroll", dict{"token": used, "handle": "p-newcomer"})
+	th.API(1, team.NewPerson(t, "p-newcomer")).Want(t, http.StatusCreated, "POST", "/v1/enroll",
+		jsonObject{"token": used, "handle": "p-newcomer"})
 	th.MustAdminRequest(t, "DELETE", "/v1/invites/"+strings.Split(withdrawn, "_")[1], nil)
 	wrongSecret := func(token string) string { return token[:21] + strings.Repeat("a", 32) }
 
@@ -212,7 +214,8 @@ func (th *threats) probing(t *testing.T) {
 				if want == nil {
 					want = resp
 				}
-				if resp.Status != http.StatusUnauthorized || !bytes.Equal(resp.Body, want.Body) || !maps.EqualFunc(resp.Header, want.Header, slices.Equal) {
+				if resp.Status != http.StatusUnauthorized || !bytes.Equal(resp.Body, want.Body) ||
+					!maps.EqualFunc(resp.Header, want.Header, slices.Equal) {
 					t.Fatalf("%s: %s %v\nwant %s %v", p.name, resp, resp.Header, want, want.Header)
 				}
 			}
@@ -227,20 +230,20 @@ func (th *threats) probing(t *testing.T) {
 
 // A request with an unknown field, a repeated field or another spelling of a field is
 // refused, and changes nothing.
-func (th *threats) massAssignment(t *testing.T) {
+func (th *threatWorld) testMassAssignmentIsRejected(t *testing.T) {
 	mass := th.RegisterViaAPI(t, "mass", bus.Member)
-	th.API(1, mass).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "mass"})
-	th.MustAdminRequest(t, "PUT", "/v1/rooms/mass/members/alice", dict{"role": "reader"})
+	th.API(1, mass).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "mass"})
+	th.MustAdminRequest(t, "PUT", "/v1/rooms/mass/members/alice", jsonObject{"role": "reader"})
 	fresh := func() string { return team.NewPerson(t, "x").Key().Hex() }
-	extras := dict{
+	extras := jsonObject{
 		"role": "admin", "status": "active", "key": mass.Key().Hex(), "sign_pub": mass.Key().Hex(), "v": 2, "id": "mass", "created_by": "direct",
 		"revision": 1, "expires_at": nil, "rotated_to": nil, "becomes": "active", "owner": "mass", "members": []string{"mass"}, "durable": true,
-		"handle": "root", "__proto__": dict{"role": "admin"}, "constructor": dict{"prototype": dict{"role": "admin"}}, "": true,
+		"handle": "root", "__proto__": jsonObject{"role": "admin"}, "constructor": jsonObject{"prototype": jsonObject{"role": "admin"}}, "": true,
 	}
 	type route struct {
 		who          *team.Person
 		method, path string
-		fields       dict
+		fields       jsonObject
 		known        []string // other fields that the route accepts
 		want         int
 	}
@@ -249,16 +252,16 @@ func (th *threats) massAssignment(t *testing.T) {
 	before := th.records(t, 1)
 	tried := 0
 	for _, r := range []route{
-		{th.Admin, "POST", "/v1/users", dict{"sign_pub": fresh(), "handle": "mass-new", "role": "member"}, nil, 400},
-		{th.Admin, "PATCH", "/v1/users/alice", dict{"handle": "mass-alice"}, []string{"role", "expires_at"}, 400},
-		{th.Admin, "POST", "/v1/users/alice/rotate", dict{"sign_pub": fresh()}, nil, 400},
-		{mass, "POST", "/v1/users/mass/rotate", dict{"sign_pub": fresh()}, nil, 400},
-		{th.Admin, "POST", "/v1/invites", dict{"role": "member"}, []string{"handle", "rooms", "expires_in_seconds"}, 400},
-		{team.NewPerson(t, "new"), "POST", "/v1/enroll", dict{"token": "ubi_0123456789abcdef_" + strings.Repeat("a", 32)}, []string{"handle"}, 401},
-		{mass, "POST", "/v1/rooms", dict{"room": "mass-new"}, []string{"durable", "encrypted", "description", "owner"}, 400},
-		{mass, "PATCH", "/v1/rooms/mass", dict{"description": "other"}, []string{"durable"}, 400},
-		{mass, "PUT", "/v1/rooms/mass/members/alice", dict{"role": "writer"}, []string{"admission"}, 400},
-		{mass, "PUT", "/v1/me/encryption-key", dict{"n": 1, "public": k.Public, "created_at": k.CreatedAt, "signature": k.Signature}, nil, 400},
+		{th.Admin, "POST", "/v1/users", jsonObject{"sign_pub": fresh(), "handle": "mass-new", "role": "member"}, nil, 400},
+		{th.Admin, "PATCH", "/v1/users/alice", jsonObject{"handle": "mass-alice"}, []string{"role", "expires_at"}, 400},
+		{th.Admin, "POST", "/v1/users/alice/rotate", jsonObject{"sign_pub": fresh()}, nil, 400},
+		{mass, "POST", "/v1/users/mass/rotate", jsonObject{"sign_pub": fresh()}, nil, 400},
+		{th.Admin, "POST", "/v1/invites", jsonObject{"role": "member"}, []string{"handle", "rooms", "expires_in_seconds"}, 400},
+		{team.NewPerson(t, "new"), "POST", "/v1/enroll", jsonObject{"token": "ubi_0123456789abcdef_" + strings.Repeat("a", 32)}, []string{"handle"}, 401},
+		{mass, "POST", "/v1/rooms", jsonObject{"room": "mass-new"}, []string{"durable", "encrypted", "description", "owner"}, 400},
+		{mass, "PATCH", "/v1/rooms/mass", jsonObject{"description": "other"}, []string{"durable"}, 400},
+		{mass, "PUT", "/v1/rooms/mass/members/alice", jsonObject{"role": "writer"}, []string{"admission"}, 400},
+		{mass, "PUT", "/v1/me/encryption-key", jsonObject{"n": 1, "public": k.Public, "created_at": k.CreatedAt, "signature": k.Signature}, nil, 400},
 	} {
 		base, err := json.Marshal(r.fields)
 		if err != nil {
@@ -279,7 +282,10 @@ func (th *threats) massAssignment(t *testing.T) {
 		}
 		for name, value := range r.fields {
 			first, rest := name[:1], name[1:]
-			for _, spelling := range []string{name, strings.ToUpper(name), strings.ToUpper(first) + rest, fmt.Sprintf(`\u%04x%s`, first[0], rest), name + " ", name + `\u0000`} {
+			for _, spelling := range []string{
+				name, strings.ToUpper(name), strings.ToUpper(first) + rest,
+				fmt.Sprintf(`\u%04x%s`, first[0], rest), name + " ", name + `\u0000`,
+			} {
 				bodies["again as "+spelling] = add(spelling, value)
 			}
 			if strings.ContainsRune(name, 's') {
@@ -305,22 +311,26 @@ func (th *threats) massAssignment(t *testing.T) {
 
 // The table lists everything that each kind of user may do on each route. It holds on
 // every node.
-func (th *threats) roles(t *testing.T) {
+func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 	admin := th.RegisterViaAPI(t, "m-admin", bus.Admin)
-	owner, writer, reader := th.RegisterViaAPI(t, "m-owner", bus.Member), th.RegisterViaAPI(t, "m-writer", bus.Member), th.RegisterViaAPI(t, "m-reader", bus.Member)
+	owner, writer, reader := th.RegisterViaAPI(t, "m-owner", bus.Member), th.RegisterViaAPI(t, "m-writer",
+		bus.Member), th.RegisterViaAPI(t, "m-reader", bus.Member)
 	outsider, removed := th.RegisterViaAPI(t, "m-outsider", bus.Member), th.RegisterViaAPI(t, "m-removed", bus.Member)
 	suspended, stranger := th.RegisterViaAPI(t, "m-suspended", bus.Member), team.NewPerson(t, "m-stranger")
 	for _, handle := range []string{"m-guest", "m-victim", "m-turned", "m-named"} {
 		th.RegisterViaAPI(t, handle, bus.Member)
 	}
-	th.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "matrix", "owner": "m-owner", "durable": true, "encrypted": true})
-	for handle, role := range map[string]bus.RoomRole{"m-writer": bus.Writer, "m-reader": bus.Reader, "m-removed": bus.Owner, "m-suspended": bus.Owner, "m-guest": bus.Reader} {
-		th.MustAdminRequest(t, "PUT", "/v1/rooms/matrix/members/"+handle, dict{"role": role})
+	th.MustAdminRequest(t, "POST", "/v1/rooms", jsonObject{"room": "matrix", "owner": "m-owner", "durable": true, "encrypted": true})
+	for handle, role := range map[string]bus.RoomRole{
+		"m-writer": bus.Writer, "m-reader": bus.Reader,
+		"m-removed": bus.Owner, "m-suspended": bus.Owner, "m-guest": bus.Reader,
+	} {
+		th.MustAdminRequest(t, "PUT", "/v1/rooms/matrix/members/"+handle, jsonObject{"role": role})
 	}
 	th.MustAdminRequest(t, "DELETE", "/v1/rooms/matrix/members/m-removed", nil)
 	th.MustAdminRequest(t, "POST", "/v1/users/m-suspended/suspend", nil)
 	var made struct{ Invite bus.InviteCreated }
-	th.API(1, th.Admin).Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member"}).Decode(t, &made)
+	th.API(1, th.Admin).Want(t, http.StatusCreated, "POST", "/v1/invites", jsonObject{"role": "member"}).Decode(t, &made)
 
 	// The people are in the order of the columns. Those with the most rights come
 	// last, because their requests succeed and would change the answers to the others.
@@ -345,9 +355,9 @@ func (th *threats) roles(t *testing.T) {
 		{"GET", "/v1/me", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/me/budget", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"PUT", "/v1/me/encryption-key", encryptionKeyOf, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
-		{"PUT", "/v1/me/consent", func(*team.Person) any { return dict{"users": []string{"m-guest"}, "rooms": []string{}} }, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
+		{"PUT", "/v1/me/consent", func(*team.Person) any { return jsonObject{"users": []string{"m-guest"}, "rooms": []string{}} }, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"POST", "/v1/users", func(p *team.Person) any {
-			return dict{"sign_pub": fresh(), "handle": p.Name + "-friend", "role": "admin"}
+			return jsonObject{"sign_pub": fresh(), "handle": p.Name + "-friend", "role": "admin"}
 		}, [8]int{401, 401, 403, 403, 403, 403, 403, 201}},
 		{"GET", "/v1/users", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/users/m-reader", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
@@ -356,17 +366,17 @@ func (th *threats) roles(t *testing.T) {
 		{"GET", "/v1/connections", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/users/m-guest/connections", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"DELETE", "/v1/users/m-guest/connections", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
-		{"PATCH", "/v1/users/m-named", func(*team.Person) any { return dict{"role": "admin"} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
-		{"POST", "/v1/users/m-turned/rotate", func(*team.Person) any { return dict{"sign_pub": fresh()} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
+		{"PATCH", "/v1/users/m-named", func(*team.Person) any { return jsonObject{"role": "admin"} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
+		{"POST", "/v1/users/m-turned/rotate", func(*team.Person) any { return jsonObject{"sign_pub": fresh()} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"POST", "/v1/users/m-victim/suspend", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"POST", "/v1/users/m-victim/resume", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"POST", "/v1/users/m-victim/revoke", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
-		{"POST", "/v1/invites", func(*team.Person) any { return dict{"role": "admin"} }, [8]int{401, 401, 403, 403, 403, 403, 403, 201}},
+		{"POST", "/v1/invites", func(*team.Person) any { return jsonObject{"role": "admin"} }, [8]int{401, 401, 403, 403, 403, 403, 403, 201}},
 		{"GET", "/v1/invites", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"DELETE", "/v1/invites/" + made.Invite.ID, nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
-		{"POST", "/v1/enroll", func(*team.Person) any { return dict{"token": made.Invite.Token, "handle": "m-again"} }, [8]int{401, 401, 401, 401, 401, 401, 401, 401}},
-		{"POST", "/v1/rooms", func(p *team.Person) any { return dict{"room": p.Name + "-own"} }, [8]int{401, 401, 201, 201, 201, 201, 201, 201}},
-		{"POST", "/v1/rooms", func(p *team.Person) any { return dict{"room": p.Name + "-given", "owner": "m-guest"} }, [8]int{401, 401, 403, 403, 403, 403, 403, 201}},
+		{"POST", "/v1/enroll", func(*team.Person) any { return jsonObject{"token": made.Invite.Token, "handle": "m-again"} }, [8]int{401, 401, 401, 401, 401, 401, 401, 401}},
+		{"POST", "/v1/rooms", func(p *team.Person) any { return jsonObject{"room": p.Name + "-own"} }, [8]int{401, 401, 201, 201, 201, 201, 201, 201}},
+		{"POST", "/v1/rooms", func(p *team.Person) any { return jsonObject{"room": p.Name + "-given", "owner": "m-guest"} }, [8]int{401, 401, 403, 403, 403, 403, 403, 201}},
 		{"GET", "/v1/rooms", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/rooms?all=true", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/rooms/matrix", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 200}},
@@ -389,11 +399,11 @@ func (th *threats) roles(t *testing.T) {
 		{"GET", "/v1/hooks", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/hooks?room=matrix", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 200}},
 		{"GET", "/v1/hooks?seen_by=m-guest", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
-		{"POST", "/v1/rooms/matrix/hooks", func(*team.Person) any { return dict{"name": "cron"} }, [8]int{401, 401, 404, 404, 403, 403, 409, 409}},
-		{"POST", "/v1/rooms/matrix/hooks/cron/renew", func(*team.Person) any { return dict{} }, [8]int{401, 401, 404, 404, 403, 403, 404, 404}},
+		{"POST", "/v1/rooms/matrix/hooks", func(*team.Person) any { return jsonObject{"name": "cron"} }, [8]int{401, 401, 404, 404, 403, 403, 409, 409}},
+		{"POST", "/v1/rooms/matrix/hooks/cron/renew", func(*team.Person) any { return jsonObject{} }, [8]int{401, 401, 404, 404, 403, 403, 404, 404}},
 		{"DELETE", "/v1/rooms/matrix/hooks/cron", nil, [8]int{401, 401, 404, 404, 403, 403, 404, 404}},
-		{"POST", "/v1/requests", func(*team.Person) any { return dict{"room": "matrix", "role": "writer", "seconds": 60} }, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
-		{"POST", "/v1/requests", func(*team.Person) any { return dict{"room": "nowhere", "role": "writer", "seconds": 60} }, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
+		{"POST", "/v1/requests", func(*team.Person) any { return jsonObject{"room": "matrix", "role": "writer", "seconds": 60} }, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
+		{"POST", "/v1/requests", func(*team.Person) any { return jsonObject{"room": "nowhere", "role": "writer", "seconds": 60} }, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/requests", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/requests?room=matrix", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 200}},
 		{"DELETE", "/v1/rooms/matrix/requests/m-guest", nil, [8]int{401, 401, 404, 404, 403, 403, 200, 200}},
@@ -401,10 +411,10 @@ func (th *threats) roles(t *testing.T) {
 		{"GET", "/v1/forwards", nil, [8]int{401, 401, 200, 200, 200, 200, 200, 200}},
 		{"GET", "/v1/forwards?room=matrix", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 200}},
 		{"GET", "/v1/rooms/matrix/forwards/call", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 404}},
-		{"PUT", "/v1/rooms/matrix/forwards/call", func(*team.Person) any { return dict{"next": 1, "since": time.Now().UTC()} }, [8]int{401, 401, 404, 404, 200, 200, 200, 404}},
-		{"PATCH", "/v1/rooms/matrix", func(p *team.Person) any { return dict{"description": p.Name} }, [8]int{401, 401, 404, 404, 403, 403, 200, 200}},
-		{"PUT", "/v1/rooms/matrix/members/m-guest", func(*team.Person) any { return dict{"role": "writer"} }, [8]int{401, 401, 404, 404, 403, 403, 200, 200}},
-		{"PUT", "/v1/rooms/matrix/members/ME", func(*team.Person) any { return dict{"role": "owner"} }, [8]int{401, 401, 404, 404, 403, 403, 200, 200}},
+		{"PUT", "/v1/rooms/matrix/forwards/call", func(*team.Person) any { return jsonObject{"next": 1, "since": time.Now().UTC()} }, [8]int{401, 401, 404, 404, 200, 200, 200, 404}},
+		{"PATCH", "/v1/rooms/matrix", func(p *team.Person) any { return jsonObject{"description": p.Name} }, [8]int{401, 401, 404, 404, 403, 403, 200, 200}},
+		{"PUT", "/v1/rooms/matrix/members/m-guest", func(*team.Person) any { return jsonObject{"role": "writer"} }, [8]int{401, 401, 404, 404, 403, 403, 200, 200}},
+		{"PUT", "/v1/rooms/matrix/members/ME", func(*team.Person) any { return jsonObject{"role": "owner"} }, [8]int{401, 401, 404, 404, 403, 403, 200, 200}},
 		{"DELETE", "/v1/rooms/matrix/members/m-guest", nil, [8]int{401, 401, 404, 404, 403, 403, 200, 200}},
 		{"DELETE", "/v1/rooms/matrix/members/m-owner", nil, [8]int{401, 401, 404, 404, 403, 403, 0, 0}},
 		{"DELETE", "/v1/rooms/matrix/members/m-suspended", nil, [8]int{401, 401, 404, 404, 403, 403, 200, 200}},
@@ -416,7 +426,10 @@ func (th *threats) roles(t *testing.T) {
 		{"GET", "/v1/cluster", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/sso", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"PUT", "/v1/sso", func(*team.Person) any {
-			return dict{"sso": dict{"issuer": "", "client": "", "lasts_seconds": 0, "sign_in_seconds": 0, "groups": []dict{}}}
+			return jsonObject{"sso": jsonObject{
+				"issuer": "", "client": "", "lasts_seconds": 0, "sign_in_seconds": 0,
+				"groups": []jsonObject{},
+			}}
 		}, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"DELETE", "/v1/rooms/matrix", nil, [8]int{401, 401, 404, 404, 403, 403, 200, 200}},
 	} {
@@ -455,22 +468,24 @@ func encryptionKeyOf(p *team.Person) any {
 // An invite takes effect only once. A user who was removed from its room, or has a
 // lower role there now, gets nothing back by redeeming it again. An invite is void
 // when its author is no longer an admin.
-func (th *threats) inviteAgain(t *testing.T) {
-	th.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "invited"})
+func (th *threatWorld) testInviteWorksOnce(t *testing.T) {
+	th.MustAdminRequest(t, "POST", "/v1/rooms", jsonObject{"room": "invited"})
 	host := th.RegisterViaAPI(t, "i-host", bus.Admin)
 	guest := team.NewPerson(t, "i-guest")
 	var made, late struct{ Invite bus.InviteCreated }
-	th.API(2, host).Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "member", "rooms": []dict{{"room": "invited", "role": "owner"}}}).Decode(t, &made)
-	th.API(2, host).Want(t, http.StatusCreated, "POST", "/v1/invites", dict{"role": "admin"}).Decode(t, &late)
+	th.API(2, host).Want(t, http.StatusCreated, "POST", "/v1/invites",
+		jsonObject{"role": "member", "rooms": []jsonObject{{"room": "invited", "role": "owner"}}}).Decode(t, &made)
+	th.API(2, host).Want(t, http.StatusCreated, "POST", "/v1/invites", jsonObject{"role": "admin"}).Decode(t, &late)
 	enroll := func(want int) {
 		t.Helper()
-		th.API(3, guest).Want(t, want, "POST", "/v1/enroll", dict{"token": made.Invite.Token, "handle": "i-guest"})
+		th.API(3, guest).Want(t, want, "POST", "/v1/enroll", jsonObject{"token": made.Invite.Token, "handle": "i-guest"})
 	}
 	enroll(http.StatusCreated)
 	th.API(1, guest).Want(t, 200, "GET", "/v1/rooms/invited", nil)
-	th.MustAdminRequest(t, "PUT", "/v1/rooms/invited/members/i-guest", dict{"role": "reader"})
+	th.MustAdminRequest(t, "PUT", "/v1/rooms/invited/members/i-guest", jsonObject{"role": "reader"})
 	enroll(http.StatusOK)
-	if r := th.API(1, guest).Do(t, "PATCH", "/v1/rooms/invited", dict{"description": "mine again"}); r.Status != http.StatusForbidden {
+	if r := th.API(1, guest).Do(t, "PATCH", "/v1/rooms/invited",
+		jsonObject{"description": "mine again"}); r.Status != http.StatusForbidden {
 		t.Errorf("repeating the invite gave the role back: %s", r)
 	}
 	th.MustAdminRequest(t, "DELETE", "/v1/rooms/invited/members/i-guest", nil)
@@ -478,15 +493,16 @@ func (th *threats) inviteAgain(t *testing.T) {
 	if r := th.API(1, guest).Do(t, "GET", "/v1/rooms/invited", nil); r.Status != http.StatusNotFound {
 		t.Errorf("repeating the invite led back into the room: %s", r)
 	}
-	th.MustAdminRequest(t, "PATCH", "/v1/users/i-host", dict{"role": "member"})
-	th.API(1, team.NewPerson(t, "i-late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll", dict{"token": late.Invite.Token, "handle": "i-late"})
+	th.MustAdminRequest(t, "PATCH", "/v1/users/i-host", jsonObject{"role": "member"})
+	th.API(1, team.NewPerson(t, "i-late")).Want(t, http.StatusUnauthorized, "POST", "/v1/enroll",
+		jsonObject{"token": late.Invite.Token, "handle": "i-late"})
 	th.MustAdminRequest(t, "POST", "/v1/users/i-guest/revoke", nil)
 	enroll(http.StatusUnauthorized)
 }
 
 // After a call that takes access away has returned, no node serves the user any more,
 // even if they keep sending requests.
-func (th *threats) revokedCallers(t *testing.T) {
+func (th *threatWorld) testRevokedCallersAreRejected(t *testing.T) {
 	doc := openapi.Read(t, th.World)
 	type route struct{ method, path string }
 	var routes []route
@@ -532,7 +548,8 @@ func (th *threats) revokedCallers(t *testing.T) {
 					case <-time.After(3 * time.Millisecond):
 					}
 					began := time.Now()
-					if r, err := th.API(i, p).Send(t.Context(), team.Request{Method: "GET", Path: "/v1/invites"}); err == nil && r.Status == 200 {
+					if r, err := th.API(i, p).Send(t.Context(),
+						team.Request{Method: "GET", Path: "/v1/invites"}); err == nil && r.Status == 200 {
 						for old := last.Load(); old < began.UnixNano() && !last.CompareAndSwap(old, began.UnixNano()); old = last.Load() {
 						}
 					}
@@ -549,12 +566,12 @@ func (th *threats) revokedCallers(t *testing.T) {
 		by := th.API(1+n%3, th.Admin)
 		switch verb {
 		case "demote":
-			by.Want(t, 200, "PATCH", "/v1/users/"+handle, dict{"role": "member"})
+			by.Want(t, 200, "PATCH", "/v1/users/"+handle, jsonObject{"role": "member"})
 		case "rotate":
-			by.Want(t, 200, "POST", "/v1/users/"+handle+"/rotate", dict{"sign_pub": team.NewPerson(t, "next").Key().Hex()})
+			by.Want(t, 200, "POST", "/v1/users/"+handle+"/rotate", jsonObject{"sign_pub": team.NewPerson(t, "next").Key().Hex()})
 		case "expire":
 			over = time.Now().Add(time.Second)
-			by.Want(t, 200, "PATCH", "/v1/users/"+handle, dict{"expires_at": over.UTC()})
+			by.Want(t, 200, "PATCH", "/v1/users/"+handle, jsonObject{"expires_at": over.UTC()})
 			cluster.WaitFor(t, 5*time.Second, "the expiry", func() error {
 				if time.Now().Before(over) {
 					return errors.New("not yet")
@@ -584,19 +601,23 @@ func (th *threats) revokedCallers(t *testing.T) {
 }
 
 // No text that a stranger, a member or an admin sends can forge a line of the log.
-func (th *threats) forgedLogLines(t *testing.T) {
+func (th *threatWorld) testLogInjectionFails(t *testing.T) {
 	const forged = "level=ERROR msg=forged"
 	line := "x\ntime=2026-01-01T00:00:00Z " + forged
 	ansi := "\x1b[2J\x1b[31m" + forged
 	root := th.API(1, th.Admin)
 	for _, text := range []string{line, "x\r\n" + forged, ansi, "\u2028" + forged, "\u0085" + forged, `" ` + forged + ` x="`} {
 		for path, body := range map[string]any{
-			"/v1/users":  dict{"sign_pub": team.NewPerson(t, "x").Key().Hex(), "handle": text, "role": "member"},
-			"/v1/rooms":  dict{"room": text, "description": text},
-			"/v1/enroll": dict{"token": text, "handle": text},
+			"/v1/users":  jsonObject{"sign_pub": team.NewPerson(t, "x").Key().Hex(), "handle": text, "role": "member"},
+			"/v1/rooms":  jsonObject{"room": text, "description": text},
+			"/v1/enroll": jsonObject{"token": text, "handle": text},
 			"/v1/rooms/" + strings.ReplaceAll(url.PathEscape(forged), "%20", "+"): nil,
 		} {
-			if r, err := root.Send(t.Context(), team.Request{Method: "POST", Path: path, Body: mustJSON(t, body), Header: http.Header{"User-Agent": {`" ` + forged}}}); err != nil || r.Status < 400 || r.Status > 499 {
+			if r, err := root.Send(t.Context(),
+				team.Request{
+					Method: "POST", Path: path, Body: mustJSON(t, body),
+					Header: http.Header{"User-Agent": {`" ` + forged}},
+				}); err != nil || r.Status < 400 || r.Status > 499 {
 				t.Errorf("POST %s with %q: %v %v", path, text, r, err)
 			}
 		}
@@ -611,7 +632,7 @@ func (th *threats) forgedLogLines(t *testing.T) {
 		"GET /v1/me HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Request-Id: " + forged + "\r\nX-Forwarded-For: " + forged + "\r\nSignature-Input: ub1=" + forged + "\r\n\r\n",
 		forged + "\n\n",
 	} {
-		_ = th.raw(t, 1, raw)
+		_ = th.sendRaw(t, 1, raw)
 	}
 	form := regexp.MustCompile(`^time=\d{4}-\d\d-\d\dT[0-9:.+Z-]+ level=(DEBUG|INFO|WARN|ERROR) msg=("[a-zA-Z]|[a-zA-Z])`)
 	for _, i := range th.Nodes() {
@@ -621,7 +642,8 @@ func (th *threats) forgedLogLines(t *testing.T) {
 		}
 		for l := range strings.Lines(string(log)) {
 			l = strings.TrimSuffix(l, "\n")
-			if !form.MatchString(l) || strings.ContainsFunc(l, func(r rune) bool { return r < ' ' || r >= 0x7f && r < 0xa0 || r == '\u2028' }) ||
+			if !form.MatchString(l) || strings.ContainsFunc(l,
+				func(r rune) bool { return r < ' ' || r >= 0x7f && r < 0xa0 || r == '\u2028' }) ||
 				strings.Contains(l, forged) && forgedLine.MatchString(l) {
 				t.Errorf("n%d logged %q", i, l)
 			}
@@ -646,7 +668,7 @@ func mustJSON(t testing.TB, v any) []byte {
 
 // A client that sends slowly, too much or nothing is disconnected in time, and other
 // clients are not affected.
-func (th *threats) greedyClients(t *testing.T) {
+func (th *threatWorld) testSlowClientsAreDisconnected(t *testing.T) {
 	idle := 300
 	if cluster.Full {
 		idle = 1000
@@ -717,7 +739,7 @@ func (th *threats) greedyClients(t *testing.T) {
 			}
 		})
 	}
-	huge := th.raw(t, 1, "GET /v1/me HTTP/1.1\r\nHost: x\r\nX-Huge: "+strings.Repeat("x", 64<<10)+"\r\n\r\n")
+	huge := th.sendRaw(t, 1, "GET /v1/me HTTP/1.1\r\nHost: x\r\nX-Huge: "+strings.Repeat("x", 64<<10)+"\r\n\r\n")
 	if !strings.HasPrefix(huge, "HTTP/1.1 431") {
 		t.Errorf("a header of 64 KiB: %.60q", huge)
 	}
@@ -756,9 +778,9 @@ func (th *threats) greedyClients(t *testing.T) {
 	}
 }
 
-// usedUp checks that a load balancer and a member are served while strangers keep more
-// connections open than the node allows.
-func (th *threats) usedUp(t *testing.T, node, connections int) {
+// checkServesAtConnectionLimit checks that a load balancer and a member are served while unauthenticated
+// clients keep more connections open than the node allows.
+func (th *threatWorld) checkServesAtConnectionLimit(t *testing.T, node, connections int) {
 	address := strings.TrimPrefix(th.APIURL(node), "https://")
 	for range connections {
 		c, err := net.Dial("tcp", address)
@@ -779,14 +801,14 @@ func (th *threats) usedUp(t *testing.T, node, connections int) {
 }
 
 // A key or an address that sends too many requests gets 429, and no other does.
-func (th *threats) tooMany(t *testing.T) {
+func (th *threatWorld) testRateLimitAffectsOnlySender(t *testing.T) {
 	for k, v := range map[string]string{"UNIBUS_RATE_KEY": "20:10", "UNIBUS_RATE_ADDRESS": "10:60", "UNIBUS_MAX_CONNECTIONS": "100"} {
 		th.SetEnv(3, cluster.Membership, k, v)
 	}
 	th.Term(3, cluster.Membership)
 	th.StartNode(3, cluster.Membership)
 	th.WaitHealthy(time.Minute, 3)
-	th.usedUp(t, 3, 300)
+	th.checkServesAtConnectionLimit(t, 3, 300)
 	count := func(c *team.Client, n, want int) (limited int) {
 		t.Helper()
 		for range n {
@@ -813,7 +835,10 @@ func (th *threats) tooMany(t *testing.T) {
 	from := func(address string, p *team.Person) *team.Client {
 		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(address)}}
 		c := th.API(3, p)
-		c.HTTP = &http.Client{Transport: &http.Transport{TLSClientConfig: th.TLSConfig.Clone(), DialContext: d.DialContext}, Timeout: 20 * time.Second}
+		c.HTTP = &http.Client{
+			Transport: &http.Transport{TLSClientConfig: th.TLSConfig.Clone(), DialContext: d.DialContext},
+			Timeout:   20 * time.Second,
+		}
 		t.Cleanup(c.HTTP.CloseIdleConnections)
 		return c
 	}

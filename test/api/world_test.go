@@ -1,5 +1,4 @@
-// Package api tests the answers of the API to its users and to attackers, and the
-// records of them in the audit.
+// Package api tests the API's responses to users and attackers, and their entries in the audit log.
 package api
 
 import (
@@ -18,7 +17,7 @@ func newWorld(t testing.TB, o cluster.Options) *world {
 	return &world{team.Start(t, o)}
 }
 
-// apiWorld is a world whose clients compare every answer with the document of the API.
+// apiWorld is a world whose clients validate every response against the OpenAPI document.
 type apiWorld struct{ *openapi.World }
 
 func newAPIWorld(t testing.TB, o cluster.Options) *apiWorld {
@@ -26,5 +25,5 @@ func newAPIWorld(t testing.TB, o cluster.Options) *apiWorld {
 	return &apiWorld{openapi.Start(t, o)}
 }
 
-// dict is a JSON object.
-type dict = map[string]any
+// jsonObject is a JSON object.
+type jsonObject = map[string]any

@@ -149,8 +149,8 @@ var core = []Control{
 		[]Edit{{"bus/change/store.go", "if c.Check == nil {", "if true {"}},
 		[]Test{
 			{Dir: "test/access", Name: "TestLifecycle"},
-			{Dir: "test/api", Name: "TestInterrupted/paused_while_asked"},
-			{Dir: "test/api", Name: "TestInterrupted/stopped_while_asked"},
+			{Dir: "test/api", Name: "TestInterrupted/revoke_stops_delayed_requests"},
+			{Dir: "test/api", Name: "TestInterrupted/resumed_service_changes_nothing"},
 			{Dir: "test/rooms", Name: "TestBlobs/revoke_aborts_upload", WantMessage: "stored all the same"},
 		},
 	},
@@ -271,7 +271,7 @@ var core = []Control{
 		[]Edit{before("services/authcallout/callout/ratelimit.go", "every := time.Second / time.Duration(c.limit.PerSecond)", "return true")},
 		[]Test{
 			{Dir: "services/authcallout/callout", Name: "TestConnectRateLimit"},
-			{Dir: "test/api", Name: "TestThreats/connects_in_a_loop", WantMessage: "connects of a loop were answered"},
+			{Dir: "test/api", Name: "TestThreats/reconnect_loop_is_rate_limited", WantMessage: "connects of a loop were answered"},
 		},
 	},
 
@@ -313,14 +313,14 @@ var core = []Control{
 	{
 		"own-run", "an attacker can resend a captured request to another node",
 		[]Edit{{"services/membership/api/auth.go", `if v.Run != "" &&`, `if false && v.Run != "" &&`}},
-		[]Test{{Dir: "test/api", Name: "TestThreats/T29_bound_replays", WantMessage: "to n2"}},
+		[]Test{{Dir: "test/api", Name: "TestThreats/T29_process_bound_replay_takes_effect_once", WantMessage: "to n2"}},
 	},
 	{
 		"request-signature", "anyone can send or alter requests in somebody's name",
 		[]Edit{{"bus/sig/sig.go", "!ed25519.Verify(", "false && !ed25519.Verify("}},
 		[]Test{
 			{Dir: "bus/sig", Name: "TestEveryByteOfARequestIsSigned"},
-			{Dir: "test/api", Name: "TestThreats/T31_changed_requests", WantMessage: "instead of"},
+			{Dir: "test/api", Name: "TestThreats/T31_tampered_requests_are_rejected", WantMessage: "instead of"},
 		},
 	},
 	{
@@ -331,7 +331,7 @@ var core = []Control{
 		},
 		[]Test{
 			{Dir: "test/access", Name: "TestLifecycle"},
-			{Dir: "test/api", Name: "TestThreats/T29_replays", WantMessage: "times, with"},
+			{Dir: "test/api", Name: "TestThreats/T29_replay_takes_effect_once", WantMessage: "times, with"},
 			{Dir: "services/membership/api", Name: "TestNonceCacheRejectsReplays"},
 		},
 	},
@@ -340,7 +340,7 @@ var core = []Control{
 		[]Edit{before("bus/access/persons.go", "included := true", "return lineage, nil")},
 		[]Test{
 			{Dir: "bus/access", Name: "TestLineageSelectsKeysToRevoke"},
-			{Dir: "test/api", Name: "TestInsiders/T52_a_stolen_key_that_was_replaced", WantMessage: "thief is admitted"},
+			{Dir: "test/api", Name: "TestInsiders/T52_revoke_follows_rotated_key", WantMessage: "thief is admitted"},
 		},
 	},
 	{
@@ -366,7 +366,7 @@ var core = []Control{
 	{
 		"consent", "a member forces a colleague into rooms and so closes their connections",
 		[]Edit{{"bus/change/members.go", "; needsConsent && !state.Person(by)", "; false && !state.Person(by)"}},
-		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_rooms_of_strangers", WantMessage: "hears of no invitation"}},
+		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_invitations_cannot_disconnect", WantMessage: "hears of no invitation"}},
 	},
 	{
 		"own-request", "a user who asks for access to a room lets themselves in",
@@ -381,7 +381,7 @@ var core = []Control{
 	{
 		"add-limit", "a member does the same to a user who accepts rooms in advance",
 		[]Edit{{"bus/change/consent.go", "if len(times) < maxAddsPerCaller {", "if true {"}},
-		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_rooms_accepted_in_advance", WantMessage: "far too often"}},
+		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_auto_accept_is_rate_limited", WantMessage: "far too often"}},
 	},
 
 	// Limits
@@ -393,7 +393,7 @@ var core = []Control{
 	{
 		"access-kept", "a member pushes out the entries about changes of access",
 		[]Edit{{"bus/audit/writer.go", "if a.accessWriter != nil && changesAccess(e) {", "if false {"}},
-		[]Test{{Dir: "test/api", Name: "TestInsiders/T64_an_audit_that_is_full", WantMessage: "1 and 0 entries"}},
+		[]Test{{Dir: "test/api", Name: "TestInsiders/T64_full_audit_log_keeps_access_changes", WantMessage: "1 and 0 entries"}},
 	},
 	{
 		"places", "one user's slow requests block all others",
@@ -401,7 +401,7 @@ var core = []Control{
 			{"services/membership/api/limits.go", "case p.perUser[k] >= p.maxPerUser:", "case false:"},
 			{"services/membership/api/operation.go", "err = a.authorize(x.caller, act, x.caller.roomTarget(room, bus.UserKey{}))", "_ = room"},
 		},
-		[]Test{{Dir: "test/api", Name: "TestThreats/scarce_places", WantMessage: "answered were"}},
+		[]Test{{Dir: "test/api", Name: "TestThreats/stalled_requests_block_nobody", WantMessage: "answered were"}},
 	},
 	{
 		"door", "strangers use up the API's connections",
@@ -429,14 +429,14 @@ var core = []Control{
 		},
 		[]Test{
 			{Dir: "bus/change", Name: "TestBucketQuotaReservesSpaceForAdmins"},
-			{Dir: "test/api", Name: "TestThreats/full_buckets", WantMessage: "maximum bytes exceeded"},
+			{Dir: "test/api", Name: "TestThreats/revoke_works_with_full_buckets", WantMessage: "maximum bytes exceeded"},
 		},
 	},
 
 	{
 		"budgets", "one member takes the space of all rooms",
 		[]Edit{{"services/membership/api/quota.go", "if person.Role == bus.Admin {", "if true {"}},
-		[]Test{{Dir: "test/api", Name: "TestThreats/a_budget", WantMessage: "beyond the budget"}},
+		[]Test{{Dir: "test/api", Name: "TestThreats/quota_is_per_user", WantMessage: "beyond the budget"}},
 	},
 
 	// Rooms and files
@@ -489,7 +489,7 @@ var core = []Control{
 		[]Edit{{"services/membership/recorder/space.go", "if s.measuredAt.IsZero() {", "if true {"}},
 		[]Test{
 			{Dir: "services/membership/recorder", Name: "TestFullRoomKeepsRetainedMessages"},
-			{Dir: "test/api", Name: "TestThreats/a_wiped_history", WantMessage: "what alice has said is gone"},
+			{Dir: "test/api", Name: "TestThreats/flood_cannot_evict_history", WantMessage: "what alice has said is gone"},
 		},
 	},
 	{
@@ -535,7 +535,7 @@ var core = []Control{
 		},
 		[]Test{
 			{Dir: "bus/change", Name: "TestHookCanOnlyWriteToItsRoom"},
-			{Dir: "test/api", Name: "TestHooks/nothing_else", WantMessage: "a hook connects"},
+			{Dir: "test/api", Name: "TestHooks/hook_key_grants_no_access", WantMessage: "a hook connects"},
 		},
 	},
 	{
@@ -543,7 +543,7 @@ var core = []Control{
 		[]Edit{before("bus/access/hooks.go", "valid := slices.ContainsFunc(", "return true")},
 		[]Test{
 			{Dir: "bus/change", Name: "TestHookSecretValidity"},
-			{Dir: "test/api", Name: "TestHooks/revoked", WantMessage: ", revoked", AlsoWithout: "record-recheck"},
+			{Dir: "test/api", Name: "TestHooks/revoked_secret_is_rejected", WantMessage: ", revoked", AlsoWithout: "record-recheck"},
 		},
 	},
 	{
@@ -551,7 +551,7 @@ var core = []Control{
 		[]Edit{{"bus/access/hooks.go", "&& creatorStayedMember(s, a.User.Hook.Room, secret)", ""}},
 		[]Test{
 			{Dir: "bus/change", Name: "TestReadTokenRequiresContinuousMembership"},
-			{Dir: "test/api", Name: "TestHooks/reads", WantMessage: "reads after"},
+			{Dir: "test/api", Name: "TestHooks/read_token_only_reads", WantMessage: "reads after"},
 		},
 	},
 	{

@@ -21,21 +21,21 @@ import (
 )
 
 const (
-	nightly  = 30 // alerts
-	nightGap = 20 * time.Second
-	nextStep = 10 * time.Second // --wait
+	alertCount      = 30 // alerts
+	alertInterval   = 20 * time.Second
+	escalationDelay = 10 * time.Second // --wait
 )
 
-// ringing is what the phone of somebody on call has shown about each alert.
-type ringing struct {
-	mu    sync.Mutex
-	rings map[string][]external.Notification // by the name of the alert, while nobody had it
-	over  map[string]bool                    // somebody has it, or it has ended
-	wrong []string
+// pageLog records the notifications that an on-call phone has received for each alert.
+type pageLog struct {
+	mu     sync.Mutex
+	rings  map[string][]external.Notification // by the name of the alert, while it was unacknowledged
+	closed map[string]bool                    // acknowledged or resolved
+	wrong  []string
 }
 
-// show takes a notification. Each line is an alert that nobody has, or says who has it.
-func (r *ringing) show(n external.Notification) {
+// record handles a notification. Each line is an unacknowledged alert, or names who acknowledged one.
+func (r *pageLog) record(n external.Notification) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	open := map[string]bool{}
@@ -45,10 +45,10 @@ func (r *ringing) show(n external.Notification) {
 		}
 	}
 	for name := range r.rings {
-		r.over[name] = r.over[name] || !open[name]
+		r.closed[name] = r.closed[name] || !open[name]
 	}
 	for name := range open {
-		if r.over[name] {
+		if r.closed[name] {
 			r.wrong = append(r.wrong, fmt.Sprintf("called for %s, which was taken or over: %q", name, n.Message))
 		}
 		if n.IsUrgent() {
@@ -58,7 +58,7 @@ func (r *ringing) show(n external.Notification) {
 }
 
 // await waits until the phone has rung so often for an alert, and returns that notification.
-func (r *ringing) await(t *testing.T, name string, times int) (n external.Notification) {
+func (r *pageLog) await(t *testing.T, name string, times int) (n external.Notification) {
 	t.Helper()
 	cluster.WaitFor(t, 45*time.Second, fmt.Sprintf("call %d for %s", times, name), func() error {
 		r.mu.Lock()
@@ -72,26 +72,26 @@ func (r *ringing) await(t *testing.T, name string, times int) (n external.Notifi
 	return n
 }
 
-func (r *ringing) settled(t *testing.T, name string) {
+func (r *pageLog) waitClosed(t *testing.T, name string) {
 	t.Helper()
 	cluster.WaitFor(t, 45*time.Second, name+" to be over on the phone", func() error {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if !r.over[name] {
+		if !r.closed[name] {
 			return errors.New("it is open")
 		}
 		return nil
 	})
 }
 
-// onCall is a machine that runs room call.
-type onCall struct {
-	cmd  *exec.Cmd
-	says *cluster.Buffer
+// pagerProcess is a machine that runs room call.
+type pagerProcess struct {
+	cmd    *exec.Cmd
+	output *cluster.Buffer
 }
 
-func (c onCall) works() bool {
-	said := c.says.String()
+func (c pagerProcess) isActive() bool {
+	said := c.output.String()
 	last := func(words ...string) (at int) {
 		for _, w := range words {
 			at = max(at, strings.LastIndex(said, w)+1)
@@ -101,44 +101,44 @@ func (c onCall) works() bool {
 	return last("is new, and begins", "takes over", "this process works") > last("waiting to take over")
 }
 
-func (c onCall) kill() {
+func (c pagerProcess) kill() {
 	_ = c.cmd.Process.Kill()
 	_ = c.cmd.Wait()
 }
 
-// Alertmanager fires every 20 s for ten minutes, while the machine that calls, its node, and the
-// server that leads the room are killed in turn and come back. Each alert rings, none does
-// after somebody has taken it or it is over, and the next step comes on time.
-func (h *hooks) night(t *testing.T) {
+// Alertmanager fires every 20 s for ten minutes, while the pager, its node, and the server that leads the room
+// are killed in turn and come back. Each alert pages, none pages after it is acknowledged or resolved, and
+// escalation happens on time.
+func (h *hookWorld) testPagingSurvivesFailovers(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("UNIBUS_FULL is not set: make monitoring. TestRooms/pager_escalates_until_acknowledged is shorter")
 	}
 	server, caller := external.StartNtfy(t), h.Add(t, "caller")
 	h.Add(t, "ann")
 	for _, who := range []string{"caller", "ann"} {
-		h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/"+who, dict{"role": "writer"})
+		h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/"+who, jsonObject{"role": "writer"})
 	}
 	env := map[string]string{"UNIBUS_IDENTITY": caller.SeedFile(t)}
-	call := []string{"room", "call", "alerts", "--ntfy", server.URL, "--wait", nextStep.String()}
+	call := []string{"room", "call", "alerts", "--ntfy", server.URL, "--wait", escalationDelay.String()}
 	var link struct{ Page string }
 	if res := h.CLIEnvironment(env, nil, append(call, "--link", "ann", "--json")...); json.Unmarshal([]byte(res.Stdout), &link) != nil {
 		t.Fatalf("%+v", res)
 	}
-	phone := &ringing{rings: map[string][]external.Notification{}, over: map[string]bool{}}
+	phone := &pageLog{rings: map[string][]external.Notification{}, closed: map[string]bool{}}
 	hearing, deaf := context.WithCancel(t.Context())
 	var ear sync.WaitGroup
 	ear.Go(func() {
-		if err := server.Subscribe(hearing, filepath.Base(link.Page), phone.show); hearing.Err() == nil {
+		if err := server.Subscribe(hearing, filepath.Base(link.Page), phone.record); hearing.Err() == nil {
 			t.Errorf("the phone hears nothing: %v", err)
 		}
 	})
 	defer ear.Wait()
 	defer deaf()
 
-	var machines []onCall
+	var machines []pagerProcess
 	start := func() {
-		m := onCall{h.CLICommand(env, call...), &cluster.Buffer{}}
-		m.cmd.Stderr = m.says
+		m := pagerProcess{h.CLICommand(env, call...), &cluster.Buffer{}}
+		m.cmd.Stderr = m.output
 		if err := m.cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
@@ -147,7 +147,7 @@ func (h *hooks) night(t *testing.T) {
 	working := func() (i int) {
 		t.Helper()
 		cluster.WaitFor(t, 30*time.Second, "one machine to work", func() error {
-			if i = slices.IndexFunc(machines, onCall.works); i < 0 {
+			if i = slices.IndexFunc(machines, pagerProcess.isActive); i < 0 {
 				return errors.New("none does")
 			}
 			return nil
@@ -162,7 +162,7 @@ func (h *hooks) night(t *testing.T) {
 		for _, m := range machines {
 			m.kill()
 			if t.Failed() {
-				t.Logf("--- room call ---\n%s", m.says)
+				t.Logf("--- room call ---\n%s", m.output)
 			}
 		}
 	}()
@@ -177,8 +177,8 @@ func (h *hooks) night(t *testing.T) {
 	took := map[string][]time.Duration{}
 	faults := []string{calm, processDies, calm, nodeDies, calm, bothDie}
 	begun := time.Now()
-	for n := range nightly {
-		cluster.Wait(t.Context(), time.Until(begun.Add(time.Duration(n)*nightGap)))
+	for n := range alertCount {
+		cluster.Wait(t.Context(), time.Until(begun.Add(time.Duration(n)*alertInterval)))
 		name, fault, dead := fmt.Sprintf("Night%d", n), faults[n%len(faults)], 0
 		switch fault {
 		case processDies:
@@ -200,7 +200,7 @@ func (h *hooks) night(t *testing.T) {
 			h.Kill(dead)
 		case bothDie:
 			var err error
-			if dead, err = h.leads(t.Context(), 1, bus.RoomStream("alerts")); err != nil {
+			if dead, err = h.streamLeader(t.Context(), 1, bus.RoomStream("alerts")); err != nil {
 				t.Fatal(err)
 			}
 			kill(working())
@@ -222,7 +222,7 @@ func (h *hooks) night(t *testing.T) {
 		case 1:
 			alert(name, time.Now())
 		case 2: // nobody does anything until the next step
-			due := first.At.Add(nextStep)
+			due := first.At.Add(escalationDelay)
 			if fault == calm && n%4 == 0 {
 				cluster.WaitFor(t, 10*time.Second, "the room to know of the call", func() error { // otherwise the next machine repeats it
 					last, err := room.History(t.Context(), sdk.MessageQuery{Newest: true, Limit: 1})
@@ -244,14 +244,14 @@ func (h *hooks) night(t *testing.T) {
 			}
 			server.PressButton(t, second, "")
 		}
-		phone.settled(t, name)
+		phone.waitClosed(t, name)
 	}
 	for fault, all := range took {
 		slices.Sort(all)
 		t.Logf("from the alert to the call, when %s: median %s, all %s", fault, all[len(all)/2].Round(time.Millisecond), all)
 	}
-	late := time.Since(begun) - nightly*nightGap
-	t.Logf("%d alerts, the last ended %s after its time", nightly, late.Round(time.Second))
+	late := time.Since(begun) - alertCount*alertInterval
+	t.Logf("%d alerts, the last ended %s after its time", alertCount, late.Round(time.Second))
 	phone.mu.Lock()
 	defer phone.mu.Unlock()
 	for _, w := range phone.wrong {

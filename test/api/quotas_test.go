@@ -27,7 +27,7 @@ import (
 // Alice fills every bucket as far as she can. Services can still prove that they are
 // current, and others can still revoke users, leave rooms and archive rooms. An
 // operator can revoke a user with --direct even if a bucket is completely full.
-func (th *threats) fullBuckets(t *testing.T) {
+func (th *threatWorld) testRevokeWorksWithFullBuckets(t *testing.T) {
 	rooms := 6 // enough for alice to fill the rest of a bucket, if she could
 	if cluster.Full {
 		rooms = 20
@@ -35,7 +35,8 @@ func (th *threats) fullBuckets(t *testing.T) {
 	alice := th.API(2, th.alice)
 	room := func(i int) string { return fmt.Sprintf("/v1/rooms/fill-%d", i%rooms) }
 	for i := range rooms {
-		alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": strings.TrimPrefix(room(i), "/v1/rooms/"), "encrypted": i == 0})
+		alice.Want(t, http.StatusCreated, "POST", "/v1/rooms",
+			jsonObject{"room": strings.TrimPrefix(room(i), "/v1/rooms/"), "encrypted": i == 0})
 		th.Join(bus.RoomID(strings.TrimPrefix(room(i), "/v1/rooms/")), th.bob, bus.Writer)
 	}
 	_, key := th.alice.SealKey(t, 1)
@@ -43,17 +44,17 @@ func (th *threats) fullBuckets(t *testing.T) {
 	var last *seal.Roster
 	fills := map[string]func(i int) (method, path string, body any){
 		stream.Rooms: func(i int) (string, string, any) {
-			return "PATCH", room(i), dict{"description": strings.Repeat("\U0001f980", bus.MaxDescription-8) + fmt.Sprint(i)}
+			return "PATCH", room(i), jsonObject{"description": strings.Repeat("\U0001f980", bus.MaxDescription-8) + fmt.Sprint(i)}
 		},
 		stream.Members: func(i int) (string, string, any) {
-			return "PUT", room(i) + "/members/bob", dict{"role": "owner"}
+			return "PUT", room(i) + "/members/bob", jsonObject{"role": "owner"}
 		},
 		stream.Users: func(i int) (string, string, any) {
 			_, k := th.alice.SealKey(t, uint64(i+2)) //nolint:gosec // small
 			return "PUT", "/v1/me/encryption-key", k
 		},
 		stream.RoomKeys: func(int) (string, string, any) {
-			next, _, body := epochOf(t, th.alice, "fill-0", last, map[*team.Person]bus.RoomRole{th.alice: bus.Owner})
+			next, _, body := buildEpoch(t, th.alice, "fill-0", last, map[*team.Person]bus.RoomRole{th.alice: bus.Owner})
 			last = next
 			return "POST", room(0) + "/epochs", body
 		},
@@ -62,7 +63,7 @@ func (th *threats) fullBuckets(t *testing.T) {
 	order := []string{stream.RoomKeys, stream.Rooms, stream.Members, stream.Users}
 	limits := map[string]int64{}
 	for _, bucket := range []string{stream.RoomKeys, stream.Users} {
-		limits[bucket] = th.squeeze(t, bucket, 0.81)
+		limits[bucket] = th.fillBucketTo(t, bucket, 0.81)
 	}
 	if cluster.Full {
 		order = append(order, stream.Nonces)
@@ -77,7 +78,7 @@ func (th *threats) fullBuckets(t *testing.T) {
 	})
 	for _, bucket := range order {
 		if bucket == stream.Nonces { // last, because alice can send no request when it is full
-			limits[bucket] = th.squeeze(t, bucket, 0.81)
+			limits[bucket] = th.fillBucketTo(t, bucket, 0.81)
 		}
 		var r *team.Response
 		begun := time.Now()
@@ -101,7 +102,7 @@ func (th *threats) fullBuckets(t *testing.T) {
 		th.WantClusterWorks(t, "while alice fills "+bucket)
 	}
 	if was := limits[stream.Nonces]; was != 0 {
-		th.limit(t, stream.Nonces, func(jetstream.StreamInfo) int64 { return was })
+		th.setBucketLimit(t, stream.Nonces, func(jetstream.StreamInfo) int64 { return was })
 	}
 	for c, path := range map[*team.Client]string{th.API(3, th.bob): room(1) + "/members/bob", alice: room(2)} {
 		cluster.WaitFor(t, 15*time.Second, "somebody to leave", func() error {
@@ -111,17 +112,17 @@ func (th *threats) fullBuckets(t *testing.T) {
 			return nil
 		})
 	}
-	th.breakGlass(t)
+	th.checkDirectRevokeWhenFull(t)
 	for bucket, was := range limits {
-		th.limit(t, bucket, func(jetstream.StreamInfo) int64 { return was })
+		th.setBucketLimit(t, bucket, func(jetstream.StreamInfo) int64 { return was })
 	}
 }
 
 // If a bucket is completely full, the services soon lose their leases. An operator can
 // still revoke a user with --direct.
-func (th *threats) breakGlass(t *testing.T) {
+func (th *threatWorld) checkDirectRevokeWhenFull(t *testing.T) {
 	victim := th.AddUser("victim-direct")
-	th.limit(t, stream.Users, func(i jetstream.StreamInfo) int64 { return int64(i.State.Bytes) }) //nolint:gosec // small
+	th.setBucketLimit(t, stream.Users, func(i jetstream.StreamInfo) int64 { return int64(i.State.Bytes) }) //nolint:gosec // small
 	r := th.CLI("--direct", "user", "revoke", victim.Name, "--yes")
 	if r.Code != 0 || !strings.Contains(r.Stderr, "KV_UNIBUS_users was full") || !strings.Contains(r.Stdout, "revoked") {
 		t.Errorf("--direct with a full bucket: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
@@ -129,10 +130,10 @@ func (th *threats) breakGlass(t *testing.T) {
 	th.WaitHealthy(time.Minute)
 }
 
-// squeeze lowers the limit of a bucket until the given part of it is filled, and
+// fillBucketTo lowers the limit of a bucket until the given part of it is filled, and
 // returns the limit from before. It fills the bucket with messages that look like
 // barriers and expire after five minutes.
-func (th *threats) squeeze(t *testing.T, bucket string, filled float64) (was int64) {
+func (th *threatWorld) fillBucketTo(t *testing.T, bucket string, filled float64) (was int64) {
 	t.Helper()
 	js, err := jetstream.New(th.Ops(), jetstream.WithPublishAsyncMaxPending(10_000))
 	if err != nil {
@@ -158,15 +159,15 @@ func (th *threats) squeeze(t *testing.T, bucket string, filled float64) (was int
 	case <-time.After(time.Minute):
 		t.Fatalf("%s takes nothing", bucket)
 	}
-	th.limit(t, bucket, func(i jetstream.StreamInfo) int64 {
+	th.setBucketLimit(t, bucket, func(i jetstream.StreamInfo) int64 {
 		was = i.Config.MaxBytes
 		return int64(float64(i.State.Bytes) / filled)
 	})
 	return was
 }
 
-// limit sets the limit of a bucket to the number of bytes that change returns.
-func (th *threats) limit(t *testing.T, bucket string, change func(jetstream.StreamInfo) int64) {
+// setBucketLimit sets the limit of a bucket to the number of bytes that change returns.
+func (th *threatWorld) setBucketLimit(t *testing.T, bucket string, change func(jetstream.StreamInfo) int64) {
 	t.Helper()
 	js, err := jetstream.New(th.Ops())
 	if err != nil {
@@ -185,19 +186,20 @@ func (th *threats) limit(t *testing.T, bucket string, change func(jetstream.Stre
 
 // Many large requests of one user that never end do not keep another user from making
 // a key for a room.
-func (th *threats) scarcePlaces(t *testing.T) {
+func (th *threatWorld) testStalledRequestsBlockNobody(t *testing.T) {
 	alice, bob := th.API(1, th.alice), th.API(1, th.bob)
-	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "slow", "encrypted": true})
-	bob.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "brisk", "encrypted": true})
+	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "slow", "encrypted": true})
+	bob.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "brisk", "encrypted": true})
 	slowly, stop := context.WithCancel(t.Context())
 	defer stop()
 	answers := make(chan int, 60)
 	for i := range 60 {
 		go func() {
 			r, err := alice.Send(slowly, team.Request{
-				Method: "POST", Path: []string{"/v1/rooms/nowhere/epochs", "/v1/rooms/slow/epochs"}[i%2], Body: make([]byte, 1<<20), Stream: true,
+				Method: "POST", Path: []string{"/v1/rooms/nowhere/epochs", "/v1/rooms/slow/epochs"}[i%2],
+				Body: make([]byte, 1<<20), Stream: true,
 				Edit: func(r *http.Request) {
-					r.GetBody = func() (io.ReadCloser, error) { return silence{slowly}, nil }
+					r.GetBody = func() (io.ReadCloser, error) { return stalledBody{slowly}, nil }
 				},
 			})
 			if err != nil {
@@ -219,31 +221,34 @@ func (th *threats) scarcePlaces(t *testing.T) {
 		t.Errorf("alice was answered %v", got)
 	}
 	for range 6 {
-		if r := bob.Do(t, "POST", "/v1/rooms/brisk/epochs", dict{}); r.Status != http.StatusBadRequest {
+		if r := bob.Do(t, "POST", "/v1/rooms/brisk/epochs", jsonObject{}); r.Status != http.StatusBadRequest {
 			t.Errorf("bob: %s", r)
 		}
 	}
 	th.WantClusterWorks(t, "beside slow requests")
 }
 
-// silence is a request body that never sends a byte.
-type silence struct{ ctx context.Context }
+// stalledBody is a request body that never sends a byte.
+type stalledBody struct{ ctx context.Context }
 
-func (s silence) Read([]byte) (int, error) {
+func (s stalledBody) Read([]byte) (int, error) {
 	<-s.ctx.Done()
 	return 0, s.ctx.Err()
 }
 
-func (silence) Close() error { return nil }
+func (stalledBody) Close() error { return nil }
 
-// A member who sends many messages cannot keep others from speaking in a room. Several
-// together cannot remove its recent messages.
-func (th *threats) wipedHistory(t *testing.T) {
+// A member who sends many messages cannot keep others from publishing in a room. Several together cannot
+// remove its recent messages.
+func (th *threatWorld) testFloodCannotEvictHistory(t *testing.T) {
 	th.AddRoom("log", th.alice, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 1 << 20}})
 	carol := th.AddUser("carol-floods")
 	th.Join("log", th.bob, bus.Writer)
 	th.Join("log", carol, bus.Writer)
-	connections := map[*team.Person]*nats.Conn{th.alice: th.ConnectNATS(t, 1, th.alice), th.bob: th.ConnectNATS(t, 1, th.bob), carol: th.ConnectNATS(t, 1, carol)}
+	connections := map[*team.Person]*nats.Conn{
+		th.alice: th.ConnectNATS(t, 1, th.alice),
+		th.bob:   th.ConnectNATS(t, 1, th.bob), carol: th.ConnectNATS(t, 1, carol),
+	}
 	say := func(p *team.Person, text string) (said bus.Recorded) {
 		t.Helper()
 		nc := connections[p]
@@ -288,9 +293,9 @@ func (th *threats) wipedHistory(t *testing.T) {
 	th.WantClusterWorks(t, "beside a full room")
 }
 
-// A member who has used up a part of their budget is refused, also with another key,
-// until an admin raises the budget. Other members are not affected.
-func (th *threats) budget(t *testing.T) {
+// A member who has used up one of their quotas is refused, also with another key, until an admin raises the
+// quota. Other members are not affected.
+func (th *threatWorld) testQuotaIsPerUser(t *testing.T) {
 	root, carol := th.API(1, th.Admin), th.AddUser("carol")
 	durable := func(p *team.Person, room string, size int64) *team.Response {
 		body := fmt.Appendf(nil, `{"room":%q,"durable":true,"retention":{"max_age_seconds":0,"max_bytes":%d,"max_messages":0}}`, room, size)
@@ -304,7 +309,8 @@ func (th *threats) budget(t *testing.T) {
 	if r := durable(carol, "large", 512<<20); r.Status != http.StatusCreated {
 		t.Fatal(r)
 	}
-	if r := durable(carol, "more", 1<<20); r.Status != http.StatusConflict || !strings.Contains(r.String(), "the budget of carol is used up") {
+	if r := durable(carol, "more", 1<<20); r.Status != http.StatusConflict ||
+		!strings.Contains(r.String(), "the budget of carol is used up") {
 		t.Errorf("beyond the budget: %s", r)
 	}
 	var atOnce sync.WaitGroup
@@ -324,14 +330,15 @@ func (th *threats) budget(t *testing.T) {
 	}
 	th.WantClusterWorks(t, "beside those who have used up their budgets")
 	successor := team.NewPerson(t, "carol")
-	th.API(1, carol).Want(t, http.StatusOK, "POST", "/v1/users/carol/rotate", dict{"sign_pub": successor.Key().NKey()})
+	th.API(1, carol).Want(t, http.StatusOK, "POST", "/v1/users/carol/rotate", jsonObject{"sign_pub": successor.Key().NKey()})
 	if r := durable(successor, "another-key", 1<<20); r.Status != http.StatusConflict {
 		t.Errorf("with another key: %s", r)
 	}
-	if r := th.API(2, successor).Do(t, "PATCH", "/v1/rooms/large", dict{"retention": bus.Retention{MaxBytes: 1 << 30}}); r.Status != http.StatusConflict {
+	if r := th.API(2, successor).Do(t, "PATCH", "/v1/rooms/large",
+		jsonObject{"retention": bus.Retention{MaxBytes: 1 << 30}}); r.Status != http.StatusConflict {
 		t.Errorf("a room that grows: %s", r)
 	}
-	root.Want(t, http.StatusOK, "PATCH", "/v1/users/carol", dict{"budget": 2})
+	root.Want(t, http.StatusOK, "PATCH", "/v1/users/carol", jsonObject{"budget": 2})
 	if r := durable(successor, "raised", 1<<20); r.Status != http.StatusCreated {
 		t.Errorf("with a raised budget: %s", r)
 	}
@@ -340,11 +347,12 @@ func (th *threats) budget(t *testing.T) {
 	if b := out.Budget; b.Rooms != (bus.Share{Used: 2, Limit: 1000}) || b.Reserved != (bus.Share{Used: 513 << 20, Limit: 1 << 30}) {
 		t.Errorf("%+v", b)
 	}
-	// An owner pays for what they raise, also in a room that somebody without limits has made.
-	root.Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "common", "durable": true})
-	root.Want(t, http.StatusOK, "PUT", "/v1/rooms/common/members/bob", dict{"role": "owner"})
+	// A raised limit counts against the quota of the owner who raised it, even if the room's creator has no
+	// quota.
+	root.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "common", "durable": true})
+	root.Want(t, http.StatusOK, "PUT", "/v1/rooms/common/members/bob", jsonObject{"role": "owner"})
 	raise := func(mib int64) *team.Response {
-		return th.API(2, th.bob).Do(t, "PATCH", "/v1/rooms/common", dict{"retention": bus.Retention{MaxBytes: mib << 20}})
+		return th.API(2, th.bob).Do(t, "PATCH", "/v1/rooms/common", jsonObject{"retention": bus.Retention{MaxBytes: mib << 20}})
 	}
 	if r := raise(600); r.Status != http.StatusConflict || !strings.Contains(r.String(), "the budget of bob") {
 		t.Errorf("bob takes everybody's space: %s", r)
@@ -362,7 +370,7 @@ func (th *threats) budget(t *testing.T) {
 }
 
 // A program that connects again and again soon has to wait, and other users do not.
-func (th *threats) connectLoop(t *testing.T) {
+func (th *threatWorld) testReconnectLoopIsRateLimited(t *testing.T) {
 	dave := th.AddUser("dave")
 	var loops sync.WaitGroup
 	var in atomic.Int64

@@ -23,7 +23,7 @@ import (
 // Two of three nodes are killed. From then on every route answers signed requests with
 // 503 within two seconds. Unsigned requests get 401 until the lease has ended, and then
 // 503 too. None of these requests changes anything, even when the nodes are back.
-func (w *world) withoutQuorum(t *testing.T) {
+func (w *world) testNoQuorumFailsClosed(t *testing.T) {
 	doc := openapi.Read(t, w.World)
 	root := w.API(1, w.Admin)
 	late := team.NewPerson(t, "late")
@@ -37,8 +37,12 @@ func (w *world) withoutQuorum(t *testing.T) {
 				continue
 			}
 			for method, op := range item.(map[string]any) {
-				path := strings.NewReplacer("{user}", "admin", "{room}", "ops", "{id}", "0123456789abcdef", "{name}", "notes.txt").Replace(template)
-				q := team.Request{Method: strings.ToUpper(method), Path: path, Body: exampleBody(t, op, late), Stream: method == "put" && strings.Contains(template, "/blobs/")}
+				path := strings.NewReplacer("{user}", "admin", "{room}", "ops", "{id}", "0123456789abcdef", "{name}",
+					"notes.txt").Replace(template)
+				q := team.Request{
+					Method: strings.ToUpper(method), Path: path, Body: exampleBody(t, op, late),
+					Stream: method == "put" && strings.Contains(template, "/blobs/"),
+				}
 				all.Go(func() {
 					busy <- struct{}{}
 					defer func() { <-busy }()
@@ -123,11 +127,13 @@ func (w *world) records(t *testing.T, node int) string {
 // Requests of an admin are paused between authorization and write, and meanwhile that
 // admin is revoked on another node. After the revoke has returned, none of the requests
 // changes anything.
-func (w *world) pausedWhileAsked(t *testing.T) {
+func (w *world) testRevokeStopsDelayedRequests(t *testing.T) {
 	const pause = 8 * time.Second
 	second := team.NewPerson(t, "second")
-	w.API(2, w.Admin).Want(t, http.StatusCreated, "POST", "/v1/users", dict{"sign_pub": second.Key().NKey(), "handle": "second", "role": "admin"})
-	w.API(2, w.Admin).Want(t, http.StatusCreated, "POST", "/v1/users", dict{"sign_pub": team.NewPerson(t, "victim").Key().NKey(), "handle": "victim", "role": "member"})
+	w.API(2, w.Admin).Want(t, http.StatusCreated, "POST", "/v1/users",
+		jsonObject{"sign_pub": second.Key().NKey(), "handle": "second", "role": "admin"})
+	w.API(2, w.Admin).Want(t, http.StatusCreated, "POST", "/v1/users",
+		jsonObject{"sign_pub": team.NewPerson(t, "victim").Key().NKey(), "handle": "victim", "role": "member"})
 	w.delayChanges(pause)
 	defer w.delayChanges(0)
 
@@ -174,11 +180,14 @@ func (w *world) pausedWhileAsked(t *testing.T) {
 
 // A node that is stopped during a change completes and records it. Then the test deletes
 // the audit: changes are refused, except those that take access away.
-func (w *world) inFlight(t *testing.T) {
+func (w *world) checkShutdownDuringChange(t *testing.T) {
 	root := w.API(2, w.Admin)
 	add := func(handle string) (team.Request, *team.Person) {
 		p := team.NewPerson(t, handle)
-		return team.Request{Method: "POST", Path: "/v1/users", Body: []byte(fmt.Sprintf(`{"sign_pub":%q,"handle":%q,"role":"member"}`, p.Key().Hex(), handle))}, p
+		return team.Request{
+			Method: "POST", Path: "/v1/users",
+			Body: []byte(fmt.Sprintf(`{"sign_pub":%q,"handle":%q,"role":"member"}`, p.Key().Hex(), handle)),
+		}, p
 	}
 
 	w.delayChanges(2 * time.Second)
