@@ -24,7 +24,7 @@ import (
 // not.
 func TestRevokeConfirmation(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, cluster.Options{Long: true, Lease: proofLease})
+	w := newWorld(t, cluster.Options{Long: true, Lease: confirmationLease})
 	w.WriteAdminSeed(w.Admin)
 	pr := &confirmationWorld{world: w, owner: w.AddUser("owner")}
 	pr.kept = w.ConnectRawToAllNodes(w.AddUser("bystander"))
@@ -47,7 +47,7 @@ func TestRevokeConfirmation(t *testing.T) {
 	w.WantNoSweepFindings()
 }
 
-const proofLease = 2 * time.Second
+const confirmationLease = 2 * time.Second
 
 type confirmationWorld struct {
 	*world
@@ -298,7 +298,7 @@ func (pr *confirmationWorld) testLoginsWorkAfterServerReturns(t *testing.T) {
 		}
 		return nil
 	})
-	cluster.Wait(t.Context(), 2*proofLease)
+	cluster.Wait(t.Context(), 2*confirmationLease)
 	w.StartNode(3, cluster.NATS)
 	w.WaitHealthy(time.Minute)
 	const tries = 30

@@ -216,7 +216,7 @@ var core = []Control{
 	{
 		"writer-sweep", "a revoke counts as proven although a silent server may keep connections open",
 		[]Edit{before("bus/change/disconnect.go", "a.releaseCaller()\n\tdefer a.holdCaller()\n\tonly", "return res, err")},
-		[]Test{{Dir: "test/access", Name: "TestRevokeConfirmation/a_paused_server"}},
+		[]Test{{Dir: "test/access", Name: "TestRevokeConfirmation/paused_server_is_named"}},
 	},
 	{
 		"cap", "one member takes all connections",

@@ -324,9 +324,9 @@ func (b *blobWorld) testFilePermissionsByRole(t *testing.T) {
 	}
 	body := []byte("contents")
 	for _, row := range []struct {
-		who          *team.Person
-		get, list    int
-		putFile, del int
+		who       *team.Person
+		get, list int
+		put, del  int
 	}{
 		{b.owner, 200, 200, 201, 200},
 		{b.writer, 200, 200, 201, 200},
@@ -342,7 +342,7 @@ func (b *blobWorld) testFilePermissionsByRole(t *testing.T) {
 		}{
 			{"GET", "/v1/rooms/ops/blobs/r", row.get},
 			{"GET", "/v1/rooms/ops/blobs", row.list},
-			{"PUT", "/v1/rooms/ops/blobs/by-" + row.who.Name, row.putFile},
+			{"PUT", "/v1/rooms/ops/blobs/by-" + row.who.Name, row.put},
 			{"DELETE", "/v1/rooms/ops/blobs/by-" + row.who.Name, row.del},
 		} {
 			resp := b.upload(t, 1, row.who, q.method, q.path, body, nil)

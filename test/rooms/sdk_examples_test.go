@@ -10,9 +10,9 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// sdkExamples runs the Examples of bus/client as an ordinary user. Package testing compares what
+// testExamplesRun runs the Examples of bus/client as an ordinary user. Package testing compares what
 // each prints with its Output comment.
-func (w *world) sdkExamples(t *testing.T) {
+func (w *world) testExamplesRun(t *testing.T) {
 	const source = "bus/client/example_test.go"
 	text := cluster.ReadRepositoryFile(t, source)
 	examples := strings.Count(text, "\nfunc Example")
@@ -35,7 +35,7 @@ func (w *world) sdkExamples(t *testing.T) {
 	users := w.In(t)
 	users.AddUser("bob")
 	settings := w.CLIEnv(users.AddUser("example-user").SeedFile(t))
-	run := exec.CommandContext(soon(t), binary, "-test.v")
+	run := exec.CommandContext(timeoutContext(t), binary, "-test.v")
 	run.Env = []string{"HOME=" + dir} // no profile
 	for _, name := range []string{"UNIBUS_IDENTITY", "UNIBUS_CA", "UNIBUS_NATS_URL", "UNIBUS_API_URL"} {
 		run.Env = append(run.Env, name+"="+settings[name])

@@ -31,6 +31,7 @@ func TestSDK(t *testing.T) {
 	t.Run("removal keeps other rooms", w.testRemovalKeepsOtherRooms)
 	t.Run("suspended client waits for resume", w.testSuspendedClientWaitsForResume)
 	t.Run("revoked client gives up", w.testRevokedClientGivesUp)
+	t.Run("examples run", w.testExamplesRun)
 	t.Run("publish survives server kill", w.testPublishSurvivesServerKill)
 }
 
