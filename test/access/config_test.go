@@ -248,7 +248,7 @@ func seedOf(t *testing.T, c *cluster.Cluster, name string) nkeys.KeyPair {
 // servers must refuse each attempt. No auth service answers, so most refusals come only after
 // authorization.timeout.
 func testUnlistedKeysAreDenied(t *testing.T, c *cluster.Cluster) {
-	stranger, err := nkeys.CreateUser()
+	outsider, err := nkeys.CreateUser()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -262,8 +262,8 @@ func testUnlistedKeysAreDenied(t *testing.T, c *cluster.Cluster) {
 	}
 	knocks := map[string]func(nonce string) map[string]any{
 		"anonymous":                 func(string) map[string]any { return nil },
-		"unknown key":               func(nonce string) map[string]any { return wire.AuthFields(stranger, nonce) },
-		"listed key, own signature": func(nonce string) map[string]any { return forged(wire.AuthFields(stranger, nonce), "nkey", ops) },
+		"unknown key":               func(nonce string) map[string]any { return wire.AuthFields(outsider, nonce) },
+		"listed key, own signature": func(nonce string) map[string]any { return forged(wire.AuthFields(outsider, nonce), "nkey", ops) },
 		"listed key, no signature":  func(string) map[string]any { return map[string]any{"nkey": ops} },
 		"user and password":         func(string) map[string]any { return map[string]any{"user": "ops", "pass": "ops"} },
 		"token":                     func(string) map[string]any { return map[string]any{"auth_token": "s3cr3t"} },
@@ -314,19 +314,19 @@ func testRoutesNeedPassword(t *testing.T, c *cluster.Cluster) {
 	}
 	trust.Certificates = []tls.Certificate{cert}
 	for _, credentials := range []string{"", `,"user":"unibus-route"`, `,"user":"unibus-route","pass":"guess"`} {
-		said, err := dialAsRoute(cluster.Loopback(c.Ports[0].Route), trust, credentials)
-		if err != nil || !strings.Contains(said, "-ERR 'Authorization Violation'") {
-			t.Errorf("a route with %q was told %q, %v", credentials, said, err)
+		output, err := dialAsRoute(cluster.Loopback(c.Ports[0].Route), trust, credentials)
+		if err != nil || !strings.Contains(output, "-ERR 'Authorization Violation'") {
+			t.Errorf("a route with %q was told %q, %v", credentials, output, err)
 		}
 	}
 	password, err := os.ReadFile(filepath.Join(c.Secrets(), "route.pass"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	said, err := dialAsRoute(cluster.Loopback(c.Ports[0].Route), trust,
+	output, err := dialAsRoute(cluster.Loopback(c.Ports[0].Route), trust,
 		fmt.Sprintf(`,"user":"unibus-route","pass":%q`, strings.TrimSpace(string(password))))
-	if strings.Contains(said, "Authorization Violation") {
-		t.Errorf("with the password the same knock was told %q, %v", said, err)
+	if strings.Contains(output, "Authorization Violation") {
+		t.Errorf("with the password the same knock was told %q, %v", output, err)
 	}
 }
 
@@ -347,15 +347,15 @@ func dialAsRoute(address string, trust *tls.Config, credentials string) (string,
 	if err != nil {
 		return "", err
 	}
-	var said strings.Builder
+	var output strings.Builder
 	for r := bufio.NewReader(conn); ; {
 		line, err := r.ReadString('\n')
-		said.WriteString(line)
+		output.WriteString(line)
 		switch {
 		case errors.Is(err, io.EOF), strings.HasPrefix(line, "-ERR"), strings.HasPrefix(line, "PONG"):
-			return said.String(), nil
+			return output.String(), nil
 		case err != nil:
-			return said.String(), err
+			return output.String(), err
 		}
 	}
 }
@@ -408,7 +408,7 @@ func TestServicesHaveEnoughRights(t *testing.T) {
 }
 
 // checkAuditRights writes an audit entry as the service. As membership it also signs, verifies
-// and reads the audit.
+// and reads the audit log.
 func checkAuditRights(ctx context.Context, t *testing.T, service string, nc *nats.Conn, seed string) {
 	cfg := audit.Config{Conn: nc, Instance: service + "-n1"}
 	if service == "membership" {
@@ -456,11 +456,11 @@ func reachEveryServer(t *testing.T, callout *nats.Conn) {
 		if err != nil {
 			t.Fatalf("%d of %d servers answered: %v", len(servers), stream.Replicas, err)
 		}
-		var answer struct{ Server struct{ Name, ID string } }
-		if err := json.Unmarshal(m.Data, &answer); err != nil {
+		var response struct{ Server struct{ Name, ID string } }
+		if err := json.Unmarshal(m.Data, &response); err != nil {
 			t.Fatal(err)
 		}
-		servers[answer.Server.Name] = answer.Server.ID
+		servers[response.Server.Name] = response.Server.ID
 	}
 	if len(servers) != stream.Replicas {
 		t.Fatalf("answers came from %v", servers)

@@ -358,7 +358,7 @@ func (e *enforceWorld) testExpiryClosesConnections(t *testing.T) {
 }
 
 // testTemporaryMembershipExpires gives users a role in a room for a few seconds. At the end every node must
-// restore the earlier role, or none, and the audit must record it. In full mode an auth service dies just
+// restore the earlier role, or none, and the audit log must record it. In full mode an auth service dies just
 // before the end.
 //
 // Adding a user again must not move the end. A later end must close the user's

@@ -132,9 +132,9 @@ func (w *world) publishUntilAcked(room bus.RoomID, text string) {
 	nc := w.ConnectNATS(w.T, 1, w.Admin)
 	defer nc.Close()
 	cluster.WaitFor(w.T, time.Minute, "a confirmation", func() error {
-		said, err := team.PublishDurable(nc, room, w.Admin, "t", strings.ReplaceAll(text, " ", "-"), text, nil)
-		if err == nil && said.Seq == 0 {
-			err = fmt.Errorf("%+v", said)
+		output, err := team.PublishDurable(nc, room, w.Admin, "t", strings.ReplaceAll(text, " ", "-"), text, nil)
+		if err == nil && output.Seq == 0 {
+			err = fmt.Errorf("%+v", output)
 		}
 		return err
 	})

@@ -32,7 +32,7 @@ type heavyWorld struct {
 }
 
 // TestHeavyMember has one member use everything up to its limits. Nobody else may lose
-// a connection, a message or a lease. Revokes must stay fast, and the audit must be
+// a connection, a message or a lease. Revokes must stay fast, and the audit log must be
 // complete. UNIBUS_HEAVY_FOR=3m shortens the test.
 func TestHeavyMember(t *testing.T) {
 	t.Parallel()
@@ -229,7 +229,7 @@ func (h *heavyWorld) publishAction(id bus.RoomID, size int) func(context.Context
 	}
 }
 
-// repeatAction repeats one action until ctx ends, as fast as the answers allow.
+// repeatAction repeats one action until ctx ends, as fast as the responses allow.
 func (h *heavyWorld) repeatAction(ctx context.Context, name string, do func(context.Context, *team.Client, int) (*team.Response, error)) {
 	for n := 0; ctx.Err() == nil; n++ {
 		outcome := "no answer"
@@ -249,7 +249,7 @@ func (h *heavyWorld) repeatAction(ctx context.Context, name string, do func(cont
 	}
 }
 
-// checkAuditLog checks that the audit is valid and contains all revokes.
+// checkAuditLog checks that the audit log is valid and contains all revokes.
 func (h *heavyWorld) checkAuditLog(t *testing.T, since time.Time, revokes int) {
 	t.Helper()
 	admin := h.SDK(t, h.Admin)

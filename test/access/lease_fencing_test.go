@@ -299,8 +299,8 @@ func TestLeaseFencingWithoutQuorum(t *testing.T) {
 	}
 }
 
-// TestLeaseFencingRejectsLateResponse delays the answers of the auth services until after their
-// expiry. The server must refuse such an answer, although its own timeout has not
+// TestLeaseFencingRejectsLateResponse delays the responses of the auth services until after their
+// expiry. The server must refuse such a response, although its own timeout has not
 // passed yet.
 func TestLeaseFencingRejectsLateResponse(t *testing.T) {
 	t.Parallel()
@@ -312,7 +312,7 @@ func TestLeaseFencingRejectsLateResponse(t *testing.T) {
 	}
 }
 
-// checkLateResponseRejected waits for the late answer much longer than a normal client does,
+// checkLateResponseRejected waits for the late response much longer than a normal client does,
 // as an attacker could.
 func (w *world) checkLateResponseRejected(p *team.Person) error {
 	c, err := wire.Dial(w.NATSURL(1), w.TLSConfig, 12*time.Second)
@@ -341,7 +341,7 @@ func (w *world) restartCallouts(key, value string) {
 
 // TestLeaseFencingWaitsForSlowView has the auth services apply each change 100 ms late. A change
 // must return only after all of them have applied it, so that no connect gets an
-// outdated answer.
+// outdated response.
 func TestLeaseFencingWaitsForSlowView(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Points: true, Env: map[cluster.Service]map[string]string{

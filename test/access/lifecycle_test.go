@@ -300,15 +300,15 @@ func testHandleIsNeverReassigned(w *world) {
 	// nobody tries every way to get a handle that belongs to somebody else.
 	nobody := func(h bus.Handle, why string) {
 		w.T.Helper()
-		stranger := team.NewPerson(w.T, "stranger")
+		outsider := team.NewPerson(w.T, "stranger")
 		for way, try := range map[string]func() (change.Result, error){
-			"add":    func() (change.Result, error) { return w.Store.AddUser(ctx, stranger.Key(), h, bus.Member) },
+			"add":    func() (change.Result, error) { return w.Store.AddUser(ctx, outsider.Key(), h, bus.Member) },
 			"rename": func() (change.Result, error) { return rename(eve.Key(), h) },
 			"import": func() (change.Result, error) {
-				return w.Store.ImportUser(ctx, change.ImportedUser{Key: stranger.Key(), Handle: h, Role: bus.Member, Status: bus.Active})
+				return w.Store.ImportUser(ctx, change.ImportedUser{Key: outsider.Key(), Handle: h, Role: bus.Member, Status: bus.Active})
 			},
 			"join": func() (change.Result, error) {
-				return w.Store.RedeemInvite(ctx, invite("").Token, stranger.Key(), h)
+				return w.Store.RedeemInvite(ctx, invite("").Token, outsider.Key(), h)
 			},
 		} {
 			if res, err := try(); bus.CodeOf(err) != bus.Conflict || !strings.Contains(err.Error(), why) {
@@ -493,19 +493,19 @@ func testRevokedCallerWritesNothing(w *world) {
 		return nil
 	}})
 	p := team.NewPerson(w.T, "friend")
-	answer := make(chan error, 1)
+	response := make(chan error, 1)
 	go func() {
 		_, err := s.AddUser(ctx, p.Key(), "friend", bus.Admin)
-		answer <- err
+		response <- err
 	}()
 	select {
 	case <-reached:
-	case err := <-answer:
+	case err := <-response:
 		w.T.Fatalf("written without asking about the caller again: %v", err)
 	}
 	w.Must(w.Store.RevokeUser(ctx, boss.Key()))
 	close(goOn)
-	if err := <-answer; bus.CodeOf(err) != bus.Forbidden {
+	if err := <-response; bus.CodeOf(err) != bus.Forbidden {
 		w.T.Errorf("the change of a revoked caller: %v", err)
 	}
 	w.WantLoginResult(team.LoginDenied, p)

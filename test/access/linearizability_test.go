@@ -140,7 +140,7 @@ func (o operation) isAuthorized(s modelState) bool {
 	return false
 }
 
-// adminModel returns the model that the answers must match. It contains no refusals:
+// adminModel returns the model that the responses must match. It contains no refusals:
 // two Views may learn of a change at different times, so a refusal has no definite
 // place in the order.
 func adminModel() porcupine.Model {
@@ -178,7 +178,7 @@ func adminModel() porcupine.Model {
 
 // TestLinearizable has admins change each other and a room through all three nodes at
 // once, while processes are killed and paused. One order of the changes must explain
-// all answers. An active admin must remain, and nobody may be admitted after their
+// all responses. An active admin must remain, and nobody may be admitted after their
 // revoke has returned.
 func TestLinearizable(t *testing.T) {
 	if !cluster.Full {
@@ -284,13 +284,13 @@ func (r *linearizabilityRun) do(o operation, node, worker int) {
 	ctx, cancel := context.WithTimeout(r.T.Context(), 20*time.Second)
 	defer cancel()
 	began := time.Now()
-	// The SDK would repeat a request after a lost answer. It could then report a
+	// The SDK would repeat a request after a lost response. It could then report a
 	// refusal although the first request had its effect.
-	answer, err := r.API(1+node, r.people[o.caller]).Send(ctx, team.Request{Method: method, Path: path, Body: body})
+	response, err := r.API(1+node, r.people[o.caller]).Send(ctx, team.Request{Method: method, Path: path, Body: body})
 	ended := time.Now()
-	out := outcomeOf(answer, err)
-	if err == nil && answer.Status >= 500 && answer.Status != http.StatusServiceUnavailable {
-		r.T.Errorf("%s %s: %s", method, path, answer)
+	out := outcomeOf(response, err)
+	if err == nil && response.Status >= 500 && response.Status != http.StatusServiceUnavailable {
+		r.T.Errorf("%s %s: %s", method, path, response)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -309,7 +309,7 @@ func (r *linearizabilityRun) do(o operation, node, worker int) {
 	}
 }
 
-// outcomeOf returns the result that an answer proves.
+// outcomeOf returns the result that a response proves.
 func outcomeOf(a *team.Response, err error) result {
 	switch {
 	case err != nil:

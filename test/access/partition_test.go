@@ -219,7 +219,7 @@ func (w *world) connectSys(i int) *nats.Conn {
 }
 
 // loginProber tries to connect to one node all the time. The attempts run in parallel, so
-// that one without an answer does not delay the others.
+// that one without a response does not delay the others.
 type loginProber struct {
 	cancel context.CancelFunc
 	done   sync.WaitGroup

@@ -286,7 +286,7 @@ func (pr *confirmationWorld) testDeadNodeIsNamed(t *testing.T) {
 }
 
 // testLoginsWorkAfterServerReturns kills a server until the auth service of its node has lost its lease. When the
-// server is back, every connect must get an answer. If the service came back with an
+// server is back, every connect must get a response. If the service came back with an
 // old subscription that it does not serve, that subscription would take a share of all
 // requests for good.
 func (pr *confirmationWorld) testLoginsWorkAfterServerReturns(t *testing.T) {

@@ -115,9 +115,9 @@ func testPlaintextIsRejected(t *testing.T, c *cluster.Cluster) {
 		if _, err := io.WriteString(conn, knock.say); err != nil {
 			t.Errorf("%s: %v", knock.name, err)
 		}
-		said, err := io.ReadAll(bufio.NewReader(conn))
-		if bytes.Contains(said, []byte(knock.not)) || bytes.Contains(said, []byte("+OK")) {
-			t.Errorf("%s: a stranger without TLS was told %.200q", knock.name, said)
+		output, err := io.ReadAll(bufio.NewReader(conn))
+		if bytes.Contains(output, []byte(knock.not)) || bytes.Contains(output, []byte("+OK")) {
+			t.Errorf("%s: a stranger without TLS was told %.200q", knock.name, output)
 		}
 		if nerr, ok := err.(net.Error); ok && nerr.Timeout() { //nolint:errorlint // ReadAll does not wrap
 			t.Errorf("%s: the connection of a stranger stays open", knock.name)

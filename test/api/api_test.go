@@ -713,7 +713,7 @@ func (a *apiWorld) testMemberGetsForbiddenOrNotFound(t *testing.T) {
 	}
 }
 
-// An ambiguous or invalid request is refused, and the answer does not repeat its text.
+// An ambiguous or invalid request is refused, and the response does not repeat its text.
 func (a *apiWorld) testAmbiguousRequestsAreRejected(t *testing.T) {
 	const canary = "SUACANARYCANARY"
 	hex := team.NewPerson(t, "x").Key().Hex()
@@ -847,7 +847,7 @@ func (a *apiWorld) http2(t *testing.T) {
 	other.Want(t, http.StatusUnauthorized, "GET", "/v1/rooms", nil)
 }
 
-// httpVersionChecker fails the test if an answer comes over another major version of HTTP.
+// httpVersionChecker fails the test if a response comes over another major version of HTTP.
 type httpVersionChecker struct {
 	t     *testing.T
 	next  http.RoundTripper
@@ -915,7 +915,7 @@ func (a *apiWorld) testRateLimitIsPerUser(t *testing.T) {
 	}
 }
 
-// putFile stores a file, and checks that the answer is documented.
+// putFile stores a file, and checks that the response is documented.
 func (a *apiWorld) putFile(t *testing.T, p *team.Person, path string, data []byte) *team.Response {
 	t.Helper()
 	r, err := a.API(1, p).Send(t.Context(), team.Request{
@@ -930,7 +930,7 @@ func (a *apiWorld) putFile(t *testing.T, p *team.Person, path string, data []byt
 	return r
 }
 
-// Every answer of the routes for files is documented. TestBlobs tests their effects.
+// Every response of the routes for files is documented. TestBlobs tests their effects.
 func (a *apiWorld) testFileRoutesAreDocumented(t *testing.T) {
 	alice, bob := a.As(a.Alice), a.As(a.Bob)
 	alice.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "files"})

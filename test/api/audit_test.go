@@ -315,7 +315,7 @@ func (a *auditWorld) testLoginsAreRecorded(t *testing.T) {
 	}
 }
 
-// If the answer to a stored block comes too late, the writer finds the block in the
+// If the response to a stored block comes too late, the writer finds the block in the
 // stream. It reports success, and does not store the block again.
 func (a *auditWorld) testLateAckDuplicatesNoBlock(t *testing.T) {
 	line := newDelayProxy(t, strings.TrimPrefix(a.NATSURL(1), "tls://"))
@@ -352,7 +352,7 @@ func (a *auditWorld) testLateAckDuplicatesNoBlock(t *testing.T) {
 }
 
 // delayProxy forwards connections to a server. Between hold and release it keeps back
-// the answers of the server.
+// the responses of the server.
 type delayProxy struct {
 	address string
 	mu      sync.RWMutex // write-locked between hold and release
@@ -388,7 +388,7 @@ func newDelayProxy(t *testing.T, server string) *delayProxy {
 	return l
 }
 
-// delayedWriter writes to a client, and waits while the answers are kept back.
+// delayedWriter writes to a client, and waits while the responses are kept back.
 type delayedWriter struct {
 	proxy  *delayProxy
 	client net.Conn
@@ -660,7 +660,7 @@ func blockNumber(t *testing.T, data []byte) uint64 {
 	return b.N
 }
 
-// messages returns all messages of the audit, from sequence 1 on.
+// messages returns all messages of the audit log, from sequence 1 on.
 func (a *auditWorld) messages(t *testing.T, js jetstream.JetStream) (out []*nats.Msg) {
 	t.Helper()
 	s, err := js.Stream(t.Context(), stream.Audit)
@@ -677,7 +677,7 @@ func (a *auditWorld) messages(t *testing.T, js jetstream.JetStream) (out []*nats
 	return out
 }
 
-// recreateStream deletes the stream of the audit, and creates it again with these messages.
+// recreateStream deletes the stream of the audit log, and creates it again with these messages.
 func (a *auditWorld) recreateStream(t *testing.T, js jetstream.JetStream, ms []*nats.Msg) {
 	t.Helper()
 	cluster.WaitFor(t, time.Minute, "the stream again", func() error {

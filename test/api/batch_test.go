@@ -10,7 +10,7 @@ import (
 )
 
 // A testBatchChecksEachRequest answers each of its requests as if it had come alone: with the rights of its
-// sender, and an entry of its own in the audit. It opens no way around the checks.
+// sender, and an entry of its own in the audit log. It opens no way around the checks.
 func (a *apiWorld) testBatchChecksEachRequest(t *testing.T) {
 	a.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "batch"})
 	ask := func(method, path string, body any) bus.BatchRequest {

@@ -99,7 +99,7 @@ func TestConnections(t *testing.T) {
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)
 	// The connections that will be closed are opened first. So each one that is closed
-	// moves all others in the lists of the servers. At full numbers these lists are
+	// moves all others in the lists of the servers. In full mode these lists are
 	// longer than a page.
 	var leaving []*wire.Conn
 	for n := range total / 90 {

@@ -319,7 +319,7 @@ func (th *threatWorld) sendRaw(t testing.TB, i int, text string) string {
 	return string(said)
 }
 
-// parseStatusCodes returns the status of each answer in a result of raw.
+// parseStatusCodes returns the status of each response in a result of raw.
 func parseStatusCodes(said string) (out []int) {
 	in := bufio.NewReader(strings.NewReader(said))
 	for {
@@ -334,7 +334,7 @@ func parseStatusCodes(said string) (out []int) {
 }
 
 // serializeRequest returns a request as it is sent over the wire, with the signed headers first.
-// It asks the server to close the connection after the answer.
+// It asks the server to close the connection after the response.
 func serializeRequest(r *http.Request, body []byte) []byte {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "%s %s HTTP/1.1\r\nHost: %s\r\n", r.Method, r.URL.RequestURI(), r.Host)

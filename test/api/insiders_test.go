@@ -287,7 +287,7 @@ func (h stolenConn) tryToModifyStreams(t *testing.T) {
 	wg.Wait()
 }
 
-// deniedRequestTimeout is how long a thief waits for an answer. The server does not answer
+// deniedRequestTimeout is how long a thief waits for a response. The server does not answer
 // requests that are not permitted.
 const deniedRequestTimeout = 300 * time.Millisecond
 
@@ -982,7 +982,7 @@ func (n *insiderWorld) allSecrets(t *testing.T) map[string][]byte {
 }
 
 // A member who repeats requests that change nothing adds only a few entries to the
-// audit. If the audit is full all the same, `unibusctl audit verify` reports that
+// audit. If the audit log is full all the same, `unibusctl audit verify` reports that
 // earlier entries are missing, and the changes of access are still there.
 func (n *insiderWorld) testFullAuditLogKeepsAccessChanges(t *testing.T) {
 	a, started := &auditWorld{world: &world{n.World.World}}, time.Now()

@@ -107,7 +107,7 @@ type fuzzParam struct {
 	check    *jsonschema.Schema
 }
 
-// fuzzCase is one request, and the answer that it must get.
+// fuzzCase is one request, and the response that it must get.
 type fuzzCase struct {
 	i            int
 	op           *fuzzOp
@@ -768,7 +768,7 @@ func marshalUnescaped(v any) []byte {
 
 var oddPath = regexp.MustCompile(`//|/\.\.?(/|$)|/$|%(0|1|2e|2f|5c|7f)`)
 
-// sendAndCheck sends one request and checks its answer.
+// sendAndCheck sends one request and checks its response.
 func (f *schemaFuzz) sendAndCheck(t *testing.T, c *fuzzCase) {
 	client := f.API(c.i%3+1, c.signer)
 	q := team.Request{Method: c.method, Path: c.path, Body: c.body, Header: c.header, Stream: c.op.file}

@@ -91,7 +91,7 @@ type impostor struct {
 
 func (i impostor) Key() bus.UserKey { return i.as }
 
-// A sender without valid credentials always gets the same response. Neither the answer nor its time reveals
+// A sender without valid credentials always gets the same response. Neither the response nor its time reveals
 // whether the thing that they ask for exists.
 func (th *threatWorld) testProbingRevealsNothing(t *testing.T) {
 	// A class whose times are clearly alike after few rounds needs no more of them.
@@ -333,7 +333,7 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 	th.API(1, th.Admin).Want(t, http.StatusCreated, "POST", "/v1/invites", jsonObject{"role": "member"}).Decode(t, &made)
 
 	// The people are in the order of the columns. Those with the most rights come
-	// last, because their requests succeed and would change the answers to the others.
+	// last, because their requests succeed and would change the responses to the others.
 	people := []*team.Person{stranger, suspended, removed, outsider, reader, writer, owner, admin}
 	fresh := func() any { return team.NewPerson(t, "x").Key().NKey() }
 	doc := openapi.Read(t, th.World)

@@ -222,8 +222,8 @@ func (s *encryptedWorld) testMembersExchangeMessages(t *testing.T) {
 	if err != nil || string(m.Data) != "re: who" || m.Sender != s.bob.Key() {
 		t.Fatalf("%q from %s: %v", m.Data, m.Sender, err)
 	}
-	stranger := s.Connect(t, s.AddUser("keyless"), nil)
-	if _, err := stranger.Room(timeoutContext(t), "vault"); bus.CodeOf(err) != bus.NotFound {
+	outsider := s.Connect(t, s.AddUser("keyless"), nil)
+	if _, err := outsider.Room(timeoutContext(t), "vault"); bus.CodeOf(err) != bus.NotFound {
 		t.Fatalf("a stranger: %v", err)
 	}
 }

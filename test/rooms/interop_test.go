@@ -203,7 +203,7 @@ func checkInteropKeys(t *testing.T, n *external.Script, v vectors) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	said, err := sender.Seal(e, seal.Plain{Topic: "log"}, seal.Plain{Topic: "disk", Payload: []byte("full")})
+	output, err := sender.Seal(e, seal.Plain{Topic: "log"}, seal.Plain{Topic: "disk", Payload: []byte("full")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -215,7 +215,7 @@ func checkInteropKeys(t *testing.T, n *external.Script, v vectors) {
 	}
 	if got := ask(map[string]any{
 		"op": "open", "key": key, "sender": alice.Key().Hex(), "topic": "disk",
-		"message": said[1],
+		"message": output[1],
 	}); string(got) != "full" {
 		t.Errorf("a message of ours, with the key out of an envelope of ours, was read as %q", got)
 	}
@@ -235,8 +235,8 @@ func checkInteropKeys(t *testing.T, n *external.Script, v vectors) {
 	if err != nil {
 		t.Fatalf("an envelope of theirs: %v", err)
 	}
-	answer := ask(map[string]any{"op": "seal", "key": key, "seed_file": bobSeed, "topic": "disk.sda", "data": []byte("nearly full")})
-	if m, err := (seal.Epoch{Roster: e.Roster, Key: opened}).Open(bob.Key(), "disk.sda", answer, nil); err != nil ||
+	response := ask(map[string]any{"op": "seal", "key": key, "seed_file": bobSeed, "topic": "disk.sda", "data": []byte("nearly full")})
+	if m, err := (seal.Epoch{Roster: e.Roster, Key: opened}).Open(bob.Key(), "disk.sda", response, nil); err != nil ||
 		string(m.Payload) != "nearly full" {
 		t.Errorf("a message of theirs, with the key out of an envelope of theirs: %+v %v", m, err)
 	}
@@ -348,13 +348,13 @@ func checkInteropRejectsForgeries(t *testing.T, n *external.Script, v vectors) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	said, err := sender.Seal(e2, seal.Plain{Topic: "disk", Payload: []byte("full")})
+	output, err := sender.Seal(e2, seal.Plain{Topic: "disk", Payload: []byte("full")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	message := map[string]any{
 		"op": "open", "room": "ops", "roster": v.Rosters[1].Roster, "key": e2.Key[:],
-		"sender": alice.Key().Hex(), "topic": "disk", "message": said[0],
+		"sender": alice.Key().Hex(), "topic": "disk", "message": output[0],
 	}
 	const invalid = "invalid tag"
 	try("a message as it should be", "", message, nil)
@@ -364,9 +364,9 @@ func checkInteropRejectsForgeries(t *testing.T, n *external.Script, v vectors) {
 	try("a message of somebody else", invalid, message, map[string]any{"sender": bob.Key().Hex()})
 	for what, at := range map[string]int{
 		"the session": 10, "the counter": 32, "the time": 40, "the nonce": 50,
-		"the text": 70, "the tag": len(said[0]) - 1,
+		"the text": 70, "the tag": len(output[0]) - 1,
 	} {
-		try("a message changed in "+what, invalid, message, map[string]any{"message": changed(said[0], at)})
+		try("a message changed in "+what, invalid, message, map[string]any{"message": changed(output[0], at)})
 	}
 }
 
@@ -400,7 +400,7 @@ func (b *blobWorld) testNodeClientInterop(t *testing.T) {
 			t.Fatal(err)
 		}
 		say := []string{"one", "two", "three"}
-		var said struct {
+		var output struct {
 			Heard []struct {
 				Sender, Topic string
 				Data          []byte
@@ -412,7 +412,7 @@ func (b *blobWorld) testNodeClientInterop(t *testing.T) {
 			publishing <- n.Call(map[string]any{
 				"op": "talk", "url": strings.TrimPrefix(b.NATSURL(1), "tls://"), "ca": b.CA(), "seed_file": seed,
 				"room": room, "durable": durable, "say": say, "hear": 2 * len(say),
-			}, &said)
+			}, &output)
 		}()
 		cluster.WaitFor(t, 20*time.Second, "their messages in "+name, func() error {
 			mu.Lock()
@@ -431,7 +431,7 @@ func (b *blobWorld) testNodeClientInterop(t *testing.T) {
 			t.Fatal(err)
 		}
 		var theirs []string
-		for _, m := range said.Heard {
+		for _, m := range output.Heard {
 			theirs = append(theirs, m.Sender[:1]+" "+m.Topic+" "+string(m.Data))
 			if m.Sender != b.writer.Key().NKey() && m.Sender != b.owner.Key().NKey() {
 				t.Errorf("heard from %s", m.Sender)
@@ -443,8 +443,8 @@ func (b *blobWorld) testNodeClientInterop(t *testing.T) {
 		}; !slices.Equal(theirs, want) {
 			t.Errorf("%s: they heard %q", name, theirs)
 		}
-		if durable && !slices.IsSorted(said.Seqs) || durable != (len(said.Seqs) == len(say)) {
-			t.Errorf("%s: sequences %v", name, said.Seqs)
+		if durable && !slices.IsSorted(output.Seqs) || durable != (len(output.Seqs) == len(say)) {
+			t.Errorf("%s: sequences %v", name, output.Seqs)
 		}
 		h.Unsubscribe()
 		cancel()

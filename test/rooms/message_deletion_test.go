@@ -70,9 +70,9 @@ func (r *roomsWorld) testDeletedMessageIsNotDelivered(t *testing.T) {
 		t.Errorf("hidden again: %+v", again)
 	}
 	r.WriteAdminSeed(r.Admin)
-	if said := r.CLI("room", "hide", "leak", "5", "--yes"); said.Code != 0 ||
-		!strings.Contains(said.Stdout, "the servers will have erased its data by") {
-		t.Errorf("room hide: exit %d: %s%s", said.Code, said.Stdout, said.Stderr)
+	if output := r.CLI("room", "hide", "leak", "5", "--yes"); output.Code != 0 ||
+		!strings.Contains(output.Stdout, "the servers will have erased its data by") {
+		t.Errorf("room hide: exit %d: %s%s", output.Code, output.Stdout, output.Stderr)
 	}
 	if last := r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": r.Bob.SeedFile(t)}, nil, "room", "history", "leak",
 		"--limit", "1"); !strings.HasSuffix(last.Stdout, " x: 4\n") {
@@ -137,8 +137,8 @@ func (r *roomsWorld) testDeletedMessageIsNotDelivered(t *testing.T) {
 	if history, err := bob.History(ctx, sdk.MessageQuery{}); err != nil || len(history) != 4 {
 		t.Errorf("history: %d messages, %v", len(history), err)
 	}
-	if said := r.CLI("cluster", "check", "--deep"); said.Code != 0 {
-		t.Errorf("cluster check --deep: exit %d: %s%s", said.Code, said.Stdout, said.Stderr)
+	if output := r.CLI("cluster", "check", "--deep"); output.Code != 0 {
+		t.Errorf("cluster check --deep: exit %d: %s%s", output.Code, output.Stdout, output.Stderr)
 	}
 }
 

@@ -42,8 +42,8 @@ func (r *roomsWorld) testPipeMatchesDocumentation(t *testing.T) {
 			python.Stderr = os.Stderr
 			late := time.AfterFunc(time.Minute, func() { _ = python.Process.Kill() })
 			defer late.Stop()
-			if said, err := python.Output(); err != nil || string(said) != "alice says hi from python\n" {
-				return fmt.Errorf("python in %s: %q %w", room, said, err)
+			if output, err := python.Output(); err != nil || string(output) != "alice says hi from python\n" {
+				return fmt.Errorf("python in %s: %q %w", room, output, err)
 			}
 			return nil
 		}

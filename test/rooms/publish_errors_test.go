@@ -60,11 +60,11 @@ func (s *publishStream) publish(t *testing.T, room bus.RoomID, header map[string
 		noError(t, s.conn.SetReadDeadline(time.Now().Add(time.Minute)))
 		frame, err := line.Read(s.in, nil)
 		noError(t, err)
-		answer, err := line.ReadAnswer(frame)
-		if err != nil || answer.ID != s.id {
-			t.Fatalf("the answer to message %d: %+v, %v", s.id, answer, err)
+		response, err := line.ReadAnswer(frame)
+		if err != nil || response.ID != s.id {
+			t.Fatalf("the answer to message %d: %+v, %v", s.id, response, err)
 		}
-		if ack = answer.Recorded; ack.Code == bus.Unavailable {
+		if ack = response.Recorded; ack.Code == bus.Unavailable {
 			return fmt.Errorf("%+v", ack)
 		}
 		return nil
@@ -119,8 +119,8 @@ func (w *world) fullShareIsNamed(t *testing.T) {
 	pub.Stdin, pub.Stderr = strings.NewReader(strings.Repeat("x", 300_000)+"\n"), stderr
 	noError(t, pub.Start())
 	cluster.WaitFor(t, time.Minute, "a warning", func() error {
-		if said := stderr.String(); !strings.Contains(said, "--max-bytes SIZE; still trying") {
-			return fmt.Errorf("%q", said)
+		if output := stderr.String(); !strings.Contains(output, "--max-bytes SIZE; still trying") {
+			return fmt.Errorf("%q", output)
 		}
 		return nil
 	})

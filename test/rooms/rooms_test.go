@@ -427,9 +427,9 @@ func (r *roomsWorld) testSubscribeFromAnyCursor(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range 3 {
-		answer, err := alice.Request(ctx, "ask", []byte(fmt.Sprint(i)))
-		if err != nil || answer.Sender != r.mallory.Key() || string(answer.Data) != fmt.Sprintf("answer to %d", i) {
-			t.Errorf("request %d: %+v %v", i, answer, err)
+		response, err := alice.Request(ctx, "ask", []byte(fmt.Sprint(i)))
+		if err != nil || response.Sender != r.mallory.Key() || string(response.Data) != fmt.Sprintf("answer to %d", i) {
+			t.Errorf("request %d: %+v %v", i, response, err)
 		}
 	}
 	answering.Unsubscribe()
