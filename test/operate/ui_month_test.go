@@ -112,7 +112,7 @@ func TestUIOffline(t *testing.T) {
 	f := newFaces(t, cluster.Options{Networks: true})
 	page, _ := f.page(t, f.alice)
 	at(page, "cluster")
-	page.WaitForText(20*time.Second, "All three nodes serve.")
+	page.WaitForText(20*time.Second, "All 3 nodes are healthy.")
 	for _, i := range f.Nodes() {
 		f.Cut(i, cluster.CutBoth)
 	}
@@ -279,11 +279,11 @@ func (n *night) fires() string {
 	}
 	n.enter("alerts")
 	n.page.Click("#fires li .btn")
-	n.page.WaitForText(10*time.Second, "alice has it")
+	n.page.WaitForText(10*time.Second, "Acknowledged by alice")
 	n.Join("alerts", n.bob, bus.Writer)
-	n.his.WaitForText(20*time.Second, "alice has it")
+	n.his.WaitForText(20*time.Second, "Acknowledged by alice")
 	n.his.Eval(firing + `.find(l => l.innerText.includes("30 times")).querySelector(".btn").click()`) // right after he has come
-	n.page.WaitForText(10*time.Second, "bob has them")
+	n.page.WaitForText(10*time.Second, "Acknowledged by bob")
 	n.enter("databases")
 	n.picture(n.page, "rooms", 860)
 	n.page.Click("#fires li:nth-child(5) .what")
@@ -292,7 +292,7 @@ func (n *night) fires() string {
 	n.page.Click("#fires li:nth-child(5) .what")
 	n.enter("alerts")
 	n.send("resolved", "db1 does not answer")
-	n.page.Wait(10*time.Second, firing+`.length === 5 && /It was firing\s*db1 does not answer/.test(document.querySelector("#said").innerText)`)
+	n.page.Wait(10*time.Second, firing+`.length === 5 && /Was firing\s*db1 does not answer/.test(document.querySelector("#said").innerText)`)
 	return fmt.Sprintf("35 alerts in 6 lines, without scrolling or a click, %s after the link, and %s on a phone", took...)
 }
 
@@ -482,21 +482,21 @@ func (n *night) writes() string {
 func (n *night) changed() string {
 	n.MustAdminRequest(n.t, "POST", "/v1/rooms", dict{"room": "payroll", "owner": "carol"})
 	n.MustAdminRequest(n.t, "PUT", "/v1/rooms/payroll/members/"+n.people["dave"].Key().NKey(), dict{"role": bus.Reader})
-	n.at("happened", `document.body.innerText.includes("put dave into payroll")`)
+	n.at("happened", `document.body.innerText.includes("added dave to payroll")`)
 	hers, _ := n.faces.page(n.t, n.people["carol"])
 	hers.WaitForText(10*time.Second, "payroll")
 	hers.Click("#nav a[href='#/happened']")
-	hers.WaitForText(40*time.Second, "put dave into payroll")
+	hers.WaitForText(40*time.Second, "added dave to payroll")
 	day := func(id string, from int) {
 		hers.Eval(fmt.Sprintf(`(e => { e.value = new Date(Date.now() + %d * 864e5).toLocaleDateString("sv"); e.dispatchEvent(new Event("change")); })(document.getElementById(%q))`, from, id))
 	}
 	day("first-day", -10)
 	hers.Wait(10*time.Second, `(([from, to]) => to - from > 10 * 86400)(location.hash.match(/\d+/g))`) // until today
 	day("last-day", -8)
-	hers.WaitForText(10*time.Second, "Nothing is on record for that.")
+	hers.WaitForText(10*time.Second, "No events match.")
 	began := time.Now()
 	day("last-day", 0)
-	hers.WaitForText(10*time.Second, "put dave into payroll")
+	hers.WaitForText(10*time.Second, "added dave to payroll")
 	took := since(began)
 	hers.Eval("history.back()")
 	hers.Wait(10*time.Second, `document.getElementById("last-day").value === new Date(Date.now() - 8 * 864e5).toLocaleDateString("sv")`)
@@ -513,7 +513,7 @@ func (n *night) lacks() string {
 			n.t.Fatalf("%+v", r)
 		}
 	}
-	n.at("happened", `document.body.innerText.includes("A backup was made")`)
+	n.at("happened", `document.body.innerText.includes("A backup was created")`)
 	n.enter("backups")
 	n.page.WaitForText(15*time.Second, "The hook restic has expired")
 	n.picture(n.page, "expired", 800)
@@ -568,7 +568,7 @@ func (n *night) taps() string {
 	n.page.Tap("#said article")
 	n.page.Wait(5*time.Second, seen)
 	corner := n.page.Tap("#said .hide")
-	n.page.WaitForText(5*time.Second, "Delete this message for good?")
+	n.page.WaitForText(5*time.Second, "Delete this message permanently?")
 	n.page.Press("Escape")
 	n.page.Tap("#title h1")
 	n.page.Wait(5*time.Second, "!"+seen)
@@ -604,7 +604,7 @@ func (n *night) calls() string {
 	for _, room := range []string{"backups", "vault", "ops"} {
 		n.enter(room)
 		n.page.Click("#bell")
-		n.page.Wait(10*time.Second, `document.querySelector("#bell").textContent === "Calls you"`)
+		n.page.Wait(10*time.Second, `document.querySelector("#bell").textContent === "Notifications on"`)
 	}
 	n.page.Wait(10*time.Second, `(document.querySelector("#said").scrollTop = 1e9, !`+unreadIn("ops")+")")
 	front := n.page.OpenTab("about:blank")
@@ -638,7 +638,7 @@ func (n *night) calls() string {
 		return nil
 	})
 	next, _ := n.pageOf(n.t, n.alice, n.seed) // to the browser it is another site
-	next.WaitForText(10*time.Second, "Allow calls")
+	next.WaitForText(10*time.Second, "Allow notifications")
 	n.picture(next, "allow", 800)
 	return "a notification and a sound " + took + " after the alert was sent"
 }

@@ -48,6 +48,7 @@ func TestUI(t *testing.T) {
 		{"markup", (*faces).markup},
 		{"long messages", (*faces).long},
 		{"files", (*faces).files},
+		{"formatting", (*faces).formatting},
 		{"the keyboard alone", (*faces).keyboard},
 		{"a busy room", (*faces).busy},
 		{"an outage", (*faces).waiting},
@@ -301,12 +302,12 @@ func (f *faces) shift(t *testing.T) {
 	f.hers.Type("carol")
 	f.hers.Eval("document.querySelector('dialog [name=for]').value = '8'")
 	f.hers.Press("Enter")
-	f.hers.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*writes until/.test(document.querySelector('#about').innerText)")
-	f.hers.WaitForText(time.Second, "carol is here until")
+	f.hers.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*writer until/.test(document.querySelector('#about').innerText)")
+	f.hers.WaitForText(time.Second, "carol is a member until")
 	f.hers.Click("#in-" + f.cast["carol"].Key().NKey()) // another role keeps the end
 	f.hers.Eval("document.querySelector('dialog [name=role]').value = 'reader'")
 	f.hers.Click("dialog .main")
-	f.hers.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*reads until/.test(document.querySelector('#about').innerText)")
+	f.hers.Wait(15*time.Second, "!document.querySelector('dialog[open]') && /carol\\s*reader until/.test(document.querySelector('#about').innerText)")
 	f.AddRoom("night", f.alice, bus.RoomOptions{Durable: true})
 	end := time.Now().Add(6 * time.Second).UTC()
 	f.MustAdminRequest(t, "PUT", "/v1/rooms/night/members/"+f.bob.Key().NKey(), dict{"role": bus.Writer, "expires_at": end})
@@ -453,13 +454,13 @@ func (f *faces) keyboard(t *testing.T) {
 	p.Press("Enter")
 	p.Wait(15*time.Second, "!document.querySelector('dialog[open]') && document.querySelector('#about').innerText.includes('bob')")
 	p.Press("3")
-	p.WaitForText(10*time.Second, "may use the bus")
+	p.WaitForText(10*time.Second, "active users")
 	p.Press("j", "Enter")
 	p.Wait(10*time.Second, "!!document.querySelector('#person dl')")
 	p.Press("/")
 	p.Type("grafana")
 	p.Press("Enter")
-	for _, act := range []struct{ button, says string }{{"#suspend", "grafana is suspended."}, {"#resume", "grafana may come in again."}} {
+	for _, act := range []struct{ button, says string }{{"#suspend", "grafana is suspended."}, {"#resume", "grafana is active again."}} {
 		p.Wait(10*time.Second, fmt.Sprintf("!!document.querySelector(%q)", act.button))
 		tab(t, p, act.button)
 		p.Press("Enter")
@@ -475,7 +476,7 @@ func (f *faces) keyboard(t *testing.T) {
 	p.Wait(5*time.Second, "!!document.querySelector('dialog[open]')")
 	p.Press("Escape")
 	at(p, "cluster")
-	p.WaitForText(10*time.Second, "All three nodes serve.")
+	p.WaitForText(10*time.Second, "All 3 nodes are healthy.")
 	p.Eval("document.querySelector('.skip').focus()")
 	p.Press("Enter")
 	p.Wait(5*time.Second, "document.activeElement.id === 'main' && location.hash === '#/cluster'")
@@ -558,7 +559,7 @@ func (f *faces) incident(t *testing.T) {
 	at(f.hers, "rooms/db")
 	f.hers.WaitForText(15*time.Second, "42 GB")
 	at(f.hers, "people")
-	f.hers.WaitForText(10*time.Second, "may use the bus")
+	f.hers.WaitForText(10*time.Second, "active users")
 	var hook bus.HookCreated
 	f.API(1, f.alice).Want(t, http.StatusCreated, "POST", "/v1/rooms/db/hooks", dict{"name": "alertmanager"}).Decode(t, &hook)
 	began := time.Now().Add(-7 * time.Minute).UTC()
@@ -582,7 +583,7 @@ func (f *faces) incident(t *testing.T) {
 	said("dave", "text", "Mine. The backup holds a slot that it should have dropped.\nI drop it now.")
 	alert("resolved", "Disk of db1 is 64 % full", time.Now().UTC())
 	at(f.hers, "rooms/db")
-	f.hers.Wait(15*time.Second, "/It was firing\\s*Disk of db1 is 91 %[^]*Resolved\\s*Disk of db1 is 64 %[^]*after\\s*7 min/.test(document.querySelector('#said').innerText) && !document.querySelector('#said .alert.bad')")
+	f.hers.Wait(15*time.Second, "/Was firing\\s*Disk of db1 is 91 %[^]*Resolved\\s*Disk of db1 is 64 %[^]*after\\s*7 min/.test(document.querySelector('#said').innerText) && !document.querySelector('#said .alert.bad')")
 	f.hers.WaitForText(15*time.Second, "New since")
 	f.picture(f.hers, "incident", 700)
 }
@@ -592,14 +593,14 @@ func (f *faces) account(t *testing.T) {
 	f.AddRoom("for-accounts", f.alice, bus.RoomOptions{})
 	f.signIn(t, team.NewPerson(t, "ida"), "for-accounts")
 	at(f.hers, "people")
-	f.hers.WaitForText(20*time.Second, "by account: oncall")
+	f.hers.WaitForText(20*time.Second, "SSO groups: oncall")
 }
 
 // member checks the page of a user who is not an admin: it shows their rooms and
 // rights, and offers only what they may do.
 func (f *faces) member(t *testing.T) {
 	at(f.his, "people")
-	f.his.Wait(10*time.Second, `[...document.querySelectorAll("#users tbody tr")].some(r => /^vault\s+write\s+alice/.test(r.innerText))`)
+	f.his.Wait(10*time.Second, `[...document.querySelectorAll("#users tbody tr")].some(r => /^vault\s+writer\s+alice/.test(r.innerText))`)
 	if places := f.his.Eval("[...document.querySelectorAll('#nav a')].map(a => a.getAttribute('href')).join(' ')"); places != "#/rooms #/cluster #/people" {
 		t.Errorf("a member can go to %v", places)
 	}
@@ -624,7 +625,7 @@ func (f *faces) refused(t *testing.T) {
 		t.Fatalf("somebody who is suspended is %s: %v", v, err)
 	}
 	f.hers.Click("#nav a[href='#/happened']")
-	f.hers.WaitForText(15*time.Second, "deploy was not let in")
+	f.hers.WaitForText(15*time.Second, "deploy was denied access")
 	f.hers.Click("#kind-no")
 	f.hers.Click(".ev.no summary")
 	f.hers.WaitForText(5*time.Second, "they are suspended")
@@ -652,13 +653,13 @@ func (f *faces) revoke(t *testing.T) {
 	f.hers.Eval("(() => { const send = fetch; window.sent = ''; window.fetch = (to, how) => { sent += how?.body ?? ''; return send(to, how); }; })()")
 	f.asks("frank")
 	f.hers.Press("Shift+Tab", "Enter")
-	f.hers.WaitForText(15*time.Second, "Proven on every node")
+	f.hers.WaitForText(15*time.Second, "Confirmed on all nodes")
 	f.picture(f.hers, "revoke", 800)
 	f.hers.WaitForText(time.Second, "unibusctl hook renew franks cron")
 	if sent := fmt.Sprint(f.hers.Eval("sent")); !strings.Contains(sent, fmt.Sprintf(`{"user":%q}`, frank.Key().NKey())) {
 		t.Errorf("the page has sent %s", sent)
 	}
-	his.WaitForText(15*time.Second, "You are out.")
+	his.WaitForText(15*time.Second, "Your access is revoked.")
 	f.hers.Click("#back")
 }
 
@@ -670,26 +671,26 @@ func (f *faces) silent(t *testing.T) {
 	f.Kill(2) // who has a lease there might decide for some more seconds
 	f.hers.Press("Shift+Tab", "Enter")
 	f.hers.Wait(10*time.Second, "document.querySelector('#acts h2')?.textContent === 'Revoking heidi' && [...document.querySelectorAll('.proof .node')].map(n => n.dataset.is).join() === 'done,down,done'")
-	f.hers.WaitForText(30*time.Second, "heidi is out, but n2 is silent.")
+	f.hers.WaitForText(30*time.Second, "heidi is revoked, but n2 is unreachable.")
 	f.StartNode(2)
-	f.hers.WaitForText(60*time.Second, "Proven on every node")
+	f.hers.WaitForText(60*time.Second, "Confirmed on all nodes")
 }
 
 // deadNode checks that the drawing shows a dead node within 3 s, with the command that
 // starts it.
 func (f *faces) deadNode(t *testing.T) {
 	at(f.hers, "cluster")
-	f.hers.WaitForText(60*time.Second, "All three nodes serve.")
+	f.hers.WaitForText(60*time.Second, "All 3 nodes are healthy.")
 	f.hers.Wait(10*time.Second, "document.querySelectorAll('.on li').length > 7")
 	f.Kill(2)
-	took := f.hers.WaitForText(3*time.Second, "n2 is down. Nobody is cut off.")
+	took := f.hers.WaitForText(3*time.Second, "n2 is down. The cluster is still available.")
 	f.hers.WaitForText(time.Second, "make up")
 	f.hers.Wait(time.Second, "document.querySelector('#node-n2').dataset.is === 'down'")
 	t.Logf("shown after %s", took.Round(time.Millisecond))
 	f.hers.Wait(15*time.Second, "!!document.querySelector('.on .moved')")
 	f.picture(f.hers, "cluster", 510)
 	f.StartNode(2)
-	f.hers.WaitForText(60*time.Second, "All three nodes serve.")
+	f.hers.WaitForText(60*time.Second, "All 3 nodes are healthy.")
 }
 
 // end checks that a page says when its unibusctl has ended, and sends nothing that is

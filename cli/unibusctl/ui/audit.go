@@ -46,41 +46,41 @@ var auditPhrases = map[string][2]string{
 	admin.UserSet:        {"%a changed %u", "change %u"},
 	admin.UserRevoke:     {"%a revoked %u", "revoke %u"},
 	admin.UserSuspend:    {"%a suspended %u", "suspend %u"},
-	admin.UserResume:     {"%a let %u in again", "let %u in again"},
-	admin.UserRotate:     {"%a gave %u another key", "give %u another key"},
+	admin.UserResume:     {"%a resumed %u", "resume %u"},
+	admin.UserRotate:     {"%a rotated the key of %u", "rotate the key of %u"},
 	admin.ConnectionKick: {"%a closed connections of %u", "close connections of %u"},
-	admin.InviteCreate:   {"%a made an invite", "make an invite"},
+	admin.InviteCreate:   {"%a created an invite", "create an invite"},
 	admin.InviteWithdraw: {"%a withdrew an invite", "withdraw an invite"},
-	admin.RoomCreate:     {"%a made the room %r", "make the room %r"},
+	admin.RoomCreate:     {"%a created the room %r", "create the room %r"},
 	admin.RoomSet:        {"%a changed the room %r", "change the room %r"},
-	admin.RoomArchive:    {"%a closed the room %r for good", "close the room %r"},
+	admin.RoomArchive:    {"%a archived the room %r", "archive the room %r"},
 	admin.RoomPurge: {
-		"What the closed room %r had stored was deleted, as its owners have set",
-		"delete what the closed room %r has stored",
+		"The archived room %r was purged, as its owners configured",
+		"purge the archived room %r",
 	},
-	admin.RoomHide:       {"%a took a message of %r away", "take a message of %r away"},
-	admin.MemberSet:      {"%a put %u into %r", "put %u into %r"},
-	admin.MemberRemove:   {"%a took %u out of %r", "take %u out of %r"},
+	admin.RoomHide:       {"%a deleted a message in %r", "delete a message in %r"},
+	admin.MemberSet:      {"%a added %u to %r", "add %u to %r"},
+	admin.MemberRemove:   {"%a removed %u from %r", "remove %u from %r"},
 	admin.MemberAccept:   {"%u has joined %r", "join %r"},
-	admin.MemberShiftEnd: {"The shift of %u in %r has ended", "end the shift of %u in %r"},
-	admin.HookCreate:     {"%a made %u", "make a hook in %r"},
-	admin.HookRenew:      {"%a gave %u another secret", "renew a hook of %r"},
+	admin.MemberShiftEnd: {"The temporary membership of %u in %r expired", "end the membership of %u in %r"},
+	admin.HookCreate:     {"%a created %u", "create a hook in %r"},
+	admin.HookRenew:      {"%a renewed the secret of %u", "renew a hook of %r"},
 	admin.HookRevoke:     {"%a revoked %u", "revoke a hook of %r"},
-	admin.BackupCreate:   {"A backup was made", "make a backup"},
+	admin.BackupCreate:   {"A backup was created", "make a backup"},
 	"invite.redeem":      {"%u has joined the bus", "join the bus"},
-	"room.blob.put":      {"%a stored a file in %r", "store a file in %r"},
+	"room.blob.put":      {"%a uploaded a file to %r", "upload a file to %r"},
 	"room.blob.delete":   {"%a deleted a file of %r", "delete a file of %r"},
-	"room.rekey":         {"%a gave %r another key", "give %r another key"},
-	"room.grant":         {"%a let %u read what was said in %r before", "let %u read what was said in %r before"},
+	"room.rekey":         {"%a rotated the key of %r", "rotate the key of %r"},
+	"room.grant":         {"%a let %u read the history of %r", "let %u read the history of %r"},
 	"user.consent":       {"%a chose whose rooms they join", "choose whose rooms they join"},
 }
 
 // denialReasons has, for each reason why a user could not connect, an explanation and the
 // command that helps.
 var denialReasons = map[string][2]string{
-	"revoked":   {"their key is revoked, for good", "unibusctl user rotate %s --sign-pub KEY"},
+	"revoked":   {"their key is revoked", "unibusctl user rotate %s --sign-pub KEY"},
 	"suspended": {"they are suspended", "unibusctl user resume %s"},
-	"expired":   {"their access has ended", "unibusctl user set %s --expires 90d"},
+	"expired":   {"their access has expired", "unibusctl user set %s --expires 90d"},
 }
 
 // auditPage is the data of the audit log page.
@@ -112,7 +112,7 @@ func (s *server) parseAuditFilter(at string) (when func() timeRange, user string
 	}
 	hours, parseErr := strconv.Atoi(cmp.Or(parts[0], "24"))
 	if parseErr != nil || hours < 1 || hours > 24*365 {
-		return nil, "", "", bus.E(bus.Invalid, "since when?")
+		return nil, "", "", bus.E(bus.Invalid, "the period must be 1 to 8760 hours")
 	}
 	return func() timeRange { return timeRange{begin: s.now().Add(-time.Duration(hours) * time.Hour)} }, parts[1], room, err
 }
@@ -130,7 +130,7 @@ func (s *server) loadAuditPage(ctx context.Context, when timeRange, user string,
 	if !s.manager.isAdmin() {
 		records, names, truncated, err := s.auditOfOwnedRooms(ctx, q)
 		return auditPage{
-			Headline: "What was changed in your rooms.", Since: begin, Until: now,
+			Headline: "Changes in your rooms", Since: begin, Until: now,
 			Events: toAuditEvents(records, names), Truncated: truncated,
 		}, err
 	}
@@ -327,7 +327,7 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		node, why, _ := strings.Cut(term.Printable(r.Detail), ": ")
 		e.Kind, e.Detail, e.Words = "node", why, []string{"", node, " failed"}
 		if r.Action == "node.back" {
-			e.Words, e.Detail = []string{"", strings.TrimSuffix(node, " serves again"), " serves again"}, ""
+			e.Words, e.Detail = []string{"", strings.TrimSuffix(node, " serves again"), " recovered"}, ""
 		} else {
 			e.Kind = "down"
 		}
@@ -335,10 +335,10 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.Kind, e.Detail, e.mergeKey = "connect", "", "connect "+r.User
 		setPhrase("%u connected")
 	case r.Kind == bus.AuditConnect && names[r.User] == "": // merged, because a client can use any number of keys
-		e.Kind, e.mergeKey, e.Words, e.Detail = "no", "strangers", []string{"Somebody with an unknown key was not let in"}, ""
+		e.Kind, e.mergeKey, e.Words, e.Detail = "no", "strangers", []string{"Somebody with an unknown key was denied access"}, ""
 	case r.Kind == bus.AuditConnect:
 		e.Kind, e.mergeKey = "no", "deny "+r.User
-		setPhrase("%u was not let in")
+		setPhrase("%u was denied access")
 		if why, known := denialReasons[r.Detail]; known {
 			if e.Detail = why[0]; why[1] != "" {
 				e.Hint = bus.Command(why[1], nameOf(r.User))
@@ -363,7 +363,7 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 			setPhrase("%u left %r")
 		}
 		if r.Result == "unproven" {
-			e.Detail = strings.TrimSpace(e.Detail + " not proven on every node")
+			e.Detail = strings.TrimSpace(e.Detail + " not confirmed on all nodes")
 		}
 	}
 	return e, true
@@ -381,9 +381,9 @@ func auditHeadline(events []auditEvent) string {
 	}
 	switch len(out) {
 	case 0:
-		return "Nobody was locked out."
+		return "No user was denied access."
 	case 1:
-		return out[0].user + " was not let in."
+		return out[0].user + " was denied access."
 	}
-	return numberWord(len(out)) + " were not let in."
+	return strconv.Itoa(len(out)) + " users were denied access."
 }

@@ -139,11 +139,11 @@ func TestAuditRecordsBecomeEvents(t *testing.T) {
 		text, why, next string
 		times           int
 	}{
-		{"n2 serves again", "", "", 1},
+		{"n2 recovered", "", "", 1},
 		{"n2 failed", "nothing is heard of it", "", 1},
-		{"Somebody with an unknown key was not let in", "", "", 2},
-		{"ci was not let in", "their access has ended", "unibusctl user set ci --expires 90d", 84},
-		{"alice put ci into ops", "as writer", "", 1},
+		{"Somebody with an unknown key was denied access", "", "", 2},
+		{"ci was denied access", "their access has expired", "unibusctl user set ci --expires 90d", 84},
+		{"alice added ci to ops", "as writer", "", 1},
 	}
 	if len(events) != len(want) {
 		t.Fatalf("%d events: %+v", len(events), events)
@@ -156,7 +156,7 @@ func TestAuditRecordsBecomeEvents(t *testing.T) {
 	if doc, err := json.Marshal(events); err != nil || strings.Contains(string(doc), "null") {
 		t.Errorf("%s: %v", doc, err)
 	}
-	if say := auditHeadline(events); say != "ci was not let in." {
+	if say := auditHeadline(events); say != "ci was denied access." {
 		t.Errorf("the headline is %q", say)
 	}
 }

@@ -210,10 +210,10 @@ func nameFromURL(url string) string {
 // nodes that are down.
 func (p *clusterView) mergeQuorumLoss(downCount int) {
 	all := problem{
-		Title: "The nodes have no quorum", Impact: "Until two nodes serve, nobody new is let in, nothing is stored, and nobody can be revoked.",
+		Title: "The nodes have no quorum", Impact: "Until two nodes are up, new connections, stored messages and revocations all fail.",
 	}
 	if downCount > 0 {
-		all.Title = fmt.Sprintf("%s of %s nodes down", numberWord(downCount), strings.ToLower(numberWord(len(p.Nodes))))
+		all.Title = fmt.Sprintf("%d of %d nodes are down", downCount, len(p.Nodes))
 	}
 	for _, t := range p.Problems {
 		if t.Warn && downCount > 0 {
@@ -234,7 +234,7 @@ func (p *clusterView) mergeQuorumLoss(downCount int) {
 }
 
 // oneNodeDownImpact is the consequence of losing one node.
-const oneNodeDownImpact = "The others serve everybody. If one more fails, nothing can change."
+const oneNodeDownImpact = "Clients fail over to the other nodes. One more failure loses the quorum."
 
 func (s nodeStatus) isHealthy() bool { return s.State == stateHealthy || s.State == stateLeader }
 
@@ -242,7 +242,7 @@ func (s nodeStatus) isHealthy() bool { return s.State == stateHealthy || s.State
 // answer takes precedence over what others report, because they wait some seconds
 // before they call a node silent.
 func (n nodeReports) evaluate() (nodeStatus, *problem) {
-	s := nodeStatus{Name: n.name, State: stateHealthy, Label: "serves", serving: true}
+	s := nodeStatus{Name: n.name, State: stateHealthy, Label: "healthy", serving: true}
 	unhealthy := func(is, word, what, then string, next ...string) (nodeStatus, *problem) {
 		s.State, s.Label, s.serving = is, word, false
 		return s, &problem{
@@ -263,20 +263,20 @@ func (n nodeReports) evaluate() (nodeStatus, *problem) {
 			then = "It stays in service, because the others could not do without it."
 		}
 		f.Impact = then
-		s.State, s.Label, s.Detail = stateDegraded, "sick", n.peerReport.Faults[0].What
+		s.State, s.Label, s.Detail = stateDegraded, "degraded", n.peerReport.Faults[0].What
 		return s, &f
 	case h != nil && !h.Ready:
-		return unhealthy(stateDegraded, "waits", n.name+" answers, but is not ready", term.Printable(h.Error),
+		return unhealthy(stateDegraded, "not ready", n.name+" answers, but is not ready", term.Printable(h.Error),
 			"journalctl -u unibus-membership -n 50")
 	case h == nil && n.peerReport.Status == bus.NodeSilent:
-		return unhealthy(stateDown, "silent", "Nothing is heard of "+n.name, oneNodeDownImpact, start+"unibus.target")
+		return unhealthy(stateDown, "unreachable", "No heartbeat from "+n.name, oneNodeDownImpact, start+"unibus.target")
 	case h == nil && n.peerReport.Status != bus.NodeServes:
-		return unhealthy(stateDegraded, "waits", n.name+" may not serve", term.Printable(n.peerReport.Why),
+		return unhealthy(stateDegraded, "not ready", n.name+" is not ready", term.Printable(n.peerReport.Why),
 			"journalctl -u unibus-membership -n 50")
 	}
 	if n.peerReport != nil {
 		if s.Label = "up to date"; n.peerReport.MetaLeader {
-			s.State, s.Label = stateLeader, "leads"
+			s.State, s.Label = stateLeader, "leader"
 		}
 	}
 	return s, nil
@@ -291,14 +291,12 @@ func problemFromFault(node string, f bus.NodeFault, warn bool) problem {
 	}
 }
 
-var numberWords = []string{"No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine", "Ten", "Eleven", "Twelve"}
-
-// numberWord returns a number as a word that begins a sentence.
-func numberWord(n int) string {
-	if n < len(numberWords) {
-		return numberWords[n]
+// plural returns a count with its noun, such as "1 room" or "2 rooms".
+func plural(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
 	}
-	return fmt.Sprint(n)
+	return fmt.Sprintf("%d %s", n, noun)
 }
 
 // setSummary sets Summary and ShortSummary. reachable is the number of nodes that are not down.
@@ -316,23 +314,23 @@ func (p *clusterView) setSummary(reachable int) {
 	list := strings.Join(names, " and ")
 	switch {
 	case len(p.Nodes) == 0:
-		p.Summary = "The nodes are being asked."
+		p.Summary = "Loading…"
 	case len(bad) == 0 && len(p.Nodes) == 1:
-		p.Summary = p.Nodes[0].Name + " serves."
+		p.Summary = p.Nodes[0].Name + " is healthy."
 	case len(bad) == 0:
-		p.Summary = fmt.Sprintf("All %s nodes serve.", strings.ToLower(numberWord(len(p.Nodes))))
+		p.Summary = fmt.Sprintf("All %d nodes are healthy.", len(p.Nodes))
 	case reachable == 0:
 		p.Summary, p.ShortSummary = "No node answers.", "no answer"
 	case p.Down:
-		p.Summary, p.ShortSummary = "No quorum. Nothing can change.", "no quorum"
+		p.Summary, p.ShortSummary = "No quorum. The cluster fails closed.", "no quorum"
 	case len(bad) > 1 && slices.ContainsFunc(bad, func(s nodeStatus) bool { return s.serving }):
 		p.Summary, p.ShortSummary = list+" have problems.", fmt.Sprint(len(bad), " faulty")
 	case len(bad) > 1:
-		p.Summary, p.ShortSummary = list+" do not serve.", fmt.Sprint(len(bad), " down")
+		p.Summary, p.ShortSummary = list+" are out of service.", fmt.Sprint(len(bad), " down")
 	case bad[0].State == stateDown:
-		p.Summary, p.ShortSummary = list+" is down. Nobody is cut off.", list+" down"
+		p.Summary, p.ShortSummary = list+" is down. The cluster is still available.", list+" down"
 	default:
-		p.Summary, p.ShortSummary = list+" does not serve as it should.", list+" "+bad[0].Label
+		p.Summary, p.ShortSummary = list+" is degraded.", list+" "+bad[0].Label
 	}
 }
 
@@ -344,12 +342,12 @@ const maxStreamsShown = 12
 var streamDescriptions = map[string][2]string{
 	"KV_UNIBUS_users":     {"users, rooms and members"},
 	"KV_UNIBUS_room_keys": {"keys of encrypted rooms"}, "KV_UNIBUS_invites": {"invites"}, "KV_UNIBUS_handles": {"names of users"},
-	"KV_UNIBUS_nonces": {"requests of the last minutes", "requests are refused"},
-	"OBJ_UNIBUS_blobs": {"files", "uploads are refused"}, "UNIBUS_AUDIT": {"what happened", "the oldest entries go"},
-	"UNIBUS_ACCESS": {"whose access has changed", "the oldest entries go"},
+	"KV_UNIBUS_nonces": {"request nonces", "requests are refused"},
+	"OBJ_UNIBUS_blobs": {"files", "uploads are refused"}, "UNIBUS_AUDIT": {"audit log", "oldest entries are dropped"},
+	"UNIBUS_ACCESS": {"access changes", "oldest entries are dropped"},
 }
 
-var certificatePurposes = map[string]string{"server": "users", "api": "the API's callers", "route": "other nodes"}
+var certificatePurposes = map[string]string{"server": "users", "api": "API clients", "route": "other nodes"}
 
 // setMetrics sets the certificates, disks, streams and message rates. It skips nodes that
 // are down, because nothing is known about them.
@@ -378,7 +376,7 @@ func (p *clusterView) setMetrics(all []nodeReports, now time.Time) {
 		for _, s := range n.peerReport.Streams {
 			f := streamUsage{Contents: s.Stream, Leader: n.name, WhenFull: "changes are refused", NodeStream: s}
 			if room, is := strings.CutPrefix(s.Stream, bus.RoomStream("")); is {
-				f.Contents, f.WhenFull = "room "+room, "the oldest messages go"
+				f.Contents, f.WhenFull = "room "+room, "oldest messages are dropped"
 			} else if known, is := streamDescriptions[s.Stream]; is {
 				f.Contents, f.WhenFull = known[0], cmp.Or(known[1], f.WhenFull)
 			}
@@ -409,6 +407,6 @@ func (p *clusterView) setMetrics(all []nodeReports, now time.Time) {
 		}
 	}
 	if p.HealthyNote = "Nothing to do."; next != "" {
-		p.HealthyNote += fmt.Sprintf(" Next: a certificate of %s ends in %d days.", next, first)
+		p.HealthyNote += fmt.Sprintf(" Next: a certificate of %s expires in %d days.", next, first)
 	}
 }

@@ -52,27 +52,27 @@ func TestBuildClusterView(t *testing.T) {
 	}{
 		"well": {
 			health: []nodes.Health{healthy("n1"), healthy("n2"), healthy("n3")},
-			say:    "All three nodes serve.", is: "ok ok ok",
+			say:    "All 3 nodes are healthy.", is: "ok ok ok",
 		},
 		"a machine": {
 			health: []nodes.Health{healthy("n1"), dead("n2"), healthy("n3")},
-			say:    "n2 is down. Nobody is cut off.", is: "ok down ok", on: "n2", next: "sudo systemctl start unibus.target",
+			say:    "n2 is down. The cluster is still available.", is: "ok down ok", on: "n2", next: "sudo systemctl start unibus.target",
 		},
 		"a server": {health: []nodes.Health{
 			healthy("n1"), notReady("n2", "not connected to the own nats-server"),
 			healthy("n3"),
-		}, say: "n2 is down. Nobody is cut off.", is: "ok down ok", on: "n2", next: "sudo systemctl start unibus-nats"},
+		}, say: "n2 is down. The cluster is still available.", is: "ok down ok", on: "n2", next: "sudo systemctl start unibus-nats"},
 		"on this machine": {
 			health: []nodes.Health{healthy("n1"), dead("n2"), healthy("n3")}, local: true,
-			say: "n2 is down. Nobody is cut off.", is: "ok down ok", next: "make up",
+			say: "n2 is down. The cluster is still available.", is: "ok down ok", next: "make up",
 		},
 		"a disk": {health: []nodes.Health{
 			healthy("n1"), healthy("n2"),
 			notReady("n3", "this node has left service: its disk takes no writes"),
-		}, known: sickDisk, say: "n3 does not serve as it should.", is: "leads ok sick", on: "n3", next: "dmesg --level=err"},
+		}, known: sickDisk, say: "n3 is degraded.", is: "leads ok sick", on: "n3", next: "dmesg --level=err"},
 		"full in weeks": {
 			health: []nodes.Health{healthy("n1"), healthy("n2"), healthy("n3")}, known: fills,
-			say: "All three nodes serve.", is: "ok ok ok", next: "unibusctl room list",
+			say: "All 3 nodes are healthy.", is: "ok ok ok", next: "unibusctl room list",
 		},
 		"full disks": {
 			health: []nodes.Health{healthy("n1"), healthy("n2"), healthy("n3")}, known: allFull,
@@ -80,12 +80,12 @@ func TestBuildClusterView(t *testing.T) {
 		},
 		"no quorum": {
 			health: []nodes.Health{notReady("n1", "no lease: no quorum"), dead("n2"), dead("n3")},
-			say:    "No quorum. Nothing can change.", is: "sick down down", on: "n2 and n3",
+			say:    "No quorum. The cluster fails closed.", is: "sick down down", on: "n2 and n3",
 			next: "sudo systemctl start unibus.target", off: true,
 		},
 		"most are gone": {
 			health: []nodes.Health{healthy("n1"), dead("n2"), dead("n3")},
-			say:    "n2 and n3 do not serve.", is: "ok down down", on: "n2 and n3",
+			say:    "n2 and n3 are out of service.", is: "ok down down", on: "n2 and n3",
 			next: "sudo systemctl start unibus.target",
 		},
 		"nobody": {
@@ -101,7 +101,7 @@ func TestBuildClusterView(t *testing.T) {
 			known: &bus.Cluster{Nodes: []bus.ClusterNode{
 				{Node: "n1", Status: bus.NodeServes},
 				{Node: "n2", Status: bus.NodeSilent},
-			}}, say: "n2 is down. Nobody is cut off.", is: "ok down", on: "n2", next: "sudo systemctl start unibus.target",
+			}}, say: "n2 is down. The cluster is still available.", is: "ok down", on: "n2", next: "sudo systemctl start unibus.target",
 		},
 	} {
 		p := buildClusterView(c.health, c.known, time.Now(), c.local)

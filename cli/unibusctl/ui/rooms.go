@@ -157,7 +157,7 @@ func (t *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 	for {
 		wake := t.syncNeeded.changed()
 		if t.syncRooms(ctx) {
-			end(bus.E(bus.Unauthenticated, "the servers do not let you in any more").WithHint("ask an admin: unibusctl user show %s", t.server.API.Key()))
+			end(bus.E(bus.Unauthenticated, "the servers deny you access").WithHint("ask an admin: unibusctl user show %s", t.server.API.Key()))
 		}
 		select {
 		case <-wake:
@@ -356,11 +356,11 @@ func (t *roomManager) findRoom(id bus.RoomID) (*room, error) {
 		return nil, bus.E(bus.NotFound, "you are in no room %s", id)
 	}
 	if why := new(bus.Error); errors.As(t.backlogErrs[id], &why) {
-		e := bus.E(bus.Unavailable, "room %s cannot be heard yet: %w", id, why)
+		e := bus.E(bus.Unavailable, "room %s is not available yet: %w", id, why)
 		e.Hint = why.Hint
 		return nil, e
 	}
-	return nil, bus.E(bus.Unavailable, "room %s cannot be heard yet", id)
+	return nil, bus.E(bus.Unavailable, "room %s is not available yet", id)
 }
 
 // awaitRoom is like findRoom, but waits until a new room is subscribed, or ctx ends.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -79,8 +78,7 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 			out.Invites = append(out.Invites, i)
 		}
 	}
-	are := cmp.Or(map[int]string{0: "nobody is", 1: "one is"}[connected], strings.ToLower(numberWord(connected))+" are")
-	out.Headline = fmt.Sprintf("%s may use the bus, %s connected.", numberWord(active), are)
+	out.Headline = fmt.Sprintf("%s, %d connected", plural(active, "active user"), connected)
 	return out, nil
 }
 
@@ -159,9 +157,6 @@ func (s *server) loadOwnAccess(ctx context.Context) (any, error) {
 		}
 		slices.Sort(out.OtherMembers[g.Room])
 	}
-	out.Headline = fmt.Sprintf("You are in %s rooms.", strings.ToLower(numberWord(len(me.Rooms))))
-	if len(me.Rooms) == 1 {
-		out.Headline = "You are in one room."
-	}
+	out.Headline = "You are in " + plural(len(me.Rooms), "room") + "."
 	return out, nil
 }

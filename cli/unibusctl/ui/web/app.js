@@ -11,7 +11,7 @@ import * as notes from "./notes.js";
 import { watched } from "./said.js";
 
 const pages = { rooms, cluster, people, happened, search };
-const names = { rooms: "Rooms", cluster: "Cluster", people: "People", happened: "What happened", search: "Search" };
+const names = { rooms: "Rooms", cluster: "Cluster", people: "Users", happened: "Audit log", search: "Search" };
 const may = () => Object.keys(pages).filter(p => !pages[p].forbidden?.(top) && !pages[p].hidden);
 let top = { rooms: [], invited: [], dots: [], names: [] };
 
@@ -111,7 +111,7 @@ function heard(e) {
   if (e.is === "end") return ended(e.fault);
   if (e.is === "rest") {
     over = true;
-    return bar(el("b", {}, "This tab is paused: newer tabs are open."), el("button", { class: "btn", onclick: () => location.reload() }, "Go on here"));
+    return bar(el("b", {}, "This tab is paused: newer tabs are open."), el("button", { class: "btn", onclick: () => location.reload() }, "Resume here"));
   }
   if (e.is === "top" && e.data) {
     top = e.data;
@@ -138,25 +138,25 @@ const bar = (...what) => { still.replaceChildren(...what); document.body.prepend
 function beat() { last = Date.now(); if (!over) still.remove(); }
 function ended(fault) {
   over = true; forget(); notes.end();
-  bar(el("b", {}, fault ? "You are out." : "unibusctl ui has ended."), fault ? trouble(fault) : "What you see is from " + time(last) + ". Start it again:", fault ? "" : cmd("unibusctl ui"));
+  bar(el("b", {}, fault ? "Your access is revoked." : "unibusctl ui has ended."), fault ? trouble(fault) : "What you see is from " + time(last) + ". Start it again:", fault ? "" : cmd("unibusctl ui"));
 }
 setInterval(() => {
   tick();
   for (const t of $$("[data-heard]")) t.textContent = Date.now() - last < 2500 ? "just now" : Math.round((Date.now() - last) / 1000) + " s ago";
-  if (!over && Date.now() - last > 5000 && sessionStorage.session) bar(el("b", {}, "This page stands still since " + time(last) + "."), "Its unibusctl does not answer.");
+  if (!over && Date.now() - last > 5000 && sessionStorage.session) bar(el("b", {}, "No updates since " + time(last) + "."), "Its unibusctl does not answer.");
 }, 1000);
 
 // -- The frame --
 
-const links = { disconnected: "Offline", refused: "Not let in", suspended: "Suspended" };
+const links = { disconnected: "Offline", refused: "Access denied", suspended: "Suspended" };
 function frame() {
   const at = place()[0], unread = top.rooms.reduce((n, r) => n + r.unread, 0);
   put(el("nav", { id: "nav", "aria-label": "Pages" }, may().map(p => el("a", { href: "#/" + p, "aria-current": p === at && "page" },
     names[p], p === "rooms" && unread > 0 && el("span", { class: "count", "aria-label": unread + " unread" }, unread > 99999 ? "99,999+" : unread)))));
   const bad = top.dots.some(d => d === "down") || top.off;
   put(el("a", { id: "glance", class: "glance", href: "#/cluster", data: top.short ? { is: bad ? "down" : "sick" } : {} },
-    dots(top.dots, top.off), top.short ? el("b", {}, top.short) : el("span", { class: "sr" }, "All nodes serve")));
-  put(el("span", { id: "me", class: "me" }, el("bdi", {}, top.me), top.admin && el("small", {}, " admin"),
+    dots(top.dots, top.off), top.short ? el("b", {}, top.short) : el("span", { class: "sr" }, "All nodes are healthy")));
+  put(el("span", { id: "me", class: "me" }, el("bdi", {}, top.me), top.admin && top.me !== "admin" && el("small", {}, " (admin)"),
     links[top.link] && [" ", el("span", { class: "plate warn" }, links[top.link])]));
   // the title and icon of the tab show the state too, for a person who looks at
   // another tab
@@ -204,7 +204,7 @@ document.addEventListener("click", e => { const b = e.target.closest("[data-copy
 
 // -- Jump: find a room, person or page by a few letters --
 
-const find = el("input", { type: "search", placeholder: "Room, person, page, or words to search", "aria-label": "Jump to", autocomplete: "off" });
+const find = el("input", { type: "search", placeholder: "Room, user, page, or words to search", "aria-label": "Jump to", autocomplete: "off" });
 const found = el("ul"), jump = el("dialog", {}, find, found);
 function list() {
   const places = [...top.rooms.map(r => [r.room, "room", "#/rooms/" + r.room]), ...may().flatMap(p => pages[p].places?.() ?? []), ...may().map(p => [names[p], "page", "#/" + p])];
@@ -216,9 +216,9 @@ find.oninput = list;
 
 // -- Keys, which people who use speech input can switch off --
 
-const keys = { "1 2 3 4": "the pages", "/": "jump to a room, person or page, or search", "j k": "next, previous row", "w": "write", "c": "copy the command that mends it", "Esc": "leave a field or box", "?": "this list" };
+const keys = { "1 2 3 4": "the pages", "/": "jump to a room, user or page, or search", "j k": "next, previous row", "w": "write", "c": "copy the suggested command", "Esc": "leave a field or box", "?": "this list" };
 const off = el("input", { type: "checkbox", onchange: () => act("keys", { keys: off.checked ? "off" : "on" }) });
-const help = el("dialog", {}, el("h2", {}, "Keys"), el("dl", {}, Object.entries(keys).map(([k, what]) => el("div", {}, el("dt", {}, what), el("dd", {}, el("kbd", {}, k))))), el("label", {}, off, " Single keys off"));
+const help = el("dialog", {}, el("h2", {}, "Keyboard shortcuts"), el("dl", {}, Object.entries(keys).map(([k, what]) => el("div", {}, el("dt", {}, what), el("dd", {}, el("kbd", {}, k))))), el("label", {}, off, " Disable single-key shortcuts"));
 
 function step(by) {
   const rows = $$("[data-row]").filter(r => r.checkVisibility()), i = rows.indexOf(document.activeElement);
@@ -243,7 +243,7 @@ document.addEventListener("keydown", e => {
 });
 
 document.body.append(say, jump, help);
-$("#me").before(el("a", { id: "to-search", href: "#/search" }, "Search"), el("button", { class: "btn add wide", onclick: () => help.showModal() }, "Keys ", el("kbd", {}, "?")));
+$("#me").before(el("a", { id: "to-search", href: "#/search" }, "Search"), el("button", { class: "btn add wide", onclick: () => help.showModal() }, "Shortcuts ", el("kbd", {}, "?")));
 const linked = link.test(location.hash);
 await enter().catch(() => {});
 if (!linked) await join();

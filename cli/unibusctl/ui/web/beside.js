@@ -4,10 +4,10 @@ import { act } from "./call.js";
 import { here } from "./here.js";
 import { get } from "./write.js";
 
-const does = { reader: "reads", writer: "writes", owner: "owner" };
+const does = { reader: "reader", writer: "writer", owner: "owner" };
 const right = m => el("small", {}, does[m.role], m.expires_at && ` until ${when(m.expires_at)}`,
   m.user_status === "suspended" ? ", suspended" : m.user_expired && ", expired",
-  m.key_given && Date.now() - new Date(m.key_given.at) < 6048e5 && el("b", { class: "given" }, ` ${m.key_given.by_handle || (m.key_given.by === "sso" ? "a sign-in with their company account" : "an operator")} has given them another key, ${when(m.key_given.at)}: ask them`));
+  m.key_given && Date.now() - new Date(m.key_given.at) < 6048e5 && el("b", { class: "given" }, ` ${m.key_given.by_handle || (m.key_given.by === "sso" ? "single sign-on" : "an operator")} replaced their key, ${when(m.key_given.at)}: ask them`));
 
 // A hook that has expired is missed where its messages would be.
 const expired = h => h.expires_at && new Date(h.expires_at) < Date.now();
@@ -17,29 +17,29 @@ export function beside() {
   const { about, room, top } = here;
   const owns = about.members.some(m => m.nkey === top.nkey && m.role === "owner"), may = owns || top.admin;
   put(el("aside", { id: "about", class: "side", "aria-label": "About " + room },
-    el("h2", {}, "In this room"),
+    el("h2", {}, "Members"),
     el("ul", {}, about.members.map(m => el("li", {}, (may || m.nkey === top.nkey) ?
       el("button", { id: "in-" + m.nkey, class: "btn add", onclick: () => member(m, may) }, el("bdi", {}, m.handle), right(m)) : el("span", {}, el("bdi", {}, m.handle), right(m))))),
-    may && el("button", { id: "add", class: "btn add", onclick: add }, "Add somebody"),
-    about.encrypted && [el("h2", {}, "Do all members have the same key?"), about.say ? el("p", {}, sentence(about.say)) : about.keyed ?
-      el("p", {}, "Compare this number by voice: ", el("b", { class: "num" }, about.number)) : el("p", {}, "You wait for its key. The first owner who is online makes it."),
+    may && el("button", { id: "add", class: "btn add", onclick: add }, "Add a member"),
+    about.encrypted && [el("h2", {}, "Room fingerprint"), about.say ? el("p", {}, sentence(about.say)) : about.keyed ?
+      el("p", {}, "Compare it with other members by voice: ", el("b", { class: "num" }, about.number)) : el("p", {}, "You wait for its key. The first owner who is online makes it."),
     about.appointed?.length > 0 && el("div", { class: "fault", role: "alert" }, about.appointed.map(a => el("p", {}, el("bdi", {}, a.admin), " has appointed ", el("bdi", {}, a.owner), ` as an owner, ${when(a.at)}. They read all messages since.`)),
       el("p", {}, "Ask them why. If it is right:"), cmd(about.verify))],
-    about.durable && !about.encrypted && (may || about.hooks.length > 0) && [el("h2", {}, "Hooks"),
+    about.durable && !about.encrypted && (may || about.hooks.length > 0) && [el("h2", {}, "Webhooks"),
       el("ul", {}, about.hooks.map(h => el("li", {}, may ? el("button", { id: "hook-" + h.name, class: "btn add", onclick: () => hook(h) }, h.name, reads(h), expired(h) && el("small", {}, el("b", {}, "expired"))) : el("span", {}, h.name, reads(h), expired(h) && el("small", {}, el("b", {}, "expired")))))),
-      may && el("button", { id: "new-hook", class: "btn add", onclick: () => hook() }, "Add a hook")],
+      may && el("button", { id: "new-hook", class: "btn add", onclick: () => hook() }, "Add a webhook")],
     el("h2", {}, "Files"),
     about.files.length ? el("ul", {}, about.files.map(f => el("li", {}, el("button", { id: "file-" + f.name, class: "btn add", onclick: e => get(e.currentTarget, f.name) }, el("bdi", {}, f.name), el("small", {}, size(f.size)))))) : el("p", { class: "soft" }, "None yet")));
 }
 
-const reads = h => h.reads && el("small", {}, h.stopped ? " reads no more: whoever has seen its secret has left" : " reads this room");
+const reads = h => h.reads && el("small", {}, h.stopped ? " read token, stopped: a user who knew its secret has left" : " read token");
 
 // hook creates a hook, or changes h if it is given. The secret is shown once.
 function hook(h) {
   const { room } = here;
   const what = choice("what", { renew: "make a new secret", unhook: "revoke the hook" }, "renew");
   ask({
-    title: h ? `${h.name}, a hook of ${room}` : "Add a hook to " + room, yes: h ? "Change" : "Add",
+    title: h ? `${h.name}, a hook of ${room}` : "Add a webhook to " + room, yes: h ? "Change" : "Add",
     text: h ? "If you make a new secret, the old one works for another hour. If you revoke the hook, it stops at once." : "A program gets an address to send messages to, and can do nothing else.",
     fields: [h ? field("Change", what) : field("Name", el("input", { name: "name", required: true, autocomplete: "off" }))],
     act: async (form, out) => {
@@ -55,17 +55,17 @@ function hook(h) {
 
 // ends asks when a role ends, in hours from now. For a role that has an end already, the
 // default is "", which keeps that end.
-const ends = at => field("Ends", choice("for", { 0: "never", 8: "in 8 hours", 24: "in 24 hours", ...(at && { "": when(at) + ", as now" }) }, at ? "" : "0"));
+const ends = at => field("Expires", choice("for", { 0: "never", 8: "in 8 hours", 24: "in 24 hours", ...(at && { "": when(at) + ", as now" }) }, at ? "" : "0"));
 
 function add() {
   const { room, top } = here;
   const user = suggest(el("input", { name: "user", required: true, autocomplete: "off" }), act("people").catch(() => []));
   ask({
-    title: "Add somebody to " + room, yes: "Add", text: !top.admin && "They are asked first.",
-    fields: [field("Name", user), field("They may", choice("role", { reader: "read", writer: "read and write", owner: "all, as an owner" }, "writer")), ends()],
+    title: "Add a member to " + room, yes: "Add", text: !top.admin && "They get an invitation first.",
+    fields: [field("Name", user), field("Role", choice("role", { reader: "reader", writer: "writer", owner: "owner" }, "writer")), ends()],
     act: async (form, out) => {
       const change = await act("add", { room, user: form.elements.user.value.trim(), role: form.elements.role.value, for: +form.elements.for.value });
-      if (change.invited) { out.replaceChildren(el("p", {}, "They are asked, and are in the room once they accept.")); return true; }
+      if (change.invited) { out.replaceChildren(el("p", {}, "They are invited, and become a member once they accept.")); return true; }
     },
   });
 }
@@ -74,9 +74,9 @@ function member(m, may) {
   const { room, top } = here;
   const self = m.nkey === top.nkey;
   if (self) return ask({ title: `Leave ${room}?`, text: "Only an owner or an admin can bring you back.", yes: "Leave", keep: "Stay", bad: true, act: async () => { await act("remove", { room, user: m.nkey }); location.hash = "#/rooms"; } });
-  const how = choice("role", { reader: "read", writer: "read and write", owner: "all, as an owner", "": "nothing: take them out" }, m.role);
+  const how = choice("role", { reader: "reader", writer: "writer", owner: "owner", "": "none: remove from the room" }, m.role);
   ask({
-    title: `${m.handle} in ${room}`, yes: "Change", fields: [field("May", how), ends(m.expires_at)],
+    title: `${m.handle} in ${room}`, yes: "Change", fields: [field("Role", how), ends(m.expires_at)],
     act: async (form, out) => {
       const hours = form.elements.for.value, ranks = Object.keys(does);
       // only a role above the permanent one can have an end

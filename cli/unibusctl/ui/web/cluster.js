@@ -14,7 +14,7 @@ export function heard(e, top) {
   e.is === "on" ? clients = e.data : seen = e.data;
   if (!seen) return;
   const p = seen;
-  put(el("div", { id: "verdict", role: "status" }, el("header", { class: "verdict" }, el("h1", {}, p.say), el("p", { class: "soft" }, "Asked ", el("time", { data: { heard: "" } }, "just now")))));
+  put(el("div", { id: "verdict", role: "status" }, el("header", { class: "verdict" }, el("h1", {}, p.say), el("p", { class: "soft" }, "Updated ", el("time", { data: { heard: "" } }, "just now")))));
   bus(p, top);
   figures(p, top);
 }
@@ -23,7 +23,7 @@ function bus(p, top) {
   const stations = p.stations.map(s => {
     const on = s.is === "down" ? [] : clients[s.name] ?? [], moved = on.filter(c => c.moved).length;
     return el("div", { class: "node", id: "node-" + s.name, data: { is: s.is } }, el("b", { class: "disc" }, s.name),
-      el("p", { class: "is" }, el("b", {}, s.word), s.since ? past(s.since) : el("small", {}, on.length ? `${on.length} connected${moved ? `, ${moved} came over` : ""}` : s.more || " ")),
+      el("p", { class: "is" }, el("b", {}, s.word), s.since ? past(s.since) : el("small", {}, on.length ? `${on.length} connected${moved ? `, ${moved} failed over` : ""}` : s.more || " ")),
       el("ul", { class: "on" }, on.slice(0, 12).map(c => el("li", { class: c.moved ? "moved" : "" }, el("bdi", {}, c.name))), on.length > 12 && el("li", {}, `${on.length - 12} more`)));
   });
   const bad = p.wrong.filter(w => !w.warn), warn = p.wrong.filter(w => w.warn);
@@ -42,16 +42,16 @@ function figures(p, top) {
     el("p", {}, p.saved.old && el("span", { class: "plate warn" }, "old"), ` The newest was made ${when(p.saved.at)}: ${p.saved.say}.`) :
     [el("p", {}, el("span", { class: "plate warn" }, "none"), " No backup is on record. On a node:"), cmd("systemctl list-timers unibus-backup")]));
   if (p.rate.length > 1) parts.push(rate(p.rate));
-  else if (top.admin && !p.off) parts.push(el("section", { class: "part" }, el("h2", {}, "Messages a second"), el("p", { class: "soft" }, "The servers have just begun to count.")));
+  else if (top.admin && !p.off) parts.push(el("section", { class: "part" }, el("h2", {}, "Messages per second"), el("p", { class: "soft" }, "The servers have just begun to count.")));
   if (p.ends.length && top.admin) parts.push(el("section", { class: "part" }, el("h2", {}, "Certificates ", el("small", {}, "days left")),
-    el("table", { class: "num" }, el("thead", {}, el("tr", {}, el("th", {}, "Shown to"), names.map(n => el("th", {}, n)))),
+    el("table", { class: "num" }, el("thead", {}, el("tr", {}, el("th", {}, "Presented to"), names.map(n => el("th", {}, n)))),
       el("tbody", {}, p.ends.map(c => el("tr", {}, el("th", {}, c.for), names.map(n => el("td", {}, c.days[n] === undefined ? "?" : c.days[n] < 30 ? el("span", { class: "plate warn" }, c.days[n]) : c.days[n]))))))));
   const place = led => { const e = dots(names.map(n => n === led ? "leads" : "ok"), true); e.setAttribute("aria-label", led); e.setAttribute("role", "img"); return e; };
-  if (p.streams.length) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "How full ", el("small", {}, "the full dot leads")),
-    el("table", { class: "stores" }, el("thead", {}, el("tr", {}, el("th", {}, "Holds"), el("th", {}, "Led by"), el("th", {}, "Full"), el("th", {}, "Size"), el("th", { class: "wide" }, "When full"))),
+  if (p.streams.length) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Streams ", el("small", {}, "the filled dot is the leader")),
+    el("table", { class: "stores" }, el("thead", {}, el("tr", {}, el("th", {}, "Contents"), el("th", {}, "Leader"), el("th", {}, "Usage"), el("th", {}, "Size"), el("th", { class: "wide" }, "When full"))),
       el("tbody", {}, p.streams.map(s => el("tr", {}, el("th", {}, s.holds), el("td", {}, place(s.led)), el("td", {}, gauge(s.bytes, s.max_bytes)), el("td", {}, `${size(s.bytes)} of ${size(s.max_bytes)}`), el("td", { class: "wide soft" }, s.then)))))));
   if (p.disks.length) parts.push(el("section", { class: "part wide-part" }, el("h2", {}, "Disks"),
-    el("table", { class: "stores" }, el("thead", {}, el("tr", {}, el("th", {}, "Node"), el("th", {}, "Streams hold"), el("th", { class: "wide" }, "They may grow to"), el("th", {}, "Disk has left"))),
+    el("table", { class: "stores" }, el("thead", {}, el("tr", {}, el("th", {}, "Node"), el("th", {}, "Used"), el("th", { class: "wide" }, "Reserved"), el("th", {}, "Free"))),
       el("tbody", {}, p.disks.map(d => el("tr", {}, el("th", {}, d.node), el("td", {}, `${size(d.used)} of ${size(d.limit)}`), el("td", { class: "wide" }, size(d.reserved)), el("td", {}, size(d.free))))))));
   put(el("div", { id: "figures", class: "figures" }, parts));
 }
@@ -67,8 +67,8 @@ function rate(all) {
   const most = Math.max(...all, 0.1), x = i => Math.round(600 * i / (all.length - 1)), y = v => Math.round(96 - 88 * v / most);
   const line = all.map((v, i) => `${i ? "L" : "M"}${x(i)} ${y(v)}`).join("");
   const text = `now ${digits(all[all.length - 1])}, at most ${digits(most)}`, begin = Date.now() - all.length * 6e4;
-  return el("section", { class: "part" }, el("h2", {}, "Messages a second ", el("small", {}, text)),
-    svg("svg", { class: "rate", viewBox: "0 0 600 100", preserveAspectRatio: "none", role: "img", "aria-label": "Messages a second: " + text },
+  return el("section", { class: "part" }, el("h2", {}, "Messages per second ", el("small", {}, text)),
+    svg("svg", { class: "rate", viewBox: "0 0 600 100", preserveAspectRatio: "none", role: "img", "aria-label": "Messages per second: " + text },
       svg("path", { class: "area", d: line + "V100H0Z" }), svg("path", { d: line })),
     el("p", { class: "axis soft" }, el("span", {}, ago(begin) + " ago"), el("span", {}, "now")));
 }

@@ -36,34 +36,34 @@ export function fold(yes) { if (yes !== hidden) { hidden = yes; draw(); } }
 
 function draw() {
   const n = count(), waiting = groups.reduce((n, g) => n + g.waiting, 0);
-  const says = plural(n, "alert") + (n === 1 ? " fires. " : " fire. ") + (waiting === 0 ? "Somebody has " + (n === 1 ? "it." : "each.") : waiting === n ? "Nobody has " + (n === 1 ? "it." : "them.") : `${waiting} need${waiting === 1 ? "s" : ""} somebody.`);
+  const says = plural(n, "alert") + " firing, " + (waiting === 0 ? "acknowledged" : waiting === n ? "unacknowledged" : `${waiting} unacknowledged`);
   const rows = all ? groups : groups.slice(0, mostRows);
-  put(el("section", { id: "fires", class: "fires " + worst(), hidden: !groups.length, "aria-label": "What fires now" },
+  put(el("section", { id: "fires", class: "fires " + worst(), hidden: !groups.length, "aria-label": "Firing alerts" },
     el("header", {}, el("h2", {}, el("span", { role: "status" }, says)), !known && el("small", {}, "Some rooms are still being read."),
       el("button", { id: "fold", class: "btn add", "aria-expanded": String(!hidden), onclick: () => { hidden = !hidden; draw(); } }, hidden ? "Show" : "Hide")),
     !hidden && el("ul", {}, rows.map(row)),
     !hidden && rows.length < groups.length && el("button", { id: "fires-all", class: "btn add", onclick: () => { all = true; draw(); } }, `Show ${groups.length - rows.length} more`)));
 }
 
-const has = g => g.waiting === 0 ? g.by.join(", ") + (g.by.length === 1 ? " has " : " have ") + (g.n === 1 ? "it" : "them") : g.by ? `${g.by.join(", ")} ${g.by.length === 1 ? "has" : "have"} ${g.n - g.waiting}` : "Nobody has " + (g.n === 1 ? "it" : "them");
+const has = g => g.waiting === 0 ? "Acknowledged by " + g.by.join(", ") : g.by ? `${g.n - g.waiting} acknowledged by ${g.by.join(", ")}` : "Unacknowledged";
 
 function row(g) {
   const id = nameOf(g), open = opened.has(id);
   return el("li", {}, el("span", { class: looks[g.rank] }, plates[g.rank]),
     el("button", { id: "group-" + id, class: "what", "aria-expanded": String(open), onclick: () => { open ? opened.delete(id) : opened.add(id); draw(); } },
       el("b", {}, el("bdi", {}, g.says)), " ", el("small", {}, g.n > 1 && el("b", {}, g.n + " times "), g.says !== g.name && [el("bdi", {}, g.name), " "], "in " + g.room)),
-    el("span", { class: "since" }, el("time", { dateTime: g.since }, "since " + when(g.since)), el("span", { class: "soft wide" }, ", heard ", past(g.heard), " ago")),
+    el("span", { class: "since" }, el("time", { dateTime: g.since }, "since " + when(g.since)), el("span", { class: "soft wide" }, ", last seen ", past(g.heard), " ago")),
     el("span", { class: "has" + (g.waiting ? "" : " soft") }, has(g)),
-    g.take && el("button", { id: "take-" + id, class: "btn", onclick: e => e.detail > 1 || take(e.target, g) }, "I have " + (g.n === 1 ? "it" : "them")),
+    g.take && el("button", { id: "take-" + id, class: "btn", onclick: e => e.detail > 1 || take(e.target, g) }, "Acknowledge"),
     failed.has(id) && trouble(failed.get(id)),
-    open && el("div", { class: "more-about" }, el("p", {}, "Last heard of ", past(g.heard), " ago. ", el("a", { href: `#/rooms/${g.room}/${g.seq}` }, "See it in " + g.room)), details(g)));
+    open && el("div", { class: "more-about" }, el("p", {}, "Last seen ", past(g.heard), " ago. ", el("a", { href: `#/rooms/${g.room}/${g.seq}` }, "See it in " + g.room)), details(g)));
 }
 
 // details lists the links of a group, and in what its alerts differ.
 function details(g) {
   return [g.links && el("p", { class: "links" }, g.links.map(l => [anchor(l), " "])),
     g.shared && el("p", { class: "soft labels" }, g.shared),
-    g.alarms.some(a => a.own || a.by) && el("ul", { class: "labels" }, g.alarms.map(a => el("li", {}, el("bdi", {}, a.own || a.says), a.by && el("small", {}, ` ${a.by} has it`)))),
+    g.alarms.some(a => a.own || a.by) && el("ul", { class: "labels" }, g.alarms.map(a => el("li", {}, el("bdi", {}, a.own || a.says), a.by && el("small", {}, ` acknowledged by ${a.by}`)))),
     g.alarms.length < g.n && el("p", { class: "soft" }, `and ${g.n - g.alarms.length} more`)];
 }
 
@@ -91,6 +91,6 @@ function still(box) {
   box.classList.toggle("bad", now && g.rank === 0);
   box.classList.toggle("warn", now && g.rank === 1);
   head.className = now ? looks[g.rank] : "plate";
-  head.textContent = g.over ? "Resolved" : now ? "Firing" : "It was firing";
+  head.textContent = g.over ? "Resolved" : now ? "Firing" : "Was firing";
   return box;
 }

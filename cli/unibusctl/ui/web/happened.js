@@ -5,7 +5,7 @@ import { act } from "./call.js";
 // Owners see what was changed in their rooms.
 export const forbidden = top => !top.admin && !top.rooms.some(r => r.role === "owner");
 
-const kinds = { all: "All", no: "Refused", change: "Changes", connect: "Connections" };
+const kinds = { all: "All", no: "Denied", change: "Changes", connect: "Connections" };
 let kind = "all", data, at = ["24", "", ""];
 let chosen; // what the form says
 
@@ -14,18 +14,18 @@ export function show(main, about) {
   at[0] ||= "24";
   if (!main.classList.contains("past")) {
     main.className = "page past";
-    main.replaceChildren(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, "Reading what is on record.")), filter(), el("section", { id: "story", class: "story" }));
+    main.replaceChildren(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, "Loading the audit log…")), filter(), el("section", { id: "story", class: "story" }));
   } else if (chosen !== at.join("/")) $("#filter").replaceWith(filter()); // after Back
 }
 
 export function heard(e, top) {
   if (e.is !== "happened") return;
   if (!e.data) {
-    put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, "The record cannot be read now.")));
+    put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, "The audit log is not available.")));
     return put(el("section", { id: "story", class: "story" }, trouble(e.fault)));
   }
   data = e.data;
-  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, data.say), el("p", { class: "soft" }, "Since " + when(data.since) + (Date.now() - new Date(data.until) > 6e4 ? " until " + when(data.until) : "") + " ", top.admin && el("button", { id: "verify", class: "btn add", onclick: verify }, "Verify the audit"))));
+  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, data.say), el("p", { class: "soft" }, "Since " + when(data.since) + (Date.now() - new Date(data.until) > 6e4 ? " until " + when(data.until) : "") + " ", top.admin && el("button", { id: "verify", class: "btn add", onclick: verify }, "Verify the audit log"))));
   story();
 }
 
@@ -47,19 +47,19 @@ function filter() {
       kind = k;
       for (const b of form.querySelectorAll("[aria-pressed]")) b.setAttribute("aria-pressed", String(b.id === "kind-" + k));
       story();
-    } }, text)), field("Person", who), field("Room", room), field("Since", since), field("From", first), field("To", last));
+    } }, text)), field("User", who), field("Room", room), field("Since", since), field("From", first), field("To", last));
   return form;
 }
 
 async function verify(e) {
   const b = e.target;
-  b.disabled = true; b.textContent = "A node checks it.";
+  b.disabled = true; b.textContent = "Verifying…";
   try {
     const r = await act("verify");
-    ask({ title: r.ok ? "The record is whole." : "The record is not whole.", yes: "Close", text: r.ok ? `${r.entries} entries in ${r.blocks} blocks fit together. The node that answered says so; this machine checks it by itself with:` : r.findings[0]?.problem,
+    ask({ title: r.ok ? "The audit log is intact." : "The audit log failed verification.", yes: "Close", text: r.ok ? `${r.entries} entries in ${r.blocks} blocks fit together. The node that answered says so; this machine checks it by itself with:` : r.findings[0]?.problem,
       fields: [cmd("unibusctl --direct audit verify")], act: async () => {} });
   } catch (fault) { b.after(trouble(fault)); }
-  b.disabled = false; b.textContent = "Verify the audit";
+  b.disabled = false; b.textContent = "Verify the audit log";
 }
 
 function story() {
@@ -73,7 +73,7 @@ function story() {
     if (dayOf(e.at) !== last) { last = dayOf(e.at); parts.push(el("h2", {}, day(e.at)), list = el("ol")); }
     list.append(event(e, opened));
   }
-  if (!shown.length) parts.push(el("p", { class: "soft none" }, kind === "no" ? "Nobody was refused." : "Nothing is on record for that."));
+  if (!shown.length) parts.push(el("p", { class: "soft none" }, kind === "no" ? "Nothing was denied." : "No events match."));
   if (data.cut) parts.push(el("p", { class: "soft none" }, "There is more: name a person or a room, or ask unibusctl audit list."));
   put(el("section", { id: "story", class: "story" }, night(shown), parts));
 }

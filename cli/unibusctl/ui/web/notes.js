@@ -57,18 +57,18 @@ const permit = () => { sound ??= new AudioContext(); return window.Notification?
 // to call, and be silent.
 export function allow(top) {
   const asks = may?.state === "prompt" && top.rooms.some(r => r.calls);
-  return el("aside", { id: "allow", "aria-label": "Calls", hidden: !asks }, asks && ["Your rooms cannot call you yet: the browser asks at each start.",
-    el("button", { class: "btn add", onclick: permit }, "Allow calls")]);
+  return el("aside", { id: "allow", "aria-label": "Notifications", hidden: !asks }, asks && ["Notifications need the browser's permission at each start.",
+    el("button", { class: "btn add", onclick: permit }, "Allow notifications")]);
 }
 
 // bell is the switch of a room.
 export function bell(r) {
   const refused = window.Notification?.permission === "denied";
-  return el("button", { id: "bell", class: "btn add", "aria-pressed": String(!!r.calls), title: "A notification and a sound for new alerts, and for messages that name you", onclick: async e => {
+  return el("button", { id: "bell", class: "btn add", "aria-pressed": String(!!r.calls), title: "A notification and a sound for new alerts, and for mentions of you", onclick: async e => {
     const box = e.target.parentNode;
     try {
       if (!r.calls) await permit();
       await act("calls", { room: r.room, on: !r.calls });
     } catch (fault) { box.append(trouble(fault)); }
-  } }, !r.calls ? "Call me" : refused ? "Calls you by sound only" : "Calls you");
+  } }, !r.calls ? "Notify me" : refused ? "Sound only" : "Notifications on");
 }

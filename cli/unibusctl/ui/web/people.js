@@ -6,13 +6,13 @@ import { act } from "./call.js";
 let top, all, one = "", detail;
 let proof; // the last change: what was done to whom, and its result
 
-export const places = () => (all?.users ?? []).map(u => [u.handle, "person", "#/people/" + u.handle]);
+export const places = () => (all?.users ?? []).map(u => [u.handle, "user", "#/people/" + u.handle]);
 
 export function show(main, who, head) {
   top = head;
   if (!main.classList.contains("people")) {
     main.className = "page people";
-    main.replaceChildren(el("header", { id: "verdict", class: "verdict" }), el("section", { id: "users", class: "part" }, el("p", { class: "soft" }, "The nodes are being asked.")), el("aside", { id: "person", class: "person", hidden: true }));
+    main.replaceChildren(el("header", { id: "verdict", class: "verdict" }), el("section", { id: "users", class: "part" }, el("p", { class: "soft" }, "Loading…")), el("aside", { id: "person", class: "person", hidden: true }));
   }
   if (who !== one) { one = who; detail = undefined; if (proof?.who !== who) proof = undefined; }
   if (all) users();
@@ -42,26 +42,26 @@ const called = u => { const [room, hook] = u.hook?.split("/") ?? []; return hook
 const first = (a, b) => new Date(a.since) - new Date(b.since);
 const where = on => [...new Set(on.map(c => c.server))].join(" and ") + ", since " + when([...on].sort(first)[0].since);
 const over = u => u.expires_at && new Date(u.expires_at) < Date.now();
-const ends = u => u.status !== "active" ? el("span", { class: "plate" }, u.status) : !u.expires_at ? "" : el("span", { class: over(u) ? "plate warn" : "" }, (over(u) ? "ended " : "") + when(u.expires_at));
+const ends = u => u.status !== "active" ? el("span", { class: "plate" }, u.status) : !u.expires_at ? "" : el("span", { class: over(u) ? "plate warn" : "" }, (over(u) ? "expired " : "") + when(u.expires_at));
 
 // vouched says from which groups of the company somebody has their rooms.
-const vouched = a => (a.groups.join(", ") || "no group that opens rooms") + (a.lacks_at && a.groups.length ? "; the provider does not say any more" : "");
+const vouched = a => (a.groups.join(", ") || "no group that opens rooms") + (a.lacks_at && a.groups.length ? "; no longer reported by the provider" : "");
 
 let sought = ""; // a part of the names that are listed
 const manyUsers = 12;
 
 function users() {
   const listed = all.users.filter(u => (u.handle + " " + (u.hook ?? "")).toLowerCase().includes(sought.trim().toLowerCase()));
-  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, all.say), el("button", { id: "invite", class: "btn main", onclick: invite }, "Invite somebody")));
+  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, all.say), el("button", { id: "invite", class: "btn main", onclick: invite }, "Invite a user")));
   put(el("section", { id: "users", class: "part" },
-    all.users.length > manyUsers && el("input", { id: "seek", type: "search", placeholder: "Find somebody", "aria-label": "Find somebody", autocomplete: "off", value: sought, oninput: e => { sought = e.target.value; users(); } }),
-    el("table", {}, el("thead", {}, el("tr", {}, el("th", {}, "Name"), el("th", { class: "wide" }, "May"), el("th", {}, "Connected"), el("th", {}, "Ends"))),
+    all.users.length > manyUsers && el("input", { id: "seek", type: "search", placeholder: "Find a user", "aria-label": "Find a user", autocomplete: "off", value: sought, oninput: e => { sought = e.target.value; users(); } }),
+    el("table", {}, el("thead", {}, el("tr", {}, el("th", {}, "Name"), el("th", { class: "wide" }, "Role"), el("th", {}, "Connected"), el("th", {}, "Expires"))),
       el("tbody", {}, listed.map(u => el("tr", {}, el("td", {}, el("a", { href: "#/people/" + u.handle, "aria-current": u.handle === one && "true", data: { row: "" } }, called(u))),
-        el("td", { class: "wide" }, u.role), el("td", {}, u.on?.length ? where(u.on) : el("span", { class: "soft" }, u.hook ? "by HTTP" : "no")), el("td", {}, ends(u), u.account && el("small", {}, " by account: ", el("bdi", {}, vouched(u.account)))))))),
+        el("td", { class: "wide" }, u.role), el("td", {}, u.on?.length ? where(u.on) : el("span", { class: "soft" }, u.hook ? "by HTTP" : "no")), el("td", {}, ends(u), u.account && el("small", {}, " SSO groups: ", el("bdi", {}, vouched(u.account)))))))),
     all.missing.length > 0 && el("p", { class: "soft" }, `${all.missing.join(" and ")} did not answer: who is connected there is not known.`),
     el("h2", {}, "Invites"),
-    all.invites.length ? el("table", {}, el("tbody", {}, all.invites.map(i => el("tr", {}, el("td", {}, el("bdi", {}, i.handle || "whoever has it"), el("small", {}, i.rooms.length ? " into " + i.rooms.map(r => r.room).join(", ") : "")),
-      el("td", { class: "soft" }, "not used yet, good until " + when(i.expires_at)), el("td", {}, el("button", { id: "withdraw-" + i.id, class: "btn add", onclick: e => withdraw(e.target, i.id) }, "Withdraw")))))) :
+    all.invites.length ? el("table", {}, el("tbody", {}, all.invites.map(i => el("tr", {}, el("td", {}, el("bdi", {}, i.handle || "any name"), el("small", {}, i.rooms.length ? " into " + i.rooms.map(r => r.room).join(", ") : "")),
+      el("td", { class: "soft" }, "not used yet, valid until " + when(i.expires_at)), el("td", {}, el("button", { id: "withdraw-" + i.id, class: "btn add", onclick: e => withdraw(e.target, i.id) }, "Withdraw")))))) :
       el("p", { class: "soft" }, "None is open.")));
 }
 
@@ -75,14 +75,14 @@ function invite() {
   const boxes = rooms.map(r => el("label", {}, el("input", { type: "checkbox", name: "rooms", value: r.room }), " " + r.room));
   const seek = rooms.length > 12 && el("input", { type: "search", placeholder: "Find a room", "aria-label": "Find a room", oninput: () => { for (const b of boxes) b.hidden = !b.textContent.includes(seek.value.trim().toLowerCase()) && !$("input", b).checked; } });
   ask({
-    title: "Invite somebody", yes: "Make the invite", text: "You get a line to send them. It is good once, for a day.",
-    fields: [field("Name, if you choose it", el("input", { name: "handle", autocomplete: "off" })), field("They are", choice("role", { member: "a member", admin: "an admin" }, "member")),
+    title: "Invite a user", yes: "Create invite", text: "You get a command to send them. It works once, within a day.",
+    fields: [field("Name, if you choose it", el("input", { name: "handle", autocomplete: "off" })), field("Role", choice("role", { member: "a member", admin: "an admin" }, "member")),
       boxes.length > 0 && el("fieldset", {}, el("legend", {}, "They can write in"), seek, boxes)],
     act: async (form, out) => {
       const into = [...form.querySelectorAll("[name=rooms]:checked")].map(b => ({ room: b.value, role: "writer" }));
       const made = await act("invite", { handle: form.elements.handle.value.trim(), role: form.elements.role.value, rooms: into });
       for (const f of form.querySelectorAll(".field, fieldset, form > p")) f.remove();
-      out.replaceChildren(el("p", {}, "Send them this line over a channel that you trust. It is shown only now, and good until " + when(made.until) + "."), cmd(made.line));
+      out.replaceChildren(el("p", {}, "Send them this line over a channel that you trust. It is shown only now, and valid until " + when(made.until) + "."), cmd(made.line));
       return true;
     },
   });
@@ -91,19 +91,19 @@ function invite() {
 function person(fault) {
   const u = all?.users.find(u => u.handle === one), d = detail, here = u?.on ?? [];
   const box = el("aside", { id: "person", class: "person", "aria-label": one, hidden: !one, data: one ? { open: "" } : {} });
-  if (one) box.append(el("a", { class: "back", href: "#/people" }, "‹ People"), el("header", {}, el("h2", {}, u ? called(u) : el("bdi", {}, one)),
-    d && el("p", { class: "soft" }, `${d.role === "admin" ? "Admin" : "Member"} since ${when(d.created_at)}.` + (d.expires_at ? ` Access ${over(d) ? "ended" : "ends"} ${when(d.expires_at)}.` : ""))));
+  if (one) box.append(el("a", { class: "back", href: "#/people" }, "‹ Users"), el("header", {}, el("h2", {}, u ? called(u) : el("bdi", {}, one)),
+    d && el("p", { class: "soft" }, `${d.role === "admin" ? "Admin" : "Member"} since ${when(d.created_at)}.` + (d.expires_at ? ` Access ${over(d) ? "expired" : "expires"} ${when(d.expires_at)}.` : ""))));
   if (fault && !proof) box.append(trouble(fault));
   if (d && !proof) {
     const row = (title, ...what) => el("div", {}, el("dt", {}, title), el("dd", {}, what));
     box.append(el("dl", {}, row("Connected", here.length ? here.map(c => el("div", {}, `${c.server} from ${c.address}`, el("small", {}, " ", el("bdi", {}, c.client)))) : "no"),
-      row("Rooms", d.rooms.length ? d.rooms.map(r => el("div", {}, r.room, el("small", {}, " " + { reader: "reads", writer: "writes", owner: "owner" }[r.role]), r.encrypted && [" ", lock()])) : "none"),
-      d.account && row("Account", "signed in " + when(d.account.signed_in_at), el("small", {}, " ", el("bdi", {}, vouched(d.account)))),
+      row("Rooms", d.rooms.length ? d.rooms.map(r => el("div", {}, r.room, el("small", {}, " " + { reader: "reader", writer: "writer", owner: "owner" }[r.role]), r.encrypted && [" ", lock()])) : "none"),
+      d.account && row("Single sign-on", "signed in " + when(d.account.signed_in_at), el("small", {}, " ", el("bdi", {}, vouched(d.account)))),
       row("Key", el("code", {}, d.nkey.slice(0, 4) + " " + d.nkey.slice(4, 8) + " … " + d.nkey.slice(-4)))));
   }
   if (proof) box.append(proven());
   else if (d && d.nkey !== top.nkey && d.status !== "revoked") box.append(el("div", { id: "acts", class: "row" },
-    d.status === "suspended" ? el("button", { id: "resume", class: "btn", onclick: () => run("resume", one, d.nkey) }, "Let in again") : el("button", { id: "suspend", class: "btn", onclick: () => run("suspend", one, d.nkey) }, "Suspend"),
+    d.status === "suspended" ? el("button", { id: "resume", class: "btn", onclick: () => run("resume", one, d.nkey) }, "Resume") : el("button", { id: "suspend", class: "btn", onclick: () => run("suspend", one, d.nkey) }, "Suspend"),
     el("button", { id: "revoke", class: "btn bad", onclick: revoke }, "Revoke")));
   put(box);
 }
@@ -111,14 +111,14 @@ function person(fault) {
 function revoke() {
   const on = all?.users.find(u => u.handle === one)?.on?.length ?? 0, who = one, key = detail.nkey, plural = (n, what) => `${n} ${what}${n === 1 ? "" : "s"}`;
   ask({
-    title: `Revoke ${who} for good?`, text: `This closes ${plural(on, "connection")} and takes ${plural(detail.rooms.length, "room")} away. Only suspending can be undone.`,
+    title: `Revoke ${who} permanently?`, text: `This closes ${plural(on, "connection")} and takes ${plural(detail.rooms.length, "room")} away. Only suspending can be undone.`,
     yes: "Revoke " + who, keep: "Keep", bad: true, act: async () => { run("revoke", who, key); },
   });
 }
 
 // -- The proof of a change: each node is filled in when it has confirmed --
 
-const doing = { revoke: "Revoking", suspend: "Suspending", resume: "Letting in" }, done = { revoke: "is out", suspend: "is suspended", resume: "may come in again" };
+const doing = { revoke: "Revoking", suspend: "Suspending", resume: "Resuming" }, done = { revoke: "is revoked", suspend: "is suspended", resume: "is active again" };
 
 // Only a revoke is repeated automatically. Another admin may have resumed a suspended
 // user in the meantime.
@@ -152,35 +152,35 @@ function proven() {
   const silent = new Set(c ? c.unproven : top.names.filter(n => far[n] === "down")), sure = c?.verified, ends = what === "revoke";
   const stations = top.names.map(n => {
     const is = silent.has(n) ? "down" : c ? "done" : far[n] ?? "wait";
-    return el("div", { class: "node", data: { is } }, el("b", { class: "disc" }, n), el("p", { class: "is" }, el("b", {}, { wait: "asked", down: "silent", done: ends ? "nothing open" : "knows" }[is])));
+    return el("div", { class: "node", data: { is } }, el("b", { class: "disc" }, n), el("p", { class: "is" }, el("b", {}, { wait: "waiting", down: "unreachable", done: ends ? "disconnected" : "confirmed" }[is])));
   });
-  const steps = c ? [["On record", "revision " + c.revision], ["Services that know", `${c.holders - (c.expired?.length ?? 0)} of ${c.holders}`], c.servers && ["Servers without open connections", c.servers], c.servers && ["Connections closed", c.closed]].filter(Boolean) : [["On record", Object.values(far).includes("done") ? "yes" : "…"], ["Services that know", "…"]];
-  const state = sure ? `Proven on every node in ${c.elapsed_ms} ms.` :
+  const steps = c ? [["Stored", "revision " + c.revision], ["Services confirmed", `${c.holders - (c.expired?.length ?? 0)} of ${c.holders}`], c.servers && ["Servers without open connections", c.servers], c.servers && ["Connections closed", c.closed]].filter(Boolean) : [["Stored", Object.values(far).includes("done") ? "yes" : "…"], ["Services confirmed", "…"]];
+  const state = sure ? `Confirmed on all nodes in ${c.elapsed_ms} ms.` :
     !c && silent.size ? "A node that does not answer may use the old rights for up to 10 s." :
     !c ? "Every auth service gets the change" + (what === "resume" ? "." : ", and closes the user's connections.") :
     what === "resume" ? "" : "Connections to nodes that have not confirmed the change may still be open." + (again(what) ? " This page asks again when all nodes answer." : "");
-  const out = el("div", { id: "acts", role: "status" }, el("h2", {}, !c ? `${doing[what]} ${who}` : `${who} ${done[what]}${sure ? "." : silent.size ? `, but ${[...silent].join(" and ")} ${silent.size > 1 ? "are" : "is"} silent.` : ", but not every service has confirmed it."}`),
+  const out = el("div", { id: "acts", role: "status" }, el("h2", {}, !c ? `${doing[what]} ${who}` : `${who} ${done[what]}${sure ? "." : silent.size ? `, but ${[...silent].join(" and ")} ${silent.size > 1 ? "are" : "is"} unreachable.` : ", but not every service has confirmed it."}`),
     el("p", {}, state),
-    c?.kept && el("p", {}, "An admin has given them another key, which is not revoked."),
+    c?.kept && el("p", {}, "An admin replaced their key, which is not revoked."),
     hooks(c),
     el("div", { class: "bus proof" }, stations), el("ul", { class: "steps" }, steps.map(([what, how]) => el("li", {}, el("span", {}, what), el("span", {}, how)))),
-    c && el("div", { class: "row" }, !sure && el("button", { class: "btn", onclick: () => run(what, who, key) }, "Ask again"), el("button", { id: "back", class: "btn", onclick: () => { proof = undefined; what === "revoke" ? location.hash = "#/people" : person(); } }, "Done")));
+    c && el("div", { class: "row" }, !sure && el("button", { class: "btn", onclick: () => run(what, who, key) }, "Retry"), el("button", { id: "back", class: "btn", onclick: () => { proof = undefined; what === "revoke" ? location.hash = "#/people" : person(); } }, "Done")));
   $(".proof", out).style.setProperty("--stations", top.names.length || 1);
   return out;
 }
 
 // -- For everybody else --
 
-const may = { reader: "read", writer: "write", owner: "all, it is yours" };
+const may = { reader: "reader", writer: "writer", owner: "owner" };
 
 function mine(d, fault) {
   if (!d) return unknown(fault);
   put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, d.say)));
-  put(el("section", { id: "users", class: "part" }, !d.rooms.length ? el("p", {}, "An owner of a room can add you, by the name ", el("b", {}, d.handle), ".") : el("table", {}, el("thead", {}, el("tr", {}, el("th", {}, "Room"), el("th", {}, "You may"), el("th", {}, "Who else is there"))),
+  put(el("section", { id: "users", class: "part" }, !d.rooms.length ? el("p", {}, "An owner of a room can add you, by the name ", el("b", {}, d.handle), ".") : el("table", {}, el("thead", {}, el("tr", {}, el("th", {}, "Room"), el("th", {}, "Role"), el("th", {}, "Other members"))),
     el("tbody", {}, d.rooms.map(r => el("tr", {}, el("td", {}, el("a", { href: "#/rooms/" + r.room, data: { row: "" } }, r.room), r.encrypted && [" ", lock()]), el("td", {}, may[r.role], d.until[r.room] && ` until ${when(d.until[r.room])}`),
       el("td", {}, el("bdi", {}, (w => !w ? "not loaded" : w.slice(0, 12).join(", ") + (w.length > 12 ? `, ${w.length - 12} more` : "") || "nobody")(d.with[r.room])))))))));
   const row = (title, ...what) => el("div", {}, el("dt", {}, title), el("dd", {}, what));
   const share = (s, of) => `${of(s.used)}` + (s.limit ? ` of ${of(s.limit)}` : "");
-  put(el("aside", { id: "person", class: "person" }, el("h2", {}, el("bdi", {}, d.handle), ", you"), el("dl", {}, row("Access", d.expires_at ? "ends " + when(d.expires_at) : "has no end"), row("Key", "on this machine only"),
-    row("Rooms made", share(d.budget.rooms, String)), row("Files", share(d.budget.stored_bytes, size))), el("p", {}, "A new key, with the same rooms:"), d.rekey.map(cmd)));
+  put(el("aside", { id: "person", class: "person" }, el("h2", {}, el("bdi", {}, d.handle), ", you"), el("dl", {}, row("Access", d.expires_at ? "expires " + when(d.expires_at) : "never expires"), row("Key", "on this machine only"),
+    row("Rooms created", share(d.budget.rooms, String)), row("Files", share(d.budget.stored_bytes, size))), el("p", {}, "A new key, with the same rooms:"), d.rekey.map(cmd)));
 }

@@ -26,7 +26,7 @@ export function show(main, at, head) {
 export function heard(e, head) {
   if (e.is === "top") { here.top = head; return list(); }
   if (!here.room) return;
-  if (e.is === "room" && e.data) { here.about = e.data; beside(); title(); put(el("div", { id: "silent" }, silent(e.data.hooks))); }
+  if (e.is === "room" && e.data) { here.about = e.data; beside(); title(); said.filesChanged(); put(el("div", { id: "silent" }, silent(e.data.hooks))); }
   if (e.is === "said") e.data ? (said.heard(e.data), begun(e.data.draft)) : said.note(trouble(e.fault));
 }
 
@@ -64,10 +64,10 @@ function all(rooms) {
     el("span", { class: "row" }, el("button", { id: "accept-" + i.room, class: "btn", onclick: e => answer(e, "accept", i) }, "Accept"), el("button", { id: "decline-" + i.room, class: "btn add", onclick: e => answer(e, "remove", i) }, "Decline"))));
   return el("nav", { id: "list", class: "side", "aria-label": "Rooms" },
     top.rooms.length > manyRooms && el("input", { id: "seek", type: "search", placeholder: "Find a room", "aria-label": "Find a room", autocomplete: "off", value: sought, oninput: e => { sought = e.target.value; list(); } }),
-    asked.length ? [el("h2", {}, "You are asked into"), el("ul", {}, asked)] : [],
+    asked.length ? [el("h2", {}, "Invitations"), el("ul", {}, asked)] : [],
     group("Unread", rooms.filter(news)), group(rooms.some(news) ? "Read" : "Rooms", rooms.filter(r => !news(r))),
     !rooms.length && sought && el("p", { class: "soft" }, "No room has that name."),
-    top.me && top.rooms.length > 0 && el("button", { id: "make", class: "btn add", onclick: make }, "Make a room"));
+    top.me && top.rooms.length > 0 && el("button", { id: "make", class: "btn add", onclick: make }, "Create a room"));
 }
 
 async function answer(e, how, i) {
@@ -81,9 +81,9 @@ async function answer(e, how, i) {
 function make() {
   const keep = el("input", { type: "checkbox", name: "durable", checked: true }), seal = el("input", { type: "checkbox", name: "encrypted" });
   ask({
-    title: "Make a room", yes: "Make the room", text: "Only members can read a room.",
+    title: "Create a room", yes: "Create room", text: "Only members can read a room.",
     fields: [field("Name", el("input", { name: "room", required: true, placeholder: "ops", autocomplete: "off" })),
-      el("label", {}, keep, " Store messages (durable)"), el("label", {}, seal, " Encrypt it: the servers cannot read it")],
+      el("label", {}, keep, " Store messages (durable)"), el("label", {}, seal, " End-to-end encryption: the servers cannot read it")],
     act: async form => {
       const id = form.elements.room.value.trim();
       await act("make", { room: id, durable: keep.checked, encrypted: seal.checked });
@@ -98,8 +98,8 @@ function talk() {
   const { room, top } = here;
   if (!room) {
     put(el("section", { id: "talk", class: "talk" }, el("div", { class: "empty" },
-      !top.me ? [el("h1", {}, top.why ? "Your rooms are not known now." : "Your rooms are being asked for."), top.why && el("p", {}, sentence(top.why))] : top.rooms.length ? el("p", { class: "soft" }, "Choose a room.") :
-        [el("h1", {}, "You are in no room yet."), el("p", {}, "People and programs talk in rooms, and only members can read them. Ask somebody to add you, or begin:"), el("button", { id: "make", class: "btn main", onclick: make }, "Make a room")])));
+      !top.me ? [el("h1", {}, top.why ? "Your rooms are not known now." : "Loading your rooms…"), top.why && el("p", {}, sentence(top.why))] : top.rooms.length ? el("p", { class: "soft" }, "Choose a room.") :
+        [el("h1", {}, "You are in no room yet."), el("p", {}, "People and programs talk in rooms, and only members can read them. Ask somebody to add you, or begin:"), el("button", { id: "make", class: "btn main", onclick: make }, "Create a room")])));
     return;
   }
   put(el("section", { id: "talk", class: "talk", "aria-label": "Room " + room },
@@ -114,7 +114,7 @@ function talk() {
 function title() {
   const { room, about } = here;
   if (!room) return;
-  const shifts = about?.members.filter(m => m.expires_at).map(m => `${m.handle} is here until ${when(m.expires_at)}`) ?? [];
+  const shifts = about?.members.filter(m => m.expires_at).map(m => `${m.handle} is a member until ${when(m.expires_at)}`) ?? [];
   put(el("header", { id: "title" }, el("a", { class: "back", href: "#/rooms", "aria-label": "All rooms", onclick: back }, "‹ Rooms"),
     el("h1", {}, room, about?.encrypted && [" ", lock()]), el("span", { class: "soft about" }, el("bdi", {}, about?.description || (about?.encrypted ? "Only its members can read this. The servers cannot." : about && !about.durable ? "Stores nothing: you get the messages that are sent while you are here." : shifts.join(", ")))),
     here.grant && bell(here.grant), el("button", { id: "who", class: "btn add more", onclick: () => $("#main").toggleAttribute("data-about") }, about ? about.members.length + (about.members.length === 1 ? " member" : " members") : "")));

@@ -5,6 +5,8 @@ import { act } from "./call.js";
 import { here } from "./here.js";
 import { boxes } from "./fires.js";
 import { written } from "./text.js";
+import { describeSystemMessage } from "./system.js";
+import { placeUploads } from "./uploads.js";
 import { own, file, answered } from "./write.js";
 
 const mostShown = 500;  // messages in the page while its end is seen
@@ -72,6 +74,7 @@ export function heard(s) {
   }
   if (low && absent && !unseen && come.some(m => !m.mine)) away();
   add(come, come.length < 3); // a stream of them is not animated
+  if (come.some(m => m.topic === "file")) showUploads();
   if (come.length && (!low || absent)) tidy(box);
   if (s.missed) own.before(el("p", { class: "day" }, sentence(s.missed)));
   trim(!low ? mostKept + mostShown : shown[0]?.seq && !unseen ? mostStored : mostShown);
@@ -122,7 +125,23 @@ function unknown(messages) {
   const known = new Set(shown.map(idOf));
   return messages.filter(m => !known.has(idOf(m)));
 }
-const begins = () => note(!shown.length ? "No messages yet." : more || here.about && !here.about.durable ? "" : "The room begins here.");
+function begins() {
+  note(!shown.length ? "No messages yet." : more || here.about && !here.about.durable ? "" : "The room begins here.");
+  showUploads();
+}
+
+// showUploads shows the files that no message announces.
+function showUploads() {
+  const files = here.about?.files ?? [], uploader = f => here.about.members.find(m => m.nkey === f.created_by)?.handle ?? f.created_by.slice(0, 8);
+  placeUploads(files, { messages: shown, hasOlder: more, hasNewer: later, end: own }, f => el("div", { class: "msg upload" },
+    el("time", { dateTime: f.created_at }, when(f.created_at)), el("small", {}, el("bdi", {}, uploader(f)), " uploaded a file"), file(f.name, f.size)));
+}
+export function filesChanged() {
+  const box = $("#said");
+  if (!box) return;
+  showUploads();
+  if (follows) box.scrollTop = box.scrollHeight;
+}
 
 // -- Elements --
 
@@ -199,14 +218,14 @@ function lines(m, before, arrived) {
 function body(m) {
   if (m.topic === "file" && m.whole && /^[^/\\\n]{1,255}$/.test(m.text)) return file(m.text);
   if (m.alerts && m.name.endsWith(" (hook)")) return boxes(m);
-  if (!m.text && m.size) return el("p", { class: "soft" }, `${size(m.size)} that are no text`);
-  const end = m.open ? m.text.length : fold(m.text), parts = written(m.text.slice(0, end));
+  if (!m.text && m.size) return el("p", { class: "soft" }, `${size(m.size)} of binary data`);
+  const system = !m.name.endsWith(" (hook)") && describeSystemMessage(m.topic, m.text), text = system ? system.text : m.text;
+  const end = m.open ? text.length : fold(text), parts = written(text.slice(0, end), m.mine ? "" : here.top.me);
   const cut = parts.length - 1;
-  if (end < m.text.length && cut >= 0) parts[cut].whole = () => (all => all.querySelector("pre") ?? all)(written(m.text)[cut]).textContent; // for Copy
-  const taken = !m.name.endsWith(" (hook)") && /^ack\.(\d+)/.exec(m.topic);
-  if (taken) parts.push(el("small", {}, el("a", { href: `#/rooms/${here.room}/${taken[1]}` }, "See the alert")));
+  if (end < text.length && cut >= 0) parts[cut].whole = () => (all => all.querySelector("pre") ?? all)(written(text)[cut]).textContent; // for Copy
+  if (system) parts.unshift(el("small", { class: "system" }, el("bdi", {}, system.label), system.alert && [" ", el("a", { href: `#/rooms/${here.room}/${system.alert}` }, "See the alert")]));
   else if (m.topic !== "text" && m.name !== m.topic + " (hook)") parts.unshift(el("small", { class: "topic" }, el("bdi", {}, m.topic)));
-  if (end < m.text.length) parts.push(el("button", { class: "btn add all", type: "button", onclick: () => { m.open = true; redo(shown.indexOf(m)); } }, `Show all ${m.text.trimEnd().split("\n").length} lines`));
+  if (end < text.length) parts.push(el("button", { class: "btn add all", type: "button", onclick: () => { m.open = true; redo(shown.indexOf(m)); } }, `Show all ${m.text.trimEnd().split("\n").length} lines`));
   else if (!m.whole) parts.push(el("small", {}, `${size(m.size)} in all: unibusctl room history ${here.room}`));
   return el("div", { class: "body" }, parts);
 }
@@ -223,7 +242,7 @@ function fold(text) {
 function hide(m) {
   const room = here.room;
   ask({
-    title: "Delete this message for good?", yes: "Delete", keep: "Keep", bad: true,
+    title: "Delete this message permanently?", yes: "Delete", keep: "Keep", bad: true,
     text: "The room no longer shows it, and the servers overwrite its data. Members who have received it, and older backups, still have it. If it contains a password, change the password.",
     act: async () => { await act("hide", { room, seq: m.seq }); drop(m); },
   });
@@ -283,6 +302,7 @@ async function newer(room, box) {
     ahead = []; lost = 0;
   }
   tidy(box);
+  showUploads();
   const at = box.scrollHeight - box.scrollTop;
   trim(mostKept);
   if (shown.length === mostKept) box.scrollTop = box.scrollHeight - at;
@@ -293,7 +313,7 @@ async function newer(room, box) {
 function jump() {
   const old = $("#newest");
   if (!later) return old?.remove();
-  if (!old) $("#said").after(el("button", { id: "newest", class: "btn main", onclick: () => load(newest) }, "To the newest"));
+  if (!old) $("#said").after(el("button", { id: "newest", class: "btn main", onclick: () => load(newest) }, "Jump to latest"));
 }
 async function newest(room, box) {
   const s = await act("older", { room, before: 0 });

@@ -1,6 +1,7 @@
 // What people and programs write, as elements: links that can be clicked, and fixed width for
 // what came from a terminal or stands between fences. Foreign text only becomes text nodes.
 import { el, ask } from "./dom.js";
+import { formatInline } from "./inline.js";
 
 const mostLinks = 50; // in one message
 
@@ -60,11 +61,12 @@ const terminal = parts => el("div", { class: "fixed" }, el("pre", { tabIndex: 0 
 const prose = parts => el("p", { dir: "auto" }, parts);
 
 // written returns the paragraphs of a text.
-export function written(text) {
-  if (!text.includes("```")) return [(fixed(text) ? terminal : prose)(links(text))];
+export function written(text, reader = "") {
   const left = { n: mostLinks };
+  const paragraph = (part, verbatim) => verbatim ? terminal(links(part, left)) : prose(formatInline(part, reader, s => links(s, left)));
+  if (!text.includes("```")) return [paragraph(text, fixed(text))];
   return text.split(/^```[\w+-]*[ \t\r]*(?:\n|$)/m).map((part, i) => {
     part = part.replace(/\n$/, "");
-    return part && (i % 2 ? terminal : prose)(links(part, left));
+    return part && paragraph(part, i % 2);
   }).filter(Boolean);
 }

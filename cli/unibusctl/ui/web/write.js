@@ -113,7 +113,7 @@ addEventListener("drop", e => {
 });
 
 export const file = (name, bytes) => el("div", { class: "file" }, el("bdi", {}, name), el("span", { class: "soft" }, bytes === undefined ? here.about?.files.filter(f => f.name === name).map(f => size(f.size)) : size(bytes)),
-  el("button", { class: "btn", onclick: e => get(e.target, name) }, "Get"));
+  el("button", { class: "btn", onclick: e => get(e.target, name) }, "Download"));
 
 // get saves a file. If the download breaks off, it shows an error and saves nothing.
 export async function get(button, name) {
@@ -122,6 +122,6 @@ export async function get(button, name) {
     const url = URL.createObjectURL(await (await call(`/rooms/${here.room}/files/${encodeURIComponent(name)}`)).blob());
     el("a", { href: url, download: name }).click();
     setTimeout(() => URL.revokeObjectURL(url), 6e4);
-  } catch (fault) { button.closest("li, article").append(trouble(fault)); }
+  } catch (fault) { button.closest("li, .msg").append(trouble(fault)); }
   button.disabled = false;
 }

@@ -1,0 +1,54 @@
+package operate
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// formatting checks that a conversation marks mentions of its reader, renders inline code as text,
+// labels the pager's messages without their topics, and shows a file uploaded from a terminal.
+func (f *faces) formatting(t *testing.T) {
+	f.AddRoom("format", f.alice, bus.RoomOptions{Durable: true})
+	f.Join("format", f.bob, bus.Writer)
+	room := f.Enter(t, f.bob, "format")
+	for _, m := range [][2]string{
+		{"text", "@Alice, run `<b>rm</b> alice` on alice-2, without malice. Thanks, alice. One ` stays"},
+		{"call.13.1.call", "called carol"},
+		{"ack.1", "I have it"},
+	} {
+		if _, err := room.Publish(t.Context(), m[0], []byte(m[1])); err != nil {
+			t.Fatal(err)
+		}
+	}
+	path := filepath.Join(t.TempDir(), "report.txt")
+	if err := os.WriteFile(path, []byte("a report"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if r := f.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": f.bob.SeedFile(t)}, nil, "room", "put", "format", path); r.Code != 0 {
+		t.Fatalf("%+v", r)
+	}
+	at(f.hers, "rooms/format")
+	f.hers.See(30*time.Second, "Paged carol")
+	f.hers.See(30*time.Second, "bob uploaded a file")
+	for selector, want := range map[string]string{
+		".brand":                "unibus",
+		"#said .mention":        "@Alice|alice",
+		"#said code.inline":     "<b>rm</b> alice",
+		"#said .system":         "Escalation step 1|Acknowledged See the alert",
+		"#said .topic":          "",
+		"#said .file bdi":       "report.txt",
+		"#said p:has(.mention)": "@Alice, run <b>rm</b> alice on alice-2, without malice. Thanks, alice. One ` stays",
+	} {
+		got := f.hers.Eval(fmt.Sprintf(`[...document.querySelectorAll(%q)].map(e => e.textContent).join("|")`, selector))
+		if got != want {
+			t.Errorf("%s shows %q, want %q", selector, got, want)
+		}
+	}
+	f.picture(f.hers, "formatting", 600)
+	at(f.hers, "rooms/oncall")
+}
