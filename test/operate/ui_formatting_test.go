@@ -15,7 +15,7 @@ import (
 func (f *faces) formatting(t *testing.T) {
 	f.AddRoom("format", f.alice, bus.RoomOptions{Durable: true})
 	f.Join("format", f.bob, bus.Writer)
-	room := f.Enter(t, f.bob, "format")
+	room := f.OpenRoom(t, f.bob, "format")
 	for _, m := range [][2]string{
 		{"text", "@Alice, run `<b>rm</b> alice` on alice-2, without malice. Thanks, alice. One ` stays"},
 		{"call.13.1.call", "called carol"},
@@ -33,8 +33,8 @@ func (f *faces) formatting(t *testing.T) {
 		t.Fatalf("%+v", r)
 	}
 	at(f.hers, "rooms/format")
-	f.hers.See(30*time.Second, "Paged carol")
-	f.hers.See(30*time.Second, "bob uploaded a file")
+	f.hers.WaitForText(30*time.Second, "Paged carol")
+	f.hers.WaitForText(30*time.Second, "bob uploaded a file")
 	for selector, want := range map[string]string{
 		".brand":                "unibus",
 		"#said .mention":        "@Alice|alice",

@@ -19,20 +19,20 @@ import (
 
 const (
 	loginLinkTTL = time.Minute // how long a link can be used
-	// sessionIdleTimeout is how long a session can be unused. An open page uses its session all
-	// the time. A browser may keep it on disk for much longer.
+	// sessionIdleTimeout is how long a session stays valid without use. An open page uses its session
+	// continuously, but a browser may keep the secret on disk long after the page is closed.
 	sessionIdleTimeout = 5 * time.Minute
 	secretSize         = 32 // bytes
 )
 
-// authenticator decides which requests come from the user's own page. It stores only hashes
-// of secrets. It is safe for concurrent use.
+// authenticator decides which requests come from the user's own browser tab. It stores only hashes of secrets.
+// It is safe for concurrent use.
 //
-// A browser may keep a page, and scripts that answer in its place, of whoever had this port
-// before. They belong to the old address, so each run has an address of its own.
+// A browser may have cached pages or service workers from an earlier process on this port. Those are bound to
+// the old origin, so each run uses a random host name.
 type authenticator struct {
 	address     string // host:port, exactly as the browser must name it
-	ipAddress   string // the same without a name, for browsers that do not find that
+	ipAddress   string // ip:port, for browsers that cannot resolve the host name
 	serverProof string // sent only to pages with a session, so that they recognise this process
 	now         func() time.Time
 	rand        io.Reader
@@ -42,7 +42,7 @@ type authenticator struct {
 	sessions map[[sha256.Size]byte]time.Time // when each session was used
 }
 
-// newAuthenticator returns the door of a server that listens on an address of this machine.
+// newAuthenticator returns the authenticator for a server that listens on a loopback address.
 func newAuthenticator(addr netip.AddrPort, now func() time.Time, rand io.Reader) *authenticator {
 	d := &authenticator{
 		ipAddress: addr.String(), now: now, rand: rand, links: map[[sha256.Size]byte]time.Time{},
@@ -53,8 +53,8 @@ func newAuthenticator(addr netip.AddrPort, now func() time.Time, rand io.Reader)
 	return d
 }
 
-// listenLoopback opens a port of this machine at both of its loopback addresses. Browsers look for a
-// name under localhost at [::1] first, where another user could answer in place of the page.
+// listenLoopback listens on the same port of both loopback addresses. Browsers try [::1] first for names under
+// localhost, where another user could otherwise impersonate this server.
 func listenLoopback(ctx context.Context, at netip.AddrPort) (all []net.Listener, err error) {
 	var c net.ListenConfig
 	for range 20 { // another program may have a port at one address only
@@ -102,8 +102,8 @@ func (d *authenticator) newSecret() string {
 	return base64.RawURLEncoding.EncodeToString(d.randomBytes(secretSize))
 }
 
-// newLoginLink returns a URL that opens the page once, at one of the two addresses. The secret is
-// behind the #, because browsers send that part to no server, so that no log contains it.
+// newLoginLink returns a single-use login URL for address. The secret is in the fragment, which browsers do not
+// send, so it appears in no log.
 func (d *authenticator) newLoginLink(address string) string {
 	secret := d.newSecret()
 	d.mu.Lock()

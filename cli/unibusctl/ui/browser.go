@@ -19,7 +19,7 @@ var redirectPage = template.Must(template.New("").Parse(`<!doctype html><meta ch
 // openBrowser opens the page in the user's browser. It passes the link in a file that
 // only they can read, because everybody can read the arguments of a program. The file
 // is in the home directory and not hidden, because a browser from a snap sees neither
-// /tmp nor hidden files. browse returns, and deletes the file, when the link has
+// /tmp nor hidden files. It returns, and deletes the file, when the link has
 // expired or ctx ends.
 func (s *server) openBrowser(ctx context.Context, link string) {
 	program := map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]

@@ -1,12 +1,11 @@
-// Package ui serves the web page of unibusctl ui. The page shows the bus to the user
-// who runs the command, and acts with their identity.
+// Package ui serves the web UI of unibusctl ui, which acts with the identity of the user who runs the command.
 //
 // The identity and the keys of encrypted rooms stay in this process. The page itself
 // is a few static files. It receives one stream of events from this process, and sends
 // it requests.
 //
 // The server listens on a loopback address, which every user of the machine and every
-// page in the browser can reach. Such strangers get only the static files. Each
+// page in the browser can reach. Unauthenticated clients get only the static files. Each
 // request is checked twice:
 //
 //   - Its Host header must be exactly the address of the server, and so must its Origin

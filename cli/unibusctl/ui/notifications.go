@@ -51,10 +51,10 @@ func mentions(text, handle string) bool {
 type pendingMessage struct {
 	client.Message
 	position     uint64
-	mentionsUser bool // the user
+	mentionsUser bool // the text mentions the user
 }
 
-// applyPending lets the alerts of a room know a message, and notes whether it calls the user.
+// applyPending applies a message to the room's alert state, and records a notification if it needs one.
 func (r *room) applyPending(m pendingMessage) {
 	isAlert := false
 	if m.Seq > r.appliedSeq {

@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus/client"
 )
 
-// This file keeps a person's read cursor from passing messages that they have not seen, and
+// This file keeps a user's read cursor from passing messages that they have not seen, and
 // tells them of those that they cannot see.
 
 // recordMissed keeps the newest reason why messages of a room are missed, for its page. The room

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus/client"
 )
 
-// A person whose key was revoked while they were offline gets no notice of it. The
+// A user whose key was revoked while they were offline gets no notice of it. The
 // page ends when both the NATS servers and the API refuse them, and not if only one
 // does.
 func TestExitsWhenNATSAndAPIReject(t *testing.T) {
