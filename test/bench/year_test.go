@@ -165,7 +165,7 @@ func (y *year) team(w *world, people int) (crew []*colleague) {
 		var err error
 		c.keys, err = sdk.NewKeys(sdk.KeysConfig{API: c.api, Identity: c.Identity(w.T), Trust: sdk.MemoryTrust()})
 		if err == nil {
-			_, err = c.keys.Announce(w.T.Context())
+			_, err = c.keys.PublishEncryptionKey(w.T.Context())
 		}
 		if err != nil {
 			w.T.Fatal(err)
@@ -354,7 +354,7 @@ func (y *year) says(conn *sdk.Conn, id bus.RoomID, n int) (count func()) {
 	text := []byte(strings.Repeat("disk full on db-7. ", 10))
 	under := make([]*sdk.PublishFuture, n)
 	for i := range under {
-		under[i] = room.Send(ctx, sdk.OutgoingMessage{Topic: "news", Data: text})
+		under[i] = room.PublishAsync(ctx, sdk.OutgoingMessage{Topic: "news", Data: text})
 	}
 	stored := 0
 	for _, s := range under {
@@ -561,7 +561,7 @@ func (y *year) crowd(t *testing.T, o cluster.Options) *year {
 // after some time.
 func (y *year) keysOfAYear() (lists, keys float64) {
 	y.T.Helper()
-	is, err := y.lead.keys.Room(y.T.Context(), vault)
+	is, err := y.lead.keys.RoomStatus(y.T.Context(), vault)
 	if err != nil {
 		y.T.Fatal(err)
 	}

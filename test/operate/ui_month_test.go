@@ -695,7 +695,7 @@ func (n *night) busy() string {
 		began := time.Now()
 		for sent := part[0]; sent < part[1]; sent++ {
 			cluster.Wait(n.t.Context(), time.Until(began.Add(time.Duration(sent-part[0])*time.Second/pace)))
-			room.Send(n.t.Context(), sdk.OutgoingMessage{Topic: "text", Data: fmt.Appendf(nil, "GET /checkout 200 in 41 ms, request %d, see https://logs.example.org/%[1]d", sent+1)})
+			room.PublishAsync(n.t.Context(), sdk.OutgoingMessage{Topic: "text", Data: fmt.Appendf(nil, "GET /checkout 200 in 41 ms, request %d, see https://logs.example.org/%[1]d", sent+1)})
 		}
 		n.page.Wait(2*time.Second, fmt.Sprintf(`document.querySelector("#lines > article:last-of-type").textContent.includes("request %d,")`, part[1]))
 		took += time.Since(began)

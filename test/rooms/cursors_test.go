@@ -288,7 +288,7 @@ func (c *cursorWorld) testReadersSurviveKeyChanges(t *testing.T) {
 	noError(t, err)
 	texts = publish(t, room, "stalled", 1)
 	cluster.WaitFor(t, time.Minute, "a stuck forwarder", func() error {
-		all, err := owner.api.Forwards(t.Context(), id)
+		all, err := owner.api.Forwarders(t.Context(), id)
 		if err == nil && !slices.ContainsFunc(all,
 			func(f bus.ForwardInfo) bool { return f.Name == "forward" && f.Is == bus.ForwardStuck }) {
 			err = fmt.Errorf("%+v", all)

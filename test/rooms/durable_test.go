@@ -114,7 +114,7 @@ func (s *publisher) publishLoop(t *testing.T, ctx context.Context, every time.Du
 		s.sent++
 		begun := time.Now()
 		// The message must be stored even if ctx ends before the answer arrives.
-		sending := s.room.Send(context.WithoutCancel(ctx), sdk.OutgoingMessage{Topic: "n", Data: binary.BigEndian.AppendUint64(nil, s.sent)})
+		sending := s.room.PublishAsync(context.WithoutCancel(ctx), sdk.OutgoingMessage{Topic: "n", Data: binary.BigEndian.AppendUint64(nil, s.sent)})
 		answers.Go(func() {
 			select {
 			case <-sending.Done():

@@ -57,7 +57,7 @@ func (w *world) connectWithKeys(t *testing.T, p *team.Person) *keyedUser {
 		k.alerts = append(k.alerts, a)
 	}})
 	if err == nil {
-		_, err = k.keys.Announce(timeoutContext(t))
+		_, err = k.keys.PublishEncryptionKey(timeoutContext(t))
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -162,13 +162,13 @@ func (s *encryptedWorld) inviteAndAccept(t *testing.T, id bus.RoomID, who *keyed
 		t.Fatal(err)
 	}
 	cluster.WaitFor(t, 20*time.Second, who.Name+" to get the key", func() error {
-		r, err := who.keys.Room(timeoutContext(t), id)
+		r, err := who.keys.RoomStatus(timeoutContext(t), id)
 		if err == nil && !r.HasKey {
 			err = fmt.Errorf("%+v", r)
 		}
 		return err
 	})
-	if _, err := s.alice.keys.Room(timeoutContext(t), id); err != nil { // the client of carol may have made the key
+	if _, err := s.alice.keys.RoomStatus(timeoutContext(t), id); err != nil { // the client of carol may have made the key
 		t.Fatal(err)
 	}
 }
@@ -402,7 +402,7 @@ func (s *encryptedWorld) testEncryptedHistory(t *testing.T) {
 // next key by itself. Bob must not be able to read new messages with his keys and all
 // data of the servers.
 func (s *encryptedWorld) testRemovedMemberCannotDecrypt(t *testing.T) {
-	before, err := s.carol.keys.Room(timeoutContext(t), "vault")
+	before, err := s.carol.keys.RoomStatus(timeoutContext(t), "vault")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -412,7 +412,7 @@ func (s *encryptedWorld) testRemovedMemberCannotDecrypt(t *testing.T) {
 	})
 	var now sdk.RoomKeyStatus
 	cluster.WaitFor(t, 20*time.Second, "an owner to make another key", func() error {
-		if now, err = s.carol.keys.Room(timeoutContext(t), "vault"); err != nil || now.Epoch == before.Epoch || now.RekeyRequired {
+		if now, err = s.carol.keys.RoomStatus(timeoutContext(t), "vault"); err != nil || now.Epoch == before.Epoch || now.RekeyRequired {
 			return fmt.Errorf("%+v %w", now, err)
 		}
 		return nil

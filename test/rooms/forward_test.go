@@ -66,7 +66,7 @@ func (r *roomsWorld) testForwarderDeliversEveryMessage(t *testing.T) {
 		defer cancel()
 		var last *sdk.PublishFuture
 		for n := range messages {
-			last = room.Send(ctx, sdk.OutgoingMessage{Topic: "n", Data: []byte(strconv.Itoa(n) + injected)})
+			last = room.PublishAsync(ctx, sdk.OutgoingMessage{Topic: "n", Data: []byte(strconv.Itoa(n) + injected)})
 		}
 		_, err := last.Wait(ctx)
 		return err

@@ -129,7 +129,7 @@ func (r *roomsWorld) testDeletedMessageIsNotDelivered(t *testing.T) {
 		t.Error("nobody is told of the hidden message")
 	}
 	for seq, want := range map[uint64]bool{7: true, 3: true, 4: false} {
-		if is, err := bob.Hidden(ctx, seq); err != nil || is != want {
+		if is, err := bob.IsDeleted(ctx, seq); err != nil || is != want {
 			t.Errorf("message %d is hidden: %v, %v", seq, is, err)
 		}
 	}

@@ -46,7 +46,7 @@ func (f *flooder) publishLoop(t *testing.T, ctx context.Context, room *sdk.Room)
 		}
 	})
 	for n := uint64(1); ctx.Err() == nil; n++ {
-		under <- room.Send(context.WithoutCancel(ctx), sdk.OutgoingMessage{Topic: "n", Data: binary.BigEndian.AppendUint64(nil, n)})
+		under <- room.PublishAsync(context.WithoutCancel(ctx), sdk.OutgoingMessage{Topic: "n", Data: binary.BigEndian.AppendUint64(nil, n)})
 	}
 	close(under)
 	waiting.Wait()

@@ -414,7 +414,7 @@ func (r *roomsWorld) testSubscribeFromAnyCursor(t *testing.T) {
 
 	mallory := r.OpenRoom(t, r.mallory, "sdk")
 	answering, err := mallory.Subscribe(ctx, sdk.SubscribeOptions{Topic: "ask"}, func(m sdk.Message) {
-		if !m.Asked() {
+		if !m.IsRequest() {
 			t.Errorf("%+v asks for nothing", m)
 		}
 		go func() {

@@ -95,7 +95,7 @@ var actionHandlers = map[string]actionFunc{
 		return nil, nil
 	},
 	"hide": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
-		return s.API.HideMessage(ctx, in.Room, in.Seq)
+		return s.API.DeleteMessage(ctx, in.Room, in.Seq)
 	}),
 	"accept": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		accept := s.API.AcceptRoom
@@ -117,7 +117,7 @@ var actionHandlers = map[string]actionFunc{
 			RoomOptions: bus.RoomOptions{Durable: in.Durable, Encrypted: in.Encrypted},
 		})
 		if err == nil && in.Encrypted {
-			if _, err = s.Bus.Keys.Announce(ctx); err == nil {
+			if _, err = s.Bus.Keys.PublishEncryptionKey(ctx); err == nil {
 				_, err = s.Bus.Keys.Rekey(ctx, in.Room, client.RekeyOptions{})
 			}
 		}
@@ -136,30 +136,30 @@ var actionHandlers = map[string]actionFunc{
 	}),
 	// requests temporary access to a room
 	"ask": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
-		return client.AccessRequests{API: s.API}.Ask(ctx,
+		return s.API.RequestAccess(ctx,
 			bus.AccessRequest{Room: in.Room, Role: bus.RoomRole(in.Role), Seconds: int64(in.Hours) * 3600, Why: in.Text})
 	}),
 	// lists access requests for one room, or for all
 	"requests": func(ctx context.Context, s *server, in actionRequest) (any, error) {
-		all, err := client.AccessRequests{API: s.API}.List(ctx, in.Room)
+		all, err := s.API.AccessRequests(ctx, in.Room)
 		return map[string]any{"requests": all}, err
 	},
 	"admit": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) { // approves an access request
-		grant, err := client.AccessRequests{API: s.API}.Grant(ctx, in.Room, in.User)
+		grant, err := s.API.RequestedGrant(ctx, in.Room, in.User)
 		if err != nil {
 			return bus.Change{}, err
 		}
 		return s.addMember(ctx, in, grant)
 	}),
 	"refuse": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
-		return client.AccessRequests{API: s.API}.Refuse(ctx, in.Room, in.User)
+		return s.API.DenyAccessRequest(ctx, in.Room, in.User)
 	}),
 	// also to leave a room, or to decline an invitation
 	"remove": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
 		sealed := s.isEncrypted(in.Room)
 		change, err := s.API.RemoveMember(ctx, in.Room, in.User)
 		if err == nil && sealed && in.User != s.API.Key().NKey() {
-			err = s.Bus.Keys.Duty(ctx, in.Room)
+			err = s.Bus.Keys.RekeyIfNeeded(ctx, in.Room)
 		}
 		return change, err
 	}),

@@ -305,7 +305,7 @@ func (s *server) acknowledge(ctx context.Context, id bus.RoomID, which []string)
 	r, err := s.manager.findRoom(id)
 	for _, one := range which {
 		if err == nil {
-			_, err = r.Send(ctx, alerts.AckMessage(one, "")).Wait(ctx)
+			_, err = r.PublishAsync(ctx, alerts.AckMessage(one, "")).Wait(ctx)
 		}
 	}
 	return err

@@ -11,7 +11,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
-	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/term"
 )
 
@@ -177,7 +176,7 @@ func (s *server) auditOfOwnedRooms(
 	s.manager.mu.Unlock()
 	names, q.Newest, truncated = map[string]string{}, true, len(rooms) > maxRoomsQueried
 	for _, r := range rooms[:min(len(rooms), maxRoomsQueried)] {
-		page, _, err := client.RoomAudit(ctx, s.API, r.ID(), q)
+		page, _, err := s.API.RoomAudit(ctx, r.ID(), q)
 		if err != nil {
 			return nil, nil, false, err
 		}

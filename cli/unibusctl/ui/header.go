@@ -116,7 +116,7 @@ func (s *server) loadRoomPage(ctx context.Context, id bus.RoomID) (any, error) {
 		return nil, err
 	}
 	if detail.Encrypted && s.Bus.Keys != nil {
-		keyStatus, err := s.Bus.Keys.Room(ctx, id)
+		keyStatus, err := s.Bus.Keys.RoomStatus(ctx, id)
 		out.Fingerprint, out.HasKey = keyStatus.Number, keyStatus.HasKey
 		nameOf := func(k bus.UserKey) string {
 			i := slices.IndexFunc(detail.Members, func(m bus.MemberInfo) bool { return m.SignPub == k })

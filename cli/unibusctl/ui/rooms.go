@@ -82,7 +82,7 @@ type roomManager struct {
 // room is the state of one subscribed room.
 type room struct {
 	*client.Room
-	sub *client.Hearing
+	sub *client.RoomSubscription
 
 	received        uint64        // number of messages received
 	recent          []message     // the newest messages
@@ -208,7 +208,7 @@ func (t *roomManager) syncRooms(ctx context.Context) (rejected bool) {
 
 // unsubscribeLeftRooms unsubscribes from the rooms that are not in grants.
 func (t *roomManager) unsubscribeLeftRooms(grants []bus.RoomGrant) {
-	var gone []*client.Hearing
+	var gone []*client.RoomSubscription
 	t.mu.Lock()
 	for id, r := range t.rooms {
 		if !slices.ContainsFunc(grants, func(g bus.RoomGrant) bool { return g.Room == id }) {
@@ -244,7 +244,7 @@ func (t *roomManager) subscribe(ctx context.Context, conn *client.Conn, g bus.Ro
 		Room: c, members: map[bus.UserKey]bus.MemberInfo{bus.Nodes(): {Handle: bus.NodesHandle}},
 		lookedUpAt: map[bus.UserKey]time.Time{},
 	}
-	sub, err := c.Subscribe(ctx, client.Hear{OnHidden: func(seq uint64) { t.handleDeleted(r, seq) }},
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{OnHidden: func(seq uint64) { t.handleDeleted(r, seq) }},
 		func(m client.Message) { t.handleMessage(r, m) })
 	if err != nil {
 		return
@@ -423,7 +423,7 @@ func (t *roomManager) loadHistory(ctx context.Context, r *room, before uint64) (
 		if err == nil && len(found) == 0 { // perhaps the newest ones are all deleted
 			var at time.Time
 			// not deleted but undecryptable, like all older ones
-			if before, at, err = r.Place(ctx, client.FromNow()); !at.IsZero() {
+			if before, at, err = r.Cursor(ctx, client.FromNow()); !at.IsZero() {
 				before = 0
 			}
 		}
