@@ -107,8 +107,11 @@ func TestExitCodesAreDocumented(t *testing.T) {
 // right command is known only of those that TestOutput and TestPages see.
 func TestFieldsAreDocumented(t *testing.T) {
 	t.Parallel()
-	others := []string{"ui/", "ntfy/", "forward/", "access/file.go", "access/sso.go", "backup/file.go", "join/context.go"} // the browser, and formats of files
-	own := source(t, cluster.RepositoryFile("cli/unibusctl"), others...) + source(t, cluster.RepositoryFile("bus/rescue")) + source(t, cluster.RepositoryFile("bus/replica"))
+	others := []string{ // the browser, and formats of files
+		"ui/", "ntfy/", "forward/", "access/file.go", "access/room_settings.go", "access/sso", "backup/file.go", "join/context.go", "journal/",
+	}
+	own := source(t, cluster.RepositoryFile("cli/unibusctl"), others...) + source(t, cluster.RepositoryFile("bus/replica")) +
+		source(t, cluster.RepositoryFile("bus/rescue"), "cursor.go") // a stored record
 	printed := matches(`json:"(\w+)`, own)
 	for _, literal := range matches(`(?:map\[string\]any|Print\(map\[string\]string){(.*)`, own) {
 		printed = append(printed, matches(`"([a-z_]+)":`, literal)...)
