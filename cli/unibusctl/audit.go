@@ -175,7 +175,7 @@ func runAuditTail(ctx context.Context, a *app, q bus.AuditQuery) error {
 	for failed := ""; ; {
 		var next bool
 		var err error
-		if failed != "" && last.Seq > 0 { // no cluster is restored without an outage
+		if last.Seq > 0 { // before each request, because a short outage makes none of them fail
 			err = rewindIfReplaced(ctx, a, b, &q, &last)
 		}
 		if err == nil {
