@@ -594,14 +594,14 @@ func (r *contentRestorer) write(ctx context.Context) error {
 	})
 }
 
-// createMissingStreams creates the streams of archived rooms that are new to this cluster. The recorder does not create
-// them, and without them every later backup would fail. Rooms that already existed are skipped: if their stream is
-// missing, messages were lost, and that must stay visible.
+// createMissingStreams creates the streams of durable rooms that are new to this cluster. The recorder creates none
+// for an archived room, and may take the missing stream of an empty room for a loss. Rooms that already existed are
+// skipped: if their stream is missing, messages were lost, and that must stay visible.
 func (r *contentRestorer) createMissingStreams(ctx context.Context) error {
 	if r.rooms == nil {
 		return nil
 	}
-	for _, room := range r.backup.roomsNeedingStreams() {
+	for _, room := range r.backup.durableRooms() {
 		if _, known, _ := r.backup.snap.Restorable(r.live.View.State(), room.ID); known {
 			continue
 		}

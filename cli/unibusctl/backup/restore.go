@@ -42,14 +42,13 @@ func Read(path string, f *File, keys []age.Identity) (*Restorable, error) {
 
 // HasRoomData reports whether a restore writes into account BUS: messages, files, or the
 // streams of archived rooms.
-func (r *Restorable) HasRoomData() bool { return len(r.rooms) > 0 || len(r.roomsNeedingStreams()) > 0 }
+// With a state backup any durable room may need a stream, because the backup does not know the newest ones.
+func (r *Restorable) HasRoomData() bool {
+	return len(r.rooms) > 0 || len(r.archivedRooms()) > 0 || r.state != nil && len(r.durableRooms()) > 0
+}
 
-// roomsNeedingStreams returns the rooms whose streams a restore creates even if it has no messages for them.
-// With a state backup these are all durable rooms, because the backup does not know the newest ones.
-func (r *Restorable) roomsNeedingStreams() []bus.Room {
-	if r.state == nil {
-		return r.archivedRooms()
-	}
+// durableRooms returns the rooms that have a stream.
+func (r *Restorable) durableRooms() []bus.Room {
 	return slices.DeleteFunc(r.snap.Kept(), func(room bus.Room) bool { return !room.Durable })
 }
 
