@@ -121,8 +121,10 @@ convert: build tools ## The data and the backup of the build before the first re
 chaos: tools ## Long tests with killed and paused processes, at full numbers
 	@test/tools.sh conda $(TOOLS) rclone $(RCLONE_VERSION)
 	@test/tools.sh conda $(TOOLS) weed $(SEAWEEDFS_VERSION) seaweedfs
-	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 90m -run 'Edges|TestRooms$$|TestCLI$$|TestEnforce$$|LeaseFencing|NoClientIsLost|Quorum|TestStart$$|Linearizable|EnforceMany|Threats|Interrupted|Proof|RevokeConfirmation|Connections|SDK|ClusterReload|DoctorServers|EnforceFaults|EnforceRaceMany|Partition|Storm|Durable$$|SurviveNodeFaults|CalloutKeyRotation|Authorities|Gate$$|Blobs|Backup|Sick|Damage|Churn' ./...
-	$(IN_TEST) go test -count=1 -v -timeout 60m -run 'HeavyMember' ./access # it measures times, and its clients share the processors
+	$(IN_TEST) $(RACE) -count=1 -v -p 1 -parallel 1 -timeout 150m -run 'Edges|TestRooms$$|TestCLI$$|TestEnforce$$|LeaseFencing|NoClientIsLost|Quorum|TestStart$$|Linearizable|EnforceMany|Threats|Interrupted|Proof|RevokeConfirmation|Connections|SDK|ClusterReload|DoctorServers|EnforceFaults|EnforceRaceMany|Partition|Storm|Durable$$|SurviveNodeFaults|CalloutKeyRotation|Authorities|Gate$$|Blobs|Backup|Sick|Damage|Churn|Cursors|StockClients|FrozenNode[AD]|DirectWithManyUsers|RecordersOfTwoReleases' ./...
+	cd bus && UNIBUS_FULL=1 go test -count=1 -v -timeout 30m -run 'AccessModel' ./change
+	@# These measure times, and their clients share the processors.
+	$(IN_TEST) go test -count=1 -v -p 1 -parallel 1 -timeout 90m -run 'HeavyMember|Figures|ConfirmationsWithAFrozenNode' ./access ./rooms
 
 .PHONY: upstream
 upstream: tools ## What unibus relies on in nats-server, on bare servers; run it for each new version
