@@ -300,12 +300,12 @@ func ExampleNewKeys() {
 	if _, err := keys.PublishEncryptionKey(ctx); err != nil {
 		log.Fatal(err)
 	}
-	newRoom := bus.NewRoom{Room: "vault", RoomOptions: bus.RoomOptions{Durable: true, Encrypted: true}}
+	newRoom := bus.NewRoom{Room: "credentials", RoomOptions: bus.RoomOptions{Durable: true, Encrypted: true}}
 	if _, err := cfg.API.CreateRoom(ctx, newRoom); err != nil {
 		log.Fatal(err)
 	}
 	// The first epoch gives the room its key.
-	if _, err := keys.Rekey(ctx, "vault", client.RekeyOptions{}); err != nil {
+	if _, err := keys.Rekey(ctx, "credentials", client.RekeyOptions{}); err != nil {
 		log.Fatal(err)
 	}
 	cfg.Keys = keys
@@ -315,7 +315,7 @@ func ExampleNewKeys() {
 		log.Fatal(err)
 	}
 	defer conn.Close()
-	room, err := conn.Room(ctx, "vault")
+	room, err := conn.Room(ctx, "credentials")
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -328,7 +328,7 @@ func ExampleNewKeys() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	stored, _, err := cfg.API.Messages(ctx, "vault", client.MessageQuery{})
+	stored, _, err := cfg.API.Messages(ctx, "credentials", client.MessageQuery{})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -1,6 +1,6 @@
 // Package stream defines the JetStream streams of account CTRL: their names, subjects
 // and settings. It creates them, reads them in order, and checks their health. The
-// packages kv, audit and files build on it.
+// packages lease, audit and files build on it.
 //
 // Three promises depend on the settings: an acknowledged write is on the disks of a
 // majority, nobody can remove a record of access, and no lagging replica answers a read. So
