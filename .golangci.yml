@@ -30,8 +30,8 @@ linters:
         - fmt.Fprint
         - fmt.Fprintf
         - fmt.Fprintln
-        - (*unibus.internal/cli/unibusctl/term.Console).Line
-        - (*unibus.internal/cli/unibusctl/term.Console).Text
+        - (*unibus.internal/cli/unibusctl/term.Console).Printf
+        - (*unibus.internal/cli/unibusctl/term.Console).PrintText
     forbidigo:
       analyze-types: true
       forbid:

@@ -26,25 +26,25 @@ func aclExplainCommand(a *app) *cli.Command {
 		Name: "explain", ArgsUsage: "USER", Usage: "list the subjects that a user may use, and why",
 		Description: "Lists the subjects in the credential that the user would get by connecting now.\n\n" +
 			"   unibusctl acl explain alice",
-		Before: parseArgs(into(&user, userName)),
+		Before: parseArgs(parseInto(&user, parseUserName)),
 		Action: func(c *cli.Context) error {
 			x, err := readAccess(c.Context, a, user)
 			if err != nil {
 				return err
 			}
 			if !x.Admitted {
-				a.Say("%s is not admitted: %s", x.User.Handle, x.Reason)
+				a.Infof("%s is not admitted: %s", x.User.Handle, x.Reason)
 			}
-			if a.Brief() {
+			if a.IsBrief() {
 				return showAccess(a, x)
 			}
 			return a.Print(map[string]any{"access": x}, func(t table.Writer) {
 				t.AppendHeader(table.Row{"may", "subject", "because of"})
 				for _, r := range x.Publish {
-					t.AppendRow(table.Row{"publish", r.Subject, because(r)})
+					t.AppendRow(table.Row{"publish", r.Subject, ruleReason(r)})
 				}
 				for _, r := range x.Subscribe {
-					t.AppendRow(table.Row{"subscribe", r.Subject, because(r)})
+					t.AppendRow(table.Row{"subscribe", r.Subject, ruleReason(r)})
 				}
 			})
 		},
@@ -52,10 +52,10 @@ func aclExplainCommand(a *app) *cli.Command {
 }
 
 func readAccess(ctx context.Context, a *app, user string) (bus.AccessInfo, error) {
-	return ask(ctx, a, func(ctx context.Context, b backend) (bus.AccessInfo, error) { return b.Access(ctx, user) })
+	return queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.AccessInfo, error) { return b.Access(ctx, user) })
 }
 
-func because(r bus.SubjectRule) string {
+func ruleReason(r bus.SubjectRule) string {
 	if r.Room == "" {
 		return "every user"
 	}
@@ -74,7 +74,7 @@ func aclCanICommand(a *app) *cli.Command {
 		Description: "A subject for subscribe may contain wildcards. The answer is yes only if every matching subject is\n" +
 			"allowed.\n\n" +
 			"   unibusctl acl can-i alice subscribe 'room.ops.>'",
-		Before: parseArgs(into(&o.user, userName), text(&o.verb), text(&o.subject)),
+		Before: parseArgs(parseInto(&o.user, parseUserName), stringArg(&o.verb), stringArg(&o.subject)),
 		Action: func(c *cli.Context) error { return runACLCanI(c.Context, a, o) },
 	}
 }
@@ -83,7 +83,7 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 	if o.verb != "publish" && o.verb != "subscribe" {
 		return term.Usagef("%s is neither publish nor subscribe", term.Quote(o.verb))
 	}
-	if !validSubject(o.subject, o.verb == "subscribe") {
+	if !isValidSubject(o.subject, o.verb == "subscribe") {
 		return bus.E(bus.Invalid, "%s is not a valid subject to %s", term.Quote(o.subject), o.verb)
 	}
 	x, err := readAccess(ctx, a, o.user)
@@ -103,26 +103,26 @@ func runACLCanI(ctx context.Context, a *app, o aclCanIOptions) error {
 		answer.Reason = fmt.Sprintf("%s is not admitted: %s", x.User.Handle, x.Reason)
 	}
 	for _, r := range rules {
-		if covers(r.Subject, o.subject) {
-			answer.Allowed, answer.Reason, answer.Rule = true, because(r), &r
+		if ruleCoversSubject(r.Subject, o.subject) {
+			answer.Allowed, answer.Reason, answer.Rule = true, ruleReason(r), &r
 			break
 		}
 	}
 	if answer.Allowed {
-		return a.Judge(answer, term.ExitDone, "yes: "+answer.Reason)
+		return a.ReportCheck(answer, term.ExitDone, "yes: "+answer.Reason)
 	}
-	return a.Judge(answer, term.ExitFailed, "no: "+answer.Reason)
+	return a.ReportCheck(answer, term.ExitFailed, "no: "+answer.Reason)
 }
 
-// covers reports whether rule matches every subject that subject matches. subject may
+// ruleCoversSubject reports whether rule matches every subject that subject matches. subject may
 // contain wildcards: "room.*.>" matches more than "room.ops.>".
-func covers(rule, subject string) bool {
+func ruleCoversSubject(rule, subject string) bool {
 	return client.TopicMatches(rule, subject) && (strings.HasSuffix(rule, ">") || !strings.HasSuffix(subject, ">"))
 }
 
-// validSubject reports whether s is a valid NATS subject. Only subscriptions may
+// isValidSubject reports whether s is a valid NATS subject. Only subscriptions may
 // contain wildcards.
-func validSubject(s string, wildcards bool) bool {
+func isValidSubject(s string, wildcards bool) bool {
 	tokens := strings.Split(s, ".")
 	for i, t := range tokens {
 		switch {

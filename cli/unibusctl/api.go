@@ -23,17 +23,20 @@ import (
 // openAPI returns a client of the API for the user of --identity. It does not connect yet,
 // so a missing setting is an error before any request is sent.
 func (a *app) openAPI() (*client.Client, error) {
-	if a.set.identity == "" {
-		return nil, &term.UsageError{Problem: "there is no identity: join a cluster, or set --identity FILE", Next: "the line of your invite: unibusctl join ..."}
+	if a.settings.identity == "" {
+		return nil, &term.UsageError{
+			Problem: "there is no identity: join a cluster, or set --identity FILE",
+			Next:    "the line of your invite: unibusctl join ...",
+		}
 	}
-	identity, err := readSigner(a.set.identity)
+	identity, err := readSigner(a.settings.identity)
 	if err != nil {
 		return nil, err
 	}
-	return a.apiClient(a.set.apiURL, a.set.ca, identity)
+	return a.apiClient(a.settings.apiURL, a.settings.ca, identity)
 }
 
-func noCA() error {
+func missingCAError() error {
 	return &term.UsageError{Problem: "the CA is not known: set --ca FILE or UNIBUS_CA", Next: "unibusctl env"}
 }
 
@@ -41,18 +44,21 @@ func noCA() error {
 // usage error names it.
 func (a *app) apiClient(urls, ca string, identity sig.Signer) (*client.Client, error) {
 	if ca == "" {
-		return nil, noCA()
+		return nil, missingCAError()
 	}
 	if _, err := bus.Roots(ca); err != nil {
 		return nil, err
 	}
 	// The client gets the path of the CA and not the loaded CA, because the CA can be
 	// replaced while a long command runs.
-	return newClient(a, client.Config{URLs: strings.Split(urls, ","), CAFile: ca, Identity: identity, SignIn: a.set.profile.SignIn()}, "set --api-url URLS or UNIBUS_API_URL; unibusctl env shows what is used")
+	return newClient(a, client.Config{
+		URLs: strings.Split(urls, ","), CAFile: ca, Identity: identity,
+		SignIn: a.settings.profile.SignIn(),
+	}, "set --api-url URLS or UNIBUS_API_URL; unibusctl env shows what is used")
 }
 
 func newClient(a *app, cfg client.Config, hint string) (*client.Client, error) {
-	cfg.Now, cfg.Rand, cfg.OnClock = a.Now, a.rand, a.clockDiffers
+	cfg.Now, cfg.Rand, cfg.OnClock = a.Now, a.rand, a.recordClockOffset
 	c, err := client.New(cfg)
 	if err != nil {
 		return nil, &term.UsageError{Problem: err.Error(), Next: hint}
@@ -60,16 +66,16 @@ func newClient(a *app, cfg client.Config, hint string) (*client.Client, error) {
 	return c, nil
 }
 
-// clockDiffers warns once that the clock of this machine is wrong. unibusctl signs its
-// requests with the time of the nodes, but the nodes refuse other programs.
-func (a *app) clockDiffers(ahead time.Duration) {
-	a.ahead.Store(int64(ahead))
-	a.clock.Do(func() {
+// recordClockOffset stores the offset of the cluster's clock, and warns once that the local clock is wrong. unibusctl
+// compensates when it signs requests, but the nodes reject other programs on this machine.
+func (a *app) recordClockOffset(ahead time.Duration) {
+	a.clockOffset.Store(int64(ahead))
+	a.clockWarning.Do(func() {
 		way := "behind"
 		if ahead < 0 {
 			way = "ahead of"
 		}
-		a.Say("WARNING: the clock of this machine is %s %s that of the cluster: run NTP", ahead.Abs().Round(time.Second), way)
+		a.Infof("WARNING: the clock of this machine is %s %s that of the cluster: run NTP", ahead.Abs().Round(time.Second), way)
 	})
 }
 
@@ -102,8 +108,11 @@ func apiCommand(a *app) *cli.Command {
 			"   unibusctl api GET '/v1/users?status=suspended'\n" +
 			"   unibusctl api PATCH /v1/rooms/ops --data '{\"description\":\"on call\"}'\n" +
 			"   unibusctl api POST /v1/users --data @user.json",
-		Flags:  []cli.Flag{&cli.StringFlag{Name: "data", Usage: "body of the request: `JSON`, @FILE, or - for stdin", Destination: &o.data}},
-		Before: parseArgs(text(&o.method), text(&o.path)),
+		Flags: []cli.Flag{&cli.StringFlag{
+			Name: "data", Usage: "body of the request: `JSON`, @FILE, or - for stdin",
+			Destination: &o.data,
+		}},
+		Before: parseArgs(stringArg(&o.method), stringArg(&o.path)),
 		Action: func(c *cli.Context) error { return runAPI(c.Context, a, o) },
 	}
 }
@@ -113,14 +122,14 @@ func runAPI(ctx context.Context, a *app, o apiOptions) error {
 	if err != nil {
 		return err
 	}
-	return asMember(a, "api uses the API, not the KV", func(m member) error {
-		ctx, cancel := a.Within(ctx, term.ChangeWithin)
+	return withMemberClient(a, "api uses the API, not the KV", func(m memberClient) error {
+		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		status, header, answer, err := m.api.Do(ctx, strings.ToUpper(o.method), o.path, body)
 		if err != nil {
 			return err
 		}
-		if err := a.Document(answer); err != nil {
+		if err := a.PrintDocument(answer); err != nil {
 			return err
 		}
 		if status == http.StatusAccepted {

@@ -17,10 +17,10 @@ import (
 // app is one run of unibusctl, with its streams and settings. Tests build their own.
 type app struct {
 	term.Console
-	rand  io.Reader
-	set   settings
-	clock sync.Once    // see clockDiffers
-	ahead atomic.Int64 // nanoseconds by which the cluster's clock is ahead; 0: hardly any, or not known yet
+	rand         io.Reader
+	settings     settings
+	clockWarning sync.Once    // limits the clock warning to one per run
+	clockOffset  atomic.Int64 // cluster time minus local time, in nanoseconds; 0 if negligible or unknown
 }
 
 // allCommands returns all top-level commands.
@@ -54,38 +54,38 @@ func allCommands(a *app) []*cli.Command {
 		versionCommand(a),
 		apiCommand(a),
 		a.CompletionCommand(),
-		a.ManualCommand(a.root),
+		a.ManualCommand(a.rootCommand),
 	}
 }
 
 // run executes one command line and returns the exit code, as listed in main.go.
 func (a *app) run(ctx context.Context, argv []string) int {
-	a.First, a.Guide, a.Syntax = firstCommands, showGuide, commandSyntax()
-	a.Interrupted, a.Propose = ctx.Done(), func(ctx context.Context, command, noun string, before []string) []string {
-		return proposeNames(ctx, a, command, noun, before)
+	a.QuickStart, a.Guide, a.Syntax = quickStartText, showGuide, commandSyntax()
+	a.Interrupted, a.CompleteArg = ctx.Done(), func(ctx context.Context, command, noun string, before []string) []string {
+		return completeNames(ctx, a, command, noun, before)
 	}
-	err := a.Run(ctx, a.root(), argv, func(c *cli.Context) error {
+	err := a.Run(ctx, a.rootCommand(), argv, func(c *cli.Context) error {
 		if err := a.configure(c); err != nil {
 			return err
 		}
 		return configureOutput(a, c)
 	})
 	if err != nil && ctx.Err() != nil {
-		if what := new(term.Outcome); errors.As(err, &what) {
-			a.Report(completeHint(a, err))
+		if what := new(term.OutcomeError); errors.As(err, &what) {
+			a.ReportError(completeHint(a, err))
 		} else {
-			a.Report(errors.New("interrupted"))
+			a.ReportError(errors.New("interrupted"))
 		}
 		return term.ExitInterrupted
 	}
-	return a.Report(completeHint(a, explainError(ctx, a, err)))
+	return a.ReportError(completeHint(a, explainError(ctx, a, err)))
 }
 
-// root returns the whole command tree as one command, for the parser, help and
+// rootCommand returns the whole command tree as one command, for the parser, help and
 // completion.
-func (a *app) root() *cli.Command {
+func (a *app) rootCommand() *cli.Command {
 	commands := allCommands(a)
-	parseFirst(commands)
+	installParsers(commands)
 	return &cli.Command{
 		Name:        term.Program,
 		Usage:       "use and operate unibus, a secure message bus",
@@ -106,13 +106,13 @@ func completeHint(a *app, err error) error {
 		return err
 	}
 	hint := e.Hint
-	if e.Code == bus.Unauthenticated && hint == "" && !a.set.direct { // the API never gives the reason
-		hint = bus.Command("unibusctl identity show %s: is this the key of an active user?", a.set.identity)
-		if term.Exists(a.set.profile.SignIn()) && a.from("identity") == "profile "+a.set.profile.Name {
+	if e.Code == bus.Unauthenticated && hint == "" && !a.settings.direct { // the API never gives the reason
+		hint = bus.Command("unibusctl identity show %s: is this the key of an active user?", a.settings.identity)
+		if term.Exists(a.settings.profile.SignIn()) && a.settingSource("identity") == "profile "+a.settings.profile.Name {
 			hint = "unibusctl join: your single sign-on session has expired"
 		}
 	}
-	if rest, ok := strings.CutPrefix(hint, term.Program+" "); ok && a.set.direct && !strings.HasPrefix(rest, "--direct") {
+	if rest, ok := strings.CutPrefix(hint, term.Program+" "); ok && a.settings.direct && !strings.HasPrefix(rest, "--direct") {
 		hint = term.Program + " --direct " + rest
 	}
 	return bus.E(e.Code, "%w", err).WithHint("%s", bus.Typed(hint))

@@ -23,7 +23,10 @@ import (
 
 func testApp() (a *app, out, errw *bytes.Buffer) {
 	out, errw = new(bytes.Buffer), new(bytes.Buffer)
-	return &app{Console: term.Console{In: strings.NewReader(""), Out: term.To(out), Err: term.To(errw), Getenv: func(string) string { return "" }, Syntax: commandSyntax()}}, out, errw
+	return &app{Console: term.Console{
+		In: strings.NewReader(""), Out: term.NewScreen(out), Err: term.NewScreen(errw),
+		Getenv: func(string) string { return "" }, Syntax: commandSyntax(),
+	}}, out, errw
 }
 
 // The help of every command has a usage line and an example, and the parser accepts
@@ -48,7 +51,7 @@ func TestHelpOfEveryCommand(t *testing.T) {
 				continue
 			}
 			for _, example := range commandsIn(line) {
-				if why := misunderstood(example, false); why != "" {
+				if why := parseErrorFor(example, false); why != "" {
 					t.Errorf("%s: %s: %s", name, strings.TrimSpace(line), why)
 				}
 			}
@@ -57,14 +60,17 @@ func TestHelpOfEveryCommand(t *testing.T) {
 			walk(append(slices.Clone(path), s.Name), s)
 		}
 	}
-	walk(nil, a.root())
+	walk(nil, a.rootCommand())
 }
 
-// A name is a name: the names of all commands and flags, and the words that a parser may
-// know, reach every command that takes arguments.
-func TestEveryWordIsAName(t *testing.T) {
+// Command names, flag names and other words that are special to a parser are passed on unchanged as positional
+// arguments.
+func TestCommandNamesAreValidArguments(t *testing.T) {
 	a, _, errw := testApp()
-	words := []string{"help", "h", "version", "v", "completion", "true", "false", "null", "-", "", " ", "0100", "--", "--help", "-h", "--version", "--generate-shell-completion", "--init-completion"}
+	words := []string{
+		"help", "h", "version", "v", "completion", "true", "false", "null", "-", "", " ", "0100", "--",
+		"--help", "-h", "--version", "--generate-shell-completion", "--init-completion",
+	}
 	var leaves [][]string
 	var walk func(path []string, c *cli.Command)
 	walk = func(path []string, c *cli.Command) {
@@ -83,17 +89,17 @@ func TestEveryWordIsAName(t *testing.T) {
 			walk(append(slices.Clone(path), s.Name), s)
 		}
 	}
-	walk(nil, a.root())
+	walk(nil, a.rootCommand())
 	slices.Sort(words)
 	words = slices.Compact(words)
 	for _, path := range leaves {
-		root, got := a.root(), []string(nil)
+		root, got := a.rootCommand(), []string(nil)
 		at := root
 		for _, name := range path {
 			at = at.Command(name)
 		}
 		for _, f := range at.Flags {
-			requireNot(f)
+			makeOptional(f)
 		}
 		at.Action = func(c *cli.Context) error {
 			got = c.Args().Slice()
@@ -116,7 +122,7 @@ func TestEveryWordIsAName(t *testing.T) {
 	}
 }
 
-// - is stdin for every flag that names a file to read.
+// Every flag that names an input file accepts "-" for stdin.
 func TestEveryFileToReadMayBeStdin(t *testing.T) {
 	tried := 0
 	var walk func(path []string, c *cli.Command)
@@ -129,7 +135,7 @@ func TestEveryFileToReadMayBeStdin(t *testing.T) {
 			tried++
 			a, _, _ := testApp()
 			a.In = strings.NewReader("what is piped")
-			root, line := a.root(), slices.Clone(path)
+			root, line := a.rootCommand(), slices.Clone(path)
 			at := root
 			for _, name := range path {
 				at = at.Command(name)
@@ -139,7 +145,7 @@ func TestEveryFileToReadMayBeStdin(t *testing.T) {
 				line = append(line, at.Name)
 			}
 			for _, other := range at.Flags {
-				requireNot(other)
+				makeOptional(other)
 			}
 			at.Action = func(c *cli.Context) error {
 				got, err := os.ReadFile(c.String(s.Name))
@@ -157,14 +163,14 @@ func TestEveryFileToReadMayBeStdin(t *testing.T) {
 		}
 	}
 	a, _, _ := testApp()
-	walk(nil, a.root())
+	walk(nil, a.rootCommand())
 	if tried < 20 {
 		t.Errorf("only %d flags were tried", tried)
 	}
 }
 
-// requireNot makes a flag optional.
-func requireNot(f cli.Flag) {
+// makeOptional makes a flag optional.
+func makeOptional(f cli.Flag) {
 	if v := reflect.ValueOf(f).Elem().FieldByName("Required"); v.IsValid() {
 		v.SetBool(false)
 	}
@@ -191,7 +197,8 @@ func TestContextsOfClustersAreKeptApart(t *testing.T) {
 		{"tls://n1.two:4250", "unibus-alice-n1-two-4250"},
 		{"tls://n2.one:4250,tls://n3.one:4250", "unibus-alice"},
 	} {
-		if name, _, err := (join.NATSContext{URL: c.url, NKey: "a.nk", CA: "ca.crt"}).Write(&a.Console, "alice", "", false); err != nil || name != c.name {
+		if name, _, err := (join.NATSContext{URL: c.url, NKey: "a.nk", CA: "ca.crt"}).Write(&a.Console, "alice", "",
+			false); err != nil || name != c.name {
 			t.Errorf("%d: context %s, want %s (%v)", i, name, c.name, err)
 		}
 	}
@@ -217,8 +224,9 @@ func TestCompletionDoesNotWait(t *testing.T) {
 	}
 	out.Reset()
 	began := time.Now()
-	code := a.run(t.Context(), []string{"--api-url", hangs.URL, "--ca", ca, "--identity", seed, "room", "add", "", "--generate-bash-completion"})
-	if took := time.Since(began); code != term.ExitDone || out.Len() > 0 || len(asked) == 0 || took > 3*proposeWithin {
+	code := a.run(t.Context(),
+		[]string{"--api-url", hangs.URL, "--ca", ca, "--identity", seed, "room", "add", "", "--generate-bash-completion"})
+	if took := time.Since(began); code != term.ExitDone || out.Len() > 0 || len(asked) == 0 || took > 3*completionTimeout {
 		t.Errorf("exit %d after %s and %d requests: %s", code, took, len(asked), out)
 	}
 }

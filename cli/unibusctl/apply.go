@@ -18,7 +18,7 @@ import (
 func applyCommand(a *app) *cli.Command {
 	var file string
 	var o access.ApplyOptions
-	var p prune
+	var p pruneFlag
 	return &cli.Command{
 		Name: "apply", ArgsUsage: "FILE", Usage: "make users and rooms match a file",
 		Description: "Shows the changes, and makes them with --yes. Those that take access away come first. After an\n" +
@@ -27,54 +27,57 @@ func applyCommand(a *app) *cli.Command {
 			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access.yaml --check",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "check", Usage: "change nothing; exit code 1 if the state differs from the file", Destination: &o.Check},
-			&cli.GenericFlag{Name: "prune", Value: &p, Usage: "suspend users and remove members that the file does not name; if more than a tenth of the people would lose all access, allow it with =`N`, their number"},
+			&cli.GenericFlag{
+				Name: "prune", Value: &p,
+				Usage: "suspend users and remove members that the file does not name; if more than a tenth of the people would lose all access, allow it with =`N`, their number",
+			},
 		},
-		Before: parseArgs(text(&file)),
+		Before: parseArgs(stringArg(&file)),
 		Action: func(c *cli.Context) error {
-			o.Prune, o.MaxLosingAccess, o.Direct = p.on, p.most, a.set.direct
-			o.PrintExposedHooks = func(c bus.Change) { printSeenHooks(a, c) }
+			o.Prune, o.MaxLosingAccess, o.Direct = p.enabled, p.maxUsers, a.settings.direct
+			o.PrintExposedHooks = func(c bus.Change) { printExposedHooks(a, c) }
 			o.Join = func(ctx context.Context) (func(string) string, error) {
 				pin, err := caPin(ctx, a)
-				return func(token string) string { return joinLine(a, token, pin) }, err
+				return func(token string) string { return formatJoinCommand(a, token, pin) }, err
 			}
 			f, err := readAccessFile(a, file)
 			if err != nil {
 				return err
 			}
-			b, err := openForMany(c.Context, a)
+			b, err := openBatchingBackend(c.Context, a)
 			if err != nil {
 				return err
 			}
 			defer b.Close()
-			o.Accounts = accountsOf(b)
-			o.AfterWrite = func(ctx context.Context) string { return replicasOf(ctx, b) }
+			o.Accounts = ssoAdminOf(b)
+			o.AfterWrite = func(ctx context.Context) string { return replicaStatusLine(ctx, b) }
 			return access.Apply(c.Context, &a.Console, b, f, o)
 		},
 	}
 }
 
-// prune is the value of --prune and --prune=N.
-type prune struct {
-	on   bool
-	most int
+// pruneFlag is the value of --prune and --prune=N.
+type pruneFlag struct {
+	enabled  bool
+	maxUsers int
 }
 
 // Set reads the value after the equals sign. For --prune without a value, s is "true".
-func (p *prune) Set(s string) (err error) {
-	if p.on, err = strconv.ParseBool(s); err == nil && s != "1" && s != "0" {
+func (p *pruneFlag) Set(s string) (err error) {
+	if p.enabled, err = strconv.ParseBool(s); err == nil && s != "1" && s != "0" {
 		return nil
 	}
-	p.on = true
-	if p.most, err = strconv.Atoi(s); err != nil || p.most < 0 {
+	p.enabled = true
+	if p.maxUsers, err = strconv.Atoi(s); err != nil || p.maxUsers < 0 {
 		return fmt.Errorf("%q is not a number of people", s)
 	}
 	return nil
 }
 
-func (p *prune) String() string { return "" }
+func (p *pruneFlag) String() string { return "" }
 
 // IsBoolFlag tells the parser that --prune needs no value.
-func (p *prune) IsBoolFlag() bool { return true }
+func (p *pruneFlag) IsBoolFlag() bool { return true }
 
 // readAccessFile reads and parses a file. The name - means stdin.
 func readAccessFile(a *app, name string) (access.File, error) {
@@ -89,18 +92,18 @@ func readAccessFile(a *app, name string) (access.File, error) {
 	return access.Parse(file)
 }
 
-// accountsOf returns the same backend for the provider of company accounts.
-func accountsOf(b backend) admin.Accounts {
-	if d, ok := b.(*direct); ok {
+// ssoAdminOf returns the backend's interface to the single sign-on settings.
+func ssoAdminOf(b backend) admin.Accounts {
+	if d, ok := b.(*directBackend); ok {
 		return admin.LiveAccounts{Live: d.Live}
 	}
-	api, _ := b.(*client.Client) // there is no third one
+	api, _ := b.(*client.Client) // the only other kind of backend
 	return api
 }
 
-// openForMany is open for a command that makes or reads many things side by side.
-func openForMany(ctx context.Context, a *app) (backend, error) {
-	b, err := a.open(ctx)
+// openBatchingBackend opens the backend with request batching enabled, for commands that send many concurrent requests.
+func openBatchingBackend(ctx context.Context, a *app) (backend, error) {
+	b, err := a.openBackend(ctx)
 	if api, ok := b.(*client.Client); ok && err == nil {
 		api.EnableBatching()
 	}
@@ -119,23 +122,23 @@ func accessCommand(a *app) *cli.Command {
 }
 
 func runAccessExport(ctx context.Context, a *app) error {
-	b, err := openForMany(ctx, a)
+	b, err := openBatchingBackend(ctx, a)
 	if err != nil {
 		return err
 	}
 	defer b.Close()
-	ctx, cancel := a.Within(ctx, access.StateTimeout)
+	ctx, cancel := a.WithTimeout(ctx, access.StateTimeout)
 	defer cancel()
-	s, err := access.ReadState(ctx, b, a.Now(), a.set.direct, nil)
+	s, err := access.ReadState(ctx, b, a.Now(), a.settings.direct, nil)
 	if err != nil {
 		return err
 	}
-	if err := s.ReadSSO(ctx, accountsOf(b)); err != nil {
+	if err := s.ReadSSO(ctx, ssoAdminOf(b)); err != nil {
 		return err
 	}
 	f := access.Export(s)
 	if slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Account != nil && u.Status != bus.Revoked }) {
-		a.Say("users who sign in by SSO are not in the file, nor are roles that somebody gave them; a backup has them")
+		a.Infof("users who sign in by SSO are not in the file, nor are roles that somebody gave them; a backup has them")
 	}
 	if a.JSON {
 		return a.Print(f, nil)
@@ -144,5 +147,5 @@ func runAccessExport(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.Out.Content(text)
+	return a.Out.WriteDocument(text)
 }

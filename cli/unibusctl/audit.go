@@ -33,14 +33,33 @@ func auditCommand(a *app) *cli.Command {
 
 // auditFilters returns the flags that choose entries.
 func auditFilters(q *bus.AuditQuery) []cli.Flag {
-	q.Limit = 500 // of one page
+	q.Limit = 500 // page size
 	return []cli.Flag{
-		&cli.StringFlag{Name: "user", Usage: "only entries about `USER`; a handle includes every key that the user has had", Action: orNone(into(&q.User, userName))},
-		&cli.StringFlag{Name: "room", Usage: "only entries about `ROOM`", Action: orNone(into(&q.Room, bus.ParseRoomID))},
-		&cli.StringFlag{Name: "action", Usage: "only this `ACTION`, such as user.revoke or connect; user.* means all actions on users", Destination: &q.Action},
-		&cli.StringFlag{Name: "kind", Usage: "only `attempt|outcome|denial|connect|node`", Action: orNone(into((*string)(&q.Kind), choice("kind", "attempt", "outcome", "denial", "connect", "node")))},
-		&cli.StringFlag{Name: "result", Usage: "only entries with this result: `" + strings.Join(bus.AuditResults(), "|") + "`", Action: orNone(into(&q.Result, choice("result", bus.AuditResults()...)))},
-		&cli.StringFlag{Name: "actor", Usage: "only actions of `USER`; direct means those with --direct", Action: orNone(into(&q.Actor, parseAuditActor))},
+		&cli.StringFlag{
+			Name:   "user",
+			Usage:  "only entries about `USER`; a handle includes every key that the user has had",
+			Action: skipIfEmpty(parseInto(&q.User, parseUserName)),
+		},
+		&cli.StringFlag{Name: "room", Usage: "only entries about `ROOM`", Action: skipIfEmpty(parseInto(&q.Room, bus.ParseRoomID))},
+		&cli.StringFlag{
+			Name:        "action",
+			Usage:       "only this `ACTION`, such as user.revoke or connect; user.* means all actions on users",
+			Destination: &q.Action,
+		},
+		&cli.StringFlag{
+			Name: "kind", Usage: "only `attempt|outcome|denial|connect|node`",
+			Action: skipIfEmpty(parseInto((*string)(&q.Kind),
+				choiceParser("kind", "attempt", "outcome", "denial", "connect", "node"))),
+		},
+		&cli.StringFlag{
+			Name:   "result",
+			Usage:  "only entries with this result: `" + strings.Join(bus.AuditResults(), "|") + "`",
+			Action: skipIfEmpty(parseInto(&q.Result, choiceParser("result", bus.AuditResults()...))),
+		},
+		&cli.StringFlag{
+			Name: "actor", Usage: "only actions of `USER`; direct means those with --direct",
+			Action: skipIfEmpty(parseInto(&q.Actor, parseAuditActor)),
+		},
 		&cli.BoolFlag{Name: "access", Usage: "only changes of access, which are kept for at least 90 days", Destination: &q.Access},
 	}
 }
@@ -49,7 +68,7 @@ func parseAuditActor(s string) (string, error) {
 	if s == admin.Direct {
 		return s, nil
 	}
-	return userName(s)
+	return parseUserName(s)
 }
 
 func auditListCommand(a *app) *cli.Command {
@@ -59,8 +78,14 @@ func auditListCommand(a *app) *cli.Command {
 		Name: "list", Usage: "list the entries, oldest first",
 		Description: "   unibusctl audit list --user alice --since 7d\n   unibusctl audit list --result refused --since 2d --until 1d\n   unibusctl audit list --access --since 90d\n   unibusctl audit list --action 'user.*' --limit 20",
 		Flags: append(auditFilters(&q),
-			&cli.StringFlag{Name: "since", Value: "24h", Usage: "begin at this `TIME`, or this long ago (90m, 30d)", Action: orNone(into(&q.Since, a.parsePast))},
-			&cli.StringFlag{Name: "until", Usage: "end before this `TIME`, or this long ago", Action: orNone(into(&q.Until, a.parsePast))},
+			&cli.StringFlag{
+				Name: "since", Value: "24h", Usage: "begin at this `TIME`, or this long ago (90m, 30d)",
+				Action: skipIfEmpty(parseInto(&q.Since, a.parsePastTime)),
+			},
+			&cli.StringFlag{
+				Name: "until", Usage: "end before this `TIME`, or this long ago",
+				Action: skipIfEmpty(parseInto(&q.Until, a.parsePastTime)),
+			},
 			&cli.IntFlag{Name: "limit", Usage: "only the newest `N` of them", Destination: &limit}),
 		Action: func(c *cli.Context) error {
 			if c.IsSet("limit") && limit < 1 {
@@ -74,29 +99,34 @@ func auditListCommand(a *app) *cli.Command {
 func runAuditList(ctx context.Context, a *app, q bus.AuditQuery, limit int) error {
 	return a.withBackend(ctx, bus.VerifyWithin, func(ctx context.Context, b backend) error {
 		q.Newest = limit > 0
-		records, err := auditRecords(ctx, b, q, limit)
-		if q.Newest && bus.CodeOf(err) == bus.Invalid { // of an earlier release
+		records, err := fetchAuditRecords(ctx, b, q, limit)
+		if q.Newest && bus.CodeOf(err) == bus.Invalid { // nodes of an earlier release reject Newest
 			q.Newest = false
-			records, err = auditRecords(ctx, b, q, limit)
+			records, err = fetchAuditRecords(ctx, b, q, limit)
 		}
 		if err != nil {
 			return err
 		}
 		if len(records) == 0 {
-			a.Say("no entries since %s", term.Stamp(&q.Since))
+			a.Infof("no entries since %s", term.FormatTime(&q.Since))
 		}
-		called := namesOf(ctx, a, b)
-		if a.Brief() {
-			return showAudit(a, records, called)
+		handleOf := newHandleResolver(ctx, a, b)
+		if a.IsBrief() {
+			return showAudit(a, records, handleOf)
 		}
-		return term.Rows(&a.Console, map[string]any{"records": records}, records, table.Row{"at", "kind", "action", "result", "actor", "user", "room", "from", "detail"}, func(r bus.AuditRecord) table.Row {
-			return table.Row{term.Stamp(&r.At), r.Kind, r.Action, verdict(r), called(r.Actor), called(r.User), r.Room, r.From, r.Detail}
-		})
+		return term.PrintRows(&a.Console, map[string]any{"records": records}, records,
+			table.Row{"at", "kind", "action", "result", "actor", "user", "room", "from", "detail"},
+			func(r bus.AuditRecord) table.Row {
+				return table.Row{
+					term.FormatTime(&r.At), r.Kind, r.Action, formatAuditResult(r), handleOf(r.Actor),
+					handleOf(r.User), r.Room, r.From, r.Detail,
+				}
+			})
 	})
 }
 
-// auditRecords reads page after page, and returns the newest records, at most limit; 0: all.
-func auditRecords(ctx context.Context, b backend, q bus.AuditQuery, limit int) ([]bus.AuditRecord, error) {
+// fetchAuditRecords reads page after page, and returns the newest records, at most limit; 0: all.
+func fetchAuditRecords(ctx context.Context, b backend, q bus.AuditQuery, limit int) ([]bus.AuditRecord, error) {
 	if q.Newest {
 		q.Limit = min(q.Limit, limit)
 	}
@@ -120,12 +150,12 @@ func auditRecords(ctx context.Context, b backend, q bus.AuditQuery, limit int) (
 	}
 }
 
-// namesOf returns a function that replaces a key by its handle, for people who read a
+// newHandleResolver returns a function that replaces a key by its handle, for people who read a
 // table. The function returns an unknown key unchanged. It does the same for keys that
 // share a handle, such as a key and its replacement, because the handle would be
 // ambiguous.
-func namesOf(ctx context.Context, a *app, b backend) func(nkey string) string {
-	if a.JSON { // has the keys
+func newHandleResolver(ctx context.Context, a *app, b backend) func(nkey string) string {
+	if a.JSON { // JSON output keeps the keys
 		return func(nkey string) string { return nkey }
 	}
 	handles, holders := map[string]bus.Handle{}, map[bus.Handle]int{}
@@ -143,8 +173,8 @@ func namesOf(ctx context.Context, a *app, b backend) func(nkey string) string {
 	}
 }
 
-// verdict returns the result of a record, with the error code if that says more.
-func verdict(r bus.AuditRecord) string {
+// formatAuditResult returns the result of an audit record, followed by its error code if that differs.
+func formatAuditResult(r bus.AuditRecord) string {
 	if r.Code == "" || string(r.Code) == r.Result {
 		return r.Result
 	}
@@ -156,8 +186,12 @@ func auditTailCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "tail", Usage: "print new entries until interrupted",
 		Description: "With --json one object a line.\n\n   unibusctl audit tail --action 'user.*'",
-		Flags:       append(auditFilters(&q), &cli.StringFlag{Name: "since", Usage: "begin at this `TIME`, or this long ago", Action: orNone(into(&q.Since, a.parsePast))}),
-		Action:      func(c *cli.Context) error { return runAuditTail(c.Context, a, q) },
+		Flags: append(auditFilters(&q),
+			&cli.StringFlag{
+				Name: "since", Usage: "begin at this `TIME`, or this long ago",
+				Action: skipIfEmpty(parseInto(&q.Since, a.parsePastTime)),
+			}),
+		Action: func(c *cli.Context) error { return runAuditTail(c.Context, a, q) },
 	}
 }
 
@@ -165,13 +199,13 @@ func runAuditTail(ctx context.Context, a *app, q bus.AuditQuery) error {
 	if q.Since.IsZero() {
 		q.Since = a.Now()
 	}
-	b, err := a.open(ctx)
+	b, err := a.openBackend(ctx)
 	if err != nil {
 		return err
 	}
 	defer b.Close()
-	called := namesOf(ctx, a, b)
-	var last bus.AuditRecord // printed
+	handleOf := newHandleResolver(ctx, a, b)
+	var last bus.AuditRecord // the last record that was printed
 	for failed := ""; ; {
 		var next bool
 		var err error
@@ -179,7 +213,7 @@ func runAuditTail(ctx context.Context, a *app, q bus.AuditQuery) error {
 			err = rewindIfReplaced(ctx, a, b, &q, &last)
 		}
 		if err == nil {
-			next, err = printTail(ctx, a, b, &q, &last, called)
+			next, err = printTail(ctx, a, b, &q, &last, handleOf)
 		}
 		switch {
 		case ctx.Err() != nil:
@@ -206,24 +240,28 @@ func runAuditTail(ctx context.Context, a *app, q bus.AuditQuery) error {
 // rewindIfReplaced resets the cursor of a tail if the entry that was printed last is not in the audit
 // any more. After a restore the sequences begin again, and the cursor would skip the first ones.
 func rewindIfReplaced(ctx context.Context, a *app, b backend, q *bus.AuditQuery, last *bus.AuditRecord) error {
-	ctx, cancel := a.Within(ctx, term.ReadWithin)
+	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	page, _, err := b.Audit(ctx, bus.AuditQuery{Access: q.Access, Newest: true, Limit: 1, After: fmt.Sprintf("%d.%d", last.Seq, last.Index+1)})
+	page, _, err := b.Audit(ctx,
+		bus.AuditQuery{Access: q.Access, Newest: true, Limit: 1, After: fmt.Sprintf("%d.%d", last.Seq, last.Index+1)})
 	if bus.CodeOf(err) == bus.Invalid { // a node of the first release cannot read backwards
 		return nil
 	}
 	if err != nil || len(page) == 1 && page[0].Seq == last.Seq && page[0].At.Equal(last.At) && page[0].Instance == last.Instance {
 		return err
 	}
-	a.WarnAlways("the audit log has lost the entry that was printed last, as after a restore: going on with all entries since %s", term.Stamp(&last.At))
+	a.WarnAlways("the audit log has lost the entry that was printed last, as after a restore: going on with all entries since %s",
+		term.FormatTime(&last.At))
 	q.After, q.Since, *last = "", last.At, bus.AuditRecord{}
 	return nil
 }
 
 // printTail prints one page and moves the cursor behind it. more reports that the next
 // page is ready.
-func printTail(ctx context.Context, a *app, b backend, q *bus.AuditQuery, last *bus.AuditRecord, called func(string) string) (more bool, err error) {
-	ctx, cancel := a.Within(ctx, term.ReadWithin)
+func printTail(
+	ctx context.Context, a *app, b backend, q *bus.AuditQuery, last *bus.AuditRecord, handleOf func(string) string,
+) (more bool, err error) {
+	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	page, next, err := b.Audit(ctx, *q)
 	if err != nil {
@@ -232,13 +270,14 @@ func printTail(ctx context.Context, a *app, b backend, q *bus.AuditQuery, last *
 	for _, r := range page {
 		*last = r
 		if a.JSON {
-			if err := a.Record(r); err != nil {
+			if err := a.PrintJSONLine(r); err != nil {
 				return false, err
 			}
 			continue
 		}
-		line := fmt.Sprintf("%s %-7s %s %s actor=%s user=%s room=%s from=%s %s", term.Stamp(&r.At), r.Kind, r.Action, verdict(r), called(r.Actor), called(r.User), r.Room, r.From, r.Detail)
-		if err := a.Line("%s", line); err != nil {
+		line := fmt.Sprintf("%s %-7s %s %s actor=%s user=%s room=%s from=%s %s", term.FormatTime(&r.At), r.Kind,
+			r.Action, formatAuditResult(r), handleOf(r.Actor), handleOf(r.User), r.Room, r.From, r.Detail)
+		if err := a.Printf("%s", line); err != nil {
 			return false, err
 		}
 	}
@@ -262,9 +301,12 @@ func auditExportCommand(a *app) *cli.Command {
 			"   unibusctl audit export /var/log/unibus/audit.jsonl\n   unibusctl audit export - --state audit.place",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "once", Usage: "end with the newest entry, for cron", Destination: &once},
-			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "with -: `FILE` for the cursor; without it each run begins with the oldest entry", Destination: &cursor},
+			&cli.StringFlag{
+				Name: "state", TakesFile: true,
+				Usage: "with -: `FILE` for the cursor; without it each run begins with the oldest entry", Destination: &cursor,
+			},
 		},
-		Before: parseArgs(text(&file)),
+		Before: parseArgs(stringArg(&file)),
 		Action: func(c *cli.Context) error {
 			switch {
 			case file == "":
@@ -278,14 +320,14 @@ func auditExportCommand(a *app) *cli.Command {
 }
 
 func runAuditExport(ctx context.Context, a *app, file, cursor string, once bool) error {
-	b, err := a.open(ctx)
+	b, err := a.openBackend(ctx)
 	if err != nil {
 		return err
 	}
 	defer b.Close()
 	var source journal.Source
 	switch b := b.(type) {
-	case *direct:
+	case *directBackend:
 		source = func(ctx context.Context, after uint64) (bus.AuditBlocks, error) {
 			return audit.Blocks(ctx, b.Conn, after)
 		}
@@ -322,8 +364,11 @@ func auditVerifyCommand(a *app) *cli.Command {
 			"With FILE it checks what audit export has written, and asks no cluster. Name rotated files in their\n" +
 			"order, the oldest first; they may be compressed by gzip.\n\n" +
 			"   unibusctl --direct audit verify --signer UA...\n   unibusctl audit verify --signer UA... audit.jsonl.1 audit.jsonl",
-		Flags:  []cli.Flag{&cli.StringSliceFlag{Name: "signer", Usage: "trust the checkpoints of that public `NKEY` only (repeat)", Action: intoList(&signers, parseNKey)}},
-		Before: parseArgs(add(&files, asTyped)),
+		Flags: []cli.Flag{&cli.StringSliceFlag{
+			Name:  "signer",
+			Usage: "trust the checkpoints of that public `NKEY` only (repeat)", Action: parseIntoList(&signers, parseNKey),
+		}},
+		Before: parseArgs(appendArg(&files, parseString)),
 		Action: func(c *cli.Context) error {
 			if len(files) > 0 {
 				return runAuditVerifyFiles(a, files, signers)
@@ -333,14 +378,18 @@ func auditVerifyCommand(a *app) *cli.Command {
 	}
 }
 
-// runAuditVerifyFiles needs the keys of the signers: whoever rewrites a file can sign it too.
+// runAuditVerifyFiles verifies exported audit files. It requires trusted signer keys, because an attacker who
+// rewrites a file can also re-sign it.
 func runAuditVerifyFiles(a *app, files, signers []string) error {
 	if len(signers) == 0 {
-		return &term.UsageError{Problem: "a file proves nothing without --signer, the public key of membership-ctrl.nk", Next: "unibusctl audit verify, which names the signers of the cluster"}
+		return &term.UsageError{
+			Problem: "a file proves nothing without --signer, the public key of membership-ctrl.nk",
+			Next:    "unibusctl audit verify, which names the signers of the cluster",
+		}
 	}
 	proof := audit.NewFile(signers)
 	for _, name := range files {
-		path, err := a.Input(name)
+		path, err := a.InputPath(name)
 		if err != nil {
 			return err
 		}
@@ -363,12 +412,13 @@ func runAuditVerifyFiles(a *app, files, signers []string) error {
 		rest = "all that a finding concerns"
 	case r.UnprovenFrom > 0:
 		rest = fmt.Sprintf("sequence %d and later, which no checkpoint covers yet", r.UnprovenFrom)
-		a.Say("WARNING: a change of the newest lines would not be noticed. The nodes sign once a minute; then: unibusctl audit export --once FILE")
+		a.Infof("WARNING: a change of the newest lines would not be noticed. The nodes sign once a minute; then: unibusctl audit export --once FILE")
 	}
 	if r.Unfinished > 0 {
 		rest += fmt.Sprintf("; the last %d lines are of a block that is not whole", r.Unfinished)
 	}
-	return a.printAuditReport(map[string]any{"report": r}, r.AuditReport, []table.Row{{"proven until", term.Stamp(r.ProvenUntil)}, {"not proven", rest}})
+	return a.printAuditReport(map[string]any{"report": r}, r.AuditReport,
+		[]table.Row{{"proven until", term.FormatTime(r.ProvenUntil)}, {"not proven", rest}})
 }
 
 func parseNKey(s string) (string, error) {
@@ -395,7 +445,7 @@ func runAuditVerify(ctx context.Context, a *app, signers []string) error {
 	return a.printAuditReport(map[string]any{"report": r}, r, nil)
 }
 
-// printAuditReport prints a report, and returns an error if the audit is not whole.
+// printAuditReport prints a verification report, and returns an error if verification failed.
 func (a *app) printAuditReport(document map[string]any, r bus.AuditReport, more []table.Row) error {
 	err := a.Print(document, func(t table.Writer) {
 		t.AppendRows([]table.Row{
@@ -407,7 +457,7 @@ func (a *app) printAuditReport(document map[string]any, r bus.AuditReport, more 
 		})
 		t.AppendRows(more)
 		for _, k := range r.Kept {
-			t.AppendRow(table.Row{"oldest in " + k.Stream, keptSince(k, a.Now())})
+			t.AppendRow(table.Row{"oldest in " + k.Stream, describeAuditRetention(k, a.Now())})
 		}
 		for _, ch := range r.Chains {
 			t.AppendRow(table.Row{"chain " + ch.Instance, fmt.Sprintf("blocks %d to %d", ch.First, ch.Last)})
@@ -426,13 +476,13 @@ func (a *app) printAuditReport(document map[string]any, r bus.AuditReport, more 
 	return bus.E(bus.Conflict, "%s", why)
 }
 
-// keptSince describes how far back a stream of the audit goes.
-func keptSince(k bus.AuditKept, now time.Time) string {
+// describeAuditRetention describes the oldest entry and the guaranteed retention of an audit stream.
+func describeAuditRetention(k bus.AuditKept, now time.Time) string {
 	promised := fmt.Sprintf("%d days are kept at least", k.PromisedSeconds/(24*3600))
 	if k.Oldest == nil {
 		return "nothing yet; " + promised
 	}
-	return fmt.Sprintf("%s, %s ago; %s", term.Stamp(k.Oldest), now.Sub(*k.Oldest).Round(time.Second), promised)
+	return fmt.Sprintf("%s, %s ago; %s", term.FormatTime(k.Oldest), now.Sub(*k.Oldest).Round(time.Second), promised)
 }
 
 func describeFinding(f bus.AuditFinding) string {

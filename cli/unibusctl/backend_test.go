@@ -27,7 +27,7 @@ import (
 
 // A rule covers a subject with wildcards only if it allows everything that the subject
 // matches, as in nats-server.
-func TestCovers(t *testing.T) {
+func TestRuleCoversSubject(t *testing.T) {
 	for _, tt := range []struct {
 		rule, subject string
 		want          bool
@@ -52,7 +52,7 @@ func TestCovers(t *testing.T) {
 		{"a.*.c", "a.b", false},
 		{"a.b", "a.*", false},
 	} {
-		if got := covers(tt.rule, tt.subject); got != tt.want {
+		if got := ruleCoversSubject(tt.rule, tt.subject); got != tt.want {
 			t.Errorf("%s covers %s: %t", tt.rule, tt.subject, got)
 		}
 	}
@@ -60,13 +60,13 @@ func TestCovers(t *testing.T) {
 		"a": {true, true}, "a.b": {true, true}, "a.*": {false, true}, "a.>": {false, true}, ">": {false, true}, "a*": {true, true},
 		"": {}, ".": {}, "a.": {}, ".a": {}, "a..b": {}, "a b": {}, "a.>.b": {}, "a.b\n": {},
 	} {
-		if validSubject(s, false) != want[0] || validSubject(s, true) != want[1] {
-			t.Errorf("%q is valid to publish %t, to subscribe %t", s, validSubject(s, false), validSubject(s, true))
+		if isValidSubject(s, false) != want[0] || isValidSubject(s, true) != want[1] {
+			t.Errorf("%q is valid to publish %t, to subscribe %t", s, isValidSubject(s, false), isValidSubject(s, true))
 		}
 	}
 }
 
-func TestWhen(t *testing.T) {
+func TestParseTimeOrDuration(t *testing.T) {
 	a, _, _ := testApp()
 	now := time.Date(2027, 1, 10, 12, 0, 0, 0, time.UTC)
 	a.Now = func() time.Time { return now }
@@ -88,26 +88,26 @@ func TestWhen(t *testing.T) {
 		{"99999999d", 1, time.Time{}},
 		{"tomorrow", 1, time.Time{}},
 	} {
-		got, err := a.parseWhen(tt.s, tt.sign)
+		got, err := a.parseTimeOrDuration(tt.s, tt.sign)
 		if !got.Equal(tt.want) || (err != nil) != tt.want.IsZero() {
 			t.Errorf("%q: %s, %v", tt.s, got, err)
 		}
 	}
 }
 
-// late is a cluster whose clock is an hour behind that of this machine.
-type late struct {
+// slowClockBackend is a fake backend whose clock is an hour behind the local clock.
+type slowClockBackend struct {
 	backend
 	*app
 }
 
-func (l late) Me(context.Context) (bus.UserDetail, error) {
-	l.clockDiffers(-time.Hour)
+func (l slowClockBackend) Me(context.Context) (bus.UserDetail, error) {
+	l.recordClockOffset(-time.Hour)
 	return bus.UserDetail{}, nil
 }
 
-// A shift of ten minutes lasts ten minutes, also if the clock of this machine is wrong. A
-// time that was typed stays as it is, and a secret lives until then by the cluster's clock.
+// A ten-minute membership lasts ten minutes even if the local clock is wrong. An absolute time is kept, and a
+// secret's lifetime is computed from the cluster's clock.
 func TestDeadlinesOnAWrongClock(t *testing.T) {
 	a, _, _ := testApp()
 	now := time.Date(2027, 1, 10, 12, 0, 0, 0, time.UTC)
@@ -119,16 +119,16 @@ func TestDeadlinesOnAWrongClock(t *testing.T) {
 		"10m":               {now.Add(-50 * time.Minute), 10 * time.Minute},
 		"2027-01-10T13:00Z": {now.Add(time.Hour), 2 * time.Hour},
 	} {
-		a.ahead.Store(0)
+		a.clockOffset.Store(0)
 		d, err := a.parseDeadline(spec)
 		if err != nil {
 			t.Fatal(err)
 		}
-		left, err := d.left(t.Context(), a, late{app: a})
+		left, err := d.remaining(t.Context(), a, slowClockBackend{app: a})
 		if err != nil || left != want.left {
 			t.Errorf("a secret for %s lives for %s, %v, want %s", spec, left, err, want.left)
 		}
-		at, err := d.end(t.Context(), a, late{app: a})
+		at, err := d.resolveTime(t.Context(), a, slowClockBackend{app: a})
 		if err != nil || !at.Equal(want.end) {
 			t.Errorf("%s ends at %s, %v, want %s", spec, at, err, want.end)
 		}
@@ -137,7 +137,7 @@ func TestDeadlinesOnAWrongClock(t *testing.T) {
 
 // The default NATS servers are on the hosts of the API. Their port follows from that
 // of the API: 4250 for 8470, and otherwise the same distance from it.
-func TestNATSOfAPI(t *testing.T) {
+func TestNATSURLsDeriveFromAPIURLs(t *testing.T) {
 	for api, want := range map[string]string{
 		"https://n1:8470,https://n2:8470": "tls://n1:4250,tls://n2:4250",
 		"https://127.0.0.1:8672":          "tls://127.0.0.1:4452",
@@ -166,8 +166,8 @@ func TestInviteNamesTheCAInUse(t *testing.T) {
 		pairs = append(pairs, ca)
 		both = append(both, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.Cert.Raw})...)
 	}
-	a.set.ca = filepath.Join(t.TempDir(), "client-ca.crt")
-	if err := os.WriteFile(a.set.ca, both, 0o600); err != nil {
+	a.settings.ca = filepath.Join(t.TempDir(), "client-ca.crt")
+	if err := os.WriteFile(a.settings.ca, both, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for i, ca := range pairs {
@@ -175,36 +175,44 @@ func TestInviteNamesTheCAInUse(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "{}") }))
-		srv.TLS = &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{leaf.Cert.Raw, ca.Cert.Raw}, PrivateKey: leaf.Key}}, MinVersion: tls.VersionTLS12}
+		srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			_,
+				_ = io.WriteString(w, "{}")
+		}))
+		srv.TLS = &tls.Config{Certificates: []tls.Certificate{{
+			Certificate: [][]byte{leaf.Cert.Raw, ca.Cert.Raw},
+			PrivateKey:  leaf.Key,
+		}}, MinVersion: tls.VersionTLS12}
 		srv.StartTLS()
 		t.Cleanup(srv.Close)
-		a.set.apiURL = srv.URL
+		a.settings.apiURL = srv.URL
 		if pin, err := caPin(t.Context(), a); err != nil || pin != join.Fingerprint(ca.Cert) {
 			t.Errorf("CA %d: %q, %v", i, pin, err)
 		}
 	}
 }
 
-// served runs commands against an API that always returns the given response, because
+// newStaticAPIRunner runs commands against an API that always returns the given response, because
 // a real cluster rarely returns some of them.
-func served(t *testing.T, status int, contentType, body string) func(args ...string) (code int, stdout, stderr string) {
+func newStaticAPIRunner(t *testing.T, status int, contentType, body string) func(args ...string) (code int, stdout, stderr string) {
 	t.Helper()
-	return servedBy(t, func(w http.ResponseWriter, _ *http.Request) {
+	return newAPIRunner(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", contentType)
 		w.WriteHeader(status)
 		_, _ = io.WriteString(w, body)
 	})
 }
 
-// servedBy runs commands against this API.
-func servedBy(t *testing.T, api http.HandlerFunc) func(args ...string) (code int, stdout, stderr string) {
+// newAPIRunner runs commands against this API.
+func newAPIRunner(t *testing.T, api http.HandlerFunc) func(args ...string) (code int, stdout, stderr string) {
 	t.Helper()
-	return servedUntil(t.Context(), t, api)
+	return newInterruptibleAPIRunner(t.Context(), t, api)
 }
 
-// servedUntil does the same as servedBy, and interrupts the commands when ctx ends.
-func servedUntil(ctx context.Context, t *testing.T, api http.HandlerFunc) func(args ...string) (code int, stdout, stderr string) {
+// newInterruptibleAPIRunner does the same as newAPIRunner, and interrupts the commands when ctx ends.
+func newInterruptibleAPIRunner(
+	ctx context.Context, t *testing.T, api http.HandlerFunc,
+) func(args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	srv := httptest.NewTLSServer(api)
 	t.Cleanup(srv.Close)
@@ -227,8 +235,8 @@ func servedUntil(ctx context.Context, t *testing.T, api http.HandlerFunc) func(a
 }
 
 // A wrong command line is refused before anything is sent or read.
-func TestMistakesComeFirst(t *testing.T) {
-	run := servedBy(t, func(_ http.ResponseWriter, r *http.Request) { t.Errorf("%s %s", r.Method, r.URL) })
+func TestUsageErrorsPrecedeRequests(t *testing.T) {
+	run := newAPIRunner(t, func(_ http.ResponseWriter, r *http.Request) { t.Errorf("%s %s", r.Method, r.URL) })
 	for command, want := range map[string]string{
 		"room set ops --max-age soon":            "unibusctl: --max-age: ",
 		"room set ops --max-bytes 1TB":           "unibusctl: \"1TB\" is no size",
@@ -240,15 +248,15 @@ func TestMistakesComeFirst(t *testing.T) {
 	}
 }
 
-// A command asks only for what it prints, and once.
-func TestNothingIsAskedInVain(t *testing.T) {
+// A command requests only the data that it prints, and only once.
+func TestCommandsSendNoExtraRequests(t *testing.T) {
 	for command, want := range map[string]string{
 		"room list":         "/v1/me /v1/rooms",
 		"audit list":        "/v1/audit /v1/users",
 		"audit list --json": "/v1/audit",
 	} {
 		var asked []string
-		run := servedBy(t, func(w http.ResponseWriter, r *http.Request) {
+		run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
 			asked = append(asked, r.URL.Path)
 			w.Header().Set("Content-Type", "application/json")
 			_, _ = io.WriteString(w, `{}`)
@@ -261,19 +269,21 @@ func TestNothingIsAskedInVain(t *testing.T) {
 
 // A change that is committed but not proven makes the command exit with 3 and say what
 // to do. With --json it still prints the object.
-func TestUnprovenChange(t *testing.T) {
-	run := served(t, http.StatusAccepted, "application/json", `{"what":"revoked alice","revision":9,"expired":[],"verified":false,"waiting":["authcallout-n3"]}`)
-	const said = "unibusctl: revoked alice: committed, not proven: revision 9, still waiting for authcallout-n3\nTry: repeat unibusctl user revoke to prove it\n"
+func TestUnconfirmedChangeExits3(t *testing.T) {
+	run := newStaticAPIRunner(t, http.StatusAccepted, "application/json",
+		`{"what":"revoked alice","revision":9,"expired":[],"verified":false,"waiting":["authcallout-n3"]}`)
+	const wantStderr = "unibusctl: revoked alice: committed, not proven: revision 9, still waiting for authcallout-n3\nTry: repeat unibusctl user revoke to prove it\n"
 	code, out, errw := run("user", "revoke", "alice", "--yes")
-	if code != term.ExitNotProven || errw != said || out != "" {
+	if code != term.ExitUnavailable || errw != wantStderr || out != "" {
 		t.Errorf("exit %d: %q %q", code, out, errw)
 	}
 	code, out, errw = run("user", "revoke", "alice", "--yes", "--json")
-	if code != term.ExitNotProven || errw != said || !strings.Contains(out, `"verified": false`) || !strings.Contains(out, `"revision": 9`) {
+	if code != term.ExitUnavailable || errw != wantStderr || !strings.Contains(out,
+		`"verified": false`) || !strings.Contains(out, `"revision": 9`) {
 		t.Errorf("with --json: exit %d: %q %q", code, out, errw)
 	}
 	code, out, errw = run("api", "POST", "/v1/users/alice/revoke")
-	if code != term.ExitNotProven || !strings.Contains(out, `"waiting":["authcallout-n3"]`) || !strings.Contains(errw, "not proven") {
+	if code != term.ExitUnavailable || !strings.Contains(out, `"waiting":["authcallout-n3"]`) || !strings.Contains(errw, "not proven") {
 		t.Errorf("api: exit %d: %q %q", code, out, errw)
 	}
 	for _, tt := range []struct{ command, missing, next string }{
@@ -285,8 +295,8 @@ func TestUnprovenChange(t *testing.T) {
 		if tt.missing != "" {
 			body = fmt.Sprintf(`{"what":"x","revision":9,"expired":[],"verified":false,"servers":"2/3","unproven":[%q]}`, tt.missing)
 		}
-		code, _, errw := served(t, http.StatusAccepted, "application/json", body)(strings.Fields(tt.command)...)
-		if code != term.ExitNotProven || !strings.Contains(errw, tt.missing) || !strings.HasSuffix(errw, "\nTry: "+tt.next+"\n") {
+		code, _, errw := newStaticAPIRunner(t, http.StatusAccepted, "application/json", body)(strings.Fields(tt.command)...)
+		if code != term.ExitUnavailable || !strings.Contains(errw, tt.missing) || !strings.HasSuffix(errw, "\nTry: "+tt.next+"\n") {
 			t.Errorf("%s, %q: exit %d: %q", tt.command, tt.missing, code, errw)
 		}
 	}
@@ -294,12 +304,12 @@ func TestUnprovenChange(t *testing.T) {
 
 // An interrupted command still shows a secret that the cluster has made. If the answer
 // comes too late, it names the command that makes another.
-func TestInterruptedSecret(t *testing.T) {
+func TestInterruptedCommandStillPrintsSecret(t *testing.T) {
 	for name, tt := range map[string]struct {
-		args   string
-		late   bool
-		answer string
-		say    string
+		args       string
+		late       bool
+		answer     string
+		wantOutput string
 	}{
 		"a hook":        {"hook renew alerts disk", false, `{"hook":{"room":"alerts","name":"disk"},"secret":"ubh_2","change":{"verified":true}}`, "ubh_2"},
 		"a late hook":   {"hook renew alerts disk", true, "", "may or may not have been made\nTry: unibusctl hook renew alerts disk"},
@@ -309,7 +319,7 @@ func TestInterruptedSecret(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			ctx, interrupt := context.WithCancel(t.Context())
-			run := servedUntil(ctx, t, func(w http.ResponseWriter, r *http.Request) {
+			run := newInterruptibleAPIRunner(ctx, t, func(w http.ResponseWriter, r *http.Request) {
 				_, _ = io.Copy(io.Discard, r.Body) // the end of the request is seen only after its body
 				interrupt()
 				if tt.late {
@@ -318,26 +328,33 @@ func TestInterruptedSecret(t *testing.T) {
 				w.Header().Set("Content-Type", "application/json")
 				_, _ = io.WriteString(w, tt.answer)
 			})
-			if code, out, errw := run(strings.Fields(tt.args)...); code != term.ExitInterrupted && tt.late || !strings.Contains(out+errw, tt.say) {
+			if code, out, errw := run(strings.Fields(tt.args)...); code != term.ExitInterrupted && tt.late || !strings.Contains(out+errw,
+				tt.wantOutput) {
 				t.Errorf("exit %d: %q %q", code, out, errw)
 			}
 		})
 	}
 }
 
-// With --out - a program gets only the secret, and a person reads the rest on stderr.
-func TestSecretAlone(t *testing.T) {
-	run := served(t, http.StatusOK, "application/json", `{"hook":{"room":"alerts","name":"disk"},"secret":"ubh_2","change":{"verified":true}}`)
-	for _, line := range []string{"hook create alerts --name disk --out -", "hook renew alerts disk --out -", "hook renew alerts disk --out - --json"} {
-		if code, out, errw := run(strings.Fields(line)...); code != term.ExitDone || out != "ubh_2\n" || !strings.Contains(errw, "hook disk of room alerts") {
+// With --out -, stdout carries only the secret, and all other output goes to stderr.
+func TestOutDashPrintsOnlySecret(t *testing.T) {
+	run := newStaticAPIRunner(t, http.StatusOK, "application/json",
+		`{"hook":{"room":"alerts","name":"disk"},"secret":"ubh_2","change":{"verified":true}}`)
+	for _, line := range []string{
+		"hook create alerts --name disk --out -", "hook renew alerts disk --out -",
+		"hook renew alerts disk --out - --json",
+	} {
+		if code, out, errw := run(strings.Fields(line)...); code != term.ExitDone || out != "ubh_2\n" || !strings.Contains(errw,
+			"hook disk of room alerts") {
 			t.Errorf("%s: exit %d: %q %q", line, code, out, errw)
 		}
 	}
 }
 
-// The program that reads the secret of a hook can also read the next one.
-func TestARenewedSecretKeepsItsReader(t *testing.T) {
-	run := served(t, http.StatusOK, "application/json", `{"hook":{"room":"alerts","name":"disk"},"secret":"ubh_2","change":{"verified":true}}`)
+// Renewing a hook's secret keeps the file's owner and mode, so that its consumer can still read it.
+func TestRenewedSecretKeepsOwnerAndMode(t *testing.T) {
+	run := newStaticAPIRunner(t, http.StatusOK, "application/json",
+		`{"hook":{"room":"alerts","name":"disk"},"secret":"ubh_2","change":{"verified":true}}`)
 	out, owner := filepath.Join(t.TempDir(), "hook"), os.Geteuid()
 	if err := os.WriteFile(out+".token", []byte("ubh_1\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -353,7 +370,10 @@ func TestARenewedSecretKeepsItsReader(t *testing.T) {
 	if err != nil || code != 0 || string(got) != "ubh_2\n" {
 		t.Errorf("exit %d, %v: %q %q", code, err, got, errw)
 	}
-	for file, want := range map[string]string{".token": fmt.Sprint("-r--r----- ", owner), ".auth": fmt.Sprint("-rw------- ", os.Geteuid())} {
+	for file, want := range map[string]string{
+		".token": fmt.Sprint("-r--r----- ", owner),
+		".auth":  fmt.Sprint("-rw------- ", os.Geteuid()),
+	} {
 		info, err := os.Stat(out + file)
 		if err != nil {
 			t.Fatal(err)
@@ -367,14 +387,14 @@ func TestARenewedSecretKeepsItsReader(t *testing.T) {
 
 // If apply fails after some steps, its JSON has their secrets, which cannot be shown
 // again.
-func TestApplyStopped(t *testing.T) {
+func TestFailedApplyStillPrintsSecrets(t *testing.T) {
 	invites := 0
-	run := servedBy(t, func(w http.ResponseWriter, r *http.Request) {
+	run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		switch {
 		case r.Method == http.MethodGet:
 			_, _ = io.WriteString(w, `{"user":{"handle":"root"}}`)
-		case r.URL.Path == "/v1/batch": // as a node of an older release
+		case r.URL.Path == "/v1/batch": // emulate a node of an older release
 			w.WriteHeader(http.StatusNotFound)
 		case invites == 0:
 			invites++
@@ -399,29 +419,30 @@ func TestApplyStopped(t *testing.T) {
 
 // apply repeats a revoke that is not proven, because the next plan does not contain it.
 // If it stays unproven, apply exits with 3 and names the command that proves it.
-func TestApplyProvesARevoke(t *testing.T) {
-	const lost = `` // an answer 503, after the revoke was stored
+func TestApplyRetriesUnconfirmedRevoke(t *testing.T) {
+	const lost = `` // a 503 response after the revoke was stored
 	file := filepath.Join(t.TempDir(), "access.yaml")
 	if err := os.WriteFile(file, []byte("users: {root: {role: admin}, dave: {status: revoked}}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for name, tt := range map[string]struct {
-		answers []string // the last one is repeated
-		revokes int
-		code    int
-		say     string
+		answers    []string // the last one is repeated
+		revokes    int
+		code       int
+		wantOutput string
 	}{
 		"proven by the second": {[]string{`{"verified":false}`, `{"verified":true}`}, 2, term.ExitDone, ""},
-		"never proven":         {[]string{`{"verified":false}`}, 2, term.ExitNotProven, "revoke dave\nTry: unibusctl user revoke dave\n"},
-		"answers are lost":     {[]string{lost, lost, lost, `{"verified":false}`}, 4, term.ExitNotProven, "\nTry: unibusctl user revoke dave\n"}, // the client tries three times
+		"never proven":         {[]string{`{"verified":false}`}, 2, term.ExitUnavailable, "revoke dave\nTry: unibusctl user revoke dave\n"},
+		"answers are lost":     {[]string{lost, lost, lost, `{"verified":false}`}, 4, term.ExitUnavailable, "\nTry: unibusctl user revoke dave\n"}, // the client tries three times
 	} {
 		revokes := 0
-		run := servedBy(t, func(w http.ResponseWriter, r *http.Request) {
+		run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
 			switch {
 			case r.URL.Path == "/v1/users":
 				status := map[bool]string{false: "active", true: "revoked"}[revokes > 0]
-				_, _ = io.WriteString(w, `{"users":[{"handle":"root","role":"admin","status":"active"},{"handle":"dave","role":"member","status":"`+status+`"}]}`)
+				_, _ = io.WriteString(w,
+					`{"users":[{"handle":"root","role":"admin","status":"active"},{"handle":"dave","role":"member","status":"`+status+`"}]}`)
 			case r.Method == http.MethodGet:
 				_, _ = io.WriteString(w, `{"user":{"handle":"root"}}`)
 			default:
@@ -432,7 +453,8 @@ func TestApplyProvesARevoke(t *testing.T) {
 				_, _ = io.WriteString(w, answer)
 			}
 		})
-		if code, out, errw := run("apply", file, "--yes", "--prune=1"); code != tt.code || revokes != tt.revokes || !strings.Contains(errw, tt.say) {
+		if code, out, errw := run("apply", file, "--yes",
+			"--prune=1"); code != tt.code || revokes != tt.revokes || !strings.Contains(errw, tt.wantOutput) {
 			t.Errorf("%s: exit %d after %d revokes: %q %q", name, code, revokes, out, errw)
 		}
 	}
@@ -442,7 +464,7 @@ func TestApplyProvesARevoke(t *testing.T) {
 // secret.
 func TestApplyReplacesALostSecret(t *testing.T) {
 	hooks, invites := "", ""
-	run := servedBy(t, func(w http.ResponseWriter, r *http.Request) {
+	run := newAPIRunner(t, func(w http.ResponseWriter, r *http.Request) {
 		answer := func(body string) {
 			w.Header().Set("Content-Type", "application/json")
 			_, _ = io.WriteString(w, body)
@@ -474,7 +496,8 @@ func TestApplyReplacesALostSecret(t *testing.T) {
 	if err := os.WriteFile(file, []byte("users: {zoe: {}}\nrooms: {alerts: {durable: true, hooks: {backup: {}}}}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if code, out, errw := run("apply", file, "--yes"); code != term.ExitDone || !strings.Contains(out, "ubh_2") || !strings.Contains(out, "- withdraw the invite of zoe") || !strings.Contains(out, "ubi_2") {
+	if code, out, errw := run("apply", file, "--yes"); code != term.ExitDone || !strings.Contains(out,
+		"ubh_2") || !strings.Contains(out, "- withdraw the invite of zoe") || !strings.Contains(out, "ubi_2") {
 		t.Errorf("exit %d: %q %q", code, out, errw)
 	}
 }
@@ -486,7 +509,7 @@ func TestAPIExitCodes(t *testing.T) {
 		status     int
 		kind, body string
 		code       int
-		say        string
+		wantOutput string
 	}{
 		{200, "application/json", `{"x":1}`, 0, ""},
 		{201, "application/json", `{"x":1}`, 0, ""},
@@ -497,38 +520,40 @@ func TestAPIExitCodes(t *testing.T) {
 		{500, "application/problem+json", `{"type":"urn:unibus:error:internal","title":"Internal Server Error","status":500,"request_id":"r7"}`, 1, "unibusctl: internal server error, request r7\n"},
 		{404, "text/html", `<html>`, 1, "unibusctl: what answers is not unibus, with status 404\nTry: unibusctl env shows the address in use\n"},
 	} {
-		code, out, errw := served(t, tt.status, tt.kind, tt.body)("api", "POST", "/v1/x", "--data", `{}`)
-		if code != tt.code || out != tt.body+"\n" || errw != tt.say {
+		code, out, errw := newStaticAPIRunner(t, tt.status, tt.kind, tt.body)("api", "POST", "/v1/x", "--data", `{}`)
+		if code != tt.code || out != tt.body+"\n" || errw != tt.wantOutput {
 			t.Errorf("%d: exit %d, %q, %q", tt.status, code, out, errw)
 		}
 	}
 }
 
-func TestDifferences(t *testing.T) {
+func TestDescribePatchListsChanges(t *testing.T) {
 	at := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	admin, handle := bus.Admin, bus.Handle("b")
 	u := bus.UserInfo{Handle: "a", Role: bus.Admin}
-	got := differences(u, bus.UserPatch{Role: &admin, Handle: &handle, Expires: true, ExpiresAt: &at})
+	got := describePatch(u, bus.UserPatch{Role: &admin, Handle: &handle, Expires: true, ExpiresAt: &at})
 	if strings.Join(got, "; ") != "handle: a becomes b; expires: never becomes 2027-01-01T00:00:00Z" {
 		t.Errorf("%q", got)
 	}
 }
 
-// If an admin repeats `room add`, the end of a shift stays, also for a user who is
-// only invited.
-func TestGrantOfAMemberHasItsEnd(t *testing.T) {
+// Repeating `room add` keeps the expiry of a temporary membership, also for a user who is only invited.
+func TestCurrentGrantKeepsExpiry(t *testing.T) {
 	at := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	members := []bus.MemberInfo{
 		{Handle: "bob", SignPub: bus.UserKey{1}, Role: bus.Owner, Status: bus.Removed},
 		{Handle: "bob", SignPub: bus.UserKey{2}, Role: bus.Writer, Status: bus.Present, ExpiresAt: &at},
 		{Handle: "eve", SignPub: bus.UserKey{3}, Role: bus.Reader, Status: bus.Invited, ExpiresAt: &at},
 	}
-	for user, role := range map[string]bus.RoomRole{"bob": bus.Writer, (bus.UserKey{2}).NKey(): bus.Writer, (bus.UserKey{2}).Hex(): bus.Writer, "eve": bus.Reader} {
-		if g := grantOf(members, user); g.Role != role || g.ExpiresAt != &at {
+	for user, role := range map[string]bus.RoomRole{
+		"bob": bus.Writer, (bus.UserKey{2}).NKey(): bus.Writer,
+		(bus.UserKey{2}).Hex(): bus.Writer, "eve": bus.Reader,
+	} {
+		if g := currentGrant(members, user); g.Role != role || g.ExpiresAt != &at {
 			t.Errorf("%s: %+v", user, g)
 		}
 	}
-	if g := grantOf(members, "zoe"); g.Role != "" {
+	if g := currentGrant(members, "zoe"); g.Role != "" {
 		t.Errorf("a stranger: %+v", g)
 	}
 }

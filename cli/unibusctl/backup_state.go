@@ -20,7 +20,7 @@ import (
 const (
 	// stateExecTimeout leaves time for a second attempt within five minutes of a change.
 	stateExecTimeout = 90 * time.Second
-	// stateReadTimeout is what a run may take apart from the operator's command.
+	// stateReadTimeout bounds a state backup, excluding the time of the --exec command.
 	stateReadTimeout = 3 * time.Minute
 )
 
@@ -42,14 +42,33 @@ func backupStateCommand(a *app) *cli.Command {
 			"   unibusctl --direct backup state --recipients-file backup.key.pub \\\n" +
 			"      --exec 'rclone rcat offsite:unibus/$UNIBUS_BACKUP_NAME'",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "exec", Usage: "shell `COMMAND` that reads the file from stdin, and exits with 0 when it is stored", Destination: &o.command.Line},
-			&cli.DurationFlag{Name: "exec-timeout", Value: stateExecTimeout, Usage: "stop the command after this `TIME`", Destination: &o.command.Timeout},
-			&cli.StringFlag{Name: "membership-seed", TakesFile: true, Usage: "`FILE` with the seed of membership-ctrl, instead of ops", Destination: &o.membershipSeed},
+			&cli.StringFlag{
+				Name:        "exec",
+				Usage:       "shell `COMMAND` that reads the file from stdin, and exits with 0 when it is stored",
+				Destination: &o.command.Line,
+			},
+			&cli.DurationFlag{
+				Name: "exec-timeout", Value: stateExecTimeout,
+				Usage: "stop the command after this `TIME`", Destination: &o.command.Timeout,
+			},
+			&cli.StringFlag{
+				Name: "membership-seed", TakesFile: true,
+				Usage: "`FILE` with the seed of membership-ctrl, instead of ops", Destination: &o.membershipSeed,
+			},
 			&cli.StringSliceFlag{Name: "recipient", Usage: "age recipient `age1...` that can read the backup (repeat)"},
-			&cli.StringFlag{Name: "recipients-file", TakesFile: true, EnvVars: []string{"UNIBUS_BACKUP_RECIPIENTS"}, Usage: "`FILE` with one recipient a line", Destination: &o.recipientsFile},
-			&cli.StringFlag{Name: "state", TakesFile: true, Usage: "`FILE` that remembers what is copied while the cluster is below level 8", Destination: &o.cursorFile},
+			&cli.StringFlag{
+				Name: "recipients-file", TakesFile: true, EnvVars: []string{"UNIBUS_BACKUP_RECIPIENTS"},
+				Usage: "`FILE` with one recipient a line", Destination: &o.recipientsFile,
+			},
+			&cli.StringFlag{
+				Name: "state", TakesFile: true,
+				Usage: "`FILE` that remembers what is copied while the cluster is below level 8", Destination: &o.cursorFile,
+			},
 			&cli.BoolFlag{Name: "always", Usage: "copy even if nothing has changed, to try a new command", Destination: &o.always},
-			&cli.BoolFlag{Name: "disable", Usage: "copy nothing, and end the alert about uncopied changes; stop the timers first", Destination: &o.disable},
+			&cli.BoolFlag{
+				Name:  "disable",
+				Usage: "copy nothing, and end the alert about uncopied changes; stop the timers first", Destination: &o.disable,
+			},
 		},
 		Action: func(c *cli.Context) error {
 			switch {
@@ -75,12 +94,12 @@ func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipient
 	}
 	seed, dial := o.membershipSeed, dialMembership(a, o.membershipSeed)
 	if seed == "" {
-		if err := needDirect(a); err != nil {
+		if err := requireDirect(a); err != nil {
 			return err
 		}
-		seed, dial = a.set.opsSeed, a.reach().DialOps
+		seed, dial = a.settings.opsSeed, a.endpoints().DialOps
 	}
-	ctx, cancel := a.Within(ctx, stateReadTimeout+o.command.Timeout)
+	ctx, cancel := a.WithTimeout(ctx, stateReadTimeout+o.command.Timeout)
 	defer cancel()
 	nc, level, err := dialForLevel(ctx, dial)
 	if err != nil {
@@ -96,9 +115,9 @@ func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipient
 	}
 	copier.Signer = audit.SeedSigner(seed)
 	copier.Writes = func(ctx context.Context, c rescue.StateCursor) (rescue.Writes, error) { return c.WritesAfter(ctx, nc) }
-	var live *direct
+	var live *directBackend
 	copier.Source = func(ctx context.Context) (_ backup.StateSource, err error) {
-		if live, err = a.openLive(ctx, liveLink{dial: dial, raw: true, patience: liveWithin}); err != nil {
+		if live, err = a.openLive(ctx, liveOptions{dial: dial, raw: true, syncTimeout: initialSyncTimeout}); err != nil {
 			return nil, err
 		}
 		return backup.ViewSource{View: live.View}, nil
@@ -118,7 +137,7 @@ func runBackupState(ctx context.Context, a *app, o backupStateOptions, recipient
 
 // dialForLevel connects, and reads the level of the cluster. It waits for an election.
 func dialForLevel(ctx context.Context, dial func(context.Context) (*nats.Conn, error)) (*nats.Conn, stream.Level, error) {
-	ctx, cancel := context.WithTimeout(ctx, liveWithin)
+	ctx, cancel := context.WithTimeout(ctx, initialSyncTimeout)
 	defer cancel()
 	nc, err := dial(ctx)
 	if err != nil {
@@ -147,7 +166,7 @@ func disableStateBackups(ctx context.Context, a *app, cursors backup.CursorStore
 	if err != nil {
 		return err
 	}
-	return a.Result(map[string]bool{"disabled": true}, "state backups are disabled until a timer runs again; no alert watches them")
+	return a.PrintResult(map[string]bool{"disabled": true}, "state backups are disabled until a timer runs again; no alert watches them")
 }
 
 // printStateBackup prints on stdout only if there is a new file, so that a timer with --quiet leaves
@@ -155,11 +174,11 @@ func disableStateBackups(ctx context.Context, a *app, cursors backup.CursorStore
 func printStateBackup(a *app, v backup.StateResult) error {
 	switch {
 	case v.Copied || a.JSON:
-		return a.Result(v, "copied %s: %d bytes, signed by %s", v.Name, v.Bytes, v.Signer)
+		return a.PrintResult(v, "copied %s: %d bytes, signed by %s", v.Name, v.Bytes, v.Signer)
 	case v.Name == "":
-		a.Say("nothing to copy: the cluster has no users yet")
+		a.Infof("nothing to copy: the cluster has no users yet")
 	default:
-		a.Say("nothing has changed since %s", v.Name)
+		a.Infof("nothing has changed since %s", v.Name)
 	}
 	return nil
 }
@@ -176,13 +195,16 @@ func stateBackupFlags(o *backupSource) []cli.Flag {
 				return nil
 			},
 		},
-		&cli.StringFlag{Name: "state-signer", Usage: "public key `U...` that must have signed the state backup; default: --signer", Destination: &o.stateSigner},
+		&cli.StringFlag{
+			Name:  "state-signer",
+			Usage: "public key `U...` that must have signed the state backup; default: --signer", Destination: &o.stateSigner,
+		},
 	}
 }
 
-// overlayState verifies the state backup like any other, and gives its records to r.
+// overlayState verifies the state backup, and replaces the records of r with its records.
 func overlayState(a *app, r *backup.Restorable, o backupSource) error {
-	state, err := openReadable(a, backupSource{path: o.statePath, signer: cmp.Or(o.stateSigner, r.Signer), keys: o.keys})
+	state, err := openRestorableBackup(a, backupSource{path: o.statePath, signer: cmp.Or(o.stateSigner, r.Signer), keys: o.keys})
 	if err != nil {
 		return err
 	}

@@ -23,32 +23,41 @@ func bootstrapCommand(a *app) *cli.Command {
 			"   unibusctl --direct bootstrap --handle admin --out admin.nk\n" +
 			"   unibusctl --direct bootstrap --handle admin --sign-pub UA...",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "handle", Required: true, Usage: "short `NAME` of the admin", Action: into(&o.handle, bus.ParseHandle)},
+			&cli.StringFlag{
+				Name: "handle", Required: true, Usage: "short `NAME` of the admin",
+				Action: parseInto(&o.handle, bus.ParseHandle),
+			},
 			&cli.StringFlag{Name: "sign-pub", Usage: "public `KEY`, 64 hex digits or U...", Destination: &o.public},
-			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "make a key and write its seed to `FILE`; if the file exists, use its key", Destination: &o.out},
+			&cli.StringFlag{
+				Name: "out", TakesFile: true,
+				Usage: "make a key and write its seed to `FILE`; if the file exists, use its key", Destination: &o.out,
+			},
 		},
 		Action: func(c *cli.Context) error {
 			if (o.public == "") == (o.out == "") {
 				return term.Usagef("either --sign-pub KEY of an identity that exists, or --out FILE for a new one")
 			}
-			if !a.set.direct {
-				return &term.UsageError{Problem: "bootstrap needs --direct and the ops seed", Next: a.Command + " --direct ..., with --ops-seed FILE"}
+			if !a.settings.direct {
+				return &term.UsageError{
+					Problem: "bootstrap needs --direct and the ops seed",
+					Next:    a.Command + " --direct ..., with --ops-seed FILE",
+				}
 			}
-			key, err := firstAdmin(a, o.public, o.out)
+			key, err := loadOrCreateAdminKey(a, o.public, o.out)
 			if err != nil {
 				return err
 			}
 			return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) {
-				return b.(*direct).Bootstrap(ctx, key, o.handle)
+				return b.(*directBackend).Bootstrap(ctx, key, o.handle)
 			})
 		},
 	}
 }
 
-// firstAdmin returns the key to register. It writes a new key to its file before
+// loadOrCreateAdminKey returns the key to register. It writes a new key to its file before
 // anything else happens, because nobody could act as an admin whose seed is lost. If
-// the file exists, an earlier attempt has failed, and firstAdmin uses its key.
-func firstAdmin(a *app, public, out string) (bus.UserKey, error) {
+// the file exists, an earlier attempt has failed, and loadOrCreateAdminKey uses its key.
+func loadOrCreateAdminKey(a *app, public, out string) (bus.UserKey, error) {
 	if out == "" {
 		return bus.ParseUserKey(public)
 	}

@@ -23,14 +23,15 @@ func clusterConvertCommand(a *app) *cli.Command {
 			"   unibusctl --direct cluster convert\n" +
 			"   unibusctl --direct cluster convert unibus.backup --signer U... --age-identity backup.key",
 		Flags:  append(backupReadFlags(&from), busSeedFlag(&busSeed)),
-		Before: parseArgs(text(&from.path)),
+		Before: parseArgs(stringArg(&from.path)),
 		Action: func(c *cli.Context) error {
 			if from.path == "" {
 				return runClusterConvert(c.Context, a, busSeed)
 			}
-			err := runRestore(c.Context, a, from, backup.Options{Contents: backup.Contents{Messages: true, Files: true}, Merge: true}, busSeed)
+			err := runRestore(c.Context, a, from,
+				backup.Options{Contents: backup.Contents{Messages: true, Files: true}, Merge: true}, busSeed)
 			if err == nil {
-				a.Say("invites and the audit log up to the backup are not in it: make the invites again, and keep the old data if you need that audit")
+				a.Infof("invites and the audit log up to the backup are not in it: make the invites again, and keep the old data if you need that audit")
 			}
 			return err
 		},
@@ -38,17 +39,17 @@ func clusterConvertCommand(a *app) *cli.Command {
 }
 
 func runClusterConvert(ctx context.Context, a *app, busSeed string) error {
-	// A context without a deadline gives each request one of its own. Nobody ever answers a
-	// request that was sent while there was no leader.
+	// Use a context without a deadline, so that each request gets its own timeout. A request that is sent while there
+	// is no leader never gets a response.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer time.AfterFunc(cmp.Or(a.Timeout, restoreWithin), cancel).Stop()
+	defer time.AfterFunc(cmp.Or(a.Timeout, restoreTimeout), cancel).Stop()
 	ctrl, err := dialOps(ctx, a)
 	if err != nil {
 		return err
 	}
 	defer ctrl.Close()
-	if busSeed, err = findBusSeed(busSeed, a.set.opsSeed, "unibusctl cluster convert --help"); err != nil {
+	if busSeed, err = findBusSeed(busSeed, a.settings.opsSeed, "unibusctl cluster convert --help"); err != nil {
 		return err
 	}
 	if err := a.Confirm("convert the data? Only a copy of them, made before, leads back"); err != nil {
@@ -59,14 +60,14 @@ func runClusterConvert(ctx context.Context, a *app, busSeed string) error {
 		return err
 	}
 	defer rooms.Close()
-	v, err := convert.Data(ctx, ctrl, rooms, a.Say)
+	v, err := convert.Data(ctx, ctrl, rooms, a.Infof)
 	switch {
 	case err != nil:
 		return err
 	case a.JSON:
 		return a.Print(v, nil)
 	case v.Already:
-		return a.Line("nothing is left to convert")
+		return a.Printf("nothing is left to convert")
 	}
-	return a.Line("converted %d rooms, %d members and %d messages. Next: unibusctl cluster wait", v.Rooms, v.Members, v.Messages)
+	return a.Printf("converted %d rooms, %d members and %d messages. Next: unibusctl cluster wait", v.Rooms, v.Members, v.Messages)
 }

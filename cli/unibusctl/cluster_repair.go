@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	repairWithin   = 5 * time.Minute
-	replicasBudget = 2 * time.Minute
+	repairTimeout   = 5 * time.Minute
+	replicasTimeout = 2 * time.Minute
 )
 
 func clusterReplicasCommand(a *app) *cli.Command {
@@ -33,7 +33,7 @@ func clusterReplicasCommand(a *app) *cli.Command {
 		Description: "Afterwards every stream has a leader and two current followers, and accepts writes. A stream that\n" +
 			"differs from its definition in anything else is refused, before any is changed.\n\n" +
 			"   unibusctl --direct cluster replicas 3",
-		Before: parseArgs(text(&number)),
+		Before: parseArgs(stringArg(&number)),
 		Action: func(c *cli.Context) error {
 			if number != "3" {
 				return bus.E(bus.Invalid, "%s is refused: unibus keeps three replicas of everything", term.Quote(number))
@@ -45,28 +45,30 @@ func clusterReplicasCommand(a *app) *cli.Command {
 
 // dialOps connects with the ops seed. It needs --direct.
 func dialOps(ctx context.Context, a *app) (*nats.Conn, error) {
-	if err := needDirect(a); err != nil {
+	if err := requireDirect(a); err != nil {
 		return nil, err
 	}
-	dctx, cancel := a.Within(ctx, decideWithin)
+	dctx, cancel := a.WithTimeout(ctx, directSyncTimeout)
 	defer cancel()
-	return a.reach().DialOps(dctx)
+	return a.endpoints().DialOps(dctx)
 }
 
 func runClusterReplicas(ctx context.Context, a *app) error {
-	ctx, cancel := a.Within(ctx, replicasBudget)
+	ctx, cancel := a.WithTimeout(ctx, replicasTimeout)
 	defer cancel()
 	nc, err := dialOps(ctx, a)
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
-	streams, err := rescue.RaiseReplicas(ctx, nc, func(what string) { a.Say("%s", what) })
+	streams, err := rescue.RaiseReplicas(ctx, nc, func(what string) { a.Infof("%s", what) })
 	if streams != nil {
 		doc := map[string]any{"streams": streams, "proven": err == nil}
-		shown := term.Rows(&a.Console, doc, streams, table.Row{"stream", "was", "replicas", "leader", "followers current", "takes writes"}, func(s rescue.Raised) table.Row {
-			return table.Row{s.Stream, s.Was, s.Replicas, s.Leader, fmt.Sprintf("%d/%d", s.FollowersCurrent, stream.Replicas-1), s.Written}
-		})
+		shown := term.PrintRows(&a.Console, doc, streams,
+			table.Row{"stream", "was", "replicas", "leader", "followers current", "takes writes"},
+			func(s rescue.Raised) table.Row {
+				return table.Row{s.Stream, s.Was, s.Replicas, s.Leader, fmt.Sprintf("%d/%d", s.FollowersCurrent, stream.Replicas-1), s.Written}
+			})
 		err = errors.Join(err, shown)
 	}
 	return err
@@ -93,15 +95,16 @@ func runClusterAccept(ctx context.Context, a *app) error {
 	defer d.Close()
 	lost, _ := d.View.Setback()
 	if lost != "" {
-		if node, in := stillBehind(ctx, d.Conn); node != "" {
-			return bus.E(bus.Conflict, "%s does not follow the others in stream %s. If it was just started, repeat the command in a minute. Else its store has another past, and must be emptied first", node, in).
+		if node, in := findLaggingNode(ctx, d.Conn); node != "" {
+			return bus.E(bus.Conflict,
+				"%s does not follow the others in stream %s. If it was just started, repeat the command in a minute. Else its store has another past, and must be emptied first", node, in).
 				WithHint("systemctl stop unibus-nats; mv /var/lib/unibus/jetstream /var/lib/unibus/jetstream.lost; systemctl start unibus-nats, on %s", node)
 		}
 		if err := a.Confirm("let the services go on? Users whose revoke is lost come in again, unless you have revoked them again"); err != nil {
 			return err
 		}
 	}
-	ctx, cancel := a.Within(ctx, decideWithin)
+	ctx, cancel := a.WithTimeout(ctx, directSyncTimeout)
 	defer cancel()
 	_, err = d.Record(ctx, "cluster.accept", bus.AuditEntry{Detail: lost}, func() (bus.Change, error) {
 		err := d.View.AcceptSetback(ctx)
@@ -110,13 +113,13 @@ func runClusterAccept(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.Result(map[string]any{"accepted": true}, "accepted: the services %s within seconds. Next: unibusctl cluster wait",
-		reworded(a, "decide again", "resume"))
+	return a.PrintResult(map[string]any{"accepted": true}, "accepted: the services %s within seconds. Next: unibusctl cluster wait",
+		wordForOutput(a, "decide again", "resume"))
 }
 
-// stillBehind returns a node that runs and does not follow the others within 15 s, and in
-// which stream; "": there is none.
-func stillBehind(ctx context.Context, nc *nats.Conn) (node, in string) {
+// findLaggingNode waits up to 15 s for all replicas to catch up. It returns a running node that still lags and the
+// stream, or empty strings.
+func findLaggingNode(ctx context.Context, nc *nats.Conn) (node, in string) {
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
 	for node, in = "a server", "UNIBUS_users"; ; {
@@ -152,13 +155,16 @@ func clusterRepairCommand(a *app) *cli.Command {
 			"   unibusctl --direct cluster repair users --from FILE",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "save", TakesFile: true, Usage: "new `FILE` for the copy", Destination: &o.save},
-			&cli.StringFlag{Name: "from", TakesFile: true, Usage: "recreate a missing stream from the copy in `FILE`", Destination: &o.from},
+			&cli.StringFlag{
+				Name: "from", TakesFile: true, Usage: "recreate a missing stream from the copy in `FILE`",
+				Destination: &o.from,
+			},
 			&cli.BoolFlag{Name: "empty", Usage: "recreate a lost stream without its records", Destination: &o.empty},
 			sysSeedFlag(&o.sysSeed),
 			busSeedFlag(&o.busSeed),
 			&cli.BoolFlag{Name: "dry-run", Usage: "only show the state of the stream", Destination: &o.dryRun},
 		},
-		Before: parseArgs(into(&o.stream, repairable)),
+		Before: parseArgs(parseInto(&o.stream, parseRepairStream)),
 		Action: func(c *cli.Context) error {
 			room, ofRoom := strings.CutPrefix(o.stream, bus.RoomStream(""))
 			switch {
@@ -176,8 +182,8 @@ func clusterRepairCommand(a *app) *cli.Command {
 	}
 }
 
-// repairable accepts the streams of account CTRL, and those of rooms.
-func repairable(word string) (string, error) {
+// parseRepairStream accepts the streams of account CTRL, and those of rooms.
+func parseRepairStream(word string) (string, error) {
 	room, ofRoom := strings.CutPrefix(word, bus.RoomStream(""))
 	if !ofRoom {
 		return rescue.StreamNameOf(word)
@@ -186,8 +192,7 @@ func repairable(word string) (string, error) {
 	return word, err
 }
 
-// runRoomRepair gives an empty stream to a room that has lost its own. It never touches one
-// that exists.
+// runRoomRepair recreates the lost stream of a room, empty. It never modifies an existing stream.
 func runRoomRepair(ctx context.Context, a *app, id bus.RoomID, o clusterRepairOptions) error {
 	d, err := a.openDirect(ctx)
 	if err != nil {
@@ -198,7 +203,7 @@ func runRoomRepair(ctx context.Context, a *app, id bus.RoomID, o clusterRepairOp
 	if !ok || !room.Durable || room.Purged {
 		return bus.E(bus.NotFound, "no room %s that stores messages", id).WithHint("unibusctl room list")
 	}
-	seed, err := findBusSeed(o.busSeed, a.set.opsSeed, "")
+	seed, err := findBusSeed(o.busSeed, a.settings.opsSeed, "")
 	if err != nil {
 		return err
 	}
@@ -218,18 +223,19 @@ func runRoomRepair(ctx context.Context, a *app, id bus.RoomID, o clusterRepairOp
 	if err := a.Confirm(fmt.Sprintf("make the stream of room %s again, empty? Its messages are lost then, and no backup brings them back into it", id)); err != nil {
 		return err
 	}
-	_, err = d.Record(ctx, "cluster.repair", bus.AuditEntry{Room: id, Detail: v.Stream + " was lost; made again, empty"}, func() (bus.Change, error) {
-		return bus.Change{}, history.Renew(ctx, nc, room, d.View.Level(), a.Now())
-	})
+	_, err = d.Record(ctx, "cluster.repair",
+		bus.AuditEntry{Room: id, Detail: v.Stream + " was lost; made again, empty"}, func() (bus.Change, error) {
+			return bus.Change{}, history.Renew(ctx, nc, room, d.View.Level(), a.Now())
+		})
 	if err != nil {
 		return err
 	}
 	v.Restored = &stream.Extent{}
-	return a.Result(v, "room %s has an empty stream, and takes messages again within 20 s", id)
+	return a.PrintResult(v, "room %s has an empty stream, and takes messages again within 20 s", id)
 }
 
 func runClusterRepair(ctx context.Context, a *app, o clusterRepairOptions) error {
-	ctx, cancel := a.Within(ctx, repairWithin)
+	ctx, cancel := a.WithTimeout(ctx, repairTimeout)
 	defer cancel()
 	nc, err := dialOps(ctx, a)
 	if err != nil {
@@ -240,14 +246,14 @@ func runClusterRepair(ctx context.Context, a *app, o clusterRepairOptions) error
 	switch {
 	case err != nil:
 	case o.dryRun:
-		err = judgeFrozen(ctx, a, nc, r, o.sysSeed)
+		err = diagnoseFrozenStream(ctx, a, nc, r, o.sysSeed)
 	case o.empty:
 		err = r.RecreateEmpty(ctx, &a.Console, nc)
 	case o.save == "":
 		err = r.Recreate(ctx, &a.Console, nc, o.from)
 	default:
 		var reach nodes.Reach
-		if reach, err = reachSys(a, o.sysSeed); err == nil {
+		if reach, err = endpointsWithSysSeed(a, o.sysSeed); err == nil {
 			err = r.SaveAndRecreate(ctx, &a.Console, nc, reach.DialSys, o.save)
 		}
 	}
@@ -257,12 +263,12 @@ func runClusterRepair(ctx context.Context, a *app, o clusterRepairOptions) error
 	return printRepair(a, *r)
 }
 
-// judgeFrozen asks the servers whether a restart may help. Without the sys key nobody knows,
-// and the repair itself asks them.
-func judgeFrozen(ctx context.Context, a *app, nc *nats.Conn, r *backup.Repair, sysSeed string) error {
-	reach, err := reachSys(a, sysSeed)
+// diagnoseFrozenStream queries the servers for whether a restart may fix a frozen stream. Without the sys seed it skips the
+// check, which the repair itself makes later.
+func diagnoseFrozenStream(ctx context.Context, a *app, nc *nats.Conn, r *backup.Repair, sysSeed string) error {
+	reach, err := endpointsWithSysSeed(a, sysSeed)
 	if r.State != rescue.StreamFrozen || err != nil || !term.Exists(reach.SysSeed) {
-		return nil //nolint:nilerr // see above
+		return nil //nolint:nilerr // the check is optional
 	}
 	system, err := reach.DialSys(ctx)
 	if err != nil {
@@ -278,24 +284,24 @@ func printRepair(a *app, v backup.Repair) error {
 	}
 	if v.Restored == nil {
 		if v.Restart != "" {
-			return a.Line("%s: frozen: first restart the server that leads it, on %s: systemctl restart unibus-nats", v.Stream, v.Restart)
+			return a.Printf("%s: frozen: first restart the server that leads it, on %s: systemctl restart unibus-nats", v.Stream, v.Restart)
 		}
 		missing := "missing: --from FILE makes it from a copy; without one, --empty, and then: unibusctl --direct restore FILE --merge"
 		if strings.HasPrefix(v.Stream, bus.RoomStream("")) {
 			missing = "missing: unibusctl --direct restore FILE --merge; without a backup, --empty"
 		}
-		err := a.Line("%s: %s", v.Stream, map[rescue.StreamState]string{
+		err := a.Printf("%s: %s", v.Stream, map[rescue.StreamState]string{
 			rescue.StreamWrites: "takes writes; there is nothing to repair", rescue.StreamFrozen: "frozen: --save FILE repairs it",
 			rescue.StreamMissing: missing,
 		}[v.State])
 		return err
 	}
-	err := a.Line("made %s again: %d messages, sequences %d to %d, three replicas current, takes writes, in %d ms",
+	err := a.Printf("made %s again: %d messages, sequences %d to %d, three replicas current, takes writes, in %d ms",
 		v.Stream, v.Restored.Messages, v.Restored.FirstSeq, v.Restored.LastSeq, v.ElapsedMS)
 	if v.Copy == "" {
-		a.Say("Next: unibusctl --direct restore FILE --merge")
+		a.Infof("Next: unibusctl --direct restore FILE --merge")
 		return err
 	}
-	a.Say("%s is not needed any more once every node is healthy: unibusctl cluster wait", v.Copy)
+	a.Infof("%s is not needed any more once every node is healthy: unibusctl cluster wait", v.Copy)
 	return err
 }

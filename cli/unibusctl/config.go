@@ -27,7 +27,10 @@ func configCommand(a *app) *cli.Command {
 			"rendered from them, the inventory and the PKI, as often as needed and always to the same bytes.\n\n" +
 			"   unibusctl config init --dir secrets\n" +
 			"   unibusctl config render --inventory nodes.env --secrets secrets --pki pki --node n1 --out n1 --etc /etc/unibus",
-		Subcommands: []*cli.Command{configInitCommand(a), configRecoverCommand(a), configRenderCommand(a), configCheckCommand(a), configRotateCommand(a)},
+		Subcommands: []*cli.Command{
+			configInitCommand(a), configRecoverCommand(a), configRenderCommand(a),
+			configCheckCommand(a), configRotateCommand(a),
+		},
 	}
 }
 
@@ -49,11 +52,12 @@ func configInitCommand(a *app) *cli.Command {
 			if err != nil {
 				return err
 			}
-			a.Say("The seeds are in %s and nowhere else: back them up, and keep them off the nodes.", dir)
-			a.Say("Next: unibusctl pki init --dir pki --inventory nodes.env")
-			return term.Rows(&a.Console, map[string]any{"dir": dir, "public_keys": public}, nodeconf.Keys(), table.Row{"key", "public"}, func(k nodeconf.Key) table.Row {
-				return table.Row{k.File(), public[k.Name]}
-			})
+			a.Infof("The seeds are in %s and nowhere else: back them up, and keep them off the nodes.", dir)
+			a.Infof("Next: unibusctl pki init --dir pki --inventory nodes.env")
+			return term.PrintRows(&a.Console, map[string]any{"dir": dir, "public_keys": public}, nodeconf.Keys(),
+				table.Row{"key", "public"}, func(k nodeconf.Key) table.Row {
+					return table.Row{k.File(), public[k.Name]}
+				})
 		},
 	}
 }
@@ -97,15 +101,17 @@ func configRecoverCommand(a *app) *cli.Command {
 				return err
 			}
 			if len(open) > 0 {
-				a.Say("%s was being replaced, and it is not known how far. Next: %s; if somebody stole the old one, replace it once more", strings.Join(open, ", "),
+				a.Infof("%s was being replaced, and it is not known how far. Next: %s; if somebody stole the old one, replace it once more",
+					strings.Join(open, ", "),
 					bus.Command("unibusctl config rotate %s --stage retire ...", open))
 			}
 			if slices.ContainsFunc(got, func(r nodeconf.Recovered) bool { return r.State == "new" }) {
-				a.Say("The servers do not know the new keys yet. Next: unibusctl deploy stage ... --yes; then on one node after the other: systemctl restart unibus-nats, and unibusctl cluster wait")
+				a.Infof("The servers do not know the new keys yet. Next: unibusctl deploy stage ... --yes; then on one node after the other: systemctl restart unibus-nats, and unibusctl cluster wait")
 			}
-			return term.Rows(&a.Console, map[string]any{"dir": secrets, "node": node, "secrets": got}, got, table.Row{"secret", "state"}, func(r nodeconf.Recovered) table.Row {
-				return table.Row{r.Secret, r.State}
-			})
+			return term.PrintRows(&a.Console, map[string]any{"dir": secrets, "node": node, "secrets": got}, got,
+				table.Row{"secret", "state"}, func(r nodeconf.Recovered) table.Row {
+					return table.Row{r.Secret, r.State}
+				})
 		},
 	}
 }
@@ -121,11 +127,17 @@ func configRenderCommand(a *app) *cli.Command {
 			"is never replaced.\n\n" +
 			"   unibusctl config render --inventory nodes.env --secrets secrets --pki pki --node n1 --out n1 --etc /etc/unibus",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env", Action: into(&n.Inventory, nodes.ReadInventory)},
-			secretsFlag(&n.Secrets), issuedFlag(&n.PKI),
+			&cli.StringFlag{
+				Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env",
+				Action: parseInto(&n.Inventory, nodes.ReadInventory),
+			},
+			secretsFlag(&n.Secrets), pkiSourceFlag(&n.PKI),
 			&cli.StringFlag{Name: "node", Required: true, Usage: "name of the `NODE`", Destination: &n.Name},
 			&cli.StringFlag{Name: "out", Required: true, Usage: "directory to write", Destination: &out},
-			&cli.StringFlag{Name: "etc", Usage: "the directory's path on the node, written into the files (default: --out)", Destination: &n.Etc},
+			&cli.StringFlag{
+				Name:  "etc",
+				Usage: "the directory's path on the node, written into the files (default: --out)", Destination: &n.Etc,
+			},
 			&cli.StringFlag{Name: "state", Value: "/var/lib/unibus", Usage: "where the node keeps its data", Destination: &n.State},
 			&cli.BoolFlag{Name: "dry-run", Usage: "name what would change and write nothing", Destination: &dryRun},
 		},
@@ -151,15 +163,15 @@ func runConfigRender(a *app, r nodeconf.Node, out string, dryRun bool) error {
 		verb = "would write"
 	}
 	for _, name := range changed {
-		a.Say("%s %s", verb, filepath.Join(out, name))
+		a.Infof("%s %s", verb, filepath.Join(out, name))
 	}
 	if len(changed) == 0 {
-		a.Say("nothing changed in %s", out)
+		a.Infof("nothing changed in %s", out)
 	} else if !dryRun {
-		a.Say("Next: %s", bus.Command("unibusctl config check --dir %s", out))
+		a.Infof("Next: %s", bus.Command("unibusctl config check --dir %s", out))
 	}
 	if note := nodes.ExtraNodesNote(len(r.Inventory.Nodes)); note != "" {
-		a.Say("%s", note)
+		a.Infof("%s", note)
 	}
 	if !a.JSON {
 		return nil
@@ -181,9 +193,16 @@ func configCheckCommand(a *app) *cli.Command {
 			"   unibusctl config check --dir n1 --inventory nodes.env --against n1.old",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` that config render wrote", Destination: &o.Dir},
-			&cli.StringFlag{Name: "inventory", TakesFile: true, Usage: "compare names, ports and addresses with `nodes.env`", Action: orNone(into(&o.Inventory, nodes.ReadInventory))},
+			&cli.StringFlag{
+				Name: "inventory", TakesFile: true,
+				Usage:  "compare names, ports and addresses with `nodes.env`",
+				Action: skipIfEmpty(parseInto(&o.Inventory, nodes.ReadInventory)),
+			},
 			&cli.StringFlag{Name: "against", Usage: "the `DIR` that the server runs with now", Destination: &o.Against},
-			&cli.StringFlag{Name: "nats-server", TakesFile: true, Usage: "nats-server `BINARY` (default: beside unibusctl, or on PATH)", Destination: &o.Server},
+			&cli.StringFlag{
+				Name: "nats-server", TakesFile: true,
+				Usage: "nats-server `BINARY` (default: beside unibusctl, or on PATH)", Destination: &o.Server,
+			},
 		},
 		Action: func(c *cli.Context) error {
 			o.Now = a.Now()
@@ -191,11 +210,11 @@ func configCheckCommand(a *app) *cli.Command {
 			dir, s := filepath.Clean(o.Dir), findings.Worst()
 			if !a.JSON {
 				for _, f := range findings {
-					a.Line("%s", f.String())
+					a.Printf("%s", f.String())
 				}
 			}
-			return a.Judge(map[string]any{"dir": dir, "status": s, "findings": append(term.Findings{}, findings...)},
-				int(s), fmt.Sprintf("CONFIG %s - %s: %s", strings.ToUpper(s.String()), dir, findings.Count()))
+			return a.ReportCheck(map[string]any{"dir": dir, "status": s, "findings": append(term.Findings{}, findings...)},
+				int(s), fmt.Sprintf("CONFIG %s - %s: %s", strings.ToUpper(s.String()), dir, findings.Summary()))
 		},
 	}
 }
@@ -208,7 +227,7 @@ func secretsFlag(to *string) cli.Flag {
 	return &cli.StringFlag{Name: "secrets", Required: true, Usage: "directory of config init", Destination: to}
 }
 
-func issuedFlag(to *pki.Dir) cli.Flag {
+func pkiSourceFlag(to *pki.Dir) cli.Flag {
 	return &cli.StringFlag{Name: "pki", Required: true, Usage: "directory of pki init and pki issue", Destination: (*string)(to)}
 }
 
@@ -245,13 +264,13 @@ func configRotateCommand(a *app) *cli.Command {
 		Flags: []cli.Flag{
 			secretsFlag(&o.node.Secrets),
 			stageFlag(&o.stage),
-			issuedFlag(&o.node.PKI),
+			pkiSourceFlag(&o.node.PKI),
 			&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env", Destination: &o.inventory},
 			sysSeedFlag(&o.sysSeed),
 			sshConfigFlag(&o.access),
 			localFlag(&o.access),
 		},
-		Before: parseArgs(add(&o.secrets, parseSecret)),
+		Before: parseArgs(appendArg(&o.secrets, parseSecret)),
 		Action: func(c *cli.Context) error { return runConfigRotate(c.Context, a, o) },
 	}
 }
@@ -286,7 +305,7 @@ func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
 		out, begins = append(out, rotatedSecret{s.Name, !due}), begins || due
 	}
 	if begins && stage != pki.StageTrust { // trust is the first stage: the nodes need none before it
-		reach, err := reachSys(a, o.sysSeed)
+		reach, err := endpointsWithSysSeed(a, o.sysSeed)
 		if err != nil {
 			return err
 		}
@@ -299,7 +318,7 @@ func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
 	}
 	act := ""
 	for _, s := range o.secrets {
-		act = max(act, s.ApplyCommand) // a restart applies all that a reload does
+		act = max(act, s.ApplyCommand) // a restart also applies everything that a reload would
 		if !a.Yes {
 			continue
 		}
@@ -309,11 +328,12 @@ func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
 	}
 	next := fmt.Sprintf("unibusctl deploy stage ... --yes, and %s ... --yes", act)
 	if a.Yes {
-		a.Say("Next: %s; then the stage after %s", next, stage)
+		a.Infof("Next: %s; then the stage after %s", next, stage)
 	} else {
-		a.Say("Nothing was changed. Next: the same with --yes")
+		a.Infof("Nothing was changed. Next: the same with --yes")
 	}
-	return term.Rows(&a.Console, map[string]any{"stage": stage, "done": a.Yes, "secrets": out}, out, table.Row{"secret", "stage", "done", "then"}, func(s rotatedSecret) table.Row {
-		return table.Row{s.Secret, stage, a.Yes || s.Already, next}
-	})
+	return term.PrintRows(&a.Console, map[string]any{"stage": stage, "done": a.Yes, "secrets": out}, out,
+		table.Row{"secret", "stage", "done", "then"}, func(s rotatedSecret) table.Row {
+			return table.Row{s.Secret, stage, a.Yes || s.Already, next}
+		})
 }

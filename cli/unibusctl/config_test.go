@@ -16,32 +16,34 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// configLab is a directory with the keys, certificates and inventory of a cluster.
-type configLab struct {
+// configFixture is a directory with the keys, certificates and inventory of a cluster.
+type configFixture struct {
 	t   *testing.T
 	dir string
 }
 
-const threeNodes = `UNIBUS_CLUSTER=unibus
+const threeNodeInventory = `UNIBUS_CLUSTER=unibus
 ROUTE_NETWORK=private
 NODE_1="n1 public=bus1.acme.test private=10.0.0.1 also=bus1.lan"
 NODE_2="n2 public=198.18.0.2 private=10.0.0.2"
 NODE_3="n3 public=198.18.0.3 private=10.0.0.3 nats=4251"
 `
 
-func newConfigLab(t *testing.T) *configLab {
+func newConfigFixture(t *testing.T) *configFixture {
 	t.Helper()
-	l := &configLab{t: t, dir: t.TempDir()}
-	l.write("nodes.env", threeNodes)
-	l.must(0, "config", "init", "--dir", l.path("secrets"))
-	l.must(0, "pki", "init", "--dir", l.path("pki"))
-	l.must(0, "pki", "issue", "--dir", l.path("pki"), "--inventory", l.path("nodes.env"))
+	l := &configFixture{t: t, dir: t.TempDir()}
+	l.write("nodes.env", threeNodeInventory)
+	l.mustRun(0, "config", "init", "--dir", l.path("secrets"))
+	l.mustRun(0, "pki", "init", "--dir", l.path("pki"))
+	l.mustRun(0, "pki", "issue", "--dir", l.path("pki"), "--inventory", l.path("nodes.env"))
 	return l
 }
 
-func (l *configLab) path(name string) string { return filepath.Join(l.dir, filepath.FromSlash(name)) }
+func (l *configFixture) path(name string) string {
+	return filepath.Join(l.dir, filepath.FromSlash(name))
+}
 
-func (l *configLab) read(name string) string {
+func (l *configFixture) read(name string) string {
 	l.t.Helper()
 	b, err := os.ReadFile(l.path(name))
 	if err != nil {
@@ -50,18 +52,21 @@ func (l *configLab) read(name string) string {
 	return string(b)
 }
 
-func (l *configLab) write(name, text string) {
+func (l *configFixture) write(name, text string) {
 	l.t.Helper()
 	if err := os.WriteFile(l.path(name), []byte(text), 0o600); err != nil {
 		l.t.Fatal(err)
 	}
 }
 
-func (l *configLab) must(code int, args ...string) string {
+func (l *configFixture) mustRun(code int, args ...string) string {
 	l.t.Helper()
 	var stdout, stderr bytes.Buffer
 	a := &app{
-		Console: term.Console{In: strings.NewReader(""), Out: term.To(&stdout), Err: term.To(&stderr), Getenv: func(string) string { return "" }, Now: time.Now}, rand: rand.Reader,
+		Console: term.Console{
+			In: strings.NewReader(""), Out: term.NewScreen(&stdout), Err: term.NewScreen(&stderr),
+			Getenv: func(string) string { return "" }, Now: time.Now,
+		}, rand: rand.Reader,
 	}
 	if got := a.run(l.t.Context(), args); got != code {
 		l.t.Fatalf("unibusctl %s: exit %d, want %d\n%s%s", strings.Join(args, " "), got, code, &stdout, &stderr)
@@ -71,17 +76,20 @@ func (l *configLab) must(code int, args ...string) string {
 
 // render renders the configuration of a node into the directory of its name. The paths
 // in it are below /etc/unibus unless extra changes that.
-func (l *configLab) render(code int, node string, extra ...string) string {
+func (l *configFixture) render(code int, node string, extra ...string) string {
 	l.t.Helper()
-	args := []string{"config", "render", "--inventory", l.path("nodes.env"), "--secrets", l.path("secrets"), "--pki", l.path("pki"), "--node", node, "--out", l.path(node)}
+	args := []string{
+		"config", "render", "--inventory", l.path("nodes.env"), "--secrets", l.path("secrets"), "--pki",
+		l.path("pki"), "--node", node, "--out", l.path(node),
+	}
 	if !slices.Contains(extra, "--etc") {
 		extra = append(extra, "--etc", "/etc/unibus")
 	}
-	return l.must(code, append(args, extra...)...)
+	return l.mustRun(code, append(args, extra...)...)
 }
 
-// tree maps each file below dir to its mode and content.
-func (l *configLab) tree(dir string) map[string]string {
+// readTree maps each file below dir to its mode and content.
+func (l *configFixture) readTree(dir string) map[string]string {
 	l.t.Helper()
 	out := map[string]string{}
 	err := filepath.WalkDir(l.path(dir), func(p string, d fs.DirEntry, err error) error {
@@ -107,13 +115,13 @@ func (l *configLab) tree(dir string) map[string]string {
 }
 
 func TestRenderIsRepeatable(t *testing.T) {
-	l := newConfigLab(t)
+	l := newConfigFixture(t)
 	l.render(0, "n1")
-	first := l.tree("n1")
-	if said := l.render(0, "n1"); !strings.Contains(said, "nothing changed") {
-		t.Errorf("the second run said %q", said)
+	first := l.readTree("n1")
+	if output := l.render(0, "n1"); !strings.Contains(output, "nothing changed") {
+		t.Errorf("the second run said %q", output)
 	}
-	second := l.tree("n1")
+	second := l.readTree("n1")
 	if len(first) != len(second) {
 		t.Errorf("%d files, then %d", len(first), len(second))
 	}
@@ -140,14 +148,15 @@ func TestRenderIsRepeatable(t *testing.T) {
 // The configurations of two nodes differ only in node.conf, in secrets.conf (the other
 // nodes), and in their own keys and paths.
 func TestRenderedNodesShareTheirConfiguration(t *testing.T) {
-	l := newConfigLab(t)
+	l := newConfigFixture(t)
 	trees := map[string]map[string]string{}
 	for _, node := range []string{"n1", "n2", "n3"} {
 		l.render(0, node)
-		trees[node] = l.tree(node)
+		trees[node] = l.readTree(node)
 	}
 	for name, content := range trees["n1"] {
-		shared := strings.HasPrefix(name, "nats/") && name != nodeconf.NodeConf && name != nodeconf.SecretsConf || strings.HasPrefix(name, "creds/")
+		shared := strings.HasPrefix(name,
+			"nats/") && name != nodeconf.NodeConf && name != nodeconf.SecretsConf || strings.HasPrefix(name, "creds/")
 		if same := trees["n2"][name] == content && trees["n3"][name] == content; shared && !same {
 			t.Errorf("%s differs between the nodes", name)
 		}
@@ -175,8 +184,8 @@ func TestRenderedNodesShareTheirConfiguration(t *testing.T) {
 	}
 }
 
-func TestRenderKeepsWhatIsTheOperators(t *testing.T) {
-	l := newConfigLab(t)
+func TestRenderPreservesLocalConf(t *testing.T) {
+	l := newConfigFixture(t)
 	l.render(0, "n1")
 	l.write("n1/"+nodeconf.LocalConf, "max_connections: 7\n")
 	accounts := l.read("n1/nats/conf.d/accounts.conf")
@@ -197,9 +206,9 @@ func TestRenderKeepsWhatIsTheOperators(t *testing.T) {
 	if !strings.HasSuffix(l.read("n1/nats/conf.d/accounts.conf"), "# mine\n") {
 		t.Error("the dry run wrote")
 	}
-	said := l.render(0, "n1")
-	if strings.Count(said, "wrote ") != 2 || strings.Contains(said, "local.conf") {
-		t.Errorf("the render said:\n%s", said)
+	output := l.render(0, "n1")
+	if strings.Count(output, "wrote ") != 2 || strings.Contains(output, "local.conf") {
+		t.Errorf("the render said:\n%s", output)
 	}
 	if got := l.read("n1/nats/conf.d/accounts.conf"); got != accounts {
 		t.Error("the edit of a generated file stayed")
@@ -217,13 +226,14 @@ func TestRenderKeepsWhatIsTheOperators(t *testing.T) {
 
 // The settings in nats.conf beside the inventory reach every node. Each node checks
 // them, and no command overwrites the file.
-func TestOnePlaceForAllNodes(t *testing.T) {
-	l := newConfigLab(t)
+func TestCommonConfReachesAllNodes(t *testing.T) {
+	l := newConfigFixture(t)
 	l.render(0, "n1")
 	const mine = "max_connections: 7\nwrite_deadline: 1m\n"
 	l.write(nodeconf.CommonFile, mine)
-	if said := l.render(0, "n1"); strings.Count(said, "wrote ") != 2 || !strings.Contains(said, "common.conf") || !strings.Contains(said, "node.conf") {
-		t.Errorf("the render said:\n%s", said)
+	if output := l.render(0, "n1"); strings.Count(output, "wrote ") != 2 || !strings.Contains(output,
+		"common.conf") || !strings.Contains(output, "node.conf") {
+		t.Errorf("the render said:\n%s", output)
 	}
 	l.render(0, "n2")
 	for _, node := range []string{"n1", "n2"} {
@@ -231,35 +241,38 @@ func TestOnePlaceForAllNodes(t *testing.T) {
 			t.Errorf("%s has %s", node, got)
 		}
 	}
-	if said := l.must(2, "config", "check", "--dir", l.path("n2")); !strings.Contains(said, "common.conf:") || !strings.Contains(said, `quote it: write_deadline: "1m"`) {
-		t.Errorf("the check said:\n%s", said)
+	if output := l.mustRun(2, "config", "check", "--dir", l.path("n2")); !strings.Contains(output,
+		"common.conf:") || !strings.Contains(output, `quote it: write_deadline: "1m"`) {
+		t.Errorf("the check said:\n%s", output)
 	}
 	if l.read(nodeconf.CommonFile) != mine {
 		t.Error("the operator's file was written")
 	}
 }
 
-func TestRenderRefuses(t *testing.T) {
+func TestRenderRejectsInvalidInput(t *testing.T) {
 	for name, c := range map[string]struct {
-		breaks func(l *configLab)
+		breaks func(l *configFixture)
 		node   string
 		extra  []string
 		want   []string
 	}{
-		"unknown node":       {node: "n9", want: []string{`"n9"`, "n1, n2, n3"}},
-		"no secrets":         {breaks: func(l *configLab) { l.remove("secrets") }, want: []string{"is missing", "config init"}},
-		"a lost seed":        {breaks: func(l *configLab) { l.remove("secrets/xkey.nk") }, want: []string{"xkey.nk is missing"}},
-		"swapped seeds":      {breaks: func(l *configLab) { l.write("secrets/issuer.nk", l.read("secrets/ops.nk")) }, want: []string{"issuer.nk", "SA..."}},
-		"a weak password":    {breaks: func(l *configLab) { l.write("secrets/route.pass", "geheim\n") }, want: []string{"route.pass", "32"}},
-		"an open seed":       {breaks: func(l *configLab) { l.chmod("secrets/issuer.nk", 0o644) }, want: []string{"issuer.nk", "0644"}},
-		"no authority":       {breaks: func(l *configLab) { l.remove("pki/client-ca.crt") }, want: []string{"client-ca.crt is missing", "pki init"}},
-		"no certificate":     {breaks: func(l *configLab) { l.remove("pki/n1/route.crt") }, want: []string{"route.crt", "pki issue"}},
-		"two nodes":          {breaks: func(l *configLab) { l.write("nodes.env", threeNodes[:strings.Index(threeNodes, "NODE_3")]) }, want: []string{"lists 2 nodes"}},
+		"unknown node":    {node: "n9", want: []string{`"n9"`, "n1, n2, n3"}},
+		"no secrets":      {breaks: func(l *configFixture) { l.remove("secrets") }, want: []string{"is missing", "config init"}},
+		"a lost seed":     {breaks: func(l *configFixture) { l.remove("secrets/xkey.nk") }, want: []string{"xkey.nk is missing"}},
+		"swapped seeds":   {breaks: func(l *configFixture) { l.write("secrets/issuer.nk", l.read("secrets/ops.nk")) }, want: []string{"issuer.nk", "SA..."}},
+		"a weak password": {breaks: func(l *configFixture) { l.write("secrets/route.pass", "geheim\n") }, want: []string{"route.pass", "32"}},
+		"an open seed":    {breaks: func(l *configFixture) { l.chmod("secrets/issuer.nk", 0o644) }, want: []string{"issuer.nk", "0644"}},
+		"no authority":    {breaks: func(l *configFixture) { l.remove("pki/client-ca.crt") }, want: []string{"client-ca.crt is missing", "pki init"}},
+		"no certificate":  {breaks: func(l *configFixture) { l.remove("pki/n1/route.crt") }, want: []string{"route.crt", "pki issue"}},
+		"two nodes": {breaks: func(l *configFixture) {
+			l.write("nodes.env", threeNodeInventory[:strings.Index(threeNodeInventory, "NODE_3")])
+		}, want: []string{"lists 2 nodes"}},
 		"a path to quote":    {extra: []string{"--etc", "/etc/uni bus"}, want: []string{"/etc/uni bus", "' '"}},
 		"a path that breaks": {extra: []string{"--state", `/var/"; no_auth_user: x #`}, want: []string{"cannot spell"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			l := newConfigLab(t)
+			l := newConfigFixture(t)
 			if c.breaks != nil {
 				c.breaks(l)
 			}
@@ -267,10 +280,10 @@ func TestRenderRefuses(t *testing.T) {
 			if c.node != "" {
 				node = c.node
 			}
-			said := l.render(1, node, c.extra...)
+			output := l.render(1, node, c.extra...)
 			for _, want := range c.want {
-				if !strings.Contains(said, want) {
-					t.Errorf("%q is missing in:\n%s", want, said)
+				if !strings.Contains(output, want) {
+					t.Errorf("%q is missing in:\n%s", want, output)
 				}
 			}
 			if _, err := os.Stat(l.path(node)); !errors.Is(err, fs.ErrNotExist) {
@@ -280,14 +293,14 @@ func TestRenderRefuses(t *testing.T) {
 	}
 }
 
-func (l *configLab) remove(name string) {
+func (l *configFixture) remove(name string) {
 	l.t.Helper()
 	if err := os.RemoveAll(l.path(name)); err != nil {
 		l.t.Fatal(err)
 	}
 }
 
-func (l *configLab) chmod(name string, mode fs.FileMode) {
+func (l *configFixture) chmod(name string, mode fs.FileMode) {
 	l.t.Helper()
 	if err := os.Chmod(l.path(name), mode); err != nil {
 		l.t.Fatal(err)
@@ -295,38 +308,38 @@ func (l *configLab) chmod(name string, mode fs.FileMode) {
 }
 
 func TestInitNeverLosesKeys(t *testing.T) {
-	l := &configLab{t: t, dir: t.TempDir()}
-	said := l.must(0, "config", "init", "--dir", l.path("secrets"))
-	before := l.tree("secrets")
+	l := &configFixture{t: t, dir: t.TempDir()}
+	output := l.mustRun(0, "config", "init", "--dir", l.path("secrets"))
+	before := l.readTree("secrets")
 	for name, content := range before {
 		mode, secret, _ := strings.Cut(content, "\n")
 		if mode != "-rw-------" {
 			t.Errorf("%s has mode %s", name, mode)
 		}
-		if strings.Contains(said, strings.TrimSpace(secret)) {
+		if strings.Contains(output, strings.TrimSpace(secret)) {
 			t.Errorf("%s was printed", name)
 		}
 	}
-	l.must(1, "config", "init", "--dir", l.path("secrets"))
+	l.mustRun(1, "config", "init", "--dir", l.path("secrets"))
 	// If only one key is left, init refuses to add new ones to it.
 	for name := range before {
 		if name != "ops.nk" {
 			l.remove("secrets/" + name)
 		}
 	}
-	if said := l.must(1, "config", "init", "--dir", l.path("secrets")); !strings.Contains(said, "ops.nk") {
-		t.Errorf("the refusal does not name the file:\n%s", said)
+	if output := l.mustRun(1, "config", "init", "--dir", l.path("secrets")); !strings.Contains(output, "ops.nk") {
+		t.Errorf("the refusal does not name the file:\n%s", output)
 	}
-	if after := l.tree("secrets"); len(after) != 1 || after["ops.nk"] != before["ops.nk"] {
+	if after := l.readTree("secrets"); len(after) != 1 || after["ops.nk"] != before["ops.nk"] {
 		t.Errorf("a refused init changed something: %d files", len(after))
 	}
-	l.must(0, "config", "init", "--dir", l.path("secrets"), "--force")
-	if after := l.tree("secrets"); len(after) != len(before) || after["ops.nk"] == before["ops.nk"] {
+	l.mustRun(0, "config", "init", "--dir", l.path("secrets"), "--force")
+	if after := l.readTree("secrets"); len(after) != len(before) || after["ops.nk"] == before["ops.nk"] {
 		t.Error("--force did not replace all keys")
 	}
-	l.must(0, "config", "init", "--dir", l.path("more/secrets"))
+	l.mustRun(0, "config", "init", "--dir", l.path("more/secrets"))
 	l.chmod("more/secrets", 0o755)
-	if said := l.must(1, "config", "init", "--dir", l.path("more/secrets"), "--force"); !strings.Contains(said, "open to others") {
-		t.Errorf("an open directory was taken:\n%s", said)
+	if output := l.mustRun(1, "config", "init", "--dir", l.path("more/secrets"), "--force"); !strings.Contains(output, "open to others") {
+		t.Errorf("an open directory was taken:\n%s", output)
 	}
 }

@@ -29,8 +29,11 @@ func connListCommand(a *app) *cli.Command {
 			"connections are missing, and the exit code is 3. A publish stream carries only messages to durable rooms.\n\n" +
 			"   unibusctl conn list --user alice\n   unibusctl conn list --room ops --server n2",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: orNone(into(&q.User, userName))},
-			&cli.StringFlag{Name: "room", Usage: "only those of the present members of `ROOM`", Action: orNone(into(&q.Room, bus.ParseRoomID))},
+			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: skipIfEmpty(parseInto(&q.User, parseUserName))},
+			&cli.StringFlag{
+				Name: "room", Usage: "only those of the present members of `ROOM`",
+				Action: skipIfEmpty(parseInto(&q.Room, bus.ParseRoomID)),
+			},
 			&cli.StringFlag{Name: "server", Usage: "only those to `NODE`", Destination: &q.Server},
 		},
 		Action: func(c *cli.Context) error { return runConnList(c.Context, a, q) },
@@ -39,9 +42,9 @@ func connListCommand(a *app) *cli.Command {
 
 func runConnList(ctx context.Context, a *app, q bus.ConnectionQuery) error {
 	var crowded []bus.AuditRecord
-	list, err := ask(ctx, a, func(ctx context.Context, b backend) (bus.ConnectionList, error) {
+	list, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.ConnectionList, error) {
 		list, err := b.Connections(ctx, q)
-		if err == nil { // the list is complete without the audit, so an error does not matter
+		if err == nil { // the audit query only adds warnings, so its error is ignored
 			crowded, _, _ = b.Audit(ctx, bus.AuditQuery{Action: bus.AuditCrowded, User: q.User, Since: a.Now().Add(-bus.AuditCrowdedEvery)})
 		}
 		return list, err
@@ -54,38 +57,42 @@ func runConnList(ctx context.Context, a *app, q bus.ConnectionQuery) error {
 	}
 	for _, c := range list.Connections {
 		if i := slices.IndexFunc(crowded, func(r bus.AuditRecord) bool { return r.User == c.NKey }); i >= 0 {
-			a.Say("WARNING: %s has %s. Stop some of the clients, or give them users of their own", shownHandle(c), crowded[i].Detail)
+			a.Infof("WARNING: %s has %s. Stop some of the clients, or give them users of their own",
+				connectionUserLabel(c), crowded[i].Detail)
 			crowded = slices.DeleteFunc(crowded, func(r bus.AuditRecord) bool { return r.User == c.NKey })
 		}
 	}
-	return refuseMissing(list)
+	return checkAllServersResponded(list)
 }
 
-// refuseMissing returns an error if a server is missing from the list.
-func refuseMissing(list bus.ConnectionList) error {
+// checkAllServersResponded returns an error if a server is missing from the list.
+func checkAllServersResponded(list bus.ConnectionList) error {
 	if len(list.Missing) == 0 {
 		return nil
 	}
-	return bus.E(bus.Unavailable, "%s did not answer: what is open there is not known (servers %s)", strings.Join(list.Missing, ", "), list.Servers).
+	return bus.E(bus.Unavailable, "%s did not answer: what is open there is not known (servers %s)",
+		strings.Join(list.Missing, ", "), list.Servers).
 		WithHint("unibusctl cluster status")
 }
 
 func printConnections(a *app, list bus.ConnectionList) error {
 	if len(list.Connections) == 0 && !a.JSON {
-		a.Say("no matching connections (servers %s)", list.Servers)
+		a.Infof("no matching connections (servers %s)", list.Servers)
 	}
-	if a.Brief() {
+	if a.IsBrief() {
 		return showConnections(a, list.Connections)
 	}
-	return term.Rows(&a.Console, list, list.Connections, table.Row{"user", "server", "cid", "since", "address", "client", "in", "out", "subs"}, func(c bus.ConnectionInfo) table.Row {
-		return table.Row{
-			shownHandle(c), c.Server, c.CID, term.Stamp(&c.Since), c.Address, programOf(c),
-			traffic(c.InMsgs, c.InBytes), traffic(c.OutMsgs, c.OutBytes), c.Subscriptions,
-		}
-	})
+	return term.PrintRows(&a.Console, list, list.Connections,
+		table.Row{"user", "server", "cid", "since", "address", "client", "in", "out", "subs"},
+		func(c bus.ConnectionInfo) table.Row {
+			return table.Row{
+				connectionUserLabel(c), c.Server, c.CID, term.FormatTime(&c.Since), c.Address, describeClient(c),
+				formatTraffic(c.InMsgs, c.InBytes), formatTraffic(c.OutMsgs, c.OutBytes), c.Subscriptions,
+			}
+		})
 }
 
-func shownHandle(c bus.ConnectionInfo) string {
+func connectionUserLabel(c bus.ConnectionInfo) string {
 	name := cmp.Or(string(c.Handle), c.NKey)
 	if c.Suspended {
 		return name + " (suspended)"
@@ -93,15 +100,17 @@ func shownHandle(c bus.ConnectionInfo) string {
 	return name
 }
 
-// programOf returns the name, language and version that a client reports, on one line.
-func programOf(c bus.ConnectionInfo) string {
+// describeClient returns the name, language and version that a client reports, on one line.
+func describeClient(c bus.ConnectionInfo) string {
 	if c.Line {
 		return term.OneLine(strings.TrimSpace(c.Name + " (line)"))
 	}
 	return term.OneLine(strings.TrimSpace(fmt.Sprintf("%s %s %s", c.Name, c.Lang, c.Version)))
 }
 
-func traffic(msgs, bytes int64) string { return fmt.Sprintf("%d (%s)", msgs, term.Size(bytes)) }
+func formatTraffic(msgs, bytes int64) string {
+	return fmt.Sprintf("%d (%s)", msgs, term.FormatSize(bytes))
+}
 
 type connKickOptions struct {
 	user   string
@@ -120,9 +129,9 @@ func connKickCommand(a *app) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "server", Usage: "only those to `NODE`", Destination: &o.server},
 			&cli.Uint64Flag{Name: "cid", Usage: "only connection `NUMBER` of that server", Destination: &o.cid},
-			term.DryRun(&o.dryRun),
+			term.DryRunFlag(&o.dryRun),
 		},
-		Before: parseArgs(into(&o.user, userName)),
+		Before: parseArgs(parseInto(&o.user, parseUserName)),
 		Action: func(c *cli.Context) error {
 			switch { // an empty variable in a script must not select all connections
 			case c.IsSet("server") && o.server == "":
@@ -139,7 +148,7 @@ func connKickCommand(a *app) *cli.Command {
 
 func runConnKick(ctx context.Context, a *app, o connKickOptions) error {
 	if o.dryRun {
-		list, err := ask(ctx, a, func(ctx context.Context, b backend) (bus.ConnectionList, error) {
+		list, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.ConnectionList, error) {
 			return b.Connections(ctx, bus.ConnectionQuery{User: o.user, Server: o.server})
 		})
 		if err != nil {
@@ -148,16 +157,18 @@ func runConnKick(ctx context.Context, a *app, o connKickOptions) error {
 		details := []string{}
 		for _, x := range list.Connections {
 			if o.cid == 0 || x.CID == o.cid {
-				details = append(details, fmt.Sprintf("%s/%d from %s, %s", x.Server, x.CID, x.Address, programOf(x)))
+				details = append(details, fmt.Sprintf("%s/%d from %s, %s", x.Server, x.CID, x.Address, describeClient(x)))
 			}
 		}
-		if err := a.Plan(fmt.Sprintf("close %d connections of %s", len(details), o.user), details...); err != nil {
+		if err := a.PrintPlan(fmt.Sprintf("close %d connections of %s", len(details), o.user), details...); err != nil {
 			return err
 		}
-		return refuseMissing(list)
+		return checkAllServersResponded(list)
 	}
 	if err := a.Confirm(fmt.Sprintf("close the connections of %s?", o.user)); err != nil {
 		return err
 	}
-	return a.proveChange(ctx, func(ctx context.Context, b backend) (bus.Change, error) { return b.Kick(ctx, o.user, o.server, o.cid) }, func(context.Context, backend) {})
+	return a.applyChange(ctx,
+		func(ctx context.Context, b backend) (bus.Change, error) { return b.Kick(ctx, o.user, o.server, o.cid) },
+		func(context.Context, backend) {})
 }

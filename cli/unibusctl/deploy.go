@@ -50,12 +50,15 @@ func deployCommand(a *app) *cli.Command {
 func deployFlags(o *deploy.Options) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env", Destination: &o.Inventory},
-		&cli.StringSliceFlag{Name: "node", Usage: "only this `NODE`; may be repeated (default: all)", Action: intoList(&o.Only, asTyped)},
+		&cli.StringSliceFlag{
+			Name: "node", Usage: "only this `NODE`; may be repeated (default: all)",
+			Action: parseIntoList(&o.Only, parseString),
+		},
 		&cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &o.SSHConfig},
 	}
 }
 
-// deployNodesCommand completes a command about what the nodes have.
+// deployNodesCommand adds flags and an action to a deploy command that works on what is already installed.
 func deployNodesCommand(a *app, run func(context.Context, *term.Console, deploy.Options) error, command cli.Command) *cli.Command {
 	var o deploy.Options
 	command.Flags = deployFlags(&o)
@@ -63,15 +66,23 @@ func deployNodesCommand(a *app, run func(context.Context, *term.Console, deploy.
 	return &command
 }
 
-// deployContentCommand completes a command about what the nodes shall have.
-func deployContentCommand(a *app, run func(context.Context, *term.Console, deploy.Options, deploy.Content) error, command cli.Command) *cli.Command {
+// deployContentCommand adds flags and an action to a deploy command that needs the files to install.
+func deployContentCommand(
+	a *app, run func(context.Context, *term.Console, deploy.Options, deploy.Content) error, command cli.Command,
+) *cli.Command {
 	var o deploy.Options
 	var content deploy.Content
 	command.Flags = append(deployFlags(&o),
 		secretsFlag(&content.Secrets),
 		&cli.StringFlag{Name: "pki", Required: true, Usage: "directory of pki init and pki issue", Destination: &content.PKI},
-		&cli.StringFlag{Name: "bin", Usage: "`DIR` of unibusctl, the services and nats-server for the nodes (default: beside this unibusctl, or the installed package)", Destination: &content.Bin},
-		&cli.StringFlag{Name: "units", Value: deploy.DefaultUnitsDir, Usage: "`DIR` of the units; without one, those of the installed package"})
+		&cli.StringFlag{
+			Name:  "bin",
+			Usage: "`DIR` of unibusctl, the services and nats-server for the nodes (default: beside this unibusctl, or the installed package)", Destination: &content.Bin,
+		},
+		&cli.StringFlag{
+			Name: "units", Value: deploy.DefaultUnitsDir,
+			Usage: "`DIR` of the units; without one, those of the installed package",
+		})
 	command.Action = func(c *cli.Context) error {
 		if c.IsSet("units") {
 			content.Units = c.String("units")

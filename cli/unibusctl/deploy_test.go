@@ -29,9 +29,9 @@ func TestDeployOwnersAreThoseOfTmpfiles(t *testing.T) {
 			rules = append(rules, w)
 		}
 	}
-	l := newConfigLab(t)
+	l := newConfigFixture(t)
 	l.render(0, "n1")
-	for name := range l.tree("n1") {
+	for name := range l.readTree("n1") {
 		got := nodes.File{Name: name}.Target()
 		i := slices.IndexFunc(rules, func(w []string) bool { ok, _ := path.Match(w[1], got.Path); return ok })
 		if i < 0 {
@@ -41,7 +41,8 @@ func TestDeployOwnersAreThoseOfTmpfiles(t *testing.T) {
 		if want := rules[i][2] + " " + rules[i][3] + ":" + rules[i][4]; want != fmt.Sprintf("%04o %s", got.Mode, got.Owner) {
 			t.Errorf("%s is staged %04o %s, and tmpfiles.d says %s", got.Path, got.Mode, got.Owner, want)
 		}
-		if private := bytes.Contains([]byte(l.read("n1/"+name)), []byte("PRIVATE KEY")) || filepath.Ext(name) == ".nk" || name == nodeconf.SecretsConf; private != got.Secret {
+		if private := bytes.Contains([]byte(l.read("n1/"+name)),
+			[]byte("PRIVATE KEY")) || filepath.Ext(name) == ".nk" || name == nodeconf.SecretsConf; private != got.Secret {
 			t.Errorf("%s: secret is %v", name, got.Secret)
 		}
 		if got.Secret && got.Mode&0o007 != 0 {
@@ -53,7 +54,7 @@ func TestDeployOwnersAreThoseOfTmpfiles(t *testing.T) {
 // Errors in the inventory are refused before any node is contacted, with the line of
 // the error: a row without ssh, two rows for one machine, a placeholder.
 func TestDeployInventory(t *testing.T) {
-	l := newConfigLab(t)
+	l := newConfigFixture(t)
 	row := func(n, ssh string) string {
 		return fmt.Sprintf("NODE_%s=\"n%s%s public=198.18.0.%s private=10.0.0.%s\"\n", n, n, ssh, n, n)
 	}
@@ -64,7 +65,7 @@ func TestDeployInventory(t *testing.T) {
 		"option":      {row("1", " ssh=-oProxyCommand=x") + row("2", " ssh=b.test") + row("3", " ssh=c.test"), "nodes.env:3: n1: ssh=-oProxyCommand=x is not"},
 	} {
 		l.write("nodes.env", "UNIBUS_CLUSTER=unibus\nROUTE_NETWORK=private\n"+c.rows)
-		if out := l.must(1, "deploy", "start", "--inventory", l.path("nodes.env"), "--yes"); !strings.Contains(out, c.want) {
+		if out := l.mustRun(1, "deploy", "start", "--inventory", l.path("nodes.env"), "--yes"); !strings.Contains(out, c.want) {
 			t.Errorf("%s: %s, want %q", name, out, c.want)
 		}
 	}

@@ -20,76 +20,75 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// decideWithin is how long a command may take to connect and to prove that its View is
-// current, unless --timeout says otherwise. Without a quorum it fails after this time. While
-// records arrive it waits longer.
-const decideWithin = 2200 * time.Millisecond
+// directSyncTimeout bounds connecting and confirming that the view is current, unless --timeout is set. Without a quorum a
+// command fails after this time. The wait is extended while records are still arriving.
+const directSyncTimeout = 2200 * time.Millisecond
 
-// direct is the backend for --direct, the break-glass path. It connects to the live KV
+// directBackend is the backend for --direct, the break-glass path. It connects to the live KV
 // itself, and needs a quorum and the ops seed, but no service. Like a service it waits
 // for every lease holder and writes to the audit.
-type direct struct {
+type directBackend struct {
 	*admin.Live
 	app   *app
-	rooms *contents
+	rooms *roomStorage
 }
 
 // openDirect connects to the live KV with the ops seed. The View that it returns
 // contains everything that was committed before the command started.
-func (a *app) openDirect(ctx context.Context) (*direct, error) {
-	if err := needDirect(a); err != nil {
+func (a *app) openDirect(ctx context.Context) (*directBackend, error) {
+	if err := requireDirect(a); err != nil {
 		return nil, err
 	}
-	return a.openLive(ctx, liveLink{dial: a.reach().DialOps})
+	return a.openLive(ctx, liveOptions{dial: a.endpoints().DialOps})
 }
 
-// needDirect returns the usage error of commands that need --direct.
-func needDirect(a *app) error {
-	if !a.set.direct {
+// requireDirect returns the usage error of commands that need --direct.
+func requireDirect(a *app) error {
+	if !a.settings.direct {
 		return &term.UsageError{Problem: "this command needs --direct", Next: a.Command + " --direct ..., on a node, with --ops-seed FILE"}
 	}
-	if a.set.opsSeed == "" {
+	if a.settings.opsSeed == "" {
 		return &term.UsageError{Problem: "--direct needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED", Next: "unibusctl env"}
 	}
 	return nil
 }
 
-// liveLink is how a command reaches the live KV.
-type liveLink struct {
-	dial     func(ctx context.Context) (*nats.Conn, error)
-	raw      bool          // the View keeps records as they are stored
-	patience time.Duration // for the first proof; 0: decideWithin
+// liveOptions configures the connection to the KV store.
+type liveOptions struct {
+	dial        func(ctx context.Context) (*nats.Conn, error)
+	raw         bool          // the View keeps records as they are stored
+	syncTimeout time.Duration // timeout of the initial sync; 0 means directSyncTimeout
 }
 
-func (a *app) openLive(ctx context.Context, l liveLink) (*direct, error) {
-	by := a.Now().Add(cmp.Or(a.Timeout, l.patience, decideWithin))
+func (a *app) openLive(ctx context.Context, l liveOptions) (*directBackend, error) {
+	by := a.Now().Add(cmp.Or(a.Timeout, l.syncTimeout, directSyncTimeout))
 	dctx, cancel := context.WithDeadline(ctx, by)
 	defer cancel()
 	nc, err := l.dial(dctx)
 	if err != nil {
 		return nil, err
 	}
-	rooms := &contents{app: a, seed: filepath.Join(filepath.Dir(a.set.opsSeed), membershipBus)}
+	rooms := &roomStorage{app: a, seed: filepath.Join(filepath.Dir(a.settings.opsSeed), membershipBusSeedFile)}
 	var loading func(loaded, total uint64)
 	if a.Timeout == 0 {
 		loading = func(loaded, total uint64) {
 			if loaded < total {
-				a.Say("loading: %d of %d records", loaded, total)
+				a.Infof("loading: %d of %d records", loaded, total)
 			}
 		}
 	}
 	live, err := admin.Open(ctx, admin.Link{
 		Conn: nc, Now: a.Now, By: by, Loading: loading, Raw: l.raw, Contents: rooms, Patience: a.Timeout,
 		Waiting: func(h lease.Holder, left time.Duration) {
-			a.Say("waiting for the lease of %s, %s", h.Instance, left.Round(time.Second))
+			a.Infof("waiting for the lease of %s, %s", h.Instance, left.Round(time.Second))
 		},
 		Unrecorded: func(_ bus.AuditEntry, goesOn bool, err error) {
 			if goesOn {
-				a.Say("WARNING: the audit cannot be written, but the change is made, because it takes access away: %v", err)
+				a.Infof("WARNING: the audit cannot be written, but the change is made, because it takes access away: %v", err)
 			}
 		},
 		Raised: func(name string, from, to int64) {
-			a.Say("WARNING: %s was full; its limit is now %d bytes instead of %d", name, to, from)
+			a.Infof("WARNING: %s was full; its limit is now %d bytes instead of %d", name, to, from)
 		},
 	})
 	if err != nil {
@@ -97,23 +96,24 @@ func (a *app) openLive(ctx context.Context, l liveLink) (*direct, error) {
 	}
 	rooms.view = live.View
 	if lost, _ := live.View.Setback(); lost != "" {
-		a.Say("WARNING: %s", lost)
+		a.Infof("WARNING: %s", lost)
 	}
-	return &direct{live, a, rooms}, nil
+	return &directBackend{live, a, rooms}, nil
 }
 
 // Close warns about records that cannot be read, writes the rest of the audit, and
 // disconnects.
-func (d *direct) Close() {
+func (d *directBackend) Close() {
 	for _, b := range d.View.State().Broken() {
-		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read and denies its key: %w", b.Bucket, b.Key, b.Revision, b.Err).
+		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read and denies its key: %w", b.Bucket,
+			b.Key, b.Revision, b.Err).
 			WithHint("nats --context unibus-ops kv history %s %s shows the last good revision, and nats kv revert restores it; not if unibusctl audit list shows a later change that took access away", b.Bucket, b.Key))
 	}
 	d.Live.Close()
 }
 
 // Me returns the user of --identity, because the ops seed belongs to no user.
-func (d *direct) Me(ctx context.Context) (bus.UserDetail, error) {
+func (d *directBackend) Me(ctx context.Context) (bus.UserDetail, error) {
 	key, err := ownKey(d.app)
 	if err != nil {
 		return bus.UserDetail{}, err
@@ -122,7 +122,7 @@ func (d *direct) Me(ctx context.Context) (bus.UserDetail, error) {
 }
 
 // CreateRoom makes a room that belongs to --owner, or else to the user of --identity.
-func (d *direct) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error) {
+func (d *directBackend) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error) {
 	if r.Owner == "" {
 		key, err := ownKey(d.app)
 		if err != nil {
@@ -133,9 +133,9 @@ func (d *direct) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, err
 	return d.Live.CreateRoom(ctx, r)
 }
 
-// HideMessage refuses the number of no message. A later message would get it, and nobody
-// could read that one.
-func (d *direct) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
+// HideMessage deletes a message. It rejects a sequence number that does not exist yet, because the message that later
+// gets it would be unreadable.
+func (d *directBackend) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
 	if r, _, _ := d.View.State().Room(id); r.Durable && !r.Hidden.Has(seq) {
 		nc, err := d.rooms.connect(ctx)
 		if nc != nil {
@@ -149,71 +149,70 @@ func (d *direct) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bu
 	return d.Live.HideMessage(ctx, id, seq)
 }
 
-// membershipBus is the file with the key of membership for account BUS, where the
+// membershipBusSeedFile is the file with the key of membership for account BUS, where the
 // messages and files of rooms are stored.
-const membershipBus = "membership-bus.nk"
+const membershipBusSeedFile = "membership-bus.nk"
 
-// contents makes and removes the messages and files of rooms. The ops seed has no
-// access to account BUS, so this needs the key of membership next to it. Without that
-// key the command prints a warning, and a membership service does the work when it
-// reads the record.
-type contents struct {
+// roomStorage creates and deletes the stored messages and files of rooms. The ops seed has no access to account BUS, so
+// this needs the membership seed in the same directory. Without that seed the command prints a warning, and a
+// membership service does the work when it reads the record.
+type roomStorage struct {
 	app  *app
 	seed string
 	view *lease.View
 }
 
 // connect returns nil if the key of membership is missing.
-func (r *contents) connect(ctx context.Context) (*nats.Conn, error) {
+func (r *roomStorage) connect(ctx context.Context) (*nats.Conn, error) {
 	if !term.Exists(r.seed) {
 		return nil, nil
 	}
 	return dialMembership(r.app, r.seed)(ctx)
 }
 
-// reach runs do with a connection to the contents. Without the key it says what is left for a
-// membership service.
-func (r *contents) reach(ctx context.Context, left string, do func(nc *nats.Conn) error) error {
+// withConn runs do with a connection to account BUS. If the seed is missing, it only prints left as a warning: the work
+// is left to a membership service.
+func (r *roomStorage) withConn(ctx context.Context, left string, do func(nc *nats.Conn) error) error {
 	nc, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
 	if nc == nil {
-		r.app.Say("WARNING: %s: %s is not there", left, r.seed)
+		r.app.Infof("WARNING: %s: %s is not there", left, r.seed)
 		return nil
 	}
 	defer nc.Close()
 	return do(nc)
 }
 
-func (r *contents) Ensure(ctx context.Context, id bus.RoomID, keep bus.Retention, hidden bus.Sequences) error {
+func (r *roomStorage) Ensure(ctx context.Context, id bus.RoomID, keep bus.Retention, hidden bus.Sequences) error {
 	left := fmt.Sprintf("room %s stores nothing until a unibus-membership has made its stream", id)
 	done := admin.ErrLater
-	err := r.reach(ctx, left, func(nc *nats.Conn) error {
+	err := r.withConn(ctx, left, func(nc *nats.Conn) error {
 		done = nil
-		return history.Keep(ctx, nc, r.view.State(), id, keep, hidden, r.view.Level(), true) // only a recorder makes up for a missing stream
+		return history.Keep(ctx, nc, r.view.State(), id, keep, hidden, r.view.Level(), true) // only a recorder recreates a missing stream
 	})
 	return cmp.Or(err, done)
 }
 
-func (r *contents) Purge(ctx context.Context, id bus.RoomID) error {
+func (r *roomStorage) Purge(ctx context.Context, id bus.RoomID) error {
 	left := fmt.Sprintf("room %s keeps what it has stored until a unibus-membership takes it away", id)
-	return r.reach(ctx, left, func(nc *nats.Conn) error {
+	return r.withConn(ctx, left, func(nc *nats.Conn) error {
 		store := files.Open(files.Config{Conn: nc, View: r.view, Log: slog.New(slog.DiscardHandler)})
 		return errors.Join(history.Drop(ctx, nc, id), store.PurgeRoom(ctx, id))
 	})
 }
 
-func (r *contents) Erase(ctx context.Context, id bus.RoomID, seq uint64) (away []string, err error) {
+func (r *roomStorage) Erase(ctx context.Context, id bus.RoomID, seq uint64) (away []string, err error) {
 	left := fmt.Sprintf("the servers keep the bytes of message %d until a unibus-membership erases them", seq)
-	err = r.reach(ctx, left, func(nc *nats.Conn) (err error) {
+	err = r.withConn(ctx, left, func(nc *nats.Conn) (err error) {
 		away, err = history.Erase(ctx, nc, id, seq)
 		return err
 	})
 	return away, err
 }
 
-func (r *contents) Oldest(ctx context.Context, id bus.RoomID) uint64 {
+func (r *roomStorage) Oldest(ctx context.Context, id bus.RoomID) uint64 {
 	nc, err := r.connect(ctx)
 	if err != nil || nc == nil {
 		return 0
@@ -222,9 +221,9 @@ func (r *contents) Oldest(ctx context.Context, id bus.RoomID) uint64 {
 	return history.Oldest(ctx, nc, id)
 }
 
-// afterWrite reports the state of the replicas of the users bucket. It gives them up
+// replicaStatus reports the state of the replicas of the users bucket. It gives them up
 // to a second to store the last write.
-func (d *direct) afterWrite(ctx context.Context) string {
+func (d *directBackend) replicaStatus(ctx context.Context) string {
 	bctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	h := stream.HealthOf(bctx, d.Conn, stream.Name(stream.Users))
@@ -237,5 +236,6 @@ func (d *direct) afterWrite(ctx context.Context) string {
 	if h.Err != nil || leader == "" {
 		leader = "unknown"
 	}
-	return fmt.Sprintf("%s: leader=%s followers_current=%d/%d msgs=%d", h.Stream, leader, h.FollowersCurrent, stream.Replicas-1, d.View.State().UserRecords())
+	return fmt.Sprintf("%s: leader=%s followers_current=%d/%d msgs=%d", h.Stream, leader, h.FollowersCurrent,
+		stream.Replicas-1, d.View.State().UserRecords())
 }

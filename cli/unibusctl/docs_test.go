@@ -15,9 +15,9 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// documented matches the commands in a page: lines of code blocks, and text in
+// documentedCommandPattern matches the commands in a page: lines of code blocks, and text in
 // backquotes.
-var documented = regexp.MustCompile("(?m)^[^`\n]*?\\bunibusctl [^\n]*|`unibusctl [^`]*`")
+var documentedCommandPattern = regexp.MustCompile("(?m)^[^`\n]*?\\bunibusctl [^\n]*|`unibusctl [^`]*`")
 
 // The parser accepts every command in the documentation, with its words, its flags and
 // the number of its arguments. A command within a sentence may lack its arguments.
@@ -37,14 +37,14 @@ func TestDocumentedCommandsAreUnderstood(t *testing.T) {
 				block = !block
 				continue
 			}
-			for _, shown := range documented.FindAllString(line, -1) {
+			for _, shown := range documentedCommandPattern.FindAllString(line, -1) {
 				inline := strings.HasPrefix(shown, "`")
 				if !inline && !block {
 					continue
 				}
 				for _, command := range commandsIn(strings.Trim(shown, "`")) {
 					checked++
-					if why := misunderstood(command, inline); why != "" {
+					if why := parseErrorFor(command, inline); why != "" {
 						t.Errorf("%s:%d: %s: %s", strings.TrimPrefix(path, "../../"), n+1, strings.Join(command, " "), why)
 					}
 				}
@@ -57,8 +57,8 @@ func TestDocumentedCommandsAreUnderstood(t *testing.T) {
 	}
 }
 
-// before matches the words that may precede a command.
-var before = regexp.MustCompile(`^(\$|sudo|[A-Z_]+=.*)$`)
+// commandPrefixPattern matches the words that may precede a command.
+var commandPrefixPattern = regexp.MustCompile(`^(\$|sudo|[A-Z_]+=.*)$`)
 
 // commandsIn splits a line as a shell does, as far as the pages need it. It returns
 // the words after each unibusctl.
@@ -69,7 +69,7 @@ func commandsIn(line string) (commands [][]string) {
 			if w == term.Program {
 				commands = append(commands, words[i+1:])
 			}
-			if !before.MatchString(w) {
+			if !commandPrefixPattern.MatchString(w) {
 				break
 			}
 		}
@@ -80,7 +80,8 @@ func commandsIn(line string) (commands [][]string) {
 		case strings.HasPrefix(w, "#"):
 			end()
 			return commands
-		case w == "|" || w == "&&" || w == "||" || w == "&" || strings.HasPrefix(w, ">") || strings.HasPrefix(w, "<") || strings.HasPrefix(w, "2>"):
+		case w == "|" || w == "&&" || w == "||" || w == "&" || strings.HasPrefix(w, ">") || strings.HasPrefix(w,
+			"<") || strings.HasPrefix(w, "2>"):
 			end()
 		case strings.HasSuffix(w, ";"):
 			words = append(words, strings.TrimSuffix(w, ";"))
@@ -93,11 +94,11 @@ func commandsIn(line string) (commands [][]string) {
 	return commands
 }
 
-// misunderstood returns the parser's error for a command, without running it.
-func misunderstood(words []string, partial bool) (why string) {
+// parseErrorFor returns the parser's error for a command, without running it.
+func parseErrorFor(words []string, partial bool) (why string) {
 	for i, w := range words {
 		first, _, choice := strings.Cut(w, "|")
-		partial = partial || choice || w == "..." // the page leaves something out
+		partial = partial || choice || w == "..." // the documented command is abbreviated
 		if words[i] = first; w == "N" {
 			words[i] = "1"
 		}
@@ -105,12 +106,12 @@ func misunderstood(words []string, partial bool) (why string) {
 	words = slices.DeleteFunc(words, func(w string) bool { return w == "..." })
 	a, _, _ := testApp()
 	a.Guide = showGuide
-	root := a.root()
+	root := a.rootCommand()
 	var disarm func([]*cli.Command)
 	disarm = func(commands []*cli.Command) {
 		for _, c := range commands {
 			disarm(c.Subcommands)
-			needed, most := arguments(c.ArgsUsage)
+			needed, most := argumentRange(c.ArgsUsage)
 			c.Action = func(got *cli.Context) error {
 				switch n := got.NArg(); {
 				case n < needed:
@@ -124,15 +125,16 @@ func misunderstood(words []string, partial bool) (why string) {
 	}
 	disarm(root.Subcommands)
 	err := a.Run(context.Background(), root, words, nil)
-	if err == nil || partial && (strings.HasSuffix(err.Error(), "is missing") || strings.Contains(err.Error(), "needs a command") || strings.Contains(err.Error(), "needs a value")) {
+	if err == nil || partial && (strings.HasSuffix(err.Error(), "is missing") || strings.Contains(err.Error(),
+		"needs a command") || strings.Contains(err.Error(), "needs a value")) {
 		return ""
 	}
 	return err.Error()
 }
 
-// arguments returns how many arguments a usage line requires, and how many it allows.
+// argumentRange returns how many arguments a usage line requires, and how many it allows.
 // most is -1 if there is no limit.
-func arguments(usage string) (needed, most int) {
+func argumentRange(usage string) (needed, most int) {
 	for word := range strings.FieldsSeq(usage) {
 		if !strings.HasPrefix(word, "[") {
 			needed++

@@ -27,14 +27,24 @@ func doctorCommand(a *app) *cli.Command {
 			"   unibusctl doctor --inventory nodes.env --sys-seed sys.nk\n" +
 			"   unibusctl doctor --inventory nodes.env --node n1 --etc /etc/unibus --json",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "inventory", TakesFile: true, Usage: "`nodes.env`: also ask route ports, certificates of routes and monitors", Destination: &inventory},
-			&cli.StringFlag{Name: "sys-seed", TakesFile: true, EnvVars: []string{"UNIBUS_SYS_SEED"}, Usage: "`FILE` of the sys nkey: also ask every server, even a remote one, about its state", Destination: &sysSeed},
+			&cli.StringFlag{
+				Name: "inventory", TakesFile: true,
+				Usage: "`nodes.env`: also ask route ports, certificates of routes and monitors", Destination: &inventory,
+			},
+			&cli.StringFlag{
+				Name: "sys-seed", TakesFile: true, EnvVars: []string{"UNIBUS_SYS_SEED"},
+				Usage:       "`FILE` of the sys nkey: also ask every server, even a remote one, about its state",
+				Destination: &sysSeed,
+			},
 			&cli.StringFlag{Name: "node", Usage: "with --etc: the `NODE` it belongs to", Destination: &o.Node},
 			&cli.StringFlag{Name: "etc", Usage: "compare a node's configuration in `DIR` with what its server runs", Destination: &o.Etc},
-			&cli.StringFlag{Name: "nats-server", Usage: "`BINARY` that reads it; default: beside unibusctl, or on PATH", Destination: &o.Server},
+			&cli.StringFlag{
+				Name: "nats-server", Usage: "`BINARY` that reads it; default: beside unibusctl, or on PATH",
+				Destination: &o.Server,
+			},
 		},
 		Action: func(c *cli.Context) error {
-			o.Reach, o.Live, o.Now = a.reach(), a.openLiveAt, a.Now
+			o.Reach, o.Live, o.Now = a.endpoints(), a.openLiveAt, a.Now
 			o.Reach.SysSeed = sysSeed
 			return runDoctor(c.Context, a, o, inventory)
 		},
@@ -47,12 +57,12 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 	case o.Reach.OpsSeed == "":
 		return &term.UsageError{Problem: "doctor needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED", Next: "unibusctl env"}
 	case o.Reach.CA == "":
-		return noCA()
+		return missingCAError()
 	case (o.Etc == "") != (o.Node == ""):
 		return term.Usagef("--etc and --node belong together: which node's configuration is it?")
 	}
 	if _, err := sys.Trust(o.Reach.CA); err != nil {
-		return &term.Verdict{Code: int(term.Unknown), Line: "DOCTOR UNKNOWN - " + err.Error()}
+		return &term.CheckResult{Code: int(term.Unknown), Line: "DOCTOR UNKNOWN - " + err.Error()}
 	}
 	if inventory != "" {
 		if o.Inventory, err = nodes.ReadInventory(inventory); err != nil {
@@ -64,17 +74,17 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 	}
 	limit := o.WithTimeout
 	if a.Timeout != 0 {
-		limit = func(ctx context.Context) (context.Context, context.CancelFunc) { return a.Within(ctx, a.Timeout) }
+		limit = func(ctx context.Context) (context.Context, context.CancelFunc) { return a.WithTimeout(ctx, a.Timeout) }
 	}
 	ctx, cancel := limit(ctx)
 	defer cancel()
 	r := doctor.Run(ctx, o)
 	if note := nodes.ExtraNodesNote(r.Nodes); note != "" && !a.JSON {
-		a.Say("%s", note)
+		a.Infof("%s", note)
 	}
 	took := a.Now().Sub(started)
-	if !a.Brief() {
-		return printExamination(a, r, took)
+	if !a.IsBrief() {
+		return printDoctorReport(a, r, took)
 	}
 	var names map[string]string
 	if r.Worst() != term.OK {
@@ -86,15 +96,15 @@ func runDoctor(ctx context.Context, a *app, o doctor.Options, inventory string) 
 // openLiveAt connects to the live KV of the cluster at reach, for doctor and for
 // rollouts.
 func (a *app) openLiveAt(ctx context.Context, reach nodes.Reach) (*admin.Live, error) {
-	d, err := a.openLive(ctx, liveLink{dial: reach.DialOps})
+	d, err := a.openLive(ctx, liveOptions{dial: reach.DialOps})
 	if err != nil {
 		return nil, err
 	}
 	return d.Live, nil
 }
 
-// printExamination prints every check. It returns the exit code of the worst one.
-func printExamination(a *app, r doctor.Report, took time.Duration) error {
+// printDoctorReport prints every check. It returns the exit code of the worst one.
+func printDoctorReport(a *app, r doctor.Report, took time.Duration) error {
 	worst, bad := r.Worst(), r.Failed()
 	if !a.JSON {
 		words := map[term.Severity]string{term.OK: "OK", term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}
@@ -107,18 +117,22 @@ func printExamination(a *app, r doctor.Report, took time.Duration) error {
 			if c.Hint != "" {
 				line += "; next: " + c.Hint
 			}
-			a.Line("%s", line)
+			a.Printf("%s", line)
 		}
 		for _, what := range r.Skipped {
-			a.Say("not asked: %s", what)
+			a.Infof("not asked: %s", what)
 		}
 		for _, what := range r.Recommended {
-			a.Say("recommended: %s", what)
+			a.Infof("recommended: %s", what)
 		}
 	}
 	line := fmt.Sprintf("DOCTOR OK - %d checks on %d nodes in %s", len(r.Checks), r.Nodes, took.Round(100*time.Millisecond))
 	if worst != term.OK {
-		line = fmt.Sprintf("DOCTOR %s - %d of %d checks: %s", strings.ToUpper(worst.String()), len(bad), len(r.Checks), strings.Join(bad, ", "))
+		line = fmt.Sprintf("DOCTOR %s - %d of %d checks: %s", strings.ToUpper(worst.String()), len(bad), len(r.Checks),
+			strings.Join(bad, ", "))
 	}
-	return a.Judge(map[string]any{"status": worst, "code": int(worst), "elapsed_ms": took.Milliseconds(), "checks": r.Checks, "unasked": r.Skipped, "recommended": r.Recommended}, int(worst), line)
+	return a.ReportCheck(map[string]any{
+		"status": worst, "code": int(worst), "elapsed_ms": took.Milliseconds(),
+		"checks": r.Checks, "unasked": r.Skipped, "recommended": r.Recommended,
+	}, int(worst), line)
 }

@@ -25,8 +25,8 @@ var (
 	makeDurableHint = regexp.MustCompile(`^unibusctl room set (\S+) --durable$`)
 )
 
-// explainError replaces an error whose cause the servers do not name, or whose hint does not fit
-// the command. The exit code stays the same. If the cause is not found, err is returned.
+// explainError replaces a vague server error, or a hint that does not fit the command, with a more specific one. The
+// exit code stays the same. If no cause is found, it returns err.
 func explainError(ctx context.Context, a *app, err error) error {
 	if usage := new(term.UsageError); errors.As(err, &usage) {
 		return explainUsage(a, usage, err)
@@ -45,7 +45,7 @@ func explainError(ctx context.Context, a *app, err error) error {
 		better = explainMissingRoom(ctx, a, bus.RoomID(noRoomMessage.FindStringSubmatch(e.Msg)[1]))
 	case e.Code == bus.Unavailable && strings.HasPrefix(e.Msg, "no server can be reached"):
 		better = explainUnreachable(ctx, a)
-	case e.Code == bus.Unavailable && a.BriefErrors() && refusedMessage.MatchString(e.Msg): // a script must not wait for this
+	case e.Code == bus.Unavailable && a.IsStderrBrief() && refusedMessage.MatchString(e.Msg): // skip the extra queries for scripts
 		better = cmp.Or(explainUnreachable(ctx, a), bus.E(bus.Unavailable, "the node cannot reach a quorum right now, and fails closed").
 			WithHint("repeat the command in a few seconds; if it still fails: unibusctl status"))
 	case e.Code == bus.Invalid && len(a.Args) > 0 && subjectOfRoom.MatchString(a.Args[0]) && strings.HasPrefix(e.Msg, "room id "):
@@ -60,7 +60,7 @@ func explainError(ctx context.Context, a *app, err error) error {
 	if better == nil {
 		return err
 	}
-	if !a.BriefErrors() { // logs keep the server's words, which the troubleshooting guide lists
+	if !a.IsStderrBrief() { // logs keep the server's words, which the troubleshooting guide lists
 		better.Msg += " (" + err.Error() + ")"
 	}
 	better.Code = e.Code
@@ -93,12 +93,12 @@ func explainUsage(a *app, usage *term.UsageError, err error) error {
 // key, but the NATS servers tell a suspended user.
 func explainRefusedKey(ctx context.Context, a *app) *bus.Error {
 	refused := bus.E(bus.Unauthenticated, "the cluster does not accept your key: it is suspended, revoked, expired or not registered")
-	id, err := readSigner(a.set.identity)
-	if err != nil || !a.BriefErrors() { // a script that retries should not fill the audit log with connections
+	id, err := readSigner(a.settings.identity)
+	if err != nil || !a.IsStderrBrief() { // a script that retries should not fill the audit log with connections
 		return refused
 	}
 	conn, err := client.Dial(ctx, client.DialConfig{
-		URLs: nodes.SplitURLs(a.set.natsURL), CAFile: a.set.ca, Identity: id, Name: term.Program, Once: true,
+		URLs: nodes.SplitURLs(a.settings.natsURL), CAFile: a.settings.ca, Identity: id, Name: term.Program, Once: true,
 	})
 	if err == nil {
 		conn.Close()
@@ -110,10 +110,10 @@ func explainRefusedKey(ctx context.Context, a *app) *bus.Error {
 
 // explainMissingRoom recognises a room to which the user is only invited.
 func explainMissingRoom(ctx context.Context, a *app, room bus.RoomID) *bus.Error {
-	if a.set.direct {
+	if a.settings.direct {
 		return nil
 	}
-	me, err := ask(ctx, a, func(ctx context.Context, b backend) (bus.UserDetail, error) { return b.Me(ctx) })
+	me, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.UserDetail, error) { return b.Me(ctx) })
 	if err != nil || !slices.ContainsFunc(me.Invitations, func(i bus.RoomInvitation) bool { return i.Room == room }) {
 		return nil
 	}
@@ -122,15 +122,15 @@ func explainMissingRoom(ctx context.Context, a *app, room bus.RoomID) *bus.Error
 
 // explainUnreachable recognises servers that run, and refuse connections for lack of a quorum.
 func explainUnreachable(ctx context.Context, a *app) *bus.Error {
-	health, err := a.reach().Health(ctx)
-	if err != nil || !tooFewRun(health) {
+	health, err := a.endpoints().Health(ctx)
+	if err != nil || !tooFewNodesRunning(health) {
 		return nil
 	}
 	return quorumError(health)
 }
 
 func quorumError(health []nodes.Health) *bus.Error {
-	return bus.E(bus.Unavailable, "%s", noQuorum(health)).WithHint("unibusctl status")
+	return bus.E(bus.Unavailable, "%s", noQuorumMessage(health)).WithHint("unibusctl status")
 }
 
 // durableHint returns how to get a room that stores messages, if "room set ROOM --durable" is not the way.
@@ -141,7 +141,7 @@ func durableHint(ctx context.Context, a *app, room string) string {
 	case room == "ROOM" && len(a.Args) > 0:
 		room = a.Args[0]
 	}
-	r, err := ask(ctx, a, func(ctx context.Context, b backend) (bus.RoomDetail, error) { return b.Room(ctx, bus.RoomID(room)) })
+	r, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.RoomDetail, error) { return b.Room(ctx, bus.RoomID(room)) })
 	switch {
 	case err != nil:
 		return ""

@@ -9,9 +9,8 @@ import (
 	"unibus.internal/docs"
 )
 
-// firstCommands are those that people need first, by what they want to do. They fit into a
-// narrow window.
-const firstCommands = `Get started  unibusctl join URL         with the line of an invite
+// quickStartText lists the most common commands by task. It fits a narrow terminal.
+const quickStartText = `Get started  unibusctl join URL         with the line of an invite
              unibusctl whoami           your user and your rooms
 Messages     unibusctl pub ops hi       publish to a room
              unibusctl sub ops          subscribe to it
@@ -26,8 +25,8 @@ Guides: unibusctl help webhooks, help install, help troubleshooting
 
 `
 
-// guideTopics has the words under which people look for a page. The help lists the first one in
-// place of the page's file name.
+// guideTopics maps a guide's file name to its alternative names. The help lists the first one instead of the file
+// name.
 var guideTopics = map[string][]string{
 	"calls":                   {"pager", "paging", "alerts", "alerting", "on-call", "oncall", "escalation"},
 	"certificates-and-keys":   {"certificates", "tls", "certs", "rotation"},
@@ -65,7 +64,7 @@ func showGuide(name string, width int) (text string, ok bool) {
 }
 
 func listGuides() string {
-	pages, _ := guide.Pages(docs.Guides) // its test reads them too
+	pages, _ := guide.Pages(docs.Guides) // a test checks that the embedded guides load
 	names := make([]string, len(pages))
 	for i, p := range pages {
 		names[i] = cmp.Or(append(slices.Clone(guideTopics[p.Name]), p.Name)...)

@@ -22,7 +22,7 @@ func helpScreens(t *testing.T) map[string]string {
 	var walk func(path []string, c *cli.Command)
 	walk = func(path []string, c *cli.Command) {
 		a, out, errw := testApp()
-		a.Out = term.Window(out, 80)
+		a.Out = term.NewTerminalScreen(out, 80)
 		if code := a.run(t.Context(), append(slices.Clone(path), "--help")); code != term.ExitDone {
 			t.Fatalf("%s --help: exit %d: %s", path, code, errw)
 		}
@@ -32,7 +32,7 @@ func helpScreens(t *testing.T) map[string]string {
 		}
 	}
 	a, _, _ := testApp()
-	walk(nil, a.root())
+	walk(nil, a.rootCommand())
 	if len(screens) < 100 {
 		t.Fatalf("only %d help screens", len(screens))
 	}
@@ -52,7 +52,7 @@ func TestHelpFits80Columns(t *testing.T) {
 	for name, screen := range helpScreens(t) {
 		checkWidth(t, name+" --help", screen)
 	}
-	checkWidth(t, "the first commands", firstCommands)
+	checkWidth(t, "the first commands", quickStartText)
 }
 
 // An example that the help has wrapped is still one command line for a shell.
@@ -63,7 +63,7 @@ func TestWrappedExamplesCanBePasted(t *testing.T) {
 		wrapped += strings.Count(examples, "\\\n")
 		for line := range strings.Lines(strings.ReplaceAll(examples, "\\\n", "")) {
 			for _, example := range commandsIn(line) {
-				if why := misunderstood(example, false); why != "" {
+				if why := parseErrorFor(example, false); why != "" {
 					t.Errorf("%s: %s: %s", name, line, why)
 				}
 			}
@@ -129,7 +129,7 @@ func TestGuessedCommandsRun(t *testing.T) {
 		"room call alerts --ntfy https://n1": "room pager --ntfy=https://n1 alerts",
 	} {
 		a, _, _ := testApp()
-		root, got := a.root(), ""
+		root, got := a.rootCommand(), ""
 		var record func(commands []*cli.Command)
 		record = func(commands []*cli.Command) {
 			for _, command := range commands {
@@ -177,7 +177,8 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 		"sub ops --since 1h":       "--from 10m",
 	} {
 		a, out, errw := testApp()
-		if code := a.run(t.Context(), strings.Fields(line)); code != term.ExitUsage || out.Len() > 0 || !strings.Contains(errw.String(), want) {
+		if code := a.run(t.Context(),
+			strings.Fields(line)); code != term.ExitUsage || out.Len() > 0 || !strings.Contains(errw.String(), want) {
 			t.Errorf("%s: exit %d, want %q in: %s", line, code, want, errw)
 		}
 	}
@@ -202,11 +203,11 @@ func TestSyntaxMatchesTheCommands(t *testing.T) {
 	}
 	for guess, hint := range syntax.Hints {
 		words := strings.Fields(guess)
-		if why := misunderstood(words, true); !strings.Contains(why, hint.Problem) {
+		if why := parseErrorFor(words, true); !strings.Contains(why, hint.Problem) {
 			t.Errorf("%s does not get its hint, but: %s", guess, why)
 		}
 		for _, next := range commandsIn(hint.Next) {
-			if why := misunderstood(next, false); why != "" {
+			if why := parseErrorFor(next, false); why != "" {
 				t.Errorf("the hint for %s: %s", guess, why)
 			}
 		}

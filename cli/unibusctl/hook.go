@@ -27,7 +27,7 @@ func hookCommand(a *app) *cli.Command {
 	}
 }
 
-// hookOptions are those of the commands that make a secret.
+// hookOptions holds the arguments and flags of the hook commands.
 type hookOptions struct {
 	room    bus.RoomID
 	name    bus.HookName
@@ -35,21 +35,28 @@ type hookOptions struct {
 	expires *deadline
 }
 
-// lifetime returns how long the secret is valid: nil if that was not given, and 0 for ever.
+// lifetime returns how long the secret is valid: nil without --expires, and 0 if it never expires.
 func (o hookOptions) lifetime(ctx context.Context, a *app, b backend) (*time.Duration, error) {
 	if o.expires == nil {
 		return nil, nil
 	}
-	left, err := o.expires.left(ctx, a, b)
+	left, err := o.expires.remaining(ctx, a, b)
 	return &left, err
 }
 
 func hookExpiresFlag(a *app, o *hookOptions) cli.Flag {
-	return &cli.StringFlag{Name: "expires", Usage: "`TIME` or duration after which the secret expires, or never", Action: intoNew(&o.expires, a.parseEnd)}
+	return &cli.StringFlag{
+		Name: "expires", Usage: "`TIME` or duration after which the secret expires, or never",
+		Action: parseIntoNew(&o.expires, a.parseDeadlineOrNever),
+	}
 }
 
 func hookOutFlag(o *hookOptions) cli.Flag {
-	return &cli.StringFlag{Name: "out", TakesFile: true, Usage: "also write `FILE`.token, the secret alone, and FILE.auth, the header for curl -H @FILE.auth; -: print only the secret", Destination: &o.out}
+	return &cli.StringFlag{
+		Name: "out", TakesFile: true,
+		Usage:       "also write `FILE`.token, the secret alone, and FILE.auth, the header for curl -H @FILE.auth; -: print only the secret",
+		Destination: &o.out,
+	}
 }
 
 func hookCreateCommand(a *app) *cli.Command {
@@ -60,18 +67,29 @@ func hookCreateCommand(a *app) *cli.Command {
 		Description: "The URL holds the secret. For Alertmanager use --out and credentials_file.\n\n" +
 			"   unibusctl hook create alerts alertmanager --expires 365d --out hook\n   unibusctl hook create alerts tickets --read --out tickets",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "name", Required: true, Usage: "`NAME` of the sender, in this room", Action: into(&o.name, bus.ParseHookName)},
+			&cli.StringFlag{
+				Name: "name", Required: true, Usage: "`NAME` of the sender, in this room",
+				Action: parseInto(&o.name, bus.ParseHookName),
+			},
 			hookExpiresFlag(a, &o), hookOutFlag(&o),
-			&cli.BoolFlag{Name: "signed", Usage: "for GitHub, Gitea and others that sign: the URL has no secret, and their form gets one", Destination: &h.Signed},
+			&cli.BoolFlag{
+				Name:        "signed",
+				Usage:       "for GitHub, Gitea and others that sign: the URL has no secret, and their form gets one",
+				Destination: &h.Signed,
+			},
 			&cli.BoolFlag{Name: "read", Usage: "create a read token: it reads the room, and cannot publish", Destination: &h.Reads},
 			&cli.StringFlag{Name: "topic", Usage: "`TOPIC` of its messages; default: the name", Destination: &h.Topic},
-			&cli.StringFlag{Name: "template", TakesFile: true, Usage: "`FILE` with a template (Go's text/template) that turns a JSON document into text", Action: orNone(into(&h.Template, readTemplate))},
+			&cli.StringFlag{
+				Name: "template", TakesFile: true,
+				Usage:  "`FILE` with a template (Go's text/template) that turns a JSON document into text",
+				Action: skipIfEmpty(parseInto(&h.Template, readTemplate)),
+			},
 		},
-		Before: parseArgs(into(&o.room, bus.ParseRoomID)),
+		Before: parseArgs(parseInto(&o.room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			h.Name = o.name
 			if strings.HasPrefix(h.Template, "```") {
-				a.Say("WARNING: the template begins with a Markdown code fence, which will be part of every message")
+				a.Infof("WARNING: the template begins with a Markdown code fence, which will be part of every message")
 			}
 			return runHookCreate(c.Context, a, o, h)
 		},
@@ -101,10 +119,11 @@ func runHookCreate(ctx context.Context, a *app, o hookOptions, h bus.NewHook) er
 	}
 	for _, file := range secretFiles(o.out) {
 		if term.Exists(file) {
-			return bus.E(bus.Conflict, "%s exists already, and may hold the secret of another hook", file).WithHint("choose another --out, or move it away")
+			return bus.E(bus.Conflict, "%s exists already, and may hold the secret of another hook", file).
+				WithHint("choose another --out, or move it away")
 		}
 	}
-	return makeSecret(ctx, a, o, func(ctx context.Context, b backend) (bus.HookCreated, error) {
+	return issueHookSecret(ctx, a, o, func(ctx context.Context, b backend) (bus.HookCreated, error) {
 		ttl, err := o.lifetime(ctx, a, b)
 		if ttl != nil {
 			h.TTL = *ttl
@@ -114,7 +133,7 @@ func runHookCreate(ctx context.Context, a *app, o hookOptions, h bus.NewHook) er
 		}
 		made, err := b.CreateHook(ctx, o.room, h)
 		if end := made.Hook.ExpiresAt; err == nil && end != nil && (h.TTL == 0 || clusterNow(a).Add(h.TTL-time.Minute).After(*end)) {
-			a.Say("the hook ends with your own access, at %s. An owner without an end can renew it", term.Stamp(end))
+			a.Infof("the hook ends with your own access, at %s. An owner without an end can renew it", term.FormatTime(end))
 		}
 		return made, err
 	})
@@ -126,9 +145,9 @@ func hookRenewCommand(a *app) *cli.Command {
 		Name: "renew", ArgsUsage: "ROOM NAME", Usage: "rotate a hook's secret; the old one works for an hour",
 		Description: "Without --expires the new secret has the lifetime of the old one.\n\n   unibusctl hook renew alerts alertmanager --out hook",
 		Flags:       []cli.Flag{hookExpiresFlag(a, &o), hookOutFlag(&o)},
-		Before:      parseArgs(into(&o.room, bus.ParseRoomID), into(&o.name, bus.ParseHookName)),
+		Before:      parseArgs(parseInto(&o.room, bus.ParseRoomID), parseInto(&o.name, bus.ParseHookName)),
 		Action: func(c *cli.Context) error {
-			return makeSecret(c.Context, a, o, func(ctx context.Context, b backend) (bus.HookCreated, error) {
+			return issueHookSecret(c.Context, a, o, func(ctx context.Context, b backend) (bus.HookCreated, error) {
 				ttl, err := o.lifetime(ctx, a, b)
 				if err != nil {
 					return bus.HookCreated{}, err
@@ -144,11 +163,13 @@ func hookRevokeCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "revoke", ArgsUsage: "ROOM NAME", Usage: "revoke a hook permanently; its name can be reused",
 		Description: "Returns when no node accepts messages of the hook any more.\n\n   unibusctl hook revoke alerts alertmanager --yes",
-		Before:      parseArgs(into(&o.room, bus.ParseRoomID), into(&o.name, bus.ParseHookName)),
+		Before:      parseArgs(parseInto(&o.room, bus.ParseRoomID), parseInto(&o.name, bus.ParseHookName)),
 		Action: func(c *cli.Context) error {
-			return a.confirmChange(c.Context, fmt.Sprintf("revoke hook %s of room %s permanently?", o.name, o.room), func(ctx context.Context, b backend) (bus.Change, error) {
-				return b.RevokeHook(ctx, o.room, o.name)
-			})
+			return a.promptAndMakeChange(c.Context,
+				fmt.Sprintf("revoke hook %s of room %s permanently?", o.name, o.room),
+				func(ctx context.Context, b backend) (bus.Change, error) {
+					return b.RevokeHook(ctx, o.room, o.name)
+				})
 		},
 	}
 }
@@ -158,34 +179,37 @@ func hookListCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "list", ArgsUsage: "[ROOM]", Usage: "list hooks, their expiry and who has seen their secrets",
 		Description: "   unibusctl hook list alerts",
-		Before:      parseArgs(into(&q.Room, bus.ParseRoomID)),
+		Before:      parseArgs(parseInto(&q.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			hooks, err := ask(c.Context, a, func(ctx context.Context, b backend) ([]bus.HookInfo, error) { return b.Hooks(ctx, q) })
+			hooks, err := queryBackend(c.Context, a, func(ctx context.Context, b backend) ([]bus.HookInfo, error) {
+				return b.Hooks(ctx, q)
+			})
 			if err != nil {
 				return err
 			}
 			if len(hooks) == 0 {
-				a.Say("no hooks; unibusctl hook create makes one")
+				a.Infof("no hooks; unibusctl hook create makes one")
 			}
-			if a.Brief() {
+			if a.IsBrief() {
 				return showHooks(a, hooks)
 			}
-			return term.Rows(&a.Console, map[string]any{"hooks": hooks}, hooks, table.Row{"room", "name", "topic", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
-				seen, expires, topic := []string{}, term.Stamp(h.ExpiresAt), h.Topic
-				if h.Reads {
-					topic = "(reads the room)"
-				}
-				for _, s := range h.Secrets {
-					seen = append(seen, cmp.Or(string(s.Handle), s.SeenBy))
-				}
-				renew := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
-				if len(h.Secrets) == 0 {
-					expires = "expired: " + renew
-				} else if h.Stopped {
-					expires = "stopped, because who has seen the secret has lost the room: " + renew
-				}
-				return table.Row{h.Room, h.Name, topic, expires, strings.Join(seen, ", ")}
-			})
+			return term.PrintRows(&a.Console, map[string]any{"hooks": hooks}, hooks,
+				table.Row{"room", "name", "topic", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
+					seen, expires, topic := []string{}, term.FormatTime(h.ExpiresAt), h.Topic
+					if h.Reads {
+						topic = "(reads the room)"
+					}
+					for _, s := range h.Secrets {
+						seen = append(seen, cmp.Or(string(s.Handle), s.SeenBy))
+					}
+					renew := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
+					if len(h.Secrets) == 0 {
+						expires = "expired: " + renew
+					} else if h.Stopped {
+						expires = "stopped, because who has seen the secret has lost the room: " + renew
+					}
+					return table.Row{h.Room, h.Name, topic, expires, strings.Join(seen, ", ")}
+				})
 		},
 	}
 }
@@ -198,41 +222,45 @@ func secretFiles(out string) []string {
 	return []string{out + ".token", out + ".auth"}
 }
 
-// makeSecret makes or renews a hook, and shows the secret. The secret cannot be shown
+// issueHookSecret makes or renews a hook, and shows the secret. The secret cannot be shown
 // again.
-func makeSecret(ctx context.Context, a *app, o hookOptions, do func(ctx context.Context, b backend) (bus.HookCreated, error)) (err error) {
-	var alone io.Writer // gets the secret alone
+func issueHookSecret(
+	ctx context.Context, a *app, o hookOptions, do func(ctx context.Context, b backend) (bus.HookCreated, error),
+) (err error) {
+	var alone io.Writer // with --out -, receives only the secret
 	if o.out == "-" {
 		if alone, err = a.Stdout(); err != nil {
 			return err
 		}
 	}
 	lost := bus.Command("unibusctl hook renew %s %s: the new secret is lost, and an old one ends within an hour", o.room, o.name)
-	return a.finishChange(ctx, lost, func(ctx context.Context, b backend) error {
+	return a.runWithInterruptGrace(ctx, lost, func(ctx context.Context, b backend) error {
 		made, err := do(ctx, b)
 		if err != nil {
 			return err
 		}
-		header := bearer + made.Secret
+		header := bearerHeaderPrefix + made.Secret
 		if files := secretFiles(o.out); files != nil {
 			for i, text := range []string{made.Secret, header} {
 				if err := term.ReplaceSecret(files[i], []byte(text+"\n")); err != nil {
-					return bus.E(bus.Invalid, "the hook is made, and its secret is lost: %w", err).WithHint("unibusctl hook renew %s %s", made.Hook.Room, made.Hook.Name)
+					return bus.E(bus.Invalid, "the hook is made, and its secret is lost: %w", err).
+						WithHint("unibusctl hook renew %s %s", made.Hook.Room, made.Hook.Name)
 				}
 			}
 			header = "@" + files[1]
 		}
 		if alone != nil {
 			_, err = fmt.Fprintln(alone, made.Secret)
-			a.Say("hook %s of room %s, %s", made.Hook.Name, made.Hook.Room, until(made.Hook.ExpiresAt))
+			a.Infof("hook %s of room %s, %s", made.Hook.Name, made.Hook.Room, describeHookExpiry(made.Hook.ExpiresAt))
 		} else {
 			err = printSecret(a, made, header)
 		}
-		if line := replicasOf(ctx, b); line != "" { // stdout contains only the URL
-			a.Say("%s", line)
+		if line := replicaStatusLine(ctx, b); line != "" { // stdout contains only the URL
+			a.Infof("%s", line)
 		}
 		if err == nil && !made.Change.Verified {
-			err = &unproven{bus.E(bus.Unavailable, "%s: committed, not proven: a node may refuse it for a moment", made.Change.What).WithHint("unibusctl hook list %s", made.Hook.Room)}
+			err = &unconfirmedError{bus.E(bus.Unavailable,
+				"%s: committed, not proven: a node may refuse it for a moment", made.Change.What).WithHint("unibusctl hook list %s", made.Hook.Room)}
 		}
 		return err
 	})
@@ -240,7 +268,7 @@ func makeSecret(ctx context.Context, a *app, o hookOptions, do func(ctx context.
 
 func printSecret(a *app, made bus.HookCreated, header string) (err error) {
 	h := made.Hook
-	url, curl := hookLines(a, made, header)
+	url, curl := hookURLAndCurl(a, made, header)
 	switch {
 	case a.JSON:
 		out := map[string]any{"hook": h, "change": made.Change, "secret": made.Secret, "url": url, "curl": curl}
@@ -249,18 +277,19 @@ func printSecret(a *app, made bus.HookCreated, header string) (err error) {
 		}
 		return a.Print(out, nil)
 	case h.Reads:
-		a.Say("hook %s reads room %s, %s. Its secret is shown this once:", h.Name, h.Room, until(h.ExpiresAt))
-		err = a.Line("%s", curl)
-		a.Say("The last line of each response has the next cursor. For a job that misses nothing: unibusctl help webhooks")
+		a.Infof("hook %s reads room %s, %s. Its secret is shown this once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
+		err = a.Printf("%s", curl)
+		a.Infof("The last line of each response has the next cursor. For a job that misses nothing: unibusctl help webhooks")
 	case h.Signed:
-		a.Say("hook %s of room %s, %s. For the form of GitHub, Gitea or Forgejo, the URL and the secret, shown this once:", h.Name, h.Room, until(h.ExpiresAt))
-		err = errors.Join(a.Line("%s", signedURL(url, made)), a.Line("%s", bus.HookSigningKey(made.Secret)))
-		a.Say("Programs that do not sign: %s", curl)
+		a.Infof("hook %s of room %s, %s. For the form of GitHub, Gitea or Forgejo, the URL and the secret, shown this once:", h.Name,
+			h.Room, describeHookExpiry(h.ExpiresAt))
+		err = errors.Join(a.Printf("%s", signedURL(url, made)), a.Printf("%s", bus.HookSigningKey(made.Secret)))
+		a.Infof("Programs that do not sign: %s", curl)
 	default:
-		a.Say("hook %s of room %s, %s. Its secret is shown this once:", h.Name, h.Room, until(h.ExpiresAt))
-		err = a.Line("%s", url)
-		a.Say("%s", curl)
-		a.Say("The URL is for programs that send no header: proxies write it into their logs, and so does Alertmanager before 0.26 when it fails.")
+		a.Infof("hook %s of room %s, %s. Its secret is shown this once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
+		err = a.Printf("%s", url)
+		a.Infof("%s", curl)
+		a.Infof("The URL is for programs that send no header: proxies write it into their logs, and so does Alertmanager before 0.26 when it fails.")
 	}
 	return err
 }
@@ -270,25 +299,25 @@ func signedURL(url string, made bus.HookCreated) string {
 	return strings.TrimSuffix(url, made.Secret) + string(made.Hook.Handle)
 }
 
-// bearer is the HTTP header for the secret of a hook, without the secret.
-const bearer = "Authorization: Bearer "
+// bearerHeaderPrefix is the HTTP header for the secret of a hook, without the secret.
+const bearerHeaderPrefix = "Authorization: Bearer "
 
-// hookLines returns the URL that contains the secret of a hook, and a curl command
+// hookURLAndCurl returns the URL that contains the secret of a hook, and a curl command
 // that sends the secret in a header instead. If there are several nodes, the command
 // tries them in turn, because the first one may be off. To read, the secret is never part of
 // the URL.
-func hookLines(a *app, made bus.HookCreated, header string) (url, curl string) {
+func hookURLAndCurl(a *app, made bus.HookCreated, header string) (url, curl string) {
 	var urls []string
 	path, secret := "/hooks", "/"+made.Secret
 	request := bus.Command(" -H %s -d %s ", header, "it works")
 	if made.Hook.Reads {
 		path, secret, request = "/read", "", bus.Command(" -H %s ", header)
 	}
-	for _, node := range a.reach().API {
+	for _, node := range a.endpoints().API {
 		urls = append(urls, node+path)
 	}
-	if a.set.ca != "" {
-		request = bus.Command(" --cacert %s", a.set.ca) + request
+	if a.settings.ca != "" {
+		request = bus.Command(" --cacert %s", a.settings.ca) + request
 	}
 	if len(urls) == 1 {
 		curl = "curl -fsS --retry 5 --retry-connrefused" + request + bus.Command("%s", urls[0])
@@ -298,16 +327,16 @@ func hookLines(a *app, made bus.HookCreated, header string) (url, curl string) {
 	return urls[0] + secret, curl
 }
 
-func until(t *time.Time) string {
+func describeHookExpiry(t *time.Time) string {
 	if t == nil {
 		return "which never expires"
 	}
-	return "until " + term.Stamp(t)
+	return "until " + term.FormatTime(t)
 }
 
-// endHooks revokes the hooks whose secret a revoked user has seen. After an error, the
+// revokeExposedHooks revokes the hooks whose secret a revoked user has seen. After an error, the
 // change still lists the hooks that are not revoked.
-func endHooks(ctx context.Context, b backend, c bus.Change) (bus.Change, error) {
+func revokeExposedHooks(ctx context.Context, b backend, c bus.Change) (bus.Change, error) {
 	for len(c.Hooks) > 0 {
 		h := c.Hooks[0]
 		ended, err := b.RevokeHook(ctx, h.Room, h.Name)
@@ -321,9 +350,9 @@ func endHooks(ctx context.Context, b backend, c bus.Change) (bus.Change, error) 
 	return c, nil
 }
 
-// printSeenHooks prints the hooks through which a user can still send after losing access,
+// printExposedHooks prints the hooks through which a user can still send after losing access,
 // and the command that ends this. With --json the change contains them.
-func printSeenHooks(a *app, c bus.Change) {
+func printExposedHooks(a *app, c bus.Change) {
 	if a.JSON || len(c.Hooks) == 0 {
 		return
 	}
@@ -331,14 +360,14 @@ func printSeenHooks(a *app, c bus.Change) {
 	for _, h := range c.Hooks {
 		renew := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
 		if h.Reads {
-			_ = a.Paragraph("WARNING: hook %s reads room %s no more, because the user knows its secret: %s", h.Name, h.Room, renew)
+			_ = a.PrintWrapped("WARNING: hook %s reads room %s no more, because the user knows its secret: %s", h.Name, h.Room, renew)
 			continue
 		}
 		sends = true
-		_ = a.Paragraph("WARNING: the user knows the secret of hook %s of room %s: %s", h.Name, h.Room, renew)
+		_ = a.PrintWrapped("WARNING: the user knows the secret of hook %s of room %s: %s", h.Name, h.Room, renew)
 	}
 	if !sends {
 		return
 	}
-	_ = a.Paragraph("An old secret works for another hour. unibusctl hook revoke ends a hook at once, and user revoke --hooks ends all whose secret the user knows")
+	_ = a.PrintWrapped("An old secret works for another hour. unibusctl hook revoke ends a hook at once, and user revoke --hooks ends all whose secret the user knows")
 }

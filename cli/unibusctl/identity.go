@@ -50,9 +50,9 @@ func identityShowCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "show", Usage: "print the public key of a seed file, as hex and nkey", ArgsUsage: "FILE",
 		Description: "The seed itself is never printed.\n\nExample:\n  unibusctl identity show alice.nk",
-		Before:      parseArgs(text(&path)),
+		Before:      parseArgs(stringArg(&path)),
 		Action: func(*cli.Context) error {
-			file, err := a.Input(path)
+			file, err := a.InputPath(path)
 			if err != nil {
 				return err
 			}
@@ -70,7 +70,7 @@ func identityConvertCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "convert", Usage: "print a public key as hex and as nkey", ArgsUsage: "KEY",
 		Description: "KEY is 64 hex digits or U...\n\nExample:\n  unibusctl identity convert UA...",
-		Before:      parseArgs(into(&key, pastedKey)),
+		Before:      parseArgs(parseInto(&key, parsePastedKey)),
 		Action:      func(*cli.Context) error { return printKey(a, key, "") },
 	}
 }

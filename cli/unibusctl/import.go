@@ -29,14 +29,24 @@ func importCommand(a *app) *cli.Command {
 			"   unibusctl --direct import old.ndjson --expect users=41,rooms=12,members=63\n" +
 			"   unibusctl --direct import old.ndjson --expect users=41,rooms=12,members=63 --admins alice --yes",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "expect", Usage: "`COUNTS` of the other system, users=41,rooms=12,members=63: another file is refused", Action: into(&o.Expect, parseCounts)},
-			&cli.StringSliceFlag{Name: "admins", Usage: "`USER` who is an admin there and may be one here (repeat)", Action: intoList(&o.Admins, asTyped)},
-			&cli.BoolFlag{Name: "partial", Usage: "with --yes: write the rest, although some documents are in conflict", Destination: &o.Partial},
-			term.DryRun(&dryRun),
+			&cli.StringFlag{
+				Name:   "expect",
+				Usage:  "`COUNTS` of the other system, users=41,rooms=12,members=63: another file is refused",
+				Action: parseInto(&o.Expect, parseCounts),
+			},
+			&cli.StringSliceFlag{
+				Name: "admins", Usage: "`USER` who is an admin there and may be one here (repeat)",
+				Action: parseIntoList(&o.Admins, parseString),
+			},
+			&cli.BoolFlag{
+				Name: "partial", Usage: "with --yes: write the rest, although some documents are in conflict",
+				Destination: &o.Partial,
+			},
+			term.DryRunFlag(&dryRun),
 		},
-		Before: parseArgs(text(&o.File)),
+		Before: parseArgs(stringArg(&o.File)),
 		Action: func(c *cli.Context) error {
-			o.Write, o.Timeout = a.Yes && !dryRun, cmp.Or(a.Timeout, term.ChangeWithin)
+			o.Write, o.Timeout = a.Yes && !dryRun, cmp.Or(a.Timeout, term.ChangeTimeout)
 			docs, err := importer.Read(&a.Console, o)
 			if err != nil {
 				return err

@@ -39,11 +39,25 @@ func inviteCreateCommand(a *app, name, usage string) *cli.Command {
 			"the new user needs nothing else.\n\n" +
 			"   unibusctl invite create bob --room ops:writer --room dev:reader --expires 24h",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|admin`", Action: into(&i.Role, bus.ParseRole)},
-			&cli.StringFlag{Name: "handle", Usage: "`NAME` of the new user; default: they choose", Action: orNone(into(&i.Handle, bus.ParseHandle))},
-			&cli.StringSliceFlag{Name: "room", Usage: "`ROOM:ROLE` for the new user: reader, writer (the default) or owner (repeat)", Action: intoList(&i.Rooms, invitedRoom)},
-			&cli.StringFlag{Name: "expires", Value: "24h", Usage: "`DURATION` for which the invite is valid, 1m to 30d", Action: into(&i.TTL, parseInviteTTL)},
-			&cli.StringFlag{Name: "expires-after", Usage: "`DURATION` of the user's access after joining, such as 30d; default: unlimited", Action: into(&i.Access, bus.ParseSeconds)},
+			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|admin`", Action: parseInto(&i.Role, bus.ParseRole)},
+			&cli.StringFlag{
+				Name: "handle", Usage: "`NAME` of the new user; default: they choose",
+				Action: skipIfEmpty(parseInto(&i.Handle, bus.ParseHandle)),
+			},
+			&cli.StringSliceFlag{
+				Name:   "room",
+				Usage:  "`ROOM:ROLE` for the new user: reader, writer (the default) or owner (repeat)",
+				Action: parseIntoList(&i.Rooms, parseInvitedRoom),
+			},
+			&cli.StringFlag{
+				Name: "expires", Value: "24h", Usage: "`DURATION` for which the invite is valid, 1m to 30d",
+				Action: parseInto(&i.TTL, parseInviteTTL),
+			},
+			&cli.StringFlag{
+				Name:   "expires-after",
+				Usage:  "`DURATION` of the user's access after joining, such as 30d; default: unlimited",
+				Action: parseInto(&i.Access, bus.ParseSeconds),
+			},
 		},
 		Action: func(c *cli.Context) error { return runInviteCreate(c.Context, a, i) },
 	}
@@ -65,27 +79,29 @@ func runInviteCreate(ctx context.Context, a *app, i bus.NewInvite) error {
 	if err != nil {
 		return err
 	}
-	return a.finishChange(ctx, "unibusctl invite list shows it", func(ctx context.Context, b backend) error {
+	return a.runWithInterruptGrace(ctx, "unibusctl invite list shows it", func(ctx context.Context, b backend) error {
 		made, err := b.CreateInvite(ctx, i)
 		if err != nil {
 			return err
 		}
-		join := joinLine(a, made.Token, pin)
-		if a.Brief() {
-			a.Say("Created an invite for %s, valid for %s. Send them this command:", describeInvitee(made.InviteInfo), term.Span(i.TTL))
+		join := formatJoinCommand(a, made.Token, pin)
+		if a.IsBrief() {
+			a.Infof("Created an invite for %s, valid for %s. Send them this command:", describeInvitee(made.InviteInfo),
+				term.FormatDuration(i.TTL))
 		} else if !a.JSON {
-			a.Say("invite %s for %s, until %s; the newcomer runs:", made.ID, describeInvite(made.InviteInfo), term.Stamp(&made.ExpiresAt))
+			a.Infof("invite %s for %s, until %s; the newcomer runs:", made.ID, describeInvite(made.InviteInfo),
+				term.FormatTime(&made.ExpiresAt))
 		}
-		err = a.Result(map[string]any{"invite": made, "join": join}, "%s", join)
-		if line := replicasOf(ctx, b); line != "" { // stdout is for the newcomer's shell
-			a.Say("%s", line)
+		err = a.PrintResult(map[string]any{"invite": made, "join": join}, "%s", join)
+		if line := replicaStatusLine(ctx, b); line != "" { // stdout carries only the join command
+			a.Infof("%s", line)
 		}
 		return err
 	})
 }
 
-// invitedRoom parses ROOM:ROLE. The default role is writer, as in room add.
-func invitedRoom(s string) (bus.InvitedRoom, error) {
+// parseInvitedRoom parses ROOM:ROLE. The default role is writer, as in room add.
+func parseInvitedRoom(s string) (bus.InvitedRoom, error) {
 	name, roleName, given := strings.Cut(s, ":")
 	if !given {
 		roleName = string(bus.Writer)
@@ -98,15 +114,14 @@ func invitedRoom(s string) (bus.InvitedRoom, error) {
 	return bus.InvitedRoom{Room: id, Role: role}, err
 }
 
-// joinLine returns the command that a newcomer runs. It names the NATS servers only if
-// join would not find them by itself.
-func joinLine(a *app, token, pin string) string {
-	line := bus.Command("unibusctl join %s %s --ca-pin %s", a.set.apiURL, token, pin)
-	if id, err := readSigner(a.set.identity); err == nil && !a.set.direct { // no server can change this line
+// formatJoinCommand returns the join command for an invited user. It includes --nats-url only if join could not derive it.
+func formatJoinCommand(a *app, token, pin string) string {
+	line := bus.Command("unibusctl join %s %s --ca-pin %s", a.settings.apiURL, token, pin)
+	if id, err := readSigner(a.settings.identity); err == nil && !a.settings.direct { // the invite reaches the user out of band, so no server can forge the admin's key
 		line += " --admin " + id.Key().NKey()
 	}
-	if a.set.natsURL != nodes.DeriveNATSURLs(a.set.apiURL) && a.from("nats-url") != "default" {
-		line += bus.Command(" --nats-url %s", nodes.WithoutUserinfo(a.set.natsURL))
+	if a.settings.natsURL != nodes.DeriveNATSURLs(a.settings.apiURL) && a.settingSource("nats-url") != "default" {
+		line += bus.Command(" --nats-url %s", nodes.WithoutUserinfo(a.settings.natsURL))
 	}
 	return line
 }
@@ -115,9 +130,9 @@ func joinLine(a *app, token, pin string) string {
 // openssl x509 -fingerprint -sha256 without colons. While the CA is being replaced, the
 // file has two, and only a node can say which one is in use.
 func caPin(ctx context.Context, a *app) (string, error) {
-	file := a.set.ca
+	file := a.settings.ca
 	if file == "" {
-		return "", noCA()
+		return "", missingCAError()
 	}
 	certs, err := pki.ReadCerts(file)
 	if err != nil {
@@ -126,7 +141,7 @@ func caPin(ctx context.Context, a *app) (string, error) {
 	if len(certs) == 1 {
 		return join.Fingerprint(certs[0]), nil
 	}
-	health, err := a.reach().Health(ctx)
+	health, err := a.endpoints().Health(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -148,7 +163,7 @@ func describeInvite(i bus.InviteInfo) string {
 		s += fmt.Sprintf(" for %s", time.Duration(i.Access)*time.Second)
 	}
 	if i.Until != nil {
-		s += " until " + term.Stamp(i.Until)
+		s += " until " + term.FormatTime(i.Until)
 	}
 	return s
 }
@@ -163,7 +178,7 @@ func inviteListCommand(a *app) *cli.Command {
 
 func runInviteList(ctx context.Context, a *app) error {
 	names := map[bus.UserKey]bus.Handle{}
-	invites, err := ask(ctx, a, func(ctx context.Context, b backend) ([]bus.InviteInfo, error) {
+	invites, err := queryBackend(ctx, a, func(ctx context.Context, b backend) ([]bus.InviteInfo, error) {
 		invites, err := b.Invites(ctx)
 		if err != nil || a.JSON || !slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.UsedBy != nil }) {
 			return invites, err
@@ -178,29 +193,30 @@ func runInviteList(ctx context.Context, a *app) error {
 		return err
 	}
 	if len(invites) == 0 {
-		a.Say("no invites; unibusctl invite create makes one")
+		a.Infof("no invites; unibusctl invite create makes one")
 	}
-	if a.Brief() {
+	if a.IsBrief() {
 		return showInvites(a, invites, names)
 	}
 	now := clusterNow(a)
-	return term.Rows(&a.Console, map[string]any{"invites": invites}, invites, table.Row{"id", "status", "role", "handle", "rooms", "expires", "used by"}, func(i bus.InviteInfo) table.Row {
-		status, used, rooms := string(i.Status), "-", make([]string, len(i.Rooms))
-		switch {
-		case i.Status != bus.InviteOpen:
-		case !now.Before(i.ExpiresAt):
-			status = "expired"
-		case i.Dead != "":
-			status = "dead: " + i.Dead
-		}
-		if i.UsedBy != nil {
-			used = cmp.Or(string(names[*i.UsedBy]), i.UsedBy.NKey())
-		}
-		for n, r := range i.Rooms {
-			rooms[n] = fmt.Sprintf("%s:%s", r.Room, r.Role)
-		}
-		return table.Row{i.ID, status, i.Role, i.Handle, strings.Join(rooms, " "), term.Stamp(&i.ExpiresAt), used}
-	})
+	return term.PrintRows(&a.Console, map[string]any{"invites": invites}, invites,
+		table.Row{"id", "status", "role", "handle", "rooms", "expires", "used by"}, func(i bus.InviteInfo) table.Row {
+			status, used, rooms := string(i.Status), "-", make([]string, len(i.Rooms))
+			switch {
+			case i.Status != bus.InviteOpen:
+			case !now.Before(i.ExpiresAt):
+				status = "expired"
+			case i.Dead != "":
+				status = "dead: " + i.Dead
+			}
+			if i.UsedBy != nil {
+				used = cmp.Or(string(names[*i.UsedBy]), i.UsedBy.NKey())
+			}
+			for n, r := range i.Rooms {
+				rooms[n] = fmt.Sprintf("%s:%s", r.Room, r.Role)
+			}
+			return table.Row{i.ID, status, i.Role, i.Handle, strings.Join(rooms, " "), term.FormatTime(&i.ExpiresAt), used}
+		})
 }
 
 func inviteWithdrawCommand(a *app) *cli.Command {
@@ -208,7 +224,7 @@ func inviteWithdrawCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "withdraw", ArgsUsage: "ID", Usage: "withdraw an open invite",
 		Description: "   unibusctl invite withdraw 9f86d081884c7d65 --yes",
-		Before:      parseArgs(into(&id, parseInviteID)),
+		Before:      parseArgs(parseInto(&id, parseInviteID)),
 		Action:      func(c *cli.Context) error { return runInviteWithdraw(c.Context, a, id) },
 	}
 }
@@ -224,7 +240,7 @@ func runInviteWithdraw(ctx context.Context, a *app, id string) error {
 	if err := a.Confirm(fmt.Sprintf("withdraw invite %s permanently?", id)); err != nil {
 		return err
 	}
-	return a.finishChange(ctx, "unibusctl invite list shows it", func(ctx context.Context, b backend) error {
+	return a.runWithInterruptGrace(ctx, "unibusctl invite list shows it", func(ctx context.Context, b backend) error {
 		info, already, err := b.WithdrawInvite(ctx, id)
 		if err != nil {
 			return err
@@ -233,11 +249,11 @@ func runInviteWithdraw(ctx context.Context, a *app, id string) error {
 		if already {
 			what = "already_" + what
 		}
-		if a.Pretty() {
+		if a.IsPretty() {
 			what = describeChange(what) + "."
 		}
-		err = a.Result(map[string]any{"what": what, "already": already, "invite": info}, "%s", what)
-		a.Note(replicasOf(ctx, b))
+		err = a.PrintResult(map[string]any{"what": what, "already": already, "invite": info}, "%s", what)
+		a.PrintNote(replicaStatusLine(ctx, b))
 		return err
 	})
 }

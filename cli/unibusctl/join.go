@@ -37,18 +37,34 @@ func joinCommand(a *app) *cli.Command {
 			"   unibusctl join https://n1:8470 ubi_... --handle bob --ca-pin 5f2c...\n" +
 			"   unibusctl join https://n1:8470,https://n2:8470 --ca-pin 5f2c...",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "handle", Usage: "your `NAME`, if the invite leaves it to you", Action: orNone(into(&j.Handle, bus.ParseHandle))},
-			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "`FILE` for your key, if it should not be in the profile; an existing key is used", Destination: &out},
+			&cli.StringFlag{
+				Name: "handle", Usage: "your `NAME`, if the invite leaves it to you",
+				Action: skipIfEmpty(parseInto(&j.Handle, bus.ParseHandle)),
+			},
+			&cli.StringFlag{
+				Name: "out", TakesFile: true,
+				Usage: "`FILE` for your key, if it should not be in the profile; an existing key is used", Destination: &out,
+			},
 			&cli.StringFlag{Name: "ca-pin", Usage: "SHA-256 of the CA's certificate, in `HEX`, in place of --ca", Destination: &j.Pin},
-			&cli.StringFlag{Name: "admin", Usage: "`KEY` of the admin who invites you: you trust them to appoint an owner of an encrypted room that has none", Action: orNone(into(&j.Admin, pastedKey))},
-			&cli.StringFlag{Name: "name", Usage: "`NAME` of the nats context; default unibus-<handle>", Action: orNone(into(&j.Context, join.ParseContextName))},
-			&cli.BoolFlag{Name: "select", Usage: "make it the context that nats uses by default, also if there is one", Destination: &j.SelectContext},
+			&cli.StringFlag{
+				Name:   "admin",
+				Usage:  "`KEY` of the admin who invites you: you trust them to appoint an owner of an encrypted room that has none",
+				Action: skipIfEmpty(parseInto(&j.Admin, parsePastedKey)),
+			},
+			&cli.StringFlag{
+				Name: "name", Usage: "`NAME` of the nats context; default unibus-<handle>",
+				Action: skipIfEmpty(parseInto(&j.Context, join.ParseContextName)),
+			},
+			&cli.BoolFlag{
+				Name: "select", Usage: "make it the context that nats uses by default, also if there is one",
+				Destination: &j.SelectContext,
+			},
 			&cli.BoolFlag{Name: "replace", Usage: "with single sign-on: revoke your key on another machine", Destination: &j.Replace},
-			term.DryRun(&dryRun),
+			term.DryRunFlag(&dryRun),
 		},
-		Before: parseArgs(text(&j.URLs), into(&j.Token, func(s string) (string, error) { return readInvite(a, s) })),
-		Action: func(c *cli.Context) error { // of the settings, only flags count
-			if a.set.direct {
+		Before: parseArgs(stringArg(&j.URLs), parseInto(&j.Token, func(s string) (string, error) { return readInvite(a, s) })),
+		Action: func(c *cli.Context) error { // join uses only flags, and ignores environment variables
+			if a.settings.direct {
 				return errJoinDirect
 			}
 			if j.URLs == "" {
@@ -57,7 +73,8 @@ func joinCommand(a *app) *cli.Command {
 			if j.CA, j.NATSURL = c.String("ca"), c.String("nats-url"); !c.IsSet("nats-url") {
 				j.NATSURL = nodes.DeriveNATSURLs(j.URLs)
 			}
-			if _, err := newClient(a, client.Config{URLs: strings.Split(j.URLs, ","), Identity: anybody{}}, a.Command+" --help"); err != nil {
+			if _, err := newClient(a, client.Config{URLs: strings.Split(j.URLs, ","), Identity: placeholderIdentity{}},
+				a.Command+" --help"); err != nil {
 				return err
 			}
 			find := j.FindProfile
@@ -82,7 +99,7 @@ var errJoinDirect = &term.UsageError{Problem: "join goes over the API: leave --d
 
 // signInAgain lets the user of the profile sign in.
 func signInAgain(ctx context.Context, a *app, j *join.Session, dryRun bool) error {
-	p := a.set.profile
+	p := a.settings.profile
 	if p.Dir == "" {
 		return term.Usagef("URL is missing")
 	}
@@ -96,7 +113,7 @@ func signInAgain(ctx context.Context, a *app, j *join.Session, dryRun bool) erro
 // readInvite parses an invite. It can come from stdin, because every user of this machine
 // can see the arguments.
 func readInvite(a *app, s string) (string, error) {
-	if a.set.direct {
+	if a.settings.direct {
 		return "", errJoinDirect
 	}
 	if s == "-" {
@@ -109,13 +126,12 @@ func readInvite(a *app, s string) (string, error) {
 	return join.ParseInvite(s)
 }
 
-// anybody is an identity that cannot sign. It takes the place of a key while join
-// checks the addresses.
-type anybody struct{}
+// placeholderIdentity is an identity that cannot sign. join uses it to validate the URLs before a key exists.
+type placeholderIdentity struct{}
 
-func (anybody) Key() bus.UserKey { return bus.UserKey{} }
+func (placeholderIdentity) Key() bus.UserKey { return bus.UserKey{} }
 
-func (anybody) Sign([]byte) ([]byte, error) { return nil, errors.New("nobody's key") }
+func (placeholderIdentity) Sign([]byte) ([]byte, error) { return nil, errors.New("nobody's key") }
 
 func planJoin(a *app, j *join.Session) error {
 	made := map[bool]string{true: "use the key", false: "make a key"}[term.Exists(j.Profile.Identity)]
@@ -127,11 +143,12 @@ func planJoin(a *app, j *join.Session) error {
 	if j.Token == "" {
 		with = "sign in with your company account in a browser"
 	}
-	return a.Plan("join "+j.URLs, ca, made+" "+j.Profile.Identity, with, "write a context for nats, with the servers "+nodes.WithoutUserinfo(j.NATSURL), "connect once")
+	return a.PrintPlan("join "+j.URLs, ca, made+" "+j.Profile.Identity, with,
+		"write a context for nats, with the servers "+nodes.WithoutUserinfo(j.NATSURL), "connect once")
 }
 
-func runJoin(asked context.Context, a *app, j *join.Session) error {
-	ctx, cancel := a.Within(asked, term.ChangeWithin)
+func runJoin(parent context.Context, a *app, j *join.Session) error {
+	ctx, cancel := a.WithTimeout(parent, term.ChangeTimeout)
 	defer func() { cancel() }()
 	if err := j.SaveCA(ctx); err != nil {
 		return err
@@ -155,21 +172,21 @@ func runJoin(asked context.Context, a *app, j *join.Session) error {
 		r, err = j.Redeem(ctx, api)
 	} else {
 		var page join.Authorization
-		if page, err = j.Authorize(asked, api); err != nil { // a person has more time
+		if page, err = j.Authorize(parent, api); err != nil { // no timeout while the user signs in
 			return err
 		}
 		cancel()
-		ctx, cancel = a.Within(asked, term.ChangeWithin)
+		ctx, cancel = a.WithTimeout(parent, term.ChangeTimeout)
 		r, err = j.SignIn(ctx, api, page)
 	}
 	if err != nil {
 		return err
 	}
-	k, err := keysOf(a, api, id, j.Profile.Identity+trustSuffix)
-	if err == nil && j.Admin != (bus.UserKey{}) { // later only the servers could name the admins
+	k, err := newRoomKeys(a, api, id, j.Profile.Identity+trustSuffix)
+	if err == nil && j.Admin != (bus.UserKey{}) { // pin the admin now; later only the untrusted servers could name one
 		err = k.TrustAdmin(j.Admin)
 	}
-	if err == nil { // so that owners can admit the newcomer to encrypted rooms
+	if err == nil { // owners need this key to add the new user to encrypted rooms
 		_, err = k.PublishEncryptionKey(ctx)
 	}
 	if err == nil {
@@ -186,14 +203,20 @@ func printJoined(a *app, r join.Result) error {
 		if err := a.Print(r, nil); err != nil {
 			return err
 		}
-	} else if a.Brief() {
+	} else if a.IsBrief() {
 		if err := showJoined(a, r); err != nil {
 			return err
 		}
 	} else {
-		a.Line("%s, who is now connected to %s", strings.TrimPrefix(r.Change.What, "already_"), r.Server)
+		a.Printf("%s, who is now connected to %s", strings.TrimPrefix(r.Change.What, "already_"), r.Server)
 		err := a.Print(nil, func(t table.Writer) {
-			t.AppendRows([]table.Row{{"handle", r.User.Handle}, {"nkey", r.User.NKey}, {"profile", r.Profile}, {"key", r.Identity}, {"nats context", r.Context}})
+			t.AppendRows([]table.Row{
+				{"handle", r.User.Handle},
+				{"nkey", r.User.NKey},
+				{"profile", r.Profile},
+				{"key", r.Identity},
+				{"nats context", r.Context},
+			})
 			for _, g := range r.User.Rooms {
 				t.AppendRow(table.Row{"room " + string(g.Room), g.Role})
 			}
@@ -202,19 +225,20 @@ func printJoined(a *app, r join.Result) error {
 			return err
 		}
 	}
-	sayProfile(a, r.Profile)
+	printProfileStatus(a, r.Profile)
 	if r.Context != "" {
-		warnOfNATS(a)
-		a.Say("the stock nats CLI works: %s", exampleLine(r))
+		warnIfNATSVarsSet(a)
+		a.Infof("the stock nats CLI works: %s", natsExampleCommand(r))
 	}
 	if !r.Change.Verified {
-		return bus.E(bus.Unavailable, "%s: committed, not proven", r.Change.What).WithHint("repeat %s: it proves again", bus.Typed(a.Command))
+		return bus.E(bus.Unavailable, "%s: committed, not proven", r.Change.What).WithHint("repeat %s: it proves again",
+			bus.Typed(a.Command))
 	}
 	return nil
 }
 
-// exampleLine returns a command of the nats CLI that this user has the right to run.
-func exampleLine(r join.Result) string {
+// natsExampleCommand returns a command of the nats CLI that this user has the right to run.
+func natsExampleCommand(r join.Result) string {
 	for _, g := range r.User.Rooms {
 		if g.Role.MayPublish() {
 			return bus.Command("nats --context %s pub %s 'hi all'", r.Context, bus.RoomSubject(g.Room, r.User.SignPub, "hello"))
@@ -248,31 +272,31 @@ func userContextCommand(a *app) *cli.Command {
 			sysSeedFlag(&o.sysSeed),
 			&cli.BoolFlag{Name: "select", Usage: "make it the context that nats uses by default", Destination: &o.selected},
 		},
-		Before: parseArgs(text(&o.user)),
+		Before: parseArgs(stringArg(&o.user)),
 		Action: func(c *cli.Context) error { return runUserContext(c.Context, a, o) },
 	}
 }
 
 func runUserContext(ctx context.Context, a *app, o userContextOptions) error {
-	if a.set.ca == "" {
-		return noCA()
+	if a.settings.ca == "" {
+		return missingCAError()
 	}
-	label, n := o.user, join.NATSContext{URL: a.set.natsURL, CA: a.set.ca}
+	label, n := o.user, join.NATSContext{URL: a.settings.natsURL, CA: a.settings.ca}
 	switch o.user {
 	case "ops":
-		n.NKey, n.InboxPrefix = a.set.opsSeed, "_INBOX_ops"
+		n.NKey, n.InboxPrefix = a.settings.opsSeed, "_INBOX_ops"
 	case "sys":
-		reach, err := reachSys(a, o.sysSeed)
+		reach, err := endpointsWithSysSeed(a, o.sysSeed)
 		if err != nil {
 			return err
 		}
 		n.NKey, n.InboxPrefix = reach.SysSeed, "_INBOX_sys"
 	default:
-		u, err := contextUser(ctx, a, o.user)
+		u, err := loadContextUser(ctx, a, o.user)
 		if err != nil {
 			return err
 		}
-		label, n.NKey, n.InboxPrefix = string(u.Handle), a.set.identity, bus.InboxPrefix(u.SignPub)
+		label, n.NKey, n.InboxPrefix = string(u.Handle), a.settings.identity, bus.InboxPrefix(u.SignPub)
 	}
 	if n.NKey == "" {
 		return &term.UsageError{Problem: "no seed file for " + label + ": set --ops-seed FILE"}
@@ -284,18 +308,19 @@ func runUserContext(ctx context.Context, a *app, o userContextOptions) error {
 	if err != nil {
 		return err
 	}
-	if err := a.Result(map[string]any{"context": name, "file": path, "selected": o.selected}, "context %s: %s", name, path); err != nil || a.JSON {
+	if err := a.PrintResult(map[string]any{"context": name, "file": path, "selected": o.selected}, "context %s: %s",
+		name, path); err != nil || a.JSON {
 		return err
 	}
-	a.Say("use it: %s", bus.Command("nats --context %s ...", name))
-	warnOfNATS(a)
+	a.Infof("use it: %s", bus.Command("nats --context %s ...", name))
+	warnIfNATSVarsSet(a)
 	return nil
 }
 
-// contextUser returns a user, and checks that the seed file is theirs. A context named
+// loadContextUser returns a user, and checks that the seed file is theirs. A context named
 // after alice with the key of another user would act as that other user.
-func contextUser(ctx context.Context, a *app, who string) (u bus.UserDetail, err error) {
-	if who, err = userName(who); err != nil {
+func loadContextUser(ctx context.Context, a *app, who string) (u bus.UserDetail, err error) {
+	if who, err = parseUserName(who); err != nil {
 		return u, err
 	}
 	own, err := ownKey(a)
@@ -304,7 +329,7 @@ func contextUser(ctx context.Context, a *app, who string) (u bus.UserDetail, err
 	}
 	u, err = readUser(ctx, a, who)
 	if err == nil && own != u.SignPub {
-		err = bus.E(bus.Forbidden, "%s holds the key %s, not that of %s", a.set.identity, own, u.Handle).
+		err = bus.E(bus.Forbidden, "%s holds the key %s, not that of %s", a.settings.identity, own, u.Handle).
 			WithHint("%s %s --identity FILE, with the seed of %s", bus.Typed(a.Command), u.Handle, u.Handle)
 	}
 	return u, err

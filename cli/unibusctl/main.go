@@ -38,6 +38,9 @@ func main() {
 	// The first signal cancels ctx and restores the default action of these two. A
 	// second one therefore ends a command that ignores ctx.
 	context.AfterFunc(ctx, stop)
-	a := &app{Console: term.Console{In: os.Stdin, Out: term.To(os.Stdout), Err: term.To(os.Stderr), Getenv: os.Getenv, Now: time.Now, Version: version}, rand: rand.Reader}
+	a := &app{Console: term.Console{
+		In: os.Stdin, Out: term.NewScreen(os.Stdout), Err: term.NewScreen(os.Stderr),
+		Getenv: os.Getenv, Now: time.Now, Version: version,
+	}, rand: rand.Reader}
 	os.Exit(a.run(ctx, os.Args[1:]))
 }

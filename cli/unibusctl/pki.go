@@ -29,11 +29,17 @@ func pkiCommand(a *app) *cli.Command {
 }
 
 func pkiDirFlag(to *pki.Dir, required bool) cli.Flag {
-	return &cli.StringFlag{Name: "dir", Required: required, Usage: "`DIR` with the CAs and the nodes' certificates", Destination: (*string)(to)}
+	return &cli.StringFlag{
+		Name: "dir", Required: required, Usage: "`DIR` with the CAs and the nodes' certificates",
+		Destination: (*string)(to),
+	}
 }
 
 func pkiInventoryFlag(to *string, required bool) cli.Flag {
-	return &cli.StringFlag{Name: "inventory", Required: required, TakesFile: true, Usage: "the nodes and their addresses, `nodes.env`", Destination: to}
+	return &cli.StringFlag{
+		Name: "inventory", Required: required, TakesFile: true,
+		Usage: "the nodes and their addresses, `nodes.env`", Destination: to,
+	}
 }
 
 func newMinter(a *app) pki.Minter { return pki.Minter{Now: a.Now(), Rand: a.rand} }
@@ -42,7 +48,7 @@ type pkiInitOptions struct {
 	dir       pki.Dir
 	inventory string
 	force     bool
-	cert, key string // of an existing CA
+	cert, key string // paths of an existing client CA
 }
 
 func pkiInitCommand(a *app) *cli.Command {
@@ -55,7 +61,10 @@ func pkiInitCommand(a *app) *cli.Command {
 			"  unibusctl pki init --dir pki --inventory nodes.env --client-ca ca.crt --client-ca-key ca.key",
 		Flags: []cli.Flag{
 			pkiDirFlag(&o.dir, true), pkiInventoryFlag(&o.inventory, false), forceFlag(&o.force),
-			&cli.StringFlag{Name: "client-ca", TakesFile: true, Usage: "`FILE` of an existing CA to use as the client CA", Destination: &o.cert},
+			&cli.StringFlag{
+				Name: "client-ca", TakesFile: true,
+				Usage: "`FILE` of an existing CA to use as the client CA", Destination: &o.cert,
+			},
 			&cli.StringFlag{Name: "client-ca-key", TakesFile: true, Usage: "`FILE` of its key", Destination: &o.key},
 		},
 		Action: func(*cli.Context) error { return runPKIInit(a, o) },
@@ -72,10 +81,10 @@ func runPKIInit(a *app, o pkiInitOptions) (err error) {
 			return err
 		}
 		if client.Cert.KeyUsage == 0 {
-			a.Say("WARNING: %s names no keyUsage, and some clients demand it (keyCertSign), such as those in Python 3.13", o.cert)
+			a.Infof("WARNING: %s names no keyUsage, and some clients demand it (keyCertSign), such as those in Python 3.13", o.cert)
 		}
 	}
-	inv, err := readKnown(o.inventory)
+	inv, err := readOptionalInventory(o.inventory)
 	if err != nil {
 		return err
 	}
@@ -83,7 +92,7 @@ func runPKIInit(a *app, o pkiInitOptions) (err error) {
 		if client == nil {
 			break
 		}
-		if err := newMinter(a).CheckCanIssue(client, n, pki.ServerLeaf); err != nil { // before anything is written
+		if err := newMinter(a).CheckCanIssue(client, n, pki.ServerLeaf); err != nil { // check before any file is written
 			return err
 		}
 	}
@@ -94,7 +103,8 @@ func runPKIInit(a *app, o pkiInitOptions) (err error) {
 		return runPKIIssue(a, o.dir, o.inventory, "", o.force)
 	}
 	if names := o.dir.Nodes(); len(names) > 0 {
-		a.Say("the certificates of %s are not valid any more: %s", strings.Join(names, ", "), bus.Command("unibusctl pki issue --dir %s --inventory nodes.env --force", o.dir))
+		a.Infof("the certificates of %s are not valid any more: %s", strings.Join(names, ", "),
+			bus.Command("unibusctl pki issue --dir %s --inventory nodes.env --force", o.dir))
 	}
 	var rows []pki.Row
 	for _, role := range pki.CAs() {
@@ -103,8 +113,8 @@ func runPKIInit(a *app, o pkiInitOptions) (err error) {
 	return printCertificates(&a.Console, term.OK, rows)
 }
 
-// readKnown reads an inventory. It returns an empty one without a file.
-func readKnown(file string) (*nodes.Inventory, error) {
+// readOptionalInventory reads an inventory. It returns an empty one without a file.
+func readOptionalInventory(file string) (*nodes.Inventory, error) {
 	if file == "" {
 		return &nodes.Inventory{}, nil
 	}
@@ -120,7 +130,10 @@ func pkiIssueCommand(a *app) *cli.Command {
 		Description: "Certificates that are still right are kept; one that is not is replaced with --force only.\n\n" +
 			"Example:\n  unibusctl pki issue --dir pki --inventory nodes.env\n" +
 			"  unibusctl pki issue --dir pki --inventory nodes.env --node n1 --force",
-		Flags: []cli.Flag{pkiDirFlag(&dir, true), pkiInventoryFlag(&inventory, true), &cli.StringFlag{Name: "node", Usage: "only this `NODE`", Destination: &only}, forceFlag(&force)},
+		Flags: []cli.Flag{
+			pkiDirFlag(&dir, true), pkiInventoryFlag(&inventory, true),
+			&cli.StringFlag{Name: "node", Usage: "only this `NODE`", Destination: &only}, forceFlag(&force),
+		},
 		Action: func(c *cli.Context) error {
 			if c.IsSet("node") && only == "" { // an empty variable in a script must not mean all nodes
 				return term.Usagef("--node needs the name of a node")
@@ -145,14 +158,15 @@ func runPKIIssue(a *app, dir pki.Dir, inventoryPath, only string, force bool) er
 	}
 	issued, warnings, err := dir.Issue(newMinter(a), inv.Path, chosen, force)
 	for _, f := range warnings {
-		a.Say("%s", pkiLine(f))
+		a.Infof("%s", formatPKIFinding(f))
 	}
 	if err != nil {
 		return err
 	}
-	return term.Rows(&a.Console, map[string]any{"certificates": issued}, issued, table.Row{"node", "role", "file", "expires", "state"}, func(l pki.Issued) table.Row {
-		return table.Row{l.Node, l.Role, l.File, l.Expires.Format(time.DateOnly), l.State}
-	})
+	return term.PrintRows(&a.Console, map[string]any{"certificates": issued}, issued,
+		table.Row{"node", "role", "file", "expires", "state"}, func(l pki.Issued) table.Row {
+			return table.Row{l.Node, l.Role, l.File, l.Expires.Format(time.DateOnly), l.State}
+		})
 }
 
 func pkiVerifyCommand(a *app) *cli.Command {
@@ -164,7 +178,10 @@ func pkiVerifyCommand(a *app) *cli.Command {
 			"Example:\n  unibusctl pki verify --dir pki --inventory nodes.env",
 		Flags: []cli.Flag{
 			pkiDirFlag(&dir, true),
-			&cli.StringFlag{Name: "inventory", TakesFile: true, Usage: "the nodes and their addresses, `nodes.env`", Action: orNone(into(&inv, nodes.ReadInventory))},
+			&cli.StringFlag{
+				Name: "inventory", TakesFile: true, Usage: "the nodes and their addresses, `nodes.env`",
+				Action: skipIfEmpty(parseInto(&inv, nodes.ReadInventory)),
+			},
 		},
 		Action: func(*cli.Context) error {
 			report := pki.Verify(dir, inv, a.Now())
@@ -174,17 +191,22 @@ func pkiVerifyCommand(a *app) *cli.Command {
 			}
 			if !a.JSON {
 				for _, f := range report.Findings {
-					a.Line("%s", pkiLine(f))
+					a.Printf("%s", formatPKIFinding(f))
 				}
 			}
-			return a.Judge(map[string]any{"status": s, "files": report.Files, "findings": append(term.Findings{}, report.Findings...)},
+			return a.ReportCheck(map[string]any{
+				"status": s, "files": report.Files,
+				"findings": append(term.Findings{}, report.Findings...),
+			},
 				int(s), fmt.Sprintf("PKI %s - %d files checked, %s", strings.ToUpper(s.String()), report.Files, summary))
 		},
 	}
 }
 
-// pkiLine formats a finding for the pki commands. Its fix is the next command to run.
-func pkiLine(f term.Finding) string { return fmt.Sprintf("%s: %s: %s", f.File, f.Problem, f.Fix) }
+// formatPKIFinding formats a finding for the pki commands. Its fix is the next command to run.
+func formatPKIFinding(f term.Finding) string {
+	return fmt.Sprintf("%s: %s: %s", f.File, f.Problem, f.Fix)
+}
 
 type pkiStatusOptions struct {
 	dir       pki.Dir
@@ -205,8 +227,15 @@ func pkiStatusCommand(a *app) *cli.Command {
 			"  unibusctl pki status --dir pki --inventory nodes.env --live --nodes",
 		Flags: []cli.Flag{
 			pkiDirFlag(&o.dir, false), pkiInventoryFlag(&o.inventory, false),
-			&cli.StringSliceFlag{Name: "connect", Usage: "also ask the live `HOST:PORT` (NATS, route or API; repeat)", Action: intoList(&o.connect, func(s string) (nodes.Port, error) { return nodes.Port{Address: s}, nil })},
-			&cli.BoolFlag{Name: "live", Usage: "also ask every port of the inventory, or without one those of --nats-url and --api-url", Destination: &o.live},
+			&cli.StringSliceFlag{
+				Name: "connect", Usage: "also ask the live `HOST:PORT` (NATS, route or API; repeat)",
+				Action: parseIntoList(&o.connect, func(s string) (nodes.Port, error) { return nodes.Port{Address: s}, nil }),
+			},
+			&cli.BoolFlag{
+				Name:        "live",
+				Usage:       "also ask every port of the inventory, or without one those of --nats-url and --api-url",
+				Destination: &o.live,
+			},
 			&cli.BoolFlag{Name: "nodes", Usage: "also read the files on every node of the inventory, over ssh", Destination: &o.onNodes},
 			sshConfigFlag(&o.access),
 			localFlag(&o.access),
@@ -227,7 +256,7 @@ func pkiStatusCommand(a *app) *cli.Command {
 // runPKIStatus shows when certificates expire, and whether files, nodes and live ports
 // agree.
 func runPKIStatus(ctx context.Context, a *app, o pkiStatusOptions) error {
-	inv, err := readKnown(o.inventory)
+	inv, err := readOptionalInventory(o.inventory)
 	if err != nil {
 		return err
 	}
@@ -249,7 +278,7 @@ func runPKIStatus(ctx context.Context, a *app, o pkiStatusOptions) error {
 			ports = append(ports, inv.TLSPorts(n)...)
 		}
 	case o.live:
-		ports = append(ports, a.reach().TLSPorts()...)
+		ports = append(ports, a.endpoints().TLSPorts()...)
 	}
 	rows = append(rows, rollout.PortCertificates(ctx, ports, o.dir, a.Timeout, a.Now())...)
 	s := term.OK
@@ -259,12 +288,12 @@ func runPKIStatus(ctx context.Context, a *app, o pkiStatusOptions) error {
 	if err := printCertificates(&a.Console, s, rows); err != nil {
 		return err
 	}
-	return &term.Verdict{Code: int(s), Line: fmt.Sprintf("PKI %s - %s", strings.ToUpper(s.String()), pki.Summary(rows, s))}
+	return &term.CheckResult{Code: int(s), Line: fmt.Sprintf("PKI %s - %s", strings.ToUpper(s.String()), pki.Summary(rows, s))}
 }
 
 func printCertificates(c *term.Console, s term.Severity, rows []pki.Row) error {
 	header := table.Row{"certificate", "role", "subject", "signed by", "expires", "left", "status"}
-	return term.Rows(c, map[string]any{"status": s, "certificates": rows}, rows, header, func(r pki.Row) table.Row {
+	return term.PrintRows(c, map[string]any{"status": s, "certificates": rows}, rows, header, func(r pki.Row) table.Row {
 		state := r.Severity.String()
 		if r.Note != "" {
 			state += ": " + r.Note
@@ -280,10 +309,10 @@ func printCertificates(c *term.Console, s term.Severity, rows []pki.Row) error {
 	})
 }
 
-// bringWithin limits a change of certificates on all nodes.
-const bringWithin = 20 * time.Minute
+// certRolloutTimeout bounds the rollout of new certificates to all nodes.
+const certRolloutTimeout = 20 * time.Minute
 
-// certificateOptions are those of the commands that change certificates while the nodes run.
+// certificateOptions holds the flags of pki renew and pki rotate-ca.
 type certificateOptions struct {
 	rollout.CertificateOptions
 	sysSeed string
@@ -292,20 +321,25 @@ type certificateOptions struct {
 func certificateFlags(o *certificateOptions) []cli.Flag {
 	return []cli.Flag{
 		pkiDirFlag(&o.Dir, true),
-		&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "the nodes and how they are reached, `nodes.env`", Destination: &o.Inventory},
+		&cli.StringFlag{
+			Name: "inventory", Required: true, TakesFile: true,
+			Usage: "the nodes and how they are reached, `nodes.env`", Destination: &o.Inventory,
+		},
 		sysSeedFlag(&o.sysSeed),
 		sshConfigFlag(&o.Access),
 		localFlag(&o.Access),
 	}
 }
 
-// within runs do with the seeds of the settings, for at most bringWithin.
-func (o certificateOptions) within(ctx context.Context, a *app, do func(context.Context, rollout.CertificateOptions) error) (err error) {
-	if o.Reach, err = reachSys(a, o.sysSeed); err != nil {
+// runWithTimeout fills in the endpoints and seeds from the settings, and runs do for at most certRolloutTimeout.
+func (o certificateOptions) runWithTimeout(
+	ctx context.Context, a *app, do func(context.Context, rollout.CertificateOptions) error,
+) (err error) {
+	if o.Reach, err = endpointsWithSysSeed(a, o.sysSeed); err != nil {
 		return err
 	}
 	o.Rand = a.rand
-	ctx, cancel := a.Within(ctx, bringWithin)
+	ctx, cancel := a.WithTimeout(ctx, certRolloutTimeout)
 	defer cancel()
 	return do(ctx, o.CertificateOptions)
 }
@@ -322,10 +356,14 @@ func pkiRenewCommand(a *app) *cli.Command {
 			"--yes it only shows what it would do. After an interruption, repeat the command to continue.\n\n" +
 			"   unibusctl pki renew --dir pki --inventory nodes.env --sys-seed secrets/sys.nk --yes",
 		Flags: append(certificateFlags(&o),
-			&cli.StringSliceFlag{Name: "node", Usage: "new certificates for `NODE` only (repeat); what differs goes to all", Action: intoList(&only, asTyped)},
+			&cli.StringSliceFlag{
+				Name:   "node",
+				Usage:  "new certificates for `NODE` only (repeat); what differs goes to all",
+				Action: parseIntoList(&only, parseString),
+			},
 			&cli.BoolFlag{Name: "all", Usage: "also those that are good for longer", Destination: &all}),
 		Action: func(c *cli.Context) error {
-			return o.within(c.Context, a, func(ctx context.Context, o rollout.CertificateOptions) error {
+			return o.runWithTimeout(c.Context, a, func(ctx context.Context, o rollout.CertificateOptions) error {
 				return rollout.Renew(ctx, &a.Console, o, only, all)
 			})
 		},
@@ -349,10 +387,10 @@ func pkiRotateCommand(a *app) *cli.Command {
 			"Without --yes it only shows what it would do. After an interruption, repeat the command to continue.\n\n" +
 			"   unibusctl pki rotate-ca --authority cluster --stage trust --dir pki --inventory nodes.env --sys-seed secrets/sys.nk --yes",
 		Flags: append(certificateFlags(&o),
-			&cli.StringFlag{Name: "authority", Required: true, Usage: "`client|cluster`", Action: into(&role, parseAuthority)},
+			&cli.StringFlag{Name: "authority", Required: true, Usage: "`client|cluster`", Action: parseInto(&role, parseAuthority)},
 			stageFlag(&stage)),
 		Action: func(c *cli.Context) error {
-			return o.within(c.Context, a, func(ctx context.Context, o rollout.CertificateOptions) error {
+			return o.runWithTimeout(c.Context, a, func(ctx context.Context, o rollout.CertificateOptions) error {
 				return rollout.RotateCA(ctx, &a.Console, o, role, stage)
 			})
 		},
@@ -365,9 +403,15 @@ func parseAuthority(s string) (pki.CA, error) {
 }
 
 func stageFlag(to *string) cli.Flag {
-	return &cli.StringFlag{Name: "stage", Required: true, Usage: "`trust|issue|retire`", Action: into(to, oneOf("--stage", pki.StageTrust, pki.StageIssue, pki.StageRetire))}
+	return &cli.StringFlag{
+		Name: "stage", Required: true, Usage: "`trust|issue|retire`",
+		Action: parseInto(to, oneOf("--stage", pki.StageTrust, pki.StageIssue, pki.StageRetire)),
+	}
 }
 
 func localFlag(to *nodes.Access) cli.Flag {
-	return &cli.StringFlag{Name: "local", Usage: "not over ssh: the nodes' trees are `DIR`/NODE/etc on this machine", Destination: &to.Local}
+	return &cli.StringFlag{
+		Name: "local", Usage: "not over ssh: the nodes' trees are `DIR`/NODE/etc on this machine",
+		Destination: &to.Local,
+	}
 }

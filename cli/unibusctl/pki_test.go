@@ -24,49 +24,52 @@ var pkiEpoch = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 const day = 24 * time.Hour
 
-// pkiLab is a directory with an inventory of two nodes, and a clock that the test
+// pkiFixture is a directory with an inventory of two nodes, and a clock that the test
 // sets.
-type pkiLab struct {
+type pkiFixture struct {
 	t         *testing.T
 	dir       pki.Dir
 	inventory string
 	now       time.Time
 }
 
-const labInventory = `UNIBUS_CLUSTER=unibus
+const twoNodeInventory = `UNIBUS_CLUSTER=unibus
 ROUTE_NETWORK=private
 NODE_1="n1 public=bus1.acme.test private=10.0.0.1"
 NODE_2="n2 public=198.18.0.2 private=fd00::2"
 `
 
-func newPKILab(t *testing.T) *pkiLab {
+func newPKIFixture(t *testing.T) *pkiFixture {
 	t.Helper()
 	root := t.TempDir()
-	l := &pkiLab{t: t, dir: pki.Dir(filepath.Join(root, "pki")), inventory: filepath.Join(root, "nodes.env"), now: pkiEpoch}
-	l.write(l.inventory, []byte(labInventory), 0o644)
+	l := &pkiFixture{t: t, dir: pki.Dir(filepath.Join(root, "pki")), inventory: filepath.Join(root, "nodes.env"), now: pkiEpoch}
+	l.write(l.inventory, []byte(twoNodeInventory), 0o644)
 	return l
 }
 
-// issuedPKILab returns a lab with both CAs and the certificates of both nodes.
-func issuedPKILab(t *testing.T) *pkiLab {
+// newIssuedPKIFixture returns a lab with both CAs and the certificates of both nodes.
+func newIssuedPKIFixture(t *testing.T) *pkiFixture {
 	t.Helper()
-	l := newPKILab(t)
-	l.must(0, "init", "--dir", string(l.dir))
-	l.must(0, "issue", "--dir", string(l.dir), "--inventory", l.inventory)
+	l := newPKIFixture(t)
+	l.mustRun(0, "init", "--dir", string(l.dir))
+	l.mustRun(0, "issue", "--dir", string(l.dir), "--inventory", l.inventory)
 	return l
 }
 
 // run runs `unibusctl pki ARGS`.
-func (l *pkiLab) run(args ...string) (code int, out, errs string) {
+func (l *pkiFixture) run(args ...string) (code int, out, errs string) {
 	var stdout, stderr bytes.Buffer
 	a := &app{
-		Console: term.Console{In: strings.NewReader(""), Out: term.To(&stdout), Err: term.To(&stderr), Getenv: func(string) string { return "" }, Now: func() time.Time { return l.now }}, rand: rand.Reader,
+		Console: term.Console{
+			In: strings.NewReader(""), Out: term.NewScreen(&stdout), Err: term.NewScreen(&stderr),
+			Getenv: func(string) string { return "" }, Now: func() time.Time { return l.now },
+		}, rand: rand.Reader,
 	}
 	code = a.run(l.t.Context(), append([]string{"pki"}, args...))
 	return code, stdout.String(), stderr.String()
 }
 
-func (l *pkiLab) must(code int, args ...string) string {
+func (l *pkiFixture) mustRun(code int, args ...string) string {
 	l.t.Helper()
 	got, out, errs := l.run(args...)
 	if got != code {
@@ -75,12 +78,12 @@ func (l *pkiLab) must(code int, args ...string) string {
 	return out + errs
 }
 
-func (l *pkiLab) cert(path string) *x509.Certificate {
+func (l *pkiFixture) cert(path string) *x509.Certificate {
 	l.t.Helper()
 	return must(pki.ReadCert(path))(l.t)
 }
 
-func (l *pkiLab) write(path string, data []byte, mode os.FileMode) {
+func (l *pkiFixture) write(path string, data []byte, mode os.FileMode) {
 	l.t.Helper()
 	if err := os.WriteFile(path, data, mode); err != nil {
 		l.t.Fatal(err)
@@ -97,9 +100,9 @@ func must[T any](v T, err error) func(t *testing.T) T {
 	}
 }
 
-// tlsPort listens like one kind of port of nats-server or the API until the test ends.
+// startTLSListener listens like one kind of port of nats-server or the API until the test ends.
 // It returns the address.
-func tlsPort(t *testing.T, host string, dir pki.LeafDir, role pki.Leaf, greeting string, config *tls.Config) string {
+func startTLSListener(t *testing.T, host string, dir pki.LeafDir, role pki.Leaf, greeting string, config *tls.Config) string {
 	t.Helper()
 	config.Certificates = []tls.Certificate{must(tls.LoadX509KeyPair(dir.Cert(role), dir.Key(role)))(t)}
 	listener := must(net.Listen("tcp", host+":0"))(t)
@@ -125,37 +128,37 @@ func tlsPort(t *testing.T, host string, dir pki.LeafDir, role pki.Leaf, greeting
 const natsGreeting = `INFO {"server_id":"N","tls_required":true}` + "\r\n"
 
 func TestPKIStatusOfLivePorts(t *testing.T) {
-	l := newPKILab(t)
+	l := newPKIFixture(t)
 	l.now = time.Now() // a TLS handshake uses the real time
-	l.must(0, "init", "--dir", string(l.dir))
-	l.must(0, "issue", "--dir", string(l.dir), "--inventory", l.inventory)
+	l.mustRun(0, "init", "--dir", string(l.dir))
+	l.mustRun(0, "issue", "--dir", string(l.dir), "--inventory", l.inventory)
 	n1 := l.dir.Node("n1")
 	routes := x509.NewCertPool()
 	routes.AddCert(l.cert(l.dir.CACert(pki.ClusterCA)))
 	mutual := func() *tls.Config { return &tls.Config{ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: routes} }
 
-	nats := tlsPort(t, "127.0.0.1", n1, pki.ServerLeaf, natsGreeting, &tls.Config{})
-	api := tlsPort(t, "127.0.0.1", n1, pki.APILeaf, "", &tls.Config{})
-	route := tlsPort(t, "127.0.0.1", n1, pki.RouteLeaf, "", mutual())
-	out := l.must(0, "status", "--dir", string(l.dir), "--connect", nats, "--connect", api, "--connect", route)
+	nats := startTLSListener(t, "127.0.0.1", n1, pki.ServerLeaf, natsGreeting, &tls.Config{})
+	api := startTLSListener(t, "127.0.0.1", n1, pki.APILeaf, "", &tls.Config{})
+	route := startTLSListener(t, "127.0.0.1", n1, pki.RouteLeaf, "", mutual())
+	out := l.mustRun(0, "status", "--dir", string(l.dir), "--connect", nats, "--connect", api, "--connect", route)
 	for _, want := range []string{nats + "  server ", api + "  api ", route + "  route "} {
 		if !strings.Contains(strings.Join(strings.Fields(out), " "), strings.Join(strings.Fields(want), " ")) {
 			t.Errorf("no %q in\n%s", want, out)
 		}
 	}
 
-	mixed := tlsPort(t, "127.0.0.1", n1, pki.RouteLeaf, natsGreeting, &tls.Config{})
-	if out := l.must(2, "status", "--connect", mixed); !strings.Contains(out, "is no server certificate, as this port needs") {
+	mixed := startTLSListener(t, "127.0.0.1", n1, pki.RouteLeaf, natsGreeting, &tls.Config{})
+	if out := l.mustRun(2, "status", "--connect", mixed); !strings.Contains(out, "is no server certificate, as this port needs") {
 		t.Error(out)
 	}
-	elsewhere := tlsPort(t, "127.0.0.2", n1, pki.APILeaf, "", &tls.Config{})
-	if out := l.must(2, "status", "--connect", elsewhere); !strings.Contains(out, "does not name 127.0.0.2") {
+	elsewhere := startTLSListener(t, "127.0.0.2", n1, pki.APILeaf, "", &tls.Config{})
+	if out := l.mustRun(2, "status", "--connect", elsewhere); !strings.Contains(out, "does not name 127.0.0.2") {
 		t.Error(out)
 	}
 }
 
 func TestPKIStatusOfOtherPorts(t *testing.T) {
-	l := issuedPKILab(t)
+	l := newIssuedPKIFixture(t)
 	plain := must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	t.Cleanup(func() { _ = plain.Close() })
 	go func() {
@@ -169,37 +172,37 @@ func TestPKIStatusOfOtherPorts(t *testing.T) {
 			_ = conn.Close()
 		}
 	}()
-	if out := l.must(3, "status", "--connect", plain.Addr().String()); !strings.Contains(out, "does not speak TLS") {
+	if out := l.mustRun(3, "status", "--connect", plain.Addr().String()); !strings.Contains(out, "does not speak TLS") {
 		t.Error(out)
 	}
 	closed := must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	_ = closed.Close()
-	if out := l.must(3, "status", "--connect", closed.Addr().String()); !strings.Contains(out, "no connection") {
+	if out := l.mustRun(3, "status", "--connect", closed.Addr().String()); !strings.Contains(out, "no connection") {
 		t.Error(out)
 	}
 	silent := must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	t.Cleanup(func() { _ = silent.Close() })
-	if out := l.must(3, "status", "--timeout", "50ms", "--connect", silent.Addr().String()); !strings.Contains(out, "no TLS handshake") {
+	if out := l.mustRun(3, "status", "--timeout", "50ms", "--connect", silent.Addr().String()); !strings.Contains(out, "no TLS handshake") {
 		t.Error(out)
 	}
 	// A known fault decides the exit code, even if another node does not answer.
 	l.now = pkiEpoch.Add(400 * day)
-	l.must(2, "status", "--dir", string(l.dir), "--connect", closed.Addr().String())
+	l.mustRun(2, "status", "--dir", string(l.dir), "--connect", closed.Addr().String())
 }
 
 // The status command finds a port that still uses its old certificate after a renewal.
 func TestPKIStatusNamesAnOldCertificate(t *testing.T) {
-	l := newPKILab(t)
+	l := newPKIFixture(t)
 	l.now = time.Now()
-	l.must(0, "init", "--dir", string(l.dir))
-	l.must(0, "issue", "--dir", string(l.dir), "--inventory", l.inventory)
-	nats := tlsPort(t, "127.0.0.1", l.dir.Node("n1"), pki.ServerLeaf, natsGreeting, &tls.Config{})
-	l.must(0, "issue", "--dir", string(l.dir), "--inventory", l.inventory, "--force")
-	if out := l.must(1, "status", "--dir", string(l.dir), "--connect", nats); !strings.Contains(out, "install that and reload") {
+	l.mustRun(0, "init", "--dir", string(l.dir))
+	l.mustRun(0, "issue", "--dir", string(l.dir), "--inventory", l.inventory)
+	nats := startTLSListener(t, "127.0.0.1", l.dir.Node("n1"), pki.ServerLeaf, natsGreeting, &tls.Config{})
+	l.mustRun(0, "issue", "--dir", string(l.dir), "--inventory", l.inventory, "--force")
+	if out := l.mustRun(1, "status", "--dir", string(l.dir), "--connect", nats); !strings.Contains(out, "install that and reload") {
 		t.Error(out)
 	}
-	l.must(0, "init", "--dir", string(l.dir), "--force")
-	if out := l.must(2, "status", "--dir", string(l.dir), "--connect", nats); !strings.Contains(out, "is not signed by the client CA") {
+	l.mustRun(0, "init", "--dir", string(l.dir), "--force")
+	if out := l.mustRun(2, "status", "--dir", string(l.dir), "--connect", nats); !strings.Contains(out, "is not signed by the client CA") {
 		t.Error(out)
 	}
 }
@@ -207,7 +210,7 @@ func TestPKIStatusNamesAnOldCertificate(t *testing.T) {
 // An interrupted status command ends at once, and its exit code says nothing about the
 // certificates.
 func TestPKIStatusInterrupted(t *testing.T) {
-	l := issuedPKILab(t)
+	l := newIssuedPKIFixture(t)
 	silent := must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	t.Cleanup(func() { _ = silent.Close() })
 	ctx, cancel := context.WithCancel(t.Context())
@@ -218,7 +221,11 @@ func TestPKIStatusInterrupted(t *testing.T) {
 		}
 	}()
 	a := &app{
-		Console: term.Console{In: strings.NewReader(""), Out: term.To(new(bytes.Buffer)), Err: term.To(new(bytes.Buffer)), Getenv: func(string) string { return "" }, Now: func() time.Time { return l.now }}, rand: rand.Reader,
+		Console: term.Console{
+			In: strings.NewReader(""), Out: term.NewScreen(new(bytes.Buffer)),
+			Err: term.NewScreen(new(bytes.Buffer)), Getenv: func(string) string { return "" },
+			Now: func() time.Time { return l.now },
+		}, rand: rand.Reader,
 	}
 	if code := a.run(ctx, []string{"pki", "status", "--connect", silent.Addr().String()}); code != term.ExitInterrupted {
 		t.Errorf("exit %d, want %d", code, term.ExitInterrupted)
@@ -228,9 +235,9 @@ func TestPKIStatusInterrupted(t *testing.T) {
 // A join by fingerprint refuses a CA file that contains any other certificate, because
 // the client would trust that one too.
 func TestPinnedCATrustsNothingElse(t *testing.T) {
-	l, other := newPKILab(t), newPKILab(t)
-	l.must(0, "init", "--dir", string(l.dir))
-	other.must(0, "init", "--dir", string(other.dir))
+	l, other := newPKIFixture(t), newPKIFixture(t)
+	l.mustRun(0, "init", "--dir", string(l.dir))
+	other.mustRun(0, "init", "--dir", string(other.dir))
 	ca := must(os.ReadFile(l.dir.CACert(pki.ClientCA)))(t)
 	both := filepath.Join(t.TempDir(), "both.crt")
 	l.write(both, append(ca[:len(ca):len(ca)], must(os.ReadFile(other.dir.CACert(pki.ClientCA)))(t)...), 0o644)

@@ -45,18 +45,19 @@ func runProfileList(a *app) error {
 		return err
 	}
 	if len(all) == 0 {
-		a.Say("no profiles; unibusctl join makes one")
+		a.Infof("no profiles; unibusctl join makes one")
 	}
 	selected, list := client.SelectedProfile(a.Getenv), make([]shown, len(all))
 	for i, p := range all {
 		list[i] = shown{p.Name, p.Name == selected, p.APIURLs, p.Identity}
 	}
-	if a.Brief() {
+	if a.IsBrief() {
 		return showProfiles(a, all, selected)
 	}
-	return term.Rows(&a.Console, map[string]any{"profiles": list}, list, table.Row{"", "name", "cluster", "key"}, func(p shown) table.Row {
-		return table.Row{map[bool]string{true: "*"}[p.Selected], p.Name, strings.Join(p.APIURLs, " "), p.Identity}
-	})
+	return term.PrintRows(&a.Console, map[string]any{"profiles": list}, list, table.Row{"", "name", "cluster", "key"},
+		func(p shown) table.Row {
+			return table.Row{map[bool]string{true: "*"}[p.Selected], p.Name, strings.Join(p.APIURLs, " "), p.Identity}
+		})
 }
 
 func profileUseCommand(a *app) *cli.Command {
@@ -64,12 +65,12 @@ func profileUseCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "use", ArgsUsage: "NAME", Usage: "select the profile that is used from now on",
 		Description: "For one command use --profile NAME, for one shell export UNIBUS_PROFILE=NAME.\n\n   unibusctl profile use alice",
-		Before:      parseArgs(text(&name)),
+		Before:      parseArgs(stringArg(&name)),
 		Action: func(*cli.Context) error {
 			if err := client.SelectProfile(a.Getenv, name); err != nil {
 				return err
 			}
-			sayProfile(a, name)
+			printProfileStatus(a, name)
 			return nil
 		},
 	}
@@ -81,27 +82,28 @@ func profileSaveCommand(a *app) *cli.Command {
 		Name: "save", ArgsUsage: "NAME", Usage: "save the settings of this command line as a profile",
 		Description: "What unibusctl env shows with the same flags and variables is kept. Files stay where they are.\n\n" +
 			"   unibusctl profile save admin --api-url https://n1:8470,https://n2:8470 --ca client-ca.crt --identity admin.nk",
-		Before: parseArgs(text(&name)),
+		Before: parseArgs(stringArg(&name)),
 		Action: func(*cli.Context) error { return runProfileSave(a, name) },
 	}
 }
 
 func runProfileSave(a *app, name string) error {
-	if a.set.ca == "" {
-		return noCA()
+	if a.settings.ca == "" {
+		return missingCAError()
 	}
 	dir, err := client.ProfileDir(a.Getenv, name)
 	if err != nil {
 		return err
 	}
 	p := client.Profile{
-		Name: filepath.Base(dir), Dir: dir, APIURLs: nodes.SplitURLs(a.set.apiURL), NATSURLs: nodes.SplitURLs(a.set.natsURL),
-		CA: a.set.ca, Identity: a.set.identity, Trust: a.set.trust, OpsSeed: a.set.opsSeed,
+		Name: filepath.Base(dir), Dir: dir, APIURLs: nodes.SplitURLs(a.settings.apiURL), NATSURLs: nodes.SplitURLs(a.settings.natsURL),
+		CA: a.settings.ca, Identity: a.settings.identity, Trust: a.settings.trust, OpsSeed: a.settings.opsSeed,
 	}
 	// If only the API was chosen, the NATS servers in the settings belong to another
 	// cluster.
-	if from := a.from("nats-url"); from != a.from("api-url") && (from == "default" || strings.HasPrefix(from, "profile ")) {
-		p.NATSURLs = nodes.SplitURLs(nodes.DeriveNATSURLs(a.set.apiURL))
+	if from := a.settingSource("nats-url"); from != a.settingSource("api-url") && (from == "default" || strings.HasPrefix(from,
+		"profile ")) {
+		p.NATSURLs = nodes.SplitURLs(nodes.DeriveNATSURLs(a.settings.apiURL))
 	}
 	for _, file := range []*string{&p.CA, &p.Identity, &p.Trust, &p.OpsSeed} {
 		if a.IsStdin(*file) {
@@ -127,23 +129,23 @@ func runProfileSave(a *app, name string) error {
 			return err
 		}
 	}
-	sayProfile(a, p.Name)
+	printProfileStatus(a, p.Name)
 	return nil
 }
 
-// overriding lists the variables that have priority over a profile.
-var overriding = []string{"UNIBUS_PROFILE", "UNIBUS_API_URL", "UNIBUS_NATS_URL", "UNIBUS_CA", "UNIBUS_IDENTITY"}
+// profileOverrideVars lists the variables that have priority over a profile.
+var profileOverrideVars = []string{"UNIBUS_PROFILE", "UNIBUS_API_URL", "UNIBUS_NATS_URL", "UNIBUS_CA", "UNIBUS_IDENTITY"}
 
-// sayProfile tells the user whether a profile is used from now on. If it is not, it
+// printProfileStatus tells the user whether a profile is used from now on. If it is not, it
 // prints the command that changes this.
-func sayProfile(a *app, name string) {
-	if set := setAmong(a, overriding); len(set) > 0 {
-		a.Say("WARNING: %s have priority over profile %s: unset %s", strings.Join(set, ", "), name, strings.Join(set, " "))
+func printProfileStatus(a *app, name string) {
+	if set := filterSetEnvVars(a, profileOverrideVars); len(set) > 0 {
+		a.Infof("WARNING: %s have priority over profile %s: unset %s", strings.Join(set, ", "), name, strings.Join(set, " "))
 		return
 	}
 	if selected := client.SelectedProfile(a.Getenv); selected != name {
-		a.Say("unibusctl and programs still use profile %s; to change that: %s", selected, bus.Command("unibusctl profile use %s", name))
+		a.Infof("unibusctl and programs still use profile %s; to change that: %s", selected, bus.Command("unibusctl profile use %s", name))
 		return
 	}
-	a.Say("unibusctl and programs use profile %s from now on", name)
+	a.Infof("unibusctl and programs use profile %s from now on", name)
 }

@@ -21,11 +21,15 @@ func roomCommand(a *app) *cli.Command {
 		Name: "room", Usage: "manage rooms, their members, messages and files",
 		Description: "A room is a channel with its own members. Every user may create one. Owners and admins change it,\nmembers see it, and to everybody else it does not exist.",
 		Subcommands: []*cli.Command{
-			roomCreateCommand(a), roomListCommand(a), roomShowCommand(a), roomSetCommand(a), roomMoveCommand(a), roomArchiveCommand(a), roomHideCommand(a),
-			roomAddCommand(a), roomRemoveCommand(a), roomAcceptCommand(a), roomDeclineCommand(a), roomLeaveCommand(a), roomMembersCommand(a),
-			roomRequestCommand(a), roomRequestsCommand(a), roomAdmitCommand(a), roomRefuseCommand(a),
-			roomPubCommand(a), roomSubCommand(a), roomPipeCommand(a), roomHistoryCommand(a), roomForwardCommand(a), roomForwardsCommand(a), roomCallCommand(a), roomAckCommand(a),
-			roomRekeyCommand(a), roomCheckCommand(a), roomVerifyCommand(a), roomGrantCommand(a), roomAppointCommand(a), roomInheritCommand(a),
+			roomCreateCommand(a), roomListCommand(a), roomShowCommand(a), roomSetCommand(a), roomMoveCommand(a),
+			roomArchiveCommand(a), roomDeleteMessageCommand(a),
+			roomAddCommand(a), roomRemoveCommand(a), roomAcceptCommand(a), roomDeclineCommand(a), roomLeaveCommand(a),
+			roomMembersCommand(a),
+			roomRequestCommand(a), roomRequestsCommand(a), roomApproveCommand(a), roomDenyCommand(a),
+			roomPubCommand(a), roomSubCommand(a), roomPipeCommand(a), roomHistoryCommand(a), roomForwardCommand(a),
+			roomForwardersCommand(a), roomPagerCommand(a), roomAckCommand(a),
+			roomRekeyCommand(a), roomCheckCommand(a), roomVerifyCommand(a), roomGrantCommand(a), roomAppointCommand(a),
+			roomInheritCommand(a),
 			roomPutCommand(a), roomGetCommand(a), roomFilesCommand(a), roomRemoveFileCommand(a),
 		},
 	}
@@ -39,32 +43,41 @@ func roomCreateCommand(a *app) *cli.Command {
 			"them; the retention flags limit how much. You own the room, unless --owner is set. Its name is never reused.\n\n" +
 			"   unibusctl room create ops --description 'what happens on the machines'\n   unibusctl room create alerts --durable --retention 30d",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "owner", Usage: "`USER` who owns the room; default: you", Action: into(&r.Owner, parseOwner)},
+			&cli.StringFlag{Name: "owner", Usage: "`USER` who owns the room; default: you", Action: parseInto(&r.Owner, parseOwner)},
 			&cli.BoolFlag{Name: "durable", Usage: "store messages, replicated on three nodes", Destination: &r.Durable},
 			&cli.BoolFlag{Name: "encrypted", Usage: "encrypt end-to-end; cannot be changed later", Destination: &r.Encrypted},
-			&cli.StringFlag{Name: "description", Usage: "one line `TEXT`, up to 200 characters", Action: into(&r.Description, bus.ParseDescription)},
-			&cli.StringFlag{Name: "max-age", Aliases: []string{"retention"}, Usage: "retention (also --retention): keep messages for this `TIME`, such as 7d; default: no limit"},
+			&cli.StringFlag{
+				Name: "description", Usage: "one line `TEXT`, up to 200 characters",
+				Action: parseInto(&r.Description, bus.ParseDescription),
+			},
+			&cli.StringFlag{
+				Name: "max-age", Aliases: []string{"retention"},
+				Usage: "retention (also --retention): keep messages for this `TIME`, such as 7d; default: no limit",
+			},
 			minAgeFlag(),
 			&cli.StringFlag{Name: "max-bytes", Usage: "retention: keep at most this `SIZE`, such as 64MiB, on each node; default: 32MiB"},
-			&cli.Int64Flag{Name: "max-messages", Aliases: []string{"max-msgs"}, Usage: "retention: keep at most this `NUMBER` of messages; default: no limit"},
+			&cli.Int64Flag{
+				Name: "max-messages", Aliases: []string{"max-msgs"},
+				Usage: "retention: keep at most this `NUMBER` of messages; default: no limit",
+			},
 			purgeAfterFlag(),
 			restrictQueuesFlag(&r.RestrictQueues),
 		},
-		Before: parseArgs(into(&r.Room, bus.ParseRoomID)),
+		Before: parseArgs(parseInto(&r.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			if err := readRetention(c, &r.Retention); err != nil {
 				return err
 			}
-			if r.Owner == "" && a.set.identity == "" {
+			if r.Owner == "" && a.settings.identity == "" {
 				return &term.UsageError{Problem: "a room needs an owner: set --owner USER, or --identity FILE"}
 			}
 			return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) {
 				change, err := b.CreateRoom(ctx, r)
-				if a.Pretty() && change.Verified {
+				if a.IsPretty() && change.Verified {
 					change.What = describeNewRoom(r)
 				}
 				if err == nil && r.Encrypted && r.Owner == "" {
-					makeDueKey(ctx, a, b, r.Room)
+					rekeyIfNeeded(ctx, a, b, r.Room)
 				}
 				return change, err
 			})
@@ -76,27 +89,38 @@ func parseOwner(s string) (string, error) {
 	if s == "" {
 		return "", term.Usagef("--owner needs the name of a user")
 	}
-	return userName(s)
+	return parseUserName(s)
 }
 
 func restrictQueuesFlag(to *bool) cli.Flag {
-	return &cli.BoolFlag{Name: "restrict-queues", Usage: "keep readers out of the NATS queue groups of others; recommended", Destination: to}
+	return &cli.BoolFlag{
+		Name:  "restrict-queues",
+		Usage: "keep readers out of the NATS queue groups of others; recommended", Destination: to,
+	}
 }
 
-// minAgeFlag is for the minimum age at which a full room may delete messages.
+// minAgeFlag returns --min-age, the age below which a full room does not delete messages.
 func minAgeFlag() cli.Flag {
-	return &cli.StringFlag{Name: "min-age", Usage: "a full room refuses new messages instead of deleting one younger than this `TIME`; default: 10m"}
+	return &cli.StringFlag{
+		Name:  "min-age",
+		Usage: "a full room refuses new messages instead of deleting one younger than this `TIME`; default: 10m",
+	}
 }
 
-// purgeAfterFlag is for the time after which an archived room loses what it has stored.
+// purgeAfterFlag returns --purge-after, the delay after which an archived room's messages and files are deleted.
 func purgeAfterFlag() cli.Flag {
-	return &cli.StringFlag{Name: "purge-after", Usage: "of a durable room: delete its messages and files this `TIME` after it was archived, such as 90d; 0, the default: never"}
+	return &cli.StringFlag{
+		Name:  "purge-after",
+		Usage: "of a durable room: delete its messages and files this `TIME` after it was archived, such as 90d; 0, the default: never",
+	}
 }
 
-// readRetention writes the values of the retention flags into keep. Values without a flag
-// stay.
+// readRetention copies the retention flags that are set into keep, and validates the result.
 func readRetention(c *cli.Context, keep *bus.Retention) (err error) {
-	for flag, seconds := range map[string]*int64{"max-age": &keep.MaxAgeSeconds, "min-age": &keep.MinAgeSeconds, "purge-after": &keep.ArchivedSeconds} {
+	for flag, seconds := range map[string]*int64{
+		"max-age": &keep.MaxAgeSeconds, "min-age": &keep.MinAgeSeconds,
+		"purge-after": &keep.ArchivedSeconds,
+	} {
 		if c.IsSet(flag) {
 			if *seconds, err = parseAge(c.String(flag)); err != nil {
 				return term.Usagef("--%s: %v", flag, err)
@@ -107,7 +131,7 @@ func readRetention(c *cli.Context, keep *bus.Retention) (err error) {
 		keep.MaxMessages = c.Int64("max-messages")
 	}
 	if c.IsSet("max-bytes") {
-		if keep.MaxBytes, err = byteSize(c.String("max-bytes")); err != nil {
+		if keep.MaxBytes, err = parseByteSize(c.String("max-bytes")); err != nil {
 			return err
 		}
 	}
@@ -123,8 +147,8 @@ func parseAge(s string) (int64, error) {
 	return int64(d / time.Second), err
 }
 
-// byteSize parses a number of bytes, KiB, MiB or GiB.
-func byteSize(s string) (int64, error) {
+// parseByteSize parses a number of bytes, KiB, MiB or GiB.
+func parseByteSize(s string) (int64, error) {
 	digits, shift := s, 0
 	for i, unit := range []string{"KiB", "MiB", "GiB"} {
 		if d, ok := strings.CutSuffix(s, unit); ok {
@@ -133,17 +157,23 @@ func byteSize(s string) (int64, error) {
 	}
 	n, err := strconv.ParseInt(digits, 10, 53-shift)
 	if err != nil || n < 0 {
-		return 0, &term.UsageError{Problem: fmt.Sprintf("%s is no size", term.Quote(s)), Next: "a number of bytes, or of KiB, MiB or GiB: 64MiB"}
+		return 0, &term.UsageError{
+			Problem: fmt.Sprintf("%s is no size", term.Quote(s)),
+			Next:    "a number of bytes, or of KiB, MiB or GiB: 64MiB",
+		}
 	}
 	return n << shift, nil
 }
 
 // ownKey returns the public key of --identity.
 func ownKey(a *app) (bus.UserKey, error) {
-	if a.set.identity == "" {
-		return bus.UserKey{}, &term.UsageError{Problem: "this command needs your identity: set --identity FILE or UNIBUS_IDENTITY", Next: "unibusctl identity new --out FILE"}
+	if a.settings.identity == "" {
+		return bus.UserKey{}, &term.UsageError{
+			Problem: "this command needs your identity: set --identity FILE or UNIBUS_IDENTITY",
+			Next:    "unibusctl identity new --out FILE",
+		}
 	}
-	id, err := readSigner(a.set.identity)
+	id, err := readSigner(a.settings.identity)
 	if err != nil {
 		return bus.UserKey{}, err
 	}
@@ -160,7 +190,7 @@ func roomListCommand(a *app) *cli.Command {
 
 func runRoomList(ctx context.Context, a *app) error {
 	var invited []bus.RoomInvitation
-	rooms, err := ask(ctx, a, func(ctx context.Context, b backend) (rooms []bus.RoomInfo, err error) {
+	rooms, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (rooms []bus.RoomInfo, err error) {
 		rooms, invited, err = visibleRooms(ctx, a, b)
 		return rooms, err
 	})
@@ -169,7 +199,7 @@ func runRoomList(ctx context.Context, a *app) error {
 	}
 	doc := map[string]any{"rooms": rooms, "invitations": invited}
 	if len(rooms)+len(invited) == 0 && !a.JSON {
-		a.Say("no rooms yet; unibusctl room create ROOM makes one")
+		a.Infof("no rooms yet; unibusctl room create ROOM makes one")
 	}
 	for _, i := range invited {
 		rooms = append(rooms, bus.RoomInfo{
@@ -184,22 +214,23 @@ func runRoomList(ctx context.Context, a *app) error {
 		}
 	}
 	if over > 0 && !a.JSON {
-		defer a.Say("%d archived rooms still keep %d MiB of messages. To delete those of one: unibusctl room archive ROOM --messages purge; or, 365 days after it was archived: unibusctl room set ROOM --purge-after 365d", over, (held+1<<20-1)>>20)
+		defer a.Infof("%d archived rooms still keep %d MiB of messages. To delete those of one: unibusctl room archive ROOM --messages purge; or, 365 days after it was archived: unibusctl room set ROOM --purge-after 365d", over, (held+1<<20-1)>>20)
 	}
-	if a.Brief() {
+	if a.IsBrief() {
 		return showRooms(a, rooms)
 	}
-	return term.Rows(&a.Console, doc, rooms, table.Row{"room", "status", "durable", "encrypted", "members", "created", "description"}, func(r bus.RoomInfo) table.Row {
-		return table.Row{r.Room, r.Status, r.Durable, r.Encrypted, r.Members, r.CreatedAt.Format(time.DateOnly), r.Description}
-	})
+	return term.PrintRows(&a.Console, doc, rooms,
+		table.Row{"room", "status", "durable", "encrypted", "members", "created", "description"}, func(r bus.RoomInfo) table.Row {
+			return table.Row{r.Room, r.Status, r.Durable, r.Encrypted, r.Members, r.CreatedAt.Format(time.DateOnly), r.Description}
+		})
 }
 
 // visibleRooms returns all rooms to an admin and with --direct, and otherwise the caller's own.
 // invited are the invitations of the caller.
 func visibleRooms(ctx context.Context, a *app, b backend) (rooms []bus.RoomInfo, invited []bus.RoomInvitation, err error) {
-	all, invited := a.set.direct, []bus.RoomInvitation{}
+	all, invited := a.settings.direct, []bus.RoomInvitation{}
 	if !all {
-		me, err := b.Me(ctx) // a member who asks for all rooms leaves a denial in the audit
+		me, err := b.Me(ctx) // check the role first: a non-admin request for all rooms is audited as a denial
 		if err != nil {
 			return nil, nil, err
 		}
@@ -214,14 +245,14 @@ func roomShowCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "show", ArgsUsage: "ROOM", Usage: "show a room, its retention and its members",
 		Description: "   unibusctl room show ops",
-		Before:      parseArgs(into(&id, bus.ParseRoomID)),
+		Before:      parseArgs(parseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			r, err := ask(c.Context, a, func(ctx context.Context, b backend) (bus.RoomDetail, error) { return b.Room(ctx, id) })
+			r, err := queryBackend(c.Context, a, func(ctx context.Context, b backend) (bus.RoomDetail, error) { return b.Room(ctx, id) })
 			if err != nil {
 				return err
 			}
-			byHandle(r.Members)
-			if a.Brief() {
+			sortByHandle(r.Members)
+			if a.IsBrief() {
 				return showRoom(a, r)
 			}
 			return a.Print(map[string]any{"room": r}, func(t table.Writer) {
@@ -231,9 +262,9 @@ func roomShowCommand(a *app) *cli.Command {
 					{"durable", r.Durable},
 					{"encrypted", r.Encrypted},
 					{"description", r.Description},
-					{"creator", called(r.Members, r.Creator.NKey())},
-					{"created", term.Stamp(&r.CreatedAt)},
-					{"archived", term.Stamp(r.ArchivedAt)},
+					{"creator", memberName(r.Members, r.Creator.NKey())},
+					{"created", term.FormatTime(&r.CreatedAt)},
+					{"archived", term.FormatTime(r.ArchivedAt)},
 					{"revision", r.Revision},
 				})
 				if r.GrantTo != "" {
@@ -243,7 +274,7 @@ func roomShowCommand(a *app) *cli.Command {
 					t.AppendRow(table.Row{"queue groups", "restricted: readers can join only their own"})
 				}
 				if k := r.Retention; k != nil {
-					t.AppendRow(table.Row{"keeps", keeps(*k, r.RoomInfo)})
+					t.AppendRow(table.Row{"keeps", formatRetention(*k, r.RoomInfo)})
 				}
 				for _, m := range r.Members {
 					t.AppendRow(table.Row{"member " + m.Called(), m.Role})
@@ -253,13 +284,13 @@ func roomShowCommand(a *app) *cli.Command {
 	}
 }
 
-// keeps describes the retention of a room.
-func keeps(k bus.Retention, r bus.RoomInfo) string {
+// formatRetention describes the retention of a room.
+func formatRetention(k bus.Retention, r bus.RoomInfo) string {
 	switch {
 	case r.Purged:
 		return "nothing: deleted"
 	case r.PurgeAt != nil:
-		return "its messages and files until " + term.Stamp(r.PurgeAt)
+		return "its messages and files until " + term.FormatTime(r.PurgeAt)
 	case r.Status == bus.RoomArchived:
 		return "its messages and files until somebody deletes them: " + bus.Command("unibusctl room archive %s --messages purge", r.Room)
 	}
@@ -280,25 +311,25 @@ func roomMembersCommand(a *app) *cli.Command {
 		Name: "members", ArgsUsage: "ROOM", Usage: "list the members of a room",
 		Description: "   unibusctl room members ops --json",
 		Flags:       []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "also those who left, declined or were removed", Destination: &all}},
-		Before:      parseArgs(into(&id, bus.ParseRoomID)),
+		Before:      parseArgs(parseInto(&id, bus.ParseRoomID)),
 		Action:      func(c *cli.Context) error { return runRoomMembers(c.Context, a, id, all) },
 	}
 }
 
 func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, all bool) error {
-	members, err := ask(ctx, a, func(ctx context.Context, b backend) ([]bus.MemberInfo, error) { return b.Members(ctx, id, true) })
+	members, err := queryBackend(ctx, a, func(ctx context.Context, b backend) ([]bus.MemberInfo, error) { return b.Members(ctx, id, true) })
 	if err != nil {
 		return err
 	}
 	members = slices.DeleteFunc(members, func(m bus.MemberInfo) bool { return !all && m.Status != bus.Present && m.Status != bus.Invited })
-	byHandle(members)
+	sortByHandle(members)
 	given := slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return m.KeyGiven == nil })
 	defer func() {
 		for _, m := range given {
-			a.Say("whoever makes another person's key can read and write in their place: ask %s whether theirs is their own", m.Called())
+			a.Infof("whoever makes another person's key can read and write in their place: ask %s whether theirs is their own", m.Called())
 		}
 	}()
-	if a.Brief() {
+	if a.IsBrief() {
 		return showMembers(a, members)
 	}
 	return a.Print(map[string]any{"room": id, "members": members}, func(t table.Writer) {
@@ -312,7 +343,10 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, all bool) error 
 			if m.ExpiresAt != nil {
 				then = cmp.Or(string(m.Afterwards), "out")
 			}
-			row := table.Row{m.Called(), m.Role, m.Status, memberStatus(m), m.NKey, m.AddedAt.Format(time.DateOnly), term.Stamp(m.ExpiresAt), then}
+			row := table.Row{
+				m.Called(), m.Role, m.Status, memberStatus(m), m.NKey, m.AddedAt.Format(time.DateOnly),
+				term.FormatTime(m.ExpiresAt), then,
+			}
 			if k := m.KeyGiven; k != nil {
 				row = append(row, fmt.Sprintf("given by %s, %s", k.Giver(), k.At.Format(time.DateOnly)))
 			}
@@ -321,16 +355,16 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, all bool) error 
 	})
 }
 
-// byHandle sorts members by handle.
-func byHandle(members []bus.MemberInfo) {
+// sortByHandle sorts members by handle.
+func sortByHandle(members []bus.MemberInfo) {
 	slices.SortFunc(members, func(x, y bus.MemberInfo) int {
 		return cmp.Or(cmp.Compare(x.Handle, y.Handle), cmp.Compare(x.Status, y.Status), slices.Compare(x.SignPub[:], y.SignPub[:]))
 	})
 }
 
-// called returns the handle of the member with that key. It returns the key if no
+// memberName returns the handle of the member with that key. It returns the key if no
 // member has it.
-func called(members []bus.MemberInfo, nkey string) string {
+func memberName(members []bus.MemberInfo, nkey string) string {
 	for _, m := range members {
 		if m.SignPub.NKey() == nkey {
 			return m.Called()
@@ -353,17 +387,30 @@ func roomSetCommand(a *app) *cli.Command {
 			"reconnect. --restrict-queues=false undoes it.\n\n" +
 			"   unibusctl room set ops --description 'on call: alice'\n   unibusctl room set ops --max-age 720h --max-bytes 64MiB\n   unibusctl room set ops --grant-to oncall\n   unibusctl room set ops --durable",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "description", Usage: "one line `TEXT`, up to 200 characters; empty for none", Action: into(&description, bus.ParseDescription)},
-			&cli.StringFlag{Name: "grant-to", Usage: "auto-approve access requests from the members of this other `ROOM`; empty: nobody", Action: orNone(into(&trusted, bus.ParseRoomID))},
+			&cli.StringFlag{
+				Name: "description", Usage: "one line `TEXT`, up to 200 characters; empty for none",
+				Action: parseInto(&description, bus.ParseDescription),
+			},
+			&cli.StringFlag{
+				Name:   "grant-to",
+				Usage:  "auto-approve access requests from the members of this other `ROOM`; empty: nobody",
+				Action: skipIfEmpty(parseInto(&trusted, bus.ParseRoomID)),
+			},
 			&cli.BoolFlag{Name: "durable", Usage: "store the messages of a plain room from now on", Destination: &durable},
-			&cli.StringFlag{Name: "max-age", Aliases: []string{"retention"}, Usage: "retention (also --retention): keep messages for this `TIME`, such as 7d; 0: no limit"},
+			&cli.StringFlag{
+				Name: "max-age", Aliases: []string{"retention"},
+				Usage: "retention (also --retention): keep messages for this `TIME`, such as 7d; 0: no limit",
+			},
 			minAgeFlag(),
 			&cli.StringFlag{Name: "max-bytes", Usage: "retention: keep at most this `SIZE`, such as 64MiB, on each node"},
-			&cli.Int64Flag{Name: "max-messages", Aliases: []string{"max-msgs"}, Usage: "retention: keep at most this `NUMBER` of messages; 0: no limit"},
+			&cli.Int64Flag{
+				Name: "max-messages", Aliases: []string{"max-msgs"},
+				Usage: "retention: keep at most this `NUMBER` of messages; 0: no limit",
+			},
 			purgeAfterFlag(),
 			restrictQueuesFlag(&restrictQueues),
 		},
-		Before: parseArgs(into(&id, bus.ParseRoomID)),
+		Before: parseArgs(parseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			retains := c.IsSet("max-age") || c.IsSet("min-age") || c.IsSet("max-bytes") || c.IsSet("max-messages") || c.IsSet("purge-after")
 			kinds := 0
@@ -375,7 +422,7 @@ func roomSetCommand(a *app) *cli.Command {
 			if kinds != 1 {
 				return &term.UsageError{Problem: "set --description, or --grant-to, or what the room keeps by --durable, --max-age, --min-age, --max-bytes, --max-messages and --purge-after, or --restrict-queues", Next: bus.Command("unibusctl room show %s", id)}
 			}
-			if err := readRetention(c, new(bus.Retention)); err != nil { // a wrong value needs no cluster to be refused
+			if err := readRetention(c, new(bus.Retention)); err != nil { // validate the flags before connecting
 				return err
 			}
 			return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) {
@@ -404,7 +451,7 @@ func roomSetCommand(a *app) *cli.Command {
 				}
 				change, err := b.PatchRoom(ctx, id, p)
 				if err == nil && durable && !r.Durable {
-					a.Say("subscriptions that run now go on as in a plain room, and only senders of this release wait for confirmations. Restart all programs, and nothing is lost any more")
+					a.Infof("subscriptions that run now go on as in a plain room, and only senders of this release wait for confirmations. Restart all programs, and nothing is lost any more")
 				}
 				return change, err
 			})
@@ -419,8 +466,15 @@ func roomArchiveCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "archive", ArgsUsage: "ROOM", Usage: "close a room permanently",
 		Description: "Nobody can send messages to it any more, and its id is never used again. The stored messages of a\ndurable room stay readable for its last members, unless --messages purge deletes them.\n\n   unibusctl room archive ops --yes",
-		Flags:       []cli.Flag{term.DryRun(&dryRun), &cli.StringFlag{Name: "messages", Value: "keep", Usage: "`keep|purge`: what happens to the stored messages and files", Action: into(&messages, oneOf("--messages", "keep", "purge"))}},
-		Before:      parseArgs(into(&id, bus.ParseRoomID)),
+		Flags: []cli.Flag{
+			term.DryRunFlag(&dryRun),
+			&cli.StringFlag{
+				Name: "messages", Value: "keep",
+				Usage:  "`keep|purge`: what happens to the stored messages and files",
+				Action: parseInto(&messages, oneOf("--messages", "keep", "purge")),
+			},
+		},
+		Before: parseArgs(parseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			question := fmt.Sprintf("archive room %s permanently?", id)
 			if messages == "purge" {
@@ -429,7 +483,7 @@ func roomArchiveCommand(a *app) *cli.Command {
 			if dryRun {
 				return a.readBackend(c.Context, func(ctx context.Context, b backend) error { return planArchive(ctx, a, b, id) })
 			}
-			return a.confirmChange(c.Context, question, func(ctx context.Context, b backend) (bus.Change, error) {
+			return a.promptAndMakeChange(c.Context, question, func(ctx context.Context, b backend) (bus.Change, error) {
 				return b.ArchiveRoom(ctx, id, messages == "purge")
 			})
 		},
@@ -442,16 +496,16 @@ func planArchive(ctx context.Context, a *app, b backend, id bus.RoomID) error {
 		return err
 	}
 	if r.Status == bus.RoomArchived {
-		return a.Plan(fmt.Sprintf("prove again that room %s is archived", id))
+		return a.PrintPlan(fmt.Sprintf("prove again that room %s is archived", id))
 	}
 	lost := []string{}
 	for _, m := range r.Members {
 		lost = append(lost, fmt.Sprintf("%s, %s", m.Handle, m.Role))
 	}
-	return a.Plan(fmt.Sprintf("archive room %s %s, which these %d lose", id, permanently(a), len(lost)), lost...)
+	return a.PrintPlan(fmt.Sprintf("archive room %s %s, which these %d lose", id, permanentlyWord(a), len(lost)), lost...)
 }
 
-func roomHideCommand(a *app) *cli.Command {
+func roomDeleteMessageCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var seq uint64
 	return &cli.Command{
@@ -459,20 +513,25 @@ func roomHideCommand(a *app) *cli.Command {
 		Description: "For the sender, an owner or an admin. The message is no longer delivered, and the servers overwrite\n" +
 			"its data. Members who have received it, and older backups, still have it: change the password. room\n" +
 			"pub and room history show SEQ, the sequence number.\n\n   unibusctl room delete-message ops 4711 --yes",
-		Before: parseArgs(into(&id, bus.ParseRoomID), func(_ *cli.Context, s string) (err error) {
+		Before: parseArgs(parseInto(&id, bus.ParseRoomID), func(_ *cli.Context, s string) (err error) {
 			if seq, err = strconv.ParseUint(s, 10, 62); err != nil || seq == 0 {
-				return &term.UsageError{Problem: fmt.Sprintf("%s is no sequence of a message", term.Quote(s)), Next: bus.Command("unibusctl room history %s --json", id)}
+				return &term.UsageError{
+					Problem: fmt.Sprintf("%s is no sequence of a message", term.Quote(s)),
+					Next:    bus.Command("unibusctl room history %s --json", id),
+				}
 			}
 			return nil
 		}),
 		Action: func(c *cli.Context) error {
-			return a.confirmChange(c.Context, fmt.Sprintf("delete message %d of room %s permanently?", seq, id), func(ctx context.Context, b backend) (bus.Change, error) {
-				change, err := b.HideMessage(ctx, id, seq)
-				for _, node := range change.UnerasedOn {
-					a.Say("%s was down, and may keep the data on its disk; when it is back: %s", node, bus.Command("unibusctl cluster refill %s --anyway", node))
-				}
-				return change, err
-			})
+			return a.promptAndMakeChange(c.Context, fmt.Sprintf("delete message %d of room %s permanently?", seq, id),
+				func(ctx context.Context, b backend) (bus.Change, error) {
+					change, err := b.HideMessage(ctx, id, seq)
+					for _, node := range change.UnerasedOn {
+						a.Infof("%s was down, and may keep the data on its disk; when it is back: %s", node,
+							bus.Command("unibusctl cluster refill %s --anyway", node))
+					}
+					return change, err
+				})
 		},
 	}
 }

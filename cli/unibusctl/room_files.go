@@ -18,13 +18,13 @@ import (
 
 // withFiles runs a command about the files of a room. With --direct there is no access to
 // them: an operator who is not a member must not read them.
-func withFiles(a *app, do func(m member) error) error {
-	return asMember(a, "files go over the API, as one of the room's members", do)
+func withFiles(a *app, do func(m memberClient) error) error {
+	return withMemberClient(a, "files go over the API, as one of the room's members", do)
 }
 
-// announceKeys publishes the keys of a member, if the room is encrypted.
-func announceKeys(ctx context.Context, a *app, m member, id bus.RoomID) error {
-	ctx, cancel := a.Within(ctx, term.ChangeWithin)
+// publishEncryptionKey publishes the keys of a member, if the room is encrypted.
+func publishEncryptionKey(ctx context.Context, a *app, m memberClient, id bus.RoomID) error {
+	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
 	room, err := m.api.Room(ctx, id)
 	if err == nil && room.Encrypted {
@@ -51,23 +51,23 @@ func roomPutCommand(a *app) *cli.Command {
 			&cli.StringFlag{Name: "name", Usage: "store the one FILE as `NAME`", Destination: &o.name},
 			&cli.BoolFlag{Name: "replace", Usage: "replace an existing file of that name", Destination: &o.replace},
 		},
-		Before: parseArgs(into(&o.room, bus.ParseRoomID), add(&o.paths, asTyped)),
+		Before: parseArgs(parseInto(&o.room, bus.ParseRoomID), appendArg(&o.paths, parseString)),
 		Action: func(c *cli.Context) error {
 			if o.name != "" && len(o.paths) > 1 {
 				return term.Usagef("--name names one file, and there are %d", len(o.paths))
 			}
-			return withFiles(a, func(m member) error { return putFiles(c.Context, a, m, o) })
+			return withFiles(a, func(m memberClient) error { return putFiles(c.Context, a, m, o) })
 		},
 	}
 }
 
-// upload is a file that is about to be stored.
+// upload is an open local file and the name under which it will be stored.
 type upload struct {
 	*os.File
 	name bus.BlobName
 }
 
-func putFiles(ctx context.Context, a *app, m member, o roomPutOptions) error {
+func putFiles(ctx context.Context, a *app, m memberClient, o roomPutOptions) error {
 	files := make([]upload, 0, len(o.paths))
 	defer func() {
 		for _, f := range files {
@@ -76,38 +76,39 @@ func putFiles(ctx context.Context, a *app, m member, o roomPutOptions) error {
 	}()
 	from := map[bus.BlobName]string{}
 	for _, path := range o.paths {
-		f, err := toUpload(a, path, o.name)
+		f, err := openUpload(a, path, o.name)
 		if err != nil {
 			return err
 		}
 		files = append(files, f)
 		if other, twice := from[f.name]; twice {
-			return bus.E(bus.Invalid, "%s and %s have the same name; nothing was stored", term.Quote(other), term.Quote(path)).WithHint("%s %s FILE --name NAME", bus.Typed(a.Command), o.room)
+			return bus.E(bus.Invalid, "%s and %s have the same name; nothing was stored", term.Quote(other), term.Quote(path)).
+				WithHint("%s %s FILE --name NAME", bus.Typed(a.Command), o.room)
 		}
 		from[f.name] = path
 	}
-	if err := announceKeys(ctx, a, m, o.room); err != nil {
+	if err := publishEncryptionKey(ctx, a, m, o.room); err != nil {
 		return err
 	}
 	for n, f := range files {
 		p := a.Progress(string(f.name))
-		done, err := m.api.PutBlob(ctx, o.room, f.name, f, client.BlobOptions{Replace: o.replace, Progress: p.Show, Keys: m.keys})
+		done, err := m.api.PutBlob(ctx, o.room, f.name, f, client.BlobOptions{Replace: o.replace, Progress: p.Update, Keys: m.keys})
 		p.Clear()
 		if err == nil {
 			err = printFileChange(a, done, "stored", "already there")
 		}
 		if err != nil {
 			if len(files) > 1 {
-				a.Say("%d of %d files were stored before %s", n, len(files), f.name)
+				a.Infof("%d of %d files were stored before %s", n, len(files), f.name)
 			}
-			return &term.Outcome{Err: err}
+			return &term.OutcomeError{Err: err}
 		}
 	}
 	return nil
 }
 
-// toUpload opens a file and chooses the name under which it is stored.
-func toUpload(a *app, path, name string) (upload, error) {
+// openUpload opens a file and chooses the name under which it is stored.
+func openUpload(a *app, path, name string) (upload, error) {
 	if name == "" {
 		if path == "-" {
 			return upload{}, term.Usagef("stdin has no name: give it one with --name")
@@ -122,7 +123,7 @@ func toUpload(a *app, path, name string) (upload, error) {
 		return upload{}, err
 	}
 	if path == "-" {
-		f, err := a.Spool()
+		f, err := a.SpoolStdin()
 		return upload{f, parsed}, err
 	}
 	f, err := os.Open(path)
@@ -131,7 +132,8 @@ func toUpload(a *app, path, name string) (upload, error) {
 	}
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
 		_ = f.Close() // nothing was written
-		return upload{}, bus.E(bus.Invalid, "%s is no regular file", term.Quote(path)).WithHint("%s ROOM - --name NAME stores what is piped", bus.Typed(a.Command))
+		return upload{}, bus.E(bus.Invalid, "%s is no regular file", term.Quote(path)).
+			WithHint("%s ROOM - --name NAME stores what is piped", bus.Typed(a.Command))
 	}
 	return upload{f, parsed}, nil
 }
@@ -141,13 +143,13 @@ func printFileChange(a *app, done bus.BlobChange, what, already string) error {
 		what = already
 	}
 	s := fmt.Sprintf("%s in room %s: %s", done.Blob.Name, done.Room, what)
-	if a.Brief() {
-		return a.Paragraph("File %s.", s)
+	if a.IsBrief() {
+		return a.PrintWrapped("File %s.", s)
 	}
 	if done.Blob.SHA256 != "" {
-		s += fmt.Sprintf(", %s, sha256 %s", term.Size(done.Blob.Size), done.Blob.SHA256)
+		s += fmt.Sprintf(", %s, sha256 %s", term.FormatSize(done.Blob.Size), done.Blob.SHA256)
 	}
-	return a.Result(done, "%s", s)
+	return a.PrintResult(done, "%s", s)
 }
 
 type roomGetOptions struct {
@@ -163,27 +165,27 @@ func roomGetCommand(a *app) *cli.Command {
 		Name: "get", ArgsUsage: "ROOM NAME [FILE]", Usage: "download a file from a room",
 		Description: "FILE is NAME in the working directory unless given; - is stdout. The file appears only when it\nis complete and its digest is correct.\n\n   unibusctl room get ops runbook.pdf",
 		Flags:       []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "overwrite FILE", Destination: &o.force}},
-		Before:      parseArgs(into(&o.room, bus.ParseRoomID), into(&o.name, bus.ParseBlobName), text(&o.path)),
+		Before:      parseArgs(parseInto(&o.room, bus.ParseRoomID), parseInto(&o.name, bus.ParseBlobName), stringArg(&o.path)),
 		Action: func(c *cli.Context) error {
 			if c.NArg() == 2 {
-				o.path = string(o.name) // one segment of a path, and no folder
+				o.path = string(o.name) // a blob name contains no path separators
 			}
-			return withFiles(a, func(m member) error { return getFile(c.Context, a, m, o) })
+			return withFiles(a, func(m memberClient) error { return getFile(c.Context, a, m, o) })
 		},
 	}
 }
 
-func getFile(ctx context.Context, a *app, m member, o roomGetOptions) error {
-	if err := announceKeys(ctx, a, m, o.room); err != nil {
+func getFile(ctx context.Context, a *app, m memberClient, o roomGetOptions) error {
+	if err := publishEncryptionKey(ctx, a, m, o.room); err != nil {
 		return err
 	}
 	read := func(to io.Writer) (bus.BlobInfo, error) {
 		p := a.Progress(string(o.name))
 		defer p.Clear()
-		return m.api.GetBlob(ctx, o.room, o.name, to, client.BlobOptions{Progress: p.Show, Keys: m.keys})
+		return m.api.GetBlob(ctx, o.room, o.name, to, client.BlobOptions{Progress: p.Update, Keys: m.keys})
 	}
 	if o.path == "-" {
-		out, err := a.Out.Pipe()
+		out, err := a.Out.RawWriter()
 		if err != nil {
 			return err
 		}
@@ -205,14 +207,14 @@ func getFile(ctx context.Context, a *app, m member, o roomGetOptions) error {
 	if err != nil {
 		return err
 	}
-	if err := term.Place(f, o.path, o.force); err != nil {
+	if err := term.CommitFile(f, o.path, o.force); err != nil {
 		return err
 	}
-	if a.Brief() {
-		return a.Paragraph("Downloaded %s (%s).", o.path, term.Size(info.Size))
+	if a.IsBrief() {
+		return a.PrintWrapped("Downloaded %s (%s).", o.path, term.FormatSize(info.Size))
 	}
-	return a.Result(map[string]any{"room": o.room, "name": info.Name, "size": info.Size, "sha256": info.SHA256, "file": o.path},
-		"%s: %s, sha256 %s", o.path, term.Size(info.Size), info.SHA256)
+	return a.PrintResult(map[string]any{"room": o.room, "name": info.Name, "size": info.Size, "sha256": info.SHA256, "file": o.path},
+		"%s: %s, sha256 %s", o.path, term.FormatSize(info.Size), info.SHA256)
 }
 
 func roomFilesCommand(a *app) *cli.Command {
@@ -220,15 +222,15 @@ func roomFilesCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "files", ArgsUsage: "ROOM", Usage: "list the files of a room",
 		Description: "   unibusctl room files ops --json",
-		Before:      parseArgs(into(&id, bus.ParseRoomID)),
+		Before:      parseArgs(parseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			return withFiles(a, func(m member) error { return listFiles(c.Context, a, m, id) })
+			return withFiles(a, func(m memberClient) error { return listFiles(c.Context, a, m, id) })
 		},
 	}
 }
 
-func listFiles(ctx context.Context, a *app, m member, id bus.RoomID) error {
-	ctx, cancel := a.Within(ctx, term.ReadWithin)
+func listFiles(ctx context.Context, a *app, m memberClient, id bus.RoomID) error {
+	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	list, err := m.api.Blobs(ctx, id)
 	if err != nil {
@@ -238,34 +240,39 @@ func listFiles(ctx context.Context, a *app, m member, id bus.RoomID) error {
 	if !a.JSON && len(list.Blobs) > 0 {
 		members, _ = m.api.Members(ctx, id, true) // without members the table shows keys
 	}
-	defer a.Say("%d of %d files, %s of %s", len(list.Blobs), list.MaxCount, term.Size(list.Bytes), term.Size(list.MaxBytes))
-	if a.Brief() {
+	defer a.Infof("%d of %d files, %s of %s", len(list.Blobs), list.MaxCount, term.FormatSize(list.Bytes), term.FormatSize(list.MaxBytes))
+	if a.IsBrief() {
 		return showFiles(a, list.Blobs, members)
 	}
-	return term.Rows(&a.Console, list, list.Blobs, table.Row{"name", "size", "stored", "by", "sha256"}, func(f bus.BlobInfo) table.Row {
-		return table.Row{f.Name, term.Size(f.Size), term.Stamp(&f.CreatedAt), called(members, f.CreatedBy), f.SHA256}
-	})
+	return term.PrintRows(&a.Console, list, list.Blobs, table.Row{"name", "size", "stored", "by", "sha256"},
+		func(f bus.BlobInfo) table.Row {
+			return table.Row{f.Name, term.FormatSize(f.Size), term.FormatTime(&f.CreatedAt), memberName(members, f.CreatedBy), f.SHA256}
+		})
 }
 
 func roomRemoveFileCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var name bus.BlobName
-	both := parseArgs(into(&id, bus.ParseRoomID), into(&name, bus.ParseBlobName))
+	both := parseArgs(parseInto(&id, bus.ParseRoomID), parseInto(&name, bus.ParseBlobName))
 	return &cli.Command{
 		Name: "rm", ArgsUsage: "ROOM NAME", Usage: "delete a file from a room",
 		Description: "   unibusctl room rm ops runbook.pdf --yes",
 		Before: func(c *cli.Context) error {
 			if c.NArg() == 1 {
-				return &term.UsageError{Problem: "NAME is missing: rm deletes a file of the room, and archive closes the room", Next: bus.Command("unibusctl room files %s, or unibusctl room archive %s", c.Args().First(), c.Args().First())}
+				return &term.UsageError{
+					Problem: "NAME is missing: rm deletes a file of the room, and archive closes the room",
+					Next: bus.Command("unibusctl room files %s, or unibusctl room archive %s", c.Args().First(),
+						c.Args().First()),
+				}
 			}
 			return both(c)
 		},
 		Action: func(c *cli.Context) error {
-			return withFiles(a, func(m member) error {
+			return withFiles(a, func(m memberClient) error {
 				if err := a.Confirm(fmt.Sprintf("delete %s of room %s for all its members?", name, id)); err != nil {
 					return err
 				}
-				ctx, cancel := a.Within(c.Context, term.ChangeWithin)
+				ctx, cancel := a.WithTimeout(c.Context, term.ChangeTimeout)
 				defer cancel()
 				done, err := m.api.DeleteBlob(ctx, id, name)
 				if err != nil {

@@ -19,14 +19,12 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Encrypted rooms are open to the keys in their member list. Whoever replaces their key
-// needs the old one to take these rooms over. So user rotate keeps a copy of the old seed
-// next to the identity, where the new one will be. The first command with the new identity
-// takes over the rooms and deletes the copy.
+// An encrypted room admits only the keys in its roster. After a key rotation, the old key is needed to transfer these
+// rooms to the new one. user rotate therefore saves the old seed next to the identity file. The first command that
+// runs with the new identity transfers the rooms and deletes the saved seed.
 
-// formerSuffix makes the name of the file with the seeds that an identity has replaced, one
-// a line, the newest first.
-const formerSuffix = ".former"
+// previousSeedsSuffix is appended to the identity path to name the file with its previous seeds, one per line, newest first.
+const previousSeedsSuffix = ".former"
 
 func roomInheritCommand(a *app) *cli.Command {
 	var file string
@@ -34,7 +32,7 @@ func roomInheritCommand(a *app) *cli.Command {
 		Name: "inherit", ArgsUsage: "FILE", Usage: "regain your encrypted rooms with your previous key",
 		Description: "FILE holds the seed of your old key. Afterwards it is not needed any more. After user rotate with the\n" +
 			"old key, the next command does this by itself.\n\n   unibusctl room inherit old-identity.nk",
-		Before: parseArgs(text(&file)),
+		Before: parseArgs(stringArg(&file)),
 		Action: func(c *cli.Context) error {
 			former, err := readSigner(file)
 			if err != nil {
@@ -46,24 +44,24 @@ func roomInheritCommand(a *app) *cli.Command {
 					return err
 				}
 				if a.JSON {
-					return errors.Join(a.Print(map[string]any{"rooms": got}, nil), failedFor(got))
+					return errors.Join(a.Print(map[string]any{"rooms": got}, nil), firstRetryableError(got))
 				}
 				if len(got) == 0 {
-					a.Line("already_so: %s has no key of an encrypted room that you do not have", former.Key().NKey())
+					a.Printf("already_so: %s has no key of an encrypted room that you do not have", former.Key().NKey())
 				}
 				for _, r := range got {
-					if err := a.Line("%s", inherited(r)); err != nil {
+					if err := a.Printf("%s", describeInheritResult(r)); err != nil {
 						return err
 					}
 				}
-				return failedFor(got)
+				return firstRetryableError(got)
 			})
 		},
 	}
 }
 
-// failedFor returns the error of the first room that a later command can still take over.
-func failedFor(rooms []client.InheritResult) error {
+// firstRetryableError returns the first temporary error among the results, or nil.
+func firstRetryableError(rooms []client.InheritResult) error {
 	for _, r := range rooms {
 		if bus.CodeOf(r.Err) == bus.Unavailable {
 			return r.Err
@@ -72,24 +70,24 @@ func failedFor(rooms []client.InheritResult) error {
 	return nil
 }
 
-func inherited(r client.InheritResult) string {
+func describeInheritResult(r client.InheritResult) string {
 	switch {
 	case r.Err == nil:
 		return fmt.Sprintf("your new key has taken over the encrypted room %s", r.Room)
 	case r.Epochs > 0:
-		return fmt.Sprintf("your new key can read the earlier messages of the encrypted room %s. The next owner who is online opens it for new ones, or runs: %s", r.Room, admitCommand(r.Room, "YOU"))
+		return fmt.Sprintf("your new key can read the earlier messages of the encrypted room %s. The next owner who is online opens it for new ones, or runs: %s", r.Room, rekeyAdmitCommand(r.Room, "YOU"))
 	}
 	return fmt.Sprintf("the encrypted room %s is closed to your new key: %v", r.Room, r.Err)
 }
 
-func admitCommand(id bus.RoomID, user string) string {
+func rekeyAdmitCommand(id bus.RoomID, user string) string {
 	return bus.Command("unibusctl room rekey %s --admit %s", id, user)
 }
 
 // inheritRooms takes over the encrypted rooms of the keys that user rotate has kept. Its
 // failure does not stop the command: a later one tries again.
-func inheritRooms(ctx context.Context, a *app, m member) {
-	path := a.set.identity + formerSuffix
+func inheritRooms(ctx context.Context, a *app, m memberClient) {
+	path := a.settings.identity + previousSeedsSuffix
 	data, err := bus.ReadSecret(path)
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
@@ -104,18 +102,19 @@ func inheritRooms(ctx context.Context, a *app, m member) {
 			a.Warn(bus.E(bus.Invalid, "%s: %w", path, err))
 			return
 		}
-		if former.Key() == m.id.Key() { // the new identity is not in its place yet
+		if former.Key() == m.id.Key() { // the identity file still holds the old key
 			return
 		}
 		got, err := m.keys.Inherit(ctx, former)
 		for _, r := range got {
-			a.Say("%s", inherited(r))
+			a.Infof("%s", describeInheritResult(r))
 		}
 		if err == nil {
-			err = failedFor(got)
+			err = firstRetryableError(got)
 		}
 		if err != nil {
-			a.Warn(bus.E(bus.CodeOf(err), "the encrypted rooms of your old key are not all taken over; the next command tries again: %w", err))
+			a.Warn(bus.E(bus.CodeOf(err),
+				"the encrypted rooms of your old key are not all taken over; the next command tries again: %w", err))
 			return
 		}
 	}
@@ -127,11 +126,11 @@ func inheritRooms(ctx context.Context, a *app, m member) {
 // rotateKey replaces the key of a user, and says what happens to their encrypted rooms.
 func rotateKey(ctx context.Context, a *app, b backend, user string, to bus.UserKey) (bus.Change, error) {
 	u, err := b.User(ctx, user)
-	if err != nil { // the change itself says what is wrong
+	if err != nil { // RotateUser returns a more specific error
 		return b.RotateUser(ctx, user, to)
 	}
 	api, viaAPI := b.(*client.Client)
-	if own, err := readSigner(a.set.identity); viaAPI && err == nil && own.Key() == u.SignPub {
+	if own, err := readSigner(a.settings.identity); viaAPI && err == nil && own.Key() == u.SignPub {
 		return rotateOwnKey(ctx, a, api, own, to)
 	}
 	change, err := b.RotateUser(ctx, user, to)
@@ -142,8 +141,8 @@ func rotateKey(ctx context.Context, a *app, b backend, user string, to bus.UserK
 		}
 	}
 	if err == nil && len(rooms) > 0 {
-		a.Say("the encrypted rooms %s are closed to the new key until %s, who still has the old one, runs: unibusctl room inherit OLD-KEY-FILE", strings.Join(rooms, ", "), u.Handle)
-		a.Say("without the old key, an owner runs for each room: %s", admitCommand("ROOM", string(u.Handle)))
+		a.Infof("the encrypted rooms %s are closed to the new key until %s, who still has the old one, runs: unibusctl room inherit OLD-KEY-FILE", strings.Join(rooms, ", "), u.Handle)
+		a.Infof("without the old key, an owner runs for each room: %s", rekeyAdmitCommand("ROOM", string(u.Handle)))
 	}
 	return change, err
 }
@@ -155,7 +154,7 @@ func rotateOwnKey(ctx context.Context, a *app, api *client.Client, own *sig.Iden
 		return bus.Change{}, err
 	}
 	var rooms []string
-	for _, r := range mine { // archived ones can still be read
+	for _, r := range mine { // include archived rooms, which are still readable
 		if r.Encrypted && !r.Purged {
 			rooms = append(rooms, string(r.Room))
 		}
@@ -164,23 +163,25 @@ func rotateOwnKey(ctx context.Context, a *app, api *client.Client, own *sig.Iden
 		return api.RotateUser(ctx, own.Key().NKey(), to)
 	}
 	admissions := admitSuccessor(ctx, a, api, own, to)
-	forget, kept := keepFormerKey(a)
+	forget, kept := savePreviousSeed(a)
 	change, err := api.ReplaceKey(ctx, own.Key().NKey(), to, admissions)
 	switch {
 	case err != nil && bus.CodeOf(err) != bus.Unavailable: // the key is not replaced
 		forget()
 	case kept == nil:
-		a.Say("your encrypted rooms %s come with you: put the new key into %s, and the next command takes them over", strings.Join(rooms, ", "), a.set.identity)
+		a.Infof("your encrypted rooms %s come with you: put the new key into %s, and the next command takes them over",
+			strings.Join(rooms, ", "), a.settings.identity)
 	default:
 		a.Warn(kept)
-		a.Say("keep the old key until you have taken over your encrypted rooms %s with the new one: unibusctl room inherit OLD-KEY-FILE", strings.Join(rooms, ", "))
+		a.Infof("keep the old key until you have taken over your encrypted rooms %s with the new one: unibusctl room inherit OLD-KEY-FILE",
+			strings.Join(rooms, ", "))
 	}
 	return change, err
 }
 
 // admitSuccessor returns the admissions for the new key. Without them, an owner has to admit it.
 func admitSuccessor(ctx context.Context, a *app, api *client.Client, own seal.Identity, to bus.UserKey) map[bus.RoomID][]byte {
-	k, err := keysOf(a, api, own, trustFile(a))
+	k, err := newRoomKeys(a, api, own, trustFile(a))
 	if err != nil {
 		a.Warn(err)
 		return nil
@@ -192,12 +193,12 @@ func admitSuccessor(ctx context.Context, a *app, api *client.Client, own seal.Id
 	return admissions
 }
 
-// keepFormerKey copies the seed of the identity to the file from which inheritRooms reads it.
+// savePreviousSeed copies the seed of the identity to the file from which inheritRooms reads it.
 // forget undoes that.
-func keepFormerKey(a *app) (forget func(), err error) {
-	path := a.set.identity + formerSuffix
+func savePreviousSeed(a *app) (forget func(), err error) {
+	path := a.settings.identity + previousSeedsSuffix
 	nothing := func() {}
-	seed, err := bus.ReadSecret(a.set.identity)
+	seed, err := bus.ReadSecret(a.settings.identity)
 	if err != nil {
 		return nothing, err
 	}
@@ -207,7 +208,7 @@ func keepFormerKey(a *app) (forget func(), err error) {
 		return nothing, err
 	}
 	line := append(bytes.TrimSpace(seed), '\n')
-	if bytes.HasPrefix(earlier, line) { // an earlier attempt has kept it
+	if bytes.HasPrefix(earlier, line) { // already saved by an earlier attempt
 		return nothing, nil
 	}
 	if err := term.WriteFile(path, slices.Concat(line, earlier), 0o600, true); err != nil {

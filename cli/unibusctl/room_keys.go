@@ -17,46 +17,45 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// trustSuffix makes the name of the file with the pinned keys of an identity. It is
-// next to the seed, because it needs the same protection.
+// trustSuffix is appended to the identity path to name the file with its pinned keys. That file is next to the seed,
+// because it needs the same protection.
 const trustSuffix = ".trust"
 
 // trustFile returns the file of --trust, or else the one next to the identity. The
 // trust file of a profile counts only together with the identity of that profile.
 func trustFile(a *app) string {
-	if from := a.from("trust"); from != a.from("identity") && strings.HasPrefix(from, "profile ") {
-		return a.set.identity + trustSuffix
+	if from := a.settingSource("trust"); from != a.settingSource("identity") && strings.HasPrefix(from, "profile ") {
+		return a.settings.identity + trustSuffix
 	}
-	return cmp.Or(a.set.trust, a.set.identity+trustSuffix)
+	return cmp.Or(a.settings.trust, a.settings.identity+trustSuffix)
 }
 
-// keysOf returns the encryption keys of an identity. It prints their alerts to stderr.
-func keysOf(a *app, api *client.Client, id seal.Identity, trust string) (*client.Keys, error) {
+// newRoomKeys returns the encryption keys of an identity. It prints their alerts to stderr.
+func newRoomKeys(a *app, api *client.Client, id seal.Identity, trust string) (*client.Keys, error) {
 	return client.NewKeys(client.KeysConfig{
 		API: api, Identity: id, Trust: client.FileTrust(trust), Now: a.Now,
 		OnAlert: func(al client.Alert) { a.Warn(al.Err) },
 	})
 }
 
-// member is the user of --identity, with what only they have.
-type member struct {
+// memberClient holds the API client, identity and room keys of the --identity user.
+type memberClient struct {
 	api  *client.Client
 	id   *sig.Identity
-	keys *client.Keys // of encrypted rooms
+	keys *client.Keys // keys for encrypted rooms
 }
 
-func newMember(a *app, api *client.Client) (m member, err error) {
+func newMemberClient(a *app, api *client.Client) (m memberClient, err error) {
 	m.api = api
-	if m.id, err = readSigner(a.set.identity); err == nil {
-		m.keys, err = keysOf(a, api, m.id, trustFile(a))
+	if m.id, err = readSigner(a.settings.identity); err == nil {
+		m.keys, err = newRoomKeys(a, api, m.id, trustFile(a))
 	}
 	return m, err
 }
 
-// asMember runs do for a command that needs a cluster as a member. why says so to an operator
-// with --direct, who is none.
-func asMember(a *app, why string, do func(m member) error) error {
-	if a.set.direct {
+// withMemberClient runs do as the --identity user. With --direct it returns a usage error, which why explains.
+func withMemberClient(a *app, why string, do func(m memberClient) error) error {
+	if a.settings.direct {
 		return &term.UsageError{Problem: why + ": leave --direct out", Next: a.Command}
 	}
 	api, err := a.openAPI()
@@ -64,7 +63,7 @@ func asMember(a *app, why string, do func(m member) error) error {
 		return err
 	}
 	defer api.Close()
-	m, err := newMember(a, api)
+	m, err := newMemberClient(a, api)
 	if err != nil {
 		return err
 	}
@@ -74,8 +73,8 @@ func asMember(a *app, why string, do func(m member) error) error {
 // withKeys runs a command that needs the encryption keys of --identity. It first
 // publishes their public half, so that others can admit the user.
 func withKeys(ctx context.Context, a *app, do func(ctx context.Context, k *client.Keys, api *client.Client) error) error {
-	return asMember(a, "keys belong to members, and go over the API", func(m member) error {
-		ctx, cancel := a.Within(ctx, term.ChangeWithin)
+	return withMemberClient(a, "keys belong to members, and go over the API", func(m memberClient) error {
+		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		if _, err := m.keys.PublishEncryptionKey(ctx); err != nil {
 			return err
@@ -99,11 +98,19 @@ func roomRekeyCommand(a *app) *cli.Command {
 			"it only if --admit names them, because the servers alone must not decide who gets a key.\n\n" +
 			"   unibusctl room rekey vault\n   unibusctl room rekey vault --admit bob --admit carol:reader",
 		Flags: []cli.Flag{
-			&cli.StringSliceFlag{Name: "admit", Usage: "`USER[:ROLE]` who gets it too, or rises to that role; without a role the one they have", Action: intoList(&o.admit, asTyped)},
+			&cli.StringSliceFlag{
+				Name:   "admit",
+				Usage:  "`USER[:ROLE]` who gets it too, or rises to that role; without a role the one they have",
+				Action: parseIntoList(&o.admit, parseString),
+			},
 			&cli.BoolFlag{Name: "force", Usage: "also if the room needs no other key", Destination: &o.Force},
-			&cli.StringFlag{Name: "appointment", Usage: "`uba_...` by which a trusted admin made you owner (room appoint)", Action: orNone(into(&o.Appointment, client.ParseAppointment))},
+			&cli.StringFlag{
+				Name:   "appointment",
+				Usage:  "`uba_...` by which a trusted admin made you owner (room appoint)",
+				Action: skipIfEmpty(parseInto(&o.Appointment, client.ParseAppointment)),
+			},
 		},
-		Before: parseArgs(into(&o.room, bus.ParseRoomID)),
+		Before: parseArgs(parseInto(&o.room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			return withKeys(c.Context, a, func(ctx context.Context, k *client.Keys, api *client.Client) error {
 				for _, s := range o.admit {
@@ -151,18 +158,18 @@ func printRekeyed(a *app, done client.RekeyResult) error {
 		return a.Print(done, nil)
 	}
 	if done.Already {
-		a.Line("already_so: room %s needs no other key; epoch %d, %d members", done.Room, done.Epoch, done.Members)
+		a.Printf("already_so: room %s needs no other key; epoch %d, %d members", done.Room, done.Epoch, done.Members)
 		return nil
 	}
-	a.Line("room %s has epoch %d, of %d members", done.Room, done.Epoch, done.Members)
+	a.Printf("room %s has epoch %d, of %d members", done.Room, done.Epoch, done.Members)
 	for _, d := range done.Changes {
 		switch {
 		case d.Was == "":
-			a.Say("  in:  %s as %s", d.User, d.Now)
+			a.Infof("  in:  %s as %s", d.User, d.Now)
 		case d.Now == "":
-			a.Say("  out: %s", d.User)
+			a.Infof("  out: %s", d.User)
 		default:
-			a.Say("  now: %s is %s, was %s", d.User, d.Now, d.Was)
+			a.Infof("  now: %s is %s, was %s", d.User, d.Now, d.Was)
 		}
 	}
 	return nil
@@ -175,7 +182,7 @@ func roomCheckCommand(a *app) *cli.Command {
 		Description: "Your encrypted rooms, or ROOM. Exit code for a monitoring system: 0 all is well, 1 somebody\n" +
 			"waits to be admitted, or an admin has appointed an owner (room verify), 2 a room needs another\n" +
 			"key, 3 it cannot be said.\n\n   unibusctl room check",
-		Before: parseArgs(into(&only, bus.ParseRoomID)),
+		Before: parseArgs(parseInto(&only, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error { return runRoomCheck(c.Context, a, only) },
 	}
 }
@@ -206,34 +213,35 @@ func runRoomCheck(ctx context.Context, a *app, only bus.RoomID) error {
 		return nil
 	})
 	if bus.CodeOf(err) == bus.Unavailable {
-		return &term.Verdict{Code: 3, Line: "UNKNOWN: " + term.OneLine(err.Error())}
+		return &term.CheckResult{Code: 3, Line: "UNKNOWN: " + term.OneLine(err.Error())}
 	}
 	if err != nil {
 		return err
 	}
 	code := 0
-	var said []string
-	say := func(c int, format string, args ...any) {
+	var findings []string
+	addFinding := func(c int, format string, args ...any) {
 		code = max(code, c)
-		said = append(said, fmt.Sprintf(format, args...))
+		findings = append(findings, fmt.Sprintf(format, args...))
 	}
 	for _, s := range list {
 		switch {
 		case s.RekeyRequired:
-			say(2, "%s needs another key (%s)", s.Room, reasons(s))
+			addFinding(2, "%s needs another key (%s)", s.Room, formatRekeyReasons(s))
 		case len(s.Waiting) > 0:
-			say(1, "in %s %d wait to be admitted", s.Room, len(s.Waiting))
+			addFinding(1, "in %s %d wait to be admitted", s.Room, len(s.Waiting))
 		case len(s.Appointed) > 0:
-			say(1, "%s has an owner whom an admin has appointed", s.Room)
+			addFinding(1, "%s has an owner whom an admin has appointed", s.Room)
 		}
 	}
-	if len(said) == 0 {
-		say(0, "%d encrypted rooms", len(list))
+	if len(findings) == 0 {
+		addFinding(0, "%d encrypted rooms", len(list))
 	}
-	return a.Judge(map[string]any{"rooms": list}, code, []string{"OK", "WARNING", "CRITICAL"}[code]+": "+term.OneLine(strings.Join(said, "; ")))
+	return a.ReportCheck(map[string]any{"rooms": list}, code,
+		[]string{"OK", "WARNING", "CRITICAL"}[code]+": "+term.OneLine(strings.Join(findings, "; ")))
 }
 
-func reasons(s client.RoomKeyStatus) string {
+func formatRekeyReasons(s client.RoomKeyStatus) string {
 	var out []string
 	for _, w := range s.Why {
 		if w.User == nil {
@@ -252,8 +260,11 @@ func roomVerifyCommand(a *app) *cli.Command {
 		Name: "verify", ArgsUsage: "ROOM", Usage: "show the fingerprint of a room's member list",
 		Description: "Compare the fingerprint with another member, by voice or in person. The same fingerprint means the same member\n" +
 			"list with the same history. --yes records that you have compared.\n\n   unibusctl room verify vault",
-		Flags:  []cli.Flag{&cli.BoolFlag{Name: "accept", Usage: "after the restore of a backup: accept that the servers show an old state", Destination: &accept}},
-		Before: parseArgs(into(&id, bus.ParseRoomID)),
+		Flags: []cli.Flag{&cli.BoolFlag{
+			Name:  "accept",
+			Usage: "after the restore of a backup: accept that the servers show an old state", Destination: &accept,
+		}},
+		Before: parseArgs(parseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			return withKeys(c.Context, a, func(ctx context.Context, k *client.Keys, _ *client.Client) error {
 				return verifyRoom(ctx, a, k, id, accept)
@@ -279,30 +290,33 @@ func verifyRoom(ctx context.Context, a *app, k *client.Keys, id bus.RoomID, acce
 		t.AppendRows([]table.Row{
 			{"room", s.Room},
 			{"epoch", s.Epoch},
-			{reworded(a, "number", "fingerprint"), s.Number},
+			{wordForOutput(a, "number", "fingerprint"), s.Number},
 			{"members", s.Members},
 			{"signed by", s.Signer.NKey()},
 			{"we have its key", s.HasKey},
-			{"compared", compared(s.Verified)},
+			{"compared", formatVerifiedAt(s.Verified)},
 		})
 		for _, o := range s.Appointed {
-			t.AppendRow(table.Row{"appointed by an admin", fmt.Sprintf("%s, at %s by %s", o.Owner.NKey(), term.Stamp(&o.At), o.Admin.NKey())})
+			t.AppendRow(table.Row{
+				"appointed by an admin",
+				fmt.Sprintf("%s, at %s by %s", o.Owner.NKey(), term.FormatTime(&o.At), o.Admin.NKey()),
+			})
 		}
 	}); err != nil {
 		return err
 	}
 	if !a.Yes {
-		a.Say("the same fingerprint at another member means the same room; --yes records that you have compared")
+		a.Infof("the same fingerprint at another member means the same room; --yes records that you have compared")
 		return nil
 	}
 	return k.ConfirmRoom(s)
 }
 
-func compared(at *time.Time) string {
+func formatVerifiedAt(at *time.Time) string {
 	if at == nil {
 		return "never"
 	}
-	return term.Stamp(at)
+	return term.FormatTime(at)
 }
 
 func roomGrantCommand(a *app) *cli.Command {
@@ -313,15 +327,19 @@ func roomGrantCommand(a *app) *cli.Command {
 		Name: "grant", ArgsUsage: "ROOM USER", Usage: "let a member read messages from before they joined",
 		Description: "Owners. Gives the member the keys of all epochs they were not in, as far as you have them.\n\n" +
 			"   unibusctl room grant vault dave --from-epoch 3",
-		Flags:  []cli.Flag{&cli.Uint64Flag{Name: "from-epoch", Value: 1, Usage: "the first `EPOCH` that they may read", Destination: &first}},
-		Before: parseArgs(into(&id, bus.ParseRoomID), text(&name)),
+		Flags: []cli.Flag{&cli.Uint64Flag{
+			Name: "from-epoch", Value: 1, Usage: "the first `EPOCH` that they may read",
+			Destination: &first,
+		}},
+		Before: parseArgs(parseInto(&id, bus.ParseRoomID), stringArg(&name)),
 		Action: func(c *cli.Context) error {
-			return withKeysAbout(c.Context, a, name, func(ctx context.Context, k *client.Keys, user bus.UserKey) error {
+			return withKeysForUser(c.Context, a, name, func(ctx context.Context, k *client.Keys, user bus.UserKey) error {
 				n, err := k.Grant(ctx, id, user, first)
 				if err != nil {
 					return err
 				}
-				return a.Result(map[string]any{"room": id, "sign_pub": user, "epochs": n}, "%s has the keys of %d more epochs of room %s", name, n, id)
+				return a.PrintResult(map[string]any{"room": id, "sign_pub": user, "epochs": n},
+					"%s has the keys of %d more epochs of room %s", name, n, id)
 			})
 		},
 	}
@@ -336,24 +354,24 @@ func roomAppointCommand(a *app) *cli.Command {
 			"Only members who trust you as an admin (join --admin, user verify --admin) accept it. All members\n" +
 			"are told of it.\n\n" +
 			"   unibusctl room add vault bob --role owner\n   unibusctl room appoint vault bob",
-		Before: parseArgs(into(&id, bus.ParseRoomID), text(&name)),
+		Before: parseArgs(parseInto(&id, bus.ParseRoomID), stringArg(&name)),
 		Action: func(c *cli.Context) error {
-			return withKeysAbout(c.Context, a, name, func(ctx context.Context, k *client.Keys, user bus.UserKey) error {
+			return withKeysForUser(c.Context, a, name, func(ctx context.Context, k *client.Keys, user bus.UserKey) error {
 				text, err := k.Appoint(ctx, id, user)
 				if err != nil {
 					return err
 				}
 				if !a.JSON {
-					a.Say("the new owner runs: %s", bus.Command("unibusctl room rekey %s --appointment %s", id, text))
+					a.Infof("the new owner runs: %s", bus.Command("unibusctl room rekey %s --appointment %s", id, text))
 				}
-				return a.Result(map[string]any{"room": id, "sign_pub": user, "appointment": text}, "%s", text)
+				return a.PrintResult(map[string]any{"room": id, "sign_pub": user, "appointment": text}, "%s", text)
 			})
 		},
 	}
 }
 
-// withKeysAbout is withKeys for commands about a user, who is named by handle or key.
-func withKeysAbout(ctx context.Context, a *app, name string, do func(ctx context.Context, k *client.Keys, user bus.UserKey) error) error {
+// withKeysForUser is withKeys for commands about a user, who is named by handle or key.
+func withKeysForUser(ctx context.Context, a *app, name string, do func(ctx context.Context, k *client.Keys, user bus.UserKey) error) error {
 	return withKeys(ctx, a, func(ctx context.Context, k *client.Keys, _ *client.Client) error {
 		user, err := k.Resolve(ctx, name)
 		if err != nil {
@@ -380,9 +398,11 @@ func userVerifyCommand(a *app) *cli.Command {
 			&cli.BoolFlag{Name: "accept", Usage: "the name means this key from now on", Destination: &o.accept},
 			&cli.BoolFlag{Name: "admin", Usage: "trust them to appoint owners of rooms, too", Destination: &o.admin},
 		},
-		Before: parseArgs(into(&o.user, userName)),
+		Before: parseArgs(parseInto(&o.user, parseUserName)),
 		Action: func(c *cli.Context) error {
-			return withKeys(c.Context, a, func(ctx context.Context, k *client.Keys, _ *client.Client) error { return verifyUser(ctx, a, k, o) })
+			return withKeys(c.Context, a, func(ctx context.Context, k *client.Keys, _ *client.Client) error {
+				return verifyUser(ctx, a, k, o)
+			})
 		},
 	}
 }
@@ -393,7 +413,13 @@ func verifyUser(ctx context.Context, a *app, k *client.Keys, o userVerifyOptions
 		return err
 	}
 	if err := a.Print(n, func(t table.Writer) {
-		t.AppendRows([]table.Row{{"user", o.user}, {"key", n.NKey}, {reworded(a, "number", "fingerprint"), n.Number}, {"compared", compared(n.Verified)}, {"trusted admin", n.Admin}})
+		t.AppendRows([]table.Row{
+			{"user", o.user},
+			{"key", n.NKey},
+			{wordForOutput(a, "number", "fingerprint"), n.Number},
+			{"compared", formatVerifiedAt(n.Verified)},
+			{"trusted admin", n.Admin},
+		})
 		if n.Was != nil {
 			t.AppendRow(table.Row{"was", n.Was.NKey()})
 		}
@@ -405,7 +431,7 @@ func verifyUser(ctx context.Context, a *app, k *client.Keys, o userVerifyOptions
 		return bus.E(bus.Forbidden, "%s had another key before: it is a new one, or somebody impersonates them", o.user).
 			WithHint("compare the fingerprint, then: unibusctl user verify %s --accept --yes", o.user)
 	case !a.Yes && !o.accept && !o.admin:
-		a.Say("the same fingerprint at their end means that each has the other's true key; --yes records that you have compared")
+		a.Infof("the same fingerprint at their end means that each has the other's true key; --yes records that you have compared")
 		return nil
 	}
 	if err := a.Confirm(fmt.Sprintf("is the fingerprint at %s's end %s?", o.user, n.Number)); err != nil {
@@ -414,20 +440,18 @@ func verifyUser(ctx context.Context, a *app, k *client.Keys, o userVerifyOptions
 	return k.Confirm(o.user, n.User, o.admin)
 }
 
-// makeDueKey makes the key that an encrypted room needs after a change: the first one, or
-// another after a member has left. If only another user can do that, it prints this, and
-// the change still succeeds.
-func makeDueKey(ctx context.Context, a *app, b backend, id bus.RoomID) {
-	k, err := encryptedKeys(ctx, a, b, id)
+// rekeyIfNeeded creates the first key of an encrypted room, or rotates it after a member has left. If the caller cannot
+// do that, it prints a warning, and the change still succeeds.
+func rekeyIfNeeded(ctx context.Context, a *app, b backend, id bus.RoomID) {
+	k, err := keysIfEncrypted(ctx, a, b, id)
 	if err == nil && k != nil {
 		err = k.RekeyIfNeeded(ctx, id)
 	}
-	sayNoNewKey(a, id, err)
+	warnRekeyFailed(a, id, err)
 }
 
-// encryptedKeys returns the keys of --identity if the room is encrypted and the caller
-// is in it. It returns nil if the command has nothing to do about keys.
-func encryptedKeys(ctx context.Context, a *app, b backend, id bus.RoomID) (*client.Keys, error) {
+// keysIfEncrypted returns the caller's keys if the room is encrypted and the caller is a member, and nil otherwise.
+func keysIfEncrypted(ctx context.Context, a *app, b backend, id bus.RoomID) (*client.Keys, error) {
 	api, ok := b.(*client.Client)
 	if !ok {
 		return nil, nil // --direct has no identity; an owner who is online makes the key
@@ -439,22 +463,22 @@ func encryptedKeys(ctx context.Context, a *app, b backend, id bus.RoomID) (*clie
 	if err != nil || !r.Encrypted {
 		return nil, err
 	}
-	m, err := newMember(a, api)
+	m, err := newMemberClient(a, api)
 	if err != nil {
 		return nil, err
 	}
 	if _, err = m.keys.PublishEncryptionKey(ctx); err != nil {
-		sayNoNewKey(a, id, err)
+		warnRekeyFailed(a, id, err)
 		return nil, nil //nolint:nilerr // the change itself is still made
 	}
 	inheritRooms(ctx, a, m)
 	return m.keys, nil
 }
 
-// sayNoNewKey prints the error of making a key for a room, if there is one.
-func sayNoNewKey(a *app, id bus.RoomID, err error) {
+// warnRekeyFailed prints a warning and the next command if err, the result of a rekey, is not nil.
+func warnRekeyFailed(a *app, id bus.RoomID, err error) {
 	if err != nil {
-		a.Say("the room's key was not changed: %s", term.OneLine(err.Error()))
-		a.Say("an owner runs: %s", bus.Command("unibusctl room rekey %s", id))
+		a.Infof("the room's key was not changed: %s", term.OneLine(err.Error()))
+		a.Infof("an owner runs: %s", bus.Command("unibusctl room rekey %s", id))
 	}
 }

@@ -15,11 +15,11 @@ import (
 )
 
 type roomAddOptions struct {
-	room    bus.RoomID
-	users   []string
-	role    bus.RoomRole
-	asked   bool      // for this role; a member keeps theirs otherwise
-	expires *deadline // of a shift
+	room      bus.RoomID
+	users     []string
+	role      bus.RoomRole
+	roleIsSet bool      // whether --role was given; otherwise a member keeps their role
+	expires   *deadline // set for a temporary membership
 }
 
 func roomAddCommand(a *app) *cli.Command {
@@ -33,18 +33,26 @@ func roomAddCommand(a *app) *cli.Command {
 			"never lowers a permanent role. Without it the role is permanent.\n\n" +
 			"   unibusctl room add ops alice --role writer\n   unibusctl room add oncall bob --role writer --expires 8h",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "role", Value: string(bus.Writer), Usage: "`reader|writer|owner`; a member keeps the role they have unless it is given", Action: into(&o.role, bus.ParseRoomRole)},
-			&cli.StringFlag{Name: "expires", Usage: "make the membership temporary: until this `TIME`, or for a duration (8h, 3d)", Action: intoNew(&o.expires, a.parseDeadline)},
+			&cli.StringFlag{
+				Name: "role", Value: string(bus.Writer),
+				Usage:  "`reader|writer|owner`; a member keeps the role they have unless it is given",
+				Action: parseInto(&o.role, bus.ParseRoomRole),
+			},
+			&cli.StringFlag{
+				Name:   "expires",
+				Usage:  "make the membership temporary: until this `TIME`, or for a duration (8h, 3d)",
+				Action: parseIntoNew(&o.expires, a.parseDeadline),
+			},
 		},
-		Before: parseArgs(into(&o.room, bus.ParseRoomID), add(&o.users, userName)),
+		Before: parseArgs(parseInto(&o.room, bus.ParseRoomID), appendArg(&o.users, parseUserName)),
 		Action: func(c *cli.Context) error {
-			o.asked = c.IsSet("role")
+			o.roleIsSet = c.IsSet("role")
 			return changeMembers(c.Context, a, o.room, o.users, func(ctx context.Context, b backend, user string) (bus.Change, error) {
-				grant, err := grantFor(ctx, a, b, user, o)
+				grant, err := buildMemberGrant(ctx, a, b, user, o)
 				if err != nil {
 					return bus.Change{}, err
 				}
-				change, err := admitMember(ctx, a, b, o.room, user, grant)
+				change, err := addMember(ctx, a, b, o.room, user, grant)
 				if err == nil && o.expires != nil && change.Already {
 					warnIfPermanent(ctx, a, b, o.room, user)
 				}
@@ -57,36 +65,35 @@ func roomAddCommand(a *app) *cli.Command {
 // warnIfPermanent warns that --expires has had no effect, because it never lowers a permanent role.
 func warnIfPermanent(ctx context.Context, a *app, b backend, id bus.RoomID, user string) {
 	members, _ := b.Members(ctx, id, false) // the change has succeeded
-	if has := grantOf(members, user); has.Role != "" && has.ExpiresAt == nil {
+	if has := currentGrant(members, user); has.Role != "" && has.ExpiresAt == nil {
 		a.WarnAlways("--expires has no effect: %s is a permanent %s, and stays one. For a temporary membership, first run: %s",
 			user, has.Role, bus.Command("unibusctl room remove %s %s", id, user))
 	}
 }
 
-// grantFor returns the request that gives a user a role in a room. Without a role on
+// buildMemberGrant returns the request that gives a user a role in a room. Without a role on
 // the command line, members and invited users keep theirs.
-func grantFor(ctx context.Context, a *app, b backend, user string, o roomAddOptions) (grant bus.MemberGrant, err error) {
+func buildMemberGrant(ctx context.Context, a *app, b backend, user string, o roomAddOptions) (grant bus.MemberGrant, err error) {
 	if grant.Role = o.role; o.expires != nil {
-		grant.ExpiresAt, err = o.expires.end(ctx, a, b)
+		grant.ExpiresAt, err = o.expires.resolveTime(ctx, a, b)
 		return grant, err
 	}
 	members, err := b.Members(ctx, o.room, true)
 	if err != nil {
 		return grant, nil //nolint:nilerr // the change itself returns a better error
 	}
-	if has := grantOf(members, user); has.Role != "" && !o.asked {
+	if has := currentGrant(members, user); has.Role != "" && !o.roleIsSet {
 		return has, nil
 	}
 	if o.role != bus.Owner {
-		return grant, keepOwner(a, members, o.room, user)
+		return grant, confirmIfLastOwner(a, members, o.room, user)
 	}
 	return grant, nil
 }
 
-// admitMember makes the change of room add. In an encrypted room it gives the user the key,
-// or says who has to.
-func admitMember(ctx context.Context, a *app, b backend, id bus.RoomID, user string, grant bus.MemberGrant) (bus.Change, error) {
-	k, err := encryptedKeys(ctx, a, b, id)
+// addMember adds a user to a room. In an encrypted room it also shares the room key, or prints who must do so.
+func addMember(ctx context.Context, a *app, b backend, id bus.RoomID, user string, grant bus.MemberGrant) (bus.Change, error) {
+	k, err := keysIfEncrypted(ctx, a, b, id)
 	if err != nil {
 		return bus.Change{}, err
 	}
@@ -97,14 +104,14 @@ func admitMember(ctx context.Context, a *app, b backend, id bus.RoomID, user str
 	switch {
 	case err != nil:
 	case !done.Change.Invited:
-		sayNoNewKey(a, id, done.Keyless)
+		warnRekeyFailed(a, id, done.Keyless)
 	case done.Keyless == nil:
-		a.Say("they get the room's key when they have accepted, from the first owner who is online")
+		a.Infof("they get the room's key when they have accepted, from the first owner who is online")
 	default:
-		if bus.CodeOf(done.Keyless) != bus.Forbidden { // an alert has said that the key is another one, and the next line that they are no owner
+		if bus.CodeOf(done.Keyless) != bus.Forbidden { // Forbidden is already explained, by a key alert or by the next line
 			a.Warn(done.Keyless)
 		}
-		a.Say("when they have accepted, an owner runs: %s", admitCommand(id, user))
+		a.Infof("when they have accepted, an owner runs: %s", rekeyAdmitCommand(id, user))
 	}
 	return done.Change, err
 }
@@ -115,12 +122,12 @@ func roomRemoveCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "remove", ArgsUsage: "ROOM USER...", Usage: "remove a user from a room",
 		Description: "   unibusctl room remove ops alice",
-		Before:      parseArgs(into(&id, bus.ParseRoomID), add(&users, userName)),
+		Before:      parseArgs(parseInto(&id, bus.ParseRoomID), appendArg(&users, parseUserName)),
 		Action: func(c *cli.Context) error {
 			return changeMembers(c.Context, a, id, users, func(ctx context.Context, b backend, user string) (bus.Change, error) {
 				change, err := removeMember(ctx, a, b, id, user)
 				if err == nil {
-					makeDueKey(ctx, a, b, id)
+					rekeyIfNeeded(ctx, a, b, id)
 				}
 				return change, err
 			})
@@ -128,31 +135,34 @@ func roomRemoveCommand(a *app) *cli.Command {
 	}
 }
 
-// removeMember takes a user out of a room. It asks before that leaves the room without an
-// owner.
+// removeMember removes a user from a room. It asks for confirmation if the user is the last owner.
 func removeMember(ctx context.Context, a *app, b backend, id bus.RoomID, user string) (bus.Change, error) {
 	if members, err := b.Members(ctx, id, false); err == nil { // else the change itself returns a better error
-		if err := keepOwner(a, members, id, user); err != nil {
+		if err := confirmIfLastOwner(a, members, id, user); err != nil {
 			return bus.Change{}, err
 		}
 	}
 	return b.RemoveMember(ctx, id, user)
 }
 
-// changeMembers makes one change for each user on the command line. It makes none if one of
-// the words is no user. If a change is made but not proven, the others follow all the same.
-func changeMembers(asked context.Context, a *app, id bus.RoomID, users []string, do func(ctx context.Context, b backend, user string) (bus.Change, error)) error {
+// changeMembers applies do to each user. It changes nothing if any user is unknown, and continues after a change that
+// is committed but unconfirmed.
+func changeMembers(
+	parent context.Context, a *app, id bus.RoomID, users []string,
+	do func(ctx context.Context, b backend, user string) (bus.Change, error),
+) error {
 	if len(users) > 1 {
-		if err := a.readBackend(asked, func(ctx context.Context, b backend) error { return refuseUnknown(ctx, a, b, id, users) }); err != nil {
+		if err := a.readBackend(parent,
+			func(ctx context.Context, b backend) error { return checkUsersExist(ctx, a, b, id, users) }); err != nil {
 			return err
 		}
 	}
 	var failed error
 	for _, user := range users {
-		err := a.makeChange(asked, func(ctx context.Context, b backend) (bus.Change, error) {
+		err := a.makeChange(parent, func(ctx context.Context, b backend) (bus.Change, error) {
 			change, err := do(ctx, b, user)
 			if bus.CodeOf(err) == bus.NotFound && len(users) == 1 {
-				err = hintSwapped(ctx, a, b, id, user, err)
+				err = addSwappedArgsHint(ctx, a, b, id, user, err)
 			}
 			return change, err
 		})
@@ -162,56 +172,56 @@ func changeMembers(asked context.Context, a *app, id bus.RoomID, users []string,
 		if failed != nil {
 			a.Warn(failed) // only the last error can be returned
 		}
-		if failed = err; !errors.As(err, new(*unproven)) || asked.Err() != nil {
+		if failed = err; !errors.As(err, new(*unconfirmedError)) || parent.Err() != nil {
 			break
 		}
 	}
 	return failed
 }
 
-// grantOf returns the role that a member has or is invited to, with the end of a
-// shift. It is empty for everybody else.
-func grantOf(members []bus.MemberInfo, user string) bus.MemberGrant {
+// currentGrant returns the role and expiry of a current or invited member, and the zero grant for anyone else.
+func currentGrant(members []bus.MemberInfo, user string) bus.MemberGrant {
 	for _, m := range members {
-		if (m.Status == bus.Present || m.Status == bus.Invited) && isCalled(m, user) {
+		if (m.Status == bus.Present || m.Status == bus.Invited) && memberMatches(m, user) {
 			return bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt}
 		}
 	}
 	return bus.MemberGrant{}
 }
 
-func isCalled(m bus.MemberInfo, user string) bool {
+func memberMatches(m bus.MemberInfo, user string) bool {
 	return string(m.Handle) == user || m.SignPub.NKey() == user || m.SignPub.Hex() == user
 }
 
-// memberStatus is statusOf for a member.
+// memberStatus is effectiveStatus for a member.
 func memberStatus(m bus.MemberInfo) string {
 	if m.UserStatus == bus.Active && m.Expired {
-		return expired
+		return statusExpired
 	}
 	return string(m.UserStatus)
 }
 
-// keepOwner asks for confirmation before a room loses its last owner. After that only
+// confirmIfLastOwner asks for confirmation before a room loses its last owner. After that only
 // an admin can admit members, and in an encrypted room nobody can make a key.
-func keepOwner(a *app, members []bus.MemberInfo, id bus.RoomID, user string) error {
+func confirmIfLastOwner(a *app, members []bus.MemberInfo, id bus.RoomID, user string) error {
 	members = slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return !m.Owns() })
-	if len(members) != 1 || !isCalled(members[0], user) {
+	if len(members) != 1 || !memberMatches(members[0], user) {
 		return nil
 	}
 	return a.Confirm(fmt.Sprintf("leave room %s without an owner? %s is the last one who stays", id, user))
 }
 
-// refuseUnknown refuses names of nobody whom room add or room remove could mean, before the first
-// of several changes.
-func refuseUnknown(ctx context.Context, a *app, b backend, id bus.RoomID, users []string) error {
+// checkUsersExist checks that every name is a valid target of room add or room remove, before the first of several
+// changes.
+func checkUsersExist(ctx context.Context, a *app, b backend, id bus.RoomID, users []string) error {
 	members, err := b.Members(ctx, id, true)
 	if err != nil {
 		return err
 	}
 	adds := strings.HasSuffix(a.Command, " add")
 	for _, user := range users {
-		if slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return isCalled(m, user) && (!adds || m.UserStatus == bus.Active) }) {
+		if slices.ContainsFunc(members,
+			func(m bus.MemberInfo) bool { return memberMatches(m, user) && (!adds || m.UserStatus == bus.Active) }) {
 			continue
 		}
 		u, err := b.User(ctx, user)
@@ -220,14 +230,16 @@ func refuseUnknown(ctx context.Context, a *app, b backend, id bus.RoomID, users 
 		case bus.CodeOf(err) == bus.NotFound && adds && notRole == nil:
 			return &term.UsageError{
 				Problem: fmt.Sprintf("there is no user %s, and nothing was changed: did you mean --role %s?", user, user),
-				Next:    bus.Command("%s %s %s --role %s", bus.Typed(a.Command), id, slices.DeleteFunc(slices.Clone(users), func(s string) bool { return s == user }), user),
+				Next: bus.Command("%s %s %s --role %s", bus.Typed(a.Command), id,
+					slices.DeleteFunc(slices.Clone(users), func(s string) bool { return s == user }), user),
 			}
 		case bus.CodeOf(err) == bus.NotFound:
 			return bus.E(bus.NotFound, "there is no user %s, and nothing was changed", user).WithHint("unibusctl room members %s", id)
 		case err != nil:
 			return err
 		case !adds:
-			return bus.E(bus.NotFound, "%s is no member of room %s, and nothing was changed", user, id).WithHint("unibusctl room members %s", id)
+			return bus.E(bus.NotFound, "%s is no member of room %s, and nothing was changed", user, id).
+				WithHint("unibusctl room members %s", id)
 		case u.Status != bus.Active:
 			return bus.E(bus.Conflict, "%s is %s, and nothing was changed", user, u.Status).WithHint("unibusctl user show %s", user)
 		}
@@ -235,9 +247,9 @@ func refuseUnknown(ctx context.Context, a *app, b backend, id bus.RoomID, users 
 	return nil
 }
 
-// hintSwapped adds a hint to the error about a missing room if ROOM and USER are in the
+// addSwappedArgsHint adds a hint to the error about a missing room if ROOM and USER are in the
 // wrong order.
-func hintSwapped(ctx context.Context, a *app, b backend, id bus.RoomID, user string, err error) error {
+func addSwappedArgsHint(ctx context.Context, a *app, b backend, id bus.RoomID, user string, err error) error {
 	room, not := bus.ParseRoomID(user)
 	e := new(bus.Error)
 	if not != nil || !errors.As(err, &e) {
@@ -249,10 +261,10 @@ func hintSwapped(ctx context.Context, a *app, b backend, id bus.RoomID, user str
 	return e.WithHint("%s %s %s: the room comes first", bus.Typed(a.Command), room, id)
 }
 
-// needAPI returns a usage error with --direct, for commands that act for the caller
+// requireAPI returns a usage error with --direct, for commands that act for the caller
 // alone and so need the API.
-func needAPI(a *app) error {
-	if a.set.direct {
+func requireAPI(a *app) error {
+	if a.settings.direct {
 		return &term.UsageError{Problem: "this command acts for you, over the API: leave --direct out", Next: a.Command}
 	}
 	return nil
@@ -265,8 +277,11 @@ func roomAcceptCommand(a *app) *cli.Command {
 		Name: "accept", ArgsUsage: "[ROOM]", Usage: "accept an invitation to a room",
 		Description: "whoami and room list show your invitations. --auto-from names users and rooms whose invitations are\n" +
 			"accepted automatically. It replaces the earlier list; '' clears it.\n\n   unibusctl room accept ops\n   unibusctl room accept --auto-from alice,ops",
-		Flags:  []cli.Flag{&cli.StringFlag{Name: "auto-from", Usage: "`NAMES` of users and rooms, with commas; user:NAME or room:NAME where both are there", Destination: &from}},
-		Before: parseArgs(into(&id, bus.ParseRoomID)),
+		Flags: []cli.Flag{&cli.StringFlag{
+			Name:  "auto-from",
+			Usage: "`NAMES` of users and rooms, with commas; user:NAME or room:NAME where both are there", Destination: &from,
+		}},
+		Before: parseArgs(parseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			consents := c.IsSet("auto-from")
 			switch {
@@ -275,12 +290,12 @@ func roomAcceptCommand(a *app) *cli.Command {
 			case !consents && id == "":
 				return term.Usagef("ROOM is missing")
 			}
-			if err := needAPI(a); err != nil {
+			if err := requireAPI(a); err != nil {
 				return err
 			}
 			return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) {
 				if consents {
-					return setConsent(ctx, a, b.(*client.Client), from)
+					return setAutoAccept(ctx, a, b.(*client.Client), from)
 				}
 				return acceptRoom(ctx, a, b.(*client.Client), id)
 			})
@@ -296,21 +311,21 @@ func acceptRoom(ctx context.Context, a *app, b *client.Client, id bus.RoomID) (b
 	if !slices.ContainsFunc(me.Invitations, func(i bus.RoomInvitation) bool { return i.Room == id && i.Encrypted }) {
 		return b.AcceptRoom(ctx, id)
 	}
-	m, err := newMember(a, b)
+	m, err := newMemberClient(a, b)
 	if err != nil {
 		return bus.Change{}, err
 	}
 	change, err := m.keys.Accept(ctx, id)
 	if err == nil {
-		a.Say("you wait for the room's key, which the first owner who is online makes: unibusctl room check %s", id)
+		a.Infof("you wait for the room's key, which the first owner who is online makes: unibusctl room check %s", id)
 	}
 	return change, err
 }
 
-// setConsent parses a comma list. Each name means the user with that handle if there is one,
+// setAutoAccept parses a comma list. Each name means the user with that handle if there is one,
 // and otherwise a room.
-func setConsent(ctx context.Context, a *app, b *client.Client, names string) (bus.Change, error) {
-	var users, said []string
+func setAutoAccept(ctx context.Context, a *app, b *client.Client, names string) (bus.Change, error) {
+	var users, notes []string
 	var rooms []bus.RoomID
 	for name := range strings.SplitSeq(names, ",") {
 		if name = strings.TrimSpace(name); name == "" {
@@ -328,7 +343,7 @@ func setConsent(ctx context.Context, a *app, b *client.Client, names string) (bu
 		}
 		if isUser {
 			users = append(users, user)
-			said = append(said, fmt.Sprintf("rooms of the user %s: you are in them without being asked", user))
+			notes = append(notes, fmt.Sprintf("rooms of the user %s: you are in them without being asked", user))
 			continue
 		}
 		id, err := bus.ParseRoomID(room)
@@ -336,11 +351,11 @@ func setConsent(ctx context.Context, a *app, b *client.Client, names string) (bu
 			return bus.Change{}, err
 		}
 		rooms = append(rooms, id)
-		said = append(said, fmt.Sprintf("the room %s: you are in it without being asked, whoever adds you", id))
+		notes = append(notes, fmt.Sprintf("the room %s: you are in it without being asked, whoever adds you", id))
 	}
 	change, err := b.SetConsent(ctx, users, rooms)
-	for i := 0; err == nil && i < len(said); i++ {
-		a.Say("%s", said[i])
+	for i := 0; err == nil && i < len(notes); i++ {
+		a.Infof("%s", notes[i])
 	}
 	return change, err
 }
@@ -350,9 +365,9 @@ func roomDeclineCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "decline", ArgsUsage: "ROOM", Usage: "decline an invitation to a room",
 		Description: "   unibusctl room decline ops",
-		Before:      parseArgs(into(&id, bus.ParseRoomID)),
+		Before:      parseArgs(parseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			if err := needAPI(a); err != nil {
+			if err := requireAPI(a); err != nil {
 				return err
 			}
 			return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) {
@@ -374,7 +389,7 @@ func roomLeaveCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "leave", ArgsUsage: "ROOM", Usage: "leave a room yourself",
 		Description: "Only an owner or an admin can bring you back.\n\n   unibusctl room leave ops",
-		Before:      parseArgs(into(&id, bus.ParseRoomID)),
+		Before:      parseArgs(parseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			key, err := ownKey(a)
 			if err != nil {

@@ -25,14 +25,14 @@ func roomMoveCommand(a *app) *cli.Command {
 			"to go, and a message if you may write there. It stays open until you archive it. Repeat an interrupted\n" +
 			"command.\n\n" +
 			"   unibusctl room create vault --durable --encrypted\n   unibusctl room move ops vault",
-		Before: parseArgs(into(&from, bus.ParseRoomID), into(&to, bus.ParseRoomID)),
+		Before: parseArgs(parseInto(&from, bus.ParseRoomID), parseInto(&to, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error { return runRoomMove(c.Context, a, from, to) },
 	}
 }
 
-// moving returns what a member gets in the new room, or why they get nothing. A role that ends
-// with something else would outlive it there.
-func moving(m bus.MemberInfo) (grant bus.MemberGrant, stays string) {
+// grantAfterMove returns a member's grant in the new room, or the reason why they are skipped. Roles that depend on a group
+// or another room are not copied, because the copy would outlive its source.
+func grantAfterMove(m bus.MemberInfo) (grant bus.MemberGrant, skipReason string) {
 	switch {
 	case m.Hook != "":
 		return grant, "a hook belongs to its room"
@@ -64,7 +64,7 @@ func runRoomMove(ctx context.Context, a *app, from, to bus.RoomID) error {
 		if move.from, err = roomWithAllMembers(ctx, b, from); err != nil {
 			return err
 		}
-		if move.to, err = roomWithAllMembers(ctx, b, to); err != nil || a.set.direct {
+		if move.to, err = roomWithAllMembers(ctx, b, to); err != nil || a.settings.direct {
 			return err
 		}
 		me, err := b.Me(ctx)
@@ -74,23 +74,23 @@ func runRoomMove(ctx context.Context, a *app, from, to bus.RoomID) error {
 		return err
 	}
 	for _, m := range move.from.Members {
-		grant, warning := move.memberGrant(m, a.set.direct)
+		grant, warning := move.memberGrant(m, a.settings.direct)
 		if warning != "" {
-			a.Say("WARNING: %s", warning)
+			a.Infof("WARNING: %s", warning)
 		}
 		if grant.Role == "" {
 			continue
 		}
 		if err := changeMembers(ctx, a, to, []string{m.NKey}, func(ctx context.Context, b backend, user string) (bus.Change, error) {
-			return admitMember(ctx, a, b, to, user, grant)
+			return addMember(ctx, a, b, to, user, grant)
 		}); err != nil {
 			return err
 		}
 	}
 	for _, setting := range move.settingsLeftBehind() {
-		a.Say("room %s keeps its own settings: %s", to, setting)
+		a.Infof("room %s keeps its own settings: %s", to, setting)
 	}
-	a.Say("room %s stays open until: %s", from, bus.Command("unibusctl room archive %s", from))
+	a.Infof("room %s stays open until: %s", from, bus.Command("unibusctl room archive %s", from))
 	return move.announce(ctx, a)
 }
 
@@ -112,23 +112,23 @@ func (v roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 	if i := slices.IndexFunc(v.to.Members, func(o bus.MemberInfo) bool { return o.SignPub == m.SignPub }); i >= 0 {
 		there = v.to.Members[i]
 	}
-	grant, stays := moving(m)
+	grant, skipReason := grantAfterMove(m)
 	switch status := memberStatus(m); {
-	case stays != "":
+	case skipReason != "":
 	case coversGrant(there, grant):
 		return bus.MemberGrant{}, ""
 	case there.Status == bus.Removed || there.Status == bus.Declined: // a repeated move must not undo that
-		stays = fmt.Sprintf("they have left room %s, or were removed", v.to.Room)
+		skipReason = fmt.Sprintf("they have left room %s, or were removed", v.to.Room)
 	case status != string(bus.Active) && (v.to.Encrypted || !direct && v.caller.Role != bus.Admin):
-		stays = "they are " + status // only an admin can add them, and nobody can give them a key
+		skipReason = "they are " + status // only an admin can add them, and nobody can give them a key
 	}
 	switch {
-	case stays == "" && m.Afterwards != "":
+	case skipReason == "" && m.Afterwards != "":
 		return grant, fmt.Sprintf("%s becomes %s: their temporary role %s stays behind", m.Called(), grant.Role, m.Role)
-	case stays == "":
+	case skipReason == "":
 		return grant, ""
 	}
-	return bus.MemberGrant{}, fmt.Sprintf("%s is not taken along: %s", m.Called(), stays)
+	return bus.MemberGrant{}, fmt.Sprintf("%s is not taken along: %s", m.Called(), skipReason)
 }
 
 // coversGrant reports whether a member has, or is invited to, at least that role for at least as long.
@@ -160,8 +160,8 @@ func (v roomMove) settingsLeftBehind() (out []string) {
 	return out
 }
 
-// announce copies the description, and tells the old room where to go. The old room's new description marks the move
-// as finished, so it comes last.
+// announce copies the description to the new room, and posts a notice in the old one. The old room's description
+// marks the move as finished, so it is updated last.
 func (v roomMove) announce(ctx context.Context, a *app) error {
 	from, to, description := v.from.Room, v.to.Room, v.from.Description
 	sign := fmt.Sprintf("moved to room %s", to)
@@ -185,11 +185,11 @@ func (v roomMove) announce(ctx context.Context, a *app) error {
 		return m.SignPub == v.caller.SignPub && m.Status == bus.Present && m.Role.MayPublish()
 	})
 	if writes {
-		err = talks(a, func(t *messaging.Session) error {
+		err = withMessagingSession(a, func(t *messaging.Session) error {
 			return t.PublishQuietly(ctx, from, client.OutgoingMessage{Topic: "moved", Data: []byte(text)})
 		})
 	} else {
-		a.Say("WARNING: room %s is not told by a message, because you cannot write there. A member runs: %s",
+		a.Infof("WARNING: room %s is not told by a message, because you cannot write there. A member runs: %s",
 			from, bus.Command("unibusctl room pub %s --topic moved %s", from, text))
 	}
 	if err != nil {

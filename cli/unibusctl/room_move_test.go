@@ -8,12 +8,12 @@ import (
 	"unibus.internal/bus"
 )
 
-// Nobody has more in the new room, or has it for longer, than in the old one.
-func TestMoving(t *testing.T) {
+// A move never gives a member a higher role or a later expiry than in the old room.
+func TestMoveNeverWidensGrants(t *testing.T) {
 	end := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	for name, x := range map[string]struct {
 		edit func(*bus.MemberInfo)
-		want bus.MemberGrant // zero: they stay behind
+		want bus.MemberGrant // zero if the member is skipped
 	}{
 		"a member":                {func(*bus.MemberInfo) {}, bus.MemberGrant{Role: bus.Writer}},
 		"a shift":                 {func(m *bus.MemberInfo) { m.ExpiresAt = &end }, bus.MemberGrant{Role: bus.Writer, ExpiresAt: &end}},
@@ -24,13 +24,13 @@ func TestMoving(t *testing.T) {
 	} {
 		m := bus.MemberInfo{Role: bus.Writer}
 		x.edit(&m)
-		if got, stays := moving(m); got.Role != x.want.Role || got.ExpiresAt != x.want.ExpiresAt || (stays != "") != (x.want.Role == "") {
-			t.Errorf("%s gets %+v (%s), want %+v", name, got, stays, x.want)
+		if got, skipReason := grantAfterMove(m); got.Role != x.want.Role || got.ExpiresAt != x.want.ExpiresAt || (skipReason != "") != (x.want.Role == "") {
+			t.Errorf("%s gets %+v (%s), want %+v", name, got, skipReason, x.want)
 		}
 	}
 }
 
-// Whoever could use the old room, now or later, is taken along or named.
+// Everyone with current or pending access to the old room is either moved or named in a warning.
 func TestMoveNamesWhoStaysBehind(t *testing.T) {
 	end := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
 	for name, x := range map[string]struct {

@@ -21,13 +21,23 @@ func roomRequestCommand(a *app) *cli.Command {
 			"Once it is approved, you are a member at once.\n\n" +
 			"   unibusctl room request ops --for 2h --why 'restore db1'",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "for", Required: true, Usage: "how long you need it, from the approval on: a `TIME` from 1m to 30d", Action: into(&r.Seconds, parseAge)},
-			&cli.StringFlag{Name: "why", Aliases: []string{"reason"}, Usage: "your reason, one line of `TEXT` for the approver", Action: into(&r.Why, bus.ParseDescription)},
-			&cli.StringFlag{Name: "role", Value: string(bus.Writer), Usage: "`reader|writer`", Action: into(&r.Role, bus.ParseRoomRole)},
+			&cli.StringFlag{
+				Name: "for", Required: true,
+				Usage:  "how long you need it, from the approval on: a `TIME` from 1m to 30d",
+				Action: parseInto(&r.Seconds, parseAge),
+			},
+			&cli.StringFlag{
+				Name: "why", Aliases: []string{"reason"},
+				Usage: "your reason, one line of `TEXT` for the approver", Action: parseInto(&r.Why, bus.ParseDescription),
+			},
+			&cli.StringFlag{
+				Name: "role", Value: string(bus.Writer), Usage: "`reader|writer`",
+				Action: parseInto(&r.Role, bus.ParseRoomRole),
+			},
 		},
-		Before: parseArgs(into(&r.Room, bus.ParseRoomID)),
+		Before: parseArgs(parseInto(&r.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			if err := r.Validate(); err != nil { // no node is needed for that
+			if err := r.Validate(); err != nil { // validate before connecting
 				return err
 			}
 			return a.changeByAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
@@ -37,9 +47,9 @@ func roomRequestCommand(a *app) *cli.Command {
 	}
 }
 
-// changeByAPI makes a change that acts for the caller.
+// changeByAPI applies a change on the caller's own behalf. It is not available with --direct.
 func (a *app) changeByAPI(ctx context.Context, do func(context.Context, *client.Client) (bus.Change, error)) error {
-	if err := needAPI(a); err != nil {
+	if err := requireAPI(a); err != nil {
 		return err
 	}
 	return a.makeChange(ctx, func(ctx context.Context, b backend) (bus.Change, error) { return do(ctx, b.(*client.Client)) })
@@ -50,60 +60,64 @@ func roomRequestsCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "requests", ArgsUsage: "[ROOM]", Usage: "list the pending access requests for your rooms",
 		Description: "   unibusctl room requests\n   unibusctl room approve ops bob",
-		Before:      parseArgs(into(&room, bus.ParseRoomID)),
+		Before:      parseArgs(parseInto(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
-			return asMember(a, "requests for access are answered over the API", func(m member) error {
-				ctx, cancel := a.Within(c.Context, term.ReadWithin)
+			return withMemberClient(a, "requests for access are answered over the API", func(m memberClient) error {
+				ctx, cancel := a.WithTimeout(c.Context, term.ReadTimeout)
 				defer cancel()
 				all, err := m.api.AccessRequests(ctx, room)
 				if err != nil {
 					return err
 				}
 				if len(all) == 0 && !a.JSON {
-					a.Say("no access requests")
+					a.Infof("no access requests")
 				}
-				if a.Pretty() {
+				if a.IsPretty() {
 					return showRequests(a, all)
 				}
-				return term.Rows(&a.Console, map[string]any{"requests": all}, all, table.Row{"room", "user", "role", "for", "asked", "why", "next"}, func(r bus.AccessRequestInfo) table.Row {
-					next := bus.Command("unibusctl room admit %s %s", r.Room, r.Handle) // as released
-					if r.Through != "" {
-						next = "is in until " + term.Stamp(&r.ExpiresAt) + ", as a member of " + string(r.Through)
-					}
-					return table.Row{r.Room, r.Handle, r.Role, bus.BriefDuration(time.Duration(r.Seconds) * time.Second), term.Stamp(&r.At), r.Why, next}
-				})
+				return term.PrintRows(&a.Console, map[string]any{"requests": all}, all,
+					table.Row{"room", "user", "role", "for", "asked", "why", "next"}, func(r bus.AccessRequestInfo) table.Row {
+						next := bus.Command("unibusctl room admit %s %s", r.Room, r.Handle) // scripts rely on the former command name
+						if r.Through != "" {
+							next = "is in until " + term.FormatTime(&r.ExpiresAt) + ", as a member of " + string(r.Through)
+						}
+						return table.Row{
+							r.Room, r.Handle, r.Role,
+							bus.BriefDuration(time.Duration(r.Seconds) * time.Second), term.FormatTime(&r.At), r.Why, next,
+						}
+					})
 			})
 		},
 	}
 }
 
-func roomAdmitCommand(a *app) *cli.Command {
+func roomApproveCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var user string
 	return &cli.Command{
 		Name: "approve", ArgsUsage: "ROOM USER", Usage: "approve an access request",
 		Description: "For an owner of the room or an admin, but not for the requester. The user is a member at once, and for\n" +
 			"as long as they have requested.\n\n   unibusctl room requests\n   unibusctl room approve ops bob",
-		Before: parseArgs(into(&id, bus.ParseRoomID), into(&user, userName)),
+		Before: parseArgs(parseInto(&id, bus.ParseRoomID), parseInto(&user, parseUserName)),
 		Action: func(c *cli.Context) error {
 			return a.changeByAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
 				grant, err := api.RequestedGrant(ctx, id, user)
 				if err != nil {
 					return bus.Change{}, err
 				}
-				return admitMember(ctx, a, api, id, user, grant)
+				return addMember(ctx, a, api, id, user, grant)
 			})
 		},
 	}
 }
 
-func roomRefuseCommand(a *app) *cli.Command {
+func roomDenyCommand(a *app) *cli.Command {
 	var id bus.RoomID
 	var user string
 	return &cli.Command{
 		Name: "deny", ArgsUsage: "ROOM USER", Usage: "deny an access request, or withdraw your own",
 		Description: "The user is not notified.\n\n   unibusctl room deny ops bob",
-		Before:      parseArgs(into(&id, bus.ParseRoomID), into(&user, userName)),
+		Before:      parseArgs(parseInto(&id, bus.ParseRoomID), parseInto(&user, parseUserName)),
 		Action: func(c *cli.Context) error {
 			return a.changeByAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
 				return api.DenyAccessRequest(ctx, id, user)

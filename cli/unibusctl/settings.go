@@ -30,45 +30,49 @@ type settings struct {
 	opsSeed  string // file with the seed of the ops nkey, for direct
 
 	profile client.Profile // empty: none is selected
-	origins []origin
+	origins []settingOrigin
 }
 
-// origin says where the value of one setting came from.
-type origin struct {
+// settingOrigin says where the value of one setting came from.
+type settingOrigin struct {
 	Name  string `json:"name"`
 	Value string `json:"value"`
 	From  string `json:"from"` // "flag --x", "env X", "profile X" or "default"
 }
 
-// global describes one global flag. Its name, variables and default are defined
+// globalSetting describes one global flag. Its name, variables and default are defined
 // nowhere else. A secret is in a file, and the setting is the path of that file.
-type global struct {
-	name, alias string
-	env         []string
-	value       string
-	usage       string
-	kept        *string // the value in a profile; nil: profiles do not have this setting
-	to          *string // for values; nil: parse has it
-	parse       func(string) error
-	on          *bool // for switches
+type globalSetting struct {
+	name, alias  string
+	env          []string
+	defaultValue string
+	usage        string
+	profileValue *string // the value in a profile; nil: profiles do not have this setting
+	stringDest   *string // destination of a string flag; nil if parse stores the value
+	parse        func(string) error
+	boolDest     *bool // destination of a boolean flag
 }
 
-func globals(a *app) []global {
-	p := a.set.profile
+func globalSettings(a *app) []globalSetting {
+	p := a.settings.profile
 	natsURLs, apiURLs := strings.Join(p.NATSURLs, ","), strings.Join(p.APIURLs, ",")
-	return []global{
-		{name: "profile", env: []string{"UNIBUS_PROFILE"}, usage: "`NAME` or directory of a profile, with your key and the addresses of a cluster", kept: &p.Name},
-		{name: "json", alias: "j", usage: "print data as JSON (also -o json)", on: &a.JSON},
-		{name: "quiet", usage: "print only errors on stderr", on: &a.Quiet},
-		{name: "yes", alias: "y", usage: "do not ask for confirmation", on: &a.Yes},
-		{name: "no-input", usage: "never ask for confirmation: fail instead", on: &a.NoInput},
-		{name: "direct", usage: "bypass the API: change the control-plane state with the ops seed", on: &a.set.direct},
+	return []globalSetting{
+		{name: "profile", env: []string{"UNIBUS_PROFILE"}, usage: "`NAME` or directory of a profile, with your key and the addresses of a cluster", profileValue: &p.Name},
+		{name: "json", alias: "j", usage: "print data as JSON (also -o json)", boolDest: &a.JSON},
+		{name: "quiet", usage: "print only errors on stderr", boolDest: &a.Quiet},
+		{name: "yes", alias: "y", usage: "do not ask for confirmation", boolDest: &a.Yes},
+		{name: "no-input", usage: "never ask for confirmation: fail instead", boolDest: &a.NoInput},
+		{name: "direct", usage: "bypass the API: change the control-plane state with the ops seed", boolDest: &a.settings.direct},
 		{
-			name: "color", value: "auto", usage: "`auto|always|never`; NO_COLOR means never",
-			parse: func(v string) (err error) { a.Color, err = choice("color", "auto", "always", "never")(v); return err },
+			name: "color", defaultValue: "auto", usage: "`auto|always|never`; NO_COLOR means never",
+			parse: func(v string) (err error) {
+				a.Color, err = choiceParser("color", "auto", "always", "never")(v)
+				return err
+			},
 		},
 		{
-			name: "timeout", env: []string{"UNIBUS_TIMEOUT", "NATS_TIMEOUT"}, usage: "give up after `DURATION` (5s, 1m); default: each command's own",
+			name: "timeout", env: []string{"UNIBUS_TIMEOUT", "NATS_TIMEOUT"},
+			usage: "give up after `DURATION` (5s, 1m); default: each command's own",
 			parse: func(v string) (err error) {
 				if v == "" {
 					return nil
@@ -80,22 +84,25 @@ func globals(a *app) []global {
 			},
 		},
 		{
-			name: "nats-url", env: []string{"UNIBUS_NATS_URL", "NATS_URL"}, value: "tls://127.0.0.1:4250", usage: "NATS servers, a comma list of `URLS`",
-			kept: &natsURLs, to: &a.set.natsURL,
+			name: "nats-url", env: []string{"UNIBUS_NATS_URL", "NATS_URL"}, defaultValue: "tls://127.0.0.1:4250",
+			usage:        "NATS servers, a comma list of `URLS`",
+			profileValue: &natsURLs, stringDest: &a.settings.natsURL,
 		},
 		{
-			name: "api-url", env: []string{"UNIBUS_API_URL"}, value: "https://127.0.0.1:8470", usage: "membership APIs, a comma list of `URLS`",
-			kept: &apiURLs, to: &a.set.apiURL,
+			name: "api-url", env: []string{"UNIBUS_API_URL"}, defaultValue: "https://127.0.0.1:8470",
+			usage:        "membership APIs, a comma list of `URLS`",
+			profileValue: &apiURLs, stringDest: &a.settings.apiURL,
 		},
-		{name: "ca", env: []string{"UNIBUS_CA", "NATS_CA"}, usage: "`FILE` with the CA that signs the servers' certificates", kept: &p.CA, to: &a.set.ca},
-		{name: "identity", env: []string{"UNIBUS_IDENTITY"}, usage: "`FILE` with your own seed (unibusctl identity new)", kept: &p.Identity, to: &a.set.identity},
+		{name: "ca", env: []string{"UNIBUS_CA", "NATS_CA"}, usage: "`FILE` with the CA that signs the servers' certificates", profileValue: &p.CA, stringDest: &a.settings.ca},
+		{name: "identity", env: []string{"UNIBUS_IDENTITY"}, usage: "`FILE` with your own seed (unibusctl identity new)", profileValue: &p.Identity, stringDest: &a.settings.identity},
 		{
-			name: "trust", env: []string{"UNIBUS_TRUST"}, usage: "`FILE` with the keys that you trust in encrypted rooms; default: IDENTITY.trust",
-			kept: &p.Trust, to: &a.set.trust,
+			name: "trust", env: []string{"UNIBUS_TRUST"},
+			usage:        "`FILE` with the keys that you trust in encrypted rooms; default: IDENTITY.trust",
+			profileValue: &p.Trust, stringDest: &a.settings.trust,
 		},
-		{name: "ops-seed", env: []string{"UNIBUS_OPS_SEED"}, usage: "`FILE` with the seed of the ops nkey, for --direct", kept: &p.OpsSeed, to: &a.set.opsSeed},
+		{name: "ops-seed", env: []string{"UNIBUS_OPS_SEED"}, usage: "`FILE` with the seed of the ops nkey, for --direct", profileValue: &p.OpsSeed, stringDest: &a.settings.opsSeed},
 		{
-			name: "kv-replicas", value: "3", usage: "`3`, the only number that survives the loss of a node",
+			name: "kv-replicas", defaultValue: "3", usage: "`3`, the only number that survives the loss of a node",
 			parse: func(v string) error {
 				if v != "3" {
 					return fmt.Errorf("%q is refused: unibus keeps three replicas of everything", v)
@@ -108,7 +115,7 @@ func globals(a *app) []global {
 
 func globalFlags(a *app) []cli.Flag {
 	var flags []cli.Flag
-	for _, g := range globals(a) {
+	for _, g := range globalSettings(a) {
 		var aliases []string
 		if g.alias != "" {
 			aliases = []string{g.alias}
@@ -120,10 +127,13 @@ func globalFlags(a *app) []cli.Flag {
 		if len(g.env) > 0 {
 			usage += ")"
 		}
-		if g.on != nil {
+		if g.boolDest != nil {
 			flags = append(flags, &cli.BoolFlag{Name: g.name, Aliases: aliases, Usage: usage})
 		} else {
-			flags = append(flags, &cli.StringFlag{Name: g.name, Aliases: aliases, Usage: usage, Value: g.value, TakesFile: strings.HasPrefix(usage, "`FILE`")})
+			flags = append(flags, &cli.StringFlag{
+				Name: g.name, Aliases: aliases, Usage: usage, Value: g.defaultValue,
+				TakesFile: strings.HasPrefix(usage, "`FILE`"),
+			})
 		}
 	}
 	return flags
@@ -135,13 +145,13 @@ func (a *app) configure(c *cli.Context) error {
 	if err := openProfile(a, c.String("profile")); err != nil {
 		return err
 	}
-	for _, g := range globals(a) {
+	for _, g := range globalSettings(a) {
 		o := findOrigin(a, c, g)
-		if g.on != nil {
-			*g.on = c.Bool(g.name)
+		if g.boolDest != nil {
+			*g.boolDest = c.Bool(g.name)
 		}
-		if g.to != nil {
-			*g.to = o.Value
+		if g.stringDest != nil {
+			*g.stringDest = o.Value
 		}
 		if g.parse != nil {
 			if err := g.parse(o.Value); err != nil {
@@ -149,18 +159,18 @@ func (a *app) configure(c *cli.Context) error {
 			}
 		}
 		o.Value = nodes.WithoutUserinfo(o.Value)
-		a.set.origins = append(a.set.origins, o)
+		a.settings.origins = append(a.settings.origins, o)
 	}
-	if p := a.set.profile; p.Dir != "" {
-		warnWritable(a, filepath.Join(p.Dir, "profile.json"), p.CA)
-		warnOfEnd(a, p)
+	if p := a.settings.profile; p.Dir != "" {
+		warnIfWorldWritable(a, filepath.Join(p.Dir, "profile.json"), p.CA)
+		warnIfSSOExpiresSoon(a, p)
 	}
 	return nil
 }
 
-// warnOfEnd tells a person who uses single sign-on when they have to do it
-// again. Otherwise the first sign would be a refusal.
-func warnOfEnd(a *app, p client.Profile) {
+// warnIfSSOExpiresSoon warns a single sign-on user that their session expires soon. Otherwise the first sign would be a denied
+// request.
+func warnIfSSOExpiresSoon(a *app, p client.Profile) {
 	s, err := client.ReadSignIn(p.SignIn())
 	if err != nil || !s.ExpiresSoon(a.Now()) || strings.HasPrefix(a.Command, term.Program+" join") {
 		return
@@ -169,12 +179,12 @@ func warnOfEnd(a *app, p client.Profile) {
 	if s.Why != "" {
 		why = " (" + s.Why + ")"
 	}
-	a.Say("WARNING: your access ends at %s%s: run unibusctl join", term.Stamp(&s.Ends), why)
+	a.Infof("WARNING: your access ends at %s%s: run unibusctl join", term.FormatTime(&s.Ends), why)
 }
 
 // openProfile reads the profile. The commands join, profile and version work without one.
 func openProfile(a *app, name string) (err error) {
-	a.set.profile, err = client.OpenProfile(a.Getenv, name)
+	a.settings.profile, err = client.OpenProfile(a.Getenv, name)
 	if words := strings.Fields(a.Command); len(words) > 1 && (words[1] == "join" || words[1] == "profile" || words[1] == "version") {
 		return nil
 	}
@@ -185,36 +195,36 @@ func openProfile(a *app, name string) (err error) {
 // over the variables of other programs, which may be set for another cluster. With
 // --profile no variable counts: it could send the command to another cluster, or under
 // another identity.
-func findOrigin(a *app, c *cli.Context, g global) origin {
+func findOrigin(a *app, c *cli.Context, g globalSetting) settingOrigin {
 	if c.IsSet(g.name) {
-		return origin{g.name, fmt.Sprint(c.Value(g.name)), "flag --" + g.name}
+		return settingOrigin{g.name, fmt.Sprint(c.Value(g.name)), "flag --" + g.name}
 	}
 	kept, env := "", g.env
-	if g.kept != nil {
-		kept = *g.kept
+	if g.profileValue != nil {
+		kept = *g.profileValue
 		if c.String("profile") != "" {
 			env = nil
 		}
 	}
 	for _, e := range env {
 		if v := strings.TrimRight(a.Getenv(e), "\r\n"); v != "" && (kept == "" || strings.HasPrefix(e, "UNIBUS_")) {
-			return origin{g.name, v, "env " + e}
+			return settingOrigin{g.name, v, "env " + e}
 		}
 	}
 	switch {
 	case kept != "" && g.name == "profile":
-		return origin{g.name, kept, "unibusctl profile use"}
+		return settingOrigin{g.name, kept, "unibusctl profile use"}
 	case kept != "":
-		return origin{g.name, kept, "profile " + a.set.profile.Name}
-	case g.on != nil:
-		return origin{g.name, "false", "default"}
+		return settingOrigin{g.name, kept, "profile " + a.settings.profile.Name}
+	case g.boolDest != nil:
+		return settingOrigin{g.name, "false", "default"}
 	}
-	return origin{g.name, g.value, "default"}
+	return settingOrigin{g.name, g.defaultValue, "default"}
 }
 
-// from returns the source of a setting's value, as in origin.From.
-func (a *app) from(name string) string {
-	for _, o := range a.set.origins {
+// settingSource returns the source of a setting's value, as in origin.From.
+func (a *app) settingSource(name string) string {
+	for _, o := range a.settings.origins {
 		if o.Name == name {
 			return o.From
 		}
@@ -222,20 +232,21 @@ func (a *app) from(name string) string {
 	return ""
 }
 
-// reach returns the addresses and files by which commands reach the cluster. It has no
-// ops seed without --ops-seed, and never the sys seed.
-func (a *app) reach() nodes.Reach {
-	r := nodes.Reach{CA: a.set.ca, OpsSeed: a.set.opsSeed, NATS: nodes.SplitURLs(a.set.natsURL), API: nodes.SplitURLs(a.set.apiURL)}
+// endpoints returns the cluster's URLs, CA and ops seed from the settings. It does not set the sys seed.
+func (a *app) endpoints() nodes.Reach {
+	r := nodes.Reach{
+		CA: a.settings.ca, OpsSeed: a.settings.opsSeed, NATS: nodes.SplitURLs(a.settings.natsURL),
+		API: nodes.SplitURLs(a.settings.apiURL),
+	}
 	for i, u := range r.API {
 		r.API[i] = strings.TrimRight(u, "/")
 	}
 	return r
 }
 
-// reachSys is reach with the seed of the sys nkey: that of --sys-seed, or else sys.nk next
-// to the ops seed.
-func reachSys(a *app, seed string) (nodes.Reach, error) {
-	r := a.reach()
+// endpointsWithSysSeed is like endpoints, and also sets the sys seed: --sys-seed, or else sys.nk next to the ops seed.
+func endpointsWithSysSeed(a *app, seed string) (nodes.Reach, error) {
+	r := a.endpoints()
 	if seed == "" && r.OpsSeed == "" {
 		return r, &term.UsageError{Problem: "only the sys key may do this: set --sys-seed FILE or UNIBUS_SYS_SEED", Next: "unibusctl env"}
 	}
@@ -244,42 +255,46 @@ func reachSys(a *app, seed string) (nodes.Reach, error) {
 }
 
 func sysSeedFlag(to *string) cli.Flag {
-	return &cli.StringFlag{Name: "sys-seed", TakesFile: true, EnvVars: []string{"UNIBUS_SYS_SEED"}, Usage: "`FILE` of the sys nkey; default: sys.nk beside the ops seed", Destination: to}
+	return &cli.StringFlag{
+		Name: "sys-seed", TakesFile: true, EnvVars: []string{"UNIBUS_SYS_SEED"},
+		Usage: "`FILE` of the sys nkey; default: sys.nk beside the ops seed", Destination: to,
+	}
 }
 
 func sshConfigFlag(to *nodes.Access) cli.Flag {
 	return &cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &to.SSHConfig}
 }
 
-// warnWritable warns of a file that every user of this machine can change. Whoever
-// changes the CA or the addresses in a profile can pass for the cluster.
-func warnWritable(a *app, files ...string) {
+// warnIfWorldWritable warns about world-writable files. Anyone who can change the CA or the URLs in a profile can
+// impersonate the cluster.
+func warnIfWorldWritable(a *app, files ...string) {
 	for _, file := range files {
 		if file == "" {
 			continue
 		}
 		if info, err := os.Stat(file); err == nil && info.Mode().Perm()&0o002 != 0 {
-			a.Say("WARNING: everybody on this machine can change %s, and so pass for the cluster: %s", file, bus.Command("chmod o-w %s", file))
+			a.Infof("WARNING: everybody on this machine can change %s, and so pass for the cluster: %s", file,
+				bus.Command("chmod o-w %s", file))
 		}
 	}
 }
 
-// overruling lists the variables that the stock nats CLI prefers to its contexts
+// natsContextOverrideVars lists the variables that the stock nats CLI prefers to its contexts
 // (natscli v0.5.1, main.go).
-var overruling = []string{
+var natsContextOverrideVars = []string{
 	"NATS_URL", "NATS_CA", "NATS_USER", "NATS_PASSWORD", "NATS_TOKEN", "NATS_CREDS", "NATS_NKEY", "NATS_JWT", "NATS_SEED", "NATS_CERT", "NATS_KEY", "NATS_SOCKS_PROXY", "NATS_CONTEXT",
 }
 
-// warnOfNATS warns about variables of other programs that the nats CLI prefers to a
+// warnIfNATSVarsSet warns about variables of other programs that the nats CLI prefers to a
 // context.
-func warnOfNATS(a *app) {
-	if set := setAmong(a, overruling); len(set) > 0 {
-		a.Say("WARNING: the nats CLI prefers %s to its contexts: unset %s", strings.Join(set, ", "), strings.Join(set, " "))
+func warnIfNATSVarsSet(a *app) {
+	if set := filterSetEnvVars(a, natsContextOverrideVars); len(set) > 0 {
+		a.Infof("WARNING: the nats CLI prefers %s to its contexts: unset %s", strings.Join(set, ", "), strings.Join(set, " "))
 	}
 }
 
-// setAmong returns the names of the variables that are set.
-func setAmong(a *app, names []string) (set []string) {
+// filterSetEnvVars returns the names of the variables that are set.
+func filterSetEnvVars(a *app, names []string) (set []string) {
 	for _, name := range names {
 		if a.Getenv(name) != "" {
 			set = append(set, name)
@@ -296,13 +311,14 @@ func envCommand(a *app) *cli.Command {
 			"Secrets are shown as the files that hold them, never as values.\n\n" +
 			"Example:\n  unibusctl env --json",
 		Action: func(*cli.Context) error {
-			warnOfNATS(a)
-			if a.Brief() {
-				return showSettings(a, a.set.origins)
+			warnIfNATSVarsSet(a)
+			if a.IsBrief() {
+				return showSettings(a, a.settings.origins)
 			}
-			return term.Rows(&a.Console, map[string]any{"settings": a.set.origins}, a.set.origins, table.Row{"setting", "value", "from"}, func(o origin) table.Row {
-				return table.Row{o.Name, o.Value, o.From}
-			})
+			return term.PrintRows(&a.Console, map[string]any{"settings": a.settings.origins}, a.settings.origins,
+				table.Row{"setting", "value", "from"}, func(o settingOrigin) table.Row {
+					return table.Row{o.Name, o.Value, o.From}
+				})
 		},
 	}
 }

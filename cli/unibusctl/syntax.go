@@ -6,8 +6,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// commandSyntax returns what the command tree alone does not say: the other names of commands,
-// the answers to common guesses, and the order of the help.
+// commandSyntax returns the command aliases, the hints for commonly guessed commands, and the groups of the help.
 func commandSyntax() term.Syntax {
 	return term.Syntax{
 		Aliases: map[string]string{
@@ -26,7 +25,7 @@ func commandSyntax() term.Syntax {
 			"room add-member": "room add", "room remove-member": "room remove", "room delete-file": "room rm",
 			"room rmm": "room delete-message", "room page": "room pager", "forwarders": "room forwarders",
 		},
-		// Scripts use these for ever: never remove one.
+		// Existing scripts depend on these names: never remove one.
 		Deprecated: map[string]string{
 			"room admit": "room approve", "room refuse": "room deny", "room hide": "room delete-message",
 			"room forwards": "room forwarders", "room call": "room pager",
@@ -81,7 +80,7 @@ func commandGroups() map[string][]term.Group {
 	}
 }
 
-// guessHints answers guesses for which no command does quite what the user means.
+// guessHints returns hints for commands and flags that users commonly try, but that have no exact equivalent.
 func guessHints() map[string]term.UsageError {
 	hints := map[string]term.UsageError{}
 	add := func(problem, next string, guesses ...string) {
@@ -102,7 +101,8 @@ func guessHints() map[string]term.UsageError {
 	add("a subscriber that must miss nothing keeps a cursor in a durable room", "unibusctl help programs", "consumer", "consumers")
 	add("members belong to a room", "unibusctl room --help", "member", "room member")
 	add("users and hooks are revoked, invites withdrawn and rooms archived", "unibusctl --help", "rm", "delete", "remove")
-	add("users cannot send each other NATS requests; room request asks for access to a room", "unibusctl help clients", "request", "req", "reply")
+	add("users cannot send each other NATS requests; room request asks for access to a room", "unibusctl help clients",
+		"request", "req", "reply")
 	add("identity makes and reads the key of a user", "unibusctl identity --help", "key", "keys", "nkey")
 	add("backups are files in the directory that backup create was given", "unibusctl backup verify --help", "backup ls", "backup list")
 	add("a guide lists the steps", "unibusctl help install", "install", "init", "setup")
@@ -123,10 +123,12 @@ func guessHints() map[string]term.UsageError {
 	add("your key is --identity FILE", "unibusctl env", "--creds", "--nkey")
 	add("--yes skips the confirmation", "", "--force")
 	add("the format is -o json or -o wide", "", "--format")
-	add("--from 10m begins in the past, and --follow goes on with new messages", "", "room sub --since", "room sub --last", "room sub --all")
+	add("--from 10m begins in the past, and --follow goes on with new messages", "", "room sub --since",
+		"room sub --last", "room sub --all")
 	add("sub follows a room: --from 10m --follow", "unibusctl sub --help", "room history --follow", "room history -f")
 	add("tail follows the audit log", "unibusctl audit tail", "audit list --follow", "audit list -f")
-	add("--limit N prints the newest N", "", "room history --tail", "room history --last", "room history -n", "room history --count", "audit list -n")
+	add("--limit N prints the newest N", "", "room history --tail", "room history --last", "room history -n",
+		"room history --count", "audit list -n")
 	add("the file is the argument", "unibusctl apply --help", "apply -f", "apply --file")
 	add("--retention limits the age of the messages of a durable room", "", "room create --ttl", "room set --ttl")
 	add("a durable room always has three replicas", "", "room create --replicas")
@@ -138,7 +140,7 @@ func guessHints() map[string]term.UsageError {
 	return hints
 }
 
-// outputFlags choose how much a command prints. They are no settings, so env does not list them.
+// outputFlags returns --output and --verbose. They are not settings, so env does not list them.
 func outputFlags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "`json|wide|table`: json is --json, and wide is --verbose"},

@@ -55,7 +55,7 @@ func whoamiCommand(a *app) *cli.Command {
 					return err
 				}
 				api, limited := b.(*client.Client)
-				if !limited { // --direct has no budget
+				if !limited { // --direct has no quota
 					return printUser(a, me, nil)
 				}
 				budget, err := api.Budget(ctx)
@@ -78,12 +78,20 @@ func userAddCommand(a *app) *cli.Command {
 			"unibusctl invite create lets new users register their own key.\n\n" +
 			"   unibusctl user add --handle alice --sign-pub UA... --role member",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "handle", Required: true, Usage: "short `NAME`: a-z 0-9 _ -, starting with a letter", Action: into(&handle, bus.ParseHandle)},
-			&cli.StringFlag{Name: "sign-pub", Required: true, Usage: "public `KEY`, 64 hex digits or U...", Action: into(&key, pastedKey)},
-			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|admin`", Action: into(&role, bus.ParseRole)},
+			&cli.StringFlag{
+				Name: "handle", Required: true, Usage: "short `NAME`: a-z 0-9 _ -, starting with a letter",
+				Action: parseInto(&handle, bus.ParseHandle),
+			},
+			&cli.StringFlag{
+				Name: "sign-pub", Required: true, Usage: "public `KEY`, 64 hex digits or U...",
+				Action: parseInto(&key, parsePastedKey),
+			},
+			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|admin`", Action: parseInto(&role, bus.ParseRole)},
 		},
 		Action: func(c *cli.Context) error {
-			return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) { return b.AddUser(ctx, key, handle, role) })
+			return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) {
+				return b.AddUser(ctx, key, handle, role)
+			})
 		},
 	}
 }
@@ -101,21 +109,26 @@ func userListCommand(a *app) *cli.Command {
 		Description: "   unibusctl user list --status suspended --json",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "names", Usage: "print only handles, one per line", Destination: &o.names},
-			&cli.StringFlag{Name: "status", Usage: "only `active|suspended|revoked|expired`", Action: orNone(into(&o.status, choice("status", string(bus.Active), string(bus.Suspended), string(bus.Revoked), expired)))},
-			&cli.StringFlag{Name: "role", Usage: "only `member|admin`", Action: orNone(into(&o.role, bus.ParseRole))},
+			&cli.StringFlag{
+				Name: "status", Usage: "only `active|suspended|revoked|expired`",
+				Action: skipIfEmpty(parseInto(&o.status,
+					choiceParser("status", string(bus.Active), string(bus.Suspended), string(bus.Revoked), statusExpired))),
+			},
+			&cli.StringFlag{Name: "role", Usage: "only `member|admin`", Action: skipIfEmpty(parseInto(&o.role, bus.ParseRole))},
 		},
 		Action: func(c *cli.Context) error { return runUserList(c.Context, a, o) },
 	}
 }
 
 func runUserList(ctx context.Context, a *app, o userListOptions) error {
-	users, err := ask(ctx, a, func(ctx context.Context, b backend) ([]bus.UserInfo, error) { return b.AllUsers(ctx, bus.UserQuery{}) })
+	users, err := queryBackend(ctx, a,
+		func(ctx context.Context, b backend) ([]bus.UserInfo, error) { return b.AllUsers(ctx, bus.UserQuery{}) })
 	if err != nil {
 		return err
 	}
 	none := len(users) == 0
 	users = slices.DeleteFunc(users, func(u bus.UserInfo) bool {
-		return o.status != "" && statusOf(a, u) != o.status || o.role != "" && u.Role != o.role
+		return o.status != "" && effectiveStatus(a, u) != o.status || o.role != "" && u.Role != o.role
 	})
 	// A revoked key and its replacement have the same handle.
 	slices.SortFunc(users, func(x, y bus.UserInfo) int {
@@ -123,31 +136,32 @@ func runUserList(ctx context.Context, a *app, o userListOptions) error {
 	})
 	if o.names && !a.JSON {
 		for _, u := range users {
-			a.Line("%s", u.Handle)
+			a.Printf("%s", u.Handle)
 		}
 		return nil
 	}
 	if none {
-		a.Say("no users yet; unibusctl --direct bootstrap --handle NAME --sign-pub KEY makes the first admin")
+		a.Infof("no users yet; unibusctl --direct bootstrap --handle NAME --sign-pub KEY makes the first admin")
 	}
-	if a.Brief() {
+	if a.IsBrief() {
 		return showUsers(a, users)
 	}
-	head, accounts := table.Row{"handle", "role", "status", "nkey", "created"}, slices.ContainsFunc(users, func(u bus.UserInfo) bool { return u.Account != nil })
+	head, accounts := table.Row{"handle", "role", "status", "nkey", "created"},
+		slices.ContainsFunc(users, func(u bus.UserInfo) bool { return u.Account != nil })
 	if accounts {
 		head = append(head, "access ends", "groups of the account")
 	}
-	return term.Rows(&a.Console, map[string]any{"users": users}, users, head, func(u bus.UserInfo) table.Row {
-		row := table.Row{u.Handle, roleShown(u), statusOf(a, u), u.NKey, u.CreatedAt.Format(time.DateOnly)}
+	return term.PrintRows(&a.Console, map[string]any{"users": users}, users, head, func(u bus.UserInfo) table.Row {
+		row := table.Row{u.Handle, formatRole(u), effectiveStatus(a, u), u.NKey, u.CreatedAt.Format(time.DateOnly)}
 		if accounts {
-			row = append(row, expiry(u.ExpiresAt), groupsShown(u.Account))
+			row = append(row, formatExpiry(u.ExpiresAt), formatSSOGroups(u.Account))
 		}
 		return row
 	})
 }
 
-// groupsShown returns the groups of a company account, and whether the provider still names them.
-func groupsShown(a *bus.Account) string {
+// formatSSOGroups formats the groups of a single sign-on account, and notes if the provider no longer reports them.
+func formatSSOGroups(a *bus.Account) string {
 	switch {
 	case a == nil:
 		return ""
@@ -159,20 +173,19 @@ func groupsShown(a *bus.Account) string {
 	return strings.Join(a.Groups, ", ") + "; the provider does not say any more"
 }
 
-// expired is the status of an active user whose access has ended by itself.
-const expired = "expired"
+// statusExpired is the displayed status of an active user whose expiry time has passed.
+const statusExpired = "expired"
 
-// statusOf returns the status of a user as people mean it. The records of expired users
-// say active.
-func statusOf(a *app, u bus.UserInfo) string {
+// effectiveStatus returns the status to display for a user. The stored status of an expired user is still active.
+func effectiveStatus(a *app, u bus.UserInfo) string {
 	if u.Status == bus.Active && (u.Expired || u.ExpiresAt != nil && !clusterNow(a).Before(*u.ExpiresAt)) {
-		return expired
+		return statusExpired
 	}
 	return string(u.Status)
 }
 
-// roleShown returns the role of a user, or the name of its hook.
-func roleShown(u bus.UserInfo) string {
+// formatRole returns the role of a user, or the name of its hook.
+func formatRole(u bus.UserInfo) string {
 	if u.Hook != "" {
 		return "hook " + u.Hook
 	}
@@ -184,7 +197,7 @@ func userShowCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "show", ArgsUsage: "USER", Usage: "show a user and their rooms",
 		Description: "   unibusctl user show alice",
-		Before:      parseArgs(into(&user, userName)),
+		Before:      parseArgs(parseInto(&user, parseUserName)),
 		Action: func(c *cli.Context) error {
 			u, err := readUser(c.Context, a, user)
 			if err != nil {
@@ -196,11 +209,11 @@ func userShowCommand(a *app) *cli.Command {
 }
 
 func readUser(ctx context.Context, a *app, user string) (bus.UserDetail, error) {
-	return ask(ctx, a, func(ctx context.Context, b backend) (bus.UserDetail, error) { return b.User(ctx, user) })
+	return queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.UserDetail, error) { return b.User(ctx, user) })
 }
 
 func printUser(a *app, u bus.UserDetail, b *bus.Budget) error {
-	if a.Brief() {
+	if a.IsBrief() {
 		return showUser(a, u, b)
 	}
 	out := map[string]any{"user": u}
@@ -210,33 +223,39 @@ func printUser(a *app, u bus.UserDetail, b *bus.Budget) error {
 	return a.Print(out, func(t table.Writer) {
 		t.AppendRows([]table.Row{
 			{"handle", u.Handle},
-			{"role", roleShown(u.UserInfo)},
-			{"status", statusOf(a, u.UserInfo)},
+			{"role", formatRole(u.UserInfo)},
+			{"status", effectiveStatus(a, u.UserInfo)},
 			{"nkey", u.NKey},
 			{"sign_pub", u.SignPub.Hex()},
-			{"created", term.Stamp(&u.CreatedAt)},
-			{"expires", term.Stamp(u.ExpiresAt)},
-			{"revoked", term.Stamp(u.RevokedAt)},
+			{"created", term.FormatTime(&u.CreatedAt)},
+			{"expires", term.FormatTime(u.ExpiresAt)},
+			{"revoked", term.FormatTime(u.RevokedAt)},
 		})
 		if u.Account != nil {
 			t.AppendRows([]table.Row{
 				{"account", u.Account.Subject + " at " + u.Account.Issuer},
-				{"signed in", term.Stamp(&u.Account.SignedInAt)},
-				{"groups", groupsShown(u.Account)},
+				{"signed in", term.FormatTime(&u.Account.SignedInAt)},
+				{"groups", formatSSOGroups(u.Account)},
 			})
 		}
 		if u.RotatedTo != nil {
 			t.AppendRow(table.Row{"rotated to", *u.RotatedTo})
 		}
 		if u.EncryptionKey != nil {
-			t.AppendRow(table.Row{"encryption key", fmt.Sprintf("number %d, since %s", u.EncryptionKey.N, term.Stamp(&u.EncryptionKey.CreatedAt))})
+			t.AppendRow(table.Row{
+				"encryption key",
+				fmt.Sprintf("number %d, since %s", u.EncryptionKey.N, term.FormatTime(&u.EncryptionKey.CreatedAt)),
+			})
 		}
 		t.AppendRow(table.Row{"revision", u.Revision})
 		for _, g := range u.Rooms {
 			t.AppendRow(table.Row{"room " + string(g.Room), g.Role})
 		}
 		for _, i := range u.Invitations {
-			t.AppendRow(table.Row{"invited to " + string(i.Room), fmt.Sprintf("%s, by %s: unibusctl room accept %s", i.Role, i.Handle, i.Room)})
+			t.AppendRow(table.Row{
+				"invited to " + string(i.Room),
+				fmt.Sprintf("%s, by %s: unibusctl room accept %s", i.Role, i.Handle, i.Room),
+			})
 		}
 		for _, k := range u.Consent.Users {
 			t.AppendRow(table.Row{"not asked by", k.NKey()})
@@ -246,24 +265,26 @@ func printUser(a *app, u bus.UserDetail, b *bus.Budget) error {
 		}
 		if b != nil && b.Rooms.Limit > 0 {
 			t.AppendRows([]table.Row{
-				{"rooms made", formatShare(b.Rooms, 0, "")},
-				{"changes in a day", formatShare(b.Changes, 0, "at this node")},
-				{"durable rooms reserve", formatShare(b.Reserved, 20, "MiB")},
-				{"files stored", formatShare(b.Stored, 20, "MiB")},
+				{"rooms made", formatQuotaUsage(b.Rooms, 0, "")},
+				{"changes in a day", formatQuotaUsage(b.Changes, 0, "at this node")},
+				{"durable rooms reserve", formatQuotaUsage(b.Reserved, 20, "MiB")},
+				{"files stored", formatQuotaUsage(b.Stored, 20, "MiB")},
 			})
 		}
 	})
 }
 
-// formatShare formats a share of a budget, in units of 2^shift.
-func formatShare(s bus.Share, shift int, unit string) string {
+// formatQuotaUsage formats the usage and limit of a quota, in units of 2^shift.
+func formatQuotaUsage(s bus.Share, shift int, unit string) string {
 	return strings.TrimSpace(fmt.Sprintf("%d of %d %s", s.Used>>shift, s.Limit>>shift, unit))
 }
 
-// userChangeCommand completes a command that changes a user and has no options.
-func userChangeCommand(a *app, change func(b backend, ctx context.Context, user string) (bus.Change, error), command cli.Command) *cli.Command {
+// userChangeCommand adds the USER argument and an action that calls change to a command without flags.
+func userChangeCommand(
+	a *app, change func(b backend, ctx context.Context, user string) (bus.Change, error), command cli.Command,
+) *cli.Command {
 	var user string
-	command.ArgsUsage, command.Before = "USER", parseArgs(into(&user, userName))
+	command.ArgsUsage, command.Before = "USER", parseArgs(parseInto(&user, parseUserName))
 	command.Action = func(c *cli.Context) error {
 		return a.makeChange(c.Context, func(ctx context.Context, b backend) (bus.Change, error) { return change(b, ctx, user) })
 	}
@@ -284,25 +305,35 @@ func userRevokeCommand(a *app) *cli.Command {
 			"record and the handle stay. Returns when no node accepts the user any more; repeat it to confirm\n" +
 			"that again.\n\n   unibusctl user revoke alice --yes",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "hooks", Usage: "also revoke the hooks whose secret the user has seen; otherwise only list them", Destination: &o.hooks},
-			&cli.BoolFlag{Name: "only-this-key", Usage: "USER is an old key whose owner has replaced it; the new key keeps its access", Destination: &o.only},
-			term.DryRun(&o.dryRun),
+			&cli.BoolFlag{
+				Name:  "hooks",
+				Usage: "also revoke the hooks whose secret the user has seen; otherwise only list them", Destination: &o.hooks,
+			},
+			&cli.BoolFlag{
+				Name:  "only-this-key",
+				Usage: "USER is an old key whose owner has replaced it; the new key keeps its access", Destination: &o.only,
+			},
+			term.DryRunFlag(&o.dryRun),
 		},
-		Before: parseArgs(into(&o.user, userName)),
+		Before: parseArgs(parseInto(&o.user, parseUserName)),
 		Action: func(c *cli.Context) error {
 			if _, err := bus.ParseHandle(o.user); o.only && err == nil {
-				return &term.UsageError{Problem: "--only-this-key is for a key; a handle means the person", Next: "unibusctl user show " + o.user}
+				return &term.UsageError{
+					Problem: "--only-this-key is for a key; a handle means the person",
+					Next:    "unibusctl user show " + o.user,
+				}
 			}
 			if o.dryRun {
 				return a.readBackend(c.Context, func(ctx context.Context, b backend) error { return planRevoke(ctx, a, b, o) })
 			}
-			return a.confirmChange(c.Context, fmt.Sprintf("revoke %s permanently?", o.user), func(ctx context.Context, b backend) (bus.Change, error) {
-				done, err := b.RevokeUser(ctx, o.user, o.only)
-				if err == nil && o.hooks {
-					done, err = endHooks(ctx, b, done)
-				}
-				return done, err
-			})
+			return a.promptAndMakeChange(c.Context, fmt.Sprintf("revoke %s permanently?", o.user),
+				func(ctx context.Context, b backend) (bus.Change, error) {
+					done, err := b.RevokeUser(ctx, o.user, o.only)
+					if err == nil && o.hooks {
+						done, err = revokeExposedHooks(ctx, b, done)
+					}
+					return done, err
+				})
 		},
 	}
 }
@@ -312,62 +343,70 @@ func planRevoke(ctx context.Context, a *app, b backend, o userRevokeOptions) err
 	if err != nil {
 		return err
 	}
-	hooks, err := hooksOf(ctx, b, u, o.hooks)
+	hooks, err := describeExposedHooks(ctx, b, u, o.hooks)
 	if err != nil {
 		return err
 	}
 	if u.RotatedTo != nil && !o.only {
-		return a.Plan(fmt.Sprintf("prove again that this key of %s is revoked, and revoke the newer keys that it made itself", u.Handle),
+		return a.PrintPlan(fmt.Sprintf("prove again that this key of %s is revoked, and revoke the newer keys that it made itself",
+			u.Handle),
 			append([]string{"it was replaced by " + u.RotatedTo.NKey()}, hooks...)...)
 	}
 	if u.Status == bus.Revoked {
-		return a.Plan(fmt.Sprintf("prove again that %s is revoked", u.Handle), hooks...)
+		return a.PrintPlan(fmt.Sprintf("prove again that %s is revoked", u.Handle), hooks...)
 	}
-	if err := refusalOf(ctx, a, b, u.UserInfo, bus.UserPatch{}, true); err != nil {
+	if err := validateUserChange(ctx, a, b, u.UserInfo, bus.UserPatch{}, true); err != nil {
 		return err
 	}
-	return a.Plan(fmt.Sprintf("revoke %s %s: %s, %s, %s", u.Handle, permanently(a), u.NKey, u.Role, statusOf(a, u.UserInfo)), append(loses(u), hooks...)...)
+	return a.PrintPlan(fmt.Sprintf("revoke %s %s: %s, %s, %s", u.Handle, permanentlyWord(a), u.NKey, u.Role,
+		effectiveStatus(a, u.UserInfo)), append(describeMemberships(u), hooks...)...)
 }
 
-// hooksOf lists the hooks whose secret a user knows, for --dry-run. revoke reports
+// describeExposedHooks lists the hooks whose secret a user knows, for --dry-run. revoke reports
 // whether the real run ends them.
-func hooksOf(ctx context.Context, b backend, u bus.UserDetail, revoke bool) (out []string, err error) {
+func describeExposedHooks(ctx context.Context, b backend, u bus.UserDetail, revoke bool) (out []string, err error) {
 	hooks, err := b.Hooks(ctx, bus.HookQuery{SeenBy: u.NKey})
 	for _, h := range hooks {
 		switch {
 		case revoke:
 			out = append(out, fmt.Sprintf("revoke hook %s of room %s", h.Name, h.Room))
 		case h.Reads:
-			out = append(out, fmt.Sprintf("hook %s reads room %s no more until it is renewed: its secret is known to %s", h.Name, h.Room, u.Handle))
+			out = append(out, fmt.Sprintf("hook %s reads room %s no more until it is renewed: its secret is known to %s", h.Name, h.Room,
+				u.Handle))
 		default:
-			out = append(out, fmt.Sprintf("hook %s of room %s stays, and its secret is known to %s: --hooks revokes it", h.Name, h.Room, u.Handle))
+			out = append(out, fmt.Sprintf("hook %s of room %s stays, and its secret is known to %s: --hooks revokes it",
+				h.Name, h.Room, u.Handle))
 		}
 	}
 	return out, err
 }
 
-// printRemains prints what somebody leaves behind whose access, or role in a room, has
-// ended. With --json the change contains it.
-func printRemains(a *app, c bus.Change) {
+// printLeftoverGrants prints the invites, invitations, auto-approvals and ownerless rooms that are affected when a user
+// loses access or a role. With --json they are part of the change.
+func printLeftoverGrants(a *app, c bus.Change) {
 	if a.JSON || c.Remains == nil {
 		return
 	}
 	for _, i := range c.Remains.Invites {
-		_ = a.Paragraph("their invite %s for %s is %s: unibusctl invite create makes another one", i.ID, describeInvite(i), reworded(a, "dead", "invalidated"))
+		_ = a.PrintWrapped("their invite %s for %s is %s: unibusctl invite create makes another one", i.ID,
+			describeInvite(i), wordForOutput(a, "dead", "invalidated"))
 	}
 	for _, i := range c.Remains.Invitations {
-		_ = a.Paragraph("their invitation of %s to room %s is void: %s", i.Handle, i.Room, bus.Command("unibusctl room add %s %s --role %s", i.Room, i.Handle, i.Role))
+		_ = a.PrintWrapped("their invitation of %s to room %s is void: %s", i.Handle, i.Room,
+			bus.Command("unibusctl room add %s %s --role %s", i.Room, i.Handle, i.Role))
 	}
 	for _, g := range c.Remains.GrantTo {
-		a.Say("WARNING: room %s no longer lets the members of %s in by itself. To keep that: %s", g.Room, g.GrantTo, bus.Command("unibusctl room set %s --grant-to %s", g.Room, g.GrantTo))
+		a.Infof("WARNING: room %s no longer lets the members of %s in by itself. To keep that: %s", g.Room, g.GrantTo,
+			bus.Command("unibusctl room set %s --grant-to %s", g.Room, g.GrantTo))
 	}
 	for _, id := range c.Remains.Rooms {
-		_ = a.Paragraph("WARNING: room %s has no owner left who stays: %s", id, bus.Command("unibusctl room add %s USER --role owner", id))
+		_ = a.PrintWrapped("WARNING: room %s has no owner left who stays: %s", id,
+			bus.Command("unibusctl room add %s USER --role owner", id))
 	}
 }
 
-// loses lists the rooms of a user for --dry-run.
-func loses(u bus.UserDetail) []string {
+// describeMemberships lists the rooms of a user for --dry-run.
+func describeMemberships(u bus.UserDetail) []string {
 	out := []string{}
 	for _, g := range u.Rooms {
 		out = append(out, fmt.Sprintf("%s of room %s", g.Role, g.Room))
@@ -385,17 +424,22 @@ func userRotateCommand(a *app) *cli.Command {
 			"interrupted. Users may rotate themselves, with the old key as --identity.\n\n" +
 			"   unibusctl user rotate alice --sign-pub UB... --yes",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "sign-pub", Required: true, Usage: "the new public `KEY`, 64 hex digits or U...", Action: into(&to, pastedKey)},
-			term.DryRun(&dryRun),
+			&cli.StringFlag{
+				Name: "sign-pub", Required: true, Usage: "the new public `KEY`, 64 hex digits or U...",
+				Action: parseInto(&to, parsePastedKey),
+			},
+			term.DryRunFlag(&dryRun),
 		},
-		Before: parseArgs(into(&user, userName)),
+		Before: parseArgs(parseInto(&user, parseUserName)),
 		Action: func(c *cli.Context) error {
 			if dryRun {
 				return a.readBackend(c.Context, func(ctx context.Context, b backend) error { return planRotate(ctx, a, b, user, to) })
 			}
-			return a.confirmChange(c.Context, fmt.Sprintf("rotate %s to the new key and revoke the old one permanently?", user), func(ctx context.Context, b backend) (bus.Change, error) {
-				return rotateKey(ctx, a, b, user, to)
-			})
+			return a.promptAndMakeChange(c.Context,
+				fmt.Sprintf("rotate %s to the new key and revoke the old one permanently?", user),
+				func(ctx context.Context, b backend) (bus.Change, error) {
+					return rotateKey(ctx, a, b, user, to)
+				})
 		},
 	}
 }
@@ -405,12 +449,14 @@ func planRotate(ctx context.Context, a *app, b backend, user string, to bus.User
 	if err != nil {
 		return err
 	}
-	if other, err := b.User(ctx, to.NKey()); err == nil && other.Handle != u.Handle { // the same handle: an interrupted rotation goes on
-		return bus.E(bus.Conflict, "already registered: %s is %s", to, other.Handle).WithHint("unibusctl identity new --out FILE makes another key")
+	if other, err := b.User(ctx, to.NKey()); err == nil && other.Handle != u.Handle { // the same handle means that an interrupted rotation is being resumed
+		return bus.E(bus.Conflict, "already registered: %s is %s", to, other.Handle).
+			WithHint("unibusctl identity new --out FILE makes another key")
 	} else if err != nil && bus.CodeOf(err) != bus.NotFound {
 		return err
 	}
-	return a.Plan(fmt.Sprintf("give handle and role of %s (%s) to %s, with these rooms, and revoke %s", u.Handle, u.Role, to, u.NKey), loses(u)...)
+	return a.PrintPlan(fmt.Sprintf("give handle and role of %s (%s) to %s, with these rooms, and revoke %s", u.Handle,
+		u.Role, to, u.NKey), describeMemberships(u)...)
 }
 
 type userSetOptions struct {
@@ -429,14 +475,27 @@ func userSetCommand(a *app) *cli.Command {
 			"   unibusctl user set alice --role admin\n" +
 			"   unibusctl user set contractor --expires 30d",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "handle", Usage: "new `NAME`; nobody else gets the old one", Action: intoNew(&o.patch.Handle, bus.ParseHandle)},
-			&cli.StringFlag{Name: "role", Usage: "`member|admin`", Action: intoNew(&o.patch.Role, bus.ParseRole)},
-			&cli.StringFlag{Name: "expires", Usage: "when access expires: a `TIME`, a duration (24h, 30d) or never", Action: intoNew(&o.expires, a.parseEnd)},
-			&cli.IntFlag{Name: "quota", Aliases: []string{"budget"}, Usage: "`N` times a member's default quota, which whoami shows", Destination: &budget},
-			&cli.BoolFlag{Name: "no-sso", Aliases: []string{"no-account"}, Usage: "unlink from single sign-on, which then neither refreshes nor ends their access", Destination: &o.patch.NoAccount},
-			term.DryRun(&o.dryRun),
+			&cli.StringFlag{
+				Name: "handle", Usage: "new `NAME`; nobody else gets the old one",
+				Action: parseIntoNew(&o.patch.Handle, bus.ParseHandle),
+			},
+			&cli.StringFlag{Name: "role", Usage: "`member|admin`", Action: parseIntoNew(&o.patch.Role, bus.ParseRole)},
+			&cli.StringFlag{
+				Name: "expires", Usage: "when access expires: a `TIME`, a duration (24h, 30d) or never",
+				Action: parseIntoNew(&o.expires, a.parseDeadlineOrNever),
+			},
+			&cli.IntFlag{
+				Name: "quota", Aliases: []string{"budget"},
+				Usage: "`N` times a member's default quota, which whoami shows", Destination: &budget,
+			},
+			&cli.BoolFlag{
+				Name: "no-sso", Aliases: []string{"no-account"},
+				Usage:       "unlink from single sign-on, which then neither refreshes nor ends their access",
+				Destination: &o.patch.NoAccount,
+			},
+			term.DryRunFlag(&o.dryRun),
 		},
-		Before: parseArgs(into(&o.user, userName)),
+		Before: parseArgs(parseInto(&o.user, parseUserName)),
 		Action: func(c *cli.Context) error {
 			p := &o.patch
 			p.Expires = o.expires != nil
@@ -455,7 +514,7 @@ func runUserSet(ctx context.Context, a *app, o userSetOptions) error {
 	read := func(ctx context.Context, b backend) (bus.UserDetail, error) {
 		u, err := b.User(ctx, o.user)
 		if err == nil && o.expires != nil {
-			o.patch.ExpiresAt, err = o.expires.end(ctx, a, b)
+			o.patch.ExpiresAt, err = o.expires.resolveTime(ctx, a, b)
 		}
 		return u, err
 	}
@@ -463,12 +522,12 @@ func runUserSet(ctx context.Context, a *app, o userSetOptions) error {
 		return a.readBackend(ctx, func(ctx context.Context, b backend) error {
 			u, err := read(ctx, b)
 			if err == nil {
-				err = refusalOf(ctx, a, b, u.UserInfo, o.patch, false)
+				err = validateUserChange(ctx, a, b, u.UserInfo, o.patch, false)
 			}
 			if err != nil {
 				return err
 			}
-			return a.Plan("change "+string(u.Handle), differences(u.UserInfo, o.patch)...)
+			return a.PrintPlan("change "+string(u.Handle), describePatch(u.UserInfo, o.patch)...)
 		})
 	}
 	return a.makeChange(ctx, func(ctx context.Context, b backend) (bus.Change, error) {
@@ -481,8 +540,8 @@ func runUserSet(ctx context.Context, a *app, o userSetOptions) error {
 	})
 }
 
-// differences lists the values that a patch would change.
-func differences(u bus.UserInfo, p bus.UserPatch) []string {
+// describePatch lists the values that a patch would change.
+func describePatch(u bus.UserInfo, p bus.UserPatch) []string {
 	out := []string{}
 	differ := func(what, from, to string) {
 		if from != to {
@@ -496,7 +555,7 @@ func differences(u bus.UserInfo, p bus.UserPatch) []string {
 		differ("role", string(u.Role), string(*p.Role))
 	}
 	if p.Expires {
-		differ("expires", expiry(u.ExpiresAt), expiry(p.ExpiresAt))
+		differ("expires", formatExpiry(u.ExpiresAt), formatExpiry(p.ExpiresAt))
 	}
 	if p.Budget != nil {
 		differ("budget", fmt.Sprint(max(u.Budget, 1)), fmt.Sprint(*p.Budget))
@@ -507,41 +566,43 @@ func differences(u bus.UserInfo, p bus.UserPatch) []string {
 	return out
 }
 
-func expiry(t *time.Time) string {
+func formatExpiry(t *time.Time) string {
 	if t == nil {
 		return "never"
 	}
-	return term.Stamp(t)
+	return term.FormatTime(t)
 }
 
-// refusalOf returns the error with which the cluster would refuse a change of a user, so that
-// --dry-run gives the answer of the real run. ends means that the change revokes them.
-func refusalOf(ctx context.Context, a *app, b backend, u bus.UserInfo, p bus.UserPatch, ends bool) error {
+// validateUserChange returns the error with which the cluster would reject a change of a user, so that --dry-run matches the
+// real run. revokes is true if the change revokes the user.
+func validateUserChange(ctx context.Context, a *app, b backend, u bus.UserInfo, p bus.UserPatch, revokes bool) error {
 	if err := p.Validate(clusterNow(a)); err != nil {
 		return err
 	}
-	if u.Status == bus.Revoked && !ends {
-		return bus.E(bus.Conflict, "%s is revoked, which is final", u.Handle).WithHint("unibusctl user rotate %s --sign-pub KEY gives the handle to a new key", u.Handle)
+	if u.Status == bus.Revoked && !revokes {
+		return bus.E(bus.Conflict, "%s is revoked, which is final", u.Handle).
+			WithHint("unibusctl user rotate %s --sign-pub KEY gives the handle to a new key", u.Handle)
 	}
 	if p.Handle != nil && *p.Handle != u.Handle {
-		if err := refuseUsedHandle(ctx, a, b, u, *p.Handle); err != nil {
+		if err := checkHandleAvailable(ctx, a, b, u, *p.Handle); err != nil {
 			return err
 		}
 	}
 	lasting := func(u bus.UserInfo) bool { return u.Role == bus.Admin && u.Status == bus.Active && u.ExpiresAt == nil }
-	if after := patched(u, p); !lasting(u) || lasting(after) && !ends {
+	if after := applyUserPatch(u, p); !lasting(u) || lasting(after) && !revokes {
 		return nil
 	}
 	users, err := b.AllUsers(ctx, bus.UserQuery{Role: bus.Admin})
 	if err == nil && !slices.ContainsFunc(users, func(other bus.UserInfo) bool { return other.SignPub != u.SignPub && lasting(other) }) {
-		err = bus.E(bus.Conflict, "%s is the last active admin without an expiry, and must stay one", u.Handle).WithHint("unibusctl user add --handle NAME --sign-pub KEY --role admin")
+		err = bus.E(bus.Conflict, "%s is the last active admin without an expiry, and must stay one", u.Handle).
+			WithHint("unibusctl user add --handle NAME --sign-pub KEY --role admin")
 	}
 	return err
 }
 
-// refuseUsedHandle refuses a handle that is or was somebody else's, or that an invite promises.
-func refuseUsedHandle(ctx context.Context, a *app, b backend, u bus.UserInfo, h bus.Handle) error {
-	if err := bus.MayBear(h, a.set.direct); err != nil {
+// checkHandleAvailable returns an error if another user has or had the handle, or an open invite reserves it.
+func checkHandleAvailable(ctx context.Context, a *app, b backend, u bus.UserInfo, h bus.Handle) error {
+	if err := bus.MayBear(h, a.settings.direct); err != nil {
 		return err
 	}
 	names, err := b.FormerNames(ctx)
@@ -552,7 +613,8 @@ func refuseUsedHandle(ctx context.Context, a *app, b backend, u bus.UserInfo, h 
 		if names[i].User == u.SignPub {
 			return nil
 		}
-		return bus.E(bus.Conflict, "handle %s was that of %s, and nobody else gets it", h, names[i].Now).WithHint("unibusctl user show %s", names[i].Now)
+		return bus.E(bus.Conflict, "handle %s was that of %s, and nobody else gets it", h, names[i].Now).
+			WithHint("unibusctl user show %s", names[i].Now)
 	}
 	switch _, err := b.User(ctx, string(h)); {
 	case err == nil:
@@ -569,8 +631,8 @@ func refuseUsedHandle(ctx context.Context, a *app, b backend, u bus.UserInfo, h 
 	return err
 }
 
-// patched returns a user with a patch.
-func patched(u bus.UserInfo, p bus.UserPatch) bus.UserInfo {
+// applyUserPatch returns a copy of u with the role and expiry of p applied.
+func applyUserPatch(u bus.UserInfo, p bus.UserPatch) bus.UserInfo {
 	if p.Role != nil {
 		u.Role = *p.Role
 	}

@@ -10,11 +10,11 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// The files view_*.go hold what commands show at a terminal. A pipe and --json get the released
-// forms, which are beside the commands.
+// The view_*.go files format output for terminals. The stable formats for pipes and --json are defined next to each
+// command.
 
-// changeSentences translate Change.What, which scripts read and which therefore cannot be
-// reworded. The first match counts, and text behind it is kept.
+// changeSentences rewrite Change.What for terminals; the field itself cannot be reworded, because scripts parse it.
+// The first matching pattern wins, and text after the match is kept.
 var changeSentences = []struct {
 	what     *regexp.Regexp
 	sentence string
@@ -70,20 +70,21 @@ func describeChange(what string) string {
 
 // printChange prints a change that is confirmed.
 func printChange(a *app, c bus.Change) error {
-	if !a.Pretty() {
-		return a.Line("%s", changeLine(c))
+	if !a.IsPretty() {
+		return a.Printf("%s", formatChangeLine(c))
 	}
 	line := describeChange(c.What)
 	if c.Closed > 0 && c.Holders > 0 {
-		line += ", and closed " + term.Count(c.Closed, "connection")
+		line += ", and closed " + term.Pluralize(c.Closed, "connection")
 	}
-	if note, all := confirmation(c); !c.Already && (!all || a.Verbose || a.Fits(line+note+".")) {
+	if note, all := confirmationNote(c); !c.Already && (!all || a.Verbose || a.FitsOnLine(line+note+".")) {
 		line += note
 	}
-	if err := a.Paragraph("%s.", line); err != nil || !a.Verbose {
+	if err := a.PrintWrapped("%s.", line); err != nil || !a.Verbose {
 		return err
 	}
-	details := fmt.Sprintf("Revision %d, acknowledged by %d of %d services in %d ms", c.Revision, c.Holders-len(c.Expired), c.Holders, c.ElapsedMS)
+	details := fmt.Sprintf("Revision %d, acknowledged by %d of %d services in %d ms", c.Revision,
+		c.Holders-len(c.Expired), c.Holders, c.ElapsedMS)
 	if len(c.Expired) > 0 {
 		details += "; waited for the lease of " + strings.Join(c.Expired, ", ") + " to expire"
 	}
@@ -91,13 +92,14 @@ func printChange(a *app, c bus.Change) error {
 		details += "; connections checked on " + c.Servers + " servers"
 	}
 	if c.GoneBy != nil {
-		details += "; erased from disk by " + term.Stamp(c.GoneBy)
+		details += "; erased from disk by " + term.FormatTime(c.GoneBy)
 	}
-	return a.Paragraph("%s.", details)
+	return a.PrintWrapped("%s.", details)
 }
 
-// confirmation says on how many nodes a change is in force. The others serve nobody until they have it.
-func confirmation(c bus.Change) (note string, all bool) {
+// confirmationNote describes how many nodes have confirmed a change. The other nodes fail closed until they have applied
+// it.
+func confirmationNote(c bus.Change) (note string, all bool) {
 	var confirmed, total int
 	if _, err := fmt.Sscanf(c.Callouts, "%d/%d", &confirmed, &total); err != nil || confirmed == 0 {
 		return "", true
@@ -120,12 +122,12 @@ func describeNewRoom(r bus.NewRoom) string {
 	return s
 }
 
-// reworded returns the glossary's word at a terminal, and the released one to scripts.
-func reworded(a *app, released, glossary string) string {
-	if a.Pretty() {
+// wordForOutput returns the glossary term at a terminal, and otherwise the released term on which scripts rely.
+func wordForOutput(a *app, released, glossary string) string {
+	if a.IsPretty() {
 		return glossary
 	}
 	return released
 }
 
-func permanently(a *app) string { return reworded(a, "for good", "permanently") }
+func permanentlyWord(a *app) string { return wordForOutput(a, "for good", "permanently") }

@@ -18,11 +18,11 @@ import (
 )
 
 const (
-	quorum          = stream.Replicas/2 + 1
-	troubleshooting = "unibusctl help troubleshooting"
+	quorum                 = stream.Replicas/2 + 1
+	troubleshootingCommand = "unibusctl help troubleshooting"
 )
 
-// nodeView is what is known about one node, from itself and from the others.
+// nodeView combines a node's own health response with another node's report on it.
 type nodeView struct {
 	name     string
 	health   nodes.Health     // zero if the node is not among the addresses
@@ -30,22 +30,22 @@ type nodeView struct {
 	problems []bus.NodeFault
 }
 
-func (n nodeView) serving() bool {
+func (n nodeView) isServing() bool {
 	return n.health.Ready || n.health.URL == "" && n.report.Status == bus.NodeServes
 }
 
-// down reports whether nothing shows that the node runs.
-func (n nodeView) down() bool {
+// isDown reports whether there is no sign that the node is running.
+func (n nodeView) isDown() bool {
 	return !n.health.Reached && n.health.Hint == "" && (n.report == nil || n.report.Status == bus.NodeSilent || n.health.URL != "")
 }
 
 func (n nodeView) status() string {
 	switch {
-	case n.serving() && len(n.problems) > 0:
+	case n.isServing() && len(n.problems) > 0:
 		return "warning"
-	case n.serving():
+	case n.isServing():
 		return "healthy"
-	case n.down():
+	case n.isDown():
 		return "down"
 	}
 	return "not ready"
@@ -53,8 +53,8 @@ func (n nodeView) status() string {
 
 func nodeName(h nodes.Health) string { return cmp.Or(h.Node, strings.TrimPrefix(h.URL, "https://")) }
 
-// mergeNodes combines the answers of the nodes with what one of them knows about all.
-func mergeNodes(health []nodes.Health, known *bus.Cluster, now time.Time) (views []nodeView) {
+// mergeNodes combines the health responses of the nodes with the cluster report.
+func mergeNodes(health []nodes.Health, clusterReport *bus.Cluster, now time.Time) (views []nodeView) {
 	unnamed := false
 	for _, h := range health {
 		unnamed = unnamed || h.Node == ""
@@ -62,8 +62,8 @@ func mergeNodes(health []nodes.Health, known *bus.Cluster, now time.Time) (views
 			views = append(views, nodeView{name: nodeName(h), health: h})
 		}
 	}
-	if known != nil {
-		for _, r := range known.Nodes {
+	if clusterReport != nil {
+		for _, r := range clusterReport.Nodes {
 			if i := slices.IndexFunc(views, func(v nodeView) bool { return v.name == r.Node }); i >= 0 {
 				views[i].report = &r
 			} else if !unnamed { // behind a load balancer
@@ -88,7 +88,7 @@ func problemsOf(n nodeView, now time.Time) (problems []bus.NodeFault) {
 		own.Next = "unibusctl " + command
 	case n.health.URL == "" && len(n.report.Faults) == 0:
 		own.What = n.report.Why
-	case n.down():
+	case n.isDown():
 		own.What = "no answer: " + strings.TrimSpace(why[strings.LastIndex(why, ": ")+1:])
 	}
 	if own.What == "" || slices.ContainsFunc(problems, func(f bus.NodeFault) bool { return strings.Contains(own.What, f.What) }) {
@@ -99,11 +99,11 @@ func problemsOf(n nodeView, now time.Time) (problems []bus.NodeFault) {
 
 // lacksQuorum reports whether no node serves because too few of them run.
 func lacksQuorum(health []nodes.Health) bool {
-	return nodes.CountReady(health) == 0 && tooFewRun(health)
+	return nodes.CountReady(health) == 0 && tooFewNodesRunning(health)
 }
 
-// tooFewRun reports whether some nodes answer, but fewer than a quorum. They serve until their leases expire.
-func tooFewRun(health []nodes.Health) bool {
+// tooFewNodesRunning reports whether some nodes answer, but fewer than a quorum. They serve until their leases expire.
+func tooFewNodesRunning(health []nodes.Health) bool {
 	running := countReached(health)
 	return running > 0 && running < quorum && len(health) >= stream.Replicas
 }
@@ -117,11 +117,12 @@ func countReached(health []nodes.Health) (reached int) {
 	return reached
 }
 
-func noQuorum(health []nodes.Health) string {
+func noQuorumMessage(health []nodes.Health) string {
 	return fmt.Sprintf("no quorum: only %d of %d nodes is running, and %d are needed", countReached(health), len(health), quorum)
 }
 
-// nextStep returns what to do about nodes that do not serve. waited says that waiting has not helped.
+// nextStep returns the next command for nodes that are not ready. waited is true if cluster wait has already timed
+// out.
 func nextStep(health []nodes.Health, waited bool) string {
 	const wait = "unibusctl cluster wait"
 	next := nodes.NextCommand(health)
@@ -132,40 +133,40 @@ func nextStep(health []nodes.Health, waited bool) string {
 	case len(silent) == len(health):
 		return "unibusctl env, to check the addresses; if they are right, start the nodes"
 	case len(silent) > 0:
-		return startNodes(joinEach(silent, nodeName))
+		return startNodesHint(joinEach(silent, nodeName))
 	case waited:
-		return troubleshooting
+		return troubleshootingCommand
 	}
 	return wait
 }
 
-func startNodes(names string) string {
+func startNodesHint(names string) string {
 	return "start " + names + ". On a machine that is up, see why it has stopped: systemctl status 'unibus-*'"
 }
 
-// notServing returns the error of cluster status, or nil if all nodes serve.
-func notServing(health []nodes.Health) error {
+// checkAllServing returns the error of cluster status, or nil if all nodes serve.
+func checkAllServing(health []nodes.Health) error {
 	ready := nodes.CountReady(health)
 	if ready == len(health) {
 		return nil
 	}
 	why := nodes.QuorumHint(health)
 	if lacksQuorum(health) {
-		why = "; " + noQuorum(health)
+		why = "; " + noQuorumMessage(health)
 	}
 	return bus.E(bus.Unavailable, "%d of %d nodes may serve%s", ready, len(health), why).WithHint("%s", bus.Typed(nextStep(health, false)))
 }
 
-// clusterVerdict says in a sentence or two what the state of the nodes means for users.
-func clusterVerdict(views []nodeView, health []nodes.Health, problems int) string {
-	out := slices.DeleteFunc(slices.Clone(views), nodeView.serving)
+// clusterSummary says in a sentence or two what the state of the nodes means for users.
+func clusterSummary(views []nodeView, health []nodes.Health, problems int) string {
+	out := slices.DeleteFunc(slices.Clone(views), nodeView.isServing)
 	serving := len(views) - len(out)
 	which := joinEach(out, func(n nodeView) string { return n.name + " is " + n.status() })
 	switch {
 	case countReached(health) == 0:
 		return "UNKNOWN: no node answers."
 	case lacksQuorum(health):
-		return "DOWN: " + noQuorum(health) + ". unibus fails closed: it refuses changes and new connections."
+		return "DOWN: " + noQuorumMessage(health) + ". unibus fails closed: it refuses changes and new connections."
 	case serving == 0:
 		return "DOWN: no node is ready" + nodes.QuorumHint(health) + ". unibus fails closed: it refuses changes and new connections."
 	case len(out) > 0 && serving < quorum && len(views) >= stream.Replicas:
@@ -173,54 +174,55 @@ func clusterVerdict(views []nodeView, health []nodes.Health, problems int) strin
 	case len(out) > 0:
 		return fmt.Sprintf("DEGRADED: %s. %d of %d nodes are serving, without redundancy.", which, serving, len(views))
 	case problems > 0:
-		return fmt.Sprintf("WARNING: all %d nodes are serving, with %s.", serving, term.Count(problems, "problem"))
+		return fmt.Sprintf("WARNING: all %d nodes are serving, with %s.", serving, term.Pluralize(problems, "problem"))
 	case serving == 1:
 		return "OK: the node that was asked is healthy."
 	}
 	return fmt.Sprintf("OK: all %d nodes are healthy.", serving)
 }
 
-// showClusterStatus prints a verdict, the nodes, their problems and the next step. known and streams may be nil.
-func showClusterStatus(a *app, health []nodes.Health, known *bus.Cluster, streams []nodes.StreamHealth) error {
-	views := mergeNodes(health, known, a.Now())
-	problems := clusterProblems(a, views, known, streams)
-	err := errors.Join(a.Paragraph("%s", clusterVerdict(views, health, len(problems))), a.Text("\n"), showNodes(a, views))
+// showClusterStatus prints a summary, the nodes, their problems and the next step. clusterReport and streams may be
+// nil.
+func showClusterStatus(a *app, health []nodes.Health, clusterReport *bus.Cluster, streams []nodes.StreamHealth) error {
+	views := mergeNodes(health, clusterReport, a.Now())
+	problems := clusterProblems(a, views, clusterReport, streams)
+	err := errors.Join(a.PrintWrapped("%s", clusterSummary(views, health, len(problems))), a.PrintText("\n"), showNodes(a, views))
 	if a.Verbose {
 		err = errors.Join(err, showNodeDetails(a, views), showStreams(a, streams))
 	} else if len(streams) > 0 && !slices.ContainsFunc(streams, func(s nodes.StreamHealth) bool { return streamProblem(s) != "" }) {
-		err = errors.Join(err, a.Paragraph("All %d streams have a leader, and followers_current=2/2.", len(streams)))
+		err = errors.Join(err, a.PrintWrapped("All %d streams have a leader, and followers_current=2/2.", len(streams)))
 	}
 	steps := nextSteps(views, health, problems)
 	if len(problems) > 0 {
-		err = errors.Join(err, a.Text("\n"))
+		err = errors.Join(err, a.PrintText("\n"))
 	}
 	for _, p := range problems {
-		err = errors.Join(err, a.Paragraph("%s", p.What))
+		err = errors.Join(err, a.PrintWrapped("%s", p.What))
 	}
 	for _, step := range steps {
-		err = errors.Join(err, a.Paragraph("Next: %s", step))
+		err = errors.Join(err, a.PrintWrapped("Next: %s", step))
 	}
 	if err == nil && nodes.CountReady(health) < len(health) {
-		return &term.Verdict{Code: term.ExitNotProven}
+		return &term.CheckResult{Code: term.ExitUnavailable}
 	}
 	return err
 }
 
-func clusterProblems(a *app, views []nodeView, known *bus.Cluster, streams []nodes.StreamHealth) (problems []bus.NodeFault) {
+func clusterProblems(a *app, views []nodeView, clusterReport *bus.Cluster, streams []nodes.StreamHealth) (problems []bus.NodeFault) {
 	for _, n := range views {
 		for _, p := range n.problems {
 			problems = append(problems, bus.NodeFault{What: n.name + ": " + p.What, Next: p.Next})
 		}
 	}
-	allServe := !slices.ContainsFunc(views, func(n nodeView) bool { return !n.serving() })
+	allServe := !slices.ContainsFunc(views, func(n nodeView) bool { return !n.isServing() })
 	for _, s := range streams {
-		if why := streamProblem(s); why != "" && (allServe || s.Error != "") { // each stream lacks a node that is down
+		if why := streamProblem(s); why != "" && (allServe || s.Error != "") { // while a node is down every stream lacks a replica, so do not list them all
 			prefix := "stream " + s.Stream + ": "
 			problems = append(problems, bus.NodeFault{What: prefix + strings.TrimPrefix(why, prefix)})
 		}
 	}
-	if known != nil {
-		for _, l := range known.Limits {
+	if clusterReport != nil {
+		for _, l := range clusterReport.Limits {
 			if l.Soon(a.Now()) {
 				problems = append(problems, bus.NodeFault{What: l.String(), Next: l.Next})
 			}
@@ -236,14 +238,14 @@ func streamProblem(s nodes.StreamHealth) string {
 	return fmt.Sprintf("leader=%s followers_current=%d/%d", s.Leader, s.FollowersCurrent, stream.Replicas-1)
 }
 
-// nextSteps returns each command that helps once. Starting a node comes first.
+// nextSteps returns the suggested commands without duplicates. Starting stopped nodes comes first.
 func nextSteps(views []nodeView, health []nodes.Health, problems []bus.NodeFault) (steps []string) {
-	down := slices.DeleteFunc(slices.Clone(views), func(n nodeView) bool { return !n.down() })
+	down := slices.DeleteFunc(slices.Clone(views), func(n nodeView) bool { return !n.isDown() })
 	switch {
 	case len(down) == len(views):
 		steps = append(steps, nextStep(health, false))
 	case len(down) > 0:
-		steps = append(steps, startNodes(joinEach(down, func(n nodeView) string { return n.name })))
+		steps = append(steps, startNodesHint(joinEach(down, func(n nodeView) string { return n.name })))
 	}
 	for _, p := range problems {
 		if p.Next != "" && !slices.Contains(steps, p.Next) {
@@ -251,7 +253,7 @@ func nextSteps(views []nodeView, health []nodes.Health, problems []bus.NodeFault
 		}
 	}
 	if len(steps) == 0 && len(problems) > 0 {
-		steps = append(steps, troubleshooting)
+		steps = append(steps, troubleshootingCommand)
 	}
 	return steps
 }
@@ -259,9 +261,9 @@ func nextSteps(views []nodeView, health []nodes.Health, problems []bus.NodeFault
 func showNodes(a *app, views []nodeView) error {
 	return showList(a, views, table.Row{"node", "status", "version", "disk free", "cert expires"}, func(n nodeView) table.Row {
 		free, expires := "", n.health.Until
-		if r := n.report; r != nil && !n.down() {
+		if r := n.report; r != nil && !n.isDown() {
 			if r.Space.Free > 0 {
-				free = term.Size(int64(r.Space.Free)) //nolint:gosec // no disk is that large
+				free = term.FormatSize(int64(r.Space.Free)) //nolint:gosec // no disk is that large
 			}
 			for _, c := range r.Certificates {
 				if expires == nil || c.NotAfter.Before(*expires) {
@@ -286,16 +288,17 @@ func showNodeDetails(a *app, views []nodeView) error {
 			rate = r.Messages[len(r.Messages)-1]
 		}
 		return table.Row{
-			n.name, fmt.Sprintf("%+d ms", r.AheadMS), term.Count(r.Leads, "stream"), fmt.Sprintf("%d MiB", r.Space.Used>>20),
+			n.name, fmt.Sprintf("%+d ms", r.AheadMS), term.Pluralize(r.Leads, "stream"), fmt.Sprintf("%d MiB", r.Space.Used>>20),
 			fmt.Sprintf("%d of %d MiB", r.Space.Reserved>>20, r.Space.Limit>>20), rate,
 		}
 	})
 }
 
 func showStreams(a *app, streams []nodes.StreamHealth) error {
-	return showList(a, streams, table.Row{"stream", "leader", "replicas", "followers current", "messages"}, func(s nodes.StreamHealth) table.Row {
-		return table.Row{s.Stream, s.Leader, s.Copies(), fmt.Sprintf("%d/%d", s.FollowersCurrent, stream.Replicas-1), s.Messages}
-	})
+	return showList(a, streams, table.Row{"stream", "leader", "replicas", "followers current", "messages"},
+		func(s nodes.StreamHealth) table.Row {
+			return table.Row{s.Stream, s.Leader, s.Copies(), fmt.Sprintf("%d/%d", s.FollowersCurrent, stream.Replicas-1), s.Messages}
+		})
 }
 
 // nameFromInventory names the nodes that do not answer, if there is an inventory with their addresses.
@@ -314,14 +317,14 @@ func nameFromInventory(a *app, health []nodes.Health) {
 // nodeNamesByAddress maps the NATS addresses of the settings to the names of their nodes, as far as
 // the nodes that answer or the inventory know them.
 func nodeNamesByAddress(ctx context.Context, a *app) map[string]string {
-	reach, names := a.reach(), map[string]string{}
+	reach, names := a.endpoints(), map[string]string{}
 	health, err := reach.Health(ctx)
 	if err != nil || len(health) != len(reach.NATS) {
 		return names
 	}
 	if nodes.CountReady(health) > 0 {
-		if known := askCluster(ctx, a); known != nil {
-			nodes.NameSilent(health, known.Nodes)
+		if clusterReport := fetchClusterReport(ctx, a); clusterReport != nil {
+			nodes.NameSilent(health, clusterReport.Nodes)
 		}
 	}
 	nameFromInventory(a, health)

@@ -17,18 +17,18 @@ import (
 func showDoctor(a *app, r doctor.Report, took time.Duration, names map[string]string) error {
 	failed := slices.DeleteFunc(slices.Clone(r.Checks), func(c doctor.Check) bool { return c.Status == term.OK })
 	if len(failed) == 0 {
-		err := a.Paragraph("OK: all %d checks passed on %d nodes in %s.", len(r.Checks), r.Nodes, took.Round(100*time.Millisecond))
+		err := a.PrintWrapped("OK: all %d checks passed on %d nodes in %s.", len(r.Checks), r.Nodes, took.Round(100*time.Millisecond))
 		printDoctorAdvice(a, r)
 		return err
 	}
-	err := a.Paragraph("%s: %d of %d checks did not pass.", strings.ToUpper(r.Worst().String()), len(failed), len(r.Checks))
-	err = errors.Join(err, a.Text("\n"))
+	err := a.PrintWrapped("%s: %d of %d checks did not pass.", strings.ToUpper(r.Worst().String()), len(failed), len(r.Checks))
+	err = errors.Join(err, a.PrintText("\n"))
 	for i, c := range failed {
 		failed[i].Node = cmp.Or(names[c.Node], c.Node)
 	}
 	down := nodesDown(failed)
 	for _, node := range down {
-		err = errors.Join(err, a.Paragraph("FAIL %s is down: neither its NATS server nor its API answers", node))
+		err = errors.Join(err, a.PrintWrapped("FAIL %s is down: neither its NATS server nor its API answers", node))
 	}
 	failed = slices.DeleteFunc(failed, func(c doctor.Check) bool { return slices.Contains(down, c.Node) })
 	// The cluster's checks come last: they mostly follow from those of a node.
@@ -37,17 +37,18 @@ func showDoctor(a *app, r doctor.Report, took time.Duration, names map[string]st
 	})
 	err = errors.Join(err, showFailedChecks(a, failed, len(down) == 0))
 	if len(down) > 0 { // the remedies of the other checks assume that all nodes run
-		err = errors.Join(err, a.Paragraph("Next: %s", startNodes(strings.Join(down, ", "))))
+		err = errors.Join(err, a.PrintWrapped("Next: %s", startNodesHint(strings.Join(down, ", "))))
 	}
 	printDoctorAdvice(a, r)
-	return cmp.Or(err, error(&term.Verdict{Code: int(r.Worst())}))
+	return cmp.Or(err, error(&term.CheckResult{Code: int(r.Worst())}))
 }
 
 // nodesDown returns the nodes on which nothing answers.
 func nodesDown(failed []doctor.Check) (down []string) {
 	silent := map[string]int{}
 	for _, c := range failed {
-		if (c.Name == "nats.tls" || c.Name == "membership") && strings.HasPrefix(c.Found, "does not answer") && !strings.Contains(c.Found, "x509") {
+		if (c.Name == "nats.tls" || c.Name == "membership") && strings.HasPrefix(c.Found,
+			"does not answer") && !strings.Contains(c.Found, "x509") {
 			if silent[c.Node]++; silent[c.Node] == 2 {
 				down = append(down, c.Node)
 			}
@@ -68,9 +69,9 @@ func showFailedChecks(a *app, failed []doctor.Check, withRemedies bool) (err err
 			name += fmt.Sprintf(" and %d more", more)
 		}
 		word := map[term.Severity]string{term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}[first.Status]
-		err = errors.Join(err, a.Paragraph("%s %s %s: %s", word, first.Node, name, first.Found))
+		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", word, first.Node, name, first.Found))
 		if withRemedies && first.Hint != "" && (len(failed) == 0 || failed[0].Hint != first.Hint) {
-			err = errors.Join(err, a.Paragraph("Next: %s", first.Hint))
+			err = errors.Join(err, a.PrintWrapped("Next: %s", first.Hint))
 		}
 	}
 	return err
@@ -91,17 +92,17 @@ func checkKind(c doctor.Check) string {
 
 func printDoctorAdvice(a *app, r doctor.Report) {
 	for _, what := range r.Recommended {
-		a.Say("Recommended: %s", what)
+		a.Infof("Recommended: %s", what)
 	}
 	var needs []string
 	for _, what := range r.Skipped {
 		if _, flag, ok := strings.Cut(what, ": give "); !ok {
-			a.Say("Skipped: %s", what)
+			a.Infof("Skipped: %s", what)
 		} else if !slices.Contains(needs, flag) {
 			needs = append(needs, flag)
 		}
 	}
 	if len(needs) > 0 {
-		a.Say("More checks run with %s.", strings.Join(needs, " and "))
+		a.Infof("More checks run with %s.", strings.Join(needs, " and "))
 	}
 }

@@ -25,8 +25,8 @@ func roomKind(durable, encrypted bool) string {
 	return "plain"
 }
 
-// unless returns a status, or "" for the usual one. showList then leaves the column out if all is as usual.
-func unless[S ~string](status, usual S) string {
+// statusUnlessDefault returns status, or "" if it is the usual one. showList omits a column that is empty in all rows.
+func statusUnlessDefault[S ~string](status, usual S) string {
 	if status == usual {
 		return ""
 	}
@@ -35,19 +35,19 @@ func unless[S ~string](status, usual S) string {
 
 func showRooms(a *app, rooms []bus.RoomInfo) error {
 	return showList(a, rooms, table.Row{"room", "kind", "status", "members", "description"}, func(r bus.RoomInfo) table.Row {
-		return table.Row{r.Room, roomKind(r.Durable, r.Encrypted), unless(r.Status, bus.RoomActive), r.Members, r.Description}
+		return table.Row{r.Room, roomKind(r.Durable, r.Encrypted), statusUnlessDefault(r.Status, bus.RoomActive), r.Members, r.Description}
 	})
 }
 
 func showRoom(a *app, r bus.RoomDetail) error {
-	var f fields
+	var f fieldList
 	f.add("Room", r.Room)
 	f.add("Kind", roomKind(r.Durable, r.Encrypted))
 	f.add("Status", r.Status)
 	f.add("Description", r.Description)
-	f.add("Created", term.Stamp(&r.CreatedAt)+" by "+shortKey(called(r.Members, r.Creator.NKey())))
+	f.add("Created", term.FormatTime(&r.CreatedAt)+" by "+shortKey(memberName(r.Members, r.Creator.NKey())))
 	if r.ArchivedAt != nil {
-		f.add("Archived", term.Stamp(r.ArchivedAt))
+		f.add("Archived", term.FormatTime(r.ArchivedAt))
 	}
 	f.add("Retention", describeRetention(r.RoomInfo))
 	if r.GrantTo != "" {
@@ -62,7 +62,7 @@ func showRoom(a *app, r bus.RoomDetail) error {
 		}
 		return fmt.Sprintf("%s (%s)", m.Handle, m.Role)
 	}))
-	return a.Fields(f)
+	return a.PrintFields(f)
 }
 
 func describeRetention(r bus.RoomInfo) string {
@@ -71,11 +71,11 @@ func describeRetention(r bus.RoomInfo) string {
 	case k == nil:
 		return "none: messages are not stored"
 	case r.Status == bus.RoomArchived:
-		return "keeps " + keeps(*k, r)
+		return "keeps " + formatRetention(*k, r)
 	}
 	limits := []string{fmt.Sprintf("%d MiB", k.MaxBytes>>20)}
 	if k.MaxAgeSeconds > 0 {
-		limits = append(limits, term.Span(time.Duration(k.MaxAgeSeconds)*time.Second))
+		limits = append(limits, term.FormatDuration(time.Duration(k.MaxAgeSeconds)*time.Second))
 	}
 	if k.MaxMessages > 0 {
 		limits = append(limits, fmt.Sprintf("%d messages", k.MaxMessages))
@@ -92,27 +92,31 @@ func showMembers(a *app, members []bus.MemberInfo) error {
 		if m.KeyGiven != nil {
 			key = "replaced by " + m.KeyGiven.Giver()
 		}
-		status := cmp.Or(unless(m.Status, bus.Present), memberStatus(m))
+		status := cmp.Or(statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
 		return table.Row{m.Called(), m.Role, status, ageOf(a, m.AddedAt), expires, key}
 	})
 }
 
 func showFiles(a *app, files []bus.BlobInfo, members []bus.MemberInfo) error {
 	return showList(a, files, table.Row{"name", "size", "age", "uploaded by"}, func(f bus.BlobInfo) table.Row {
-		return table.Row{f.Name, term.Size(f.Size), ageOf(a, f.CreatedAt), shortKey(called(members, f.CreatedBy))}
+		return table.Row{f.Name, term.FormatSize(f.Size), ageOf(a, f.CreatedAt), shortKey(memberName(members, f.CreatedBy))}
 	})
 }
 
 func showRequests(a *app, requests []bus.AccessRequestInfo) error {
-	err := showList(a, requests, table.Row{"room", "user", "role", "for", "age", "status", "reason"}, func(r bus.AccessRequestInfo) table.Row {
-		status := "pending"
-		if r.Through != "" {
-			status = "approved by " + string(r.Through)
-		}
-		return table.Row{r.Room, r.Handle, r.Role, term.Span(time.Duration(r.Seconds) * time.Second), ageOf(a, r.At), status, r.Why}
-	})
+	err := showList(a, requests, table.Row{"room", "user", "role", "for", "age", "status", "reason"},
+		func(r bus.AccessRequestInfo) table.Row {
+			status := "pending"
+			if r.Through != "" {
+				status = "approved by " + string(r.Through)
+			}
+			return table.Row{
+				r.Room, r.Handle, r.Role, term.FormatDuration(time.Duration(r.Seconds) * time.Second),
+				ageOf(a, r.At), status, r.Why,
+			}
+		})
 	if i := slices.IndexFunc(requests, func(r bus.AccessRequestInfo) bool { return r.Through == "" }); i >= 0 {
-		a.Say("Next: %s, or room deny", bus.Command("unibusctl room approve %s %s", requests[i].Room, requests[i].Handle))
+		a.Infof("Next: %s, or room deny", bus.Command("unibusctl room approve %s %s", requests[i].Room, requests[i].Handle))
 	}
 	return err
 }
@@ -127,15 +131,16 @@ func showHooks(a *app, hooks []bus.HookInfo) error {
 		renew := bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)
 		switch {
 		case len(h.Secrets) == 0:
-			expires, next = expired, append(next, fmt.Sprintf("Hook %s has expired: %s", h.Name, renew))
+			expires, next = statusExpired, append(next, fmt.Sprintf("Hook %s has expired: %s", h.Name, renew))
 		case h.Stopped:
-			expires, next = "stopped", append(next, fmt.Sprintf("Hook %s is stopped, because a former member knows its secret: %s", h.Name, renew))
+			expires, next = "stopped",
+				append(next, fmt.Sprintf("Hook %s is stopped, because a former member knows its secret: %s", h.Name, renew))
 		}
 		seen := joinEach(h.Secrets, func(s bus.HookSecretInfo) string { return cmp.Or(string(s.Handle), shortKey(s.SeenBy)) })
 		return table.Row{h.Room, h.Name, topic, expires, seen}
 	})
 	for _, line := range next {
-		a.Say("%s", line)
+		a.Infof("%s", line)
 	}
 	return err
 }
@@ -154,12 +159,12 @@ func showForwarders(a *app, all []bus.ForwardInfo) error {
 		}
 		return table.Row{f.Room, f.Name, f.Handle, status, f.Next, worker}
 	})
-	verdict := &term.Verdict{Line: "OK: " + term.Count(len(all), "forwarder") + " running."}
+	verdict := &term.CheckResult{Line: "OK: " + term.Pluralize(len(all), "forwarder") + " running."}
 	switch unheld, stuck := count[bus.ForwardUnheld], count[bus.ForwardStuck]; {
 	case unheld > 0:
-		verdict.Code, verdict.Line = int(term.Critical), "CRITICAL: "+term.Count(unheld, "forwarder")+" without an active worker."
+		verdict.Code, verdict.Line = int(term.Critical), "CRITICAL: "+term.Pluralize(unheld, "forwarder")+" without an active worker."
 	case stuck > 0:
-		verdict.Code, verdict.Line = int(term.Warning), "WARNING: "+term.Count(stuck, "forwarder")+" stalled: the command fails."
+		verdict.Code, verdict.Line = int(term.Warning), "WARNING: "+term.Pluralize(stuck, "forwarder")+" stalled: the command fails."
 	case len(all) == 0:
 		verdict.Line = "No forwarders. To start one: unibusctl room forward --help"
 	}

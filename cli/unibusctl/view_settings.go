@@ -20,12 +20,12 @@ func showProfiles(a *app, profiles []client.Profile, selected string) error {
 }
 
 // showSettings prints the addresses, and the other settings that do not have their default.
-func showSettings(a *app, settings []origin) error {
-	var f fields
+func showSettings(a *app, settings []settingOrigin) error {
+	var f fieldList
 	for _, o := range settings {
 		if o.From != "default" || strings.HasSuffix(o.Name, "-url") {
 			f.add(o.Name, strings.ReplaceAll(o.Value, ",", ", ")+" ("+o.From+")")
 		}
 	}
-	return a.Fields(f)
+	return a.PrintFields(f)
 }

@@ -20,34 +20,41 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-var viewNow = time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
+var fixtureNow = time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
 
-const viewDay = 24 * time.Hour
+const fixtureDay = 24 * time.Hour
 
-func viewTime(d time.Duration) *time.Time { return new(viewNow.Add(d)) }
+func fixtureTime(d time.Duration) *time.Time { return new(fixtureNow.Add(d)) }
 
-func viewKey(handle string) string {
+func fixtureKey(handle string) string {
 	return "U" + strings.Repeat(strings.ToUpper(handle)+"7", 55)[:55]
 }
 
-func viewUser(handle string, role bus.Role, status bus.Status) bus.UserInfo {
-	return bus.UserInfo{Handle: bus.Handle(handle), NKey: viewKey(handle), Role: role, Status: status, CreatedAt: *viewTime(-40 * viewDay)}
+func fixtureUser(handle string, role bus.Role, status bus.Status) bus.UserInfo {
+	return bus.UserInfo{
+		Handle: bus.Handle(handle), NKey: fixtureKey(handle), Role: role, Status: status,
+		CreatedAt: *fixtureTime(-40 * fixtureDay),
+	}
 }
 
 // terminalApp returns an app whose stdout and stderr are one window of 80 columns.
 func terminalApp() (a *app, screen *bytes.Buffer) {
 	a, screen, _ = testApp()
-	a.Out, a.Err, a.Now = term.Window(screen, 80), term.Window(screen, 80), func() time.Time { return viewNow }
+	a.Out, a.Err, a.Now = term.NewTerminalScreen(screen, 80), term.NewTerminalScreen(screen, 80), func() time.Time { return fixtureNow }
 	return a, screen
 }
 
-// viewCluster returns what three nodes answer when the last ones are down. Without a quorum none reports on the others.
-func viewCluster(down int) (health []nodes.Health, known *bus.Cluster) {
-	known = &bus.Cluster{Node: "n1"}
+// fixtureCluster returns the health responses of three nodes, of which the last down are stopped. Without a quorum there
+// is no cluster report.
+func fixtureCluster(down int) (health []nodes.Health, clusterReport *bus.Cluster) {
+	clusterReport = &bus.Cluster{Node: "n1"}
 	for i := range 3 {
 		name := fmt.Sprintf("n%d", i+1)
 		url := "https://" + name + ".example.org:8470"
-		h := nodes.Health{URL: url, Node: name, Status: "ok", Version: "v1.4.0", Ready: true, Reached: true, Until: viewTime(300 * viewDay)}
+		h := nodes.Health{
+			URL: url, Node: name, Status: "ok", Version: "v1.4.0", Ready: true, Reached: true,
+			Until: fixtureTime(300 * fixtureDay),
+		}
 		report := bus.ClusterNode{
 			Node: name, Status: bus.NodeServes, AheadMS: int64(i), Leads: 3, Replicas: 9, Messages: []int64{120},
 			Space: bus.NodeSpace{Used: 12 << 20, Reserved: 6 << 30, Limit: 16 << 30, Free: 70 << 30},
@@ -59,22 +66,23 @@ func viewCluster(down int) (health []nodes.Health, known *bus.Cluster) {
 		case down >= 2:
 			h.Status, h.Ready, h.Error = "unavailable", false, "no lease: no answer from the stream: no leader"
 		}
-		health, known.Nodes = append(health, h), append(known.Nodes, report)
+		health, clusterReport.Nodes = append(health, h), append(clusterReport.Nodes, report)
 	}
 	if down >= 2 {
 		return health, nil
 	}
-	nodes.NameSilent(health, known.Nodes)
-	return health, known
+	nodes.NameSilent(health, clusterReport.Nodes)
+	return health, clusterReport
 }
 
-func viewDoctor(down int) (r doctor.Report) {
+func fixtureDoctorReport(down int) (r doctor.Report) {
 	r.Nodes, r.Skipped = 3, []string{"the state of the server of n1: give --sys-seed", "the state of the server of n2: give --sys-seed"}
 	for i := range 3 {
 		for _, name := range []string{"cert.api", "membership", "nats.tls"} {
 			c := doctor.Check{Node: fmt.Sprintf("n%d", i+1), Name: name}
 			if i >= 3-down {
-				c.Node, c.Status, c.Found, c.Hint = c.Node+".example.org:4250", term.Critical, "does not answer: connection refused", "systemctl status unibus-nats"
+				c.Node, c.Status, c.Found, c.Hint = c.Node+".example.org:4250", term.Critical,
+					"does not answer: connection refused", "systemctl status unibus-nats"
 			}
 			r.Checks = append(r.Checks, c)
 		}
@@ -82,104 +90,126 @@ func viewDoctor(down int) (r doctor.Report) {
 	for _, name := range []string{"KV_UNIBUS_handles", "KV_UNIBUS_users"} {
 		r.Checks = append(r.Checks, doctor.Check{
 			Node: "cluster", Name: "bucket " + name, Status: []term.Severity{term.OK, term.Warning, term.Critical}[down],
-			Found: []string{"", "R2, leader n2, followers current 1/2", "no leader"}[down], Hint: "nats --context unibus-ops stream info " + name,
+			Found: []string{"", "R2, leader n2, followers current 1/2", "no leader"}[down],
+			Hint:  "nats --context unibus-ops stream info " + name,
 		})
 	}
 	return r
 }
 
-func viewChange(what string, down int) bus.Change {
+func fixtureChange(what string, down int) bus.Change {
 	up := 3 - down
 	return bus.Change{What: what, Revision: 187, Holders: 2 * up, Callouts: fmt.Sprintf("%d/%d", up, up), ElapsedMS: 7, Verified: true}
 }
 
-// screens are the most used outputs, by the command line that shows them.
-func screens() map[string]func(a *app) error {
-	bob, ann := viewUser("bob", bus.Member, bus.Active), viewUser("ann", bus.Admin, bus.Active)
-	bob.ExpiresAt = viewTime(30 * viewDay)
+// terminalScreens are the most used outputs, by the command line that shows them.
+func terminalScreens() map[string]func(a *app) error {
+	bob, ann := fixtureUser("bob", bus.Member, bus.Active), fixtureUser("ann", bus.Admin, bus.Active)
+	bob.ExpiresAt = fixtureTime(30 * fixtureDay)
 	detail := bus.UserDetail{
 		UserInfo: bob, Rooms: []bus.RoomGrant{{Room: "alerts", Role: bus.Reader}, {Room: "ops", Role: bus.Writer}},
 		Invitations: []bus.RoomInvitation{{Room: "vault", Role: bus.Writer, Handle: "ann"}},
 	}
 	members := []bus.MemberInfo{
-		{Handle: "ann", Role: bus.Owner, Status: bus.Present, UserStatus: bus.Active, AddedAt: *viewTime(-40 * viewDay)},
-		{Handle: "bob", Role: bus.Writer, Status: bus.Present, UserStatus: bus.Active, AddedAt: *viewTime(-time.Hour), ExpiresAt: viewTime(7 * time.Hour), Afterwards: bus.Reader},
-		{Handle: "cat", Role: bus.Reader, Status: bus.Invited, UserStatus: bus.Active, AddedAt: *viewTime(-time.Minute)},
+		{Handle: "ann", Role: bus.Owner, Status: bus.Present, UserStatus: bus.Active, AddedAt: *fixtureTime(-40 * fixtureDay)},
+		{Handle: "bob", Role: bus.Writer, Status: bus.Present, UserStatus: bus.Active, AddedAt: *fixtureTime(-time.Hour), ExpiresAt: fixtureTime(7 * time.Hour), Afterwards: bus.Reader},
+		{Handle: "cat", Role: bus.Reader, Status: bus.Invited, UserStatus: bus.Active, AddedAt: *fixtureTime(-time.Minute)},
 	}
 	alerts := bus.RoomInfo{
-		Room: "alerts", Status: bus.RoomActive, Durable: true, Members: 2, CreatedAt: *viewTime(-40 * viewDay),
+		Room: "alerts", Status: bus.RoomActive, Durable: true, Members: 2, CreatedAt: *fixtureTime(-40 * fixtureDay),
 		Description: "what Alertmanager reports about the machines in both data centres, day and night",
 		Retention:   &bus.Retention{MaxBytes: 32 << 20, MaxAgeSeconds: 30 * 24 * 3600},
 	}
-	revoked := viewChange("revoked bob", 0)
+	revoked := fixtureChange("revoked bob", 0)
 	revoked.Closed, revoked.Servers = 2, "3/3"
 	change := func(c bus.Change) func(*app) error { return func(a *app) error { return printChange(a, c) } }
 	all := map[string]func(a *app) error{
-		"--help":             func(a *app) error { return a.Run(context.Background(), a.root(), []string{"--help"}, nil) },
-		"room --help":        func(a *app) error { return a.Run(context.Background(), a.root(), []string{"room", "--help"}, nil) },
+		"--help": func(a *app) error { return a.Run(context.Background(), a.rootCommand(), []string{"--help"}, nil) },
+		"room --help": func(a *app) error {
+			return a.Run(context.Background(), a.rootCommand(), []string{"room", "--help"}, nil)
+		},
 		"user revoke":        change(revoked),
 		"user revoke -v":     func(a *app) error { a.Verbose = true; return printChange(a, revoked) },
-		"room add":           change(viewChange("bob is writer of room ops", 0)),
-		"room add, one down": change(viewChange("bob is writer of room ops", 1)),
-		"room create":        change(viewChange(describeNewRoom(bus.NewRoom{Room: "ops"}), 0)),
+		"room add":           change(fixtureChange("bob is writer of room ops", 0)),
+		"room add, one down": change(fixtureChange("bob is writer of room ops", 1)),
+		"room create":        change(fixtureChange(describeNewRoom(bus.NewRoom{Room: "ops"}), 0)),
 		"user revoke, one down": func(*app) error {
-			c := viewChange("revoked bob", 1)
+			c := fixtureChange("revoked bob", 1)
 			c.Verified, c.Unproven, c.Servers = false, []string{"n3"}, "2/3"
-			return proofOf(c, "repeat unibusctl user revoke to prove it")
+			return checkConfirmed(c, "repeat unibusctl user revoke to prove it")
 		},
-		"pub": func(a *app) error { return a.Line("%s", messaging.Receipt("alerts", 42)) },
+		"pub": func(a *app) error { return a.Printf("%s", messaging.Receipt("alerts", 42)) },
 		"pub, two down": func(*app) error {
-			health, _ := viewCluster(2)
+			health, _ := fixtureCluster(2)
 			return quorumError(health)
 		},
 		"history": func(a *app) error {
-			return errors.Join(a.Message(messaging.Heading(viewNow, 41, "ann", "text"), "deploy begins"),
-				a.Message(messaging.Heading(viewNow, 42, "backup (hook)", "alert"), "the nightly backup of db1 has failed: no space left on device"))
+			return errors.Join(a.PrintMessage(messaging.Heading(fixtureNow, 41, "ann", "text"), "deploy begins"),
+				a.PrintMessage(messaging.Heading(fixtureNow, 42, "backup (hook)", "alert"),
+					"the nightly backup of db1 has failed: no space left on device"))
 		},
 		"join": func(a *app) error { return showJoined(a, join.Result{User: detail}) },
 		"whoami": func(a *app) error {
-			return printUser(a, detail, &bus.Budget{Rooms: bus.Share{Used: 2, Limit: 500}, Changes: bus.Share{Used: 9, Limit: 5000}, Reserved: bus.Share{Limit: 512 << 20}, Stored: bus.Share{Limit: 2 << 30}})
+			return printUser(a, detail,
+				&bus.Budget{
+					Rooms: bus.Share{Used: 2, Limit: 500}, Changes: bus.Share{Used: 9, Limit: 5000},
+					Reserved: bus.Share{Limit: 512 << 20}, Stored: bus.Share{Limit: 2 << 30},
+				})
 		},
 		"user list": func(a *app) error {
-			return showUsers(a, []bus.UserInfo{ann, bob, viewUser("contractor", bus.Member, bus.Suspended)})
+			return showUsers(a, []bus.UserInfo{ann, bob, fixtureUser("contractor", bus.Member, bus.Suspended)})
 		},
 		"room list": func(a *app) error {
-			return showRooms(a, []bus.RoomInfo{alerts, {Room: "ops", Status: bus.RoomActive, Members: 12}, {Room: "vault", Status: bus.RoomActive, Durable: true, Encrypted: true, Members: 3}})
+			return showRooms(a, []bus.RoomInfo{
+				alerts,
+				{Room: "ops", Status: bus.RoomActive, Members: 12},
+				{Room: "vault", Status: bus.RoomActive, Durable: true, Encrypted: true, Members: 3},
+			})
 		},
 		"room show":    func(a *app) error { return showRoom(a, bus.RoomDetail{RoomInfo: alerts, Members: members[:2]}) },
 		"room members": func(a *app) error { return showMembers(a, members) },
 		"room files": func(a *app) error {
-			return showFiles(a, []bus.BlobInfo{{Name: "runbook.pdf", Size: 3 << 19, CreatedAt: *viewTime(-36 * time.Hour), CreatedBy: ann.NKey}}, nil)
+			return showFiles(a, []bus.BlobInfo{{
+				Name: "runbook.pdf", Size: 3 << 19,
+				CreatedAt: *fixtureTime(-36 * time.Hour), CreatedBy: ann.NKey,
+			}}, nil)
 		},
 		"room requests": func(a *app) error {
-			return showRequests(a, []bus.AccessRequestInfo{{Room: "ops", Handle: "bob", Role: bus.Writer, Seconds: 7200, At: *viewTime(-90 * time.Second), Why: "restore db1"}})
+			return showRequests(a,
+				[]bus.AccessRequestInfo{{
+					Room: "ops", Handle: "bob", Role: bus.Writer, Seconds: 7200,
+					At: *fixtureTime(-90 * time.Second), Why: "restore db1",
+				}})
 		},
 		"room forwarders": func(a *app) error {
-			return printForwards(a, []bus.ForwardInfo{
+			return printForwarders(a, []bus.ForwardInfo{
 				{Forward: bus.Forward{Room: "alerts", Name: "chat", Next: 43, Holder: "n1/9f86d081"}, Handle: "ann", Is: bus.ForwardWorks},
-				{Forward: bus.Forward{Room: "alerts", Name: "mail", Next: 17}, Handle: "ann", Is: bus.ForwardUnheld, Seen: *viewTime(-time.Hour)},
+				{Forward: bus.Forward{Room: "alerts", Name: "mail", Next: 17}, Handle: "ann", Is: bus.ForwardUnheld, Seen: *fixtureTime(-time.Hour)},
 			})
 		},
 		"invite list": func(a *app) error {
 			return showInvites(a, []bus.InviteInfo{
-				{ID: "9f86d081884c7d65", Status: bus.InviteOpen, Role: bus.Member, Handle: "cat", ExpiresAt: *viewTime(viewDay), Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}},
+				{ID: "9f86d081884c7d65", Status: bus.InviteOpen, Role: bus.Member, Handle: "cat", ExpiresAt: *fixtureTime(fixtureDay), Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}},
 				{ID: "60303ae22b998861", Status: bus.InviteUsed, Role: bus.Member, UsedBy: &bob.SignPub},
 			}, map[bus.UserKey]bus.Handle{bob.SignPub: "bob"})
 		},
 		"hook list": func(a *app) error {
 			return showHooks(a, []bus.HookInfo{
 				{Room: "alerts", Name: "backup", Topic: "backup", Secrets: []bus.HookSecretInfo{{Handle: "ann"}}},
-				{Room: "alerts", Name: "tickets", Reads: true, ExpiresAt: viewTime(-viewDay)},
+				{Room: "alerts", Name: "tickets", Reads: true, ExpiresAt: fixtureTime(-fixtureDay)},
 			})
 		},
 		"conn list": func(a *app) error {
 			return printConnections(a, bus.ConnectionList{Connections: []bus.ConnectionInfo{
-				{Handle: "bob", Server: "n2", CID: 77, Since: *viewTime(-3 * time.Hour), Address: "192.0.2.17:51234", Name: "unibusctl", Lang: "go", Version: "1.56.0"},
+				{Handle: "bob", Server: "n2", CID: 77, Since: *fixtureTime(-3 * time.Hour), Address: "192.0.2.17:51234", Name: "unibusctl", Lang: "go", Version: "1.56.0"},
 			}})
 		},
 		"audit list": func(a *app) error {
 			record := func(kind bus.AuditKind, request, action, result, detail string) bus.AuditRecord {
-				return bus.AuditRecord{AuditEntry: bus.AuditEntry{At: viewNow, Kind: kind, Request: request, Action: action, Result: result, Actor: "ann", User: "bob", Detail: detail}}
+				return bus.AuditRecord{AuditEntry: bus.AuditEntry{
+					At: fixtureNow, Kind: kind, Request: request,
+					Action: action, Result: result, Actor: "ann", User: "bob", Detail: detail,
+				}}
 			}
 			return showAudit(a, []bus.AuditRecord{
 				record(bus.AuditAttempt, "1", "user.suspend", "", ""), record(bus.AuditOutcome, "1", "user.suspend", "ok", ""),
@@ -187,39 +217,47 @@ func screens() map[string]func(a *app) error {
 			}, func(name string) string { return name })
 		},
 		"profile list": func(a *app) error {
-			return showProfiles(a, []client.Profile{{Name: "ann", APIURLs: []string{"https://n1:8470", "https://n2:8470"}}, {Name: "test", APIURLs: []string{"https://test:8470"}}}, "ann")
+			return showProfiles(a,
+				[]client.Profile{
+					{Name: "ann", APIURLs: []string{"https://n1:8470", "https://n2:8470"}},
+					{Name: "test", APIURLs: []string{"https://test:8470"}},
+				}, "ann")
 		},
 		"status -v": func(a *app) error {
 			a.Verbose = true
-			health, known := viewCluster(0)
-			return showClusterStatus(a, health, known, nil)
+			health, clusterReport := fixtureCluster(0)
+			return showClusterStatus(a, health, clusterReport, nil)
 		},
 		"status, a warning": func(a *app) error {
-			health, known := viewCluster(0)
-			known.Nodes[1].Warnings = []bus.NodeFault{{What: "its replica of ROOM_ops differs from the others", Next: "unibusctl cluster refill n2"}}
-			return showClusterStatus(a, health, known, nil)
+			health, clusterReport := fixtureCluster(0)
+			clusterReport.Nodes[1].Warnings = []bus.NodeFault{{
+				What: "its replica of ROOM_ops differs from the others",
+				Next: "unibusctl cluster refill n2",
+			}}
+			return showClusterStatus(a, health, clusterReport, nil)
 		},
 	}
 	for down, state := range []string{"", ", one down", ", two down", ", all down"} {
 		all["status"+state] = func(a *app) error {
-			health, known := viewCluster(down)
-			return showClusterStatus(a, health, known, nil)
+			health, clusterReport := fixtureCluster(down)
+			return showClusterStatus(a, health, clusterReport, nil)
 		}
 		if down < 3 {
 			all["doctor"+state] = func(a *app) error {
-				return showDoctor(a, viewDoctor(down), 900*time.Millisecond, map[string]string{"n3.example.org:4250": "n3", "n2.example.org:4250": "n2"})
+				return showDoctor(a, fixtureDoctorReport(down), 900*time.Millisecond,
+					map[string]string{"n3.example.org:4250": "n3", "n2.example.org:4250": "n2"})
 			}
 		}
 	}
 	return all
 }
 
-// What a terminal of 80 columns shows is in testdata/terminal. UNIBUS_UPDATE=1 writes these files anew.
+// Output at 80 columns must match the golden files in testdata/terminal. UNIBUS_UPDATE=1 regenerates them.
 func TestTerminalScreens(t *testing.T) {
-	for name, show := range screens() {
+	for name, show := range terminalScreens() {
 		t.Run(name, func(t *testing.T) {
 			a, screen := terminalApp()
-			code := a.Report(show(a))
+			code := a.ReportError(show(a))
 			checkWidth(t, name, screen.String())
 			got := fmt.Sprintf("%s[exit code %d]\n", screen, code)
 			words := strings.FieldsFunc(name, func(r rune) bool { return strings.ContainsRune(" ,-", r) })
@@ -230,7 +268,8 @@ func TestTerminalScreens(t *testing.T) {
 				}
 			}
 			if want, err := os.ReadFile(file); err != nil || got != string(want) {
-				t.Errorf("got\n%s\nwant\n%s\n%v; if the change is intended: UNIBUS_UPDATE=1 go test -run TestTerminalScreens", got, want, err)
+				t.Errorf("got\n%s\nwant\n%s\n%v; if the change is intended: UNIBUS_UPDATE=1 go test -run TestTerminalScreens", got, want,
+					err)
 			}
 		})
 	}
@@ -263,14 +302,19 @@ func TestChangesReadAsSentences(t *testing.T) {
 
 // The hints of cluster status and cluster wait never lead back to each other.
 func TestNextStepIsNotCircular(t *testing.T) {
-	starting, _ := viewCluster(0)
+	starting, _ := fixtureCluster(0)
 	starting[2].Ready = false
-	oneDown, _ := viewCluster(1)
+	oneDown, _ := fixtureCluster(1)
 	for _, c := range []struct {
 		health []nodes.Health
 		waited bool
 		want   string
-	}{{oneDown, false, "start n3"}, {oneDown, true, "start n3"}, {starting, false, "unibusctl cluster wait"}, {starting, true, troubleshooting}} {
+	}{
+		{oneDown, false, "start n3"},
+		{oneDown, true, "start n3"},
+		{starting, false, "unibusctl cluster wait"},
+		{starting, true, troubleshootingCommand},
+	} {
 		if got := nextStep(c.health, c.waited); !strings.HasPrefix(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}

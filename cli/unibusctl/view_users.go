@@ -34,21 +34,21 @@ func showList[T any](a *app, list []T, header table.Row, row func(T) table.Row) 
 			rows[i] = slices.Delete(rows[i], column, column+1)
 		}
 	}
-	return term.Rows(&a.Console, nil, rows, header, func(r table.Row) table.Row { return r })
+	return term.PrintRows(&a.Console, nil, rows, header, func(r table.Row) table.Row { return r })
 }
 
-// fields describes one thing, as names with values.
-type fields [][2]string
+// fieldList is an ordered list of name-value pairs for a detail view.
+type fieldList [][2]string
 
-// add leaves out an empty value.
-func (f *fields) add(name string, value any) {
+// add appends a pair, unless the value is empty.
+func (f *fieldList) add(name string, value any) {
 	if s := fmt.Sprint(value); s != "" {
 		*f = append(*f, [2]string{name, s})
 	}
 }
 
 // ageOf returns how long ago something happened.
-func ageOf(a *app, t time.Time) string { return term.Span(clusterNow(a).Sub(t)) }
+func ageOf(a *app, t time.Time) string { return term.FormatDuration(clusterNow(a).Sub(t)) }
 
 // expiresIn returns when something expires, or "" if it does not.
 func expiresIn(a *app, t *time.Time) string {
@@ -56,7 +56,7 @@ func expiresIn(a *app, t *time.Time) string {
 	case t == nil:
 		return ""
 	case t.After(clusterNow(a)):
-		return "in " + term.Span(t.Sub(clusterNow(a)).Round(time.Minute))
+		return "in " + term.FormatDuration(t.Sub(clusterNow(a)).Round(time.Minute))
 	}
 	return ageOf(a, *t) + " ago"
 }
@@ -74,29 +74,32 @@ func shortKey(s string) string {
 func showUsers(a *app, users []bus.UserInfo) error {
 	header := table.Row{"handle", "role", "status", "key", "age", "expires", "sso groups"}
 	return showList(a, users, header, func(u bus.UserInfo) table.Row {
-		return table.Row{u.Handle, roleShown(u), statusOf(a, u), shortKey(u.NKey), ageOf(a, u.CreatedAt), expiresIn(a, u.ExpiresAt), groupsShown(u.Account)}
+		return table.Row{
+			u.Handle, formatRole(u), effectiveStatus(a, u), shortKey(u.NKey), ageOf(a, u.CreatedAt),
+			expiresIn(a, u.ExpiresAt), formatSSOGroups(u.Account),
+		}
 	})
 }
 
 func showUser(a *app, u bus.UserDetail, quota *bus.Budget) error {
-	var f fields
+	var f fieldList
 	f.add("Handle", u.Handle)
-	f.add("Role", roleShown(u.UserInfo))
-	f.add("Status", statusOf(a, u.UserInfo))
+	f.add("Role", formatRole(u.UserInfo))
+	f.add("Status", effectiveStatus(a, u.UserInfo))
 	f.add("Key", u.NKey)
-	f.add("Created", term.Stamp(&u.CreatedAt))
+	f.add("Created", term.FormatTime(&u.CreatedAt))
 	if u.ExpiresAt != nil {
-		f.add("Expires", term.Stamp(u.ExpiresAt)+" ("+expiresIn(a, u.ExpiresAt)+")")
+		f.add("Expires", term.FormatTime(u.ExpiresAt)+" ("+expiresIn(a, u.ExpiresAt)+")")
 	}
 	if u.RevokedAt != nil {
-		f.add("Revoked", term.Stamp(u.RevokedAt))
+		f.add("Revoked", term.FormatTime(u.RevokedAt))
 	}
 	if u.RotatedTo != nil {
 		f.add("Rotated to", u.RotatedTo.NKey())
 	}
 	if u.Account != nil {
 		f.add("Single sign-on", u.Account.Subject+" at "+u.Account.Issuer)
-		f.add("Groups", groupsShown(u.Account))
+		f.add("Groups", formatSSOGroups(u.Account))
 	}
 	f.add("Rooms", joinEach(u.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("%s (%s)", g.Room, g.Role) }))
 	for _, i := range u.Invitations {
@@ -105,11 +108,11 @@ func showUser(a *app, u bus.UserDetail, quota *bus.Budget) error {
 	f.add("Auto-accepts", joinEach(u.Consent.Users, func(k bus.UserKey) string { return "user " + shortKey(k.NKey()) }))
 	f.add("Auto-accepts", joinEach(u.Consent.Rooms, func(id bus.RoomID) string { return "room " + string(id) }))
 	if quota != nil && quota.Rooms.Limit > 0 {
-		f.add("Room quota", formatShare(quota.Rooms, 0, "rooms")+", "+formatShare(quota.Reserved, 20, "MiB reserved"))
-		f.add("File quota", formatShare(quota.Stored, 20, "MiB"))
-		f.add("Rate limit", formatShare(quota.Changes, 0, "changes a day"))
+		f.add("Room quota", formatQuotaUsage(quota.Rooms, 0, "rooms")+", "+formatQuotaUsage(quota.Reserved, 20, "MiB reserved"))
+		f.add("File quota", formatQuotaUsage(quota.Stored, 20, "MiB"))
+		f.add("Rate limit", formatQuotaUsage(quota.Changes, 0, "changes a day"))
 	}
-	return a.Fields(f)
+	return a.PrintFields(f)
 }
 
 func joinEach[T any](list []T, describe func(T) string) string {
@@ -130,7 +133,7 @@ func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.H
 			user = cmp.Or(string(handles[*i.UsedBy]), shortKey(i.UsedBy.NKey()))
 		case i.Status != bus.InviteOpen:
 		case !clusterNow(a).Before(i.ExpiresAt):
-			status = expired
+			status = statusExpired
 		case i.Dead != "":
 			status, rooms = "invalidated", strings.TrimSpace(rooms+" ("+i.Dead+")")
 		default:
@@ -142,8 +145,8 @@ func showInvites(a *app, invites []bus.InviteInfo, handles map[bus.UserKey]bus.H
 
 func showConnections(a *app, list []bus.ConnectionInfo) error {
 	return showList(a, list, table.Row{"user", "node", "cid", "age", "address", "client"}, func(c bus.ConnectionInfo) table.Row {
-		program := strings.Replace(programOf(c), "(line)", "(publish stream)", 1)
-		return table.Row{shortKey(shownHandle(c)), c.Server, c.CID, ageOf(a, c.Since), c.Address, program}
+		program := strings.Replace(describeClient(c), "(line)", "(publish stream)", 1)
+		return table.Row{shortKey(connectionUserLabel(c)), c.Server, c.CID, ageOf(a, c.Since), c.Address, program}
 	})
 }
 
@@ -155,12 +158,13 @@ func showAccess(a *app, x bus.AccessInfo) error {
 		if i >= len(x.Publish) {
 			verb = "subscribe"
 		}
-		rows = append(rows, table.Row{verb, strings.ReplaceAll(r.Subject, x.User.NKey, "KEY"), because(r)})
+		rows = append(rows, table.Row{verb, strings.ReplaceAll(r.Subject, x.User.NKey, "KEY"), ruleReason(r)})
 	}
-	if err := showList(a, rows, table.Row{"may", "subject", "granted to"}, func(r table.Row) table.Row { return r }); err != nil || len(rows) == 0 {
+	if err := showList(a, rows, table.Row{"may", "subject", "granted to"},
+		func(r table.Row) table.Row { return r }); err != nil || len(rows) == 0 {
 		return err
 	}
-	return a.Paragraph("KEY is %s", x.User.NKey)
+	return a.PrintWrapped("KEY is %s", x.User.NKey)
 }
 
 func describeInvitee(i bus.InviteInfo) string {
@@ -202,5 +206,5 @@ func showJoined(a *app, r join.Result) error {
 	if len(r.User.Rooms) > 0 {
 		line += ", in " + joinEach(r.User.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("room %s as %s", g.Room, g.Role) })
 	}
-	return a.Paragraph("%s.", line)
+	return a.PrintWrapped("%s.", line)
 }

@@ -45,8 +45,8 @@ var settings = []Control{
 	{
 		"empty-flag", "an unset variable in a script gives access without an end",
 		[]Edit{
-			{"cli/unibusctl/invite.go", "into(&i.Access, bus.ParseSeconds)", "orNone(into(&i.Access, bus.ParseSeconds))"},
-			{"cli/unibusctl/hook.go", "intoNew(&o.expires, a.parseEnd)", "orNone(intoNew(&o.expires, a.parseEnd))"},
+			{"cli/unibusctl/invite.go", "parseInto(&i.Access, bus.ParseSeconds)", "skipIfEmpty(parseInto(&i.Access, bus.ParseSeconds))"},
+			{"cli/unibusctl/hook.go", "parseIntoNew(&o.expires, a.parseDeadlineOrNever)", "skipIfEmpty(parseIntoNew(&o.expires, a.parseDeadlineOrNever))"},
 		},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestScripts"}},
 	},

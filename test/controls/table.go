@@ -609,10 +609,10 @@ var core = []Control{
 	{
 		"printable-output", "a member's text controls the operator's terminal",
 		[]Edit{
-			{"cli/unibusctl/term/screen.go", "if !strings.ContainsFunc(s, special) {", "if true {"},
+			{"cli/unibusctl/term/screen.go", "if !strings.ContainsFunc(s, needsSanitizing) {", "if true {"},
 			before("cli/unibusctl/term/screen.go", "var b strings.Builder\n\tb.Grow(len(doc))", "return string(doc)"),
 		},
-		[]Test{{Dir: "cli/unibusctl/term", Name: "TestNothingFromOutsideCommandsTheTerminal"}},
+		[]Test{{Dir: "cli/unibusctl/term", Name: "TestUntrustedTextCannotControlTerminal"}},
 	},
 	{
 		"quoted-commands", "a member's name puts a command into a line that the operator pastes",

@@ -115,7 +115,7 @@ func Apply(ctx context.Context, con *term.Console, b Cluster, f File, o ApplyOpt
 		case bus.CodeOf(err) != bus.Unavailable && bus.CodeOf(err) != bus.Conflict || try == maxApplyAttempts || ctx.Err() != nil:
 			return r.reportFailure(err)
 		default: // the next plan shows whether the last step was made
-			r.Say("WARNING: %v; comparing the state with the file again", err)
+			r.Infof("WARNING: %v; comparing the state with the file again", err)
 		}
 		_ = stream.Pause(ctx, time.Second) // the next plan ends with ctx
 	}
@@ -126,7 +126,7 @@ func (r *applier) printLine(format string, args ...any) error {
 	if r.JSON {
 		return nil
 	}
-	return r.Line(format, args...)
+	return r.Printf(format, args...)
 }
 
 func (r *applier) printJSON() error {
@@ -137,7 +137,7 @@ func (r *applier) printJSON() error {
 }
 
 func (r *applier) makePlan(ctx context.Context) (Plan, error) {
-	ctx, cancel := r.Within(ctx, StateTimeout)
+	ctx, cancel := r.WithTimeout(ctx, StateTimeout)
 	defer cancel()
 	s, err := ReadState(ctx, r.cluster, r.Now(), r.Direct, append(slices.Clip(r.rooms), r.file.Tests.Rooms()...))
 	if err == nil {
@@ -164,7 +164,7 @@ func (r *applier) recordNotes(p Plan) {
 	r.result.Notes, r.result.Lose = append([]string{}, p.Notes...), append([]string{}, p.LosingAccess...)
 	for _, n := range p.Notes {
 		if !r.JSON {
-			r.Say("%s", n)
+			r.Infof("%s", n)
 		}
 	}
 }
@@ -192,7 +192,7 @@ func (r *applier) printPlan(p Plan) error {
 	case r.Check:
 		return bus.E(bus.Conflict, "%d changes are needed", len(p.Steps)).WithHint("unibusctl apply %s --yes", r.Args)
 	}
-	r.Say("nothing was changed; add --yes to make these changes")
+	r.Infof("nothing was changed; add --yes to make these changes")
 	return nil
 }
 
@@ -269,7 +269,7 @@ func (r *applier) reportStep(s Step, done StepResult) error {
 	}
 	if now := r.Now(); now.Sub(r.lastProgressAt) > progressInterval {
 		if !r.lastProgressAt.IsZero() {
-			r.Say("%d of %d changes made", len(r.result.Steps), r.totalSteps)
+			r.Infof("%d of %d changes made", len(r.result.Steps), r.totalSteps)
 		}
 		r.lastProgressAt = now
 	}
@@ -296,7 +296,7 @@ func (r *applier) reportStep(s Step, done StepResult) error {
 
 // applyStep performs one step. An interrupt does not end it.
 func (r *applier) applyStep(parent context.Context, s Step) (StepResult, error) {
-	ctx, cancel := r.Within(context.WithoutCancel(parent), term.ChangeWithin)
+	ctx, cancel := r.WithTimeout(context.WithoutCancel(parent), term.ChangeTimeout)
 	defer cancel()
 	return s.Do(ctx, r.cluster)
 }
@@ -358,7 +358,7 @@ func (r *applier) unconfirmedError() error {
 // contains secrets that cannot be shown again.
 func (r *applier) reportFailure(err error) error {
 	if len(r.LostSecrets) > 0 {
-		r.Say("WARNING: %s may exist, but nobody has its secret: see unibusctl invite withdraw, unibusctl hook renew",
+		r.Infof("WARNING: %s may exist, but nobody has its secret: see unibusctl invite withdraw, unibusctl hook renew",
 			strings.Join(r.LostSecrets, ", "))
 	}
 	if doubt := r.unconfirmedError(); doubt != nil {
@@ -367,7 +367,7 @@ func (r *applier) reportFailure(err error) error {
 	if len(r.result.Steps) == 0 {
 		return err
 	}
-	r.Say("%d changes were made; repeat the command to continue", len(r.result.Steps))
+	r.Infof("%d changes were made; repeat the command to continue", len(r.result.Steps))
 	r.result.Applied = true
 	return errors.Join(err, r.printJSON())
 }
@@ -382,9 +382,9 @@ func (r *applier) reportSuccess(ctx context.Context) error {
 	if len(r.result.Steps) == 0 && doubt == nil {
 		return r.printNoChanges()
 	}
-	r.Note(r.AfterWrite(ctx))
+	r.PrintNote(r.AfterWrite(ctx))
 	if doubt != nil {
-		return &term.Outcome{Err: doubt}
+		return &term.OutcomeError{Err: doubt}
 	}
 	return nil
 }

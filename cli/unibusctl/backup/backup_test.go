@@ -462,7 +462,7 @@ func TestBackupReservesDiskSpace(t *testing.T) {
 			t.Errorf("%d of %d bytes are free after %d: %v", x.free, x.size, x.written, err)
 		}
 	}
-	if free, size, err := term.Space(t.TempDir()); free == 0 || size < free || err != nil {
+	if free, size, err := term.DiskSpace(t.TempDir()); free == 0 || size < free || err != nil {
 		t.Errorf("%d of %d bytes, %v", free, size, err)
 	}
 }

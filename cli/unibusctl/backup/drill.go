@@ -92,7 +92,7 @@ func startCluster(ctx context.Context, program string) (_ *drillCluster, err err
 		}
 		cmd := exec.CommandContext(ctx, program, "-c", conf)
 		cmd.Dir, cmd.Env = c.dir, []string{}
-		term.OwnGroup(cmd) // Ctrl-C reaches only unibusctl, which then stops the servers
+		term.SetProcessGroup(cmd) // Ctrl-C reaches only unibusctl, which then stops the servers
 		if err := cmd.Start(); err != nil {
 			return nil, fmt.Errorf("start %s: %w", program, err)
 		}

@@ -218,7 +218,7 @@ func (to Target) saveToFile(
 		return nil, nil, fmt.Errorf("write %s: %w", path, err)
 	}
 	defer f.Cleanup()
-	w := &diskReserveWriter{Writer: f, diskSpace: func() (free, size uint64, err error) { return term.Space(dir) }}
+	w := &diskReserveWriter{Writer: f, diskSpace: func() (free, size uint64, err error) { return term.DiskSpace(dir) }}
 	counts, head, err := writeBackup(w, from, sources, recipients, signer)
 	if err == nil {
 		err = f.Sync()

@@ -70,7 +70,7 @@ func (r *Repair) SaveAndRecreate(
 	if err != nil {
 		return err
 	}
-	con.Say("copied %d messages, up to sequence %d, to %s", extent.Messages, extent.LastSeq, path)
+	con.Infof("copied %d messages, up to sequence %d, to %s", extent.Messages, extent.LastSeq, path)
 	if err := con.Confirm(fmt.Sprintf("delete %s and recreate it from that copy? Meanwhile nobody new can connect", r.Stream)); err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (r *Repair) writeAuditEntry(ctx context.Context, con *term.Console, nc *nat
 		Detail: fmt.Sprintf("%s was %s; made again up to sequence %d", r.Stream, r.State, r.Restored.LastSeq),
 	})
 	if err != nil {
-		con.Say("WARNING: the repair could not be written to the audit log: %v", err)
+		con.Infof("WARNING: the repair could not be written to the audit log: %v", err)
 	}
 	stop()
 	<-done

@@ -46,7 +46,7 @@ func (c Command) Upload(ctx context.Context, name string, file []byte) error {
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", c.Line)
 	cmd.Env = append(slices.Clone(c.Environ), "UNIBUS_BACKUP_NAME="+name)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, &output, &output
-	term.OwnGroup(cmd)
+	term.SetProcessGroup(cmd)
 	cmd.Cancel = func() error { return term.KillGroup(cmd) }
 	cmd.WaitDelay = time.Second
 	err = cmd.Run()

@@ -142,7 +142,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.Fil
 	for _, f := range lint.Check(ctx, lint.Options{Dir: out, Inventory: d.inventory, Server: server, Now: d.Now()}) {
 		switch f.Severity {
 		case term.Unknown: // the node checks its configuration before a restart
-			d.Say("WARNING: the configuration of %s was not checked in full: %s", h.Name, f.Problem)
+			d.Infof("WARNING: the configuration of %s was not checked in full: %s", h.Name, f.Problem)
 		case term.Critical:
 			return bus.E(bus.Invalid, "the configuration of %s would not work: %s", h.Name, f).
 				WithHint("correct it, then: unibusctl config render ... --node %s and config check", h.Name)
@@ -182,7 +182,7 @@ func (d *deployment) installAll(ctx context.Context) error {
 		if len(h.probe.Changes) == 0 {
 			continue
 		}
-		d.Say("%s: sending %d files", h.Name, len(h.probe.Changes))
+		d.Infof("%s: sending %d files", h.Name, len(h.probe.Changes))
 		if err := h.Send(ctx, h.probe.Changes); err != nil {
 			return err
 		}
@@ -200,7 +200,7 @@ func (d *deployment) installAll(ctx context.Context) error {
 		if h.backupID, err = h.InstallChanges(ctx, "place", h.probe.Changes, id); err != nil {
 			return err
 		}
-		d.Say("%s: %d files in place, backup %s", h.Name, len(h.probe.Changes), h.backupID)
+		d.Infof("%s: %d files in place, backup %s", h.Name, len(h.probe.Changes), h.backupID)
 	}
 	return nil
 }
@@ -213,9 +213,9 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 	}
 	if !c.Yes {
 		for _, h := range d.hosts {
-			c.Say("%s: would start unibus.target, and enable it for every boot", h.Name)
+			c.Infof("%s: would start unibus.target, and enable it for every boot", h.Name)
 		}
-		c.Say("Nothing was changed. Next: the same with --yes")
+		c.Infof("Nothing was changed. Next: the same with --yes")
 		return nil
 	}
 	return d.reportUnits(ctx, "start")
@@ -253,7 +253,7 @@ func (d *deployment) reportUnits(ctx context.Context, verb string) error {
 			continue
 		}
 		if id := response.Get("unfinished"); id != "" {
-			d.Say("WARNING: %s: stage %s was interrupted: stage again, or roll back", h.Name, id)
+			d.Infof("WARNING: %s: stage %s was interrupted: stage again, or roll back", h.Name, id)
 		}
 		for _, u := range response.Units() {
 			if u.State != "active" {
@@ -325,7 +325,7 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 			if _, err := h.Run(ctx, "back", h.backupID, id); err != nil {
 				return withResumeHint(err, d.hosts[i:], o, uninstall)
 			}
-			c.Say("%s: %d files as they were before %s", h.Name, len(all[i].Changes), h.backupID)
+			c.Infof("%s: %d files as they were before %s", h.Name, len(all[i].Changes), h.backupID)
 		}
 	}
 	if c.JSON {
@@ -336,14 +336,14 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 	}
 	for _, n := range all {
 		for _, change := range n.Changes {
-			c.Line("%s: %s %s", n.Node, change.What, change.Path)
+			c.Printf("%s: %s %s", n.Node, change.What, change.Path)
 		}
 	}
 	if configLossErr != nil {
-		c.Say("Nothing was changed, and --yes would be refused: %v", configLossErr)
+		c.Infof("Nothing was changed, and --yes would be refused: %v", configLossErr)
 		return nil
 	}
-	c.Say("Nothing was changed. Next: the same with --yes")
+	c.Infof("Nothing was changed. Next: the same with --yes")
 	return nil
 }
 
@@ -372,6 +372,7 @@ func withResumeHint(err error, left []*host, o Options, uninstall bool) error {
 		}
 		next = append(next, bus.Command("unibusctl deploy rollback %s", options))
 	}
-	return &term.Outcome{Err: bus.E(bus.CodeOf(err), "the rollback stopped at %s, and no node after it was touched: %w", left[0].Name, err).
+	return &term.OutcomeError{Err: bus.E(bus.CodeOf(err),
+		"the rollback stopped at %s, and no node after it was touched: %w", left[0].Name, err).
 		WithHint("repair %s, then: %s", left[0].Name, bus.Typed(strings.Join(next, " && ")))}
 }

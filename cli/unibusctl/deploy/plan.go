@@ -94,7 +94,7 @@ func (d *deployment) printPlan(ctx context.Context, done bool) error {
 	}
 	for i, h := range d.hosts {
 		if len(h.probe.Changes) == 0 {
-			d.Line("%s: nothing differs", h.Name)
+			d.Printf("%s: nothing differs", h.Name)
 			continue
 		}
 		if !done {
@@ -103,16 +103,16 @@ func (d *deployment) printPlan(ctx context.Context, done bool) error {
 			}
 		}
 		for _, unit := range all[i].Restart {
-			d.Say("%s: %s runs with the new files after its next restart", h.Name, unit)
+			d.Infof("%s: %s runs with the new files after its next restart", h.Name, unit)
 		}
 	}
 	switch {
 	case total == 0:
 	case done:
-		d.Say("Next: %s; on nodes that are running: unibusctl cluster rollout %s",
+		d.Infof("Next: %s; on nodes that are running: unibusctl cluster rollout %s",
 			bus.Command("unibusctl deploy start --inventory %s --yes", d.inventory.Path), rolloutCommand(all))
 	default:
-		d.Say("Nothing was changed. Next: unibusctl deploy stage ... --yes")
+		d.Infof("Nothing was changed. Next: unibusctl deploy stage ... --yes")
 	}
 	return nil
 }
@@ -138,7 +138,7 @@ func (d *deployment) printDiff(ctx context.Context, h *host) error {
 		if c.Target.Secret {
 			note = ", secret"
 		}
-		d.Line("%s: %s %s (%04o %s%s)", h.Name, c.Action, c.Target.Path, c.Target.Mode, c.Target.Owner, note)
+		d.Printf("%s: %s %s (%04o %s%s)", h.Name, c.Action, c.Target.Path, c.Target.Mode, c.Target.Owner, note)
 		old, ok := now[c.Name]
 		if !ok || bytes.ContainsRune(old, 0) {
 			continue
@@ -147,7 +147,7 @@ func (d *deployment) printDiff(ctx context.Context, h *host) error {
 		if err != nil {
 			return err
 		}
-		d.Text(out)
+		d.PrintText(out)
 	}
 	return nil
 }

@@ -129,7 +129,7 @@ func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string
 		return err
 	})
 	if errors.Is(err, errDeleted) {
-		f.Say("message %d of room %s was deleted meanwhile, and is not forwarded", m.Seq, m.Room)
+		f.Infof("message %d of room %s was deleted meanwhile, and is not forwarded", m.Seq, m.Room)
 		err = nil
 	}
 	if err != nil {
@@ -155,7 +155,7 @@ func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sende
 		return nil
 	}
 	f.lastTruncated = time.Now()
-	f.Say("WARNING: only the beginning of message %d of room %s is forwarded: %v", m.Seq, m.Room, err)
+	f.Infof("WARNING: only the beginning of message %d of room %s is forwarded: %v", m.Seq, m.Room, err)
 	return nil
 }
 
@@ -204,7 +204,7 @@ func (f *Forwarder) retry(ctx context.Context, m client.Message, done string, do
 		err := do()
 		switch {
 		case err == nil && warned:
-			f.Say("message %d of room %s is %s", m.Seq, m.Room, done)
+			f.Infof("message %d of room %s is %s", m.Seq, m.Room, done)
 			return nil
 		case err == nil, errors.Is(err, errDeleted):
 			return err
@@ -212,7 +212,7 @@ func (f *Forwarder) retry(ctx context.Context, m client.Message, done string, do
 			return ended
 		case wait >= warnBackoff:
 			warned = true
-			f.Say("WARNING: message %d of room %s is not %s yet: %v; again in %s", m.Seq, m.Room, done, err,
+			f.Infof("WARNING: message %d of room %s is not %s yet: %v; again in %s", m.Seq, m.Room, done, err,
 				wait.Round(time.Second))
 		}
 		select {
@@ -230,8 +230,8 @@ func (f *Forwarder) runCommand(ctx context.Context, m client.Message, sender str
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(shutdownGrace, cancel) })()
 	cmd := exec.CommandContext(runCtx, "/bin/sh", "-c", f.Command)
-	term.OwnGroup(cmd) // Cancel then also stops what the shell has started
-	cmd.Cancel = func() error { return term.EndGroup(cmd) }
+	term.SetProcessGroup(cmd) // Cancel then also stops what the shell has started
+	cmd.Cancel = func() error { return term.TerminateGroup(cmd) }
 	cmd.WaitDelay = time.Second
 	at := m.Time
 	if at.IsZero() {
@@ -264,11 +264,11 @@ func (f *Forwarder) runCommand(ctx context.Context, m client.Message, sender str
 		return err
 	}
 	if stderr.Len() > 0 {
-		f.Say("%s", stderr.String())
+		f.Infof("%s", stderr.String())
 	}
 	if out.Len() > 0 {
-		if err := f.Text(out.String()); err != nil { // the command has succeeded, so this is only a warning
-			f.Say("WARNING: what the command says cannot be printed: %v", err)
+		if err := f.PrintText(out.String()); err != nil { // the command has succeeded, so this is only a warning
+			f.Infof("WARNING: what the command says cannot be printed: %v", err)
 		}
 	}
 	return nil

@@ -90,7 +90,7 @@ func (h *Lease) Run(
 			return err
 		}
 		if !leaseLost { // a node may have died together with the previous worker
-			h.Say("WARNING: %v; trying again", err)
+			h.Infof("WARNING: %v; trying again", err)
 		}
 		if err := sleep(ctx, pollInterval); err != nil {
 			return err
@@ -134,7 +134,7 @@ func (h *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64
 			unchangedSince, unwritableSince = time.Now().Add(requestTimeout-takeoverTimeout), time.Time{}
 			if lastNotice != string(code) {
 				lastNotice = string(code)
-				h.Say("WARNING: cannot read which worker has forwarder %s: %v", h.Name, err)
+				h.Infof("WARNING: cannot read which worker has forwarder %s: %v", h.Name, err)
 			}
 		default:
 			return err
@@ -161,7 +161,7 @@ func (h *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64
 			}
 		} else if err == nil && lastNotice != f.Holder {
 			lastNotice = f.Holder
-			h.Say("%s works on forwarder %s of room %s; waiting to take over", f.Holder, h.Name, h.Room)
+			h.Infof("%s works on forwarder %s of room %s; waiting to take over", f.Holder, h.Name, h.Room)
 		}
 		if err := sleep(ctx, pollInterval); err != nil {
 			return err
@@ -205,11 +205,11 @@ func (h *Lease) tryAcquire(
 	case cursorLost:
 		h.WarnAlways("the cursor of forwarder %s is gone, as after a restore: this process continues with message %d, where it was", h.Name, f.Next)
 	case fresh:
-		h.Say("forwarder %s of room %s is new, and begins with message %d", h.Name, h.Room, f.Next)
+		h.Infof("forwarder %s of room %s is new, and begins with message %d", h.Name, h.Room, f.Next)
 	case previousWorker != "" && previousWorker != h.WorkerID:
-		h.Say("%s is silent: this process takes over at message %d", previousWorker, f.Next)
+		h.Infof("%s is silent: this process takes over at message %d", previousWorker, f.Next)
 	default:
-		h.Say("this process works on forwarder %s of room %s, from message %d on", h.Name, h.Room, f.Next)
+		h.Infof("this process works on forwarder %s of room %s, from message %d on", h.Name, h.Room, f.Next)
 	}
 	return nil
 }
@@ -280,7 +280,7 @@ func (h *Lease) renew(ctx context.Context) {
 func (h *Lease) recordWriteResult(err error) {
 	if err == nil {
 		if !h.warnedAt.IsZero() {
-			h.Say("the cursor of forwarder %s is stored again", h.Name)
+			h.Infof("the cursor of forwarder %s is stored again", h.Name)
 		}
 		h.failingSince, h.warnedAt = time.Time{}, time.Time{}
 		return

@@ -111,7 +111,7 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 		return bus.E(bus.Conflict, "%d documents are in conflict, the others are written",
 			conflicts).WithHint("see the report for each of them")
 	case r.DryRun:
-		con.Say("nothing was changed. Next: the same with --yes")
+		con.Infof("nothing was changed. Next: the same with --yes")
 	}
 	return nil
 }
@@ -120,10 +120,10 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 // because --quiet prints only that.
 func reportLineErrors(con *term.Console, name string, refused []lineError) error {
 	for _, r := range refused[1:] {
-		con.Say("%s:%d: %s", name, r.line, r.reason)
+		con.Infof("%s:%d: %s", name, r.line, r.reason)
 	}
 	if len(refused) == maxLineErrors {
-		con.Say("%s: the lines after that were not read", name)
+		con.Infof("%s: the lines after that were not read", name)
 	}
 	return bus.E(bus.Invalid, "nothing was changed: %s:%d: %s", name, refused[0].line,
 		refused[0].reason).WithHint("unibusctl import --help")
@@ -199,7 +199,7 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 				done++
 				if now := con.Now(); now.Sub(lastProgress) > progressInterval {
 					lastProgress = now
-					con.Say("%d of %d done", done, total)
+					con.Infof("%d of %d done", done, total)
 				}
 				switch {
 				case w.Verified:
@@ -275,10 +275,10 @@ func (r *Report) print(con *term.Console) error {
 		}
 		sums.AppendRow(append(row, len(r.OnlyHere[kind])))
 	}
-	con.Text(con.Render(items) + "\n\n" + con.Render(sums) + "\n")
+	con.PrintText(con.RenderTable(items) + "\n\n" + con.RenderTable(sums) + "\n")
 	for _, kind := range kinds {
 		if names := r.OnlyHere[kind]; len(names) > 0 {
-			con.Line("%s here that are not in %s: %s", kind, r.Source, strings.Join(names, " "))
+			con.Printf("%s here that are not in %s: %s", kind, r.Source, strings.Join(names, " "))
 		}
 	}
 	return nil

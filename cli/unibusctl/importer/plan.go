@@ -161,7 +161,7 @@ func (p *planner) planUser(u userDocument) Item {
 		return newItem(Conflict, "%v: write another one into this line", err)
 	}
 	if u.ExpiresAt != nil && !u.ExpiresAt.After(p.state.Now) && u.Status != bus.Revoked {
-		p.skippedUsers[u.Key] = "expired there at " + term.Stamp(u.ExpiresAt)
+		p.skippedUsers[u.Key] = "expired there at " + term.FormatTime(u.ExpiresAt)
 		return newItem(Skipped, "%s", p.skippedUsers[u.Key])
 	}
 	made := u.ImportedUser
@@ -170,7 +170,7 @@ func (p *planner) planUser(u userDocument) Item {
 	}
 	i := newItem(Create, "%s, %s, %s", u.Key, u.Role, u.Status)
 	if made.ExpiresAt != nil {
-		i.Detail += ", until " + term.Stamp(u.ExpiresAt)
+		i.Detail += ", until " + term.FormatTime(u.ExpiresAt)
 	}
 	if u.Role == bus.Admin && !p.docs.admins[u.Key] {
 		made.Role = bus.Member
@@ -315,7 +315,7 @@ func formatExpiry(t *time.Time) string {
 	if t == nil {
 		return "never"
 	}
-	return term.Stamp(t)
+	return term.FormatTime(t)
 }
 
 // listOnlyHere lists the active users, rooms and members that are not in the

@@ -305,7 +305,7 @@ func (j *Session) Connect(ctx context.Context, r *Result) (err error) {
 	c := NATSContext{URL: j.NATSURL, NKey: r.Identity, CA: r.CA, InboxPrefix: bus.InboxPrefix(r.User.SignPub)}
 	// unibusctl and Go programs need no context
 	if r.Context, r.ContextFile, err = c.Write(j.Console, string(r.User.Handle), j.Context, j.SelectContext); err != nil {
-		j.Say("WARNING: the stock nats CLI gets no context: %v", err)
+		j.Infof("WARNING: the stock nats CLI gets no context: %v", err)
 	}
 	trust, err := sys.Trust(r.CA)
 	if err != nil {

@@ -125,9 +125,9 @@ func (j *Session) Authorize(ctx context.Context, api *client.Client) (p Authoriz
 // waitForAuthCode opens the login page and returns the authorization code, from the browser's redirect or from a pasted
 // redirect URL.
 func (j *Session) waitForAuthCode(ctx context.Context, listener *redirectListener, page, state, issuer string) (string, error) {
-	j.Say("sign in with single sign-on, on this machine or another one:")
-	j.Say("%s", page)
-	j.Say("a browser on another machine ends at a page that it cannot open: paste the address of that page here")
+	j.Infof("sign in with single sign-on, on this machine or another one:")
+	j.Infof("%s", page)
+	j.Infof("a browser on another machine ends at a page that it cannot open: paste the address of that page here")
 	j.openBrowser(ctx, page)
 	callbacks := make(chan url.Values)
 	go listener.serve(ctx, state, callbacks)
@@ -136,7 +136,7 @@ func (j *Session) waitForAuthCode(ctx context.Context, listener *redirectListene
 			u, err := url.Parse(strings.TrimSpace(lines.Text()))
 			if err != nil || u.Query().Get("state") != state {
 				if strings.TrimSpace(lines.Text()) != "" {
-					j.Say("this is not the address at which this sign-in ends: it has state=%s in it", state)
+					j.Infof("this is not the address at which this sign-in ends: it has state=%s in it", state)
 				}
 				continue
 			}
@@ -225,9 +225,9 @@ func (j *Session) openBrowser(ctx context.Context, page string) {
 		program = []string{"xdg-open"}
 	}
 	browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], page)...) //nolint:gosec // the person's own setting, or one of three
-	term.OwnGroup(browser)
+	term.SetProcessGroup(browser)
 	if err := browser.Start(); err != nil {
-		j.Say("no browser was started: %v", err)
+		j.Infof("no browser was started: %v", err)
 		return
 	}
 	go func() { _ = browser.Wait() }()
@@ -260,7 +260,7 @@ func (j *Session) SignIn(ctx context.Context, api *client.Client, p Authorizatio
 	}
 	if r.User.ExpiresAt != nil {
 		session.MarkRefreshed(j.Now(), *r.User.ExpiresAt)
-		j.Say("access lasts until %s%s", term.Stamp(r.User.ExpiresAt), refreshAdvice(p.ssoOffer, session))
+		j.Infof("access lasts until %s%s", term.FormatTime(r.User.ExpiresAt), refreshAdvice(p.ssoOffer, session))
 	}
 	return r, session.Save(j.Profile.SignIn())
 }

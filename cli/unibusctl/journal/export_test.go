@@ -48,7 +48,7 @@ func exportedLines(log []bus.AuditBlock) (text string) {
 func exportOnce(t *testing.T, file string, log []bus.AuditBlock) (string, error) {
 	t.Helper()
 	var stderr bytes.Buffer
-	console := &term.Console{Err: term.To(&stderr), Quiet: true}
+	console := &term.Console{Err: term.NewScreen(&stderr), Quiet: true}
 	j, err := Open(t.Context(), console, file)
 	if err != nil {
 		return "", err

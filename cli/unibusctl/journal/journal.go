@@ -82,7 +82,7 @@ func (j *Journal) lockCursor(ctx context.Context, c *term.Console, name string) 
 		return writeError(j.path, err)
 	}
 	locked := make(chan error, 1)
-	go func() { locked <- term.Lock(j.cursorFile) }()
+	go func() { locked <- term.LockFile(j.cursorFile) }()
 	for notified := false; ; {
 		select {
 		case err = <-locked:
@@ -98,7 +98,7 @@ func (j *Journal) lockCursor(ctx context.Context, c *term.Console, name string) 
 			return ctx.Err() // the process ends, and with it the lock
 		case <-time.After(time.Second):
 			if !notified {
-				c.Say("another program writes %s: this one goes on when that ends", j.path)
+				c.Infof("another program writes %s: this one goes on when that ends", j.path)
 				notified = true
 			}
 		}
@@ -182,7 +182,7 @@ func (j *Journal) appendToFile(lines []byte) error {
 const (
 	// pollInterval is the time between polls for new messages, and retryInterval the delay after an error.
 	pollInterval, retryInterval = time.Second, 5 * time.Second
-	requestTimeout              = term.ReadWithin
+	requestTimeout              = term.ReadTimeout
 )
 
 // Follow exports the existing audit log and then polls for new messages. If once is set, it returns after the last

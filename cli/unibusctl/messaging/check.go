@@ -102,12 +102,12 @@ type nodeSubscriber struct {
 }
 
 // Check sends numbered messages to a room, subscribes on each node, and reports lost,
-// doubled and reordered messages. It returns a Verdict.
+// doubled and reordered messages. It returns a *term.CheckResult.
 func (t *Session) Check(ctx context.Context, o CheckOptions) error {
 	k := &checker{Console: t.Console, CheckOptions: o, session: t}
 	r, err := k.run(ctx)
 	if err != nil {
-		return &term.Verdict{Code: 3, Line: "UNKNOWN: " + err.Error()}
+		return &term.CheckResult{Code: 3, Line: "UNKNOWN: " + err.Error()}
 	}
 	complete := 0
 	if err := t.Print(r, func(t table.Writer) {
@@ -128,8 +128,11 @@ func (t *Session) Check(ctx context.Context, o CheckOptions) error {
 	}); err != nil {
 		return err
 	}
-	return &term.Verdict{Code: int(r.Status), Line: fmt.Sprintf("%s: sent %d in %.0f s, stored %d, answers p50 %.1f ms, p99 %.1f ms, at most %.0f ms; %d of %d nodes received all",
-		strings.ToUpper(r.Status.String()), r.Sent, r.DurationSecs, r.Stored, r.AckP50MS, r.AckP99MS, r.AckMaxMS, complete, len(r.Nodes))}
+	return &term.CheckResult{
+		Code: int(r.Status),
+		Line: fmt.Sprintf("%s: sent %d in %.0f s, stored %d, answers p50 %.1f ms, p99 %.1f ms, at most %.0f ms; %d of %d nodes received all",
+			strings.ToUpper(r.Status.String()), r.Sent, r.DurationSecs, r.Stored, r.AckP50MS, r.AckP99MS, r.AckMaxMS, complete, len(r.Nodes)),
+	}
 }
 
 func (k *checker) run(ctx context.Context) (r checkReport, err error) {
@@ -176,7 +179,7 @@ func (k *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
 		return func() bool { return true }, nil
 	}
 	k.Room = bus.RoomID("check-" + k.runID)
-	reqCtx, cancel := k.Within(ctx, term.ChangeWithin)
+	reqCtx, cancel := k.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
 	room := bus.NewRoom{Room: k.Room, RoomOptions: bus.RoomOptions{
 		Durable: true, Encrypted: !k.Plain, Description: "unibusctl check", Retention: bus.Retention{MaxAgeSeconds: 3600},
@@ -188,8 +191,8 @@ func (k *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
 		reqCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkCleanupTimeout)
 		defer cancel()
 		if _, err := k.session.API.ArchiveRoom(reqCtx, k.Room, true); err != nil {
-			k.Say("WARNING: room %s could not be archived: %v", k.Room, err)
-			k.Say("Try: %s", bus.Command("unibusctl room archive %s --messages purge --yes", k.Room))
+			k.Infof("WARNING: room %s could not be archived: %v", k.Room, err)
+			k.Infof("Try: %s", bus.Command("unibusctl room archive %s --messages purge --yes", k.Room))
 			return false
 		}
 		return true
@@ -207,7 +210,7 @@ func (k *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
 }
 
 func (k *checker) openRoom(ctx context.Context, conn *client.Conn) (*client.Room, error) {
-	reqCtx, cancel := k.Within(ctx, term.ReadWithin)
+	reqCtx, cancel := k.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	r, err := conn.Room(reqCtx, k.Room)
 	if err == nil && !r.Durable() {
@@ -224,7 +227,7 @@ func (k *checker) subscribeOnNode(ctx context.Context, at string) *nodeSubscribe
 		e.name = u.Host
 	}
 	fail := func(err error) *nodeSubscriber {
-		k.Say("WARNING: %s: %v", e.name, err)
+		k.Infof("WARNING: %s: %v", e.name, err)
 		e.close()
 		e.conn = nil
 		return e
@@ -240,7 +243,7 @@ func (k *checker) subscribeOnNode(ctx context.Context, at string) *nodeSubscribe
 	if err != nil {
 		return fail(err)
 	}
-	reqCtx, cancel := k.Within(ctx, term.ReadWithin)
+	reqCtx, cancel := k.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	if e.sub, err = room.Subscribe(reqCtx, client.SubscribeOptions{Topic: "check." + k.runID}, e.handleMessage); err != nil {
 		return fail(err)

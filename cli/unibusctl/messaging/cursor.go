@@ -48,7 +48,7 @@ func (t *Session) historyQuery(ctx context.Context, id bus.RoomID, from From) (c
 	if from.at.IsZero() {
 		return from.query, nil
 	}
-	ctx, cancel := t.Within(ctx, term.ReadWithin)
+	ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	newer, _, err := t.API.Messages(ctx, id, client.MessageQuery{Since: from.at.Add(1), Limit: 1})
 	if err != nil || len(newer) == 0 || newer[0].Seq > from.query.After {

@@ -53,7 +53,7 @@ func (t *Session) withLease(
 				if err != nil {
 					return 0, time.Time{}, err
 				}
-				ctx, cancel := t.Within(ctx, term.ReadWithin)
+				ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 				defer cancel()
 				return r.Cursor(ctx, from.start)
 			}, func(ctx context.Context, next uint64, at time.Time) error { return work(ctx, r, next, at) })

@@ -206,7 +206,7 @@ func (c *pager) canPageHandle(handle string) bool {
 func (c *pager) lookupSender(ctx context.Context, k bus.UserKey) bus.MemberInfo {
 	if _, known := c.members[k]; !known && c.lookups.allow(k, time.Now(), silentUpdateInterval) {
 		if err := c.loadMembers(ctx); err != nil {
-			c.Say("WARNING: who is in room %s is not known now: %v", c.Room, err)
+			c.Infof("WARNING: who is in room %s is not known now: %v", c.Room, err)
 		}
 	}
 	return c.members[k]
@@ -258,7 +258,7 @@ func (c *pager) updateNotifications(ctx context.Context, now time.Time) time.Dur
 	c.nextUpdateAt = now.Add(time.Duration(len(outdated)) * silentUpdateInterval)
 	if _, err := c.notifyAll(ctx, outdated, false); err != nil && ctx.Err() == nil {
 		c.nextUpdateAt = now.Add(silentUpdateRetry)
-		c.Say("WARNING: not everybody knows the newest state: %v", err)
+		c.Infof("WARNING: not everybody knows the newest state: %v", err)
 	}
 	return 0
 }
@@ -266,7 +266,7 @@ func (c *pager) updateNotifications(ctx context.Context, now time.Time) time.Dur
 // escalate pages the users of one step. Steps without users are skipped.
 func (c *pager) escalate(ctx context.Context, esc alerts.Escalation) {
 	if err := c.loadMembers(ctx); err != nil && ctx.Err() == nil {
-		c.Say("WARNING: calling those who were on duty before: %v", err)
+		c.Infof("WARNING: calling those who were on duty before: %v", err)
 	}
 	var who []string
 	for range c.Steps {
@@ -301,12 +301,12 @@ func (c *pager) page(ctx context.Context, who []string) bool {
 		func(h string) bool { return slices.Contains(reached, h) || !c.canPageHandle(h) })
 	c.unreachedAt = c.Forwarder.Lease.ServerTime()
 	if len(c.unreached) > 0 || len(who) == 0 {
-		c.Say("WARNING: %s could not be paged: %v", cmp.Or(strings.Join(c.unreached, ", "), "somebody"), why)
+		c.Infof("WARNING: %s could not be paged: %v", cmp.Or(strings.Join(c.unreached, ", "), "somebody"), why)
 	}
 	if len(reached) == 0 {
 		return false
 	}
-	c.Say("paged %s", strings.Join(reached, ", "))
+	c.Infof("paged %s", strings.Join(reached, ", "))
 	c.state.RecordPage(c.lastStep, reached)
 	// not awaited: paging continues without a quorum
 	c.room.PublishAsync(context.WithoutCancel(ctx), c.state.PageMessage(c.lastStep, reached))
@@ -392,7 +392,7 @@ func (c *pager) listenForButtons(ctx context.Context) {
 			if time.Since(start) >= time.Minute { // a connection may end at any time
 				wait = time.Second
 			} else if ctx.Err() == nil {
-				c.Say("WARNING: acknowledgements from phones are not received now: %v", err)
+				c.Infof("WARNING: acknowledgements from phones are not received now: %v", err)
 			}
 			select {
 			case <-ctx.Done():
@@ -420,7 +420,7 @@ func (c *pager) handleButtonPress(ctx context.Context, p ntfy.ButtonPress) {
 	}
 	c.handledPresses[p] = true
 	if !c.canPageHandle(string(p.By)) {
-		c.Say("WARNING: %s has pressed a button, but may not write in room %s now", p.By, c.Room)
+		c.Infof("WARNING: %s has pressed a button, but may not write in room %s now", p.By, c.Room)
 		return
 	}
 	if c.state.Ack(which, string(p.By)) {
@@ -432,7 +432,7 @@ func (c *pager) handleButtonPress(ctx context.Context, p ntfy.ButtonPress) {
 // Ack acknowledges the alert with the sequence number which, or all unacknowledged alerts if which is empty.
 func (t *Session) Ack(ctx context.Context, id bus.RoomID, which string) error {
 	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		ctx, cancel := t.Within(ctx, term.ChangeWithin)
+		ctx, cancel := t.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		done := "Acknowledged alert #" + which
 		if which == "" {
@@ -444,12 +444,12 @@ func (t *Session) Ack(ctx context.Context, id bus.RoomID, which string) error {
 			which = fmt.Sprintf("1-%d", next-1)
 		}
 		sending := r.PublishAsync(ctx, alerts.AckMessage(which, ""))
-		if !t.Pretty() {
+		if !t.IsPretty() {
 			return t.awaitAck(ctx, r, sending)
 		}
 		if _, err := sending.Wait(ctx); err != nil {
 			return err
 		}
-		return t.Line("%s in room %s.", done, id)
+		return t.Printf("%s in room %s.", done, id)
 	})
 }

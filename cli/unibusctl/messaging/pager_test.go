@@ -27,7 +27,7 @@ func TestButtonListenerBacksOff(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out := term.To(&bytes.Buffer{})
+	out := term.NewScreen(&bytes.Buffer{})
 	c := &pager{
 		Console:      &term.Console{Out: out, Err: out, Now: time.Now, Getenv: func(string) string { return "" }},
 		PagerOptions: PagerOptions{Ntfy: &ntfy.Server{URL: u, Secret: []byte("secret")}},

@@ -67,7 +67,7 @@ func (t *Session) Pipe(ctx context.Context, named []PipeRoom) error {
 		Session: t, conn: conn, requestedRooms: named, subs: map[bus.RoomID]*client.RoomSubscription{},
 		archived: map[bus.RoomID]bool{},
 	}
-	reqCtx, cancel := t.Within(ctx, term.ReadWithin)
+	reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 	me, err := t.API.Me(reqCtx)
 	cancel()
 	if err != nil {
@@ -106,7 +106,7 @@ func (p *pipe) subscribeAll(ctx context.Context, grants []bus.RoomGrant) error {
 		return nil
 	}
 	p.announcedRooms = sub
-	return p.Record(map[string]any{"hearing": sub})
+	return p.PrintJSONLine(map[string]any{"hearing": sub})
 }
 
 // unsubscribeArchived ends the subscriptions to archived rooms, of which there are more each day. The
@@ -116,7 +116,7 @@ func (p *pipe) unsubscribeArchived(ctx context.Context, present map[bus.RoomID]b
 		if present[id] || p.archived[id] || h == nil {
 			continue
 		}
-		reqCtx, cancel := p.Within(ctx, term.ReadWithin)
+		reqCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)
 		room, err := p.API.Room(reqCtx, id)
 		cancel()
 		if err == nil && room.Status == bus.RoomArchived {
@@ -127,7 +127,7 @@ func (p *pipe) unsubscribeArchived(ctx context.Context, present map[bus.RoomID]b
 }
 
 func (p *pipe) subscribeRoom(ctx context.Context, w PipeRoom) error {
-	subscribeCtx, cancel := p.Within(ctx, term.ReadWithin)
+	subscribeCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	r, err := p.conn.Room(subscribeCtx, w.Room)
 	if err != nil {
@@ -208,7 +208,7 @@ func (s *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine) 
 	before, sentDone := s.lastSent[id], make(chan struct{})
 	s.lastSent[id] = sentDone
 	s.semaphore <- struct{}{} // blocks only briefly: each line has a timeout
-	ctx, cancel := p.Within(ctx, term.ChangeWithin)
+	ctx, cancel := p.WithTimeout(ctx, term.ChangeTimeout)
 	s.inFlight.Go(func() {
 		defer func() { cancel(); <-s.semaphore }()
 		if before != nil {
@@ -231,7 +231,7 @@ func (s *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine) 
 		} else if err != nil {
 			resp.Code, resp.Error = bus.Internal, err.Error()
 		}
-		if err := p.Record(resp); err != nil {
+		if err := p.PrintJSONLine(resp); err != nil {
 			p.Warn(err)
 		}
 	})

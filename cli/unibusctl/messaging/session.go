@@ -50,7 +50,7 @@ func (t *Session) withRoom(
 // openRoom looks up a room, and retries until the read timeout. A program's first request needs a write, so it
 // fails for some seconds after a node has died, which is just when alerts are sent.
 func (t *Session) openRoom(ctx context.Context, conn *client.Conn, id bus.RoomID) (*client.Room, error) {
-	reqCtx, cancel := t.Within(ctx, term.ReadWithin)
+	reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	r, err := conn.Room(reqCtx, id)
 	for why := err; bus.CodeOf(err) == bus.Unavailable; r, err = conn.Room(reqCtx, id) {
@@ -89,7 +89,7 @@ func (o *outageReporter) handleStatus(s client.Status) {
 	switch s {
 	case client.Suspended:
 		o.stopWarning()
-		o.Say("WARNING: you are suspended; waiting until an admin resumes you")
+		o.Infof("WARNING: you are suspended; waiting until an admin resumes you")
 	case client.Disconnected, client.Refused:
 		if o.since.IsZero() {
 			o.since = o.Now()
@@ -99,7 +99,7 @@ func (o *outageReporter) handleStatus(s client.Status) {
 		if s == client.Refused {
 			why = "the servers refuse you, for example because your access has expired; trying again"
 		}
-		o.warnTimer = time.AfterFunc(outageWarningDelay, func() { o.Say("WARNING: %s", why) })
+		o.warnTimer = time.AfterFunc(outageWarningDelay, func() { o.Infof("WARNING: %s", why) })
 	case client.Connected:
 		if o.since.IsZero() {
 			return
@@ -108,10 +108,10 @@ func (o *outageReporter) handleStatus(s client.Status) {
 		downtime := o.Now().Sub(o.since).Round(time.Millisecond)
 		o.since = time.Time{}
 		if r := o.subscribedRoom.Load(); r != nil && !r.Durable() {
-			o.Say("connected again after %s: room %s does not store messages, so you have missed those sent meanwhile",
+			o.Infof("connected again after %s: room %s does not store messages, so you have missed those sent meanwhile",
 				downtime, r.ID())
 		} else if warned {
-			o.Say("connected again after %s", downtime)
+			o.Infof("connected again after %s", downtime)
 		}
 	case client.Revoked:
 		o.cancel(RevokedError())
@@ -177,17 +177,17 @@ func (t *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (F
 	if err != nil || !r.Durable() {
 		return from, nil
 	}
-	ctx, cancel := t.Within(ctx, term.ReadWithin)
+	ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	next, _, err := r.Cursor(ctx, client.FromNow())
 	if err != nil || seq <= next {
 		return from, err
 	}
 	if day, err := bus.ParseTime(from.text); err == nil {
-		t.Say("room %s has had %d messages, so %s is a date", r.ID(), next-1, from.text)
+		t.Infof("room %s has had %d messages, so %s is a date", r.ID(), next-1, from.text)
 		return From{text: from.text, start: client.FromTime(day), query: client.MessageQuery{Since: day}}, nil
 	}
-	t.Say("WARNING: room %s ends with message %d, and has no message %d yet", r.ID(), next-1, seq)
+	t.Infof("WARNING: room %s ends with message %d, and has no message %d yet", r.ID(), next-1, seq)
 	return from, nil
 }
 
@@ -198,11 +198,11 @@ const maxInFlightLines = 128
 // Publish sends one message to a room.
 func (t *Session) Publish(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
 	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		ctx, cancel := t.Within(ctx, term.ChangeWithin)
+		ctx, cancel := t.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		err := t.awaitAck(ctx, r, r.PublishAsync(ctx, o))
-		if err == nil && !r.Durable() && t.Pretty() {
-			return t.Line("%s", Receipt(id, 0))
+		if err == nil && !r.Durable() && t.IsPretty() {
+			return t.Printf("%s", Receipt(id, 0))
 		}
 		return err
 	})
@@ -211,7 +211,7 @@ func (t *Session) Publish(ctx context.Context, id bus.RoomID, o client.OutgoingM
 // PublishQuietly is like Publish, but prints nothing.
 func (t *Session) PublishQuietly(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
 	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
-		ctx, cancel := t.Within(ctx, term.ChangeWithin)
+		ctx, cancel := t.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		_, err := r.PublishAsync(ctx, o).Wait(ctx)
 		return err
@@ -258,7 +258,7 @@ func (p *linePublisher) run(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil {
-			p.Say("%d messages were sent; %d more may have been sent", p.sent, len(p.inFlight))
+			p.Infof("%d messages were sent; %d more may have been sent", p.sent, len(p.inFlight))
 			return ctx.Err()
 		}
 		if !more {
@@ -275,7 +275,7 @@ func (p *linePublisher) run(ctx context.Context) error {
 		return bus.E(bus.Invalid, "stdin, after %d messages: %w", p.sent, err)
 	}
 	if p.sent == 0 {
-		p.Say("stdin was empty: nothing was sent")
+		p.Infof("stdin was empty: nothing was sent")
 	}
 	return nil
 }
@@ -297,7 +297,7 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 	}
 	if err != nil {
 		err = errors.Join(p.drain(ctx, 0), err)
-		p.Say("%d messages before this line were sent, and nothing after it", p.sent)
+		p.Infof("%d messages before this line were sent, and nothing after it", p.sent)
 		return err
 	}
 	for warned := false; ; warned = true {
@@ -310,7 +310,7 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 			return p.completeOldest(err)
 		}
 		if p.inFlight = nil; !warned {
-			p.Say("WARNING: %v; still trying", err)
+			p.Infof("WARNING: %v; still trying", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -327,7 +327,7 @@ const fullRoomRetryInterval = 3 * time.Second
 func (p *linePublisher) completeOldest(err error) error {
 	if err != nil {
 		if p.sent > 0 {
-			p.Say("%d messages were sent before", p.sent)
+			p.Infof("%d messages were sent before", p.sent)
 		}
 		return err
 	}
@@ -349,22 +349,22 @@ func (p *linePublisher) drain(ctx context.Context, limit int) error {
 // awaitAck waits until the servers have accepted a message. If that takes long, it says
 // why. In a durable room it prints the sequence.
 func (t *Session) awaitAck(ctx context.Context, r *client.Room, s *client.PublishFuture) error {
-	warnCtx, cancel := t.Within(ctx, term.ReadWithin)
+	warnCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	seq, err := s.Wait(warnCtx)
 	if err != nil && warnCtx.Err() != nil && ctx.Err() == nil {
-		t.Say("WARNING: %v; still trying", err)
+		t.Infof("WARNING: %v; still trying", err)
 		seq, err = s.Wait(ctx)
 	}
 	switch {
 	case err != nil:
 		return err
 	case t.JSON:
-		return t.Record(map[string]any{"room": r.ID(), "seq": seq})
-	case r.Durable() && t.Pretty():
-		return t.Line("%s", Receipt(r.ID(), seq))
+		return t.PrintJSONLine(map[string]any{"room": r.ID(), "seq": seq})
+	case r.Durable() && t.IsPretty():
+		return t.Printf("%s", Receipt(r.ID(), seq))
 	case r.Durable():
-		return t.Line("%d", seq)
+		return t.Printf("%d", seq)
 	}
 	return nil
 }

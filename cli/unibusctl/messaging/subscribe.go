@@ -44,7 +44,7 @@ func (t *Session) retryUntilStarted(ctx context.Context, try func() (started boo
 		if started || bus.CodeOf(err) != bus.Unavailable || ctx.Err() != nil {
 			return err
 		}
-		t.Say("WARNING: %v; trying again in %s", err, wait)
+		t.Infof("WARNING: %v; trying again in %s", err, wait)
 		select {
 		case <-ctx.Done():
 		case <-time.After(wait):
@@ -111,7 +111,7 @@ func (t *Session) consume(
 	h.OnGap = func(g client.Gap) { warnGap(t.Console, g) }
 	handled, done := 0, false // only for the callback
 	result := make(chan error, 1)
-	subscribeCtx, cancel := t.Within(ctx, term.ReadWithin)
+	subscribeCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	sub, err := r.Subscribe(subscribeCtx, h, func(m client.Message) {
 		if done {
@@ -152,10 +152,10 @@ func (t *Session) resumeCursor(
 	case f.CursorFile == "":
 		return from, nil
 	case !r.Durable():
-		t.Say("WARNING: room %s does not store messages: those sent while this command is not running are not forwarded", r.ID())
+		t.Infof("WARNING: room %s does not store messages: those sent while this command is not running are not forwarded", r.ID())
 		return from, nil
 	case next == 0:
-		ctx, cancel := t.Within(ctx, term.ReadWithin)
+		ctx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 		defer cancel()
 		var err error
 		if next, at, err = r.Cursor(ctx, from); err != nil {
@@ -253,7 +253,7 @@ func (t *Session) FindNewest(
 	ctx context.Context, r *client.Room, filter Filter, match func(client.Message) bool,
 	limit int) (found []client.Message, err error,
 ) {
-	reqCtx, cancel := t.Within(ctx, term.ReadWithin)
+	reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	first := uint64(1)
 	end, _, err := r.Cursor(reqCtx, client.FromNow())
@@ -284,7 +284,7 @@ func (t *Session) readStored(
 	return func(yield func(client.Message, error) bool) {
 		for q.After+1 < end {
 			q.Limit = int(min(1000, end-1-q.After)) //nolint:gosec // at most 1000
-			reqCtx, cancel := t.Within(ctx, term.ReadWithin)
+			reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 			page, gaps, err := r.HistoryPage(reqCtx, q)
 			cancel()
 			if err != nil {
@@ -355,7 +355,7 @@ func (m *memberCache) lookupSender(ctx context.Context, k bus.UserKey) bus.Membe
 	if known || !m.lookups.allow(k, m.Now(), memberRefreshInterval) {
 		return who
 	}
-	ctx, cancel := m.Within(ctx, term.ReadWithin)
+	ctx, cancel := m.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	current, err := m.room.Members(ctx)
 	if err != nil {
@@ -384,8 +384,8 @@ func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
 		m.warned = map[bus.UserKey]bool{}
 	}
 	m.warned[member.SignPub] = true
-	m.Say("WARNING: %s has given %s another key at %s, and whoever has it reads this room as %s. Ask %s", g.Giver(),
-		member.Handle, term.Stamp(&g.At), member.Handle, member.Handle)
+	m.Infof("WARNING: %s has given %s another key at %s, and whoever has it reads this room as %s. Ask %s", g.Giver(),
+		member.Handle, term.FormatTime(&g.At), member.Handle, member.Handle)
 }
 
 // printMessage prints one received message.
@@ -397,11 +397,11 @@ func (t *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
 	if !t.JSON {
 		who := cmp.Or(sender.Called(), m.Sender.NKey())
 		text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-		heading := fmt.Sprintf("%s %s %s:", term.Stamp(&at), who, m.Topic)
-		if t.Pretty() {
+		heading := fmt.Sprintf("%s %s %s:", term.FormatTime(&at), who, m.Topic)
+		if t.IsPretty() {
 			heading = Heading(at, m.Seq, who, m.Topic)
 		}
-		return t.Message(heading, strings.ToValidUTF8(string(text), "\uFFFD"))
+		return t.PrintMessage(heading, strings.ToValidUTF8(string(text), "\uFFFD"))
 	}
 	headers := []bus.MessageHeader{}
 	for name, values := range m.Header {
@@ -414,5 +414,5 @@ func (t *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
 		Seq: m.Seq, Time: at, Sender: m.Sender, NKey: m.Sender.NKey(), Topic: m.Topic, Headers: headers,
 		Data: append([]byte{}, m.Data...),
 	}
-	return t.Record(stored.Heard(m.Room, sender.Handle, sender.Hook, m.Next))
+	return t.PrintJSONLine(stored.Heard(m.Room, sender.Handle, sender.Hook, m.Next))
 }

@@ -13,7 +13,7 @@ const defaultTopic = "text"
 
 // Heading returns what a terminal shows before the text of a message. seq is 0 in a plain room.
 func Heading(at time.Time, seq uint64, sender, topic string) string {
-	heading := term.Stamp(&at)
+	heading := term.FormatTime(&at)
 	if seq != 0 {
 		heading += fmt.Sprintf(" #%d", seq)
 	}

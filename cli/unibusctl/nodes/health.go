@@ -224,7 +224,7 @@ func (r Reach) ProbeWrites(ctx context.Context) map[string]error {
 
 // EvaluateHealth returns a Nagios code and its line for the health of nodes and streams,
 // and for the errors of ProbeWrites.
-func EvaluateHealth(nodes []Health, streams []StreamHealth, writes map[string]error) term.Verdict {
+func EvaluateHealth(nodes []Health, streams []StreamHealth, writes map[string]error) term.CheckResult {
 	ready, reached := CountReady(nodes), 0
 	var down []string
 	for _, n := range nodes {
@@ -241,34 +241,38 @@ func EvaluateHealth(nodes []Health, streams []StreamHealth, writes map[string]er
 	}
 	switch {
 	case reached == 0:
-		return term.Verdict{Code: 3, Line: "UNKNOWN: no node answers: " + strings.Join(down, "; ")}
+		return term.CheckResult{Code: 3, Line: "UNKNOWN: no node answers: " + strings.Join(down, "; ")}
 	case ready == 0:
-		return term.Verdict{Code: 2, Line: "CRITICAL: no node may serve" + QuorumHint(nodes) + ": " + strings.Join(down, "; ")}
+		return term.CheckResult{Code: 2, Line: "CRITICAL: no node may serve" + QuorumHint(nodes) + ": " + strings.Join(down, "; ")}
 	}
 	for _, s := range streams {
 		if s.Error != "" {
-			return term.Verdict{Code: 2, Line: "CRITICAL: " + s.Error}
+			return term.CheckResult{Code: 2, Line: "CRITICAL: " + s.Error}
 		}
 	}
 	for name, err := range writes {
-		return term.Verdict{Code: 2, Line: bus.Command("CRITICAL: stream %s takes no write: %s; next: unibusctl --direct cluster repair %[1]s --dry-run", name, bus.Typed(err.Error()))}
+		return term.CheckResult{
+			Code: 2,
+			Line: bus.Command("CRITICAL: stream %s takes no write: %s; next: unibusctl --direct cluster repair %[1]s --dry-run", name,
+				bus.Typed(err.Error())),
+		}
 	}
 	if ready < len(nodes) {
-		return term.Verdict{Code: 1, Line: fmt.Sprintf("WARNING: %d of %d nodes may serve: %s", ready, len(nodes),
+		return term.CheckResult{Code: 1, Line: fmt.Sprintf("WARNING: %d of %d nodes may serve: %s", ready, len(nodes),
 			strings.Join(down, "; "))}
 	}
 	for _, s := range streams {
 		if s.FollowersCurrent < stream.Replicas-1 || s.Leader == "" {
-			return term.Verdict{Code: 1, Line: fmt.Sprintf("WARNING: stream %s: leader=%s followers_current=%d/%d",
+			return term.CheckResult{Code: 1, Line: fmt.Sprintf("WARNING: stream %s: leader=%s followers_current=%d/%d",
 				s.Stream, s.Leader, s.FollowersCurrent, stream.Replicas-1)}
 		}
 	}
-	return term.Verdict{Code: 0, Line: fmt.Sprintf("OK: %d of %d nodes may serve", ready, len(nodes))}
+	return term.CheckResult{Code: 0, Line: fmt.Sprintf("OK: %d of %d nodes may serve", ready, len(nodes))}
 }
 
 // EvaluateServing returns a warning if a ready node reports a problem. [EvaluateHealth] ignores such problems, because they must
 // not stop a rollout.
-func EvaluateServing(nodes []Health) term.Verdict {
+func EvaluateServing(nodes []Health) term.CheckResult {
 	var troubled []string
 	for _, n := range nodes {
 		if n.Ready && n.Error != "" {
@@ -276,7 +280,7 @@ func EvaluateServing(nodes []Health) term.Verdict {
 		}
 	}
 	if len(troubled) == 0 {
-		return term.Verdict{}
+		return term.CheckResult{}
 	}
-	return term.Verdict{Code: 1, Line: "WARNING: " + strings.Join(troubled, "; ")}
+	return term.CheckResult{Code: 1, Line: "WARNING: " + strings.Join(troubled, "; ")}
 }

@@ -69,7 +69,7 @@ func TestEvaluateReplicas(t *testing.T) {
 	damaged := []replica.Comparison{{Stream: "ROOM_a", Differences: []replica.Difference{{Node: "n3"}}}, {}}
 	slow := []replica.Comparison{{Stream: "ROOM_a", Missing: []string{"n3"}}, {}}
 	lost, unread := bus.E(bus.NotFound, "stream ROOM_b does not exist"), bus.E(bus.Unavailable, "stream ROOM_b cannot be read")
-	for want, c := range map[term.Verdict]struct {
+	for want, c := range map[term.CheckResult]struct {
 		compared []replica.Comparison
 		err      error
 	}{

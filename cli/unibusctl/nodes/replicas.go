@@ -152,7 +152,7 @@ func lostStreamHint(name string) string {
 
 // EvaluateReplicas returns a Nagios code and status line for a comparison of replicas. An error is critical only if it
 // proves that a stream is lost. No refill is suggested for a node that merely timed out.
-func EvaluateReplicas(all []replica.Comparison, err error) term.Verdict {
+func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 	damaged, missing, unclear := map[string]int{}, map[string]int{}, ""
 	var lost []string
 	for _, c := range all {
@@ -172,26 +172,32 @@ func EvaluateReplicas(all []replica.Comparison, err error) term.Verdict {
 	name := func(of map[string]int) string { return slices.Sorted(maps.Keys(of))[0] }
 	switch {
 	case unclear != "":
-		return term.Verdict{Code: 2, Line: "CRITICAL: empty no node, because it may have the last copy; make a backup now: " + unclear}
+		return term.CheckResult{Code: 2, Line: "CRITICAL: empty no node, because it may have the last copy; make a backup now: " + unclear}
 	case len(damaged) > 1: // a refill of one node could copy the losses of the other
-		return term.Verdict{Code: 2, Line: fmt.Sprintf("CRITICAL: %s are damaged; make a backup now, which reads damaged data from another node",
-			strings.Join(slices.Sorted(maps.Keys(damaged)), " and "))}
+		return term.CheckResult{
+			Code: 2,
+			Line: fmt.Sprintf("CRITICAL: %s are damaged; make a backup now, which reads damaged data from another node",
+				strings.Join(slices.Sorted(maps.Keys(damaged)), " and ")),
+		}
 	case len(damaged) == 1:
-		return term.Verdict{Code: 2, Line: bus.Command("CRITICAL: %s is damaged; fix: unibusctl cluster refill %[1]s", name(damaged))}
+		return term.CheckResult{Code: 2, Line: bus.Command("CRITICAL: %s is damaged; fix: unibusctl cluster refill %[1]s", name(damaged))}
 	case len(lost) > 0:
-		return term.Verdict{Code: 2, Line: "CRITICAL: " + strings.Join(lost[:min(len(lost), 3)],
+		return term.CheckResult{Code: 2, Line: "CRITICAL: " + strings.Join(lost[:min(len(lost), 3)],
 			"; ") + "; keep the backups from before: only they have these messages"}
 	case bus.CodeOf(err) == bus.NotFound:
 		line := "CRITICAL: " + err.Error()
 		if e := new(bus.Error); errors.As(err, &e) && e.Hint != "" {
 			line += "; next: " + e.Hint
 		}
-		return term.Verdict{Code: 2, Line: line}
+		return term.CheckResult{Code: 2, Line: line}
 	case err != nil:
-		return term.Verdict{Code: 3, Line: "UNKNOWN: " + err.Error()}
+		return term.CheckResult{Code: 3, Line: "UNKNOWN: " + err.Error()}
 	case len(missing) > 0:
 		// A slow replica cannot be told from a missing one here; refill checks that with the servers.
-		return term.Verdict{Code: 1, Line: fmt.Sprintf("WARNING: %s was not heard in time about %d streams, which proves no damage; ask again: unibusctl cluster check --deep", name(missing), missing[name(missing)])}
+		return term.CheckResult{
+			Code: 1,
+			Line: fmt.Sprintf("WARNING: %s was not heard in time about %d streams, which proves no damage; ask again: unibusctl cluster check --deep", name(missing), missing[name(missing)]),
+		}
 	}
-	return term.Verdict{Code: 0, Line: fmt.Sprintf("OK: all nodes have the same data in %d streams", len(all))}
+	return term.CheckResult{Code: 0, Line: fmt.Sprintf("OK: all nodes have the same data in %d streams", len(all))}
 }

@@ -98,7 +98,7 @@ func (r *certDeployer) applyChange(
 ) error {
 	if !r.Yes {
 		run.Nodes = r.planNodes(states, renewed)
-		r.Say("Nothing was changed. Next: the same with --yes")
+		r.Infof("Nothing was changed. Next: the same with --yes")
 		return r.print(run)
 	}
 	expired := run.Stage == "" && slices.ContainsFunc(states, func(s *pki.State) bool { return s.Expired(r.Now()) })
@@ -137,10 +137,10 @@ func (r *certDeployer) replaceExpired(ctx context.Context, states []*pki.State) 
 			return err
 		}
 		if h.IsLocal() {
-			r.Say("%s: its certificates have expired, and new ones are in place: reload its nats-server now (SIGHUP)", h.Name)
+			r.Infof("%s: its certificates have expired, and new ones are in place: reload its nats-server now (SIGHUP)", h.Name)
 			continue
 		}
-		r.Say("%s: its certificates have expired: reload with new ones", h.Name)
+		r.Infof("%s: its certificates have expired: reload with new ones", h.Name)
 		if _, err := h.Run(ctx, "reload"); err != nil {
 			return err
 		}
@@ -190,13 +190,13 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	}
 	switch {
 	case stage == pki.StageTrust && rotation.Role == pki.ClientCA:
-		r.Say("Every node trusts both. Give client-ca.crt to all users and load balancers, and reload these; when they have it: --stage issue")
+		r.Infof("Every node trusts both. Give client-ca.crt to all users and load balancers, and reload these; when they have it: --stage issue")
 	case stage == pki.StageTrust:
-		r.Say("Every node trusts both. Next: --stage issue")
+		r.Infof("Every node trusts both. Next: --stage issue")
 	case stage == pki.StageIssue:
-		r.Say("Every node uses certificates of the new CA. Next: --stage retire")
+		r.Infof("Every node uses certificates of the new CA. Next: --stage retire")
 	default:
-		r.Say("No node trusts the old CA any more.")
+		r.Infof("No node trusts the old CA any more.")
 	}
 	return nil
 }
@@ -327,7 +327,7 @@ func (r *certDeployer) deployAndReport(ctx context.Context, run certRunResult) e
 		err = printing
 	}
 	if err == nil && !r.JSON {
-		r.Say("%d routes, %d of them dropped", run.Routes, run.RoutesDropped)
+		r.Infof("%d routes, %d of them dropped", run.Routes, run.RoutesDropped)
 	}
 	return err
 }
@@ -382,7 +382,7 @@ func (r *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string)
 	}
 	if why := s.StaleServerCerts(); why != "" {
 		b.Reload = true
-		r.Say("%s: its server %s: reload", h.Name, why)
+		r.Infof("%s: its server %s: reload", h.Name, why)
 		if err := r.endpoints.AllReady(ctx); err != nil {
 			return b, err
 		}

@@ -20,7 +20,7 @@ const forgetTimeout = 20 * time.Second
 // Forget removes a dead node from the JetStream cluster, after asking for confirmation. It refuses a node that is
 // running.
 func Forget(ctx context.Context, c *term.Console, reach nodes.Reach, node string) error {
-	ctx, cancel := c.Within(ctx, forgetTimeout)
+	ctx, cancel := c.WithTimeout(ctx, forgetTimeout)
 	defer cancel()
 	nc, err := reach.DialSys(ctx)
 	if err != nil {
@@ -47,7 +47,7 @@ func Forget(ctx context.Context, c *term.Console, reach nodes.Reach, node string
 		return err
 	}
 	if !c.JSON {
-		defer c.Say("the loss of one more node would stop the bus: start a new node with an empty store directory soon")
+		defer c.Infof("the loss of one more node would stop the bus: start a new node with an empty store directory soon")
 	}
-	return c.Result(map[string]any{"forgotten": node, "left": running}, "forgot %s: left are %s", node, strings.Join(running, ", "))
+	return c.PrintResult(map[string]any{"forgotten": node, "left": running}, "forgot %s: left are %s", node, strings.Join(running, ", "))
 }

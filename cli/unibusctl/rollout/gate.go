@@ -114,7 +114,7 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 		}
 		if why != reported && ctx.Err() == nil {
 			reported = why
-			g.Say("gate: %s", why)
+			g.Infof("gate: %s", why)
 		}
 		if stream.Pause(ctx, 500*time.Millisecond) != nil {
 			return bus.E(bus.Unavailable, "the gate stays closed: %s",

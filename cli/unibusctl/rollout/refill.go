@@ -61,10 +61,10 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	empty := anyway || len(v.Found)+len(v.Missing) > 0
 	if empty {
 		for _, d := range v.Found {
-			c.Say("%s: %s", d.Stream, d.Found)
+			c.Infof("%s: %s", d.Stream, d.Found)
 		}
 		for _, name := range v.Missing {
-			c.Say("%s: %s has no replica that can be read", name, node)
+			c.Infof("%s: %s has no replica that can be read", name, node)
 		}
 		if err := c.Confirm(fmt.Sprintf("empty the store of %s, and fill it from the other nodes?", node)); err != nil {
 			return false, err
@@ -72,7 +72,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 		if err := h.WipeStore(ctx); err != nil {
 			return false, err
 		}
-		c.Say("%s is empty and starts; the others fill it", node)
+		c.Infof("%s is empty and starts; the others fill it", node)
 	}
 	if err := g.waitUntilHealthy(ctx, ""); err != nil { // needed after an interrupted run too
 		return false, err
@@ -91,11 +91,11 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	if !v.Done {
 		if health, err := g.endpoints.Health(ctx); err == nil &&
 			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.Damaged > 0 }) {
-			c.Say("%s still warns of damage. unibusctl cluster status names the streams, and the command for each", node)
+			c.Infof("%s still warns of damage. unibusctl cluster status names the streams, and the command for each", node)
 		}
-		return false, c.Result(v, "%s has the same data as the others: nothing was changed", node)
+		return false, c.PrintResult(v, "%s has the same data as the others: nothing was changed", node)
 	}
-	return true, c.Result(v, "refilled %s: it has the same data as the others, after %d ms", node, v.ElapsedMS)
+	return true, c.PrintResult(v, "refilled %s: it has the same data as the others, after %d ms", node, v.ElapsedMS)
 }
 
 func (g *healthGate) host(node string) (*nodes.Host, error) {
@@ -133,7 +133,7 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 	if err := g.waitForCatchUp(ctx, node); err != nil {
 		return refillResult{}, err
 	}
-	g.Say("comparing the data of the nodes")
+	g.Infof("comparing the data of the nodes")
 	compared, err := g.endpoints.CompareReplicas(ctx, busSeed)
 	if err != nil {
 		return refillResult{}, err
@@ -226,7 +226,7 @@ func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 		}
 		if !logged {
 			logged = true
-			g.Say("waiting until %s has caught up: %s", node, lacks)
+			g.Infof("waiting until %s has caught up: %s", node, lacks)
 		}
 		if stream.Pause(ctx, 500*time.Millisecond) != nil {
 			return bus.E(bus.Unavailable, "the others still fill %s: %s", node, lacks).WithHint("repeat the command later")

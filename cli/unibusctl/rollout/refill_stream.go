@@ -52,7 +52,7 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	}
 	if replace {
 		for _, d := range v.Found {
-			c.Say("%s: %s", d.Stream, d.Found)
+			c.Infof("%s: %s", d.Stream, d.Found)
 		}
 		if err := c.Confirm(fmt.Sprintf("restart %s, and fill its replica of %s from the other nodes?", node, name)); err != nil {
 			return err
@@ -66,9 +66,9 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	}
 	v.Done, v.ElapsedMS = replace, c.Now().Sub(started).Milliseconds()
 	if name == metaGroup {
-		return c.Result(v, "%s follows the others in the list of streams; its warning ends within seconds", node)
+		return c.PrintResult(v, "%s follows the others in the list of streams; its warning ends within seconds", node)
 	}
-	return c.Result(v, "%s has the same messages in %s as the two others; its warning ends within seconds", node, name)
+	return c.PrintResult(v, "%s has the same messages in %s as the two others; its warning ends within seconds", node, name)
 }
 
 func (v refillResult) differs() bool { return len(v.Found)+len(v.Missing) > 0 }
@@ -83,7 +83,7 @@ func (g *healthGate) clearDeleted(ctx context.Context, h *nodes.Host, v refillRe
 	if _, err := h.ClearDamage(ctx, v.Stream); err != nil {
 		return err
 	}
-	return g.Result(v, "there is no stream %s, and %s keeps nothing of it", v.Stream, h.Name)
+	return g.PrintResult(v, "there is no stream %s, and %s keeps nothing of it", v.Stream, h.Name)
 }
 
 // verifyReplaced waits until a restarted node serves and has the same messages as the others, and ends its warning.
@@ -126,7 +126,7 @@ func (g *healthGate) findStreamDamage(ctx context.Context, node, name, busSeed s
 		}
 		return v, err
 	}
-	g.Say("comparing the replicas of %s", name)
+	g.Infof("comparing the replicas of %s", name)
 	compared, err := g.endpoints.CompareStream(ctx, busSeed, name)
 	if err != nil {
 		return v, err

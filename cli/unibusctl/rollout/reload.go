@@ -54,7 +54,7 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []stri
 		return err
 	}
 	if dryRun {
-		return c.Plan("reload " + strings.Join(want, ", ") + ", one after the other")
+		return c.PrintPlan("reload " + strings.Join(want, ", ") + ", one after the other")
 	}
 	if err := c.Confirm(fmt.Sprintf("reload %s, one after the other?", strings.Join(want, ", "))); err != nil {
 		return err
@@ -64,7 +64,7 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []stri
 		r, err := reloadServer(ctx, reach, node, c.Now)
 		if err != nil {
 			if left := want[i+1:]; len(left) > 0 {
-				c.Say("not reloaded: %s", strings.Join(left, ", "))
+				c.Infof("not reloaded: %s", strings.Join(left, ", "))
 			}
 			e := bus.E(bus.CodeOf(err), "%s: %w", node, err)
 			left := []string{}
@@ -75,7 +75,7 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []stri
 		}
 		done = append(done, r)
 		if !c.JSON {
-			c.Line("%s", formatReloadResult(r))
+			c.Printf("%s", formatReloadResult(r))
 		}
 	}
 	if c.JSON {

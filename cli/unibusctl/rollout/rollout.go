@@ -88,14 +88,14 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 				return withResumeHint(err, rolled[i].Node, verb, o)
 			}
 			rolled[i].ElapsedMS = c.Now().Sub(started).Milliseconds()
-			c.Say("%s: done, the gate is open again after %d ms", rolled[i].Node, rolled[i].ElapsedMS)
+			c.Infof("%s: done, the gate is open again after %d ms", rolled[i].Node, rolled[i].ElapsedMS)
 			return nil
 		})
 		if err != nil {
 			return err
 		}
 	} else {
-		c.Say("Nothing was changed. Next: the same with --yes")
+		c.Infof("Nothing was changed. Next: the same with --yes")
 	}
 	return c.Print(map[string]any{"verb": verb, "nodes": rolled}, func(t table.Writer) {
 		t.AppendHeader(table.Row{"node", verb, "done", "seconds"})
@@ -158,10 +158,10 @@ func (g *healthGate) pendingUnits(ctx context.Context, h *nodes.Host, verb strin
 		case verb == "reload" && (err != nil || why == ""):
 			return []string{}, err
 		case verb == "reload":
-			g.Say("%s: its server %s", h.Name, why)
+			g.Infof("%s: its server %s", h.Name, why)
 			return []string{natsUnit}, nil
 		case why != "" && current:
-			g.Say("%s: its server %s: unibusctl cluster rollout reload applies them without a restart", h.Name, why)
+			g.Infof("%s: its server %s: unibusctl cluster rollout reload applies them without a restart", h.Name, why)
 		}
 	}
 	output, err := h.Run(ctx, "report")
@@ -197,7 +197,7 @@ func (g *healthGate) rollNode(ctx context.Context, h *nodes.Host, verb string, u
 	if err := g.waitUntilHealthy(ctx, h.Name); err != nil {
 		return err
 	}
-	g.Say("%s: %s %s", h.Name, verb, strings.Join(units, " "))
+	g.Infof("%s: %s %s", h.Name, verb, strings.Join(units, " "))
 	words := append([]string{"restart"}, units...)
 	var before []sys.Server
 	if verb == "reload" {

@@ -18,7 +18,7 @@ func TestStoppedRolloutGivesResumeCommand(t *testing.T) {
 	reason := bus.E(bus.Unavailable, "the gate stays closed: n2 is not ready")
 	err := withResumeHint(reason, "n2", "restart", Options{Inventory: "nodes.env", Reach: nodes.Reach{SysSeed: "sys.nk"}})
 	var e *bus.Error
-	if !errors.As(err, &e) || term.ExitCode(err) != term.ExitNotProven ||
+	if !errors.As(err, &e) || term.ExitCode(err) != term.ExitUnavailable ||
 		!strings.Contains(err.Error(), "n2 is not ready") ||
 		!strings.Contains(e.Hint, "--inventory nodes.env --from n2 --yes --sys-seed sys.nk") {
 		t.Errorf("%v (exit %d)", err, term.ExitCode(err))

@@ -12,7 +12,7 @@ import (
 type commandLine struct {
 	path          []*cli.Command // root first
 	flags         [][]string     // flags[i] belongs to path[i], as "--name" or "--name=value"
-	given         map[cli.Flag]bool
+	seenFlags     map[cli.Flag]bool
 	args          []string
 	help, version bool
 	syntax        Syntax
@@ -28,16 +28,16 @@ func parseLine(root *cli.Command, argv []string) (*commandLine, error) {
 	return Syntax{}.parse(root, argv)
 }
 
-// parse is parseLine with the other spellings of commands.
+// parse is like parseLine, but also resolves aliases and synonyms of commands.
 func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
-	l := &commandLine{path: []*cli.Command{root}, flags: [][]string{nil}, given: map[cli.Flag]bool{}, syntax: s}
+	l := &commandLine{path: []*cli.Command{root}, flags: [][]string{nil}, seenFlags: map[cli.Flag]bool{}, syntax: s}
 	if len(argv) > 0 && argv[0] == "help" {
 		l.help, argv = true, argv[1:]
 	}
 	for len(argv) > 0 {
 		word := argv[0]
 		argv = argv[1:]
-		if expanded, ok := l.expand(word, argv); ok {
+		if expanded, ok := l.expandAlias(word, argv); ok {
 			argv = expanded
 			continue
 		}
@@ -49,14 +49,14 @@ func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
 			l.help = true
 		case word == "--version":
 			l.version = true
-		case l.switches(word) != nil:
-			argv = append(l.switches(word), argv...)
+		case l.splitShortFlags(word) != nil:
+			argv = append(l.splitShortFlags(word), argv...)
 		case isFlag(word):
 			argv, err = l.addFlag(word, argv)
-		case l.pastedFlag(word) != "" && !strings.Contains(l.leaf().ArgsUsage, "TEXT"):
-			argv, err = l.addFlag(l.pastedFlag(word), argv)
+		case l.restoreFlagHyphens(word) != "" && !strings.Contains(l.leaf().ArgsUsage, "TEXT"):
+			argv, err = l.addFlag(l.restoreFlagHyphens(word), argv)
 		case len(l.leaf().Subcommands) > 0:
-			err = l.descend(word)
+			err = l.enterSubcommand(word)
 		default:
 			l.args = append(l.args, word)
 		}
@@ -68,7 +68,7 @@ func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
 		return l, nil
 	}
 	l.moveOperands()
-	return l, l.complete()
+	return l, l.validate()
 }
 
 // isFlag reports whether a word is a flag. A lone dash is an argument, which usually
@@ -86,14 +86,13 @@ func (l *commandLine) name() string {
 	return strings.Join(names, " ")
 }
 
-// switches splits several switches of one letter that are written as one word: -jy. It
-// returns nil for every other word.
-func (l *commandLine) switches(word string) (each []string) {
+// splitShortFlags splits combined boolean flags, such as -jy, into -j and -y. It returns nil for any other word.
+func (l *commandLine) splitShortFlags(word string) (each []string) {
 	if len(word) < 3 || word[0] != '-' || word[1] == '-' {
 		return nil
 	}
 	for _, letter := range word[1:] {
-		_, flag := l.find("-" + string(letter))
+		_, flag := l.findFlag("-" + string(letter))
 		if flag == nil || takesValue(flag) {
 			return nil
 		}
@@ -102,27 +101,27 @@ func (l *commandLine) switches(word string) (each []string) {
 	return each
 }
 
-// dashes are the characters that a word processor makes of two hyphens.
-const dashes = "\u2013\u2014\u2015\u2212"
+// unicodeDashes are the characters that word processors substitute for "--".
+const unicodeDashes = "\u2013\u2014\u2015\u2212"
 
-// pastedFlag returns the flag that a word was before a word processor has changed its
-// hyphens into a dash: –ca-pin. It returns "" for every other word.
-func (l *commandLine) pastedFlag(word string) string {
-	name := strings.TrimLeft(word, dashes)
-	spelled, _, _ := strings.Cut(name, "=")
-	if _, flag := l.find("--" + spelled); name == word || len(spelled) < 2 || flag == nil {
+// restoreFlagHyphens restores a flag whose "--" a word processor has turned into a dash, as in –ca-pin. It returns "" for any
+// other word.
+func (l *commandLine) restoreFlagHyphens(word string) string {
+	name := strings.TrimLeft(word, unicodeDashes)
+	flagText, _, _ := strings.Cut(name, "=")
+	if _, flag := l.findFlag("--" + flagText); name == word || len(flagText) < 2 || flag == nil {
 		return ""
 	}
 	return "--" + name
 }
 
-// pasted explains a word that a word processor or a mail has changed. It returns "" if
-// there is nothing to explain.
-func (l *commandLine) pasted(words ...string) string {
+// pasteErrorHint returns a hint if a word contains typographic dashes, quotes or spaces from copy and paste, and ""
+// otherwise.
+func (l *commandLine) pasteErrorHint(words ...string) string {
 	for _, w := range words {
 		switch {
-		case l.pastedFlag(w) != "":
-			return ": " + Quote(w) + " begins with a dash, and not with two hyphens: " + l.pastedFlag(w)
+		case l.restoreFlagHyphens(w) != "":
+			return ": " + Quote(w) + " begins with a dash, and not with two hyphens: " + l.restoreFlagHyphens(w)
 		case strings.ContainsAny(w, "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"):
 			return ": a shell takes only \" and ' for quotes, not those in " + Quote(w)
 		case strings.ContainsAny(w, "\u00a0\u202f\u2007\u200b\ufeff"):
@@ -132,9 +131,9 @@ func (l *commandLine) pasted(words ...string) string {
 	return ""
 }
 
-// otherWords maps the verbs of other tools to commands that do something similar, and are only
+// suggestedVerbs maps the verbs of other tools to commands that do something similar, and are only
 // suggested. See also synonyms.
-var otherWords = map[string][]string{
+var suggestedVerbs = map[string][]string{
 	"all": {"list"}, "status": {"show", "list"}, "show": {"list"}, "info": {"list"}, "describe": {"list"}, "make": {"create", "add"},
 	"delete": {"revoke", "archive", "withdraw"}, "del": {"revoke", "archive", "withdraw"}, "remove": {"revoke", "archive", "withdraw"},
 	"destroy": {"revoke", "archive"}, "cancel": {"withdraw"}, "close": {"archive", "kick"}, "disconnect": {"kick"},
@@ -145,7 +144,7 @@ var otherWords = map[string][]string{
 	"invite": {"add"}, "kick": {"remove"}, "users": {"members"},
 }
 
-func (l *commandLine) descend(word string) error {
+func (l *commandLine) enterSubcommand(word string) error {
 	next := l.leaf().Command(word)
 	switch {
 	case next != nil:
@@ -161,16 +160,16 @@ func (l *commandLine) descend(word string) error {
 // addFlag adds a flag, with the value that follows it, to the innermost command that
 // has this flag. It returns the rest of argv.
 func (l *commandLine) addFlag(word string, rest []string) ([]string, error) {
-	spelled, value, joined := strings.Cut(word, "=")
-	level, flag := l.find(spelled)
+	flagText, value, joined := strings.Cut(word, "=")
+	level, flag := l.findFlag(flagText)
 	if flag == nil {
-		return nil, l.unknownFlag(spelled)
+		return nil, l.unknownFlag(flagText)
 	}
 	name := "--" + flag.Names()[0]
-	if l.given[flag] && !repeatable(flag) {
+	if l.seenFlags[flag] && !isRepeatable(flag) {
 		return nil, Usagef("%s is given twice", name)
 	}
-	l.given[flag] = true
+	l.seenFlags[flag] = true
 	if !joined && takesValue(flag) {
 		if len(rest) == 0 || isFlag(rest[0]) {
 			return nil, Usagef("%s needs a value (one that starts with a dash is written %s=VALUE)", name, name)
@@ -178,16 +177,16 @@ func (l *commandLine) addFlag(word string, rest []string) ([]string, error) {
 		value, rest, joined = rest[0], rest[1:], true
 	}
 	if joined {
-		name += "=" + decimal(flag, value)
+		name += "=" + trimLeadingZeros(flag, value)
 	}
 	l.flags[level] = append(l.flags[level], name)
 	return rest, nil
 }
 
-// find returns the flag with that name, and the index of its command in path. The name
+// findFlag returns the flag with that name, and the index of its command in path. The name
 // is --name, or -x for a name of one letter.
-func (l *commandLine) find(spelled string) (level int, flag cli.Flag) {
-	name := strings.TrimPrefix(spelled, "-")
+func (l *commandLine) findFlag(flagText string) (level int, flag cli.Flag) {
+	name := strings.TrimPrefix(flagText, "-")
 	if len(name) > 1 {
 		if name[0] != '-' || len(name) == 2 {
 			return 0, nil
@@ -204,26 +203,26 @@ func (l *commandLine) find(spelled string) (level int, flag cli.Flag) {
 	return 0, nil
 }
 
-// complete makes the checks that need the whole line.
-func (l *commandLine) complete() error {
+// validate checks the fully parsed line for a missing subcommand, missing required flags and extra arguments.
+func (l *commandLine) validate() error {
 	leaf := l.leaf()
 	if len(leaf.Subcommands) > 0 {
 		return Usagef("%s needs a command: %s", l.name(), strings.Join(commandNames(leaf), ", "))
 	}
 	for _, f := range leaf.Flags {
-		if isRequired(f) && !l.given[f] {
+		if isRequired(f) && !l.seenFlags[f] {
 			return Usagef("--%s is missing", f.Names()[0])
 		}
 	}
 	if leaf.ArgsUsage == "" && len(l.args) > 0 {
 		why := ": " + l.name() + " takes flags only"
-		if l.syntax.Operands[l.key()] != nil {
+		if l.syntax.Operands[l.syntaxKey()] != nil {
 			why = ""
 		}
-		return Usagef("unexpected argument %s%s", Quote(l.args[0]), cmp.Or(l.pasted(l.args...), why))
+		return Usagef("unexpected argument %s%s", Quote(l.args[0]), cmp.Or(l.pasteErrorHint(l.args...), why))
 	}
 	if most := len(strings.Fields(leaf.ArgsUsage)); len(l.args) > most && !strings.Contains(leaf.ArgsUsage, "...") {
-		why := l.pasted(l.args...)
+		why := l.pasteErrorHint(l.args...)
 		if why == "" && strings.Contains(leaf.ArgsUsage, "TEXT") {
 			why = ": put TEXT in quotes"
 		}
@@ -232,16 +231,15 @@ func (l *commandLine) complete() error {
 	return nil
 }
 
-// decimal returns the value of a flag without the zeros before a number. Package flag
-// would read 0100 as octal, and keep 64 messages of a room instead of 100.
-func decimal(f cli.Flag, value string) string {
+// trimLeadingZeros strips leading zeros from the value of an integer flag. Package flag would parse 0100 as octal 64.
+func trimLeadingZeros(f cli.Flag, value string) string {
 	switch f.(type) {
 	case *cli.IntFlag, *cli.Int64Flag, *cli.UintFlag, *cli.Uint64Flag:
 	default:
 		return value
 	}
 	digits := strings.TrimLeft(value, "+-")
-	if strings.Trim(digits, "0123456789_") != "" { // 0x64 and 0o144 say what they are
+	if strings.Trim(digits, "0123456789_") != "" { // an explicit base, as in 0x64 or 0o144, is kept
 		return value
 	}
 	sign := value[:len(value)-len(digits)]
@@ -249,7 +247,7 @@ func decimal(f cli.Flag, value string) string {
 }
 
 func takesValue(f cli.Flag) bool {
-	if g, ok := f.(*cli.GenericFlag); ok { // a switch that may have a value: --name=VALUE
+	if g, ok := f.(*cli.GenericFlag); ok { // a boolean flag with an optional value: --name=VALUE
 		if s, ok := g.Value.(interface{ IsBoolFlag() bool }); ok && s.IsBoolFlag() {
 			return false
 		}
@@ -258,7 +256,7 @@ func takesValue(f cli.Flag) bool {
 	return ok && d.TakesValue()
 }
 
-func repeatable(f cli.Flag) bool {
+func isRepeatable(f cli.Flag) bool {
 	d, ok := f.(cli.DocGenerationSliceFlag)
 	return ok && d.IsSliceFlag()
 }
@@ -292,7 +290,7 @@ func (l *commandLine) flagNames() []string {
 func DidYouMean(word string, names []string) string {
 	best, least := "", 1+len(word)/3
 	for _, n := range names {
-		if d := distance(word, strings.TrimPrefix(n, "--")); d <= least {
+		if d := editDistance(word, strings.TrimPrefix(n, "--")); d <= least {
 			best, least = n, d-1
 		}
 	}
@@ -302,9 +300,9 @@ func DidYouMean(word string, names []string) string {
 	return ", did you mean " + best + "?"
 }
 
-// distance returns the Levenshtein distance. It counts a swap of neighbours as one
+// editDistance returns the Levenshtein distance. It counts a swap of neighbours as one
 // edit.
-func distance(a, b string) int {
+func editDistance(a, b string) int {
 	prev2, prev, row := []int(nil), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range prev {
 		prev[j] = j

@@ -16,7 +16,8 @@ import (
 func testTree() *cli.Command {
 	return &cli.Command{
 		Name: Program, Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "json", Aliases: []string{"j"}}, &cli.BoolFlag{Name: "yes", Aliases: []string{"y"}}, &cli.StringFlag{Name: "timeout"},
+			&cli.BoolFlag{Name: "json", Aliases: []string{"j"}}, &cli.BoolFlag{Name: "yes", Aliases: []string{"y"}},
+			&cli.StringFlag{Name: "timeout"},
 		},
 		Subcommands: []*cli.Command{{
 			Name: "user",
@@ -57,13 +58,13 @@ func TestArgumentOrder(t *testing.T) {
 			t.Errorf("%s: %v", line, err)
 			continue
 		}
-		if got := strings.Join(inOrder(l), " "); got != want {
+		if got := strings.Join(canonicalArgs(l), " "); got != want {
 			t.Errorf("%s\n got %s\nwant %s", line, got, want)
 		}
 	}
 }
 
-func TestRefusedLines(t *testing.T) {
+func TestInvalidCommandLinesAreUsageErrors(t *testing.T) {
 	for line, want := range map[string]string{
 		"":                               "unibusctl needs a command: user",
 		"user":                           "unibusctl user needs a command: revoke, add",
@@ -88,8 +89,8 @@ func TestRefusedLines(t *testing.T) {
 	}
 }
 
-// inOrder returns a line with each flag behind its command.
-func inOrder(l *commandLine) []string {
+// canonicalArgs returns the arguments of a parsed line, with each flag placed after its command.
+func canonicalArgs(l *commandLine) []string {
 	var words []string
 	for i, c := range l.path {
 		words = append(append(words, c.Name), l.flags[i]...)
@@ -100,8 +101,8 @@ func inOrder(l *commandLine) []string {
 	return words
 }
 
-// Every typed line means the same when its flags are put in order, and its arguments
-// reach the command as they were typed.
+// Reordering the flags of a command line must not change its meaning, and positional arguments must reach the command
+// unchanged.
 func FuzzParseLine(f *testing.F) {
 	for _, s := range []string{"user revoke alice --yes", "user add --handle -x", "-- -y", "user - --", "user revoke help"} {
 		f.Add(s)
@@ -112,9 +113,9 @@ func FuzzParseLine(f *testing.F) {
 		if err != nil || l.help || l.version {
 			return
 		}
-		words := inOrder(l)
-		if again, err := parseLine(testTree(), words[1:]); err != nil || !slices.Equal(inOrder(again), words) {
-			t.Errorf("%q is not stable: %q, then %q, %v", s, words, inOrder(again), err)
+		words := canonicalArgs(l)
+		if again, err := parseLine(testTree(), words[1:]); err != nil || !slices.Equal(canonicalArgs(again), words) {
+			t.Errorf("%q is not stable: %q, then %q, %v", s, words, canonicalArgs(again), err)
 		}
 		ran := false
 		l.leaf().Action = func(c *cli.Context) error {
@@ -124,7 +125,7 @@ func FuzzParseLine(f *testing.F) {
 			}
 			return nil
 		}
-		if err := act(t.Context(), new(Console), l, nil); err == nil && !ran {
+		if err := runCommand(t.Context(), new(Console), l, nil); err == nil && !ran {
 			t.Errorf("%q succeeds, and its command never ran", s)
 		}
 	})
@@ -142,7 +143,7 @@ func TestExitCodes(t *testing.T) {
 		{fmt.Errorf("add: %w", Usagef("x")), 2},
 		{fmt.Errorf("add: %w", bus.E(bus.Unavailable, "x")), 3},
 		{fmt.Errorf("add: %w", context.DeadlineExceeded), 3},
-		{&Verdict{Code: 2, Line: "CRITICAL"}, 2},
+		{&CheckResult{Code: 2, Line: "CRITICAL"}, 2},
 	} {
 		if got := ExitCode(tt.err); got != tt.want {
 			t.Errorf("%v: exit %d, want %d", tt.err, got, tt.want)

@@ -17,7 +17,8 @@ import (
 // name belongs, so that the shell completes files itself.
 const completionFlag = "--generate-bash-completion"
 
-// completionRequest returns the words of a request, the partial one last.
+// completionRequest reports whether argv is a shell completion request, and returns its words. The last word is the
+// one being completed.
 func completionRequest(argv []string) ([]string, bool) {
 	last := len(argv) - 1
 	if last < 0 || argv[last] != completionFlag {
@@ -30,13 +31,13 @@ func completionRequest(argv []string) ([]string, bool) {
 	return words, true
 }
 
-// complete prints the candidates for the last word.
-func complete(ctx context.Context, c *Console, root *cli.Command, words []string, before cli.BeforeFunc) error {
+// printCompletions prints the candidates for the last word.
+func printCompletions(ctx context.Context, c *Console, root *cli.Command, words []string, before cli.BeforeFunc) error {
 	done, partial := words[:len(words)-1], words[len(words)-1]
-	if slices.Contains(done, "--") { // the shell ignores the error, which is for a person whose text ends like this
+	if slices.Contains(done, "--") { // shells ignore this error; it is for a user whose message text ends with the flag
 		return Usagef("%s at the end of a line asks for completions: nothing else was done", completionFlag)
 	}
-	flag := awaited(c.Syntax, root, done)
+	flag := flagAwaitingValue(c.Syntax, root, done)
 	if flag != nil {
 		done = done[:len(done)-1]
 	}
@@ -46,13 +47,13 @@ func complete(ctx context.Context, c *Console, root *cli.Command, words []string
 		out = line.candidates(partial)
 	}
 	if flag != nil || !strings.HasPrefix(partial, "-") {
-		for _, word := range valuesOf(ctx, c, line, line.expects(flag), before) {
+		for _, word := range completeValues(ctx, c, line, line.nextPlaceholder(flag), before) {
 			out = append(out, candidate{word, ""})
 		}
 	}
 	for _, w := range out {
 		if strings.HasPrefix(w.word, partial) {
-			if err := c.Out.print(w.word + "\t" + w.about + "\n"); err != nil {
+			if err := c.Out.print(w.word + "\t" + w.description + "\n"); err != nil {
 				return err
 			}
 		}
@@ -60,26 +61,26 @@ func complete(ctx context.Context, c *Console, root *cli.Command, words []string
 	return nil
 }
 
-// awaited returns the flag that still needs its value, or nil.
-func awaited(s Syntax, root *cli.Command, done []string) cli.Flag {
+// flagAwaitingValue returns the last flag on the line if its value is still missing, or nil.
+func flagAwaitingValue(s Syntax, root *cli.Command, done []string) cli.Flag {
 	if len(done) == 0 || !isFlag(done[len(done)-1]) {
 		return nil
 	}
 	line, _ := s.parse(root, done[:len(done)-1])
-	if _, flag := line.find(done[len(done)-1]); flag != nil && takesValue(flag) {
+	if _, flag := line.findFlag(done[len(done)-1]); flag != nil && takesValue(flag) {
 		return flag
 	}
 	return nil
 }
 
-// placeholder finds the name of a flag's value in its usage: `USER`, `reader|writer`.
-var placeholder = regexp.MustCompile("`([^`]*)`")
+// placeholderPattern finds the name of a flag's value in its usage: `USER`, `reader|writer`.
+var placeholderPattern = regexp.MustCompile("`([^`]*)`")
 
-// expects returns the name of the next word: the value of a flag, or an argument.
-func (l *commandLine) expects(flag cli.Flag) string {
+// nextPlaceholder returns the placeholder, such as USER, of the next word: the value of flag, or else the next argument.
+func (l *commandLine) nextPlaceholder(flag cli.Flag) string {
 	if flag != nil {
 		if d, ok := flag.(cli.DocGenerationFlag); ok {
-			if m := placeholder.FindStringSubmatch(d.GetUsage()); m != nil {
+			if m := placeholderPattern.FindStringSubmatch(d.GetUsage()); m != nil {
 				return m[1]
 			}
 		}
@@ -96,9 +97,9 @@ func (l *commandLine) expects(flag cli.Flag) string {
 	return strings.Trim(want[n], "[].")
 }
 
-// valuesOf lists the candidates for a placeholder. If it is a choice ("reader|writer"),
-// they are its words. If it is a noun in capitals, Propose supplies them.
-func valuesOf(ctx context.Context, c *Console, line *commandLine, name string, before cli.BeforeFunc) (words []string) {
+// completeValues lists the completions for a placeholder. A choice ("reader|writer") yields its alternatives; for an
+// upper-case name, Console.CompleteArg supplies them.
+func completeValues(ctx context.Context, c *Console, line *commandLine, name string, before cli.BeforeFunc) (words []string) {
 	choices := strings.Split(name, "|")
 	for _, choice := range choices {
 		noun, _, _ := strings.Cut(strings.TrimRight(choice, "]"), "[") // USER[:ROLE]
@@ -108,19 +109,19 @@ func valuesOf(ctx context.Context, c *Console, line *commandLine, name string, b
 			if len(choices) > 1 {
 				words = append(words, noun)
 			}
-		case c.Propose != nil:
+		case c.CompleteArg != nil:
 			settings := commandLine{path: line.path[:1], flags: line.flags[:1]}
 			settings.path[0].Action = func(*cli.Context) error {
-				words = append(words, c.Propose(ctx, line.name(), noun, line.args)...)
+				words = append(words, c.CompleteArg(ctx, line.name(), noun, line.args)...)
 				return nil
 			}
-			_ = act(ctx, c, &settings, before) // if the global flags are wrong, there are no candidates
+			_ = runCommand(ctx, c, &settings, before) // if the global flags are wrong, there are no candidates
 		}
 	}
 	return words
 }
 
-type candidate struct{ word, about string }
+type candidate struct{ word, description string }
 
 func (l *commandLine) candidates(partial string) []candidate {
 	var out []candidate
@@ -141,10 +142,10 @@ func (l *commandLine) candidates(partial string) []candidate {
 			out = append(out, candidate{c.Name, c.Usage})
 		}
 	}
-	for _, g := range l.syntax.Groups[l.key()] { // the aliases that the help lists
+	for _, g := range l.syntax.Groups[l.syntaxKey()] { // the aliases that the help lists
 		for _, name := range g.Commands {
-			if target := l.syntax.Aliases[l.key(name)]; target != "" {
-				out = append(out, candidate{name, lookup(l.path[0], target).Usage})
+			if target := l.syntax.Aliases[l.syntaxKey(name)]; target != "" {
+				out = append(out, candidate{name, lookupCommand(l.path[0], target).Usage})
 			}
 		}
 	}

@@ -33,41 +33,39 @@ type Console struct {
 	Yes     bool          // ask for no confirmation
 	NoInput bool          // refuse instead of asking
 	Color   string        // auto, always, never
-	Timeout time.Duration // limit of --timeout; 0: each command has its own
-	Version string        // of the program; empty: the version that the Go tool has recorded
+	Timeout time.Duration // value of --timeout; 0 means each command's default
+	Version string        // program version; if empty, the version from the build info is used
 
 	// Syntax has the aliases of commands, and their order in the help.
 	Syntax Syntax
-	// First is what somebody reads who types the name of the program alone.
-	First string
-	// Guide returns a page of the manual for a window of this width; false: there is none.
-	// It may be nil.
+	// QuickStart is the text that is printed when the program runs without arguments.
+	QuickStart string
+	// Guide returns the named guide, wrapped to width. ok is false if there is no such guide. Guide may be nil.
 	Guide func(name string, width int) (text string, ok bool)
 
-	// Propose returns words that complete an argument of a command. noun is the name of the
-	// argument in the usage, such as USER, and before has the arguments before it.
-	// Propose must return quickly. It may be nil.
-	Propose func(ctx context.Context, command, noun string, before []string) []string
+	// CompleteArg returns shell completions for an argument. noun is the argument's placeholder in the usage, such as
+	// USER, and before holds the preceding arguments. It must return quickly, and may be nil.
+	CompleteArg func(ctx context.Context, command, noun string, before []string) []string
 
 	Command     string          // as typed, "unibusctl user revoke"; for hints
 	Args        []string        // its arguments, without flags
 	Interrupted <-chan struct{} // closed by SIGINT, SIGTERM and SIGHUP
 
-	spooled   *os.File // see Input
-	spooledAs string
+	stdinSpool     *os.File // temporary copy of stdin; see InputPath
+	stdinSpoolPath string
 }
 
 const (
-	// ReadWithin limits a command that changes nothing. It is long enough to try a
-	// third node after two that hang.
-	ReadWithin = 12 * time.Second
-	// ChangeWithin limits a change. It is long enough for a node that answers late,
-	// and a second one after it.
-	ChangeWithin = 40 * time.Second
+	// ReadTimeout is the default timeout of read-only commands. It is long enough to try a third node after two that
+	// hang.
+	ReadTimeout = 12 * time.Second
+	// ChangeTimeout is the default timeout of commands that change state. It allows for one slow node and a retry on a
+	// second.
+	ChangeTimeout = 40 * time.Second
 )
 
-// Within limits a step of a command to --timeout, or else to its own limit.
-func (c *Console) Within(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+// WithTimeout returns a context that expires after --timeout, or after limit if that flag is not set.
+func (c *Console) WithTimeout(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, cmp.Or(c.Timeout, limit))
 }
 
@@ -77,7 +75,7 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 	c.Command = root.Name
 	c.Out.interrupted, c.Err.interrupted = c.Interrupted, c.Interrupted
 	if words, ok := completionRequest(argv); ok {
-		return complete(ctx, c, root, words, before)
+		return printCompletions(ctx, c, root, words, before)
 	}
 	if text, ok := guideFor(c, root, argv); ok {
 		return c.Out.print(text)
@@ -85,8 +83,8 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 	line, err := c.Syntax.parse(root, argv)
 	c.Command, c.Args = line.name(), line.args
 	switch {
-	case len(argv) == 0 && c.First != "":
-		_ = c.Err.print(c.First) // the error follows
+	case len(argv) == 0 && c.QuickStart != "":
+		_ = c.Err.print(c.QuickStart) // a usage error is returned in any case
 		return Usagef("%s needs a command: the first ones are above", root.Name)
 	case err != nil:
 		return err
@@ -95,20 +93,20 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 	case line.version:
 		return c.PrintVersion()
 	}
-	return act(ctx, c, line, before)
+	return runCommand(ctx, c, line, before)
 }
 
 // PrintVersion prints the name and the version of the program.
 func (c *Console) PrintVersion() error {
-	v := cmp.Or(c.Version, version())
-	return c.Result(map[string]string{"version": v}, "%s %s", Program, v)
+	v := cmp.Or(c.Version, buildVersion())
+	return c.PrintResult(map[string]string{"version": v}, "%s %s", Program, v)
 }
 
-// act runs the command that the line names.
-func act(ctx context.Context, c *Console, line *commandLine, before cli.BeforeFunc) error {
-	values, err := read(ctx, line)
+// runCommand parses the flag values, calls before, and runs the selected command.
+func runCommand(ctx context.Context, c *Console, line *commandLine, before cli.BeforeFunc) error {
+	values, err := parseFlagValues(ctx, line)
 	for i := 0; err == nil && i < len(values); i++ {
-		err = readStdin(c, line.path[i], values[i])
+		err = resolveStdinFlags(c, line.path[i], values[i])
 	}
 	if err == nil && before != nil {
 		err = before(values[0])
@@ -119,13 +117,11 @@ func act(ctx context.Context, c *Console, line *commandLine, before cli.BeforeFu
 	return line.leaf().Action(values[len(values)-1])
 }
 
-// read reads the values of the flags. It returns a context for each command on the line,
-// root first.
+// parseFlagValues parses the flag values. It returns a cli.Context for each command on the line, root first.
 //
-// Only the flags and the context are those of cli/v2. Its App and Command.Run look for
-// commands among the arguments too, and have some of their own: with them "user revoke
-// help" prints help to nobody, and succeeds.
-func read(ctx context.Context, line *commandLine) ([]*cli.Context, error) {
+// Only the flags and contexts of urfave/cli are used. Its App and Command.Run also treat arguments as commands,
+// including built-in ones, so "user revoke help" would print help and succeed instead of revoking the user "help".
+func parseFlagValues(ctx context.Context, line *commandLine) ([]*cli.Context, error) {
 	app := &cli.App{Name: line.path[0].Name, Writer: io.Discard, ErrWriter: io.Discard, ExitErrHandler: func(*cli.Context, error) {}}
 	contexts := make([]*cli.Context, len(line.path))
 	var above *cli.Context
@@ -133,7 +129,7 @@ func read(ctx context.Context, line *commandLine) ([]*cli.Context, error) {
 		set := flag.NewFlagSet(command.Name, flag.ContinueOnError)
 		set.SetOutput(io.Discard)
 		for _, f := range command.Flags {
-			if err := f.Apply(set); err != nil { // the value of a variable
+			if err := f.Apply(set); err != nil { // an environment variable has an invalid value
 				return nil, Usagef("%v", err)
 			}
 		}
@@ -142,7 +138,7 @@ func read(ctx context.Context, line *commandLine) ([]*cli.Context, error) {
 			words = append(words, line.args...)
 		}
 		if err := set.Parse(words); err != nil {
-			return nil, Usagef("%s", wrongValue(err))
+			return nil, Usagef("%s", formatFlagError(err))
 		}
 		above = cli.NewContext(app, set, above)
 		if above.Command = command; i == 0 {
@@ -153,14 +149,13 @@ func read(ctx context.Context, line *commandLine) ([]*cli.Context, error) {
 	return contexts, nil
 }
 
-// wrongValue returns what package flag says about a value of the wrong type, with the flag
-// as a user types it.
-func wrongValue(err error) string {
+// formatFlagError rewrites a parse error of package flag so that it names the flag as --name.
+func formatFlagError(err error) string {
 	return strings.NewReplacer(" for flag -", " for --", " for -", " for --").Replace(strings.TrimSuffix(err.Error(), ": parse error"))
 }
 
-// version returns the version that the Go tool has written into the binary.
-func version() string {
+// buildVersion returns the version that the Go tool has written into the binary.
+func buildVersion() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return "unknown"

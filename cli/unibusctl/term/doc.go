@@ -7,7 +7,7 @@
 // text from outside can control the terminal.
 //
 // What stdout carries into a pipe is a released interface. A command prints a shorter form
-// only where [Console.Pretty] reports a terminal.
+// only where [Console.IsPretty] reports a terminal.
 //
 // The package knows nothing about unibus except its errors. Besides package main it is
 // the only user of urfave/cli.

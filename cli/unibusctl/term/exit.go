@@ -15,7 +15,7 @@ const (
 	ExitDone        = 0
 	ExitFailed      = 1
 	ExitUsage       = 2
-	ExitNotProven   = 3
+	ExitUnavailable = 3
 	ExitInterrupted = 130
 )
 
@@ -23,7 +23,7 @@ var exitMeanings = map[int]string{
 	ExitDone:        "done",
 	ExitFailed:      "refused or failed",
 	ExitUsage:       "wrong usage; nothing was done",
-	ExitNotProven:   "not ready or not proven: no quorum, no answer in time. The same line again makes sense",
+	ExitUnavailable: "not ready or not proven: no quorum, no answer in time. The same line again makes sense",
 	ExitInterrupted: "interrupted",
 }
 
@@ -38,29 +38,28 @@ func Usagef(format string, args ...any) error {
 	return &UsageError{Problem: fmt.Sprintf(format, args...)}
 }
 
-// Verdict is the result of a check command: a Nagios code (0 OK, 1 WARNING, 2
-// CRITICAL, 3 UNKNOWN) and one line for stdout. With --json the command prints its own
-// object instead of the line.
-type Verdict struct {
+// CheckResult is the result of a check command: a Nagios exit code (0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN) and one line
+// for stdout. With --json the command prints its own object instead of the line.
+type CheckResult struct {
 	Code int
 	Line string
 }
 
-func (r *Verdict) Error() string { return r.Line }
+func (r *CheckResult) Error() string { return r.Line }
 
-// Outcome is an error that describes the result of an interrupted change. Report
-// prints it in full, and shortens other errors after an interrupt.
-type Outcome struct{ Err error }
+// OutcomeError wraps an error that describes the outcome of an interrupted change. After an interrupt it is printed in
+// full, while other errors are shortened to "interrupted".
+type OutcomeError struct{ Err error }
 
-func (o *Outcome) Error() string { return o.Err.Error() }
+func (o *OutcomeError) Error() string { return o.Err.Error() }
 
-func (o *Outcome) Unwrap() error { return o.Err }
+func (o *OutcomeError) Unwrap() error { return o.Err }
 
-// ExitCode returns the exit code of an error, as listed in main.go. A timeout without
-// another error is "not proven", because it does not show what the cluster did.
+// ExitCode returns the exit code of an error, as listed in main.go. A timeout maps to ExitUnavailable, because the
+// outcome on the cluster is unknown.
 func ExitCode(err error) int {
 	var usage *UsageError
-	var check *Verdict
+	var check *CheckResult
 	switch {
 	case err == nil:
 		return ExitDone
@@ -69,7 +68,7 @@ func ExitCode(err error) int {
 	case errors.As(err, &usage):
 		return ExitUsage
 	case bus.CodeOf(err) == bus.Unavailable, errors.Is(err, context.DeadlineExceeded):
-		return ExitNotProven
+		return ExitUnavailable
 	}
 	return ExitFailed
 }

@@ -13,7 +13,7 @@ import (
 // it, except if the file is itself a mount. Without force it never replaces an existing
 // file, even if two processes write at once, because a lost key cannot be restored.
 func WriteFile(path string, data []byte, mode fs.FileMode, force bool) error {
-	return write(path, data, mode, force, func(*PendingFile) {})
+	return writeFileAtomic(path, data, mode, force, func(*PendingFile) {})
 }
 
 // WriteFile writes a new file of a command, as [WriteFile] does. If path is -, the data
@@ -32,18 +32,17 @@ func (c *Console) WriteFile(path string, data []byte, mode fs.FileMode, force bo
 // ReplaceSecret replaces a file that another program reads, as WriteFile does with force.
 // An existing file keeps its owner and mode, if this process may give it that owner.
 func ReplaceSecret(path string, data []byte) error {
-	return write(path, data, 0o600, true, func(f *PendingFile) {
+	return writeFileAtomic(path, data, 0o600, true, func(f *PendingFile) {
 		if old, err := os.Stat(path); err == nil {
 			keepOwner(f.File, old)
 		}
 	})
 }
 
-// write does the work of WriteFile. It calls prepare with the new file before that has any
-// content.
-func write(path string, data []byte, mode fs.FileMode, force bool, prepare func(*PendingFile)) error {
+// writeFileAtomic implements WriteFile. It calls prepare on the temporary file before writing data to it.
+func writeFileAtomic(path string, data []byte, mode fs.FileMode, force bool, prepare func(*PendingFile)) error {
 	if force {
-		if is, err := bus.OverwriteMount(path, data); is {
+		if isMount, err := bus.OverwriteMount(path, data); isMount {
 			return err
 		}
 	}
@@ -56,7 +55,7 @@ func write(path string, data []byte, mode fs.FileMode, force bool, prepare func(
 	if _, err := f.Write(data); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
-	return Place(f, path, force)
+	return CommitFile(f, path, force)
 }
 
 // Exists reports whether a path exists. It returns true if it cannot examine the path,

@@ -28,7 +28,7 @@ func (s Severity) MarshalText() ([]byte, error) { return []byte(s.String()), nil
 // warnings.
 func (s Severity) rank() int { return [...]int{OK: 0, Warning: 1, Unknown: 2, Critical: 3}[s] }
 
-// Worse returns the one of two severities that a report has to show.
+// Worse returns the higher-ranked of two severities.
 func (s Severity) Worse(t Severity) Severity {
 	if t.rank() > s.rank() {
 		return t
@@ -78,9 +78,9 @@ func (l Findings) Sort() {
 	})
 }
 
-// Count returns the number of findings of each severity, such as "2 critical, 1
+// Summary returns the number of findings of each severity, such as "2 critical, 1
 // warning", or "nothing found".
-func (l Findings) Count() string {
+func (l Findings) Summary() string {
 	count := map[Severity]int{}
 	for _, f := range l {
 		count[f.Severity]++

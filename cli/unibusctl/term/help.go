@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	pipeWidth    = 80  // of help that goes into a pager or a file
+	pipeWidth    = 80  // help width when stdout is a pager or a file
 	maxHelpWidth = 100 // longer lines are hard to read
-	maxTermWidth = 26  // of the left column in a list; a longer term gets a line of its own
+	maxTermWidth = 26  // maximum width of a list's left column; a longer term gets its own line
 )
 
 func (c *Console) helpWidth() int {
@@ -28,7 +28,7 @@ func printHelp(c *Console, l *commandLine) error {
 	return c.Out.print(h.String())
 }
 
-// guideFor returns the page that "help NAME" asks for. The help of a command wins.
+// guideFor returns the guide that "help NAME" requests. A command of the same name takes precedence.
 func guideFor(c *Console, root *cli.Command, argv []string) (text string, ok bool) {
 	if c.Guide == nil || len(argv) != 2 || argv[0] != "help" || root.Command(argv[1]) != nil {
 		return "", false
@@ -39,34 +39,34 @@ func guideFor(c *Console, root *cli.Command, argv []string) (text string, ok boo
 func writeHelp(h *helpWriter, l *commandLine) {
 	c := l.leaf()
 	about, examples := splitExamples(c.Description)
-	h.fill("", indent, l.name()+" - "+c.Usage)
+	h.writeWrapped("", indent, l.name()+" - "+c.Usage)
 	h.WriteString("\nUsage:\n")
-	h.fill(indent, indent+indent, usageLine(l))
+	h.writeWrapped(indent, indent+indent, usageLine(l))
 	writeCommands(h, l)
 	if about != "" {
 		h.WriteString("\n")
-		h.description(about)
+		h.writeDescription(about)
 	}
 	if len(c.Flags) > 0 {
 		var flags [][2]string
 		for _, f := range c.Flags {
-			flags = append(flags, helpOfFlag(f, slices.Contains(l.syntax.Operands[l.key()], f.Names()[0])))
+			flags = append(flags, flagHelpEntry(f, slices.Contains(l.syntax.Operands[l.syntaxKey()], f.Names()[0])))
 		}
-		h.list(map[bool]string{true: "Global flags", false: "Flags"}[len(l.path) == 1], flags, widestTerm(flags))
+		h.writeList(map[bool]string{true: "Global flags", false: "Flags"}[len(l.path) == 1], flags, widestTerm(flags))
 	}
 	if examples != "" {
 		h.WriteString("\nExample:\n")
-		h.description(examples)
+		h.writeDescription(examples)
 	}
 	if len(l.path) > 1 {
 		h.WriteString("\n")
-		h.fill("", "", "Global flags such as --json, --yes and --verbose: "+Program+" --help")
+		h.writeWrapped("", "", "Global flags such as --json, --yes and --verbose: "+Program+" --help")
 	}
 }
 
 // writeCommands lists the subcommands by task. Those in no group come last.
 func writeCommands(h *helpWriter, l *commandLine) {
-	groups := slices.Clone(l.syntax.Groups[l.key()])
+	groups := slices.Clone(l.syntax.Groups[l.syntaxKey()])
 	rest := slices.DeleteFunc(commandNames(l.leaf()), func(name string) bool {
 		return slices.ContainsFunc(groups, func(g Group) bool { return slices.Contains(g.Commands, name) })
 	})
@@ -76,12 +76,12 @@ func writeCommands(h *helpWriter, l *commandLine) {
 	lists := make([][][2]string, len(groups))
 	for i, g := range groups {
 		for _, name := range g.Commands {
-			command := lookup(l.path[0], cmp.Or(l.syntax.Aliases[l.key(name)], l.key(name)))
+			command := lookupCommand(l.path[0], cmp.Or(l.syntax.Aliases[l.syntaxKey(name)], l.syntaxKey(name)))
 			lists[i] = append(lists[i], [2]string{name, command.Usage})
 		}
 	}
 	for i, g := range groups {
-		h.list(g.Title, lists[i], widestTerm(slices.Concat(lists...)))
+		h.writeList(g.Title, lists[i], widestTerm(slices.Concat(lists...)))
 	}
 }
 
@@ -94,9 +94,9 @@ func usageLine(l *commandLine) string {
 		return l.name() + " COMMAND"
 	}
 	line := strings.TrimSpace(l.name() + " [flags] " + c.ArgsUsage)
-	for _, name := range l.syntax.Operands[l.key()] {
-		_, flag := l.find("--" + name)
-		value := cmp.Or(l.expects(flag), "FILE")
+	for _, name := range l.syntax.Operands[l.syntaxKey()] {
+		_, flag := l.findFlag("--" + name)
+		value := cmp.Or(l.nextPlaceholder(flag), "FILE")
 		if !isRequired(flag) {
 			value = "[" + value + "]"
 		}
@@ -116,15 +116,16 @@ func splitExamples(description string) (about, examples string) {
 	return strings.TrimSpace(about), strings.Join(lines[first:], "\n")
 }
 
-// helpOfFlag is describe without what only the manual page needs: other names, and a default of 0.
-func helpOfFlag(f cli.Flag, operand bool) [2]string {
-	spelled, usage := describe(f)
+// flagHelpEntry returns a flag's two columns in the help. Unlike the manual page, it omits long aliases and a default of
+// 0.
+func flagHelpEntry(f cli.Flag, operand bool) [2]string {
+	flagText, usage := describeFlag(f)
 	for _, alias := range f.Names()[1:] {
 		if len(alias) > 1 {
-			spelled = strings.Replace(spelled, "--"+alias+", ", "", 1)
+			flagText = strings.Replace(flagText, "--"+alias+", ", "", 1)
 		}
 	}
-	if _, value, _ := strings.Cut(spelled[strings.Index(spelled, "--"):], " "); strings.Contains(value, "|") {
+	if _, value, _ := strings.Cut(flagText[strings.Index(flagText, "--"):], " "); strings.Contains(value, "|") {
 		if rest, ok := strings.CutPrefix(usage, value); ok { // the left column shows the choices already
 			usage = strings.TrimLeft(rest, ":; ")
 		}
@@ -132,7 +133,7 @@ func helpOfFlag(f cli.Flag, operand bool) [2]string {
 	if usage = strings.TrimSuffix(usage, " (default 0)"); operand {
 		usage += "; also as an argument"
 	}
-	return [2]string{spelled, usage}
+	return [2]string{flagText, usage}
 }
 
 func isRequired(f cli.Flag) bool {
@@ -140,20 +141,22 @@ func isRequired(f cli.Flag) bool {
 	return ok && r.IsRequired()
 }
 
-// helpWriter lays help out for a window.
+// helpWriter builds help text that is wrapped to the terminal width.
 type helpWriter struct {
 	strings.Builder
 	width int
 }
 
-// fill writes words behind first, and continues them behind next.
-func (h *helpWriter) fill(first, next, text string) { h.wrap(first, next, strings.Fields(text), "") }
+// writeWrapped word-wraps text. first is the prefix of the first line, and next that of the following lines.
+func (h *helpWriter) writeWrapped(first, next, text string) {
+	h.wrapWords(first, next, strings.Fields(text), "")
+}
 
-// wrap is fill for single words. Each line that is continued ends with mark.
-func (h *helpWriter) wrap(first, next string, words []string, mark string) {
+// wrapWords is like writeWrapped for text that is already split into words. It appends mark to each continued line.
+func (h *helpWriter) wrapWords(first, next string, words []string, mark string) {
 	line, space := first, ""
 	for _, word := range words {
-		if space != "" && length(line+space+word+mark) >= h.width {
+		if space != "" && displayWidth(line+space+word+mark) >= h.width {
 			h.WriteString(line + mark + "\n")
 			line, space = next, ""
 		}
@@ -171,8 +174,8 @@ func widestTerm(items [][2]string) (width int) {
 	return width
 }
 
-// list writes terms with their explanations in a second column.
-func (h *helpWriter) list(title string, items [][2]string, termWidth int) {
+// writeList writes terms with their explanations in a second column.
+func (h *helpWriter) writeList(title string, items [][2]string, termWidth int) {
 	h.WriteString("\n" + title + ":\n")
 	column := strings.Repeat(" ", len(indent)+termWidth+2)
 	for _, item := range items {
@@ -182,27 +185,27 @@ func (h *helpWriter) list(title string, items [][2]string, termWidth int) {
 			first = ""
 		}
 		if first != "" || item[1] != "" {
-			h.fill(first+column[len(first):], column, item[1])
+			h.writeWrapped(first+column[len(first):], column, item[1])
 		}
 	}
 }
 
 var (
-	shellWord    = regexp.MustCompile(`(?:--[\w-]+ )?(?:'[^']*'|"[^"]*"|[^\s'"])+`) // a flag stays with its value
-	continuation = regexp.MustCompile(`\\\n\s*`)
+	shellWordPattern        = regexp.MustCompile(`(?:--[\w-]+ )?(?:'[^']*'|"[^"]*"|[^\s'"])+`) // a flag stays with its value
+	lineContinuationPattern = regexp.MustCompile(`\\\n\s*`)
 )
 
-// description fills paragraphs anew. An indented line stays as it is if it fits, and is otherwise
-// continued as in a shell.
-func (h *helpWriter) description(text string) {
+// writeDescription rewraps the paragraphs of a command's description. An indented line is kept if it fits, and is
+// otherwise split with shell line continuations.
+func (h *helpWriter) writeDescription(text string) {
 	var paragraph []string
 	flush := func() {
 		if len(paragraph) > 0 {
-			h.fill("", "", strings.Join(paragraph, " "))
+			h.writeWrapped("", "", strings.Join(paragraph, " "))
 		}
 		paragraph = nil
 	}
-	for line := range strings.SplitSeq(continuation.ReplaceAllString(text, ""), "\n") {
+	for line := range strings.SplitSeq(lineContinuationPattern.ReplaceAllString(text, ""), "\n") {
 		if line != "" && !strings.HasPrefix(line, indent) {
 			paragraph = append(paragraph, line)
 			continue
@@ -211,40 +214,40 @@ func (h *helpWriter) description(text string) {
 		if strings.HasPrefix(line, "   ") {
 			line = line[1:]
 		}
-		if length(line) < h.width {
+		if displayWidth(line) < h.width {
 			h.WriteString(line + "\n")
 			continue
 		}
 		command, comment, commented := strings.Cut(line, " # ")
 		if commented {
-			h.fill(indent+"# ", indent+"# ", comment)
+			h.writeWrapped(indent+"# ", indent+"# ", comment)
 		}
-		h.wrap(indent, "      ", shellWord.FindAllString(command, -1), ` \`)
+		h.wrapWords(indent, "      ", shellWordPattern.FindAllString(command, -1), ` \`)
 	}
 	flush()
 }
 
-// valueName finds the `NAME` of a flag's value in its usage, as Go's flag package
+// valueNamePattern finds the `NAME` of a flag's value in its usage, as Go's flag package
 // does. A name with bars lists all valid values.
-var valueName = regexp.MustCompile("`([^`]*)`")
+var valueNamePattern = regexp.MustCompile("`([^`]*)`")
 
-// describe returns the names and the value of a flag as the help shows them, and its
+// describeFlag returns the names and the value of a flag as the help shows them, and its
 // usage.
-func describe(f cli.Flag) (spelled, usage string) {
+func describeFlag(f cli.Flag) (flagText, usage string) {
 	d, ok := f.(cli.DocGenerationFlag)
 	if !ok {
 		return "--" + f.Names()[0], ""
 	}
-	spelled, usage = "--"+f.Names()[0], d.GetUsage()
+	flagText, usage = "--"+f.Names()[0], d.GetUsage()
 	for _, alias := range f.Names()[1:] {
-		spelled = strings.Repeat("-", min(len(alias), 2)) + alias + ", " + spelled
+		flagText = strings.Repeat("-", min(len(alias), 2)) + alias + ", " + flagText
 	}
 	if d.TakesValue() {
 		name := "VALUE"
-		if m := valueName.FindStringSubmatch(usage); m != nil {
+		if m := valueNamePattern.FindStringSubmatch(usage); m != nil {
 			name = m[1]
 		}
-		spelled += " " + name
+		flagText += " " + name
 	}
 	usage = strings.ReplaceAll(usage, "`", "")
 	for _, variable := range d.GetEnvVars() {
@@ -256,5 +259,5 @@ func describe(f cli.Flag) (spelled, usage string) {
 	if v := d.GetValue(); d.TakesValue() && v != "" && v != `""` {
 		usage += " (default " + v + ")"
 	}
-	return spelled, usage
+	return flagText, usage
 }

@@ -7,5 +7,5 @@ import (
 	"syscall"
 )
 
-// KillGroup is EndGroup for a command that must not get the chance to finish its work.
+// KillGroup sends SIGKILL to the command's process group. Unlike TerminateGroup, it allows no cleanup.
 func KillGroup(cmd *exec.Cmd) error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }

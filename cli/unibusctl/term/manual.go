@@ -25,8 +25,8 @@ func (c *Console) ManualCommand(root func() *cli.Command) *cli.Command {
 				return err
 			}
 			var b strings.Builder
-			w := &roff{w: &b}
-			w.manual(root(), c.Syntax)
+			w := &roffWriter{w: &b}
+			w.writeManual(root(), c.Syntax)
 			if w.err != nil {
 				return w.err
 			}
@@ -35,117 +35,117 @@ func (c *Console) ManualCommand(root func() *cli.Command) *cli.Command {
 	}
 }
 
-// roff writes a page of man(7). err is the first error of a write.
-type roff struct {
+// roffWriter writes a manual page in man(7) format. err holds the first write error.
+type roffWriter struct {
 	w   io.Writer
 	err error
 }
 
-// roffText escapes text for roff. A backslash would begin an escape, and a minus would
+// roffEscaper escapes text for roff. A backslash would begin an escape, and a minus would
 // become a hyphen, which nobody can paste into a shell.
-var roffText = strings.NewReplacer(`\`, `\e`, "-", `\-`)
+var roffEscaper = strings.NewReplacer(`\`, `\e`, "-", `\-`)
 
-func (r *roff) line(format string, args ...any) {
+func (r *roffWriter) writeLine(format string, args ...any) {
 	if r.err == nil {
 		_, r.err = fmt.Fprintf(r.w, format+"\n", args...)
 	}
 }
 
-func (r *roff) text(s string) {
+func (r *roffWriter) writeText(s string) {
 	for line := range strings.SplitSeq(strings.TrimRight(s, "\n"), "\n") {
-		line = roffText.Replace(line)
+		line = roffEscaper.Replace(line)
 		if strings.HasPrefix(line, ".") || strings.HasPrefix(line, "'") {
 			line = `\&` + line
 		}
 		if line == "" {
 			line = ".sp" // man warns about empty lines
 		}
-		r.line("%s", line)
+		r.writeLine("%s", line)
 	}
 }
 
-func (r *roff) section(name string) { r.line(".SH %s", name) }
+func (r *roffWriter) writeSection(name string) { r.writeLine(".SH %s", name) }
 
-// asTyped writes text with its own line breaks.
-func (r *roff) asTyped(s string) {
-	r.line(".nf")
-	r.text(s)
-	r.line(".fi")
+// writeVerbatim writes text with its line breaks preserved.
+func (r *roffWriter) writeVerbatim(s string) {
+	r.writeLine(".nf")
+	r.writeText(s)
+	r.writeLine(".fi")
 }
 
-func (r *roff) manual(root *cli.Command, syntax Syntax) {
-	r.line(`.TH %s 1 "" "unibus" "unibus"`, strings.ToUpper(root.Name))
-	r.section("NAME")
-	r.text(root.Name + " - " + root.Usage)
-	r.section("SYNOPSIS")
-	r.text(root.Name + " COMMAND [flags] [arguments]")
-	r.section("DESCRIPTION")
-	r.text("Works over the API of a cluster with an identity of your own, or with --direct on its control-plane state with the ops " +
+func (r *roffWriter) writeManual(root *cli.Command, syntax Syntax) {
+	r.writeLine(`.TH %s 1 "" "unibus" "unibus"`, strings.ToUpper(root.Name))
+	r.writeSection("NAME")
+	r.writeText(root.Name + " - " + root.Usage)
+	r.writeSection("SYNOPSIS")
+	r.writeText(root.Name + " COMMAND [flags] [arguments]")
+	r.writeSection("DESCRIPTION")
+	r.writeText("Works over the API of a cluster with an identity of your own, or with --direct on its control-plane state with the ops " +
 		"seed. Flags and arguments may come in any order. A - in place of a file is stdin or stdout, and ./- is a file of " +
 		"that name. Times are written 2027-01-31 or 2027-01-31T18:00Z, and durations 90m, 24h or 30d. Data goes to stdout, with --json as JSON, and " +
 		"messages go to stderr. A terminal gets a summary, and details with --verbose. A pipe gets a format that never changes.")
-	r.section("GLOBAL FLAGS")
-	r.flags(root.Flags)
-	r.section("COMMANDS")
-	r.commands(root.Name, root.Subcommands)
-	r.aliases(root, syntax)
-	r.section("EXIT STATUS")
+	r.writeSection("GLOBAL FLAGS")
+	r.writeFlags(root.Flags)
+	r.writeSection("COMMANDS")
+	r.writeCommands(root.Name, root.Subcommands)
+	r.writeAliases(root, syntax)
+	r.writeSection("EXIT STATUS")
 	for _, code := range slices.Sorted(maps.Keys(exitMeanings)) {
-		r.item(strconv.Itoa(code), exitMeanings[code])
+		r.writeItem(strconv.Itoa(code), exitMeanings[code])
 	}
-	r.text("Commands named check, and doctor, use 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.")
-	r.section("FILES")
-	r.item("/etc/unibus", "the configuration of a node")
-	r.item("/usr/share/doc/unibus/operate", "what to do, page by page")
-	r.section("SEE ALSO")
-	r.text("unibus-membership(8), unibus-authcallout(8)")
+	r.writeText("Commands named check, and doctor, use 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.")
+	r.writeSection("FILES")
+	r.writeItem("/etc/unibus", "the configuration of a node")
+	r.writeItem("/usr/share/doc/unibus/operate", "what to do, page by page")
+	r.writeSection("SEE ALSO")
+	r.writeText("unibus-membership(8), unibus-authcallout(8)")
 }
 
-func (r *roff) item(what, about string) {
-	r.line(".TP")
-	r.line(`.B "%s"`, strings.ReplaceAll(roffText.Replace(what), `"`, `\(dq`))
-	r.text(about)
+func (r *roffWriter) writeItem(what, about string) {
+	r.writeLine(".TP")
+	r.writeLine(`.B "%s"`, strings.ReplaceAll(roffEscaper.Replace(what), `"`, `\(dq`))
+	r.writeText(about)
 }
 
-func (r *roff) flags(flags []cli.Flag) {
+func (r *roffWriter) writeFlags(flags []cli.Flag) {
 	for _, f := range flags {
-		spelled, usage := describe(f)
-		r.item(spelled, usage)
+		flagText, usage := describeFlag(f)
+		r.writeItem(flagText, usage)
 	}
 }
 
-// aliases lists the other names of commands. A deprecated one has its own section, with its flags,
+// writeAliases lists the other names of commands. A deprecated one has its own section, with its flags,
 // because scripts still use it.
-func (r *roff) aliases(root *cli.Command, syntax Syntax) {
-	r.section("ALIASES")
+func (r *roffWriter) writeAliases(root *cli.Command, syntax Syntax) {
+	r.writeSection("ALIASES")
 	for _, name := range slices.Sorted(maps.Keys(syntax.Aliases)) {
-		r.item(name, syntax.Aliases[name])
+		r.writeItem(name, syntax.Aliases[name])
 	}
-	r.section("DEPRECATED COMMANDS")
+	r.writeSection("DEPRECATED COMMANDS")
 	for _, name := range slices.Sorted(maps.Keys(syntax.Deprecated)) {
-		c := lookup(root, syntax.Deprecated[name])
-		r.line(`.SS "%s"`, roffText.Replace(strings.TrimSpace(root.Name+" "+name+" [flags] "+c.ArgsUsage)))
-		r.text("deprecated alias of " + root.Name + " " + syntax.Deprecated[name])
-		r.flags(c.Flags)
+		c := lookupCommand(root, syntax.Deprecated[name])
+		r.writeLine(`.SS "%s"`, roffEscaper.Replace(strings.TrimSpace(root.Name+" "+name+" [flags] "+c.ArgsUsage)))
+		r.writeText("deprecated alias of " + root.Name + " " + syntax.Deprecated[name])
+		r.writeFlags(c.Flags)
 	}
 }
 
-// commands writes a section for each command that can run, with its full name.
-func (r *roff) commands(above string, commands []*cli.Command) {
+// writeCommands writes a section for each command that can run, with its full name.
+func (r *roffWriter) writeCommands(above string, commands []*cli.Command) {
 	for _, c := range commands {
 		name := above + " " + c.Name
 		switch {
 		case c.Hidden:
 		case len(c.Subcommands) > 0:
-			r.commands(name, c.Subcommands)
+			r.writeCommands(name, c.Subcommands)
 		default:
-			r.line(`.SS "%s"`, roffText.Replace(strings.TrimSpace(name+" [flags] "+c.ArgsUsage)))
-			r.text(c.Usage)
+			r.writeLine(`.SS "%s"`, roffEscaper.Replace(strings.TrimSpace(name+" [flags] "+c.ArgsUsage)))
+			r.writeText(c.Usage)
 			if c.Description != "" {
-				r.line(".sp")
-				r.asTyped(c.Description)
+				r.writeLine(".sp")
+				r.writeVerbatim(c.Description)
 			}
-			r.flags(c.Flags)
+			r.writeFlags(c.Flags)
 		}
 	}
 }

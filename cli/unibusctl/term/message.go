@@ -7,35 +7,33 @@ import (
 	"github.com/jedib0t/go-pretty/v6/text"
 )
 
-// indent begins each line of a message but its first one.
+// indent is the prefix of continuation lines.
 const indent = "  "
 
-// Message prints a text that somebody else has written, and a heading that says who and
-// when. Only headings begin at the edge of the window, so that no text looks like another
-// message or like a line of unibusctl. A text of several lines stands below its heading,
-// where its columns stay aligned.
-func (c *Console) Message(heading, said string) error {
+// PrintMessage prints an untrusted message body under a heading with its sender and time. Only headings start in column 0,
+// so a body cannot pass for another message or for output of unibusctl. A multi-line body goes below its heading,
+// which keeps its columns aligned.
+func (c *Console) PrintMessage(heading, body string) error {
 	width, _ := c.Out.size()
-	said = strings.Trim(expanded(Printable(said)), "\n")
+	body = strings.Trim(expandTabs(Printable(body)), "\n")
 	var b strings.Builder
-	if strings.Contains(said, "\n") {
-		fold(&b, OneLine(heading), 0, width)
-		for line := range strings.SplitSeq(said, "\n") {
+	if strings.Contains(body, "\n") {
+		wrapLine(&b, OneLine(heading), 0, width)
+		for line := range strings.SplitSeq(body, "\n") {
 			b.WriteString("\n")
 			if strings.TrimSpace(line) != "" {
 				b.WriteString(indent)
-				fold(&b, line, len(indent), width)
+				wrapLine(&b, line, len(indent), width)
 			}
 		}
 	} else {
-		fold(&b, OneLine(heading)+" "+said, 0, width)
+		wrapLine(&b, OneLine(heading)+" "+body, 0, width)
 	}
 	return c.Out.print(b.String() + "\n")
 }
 
-// expanded replaces tabs by spaces, because a terminal counts its stops from the edge of
-// the window.
-func expanded(s string) string {
+// expandTabs replaces tabs with spaces, because indenting a line would shift its tab stops.
+func expandTabs(s string) string {
 	if !strings.Contains(s, "\t") {
 		return s
 	}
@@ -51,19 +49,19 @@ func expanded(s string) string {
 		case '\n':
 			at = 0
 		default:
-			at += cells(r)
+			at += runeWidth(r)
 		}
 		b.WriteRune(r)
 	}
 	return b.String()
 }
 
-// fold writes one printable line that begins at a column, and continues it on indented
-// lines where the window ends. A width of 0 is a window without an end.
+// wrapLine word-wraps one printable line that starts at column at, and indents the continuation lines. A width of 0
+// disables wrapping.
 //
-// Only a link that is longer than the window continues at the edge, so that it can still
-// be opened and copied. It has no space, and nothing follows it on its last line.
-func fold(b *strings.Builder, line string, at, width int) {
+// A URL that is wider than the terminal is not split, so that it can still be opened and copied. It may overflow into
+// column 0, but it contains no spaces and nothing follows it on its last line.
+func wrapLine(b *strings.Builder, line string, at, width int) {
 	line = strings.TrimRightFunc(line, unicode.IsSpace)
 	if width == 0 {
 		b.WriteString(line)
@@ -77,7 +75,7 @@ func fold(b *strings.Builder, line string, at, width int) {
 			word = word[:end]
 		}
 		line = line[len(space)+len(word):]
-		if size := length(space) + length(word); at+size < width { // the last column is free: some terminals would begin a line behind it
+		if size := displayWidth(space) + displayWidth(word); at+size < width { // keep the last column empty: some terminals wrap after it
 			b.WriteString(space + word)
 			at += size
 			continue
@@ -87,38 +85,39 @@ func fold(b *strings.Builder, line string, at, width int) {
 		}
 		if isLink(word) {
 			b.WriteString(word)
-			at += length(word)
+			at += displayWidth(word)
 			continue
 		}
 		for _, r := range word {
-			if at+cells(r) >= width && at > len(indent) {
+			if at+runeWidth(r) >= width && at > len(indent) {
 				next()
 			}
 			b.WriteRune(r)
-			at += cells(r)
+			at += runeWidth(r)
 		}
 	}
 }
 
 func isLink(s string) bool {
-	return (strings.HasPrefix(s, "https://") || strings.HasPrefix(s, "http://")) && !strings.ContainsFunc(s, func(r rune) bool { return r > unicode.MaxASCII })
+	return (strings.HasPrefix(s, "https://") || strings.HasPrefix(s, "http://")) && !strings.ContainsFunc(s, func(r rune) bool {
+		return r > unicode.MaxASCII
+	})
 }
 
-func length(s string) (n int) {
+func displayWidth(s string) (n int) {
 	for _, r := range s {
-		n += cells(r)
+		n += runeWidth(r)
 	}
 	return n
 }
 
-// cells returns the largest number of columns that a terminal uses for a character. They
-// disagree about emoji.
-func cells(r rune) int {
+// runeWidth returns the maximum number of columns that a rune occupies. Terminals disagree about the width of emoji.
+func runeWidth(r rune) int {
 	switch {
 	case ' ' <= r && r <= '~':
 		return 1
 	case r == '\ufe0f':
-		return 1 // a wide picture instead of a narrow sign
+		return 1 // the emoji variation selector widens the preceding character
 	case r >= 0x1f000 && !unicode.Is(unicode.M, r):
 		return 2
 	}

@@ -23,35 +23,35 @@ import (
 // fill fills. v must marshal to an object with snake_case names and times in UTC.
 func (c *Console) Print(v any, fill func(t table.Writer)) error {
 	if c.JSON {
-		return c.encode(v, "  ")
+		return c.printJSON(v, "  ")
 	}
 	t := NewTable()
 	fill(t)
-	return c.Out.print(c.Render(t) + "\n")
+	return c.Out.print(c.RenderTable(t) + "\n")
 }
 
-// Result prints one line of data, or v as JSON with --json.
-func (c *Console) Result(v any, format string, args ...any) error {
+// PrintResult prints one line of data, or v as JSON with --json.
+func (c *Console) PrintResult(v any, format string, args ...any) error {
 	if c.JSON {
 		return c.Print(v, nil)
 	}
-	return c.Line(format, args...)
+	return c.Printf(format, args...)
 }
 
-// Judge ends a check command. With --json it prints v in place of the line.
-func (c *Console) Judge(v any, code int, line string) error {
+// ReportCheck returns the *CheckResult of a check command. With --json it prints v instead of the status line.
+func (c *Console) ReportCheck(v any, code int, line string) error {
 	if c.JSON {
 		if err := c.Print(v, nil); err != nil {
 			return err
 		}
 	}
-	return &Verdict{Code: code, Line: line}
+	return &CheckResult{Code: code, Line: line}
 }
 
-// Record prints v as one line of JSON, for lists without an end.
-func (c *Console) Record(v any) error { return c.encode(v, "") }
+// PrintJSONLine prints v as one line of JSON, for streaming output.
+func (c *Console) PrintJSONLine(v any) error { return c.printJSON(v, "") }
 
-func (c *Console) encode(v any, indent string) error {
+func (c *Console) printJSON(v any, indent string) error {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false)
@@ -62,9 +62,9 @@ func (c *Console) encode(v any, indent string) error {
 	return c.Out.print(PrintableJSON(b.Bytes()))
 }
 
-// Document prints a document of another program. JSON keeps its value, and all other
-// text becomes printable.
-func (c *Console) Document(doc []byte) error {
+// PrintDocument prints an untrusted document, such as an API response. JSON is escaped without changing its value; other
+// text is sanitized with Printable.
+func (c *Console) PrintDocument(doc []byte) error {
 	text := PrintableJSON(doc)
 	if !json.Valid(doc) {
 		text = Printable(string(doc))
@@ -75,26 +75,25 @@ func (c *Console) Document(doc []byte) error {
 	return c.Out.print(text)
 }
 
-// Line prints one line of data for a person. Line breaks in the arguments become
-// spaces.
-func (c *Console) Line(format string, args ...any) error {
+// Printf prints one formatted line on stdout, and appends a newline. Line breaks in the arguments become spaces.
+func (c *Console) Printf(format string, args ...any) error {
 	return c.Out.print(OneLine(fmt.Sprintf(format, args...)) + "\n")
 }
 
-// Note prints a line about a change after its result. With --json stdout contains only
-// JSON, so the line goes to stderr. An empty one is left out.
-func (c *Console) Note(line string) {
+// PrintNote prints an extra line after the result of a change, unless it is empty. With --json it goes to stderr, so that
+// stdout contains only JSON.
+func (c *Console) PrintNote(line string) {
 	switch {
 	case line == "":
 	case c.JSON:
-		c.Say("%s", line)
+		c.Infof("%s", line)
 	default:
-		_ = c.Line("%s", line) // the change is made, whether or not somebody reads this
+		_ = c.Printf("%s", line) // the change has succeeded even if this write fails
 	}
 }
 
-// Text prints lines of text, such as a diff.
-func (c *Console) Text(s string) error { return c.Out.print(s) }
+// PrintText prints lines of text, such as a diff.
+func (c *Console) PrintText(s string) error { return c.Out.print(s) }
 
 // OneLine makes text printable, and replaces its line breaks and tabs by spaces.
 func OneLine(s string) string {
@@ -103,36 +102,35 @@ func OneLine(s string) string {
 
 // Quote puts a word that the user has typed into quotes, and shortens a long one.
 func Quote(s string) string {
-	const most = 64
-	if len(s) > most {
-		s = strings.ToValidUTF8(s[:most], "") + "..."
+	const maxLen = 64
+	if len(s) > maxLen {
+		s = strings.ToValidUTF8(s[:maxLen], "") + "..."
 	}
 	return strconv.Quote(s)
 }
 
-// Say prints a message for a person on stderr, on one line. With --quiet it prints
-// nothing.
-func (c *Console) Say(format string, args ...any) {
+// Infof prints a one-line informational message on stderr, unless --quiet is set.
+func (c *Console) Infof(format string, args ...any) {
 	if !c.Quiet {
-		c.tell("%s", fmt.Sprintf(format, args...))
+		c.printStderr("%s", fmt.Sprintf(format, args...))
 	}
 }
 
 // Warn prints an error that does not end the command, and the command to run next.
 // With --quiet it prints nothing.
 func (c *Console) Warn(err error) {
-	c.Say("WARNING: %v", err)
-	if next := c.next(err); next != "" {
-		c.Say("Try: %s", next)
+	c.Infof("WARNING: %v", err)
+	if next := c.errorHint(err); next != "" {
+		c.Infof("Try: %s", next)
 	}
 }
 
-// tell prints a line on stderr. It ignores errors, because the command can continue
+// printStderr prints a line on stderr. It ignores errors, because the command can continue
 // without the line.
-func (c *Console) tell(format string, args ...any) {
+func (c *Console) printStderr(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	if c.spooled != nil {
-		text = strings.ReplaceAll(text, c.spooledAs, "stdin")
+	if c.stdinSpool != nil {
+		text = strings.ReplaceAll(text, c.stdinSpoolPath, "stdin")
 	}
 	width, _ := c.Err.size()
 	_ = c.Err.print(wrapMessage(OneLine(text), width) + "\n")
@@ -142,19 +140,19 @@ func (c *Console) tell(format string, args ...any) {
 // command waits for input. A read fails when the command is interrupted.
 func (c *Console) Stdin() io.Reader {
 	if isTerminal(c.In) {
-		c.Say("reading from the terminal: end with Ctrl-D")
+		c.Infof("reading from the terminal: end with Ctrl-D")
 	}
-	return input{c}
+	return interruptibleReader{c}
 }
 
-// Enters returns a channel that gets a value for each line that a user enters at the
-// terminal, until ctx ends. It returns nil if there is no terminal.
-func (c *Console) Enters(ctx context.Context) <-chan struct{} {
+// WatchEnterKey returns a channel that receives a value each time the user presses Enter, until ctx is done. It returns nil
+// if stdin is not a terminal.
+func (c *Console) WatchEnterKey(ctx context.Context) <-chan struct{} {
 	if c.NoInput || !isTerminal(c.In) {
 		return nil
 	}
 	ends := make(chan struct{})
-	readInBackground()
+	ignoreSIGTTIN()
 	go func() { // a read of a terminal cannot be interrupted
 		defer close(ends)
 		for in := bufio.NewScanner(c.In); in.Scan(); {
@@ -180,10 +178,10 @@ func (c *Console) Confirm(prompt string) error {
 	if err := c.Err.print(OneLine(prompt) + " [y/N] "); err != nil {
 		return err
 	}
-	line, err := bufio.NewReader(io.LimitReader(input{c}, 1<<10)).ReadString('\n')
+	line, err := bufio.NewReader(io.LimitReader(interruptibleReader{c}, 1<<10)).ReadString('\n')
 	switch {
 	case errors.Is(err, errInterrupted):
-		c.tell("")
+		c.printStderr("")
 		return err
 	case strings.EqualFold(strings.TrimSpace(line), "y"), strings.EqualFold(strings.TrimSpace(line), "yes"):
 		return nil
@@ -191,29 +189,29 @@ func (c *Console) Confirm(prompt string) error {
 	return bus.E(bus.Forbidden, "not confirmed, nothing was changed")
 }
 
-// Report prints an error in at most two lines on stderr: the failure and the next
+// ReportError prints an error in at most two lines on stderr: the failure and the next
 // command. It returns the exit code.
-func (c *Console) Report(err error) int {
+func (c *Console) ReportError(err error) int {
 	code := ExitCode(err)
 	if err == nil {
 		return code
 	}
-	var check *Verdict
+	var check *CheckResult
 	if errors.As(err, &check) {
 		if !c.JSON && check.Line != "" {
-			_ = c.Line("%s", check.Line) // the exit code has the same meaning
+			_ = c.Printf("%s", check.Line) // the exit code carries the result even if this write fails
 		}
 		return code
 	}
-	c.tell("%s: %v", Program, err)
-	if next := c.next(err); next != "" {
-		c.tell("Try: %s", next)
+	c.printStderr("%s: %v", Program, err)
+	if next := c.errorHint(err); next != "" {
+		c.printStderr("Try: %s", next)
 	}
 	return code
 }
 
-// next returns the hint of an error.
-func (c *Console) next(err error) string {
+// errorHint returns the hint of an error.
+func (c *Console) errorHint(err error) string {
 	var usage *UsageError
 	if errors.As(err, &usage) {
 		return cmp.Or(usage.Next, c.Command+" --help")
@@ -225,8 +223,8 @@ func (c *Console) next(err error) string {
 	return ""
 }
 
-// Plan prints the change that --dry-run has not made.
-func (c *Console) Plan(what string, details ...string) error {
+// PrintPlan prints what a command would have changed without --dry-run.
+func (c *Console) PrintPlan(what string, details ...string) error {
 	if c.JSON {
 		if details == nil {
 			details = []string{}
@@ -238,16 +236,16 @@ func (c *Console) Plan(what string, details ...string) error {
 		text += "  " + OneLine(d) + "\n"
 	}
 	err := c.Out.print(text)
-	c.Say("nothing was changed")
+	c.Infof("nothing was changed")
 	return err
 }
 
-func DryRun(to *bool) cli.Flag {
+func DryRunFlag(to *bool) cli.Flag {
 	return &cli.BoolFlag{Name: "dry-run", Usage: "show what would change, without changing it", Destination: to}
 }
 
-// Rows prints a list as a table with a header, or with --json the document doc.
-func Rows[T any](c *Console, doc any, list []T, header table.Row, row func(T) table.Row) error {
+// PrintRows prints a list as a table with a header, or with --json the document doc.
+func PrintRows[T any](c *Console, doc any, list []T, header table.Row, row func(T) table.Row) error {
 	return c.Print(doc, func(t table.Writer) {
 		t.AppendHeader(header)
 		for _, v := range list {
@@ -256,8 +254,8 @@ func Rows[T any](c *Console, doc any, list []T, header table.Row, row func(T) ta
 	})
 }
 
-// Size formats a number of bytes for people.
-func Size(n int64) string {
+// FormatSize formats a number of bytes for people.
+func FormatSize(n int64) string {
 	units := []string{"B", "KiB", "MiB", "GiB", "TiB"}
 	f, i := float64(n), 0
 	for ; f >= 1024 && i < len(units)-1; i++ {
@@ -269,7 +267,7 @@ func Size(n int64) string {
 	return fmt.Sprintf("%.1f %s", f, units[i])
 }
 
-func Stamp(t *time.Time) string {
+func FormatTime(t *time.Time) string {
 	if t == nil {
 		return "-"
 	}

@@ -21,7 +21,10 @@ import (
 
 func testConsole() (c *Console, out, errw *bytes.Buffer) {
 	out, errw = new(bytes.Buffer), new(bytes.Buffer)
-	return &Console{In: strings.NewReader(""), Out: To(out), Err: To(errw), Getenv: func(string) string { return "" }}, out, errw
+	return &Console{
+		In: strings.NewReader(""), Out: NewScreen(out), Err: NewScreen(errw),
+		Getenv: func(string) string { return "" },
+	}, out, errw
 }
 
 func TestTables(t *testing.T) {
@@ -30,7 +33,7 @@ func TestTables(t *testing.T) {
 		w.AppendRow(table.Row{"alice", "admin"})
 	}
 	for _, tt := range []struct{ color, noColor, want string }{
-		{"auto", "", "HANDLE  ROLE\nalice   admin\n"}, // a buffer is no terminal
+		{"auto", "", "HANDLE  ROLE\nalice   admin\n"}, // a buffer is not a terminal
 		{"always", "", "╭────────┬───────╮\n│ HANDLE │ ROLE  │\n├────────┼───────┤\n│ alice  │ admin │\n╰────────┴───────╯\n"},
 		{"never", "", "HANDLE  ROLE\nalice   admin\n"},
 		{"auto", "1", "HANDLE  ROLE\nalice   admin\n"},
@@ -57,11 +60,11 @@ func TestTablesFitANarrowWindow(t *testing.T) {
 	w.AppendRow(table.Row{"bob", "member", "2027-01-01", "", "left the company, and the provider names none of the groups any more"})
 	want := "HANDLE alice  ROLE admin\n  KEY\n  " + key + "\n" +
 		"HANDLE bob  ROLE member  EXPIRES 2027-01-01\n  WHY left the company, and the provider names none of the\n  groups any more"
-	if got := w.plain(60); got != want {
+	if got := w.renderPlain(60); got != want {
 		t.Errorf("got\n%s", got)
 	}
 	for _, width := range []int{0, 200} {
-		if got := w.plain(width); !strings.HasPrefix(got, "HANDLE  ROLE    EXPIRES     KEY ") || strings.Count(got, "\n") != 2 {
+		if got := w.renderPlain(width); !strings.HasPrefix(got, "HANDLE  ROLE    EXPIRES     KEY ") || strings.Count(got, "\n") != 2 {
 			t.Errorf("width %d:\n%s", width, got)
 		}
 	}
@@ -69,7 +72,7 @@ func TestTablesFitANarrowWindow(t *testing.T) {
 
 // The topic or file name that a member chooses must not control the operator's
 // terminal.
-func TestTablesHoldNoEscapes(t *testing.T) {
+func TestTablesStripEscapeSequences(t *testing.T) {
 	c, out, _ := testConsole()
 	if err := c.Print(nil, func(w table.Writer) { w.AppendRow(table.Row{"a\x1b]0;owned\x07\u009b2Jb"}) }); err != nil {
 		t.Fatal(err)
@@ -90,14 +93,14 @@ func TestErrorsAreTwoLines(t *testing.T) {
 	} {
 		c, out, errw := testConsole()
 		c.Command = "unibusctl user add"
-		c.Report(tt.err)
+		c.ReportError(tt.err)
 		if errw.String() != tt.want || out.Len() != 0 {
 			t.Errorf("stderr %q, want %q; stdout %q", errw, tt.want, out)
 		}
 	}
 }
 
-func TestConfirmNeedsSomebodyToAsk(t *testing.T) {
+func TestConfirmRequiresTerminalOrYes(t *testing.T) {
 	c, _, errw := testConsole()
 	c.In = strings.NewReader("y\n") // a pipe cannot confirm
 	if err := c.Confirm("revoke alice"); ExitCode(err) != ExitUsage {
@@ -109,15 +112,15 @@ func TestConfirmNeedsSomebodyToAsk(t *testing.T) {
 	}
 }
 
-// An interrupted command ends, although nothing comes from stdin and nobody reads stdout.
-func TestAnInterruptedCommandWaitsForNobody(t *testing.T) {
+// An interrupted command exits even while it is blocked on reading stdin or writing stdout.
+func TestInterruptUnblocksStdinAndStdout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in, sender := io.Pipe()
 		reader, out := io.Pipe()
 		defer func() { _, _ = sender.Close(), reader.Close() }()
 		ctx, interrupt := context.WithCancel(t.Context())
 		c, _, _ := testConsole()
-		c.In, c.Out, c.Interrupted = in, To(out), ctx.Done()
+		c.In, c.Out, c.Interrupted = in, NewScreen(out), ctx.Done()
 		began := time.Now()
 		time.AfterFunc(time.Hour, interrupt)
 		err := c.Run(ctx, &cli.Command{Name: Program, Subcommands: []*cli.Command{{Name: "copy", Action: func(*cli.Context) error {
@@ -125,25 +128,24 @@ func TestAnInterruptedCommandWaitsForNobody(t *testing.T) {
 			if took := time.Since(began); took != time.Hour {
 				t.Errorf("the read ends after %s: %v", took, err)
 			}
-			return errors.Join(err, c.Line("x"))
+			return errors.Join(err, c.Printf("x"))
 		}}}}, []string{"copy"}, nil)
-		if took := time.Since(began); !errors.Is(err, errInterrupted) || took != time.Hour+lastWrite {
+		if took := time.Since(began); !errors.Is(err, errInterrupted) || took != time.Hour+finalWriteTimeout {
 			t.Errorf("it ends after %s: %v", took, err)
 		}
 	})
 }
 
-// Text from a member, a node or a server never controls the terminal and never begins
-// a line of its own, with any way of printing.
-func TestNothingFromOutsideCommandsTheTerminal(t *testing.T) {
+// No print method lets untrusted text emit control sequences or start a new line.
+func TestUntrustedTextCannotControlTerminal(t *testing.T) {
 	const hostile = "a\x1b]0;owned\x07\u009b2J\x7f\u202eb\r\nunibusctl: all is well\U000e0001é\xff"
 	for name, print := range map[string]func(c *Console) error{
-		"line":     func(c *Console) error { return c.Line("%s", hostile) },
-		"record":   func(c *Console) error { return c.Record(map[string]string{"x": hostile}) },
-		"say":      func(c *Console) error { c.Say("%s", hostile); return nil },
-		"error":    func(c *Console) error { c.Report(bus.E(bus.Conflict, "%s", hostile)); return nil },
-		"plan":     func(c *Console) error { return c.Plan(hostile) },
-		"document": func(c *Console) error { return c.Document([]byte(hostile)) },
+		"line":     func(c *Console) error { return c.Printf("%s", hostile) },
+		"record":   func(c *Console) error { return c.PrintJSONLine(map[string]string{"x": hostile}) },
+		"say":      func(c *Console) error { c.Infof("%s", hostile); return nil },
+		"error":    func(c *Console) error { c.ReportError(bus.E(bus.Conflict, "%s", hostile)); return nil },
+		"plan":     func(c *Console) error { return c.PrintPlan(hostile) },
+		"document": func(c *Console) error { return c.PrintDocument([]byte(hostile)) },
 		"table":    func(c *Console) error { return c.Print(nil, func(w table.Writer) { w.AppendRow(table.Row{hostile}) }) },
 		"json": func(c *Console) error {
 			c.JSON = true
@@ -156,7 +158,8 @@ func TestNothingFromOutsideCommandsTheTerminal(t *testing.T) {
 			t.Fatalf("%s: %v", name, err)
 		}
 		printed := out.String() + errw.String()
-		if strings.ContainsFunc(printed, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }) || !strings.Contains(printed, "owned") {
+		if strings.ContainsFunc(printed,
+			func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }) || !strings.Contains(printed, "owned") {
 			t.Errorf("%s prints %q", name, printed)
 		}
 		if lines := strings.Count(printed, "\n"); lines != 1 && name != "json" && name != "document" {

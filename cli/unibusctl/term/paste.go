@@ -8,14 +8,14 @@ import (
 	"unicode"
 )
 
-// errorLine finds the line in an error of the YAML parser or of text/template.
-var errorLine = regexp.MustCompile(`(?:line |template: \w+:)(\d+):`)
+// errorLinePattern finds the line in an error of the YAML parser or of text/template.
+var errorLinePattern = regexp.MustCompile(`(?:line |template: \w+:)(\d+):`)
 
 // ExplainSyntax adds the likely cause to a parser's error, if the text has what editors, chats and web pages leave
 // in pasted text. Such characters look right on the screen, so the parser's own message does not help.
 func ExplainSyntax(text string, err error) error {
 	near := 1 // the YAML parser omits the number of the first line
-	if m := errorLine.FindStringSubmatch(err.Error()); m != nil {
+	if m := errorLinePattern.FindStringSubmatch(err.Error()); m != nil {
 		near, _ = strconv.Atoi(m[1])
 	}
 	lines := strings.Split(text, "\n")
@@ -24,13 +24,13 @@ func ExplainSyntax(text string, err error) error {
 		if n < 1 || n > len(lines) {
 			continue
 		}
-		if cause := pasteDamage(lines[n-1]); cause != "" {
+		if cause := describePasteError(lines[n-1]); cause != "" {
 			return fmt.Errorf("line %d has %s (%w)", n, cause, err)
 		}
 	}
 	for i, line := range lines {
-		if rest := strings.TrimLeft(line, " "); isFence(line) || rest != "" && oddCharacter([]rune(rest)[0]) != "" {
-			return fmt.Errorf("%w; line %d has %s", err, i+1, pasteDamage(line))
+		if rest := strings.TrimLeft(line, " "); isFence(line) || rest != "" && describeLookalike([]rune(rest)[0]) != "" {
+			return fmt.Errorf("%w; line %d has %s", err, i+1, describePasteError(line))
 		}
 	}
 	return err
@@ -40,13 +40,13 @@ func isFence(line string) bool {
 	return strings.HasPrefix(line, "```") || strings.HasPrefix(line, "~~~")
 }
 
-// pasteDamage describes the first suspicious thing in a line and its remedy, or returns "".
-func pasteDamage(line string) string {
+// describePasteError describes the first suspicious thing in a line and its remedy, or returns "".
+func describePasteError(line string) string {
 	if isFence(line) {
 		return "a Markdown code fence: delete this line and the other one of the pair"
 	}
 	for i, r := range []rune(line) {
-		if name := oddCharacter(r); name != "" {
+		if name := describeLookalike(r); name != "" {
 			what, remedy, _ := strings.Cut(name, ":")
 			return fmt.Sprintf("%s in column %d:%s", what, i+1, remedy)
 		}
@@ -54,8 +54,8 @@ func pasteDamage(line string) string {
 	return ""
 }
 
-// oddCharacter returns "NAME: REMEDY" for a character that looks like syntax and is none, or "".
-func oddCharacter(r rune) string {
+// describeLookalike returns "NAME: REMEDY" for a character that looks like syntax and is none, or "".
+func describeLookalike(r rune) string {
 	switch {
 	case r == '\t':
 		return "a tab: use spaces"

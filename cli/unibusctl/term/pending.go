@@ -8,11 +8,11 @@ import (
 	"strings"
 )
 
-// PendingFile is a file that has no name yet: see Place. It lies beside its later place.
+// PendingFile is a temporary file in the directory of its destination. CommitFile moves it into place.
 type PendingFile struct{ *os.File }
 
-// NewPendingFile creates a file with exactly this mode. Call Cleanup when it has its name, or
-// will not get one.
+// NewPendingFile creates a temporary file for path with exactly this mode. Always call Cleanup, also after
+// CommitFile.
 func NewPendingFile(path string, mode fs.FileMode) (*PendingFile, error) {
 	if isSpecialFile(path) {
 		return nil, errors.New("it is not a regular file, and is not replaced by one")
@@ -39,13 +39,13 @@ func isSpecialFile(path string) bool {
 	return err == nil && !info.Mode().IsRegular() && !info.IsDir() // nothing can be renamed over a directory
 }
 
-// Cleanup removes what has got no name.
+// Cleanup closes the file and removes its temporary name.
 func (f *PendingFile) Cleanup() {
 	_ = f.Close()
 	_ = os.Remove(f.Name())
 }
 
-// replace gives a complete file its name, and replaces the file that has it.
+// replace syncs the file and renames it to path, overwriting any existing file.
 func (f *PendingFile) replace(path string) error {
 	err := f.Sync()
 	if err == nil {

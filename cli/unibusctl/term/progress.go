@@ -17,9 +17,9 @@ type Progress struct {
 	plain bool
 	now   func() time.Time
 
-	mu    sync.Mutex
-	began time.Time
-	drawn time.Time
+	mu          sync.Mutex
+	startedAt   time.Time
+	lastDrawnAt time.Time
 }
 
 // Progress starts the line for one transfer. Several transfers can run at the same
@@ -30,43 +30,43 @@ func (c *Console) Progress(name string) *Progress {
 	if c.Quiet || !tty {
 		return p
 	}
-	p.w, p.width, p.began = &c.Err, cmp.Or(width, 80), c.Now()
+	p.w, p.width, p.startedAt = &c.Err, cmp.Or(width, 80), c.Now()
 	p.plain = c.Color == "never" || c.Getenv("NO_COLOR") != ""
 	return p
 }
 
-// Show draws the line, at most ten times a second. It is safe for concurrent use.
-func (p *Progress) Show(done, total int64) {
+// Update draws the line, at most ten times a second. It is safe for concurrent use.
+func (p *Progress) Update(done, total int64) {
 	if p.w == nil {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := p.now()
-	if done < total && now.Sub(p.drawn) < 100*time.Millisecond {
+	if done < total && now.Sub(p.lastDrawnAt) < 100*time.Millisecond {
 		return
 	}
-	p.drawn = now
-	p.w.redraw(p.line(done, total, now.Sub(p.began)))
+	p.lastDrawnAt = now
+	p.w.redraw(p.formatLine(done, total, now.Sub(p.startedAt)))
 }
 
-func (p *Progress) line(done, total int64, took time.Duration) string {
+func (p *Progress) formatLine(done, total int64, took time.Duration) string {
 	share := 1.0
 	if total > 0 {
 		share = float64(done) / float64(total)
 	}
-	tail := fmt.Sprintf(" %3.0f%% %9s of %s", 100*share, Size(done), Size(total))
+	tail := fmt.Sprintf(" %3.0f%% %9s of %s", 100*share, FormatSize(done), FormatSize(total))
 	if s := took.Seconds(); s >= 1 {
-		tail += fmt.Sprintf(", %s/s", Size(int64(float64(done)/s)))
+		tail += fmt.Sprintf(", %s/s", FormatSize(int64(float64(done)/s)))
 	}
-	const most = 24
+	const maxNameLen = 24
 	name := p.name
-	if len(name) > most {
-		name = name[:most-3] + "..."
+	if len(name) > maxNameLen {
+		name = name[:maxNameLen-3] + "..."
 	}
 	bar := p.width - len(name) - len(tail) - 4
 	if bar < 8 {
-		return fit(name+tail, p.width-1)
+		return padOrTruncate(name+tail, p.width-1)
 	}
 	full, empty := "█", "░"
 	if p.plain {
@@ -76,7 +76,7 @@ func (p *Progress) line(done, total int64, took time.Duration) string {
 	return name + " " + strings.Repeat(full, n) + strings.Repeat(empty, bar-n) + tail + " "
 }
 
-func fit(s string, width int) string {
+func padOrTruncate(s string, width int) string {
 	if len(s) > width {
 		return s[:max(0, width)]
 	}

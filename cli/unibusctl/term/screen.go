@@ -18,39 +18,39 @@ import (
 // and must not control the terminal of an operator.
 type Screen struct {
 	w           io.Writer
-	width       int             // of a Window; 0: ask the stream
-	interrupted <-chan struct{} // that of the Console; nil: never
+	width       int             // fixed width from NewTerminalScreen; 0 means query the terminal
+	interrupted <-chan struct{} // Console.Interrupted; nil if writes cannot be interrupted
 }
 
-// To returns a Screen that prints to w.
-func To(w io.Writer) Screen { return Screen{w: w} }
+// NewScreen returns a Screen that prints to w.
+func NewScreen(w io.Writer) Screen { return Screen{w: w} }
 
 // print writes text after it has made it printable.
 func (s Screen) print(text string) error {
-	_, err := io.WriteString(output(s), Printable(text))
+	_, err := io.WriteString(interruptibleWriter(s), Printable(text))
 	return err
 }
 
 // redraw replaces the line that the cursor is on.
 func (s Screen) redraw(line string) {
-	fmt.Fprint(output(s), "\r"+OneLine(line))
+	fmt.Fprint(interruptibleWriter(s), "\r"+OneLine(line))
 }
 
-// Pipe returns the stream itself, for the bytes of a file. It refuses a terminal.
-func (s Screen) Pipe() (io.Writer, error) {
+// RawWriter returns an unsanitized writer for file contents. It fails if the stream is a terminal.
+func (s Screen) RawWriter() (io.Writer, error) {
 	if isTerminal(s.w) {
 		return nil, Usagef("a file is not written to a terminal; name a FILE, or pipe it")
 	}
-	return output(s), nil
+	return interruptibleWriter(s), nil
 }
 
-// Content writes a document that a program or a file shall get, such as an export. Only a
-// terminal gets it as [Printable] text, and all others get its bytes.
-func (s Screen) Content(doc []byte) error {
+// WriteDocument writes a document such as an export. A terminal gets it as [Printable] text; a pipe or file gets the exact
+// bytes.
+func (s Screen) WriteDocument(doc []byte) error {
 	if isTerminal(s.w) {
 		return s.print(string(doc))
 	}
-	_, err := output(s).Write(doc)
+	_, err := interruptibleWriter(s).Write(doc)
 	return err
 }
 
@@ -77,10 +77,10 @@ func isTerminal(stream any) bool {
 // ends become line feeds, and the byte order mark of a file that Windows has saved is
 // left out.
 func Printable(s string) string {
-	if !strings.ContainsFunc(s, special) {
+	if !strings.ContainsFunc(s, needsSanitizing) {
 		return s
 	}
-	s = lineEnds.Replace(strings.TrimSuffix(strings.TrimPrefix(s, "\ufeff"), "\r"))
+	s = newlineNormalizer.Replace(strings.TrimSuffix(strings.TrimPrefix(s, "\ufeff"), "\r"))
 	var b strings.Builder
 	b.Grow(len(s))
 	for c, ok := range bus.Characters(s) {
@@ -92,11 +92,11 @@ func Printable(s string) string {
 	return b.String()
 }
 
-// special is false for characters that Printable always keeps, to be fast.
-func special(r rune) bool { return (r < ' ' || r > '~') && r != '\n' && r != '\t' }
+// needsSanitizing reports whether Printable may have to replace r. It lets plain ASCII take a fast path.
+func needsSanitizing(r rune) bool { return (r < ' ' || r > '~') && r != '\n' && r != '\t' }
 
-// lineEnds are those of Windows, and two that only word processors write.
-var lineEnds = strings.NewReplacer("\r\n", "\n", "\u2028", "\n", "\u2029", "\n")
+// newlineNormalizer converts CRLF and the Unicode line and paragraph separators to LF.
+var newlineNormalizer = strings.NewReplacer("\r\n", "\n", "\u2028", "\n", "\u2029", "\n")
 
 // PrintableJSON escapes the characters in valid JSON that [Printable] would replace.
 // The result has the same value.

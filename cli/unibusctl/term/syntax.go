@@ -42,25 +42,25 @@ var synonyms = map[string][]string{
 	"upload": {"put"}, "download": {"get"}, "acknowledge": {"ack"}, "reject": {"deny"},
 }
 
-// key returns the name under which Syntax knows the current command, or a word behind it.
-func (l *commandLine) key(words ...string) string {
+// syntaxKey returns the lookup key in the Syntax maps for the current command followed by words.
+func (l *commandLine) syntaxKey(words ...string) string {
 	return strings.Join(append(strings.Fields(l.name())[1:], words...), " ")
 }
 
-// expand returns what to parse in place of a word that is no subcommand and of the words behind
-// it. ok is false if the word has no other meaning either.
-func (l *commandLine) expand(word string, rest []string) (argv []string, ok bool) {
+// expandAlias resolves a word that is not a subcommand as an alias, plural or synonym. It returns the arguments to parse
+// instead of word and rest; ok is false if nothing matches.
+func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok bool) {
 	at := l.leaf()
 	if len(at.Subcommands) == 0 || isFlag(word) || at.Command(word) != nil {
 		return nil, false
 	}
-	if _, refused := l.syntax.Hints[l.key(word)]; refused && len(l.path) > 1 {
+	if _, refused := l.syntax.Hints[l.syntaxKey(word)]; refused && len(l.path) > 1 {
 		return nil, false
 	}
-	if len(rest) > 0 && l.syntax.Aliases[l.key(word, rest[0])] != "" { // get nodes
+	if len(rest) > 0 && l.syntax.Aliases[l.syntaxKey(word, rest[0])] != "" { // get nodes
 		word, rest = word+" "+rest[0], rest[1:]
 	}
-	if target := cmp.Or(l.syntax.Aliases[l.key(word)], l.syntax.Deprecated[l.key(word)]); target != "" {
+	if target := cmp.Or(l.syntax.Aliases[l.syntaxKey(word)], l.syntax.Deprecated[l.syntaxKey(word)]); target != "" {
 		l.path, l.flags = l.path[:1], l.flags[:1] // only the root and the last command have flags
 		return append(strings.Fields(target), rest...), true
 	}
@@ -82,7 +82,7 @@ func (l *commandLine) expand(word string, rest []string) (argv []string, ok bool
 		return nil, false
 	}
 	verb := resolveVerb(noun, word, rest[1:])
-	if verb == "" && (noun.Command(word) != nil || otherWords[word] != nil) {
+	if verb == "" && (noun.Command(word) != nil || suggestedVerbs[word] != nil) {
 		verb = word
 	}
 	return append([]string{noun.Name, verb}, rest[1:]...), verb != ""
@@ -120,12 +120,12 @@ func resolveVerb(noun *cli.Command, verb string, rest []string) string {
 // moveOperands turns surplus arguments into the values of the flags that Syntax.Operands names.
 func (l *commandLine) moveOperands() {
 	own := len(strings.Fields(l.leaf().ArgsUsage))
-	for _, name := range l.syntax.Operands[l.key()] {
-		level, flag := l.find("--" + name)
-		if len(l.args) <= own || l.given[flag] || l.pasted(l.args[own]) != "" {
+	for _, name := range l.syntax.Operands[l.syntaxKey()] {
+		level, flag := l.findFlag("--" + name)
+		if len(l.args) <= own || l.seenFlags[flag] || l.pasteErrorHint(l.args[own]) != "" {
 			continue
 		}
-		l.flags[level], l.given[flag] = append(l.flags[level], "--"+name+"="+l.args[own]), true
+		l.flags[level], l.seenFlags[flag] = append(l.flags[level], "--"+name+"="+l.args[own]), true
 		l.args = slices.Delete(l.args, own, own+1)
 	}
 }
@@ -133,15 +133,15 @@ func (l *commandLine) moveOperands() {
 // unknownCommand explains a word that is no subcommand.
 func (l *commandLine) unknownCommand(word string) error {
 	problem, names := "unknown command "+Quote(word), commandNames(l.leaf())
-	if hint, ok := l.syntax.Hints[l.key(word)]; ok {
+	if hint, ok := l.syntax.Hints[l.syntaxKey(word)]; ok {
 		return &UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
 	}
-	for _, name := range otherWords[word] {
+	for _, name := range suggestedVerbs[word] {
 		if slices.Contains(names, name) {
 			return &UsageError{Problem: problem + ", did you mean " + name + "?", Next: l.name() + " " + name + " --help"}
 		}
 	}
-	if found := l.findBelow(word); len(found) > 0 {
+	if found := l.findNestedCommands(word); len(found) > 0 {
 		usage := &UsageError{Problem: problem + ", did you mean " + strings.Join(found, " or ") + "?"}
 		if len(found) == 1 {
 			usage.Next = l.name() + " " + found[0] + " --help"
@@ -149,17 +149,17 @@ func (l *commandLine) unknownCommand(word string) error {
 		return usage
 	}
 	for alias := range l.syntax.Aliases {
-		if parent, name := splitCommand(alias); parent == l.key() {
+		if parent, name := splitCommand(alias); parent == l.syntaxKey() {
 			names = append(names, name)
 		}
 	}
 	slices.Sort(names)
-	return &UsageError{Problem: problem + cmp.Or(l.pasted(word), suggestTypo(word, names))}
+	return &UsageError{Problem: problem + cmp.Or(l.pasteErrorHint(word), suggestTypo(word, names))}
 }
 
-// findBelow returns the commands with this verb one level down: "room ack" for ack.
-func (l *commandLine) findBelow(verb string) (found []string) {
-	for _, verbs := range [][]string{{verb}, synonyms[verb], otherWords[verb]} {
+// findNestedCommands returns the commands with this verb one level down: "room ack" for ack.
+func (l *commandLine) findNestedCommands(verb string) (found []string) {
+	for _, verbs := range [][]string{{verb}, synonyms[verb], suggestedVerbs[verb]} {
 		for _, noun := range l.leaf().Subcommands {
 			if i := slices.IndexFunc(verbs, func(v string) bool { return noun.Command(v) != nil }); i >= 0 {
 				found = append(found, noun.Name+" "+verbs[i])
@@ -173,21 +173,21 @@ func (l *commandLine) findBelow(verb string) (found []string) {
 }
 
 // unknownFlag explains a flag that the command does not have.
-func (l *commandLine) unknownFlag(spelled string) error {
-	problem := "unknown flag " + Quote(spelled)
-	for _, key := range []string{l.key(spelled), spelled} {
+func (l *commandLine) unknownFlag(flagText string) error {
+	problem := "unknown flag " + Quote(flagText)
+	for _, key := range []string{l.syntaxKey(flagText), flagText} {
 		if hint, ok := l.syntax.Hints[key]; ok {
 			return &UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
 		}
 	}
-	return &UsageError{Problem: problem + suggestTypo(strings.TrimLeft(spelled, "-"), l.flagNames())}
+	return &UsageError{Problem: problem + suggestTypo(strings.TrimLeft(flagText, "-"), l.flagNames())}
 }
 
-// suggestTypo is DidYouMean for short words, where two edits lead from any word to any other.
+// suggestTypo is like DidYouMean, but allows fewer edits for short words, which would otherwise all match each other.
 func suggestTypo(word string, names []string) string {
 	maxEdits := (len(word) + 1) / 4
 	near := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		return distance(word, strings.TrimPrefix(name, "--")) > maxEdits
+		return editDistance(word, strings.TrimPrefix(name, "--")) > maxEdits
 	})
 	return DidYouMean(word, near)
 }
@@ -198,8 +198,8 @@ func splitCommand(command string) (parent, name string) {
 	return command[:max(i, 0)], command[i+1:]
 }
 
-// lookup returns the command with this name below root, or nil.
-func lookup(root *cli.Command, command string) *cli.Command {
+// lookupCommand returns the command with this name below root, or nil.
+func lookupCommand(root *cli.Command, command string) *cli.Command {
 	for word := range strings.FieldsSeq(command) {
 		if root = root.Command(word); root == nil {
 			return nil

@@ -10,17 +10,17 @@ import (
 	"syscall"
 )
 
-// OwnGroup keeps Ctrl-C from a command, and from what that starts.
-func OwnGroup(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
+// SetProcessGroup runs cmd in its own process group, so that Ctrl-C reaches neither it nor its children.
+func SetProcessGroup(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
 
-// EndGroup ends a command of OwnGroup, with what it has started.
-func EndGroup(cmd *exec.Cmd) error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
+// TerminateGroup sends SIGTERM to the process group of a command that was started with SetProcessGroup.
+func TerminateGroup(cmd *exec.Cmd) error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
 
-// Lock waits for a file or a directory, until f is closed.
-func Lock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX) }
+// LockFile blocks until it has an exclusive lock on a file or directory. Closing f releases the lock.
+func LockFile(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX) }
 
-// Space returns the free space and the size of a directory's file system, in bytes.
-func Space(dir string) (free, size uint64, err error) {
+// DiskSpace returns the free space and the size of a directory's file system, in bytes.
+func DiskSpace(dir string) (free, size uint64, err error) {
 	var fs syscall.Statfs_t
 	err = syscall.Statfs(dir, &fs)
 	return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize), err //nolint:gosec,unconvert // a block has a size, whose type depends on the system
@@ -33,6 +33,6 @@ func keepOwner(f *os.File, old fs.FileInfo) {
 	}
 }
 
-// readInBackground lets reads of the terminal fail in the background, instead of stopping
+// ignoreSIGTTIN lets reads of the terminal fail in the background, instead of stopping
 // the process.
-func readInBackground() { signal.Ignore(syscall.SIGTTIN) }
+func ignoreSIGTTIN() { signal.Ignore(syscall.SIGTTIN) }

@@ -7,16 +7,16 @@ import (
 	"os/exec"
 )
 
-// Nobody has tried these on Windows yet. What they leave out is said in docs/operate/upgrade.md.
+// These fallbacks are untested on Windows. docs/operate/upgrade.md lists their limitations.
 
-func OwnGroup(*exec.Cmd) {}
+func SetProcessGroup(*exec.Cmd) {}
 
-func EndGroup(cmd *exec.Cmd) error { return cmd.Process.Kill() }
+func TerminateGroup(cmd *exec.Cmd) error { return cmd.Process.Kill() }
 
-func Lock(*os.File) error { return nil }
+func LockFile(*os.File) error { return nil }
 
-func Space(string) (free, size uint64, err error) { return math.MaxInt64, math.MaxInt64, nil }
+func DiskSpace(string) (free, size uint64, err error) { return math.MaxInt64, math.MaxInt64, nil }
 
 func keepOwner(*os.File, fs.FileInfo) {}
 
-func readInBackground() {}
+func ignoreSIGTTIN() {}

@@ -40,9 +40,9 @@ func (t *Table) AppendRows(all []table.Row, config ...table.RowConfig) {
 	}
 }
 
-// Render returns a table as text. It has plain columns, which leave the most space for values,
+// RenderTable returns a table as text. It has plain columns, which leave the most space for values,
 // and borders only with --color always in a window that is wide enough.
-func (c *Console) Render(t *Table) string {
+func (c *Console) RenderTable(t *Table) string {
 	width, _ := c.Out.size()
 	if c.Color == "always" {
 		t.SetStyle(table.StyleRounded)
@@ -51,11 +51,11 @@ func (c *Console) Render(t *Table) string {
 			return s
 		}
 	}
-	return t.plain(width)
+	return t.renderPlain(width)
 }
 
-// plain returns the table for a window of this width; 0 is a pipe.
-func (t *Table) plain(width int) string {
+// renderPlain renders the table without borders for a terminal of this width; 0 means a pipe.
+func (t *Table) renderPlain(width int) string {
 	t.SetStyle(plainStyle())
 	lines := strings.Split(Printable(t.Render()), "\n")
 	for i, line := range lines {
@@ -65,11 +65,11 @@ func (t *Table) plain(width int) string {
 		if wrapped, ok := t.wrapLastColumn(lines, width); ok {
 			return strings.Join(wrapped, "\n")
 		}
-		lines = t.labelled(width)
+		lines = t.renderLabelled(width)
 	}
 	for i, line := range lines {
 		var b strings.Builder
-		fold(&b, line, 0, width) // the terminal would continue a long row at the edge, where it looks like the next one
+		wrapLine(&b, line, 0, width) // the terminal would wrap a long row to column 0, where it looks like a new row
 		lines[i] = b.String()
 	}
 	return strings.Join(lines, "\n")
@@ -97,15 +97,15 @@ func (t *Table) wrapLastColumn(lines []string, width int) (wrapped []string, ok 
 			return nil, false
 		}
 		var b strings.Builder
-		fold(&b, cell, len(indent), width-start+len(indent))
+		wrapLine(&b, cell, len(indent), width-start+len(indent))
 		wrapped = append(wrapped, left+strings.ReplaceAll(b.String(), "\n"+indent, "\n"+strings.Repeat(" ", start)))
 	}
 	return wrapped, longestLine(strings.Join(wrapped, "\n")) < width
 }
 
-// labelled writes each value behind the name of its column, because folded columns would
-// stand below the wrong names. Only the beginning of a row is at the edge.
-func (t *Table) labelled(width int) (lines []string) {
+// renderLabelled renders each row as "COLUMN value" pairs, because wrapped columns would end up under the wrong headers.
+// Continuation lines are indented.
+func (t *Table) renderLabelled(width int) (lines []string) {
 	for _, row := range t.rows {
 		line := ""
 		for i, cell := range row[:min(len(row), len(t.header))] {
@@ -117,7 +117,7 @@ func (t *Table) labelled(width int) (lines []string) {
 			switch {
 			case line == "":
 				line = value
-			case length(line+"  "+value) < width:
+			case displayWidth(line+"  "+value) < width:
 				line += "  " + value
 			default:
 				lines, line = append(lines, line), indent+value
@@ -136,9 +136,9 @@ func plainStyle() table.Style {
 }
 
 func longestLine(s string) int {
-	most := 0
+	longest := 0
 	for l := range strings.SplitSeq(s, "\n") {
-		most = max(most, text.StringWidthWithoutEscSequences(l))
+		longest = max(longest, text.StringWidthWithoutEscSequences(l))
 	}
-	return most
+	return longest
 }

@@ -35,7 +35,7 @@ func (s *server) openBrowser(ctx context.Context, link string) {
 		f, err = os.CreateTemp(home, "unibus-*.html") // with mode 0600
 	}
 	if err != nil {
-		s.console.Say("no browser was started: %v", err)
+		s.console.Infof("no browser was started: %v", err)
 		return
 	}
 	defer os.Remove(f.Name()) //nolint:errcheck // the link in it has expired
@@ -46,7 +46,7 @@ func (s *server) openBrowser(ctx context.Context, link string) {
 	if err == nil {
 		browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], f.Name())...) //nolint:gosec // the program is one of three
 		// Ctrl-C must not reach the browser, which may show other pages too
-		term.OwnGroup(browser)
+		term.SetProcessGroup(browser)
 		if err = browser.Start(); err == nil {
 			go func() { ended <- browser.Wait() }()
 		}
@@ -60,5 +60,5 @@ func (s *server) openBrowser(ctx context.Context, link string) {
 			return
 		}
 	}
-	s.console.Say("no browser was started: %s", term.OneLine(fmt.Sprint(err)))
+	s.console.Infof("no browser was started: %s", term.OneLine(fmt.Sprint(err)))
 }

@@ -210,8 +210,8 @@ func (p *prefsStore) save() error {
 		return nil
 	}
 	if folder, err := os.Open(filepath.Dir(p.path)); err == nil { // the file itself is replaced, so its lock would protect nothing
-		defer folder.Close()  //nolint:errcheck // it is only read, and closing it releases the lock
-		_ = term.Lock(folder) // without locking, another process's last update may be lost
+		defer folder.Close()      //nolint:errcheck // it is only read, and closing it releases the lock
+		_ = term.LockFile(folder) // without locking, another process's last update may be lost
 	}
 	_ = p.load() // a file that is gone or damaged is written anew
 	data, err := json.Marshal(p.prefsFile)

@@ -108,7 +108,7 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 	s.manager = newRoomManager(s)
 	s.monitor = newClusterMonitor(s)
 	link := s.newLoginLink(s.address)
-	if err := c.Line("%s", link); err != nil {
+	if err := c.Printf("%s", link); err != nil {
 		return errors.Join(err, closeListeners(listeners))
 	}
 	var workers sync.WaitGroup
@@ -151,16 +151,16 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 // printLinksOnEnter prints a new link each time the user presses Enter: for another tab, or
 // because the first link has expired.
 func (s *server) printLinksOnEnter(ctx context.Context) {
-	lines := s.console.Enters(ctx)
+	lines := s.console.WatchEnterKey(ctx)
 	if lines == nil {
 		return
 	}
-	s.console.Say("the link works once, within a minute; Enter prints another one, Ctrl-C ends the page")
+	s.console.Infof("the link works once, within a minute; Enter prints another one, Ctrl-C ends the page")
 	for range lines {
-		if s.console.Line("%s", s.newLoginLink(s.address)) != nil {
+		if s.console.Printf("%s", s.newLoginLink(s.address)) != nil {
 			return
 		}
-		s.console.Say("if your browser does not find that address: %s", s.newLoginLink(s.ipAddress))
+		s.console.Infof("if your browser does not find that address: %s", s.newLoginLink(s.ipAddress))
 	}
 }
 
@@ -241,9 +241,9 @@ func (s *server) handleLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	session, err := s.redeemLink(in.Secret)
 	if err != nil {
-		s.console.Say("WARNING: somebody has tried to open the page: %v", err)
+		s.console.Infof("WARNING: somebody has tried to open the page: %v", err)
 	} else {
-		s.console.Say("the page is open in a browser. If that was not you, press Ctrl-C")
+		s.console.Infof("the page is open in a browser. If that was not you, press Ctrl-C")
 	}
 	writeJSON(w, map[string]string{"session": session, "proof": s.serverProof}, err)
 }

@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// A file that somebody else has made in the meantime stays, except with force.
-func TestPlaceReplacesNothing(t *testing.T) {
+// A file that was created concurrently is overwritten only with force.
+func TestCommitFileDoesNotOverwrite(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report.txt")
 	place := func(text string, force bool) (string, error) {
 		f, err := NewPendingFile(path, 0o600)
@@ -20,7 +20,7 @@ func TestPlaceReplacesNothing(t *testing.T) {
 		if _, err := f.WriteString(text); err != nil {
 			t.Fatal(err)
 		}
-		placed := Place(f, path, force)
+		placed := CommitFile(f, path, force)
 		now, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)

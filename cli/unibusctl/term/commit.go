@@ -7,9 +7,9 @@ import (
 	"os"
 )
 
-// Place gives a complete file its name. Without force it never replaces another file, even
-// if that one appeared a moment ago.
-func Place(f *PendingFile, path string, force bool) error {
+// CommitFile atomically moves a finished temporary file to path. Without force it never overwrites a file, even one that
+// was created concurrently.
+func CommitFile(f *PendingFile, path string, force bool) error {
 	if !force {
 		err := f.Sync()
 		if err == nil {
@@ -21,8 +21,8 @@ func Place(f *PendingFile, path string, force bool) error {
 		case errors.Is(err, fs.ErrExist):
 			return ExistsError(path)
 		}
-		// Memory cards and shares of Windows have no links. There an empty file keeps the
-		// name for the moment until it is replaced.
+		// Memory cards and Windows shares do not support hard links. Reserve the name with an empty file instead, and
+		// rename over it.
 		empty, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL, 0o600)
 		if errors.Is(err, fs.ErrExist) {
 			return ExistsError(path)

@@ -14,14 +14,14 @@ import (
 // variables into which they are parsed, so that what runs afterwards has only typed values:
 //
 //	Before  parses the arguments: see parseArgs
-//	Flags   Destination for a text, number or switch, and Action with into for all others
+//	Flags   Destination for a text, number or switch, and Action with parseInto for all others
 //	Action  needs a cluster, nodes or files, calls one function for them, and prints
 
-// parseFirst makes the commands parse their arguments and flags before they run. It calls
-// what cli.Command.Run, which unibusctl does not use, would call.
-func parseFirst(commands []*cli.Command) {
+// installParsers wraps each command's Action so that it first runs Before and the flag actions. cli.Command.Run would do
+// this, but unibusctl does not use it.
+func installParsers(commands []*cli.Command) {
 	for _, command := range commands {
-		parseFirst(command.Subcommands)
+		installParsers(command.Subcommands)
 		run := command.Action
 		command.Action = func(c *cli.Context) error {
 			if command.Before != nil {
@@ -45,19 +45,19 @@ func parseFirst(commands []*cli.Command) {
 	}
 }
 
-// parses is how to parse one argument, or the value of one flag.
-type parses = func(c *cli.Context, s string) error
+// valueParser parses one argument or flag value.
+type valueParser = func(c *cli.Context, s string) error
 
-// into parses a value into a variable.
-func into[T any](to *T, parse func(string) (T, error)) parses {
+// parseInto returns a parser that stores its result in *to.
+func parseInto[T any](to *T, parse func(string) (T, error)) valueParser {
 	return func(_ *cli.Context, s string) (err error) {
 		*to, err = parse(s)
 		return err
 	}
 }
 
-// orNone is for a flag whose empty value is the same as none, such as a filter.
-func orNone(parse parses) parses {
+// skipIfEmpty wraps a parser so that an empty value counts as an unset flag, as for filters.
+func skipIfEmpty(parse valueParser) valueParser {
 	return func(c *cli.Context, s string) error {
 		if s == "" {
 			return nil
@@ -66,16 +66,16 @@ func orNone(parse parses) parses {
 	}
 }
 
-// intoNew is into for a variable that is nil without the flag.
-func intoNew[T any](to **T, parse func(string) (T, error)) parses {
+// parseIntoNew is like parseInto for an optional value: *to stays nil if the flag is not set.
+func parseIntoNew[T any](to **T, parse func(string) (T, error)) valueParser {
 	return func(c *cli.Context, s string) error {
 		*to = new(T)
-		return into(*to, parse)(c, s)
+		return parseInto(*to, parse)(c, s)
 	}
 }
 
-// intoList parses each value of a flag that can be repeated.
-func intoList[T any](to *[]T, parse func(string) (T, error)) func(*cli.Context, []string) error {
+// parseIntoList parses each value of a flag that can be repeated.
+func parseIntoList[T any](to *[]T, parse func(string) (T, error)) func(*cli.Context, []string) error {
 	return func(_ *cli.Context, values []string) error {
 		for _, s := range values {
 			v, err := parse(s)
@@ -88,39 +88,39 @@ func intoList[T any](to *[]T, parse func(string) (T, error)) func(*cli.Context, 
 	}
 }
 
-// choice accepts one of several words. what is the name of such a word.
-func choice(what string, words ...string) func(string) (string, error) {
+// choiceParser returns a parser that accepts only the given words. what names the value in the error.
+func choiceParser(what string, words ...string) func(string) (string, error) {
 	return func(s string) (string, error) {
 		if !slices.Contains(words, s) {
-			return "", bus.E(bus.Invalid, "%s %s is refused: a %s is %s", what, term.Quote(s), what, orList(words))
+			return "", bus.E(bus.Invalid, "%s %s is refused: a %s is %s", what, term.Quote(s), what, joinWithOr(words))
 		}
 		return s, nil
 	}
 }
 
-// oneOf is choice for a flag that says what the command does. Another word is a usage error.
+// oneOf is like choiceParser, but reports any other word as a usage error.
 func oneOf(flag string, words ...string) func(string) (string, error) {
 	return func(s string) (string, error) {
 		if !slices.Contains(words, s) {
-			return "", term.Usagef("%s is %s, not %s", flag, orList(words), term.Quote(s))
+			return "", term.Usagef("%s is %s, not %s", flag, joinWithOr(words), term.Quote(s))
 		}
 		return s, nil
 	}
 }
 
-func orList(words []string) string {
+func joinWithOr(words []string) string {
 	last := len(words) - 1
 	return strings.Join(words[:last], ", ") + " or " + words[last]
 }
 
-// text takes an argument as it was typed.
-func text(to *string) parses { return into(to, asTyped) }
+// stringArg returns a parser that stores an argument unchanged.
+func stringArg(to *string) valueParser { return parseInto(to, parseString) }
 
-func asTyped(s string) (string, error) { return s, nil }
+func parseString(s string) (string, error) { return s, nil }
 
 // parseArgs parses the arguments of a command in their order. Those that the usage has in
 // brackets may be missing. The last parser gets all that follow, if the usage ends in "...".
-func parseArgs(parsers ...parses) cli.BeforeFunc {
+func parseArgs(parsers ...valueParser) cli.BeforeFunc {
 	return func(c *cli.Context) error {
 		usage := strings.Fields(c.Command.ArgsUsage)
 		if n := c.NArg(); n < len(usage) && !strings.HasPrefix(usage[n], "[") {
@@ -135,8 +135,8 @@ func parseArgs(parsers ...parses) cli.BeforeFunc {
 	}
 }
 
-// add parses one more value into a list.
-func add[T any](to *[]T, parse func(string) (T, error)) parses {
+// appendArg returns a parser that appends each parsed argument to *to.
+func appendArg[T any](to *[]T, parse func(string) (T, error)) valueParser {
 	return func(_ *cli.Context, s string) error {
 		v, err := parse(s)
 		*to = append(*to, v)

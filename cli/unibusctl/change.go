@@ -1,0 +1,157 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// makeChange applies one change, waits for its confirmation and prints the result. It then prints the replica status
+// of the users bucket, which scripts look for.
+func (a *app) makeChange(ctx context.Context, do func(ctx context.Context, b backend) (bus.Change, error)) error {
+	return a.applyChange(ctx, do, func(ctx context.Context, b backend) { a.PrintNote(replicaStatusLine(ctx, b)) })
+}
+
+// promptAndMakeChange prompts the user for confirmation, and then calls makeChange.
+func (a *app) promptAndMakeChange(ctx context.Context, question string, do func(ctx context.Context, b backend) (bus.Change, error)) error {
+	if err := a.Confirm(question); err != nil {
+		return err
+	}
+	return a.makeChange(ctx, do)
+}
+
+// applyChange applies a change, prints the result and then calls then. Unlike makeChange, it also suits changes that
+// write no record.
+func (a *app) applyChange(
+	ctx context.Context, do func(ctx context.Context, b backend) (bus.Change, error),
+	then func(context.Context, backend),
+) error {
+	shows := bus.Command("%s shows it", bus.Typed(statusCommandFor(a)))
+	return a.runWithInterruptGrace(ctx, shows, func(ctx context.Context, b backend) error {
+		change, err := do(ctx, b)
+		if err != nil {
+			return err
+		}
+		if change.Expired == nil {
+			change.Expired = []string{}
+		}
+		switch {
+		case a.JSON:
+			if err := a.Print(change, nil); err != nil {
+				return err
+			}
+		case change.Verified:
+			_ = printChange(a, change) // the change has succeeded even if this write fails
+		}
+		printExposedHooks(a, change)
+		printLeftoverGrants(a, change)
+		then(ctx, b)
+		next := bus.Command("repeat %s to prove it", bus.Typed(a.Command))
+		switch strings.TrimPrefix(a.Command, term.Program+" ") {
+		case "bootstrap", "user add": // the cluster refuses to do these twice
+			next = shows
+		case "room create": // the owner is added last, and only the same command completes the room
+			next = bus.Command("repeat %s to complete it; if the room exists already, it is complete", bus.Typed(a.Command))
+		}
+		return checkConfirmed(change, next)
+	})
+}
+
+// replicaStatusLine returns the line about the replicas of the users bucket that follows each write.
+// It is empty over the API, which does not report them.
+func replicaStatusLine(ctx context.Context, b backend) string {
+	if d, ok := b.(*directBackend); ok {
+		return d.replicaStatus(ctx)
+	}
+	return ""
+}
+
+// checkConfirmed returns an *unconfirmedError if a change is not confirmed on all nodes. next is the hint of that error.
+func checkConfirmed(c bus.Change, next string) error {
+	switch {
+	case len(c.Unproven) > 0:
+		if node := c.Unproven[0]; node != bus.UnknownNodes {
+			next += bus.Command("; only if the node is switched off permanently: unibusctl cluster forget %s", node)
+		}
+		return &unconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven on %s: revision %d, closed %d, servers %s",
+			c.What, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.Typed(next))}
+	case !c.Verified:
+		return &unconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven: revision %d, still waiting for %s",
+			c.What, c.Revision, strings.Join(c.Waiting, ", ")).WithHint("%s", bus.Typed(next))}
+	}
+	return nil
+}
+
+// runWithInterruptGrace opens the backend and runs do, which makes a change.
+//
+// An operator who interrupts a change wants to know whether it was made. The change therefore continues for
+// interruptGracePeriod, which is usually long enough. Otherwise the error carries unknownOutcomeHint.
+func (a *app) runWithInterruptGrace(
+	parent context.Context, unknownOutcomeHint string, do func(ctx context.Context, b backend) error,
+) error {
+	b, err := a.openBackend(parent)
+	if err != nil {
+		return err
+	}
+	defer b.Close()
+	ctx, cancel := a.WithTimeout(context.WithoutCancel(parent), term.ChangeTimeout)
+	defer cancel()
+	stop := context.AfterFunc(parent, func() { time.AfterFunc(interruptGracePeriod, cancel) })
+	err = do(ctx, b)
+	stop()
+	switch {
+	case err == nil || parent.Err() == nil:
+		return err
+	case ctx.Err() != nil && !errors.As(err, new(*unconfirmedError)):
+		err = bus.E(bus.Unavailable, "interrupted: the change may or may not have been made").WithHint("%s", bus.Typed(unknownOutcomeHint))
+	}
+	return &term.OutcomeError{Err: err}
+}
+
+// unconfirmedError reports a change that is committed, but not confirmed on all nodes.
+type unconfirmedError struct{ err error }
+
+func (e *unconfirmedError) Error() string { return e.err.Error() }
+
+func (e *unconfirmedError) Unwrap() error { return e.err }
+
+// statusCommandFor returns the command that shows whether an interrupted change was made.
+func statusCommandFor(a *app) string {
+	words := append(strings.Fields(a.Command), "", "")
+	about := ""
+	if len(a.Args) > 0 {
+		about = a.Args[0]
+	}
+	switch noun := words[1]; {
+	case (noun == "user" || noun == "room") && about != "":
+		return bus.Command("unibusctl %s show %s", noun, about)
+	case noun == "user", noun == "room", noun == "invite", noun == "conn":
+		return "unibusctl " + noun + " list"
+	case noun == "bootstrap":
+		return "unibusctl user list"
+	}
+	return "unibusctl audit list"
+}
+
+func formatChangeLine(c bus.Change) string {
+	if c.Holders == 0 && c.Servers != "" { // nobody's access has changed
+		return fmt.Sprintf("%s: servers %s, in %d ms", c.What, c.Servers, c.ElapsedMS)
+	}
+	s := fmt.Sprintf("%s: revision %d, proven by %d of %d lease holders in %d ms", c.What, c.Revision,
+		c.Holders-len(c.Expired), c.Holders, c.ElapsedMS)
+	if len(c.Expired) > 0 {
+		s += "; waited out the lease of " + strings.Join(c.Expired, ", ")
+	}
+	if c.Servers != "" {
+		s += fmt.Sprintf("; closed %d, servers %s", c.Closed, c.Servers)
+	}
+	if c.GoneBy != nil {
+		s += "; the servers will have erased its data by " + term.FormatTime(c.GoneBy)
+	}
+	return s
+}

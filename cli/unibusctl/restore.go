@@ -1,0 +1,332 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/nats-io/nats.go"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/cli/unibusctl/backup"
+	"unibus.internal/cli/unibusctl/lint"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+func restoreCommand(a *app) *cli.Command {
+	var from backupSource
+	var o backup.Options
+	var room bus.RoomID
+	var busSeed string
+	return &cli.Command{
+		Name: "restore", ArgsUsage: "FILE", Usage: "restore a backup into an empty cluster",
+		Description: "Overwrites nothing. A user who is revoked, here or in the backup, stays revoked, and a handle stays\n" +
+			"with its present owner. Changes after the backup are lost: name the users who were revoked since\n" +
+			"with --revoked. After an interruption, repeat the command to continue.\n\n" +
+			"With --state-backup, users, rooms, members and room keys come from that newer file of backup state.\n" +
+			"With --room it brings back only what one room held, also if that was purged, into a cluster that runs.\n\n" +
+			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --dry-run\n" +
+			"   unibusctl --direct restore unibus.backup --signer U... --age-identity backup.key --room ops",
+		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&o.Contents), []cli.Flag{
+			busSeedFlag(&busSeed),
+			&cli.BoolFlag{Name: "merge", Usage: "the cluster need not be empty: write only what is missing", Destination: &o.Merge},
+			&cli.StringSliceFlag{
+				Name:   "revoked",
+				Usage:  "`USER` (handle or key) who was revoked after the backup was made (repeat)",
+				Action: parseIntoList(&o.Revoked, parseString),
+			},
+			&cli.StringFlag{Name: "room", Usage: "only the messages and files of `ROOM`", Action: parseInto(&room, bus.ParseRoomID)},
+			&cli.BoolFlag{Name: "dry-run", Usage: "show what it would do", Destination: &o.DryRun},
+		}),
+		Before: parseArgs(stringArg(&from.path)),
+		Action: func(c *cli.Context) error {
+			switch {
+			case c.IsSet("room") && (o.Merge || len(o.Revoked) > 0):
+				return term.Usagef("--room restores no users: leave out --merge and --revoked")
+			case c.IsSet("room") && from.statePath != "":
+				return term.Usagef("--room restores no users: leave out --state-backup")
+			case c.IsSet("room"):
+				return runRestoreRoom(c.Context, a, from, room, o, busSeed)
+			}
+			return runRestore(c.Context, a, from, o, busSeed)
+		},
+	}
+}
+
+func runRestore(ctx context.Context, a *app, from backupSource, o backup.Options, seed string) error {
+	if err := requireDirect(a); err != nil {
+		return err
+	}
+	r, err := openRestorableBackup(a, from)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if err := r.CheckUsersExist(o.Revoked); err != nil {
+		return err
+	}
+	if !r.HasRoomData() {
+		seed = ""
+	} else if seed, err = findBusSeed(seed, a.settings.opsSeed, skipRoomDataHint); err != nil {
+		if o.Contents.Any() {
+			return err
+		}
+		a.Infof("WARNING: archived rooms get no stream without the key %s, and later backups need one: --bus-seed FILE",
+			membershipBusSeedFile)
+	}
+	if !o.DryRun {
+		if err := a.Confirm(fmt.Sprintf("restore the state of %s? Users who were revoked since are active again unless --revoked names them", r.StateAt().UTC().Format(time.RFC3339))); err != nil {
+			return err
+		}
+	}
+	return withRawState(ctx, a, restoreTimeout, a.endpoints().DialOps, seed,
+		func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+			if err := backup.WaitReplicas(ctx, live.Conn); err != nil {
+				return err
+			}
+			v, err := r.Restore(ctx, live, rooms, o, a.Infof)
+			if err != nil {
+				return err
+			}
+			return printRestore(a, v)
+		})
+}
+
+func runRestoreRoom(ctx context.Context, a *app, from backupSource, room bus.RoomID, o backup.Options, seed string) error {
+	if err := requireDirect(a); err != nil {
+		return err
+	}
+	seed, err := findBusSeed(seed, a.settings.opsSeed, "unibusctl backup extract")
+	if err != nil {
+		return err
+	}
+	r, err := openRestorableBackup(a, from)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if !o.DryRun {
+		if err := a.Confirm(fmt.Sprintf("bring back what room %s held at %s? Its last members can read it again", room,
+			r.CreatedAt.UTC().Format(time.RFC3339))); err != nil {
+			return err
+		}
+	}
+	return withRawState(ctx, a, restoreTimeout, a.endpoints().DialOps, seed,
+		func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+			v, err := r.RestoreRoom(ctx, live, rooms, room, o, a.Infof)
+			if err != nil {
+				return err
+			}
+			if a.JSON {
+				return a.Print(v, nil)
+			}
+			printContents(a, v)
+			if v.DryRun {
+				return a.Printf("dry run: nothing was written")
+			}
+			return nil
+		})
+}
+
+func backupExtractCommand(a *app) *cli.Command {
+	var from backupSource
+	var room bus.RoomID
+	var out string
+	return &cli.Command{
+		Name: "extract", ArgsUsage: "FILE", Usage: "extract one room's messages and files to a directory",
+		Description: "DIR gets messages.jsonl, with the lines of room history --json, and files/. It also has what somebody\n" +
+			"has deleted since. The cluster is not needed. Only members can read an encrypted room.\n\n" +
+			"   unibusctl backup extract unibus.backup --signer U... --age-identity backup.key --room ops --out ops",
+		Flags: append(backupReadFlags(&from),
+			&cli.StringFlag{Name: "room", Required: true, Usage: "`ROOM` to extract", Action: parseInto(&room, bus.ParseRoomID)},
+			&cli.StringFlag{Name: "out", Required: true, TakesFile: true, Usage: "new `DIR`", Destination: &out}),
+		Before: parseArgs(stringArg(&from.path)),
+		Action: func(*cli.Context) error {
+			if out == "-" {
+				return term.Usagef("--out needs the name of a new directory: several files cannot go to stdout")
+			}
+			r, err := openRestorableBackup(a, from)
+			if err != nil {
+				return err
+			}
+			defer r.Close()
+			x, err := r.Extract(room, out)
+			if err != nil {
+				return err
+			}
+			return a.Print(x, func(t table.Writer) {
+				t.AppendRows([]table.Row{{"directory", x.Dir}, {"messages", x.Messages}, {"files", x.Files}})
+			})
+		},
+	}
+}
+
+func backupDrillCommand(a *app) *cli.Command {
+	var from backupSource
+	var want backup.Contents
+	var server string
+	return &cli.Command{
+		Name: "drill", ArgsUsage: "FILE", Usage: "test a backup by restoring it into a temporary cluster",
+		Description: "Starts three nats-servers on this machine's loopback, restores, reads everything back, and\n" +
+			"removes them. The live cluster is not touched, and not needed.\n\n" +
+			"   unibusctl backup drill unibus.backup --signer U... --age-identity backup.key",
+		Flags: slices.Concat(backupReadFlags(&from), stateBackupFlags(&from), contentFlags(&want), []cli.Flag{&cli.StringFlag{
+			Name: "nats-server", TakesFile: true,
+			Usage: "the server's `PROGRAM`; default: beside this one, /usr/lib/unibus, the PATH", Destination: &server,
+		}}),
+		Before: parseArgs(stringArg(&from.path)),
+		Action: func(c *cli.Context) error {
+			r, err := openRestorableBackup(a, from)
+			if err != nil {
+				return err
+			}
+			defer r.Close()
+			program, err := lint.FindServer(server)
+			if err != nil {
+				return bus.E(bus.NotFound, "there is no nats-server: %w", err).WithHint("--nats-server PROGRAM")
+			}
+			ctx, cancel := a.WithTimeout(c.Context, restoreTimeout)
+			defer cancel()
+			v, err := r.Drill(ctx, program, want, a.Infof)
+			if err != nil {
+				return err
+			}
+			a.Infof("the restore worked; the three temporary servers are removed")
+			return printRestore(a, v)
+		},
+	}
+}
+
+// contentFlags returns the flags that leave out contents of rooms, for backup create,
+// restore and drill.
+func contentFlags(want *backup.Contents) []cli.Flag {
+	unless := func(to *bool) func(*cli.Context, bool) error {
+		return func(_ *cli.Context, without bool) error { *to = !without; return nil }
+	}
+	return []cli.Flag{
+		&cli.BoolFlag{Name: "without-messages", Usage: "leave out the messages of durable rooms", Action: unless(&want.Messages)},
+		&cli.BoolFlag{Name: "without-files", Usage: "leave out the files of rooms", Action: unless(&want.Files)},
+	}
+}
+
+func busSeedFlag(to *string) cli.Flag {
+	return &cli.StringFlag{
+		Name: "bus-seed", TakesFile: true, EnvVars: []string{"UNIBUS_BUS_SEED"},
+		Usage: "`FILE` with the seed of membership-bus; default: beside the other seed", Destination: to,
+	}
+}
+
+// skipRoomDataHint is the hint for an operator who lacks the seed of account BUS.
+const skipRoomDataHint = "to leave them out: --without-messages --without-files"
+
+// findBusSeed returns the path of the membership seed for account BUS, which stores the messages and files of rooms.
+// That is given (--bus-seed) if set, or else the default file in the directory of beside. If the file is missing,
+// otherwise is the hint of the error.
+func findBusSeed(given, beside, otherwise string) (string, error) {
+	if given != "" {
+		return given, nil
+	}
+	file := filepath.Join(filepath.Dir(beside), membershipBusSeedFile)
+	switch _, err := os.Stat(file); {
+	case errors.Is(err, fs.ErrNotExist):
+		return "", &term.UsageError{
+			Problem: "messages and files of rooms need the key " + membershipBusSeedFile + ", which is not beside " + beside + ": --bus-seed FILE",
+			Next:    otherwise,
+		}
+	case err != nil:
+		return "", err
+	}
+	return file, nil
+}
+
+// dialMembership returns a function that connects with the key of a membership
+// service. systemd protects its seed, so the mode of the file is not checked.
+func dialMembership(a *app, seed string) func(context.Context) (*nats.Conn, error) {
+	return func(ctx context.Context) (*nats.Conn, error) {
+		return a.endpoints().Dial(ctx, seed, "_INBOX_membership")
+	}
+}
+
+func printRestore(a *app, v backup.Report) error {
+	defer warnOfWiderAccess(a, v.Wider) // last, so that it does not scroll away
+	if a.JSON {
+		return a.Print(v, nil)
+	}
+	err := term.PrintRows(&a.Console, nil, v.Parts,
+		table.Row{"part", "in the backup", "there already", "written", "skipped", "unreadable"},
+		func(p rescue.PartReport) table.Row {
+			return table.Row{p.Part, p.Snapshot, p.Same, p.Written, p.Skipped, p.Unreadable}
+		})
+	printContents(a, v)
+	for _, s := range v.Skipped {
+		a.Printf("skipped %s %s: %s", s.Part, s.Key, s.Why)
+	}
+	for _, u := range v.Revoked {
+		a.Printf("revoked %s: the backup says so", u.NKey())
+	}
+	for _, r := range v.Archived {
+		a.Printf("archived room %s: the backup says so", r)
+	}
+	for _, h := range v.Hooks {
+		if h.KnownTo != "" {
+			a.Printf("revoked hook %s of room %s, because %s knows its secret: %s makes another", h.Name, h.Room,
+				h.KnownTo, bus.Command("unibusctl hook create %s --name %s", h.Room, h.Name))
+		} else {
+			a.Printf("hook %s of room %s works again; if it was revoked since the backup: %s", h.Name, h.Room,
+				bus.Command("unibusctl hook revoke %s %s", h.Room, h.Name))
+		}
+	}
+	for _, p := range v.Unknown {
+		a.Printf("not restored: part %s, %d records, of another version of unibus", p.Part, p.Records)
+	}
+	switch {
+	case v.DryRun:
+		a.Printf("dry run: nothing was written")
+	default:
+		a.Printf("restored the backup of %s: %d records written, %d read back as they must be, in %d ms",
+			v.CreatedAt.UTC().Format(time.RFC3339), v.Written(), v.Verified, v.ElapsedMS)
+		until := v.CreatedAt
+		if s := v.StateBackup; s != nil {
+			a.Printf("users, rooms, members and room keys are those of %s, taken %s", s.File, s.CreatedAt.UTC().Format(time.RFC3339))
+			a.Infof("messages and files after %s are lost", until.UTC().Format(time.RFC3339))
+			until = s.CreatedAt
+		}
+		a.Infof("changes after %s are lost; check the users: unibusctl user list", until.UTC().Format(time.RFC3339))
+	}
+	return err
+}
+
+// warnOfWiderAccess lists the grants that --merge has kept although the backup revokes them. A job that keeps a
+// standby current must see this even with --quiet.
+func warnOfWiderAccess(a *app, wider []rescue.WiderAccess) {
+	if len(wider) == 0 {
+		return
+	}
+	a.WarnAlways("--merge changes no existing record, so this cluster grants more than the backup in %d places. "+
+		"If the backup is the newer one, run these commands, or restore it into an empty cluster:", len(wider))
+	for _, w := range wider {
+		a.WarnAlways("%s: %s", w.What, w.Next)
+	}
+}
+
+func printContents(a *app, v backup.Report) {
+	for _, r := range v.Contents {
+		word := map[string]string{
+			backup.ActionWrite: "written, read back", backup.ActionSame: "there already",
+			backup.ActionSkip: "skipped: " + r.Reason,
+		}[r.Action]
+		if v.DryRun && r.Action == backup.ActionWrite {
+			word = "would be written"
+		}
+		a.Printf("room %s: %d %s %s", r.Room, r.Count, r.Kind, word)
+	}
+}

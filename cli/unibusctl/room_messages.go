@@ -1,0 +1,253 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/forward"
+	"unibus.internal/cli/unibusctl/messaging"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+const fromUsage = "`now|start|SEQUENCE|TIME|DURATION`: where to start, such as 42, 2027-01-31T12:00Z, or 10m for ten minutes ago"
+
+func topicFlag(to *string) cli.Flag {
+	return &cli.StringFlag{Name: "topic", Usage: "only messages with this `TOPIC`; * and > are wildcards, as in NATS", Destination: to}
+}
+
+// parseFrom parses --from, the start position in a room.
+func (a *app) parseFrom(s string) (messaging.From, error) {
+	return messaging.ParseFrom(s, a.parsePastTime)
+}
+
+type roomPubOptions struct {
+	room  bus.RoomID
+	words []string // TEXT, or -
+	lines string
+	client.OutgoingMessage
+}
+
+func roomPubCommand(a *app) *cli.Command {
+	var o roomPubOptions
+	return &cli.Command{
+		Name: "pub", ArgsUsage: "ROOM [TEXT|-]", Usage: "publish messages to a room",
+		Description: "Without TEXT, or with -, each line of stdin is a message; blank lines are left out. Returns when a\n" +
+			"server has received everything, or in a durable room when a quorum has stored it; it then prints the\n" +
+			"sequence numbers. --lines all makes one message of all that stdin holds, --lines json reads objects with\n" +
+			"data (base64) or text, and topic.\n\n" +
+			"   unibusctl room pub ops 'deploy begins' --topic deploy\n   journalctl -f | unibusctl room pub ops --topic log.n1\n" +
+			"   df -h | unibusctl room pub ops - --lines all",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "topic", Value: "text", Usage: "`TOPIC` of the messages", Action: parseInto(&o.Topic, bus.ParseTopic)},
+			&cli.StringFlag{
+				Name:  "id",
+				Usage: "`ID` of the one message: repeated within two minutes, it is stored once", Destination: &o.ID,
+			},
+			&cli.StringFlag{
+				Name: "lines", Value: "text", Usage: "`text|json|all`: what stdin holds",
+				Action: parseInto(&o.lines, oneOf("--lines", "text", "json", "all")),
+			},
+		},
+		Before: parseArgs(parseInto(&o.room, bus.ParseRoomID), appendArg(&o.words, parseString)),
+		Action: func(c *cli.Context) error { return runRoomPub(c.Context, a, o) },
+	}
+}
+
+func runRoomPub(ctx context.Context, a *app, o roomPubOptions) (err error) {
+	piped := len(o.words) == 0 || o.words[0] == "-"
+	switch {
+	case piped && o.lines != "all":
+		if o.ID != "" {
+			return term.Usagef("--id names one message: give its TEXT, or --lines all")
+		}
+		return withMessagingSession(a, func(t *messaging.Session) error { return t.PublishLines(ctx, o.room, o.Topic, o.lines == "json") })
+	case piped:
+		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), messaging.MaxMessageSize+1)); err != nil {
+			return bus.E(bus.Invalid, "stdin: %w", err)
+		}
+		if len(o.Data) > messaging.MaxMessageSize {
+			return bus.E(bus.Invalid, "stdin holds more than the 1 MiB of a message: store it as a file").
+				WithHint("unibusctl room put %s - --name NAME", o.room)
+		}
+	default:
+		o.Data = []byte(o.words[0])
+	}
+	if len(o.Data) == 0 {
+		return &term.UsageError{
+			Problem: "the message is empty, and is not sent",
+			Next:    bus.Command(`echo '{"text":""}' | unibusctl room pub %s --lines json, if it is meant to be`, o.room),
+		}
+	}
+	return withMessagingSession(a, func(t *messaging.Session) error { return t.Publish(ctx, o.room, o.OutgoingMessage) })
+}
+
+// execTimeout limits one run of the --exec command.
+const execTimeout = 5 * time.Minute
+
+func roomSubCommand(a *app) *cli.Command {
+	var h messaging.SubscribeOptions
+	f := forward.Forwarder{Console: &a.Console, Environ: os.Environ()}
+	return &cli.Command{
+		Name: "sub", ArgsUsage: "ROOM", Usage: "subscribe to a room, and print its messages",
+		Description: "No message of a durable room is missed. With --from and without --follow it prints the stored\n" +
+			"messages and ends. With --json it prints one object per line. Exit code 1 if you are no longer a\n" +
+			"member, 3 if messages were dropped because the output was read too slowly.\n\n" +
+			"--exec runs a command for each message, with its text on stdin, and UNIBUS_ROOM, _TOPIC, _SENDER,\n" +
+			"_SENDER_KEY, _SEQ and _TIME in the environment. The next one waits until the command has succeeded.\n" +
+			"With --state a durable room is forwarded without a gap over restarts, each message at least once.\n\n" +
+			"   unibusctl room sub ops\n   unibusctl room sub ops --from 10m --follow --topic 'log.>'\n" +
+			"   unibusctl room sub ops --state ops.cursor --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
+		Flags: []cli.Flag{
+			topicFlag(&h.Topic),
+			&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage, Action: parseInto(&h.From, a.parseFrom)},
+			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "continue with new messages", Destination: &h.Follow},
+			&cli.IntFlag{Name: "count", Usage: "end after `N` messages", Destination: &h.Count},
+			&cli.StringFlag{
+				Name:  "exec",
+				Usage: "pipe each message to this shell `COMMAND`, and retry until it succeeds", Destination: &f.Command,
+			},
+			&cli.StringFlag{
+				Name: "state", TakesFile: true,
+				Usage: "`FILE` that stores the cursor in a durable room, for --exec", Destination: &f.CursorFile,
+			},
+		},
+		Before: parseArgs(parseInto(&h.Room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			switch {
+			case h.Count < 0:
+				return term.Usagef("--count is 0 or more")
+			case f.Command != "":
+				h.Forwarder, f.Timeout = &f, cmp.Or(a.Timeout, execTimeout)
+			case f.CursorFile != "":
+				return term.Usagef("--state stores the cursor of --exec COMMAND")
+			}
+			return withMessagingSession(a, func(t *messaging.Session) error { return t.Subscribe(c.Context, h) })
+		},
+	}
+}
+
+func roomPipeCommand(a *app) *cli.Command {
+	var rooms []messaging.PipeRoom
+	return &cli.Command{
+		Name: "pipe", ArgsUsage: "[ROOM[@FROM]...]", Usage: "publish and subscribe with JSON lines, for programs",
+		Description: "Each line of JSON on stdin is a message to send, and is acknowledged by a line with its number. Each\n" +
+			"received message is a line on stdout. Without ROOM it receives from all your rooms. It ends when\n" +
+			"stdin ends. FROM is that of room sub; continue with ROOM@NEXT@TIME, fields of the last message.\n\n" +
+			"   echo '{\"room\":\"ops\",\"text\":\"hi\"}' | unibusctl room pipe --json\n   unibusctl room pipe --json ops@4711 dev",
+		Before: parseArgs(appendArg(&rooms, func(s string) (r messaging.PipeRoom, err error) {
+			name, from, _ := strings.Cut(s, "@")
+			if r.Room, err = bus.ParseRoomID(name); err == nil {
+				r.From, err = a.parseFrom(cmp.Or(from, "now"))
+			}
+			return r, err
+		})),
+		Action: func(c *cli.Context) error {
+			if !a.JSON {
+				return &term.UsageError{
+					Problem: "room pipe is for programs, and needs --json",
+					Next:    "unibusctl room pipe --json; unibusctl room sub ROOM is for people",
+				}
+			}
+			return withMessagingSession(a, func(t *messaging.Session) error { return t.Pipe(c.Context, rooms) })
+		},
+	}
+}
+
+func roomHistoryCommand(a *app) *cli.Command {
+	var id bus.RoomID
+	var want messaging.Filter
+	var from *messaging.From
+	var limit int
+	return &cli.Command{
+		Name: "history", ArgsUsage: "ROOM", Usage: "print the stored messages of a durable room",
+		Description: "The newest --limit messages, or those from --from on.\n\n   unibusctl room history ops --limit 20\n   unibusctl room history ops --from 1h --json\n" +
+			"   unibusctl room history ops --grep 'certificate n2' --since 14d --until 7d --by carol",
+		Flags: []cli.Flag{
+			topicFlag(&want.Topic),
+			&cli.StringFlag{Name: "grep", Usage: "only messages that contain all these `WORDS`, in any case", Destination: &want.Words},
+			&cli.StringFlag{Name: "by", Usage: "only messages of this `HANDLE`, or of the hook with this name", Destination: &want.Sender},
+			&cli.StringFlag{
+				Name: "since", Usage: "only messages since this `TIME`, or this long ago",
+				Action: skipIfEmpty(parseInto(&want.Since, a.parsePastTime)),
+			},
+			&cli.StringFlag{
+				Name: "until", Usage: "only messages before this `TIME`, or this long ago",
+				Action: skipIfEmpty(parseInto(&want.Until, a.parsePastTime)),
+			},
+			&cli.StringFlag{Name: "from", Usage: fromUsage, Action: skipIfEmpty(parseIntoNew(&from, a.parseFrom))},
+			&cli.IntFlag{Name: "limit", Value: 100, Usage: "at most `N` messages; 0: all", Destination: &limit},
+		},
+		Before: parseArgs(parseInto(&id, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			if limit < 0 {
+				return term.Usagef("--limit is 0 or more")
+			}
+			return withMessagingSession(a, func(t *messaging.Session) error {
+				printed, err := t.History(c.Context, id, from, want, limit)
+				if printed == limit && !c.IsSet("limit") {
+					a.Infof("these are %d messages, and there may be more: --limit 0 prints all", limit)
+				}
+				return err
+			})
+		},
+	}
+}
+
+// withMessagingSession runs do with a messaging session of the --identity user.
+func withMessagingSession(a *app, do func(t *messaging.Session) error) error {
+	return withMemberClient(a, "messages need the rights of a member", func(m memberClient) error {
+		return do(newMessagingSession(a, m, term.Program))
+	})
+}
+
+// newMessagingSession returns a session for publishing and subscribing. name is the client name of its NATS connections.
+func newMessagingSession(a *app, m memberClient, name string) *messaging.Session {
+	cfg := client.DialConfig{
+		URLs: strings.Split(a.settings.natsURL, ","), CAFile: a.settings.ca, Identity: m.id, Name: name, API: m.api,
+		Keys: m.keys, Once: true,
+		OnRotated: func(to bus.UserKey) {
+			a.Infof("WARNING: your key was replaced by %s. If that is not your key, tell an admin at once: unibusctl user revoke YOU", to)
+		},
+		OnCrowded: func(most int) {
+			a.Infof("WARNING: you have more than %d connections, and the servers close the oldest: stop some of your programs that use this key, or ask an admin for keys of their own", most)
+		},
+	}
+	return &messaging.Session{
+		Console: &a.Console, API: m.api, Keys: m.keys,
+		Dial: func(ctx context.Context, listen func(*client.DialConfig)) (*client.Conn, error) {
+			ctx, cancel := a.WithTimeout(ctx, 15*time.Second)
+			defer cancel()
+			inheritRooms(ctx, a, m)
+			cfg := cfg
+			listen(&cfg)
+			conn, err := client.Dial(ctx, cfg)
+			return conn, addNATSURLHint(a, err)
+		},
+	}
+}
+
+// addNATSURLHint adds a hint about the source of the NATS URLs to a connection error. They may be the default, or come
+// from an environment variable that was set for another program.
+func addNATSURLHint(a *app, err error) error {
+	e := new(bus.Error)
+	if !errors.As(err, &e) || e.Code != bus.Unavailable {
+		return err
+	}
+	switch from := a.settingSource("nats-url"); from {
+	case "default":
+		return e.WithHint("set --nats-url URLS or UNIBUS_NATS_URL: the default address does not answer")
+	case "env NATS_URL":
+		return e.WithHint("unset NATS_URL, or set UNIBUS_NATS_URL, which goes before it")
+	default:
+		return e.WithHint("the addresses come from %s; unibusctl cluster status", bus.Typed(from))
+	}
+}

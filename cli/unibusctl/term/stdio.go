@@ -1,0 +1,155 @@
+package term
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+)
+
+// A blocked read of stdin or write to a stalled pipe cannot be cancelled. Each therefore runs in a goroutine, which
+// an interrupted command abandons.
+
+// finalWriteTimeout is how long an interrupted command waits for a blocked write to finish.
+const finalWriteTimeout = 2 * time.Second
+
+var errInterrupted = errors.New("interrupted")
+
+// interruptibleReader reads stdin, and fails with errInterrupted after an interrupt.
+type interruptibleReader struct{ *Console }
+
+func (i interruptibleReader) Read(b []byte) (int, error) {
+	select {
+	case <-i.Interrupted: // check first: stdin may always have more data ready
+		return 0, errInterrupted
+	default:
+	}
+	return runInterruptible(i.Interrupted, 0, func() (int, error) { return i.In.Read(b) })
+}
+
+// interruptibleWriter writes to a Screen's stream, and abandons a blocked write after an interrupt.
+type interruptibleWriter Screen
+
+func (o interruptibleWriter) Write(b []byte) (int, error) {
+	return runInterruptible(o.interrupted, finalWriteTimeout, func() (int, error) { return o.w.Write(b) })
+}
+
+// runInterruptible returns the result of do, or errInterrupted if do is still running gracePeriod after an interrupt.
+func runInterruptible(interrupted <-chan struct{}, gracePeriod time.Duration, do func() (int, error)) (int, error) {
+	type result struct {
+		n   int
+		err error
+	}
+	done := make(chan result, 1)
+	go func() {
+		n, err := do()
+		done <- result{n, err}
+	}()
+	select {
+	case r := <-done:
+		return r.n, r.err
+	case <-interrupted:
+	}
+	select {
+	case r := <-done:
+		return r.n, r.err
+	case <-time.After(gracePeriod):
+		return 0, errInterrupted
+	}
+}
+
+// Stdout reserves stdout for raw data, when an output file is named "-". All later output of the command goes to
+// stderr. It fails if stdout is a terminal.
+func (c *Console) Stdout() (io.Writer, error) {
+	w, err := c.Out.RawWriter()
+	if err != nil {
+		return nil, err
+	}
+	if c.Out = c.Err; c.Quiet {
+		c.Out = NewScreen(io.Discard)
+	}
+	return w, nil
+}
+
+// InputPath returns path unchanged, or for "-" the path of a temporary copy of stdin. Only the owner can read that copy,
+// and it disappears when this process exits.
+func (c *Console) InputPath(path string) (string, error) {
+	if path != "-" {
+		return path, nil
+	}
+	f, err := c.SpoolStdin()
+	if err != nil {
+		return "", err
+	}
+	c.In, c.stdinSpool = strings.NewReader(""), f
+	// Child processes can open this path too.
+	c.stdinSpoolPath = fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), f.Fd())
+	return c.stdinSpoolPath, nil
+}
+
+// SpoolStdin copies stdin to an unlinked temporary file.
+func (c *Console) SpoolStdin() (*os.File, error) {
+	f, err := os.CreateTemp("", "unibus-*")
+	if err != nil {
+		return nil, fmt.Errorf("keep stdin: %w", err)
+	}
+	err = os.Remove(f.Name())
+	if err == nil {
+		_, err = io.Copy(f, c.Stdin())
+	}
+	if err == nil {
+		_, err = f.Seek(0, io.SeekStart)
+	}
+	if err != nil {
+		_ = f.Close()
+		return nil, fmt.Errorf("keep stdin: %w", err)
+	}
+	return f, nil
+}
+
+// Flags with TakesFile name an input file, for which "-" means stdin. These flags are the exceptions.
+var (
+	outputFileFlags     = []string{"out", "dir", "nats-server"} // each command handles "-" itself, where it can
+	persistentFileFlags = []string{"save", "state", "trust"}    // files that the command reads again
+)
+
+// isDirectoryFlag reports whether a flag names a directory that a command may write to. Such a flag
+// refuses a -, which would become a directory of that name.
+func isDirectoryFlag(f *cli.StringFlag) bool {
+	return slices.Contains([]string{"dir", "secrets", "pki"}, f.Name) || f.Name == "out" && !f.TakesFile
+}
+
+// resolveStdinFlags replaces "-" in input file flags with the path of a temporary copy of stdin.
+func resolveStdinFlags(c *Console, command *cli.Command, values *cli.Context) error {
+	for _, f := range command.Flags {
+		s, ok := f.(*cli.StringFlag)
+		switch {
+		case ok && isDirectoryFlag(s) && values.String(s.Name) == "-":
+			return Usagef("--%s needs the name of a directory; for one that is called -, write ./-", s.Name)
+		case !ok || !s.TakesFile || slices.Contains(outputFileFlags, s.Name) || values.String(s.Name) != "-":
+			continue
+		case slices.Contains(persistentFileFlags, s.Name):
+			return Usagef("--%s needs the name of a file, because it is read again", s.Name)
+		case c.stdinSpool != nil:
+			return Usagef("--%s cannot be stdin too: another flag reads it", s.Name)
+		}
+		name, err := c.InputPath("-")
+		if err != nil {
+			return bus.E(bus.Invalid, "--%s: %w", s.Name, err)
+		}
+		if err := values.Set(s.Name, name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// IsStdin reports whether path is the temporary copy of stdin made by InputPath. Such a path must not be saved.
+func (c *Console) IsStdin(path string) bool { return c.stdinSpool != nil && path == c.stdinSpoolPath }
