@@ -72,7 +72,7 @@ func (a *apiWorld) largeBodies(t *testing.T, p *team.Person, path string, body j
 		edit func(*http.Request)
 		want int
 	}{
-		"more than fits": {p, padded(5 << 20), nil, http.StatusBadRequest},
+		"more than fits": {p, padded(5 << 20), nil, http.StatusRequestEntityTooLarge},
 		"by nobody":      {team.NewPerson(t, "nobody"), padded(1 << 20), nil, http.StatusUnauthorized},
 		"by a stranger":  {a.Bob, padded(1 << 20), nil, http.StatusNotFound},
 		"another than signed": {p, padded(1 << 20), func(r *http.Request) {
@@ -90,7 +90,7 @@ func (a *apiWorld) largeBodies(t *testing.T, p *team.Person, path string, body j
 	}
 	// Other routes refuse such a body.
 	r, err := a.API(1, p).Send(t.Context(), team.Request{Method: "POST", Path: "/v1/rooms", Body: padded(70 << 10), Stream: true})
-	if err == nil && r.Status != http.StatusUnauthorized {
+	if err == nil && r.Status != http.StatusRequestEntityTooLarge {
 		t.Errorf("a large body for a plain route: %v", r)
 	}
 }

@@ -34,7 +34,16 @@ var stepDownRight = []amendment{
 	{"test/api/insiders_test.go", ` "STREAM.LEADER.STEPDOWN.": "",`, "", damagedLeader},
 }
 
-var amendments7 = []amendment{oversizedBody, clearFileRefused, clearFileMissing, listAlias}
+var amendments7 = []amendment{oversizedBody, clearFileRefused, clearFileMissing, listAlias, oversizedEpoch, oversizedRoom}
+
+var oversizedEpoch = amendment{
+	"test/api/keys_test.go", "padded(5 << 20), nil, http.StatusBadRequest}", "padded(5 << 20), nil, http.StatusRequestEntityTooLarge}",
+	"a body that was too large was reported as invalid",
+}
+
+var oversizedRoom = amendment{
+	"test/api/keys_test.go", "r.Status != http.StatusUnauthorized {", "r.Status != http.StatusRequestEntityTooLarge {", oversizedBody.reason,
+}
 
 var listAlias = amendment{
 	"cli/unibusctl/testdata/script/api.txtar", "exits 2 unibusctl user ls\n", "exits 2 unibusctl user lisst\n",
@@ -59,7 +68,7 @@ var oversizedBody = amendment{
 }
 
 var amendments6 = []amendment{
-	oversizedBody, clearFileRefused, clearFileMissing, listAlias,
+	oversizedBody, clearFileRefused, clearFileMissing, listAlias, oversizedEpoch, oversizedRoom,
 	{
 		"cli/unibusctl/testdata/script/completion.txtar",
 		"exec unibusctl identity show -- '' --generate-bash-completion",
