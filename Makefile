@@ -30,7 +30,8 @@ IN_TEST   = cd test && $(CLEAN_ENV) UNIBUS_FULL=1
 # To be used behind env. The race detector watches everything but the arithmetic
 # of cryptography, which shares nothing and takes twenty times as long under its
 # eyes. make check vets.
-RACE     := CGO_ENABLED=1 go test -race -gcflags=crypto/internal/...=-race=false -vet=off
+RACE_FLAGS := -race -gcflags=crypto/internal/...=-race=false
+RACE     := CGO_ENABLED=1 go test $(RACE_FLAGS) -vet=off
 # $(call pinned,BINARY,MODULE,VERSION): true if it is there at that version.
 pinned  = go version -m $(1) 2>/dev/null | grep -qE '^[[:space:]]+mod[[:space:]]+$(2)[[:space:]]+$(3)[[:space:]]'
 # $(call install,DIR,BINARY,PACKAGE,MODULE,VERSION)
@@ -76,18 +77,30 @@ status: ## Show the processes of the local cluster; fails unless all are healthy
 demo: up ## Walk through the system on the local cluster
 	@test/demo.sh
 
-# make test leaves out exactly the tests that make test-slow runs.
-SLOW := ^(TestFormer.*|TestUpgrade.*|TestPipedOutput)$$
+# make test leaves out exactly the tests that make test-slow runs: those that need an earlier
+# release, and those of rare operations that take longest.
+SLOW_RELEASES := Former.* Upgrade.* PipedOutput Output DelegationAcrossAnUpgrade
+SLOW_OPERATIONS := Backup StateBackup FieldsSurvive ClusterReload Authorities Doctor Quorum Direct Start LocalCluster.+ DeployPlanted
+empty :=
+SLOW := ^Test($(subst $(empty) $(empty),|,$(SLOW_RELEASES) $(SLOW_OPERATIONS)))$$
 # Behind go test -json: prints failures, and one line for each reason to skip.
 REPORT := $(BIN)/testreport
 
-.PHONY: test test-slow test-clusters test-units testreport fresh upgrade convert chaos controls bench fuzz
-test: tools testreport ## Unit tests of every module beside the tests on real clusters
-	@$(MAKE) --no-print-directory -kj2 -o testreport test-clusters test-units || { echo "failed:"; \
-		grep -hE '^ *--- FAIL|^FAIL[[:space:]]+[^[:space:]]|^panic:' $(BIN)/test-units.log $(BIN)/test-clusters.log; exit 1; }
+.PHONY: test test-slow test-clusters test-units test-needs test-programs fresh upgrade convert chaos controls bench fuzz
+# Compilers and unit tests use up the processors, and clusters would miss their deadlines beside them.
+test: test-needs ## Unit tests of every module, then the tests on real clusters
+	@rm -f $(BIN)/test-*.log; bad=; \
+		$(MAKE) --no-print-directory -kj2 -o test-needs test-programs test-units || bad=1; \
+		$(MAKE) --no-print-directory -o test-needs test-clusters || bad=1; \
+		[[ -z $$bad ]] || { echo "failed:"; grep -hE '^ *--- FAIL|^FAIL[[:space:]]+[^[:space:]]|^panic:' $(BIN)/test-*.log; exit 1; }
 
-testreport:
+test-needs:
+	$(call need,gcc)
 	@cd test && go build -o $(REPORT) ./cmd/testreport
+
+test-programs: test-needs
+	@cd test && $(CLEAN_ENV) go test -count=1 -vet=off -run '^TestProgramsBuild$$' ./cluster >$(BIN)/$@.log || { cat $(BIN)/$@.log; exit 1; }
+	@cd test && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test ./... >/dev/null
 
 # These tests mostly wait: for a new cluster that is too young to prove a change,
 # for elections, leases and expiries. So all folders are tested at the same time.
@@ -97,15 +110,14 @@ testreport:
 clusters = @cd test && $(CLEAN_ENV) $(RACE) -json -count=1 -p 8 -parallel 32 -timeout 20m $(1) ./... 2>&1 | \
 	tee $(BIN)/$@.json | $(REPORT) | tee $(BIN)/$@.log || { sed -n '/^	running tests:/,/^$$/p' $(BIN)/$@.log; exit 1; }
 
-test-clusters: testreport
+test-clusters: test-needs
 	$(call clusters,-skip '$(SLOW)')
 
-test-slow: tools testreport ## What make test leaves to .ci/run: upgrades from the releases, and their test suites
+test-slow: tools test-programs ## What make test leaves to .ci/run: earlier releases, upgrades, backups and other long operations
 	$(call clusters,-run '$(SLOW)')
 
-# The unit tests take what the others leave idle.
-test-units: testreport
-	@{ bad=0; for m in $(UNITS); do (cd $$m && nice $(CLEAN_ENV) $(RACE) -json -count=1 ./...) || bad=1; done; exit $$bad; } 2>&1 | \
+test-units: test-needs tools
+	@{ bad=0; for m in $(UNITS); do (cd $$m && $(CLEAN_ENV) $(RACE) -json -count=1 ./...) || bad=1; done; exit $$bad; } 2>&1 | \
 		tee $(BIN)/$@.json | $(REPORT) | tee $(BIN)/$@.log
 
 fresh: ## make up, the README's example and make test in a new clone with an empty home (AS=nobody, FROM=archive)
@@ -205,9 +217,12 @@ clients: ## The libraries of other languages through everything that happens to 
 	$(IN_TEST) UNIBUS_CLIENTS=$(TOOLS)/clients go test -count=1 -v -timeout 40m -run 'TestClients$$' ./operate
 
 FLEET_FULL ?= 1
-.PHONY: fleet
-fleet: package ## Three booted Debian systems, reached by ssh, from the inventory to the loss of all disks (root)
+.PHONY: fleet fleet-base
+fleet-base:
 	$(call want,systemd-nspawn mmdebstrap ip ssh rsync)
+	@test/fleet/fleet.sh --base
+
+fleet: package fleet-base ## Three booted Debian systems, reached by ssh, from the inventory to the loss of all disks (root)
 	@FLEET_FULL=$(FLEET_FULL) test/fleet/fleet.sh
 
 FUZZTIME ?= 20s

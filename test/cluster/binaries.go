@@ -68,7 +68,7 @@ func Binaries(t testing.TB, edits ...controls.Edit) string {
 func Build(dir, overlay string) error {
 	for _, p := range programs {
 		// GOFLAGS of the Makefile apply, and the binaries are the same as those of make.
-		cmd := exec.CommandContext(context.Background(), "go", "build", "-trimpath", "-buildvcs=false", "-overlay="+overlay,
+		cmd := goCommand(context.Background(), "build", "-trimpath", "-buildvcs=false", "-overlay="+overlay,
 			"-o", filepath.Join(dir, p.name), p.pkg)
 		cmd.Dir = filepath.Join(repositoryRoot(), p.module)
 		cmd.Env = append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0")
@@ -77,6 +77,12 @@ func Build(dir, overlay string) error {
 		}
 	}
 	return nil
+}
+
+// goCommand returns a command of the Go tool with a low priority. A compiler uses all processors, and
+// the clusters of other tests would miss their deadlines.
+func goCommand(ctx context.Context, args ...string) *exec.Cmd {
+	return exec.CommandContext(ctx, "nice", append([]string{"go"}, args...)...)
 }
 
 // NatsCLI builds the stock nats program at the version in tools.mk, once per user
@@ -117,7 +123,7 @@ func installOnce(name, pkg, version string) (string, error) {
 	if _, err := os.Stat(path); err == nil { // go install renames the finished file, so it is complete
 		return path, nil
 	}
-	cmd := exec.CommandContext(context.Background(), "go", "install", "-trimpath", pkg+"@"+version)
+	cmd := goCommand(context.Background(), "install", "-trimpath", pkg+"@"+version)
 	cmd.Dir = dir // outside of all modules
 	cmd.Env = append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "GOBIN="+dir)
 	if out, err := cmd.CombinedOutput(); err != nil {

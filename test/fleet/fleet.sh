@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # usage: fleet.sh [--keep]
+#        fleet.sh --base   only makes the base system
 # This test boots three Debian 12 systems under systemd-nspawn, each in its own
 # network namespace, and runs the operations of docs/operate on them. It
 # reaches them only by ssh. It checks every step, and stops at the first failure.
@@ -33,6 +34,19 @@ fail() { echo "FAIL fleet: $*" >&2; exit 1; }
 for program in systemd-nspawn mmdebstrap ip ssh ssh-keygen rsync; do
 	command -v "$program" >/dev/null || skip "there is no $program: make fleet installs it"
 done
+
+base_system() {
+	[[ -d $base ]] && return
+	mkdir -p "$cache"
+	step "mmdebstrap, once"
+	rm -rf "$base.new"
+	mmdebstrap --variant=minbase --include=$packages bookworm "$base.new" >"$cache/mmdebstrap.log" 2>&1 ||
+		skip "mmdebstrap failed: $(tail -n 1 "$cache/mmdebstrap.log")"
+	mv "$base.new" "$base"
+}
+
+[[ ${1:-} != --base ]] || { base_system; exit; }
+
 for program in unibusctl unibus-membership unibus-authcallout unibus-load nats-server nats; do
 	[[ -x $bin/$program ]] || fail "bin/$program is missing: make build"
 done
@@ -102,16 +116,6 @@ deploy() {
 	local more=()
 	case $verb in plan | stage) more=(--secrets "${secrets:-$work/secrets}" --pki "${authorities:-$work/pki}" --bin "$bin" --units "$repo/deploy/systemd") ;; esac
 	ctl deploy "$verb" --inventory "$work/nodes.env" --ssh-config "$work/ssh_config" "${more[@]}" "$@"
-}
-
-base_system() {
-	[[ -d $base ]] && return
-	mkdir -p "$cache"
-	step "mmdebstrap, once"
-	rm -rf "$base.new"
-	mmdebstrap --variant=minbase --include=$packages bookworm "$base.new" >"$cache/mmdebstrap.log" 2>&1 ||
-		skip "mmdebstrap failed: $(tail -n 1 "$cache/mmdebstrap.log")"
-	mv "$base.new" "$base"
 }
 
 network() {
