@@ -114,9 +114,10 @@ linters:
           allow:
             - unibus.internal/bus/access
             - unibus.internal/bus/stream
+            - unibus.internal/bus/sys
           deny:
             - pkg: unibus.internal/bus/
-              desc: a proof knows records, and nobody who changes them
+              desc: a proof knows records and servers, and nobody who changes them
         change:
           files: ["**/bus/change/*.go", "**/bus/roomkeys/*.go"]
           deny:

@@ -30,7 +30,7 @@ await() {
 # example runs the lines of "Try it" that begin with $, in one shell, and checks their results.
 example() (
 	set -m # each program in the background gets a process group, with what it starts
-	trap 'for job in $(jobs -p); do kill -- "-$job"; done' EXIT
+	trap 'kill -- $(jobs -p | sed s/^/-/) 2>/dev/null || true' EXIT
 	local log=$HOME/example command
 	mapfile -t commands < <(sed -n '/^## Try it/,/^## Who/s/^\$ //p' README.md)
 	((${#commands[@]} > 10)) || fail "README.md has no example"

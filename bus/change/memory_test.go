@@ -67,7 +67,10 @@ func (m *Memory) SetTime(now time.Time) {
 
 // Records returns the records of a bucket, sorted by key.
 func (m *Memory) Records(bucket string) (out []stream.Record) {
-	for msg := range m.latestRecords(context.Background(), bucket) {
+	for msg, err := range m.latestRecords(context.Background(), bucket) {
+		if err != nil {
+			panic(err)
+		}
 		out = append(out, msg.Record(stream.Subject(bucket, "")))
 	}
 	return out

@@ -108,11 +108,12 @@ func addMember(r *run, s step) *plan {
 				bus.MemberGrant{Role: s.role.roomRole(), ExpiresAt: until.time()}))
 		},
 		func() {
-			switch i := seat.invitation; {
-			case r.isAdmin(s.by) || p.consents && !(r.invited(s.who, s.room) && i.role == s.role && i.until == until) ||
-				seat.role() != none:
+			i := seat.invitation
+			sameInvitation := r.invited(s.who, s.room) && i.role == s.role && i.until == until
+			switch {
+			case r.isAdmin(s.by) || p.consents && !sameInvitation || seat.role() != none:
 				r.grantRole(s.who, s.room, s.role, until, noRoom)
-			case !r.invited(s.who, s.room) || i.role != s.role || i.until != until:
+			case !sameInvitation:
 				seat.invitation = pendingGrant{role: s.role, until: until, history: grantHistory{creator: s.by, room: s.room}}
 			}
 		},

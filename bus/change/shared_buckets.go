@@ -47,9 +47,9 @@ func mayUseSharedBucket(record any, exists bool, bucket string, filled float64) 
 // checkSharedBucket calls mayUseSharedBucket with the last measurement. Without a valid one it allows the
 // write: emergency commands measure nothing.
 func (a *Attempt) checkSharedBucket(bucket string, record any) error {
-	a.storeCore.mu.Lock()
+	a.mu.Lock()
 	m := a.bucketUsage[stream.Name(bucket)]
-	a.storeCore.mu.Unlock()
+	a.mu.Unlock()
 	if a.now().Sub(m.at) >= maxMeasurementAge {
 		return nil
 	}

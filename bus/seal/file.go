@@ -161,7 +161,7 @@ func (r *fileReader) encryptChunk() error {
 	if err == nil {
 		_, err = r.in.Peek(1)
 	}
-	last := err == io.EOF //nolint:errorlint // an error that wraps io.EOF is a failure, as for io.Copy
+	last := err == io.EOF // an error that wraps io.EOF is a failure, as for io.Copy
 	if err != nil && !last {
 		return err //nolint:wrapcheck // the error of content, unchanged as in io.Reader
 	}

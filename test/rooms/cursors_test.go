@@ -105,7 +105,7 @@ func (c *cursorWorld) webUI(t *testing.T, seed string, room bus.RoomID) *readerO
 		r, err := http.NewRequestWithContext(t.Context(), method, origin+path, strings.NewReader(body))
 		noError(t, err)
 		r.Header = http.Header{"Origin": {origin}, "Authorization": {"Bearer " + session}}
-		resp, err := http.DefaultClient.Do(r) //nolint:bodyclose // the caller does
+		resp, err := http.DefaultClient.Do(r) // the caller closes the body
 		noError(t, err)
 		if resp.StatusCode != http.StatusOK || resp.Header.Get("Cache-Control") != "no-store" {
 			t.Fatalf("%s: %s %v", path, resp.Status, resp.Header)

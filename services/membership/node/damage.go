@@ -242,7 +242,10 @@ func (n *Node) restartFault(f healthInput) []fault {
 	for node, m := range n.stats {
 		complete = complete && (node == n.cfg.Node || !m.CatchesUp || f.now.Sub(m.lastSeen) > peerExpiry)
 	}
-	if !needed || len(n.cfg.ServerCommand) == 0 || !(requested && n.decision.outOfService || complete && f.mayAskForRestart()) {
+	if !needed || len(n.cfg.ServerCommand) == 0 {
+		return nil
+	}
+	if safe := requested && n.decision.outOfService || complete && f.mayAskForRestart(); !safe {
 		return nil
 	}
 	return []fault{{bus.NodeFault{What: restartForDamage, Next: "unibusctl cluster status"}, true}}
