@@ -233,8 +233,7 @@ func (k *checker) leafProblems(cert *x509.Certificate, role Leaf, n nodes.Node) 
 }
 
 // chainProblem returns the problem if cert is not signed by the CA with this role, or
-// if the other CA has signed it. It ignores the dates: it verifies the chain as of the
-// certificate's first day.
+// if the other CA has signed it. It ignores the dates.
 func (k *checker) chainProblem(cert *x509.Certificate, role CA) string {
 	if isSignedByAny(cert, k.trustedCAs[role.other()]) {
 		return fmt.Sprintf("is signed by the %s, not by the %s", role.other(), role)
@@ -251,14 +250,15 @@ func (k *checker) chainProblem(cert *x509.Certificate, role CA) string {
 // checkNameConstraints returns an error if a certificate has a name for which its authority may not
 // sign.
 func checkNameConstraints(cert *x509.Certificate, trust []*x509.Certificate) error {
-	roots := x509.NewCertPool()
+	// An error about dates would hide the one about names, and a renewed CA is younger than its certificates.
+	roots, allValid := x509.NewCertPool(), cert.NotBefore
 	for _, ca := range trust {
 		roots.AddCert(ca)
+		if ca.NotBefore.After(allValid) {
+			allValid = ca.NotBefore
+		}
 	}
-	_, err := cert.Verify(x509.VerifyOptions{
-		Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
-		CurrentTime: cert.NotBefore.Add(time.Second),
-	})
+	_, err := cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: allValid})
 	if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.CANotAuthorizedForThisName {
 		return err //nolint:wrapcheck // the caller does
 	}
