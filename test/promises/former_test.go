@@ -25,7 +25,7 @@ func TestFormerTests(t *testing.T) { eachRelease(t, runFormerTests) }
 func runFormerTests(t *testing.T, r release) {
 	tree := r.tree(t)
 	folders, tests := []string{"./rooms"}, os.Getenv("UNIBUS_FORMER")
-	atItsLevel := controls.Edit{File: "bus/stream/level.go", Old: "beginsAt = NewestLevel", New: fmt.Sprintf("beginsAt = Level(%d)", r.level)} // they write its records
+	atItsLevel := controls.Edit{File: "bus/stream/level.go", Old: "newClusterLevel = NewestLevel", New: fmt.Sprintf("newClusterLevel = Level(%d)", r.level)} // they write its records
 	env := append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "UNIBUS_TODAY="+cluster.Binaries(t, atItsLevel),
 		"GIT_DIR="+cluster.RepositoryFile(".git"),                                                    // they build still older releases
 		"PATH="+cluster.RepositoryFile("bin/tools")+string(filepath.ListSeparator)+os.Getenv("PATH")) // of make tools
