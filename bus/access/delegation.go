@@ -64,7 +64,7 @@ func grantTooLongError(d Delegation, end *time.Time, format string, args ...any)
 	if d.Room == "" || d.To.Key == (bus.UserKey{}) && d.Control {
 		return e.WithHint("an admin without an expiry can do it")
 	}
-	return e.WithHint("the same command with an --expires that ends by %s; or ask a permanent owner or admin",
+	return e.WithHint("grant access that ends by %s (--expires of room add or hook create); or ask a permanent owner or admin",
 		formatRFC3339(end))
 }
 

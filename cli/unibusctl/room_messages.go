@@ -98,7 +98,7 @@ func roomSubCommand(a *app) *cli.Command {
 	f := forward.Forwarder{Console: &a.Console, Environ: os.Environ()}
 	return &cli.Command{
 		Name: "sub", ArgsUsage: "ROOM", Usage: "subscribe to a room, and print its messages",
-		Description: "No message of a durable room is missed. With --from and without --follow it prints the stored\n" +
+		Description: "A durable room reports any message that is missed. With --from and without --follow it prints the stored\n" +
 			"messages and ends. With --json it prints one object per line. Exit code 1 if you are no longer a\n" +
 			"member, 3 if messages were dropped because the output was read too slowly.\n\n" +
 			"--exec runs a command for each message, with its text on stdin, and UNIBUS_ROOM, _TOPIC, _SENDER,\n" +

@@ -248,7 +248,8 @@ func nextSteps(views []nodeView, health []nodes.Health, problems []bus.NodeFault
 		steps = append(steps, startNodesHint(joinEach(down, func(n nodeView) string { return n.name })))
 	}
 	for _, p := range problems {
-		if p.Next != "" && !slices.Contains(steps, p.Next) {
+		// A node proposes this command in its log and on /healthz. Here it would lead in a circle.
+		if p.Next != "" && p.Next != "unibusctl cluster status" && !slices.Contains(steps, p.Next) {
 			steps = append(steps, p.Next)
 		}
 	}

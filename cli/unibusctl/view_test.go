@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -318,5 +319,9 @@ func TestNextStepIsNotCircular(t *testing.T) {
 		if got := nextStep(c.health, c.waited); !strings.HasPrefix(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
+	}
+	steps := nextSteps([]nodeView{{}}, oneDown, []bus.NodeFault{{Next: "unibusctl cluster status"}})
+	if slices.Contains(steps, "unibusctl cluster status") {
+		t.Errorf("cluster status proposes itself: %q", steps)
 	}
 }
