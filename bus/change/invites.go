@@ -241,15 +241,21 @@ func (h *storeCore) loadRedeemableInvite(ctx context.Context, token string, key 
 	if err != nil {
 		return invite{}, 0, err
 	}
+	// An unknown id is looked up on every replica. Other refusals make such a lookup too, so that
+	// their time does not tell which ids exist.
+	refuse := func(reason string) (invite, uint64, error) {
+		_, _ = h.Last(ctx, stream.Invites, t.id+"x")
+		return invite{}, 0, invalidInviteError(reason)
+	}
 	if subtle.ConstantTimeCompare([]byte(i.Secret), []byte(t.hash())) != 1 {
-		return invite{}, 0, invalidInviteError("secret")
+		return refuse("secret")
 	}
 	switch {
 	case i.Status == bus.InviteUsed && *i.UsedBy == key: // the key that began may finish, even after the expiry
 	case i.Status != bus.InviteOpen:
-		return invite{}, 0, invalidInviteError(string(i.Status))
+		return refuse(string(i.Status))
 	case !h.now().Before(i.ExpiresAt):
-		return invite{}, 0, invalidInviteError("expired")
+		return refuse("expired")
 	}
 	return i, rev, checkInviteCreator(h.State(), i)
 }
