@@ -77,12 +77,14 @@ status: ## Show the processes of the local cluster; fails unless all are healthy
 demo: up ## Walk through the system on the local cluster
 	@test/demo.sh
 
-# make test leaves out exactly the tests that make test-slow runs: those that need an earlier
-# release, and those of rare operations that take longest.
-SLOW_RELEASES := Former.* Upgrade.* PipedOutput Output DelegationAcrossAnUpgrade
-SLOW_OPERATIONS := Backup StateBackup FieldsSurvive ClusterReload Authorities Doctor Quorum Direct Start LocalCluster.+ DeployPlanted
+# make test leaves out exactly the tests on clusters that make test-slow runs.
+SLOW_RELEASES   := Former.* Upgrade.* PipedOutput Output DelegationAcrossAnUpgrade
+SLOW_FAULTS     := LeaseFencing.* Enforce(Faults|SilentServer|AcrossRestarts) Partition FrozenNode.* RevokeConfirmation Interrupted \
+	DurableRoomsSurviveNodeFaults NoClientIsLost Quorum Start Callout Connections Audit DamageStaysOnItsNode
+SLOW_OPERATIONS := Backup StateBackup FieldsSurvive ClusterReload Authorities Doctor Direct LocalCluster.+ DeployPlanted Context Import
+SLOW_SCENARIOS  := Rooms Cursors Threats
 empty :=
-SLOW := ^Test($(subst $(empty) $(empty),|,$(SLOW_RELEASES) $(SLOW_OPERATIONS)))$$
+SLOW := ^Test($(subst $(empty) $(empty),|,$(SLOW_RELEASES) $(SLOW_FAULTS) $(SLOW_OPERATIONS) $(SLOW_SCENARIOS)))$$
 # Behind go test -json: prints failures, and one line for each reason to skip.
 REPORT := $(BIN)/testreport
 
@@ -113,7 +115,7 @@ clusters = @cd test && $(CLEAN_ENV) $(RACE) -json -count=1 -p 8 -parallel 32 -ti
 test-clusters: test-needs
 	$(call clusters,-skip '$(SLOW)')
 
-test-slow: tools test-programs ## What make test leaves to .ci/run: earlier releases, upgrades, backups and other long operations
+test-slow: tools test-programs ## What make test leaves to .ci/run: earlier releases, failing nodes, backups and long scenarios
 	$(call clusters,-run '$(SLOW)')
 
 test-units: test-needs tools
