@@ -110,7 +110,8 @@ func (w *world) fullShareIsNamed(t *testing.T) {
 	if (bus.CodeOf(err) == bus.Conflict) == unsure || !strings.Contains(err.Error(), "room set small --max-bytes") || stored < 20 {
 		t.Errorf("after %d messages: %v", stored, err)
 	}
-	if _, err = r.Publish(timeoutContext(t), "log", make([]byte, 200_000)); bus.CodeOf(err) != bus.Conflict {
+	// Over subjects it may reach a node whose quota is unused, so it is larger than that of any node.
+	if _, err = r.Publish(timeoutContext(t), "log", make([]byte, 300_000)); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("one more: %s: %v", bus.CodeOf(err), err)
 	}
 
