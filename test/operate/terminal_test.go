@@ -73,7 +73,6 @@ func TestTerminalOutput(t *testing.T) {
 		{bob, "whoami", 1, `^unibusctl: you are suspended\n`},
 		{admin, "user resume bob", 0, `^Resumed bob `},
 		{bob, "whoami", 0, `^Handle: +bob\n`},
-		{admin, "audit ls --action user.resume", 0, `^TIME[^\n]+\n[^\n]+ admin +user.resume +ok +bob\n$`},
 		{admin, "user rm dan --yes", 0, `^Revoked dan `},
 	} {
 		if err := shows(c.identity, c.line, c.code, c.pattern); err != nil {
@@ -84,6 +83,8 @@ func TestTerminalOutput(t *testing.T) {
 		t.Helper()
 		cluster.WaitFor(t, 2*time.Minute, line, func() error { return shows(admin, line, code, pattern) })
 	}
+	// The outcome of a change reaches the audit log after the response.
+	eventually("audit ls --action user.resume", 0, `^TIME[^\n]+\n[^\n]+ admin +user.resume +ok +bob\n$`)
 	eventually("status", 0, `^OK: all 3 nodes are healthy\.\n`)
 	eventually("doctor", 0, `(^|\n)OK: all \d+ checks passed on 3 nodes`)
 
