@@ -94,7 +94,7 @@ test: test-needs ## Unit tests of every module, then the tests on real clusters
 	@rm -f $(BIN)/test-*.log; bad=; \
 		$(MAKE) --no-print-directory -kj2 -o test-needs test-programs test-units || bad=1; \
 		$(MAKE) --no-print-directory -o test-needs test-clusters || bad=1; \
-		[[ -z $$bad ]] || { echo "failed:"; grep -hE '^ *--- FAIL|^FAIL[[:space:]]+[^[:space:]]|^panic:' $(BIN)/test-*.log; exit 1; }
+		[[ -z $$bad ]] || { echo "failed:"; grep -hE '^ *--- FAIL|^FAIL[[:space:]]+[^[:space:]]|^panic:|^\| ' $(BIN)/test-*.log; exit 1; }
 
 test-needs:
 	$(call need,gcc)

@@ -1,6 +1,7 @@
 // Command testreport reads the output of go test -json, and prints what go test prints without
 // -v. At the end it adds one line for each reason why tests could not run on this machine,
-// which go test would hide. It exits with 1 if anything failed.
+// which go test would hide, and the last messages of each failed test, which the logs of its
+// cluster would push out of sight. It exits with 1 if anything failed.
 package main
 
 import (
@@ -31,6 +32,7 @@ type reporter struct {
 	out     io.Writer
 	pending map[testID][]string
 	skipped map[string][]string // names of tests, by reason
+	digest  []string            // the last messages of failed tests
 	failed  bool
 }
 
@@ -50,6 +52,9 @@ func report(in io.Reader, out io.Writer) bool {
 	}
 	for _, reason := range slices.Sorted(maps.Keys(r.skipped)) {
 		fmt.Fprintf(out, "SKIP %s: %s\n", summarize(r.skipped[reason]), reason)
+	}
+	for _, line := range r.digest {
+		fmt.Fprintf(out, "| %s\n", line)
 	}
 	return !r.failed
 }
@@ -91,12 +96,33 @@ func (r *reporter) printFailure(id testID) {
 	}
 	if id.name != "" {
 		fmt.Fprintf(r.out, "=== %s\n", id.name)
+		if messages := lastMessages(r.pending[id]); len(messages) > 0 {
+			r.digest = append(append(r.digest, id.name+":"), messages...)
+		}
 	}
 	fmt.Fprint(r.out, strings.Join(r.pending[id], ""))
 	delete(r.pending, id)
 }
 
+// lastMessages returns the last lines that a test logged, without those of package cluster.
+func lastMessages(output []string) []string {
+	const maxLines = 15
+	var lines []string
+	for _, line := range output {
+		if clusterLog.MatchString(line) || strings.HasPrefix(line, "--- FAIL") {
+			break
+		}
+		if !waitTime.MatchString(line) {
+			lines = append(lines, fmt.Sprintf("%.300s", strings.TrimSuffix(line, "\n")))
+		}
+	}
+	return lines[max(0, len(lines)-maxLines):]
+}
+
 var (
+	clusterLog = regexp.MustCompile(`^\s+cluster\.go:\d+: --- `)
+	waitTime   = regexp.MustCompile(`: ([\d.]+(h|m|s|ms|µs))+\n$`) // what cluster.WaitFor logs on success
+
 	// otherTarget matches the reason of a test that is too long for make test, and names the
 	// target that runs it. Any other skip is reported, so that none goes unnoticed.
 	otherTarget = regexp.MustCompile(`\bmake (chaos|clients|controls|docs|fuzz|monitoring|sso|ui|upstream|year|bench)\b`)

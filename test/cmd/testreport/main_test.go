@@ -55,3 +55,16 @@ func TestFailuresAreShown(t *testing.T) {
 		}
 	}
 }
+
+func TestFailuresAreRepeatedWithoutLogs(t *testing.T) {
+	got, _ := reportOf(t, `
+func TestA(t *testing.T) {
+	t.Error("wrong result")
+	t.Log("a leader: 1.5s")
+//line cluster.go:1
+	t.Log("--- nats of n1 ---\nnoise")
+}`)
+	if want := "| TestA:\n|     a_test.go:5: wrong result\n"; !strings.HasSuffix(got, want) {
+		t.Errorf("want the end %q:\n%s", want, got)
+	}
+}
