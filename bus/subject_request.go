@@ -1,0 +1,54 @@
+package bus
+
+import "strings"
+
+// This file defines the subjects and headers of live requests, which begin at level 8.
+//
+// Requester and responder both use ask.<room>.<U>.<topic...>, but a request does not go there directly. The server
+// maps it to asking.<node>.<room>.<U>.<topic...>, and the gateway publishes it again with a reply subject of its own.
+// So a responder never sees a reply subject that another user has chosen.
+
+// RequestSubject returns the subject on which a user sends a live request. topic must be valid: see ParseTopic.
+func RequestSubject(room RoomID, user UserKey, topic string) string {
+	return "ask." + string(room) + "." + user.NKey() + "." + topic
+}
+
+// RequestPublish returns the publish permission that RequestSubject needs in any room. The server checks a permission
+// after it has mapped the subject.
+func RequestPublish(user UserKey) string { return "asking.*.*." + user.NKey() + ".>" }
+
+// RequestSubscribe returns the subjects of all live requests in a room.
+func RequestSubscribe(room RoomID) string { return "ask." + string(room) + ".>" }
+
+// RequestTopicSubscribe returns the subjects of the live requests with a topic, which may contain wildcards.
+func RequestTopicSubscribe(room RoomID, topic string) string {
+	return "ask." + string(room) + ".*." + topic
+}
+
+// ResponseSubject returns the subject on which a user responds to a live request under their own name. reply is the
+// reply subject of the request: reply.<room>._answer.<node>.<token>. Every writer of the room may publish there, so
+// the result has the user's key in place of the room. ok is false if reply is anything else, or of another room.
+func ResponseSubject(room RoomID, user UserKey, reply string) (subject string, ok bool) {
+	rest, inRoom := strings.CutPrefix(reply, "reply."+string(room)+"._answer.")
+	node, token, _ := strings.Cut(rest, ".")
+	if !inRoom || node == "" || token == "" || !isAlphanumericOr(node, "_-") || !isAlphanumericOr(token, "_-") {
+		return "", false
+	}
+	return "reply." + user.NKey() + "._answer." + rest, true
+}
+
+// The headers of live requests and their responses.
+const (
+	// ResponderHeader has the nkey of a user who has responded on ResponseSubject. Only the gateway can set it.
+	ResponderHeader = HeaderPrefix + "Responder"
+	// ErrorsHeader, with the value true, asks the gateway to respond if it cannot deliver the request. Otherwise the
+	// request times out, because most NATS clients take every response for a success.
+	ErrorsHeader = HeaderPrefix + "Errors"
+	// RefusedHeader marks such a response, and has its Code. NotFound means that there are no responders. Only the
+	// gateway can set it.
+	RefusedHeader = HeaderPrefix + "Refused"
+	// ServiceErrorHeader and ServiceErrorCodeHeader are the convention of NATS services for a response that reports a
+	// failure: a description, and a number like an HTTP status.
+	ServiceErrorHeader     = "Nats-Service-Error"
+	ServiceErrorCodeHeader = "Nats-Service-Error-Code"
+)
