@@ -26,15 +26,15 @@ const (
 	aimWriteRate = ">= 1500"
 )
 
-// apiScale is the number of reads that a run of BenchmarkAPI measures: alone from one
-// client, crowd from all clients together. It measures half as many writes.
-type apiScale struct{ rounds, clients, alone, crowd int }
+// apiScale is the number of reads that BenchmarkAPI measures: sequential from one client, and
+// concurrent from all clients. It measures half as many writes.
+type apiScale struct{ rounds, clients, sequential, concurrent int }
 
 // BenchmarkAPI measures the API of a live cluster. It compares the API with raw writes
 // on the same cluster, and with a service that does not authenticate requests. It
 // prints the figures of docs/reference/performance.md, and runs once, regardless of b.N.
 func BenchmarkAPI(b *testing.B) {
-	runBenchAPI(b, apiScale{rounds: 5, clients: 32, alone: 200, crowd: 1600})
+	runBenchAPI(b, apiScale{rounds: 5, clients: 32, sequential: 200, concurrent: 1600})
 }
 
 // benchAPI is one run. Both clusters run all the time, and are measured in turn.
@@ -42,19 +42,19 @@ type benchAPI struct {
 	apiScale
 	table
 	t            testing.TB
-	ours, open   *apiSite // open: the same programs, which verify no signatures and record no nonces
+	ours, noAuth *apiCluster // noAuth runs the same programs without signature checks and nonces
 	ops          *nats.Conn
-	put1, putAll []load // raw writes
+	put1, putAll []loadResult // raw writes
 }
 
-// apiSite is a cluster with one room for each client. The client owns the room, and
+// apiCluster is a cluster with one room for each client. The client owns the room, and
 // changes the role of its only member.
-type apiSite struct {
+type apiCluster struct {
 	*world
-	owners []owner
-	bodies [2][]byte // change the role of a member, in turn
-	rooms  atomic.Int64
-	turn   atomic.Int64
+	owners       []owner
+	bodies       [2][]byte // change the role of a member, in turn
+	rooms        atomic.Int64
+	requestCount atomic.Int64
 }
 
 // owner is a client with an SDK for each node.
@@ -65,33 +65,33 @@ type owner struct {
 
 func runBenchAPI(t testing.TB, s apiScale) {
 	b := &benchAPI{apiScale: s, table: table{os.Stdout}, t: t}
-	b.ours = newAPISite(t, s.clients, cluster.Binaries(t))
-	b.open = newAPISite(t, s.clients, cluster.Binaries(t, controls.Without("request-signature", "nonce-once")...))
+	b.ours = newAPICluster(t, s.clients, cluster.Binaries(t))
+	b.noAuth = newAPICluster(t, s.clients, cluster.Binaries(t, controls.Without("request-signature", "nonce-once")...))
 	b.ops = b.ours.Ops()
-	b.head("%d rounds; %d requests of one client, %d of %d clients.", s.rounds, s.alone, s.crowd, s.clients)
+	b.head("%d rounds; %d requests of one client, %d of %d clients.", s.rounds, s.sequential, s.concurrent, s.clients)
 	for range s.rounds {
-		b.put1 = append(b.put1, loading(t, 1, s.alone, b.put))
-		b.putAll = append(b.putAll, loading(t, s.clients, s.crowd, b.put))
+		b.put1 = append(b.put1, runLoad(t, 1, s.sequential, b.put))
+		b.putAll = append(b.putAll, runLoad(t, s.clients, s.concurrent, b.put))
 	}
 	b.row("raw R3 put, 1 client: p50 / p99", "", "%.1f / %.1f ms", p50of(b.put1), p99of(b.put1))
 	b.row("raw R3 puts/s, all clients", "", "%.0f", rateOf(b.putAll))
 	for _, k := range []struct {
 		name  string
-		ask   func(s *apiSite, node, client int) error
+		ask   func(s *apiCluster, node, client int) error
 		write bool
 	}{
-		{"GET /v1/me", (*apiSite).getMe, false},
-		{"GET /v1/rooms", (*apiSite).getRooms, false},
-		{"PUT .../members/{user}", (*apiSite).putMember, true},
-		{"POST /v1/rooms", (*apiSite).postRoom, true},
+		{"GET /v1/me", (*apiCluster).getMe, false},
+		{"GET /v1/rooms", (*apiCluster).getRooms, false},
+		{"PUT .../members/{user}", (*apiCluster).putMember, true},
+		{"POST /v1/rooms", (*apiCluster).postRoom, true},
 	} {
 		b.measure(k.name, k.write, k.ask)
 	}
 }
 
-func newAPISite(t testing.TB, clients int, programs string) *apiSite {
+func newAPICluster(t testing.TB, clients int, programs string) *apiCluster {
 	env := map[string]string{"UNIBUS_RATE_KEY": "1000000:1000000", "UNIBUS_RATE_ADDRESS": "1000000:1000000"}
-	s := &apiSite{world: newWorld(t, cluster.Options{
+	s := &apiCluster{world: newWorld(t, cluster.Options{
 		Bin: programs, Env: map[cluster.Service]map[string]string{cluster.Membership: env},
 	})}
 	for i, role := range []string{"reader", "writer"} {
@@ -117,9 +117,9 @@ func newAPISite(t testing.TB, clients int, programs string) *apiSite {
 	return s
 }
 
-// ask sends a request by the SDK, which may repeat it. The measured time includes all
+// request sends a request by the SDK, which may repeat it. The measured time includes all
 // tries.
-func (s *apiSite) ask(node, client, want int, method, path string, body []byte) error {
+func (s *apiCluster) request(node, client, want int, method, path string, body []byte) error {
 	status, _, answer, err := s.owners[client].apis[node-1].Do(context.Background(), method, path, body)
 	if err == nil && status != want {
 		err = fmt.Errorf("%s %s: %d %s", method, path, status, answer)
@@ -127,25 +127,25 @@ func (s *apiSite) ask(node, client, want int, method, path string, body []byte) 
 	return err
 }
 
-func (s *apiSite) getMe(node, client int) error {
-	return s.ask(node, client, http.StatusOK, "GET", "/v1/me", nil)
+func (s *apiCluster) getMe(node, client int) error {
+	return s.request(node, client, http.StatusOK, "GET", "/v1/me", nil)
 }
 
-func (s *apiSite) getRooms(node, client int) error {
-	return s.ask(node, client, http.StatusOK, "GET", "/v1/rooms", nil)
+func (s *apiCluster) getRooms(node, client int) error {
+	return s.request(node, client, http.StatusOK, "GET", "/v1/rooms", nil)
 }
 
-func (s *apiSite) putMember(node, client int) error {
+func (s *apiCluster) putMember(node, client int) error {
 	path := fmt.Sprintf("/v1/rooms/bench-%d/members/member-%d", client, client)
-	return s.ask(node, client, http.StatusOK, "PUT", path, s.bodies[s.turn.Add(1)%2])
+	return s.request(node, client, http.StatusOK, "PUT", path, s.bodies[s.requestCount.Add(1)%2])
 }
 
 // postRoom creates a room for each owner in turn, because nobody may be in more than
 // 500 rooms.
-func (s *apiSite) postRoom(node, _ int) error {
+func (s *apiCluster) postRoom(node, _ int) error {
 	i := s.rooms.Add(1)
 	body := fmt.Appendf(nil, `{"room":"made-%d"}`, i)
-	return s.ask(node, int(i)%len(s.owners), http.StatusCreated, "POST", "/v1/rooms", body)
+	return s.request(node, int(i)%len(s.owners), http.StatusCreated, "POST", "/v1/rooms", body)
 }
 
 // put makes one replicated write of about the size of a record. It writes to a bucket
@@ -155,18 +155,18 @@ func (b *benchAPI) put(_, client int) error {
 	if err != nil {
 		return err
 	}
-	_, err = js.Publish(fmt.Sprintf("$KV.UNIBUS_nonces.bench-%d-%d", client, b.ours.turn.Add(1)), make([]byte, 300))
+	_, err = js.Publish(fmt.Sprintf("$KV.UNIBUS_nonces.bench-%d-%d", client, b.ours.requestCount.Add(1)), make([]byte, 300))
 	return err
 }
 
-// load is the result of one run of equal requests.
-type load struct {
+// loadResult is the result of one run of equal requests.
+type loadResult struct {
 	rate     float64 // requests per second
 	p50, p99 time.Duration
 }
 
-// loading calls ask n times, from so many clients at a time. Client c uses node c%3+1.
-func loading(t testing.TB, clients, n int, ask func(node, client int) error) load {
+// runLoad calls ask n times, from so many clients at a time. Client c uses node c%3+1.
+func runLoad(t testing.TB, clients, n int, ask func(node, client int) error) loadResult {
 	t.Helper()
 	took, errs := make([]time.Duration, n), make([]error, n)
 	var next atomic.Int64
@@ -188,30 +188,30 @@ func loading(t testing.TB, clients, n int, ask func(node, client int) error) loa
 			t.Fatal(err)
 		}
 	}
-	return load{float64(n) / elapsed.Seconds(), quantile(took, .50), quantile(took, .99)}
+	return loadResult{float64(n) / elapsed.Seconds(), quantile(took, .50), quantile(took, .99)}
 }
 
 // measure measures one request on both clusters in turn: from one client, from all
 // clients on one node, and from all clients on three nodes.
-func (b *benchAPI) measure(name string, write bool, ask func(*apiSite, int, int) error) {
+func (b *benchAPI) measure(name string, write bool, ask func(*apiCluster, int, int) error) {
 	type pair struct {
-		ours, open []load
+		ours, open []loadResult
 		bound      string // of ours
 	}
-	n1, nAll := b.alone, b.crowd
+	n1, nAll := b.sequential, b.concurrent
 	if write {
-		n1, nAll = max(1, b.alone/2), b.crowd/2
+		n1, nAll = max(1, b.sequential/2), b.concurrent/2
 	}
 	var alone, node, all pair
-	var raw []load // in the same rounds: the speed of a disk changes
+	var raw []loadResult // in the same rounds: the speed of a disk changes
 	for range b.rounds {
-		raw = append(raw, loading(b.t, 1, n1, b.put))
+		raw = append(raw, runLoad(b.t, 1, n1, b.put))
 		for _, w := range []struct {
 			pair       *pair
 			clients, n int
 			node       int // 0: each client its own
 		}{{&alone, 1, n1, 1}, {&node, b.clients, nAll, 1}, {&all, b.clients, nAll, 0}} {
-			at := func(s *apiSite) func(int, int) error {
+			at := func(s *apiCluster) func(int, int) error {
 				return func(node, client int) error {
 					if w.node != 0 {
 						node = w.node
@@ -219,8 +219,8 @@ func (b *benchAPI) measure(name string, write bool, ask func(*apiSite, int, int)
 					return ask(s, node, client)
 				}
 			}
-			w.pair.open = append(w.pair.open, loading(b.t, w.clients, w.n, at(b.open)))
-			w.pair.bound = b.ours.boundOf(func() { w.pair.ours = append(w.pair.ours, loading(b.t, w.clients, w.n, at(b.ours))) })
+			w.pair.open = append(w.pair.open, runLoad(b.t, w.clients, w.n, at(b.noAuth)))
+			w.pair.bound = b.ours.bottleneckOf(func() { w.pair.ours = append(w.pair.ours, runLoad(b.t, w.clients, w.n, at(b.ours))) })
 		}
 	}
 	aimLatency, aimRate := "", ""
@@ -228,29 +228,31 @@ func (b *benchAPI) measure(name string, write bool, ask func(*apiSite, int, int)
 		aimLatency, aimRate = aimWriteP50, aimWriteRate
 	}
 	b.row(name+", 1 client: p50 / p99", aimLatency, "%.1f / %.1f ms", p50of(alone.ours), p99of(alone.ours))
-	b.row(boundBy, "", "%s", alone.bound)
+	b.row(bottleneckLabel, "", "%s", alone.bound)
 	b.row("  without authentication", "", "%.1f / %.1f ms", p50of(alone.open), p99of(alone.open))
-	b.row("  p50 in raw puts", "", "%.1fx", medianRatio(alone.ours, raw, func(l load) float64 { return l.p50.Seconds() }))
+	b.row("  p50 in raw puts", "", "%.1fx", medianRatio(alone.ours, raw, func(l loadResult) float64 { return l.p50.Seconds() }))
 	b.row(fmt.Sprintf("%s, %d clients, one node: a second", name, b.clients), "", "%.0f", rateOf(node.ours))
 	b.row("  without authentication; ratio", "", "%.0f; %.2f", rateOf(node.open), rateOf(node.ours)/rateOf(node.open))
 	b.row(fmt.Sprintf("%s, %d clients, three nodes: a second", name, b.clients), aimRate, "%.0f", rateOf(all.ours))
-	b.row(boundBy, "", "%s", all.bound)
+	b.row(bottleneckLabel, "", "%s", all.bound)
 	b.row("  p50 / p99", "", "%.1f / %.1f ms", p50of(all.ours), p99of(all.ours))
 	b.row("  without authentication; ratio", "", "%.0f; %.2f", rateOf(all.open), rateOf(all.ours)/rateOf(all.open))
 	b.row("  part of raw puts/s", "", "%.2f", rateOf(all.ours)/rateOf(b.putAll))
 }
 
-func rateOf(all []load) float64 { return medianLoad(all, func(l load) float64 { return l.rate }) }
-
-func p50of(all []load) float64 {
-	return medianLoad(all, func(l load) float64 { return l.p50.Seconds() * 1000 })
+func rateOf(all []loadResult) float64 {
+	return medianLoad(all, func(l loadResult) float64 { return l.rate })
 }
 
-func p99of(all []load) float64 {
-	return medianLoad(all, func(l load) float64 { return l.p99.Seconds() * 1000 })
+func p50of(all []loadResult) float64 {
+	return medianLoad(all, func(l loadResult) float64 { return l.p50.Seconds() * 1000 })
 }
 
-func medianLoad(all []load, of func(load) float64) float64 {
+func p99of(all []loadResult) float64 {
+	return medianLoad(all, func(l loadResult) float64 { return l.p99.Seconds() * 1000 })
+}
+
+func medianLoad(all []loadResult, of func(loadResult) float64) float64 {
 	figures := make([]float64, len(all))
 	for i, l := range all {
 		figures[i] = of(l)

@@ -29,19 +29,19 @@ import (
 
 // scale says how much a benchmark run measures.
 type scale struct {
-	rounds, users                int // pairs of storms, one connection per user each
-	idle                         time.Duration
-	strangers, barriers, changes int
-	byRooms                      int // connects for each number of rooms, in each round
-	many                         int // users in the buckets when memory is measured
+	rounds, users                  int // pairs of storms, one connection per user each
+	idle                           time.Duration
+	unknownKeys, barriers, changes int
+	byRooms                        int // connects for each number of rooms, in each round
+	bulkUsers                      int // users in the buckets when memory is measured
 }
 
 const (
 	benchConcurrency = 32
 	roomsPerUser     = 20
 	benchRooms       = bus.MaxRoomsPerUser
-	settle           = 500 * time.Millisecond
-	roomsInCrowd     = 2 // of each user who only takes up memory
+	settleTime       = 500 * time.Millisecond
+	roomsPerBulkUser = 2 // of each user who only takes up memory
 	// Aims, printed beside the measured figures.
 	aimCalloutCPU = "0.42"
 	aimRatio      = "0.60"
@@ -50,18 +50,18 @@ const (
 // BenchmarkUnibus measures a live cluster of three nodes. It prints the figures of
 // docs/reference/performance.md, and runs once, regardless of b.N.
 func BenchmarkUnibus(b *testing.B) {
-	s := scale{rounds: 5, users: 1000, idle: 10 * time.Second, strangers: 1000, barriers: 200, changes: 200, byRooms: 100, many: 10_000}
+	s := scale{rounds: 5, users: 1000, idle: 10 * time.Second, unknownKeys: 1000, barriers: 200, changes: 200, byRooms: 100, bulkUsers: 10_000}
 	runBench(b, s)
 }
 
-// bench is one run. The unibus cluster and its rival both run all the time, so that
-// each round finds the same machine.
+// bench is one run. The unibus cluster and the baseline both run all the time, so that each round
+// finds the same machine load.
 type bench struct {
 	*world
 	scale
-	users []*team.Person
-	rival *world // has static users: see startRival
-	rest  storm  // of the leases while nobody connects, in ms per second
+	users    []*team.Person
+	baseline *world      // has static users: see startBaseline
+	idleCost stormResult // of the leases while nobody connects, in ms per second
 	table
 }
 
@@ -70,46 +70,46 @@ func runBench(t testing.TB, s scale) {
 	rss := b.memory(cluster.Authcallout)
 	b.seedRooms()
 	b.users = b.seedUsers(0, s.users, roomsPerUser)
-	b.rival = startRival(t, b.users)
+	b.baseline = startBaseline(t, b.users)
 	b.head("%d rounds of %d users in %d rooms each, %d at a time.", s.rounds, s.users, roomsPerUser, benchConcurrency)
-	b.storms()
-	b.refusals()
-	b.barriers()
-	b.changes()
-	b.closings()
-	b.fill(rss)
-	b.connectsByRooms() // last: its users have more rooms than those whose memory is measured
+	b.measureConnectStorms()
+	b.measureDenials()
+	b.measureBarriers()
+	b.measureChanges()
+	b.measureDisconnects()
+	b.measureFullBuckets(rss)
+	b.measureConnectsByRooms() // last: its users have more rooms than those whose memory is measured
 }
 
-// storm is the result of one burst of connections.
-type storm struct {
+// stormResult is the result of one burst of connections.
+type stormResult struct {
 	rate              float64 // connections a second
 	p50, p99          time.Duration
 	callouts, servers float64 // CPU ms per connection, summed over the nodes
 	clients           float64 // the same for this process, which has the clients
 }
 
-// storms connects the same users to both clusters in turn, so that other load on the
+// measureConnectStorms connects the same users to both clusters in turn, so that other load on the
 // machine affects both alike.
-func (b *bench) storms() {
-	b.rest = b.measureIdle()
-	var ours, theirs, net []storm
+func (b *bench) measureConnectStorms() {
+	b.idleCost = b.measureIdle()
+	var ours, theirs, net []stormResult
 	var ratios, byCPU []float64
 	for range b.rounds {
-		t := storming(b.rival, b.users, nil)
-		o := storming(b.world, b.users, nil)
-		n := b.withoutRest(o)
+		t := connectStorm(b.baseline, b.users, nil)
+		o := connectStorm(b.world, b.users, nil)
+		n := b.subtractIdle(o)
 		theirs, ours, net = append(theirs, t), append(ours, o), append(net, n)
 		ratios = append(ratios, o.rate/t.rate)
 		byCPU = append(byCPU, (t.servers+t.clients)/(n.servers+n.callouts+n.clients))
 	}
 	floor := signatureFloor()
-	rate := func(s storm) float64 { return s.rate }
-	callouts := func(s storm) float64 { return s.callouts }
-	servers := func(s storm) float64 { return s.servers }
-	clients := func(s storm) float64 { return s.clients }
-	p50 := func(s storm) float64 { return s.p50.Seconds() * 1000 }
-	p99 := func(s storm) float64 { return s.p99.Seconds() * 1000 }
+	rate := func(s stormResult) float64 { return s.rate }
+	callouts := func(s stormResult) float64 { return s.callouts }
+	servers := func(s stormResult) float64 { return s.servers }
+	clients := func(s stormResult) float64 { return s.clients }
+	p50 := func(s stormResult) float64 { return s.p50.Seconds() * 1000 }
+	p99 := func(s stormResult) float64 { return s.p99.Seconds() * 1000 }
 	b.row("connects/s, static nkeys", "", "%s", spread(theirs, rate, "%.0f"))
 	b.row("connects/s, callout", "", "%s", spread(ours, rate, "%.0f"))
 	b.row("callout / static, same round", ">= "+aimRatio, "%.2f (%.2f to %.2f)", median(ratios), slices.Min(ratios), slices.Max(ratios))
@@ -120,31 +120,31 @@ func (b *bench) storms() {
 	b.row("the same, with idle work", "", "%s ms", spread(ours, callouts, "%.2f"))
 	b.row("4 ed25519 operations of it: the floor, and how far above", "<= 2.1x", "%.2f ms, %.1fx", floor, medianBy(net, callouts)/floor)
 	last := ours[len(ours)-1]
-	b.row(boundBy, "", "%s", bound(last.servers*last.rate, last.callouts*last.rate, last.clients*last.rate))
+	b.row(bottleneckLabel, "", "%s", bottleneck(last.servers*last.rate, last.callouts*last.rate, last.clients*last.rate))
 	b.row("servers' CPU a connect, static nkeys", "", "%s ms", spread(theirs, servers, "%.2f"))
 	b.row("servers' CPU a connect, callout", "", "%s ms", spread(net, servers, "%.2f"))
 	b.row("clients' CPU a connect, static nkeys / callout", "", "%.2f / %.2f ms", medianBy(theirs, clients), medianBy(ours, clients))
-	b.row("idle: authcallout / servers", "", "%.1f / %.1f ms CPU a second", b.rest.callouts, b.rest.servers)
+	b.row("idle: authcallout / servers", "", "%.1f / %.1f ms CPU a second", b.idleCost.callouts, b.idleCost.servers)
 }
 
-// withoutRest subtracts the processor time that the leases need even if nobody
+// subtractIdle subtracts the processor time that the leases need even if nobody
 // connects.
-func (b *bench) withoutRest(s storm) storm {
-	s.callouts -= b.rest.callouts / s.rate
-	s.servers -= b.rest.servers / s.rate
+func (b *bench) subtractIdle(s stormResult) stormResult {
+	s.callouts -= b.idleCost.callouts / s.rate
+	s.servers -= b.idleCost.servers / s.rate
 	return s
 }
 
-// storming connects every user once, at most benchConcurrency at a time, spread over
+// connectStorm connects every user once, at most benchConcurrency at a time, spread over
 // the nodes. It closes the connections after the measurement. want is the result that
 // each attempt must have: nil, or wire.ErrDenied.
-func storming(w *world, users []*team.Person, want error) storm {
+func connectStorm(w *world, users []*team.Person, want error) stormResult {
 	w.T.Helper()
-	return w.connecting(users, benchConcurrency, want)
+	return w.connectAll(users, benchConcurrency, want)
 }
 
-// connecting does the same as storming, with another number of users at a time.
-func (w *world) connecting(users []*team.Person, atATime int, want error) storm {
+// connectAll is connectStorm with a given concurrency.
+func (w *world) connectAll(users []*team.Person, atATime int, want error) stormResult {
 	w.T.Helper()
 	conns, took, errs := make([]*wire.Conn, len(users)), make([]time.Duration, len(users)), make([]error, len(users))
 	callouts, servers, clients := w.cpu(cluster.Authcallout), w.cpu(cluster.NATS), w.ownCPU()
@@ -172,8 +172,8 @@ func (w *world) connecting(users []*team.Person, atATime int, want error) storm 
 			w.T.Fatalf("%s on n%d: %v, want %v", users[i].Name, i%3+1, err, want)
 		}
 	}
-	cluster.Wait(w.T.Context(), settle) // or the next storm would include the end of these connections
-	return storm{rate: n / elapsed.Seconds(), p50: quantile(took, .50), p99: quantile(took, .99), callouts: callouts / n, servers: servers / n, clients: clients / n}
+	cluster.Wait(w.T.Context(), settleTime) // or the next storm would include the end of these connections
+	return stormResult{rate: n / elapsed.Seconds(), p50: quantile(took, .50), p99: quantile(took, .99), callouts: callouts / n, servers: servers / n, clients: clients / n}
 }
 
 func (w *world) connectOnce(i int, p *team.Person) (*wire.Conn, error) {
@@ -186,27 +186,27 @@ func (w *world) connectOnce(i int, p *team.Person) (*wire.Conn, error) {
 
 // measureIdle returns the processor time that the leases need while nobody connects,
 // in ms per second.
-func (b *bench) measureIdle() storm {
+func (b *bench) measureIdle() stormResult {
 	callouts, servers, started := b.cpu(cluster.Authcallout), b.cpu(cluster.NATS), time.Now()
 	cluster.Wait(b.T.Context(), b.idle)
 	s := time.Since(started).Seconds()
-	return storm{callouts: (b.cpu(cluster.Authcallout) - callouts) / s, servers: (b.cpu(cluster.NATS) - servers) / s}
+	return stormResult{callouts: (b.cpu(cluster.Authcallout) - callouts) / s, servers: (b.cpu(cluster.NATS) - servers) / s}
 }
 
-// connectsByRooms measures how a connect depends on the number of the user's rooms.
+// measureConnectsByRooms measures how a connect depends on the number of the user's rooms.
 // The users connect one after the other, so that nobody waits in a queue.
-func (b *bench) connectsByRooms() {
+func (b *bench) measureConnectsByRooms() {
 	type group struct {
 		rooms  int
 		users  []*team.Person
-		storms []storm
+		storms []stormResult
 		// These have one value for each round: the time of the auth service, in ms,
 		// and the size of its encrypted answer, in KiB.
 		took, answer []float64
 	}
 	groups, first := []*group{{rooms: 1}, {rooms: roomsPerUser}, {rooms: 100}, {rooms: benchRooms}}, 0
 	for _, g := range groups {
-		few := b.seedUsers(b.many+first, min(b.byRooms, 10), g.rooms)
+		few := b.seedUsers(b.bulkUsers+first, min(b.byRooms, 10), g.rooms)
 		first += len(few)
 		for i := range b.byRooms { // below the number of connections that one user may have
 			g.users = append(g.users, few[i%len(few)])
@@ -218,17 +218,17 @@ func (b *bench) connectsByRooms() {
 	for range b.rounds {
 		for _, g := range groups {
 			n, seconds := calls()
-			answers, size := b.answered()
-			g.storms = append(g.storms, b.withoutRest(b.connecting(g.users, 1, nil)))
+			answers, size := b.authResponses()
+			g.storms = append(g.storms, b.subtractIdle(b.connectAll(g.users, 1, nil)))
 			n2, seconds2 := calls()
-			answers2, size2 := b.answered()
+			answers2, size2 := b.authResponses()
 			g.took = append(g.took, (seconds2-seconds)/(n2-n)*1000)
 			g.answer = append(g.answer, (size2-size)/(answers2-answers)/1024)
 		}
 	}
-	p50 := func(s storm) float64 { return s.p50.Seconds() * 1000 }
-	p99 := func(s storm) float64 { return s.p99.Seconds() * 1000 }
-	ratio := func(g *group, of func(storm) float64) float64 {
+	p50 := func(s stormResult) float64 { return s.p50.Seconds() * 1000 }
+	p99 := func(s stormResult) float64 { return s.p99.Seconds() * 1000 }
+	ratio := func(g *group, of func(stormResult) float64) float64 {
 		ratios := make([]float64, len(g.storms))
 		for i := range ratios {
 			ratios[i] = of(g.storms[i]) / of(groups[0].storms[i])
@@ -243,13 +243,13 @@ func (b *bench) connectsByRooms() {
 	}
 	for _, g := range groups {
 		b.row(fmt.Sprintf("  %d: CPU of callouts / servers", g.rooms), "", "%.2f / %.2f ms",
-			medianBy(g.storms, func(s storm) float64 { return s.callouts }), medianBy(g.storms, func(s storm) float64 { return s.servers }))
+			medianBy(g.storms, func(s stormResult) float64 { return s.callouts }), medianBy(g.storms, func(s stormResult) float64 { return s.servers }))
 	}
 }
 
-// answered returns the number of answers that all auth services have sent, and their
+// authResponses returns the number of answers that all auth services have sent, and their
 // size in bytes. The services send nothing else in this account.
-func (b *bench) answered() (n, size float64) {
+func (b *bench) authResponses() (n, size float64) {
 	b.T.Helper()
 	for _, i := range b.Nodes() {
 		var all struct {
@@ -272,20 +272,20 @@ func (b *bench) answered() (n, size float64) {
 	return n, size
 }
 
-// refusals measures the cost of strangers who connect with valid signatures.
-func (b *bench) refusals() {
-	strangers := make([]*team.Person, b.strangers)
+// measureDenials measures the cost of unregistered keys that connect with valid signatures.
+func (b *bench) measureDenials() {
+	strangers := make([]*team.Person, b.unknownKeys)
 	for i := range strangers {
 		strangers[i] = team.NewPerson(b.T, "stranger")
 	}
-	s := b.withoutRest(storming(b.world, strangers, wire.ErrDenied))
+	s := b.subtractIdle(connectStorm(b.world, strangers, wire.ErrDenied))
 	b.row("strangers refused/s", "", "%.0f", s.rate)
 	b.row("refusal p50 / p99", "", "%s / %s", ms(s.p50), ms(s.p99))
 	b.row("CPU a refusal: authcallout / servers", "<= 0.25 ms /", "%.2f / %.2f ms", s.callouts, s.servers)
 }
 
-// barriers measures one barrier at a time, with longer pauses than those of the View.
-func (b *bench) barriers() {
+// measureBarriers measures one barrier at a time, with longer pauses than those of the View.
+func (b *bench) measureBarriers() {
 	took := make([]time.Duration, b.scale.barriers)
 	for i := range took {
 		cluster.Wait(b.T.Context(), 30*time.Millisecond)
@@ -298,9 +298,9 @@ func (b *bench) barriers() {
 	b.row("barrier p50 / p99", "", "%s / %s", ms(quantile(took, .50)), ms(quantile(took, .99)))
 }
 
-// changes measures one change after the other, without other load. All six services
+// measureChanges measures one change after the other, without other load. All six services
 // must hold leases.
-func (b *bench) changes() {
+func (b *bench) measureChanges() {
 	people := make([]*team.Person, b.scale.changes)
 	for i := range people {
 		people[i] = team.NewPerson(b.T, fmt.Sprintf("changing-%d", i))
@@ -338,9 +338,9 @@ func (b *bench) changes() {
 	}
 }
 
-// closings revokes users who are connected to every node. It measures the time from
+// measureDisconnects revokes users who are connected to every node. It measures the time from
 // the call until the last of their connections is closed.
-func (b *bench) closings() {
+func (b *bench) measureDisconnects() {
 	took := make([]time.Duration, b.scale.changes)
 	for i := range took {
 		p := b.AddUser(fmt.Sprintf("closing-%d", i))
@@ -362,16 +362,16 @@ func (b *bench) closings() {
 	b.row("revoke to all 3 connections closed p50 / p99", "p99 <= 40 ms", "%s / %s", ms(quantile(took, .50)), ms(quantile(took, .99)))
 }
 
-// fill fills the buckets, and measures the memory of services and the time to load a
+// measureFullBuckets fills the buckets, and measures the memory of services and the time to load a
 // View.
-func (b *bench) fill(before float64) {
-	b.seedUsers(len(b.users), b.many-len(b.users), roomsInCrowd)
-	memberships := len(b.users)*roomsPerUser + (b.many-len(b.users))*roomsInCrowd
+func (b *bench) measureFullBuckets(before float64) {
+	b.seedUsers(len(b.users), b.bulkUsers-len(b.users), roomsPerBulkUser)
+	memberships := len(b.users)*roomsPerUser + (b.bulkUsers-len(b.users))*roomsPerBulkUser
 	b.row("authcallout RSS, 1 user", "", "%.0f MiB", before)
-	b.row(fmt.Sprintf("authcallout RSS, %d users, %d memberships", b.many, memberships), "", "%.0f MiB", b.memory(cluster.Authcallout))
+	b.row(fmt.Sprintf("authcallout RSS, %d users, %d memberships", b.bulkUsers, memberships), "", "%.0f MiB", b.memory(cluster.Authcallout))
 	took, heap := b.loadView()
 	b.row("a new View of them: load, to the first barrier", "<= 2 s", "%.2f s", took.Seconds())
-	b.row("heap of that View", "<= 400 B a record", "%.0f MiB, %.0f B a record", heap/(1<<20), heap/float64(b.many+memberships))
+	b.row("heap of that View", "<= 400 B a record", "%.0f MiB, %.0f B a record", heap/(1<<20), heap/float64(b.bulkUsers+memberships))
 	b.Term(3, cluster.Authcallout)
 	started := time.Now()
 	b.StartNode(3, cluster.Authcallout)
@@ -406,8 +406,8 @@ func (b *bench) loadView() (time.Duration, float64) {
 	users := view.State().UserRecords()
 	cancel()
 	<-done
-	if err != nil || users < b.many {
-		b.T.Fatalf("a new View holds %d users, want %d: %v", users, b.many, err)
+	if err != nil || users < b.bulkUsers {
+		b.T.Fatalf("a new View holds %d users, want %d: %v", users, b.bulkUsers, err)
 	}
 	return took, heap
 }

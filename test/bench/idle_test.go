@@ -15,8 +15,8 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// idleFor is the length of each measurement of a cluster at rest.
-const idleFor = 30 * time.Second
+// idleDuration is the length of each measurement of a cluster at rest.
+const idleDuration = 30 * time.Second
 
 // idleBaseline is the release whose processor time at rest this commit may exceed by a tenth.
 const idleBaseline = "3126b621"
@@ -27,7 +27,7 @@ const idleBaseline = "3126b621"
 func BenchmarkIdle(b *testing.B) {
 	t := table{os.Stdout}
 	ours, old := newWorld(b, cluster.Options{}), newWorld(b, cluster.Options{Bin: cluster.Released(b, idleBaseline)})
-	t.head("At rest, %s in each round.", idleFor)
+	t.head("At rest, %s in each round.", idleDuration)
 	made := 0
 	for _, rooms := range []int{0, 160} {
 		for ; made < rooms; made++ {
@@ -35,22 +35,22 @@ func BenchmarkIdle(b *testing.B) {
 				w.AddRoom(bus.RoomID(fmt.Sprintf("room-%d", made)), w.Admin, bus.RoomOptions{Durable: true})
 			}
 		}
-		cluster.Wait(b.Context(), idleFor) // until the work after a start is done
-		var is, was []rest
+		cluster.Wait(b.Context(), idleDuration) // until the work after a start is done
+		var is, was []idleUsage
 		var ratios []float64
 		for range 3 {
-			both := resting(idleFor, ours, old)
+			both := measureIdleUsage(idleDuration, ours, old)
 			is, was, ratios = append(is, both[0]), append(was, both[1]), append(ratios, both[0].cpu()/both[1].cpu())
 		}
 		name := fmt.Sprintf("at rest with %d durable rooms", rooms)
 		t.row(name+": this / "+idleBaseline, "<= 1.1", "%.2f (%.2f to %.2f)", median(ratios), slices.Min(ratios), slices.Max(ratios))
-		t.row("  this build: servers / membership / auth services / checks of the store", "", "%s", medianRest(is))
-		t.row("  "+idleBaseline, "", "%s", medianRest(was))
+		t.row("  this build: servers / membership / auth services / checks of the store", "", "%s", medianIdleUsage(is))
+		t.row("  "+idleBaseline, "", "%s", medianIdleUsage(was))
 		for _, i := range ours.Nodes() {
 			ours.Term(i, cluster.Authcallout, cluster.Membership)
 		}
 		cluster.Wait(b.Context(), 10*time.Second)
-		t.row("  the servers alone", "", "%.0f ms/s", resting(idleFor/2, ours)[0].cpu())
+		t.row("  the servers alone", "", "%.0f ms/s", measureIdleUsage(idleDuration/2, ours)[0].cpu())
 		for _, i := range ours.Nodes() {
 			ours.StartNode(i)
 		}
@@ -58,36 +58,36 @@ func BenchmarkIdle(b *testing.B) {
 	}
 }
 
-// rest is what all nodes of a cluster use in a second: ms of processor time, and KiB written to
+// idleUsage is what all nodes of a cluster use in a second: ms of processor time, and KiB written to
 // disks.
-type rest struct{ servers, membership, callouts, checks, written float64 }
+type idleUsage struct{ servers, membership, callouts, checks, written float64 }
 
-func (r rest) cpu() float64 { return r.servers + r.membership + r.callouts + r.checks }
+func (r idleUsage) cpu() float64 { return r.servers + r.membership + r.callouts + r.checks }
 
-func (r rest) String() string {
+func (r idleUsage) String() string {
 	return fmt.Sprintf("%.1f / %.1f / %.1f / %.2f ms/s, %.0f KiB/s", r.servers, r.membership, r.callouts, r.checks, r.written)
 }
 
-func medianRest(all []rest) rest {
-	return slices.SortedFunc(slices.Values(all), func(a, b rest) int { return cmp.Compare(a.cpu(), b.cpu()) })[len(all)/2]
+func medianIdleUsage(all []idleUsage) idleUsage {
+	return slices.SortedFunc(slices.Values(all), func(a, b idleUsage) int { return cmp.Compare(a.cpu(), b.cpu()) })[len(all)/2]
 }
 
-// resting measures clusters for the same time.
-func resting(d time.Duration, worlds ...*world) (out []rest) {
+// measureIdleUsage measures clusters for the same time.
+func measureIdleUsage(d time.Duration, worlds ...*world) (out []idleUsage) {
 	began := time.Now()
 	for _, w := range worlds {
-		out = append(out, w.used())
+		out = append(out, w.usageSinceStart())
 	}
 	cluster.Wait(worlds[0].T.Context(), d)
 	for i, w := range worlds {
-		is, was, s := w.used(), out[i], time.Since(began).Seconds()
-		out[i] = rest{(is.servers - was.servers) / s, (is.membership - was.membership) / s, (is.callouts - was.callouts) / s, (is.checks - was.checks) / s, (is.written - was.written) / s}
+		is, was, s := w.usageSinceStart(), out[i], time.Since(began).Seconds()
+		out[i] = idleUsage{(is.servers - was.servers) / s, (is.membership - was.membership) / s, (is.callouts - was.callouts) / s, (is.checks - was.checks) / s, (is.written - was.written) / s}
 	}
 	return out
 }
 
-// used returns what the running processes have used since their start.
-func (w *world) used() (r rest) {
+// usageSinceStart returns what the running processes have used since their start.
+func (w *world) usageSinceStart() (r idleUsage) {
 	w.T.Helper()
 	for s, sum := range map[cluster.Service]*float64{cluster.NATS: &r.servers, cluster.Membership: &r.membership, cluster.Authcallout: &r.callouts, cluster.StoreCheck: &r.checks} {
 		for _, i := range w.Nodes() {

@@ -23,12 +23,12 @@ import (
 	"unibus.internal/test/team"
 )
 
-// roomScale is the number of messages that a run of BenchmarkRooms measures: alone one
-// after the other, crowd from all clients together.
-type roomScale struct{ rounds, clients, alone, crowd int }
+// roomScale is the number of messages that BenchmarkRooms measures: sequential from one client, and
+// concurrent from all clients.
+type roomScale struct{ rounds, clients, sequential, concurrent int }
 
 const (
-	heardWithin = time.Minute
+	receiveTimeout = time.Minute
 	// asyncWindow is how many publishes of one bare publisher may be unanswered. The
 	// SDK allows the same number for one room.
 	asyncWindow = 256
@@ -39,24 +39,24 @@ const (
 // the same stream. It prints the figures of docs/reference/performance.md, and runs once,
 // regardless of b.N.
 func BenchmarkRooms(b *testing.B) {
-	runBenchRooms(b, roomScale{rounds: 5, clients: 32, alone: 300, crowd: 9600})
+	runBenchRooms(b, roomScale{rounds: 5, clients: 32, sequential: 300, concurrent: 9600})
 }
 
-// roomBench is one run. Each round measures all passages in turn.
+// roomBench is one run. Each round measures all delivery paths in turn.
 type roomBench struct {
 	roomScale
 	table
 	t testing.TB
 	w *world
 
-	ear      *member // subscribes on node 2
-	bareEar  *nats.Conn
-	mouths   []*member // publish; number c is on node c%3+1
-	bare     []*nats.Conn
-	services []*nats.Conn          // with the key of the membership service, which may write to streams
-	streams  []jetstream.JetStream // over services
-	kept     bus.RoomID            // durable
-	vault    bus.RoomID            // durable and encrypted; the same node leads its stream
+	subscriber     *member // subscribes on node 2
+	bareSubscriber *nats.Conn
+	publishers     []*member // publish; number c is on node c%3+1
+	bare           []*nats.Conn
+	services       []*nats.Conn          // with the key of the membership service, which may write to streams
+	streams        []jetstream.JetStream // over services
+	durableRoom    bus.RoomID            // durable
+	encryptedRoom  bus.RoomID            // durable and encrypted; the same node leads its stream
 }
 
 // member is a user who is in all rooms.
@@ -72,35 +72,35 @@ func runBenchRooms(t testing.TB, s roomScale) {
 	w := newWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{cluster.Membership: {"UNIBUS_RATE_ROOM": "1000000:1000000", "UNIBUS_RATE_SENDER": "1000000:1000000"}}})
 	b := &roomBench{roomScale: s, table: table{os.Stdout}, t: t, w: w}
 	b.open()
-	b.head("%d rounds; %d messages of 256 bytes one after the other, %d of %d clients.", s.rounds, s.alone, s.crowd, s.clients)
-	b.received()
-	b.stored()
-	b.repeated()
+	b.head("%d rounds; %d messages of 256 bytes one after the other, %d of %d clients.", s.rounds, s.sequential, s.concurrent, s.clients)
+	b.measureDelivery()
+	b.measureStore()
+	b.measureDuplicates()
 }
 
 // open connects all members and creates the rooms.
 func (b *roomBench) open() {
-	b.ear = b.member("ear", 2)
+	b.subscriber = b.member("ear", 2)
 	for c := range b.clients {
-		b.mouths = append(b.mouths, b.member("mouth-"+strconv.Itoa(c), c%3+1))
+		b.publishers = append(b.publishers, b.member("mouth-"+strconv.Itoa(c), c%3+1))
 		b.service(c)
 	}
 	keep := bus.Retention{MaxBytes: 128 << 20, MinAgeSeconds: 1}
 	b.room("plain", bus.RoomOptions{})
 	b.room("secret", bus.RoomOptions{Encrypted: true})
-	b.kept = "kept"
-	b.room(b.kept, bus.RoomOptions{Durable: true, Retention: keep})
-	for n := 1; b.vault == ""; n++ { // at most eight, because each takes space
+	b.durableRoom = "kept"
+	b.room(b.durableRoom, bus.RoomOptions{Durable: true, Retention: keep})
+	for n := 1; b.encryptedRoom == ""; n++ { // at most eight, because each takes space
 		id := bus.RoomID("vault-" + strconv.Itoa(n))
-		b.w.AddRoom(id, b.ear.Person, bus.RoomOptions{Durable: true, Encrypted: true, Retention: keep})
-		if n < 8 && b.leader(id) != b.leader(b.kept) { // the same node should lead both streams, or the network would be compared too
+		b.w.AddRoom(id, b.subscriber.Person, bus.RoomOptions{Durable: true, Encrypted: true, Retention: keep})
+		if n < 8 && b.leader(id) != b.leader(b.durableRoom) { // the same node should lead both streams, or the network would be compared too
 			continue
 		}
-		b.vault = id
-		b.fill(id, true)
+		b.encryptedRoom = id
+		b.addMembers(id, true)
 	}
-	b.bareEar = b.dialBare(2, b.ear) // not earlier, because a connection keeps its permissions
-	for c, m := range b.mouths {
+	b.bareSubscriber = b.dialBare(2, b.subscriber) // not earlier, because a connection keeps its permissions
+	for c, m := range b.publishers {
 		b.bare = append(b.bare, b.dialBare(c%3+1, m))
 	}
 }
@@ -114,7 +114,7 @@ func (b *roomBench) service(c int) {
 		b.t.Fatal(err)
 	}
 	b.t.Cleanup(nc.Close)
-	js, err := jetstream.New(nc, jetstream.WithPublishAsyncMaxPending(asyncWindow), jetstream.WithPublishAsyncTimeout(heardWithin))
+	js, err := jetstream.New(nc, jetstream.WithPublishAsyncMaxPending(asyncWindow), jetstream.WithPublishAsyncTimeout(receiveTimeout))
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -124,7 +124,7 @@ func (b *roomBench) service(c int) {
 // storeBare publishes one message to the stream of the durable room, and waits until it is
 // stored.
 func (b *roomBench) storeBare(c int, payload []byte) error {
-	m, err := b.services[c].Request(bus.StoreSubject(b.kept, b.mouths[c].Key(), "c"), payload, 10*time.Second)
+	m, err := b.services[c].Request(bus.StoreSubject(b.durableRoom, b.publishers[c].Key(), "c"), payload, 10*time.Second)
 	if err != nil {
 		return err
 	}
@@ -160,23 +160,23 @@ func (b *roomBench) dialBare(node int, m *member) *nats.Conn {
 }
 
 func (b *roomBench) room(id bus.RoomID, o bus.RoomOptions) {
-	b.w.AddRoom(id, b.ear.Person, o)
-	b.fill(id, o.Encrypted)
+	b.w.AddRoom(id, b.subscriber.Person, o)
+	b.addMembers(id, o.Encrypted)
 }
 
-// fill adds all members to a room, and waits until they can use it.
-func (b *roomBench) fill(id bus.RoomID, encrypted bool) {
+// addMembers adds all members to a room, and waits until they can use it.
+func (b *roomBench) addMembers(id bus.RoomID, encrypted bool) {
 	var admit []sdk.Admission
-	for _, m := range b.mouths {
+	for _, m := range b.publishers {
 		b.w.Join(id, m.Person, bus.Writer)
 		admit = append(admit, sdk.Admission{User: m.Key(), Role: bus.Writer})
 	}
 	if encrypted {
-		if done, err := b.ear.keys.Rekey(b.t.Context(), id, sdk.RekeyOptions{Admit: admit}); err != nil || done.Members != len(admit)+1 {
+		if done, err := b.subscriber.keys.Rekey(b.t.Context(), id, sdk.RekeyOptions{Admit: admit}); err != nil || done.Members != len(admit)+1 {
 			b.t.Fatalf("key of room %s: %+v %v", id, done, err)
 		}
 	}
-	for _, m := range append(b.mouths, b.ear) {
+	for _, m := range append(b.publishers, b.subscriber) {
 		cluster.WaitFor(b.t, 20*time.Second, m.Name+" to enter "+string(id), func() (err error) {
 			m.rooms[id], err = m.conn.Room(b.t.Context(), id)
 			return err
@@ -199,42 +199,42 @@ func (b *roomBench) leader(id bus.RoomID) (name string) {
 	return name
 }
 
-// passage is one way in which a message gets from a publisher to a subscriber.
-type passage struct {
-	name string
-	base int // index of the passage with which it is compared
-	send func(client int, topic string, data []byte) error
-	sent func(client int) error                // waits until all messages of a client are stored, or sent
-	hear func(func(data []byte)) (stop func()) // subscribes to all messages from now on
+// deliveryPath is one way in which a message gets from a publisher to a subscriber.
+type deliveryPath struct {
+	name      string
+	base      int // index of the path with which it is compared
+	send      func(client int, topic string, data []byte) error
+	flush     func(client int) error                // waits until all messages of a client are stored, or sent
+	subscribe func(func(data []byte)) (stop func()) // subscribes to all messages from now on
 
-	alone, crowd []load
-	spent        []cpuOf // of each crowd
-	bound        string  // of the last crowd: see bound
+	sequential, concurrent []loadResult
+	cpu                    []cpuPerMessage // of each concurrent run
+	bottleneck             string          // of the last concurrent run
 }
 
-// cpuOf is the processor time per message, in microseconds.
-type cpuOf struct{ servers, recorders, clients float64 }
+// cpuPerMessage is the processor time per message, in microseconds.
+type cpuPerMessage struct{ servers, recorders, clients float64 }
 
-func (b *roomBench) cpu() cpuOf {
-	return cpuOf{b.w.cpu(cluster.NATS), b.w.cpu(cluster.Membership), b.w.ownCPU()}
+func (b *roomBench) cpu() cpuPerMessage {
+	return cpuPerMessage{b.w.cpu(cluster.NATS), b.w.cpu(cluster.Membership), b.w.ownCPU()}
 }
 
-func (c cpuOf) since(before cpuOf, messages int) cpuOf {
+func (c cpuPerMessage) since(before cpuPerMessage, messages int) cpuPerMessage {
 	per := func(now, then float64) float64 { return (now - then) * 1000 / float64(messages) }
-	return cpuOf{per(c.servers, before.servers), per(c.recorders, before.recorders), per(c.clients, before.clients)}
+	return cpuPerMessage{per(c.servers, before.servers), per(c.recorders, before.recorders), per(c.clients, before.clients)}
 }
 
-func (b *roomBench) ways() []*passage {
+func (b *roomBench) deliveryPaths() []*deliveryPath {
 	done := func(int) error { return nil }
 	bareHear := func(subject string) func(func([]byte)) func() {
 		return func(hand func([]byte)) func() {
-			sub, err := b.bareEar.Subscribe(subject, func(m *nats.Msg) {
-				if m.Subject != bus.FeedTip(b.kept) { // the position of the room, not a message
+			sub, err := b.bareSubscriber.Subscribe(subject, func(m *nats.Msg) {
+				if m.Subject != bus.FeedTip(b.durableRoom) { // the position of the room, not a message
 					hand(m.Data)
 				}
 			})
 			if err == nil {
-				err = b.bareEar.Flush()
+				err = b.bareSubscriber.Flush()
 			}
 			if err != nil {
 				b.t.Fatal(err)
@@ -242,38 +242,38 @@ func (b *roomBench) ways() []*passage {
 			return func() { _ = sub.Unsubscribe() }
 		}
 	}
-	core := &passage{name: "bare NATS", base: 0, sent: done, hear: bareHear(bus.RoomSubscribe("plain"))}
+	core := &deliveryPath{name: "bare NATS", base: 0, flush: done, subscribe: bareHear(bus.RoomSubscribe("plain"))}
 	core.send = func(c int, topic string, data []byte) error {
-		return b.bare[c].Publish(bus.RoomSubject("plain", b.mouths[c].Key(), topic), data)
+		return b.bare[c].Publish(bus.RoomSubject("plain", b.publishers[c].Key(), topic), data)
 	}
-	stream := &passage{name: "bare JetStream", base: 3, hear: bareHear(bus.FeedSubscribe(b.kept))}
+	stream := &deliveryPath{name: "bare JetStream", base: 3, subscribe: bareHear(bus.FeedSubscribe(b.durableRoom))}
 	stream.send = func(c int, topic string, data []byte) error {
-		_, err := b.streams[c].PublishAsync(bus.StoreSubject(b.kept, b.mouths[c].Key(), topic), data, jetstream.WithStallWait(heardWithin))
+		_, err := b.streams[c].PublishAsync(bus.StoreSubject(b.durableRoom, b.publishers[c].Key(), topic), data, jetstream.WithStallWait(receiveTimeout))
 		return err
 	}
-	stream.sent = func(c int) error {
+	stream.flush = func(c int) error {
 		select {
 		case <-b.streams[c].PublishAsyncComplete():
 			return nil
-		case <-time.After(heardWithin):
+		case <-time.After(receiveTimeout):
 			return errors.New("not stored")
 		}
 	}
-	return []*passage{
-		core, b.roomWay("plain room", 0, "plain"), b.roomWay("encrypted room", 0, "secret"),
-		stream, b.roomWay("durable room", 3, b.kept), b.roomWay("encrypted durable room", 3, b.vault),
+	return []*deliveryPath{
+		core, b.roomPath("plain room", 0, "plain"), b.roomPath("encrypted room", 0, "secret"),
+		stream, b.roomPath("durable room", 3, b.durableRoom), b.roomPath("encrypted durable room", 3, b.encryptedRoom),
 	}
 }
 
-func (b *roomBench) roomWay(name string, base int, id bus.RoomID) *passage {
+func (b *roomBench) roomPath(name string, base int, id bus.RoomID) *deliveryPath {
 	under := make([][]*sdk.PublishFuture, b.clients)
-	return &passage{
+	return &deliveryPath{
 		name: name, base: base,
 		send: func(c int, topic string, data []byte) error {
-			under[c] = append(under[c], b.mouths[c].rooms[id].PublishAsync(b.t.Context(), sdk.OutgoingMessage{Topic: topic, Data: data}))
+			under[c] = append(under[c], b.publishers[c].rooms[id].PublishAsync(b.t.Context(), sdk.OutgoingMessage{Topic: topic, Data: data}))
 			return nil
 		},
-		sent: func(c int) error {
+		flush: func(c int) error {
 			for _, s := range under[c] {
 				if _, err := s.Wait(b.t.Context()); err != nil {
 					return err
@@ -282,10 +282,10 @@ func (b *roomBench) roomWay(name string, base int, id bus.RoomID) *passage {
 			under[c] = under[c][:0]
 			return nil
 		},
-		hear: func(hand func([]byte)) func() {
-			h, err := b.ear.rooms[id].Subscribe(b.t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { hand(m.Data) })
+		subscribe: func(hand func([]byte)) func() {
+			h, err := b.subscriber.rooms[id].Subscribe(b.t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { hand(m.Data) })
 			if err == nil {
-				err = b.ear.conn.Flush(b.t.Context())
+				err = b.subscriber.conn.Flush(b.t.Context())
 			}
 			if err != nil {
 				b.t.Fatal(err)
@@ -300,52 +300,52 @@ func (b *roomBench) roomWay(name string, base int, id bus.RoomID) *passage {
 	}
 }
 
-// received compares the time from the publish to the subscriber's handler, and the
+// measureDelivery compares the time from the publish to the subscriber's handler, and the
 // number of messages per second.
-func (b *roomBench) received() {
-	ways := b.ways()
+func (b *roomBench) measureDelivery() {
+	ways := b.deliveryPaths()
 	for range b.rounds {
 		for _, w := range ways {
-			w.alone, w.crowd = append(w.alone, b.oneByOne(w)), append(w.crowd, b.together(w))
+			w.sequential, w.concurrent = append(w.sequential, b.sendSequentially(w)), append(w.concurrent, b.sendConcurrently(w))
 		}
 	}
 	for _, w := range ways {
-		b.row("published to heard, "+w.name, "", "%s", beside(w.alone, ways[w.base].alone, w == ways[w.base]))
+		b.row("published to heard, "+w.name, "", "%s", formatRelative(w.sequential, ways[w.base].sequential, w == ways[w.base]))
 	}
 	for _, w := range ways {
 		name := fmt.Sprintf("heard a second, %d publishers, %s", b.clients, w.name)
 		ratio := ""
 		if w != ways[w.base] {
-			ratio = fmt.Sprintf(", %.2fx", medianRatio(w.crowd, ways[w.base].crowd, func(l load) float64 { return l.rate }))
+			ratio = fmt.Sprintf(", %.2fx", medianRatio(w.concurrent, ways[w.base].concurrent, func(l loadResult) float64 { return l.rate }))
 		}
-		b.row(name, "", "%.0f%s", rateOf(w.crowd), ratio)
-		b.row(boundBy, "", "%s", w.bound)
+		b.row(name, "", "%.0f%s", rateOf(w.concurrent), ratio)
+		b.row(bottleneckLabel, "", "%s", w.bottleneck)
 	}
 	for _, w := range ways {
-		of := func(part func(cpuOf) float64) float64 {
-			all := make([]float64, len(w.spent))
-			for i, c := range w.spent {
+		of := func(part func(cpuPerMessage) float64) float64 {
+			all := make([]float64, len(w.cpu))
+			for i, c := range w.cpu {
 				all[i] = part(c)
 			}
 			return median(all)
 		}
-		b.row("  CPU of each: servers / recorders / clients, "+w.name, "", "%.0f / %.0f / %.0f us", of(func(c cpuOf) float64 { return c.servers }),
-			of(func(c cpuOf) float64 { return c.recorders }), of(func(c cpuOf) float64 { return c.clients }))
+		b.row("  CPU of each: servers / recorders / clients, "+w.name, "", "%.0f / %.0f / %.0f us", of(func(c cpuPerMessage) float64 { return c.servers }),
+			of(func(c cpuPerMessage) float64 { return c.recorders }), of(func(c cpuPerMessage) float64 { return c.clients }))
 	}
 }
 
-// beside returns the times of ours, and their ratio to the times of base in the same
+// formatRelative returns the times of ours, and their ratio to the times of base in the same
 // rounds.
-func beside(ours, base []load, same bool) string {
+func formatRelative(ours, base []loadResult, same bool) string {
 	text := fmt.Sprintf("%.2f / %.2f ms", p50of(ours), p99of(ours))
 	if same {
 		return text
 	}
 	return fmt.Sprintf("%s, %.1fx / %.1fx", text,
-		medianRatio(ours, base, func(l load) float64 { return l.p50.Seconds() }), medianRatio(ours, base, func(l load) float64 { return l.p99.Seconds() }))
+		medianRatio(ours, base, func(l loadResult) float64 { return l.p50.Seconds() }), medianRatio(ours, base, func(l loadResult) float64 { return l.p99.Seconds() }))
 }
 
-func medianRatio(ours, base []load, of func(load) float64) float64 {
+func medianRatio(ours, base []loadResult, of func(loadResult) float64) float64 {
 	ratios := make([]float64, len(ours))
 	for i := range ours {
 		ratios[i] = of(ours[i]) / of(base[i])
@@ -353,10 +353,10 @@ func medianRatio(ours, base []load, of func(load) float64) float64 {
 	return median(ratios)
 }
 
-// listen subscribes to a passage. It returns when messages arrive from every node.
-func (b *roomBench) listen(w *passage, hand func(string)) (stop func()) {
+// subscribe subscribes to a delivery path. It returns when messages arrive from every node.
+func (b *roomBench) subscribe(w *deliveryPath, hand func(string)) (stop func()) {
 	warm := make(chan struct{}, 1)
-	stop = w.hear(func(data []byte) {
+	stop = w.subscribe(func(data []byte) {
 		text := strings.TrimRight(string(data), " ")
 		if text != "warm" {
 			hand(text)
@@ -368,13 +368,13 @@ func (b *roomBench) listen(w *passage, hand func(string)) (stop func()) {
 		}
 	})
 	for c := range min(3, b.clients) { // one on each node
-		cluster.WaitFor(b.t, heardWithin, w.name+" to be heard", func() error {
+		cluster.WaitFor(b.t, receiveTimeout, w.name+" to be heard", func() error {
 			if err := w.send(c, "there", fmt.Appendf(nil, "%-256s", "warm")); err != nil {
 				return err
 			}
 			select {
 			case <-warm:
-				return w.sent(c)
+				return w.flush(c)
 			case <-time.After(200 * time.Millisecond):
 				return errors.New("nothing heard")
 			}
@@ -383,11 +383,11 @@ func (b *roomBench) listen(w *passage, hand func(string)) (stop func()) {
 	return stop
 }
 
-// oneByOne sends each message when the one before has arrived.
-func (b *roomBench) oneByOne(w *passage) load {
+// sendSequentially sends each message when the one before has arrived.
+func (b *roomBench) sendSequentially(w *deliveryPath) loadResult {
 	b.t.Helper()
 	heard := make(chan string, 1)
-	stop := b.listen(w, func(text string) {
+	stop := b.subscribe(w, func(text string) {
 		select {
 		case heard <- text:
 		case <-b.t.Context().Done():
@@ -395,7 +395,7 @@ func (b *roomBench) oneByOne(w *passage) load {
 	})
 	defer stop()
 	n := 0
-	l := loading(b.t, 1, b.alone, func(_, _ int) error {
+	l := runLoad(b.t, 1, b.sequential, func(_, _ int) error {
 		n++
 		if err := w.send(0, "there", fmt.Appendf(nil, "%-256d", n)); err != nil {
 			return err
@@ -406,23 +406,23 @@ func (b *roomBench) oneByOne(w *passage) load {
 				return fmt.Errorf("%s: heard %s instead of %d", w.name, got, n)
 			}
 			return nil
-		case <-time.After(heardWithin):
+		case <-time.After(receiveTimeout):
 			return fmt.Errorf("%s: %d is not heard", w.name, n)
 		}
 	})
-	if err := w.sent(0); err != nil {
+	if err := w.flush(0); err != nil {
 		b.t.Fatal(err)
 	}
 	return l
 }
 
-// together lets all members send as fast as they can, until all messages have arrived.
-func (b *roomBench) together(w *passage) load {
+// sendConcurrently lets all members send as fast as they can, until all messages have arrived.
+func (b *roomBench) sendConcurrently(w *deliveryPath) loadResult {
 	b.t.Helper()
-	each := b.crowd / b.clients
+	each := b.concurrent / b.clients
 	var heard atomic.Int64
 	all := make(chan struct{})
-	stop := b.listen(w, func(string) {
+	stop := b.subscribe(w, func(string) {
 		if heard.Add(1) == int64(each*b.clients) {
 			close(all)
 		}
@@ -444,43 +444,43 @@ func (b *roomBench) together(w *passage) load {
 	}
 	select {
 	case <-all:
-	case <-time.After(heardWithin):
+	case <-time.After(receiveTimeout):
 		b.t.Fatalf("%s: %d of %d heard", w.name, heard.Load(), each*b.clients)
 	}
 	took := time.Since(began)
 	spent, rate := b.cpu().since(before, each*b.clients), float64(each*b.clients)/took.Seconds()
-	w.spent, w.bound = append(w.spent, spent), bound(spent.servers*rate/1000, spent.recorders*rate/1000, spent.clients*rate/1000)
+	w.cpu, w.bottleneck = append(w.cpu, spent), bottleneck(spent.servers*rate/1000, spent.recorders*rate/1000, spent.clients*rate/1000)
 	for c := range b.clients {
-		if err := w.sent(c); err != nil {
+		if err := w.flush(c); err != nil {
 			b.t.Fatalf("%s: %v", w.name, err)
 		}
 	}
-	return load{rate: rate}
+	return loadResult{rate: rate}
 }
 
-// stored compares the time until a quorum has stored a message of a durable room with
+// measureStore compares the time until a quorum has stored a message of a durable room with
 // the time of a bare publish to the same stream.
-func (b *roomBench) stored() {
+func (b *roomBench) measureStore() {
 	payload := make([]byte, 256)
 	bare := func(_, c int) error { return b.storeBare(c, payload) }
 	in := func(id bus.RoomID) func(int, int) error {
 		return func(_, c int) error {
-			_, err := b.mouths[c].rooms[id].Publish(b.t.Context(), "c", payload)
+			_, err := b.publishers[c].rooms[id].Publish(b.t.Context(), "c", payload)
 			return err
 		}
 	}
 	ways := []struct {
 		name         string
 		ask          func(int, int) error
-		alone, crowd []load
-		bounds       [2]string // of alone and of crowd
-	}{{name: "bare publish to the stream", ask: bare}, {name: "durable room", ask: in(b.kept)}, {name: "encrypted durable room", ask: in(b.vault)}}
+		alone, crowd []loadResult
+		bounds       [2]string // of the sequential and the concurrent run
+	}{{name: "bare publish to the stream", ask: bare}, {name: "durable room", ask: in(b.durableRoom)}, {name: "encrypted durable room", ask: in(b.encryptedRoom)}}
 	for range b.rounds {
 		for i := range ways {
 			w := &ways[i]
-			w.bounds[0] = b.w.boundOf(func() { w.alone = append(w.alone, loading(b.t, 1, b.alone, w.ask)) })
-			w.bounds[1] = b.w.boundOf(func() {
-				w.crowd = append(w.crowd, loading(b.t, b.clients, max(b.clients, b.crowd/4), w.ask)) // fewer, because each waits for a disk
+			w.bounds[0] = b.w.bottleneckOf(func() { w.alone = append(w.alone, runLoad(b.t, 1, b.sequential, w.ask)) })
+			w.bounds[1] = b.w.bottleneckOf(func() {
+				w.crowd = append(w.crowd, runLoad(b.t, b.clients, max(b.clients, b.concurrent/4), w.ask)) // fewer, because each waits for a disk
 			})
 		}
 	}
@@ -489,8 +489,8 @@ func (b *roomBench) stored() {
 		if i == 1 {
 			aim = "p50 <= 2x"
 		}
-		b.row("stored, one after the other, "+w.name, aim, "%s", beside(w.alone, ways[0].alone, i == 0))
-		b.row(boundBy, "", "%s", w.bounds[0])
+		b.row("stored, one after the other, "+w.name, aim, "%s", formatRelative(w.alone, ways[0].alone, i == 0))
+		b.row(bottleneckLabel, "", "%s", w.bounds[0])
 	}
 	for i, w := range ways {
 		aim, ratio := "", ""
@@ -498,25 +498,25 @@ func (b *roomBench) stored() {
 			aim = ">= 0.4x"
 		}
 		if i > 0 {
-			ratio = fmt.Sprintf(", %.2fx", medianRatio(w.crowd, ways[0].crowd, func(l load) float64 { return l.rate }))
+			ratio = fmt.Sprintf(", %.2fx", medianRatio(w.crowd, ways[0].crowd, func(l loadResult) float64 { return l.rate }))
 		}
 		b.row(fmt.Sprintf("stored a second, %d at a time, %s", b.clients, w.name), aim, "%.0f%s", rateOf(w.crowd), ratio)
-		b.row(boundBy, "", "%s", w.bounds[1])
+		b.row(bottleneckLabel, "", "%s", w.bounds[1])
 	}
 }
 
-// repeated measures what the others can store while one member repeats the id of an old
+// measureDuplicates measures what the others can store while one member repeats the id of an old
 // message, again and again. It compares that with a member who sends new messages.
-func (b *roomBench) repeated() {
+func (b *roomBench) measureDuplicates() {
 	payload := make([]byte, 256)
-	beside := func(id func(n int) string) load {
+	beside := func(id func(n int) string) loadResult {
 		ctx, stop := context.WithCancel(b.t.Context())
 		var one sync.WaitGroup
 		defer one.Wait()
 		defer stop()
 		one.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
-				m := nats.NewMsg(bus.RoomSubject(b.kept, b.mouths[0].Key(), "c"))
+				m := nats.NewMsg(bus.RoomSubject(b.durableRoom, b.publishers[0].Key(), "c"))
 				m.Data = payload
 				m.Header.Set(bus.MessageIDHeader, id(n))
 				if _, err := b.bare[0].RequestMsg(m, 10*time.Second); err != nil {
@@ -525,15 +525,15 @@ func (b *roomBench) repeated() {
 				}
 			}
 		})
-		return loading(b.t, b.clients-1, max(b.clients, b.crowd/4), func(_, c int) error {
-			_, err := b.mouths[c+1].rooms[b.kept].Publish(b.t.Context(), "c", payload)
+		return runLoad(b.t, b.clients-1, max(b.clients, b.concurrent/4), func(_, c int) error {
+			_, err := b.publishers[c+1].rooms[b.durableRoom].Publish(b.t.Context(), "c", payload)
 			return err
 		})
 	}
-	var with, without []load
+	var with, without []loadResult
 	for round := range b.rounds {
 		without = append(without, beside(func(n int) string { return fmt.Sprint("new-", round, "-", n) }))
 		with = append(with, beside(func(int) string { return "again" }))
 	}
-	b.row("stored a second by the others, beside one who repeats ids", ">= 0.9x", "%.0f, %.2fx", rateOf(with), medianRatio(with, without, func(l load) float64 { return l.rate }))
+	b.row("stored a second by the others, beside one who repeats ids", ">= 0.9x", "%.0f, %.2fx", rateOf(with), medianRatio(with, without, func(l loadResult) float64 { return l.rate }))
 }

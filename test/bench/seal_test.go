@@ -29,12 +29,12 @@ func BenchmarkRekey(b *testing.B) {
 	first2, another2 := w.measureRekey(b, out, many)
 	each := func(less, more time.Duration) float64 { return (more - less).Seconds() * 1000 / float64(many-few) }
 	out.row("each further member: first key, another key", "", "%.2f / %.2f ms", each(first, first2), each(another, another2))
-	out.row("  of that, to seal the key to them, on one processor", "", "%.2f ms", sealing(b))
+	out.row("  of that, to seal the key to them, on one processor", "", "%.2f ms", sealCPU(b))
 }
 
-// sealing returns the processor time, in ms, of encrypting a room's key for one
+// sealCPU returns the processor time, in ms, of encrypting a room's key for one
 // member.
-func sealing(t testing.TB) float64 {
+func sealCPU(t testing.TB) float64 {
 	owner, member := team.NewPerson(t, "owner"), team.NewPerson(t, "member")
 	_, mine := owner.SealKey(t, 1)
 	_, theirs := member.SealKey(t, 1)

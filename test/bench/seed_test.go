@@ -71,10 +71,10 @@ func (b *bench) seedUsers(first, n, rooms int) []*team.Person {
 	return people
 }
 
-// startRival starts three stock nats-servers without an auth service. Their
+// startBaseline starts three stock nats-servers without an auth service. Their
 // configuration is the same, except that it lists the users with their keys and
 // permissions.
-func startRival(t testing.TB, users []*team.Person) *world {
+func startBaseline(t testing.TB, users []*team.Person) *world {
 	t.Helper()
 	c := cluster.Start(t, cluster.Options{Edit: func(l *cluster.Layout) error {
 		for i := range l.Ports {
@@ -118,19 +118,19 @@ func withStaticUsers(text []byte, users []*team.Person) ([]byte, error) {
 		for _, id := range roomsOf(n, roomsPerUser) {
 			says, hears = append(says, bus.RoomPublish(id, p.Key())), append(hears, bus.RoomSubscribe(id))
 		}
-		fmt.Fprintf(out, "      { nkey: %s, permissions: { publish: %s, subscribe: %s } }\n", p.Key().NKey(), list(says), list(hears))
+		fmt.Fprintf(out, "      { nkey: %s, permissions: { publish: %s, subscribe: %s } }\n", p.Key().NKey(), jsonList(says), jsonList(hears))
 	}
 	out.Write(others)
 	return out.Bytes(), nil
 }
 
-func list(subjects []string) []byte {
+func jsonList(subjects []string) []byte {
 	raw, _ := json.Marshal(subjects) // strings always encode
 	return bytes.ReplaceAll(raw, []byte(`\u003e`), []byte(">"))
 }
 
-// mustAuthenticate checks that the rival authenticates users and limits them to their
-// rooms, because it is compared for this work.
+// mustAuthenticate checks that the baseline authenticates users and limits them to their rooms,
+// because that is the work being compared.
 func (w *world) mustAuthenticate(p *team.Person) {
 	w.T.Helper()
 	if v, err := w.TryLogin(1, team.NewPerson(w.T, "stranger")); v == team.LoginAccepted {

@@ -28,10 +28,10 @@ func TestStorm(t *testing.T) {
 	b := &bench{world: newWorld(t, cluster.Options{}), table: table{io.Discard}}
 	b.seedRooms()
 	b.users = b.seedUsers(0, clients/each, roomsPerUser)
-	rival := startRival(t, b.users)
-	static := rival.stampede(t, b.users, each, 3)
+	rival := startBaseline(t, b.users)
+	static := rival.measureReconnects(t, b.users, each, 3)
 	before := b.denials(1) + b.denials(2)
-	ours := b.stampede(t, b.users, each, 3)
+	ours := b.measureReconnects(t, b.users, each, 3)
 	shed := b.Metric(cluster.Authcallout, "unibus_auth_shed_total")
 	t.Logf("%d clients of a killed node, static users: %s", clients, static)
 	t.Logf("%d clients of a killed node, callout: %s; %.0f requests shed", clients, ours, shed)
@@ -65,20 +65,20 @@ func (w *world) denials(node int) (n int) {
 	return n
 }
 
-// stampede is the result of killing one node.
-type stampede struct {
+// reconnectResult is the result of killing one node.
+type reconnectResult struct {
 	half, last     time.Duration // until half of the clients, and the last one, were back
 	failed, denied int           // attempts to reconnect that failed, and those of them that were refused
 }
 
-func (s stampede) String() string {
+func (s reconnectResult) String() string {
 	return fmt.Sprintf("half back after %s, the last one after %s; %d attempts failed, %d of them by a refusal",
 		s.half.Round(10*time.Millisecond), s.last.Round(10*time.Millisecond), s.failed, s.denied)
 }
 
-// stampede connects all clients to one node, kills it, and waits until all are back.
+// measureReconnects connects all clients to one node, kills it, and waits until all are back.
 // The clients have the default settings, except that they never stop reconnecting.
-func (w *world) stampede(t *testing.T, users []*team.Person, each, node int) (s stampede) {
+func (w *world) measureReconnects(t *testing.T, users []*team.Person, each, node int) (s reconnectResult) {
 	t.Helper()
 	var mu sync.Mutex
 	var back []time.Time

@@ -19,13 +19,12 @@ func (t table) row(measure, aim, format string, values ...any) {
 	fmt.Fprintf(t, "| %-58s | %-26s | %-18s |\n", measure, fmt.Sprintf(format, values...), aim)
 }
 
-// boundBy names the row below a figure. This row has the resource that limits the
-// figure.
-const boundBy = "  bound by"
+// bottleneckLabel labels the row below a figure, which names the resource that limits it.
+const bottleneckLabel = "  bound by"
 
-// bound returns the resource that limits a measure, and how busy the processors were.
+// bottleneck returns the resource that limits a measure, and how busy the processors were.
 // Its arguments are the processor time of each part, in ms per second.
-func bound(servers, services, clients float64) string {
+func bottleneck(servers, services, clients float64) string {
 	percent := 100 / float64(1000*runtime.NumCPU())
 	idle := max(0, 100-(servers+services+clients)*percent)
 	by := "processors"
@@ -35,15 +34,15 @@ func bound(servers, services, clients float64) string {
 	return fmt.Sprintf("%s (nats-servers %.0f %%, services %.0f %%, clients %.0f %%, idle %.0f %%)", by, servers*percent, services*percent, clients*percent, idle)
 }
 
-// boundOf returns the result of bound for the time in which do runs.
-func (w *world) boundOf(do func()) string {
+// bottleneckOf returns the result of bound for the time in which do runs.
+func (w *world) bottleneckOf(do func()) string {
 	look := func() [3]float64 {
 		return [3]float64{w.cpu(cluster.NATS), w.cpu(cluster.Membership) + w.cpu(cluster.Authcallout), w.ownCPU()}
 	}
 	began, before := time.Now(), look()
 	do()
 	now, s := look(), time.Since(began).Seconds()
-	return bound((now[0]-before[0])/s, (now[1]-before[1])/s, (now[2]-before[2])/s)
+	return bottleneck((now[0]-before[0])/s, (now[1]-before[1])/s, (now[2]-before[2])/s)
 }
 
 // head prints the conditions of the measurements, and begins the table.
@@ -65,14 +64,16 @@ func cpuModel() string {
 
 // medianBy returns the median of one figure over all rounds. spread also returns its
 // range.
-func medianBy(storms []storm, of func(storm) float64) float64 { return median(figures(storms, of)) }
+func medianBy(storms []stormResult, of func(stormResult) float64) float64 {
+	return median(figures(storms, of))
+}
 
-func spread(storms []storm, of func(storm) float64, format string) string {
+func spread(storms []stormResult, of func(stormResult) float64, format string) string {
 	all := figures(storms, of)
 	return fmt.Sprintf(format+" ("+format+" to "+format+")", median(all), slices.Min(all), slices.Max(all))
 }
 
-func figures(storms []storm, of func(storm) float64) []float64 {
+func figures(storms []stormResult, of func(stormResult) float64) []float64 {
 	all := make([]float64, len(storms))
 	for i, s := range storms {
 		all[i] = of(s)

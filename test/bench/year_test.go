@@ -26,22 +26,22 @@ import (
 
 // A year of a team, in working days. Each day has a room for an incident.
 const (
-	yearDays     = 250
-	yearPeople   = 50
-	yearRooms    = 20 // durable rooms that stay
-	yearShifts   = 350
-	yearEntries  = 60_000
-	yearMessages = 1_000_000
-	// keptDays is how long the team keeps the messages of a room that is over: a month.
+	yearDays          = 250
+	yearPeople        = 50
+	yearRooms         = 20 // durable rooms that stay
+	yearMemberChanges = 350
+	yearEntries       = 60_000
+	yearMessages      = 1_000_000
+	// keptDays is how long the team keeps the messages of an archived room: a month.
 	keptDays = 21
 	// keyDays is how long a key stays in a room that keeps its messages for a month, in days of
 	// the calendar.
 	keyDays = 37
-	// dayLasts spreads the work: a server keeps the marks of its busiest minutes in memory.
-	dayLasts = 6 * time.Second
-	// givenBack is the time of rest before memory is measured. At rest Go collects every two
-	// minutes, and needs several rounds to give back what the work has taken.
-	givenBack = 7 * time.Minute
+	// dayDuration spreads the work: a server keeps the marks of its busiest minutes in memory.
+	dayDuration = 6 * time.Second
+	// memorySettleTime is the idle time before memory is measured. An idle Go program collects garbage
+	// every two minutes, and needs several rounds to release memory.
+	memorySettleTime = 7 * time.Minute
 	// vault is the encrypted room of the whole team.
 	vault = bus.RoomID("vault")
 )
@@ -54,16 +54,16 @@ type year struct {
 	days     int
 	began    time.Time
 
-	lead    *colleague // has made the encrypted room
-	crew    []*colleague
-	writers []*sdk.Conn
-	stays   []bus.RoomID
-	audit   *audit.Writer
+	lead           *colleague // has made the encrypted room
+	members        []*colleague
+	writers        []*sdk.Conn
+	permanentRooms []bus.RoomID
+	audit          *audit.Writer
 
-	moved             map[string]uint64 // the records of users and rooms on the first day
+	initialRecords    map[string]uint64 // the records of users and rooms on the first day
 	changes, messages int
 	refused           map[string]int // by what was refused
-	why               map[string]error
+	refusalReasons    map[string]error
 }
 
 // colleague is a member of the team with the clients that they use.
@@ -73,13 +73,10 @@ type colleague struct {
 	keys *sdk.Keys
 }
 
-// TestYear lives through a year of a team of 50 within half an hour, all of it as the people of
-// the team do, except for most entries of the audit. Nobody may be refused, and afterwards
-// commands and a cluster at rest cost as much as at its beginning. It computes from the growth
-// what follows for five years, and for 500 people.
-//
-// UNIBUS_YEAR_DAYS shortens the year, and UNIBUS_YEAR_OF names a commit whose programs live
-// through it.
+// TestYear simulates a year of a team of 50 in half an hour, with real user operations except for
+// most audit entries. Nobody may be refused, and afterwards commands and an idle cluster must cost
+// as much as at the start. It extrapolates the growth to five years and to 500 users.
+// UNIBUS_YEAR_DAYS shortens the year, and UNIBUS_YEAR_OF names the commit to test.
 func TestYear(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("UNIBUS_FULL is not set: make year")
@@ -92,7 +89,7 @@ func TestYear(t *testing.T) {
 		}
 	}
 	o := cluster.Options{Long: true, Env: map[cluster.Service]map[string]string{cluster.Membership: {
-		// A day of work passes in seconds, and is no flood.
+		// A working day passes in seconds, which must not trigger the rate limits.
 		"UNIBUS_RATE_ROOM": "1000000:1000000", "UNIBUS_RATE_SENDER": "1000000:1000000",
 		"UNIBUS_RATE_KEY": "100000:100000", "UNIBUS_RATE_ADDRESS": "100000:100000", "UNIBUS_MEMBER_LIMITS": "500:1000000:512MiB:2GiB",
 	}}}
@@ -100,40 +97,40 @@ func TestYear(t *testing.T) {
 	if commit != "" {
 		o.Bin = cluster.Released(t, commit)
 	}
-	y := &year{world: newWorld(t, o), table: table{os.Stdout}, released: commit != "", days: days, refused: map[string]int{}, why: map[string]error{}}
+	y := &year{world: newWorld(t, o), table: table{os.Stdout}, released: commit != "", days: days, refused: map[string]int{}, refusalReasons: map[string]error{}}
 	y.head("%d of %d days of the programs of %s.", days, yearDays, cmp.Or(commit, "this build"))
 
-	t.Run("live", func(t *testing.T) { y.in(t).live() })
+	t.Run("live", func(t *testing.T) { y.forSubtest(t).simulate() })
 	if t.Failed() {
 		return
 	}
-	t.Run("refused", func(t *testing.T) { y.in(t).nobodyIsRefused() })
-	t.Run("growth", func(t *testing.T) { y.in(t).foretells(t, o) })
-	t.Run("commands", func(t *testing.T) { y.in(t).commandsAreQuick() })
-	t.Run("rest", func(t *testing.T) { y.in(t).restsAsANewOne(o) })
+	t.Run("refused", func(t *testing.T) { y.forSubtest(t).checkNobodyRefused() })
+	t.Run("growth", func(t *testing.T) { y.forSubtest(t).checkForecast(t, o) })
+	t.Run("commands", func(t *testing.T) { y.forSubtest(t).checkCommandSpeed() })
+	t.Run("rest", func(t *testing.T) { y.forSubtest(t).checkIdleCost(o) })
 }
 
-func (y *year) in(t *testing.T) *year {
+func (y *year) forSubtest(t *testing.T) *year {
 	y.world = &world{y.In(t)}
 	return y
 }
 
-// part is the share of a year's events that happens on the days up to this one.
-func part(all, day int) int { return all * (day + 1) / yearDays }
+// eventsUntil is the share of a year's events that happens on the days up to this one.
+func eventsUntil(all, day int) int { return all * (day + 1) / yearDays }
 
-// live lets all days pass.
-func (y *year) live() {
-	y.settle()
+// simulate lets all days pass.
+func (y *year) simulate() {
+	y.setUp()
 	y.began = time.Now()
-	y.moved = y.records()
+	y.initialRecords = y.records()
 	for day := range y.days {
-		cluster.Wait(y.T.Context(), time.Until(y.began.Add(time.Duration(day)*dayLasts)))
-		y.incident(day)
-		for n := part(yearShifts, day-1); n < part(yearShifts, day); n++ {
-			y.shift(n)
+		cluster.Wait(y.T.Context(), time.Until(y.began.Add(time.Duration(day)*dayDuration)))
+		y.runIncident(day)
+		for n := eventsUntil(yearMemberChanges, day-1); n < eventsUntil(yearMemberChanges, day); n++ {
+			y.removeAndReadd(n)
 		}
-		y.talk(day)
-		y.note(day)
+		y.publishDay(day)
+		y.writeAuditEntries(day)
 		if (day+1)%keptDays == 0 {
 			y.T.Logf("%d days in %s, %d refusals", day+1, time.Since(y.began).Round(time.Second), len(y.refused))
 		}
@@ -142,12 +139,12 @@ func (y *year) live() {
 	y.row("changes of members in the encrypted room; messages", "", "%d; %d", y.changes, y.messages)
 }
 
-// settle makes the team and the rooms that stay.
-func (y *year) settle() {
-	y.crew = y.team(y.world, yearPeople)
-	y.lead = y.crew[0]
-	y.stays = y.open(y.world, y.crew)
-	for _, c := range y.crew[1:9] {
+// setUp makes the team and the rooms that stay.
+func (y *year) setUp() {
+	y.members = y.registerTeam(y.world, yearPeople)
+	y.lead = y.members[0]
+	y.permanentRooms = y.createRooms(y.world, y.members)
+	for _, c := range y.members[1:9] {
 		y.writers = append(y.writers, y.Connect(y.T, c.Person, func(cfg *sdk.DialConfig) { cfg.API, cfg.Keys = c.api, c.keys }))
 	}
 	y.audit = audit.NewWriter(audit.Config{Conn: y.StoreConn, Instance: "unibusctl-direct", Admin: func(string) bool { return true }})
@@ -157,8 +154,8 @@ func (y *year) settle() {
 	y.T.Cleanup(func() { stop(); <-done })
 }
 
-// team registers the people of the team in a cluster.
-func (y *year) team(w *world, people int) (crew []*colleague) {
+// registerTeam registers the people of the team in a cluster.
+func (y *year) registerTeam(w *world, people int) (crew []*colleague) {
 	for i := range people {
 		c := &colleague{Person: w.AddUser(fmt.Sprintf("person-%d", i))}
 		c.api = w.SDK(w.T, c.Person)
@@ -175,15 +172,15 @@ func (y *year) team(w *world, people int) (crew []*colleague) {
 	return crew
 }
 
-// open makes the rooms that stay, with the whole team in each.
-func (y *year) open(w *world, crew []*colleague) (rooms []bus.RoomID) {
+// createRooms makes the rooms that stay, with the whole team in each.
+func (y *year) createRooms(w *world, crew []*colleague) (rooms []bus.RoomID) {
 	o := bus.RoomOptions{Durable: true, Retention: bus.Retention{MinAgeSeconds: 1}}
 	for i := range yearRooms {
 		id := bus.RoomID(fmt.Sprintf("team-%d", i))
 		w.AddRoom(id, w.Admin, o)
 		rooms = append(rooms, id)
 	}
-	y.encrypted(w, vault, crew)
+	y.createEncryptedRoom(w, vault, crew)
 	w.BulkLoad(func(put team.Put) {
 		for _, id := range rooms {
 			for _, c := range crew {
@@ -197,13 +194,13 @@ func (y *year) open(w *world, crew []*colleague) (rooms []bus.RoomID) {
 	return rooms
 }
 
-// encrypted makes an encrypted room of the whole team, which the keepers own.
-func (y *year) encrypted(w *world, id bus.RoomID, crew []*colleague) {
+// createEncryptedRoom makes an encrypted room of the whole team, which the keepers own.
+func (y *year) createEncryptedRoom(w *world, id bus.RoomID, crew []*colleague) {
 	w.AddRoom(id, crew[0].Person, bus.RoomOptions{Durable: true, Encrypted: true, Retention: bus.Retention{MinAgeSeconds: 1}})
 	var admit []sdk.Admission
 	for i, c := range crew[1:] {
 		role := bus.Writer
-		if slices.Contains(keepers, i+1) {
+		if slices.Contains(encryptedRoomOwners, i+1) {
 			role = bus.Owner
 		}
 		w.Join(id, c.Person, role)
@@ -214,9 +211,8 @@ func (y *year) encrypted(w *world, id bus.RoomID, crew []*colleague) {
 	}
 }
 
-// does repeats what one of the team wants for a minute while the cluster cannot decide. It
-// counts what is refused.
-func (y *year) does(what string, do func(ctx context.Context) error) bool {
+// retry repeats an operation for up to a minute while the cluster is unavailable, and counts refusals.
+func (y *year) retry(what string, do func(ctx context.Context) error) bool {
 	ctx, cancel := context.WithTimeout(y.T.Context(), time.Minute)
 	defer cancel()
 	var err error
@@ -227,29 +223,29 @@ func (y *year) does(what string, do func(ctx context.Context) error) bool {
 		return nil
 	})
 	if err != nil {
-		if y.refused[what]++; y.why[what] == nil {
-			y.why[what] = err
+		if y.refused[what]++; y.refusalReasons[what] == nil {
+			y.refusalReasons[what] = err
 		}
 	}
 	return err == nil
 }
 
-// incident makes the room of a day, with a hook and some of the team, and archives that of the
+// runIncident makes the room of a day, with a hook and some of the team, and archives that of the
 // day before.
-func (y *year) incident(day int) {
-	id, owner := bus.RoomID(fmt.Sprintf("incident-%d", day)), y.crew[10+day%3]
+func (y *year) runIncident(day int) {
+	id, owner := bus.RoomID(fmt.Sprintf("incident-%d", day)), y.members[10+day%3]
 	keep := bus.Retention{MinAgeSeconds: 1}
 	if !y.released && day < y.days-keptDays { // what the last days leave is there at the end
 		keep.ArchivedSeconds = max(10, int64(keptDays*time.Since(y.began).Seconds()/float64(day+1)))
 	}
 	if day > 0 {
-		before, by := bus.RoomID(fmt.Sprintf("incident-%d", day-1)), y.crew[10+(day-1)%3]
+		before, by := bus.RoomID(fmt.Sprintf("incident-%d", day-1)), y.members[10+(day-1)%3]
 		if _, err := by.api.Room(y.T.Context(), before); err == nil { // it was not refused
-			y.does("revoke a hook", func(ctx context.Context) error { _, err := by.api.RevokeHook(ctx, before, "alerts"); return err })
-			y.does("archive a room", func(ctx context.Context) error { _, err := by.api.ArchiveRoom(ctx, before, false); return err })
+			y.retry("revoke a hook", func(ctx context.Context) error { _, err := by.api.RevokeHook(ctx, before, "alerts"); return err })
+			y.retry("archive a room", func(ctx context.Context) error { _, err := by.api.ArchiveRoom(ctx, before, false); return err })
 		}
 	}
-	if !y.does("make a room for an incident", func(ctx context.Context) error {
+	if !y.retry("make a room for an incident", func(ctx context.Context) error {
 		_, err := owner.api.CreateRoom(ctx, bus.NewRoom{Room: id, RoomOptions: bus.RoomOptions{Durable: true, Retention: keep}})
 		if bus.CodeOf(err) == bus.Conflict && strings.Contains(err.Error(), "exists") { // the first answer was lost
 			return nil
@@ -258,54 +254,54 @@ func (y *year) incident(day int) {
 	}) {
 		return
 	}
-	y.does("make a hook", func(ctx context.Context) error {
+	y.retry("make a hook", func(ctx context.Context) error {
 		_, err := owner.api.CreateHook(ctx, id, bus.NewHook{Name: "alerts"})
 		return err
 	})
 	// Nobody may invite the same person more than three times in ten minutes, which here are
 	// most of the year. So each day somebody else leads the incident, and calls three others.
-	others, nth := y.crew[20:], day/90*3+day%3
+	others, nth := y.members[20:], day/90*3+day%3
 	leads := day / 3 % len(others)
-	y.joins(id, owner, others[leads], bus.Owner)
+	y.inviteAndAccept(id, owner, others[leads], bus.Owner)
 	for i := range 3 {
-		y.joins(id, others[leads], others[(leads+1+3*nth+i)%len(others)], bus.Writer)
+		y.inviteAndAccept(id, others[leads], others[(leads+1+3*nth+i)%len(others)], bus.Writer)
 	}
 	conn := y.Connect(y.T, owner.Person, func(cfg *sdk.DialConfig) { cfg.API, cfg.Keys = owner.api, owner.keys })
 	defer conn.Close()
-	y.say(conn, id, part(yearMessages/5, day)-part(yearMessages/5, day-1))
+	y.publish(conn, id, eventsUntil(yearMessages/5, day)-eventsUntil(yearMessages/5, day-1))
 }
 
-// joins has a member invite another one, who accepts.
-func (y *year) joins(id bus.RoomID, by, who *colleague, role bus.RoomRole) {
+// inviteAndAccept has a member invite another one, who accepts.
+func (y *year) inviteAndAccept(id bus.RoomID, by, who *colleague, role bus.RoomRole) {
 	invited := false
-	if y.does("invite to a room", func(ctx context.Context) error {
+	if y.retry("invite to a room", func(ctx context.Context) error {
 		change, err := by.api.AdmitMember(ctx, id, who.Key().NKey(), bus.MemberGrant{Role: role})
 		invited = invited || change.Invited
 		return err
 	}) && invited {
-		y.does("join a room", func(ctx context.Context) error { _, err := who.api.AcceptRoom(ctx, id); return err })
+		y.retry("join a room", func(ctx context.Context) error { _, err := who.api.AcceptRoom(ctx, id); return err })
 	}
 }
 
-// keepers are those of the team who own the encrypted rooms.
-var keepers = []int{0, 9, 13, 14}
+// encryptedRoomOwners are those of the team who own the encrypted rooms.
+var encryptedRoomOwners = []int{0, 9, 13, 14}
 
-// shift takes one of the team out of the encrypted room, and lets them in again. The owners
+// removeAndReadd takes one of the team out of the encrypted room, and lets them in again. The owners
 // take turns, for the reason in incident.
-func (y *year) shift(n int) {
-	crew := y.crew[15:]
-	who, by := crew[n%len(crew)], y.crew[keepers[n/len(crew)%len(keepers)]]
-	if y.does("remove from the encrypted room", func(ctx context.Context) error {
+func (y *year) removeAndReadd(n int) {
+	crew := y.members[15:]
+	who, by := crew[n%len(crew)], y.members[encryptedRoomOwners[n/len(crew)%len(encryptedRoomOwners)]]
+	if y.retry("remove from the encrypted room", func(ctx context.Context) error {
 		_, err := by.api.RemoveMember(ctx, vault, who.Key().NKey())
 		return err
-	}) && y.does("make another key", func(ctx context.Context) error {
+	}) && y.retry("make another key", func(ctx context.Context) error {
 		_, err := by.keys.Rekey(ctx, vault, sdk.RekeyOptions{})
 		return err
 	}) {
 		y.changes++
 	}
 	invited := false
-	if !y.does("invite to the encrypted room", func(ctx context.Context) error {
+	if !y.retry("invite to the encrypted room", func(ctx context.Context) error {
 		change, _, err := by.keys.AddMember(ctx, vault, who.Key().NKey(), bus.Writer)
 		invited = invited || change.Invited
 		return err
@@ -313,8 +309,8 @@ func (y *year) shift(n int) {
 		return
 	}
 	if invited {
-		y.does("join the encrypted room", func(ctx context.Context) error { _, err := who.keys.Accept(ctx, vault); return err })
-		y.does("make another key", func(ctx context.Context) error {
+		y.retry("join the encrypted room", func(ctx context.Context) error { _, err := who.keys.Accept(ctx, vault); return err })
+		y.retry("make another key", func(ctx context.Context) error {
 			_, err := by.keys.Rekey(ctx, vault, sdk.RekeyOptions{})
 			return err
 		})
@@ -322,25 +318,27 @@ func (y *year) shift(n int) {
 	y.changes++
 }
 
-// talk writes the messages of a day in the rooms that stay.
-func (y *year) talk(day int) {
-	each := (part(yearMessages*4/5, day) - part(yearMessages*4/5, day-1)) / len(y.writers)
+// publishDay writes the messages of a day in the rooms that stay.
+func (y *year) publishDay(day int) {
+	each := (eventsUntil(yearMessages*4/5, day) - eventsUntil(yearMessages*4/5, day-1)) / len(y.writers)
 	var writers sync.WaitGroup
 	sent := make([]func(), len(y.writers))
 	for i, conn := range y.writers {
-		writers.Go(func() { sent[i] = y.says(conn, y.stays[(day*len(y.writers)+i)%len(y.stays)], each) })
+		writers.Go(func() {
+			sent[i] = y.publishAsync(conn, y.permanentRooms[(day*len(y.writers)+i)%len(y.permanentRooms)], each)
+		})
 	}
 	writers.Wait()
 	for _, count := range sent {
 		count()
 	}
-	y.say(y.writers[day%len(y.writers)], vault, 20)
+	y.publish(y.writers[day%len(y.writers)], vault, 20)
 }
 
-func (y *year) say(conn *sdk.Conn, id bus.RoomID, n int) { y.says(conn, id, n)() }
+func (y *year) publish(conn *sdk.Conn, id bus.RoomID, n int) { y.publishAsync(conn, id, n)() }
 
-// says writes n messages. The returned function counts them, in the goroutine of the test.
-func (y *year) says(conn *sdk.Conn, id bus.RoomID, n int) (count func()) {
+// publishAsync writes n messages. The returned function counts them, in the goroutine of the test.
+func (y *year) publishAsync(conn *sdk.Conn, id bus.RoomID, n int) (count func()) {
 	ctx, cancel := context.WithTimeout(y.T.Context(), 5*time.Minute)
 	defer cancel()
 	var room *sdk.Room
@@ -349,7 +347,7 @@ func (y *year) says(conn *sdk.Conn, id bus.RoomID, n int) (count func()) {
 		return err
 	})
 	if err != nil {
-		return func() { y.does("enter a room", func(context.Context) error { return fmt.Errorf("%s: %w", id, err) }) }
+		return func() { y.retry("enter a room", func(context.Context) error { return fmt.Errorf("%s: %w", id, err) }) }
 	}
 	text := []byte(strings.Repeat("disk full on db-7. ", 10))
 	under := make([]*sdk.PublishFuture, n)
@@ -367,24 +365,24 @@ func (y *year) says(conn *sdk.Conn, id bus.RoomID, n int) (count func()) {
 	return func() {
 		if y.messages += stored; err != nil {
 			y.refused["write a message"] += n - stored
-			y.why["write a message"] = cmp.Or(y.why["write a message"], err)
+			y.refusalReasons["write a message"] = cmp.Or(y.refusalReasons["write a message"], err)
 		}
 	}
 }
 
-// note writes the entries of the audit that logins and changes of the whole team would leave on
+// writeAuditEntries writes the entries of the audit that logins and changes of the whole team would leave on
 // a day, beyond those that this test has caused.
-func (y *year) note(day int) {
+func (y *year) writeAuditEntries(day int) {
 	var writers sync.WaitGroup
 	errs := make(chan error, 16)
-	first, n := part(yearEntries, day-1), part(yearEntries, day)-part(yearEntries, day-1)
+	first, n := eventsUntil(yearEntries, day-1), eventsUntil(yearEntries, day)-eventsUntil(yearEntries, day-1)
 	for i := range cap(errs) {
 		writers.Go(func() {
 			for e := first + i; e < first+n; e += cap(errs) {
 				ctx, cancel := context.WithTimeout(y.T.Context(), time.Minute)
 				err := y.audit.Record(ctx, bus.AuditEntry{
-					Kind: bus.AuditOutcome, Action: "user.renew", Actor: y.crew[e%len(y.crew)].Key().NKey(), Request: strconv.Itoa(e), Detail: fmt.Sprintf("entry %d of the year", e),
-					User: y.crew[e/len(y.crew)%len(y.crew)].Key().NKey(), Result: "ok",
+					Kind: bus.AuditOutcome, Action: "user.renew", Actor: y.members[e%len(y.members)].Key().NKey(), Request: strconv.Itoa(e), Detail: fmt.Sprintf("entry %d of the year", e),
+					User: y.members[e/len(y.members)%len(y.members)].Key().NKey(), Result: "ok",
 				})
 				cancel()
 				if err != nil {
@@ -402,13 +400,13 @@ func (y *year) note(day int) {
 	}
 }
 
-func (y *year) nobodyIsRefused() {
+func (y *year) checkNobodyRefused() {
 	if len(y.refused) == 0 {
 		y.row("refused", "0", "0")
 	}
 	for _, what := range slices.Sorted(maps.Keys(y.refused)) {
 		y.row("refused: "+what, "0", "%d", y.refused[what])
-		y.T.Errorf("refused %d times: %s: %v", y.refused[what], what, y.why[what])
+		y.T.Errorf("refused %d times: %s: %v", y.refused[what], what, y.refusalReasons[what])
 	}
 }
 
@@ -422,10 +420,10 @@ func (y *year) timed(args ...string) float64 {
 	return time.Since(began).Seconds()
 }
 
-// commandsAreQuick compares commands in the cluster's old age with those in a new room.
-func (y *year) commandsAreQuick() {
+// checkCommandSpeed compares commands in the cluster's old age with those in a new room.
+func (y *year) checkCommandSpeed() {
 	y.WriteAdminSeed(y.lead.Person)
-	y.encrypted(y.world, "fresh", y.crew)
+	y.createEncryptedRoom(y.world, "fresh", y.members)
 	pub := func(id bus.RoomID) float64 { return y.timed("room", "pub", string(id), "hello") }
 	y.row("room pub in the encrypted room, by a new program", "", "%.2f s", pub(vault))
 	pub("fresh")
@@ -451,8 +449,8 @@ func (y *year) commandsAreQuick() {
 	}
 }
 
-// filled returns the bytes of a stream of account CTRL.
-func (y *year) filled(bucket string) (bytes, most float64) {
+// bucketUsage returns the bytes of a stream of account CTRL.
+func (y *year) bucketUsage(bucket string) (bytes, most float64) {
 	y.T.Helper()
 	js, err := jetstream.New(y.Ops())
 	if err == nil {
@@ -479,13 +477,13 @@ func (y *year) records() map[string]uint64 {
 	return nil
 }
 
-// added returns the bytes of the records that were not there on the first day. The others keep a
+// addedBytes returns the bytes of the records that were not there on the first day. The others keep a
 // number of revisions, so they do not grow for ever.
-func (y *year) added() (bytes float64) {
+func (y *year) addedBytes() (bytes float64) {
 	y.T.Helper()
 	s, err := stream.JetStream(y.Ops()).Stream(y.T.Context(), stream.Name(stream.Users))
 	for subject, revisions := range y.records() {
-		if _, was := y.moved[subject]; was || err != nil {
+		if _, was := y.initialRecords[subject]; was || err != nil {
 			continue
 		}
 		var m *jetstream.RawStreamMsg
@@ -499,16 +497,16 @@ func (y *year) added() (bytes float64) {
 	return bytes
 }
 
-// foretells computes from the growth of the records when they will be full, for teams with ten
+// checkForecast computes from the growth of the records when they will be full, for teams with ten
 // times as many people and events too. Members may fill 80 % of each bucket.
-func (y *year) foretells(t *testing.T, o cluster.Options) {
+func (y *year) checkForecast(t *testing.T, o cluster.Options) {
 	const mib = 1 << 20
-	_, limitKeys := y.filled(stream.RoomKeys)
-	_, limitUsers := y.filled(stream.Users)
+	_, limitKeys := y.bucketUsage(stream.RoomKeys)
+	_, limitUsers := y.bucketUsage(stream.Users)
 	lists, keys := y.keysOfAYear()
-	users := y.added() * yearDays / float64(y.days)
+	users := y.addedBytes() * yearDays / float64(y.days)
 	var crowdLists, crowdKeys float64
-	t.Run("crowd", func(t *testing.T) { crowdLists, crowdKeys = y.crowd(t, o).keysOfAYear() })
+	t.Run("crowd", func(t *testing.T) { crowdLists, crowdKeys = y.newLargeTeam(t, o).keysOfAYear() })
 	for _, of := range []struct {
 		what                string
 		yearly, once, limit float64 // bytes: more each year, what is there at any time, and the size of the bucket
@@ -528,22 +526,22 @@ func (y *year) foretells(t *testing.T, o cluster.Options) {
 	}
 }
 
-// crowd returns another cluster, in whose encrypted room of 500 people strangers have taken the
-// places of others for 256 changes. That is a whole round of the ways to store a roster.
-func (y *year) crowd(t *testing.T, o cluster.Options) *year {
+// newLargeTeam returns another cluster with an encrypted room of 500 members, in which 256 members have
+// been replaced. That covers a full cycle of roster encodings.
+func (y *year) newLargeTeam(t *testing.T, o cluster.Options) *year {
 	const people, shifts = 10 * yearPeople, 128
 	c := &year{world: newWorld(t, o), table: y.table, released: y.released}
-	c.crew = y.team(c.world, people+shifts)
-	c.lead = c.crew[0]
-	y.encrypted(c.world, vault, c.crew[:people])
+	c.members = y.registerTeam(c.world, people+shifts)
+	c.lead = c.members[0]
+	y.createEncryptedRoom(c.world, vault, c.members[:people])
 	rekey := func(admit ...sdk.Admission) {
 		if _, err := c.lead.keys.Rekey(t.Context(), vault, sdk.RekeyOptions{Admit: admit}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	began := time.Now()
-	for n, who := range c.crew[people:] {
-		if _, err := c.lead.api.RemoveMember(t.Context(), vault, c.crew[people-1-n].Key().NKey()); err != nil {
+	for n, who := range c.members[people:] {
+		if _, err := c.lead.api.RemoveMember(t.Context(), vault, c.members[people-1-n].Key().NKey()); err != nil {
 			t.Fatal(err)
 		}
 		rekey()
@@ -551,21 +549,21 @@ func (y *year) crowd(t *testing.T, o cluster.Options) *year {
 		rekey(sdk.Admission{User: who.Key(), Role: bus.Writer})
 	}
 	y.row("a change of members in a room of 500", "", "%.2f s", time.Since(began).Seconds()/(2*shifts))
-	c.WriteAdminSeed(c.crew[len(c.crew)-1].Person)
+	c.WriteAdminSeed(c.members[len(c.members)-1].Person)
 	y.row("  room pub by the last who has joined", "", "%.2f s", c.timed("room", "pub", string(vault), "hello"))
 	return c
 }
 
-// keysOfAYear returns the bytes that a year of changes in the encrypted room adds for good, and
-// those that are there at any time. To tell them apart, it removes the keys that a service removes
-// after some time.
+// keysOfAYear returns the bytes that a year of changes in the encrypted room adds permanently, and
+// the bytes that are stored at any time. To tell them apart, it removes the keys that a service
+// would prune.
 func (y *year) keysOfAYear() (lists, keys float64) {
 	y.T.Helper()
 	is, err := y.lead.keys.RoomStatus(y.T.Context(), vault)
 	if err != nil {
 		y.T.Fatal(err)
 	}
-	stored, _ := y.filled(stream.RoomKeys)
+	stored, _ := y.bucketUsage(stream.RoomKeys)
 	left := stored
 	if !y.released {
 		y.AgeEpochs(vault, func(epoch uint64) time.Duration {
@@ -580,7 +578,7 @@ func (y *year) keysOfAYear() (lists, keys float64) {
 			y.T.Fatalf("%d keys of %d epochs are removed: %v", n, is.Epoch, err)
 		}
 		cluster.Wait(y.T.Context(), 15*time.Second) // their last revisions expire
-		left, _ = y.filled(stream.RoomKeys)
+		left, _ = y.bucketUsage(stream.RoomKeys)
 	}
 	passing := 0.0
 	if left < stored {
@@ -589,22 +587,22 @@ func (y *year) keysOfAYear() (lists, keys float64) {
 	staying := stored/float64(is.Epoch) - passing
 	y.row(fmt.Sprintf("each change of %d members stores", is.Members), "", "%.1f KiB", (staying+passing)/1024)
 	y.row("  of that, what nobody ever removes", "", "%.1f KiB", staying/1024)
-	return staying * 2 * yearShifts, passing * 2 * yearShifts * keyDays / 365
+	return staying * 2 * yearMemberChanges, passing * 2 * yearMemberChanges * keyDays / 365
 }
 
-// restsAsANewOne compares the cluster at rest with a new one that has the same open rooms.
-func (y *year) restsAsANewOne(o cluster.Options) {
+// checkIdleCost compares the cluster at rest with a new one that has the same open rooms.
+func (y *year) checkIdleCost(o cluster.Options) {
 	fresh := newWorld(y.T, o)
-	crew := y.team(fresh, yearPeople)
-	y.open(fresh, crew)
-	y.encrypted(fresh, "fresh", crew)
+	crew := y.registerTeam(fresh, yearPeople)
+	y.createRooms(fresh, crew)
+	y.createEncryptedRoom(fresh, "fresh", crew)
 	size := func(w *world) float64 {
 		return w.memory(cluster.NATS) + w.memory(cluster.Membership) + w.memory(cluster.Authcallout)
 	}
 	var cpu, cpuFresh, memory, memoryFresh []float64
-	cluster.Wait(y.T.Context(), givenBack)
+	cluster.Wait(y.T.Context(), memorySettleTime)
 	for range 3 {
-		both := resting(idleFor, y.world, fresh)
+		both := measureIdleUsage(idleDuration, y.world, fresh)
 		cpu, cpuFresh = append(cpu, both[0].cpu()), append(cpuFresh, both[1].cpu())
 		memory, memoryFresh = append(memory, size(y.world)), append(memoryFresh, size(fresh))
 	}

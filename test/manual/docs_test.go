@@ -23,12 +23,13 @@ import (
 	"unibus.internal/test/team"
 )
 
-// A rule says something about the command lines that match its pattern.
+// A rule attaches a text to the command lines that match its pattern.
 type rule struct{ pattern, text string }
 
 func (r rule) matches(line string) bool { return regexp.MustCompile(r.pattern).MatchString(line) }
 
-// notRun has the reasons. "As it stands": the named test takes the line from the page.
+// notRun lists the lines that are skipped, with the reasons. "As it stands" means that the named
+// test takes the line from the page.
 var notRun = []rule{
 	{`^unibusctl (pki|room (call|appoint|verify)|user verify|hook renew)$|^unibus-backup 1`, "only names a command, or shows a file"},
 	{`^make |^export PATH=|^cp deploy/`, "needs this repository; TestLocalCluster runs what make up does"},
@@ -50,8 +51,8 @@ var notRun = []rule{
 	{`--duration 10m`, "takes ten minutes; the same command runs without these flags"},
 }
 
-// scenes have what a reader has done before a line, and who runs it. % is the line.
-var scenes = []rule{
+// setups wrap a line in the commands that a reader has run before it. % stands for the line.
+var setups = []rule{
 	{`invite create`, `% >invite`},
 	{`join .*ubi_`, "[ -e invite ] || unibusctl invite create --handle alice --room ops:writer >invite\n%"},
 	{`sub 'room\.dev`, "! % 2>said\ngrep 'permissions violation' said"},
@@ -85,9 +86,9 @@ var scenes = []rule{
 	{`context unibus-ops`, "unibusctl user context ops\n%"},
 }
 
-// blanks fill in what the pages leave to the reader. @API and the like are addresses of the
+// placeholders fill in what the pages leave to the reader. @API and the like are addresses of the
 // test's cluster.
-var blanks = []rule{
+var placeholders = []rule{
 	{`https://(n\d|127\.0\.0\.1):8470(,\S+)?`, "@API"},
 	{`tls://HOST:4250`, "@NATS"},
 	{`http://127\.0\.0\.1:(94\d0)`, "@ADMIN$1"},
@@ -113,8 +114,8 @@ var blanks = []rule{
 	{`'?COMMAND'?`, "'cat >>said'"},
 }
 
-// everyExample is the beginning of each script: a new admin on their own machine.
-const everyExample = `
+// scriptPrelude is the beginning of each script: a new admin on their own machine.
+const scriptPrelude = `
 key() { unibusctl identity show "$1" --json | jq -r ".${2:-nkey}"; }
 # follow WORD FILE COMMAND...: runs a command that does not end, and talks in all rooms until the file has the word.
 follow() {
@@ -137,8 +138,8 @@ UNIBUS_IDENTITY=$FIRST unibusctl user add --handle admin --role admin --sign-pub
 var (
 	people = []string{"alice", "bob", "ann", "ada", "contractor", "mallory", "caller"}
 	rooms  = map[string]string{"ops": "", "oncall": "", "alerts": "--durable", "log": "--durable", "vault": "--durable --encrypted"}
-	// names finds these and the admin, and first the same words where they are no names.
-	names = regexp.MustCompile(`context (unibus-)?ops|ops-seed|ops\.nk|role admin|\b(admin|alice|bob|ann|ada|contractor|mallory|caller|ops|oncall|alerts|log|vault)\b`)
+	// namePattern matches these names and the admin. Its first alternatives match the same words where they are not names.
+	namePattern = regexp.MustCompile(`context (unibus-)?ops|ops-seed|ops\.nk|role admin|\b(admin|alice|bob|ann|ada|contractor|mallory|caller|ops|oncall|alerts|log|vault)\b`)
 )
 
 // An example is the command lines of one code block, or one within a sentence.
@@ -200,12 +201,12 @@ func examples(t *testing.T) (all []example) {
 	return all
 }
 
-func listed(line string) bool {
+func isSkipped(line string) bool {
 	return slices.ContainsFunc(notRun, func(r rule) bool { return r.matches(line) })
 }
 
-func filled(line string) string {
-	for _, b := range blanks {
+func fillPlaceholders(line string) string {
+	for _, b := range placeholders {
 		line = regexp.MustCompile(b.pattern).ReplaceAllString(line, b.text)
 	}
 	return line
@@ -213,16 +214,17 @@ func filled(line string) string {
 
 var (
 	harmless = regexp.MustCompile(`^(unibusctl|nats|curl|mkdir|export|df) |^(api|HOST)=`)
-	// outside matches an address or a path that is not the test's, and a blank that is left.
-	outside = regexp.MustCompile(`://[\w[]|[ =]/|\.\./|\.\.\.| [A-Z]{2,}( |$)`)
-	// seeming matches what only looks so. config render writes the name of its --etc into files.
-	seeming = regexp.MustCompile(` (GET|DER) |/v1/|config render .*--etc /etc/unibus`)
+	// externalRef matches an address or path outside the test, or an unfilled placeholder.
+	externalRef = regexp.MustCompile(`://[\w[]|[ =]/|\.\./|\.\.\.| [A-Z]{2,}( |$)`)
+	// falseExternalRef matches what only looks like an external reference. For example, config render only
+	// writes the name of its --etc into files.
+	falseExternalRef = regexp.MustCompile(` (GET|DER) |/v1/|config render .*--etc /etc/unibus`)
 )
 
-// runnable reports whether TestDocs can run a line, and stays within its own directory and
+// isRunnable reports whether TestDocs can run a line, and stays within its own directory and
 // cluster.
-func runnable(line string) bool {
-	return harmless.MatchString(line) && !outside.MatchString(seeming.ReplaceAllString(filled(line), " "))
+func isRunnable(line string) bool {
+	return harmless.MatchString(line) && !externalRef.MatchString(falseExternalRef.ReplaceAllString(fillPlaceholders(line), " "))
 }
 
 // Each command line of the manual is run by TestDocs, or notRun says why not. No rule is
@@ -232,9 +234,9 @@ func TestDocsAreRunOrListed(t *testing.T) {
 	for _, e := range examples(t) {
 		for _, line := range e.lines {
 			switch {
-			case listed(line):
+			case isSkipped(line):
 				left = append(left, line)
-			case runnable(line):
+			case isRunnable(line):
 				run = append(run, line)
 			default:
 				t.Errorf("%s: TestDocs cannot run this line; add to blanks, or say in notRun why not: %s", e.where, line)
@@ -246,7 +248,7 @@ func TestDocsAreRunOrListed(t *testing.T) {
 			t.Errorf("no line is left out because it %s", r.text)
 		}
 	}
-	for _, r := range scenes {
+	for _, r := range setups {
 		if !slices.ContainsFunc(run, r.matches) {
 			t.Errorf("no line needs the scene for %s", r.pattern)
 		}
@@ -257,25 +259,25 @@ func TestDocsAreRunOrListed(t *testing.T) {
 	}
 }
 
-// script returns the lines, each in its scene.
-func script(lines []string) string {
+// buildScript returns the lines, each wrapped in its setup.
+func buildScript(lines []string) string {
 	var text string
 	for _, line := range lines {
 		scene := "%"
-		if i := slices.IndexFunc(scenes, func(r rule) bool { return r.matches(line) }); i >= 0 {
-			scene = scenes[i].text
+		if i := slices.IndexFunc(setups, func(r rule) bool { return r.matches(line) }); i >= 0 {
+			scene = setups[i].text
 		}
 		for step := range strings.SplitSeq(scene, "\n") {
-			text += strings.Replace(filled(step), "%", filled(line), 1) + " || exit\n" // set -e overlooks the first half of a && b
+			text += strings.Replace(fillPlaceholders(step), "%", fillPlaceholders(line), 1) + " || exit\n" // set -e overlooks the first half of a && b
 		}
 	}
-	return given(text) + text
+	return setupCommands(text) + text
 }
 
-// given returns commands that make the people and rooms which a script names, and does not
+// setupCommands returns commands that make the people and rooms which a script names, and does not
 // make itself.
-func given(text string) (commands string) {
-	named := names.FindAllString(text, -1)
+func setupCommands(text string) (commands string) {
+	named := namePattern.FindAllString(text, -1)
 	for _, p := range people {
 		if slices.Contains(named, p) && !strings.Contains(text, "--handle "+p) && !strings.Contains(text, "invite create "+p) {
 			commands += fmt.Sprintf("unibusctl identity new --out %[1]s.nk\nunibusctl user add --handle %[1]s --sign-pub $(key %[1]s.nk)\n", p)
@@ -292,8 +294,8 @@ func given(text string) (commands string) {
 	return commands
 }
 
-// reader runs scripts on one cluster.
-type reader struct {
+// scriptRunner runs scripts on one cluster.
+type scriptRunner struct {
 	*team.World
 	path    string
 	scripts int
@@ -301,10 +303,10 @@ type reader struct {
 
 // run runs a script in a directory and a home of its own, and returns what it has printed.
 // Names get the number of the script, because they are never free again.
-func (r *reader) run(t *testing.T, script string) string {
+func (r *scriptRunner) run(t *testing.T, script string) string {
 	t.Helper()
 	r.scripts++
-	script = names.ReplaceAllStringFunc(everyExample+script, func(name string) string {
+	script = namePattern.ReplaceAllStringFunc(scriptPrelude+script, func(name string) string {
 		if strings.ContainsAny(name, " -.") {
 			return name
 		}
@@ -332,36 +334,36 @@ func (r *reader) run(t *testing.T, script string) string {
 	return string(out)
 }
 
-// The lines of the manual end with exit code 0, and the program itself teaches what is true.
+// The command lines of the manual exit with 0, and the program's hints and completions are correct.
 func TestDocs(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("UNIBUS_FULL is not set: make docs")
 	}
 	t.Parallel()
-	r := &reader{World: team.Start(t, cluster.Options{Long: true})}
+	r := &scriptRunner{World: team.Start(t, cluster.Options{Long: true})}
 	r.WriteAdminSeed(r.Admin)
 	tools := t.TempDir()
 	if err := os.Symlink(cluster.NatsCLI(t), filepath.Join(tools, "nats")); err != nil {
 		t.Fatal(err)
 	}
 	r.path = r.Bin + ":" + tools + ":" + os.Getenv("PATH")
-	t.Run("hints", r.hintsWork)
-	t.Run("completion", r.namesAreCompleted)
-	t.Run("tables", r.tablesFit)
+	t.Run("hints", r.checkHints)
+	t.Run("completion", r.checkCompletion)
+	t.Run("tables", r.checkTableWidth)
 	for _, e := range examples(t) {
-		if lines := slices.DeleteFunc(e.lines, func(line string) bool { return listed(line) || !runnable(line) }); len(lines) > 0 {
+		if lines := slices.DeleteFunc(e.lines, func(line string) bool { return isSkipped(line) || !isRunnable(line) }); len(lines) > 0 {
 			t.Run(filepath.Base(e.where), func(t *testing.T) {
 				if slices.ContainsFunc(lines, rule{pattern: `audit verify.*--signer`}.matches) {
 					r.waitForCheckpoint(t)
 				}
-				r.run(t, script(lines))
+				r.run(t, buildScript(lines))
 			})
 		}
 	}
 }
 
 // A cluster signs its audit for the first time when it is a minute old.
-func (r *reader) waitForCheckpoint(t *testing.T) {
+func (r *scriptRunner) waitForCheckpoint(t *testing.T) {
 	cluster.WaitFor(t, 2*time.Minute, "a checkpoint", func() error {
 		if out := r.In(t).CLI("audit", "verify", "--json").Stdout; !regexp.MustCompile(`"checkpoints": [1-9]`).MatchString(out) {
 			return errors.New(out)
@@ -371,7 +373,7 @@ func (r *reader) waitForCheckpoint(t *testing.T) {
 }
 
 // After each of these mistakes, the command behind "Try:" works as it is printed.
-func (r *reader) hintsWork(t *testing.T) {
+func (r *scriptRunner) checkHints(t *testing.T) {
 	for _, mistake := range []string{
 		"user show nobody", "room show nowhere", "room add ops nobody", "room create --durable alerts", "room get ops nothing",
 		"hook revoke alerts nothing --yes", "hook create ops --name backup", "invite withdraw 0123456789abcdef --yes", "invite create --handle admin",
@@ -379,7 +381,7 @@ func (r *reader) hintsWork(t *testing.T) {
 		"room history ops", "room rekey ops",
 	} {
 		t.Run(mistake, func(t *testing.T) {
-			r.run(t, given(mistake)+"! unibusctl "+mistake+` 2>said || exit
+			r.run(t, setupCommands(mistake)+"! unibusctl "+mistake+` 2>said || exit
 				cat said
 				next=$(grep -oP '^Try: \Kunibusctl [^;:,]*' said)
 				$next`)
@@ -387,8 +389,8 @@ func (r *reader) hintsWork(t *testing.T) {
 	}
 }
 
-func (r *reader) namesAreCompleted(t *testing.T) {
-	r.run(t, script([]string{
+func (r *scriptRunner) checkCompletion(t *testing.T) {
+	r.run(t, buildScript([]string{
 		"unibusctl hook create alerts --name backup",
 		`proposes() { unibusctl "${@:2}" '' --generate-bash-completion | cut -f1 | grep -x "$1"; }`,
 		"proposes alerts hook revoke",
@@ -403,7 +405,7 @@ func (r *reader) namesAreCompleted(t *testing.T) {
 }
 
 // Tables fit a terminal of 60 columns.
-func (r *reader) tablesFit(t *testing.T) {
+func (r *scriptRunner) checkTableWidth(t *testing.T) {
 	lines := []string{"unibusctl hook create alerts --name backup", "unibusctl invite create --room alerts", "unibusctl room put alerts nodes.env", "echo tables:"}
 	for _, table := range []string{
 		"whoami", "user list", "user show admin", "invite list", "room list", "room show alerts", "room members alerts", "room files alerts", "hook list",
@@ -411,7 +413,7 @@ func (r *reader) tablesFit(t *testing.T) {
 	} {
 		lines = append(lines, "script -qec 'stty cols 60; unibusctl "+table+" 2>/dev/null' /dev/null")
 	}
-	_, tables, _ := strings.Cut(r.run(t, script(lines)), "tables:")
+	_, tables, _ := strings.Cut(r.run(t, buildScript(lines)), "tables:")
 	for line := range strings.Lines(tables) {
 		if utf8.RuneCountInString(strings.TrimRight(line, "\r\n")) > 60 && !strings.HasPrefix(line, "  https://") { // a link stays whole, to be copied
 			t.Errorf("too long: %s", line)

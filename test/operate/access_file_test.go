@@ -18,7 +18,7 @@ import (
 // command continues. After that, neither the same file nor an exported one changes
 // anything. Changes that take access away come first. If a test in the file fails,
 // nothing is changed.
-func accessAsAFile(t *testing.T, y *way) {
+func checkApplyAndExport(t *testing.T, y *adminMode) {
 	users, rooms := 24, 6
 	if cluster.Full {
 		users, rooms = 500, 200
@@ -68,14 +68,14 @@ func accessAsAFile(t *testing.T, y *way) {
 	})
 	_ = cmd.Process.Kill()
 	_ = cmd.Wait()
-	if said := run(0, "file-later runs: unibusctl join", "apply", file, "--yes"); strings.Contains(said, "add "+people[0].Name+",") || !strings.Contains(said, "its secret, which is not shown again: ubh_") {
-		t.Errorf("it began again, or made no hook:\n%s", said)
+	if output := run(0, "file-later runs: unibusctl join", "apply", file, "--yes"); strings.Contains(output, "add "+people[0].Name+",") || !strings.Contains(output, "its secret, which is not shown again: ubh_") {
+		t.Errorf("it began again, or made no hook:\n%s", output)
 	}
 	run(0, "nothing to change", "apply", file, "--yes")
 	run(0, "nothing to change", "apply", file, "--check")
 	run(0, "nothing to change", "apply", write("exported.yaml", run(0, "backup:", "access", "export")), "--check", "--prune")
 
-	everyFeature(t, y, people)
+	useExportedFeatures(t, y, people)
 	exported := run(0, "Température\u00a0: {{.value}} 障害\u3000発生", "access", "export")
 	if strings.Contains(exported, "file-dead") {
 		t.Error("the export has an invite that nobody can use")
@@ -90,17 +90,17 @@ func accessAsAFile(t *testing.T, y *way) {
 	}
 	run(1, "would lose all their access", "apply", write("few.yaml", "users: {admin: {role: admin}}\n"), "--yes", "--prune")
 	run(1, `"file-1: cannot publish file-0" fails`, "apply", write("tested.yaml", "tests: {file-1: cannot publish file-0}\n"))
-	said := run(0, "", "apply", write("less.yaml", "users: {file-0: {status: revoked}, file-new: {}}\nrooms: {file-0: {members: {file-1: reader}}}\n"), "--yes")
-	if first, given := strings.Index(said, "- revoke file-0"), strings.Index(said, "+ "); first < 0 || given < first {
-		t.Errorf("what takes away does not come first:\n%s", said)
+	output := run(0, "", "apply", write("less.yaml", "users: {file-0: {status: revoked}, file-new: {}}\nrooms: {file-0: {members: {file-1: reader}}}\n"), "--yes")
+	if first, given := strings.Index(output, "- revoke file-0"), strings.Index(output, "+ "); first < 0 || given < first {
+		t.Errorf("what takes away does not come first:\n%s", output)
 	}
 }
 
-// strange has characters that a terminal does not show as they are.
-const strange = "Température\u00a0: {{.value}} 障害\u3000発生 👩\u200d🔬"
+// unprintableText has characters that a terminal does not show as they are.
+const unprintableText = "Température\u00a0: {{.value}} 障害\u3000発生 👩\u200d🔬"
 
-// everyFeature uses everything that an exported file describes, or must leave out.
-func everyFeature(t *testing.T, y *way, people []*team.Person) {
+// useExportedFeatures uses everything that an exported file describes, or must leave out.
+func useExportedFeatures(t *testing.T, y *adminMode, people []*team.Person) {
 	t.Helper()
 	past, future := time.Now().Add(-time.Hour).UTC().Truncate(time.Millisecond), time.Now().Add(1000*time.Hour).UTC().Truncate(time.Second)
 	owner, second, third := people[0], people[1], people[2]
@@ -112,7 +112,7 @@ func everyFeature(t *testing.T, y *way, people []*team.Person) {
 		}
 	}
 	gone := team.NewPerson(t, "file-gone")
-	y.BulkLoad(func(put team.Put) { // nobody can give somebody an end in the past
+	y.BulkLoad(func(put team.Put) { // an expiry cannot be set in the past
 		put(stream.Users, gone.Key().Hex(), bus.User{V: bus.UserVersion, Key: gone.Key(), Handle: "file-gone", Role: bus.Member, Status: bus.Active, CreatedAt: past, ExpiresAt: &past})
 		put(stream.Members, "file-1."+gone.Key().Hex(), bus.Membership{V: bus.MembershipVersion, Room: "file-1", User: gone.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: past, ExpiresAt: &past, Afterwards: bus.Reader})
 	})
@@ -121,8 +121,8 @@ func everyFeature(t *testing.T, y *way, people []*team.Person) {
 	change(root, "POST", "/v1/users/"+third.Name+"/suspend", nil)
 	change(root, "POST", "/v1/users/"+people[3].Name+"/rotate", dict{"sign_pub": team.NewPerson(t, "x").Key().NKey()})
 	change(root, "POST", "/v1/users/"+people[4].Name+"/revoke", nil)
-	change(root, "POST", "/v1/rooms", dict{"room": "0100", "owner": owner.Name, "durable": true, "description": strings.ReplaceAll(strange, "{{.value}}", "10\u00a0000 #x: 'y'")})
-	change(root, "POST", "/v1/rooms/0100/hooks", dict{"name": "yes", "topic": "disk.full", "template": "\n " + strange + "\r\n\tend\n\n", "expires_in_seconds": 90000})
+	change(root, "POST", "/v1/rooms", dict{"room": "0100", "owner": owner.Name, "durable": true, "description": strings.ReplaceAll(unprintableText, "{{.value}}", "10\u00a0000 #x: 'y'")})
+	change(root, "POST", "/v1/rooms/0100/hooks", dict{"name": "yes", "topic": "disk.full", "template": "\n " + unprintableText + "\r\n\tend\n\n", "expires_in_seconds": 90000})
 	change(root, "POST", "/v1/rooms/0100/hooks", dict{"name": "block", "template": "{{.a}}:\n  {{.b}}\n"})
 	change(root, "POST", "/v1/rooms", dict{"room": "file-vault", "owner": owner.Name, "encrypted": true})
 	change(root, "POST", "/v1/rooms", dict{"room": "file-old", "owner": owner.Name})

@@ -25,12 +25,12 @@ import (
 
 // alertFault is a fault on a live cluster, with the alerts that it must raise.
 type alertFault struct {
-	name   string
-	alerts []string // alerts that fire, and end after the repair
-	counts []string // alerts about a counter, which a repair does not reset
-	// inflict causes the fault. It returns a function that repairs it, or nil if that
+	name          string
+	alerts        []string // alerts that fire, and end after the repair
+	counterAlerts []string // alerts about a counter, which a repair does not reset
+	// inject causes the fault. It returns a function that repairs it, or nil if that
 	// is not possible.
-	inflict func(t *testing.T, m *monitored, p *prometheus) (mend func())
+	inject func(t *testing.T, m *monitored, p *prometheus) (repair func())
 }
 
 func alertFaults() []alertFault {
@@ -46,33 +46,33 @@ func alertFaults() []alertFault {
 		{"two servers are dead", []string{"UnibusQuorumLost", "UnibusNoNodeReady"}, []string{"UnibusMessagesNotStored"}, quorumLost},
 		{"a bucket with one replica", []string{"UnibusUnderReplicated"}, nil, oneReplica},
 		{"rooms that reserve much", []string{"UnibusRoomsNearLimit"}, nil, roomsNearLimit},
-		{"rooms whose space ends in weeks", nil, []string{"UnibusFullSoon"}, fullInWeeks},
+		{"rooms whose space ends in weeks", nil, []string{"UnibusFullSoon"}, storageFullInWeeks},
 		{"a bucket that is nearly full", []string{"UnibusBucketNearLimit"}, nil, bucketNearLimit},
-		{"a certificate with five days left", []string{"UnibusCertificateExpiring", "UnibusCertificateExpiresSoon", "UnibusNodeAtRisk"}, nil, certificateEnds},
+		{"a certificate with five days left", []string{"UnibusCertificateExpiring", "UnibusCertificateExpiresSoon", "UnibusNodeAtRisk"}, nil, certificateExpiring},
 		{"a record that is no record", nil, []string{"UnibusBrokenRecords"}, brokenRecord},
-		{"eighty clients with one key", nil, []string{"UnibusUserCrowded"}, crowded},
+		{"eighty clients with one key", nil, []string{"UnibusUserCrowded"}, tooManyConnections},
 		{"a user replaces their key", nil, []string{"UnibusKeysReplaced"}, keyReplaced},
-		{"a request sent nine times", nil, []string{"UnibusReplayedRequests"}, replayed},
-		{"strangers without a quorum", nil, []string{"UnibusConnectsUnanswered"}, unprovable},
+		{"a request sent nine times", nil, []string{"UnibusReplayedRequests"}, requestReplayed},
+		{"strangers without a quorum", nil, []string{"UnibusConnectsUnanswered"}, loginsWithoutQuorum},
 		{"an audit that cannot be written", nil, []string{"UnibusAuditIncomplete"}, auditRefused},
 		{"an audit that is too small", nil, []string{"UnibusAuditPushedOut"}, auditTooSmall},
 		{"events that do not arrive", nil, []string{"UnibusSweepFindings"}, eventsLost},
 		{"a client that does not read", nil, []string{"UnibusSlowConsumers"}, slowConsumer},
 		{"a recorder without a right", []string{"UnibusRoomsUnrecorded"}, nil, recorderRefused},
-		{"a forward that nobody works on", []string{"UnibusForwardUnheld"}, nil, forwardLeft},
-		{"a forward that its target refuses", []string{"UnibusForwardStuck"}, nil, forwardRefused},
-		{"a provider of accounts that is away", []string{"UnibusAccountsNotProlonged"}, nil, providerGone},
+		{"a forward that nobody works on", []string{"UnibusForwardUnheld"}, nil, forwarderAbandoned},
+		{"a forward that its target refuses", []string{"UnibusForwardStuck"}, nil, forwarderStalled},
+		{"a provider of accounts that is away", []string{"UnibusAccountsNotProlonged"}, nil, providerDown},
 		{"a state backup whose command fails", []string{"UnibusStateBackupLate"}, nil, stateBackupFails},
 		{"a damaged replica", []string{"UnibusReplicaDamaged"}, nil, replicaDamaged},
 		{"a leaf node listener", []string{"UnibusForeignListener"}, nil, leafListener},
 		{"a store that is too small", []string{"UnibusStorageNearLimit"}, nil, smallStore},
-		{"a node is no longer scraped", []string{"UnibusTargetMissing"}, nil, targetsGone(1)},
-		{"no node is scraped", []string{"UnibusAllDown"}, nil, targetsGone(6)},
+		{"a node is no longer scraped", []string{"UnibusTargetMissing"}, nil, targetsRemoved(1)},
+		{"no node is scraped", []string{"UnibusAllDown"}, nil, targetsRemoved(6)},
 		{"a disk that takes no writes", []string{"UnibusNodeFaulty"}, nil, sickDisk}, // last, because the disk exists only as long as this subtest
 	}
 }
 
-func (f alertFault) all() []string { return slices.Concat(f.alerts, f.counts) }
+func (f alertFault) allAlerts() []string { return slices.Concat(f.alerts, f.counterAlerts) }
 
 // TestAlerts causes each fault on a live cluster. A real Prometheus with the rules of
 // deploy/monitoring must raise its alerts, and end them after the repair. Only the
@@ -83,38 +83,38 @@ func TestAlerts(t *testing.T) {
 		t.Skip("UNIBUS_FULL is not set: make monitoring")
 	}
 	m := newMonitored(t, cluster.Options{})
-	p := m.prometheus(t, impatient)
+	p := m.prometheus(t, shortForDuration)
 	cluster.WaitFor(t, time.Minute, "all targets to be scraped", func() error { return p.targetsUp(6) })
-	cluster.Hold(t, 10*time.Second, "no alert while nothing is wrong", func() error { return p.silent() })
-	t.Run("a planned rollout", func(t *testing.T) { m.in(t).rollsOut(t) })
+	cluster.Hold(t, 10*time.Second, "no alert while nothing is wrong", func() error { return p.checkNoAlerts() })
+	t.Run("a planned rollout", func(t *testing.T) { m.forSubtest(t).checkRolloutIsSilent(t) })
 	for _, f := range alertFaults() {
 		t.Run(f.name, func(t *testing.T) {
-			mend := f.inflict(t, m.in(t), p)
-			for _, name := range f.all() {
-				cluster.WaitFor(t, 100*time.Second, name, func() error { return p.fires(name) })
+			repair := f.inject(t, m.forSubtest(t), p)
+			for _, name := range f.allAlerts() {
+				cluster.WaitFor(t, 100*time.Second, name, func() error { return p.checkFiring(name) })
 			}
-			if mend == nil {
+			if repair == nil {
 				return
 			}
-			mend()
+			repair()
 			for _, name := range f.alerts {
-				cluster.WaitFor(t, 100*time.Second, name+" to end", func() error { return p.ended(name) })
+				cluster.WaitFor(t, 100*time.Second, name+" to end", func() error { return p.checkResolved(name) })
 			}
 		})
 	}
 }
 
-// rollsOut restarts one node after the other. No alert may fire, neither in a
+// checkRolloutIsSilent restarts one node after the other. No alert may fire, neither in a
 // Prometheus that runs from the start nor in one that starts in the middle.
-func (m *monitored) rollsOut(t *testing.T) {
-	watching := []*prometheus{m.prometheus(t, asShipped)}
+func (m *monitored) checkRolloutIsSilent(t *testing.T) {
+	watching := []*prometheus{m.prometheus(t, shippedForDuration)}
 	for _, i := range m.Nodes() {
 		m.Term(i)
 		cluster.Wait(t.Context(), 10*time.Second) // as long as a machine takes to boot
 		m.StartNode(i)
 		m.WaitHealthy(time.Minute)
 		if i == 2 {
-			watching = append(watching, m.prometheus(t, asShipped))
+			watching = append(watching, m.prometheus(t, shippedForDuration))
 		}
 	}
 	cluster.Wait(t.Context(), time.Minute)
@@ -127,8 +127,8 @@ func (m *monitored) rollsOut(t *testing.T) {
 	}
 }
 
-// in returns a copy for a subtest, once the test's own View is current again.
-func (m *monitored) in(t *testing.T) *monitored {
+// forSubtest returns a copy for a subtest, once the test's own View is current again.
+func (m *monitored) forSubtest(t *testing.T) *monitored {
 	t.Helper()
 	cluster.WaitFor(t, 30*time.Second, "the test's own barrier", func() error { return m.View.Barrier(t.Context()) })
 	own := *m
@@ -145,27 +145,27 @@ func serviceDead(_ *testing.T, m *monitored, _ *prometheus) func() {
 }
 
 func keyReplaced(t *testing.T, m *monitored, _ *prometheus) func() {
-	p := m.newcomer("robbed")
+	p := m.addUser("robbed")
 	m.API(1, p).Want(t, http.StatusOK, "POST", "/v1/users/robbed/rotate", dict{"sign_pub": team.NewPerson(t, "thief").Key().NKey()})
 	return nil
 }
 
-func providerGone(t *testing.T, m *monitored, _ *prometheus) func() {
+func providerDown(t *testing.T, m *monitored, _ *prometheus) func() {
 	m.WriteAdminSeed(m.Admin)
-	c := newCompany(t)
-	m.provider(t, c.issuer, "  params: prompt=consent\n  sign_in: 1h\n  lasts: 30s\n")
-	c.as(t, "1", "ida", "oncall")
+	c := newOIDCProvider(t)
+	m.applyProvider(t, c.issuer, "  params: prompt=consent\n  sign_in: 1h\n  lasts: 30s\n")
+	c.setNextUser(t, "1", "ida", "oncall")
 	ida := m.world.newcomer(t)
 	ida.join(t, 0, "ida, member")
 	c.do(t, "stop")
 	return func() {
 		c.start(t)
-		m.provider(t, c.issuer, "") // from one sign-in to the next
+		m.applyProvider(t, c.issuer, "") // from one sign-in to the next
 	}
 }
 
-func crowded(t *testing.T, m *monitored, _ *prometheus) func() {
-	p := m.newcomer("pool")
+func tooManyConnections(t *testing.T, m *monitored, _ *prometheus) func() {
+	p := m.addUser("pool")
 	for range 80 {
 		nc, err := nats.Connect(m.URLs(m.NATSURL), append(p.Options(m.CA()), nats.MaxReconnects(-1), nats.ReconnectWait(100*time.Millisecond))...)
 		if err != nil {
@@ -185,7 +185,7 @@ func serverDead(_ *testing.T, m *monitored, _ *prometheus) func() {
 }
 
 func serverHangs(t *testing.T, m *monitored, _ *prometheus) func() {
-	there := m.newcomer("there")
+	there := m.addUser("there")
 	m.WaitForLogin(there, 3)
 	var known float64
 	cluster.WaitFor(t, 10*time.Second, "all callouts to agree on the open connections", func() error {
@@ -301,9 +301,9 @@ func roomsNearLimit(_ *testing.T, m *monitored, _ *prometheus) func() {
 	return func() { m.Must(m.Store.ArchiveRoom(m.T.Context(), "greedy", true)) }
 }
 
-func fullInWeeks(t *testing.T, m *monitored, _ *prometheus) func() {
-	reservesMore(t, m.world)
-	if _, err := m.SDK(t, m.Admin).Cluster(t.Context()); err != nil { // who asks gets newer figures soon, and otherwise within an hour
+func storageFullInWeeks(t *testing.T, m *monitored, _ *prometheus) func() {
+	storeGrowingUsage(t, m.world)
+	if _, err := m.SDK(t, m.Admin).Cluster(t.Context()); err != nil { // a request refreshes the figures soon; otherwise they refresh hourly
 		t.Fatal(err)
 	}
 	return nil
@@ -333,12 +333,12 @@ func sickDisk(t *testing.T, m *monitored, _ *prometheus) func() {
 	d := newDisk(t, m.NodeDir(3))
 	m.StartNode(3)
 	m.WaitHealthy(time.Minute)
-	if err := sicknesses[0].fall(d); err != nil {
+	if err := diskFaults[0].fall(d); err != nil {
 		t.Fatal(err)
 	}
 	return func() {
 		m.Kill(3, cluster.NATS)
-		if err := d.repaired(); err != nil {
+		if err := d.repair(); err != nil {
 			t.Fatal(err)
 		}
 		m.StartNode(3)
@@ -346,7 +346,7 @@ func sickDisk(t *testing.T, m *monitored, _ *prometheus) func() {
 	}
 }
 
-func certificateEnds(t *testing.T, m *monitored, _ *prometheus) func() {
+func certificateExpiring(t *testing.T, m *monitored, _ *prometheus) func() {
 	file := filepath.Join(m.Etc(2), "tls", "api.crt")
 	good, err := os.ReadFile(file)
 	if err != nil {
@@ -358,12 +358,12 @@ func certificateEnds(t *testing.T, m *monitored, _ *prometheus) func() {
 		}
 		m.Reload(2, cluster.Membership)
 	}
-	show([]byte(endingIn(t, m.world, file, 5*24*time.Hour)))
+	show([]byte(certExpiringIn(t, m.world, file, 5*24*time.Hour)))
 	return func() { show(good) }
 }
 
-// forwardLeft begins a forward, whose process is never heard of again.
-func forwardLeft(t *testing.T, m *monitored, _ *prometheus) func() {
+// forwarderAbandoned registers a forwarder whose process then disappears.
+func forwarderAbandoned(t *testing.T, m *monitored, _ *prometheus) func() {
 	m.API(1, m.Admin).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "left", "durable": true})
 	keep := func(state dict) {
 		var now struct{ Forward bus.ForwardInfo }
@@ -375,7 +375,7 @@ func forwardLeft(t *testing.T, m *monitored, _ *prometheus) func() {
 	return func() { keep(dict{"ended": true}) }
 }
 
-func forwardRefused(t *testing.T, m *monitored, _ *prometheus) func() {
+func forwarderStalled(t *testing.T, m *monitored, _ *prometheus) func() {
 	m.WriteAdminSeed(m.Admin)
 	m.API(1, m.Admin).Want(t, http.StatusCreated, "POST", "/v1/rooms", dict{"room": "refused", "durable": true})
 	forward := m.CLICommand(nil, "room", "forward", "refused", "--from", "start", "--exec", "exit 1")
@@ -390,7 +390,7 @@ func forwardRefused(t *testing.T, m *monitored, _ *prometheus) func() {
 	if r := m.CLI("room", "pub", "refused", "x"); r.Code != 0 {
 		t.Fatal(r)
 	}
-	return func() { // another machine takes over, and its target takes everything
+	return func() { // another machine takes over, and its target accepts everything
 		stop()
 		forward = m.CLICommand(nil, "room", "forward", "refused", "--exec", "true")
 		if err := forward.Start(); err != nil {
@@ -403,8 +403,8 @@ func forwardRefused(t *testing.T, m *monitored, _ *prometheus) func() {
 	}
 }
 
-// plant writes a user's record by hand, as an operator with the ops key could.
-func (m *monitored) plant(t *testing.T, k bus.UserKey, value []byte) {
+// putRawUser writes a user's record by hand, as an operator with the ops key could.
+func (m *monitored) putRawUser(t *testing.T, k bus.UserKey, value []byte) {
 	t.Helper()
 	js, err := jetstream.New(m.Ops())
 	if err != nil {
@@ -416,11 +416,11 @@ func (m *monitored) plant(t *testing.T, k bus.UserKey, value []byte) {
 }
 
 func brokenRecord(t *testing.T, m *monitored, _ *prometheus) func() {
-	m.plant(t, team.NewPerson(t, "broken").Key(), []byte("{"))
+	m.putRawUser(t, team.NewPerson(t, "broken").Key(), []byte("{"))
 	return nil
 }
 
-func replayed(t *testing.T, m *monitored, _ *prometheus) func() {
+func requestReplayed(t *testing.T, m *monitored, _ *prometheus) func() {
 	c := m.API(2, m.Admin)
 	r, err := c.Build(t.Context(), team.Request{Method: "GET", Path: "/v1/me"})
 	if err != nil {
@@ -435,9 +435,9 @@ func replayed(t *testing.T, m *monitored, _ *prometheus) func() {
 	return nil
 }
 
-// unprovable lets strangers connect while a lease lasts and the quorum is lost. To
-// refuse a stranger, the service needs a barrier, so it cannot answer them.
-func unprovable(t *testing.T, m *monitored, _ *prometheus) func() {
+// loginsWithoutQuorum connects unknown keys while the quorum is lost and a lease is still valid. The service
+// needs a barrier to deny an unknown key, so it cannot respond.
+func loginsWithoutQuorum(t *testing.T, m *monitored, _ *prometheus) func() {
 	m.Kill(2, cluster.NATS)
 	m.Kill(3, cluster.NATS)
 	var knocking sync.WaitGroup
@@ -457,9 +457,9 @@ func unprovable(t *testing.T, m *monitored, _ *prometheus) func() {
 	}
 }
 
-// accounts removes some text from accounts.conf of some nodes, and reloads their
+// removeFromAccountsConf removes some text from accounts.conf of some nodes, and reloads their
 // servers. back restores the files.
-func (m *monitored) accounts(t *testing.T, nodes []int, gone string) (back func()) {
+func (m *monitored) removeFromAccountsConf(t *testing.T, nodes []int, gone string) (back func()) {
 	t.Helper()
 	good := map[int][]byte{}
 	load := func(i int, text []byte) {
@@ -493,9 +493,9 @@ func (m *monitored) accounts(t *testing.T, nodes []int, gone string) (back func(
 // service must then refuse changes that give access, but still make changes that take
 // it away.
 func auditRefused(t *testing.T, m *monitored, _ *prometheus) func() {
-	leaves := m.newcomer("leaves")
+	leaves := m.addUser("leaves")
 	m.WaitForLogin(leaves, 1)
-	back := m.accounts(t, []int{1}, `"unibus.audit.membership-n1", `)
+	back := m.removeFromAccountsConf(t, []int{1}, `"unibus.audit.membership-n1", `)
 	cluster.WaitFor(t, 30*time.Second, "n1 to refuse what it cannot record", func() error {
 		if resp := m.API(1, m.Admin).Do(t, "POST", "/v1/users/leaves/suspend", nil); resp.Status >= 300 {
 			return fmt.Errorf("not suspended: %s", resp)
@@ -515,7 +515,7 @@ func recorderRefused(t *testing.T, m *monitored, _ *prometheus) func() {
 	if resp := m.API(1, m.Admin).Do(t, "POST", "/v1/rooms", dict{"room": "kept", "durable": true}); resp.Status != http.StatusCreated && resp.Status != http.StatusConflict {
 		t.Fatal(resp)
 	}
-	back := m.accounts(t, []int{3}, `"$JS.API.STREAM.INFO.*", `)
+	back := m.removeFromAccountsConf(t, []int{3}, `"$JS.API.STREAM.INFO.*", `)
 	m.Term(3, cluster.Membership)
 	const failures = "unibus_recorder_stream_errors_total"
 	others := m.Metric(cluster.Membership, failures)
@@ -535,9 +535,9 @@ func recorderRefused(t *testing.T, m *monitored, _ *prometheus) func() {
 // which then find new connections only by their periodic sweeps. It suspends a user by
 // writing the record itself, because the Store would start a sweep.
 func eventsLost(t *testing.T, m *monitored, _ *prometheus) func() {
-	back := m.accounts(t, m.Nodes(), `{ stream: { account: SYS, subject: "$SYS.ACCOUNT.BUS.*" } }`)
+	back := m.removeFromAccountsConf(t, m.Nodes(), `{ stream: { account: SYS, subject: "$SYS.ACCOUNT.BUS.*" } }`)
 	for n := range 3 { // a periodic sweep may have run in between
-		stays := m.newcomer(fmt.Sprintf("stays%d", n))
+		stays := m.addUser(fmt.Sprintf("stays%d", n))
 		m.WaitForLogin(stays, 1)
 		cluster.Wait(t.Context(), 6*time.Second) // after a change, more sweeps follow for some seconds
 		c := m.ConnectRaw(1, stays)
@@ -551,7 +551,7 @@ func eventsLost(t *testing.T, m *monitored, _ *prometheus) func() {
 		if err != nil {
 			t.Fatal(err)
 		}
-		m.plant(t, stays.Key(), value)
+		m.putRawUser(t, stays.Key(), value)
 		cluster.WaitFor(t, 10*time.Second, "a sweep to close the connection", func() error {
 			if c.Flush() == nil {
 				return errors.New("it is open")
@@ -567,7 +567,7 @@ func eventsLost(t *testing.T, m *monitored, _ *prometheus) func() {
 }
 
 func slowConsumer(t *testing.T, m *monitored, _ *prometheus) func() {
-	slow := m.newcomer("slow")
+	slow := m.addUser("slow")
 	m.Join(bus.RoomID(m.room), slow, bus.Reader)
 	m.WaitForLogin(slow, 1)
 	c := m.ConnectRaw(1, slow)
@@ -636,10 +636,10 @@ func leafListener(t *testing.T, m *monitored, _ *prometheus) func() {
 	}
 }
 
-// targetsGone removes n of the six targets of Prometheus.
-func targetsGone(n int) func(*testing.T, *monitored, *prometheus) func() {
+// targetsRemoved removes n of the six targets of Prometheus.
+func targetsRemoved(n int) func(*testing.T, *monitored, *prometheus) func() {
 	return func(t *testing.T, _ *monitored, p *prometheus) func() {
-		p.scrape(t, p.groups[n:])
-		return func() { p.scrape(t, p.groups) }
+		p.setTargets(t, p.groups[n:])
+		return func() { p.setTargets(t, p.groups) }
 	}
 }

@@ -36,7 +36,7 @@ func TestAllDisksSick(t *testing.T) {
 		t.Skip("a cluster of its own, for two minutes: make chaos")
 	}
 	t.Parallel()
-	d := &damaged{newRunner(t)}
+	d := &damagedCluster{newLocalRunner(t)}
 	nodes, disks := []string{"n1", "n2", "n3"}, []*disk{}
 	for _, node := range nodes {
 		disks = append(disks, newDisk(t, filepath.Join(d.dir, node)))
@@ -63,7 +63,7 @@ func TestAllDisksSick(t *testing.T) {
 	d.cli(0, "", "", "room", "create", "ops", "--durable")
 	d.cli(0, "", "before\n", "room", "pub", "ops")
 
-	each(func(disk *disk) error { return fill(disk.store) })
+	each(func(disk *disk) error { return fillDisk(disk.store) })
 	status(false, "its store takes no writes")
 	each(func(disk *disk) error { return os.Remove(filepath.Join(disk.store, "ballast")) })
 	status(true, "serves")
@@ -74,7 +74,7 @@ func TestAllDisksSick(t *testing.T) {
 	for _, node := range nodes {
 		d.must(0, "kill", node)
 	}
-	each((*disk).repaired)
+	each((*disk).repair)
 	d.must(0, "up")
 	d.cli(0, "after", "", "room", "history", "ops")
 	d.cli(0, "OK", "", "cluster", "check", "--deep")

@@ -29,20 +29,20 @@ const uncopiedMetric = "unibus_backup_uncopied_change_age_seconds"
 // which a plain command has stored. The subtests depend on each other.
 func TestStateBackup(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
+	s := newBackupSite(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	s.populate(t)
 	for _, step := range []struct {
 		name string
 		test func(*testing.T)
 	}{
-		{"quiet until it is set up", s.notSetUp},
-		{"routine writes are no changes", s.routineWrites},
-		{"an older file is refused", s.olderRefused},
-		{"a failing command raises the metric", s.failingCommand},
-		{"a new room key is a change", s.newRoomKey},
-		{"a dead node", s.deadNode},
+		{"quiet until it is set up", s.checkNotConfigured},
+		{"routine writes are no changes", s.checkRoutineWrites},
+		{"an older file is refused", s.checkOlderRefused},
+		{"a failing command raises the metric", s.checkFailingCommand},
+		{"a new room key is a change", s.checkNewRoomKey},
+		{"a dead node", s.checkDeadNode},
 		{"restore", s.restore},
-		{"merge names wider access", s.mergeWarns},
+		{"merge names wider access", s.checkMergeWarns},
 	} {
 		if !t.Run(step.name, step.test) {
 			t.FailNow()
@@ -50,8 +50,8 @@ func TestStateBackup(t *testing.T) {
 	}
 }
 
-// site is a cluster whose nodes run the command line of unibus-backup-state.service.
-type site struct {
+// backupSite is a cluster whose nodes run the command line of unibus-backup-state.service.
+type backupSite struct {
 	*world
 	dir, offsite         string
 	key, nightly, signer string
@@ -59,14 +59,14 @@ type site struct {
 	env                  map[string]string // the rest of that file
 	program              string            // unibusctl of the unit; empty: that of the cluster
 
-	stays, revoked, suspended, demoted, removed, newcomer *team.Person
+	unchanged, revoked, suspended, demoted, removed, newUser *team.Person
 }
 
-func newSite(t *testing.T, o cluster.Options) *site {
+func newBackupSite(t *testing.T, o cluster.Options) *backupSite {
 	t.Helper()
 	w := newWorld(t, o)
 	w.WriteAdminSeed(w.Admin)
-	s := &site{world: w, dir: t.TempDir(), offsite: t.TempDir(), signer: team.PublicKey(t, w.Seed("membership-ctrl"))}
+	s := &backupSite{world: w, dir: t.TempDir(), offsite: t.TempDir(), signer: team.PublicKey(t, w.Seed("membership-ctrl"))}
 	s.key, s.nightly = filepath.Join(s.dir, "backup.key"), filepath.Join(s.dir, "nightly.backup")
 	s.command = fmt.Sprintf(`cat >'%s'/"$UNIBUS_BACKUP_NAME"`, s.offsite)
 	s.env = map[string]string{"TMPDIR": filepath.Join(s.dir, "missing")} // like a full disk, it takes no file
@@ -75,7 +75,7 @@ func newSite(t *testing.T, o cluster.Options) *site {
 }
 
 // want runs unibusctl, and expects an exit code and some words.
-func (s *site) want(t *testing.T, code int, words string, args ...string) cluster.Result {
+func (s *backupSite) want(t *testing.T, code int, words string, args ...string) cluster.Result {
 	t.Helper()
 	r := team.RetryCommand(func() cluster.Result { return s.In(t).CLI(args...) })
 	if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, words) {
@@ -85,7 +85,7 @@ func (s *site) want(t *testing.T, code int, words string, args ...string) cluste
 }
 
 // runUnit runs ExecStart= of the unit as systemd would on a node, without the ops seed.
-func (s *site) runUnit(t *testing.T, node int, command string, more ...string) cluster.Result {
+func (s *backupSite) runUnit(t *testing.T, node int, command string, more ...string) cluster.Result {
 	t.Helper()
 	unit := strings.ReplaceAll(cluster.ReadRepositoryFile(t, "deploy/systemd/unibus-backup-state.service"), "\\\n", " ")
 	state := filepath.Join(s.dir, "state"+strconv.Itoa(node))
@@ -110,8 +110,8 @@ func (s *site) runUnit(t *testing.T, node int, command string, more ...string) c
 	return cluster.Result{Stdout: stdout.String(), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}
 }
 
-// tick runs the unit until it succeeds, as the timer does, and expects that it copies or not.
-func (s *site) tick(t *testing.T, node int, copies bool) (r cluster.Result) {
+// runTimer runs the unit until it succeeds, as the timer does, and expects that it copies or not.
+func (s *backupSite) runTimer(t *testing.T, node int, copies bool) (r cluster.Result) {
 	t.Helper()
 	cluster.WaitFor(t, 2*time.Minute, "the unit to succeed", func() error {
 		if r = s.runUnit(t, node, s.command); r.Code != 0 {
@@ -125,8 +125,8 @@ func (s *site) tick(t *testing.T, node int, copies bool) (r cluster.Result) {
 	return r
 }
 
-// newest returns the state backup that an operator would pick: the last one by name.
-func (s *site) newest(t *testing.T) string {
+// newestBackup returns the state backup that an operator would pick: the last one by name.
+func (s *backupSite) newestBackup(t *testing.T) string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(s.offsite, "*.state"))
 	if err != nil || len(files) == 0 {
@@ -135,7 +135,7 @@ func (s *site) newest(t *testing.T) string {
 	return slices.Max(files)
 }
 
-func (s *site) publish(t *testing.T, room string, lines ...string) {
+func (s *backupSite) publish(t *testing.T, room string, lines ...string) {
 	t.Helper()
 	if r := s.In(t).CLIEnvironment(nil, strings.NewReader(strings.Join(lines, "\n")+"\n"), "room", "pub", room, "-"); r.Code != 0 {
 		t.Fatal(r.Stderr)
@@ -143,8 +143,8 @@ func (s *site) publish(t *testing.T, room string, lines ...string) {
 }
 
 // populate creates what last night's backup holds.
-func (s *site) populate(t *testing.T) {
-	s.stays, s.revoked, s.suspended = s.AddUser("stays"), s.AddUser("revoked"), s.AddUser("suspended")
+func (s *backupSite) populate(t *testing.T) {
+	s.unchanged, s.revoked, s.suspended = s.AddUser("stays"), s.AddUser("revoked"), s.AddUser("suspended")
 	s.demoted, s.removed = s.AddUser("demoted"), s.AddUser("removed")
 	s.want(t, 0, "", "user", "set", "demoted", "--role", "admin", "--yes")
 	for _, room := range []string{"ops", "short", "purged"} {
@@ -154,19 +154,19 @@ func (s *site) populate(t *testing.T) {
 	s.want(t, 0, "", "room", "create", "grown")
 	s.want(t, 0, "", "room", "create", "vault", "--durable", "--encrypted")
 	s.publish(t, "vault", "sealed yesterday")
-	s.Join("ops", s.stays, bus.Writer)
+	s.Join("ops", s.unchanged, bus.Writer)
 	s.Join("ops", s.removed, bus.Writer)
 }
 
-func (s *site) backUpNightly(t *testing.T) {
+func (s *backupSite) backUpNightly(t *testing.T) {
 	t.Helper()
 	s.want(t, 0, "wrote", "backup", "create", "--membership-seed", s.Seed("membership-ctrl"), "--out", s.nightly, "--recipients-file", s.key+".pub")
 }
 
 // changeAccess makes the changes of the day after the nightly backup.
-func (s *site) changeAccess(t *testing.T) {
+func (s *backupSite) changeAccess(t *testing.T) {
 	t.Helper()
-	s.newcomer = s.In(t).AddUser("newcomer")
+	s.newUser = s.In(t).AddUser("newcomer")
 	for _, args := range []string{
 		"user revoke revoked", "user suspend suspended", "user set demoted --role member", "room remove ops removed",
 		"room hide ops 2", "room set short --max-messages 1", "room archive purged --messages purge",
@@ -176,7 +176,7 @@ func (s *site) changeAccess(t *testing.T) {
 	}
 }
 
-func (s *site) notSetUp(t *testing.T) {
+func (s *backupSite) checkNotConfigured(t *testing.T) {
 	r := s.In(t).CLI("doctor")
 	if !strings.Contains(r.Stderr, "recommended: set up state backups") || strings.Contains(r.Stdout, "backup.state") {
 		t.Errorf("doctor: %s%s", r.Stdout, r.Stderr)
@@ -189,29 +189,29 @@ func (s *site) notSetUp(t *testing.T) {
 	}
 }
 
-func (s *site) routineWrites(t *testing.T) {
-	s.tick(t, 1, true)
-	s.tick(t, 1, false)
+func (s *backupSite) checkRoutineWrites(t *testing.T) {
+	s.runTimer(t, 1, true)
+	s.runTimer(t, 1, false)
 	s.backUpNightly(t)
 	s.want(t, 0, "already", "user", "resume", "stays", "--yes")
 	if r := s.In(t).CLI("doctor"); !regexp.MustCompile(`(?m)^OK .*backup.state +every change is in unibus-`).MatchString(r.Stdout) || strings.Contains(r.Stderr, "recommended") {
 		t.Errorf("doctor: %s%s", r.Stdout, r.Stderr)
 	}
-	s.tick(t, 2, false)
-	s.tick(t, 3, false)
+	s.runTimer(t, 2, false)
+	s.runTimer(t, 3, false)
 }
 
-func (s *site) restoreArgs(state string, more ...string) []string {
+func (s *backupSite) restoreArgs(state string, more ...string) []string {
 	return append([]string{"--direct", "restore", s.nightly, "--state-backup", state, "--signer", s.signer, "--age-identity", s.key, "--yes"}, more...)
 }
 
-func (s *site) olderRefused(t *testing.T) {
-	s.want(t, 1, "is older than the backup", s.restoreArgs(s.newest(t), "--merge")...)
+func (s *backupSite) checkOlderRefused(t *testing.T) {
+	s.want(t, 1, "is older than the backup", s.restoreArgs(s.newestBackup(t), "--merge")...)
 	s.want(t, 2, "--state-backup is empty", s.restoreArgs("", "--merge")...)
-	s.want(t, 1, "signed by", s.restoreArgs(s.newest(t), "--merge", "--state-signer", s.stays.Key().NKey())...)
+	s.want(t, 1, "signed by", s.restoreArgs(s.newestBackup(t), "--merge", "--state-signer", s.unchanged.Key().NKey())...)
 }
 
-func (s *site) waitUncopied(t *testing.T, want bool) {
+func (s *backupSite) waitUncopied(t *testing.T, want bool) {
 	t.Helper()
 	cluster.WaitFor(t, time.Minute, fmt.Sprint("the metric to show an uncopied change: ", want), func() error {
 		if age := s.In(t).Metric(cluster.Membership, uncopiedMetric); (age > 0) != want {
@@ -221,7 +221,7 @@ func (s *site) waitUncopied(t *testing.T, want bool) {
 	})
 }
 
-func (s *site) failingCommand(t *testing.T) {
+func (s *backupSite) checkFailingCommand(t *testing.T) {
 	s.changeAccess(t)
 	s.waitUncopied(t, true) // although no timer has run
 	if r := s.runUnit(t, 1, "echo the bucket is full >&2; exit 7"); r.Code != 3 || !strings.Contains(r.Stderr, "exit status 7: the bucket is full") {
@@ -230,25 +230,25 @@ func (s *site) failingCommand(t *testing.T) {
 	if r := s.In(t).CLI("doctor"); !strings.Contains(r.Stdout, "the oldest change that is not copied") {
 		t.Errorf("doctor: %s", r.Stdout)
 	}
-	s.tick(t, 2, true)
-	s.tick(t, 1, false)
+	s.runTimer(t, 2, true)
+	s.runTimer(t, 1, false)
 	s.waitUncopied(t, false)
 }
 
-func (s *site) newRoomKey(t *testing.T) {
+func (s *backupSite) checkNewRoomKey(t *testing.T) {
 	s.want(t, 0, "", "room", "rekey", "vault", "--force")
-	s.tick(t, 3, true)
-	s.tick(t, 3, false)
+	s.runTimer(t, 3, true)
+	s.runTimer(t, 3, false)
 }
 
-func (s *site) deadNode(t *testing.T) {
+func (s *backupSite) checkDeadNode(t *testing.T) {
 	s.want(t, 0, "", "room", "set", "ops", "--description", "the last change")
 	s.In(t).Kill(3)
-	s.tick(t, 1, true)
+	s.runTimer(t, 1, true)
 }
 
 // loseSite replaces the cluster by an empty one with the same keys.
-func (s *site) loseSite(t *testing.T) {
+func (s *backupSite) loseSite(t *testing.T) {
 	t.Helper()
 	c := s.In(t)
 	for _, i := range c.Nodes() {
@@ -265,20 +265,20 @@ func (s *site) loseSite(t *testing.T) {
 	c.WaitHealthy(90 * time.Second)
 }
 
-func (s *site) restore(t *testing.T) {
+func (s *backupSite) restore(t *testing.T) {
 	exported := filepath.Join(s.dir, "audit.jsonl")
 	s.want(t, 0, "", "audit", "export", "--once", exported)
 	tail := s.tailAudit(t)
 	s.loseSite(t)
-	s.tick(t, 1, false) // the empty cluster must not write the newest file
-	state := s.newest(t)
+	s.runTimer(t, 1, false) // the empty cluster must not write the newest file
+	state := s.newestBackup(t)
 	s.want(t, 0, "room purged: 3 messages skipped", s.restoreArgs(state)...)
 	s.want(t, 0, " 0 records written", s.restoreArgs(state)...)
 	s.checkRestored(t)
 	s.want(t, 0, "the last change", "room", "show", "ops")
 
-	s.tick(t, 2, true)
-	s.want(t, 1, "from another cluster", s.restoreArgs(s.newest(t), "--merge")...)
+	s.runTimer(t, 2, true)
+	s.want(t, 1, "from another cluster", s.restoreArgs(s.newestBackup(t), "--merge")...)
 
 	// Whoever follows the audit log gets the new one from its start, and is told why.
 	cluster.WaitFor(t, time.Minute, "the export to notice the restore", func() error {
@@ -299,7 +299,7 @@ func (s *site) restore(t *testing.T) {
 }
 
 // tailAudit starts audit tail, and returns the file with its output once that has an entry.
-func (s *site) tailAudit(t *testing.T) string {
+func (s *backupSite) tailAudit(t *testing.T) string {
 	t.Helper()
 	out, err := os.Create(filepath.Join(s.dir, "tail.log"))
 	if err != nil {
@@ -327,12 +327,12 @@ func waitForText(t *testing.T, file, words string) {
 }
 
 // checkRestored expects the access of today, and the messages of last night.
-func (s *site) checkRestored(t *testing.T) {
+func (s *backupSite) checkRestored(t *testing.T) {
 	t.Helper()
 	w := s.In(t)
 	w.WaitForLogin(w.Admin, w.Nodes()...)
-	w.WantLoginResult(team.LoginAccepted, s.stays)
-	w.WantLoginResult(team.LoginAccepted, s.newcomer)
+	w.WantLoginResult(team.LoginAccepted, s.unchanged)
+	w.WantLoginResult(team.LoginAccepted, s.newUser)
 	w.WantLoginResult(team.LoginDenied, s.revoked)
 	s.want(t, 0, `"status": "suspended"`, "user", "show", "suspended", "--json")
 	s.want(t, 0, `"role": "member"`, "user", "show", "demoted", "--json")
@@ -341,7 +341,7 @@ func (s *site) checkRestored(t *testing.T) {
 		room string
 		want []string
 	}{
-		{s.stays, "ops", []string{"first", "third"}},
+		{s.unchanged, "ops", []string{"first", "third"}},
 		{s.removed, "ops", nil},
 		{w.Admin, "short", []string{"third"}},
 		{w.Admin, "purged", nil},
@@ -362,10 +362,10 @@ func (s *site) checkRestored(t *testing.T) {
 	}
 }
 
-// mergeWarns makes the cluster grant what a standby with last night's state would, and merges the
+// checkMergeWarns makes the cluster grant what a standby with last night's state would, and merges the
 // newer backup into it. Each command that the warning names must work.
-func (s *site) mergeWarns(t *testing.T) {
-	merge := []string{"--direct", "restore", s.newest(t), "--signer", s.signer, "--age-identity", s.key, "--merge", "--yes", "--quiet"}
+func (s *backupSite) checkMergeWarns(t *testing.T) {
+	merge := []string{"--direct", "restore", s.newestBackup(t), "--signer", s.signer, "--age-identity", s.key, "--merge", "--yes", "--quiet"}
 	for _, args := range []string{"user resume suspended", "user set demoted --role admin", "room add ops removed"} {
 		s.want(t, 0, "", append(strings.Fields(args), "--yes")...)
 	}
@@ -411,7 +411,7 @@ func TestStateBackupThroughS3(t *testing.T) {
 		}
 		return out
 	}
-	s := newSite(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
+	s := newBackupSite(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	s.env, s.command = env, rclonePath+` rcat "offsite:unibus/state/$UNIBUS_BACKUP_NAME"`
 	s.populate(t)
 	s.backUpNightly(t)
@@ -419,7 +419,7 @@ func TestStateBackupThroughS3(t *testing.T) {
 		_, err := rclone("moveto", s.nightly, "offsite:unibus/nightly.backup")
 		return err
 	})
-	s.tick(t, 1, true)
+	s.runTimer(t, 1, true)
 
 	s.changeAccess(t)
 	changed := time.Now()
@@ -427,10 +427,10 @@ func TestStateBackupThroughS3(t *testing.T) {
 	for minute := range 6 {
 		cluster.Wait(t.Context(), time.Until(changed.Add(time.Duration(minute+1)*time.Minute)))
 		began := time.Now()
-		if r := s.tick(t, 2, minute == 0); minute == 0 {
+		if r := s.runTimer(t, 2, minute == 0); minute == 0 {
 			t.Logf("%s after the changes, in %s: %s", time.Since(changed).Round(time.Second), time.Since(began).Round(time.Millisecond), r.Stdout)
 		}
-		s.tick(t, 3, false)
+		s.runTimer(t, 3, false)
 	}
 	s.loseSite(t)
 
@@ -453,25 +453,25 @@ func TestStateBackupAtLevel7(t *testing.T) {
 		t.Skip("UNIBUS_FULL is not set: make chaos")
 	}
 	c := cluster.Start(t, cluster.Options{Authcallout: true, Membership: true, Lease: cluster.ShortLease, Bin: cluster.Released(t, "3126b621")})
-	s := &site{world: &world{team.Open(t, c)}, dir: t.TempDir(), offsite: t.TempDir(), program: filepath.Join(cluster.Binaries(t), "unibusctl")}
+	s := &backupSite{world: &world{team.Open(t, c)}, dir: t.TempDir(), offsite: t.TempDir(), program: filepath.Join(cluster.Binaries(t), "unibusctl")}
 	s.key, s.command = filepath.Join(s.dir, "backup.key"), fmt.Sprintf(`cat >'%s'/"$UNIBUS_BACKUP_NAME"`, s.offsite)
 	s.want(t, 0, "", "backup", "key", "--out", s.key)
 	s.want(t, 0, "", "--direct", "bootstrap", "--handle", "admin", "--out", filepath.Join(c.Dir, "admin.nk"))
-	if r := s.tick(t, 1, true); !strings.Contains(r.Stderr, "level 7") {
+	if r := s.runTimer(t, 1, true); !strings.Contains(r.Stderr, "level 7") {
 		t.Errorf("no word of the missing alert: %q", r.Stderr)
 	}
-	s.tick(t, 1, false)
+	s.runTimer(t, 1, false)
 	s.want(t, 0, "", "room", "create", "ops")
-	s.tick(t, 1, true)
+	s.runTimer(t, 1, true)
 	if stored := s.CountRevisions(t, "UNIBUS_invites", "backup.*"); len(stored) > 0 {
 		t.Errorf("a cluster of level 7 stores %v", stored)
 	}
-	s.want(t, 0, "rooms 1", "backup", "verify", s.newest(t), "--signer", team.PublicKey(t, c.Seed("membership-ctrl")), "--age-identity", s.key)
+	s.want(t, 0, "rooms 1", "backup", "verify", s.newestBackup(t), "--signer", team.PublicKey(t, c.Seed("membership-ctrl")), "--age-identity", s.key)
 }
 
 // stateBackupFails is a fault of TestAlerts. It dates the failure back, instead of waiting five minutes.
 func stateBackupFails(t *testing.T, m *monitored, _ *prometheus) func() {
-	s := &site{world: m.world, dir: t.TempDir(), command: "cat >/dev/null"}
+	s := &backupSite{world: m.world, dir: t.TempDir(), command: "cat >/dev/null"}
 	s.key = filepath.Join(s.dir, "backup.key")
 	s.want(t, 0, "recipients", "backup", "key", "--out", s.key)
 	if r := s.runUnit(t, 1, "exit 1"); !strings.Contains(r.Stderr, "the command failed") {
@@ -486,7 +486,7 @@ func stateBackupFails(t *testing.T, m *monitored, _ *prometheus) func() {
 		t.Fatal(err)
 	}
 	return func() {
-		s.tick(t, 2, true)
+		s.runTimer(t, 2, true)
 		s.want(t, 0, "disabled", "--direct", "backup", "state", "--disable") // no timer copies the changes of later faults
 	}
 }

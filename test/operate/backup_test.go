@@ -41,27 +41,27 @@ func TestBackup(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	w.WriteAdminSeed(w.Admin)
-	b := &backups{world: w, dir: t.TempDir()}
-	b.people()
+	b := &backupSuite{world: w, dir: t.TempDir()}
+	b.createUsersAndRooms()
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
 	}{
-		{"what rooms hold", b.talk},
-		{"consistent amid changes", b.consistent},
+		{"what rooms hold", b.storeMessagesAndFiles},
+		{"consistent amid changes", b.checkConsistentSnapshots},
 		{"create and verify", b.create},
-		{"a room that cannot be read", b.unreadableRoom},
-		{"a lost room restored", b.lostRoomRestored},
-		{"scheduled", b.scheduled},
-		{"refused", b.refused},
-		{"merge", b.merge},
-		{"one room", b.oneRoom},
-		{"drill", b.drill},
-		{"a frozen stream", b.frozen},
-		{"one replica", b.oneReplica},
-		{"one node wiped", b.nodeWiped},
-		{"an archived room without its messages", b.archivedLost},
-		{"all nodes wiped", b.wiped},
+		{"a room that cannot be read", b.checkUnreadableRoom},
+		{"a lost room restored", b.checkLostRoomRestored},
+		{"scheduled", b.checkScheduledBackup},
+		{"refused", b.checkBadFilesRefused},
+		{"merge", b.checkMerge},
+		{"one room", b.checkRoomRestore},
+		{"drill", b.checkDrill},
+		{"a frozen stream", b.checkRepairOfSealedStream},
+		{"one replica", b.checkReplicasRestored},
+		{"one node wiped", b.checkNodeWiped},
+		{"an archived room without its messages", b.checkArchivedRoomRestore},
+		{"all nodes wiped", b.checkAllNodesWiped},
 	} {
 		if !t.Run(s.name, s.test) {
 			t.FailNow()
@@ -69,19 +69,19 @@ func TestBackup(t *testing.T) {
 	}
 }
 
-type backups struct {
+type backupSuite struct {
 	*world
 	dir string
 
 	alice, bob, carol, dave, erin, frank *team.Person
 	file, key, signer                    string
 
-	bus   *nats.Conn      // with the rights of the membership service
-	half  []stream.Record // the first messages of room ops
-	files bus.BlobList    // the files of room ops
+	bus           *nats.Conn      // with the rights of the membership service
+	firstMessages []stream.Record // the first messages of room ops
+	files         bus.BlobList    // the files of room ops
 }
 
-func (b *backups) run(t *testing.T, code int, words string, args ...string) cluster.Result {
+func (b *backupSuite) run(t *testing.T, code int, words string, args ...string) cluster.Result {
 	t.Helper()
 	r := b.CLI(args...)
 	if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, words) {
@@ -90,12 +90,12 @@ func (b *backups) run(t *testing.T, code int, words string, args ...string) clus
 	return r
 }
 
-// people creates the users and rooms. alice and frank are writers, bob is revoked,
+// createUsersAndRooms creates the users and rooms. alice and frank are writers, bob is revoked,
 // carol is suspended, dave will be revoked after the backup, and erin was removed from
 // a room.
-func (b *backups) people() {
+func (b *backupSuite) createUsersAndRooms() {
 	b.T.Helper()
-	b.bus = roomsLink(b.T, b.Cluster)
+	b.bus = connectRoomsAccount(b.T, b.Cluster)
 	ctx := b.T.Context()
 	b.alice, b.bob, b.carol, b.dave, b.erin = b.AddUser("alice"), b.AddUser("bob"), b.AddUser("carol"), b.AddUser("dave"), b.AddUser("erin")
 	b.frank = b.AddUser("frank")
@@ -124,9 +124,9 @@ func (b *backups) people() {
 	}
 }
 
-// talk stores messages and files in the rooms. The room short keeps only its last five
+// storeMessagesAndFiles stores messages and files in the rooms. The room short keeps only its last five
 // messages.
-func (b *backups) talk(t *testing.T) {
+func (b *backupSuite) storeMessagesAndFiles(t *testing.T) {
 	var err error
 	ops, short := b.OpenRoom(t, b.alice, "ops"), b.OpenRoom(t, b.frank, "short")
 	for n := range 12 {
@@ -147,12 +147,12 @@ func (b *backups) talk(t *testing.T) {
 	}
 }
 
-// said returns all stored messages of a room, and the range of their sequences.
-func (b *backups) said(t *testing.T, room bus.RoomID) (out []string, at stream.Extent) {
+// storedMessages returns all stored messages of a room, and the range of their sequences.
+func (b *backupSuite) storedMessages(t *testing.T, room bus.RoomID) (out []string, at stream.Extent) {
 	t.Helper()
 	read, err := history.Read(t.Context(), b.bus, room, func(r stream.Record) error {
-		if room == "ops" && len(b.half) < 4 {
-			b.half = append(b.half, r)
+		if room == "ops" && len(b.firstMessages) < 4 {
+			b.firstMessages = append(b.firstMessages, r)
 		}
 		out = append(out, fmt.Sprintf("%d %s %s %v %x", r.Revision, r.At.Format(time.RFC3339Nano), r.Key, r.Header, sha256.Sum256(r.Value)))
 		return nil
@@ -163,10 +163,10 @@ func (b *backups) said(t *testing.T, room bus.RoomID) (out []string, at stream.E
 	return out, read.Extent
 }
 
-// unreadableRoom checks that no backup is written if the messages of a room cannot be
+// checkUnreadableRoom checks that no backup is written if the messages of a room cannot be
 // read.
-func (b *backups) unreadableRoom(t *testing.T) {
-	// No node makes its stream again, also one that has not known the room yet.
+func (b *backupSuite) checkUnreadableRoom(t *testing.T) {
+	// No node may recreate its stream, not even one that has not seen the room yet.
 	b.run(t, 0, "lost", "room", "create", "lost", "--owner", "alice", "--durable")
 	out := filepath.Join(b.dir, "lacking.backup")
 	create := []string{"--direct", "backup", "create", "--out", out, "--recipients-file", b.key + ".pub"}
@@ -178,7 +178,7 @@ func (b *backups) unreadableRoom(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.run(t, 1, "room lost has no stream", create...)
-	b.lostRoom(t, room)
+	b.checkLostRoom(t, room)
 	if left, err := filepath.Glob(filepath.Join(b.dir, "*lacking*")); err != nil || len(left) > 0 {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
@@ -190,9 +190,9 @@ func (b *backups) unreadableRoom(t *testing.T) {
 	b.Must(b.Store.ArchiveRoom(t.Context(), "lost", true))
 }
 
-// lostRoom checks that a room whose stream was deleted does not come back empty and in silence:
-// it takes no messages, everybody is told, and only an operator gives it an empty stream.
-func (b *backups) lostRoom(t *testing.T, room *sdk.Room) {
+// checkLostRoom checks that a room whose stream was deleted does not silently come back empty. It must
+// reject messages and report the loss until an operator gives it an empty stream.
+func (b *backupSuite) checkLostRoom(t *testing.T, room *sdk.Room) {
 	look := func(what string) { // a changed record makes the recorders look at once
 		b.Must(b.Store.PatchRoom(t.Context(), "lost", bus.RoomPatch{Description: &what}))
 	}
@@ -223,9 +223,9 @@ func (b *backups) lostRoom(t *testing.T, room *sdk.Room) {
 	}
 }
 
-// recorded waits until every node records that many rooms. A node that has not known a new room
-// would make its stream again.
-func (b *backups) recorded(t *testing.T, rooms float64) {
+// waitRecordedRooms waits until every node records that many rooms. A node that has not seen a new room yet
+// would recreate its stream.
+func (b *backupSuite) waitRecordedRooms(t *testing.T, rooms float64) {
 	t.Helper()
 	cluster.WaitFor(t, 30*time.Second, "every node to record all rooms", func() error {
 		all, without := b.Metric(cluster.Membership, "unibus_recorder_rooms"), b.Metric(cluster.Membership, "unibus_recorder_unrecorded_rooms")
@@ -236,10 +236,10 @@ func (b *backups) recorded(t *testing.T, rooms float64) {
 	})
 }
 
-// lostRoomRestored follows the command that the cluster names, while the recorders run. It
+// checkLostRoomRestored follows the command that the cluster names, while the recorders run. It
 // also works after somebody has given the room an empty stream.
-func (b *backups) lostRoomRestored(t *testing.T) {
-	b.recorded(t, 3)
+func (b *backupSuite) checkLostRoomRestored(t *testing.T) {
+	b.waitRecordedRooms(t, 3)
 	for _, empty := range []bool{false, true} {
 		if err := history.Drop(t.Context(), b.bus, "ops"); err != nil {
 			t.Fatal(err)
@@ -248,15 +248,15 @@ func (b *backups) lostRoomRestored(t *testing.T) {
 			b.run(t, 0, "has an empty stream", "--direct", "cluster", "repair", "ROOM_ops", "--empty", "--yes")
 		}
 		b.run(t, 0, "room ops: 12 messages written", "--direct", "restore", b.file, "--age-identity", b.key, "--merge", "--yes")
-		if _, at := b.said(t, "ops"); at != (stream.Extent{Messages: 12, FirstSeq: 1, LastSeq: 12}) {
+		if _, at := b.storedMessages(t, "ops"); at != (stream.Extent{Messages: 12, FirstSeq: 1, LastSeq: 12}) {
 			t.Errorf("it holds %+v", at)
 		}
 	}
 }
 
-// consistent takes snapshots while changes are made. A snapshot that contains a change
+// checkConsistentSnapshots takes snapshots while changes are made. A snapshot that contains a change
 // must contain all earlier ones, although rooms and members are in different streams.
-func (b *backups) consistent(t *testing.T) {
+func (b *backupSuite) checkConsistentSnapshots(t *testing.T) {
 	view, err := lease.New(lease.Config{Conn: b.StoreConn, Service: "unibusctl", Node: "raw", Keep: access.Keep{EncryptionKeys: true, Raw: true}})
 	if err != nil {
 		t.Fatal(err)
@@ -319,7 +319,7 @@ type roomContents struct {
 	FileBytes int64      `json:"file_bytes"`
 }
 
-func (b *backups) create(t *testing.T) {
+func (b *backupSuite) create(t *testing.T) {
 	b.key = filepath.Join(b.dir, "backup.key")
 	b.run(t, 0, "backup.key.pub", "backup", "key", "--out", b.key)
 	b.file = filepath.Join(b.dir, "one.backup")
@@ -384,8 +384,8 @@ func (b *backups) create(t *testing.T) {
 	b.run(t, 2, "needs a recipient", "--direct", "backup", "create", "--out", filepath.Join(b.dir, "x"))
 }
 
-// scheduled runs the command of a node's timer, which uses the key of that node.
-func (b *backups) scheduled(t *testing.T) {
+// checkScheduledBackup runs the command of a node's timer, which uses the key of that node.
+func (b *backupSuite) checkScheduledBackup(t *testing.T) {
 	dir := filepath.Join(b.dir, "kept")
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
@@ -417,9 +417,9 @@ func (b *backups) scheduled(t *testing.T) {
 	b.run(t, 1, "signed by", "backup", "verify", filepath.Join(dir, names[len(names)-1]))
 }
 
-// refused checks that a damaged file, or one with another signer, is refused as a
+// checkBadFilesRefused checks that a damaged file, or one with another signer, is refused as a
 // whole.
-func (b *backups) refused(t *testing.T) {
+func (b *backupSuite) checkBadFilesRefused(t *testing.T) {
 	data, err := os.ReadFile(b.file)
 	if err != nil {
 		t.Fatal(err)
@@ -443,9 +443,9 @@ func (b *backups) refused(t *testing.T) {
 	b.run(t, 1, "signed by", "--direct", "restore", b.file, "--age-identity", b.key, "--signer", stranger.Key().NKey(), "--merge", "--yes")
 }
 
-// merge checks that a restore never gives back access that was taken away after the
+// checkMerge checks that a restore never gives back access that was taken away after the
 // backup.
-func (b *backups) merge(t *testing.T) {
+func (b *backupSuite) checkMerge(t *testing.T) {
 	ctx := t.Context()
 	b.Must(b.Store.RevokeUser(ctx, b.dave.Key()))
 	restore := []string{"--direct", "restore", b.file, "--age-identity", b.key}
@@ -465,9 +465,9 @@ func (b *backups) merge(t *testing.T) {
 	}
 }
 
-// oneRoom purges an encrypted room by mistake, and brings it back: its member can read it
+// checkRoomRestore purges an encrypted room by mistake, and brings it back: its member can read it
 // again. What was deleted singly since the backup stays deleted.
-func (b *backups) oneRoom(t *testing.T) {
+func (b *backupSuite) checkRoomRestore(t *testing.T) {
 	file, kept, wrong := filepath.Join(b.dir, "vault.backup"), filepath.Join(b.dir, "kept.txt"), filepath.Join(b.dir, "wrong.txt")
 	if err := errors.Join(os.WriteFile(kept, []byte("kept"), 0o600), os.WriteFile(wrong, []byte("wrong"), 0o600)); err != nil {
 		t.Fatal(err)
@@ -504,17 +504,17 @@ func (b *backups) oneRoom(t *testing.T) {
 	b.run(t, 1, "only its members can read it", "backup", "extract", file, "--age-identity", b.key, "--room", "vault", "--out", filepath.Join(b.dir, "x"))
 	out := filepath.Join(b.dir, "ops")
 	b.run(t, 0, "12", "backup", "extract", file, "--age-identity", b.key, "--room", "ops", "--out", out)
-	said, err := os.ReadFile(filepath.Join(out, "messages.jsonl"))
-	if err != nil || bytes.Count(said, []byte(`"handle":"alice"`)) != 12 {
-		t.Errorf("messages.jsonl: %v, %.300s", err, said)
+	output, err := os.ReadFile(filepath.Join(out, "messages.jsonl"))
+	if err != nil || bytes.Count(output, []byte(`"handle":"alice"`)) != 12 {
+		t.Errorf("messages.jsonl: %v, %.300s", err, output)
 	}
 	if data, err := os.ReadFile(filepath.Join(out, "files", "a file.bin")); err != nil || !bytes.Equal(data, bytes.Repeat([]byte("file"), 100_000)) {
 		t.Errorf("the file has %d bytes, %v", len(data), err)
 	}
 }
 
-// drill restores into a temporary server, and must leave no files behind.
-func (b *backups) drill(t *testing.T) {
+// checkDrill restores into a temporary server, and must leave no files behind.
+func (b *backupSuite) checkDrill(t *testing.T) {
 	tmp := t.TempDir()
 	started := time.Now()
 	r := b.CLIEnvironment(map[string]string{"TMPDIR": tmp, "UNIBUS_OPS_SEED": ""}, nil, "backup", "drill", b.file,
@@ -558,12 +558,12 @@ func editStream(t *testing.T, ops *nats.Conn, stream string, change func(*jetstr
 	}
 }
 
-// noWrites seals a stream, so that it accepts no more writes.
-func noWrites(c *jetstream.StreamConfig) { c.Sealed = true }
+// sealStream seals a stream, so that it accepts no more writes.
+func sealStream(c *jetstream.StreamConfig) { c.Sealed = true }
 
-// frozen checks that `cluster repair` recreates a stream that accepts no writes,
+// checkRepairOfSealedStream checks that `cluster repair` recreates a stream that accepts no writes,
 // without using a revision twice. It must refuse to touch a stream that accepts them.
-func (b *backups) frozen(t *testing.T) {
+func (b *backupSuite) checkRepairOfSealedStream(t *testing.T) {
 	copies := t.TempDir()
 	repair := func(name, dir string, more ...string) []string {
 		return append([]string{"--direct", "cluster", "repair", name, "--save", filepath.Join(copies, dir)}, more...)
@@ -572,16 +572,16 @@ func (b *backups) frozen(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(copies, "healthy")); err == nil {
 		t.Error("a refused repair has left a copy")
 	}
-	before, revisions := b.everything(t), b.revisions(t)
+	before, revisions := b.allRecords(t), b.revisions(t)
 	audited := b.run(t, 0, "", "--direct", "audit", "verify")
 	for _, s := range []struct{ name, stream string }{{"users", "KV_UNIBUS_users"}, {"audit", "UNIBUS_AUDIT"}} {
-		editStream(t, b.Ops(), s.stream, noWrites)
+		editStream(t, b.Ops(), s.stream, sealStream)
 		started := time.Now()
 		b.run(t, 0, "made "+s.stream+" again", repair(s.name, s.name, "--yes")...)
 		t.Logf("repaired %s in %s", s.stream, time.Since(started).Round(time.Millisecond))
 		b.WaitHealthy(60 * time.Second)
 	}
-	b.compare(t, before, b.everything(t))
+	b.compare(t, before, b.allRecords(t))
 	after := b.revisions(t)
 	for key, was := range revisions {
 		if after[key] <= was {
@@ -600,8 +600,8 @@ func (b *backups) frozen(t *testing.T) {
 	if !cluster.Full {
 		return
 	}
-	// What the restart of a server may cure is not deleted. Without its subjects a stream looks
-	// healthy, and answers no write.
+	// A stream that a server restart may fix is not deleted. Without its subjects a stream looks
+	// healthy, but acknowledges no write.
 	listens := func(to string) func(*jetstream.StreamConfig) {
 		return func(c *jetstream.StreamConfig) { c.Subjects = []string{to} }
 	}
@@ -611,9 +611,9 @@ func (b *backups) frozen(t *testing.T) {
 	editStream(t, b.Ops(), "KV_UNIBUS_handles", listens("$KV.UNIBUS_handles.>"))
 	// After an interrupted repair the stream may be missing. It is then recreated from
 	// the saved copy, but never over a stream that has records.
-	before = b.everything(t)
+	before = b.allRecords(t)
 	from := []string{"--direct", "cluster", "repair", "handles", "--yes", "--from", filepath.Join(copies, "handles")}
-	editStream(t, b.Ops(), "KV_UNIBUS_handles", noWrites)
+	editStream(t, b.Ops(), "KV_UNIBUS_handles", sealStream)
 	b.run(t, 2, "needs --yes", repair("handles", "handles")...)
 	b.run(t, 1, "holds records", from...)
 	b.run(t, 0, "frozen", "--direct", "cluster", "repair", "handles", "--dry-run")
@@ -623,13 +623,13 @@ func (b *backups) frozen(t *testing.T) {
 	b.run(t, 0, "missing", "--direct", "cluster", "repair", "handles", "--dry-run")
 	b.run(t, 0, "made KV_UNIBUS_handles again", from...)
 	b.WaitHealthy(60 * time.Second)
-	b.compare(t, before, b.everything(t))
+	b.compare(t, before, b.allRecords(t))
 }
 
-// oneReplica checks that `cluster replicas` gives streams three replicas again,
+// checkReplicasRestored checks that `cluster replicas` gives streams three replicas again,
 // without recreating them.
-func (b *backups) oneReplica(t *testing.T) {
-	nc, before := b.Ops(), b.everything(t)
+func (b *backupSuite) checkReplicasRestored(t *testing.T) {
+	nc, before := b.Ops(), b.allRecords(t)
 	for _, name := range []string{"KV_UNIBUS_users", "KV_UNIBUS_handles"} {
 		editStream(t, nc, name, func(c *jetstream.StreamConfig) { c.Replicas = 1 })
 	}
@@ -651,19 +651,19 @@ func (b *backups) oneReplica(t *testing.T) {
 			t.Errorf("%+v", s)
 		}
 	}
-	b.compare(t, before, b.everything(t))
+	b.compare(t, before, b.allRecords(t))
 	b.WaitHealthy(60 * time.Second)
 }
 
-// nodeWiped checks that the others fill a node that has lost its disk. After that, the
+// checkNodeWiped checks that the others fill a node that has lost its disk. After that, the
 // cluster must survive the loss of another node. Meanwhile an archived room loses its
 // stream, which no start of a service may hide.
-func (b *backups) nodeWiped(t *testing.T) {
+func (b *backupSuite) checkNodeWiped(t *testing.T) {
 	b.run(t, 0, "archived room short", "--direct", "room", "archive", "short", "--yes")
 	if err := history.Drop(t.Context(), b.bus, "short"); err != nil {
 		t.Fatal(err)
 	}
-	before := b.everything(t)
+	before := b.allRecords(t)
 	b.Kill(3)
 	meanwhile := team.NewPerson(t, "meanwhile")
 	cluster.WaitFor(t, 60*time.Second, "a change without the third node", func() error {
@@ -694,7 +694,7 @@ func (b *backups) nodeWiped(t *testing.T) {
 	})
 	b.StartNode(1)
 	b.WaitHealthy(60 * time.Second)
-	after := b.everything(t)
+	after := b.allRecords(t)
 	for k, v := range before {
 		if after[k] != v {
 			t.Errorf("%s was %s and is %q", k, v, after[k])
@@ -702,9 +702,9 @@ func (b *backups) nodeWiped(t *testing.T) {
 	}
 }
 
-// archivedLost checks that a restore brings back the messages of an archived room, also
+// checkArchivedRoomRestore checks that a restore brings back the messages of an archived room, also
 // into an empty stream.
-func (b *backups) archivedLost(t *testing.T) {
+func (b *backupSuite) checkArchivedRoomRestore(t *testing.T) {
 	b.run(t, 1, "room short has no stream", "--direct", "backup", "create", "--out", filepath.Join(b.dir, "short.backup"), "--recipients-file", b.key+".pub")
 	if err := history.Ensure(t.Context(), b.bus, "short", bus.Retention{}, "", stream.NewestLevel); err != nil {
 		t.Fatal(err)
@@ -714,13 +714,13 @@ func (b *backups) archivedLost(t *testing.T) {
 		return change.HoldRoom(t.Context(), b.Store, "short", 64<<10)
 	})
 	b.run(t, 0, "room short: 5 messages written", "--direct", "restore", b.file, "--age-identity", b.key, "--merge", "--yes")
-	if _, at := b.said(t, "short"); at != (stream.Extent{Messages: 5, FirstSeq: 8, LastSeq: 12}) {
+	if _, at := b.storedMessages(t, "short"); at != (stream.Extent{Messages: 5, FirstSeq: 8, LastSeq: 12}) {
 		t.Errorf("it holds %+v", at)
 	}
 }
 
 // revisions returns the revision of each user, by hex key.
-func (b *backups) revisions(t *testing.T) map[string]uint64 {
+func (b *backupSuite) revisions(t *testing.T) map[string]uint64 {
 	t.Helper()
 	var v struct{ Users []bus.UserInfo }
 	r := b.run(t, 0, "", "--direct", "user", "list", "--json")
@@ -735,15 +735,15 @@ func (b *backups) revisions(t *testing.T) map[string]uint64 {
 }
 
 // wipe deletes the data of a stopped node.
-func (b *backups) wipe(t *testing.T, i int) {
+func (b *backupSuite) wipe(t *testing.T, i int) {
 	t.Helper()
 	if err := os.RemoveAll(filepath.Join(b.NodeDir(i), "state")); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// wiped deletes the data of all three nodes and restores the backup.
-func (b *backups) wiped(t *testing.T) {
+// checkAllNodesWiped deletes the data of all three nodes and restores the backup.
+func (b *backupSuite) checkAllNodesWiped(t *testing.T) {
 	b.run(t, 0, "owned by alice", "--direct", "room", "create", "unused", "--owner", "alice", "--durable")
 	b.run(t, 0, "archived room unused", "--direct", "room", "archive", "unused", "--yes")
 	b.run(t, 0, "room grown", "room", "create", "grown")
@@ -753,20 +753,20 @@ func (b *backups) wiped(t *testing.T) {
 	b.file = filepath.Join(b.dir, "two.backup")
 	create := []string{"--direct", "backup", "create", "--out", b.file, "--recipients-file", b.key + ".pub"}
 	if cluster.Full {
-		b.large(t, create...)
+		b.checkLargeBackup(t, create...)
 	} else {
 		b.run(t, 0, "wrote", create...)
 	}
-	old := b.everything(t)
-	said, at := map[bus.RoomID][]string{}, map[bus.RoomID]stream.Extent{}
+	old := b.allRecords(t)
+	output, at := map[bus.RoomID][]string{}, map[bus.RoomID]stream.Extent{}
 	rooms := []bus.RoomID{"ops", "short"}
 	if cluster.Full {
 		rooms = append(rooms, "large")
 	}
 	for _, room := range rooms {
-		said[room], at[room] = b.said(t, room)
+		output[room], at[room] = b.storedMessages(t, room)
 	}
-	listening := b.listens(t)
+	listening := b.subscribeFrank(t)
 	for _, i := range b.Nodes() {
 		b.Kill(i)
 	}
@@ -794,30 +794,30 @@ func (b *backups) wiped(t *testing.T) {
 	b.WantLoginResult(team.LoginDenied, b.Admin)
 	// A restore refuses a room whose stream has other messages. It continues one that
 	// an interrupted restore has left half full.
-	b.fill(t, "short", stream.Record{Key: bus.StoreSubject("short", b.frank.Key(), "t"), Revision: 8, At: time.Now(), Value: []byte("another")})
+	b.createRoomStream(t, "short", stream.Record{Key: bus.StoreSubject("short", b.frank.Key(), "t"), Revision: 8, At: time.Now(), Value: []byte("another")})
 	b.run(t, 1, "messages of room short: the room has other messages here, up to 8", append(restore, "--yes")...)
 	if err := history.Drop(t.Context(), b.bus, "short"); err != nil {
 		t.Fatal(err)
 	}
-	b.fill(t, "ops", b.half...)
+	b.createRoomStream(t, "ops", b.firstMessages...)
 	if cluster.Full {
-		b.killed(t, append(restore, "--yes")...)
+		b.checkKilledRestore(t, append(restore, "--yes")...)
 	}
 	started := time.Now()
 	r := b.run(t, 0, "read back as they must be", append(restore, "--yes")...)
 	t.Logf("restored in %s: %s", time.Since(started).Round(time.Millisecond), r.Stdout)
-	for room, want := range said {
-		if got, now := b.said(t, room); !slices.Equal(got, want) || now != at[room] {
+	for room, want := range output {
+		if got, now := b.storedMessages(t, room); !slices.Equal(got, want) || now != at[room] {
 			t.Errorf("room %s holds %v\n%s\nwant %v\n%s", room, now, strings.Join(got, "\n"), at[room], strings.Join(want, "\n"))
 		}
 	}
-	b.settings(t)
+	b.checkStreamSettings(t)
 	b.WaitForLogin(b.Admin, b.Nodes()...)
 	b.WantLoginResult(team.LoginAccepted, b.erin)
 	for _, p := range []*team.Person{b.alice, b.bob, b.carol, b.dave} {
 		b.WantLoginResult(team.LoginDenied, p)
 	}
-	now := b.everything(t)
+	now := b.allRecords(t)
 	key := "users " + b.alice.Key().Hex()
 	if !strings.Contains(now[key], `"status":"revoked"`) || !strings.Contains(old[key], `"status":"active"`) {
 		t.Errorf("alice, who was revoked since, is now %s", now[key])
@@ -825,7 +825,7 @@ func (b *backups) wiped(t *testing.T) {
 	delete(old, key)
 	delete(now, key)
 	b.compare(t, old, now)
-	b.goesOn(t)
+	b.checkRoomContinues(t)
 	b.WantLoginResult(team.LoginAccepted, ida)
 	if r := b.run(t, 0, "issuer: https://id.example.org", "access", "export"); strings.Contains(r.Stdout, "ida") {
 		t.Errorf("the export names a user with an account:\n%s", r.Stdout)
@@ -856,7 +856,7 @@ func (b *backups) wiped(t *testing.T) {
 	b.run(t, 1, "not empty", append(restore, "--yes")...)
 }
 
-// signIn lets somebody in with a company account, as after a proof of their token.
+// signIn registers an SSO user as if their token had been verified.
 func (w *world) signIn(t *testing.T, p *team.Person, room bus.RoomID) {
 	t.Helper()
 	company := bus.SSOSettings{
@@ -870,13 +870,13 @@ func (w *world) signIn(t *testing.T, p *team.Person, room bus.RoomID) {
 	}, p.Key(), "ida", false))
 }
 
-// listens subscribes frank to ops. He receives one message that is not in the backup,
+// subscribeFrank subscribes frank to ops. He receives one message that is not in the backup,
 // and must later receive the new ones.
-func (b *backups) listens(t *testing.T) <-chan string {
+func (b *backupSuite) subscribeFrank(t *testing.T) <-chan string {
 	t.Helper()
-	heard := make(chan string, 100)
+	received := make(chan string, 100)
 	room := b.OpenRoom(t, b.frank, "ops")
-	_, err := room.Subscribe(t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { heard <- string(m.Data) })
+	_, err := room.Subscribe(t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { received <- string(m.Data) })
 	if err == nil {
 		_, err = room.Publish(t.Context(), "t", []byte("to be lost"))
 	}
@@ -884,16 +884,16 @@ func (b *backups) listens(t *testing.T) <-chan string {
 		t.Fatal(err)
 	}
 	select {
-	case <-heard:
+	case <-received:
 	case <-time.After(20 * time.Second):
 		t.Fatal("nothing is heard")
 	}
-	return heard
+	return received
 }
 
-// large backs up a room of half a gigabyte. The command must not hold all of it in
+// checkLargeBackup backs up a room of half a gigabyte. The command must not hold all of it in
 // memory.
-func (b *backups) large(t *testing.T, create ...string) {
+func (b *backupSuite) checkLargeBackup(t *testing.T, create ...string) {
 	const messages, size = 8 << 10, 64 << 10
 	b.AddRoom("large", b.alice, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 1 << 30}})
 	cluster.WaitFor(t, 30*time.Second, "the stream of the room", func() error {
@@ -917,18 +917,18 @@ func (b *backups) large(t *testing.T, create ...string) {
 	}
 	started := time.Now()
 	var most int64
-	b.watched(t, create, func(p *os.Process, _ string) { most = max(most, resident(p)) })
+	b.runWatched(t, create, func(p *os.Process, _ string) { most = max(most, peakMemory(p)) })
 	t.Logf("a backup of %d MiB took %s; unibusctl had %d MiB", messages*size>>20, time.Since(started).Round(time.Millisecond), most>>10)
 	if most == 0 || most > 192<<10 {
 		t.Errorf("unibusctl had %d KiB", most)
 	}
 }
 
-// killed kills a restore in the middle of a room. Until the same command has completed
+// checkKilledRestore kills a restore in the middle of a room. Until the same command has completed
 // it, nobody may connect.
-func (b *backups) killed(t *testing.T, restore ...string) {
-	r := b.watched(t, restore, func(p *os.Process, said string) {
-		if strings.Contains(said, "room large") {
+func (b *backupSuite) checkKilledRestore(t *testing.T, restore ...string) {
+	r := b.runWatched(t, restore, func(p *os.Process, output string) {
+		if strings.Contains(output, "room large") {
 			_ = p.Kill()
 		}
 	})
@@ -938,20 +938,20 @@ func (b *backups) killed(t *testing.T, restore ...string) {
 	b.WantLoginResult(team.LoginDenied, b.Admin)
 }
 
-// watched runs unibusctl, and calls look with its process and output every 20 ms.
-func (b *backups) watched(t *testing.T, args []string, look func(p *os.Process, said string)) cluster.Result {
+// runWatched runs unibusctl, and calls look with its process and output every 20 ms.
+func (b *backupSuite) runWatched(t *testing.T, args []string, look func(p *os.Process, output string)) cluster.Result {
 	t.Helper()
-	said, err := os.Create(filepath.Join(t.TempDir(), "said"))
+	output, err := os.Create(filepath.Join(t.TempDir(), "said"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer said.Close() //nolint:errcheck // only its name is used
+	defer output.Close() //nolint:errcheck // only its name is used
 	cmd := exec.CommandContext(t.Context(), filepath.Join(b.Bin, "unibusctl"), args...)
 	for k, v := range b.CLIEnv(filepath.Join(b.Dir, "admin.nk")) {
 		cmd.Env = append(cmd.Env, k+"="+v)
 	}
 	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, said
+	cmd.Stdout, cmd.Stderr = &out, output
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -960,7 +960,7 @@ func (b *backups) watched(t *testing.T, args []string, look func(p *os.Process, 
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		text, _ := os.ReadFile(said.Name()) // the test created the file
+		text, _ := os.ReadFile(output.Name()) // the test created the file
 		select {
 		case err := <-ended:
 			if exit := new(exec.ExitError); err != nil && !errors.As(err, &exit) {
@@ -973,8 +973,8 @@ func (b *backups) watched(t *testing.T, args []string, look func(p *os.Process, 
 	}
 }
 
-// resident returns the peak memory of a process in KiB, or 0 if it has ended.
-func resident(p *os.Process) (kib int64) {
+// peakMemory returns the peak memory of a process in KiB, or 0 if it has ended.
+func peakMemory(p *os.Process) (kib int64) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid))
 	if err != nil {
 		return 0
@@ -984,8 +984,8 @@ func resident(p *os.Process) (kib int64) {
 	return kib
 }
 
-// fill creates the stream of a room that does not exist yet.
-func (b *backups) fill(t *testing.T, room bus.RoomID, messages ...stream.Record) {
+// createRoomStream creates the stream of a room that does not exist yet.
+func (b *backupSuite) createRoomStream(t *testing.T, room bus.RoomID, messages ...stream.Record) {
 	t.Helper()
 	ctx, last := t.Context(), len(messages)-1
 	r, err := history.BeginRestore(ctx, b.bus, room, bus.Retention{}, stream.Extent{Messages: uint64(len(messages)), FirstSeq: messages[0].Revision, LastSeq: messages[last].Revision}, stream.NewestLevel)
@@ -1002,9 +1002,9 @@ func (b *backups) fill(t *testing.T, room bus.RoomID, messages ...stream.Record)
 	}
 }
 
-// settings checks that the restored streams have exactly the settings that the
+// checkStreamSettings checks that the restored streams have exactly the settings that the
 // recorder would give them.
-func (b *backups) settings(t *testing.T) {
+func (b *backupSuite) checkStreamSettings(t *testing.T) {
 	js, err := jetstream.New(b.bus)
 	if err != nil {
 		t.Fatal(err)
@@ -1022,28 +1022,28 @@ func (b *backups) settings(t *testing.T) {
 	}
 }
 
-// goesOn checks that a member of a restored room finds its messages and files, and
+// checkRoomContinues checks that a member of a restored room finds its messages and files, and
 // receives new messages after them.
-func (b *backups) goesOn(t *testing.T) {
+func (b *backupSuite) checkRoomContinues(t *testing.T) {
 	b.WaitForLogin(b.frank, b.Nodes()...)
 	api := b.SDK(t, b.frank)
 	history, _, err := api.Messages(t.Context(), "ops", sdk.MessageQuery{})
 	if err != nil || len(history) != 12 || history[11].Seq != 12 || len(history[11].Data) != 110_000 || history[11].NKey != b.alice.Key().NKey() {
 		t.Errorf("%d messages, %v", len(history), err)
 	}
-	heard := make(chan uint64, 100)
+	received := make(chan uint64, 100)
 	room := b.OpenRoom(t, b.frank, "ops")
-	hearing, err := room.Subscribe(t.Context(), sdk.SubscribeOptions{From: sdk.FromSequence(11)}, func(m sdk.Message) { heard <- m.Seq })
+	subscription, err := room.Subscribe(t.Context(), sdk.SubscribeOptions{From: sdk.FromSequence(11)}, func(m sdk.Message) { received <- m.Seq })
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer hearing.Unsubscribe()
+	defer subscription.Unsubscribe()
 	if seq, err := room.Publish(t.Context(), "t", []byte("on")); err != nil || seq != 13 {
 		t.Errorf("the first new message has sequence %d, %v", seq, err)
 	}
 	for want := uint64(11); want <= 13; want++ {
 		select {
-		case got := <-heard:
+		case got := <-received:
 			if got != want {
 				t.Errorf("heard %d, want %d", got, want)
 			}
@@ -1061,7 +1061,7 @@ func (b *backups) goesOn(t *testing.T) {
 }
 
 // compare checks that two states have the same records.
-func (b *backups) compare(t *testing.T, before, after map[string]string) {
+func (b *backupSuite) compare(t *testing.T, before, after map[string]string) {
 	t.Helper()
 	for k, v := range before {
 		if after[k] != v {
@@ -1075,11 +1075,11 @@ func (b *backups) compare(t *testing.T, before, after map[string]string) {
 	}
 }
 
-// holds is what an archived room reserves. The services write it whenever they have measured it.
-var holds = regexp.MustCompile(`,"holds":\d+`)
+// reservedBytesField matches the storage that an archived room reserves. The services update it whenever they measure it.
+var reservedBytesField = regexp.MustCompile(`,"holds":\d+`)
 
-// everything returns the records of all buckets, as any client reads them.
-func (b *backups) everything(t *testing.T) map[string]string {
+// allRecords returns the records of all buckets, as any client reads them.
+func (b *backupSuite) allRecords(t *testing.T) map[string]string {
 	t.Helper()
 	nc := b.Ops()
 	js, err := nc.JetStream(nats.MaxWait(5 * time.Second))
@@ -1105,7 +1105,7 @@ func (b *backups) everything(t *testing.T) map[string]string {
 			if err != nil {
 				t.Fatalf("%s %q: %v", bucket, k, err)
 			}
-			out[strings.TrimPrefix(bucket, "UNIBUS_")+" "+k] = holds.ReplaceAllString(string(e.Value()), "")
+			out[strings.TrimPrefix(bucket, "UNIBUS_")+" "+k] = reservedBytesField.ReplaceAllString(string(e.Value()), "")
 		}
 	}
 	return out

@@ -13,10 +13,10 @@ import (
 	"unibus.internal/test/team"
 )
 
-// wrongBuckets gives a live stream a setting that would silently break a promise.
+// checkMisconfiguredBuckets gives a live stream a setting that would silently break a promise.
 // /healthz and `cluster check` must name the stream and the field, and the node must
 // leave service until the stream is correct again.
-func wrongBuckets(t *testing.T, c *cluster.Cluster) {
+func checkMisconfiguredBuckets(t *testing.T, c *cluster.Cluster) {
 	js, err := jetstream.New(c.Ops())
 	if err != nil {
 		t.Fatal(err)
@@ -69,14 +69,14 @@ func wrongBuckets(t *testing.T, c *cluster.Cluster) {
 	}
 }
 
-// lostBucket deletes the stream of the users. Every node must name the loss and the repair, and
+// checkLostBucket deletes the stream of the users. Every node must name the loss and the repair, and
 // no start of a service may replace the stream by an empty one. After the repair no node may
 // serve before there are users.
-func lostBucket(t *testing.T, c *cluster.Cluster) {
+func checkLostBucket(t *testing.T, c *cluster.Cluster) {
 	if err := stream.Delete(t.Context(), c.Ops(), stream.Name(stream.Users)); err != nil {
 		t.Fatal(err)
 	}
-	says := func(i int, words string) {
+	wantText := func(i int, words string) {
 		t.Helper()
 		cluster.WaitFor(t, 30*time.Second, fmt.Sprintf("n%d to say %q", i, words), func() error {
 			h, err := c.Healthz(t.Context(), i)
@@ -95,14 +95,14 @@ func lostBucket(t *testing.T, c *cluster.Cluster) {
 	const repair = "unibusctl --direct cluster repair"
 	c.Term(2, cluster.Membership)
 	c.StartNode(2, cluster.Membership)
-	says(1, repair)
-	says(2, "stream KV_UNIBUS_users does not exist any more: "+repair)
+	wantText(1, repair)
+	wantText(2, "stream KV_UNIBUS_users does not exist any more: "+repair)
 	run(3, repair, "cluster", "status")
 	run(3, repair, "--direct", "user", "list")
 	run(0, "missing", "--direct", "cluster", "repair", "users", "--dry-run")
-	team.SetStreamMaxBytes(t, c.Ops(), stream.Name(stream.RoomKeys), 900<<20) // less is left than the users had
+	team.SetStreamMaxBytes(t, c.Ops(), stream.Name(stream.RoomKeys), 900<<20) // less space is left than the users bucket had
 	run(0, "restore FILE --merge", "--direct", "cluster", "repair", "users", "--empty", "--yes")
-	says(1, "all users are lost")
+	wantText(1, "all users are lost")
 	run(0, "root", "--direct", "bootstrap", "--handle", "root", "--sign-pub", team.NewPerson(t, "root").Key().NKey())
 	c.WaitHealthy(30 * time.Second)
 }

@@ -34,23 +34,23 @@ const exitConfig = 78
 func TestCallout(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
-	t.Run("stops without harm", func(t *testing.T) { stopsWithoutHarm(t, &world{w.In(t)}) })
+	t.Run("stops without harm", func(t *testing.T) { checkGracefulStop(t, &world{w.In(t)}) })
 	w.Kill(1, cluster.Authcallout) // the test uses its credentials and ports
-	t.Run("configuration", func(t *testing.T) { refusesConfiguration(t, w) })
-	t.Run("server", func(t *testing.T) { refusesServer(t, w) })
-	t.Run("no server", func(t *testing.T) { waitsForServer(t, w) })
-	t.Run("not in path", func(t *testing.T) { refusesToBeBypassed(t, w) })
+	t.Run("configuration", func(t *testing.T) { checkBadConfigRefused(t, w) })
+	t.Run("server", func(t *testing.T) { checkInsecureServerRefused(t, w) })
+	t.Run("no server", func(t *testing.T) { checkWaitsForServer(t, w) })
+	t.Run("not in path", func(t *testing.T) { checkBypassRefused(t, w) })
 }
 
-// ended is the result of one run of unibus-authcallout.
-type ended struct {
+// calloutExit is the result of one run of unibus-authcallout.
+type calloutExit struct {
 	code int
 	log  string
 }
 
-// callout runs the auth service of node 1 with its own files until it ends. change can
+// runCallout runs the auth service of node 1 with its own files until it ends. change can
 // modify its environment. When ctx ends, the process receives SIGTERM.
-func (w *world) callout(ctx context.Context, t *testing.T, change func(env map[string]string), args ...string) ended {
+func (w *world) runCallout(ctx context.Context, t *testing.T, change func(env map[string]string), args ...string) calloutExit {
 	t.Helper()
 	c, err := w.Command(1, cluster.Authcallout)
 	if err != nil {
@@ -80,13 +80,13 @@ func (w *world) callout(ctx context.Context, t *testing.T, change func(env map[s
 	if err != nil && !errors.As(err, &exit) && bound.Err() == nil {
 		t.Fatal(err)
 	}
-	return ended{cmd.ProcessState.ExitCode(), log.String()}
+	return calloutExit{cmd.ProcessState.ExitCode(), log.String()}
 }
 
-func (e ended) want(t *testing.T, code int, says string) {
+func (e calloutExit) want(t *testing.T, code int, wantText string) {
 	t.Helper()
-	if e.code != code || !strings.Contains(e.log, says) {
-		t.Errorf("exit %d, want %d and %q:\n%s", e.code, code, says, e.log)
+	if e.code != code || !strings.Contains(e.log, wantText) {
+		t.Errorf("exit %d, want %d and %q:\n%s", e.code, code, wantText, e.log)
 	}
 }
 
@@ -109,9 +109,9 @@ func (w *world) copyCreds(t *testing.T) string {
 	return dir
 }
 
-func refusesConfiguration(t *testing.T, w *world) {
+func checkBadConfigRefused(t *testing.T, w *world) {
 	set := func(k, v string) func(map[string]string) { return func(env map[string]string) { env[k] = v } }
-	w.callout(t.Context(), t, nil, "-check").want(t, 0, "is valid")
+	w.runCallout(t.Context(), t, nil, "-check").want(t, 0, "is valid")
 	for name, tt := range map[string]struct {
 		change func(map[string]string)
 		args   []string
@@ -132,7 +132,7 @@ func refusesConfiguration(t *testing.T, w *world) {
 		"another issuer":      {set("UNIBUS_ISSUER", "AAAA"), nil, "UNIBUS_ISSUER"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w.callout(t.Context(), t, tt.change, tt.args...).want(t, exitConfig, tt.says)
+			w.runCallout(t.Context(), t, tt.change, tt.args...).want(t, exitConfig, tt.says)
 		})
 	}
 	for name, tt := range map[string]struct {
@@ -158,7 +158,7 @@ func refusesConfiguration(t *testing.T, w *world) {
 				t.Fatal(err)
 			}
 			for _, args := range [][]string{nil, {"-check"}} {
-				w.callout(t.Context(), t, set("UNIBUS_CREDS_DIR", dir), args...).want(t, exitConfig, tt.says)
+				w.runCallout(t.Context(), t, set("UNIBUS_CREDS_DIR", dir), args...).want(t, exitConfig, tt.says)
 			}
 		})
 	}
@@ -172,9 +172,9 @@ func copyFile(dir, from, to string) error {
 	return os.WriteFile(filepath.Join(dir, to), b, 0o600)
 }
 
-// refusesServer starts the auth service with stock servers that have insecure
+// checkInsecureServerRefused starts the auth service with stock servers that have insecure
 // settings.
-func refusesServer(t *testing.T, w *world) {
+func checkInsecureServerRefused(t *testing.T, w *world) {
 	nkey := team.NewPerson(t, "x").Key().NKey()
 	tls := fmt.Sprintf("tls { cert_file: %q, key_file: %q }", filepath.Join(w.Etc(1), "tls", "server.crt"), filepath.Join(w.Etc(1), "tls", "server.key"))
 	for name, tt := range map[string]struct{ config, says string }{
@@ -184,7 +184,7 @@ func refusesServer(t *testing.T, w *world) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			url := w.bareServer(t, tt.config)
-			w.callout(t.Context(), t, func(env map[string]string) { env["UNIBUS_NATS_URL"] = url }).want(t, exitConfig, tt.says)
+			w.runCallout(t.Context(), t, func(env map[string]string) { env["UNIBUS_NATS_URL"] = url }).want(t, exitConfig, tt.says)
 		})
 	}
 }
@@ -218,15 +218,15 @@ func (w *world) bareServer(t *testing.T, config string) (url string) {
 	return "tls://" + cluster.Loopback(port)
 }
 
-// waitsForServer checks that the auth service waits for a server that does not run,
+// checkWaitsForServer checks that the auth service waits for a server that does not run,
 // because that is no error in the configuration.
-func waitsForServer(t *testing.T, w *world) {
+func checkWaitsForServer(t *testing.T, w *world) {
 	nowhere := cluster.Loopback(cluster.BlockPorts(1, cluster.ReservePorts(t)).NATS)
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	over := make(chan ended, 1)
+	over := make(chan calloutExit, 1)
 	go func() {
-		over <- w.callout(ctx, t, func(env map[string]string) { env["UNIBUS_NATS_URL"] = "tls://" + nowhere })
+		over <- w.runCallout(ctx, t, func(env map[string]string) { env["UNIBUS_NATS_URL"] = "tls://" + nowhere })
 	}()
 	admin := w.AdminURL(1, cluster.Authcallout)
 	cluster.WaitFor(t, 10*time.Second, "the callout to say what it waits for", func() error {
@@ -243,10 +243,10 @@ func waitsForServer(t *testing.T, w *world) {
 	(<-over).want(t, 0, "waiting for the own nats-server")
 }
 
-// refusesToBeBypassed changes the server of node 1 so that it no longer asks the auth
+// checkBypassRefused changes the server of node 1 so that it no longer asks the auth
 // service, and then so that it admits clients without credentials. The service must
 // refuse to start in both cases.
-func refusesToBeBypassed(t *testing.T, w *world) {
+func checkBypassRefused(t *testing.T, w *world) {
 	file := filepath.Join(w.Etc(1), "nats", "conf.d", "accounts.conf")
 	original, err := os.ReadFile(file)
 	if err != nil {
@@ -268,7 +268,7 @@ func refusesToBeBypassed(t *testing.T, w *world) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w.reconfigure(t, file, tt.config)
-			w.callout(t.Context(), t, nil).want(t, exitConfig, tt.says)
+			w.runCallout(t.Context(), t, nil).want(t, exitConfig, tt.says)
 		})
 	}
 	w.reconfigure(t, file, string(original))
@@ -287,10 +287,10 @@ func (w *world) reconfigure(t *testing.T, file, text string) {
 	cluster.WaitFor(t, 20*time.Second, "n1 to be back", func() error { return w.NATSHealthy(t.Context(), 1) })
 }
 
-// stopsWithoutHarm stops the auth services one after the other while users connect all
+// checkGracefulStop stops the auth services one after the other while users connect all
 // the time. No user may be refused, and no change may wait for the lease of a stopped
 // service.
-func stopsWithoutHarm(t *testing.T, w *world) {
+func checkGracefulStop(t *testing.T, w *world) {
 	p := w.AddUser("alice")
 	w.WaitForLogin(p, 1, 2, 3)
 	w.Reload(1, cluster.Authcallout) // the service must ignore SIGHUP
@@ -355,8 +355,8 @@ func TestCalloutKeyRotation(t *testing.T) {
 	w := newWorld(t, cluster.Options{})
 	p := w.AddUser("alice")
 	stranger := team.NewPerson(t, "stranger")
-	stolen := &thiefOfIssuer{w: w, issuer: team.ReadKeyPair(t, w.Seed("issuer"))}
-	stolen.answering(t, func() {
+	stolen := &issuerThief{w: w, issuer: team.ReadKeyPair(t, w.Seed("issuer"))}
+	stolen.replaceAuthServices(t, func() {
 		for _, i := range w.Nodes() {
 			if v, err := w.TryLogin(i, stranger); v != team.LoginAccepted {
 				t.Errorf("n%d: with the issuer's seed anybody gets in, before the rotation: %s: %v", i, v, err)
@@ -366,7 +366,7 @@ func TestCalloutKeyRotation(t *testing.T) {
 	secrets := []string{"issuer", "xkey", "authcallout-auth", "authcallout-ctrl", "authcallout-bus", "membership-ctrl", "membership-bus", "ops", "sys"}
 	rotate := func(stage string) {
 		t.Helper()
-		w.rotated(t, stage, secrets...)
+		w.wantRotated(t, stage, secrets...)
 	}
 	render := func() { // writes the files of all nodes, as deploy stage does over ssh
 		t.Helper()
@@ -399,20 +399,20 @@ func TestCalloutKeyRotation(t *testing.T) {
 		}
 	}
 	rotate("trust")
-	w.notRotated(t, "does not have the files of the previous stage", "issue", "issuer")
-	w.notRotated(t, "the stage before is issue", "retire", "issuer")
+	w.wantRotateRefused(t, "does not have the files of the previous stage", "issue", "issuer")
+	w.wantRotateRefused(t, "the stage before is issue", "retire", "issuer")
 	render()
 	restart()
 	rotate("issue")
 	render()
-	w.notRotated(t, "the server of n1 does not run the previous stage yet", "retire", "xkey")
+	w.wantRotateRefused(t, "the server of n1 does not run the previous stage yet", "retire", "xkey")
 	restart()
 	rotate("retire")
 	render()
 	restart() // the old keys are gone
 	w.WantNoSweepFindings()
 
-	stolen.answering(t, func() {
+	stolen.replaceAuthServices(t, func() {
 		for _, i := range w.Nodes() {
 			if v, _ := w.TryLogin(i, stranger); v == team.LoginAccepted {
 				t.Errorf("n%d admits by the old seed", i)
@@ -421,15 +421,15 @@ func TestCalloutKeyRotation(t *testing.T) {
 	})
 }
 
-// thiefOfIssuer answers authorization requests with a stolen issuer seed. As the worst
+// issuerThief answers authorization requests with a stolen issuer seed. As the worst
 // case, it also has all other current credentials of an auth service.
-type thiefOfIssuer struct {
+type issuerThief struct {
 	w      *world
 	issuer nkeys.KeyPair
 }
 
-// answering stops all auth services while do runs, so that only the thief answers.
-func (h *thiefOfIssuer) answering(t *testing.T, do func()) {
+// replaceAuthServices stops all auth services while do runs, so that only the thief answers.
+func (h *issuerThief) replaceAuthServices(t *testing.T, do func()) {
 	t.Helper()
 	for _, i := range h.w.Nodes() {
 		h.w.Term(i, cluster.Authcallout)
@@ -446,7 +446,7 @@ func (h *thiefOfIssuer) answering(t *testing.T, do func()) {
 	defer nc.Close()
 	var answered atomic.Int64
 	if _, err := nc.Subscribe("$SYS.REQ.USER.AUTH", func(m *nats.Msg) {
-		switch err := h.answer(m, xkey); {
+		switch err := h.respond(m, xkey); {
 		case err == nil:
 			answered.Add(1)
 		case !errors.Is(err, nats.ErrConnectionClosed): // the test closes the connection when do has returned
@@ -468,8 +468,8 @@ func (h *thiefOfIssuer) answering(t *testing.T, do func()) {
 	h.w.WaitForLogin(h.w.Admin, h.w.Nodes()...)
 }
 
-// answer admits any user, with all permissions in account BUS.
-func (h *thiefOfIssuer) answer(m *nats.Msg, xkey nkeys.KeyPair) error {
+// respond admits any user, with all permissions in account BUS.
+func (h *issuerThief) respond(m *nats.Msg, xkey nkeys.KeyPair) error {
 	server := m.Header.Get("Nats-Server-Xkey")
 	plain, err := xkey.Open(m.Data, server)
 	if err != nil {

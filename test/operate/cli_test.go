@@ -36,42 +36,42 @@ func TestCLI(t *testing.T) {
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease, Env: map[cluster.Service]map[string]string{cluster.NATS: {"GOMEMLIMIT": "1GiB"}}})
 	w.WriteAdminSeed(w.Admin)
 	w.WaitHealthy(30 * time.Second)
-	direct := &way{world: w, tag: "d", flags: []string{"--direct"}}
-	api := &way{world: w, tag: "a"}
-	t.Run("the same over both", func(t *testing.T) { sameOverBoth(t, direct, api) })
-	archivesTwo(t, api)
-	t.Run("audit", func(t *testing.T) { auditOverBoth(t, direct, api) })
-	t.Run("as it was typed", func(t *testing.T) { asTyped(t, direct, api) })
-	t.Run("self-service", func(t *testing.T) { selfService(t, api) })
-	t.Run("any request", func(t *testing.T) { anyRequest(t, api) })
-	t.Run("causes", func(t *testing.T) { causes(t, api) })
-	t.Run("races", func(t *testing.T) { races(t, direct, api) })
-	t.Run("without an audit", func(t *testing.T) { withoutAudit(t, direct, api) })
-	t.Run("access as a file", func(t *testing.T) { accessAsAFile(t, api) })
-	t.Run("what will be full", func(t *testing.T) { willBeFull(t, api) })
-	t.Run("what is over", func(t *testing.T) { isOver(t, api) })
-	t.Run("dead nodes", func(t *testing.T) { deadNodes(t, api) })
+	direct := &adminMode{world: w, suffix: "d", flags: []string{"--direct"}}
+	api := &adminMode{world: w, suffix: "a"}
+	t.Run("the same over both", func(t *testing.T) { checkSameInBothModes(t, direct, api) })
+	archiveTwoRooms(t, api)
+	t.Run("audit", func(t *testing.T) { checkAuditInBothModes(t, direct, api) })
+	t.Run("as it was typed", func(t *testing.T) { checkArgumentsHonored(t, direct, api) })
+	t.Run("self-service", func(t *testing.T) { checkSelfService(t, api) })
+	t.Run("any request", func(t *testing.T) { checkAPICommand(t, api) })
+	t.Run("causes", func(t *testing.T) { checkCommonErrors(t, api) })
+	t.Run("races", func(t *testing.T) { checkConflictingChanges(t, direct, api) })
+	t.Run("without an audit", func(t *testing.T) { checkWithoutAuditLog(t, direct, api) })
+	t.Run("access as a file", func(t *testing.T) { checkApplyAndExport(t, api) })
+	t.Run("what will be full", func(t *testing.T) { checkStorageForecast(t, api) })
+	t.Run("what is over", func(t *testing.T) { checkArchivedRooms(t, api) })
+	t.Run("dead nodes", func(t *testing.T) { checkDeadNodes(t, api) })
 }
 
-// archivesTwo archives two rooms with a message each. Only one may lose it by itself.
-func archivesTwo(t *testing.T, y *way) {
+// archiveTwoRooms archives two rooms with one message each. Only one of them is set to be purged automatically.
+func archiveTwoRooms(t *testing.T, y *adminMode) {
 	t.Helper()
 	for _, words := range []string{
 		"room create stays --durable", "room create goes --durable --purge-after 40s", "room pub stays hello", "room pub goes hello",
-		"backup key --out " + y.beforeThat() + ".key",
-		"--direct backup create --out " + y.beforeThat() + " --recipients-file " + y.beforeThat() + ".key.pub",
+		"backup key --out " + y.backupBeforeArchive() + ".key",
+		"--direct backup create --out " + y.backupBeforeArchive() + " --recipients-file " + y.backupBeforeArchive() + ".key.pub",
 		"room archive stays --yes", "room archive goes --yes",
 	} {
 		must(t, y.run(strings.Fields(words)...))
 	}
 }
 
-// beforeThat is a backup in which both are active.
-func (y *way) beforeThat() string { return filepath.Join(y.Dir, "two.backup") }
+// backupBeforeArchive returns the path of a backup in which both rooms are active.
+func (y *adminMode) backupBeforeArchive() string { return filepath.Join(y.Dir, "two.backup") }
 
-// isOver checks that an archived room gives back the space that it does not need, that its
-// messages stay, and that those go whose owners have set a time.
-func isOver(t *testing.T, y *way) {
+// checkArchivedRooms checks that an archived room releases unused space and keeps its messages, unless its
+// owners have set a purge time.
+func checkArchivedRooms(t *testing.T, y *adminMode) {
 	cluster.WaitFor(t, time.Minute, "an archived room to give back its space, and another to be purged", func() error {
 		stays, _, _ := y.View.State().Room("stays")
 		if goes, _, _ := y.View.State().Room("goes"); stays.Reserves() > 64<<10 || !goes.Purged {
@@ -97,8 +97,8 @@ func isOver(t *testing.T, y *way) {
 
 	// A restore from the time before that makes a stream of full size.
 	must(t, y.run("room", "archive", "stays", "--messages", "purge", "--yes"))
-	must(t, y.CLI("--direct", "restore", y.beforeThat(), "--age-identity", y.beforeThat()+".key", "--room", "stays", "--yes"))
-	js := stream.JetStream(roomsLink(t, y.Cluster))
+	must(t, y.CLI("--direct", "restore", y.backupBeforeArchive(), "--age-identity", y.backupBeforeArchive()+".key", "--room", "stays", "--yes"))
+	js := stream.JetStream(connectRoomsAccount(t, y.Cluster))
 	cluster.WaitFor(t, time.Minute, "the restored room to give back its space", func() error {
 		s, err := js.Stream(t.Context(), bus.RoomStream("stays"))
 		if err != nil {
@@ -112,8 +112,8 @@ func isOver(t *testing.T, y *way) {
 	})
 }
 
-// reservesMore stores the usage of the last days, in which rooms have reserved more each day.
-func reservesMore(t *testing.T, w *world) {
+// storeGrowingUsage stores the usage of the last days, in which rooms have reserved more each day.
+func storeGrowingUsage(t *testing.T, w *world) {
 	t.Helper()
 	for day := range int64(10) {
 		u := change.Usage{At: time.Now().AddDate(0, 0, -int(day)-1), Used: map[string]int64{"rooms": 4<<30 - day*200<<20}}
@@ -123,14 +123,14 @@ func reservesMore(t *testing.T, w *world) {
 	}
 }
 
-// willBeFull checks that an operator learns weeks before that there will be no space for rooms,
-// and nothing about what has space for years.
-func willBeFull(t *testing.T, y *way) {
-	reservesMore(t, y.world)
-	said := regexp.MustCompile(`the space for durable rooms and files: \d+ % used, and full on 20\d\d-`)
+// checkStorageForecast checks that an operator is warned weeks before room storage runs out, and is not
+// warned about storage that lasts for years.
+func checkStorageForecast(t *testing.T, y *adminMode) {
+	storeGrowingUsage(t, y.world)
+	output := regexp.MustCompile(`the space for durable rooms and files: \d+ % used, and full on 20\d\d-`)
 	cluster.WaitFor(t, time.Minute, "the date from which there is no space for rooms", func() error {
 		r := y.run("cluster", "status")
-		if n := strings.Count(r.Stdout, "full on"); !said.MatchString(r.Stdout) || n != 1 {
+		if n := strings.Count(r.Stdout, "full on"); !output.MatchString(r.Stdout) || n != 1 {
 			return fmt.Errorf("%d dates: %s%s", n, r.Stdout, r.Stderr)
 		}
 		return nil
@@ -145,64 +145,63 @@ func willBeFull(t *testing.T, y *way) {
 	}
 }
 
-// way is one of the two ways to administer the cluster. Their users and rooms have the
+// adminMode is one of the two ways to administer the cluster. Their users and rooms have the
 // same names, with a different suffix.
-type way struct {
+type adminMode struct {
 	*world
-	tag   string
-	flags []string
-	known []string // pairs for a strings.Replacer: parts of the output that are meant to differ
+	suffix       string
+	flags        []string
+	replacements []string // pairs for a strings.Replacer: parts of the output that are meant to differ
 }
 
-func (y *way) name(base string) string { return base + "-" + y.tag }
+func (y *adminMode) name(base string) string { return base + "-" + y.suffix }
 
-// person creates a user whose key is replaced by a placeholder in compared output.
-func (y *way) person(t *testing.T, base string) *team.Person {
+// newUser creates a user whose key is replaced by a placeholder in compared output.
+func (y *adminMode) newUser(t *testing.T, base string) *team.Person {
 	t.Helper()
 	p := team.NewPerson(t, y.name(base))
-	y.known = append(y.known, p.Key().NKey(), "<key of "+base+">", p.Key().Hex(), "<hex of "+base+">")
+	y.replacements = append(y.replacements, p.Key().NKey(), "<key of "+base+">", p.Key().Hex(), "<hex of "+base+">")
 	return p
 }
 
-func (y *way) run(args ...string) cluster.Result {
+func (y *adminMode) run(args ...string) cluster.Result {
 	return y.CLI(append(append([]string{}, y.flags...), args...)...)
 }
 
 var (
-	changing  = regexp.MustCompile(`revision +\d+|in \d+ ms|\d+ of \d+ lease holders|\d{4}-\d\d-\d\d(T[0-9:.]+Z)?|ubi_[0-9a-f]{16}_[a-z2-7]{32}|\b[0-9a-f]{16}\b|given by (direct|admin)`)
-	varying   = regexp.MustCompile(`"(revision|holders|elapsed_ms)": \d+|"callouts": "\d/\d"`)
-	bucket    = regexp.MustCompile(`(?m)^KV_UNIBUS_users: leader=n[123] followers_current=\d/2 msgs=\d+\n`)
-	waiting   = regexp.MustCompile(`(?m)^waiting for the lease of .*\n`)
-	spaces    = regexp.MustCompile(` {2,}`)
-	afterThat = regexp.MustCompile(`; waited out the lease of [^\n]*`)
+	varyingText       = regexp.MustCompile(`revision +\d+|in \d+ ms|\d+ of \d+ lease holders|\d{4}-\d\d-\d\d(T[0-9:.]+Z)?|ubi_[0-9a-f]{16}_[a-z2-7]{32}|\b[0-9a-f]{16}\b|given by (direct|admin)`)
+	varyingJSON       = regexp.MustCompile(`"(revision|holders|elapsed_ms)": \d+|"callouts": "\d/\d"`)
+	bucketSummaryLine = regexp.MustCompile(`(?m)^KV_UNIBUS_users: leader=n[123] followers_current=\d/2 msgs=\d+\n`)
+	waitingLine       = regexp.MustCompile(`(?m)^waiting for the lease of .*\n`)
+	repeatedSpaces    = regexp.MustCompile(` {2,}`)
+	waitedSuffix      = regexp.MustCompile(`; waited out the lease of [^\n]*`)
 )
 
-// plain returns the output of a command without the parts that differ between two
+// maskOutput returns the output of a command without the parts that differ between two
 // runs.
-func (y *way) plain(s string) string {
-	s = strings.NewReplacer(y.known...).Replace(s)
+func (y *adminMode) maskOutput(s string) string {
+	s = strings.NewReplacer(y.replacements...).Replace(s)
 	s = strings.ReplaceAll(s, "unibusctl --direct ", "unibusctl ")
-	s = regexp.MustCompile(`\b([a-z0-9]+)-`+y.tag+`\b`).ReplaceAllString(s, "$1")
-	for _, r := range []*regexp.Regexp{bucket, waiting, afterThat} {
+	s = regexp.MustCompile(`\b([a-z0-9]+)-`+y.suffix+`\b`).ReplaceAllString(s, "$1")
+	for _, r := range []*regexp.Regexp{bucketSummaryLine, waitingLine, waitedSuffix} {
 		s = r.ReplaceAllString(s, "")
 	}
-	s = varying.ReplaceAllString(s, `"$1": ?`)
-	s = changing.ReplaceAllString(s, "?")
-	return spaces.ReplaceAllString(s, " ")
+	s = varyingJSON.ReplaceAllString(s, `"$1": ?`)
+	s = varyingText.ReplaceAllString(s, "?")
+	return repeatedSpaces.ReplaceAllString(s, " ")
 }
 
-// step is one command, which must exit with this code and print these words, in the
+// cliStep is one command, which must exit with this code and print these words, in the
 // same way over the API and with --direct.
-type step struct {
+type cliStep struct {
 	code  int
 	words string
-	line  func(y *way) []string
+	line  func(y *adminMode) []string
 }
 
-// line returns the arguments of a step. It appends the suffix of the way to each name
-// that begins with @.
-func line(words string) func(*way) []string {
-	return func(y *way) []string {
+// stepArgs returns the arguments of a step. It appends the mode's suffix to each name that begins with @.
+func stepArgs(words string) func(*adminMode) []string {
+	return func(y *adminMode) []string {
 		var out []string
 		for _, f := range strings.Fields(words) {
 			for _, w := range regexp.MustCompile(`@[a-z0-9]+`).FindAllString(f, -1) {
@@ -214,19 +213,19 @@ func line(words string) func(*way) []string {
 	}
 }
 
-// sameOverBoth runs the same commands over the API and with --direct. They must have
+// checkSameInBothModes runs the same commands over the API and with --direct. They must have
 // the same effects, and print exactly the same text and JSON.
-func sameOverBoth(t *testing.T, ways ...*way) {
-	people := map[*way]map[string]*team.Person{}
+func checkSameInBothModes(t *testing.T, ways ...*adminMode) {
+	people := map[*adminMode]map[string]*team.Person{}
 	for _, y := range ways {
 		people[y] = map[string]*team.Person{}
 		for _, base := range []string{"alice", "bob", "bobsnew", "eve"} {
-			people[y][base] = y.person(t, base)
+			people[y][base] = y.newUser(t, base)
 		}
 	}
-	keyed := func(words string) func(*way) []string { // {alice} stands for alice's key
-		return func(y *way) []string {
-			out := line(words)(y)
+	keyed := func(words string) func(*adminMode) []string { // {alice} stands for alice's key
+		return func(y *adminMode) []string {
+			out := stepArgs(words)(y)
 			for i := range out {
 				for base, p := range people[y] {
 					out[i] = strings.ReplaceAll(out[i], "{"+base+"}", p.Key().NKey())
@@ -236,136 +235,136 @@ func sameOverBoth(t *testing.T, ways ...*way) {
 			return out
 		}
 	}
-	steps := []step{
+	steps := []cliStep{
 		{0, "registered", keyed("user add --handle @alice --sign-pub {alice}")},
 		{1, "already registered", keyed("user add --handle @alice --sign-pub {alice} --role admin")},
 		{0, "registered", keyed("user add --handle @bob --sign-pub {bob} --json")},
 		{1, "is taken by", keyed("user add --handle @bob --sign-pub {eve}")},
 		{1, "a handle is", keyed("user add --handle A --sign-pub {eve}")},
-		{0, "", line("user show @alice")},
-		{0, `"rooms": []`, line("user show @alice --json")},
+		{0, "", stepArgs("user show @alice")},
+		{0, `"rooms": []`, stepArgs("user show @alice --json")},
 		{0, "", keyed("user show {alice}")},
-		{1, "no user nobody", line("user show nobody")},
+		{1, "no user nobody", stepArgs("user show nobody")},
 		{1, "no user ", keyed("user show {eve}")},
-		{1, "neither a handle nor a user key", line("user show A")},
+		{1, "neither a handle nor a user key", stepArgs("user show A")},
 
-		{0, "would change", line("user set @alice --role admin --expires never --dry-run")},
-		{0, "role: member becomes admin", line("user set @alice --role admin --dry-run --json")},
-		{0, "changed", line("user set @alice --role admin")},
-		{0, "already_so", line("user set @alice --role admin")},
-		{0, "changed", line("user set @alice --role member --json")},
-		{0, "changed", line("user set @alice --handle @alicia")},
-		{1, "no user", line("user show @alice")},
-		{0, "changed", line("user set @alicia --handle @alice")},
-		{0, "changed", line("user set @alice --expires 30d")},
-		{0, "changed", line("user set @alice --expires never")},
-		{1, "an expiry is in the future", line("user set @alice --expires 2001-01-01")},
-		{1, "is taken by", line("user set @alice --handle @bob")},
+		{0, "would change", stepArgs("user set @alice --role admin --expires never --dry-run")},
+		{0, "role: member becomes admin", stepArgs("user set @alice --role admin --dry-run --json")},
+		{0, "changed", stepArgs("user set @alice --role admin")},
+		{0, "already_so", stepArgs("user set @alice --role admin")},
+		{0, "changed", stepArgs("user set @alice --role member --json")},
+		{0, "changed", stepArgs("user set @alice --handle @alicia")},
+		{1, "no user", stepArgs("user show @alice")},
+		{0, "changed", stepArgs("user set @alicia --handle @alice")},
+		{0, "changed", stepArgs("user set @alice --expires 30d")},
+		{0, "changed", stepArgs("user set @alice --expires never")},
+		{1, "an expiry is in the future", stepArgs("user set @alice --expires 2001-01-01")},
+		{1, "is taken by", stepArgs("user set @alice --handle @bob")},
 
-		{0, "suspended", line("user suspend @alice")},
-		{0, "already_suspended", line("user suspend @alice")},
-		{0, "suspended", line("user list --status suspended")},
-		{0, `"status": "suspended"`, line("user list --status suspended --json")},
-		{1, "no: ", line("acl can-i @alice subscribe notice.x")},
-		{0, "active", line("user resume @alice")},
-		{0, "already_active", line("user resume @alice")},
-		{0, "", line("user list --status suspended")},
+		{0, "suspended", stepArgs("user suspend @alice")},
+		{0, "already_suspended", stepArgs("user suspend @alice")},
+		{0, "suspended", stepArgs("user list --status suspended")},
+		{0, `"status": "suspended"`, stepArgs("user list --status suspended --json")},
+		{1, "no: ", stepArgs("acl can-i @alice subscribe notice.x")},
+		{0, "active", stepArgs("user resume @alice")},
+		{0, "already_active", stepArgs("user resume @alice")},
+		{0, "", stepArgs("user list --status suspended")},
 
-		{0, "owned by", line("room create @ops --owner @alice --description first")},
-		{1, "exists already", line("room create @ops --owner @bob")},
-		{1, "no user nobody", line("room create @none --owner nobody")},
-		{0, "owned by", line("room create @kept --owner @alice --durable --encrypted --json")},
-		{0, "is reader of room", line("room add @ops @bob --role reader")},
-		{0, "already_reader", line("room add @ops @bob --role reader")},
-		{0, "already_reader", line("room add @ops @bob")},
+		{0, "owned by", stepArgs("room create @ops --owner @alice --description first")},
+		{1, "exists already", stepArgs("room create @ops --owner @bob")},
+		{1, "no user nobody", stepArgs("room create @none --owner nobody")},
+		{0, "owned by", stepArgs("room create @kept --owner @alice --durable --encrypted --json")},
+		{0, "is reader of room", stepArgs("room add @ops @bob --role reader")},
+		{0, "already_reader", stepArgs("room add @ops @bob --role reader")},
+		{0, "already_reader", stepArgs("room add @ops @bob")},
 		{0, "is writer of room", keyed("room add @ops {bobhex} --role writer --json")},
-		{0, "already_writer", line("room add @ops @bob --role reader --expires 8h")},
-		{0, "then writer again", line("room add @ops @bob --role owner --expires 8h")},
-		{0, "is writer of room", line("room add @ops @bob --role writer")},
-		{0, "already_owner", line("room add @ops @alice")},
-		{2, "without an owner", line("room add @ops @alice --role writer")},
-		{2, "without an owner", line("room remove @ops @alice")},
-		{1, "no room nowhere", line("room add nowhere @bob")},
-		{1, "no user nobody", line("room add @ops nobody")},
-		{1, "a room role is", line("room add @ops @bob --role boss")},
-		{0, "bob", line("room members @ops")},
-		{0, `"members": [`, line("room members @ops --json")},
-		{0, "first", line("room show @ops")},
-		{0, `"description": "first"`, line("room show @ops --json")},
-		{1, "no room nowhere", line("room show nowhere")},
-		{1, "no room nowhere", line("room members nowhere")},
-		{0, "changed room", line("room set @ops --description second")},
-		{0, "already_so", line("room set @ops --description second")},
-		{0, "changed room", line("room set @ops --description= --json")},
-		{1, "description", line("room set @ops --description " + strings.Repeat("x", 201))},
+		{0, "already_writer", stepArgs("room add @ops @bob --role reader --expires 8h")},
+		{0, "then writer again", stepArgs("room add @ops @bob --role owner --expires 8h")},
+		{0, "is writer of room", stepArgs("room add @ops @bob --role writer")},
+		{0, "already_owner", stepArgs("room add @ops @alice")},
+		{2, "without an owner", stepArgs("room add @ops @alice --role writer")},
+		{2, "without an owner", stepArgs("room remove @ops @alice")},
+		{1, "no room nowhere", stepArgs("room add nowhere @bob")},
+		{1, "no user nobody", stepArgs("room add @ops nobody")},
+		{1, "a room role is", stepArgs("room add @ops @bob --role boss")},
+		{0, "bob", stepArgs("room members @ops")},
+		{0, `"members": [`, stepArgs("room members @ops --json")},
+		{0, "first", stepArgs("room show @ops")},
+		{0, `"description": "first"`, stepArgs("room show @ops --json")},
+		{1, "no room nowhere", stepArgs("room show nowhere")},
+		{1, "no room nowhere", stepArgs("room members nowhere")},
+		{0, "changed room", stepArgs("room set @ops --description second")},
+		{0, "already_so", stepArgs("room set @ops --description second")},
+		{0, "changed room", stepArgs("room set @ops --description= --json")},
+		{1, "description", stepArgs("room set @ops --description " + strings.Repeat("x", 201))},
 
-		{0, "writer of room", line("acl explain @bob")},
-		{0, `"admitted": true`, line("acl explain @bob --json")},
+		{0, "writer of room", stepArgs("acl explain @bob")},
+		{0, `"admitted": true`, stepArgs("acl explain @bob --json")},
 		{0, "yes: writer of room", keyed("acl can-i @bob publish room.@ops.{bob}.x")},
 		{1, "has no right to publish this", keyed("acl can-i @bob publish room.@ops.{alice}.x")},
-		{0, `"allowed": true`, line("acl can-i @bob subscribe room.@ops.> --json")},
-		{1, `"allowed": false`, line("acl can-i @bob subscribe room.> --json")},
+		{0, `"allowed": true`, stepArgs("acl can-i @bob subscribe room.@ops.> --json")},
+		{1, `"allowed": false`, stepArgs("acl can-i @bob subscribe room.> --json")},
 		{0, "yes: every user", keyed("acl can-i @bob subscribe _INBOX_{bob}.>")},
-		{0, "ops", line("user show @bob")},
-		{0, `"role": "writer"`, line("user show @bob --json")},
+		{0, "ops", stepArgs("user show @bob")},
+		{0, `"role": "writer"`, stepArgs("user show @bob --json")},
 
 		{0, "would give handle", keyed("user rotate @bob --sign-pub {bobsnew} --dry-run")},
 		{2, "needs --yes", keyed("user rotate @bob --sign-pub {bobsnew}")},
 		{1, "already registered", keyed("user rotate @bob --sign-pub {alice} --yes")},
 		{0, "rotated", keyed("user rotate @bob --sign-pub {bobsnew} --yes")},
 		{0, "already_rotated", keyed("user rotate {bob} --sign-pub {bobsnew} --yes --json")},
-		{0, "ops", line("user show @bob")},
+		{0, "ops", stepArgs("user show @bob")},
 		{0, "rotated to", keyed("user show {bob}")},
-		{0, "", line("room members @ops --all")},
+		{0, "", stepArgs("room members @ops --all")},
 
-		{0, "is removed from room", line("room remove @ops @bob")},
-		{0, "already_removed", line("room remove @ops @bob")},
-		{1, "no such member", line("room remove @kept @bob")},
+		{0, "is removed from room", stepArgs("room remove @ops @bob")},
+		{0, "already_removed", stepArgs("room remove @ops @bob")},
+		{1, "no such member", stepArgs("room remove @kept @bob")},
 
-		{0, "would archive", line("room archive @kept --dry-run")},
-		{0, "archived room", line("room archive @kept --yes")},
-		{0, "already_archived", line("room archive @kept --yes")},
-		{0, "would prove again", line("room archive @kept --dry-run")},
-		{1, "is archived", line("room add @kept @bob")},
-		{1, "is archived", line("room set @kept --description x")},
-		{1, "an id is never used again", line("room create @kept --owner @alice")},
-		{1, "no room nowhere", line("room archive nowhere --yes")},
+		{0, "would archive", stepArgs("room archive @kept --dry-run")},
+		{0, "archived room", stepArgs("room archive @kept --yes")},
+		{0, "already_archived", stepArgs("room archive @kept --yes")},
+		{0, "would prove again", stepArgs("room archive @kept --dry-run")},
+		{1, "is archived", stepArgs("room add @kept @bob")},
+		{1, "is archived", stepArgs("room set @kept --description x")},
+		{1, "an id is never used again", stepArgs("room create @kept --owner @alice")},
+		{1, "no room nowhere", stepArgs("room archive nowhere --yes")},
 
-		{0, "no matching connections", line("conn list --user @alice")},
-		{0, `"connections": []`, line("conn list --user @alice --room @ops --server n1 --json")},
-		{1, "no room nowhere", line("conn list --room nowhere")},
-		{1, "no user nobody", line("conn list --user nobody")},
-		{0, "would close 0 connections", line("conn kick @alice --dry-run")},
-		{2, "needs --yes", line("conn kick @alice")},
-		{2, "--cid also needs --server", line("conn kick @alice --cid 7 --yes")},
-		{2, "--cid needs the number", line("conn kick @alice --server n1 --cid 0 --yes")},
-		{1, "no server n9", line("conn kick @alice --server n9 --yes")},
-		{1, "no server n9", line("conn list --server n9")},
-		{0, ": servers 3/3", line("conn kick @alice --yes")},
-		{1, "no user nobody", line("conn kick nobody --yes")},
+		{0, "no matching connections", stepArgs("conn list --user @alice")},
+		{0, `"connections": []`, stepArgs("conn list --user @alice --room @ops --server n1 --json")},
+		{1, "no room nowhere", stepArgs("conn list --room nowhere")},
+		{1, "no user nobody", stepArgs("conn list --user nobody")},
+		{0, "would close 0 connections", stepArgs("conn kick @alice --dry-run")},
+		{2, "needs --yes", stepArgs("conn kick @alice")},
+		{2, "--cid also needs --server", stepArgs("conn kick @alice --cid 7 --yes")},
+		{2, "--cid needs the number", stepArgs("conn kick @alice --server n1 --cid 0 --yes")},
+		{1, "no server n9", stepArgs("conn kick @alice --server n9 --yes")},
+		{1, "no server n9", stepArgs("conn list --server n9")},
+		{0, ": servers 3/3", stepArgs("conn kick @alice --yes")},
+		{1, "no user nobody", stepArgs("conn kick nobody --yes")},
 
-		{0, "alice", line("user revoke @alice --generate-bash-completion")},
-		{0, "ops", line("audit list --room @ops --generate-bash-completion")},
+		{0, "alice", stepArgs("user revoke @alice --generate-bash-completion")},
+		{0, "ops", stepArgs("audit list --room @ops --generate-bash-completion")},
 
-		{0, "would revoke", line("user revoke @alice --dry-run")},
-		{0, `"dry_run": true`, line("user revoke @alice --dry-run --json")},
-		{0, "active", line("user show @alice")},
-		{0, "revoked", line("user revoke @alice --yes")},
-		{0, "already_revoked", line("user revoke @alice --yes")},
-		{0, "would prove again", line("user revoke @alice --dry-run")},
-		{1, "is revoked, which is final", line("user suspend @alice")},
-		{1, "is revoked, which is final", line("user resume @alice")},
-		{1, "is revoked, which is final", line("user set @alice --role admin")},
-		{1, "is revoked", line("room add @ops @alice")},
+		{0, "would revoke", stepArgs("user revoke @alice --dry-run")},
+		{0, `"dry_run": true`, stepArgs("user revoke @alice --dry-run --json")},
+		{0, "active", stepArgs("user show @alice")},
+		{0, "revoked", stepArgs("user revoke @alice --yes")},
+		{0, "already_revoked", stepArgs("user revoke @alice --yes")},
+		{0, "would prove again", stepArgs("user revoke @alice --dry-run")},
+		{1, "is revoked, which is final", stepArgs("user suspend @alice")},
+		{1, "is revoked, which is final", stepArgs("user resume @alice")},
+		{1, "is revoked, which is final", stepArgs("user set @alice --role admin")},
+		{1, "is revoked", stepArgs("room add @ops @alice")},
 		{1, "belongs to a revoked user", keyed("user add --handle @alice --sign-pub {eve}")},
-		{0, "is not admitted: revoked", line("acl explain @alice")},
+		{0, "is not admitted: revoked", stepArgs("acl explain @alice")},
 
-		{1, "no invite 0123456789abcdef", line("invite withdraw 0123456789abcdef --yes")},
-		{1, "no room nowhere", line("invite create --room nowhere")},
-		{1, "is taken by", line("invite create --handle @bob")},
-		{2, "", line("user revoke @alice @bob --yes")},
+		{1, "no invite 0123456789abcdef", stepArgs("invite withdraw 0123456789abcdef --yes")},
+		{1, "no room nowhere", stepArgs("invite create --room nowhere")},
+		{1, "is taken by", stepArgs("invite create --handle @bob")},
+		{2, "", stepArgs("user revoke @alice @bob --yes")},
 	}
-	said := map[*way][]string{}
+	output := map[*adminMode][]string{}
 	for _, y := range ways {
 		for n, s := range steps {
 			args := s.line(y)
@@ -373,18 +372,18 @@ func sameOverBoth(t *testing.T, ways ...*way) {
 			if r.Code != s.code || !strings.Contains(r.Stdout+r.Stderr, s.words) {
 				t.Errorf("step %d, unibusctl %s: exit %d, want %d and %q:\n%s%s", n, strings.Join(append(y.flags, args...), " "), r.Code, s.code, s.words, r.Stdout, r.Stderr)
 			}
-			y.lineOfWrites(t, args, r)
-			said[y] = append(said[y], fmt.Sprintf("exit %d\nstdout:\n%sstderr:\n%s", r.Code, y.plain(r.Stdout), y.plain(r.Stderr)))
+			y.checkBucketSummary(t, args, r)
+			output[y] = append(output[y], fmt.Sprintf("exit %d\nstdout:\n%sstderr:\n%s", r.Code, y.maskOutput(r.Stdout), y.maskOutput(r.Stderr)))
 		}
 	}
 	for n, s := range steps {
-		if d, a := said[ways[0]][n], said[ways[1]][n]; d != a {
+		if d, a := output[ways[0]][n], output[ways[1]][n]; d != a {
 			t.Errorf("step %d, %s\nsays with --direct:\n%s\nand over the API:\n%s", n, strings.Join(s.line(ways[1]), " "), d, a)
 		}
 	}
 	t.Run("invites", func(t *testing.T) {
 		for _, y := range ways {
-			oneInvite(t, y)
+			checkInviteLifecycle(t, y)
 		}
 	})
 	t.Run("first admin", func(t *testing.T) {
@@ -397,9 +396,9 @@ func sameOverBoth(t *testing.T, ways ...*way) {
 	})
 }
 
-// asTyped checks that each word of a command does what it says, or that nothing is done.
-func asTyped(t *testing.T, direct, api *way) {
-	for name, y := range map[string]*way{"help": api, "h": direct} {
+// checkArgumentsHonored checks that each word of a command does what it says, or that nothing is done.
+func checkArgumentsHonored(t *testing.T, direct, api *adminMode) {
+	for name, y := range map[string]*adminMode{"help": api, "h": direct} {
 		u := y.AddUser(name)
 		if r := y.run("user", "revoke", name, "--yes"); r.Code != 0 || !strings.Contains(r.Stdout, "revoked "+name) {
 			t.Errorf("user revoke %s: exit %d: %s%s", name, r.Code, r.Stdout, r.Stderr)
@@ -438,10 +437,10 @@ func asTyped(t *testing.T, direct, api *way) {
 	}
 }
 
-// causes checks the errors that new users see most often. Within seconds, one line
+// checkCommonErrors checks the errors that new users see most often. Within seconds, one line
 // must name the cause with the address or name concerned, and the next line must say
 // how to repair it.
-func causes(t *testing.T, y *way) {
+func checkCommonErrors(t *testing.T, y *adminMode) {
 	owner, gone := y.AddUser("c-owner"), y.AddUser("c-gone")
 	y.AddRoom("c-room", owner, bus.RoomOptions{})
 	y.AddRoom("c-kept", owner, bus.RoomOptions{Durable: true})
@@ -541,9 +540,9 @@ func otherCA(t *testing.T) string {
 	return file
 }
 
-// races makes conflicting changes over the API and with --direct at the same moment.
+// checkConflictingChanges makes conflicting changes over the API and with --direct at the same moment.
 // Only one of them may succeed.
-func races(t *testing.T, direct, api *way) {
+func checkConflictingChanges(t *testing.T, direct, api *adminMode) {
 	both := func(d, a []string) [2]cluster.Result {
 		var out [2]cluster.Result
 		var wg sync.WaitGroup
@@ -552,23 +551,23 @@ func races(t *testing.T, direct, api *way) {
 		wg.Wait()
 		return out
 	}
-	for n := range rounds(4) {
+	for n := range scaledRounds(4) {
 		p, q := team.NewPerson(t, "x"), team.NewPerson(t, "x")
 		results := both(
 			[]string{"user", "add", "--handle", fmt.Sprintf("key-d%d", n), "--sign-pub", p.Key().NKey()},
 			[]string{"user", "add", "--handle", fmt.Sprintf("key-a%d", n), "--sign-pub", p.Key().Hex()},
 		)
-		oneWinner(t, "already registered", results[:])
+		wantOneWinner(t, "already registered", results[:])
 		add := func(k *team.Person) []string {
 			return []string{"user", "add", "--handle", fmt.Sprintf("handle%d", n), "--sign-pub", k.Key().NKey()}
 		}
 		results = both(add(q), add(team.NewPerson(t, "x")))
-		oneWinner(t, fmt.Sprintf("handle handle%d", n), results[:])
+		wantOneWinner(t, fmt.Sprintf("handle handle%d", n), results[:])
 		create := func(owner string) []string {
 			return []string{"room", "create", fmt.Sprintf("race%d", n), "--owner", owner}
 		}
 		results = both(create(fmt.Sprintf("handle%d", n)), create("admin"))
-		oneWinner(t, fmt.Sprintf("room race%d exists already", n), results[:])
+		wantOneWinner(t, fmt.Sprintf("room race%d exists already", n), results[:])
 	}
 	// The only two admins are revoked at the same moment: the first with --direct, and
 	// the second by the first, over the API. One of the two commands must fail.
@@ -589,18 +588,18 @@ func races(t *testing.T, direct, api *way) {
 	}
 }
 
-// lineOfWrites checks that a write with --direct prints the line about the users
+// checkBucketSummary checks that a write with --direct prints the line about the users
 // bucket, and that a write over the API does not, because the API does not know it.
-func (y *way) lineOfWrites(t *testing.T, args []string, r cluster.Result) {
+func (y *adminMode) checkBucketSummary(t *testing.T, args []string, r cluster.Result) {
 	t.Helper()
 	proven := strings.Contains(r.Stdout, "proven by") || strings.Contains(r.Stdout, `"verified"`)
-	if want := proven && y.flags != nil; bucket.MatchString(r.Stdout+r.Stderr) != want {
+	if want := proven && y.flags != nil; bucketSummaryLine.MatchString(r.Stdout+r.Stderr) != want {
 		t.Errorf("unibusctl %s: line about the users bucket: %t, want %t\n%s%s", strings.Join(args, " "), !want, want, r.Stdout, r.Stderr)
 	}
 }
 
-// oneInvite creates, lists and withdraws an invite.
-func oneInvite(t *testing.T, y *way) {
+// checkInviteLifecycle creates, lists and withdraws an invite.
+func checkInviteLifecycle(t *testing.T, y *adminMode) {
 	t.Helper()
 	r := y.run("user", "invite", "--handle", y.name("carl"), "--room", y.name("ops")+":writer", "--expires", "2h", "--json")
 	var made struct {
@@ -637,10 +636,10 @@ func oneInvite(t *testing.T, y *way) {
 	}
 }
 
-// auditOverBoth checks that the audit log has the same attempts and outcomes for
+// checkAuditInBothModes checks that the audit log has the same attempts and outcomes for
 // changes over the API and with --direct, and that `audit verify` returns its result
 // as exit code.
-func auditOverBoth(t *testing.T, ways ...*way) {
+func checkAuditInBothModes(t *testing.T, ways ...*adminMode) {
 	for _, y := range ways {
 		actor := "direct"
 		if y.flags == nil {
@@ -697,7 +696,7 @@ func auditOverBoth(t *testing.T, ways ...*way) {
 	})
 	t.Run("tail", func(t *testing.T) {
 		for _, y := range ways {
-			y.tails(t)
+			y.checkAuditTail(t)
 		}
 	})
 	t.Run("verify", func(t *testing.T) {
@@ -727,16 +726,16 @@ func auditOverBoth(t *testing.T, ways ...*way) {
 	})
 }
 
-// tails runs `audit tail` until it is interrupted.
-func (y *way) tails(t *testing.T) {
+// checkAuditTail runs `audit tail` until it is interrupted.
+func (y *adminMode) checkAuditTail(t *testing.T) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), filepath.Join(y.Bin, "unibusctl"), append(append([]string{}, y.flags...), "audit", "tail", "--action", "room.*")...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + y.Dir}
 	for k, v := range y.CLIEnv(filepath.Join(y.Dir, "admin.nk")) {
 		cmd.Env = append(cmd.Env, k+"="+v)
 	}
-	var said cluster.Buffer
-	cmd.Stdout, cmd.Stderr = &said, &said
+	var output cluster.Buffer
+	cmd.Stdout, cmd.Stderr = &output, &output
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -746,8 +745,8 @@ func (y *way) tails(t *testing.T) {
 		if r := y.run("room", "set", y.name("ops"), "--description", fmt.Sprintf("round %d", round)); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s", r.Code, r.Stderr)
 		}
-		if !strings.Contains(said.String(), "outcome room.set ok") {
-			return fmt.Errorf("it said %q", said.String())
+		if !strings.Contains(output.String(), "outcome room.set ok") {
+			return fmt.Errorf("it said %q", output.String())
 		}
 		return nil
 	})
@@ -756,23 +755,23 @@ func (y *way) tails(t *testing.T) {
 	}
 	_ = cmd.Wait()
 	if code := cmd.ProcessState.ExitCode(); code != 130 {
-		t.Errorf("exit %d after SIGINT: %s", code, said.String())
+		t.Errorf("exit %d after SIGINT: %s", code, output.String())
 	}
 }
 
-// withoutAudit deletes the stream of the audit log. Changes that take access away must
+// checkWithoutAuditLog deletes the stream of the audit log. Changes that take access away must
 // still work, with a warning if --direct is used. All others must be refused and
 // change nothing.
-func withoutAudit(t *testing.T, direct, api *way) {
+func checkWithoutAuditLog(t *testing.T, direct, api *adminMode) {
 	js, err := jetstream.New(direct.Ops())
 	if err != nil {
 		t.Fatal(err)
 	}
-	people := map[*way]*team.Person{direct: direct.AddUser("narrow-d"), api: api.AddUser("narrow-a")}
+	people := map[*adminMode]*team.Person{direct: direct.AddUser("narrow-d"), api: api.AddUser("narrow-a")}
 	if err := js.DeleteStream(t.Context(), stream.Audit); err != nil {
 		t.Fatal(err)
 	}
-	for _, y := range []*way{direct, api} {
+	for _, y := range []*adminMode{direct, api} {
 		name, wide := y.name("narrow"), y.name("wide")
 		r := y.run("user", "add", "--handle", wide, "--sign-pub", team.NewPerson(t, "x").Key().NKey())
 		if r.Code != 3 || !strings.Contains(r.Stderr, "audit") || r.Stdout != "" {
@@ -808,9 +807,9 @@ func withoutAudit(t *testing.T, direct, api *way) {
 	})
 }
 
-// selfService runs commands as a user who is no admin, and checks which are allowed
+// checkSelfService runs commands as a user who is no admin, and checks which are allowed
 // and how the others are refused.
-func selfService(t *testing.T, y *way) {
+func checkSelfService(t *testing.T, y *adminMode) {
 	dora, eric := y.AddUser("dora"), y.AddUser("eric")
 	y.AddRoom("closed", eric, bus.RoomOptions{})
 	as := map[string]string{"UNIBUS_IDENTITY": dora.SeedFile(t), "XDG_CONFIG_HOME": t.TempDir()}
@@ -859,8 +858,8 @@ func selfService(t *testing.T, y *way) {
 	}
 }
 
-// anyRequest uses `unibusctl api` as a script would.
-func anyRequest(t *testing.T, y *way) {
+// checkAPICommand uses `unibusctl api` as a script would.
+func checkAPICommand(t *testing.T, y *adminMode) {
 	body := filepath.Join(t.TempDir(), "room.json")
 	if err := os.WriteFile(body, []byte(`{"room":"scripted"}`), 0o600); err != nil {
 		t.Fatal(err)
@@ -894,9 +893,9 @@ func anyRequest(t *testing.T, y *way) {
 	}
 }
 
-// deadNodes stops one API, which the command must skip, and then two servers, after
+// checkDeadNodes stops one API, which the command must skip, and then two servers, after
 // which the result must be "unknown" (exit code 3).
-func deadNodes(t *testing.T, y *way) {
+func checkDeadNodes(t *testing.T, y *adminMode) {
 	y.Kill(1, cluster.Membership)
 	p := team.NewPerson(t, "late")
 	if r := y.run("user", "add", "--handle", "late", "--sign-pub", p.Key().NKey()); r.Code != 0 || !strings.Contains(r.Stdout, "registered") {

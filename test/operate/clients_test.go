@@ -24,13 +24,13 @@ import (
 
 // library is a stock NATS library, with the program in docs/use/clients.md that uses it.
 type library struct {
-	name    string
-	fence   string // language of its code block in the page
-	prepare func(source string) (command []string, err error)
+	name     string
+	language string // language of its code block in the page
+	prepare  func(source string) (command []string, err error)
 }
 
-// errNotHere means that a library is not installed, so that the test skips it.
-var errNotHere = errors.New("is not installed here")
+// errNotInstalled means that a library is not installed, so that the test skips it.
+var errNotInstalled = errors.New("is not installed here")
 
 func libraries(t *testing.T, tools string) []library {
 	save := func(dir, pattern, source string) (string, error) {
@@ -49,15 +49,15 @@ func libraries(t *testing.T, tools string) []library {
 		}
 		out := in + ".out"
 		words := args(in, out)
-		if said, err := exec.Command(words[0], words[1:]...).CombinedOutput(); err != nil {
-			return nil, fmt.Errorf("%v: %w: %s", words, err, said)
+		if output, err := exec.Command(words[0], words[1:]...).CombinedOutput(); err != nil {
+			return nil, fmt.Errorf("%v: %w: %s", words, err, output)
 		}
 		return []string{out}, nil
 	}
 	javascript := func(module string) func(string) ([]string, error) {
 		return func(source string) ([]string, error) {
 			if _, err := os.Stat(filepath.Join(tools, "node_modules", module)); err != nil {
-				return nil, errNotHere
+				return nil, errNotInstalled
 			}
 			path, err := save(tools, "*.mjs", strings.ReplaceAll(source, "@nats-io/transport-node", module)) // in the directory with its modules
 			return []string{"node", path}, err
@@ -71,14 +71,14 @@ func libraries(t *testing.T, tools string) []library {
 		{"nats.js 2", "js", javascript("nats")},
 		{"nats.py", "python", func(source string) ([]string, error) {
 			if exec.Command("python3", "-c", "import nats, nkeys").Run() != nil {
-				return nil, errNotHere
+				return nil, errNotInstalled
 			}
 			path, err := save(t.TempDir(), "*.py", source)
 			return []string{"python3", path}, err
 		}},
 		{"nats.c", "c", func(source string) ([]string, error) {
 			if _, err := os.Stat("/usr/include/nats/nats.h"); err != nil {
-				return nil, errNotHere
+				return nil, errNotInstalled
 			}
 			return compile("*.c", source, func(in, out string) []string { return []string{"gcc", "-o", out, in, "-lnats"} })
 		}},
@@ -88,18 +88,18 @@ func libraries(t *testing.T, tools string) []library {
 	}
 }
 
-var fences = regexp.MustCompile("(?ms)^```([a-z]+)\n(.*?)^```$")
+var codeBlocks = regexp.MustCompile("(?ms)^```([a-z]+)\n(.*?)^```$")
 
-// programs returns the programs in docs/use/clients.md by language. It removes the lines
+// documentedPrograms returns the programs in docs/use/clients.md by language. It removes the lines
 // marked with a star, so that each program uses the default options of its library.
-func programs(t *testing.T) map[string]string {
+func documentedPrograms(t *testing.T) map[string]string {
 	page, err := os.ReadFile("../../docs/use/clients.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	star := regexp.MustCompile(`(?m)^.*(//|#)\*$\n`)
 	out := map[string]string{}
-	for _, m := range fences.FindAllStringSubmatch(string(page), -1) {
+	for _, m := range codeBlocks.FindAllStringSubmatch(string(page), -1) {
 		out[m[1]] = star.ReplaceAllString(m[2], "")
 	}
 	return out
@@ -107,17 +107,17 @@ func programs(t *testing.T) map[string]string {
 
 // stockClient is one running program of a user. It knows only the address of n1.
 type stockClient struct {
-	of      *library
-	who     *team.Person
+	library *library
+	user    *team.Person
 	command []string
 	env     []string
 
-	mu     sync.Mutex
-	cmd    *exec.Cmd
-	ended  chan struct{}
-	last   time.Time // when it last received a message, or when listen was called
-	heard  bool      // whether it has received one since then
-	longer time.Duration
+	mu           sync.Mutex
+	cmd          *exec.Cmd
+	exited       chan struct{}
+	lastReceived time.Time // when it last received a message, or when listen was called
+	received     bool      // whether it has received one since then
+	longestGap   time.Duration
 }
 
 func (s *stockClient) start() error {
@@ -132,16 +132,16 @@ func (s *stockClient) start() error {
 	}
 	ended := make(chan struct{})
 	s.mu.Lock()
-	s.cmd, s.ended = cmd, ended
+	s.cmd, s.exited = cmd, ended
 	s.mu.Unlock()
-	s.listen()
+	s.resetGap()
 	go func() {
 		for lines := bufio.NewScanner(out); lines.Scan(); {
 			if !strings.Contains(lines.Text(), "tick") {
 				continue
 			}
 			s.mu.Lock()
-			s.longer, s.last, s.heard = max(s.longer, time.Since(s.last)), time.Now(), true
+			s.longestGap, s.lastReceived, s.received = max(s.longestGap, time.Since(s.lastReceived)), time.Now(), true
 			s.mu.Unlock()
 		}
 		_ = cmd.Wait()
@@ -152,51 +152,51 @@ func (s *stockClient) start() error {
 
 func (s *stockClient) stop() {
 	s.mu.Lock()
-	cmd, ended := s.cmd, s.ended
+	cmd, ended := s.cmd, s.exited
 	s.mu.Unlock()
 	_ = cmd.Process.Kill()
 	<-ended
 }
 
-// listen starts to measure how long the program receives nothing.
-func (s *stockClient) listen() {
+// resetGap starts to measure how long the program receives nothing.
+func (s *stockClient) resetGap() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.longer, s.last, s.heard = 0, time.Now(), false
+	s.longestGap, s.lastReceived, s.received = 0, time.Now(), false
 }
 
-// closed reports whether the program has ended, which it does when its library gives
+// hasExited reports whether the program has ended, which it does when its library gives
 // up.
-func (s *stockClient) closed() bool {
+func (s *stockClient) hasExited() bool {
 	select {
-	case <-s.ended:
+	case <-s.exited:
 		return true
 	default:
 		return false
 	}
 }
 
-func (s *stockClient) hears() bool {
+func (s *stockClient) isReceiving() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.heard && time.Since(s.last) < 2*time.Second
+	return s.received && time.Since(s.lastReceived) < 2*time.Second
 }
 
-// clients are all programs, with the results so far.
-type clients struct {
+// clientSuite are all programs, with the results so far.
+type clientSuite struct {
 	*world
 	libraries []library
 	running   []*stockClient
 	rows      []string
 }
 
-// copies is how many copies of each program run at once, because some libraries give
+// copiesPerProgram is how many copies of each program run at once, because some libraries give
 // up only sometimes.
-const copies = 2
+const copiesPerProgram = 2
 
-// hearsAgain is how long a program may take to receive messages again after a fault
+// recoveryTimeout is how long a program may take to receive messages again after a fault
 // has ended.
-const hearsAgain = 45 * time.Second
+const recoveryTimeout = 45 * time.Second
 
 // TestClients runs the programs of docs/use/clients.md through every situation that a
 // cluster causes for its clients. Each program must keep running, and receive messages
@@ -207,15 +207,15 @@ func TestClients(t *testing.T) {
 		t.Skip("ten minutes with the libraries of other languages: make clients")
 	}
 	minute := map[cluster.Service]map[string]string{cluster.Authcallout: {"UNIBUS_USER_TTL": "1m"}}
-	c := &clients{world: newWorld(t, cluster.Options{Env: minute})}
-	started := c.stoppable(t, 1, "KILL")
+	c := &clientSuite{world: newWorld(t, cluster.Options{Env: minute})}
+	started := c.allowServerStop(t, 1, "KILL")
 	c.Term(1, cluster.Membership)
 	c.StartNode(1)
-	c.speak(t)
-	sources, newcomers := programs(t), []*stockClient{}
+	c.keepPublishing(t)
+	sources, newcomers := documentedPrograms(t), []*stockClient{}
 	for _, l := range libraries(t, tools) {
-		command, err := l.prepare(sources[l.fence])
-		if errors.Is(err, errNotHere) {
+		command, err := l.prepare(sources[l.language])
+		if errors.Is(err, errNotInstalled) {
 			t.Logf("SKIP %s %v", l.name, err)
 			continue
 		}
@@ -223,16 +223,16 @@ func TestClients(t *testing.T) {
 			t.Fatalf("%s: %v", l.name, err)
 		}
 		c.libraries = append(c.libraries, l)
-		for n := range copies {
-			s := c.program(t, &l, command, fmt.Sprintf("user-%d-%d", len(c.libraries), n))
-			c.Join("ops", s.who, bus.Reader)
+		for n := range copiesPerProgram {
+			s := c.newProgram(t, &l, command, fmt.Sprintf("user-%d-%d", len(c.libraries), n))
+			c.Join("ops", s.user, bus.Reader)
 			c.running = append(c.running, s)
 		}
-		inNew, err := l.prepare(strings.ReplaceAll(sources[l.fence], "room.ops", "room.new"))
+		inNew, err := l.prepare(strings.ReplaceAll(sources[l.language], "room.ops", "room.new"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		newcomers = append(newcomers, c.program(t, &l, inNew, fmt.Sprintf("newcomer-%d", len(c.libraries))))
+		newcomers = append(newcomers, c.newProgram(t, &l, inNew, fmt.Sprintf("newcomer-%d", len(c.libraries))))
 	}
 	ctx := t.Context()
 	callouts := func(do func(int, ...cluster.Service)) {
@@ -248,16 +248,16 @@ func TestClients(t *testing.T) {
 		}
 	}
 	suspend := func(_ context.Context, s *stockClient) error {
-		_, err := c.Store.SuspendUser(ctx, s.who.Key())
+		_, err := c.Store.SuspendUser(ctx, s.user.Key())
 		return err
 	}
 	resume := func(_ context.Context, s *stockClient) error {
-		s.listen()
-		_, err := c.Store.ResumeUser(ctx, s.who.Key())
+		s.resetGap()
+		_, err := c.Store.ResumeUser(ctx, s.user.Key())
 		return err
 	}
 
-	c.through("its session ends", func() { cluster.Wait(ctx, 80*time.Second) })
+	c.runScenario("its session ends", func() { cluster.Wait(ctx, 80*time.Second) })
 	for _, i := range c.Nodes() {
 		c.SetEnv(i, cluster.Authcallout, "UNIBUS_USER_TTL", "12h")
 	}
@@ -265,12 +265,12 @@ func TestClients(t *testing.T) {
 	callouts(c.StartNode)
 	c.WaitHealthy(time.Minute)
 
-	c.through("suspended for 20 s, resumed", func() {
+	c.runScenario("suspended for 20 s, resumed", func() {
 		each(suspend)
 		cluster.Wait(ctx, 20*time.Second)
 		each(resume)
 	})
-	c.through("suspended, all auth services restarted, resumed", func() {
+	c.runScenario("suspended, all auth services restarted, resumed", func() {
 		each(suspend)
 		cluster.Wait(ctx, 5*time.Second)
 		callouts(c.Kill)
@@ -278,28 +278,28 @@ func TestClients(t *testing.T) {
 		c.WaitHealthy(time.Minute)
 		each(resume)
 	})
-	c.added(newcomers)
-	c.through("reload of all servers", func() {
+	c.addToRoom(newcomers)
+	c.runScenario("reload of all servers", func() {
 		for _, i := range c.Nodes() {
 			c.Reload(i)
 			cluster.Wait(ctx, 2*time.Second)
 		}
 	})
-	c.through("rolling restart", func() {
+	c.runScenario("rolling restart", func() {
 		for _, i := range c.Nodes() {
 			c.Term(i)
 			c.StartNode(i)
 			c.WaitHealthy(time.Minute)
 		}
 	})
-	c.through("its node is away for a minute", func() {
+	c.runScenario("its node is away for a minute", func() {
 		c.Kill(1)
 		cluster.Wait(ctx, time.Minute)
 		c.StartNode(1)
 		c.WaitHealthy(time.Minute)
 	})
 	started()
-	c.through("its nats-server freezes", func() {
+	c.runScenario("its nats-server freezes", func() {
 		c.Pause(1, cluster.NATS)
 		cluster.WaitFor(t, time.Minute, "its node to end it", func() error {
 			if c.Alive(1, cluster.NATS) {
@@ -310,10 +310,10 @@ func TestClients(t *testing.T) {
 		c.StartNode(1)
 		c.WaitHealthy(time.Minute)
 	})
-	c.through("auth services away for 50 s, connections cut", func() {
+	c.runScenario("auth services away for 50 s, connections cut", func() {
 		callouts(c.Kill)
 		each(func(ctx context.Context, s *stockClient) error {
-			_, err := c.Store.Kick(ctx, s.who.Key(), "", 0)
+			_, err := c.Store.Kick(ctx, s.user.Key(), "", 0)
 			return err
 		})
 		cluster.Wait(ctx, 50*time.Second)
@@ -327,9 +327,9 @@ func TestClients(t *testing.T) {
 	t.Logf("hears nothing for\n| %s |\n|%s\n%s", strings.Join(names, " | "), strings.Repeat("---|", len(names)), strings.Join(c.rows, "\n"))
 }
 
-// program creates a user with an identity file from unibusctl, and returns their
+// newProgram creates a user with an identity file from unibusctl, and returns their
 // program.
-func (c *clients) program(t *testing.T, l *library, command []string, name string) *stockClient {
+func (c *clientSuite) newProgram(t *testing.T, l *library, command []string, name string) *stockClient {
 	file := filepath.Join(t.TempDir(), name+".nk")
 	if r := c.CLI("identity", "new", "--out", file); r.Code != 0 {
 		t.Fatal(r.Stderr)
@@ -349,14 +349,14 @@ func (c *clients) program(t *testing.T, l *library, command []string, name strin
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &stockClient{of: l, who: p, command: command, env: []string{
+	return &stockClient{library: l, user: p, command: command, env: []string{
 		"UNIBUS_NATS_URL=" + c.NATSURL(1), "UNIBUS_CA=" + c.CA(), "UNIBUS_IDENTITY=" + file, "ME=" + p.Key().NKey(),
 	}}
 }
 
-// speak publishes to both rooms four times a second, over a separate connection to
+// keepPublishing publishes to both rooms four times a second, over a separate connection to
 // each node.
-func (c *clients) speak(t *testing.T) {
+func (c *clientSuite) keepPublishing(t *testing.T) {
 	speaker := c.AddUser("speaker")
 	c.AddRoom("ops", speaker, bus.RoomOptions{})
 	c.AddRoom("new", speaker, bus.RoomOptions{})
@@ -378,9 +378,9 @@ func (c *clients) speak(t *testing.T) {
 	}
 }
 
-// through starts all programs, calls happens, and waits until they receive messages
+// runScenario starts all programs, calls happens, and waits until they receive messages
 // again.
-func (c *clients) through(what string, happens func()) {
+func (c *clientSuite) runScenario(what string, happens func()) {
 	c.T.Helper()
 	for _, s := range c.running {
 		if err := s.start(); err != nil {
@@ -389,41 +389,41 @@ func (c *clients) through(what string, happens func()) {
 		defer s.stop()
 	}
 	for _, s := range c.running {
-		cluster.WaitFor(c.T, hearsAgain, s.of.name+" to hear something", func() error {
-			if !s.hears() {
-				return fmt.Errorf("closed: %v", s.closed())
+		cluster.WaitFor(c.T, recoveryTimeout, s.library.name+" to hear something", func() error {
+			if !s.isReceiving() {
+				return fmt.Errorf("closed: %v", s.hasExited())
 			}
 			return nil
 		})
-		s.listen()
+		s.resetGap()
 	}
 	happens()
-	c.judge(what, c.running)
+	c.recordResults(what, c.running)
 }
 
-// judge waits for the result of each program, and adds one row to the table.
-func (c *clients) judge(what string, running []*stockClient) {
-	late := time.Now().Add(hearsAgain)
+// recordResults waits for the result of each program, and adds one row to the table.
+func (c *clientSuite) recordResults(what string, running []*stockClient) {
+	late := time.Now().Add(recoveryTimeout)
 	worst := map[string]string{}
 	longest := map[string]time.Duration{}
 	for _, s := range running {
-		for !s.closed() && !s.hears() && time.Now().Before(late) {
+		for !s.hasExited() && !s.isReceiving() && time.Now().Before(late) {
 			<-time.After(50 * time.Millisecond)
 		}
 		s.mu.Lock()
-		longest[s.of.name] = max(longest[s.of.name], s.longer)
+		longest[s.library.name] = max(longest[s.library.name], s.longestGap)
 		s.mu.Unlock()
 		switch {
-		case s.closed():
-			worst[s.of.name] = "CLOSED"
-		case !s.hears():
-			worst[s.of.name] = "deaf for ever"
+		case s.hasExited():
+			worst[s.library.name] = "CLOSED"
+		case !s.isReceiving():
+			worst[s.library.name] = "deaf for ever"
 		}
 	}
 	cells := []string{what}
 	for _, l := range c.libraries {
 		cell := worst[l.name]
-		if note, ok := exceptions[what+"/"+l.name+"/"+cell]; ok {
+		if note, ok := knownLibraryFaults[what+"/"+l.name+"/"+cell]; ok {
 			cell = note
 		} else if cell != "" {
 			c.T.Errorf("%s: %s: %s", what, l.name, cell)
@@ -438,8 +438,8 @@ func (c *clients) judge(what string, running []*stockClient) {
 
 const addedToARoom = "subscribed, then added to the room"
 
-// exceptions are known faults of libraries that the cluster cannot prevent.
-var exceptions = map[string]string{
+// knownLibraryFaults are known faults of libraries that the cluster cannot prevent.
+var knownLibraryFaults = map[string]string{
 	addedToARoom + "/nats.js 3/CLOSED":        "has to subscribe again",
 	addedToARoom + "/nats.js 2/CLOSED":        "has to subscribe again",
 	addedToARoom + "/nats.js 3/deaf for ever": "has to subscribe again",
@@ -447,9 +447,9 @@ var exceptions = map[string]string{
 	addedToARoom + "/nats/CLOSED":             "ends, and says why",
 }
 
-// added adds users to a room after the server has refused their programs'
+// addToRoom adds users to a room after the server has refused their programs'
 // subscriptions to it.
-func (c *clients) added(newcomers []*stockClient) {
+func (c *clientSuite) addToRoom(newcomers []*stockClient) {
 	for _, s := range newcomers {
 		if err := s.start(); err != nil {
 			c.T.Fatal(err)
@@ -457,9 +457,9 @@ func (c *clients) added(newcomers []*stockClient) {
 		defer s.stop()
 	}
 	for _, s := range newcomers {
-		cluster.WaitFor(c.T, hearsAgain, s.of.name+" to connect", func() error {
-			l, err := c.Store.Connections(c.T.Context(), bus.ConnectionQuery{User: s.who.Name})
-			if err == nil && len(l.Connections) == 0 && !s.closed() {
+		cluster.WaitFor(c.T, recoveryTimeout, s.library.name+" to connect", func() error {
+			l, err := c.Store.Connections(c.T.Context(), bus.ConnectionQuery{User: s.user.Name})
+			if err == nil && len(l.Connections) == 0 && !s.hasExited() {
 				return errors.New("it has no connection")
 			}
 			return err
@@ -467,8 +467,8 @@ func (c *clients) added(newcomers []*stockClient) {
 	}
 	cluster.Wait(c.T.Context(), 2*time.Second) // until the server has refused their subscriptions
 	for _, s := range newcomers {
-		s.listen()
-		c.Join("new", s.who, bus.Reader)
+		s.resetGap()
+		c.Join("new", s.user, bus.Reader)
 	}
-	c.judge(addedToARoom, newcomers)
+	c.recordResults(addedToARoom, newcomers)
 }

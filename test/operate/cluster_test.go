@@ -23,10 +23,10 @@ import (
 
 // How long the cluster may take for each step.
 const (
-	writesGoOn    = 10 * time.Second // one node lost
-	noQuorumSeen  = 11 * time.Second // lease + 1 s
-	backUnaided   = 30 * time.Second // quorum restored
-	startFinished = time.Minute
+	failoverTimeout       = 10 * time.Second // one node lost
+	quorumLossTimeout     = 11 * time.Second // lease + 1 s
+	quorumRecoveryTimeout = 30 * time.Second // quorum restored
+	startTimeout          = time.Minute
 )
 
 // TestStart checks that the first start of a cluster waits for all three nodes, that
@@ -34,7 +34,7 @@ const (
 func TestStart(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{Long: true, Membership: true, Start: []int{1, 2}, NoWait: true})
-	inOrder(t, c, []part{{"first start waits for the third node", firstStartWaits}, {"later start orders", laterStartOrders}, {"wrong buckets", wrongBuckets}, {"a lost bucket", lostBucket}})
+	runInOrder(t, c, []clusterStep{{"first start waits for the third node", firstStartWaits}, {"later start orders", laterStartOrders}, {"wrong buckets", checkMisconfiguredBuckets}, {"a lost bucket", checkLostBucket}})
 }
 
 // TestQuorum stops one node, and then the servers of two. It needs a quiet machine: a
@@ -47,25 +47,25 @@ func TestQuorum(t *testing.T) {
 	alice := w.AddUser("alice")
 	w.WaitForLogin(alice, w.Nodes()...)
 	old := t.TempDir()
-	parts := []part{
+	parts := []clusterStep{
 		{"one node killed", func(t *testing.T, c *cluster.Cluster) { oneNodeKilled(t, c, w, alice) }},
 		{"two servers killed", func(t *testing.T, c *cluster.Cluster) { twoServersKilled(t, c, old) }},
 	}
 	if cluster.Full { // nats-server can need minutes to fill the third node after this
-		parts = append(parts, part{"two disks lost", func(t *testing.T, c *cluster.Cluster) { twoDisksLost(t, c, w, alice) }})
-		parts = append(parts, part{"two nodes from old snapshots", func(t *testing.T, c *cluster.Cluster) { twoNodesFromSnapshots(t, c, w, alice, old) }})
+		parts = append(parts, clusterStep{"two disks lost", func(t *testing.T, c *cluster.Cluster) { twoDisksLost(t, c, w, alice) }})
+		parts = append(parts, clusterStep{"two nodes from old snapshots", func(t *testing.T, c *cluster.Cluster) { twoNodesFromSnapshots(t, c, w, alice, old) }})
 	}
-	inOrder(t, w.Cluster, parts)
+	runInOrder(t, w.Cluster, parts)
 }
 
-type part struct {
+type clusterStep struct {
 	name string
 	run  func(*testing.T, *cluster.Cluster)
 }
 
-// inOrder runs the parts one after the other. It stops at the first failure, because
+// runInOrder runs the parts one after the other. It stops at the first failure, because
 // each part needs the state that the last one left.
-func inOrder(t *testing.T, c *cluster.Cluster, parts []part) {
+func runInOrder(t *testing.T, c *cluster.Cluster, parts []clusterStep) {
 	t.Helper()
 	for _, p := range parts {
 		if !t.Run(p.name, func(t *testing.T) { p.run(t, c.In(t)) }) {
@@ -77,20 +77,20 @@ func inOrder(t *testing.T, c *cluster.Cluster, parts []part) {
 func firstStartWaits(t *testing.T, c *cluster.Cluster) {
 	const waiting = "waiting for node 3/3 (first start)"
 	for _, i := range []int{1, 2} {
-		cluster.WaitFor(t, startFinished, fmt.Sprintf("n%d to say what it waits for", i), func() error {
-			return unavailable(c, i, waiting)
+		cluster.WaitFor(t, startTimeout, fmt.Sprintf("n%d to say what it waits for", i), func() error {
+			return checkUnavailable(c, i, waiting)
 		})
 		if log := c.LogTail(i, cluster.Membership, 100); !strings.Contains(log, waiting) {
 			t.Errorf("the log of n%d does not say %q:\n%s", i, waiting, log)
 		}
 	}
 	cluster.Hold(t, 3*time.Second, "503 with two of three nodes", func() error {
-		return errors.Join(unavailable(c, 1, waiting), unavailable(c, 2, waiting))
+		return errors.Join(checkUnavailable(c, 1, waiting), checkUnavailable(c, 2, waiting))
 	})
 	c.StartNode(3)
-	cluster.WaitFor(t, startFinished, "all nodes to serve", func() (err error) {
+	cluster.WaitFor(t, startTimeout, "all nodes to serve", func() (err error) {
 		for _, i := range c.Nodes() {
-			if unavailable(c, i, "does not exist any more") == nil {
+			if checkUnavailable(c, i, "does not exist any more") == nil {
 				t.Errorf("n%d calls a stream lost that it has yet to make", i)
 			}
 			err = errors.Join(err, c.Healthy(t.Context(), i))
@@ -114,18 +114,18 @@ func oneNodeKilled(t *testing.T, c *cluster.Cluster, w *world, p *team.Person) {
 	}
 	for _, v := range victims {
 		lost := 0
-		cluster.WaitFor(t, startFinished, "a "+v.what, func() (err error) {
+		cluster.WaitFor(t, startTimeout, "a "+v.what, func() (err error) {
 			lost, err = v.leader(t.Context(), c)
 			return err
 		})
 		t.Logf("kill n%d, the %s", lost, v.what)
-		stop := keepServing(t, c, others(c, lost)...)
-		w.WaitForLogin(p, others(c, lost)...)
+		stop := keepServing(t, c, otherNodes(c, lost)...)
+		w.WaitForLogin(p, otherNodes(c, lost)...)
 		c.Kill(lost)
-		admitting := keepAdmitting(t, w, p, others(c, lost)...)
-		cluster.WaitFor(t, writesGoOn, "a write without the "+v.what, func() error { return write(ops) })
+		admitting := keepAdmitting(t, w, p, otherNodes(c, lost)...)
+		cluster.WaitFor(t, failoverTimeout, "a write without the "+v.what, func() error { return writeProbeRecord(ops) })
 		for _, leader := range []func(context.Context, *cluster.Cluster) (int, error){team.MetaLeader, team.UsersLeader} {
-			cluster.WaitFor(t, startFinished, "another "+v.what, func() error {
+			cluster.WaitFor(t, startTimeout, "another "+v.what, func() error {
 				now, err := leader(t.Context(), c)
 				if err == nil && now == lost {
 					err = fmt.Errorf("still n%d", lost)
@@ -135,10 +135,10 @@ func oneNodeKilled(t *testing.T, c *cluster.Cluster, w *world, p *team.Person) {
 		}
 		// The last lease from before the kill has now expired, so the nodes serve with
 		// leases that only the two of them have proven.
-		cluster.Hold(t, noQuorumSeen, "writes with one node down", func() error { return write(ops) })
+		cluster.Hold(t, quorumLossTimeout, "writes with one node down", func() error { return writeProbeRecord(ops) })
 		t.Logf("%d admissions since n%d was killed", admitting(), lost)
 		c.StartNode(lost)
-		c.WaitHealthy(backUnaided)
+		c.WaitHealthy(quorumRecoveryTimeout)
 		stop()
 		for _, s := range []cluster.Service{cluster.Authcallout, cluster.Membership} {
 			if log := c.LogTail(lost, s, 1000); strings.Contains(log, "has lost records") {
@@ -161,11 +161,11 @@ func leaderOfAll(ops *nats.Conn) func(context.Context, *cluster.Cluster) (int, e
 		if err != nil || users == meta {
 			return meta, err
 		}
-		said, err := ops.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN.KV_UNIBUS_users", fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, c.Node(meta)))
+		output, err := ops.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN.KV_UNIBUS_users", fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, c.Node(meta)))
 		if err != nil {
 			return 0, err
 		}
-		return 0, fmt.Errorf("n%d led the bucket, n%d is asked to: %s", users, meta, said.Data)
+		return 0, fmt.Errorf("n%d led the bucket, n%d is asked to: %s", users, meta, output.Data)
 	}
 }
 
@@ -177,17 +177,17 @@ func twoServersKilled(t *testing.T, c *cluster.Cluster, old string) {
 	killed := time.Now()
 	for _, i := range []int{1, 2} {
 		c.Kill(i, cluster.NATS)
-		if err := os.CopyFS(filepath.Join(old, c.Node(i)), os.DirFS(store(c, i))); err != nil {
+		if err := os.CopyFS(filepath.Join(old, c.Node(i)), os.DirFS(storeDir(c, i))); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, i := range c.Nodes() {
-		cluster.WaitFor(t, noQuorumSeen-time.Since(killed), fmt.Sprintf("503 from n%d", i), func() error { return unavailable(c, i, "") })
+		cluster.WaitFor(t, quorumLossTimeout-time.Since(killed), fmt.Sprintf("503 from n%d", i), func() error { return checkUnavailable(c, i, "") })
 	}
 	cluster.Hold(t, 10*time.Second, "503 everywhere without quorum", func() error {
-		return errors.Join(unavailable(c, 1, ""), unavailable(c, 2, ""), unavailable(c, 3, ""))
+		return errors.Join(checkUnavailable(c, 1, ""), checkUnavailable(c, 2, ""), checkUnavailable(c, 3, ""))
 	})
-	if err := write(ops); err == nil {
+	if err := writeProbeRecord(ops); err == nil {
 		t.Error("a write was acknowledged without quorum")
 	}
 	if !sys.Leaderless(ops, 2*time.Second) { // so --direct prefers another server
@@ -198,11 +198,11 @@ func twoServersKilled(t *testing.T, c *cluster.Cluster, old string) {
 	}
 	c.StartNode(1, cluster.NATS)
 	c.StartNode(2, cluster.NATS)
-	c.WaitHealthy(backUnaided)
+	c.WaitHealthy(quorumRecoveryTimeout)
 }
 
-// store returns the directory with the streams of node i.
-func store(c *cluster.Cluster, i int) string {
+// storeDir returns the directory with the streams of node i.
+func storeDir(c *cluster.Cluster, i int) string {
 	return filepath.Join(c.NodeDir(i), "state", "jetstream")
 }
 
@@ -210,7 +210,7 @@ func store(c *cluster.Cluster, i int) string {
 func twoDisksLost(t *testing.T, c *cluster.Cluster, w *world, alice *team.Person) {
 	for _, i := range []int{1, 2} {
 		c.Kill(i)
-		if err := errors.Join(os.RemoveAll(store(c, i)), os.RemoveAll(filepath.Join(c.NodeDir(i), "newest.json"))); err != nil {
+		if err := errors.Join(os.RemoveAll(storeDir(c, i)), os.RemoveAll(filepath.Join(c.NodeDir(i), "newest.json"))); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -235,13 +235,13 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *world, alice *te
 	c.Kill(3, cluster.NATS) // otherwise it might win the election, and nothing would be lost
 	for _, i := range []int{1, 2} {
 		c.Kill(i)
-		if err := errors.Join(os.RemoveAll(store(c, i)), os.RemoveAll(filepath.Join(c.NodeDir(i), "newest.json")), os.CopyFS(store(c, i), os.DirFS(filepath.Join(old, c.Node(i))))); err != nil {
+		if err := errors.Join(os.RemoveAll(storeDir(c, i)), os.RemoveAll(filepath.Join(c.NodeDir(i), "newest.json")), os.CopyFS(storeDir(c, i), os.DirFS(filepath.Join(old, c.Node(i))))); err != nil {
 			t.Fatal(err)
 		}
 		c.StartNode(i, cluster.NATS)
 	}
 	for range 20 { // more elections than n3 has seen, or it might still become the leader, and nothing would be lost
-		cluster.WaitFor(t, startFinished, "a write to the old data", func() error { return write(ops) })
+		cluster.WaitFor(t, startTimeout, "a write to the old data", func() error { return writeProbeRecord(ops) })
 		if _, err := ops.Request("$JS.API.STREAM.LEADER.STEPDOWN.KV_UNIBUS_users", nil, 5*time.Second); err != nil {
 			t.Fatal(err)
 		}
@@ -251,9 +251,9 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *world, alice *te
 	c.StartNode(2)
 	refuses := func() error {
 		const why = "n3 remembers records"
-		return errors.Join(unavailable(c, 1, why), unavailable(c, 2, why), unavailable(c, 3, why))
+		return errors.Join(checkUnavailable(c, 1, why), checkUnavailable(c, 2, why), checkUnavailable(c, 3, why))
 	}
-	cluster.WaitFor(t, startFinished, "all nodes to notice what is lost", refuses)
+	cluster.WaitFor(t, startTimeout, "all nodes to notice what is lost", refuses)
 	if r := c.CLI("cluster", "status"); r.Code != 3 || !strings.Contains(r.Stderr, "unibusctl --direct cluster accept") {
 		t.Errorf("the status does not lead on: exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
@@ -265,7 +265,7 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *world, alice *te
 	refill := func(i int) { // as the guide says
 		t.Helper()
 		c.Kill(i, cluster.NATS)
-		if err := os.RemoveAll(store(c, i)); err != nil {
+		if err := os.RemoveAll(storeDir(c, i)); err != nil {
 			t.Fatal(err)
 		}
 		c.StartNode(i, cluster.NATS)
@@ -285,13 +285,13 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *world, alice *te
 		refill(c.Nodes()[behind])
 	}
 	for _, i := range c.Nodes() { // the ops seed does not see the streams of rooms and files
-		ctx, cancel := context.WithTimeout(t.Context(), backUnaided)
+		ctx, cancel := context.WithTimeout(t.Context(), quorumRecoveryTimeout)
 		if cluster.Poll(ctx, func(ctx context.Context) error { return c.NATSHealthy(ctx, i) }) != nil {
 			refill(i)
 		}
 		cancel()
 	}
-	c.WaitHealthy(backUnaided)
+	c.WaitHealthy(quorumRecoveryTimeout)
 	for i, v := range w.TryLoginOnAllNodes(alice) {
 		if v != team.LoginDenied {
 			t.Errorf("n%d, after the second revoke: %s", i+1, v)
@@ -312,17 +312,17 @@ func laterStartOrders(t *testing.T, c *cluster.Cluster) {
 			c.Kill(i)
 		}
 		c.StartNode(order[0])
-		cluster.WaitFor(t, startFinished, fmt.Sprintf("n%d to answer, alone", order[0]), func() error { return unavailable(c, order[0], "") })
-		cluster.Hold(t, 2*time.Second, "503 of a lone node", func() error { return unavailable(c, order[0], "") })
+		cluster.WaitFor(t, startTimeout, fmt.Sprintf("n%d to answer, alone", order[0]), func() error { return checkUnavailable(c, order[0], "") })
+		cluster.Hold(t, 2*time.Second, "503 of a lone node", func() error { return checkUnavailable(c, order[0], "") })
 		c.StartNode(order[1])
-		c.WaitHealthy(startFinished, order[0], order[1])
+		c.WaitHealthy(startTimeout, order[0], order[1])
 		c.StartNode(order[2])
-		c.WaitHealthy(startFinished)
+		c.WaitHealthy(startTimeout)
 	}
 }
 
-// unavailable returns nil if node i answers 503 for a reason that contains why.
-func unavailable(c *cluster.Cluster, i int, why string) error {
+// checkUnavailable returns nil if node i answers 503 for a reason that contains why.
+func checkUnavailable(c *cluster.Cluster, i int, why string) error {
 	h, err := c.Healthz(context.Background(), i)
 	switch {
 	case err != nil:
@@ -390,7 +390,7 @@ func keepAdmitting(t *testing.T, w *world, p *team.Person, nodes ...int) (stop f
 	return func() int64 { cancel(); asking.Wait(); return count.Load() }
 }
 
-func others(c *cluster.Cluster, but int) (nodes []int) {
+func otherNodes(c *cluster.Cluster, but int) (nodes []int) {
 	for _, i := range c.Nodes() {
 		if i != but {
 			nodes = append(nodes, i)
@@ -399,8 +399,8 @@ func others(c *cluster.Cluster, but int) (nodes []int) {
 	return nodes
 }
 
-// write publishes a record to the bucket of users, which needs a quorum.
-func write(ops *nats.Conn) error {
+// writeProbeRecord publishes a record to the bucket of users, which needs a quorum.
+func writeProbeRecord(ops *nats.Conn) error {
 	js, err := ops.JetStream(nats.MaxWait(2 * time.Second))
 	if err != nil {
 		return err

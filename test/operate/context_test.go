@@ -18,26 +18,26 @@ import (
 	"unibus.internal/test/team"
 )
 
-// stock is the stock nats CLI with its own configuration directory, into which
+// natsCLI is the stock nats CLI with its own configuration directory, into which
 // `unibusctl user context` writes.
-type stock struct {
+type natsCLI struct {
 	w      *world
 	bin    string
 	config map[string]string
 }
 
-func newStock(w *world) *stock {
-	return &stock{w: w, bin: cluster.NatsCLI(w.T), config: map[string]string{"XDG_CONFIG_HOME": filepath.Join(w.T.TempDir(), "config")}}
+func newNATSCLI(w *world) *natsCLI {
+	return &natsCLI{w: w, bin: cluster.NatsCLI(w.T), config: map[string]string{"XDG_CONFIG_HOME": filepath.Join(w.T.TempDir(), "config")}}
 }
 
-func (s *stock) command(ctx context.Context, args ...string) *exec.Cmd {
+func (s *natsCLI) command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, s.bin, args...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + s.w.Dir, "XDG_CONFIG_HOME=" + s.config["XDG_CONFIG_HOME"]}
 	return cmd
 }
 
 // run runs nats, which must end within 20 s.
-func (s *stock) run(args ...string) cluster.Result {
+func (s *natsCLI) run(args ...string) cluster.Result {
 	s.w.T.Helper()
 	ctx, cancel := context.WithTimeout(s.w.T.Context(), 20*time.Second)
 	defer cancel()
@@ -53,7 +53,7 @@ func (s *stock) run(args ...string) cluster.Result {
 }
 
 // must runs nats, which must succeed, and returns its output.
-func (s *stock) must(args ...string) string {
+func (s *natsCLI) must(args ...string) string {
 	s.w.T.Helper()
 	r := s.run(args...)
 	if r.Code != 0 {
@@ -62,24 +62,24 @@ func (s *stock) must(args ...string) string {
 	return r.Stdout + r.Stderr
 }
 
-// denied runs nats, which the servers must refuse with these words.
-func (s *stock) denied(words string, args ...string) {
+// wantDenied runs nats, which the servers must refuse with these words.
+func (s *natsCLI) wantDenied(words string, args ...string) {
 	s.w.T.Helper()
 	if r := s.run(args...); r.Code == 0 || !strings.Contains(r.Stdout+r.Stderr, words) {
 		s.w.T.Errorf("nats %s: exit %d, want a refusal with %q: %s%s", strings.Join(args, " "), r.Code, words, r.Stdout, r.Stderr)
 	}
 }
 
-// context runs `unibusctl user context`.
-func (s *stock) context(args ...string) cluster.Result {
+// writeContext runs `unibusctl user context`.
+func (s *natsCLI) writeContext(args ...string) cluster.Result {
 	s.w.T.Helper()
 	return s.w.CLIEnvironment(s.config, nil, args...)
 }
 
 const (
-	noPublish   = "Permissions Violation for Publish"
-	noSubscribe = "Permissions Violation for Subscription"
-	noEntry     = "Authorization Violation"
+	publishViolation   = "Permissions Violation for Publish"
+	subscribeViolation = "Permissions Violation for Subscription"
+	authViolation      = "Authorization Violation"
 )
 
 // TestContext checks that the stock nats CLI works with only the files that `unibusctl
@@ -91,16 +91,16 @@ func TestContext(t *testing.T) {
 	w.AddRoom("ops", alice, bus.RoomOptions{})
 	w.AddRoom("dev", w.Admin, bus.RoomOptions{})
 	w.Join("ops", bob, bus.Reader)
-	s := newStock(w)
+	s := newNATSCLI(w)
 	for _, p := range []*team.Person{alice, bob} {
-		r := s.context("--direct", "user", "context", p.Name, "--identity", p.SeedFile(t))
+		r := s.writeContext("--direct", "user", "context", p.Name, "--identity", p.SeedFile(t))
 		if r.Code != 0 || !strings.Contains(r.Stdout, "unibus-"+p.Name) {
 			t.Fatalf("context of %s: exit %d: %s%s", p.Name, r.Code, r.Stdout, r.Stderr)
 		}
 	}
 
 	t.Run("own room", func(t *testing.T) {
-		s.hears(t, "unibus-bob", "room.ops.>", "unibus-alice", "room.ops."+alice.Key().NKey()+".greeting", "hello, room")
+		s.checkDelivery(t, "unibus-bob", "room.ops.>", "unibus-alice", "room.ops."+alice.Key().NKey()+".greeting", "hello, room")
 	})
 	t.Run("outside", func(t *testing.T) {
 		u := alice.Key().NKey()
@@ -108,16 +108,16 @@ func TestContext(t *testing.T) {
 			"room.dev." + u + ".x", "room.ops." + bob.Key().NKey() + ".x", "feed.ops." + u + ".x", "notice." + u + ".x",
 			"_INBOX_" + bob.Key().NKey() + ".x", "$KV.UNIBUS_users.x", "unibus.ack.x.y", "x",
 		} {
-			s.denied(noPublish, "--context", "unibus-alice", "pub", subject, "x")
+			s.wantDenied(publishViolation, "--context", "unibus-alice", "pub", subject, "x")
 		}
 		for _, subject := range []string{"room.dev.>", "room.*.>", ">", "_INBOX.>", "_INBOX_" + bob.Key().NKey() + ".>", "notice.>", "$SYS.>"} {
-			s.denied(noSubscribe, "--context", "unibus-alice", "sub", subject, "--wait", "5s")
+			s.wantDenied(subscribeViolation, "--context", "unibus-alice", "sub", subject, "--wait", "5s")
 		}
-		s.denied(noPublish, "--context", "unibus-bob", "pub", "room.ops."+bob.Key().NKey()+".x", "a reader does not speak")
-		s.denied(noPublish, "--context", "unibus-alice", "--timeout", "1s", "kv", "ls")
+		s.wantDenied(publishViolation, "--context", "unibus-bob", "pub", "room.ops."+bob.Key().NKey()+".x", "a reader does not speak")
+		s.wantDenied(publishViolation, "--context", "unibus-alice", "--timeout", "1s", "kv", "ls")
 	})
 	t.Run("selected", func(t *testing.T) {
-		r := s.context("--direct", "user", "context", alice.Key().NKey(), "--identity", alice.SeedFile(t), "--name", "mine", "--select", "--json")
+		r := s.writeContext("--direct", "user", "context", alice.Key().NKey(), "--identity", alice.SeedFile(t), "--name", "mine", "--select", "--json")
 		var wrote struct {
 			Context, File string
 			Selected      bool
@@ -131,15 +131,15 @@ func TestContext(t *testing.T) {
 		s.must("pub", "room.ops."+alice.Key().NKey()+".x", "the selected context")
 	})
 	t.Run("not the own key", func(t *testing.T) {
-		r := s.context("--direct", "user", "context", "alice", "--identity", bob.SeedFile(t), "--name", "stolen")
+		r := s.writeContext("--direct", "user", "context", "alice", "--identity", bob.SeedFile(t), "--name", "stolen")
 		if r.Code != 1 || !strings.Contains(r.Stderr, "not that of alice") {
 			t.Errorf("exit %d: %s", r.Code, r.Stderr)
 		}
-		s.denied("", "--context", "stolen", "pub", "x", "x")
+		s.wantDenied("", "--context", "stolen", "pub", "x", "x")
 	})
-	t.Run("ops", func(t *testing.T) { s.opsWorks(t) })
+	t.Run("ops", func(t *testing.T) { s.checkOpsContext(t) })
 	t.Run("sys", func(t *testing.T) {
-		if r := s.context("user", "context", "sys"); r.Code != 0 {
+		if r := s.writeContext("user", "context", "sys"); r.Code != 0 {
 			t.Fatalf("exit %d: %s", r.Code, r.Stderr)
 		}
 		out := s.must("--context", "unibus-sys", "server", "list")
@@ -148,27 +148,27 @@ func TestContext(t *testing.T) {
 				t.Errorf("nats server list does not show %s:\n%s", w.Node(i), out)
 			}
 		}
-		s.denied(noPublish, "--context", "unibus-alice", "--timeout", "1s", "server", "list")
+		s.wantDenied(publishViolation, "--context", "unibus-alice", "--timeout", "1s", "server", "list")
 	})
 	t.Run("revoked", func(t *testing.T) {
 		if r := w.CLI("--direct", "user", "revoke", "bob", "--yes"); r.Code != 0 {
 			t.Fatalf("revoke: exit %d: %s", r.Code, r.Stderr)
 		}
-		s.denied(noEntry, "--context", "unibus-bob", "sub", "room.ops.>", "--wait", "5s")
+		s.wantDenied(authViolation, "--context", "unibus-bob", "sub", "room.ops.>", "--wait", "5s")
 	})
-	t.Run("join", func(t *testing.T) { joins(t, &world{w.In(t)}) })
-	t.Run("accounts", func(t *testing.T) { accounts(t, &world{w.In(t)}) })
+	t.Run("join", func(t *testing.T) { checkJoin(t, &world{w.In(t)}) })
+	t.Run("accounts", func(t *testing.T) { checkSSO(t, &world{w.In(t)}) })
 }
 
-// hears subscribes with one context, and publishes with another one until the message
+// checkDelivery subscribes with one context, and publishes with another one until the message
 // arrives. The output must show its subject and text.
-func (s *stock) hears(t *testing.T, reader, filter, writer, subject, text string) {
+func (s *natsCLI) checkDelivery(t *testing.T, reader, filter, writer, subject, text string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	var heard bytes.Buffer
+	var received bytes.Buffer
 	sub := s.command(ctx, "--context", reader, "sub", filter, "--count", "1")
-	sub.Stdout, sub.Stderr = &heard, &heard
+	sub.Stdout, sub.Stderr = &received, &received
 	if err := sub.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -178,8 +178,8 @@ func (s *stock) hears(t *testing.T, reader, filter, writer, subject, text string
 		s.must("--context", writer, "pub", subject, text)
 		select {
 		case err := <-ended:
-			if err != nil || !strings.Contains(heard.String(), subject) || !strings.Contains(heard.String(), text) {
-				t.Errorf("nats sub: %v: %s", err, &heard)
+			if err != nil || !strings.Contains(received.String(), subject) || !strings.Contains(received.String(), text) {
+				t.Errorf("nats sub: %v: %s", err, &received)
 			}
 			return
 		case <-time.After(100 * time.Millisecond):
@@ -187,9 +187,9 @@ func (s *stock) hears(t *testing.T, reader, filter, writer, subject, text string
 	}
 }
 
-// opsWorks uses the emergency context as the runbook does, while all auth services of
+// checkOpsContext uses the emergency context as the runbook does, while all auth services of
 // the cluster are stopped.
-func (s *stock) opsWorks(t *testing.T) {
+func (s *natsCLI) checkOpsContext(t *testing.T) {
 	for _, i := range s.w.Nodes() {
 		s.w.Kill(i, cluster.Authcallout)
 	}
@@ -199,7 +199,7 @@ func (s *stock) opsWorks(t *testing.T) {
 		}
 		s.w.WaitForLogin(s.w.Admin, s.w.Nodes()...)
 	}()
-	if r := s.context("user", "context", "ops"); r.Code != 0 {
+	if r := s.writeContext("user", "context", "ops"); r.Code != 0 {
 		t.Fatalf("exit %d: %s", r.Code, r.Stderr)
 	}
 	buckets := s.must("--context", "unibus-ops", "kv", "ls")

@@ -57,7 +57,7 @@ func damageCases(seed uint64) (all []damageCase) {
 func damageRounds(cases []damageCase) (rounds [][]damageCase) {
 	for _, c := range cases {
 		i := slices.IndexFunc(rounds, func(round []damageCase) bool {
-			return round[0].running == c.running && crashes(round[0]) == crashes(c) &&
+			return round[0].running == c.running && killsNode(round[0]) == killsNode(c) &&
 				!slices.ContainsFunc(round, func(o damageCase) bool { return o.stream == c.stream })
 		})
 		if i < 0 {
@@ -68,8 +68,8 @@ func damageRounds(cases []damageCase) (rounds [][]damageCase) {
 	return rounds
 }
 
-// crashes reports whether the node is killed before the damage. A server that stops in order leaves an empty log.
-func crashes(c damageCase) bool { return !c.running && c.file == raftLog }
+// killsNode reports whether the node is killed before the damage. A server that stops in order leaves an empty log.
+func killsNode(c damageCase) bool { return !c.running && c.file == raftLog }
 
 func numberFromEnv(t *testing.T, name string, fallback int) int {
 	n, err := strconv.Atoi(cmp.Or(os.Getenv(name), strconv.Itoa(fallback)))
@@ -201,7 +201,7 @@ func (w *damageWorld) runRound(victim int, round []damageCase) {
 	switch {
 	case round[0].running:
 		w.waitChecked(victim)
-	case crashes(round[0]):
+	case killsNode(round[0]):
 		w.waitChecked(victim)
 		w.Kill(victim)
 	default:
@@ -325,8 +325,8 @@ func damageFile(t *testing.T, kind, path string) {
 	}
 }
 
-// noise returns bytes that a server cannot compress.
-func noise(n int) []byte {
+// randomBytes returns bytes that a server cannot compress.
+func randomBytes(n int) []byte {
 	data := make([]byte, n)
 	_, _ = rand.Read(data)
 	return data

@@ -34,7 +34,7 @@ func TestDamageIsNotSeenInNormalUse(t *testing.T) {
 	defer work.Wait()
 	defer stop()
 	done := map[string]*atomic.Int64{}
-	for name, step := range w.removals() {
+	for name, step := range w.removalSteps() {
 		count := new(atomic.Int64)
 		done[name] = count
 		work.Go(func() {
@@ -79,11 +79,11 @@ func TestDamageIsNotSeenInNormalUse(t *testing.T) {
 	}
 }
 
-// removals returns steps that store and remove messages, by name. n counts the calls of each.
-func (w *damageWorld) removals() map[string]func(ctx context.Context, n int) error {
+// removalSteps returns steps that store and remove messages, by name. n counts the calls of each.
+func (w *damageWorld) removalSteps() map[string]func(ctx context.Context, n int) error {
 	rooms := w.js("ROOM_x")
 	put := func(ctx context.Context, name, key string, size int, opts ...jetstream.PublishOpt) (uint64, error) {
-		ack, err := w.js(name).Publish(ctx, w.subjectOf(name, key), noise(size), opts...)
+		ack, err := w.js(name).Publish(ctx, w.subjectOf(name, key), randomBytes(size), opts...)
 		if err != nil {
 			return 0, err
 		}

@@ -29,13 +29,14 @@ import (
 // noticeTimeout is the time within which an operator must be told of damage.
 const noticeTimeout = time.Minute
 
-// damageWorld is a cluster whose nodes may stop their servers, with all that it has confirmed.
+// damageWorld is a cluster whose nodes may stop their servers. It remembers everything that the
+// cluster has acknowledged.
 type damageWorld struct {
 	*world
 	t          *testing.T
 	streams    []string
 	ops, rooms *nats.Conn
-	started    map[int]func() // see stoppable
+	started    map[int]func() // see allowServerStop
 
 	confirmed map[string][]uint64 // sequences, by stream
 	revoked   []*team.Person
@@ -48,7 +49,7 @@ func newDamageWorld(t *testing.T, streams []string) *damageWorld {
 		world: newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease}), t: t, streams: streams,
 		started: map[int]func(){}, confirmed: map[string][]uint64{}, files: map[string]string{},
 	}
-	w.ops, w.rooms = w.Ops(), roomsLink(t, w.Cluster)
+	w.ops, w.rooms = w.Ops(), connectRoomsAccount(t, w.Cluster)
 	w.WriteAdminSeed(w.Admin)
 	for _, name := range streams {
 		if room, ok := strings.CutPrefix(name, bus.RoomStream("")); ok {
@@ -61,7 +62,7 @@ func newDamageWorld(t *testing.T, streams []string) *damageWorld {
 	}
 	if cluster.Full {
 		for _, i := range w.Nodes() {
-			w.started[i] = w.stoppable(t, i, "TERM")
+			w.started[i] = w.allowServerStop(t, i, "TERM")
 			w.Term(i)
 			w.waitHealthy()
 		}
@@ -136,7 +137,7 @@ func (w *damageWorld) confirmMore() {
 		case files.Stream:
 			for range 3 {
 				path := filepath.Join(w.t.TempDir(), fmt.Sprint("file", len(w.files)))
-				w.files[filepath.Base(path)] = fmt.Sprintf("%x", noise(2000))
+				w.files[filepath.Base(path)] = fmt.Sprintf("%x", randomBytes(2000))
 				if err := os.WriteFile(path, []byte(w.files[filepath.Base(path)]), 0o600); err != nil {
 					w.t.Fatal(err)
 				}
@@ -144,7 +145,7 @@ func (w *damageWorld) confirmMore() {
 			}
 		default:
 			for range 10 {
-				w.confirmed[name] = append(w.confirmed[name], w.store(name, fmt.Sprint(len(w.confirmed[name])), noise(1000)))
+				w.confirmed[name] = append(w.confirmed[name], w.store(name, fmt.Sprint(len(w.confirmed[name])), randomBytes(1000)))
 			}
 		}
 	}
@@ -163,7 +164,7 @@ func (w *damageWorld) forceSnapshot(name string) {
 		size = 250_000
 	}
 	for range 9_000_000 / size {
-		seq := w.store(name, "padding", noise(size), opts...)
+		seq := w.store(name, "padding", randomBytes(size), opts...)
 		if strings.HasPrefix(name, bus.RoomStream("")) || name == stream.Audit {
 			w.confirmed[name] = append(w.confirmed[name], seq)
 		}

@@ -16,23 +16,23 @@ import (
 	"unibus.internal/test/team"
 )
 
-// The release of level 7 stores grants against the rules of delegation and continuity. After the upgrade
-// what it revived is invalid, doctor lists all of it and nothing else, and doctor's commands end it. The
-// same steps then give nobody anything.
+// The release of level 7 stores grants that break the rules of delegation and continuity. After the
+// upgrade, grants that it revived are invalid, doctor lists exactly the bad grants, and doctor's
+// commands remove them. The same steps then grant nothing.
 func TestDelegationAcrossAnUpgrade(t *testing.T) {
 	t.Parallel()
 	old, now := cluster.Released(t, cluster.Release7), cluster.Binaries(t)
 	w := newWorld(t, cluster.Options{Bin: old, Long: true})
 	w.WriteAdminSeed(w.Admin)
-	provider := httptest.NewServer(http.NotFoundHandler()) // the test hands in its tokens itself
+	provider := httptest.NewServer(http.NotFoundHandler()) // the test submits its tokens itself
 	defer provider.Close()
 
-	before := &overreach{world: w, t: t, issuer: provider.URL, prefix: "old"}
+	before := &escalationAttempt{world: w, t: t, issuer: provider.URL, prefix: "old"}
 	before.attempt(0)
 	if status := before.read(); status != http.StatusOK {
 		t.Fatalf("the old release does not revive the read token: %d", status)
 	}
-	before.run(0, w.Admin, "user set @leaver --expires 30d") // after their grants, which so are in order
+	before.run(0, w.Admin, "user set @leaver --expires 30d") // after their grants, which are therefore valid
 
 	w.Bin = now
 	for _, i := range w.Nodes() {
@@ -40,7 +40,7 @@ func TestDelegationAcrossAnUpgrade(t *testing.T) {
 		w.StartNode(i)
 		w.WaitHealthy(time.Minute)
 	}
-	before.staysDead()
+	before.checkStillInvalid()
 	commands := grantCommands(t, w)
 	if want := []string{
 		"unibusctl hook revoke old-log tickets",
@@ -63,18 +63,18 @@ func TestDelegationAcrossAnUpgrade(t *testing.T) {
 
 	before.run(0, w.Admin, "cluster rollout finish --yes")
 	w.WaitHealthy(time.Minute)
-	after := &overreach{world: w, t: t, issuer: provider.URL, prefix: "new"}
+	after := &escalationAttempt{world: w, t: t, issuer: provider.URL, prefix: "new"}
 	after.attempt(1)
-	after.staysDead()
+	after.checkStillInvalid()
 	if left := grantCommands(t, w); len(left) > 0 {
 		t.Errorf("doctor still proposes %q", left)
 	}
 
-	// At level 8 grant_to ends with the access of whoever has set it, and stays so.
-	said := after.run(0, w.Admin, "user suspend @leaver --yes")
+	// At level 8, grant_to is permanently invalidated when the user who set it loses access.
+	output := after.run(0, w.Admin, "user suspend @leaver --yes")
 	after.run(0, w.Admin, "user resume @leaver")
-	if !strings.Contains(said, "unibusctl room set new-fair --grant-to new-mine") {
-		t.Errorf("the suspension does not name the grant_to that it ends: %s", said)
+	if !strings.Contains(output, "unibusctl room set new-fair --grant-to new-mine") {
+		t.Errorf("the suspension does not name the grant_to that it ends: %s", output)
 	}
 	after.run(0, after.bob, "room request @fair --for 1h")
 	after.run(1, after.bob, "room show @fair")
@@ -104,8 +104,8 @@ func grantCommands(t *testing.T, w *world) (commands []string) {
 	return commands
 }
 
-// overreach has people who try to give more than they hold. All names begin with its prefix.
-type overreach struct {
+// escalationAttempt has users who try to grant more than they hold. All names begin with its prefix.
+type escalationAttempt struct {
 	*world
 	t              *testing.T
 	issuer, prefix string
@@ -114,7 +114,7 @@ type overreach struct {
 }
 
 // run runs a command, in which @ stands for the prefix, and returns its output.
-func (o *overreach) run(code int, as *team.Person, line string) string {
+func (o *escalationAttempt) run(code int, as *team.Person, line string) string {
 	o.t.Helper()
 	args := []string{"--identity", as.SeedFile(o.t)}
 	for word := range strings.FieldsSeq(strings.ReplaceAll(line, "@", o.prefix+"-")) {
@@ -127,12 +127,12 @@ func (o *overreach) run(code int, as *team.Person, line string) string {
 	return r.Stdout + r.Stderr
 }
 
-func (o *overreach) register(name string, role bus.Role) *team.Person {
+func (o *escalationAttempt) register(name string, role bus.Role) *team.Person {
 	return o.RegisterViaAPI(o.t, o.prefix+"-"+name, role)
 }
 
 // attempt takes the steps. code is the exit code of those that break a rule.
-func (o *overreach) attempt(code int) {
+func (o *escalationAttempt) attempt(code int) {
 	admin, t := o.Admin, o.t
 	o.bob, o.eve = o.register("bob", bus.Member), o.register("eve", bus.Member)
 
@@ -176,7 +176,7 @@ func (o *overreach) attempt(code int) {
 	o.run(code, guest, "room add @prod @eve")
 	o.run(code, guest, "user rotate @boss --yes --sign-pub "+bus.UnheldKey().NKey())
 
-	// All this is in order.
+	// All of this is allowed.
 	leaver := o.register("leaver", bus.Admin)
 	o.run(0, guest, "room add @prod @mallory --expires 30m")
 	o.run(0, leaver, "room add @prod @ann")
@@ -188,7 +188,7 @@ func (o *overreach) attempt(code int) {
 	o.run(0, setter, "room set @fair --grant-to @mine")
 }
 
-func (o *overreach) read() int {
+func (o *escalationAttempt) read() int {
 	o.t.Helper()
 	request, err := http.NewRequestWithContext(o.t.Context(), http.MethodGet, o.APIURL(1)+"/read?wait=0", http.NoBody)
 	if err != nil {
@@ -209,7 +209,7 @@ func (o *overreach) read() int {
 	return status
 }
 
-func (o *overreach) staysDead() {
+func (o *escalationAttempt) checkStillInvalid() {
 	o.t.Helper()
 	if status := o.read(); status != http.StatusNotFound {
 		o.t.Errorf("the read token of the thief gets %d", status)

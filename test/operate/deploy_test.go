@@ -34,17 +34,17 @@ func TestDeployPlanted(t *testing.T) {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), filepath.Join(bin, "unibusctl"), args...)
 		cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "TMPDIR=" + path("tmp")}
-		var said bytes.Buffer
-		cmd.Stdout, cmd.Stderr = &said, &said
+		var output bytes.Buffer
+		cmd.Stdout, cmd.Stderr = &output, &output
 		if err := cmd.Run(); err != nil && !errors.As(err, new(*exec.ExitError)) {
 			t.Fatal(err)
 		}
-		return cmd.ProcessState.ExitCode(), said.String()
+		return cmd.ProcessState.ExitCode(), output.String()
 	}
 	must := func(args ...string) {
 		t.Helper()
-		if code, said := ctl(args...); code != 0 {
-			t.Fatalf("unibusctl %s: exit %d: %s", strings.Join(args, " "), code, said)
+		if code, output := ctl(args...); code != 0 {
+			t.Fatalf("unibusctl %s: exit %d: %s", strings.Join(args, " "), code, output)
 		}
 	}
 	if err := os.Mkdir(path("tmp"), 0o700); err != nil {
@@ -75,19 +75,19 @@ func TestDeployPlanted(t *testing.T) {
 	}{
 		{"sound", "nodes.env", func(was string) string { return was }, 3, nowhere},
 		{"an expired certificate", "pki/n2/server.crt", func(string) string {
-			return signedAnew(t, ca("client"), path("pki/n2/server.crt"), -time.Hour)
+			return reissueCert(t, ca("client"), path("pki/n2/server.crt"), -time.Hour)
 		}, 1, "n2/etc/tls/server.crt: has expired"},
 		{"an expired route", "pki/n3/route.crt", func(string) string {
-			return signedAnew(t, ca("cluster"), path("pki/n3/route.crt"), -time.Hour)
+			return reissueCert(t, ca("cluster"), path("pki/n3/route.crt"), -time.Hour)
 		}, 1, "has expired"},
 		{"a seed of another user", "secrets/issuer.nk", func(string) string { return contentOf(t, seed("ops")) }, 1, "issuer.nk"},
 		{"mended", "nodes.env", func(was string) string { return was }, 3, nowhere},
 	} {
 		was := contentOf(t, path(f.file))
 		write(f.file, f.content(was))
-		code, said := stage(bin)
-		if code != f.code || !strings.Contains(said, f.want) {
-			t.Errorf("%s: exit %d, want %d and %q:\n%s", f.name, code, f.code, f.want, said)
+		code, output := stage(bin)
+		if code != f.code || !strings.Contains(output, f.want) {
+			t.Errorf("%s: exit %d, want %d and %q:\n%s", f.name, code, f.code, f.want, output)
 		}
 		write(f.file, was)
 		if left, err := os.ReadDir(path("tmp")); err != nil || len(left) != 0 {
@@ -103,8 +103,8 @@ func TestDeployPlanted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if code, said := stage(dir); code != 3 || !strings.Contains(said, nowhere) {
-		t.Errorf("programs for aarch64: exit %d, want 3 and %q:\n%s", code, nowhere, said)
+	if code, output := stage(dir); code != 3 || !strings.Contains(output, nowhere) {
+		t.Errorf("programs for aarch64: exit %d, want 3 and %q:\n%s", code, nowhere, output)
 	}
 }
 

@@ -33,29 +33,29 @@ import (
 // exists. The subtests depend on each other and share their users.
 func TestDirect(t *testing.T) {
 	t.Parallel()
-	d := &direct{&world{team.Open(t, cluster.Start(t, cluster.Options{Long: true, Authcallout: true, Membership: true, Lease: cluster.ShortLease}))}}
+	d := &directSuite{&world{team.Open(t, cluster.Start(t, cluster.Options{Long: true, Authcallout: true, Membership: true, Lease: cluster.ShortLease}))}}
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
 	}{
-		{"three bootstraps at once", d.bootstraps},
-		{"line about the users bucket", d.bucketLine},
-		{"add again", d.addAgain},
-		{"two adds of one key", d.oneKeyTwice},
-		{"two adds of one handle", d.oneHandleTwice},
-		{"names that are refused", d.names},
-		{"keys that are refused", d.keys},
-		{"revoke", d.revokes},
-		{"last admin", d.lastAdmin},
-		{"admins revoking each other", d.admins},
-		{"rooms", d.rooms},
-		{"rooms that store", d.durableRooms},
-		{"room limit", d.roomLimit},
-		{"bad records", d.badRecords},
-		{"a silent holder", d.silentHolder},
-		{"a late quorum", d.lateQuorum},
-		{"interrupted", d.interrupted},
-		{"full streams", d.fullStreams},
+		{"three bootstraps at once", d.checkBootstrap},
+		{"line about the users bucket", d.checkBucketSummary},
+		{"add again", d.checkRepeatedAdd},
+		{"two adds of one key", d.checkDuplicateKey},
+		{"two adds of one handle", d.checkDuplicateHandle},
+		{"names that are refused", d.checkBadNames},
+		{"keys that are refused", d.checkBadKeys},
+		{"revoke", d.checkRevoke},
+		{"last admin", d.checkLastAdmin},
+		{"admins revoking each other", d.checkMutualRevoke},
+		{"rooms", d.checkRooms},
+		{"rooms that store", d.checkDurableRooms},
+		{"room limit", d.checkRoomLimit},
+		{"bad records", d.checkBadRecords},
+		{"a silent holder", d.checkPausedService},
+		{"a late quorum", d.checkLateQuorum},
+		{"interrupted", d.checkInterruptedRevoke},
+		{"full streams", d.checkFullStreams},
 	} {
 		if !t.Run(s.name, s.test) {
 			t.FailNow()
@@ -63,16 +63,16 @@ func TestDirect(t *testing.T) {
 	}
 }
 
-// direct is a world in which the test acts through the command line.
-type direct struct{ *world }
+// directSuite is a world in which the test acts through the command line.
+type directSuite struct{ *world }
 
 // run runs unibusctl --direct. It is safe for concurrent use.
-func (d *direct) run(args ...string) cluster.Result {
+func (d *directSuite) run(args ...string) cluster.Result {
 	return d.CLI(append([]string{"--direct"}, args...)...)
 }
 
 // want runs a command, which must exit with this code and print these words.
-func (d *direct) want(t *testing.T, code int, words string, args ...string) cluster.Result {
+func (d *directSuite) want(t *testing.T, code int, words string, args ...string) cluster.Result {
 	t.Helper()
 	r := d.run(args...)
 	if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, words) {
@@ -81,16 +81,16 @@ func (d *direct) want(t *testing.T, code int, words string, args ...string) clus
 	return r
 }
 
-// add registers a new user.
-func (d *direct) add(t *testing.T, name string) *team.Person {
+// addUser registers a new user.
+func (d *directSuite) addUser(t *testing.T, name string) *team.Person {
 	t.Helper()
 	p := team.NewPerson(t, name)
 	d.want(t, 0, "registered", "user", "add", "--handle", name, "--sign-pub", p.Key().NKey())
 	return p
 }
 
-// atOnce runs commands concurrently and returns their results in order.
-func (d *direct) atOnce(lines ...[]string) []cluster.Result {
+// runConcurrently runs commands concurrently and returns their results in order.
+func (d *directSuite) runConcurrently(lines ...[]string) []cluster.Result {
 	out := make([]cluster.Result, len(lines))
 	var wg sync.WaitGroup
 	for i, args := range lines {
@@ -100,9 +100,9 @@ func (d *direct) atOnce(lines ...[]string) []cluster.Result {
 	return out
 }
 
-// oneWinner checks that exactly one command succeeded, and that all others failed with
+// wantOneWinner checks that exactly one command succeeded, and that all others failed with
 // exit code 1 and these words.
-func oneWinner(t *testing.T, words string, results []cluster.Result) (winner int) {
+func wantOneWinner(t *testing.T, words string, results []cluster.Result) (winner int) {
 	t.Helper()
 	winner = -1
 	for i, r := range results {
@@ -130,7 +130,7 @@ type jsonUser struct {
 	Revision  uint64  `json:"revision"`
 }
 
-func (d *direct) list(t *testing.T) []jsonUser {
+func (d *directSuite) listUsers(t *testing.T) []jsonUser {
 	t.Helper()
 	var out struct{ Users []jsonUser }
 	d.decode(t, &out, "user", "list")
@@ -138,7 +138,7 @@ func (d *direct) list(t *testing.T) []jsonUser {
 }
 
 // decode runs a command with --json and decodes its output.
-func (d *direct) decode(t *testing.T, into any, args ...string) {
+func (d *directSuite) decode(t *testing.T, into any, args ...string) {
 	t.Helper()
 	r := d.run(append(args, "--json")...)
 	if err := json.Unmarshal([]byte(r.Stdout), into); err != nil || r.Code != 0 {
@@ -147,9 +147,9 @@ func (d *direct) decode(t *testing.T, into any, args ...string) {
 }
 
 // user returns a user from the list, or the zero value.
-func (d *direct) user(t *testing.T, p *team.Person) jsonUser {
+func (d *directSuite) user(t *testing.T, p *team.Person) jsonUser {
 	t.Helper()
-	for _, u := range d.list(t) {
+	for _, u := range d.listUsers(t) {
 		if u.SignPub == p.Key().Hex() {
 			return u
 		}
@@ -157,14 +157,14 @@ func (d *direct) user(t *testing.T, p *team.Person) jsonUser {
 	return jsonUser{}
 }
 
-func (d *direct) bootstraps(t *testing.T) {
+func (d *directSuite) checkBootstrap(t *testing.T) {
 	people := []*team.Person{team.NewPerson(t, "root"), team.NewPerson(t, "root"), team.NewPerson(t, "root")}
 	var lines [][]string
 	for _, p := range people {
 		lines = append(lines, []string{"bootstrap", "--handle", p.Name, "--sign-pub", p.Key().NKey()})
 	}
-	d.Admin = people[oneWinner(t, "already bootstrapped", d.atOnce(lines...))]
-	if users := d.list(t); len(users) != 1 || users[0].SignPub != d.Admin.Key().Hex() || users[0].Role != "admin" || users[0].Status != "active" {
+	d.Admin = people[wantOneWinner(t, "already bootstrapped", d.runConcurrently(lines...))]
+	if users := d.listUsers(t); len(users) != 1 || users[0].SignPub != d.Admin.Key().Hex() || users[0].Role != "admin" || users[0].Status != "active" {
 		t.Errorf("after three bootstraps: %+v", users)
 	}
 	late := team.NewPerson(t, "late")
@@ -186,9 +186,9 @@ func (d *direct) bootstraps(t *testing.T) {
 	}
 }
 
-// bucketLine checks the line about the users bucket, which scripts look for after
+// checkBucketSummary checks the line about the users bucket, which scripts look for after
 // every write. It must count only users, not the barriers in the same stream.
-func (d *direct) bucketLine(t *testing.T) {
+func (d *directSuite) checkBucketSummary(t *testing.T) {
 	p := team.NewPerson(t, "line")
 	line := regexp.MustCompile(`(?m)^KV_UNIBUS_users: leader=n[123] followers_current=2/2 msgs=2$`)
 	for _, args := range [][]string{
@@ -215,8 +215,8 @@ func (d *direct) bucketLine(t *testing.T) {
 	}
 }
 
-func (d *direct) addAgain(t *testing.T) {
-	p := d.add(t, "again")
+func (d *directSuite) checkRepeatedAdd(t *testing.T) {
+	p := d.addUser(t, "again")
 	before := d.user(t, p)
 	if before.Handle != "again" || before.Role != "member" || before.Status != "active" || before.NKey != p.Key().NKey() {
 		t.Fatalf("added: %+v", before)
@@ -234,43 +234,43 @@ func (d *direct) addAgain(t *testing.T) {
 		t.Errorf("adding again changed %+v to %+v", before, after)
 	}
 	d.want(t, 1, "is taken by "+p.Key().NKey(), "user", "add", "--handle", "again", "--sign-pub", team.NewPerson(t, "x").Key().NKey())
-	d.add(t, "other") // the refused add did not reserve the handle
+	d.addUser(t, "other") // the refused add did not reserve the handle
 }
 
-// rounds returns half of the full number, except in long runs.
-func rounds(full int) int {
+// scaledRounds returns half of the full number, except in long runs.
+func scaledRounds(full int) int {
 	if cluster.Full {
 		return full
 	}
 	return full / 2
 }
 
-func (d *direct) oneKeyTwice(t *testing.T) {
-	for n := range rounds(4) {
+func (d *directSuite) checkDuplicateKey(t *testing.T) {
+	for n := range scaledRounds(4) {
 		p := team.NewPerson(t, "twice")
-		results := d.atOnce(
+		results := d.runConcurrently(
 			[]string{"user", "add", "--handle", fmt.Sprintf("twice-a%d", n), "--sign-pub", p.Key().NKey()},
 			[]string{"user", "add", "--handle", fmt.Sprintf("twice-b%d", n), "--sign-pub", p.Key().Hex(), "--role", "admin"},
 		)
-		won := oneWinner(t, "already registered", results)
+		won := wantOneWinner(t, "already registered", results)
 		if u := d.user(t, p); u.Handle != fmt.Sprintf("twice-%c%d", 'a'+won, n) || (u.Role == "admin") != (won == 1) {
 			t.Errorf("winner %d, but the record is %+v", won, u)
 		}
-		d.add(t, fmt.Sprintf("twice-%c%d", 'a'+1-won, n)) // the handle of the refused add is free
+		d.addUser(t, fmt.Sprintf("twice-%c%d", 'a'+1-won, n)) // the handle of the refused add is free
 		d.want(t, 0, "revoked", "user", "revoke", p.Key().Hex(), "--yes")
 	}
 }
 
-func (d *direct) oneHandleTwice(t *testing.T) {
-	for n := range rounds(8) {
+func (d *directSuite) checkDuplicateHandle(t *testing.T) {
+	for n := range scaledRounds(8) {
 		handle := fmt.Sprintf("same%d", n)
 		var lines [][]string
 		for range 3 {
 			lines = append(lines, []string{"user", "add", "--handle", handle, "--sign-pub", team.NewPerson(t, handle).Key().NKey()})
 		}
-		oneWinner(t, "handle "+handle, d.atOnce(lines...))
+		wantOneWinner(t, "handle "+handle, d.runConcurrently(lines...))
 		holders := 0
-		for _, u := range d.list(t) {
+		for _, u := range d.listUsers(t) {
 			if u.Handle == handle {
 				holders++
 			}
@@ -281,12 +281,12 @@ func (d *direct) oneHandleTwice(t *testing.T) {
 	}
 }
 
-// names checks that every name is refused that could mean something else in a subject,
+// checkBadNames checks that every name is refused that could mean something else in a subject,
 // a key, a log line or a shell. Each name of a room goes to another command.
-func (d *direct) names(t *testing.T) {
+func (d *directSuite) checkBadNames(t *testing.T) {
 	key := team.NewPerson(t, "x").Key().NKey()
 	bad := []string{"", "a.b", "a*", "*", ">", "a b", "a\nb", "a\n", "Upper", "ä", strings.Repeat("a", 33), "-a", "a/b", "a\x00"[:1] + "\x1b[2J", "$x"}
-	before := d.list(t)
+	before := d.listUsers(t)
 	for _, name := range append(bad, "1a", "_a") {
 		d.want(t, 1, "a handle is 1 to 32 of a-z 0-9 _ - and starts with a letter", "user", "add", "--handle="+name, "--sign-pub", key)
 	}
@@ -302,15 +302,15 @@ func (d *direct) names(t *testing.T) {
 	d.want(t, 2, "", "room", "create")
 	d.want(t, 2, "", "user", "revoke", "x", "y", "--yes")
 	d.want(t, 2, "--yes", "user", "revoke", d.Admin.Name) // without a terminal, the command cannot ask for confirmation
-	if after := d.list(t); len(after) != len(before) {
+	if after := d.listUsers(t); len(after) != len(before) {
 		t.Errorf("%d users became %d", len(before), len(after))
 	}
 	d.want(t, 0, "registered", "user", "add", "--handle", "a"+strings.Repeat("-", 31), "--sign-pub", key)
 }
 
-// keys checks that weak keys, for which anybody can forge a signature, and malformed
+// checkBadKeys checks that weak keys, for which anybody can forge a signature, and malformed
 // keys are refused.
-func (d *direct) keys(t *testing.T) {
+func (d *directSuite) checkBadKeys(t *testing.T) {
 	for _, k := range []string{
 		"0100000000000000000000000000000000000000000000000000000000000000", // the identity
 		"ecffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f", // of order 2
@@ -335,9 +335,9 @@ func (d *direct) keys(t *testing.T) {
 	}
 }
 
-// revokes checks that a revoke is final, can be repeated, and reserves the handle.
-func (d *direct) revokes(t *testing.T) {
-	p := d.add(t, "gone")
+// checkRevoke checks that a revoke is final, can be repeated, and reserves the handle.
+func (d *directSuite) checkRevoke(t *testing.T) {
+	p := d.addUser(t, "gone")
 	d.WaitForLogin(p, 1, 2, 3)
 	for n, spelling := range []string{"gone", p.Key().Hex(), p.Key().NKey()} {
 		words := "revoked gone"
@@ -363,7 +363,7 @@ func (d *direct) revokes(t *testing.T) {
 	d.want(t, 1, "no user "+team.NewPerson(t, "x").Key().NKey()[:1], "user", "revoke", team.NewPerson(t, "x").Key().Hex(), "--yes")
 }
 
-func (d *direct) lastAdmin(t *testing.T) {
+func (d *directSuite) checkLastAdmin(t *testing.T) {
 	before := d.user(t, d.Admin)
 	d.want(t, 1, "is the last active admin", "user", "revoke", d.Admin.Name, "--yes")
 	if after := d.user(t, d.Admin); after != before {
@@ -372,21 +372,21 @@ func (d *direct) lastAdmin(t *testing.T) {
 	d.WaitForLogin(d.Admin, 1)
 }
 
-// admins lets the only two admins revoke each other at the same moment. One of them
+// checkMutualRevoke lets the only two admins revoke each other at the same moment. One of them
 // must remain, or nobody could administer the cluster.
-func (d *direct) admins(t *testing.T) {
-	for n := range rounds(6) {
+func (d *directSuite) checkMutualRevoke(t *testing.T) {
+	for n := range scaledRounds(6) {
 		other := team.NewPerson(t, fmt.Sprintf("admin%d", n))
 		d.want(t, 0, "registered", "user", "add", "--handle", other.Name, "--sign-pub", other.Key().NKey(), "--role", "admin")
-		results := d.atOnce(
+		results := d.runConcurrently(
 			[]string{"user", "revoke", d.Admin.Name, "--yes"},
 			[]string{"user", "revoke", other.Name, "--yes"},
 		)
-		if oneWinner(t, "is the last active admin", results) == 0 {
+		if wantOneWinner(t, "is the last active admin", results) == 0 {
 			d.Admin = other
 		}
 		var active []string
-		for _, u := range d.list(t) {
+		for _, u := range d.listUsers(t) {
 			if u.Role == "admin" && u.Status == "active" {
 				active = append(active, u.Handle)
 			}
@@ -397,13 +397,13 @@ func (d *direct) admins(t *testing.T) {
 	}
 }
 
-// rooms checks what the commands for rooms store and list. What they say is compared in
+// checkRooms checks what the commands for rooms store and list. What they say is compared in
 // TestCLI.
-func (d *direct) rooms(t *testing.T) {
-	owner, guest := d.add(t, "owner"), d.add(t, "guest")
+func (d *directSuite) checkRooms(t *testing.T) {
+	owner, guest := d.addUser(t, "owner"), d.addUser(t, "guest")
 	d.want(t, 0, "room den, owned by owner", "room", "create", "den", "--owner", "owner")
 	d.want(t, 1, "room den exists already", "room", "create", "den", "--owner", "owner")
-	won := oneWinner(t, "room race exists already", d.atOnce(
+	won := wantOneWinner(t, "room race exists already", d.runConcurrently(
 		[]string{"room", "create", "race", "--owner", "owner"},
 		[]string{"room", "create", "race", "--owner", "guest"},
 	))
@@ -483,18 +483,18 @@ func (d *direct) rooms(t *testing.T) {
 	}
 }
 
-// contents returns the streams of the durable rooms, as a membership service sees them.
-func (d *direct) contents(t *testing.T) jetstream.JetStream {
+// roomStreams returns the streams of the durable rooms, as a membership service sees them.
+func (d *directSuite) roomStreams(t *testing.T) jetstream.JetStream {
 	t.Helper()
-	return stream.JetStream(roomsLink(t, d.Cluster))
+	return stream.JetStream(connectRoomsAccount(t, d.Cluster))
 }
 
-// durableRooms creates, changes and archives rooms while no membership service runs.
+// checkDurableRooms creates, changes and archives rooms while no membership service runs.
 // The stream of a room must be up to date when the command returns. With only the ops
 // seed, the command cannot reach these streams: it must say so, and a membership
 // service creates the stream later.
-func (d *direct) durableRooms(t *testing.T) {
-	js := d.contents(t)
+func (d *directSuite) checkDurableRooms(t *testing.T) {
+	js := d.roomStreams(t)
 	stored := func(room bus.RoomID) (keep jetstream.StreamConfig, err error) {
 		s, err := js.Stream(t.Context(), bus.RoomStream(room))
 		if err != nil {
@@ -565,11 +565,11 @@ func (d *direct) durableRooms(t *testing.T) {
 	wants("later", -1, 32<<20)
 }
 
-// roomLimit puts one user into rooms until the limit, with concurrent attempts for the
+// checkRoomLimit puts one user into rooms until the limit, with concurrent attempts for the
 // last places, by an operator and on all nodes. With one room too many, the user could not
 // connect at all. The command line must refuse it too.
-func (d *direct) roomLimit(t *testing.T) {
-	p := d.add(t, "busy")
+func (d *directSuite) checkRoomLimit(t *testing.T) {
+	p := d.addUser(t, "busy")
 	const racers, places = 16, 8
 	var made, over atomic.Int64
 	create := func(n int) {
@@ -602,7 +602,7 @@ func (d *direct) roomLimit(t *testing.T) {
 	d.want(t, 1, "500 rooms, the most a user may be in", "room", "add", "den", "busy")
 	d.want(t, 1, "500 rooms, the most a user may be in", "room", "create", "toomany", "--owner", "busy", "--durable")
 	d.want(t, 1, "no room toomany", "room", "show", "toomany")
-	if _, err := d.contents(t).Stream(t.Context(), bus.RoomStream("toomany")); !errors.Is(err, jetstream.ErrStreamNotFound) {
+	if _, err := d.roomStreams(t).Stream(t.Context(), bus.RoomStream("toomany")); !errors.Is(err, jetstream.ErrStreamNotFound) {
 		t.Errorf("the refused room has a stream, which nobody deletes: %v", err)
 	}
 	d.WaitForLogin(p, 1, 2, 3) // the permissions for all rooms fit into the credentials
@@ -610,15 +610,15 @@ func (d *direct) roomLimit(t *testing.T) {
 	d.want(t, 0, "is writer", "room", "add", "den", "busy")
 }
 
-// badRecords writes malformed records by hand. Each must deny access to its own user,
+// checkBadRecords writes malformed records by hand. Each must deny access to its own user,
 // be reported everywhere, and affect nobody else.
-func (d *direct) badRecords(t *testing.T) {
-	s := newStock(d.world)
-	if r := s.context("user", "context", "ops"); r.Code != 0 {
+func (d *directSuite) checkBadRecords(t *testing.T) {
+	s := newNATSCLI(d.world)
+	if r := s.writeContext("user", "context", "ops"); r.Code != 0 {
 		t.Fatal(r.Stderr)
 	}
-	victim, copied, neighbour := d.add(t, "victim"), team.NewPerson(t, "copied"), d.add(t, "neighbour")
-	future, odd, garbage, erased := d.add(t, "future"), d.add(t, "odd"), team.NewPerson(t, "garbage"), d.add(t, "erased")
+	victim, copied, neighbour := d.addUser(t, "victim"), team.NewPerson(t, "copied"), d.addUser(t, "neighbour")
+	future, odd, garbage, erased := d.addUser(t, "future"), d.addUser(t, "odd"), team.NewPerson(t, "garbage"), d.addUser(t, "erased")
 	get := func(p *team.Person) string {
 		return s.run("--context", "unibus-ops", "kv", "get", stream.Users, p.Key().Hex(), "--raw").Stdout
 	}
@@ -661,20 +661,20 @@ func (d *direct) badRecords(t *testing.T) {
 	d.want(t, 1, "cannot be read", "user", "revoke", victim.Key().Hex(), "--yes")
 	for _, i := range d.Nodes() {
 		for _, service := range []cluster.Service{cluster.Authcallout, cluster.Membership} {
-			d.metric(t, i, service, "unibus_kv_broken_records", len(bad))
+			d.waitMetric(t, i, service, "unibus_kv_broken_records", len(bad))
 			if log := d.LogTail(i, service, 10_000); !strings.Contains(log, "record cannot be decoded") || !strings.Contains(log, victim.Key().Hex()) {
 				t.Errorf("the log of %s of n%d does not tell", service, i)
 			}
 		}
 	}
-	d.add(t, "unharmed")
+	d.addUser(t, "unharmed")
 	s.must("--context", "unibus-ops", "kv", "revert", stream.Users, victim.Key().Hex(), fmt.Sprint(before.User.Revision), "--force") // as doctor says
 	d.WaitForLogin(victim, 1, 2, 3)
-	d.metric(t, 1, cluster.Authcallout, "unibus_kv_broken_records", len(bad)-1)
+	d.waitMetric(t, 1, cluster.Authcallout, "unibus_kv_broken_records", len(bad)-1)
 }
 
-// metric waits until a metric of a service has this value.
-func (d *direct) metric(t *testing.T, i int, s cluster.Service, name string, want int) {
+// waitMetric waits until a metric of a service has this value.
+func (d *directSuite) waitMetric(t *testing.T, i int, s cluster.Service, name string, want int) {
 	t.Helper()
 	line := fmt.Sprintf("\n%s %d\n", name, want)
 	cluster.WaitFor(t, 5*time.Second, fmt.Sprintf("%s of %s of n%d to be %d", name, s, i, want), func() error {
@@ -695,10 +695,10 @@ func (d *direct) metric(t *testing.T, i int, s cluster.Service, name string, wan
 	})
 }
 
-// silentHolder pauses one auth service. A revoke must name the service, wait only
+// checkPausedService pauses one auth service. A revoke must name the service, wait only
 // until its lease has expired, and still hold when the service continues.
-func (d *direct) silentHolder(t *testing.T) {
-	p := d.add(t, "slow")
+func (d *directSuite) checkPausedService(t *testing.T) {
+	p := d.addUser(t, "slow")
 	d.WaitForLogin(p, 1, 2, 3)
 	d.Pause(2, cluster.Authcallout)
 	defer d.Resume(2, cluster.Authcallout)
@@ -727,9 +727,9 @@ func (d *direct) silentHolder(t *testing.T) {
 	d.WaitHealthy(15 * time.Second)
 }
 
-// lateQuorum starts a command that gets its first proof only after the usual time limit, as
+// checkLateQuorum starts a command that gets its first proof only after the usual time limit, as
 // with very many records on a busy machine. With --timeout it must wait.
-func (d *direct) lateQuorum(t *testing.T) {
+func (d *directSuite) checkLateQuorum(t *testing.T) {
 	for _, i := range []int{2, 3} {
 		d.Pause(i, cluster.NATS)
 		defer d.Resume(i, cluster.NATS)
@@ -752,10 +752,10 @@ func (d *direct) lateQuorum(t *testing.T) {
 	d.WaitHealthy(time.Minute)
 }
 
-// interrupted interrupts a revoke while it waits. The change remains, the audit has its
+// checkInterruptedRevoke interrupts a revoke while it waits. The change remains, the audit has its
 // outcome, and the next revoke proves it.
-func (d *direct) interrupted(t *testing.T) {
-	p := d.add(t, "cut")
+func (d *directSuite) checkInterruptedRevoke(t *testing.T) {
+	p := d.addUser(t, "cut")
 	d.Pause(2, cluster.Authcallout)
 	defer d.Resume(2, cluster.Authcallout)
 	cmd := exec.CommandContext(t.Context(), filepath.Join(d.Bin, "unibusctl"), "--direct", "user", "revoke", "cut", "--yes")
@@ -763,14 +763,14 @@ func (d *direct) interrupted(t *testing.T) {
 	for k, v := range d.CLIEnv(filepath.Join(d.Dir, "admin.nk")) {
 		cmd.Env = append(cmd.Env, k+"="+v)
 	}
-	var said cluster.Buffer
-	cmd.Stdout, cmd.Stderr = &said, &said
+	var output cluster.Buffer
+	cmd.Stdout, cmd.Stderr = &output, &output
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	cluster.WaitFor(t, cluster.ShortLease, "the revoke to wait", func() error {
-		if !strings.Contains(said.String(), "waiting for the lease of authcallout-n2") {
-			return fmt.Errorf("it said %q", said.String())
+		if !strings.Contains(output.String(), "waiting for the lease of authcallout-n2") {
+			return fmt.Errorf("it said %q", output.String())
 		}
 		return nil
 	})
@@ -780,8 +780,8 @@ func (d *direct) interrupted(t *testing.T) {
 	sent := time.Now()
 	_ = cmd.Wait()
 	if code := cmd.ProcessState.ExitCode(); code != 130 || time.Since(sent) > 2*time.Second ||
-		!strings.Contains(said.String(), "committed, not proven") && !strings.Contains(said.String(), "the change may or may not have been made\nTry: unibusctl --direct user show cut shows it") {
-		t.Errorf("exit %d, %s after SIGINT: %s", code, time.Since(sent).Round(time.Millisecond), said.String())
+		!strings.Contains(output.String(), "committed, not proven") && !strings.Contains(output.String(), "the change may or may not have been made\nTry: unibusctl --direct user show cut shows it") {
+		t.Errorf("exit %d, %s after SIGINT: %s", code, time.Since(sent).Round(time.Millisecond), output.String())
 	}
 	d.Resume(2, cluster.Authcallout)
 	d.want(t, 0, "user.revoke", "audit", "list", "--user", "cut", "--kind", "outcome", "--result", "unproven")
@@ -794,10 +794,10 @@ func (d *direct) interrupted(t *testing.T) {
 	d.WaitHealthy(15 * time.Second)
 }
 
-// fullStreams fills streams to their limits, and reserves all storage of the account.
+// checkFullStreams fills streams to their limits, and reserves all storage of the account.
 // Adding and revoking users must still work. Without UNIBUS_FULL the limits are lower,
 // and only the smaller streams are filled.
-func (d *direct) fullStreams(t *testing.T) {
+func (d *directSuite) checkFullStreams(t *testing.T) {
 	streams := map[string]int{stream.Name(stream.Nonces): 900, stream.Name(stream.Invites): 60 << 10}
 	if cluster.Full {
 		streams[stream.Name(stream.RoomKeys)] = 60 << 10
@@ -808,14 +808,14 @@ func (d *direct) fullStreams(t *testing.T) {
 		}
 	}
 	for name, size := range streams {
-		sent, err := d.fill(t, name, size)
+		sent, err := d.fillStream(t, name, size)
 		t.Logf("%s: %d records of %d bytes: %v", name, sent, size, err)
 		if name != stream.Audit && err == nil { // the audit log drops its oldest entries instead
 			t.Errorf("%s takes more than its cap", name)
 		}
 	}
 	d.fillReservation(t)
-	p := d.add(t, "fits")
+	p := d.addUser(t, "fits")
 	d.WaitForLogin(p, 1, 2, 3)
 	d.want(t, 0, "is writer of room den", "room", "add", "den", "fits")
 	d.want(t, 0, "revoked fits", "user", "revoke", "fits", "--yes")
@@ -826,9 +826,9 @@ func (d *direct) fullStreams(t *testing.T) {
 	}
 }
 
-// fill publishes records to a stream until it refuses one, or has accepted 10 % more
+// fillStream publishes records to a stream until it refuses one, or has accepted 10 % more
 // than its limit.
-func (d *direct) fill(t *testing.T, name string, size int) (sent int, err error) {
+func (d *directSuite) fillStream(t *testing.T, name string, size int) (sent int, err error) {
 	t.Helper()
 	var limit int64
 	for _, s := range stream.Definitions() {
@@ -873,7 +873,7 @@ func (d *direct) fill(t *testing.T, name string, size int) (sent int, err error)
 
 // fillReservation creates streams until account CTRL can reserve no more storage, as
 // an operator could by mistake.
-func (d *direct) fillReservation(t *testing.T) {
+func (d *directSuite) fillReservation(t *testing.T) {
 	t.Helper()
 	js, err := jetstream.New(d.Ops())
 	if err != nil {

@@ -29,8 +29,8 @@ type doctorReport struct {
 	Checks  []struct{ Status, Node, Check, Found, Proves, Next string }
 }
 
-// visit runs the doctor, which must end within 20 s.
-func visit(t *testing.T, c *cluster.Cluster, args ...string) doctorReport {
+// runDoctor runs the doctor, which must end within 20 s.
+func runDoctor(t *testing.T, c *cluster.Cluster, args ...string) doctorReport {
 	t.Helper()
 	r := c.CLI(append([]string{"doctor", "--json"}, args...)...)
 	var d doctorReport
@@ -46,8 +46,8 @@ func visit(t *testing.T, c *cluster.Cluster, args ...string) doctorReport {
 	return d
 }
 
-// names reports whether this check of a node has failed with these words.
-func (d doctorReport) names(node, check, words string) bool {
+// hasFailure reports whether this check of a node has failed with these words.
+func (d doctorReport) hasFailure(node, check, words string) bool {
 	for _, s := range d.Checks {
 		if s.Node == node && s.Check == check && s.Status != "ok" && strings.Contains(s.Found, words) && s.Proves != "" && s.Next != "" {
 			return true
@@ -56,7 +56,7 @@ func (d doctorReport) names(node, check, words string) bool {
 	return false
 }
 
-func (d doctorReport) bad() (out []string) {
+func (d doctorReport) failures() (out []string) {
 	for _, s := range d.Checks {
 		if s.Status != "ok" {
 			out = append(out, strings.Join([]string{s.Status, s.Node, s.Check, s.Found}, " "))
@@ -73,8 +73,8 @@ func TestDoctor(t *testing.T) {
 	usual := []string{"--inventory", c.Inventory(), "--sys-seed", c.Seed("sys"), "--node", "n1", "--etc", c.Etc(1)}
 	// Before the first admin exists, the doctor must not create a user, because the
 	// first user is the admin.
-	if early := visit(t, c, usual...); !early.names("cluster", "probe", "bootstrap") {
-		t.Errorf("before the first admin: %s", strings.Join(early.bad(), "\n"))
+	if early := runDoctor(t, c, usual...); !early.hasFailure("cluster", "probe", "bootstrap") {
+		t.Errorf("before the first admin: %s", strings.Join(early.failures(), "\n"))
 	}
 	key := struct {
 		NKey string `json:"nkey"`
@@ -87,8 +87,8 @@ func TestDoctor(t *testing.T) {
 	}
 	var green doctorReport
 	for range 2 {
-		if green = visit(t, c, usual...); green.Code != 0 {
-			t.Fatalf("a healthy cluster: %d\n%s", green.Code, strings.Join(green.bad(), "\n"))
+		if green = runDoctor(t, c, usual...); green.Code != 0 {
+			t.Fatalf("a healthy cluster: %d\n%s", green.Code, strings.Join(green.failures(), "\n"))
 		}
 	}
 	t.Logf("%d checks in %d ms", len(green.Checks), green.Elapsed)
@@ -192,7 +192,7 @@ func TestDoctor(t *testing.T) {
 			}
 		}, nil, "cluster", "records", "cannot be read"},
 		{
-			"bucket sealed", usual, func(t *testing.T) { editStream(t, c.Ops(), "KV_UNIBUS_room_keys", noWrites) }, // last, because a stream cannot be unsealed
+			"bucket sealed", usual, func(t *testing.T) { editStream(t, c.Ops(), "KV_UNIBUS_room_keys", sealStream) }, // last, because a stream cannot be unsealed
 			nil, "cluster", "write KV_UNIBUS_room_keys", "takes no write",
 		},
 	} {
@@ -200,9 +200,9 @@ func TestDoctor(t *testing.T) {
 			if f.plant != nil {
 				f.plant(t)
 			}
-			d := visit(t, c.In(t), f.args...)
-			if d.Code == 0 || !d.names(f.node, f.check, f.words) {
-				t.Errorf("not named: exit %d\n%s", d.Code, strings.Join(d.bad(), "\n"))
+			d := runDoctor(t, c.In(t), f.args...)
+			if d.Code == 0 || !d.hasFailure(f.node, f.check, f.words) {
+				t.Errorf("not named: exit %d\n%s", d.Code, strings.Join(d.failures(), "\n"))
 			}
 			if f.mend != nil {
 				f.mend(t)
@@ -219,8 +219,8 @@ func TestDoctorServers(t *testing.T) {
 	}
 	w := newWorld(t, cluster.Options{Points: true})
 	usual := []string{"--inventory", w.Inventory(), "--sys-seed", w.Seed("sys")}
-	if d := visit(t, w.Cluster.In(t), usual...); d.Code != 0 {
-		t.Fatalf("a healthy cluster: %s", strings.Join(d.bad(), "\n"))
+	if d := runDoctor(t, w.Cluster.In(t), usual...); d.Code != 0 {
+		t.Fatalf("a healthy cluster: %s", strings.Join(d.failures(), "\n"))
 	}
 	etc := func(name string) string { return filepath.Join(w.Etc(3), filepath.FromSlash(name)) }
 	read := func(t *testing.T, name string) string {
@@ -300,10 +300,10 @@ func TestDoctorServers(t *testing.T) {
 				w.StartNode(3, cluster.Membership)
 				w.WaitHealthy(time.Minute)
 			})
-			w.named(t, 3)
+			w.waitReportedSick(t, 3)
 		}, "clock", "disagree"},
 		{"certificate that ends in five days", func(t *testing.T) {
-			edited(t, "tls/server.crt", read(t, "tls/server.crt"), endingIn(t, w, etc("tls/server.crt"), 5*24*time.Hour))
+			edited(t, "tls/server.crt", read(t, "tls/server.crt"), certExpiringIn(t, w, etc("tls/server.crt"), 5*24*time.Hour))
 		}, "cert.client", "expires in 4"},
 		{"old server", func(t *testing.T) {
 			old := cluster.OldServer(t, "v2.15.1") // this version lets clients choose their connection type
@@ -321,14 +321,14 @@ func TestDoctorServers(t *testing.T) {
 	} {
 		t.Run(f.name, func(t *testing.T) {
 			f.plant(t)
-			d := visit(t, w.Cluster.In(t), usual...)
-			if d.Code == 0 || !d.names("n3", f.check, f.words) {
-				t.Errorf("not named: exit %d\n%s", d.Code, strings.Join(d.bad(), "\n"))
+			d := runDoctor(t, w.Cluster.In(t), usual...)
+			if d.Code == 0 || !d.hasFailure("n3", f.check, f.words) {
+				t.Errorf("not named: exit %d\n%s", d.Code, strings.Join(d.failures(), "\n"))
 			}
 		})
 	}
-	if d := visit(t, w.Cluster.In(t), usual...); d.Code != 0 {
-		t.Errorf("after all was mended: %s", strings.Join(d.bad(), "\n"))
+	if d := runDoctor(t, w.Cluster.In(t), usual...); d.Code != 0 {
+		t.Errorf("after all was mended: %s", strings.Join(d.failures(), "\n"))
 	}
 }
 
@@ -360,17 +360,17 @@ func doctorWithoutQuorum(t *testing.T, c *cluster.Cluster, usual []string) {
 				}
 				return nil
 			})
-			d := visit(t, c.In(t), usual...)
-			if d.Code != 2 || !d.names("cluster", "store", "cannot be proven current") || !d.names("n2", "nats.tls", f.words) || !d.names("n3", "nats.tls", f.words) {
-				t.Errorf("exit %d after %d ms\n%s", d.Code, d.Elapsed, strings.Join(d.bad(), "\n"))
+			d := runDoctor(t, c.In(t), usual...)
+			if d.Code != 2 || !d.hasFailure("cluster", "store", "cannot be proven current") || !d.hasFailure("n2", "nats.tls", f.words) || !d.hasFailure("n3", "nats.tls", f.words) {
+				t.Errorf("exit %d after %d ms\n%s", d.Code, d.Elapsed, strings.Join(d.failures(), "\n"))
 			}
 			t.Logf("said so after %d ms", d.Elapsed)
 			f.give(2)
 			f.give(3)
 			c.In(t).WaitHealthy(time.Minute)
 			cluster.WaitFor(t, 30*time.Second, "the doctor to be content", func() error {
-				if d := visit(t, c.In(t), usual...); d.Code != 0 {
-					return errors.New(strings.Join(d.bad(), "; "))
+				if d := runDoctor(t, c.In(t), usual...); d.Code != 0 {
+					return errors.New(strings.Join(d.failures(), "; "))
 				}
 				return nil
 			})
@@ -378,14 +378,13 @@ func doctorWithoutQuorum(t *testing.T, c *cluster.Cluster, usual []string) {
 	}
 }
 
-// endingIn returns a node's certificate with another end, signed by the same CA for
-// the same key.
-func endingIn(t *testing.T, w *world, certFile string, left time.Duration) string {
+// certExpiringIn returns a node's certificate with another expiry, signed by the same CA for the same key.
+func certExpiringIn(t *testing.T, w *world, certFile string, left time.Duration) string {
 	t.Helper()
-	return signedAnew(t, w.CA(), certFile, left)
+	return reissueCert(t, w.CA(), certFile, left)
 }
 
-func signedAnew(t *testing.T, caFile, certFile string, left time.Duration) string {
+func reissueCert(t *testing.T, caFile, certFile string, left time.Duration) string {
 	t.Helper()
 	text, err := os.ReadFile(certFile)
 	if err != nil {

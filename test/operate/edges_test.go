@@ -30,9 +30,9 @@ import (
 	"unibus.internal/test/openapi"
 )
 
-// edges is a cluster with typical obstacles for its users: a proxy, a wrong clock, a
+// edgeSuite is a cluster with typical obstacles for its users: a proxy, a wrong clock, a
 // terminal, a slow reader.
-type edges struct {
+type edgeSuite struct {
 	*openapi.World
 	proxies map[string]int // ports of nginx by its settings
 	env     map[string]string
@@ -45,7 +45,7 @@ func TestEdges(t *testing.T) {
 		t.Skip("builds unibusctl with another package time: make chaos")
 	}
 	t.Parallel()
-	e := &edges{proxies: map[string]int{"default": cluster.FreePort(t), "unknown": cluster.FreePort(t), "small": cluster.FreePort(t), "right": cluster.FreePort(t)}}
+	e := &edgeSuite{proxies: map[string]int{"default": cluster.FreePort(t), "unknown": cluster.FreePort(t), "small": cluster.FreePort(t), "right": cluster.FreePort(t)}}
 	e.World = openapi.Start(t, cluster.Options{Edit: external.WithAPINames(cluster.Loopback(e.proxies["small"]), cluster.Loopback(e.proxies["right"]))})
 	e.WriteAdminSeed(e.Admin)
 	e.env = map[string]string{"UNIBUS_IDENTITY": e.Alice.SeedFile(t)}
@@ -58,56 +58,56 @@ func TestEdges(t *testing.T) {
 		name string
 		test func(*testing.T)
 	}{
-		{"said and killed", e.saidAndKilled},
-		{"a slow reader", e.slowReader},
-		{"reloads", e.reloads},
-		{"a terminal", e.terminal},
-		{"owners", e.owners},
-		{"interrupted", e.interrupted},
-		{"people have names", e.names},
-		{"an audit at rest", e.restingAudit},
-		{"forgotten variables", e.variables},
-		{"a wrong clock", e.wrongClock},
-		{"nginx", e.nginx},
-		{"a secret that is read-only", e.readOnly},
-		{"expired certificates", e.expired},
-		{"a dead node", e.deadNode},
-		{"another address", e.moves},
+		{"said and killed", e.checkKilledPublisher},
+		{"a slow reader", e.checkSlowReader},
+		{"reloads", e.checkReloads},
+		{"a terminal", e.checkTerminalPrompt},
+		{"owners", e.checkOwnerRoles},
+		{"interrupted", e.checkInterruptedChange},
+		{"people have names", e.checkNames},
+		{"an audit at rest", e.checkIdleAuditLog},
+		{"forgotten variables", e.checkEnvErrors},
+		{"a wrong clock", e.checkWrongClock},
+		{"nginx", e.checkNginx},
+		{"a secret that is read-only", e.checkReadOnlyKey},
+		{"expired certificates", e.checkExpiredCerts},
+		{"a dead node", e.checkDeadNode},
+		{"another address", e.checkNodeMove},
 	} {
 		t.Run(s.name, s.test)
 	}
 }
 
-// soon is how long a command may take, also until its error.
-const soon = 3 * time.Second
+// commandTimeout is how long a command may take, also until its error.
+const commandTimeout = 3 * time.Second
 
-// did runs a command as alice until it ends.
-func (e *edges) did(t *testing.T, code int, words string, env map[string]string, args ...string) cluster.Result {
+// run runs a command as alice until it ends.
+func (e *edgeSuite) run(t *testing.T, code int, words string, env map[string]string, args ...string) cluster.Result {
 	t.Helper()
 	with := maps.Clone(e.env)
 	maps.Copy(with, env)
-	return judged(t, e.CLICommand(with, args...), code, words)
+	return checkCommand(t, e.CLICommand(with, args...), code, words)
 }
 
-func judged(t *testing.T, cmd *exec.Cmd, code int, words string) cluster.Result {
+func checkCommand(t *testing.T, cmd *exec.Cmd, code int, words string) cluster.Result {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	began := time.Now()
 	err := cmd.Run()
 	r := cluster.Result{Stdout: stdout.String(), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}
-	if took := time.Since(began); r.Code != code || !strings.Contains(r.Stdout+r.Stderr, words) || took > soon {
+	if took := time.Since(began); r.Code != code || !strings.Contains(r.Stdout+r.Stderr, words) || took > commandTimeout {
 		t.Errorf("%q: %v, exit %d after %s, want %d and %q\n%s%s", cmd.Args[1:], err, r.Code, took, code, words, r.Stdout, r.Stderr)
 	}
 	return r
 }
 
-// fails runs a command that must print one line with the cause, and one with the
+// wantFailure runs a command that must print one line with the cause, and one with the
 // repair.
-func (e *edges) fails(t *testing.T, code int, cause, mends string, env map[string]string, line string) {
+func (e *edgeSuite) wantFailure(t *testing.T, code int, cause, mends string, env map[string]string, line string) {
 	t.Helper()
 	began := time.Now()
-	r := e.did(t, code, cause, env, strings.Fields(line)...)
+	r := e.run(t, code, cause, env, strings.Fields(line)...)
 	if _, hint, _ := strings.Cut(r.Stderr, "\nTry: "); r.Stdout != "" || strings.Count(r.Stderr, "\n") != 2 || !strings.Contains(hint, mends) {
 		t.Errorf("%s: want one line, and %q as the next step:\n%s%s", line, mends, r.Stdout, r.Stderr)
 	}
@@ -116,14 +116,14 @@ func (e *edges) fails(t *testing.T, code int, cause, mends string, env map[strin
 
 // A message that `room pipe` has reported as sent is received, even if the program is
 // killed at that moment.
-func (e *edges) saidAndKilled(t *testing.T) {
+func (e *edgeSuite) checkKilledPublisher(t *testing.T) {
 	const messages = 30
-	heard := make(chan string, messages)
-	hearing, err := e.OpenRoom(t, e.Bob, "ops").Subscribe(t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { heard <- string(m.Data) })
+	received := make(chan string, messages)
+	subscription, err := e.OpenRoom(t, e.Bob, "ops").Subscribe(t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { received <- string(m.Data) })
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer hearing.Unsubscribe()
+	defer subscription.Unsubscribe()
 	for n := range messages {
 		pipe := e.CLICommand(e.env, "room", "pipe", "--json", "ops")
 		in, err := pipe.StdinPipe()
@@ -137,7 +137,7 @@ func (e *edges) saidAndKilled(t *testing.T) {
 		_ = pipe.Process.Kill()
 		_ = pipe.Wait()
 		select {
-		case got := <-heard:
+		case got := <-received:
 			if got != strconv.Itoa(n) {
 				t.Errorf("heard %s, want %d", got, n)
 			}
@@ -149,12 +149,12 @@ func (e *edges) saidAndKilled(t *testing.T) {
 
 // Messages that arrive faster than the reader prints them are dropped, and the number
 // of dropped messages is exact.
-func (e *edges) slowReader(t *testing.T) {
+func (e *edgeSuite) checkSlowReader(t *testing.T) {
 	const messages = 400_000
 	sub := e.CLICommand(map[string]string{"UNIBUS_IDENTITY": e.Bob.SeedFile(t)}, "room", "sub", "ops")
-	var said cluster.Buffer
+	var output cluster.Buffer
 	out, err := sub.StdoutPipe()
-	sub.Stderr = &said
+	sub.Stderr = &output
 	if err := errors.Join(err, sub.Start()); err != nil {
 		t.Fatal(err)
 	}
@@ -182,8 +182,8 @@ func (e *edges) slowReader(t *testing.T) {
 	}
 	dropped := regexp.MustCompile(`(\d+) messages of room ops were dropped`)
 	cluster.WaitFor(t, 20*time.Second, "the reader to be told", func() error {
-		if !dropped.MatchString(said.String()) {
-			return fmt.Errorf("it says %q", said.String())
+		if !dropped.MatchString(output.String()) {
+			return fmt.Errorf("it says %q", output.String())
 		}
 		return nil
 	})
@@ -200,23 +200,23 @@ func (e *edges) slowReader(t *testing.T) {
 		}
 	}()
 	cluster.WaitFor(t, time.Minute, "each message to be printed or counted", func() error {
-		told := dropped.FindAllStringSubmatch(said.String(), -1)
+		told := dropped.FindAllStringSubmatch(output.String(), -1)
 		n, err := strconv.Atoi(told[len(told)-1][1])
 		if err != nil || int(printed.Load())+n != messages {
 			return fmt.Errorf("%d printed, %d dropped: %w", printed.Load(), n, err)
 		}
 		return nil
 	})
-	t.Logf("%d of %d printed: %s", printed.Load(), messages, said.String())
+	t.Logf("%d of %d printed: %s", printed.Load(), messages, output.String())
 	_ = sub.Process.Signal(syscall.SIGINT)
 	_ = sub.Wait()
 }
 
 // A subscriber notices nothing when all servers reload, even with new certificates.
-func (e *edges) reloads(t *testing.T) {
+func (e *edgeSuite) checkReloads(t *testing.T) {
 	sub := e.CLICommand(e.env, "room", "sub", "keep")
-	var said cluster.Buffer
-	sub.Stdout, sub.Stderr = &said, &said
+	var output cluster.Buffer
+	sub.Stdout, sub.Stderr = &output, &output
 	if err := sub.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -227,8 +227,8 @@ func (e *edges) reloads(t *testing.T) {
 			if _, err := alice.Publish(t.Context(), "x", []byte(text)); err != nil {
 				return err
 			}
-			if !strings.Contains(said.String(), "x: "+text) {
-				return fmt.Errorf("it says %q", said.String())
+			if !strings.Contains(output.String(), "x: "+text) {
+				return fmt.Errorf("it says %q", output.String())
 			}
 			return nil
 		})
@@ -241,7 +241,7 @@ func (e *edges) reloads(t *testing.T) {
 		t.Errorf("reloaded: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	hears("after")
-	if s := said.String(); strings.Contains(s, "WARNING") || strings.Contains(s, "no server") {
+	if s := output.String(); strings.Contains(s, "WARNING") || strings.Contains(s, "no server") {
 		t.Errorf("it says %s", s)
 	}
 	_ = sub.Process.Signal(syscall.SIGINT)
@@ -249,56 +249,56 @@ func (e *edges) reloads(t *testing.T) {
 }
 
 // `room pub` in a terminal says that it waits for input.
-func (e *edges) terminal(t *testing.T) {
+func (e *edgeSuite) checkTerminalPrompt(t *testing.T) {
 	cmd := e.CLICommand(e.env, "room", "pub", "keep")
 	cmd.Path, cmd.Args = "/usr/bin/script", []string{"script", "-qec", cmd.Path + " room pub keep", "/dev/null"}
 	in, err := cmd.StdinPipe()
-	var said cluster.Buffer
-	cmd.Stdout, cmd.Stderr = &said, &said
+	var output cluster.Buffer
+	cmd.Stdout, cmd.Stderr = &output, &output
 	if err := errors.Join(err, cmd.Start()); err != nil {
 		t.Fatal(err)
 	}
-	cluster.WaitFor(t, soon, "a word", func() error {
-		if !strings.Contains(said.String(), "reading from the terminal: end with Ctrl-D") {
-			return fmt.Errorf("it says %q", said.String())
+	cluster.WaitFor(t, commandTimeout, "a word", func() error {
+		if !strings.Contains(output.String(), "reading from the terminal: end with Ctrl-D") {
+			return fmt.Errorf("it says %q", output.String())
 		}
 		return nil
 	})
 	_, err = io.WriteString(in, "typed\n\x04")
 	if err := errors.Join(err, cmd.Wait()); err != nil {
-		t.Errorf("%v: %s", err, said.String())
+		t.Errorf("%v: %s", err, output.String())
 	}
-	e.did(t, 0, "text: typed", nil, "room", "history", "keep", "--limit", "1")
+	e.run(t, 0, "text: typed", nil, "room", "history", "keep", "--limit", "1")
 }
 
 // Adding an owner again without a role, as a daily script may do, leaves them an
 // owner, also in an encrypted room. The last owner cannot get a lower role.
-func (e *edges) owners(t *testing.T) {
-	e.did(t, 0, "room vault", nil, "room", "create", "vault", "--encrypted")
-	e.did(t, 0, "room mine", nil, "room", "create", "mine")
+func (e *edgeSuite) checkOwnerRoles(t *testing.T) {
+	e.run(t, 0, "room vault", nil, "room", "create", "vault", "--encrypted")
+	e.run(t, 0, "room mine", nil, "room", "create", "mine")
 	for _, room := range []string{"vault", "mine"} {
-		e.did(t, 0, "already_owner", nil, "room", "add", room, "alice")
-		e.did(t, 2, "without an owner", nil, "room", "add", room, "alice", "--role", "writer")
+		e.run(t, 0, "already_owner", nil, "room", "add", room, "alice")
+		e.run(t, 2, "without an owner", nil, "room", "add", room, "alice", "--role", "writer")
 	}
-	e.fails(t, 1, "no room alice", "room add ops alice: the room comes first", nil, "room add alice ops")
+	e.wantFailure(t, 1, "no room alice", "room add ops alice: the room comes first", nil, "room add alice ops")
 	e.AddUser("carol")
 	e.AddUser("dave")
 	as := map[string]string{"UNIBUS_IDENTITY": e.Admin.SeedFile(t)}
-	if r := e.did(t, 0, "carol is reader", as, "room", "add", "keep", "carol", "dave", "--role", "reader"); !strings.Contains(r.Stdout, "dave is reader") {
+	if r := e.run(t, 0, "carol is reader", as, "room", "add", "keep", "carol", "dave", "--role", "reader"); !strings.Contains(r.Stdout, "dave is reader") {
 		t.Errorf("two at once: %s", r.Stdout)
 	}
 }
 
 // An interrupted change reports whether it was made, or how to find out, whenever the
 // interrupt comes.
-func (e *edges) interrupted(t *testing.T) {
+func (e *edgeSuite) checkInterruptedChange(t *testing.T) {
 	as := map[string]string{"UNIBUS_IDENTITY": e.Admin.SeedFile(t)}
 	became := map[string]int{}
 	for n := range 30 {
-		e.did(t, 0, "", as, "user", "resume", "bob")
+		e.run(t, 0, "", as, "user", "resume", "bob")
 		suspend := e.CLICommand(as, "user", "suspend", "bob")
-		var said cluster.Buffer
-		suspend.Stdout, suspend.Stderr = &said, &said
+		var output cluster.Buffer
+		suspend.Stdout, suspend.Stderr = &output, &output
 		if err := suspend.Start(); err != nil {
 			t.Fatal(err)
 		}
@@ -306,10 +306,10 @@ func (e *edges) interrupted(t *testing.T) {
 		_ = suspend.Process.Signal(syscall.SIGINT)
 		_ = suspend.Wait()
 		now := "active"
-		if r := e.did(t, 0, "", as, "user", "show", "bob", "--json"); strings.Contains(r.Stdout, `"status": "suspended"`) {
+		if r := e.run(t, 0, "", as, "user", "show", "bob", "--json"); strings.Contains(r.Stdout, `"status": "suspended"`) {
 			now = "suspended"
 		}
-		text := said.String()
+		text := output.String()
 		switch {
 		case strings.Contains(text, "suspended bob") && now == "suspended":
 			became["done"]++
@@ -322,30 +322,30 @@ func (e *edges) interrupted(t *testing.T) {
 		}
 	}
 	t.Logf("%v", became)
-	e.did(t, 0, "", as, "user", "resume", "bob")
+	e.run(t, 0, "", as, "user", "resume", "bob")
 }
 
 // The output shows people by their names, and commands understand pasted input with
 // extra spaces or capital letters.
-func (e *edges) names(t *testing.T) {
+func (e *edgeSuite) checkNames(t *testing.T) {
 	as := map[string]string{"UNIBUS_IDENTITY": e.Admin.SeedFile(t)}
-	made := e.did(t, 0, "unibusctl join", as, "invite", "create", "--handle", "erin")
-	e.did(t, 0, "alice", nil, "room", "show", "keep")
+	made := e.run(t, 0, "unibusctl join", as, "invite", "create", "--handle", "erin")
+	e.run(t, 0, "alice", nil, "room", "show", "keep")
 	file := filepath.Join(t.TempDir(), "Bericht März (2).pdf")
 	if err := os.WriteFile(file, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	e.did(t, 1, "Bericht Maerz -2-.pdf would do", nil, "room", "put", "keep", file)
-	e.did(t, 0, "", nil, "room", "put", "keep", file, "--name", "report.pdf")
-	e.did(t, 0, "alice", nil, "room", "files", "keep")
+	e.run(t, 1, "Bericht Maerz -2-.pdf would do", nil, "room", "put", "keep", file)
+	e.run(t, 0, "", nil, "room", "put", "keep", file, "--name", "report.pdf")
+	e.run(t, 0, "alice", nil, "room", "files", "keep")
 	line := strings.Fields(made.Stdout)
 	home := map[string]string{"HOME": t.TempDir(), "XDG_CONFIG_HOME": t.TempDir()}
 	for k := range e.CLIEnv("") {
 		home[k] = ""
 	}
 	line[3] = " " + strings.ToUpper(line[3]) + " "
-	judged(t, e.CLICommand(home, line[1:]...), 0, "erin, member")
-	if r := e.did(t, 0, "used", as, "invite", "list"); strings.Count(r.Stdout, " erin") != 2 { // the user it was made for, and the user who used it
+	checkCommand(t, e.CLICommand(home, line[1:]...), 0, "erin, member")
+	if r := e.run(t, 0, "used", as, "invite", "list"); strings.Count(r.Stdout, " erin") != 2 { // the user it was made for, and the user who used it
 		t.Errorf("invite list: %s", r.Stdout)
 	}
 	for line, want := range map[string]string{
@@ -359,7 +359,7 @@ func (e *edges) names(t *testing.T) {
 
 // An idle cluster writes almost nothing to its audit log, even if load balancers and
 // strangers send requests.
-func (e *edges) restingAudit(t *testing.T) {
+func (e *edgeSuite) checkIdleAuditLog(t *testing.T) {
 	e.WaitHealthy(30 * time.Second)
 	entries := func() uint64 {
 		t.Helper()
@@ -390,15 +390,15 @@ func (e *edges) restingAudit(t *testing.T) {
 
 // An error names the variable that another program has left in the environment, or the
 // one that is missing.
-func (e *edges) variables(t *testing.T) {
-	e.fails(t, 3, "tls://127.0.0.1:1: connect: connection refused", "unset NATS_URL", map[string]string{"UNIBUS_NATS_URL": "", "NATS_URL": "tls://127.0.0.1:1"}, "room pub ops hi")
-	e.fails(t, 3, "connection refused", "UNIBUS_NATS_URL", map[string]string{"UNIBUS_NATS_URL": ""}, "room pub ops hi")
-	e.fails(t, 1, "has not signed", "unibusctl env", map[string]string{"UNIBUS_CA": otherCA(t)}, "room pub ops hi")
+func (e *edgeSuite) checkEnvErrors(t *testing.T) {
+	e.wantFailure(t, 3, "tls://127.0.0.1:1: connect: connection refused", "unset NATS_URL", map[string]string{"UNIBUS_NATS_URL": "", "NATS_URL": "tls://127.0.0.1:1"}, "room pub ops hi")
+	e.wantFailure(t, 3, "connection refused", "UNIBUS_NATS_URL", map[string]string{"UNIBUS_NATS_URL": ""}, "room pub ops hi")
+	e.wantFailure(t, 1, "has not signed", "unibusctl env", map[string]string{"UNIBUS_CA": otherCA(t)}, "room pub ops hi")
 }
 
 // A wrong clock stops no command, and one line warns about it. This was once broken
 // for commands that send their first two requests at the same time.
-func (e *edges) wrongClock(t *testing.T) {
+func (e *edgeSuite) checkWrongClock(t *testing.T) {
 	program, clock := cluster.BuildWithClockSkew(t, cluster.CLI)[cluster.CLI], filepath.Join(t.TempDir(), "clock")
 	set := func(seconds int) {
 		if err := os.WriteFile(clock, []byte(strconv.Itoa(seconds)), 0o600); err != nil {
@@ -411,7 +411,7 @@ func (e *edges) wrongClock(t *testing.T) {
 		env[cluster.ClockFile] = clock
 		cmd := e.CLICommand(env, strings.Fields(line)...)
 		cmd.Path = program
-		return judged(t, cmd, code, words)
+		return checkCommand(t, cmd, code, words)
 	}
 	for _, off := range []int{300, -300} {
 		set(off)
@@ -427,9 +427,9 @@ func (e *edges) wrongClock(t *testing.T) {
 	t.Log(run(1, "and here it is 20", "room pub ops hi").Stderr)
 }
 
-// nginx runs Debian's nginx in front of the API, with its default settings, with only
+// checkNginx runs Debian's nginx in front of the API, with its default settings, with only
 // one of the two that docs/operate/load-balancer.md requires, and with both.
-func (e *edges) nginx(t *testing.T) {
+func (e *edgeSuite) checkNginx(t *testing.T) {
 	const host, size = "proxy_set_header Host $http_host;", "client_max_body_size 0;"
 	if page := cluster.ReadRepositoryFile(t, "docs/operate/load-balancer.md"); !strings.Contains(page, host) || !strings.Contains(page, size) {
 		t.Errorf("docs do not say %s %s", host, size)
@@ -462,17 +462,17 @@ func (e *edges) nginx(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, line := range []string{"whoami", "room pub keep hi", "room put keep " + file} {
-		e.fails(t, 1, "something before the API has changed the name 127.0.0.1:", "proxy_set_header Host $http_host;", through("default"), line)
-		e.fails(t, 1, "this API does not answer to the name 127.0.0.1:", "UNIBUS_AUTHORITIES", through("unknown"), line)
+		e.wantFailure(t, 1, "something before the API has changed the name 127.0.0.1:", "proxy_set_header Host $http_host;", through("default"), line)
+		e.wantFailure(t, 1, "this API does not answer to the name 127.0.0.1:", "UNIBUS_AUTHORITIES", through("unknown"), line)
 	}
-	e.fails(t, 1, "a proxy before the API takes no request of this size", "client_max_body_size 0;", through("small"), "room put keep "+file)
-	e.did(t, 0, "large", through("right"), "room", "put", "keep", file)
-	e.did(t, 0, "", through("right"), "room", "pub", "keep", "hi")
+	e.wantFailure(t, 1, "a proxy before the API takes no request of this size", "client_max_body_size 0;", through("small"), "room put keep "+file)
+	e.run(t, 0, "large", through("right"), "room", "put", "keep", file)
+	e.run(t, 0, "", through("right"), "room", "pub", "keep", "hi")
 }
 
 // A key on a read-only file system, such as the secret of a container, is enough for
 // rooms that are not encrypted. For an encrypted room, the error says what is missing.
-func (e *edges) readOnly(t *testing.T) {
+func (e *edgeSuite) checkReadOnlyKey(t *testing.T) {
 	dir := t.TempDir()
 	seed, err := os.ReadFile(e.env["UNIBUS_IDENTITY"])
 	if err == nil {
@@ -490,19 +490,19 @@ func (e *edges) readOnly(t *testing.T) {
 		cmd.Path = "/usr/bin/unshare"
 		return cmd
 	}
-	judged(t, sealed(nil, "room pub keep hi"), 0, "")
-	judged(t, sealed(nil, "room pub ops hi"), 0, "")
-	if r := judged(t, sealed(nil, "room pub vault hi"), 1, "UNIBUS_TRUST"); strings.Count(r.Stderr, "\n") != 2 {
+	checkCommand(t, sealed(nil, "room pub keep hi"), 0, "")
+	checkCommand(t, sealed(nil, "room pub ops hi"), 0, "")
+	if r := checkCommand(t, sealed(nil, "room pub vault hi"), 1, "UNIBUS_TRUST"); strings.Count(r.Stderr, "\n") != 2 {
 		t.Errorf("want one line and the next step: %s", r.Stderr)
 	} else {
 		t.Log(r.Stderr)
 	}
-	judged(t, sealed(map[string]string{"UNIBUS_TRUST": filepath.Join(t.TempDir(), "trust")}, "room pub vault hi"), 0, "")
+	checkCommand(t, sealed(map[string]string{"UNIBUS_TRUST": filepath.Join(t.TempDir(), "trust")}, "room pub vault hi"), 0, "")
 }
 
 // If the certificates of the nodes have expired, the error says so, and names the
 // command that renews them.
-func (e *edges) expired(t *testing.T) {
+func (e *edgeSuite) checkExpiredCerts(t *testing.T) {
 	reload := func() {
 		for _, i := range e.Nodes() {
 			e.Reload(i, cluster.NATS, cluster.Membership)
@@ -511,7 +511,7 @@ func (e *edges) expired(t *testing.T) {
 	for _, i := range e.Nodes() {
 		for _, leaf := range []string{"api.crt", "server.crt"} {
 			file := filepath.Join(e.Etc(i), "tls", leaf)
-			if err := cluster.WriteFile(file, []byte(endingIn(t, &world{e.World.World}, file, -time.Hour)), 0o600); err != nil {
+			if err := cluster.WriteFile(file, []byte(certExpiringIn(t, &world{e.World.World}, file, -time.Hour)), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -524,7 +524,7 @@ func (e *edges) expired(t *testing.T) {
 		return nil
 	})
 	for _, line := range []string{"whoami", "room pub keep hi", "room sub ops"} {
-		e.fails(t, 1, "has expired on ", "pki renew", nil, line)
+		e.wantFailure(t, 1, "has expired on ", "pki renew", nil, line)
 	}
 	r := e.CLI("cluster", "status")
 	if r.Code == 0 || !strings.Contains(r.Stdout+r.Stderr, "Try: unibusctl pki renew ") {
@@ -532,30 +532,30 @@ func (e *edges) expired(t *testing.T) {
 	}
 	t.Logf("%s%s", r.Stdout, r.Stderr)
 	// What waits for healthy nodes does not wait for this.
-	e.fails(t, 3, "has expired on ", "pki renew", nil, "cluster gate --inventory "+e.Inventory())
+	e.wantFailure(t, 3, "has expired on ", "pki renew", nil, "cluster gate --inventory "+e.Inventory())
 
 	// One command brings all nodes back. Here it has no ssh to reload a server.
 	renew := e.CLICommand(nil, "pki", "renew", "--dir", e.PKI(), "--inventory", e.Inventory(), "--local", e.Dir, "--yes")
-	var said cluster.Buffer
-	renew.Stdout, renew.Stderr = &said, &said
+	var output cluster.Buffer
+	renew.Stdout, renew.Stderr = &output, &output
 	if err := renew.Start(); err != nil {
 		t.Fatal(err)
 	}
 	cluster.WaitFor(t, 20*time.Second, "new certificates", func() error {
-		if strings.Count(said.String(), "reload its nats-server now") != len(e.Nodes()) {
-			return fmt.Errorf("it says %s", said.String())
+		if strings.Count(output.String(), "reload its nats-server now") != len(e.Nodes()) {
+			return fmt.Errorf("it says %s", output.String())
 		}
 		return nil
 	})
 	reload()
 	if err := renew.Wait(); err != nil {
-		t.Errorf("pki renew: %v: %s", err, said.String())
+		t.Errorf("pki renew: %v: %s", err, output.String())
 	}
 	e.WaitHealthy(time.Minute)
 }
 
 // `cluster status` names a node that is down.
-func (e *edges) deadNode(t *testing.T) {
+func (e *edgeSuite) checkDeadNode(t *testing.T) {
 	e.Kill(3)
 	cluster.WaitFor(t, 15*time.Second, "its name", func() error { // by then, the others have elected new leaders
 		r := e.CLI("cluster", "status")
@@ -571,7 +571,7 @@ func (e *edges) deadNode(t *testing.T) {
 // A node can move to another address as docs/operate/maintenance.md says: it restarts
 // first, and the others after it. The cluster must not count it as a fourth node, and
 // two nodes must be up all the time.
-func (e *edges) moves(t *testing.T) {
+func (e *edgeSuite) checkNodeMove(t *testing.T) {
 	e.Term(3)
 	e.Ports[2] = cluster.BlockPorts(3, cluster.ReservePorts(t))
 	if err := e.Prepare(t.Context()); err != nil {
@@ -602,5 +602,5 @@ func (e *edges) moves(t *testing.T) {
 	if r := e.CLI("cluster", "status"); r.Code != 0 || !strings.Contains(r.Stdout, e.APIURL(3)) {
 		t.Errorf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
-	e.did(t, 0, "", nil, "room", "pub", "keep", "hi")
+	e.run(t, 0, "", nil, "room", "pub", "keep", "hi")
 }

@@ -281,13 +281,13 @@ func (r *roundTrips) importDocuments(t *testing.T) {
 func (r *roundTrips) move(t *testing.T) {
 	old := r.load(t, "old-")
 	r.mustRun(t, "room", "create", "successor", "--durable", "--owner", "old-last")
-	said := r.mustRun(t, "room", "move", "old-ops", "successor").Stderr
+	output := r.mustRun(t, "room", "move", "old-ops", "successor").Stderr
 	for _, want := range []string{
 		"old-ops is not told", "old-invited is not taken along", "old-guest is not taken along", "old-staff is not taken along",
 		"git (hook) is not taken along", "max_age unlimited instead of 7d", "old-paused becomes reader",
 	} {
-		if !strings.Contains(said, want) {
-			t.Errorf("room move does not say %q:\n%s", want, said)
+		if !strings.Contains(output, want) {
+			t.Errorf("room move does not say %q:\n%s", want, output)
 		}
 	}
 	room := old.Rooms[0]
@@ -313,7 +313,7 @@ func (r *roundTrips) move(t *testing.T) {
 func (r *roundTrips) expiredMember(t *testing.T) {
 	user := r.source.Users[2]
 	hooks := slices.DeleteFunc(slices.Clone(r.source.Users), func(u bus.User) bool { return u.Hook == nil })
-	r.BulkLoad(func(put team.Put) { // nobody can give somebody an end in the past
+	r.BulkLoad(func(put team.Put) { // an expiry cannot be set in the past
 		for _, u := range []bus.User{user, hooks[0]} {
 			u.ExpiresAt = &u.CreatedAt
 			put(stream.Users, u.Key.Hex(), u)

@@ -108,8 +108,8 @@ func TestGate(t *testing.T) {
 		{"a configuration that passes the check and dies at the start", func(t *testing.T) {
 			replace(nodeConf, address, elsewhere)(t)
 			check := exec.CommandContext(t.Context(), filepath.Join(w.Bin, "nats-server"), "-t", "-c", filepath.Join(w.Etc(3), "nats", "nats-server.conf"))
-			if said, err := check.CombinedOutput(); err != nil {
-				t.Fatalf("nats-server -t: %v: %s", err, said)
+			if output, err := check.CombinedOutput(); err != nil {
+				t.Fatalf("nats-server -t: %v: %s", err, output)
 			}
 			w.In(t).Term(3, cluster.NATS)
 			w.In(t).StartNode(3, cluster.NATS)

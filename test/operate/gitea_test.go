@@ -23,21 +23,21 @@ import (
 	"unibus.internal/test/external"
 )
 
-// forge is a Gitea, which vouches for its users. It has the organisation company, whose teams
-// are the groups company:oncall and company:dev.
-type forge struct {
+// gitea is a Gitea server that acts as identity provider. It has the organisation company, whose
+// teams are the groups company:oncall and company:dev.
+type gitea struct {
 	program, dir, url string
-	client            string // id of unibus there
+	client            string // OAuth client ID of unibus
 	teams             map[string]int
 	cmd               *exec.Cmd
 }
 
 const (
-	forgeAdmin  = "owner"
-	forgeSecret = "correct-horse" //nolint:gosec // of a server that lives as long as the test
+	giteaAdmin    = "owner"
+	giteaPassword = "correct-horse" //nolint:gosec // of a server that lives as long as the test
 )
 
-const forgeConfig = `RUN_MODE = prod
+const giteaConfig = `RUN_MODE = prod
 I_AM_BEING_UNSAFE_RUNNING_AS_ROOT = true
 WORK_PATH = %[1]s
 [server]
@@ -62,15 +62,15 @@ ENABLED = false
 LEVEL = Warn
 `
 
-func newForge(t *testing.T) *forge {
+func newGitea(t *testing.T) *gitea {
 	t.Helper()
-	f := &forge{program: external.Find(t, "gitea", "none: make sso takes it from conda-forge"), dir: t.TempDir(), teams: map[string]int{}}
+	f := &gitea{program: external.Find(t, "gitea", "none: make sso takes it from conda-forge"), dir: t.TempDir(), teams: map[string]int{}}
 	port := cluster.FreePort(t)
 	f.url = fmt.Sprintf("http://127.0.0.1:%d", port)
-	if err := os.WriteFile(filepath.Join(f.dir, "app.ini"), fmt.Appendf(nil, forgeConfig, f.dir, port), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(f.dir, "app.ini"), fmt.Appendf(nil, giteaConfig, f.dir, port), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for _, args := range [][]string{{"migrate"}, {"admin", "user", "create", "--admin", "--username", forgeAdmin, "--password", forgeSecret, "--email", "owner@example.org", "--must-change-password=false"}} {
+	for _, args := range [][]string{{"migrate"}, {"admin", "user", "create", "--admin", "--username", giteaAdmin, "--password", giteaPassword, "--email", "owner@example.org", "--must-change-password=false"}} {
 		if out, err := f.command(t, args...).CombinedOutput(); err != nil {
 			t.Fatalf("gitea %v: %v\n%s", args, err, out)
 		}
@@ -91,13 +91,13 @@ func newForge(t *testing.T) *forge {
 	return f
 }
 
-func (f *forge) command(t *testing.T, args ...string) *exec.Cmd {
+func (f *gitea) command(t *testing.T, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), f.program, append(args, "--config", filepath.Join(f.dir, "app.ini"))...)
 	cmd.Env = append(os.Environ(), "HOME="+f.dir)
 	return cmd
 }
 
-func (f *forge) start(t *testing.T) {
+func (f *gitea) start(t *testing.T) {
 	t.Helper()
 	f.cmd = f.command(t, "web")
 	if err := f.cmd.Start(); err != nil {
@@ -112,12 +112,12 @@ func (f *forge) start(t *testing.T) {
 	})
 }
 
-func (f *forge) stop() {
+func (f *gitea) stop() {
 	_ = f.cmd.Process.Kill()
 	_ = f.cmd.Wait()
 }
 
-func (f *forge) api(t *testing.T, method, path string, in, out any) {
+func (f *gitea) api(t *testing.T, method, path string, in, out any) {
 	t.Helper()
 	body, err := json.Marshal(in)
 	if err != nil {
@@ -127,7 +127,7 @@ func (f *forge) api(t *testing.T, method, path string, in, out any) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.SetBasicAuth(forgeAdmin, forgeSecret)
+	r.SetBasicAuth(giteaAdmin, giteaPassword)
 	r.Header.Set("Content-Type", "application/json")
 	answer, err := http.DefaultClient.Do(r)
 	if err != nil {
@@ -143,15 +143,15 @@ func (f *forge) api(t *testing.T, method, path string, in, out any) {
 	}
 }
 
-// person makes a user, who is in these teams.
-func (f *forge) person(t *testing.T, name string, teams ...string) {
+// createUser makes a user, who is in these teams.
+func (f *gitea) createUser(t *testing.T, name string, teams ...string) {
 	t.Helper()
-	f.api(t, http.MethodPost, "/admin/users", dict{"username": name, "password": forgeSecret, "email": name + "@example.org", "must_change_password": false}, nil)
-	f.in(t, name, teams...)
+	f.api(t, http.MethodPost, "/admin/users", dict{"username": name, "password": giteaPassword, "email": name + "@example.org", "must_change_password": false}, nil)
+	f.setTeams(t, name, teams...)
 }
 
-// in changes the teams of a user.
-func (f *forge) in(t *testing.T, name string, teams ...string) {
+// setTeams changes the teams of a user.
+func (f *gitea) setTeams(t *testing.T, name string, teams ...string) {
 	t.Helper()
 	for team, id := range f.teams {
 		method := http.MethodDelete
@@ -162,16 +162,15 @@ func (f *forge) in(t *testing.T, name string, teams ...string) {
 	}
 }
 
-func (f *forge) disable(t *testing.T, name string) {
+func (f *gitea) disable(t *testing.T, name string) {
 	t.Helper()
 	f.api(t, http.MethodPatch, "/admin/users/"+name, dict{"source_id": 0, "login_name": name, "active": false, "prohibit_login": true}, nil)
 }
 
-var hidden = regexp.MustCompile(`<input type="hidden" name="([^"]+)" value="([^"]*)"`)
+var hiddenInput = regexp.MustCompile(`<input type="hidden" name="([^"]+)" value="([^"]*)"`)
 
-// signIn opens a page in a browser without a screen, signs in, agrees, and returns the address
-// at which the browser ends.
-func (f *forge) signIn(ctx context.Context, page, name string) (string, error) {
+// signIn opens a login URL without a real browser, signs in, gives consent, and returns the final redirect URL.
+func (f *gitea) signIn(ctx context.Context, page, name string) (string, error) {
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		return "", err
@@ -199,7 +198,7 @@ func (f *forge) signIn(ctx context.Context, page, name string) (string, error) {
 		defer answer.Body.Close() //nolint:errcheck // it was read
 		text, err := io.ReadAll(answer.Body)
 		fields = url.Values{}
-		for _, m := range hidden.FindAllSubmatch(text, -1) {
+		for _, m := range hiddenInput.FindAllSubmatch(text, -1) {
 			fields.Set(string(m[1]), html.UnescapeString(string(m[2])))
 		}
 		return answer.Header.Get("Location"), fields, err
@@ -209,7 +208,7 @@ func (f *forge) signIn(ctx context.Context, page, name string) (string, error) {
 		return "", err
 	}
 	fields.Set("user_name", name)
-	fields.Set("password", forgeSecret)
+	fields.Set("password", giteaPassword)
 	if _, _, err = ask(f.url+"/user/login", fields); err != nil {
 		return "", err
 	}

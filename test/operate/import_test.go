@@ -42,28 +42,28 @@ func TestImport(t *testing.T) {
 	t.Parallel()
 	path := []string{filepath.Dir(cluster.NatsCLI(t)), filepath.Dir(external.Find(t, "sqlite3", "sqlite3")), filepath.Dir(external.Find(t, "jq", "jq"))}
 	w := &world{team.Open(t, cluster.Start(t, cluster.Options{Authcallout: true, Membership: true, Lease: cluster.ShortLease}))}
-	m := &migration{direct: &direct{w}, old: newOldSystem(t, w), dir: t.TempDir(), path: strings.Join(append(path, w.Bin), ":"), doc: readRecipes(t)}
+	m := &migration{directSuite: &directSuite{w}, old: newOldSystem(t, w), dir: t.TempDir(), path: strings.Join(append(path, w.Bin), ":"), doc: readRecipes(t)}
 	w.WaitHealthy(30 * time.Second)
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
 	}{
-		{"before the first admin", m.beforeTheFirstAdmin},
-		{"buckets", m.buckets},
-		{"database", m.database},
-		{"dry run", m.dryRun},
-		{"killed", m.killed},
-		{"again", m.again},
-		{"the clients move", m.clientsMove},
-		{"what has ended", m.ended},
-		{"the way back", m.wayBack},
+		{"before the first admin", m.checkBeforeFirstAdmin},
+		{"buckets", m.checkBucketRecipes},
+		{"database", m.checkDatabaseRecipe},
+		{"dry run", m.checkDryRun},
+		{"killed", m.checkKilledImport},
+		{"again", m.checkRepeatedImport},
+		{"the clients move", m.checkImportedUsersConnect},
+		{"what has ended", m.checkRevokedStayRevoked},
+		{"the way back", m.checkRollback},
 	} {
 		t.Run(s.name, s.test)
 	}
 }
 
 type migration struct {
-	*direct
+	*directSuite
 	old  *oldSystem
 	dir  string // working directory of the recipes
 	path string
@@ -142,23 +142,23 @@ func (m *migration) copyBuckets(t *testing.T) {
 	m.must(t, strings.Replace(m.doc.buckets, address, m.old.url, 1))
 }
 
-// oldCrowd is how many members the old system has besides the named ones.
-const oldCrowd = 40
+// extraOldUsers is how many members the old system has besides the named ones.
+const extraOldUsers = 40
 
 // oldSystem is the server of another system on this machine.
 type oldSystem struct {
-	t      testing.TB
-	url    string
-	ca     string
-	reader *team.Person // may read buckets, and nothing else
-	own    *team.Person // has all rights in the old system
-	people map[string]*team.Person
-	js     jetstream.JetStream // JetStream of the old system, connected as own
+	t         testing.TB
+	url       string
+	ca        string
+	reader    *team.Person // may read buckets, and nothing else
+	superuser *team.Person // has all rights in the old system
+	people    map[string]*team.Person
+	js        jetstream.JetStream // JetStream of the old system, connected as own
 }
 
 func newOldSystem(t *testing.T, w *world) *oldSystem {
 	t.Helper()
-	o := &oldSystem{t: t, reader: team.NewPerson(t, "internal"), own: team.NewPerson(t, "old"), people: map[string]*team.Person{}}
+	o := &oldSystem{t: t, reader: team.NewPerson(t, "internal"), superuser: team.NewPerson(t, "old"), people: map[string]*team.Person{}}
 	for _, name := range []string{"boss", "alice", "bob", "carol", "dan", "eve"} {
 		o.people[name] = team.NewPerson(t, name)
 	}
@@ -176,10 +176,10 @@ authorization { users: [
   { nkey: %s, permissions: { publish: ["$JS.API.STREAM.INFO.*", "$JS.API.STREAM.MSG.GET.*"], subscribe: ["_INBOX.>"] } }
   { nkey: %s }
   %s
-] }`, t.TempDir(), cert, key, o.reader.Key().NKey(), o.own.Key().NKey(), users.String()))
+] }`, t.TempDir(), cert, key, o.reader.Key().NKey(), o.superuser.Key().NKey(), users.String()))
 	o.url = url
 	cluster.WaitFor(t, 20*time.Second, "the old system", func() error {
-		nc, err := o.connect(o.own)
+		nc, err := o.connect(o.superuser)
 		if err != nil {
 			return err
 		}
@@ -212,7 +212,7 @@ authorization { users: [
 	for name, role := range map[string]string{"alice": "owner", "bob": "write", "carol": "write"} {
 		o.put(t, "members", "ops."+o.hex(name), `{"role":%q}`, role)
 	}
-	for i := range oldCrowd {
+	for i := range extraOldUsers {
 		name := fmt.Sprintf("user%02d", i)
 		o.people[name] = team.NewPerson(t, name)
 		o.user(t, name, "member", "active")
@@ -285,8 +285,8 @@ func selfSigned(t *testing.T) (certFile, keyFile string) {
 	return certFile, keyFile
 }
 
-// line returns the command that imports the output of the recipes.
-func (m *migration) line(more ...string) []string {
+// importArgs returns the command that imports the output of the recipes.
+func (m *migration) importArgs(more ...string) []string {
 	return append([]string{"import", filepath.Join(m.dir, "old.ndjson"), "--expect", "users=46,rooms=2,members=43", "--admins", "dan"}, more...)
 }
 
@@ -311,15 +311,15 @@ func (m *migration) report(t *testing.T, code int, args ...string) importDocumen
 	return d
 }
 
-// registered returns the handles of all users in the new cluster, sorted.
-func (m *migration) registered(t *testing.T) []string {
+// handles returns the handles of all users in the new cluster, sorted.
+func (m *migration) handles(t *testing.T) []string {
 	t.Helper()
 	return strings.Fields(m.want(t, 0, "", "user", "list", "--names").Stdout)
 }
 
-// beforeTheFirstAdmin checks that a new cluster admits nobody, and that only the ops
+// checkBeforeFirstAdmin checks that a new cluster admits nobody, and that only the ops
 // seed can create the first admin.
-func (m *migration) beforeTheFirstAdmin(t *testing.T) {
+func (m *migration) checkBeforeFirstAdmin(t *testing.T) {
 	for i, v := range m.TryLoginOnAllNodes(m.old.people["boss"]) {
 		if v != team.LoginDenied {
 			t.Errorf("n%d before there is an admin: %s", i+1, v)
@@ -335,10 +335,10 @@ func (m *migration) beforeTheFirstAdmin(t *testing.T) {
 	m.WaitForLogin(m.old.people["boss"], m.Nodes()...)
 }
 
-// buckets copies the buckets of the old system with the recipes, and shows their
+// checkBucketRecipes copies the buckets of the old system with the recipes, and shows their
 // contents. A status that the recipes do not know must stop them, and leave nothing
 // that could be imported.
-func (m *migration) buckets(t *testing.T) {
+func (m *migration) checkBucketRecipes(t *testing.T) {
 	for name, file := range map[string]string{"internal.nk": m.old.reader.SeedFile(m.old.t), "old-ca.crt": m.old.ca} {
 		if err := os.Symlink(file, filepath.Join(m.dir, name)); err != nil {
 			t.Fatal(err)
@@ -354,7 +354,7 @@ func (m *migration) buckets(t *testing.T) {
 	if r := m.shell(t, m.doc.translate); r.Code == 0 || !strings.Contains(r.Stderr, "no word for status of") || !strings.Contains(r.Stderr, "asleep") || m.read(t, "old.ndjson") != "" {
 		t.Errorf("an unknown word: exit %d, %s%s", r.Code, r.Stderr, m.read(t, "old.ndjson"))
 	}
-	m.want(t, 1, "has users=0,rooms=0,members=0", m.line("--yes")...)
+	m.want(t, 1, "has users=0,rooms=0,members=0", m.importArgs("--yes")...)
 	m.old.user(t, "eve", "member", "disabled")
 	m.copyBuckets(t)
 	if got := strings.TrimSuffix(m.must(t, m.doc.look), "\n"); got != m.doc.seen {
@@ -363,9 +363,9 @@ func (m *migration) buckets(t *testing.T) {
 	m.must(t, m.doc.translate)
 }
 
-// database checks that the same records in a database give the same documents, even if
+// checkDatabaseRecipe checks that the same records in a database give the same documents, even if
 // they are still in its write-ahead log. The recipe must change neither file.
-func (m *migration) database(t *testing.T) {
+func (m *migration) checkDatabaseRecipe(t *testing.T) {
 	fromBuckets := m.read(t, "old.ndjson")
 	old := exec.CommandContext(t.Context(), external.Find(t, "sqlite3", "sqlite3"), "-bail", "unibus.db")
 	old.Dir = m.dir
@@ -413,14 +413,14 @@ func (m *migration) database(t *testing.T) {
 	}
 }
 
-// dryRun checks that a dry run reports everything and changes nothing. The same holds
+// checkDryRun checks that a dry run reports everything and changes nothing. The same holds
 // for a real run with a wrong file.
-func (m *migration) dryRun(t *testing.T) {
-	before := m.registered(t)
+func (m *migration) checkDryRun(t *testing.T) {
+	before := m.handles(t)
 	if r := m.shell(t, m.doc.dryRun); r.Code != 0 || !strings.Contains(r.Stderr, "nothing was changed") {
 		t.Errorf("exit %d: %s", r.Code, r.Stderr)
 	}
-	d := m.report(t, 0, m.line("--yes", "--dry-run")...)
+	d := m.report(t, 0, m.importArgs("--yes", "--dry-run")...)
 	if !d.DryRun || !d.Complete || d.Counts["users"]["create"] != 45 || d.Counts["users"]["already"] != 1 ||
 		d.Counts["rooms"]["create"] != 2 || d.Counts["members"]["create"] != 42 || d.Counts["members"]["skipped"] != 1 {
 		t.Errorf("%+v", d.Counts)
@@ -428,21 +428,21 @@ func (m *migration) dryRun(t *testing.T) {
 	// A file that was truncated at the end of a line is valid, but incomplete.
 	whole := m.read(t, "old.ndjson")
 	m.write(t, "old.ndjson", whole[:strings.LastIndex(strings.TrimSpace(whole), "\n")+1])
-	m.want(t, 1, "has users=46,rooms=2,members=42, and --expect says users=46,rooms=2,members=43", m.line("--yes")...)
+	m.want(t, 1, "has users=46,rooms=2,members=42, and --expect says users=46,rooms=2,members=43", m.importArgs("--yes")...)
 	// A user of the new cluster has the same handle as one of the old system.
 	m.write(t, "old.ndjson", strings.Replace(whole, `"handle":"bob"`, `"handle":"boss2"`, 1))
-	m.add(t, "boss2")
-	m.want(t, 1, "the handle belongs to", m.line("--yes")...)
+	m.addUser(t, "boss2")
+	m.want(t, 1, "the handle belongs to", m.importArgs("--yes")...)
 	m.want(t, 0, "", "user", "revoke", "boss2", "--yes")
 	m.write(t, "old.ndjson", whole)
-	if after := m.registered(t); !slices.Equal(append(before, "boss2"), after) {
+	if after := m.handles(t); !slices.Equal(append(before, "boss2"), after) {
 		t.Errorf("registered are %v", after)
 	}
 }
 
-// killed kills an import halfway. The same command must complete it.
-func (m *migration) killed(t *testing.T) {
-	cmd := exec.CommandContext(t.Context(), filepath.Join(m.Bin, "unibusctl"), append([]string{"--direct"}, m.line("--yes")...)...)
+// checkKilledImport kills an import halfway. The same command must complete it.
+func (m *migration) checkKilledImport(t *testing.T) {
+	cmd := exec.CommandContext(t.Context(), filepath.Join(m.Bin, "unibusctl"), append([]string{"--direct"}, m.importArgs("--yes")...)...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + m.Dir}
 	for k, v := range m.CLIEnv("") {
 		cmd.Env = append(cmd.Env, k+"="+v)
@@ -460,11 +460,11 @@ func (m *migration) killed(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = cmd.Wait()
-	there := len(m.registered(t)) - 1 // without boss2
+	there := len(m.handles(t)) - 1 // without boss2
 	if there >= 46 {
 		t.Fatalf("it was done before it was killed: %d users", there)
 	}
-	d := m.report(t, 0, m.line("--yes")...)
+	d := m.report(t, 0, m.importArgs("--yes")...)
 	if d.DryRun || !d.Complete || d.Counts["users"]["create"]+d.Counts["users"]["already"] != 46 || d.Counts["users"]["already"] != there {
 		t.Errorf("%d were there: %+v", there, d.Counts)
 	}
@@ -475,8 +475,8 @@ func (m *migration) killed(t *testing.T) {
 	}
 }
 
-// again checks that a repeated import writes nothing.
-func (m *migration) again(t *testing.T) {
+// checkRepeatedImport checks that a repeated import writes nothing.
+func (m *migration) checkRepeatedImport(t *testing.T) {
 	revision := func() (n uint64) {
 		for _, u := range m.View.State().Users() {
 			n = max(n, u.Revision)
@@ -484,15 +484,15 @@ func (m *migration) again(t *testing.T) {
 		return n
 	}
 	before := revision()
-	d := m.report(t, 0, m.line("--yes")...)
+	d := m.report(t, 0, m.importArgs("--yes")...)
 	if n := d.Counts["users"]["create"] + d.Counts["rooms"]["create"] + d.Counts["members"]["create"]; n != 0 || d.Counts["members"]["already"] != 42 || revision() != before {
 		t.Errorf("a second run: %+v, revision %d, before %d", d.Counts, revision(), before)
 	}
 }
 
-// clientsMove checks that imported users can connect to the new cluster with their old
+// checkImportedUsersConnect checks that imported users can connect to the new cluster with their old
 // keys.
-func (m *migration) clientsMove(t *testing.T) {
+func (m *migration) checkImportedUsersConnect(t *testing.T) {
 	roles := map[string]string{}
 	for _, u := range m.View.State().Users() {
 		roles[string(u.Handle)] = fmt.Sprintf("%s %s", u.Role, u.Status)
@@ -538,10 +538,10 @@ func (m *migration) clientsMove(t *testing.T) {
 	m.want(t, 0, "", "audit", "verify")
 }
 
-// ended checks that an import never gives back access that was taken away in the new
+// checkRevokedStayRevoked checks that an import never gives back access that was taken away in the new
 // cluster. If the old system revokes a user, the next import revokes them here and
 // closes their connections.
-func (m *migration) ended(t *testing.T) {
+func (m *migration) checkRevokedStayRevoked(t *testing.T) {
 	m.want(t, 0, "revoked dan", "user", "revoke", "dan", "--yes")
 	m.want(t, 0, "removed", "room", "remove", "ops", "user00")
 	bob := m.old.people["bob"]
@@ -552,14 +552,14 @@ func (m *migration) ended(t *testing.T) {
 	m.old.user(t, "bob", "admin", "deleted")
 	m.copyBuckets(t)
 	m.must(t, m.doc.translate)
-	d := m.report(t, 0, m.line("--yes")...)
-	said := map[string]string{}
+	d := m.report(t, 0, m.importArgs("--yes")...)
+	output := map[string]string{}
 	for _, i := range d.Items {
-		said[i.Kind+" "+i.Name] = i.Outcome
+		output[i.Kind+" "+i.Name] = i.Outcome
 	}
 	for what, want := range map[string]string{"users dan": "kept", "members ops/user00": "kept", "users bob": "revoke", "members ops/bob": "already"} {
-		if said[what] != want {
-			t.Errorf("%s: %s, want %s", what, said[what], want)
+		if output[what] != want {
+			t.Errorf("%s: %s, want %s", what, output[what], want)
 		}
 	}
 	cluster.WaitFor(t, 5*time.Second, "bob to be thrown out", func() error {
@@ -581,14 +581,14 @@ func (m *migration) ended(t *testing.T) {
 	m.old.user(t, "bob", "member", "active")
 	m.copyBuckets(t)
 	m.must(t, m.doc.translate)
-	m.report(t, 0, m.line("--yes")...)
+	m.report(t, 0, m.importArgs("--yes")...)
 	if u, _, _ := m.View.State().UserByHandle("bob"); u.Status != bus.Revoked {
 		t.Errorf("bob came back: %s", u.Status)
 	}
 }
 
-// wayBack checks that clients can return to the old system by using its address again.
-func (m *migration) wayBack(t *testing.T) {
+// checkRollback checks that clients can return to the old system by using its address again.
+func (m *migration) checkRollback(t *testing.T) {
 	for _, name := range []string{"alice", "bob", "carol"} {
 		nc, err := m.old.connect(m.old.people[name])
 		if err != nil {

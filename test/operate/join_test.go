@@ -16,26 +16,26 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// joins checks that one pasted command takes a new user from an invite to a working nats
+// checkJoin checks that one pasted command takes a new user from an invite to a working nats
 // CLI.
-func joins(t *testing.T, w *world) {
+func checkJoin(t *testing.T, w *world) {
 	w.WriteAdminSeed(w.Admin)
 	w.WaitHealthy(30 * time.Second)
-	j := &newcomers{stock: newStock(w)}
-	t.Run("one command", j.oneCommand)
-	t.Run("own handle", j.ownHandle)
-	t.Run("refused", j.refused)
-	t.Run("by CA file", j.byFile)
-	t.Run("a new shell", j.newShell)
+	j := &joinSuite{natsCLI: newNATSCLI(w)}
+	t.Run("one command", j.checkOneCommand)
+	t.Run("own handle", j.checkOwnHandle)
+	t.Run("refused", j.checkRefused)
+	t.Run("by CA file", j.checkCAFile)
+	t.Run("a new shell", j.checkNewShell)
 }
 
-// newcomers are users who know nothing about the cluster except the command of their
+// joinSuite are users who know nothing about the cluster except the command of their
 // invite.
-type newcomers struct{ *stock }
+type joinSuite struct{ *natsCLI }
 
-// invited creates an invite as the admin. It returns the arguments of the join
+// createInvite creates an invite as the admin. It returns the arguments of the join
 // command.
-func (j *newcomers) invited(t *testing.T, args ...string) (bus.InviteCreated, []string) {
+func (j *joinSuite) createInvite(t *testing.T, args ...string) (bus.InviteCreated, []string) {
 	t.Helper()
 	r := j.w.CLI(append([]string{"invite", "create", "--json"}, args...)...)
 	var made struct {
@@ -53,7 +53,7 @@ func (j *newcomers) invited(t *testing.T, args ...string) (bus.InviteCreated, []
 }
 
 // run runs unibusctl without any settings of the cluster.
-func (j *newcomers) run(args ...string) cluster.Result {
+func (j *joinSuite) run(args ...string) cluster.Result {
 	bare := map[string]string{"XDG_CONFIG_HOME": j.config["XDG_CONFIG_HOME"]}
 	for k := range j.w.CLIEnv("") {
 		bare[k] = ""
@@ -61,8 +61,8 @@ func (j *newcomers) run(args ...string) cluster.Result {
 	return j.w.CLIEnvironment(bare, nil, args...)
 }
 
-func (j *newcomers) oneCommand(t *testing.T) {
-	_, command := j.invited(t, "--handle", "ben", "--room", "ops:writer", "--room", "dev:reader")
+func (j *joinSuite) checkOneCommand(t *testing.T) {
+	_, command := j.createInvite(t, "--handle", "ben", "--room", "ops:writer", "--room", "dev:reader")
 	seed := filepath.Join(t.TempDir(), "ben.nk")
 	r := j.run(append(command, "--out", seed)...)
 	if r.Code != 0 || !strings.Contains(r.Stdout, "ben, member, who is now connected to n") ||
@@ -76,8 +76,8 @@ func (j *newcomers) oneCommand(t *testing.T) {
 	_, example, _ := strings.Cut(strings.TrimSpace(r.Stderr), "the stock nats CLI works: nats ")
 	words := strings.Fields(strings.ReplaceAll(example, "'hi all'", "hello"))
 	j.must(words...)
-	j.hears(t, "unibus-ben", "room.ops.>", "unibus-ben", words[3], "from the newcomer")
-	j.denied(noPublish, "--context", "unibus-ben", "pub", strings.Replace(words[3], "room.ops.", "room.dev.", 1), "a reader does not speak")
+	j.checkDelivery(t, "unibus-ben", "room.ops.>", "unibus-ben", words[3], "from the newcomer")
+	j.wantDenied(publishViolation, "--context", "unibus-ben", "pub", strings.Replace(words[3], "room.ops.", "room.dev.", 1), "a reader does not speak")
 
 	again := j.run(append(command, "--out", seed, "--json")...)
 	var joined struct {
@@ -95,7 +95,7 @@ func (j *newcomers) oneCommand(t *testing.T) {
 	if got, err := os.ReadFile(joined.CA); err != nil || string(got) != string(want) {
 		t.Errorf("the CA that was fetched is another one (%v)", err)
 	}
-	thief := &newcomers{newStock(j.w)}
+	thief := &joinSuite{newNATSCLI(j.w)}
 	if r := thief.run(command...); r.Code != 1 || !strings.Contains(r.Stderr, "the invite is not accepted") {
 		t.Errorf("the same invite with another key: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
@@ -104,10 +104,10 @@ func (j *newcomers) oneCommand(t *testing.T) {
 	}
 }
 
-// ownHandle joins with an invite that leaves the name to the user, whose first two
+// checkOwnHandle joins with an invite that leaves the name to the user, whose first two
 // attempts fail. The API of one node is down meanwhile.
-func (j *newcomers) ownHandle(t *testing.T) {
-	_, command := j.invited(t, "--role", "admin")
+func (j *joinSuite) checkOwnHandle(t *testing.T) {
+	_, command := j.createInvite(t, "--role", "admin")
 	j.w.Kill(1, cluster.Membership)
 	defer func() {
 		j.w.StartNode(1, cluster.Membership)
@@ -137,10 +137,10 @@ func (j *newcomers) ownHandle(t *testing.T) {
 	}
 }
 
-// refused checks that a bad invite, or a server with another CA, leads to no key, no
+// checkRefused checks that a bad invite, or a server with another CA, leads to no key, no
 // user and no context.
-func (j *newcomers) refused(t *testing.T) {
-	invite, command := j.invited(t, "--handle", "mallory")
+func (j *joinSuite) checkRefused(t *testing.T) {
+	invite, command := j.createInvite(t, "--handle", "mallory")
 	wrong := append([]string{}, command...)
 	for i := range wrong {
 		if wrong[i] == "--ca-pin" {
@@ -173,16 +173,16 @@ func (j *newcomers) refused(t *testing.T) {
 	}
 }
 
-// byFile joins with the file of the CA instead of its fingerprint, and with an invite
+// checkCAFile joins with the file of the CA instead of its fingerprint, and with an invite
 // that was made with --direct. Joining must work even if no context for the nats CLI
 // can be written.
-func (j *newcomers) byFile(t *testing.T) {
+func (j *joinSuite) checkCAFile(t *testing.T) {
 	r := j.w.CLI("--direct", "user", "invite", "--handle", "frida")
 	words := strings.Fields(r.Stdout)
 	if r.Code != 0 || len(words) < 4 || words[1] != "join" || !strings.Contains(r.Stderr, "the newcomer runs") {
 		t.Fatalf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
-	seed, frida := filepath.Join(t.TempDir(), "frida.nk"), &newcomers{newStock(j.w)}
+	seed, frida := filepath.Join(t.TempDir(), "frida.nk"), &joinSuite{newNATSCLI(j.w)}
 	config := frida.config["XDG_CONFIG_HOME"]
 	if err := errors.Join(os.MkdirAll(config, 0o700), os.WriteFile(filepath.Join(config, "nats"), nil, 0o600)); err != nil { // a file where a directory is needed
 		t.Fatal(err)
@@ -196,10 +196,10 @@ func (j *newcomers) byFile(t *testing.T) {
 	}
 }
 
-// newShell pastes the join command into a shell without any settings. Afterwards a new
+// checkNewShell pastes the join command into a shell without any settings. Afterwards a new
 // shell can use unibusctl, the nats CLI and a Go program.
-func (j *newcomers) newShell(t *testing.T) {
-	_, command := j.invited(t, "--handle", "gina", "--room", "ops:writer")
+func (j *joinSuite) checkNewShell(t *testing.T) {
+	_, command := j.createInvite(t, "--handle", "gina", "--room", "ops:writer")
 	home, empty := t.TempDir(), t.TempDir()
 	env := map[string]string{
 		"PATH": j.w.Bin + ":" + filepath.Dir(j.bin) + ":" + os.Getenv("PATH"), "HOME": home,
@@ -248,14 +248,14 @@ func (j *newcomers) newShell(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	heard := make(chan string, 9)
-	if _, err := room.Subscribe(t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { heard <- string(m.Data) }); err != nil {
+	received := make(chan string, 9)
+	if _, err := room.Subscribe(t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { received <- string(m.Data) }); err != nil {
 		t.Fatal(err)
 	}
 	shell("unibusctl room pub ops one && nats pub room.ops." + cfg.Identity.Key().NKey() + ".x two")
 	for _, want := range []string{"one", "two"} {
 		select {
-		case got := <-heard:
+		case got := <-received:
 			if got != want {
 				t.Errorf("the program heard %q, not %q", got, want)
 			}

@@ -14,19 +14,19 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// node1 edits the rendered configuration of node 1.
-type node1 struct {
+// configEditor edits the rendered configuration of node 1.
+type configEditor struct {
 	t *testing.T
 	*cluster.Cluster
 }
 
-func (n node1) file(name string) string {
+func (n configEditor) file(name string) string {
 	return filepath.Join(n.Etc(1), "nats", filepath.FromSlash(name))
 }
 
 // edit replaces old in a file until the test ends. If old is empty, it appends the
 // replacement.
-func (n node1) edit(name, old, replacement string) {
+func (n configEditor) edit(name, old, replacement string) {
 	n.t.Helper()
 	before, err := os.ReadFile(n.file(name))
 	if err != nil {
@@ -43,14 +43,14 @@ func (n node1) edit(name, old, replacement string) {
 	n.t.Cleanup(func() { n.overwrite(name, before) })
 }
 
-func (n node1) overwrite(name string, data []byte) {
+func (n configEditor) overwrite(name string, data []byte) {
 	n.t.Helper()
 	if err := os.WriteFile(n.file(name), data, 0o600); err != nil { // the mode of an existing file stays
 		n.t.Fatal(err)
 	}
 }
 
-func (n node1) check(args ...string) cluster.Result {
+func (n configEditor) check(args ...string) cluster.Result {
 	n.t.Helper()
 	return n.CLI(append([]string{"config", "check", "--dir", n.Etc(1), "--inventory", n.Inventory()}, args...)...)
 }
@@ -81,12 +81,12 @@ func TestConfigCheckBesideTheStockServer(t *testing.T) {
 		{"type", "conf.d/local.conf", "", "max_connections: many", "nats-server refuses it: ", false},
 	} {
 		t.Run(fault.name, func(t *testing.T) {
-			node1{t, c}.edit(fault.file, fault.old, fault.replacement)
-			err := exec.CommandContext(t.Context(), filepath.Join(c.Bin, "nats-server"), "-t", "-c", node1{t, c}.file("nats-server.conf")).Run()
+			configEditor{t, c}.edit(fault.file, fault.old, fault.replacement)
+			err := exec.CommandContext(t.Context(), filepath.Join(c.Bin, "nats-server"), "-t", "-c", configEditor{t, c}.file("nats-server.conf")).Run()
 			if passes := err == nil; passes != fault.passes {
 				t.Errorf("nats-server -t passes=%t, want %t", passes, fault.passes)
 			}
-			r := node1{t, c}.check()
+			r := configEditor{t, c}.check()
 			lines := strings.Split(strings.TrimSpace(r.Stdout), "\n")
 			if r.Code != 2 || len(lines) != 2 {
 				t.Fatalf("exit %d, want 2 with one finding and one summary\n%s%s", r.Code, r.Stdout, r.Stderr)
@@ -126,7 +126,7 @@ func TestConfigCheckOfAStagedNode(t *testing.T) {
 
 // `config check --against` predicts correctly whether the stock server accepts a
 // reload.
-func TestConfigCheckForetellsTheReload(t *testing.T) {
+func TestConfigCheckPredictsReload(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{NoWait: true})
 	cluster.WaitFor(t, 30*time.Second, "the server of node 1", func() error { return c.NATSHealthy(t.Context(), 1) })
@@ -163,8 +163,8 @@ func TestConfigCheckForetellsTheReload(t *testing.T) {
 		{"larger store", "conf.d/jetstream.conf", "max_file_store:   16GB", "max_file_store: 17GB", false}, // last, because a reload cannot undo it
 	} {
 		t.Run(change.name, func(t *testing.T) {
-			node1{t, c}.edit(change.file, change.old, change.replacement)
-			r := node1{t, c}.check("--against", old)
+			configEditor{t, c}.edit(change.file, change.old, change.replacement)
+			r := configEditor{t, c}.check("--against", old)
 			if foretold := strings.Contains(r.Stdout, "a reload is refused as a whole"); foretold != change.refused {
 				t.Errorf("foretold refused=%t, want %t\n%s", foretold, change.refused, r.Stdout)
 			}
@@ -190,9 +190,9 @@ func reload(t *testing.T, c *cluster.Cluster, i int) (refused bool) {
 		if err != nil {
 			return err
 		}
-		said := string(log[len(before):])
-		refused = strings.Contains(said, "Failed to reload server configuration")
-		if !refused && !strings.Contains(said, "Reloaded server configuration") {
+		output := string(log[len(before):])
+		refused = strings.Contains(output, "Failed to reload server configuration")
+		if !refused && !strings.Contains(output, "Reloaded server configuration") {
 			return errors.New("the log does not say yet")
 		}
 		return nil

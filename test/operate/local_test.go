@@ -22,17 +22,17 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// runner runs unibus-local (make up, down, status) with its own directory and ports.
-type runner struct {
+// localRunner runs unibus-local (make up, down, status) with its own directory and ports.
+type localRunner struct {
 	t              *testing.T
 	bin, dir, home string
 	env            []string
 }
 
-func newRunner(t *testing.T) *runner {
+func newLocalRunner(t *testing.T) *localRunner {
 	t.Helper()
 	dir := filepath.Join(cluster.TempDir(t), "run")
-	r := &runner{
+	r := &localRunner{
 		t: t, bin: cluster.Binaries(t), dir: dir,
 		home: t.TempDir(),
 	}
@@ -50,14 +50,14 @@ func newRunner(t *testing.T) *runner {
 	return r
 }
 
-func (r *runner) command(ctx context.Context, args ...string) *exec.Cmd {
+func (r *localRunner) command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, filepath.Join(r.bin, "unibus-local"), args...)
 	cmd.Env = r.env
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGINT) }
 	return cmd
 }
 
-func (r *runner) run(ctx context.Context, args ...string) cluster.Result {
+func (r *localRunner) run(ctx context.Context, args ...string) cluster.Result {
 	r.t.Helper()
 	cmd := r.command(ctx, args...)
 	var stdout, stderr bytes.Buffer
@@ -70,7 +70,7 @@ func (r *runner) run(ctx context.Context, args ...string) cluster.Result {
 }
 
 // must runs a command, which must exit with this code.
-func (r *runner) must(code int, args ...string) cluster.Result {
+func (r *localRunner) must(code int, args ...string) cluster.Result {
 	r.t.Helper()
 	res := r.run(r.t.Context(), args...)
 	if res.Code != code {
@@ -80,7 +80,7 @@ func (r *runner) must(code int, args ...string) cluster.Result {
 }
 
 // processes returns the processes that up has started and down has not stopped.
-func (r *runner) processes() map[string]cluster.Process {
+func (r *localRunner) processes() map[string]cluster.Process {
 	b, err := os.ReadFile(filepath.Join(r.dir, "processes.json"))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -95,8 +95,8 @@ func (r *runner) processes() map[string]cluster.Process {
 	return state.Processes
 }
 
-// description is cluster.json as programs read it.
-type description struct {
+// clusterJSON is cluster.json as programs read it.
+type clusterJSON struct {
 	Name          string   `json:"name"`
 	NATSURLs      []string `json:"nats_urls"`
 	APIURLs       []string `json:"api_urls"`
@@ -114,7 +114,7 @@ type description struct {
 	} `json:"nodes"`
 }
 
-func (r *runner) describe() (d description) {
+func (r *localRunner) describe() (d clusterJSON) {
 	r.t.Helper()
 	b, err := os.ReadFile(filepath.Join(r.dir, "cluster.json"))
 	if err == nil {
@@ -130,15 +130,15 @@ func (r *runner) describe() (d description) {
 // processes, and describes the cluster correctly. `down` stops only its own processes.
 func TestLocalCluster(t *testing.T) {
 	t.Parallel()
-	a, b := newRunner(t), newRunner(t)
+	a, b := newLocalRunner(t), newLocalRunner(t)
 	own := sdk.Profile{Name: "local", Dir: filepath.Join(b.home, ".config", "unibus", "local"), CA: "ca.crt", Identity: "me.nk"}
 	if err := errors.Join(own.Save(), sdk.SelectProfile(b.getenv, "local")); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	second := b.command(ctx, "up")
-	var said bytes.Buffer
-	second.Stderr = &said
+	var output bytes.Buffer
+	second.Stderr = &output
 	if err := second.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -146,7 +146,7 @@ func TestLocalCluster(t *testing.T) {
 	defer func() { cancel(); _ = wait() }()
 	a.must(0, "up")
 	if err := wait(); err != nil {
-		t.Fatalf("the second cluster, at the same time: %v\n%s", err, &said)
+		t.Fatalf("the second cluster, at the same time: %v\n%s", err, &output)
 	}
 	before := a.processes()
 	for name, p := range b.processes() {
@@ -165,16 +165,16 @@ func TestLocalCluster(t *testing.T) {
 		t.Errorf("the second up does not say that there was nothing to do:\n%s", again.Stderr)
 	}
 	sameProcesses(t, before, a.processes())
-	t.Run("description", func(t *testing.T) { describesItself(t, a) })
-	t.Run("environment", func(t *testing.T) { environmentWorks(t, a) })
+	t.Run("description", func(t *testing.T) { checkClusterJSON(t, a) })
+	t.Run("environment", func(t *testing.T) { checkEnvFile(t, a) })
 	t.Run("profiles", func(t *testing.T) {
-		a.isAdmin(t)
+		a.checkIsAdmin(t)
 		if got, err := sdk.OpenProfile(b.getenv, ""); err != nil || !strings.HasSuffix(got.Identity, "/me.nk") {
 			t.Errorf("a person's own profile after up: %+v, %v", got, err)
 		}
-		b.isAdmin(t, "--profile", "local-2")
+		b.checkIsAdmin(t, "--profile", "local-2")
 	})
-	t.Run("the first program", func(t *testing.T) { firstProgramRuns(t, a) })
+	t.Run("the first program", func(t *testing.T) { checkReadmeProgram(t, a) })
 
 	// Only the next up restarts a killed process or node.
 	if s := a.must(1, "kill", "n9"); !strings.Contains(s.Stderr, "n9") {
@@ -236,7 +236,7 @@ func sameProcesses(t *testing.T, want, got map[string]cluster.Process) {
 
 // cluster.json has absolute paths of existing files, and the pids of the processes
 // themselves.
-func describesItself(t *testing.T, r *runner) {
+func checkClusterJSON(t *testing.T, r *localRunner) {
 	d := r.describe()
 	if d.Name == "" || len(d.NATSURLs) != 3 || len(d.APIURLs) != 3 || len(d.Nodes) != 3 {
 		t.Fatalf("incomplete: %+v", d)
@@ -261,7 +261,7 @@ func describesItself(t *testing.T, r *runner) {
 }
 
 // A shell that sources the file env can reach the cluster, and the first admin exists.
-func environmentWorks(t *testing.T, r *runner) {
+func checkEnvFile(t *testing.T, r *localRunner) {
 	cmd := exec.CommandContext(t.Context(), "sh", "-euc", `. "$1"; test -s "$UNIBUS_IDENTITY"; exec "$2" --direct user list --json`,
 		"sh", filepath.Join(r.dir, "env"), filepath.Join(r.bin, "unibusctl"))
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + t.TempDir()}
@@ -278,11 +278,11 @@ func environmentWorks(t *testing.T, r *runner) {
 	}
 }
 
-func (r *runner) getenv(name string) string { return map[string]string{"HOME": r.home}[name] }
+func (r *localRunner) getenv(name string) string { return map[string]string{"HOME": r.home}[name] }
 
-// isAdmin checks that the user with this home directory is the first admin, without
+// checkIsAdmin checks that the user with this home directory is the first admin, without
 // any variable in the environment.
-func (r *runner) isAdmin(t *testing.T, flags ...string) {
+func (r *localRunner) checkIsAdmin(t *testing.T, flags ...string) {
 	cmd := exec.CommandContext(t.Context(), filepath.Join(r.bin, "unibusctl"), append(flags, "whoami")...)
 	cmd.Env = []string{"HOME=" + r.home}
 	if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "admin") {
@@ -292,7 +292,7 @@ func (r *runner) isAdmin(t *testing.T, flags ...string) {
 
 // The program in README.md can be built as README.md says, in its own module, and
 // prints what README.md shows.
-func firstProgramRuns(t *testing.T, r *runner) {
+func checkReadmeProgram(t *testing.T, r *localRunner) {
 	readme, err := os.ReadFile("../../README.md")
 	if err != nil {
 		t.Fatal(err)
@@ -348,9 +348,9 @@ func firstProgramRuns(t *testing.T, r *runner) {
 	}
 	late := time.AfterFunc(30*time.Second, func() { _ = cmd.Process.Kill() })
 	defer late.Stop()
-	said, err := bufio.NewReader(stdout).ReadString('\n')
-	if err != nil || strings.TrimSpace(said) != want {
-		t.Errorf("it says %q (%v), want %q\n%s", said, err, want, &stderr)
+	output, err := bufio.NewReader(stdout).ReadString('\n')
+	if err != nil || strings.TrimSpace(output) != want {
+		t.Errorf("it says %q (%v), want %q\n%s", output, err, want, &stderr)
 	}
 	_ = cmd.Process.Signal(os.Interrupt)
 	if err := cmd.Wait(); err != nil && !strings.Contains(stderr.String(), "context canceled") { // it may still wait for the confirmation
@@ -362,7 +362,7 @@ func firstProgramRuns(t *testing.T, r *runner) {
 // up has started.
 func TestLocalClusterInterrupted(t *testing.T) {
 	t.Parallel()
-	r := newRunner(t)
+	r := newLocalRunner(t)
 	up := r.command(t.Context(), "up")
 	if err := up.Start(); err != nil {
 		t.Fatal(err)
@@ -393,7 +393,7 @@ func TestLocalClusterInterrupted(t *testing.T) {
 // setting is wrong, and names that port or setting.
 func TestLocalClusterRefuses(t *testing.T) {
 	t.Parallel()
-	r := newRunner(t)
+	r := newLocalRunner(t)
 	base := r.env[len(r.env)-1]
 	t.Run("a taken port", func(t *testing.T) {
 		l, err := net.Listen("tcp", "127.0.0.1:0")

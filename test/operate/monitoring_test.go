@@ -235,7 +235,7 @@ func TestAlertRules(t *testing.T) {
 	tests := cluster.ReadRepositoryFile(t, "deploy/monitoring/unibus.rules.test.yml")
 	var live []string
 	for _, f := range alertFaults() {
-		live = append(live, f.all()...)
+		live = append(live, f.allAlerts()...)
 	}
 	seen := map[string]bool{}
 	for _, r := range alertRules(t) {
@@ -280,8 +280,8 @@ func (m *monitored) exposition(t testing.TB, i int, s cluster.Service) string {
 	return string(body)
 }
 
-// shown returns the metrics in an exposition, with the labels of their first series.
-func shown(exposition string) (names []string) {
+// exposedMetrics returns the metrics in an exposition, with the labels of their first series.
+func exposedMetrics(exposition string) (names []string) {
 	for _, m := range regexp.MustCompile(`(?m)^# TYPE (\w+) .*\n(.*)`).FindAllStringSubmatch(exposition, -1) {
 		var labels []string
 		for _, l := range regexp.MustCompile(`[{,](\w+)="`).FindAllStringSubmatch(m[2], -1) {
@@ -306,10 +306,10 @@ func TestMonitoring(t *testing.T) {
 		// configuration.
 		cluster.Membership: {"UNIBUS_RATE_KEY": "100000:100000", "UNIBUS_RATE_ADDRESS": "100000:100000", "UNIBUS_DRAIN_DELAY": "15s"},
 	}})
-	t.Run("metrics", func(t *testing.T) { m.in(t).metricsAreThere(t) })
-	t.Run("a dead server", func(t *testing.T) { m.in(t).deadServer(t) })
-	t.Run("prometheus", func(t *testing.T) { m.in(t).watched(t) })
-	t.Run("haproxy", func(t *testing.T) { m.in(t).drains(t) })
+	t.Run("metrics", func(t *testing.T) { m.forSubtest(t).checkMetricsExposed(t) })
+	t.Run("a dead server", func(t *testing.T) { m.forSubtest(t).checkScrapeOfDeadServer(t) })
+	t.Run("prometheus", func(t *testing.T) { m.forSubtest(t).checkPrometheus(t) })
+	t.Run("haproxy", func(t *testing.T) { m.forSubtest(t).checkDrain(t) })
 }
 
 // monitored is a cluster with a room.
@@ -325,9 +325,9 @@ func newMonitored(t *testing.T, o cluster.Options) *monitored {
 	return m
 }
 
-// newcomer adds a user, also while the cluster still recovers. A conflict counts as
+// addUser adds a user, also while the cluster still recovers. A conflict counts as
 // success, because an earlier attempt without an answer may have been stored.
-func (m *monitored) newcomer(name string) *team.Person {
+func (m *monitored) addUser(name string) *team.Person {
 	m.T.Helper()
 	p := team.NewPerson(m.T, name)
 	cluster.WaitFor(m.T, 30*time.Second, name+" to be added", func() error {
@@ -340,15 +340,15 @@ func (m *monitored) newcomer(name string) *team.Person {
 	return p
 }
 
-// metricsAreThere checks that each service shows exactly the metrics that
+// checkMetricsExposed checks that each service shows exactly the metrics that
 // docs/reference/metrics.md lists for it, in a format that promtool accepts, and without names,
 // keys or addresses.
-func (m *monitored) metricsAreThere(t *testing.T) {
+func (m *monitored) checkMetricsExposed(t *testing.T) {
 	promtool := ""
 	if _, err := os.Stat("../../bin/tools/promtool"); err == nil {
 		promtool = external.Find(t, "promtool", "prometheus")
 	}
-	someone := m.newcomer("someone")
+	someone := m.addUser("someone")
 	m.WaitForLogin(someone, m.Nodes()...)
 	rows := documentedMetrics(t)
 	for _, i := range m.Nodes() {
@@ -356,7 +356,7 @@ func (m *monitored) metricsAreThere(t *testing.T) {
 		for _, s := range []cluster.Service{cluster.Membership, cluster.Authcallout} {
 			want := slices.Concat(rows["Both services"], rows["unibus-"+string(s)])
 			text := m.exposition(t, i, s)
-			got := shown(text)
+			got := exposedMetrics(text)
 			slices.Sort(want)
 			slices.Sort(got)
 			for _, name := range want {
@@ -397,9 +397,9 @@ func (m *monitored) metricsAreThere(t *testing.T) {
 	}
 }
 
-// deadServer checks that a scrape of a node is answered in time, and reports the
+// checkScrapeOfDeadServer checks that a scrape of a node is answered in time, and reports the
 // server as down, if that server hangs or is dead.
-func (m *monitored) deadServer(t *testing.T) {
+func (m *monitored) checkScrapeOfDeadServer(t *testing.T) {
 	up := func(want string) {
 		t.Helper()
 		began := time.Now()
@@ -410,7 +410,7 @@ func (m *monitored) deadServer(t *testing.T) {
 		if !strings.Contains(text, "\nunibus_nats_up "+want+"\n") || !strings.Contains(text, "\nunibus_nats_healthy "+want+"\n") {
 			t.Errorf("unibus_nats_up and unibus_nats_healthy are not %s", want)
 		}
-		if there := slices.Contains(shown(text), "unibus_nats_connections"); there != (want == "1") {
+		if there := slices.Contains(exposedMetrics(text), "unibus_nats_connections"); there != (want == "1") {
 			t.Errorf("unibus_nats_connections is there: %t", there)
 		}
 	}
@@ -425,11 +425,11 @@ func (m *monitored) deadServer(t *testing.T) {
 	up("1")
 }
 
-// watched checks that a real Prometheus can answer every query of the dashboards, and
+// checkPrometheus checks that a real Prometheus can answer every query of the dashboards, and
 // that it raises and ends the alerts for a dead server. TestAlerts has the other
 // faults, which take minutes.
-func (m *monitored) watched(t *testing.T) {
-	p := m.prometheus(t, impatient)
+func (m *monitored) checkPrometheus(t *testing.T) {
+	p := m.prometheus(t, shortForDuration)
 	cluster.WaitFor(t, time.Minute, "all targets to be scraped", func() error { return p.targetsUp(6) })
 	for where, expr := range dashboardExpressions(t) {
 		expr = strings.ReplaceAll(expr, "$cluster", "unibus")
@@ -441,22 +441,22 @@ func (m *monitored) watched(t *testing.T) {
 			return err
 		})
 	}
-	cluster.WaitFor(t, 20*time.Second, "no alert while nothing is wrong", func() error { return p.silent() })
+	cluster.WaitFor(t, 20*time.Second, "no alert while nothing is wrong", func() error { return p.checkNoAlerts() })
 	alerts := []string{"UnibusNATSDown", "UnibusRouteMissing", "UnibusReplicaBehind"}
 	m.Kill(3, cluster.NATS)
 	for _, name := range alerts {
-		cluster.WaitFor(t, time.Minute, name, func() error { return p.fires(name) })
+		cluster.WaitFor(t, time.Minute, name, func() error { return p.checkFiring(name) })
 	}
 	m.StartNode(3, cluster.NATS)
 	m.WaitHealthy(time.Minute)
 	for _, name := range alerts {
-		cluster.WaitFor(t, time.Minute, name+" to end", func() error { return p.ended(name) })
+		cluster.WaitFor(t, time.Minute, name+" to end", func() error { return p.checkResolved(name) })
 	}
 }
 
-// forward returns a loopback address that leads to a loopback address of node i until
+// forwardPort returns a loopback address that leads to a loopback address of node i until
 // the test ends, because the node may be in its own network namespace.
-func (m *monitored) forward(t testing.TB, i int, to string) string {
+func (m *monitored) forwardPort(t testing.TB, i int, to string) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -498,8 +498,8 @@ type scrapeGroup struct {
 
 // How long a fault must last in these tests before an alert fires.
 const (
-	asShipped = "$2"
-	impatient = "2s"
+	shippedForDuration = "$2"
+	shortForDuration   = "2s"
 )
 
 func (m *monitored) prometheus(t *testing.T, patience string) *prometheus {
@@ -513,12 +513,12 @@ func (m *monitored) prometheus(t *testing.T, patience string) *prometheus {
 	for _, i := range m.Nodes() {
 		for _, s := range []cluster.Service{cluster.Membership, cluster.Authcallout} {
 			p.groups = append(p.groups, scrapeGroup{
-				[]string{m.forward(t, i, m.AdminURL(i, s))},
+				[]string{m.forwardPort(t, i, m.AdminURL(i, s))},
 				map[string]string{"job": "unibus-" + string(s), "cluster": "unibus", "node": m.Node(i)},
 			})
 		}
 	}
-	p.scrape(t, p.groups)
+	p.setTargets(t, p.groups)
 	rules := regexp.MustCompile(`(?m)^(\s+for:) (.*)$`).ReplaceAllString(cluster.ReadRepositoryFile(t, "deploy/monitoring/unibus.rules.yml"), "$1 "+patience)
 	config := fmt.Sprintf("global: {scrape_interval: 2s, scrape_timeout: 2s, evaluation_interval: 1s}\nrule_files: [rules.yml]\n"+
 		"scrape_configs:\n  - job_name: unibus\n    file_sd_configs:\n      - {files: [%q], refresh_interval: 1s}\n", p.targets)
@@ -532,8 +532,8 @@ func (m *monitored) prometheus(t *testing.T, patience string) *prometheus {
 	return p
 }
 
-// scrape replaces the list of targets.
-func (p *prometheus) scrape(t testing.TB, groups []scrapeGroup) {
+// setTargets replaces the list of targets.
+func (p *prometheus) setTargets(t testing.TB, groups []scrapeGroup) {
 	t.Helper()
 	text, err := json.Marshal(groups)
 	if err != nil {
@@ -610,7 +610,7 @@ func (p *prometheus) firing() (map[string][]string, error) {
 	return out, nil
 }
 
-func (p *prometheus) fires(name string) error {
+func (p *prometheus) checkFiring(name string) error {
 	firing, err := p.firing()
 	if err == nil && len(firing[name]) == 0 {
 		err = fmt.Errorf("firing are %v", slices.Sorted(maps.Keys(firing)))
@@ -618,7 +618,7 @@ func (p *prometheus) fires(name string) error {
 	return err
 }
 
-func (p *prometheus) ended(name string) error {
+func (p *prometheus) checkResolved(name string) error {
 	firing, err := p.firing()
 	if err == nil && len(firing[name]) > 0 {
 		err = errors.New(strings.Join(firing[name], "; "))
@@ -626,7 +626,7 @@ func (p *prometheus) ended(name string) error {
 	return err
 }
 
-func (p *prometheus) silent() error {
+func (p *prometheus) checkNoAlerts() error {
 	firing, err := p.firing()
 	if err == nil && len(firing) > 0 {
 		err = fmt.Errorf("%v", firing)
@@ -634,9 +634,9 @@ func (p *prometheus) silent() error {
 	return err
 }
 
-// drains sends requests through HAProxy while a node stops and starts again. No
+// checkDrain sends requests through HAProxy while a node stops and starts again. No
 // request may fail, and HAProxy must stop using the node before it exits.
-func (m *monitored) drains(t *testing.T) {
+func (m *monitored) checkDrain(t *testing.T) {
 	port, socket, _ := external.HAProxy(t, m.Cluster)
 	through := func(p *team.Person) *team.Client {
 		c := m.API(1, p)
@@ -665,7 +665,7 @@ func (m *monitored) drains(t *testing.T) {
 			t.Errorf("%s %s: %v", method, path, err)
 		}
 	}
-	guest := m.newcomer("guest")
+	guest := m.addUser("guest")
 	for range 4 {
 		users.Go(func() {
 			for ctx.Err() == nil {

@@ -27,7 +27,7 @@ import (
 
 // A certificate that clients see, of the API or of a server, gives no access to a
 // route port. A client that trusts the client CA does not accept a route certificate.
-func TestTheTwoAuthoritiesOpenNothingOfEachOther(t *testing.T) {
+func TestCAsDoNotTrustEachOther(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{})
 	route, client := cluster.Loopback(c.Ports[0].Route), cluster.Loopback(c.Ports[0].NATS)
@@ -48,10 +48,10 @@ func TestTheTwoAuthoritiesOpenNothingOfEachOther(t *testing.T) {
 	}
 
 	var unknown x509.UnknownAuthorityError
-	if _, err := tls.Dial("tcp", route, &tls.Config{RootCAs: trust(t, c, "client-ca")}); !errors.As(err, &unknown) {
+	if _, err := tls.Dial("tcp", route, &tls.Config{RootCAs: certPool(t, c, "client-ca")}); !errors.As(err, &unknown) {
 		t.Errorf("who trusts the client CA takes a route port for a server: %v", err)
 	}
-	nc, err := nats.Connect("tls://"+client, nats.Secure(&tls.Config{RootCAs: trust(t, c, "cluster-ca")}))
+	nc, err := nats.Connect("tls://"+client, nats.Secure(&tls.Config{RootCAs: certPool(t, c, "cluster-ca")}))
 	if !errors.As(err, &unknown) {
 		t.Errorf("who trusts the cluster CA takes the client port for its own: %v", err)
 	}
@@ -82,7 +82,7 @@ func greetingFor(t *testing.T, c *cluster.Cluster, dir, leaf string) (string, er
 // if the connection was refused.
 func dialRoute(t *testing.T, c *cluster.Cluster, dir, leaf string) (net.Conn, *bufio.Reader) {
 	t.Helper()
-	config := &tls.Config{RootCAs: trust(t, c, "cluster-ca")}
+	config := &tls.Config{RootCAs: certPool(t, c, "cluster-ca")}
 	if leaf != "" {
 		pair, err := tls.LoadX509KeyPair(filepath.Join(dir, leaf+".crt"), filepath.Join(dir, leaf+".key"))
 		if err != nil {
@@ -102,7 +102,7 @@ func dialRoute(t *testing.T, c *cluster.Cluster, dir, leaf string) (net.Conn, *b
 	return conn, bufio.NewReader(conn)
 }
 
-func trust(t *testing.T, c *cluster.Cluster, authority string) *x509.CertPool {
+func certPool(t *testing.T, c *cluster.Cluster, authority string) *x509.CertPool {
 	t.Helper()
 	pem, err := os.ReadFile(filepath.Join(c.PKI(), authority+".crt"))
 	if err != nil {
@@ -124,33 +124,33 @@ func TestAuthorities(t *testing.T) {
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)
 	w.WaitHealthy(30 * time.Second)
-	p := &authorities{w: w, t: t, users: filepath.Join(w.Dir, "users-ca.crt")}
-	p.give()
+	p := &caRotation{w: w, t: t, users: filepath.Join(w.Dir, "users-ca.crt")}
+	p.distributeCA()
 	old := filepath.Join(w.Dir, "old-pki")
 	if err := os.CopyFS(old, os.DirFS(w.PKI())); err != nil {
 		t.Fatal(err)
 	}
 
 	w.Term(3, cluster.Membership)
-	p.refuses(3, "n3 does not show the certificate of its api port", "renew", "--all")
+	p.wantRefused(3, "n3 does not show the certificate of its api port", "renew", "--all")
 	w.StartNode(3, cluster.Membership)
 	w.WaitHealthy(30 * time.Second)
 
 	pids, routes := p.pids(), w.routes()
 	p.connect(12)
 
-	p.refuses(1, "the stage before is trust", p.stage("cluster", "issue")...)
-	p.runs(0, "n1", "renew", "--all")
+	p.wantRefused(1, "the stage before is trust", p.stage("cluster", "issue")...)
+	p.wantReloads(0, "n1", "renew", "--all")
 	if r := p.status(); r.Code != 0 {
 		t.Errorf("renewed: exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
 
 	// The cluster CA. The test also changes files of nodes by hand, which the commands
 	// must notice.
-	p.runs(3, "reloaded", p.stage("cluster", "trust")...)
-	p.refuses(1, "the stage before is issue", p.stage("cluster", "retire")...)
+	p.wantReloads(3, "reloaded", p.stage("cluster", "trust")...)
+	p.wantRefused(1, "the stage before is issue", p.stage("cluster", "retire")...)
 	both := p.swap(2, "cluster-ca.crt", filepath.Join(old, "cluster-ca.crt"))
-	p.refuses(1, "n2 does not trust unibus cluster-route CA", p.stage("cluster", "issue")...)
+	p.wantRefused(1, "n2 does not trust unibus cluster-route CA", p.stage("cluster", "issue")...)
 	if r := p.status(); r.Code != 1 || !strings.Contains(r.Stdout, "the running server trusts others") {
 		t.Errorf("n2 has another file than it runs: exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
@@ -158,29 +158,29 @@ func TestAuthorities(t *testing.T) {
 	if err := cluster.WriteFile(filepath.Join(w.Etc(2), "tls", "cluster-ca.crt"), both, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	p.refuses(1, "its route port does not accept it yet", p.stage("cluster", "issue")...)
-	p.runs(1, "reloaded", p.stage("cluster", "trust")...) // only n2 still needs it
-	p.runs(3, "reloaded", p.stage("cluster", "issue")...)
+	p.wantRefused(1, "its route port does not accept it yet", p.stage("cluster", "issue")...)
+	p.wantReloads(1, "reloaded", p.stage("cluster", "trust")...) // only n2 still needs it
+	p.wantReloads(3, "reloaded", p.stage("cluster", "issue")...)
 	p.swap(3, "route.key", filepath.Join(old, "n3", "route.key"))
 	p.swap(3, "route.crt", filepath.Join(old, "n3", "route.crt"))
-	p.refuses(1, "n3 has on its disk a route certificate of unibus cluster-route CA", p.stage("cluster", "retire")...)
+	p.wantRefused(1, "n3 has on its disk a route certificate of unibus cluster-route CA", p.stage("cluster", "retire")...)
 	if r := p.status(); r.Code != 1 || !strings.Contains(r.Stdout, "the node shows another one") {
 		t.Errorf("n3 has another certificate than it shows: exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	p.reload(3)
-	p.refuses(1, "route certificate of unibus cluster-route CA", p.stage("cluster", "retire")...)
-	p.runs(1, "reloaded", p.stage("cluster", "issue")...)
-	p.runs(3, "reloaded", p.stage("cluster", "retire")...)
+	p.wantRefused(1, "route certificate of unibus cluster-route CA", p.stage("cluster", "retire")...)
+	p.wantReloads(1, "reloaded", p.stage("cluster", "issue")...)
+	p.wantReloads(3, "reloaded", p.stage("cluster", "retire")...)
 	if greeting, _ := greetingFor(t, w.Cluster, filepath.Join(old, "n2"), "route"); strings.HasPrefix(greeting, "INFO ") {
 		t.Error("a certificate of the old cluster CA still opens a route")
 	}
 
 	// The client CA.
-	p.runs(0, "client-ca.crt", p.stage("client", "trust")...)
-	p.give()
-	p.runs(3, "reloaded", p.stage("client", "issue")...)
-	p.runs(0, "client-ca.crt", p.stage("client", "retire")...)
-	p.give()
+	p.wantReloads(0, "client-ca.crt", p.stage("client", "trust")...)
+	p.distributeCA()
+	p.wantReloads(3, "reloaded", p.stage("client", "issue")...)
+	p.wantReloads(0, "client-ca.crt", p.stage("client", "retire")...)
+	p.distributeCA()
 	if r := p.status(); r.Code != 0 || strings.Contains(r.Stdout, "is not the one in") {
 		t.Errorf("at the end: exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
@@ -188,7 +188,7 @@ func TestAuthorities(t *testing.T) {
 		t.Errorf("at the end: exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
 
-	p.all()
+	p.checkAllConnected()
 	if now := p.pids(); !maps.Equal(now, pids) {
 		t.Errorf("processes were restarted: %v, were %v", now, pids)
 	}
@@ -200,12 +200,12 @@ func TestAuthorities(t *testing.T) {
 	w.Kill(1, cluster.NATS)
 	w.StartNode(1, cluster.NATS)
 	w.WaitHealthy(60 * time.Second)
-	p.all()
+	p.checkAllConnected()
 	w.WantNoSweepFindings()
 }
 
-// authorities runs the stages of the rotation while users connect all the time.
-type authorities struct {
+// caRotation runs the stages of the rotation while users connect all the time.
+type caRotation struct {
 	w     *world
 	t     *testing.T
 	users string // the CA file of the users
@@ -214,29 +214,29 @@ type authorities struct {
 
 	reloads int
 
-	mu               sync.Mutex
-	refused, unheard int // numbers of connection attempts
-	admitted         int
+	mu                  sync.Mutex
+	refused, unanswered int // numbers of connection attempts
+	admitted            int
 }
 
-// give copies the current CA file to the users.
-func (p *authorities) give() {
+// distributeCA copies the current CA file to the users.
+func (p *caRotation) distributeCA() {
 	p.t.Helper()
 	install(p.t, p.w.CA(), p.users)
 }
 
-func (p *authorities) stage(authority, stage string) []string {
+func (p *caRotation) stage(authority, stage string) []string {
 	return []string{"rotate-ca", "--authority", authority, "--stage", stage}
 }
 
-func (p *authorities) command(args []string) cluster.Result {
+func (p *caRotation) command(args []string) cluster.Result {
 	p.t.Helper()
 	args = append(append([]string{"pki"}, args...), "--dir", p.w.PKI(), "--inventory", p.w.Inventory(), "--local", p.w.Dir, "--yes")
 	return p.w.In(p.t).CLI(args...)
 }
 
-// refuses runs a command that must fail for this reason and change no file.
-func (p *authorities) refuses(code int, why string, args ...string) {
+// wantRefused runs a command that must fail for this reason and change no file.
+func (p *caRotation) wantRefused(code int, why string, args ...string) {
 	p.t.Helper()
 	before := p.tree()
 	if r := p.command(args); r.Code != code || !strings.Contains(r.Stderr, why) {
@@ -247,23 +247,23 @@ func (p *authorities) refuses(code int, why string, args ...string) {
 	}
 }
 
-// runs runs a command that must reload this many servers and break no route.
-func (p *authorities) runs(reloads int, says string, args ...string) {
+// wantReloads runs a command that must reload this many servers and break no route.
+func (p *caRotation) wantReloads(reloads int, wantText string, args ...string) {
 	p.t.Helper()
 	r := p.command(args)
 	p.t.Logf("pki %s\n%s%s", strings.Join(args, " "), r.Stdout, r.Stderr)
 	got := strings.Count(r.Stdout, "reloaded;")
 	p.reloads += got
-	if r.Code != 0 || !strings.Contains(r.Stdout, says) || (reloads > 0 && got != reloads) || !strings.Contains(r.Stderr, " 0 of them dropped") {
+	if r.Code != 0 || !strings.Contains(r.Stdout, wantText) || (reloads > 0 && got != reloads) || !strings.Contains(r.Stderr, " 0 of them dropped") {
 		p.t.Fatalf("pki %s: exit %d, %d servers reloaded, want %d", strings.Join(args, " "), r.Code, got, reloads)
 	}
 }
 
-func (p *authorities) status() cluster.Result {
+func (p *caRotation) status() cluster.Result {
 	return p.w.In(p.t).CLI("pki", "status", "--dir", p.w.PKI(), "--inventory", p.w.Inventory(), "--live", "--local", p.w.Dir)
 }
 
-func (p *authorities) tree() map[string]string {
+func (p *caRotation) tree() map[string]string {
 	p.t.Helper()
 	out := map[string]string{}
 	dirs := []string{p.w.PKI()}
@@ -287,7 +287,7 @@ func (p *authorities) tree() map[string]string {
 }
 
 // swap replaces a file of a node, and returns the old content.
-func (p *authorities) swap(i int, name, from string) []byte {
+func (p *caRotation) swap(i int, name, from string) []byte {
 	p.t.Helper()
 	to := filepath.Join(p.w.Etc(i), "tls", name)
 	was, err := os.ReadFile(to)
@@ -299,7 +299,7 @@ func (p *authorities) swap(i int, name, from string) []byte {
 }
 
 // reload makes a server read its files again, without the pki command.
-func (p *authorities) reload(i int) {
+func (p *caRotation) reload(i int) {
 	p.t.Helper()
 	p.reloads++
 	if r := p.w.In(p.t).CLI("cluster", "reload", "--node", p.w.Node(i), "--yes"); r.Code != 0 {
@@ -307,7 +307,7 @@ func (p *authorities) reload(i int) {
 	}
 }
 
-func (p *authorities) pids() map[string]int {
+func (p *caRotation) pids() map[string]int {
 	out := map[string]int{}
 	for _, i := range p.w.Nodes() {
 		for _, s := range cluster.Services() {
@@ -319,7 +319,7 @@ func (p *authorities) pids() map[string]int {
 
 // connect connects n users, half of them with the SDK and half with a stock client.
 // One more user connects again and again.
-func (p *authorities) connect(n int) {
+func (p *caRotation) connect(n int) {
 	p.t.Helper()
 	t := p.t
 	for i := range n {
@@ -366,7 +366,7 @@ func (p *authorities) connect(n int) {
 	})
 }
 
-func (p *authorities) count(err error) {
+func (p *caRotation) count(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
@@ -375,12 +375,12 @@ func (p *authorities) count(err error) {
 	case errors.Is(err, nats.ErrAuthorization):
 		p.refused++
 	default:
-		p.unheard++
+		p.unanswered++
 	}
 }
 
-// all checks that all users are still connected and that none was refused.
-func (p *authorities) all() {
+// checkAllConnected checks that all users are still connected and that none was refused.
+func (p *caRotation) checkAllConnected() {
 	p.t.Helper()
 	for i, alive := range p.alive {
 		if err := alive(); err != nil {
@@ -404,9 +404,9 @@ func (p *authorities) all() {
 		}
 	}
 	if p.refused > p.reloads || p.admitted == 0 {
-		p.t.Errorf("of all connects %d were refused, in %d reloads, %d unheard, %d admitted", p.refused, p.reloads, p.unheard, p.admitted)
+		p.t.Errorf("of all connects %d were refused, in %d reloads, %d unheard, %d admitted", p.refused, p.reloads, p.unanswered, p.admitted)
 	}
-	p.t.Logf("connects: %d admitted, %d refused, %d that had to be repeated", p.admitted, p.refused, p.unheard)
+	p.t.Logf("connects: %d admitted, %d refused, %d that had to be repeated", p.admitted, p.refused, p.unanswered)
 }
 
 // routes waits until every server has a route to each other, and returns their ids,

@@ -27,7 +27,7 @@ func TestClusterReload(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)
-	t.Run("what closes users", func(t *testing.T) { reloadClosesUsers(t, &world{w.In(t)}) })
+	t.Run("what closes users", func(t *testing.T) { checkReloadDisconnects(t, &world{w.In(t)}) })
 	w.WaitHealthy(30 * time.Second)
 	edit := func(i int, name, old, new string) {
 		t.Helper()
@@ -158,14 +158,14 @@ func TestClusterReload(t *testing.T) {
 		t.Errorf("a configuration that n2 refuses: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	w.WaitHealthy(30 * time.Second)
-	servicesStartAnew(t, &world{w.In(t)})
+	checkServicesRestart(t, &world{w.In(t)})
 }
 
-// servicesStartAnew lowers a limit of which clients are not told. nats.go does not connect
+// checkServicesRestart lowers a limit of which clients are not told. nats.go does not connect
 // again after that error, so the services of the node must end, and systemd starts them.
-func servicesStartAnew(t *testing.T, w *world) {
+func checkServicesRestart(t *testing.T, w *world) {
 	t.Run("a limit that ends connections", func(t *testing.T) {
-		node1{t, w.Cluster}.edit("conf.d/local.conf", "", "max_control_line: 32")
+		configEditor{t, w.Cluster}.edit("conf.d/local.conf", "", "max_control_line: 32")
 		reload(t, w.Cluster, 1)
 		cluster.WaitFor(t, 30*time.Second, "the services to end", func() error {
 			if !w.Alive(1, cluster.Membership) && !w.Alive(1, cluster.Authcallout) {
@@ -189,7 +189,7 @@ func servicesStartAnew(t *testing.T, w *world) {
 // tags or its static users, except for their permissions. Both are part of the
 // requests to the auth service. Before 2.15.3, nats-server closed the connections at
 // every reload.
-func reloadClosesUsers(t *testing.T, w *world) {
+func checkReloadDisconnects(t *testing.T, w *world) {
 	connect := func(node int) *nats.Conn {
 		nc, err := w.Dial(node, append(w.Admin.Options(w.CA()), nats.ReconnectWait(100*time.Millisecond), nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(),
 			nats.IgnoreDiscoveredServers())...) // it stays connected to its node
@@ -221,7 +221,7 @@ func reloadClosesUsers(t *testing.T, w *world) {
 		{"certificates of clients", "conf.d/tls.conf", "\ntimeout: 10", "\ntimeout: 10\nverify: true", false},
 	} {
 		t.Run(change.name, func(t *testing.T) {
-			node1{t, w.Cluster}.edit(change.file, change.old, change.replacement)
+			configEditor{t, w.Cluster}.edit(change.file, change.old, change.replacement)
 			before := here.Stats().Reconnects
 			if reload(t, w.Cluster, 1) {
 				t.Fatal("the reload was refused")
@@ -280,16 +280,16 @@ func (w *world) rotateRoutePassword(t *testing.T) {
 		if step.stage != "trust" {
 			routes = w.routes()
 		}
-		w.rotated(t, step.stage, "route-password")
+		w.wantRotated(t, step.stage, "route-password")
 		if step.stage == "trust" {
-			w.notRotated(t, "does not have the files of the previous stage", "issue", "route-password")
+			w.wantRotateRefused(t, "does not have the files of the previous stage", "issue", "route-password")
 		}
 		if err := w.Prepare(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if step.stage == "trust" {
-			w.notRotated(t, "the server of n1 does not run the previous stage yet", "issue", "route-password")
-			w.notRotated(t, "the stage before is issue", "retire", "route-password")
+			w.wantRotateRefused(t, "the server of n1 does not run the previous stage yet", "issue", "route-password")
+			w.wantRotateRefused(t, "the stage before is issue", "retire", "route-password")
 		}
 		if r := w.In(t).CLI("cluster", "reload", "--yes"); r.Code != 0 {
 			t.Fatalf("%s: exit %d: %s%s", step.stage, r.Code, r.Stdout, r.Stderr)
@@ -307,8 +307,8 @@ func (w *world) rotateRoutePassword(t *testing.T) {
 			name, password string
 			want           bool
 		}{{"old", string(old), step.old || step.stage == "trust"}, {"new", string(now), step.new}} {
-			if said, got := routeLogin(t, w.Cluster, strings.TrimSpace(try.password)); got != try.want {
-				t.Errorf("%s: a node that says the %s password is a route: %v, want %v (%s)", step.stage, try.name, got, try.want, said)
+			if output, got := routeLogin(t, w.Cluster, strings.TrimSpace(try.password)); got != try.want {
+				t.Errorf("%s: a node that says the %s password is a route: %v, want %v (%s)", step.stage, try.name, got, try.want, output)
 			}
 		}
 	}
@@ -323,14 +323,14 @@ func (w *world) rotate(t *testing.T, stage string, secrets ...string) cluster.Re
 	}, secrets...)...)
 }
 
-func (w *world) rotated(t *testing.T, stage string, secrets ...string) {
+func (w *world) wantRotated(t *testing.T, stage string, secrets ...string) {
 	t.Helper()
 	if r := w.rotate(t, stage, secrets...); r.Code != 0 || strings.Count(r.Stdout, " "+stage+" ") != len(secrets) {
 		t.Fatalf("config rotate %v --stage %s: exit %d: %s%s", secrets, stage, r.Code, r.Stdout, r.Stderr)
 	}
 }
 
-func (w *world) notRotated(t *testing.T, why, stage string, secrets ...string) {
+func (w *world) wantRotateRefused(t *testing.T, why, stage string, secrets ...string) {
 	t.Helper()
 	if r := w.rotate(t, stage, secrets...); r.Code != 1 || !strings.Contains(r.Stderr, why) {
 		t.Errorf("config rotate %v --stage %s: exit %d, want 1 and %q: %s%s", secrets, stage, r.Code, why, r.Stdout, r.Stderr)
@@ -339,7 +339,7 @@ func (w *world) notRotated(t *testing.T, why, stage string, secrets ...string) {
 
 // routeLogin connects to the route port of n1 as n2 would, and reports whether the
 // server accepts the password.
-func routeLogin(t *testing.T, c *cluster.Cluster, password string) (said string, in bool) {
+func routeLogin(t *testing.T, c *cluster.Cluster, password string) (output string, in bool) {
 	t.Helper()
 	conn, lines := dialRoute(t, c, filepath.Join(c.PKI(), c.Node(2)), "route")
 	if conn == nil {
@@ -356,12 +356,12 @@ func routeLogin(t *testing.T, c *cluster.Cluster, password string) (said string,
 		line, err := lines.ReadString('\n')
 		switch {
 		case err != nil:
-			return said, false
+			return output, false
 		case strings.HasPrefix(line, "-ERR"):
 			return line, false
 		case strings.HasPrefix(line, "PONG"):
 			return line, true
 		}
-		said = line
+		output = line
 	}
 }

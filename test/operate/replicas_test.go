@@ -35,12 +35,12 @@ func TestDamage(t *testing.T) {
 		t.Skip("UNIBUS_FULL is not set: make chaos")
 	}
 	t.Parallel()
-	d := &damaged{newRunner(t)}
+	d := &damagedCluster{newLocalRunner(t)}
 	d.must(0, "up")
 	d.cli(0, "", "", "room", "create", "ops", "--durable")
 	d.cli(0, "", "", "room", "create", "cut", "--durable")
-	bob, _ := d.user("bob")
-	eve, revoked := d.user("eve")
+	bob, _ := d.addUser("bob")
+	eve, revoked := d.addUser("eve")
 	d.cli(0, "", "", "user", "revoke", "eve", "--yes")
 	var lines strings.Builder
 	for n := range 40 {
@@ -69,12 +69,12 @@ func TestDamage(t *testing.T) {
 		whole := d.backup()
 		d.damage()
 		if leads {
-			d.lead("n3")
+			d.makeLeader("n3")
 		}
-		said := d.cli(2, "unibusctl cluster refill n3", "", "cluster", "check", "--deep")
+		output := d.cli(2, "unibusctl cluster refill n3", "", "cluster", "check", "--deep")
 		for _, name := range []string{"KV_UNIBUS_users: n3 lacks", "ROOM_ops: n3 lacks", "ROOM_cut: n3 lacks"} {
-			if !strings.Contains(said, name) {
-				t.Errorf("the check does not say %q:\n%s", name, said)
+			if !strings.Contains(output, name) {
+				t.Errorf("the check does not say %q:\n%s", name, output)
 			}
 		}
 		for _, url := range d.describe().APIURLs {
@@ -85,16 +85,16 @@ func TestDamage(t *testing.T) {
 		if now := d.backup(); !reflect.DeepEqual(now, whole) {
 			t.Errorf("a backup beside a damaged node holds %+v, want %+v", now, whole)
 		}
-		d.counted("n3", "ROOM_cut")
+		d.waitCountMismatch("n3", "ROOM_cut")
 		if leads {
 			d.interrupt("n3 is empty", refill...)
 		}
 		d.cli(0, "n3", "", refill...)
 		d.cli(0, "OK", "", "cluster", "check", "--deep")
-		d.counted("")
+		d.waitCountMismatch("")
 	}
 	d.cli(0, "nothing was changed", "", refill...)
-	d.hideWhileAway(refill)
+	d.deleteWhileDown(refill)
 
 	d.stop()
 	d.must(0, "kill", "n3")
@@ -113,7 +113,7 @@ func TestDamage(t *testing.T) {
 }
 
 // breakStoreCheck makes the check of n3's store fail, until the store is emptied.
-func (d *damaged) breakStoreCheck() {
+func (d *damagedCluster) breakStoreCheck() {
 	d.t.Helper()
 	own := filepath.Join(d.dir, "n3", "state", "jetstream", "jetstream", "_unibus", "ledger")
 	cluster.WaitFor(d.t, time.Minute, "a file in place of the ledgers", func() error {
@@ -122,7 +122,7 @@ func (d *damaged) breakStoreCheck() {
 }
 
 // eventually repeats a command until it ends with this code, and has printed words.
-func (d *damaged) eventually(code int, words string, args ...string) {
+func (d *damagedCluster) eventually(code int, words string, args ...string) {
 	d.t.Helper()
 	cluster.WaitFor(d.t, time.Minute, words, func() error {
 		cmd := d.unibusctl(args...)
@@ -133,16 +133,16 @@ func (d *damaged) eventually(code int, words string, args ...string) {
 	})
 }
 
-// hideWhileAway hides a message while n3 is away. unibus may name a time by which it is erased
+// deleteWhileDown hides a message while n3 is away. unibus may name a time by which it is erased
 // only when no file of the room's stream has it on any node: the servers' logs, which have it
 // until that time, are another directory.
-func (d *damaged) hideWhileAway(refill []string) {
+func (d *damagedCluster) deleteWhileDown(refill []string) {
 	const secret = "a password that somebody has pasted"
-	var said struct{ Seq uint64 }
-	if err := json.Unmarshal([]byte(d.cli(0, "", secret+"\n", "--json", "room", "pub", "ops")), &said); err != nil || said.Seq == 0 {
-		d.t.Fatalf("%+v, %v", said, err)
+	var output struct{ Seq uint64 }
+	if err := json.Unmarshal([]byte(d.cli(0, "", secret+"\n", "--json", "room", "pub", "ops")), &output); err != nil || output.Seq == 0 {
+		d.t.Fatalf("%+v, %v", output, err)
 	}
-	hide := []string{"room", "hide", "ops", fmt.Sprint(said.Seq), "--yes"}
+	hide := []string{"room", "hide", "ops", fmt.Sprint(output.Seq), "--yes"}
 	d.must(0, "kill", "n3")
 	d.cli(0, "n3 was down", "", hide...)
 	d.must(0, "up")
@@ -157,11 +157,11 @@ func (d *damaged) hideWhileAway(refill []string) {
 	}
 }
 
-// damaged is a cluster of make up, whose node n3 the test damages.
-type damaged struct{ *runner }
+// damagedCluster is a cluster of make up, whose node n3 the test damages.
+type damagedCluster struct{ *localRunner }
 
-// user adds a user, and returns the file with the seed, and the key in hex.
-func (d *damaged) user(handle string) (seed, key string) {
+// addUser adds a user, and returns the file with the seed, and the key in hex.
+func (d *damagedCluster) addUser(handle string) (seed, key string) {
 	d.t.Helper()
 	seed = filepath.Join(d.t.TempDir(), "seed.nk")
 	var made struct {
@@ -174,7 +174,7 @@ func (d *damaged) user(handle string) (seed, key string) {
 	return seed, made.Key
 }
 
-func (d *damaged) unibusctl(args ...string) *exec.Cmd {
+func (d *damagedCluster) unibusctl(args ...string) *exec.Cmd {
 	script := `. "$1"; shift; exec "$@"`
 	cmd := exec.CommandContext(d.t.Context(), "sh", append([]string{"-euc", script, "sh", filepath.Join(d.dir, "env"), filepath.Join(d.bin, "unibusctl")}, args...)...)
 	cmd.Env = append([]string{"HOME=" + d.dir}, d.env...)
@@ -182,7 +182,7 @@ func (d *damaged) unibusctl(args ...string) *exec.Cmd {
 }
 
 // cli runs a command and returns its output, which must contain words.
-func (d *damaged) cli(code int, words, stdin string, args ...string) string {
+func (d *damagedCluster) cli(code int, words, stdin string, args ...string) string {
 	d.t.Helper()
 	cmd := d.unibusctl(args...)
 	cmd.Stdin = strings.NewReader(stdin)
@@ -194,10 +194,10 @@ func (d *damaged) cli(code int, words, stdin string, args ...string) string {
 }
 
 // interrupt kills a command as soon as it has printed words.
-func (d *damaged) interrupt(words string, args ...string) {
+func (d *damagedCluster) interrupt(words string, args ...string) {
 	d.t.Helper()
-	said := filepath.Join(d.t.TempDir(), "said")
-	out, err := os.Create(said)
+	output := filepath.Join(d.t.TempDir(), "said")
+	out, err := os.Create(output)
 	if err != nil {
 		d.t.Fatal(err)
 	}
@@ -208,7 +208,7 @@ func (d *damaged) interrupt(words string, args ...string) {
 		d.t.Fatal(err)
 	}
 	cluster.WaitFor(d.t, time.Minute, "the command to say: "+words, func() error {
-		if text, err := os.ReadFile(said); err != nil || !strings.Contains(string(text), words) {
+		if text, err := os.ReadFile(output); err != nil || !strings.Contains(string(text), words) {
 			return fmt.Errorf("it says %q (%w)", text, err)
 		}
 		return nil
@@ -219,7 +219,7 @@ func (d *damaged) interrupt(words string, args ...string) {
 
 // backup creates a backup and returns a summary of its contents, without the audit
 // log, which grows all the time.
-func (d *damaged) backup() map[string]any {
+func (d *damagedCluster) backup() map[string]any {
 	d.t.Helper()
 	dir := d.t.TempDir()
 	d.cli(0, "", "", "backup", "key", "--out", filepath.Join(dir, "key"))
@@ -245,7 +245,7 @@ func (d *damaged) backup() map[string]any {
 }
 
 // stop stops the server of n3.
-func (d *damaged) stop() {
+func (d *damagedCluster) stop() {
 	d.t.Helper()
 	server := d.processes()["n3/nats"]
 	if err := server.Signal(syscall.SIGTERM); err != nil {
@@ -260,7 +260,7 @@ func (d *damaged) stop() {
 }
 
 // damage changes the stored streams of n3 while its server is stopped.
-func (d *damaged) damage() {
+func (d *damagedCluster) damage() {
 	d.t.Helper()
 	d.stop()
 	d.breakStoreCheck()
@@ -271,7 +271,7 @@ func (d *damaged) damage() {
 }
 
 // edit changes a file of a stream on n3 at the last occurrence of words.
-func (d *damaged) edit(account, name, words string, change func(data []byte, at int) []byte) {
+func (d *damagedCluster) edit(account, name, words string, change func(data []byte, at int) []byte) {
 	d.t.Helper()
 	files, err := filepath.Glob(filepath.Join(d.dir, "n3", "state", "jetstream", "jetstream", account, "streams", name, "msgs", "*.blk"))
 	if err != nil {
@@ -292,9 +292,9 @@ func (d *damaged) edit(account, name, words string, change func(data []byte, at 
 	d.t.Fatalf("%s on n3 has no %q in %v", name, words, files)
 }
 
-// counted waits until the message counts of the servers show differences on that node
+// waitCountMismatch waits until the message counts of the servers show differences on that node
 // in exactly those streams. Without streams there must be no difference.
-func (d *damaged) counted(node string, streams ...string) {
+func (d *damagedCluster) waitCountMismatch(node string, streams ...string) {
 	d.t.Helper()
 	reports, asked := map[string][]replica.Report{}, time.Time{}
 	cluster.WaitFor(d.t, time.Minute, "the counts of the servers to tell the truth", func() error {
@@ -324,8 +324,8 @@ func (d *damaged) counted(node string, streams ...string) {
 	})
 }
 
-// lead makes a node the leader of every stream in account CTRL.
-func (d *damaged) lead(node string) {
+// makeLeader makes a node the leader of every stream in account CTRL.
+func (d *damagedCluster) makeLeader(node string) {
 	d.t.Helper()
 	about := d.describe()
 	nc, err := sys.Connect(sys.Link{URL: strings.Join(about.NATSURLs, ","), SeedFile: about.OpsSeed, CAFile: about.CA, Name: "test-ops", Inbox: "_INBOX_ops", Timeout: 5 * time.Second})

@@ -13,10 +13,10 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// providerMoves switches SSO on again with another issuer, while ann-b (subject 2) of the old one is suspended.
+// checkProviderChange switches SSO on again with another issuer, while ann-b (subject 2) of the old one is suspended.
 // Then people leave their last group at a provider that omits an empty claim.
-func providerMoves(t *testing.T, w *world, old *company) {
-	moved := newCompany(t)
+func checkProviderChange(t *testing.T, w *world, old *oidcProvider) {
+	moved := newOIDCProvider(t)
 	file := filepath.Join(t.TempDir(), "access.yaml")
 	text := fmt.Sprintf("sso: {issuer: '%s', client: unibus, groups: {dev: {sso-ops: reader}}}\n", moved.issuer)
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
@@ -34,18 +34,18 @@ func providerMoves(t *testing.T, w *world, old *company) {
 		t.Fatalf("the API without previous: %s", r)
 	}
 
-	w.provider(t, moved.issuer, fmt.Sprintf("  previous: [{issuer: '%s', client: unibus, same_provider: true}]\n", old.issuer))
-	moved.as(t, "2", "renamed", "dev")
+	w.applyProvider(t, moved.issuer, fmt.Sprintf("  previous: [{issuer: '%s', client: unibus, same_provider: true}]\n", old.issuer))
+	moved.setNextUser(t, "2", "renamed", "dev")
 	w.newcomer(t).join(t, 1, "ann-b is suspended", "--handle", "somebody-new")
-	moved.as(t, "4", "dora", "oncall")
+	moved.setNextUser(t, "4", "dora", "oncall")
 	w.newcomer(t).join(t, 0, "who is now connected", "--replace") // she is known, and has a new laptop
-	w.in(t, "dora", "sso-alerts:reader sso-ops:writer")
+	w.waitInRooms(t, "dora", "sso-alerts:reader sso-ops:writer")
 
 	names := []string{"leaver", "second", "third"}
 	people := map[string]*newcomer{}
 	for _, name := range names {
 		people[name] = w.newcomer(t)
-		moved.as(t, name, name, "dev")
+		moved.setNextUser(t, name, name, "dev")
 		people[name].join(t, 0, name+", member")
 	}
 	for _, name := range names {
@@ -57,6 +57,6 @@ func providerMoves(t *testing.T, w *world, old *company) {
 			return nil
 		})
 	}
-	w.in(t, "leaver", "")
-	w.in(t, "third", "sso-ops:reader") // so many in a row mean that the provider is misconfigured
+	w.waitInRooms(t, "leaver", "")
+	w.waitInRooms(t, "third", "sso-ops:reader") // so many in a row mean that the provider is misconfigured
 }

@@ -26,65 +26,65 @@ import (
 	"unibus.internal/test/team"
 )
 
-// TestSSO lets people in by their accounts at a real Gitea: what its tokens prove and what they
-// do not, and that whoever is out stays out, also amid many sign-ins. The short form with another
-// provider is a part of TestContext.
+// TestSSO signs users in through a real Gitea. It checks which tokens are accepted, and that a
+// removed user stays removed during many concurrent sign-ins. TestContext has a short version with
+// another provider.
 func TestSSO(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("it needs Gitea, and takes minutes: make sso")
 	}
 	t.Parallel()
-	f := newForge(t)
+	f := newGitea(t)
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	w.WriteAdminSeed(w.Admin)
-	c := &guests{world: w, forge: f}
-	c.provider(t, "")
+	c := &giteaSuite{world: w, gitea: f}
+	c.applyProvider(t, "")
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
 	}{
-		{"in Chromium", c.chromium},
-		{"out of a group", c.regrouped},
-		{"what proves nothing", c.unproven},
-		{"a disabled account", c.disabled},
-		{"amid sign-ins", c.races},
-		{"new keys", c.rotated},
-		{"an outage", c.outage},
-		{"the first release", c.former},
-		{"a backup", c.backup},
+		{"in Chromium", c.checkChromiumLogin},
+		{"out of a group", c.checkGroupChange},
+		{"what proves nothing", c.checkBadTokens},
+		{"a disabled account", c.checkDisabledAccount},
+		{"amid sign-ins", c.checkRaces},
+		{"new keys", c.checkKeyRotation},
+		{"an outage", c.checkOutage},
+		{"the first release", c.checkOlderCLI},
+		{"a backup", c.checkBackup},
 	} {
 		t.Run(s.name, s.test)
 	}
 }
 
-// guests are the people of a company with Gitea.
-type guests struct {
+// giteaSuite is a cluster whose identity provider is Gitea.
+type giteaSuite struct {
 	*world
-	forge   *forge
-	program string // for which visit gets its tokens; empty: unibus
+	gitea   *gitea
+	program string // OAuth client for which captureLogin gets tokens; empty means unibus
 }
 
-const forgeScopes = "openid profile groups read:misc"
+const giteaScopes = "openid profile groups read:misc"
 
-func (c *guests) provider(t *testing.T, more string) {
+func (c *giteaSuite) applyProvider(t *testing.T, more string) {
 	t.Helper()
-	c.sso(t, fmt.Sprintf("  issuer: %s\n  client: %s\n  scopes: %s\n%s  groups:\n    company:oncall: {sso-ops: writer, sso-alerts: reader}\n    company:dev: {sso-ops: reader}\n", c.forge.url, c.forge.client, forgeScopes, more))
+	c.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: %s\n  scopes: %s\n%s  groups:\n    company:oncall: {sso-ops: writer, sso-alerts: reader}\n    company:dev: {sso-ops: reader}\n", c.gitea.url, c.gitea.client, giteaScopes, more))
 }
 
-// signing is unibusctl while it waits for somebody to sign in.
-type signing struct {
+// pendingLogin is unibusctl while it waits for somebody to sign in.
+type pendingLogin struct {
 	page string
 	in   io.Writer              // takes a pasted address
 	end  func() (string, error) // waits for the command
 }
 
-var forgePage = regexp.MustCompile(`http://\S+/login/oauth/authorize\?\S+`)
+var giteaLoginURL = regexp.MustCompile(`http://\S+/login/oauth/authorize\?\S+`)
 
-// begin starts unibusctl join, and returns when it has printed the address of the page.
-func (n *newcomer) begin(t *testing.T, args ...string) signing {
+// startJoin starts unibusctl join, and returns when it has printed the address of the page.
+func (n *newcomer) startJoin(t *testing.T, args ...string) pendingLogin {
 	t.Helper()
 	cmd := n.w.CLICommand(n.env("true"), args...)
-	said, err := cmd.StderrPipe()
+	output, err := cmd.StderrPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,16 +98,16 @@ func (n *newcomer) begin(t *testing.T, args ...string) signing {
 		t.Fatal(err)
 	}
 	var text strings.Builder
-	s := signing{in: in}
+	s := pendingLogin{in: in}
 	for buffer := make([]byte, 4<<10); s.page == ""; {
-		n, err := said.Read(buffer)
+		n, err := output.Read(buffer)
 		text.Write(buffer[:n])
-		if s.page = forgePage.FindString(text.String()); err != nil && s.page == "" {
+		if s.page = giteaLoginURL.FindString(text.String()); err != nil && s.page == "" {
 			t.Fatalf("no address: %s", text.String())
 		}
 	}
 	var rest sync.WaitGroup
-	rest.Go(func() { _, _ = io.Copy(&text, said) })
+	rest.Go(func() { _, _ = io.Copy(&text, output) })
 	s.end = func() (string, error) {
 		rest.Wait()
 		err := cmd.Wait()
@@ -116,22 +116,22 @@ func (n *newcomer) begin(t *testing.T, args ...string) signing {
 	return s
 }
 
-// joined lets a user of Gitea join.
-func (c *guests) joined(t *testing.T, name string, args ...string) *newcomer {
+// join lets a user of Gitea join.
+func (c *giteaSuite) join(t *testing.T, name string, args ...string) *newcomer {
 	t.Helper()
 	n := c.newcomer(t)
-	s := n.begin(t, append(n.line, args...)...)
-	c.arrive(t, s, name)
+	s := n.startJoin(t, append(n.line, args...)...)
+	c.completeLogin(t, s, name)
 	if out, err := s.end(); err != nil || !strings.Contains(out, "who is now connected") {
 		t.Fatalf("%s: %v: %s", name, err, out)
 	}
 	return n
 }
 
-// arrive signs a person in at the page, and lets their browser come back.
-func (c *guests) arrive(t *testing.T, s signing, name string) {
+// completeLogin signs a person in at the page, and lets their browser come back.
+func (c *giteaSuite) completeLogin(t *testing.T, s pendingLogin, name string) {
 	t.Helper()
-	back, err := c.forge.signIn(t.Context(), s.page, name)
+	back, err := c.gitea.signIn(t.Context(), s.page, name)
 	if err == nil {
 		_, _, err = cluster.Get(t.Context(), back)
 	}
@@ -140,19 +140,19 @@ func (c *guests) arrive(t *testing.T, s signing, name string) {
 	}
 }
 
-// chromium begins with an empty home, and ends with a message in a room.
-func (c *guests) chromium(t *testing.T) {
-	c.forge.person(t, "ann", "oncall")
+// checkChromiumLogin begins with an empty home, and ends with a message in a room.
+func (c *giteaSuite) checkChromiumLogin(t *testing.T) {
+	c.gitea.createUser(t, "ann", "oncall")
 	b := browser.Start(t)
 	n := c.newcomer(t)
 	began := time.Now()
-	s := n.begin(t, n.line...)
+	s := n.startJoin(t, n.line...)
 	p := b.Open(s.page, browser.Viewport{Width: 1000, Height: 800})
 	p.Wait(20*time.Second, "!!document.querySelector('#user_name')")
 	p.Click("#user_name")
 	p.Type("ann")
 	p.Click("#password")
-	p.Type(forgeSecret)
+	p.Type(giteaPassword)
 	p.Press("Enter")
 	p.Wait(20*time.Second, "!!document.querySelector('#authorize-app')")
 	p.Click("#authorize-app")
@@ -166,32 +166,32 @@ func (c *guests) chromium(t *testing.T) {
 	} else {
 		t.Logf("from the line to a message: %s", took.Round(time.Millisecond))
 	}
-	c.in(t, "ann", "sso-alerts:reader sso-ops:writer")
-	page, _ := (&faces{world: c.world, Browser: b}).page(t, c.Admin)
-	at(page, "people")
+	c.waitInRooms(t, "ann", "sso-alerts:reader sso-ops:writer")
+	page, _ := (&uiSuite{world: c.world, Browser: b}).page(t, c.Admin)
+	navigate(page, "people")
 	page.WaitForText(10*time.Second, "by account: company:oncall")
-	at(page, "people/ann")
+	navigate(page, "people/ann")
 	page.WaitForText(10*time.Second, "signed in")
 	if faults := b.PageErrors(); len(faults) > 0 {
 		t.Errorf("the page: %v", faults)
 	}
 }
 
-// regrouped checks that a lost group takes its room, and nothing else.
-func (c *guests) regrouped(t *testing.T) {
-	c.forge.person(t, "rosa", "oncall")
-	n := c.joined(t, "rosa")
-	c.in(t, "rosa", "sso-alerts:reader sso-ops:writer")
+// checkGroupChange checks that a lost group takes its room, and nothing else.
+func (c *giteaSuite) checkGroupChange(t *testing.T) {
+	c.gitea.createUser(t, "rosa", "oncall")
+	n := c.join(t, "rosa")
+	c.waitInRooms(t, "rosa", "sso-alerts:reader sso-ops:writer")
 	if r := c.CLI("room", "create", "sso-own"); r.Code != 0 {
 		t.Fatal(r.Stderr)
 	}
 	if r := c.CLI("room", "add", "sso-own", "rosa", "--role", "reader"); r.Code != 0 {
 		t.Fatal(r.Stderr)
 	}
-	c.forge.in(t, "rosa", "dev")
+	c.gitea.setTeams(t, "rosa", "dev")
 	cluster.WaitFor(t, 20*time.Second, "a token of another second", func() error { // of two that are equally old, the first counts
-		s := n.begin(t, "join")
-		c.arrive(t, s, "rosa")
+		s := n.startJoin(t, "join")
+		c.completeLogin(t, s, "rosa")
 		if out, err := s.end(); err != nil {
 			return fmt.Errorf("%w: %s", err, out)
 		}
@@ -200,11 +200,11 @@ func (c *guests) regrouped(t *testing.T) {
 		}
 		return nil
 	})
-	c.in(t, "rosa", "sso-ops:reader sso-own:reader")
+	c.waitInRooms(t, "rosa", "sso-ops:reader sso-own:reader")
 }
 
-// arrival is a sign-in of which the test has the token.
-type arrival struct {
+// capturedLogin is a sign-in of which the test has the token.
+type capturedLogin struct {
 	*team.Person
 	api    *sdk.Client
 	offer  bus.SSOOffer
@@ -213,7 +213,7 @@ type arrival struct {
 }
 
 // accessToken returns what Gitea gives to programs that act for a person there.
-func (v arrival) accessToken(t *testing.T) string {
+func (v capturedLogin) accessToken(t *testing.T) string {
 	t.Helper()
 	r, err := http.PostForm(v.from.TokenURL, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {v.tokens.Refresh}, "client_id": {v.offer.ClientID}}) //nolint:noctx // of the test's own server
 	if err != nil {
@@ -229,7 +229,7 @@ func (v arrival) accessToken(t *testing.T) string {
 	return out.Access
 }
 
-func (c *guests) visit(ctx context.Context, t *testing.T, p *team.Person, name string) (v arrival, err error) {
+func (c *giteaSuite) captureLogin(ctx context.Context, t *testing.T, p *team.Person, name string) (v capturedLogin, err error) {
 	v.Person = p
 	v.api, err = sdk.New(sdk.Config{URLs: strings.Split(c.URLs(c.APIURL), ","), CAFile: c.CA(), Identity: p.Identity(t)})
 	if err != nil {
@@ -250,7 +250,7 @@ func (c *guests) visit(ctx context.Context, t *testing.T, p *team.Person, name s
 		"client_id": {v.offer.ClientID}, "response_type": {"code"}, "redirect_uri": {back}, "scope": {v.from.Scopes}, "state": {"s"},
 		"nonce": {bus.SSONonce(p.Key(), v.offer.Challenge)}, "code_challenge": {challenge}, "code_challenge_method": {"S256"},
 	}.Encode()
-	ended, err := c.forge.signIn(ctx, page, name)
+	ended, err := c.gitea.signIn(ctx, page, name)
 	if err != nil {
 		return v, err
 	}
@@ -262,7 +262,7 @@ func (c *guests) visit(ctx context.Context, t *testing.T, p *team.Person, name s
 	return v, err
 }
 
-func (v arrival) send(ctx context.Context, edit func(in *bus.SignIn)) error {
+func (v capturedLogin) send(ctx context.Context, edit func(in *bus.SignIn)) error {
 	in := bus.SignIn{IDToken: v.tokens.ID, Challenge: v.offer.Challenge}
 	if edit != nil {
 		edit(&in)
@@ -271,20 +271,20 @@ func (v arrival) send(ctx context.Context, edit func(in *bus.SignIn)) error {
 	return err
 }
 
-// unproven sends tokens of Gitea that must let nobody in.
-func (c *guests) unproven(t *testing.T) {
-	c.forge.person(t, "max", "oncall")
+// checkBadTokens sends tokens of Gitea that must let nobody in.
+func (c *giteaSuite) checkBadTokens(t *testing.T) {
+	c.gitea.createUser(t, "max", "oncall")
 	thief := team.NewPerson(t, "thief")
-	max, err := c.visit(t.Context(), t, team.NewPerson(t, "max"), "max")
+	max, err := c.captureLogin(t.Context(), t, team.NewPerson(t, "max"), "max")
 	if err != nil {
 		t.Fatal(err)
 	}
 	var wiki struct {
 		ClientID string `json:"client_id"`
 	}
-	c.forge.api(t, http.MethodPost, "/user/applications/oauth2", dict{"name": "wiki", "redirect_uris": []string{"http://127.0.0.1/"}, "confidential_client": false}, &wiki)
+	c.gitea.api(t, http.MethodPost, "/user/applications/oauth2", dict{"name": "wiki", "redirect_uris": []string{"http://127.0.0.1/"}, "confidential_client": false}, &wiki)
 	c.program = wiki.ClientID
-	elsewhere, err := c.visit(t.Context(), t, max.Person, "max")
+	elsewhere, err := c.captureLogin(t.Context(), t, max.Person, "max")
 	c.program = ""
 	if err != nil {
 		t.Fatal(err)
@@ -303,7 +303,7 @@ func (c *guests) unproven(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, x := range map[string]struct {
-		by   arrival
+		by   capturedLogin
 		edit func(in *bus.SignIn)
 		code bus.Code
 	}{
@@ -331,13 +331,13 @@ func (c *guests) unproven(t *testing.T) {
 	}
 }
 
-// disabled checks that access ends on time. Gitea gives new tokens for the refresh token of a
+// checkDisabledAccount checks that access ends on time. Gitea gives new tokens for the refresh token of a
 // disabled account, so only the last sign-in counts.
-func (c *guests) disabled(t *testing.T) {
-	c.forge.person(t, "lea", "oncall")
-	c.provider(t, "  sign_in: 25s\n  lasts: 10s\n")
-	defer c.provider(t, "")
-	v, err := c.visit(t.Context(), t, team.NewPerson(t, "lea"), "lea")
+func (c *giteaSuite) checkDisabledAccount(t *testing.T) {
+	c.gitea.createUser(t, "lea", "oncall")
+	c.applyProvider(t, "  sign_in: 25s\n  lasts: 10s\n")
+	defer c.applyProvider(t, "")
+	v, err := c.captureLogin(t.Context(), t, team.NewPerson(t, "lea"), "lea")
 	if err == nil {
 		err = v.send(t.Context(), nil)
 	}
@@ -345,7 +345,7 @@ func (c *guests) disabled(t *testing.T) {
 		t.Fatal(err)
 	}
 	began := time.Now()
-	c.forge.disable(t, "lea")
+	c.gitea.disable(t, "lea")
 	refreshed := 0
 	cluster.WaitFor(t, 40*time.Second, "the end of a disabled account", func() error {
 		again, err := v.from.Exchange(t.Context(), url.Values{"grant_type": {"refresh_token"}, "refresh_token": {v.tokens.Refresh}})
@@ -365,14 +365,14 @@ func (c *guests) disabled(t *testing.T) {
 	}
 }
 
-// races revokes users, and takes a group out of the record, while they sign in on three nodes.
-func (c *guests) races(t *testing.T) {
+// checkRaces revokes users, and takes a group out of the record, while they sign in on three nodes.
+func (c *giteaSuite) checkRaces(t *testing.T) {
 	const people = 6
-	visits := make([]arrival, people)
+	visits := make([]capturedLogin, people)
 	for i := range visits {
 		name := fmt.Sprintf("crowd%d", i)
-		c.forge.person(t, name, "oncall")
-		v, err := c.visit(t.Context(), t, team.NewPerson(t, name), name)
+		c.gitea.createUser(t, name, "oncall")
+		v, err := c.captureLogin(t.Context(), t, team.NewPerson(t, name), name)
 		if err == nil {
 			err = v.send(t.Context(), nil)
 		}
@@ -398,7 +398,7 @@ func (c *guests) races(t *testing.T) {
 	if r := c.CLI("user", "revoke", "crowd0", "--yes"); r.Code != 0 {
 		t.Errorf("revoke: %s", r.Stderr)
 	}
-	c.sso(t, fmt.Sprintf("  issuer: %s\n  client: %s\n  scopes: %s\n  groups:\n    company:oncall: {sso-alerts: reader}\n", c.forge.url, c.forge.client, forgeScopes))
+	c.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: %s\n  scopes: %s\n  groups:\n    company:oncall: {sso-alerts: reader}\n", c.gitea.url, c.gitea.client, giteaScopes))
 	check := func() error {
 		now := c.View.State()
 		for i, v := range visits {
@@ -422,21 +422,21 @@ func (c *guests) races(t *testing.T) {
 	if t.Logf("%d sign-ins", let.Load()); let.Load() < people {
 		t.Error("nobody has signed in meanwhile")
 	}
-	c.provider(t, "")
-	c.in(t, "crowd1", "sso-alerts:reader sso-ops:writer")
+	c.applyProvider(t, "")
+	c.waitInRooms(t, "crowd1", "sso-alerts:reader sso-ops:writer")
 }
 
-// rotated replaces the key of Gitea at once, without a time in which both are valid.
-func (c *guests) rotated(t *testing.T) {
-	c.forge.person(t, "kim", "dev")
-	c.forge.stop()
-	if err := os.Remove(filepath.Join(c.forge.dir, "data/jwt/private.pem")); err != nil {
+// checkKeyRotation replaces the key of Gitea at once, without a time in which both are valid.
+func (c *giteaSuite) checkKeyRotation(t *testing.T) {
+	c.gitea.createUser(t, "kim", "dev")
+	c.gitea.stop()
+	if err := os.Remove(filepath.Join(c.gitea.dir, "data/jwt/private.pem")); err != nil {
 		t.Fatal(err)
 	}
-	c.forge.start(t)
+	c.gitea.start(t)
 	n := c.newcomer(t)
-	s := n.begin(t, n.line...)
-	back, err := c.forge.signIn(t.Context(), s.page, "kim") // a browser on another machine
+	s := n.startJoin(t, n.line...)
+	back, err := c.gitea.signIn(t.Context(), s.page, "kim") // a browser on another machine
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -444,15 +444,15 @@ func (c *guests) rotated(t *testing.T) {
 	if out, err := s.end(); err != nil || !strings.Contains(out, "who is now connected") {
 		t.Fatalf("by a pasted address: %v: %s", err, out)
 	}
-	c.in(t, "kim", "sso-ops:reader")
+	c.waitInRooms(t, "kim", "sso-ops:reader")
 }
 
-// outage restarts all nodes while nobody can ask the provider.
-func (c *guests) outage(t *testing.T) {
-	c.forge.person(t, "ole", "oncall")
-	n := c.joined(t, "ole")
-	c.forge.stop()
-	defer c.forge.start(t)
+// checkOutage restarts all nodes while nobody can ask the provider.
+func (c *giteaSuite) checkOutage(t *testing.T) {
+	c.gitea.createUser(t, "ole", "oncall")
+	n := c.join(t, "ole")
+	c.gitea.stop()
+	defer c.gitea.start(t)
 	for _, i := range c.Nodes() {
 		c.Kill(i)
 	}
@@ -464,9 +464,9 @@ func (c *guests) outage(t *testing.T) {
 	n.run(t, 3, "cannot be used", "join")
 }
 
-// former uses unibusctl of the first release over the API. With --direct it refuses a cluster of
+// checkOlderCLI uses unibusctl of the first release over the API. With --direct it refuses a cluster of
 // this level.
-func (c *guests) former(t *testing.T) {
+func (c *giteaSuite) checkOlderCLI(t *testing.T) {
 	old := filepath.Join(cluster.Released(t, cluster.Release6), "unibusctl")
 	for _, x := range []struct {
 		code  int
@@ -490,8 +490,8 @@ func (c *guests) former(t *testing.T) {
 	}
 }
 
-// backup restores everything into a temporary server.
-func (c *guests) backup(t *testing.T) {
+// checkBackup restores everything into a temporary server.
+func (c *giteaSuite) checkBackup(t *testing.T) {
 	dir := t.TempDir()
 	file, key := filepath.Join(dir, "unibus.backup"), filepath.Join(dir, "backup.key")
 	for _, args := range [][]string{{"backup", "key", "--out", key}, {"--direct", "backup", "create", "--out", file, "--recipients-file", key + ".pub"}} {

@@ -23,35 +23,37 @@ import (
 	"unibus.internal/test/external"
 )
 
-// company is a provider of accounts: oidc-provider, whose page signs everybody in as the person
-// of the last call of as.
-type company struct {
+// oidcProvider runs oidc-provider. Its login page signs everybody in as the user of the last setNextUser call.
+type oidcProvider struct {
 	*external.Script
 	issuer string
 }
 
-func newCompany(t *testing.T) *company {
-	c := &company{Script: external.NewScript(t, "testdata/company/provider.mjs")}
+func newOIDCProvider(t *testing.T) *oidcProvider {
+	c := &oidcProvider{Script: external.NewScript(t, "testdata/company/provider.mjs")}
 	c.start(t)
 	return c
 }
 
-func (c *company) start(t *testing.T) {
+func (c *oidcProvider) start(t *testing.T) {
 	t.Helper()
 	var made struct{ Issuer string }
 	c.MustCall(t, dict{"op": "start", "client": "unibus"}, &made)
 	c.issuer = made.Issuer
 }
 
-func (c *company) do(t *testing.T, op string) { t.Helper(); c.MustCall(t, dict{"op": op}, &struct{}{}) }
+func (c *oidcProvider) do(t *testing.T, op string) {
+	t.Helper()
+	c.MustCall(t, dict{"op": op}, &struct{}{})
+}
 
-// as names who signs in next, and in which groups they are from now on.
-func (c *company) as(t *testing.T, subject, name string, groups ...string) {
+// setNextUser names who signs in next, and in which groups they are from now on.
+func (c *oidcProvider) setNextUser(t *testing.T, subject, name string, groups ...string) {
 	t.Helper()
 	c.MustCall(t, dict{"op": "person", "subject": subject, "name": name, "groups": append([]string{}, groups...)}, &struct{}{})
 }
 
-func (c *company) disable(t *testing.T, subject string) {
+func (c *oidcProvider) disable(t *testing.T, subject string) {
 	t.Helper()
 	c.MustCall(t, dict{"op": "disable", "subject": subject}, &struct{}{})
 }
@@ -59,7 +61,7 @@ func (c *company) disable(t *testing.T, subject string) {
 // curl is a browser for pages without forms.
 const curl = "curl -sLb /dev/null -o /dev/null"
 
-// newcomer has an empty home, and knows only the line that the company shows to everybody.
+// newcomer is a new user with an empty home directory, who knows only the public join command.
 type newcomer struct {
 	w    *world
 	home string
@@ -68,7 +70,7 @@ type newcomer struct {
 
 func (w *world) newcomer(t *testing.T) *newcomer {
 	t.Helper()
-	r := w.CLI("invite", "create", "--json") // whose line has the fingerprint of the CA
+	r := w.CLI("invite", "create", "--json") // its command has the fingerprint of the CA
 	var made struct{ Join string }
 	if err := json.Unmarshal([]byte(r.Stdout), &made); err != nil || r.Code != 0 {
 		t.Fatalf("exit %d: %s%s (%v)", r.Code, r.Stdout, r.Stderr, err)
@@ -100,14 +102,14 @@ func (n *newcomer) join(t *testing.T, code int, words string, args ...string) st
 	return n.run(t, code, words, append(n.line[:len(n.line):len(n.line)], args...)...)
 }
 
-// provider applies an access file with this provider. The group oncall opens sso-ops and
+// applyProvider applies an access file with this provider. The group oncall opens sso-ops and
 // sso-alerts, and dev only sso-ops.
-func (w *world) provider(t *testing.T, issuer, more string) {
+func (w *world) applyProvider(t *testing.T, issuer, more string) {
 	t.Helper()
-	w.sso(t, fmt.Sprintf("  issuer: %s\n  client: unibus\n%s  groups:\n    oncall: {sso-ops: writer, sso-alerts: reader}\n    dev: {sso-ops: reader}\n", issuer, more))
+	w.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: unibus\n%s  groups:\n    oncall: {sso-ops: writer, sso-alerts: reader}\n    dev: {sso-ops: reader}\n", issuer, more))
 }
 
-func (w *world) sso(t *testing.T, section string) {
+func (w *world) applySSO(t *testing.T, section string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "access.yaml")
 	if err := os.WriteFile(file, []byte("rooms:\n  sso-ops: {members: {admin: owner}}\n  sso-alerts: {durable: true, members: {admin: owner}}\nsso:\n"+section), 0o600); err != nil {
@@ -121,8 +123,8 @@ func (w *world) sso(t *testing.T, section string) {
 	}
 }
 
-// in waits until a user is in exactly these rooms.
-func (w *world) in(t *testing.T, handle, want string) {
+// waitInRooms waits until a user is in exactly these rooms.
+func (w *world) waitInRooms(t *testing.T, handle, want string) {
 	t.Helper()
 	cluster.WaitFor(t, 20*time.Second, handle+" in "+want, func() error {
 		u, _, err := w.View.State().Find(handle)
@@ -144,8 +146,8 @@ func (w *world) in(t *testing.T, handle, want string) {
 	})
 }
 
-// told waits until the nodes have said something in the room sso-alerts.
-func (w *world) told(t *testing.T, text string) {
+// waitSSONotice waits until the nodes have posted this text in the room sso-alerts.
+func (w *world) waitSSONotice(t *testing.T, text string) {
 	t.Helper()
 	cluster.WaitFor(t, 40*time.Second, "the room is told", func() error {
 		r := w.CLI("room", "history", "sso-alerts")
@@ -156,26 +158,26 @@ func (w *world) told(t *testing.T, text string) {
 	})
 }
 
-// accounts is the short form: one provider, one line, and what happens afterwards by itself.
-func accounts(t *testing.T, w *world) {
+// checkSSO is the short SSO test: one provider, one join command, and the automatic refresh afterwards.
+func checkSSO(t *testing.T, w *world) {
 	w.WriteAdminSeed(w.Admin)
-	c := newCompany(t)
+	c := newOIDCProvider(t)
 	ann := w.newcomer(t)
 	ann.join(t, 1, "nobody signs in with a company account here")
-	w.provider(t, c.issuer, "  params: prompt=consent\n  sign_in: 1h\n  lasts: 10s\n")
+	w.applyProvider(t, c.issuer, "  params: prompt=consent\n  sign_in: 1h\n  lasts: 10s\n")
 
-	c.as(t, "1", "Ann.Berg", "oncall")
+	c.setNextUser(t, "1", "Ann.Berg", "oncall")
 	began := time.Now()
 	ann.join(t, 0, "ann-berg, member, who is now connected to n")
 	ann.run(t, 0, "", "room", "pub", "sso-ops", "hi")
 	t.Logf("from one line to a message in a room: %s", time.Since(began).Round(time.Millisecond))
-	w.in(t, "ann-berg", "sso-alerts:reader sso-ops:writer")
+	w.waitInRooms(t, "ann-berg", "sso-alerts:reader sso-ops:writer")
 	if r := w.CLI("user", "list"); !strings.Contains(r.Stdout, "oncall") {
 		t.Errorf("user list says nothing of her account:\n%s", r.Stdout)
 	}
 
-	t.Run("prolonged by itself", func(t *testing.T) { // at the next time she has left a group
-		c.as(t, "1", "Ann.Berg", "dev")
+	t.Run("prolonged by itself", func(t *testing.T) { // at the next refresh she has left a group
+		c.setNextUser(t, "1", "Ann.Berg", "dev")
 		cluster.WaitFor(t, 20*time.Second, "a room less", func() error {
 			ann.run(t, 0, "", "whoami")
 			if u, _, _ := w.View.State().Find("ann-berg"); slices.Contains(u.Account.Groups, "oncall") {
@@ -183,20 +185,20 @@ func accounts(t *testing.T, w *world) {
 			}
 			return nil
 		})
-		w.in(t, "ann-berg", "sso-ops:reader")
+		w.waitInRooms(t, "ann-berg", "sso-ops:reader")
 	})
 	if cluster.Full {
-		t.Run("until the end", func(t *testing.T) { prolonged(t, w, c, ann) })
-		t.Run("an outage", func(t *testing.T) { outage(t, w, c, ann) })
+		t.Run("until the end", func(t *testing.T) { checkRefresh(t, w, c, ann) })
+		t.Run("an outage", func(t *testing.T) { checkProviderOutage(t, w, c, ann) })
 	}
 	t.Run("refused", func(t *testing.T) {
 		eve := w.newcomer(t)
-		c.as(t, "2", "eve", "hr")
+		c.setNextUser(t, "2", "eve", "hr")
 		eve.join(t, 1, `your account is in no group that may use unibus: it is in ["hr"]`)
-		c.as(t, "2", "ann-berg", "dev")
+		c.setNextUser(t, "2", "ann-berg", "dev")
 		eve.join(t, 1, "handle ann-berg is taken")
 		eve.join(t, 0, "ann-b, member", "--handle", "ann-b")
-		w.in(t, "ann-b", "sso-ops:reader")
+		w.waitInRooms(t, "ann-b", "sso-ops:reader")
 		if r := w.CLI("user", "suspend", "ann-b"); r.Code != 0 {
 			t.Fatalf("suspend: %s", r.Stderr)
 		}
@@ -204,29 +206,29 @@ func accounts(t *testing.T, w *world) {
 	})
 	t.Run("a new laptop", func(t *testing.T) {
 		bob, laptop := w.newcomer(t), w.newcomer(t)
-		c.as(t, "3", "boris", "oncall")
+		c.setNextUser(t, "3", "boris", "oncall")
 		bob.join(t, 0, "boris, member")
 		laptop.join(t, 1, "boris has a key on another machine")
 		live := w.CLICommand(nil, "room", "sub", "sso-ops", "--count", "1", "--topic", "unibus.>")
-		heard, err := live.StdoutPipe()
+		received, err := live.StdoutPipe()
 		if err = cmp.Or(err, live.Start()); err != nil {
 			t.Fatal(err)
 		}
 		laptop.join(t, 0, "who is now connected", "--replace")
-		w.in(t, "boris", "sso-alerts:reader sso-ops:writer")
+		w.waitInRooms(t, "boris", "sso-alerts:reader sso-ops:writer")
 		bob.run(t, 1, "", "whoami")
-		w.told(t, "a sign-in with the company account of boris has replaced their key")
-		if said, _ := io.ReadAll(heard); live.Wait() != nil || !strings.Contains(string(said), " unibus unibus.key-replaced.") {
-			t.Errorf("a room that stores nothing heard %q", said)
+		w.waitSSONotice(t, "a sign-in with the company account of boris has replaced their key")
+		if output, _ := io.ReadAll(received); live.Wait() != nil || !strings.Contains(string(output), " unibus unibus.key-replaced.") {
+			t.Errorf("a room that stores nothing heard %q", output)
 		}
 		if r := w.CLI("room", "add", "sso-alerts", "boris", "--role", "owner"); r.Code != 0 {
 			t.Fatalf("an owner: %s", r.Stderr)
 		}
-		laptop.run(t, 0, "", "hook", "create", "sso-alerts", "--name", "disks") // nobody prolongs his access now
-		w.told(t, "the access of boris has ended, who knows the secret of the hook disks: unibusctl hook renew sso-alerts disks")
+		laptop.run(t, 0, "", "hook", "create", "sso-alerts", "--name", "disks") // nobody refreshes his access now
+		w.waitSSONotice(t, "the access of boris has ended, who knows the secret of the hook disks: unibusctl hook renew sso-alerts disks")
 		laptop.run(t, 0, "", "join")
 
-		end := time.Now().Add(time.Minute) // which the account may not prolong
+		end := time.Now().Add(time.Minute) // a refresh must not extend this
 		for _, args := range [][]string{{"--expires", end.UTC().Format(time.RFC3339)}, {"--no-account", "--expires", "never"}} {
 			if r := w.CLI(append([]string{"user", "set", "boris"}, args...)...); r.Code != 0 {
 				t.Fatalf("%v: %s", args, r.Stderr)
@@ -238,17 +240,17 @@ func accounts(t *testing.T, w *world) {
 		}
 		laptop.run(t, 0, "", "room", "pub", "sso-ops", "still here")
 	})
-	t.Run("by an address", func(t *testing.T) { pasted(t, w, c) })
+	t.Run("by an address", func(t *testing.T) { checkPastedRedirect(t, w, c) })
 	t.Run("nobody any more", func(t *testing.T) {
-		w.sso(t, "  issuer: none\n")
+		w.applySSO(t, "  issuer: none\n")
 		w.newcomer(t).join(t, 1, "nobody signs in with a company account here")
 	})
-	t.Run("the provider moves", func(t *testing.T) { providerMoves(t, w, c) })
+	t.Run("the provider moves", func(t *testing.T) { checkProviderChange(t, w, c) })
 }
 
-// prolonged checks that access goes on without a person, also for a program and for four
-// processes at once, until the provider vouches for nobody any more.
-func prolonged(t *testing.T, w *world, c *company, ann *newcomer) {
+// checkRefresh checks that access is refreshed without user input, also for a program and for four
+// concurrent processes, until the provider stops issuing tokens.
+func checkRefresh(t *testing.T, w *world, c *oidcProvider, ann *newcomer) {
 	env := ann.env("")
 	cfg, err := sdk.Environment(func(name string) string { return env[name] })
 	if err != nil {
@@ -294,9 +296,9 @@ func prolonged(t *testing.T, w *world, c *company, ann *newcomer) {
 		return nil
 	})
 	ann.run(t, 1, "unibusctl join", "whoami")
-	c.as(t, "1", "Ann.Berg", "oncall")
+	c.setNextUser(t, "1", "Ann.Berg", "oncall")
 	ann.run(t, 0, "who is now connected", "join")
-	w.in(t, "ann-berg", "sso-alerts:reader sso-ops:writer")
+	w.waitInRooms(t, "ann-berg", "sso-alerts:reader sso-ops:writer")
 	cluster.WaitFor(t, 20*time.Second, "the same connection", func() error {
 		if is := conn.Status(); is != sdk.Connected {
 			return fmt.Errorf("she is %s", is)
@@ -305,10 +307,10 @@ func prolonged(t *testing.T, w *world, c *company, ann *newcomer) {
 	})
 }
 
-// outage gives the provider new keys, without a time in which both are valid, and lets it be down
+// checkProviderOutage gives the provider new keys, without a time in which both are valid, and lets it be down
 // for longer than a renewal may wait.
-func outage(t *testing.T, w *world, c *company, ann *newcomer) {
-	w.provider(t, c.issuer, "  params: prompt=consent\n  sign_in: 1h\n  lasts: 30s\n")
+func checkProviderOutage(t *testing.T, w *world, c *oidcProvider, ann *newcomer) {
+	w.applyProvider(t, c.issuer, "  params: prompt=consent\n  sign_in: 1h\n  lasts: 30s\n")
 	ann.run(t, 0, "", "join")
 	c.do(t, "stop")
 	cluster.Hold(t, 12*time.Second, "access without the provider", func() error {
@@ -329,14 +331,14 @@ func outage(t *testing.T, w *world, c *company, ann *newcomer) {
 
 var pageAddress = regexp.MustCompile(`http://\S+/auth\?\S+`)
 
-// pasted signs in from a machine without a browser: the person opens the page elsewhere, and
+// checkPastedRedirect signs in from a machine without a browser: the person opens the page elsewhere, and
 // pastes the address at which that browser ends.
-func pasted(t *testing.T, w *world, c *company) {
-	c.as(t, "4", "dora", "oncall")
+func checkPastedRedirect(t *testing.T, w *world, c *oidcProvider) {
+	c.setNextUser(t, "4", "dora", "oncall")
 	n := w.newcomer(t)
 	cmd := w.CLICommand(n.env("true"), n.line...)
 	in, err1 := cmd.StdinPipe()
-	said, err2 := cmd.StderrPipe()
+	output, err2 := cmd.StderrPipe()
 	if err1 != nil || err2 != nil {
 		t.Fatal(err1, err2)
 	}
@@ -348,23 +350,23 @@ func pasted(t *testing.T, w *world, c *company) {
 	var text strings.Builder
 	page := ""
 	for buffer := make([]byte, 4<<10); page == ""; {
-		n, err := said.Read(buffer)
+		n, err := output.Read(buffer)
 		text.Write(buffer[:n])
 		if page = pageAddress.FindString(text.String()); err != nil && page == "" {
 			t.Fatalf("no address: %s", text.String())
 		}
 	}
-	go func() { _, _ = io.Copy(io.Discard, said) }()
-	ended := elsewhere(t.Context(), t, page)
+	go func() { _, _ = io.Copy(io.Discard, output) }()
+	ended := loginElsewhere(t.Context(), t, page)
 	_, _ = io.WriteString(in, "nonsense\n"+ended+"\n")
 	if err := cmd.Wait(); err != nil || !strings.Contains(out.String(), "dora, member, who is now connected") {
 		t.Errorf("%v: %s", err, out.String())
 	}
 }
 
-// elsewhere opens a page with a browser on another machine, and returns the address that this
+// loginElsewhere opens a page with a browser on another machine, and returns the address that this
 // browser cannot open.
-func elsewhere(ctx context.Context, t *testing.T, page string) string {
+func loginElsewhere(ctx context.Context, t *testing.T, page string) string {
 	t.Helper()
 	jar, err := cookiejar.New(nil)
 	if err != nil {

@@ -12,19 +12,19 @@ import (
 	"unibus.internal/test/team"
 )
 
-// client is a nats.go client with default options except for endless reconnects, as
+// stockConn is a nats.go client with default options except for endless reconnects, as
 // users have it.
-type client struct {
+type stockConn struct {
 	nc     *nats.Conn
 	closed atomic.Bool
 }
 
-// clients connects n default clients of one user, spread over the nodes.
-func (w *world) clients(p *team.Person, n int) []*client {
+// connectStock connects n default clients of one user, spread over the nodes.
+func (w *world) connectStock(p *team.Person, n int) []*stockConn {
 	w.T.Helper()
-	out := make([]*client, n)
+	out := make([]*stockConn, n)
 	for i := range out {
-		c := &client{}
+		c := &stockConn{}
 		opts := append(p.Options(w.CA()), nats.MaxReconnects(-1), nats.ClosedHandler(func(*nats.Conn) { c.closed.Store(true) }))
 		nc, err := nats.Connect(w.URLs(w.NATSURL), opts...)
 		if err != nil {
@@ -36,7 +36,7 @@ func (w *world) clients(p *team.Person, n int) []*client {
 	return out
 }
 
-func states(cs []*client) (connected, closed int) {
+func countStates(cs []*stockConn) (connected, closed int) {
 	for _, c := range cs {
 		if c.nc.Status() == nats.CONNECTED {
 			connected++
@@ -50,18 +50,18 @@ func states(cs []*client) (connected, closed int) {
 
 // disconnect closes the connection of each client once, as a restart of its server
 // would.
-func (w *world) disconnect(cs []*client) {
+func (w *world) disconnect(cs []*stockConn) {
 	for _, c := range cs {
 		_ = c.nc.ForceReconnect()
 	}
 }
 
-// backWithin waits until all clients are connected again. It fails if a client has
+// waitReconnected waits until all clients are connected again. It fails if a client has
 // given up.
-func (w *world) backWithin(cs []*client, d time.Duration) {
+func (w *world) waitReconnected(cs []*stockConn, d time.Duration) {
 	w.T.Helper()
 	cluster.WaitFor(w.T, d, "all clients to be back", func() error {
-		connected, closed := states(cs)
+		connected, closed := countStates(cs)
 		if closed > 0 {
 			w.T.Fatalf("%d of %d clients gave up for good", closed, len(cs))
 		}
@@ -85,7 +85,7 @@ func TestNoClientIsLost(t *testing.T) {
 		cluster.Authcallout: {"UNIBUS_USER_CONNECTIONS": "200", "UNIBUS_USER_CONNECTS": "1000:1000"}, // all clients belong to one user
 	}})
 	p := w.AddUser("crowd")
-	cs := w.clients(p, crowd)
+	cs := w.connectStock(p, crowd)
 
 	t.Run("callouts stopped", func(t *testing.T) {
 		for _, i := range w.Nodes() {
@@ -97,7 +97,7 @@ func TestNoClientIsLost(t *testing.T) {
 			w.StartNode(i, cluster.Authcallout)
 		}
 		w.WaitForLogin(p, 1, 2, 3)
-		w.backWithin(cs, 5*time.Second)
+		w.waitReconnected(cs, 5*time.Second)
 	})
 	t.Run("quorum lost", func(t *testing.T) {
 		w.Kill(2)
@@ -106,13 +106,13 @@ func TestNoClientIsLost(t *testing.T) {
 		cluster.Wait(t.Context(), outage)
 		w.StartNode(2)
 		w.StartNode(3)
-		w.firstHealthy()
-		w.backWithin(cs, 5*time.Second)
+		w.waitAnyHealthy()
+		w.waitReconnected(cs, 5*time.Second)
 	})
 }
 
-// firstHealthy returns when any node answers 200 to /healthz.
-func (w *world) firstHealthy() {
+// waitAnyHealthy returns when any node answers 200 to /healthz.
+func (w *world) waitAnyHealthy() {
 	w.T.Helper()
 	cluster.WaitFor(w.T, 40*time.Second, "the first 200 from healthz", func() error {
 		var last error

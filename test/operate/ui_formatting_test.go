@@ -10,9 +10,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// formatting checks that a conversation marks mentions of its reader, renders inline code as text,
+// checkFormatting checks that a conversation marks mentions of its reader, renders inline code as text,
 // labels the pager's messages without their topics, and shows a file uploaded from a terminal.
-func (f *faces) formatting(t *testing.T) {
+func (f *uiSuite) checkFormatting(t *testing.T) {
 	f.AddRoom("format", f.alice, bus.RoomOptions{Durable: true})
 	f.Join("format", f.bob, bus.Writer)
 	room := f.OpenRoom(t, f.bob, "format")
@@ -32,9 +32,9 @@ func (f *faces) formatting(t *testing.T) {
 	if r := f.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": f.bob.SeedFile(t)}, nil, "room", "put", "format", path); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
-	at(f.hers, "rooms/format")
-	f.hers.WaitForText(30*time.Second, "Paged carol")
-	f.hers.WaitForText(30*time.Second, "bob uploaded a file")
+	navigate(f.alicePage, "rooms/format")
+	f.alicePage.WaitForText(30*time.Second, "Paged carol")
+	f.alicePage.WaitForText(30*time.Second, "bob uploaded a file")
 	for selector, want := range map[string]string{
 		".brand":                "unibus",
 		"#said .mention":        "@Alice|alice",
@@ -44,11 +44,11 @@ func (f *faces) formatting(t *testing.T) {
 		"#said .file bdi":       "report.txt",
 		"#said p:has(.mention)": "@Alice, run <b>rm</b> alice on alice-2, without malice. Thanks, alice. One ` stays",
 	} {
-		got := f.hers.Eval(fmt.Sprintf(`[...document.querySelectorAll(%q)].map(e => e.textContent).join("|")`, selector))
+		got := f.alicePage.Eval(fmt.Sprintf(`[...document.querySelectorAll(%q)].map(e => e.textContent).join("|")`, selector))
 		if got != want {
 			t.Errorf("%s shows %q, want %q", selector, got, want)
 		}
 	}
-	f.picture(f.hers, "formatting", 600)
-	at(f.hers, "rooms/oncall")
+	f.screenshot(f.alicePage, "formatting", 600)
+	navigate(f.alicePage, "rooms/oncall")
 }

@@ -22,9 +22,9 @@ import (
 	"unibus.internal/test/team"
 )
 
-// month is a team of twelve, what they have said in a month, and what fires one night. The
-// documents have the form in which the programs send them.
-type month struct {
+// monthFixture describes a team of twelve, a month of their messages, and one night's alerts. The
+// documents are in the format in which the programs send them.
+type monthFixture struct {
 	People []string
 	Rooms  map[bus.RoomID]string // descriptions
 	Fill   map[bus.RoomID]struct {
@@ -45,8 +45,8 @@ type month struct {
 
 var ago = regexp.MustCompile(`\$AGO-(\w+)`)
 
-// filled replaces $N and the times of a document.
-func filled(document any, n int) []byte {
+// fillPlaceholders replaces $N and the times of a document.
+func fillPlaceholders(document any, n int) []byte {
 	data, _ := json.Marshal(document)
 	return []byte(ago.ReplaceAllStringFunc(strings.ReplaceAll(string(data), "$N", strconv.Itoa(n)), func(s string) string {
 		d, _ := time.ParseDuration(strings.TrimPrefix(s, "$AGO-"))
@@ -54,22 +54,22 @@ func filled(document any, n int) []byte {
 	}))
 }
 
-// night is the month on the cluster, and the page that somebody opens when they wake up.
-type night struct {
-	*faces
+// monthSuite is a cluster with the fixture loaded, and the web UI of a user who has just been paged.
+type monthSuite struct {
+	*uiSuite
 	t       *testing.T // of the row
-	month   month
+	month   monthFixture
 	people  map[string]*team.Person
 	secrets map[string]string // of hooks
 	seed    string            // file with her identity
 	page    *browser.Page
 }
 
-// TestUIMonth does what people do with the page when something is broken, after a month of a team.
-// Each row logs what it takes now, beside what it took with a page that was made for talking only.
+// TestUIMonth performs the tasks of an incident in the web UI, on a month of a team's data. Each
+// row logs the effort, beside the effort in the earlier chat-only UI.
 func TestUIMonth(t *testing.T) {
-	f := newFaces(t, cluster.Options{})
-	n := &night{faces: f, t: t, people: map[string]*team.Person{"alice": f.alice, "bob": f.bob}, secrets: map[string]string{}, seed: f.alice.SeedFile(t)}
+	f := newUISuite(t, cluster.Options{})
+	n := &monthSuite{uiSuite: f, t: t, people: map[string]*team.Person{"alice": f.alice, "bob": f.bob}, secrets: map[string]string{}, seed: f.alice.SeedFile(t)}
 	data, err := os.ReadFile("testdata/month.json")
 	if err == nil {
 		err = json.Unmarshal(data, &n.month)
@@ -77,26 +77,26 @@ func TestUIMonth(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.live()
+	n.loadFixture()
 	for _, row := range []struct {
 		name, before string
 		now          func() string
 	}{
-		{"at night", "7.5 screens of labels, db1 nine screens up", n.fires},
-		{"a weekend", "7 loads up, and 87 unread of 429", n.missed},
-		{"a closed lid", "what came meanwhile was read", n.sleeps},
-		{"a search", "none, 18 times Home", n.finds},
-		{"links and traces", "dead, and wrapped", n.reads},
-		{"a draft", "gone", n.writes},
-		{"who changed access", "a week at most, and nothing for owners", n.changed},
-		{"backups and hooks", "not shown", n.lacks},
-		{"all views", "Cluster and People overflow at 320 pixels", n.wellMade},
-		{"an empty corner", "asks to delete", n.taps},
-		{"drop, paste, Ctrl", "ignored, ignored, needs a new link", n.hands},
-		{"in the background", "no notification, no sound", n.calls},
-		{"a crowd", "exact names, the first 20 rooms", n.crowd},
-		{"a busy room", "frozen for 13 s, once 69 s", n.busy},
-		{"it is over", "boxes say Firing for ever", n.over},
+		{"at night", "7.5 screens of labels, db1 nine screens up", n.checkFiringAlerts},
+		{"a weekend", "7 loads up, and 87 unread of 429", n.checkUnreadPosition},
+		{"a closed lid", "what came meanwhile was read", n.checkAfterSleep},
+		{"a search", "none, 18 times Home", n.checkSearch},
+		{"links and traces", "dead, and wrapped", n.checkRendering},
+		{"a draft", "gone", n.checkDrafts},
+		{"who changed access", "a week at most, and nothing for owners", n.checkRoomAudit},
+		{"backups and hooks", "not shown", n.checkWarnings},
+		{"all views", "Cluster and People overflow at 320 pixels", n.checkAccessibility},
+		{"an empty corner", "asks to delete", n.checkClickGuard},
+		{"drop, paste, Ctrl", "ignored, ignored, needs a new link", n.checkDropAndPaste},
+		{"in the background", "no notification, no sound", n.checkNotifications},
+		{"a crowd", "exact names, the first 20 rooms", n.checkLargeTeam},
+		{"a busy room", "frozen for 13 s, once 69 s", n.checkFrameRate},
+		{"it is over", "boxes say Firing for ever", n.checkAlertsResolved},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			n.t, f.T = t, t
@@ -109,9 +109,9 @@ func TestUIMonth(t *testing.T) {
 
 // TestUIOffline checks that somebody who loses their own network is not told to wake the team.
 func TestUIOffline(t *testing.T) {
-	f := newFaces(t, cluster.Options{Networks: true})
+	f := newUISuite(t, cluster.Options{Networks: true})
 	page, _ := f.page(t, f.alice)
-	at(page, "cluster")
+	navigate(page, "cluster")
 	page.WaitForText(20*time.Second, "All 3 nodes are healthy.")
 	for _, i := range f.Nodes() {
 		f.Cut(i, cluster.CutBoth)
@@ -120,21 +120,21 @@ func TestUIOffline(t *testing.T) {
 	if page.Eval(`/systemctl|down/.test(document.body.innerText)`) != false {
 		t.Error("the page blames the nodes")
 	}
-	f.picture(page, "offline", 510)
+	f.screenshot(page, "offline", 510)
 	t.Logf("before: Three of three nodes down. Now: This machine reaches no node, after %s", took.Round(time.Millisecond))
 }
 
 func since(began time.Time) string { return time.Since(began).Round(time.Millisecond).String() }
 
 // pipe lets somebody of the team write in a room.
-func (n *night) pipe(by string, room bus.RoomID, texts ...string) {
+func (n *monthSuite) pipe(by string, room bus.RoomID, texts ...string) {
 	n.t.Helper()
 	if by != "alice" {
 		n.Join(room, n.people[by], bus.Writer)
 	}
 	var lines strings.Builder
 	for _, text := range texts {
-		lines.WriteString(encoded(dict{"room": room, "text": text}) + "\n")
+		lines.WriteString(toJSON(dict{"room": room, "text": text}) + "\n")
 	}
 	if r := n.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": n.people[by].SeedFile(n.t)}, strings.NewReader(lines.String()), "room", "pipe", "--json", string(room)); r.Code != 0 {
 		n.t.Fatalf("%+v", r)
@@ -143,11 +143,11 @@ func (n *night) pipe(by string, room bus.RoomID, texts ...string) {
 
 // act does in a page what one of its buttons does.
 func act(p *browser.Page, what string, about dict) {
-	p.Eval(fmt.Sprintf(`import("/call.js").then(c => c.act(%q, %s)).catch(fault => { throw Error(fault.say); })`, what, encoded(about)))
+	p.Eval(fmt.Sprintf(`import("/call.js").then(c => c.act(%q, %s)).catch(fault => { throw Error(fault.say); })`, what, toJSON(about)))
 }
 
-// live puts the month on the cluster. She has read all of it before the weekend.
-func (n *night) live() {
+// loadFixture puts the month on the cluster. She has read all of it before the weekend.
+func (n *monthSuite) loadFixture() {
 	for _, name := range n.month.People {
 		if n.people[name] == nil {
 			n.people[name] = n.RegisterViaAPI(n.t, name, bus.Member)
@@ -183,30 +183,30 @@ func (n *night) live() {
 			hook["template"] = cluster.ReadRepositoryFile(n.t, "deploy/hooks/"+h.Template+".tmpl")
 		}
 		if n.secrets[h.Hook] == "" {
-			n.secrets[h.Hook] = n.hookIn(h.Room, hook)
+			n.secrets[h.Hook] = n.createHook(h.Room, hook)
 		}
 	}
 	n.send("firing", "")
 
-	n.his, _ = n.faces.page(n.t, n.bob) // which has his key for encrypted rooms
+	n.bobPage, _ = n.uiSuite.page(n.t, n.bob) // which has his key for encrypted rooms
 	n.page, _ = n.pageOf(n.t, n.alice, n.seed)
-	n.serves = n.last
+	n.aliceProcess = n.lastProcess
 	n.page.GrantPermissions("notifications", "clipboardReadWrite", "clipboardSanitizedWrite")
 	act(n.page, "make", dict{"room": "vault", "durable": true, "encrypted": true})
 	act(n.page, "add", dict{"room": "vault", "user": "bob", "role": "writer"})
-	n.his.WaitForText(20*time.Second, "vault")
-	act(n.his, "say", dict{"room": "vault", "text": "The key of the certificate is in /etc/ssl/shop."})
+	n.bobPage.WaitForText(20*time.Second, "vault")
+	act(n.bobPage, "say", dict{"room": "vault", "text": "The key of the certificate is in /etc/ssl/shop."})
 }
 
-// hookIn makes a hook, and returns its secret.
-func (n *night) hookIn(room string, hook dict) string {
+// createHook makes a hook, and returns its secret.
+func (n *monthSuite) createHook(room string, hook dict) string {
 	var made bus.HookCreated
 	n.API(1, n.alice).Want(n.t, http.StatusCreated, "POST", "/v1/rooms/"+room+"/hooks", hook).Decode(n.t, &made)
 	return made.Secret
 }
 
 // post sends something to a hook, and repeats it after 503 as senders do.
-func (n *night) post(secret, query, body string) {
+func (n *monthSuite) post(secret, query, body string) {
 	cluster.WaitFor(n.t, 20*time.Second, "a document to be taken", func() error {
 		r, err := n.API(1, nil).Send(n.t.Context(), team.Request{Method: "POST", Path: "/hooks" + query, Body: []byte(body), Header: http.Header{"Authorization": {"Bearer " + secret}}})
 		if err == nil && r.Status != http.StatusOK {
@@ -217,19 +217,19 @@ func (n *night) post(secret, query, body string) {
 }
 
 // send sends the documents that contain a text.
-func (n *night) send(status, with string) {
+func (n *monthSuite) send(status, with string) {
 	for i := range n.month.Hooks {
 		h := &n.month.Hooks[i]
 		if h.Times > 0 {
 			var all []any
 			for i := range h.Times {
 				var one any
-				_ = json.Unmarshal(filled(h.Document["alerts"].([]any)[0], 10+i), &one)
+				_ = json.Unmarshal(fillPlaceholders(h.Document["alerts"].([]any)[0], 10+i), &one)
 				all = append(all, one)
 			}
 			h.Document["alerts"], h.Times = all, 0
 		}
-		body := strings.ReplaceAll(string(filled(h.Document, 0)), `"status":"firing"`, fmt.Sprintf(`"status":%q`, status))
+		body := strings.ReplaceAll(string(fillPlaceholders(h.Document, 0)), `"status":"firing"`, fmt.Sprintf(`"status":%q`, status))
 		if status == "resolved" {
 			body = strings.ReplaceAll(body, `"status":0`, `"status":1`) // Uptime Kuma
 		}
@@ -239,89 +239,89 @@ func (n *night) send(status, with string) {
 	}
 }
 
-func (n *night) at(place, ready string) {
+func (n *monthSuite) navigate(place, ready string) {
 	n.t.Helper()
-	at(n.page, place)
+	navigate(n.page, place)
 	n.page.Wait(10*time.Second, ready)
 }
 
-// enter shows a room in which she can write, with its messages.
-func (n *night) enter(room string) {
+// openRoom shows a room in which she can write, with its messages.
+func (n *monthSuite) openRoom(room string) {
 	n.t.Helper()
-	n.at("rooms/"+room, fmt.Sprintf(`document.querySelector("#title h1")?.textContent.trim() === %q && !!document.querySelector("#write") && !!document.querySelector("#lines > article") && !!document.querySelector("#add")`, room))
+	n.navigate("rooms/"+room, fmt.Sprintf(`document.querySelector("#title h1")?.textContent.trim() === %q && !!document.querySelector("#write") && !!document.querySelector("#lines > article") && !!document.querySelector("#add")`, room))
 }
 
-const firing = `[...document.querySelectorAll("#fires li:has(> .what)")]`
+const firingAlertsJS = `[...document.querySelectorAll("#fires li:has(> .what)")]`
 
 func unreadIn(room string) string {
 	return fmt.Sprintf(`+(document.querySelector("#list a[href='#/rooms/%s'] .count")?.textContent ?? 0)`, room)
 }
 
-// fires: from the link it takes one screen to know what is broken, on a desk and on a phone.
-func (n *night) fires() string {
+// checkFiringAlerts checks that the first screen shows what is broken, on a desktop and on a phone.
+func (n *monthSuite) checkFiringAlerts() string {
 	var took []any
 	for _, look := range []browser.Viewport{desk, phone} {
 		s, began := n.serve(n.t, n.seed), time.Now()
 		page := n.Open(s.link, look)
-		page.Wait(20*time.Second, firing+".length === 6")
+		page.Wait(20*time.Second, firingAlertsJS+".length === 6")
 		took = append(took, since(began))
-		if first := fmt.Sprint(page.Eval(firing + `.map(l => l.querySelector(".plate").innerText).join()`)); first != "Critical,Critical,Critical,Warning,Warning,Info" {
+		if first := fmt.Sprint(page.Eval(firingAlertsJS + `.map(l => l.querySelector(".plate").innerText).join()`)); first != "Critical,Critical,Critical,Warning,Warning,Info" {
 			n.t.Errorf("the order is %s", first)
 		}
 		page.WaitForText(time.Second, "30 times")
 		if look == phone && n.pictures != "" {
 			page.Screenshot(filepath.Join(n.pictures, "ui-night-380.png"))
 		}
-		page.Wait(time.Second, `document.title.startsWith("35 firing") && `+firing+`[0].innerText.includes("db1 does not answer")`)
-		page.Wait(time.Second, firing+`.flatMap(l => [...l.querySelectorAll(".plate, .what, .since, .btn")]).every(e => (r => e.contains(document.elementFromPoint(r.right - 3, r.bottom - 3)))(e.getBoundingClientRect()))`)
+		page.Wait(time.Second, `document.title.startsWith("35 firing") && `+firingAlertsJS+`[0].innerText.includes("db1 does not answer")`)
+		page.Wait(time.Second, firingAlertsJS+`.flatMap(l => [...l.querySelectorAll(".plate, .what, .since, .btn")]).every(e => (r => e.contains(document.elementFromPoint(r.right - 3, r.bottom - 3)))(e.getBoundingClientRect()))`)
 		page.Close()
 		s.stop()
 	}
-	n.enter("alerts")
+	n.openRoom("alerts")
 	n.page.Click("#fires li .btn")
 	n.page.WaitForText(10*time.Second, "Acknowledged by alice")
 	n.Join("alerts", n.bob, bus.Writer)
-	n.his.WaitForText(20*time.Second, "Acknowledged by alice")
-	n.his.Eval(firing + `.find(l => l.innerText.includes("30 times")).querySelector(".btn").click()`) // right after he has come
+	n.bobPage.WaitForText(20*time.Second, "Acknowledged by alice")
+	n.bobPage.Eval(firingAlertsJS + `.find(l => l.innerText.includes("30 times")).querySelector(".btn").click()`) // right after he has come
 	n.page.WaitForText(10*time.Second, "Acknowledged by bob")
-	n.enter("databases")
-	n.picture(n.page, "rooms", 860)
+	n.openRoom("databases")
+	n.screenshot(n.page, "rooms", 860)
 	n.page.Click("#fires li:nth-child(5) .what")
 	n.page.Wait(5*time.Second, `!!document.querySelector("#fires a[href$='/kubepodcrashlooping']")`)
-	n.picture(n.page, "group", 800)
+	n.screenshot(n.page, "group", 800)
 	n.page.Click("#fires li:nth-child(5) .what")
-	n.enter("alerts")
+	n.openRoom("alerts")
 	n.send("resolved", "db1 does not answer")
-	n.page.Wait(10*time.Second, firing+`.length === 5 && /Was firing\s*db1 does not answer/.test(document.querySelector("#said").innerText)`)
+	n.page.Wait(10*time.Second, firingAlertsJS+`.length === 5 && /Was firing\s*db1 does not answer/.test(document.querySelector("#said").innerText)`)
 	return fmt.Sprintf("35 alerts in 6 lines, without scrolling or a click, %s after the link, and %s on a phone", took...)
 }
 
-// missed: a room opens at the first message that she has not seen, and only what was on the
-// screen is read.
-func (n *night) missed() string {
+// checkUnreadPosition checks that a room opens at the first unread message, and that only messages that were on
+// the screen count as read.
+func (n *monthSuite) checkUnreadPosition() string {
 	count := unreadIn("deploys")
 	n.page.Wait(10*time.Second, count+" === 429")
-	n.at("rooms/deploys/400", `!!document.querySelector(".found")`)
+	n.navigate("rooms/deploys/400", `!!document.querySelector(".found")`)
 	cluster.Hold(n.t, time.Second, "a link into the middle reads nothing before it", func() error {
 		if left := n.page.Eval(count); left != 429.0 {
 			return fmt.Errorf("%v are unread", left)
 		}
 		return nil
 	})
-	n.enter("office")
+	n.openRoom("office")
 	began := time.Now()
-	n.at("rooms/deploys", `document.querySelector(".unread + article")?.innerText.includes("1.4.1 ")`)
+	n.navigate("rooms/deploys", `document.querySelector(".unread + article")?.innerText.includes("1.4.1 ")`)
 	took := since(began)
 	n.page.Wait(10*time.Second, fmt.Sprintf(`(u => u > 0 && u < 100)(document.querySelector(".unread").getBoundingClientRect().top - document.querySelector("#said").getBoundingClientRect().top) && %s < 429`, count))
 	if left, ok := n.page.Eval(count).(float64); !ok || left < 400 {
 		n.t.Errorf("after the first screen %v are left", left)
 	}
-	n.enter("office")
-	n.enter("deploys")
+	n.openRoom("office")
+	n.openRoom("deploys")
 	n.page.Wait(time.Second, `!!document.querySelector(".unread")`) // also after a look elsewhere
-	n.picture(n.page, "weekend", 800)
+	n.screenshot(n.page, "weekend", 800)
 	n.pipe("alice", "deploys", "from her terminal, as when she takes an alert")
-	n.unread("deploys", 350)
+	n.wantUnread("deploys", 350)
 	n.page.Wait(30*time.Second, `(document.querySelector("#said").scrollTop = 1e9, !document.querySelector("#newest") && !`+count+`)`)
 	if all := n.page.Eval(`[...document.querySelectorAll("#said article")].slice(1).filter((a, i) => a.innerText.includes("web 1.4." + (i + 1) + " ")).length`); all != 429.0 {
 		n.t.Errorf("scrolling down has shown %v messages in their order", all)
@@ -329,8 +329,8 @@ func (n *night) missed() string {
 	return "429 unread, and the first of them on top after " + took
 }
 
-// unread checks that at least so many messages of a room stay unread.
-func (n *night) unread(room string, least float64) {
+// wantUnread checks that at least so many messages of a room stay unread.
+func (n *monthSuite) wantUnread(room string, least float64) {
 	n.t.Helper()
 	n.page.Wait(20*time.Second, fmt.Sprintf("%s >= %v", unreadIn(room), least))
 	cluster.Hold(n.t, 2*time.Second, "only what was seen is read", func() error {
@@ -341,29 +341,29 @@ func (n *night) unread(room string, least float64) {
 	})
 }
 
-// sleeps: what comes while her machine sleeps with the room open is not read, and all of it is
-// there, although long messages make short pages. What is deleted meanwhile does not appear.
-func (n *night) sleeps() string {
+// checkAfterSleep checks that all messages that arrive while the machine sleeps are loaded and stay unread,
+// even if long messages make the pages short. Messages deleted meanwhile do not appear.
+func (n *monthSuite) checkAfterSleep() string {
 	const end = `(document.querySelector("#said").scrollTop = 1e9, !document.querySelector("#newest") && !%s)`
-	n.enter("duty")
+	n.openRoom("duty")
 	n.page.Wait(10*time.Second, fmt.Sprintf(end, unreadIn("duty")))
 	n.Join("duty", n.bob, bus.Writer)
-	stopped := n.serves.Signal(syscall.SIGSTOP)
+	stopped := n.aliceProcess.Signal(syscall.SIGSTOP)
 	kicked := n.CLI("conn", "kick", "alice", "--yes")
 	n.pipe("bob", "duty", slices.Repeat([]string{"while she slept"}, 100)...)
-	if err := errors.Join(stopped, n.serves.Signal(syscall.SIGCONT)); err != nil || kicked.Code != 0 {
+	if err := errors.Join(stopped, n.aliceProcess.Signal(syscall.SIGCONT)); err != nil || kicked.Code != 0 {
 		n.t.Fatalf("%+v: %v", kicked, err)
 	}
-	n.unread("duty", 85)
+	n.wantUnread("duty", 85)
 
-	n.enter("office")
+	n.openRoom("office")
 	n.pipe("bob", "duty", slices.Repeat([]string{"a long one " + strings.Repeat("of many words ", 2500)}, 100)...)
-	n.enter("duty")
+	n.openRoom("duty")
 	secret, err := n.OpenRoom(n.t, n.bob, "duty").Publish(n.t.Context(), "text", []byte("the password is hunter4"))
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	n.unread("duty", 170)
+	n.wantUnread("duty", 170)
 	act(n.page, "hide", dict{"room": "duty", "seq": secret})
 	n.page.Wait(60*time.Second, fmt.Sprintf(end, unreadIn("duty")))
 	if long := n.page.Eval(`document.querySelector("#said").textContent.split("a long one").length - 1`); long != 100.0 {
@@ -375,9 +375,9 @@ func (n *night) sleeps() string {
 	return "it stays unread"
 }
 
-// finds: words, sender, room and days lead to the message, also in an encrypted room. The browser
-// gets nothing of it for its history.
-func (n *night) finds() string {
+// checkSearch checks the search by words, sender, room and date, also in an encrypted room. The query
+// must not enter the browser's history.
+func (n *monthSuite) checkSearch() string {
 	hits := func(want int) {
 		n.t.Helper()
 		n.page.Wait(10*time.Second, fmt.Sprintf(`!!document.querySelector("#hits h2") && document.querySelectorAll("#hits li").length === %d`, want))
@@ -418,12 +418,12 @@ func (n *night) finds() string {
 	return "all 11 rooms in " + took
 }
 
-// reads: a link leads where it says, a trace keeps its columns and can be copied, and a copied
-// passage has no text of buttons.
-func (n *night) reads() string {
+// checkRendering checks that a link leads where it says, that a stack trace keeps its columns and can be
+// copied, and that copied text has no button labels.
+func (n *monthSuite) checkRendering() string {
 	text := "see https://wiki.example.org/a_(b), http://localhost:1/x http://127.1/ http://u:p@example.org/ http://2130706433/ javascript:alert(1) https://xn--pple-43d.example/ https://аpple.example/ https://a.example/\u202ex."
-	n.enter("duty")
-	say(n.page, text)
+	n.openRoom("duty")
+	sendMessage(n.page, text)
 	last := `[...document.querySelectorAll("#lines > article")].at(-1)`
 	n.page.Wait(10*time.Second, last+`.innerText.includes("wiki.example.org")`)
 	links := fmt.Sprint(n.page.Eval(`[...` + last + `.querySelectorAll("a")].map(a => a.href + " " + a.rel).join(" ")`))
@@ -433,13 +433,13 @@ func (n *night) reads() string {
 	if asks := fmt.Sprint(n.page.Eval(`[...` + last + `.querySelectorAll("button.link small")].map(s => s.textContent).join()`)); asks != " (xn--pple-43d.example), (xn--pple-43d.example)" {
 		n.t.Errorf("it asks before %s", asks)
 	}
-	say(n.page, "do NOT run\n```rm -rf /var```\nbut this\n```sh\n"+strings.Repeat("sync\n", 30)+"reboot\n```")
+	sendMessage(n.page, "do NOT run\n```rm -rf /var```\nbut this\n```sh\n"+strings.Repeat("sync\n", 30)+"reboot\n```")
 	n.page.Wait(10*time.Second, last+`.innerText.includes("rm -rf /var")`)
 	n.page.Click("#lines > article:last-of-type .fixed button")
 	n.page.Wait(5*time.Second, `navigator.clipboard.readText().then(text => text === "sync\n".repeat(30) + "reboot")`) // also what is folded
-	n.enter("databases")
+	n.openRoom("databases")
 	n.page.Wait(time.Second, `["https://wiki.example.org/runbooks/lag", "https://grafana.example.org/d/pg"].every(to => document.querySelector("#said a[href='" + to + "']"))`)
-	n.enter("ops")
+	n.openRoom("ops")
 	began := time.Now()
 	n.page.Click("#said .fixed button")
 	n.page.Wait(5*time.Second, `navigator.clipboard.readText().then(text => text.startsWith("Traceback") && text.endsWith("after 30 s"))`)
@@ -451,15 +451,15 @@ func (n *night) reads() string {
 	return "links to runbook and dashboard, and a trace in the clipboard after " + took
 }
 
-// writes: a draft stays in its room and over a restart. That for an encrypted room never
-// reaches the disk.
-func (n *night) writes() string {
+// checkDrafts checks that a draft stays in its room and survives a restart. Drafts for encrypted rooms
+// never reach the disk.
+func (n *monthSuite) checkDrafts() string {
 	for _, draft := range [][2]string{{"vault", "only for members"}, {"ops", "half a message"}} {
-		n.enter(draft[0])
+		n.openRoom(draft[0])
 		n.page.Click("#write")
 		n.page.Type(draft[1])
 	}
-	n.at("rooms/vault", `document.querySelector("#write")?.value === "only for members"`)
+	n.navigate("rooms/vault", `document.querySelector("#write")?.value === "only for members"`)
 	var kept string
 	cluster.WaitFor(n.t, 10*time.Second, "the draft on disk", func() error {
 		data, err := os.ReadFile(n.seed + ".read")
@@ -473,17 +473,17 @@ func (n *night) writes() string {
 	}
 	again, _ := n.pageOf(n.t, n.alice, n.seed)
 	began := time.Now()
-	at(again, "rooms/ops")
+	navigate(again, "rooms/ops")
 	again.Wait(20*time.Second, `document.querySelector("#write")?.value === "half a message"`)
 	return "there in the next run, after " + since(began)
 }
 
-// changed: an owner sees who came into her room, on the days that she names.
-func (n *night) changed() string {
+// checkRoomAudit checks that an owner sees who joined her room in a date range.
+func (n *monthSuite) checkRoomAudit() string {
 	n.MustAdminRequest(n.t, "POST", "/v1/rooms", dict{"room": "payroll", "owner": "carol"})
 	n.MustAdminRequest(n.t, "PUT", "/v1/rooms/payroll/members/"+n.people["dave"].Key().NKey(), dict{"role": bus.Reader})
-	n.at("happened", `document.body.innerText.includes("added dave to payroll")`)
-	hers, _ := n.faces.page(n.t, n.people["carol"])
+	n.navigate("happened", `document.body.innerText.includes("added dave to payroll")`)
+	hers, _ := n.uiSuite.page(n.t, n.people["carol"])
 	hers.WaitForText(10*time.Second, "payroll")
 	hers.Click("#nav a[href='#/happened']")
 	hers.WaitForText(40*time.Second, "added dave to payroll")
@@ -503,30 +503,30 @@ func (n *night) changed() string {
 	return "an owner has eleven days after " + took
 }
 
-// lacks: Cluster says whether there is a backup, and a room says that its hook has expired.
-func (n *night) lacks() string {
-	n.hookIn("backups", dict{"name": "restic", "expires_in_seconds": 1})
-	n.at("cluster", `document.body.innerText.includes("No backup is on record.")`)
+// checkWarnings checks that the cluster view says whether there is a backup, and that a room reports its expired hook.
+func (n *monthSuite) checkWarnings() string {
+	n.createHook("backups", dict{"name": "restic", "expires_in_seconds": 1})
+	n.navigate("cluster", `document.body.innerText.includes("No backup is on record.")`)
 	key := filepath.Join(n.t.TempDir(), "key")
 	for _, line := range [][]string{{"backup", "key", "--out", key}, {"--direct", "backup", "create", "--out", key + ".backup", "--recipients-file", key + ".pub"}} {
 		if r := n.CLI(line...); r.Code != 0 {
 			n.t.Fatalf("%+v", r)
 		}
 	}
-	n.at("happened", `document.body.innerText.includes("A backup was created")`)
-	n.enter("backups")
+	n.navigate("happened", `document.body.innerText.includes("A backup was created")`)
+	n.openRoom("backups")
 	n.page.WaitForText(15*time.Second, "The hook restic has expired")
-	n.picture(n.page, "expired", 800)
+	n.screenshot(n.page, "expired", 800)
 	morning, _ := n.pageOf(n.t, n.alice, n.seed)
 	began := time.Now()
-	at(morning, "cluster")
+	navigate(morning, "cluster")
 	morning.WaitForText(10*time.Second, "The newest was made")
 	return "the backup on Cluster after " + since(began) + ", and the expired hook in its room"
 }
 
-// wellMade: axe-core finds nothing in any view, size or colours, and no view is wider than a
-// small phone.
-func (n *night) wellMade() string {
+// checkAccessibility checks that axe-core finds nothing in any view, size or color scheme, and that no view
+// is wider than a small phone.
+func (n *monthSuite) checkAccessibility() string {
 	n.page.Eval(cluster.ReadRepositoryFile(n.t, "bin/tools/axe/node_modules/axe-core/axe.min.js") + ";1")
 	views := [][3]string{
 		{"alerts", "rooms/alerts", "#said .alert"},
@@ -538,12 +538,12 @@ func (n *night) wellMade() string {
 		{"search", "search", "#search"},
 	}
 	for _, v := range views {
-		n.at(v[1], fmt.Sprintf("!!document.querySelector(%q)", v[2]))
+		n.navigate(v[1], fmt.Sprintf("!!document.querySelector(%q)", v[2]))
 		if v[0] == "search" {
 			n.page.Eval(`import("/search.js").then(s => s.seek("certificate"))`)
 			n.page.WaitForText(10*time.Second, "3 messages")
 		}
-		n.picture(n.page, v[0], 800)
+		n.screenshot(n.page, v[0], 800)
 		for _, look := range []browser.Viewport{desk, {Width: 1024, Height: 700, Dark: true}, {Width: 320, Height: 700}} {
 			n.page.SetViewport(look)
 			if found := n.page.Eval(`axe.run(document, {resultTypes: ["violations"]}).then(r => r.violations.map(v => v.id + ": " + v.nodes[0].html.slice(0, 200)).join("\n"))`); found != "" {
@@ -557,11 +557,11 @@ func (n *night) wellMade() string {
 	return fmt.Sprintf("%d views at 1400, 1024 and 320 pixels, checked with axe-core", len(views))
 }
 
-// taps: a button acts only after it could be seen.
-func (n *night) taps() string {
-	n.enter("office")
+// checkClickGuard checks that a button acts only after it has been visible.
+func (n *monthSuite) checkClickGuard() string {
+	n.openRoom("office")
 	n.page.SetViewport(phone)
-	n.page.Wait(5*time.Second, firing+".length === 0") // it is folded there
+	n.page.Wait(5*time.Second, firingAlertsJS+".length === 0") // it is folded there
 	n.page.Do("Emulation.setTouchEmulationEnabled", dict{"enabled": true})
 	defer n.page.Do("Emulation.setTouchEmulationEnabled", dict{"enabled": false})
 	const seen = `(e => e.offsetWidth > 0 && getComputedStyle(e).opacity === "1")(document.querySelector("#said .hide"))`
@@ -579,10 +579,10 @@ func (n *night) taps() string {
 	return "the first tap only shows the button, after " + took
 }
 
-// hands: a file can be dropped, a picture pasted, and a room opens in another tab.
-func (n *night) hands() string {
+// checkDropAndPaste checks that a file can be dropped, a picture pasted, and a room opened in another tab.
+func (n *monthSuite) checkDropAndPaste() string {
 	const with = `(d => { d.items.add(new File(["x"], %q)); document.querySelector(%q).dispatchEvent(new %s(%q, {%s: d, bubbles: true, cancelable: true})); })(new DataTransfer())`
-	n.enter("vault")
+	n.openRoom("vault")
 	n.page.Eval(fmt.Sprintf(with, "dropped.txt", "#said", "DragEvent", "drop", "dataTransfer"))
 	drop := n.page.Wait(20*time.Second, `document.querySelector("#lines > article:last-of-type .file")?.innerText.includes("dropped.txt")`)
 	n.page.Eval(fmt.Sprintf(with, "image.png", "#write", "ClipboardEvent", "paste", "clipboardData"))
@@ -594,28 +594,28 @@ func (n *night) hands() string {
 	return fmt.Sprintf("%s, %s, %s", drop.Round(time.Millisecond), paste.Round(time.Millisecond), since(began))
 }
 
-// calls: a room that may call her does so for an alert and for what names her, and is quiet for
-// the rest. A notification about an encrypted room says nothing else. What comes while the tab is in
-// the background is not read.
-func (n *night) calls() string {
+// checkNotifications checks that a room with notifications enabled notifies only for alerts and mentions. A
+// notification from an encrypted room shows no content. Messages that arrive in a background tab
+// stay unread.
+func (n *monthSuite) checkNotifications() string {
 	n.page.Eval(`window.told = []; window.tones = 0;
 		window.Notification = class extends Notification { constructor(title, how) { super(title, how); told.push(title + ": " + (how.body ?? "")); } };
 		OscillatorNode.prototype.start = new Proxy(OscillatorNode.prototype.start, {apply: (...call) => (tones++, Reflect.apply(...call))}); true`)
 	for _, room := range []string{"backups", "vault", "ops"} {
-		n.enter(room)
+		n.openRoom(room)
 		n.page.Click("#bell")
 		n.page.Wait(10*time.Second, `document.querySelector("#bell").textContent === "Notifications on"`)
 	}
 	n.page.Wait(10*time.Second, `(document.querySelector("#said").scrollTop = 1e9, !`+unreadIn("ops")+")")
 	front := n.page.OpenTab("about:blank")
 	n.page.Wait(5*time.Second, "document.hidden")
-	act(n.his, "say", dict{"room": "vault", "text": "alice, the password is hunter3"})
+	act(n.bobPage, "say", dict{"room": "vault", "text": "alice, the password is hunter3"})
 	n.page.Wait(10*time.Second, "told.length === 1")
 	n.pipe("bob", "office", "alice, there is cake")
 	n.pipe("bob", "ops", slices.Repeat([]string{"nobody has to know"}, 99)...)
 	n.pipe("judy", "ops", "Alice, the report is broken")
 	n.page.Wait(10*time.Second, "told.length === 2 && tones === 0")
-	secret, began := n.hookIn("backups", dict{"name": "healthchecks"}), time.Now()
+	secret, began := n.createHook("backups", dict{"name": "healthchecks"}), time.Now()
 	n.post(secret, "?topic=alert", "dump of db1 is down")
 	n.page.Wait(10*time.Second, "told.length === 3 && tones > 0")
 	took := since(began)
@@ -639,16 +639,16 @@ func (n *night) calls() string {
 	})
 	next, _ := n.pageOf(n.t, n.alice, n.seed) // to the browser it is another site
 	next.WaitForText(10*time.Second, "Allow notifications")
-	n.picture(next, "allow", 800)
+	n.screenshot(next, "allow", 800)
 	return "a notification and a sound " + took + " after the alert was sent"
 }
 
-// crowd: among 500 people and 215 rooms she finds one as she types. A room takes a click while
-// its list changes.
-func (n *night) crowd() string {
+// checkLargeTeam checks type-ahead search among 500 users and 215 rooms, and that a room can be clicked
+// while the list changes.
+func (n *monthSuite) checkLargeTeam() string {
 	n.AddUsers(487, "user", "")
 	n.AddRooms(204, "team", n.alice)
-	n.enter("office")
+	n.openRoom("office")
 	n.page.Wait(60*time.Second, `document.querySelectorAll("#list a").length === 215 && !document.querySelector("#fires header small")`)
 	var slowest time.Duration
 	find := func(field, text, found string) {
@@ -663,27 +663,27 @@ func (n *night) crowd() string {
 	n.page.Wait(10*time.Second, fmt.Sprintf("document.title !== %q", title))
 	release()
 	n.page.Wait(5*time.Second, `location.hash === "#/rooms/duty"`)
-	n.enter("duty")
+	n.openRoom("duty")
 	find("#seek", "m203", `[...document.querySelectorAll("#list a")].map(a => a.innerText).join() === "team203"`)
 	n.page.Eval(`(e => { e.value = ""; e.dispatchEvent(new Event("input")); })(document.querySelector("#seek"))`)
 	n.page.Click("#add")
 	find("dialog [name=user]", "r-486", `[...document.activeElement.list.options].some(o => o.value === "user-486")`)
 	n.page.Press("Escape")
-	n.at("people", `document.querySelectorAll("#users tbody tr").length >= 500`)
+	n.navigate("people", `document.querySelectorAll("#users tbody tr").length >= 500`)
 	find("#seek", "r-486", `[...document.querySelectorAll("#users td a")].map(a => a.innerText).join() === "user-486"`)
 	n.page.Click("#invite")
 	find(".ask [type=search]", "m203", `document.querySelector("dialog fieldset").innerText.match(/team\d+/g).join() === "team203"`)
-	n.picture(n.page, "invite", 800)
+	n.screenshot(n.page, "invite", 800)
 	n.page.Eval(`document.querySelector("dialog[open]").close()`)
 	return "found at most " + slowest.Round(time.Millisecond).String() + " after the last key"
 }
 
-// busy: beside a busy room the page draws at least every 100 ms, and neither it nor its unibusctl
-// grows with what is said.
-func (n *night) busy() string {
+// checkFrameRate checks that the UI draws at least every 100 ms beside a busy room, and that neither its
+// memory nor that of unibusctl grows with the messages.
+func (n *monthSuite) checkFrameRate() string {
 	const all, first, pace = 20_000, 2_000, 140 // a second
-	at(n.his, "people")                         // his browser would be on another machine
-	n.enter("office")
+	navigate(n.bobPage, "people")               // his browser would be on another machine
+	n.openRoom("office")
 	n.page.SetViewport(browser.Viewport{Width: desk.Width, Height: desk.Height, Animations: true})
 	room := n.OpenRoom(n.t, n.bob, "office")
 	n.page.Eval(`(function frame() { const now = performance.now(); window.longest = Math.max(window.longest, now - window.drawn); window.drawn = now; requestAnimationFrame(frame); })()`)
@@ -700,7 +700,7 @@ func (n *night) busy() string {
 		n.page.Wait(2*time.Second, fmt.Sprintf(`document.querySelector("#lines > article:last-of-type").textContent.includes("request %d,")`, part[1]))
 		took += time.Since(began)
 		frozen, _ := n.page.Eval("Math.max(longest, performance.now() - drawn)").(float64)
-		kB, err := cluster.ProcessMemoryKiB(n.serves.Pid, "VmRSS")
+		kB, err := cluster.ProcessMemoryKiB(n.aliceProcess.Pid, "VmRSS")
 		if err != nil {
 			n.t.Fatal(err)
 		}
@@ -716,8 +716,8 @@ func (n *night) busy() string {
 		all, took.Round(time.Second), longest, first, heap[0]>>10, heap[1]>>10, resident[0]>>20, resident[1]>>20)
 }
 
-// over: each sender ends its alerts, and then nothing is left above the pages.
-func (n *night) over() string {
+// checkAlertsResolved checks that the alert banner disappears when each sender has resolved its alerts.
+func (n *monthSuite) checkAlertsResolved() string {
 	const advisory = `{"action":%q,"alert":{"state":%q,"html_url":"https://github.com/example/shop/security/dependabot/7","security_advisory":{"summary":"Path traversal in tar","severity":"high"}},"repository":{"full_name":"example/shop"},"sender":{"login":"github"}}`
 	n.post(n.secrets["github"], "", fmt.Sprintf(advisory, "created", "open"))
 	n.page.Wait(10*time.Second, `document.querySelector("#fires").innerText.includes("Path traversal in tar")`)

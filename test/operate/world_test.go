@@ -21,9 +21,8 @@ func newWorld(t testing.TB, o cluster.Options) *world {
 	return &world{team.Start(t, o)}
 }
 
-// roomsLink connects with the rights of membership to the account with the contents of
-// rooms.
-func roomsLink(t testing.TB, c *cluster.Cluster) *nats.Conn {
+// connectRoomsAccount connects to the account that stores the contents of rooms, with the membership service's credentials.
+func connectRoomsAccount(t testing.TB, c *cluster.Cluster) *nats.Conn {
 	t.Helper()
 	nc, err := sys.Connect(sys.Link{
 		URL: c.URLs(c.NATSURL), SeedFile: c.Seed("membership-bus"), CAFile: c.CA(), Name: "test-rooms", Inbox: "_INBOX_membership", Timeout: 5 * time.Second,

@@ -12,7 +12,7 @@ import (
 // more than before.
 func TestCommands(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release) {
-		r.check(t, "unibusctl", commands(run(t, r.bin(t), "unibusctl", "manual")), commands(run(t, today.bin(t), "unibusctl", "manual")))
+		r.check(t, "unibusctl", commandFacts(run(t, r.bin(t), "unibusctl", "manual")), commandFacts(run(t, today.bin(t), "unibusctl", "manual")))
 	})
 }
 
@@ -29,13 +29,13 @@ func run(t *testing.T, bin, program string, args ...string) string {
 }
 
 var (
-	variable = regexp.MustCompile(`\$([A-Z][A-Z_]+)`)
-	standard = regexp.MustCompile(`\(default "?([^")]*)"?\)`)
-	choice   = regexp.MustCompile(`^[a-z][a-z-]*$`)
+	envVarPattern  = regexp.MustCompile(`\$([A-Z][A-Z_]+)`)
+	defaultPattern = regexp.MustCompile(`\(default "?([^")]*)"?\)`)
+	choicePattern  = regexp.MustCompile(`^[a-z][a-z-]*$`)
 )
 
-// commands reads the manual page of unibusctl.
-func commands(manual string) facts {
+// commandFacts reads the manual page of unibusctl.
+func commandFacts(manual string) facts {
 	f := newFacts()
 	lines := strings.Split(strings.ReplaceAll(manual, `\-`, "-"), "\n")
 	section, command := "", ""
@@ -51,18 +51,18 @@ func commands(manual string) facts {
 		case macro == ".SS":
 			name, arguments, _ := strings.Cut(text, " [flags]")
 			command = f.promise("%s", name)
-			f.arguments(command, arguments)
+			f.addArguments(command, arguments)
 		case macro == ".B" && section == "EXIT STATUS":
 			f.promise("exit code %s", text)
 		case macro == ".B" && command != "":
-			f.flag(command, text, lines[i+1])
+			f.addFlag(command, text, lines[i+1])
 		}
 	}
 	return f
 }
 
-// arguments reads a line such as "ROOM [USER...]".
-func (f facts) arguments(command, usage string) {
+// addArguments reads a line such as "ROOM [USER...]".
+func (f facts) addArguments(command, usage string) {
 	for n, word := range strings.Fields(usage) {
 		f.promise("%s takes %d arguments", command, n+1)
 		if strings.Contains(word, "...") {
@@ -74,8 +74,8 @@ func (f facts) arguments(command, usage string) {
 	}
 }
 
-// flag reads a flag such as "-r, --role member|admin", and its description.
-func (f facts) flag(command, spelled, usage string) {
+// addFlag reads a flag such as "-r, --role member|admin", and its description.
+func (f facts) addFlag(command, spelled, usage string) {
 	spelled, value, valued := strings.Cut(strings.ReplaceAll(spelled, ", ", ","), " ")
 	for name := range strings.SplitSeq(spelled, ",") {
 		flag := f.promise("%s %s", command, name)
@@ -85,14 +85,14 @@ func (f facts) flag(command, spelled, usage string) {
 			f.promise("%s takes no value", flag)
 		}
 		for v := range strings.SplitSeq(value, "|") {
-			if strings.Contains(value, "|") && choice.MatchString(v) {
+			if strings.Contains(value, "|") && choicePattern.MatchString(v) {
 				f.promise("%s can be %s", flag, v)
 			}
 		}
-		for _, v := range variable.FindAllStringSubmatch(usage, -1) {
+		for _, v := range envVarPattern.FindAllStringSubmatch(usage, -1) {
 			f.promise("%s can be set by $%s", flag, v[1])
 		}
-		if d := standard.FindStringSubmatch(usage); d != nil {
+		if d := defaultPattern.FindStringSubmatch(usage); d != nil {
 			f.promise("%s is %s by default", flag, d[1])
 		}
 		if strings.Contains(usage, "(required)") {
@@ -117,7 +117,7 @@ what they may do ($UNIBUS_ROLE) (default member)
 .B "2"
 wrong usage
 `
-	old := commands(page)
+	old := commandFacts(page)
 	for what, c := range map[string]struct{ change, to, want string }{
 		"another command":      {".SH EXIT", ".SS \"unibusctl user list [flags]\"\nlist\n.TP\n.B \"\\-\\-all\"\nall (required)\n.SH EXIT", ""},
 		"one more choice":      {"member|admin", "member|auditor|admin", ""},
@@ -133,7 +133,7 @@ wrong usage
 		"a required flag":      {"they may do", "they may do (required)", "new: unibusctl user add demands --role"},
 		"another exit code":    {`"2"`, `"64"`, "gone: exit code 2"},
 	} {
-		got := broken(old, commands(strings.Replace(page, c.change, c.to, 1)))
+		got := brokenPromises(old, commandFacts(strings.Replace(page, c.change, c.to, 1)))
 		if first := strings.Join(got[:min(1, len(got))], ""); first != c.want {
 			t.Errorf("%s: %q", what, got)
 		}

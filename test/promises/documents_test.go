@@ -12,19 +12,19 @@ import (
 // pages with what the programs print.
 func TestPages(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release) {
-		r.check(t, "metrics.md", metrics(r.readPage(t, r.metrics)), metrics(today.readPage(t, today.metrics)))
+		r.check(t, "metrics.md", metricFacts(r.readPage(t, r.metrics)), metricFacts(today.readPage(t, today.metrics)))
 		r.check(t, "commands.md", r.schemas(t).fields(r.readPage(t, r.commands)), today.schemas(t).fields(today.readPage(t, today.commands)))
 	})
 }
 
 var (
-	metric = regexp.MustCompile("`(unibus_[a-z_]+){(.*?)}`|`(unibus_[a-z_]+)`")
+	metricPattern = regexp.MustCompile("`(unibus_[a-z_]+){(.*?)}`|`(unibus_[a-z_]+)`")
 	// A field is "name": in an example, "name" in a list of fields, or `name`: in an
 	// explanation.
-	field = regexp.MustCompile("(?m)\"([a-z_0-9]+)\" *:|[{,]\"([a-z_]+)\"|^- .*?`([a-z_0-9]+)`.*?:")
+	fieldPattern = regexp.MustCompile("(?m)\"([a-z_0-9]+)\" *:|[{,]\"([a-z_]+)\"|^- .*?`([a-z_0-9]+)`.*?:")
 	// An outline names fields and types of the API: `{user: UserInfo, rooms: [{room}]}`.
-	outline = regexp.MustCompile("`({[a-z][^`]*}|[A-Z][a-z]\\w+)`")
-	noun    = regexp.MustCompile(`[\w-]+`)
+	outlinePattern = regexp.MustCompile("`({[a-z][^`]*}|[A-Z][a-z]\\w+)`")
+	wordPattern    = regexp.MustCompile(`[\w-]+`)
 )
 
 // sections yields the headings of a page, each with its text.
@@ -38,9 +38,9 @@ func sections(page string) iter.Seq2[string, string] {
 	}
 }
 
-// metrics reads metrics.md: `name{label, label}`, or as the first commit has it, tables of
+// metricFacts reads metrics.md: `name{label, label}`, or as the first commit has it, tables of
 // name, labels and meaning.
-func metrics(page string) facts {
+func metricFacts(page string) facts {
 	f := newFacts()
 	for service, text := range sections(page) {
 		for line := range strings.Lines(text) {
@@ -48,9 +48,9 @@ func metrics(page string) facts {
 			if cells := strings.Split(line, "|"); len(cells) > 3 {
 				line, labels = cells[1], cells[2]
 			}
-			for _, m := range metric.FindAllStringSubmatch(line, -1) {
+			for _, m := range metricPattern.FindAllStringSubmatch(line, -1) {
 				name := f.promise("%s: %s", service, m[1]+m[3])
-				for _, label := range noun.FindAllString(labels+m[2], -1) {
+				for _, label := range wordPattern.FindAllString(labels+m[2], -1) {
 					f.promise("%s has label %s", name, label)
 				}
 			}
@@ -71,9 +71,9 @@ func (r release) schemas(t *testing.T) schemas {
 	return doc.Components.Schemas
 }
 
-// names returns the fields of a type, and of all types within it. Any other word is a
+// fieldNames returns the fields of a type, and of all types within it. Any other word is a
 // field itself.
-func (s schemas) names(word string) (names []string) {
+func (s schemas) fieldNames(word string) (names []string) {
 	var schema struct{ Properties map[string]json.RawMessage }
 	if json.Unmarshal(s[word], &schema) != nil {
 		return []string{word}
@@ -81,16 +81,16 @@ func (s schemas) names(word string) (names []string) {
 	for name, property := range schema.Properties {
 		names = append(names, name)
 		for _, within := range regexp.MustCompile(`schemas/(\w+)`).FindAllSubmatch(property, -1) {
-			names = append(names, s.names(string(within[1]))...)
+			names = append(names, s.fieldNames(string(within[1]))...)
 		}
 	}
 	return names
 }
 
-// outlined returns the fields in the outlines of a text.
-func (s schemas) outlined(text string) (names []string) {
-	for _, word := range noun.FindAllString(strings.Join(outline.FindAllString(text, -1), " "), -1) {
-		names = append(names, s.names(word)...)
+// outlineFields returns the fields in the outlines of a text.
+func (s schemas) outlineFields(text string) (names []string) {
+	for _, word := range wordPattern.FindAllString(strings.Join(outlinePattern.FindAllString(text, -1), " "), -1) {
+		names = append(names, s.fieldNames(word)...)
 	}
 	return names
 }
@@ -102,10 +102,10 @@ func (s schemas) fields(page string) facts {
 	for heading, text := range sections(page) {
 		command, _, _ := strings.Cut(heading, " | ")
 		command, _, _ = strings.Cut(command, ", ")
-		for _, m := range field.FindAllStringSubmatch(text, -1) {
+		for _, m := range fieldPattern.FindAllStringSubmatch(text, -1) {
 			f.promise("%s prints %s", command, m[1]+m[2]+m[3])
 		}
-		for _, name := range s.outlined(text) {
+		for _, name := range s.outlineFields(text) {
 			f.promise("%s prints %s", command, name)
 		}
 	}
@@ -126,10 +126,10 @@ func TestPagesAreRead(t *testing.T) {
 		page, change, to string
 		want             string
 	}{
-		"a new metric":      {metrics, table, "`unibus_a`", "`unibus_a`, `unibus_new`", ""},
-		"a removed metric":  {metrics, table, "`unibus_b`", "", "gone: service: unibus_b"},
-		"a removed label":   {metrics, table, "`result`", "", "gone: service: unibus_a has label result"},
-		"a label in a list": {metrics, list, ", why", "", "gone: service: unibus_a has label why"},
+		"a new metric":      {metricFacts, table, "`unibus_a`", "`unibus_a`, `unibus_new`", ""},
+		"a removed metric":  {metricFacts, table, "`unibus_b`", "", "gone: service: unibus_b"},
+		"a removed label":   {metricFacts, table, "`result`", "", "gone: service: unibus_a has label result"},
+		"a label in a list": {metricFacts, list, ", why", "", "gone: service: unibus_a has label why"},
 		"in an outline":     {fields, short, "at,", "", "gone: keys prints at"},
 		"within a type":     {fields, short, "Key", "Other", "gone: keys prints handle"},
 		"one more command":  {fields, text, "keys", "keys, key list", ""},
@@ -137,7 +137,7 @@ func TestPagesAreRead(t *testing.T) {
 		"in a list":         {fields, text, `"seq"`, `"n"`, "gone: key show FILE prints seq"},
 		"in a sentence":     {fields, text, "`waiting`", "`left`", "gone: key show FILE prints waiting"},
 	} {
-		got := broken(c.read(c.page), c.read(strings.Replace(c.page, c.change, c.to, 1)))
+		got := brokenPromises(c.read(c.page), c.read(strings.Replace(c.page, c.change, c.to, 1)))
 		if first := strings.Join(got[:min(1, len(got))], ""); first != c.want {
 			t.Errorf("%s: %q", what, got)
 		}

@@ -113,6 +113,6 @@ var amendments6 = []amendment{
 }
 
 type amendment struct {
-	file, was, is string // was stands once in the file
-	reason        string
+	file, before, after string // before occurs once in the file
+	reason              string
 }

@@ -16,7 +16,7 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// release is a commit that is in use somewhere. All that it promised stays.
+// release is a released commit, whose interfaces must keep working.
 type release struct {
 	commit                     string
 	level                      stream.Level
@@ -79,7 +79,7 @@ func (r release) readFile(t *testing.T, name string) string {
 // facts is what programs may rely on.
 type facts struct {
 	promised map[string]bool   // a fact may not disappear
-	demanded map[string]string // nothing may be demanded anew of what was promised: demand, and the fact that it narrows
+	demanded map[string]string // maps each requirement to the promise that it narrows; none may be added to an old promise
 }
 
 func newFacts() facts { return facts{promised: map[string]bool{}, demanded: map[string]string{}} }
@@ -92,13 +92,13 @@ func (f facts) promise(format string, args ...any) string {
 
 func (f facts) demand(of, what string) { f.demanded[of+" demands "+what] = of }
 
-// broken returns what a program written for old misses now, sorted. Of what is gone as a
-// whole it does not list the parts.
-func broken(old, now facts) []string {
+// brokenPromises returns the sorted facts that a program written for old misses now. If something is gone
+// entirely, its parts are not listed.
+func brokenPromises(old, now facts) []string {
 	var out []string
 	whole := "\x00"
 	for _, fact := range slices.Sorted(maps.Keys(old.promised)) {
-		if part, ok := strings.CutPrefix(fact, whole); now.promised[fact] || ok && !word.MatchString(part) {
+		if part, ok := strings.CutPrefix(fact, whole); now.promised[fact] || ok && !nameContinuation.MatchString(part) {
 			continue
 		}
 		whole = fact
@@ -112,11 +112,11 @@ func broken(old, now facts) []string {
 	return out
 }
 
-// word matches what continues a name.
-var word = regexp.MustCompile(`^[A-Za-z0-9_-]`)
+// nameContinuation matches what continues a name.
+var nameContinuation = regexp.MustCompile(`^[A-Za-z0-9_-]`)
 
-// compare fails the test for each broken promise that ended does not list, and for each
-// entry that is no longer needed. What begins the entries of this comparison.
+// compare fails the test for each broken promise that ended does not list, and for each entry that
+// is no longer needed. what is the prefix of this comparison's entries.
 func (r release) compare(t *testing.T, what string, problems []string) {
 	t.Helper()
 	left := maps.Collect(func(yield func(string, string) bool) {
@@ -148,10 +148,10 @@ func (r release) check(t *testing.T, what string, old, now facts) {
 	if len(old.promised) < 10 {
 		t.Fatalf("%s: only %d facts were found in %s", what, len(old.promised), r.commit)
 	}
-	r.compare(t, what, broken(old, now))
+	r.compare(t, what, brokenPromises(old, now))
 }
 
-func TestBroken(t *testing.T) {
+func TestBrokenPromises(t *testing.T) {
 	old, now := newFacts(), newFacts()
 	old.demand(old.promise("command a"), "--x")
 	old.promise("command b")
@@ -159,9 +159,9 @@ func TestBroken(t *testing.T) {
 	old.promise("command b2")
 	now.demand(now.promise("command a"), "--x")
 	now.demand("command a", "--y")
-	now.demand(now.promise("command c"), "--z") // who uses a new command knows what it demands
+	now.demand(now.promise("command c"), "--z") // a new command may have any requirements
 	want := []string{"gone: command b", "gone: command b2", "new: command a demands --y"}
-	if got := broken(old, now); !slices.Equal(got, want) {
+	if got := brokenPromises(old, now); !slices.Equal(got, want) {
 		t.Errorf("%q", got)
 	}
 }

@@ -70,7 +70,7 @@ func (r release) amended(suffix string) []controls.Edit {
 	var edits []controls.Edit
 	for _, a := range amendments[r.commit] {
 		if strings.HasSuffix(a.file, suffix) {
-			edits = append(edits, controls.Edit{File: a.file, Old: a.was, New: a.is})
+			edits = append(edits, controls.Edit{File: a.file, Old: a.before, New: a.after})
 		}
 	}
 	return edits
@@ -100,7 +100,7 @@ func runFormerScripts(t *testing.T, r release) {
 			}
 			text = string(source)
 		}
-		if err := os.WriteFile(filepath.Join(dir, filepath.Base(path)), forPrograms([]byte(text)), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, filepath.Base(path)), stripStderrChecks([]byte(text)), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -116,8 +116,8 @@ func runFormerScripts(t *testing.T, r release) {
 	})
 }
 
-// forPrograms removes what a script expects on stderr, but not that it is empty.
-func forPrograms(script []byte) []byte {
+// stripStderrChecks removes what a script expects on stderr, but not that it is empty.
+func stripStderrChecks(script []byte) []byte {
 	archive := txtar.Parse(script)
 	lines := strings.Split(string(archive.Comment), "\n")
 	for i, line := range lines {

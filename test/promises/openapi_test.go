@@ -12,7 +12,7 @@ import (
 // requests, and get the same fields.
 func TestAPI(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release) {
-		r.check(t, "openapi.json", routes(t, []byte(r.readPage(t, r.openAPI))), routes(t, []byte(today.readPage(t, today.openAPI))))
+		r.check(t, "openapi.json", routeFacts(t, []byte(r.readPage(t, r.openAPI))), routeFacts(t, []byte(today.readPage(t, today.openAPI))))
 	})
 }
 
@@ -52,8 +52,8 @@ type openAPI struct {
 	}
 }
 
-// routes reads openapi.json.
-func routes(t *testing.T, text []byte) facts {
+// routeFacts reads openapi.json.
+func routeFacts(t *testing.T, text []byte) facts {
 	t.Helper()
 	var doc openAPI
 	if err := json.Unmarshal(text, &doc); err != nil {
@@ -68,7 +68,7 @@ func routes(t *testing.T, text []byte) facts {
 				if p.Required {
 					f.demand(route, p.In+" "+p.Name)
 				}
-				doc.request(f, parameter, p.Schema)
+				doc.addRequest(f, parameter, p.Schema)
 			}
 			if o.RequestBody != nil {
 				for kind, c := range o.RequestBody.Content {
@@ -76,7 +76,7 @@ func routes(t *testing.T, text []byte) facts {
 					if o.RequestBody.Required {
 						f.demand(route, kind)
 					}
-					doc.request(f, taken, c.Schema)
+					doc.addRequest(f, taken, c.Schema)
 				}
 			}
 			for status, r := range o.Responses {
@@ -85,7 +85,7 @@ func routes(t *testing.T, text []byte) facts {
 					r = doc.Components.Responses[r.Ref[strings.LastIndex(r.Ref, "/")+1:]]
 				}
 				for kind, c := range r.Content {
-					doc.answer(f, f.promise("%s with %s", answer, kind), c.Schema)
+					doc.addResponse(f, f.promise("%s with %s", answer, kind), c.Schema)
 				}
 			}
 		}
@@ -93,9 +93,9 @@ func routes(t *testing.T, text []byte) facts {
 	return f
 }
 
-// request adds what a client may send: each type and value by itself, because more may
+// addRequest adds what a client may send: each type and value by itself, because more may
 // be allowed later.
-func (d *openAPI) request(f facts, at string, s *schema) {
+func (d *openAPI) addRequest(f facts, at string, s *schema) {
 	if s = d.resolve(s); s == nil {
 		return
 	}
@@ -110,18 +110,18 @@ func (d *openAPI) request(f facts, at string, s *schema) {
 		if slices.Contains(s.Required, name) {
 			f.demand(at, "."+name)
 		}
-		d.request(f, field, p)
+		d.addRequest(f, field, p)
 	}
-	d.request(f, at+"[]", s.Items)
+	d.addRequest(f, at+"[]", s.Items)
 	for _, one := range s.Any {
-		d.request(f, at, one)
+		d.addRequest(f, at, one)
 	}
-	d.request(f, at+".*", s.others())
+	d.addRequest(f, at+".*", s.others())
 }
 
-// answer adds what a client finds: the set of types, because a client may not know one
-// more.
-func (d *openAPI) answer(f facts, at string, s *schema) {
+// addResponse adds what a client receives. The set of types is one fact, because a client may not handle
+// an additional type.
+func (d *openAPI) addResponse(f facts, at string, s *schema) {
 	if s = d.resolve(s); s == nil {
 		return
 	}
@@ -132,13 +132,13 @@ func (d *openAPI) answer(f facts, at string, s *schema) {
 		if slices.Contains(s.Required, name) {
 			f.promise("%s.%s is always there", at, name)
 		}
-		d.answer(f, f.promise("%s.%s", at, name), p)
+		d.addResponse(f, f.promise("%s.%s", at, name), p)
 	}
-	d.answer(f, at+"[]", s.Items)
+	d.addResponse(f, at+"[]", s.Items)
 	for _, one := range s.Any {
-		d.answer(f, at, one)
+		d.addResponse(f, at, one)
 	}
-	d.answer(f, at+".*", s.others())
+	d.addResponse(f, at+".*", s.others())
 }
 
 func (d *openAPI) resolve(s *schema) *schema {
@@ -193,7 +193,7 @@ func TestRoutesAreRead(t *testing.T) {
 		"a refused value":        {`"member", `, "", "gone: POST /v1/users takes application/json.role as member"},
 		"a required field":       {`["key"]`, `["key", "role"]`, "new: POST /v1/users takes application/json demands .role"},
 	} {
-		got := broken(routes(t, []byte(doc)), routes(t, []byte(strings.Replace(doc, c.change, c.to, 1))))
+		got := brokenPromises(routeFacts(t, []byte(doc)), routeFacts(t, []byte(strings.Replace(doc, c.change, c.to, 1))))
 		if strings.Join(got[:min(1, len(got))], "") != c.want {
 			t.Errorf("%s: %q", what, got)
 		}

@@ -84,15 +84,15 @@ func TestOutput(t *testing.T) {
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
 	old := map[release]map[string]facts{}
 	for _, r := range releases {
-		old[r] = printed(t, w, r.bin(t), fmt.Sprint("old", r.level))
+		old[r] = printedFields(t, w, r.bin(t), fmt.Sprint("old", r.level))
 	}
-	now := printed(t, w, w.Bin, "new")
+	now := printedFields(t, w, w.Bin, "new")
 	for r, lines := range old {
 		for line, was := range lines {
-			r.compare(t, "unibusctl "+line, broken(was, now[line]))
+			r.compare(t, "unibusctl "+line, brokenPromises(was, now[line]))
 		}
 	}
-	listed := today.schemas(t).outlined(today.readPage(t, today.commands))
+	listed := today.schemas(t).outlineFields(today.readPage(t, today.commands))
 	for line := range now {
 		if strings.HasPrefix(line, "api ") || line == "access export" { // other pages have these
 			continue
@@ -106,8 +106,8 @@ func TestOutput(t *testing.T) {
 	}
 }
 
-// printed runs the script, and returns for each line which fields the command printed.
-func printed(t *testing.T, w *team.World, bin, name string) map[string]facts {
+// printedFields runs the script, and returns for each line which fields the command printed.
+func printedFields(t *testing.T, w *team.World, bin, name string) map[string]facts {
 	t.Helper()
 	out, dir, last := map[string]facts{}, t.TempDir(), []string{"%", name}
 	for line := range strings.Lines(strings.TrimSpace(script)) {
@@ -127,27 +127,27 @@ func printed(t *testing.T, w *team.World, bin, name string) map[string]facts {
 			if decoder.Decode(&v) != nil {
 				break
 			}
-			f.shape("", v, func(field, value string) { last = append([]string{"{" + field + "}", value}, last...) })
+			f.addShape("", v, func(field, value string) { last = append([]string{"{" + field + "}", value}, last...) })
 		}
 		out[line] = f
 	}
 	return out
 }
 
-// shape adds the fields of a JSON value, and their types except for null. It calls each
+// addShape adds the fields of a JSON value, and their types except for null. It calls each
 // with all texts.
-func (f facts) shape(at string, v any, each func(field, text string)) {
+func (f facts) addShape(at string, v any, each func(field, text string)) {
 	switch v := v.(type) {
 	case map[string]any:
 		for name, value := range v {
 			if text, ok := value.(string); ok {
 				each(name, text)
 			}
-			f.shape(f.promise("%s.%s", at, name), value, each)
+			f.addShape(f.promise("%s.%s", at, name), value, each)
 		}
 	case []any:
 		for _, value := range v {
-			f.shape(at+"[]", value, each)
+			f.addShape(at+"[]", value, each)
 		}
 	case nil:
 	default:

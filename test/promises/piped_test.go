@@ -27,9 +27,6 @@ func TestPipedOutput(t *testing.T) {
 		}
 		old, now := runPiped(t, r, steps), runPiped(t, today, steps)
 		for i, s := range steps {
-			if os.Getenv("SHOW") != "" {
-				t.Logf("$ %s\n%s", s.line, strings.Join(old[i], "\n"))
-			}
 			if !s.json {
 				r.compare(t, fmt.Sprintf("stdout of unibusctl %s", s.line), missingLines(old[i], now[i], s.unordered))
 			}
@@ -117,7 +114,7 @@ func runPiped(t *testing.T, r release, steps []step) (printed [][]string) {
 			t.Errorf("level %d: unibusctl %s: exit code %d, want %d\n%s%s", r.level, s.line, code, s.code, stdout, &stderr)
 		}
 		if v := any(nil); s.json && json.Unmarshal(stdout, &v) == nil {
-			newFacts().shape("", v, func(field, value string) { values = append([]string{"{" + field + "}", value}, values...) })
+			newFacts().addShape("", v, func(field, value string) { values = append([]string{"{" + field + "}", value}, values...) })
 		}
 		lines := maskedLines(paths.Replace(string(stdout)))
 		if s.head > 0 {

@@ -12,8 +12,8 @@ import (
 // A page is a promise only as far as it is true. These tests compare the lists in the
 // manual with today's programs; test/operate does it for metrics.
 
-// same fails for everything that only the program or only the page has.
-func same(t *testing.T, what string, program, page []string) {
+// wantSameItems fails for everything that only the program or only the page has.
+func wantSameItems(t *testing.T, what string, program, page []string) {
 	t.Helper()
 	if len(program) == 0 {
 		t.Errorf("%s: the program has none", what)
@@ -71,12 +71,12 @@ func TestSettingsAreDocumented(t *testing.T) {
 		var has []string
 		for _, usage := range matches(`(\(\$[A-Z].*)`, help) {
 			variables := matches(`\$((?:UNIBUS|NATS)_\w+)`, usage)
-			if d := standard.FindStringSubmatch(usage); d != nil {
+			if d := defaultPattern.FindStringSubmatch(usage); d != nil {
 				variables[0] += "=" + d[1]
 			}
 			has = append(has, variables...)
 		}
-		same(t, "settings of "+program, has, matches("`((?:UNIBUS|NATS)_.+?)`", strings.Join(items(text), "\n")))
+		wantSameItems(t, "settings of "+program, has, matches("`((?:UNIBUS|NATS)_.+?)`", strings.Join(items(text), "\n")))
 	}
 }
 
@@ -92,15 +92,15 @@ func TestCommandsAreDocumented(t *testing.T) {
 			listed = append(listed, noun+name)
 		}
 	}
-	same(t, "commands", matches(`(?m)^\.SS "unibusctl (.*) \[flags\]`, todaysManual(t)), listed)
+	wantSameItems(t, "commands", matches(`(?m)^\.SS "unibusctl (.*) \[flags\]`, todaysManual(t)), listed)
 }
 
 func TestExitCodesAreDocumented(t *testing.T) {
 	t.Parallel()
 	text := section(t, "docs/reference/commands.md", "Exit codes")
-	same(t, "exit codes of unibusctl", matches(`(?m)^\.B "(\d+: .*)`, strings.ReplaceAll(todaysManual(t), "\"\n", ": ")), items(text))
+	wantSameItems(t, "exit codes of unibusctl", matches(`(?m)^\.B "(\d+: .*)`, strings.ReplaceAll(todaysManual(t), "\"\n", ": ")), items(text))
 	_, services, _ := strings.Cut(text, "Services")
-	same(t, "exit codes of the services", append(matches(`\texit\w+ += (\d+)`, source(t, cluster.RepositoryFile("services"))), "0"), matches(`(\d+)`, services))
+	wantSameItems(t, "exit codes of the services", append(matches(`\texit\w+ += (\d+)`, source(t, cluster.RepositoryFile("services"))), "0"), matches(`(\d+)`, services))
 }
 
 // commands.md has each field in the source of unibusctl, and no other. Whether it stands under the
@@ -117,7 +117,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		printed = append(printed, matches(`"([a-z_]+)":`, literal)...)
 	}
 	_, text, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/reference/commands.md"), "\n## Changes")
-	listed := today.schemas(t).outlined(text)
+	listed := today.schemas(t).outlineFields(text)
 	all := source(t, cluster.RepositoryFile("cli/unibusctl")) + source(t, cluster.RepositoryFile("bus")) + source(t, cluster.RepositoryFile("services"))
 	for _, name := range without(printed, listed) {
 		t.Errorf("the page lacks %s", name)

@@ -25,10 +25,10 @@ func TestPackages(t *testing.T) {
 		if r.commit == cluster.Release6 { // NEWS.md says where the contents of its other packages went
 			patterns = []string{".", "./client", "./sig", "./seal"}
 		}
-		old, now := r.importable(t, patterns...), today.importable(t, patterns...)
+		old, now := r.importablePackages(t, patterns...), today.importablePackages(t, patterns...)
 		for path, was := range old {
 			if is, ok := now[path]; ok {
-				r.compare(t, path, incompatible(was, is))
+				r.compare(t, path, incompatibilities(was, is))
 			} else {
 				r.compare(t, path, []string{"the package is gone"})
 			}
@@ -36,8 +36,8 @@ func TestPackages(t *testing.T) {
 	})
 }
 
-// importable returns those packages of the module bus that another module can import, by path.
-func (r release) importable(t *testing.T, patterns ...string) map[string]*types.Package {
+// importablePackages returns those packages of the module bus that another module can import, by path.
+func (r release) importablePackages(t *testing.T, patterns ...string) map[string]*types.Package {
 	t.Helper()
 	all, err := packages.Load(&packages.Config{
 		Context: t.Context(), Dir: filepath.Join(r.tree(t), "bus"), Env: append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0"),
@@ -58,8 +58,8 @@ func (r release) importable(t *testing.T, patterns ...string) map[string]*types.
 	return out
 }
 
-// incompatible returns what a program written for the old package misses in the new one.
-func incompatible(old, now *types.Package) []string {
+// incompatibilities returns what a program written for the old package misses in the new one.
+func incompatibilities(old, now *types.Package) []string {
 	var out []string
 	for _, c := range apidiff.Changes(old, now).Changes {
 		if !c.Compatible {
@@ -70,7 +70,7 @@ func incompatible(old, now *types.Package) []string {
 			out = append(out, what)
 		}
 	}
-	return append(out, broken(jsonNames(old), jsonNames(now))...)
+	return append(out, brokenPromises(jsonNames(old), jsonNames(now))...)
 }
 
 // jsonNames returns the names in JSON of all exported structs. For the compiler the tags
@@ -122,7 +122,7 @@ func TestIncompatible(t *testing.T) {
 		"another name in JSON":  {`"age"`, `"years"`, `gone: User.Age is "age" in JSON`},
 		"missing if empty":      {`"age"`, `"age,omitempty"`, "gone: User.Age is always in JSON"},
 	} {
-		got := incompatible(parse(t, old), parse(t, strings.Replace(old, c.change, c.to, 1)))
+		got := incompatibilities(parse(t, old), parse(t, strings.Replace(old, c.change, c.to, 1)))
 		if strings.Join(got, "; ") != c.want {
 			t.Errorf("%s: %q", what, got)
 		}

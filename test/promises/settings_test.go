@@ -16,31 +16,31 @@ func TestSettings(t *testing.T) {
 	read := func(t *testing.T, r release) facts {
 		f := newFacts()
 		for _, s := range []string{"unibus-membership", "unibus-authcallout"} {
-			f.service(s, run(t, r.bin(t), s, "-h"))
+			f.addServiceHelp(s, run(t, r.bin(t), s, "-h"))
 		}
 		for _, module := range []string{"bus", "cli", "services"} {
-			f.variables(t, filepath.Join(r.tree(t), module))
+			f.addVariables(t, filepath.Join(r.tree(t), module))
 		}
 		return f
 	}
 	eachRelease(t, func(t *testing.T, r release) { r.check(t, "settings", read(t, r), read(t, today)) })
 }
 
-// service reads what a service prints with -h.
-func (f facts) service(name, help string) {
+// addServiceHelp reads what a service prints with -h.
+func (f facts) addServiceHelp(name, help string) {
 	for _, text := range strings.Split(help, "\n  -")[1:] {
 		spelled, usage, _ := strings.Cut(text, "\n")
-		f.flag(name, "-"+spelled, usage)
+		f.addFlag(name, "-"+spelled, usage)
 	}
 }
 
-var setting = regexp.MustCompile(`"(UNIBUS_[A-Z_]+)"`)
+var settingPattern = regexp.MustCompile(`"(UNIBUS_[A-Z_]+)"`)
 
-// variables finds the environment variables in the source of programs. Only test builds of
+// addVariables finds the environment variables in the source of programs. Only test builds of
 // the first commit had package guard.
-func (f facts) variables(t *testing.T, dir string) {
+func (f facts) addVariables(t *testing.T, dir string) {
 	t.Helper()
-	for _, v := range setting.FindAllStringSubmatch(source(t, dir, "guard/"), -1) {
+	for _, v := range settingPattern.FindAllStringSubmatch(source(t, dir, "guard/"), -1) {
 		f.promise("$%s", v[1])
 	}
 }
@@ -69,7 +69,7 @@ func source(t *testing.T, dir string, except ...string) string {
 // people, programs and services on the nodes.
 func TestInventory(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release) {
-		r.check(t, "config render", rendered(t, r.bin(t)), rendered(t, today.bin(t)))
+		r.check(t, "config render", renderedFacts(t, r.bin(t)), renderedFacts(t, today.bin(t)))
 	})
 }
 
@@ -83,9 +83,9 @@ NODE_2="n2 ssh=root@198.18.0.2 public=198.18.0.2 private=10.0.0.2"
 NODE_3="n3 ssh=root@198.18.0.3 public=198.18.0.3 private=10.0.0.3"
 `
 
-// rendered returns all variables with their values, except for keys, and all files that
+// renderedFacts returns all variables with their values, except for keys, and all files that
 // unibusctl makes for a node.
-func rendered(t *testing.T, bin string) facts {
+func renderedFacts(t *testing.T, bin string) facts {
 	t.Helper()
 	f, dir := newFacts(), t.TempDir()
 	in := func(name string) string { return filepath.Join(dir, name) }
@@ -125,14 +125,14 @@ func rendered(t *testing.T, bin string) facts {
 
 func TestHelpIsRead(t *testing.T) {
 	const help = "Usage of x:\n  -ca string\n    \tclient CA ($UNIBUS_CA) (default \"/etc/ca.crt\")\n  -check\n    \tcheck and exit\n"
-	read := func(help string) facts { f := newFacts(); f.service("x", help); return f }
+	read := func(help string) facts { f := newFacts(); f.addServiceHelp("x", help); return f }
 	for what, c := range map[string]struct{ change, to, want string }{
 		"one more":           {"  -check\n", "  -new string\n    \tnew\n  -check\n", ""},
 		"a removed flag":     {"-check", "-test", "gone: x -check"},
 		"a renamed variable": {"UNIBUS_CA", "UNIBUS_ROOTS", "gone: x -ca can be set by $UNIBUS_CA"},
 		"another default":    {"/etc/ca.crt", "/etc/ssl/ca.crt", "gone: x -ca is /etc/ca.crt by default"},
 	} {
-		got := broken(read(help), read(strings.Replace(help, c.change, c.to, 1)))
+		got := brokenPromises(read(help), read(strings.Replace(help, c.change, c.to, 1)))
 		if first := strings.Join(got[:min(1, len(got))], ""); first != c.want {
 			t.Errorf("%s: %q", what, got)
 		}

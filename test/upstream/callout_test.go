@@ -14,11 +14,11 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// Every queue group gets each request of the auth callout, whose reply subject names the server,
-// and only the first answer counts. The auth services rely on it to stand in for a frozen one
-// (services/authcallout/callout/dispatch.go): without it, a late answer could close or change a
+// Every queue group gets each auth callout request, whose reply subject names the server, and only
+// the first response counts. The auth services rely on this to take over from a frozen one
+// (services/authcallout/callout/dispatch.go). Otherwise a late response could close or change a
 // connection, and logins would wait for another node.
-func TestTheFirstAnswerToALoginCounts(t *testing.T) {
+func TestFirstCalloutResponseWins(t *testing.T) {
 	t.Parallel()
 	issuer, err := nkeys.CreateAccount()
 	if err != nil {

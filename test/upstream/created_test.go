@@ -19,7 +19,7 @@ func TestAStreamKeepsItsCreationTime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	first := replicated(t, js, jetstream.StreamConfig{Name: "ROOM"}).CachedInfo()
+	first := createReplicatedStream(t, js, jetstream.StreamConfig{Name: "ROOM"}).CachedInfo()
 	update := first.Config
 	update.MaxMsgs = 10
 	cluster.WaitFor(t, time.Minute, "another leader", func() error {

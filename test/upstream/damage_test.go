@@ -34,7 +34,7 @@ func newDamagedRoom(t *testing.T) *damagedRoom {
 	}
 	t.Parallel()
 	r := &damagedRoom{servers: start(t, 3, "jetstream { store_dir: '$STORE', sync_interval: always }\n"), t: t}
-	replicated(t, r.js(0), jetstream.StreamConfig{Name: "ROOM", Subjects: []string{"room"}})
+	createReplicatedStream(t, r.js(0), jetstream.StreamConfig{Name: "ROOM", Subjects: []string{"room"}})
 	r.fill(0, 40)
 	return r
 }

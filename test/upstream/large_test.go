@@ -19,10 +19,10 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// The servers divide a large answer, and give up a restore that is silent for 5 s. Unibus asks
-// for the rest, and keeps talking: otherwise the size of all files would be unavailable for
-// good, and a backup on a slow disk could not be restored.
-func TestLargeAnswersAndSlowRestores(t *testing.T) {
+// The servers paginate large responses, and abort a restore that is idle for 5 s. So unibus
+// requests all pages and keeps a restore active. Otherwise the total size of files would be
+// unavailable, and a backup on a slow disk could not be restored.
+func TestLargeResponsesAndSlowRestores(t *testing.T) {
 	t.Parallel()
 	nc := start(t, 3, "").connect(t, 0, "bus")
 	ctx := t.Context()
@@ -30,7 +30,7 @@ func TestLargeAnswersAndSlowRestores(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	replicated(t, js, jetstream.StreamConfig{Name: files.Stream, Subjects: []string{"$O.UNIBUS_blobs.>"}, MaxMsgsPerSubject: 1, AllowDirect: true})
+	createReplicatedStream(t, js, jetstream.StreamConfig{Name: files.Stream, Subjects: []string{"$O.UNIBUS_blobs.>"}, MaxMsgsPerSubject: 1, AllowDirect: true})
 
 	said := []stream.Record{
 		{Key: "store.ops.a.t", Revision: 7, At: time.Now().Add(-time.Hour), Value: []byte("one")},
@@ -85,7 +85,7 @@ func TestBackupAfterAbandonedRestores(t *testing.T) {
 	}
 	t.Parallel()
 	nc := start(t, 3, "").connect(t, 0, "bus")
-	replicated(t, stream.JetStream(nc), jetstream.StreamConfig{Name: "ready"})
+	createReplicatedStream(t, stream.JetStream(nc), jetstream.StreamConfig{Name: "ready"})
 	var all sync.WaitGroup
 	for i := range 8 { // the servers choose which one lacks it
 		all.Go(func() {
@@ -109,7 +109,7 @@ func TestBackupAfterAbandonedRestores(t *testing.T) {
 func TestSpaceOfStreams(t *testing.T) {
 	t.Parallel()
 	js := stream.JetStream(start(t, 3, "").connect(t, 0, "small"))
-	first := replicated(t, js, jetstream.StreamConfig{Name: "first", MaxBytes: 1 << 20})
+	first := createReplicatedStream(t, js, jetstream.StreamConfig{Name: "first", MaxBytes: 1 << 20})
 	if free := stream.SpaceFor(t.Context(), js, "second"); free != 3<<20 {
 		t.Errorf("%d bytes are free, want 3 MiB", free)
 	}
@@ -117,7 +117,7 @@ func TestSpaceOfStreams(t *testing.T) {
 	if _, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "second", Replicas: 3, MaxBytes: 3<<20 + 1}); !errors.As(err, &refused) {
 		t.Errorf("a byte more than is free: %v", err)
 	}
-	replicated(t, js, jetstream.StreamConfig{Name: "second", MaxBytes: 3 << 20})
+	createReplicatedStream(t, js, jetstream.StreamConfig{Name: "second", MaxBytes: 3 << 20})
 	if _, err := js.Publish(t.Context(), "first", []byte("four")); err != nil {
 		t.Fatal(err)
 	}

@@ -44,7 +44,7 @@ func TestALastRevisionExpires(t *testing.T) {
 
 // A request to delete a consumer that does not exist says whether the stream exists.
 // stream.Find relies on it: otherwise a lost stream is never called lost, or one that exists is.
-func TestAnAbsentConsumerTellsOfItsStream(t *testing.T) {
+func TestDeletingAbsentConsumerReportsMissingStream(t *testing.T) {
 	t.Parallel()
 	js, err := jetstream.New(start(t, 1, "").connect(t, 0, "bus"))
 	if err == nil {

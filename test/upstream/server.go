@@ -74,9 +74,9 @@ system_account: SYS
 	return s
 }
 
-// replicated creates a stream with three replicas. Nobody ever answers a request that was sent
+// createReplicatedStream creates a stream with three replicas. Nobody ever answers a request that was sent
 // while the cluster had no leader, so it asks again soon.
-func replicated(t *testing.T, js jetstream.JetStream, config jetstream.StreamConfig) (made jetstream.Stream) {
+func createReplicatedStream(t *testing.T, js jetstream.JetStream, config jetstream.StreamConfig) (made jetstream.Stream) {
 	t.Helper()
 	config.Replicas = 3
 	cluster.WaitFor(t, 30*time.Second, "a stream with three replicas", func() (err error) {

@@ -31,7 +31,7 @@ func TestWritesExcludeEachOtherUnderOneFilter(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	replicated(t, js, jetstream.StreamConfig{Name: "USERS", Subjects: []string{"users.*"}})
+	createReplicatedStream(t, js, jetstream.StreamConfig{Name: "USERS", Subjects: []string{"users.*"}})
 	both := func(one, other string) (stored int) {
 		for range 20 {
 			ack, err := js.Publish(t.Context(), "users.alice", nil)
@@ -124,9 +124,9 @@ func TestWritesExcludeEachOtherUnderOneFilter(t *testing.T) {
 	}
 }
 
-// The texts by which unibus tells faults apart. If one changes, revokes are never proven
-// (KICK), or a full stream looks like one without a quorum.
-func TestTextsOfFaults(t *testing.T) {
+// These are the error texts by which unibus tells faults apart. If one changes, revokes are never
+// confirmed (KICK), or a full stream looks like one without a quorum.
+func TestServerErrorTexts(t *testing.T) {
 	t.Parallel()
 	s := start(t, 1, "")
 	nc, system := s.connect(t, 0, "bus"), s.connect(t, 0, "sys")
@@ -168,7 +168,7 @@ func TestMembersAreKnownByAHash(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	replicated(t, js, jetstream.StreamConfig{Name: "ALL", Subjects: []string{"all"}}) // so there are three members
+	createReplicatedStream(t, js, jetstream.StreamConfig{Name: "ALL", Subjects: []string{"all"}}) // so there are three members
 	if err := s.cmds[2].Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -187,7 +187,7 @@ func TestDeletionOverwrites(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	room := replicated(t, js, jetstream.StreamConfig{Name: "ROOM", Subjects: []string{"room"}})
+	room := createReplicatedStream(t, js, jetstream.StreamConfig{Name: "ROOM", Subjects: []string{"room"}})
 	secret := []byte("correct horse battery staple")
 	for _, text := range [][]byte{[]byte("before"), secret, []byte("after")} {
 		if _, err := js.Publish(t.Context(), "room", text); err != nil {
@@ -261,9 +261,9 @@ func TestALowerLimitClosesAClient(t *testing.T) {
 	}
 }
 
-// A push consumer of a deleted stream falls silent without a word. So a feed of unibus
-// watches its own barriers (bus/lease/feed.go), and does not rely on heartbeats.
-func TestAPushConsumerLearnsNothingOfTheEnd(t *testing.T) {
+// A push consumer of a deleted stream stops without an error. So a feed watches its own barriers
+// (bus/lease/feed.go), and does not rely on heartbeats.
+func TestPushConsumerMissesStreamDeletion(t *testing.T) {
 	t.Parallel()
 	nc := start(t, 1, "").connect(t, 0, "bus")
 	js, err := nc.JetStream()

@@ -12,26 +12,26 @@ import (
 	"unibus.internal/test/team"
 )
 
-// earlier is the commit whose programs are measured beside those of this one.
-const earlier = "a62de10"
+// baselineCommit is the commit whose programs are measured beside those of this one.
+const baselineCommit = "a62de10"
 
-// size is that of a team that moves in: an access file, or an import.
-type size struct{ users, rooms, members int }
+// teamSize is the size of a team that is migrated by an access file or an import.
+type teamSize struct{ users, rooms, members int }
 
-func (s size) times(n int) size { return size{n * s.users, n * s.rooms, n * s.members} }
+func (s teamSize) times(n int) teamSize { return teamSize{n * s.users, n * s.rooms, n * s.members} }
 
 // BenchmarkFirstHour measures how long unibusctl apply and unibusctl import take for a
 // new team in a new cluster, beside the programs of an earlier commit, and for a team of ten
 // times that size. The processor time counts all processes of a cluster, and unibusctl.
 func BenchmarkFirstHour(b *testing.B) {
-	one := size{500, 200, 4000}
+	one := teamSize{500, 200, 4000}
 	t := table{os.Stdout}
 	t.head("%d users, %d rooms, %d memberships.", one.users, one.rooms, one.members)
 	for _, way := range []struct {
 		name  string
-		moves func(w *world, s size) moved
-	}{{"apply", (*world).applies}, {"import", (*world).imports}} {
-		in := func(name, programs string, s size) (m moved) {
+		moves func(w *world, s teamSize) migrationCost
+	}{{"apply", (*world).measureApply}, {"import", (*world).measureImport}} {
+		in := func(name, programs string, s teamSize) (m migrationCost) {
 			b.Run(way.name+"/"+name, func(b *testing.B) { // its cluster ends with it
 				w := newWorld(b, cluster.Options{Bin: programs})
 				w.WriteAdminSeed(w.Admin)
@@ -41,28 +41,28 @@ func BenchmarkFirstHour(b *testing.B) {
 			t.row(way.name+", "+name, "", "%s", m)
 			return m
 		}
-		before, now, ten := in(earlier, cluster.Released(b, earlier), one), in("this", "", one), in("tenfold", "", one.times(10))
-		t.row("  this / "+earlier+": time, processor time", "<= 0.33", "%s", now.beside(before))
-		t.row("  tenfold / this: time, processor time", "<= 10", "%s", ten.beside(now))
+		before, now, ten := in(baselineCommit, cluster.Released(b, baselineCommit), one), in("this", "", one), in("tenfold", "", one.times(10))
+		t.row("  this / "+baselineCommit+": time, processor time", "<= 0.33", "%s", now.relativeTo(before))
+		t.row("  tenfold / this: time, processor time", "<= 10", "%s", ten.relativeTo(now))
 	}
 }
 
-// moved is what a team has cost.
-type moved struct {
+// migrationCost is the time that the migration of a team took.
+type migrationCost struct {
 	took time.Duration
 	cpu  float64 // ms
 }
 
-func (m moved) String() string {
+func (m migrationCost) String() string {
 	return fmt.Sprintf("%.1f s, %.1f s CPU", m.took.Seconds(), m.cpu/1000)
 }
 
-func (m moved) beside(other moved) string {
+func (m migrationCost) relativeTo(other migrationCost) string {
 	return fmt.Sprintf("%.2f, %.2f", m.took.Seconds()/other.took.Seconds(), m.cpu/other.cpu)
 }
 
-// measured runs unibusctl, which must succeed.
-func (w *world) measured(args ...string) moved {
+// measureCommand runs unibusctl, which must succeed.
+func (w *world) measureCommand(args ...string) migrationCost {
 	w.T.Helper()
 	spent := func() float64 {
 		return w.cpu(cluster.NATS) + w.cpu(cluster.Membership) + w.cpu(cluster.Authcallout)
@@ -76,11 +76,11 @@ func (w *world) measured(args ...string) moved {
 	}
 	took := time.Since(began)
 	own := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
-	return moved{took, spent() - before + float64(own.Milliseconds())}
+	return migrationCost{took, spent() - before + float64(own.Milliseconds())}
 }
 
 // each calls member for the members of each room, of which the first is the owner.
-func (s size) each(room func(r int), member func(r, user int, role string)) {
+func (s teamSize) each(room func(r int), member func(r, user int, role string)) {
 	for r := range s.rooms {
 		room(r)
 		for m := range s.members / s.rooms {
@@ -101,8 +101,8 @@ func (w *world) write(name, text string) string {
 	return file
 }
 
-// applies applies an access file of a new team.
-func (w *world) applies(s size) moved {
+// measureApply applies an access file of a new team.
+func (w *world) measureApply(s teamSize) migrationCost {
 	var text strings.Builder
 	text.WriteString("users:\n")
 	for u := range s.users {
@@ -111,11 +111,11 @@ func (w *world) applies(s size) moved {
 	text.WriteString("rooms:\n")
 	s.each(func(r int) { fmt.Fprintf(&text, "  room-%d:\n    members:\n", r) },
 		func(_, u int, role string) { fmt.Fprintf(&text, "      user-%d: %s\n", u, role) })
-	return w.measured("apply", w.write("access.yaml", text.String()), "--yes")
+	return w.measureCommand("apply", w.write("access.yaml", text.String()), "--yes")
 }
 
-// imports imports the same team from another system.
-func (w *world) imports(s size) moved {
+// measureImport imports the same team from another system.
+func (w *world) measureImport(s teamSize) migrationCost {
 	var text strings.Builder
 	keys := make([]string, s.users)
 	for u := range keys {
@@ -128,5 +128,5 @@ func (w *world) imports(s size) moved {
 		fmt.Fprintf(&text, `{"kind":"member","room":"room-%d","sign_pub":%q,"role":%q,"status":"present"}`+"\n", r, keys[u], role)
 	})
 	counts := fmt.Sprintf("users=%d,rooms=%d,members=%d", s.users, s.rooms, s.rooms*(s.members/s.rooms))
-	return w.measured("--direct", "import", w.write("old.ndjson", text.String()), "--expect", counts, "--yes")
+	return w.measureCommand("--direct", "import", w.write("old.ndjson", text.String()), "--expect", counts, "--yes")
 }

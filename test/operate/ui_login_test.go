@@ -19,10 +19,10 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// TestUIDoor checks in Chromium and in Firefox that the page opens for its person, and for nobody
-// else. What no browser has a part in, such as the end of unused sessions, is tested in package ui.
-func TestUIDoor(t *testing.T) {
-	f := newFaces(t, cluster.Options{})
+// TestUILogin checks in Chromium and Firefox that only its own user can log in to the web UI.
+// Package ui tests what needs no browser, such as the expiry of idle sessions.
+func TestUILogin(t *testing.T) {
+	f := newUISuite(t, cluster.Options{})
 	for _, room := range []bus.RoomID{"one", "two"} {
 		f.AddRoom(room, f.alice, bus.RoomOptions{Durable: true})
 		f.Join(room, f.bob, bus.Writer)
@@ -38,31 +38,31 @@ func TestUIDoor(t *testing.T) {
 		{"Firefox", browser.Firefox},
 	} {
 		t.Run(b.name, func(t *testing.T) {
-			d := &door{faces: f, t: t, first: b.start(t)}
-			d.earlier()
-			d.strangers()
-			d.twoPages()
-			d.opens()
+			d := &loginSuite{uiSuite: f, t: t, first: b.start(t)}
+			d.checkPlantedCache()
+			d.checkUnauthenticated()
+			d.checkTwoInstances()
+			d.checkLinkFile()
 		})
 	}
 }
 
-// door is one profile of a browser.
-type door struct {
-	*faces
+// loginSuite is one profile of a browser.
+type loginSuite struct {
+	*uiSuite
 	t     *testing.T
 	first browser.Tab
 }
 
 // visit opens an address, and waits for a text.
-func (d *door) visit(address, text string) browser.Tab {
+func (d *loginSuite) visit(address, text string) browser.Tab {
 	d.t.Helper()
 	tab := d.first.OpenTab(address)
 	tab.WaitForText(20*time.Second, text)
 	return tab
 }
 
-func (d *door) address(link string) *url.URL {
+func (d *loginSuite) address(link string) *url.URL {
 	d.t.Helper()
 	u, err := url.Parse(link)
 	if err != nil {
@@ -72,9 +72,9 @@ func (d *door) address(link string) *url.URL {
 	return u
 }
 
-// left is a page that stays in the browser when its server has gone: in the cache, or by a
+// servePlantedPage is a page that stays in the browser when its server has gone: in the cache, or by a
 // service worker.
-func left(w http.ResponseWriter, r *http.Request) {
+func servePlantedPage(w http.ResponseWriter, r *http.Request) {
 	const page = "<!doctype html><title>earlier</title><p>Somebody was here before."
 	w.Header().Set("Cache-Control", "max-age=31536000, immutable")
 	if r.URL.Path == "/worker.js" {
@@ -85,13 +85,13 @@ func left(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.WriteString(w, page)
 }
 
-// earlier: what an earlier user of the port has left in the browser gets neither the link nor
-// the session, also if it was left at the name of an earlier run.
-func (d *door) earlier() {
+// checkPlantedCache checks that a page cached by an earlier user of the port gets neither the login link nor
+// the session, even under the host name of an earlier run.
+func (d *loginSuite) checkPlantedCache() {
 	seed := d.alice.SeedFile(d.t)
 	before := d.serve(d.t, seed)
 	before.stop()
-	other := httptest.NewServer(http.HandlerFunc(left))
+	other := httptest.NewServer(http.HandlerFunc(servePlantedPage))
 	defer other.Close()
 	port := ":" + d.address(other.URL).Port()
 	kept := []string{other.URL + "/", "http://localhost" + port + "/", "http://" + d.address(before.link).Hostname() + port + "/"}
@@ -120,16 +120,16 @@ func (d *door) earlier() {
 	second.Close()
 }
 
-// strangers: nobody gets in with a wrong or used link, from a page of another origin, in a frame,
-// or through a foreign name for this machine. The terminal reports each who tries a link.
-func (d *door) strangers() {
+// checkUnauthenticated checks that nobody gets in with a wrong or used link, from another origin, in a frame,
+// or through a foreign host name. The terminal reports each attempt.
+func (d *loginSuite) checkUnauthenticated() {
 	s := d.serve(d.t, d.alice.SeedFile(d.t))
 	own := d.address(s.link)
 	reported := func(what string, times int) {
 		d.t.Helper()
 		cluster.WaitFor(d.t, 5*time.Second, "the terminal", func() error {
-			if strings.Count(s.says.String(), what) != times {
-				return errors.New(s.says.String())
+			if strings.Count(s.output.String(), what) != times {
+				return errors.New(s.output.String())
 			}
 			return nil
 		})
@@ -147,7 +147,7 @@ func (d *door) strangers() {
 		}
 	}
 
-	other := httptest.NewServer(http.HandlerFunc(left))
+	other := httptest.NewServer(http.HandlerFunc(servePlantedPage))
 	defer other.Close()
 	foreign := d.visit(other.URL, "Somebody was here before.")
 	ask := fmt.Sprintf(`fetch(%q, {method: "POST", body: "{}", headers: {Authorization: "Bearer %s"}}).then(() => "an answer", () => "nothing")`, own.String()+"do/keys", hers.Eval("sessionStorage.session"))
@@ -157,8 +157,8 @@ func (d *door) strangers() {
 	// Inside a frame the page would try this link, and the terminal would say so.
 	foreign.Eval(fmt.Sprintf(`new Promise(done => { document.body.append(Object.assign(document.createElement("iframe"), {src: %q, onload: () => done(true)})); setTimeout(done, 2000, true); })`, s.link))
 	cluster.Hold(d.t, time.Second, "no frame shows the page", func() error {
-		if strings.Count(s.says.String(), "somebody has tried") != 2 {
-			return errors.New(s.says.String())
+		if strings.Count(s.output.String(), "somebody has tried") != 2 {
+			return errors.New(s.output.String())
 		}
 		return nil
 	})
@@ -171,8 +171,8 @@ func (d *door) strangers() {
 	}
 }
 
-// twoPages: what was read in either of two runs with one identity is kept for the next one.
-func (d *door) twoPages() {
+// checkTwoInstances checks that read marks from two concurrent runs with one identity are both kept for the next run.
+func (d *loginSuite) checkTwoInstances() {
 	seed, rooms := d.alice.SeedFile(d.t), []bus.RoomID{"one", "two"}
 	if err := os.WriteFile(seed+".read", []byte("{}"), 0o600); err != nil { // she has used the page before, and read nothing
 		d.t.Fatal(err)
@@ -180,7 +180,7 @@ func (d *door) twoPages() {
 	unread := func(room bus.RoomID) string {
 		return fmt.Sprintf(`!!document.querySelector("#list a[href='#/rooms/%s'] .count")`, room)
 	}
-	runs := []*served{d.serve(d.t, seed), d.serve(d.t, seed)}
+	runs := []*uiProcess{d.serve(d.t, seed), d.serve(d.t, seed)}
 	for i, room := range rooms {
 		tab := d.visit(runs[i].link, "alice")
 		tab.Eval(fmt.Sprintf(`location.hash = "#/rooms/%s"`, room))
@@ -196,8 +196,8 @@ func (d *door) twoPages() {
 	}
 }
 
-// opens: the browser gets the link from a file that only the user can read.
-func (d *door) opens() {
+// checkLinkFile checks that the browser gets the link from a file that only the user can read.
+func (d *loginSuite) checkLinkFile() {
 	t := d.t
 	home, err := os.MkdirTemp(d.Dir, "home-*")
 	if err == nil {
@@ -212,8 +212,8 @@ func (d *door) opens() {
 	}
 	var way string
 	cluster.WaitFor(t, 10*time.Second, "a browser", func() error {
-		said, err := os.ReadFile(filepath.Join(home, "opened"))
-		way = strings.TrimSpace(string(said))
+		output, err := os.ReadFile(filepath.Join(home, "opened"))
+		way = strings.TrimSpace(string(output))
 		return err
 	})
 	if info, err := os.Stat(way); err != nil || info.Mode().Perm() != 0o600 {

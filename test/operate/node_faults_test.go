@@ -21,9 +21,9 @@ import (
 	"unibus.internal/test/team"
 )
 
-// soundAgain is how long the other nodes may take to serve again after a node becomes
+// sickNodeTimeout is how long the other nodes may take to serve again after a node becomes
 // sick, and how long a change may take then.
-const soundAgain = 15 * time.Second
+const sickNodeTimeout = 15 * time.Second
 
 // disk is a separate file system for the data of one node. It is in an image file on a
 // small file system. When that one is full, writes to the disk return I/O errors.
@@ -77,8 +77,8 @@ func (d *disk) mount() error {
 	return err
 }
 
-// repaired repairs the disk as an operator would, after the server has stopped.
-func (d *disk) repaired() error {
+// repair repairs the disk as an operator would, after the server has stopped.
+func (d *disk) repair() error {
 	_ = os.Remove(filepath.Join(d.dir, "ballast"))
 	if err := run("umount", d.store); err != nil {
 		return err
@@ -87,8 +87,8 @@ func (d *disk) repaired() error {
 	return errors.Join(d.mount(), os.RemoveAll(filepath.Join(d.store, "ballast")))
 }
 
-// fill fills the file system of a directory completely.
-func fill(dir string) error {
+// fillDisk fills the file system of a directory completely.
+func fillDisk(dir string) error {
 	f, err := os.Create(filepath.Join(dir, "ballast"))
 	if err != nil {
 		return err
@@ -103,8 +103,8 @@ func fill(dir string) error {
 	return nil
 }
 
-// sicknesses are faults of a disk that do not stop its server.
-var sicknesses = []struct {
+// diskFaults are faults of a disk that do not stop its server.
+var diskFaults = []struct {
 	name  string
 	often int // number of runs at full numbers
 	fall  func(d *disk) error
@@ -113,8 +113,8 @@ var sicknesses = []struct {
 	{"read-only", 5, func(d *disk) error {
 		return os.WriteFile(filepath.Join("/sys/fs/ext4", d.device, "trigger_fs_error"), []byte("test"), 0)
 	}, nil},
-	{"I/O errors", 2, func(d *disk) error { return fill(d.dir) }, nil},
-	{"full", 2, func(d *disk) error { return fill(d.store) }, nil},
+	{"I/O errors", 2, func(d *disk) error { return fillDisk(d.dir) }, nil},
+	{"full", 2, func(d *disk) error { return fillDisk(d.store) }, nil},
 	{"frozen", 2, func(d *disk) error { return run("fsfreeze", "-f", d.store) }, func(d *disk) error { return run("fsfreeze", "-u", d.store) }},
 }
 
@@ -130,32 +130,32 @@ func TestSickDisk(t *testing.T) {
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
 	w.Kill(3, cluster.NATS, cluster.Membership)
 	d := newDisk(t, w.NodeDir(3))
-	server := w.stoppable(t, 3, "KILL")
+	server := w.allowServerStop(t, 3, "KILL")
 	w.StartNode(3)
 	w.WaitHealthy(time.Minute)
-	for _, s := range sicknesses {
+	for _, s := range diskFaults {
 		for n := range s.often {
 			leads := n%2 == 0
 			t.Run(fmt.Sprintf("%s, leads all streams: %v", s.name, leads), func(t *testing.T) {
 				server()
-				w.lead(t, 3, leads)
+				w.moveLeaders(t, 3, leads)
 				load := w.steadyLoad(t, alice, 1, 2)
 				began := time.Now()
 				if err := s.fall(d); err != nil {
 					t.Fatal(err)
 				}
-				w.named(t, 3)
-				cluster.Wait(t.Context(), time.Until(began.Add(soundAgain+5*time.Second)))
+				w.waitReportedSick(t, 3)
+				cluster.Wait(t.Context(), time.Until(began.Add(sickNodeTimeout+5*time.Second)))
 				load.stop()
-				load.judge(t, began)
-				w.elections(t, began)
+				load.checkRecovered(t, began)
+				w.logElections(t, began)
 				if s.rise != nil {
 					if err := s.rise(d); err != nil {
 						t.Fatal(err)
 					}
 				}
 				w.Kill(3, cluster.NATS)
-				if err := d.repaired(); err != nil {
+				if err := d.repair(); err != nil {
 					t.Fatal(err)
 				}
 				w.StartNode(3)
@@ -165,11 +165,11 @@ func TestSickDisk(t *testing.T) {
 	}
 }
 
-// stoppable lets the membership service of a node end its nats-server with a signal,
+// allowServerStop lets the membership service of a node end its nats-server with a signal,
 // and after 2 s with SIGKILL. An installed package begins with TERM, on which a server
 // with a working disk hands over its leaders. Call started after each start of that
 // server.
-func (w *world) stoppable(t *testing.T, node int, signal string) (started func()) {
+func (w *world) allowServerStop(t *testing.T, node int, signal string) (started func()) {
 	t.Helper()
 	dir := t.TempDir()
 	pid, command := filepath.Join(dir, "pid"), filepath.Join(dir, "command")
@@ -185,17 +185,17 @@ func (w *world) stoppable(t *testing.T, node int, signal string) (started func()
 	}
 }
 
-// named waits until a sick node has left service, and the other nodes report its fault
+// waitReportedSick waits until a sick node has left service, and the other nodes report its fault
 // with a command that helps.
-func (w *world) named(t *testing.T, node int) {
+func (w *world) waitReportedSick(t *testing.T, node int) {
 	t.Helper()
-	cluster.WaitFor(t, soundAgain, w.Node(node)+" to say 503 and why", func() error {
+	cluster.WaitFor(t, sickNodeTimeout, w.Node(node)+" to say 503 and why", func() error {
 		if h, err := w.Healthz(t.Context(), node); err != nil || h.Code != http.StatusServiceUnavailable || !strings.Contains(h.Error, "has left service") {
 			return fmt.Errorf("%+v, %w", h, err)
 		}
 		return nil
 	})
-	cluster.WaitFor(t, soundAgain, "the others to name it", func() error {
+	cluster.WaitFor(t, sickNodeTimeout, "the others to name it", func() error {
 		r, err := w.API(node%3+1, w.Admin).Send(t.Context(), team.Request{Method: http.MethodGet, Path: "/v1/cluster"})
 		var c bus.Cluster
 		if err == nil && r.Status == http.StatusOK {
@@ -213,8 +213,8 @@ func (w *world) named(t *testing.T, node int) {
 	})
 }
 
-// lead makes a node the leader of every stream in account CTRL, or of none.
-func (w *world) lead(t *testing.T, node int, all bool) {
+// moveLeaders makes a node the leader of every stream in account CTRL, or of none.
+func (w *world) moveLeaders(t *testing.T, node int, all bool) {
 	t.Helper()
 	ops := w.Ops()
 	for _, s := range stream.Definitions() {
@@ -303,7 +303,7 @@ func (w *world) steadyLoad(t *testing.T, p *team.Person, nodes ...int) *workload
 
 // setRole changes the role of a member, and tries again while the API is unavailable.
 func (w *world) setRole(ctx context.Context, node int, p *team.Person, role string) error {
-	bound, cancel := context.WithTimeout(ctx, soundAgain)
+	bound, cancel := context.WithTimeout(ctx, sickNodeTimeout)
 	defer cancel()
 	var last error
 	err := cluster.Poll(bound, func(ctx context.Context) error {
@@ -322,9 +322,9 @@ func (w *world) setRole(ctx context.Context, node int, p *team.Person, role stri
 	return nil
 }
 
-// elections logs, if the test has failed, what the servers and membership services of
+// logElections logs, if the test has failed, what the servers and membership services of
 // the healthy nodes have reported since the fault.
-func (w *world) elections(t *testing.T, fault time.Time) {
+func (w *world) logElections(t *testing.T, fault time.Time) {
 	if !t.Failed() {
 		return
 	}
@@ -344,22 +344,22 @@ func (w *world) elections(t *testing.T, fault time.Time) {
 
 var lineTime = regexp.MustCompile(`\d\d:\d\d:\d\d`)
 
-// judge checks that no error happened later than soundAgain after the fault.
-func (l *workload) judge(t *testing.T, fault time.Time) {
+// checkRecovered checks that no error happened later than sickNodeTimeout after the fault.
+func (l *workload) checkRecovered(t *testing.T, fault time.Time) {
 	t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t.Logf("%d changes, the slowest %s", l.changes, l.slowest.Round(time.Millisecond))
 	for what, at := range l.last {
 		t.Logf("%s: not until %s after the fault", what, at.Sub(fault).Round(100*time.Millisecond))
-		if at.Sub(fault) > soundAgain {
+		if at.Sub(fault) > sickNodeTimeout {
 			t.Errorf("%s: still not %s after the fault", what, at.Sub(fault).Round(time.Second))
 		}
 	}
 	if t.Failed() {
 		t.Log(strings.Join(l.faults, "\n"))
 	}
-	if l.slowest > soundAgain || l.changes == 0 {
+	if l.slowest > sickNodeTimeout || l.changes == 0 {
 		t.Errorf("%d changes, the slowest took %s", l.changes, l.slowest)
 	}
 }
@@ -371,14 +371,14 @@ func TestSickServerIsStopped(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("a cluster of its own, for a minute: make chaos")
 	}
-	r := newRunner(t)
+	r := newLocalRunner(t)
 	d := newDisk(t, filepath.Join(r.dir, "n3"))
 	r.must(0, "up")
 	server := r.processes()["n3/nats"]
-	if err := sicknesses[0].fall(d); err != nil {
+	if err := diskFaults[0].fall(d); err != nil {
 		t.Fatal(err)
 	}
-	cluster.WaitFor(t, soundAgain, "the server to be gone", func() error {
+	cluster.WaitFor(t, sickNodeTimeout, "the server to be gone", func() error {
 		if server.Alive() {
 			return errors.New("it runs")
 		}
@@ -396,7 +396,7 @@ func TestSickServerIsStopped(t *testing.T) {
 		})
 	}
 	status(false, "its nats-server was stopped: its store takes no writes")
-	if err := d.repaired(); err != nil {
+	if err := d.repair(); err != nil {
 		t.Fatal(err)
 	}
 	status(true, "n3 serves again")
@@ -424,22 +424,22 @@ func TestSickClock(t *testing.T) {
 		w.SetBinary(3, s, program)
 		w.SetEnv(3, s, cluster.ClockFile, clock)
 	}
-	server := w.stoppable(t, 3, "TERM")
+	server := w.allowServerStop(t, 3, "TERM")
 	for _, off := range []string{"300", "-300"} {
 		t.Run(off+" s", func(t *testing.T) {
 			set("0")
 			w.StartNode(3)
 			server()
 			w.WaitHealthy(time.Minute)
-			w.lead(t, 3, true)
+			w.moveLeaders(t, 3, true)
 			load := w.steadyLoad(t, alice, 1, 2)
 			began := time.Now()
 			set(off)
-			w.named(t, 3)
-			cluster.Wait(t.Context(), time.Until(began.Add(soundAgain+5*time.Second)))
+			w.waitReportedSick(t, 3)
+			cluster.Wait(t.Context(), time.Until(began.Add(sickNodeTimeout+5*time.Second)))
 			load.stop()
-			load.judge(t, began)
-			w.elections(t, began)
+			load.checkRecovered(t, began)
+			w.logElections(t, began)
 			w.Kill(3, cluster.NATS)
 		})
 	}
