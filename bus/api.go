@@ -179,7 +179,10 @@ type MemberInfo struct {
 	Afterwards RoomRole         `json:"afterwards,omitempty"` // role after ExpiresAt; absent if the member then leaves the room
 	Through    RoomID           `json:"through,omitempty"`    // the temporary role ends with the user's membership in this room
 	ByGroup    bool             `json:"by_group,omitempty"`   // the role comes from a single sign-on group, and ends with it
+	ByRequest  bool             `json:"by_request,omitempty"`   // the temporary role comes from an access request
 	Revision   uint64           `json:"revision"`
+
+	UserExpiresAt *time.Time `json:"user_expires_at,omitempty"` // when the user's access expires; absent if never
 }
 
 // Called returns the display name of a member.

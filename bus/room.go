@@ -210,6 +210,9 @@ type Membership struct {
 	// approved it automatically: the temporary role ends with the membership there. Both from level 7 on.
 	Answers *time.Time `json:"answers,omitempty"`
 	Through RoomID     `json:"through,omitempty"`
+	// Assigned is set if the temporary role was given without a request although Answers is set, which is never
+	// cleared. From level 8 on.
+	Assigned bool `json:"assigned,omitempty"`
 
 	Adds []MemberAdd `json:"adds,omitempty"` // recent additions by users who are not admins
 	// for an encrypted room: an owner's signed consent that the user gets the room's key (package seal)
@@ -260,6 +263,12 @@ func (m Membership) At(now time.Time) Membership {
 		m.Role = afterwards
 	}
 	return m
+}
+
+// IsByRequest reports whether the member has a temporary role because of an access request. Such a role is not an
+// on-call shift. Below level 8 it also reports this for a user whose request for the room was approved earlier.
+func (m Membership) IsByRequest() bool {
+	return m.ExpiresAt != nil && (m.Through != "" || m.Answers != nil && !m.Assigned)
 }
 
 // Lasting returns the permanent role of a present member, or "" if the membership is only temporary.

@@ -96,6 +96,7 @@ func MemberInfos(s State, id bus.RoomID, all bool) []bus.MemberInfo {
 			SignPub: m.User, NKey: m.User.NKey(), Handle: u.Handle, Role: m.Role, Status: m.Status, UserStatus: u.Status,
 			AddedAt: m.AddedAt, RemovedAt: m.RemovedAt, ExpiresAt: m.ExpiresAt, Afterwards: m.Afterwards, Revision: m.Revision,
 			Expired: u.ExpiredAt(s.Now), KeyGiven: s.KeyGiven(m.User), Through: m.Through, ByGroup: m.AddedBy == bus.BySSO,
+			ByRequest: m.IsByRequest(), UserExpiresAt: u.ExpiresAt,
 		})
 	}
 	for _, u := range s.HooksOf(id) {

@@ -93,6 +93,7 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 			return Result{}, delegationErr
 		}
 		m.Role, m.Adds, m.Admission, m.ExpiresAt = g.Role, recentAdds(old.Adds, state.Now), g.Admission, g.ExpiresAt
+		m.Assigned = state.Level >= stream.Level8 && isAssigned(old, m, g.Asked || keepsRole)
 		if needsConsent && (!present || old.Role.Rank() < g.Role.Rank()) {
 			if is, _ := state.Invitation(old); is.Status == bus.Invited && old.Role == g.Role &&
 				sameTime(old.ExpiresAt, g.ExpiresAt) && bytes.Equal(old.Admission, g.Admission) {
@@ -123,7 +124,7 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 				old.RemovedBy = ""
 			}
 			old.Role, old.ExpiresAt, old.Afterwards, old.Adds = g.Role, m.ExpiresAt, m.Afterwards, m.Adds
-			old.Answers, old.Through = m.Answers, m.Through
+			old.Answers, old.Through, old.Assigned = m.Answers, m.Through, m.Assigned
 			return a.changeRole(ctx, old, cond, already, release)
 		}
 		if u := user; needsConsent && !state.Person(by).CoveredBy(u.Consent, id) {
@@ -163,6 +164,13 @@ func formatRole(m bus.Membership) string {
 		return fmt.Sprintf("%s until %s", m.Role, formatExpiry(m.ExpiresAt))
 	}
 	return fmt.Sprintf("%s until %s, then %s again,", m.Role, formatExpiry(m.ExpiresAt), m.Afterwards)
+}
+
+// isAssigned returns Membership.Assigned for m, which replaces old. If inherit is set, the grant neither begins nor
+// ends an on-call shift: somebody on call who requests more access stays on call.
+func isAssigned(old, m bus.Membership, inherit bool) bool {
+	wasShift := old.Status == bus.Present && old.ExpiresAt != nil && !old.IsByRequest()
+	return m.ExpiresAt != nil && cmp.Or(m.Answers, old.Answers) != nil && (!inherit || wasShift)
 }
 
 // changeRole writes the new role of a present member.

@@ -82,7 +82,7 @@ func TestRotationKeepsFields(t *testing.T) {
 	compare(was, is)
 
 	// The samples have some fields only in records that do not move.
-	full := bus.Membership{RemovedAt: &now, RemovedBy: "direct", Answers: &now, Admission: []byte("for the old key")}
+	full := bus.Membership{RemovedAt: &now, RemovedBy: "direct", Answers: &now, Assigned: true, Admission: []byte("for the old key")}
 	compare(full, movedMembership(full, bus.UserKey{}, nil))
 	revoked := bus.User{RevokedAt: &now, RotatedTo: new(newKey(t)), Becomes: bus.Suspended}
 	compare(revoked, successorRecord(revoked, newKey(t), "rotator", now))
