@@ -13,8 +13,8 @@ import (
 // These are the headers of messages between a sender, the recorder and the subscribers
 // of a durable room.
 
-// HeaderPrefix begins the name of each header that a durable room stores. The recorder
-// drops all others, because the server could execute them as commands.
+// HeaderPrefix begins the names of the headers that a durable room stores. The recorder
+// stores only a few others, because the server could execute them as commands: see IsKeptHeader.
 const HeaderPrefix = "Unibus-"
 
 const (
@@ -109,7 +109,7 @@ type StoredMessage struct {
 	Data    []byte          `json:"data"`
 }
 
-// MessageHeader is one of a message's headers that begin with HeaderPrefix.
+// MessageHeader is one of a message's stored headers: see IsKeptHeader.
 type MessageHeader struct {
 	Name  string `json:"name"`
 	Value string `json:"value"`
@@ -157,6 +157,10 @@ type Retention struct {
 	// ArchivedSeconds is how long messages and files stay after the room was archived; 0:
 	// until somebody purges them. From level 7 on.
 	ArchivedSeconds int64 `json:"archived_seconds,omitempty"`
+
+	// State makes a state room. It keeps only the newest message of each sender's topic, deletes no other, and rejects
+	// writes when it is full. It is set when the room is created, and never changes. From level 8 on.
+	State bool `json:"state,omitempty"`
 }
 
 // The bounds of a Retention.
@@ -184,7 +188,7 @@ func (r Retention) Validate() error {
 	case r.MaxMessages < 0 || r.MaxMessages > maxRoomMessages:
 		return E(Invalid, "max_messages is 0 to %d", int64(maxRoomMessages))
 	}
-	return nil
+	return r.checkState()
 }
 
 // Filled returns the retention with the defaults filled in.

@@ -81,6 +81,9 @@ func (o RoomOptions) Validate() error {
 	if !o.Durable && o.Retention != (Retention{}) {
 		return errNotDurable
 	}
+	if o.Encrypted && o.Retention.State {
+		return E(Invalid, "a state room cannot be encrypted: its members could not tell a replaced message from a suppressed one")
+	}
 	return nil
 }
 
@@ -119,7 +122,10 @@ func (p RoomPatch) Apply(r Room) (Room, error) {
 		if !r.Durable {
 			return r, errNotDurable
 		}
-		r.Retention = *p.Retention
+		var err error
+		if r, err = r.withRetention(*p.Retention); err != nil {
+			return r, err
+		}
 	}
 	if p.GrantTo != nil {
 		if r.Encrypted && *p.GrantTo != "" {

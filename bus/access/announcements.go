@@ -21,7 +21,8 @@ type Announcement struct {
 }
 
 // Announcements returns the notices for events after since. Encrypted rooms are left out: their members do not trust
-// the nodes, and clients would report a message that they cannot decrypt.
+// the nodes, and clients would report a message that they cannot decrypt. So are state rooms, which would keep each notice
+// permanently.
 func Announcements(s State, since time.Time) []Announcement {
 	out := append(knownSecretNotices(s, since), keyReplacedNotices(s, since)...)
 	return slices.DeleteFunc(out, func(a Announcement) bool { return !Announces(s, a.Room) })
@@ -30,7 +31,7 @@ func Announcements(s State, since time.Time) []Announcement {
 // Announces reports whether the nodes may post notices to a room.
 func Announces(s State, id bus.RoomID) bool {
 	room, _, ok := s.Room(id)
-	return ok && room.Status == bus.RoomActive && !room.Encrypted
+	return ok && room.Status == bus.RoomActive && !room.Encrypted && !room.Retention.State
 }
 
 // knownSecretNotices reports hooks that remain valid although a user who saw their secret has lost access. They are not

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/change"
+	"unibus.internal/bus/stream"
 )
 
 // Contents creates and deletes the messages and files of rooms. They are in account
@@ -134,6 +135,9 @@ func (l *Live) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error
 	return l.Change(ctx, RoomCreate, bus.AuditEntry{User: owner.NKey(), Room: r.Room}, func() (change.Result, error) {
 		if err := r.Validate(); err != nil {
 			return change.Result{}, err
+		}
+		if r.Retention.State && l.View.Level() < stream.Level8 { // the Store refuses it, and no stream may be left behind
+			return l.Store.CreateRoom(ctx, r.Room, owner, r.RoomOptions)
 		}
 		if err := l.createStream(ctx, r.Room, &r.RoomOptions, func() error { return l.Store.MayOwnRoom(owner) }); err != nil {
 			return change.Result{}, err

@@ -42,6 +42,9 @@ func PurgeDue(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 
 // checkRetentionLevel rejects a retention setting that the cluster's storage level does not support yet.
 func checkRetentionLevel(state access.State, keep bus.Retention) error {
+	if keep.State {
+		return requireLevel(state, stream.Level8, "state rooms need")
+	}
 	if keep.ArchivedSeconds == 0 {
 		return nil
 	}

@@ -39,6 +39,7 @@ type Room struct {
 	id        bus.RoomID
 	durable   bool
 	encrypted bool
+	isState   bool
 	keys      *roomKeys // nil unless the room is encrypted
 
 	alwaysDurable bool // the room was created durable, so no client subscribes to the senders' subjects
@@ -89,6 +90,7 @@ func (c *Conn) Room(ctx context.Context, id bus.RoomID) (*Room, error) {
 		return nil, err
 	}
 	r := c.newRoom(id, info.Durable, encrypted)
+	r.isState = info.Retention != nil && info.Retention.State
 	r.alwaysDurable = info.Durable && info.DurableSince == nil
 	if encrypted {
 		if c.cfg.Keys == nil {
@@ -119,6 +121,9 @@ func (r *Room) Durable() bool { return r.durable }
 
 // Encrypted reports whether only members can read the messages.
 func (r *Room) Encrypted() bool { return r.encrypted }
+
+// IsState reports whether the room keeps only the newest message of each sender's topic: see bus.Retention.
+func (r *Room) IsState() bool { return r.isState }
 
 // Members returns the members of the room.
 func (r *Room) Members(ctx context.Context) ([]bus.MemberInfo, error) {

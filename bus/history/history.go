@@ -37,7 +37,7 @@ func Stream(room bus.RoomID, keep bus.Retention, level stream.Level) jetstream.S
 		}
 		return n
 	}
-	return jetstream.StreamConfig{
+	config := jetstream.StreamConfig{
 		Name: bus.RoomStream(room), Subjects: []string{bus.StoreSubscribe(room)},
 		Retention: jetstream.LimitsPolicy, Discard: jetstream.DiscardOld, Storage: jetstream.FileStorage, Replicas: stream.Replicas,
 		MaxMsgsPerSubject: -1, MaxConsumers: -1, MaxMsgSize: -1,
@@ -46,6 +46,10 @@ func Stream(room bus.RoomID, keep bus.Retention, level stream.Level) jetstream.S
 		RePublish: &jetstream.RePublish{Source: bus.StoreSubscribe(room), Destination: bus.FeedSubscribe(room)},
 		Metadata:  streamMetadata(level),
 	}
+	if keep.State {
+		config.MaxMsgsPerSubject, config.Discard = 1, jetstream.DiscardNew
+	}
+	return config
 }
 
 // Verify is stream.Verify without the limits of the stream and its level, which may
@@ -156,6 +160,9 @@ func ensureStream(
 	has, _ := stream.LevelOf(got) // Verify has read it
 	if has > level {              // this process has not seen the new level yet
 		want = Stream(room, keep, has)
+	}
+	if keep.State { // a lower limit, even from a service that lags, would delete the values of quiet topics
+		want.MaxBytes = max(want.MaxBytes, got.MaxBytes)
 	}
 	if has >= level && got.MaxBytes == want.MaxBytes && got.MaxMsgs == want.MaxMsgs && got.MaxAge == want.MaxAge &&
 		got.AllowDirect == want.AllowDirect {
@@ -364,12 +371,16 @@ const pollInterval = 250 * time.Millisecond
 // errors of each unchanged. All others are Unavailable.
 func Read(ctx context.Context, nc *nats.Conn, room bus.RoomID, each func(stream.Record) error) (replica.Comparison, error) {
 	out, err := replica.Read(ctx, nc, bus.RoomStream(room), func(m stream.Message) error {
-		return each(stream.Record{Key: m.Subject, Revision: m.Sequence, At: m.At, Value: m.Data, Header: m.Header})
+		return each(toRecord(m))
 	})
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return out, bus.E(bus.NotFound, "room %s has no stream: what it held cannot be read", room).WithHint("unibusctl room show %s", room)
 	}
 	return out, err
+}
+
+func toRecord(m stream.Message) stream.Record {
+	return stream.Record{Key: m.Subject, Revision: m.Sequence, At: m.At, Value: m.Data, Header: m.Header}
 }
 
 // Digest is a hash of a series of messages. It covers their subjects, headers,

@@ -3,6 +3,7 @@ package history
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -44,6 +45,7 @@ type Restore struct {
 	config  jetstream.StreamConfig
 	extent  stream.Extent
 	digest  Digest
+	values  stateDigests // in place of digest in a state room; otherwise nil
 	lastSeq uint64
 	count   uint64
 
@@ -71,6 +73,9 @@ func BeginRestore(
 	r := &Restore{
 		nc: nc, js: js, room: room, config: Stream(room, keep, level), extent: extent, digest: NewDigest(),
 		lastSeq: extent.FirstSeq - 1,
+	}
+	if keep.State {
+		r.values = stateDigests{}
 	}
 	config := r.config
 	config.MaxAge = 0 // nothing may expire before the messages are read back
@@ -208,7 +213,11 @@ func (r *Restore) Write(ctx context.Context, m stream.Record) error {
 	defer r.mu.Unlock()
 	r.lastSeq = m.Revision
 	r.count++
-	r.digest.Add(m)
+	if r.values != nil {
+		r.values[sha256.Sum256([]byte(m.Key))] = digestOf(m)
+	} else {
+		r.digest.Add(m)
+	}
 	if err := r.writeEntry(m.Key, m.At, m.Revision, encodeHeader(m.Header), m.Value); err != nil {
 		return r.wrapError(err)
 	}
@@ -289,6 +298,9 @@ func (r *Restore) waitForReplicas(ctx context.Context) error {
 }
 
 func (r *Restore) verifyDigest(ctx context.Context) error {
+	if r.values != nil {
+		return r.verifyState(ctx)
+	}
 	got := NewDigest()
 	extent, err := Read(ctx, r.nc, r.room, func(m stream.Record) error {
 		if m.Revision <= r.extent.LastSeq { // an active room takes new messages at once

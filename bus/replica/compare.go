@@ -127,7 +127,8 @@ func summarize(reports []Report, name string) (s replicaSummary) {
 			continue
 		}
 		absent := uint64(0)
-		if held := state.LastSeq + 1 - state.FirstSeq; state.Messages > 0 && held > state.Messages {
+		// In a state room this number rises and falls with each write, so those of healthy replicas need not overlap.
+		if held := state.LastSeq + 1 - state.FirstSeq; !state.IsStateRoom && state.Messages > 0 && held > state.Messages {
 			absent = held - state.Messages
 		}
 		first := s.reports == 0

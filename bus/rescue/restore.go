@@ -453,7 +453,8 @@ func (s *Snapshot) Kept() []bus.Room {
 
 func isDifferentRoom(a, b bus.Room) bool {
 	kept := a.Durable == b.Durable || a.DurableSince != nil || b.DurableSince != nil // it became durable between the two
-	return a.Creator != b.Creator || !a.CreatedAt.Equal(b.CreatedAt) || !kept || a.Encrypted != b.Encrypted
+	return a.Creator != b.Creator || !a.CreatedAt.Equal(b.CreatedAt) || !kept || a.Encrypted != b.Encrypted ||
+		a.Retention.State != b.Retention.State
 }
 
 func (p *restorePlan) planMembers(snap *Snapshot, live recordSet, foreign map[string]string) {

@@ -8,6 +8,8 @@ import (
 	"net/url"
 	"strings"
 	"time"
+
+	"unibus.internal/bus"
 )
 
 // Varz, Jsz and Routez hold the parts of a server's answers that unibus uses. The
@@ -92,7 +94,8 @@ type (
 				Bytes uint64 `json:"bytes"`
 			} `json:"state"`
 			Config struct {
-				MaxBytes int64 `json:"max_bytes"`
+				MaxBytes      int64 `json:"max_bytes"`
+				MaxPerSubject int64 `json:"max_msgs_per_subject"`
 			} `json:"config"`
 			Cluster struct {
 				Leader string `json:"leader"`
@@ -105,6 +108,8 @@ type (
 		Messages uint64 `json:"messages"`
 		FirstSeq uint64 `json:"first_seq"`
 		LastSeq  uint64 `json:"last_seq"`
+		// IsStateRoom says that each message replaces an earlier one, so that FirstSeq jumps.
+		IsStateRoom bool `json:"state_room,omitempty"`
 	}
 
 	Routez struct {
@@ -179,6 +184,7 @@ func (j *Jsz) Replicas() map[string]ReplicaState {
 	out := map[string]ReplicaState{}
 	for _, a := range j.Accounts {
 		for _, s := range a.Streams {
+			s.State.IsStateRoom = s.Config.MaxPerSubject == 1 && strings.HasPrefix(s.Name, bus.RoomStream(""))
 			out[s.Name] = s.State.ReplicaState
 		}
 	}

@@ -38,13 +38,18 @@ func roomCommand(a *app) *cli.Command {
 func roomCreateCommand(a *app) *cli.Command {
 	var r bus.NewRoom
 	return &cli.Command{
-		Name: "create", ArgsUsage: "ROOM", Usage: "create a room: plain, durable or encrypted",
+		Name: "create", ArgsUsage: "ROOM", Usage: "create a room: plain, durable, state or encrypted",
 		Description: "A plain room delivers messages to those who are connected, and stores nothing. A durable room stores\n" +
-			"them; the retention flags limit how much. You own the room, unless --owner is set. Its name is never reused.\n\n" +
+			"them; the retention flags limit how much. A state room stores only the newest message of each sender's\n" +
+			"topic. You own the room, unless --owner is set. Its name is never reused.\n\n" +
 			"   unibusctl room create ops --description 'what happens on the machines'\n   unibusctl room create alerts --durable --retention 30d",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "owner", Usage: "`USER` who owns the room; default: you", Action: parseInto(&r.Owner, parseOwner)},
 			&cli.BoolFlag{Name: "durable", Usage: "store messages, replicated on three nodes", Destination: &r.Durable},
+			&cli.BoolFlag{
+				Name: "state", Usage: "store only the newest message of each sender's topic; cannot be changed later",
+				Destination: &r.Retention.State,
+			},
 			&cli.BoolFlag{Name: "encrypted", Usage: "encrypt end-to-end; cannot be changed later", Destination: &r.Encrypted},
 			&cli.StringFlag{
 				Name: "description", Usage: "one line `TEXT`, up to 200 characters",
@@ -68,6 +73,7 @@ func roomCreateCommand(a *app) *cli.Command {
 			if err := readRetention(c, &r.Retention); err != nil {
 				return err
 			}
+			r.Durable = r.Durable || r.Retention.State
 			if r.Owner == "" && a.settings.identity == "" {
 				return &term.UsageError{Problem: "a room needs an owner: set --owner USER, or --identity FILE"}
 			}
@@ -295,6 +301,9 @@ func formatRetention(k bus.Retention, r bus.RoomInfo) string {
 		return "its messages and files until somebody deletes them: " + bus.Command("unibusctl room archive %s --messages purge", r.Room)
 	}
 	s := fmt.Sprintf("%d MiB on each node", k.MaxBytes>>20)
+	if k.State {
+		s += ", the newest message of each sender's topic"
+	}
 	if k.MaxMessages > 0 {
 		s += fmt.Sprintf(", %d messages", k.MaxMessages)
 	}

@@ -112,7 +112,7 @@ func confirmationNote(c bus.Change) (note string, all bool) {
 
 // describeNewRoom says which kind of room was created.
 func describeNewRoom(r bus.NewRoom) string {
-	s := "Created " + roomKind(r.Durable, r.Encrypted) + " room " + string(r.Room)
+	s := "Created " + roomKind(r.Durable, r.Encrypted, &r.Retention) + " room " + string(r.Room)
 	if r.Owner != "" {
 		s += " for " + r.Owner
 	}

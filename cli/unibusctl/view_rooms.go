@@ -13,8 +13,10 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-func roomKind(durable, encrypted bool) string {
+func roomKind(durable, encrypted bool, retention *bus.Retention) string {
 	switch {
+	case retention != nil && retention.State:
+		return "state"
 	case durable && encrypted:
 		return "durable, encrypted"
 	case durable:
@@ -35,14 +37,15 @@ func statusUnlessDefault[S ~string](status, usual S) string {
 
 func showRooms(a *app, rooms []bus.RoomInfo) error {
 	return showList(a, rooms, table.Row{"room", "kind", "status", "members", "description"}, func(r bus.RoomInfo) table.Row {
-		return table.Row{r.Room, roomKind(r.Durable, r.Encrypted), statusUnlessDefault(r.Status, bus.RoomActive), r.Members, r.Description}
+		kind := roomKind(r.Durable, r.Encrypted, r.Retention)
+		return table.Row{r.Room, kind, statusUnlessDefault(r.Status, bus.RoomActive), r.Members, r.Description}
 	})
 }
 
 func showRoom(a *app, r bus.RoomDetail) error {
 	var f fieldList
 	f.add("Room", r.Room)
-	f.add("Kind", roomKind(r.Durable, r.Encrypted))
+	f.add("Kind", roomKind(r.Durable, r.Encrypted, r.Retention))
 	f.add("Status", r.Status)
 	f.add("Description", r.Description)
 	f.add("Created", term.FormatTime(&r.CreatedAt)+" by "+shortKey(memberName(r.Members, r.Creator.NKey())))
@@ -72,6 +75,8 @@ func describeRetention(r bus.RoomInfo) string {
 		return "none: messages are not stored"
 	case r.Status == bus.RoomArchived:
 		return "keeps " + formatRetention(*k, r)
+	case k.State:
+		return fmt.Sprintf("the newest message of each sender's topic, at most %d MiB", k.MaxBytes>>20)
 	}
 	limits := []string{fmt.Sprintf("%d MiB", k.MaxBytes>>20)}
 	if k.MaxAgeSeconds > 0 {

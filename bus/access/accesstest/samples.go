@@ -86,6 +86,8 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	ops.ReservedQueue, ops.RestrictQueues = true, true
 	ops.GrantToBy, ops.GrantToAt = owner.Key.NKey(), &now
 	vault.Encrypted = true
+	fleet := room("fleet")
+	fleet.Durable, fleet.Retention = true, bus.Retention{MinAgeSeconds: bus.DefaultMinAge, MaxBytes: 1 << 20, State: true}
 	purged.Status, purged.ArchivedAt, purged.Durable, purged.Begun = bus.RoomArchived, &past, true, true
 	purged.Purged, purged.Returns, purged.Holds, purged.Hidden, purged.Unerased = true, true, 1<<20, "7", &bus.Unerased{"n9": "7"}
 
@@ -109,10 +111,11 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 
 	return Samples{
 		Users: []bus.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader},
-		Rooms: []bus.Room{ops, oncall, vault, purged},
+		Rooms: []bus.Room{ops, oncall, vault, purged, fleet},
 		Members: []bus.Membership{
 			member(ops, owner, bus.Owner), member(oncall, owner, bus.Owner), member(vault, owner, bus.Owner),
 			member(oncall, guest, bus.Reader), temporary, visit, through, open, byGroup, removed,
+			member(fleet, owner, bus.Owner),
 		},
 		SSO: bus.SSO{V: bus.SSOVersion, ChangedAt: past, ChangedBy: "direct", SSOSettings: bus.SSOSettings{
 			Issuer: "https://id.example.org", Client: "unibus", Lasts: 10 * 86400, SignIn: 30 * 86400,

@@ -23,6 +23,7 @@ type Retention struct {
 	MaxMessages string `yaml:"max_messages,omitempty" json:"max_messages,omitempty"` // a number, or unlimited
 	MinAge      string `yaml:"min_age,omitempty" json:"min_age,omitempty"`           // a duration
 	PurgeAfter  string `yaml:"purge_after,omitempty" json:"purge_after,omitempty"`   // a duration, or never
+	State       *bool  `yaml:"state,omitempty" json:"state,omitempty"`               // a state room; fixed at its creation
 }
 
 // retentionLimit connects one value of a file with the record.
@@ -54,6 +55,9 @@ func exportRetention(record bus.Retention) *Retention {
 			*l.text = l.format(*l.value)
 		}
 	}
+	if record.State {
+		file.State = new(true)
+	}
 	return file
 }
 
@@ -73,12 +77,18 @@ func (r *Retention) applyTo(record bus.Retention) (_ bus.Retention, err error) {
 			}
 		}
 	}
+	if r.State != nil {
+		record.State = *r.State
+	}
 	return record, record.Validate()
 }
 
 // RetentionChanges describes how two retentions differ. deletes reports that the second one has a lower limit.
 func RetentionChanges(from, to bus.Retention) (changes []string, deletes bool) {
 	from, to = from.Filled(), to.Filled()
+	if from.State != to.State {
+		changes = append(changes, fmt.Sprintf("state %t instead of %t", to.State, from.State))
+	}
 	before, after := retentionLimits(exportRetention(from), &from), retentionLimits(exportRetention(to), &to)
 	for i, l := range after {
 		if was := before[i]; *was.value != *l.value {
@@ -166,7 +176,16 @@ func (p *planner) desiredRetention(have bus.RoomInfo, want Room) bus.Retention {
 		p.addProblem("room %s: retention: %v", have.Room, err)
 		return current
 	}
-	return next
+	_, exists := p.rooms[have.Room]
+	switch {
+	case exists && next.State != current.State:
+		p.addProblem("room %s has state: %t in its retention, which cannot be changed", have.Room, current.State)
+	case exists && next.State && next.Filled().MaxBytes < current.Filled().MaxBytes:
+		p.addProblem("room %s is a state room, and cannot shrink", have.Room)
+	default:
+		return next
+	}
+	return current
 }
 
 // planRoomSettings plans the settings of a room that exists, or that an earlier step makes.

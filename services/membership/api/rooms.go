@@ -96,7 +96,7 @@ type createRoomRequest struct {
 	Durable     bool           `json:"durable,omitempty" doc:"the room stores its messages; cannot be changed later"`
 	Encrypted   bool           `json:"encrypted,omitempty" doc:"end-to-end encryption; cannot be changed later"`
 	Description string         `json:"description,omitempty" maxLength:"200"`
-	Retention   *bus.Retention `json:"retention,omitempty" doc:"how much a durable room stores; can be changed later"`
+	Retention   *bus.Retention `json:"retention,omitempty" doc:"how much a durable room stores; all but state can be changed later"`
 	Owner       userName       `json:"owner,omitempty" doc:"the first owner, if not the caller; admins only"`
 
 	RestrictQueues bool `json:"restrict_queues,omitempty" doc:"readers may join only queue groups that begin with their own nkey"`

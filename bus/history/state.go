@@ -1,0 +1,69 @@
+package history
+
+import (
+	"context"
+	"crypto/sha256"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
+)
+
+// ReadRoom is Read for any kind of durable room.
+//
+// In a state room, Read would miss a topic that is replaced while it runs: the old message is gone, and the new one is
+// beyond its end. ReadRoom adds the newest message of each such topic, so it returns every topic that had a value at the
+// time of the call. A topic can occur twice; its later message counts.
+func ReadRoom(ctx context.Context, nc *nats.Conn, room bus.Room, each func(stream.Record) error) (replica.Comparison, error) {
+	if !room.Retention.State {
+		return Read(ctx, nc, room.ID, each)
+	}
+	seen := map[[sha256.Size]byte]bool{} // subjects can be a kilobyte long
+	out, err := Read(ctx, nc, room.ID, func(m stream.Record) error {
+		seen[sha256.Sum256([]byte(m.Key))] = true
+		return each(m)
+	})
+	if err != nil {
+		return out, err
+	}
+	err = replica.Newest(ctx, nc, bus.RoomStream(room.ID), bus.StoreSubscribe(room.ID), func(m stream.Message) error {
+		subject := sha256.Sum256([]byte(m.Subject))
+		if m.Sequence <= out.LastSeq || seen[subject] {
+			return nil
+		}
+		seen[subject] = true
+		if out.Messages++; out.Messages == 1 {
+			out.FirstSeq = m.Sequence
+		}
+		out.LastSeq = m.Sequence
+		return each(toRecord(m))
+	})
+	return out, err
+}
+
+// stateDigests has the digest of the newest message of each subject of a state room, by the hash of the subject.
+type stateDigests map[[sha256.Size]byte]string
+
+func digestOf(m stream.Record) string {
+	d := NewDigest()
+	d.Add(m)
+	return d.Sum()
+}
+
+// verifyState checks that each restored topic has its value from the backup, or one that was published since.
+func (r *Restore) verifyState(ctx context.Context) error {
+	room := bus.Room{ID: r.room, Retention: bus.Retention{State: true}}
+	read, err := ReadRoom(ctx, r.nc, room, func(m stream.Record) error {
+		if subject := sha256.Sum256([]byte(m.Key)); m.Revision > r.extent.LastSeq || r.values[subject] == digestOf(m) {
+			delete(r.values, subject)
+		}
+		return nil
+	})
+	if err == nil && (len(r.values) > 0 || read.LastSeq < r.extent.LastSeq) {
+		return bus.E(bus.Internal, "state room %s was restored, and %d topics lack their value from the backup", r.room, len(r.values)).
+			WithHint("keep the backup; unibusctl cluster check")
+	}
+	return err
+}
