@@ -127,6 +127,8 @@ type Message struct {
 	// message has been processed, and pass them to FromCursor. Then no message is
 	// missed, and a few may be delivered twice.
 	Next uint64
+
+	replySubject string // only of a live request
 }
 
 // messageIDHeader is the header with the id of a message. During a handover a message can arrive over
@@ -166,6 +168,7 @@ type Conn struct {
 
 	publishMu sync.RWMutex // read-locked to publish; locked while a handover flushes
 	streams   *streamPool
+	responses responseInbox
 
 	dialedAt     time.Time  // see elapsed
 	lastFailover latestTime // when the Conn last failed over from an unresponsive server

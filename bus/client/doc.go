@@ -61,8 +61,20 @@
 //
 // Room.History reads one page of stored messages. The following methods work in all
 // rooms: Room.PublishAsync publishes without waiting for the result, so that a program can
-// have many messages in flight. Room.Request sends a request to the members, and
-// Room.Reply answers one, always in the same room: it ignores NATS reply subjects.
+// have many messages in flight.
+//
+// # Requests
+//
+// A live request goes to the writers who subscribe to its topic, with this package or any NATS client. It is never
+// stored, and only the requester receives the responses:
+//
+//	sub, err := room.SubscribeRequests(ctx, client.ResponderOptions{Topic: "upper"}, func(m client.Message) {
+//		err := room.Reply(ctx, m, bytes.ToUpper(m.Data))
+//	})
+//	response, err := room.RequestOne(ctx, "upper", []byte("ping")) // RequestMany collects many
+//
+// Encrypted rooms and clusters below level 8 have no live requests. Room.Request works everywhere: it publishes the
+// request as a message that all members receive. Room.Reply responds to both kinds, and always in the same room.
 //
 // # Encrypted rooms
 //

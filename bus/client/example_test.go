@@ -280,6 +280,56 @@ func ExampleRoom_Request() {
 	// PING
 }
 
+// Send live requests. The responders are usually other programs, which may use any NATS client.
+func ExampleRoom_RequestMany() {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	cfg, err := client.Environment(os.Getenv)
+	if err != nil {
+		log.Fatal(err)
+	}
+	if _, err := cfg.API.CreateRoom(ctx, bus.NewRoom{Room: "hosts"}); err != nil {
+		log.Fatal(err)
+	}
+
+	conn, err := client.Dial(ctx, cfg)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer conn.Close()
+	room, err := conn.Room(ctx, "hosts")
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	_, err = room.RequestOne(ctx, "status", nil)
+	fmt.Println(err)
+
+	for range 2 {
+		responder, err := room.SubscribeRequests(ctx, client.ResponderOptions{Topic: "status"}, func(m client.Message) {
+			if err := room.Reply(ctx, m, []byte("healthy")); err != nil {
+				log.Print(err)
+			}
+		})
+		if err != nil {
+			log.Fatal(err)
+		}
+		defer responder.Unsubscribe()
+	}
+
+	for response, err := range room.RequestMany(ctx, "status", nil, client.RequestOptions{Max: 2}) {
+		if err != nil {
+			fmt.Println(err)
+			return
+		}
+		fmt.Printf("%s\n", response.Data)
+	}
+	// Output:
+	// topic status of room hosts has no responders
+	// healthy
+	// healthy
+}
+
 // With DialConfig.Keys, an encrypted room works like any other. The servers store only ciphertext.
 func ExampleNewKeys() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)

@@ -22,6 +22,9 @@ func (l *serverConn) isReadOnlyError(err error) bool {
 	return errors.Is(err, nats.ErrMaxPayload) && l.nc.MaxPayload() == bus.ReaderPayload
 }
 
+// liveRequests takes the place of a room in publishDenials. One permission covers the live requests of all rooms.
+const liveRequests bus.RoomID = "_requests"
+
 // publishDenials records the rooms in which one connection may not publish. The server reports a
 // permission violation before it answers the next ping, and nats.go passes it on in another goroutine.
 // A connection's permissions never change, so one denial applies to all messages to that room.
@@ -112,6 +115,12 @@ func (r *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, id b
 func parseDeniedRoom(text string) (bus.RoomID, bool) {
 	_, quoted, _ := strings.Cut(text, `Publish to "`)
 	subject, _, _ := strings.Cut(quoted, `"`)
-	id, _, _, err := bus.ParseRoomSubject(subject)
-	return id, err == nil
+	switch kind, _, _ := strings.Cut(subject, "."); kind {
+	case "ask", "asking": // before and after the server's mapping
+		return liveRequests, true
+	case "room":
+		id, _, _, err := bus.ParseRoomSubject(subject)
+		return id, err == nil
+	}
+	return "", false
 }

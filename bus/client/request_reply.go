@@ -11,7 +11,8 @@ import (
 
 // Request publishes a request and returns the first reply that a member sends with Reply. It returns
 // Unavailable if ctx ends first. All members receive the request and the replies, and any member can
-// reply; Message.Sender says which one did.
+// reply; Message.Sender says which one did. The request is a message like any other, so it reaches Subscribe, a durable
+// room stores it, and an encrypted room encrypts it. For private responses and other NATS clients, use RequestOne.
 func (r *Room) Request(ctx context.Context, topic string, data []byte) (Message, error) {
 	if err := r.subscribeReplies(ctx); err != nil {
 		return Message{}, err
@@ -48,13 +49,17 @@ func (r *Room) subscribeReplies(ctx context.Context) error {
 	return nil
 }
 
-// IsRequest reports whether the message was sent with Room.Request, so that its sender waits for
+// IsRequest reports whether the message is a live request or was sent with Room.Request, so that its sender waits for
 // Room.Reply.
-func (m Message) IsRequest() bool { return m.Header.Get(requestHeader) != "" }
+func (m Message) IsRequest() bool { return m.replySubject != "" || m.Header.Get(requestHeader) != "" }
 
-// Reply replies to a message that was sent with Request. The error is Invalid if the message is not a
-// request in this room, and otherwise that of Publish.
+// Reply replies to a live request, or to a message that was sent with Request. The error is Invalid if the message is not a
+// request in this room, and otherwise that of Publish. Nothing confirms the response to a live request, so Reply does not
+// wait for a server then.
 func (r *Room) Reply(ctx context.Context, to Message, data []byte) error {
+	if to.replySubject != "" {
+		return r.respond(ctx, to, data, nats.Header{})
+	}
 	id := to.Header.Get(requestHeader)
 	if to.Room != r.id || id == "" || strings.ContainsRune(id, '.') {
 		return bus.E(bus.Invalid, "the message asks for no answer in room %s", r.id)

@@ -20,8 +20,8 @@ const (
 	maxPendingMessages, maxPendingBytes = 512 << 10, 64 << 20
 )
 
-// Subscription is a subscription to a room that is not durable. Conn.Subscribe returns
-// it. It is safe for concurrent use.
+// Subscription is a subscription to a room that is not durable, or to live requests. Conn.Subscribe and
+// Room.SubscribeRequests return it. It is safe for concurrent use.
 type Subscription struct {
 	conn       *Conn
 	subject    string
@@ -29,6 +29,9 @@ type Subscription struct {
 	handler    func(Message)
 	rawHandler func(*nats.Msg) // instead of handler; may be nil
 	senders    bus.Senders
+
+	queue       string // the queue group; may be empty
+	isResponder bool   // the messages are live requests, whose reply subjects the gateway has chosen
 
 	next       *nats.Subscription // on the new connection during a handover; guarded by Conn.mu
 	sub        *nats.Subscription // on the live connection; guarded by Conn.mu
@@ -154,7 +157,7 @@ func (s *Subscription) prepareHandover(nc *nats.Conn) (err error) {
 func (s *Subscription) subscribeOn(nc *nats.Conn) (*nats.Subscription, error) {
 	s.generation++
 	generation := s.generation
-	sub, err := nc.Subscribe(s.subject, func(m *nats.Msg) { s.receive(m, generation) })
+	sub, err := nc.QueueSubscribe(s.subject, s.queue, func(m *nats.Msg) { s.receive(m, generation) })
 	if err == nil && s.rawHandler == nil {
 		err = sub.SetPendingLimits(-1, -1) // enqueue limits the queue, and counts what it drops
 	}
@@ -306,9 +309,12 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	if ended || len(token) != 4 {
 		return
 	}
+	id, replySubject := m.Header.Get(messageIDHeader), ""
+	if s.isResponder { // the end of the reply subject is random, so it identifies the request
+		id, replySubject = m.Reply[max(0, len(m.Reply)-maxDedupIDLength):], m.Reply
+	}
 	sender, err := s.senders.Key(token[2])
-	if err != nil || s.dedup.isDuplicate(messageKey{sender, m.Header.Get(messageIDHeader)}, generation, time.Now(),
-		moving || s.flushingHeld) {
+	if err != nil || s.dedup.isDuplicate(messageKey{sender, id}, generation, time.Now(), moving || s.flushingHeld) {
 		return
 	}
 	s.mu.Lock()
@@ -324,7 +330,7 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	}
 	s.pending = append(s.pending, pendingMessage{Message{
 		Room: s.room, Sender: sender,
-		Topic: bus.ReceivedTopic(token[3]), Data: m.Data, Header: m.Header,
+		Topic: bus.ReceivedTopic(token[3]), Data: m.Data, Header: m.Header, replySubject: replySubject,
 	}, size})
 	s.pendingBytes += size
 	if s.workerDone == nil {

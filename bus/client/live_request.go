@@ -1,0 +1,241 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"maps"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+)
+
+// maxRequestTimeout is how long the gateway passes on the responses to a request.
+const maxRequestTimeout = time.Minute
+
+// ErrNoResponders is the cause of the Unavailable with which a live request fails at once, because nobody subscribes to
+// its topic. Test for it with errors.Is.
+var ErrNoResponders = errors.New("no responders")
+
+// ResponseError is a failure that a responder has reported, with Room.ReplyError or as a NATS micro service.
+type ResponseError struct {
+	Code        int // like an HTTP status; 0 if the responder has sent no number
+	Description string
+}
+
+func (e *ResponseError) Error() string { return e.Description + " (" + strconv.Itoa(e.Code) + ")" }
+
+// Err returns the failure that a response reports, or nil. The error wraps a *ResponseError. It is Invalid for the codes
+// 400 to 499, and otherwise Internal.
+func (m Message) Err() error {
+	description, number := m.Header.Get(bus.ServiceErrorHeader), m.Header.Get(bus.ServiceErrorCodeHeader)
+	if description == "" && number == "" {
+		return nil
+	}
+	failure := &ResponseError{Description: description}
+	failure.Code, _ = strconv.Atoi(number)
+	code := bus.Internal
+	if failure.Code/100 == 4 {
+		code = bus.Invalid
+	}
+	return bus.E(code, "the responder reports a failure: %w", failure)
+}
+
+// RequestOptions configures Room.RequestMany.
+type RequestOptions struct {
+	// Header has the headers of the request. The gateway drops those that begin with Nats-.
+	Header nats.Header
+	// Max ends the request after this many responses. 0 means no limit.
+	Max int
+	// Idle ends the request if no further response arrives for this long. It does not limit the wait for the first
+	// one. 0 means no limit.
+	Idle time.Duration
+}
+
+// RequestOne sends a live request, and returns the first response. If that reports a failure, the error is its Err.
+// RequestMany has the details and the other errors.
+func (r *Room) RequestOne(ctx context.Context, topic string, data []byte) (response Message, err error) {
+	for response, err = range r.RequestMany(ctx, topic, data, RequestOptions{Max: 1}) {
+		if err == nil {
+			err = response.Err()
+		}
+	}
+	return response, err
+}
+
+// RequestMany sends a live request when the iteration begins, and yields the responses as they arrive. It ends as opts
+// says, at the deadline of ctx, or after a minute. An error is always the last value.
+//
+// A live request goes to the writers who subscribe to its topic at that moment, with SubscribeRequests or any NATS
+// client. It is delivered at most once, and never stored. Only the requester receives the responses. Their Sender is
+// proven, or zero if the responder has not used its name, as is usual for other NATS clients.
+//
+// The error is Unavailable if no response arrives in time, and at once if there are no responders: see ErrNoResponders.
+// It is Forbidden if the user may not write in the room. It is Invalid in an encrypted room, and Conflict in a cluster
+// below level 8; Request works in both.
+func (r *Room) RequestMany(ctx context.Context, topic string, data []byte, opts RequestOptions) iter.Seq2[Message, error] {
+	return func(yield func(Message, error) bool) {
+		ctx, cancel := context.WithTimeout(ctx, maxRequestTimeout)
+		defer cancel()
+		request, err := r.newLiveRequest(topic, data, opts)
+		if err != nil {
+			yield(Message{}, err)
+			return
+		}
+		defer request.responses.close()
+		response, err := request.sendUntilDelivered(ctx)
+		for count := 1; yield(response, err) && err == nil && count != opts.Max; count++ {
+			if response, err = request.nextResponse(ctx, opts.Idle); errors.Is(err, context.DeadlineExceeded) {
+				return
+			}
+		}
+	}
+}
+
+// liveRequest is one run of RequestMany.
+type liveRequest struct {
+	room      *Room
+	topic     string
+	message   *nats.Msg
+	responses *responseQueue
+}
+
+func (r *Room) newLiveRequest(topic string, data []byte, opts RequestOptions) (*liveRequest, error) {
+	if r.encrypted {
+		return nil, errEncryptedRequests(r.id)
+	}
+	if _, err := bus.ParseTopic(topic); err != nil {
+		return nil, err
+	}
+	if opts.Max < 0 || opts.Idle < 0 {
+		return nil, bus.E(bus.Invalid, "Max and Idle of a request are 0 or more")
+	}
+	responses, err := r.conn.responses.open(r.conn)
+	if err != nil {
+		return nil, err
+	}
+	m := &nats.Msg{
+		Subject: bus.RequestSubject(r.id, r.conn.key, topic), Reply: responses.subject, Header: nats.Header{}, Data: data,
+	}
+	maps.Copy(m.Header, opts.Header)
+	m.Header.Set(bus.ErrorsHeader, "true")
+	return &liveRequest{room: r, topic: topic, message: m, responses: responses}, nil
+}
+
+func errEncryptedRequests(room bus.RoomID) error {
+	return bus.E(bus.Invalid, "room %s is encrypted, and live requests are not: use another room, or Room.Request of the Go SDK", room)
+}
+
+func errNoLiveRequests() error {
+	return bus.E(bus.Conflict, "the servers do not allow live requests yet: they begin when the upgrade to level 8 is complete").
+		WithHint("unibusctl cluster status")
+}
+
+// sendUntilDelivered returns the first response. It sends the request again only if it has certainly reached no
+// responder, as while the gateway of a node restarts.
+func (q *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
+	c, started := q.room.conn, time.Now()
+	for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
+		response, again, err := q.attempt(ctx)
+		if errors.Is(err, errDenied) {
+			if err := c.explainDenial(ctx, q.room.id, started); err != nil {
+				return Message{}, err
+			}
+			again, err = true, bus.E(bus.Unavailable, "not sent: %w", err)
+		}
+		if !again || !sleep(ctx, wait) {
+			return response, err
+		}
+	}
+}
+
+// attempt sends the request once. again reports that it was not delivered, and that a later attempt may succeed.
+func (q *liveRequest) attempt(ctx context.Context) (response Message, again bool, err error) {
+	c := q.room.conn
+	denied, err := c.publishLive(ctx, q.message)
+	if err != nil {
+		return Message{}, false, err
+	}
+	m, err := q.responses.next(ctx, c, denied)
+	switch {
+	case errors.Is(err, ctx.Err()) && err != nil:
+		return Message{}, false, bus.E(bus.Unavailable, "nobody in room %s has responded to %s in time: %w", q.room.id, q.topic, err)
+	case err != nil:
+		return Message{}, false, err
+	case m.Header.Get("Status") != "": // only the server can set it
+		return Message{}, true, bus.E(bus.Unavailable, "not sent: no node passes on requests now").WithHint("unibusctl cluster status")
+	}
+	switch code := bus.Code(m.Header.Get(bus.RefusedHeader)); code {
+	case "":
+		return q.toMessage(m), false, nil
+	case bus.NotFound:
+		return Message{}, false, bus.E(bus.Unavailable, "topic %s of room %s has %w", q.topic, q.room.id, ErrNoResponders)
+	default:
+		return Message{}, code == bus.Unavailable, bus.E(code, "%s", m.Header.Get(bus.ServiceErrorHeader))
+	}
+}
+
+// nextResponse waits for a further response. The error wraps context.DeadlineExceeded if the time is over.
+func (q *liveRequest) nextResponse(ctx context.Context, idle time.Duration) (Message, error) {
+	if idle > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, idle)
+		defer cancel()
+	}
+	for {
+		m, err := q.responses.next(ctx, q.room.conn, nil)
+		switch {
+		case errors.Is(err, ctx.Err()) && err != nil:
+			return Message{}, bus.E(bus.Unavailable, "more responses may follow: %w", err)
+		case err != nil:
+			return Message{}, err
+		case m.Header.Get(bus.RefusedHeader) == "":
+			return q.toMessage(m), nil
+		}
+	}
+}
+
+func (q *liveRequest) toMessage(m *nats.Msg) Message {
+	response := Message{Room: q.room.id, Topic: q.topic, Data: m.Data, Header: m.Header}
+	if name := m.Header.Get(bus.ResponderHeader); name != "" {
+		response.Sender, _ = q.room.conn.responses.senders.Key(name) // the gateway has parsed it before
+	}
+	return response
+}
+
+// publishLive publishes a live request or response, after waiting for a connection if necessary. denied is closed if
+// the server refuses this connection's requests.
+func (c *Conn) publishLive(ctx context.Context, m *nats.Msg) (denied <-chan struct{}, err error) {
+	var l *serverConn
+	err = c.retryWhileDisconnected(ctx, func() error {
+		if err := c.lockForPublish(ctx); err != nil {
+			return err
+		}
+		defer c.publishMu.RUnlock()
+		l = c.liveConn()
+		denied = l.denials.deniedChan(liveRequests)
+		return l.nc.PublishMsg(m)
+	})
+	switch {
+	case l != nil && l.isReadOnlyError(err):
+		return nil, errDenied
+	case errors.Is(err, nats.ErrBadHeaderMsg):
+		return nil, bus.E(bus.Invalid, "the name of a header has a character that NATS does not allow")
+	}
+	return denied, err
+}
+
+// explainDenial returns why the server refuses live requests in a room, or nil if a later attempt may succeed.
+func (c *Conn) explainDenial(ctx context.Context, room bus.RoomID, started time.Time) error {
+	refused, err := c.isSubscriptionRefused(ctx, serviceProbeSubject)
+	switch {
+	case err != nil:
+		return err
+	case refused:
+		return errNoLiveRequests()
+	}
+	return c.checkWriteDenied(room, started, true)
+}

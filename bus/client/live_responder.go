@@ -1,0 +1,136 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
+
+	"unibus.internal/bus"
+)
+
+const (
+	// serviceProbeSubject is a subject to which a connection may subscribe if, and only if, it has the rights of level 8.
+	serviceProbeSubject = "$SRV._probe"
+	// maxQueueNameLength leaves room for a name that begins with an nkey.
+	maxQueueNameLength = 128
+	// maxErrorDescription keeps the headers of a response below the gateway's limit.
+	maxErrorDescription = 1000
+)
+
+// ResponderOptions selects the live requests of a subscription.
+type ResponderOptions struct {
+	// Topic selects topics like SubscribeOptions.Topic. Empty selects all.
+	Topic string
+	// Queue is the name of a queue group. Only one subscription of a group receives each request, even if they belong to
+	// different users. Without a group, the subscription receives every request.
+	Queue string
+}
+
+// SubscribeRequests receives the live requests of a room until Unsubscribe, and calls handler with one at a time. Respond
+// with Reply or ReplyError, within a minute and from any goroutine. ctx limits only the call of SubscribeRequests.
+//
+// Only writers receive live requests, and only while they are connected. The errors are those of RequestMany.
+func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, handler func(Message)) (*Subscription, error) {
+	if r.encrypted {
+		return nil, errEncryptedRequests(r.id)
+	}
+	if err := validateTopicFilter(opts.Topic); err != nil {
+		return nil, err
+	}
+	if len(opts.Queue) > maxQueueNameLength || strings.ContainsFunc(opts.Queue, func(c rune) bool { return c <= ' ' || c > '~' }) {
+		return nil, bus.E(bus.Invalid, "the name of a queue group has at most %d ASCII characters, and no spaces", maxQueueNameLength)
+	}
+	if err := r.awaitResponderRights(ctx); err != nil {
+		return nil, err
+	}
+	sub, err := r.conn.subscribe(&Subscription{
+		conn: r.conn, subject: bus.RequestTopicSubscribe(r.id, cmp.Or(opts.Topic, ">")), queue: opts.Queue, room: r.id,
+		isResponder: true, wasMember: true, handler: handler,
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := r.conn.Flush(ctx); err != nil {
+		sub.Unsubscribe()
+		return nil, err
+	}
+	return sub, nil
+}
+
+// awaitResponderRights returns when the connection may subscribe to the requests of the room. A user who has just become
+// a writer needs a handover first.
+func (r *Room) awaitResponderRights(ctx context.Context) error {
+	// A request has a sender and a topic, so none arrives here.
+	probe := strings.TrimSuffix(bus.RequestSubscribe(r.id), ">") + "_probe"
+	started := time.Now()
+	for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
+		if refused, err := r.conn.isSubscriptionRefused(ctx, probe); err != nil || !refused {
+			return err
+		}
+		if err := r.conn.explainDenial(ctx, r.id, started); err != nil {
+			return err
+		}
+		if !sleep(ctx, wait) {
+			return bus.E(bus.Unavailable, "not subscribed: %w", ctx.Err())
+		}
+	}
+}
+
+// isSubscriptionRefused reports whether the server refuses a subscription to the subject.
+func (c *Conn) isSubscriptionRefused(ctx context.Context, subject string) (refused bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, receiptTimeout)
+	defer cancel()
+	err = c.retryWhileDisconnected(ctx, func() error {
+		nc := c.liveConn().nc
+		probe, err := nc.SubscribeSync(subject)
+		if err != nil {
+			return nats.ErrDisconnected // the connection is closed or drains, and another one follows
+		}
+		defer func() { _ = probe.Unsubscribe() }()
+		if err := nc.FlushWithContext(ctx); err != nil {
+			return err
+		}
+		_, err = probe.NextMsg(time.Nanosecond)
+		if refused = errors.Is(err, nats.ErrPermissionViolation); !refused && !errors.Is(err, nats.ErrTimeout) {
+			return nats.ErrDisconnected
+		}
+		return nil
+	})
+	return refused, err
+}
+
+// ReplyError responds to a live request with a failure, as a NATS micro service does. code is like an HTTP status, and
+// data may be nil. The error is Invalid if the message is no live request of this room.
+func (r *Room) ReplyError(ctx context.Context, to Message, code int, description string, data []byte) error {
+	description = strings.Map(func(c rune) rune {
+		if unicode.IsControl(c) {
+			return ' '
+		}
+		return c
+	}, bus.Beginning(description, maxErrorDescription))
+	return r.respond(ctx, to, data, nats.Header{
+		bus.ServiceErrorHeader:     {cmp.Or(strings.TrimSpace(description), "failed")},
+		bus.ServiceErrorCodeHeader: {strconv.Itoa(code)},
+	})
+}
+
+// respond sends the response to a live request, under the user's name.
+func (r *Room) respond(ctx context.Context, to Message, data []byte, header nats.Header) error {
+	subject, ok := bus.ResponseSubject(r.id, r.conn.key, to.replySubject)
+	if !ok {
+		return bus.E(bus.Invalid, "the message is no live request of room %s", r.id)
+	}
+	header.Set(messageIDHeader, nuid.Next())
+	_, err := r.conn.publishLive(ctx, &nats.Msg{Subject: subject, Header: header, Data: data})
+	if errors.Is(err, errDenied) {
+		return bus.E(bus.Forbidden, "you may not write into room %s", r.id).WithHint("unibusctl room show %s", r.id)
+	}
+	return err
+}

@@ -1,0 +1,130 @@
+package client
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
+
+	"unibus.internal/bus"
+)
+
+// responseInbox receives the responses to all live requests of a Conn. Its subscription moves with the Conn, so a
+// request outlasts a handover. The zero value is ready to use.
+type responseInbox struct {
+	senders bus.Senders
+
+	subscribeMu sync.Mutex
+	prefix      string // empty before the first request
+
+	mu     sync.Mutex // also guards the queues
+	lastID uint64
+	queues map[string]*responseQueue
+}
+
+// responseQueue holds the responses to one request until the requester takes them.
+type responseQueue struct {
+	inbox   *responseInbox
+	id      string
+	subject string
+	arrived chan struct{}
+
+	pending    []*nats.Msg
+	size       int                 // bytes in pending
+	seen       map[[2]string]bool // responders and message ids: during a handover a response can arrive twice
+	overflowed bool
+}
+
+// open returns the queue for a new request. The caller must close it.
+func (in *responseInbox) open(c *Conn) (*responseQueue, error) {
+	in.subscribeMu.Lock()
+	defer in.subscribeMu.Unlock()
+	if in.prefix == "" {
+		prefix := bus.InboxPrefix(c.key) + "." + nuid.Next() + "."
+		deliver := func(m *nats.Msg) { in.deliver(strings.TrimPrefix(m.Subject, prefix), m) }
+		if _, err := c.subscribe(&Subscription{conn: c, subject: prefix + "*", rawHandler: deliver}); err != nil {
+			return nil, err
+		}
+		in.prefix = prefix
+	}
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.queues == nil {
+		in.queues = map[string]*responseQueue{}
+	}
+	in.lastID++
+	id := strconv.FormatUint(in.lastID, 36)
+	q := &responseQueue{inbox: in, id: id, subject: in.prefix + id, arrived: make(chan struct{}, 1), seen: map[[2]string]bool{}}
+	in.queues[id] = q
+	return q, nil
+}
+
+func (in *responseInbox) deliver(id string, m *nats.Msg) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	q := in.queues[id]
+	if q == nil || q.overflowed {
+		return
+	}
+	if messageID := m.Header.Get(messageIDHeader); messageID != "" && len(messageID) <= maxDedupIDLength {
+		key := [2]string{strings.Clone(m.Header.Get(bus.ResponderHeader)), strings.Clone(messageID)}
+		if q.seen[key] {
+			return
+		}
+		q.seen[key] = true
+	}
+	if q.overflowed = q.size+m.Size() > maxPendingBytes; !q.overflowed {
+		q.pending, q.size = append(q.pending, m), q.size+m.Size()
+	}
+	notify(q.arrived)
+}
+
+func (q *responseQueue) close() {
+	q.inbox.mu.Lock()
+	defer q.inbox.mu.Unlock()
+	delete(q.inbox.queues, q.id)
+}
+
+// next returns the oldest response, and waits for one if necessary. Responses that have arrived in time are returned
+// even if ctx has ended since. The error is errDenied if denied is closed.
+func (q *responseQueue) next(ctx context.Context, c *Conn, denied <-chan struct{}) (*nats.Msg, error) {
+	for {
+		if ctx.Err() != nil {
+			q.close() // or a responder that keeps sending would keep the request alive
+		}
+		if m, err := q.take(); m != nil || err != nil {
+			return m, err
+		}
+		select {
+		case <-q.arrived:
+		case <-denied:
+			return nil, errDenied
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-c.activeCtx.Done():
+			if c.Status() == Revoked {
+				return nil, errRevoked(c.key)
+			}
+			return nil, bus.E(bus.Unavailable, "the connection is closed")
+		}
+	}
+}
+
+// take removes the oldest response. Both results are nil if there is none.
+func (q *responseQueue) take() (*nats.Msg, error) {
+	q.inbox.mu.Lock()
+	defer q.inbox.mu.Unlock()
+	switch {
+	case len(q.pending) > 0:
+		m := q.pending[0]
+		q.pending[0] = nil // otherwise the array would keep it in memory
+		q.pending, q.size = q.pending[1:], q.size-m.Size()
+		return m, nil
+	case q.overflowed:
+		return nil, bus.E(bus.Unavailable, "responses were dropped, because this program reads them too slowly")
+	}
+	return nil, nil
+}
