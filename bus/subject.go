@@ -43,6 +43,9 @@ func StoreSubject(room RoomID, user UserKey, topic string) string {
 	return "store." + string(room) + "." + user.NKey() + "." + topic
 }
 
+// StoreTopic returns the subjects under which a durable room stores one topic, from any sender.
+func StoreTopic(room RoomID, topic string) string { return "store." + string(room) + ".*." + topic }
+
 // StoreSubscribe returns the subjects that the stream of a durable room stores.
 func StoreSubscribe(room RoomID) string { return "store." + string(room) + ".>" }
 

@@ -40,6 +40,7 @@ type messagePage struct {
 	Hidden   []uint64   // sequences of deleted messages in this page, and after it if no messages follow
 	Lost     []seqRange // gaps that neither retention nor a deletion explains; older nodes omit this field
 	Last     uint64
+	State    bool // of a state room: absent messages were replaced
 }
 
 func (c *Client) fetchMessages(ctx context.Context, id bus.RoomID, q MessageQuery) (messagePage, error) {

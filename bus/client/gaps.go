@@ -11,7 +11,7 @@ import (
 // GapReason says why a reader does not get messages of a durable room.
 type GapReason string
 
-// The reasons of a Gap. A deleted message is not a gap.
+// The reasons of a Gap. A deleted message is not a gap, and neither is a replaced one in a state room.
 const (
 	// GapExpired means that the room no longer stores the messages, usually because of its retention.
 	GapExpired GapReason = "expired"
@@ -78,7 +78,7 @@ func (p messagePage) splitGaps(room bus.RoomID, first, last uint64) (out []Gap) 
 
 // gapsForQuery returns the gaps in the response to a query.
 func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (out []Gap) {
-	if !q.Newest && q.Since.IsZero() && len(p.Messages) > 0 {
+	if !p.State && !q.Newest && q.Since.IsZero() && len(p.Messages) > 0 {
 		out = slices.DeleteFunc(p.splitGaps(room, q.After+1, p.Messages[0].Seq-1), func(g Gap) bool { return g.Reason == GapLost })
 	}
 	for _, lost := range p.Lost {

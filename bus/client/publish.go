@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -28,9 +27,11 @@ type OutgoingMessage struct {
 	// one. In a durable room, the first message with an ID is sent alone, and so is
 	// each one after a repetition or an error.
 	ID string
-	// Header may contain headers whose names begin with Unibus-. Each has one value,
-	// which is a line of ASCII. It is not encrypted.
+	// Header may contain headers whose names begin with Unibus-, and traceparent, tracestate and
+	// Content-Type. Each has one value, which is a line of ASCII. It is not encrypted.
 	Header nats.Header
+	// IfLast, if not nil, is the condition of Room.CompareAndPublish. Such a message is sent alone.
+	IfLast *uint64
 }
 
 // Publish sends a message. In a durable room, it returns when a majority of the nodes has stored the
@@ -54,6 +55,8 @@ var ErrRoomFull = errors.New("the room takes no more messages now")
 // PublishFuture is the pending result of Room.PublishAsync.
 type PublishFuture struct {
 	room        *Room
+	topic       string
+	conditional bool   // see OutgoingMessage.IfLast
 	hasCallerID bool   // the caller has chosen the ID
 	duplicate   bool   // the room had already stored the message
 	number      uint64 // its number in the session, in a durable room
@@ -85,6 +88,9 @@ func (s *PublishFuture) Done() <-chan struct{} { return s.done }
 
 func (s *PublishFuture) complete(seq uint64, err error) {
 	s.seq, s.err = seq, err
+	if s.room.isState {
+		s.room.topicsInFlight.CompareAndDelete(s.topic, s)
+	}
 	close(s.done)
 }
 
@@ -120,19 +126,30 @@ func (s *PublishFuture) withLastError(end error) error {
 // stored in another order. In a room that is not durable, this order holds only for
 // messages of one connection.
 //
+// In a state room, PublishAsync also blocks while another message of the same topic is in flight.
+//
 // In an encrypted room, messages that are sent in quick succession share a signature,
 // which makes them much faster.
 func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFuture {
 	if durable := r.durableSender.Load(); durable != nil {
 		return durable.PublishAsync(ctx, o)
 	}
-	s := &PublishFuture{room: r, hasCallerID: o.ID != "", done: make(chan struct{})}
+	s := &PublishFuture{room: r, topic: o.Topic, conditional: o.IfLast != nil, hasCallerID: o.ID != "", done: make(chan struct{})}
 	topic, m, err := r.buildMessage(o)
+	if err == nil && s.conditional {
+		err = r.addCondition(ctx, m, topic, *o.IfLast)
+	}
 	if err != nil {
 		s.complete(0, err)
 		return s
 	}
-	if err := r.acquireWindow(ctx, s); err != nil {
+	if r.isState {
+		err = r.lockTopic(ctx, s)
+	}
+	if err == nil {
+		err = r.acquireWindow(ctx, s)
+	}
+	if err != nil {
 		s.complete(0, bus.E(bus.Unavailable, "not sent: %w", err))
 		return s
 	}
@@ -157,12 +174,12 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 	return s
 }
 
-// acquireWindow waits for a slot in the send window. A message that may be a duplicate takes all
-// slots: if the room already has it, its number in this session is never stored. A later message that
+// acquireWindow waits for a slot in the send window. A message that may be a duplicate, or is conditional,
+// takes all slots: if the room does not take it, its number in this session is never stored. A later message that
 // was already in flight would mark that number as missing, and subscribers would hold it back for
 // reorderTimeout.
 func (r *Room) acquireWindow(ctx context.Context, s *PublishFuture) error {
-	if s.exclusive = s.hasCallerID && r.durable && !r.idsAreNew.Load(); s.exclusive {
+	if s.exclusive = s.conditional || s.hasCallerID && r.durable && !r.idsAreNew.Load(); s.exclusive {
 		select {
 		case r.exclusiveLock <- struct{}{}: // two messages with half of the slots each would deadlock
 			defer func() { <-r.exclusiveLock }()
@@ -394,8 +411,9 @@ func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err e
 	}
 	m = nats.NewMsg(bus.RoomSubject(r.id, r.conn.key, topic))
 	for name, values := range o.Header {
-		if !strings.HasPrefix(name, bus.HeaderPrefix) || len(values) != 1 {
-			return "", nil, bus.E(bus.Invalid, "a header begins with %s and has one value", bus.HeaderPrefix)
+		if !bus.IsKeptHeader(name) || len(values) != 1 {
+			return "", nil, bus.E(bus.Invalid, "a header begins with %s and has one value; the only others are traceparent, "+
+				"tracestate and Content-Type", bus.HeaderPrefix)
 		}
 		m.Header[name] = values
 	}
@@ -413,6 +431,7 @@ func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err e
 // retryUntilStored sends a message again until it is stored or refused, or ctx ends.
 func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendingAck, s *PublishFuture) (uint64, error) {
 	wait, started := minRetryDelay, time.Now()
+	firstSentAt := started
 	conflicts, maybeStored := 0, false // maybeStored: an attempt got no ack
 	for {
 		repeats := repeater{room: r, message: m, number: s.number, attempt: attempt}
@@ -430,6 +449,13 @@ func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendi
 		case err == nil && ack.Code == bus.Forbidden && time.Since(started) > permissionGracePeriod, err == nil &&
 			ack.Code == bus.Invalid:
 			return 0, bus.E(ack.Code, "room %s refuses the message: %s", r.id, ack.Detail)
+		case err == nil && s.conditional && r.topicChangedError(ack, s.topic) != nil:
+			// The room looks for the ID before it checks the condition, so no earlier attempt is stored, unless the
+			// room has forgotten the ID.
+			if maybeStored && time.Since(firstSentAt) > bus.DuplicateWindow/2 {
+				return 0, s.errUnconfirmed(ctx.Err())
+			}
+			return 0, r.topicChangedError(ack, s.topic)
 		case err == nil && ack.Code == bus.Conflict:
 			full := bus.E(bus.Conflict, "room %s refuses the message: %s", r.id, ack.Detail)
 			why, full.Err = full, ErrRoomFull

@@ -53,6 +53,9 @@ type Room struct {
 	leader        atomic.Value  // the name of the node that leads the room's stream; nil: unknown
 	lastAckedSend latestTime    // when the newest acknowledged message was last published over NATS
 
+	honorsConditions atomic.Bool // the cluster is known to: see addCondition
+	topicsInFlight   sync.Map    // in a state room, the *PublishFuture of each topic: see lockTopic
+
 	idsAreNew atomic.Bool                      // the next message with a caller's ID is presumably no duplicate
 	requests  replyWaiters[Message]            // calls of Request that wait for a reply
 	replySub  atomic.Pointer[RoomSubscription] // receives the replies; nil before the first Request

@@ -315,6 +315,9 @@ func (a *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 			if a.skipDeleted(&page.Hidden); s.Seq < a.nextSeq {
 				continue
 			}
+			if page.State {
+				a.skipSuperseded(s.Seq)
+			}
 			if s.Seq > a.nextSeq {
 				if *suspectedGap != a.nextSeq {
 					*suspectedGap = a.nextSeq

@@ -52,6 +52,7 @@ func roomPubCommand(a *app) *cli.Command {
 				Name:  "id",
 				Usage: "`ID` of the one message: repeated within two minutes, it is stored once", Destination: &o.ID,
 			},
+			ifLastFlag(&o.IfLast),
 			&cli.StringFlag{
 				Name: "lines", Value: "text", Usage: "`text|json|all`: what stdin holds",
 				Action: parseInto(&o.lines, oneOf("--lines", "text", "json", "all")),
@@ -66,6 +67,9 @@ func runRoomPub(ctx context.Context, a *app, o roomPubOptions) (err error) {
 	piped := len(o.words) == 0 || o.words[0] == "-"
 	switch {
 	case piped && o.lines != "all":
+		if o.IfLast != nil {
+			return term.Usagef("--if-last is the condition of one message: give its TEXT, or --lines all")
+		}
 		if o.ID != "" {
 			return term.Usagef("--id names one message: give its TEXT, or --lines all")
 		}

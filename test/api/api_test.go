@@ -251,6 +251,8 @@ func (a *apiWorld) testRoomLifecycle(t *testing.T) {
 		t.Errorf("hide: %+v", c)
 	}
 	alice.Want(t, http.StatusOK, "GET", "/v1/rooms/minutes/messages", nil)
+	alice.Want(t, http.StatusOK, "GET", "/v1/rooms/minutes/last?topic=text", nil)
+	alice.Want(t, http.StatusBadRequest, "GET", "/v1/rooms/minutes/last", nil)
 	if c := alice.MustChange(t, "PUT", "/v1/rooms/ops/members/bob", jsonObject{"role": "reader"}); !c.Invited {
 		t.Errorf("add: %+v", c)
 	}

@@ -384,6 +384,7 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		// Only members can read the messages of a room. An admin who is not a member
 		// sees only who has keys.
 		{"GET", "/v1/rooms/matrix/messages", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 404}},
+		{"GET", "/v1/rooms/matrix/last?topic=text", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 404}},
 		{"GET", "/v1/rooms/matrix/audit", nil, [8]int{401, 401, 404, 404, 403, 403, 200, 200}},
 		{"GET", "/v1/rooms/matrix/keys", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 200}},
 		{"GET", "/v1/rooms/matrix/encryption-keys", nil, [8]int{401, 401, 404, 404, 200, 200, 200, 200}},

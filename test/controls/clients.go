@@ -36,6 +36,21 @@ var clients = []Control{
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/foreign_listener", WantMessage: "/healthz to name the listener"}},
 	},
 	{
+		"stock-error", "a stock publisher takes a refusal for a success",
+		[]Edit{{"services/membership/recorder/stock_ack.go", "ack.Error = e", "_ = e"}},
+		[]Test{{Dir: "services/membership/recorder", Name: "TestStockAck"}},
+	},
+	{
+		"sender-bound-id", "a member uses up the message ids of another",
+		[]Edit{{"services/membership/recorder/headers.go", `sender.NKey()+":"+id`, "id"}},
+		[]Test{{Dir: "services/membership/recorder", Name: "TestStoredHeaders", WantMessage: "a stock id"}},
+	},
+	{
+		"state-never-evicts", "a member fills a state room, which deletes the values of others",
+		[]Edit{{"bus/history/history.go", "= 1, jetstream.DiscardNew", "= 1, jetstream.DiscardOld"}},
+		[]Test{{Dir: "test/rooms", Name: "TestLastValue/full_state_room", WantMessage: "a growing value"}},
+	},
+	{
 		"frame-memory", "messages without a payload fill the memory of a node with their headers",
 		[]Edit{{"services/membership/recorder/store.go", "max(m.wireSize, len(m.Data))", "len(m.Data)"}},
 		[]Test{{Dir: "services/membership/recorder", Name: "TestWholeFramesCountAgainstTheMemoryLimit"}},

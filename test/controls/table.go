@@ -474,8 +474,8 @@ var core = []Control{
 	{
 		"clean-headers", "a member's message header stops or truncates the room's stream",
 		[]Edit{
-			{"services/membership/recorder/store.go", "if strings.HasPrefix(name, bus.HeaderPrefix) {", "if true {"},
-			{"services/membership/recorder/store.go", "bus.CheckHeaders(out.Header)", "error(nil)"},
+			{"services/membership/recorder/headers.go", "if strings.HasPrefix(name, bus.HeaderPrefix) {", "if true {"},
+			{"services/membership/recorder/headers.go", "err := bus.CheckHeaders(out)", "err := error(nil)"},
 		},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/foreign_headers_are_dropped", WantMessage: "has the header"}},
 	},

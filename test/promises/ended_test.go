@@ -34,7 +34,25 @@ var stepDownRight = []amendment{
 	{"test/api/insiders_test.go", ` "STREAM.LEADER.STEPDOWN.": "",`, "", damagedLeader},
 }
 
-var amendments7 = []amendment{oversizedBody, clearFileRefused, clearFileMissing, listAlias, oversizedEpoch, oversizedRoom}
+var amendments7 = []amendment{
+	oversizedBody, clearFileRefused, clearFileMissing, listAlias, oversizedEpoch, oversizedRoom,
+	unknownHeader, keptHeaders,
+	{
+		"test/api/api_test.go", `!a.Doc.Seen[id]`, `!a.Doc.Seen[id] && path != "/v1/rooms/{room}/last"`,
+		"routes that came later have tests of their own",
+	},
+	{"test/api/threats_test.go", `!asked[id]`, `!asked[id] && path != "/v1/rooms/{room}/last"`, "the same"},
+}
+
+var unknownHeader = amendment{
+	"test/rooms/rooms_test.go", `{"Nats-Anything": {"x"}},`, `{"X-Anything": {"x"}},`,
+	"a Nats- header was dropped in silence, although its sender relies on its effect: now the message is refused",
+}
+
+var keptHeaders = amendment{
+	"test/rooms/rooms_test.go", `"Nats-Time-Stamp", "Nats-Msg-Id"}`, `"Nats-Time-Stamp", "Nats-Msg-Id", "Content-Type", "Traceparent"}`,
+	"a durable room dropped the trace context and the content type",
+}
 
 var oversizedEpoch = amendment{
 	"test/api/keys_test.go", "padded(5 << 20), nil, http.StatusBadRequest}", "padded(5 << 20), nil, http.StatusRequestEntityTooLarge}",
@@ -68,6 +86,7 @@ var oversizedBody = amendment{
 }
 
 var amendments6 = []amendment{
+	unknownHeader, keptHeaders,
 	oversizedBody, clearFileRefused, clearFileMissing, listAlias, oversizedEpoch, oversizedRoom,
 	{
 		"cli/unibusctl/testdata/script/completion.txtar",
@@ -84,13 +103,15 @@ var amendments6 = []amendment{
 	{
 		"test/api/api_test.go",
 		`strings.HasPrefix(path, "/v1/") && !a.Doc.Seen[id]`,
-		`strings.HasPrefix(path, "/v1/") && !a.Doc.Seen[id] && path != "/v1/names" && path != "/v1/batch"`,
+		`strings.HasPrefix(path, "/v1/") && !a.Doc.Seen[id] && path != "/v1/names" && path != "/v1/batch" &&
+			path != "/v1/rooms/{room}/last"`,
 		"routes that came later have tests of their own",
 	},
 	{
 		"test/api/threats_test.go",
 		`strings.HasPrefix(path, "/v1/") && !asked[id]`,
-		`strings.HasPrefix(path, "/v1/") && !asked[id] && path != "/v1/names" && path != "/v1/batch"`,
+		`strings.HasPrefix(path, "/v1/") && !asked[id] && path != "/v1/names" && path != "/v1/batch" &&
+			path != "/v1/rooms/{room}/last"`,
 		"the same",
 	},
 	{

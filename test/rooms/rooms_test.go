@@ -95,7 +95,7 @@ func (r *roomsWorld) storedMessages(t *testing.T, room string) []bus.StoredMessa
 	}
 }
 
-// The recorder must store only the headers of unibus. Otherwise a member could give
+// The recorder must store only the headers that it knows. Otherwise a member could give
 // commands to the server by a header, or use up the message ids of somebody else.
 func (r *roomsWorld) testForeignHeadersAreDropped(t *testing.T) {
 	alice, mallory, bob := r.ConnectNATS(t, 1, r.Alice), r.ConnectNATS(t, 2, r.mallory), r.ConnectNATS(t, 3, r.Bob)
@@ -109,7 +109,6 @@ func (r *roomsWorld) testForeignHeadersAreDropped(t *testing.T) {
 	foreign := []nats.Header{
 		{"Content-Type": {"text/plain"}},
 		{"Traceparent": {"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}},
-		{"Nats-Anything": {"x"}},
 		{"Unibus": {"x"}, "X-Unibus-A": {"x"}, "unibus-a": {"x"}},
 		{"Nats-Msg-Id": {r.Alice.Key().NKey() + ":mine"}},
 	}
@@ -134,6 +133,7 @@ func (r *roomsWorld) testForeignHeadersAreDropped(t *testing.T) {
 		t.Errorf("the same id of somebody else: %+v %v", other, err)
 	}
 	ours := []string{"Nats-Sequence", "Nats-Last-Sequence", "Nats-Stream", "Nats-Subject", "Nats-Time-Stamp", "Nats-Msg-Id"}
+	ours = append(ours, "Content-Type", "Traceparent")
 	for seq := uint64(1); seq <= ack.Seq+1; {
 		m, err := feed.NextMsg(5 * time.Second)
 		if err != nil {

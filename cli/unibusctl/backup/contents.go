@@ -189,7 +189,7 @@ func contentSources(
 				name:   messagesPartPrefix + string(room.ID),
 				stream: bus.RoomStream(room.ID), created: room.CreatedAt, forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
 					last, kept := uint64(0), stream.Extent{}
-					read, err := history.Read(ctx, l.nc, room.ID, func(m stream.Record) error {
+					read, err := history.ReadRoom(ctx, l.nc, room, func(m stream.Record) error {
 						// A message that a restore would refuse fails the backup now.
 						if err := history.CheckMessage(room.ID, m, last); err != nil {
 							return err
@@ -369,16 +369,20 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 type existingStream struct {
 	*RoomReport
 	clusterExtent stream.Extent
-	hasRoomRecord bool           // the cluster has the record of the room
-	recreated     bool           // the stream was lost after the backup, and recreated at a later sequence
-	clusterDigest string         // digest of the stream's messages up to the backup's last sequence
-	backupDigest  history.Digest // digest of the same range in the backup
+	current       map[string]uint64 // in a state room, the sequence of each subject's message
+	hasRoomRecord bool              // the cluster has the record of the room
+	recreated     bool              // the stream was lost after the backup, and recreated at a later sequence
+	clusterDigest string            // digest of the stream's messages up to the backup's last sequence
+	backupDigest  history.Digest    // digest of the same range in the backup
 }
 
 // readExistingStream returns NotFound if the cluster has no stream of the room.
 func (r *contentRestorer) readExistingStream(ctx context.Context, p *RoomReport) (*existingStream, error) {
-	digest := history.NewDigest()
-	read, err := history.Read(ctx, r.rooms.nc, p.Room, func(m stream.Record) error {
+	digest, current := history.NewDigest(), map[string]uint64{}
+	read, err := history.ReadRoom(ctx, r.rooms.nc, p.room, func(m stream.Record) error {
+		if p.room.Retention.State {
+			current[m.Key] = m.Revision
+		}
 		if m.Revision <= p.LastSeq && !p.room.Hidden.Has(m.Revision) {
 			digest.Add(m)
 		}
@@ -388,7 +392,7 @@ func (r *contentRestorer) readExistingStream(ctx context.Context, p *RoomReport)
 		return nil, err
 	}
 	began, err := history.Began(ctx, r.rooms.nc, p.Room)
-	return &existingStream{RoomReport: p, clusterExtent: read.Extent, recreated: p.Count > 0 &&
+	return &existingStream{RoomReport: p, clusterExtent: read.Extent, current: current, recreated: p.Count > 0 &&
 		began > p.extent.FirstSeq, clusterDigest: digest.Sum(), backupDigest: history.NewDigest()}, err
 }
 
@@ -411,7 +415,8 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 				p.extent.Messages--
 				return nil
 			}
-			if e := streams[part]; e != nil && m.Revision >= e.clusterExtent.FirstSeq && m.Revision <= e.clusterExtent.LastSeq {
+			if e := streams[part]; e != nil && m.Revision >= e.clusterExtent.FirstSeq && m.Revision <= e.clusterExtent.LastSeq &&
+				e.current[m.Key] <= m.Revision { // otherwise a newer value has replaced it
 				e.backupDigest.Add(m)
 			}
 			return nil

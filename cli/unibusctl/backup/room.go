@@ -234,7 +234,7 @@ func (x *roomExtractor) convertMessage(r stream.Record) (extractedMessage, error
 		m.Handle = bus.Handle(name)
 	}
 	for name, values := range r.Header {
-		if strings.HasPrefix(name, bus.HeaderPrefix) && len(values) > 0 {
+		if bus.IsKeptHeader(name) && len(values) > 0 {
 			m.Headers = append(m.Headers, bus.MessageHeader{Name: name, Value: values[0]})
 		}
 	}

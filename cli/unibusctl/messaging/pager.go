@@ -43,6 +43,7 @@ type PagerOptions struct {
 
 // RunPager pages users while this process is the active worker.
 func (t *Session) RunPager(ctx context.Context, c PagerOptions) error {
+	c.isPager = true
 	return t.withLease(ctx, c.ForwarderOptions, func(ctx context.Context, r *client.Room, next uint64, at time.Time) error {
 		return (&pager{
 			Console: t.Console, API: t.API, PagerOptions: c, room: r, presses: make(chan ntfy.ButtonPress, 100),
@@ -432,6 +433,9 @@ func (c *pager) handleButtonPress(ctx context.Context, p ntfy.ButtonPress) {
 // Ack acknowledges the alert with the sequence number which, or all unacknowledged alerts if which is empty.
 func (t *Session) Ack(ctx context.Context, id bus.RoomID, which string) error {
 	return t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+		if err := checkAlertRoom(r); err != nil {
+			return err
+		}
 		ctx, cancel := t.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		done := "Acknowledged alert #" + which

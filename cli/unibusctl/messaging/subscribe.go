@@ -405,7 +405,7 @@ func (t *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
 	}
 	headers := []bus.MessageHeader{}
 	for name, values := range m.Header {
-		if strings.HasPrefix(name, bus.HeaderPrefix) && len(values) > 0 {
+		if bus.IsKeptHeader(name) && len(values) > 0 {
 			headers = append(headers, bus.MessageHeader{Name: name, Value: values[0]})
 		}
 	}

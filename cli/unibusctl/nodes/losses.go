@@ -49,6 +49,9 @@ func findLosses(ctx context.Context, ops, membership *nats.Conn, all []replica.C
 // describeLoss returns a line about the gaps of a room that nothing explains, or "". oldest is the first sequence of
 // its stream.
 func describeLoss(room bus.Room, gaps [][2]uint64, oldest uint64) string {
+	if room.Retention.State { // its gaps are messages that newer ones have replaced
+		return ""
+	}
 	const maxNamed = 3
 	var ranges []string
 	count := uint64(0)

@@ -288,7 +288,7 @@ func (t *roomManager) loadBacklog(ctx context.Context, r *room) error {
 			if m.Seq > read && m.Sender != api.Key() {
 				unread = append(unread, m.Seq)
 			}
-			if alerts.IsRelevant(m.Topic, r.members[m.Sender]) {
+			if !r.IsState() && alerts.IsRelevant(m.Topic, r.members[m.Sender]) {
 				r.alertState.Apply(m, r.members[m.Sender])
 			}
 		}

@@ -57,7 +57,7 @@ type pendingMessage struct {
 // applyPending applies a message to the room's alert state, and records a notification if it needs one.
 func (r *room) applyPending(m pendingMessage) {
 	isAlert := false
-	if m.Seq > r.appliedSeq {
+	if m.Seq > r.appliedSeq && !r.IsState() {
 		r.alertState.Apply(m.Message, r.members[m.Sender])
 		isAlert = slices.ContainsFunc(r.alertState.Unacked(), func(a alerts.Alert) bool { return a.Seq == m.Seq })
 	}

@@ -225,6 +225,7 @@ type messagesAnswer struct {
 	Hidden   []uint64            `json:"hidden"`
 	Last     uint64              `json:"last"`
 	Lost     []history.Gap       `json:"lost"`
+	State    bool                `json:"state,omitempty" doc:"a state room: missing sequences were replaced by newer messages"`
 }
 
 func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery) (messagesAnswer, error) {
@@ -245,7 +246,7 @@ func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery
 	} else {
 		page, err = a.recorder.Messages(ctx, in.Room, in.After, in.Since, in.Limit)
 	}
-	return messagesAnswer{in.Room, page.Messages, page.Hidden, page.Last, page.Lost}, err
+	return messagesAnswer{in.Room, page.Messages, page.Hidden, page.Last, page.Lost, r.Retention.State}, err
 }
 
 type messagePath struct {
@@ -364,9 +365,11 @@ func roomOperations() []operation {
 				[]uint64{},
 				0,
 				[]history.Gap{{First: 7, Last: 9}},
+				false,
 			},
 			errors: []int{http.StatusNotFound, http.StatusConflict},
 		}, roomMessages, (*api).listMessages),
+		lastMessageOperation(),
 		newOperation[messagePath, bus.Change](operationSpec{
 			id: "hideMessage", method: http.MethodDelete, path: "/v1/rooms/{room}/messages/{seq}", tag: "rooms",
 			summary:  "Hide a stored message of a durable room",

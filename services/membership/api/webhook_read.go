@@ -269,7 +269,8 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, found 
 			gone.Lost += g.Last - g.First + 1
 		}
 	}
-	if gone.Missing = gone.Lost; q.hasCursor { // a reader without a cursor does not miss expired messages
+	// A reader without a cursor does not miss expired messages, and nobody misses replaced ones.
+	if gone.Missing = gone.Lost; q.hasCursor && !r.Retention.State {
 		gone.Missing = next - 1 - found.after - uint64(len(page)+len(r.Hidden.Between(found.after+1, next-1, math.MaxInt)))
 	}
 	if gone.Missing > 0 {

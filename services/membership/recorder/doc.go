@@ -4,7 +4,7 @@
 //
 // JetStream itself must not subscribe to subjects to which users publish. It obeys headers and reply
 // subjects, so a member could stop the stream of a room permanently, or make the server publish in another
-// room. So the recorder copies the payload, the message id and the headers that begin with Unibus- from
+// room. So the recorder copies only the payload and the headers that storedHeaders allows from
 // room.<room>.<U>.> to store.<room>.<U>.>. It sends its response only to the sender's own inbox. The
 // recorders of all nodes form one queue group.
 //

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -54,7 +53,10 @@ func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page
 		return Page{}, err
 	}
 	for {
-		after := last - min(last, uint64(limit)) //nolint:gosec // a limit is positive
+		after, err := r.startOfNewest(ctx, room, last, limit)
+		if err != nil {
+			return Page{}, err
+		}
 		page, err := r.readPage(ctx, room, after, time.Time{}, limit)
 		if err != nil {
 			return Page{}, err
@@ -166,6 +168,9 @@ func hasGap(page []bus.StoredMessage, first, last uint64, hidden bus.Sequences) 
 // another gap is complete. What the other replicas lack too is lost.
 func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, limit int, read Page) (Page, error) {
 	rec, _, _ := r.cfg.View.State().Room(room)
+	if rec.Retention.State { // nearly every gap is a message that a newer one has replaced
+		return read, nil
+	}
 	page, full, hidden := read.Messages, read.full, rec.Hidden
 	n := len(page)
 	if n > 0 && first == 0 {
@@ -256,8 +261,8 @@ func historyUnavailable(room bus.RoomID, err error) error {
 	return bus.E(bus.Unavailable, "the messages of room %s cannot be read now: %w", room, err).WithHint("unibusctl cluster status")
 }
 
-// toStoredMessage converts a message from the server. It keeps the headers that begin
-// with Unibus-; the server may have added others.
+// toStoredMessage converts a message from the server. It leaves out the headers that are
+// only for the server.
 func (r *Recorder) toStoredMessage(room bus.RoomID, m stream.Message) (bus.StoredMessage, error) {
 	in, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
 	if err != nil || in != room {
@@ -265,16 +270,10 @@ func (r *Recorder) toStoredMessage(room bus.RoomID, m stream.Message) (bus.Store
 	}
 	s := bus.StoredMessage{
 		Seq: m.Sequence, Time: m.At.UTC(), Sender: sender, NKey: sender.NKey(), Topic: topic,
-		Headers: []bus.MessageHeader{}, Data: m.Data,
+		Headers: publicHeaders(m.Header), Data: m.Data,
 	}
 	if s.Data == nil {
 		s.Data = []byte{}
 	}
-	for name, values := range m.Header {
-		if strings.HasPrefix(name, bus.HeaderPrefix) && len(values) > 0 {
-			s.Headers = append(s.Headers, bus.MessageHeader{Name: name, Value: values[0]})
-		}
-	}
-	slices.SortFunc(s.Headers, func(a, b bus.MessageHeader) int { return strings.Compare(a.Name, b.Name) })
 	return s, nil
 }

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/history"
+	"unibus.internal/bus/stream"
 )
 
 // This file detects that a room has lost its stored messages. A deleted stream must not be recreated empty
@@ -18,6 +20,64 @@ const lossReportPeriod = time.Hour
 type messageLoss struct {
 	streamLost bool      // there is no stream, and the room takes no messages until somebody restores it
 	resetAt    time.Time // when a sequence reset was detected; zero: never
+	probedAt   time.Time // when isClosedByLoss last looked for the stream
+}
+
+const (
+	// lostRoomInterval is how often a recorder looks for the stream of a lost room that gets no messages.
+	lostRoomInterval = time.Second
+	// minProbeInterval limits how often messages to a lost room make it look.
+	minProbeInterval = 50 * time.Millisecond
+)
+
+// isClosedByLoss reports whether a room takes no messages because its stream is gone. A restore changes no record, so
+// nothing announces it: this looks for the stream, and opens the room at once if it is back.
+func (r *Recorder) isClosedByLoss(n *room) bool {
+	r.mu.Lock()
+	lost := n.loss.streamLost
+	probe := lost && r.cfg.Now().Sub(n.loss.probedAt) >= minProbeInterval
+	r.mu.Unlock()
+	if !probe {
+		return lost
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout) //nolint:forbidigo // a message has no context
+	defer cancel()
+	s, err := r.js.Stream(ctx, bus.RoomStream(n.id))
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	n.loss.probedAt = r.cfg.Now()
+	if err != nil || !n.loss.streamLost {
+		return n.loss.streamLost
+	}
+	info := s.CachedInfo()
+	if history.Verify(info.Config, history.Stream(n.id, n.retention, n.level)) != nil {
+		return true
+	}
+	r.setStreamLostLocked(n, false)
+	n.needsStreamCheck = true                     // syncRooms sets its limits
+	if info.State.LastSeq == 0 && n.lastSeq > 0 { // see wasRecreatedEmpty
+		r.recordSequenceReset(n, 0)
+	}
+	return false
+}
+
+// watchLostRooms opens restored rooms that get no messages, so that /healthz stops reporting them.
+func (r *Recorder) watchLostRooms(ctx context.Context) {
+	for stream.Pause(ctx, lostRoomInterval) == nil {
+		var lost []*room
+		r.mu.Lock()
+		for _, n := range r.rooms {
+			if n.loss.streamLost {
+				lost = append(lost, n)
+			}
+		}
+		r.mu.Unlock()
+		for _, n := range lost {
+			if ctx.Err() == nil {
+				r.isClosedByLoss(n)
+			}
+		}
+	}
 }
 
 const streamLostText = "the room has lost its stored messages, and takes no new ones until an admin restores it"

@@ -48,7 +48,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	for _, why := range []string{
 		"malformed", "clear_text", "forbidden", "unavailable", "quota", "full", "share",
-		"rate", "not_sent", "no_leader", "not_stored", "lost", "unknown",
+		"rate", "not_sent", "no_leader", "not_stored", "lost", "unknown", "condition",
 	} {
 		m.rejected.WithLabelValues(why) // start at zero, so that a monitor sees the first one as an increase
 	}

@@ -99,6 +99,7 @@ type room struct {
 	needsStreamCheck bool         // the stream may be missing, so syncRooms checks it again
 	// encrypted says that the room stores only what has the form of an encrypted message.
 	encrypted bool
+	isState   bool // see bus.Retention.State
 	loss      messageLoss
 	sub       *nats.Subscription
 	limiter   *rate.Limiter
@@ -160,6 +161,7 @@ func (r *Recorder) Run(ctx context.Context) {
 	timerCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	wg.Go(func() { r.runTimers(timerCtx) })
+	wg.Go(func() { r.watchLostRooms(ctx) })
 	for {
 		began := time.Now()
 		r.syncRooms(ctx)
@@ -319,7 +321,7 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 	}
 	n := &room{id: id, retention: retention, level: level, wasPlain: !rec.Durable ||
 		rec.DurableSince != nil, limiter: rate.NewLimiter(clusterSize*r.cfg.Rate, clusterSize*r.cfg.Burst)}
-	n.encrypted = rec.Encrypted
+	n.encrypted, n.isState = rec.Encrypted, retention.State
 	if !rec.Durable {
 		n.durableDeadline = r.cfg.Now().Add(durableRecordTimeout)
 		rec.ReservedQueue = level >= stream.Level8 // as its record will say

@@ -1,14 +1,12 @@
 package recorder
 
 import (
-	"fmt"
 	"log/slog"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
@@ -31,44 +29,6 @@ func newKey(t *testing.T) bus.UserKey {
 		t.Fatal(err)
 	}
 	return k
-}
-
-// copyHeaders copies only headers that begin with Unibus-, and only within the limits. It puts the
-// sender's key before the message id.
-func TestCopyHeaders(t *testing.T) {
-	sender := newKey(t)
-	many := nats.Header{}
-	for i := range bus.MaxHeaders + 1 {
-		many[fmt.Sprintf("Unibus-%d", i)] = []string{"x"}
-	}
-	for name, c := range map[string]struct {
-		in   nats.Header
-		want nats.Header
-	}{
-		"none":           {nil, nats.Header{}},
-		"ours":           {nats.Header{"Unibus-A": {"b c"}}, nats.Header{"Unibus-A": {"b c"}}},
-		"others'":        {nats.Header{"Nats-Msg-Id": {"x"}, "Status": {"503"}, "Content-Type": {"text/plain"}, "unibus-a": {"b"}}, nats.Header{}},
-		"an id":          {nats.Header{"Unibus-Msg-Id": {"a.b:C_1-"}}, nats.Header{"Unibus-Msg-Id": {"a.b:C_1-"}, "Nats-Msg-Id": {sender.NKey() + ":a.b:C_1-"}}},
-		"a bad id":       {nats.Header{"Unibus-Msg-Id": {"a b"}}, nil},
-		"a long id":      {nats.Header{"Unibus-Msg-Id": {strings.Repeat("a", 65)}}, nil},
-		"two values":     {nats.Header{"Unibus-A": {"b", "c"}}, nil},
-		"a second line":  {nats.Header{"Unibus-A": {"b\r\nUnibus-B: c"}}, nil},
-		"a strange name": {nats.Header{"Unibus-A:b": {"c"}}, nil},
-		"a byte":         {nats.Header{"Unibus-A": {"\x00"}}, nil},
-		"too many":       {many, nil},
-		"too long":       {nats.Header{"Unibus-A": {strings.Repeat("x", bus.MaxHeaderBytes)}}, nil},
-	} {
-		out := nats.NewMsg("x")
-		err := (&Recorder{}).copyHeaders(out, sender, c.in)
-		switch {
-		case c.want == nil:
-			if bus.CodeOf(err) != bus.Invalid {
-				t.Errorf("%s: %v", name, err)
-			}
-		case err != nil || fmt.Sprint(out.Header) != fmt.Sprint(c.want):
-			t.Errorf("%s: %v %v, want %v", name, out.Header, err, c.want)
-		}
-	}
 }
 
 // The messages that wait for their stream are limited for one room and for all, in

@@ -65,6 +65,9 @@ func evictsRetained(retention bus.Retention, s roomUsage, size int64, now time.T
 	if s.measuredAt.IsZero() {
 		return false
 	}
+	if retention.State { // its stream never evicts: see checkStateSpace
+		return false
+	}
 	retention = retention.Filled()
 	return s.projectedSize(size) > retention.MaxBytes && now.Sub(s.oldest) < time.Duration(retention.MinAgeSeconds)*time.Second
 }
@@ -72,12 +75,11 @@ func evictsRetained(retention bus.Retention, s roomUsage, size int64, now time.T
 // checkLimits returns nil if the limits allow a sender to store a message in a room, and else the
 // rejection. size is the result of storedSizeOf.
 func (r *Recorder) checkLimits(n *room, m Message, size int64) *bus.Recorded {
-	now := r.cfg.Now()
-	r.mu.Lock()
-	if n.loss.streamLost {
-		r.mu.Unlock()
+	if r.isClosedByLoss(n) {
 		return r.reject("lost", bus.Conflict, streamLostText)
 	}
+	now := r.cfg.Now()
+	r.mu.Lock()
 	limit := n.retention.Filled().MaxBytes
 	outdated := n.usage.isStale(limit, size, now)
 	r.mu.Unlock()

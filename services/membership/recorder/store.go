@@ -22,7 +22,7 @@ import (
 func (r *Recorder) handleMsg(n *room, m *nats.Msg) {
 	sender, topic, err := r.parseSubject(n.id, m)
 	if err != nil {
-		r.replyToSender(m.Reply, sender, *r.reject("malformed", bus.Invalid, err.Error()))
+		r.replyToSender(n.id, m.Reply, sender, *r.reject("malformed", bus.Invalid, err.Error()))
 		return
 	}
 	message := Message{Sender: sender, RateKey: sender, Topic: topic, Header: m.Header, Data: m.Data, wireSize: m.Size()}
@@ -30,7 +30,7 @@ func (r *Recorder) handleMsg(n *room, m *nats.Msg) {
 		queued, _, err := m.Sub.Pending()
 		return err == nil && queued > 1 // the number includes m
 	})
-	r.storeMessage(n, message, func(result bus.Recorded) { r.replyToSender(m.Reply, sender, result) })
+	r.storeMessage(n, message, func(result bus.Recorded) { r.replyToSender(n.id, m.Reply, sender, result) })
 }
 
 // Message is a message to be stored in a durable room.
@@ -84,14 +84,22 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 		return r.reject("clear_text", bus.Invalid,
 			"the room is encrypted, and the message is not: send it with unibusctl room pub or the Go SDK")
 	}
-	out := nats.NewMsg(bus.StoreSubject(n.id, m.Sender, m.Topic))
-	out.Data = m.Data
-	if err := r.copyHeaders(out, m.Sender, m.Header); err != nil {
+	header, err := storedHeaders(n.id, m.Sender, m.Header, r.cfg.View.Level())
+	if err != nil {
 		return r.reject("malformed", bus.Invalid, err.Error())
 	}
+	if n.isState { // subscribers would wait for the replaced messages of a sender
+		delete(header, bus.OrderHeader)
+	}
+	out := &nats.Msg{Subject: bus.StoreSubject(n.id, m.Sender, m.Topic), Header: header, Data: m.Data}
 	space := storedSizeOf(out)
 	if rejection := r.checkLimits(n, m, space); rejection != nil {
 		return rejection
+	}
+	if n.isState {
+		if rejection := r.checkStateSpace(n, out.Subject); rejection != nil {
+			return rejection
+		}
 	}
 	release, err := r.cfg.View.Decide(m.Sender, func(state access.State) error {
 		// last, because checkLimits can take longer than the lease lasts
@@ -149,29 +157,6 @@ func (r *Recorder) parseSubject(id bus.RoomID, m *nats.Msg) (sender bus.UserKey,
 
 // errWriteForbidden is the rejection of a sender without the right to write.
 var errWriteForbidden = bus.E(bus.Forbidden, "not allowed to write into this room")
-
-// copyHeaders sets the headers of a message. Of the sender's headers it copies only those
-// that begin with Unibus-, which have no meaning to a server.
-func (r *Recorder) copyHeaders(out *nats.Msg, sender bus.UserKey, in nats.Header) error {
-	for name, values := range in {
-		if strings.HasPrefix(name, bus.HeaderPrefix) {
-			out.Header[name] = values
-		}
-	}
-	if err := bus.CheckHeaders(out.Header); err != nil {
-		return err
-	}
-	id := in.Get(bus.MessageIDHeader)
-	if id == "" {
-		return nil
-	}
-	if _, err := bus.ParseMessageID(id); err != nil {
-		return err
-	}
-	// The id contains the sender's key, so that no other user can use up an id.
-	out.Header.Set(nats.MsgIdHdr, sender.NKey()+":"+id)
-	return nil
-}
 
 // waitForCapacity makes a message wait while too many others wait for their stream. If it
 // were refused at once, its sender would repeat it after later messages, and
@@ -232,7 +217,8 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 		return "", r.reject("quota", bus.Unavailable, roomOverloadText)
 	}
 	p.share = n.shareFor(m.RateKey)
-	if !p.share.reserve(p.storedSize, n.retention.Filled(), p.sentAt) {
+	// An update of a state room frees the space that it takes.
+	if !n.isState && !p.share.reserve(p.storedSize, n.retention.Filled(), p.sentAt) {
 		return "", r.reject("share", bus.Conflict,
 			"you have filled your part of this room, which keeps messages for a while; an owner gives it more space: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
 	}
@@ -309,6 +295,14 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 		r.mu.Lock()
 		p.room.needsStreamCheck = true
 		r.mu.Unlock()
+	case err == nil && ack.Error != nil && ack.Error.ErrorCode == errCodeWrongSequence:
+		r.refundShare(p)
+		p.onResult(*r.reject("condition", bus.Conflict, ack.Error.Description))
+	case err == nil && ack.Error != nil && ack.Error.ErrorCode == errCodeSubjectInFlight:
+		r.refundShare(p)
+		p.onResult(*r.reject("condition", bus.Unavailable, subjectInFlightText))
+	case err == nil && ack.Error != nil && p.room.isState && stream.IsFull(ack.Error):
+		p.onResult(*r.rejectFullState(p.room.id))
 	case err != nil || ack.Error != nil || ack.Stream != bus.RoomStream(p.room.id) || ack.Seq == 0:
 		r.refundShare(p)
 		if ack.Error == nil || !stream.IsTaken(ack.Error) { // a slow stream gets each message again while it stores it
@@ -341,11 +335,11 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 // replyToSender sends the result to the sender's own inbox. It ignores every other reply
 // subject, because a sender could use one to make this service publish in its own
 // name.
-func (r *Recorder) replyToSender(reply string, sender bus.UserKey, result bus.Recorded) {
+func (r *Recorder) replyToSender(id bus.RoomID, reply string, sender bus.UserKey, result bus.Recorded) {
 	if reply == "" || !bus.OwnInbox(sender, reply) {
 		return
 	}
-	if err := r.publishJSON(reply, result); err != nil {
+	if err := r.publishJSON(reply, newStockAck(id, result)); err != nil {
 		r.cfg.Log.Debug("a sender is not answered", "err", err)
 	}
 }

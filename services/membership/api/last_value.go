@@ -1,0 +1,57 @@
+package api
+
+import (
+	"context"
+	"net/http"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/change"
+	"unibus.internal/bus/stream"
+)
+
+type lastMessageQuery struct {
+	roomPath
+	Topic string `query:"topic" doc:"required; without wildcards"`
+}
+
+func (in *lastMessageQuery) check(*caller) error {
+	_, err := bus.ParseTopic(in.Topic)
+	return err
+}
+
+type lastMessageResponse struct {
+	Room     bus.RoomID          `json:"room"`
+	Messages []bus.StoredMessage `json:"messages"` // one or none
+}
+
+func (a *api) lastMessage(ctx context.Context, c *caller, in *lastMessageQuery) (lastMessageResponse, error) {
+	out := lastMessageResponse{Room: in.Room, Messages: []bus.StoredMessage{}}
+	r, _, ok := c.state.Room(in.Room)
+	switch {
+	case !ok:
+		return out, roomNotFound(in.Room)
+	case !r.Durable:
+		return out, change.NotDurable(in.Room)
+	case c.state.Level < stream.Level8: // clients conclude from a success that every recorder honors conditions
+		return out, bus.E(bus.Conflict, "last values need a cluster of level 8, and this one has level %d", c.state.Level).
+			WithHint("unibusctl cluster rollout finish")
+	case r.Purged:
+		return out, nil
+	}
+	m, err := a.recorder.Last(ctx, in.Room, in.Topic)
+	if m != nil {
+		out.Messages = append(out.Messages, *m)
+	}
+	return out, err
+}
+
+func lastMessageOperation() operation {
+	return queryOperation(operationSpec{
+		id: "lastMessage", method: http.MethodGet, path: "/v1/rooms/{room}/last", tag: "rooms",
+		summary: "Read the newest message of a topic",
+		detail: "Members only. messages has the newest stored message of the topic from any sender, or is empty. It includes every " +
+			"message that was confirmed before the request. From level 8 on. A non-member gets 404, as for an unknown room.",
+		response: lastMessageResponse{"ops", []bus.StoredMessage{exampleMessage}},
+		errors:   []int{http.StatusNotFound, http.StatusConflict},
+	}, roomMessages, (*api).lastMessage)
+}

@@ -1,0 +1,140 @@
+package recorder
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// serverHeaderPrefix begins the names of the headers that nats-server executes.
+const serverHeaderPrefix = "nats-"
+
+// storedHeaders returns the headers with which a sender's message goes to the stream of a room. JetStream executes
+// headers, so this is an allow-list: see bus.IsKeptHeader and checkServerHeader. It does no I/O.
+func storedHeaders(room bus.RoomID, sender bus.UserKey, in nats.Header, level stream.Level) (nats.Header, error) {
+	out := nats.Header{}
+	var others []string
+	for name, values := range in {
+		if strings.HasPrefix(name, bus.HeaderPrefix) {
+			out[name] = values
+		} else {
+			others = append(others, name)
+		}
+	}
+	if err := bus.CheckHeaders(out); err != nil {
+		return nil, err
+	}
+	slices.Sort(others) // so that a retry has the same result
+	var conditions nats.Header
+	for _, name := range others {
+		switch {
+		case bus.IsKeptHeader(name) && level >= stream.Level8:
+			// Libraries add these by themselves, so a malformed one is dropped, and costs no message.
+			if out[name] = in[name]; bus.CheckHeaders(out) != nil {
+				delete(out, name)
+			}
+		case strings.HasPrefix(strings.ToLower(name), serverHeaderPrefix):
+			isCondition, err := checkServerHeader(room, name, in, level)
+			if err != nil {
+				return nil, err
+			}
+			if isCondition && conditions == nil {
+				conditions = nats.Header{}
+			}
+			if isCondition {
+				conditions[name] = in[name]
+			}
+		}
+	}
+	maps.Copy(out, conditions)
+	id, err := messageID(in)
+	if id != "" { // with the sender's key, so that no other user can use up an id
+		out.Set(nats.MsgIdHdr, sender.NKey()+":"+id)
+	}
+	return out, err
+}
+
+// messageID returns the id that the sender has chosen, or "".
+func messageID(in nats.Header) (string, error) {
+	if id := in.Get(bus.MessageIDHeader); id != "" {
+		return bus.ParseMessageID(id)
+	}
+	id := in.Get(nats.MsgIdHdr)
+	if _, err := bus.ParseMessageID(id); err != nil && id != "" { // stock clients may use any text of any length
+		sum := sha256.Sum256([]byte(id))
+		id = "sha256=" + hex.EncodeToString(sum[:16]) // no other id has this sign
+	}
+	return id, nil
+}
+
+var (
+	errWrongStream      = bus.E(bus.Invalid, "expected stream does not match")
+	errConditionsTooNew = bus.E(bus.Invalid, "expected sequences need a cluster of level 8: an admin has to finish the upgrade")
+)
+
+// checkServerHeader decides about one header that begins with Nats-. isCondition says that the server must get it. The
+// others are refused, because a sender relies on their effect. Before level 8 they are dropped, as earlier releases do.
+func checkServerHeader(room bus.RoomID, name string, in nats.Header, level stream.Level) (isCondition bool, err error) {
+	value, valid := in.Get(name), len(in[name]) == 1
+	switch name {
+	case nats.MsgIdHdr:
+		return false, nil
+	case jetstream.ExpectedStreamHeader:
+		if value != bus.RoomStream(room) {
+			return false, errWrongStream
+		}
+		return false, nil
+	case jetstream.ExpectedLastSeqHeader, jetstream.ExpectedLastSubjSeqHeader:
+		_, err := strconv.ParseUint(value, 10, 63)
+		if !valid || err != nil || len(value) > 19 {
+			return false, bus.E(bus.Invalid, "the header %s is not one sequence number", name)
+		}
+	case jetstream.ExpectedLastSubjSeqSubjHeader:
+		if !valid || !isStoreFilter(room, value) || in.Get(jetstream.ExpectedLastSubjSeqHeader) == "" {
+			return false, bus.E(bus.Invalid, "the header %s needs a subject such as store.%s.*.TOPIC, and the header %s",
+				name, room, jetstream.ExpectedLastSubjSeqHeader)
+		}
+	default:
+		if level < stream.Level8 {
+			return false, nil
+		}
+		return false, bus.E(bus.Invalid, "the header %.64q is not supported in rooms", name)
+	}
+	if level < stream.Level8 { // the recorder of an earlier release would store the message unconditionally
+		return false, errConditionsTooNew
+	}
+	return true, nil
+}
+
+// isStoreFilter reports whether s selects stored messages of a room by sender and topic.
+func isStoreFilter(room bus.RoomID, s string) bool {
+	rest, ok := strings.CutPrefix(s, strings.TrimSuffix(bus.StoreSubscribe(room), ">"))
+	tokens := strings.Split(rest, ".")
+	for i, token := range tokens {
+		if _, err := bus.ParseTopic(token); err != nil && token != "*" && (token != ">" || i < len(tokens)-1) {
+			return false
+		}
+	}
+	return ok && len(tokens) <= 17 // the sender, and the longest topic
+}
+
+// publicHeaders returns the headers of a stored message that readers get, sorted by name.
+func publicHeaders(h nats.Header) []bus.MessageHeader {
+	out := []bus.MessageHeader{}
+	for name, values := range h {
+		if bus.IsKeptHeader(name) && len(values) > 0 {
+			out = append(out, bus.MessageHeader{Name: name, Value: values[0]})
+		}
+	}
+	slices.SortFunc(out, func(a, b bus.MessageHeader) int { return strings.Compare(a.Name, b.Name) })
+	return out
+}

@@ -1,0 +1,135 @@
+package recorder
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// This file reads the newest message of a topic, and has the rules of state rooms.
+
+// stateReserveDivisor keeps an eighth of a state room for topics that exist. The server counts a new message before it
+// removes the one that it replaces, so in a room that is filled to the brim no value could change any more.
+const stateReserveDivisor = 8
+
+// Last returns the newest message of a topic from any sender, or nil if there is none. The room's leader answers, so
+// the result includes every confirmed message. Its errors are Unavailable.
+func (r *Recorder) Last(ctx context.Context, room bus.RoomID, topic string) (*bus.StoredMessage, error) {
+	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
+	defer cancel()
+	m, err := r.lastBySubject(ctx, room, bus.StoreTopic(room, topic))
+	if err != nil {
+		return nil, historyUnavailable(room, err)
+	}
+	if m == nil {
+		return nil, nil
+	}
+	if rec, _, _ := r.cfg.View.State().Room(room); rec.Hidden.Has(m.Sequence) {
+		return nil, historyUnavailable(room, errors.New("the newest message of the topic is being deleted"))
+	}
+	out, err := r.toStoredMessage(room, *m)
+	return &out, err
+}
+
+// lastBySubject asks the leader. The library would use a direct read, which a lagging replica may answer.
+func (r *Recorder) lastBySubject(ctx context.Context, room bus.RoomID, subject string) (*stream.Message, error) {
+	request, err := json.Marshal(map[string]string{"last_by_subj": subject})
+	if err != nil {
+		return nil, err
+	}
+	reply, err := r.cfg.Conn.RequestWithContext(ctx, "$JS.API.STREAM.MSG.GET."+bus.RoomStream(room), request)
+	if err != nil {
+		return nil, err
+	}
+	var response struct {
+		Error   *jetstream.APIError `json:"error"`
+		Message struct {
+			Subject string    `json:"subject"`
+			Seq     uint64    `json:"seq"`
+			Header  []byte    `json:"hdrs"`
+			Data    []byte    `json:"data"`
+			Time    time.Time `json:"time"`
+		} `json:"message"`
+	}
+	switch err := json.Unmarshal(reply.Data, &response); {
+	case err != nil:
+		return nil, err
+	case response.Error != nil && response.Error.ErrorCode == jetstream.JSErrCodeMessageNotFound:
+		return nil, nil
+	case response.Error != nil:
+		return nil, response.Error
+	}
+	m := response.Message
+	out := &stream.Message{Subject: m.Subject, Sequence: m.Seq, At: m.Time, Data: m.Data}
+	if len(m.Header) > 0 {
+		out.Header, err = nats.DecodeHeadersMsg(m.Header)
+	}
+	return out, err
+}
+
+// checkStateSpace rejects a new topic in a state room that is nearly full. The server enforces the limit itself, so
+// this need not be exact. checkLimits has added the message to the room's usage.
+func (r *Recorder) checkStateSpace(n *room, subject string) *bus.Recorded {
+	r.mu.Lock()
+	limit := n.retention.Filled().MaxBytes
+	nearlyFull := n.usage.bytes+n.usage.bytesSince > limit-limit/stateReserveDivisor
+	r.mu.Unlock()
+	if !nearlyFull {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout) //nolint:forbidigo // a message has no context
+	defer cancel()
+	switch old, err := r.lastBySubject(ctx, n.id, subject); {
+	case err != nil:
+		return r.reject("unavailable", bus.Unavailable, "how full the room is cannot be known now; try again")
+	case old == nil:
+		return r.rejectFullState(n.id)
+	}
+	return nil
+}
+
+func (r *Recorder) rejectFullState(id bus.RoomID) *bus.Recorded {
+	return r.reject("full", bus.Conflict,
+		"the state room is full; an owner deletes messages or gives it more space: unibusctl room set "+string(id)+" --max-bytes SIZE")
+}
+
+// startOfNewest returns the sequence after which a room has at most limit messages up to last. In a state room most
+// sequences have no message any more, so it bisects.
+func (r *Recorder) startOfNewest(ctx context.Context, room bus.RoomID, last uint64, limit int) (uint64, error) {
+	want := uint64(limit) //nolint:gosec // a limit is positive
+	low, high := uint64(0), last-min(last, want)
+	if rec, _, _ := r.cfg.View.State().Room(room); !rec.Retention.State {
+		return high, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
+	defer cancel()
+	for after := low; low < high; after = low + (high-low)/2 { // begins with 0, because most rooms fit into a page
+		request := map[string]any{"seq": after + 1, "batch": 1, "next_by_subj": bus.StoreSubscribe(room)}
+		first, _, err := stream.Direct(ctx, r.cfg.Conn, bus.RoomStream(room), request)
+		if err != nil {
+			return 0, historyUnavailable(room, err)
+		}
+		count := uint64(len(first))
+		if count > 0 {
+			following, _ := strconv.ParseUint(first[0].Header.Get("Nats-Num-Pending"), 10, 64) // absent: none
+			count += following
+		}
+		switch {
+		case count == want:
+			return after, nil
+		case count < want:
+			high = after
+		default:
+			low = after + 1
+		}
+	}
+	return high, nil
+}

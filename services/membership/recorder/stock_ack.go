@@ -1,0 +1,58 @@
+package recorder
+
+import (
+	"net/http"
+	"strings"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+)
+
+// The error codes of nats-server that a recorder reads or sends.
+const (
+	errCodeBadRequest      jetstream.ErrorCode = 10003
+	errCodeUnavailable     jetstream.ErrorCode = 10008
+	errCodeWrongStream     jetstream.ErrorCode = 10060
+	errCodeWrongSequence   jetstream.ErrorCode = 10071
+	errCodeStoreFailed     jetstream.ErrorCode = 10077
+	errCodeSubjectInFlight jetstream.ErrorCode = 10164
+)
+
+const (
+	// wrongSequenceText begins the description of errCodeWrongSequence, and the SDK knows it.
+	wrongSequenceText   = "wrong last sequence"
+	subjectInFlightText = "another message of this topic is being stored; try again"
+)
+
+// stockAck is the response to a sender over NATS. The SDK reads Recorded, and stock clients read it as JetStream's own
+// acknowledgement. Without Error, some of them would take a rejection for a success.
+type stockAck struct {
+	bus.Recorded
+	Stream string              `json:"stream"`
+	Error  *jetstream.APIError `json:"error,omitempty"`
+}
+
+func newStockAck(room bus.RoomID, result bus.Recorded) stockAck {
+	ack := stockAck{Recorded: result, Stream: bus.RoomStream(room)}
+	if result.Seq != 0 {
+		return ack
+	}
+	e := &jetstream.APIError{Code: http.StatusBadRequest, ErrorCode: errCodeBadRequest, Description: result.Detail}
+	switch {
+	case result.Detail == errWrongStream.Msg:
+		e.ErrorCode = errCodeWrongStream
+	case result.Detail == subjectInFlightText:
+		e.ErrorCode = errCodeSubjectInFlight
+	case strings.HasPrefix(result.Detail, wrongSequenceText):
+		e.ErrorCode = errCodeWrongSequence
+	case result.Code == bus.Forbidden:
+		e.Code = http.StatusForbidden
+	case result.Code == bus.Conflict: // the room is full or lost
+		e.Code, e.ErrorCode = http.StatusServiceUnavailable, errCodeStoreFailed
+	case result.Code == bus.Unavailable:
+		e.Code, e.ErrorCode = http.StatusServiceUnavailable, errCodeUnavailable
+	}
+	ack.Error = e
+	return ack
+}
