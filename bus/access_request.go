@@ -3,16 +3,16 @@ package bus
 import "time"
 
 const (
-	// MaxAccessRequests is how many access requests a user can make within AccessRequestLasts. Each may page somebody.
+	// MaxAccessRequests is how many access requests a user can make within AccessRequestTTL. Each may page somebody.
 	MaxAccessRequests = 5
-	// AccessRequestLasts is how long an access request stays pending.
-	AccessRequestLasts = 12 * time.Hour
-	// MaxAccessFor is the longest duration of access that a user can request.
-	MaxAccessFor = 30 * 24 * time.Hour
+	// AccessRequestTTL is how long an access request stays pending.
+	AccessRequestTTL = 12 * time.Hour
+	// MaxAccessDuration is the longest duration of access that a user can request.
+	MaxAccessDuration = 30 * 24 * time.Hour
 )
 
 // AccessRequest is a user's request for temporary access to a room, which need not exist. It is stored in the user's
-// record from level 7 on, and counts as consent to be added: see access.AskedFor.
+// record from level 7 on, and counts as consent to be added: see access.GrantForRequest.
 type AccessRequest struct {
 	Room    RoomID    `json:"room"`
 	Role    RoomRole  `json:"role"`
@@ -30,7 +30,7 @@ func (r AccessRequest) Validate() error {
 	switch {
 	case r.Role != Reader && r.Role != Writer:
 		return E(Invalid, "you can ask to be reader or writer, not %s", quoteInput(string(r.Role)))
-	case r.For() < time.Minute || r.For() > MaxAccessFor:
+	case r.Duration() < time.Minute || r.Duration() > MaxAccessDuration:
 		return E(Invalid, "you can ask for 1m to 30d")
 	}
 	if _, err := ParseDescription(r.Why); err != nil {
@@ -39,9 +39,9 @@ func (r AccessRequest) Validate() error {
 	return nil
 }
 
-// For returns the requested duration of access, counted from the approval.
-func (r AccessRequest) For() time.Duration {
-	return time.Duration(min(r.Seconds, int64(MaxAccessFor/time.Second)+1)) * time.Second
+// Duration returns the requested duration of access, counted from the approval.
+func (r AccessRequest) Duration() time.Duration {
+	return time.Duration(min(r.Seconds, int64(MaxAccessDuration/time.Second)+1)) * time.Second
 }
 
 // AccessRequestInfo is an access request as the members of the room see it.

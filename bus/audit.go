@@ -16,12 +16,12 @@ const (
 	AuditNode    AuditKind = "node"
 )
 
-// AuditCrowded is the action of an entry about a user with more connections than the
+// AuditConnectionLimit is the action of an entry about a user with more connections than the
 // servers allow. While this lasts, each auth service writes one such entry every
-// AuditCrowdedEvery.
+// AuditConnectionLimitInterval.
 const (
-	AuditCrowded      = "connect.crowded"
-	AuditCrowdedEvery = 10 * time.Minute
+	AuditConnectionLimit         = "connect.crowded"
+	AuditConnectionLimitInterval = 10 * time.Minute
 )
 
 // AuditResults lists the possible results of an entry. Only a connect has allow or
@@ -30,8 +30,8 @@ func AuditResults() []string {
 	return []string{"ok", "already", "unproven", "refused", "failed", "allow", "deny"}
 }
 
-// VerifyWithin is the timeout for reading and verifying the whole audit log, which can take 512 MiB on each node.
-const VerifyWithin = 2 * time.Minute
+// AuditVerifyTimeout is the timeout for reading and verifying the whole audit log, which can take 512 MiB on each node.
+const AuditVerifyTimeout = 2 * time.Minute
 
 // AuditEntry is one entry of the audit log. It never contains a secret: no token, seed, signature, payload or request
 // body.
@@ -75,23 +75,23 @@ type AuditBlocks struct {
 
 // AuditReport is the result of verifying the whole audit log.
 type AuditReport struct {
-	OK          bool           `json:"ok"`
-	Blocks      int            `json:"blocks"`
-	Entries     int            `json:"entries"`
-	Dropped     uint64         `json:"dropped"` // lost entries, as counted by the writers
-	Chains      []AuditChain   `json:"chains"`
-	Checkpoints int            `json:"checkpoints"`
-	Signers     []string       `json:"signers"`  // nkeys that signed the checkpoints
-	Unsigned    int            `json:"unsigned"` // blocks that no checkpoint covers yet
-	Findings    []AuditFinding `json:"findings"`
-	FirstSeq    uint64         `json:"first_seq"`
-	LastSeq     uint64         `json:"last_seq"`
-	Kept        []AuditKept    `json:"kept"`
+	OK          bool             `json:"ok"`
+	Blocks      int              `json:"blocks"`
+	Entries     int              `json:"entries"`
+	Dropped     uint64           `json:"dropped"` // lost entries, as counted by the writers
+	Chains      []AuditChain     `json:"chains"`
+	Checkpoints int              `json:"checkpoints"`
+	Signers     []string         `json:"signers"`  // nkeys that signed the checkpoints
+	Unsigned    int              `json:"unsigned"` // blocks that no checkpoint covers yet
+	Findings    []AuditFinding   `json:"findings"`
+	FirstSeq    uint64           `json:"first_seq"`
+	LastSeq     uint64           `json:"last_seq"`
+	Kept        []AuditRetention `json:"kept"`
 }
 
-// AuditKept describes the retention of one stream of the audit log. The stream must contain all entries since its
+// AuditRetention describes the retention of one stream of the audit log. The stream must contain all entries since its
 // creation, or at least those of the last PromisedSeconds.
-type AuditKept struct {
+type AuditRetention struct {
 	Stream          string     `json:"stream"`
 	Oldest          *time.Time `json:"oldest"` // null if the stream is empty
 	PromisedSeconds int64      `json:"promised_seconds"`

@@ -82,9 +82,9 @@ func suggestBlobName(refused string) string {
 	return s
 }
 
-// Old reports whether services before level 7 can read a directory that contains this name: see stream.Level. They
+// IsLegacyName reports whether services before level 7 can read a directory that contains this name: see stream.Level. They
 // accept only ASCII letters and digits, some punctuation and inner spaces.
-func (n BlobName) Old() bool {
+func (n BlobName) IsLegacyName() bool {
 	return n != "" && len(n) <= 128 && isAlphanumericOr(string(n), "_+=@,~-. ") &&
 		!strings.ContainsRune("+=@,~-. ", rune(n[0])) && !strings.ContainsRune(". ", rune(n[len(n)-1]))
 }

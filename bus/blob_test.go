@@ -16,9 +16,9 @@ func TestBlobNames(t *testing.T) {
 		".env": false, "a.": false, "~$Plan.docx": false, "#notes#": false, "a:b?*<>|\"'": false, strings.Repeat("x", 255): false,
 	} {
 		got, err := ParseBlobName(name)
-		if err != nil || string(got) != name || !pattern.MatchString(name) || got.Old() != old {
+		if err != nil || string(got) != name || !pattern.MatchString(name) || got.IsLegacyName() != old {
 			t.Errorf("%q becomes %q, %v; the pattern %t, the old rule %t", name, got, err, pattern.MatchString(name),
-				got.Old())
+				got.IsLegacyName())
 		}
 	}
 	if got, err := ParseBlobName("Sto\u0308rung.txt"); got != "St\u00f6rung.txt" || err != nil {

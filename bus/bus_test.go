@@ -64,7 +64,7 @@ func TestProgramNamesAreReservedHandles(t *testing.T) {
 		"admin":          {},
 	} {
 		for i, byOps := range []bool{false, true} {
-			if err := bus.MayBear(h, byOps); bus.CodeOf(err) != want[i] {
+			if err := bus.CheckReservedHandle(h, byOps); bus.CodeOf(err) != want[i] {
 				t.Errorf("%s, with the ops seed %v: %v, want %q", h, byOps, err, want[i])
 			}
 		}
@@ -110,11 +110,11 @@ func TestCheckUserKeyMatchesFullDecoding(t *testing.T) {
 }
 
 func TestNodesKeyAndHandleAreReserved(t *testing.T) {
-	if text := bus.Nodes().NKey(); text[:39] != "UBUS2NODES2SAY2THIS2AND2NOBODY2ELSE2CAN" ||
-		bus.CheckUserKey(bus.Nodes()) != nil {
+	if text := bus.SystemKey().NKey(); text[:39] != "UBUS2NODES2SAY2THIS2AND2NOBODY2ELSE2CAN" ||
+		bus.CheckUserKey(bus.SystemKey()) != nil {
 		t.Errorf("it is %s", text)
 	}
-	if bus.MayBear(bus.NodesHandle, true) == nil {
+	if bus.CheckReservedHandle(bus.SystemHandle, true) == nil {
 		t.Error("a user can have the name of the nodes")
 	}
 }

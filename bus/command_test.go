@@ -37,12 +37,12 @@ func TestCommandsAreQuoted(t *testing.T) {
 }
 
 func TestCommandLeavesTypedArgsUnquoted(t *testing.T) {
-	hint := E(Conflict, "x").WithHint("%s --node %s, %d times: %s", Typed("unibusctl cluster reload"), "n 1", 3,
+	hint := E(Conflict, "x").WithHint("%s --node %s, %d times: %s", ShellLiteral("unibusctl cluster reload"), "n 1", 3,
 		[]string{"a", "b c"}).Hint
 	if want := "unibusctl cluster reload --node 'n 1', 3 times: a 'b c'"; hint != want {
 		t.Errorf("hint %s, want %s", hint, want)
 	}
-	if again := Command("%s", Typed(hint)); again != hint {
+	if again := Command("%s", ShellLiteral(hint)); again != hint {
 		t.Errorf("a hint that is passed on becomes %s", again)
 	}
 }

@@ -21,6 +21,6 @@
 // that its data is current.
 //
 // Input becomes a UserKey, Handle or RoomID only through the Parse function of that
-// type, never through a conversion. The package does no I/O, except that Roots,
+// type, never through a conversion. The package does no I/O, except that LoadRootCAs,
 // ReadSecret and ReadSeed read files. It is safe for concurrent use.
 package bus

@@ -90,10 +90,10 @@ type Recorded struct {
 	Leader string `json:"leader,omitempty"`
 }
 
-// Tip is a message on the subject FeedTip. It says that the room's stream has reached
+// StreamHead is a message on the subject StreamHeadSubject. It says that the room's stream has reached
 // at least sequence Seq. A subscriber that has received less fetches the missing
 // messages.
-type Tip struct {
+type StreamHead struct {
 	Seq    uint64 `json:"seq"`
 	Hidden uint64 `json:"hidden,omitempty"` // a message that was just deleted; a best-effort hint
 }
@@ -115,8 +115,8 @@ type MessageHeader struct {
 	Value string `json:"value"`
 }
 
-// HeardMessage is a received message, in the form in which programs read a room as JSON lines.
-type HeardMessage struct {
+// ReceivedMessage is a received message, in the form in which programs read a room as JSON lines.
+type ReceivedMessage struct {
 	Room   RoomID   `json:"room"`
 	Handle Handle   `json:"handle"`         // the sender's handle; empty if the sender is not a member
 	Hook   HookName `json:"hook,omitempty"` // set if the sender is a hook
@@ -126,9 +126,9 @@ type HeardMessage struct {
 	Next     uint64          `json:"next,omitempty"`     // in a durable room, the cursor for resuming after this message
 }
 
-// Heard converts a stored message to a HeardMessage, adding the sender's handle and the payload as text.
-func (m StoredMessage) Heard(room RoomID, by Handle, hook HookName, next uint64) HeardMessage {
-	out := HeardMessage{Room: room, Handle: by, Hook: hook, StoredMessage: m, Next: next}
+// ToReceived converts a stored message to a ReceivedMessage, adding the sender's handle and the payload as text.
+func (m StoredMessage) ToReceived(room RoomID, by Handle, hook HookName, next uint64) ReceivedMessage {
+	out := ReceivedMessage{Room: room, Handle: by, Hook: hook, StoredMessage: m, Next: next}
 	header := ""
 	if i := slices.IndexFunc(m.Headers, func(h MessageHeader) bool { return h.Name == OriginalHeader }); i >= 0 {
 		header = m.Headers[i].Value
@@ -170,29 +170,31 @@ const (
 	minRoomBytes     = 1 << 20
 	maxRoomBytes     = 4 << 30
 	minRoomAge       = int64(DuplicateWindow / time.Second)
-	maxRoomAge       = 10 * 366 * 24 * 3600
+	maxRoomDays      = 10 * 366
+	maxRoomAge       = maxRoomDays * 24 * 3600
 	maxRoomMessages  = 1 << 40
 )
 
-// Validate returns Invalid if a limit is out of its bounds.
+// Validate returns Invalid if a limit is out of its bounds. The error describes the limit in words, because the API,
+// the flags and access files each spell its name differently.
 func (r Retention) Validate() error {
 	switch {
 	case r.MaxAgeSeconds != 0 && (r.MaxAgeSeconds < minRoomAge || r.MaxAgeSeconds > maxRoomAge):
-		return E(Invalid, "max_age_seconds is 0 or %d to %d", minRoomAge, int64(maxRoomAge))
+		return E(Invalid, "the maximum age of messages must be from %d seconds to %d days, or 0 for no limit", minRoomAge, maxRoomDays)
 	case r.MinAgeSeconds < 0 || r.MinAgeSeconds > maxRoomAge:
-		return E(Invalid, "min_age_seconds is 0 to %d", int64(maxRoomAge))
+		return E(Invalid, "the minimum age of messages must be from 0 to %d days", maxRoomDays)
 	case r.MaxBytes != 0 && (r.MaxBytes < minRoomBytes || r.MaxBytes > maxRoomBytes):
-		return E(Invalid, "max_bytes is 0 or %d to %d", int64(minRoomBytes), int64(maxRoomBytes))
+		return E(Invalid, "the maximum size of a room must be from %d MiB to %d GiB, or 0 for the default", minRoomBytes>>20, maxRoomBytes>>30)
 	case r.ArchivedSeconds < 0 || r.ArchivedSeconds > maxRoomAge:
-		return E(Invalid, "archived_seconds is 0 to %d", int64(maxRoomAge))
+		return E(Invalid, "the time until an archived room is purged must be at most %d days, or 0 for never", maxRoomDays)
 	case r.MaxMessages < 0 || r.MaxMessages > maxRoomMessages:
-		return E(Invalid, "max_messages is 0 to %d", int64(maxRoomMessages))
+		return E(Invalid, "the maximum number of messages must be at most %d, or 0 for no limit", int64(maxRoomMessages))
 	}
 	return r.checkState()
 }
 
-// Filled returns the retention with the defaults filled in.
-func (r Retention) Filled() Retention {
+// WithDefaults returns the retention with the defaults filled in.
+func (r Retention) WithDefaults() Retention {
 	r.MaxBytes, r.MinAgeSeconds = cmp.Or(r.MaxBytes, DefaultRoomBytes), cmp.Or(r.MinAgeSeconds, DefaultMinAge)
 	return r
 }

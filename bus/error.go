@@ -64,13 +64,13 @@ func CodeOf(err error) Code {
 	return Internal
 }
 
-// Typed is a part of a command that [Command] inserts unchanged: a constant text of
-// unibus, or a result of Command or [Word].
-type Typed string
+// ShellLiteral is a part of a command that [Command] inserts unchanged: a constant text of
+// unibus, or a result of Command or [ShellQuote].
+type ShellLiteral string
 
 // Command formats a command that is safe to paste into a shell. format must be a constant. Each argument is quoted as
 // one shell word, and so is each element of a []string, so that a name cannot inject another command. Numbers and
-// [Typed] stay unchanged.
+// [ShellLiteral] stay unchanged.
 func Command(format string, args ...any) string {
 	for i, arg := range args {
 		args[i] = quoteArg(arg)
@@ -80,22 +80,22 @@ func Command(format string, args ...any) string {
 
 func quoteArg(arg any) any {
 	switch v := arg.(type) {
-	case Typed, int, int64, uint64:
+	case ShellLiteral, int, int64, uint64:
 		return v
 	case []string:
 		words := make([]string, len(v))
 		for i, w := range v {
-			words[i] = Word(w)
+			words[i] = ShellQuote(w)
 		}
-		return Typed(strings.Join(words, " "))
+		return ShellLiteral(strings.Join(words, " "))
 	}
-	return Typed(Word(fmt.Sprint(arg)))
+	return ShellLiteral(ShellQuote(fmt.Sprint(arg)))
 }
 
-// Word quotes s if necessary, so that a shell reads it as one word and expands nothing
+// ShellQuote quotes s if necessary, so that a shell reads it as one word and expands nothing
 // in it. The result is printable. A word with a leading dash is still an option for
 // most programs, so no name of unibus may begin with one.
-func Word(s string) string {
+func ShellQuote(s string) string {
 	switch {
 	case s != "" && !strings.ContainsFunc(s, needsQuoting):
 		return s

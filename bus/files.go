@@ -15,10 +15,10 @@ import (
 	"unicode/utf8"
 )
 
-// Roots reads the CA certificates in a file. The file contains two while a CA is being
+// LoadRootCAs reads the CA certificates in a file. The file contains two while a CA is being
 // replaced, so a program that runs for long must read it again at each connect. Errors
 // are Invalid.
-func Roots(caFile string) (*x509.CertPool, error) {
+func LoadRootCAs(caFile string) (*x509.CertPool, error) {
 	pem, err := ReadText(caFile)
 	if err != nil {
 		return nil, E(Invalid, "cannot read the CA: %w", err)
@@ -30,9 +30,9 @@ func Roots(caFile string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// Untrusted explains why a client refuses the certificate of the server at address,
+// CertificateError explains why a client refuses the certificate of the server at address,
 // and proposes a remedy. It returns nil if err has another cause.
-func Untrusted(address string, err error) *Error {
+func CertificateError(address string, err error) *Error {
 	var invalid x509.CertificateInvalidError
 	var signer x509.UnknownAuthorityError
 	var name x509.HostnameError
@@ -64,18 +64,18 @@ func Untrusted(address string, err error) *Error {
 	return explained
 }
 
-// ReadText reads a text file and normalizes it with [Text]. Errors are those of os.ReadFile.
+// ReadText reads a text file and normalizes it with [NormalizeText]. Errors are those of os.ReadFile.
 func ReadText(path string) ([]byte, error) {
 	data, err := os.ReadFile(path)
-	return Text(data), err
+	return NormalizeText(data), err
 }
 
-// Text normalizes the contents of a text file to UTF-8, without a byte order mark and with LF line endings. Notepad and
+// NormalizeText normalizes the contents of a text file to UTF-8, without a byte order mark and with LF line endings. Notepad and
 // PowerShell save byte order marks, UTF-16 and carriage returns. Every file of settings, keys, users or rooms passes
-// through Text. Message payloads do not.
+// through NormalizeText. Message payloads do not.
 //
 // The result may share the memory of data.
-func Text(data []byte) []byte {
+func NormalizeText(data []byte) []byte {
 	if order := utf16Order(data); order != nil {
 		units := make([]uint16, len(data)/2)
 		for i := range units {

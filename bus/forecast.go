@@ -19,26 +19,32 @@ type Limit struct {
 // LimitRooms is the name of the Limit of the space for durable rooms and files.
 const LimitRooms = "rooms"
 
-// MemberPart is the part of a store that members may fill, and the Limit of that store. The
+// MemberStorageFraction is the part of a store that members may fill, and the Limit of that store. The
 // rest is for admins.
-const MemberPart = 0.8
+const MemberStorageFraction = 0.8
 
-// FullSoon is how far ahead a forecast triggers a warning: long enough to order a disk.
-const FullSoon = 42 * 24 * time.Hour
+// CapacityWarningPeriod is how far ahead a forecast triggers a warning: long enough to order a disk.
+const CapacityWarningPeriod = 42 * 24 * time.Hour
 
-// Soon reports whether the limit will be reached within FullSoon.
-func (l Limit) Soon(now time.Time) bool { return l.Full != nil && l.Full.Sub(now) < FullSoon }
+// IsFullSoon reports whether the limit will be reached within CapacityWarningPeriod.
+func (l Limit) IsFullSoon(now time.Time) bool {
+	return l.Full != nil && l.Full.Sub(now) < CapacityWarningPeriod
+}
 
+// String describes the usage in one line, with the forecast if there is one.
 func (l Limit) String() string {
 	if l.Used >= l.Limit {
 		return l.What + ": full"
+	}
+	if l.Full == nil {
+		return fmt.Sprintf("%s: %d %% used", l.What, 100*l.Used/l.Limit)
 	}
 	return fmt.Sprintf("%s: %d %% used, and full on %s at the pace of the last weeks", l.What, 100*l.Used/l.Limit,
 		l.Full.Format(time.DateOnly))
 }
 
-// Sample is how much was used at a time.
-type Sample struct {
+// UsageSample is how much was used at a time.
+type UsageSample struct {
 	At   time.Time
 	Used int64
 }
@@ -52,11 +58,11 @@ const (
 	maxForecastHorizon = 10 * 366 * 24 * time.Hour
 )
 
-// FullAt forecasts when a limit will be reached, from samples whose last one is of today. It returns nil if that is
+// ForecastFull forecasts when a limit will be reached, from samples whose last one is of today. It returns nil if that is
 // never, too far away, or not known yet. The growth rate is a median, so that a single import or cleanup does not
-// distort it. FullAt takes the higher of two medians: that of consecutive days, and that of all pairs of samples, which
+// distort it. ForecastFull takes the higher of two medians: that of consecutive days, and that of all pairs of samples, which
 // also captures weekly growth.
-func FullAt(samples []Sample, limit int64) *time.Time {
+func ForecastFull(samples []UsageSample, limit int64) *time.Time {
 	if len(samples) == 0 {
 		return nil
 	}

@@ -8,14 +8,14 @@ import (
 // Steady growth gives a forecast weeks ahead. A single import gives none, and neither does the first day.
 func TestFullAt(t *testing.T) {
 	monday := time.Date(2027, 1, 4, 9, 0, 0, 0, time.UTC)
-	days := func(used ...int64) (out []Sample) {
+	days := func(used ...int64) (out []UsageSample) {
 		for i, u := range used {
-			out = append(out, Sample{monday.AddDate(0, 0, i), u})
+			out = append(out, UsageSample{monday.AddDate(0, 0, i), u})
 		}
 		return out
 	}
 	for name, c := range map[string]struct {
-		samples []Sample
+		samples []UsageSample
 		from    int // days from the last sample; 0, 0: no date
 		to      int
 	}{
@@ -28,7 +28,7 @@ func TestFullAt(t *testing.T) {
 		"it shrinks":        {days(70, 60, 50, 40, 30), 0, 0},
 		"nothing known":     {nil, 0, 0},
 	} {
-		on := FullAt(c.samples, 1000)
+		on := ForecastFull(c.samples, 1000)
 		if on == nil {
 			if c.to != 0 {
 				t.Errorf("%s: never", name)
@@ -39,7 +39,21 @@ func TestFullAt(t *testing.T) {
 			t.Errorf("%s: full in %d days, want %d to %d", name, left, c.from, c.to)
 		}
 	}
-	if on := FullAt(days(1000), 1000); on == nil || !on.Equal(monday) {
+	if on := ForecastFull(days(1000), 1000); on == nil || !on.Equal(monday) {
 		t.Errorf("what is full is full on %v", on)
+	}
+}
+
+// A limit can be printed with and without a forecast.
+func TestLimitString(t *testing.T) {
+	full := time.Date(2027, 3, 1, 0, 0, 0, 0, time.UTC)
+	for want, limit := range map[string]Limit{
+		"disk: 25 % used": {What: "disk", Used: 1, Limit: 4},
+		"disk: full":      {What: "disk", Used: 4, Limit: 4},
+		"disk: 50 % used, and full on 2027-03-01 at the pace of the last weeks": {What: "disk", Used: 2, Limit: 4, Full: &full},
+	} {
+		if got := limit.String(); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }

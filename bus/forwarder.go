@@ -9,9 +9,9 @@ const (
 	// MaxForwards limits the forwarders of a cluster, and ForwardsPerUser those of one user. Each takes up to 60 KB of
 	// the 32 MiB that they share with invites. A removed forwarder counts until its record expires, a month later.
 	MaxForwards, ForwardsPerUser = 200, 20
-	// ForwardSilence is the age of a forwarder's record after which it counts as having no active worker. The worker
+	// ForwarderTimeout is the age of a forwarder's record after which it counts as having no active worker. The worker
 	// renews the record every 2 s, and a failover takes less than this.
-	ForwardSilence = 30 * time.Second
+	ForwarderTimeout = 30 * time.Second
 )
 
 // Forward is the state of a forwarder: its cursor in a durable room, and its active worker. It belongs to one user;
@@ -46,9 +46,9 @@ func (f Forward) Validate() error {
 
 // The states of a forwarder.
 const (
-	ForwardWorks  = "works"
-	ForwardStuck  = "stuck"  // stalled: delivery to the target fails
-	ForwardUnheld = "unheld" // no active worker
+	ForwarderActive   = "works"
+	ForwarderStalled  = "stuck"  // stalled: delivery to the target fails
+	ForwarderNoWorker = "unheld" // no active worker
 )
 
 // ForwardInfo is a forwarder as the API describes it.
@@ -60,13 +60,13 @@ type ForwardInfo struct {
 	Revision uint64    `json:"revision"`
 }
 
-// Standing returns the status of a forwarder whose record was last updated at seen.
-func (f Forward) Standing(seen, now time.Time) string {
+// Status returns the status of a forwarder whose record was last updated at seen.
+func (f Forward) Status(seen, now time.Time) string {
 	switch {
-	case f.Holder == "" || now.Sub(seen) > ForwardSilence:
-		return ForwardUnheld
+	case f.Holder == "" || now.Sub(seen) > ForwarderTimeout:
+		return ForwarderNoWorker
 	case f.Stuck != nil:
-		return ForwardStuck
+		return ForwarderStalled
 	}
-	return ForwardWorks
+	return ForwarderActive
 }

@@ -106,9 +106,9 @@ func (h Hook) Role() RoomRole {
 	return Writer
 }
 
-// Good returns the secrets that are valid at that time. It does not check whether the
+// ValidSecrets returns the secrets that are valid at that time. It does not check whether the
 // hook has expired: that date is in its user record.
-func (h Hook) Good(now time.Time) []HookSecret {
+func (h Hook) ValidSecrets(now time.Time) []HookSecret {
 	return slices.DeleteFunc(slices.Clone(h.Secrets),
 		func(s HookSecret) bool { return s.Until != nil && !now.Before(*s.Until) })
 }
@@ -116,7 +116,7 @@ func (h Hook) Good(now time.Time) []HookSecret {
 // WithSecret returns the hook with a new secret. The old secret stays valid for
 // HookOverlap, or ends at once if the hook has expired.
 func (h Hook) WithSecret(s HookSecret, expired bool) Hook {
-	old := h.Good(s.MadeAt)
+	old := h.ValidSecrets(s.MadeAt)
 	if expired {
 		old = nil
 	}
@@ -133,8 +133,8 @@ func (h Hook) WithSecret(s HookSecret, expired bool) Hook {
 // HookHandle returns the handle of a hook's user.
 func HookHandle(k UserKey) Handle { return Handle("hook-" + k.Hex()[:10]) }
 
-// UnheldKey returns a public key without a known private key. It is a random point of the curve.
-func UnheldKey() UserKey {
+// RandomPublicKey returns a public key without a known private key. It is a random point of the curve.
+func RandomPublicKey() UserKey {
 	for {
 		var k UserKey
 		_, _ = rand.Read(k[:]) // never fails

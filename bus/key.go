@@ -39,18 +39,18 @@ func ParseUserKey(s string) (UserKey, error) {
 	return k, nil
 }
 
-// Nodes returns the key that the nodes use as the sender of their own notices in rooms. It is the first valid point
+// SystemKey returns the key that the nodes use as the sender of their own notices in rooms. It is the first valid point
 // whose nkey begins with UBUS2NODES2SAY2THIS2AND2NOBODY2ELSE2CAN2, which shows that it was not derived from a private
 // key.
-func Nodes() UserKey {
+func SystemKey() UserKey {
 	return UserKey{
 		0x69, 0x2d, 0x35, 0xc3, 0x24, 0xb5, 0x20, 0x63, 0x53, 0x3a, 0x25, 0xa0, 0x34, 0x7a, 0x6b, 0x82,
 		0xe1, 0xe3, 0x44, 0x5c, 0x89, 0xa1, 0x01, 0xba, 0xd6, 0xb5, 0xad, 0x6b, 0x5a, 0xd6, 0x80, 0x00,
 	}
 }
 
-// NodesHandle is the name of the key Nodes. No user can have it.
-const NodesHandle Handle = "unibus"
+// SystemHandle is the name of the key Nodes. No user can have it.
+const SystemHandle Handle = "unibus"
 
 // CheckUserKey refuses bytes that are not a point of the curve, points of low order,
 // and non-canonical encodings. Anybody could sign for a point of low order, because
@@ -126,7 +126,7 @@ const EncryptionKeySize = 1184 + 32
 // The user signs it with their identity key, so no server can replace it. N counts the
 // encryption keys of one identity. A client that has seen N accepts no lower number.
 type EncryptionKey struct {
-	N         uint64    `json:"n"` // from 1
+	N         uint64    `json:"n"` // counts from 1
 	Public    []byte    `json:"public"`
 	CreatedAt time.Time `json:"created_at"` // with a precision of milliseconds
 	Signature []byte    `json:"signature"`
@@ -161,11 +161,11 @@ func (k EncryptionKey) Verify(user UserKey) error {
 	return nil
 }
 
-// ServerNonce reports whether a client may sign these bytes to log in. A nats-server
+// IsServerNonce reports whether a client may sign these bytes to log in. A nats-server
 // sends a nonce of 11 to 64 characters A-Z a-z 0-9 _ - (nkey.go of nats-server,
 // base64url without padding). An attacker's server could send an HTTP request or the
 // member list of a room instead, and get it signed. Nothing else that the key signs
 // has the form of a nonce.
-func ServerNonce(nonce []byte) bool {
+func IsServerNonce(nonce []byte) bool {
 	return 11 <= len(nonce) && len(nonce) <= 64 && isAlphanumericOr(string(nonce), "_-")
 }

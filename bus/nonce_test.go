@@ -10,7 +10,7 @@ import (
 // other signed text of unibus with "unibus/v1/".
 func TestServerNonceRejectsOtherPayloads(t *testing.T) {
 	for _, good := range []string{"AAAAAAAAAAA", "Zm9vYmFyLTEyMw", "a-b_c-d_e-f", strings.Repeat("x", 64)} {
-		if !ServerNonce([]byte(good)) {
+		if !IsServerNonce([]byte(good)) {
 			t.Errorf("%q is refused", good)
 		}
 	}
@@ -18,7 +18,7 @@ func TestServerNonceRejectsOtherPayloads(t *testing.T) {
 		"", "short", "AAAAAAAAAA", strings.Repeat("x", 65), "AAAAAAAAAA=", "AAAAAAAAAA\n", "AAAAA AAAAAA", "AAAAAAAAAA.", "AAAAAAAAAA/",
 		`"@method": POST`, "\"@method\": POST\n\"@authority\": n1:8470", "unibus/v1/room-key\x00ops", "unibus/v1/encryption-key", "AAAAAAAAAA\x00", "AAAAAAAAAAÄ",
 	} {
-		if ServerNonce([]byte(bad)) {
+		if IsServerNonce([]byte(bad)) {
 			t.Errorf("%q would be signed", bad)
 		}
 	}

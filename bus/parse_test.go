@@ -31,12 +31,12 @@ func TestTextNormalizesEncodings(t *testing.T) {
 		"UTF-16, no mark":    wide(binary.LittleEndian, windows),
 		"UTF-16 BE, no mark": wide(binary.BigEndian, windows),
 	} {
-		if got := Text(saved); string(got) != want {
+		if got := NormalizeText(saved); string(got) != want {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
 	for _, same := range []string{"", "x", "Z\xfcrich", "\x00\x00", "a\rb\n"} {
-		if got := Text([]byte(same)); !bytes.Equal(got, []byte(same)) {
+		if got := NormalizeText([]byte(same)); !bytes.Equal(got, []byte(same)) {
 			t.Errorf("%q becomes %q", same, got)
 		}
 	}

@@ -21,15 +21,15 @@ func TestMemberLimits(t *testing.T) {
 		t.Error("a raised budget is not that many times the usual one")
 	}
 	for _, c := range []struct {
-		share Share
+		share QuotaUsage
 		more  int64
 		want  bool
 	}{
-		{Share{Used: 9}, 1 << 40, true},
-		{Share{9, 10}, 1, true},
-		{Share{9, 10}, 2, false},
-		{Share{12, 10}, 0, true},
-		{Share{12, 10}, -1, true},
+		{QuotaUsage{Used: 9}, 1 << 40, true},
+		{QuotaUsage{9, 10}, 1, true},
+		{QuotaUsage{9, 10}, 2, false},
+		{QuotaUsage{12, 10}, 0, true},
+		{QuotaUsage{12, 10}, -1, true},
 	} {
 		if got := c.share.Allows(c.more); got != c.want {
 			t.Errorf("%+v allows %d more: %v", c.share, c.more, got)

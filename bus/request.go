@@ -28,8 +28,8 @@ type UserPatch struct {
 // Validate rejects an invalid quota, and an expiry that is not after now or that is after the year 9999.
 func (p UserPatch) Validate(now time.Time) error {
 	switch {
-	case p.Budget != nil && (*p.Budget < 1 || *p.Budget > MaxBudget):
-		return E(Invalid, "a budget is 1 to %d times the usual limits", MaxBudget)
+	case p.Budget != nil && (*p.Budget < 1 || *p.Budget > MaxQuotaMultiplier):
+		return E(Invalid, "a budget is 1 to %d times the usual limits", MaxQuotaMultiplier)
 	case p.ExpiresAt == nil:
 		return nil
 	case p.Expires && !p.ExpiresAt.After(now):
@@ -167,18 +167,18 @@ func (g MemberGrant) Validate(now time.Time) error {
 type NewInvite struct {
 	Role   Role
 	Handle Handle        // empty if the new user chooses it
-	Rooms  []InvitedRoom // with the role in each
-	TTL    time.Duration // in whole seconds; 0 means DefaultInvite
+	Rooms  []InvitedRoom // the rooms that the new user joins, with the role in each
+	TTL    time.Duration // lifetime of the invite in whole seconds; 0 means DefaultInviteTTL
 	Access time.Duration // duration of the new user's access after registration, in whole seconds; 0: no expiry
 	Until  *time.Time    // alternative to Access: the end of that access; the invite expires then, if not earlier
 }
 
-// The limits of invites. DefaultInvite, MinInvite and MaxInvite are times after which
+// The limits of invites. DefaultInviteTTL, MinInviteTTL and MaxInviteTTL are times after which
 // an unused invite expires.
 const (
-	DefaultInvite = 24 * time.Hour
-	MinInvite     = time.Minute
-	MaxInvite     = 30 * 24 * time.Hour
+	DefaultInviteTTL = 24 * time.Hour
+	MinInviteTTL     = time.Minute
+	MaxInviteTTL     = 30 * 24 * time.Hour
 
 	MaxInvitedRooms = 50
 
@@ -187,10 +187,10 @@ const (
 
 // Validate rejects durations that are out of bounds, both Access and Until being set, and too many rooms.
 func (i NewInvite) Validate() error {
-	if i.TTL != 0 && (i.TTL < MinInvite || i.TTL > MaxInvite) {
+	if i.TTL != 0 && (i.TTL < MinInviteTTL || i.TTL > MaxInviteTTL) {
 		return E(Invalid, "an invite is good for 1m to 720h, not %s", i.TTL)
 	}
-	if i.Access < 0 || i.Access > maxInviteAccess || i.Access != 0 && i.Access < MinInvite {
+	if i.Access < 0 || i.Access > maxInviteAccess || i.Access != 0 && i.Access < MinInviteTTL {
 		return E(Invalid, "a newcomer's access lasts 1m to 36500d, or for good")
 	}
 	if i.Access != 0 && i.Until != nil {
@@ -206,8 +206,8 @@ func (i NewInvite) Validate() error {
 type NewHook struct {
 	Name     HookName
 	Topic    string        // default topic of its messages; empty for the hook's name
-	Template string        // empty: see package hook
-	TTL      time.Duration // in whole seconds; 0 if it never expires
+	Template string        // empty means the default template of package hook
+	TTL      time.Duration // lifetime of the hook in whole seconds; 0 if it never expires
 	Signed   bool          // programs can sign their messages: see Hook.Signed
 	Reads    bool          // create a read token, which cannot post: see Hook.Reads
 }
@@ -253,7 +253,7 @@ type HookQuery struct {
 // ConnectionQuery selects open connections of users.
 type ConnectionQuery struct {
 	User   string
-	Room   RoomID // of the members of this room
+	Room   RoomID // select only connections of this room's members
 	Server string // name of a node
 }
 

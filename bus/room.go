@@ -80,9 +80,9 @@ const (
 // servers about 8 us and 2 KiB per connection.
 const MaxRoomsPerUser = 500
 
-// ReaderPayload is the largest message, in bytes, that the servers accept from a
+// MaxReaderPayload is the largest message, in bytes, that the servers accept from a
 // connection whose user may publish in no room.
-const ReaderPayload = 1 << 10
+const MaxReaderPayload = 1 << 10
 
 // Room is the record of one room. The bucket UNIBUS_users stores it under room.<room>.
 // Encrypted never changes, and Durable only from false to true.
@@ -99,10 +99,10 @@ type Room struct {
 	Retention   Retention  `json:"retention,omitzero"` // for a durable room; a zero field means its default
 	Purged      bool       `json:"purged,omitempty"`   // the room is archived, and its messages and files must be deleted
 	// with Purged: a restore is in progress, so the data must not be deleted; from level 7 on
-	Returns  bool      `json:"returns,omitempty"`
-	Hidden   Sequences `json:"hidden,omitempty"`   // messages that were deleted individually
-	Payer    UserKey   `json:"payer,omitzero"`     // the user who last raised the room's size limit; from level 7 on
-	Unerased *Unerased `json:"unerased,omitempty"` // from level 7 on; nil: nothing
+	Returns  bool              `json:"returns,omitempty"`
+	Hidden   Sequences         `json:"hidden,omitempty"`   // messages that were deleted individually
+	Payer    UserKey           `json:"payer,omitzero"`     // the user who last raised the room's size limit; from level 7 on
+	Unerased *UnerasedMessages `json:"unerased,omitempty"` // deleted messages that may remain on some node's disk; from level 7 on
 	// the stream was created before the record, so a missing one was lost; from level 7 on
 	Begun bool `json:"begun,omitempty"`
 	// access requests from members of this room are approved automatically; from level 7 on
@@ -130,9 +130,9 @@ type Room struct {
 	Holds int64 `json:"holds,omitempty"`
 }
 
-// Unerased lists, for each node, the deleted messages that may still be on its disks because the node was offline at
+// UnerasedMessages lists, for each node, the deleted messages that may still be on its disks because the node was offline at
 // the time. A node that rejoins may catch up without overwriting them.
-type Unerased map[string]Sequences
+type UnerasedMessages map[string]Sequences
 
 // Validate checks every field that a decision depends on.
 func (r Room) Validate() error {
@@ -148,19 +148,19 @@ func (r Room) Validate() error {
 	return r.Hidden.Validate()
 }
 
-// Gone reports whether the messages and files of the room must be deleted.
-func (r Room) Gone() bool { return r.Purged && !r.Returns }
+// MustPurge reports whether the messages and files of the room must be deleted.
+func (r Room) MustPurge() bool { return r.Purged && !r.Returns }
 
-// Reserves returns the number of bytes that the room's stream may use on each node.
-func (r Room) Reserves() int64 {
+// ReservedBytes returns the number of bytes that the room's stream may use on each node.
+func (r Room) ReservedBytes() int64 {
 	if !r.Durable || r.Purged {
 		return 0
 	}
-	return cmp.Or(r.Holds, r.Retention.Filled().MaxBytes)
+	return cmp.Or(r.Holds, r.Retention.WithDefaults().MaxBytes)
 }
 
 // Exists reports whether the room counts toward its creator's quota. An archived room without messages does not.
-func (r Room) Exists() bool { return r.Status == RoomActive || r.Reserves() > 0 }
+func (r Room) Exists() bool { return r.Status == RoomActive || r.ReservedBytes() > 0 }
 
 // PurgeAt returns when the messages and files of an archived room are deleted automatically, or nil if they are not.
 func (r Room) PurgeAt() *time.Time {
@@ -271,8 +271,8 @@ func (m Membership) IsByRequest() bool {
 	return m.ExpiresAt != nil && (m.Through != "" || m.Answers != nil && !m.Assigned)
 }
 
-// Lasting returns the permanent role of a present member, or "" if the membership is only temporary.
-func (m Membership) Lasting() RoomRole {
+// PermanentRole returns the permanent role of a present member, or "" if the membership is only temporary.
+func (m Membership) PermanentRole() RoomRole {
 	if m.ExpiresAt != nil {
 		return m.Afterwards
 	}
@@ -307,8 +307,8 @@ func (c Consent) Validate() error {
 	return nil
 }
 
-// Listed returns a copy whose lists are not nil, even if c is nil.
-func (c *Consent) Listed() Consent {
+// WithNonNilLists returns a copy whose lists are not nil, even if c is nil.
+func (c *Consent) WithNonNilLists() Consent {
 	out := Consent{Users: []UserKey{}, Rooms: []RoomID{}}
 	if c != nil {
 		out.Users, out.Rooms = append(out.Users, c.Users...), append(out.Rooms, c.Rooms...)

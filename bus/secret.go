@@ -49,7 +49,7 @@ func ReadSecret(path string) ([]byte, error) {
 	if len(data) > maxSecretFileSize {
 		return nil, E(Invalid, "%s is no key: it has %d bytes", path, info.Size())
 	}
-	text := bytes.Clone(Text(data)) // an editor of Windows may have saved it
+	text := bytes.Clone(NormalizeText(data)) // an editor of Windows may have saved it
 	clear(data)
 	return text, nil
 }

@@ -12,12 +12,12 @@ import (
 // as ranges in ascending order: "7 12-14". The zero value is the empty set.
 type Sequences string
 
-// The maximum encoded lengths of sets in the record of a room, in bytes. MaxHidden is for deleted messages, of which
+// The maximum encoded lengths of sets in the record of a room, in bytes. MaxDeletedSetBytes is for deleted messages, of which
 // about 6,000 non-adjacent ones fit; before level 7 that limit was MaxSequences. All sets of a room must fit into one
 // record of 64 KiB.
 const (
-	MaxSequences = 4 << 10
-	MaxHidden    = 40 << 10
+	MaxSequences       = 4 << 10
+	MaxDeletedSetBytes = 40 << 10
 )
 
 type sequenceRange struct{ first, last uint64 }
@@ -46,7 +46,7 @@ func (s Sequences) parseRanges() (out []sequenceRange, ok bool) {
 
 // Validate returns Invalid if the set is not in the canonical form that With produces.
 func (s Sequences) Validate() error {
-	if spans, ok := s.parseRanges(); !ok || len(s) > MaxHidden || formatRanges(spans) != s {
+	if spans, ok := s.parseRanges(); !ok || len(s) > MaxDeletedSetBytes || formatRanges(spans) != s {
 		return E(Invalid, "%s are no sequences of messages", quoteInput(string(s)))
 	}
 	return nil

@@ -39,11 +39,11 @@ func TestSequences(t *testing.T) {
 		}
 	}
 	full, n := Sequences("1"), uint64(3)
-	for ; len(full) < MaxHidden-10; n += 2 {
+	for ; len(full) < MaxDeletedSetBytes-10; n += 2 {
 		full += Sequences(fmt.Sprintf(" %d", n))
 	}
 	for err := error(nil); err == nil; n += 2 {
-		full, err = full.With(n, MaxHidden)
+		full, err = full.With(n, MaxDeletedSetBytes)
 	}
 	if n < 12_000 || full.Validate() != nil {
 		t.Errorf("a record has place for %d messages", n/2)

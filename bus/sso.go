@@ -13,9 +13,9 @@ import (
 	"unicode/utf8"
 )
 
-// BySSO is the actor name of single sign-on in records: in CreatedBy of the users that it registers, and in AddedBy of
+// SSOActor is the actor name of single sign-on in records: in CreatedBy of the users that it registers, and in AddedBy of
 // the memberships that groups grant.
-const BySSO = "sso"
+const SSOActor = "sso"
 
 // SSO is the record of the single sign-on (OIDC) settings. The bucket UNIBUS_users stores it under the key sso. From
 // level 7 on.
@@ -75,14 +75,14 @@ type SSOGroup struct {
 
 // The defaults and limits of SSOSettings.
 const (
-	DefaultSignIn = 7 * 24 * time.Hour
-	SSORedirect   = "http://127.0.0.1/"
-	SSOClaim      = "groups"
+	DefaultSignInTTL = 7 * 24 * time.Hour
+	SSORedirect      = "http://127.0.0.1/"
+	SSOClaim         = "groups"
 
 	minSSO, maxSSO = 10 * time.Second, 366 * 24 * time.Hour
 	maxSSOGroups   = 200
 	maxSSOPrevious = 20
-	maxSSORooms    = 500 // in all groups
+	maxSSORooms    = 500 // total over all groups
 )
 
 // reservedAuthParams are the parameters of the authorization request that unibusctl sets itself.
@@ -156,8 +156,8 @@ func (s SSO) Validate() error {
 	return s.SSOSettings.Validate()
 }
 
-// Renews reports whether a client must refresh its token between two interactive sign-ins.
-func (s SSOSettings) Renews() bool { return s.Lasts < s.SignIn }
+// NeedsRefresh reports whether a client must refresh its token between two interactive sign-ins.
+func (s SSOSettings) NeedsRefresh() bool { return s.Lasts < s.SignIn }
 
 func isValidSSOName(s string) bool {
 	return s != "" && len(s) <= 200 && utf8.ValidString(s) &&
@@ -212,16 +212,16 @@ func (a Account) Same(b Account) bool {
 	return a.Issuer == b.Issuer && a.Client == b.Client && a.Subject == b.Subject
 }
 
-// Of reports whether the account belongs to the configured provider, under its current issuer and client or under
+// BelongsTo reports whether the account belongs to the configured provider, under its current issuer and client or under
 // earlier ones. A different provider may use the same subjects.
-func (a Account) Of(s SSOSettings) bool {
+func (a Account) BelongsTo(s SSOSettings) bool {
 	previous, _ := s.PreviousOf(a)
 	return a.Issuer == s.Issuer && a.Client == s.Client || previous.Same && s.Issuer != ""
 }
 
-// End returns when the account's access expires. It depends only on the times in the record, so a replayed token
+// Expiry returns when the account's access expires. It depends only on the times in the record, so a replayed token
 // changes nothing.
-func (a Account) End(s SSOSettings) time.Time {
+func (a Account) Expiry(s SSOSettings) time.Time {
 	end := a.SeenAt.Add(time.Duration(s.Lasts) * time.Second)
 	if last := a.SignedInAt.Add(time.Duration(s.SignIn) * time.Second); last.Before(end) {
 		end = last
@@ -232,16 +232,16 @@ func (a Account) End(s SSOSettings) time.Time {
 	return end
 }
 
-// Newest returns the issue time of the newest token that was applied to the account.
-func (a Account) Newest() time.Time {
+// LastTokenTime returns the issue time of the newest token that was applied to the account.
+func (a Account) LastTokenTime() time.Time {
 	if a.LacksAt != nil && a.LacksAt.After(a.SeenAt) {
 		return *a.LacksAt
 	}
 	return a.SeenAt
 }
 
-// SSOOffer has the public settings that a client needs to sign in.
-type SSOOffer struct {
+// SSOClientConfig has the public settings that a client needs to sign in.
+type SSOClientConfig struct {
 	Issuer       string `json:"issuer"`
 	ClientID     string `json:"client_id"`
 	Redirect     string `json:"redirect"`

@@ -2,7 +2,7 @@ package bus
 
 // checkState returns Invalid if the retention of a state room has a limit that would delete the value of a quiet topic.
 func (r Retention) checkState() error {
-	if r.State && (r.MaxAgeSeconds != 0 || r.MaxMessages != 0 || r.Filled().MinAgeSeconds != DefaultMinAge) {
+	if r.State && (r.MaxAgeSeconds != 0 || r.MaxMessages != 0 || r.WithDefaults().MinAgeSeconds != DefaultMinAge) {
 		return E(Invalid, "a state room keeps the newest message of every topic, however old: it has no limits of age or count")
 	}
 	return nil
@@ -19,7 +19,7 @@ func (r Room) withRetention(next Retention) (Room, error) {
 	if err := next.Validate(); err != nil {
 		return r, err
 	}
-	if next.State && next.Filled().MaxBytes < r.Retention.Filled().MaxBytes {
+	if next.State && next.WithDefaults().MaxBytes < r.Retention.WithDefaults().MaxBytes {
 		return r, E(Conflict, "state room %s cannot shrink: that could delete the values of quiet topics", r.ID)
 	}
 	r.Retention = next

@@ -49,8 +49,8 @@ func StoreTopic(room RoomID, topic string) string { return "store." + string(roo
 // StoreSubscribe returns the subjects that the stream of a durable room stores.
 func StoreSubscribe(room RoomID) string { return "store." + string(room) + ".>" }
 
-// FeedTip returns the subject on which the members of a durable room receive each Tip.
-func FeedTip(room RoomID) string { return "feed." + string(room) + "._tip" }
+// StreamHeadSubject returns the subject on which the members of a durable room receive each Tip.
+func StreamHeadSubject(room RoomID) string { return "feed." + string(room) + "._tip" }
 
 // ParseRoomSubject splits a subject that begins with room, store or feed. The subject
 // names the sender. This proves who sent the message only if nobody else could publish
@@ -120,9 +120,9 @@ func InboxPrefix(user UserKey) string { return "_INBOX_" + user.NKey() }
 // InboxSubscribe returns the subjects in a user's own inbox.
 func InboxSubscribe(user UserKey) string { return InboxPrefix(user) + ".>" }
 
-// OwnInbox reports whether subject is in the user's own inbox and contains no
+// IsOwnInbox reports whether subject is in the user's own inbox and contains no
 // wildcard. A service may send its answer to the user only to such a subject.
-func OwnInbox(user UserKey, subject string) bool {
+func IsOwnInbox(user UserKey, subject string) bool {
 	rest, ok := strings.CutPrefix(subject, InboxPrefix(user)+".")
 	if !ok || len(rest) > 128 {
 		return false
@@ -187,25 +187,24 @@ type NoticeKind string
 // The kinds of notices. A service sends one to a user when the access of that user
 // changes.
 const (
-	NoticeAdded          NoticeKind = "added"          // the user is now a member of a room
-	NoticeInvited        NoticeKind = "invited"        // the user is invited to a room
-	NoticeRemoved        NoticeKind = "removed"        // the user is no longer a member of a room
-	NoticeRole           NoticeKind = "role"           // the user has another role in a room
-	NoticeArchived       NoticeKind = "archived"       // a room of the user was archived
-	NoticeRekey          NoticeKind = "rekey"          // for owners: a room may need a new key
-	NoticeReauthenticate NoticeKind = "reauthenticate" // a new connection would have more rights, or have them longer
-	NoticeRevoked        NoticeKind = "revoked"        // the user was revoked; their connections will be closed
-	NoticeRotated        NoticeKind = "rotated"        // another key has replaced this one; a revoked notice comes too
-	NoticeCrowded        NoticeKind = "crowded"        // the user has too many connections; the oldest ones will be closed
+	NoticeAdded           NoticeKind = "added"          // the user is now a member of a room
+	NoticeInvited         NoticeKind = "invited"        // the user is invited to a room
+	NoticeRemoved         NoticeKind = "removed"        // the user is no longer a member of a room
+	NoticeRole            NoticeKind = "role"           // the user has another role in a room
+	NoticeArchived        NoticeKind = "archived"       // a room of the user was archived
+	NoticeRekey           NoticeKind = "rekey"          // for owners: a room may need a new key
+	NoticeReauthenticate  NoticeKind = "reauthenticate" // a new connection would have more rights, or have them longer
+	NoticeRevoked         NoticeKind = "revoked"        // the user was revoked; their connections will be closed
+	NoticeRotated         NoticeKind = "rotated"        // another key has replaced this one; a revoked notice comes too
+	NoticeConnectionLimit NoticeKind = "crowded"        // the user has too many connections; the oldest ones will be closed
 	// NoticeAdmitted is never sent. An active user may subscribe to it, and a
 	// suspended one may not. So a client can find out whether its user is suspended.
 	NoticeAdmitted NoticeKind = "admitted"
 )
 
-// Notice is the message on notice.<U>.<kind>. It is only a hint: it has no signature,
-// grants nothing, and may be lost or arrive twice. After a forged notice, a client
-// only asks the servers once more. Clients believe NoticeRevoked only if a server then
-// refuses them.
+// Notice is the message on notice.<U>.<kind>. It is only a hint: it has no signature, grants
+// nothing, and may be lost or duplicated. A forged notice only makes a client query the servers
+// again. Clients trust NoticeRevoked only if a server then rejects them.
 type Notice struct {
 	V       int      `json:"v"`
 	Room    RoomID   `json:"room,omitempty"`

@@ -114,8 +114,8 @@ func subdivisionFlagLen(s string) int {
 	return 0
 }
 
-// Beginning truncates s to at most limit bytes, without splitting a UTF-8 sequence.
-func Beginning(s string, limit int) string {
+// Truncate truncates s to at most limit bytes, without splitting a UTF-8 sequence.
+func Truncate(s string, limit int) string {
 	if len(s) <= limit {
 		return s
 	}

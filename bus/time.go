@@ -60,10 +60,10 @@ func ParseSeconds(s string) (time.Duration, error) {
 	return d, err
 }
 
-// Beat returns the time from began until the next multiple of every on the wall clock. All processes of a cluster align
+// UntilNextTick returns the time from began until the next multiple of every on the wall clock. All processes of a cluster align
 // their periodic work to these ticks, and sleep in between: an idle process spends most of its CPU time on waking up,
 // and each message also wakes the servers.
-func Beat(began time.Time, every time.Duration) time.Duration {
+func UntilNextTick(began time.Time, every time.Duration) time.Duration {
 	left := every - time.Duration(began.UnixNano())%every
 	if left < every/100 { // a timer may end just before its beat
 		left += every
@@ -71,10 +71,10 @@ func Beat(began time.Time, every time.Duration) time.Duration {
 	return left
 }
 
-// NextBeat returns a channel that receives at the first tick after began: see Beat. If began is the start of the last
+// NextTick returns a channel that receives at the first tick after began: see UntilNextTick. If began is the start of the last
 // run, a slow run does not delay the next.
-func NextBeat(began time.Time, every time.Duration) <-chan time.Time {
-	return time.After(time.Until(began.Add(Beat(began, every))))
+func NextTick(began time.Time, every time.Duration) <-chan time.Time {
+	return time.After(time.Until(began.Add(UntilNextTick(began, every))))
 }
 
 // BriefDuration formats a duration without trailing zero units: 2h, not 2h0m0s.

@@ -33,8 +33,8 @@ func isHandle(s string) bool {
 	return 1 <= len(s) && len(s) <= 32
 }
 
-// NoUserName returns the error for a text that is neither a handle nor a key.
-func NoUserName(s string) error {
+// InvalidUserNameError returns the error for a text that is neither a handle nor a key.
+func InvalidUserNameError(s string) error {
 	suffix := suggestionSuffix(suggestName(s, 32, isHandle))
 	if len(s) > 32 { // a long text is more likely a key with a mistake
 		suffix = ""
@@ -50,9 +50,9 @@ var reservedHandles = []string{
 	"authcallout-", "membership-", "unibusctl-", "unibus-", "doctor-", "hook-",
 }
 
-// MayBear rejects a handle with which a user could impersonate a unibus program. With the ops seed (byOps), a program
+// CheckReservedHandle rejects a handle with which a user could impersonate a unibus program. With the ops seed (byOps), a program
 // may create users for itself, so the reserved prefixes are allowed.
-func MayBear(h Handle, byOps bool) error {
+func CheckReservedHandle(h Handle, byOps bool) error {
 	for _, name := range reservedHandles {
 		prefix := strings.HasSuffix(name, "-")
 		if string(h) == name || prefix && !byOps && strings.HasPrefix(string(h), name) {
@@ -120,7 +120,7 @@ type User struct {
 
 	Consent *Consent `json:"consent,omitempty"` // nil if the user must accept every invitation
 
-	// Asks are the user's access requests within AccessRequestLasts, the newest last; from level 7 on. Read them with
+	// Asks are the user's access requests within AccessRequestTTL, the newest last; from level 7 on. Read them with
 	// Requests. The field is a pointer so that User stays comparable.
 	Asks *[]AccessRequest `json:"asks,omitempty"`
 
@@ -137,7 +137,7 @@ type User struct {
 	Becomes   Status   `json:"becomes,omitempty"`
 }
 
-// Requests returns the user's requests for access within AccessRequestLasts, the newest last.
+// Requests returns the user's requests for access within AccessRequestTTL, the newest last.
 func (u User) Requests() []AccessRequest {
 	if u.Asks == nil {
 		return nil
@@ -188,24 +188,24 @@ func (u User) ActiveAt(now time.Time) bool {
 // ExpiredAt reports whether the user has an expiry that has passed at that time.
 func (u User) ExpiredAt(now time.Time) bool { return u.ExpiresAt != nil && !now.Before(*u.ExpiresAt) }
 
-// Budget is a person's quota and its usage, across all keys that they have had. An admin has no limits.
-type Budget struct {
-	Rooms    Share `json:"rooms"`          // created by the person, including archived ones
-	Hooks    Share `json:"hooks"`          // created by the person, including revoked ones
-	Changes  Share `json:"changes"`        // in the last 24 hours, through the node that answers
-	Reserved Share `json:"reserved_bytes"` // bytes on each node that the durable rooms of the person may use
-	Stored   Share `json:"stored_bytes"`   // bytes of the files in the rooms of the person
+// Quota is a person's quota and its usage, across all keys that they have had. An admin has no limits.
+type Quota struct {
+	Rooms    QuotaUsage `json:"rooms"`          // rooms created by the person, including archived ones
+	Hooks    QuotaUsage `json:"hooks"`          // hooks created by the person, including revoked ones
+	Changes  QuotaUsage `json:"changes"`        // changes made in the last 24 hours through the responding node
+	Reserved QuotaUsage `json:"reserved_bytes"` // bytes on each node that the durable rooms of the person may use
+	Stored   QuotaUsage `json:"stored_bytes"`   // bytes of the files in the rooms of the person
 }
 
-// Share is the usage and limit of one resource in a Budget. A Limit of 0 means that there is no limit.
-type Share struct {
+// QuotaUsage is the usage and limit of one resource in a Budget. A Limit of 0 means that there is no limit.
+type QuotaUsage struct {
 	Used  int64 `json:"used"`
 	Limit int64 `json:"limit"`
 }
 
 // Allows reports whether usage may grow by more. It always allows a decrease, because a user above the limit must be
 // able to free space.
-func (s Share) Allows(more int64) bool {
+func (s QuotaUsage) Allows(more int64) bool {
 	return more <= 0 || s.Limit == 0 || s.Used+more <= s.Limit
 }
 
@@ -215,8 +215,8 @@ type MemberLimits struct {
 	Reserved, Stored int64 // bytes
 }
 
-// MaxBudget is the largest multiple of the usual limits that an admin can give a user.
-const MaxBudget = 1000
+// MaxQuotaMultiplier is the largest multiple of the usual limits that an admin can give a user.
+const MaxQuotaMultiplier = 1000
 
 // Times returns n times these limits. An n of 0 counts as 1.
 func (m MemberLimits) Times(n int) MemberLimits {

@@ -23,10 +23,10 @@ type pendingRequest struct {
 // requests, except as members of the room's grant_to room, and only until that membership ends. An encrypted room has
 // no grant_to, because its key comes from an owner's client.
 func (a pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.RoomID, err error) {
-	r, end := a.request, now.Add(a.request.For()).UTC().Truncate(time.Millisecond)
+	r, end := a.request, now.Add(a.request.Duration()).UTC().Truncate(time.Millisecond)
 	answered := r.Refused || a.membership.Answers != nil && !r.At.After(*a.membership.Answers)
 	switch {
-	case answered, r.At.IsZero(), now.Sub(r.At) >= bus.AccessRequestLasts, a.room.Status != bus.RoomActive, r.At.Before(a.room.CreatedAt):
+	case answered, r.At.IsZero(), now.Sub(r.At) >= bus.AccessRequestTTL, a.room.Status != bus.RoomActive, r.At.Before(a.room.CreatedAt):
 		return g, "", errNoPendingRequest
 	case r.Role != bus.Reader && r.Role != bus.Writer:
 		return g, "", bus.E(bus.Forbidden, "a request for access gives at most the rights of a writer")
@@ -34,7 +34,7 @@ func (a pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.
 	case a.room.GrantTo == "" || a.room.Encrypted || !qualifiesForGrantTo(a.trustedMembership, r.At):
 		return g, "", bus.E(bus.Forbidden, "nobody answers their own request")
 	default:
-		if through = a.room.GrantTo; a.trustedMembership.ExpiresAt != nil && a.trustedMembership.Lasting() == "" &&
+		if through = a.room.GrantTo; a.trustedMembership.ExpiresAt != nil && a.trustedMembership.PermanentRole() == "" &&
 			a.trustedMembership.ExpiresAt.Before(end) {
 			end = *a.trustedMembership.ExpiresAt
 		}
@@ -46,9 +46,9 @@ func (a pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.
 var errNoPendingRequest = bus.E(bus.NotFound, "they have not asked for access to this room, or somebody has answered").
 	WithHint("unibusctl room requests")
 
-// AskedFor returns the grant that results if by approves the request of who for access to a room: see
+// GrantForRequest returns the grant that results if by approves the request of who for access to a room: see
 // pendingRequest.maxGrant. by is zero for an operator with the ops seed.
-func AskedFor(s State, id bus.RoomID, who, by bus.UserKey) (g bus.MemberGrant, through bus.RoomID, at time.Time, err error) {
+func GrantForRequest(s State, id bus.RoomID, who, by bus.UserKey) (g bus.MemberGrant, through bus.RoomID, at time.Time, err error) {
 	a := loadPendingRequest(s, id, who)
 	a.selfApproval = by != (bus.UserKey{}) && s.Person(by).First == s.Person(who).First
 	g, through, err = a.maxGrant(s.Now)
@@ -72,7 +72,7 @@ func loadPendingRequest(s State, id bus.RoomID, who bus.UserKey) (a pendingReque
 	a.room, _, _ = s.Room(id)
 	a.room.GrantTo, a.maxExpiry, _ = GrantTo(s, a.room)
 	a.membership, _, _ = s.Membership(id, who)
-	if !a.request.At.IsZero() && !RequestStands(s, who, a.request) {
+	if !a.request.At.IsZero() && !IsRequestValid(s, who, a.request) {
 		a.request.Refused = true
 	}
 	if r, _, _ := s.Room(a.room.GrantTo); r.Status == bus.RoomActive {
@@ -81,9 +81,9 @@ func loadPendingRequest(s State, id bus.RoomID, who bus.UserKey) (a pendingReque
 	return a
 }
 
-// RequestStands reports whether an access request is still valid: the user has had uninterrupted access since making
+// IsRequestValid reports whether an access request is still valid: the user has had uninterrupted access since making
 // it, and it was not decided for one of their former keys.
-func RequestStands(s State, who bus.UserKey, r bus.AccessRequest) bool {
+func IsRequestValid(s State, who bus.UserKey, r bus.AccessRequest) bool {
 	requester, _, _ := s.User(who)
 	for seen := map[bus.UserKey]bool{}; requester.Rotates != nil && requester.CreatedAt.After(r.At) && !seen[requester.Key]; {
 		seen[requester.Key] = true // damaged records may form a cycle

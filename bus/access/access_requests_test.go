@@ -112,7 +112,7 @@ func TestAccessRequestGrant(t *testing.T) {
 		}
 		a.store()
 		for by, want := range map[bus.UserKey]string{a.ann: tt.owner, {}: tt.owner, a.bob: tt.self} {
-			g, through, _, err := access.AskedFor(a.records.State(), "ops", a.bob, by)
+			g, through, _, err := access.GrantForRequest(a.records.State(), "ops", a.bob, by)
 			got := ""
 			if err != nil {
 				got = err.Error()

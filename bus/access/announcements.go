@@ -25,11 +25,11 @@ type Announcement struct {
 // permanently.
 func Announcements(s State, since time.Time) []Announcement {
 	out := append(knownSecretNotices(s, since), keyReplacedNotices(s, since)...)
-	return slices.DeleteFunc(out, func(a Announcement) bool { return !Announces(s, a.Room) })
+	return slices.DeleteFunc(out, func(a Announcement) bool { return !AcceptsAnnouncements(s, a.Room) })
 }
 
-// Announces reports whether the nodes may post notices to a room.
-func Announces(s State, id bus.RoomID) bool {
+// AcceptsAnnouncements reports whether the nodes may post notices to a room.
+func AcceptsAnnouncements(s State, id bus.RoomID) bool {
 	room, _, ok := s.Room(id)
 	return ok && room.Status == bus.RoomActive && !room.Encrypted && !room.Retention.State
 }
@@ -77,7 +77,7 @@ func accessEndTime(u bus.User) *time.Time {
 func keyReplacedNotices(s State, since time.Time) (out []Announcement) {
 	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
 		given := e.user
-		if given.Rotates == nil || given.Becomes != "" || given.CreatedBy != bus.BySSO || !given.CreatedAt.After(since) {
+		if given.Rotates == nil || given.Becomes != "" || given.CreatedBy != bus.SSOActor || !given.CreatedAt.After(since) {
 			return true
 		}
 		u := s.Person(given.Key).User

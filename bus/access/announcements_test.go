@@ -18,7 +18,7 @@ func TestAnnouncements(t *testing.T) {
 		s.putRecord(access.MemberKey(id, s.ann),
 			bus.Membership{V: 1, Room: id, User: s.ann, Role: bus.Writer, Status: bus.Present})
 	}
-	hook := goodUser(bus.UnheldKey(), "")
+	hook := goodUser(bus.RandomPublicKey(), "")
 	hook.Handle = bus.HookHandle(hook.Key)
 	hook.Hook = &bus.Hook{
 		Room: "alerts", Name: "grafana", Topic: "t",
@@ -59,7 +59,7 @@ func TestAnnouncements(t *testing.T) {
 	former.Status, former.RotatedTo = bus.Revoked, &s.ann
 	s.putRecord(old.Hex(), former)
 	s.editUser(func(u *bus.User) {
-		u.Rotates, u.CreatedBy, u.CreatedAt = &old, bus.BySSO, s.T
+		u.Rotates, u.CreatedBy, u.CreatedAt = &old, bus.SSOActor, s.T
 	})
 	expectNotices("after a sign-in with another key", "ops: a sign-in with the company account of ann has replaced their key")
 	s.editUser(func(u *bus.User) { u.CreatedBy = u.Rotates.NKey() })

@@ -110,9 +110,9 @@ func (s State) membershipHistory(m bus.Membership) []bus.Membership {
 	return out
 }
 
-// MadeAt returns the creation time to store with a lasting grant; id may be empty. That is the current time, unless a
+// GrantTimestamp returns the creation time to store with a lasting grant; id may be empty. That is the current time, unless a
 // node with a faster clock has dated the creator's right later, in which case HeldSince would never be true.
-func MadeAt(s State, by bus.UserKey, id bus.RoomID) time.Time {
+func GrantTimestamp(s State, by bus.UserKey, id bus.RoomID) time.Time {
 	u, _, _ := s.User(by)
 	m, _, _ := s.Membership(id, by)
 	at := s.Now.UTC().Truncate(time.Millisecond)
@@ -151,5 +151,5 @@ func GrantTo(s State, r bus.Room) (trusted bus.RoomID, until *time.Time, reason 
 	if held, reason := HeldSince(s, k, Right{Room: r.ID, Owner: true, Admin: true}, *r.GrantToAt); !held {
 		return "", nil, fmt.Sprintf("%s, who set it, %s", cmp.Or(string(by.Handle), "somebody"), reason)
 	}
-	return r.GrantTo, FixedEnd(by), ""
+	return r.GrantTo, FixedExpiry(by), ""
 }

@@ -43,13 +43,13 @@ func MayDelegate(s State, by string, d Delegation) error {
 		return bus.E(bus.Forbidden, "only an admin may do this")
 	case asOwner && (own.Status != bus.Present || own.Role != bus.Owner):
 		return bus.E(bus.Forbidden, "only an owner of the room or an admin may do this")
-	case asOwner && own.Lasting() != bus.Owner && expiresAfter(d.Until, own.ExpiresAt):
+	case asOwner && own.PermanentRole() != bus.Owner && expiresAfter(d.Until, own.ExpiresAt):
 		return grantTooLongError(d, own.ExpiresAt, "you are owner of room %s until %s, and give nothing beyond that",
 			d.Room, formatRFC3339(own.ExpiresAt))
-	case expiresAfter(earlierExpiry(d.Until, FixedEnd(d.To)), FixedEnd(u)):
-		return grantTooLongError(d, FixedEnd(u), "your own access ends at %s, and you give nothing beyond that",
-			formatRFC3339(FixedEnd(u)))
-	case renewed && asOwner && own.Lasting() == bus.Owner && own.AddedBy == bus.BySSO:
+	case expiresAfter(earlierExpiry(d.Until, FixedExpiry(d.To)), FixedExpiry(u)):
+		return grantTooLongError(d, FixedExpiry(u), "your own access ends at %s, and you give nothing beyond that",
+			formatRFC3339(FixedExpiry(u)))
+	case renewed && asOwner && own.PermanentRole() == bus.Owner && own.AddedBy == bus.SSOActor:
 		return grantTooLongError(d, u.ExpiresAt,
 			"you own room %s through a single sign-on group, and this would outlast the group", d.Room)
 	case renewed && d.Room == "" && d.To.Account == nil:
@@ -68,18 +68,18 @@ func grantTooLongError(d Delegation, end *time.Time, format string, args ...any)
 		formatRFC3339(end))
 }
 
-// FixedEnd returns the expiry of a user that only an admin can change, or nil. For a single sign-on user that is not
+// FixedExpiry returns the expiry of a user that only an admin can change, or nil. For a single sign-on user that is not
 // ExpiresAt, which every sign-in extends.
-func FixedEnd(u bus.User) *time.Time {
+func FixedExpiry(u bus.User) *time.Time {
 	if u.Account != nil {
 		return u.Account.Until
 	}
 	return u.ExpiresAt
 }
 
-// UserGain returns what a change of a user record grants. ok is false if it grants nothing. oldUser is zero for a new
+// UserDelegation returns what a change of a user record grants. ok is false if it grants nothing. oldUser is zero for a new
 // user, and for a new key, which somebody else may hold. by is the caller.
-func UserGain(oldUser, newUser bus.User, by bus.UserKey) (d Delegation, ok bool) {
+func UserDelegation(oldUser, newUser bus.User, by bus.UserKey) (d Delegation, ok bool) {
 	if newUser.Status == bus.Revoked {
 		return d, false
 	}
@@ -87,16 +87,16 @@ func UserGain(oldUser, newUser bus.User, by bus.UserKey) (d Delegation, ok bool)
 		newUser.Status == bus.Active && oldUser.Status != bus.Active ||
 		newUser.Role == bus.Admin && oldUser.Role != bus.Admin ||
 		newUser.Account == nil && oldUser.Account != nil ||
-		expiresAfter(FixedEnd(newUser), FixedEnd(oldUser))
-	return Delegation{To: newUser, Until: FixedEnd(newUser), Control: newUser.Role == bus.Admin || newUser.Key == by}, ok
+		expiresAfter(FixedExpiry(newUser), FixedExpiry(oldUser))
+	return Delegation{To: newUser, Until: FixedExpiry(newUser), Control: newUser.Role == bus.Admin || newUser.Key == by}, ok
 }
 
-// MemberGain returns what g grants to a user whose current membership is existing. ok is false if it grants nothing:
+// MemberDelegation returns what g grants to a user whose current membership is existing. ok is false if it grants nothing:
 // the user has that role for at least as long, and on no weaker terms.
-func MemberGain(existing bus.Membership, id bus.RoomID, to bus.User, g bus.MemberGrant) (d Delegation, ok bool) {
+func MemberDelegation(existing bus.Membership, id bus.RoomID, to bus.User, g bus.MemberGrant) (d Delegation, ok bool) {
 	present := existing.Status == bus.Present
-	makesPermanent := present && existing.AddedBy == bus.BySSO && g.ExpiresAt == nil // no SSO group can remove the role afterwards
-	hasRole := existing.Lasting().Rank() >= g.Role.Rank() ||
+	makesPermanent := present && existing.AddedBy == bus.SSOActor && g.ExpiresAt == nil // no SSO group can remove the role afterwards
+	hasRole := existing.PermanentRole().Rank() >= g.Role.Rank() ||
 		existing.Through == "" && existing.Role.Rank() >= g.Role.Rank() && !expiresAfter(g.ExpiresAt, existing.ExpiresAt)
 	return Delegation{Room: id, To: to, Until: g.ExpiresAt, Control: makesPermanent ||
 		g.Role == bus.Owner}, makesPermanent || !present || !hasRole

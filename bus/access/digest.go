@@ -55,7 +55,7 @@ func withoutRoutineFields(u bus.User, sso bus.SSOSettings) bus.User {
 		return u
 	}
 	account := *u.Account
-	if u.ExpiresAt != nil && u.ExpiresAt.Equal(account.End(sso)) {
+	if u.ExpiresAt != nil && u.ExpiresAt.Equal(account.Expiry(sso)) {
 		u.ExpiresAt = &time.Time{} // derived from the account; any other expiry was set deliberately
 	}
 	account.SeenAt, account.SignedInAt = time.Time{}, time.Time{}

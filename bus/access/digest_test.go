@@ -25,7 +25,7 @@ func TestDigestIgnoresOnlyRoutineWrites(t *testing.T) {
 	}
 	refresh := func(u *bus.User, at time.Time) {
 		u.Account.SeenAt = at
-		u.ExpiresAt = new(u.Account.End(sso.SSOSettings))
+		u.ExpiresAt = new(u.Account.Expiry(sso.SSOSettings))
 	}
 	revision := uint64(0)
 	digest := func(edit func(*records)) string {
@@ -50,7 +50,7 @@ func TestDigestIgnoresOnlyRoutineWrites(t *testing.T) {
 			revision++
 			table.Put(stream.Record{Key: key, Revision: revision, Value: accesstest.Encode(t, v)})
 		}
-		if broken := table.At(now, stream.Level8).Broken(); len(broken) > 0 {
+		if broken := table.At(now, stream.Level8).UnreadableRecords(); len(broken) > 0 {
 			t.Fatal(broken)
 		}
 		if r.other != nil {

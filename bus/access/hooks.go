@@ -11,24 +11,24 @@ import (
 // A hook (webhook) is a special user that can only post messages to one room, or only read them. All its rights are in
 // its own user record, so one write creates a hook, and one write revokes it.
 
-// Speaks reports whether the secret with this hash may post to the hook's room at the time now. a may be nil.
-func (a *Access) Speaks(hash string, now time.Time) bool {
+// MayPostWithSecret reports whether the secret with this hash may post to the hook's room at the time now. a may be nil.
+func (a *Access) MayPostWithSecret(hash string, now time.Time) bool {
 	if a == nil || a.User.Hook == nil {
 		return false
 	}
-	valid := slices.ContainsFunc(a.User.Hook.Good(now), func(s bus.HookSecret) bool { return s.SHA256 == hash })
-	return valid && a.Writes(a.User.Hook.Room, now)
+	valid := slices.ContainsFunc(a.User.Hook.ValidSecrets(now), func(s bus.HookSecret) bool { return s.SHA256 == hash })
+	return valid && a.MayPublish(a.User.Hook.Room, now)
 }
 
-// Hears returns the hook for the read token with this hash, or nil if the token is not valid. A token is valid only
+// LookupReadToken returns the hook for the read token with this hash, or nil if the token is not valid. A token is valid only
 // while the user who saw it has been able to read the room without interruption, so that a former member cannot keep
 // reading.
-func Hears(s State, hash string) *Access {
-	a := s.SecretOf(hash)
+func LookupReadToken(s State, hash string) *Access {
+	a := s.HookBySecret(hash)
 	if a == nil || !a.User.Hook.Reads || !a.User.ActiveAt(s.Now) || len(a.Rooms) == 0 {
 		return nil
 	}
-	for _, secret := range a.User.Hook.Good(s.Now) {
+	for _, secret := range a.User.Hook.ValidSecrets(s.Now) {
 		if secret.SHA256 == hash && creatorStayedMember(s, a.User.Hook.Room, secret) {
 			return a
 		}
@@ -47,9 +47,9 @@ func creatorStayedMember(s State, id bus.RoomID, secret bus.HookSecret) bool {
 	return held
 }
 
-// SecretOf returns the hook to which the hash of a secret belongs, or nil. The secret may
-// be invalid by now: call Speaks.
-func (s State) SecretOf(hash string) *Access {
+// HookBySecret returns the hook to which the hash of a secret belongs, or nil. The secret may
+// be invalid by now: call MayPostWithSecret.
+func (s State) HookBySecret(hash string) *Access {
 	k, known := s.table.secrets.Get(hash)
 	if !known {
 		return nil
@@ -115,7 +115,7 @@ func (s State) Hooks(q bus.HookQuery) ([]bus.HookInfo, error) {
 		h := HookInfo(s, u)
 		if q.SeenBy == "" || slices.ContainsFunc(h.Secrets, func(i bus.HookSecretInfo) bool {
 			k, err := bus.ParseUserKey(i.SeenBy)
-			return err == nil && seen.Had(k)
+			return err == nil && seen.HasKey(k)
 		}) {
 			out = append(out, h)
 		}
@@ -123,10 +123,10 @@ func (s State) Hooks(q bus.HookQuery) ([]bus.HookInfo, error) {
 	return out, nil
 }
 
-// HooksKept returns the hooks through which a user could still post, because they have seen a valid secret, although
+// HooksWithKnownSecret returns the hooks through which a user could still post, because they have seen a valid secret, although
 // they may no longer write in the room. An empty id means all rooms, and includes the hooks that outlive the user's
 // expiry. It also returns the user's read tokens that have become invalid.
-func (s State) HooksKept(k bus.UserKey, id bus.RoomID) []bus.HookInfo {
+func (s State) HooksWithKnownSecret(k bus.UserKey, id bus.RoomID) []bus.HookInfo {
 	u, _, _ := s.User(k)
 	if id == "" && u.ExpiresAt != nil && u.ExpiresAt.After(s.Now) {
 		s.Now = *u.ExpiresAt
@@ -134,7 +134,7 @@ func (s State) HooksKept(k bus.UserKey, id bus.RoomID) []bus.HookInfo {
 	admin := u.Role == bus.Admin && u.ActiveAt(s.Now) // admins may create hooks in every room
 	writes := func(k bus.UserKey, id bus.RoomID) bool {
 		a, err := s.Access(k)
-		return err == nil && a != nil && a.Writes(id, s.Now)
+		return err == nil && a != nil && a.MayPublish(id, s.Now)
 	}
 	seen, _ := s.Hooks(bus.HookQuery{Room: id, SeenBy: k.NKey()}) // only an unknown handle causes an error, and this is a key
 	return slices.DeleteFunc(seen, func(h bus.HookInfo) bool {
@@ -156,7 +156,7 @@ func HookInfo(s State, u UserRevision) bus.HookInfo {
 	if !u.ActiveAt(s.Now) {
 		return h
 	}
-	validSecrets := u.Hook.Good(s.Now)
+	validSecrets := u.Hook.ValidSecrets(s.Now)
 	h.Stopped = u.Hook.Reads && !slices.ContainsFunc(validSecrets, func(secret bus.HookSecret) bool {
 		return creatorStayedMember(s, h.Room, secret)
 	})
@@ -174,15 +174,15 @@ func HookInfo(s State, u UserRevision) bus.HookInfo {
 	return h
 }
 
-// HooksMadeBy returns the number of hooks that a person has created, and that can still send or
+// CountHooksCreatedBy returns the number of hooks that a person has created, and that can still send or
 // be renewed.
-func (s State) HooksMadeBy(p Person) int64 { return int64(s.countHooksCreatedBy(p, true)) }
+func (s State) CountHooksCreatedBy(p Person) int64 { return int64(s.countHooks(p, true)) }
 
-func (s State) countHooksCreatedBy(p Person, exist bool) (n int) {
+func (s State) countHooks(p Person, exist bool) (n int) {
 	for e := range withPrefix(s.table.hooks, "") {
 		room, _, _ := s.Room(e.user.Hook.Room)
 		by, err := bus.ParseUserKey(e.user.CreatedBy)
-		if err == nil && p.Had(by) && exist == (e.user.Status != bus.Revoked && room.Status == bus.RoomActive) {
+		if err == nil && p.HasKey(by) && exist == (e.user.Status != bus.Revoked && room.Status == bus.RoomActive) {
 			n++
 		}
 	}

@@ -31,14 +31,14 @@ func UserDetail(s State, k bus.UserKey) (bus.UserDetail, error) {
 	return bus.UserDetail{
 		UserInfo: UserInfoOf(UserRevision{a.User, a.Revision}, s.Now), Rooms: a.roomGrants(),
 		EncryptionKey: a.User.EncryptionKey, RotatedTo: a.User.RotatedTo,
-		Invitations: s.Invitations(k), Consent: a.User.Consent.Listed(),
+		Invitations: s.Invitations(k), Consent: a.User.Consent.WithNonNilLists(),
 	}, nil
 }
 
 func requireAccess(s State, k bus.UserKey) (*Access, error) {
 	a, err := s.Access(k)
 	if a == nil && err == nil {
-		err = s.NoUser(k)
+		err = s.UserNotFoundError(k)
 	}
 	return a, err
 }
@@ -63,7 +63,7 @@ func RoomInfo(s State, id bus.RoomID) (bus.RoomInfo, bool) {
 func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 	var retention *bus.Retention
 	if r.Durable {
-		filled := r.Retention.Filled()
+		filled := r.Retention.WithDefaults()
 		retention = &filled
 	}
 	grantTo, _, _ := GrantTo(s, r.Room)
@@ -76,7 +76,7 @@ func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 	return bus.RoomInfo{
 		Room: r.ID, Status: r.Status, Durable: r.Durable, Encrypted: r.Encrypted, Description: r.Description,
 		Creator: r.Creator, CreatedAt: r.CreatedAt, ArchivedAt: r.ArchivedAt,
-		Retention: retention, Purged: r.Purged, Reserved: r.Reserves(), PurgeAt: r.PurgeAt(), GrantTo: grantTo,
+		Retention: retention, Purged: r.Purged, Reserved: r.ReservedBytes(), PurgeAt: r.PurgeAt(), GrantTo: grantTo,
 		Members: members, Revision: r.Revision,
 		DurableSince: r.DurableSince, RestrictQueues: r.RestrictQueues,
 	}
@@ -95,7 +95,7 @@ func MemberInfos(s State, id bus.RoomID, all bool) []bus.MemberInfo {
 		out = append(out, bus.MemberInfo{
 			SignPub: m.User, NKey: m.User.NKey(), Handle: u.Handle, Role: m.Role, Status: m.Status, UserStatus: u.Status,
 			AddedAt: m.AddedAt, RemovedAt: m.RemovedAt, ExpiresAt: m.ExpiresAt, Afterwards: m.Afterwards, Revision: m.Revision,
-			Expired: u.ExpiredAt(s.Now), KeyGiven: s.KeyGiven(m.User), Through: m.Through, ByGroup: m.AddedBy == bus.BySSO,
+			Expired: u.ExpiredAt(s.Now), KeyGiven: s.LastRotationByOther(m.User), Through: m.Through, ByGroup: m.AddedBy == bus.SSOActor,
 			ByRequest: m.IsByRequest(), UserExpiresAt: u.ExpiresAt,
 		})
 	}

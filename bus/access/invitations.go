@@ -29,7 +29,7 @@ func (s State) Invitation(m bus.Membership) (now bus.Membership, reason string) 
 	}
 	by := s.currentKey(k)
 	to, _, _ := s.User(m.User)
-	d, _ := MemberGain(m, m.Room, to, bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt})
+	d, _ := MemberDelegation(m, m.Room, to, bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt})
 	held, reason := HeldSince(s, k, Right{Room: m.Room, Owner: true, Admin: true}, s.invitedAt(m))
 	if held {
 		if MayDelegate(s, by.Key.NKey(), d) == nil {

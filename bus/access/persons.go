@@ -7,9 +7,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// ProvenBy is the time after which the revocation of a rotated key is certain to be in effect, because no lease lasts
+// MaxRevokeDelay is the time after which the revocation of a rotated key is certain to be in effect, because no lease lasts
 // that long.
-const ProvenBy = time.Minute
+const MaxRevokeDelay = time.Minute
 
 // Person is a user with all keys that they have ever had. A new key does not make a
 // new person.
@@ -34,8 +34,8 @@ func (s State) Person(k bus.UserKey) Person {
 	return p
 }
 
-// Had reports whether a key is or was one of this person.
-func (p Person) Had(k bus.UserKey) bool { return p.keys[k] }
+// HasKey reports whether a key is or was one of this person.
+func (p Person) HasKey(k bus.UserKey) bool { return p.keys[k] }
 
 // CoveredBy reports whether a consent allows this person to add its user to a room. A consent that names one of the
 // person's earlier keys still counts.
@@ -51,7 +51,7 @@ func (p Person) CoveredBy(c *bus.Consent, room bus.RoomID) bool {
 // Replaced reports whether former is an earlier key of the person whose current key is by.
 func (s State) Replaced(former, by bus.UserKey) bool {
 	p := s.Person(by)
-	return former != by && p.Key == by && p.Had(former)
+	return former != by && p.Key == by && p.HasKey(former)
 }
 
 // successors yields the keys that have replaced a key, oldest first. It stops at an unreadable record, which grants no
@@ -68,20 +68,20 @@ func (s State) successors(u bus.User) func(yield func(bus.User) bool) {
 	}
 }
 
-// MadeForThemselves reports whether a user replaced their own key with this one. If not,
+// IsSelfRotated reports whether a user replaced their own key with this one. If not,
 // an admin did.
-func MadeForThemselves(u bus.User) bool { return u.Rotates != nil && u.CreatedBy == u.Rotates.NKey() }
+func IsSelfRotated(u bus.User) bool { return u.Rotates != nil && u.CreatedBy == u.Rotates.NKey() }
 
-// KeyGiven returns the most recent rotation of a user's key that somebody else made, or nil. An admin could impersonate
+// LastRotationByOther returns the most recent rotation of a user's key that somebody else made, or nil. An admin could impersonate
 // a member in this way, so other members must be able to see it.
-func (s State) KeyGiven(k bus.UserKey) *bus.KeyGiven {
+func (s State) LastRotationByOther(k bus.UserKey) *bus.KeyRotation {
 	u, _, _ := s.User(k)
 	for seen := map[bus.UserKey]bool{}; u.Rotates != nil && !seen[u.Key]; u, _, _ = s.User(*u.Rotates) {
 		seen[u.Key] = true
-		if MadeForThemselves(u) {
+		if IsSelfRotated(u) {
 			continue
 		}
-		out := &bus.KeyGiven{By: u.CreatedBy, At: u.CreatedAt}
+		out := &bus.KeyRotation{By: u.CreatedBy, At: u.CreatedAt}
 		if by, err := bus.ParseUserKey(u.CreatedBy); err == nil {
 			giver, _, _ := s.User(by)
 			out.Handle = giver.Handle
@@ -110,7 +110,7 @@ func (s State) Lineage(user string) (Lineage, error) {
 	lineage := Lineage{byHandle: noHandle == nil, Named: u.Key, Last: u.Key}
 	included := true
 	for next := range s.successors(u) {
-		if included = included && (lineage.byHandle || MadeForThemselves(next)); included {
+		if included = included && (lineage.byHandle || IsSelfRotated(next)); included {
 			lineage.Last = next.Key
 		}
 		u = next
@@ -121,19 +121,19 @@ func (s State) Lineage(user string) (Lineage, error) {
 	return lineage, nil
 }
 
-// Beside returns the additional keys that a revoke must include: those of unfinished rotations from the last key, and
-// those that were rotated out within ProvenBy.
-func (s State) Beside(lineage Lineage) (keys []bus.UserKey) {
+// RelatedKeys returns the additional keys that a revoke must include: those of unfinished rotations from the last key, and
+// those that were rotated out within MaxRevokeDelay.
+func (s State) RelatedKeys(lineage Lineage) (keys []bus.UserKey) {
 	for _, u := range s.Users() {
 		if u.Rotates != nil && *u.Rotates == lineage.Last && u.Becomes != "" &&
-			(lineage.byHandle || MadeForThemselves(u.User)) {
+			(lineage.byHandle || IsSelfRotated(u.User)) {
 			keys = append(keys, u.Key)
 		}
 	}
 	for u, _, ok := s.User(lineage.Last); ok && u.Rotates != nil; {
 		before, _, known := s.User(*u.Rotates)
 		if !known || before.RotatedTo == nil || *before.RotatedTo != u.Key || before.RevokedAt == nil ||
-			s.Now.Sub(*before.RevokedAt) > ProvenBy {
+			s.Now.Sub(*before.RevokedAt) > MaxRevokeDelay {
 			break
 		}
 		keys = append(keys, before.Key)

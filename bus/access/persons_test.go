@@ -43,7 +43,7 @@ func TestPersonSpansKeyRotations(t *testing.T) {
 		if rooms := v.State().RoomsOf(p); len(rooms) != 3 {
 			t.Errorf("%s has made %d rooms", k, len(rooms))
 		}
-		if n := v.State().LeftBy(p); n != 2 {
+		if n := v.State().CountRetiredBy(p); n != 2 {
 			t.Errorf("%s has left %d rooms", k, n)
 		}
 	}
@@ -67,11 +67,11 @@ func TestKeyReplacedByOthersStaysVisible(t *testing.T) {
 		}
 		put(t, v, uint64(i+2), k.Hex(), encode(t, u)) //nolint:gosec // small
 	}
-	if g := v.State().KeyGiven(first); g != nil {
+	if g := v.State().LastRotationByOther(first); g != nil {
 		t.Errorf("the first key: %+v", g)
 	}
 	for _, k := range []bus.UserKey{second, third} {
-		if g := v.State().KeyGiven(k); g == nil || g.By != admin.NKey() || g.Handle != "root" {
+		if g := v.State().LastRotationByOther(k); g == nil || g.By != admin.NKey() || g.Handle != "root" {
 			t.Errorf("%s: %+v", k, g)
 		}
 	}

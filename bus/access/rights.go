@@ -48,7 +48,7 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 	e := s.table.find(k.Hex())
 	switch {
 	case e.err != nil:
-		return nil, s.NoUser(k)
+		return nil, s.UserNotFoundError(k)
 	case e.user == nil:
 		return nil, nil
 	}
@@ -77,8 +77,8 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 	return a, nil
 }
 
-// Current reports whether no temporary membership has expired since the Access was computed.
-func (a *Access) Current(now time.Time) bool { return a.ShiftEnd.IsZero() || now.Before(a.ShiftEnd) }
+// IsCurrent reports whether no temporary membership has expired since the Access was computed.
+func (a *Access) IsCurrent(now time.Time) bool { return a.ShiftEnd.IsZero() || now.Before(a.ShiftEnd) }
 
 // Admitted decides whether a user may use the bus at the given time. The record must
 // be active and not expired, the rooms must fit into one connection, and the user must
@@ -101,9 +101,9 @@ func (a *Access) Admitted(now time.Time) (ok bool, reason string) {
 	return true, "active"
 }
 
-// Waits reports whether the user is suspended but not expired. Their clients are then
+// IsSuspended reports whether the user is suspended but not expired. Their clients are then
 // admitted to the account WAIT, where nobody can publish.
-func (a *Access) Waits(now time.Time) bool {
+func (a *Access) IsSuspended(now time.Time) bool {
 	return a.User.Hook == nil && a.User.Status == bus.Suspended && !a.User.ExpiredAt(now)
 }
 
@@ -134,8 +134,8 @@ func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 	return publish, subscribe
 }
 
-// Writes reports whether a user may have a message stored in a room at that time.
-func (a *Access) Writes(room bus.RoomID, now time.Time) bool {
+// MayPublish reports whether a user may have a message stored in a room at that time.
+func (a *Access) MayPublish(room bus.RoomID, now time.Time) bool {
 	active, _ := a.Admitted(now)
 	if a.User.Hook != nil {
 		active = a.User.ActiveAt(now)
@@ -144,9 +144,9 @@ func (a *Access) Writes(room bus.RoomID, now time.Time) bool {
 	return active && found && a.Rooms[i].Role.MayPublish()
 }
 
-// Departure returns the owners whom a service must notify that a room needs a new key. It covers the encrypted rooms
+// OwnersToNotify returns the owners whom a service must notify that a room needs a new key. It covers the encrypted rooms
 // that the changed user has left, or may have left. If in doubt, it includes a room.
-func (s State) Departure(c Change) map[bus.RoomID][]bus.UserKey {
+func (s State) OwnersToNotify(c Change) map[bus.RoomID][]bus.UserKey {
 	var rooms []bus.RoomID
 	switch {
 	case c.User == (bus.UserKey{}):

@@ -16,8 +16,8 @@ import (
 // the servers include the tags in events and connection lists. So every service evaluates a session in the same way,
 // whichever one authorized it. A client cannot choose its tags.
 type Session struct {
-	Start    time.Time // of the connection, by the server's clock
-	Waits    bool      // in the account for suspended users, which has no rights
+	Start    time.Time // start of the connection, by the server's clock
+	Waits    bool      // the session is in the account for suspended users, which has no rights
 	Revision uint64    // newest record on which the login was based; 0: there are no readable tags
 	Ends     int64     // Unix time at which the credential ends; 0: at the end of the longest session
 	Rooms    []Grant   // sorted by room
@@ -30,9 +30,9 @@ const expiryGracePeriod = 5 * time.Second
 // maxViewLag is the longest time by which one View with a lease can lag behind another, allowing for clock skew.
 const maxViewLag = 10*time.Second + stream.ClockTolerance
 
-// Ends returns the Unix time at which a credential with this access expires, or 0 if only the session limit applies.
+// CredentialExpiry returns the Unix time at which a credential with this access expires, or 0 if only the session limit applies.
 // Temporary memberships do not matter for a suspended user, who has no rights.
-func (a *Access) Ends() (end int64) {
+func (a *Access) CredentialExpiry() (end int64) {
 	if a.User.ExpiresAt != nil {
 		end = a.User.ExpiresAt.Unix()
 	}
@@ -50,7 +50,7 @@ func (a *Access) Ends() (end int64) {
 // one, or a g if it was plain once. From level 8 on, q stands for a reader who may join only their
 // own queue groups. They need no escapes in JSON.
 func (a *Access) Tags() []string {
-	tags := []string{fmt.Sprintf("@%d:%d", a.Newest, a.Ends())}
+	tags := []string{fmt.Sprintf("@%d:%d", a.Newest, a.CredentialExpiry())}
 	for _, g := range a.Rooms {
 		if g.Role.Rank() == 0 {
 			continue
@@ -116,16 +116,16 @@ func (s State) Exceeds(session Session, a *Access) bool {
 	case session.isAheadOfView(a, s.Now):
 		return false
 	case session.Waits: // after a resume, it is closed only to make the client reconnect
-		return !allowed && !a.Waits(s.Now)
+		return !allowed && !a.IsSuspended(s.Now)
 	case session.Revision == 0:
 		return !allowed || s.untaggedExceeds(session, a)
 	}
-	return !allowed || Beyond(a.Rooms, session.Rooms)
+	return !allowed || HasExtraRights(a.Rooms, session.Rooms)
 }
 
 // Lacks reports whether the access a has a right that the session does not have yet.
 func (s Session) Lacks(a *Access, now time.Time) bool {
-	return !s.Waits && !s.isAheadOfView(a, now) && Beyond(s.Rooms, a.Rooms)
+	return !s.Waits && !s.isAheadOfView(a, now) && HasExtraRights(s.Rooms, a.Rooms)
 }
 
 // Suffices reports whether a session can stay open although it may lack a right: it receives a room that has become
@@ -137,7 +137,7 @@ func (s Session) Suffices(a *Access) bool {
 			rooms[i].Durable, rooms[i].Grown = false, false
 		}
 	}
-	return !Beyond(s.Rooms, rooms)
+	return !HasExtraRights(s.Rooms, rooms)
 }
 
 // isAheadOfView reports whether another service authorized the session from a record that has not arrived here yet.
@@ -147,8 +147,8 @@ func (s Session) isAheadOfView(a *Access, now time.Time) bool {
 	return s.Revision > a.Newest && now.Sub(s.Start) < maxViewLag
 }
 
-// Beyond reports whether grants includes a right that have does not. Both must be sorted by room.
-func Beyond(have, grants []Grant) bool {
+// HasExtraRights reports whether grants includes a right that have does not. Both must be sorted by room.
+func HasExtraRights(have, grants []Grant) bool {
 	for _, g := range grants {
 		for len(have) > 0 && have[0].Room < g.Room {
 			have = have[1:]

@@ -208,7 +208,7 @@ func TestUnreadableTagsGrantNothing(t *testing.T) {
 			if got := v.State().Exceeds(s, a); got != want || s.Revision != 0 || s.Rooms != nil {
 				t.Errorf("%s from the loss, with the tags %s, it must end: %v, want %v; %+v", start, tags, got, want, s)
 			}
-			if !v.State().Exceeds(s.Late(10*time.Second), a) {
+			if !v.State().Exceeds(s.StartedEarlier(10*time.Second), a) {
 				t.Errorf("%s from the loss, a session that was admitted on the old state stays", start)
 			}
 		}

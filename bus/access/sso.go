@@ -76,7 +76,7 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 	}
 	u, _, known := s.User(k)
 	if !known && s.Unreadable(k.Hex()) != nil {
-		return Admission{}, s.NoUser(k)
+		return Admission{}, s.UserNotFoundError(k)
 	}
 	out := Admission{New: !known, User: u}
 	holder, found := findAccountHolder(s, sso.SSOSettings, t.account(), k)
@@ -103,7 +103,7 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 		}
 	}
 	a, groupErr := applyToken(s, sso, u, t)
-	end := a.End(sso.SSOSettings)
+	end := a.Expiry(sso.SSOSettings)
 	switch {
 	case groupErr != nil && (u.Account == nil || !sameAccount(sso.SSOSettings, *u.Account, a) ||
 		out.Replaces != (bus.UserKey{})):
@@ -181,7 +181,7 @@ func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
 			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", u.Handle)
 	case u.Status == bus.Suspended && u.Becomes != bus.Active:
 		return bus.E(bus.Forbidden, "%s is suspended", u.Handle).WithHint("an admin runs: unibusctl user resume %s", u.Handle)
-	case u.Account != nil && !linked && u.Account.Of(sso.SSOSettings):
+	case u.Account != nil && !linked && u.Account.BelongsTo(sso.SSOSettings):
 		return bus.E(bus.Conflict, "%s has another account", u.Handle).
 			WithHint("an admin runs: unibusctl user set %s --no-account", u.Handle)
 	case t.SignedIn.IsZero() && !linked:
@@ -201,7 +201,7 @@ func applyToken(s State, sso bus.SSO, u bus.User, t Token) (a bus.Account, group
 	} else if u.ExpiresAt != nil { // from an invite, or set by an admin
 		a.Until = u.ExpiresAt
 	}
-	if granting := configuredGroups(sso, t.Groups); t.At.After(a.Newest()) {
+	if granting := configuredGroups(sso, t.Groups); t.At.After(a.LastTokenTime()) {
 		at := t.At.UTC().Truncate(time.Millisecond)
 		switch {
 		case len(granting) > 0:
@@ -246,27 +246,27 @@ func configuredGroups(sso bus.SSO, groups []string) []string {
 	return out
 }
 
-// Settled returns the user with the expiry that the current SSO settings imply. The expiry may move in either
+// WithSSOExpiry returns the user with the expiry that the current SSO settings imply. The expiry may move in either
 // direction, but access that has already expired is not restored.
-func Settled(s State, u bus.User) bus.User {
+func WithSSOExpiry(s State, u bus.User) bus.User {
 	sso, _ := SSO(s)
-	if u.Account == nil || !u.Account.Of(sso.SSOSettings) || u.Status == bus.Revoked || u.ExpiredAt(s.Now) ||
+	if u.Account == nil || !u.Account.BelongsTo(sso.SSOSettings) || u.Status == bus.Revoked || u.ExpiredAt(s.Now) ||
 		u.RotatedTo != nil {
 		return u
 	}
-	end := u.Account.End(sso.SSOSettings)
+	end := u.Account.Expiry(sso.SSOSettings)
 	u.ExpiresAt = &end
 	return u
 }
 
-// EndedBy returns a user with an SSO account after an admin has set or cleared the expiry. The account may still expire
+// WithAdminExpiry returns a user with an SSO account after an admin has set or cleared the expiry. The account may still expire
 // earlier.
-func EndedBy(s State, u bus.User, until *time.Time) bus.User {
+func WithAdminExpiry(s State, u bus.User, until *time.Time) bus.User {
 	sso, _ := SSO(s)
 	a := *u.Account
 	a.Until = until
-	end := a.End(sso.SSOSettings)
-	if !a.Of(sso.SSOSettings) && u.ExpiresAt != nil { // the account's provider no longer refreshes access
+	end := a.Expiry(sso.SSOSettings)
+	if !a.BelongsTo(sso.SSOSettings) && u.ExpiresAt != nil { // the account's provider no longer refreshes access
 		if end = *u.ExpiresAt; until != nil && until.Before(end) {
 			end = *until
 		}
@@ -275,17 +275,17 @@ func EndedBy(s State, u bus.User, until *time.Time) bus.User {
 	return u
 }
 
-// GroupRooms returns the memberships of a user that must change to match their SSO groups, sorted by room. If reduce is
+// GroupMembershipChanges returns the memberships of a user that must change to match their SSO groups, sorted by room. If reduce is
 // set, it returns the changes that remove a right, and otherwise the rest.
 //
 // Groups change only the memberships that groups created. A role that was granted by hand stays, and a user who was
 // removed by hand is not added again.
-func GroupRooms(s State, u bus.User, reduce bool) (out []bus.Membership) {
+func GroupMembershipChanges(s State, u bus.User, reduce bool) (out []bus.Membership) {
 	if u.Account == nil {
 		return nil
 	}
 	sso, _ := SSO(s)
-	if !u.Account.Of(sso.SSOSettings) {
+	if !u.Account.BelongsTo(sso.SSOSettings) {
 		return nil
 	}
 	roles := map[bus.RoomID]bus.RoomRole{}
@@ -300,7 +300,7 @@ func GroupRooms(s State, u bus.User, reduce bool) (out []bus.Membership) {
 		}
 	}
 	for _, m := range s.MembershipsOf(u.Key) {
-		if m.AddedBy == bus.BySSO && roles[m.Room] == "" {
+		if m.AddedBy == bus.SSOActor && roles[m.Room] == "" {
 			roles[m.Room] = ""
 		}
 	}
@@ -330,8 +330,8 @@ func membershipForGroups(m bus.Membership, role bus.RoomRole, at time.Time) (upd
 		if role == "" || m.RemovedBy != "" {
 			return nil, false
 		}
-		return &bus.Membership{Role: role, Status: bus.Present, AddedAt: now, AddedBy: bus.BySSO, Adds: m.Adds}, false
-	case m.AddedBy != bus.BySSO || m.Lasting() == role:
+		return &bus.Membership{Role: role, Status: bus.Present, AddedAt: now, AddedBy: bus.SSOActor, Adds: m.Adds}, false
+	case m.AddedBy != bus.SSOActor || m.PermanentRole() == role:
 		return nil, false
 	case m.ExpiresAt != nil && m.Role.Rank() > role.Rank(): // a temporary role that was granted by hand stays
 		reduced = role.Rank() < m.Afterwards.Rank()

@@ -12,7 +12,7 @@ import (
 
 // sameAccount reports whether two accounts are the same person at the present provider, under any of its addresses.
 func sameAccount(sso bus.SSOSettings, a, b bus.Account) bool {
-	return a.Subject == b.Subject && a.Of(sso) && b.Of(sso)
+	return a.Subject == b.Subject && a.BelongsTo(sso) && b.BelongsTo(sso)
 }
 
 // accountHolders returns the users with an account, each under their present key.
@@ -54,7 +54,7 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 	if to.Issuer == "" || !moved && slices.Equal(was.Previous, to.Previous) {
 		return nil
 	}
-	if current := (bus.Account{Issuer: was.Issuer, Client: was.Client}); !current.Of(to) {
+	if current := (bus.Account{Issuer: was.Issuer, Client: was.Client}); !current.BelongsTo(to) {
 		// An entry that was left over would hand the accounts of one provider to the subjects of another.
 		for _, p := range was.Previous {
 			if p.Same && slices.Contains(to.Previous, p) {
@@ -68,7 +68,7 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 	var people []string
 	for _, u := range accountHolders(s) {
 		a := u.Account
-		if _, listed := to.PreviousOf(*a); listed || a.Of(to) ||
+		if _, listed := to.PreviousOf(*a); listed || a.BelongsTo(to) ||
 			unlisted != nil && (a.Issuer != unlisted.Issuer || a.Client != unlisted.Client) {
 			continue
 		}
@@ -91,7 +91,7 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 // unless an admin has declared the providers to be different. A different person with the same name needs an invite.
 func checkNewUser(s State, sso bus.SSOSettings, t Token) error {
 	for _, u := range accountHolders(s) {
-		if u.Account.Of(sso) {
+		if u.Account.BelongsTo(sso) {
 			continue
 		}
 		_, differs := sso.PreviousOf(*u.Account)
@@ -111,7 +111,7 @@ func checkNewUser(s State, sso bus.SSOSettings, t Token) error {
 // Keycloak and Entra ID omit an empty claim. But a misconfigured provider omits it for everybody, so only the first few
 // users lose their rooms in this way, until a token has the claim again.
 func missingClaimMeansNoGroups(s State, sso bus.SSOSettings, user bus.UserKey) bool {
-	users := slices.DeleteFunc(accountHolders(s), func(u bus.User) bool { return !u.Account.Of(sso) })
+	users := slices.DeleteFunc(accountHolders(s), func(u bus.User) bool { return !u.Account.BelongsTo(sso) })
 	if len(users) == 0 {
 		return false
 	}

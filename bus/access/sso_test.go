@@ -52,7 +52,7 @@ func newSSOFixture(t *testing.T) *ssoFixture {
 		Issuer: s.sso.Issuer, Client: "unibus", Subject: "8f3a", Groups: []string{"oncall"},
 		SignedInAt: s.T, SeenAt: s.T,
 	}
-	end := u.Account.End(s.sso.SSOSettings)
+	end := u.Account.Expiry(s.sso.SSOSettings)
 	u.ExpiresAt = &end
 	s.putRecord(s.ann.Hex(), u)
 	return s
@@ -143,7 +143,7 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 		"an end that an admin has set": {
 			edit: func(s *ssoFixture) {
 				until := s.T.Add(2 * day)
-				s.editUser(func(u *bus.User) { *u = access.EndedBy(s.State(), *u, &until) })
+				s.editUser(func(u *bus.User) { *u = access.WithAdminExpiry(s.State(), *u, &until) })
 			}, token: func(s *ssoFixture) access.Token { return s.token(true, "oncall") }, lasts: 2 * day,
 		},
 		"a newcomer": {
@@ -286,9 +286,9 @@ func TestGroupsChangeOnlyTheirOwnMemberships(t *testing.T) {
 		return &bus.Membership{V: 1, Role: role, Status: bus.Present, AddedBy: who}
 	}
 	end := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	shift := by(bus.BySSO, bus.Owner)
+	shift := by(bus.SSOActor, bus.Owner)
 	shift.ExpiresAt, shift.Afterwards = &end, bus.Writer
-	gone, out := by(bus.BySSO, bus.Writer), by("direct", bus.Writer)
+	gone, out := by(bus.SSOActor, bus.Writer), by("direct", bus.Writer)
 	gone.Status, out.Status, out.RemovedBy = bus.Removed, bus.Removed, "direct"
 	for name, c := range map[string]struct {
 		groups       []string
@@ -299,9 +299,9 @@ func TestGroupsChangeOnlyTheirOwnMemberships(t *testing.T) {
 		"the stronger role counts":  {groups: []string{"dev", "oncall"}, gives: "alerts reader present, ops writer present"},
 		"by hand":                   {groups: []string{"dev"}, ops: by("direct", bus.Owner)},
 		"by hand, and no group":     {ops: by("direct", bus.Owner)},
-		"lost":                      {ops: by(bus.BySSO, bus.Writer), takes: "ops writer removed"},
-		"less":                      {groups: []string{"dev"}, ops: by(bus.BySSO, bus.Writer), takes: "ops reader present"},
-		"more":                      {groups: []string{"oncall"}, ops: by(bus.BySSO, bus.Reader), gives: "alerts reader present, ops writer present"},
+		"lost":                      {ops: by(bus.SSOActor, bus.Writer), takes: "ops writer removed"},
+		"less":                      {groups: []string{"dev"}, ops: by(bus.SSOActor, bus.Writer), takes: "ops reader present"},
+		"more":                      {groups: []string{"oncall"}, ops: by(bus.SSOActor, bus.Reader), gives: "alerts reader present, ops writer present"},
 		"back in the group":         {groups: []string{"dev"}, ops: gone, gives: "ops reader present"},
 		"removed by hand":           {groups: []string{"dev"}, ops: out},
 		"lost during a shift":       {ops: shift, takes: "ops owner until 2027 then "},
@@ -323,7 +323,7 @@ func TestGroupsChangeOnlyTheirOwnMemberships(t *testing.T) {
 		u, _, _ := s.State().User(s.ann)
 		for reduce, want := range map[bool]string{true: c.takes, false: c.gives} {
 			var got []string
-			for _, m := range access.GroupRooms(s.State(), u, reduce) {
+			for _, m := range access.GroupMembershipChanges(s.State(), u, reduce) {
 				text := string(m.Room) + " " + string(m.Role) + " " + string(m.Status)
 				if m.ExpiresAt != nil {
 					text = string(m.Room) + " " + string(m.Role) + " until 2027 then " + string(m.Afterwards)
@@ -363,7 +363,7 @@ func TestSSOSettingsChangeMovesExpiry(t *testing.T) {
 		s.putRecord(access.SSOKey, s.sso)
 		s.T = s.T.Add(c.after)
 		u, _, _ := s.State().User(s.ann)
-		if got := access.Settled(s.State(), u); !got.ExpiresAt.Equal(began.Add(c.want)) {
+		if got := access.WithSSOExpiry(s.State(), u); !got.ExpiresAt.Equal(began.Add(c.want)) {
 			t.Errorf("%s: access ends after %s, not %s", name, got.ExpiresAt.Sub(began), c.want)
 		}
 	}
@@ -375,8 +375,8 @@ func TestSSORecordIsNotAUser(t *testing.T) {
 	s := newSSOFixture(t)
 	s.putRecord(access.SSOKey, s.sso)
 	state := s.State()
-	if state.NewestUser() != s.rev || len(state.Users()) != 1 || len(state.Broken()) != 0 {
-		t.Errorf("newest %d of %d, %d users, broken %v", state.NewestUser(), s.rev, len(state.Users()), state.Broken())
+	if state.LastUserSequence() != s.rev || len(state.Users()) != 1 || len(state.UnreadableRecords()) != 0 {
+		t.Errorf("newest %d of %d, %d users, broken %v", state.LastUserSequence(), s.rev, len(state.Users()), state.UnreadableRecords())
 	}
 	if _, rev := access.SSO(state); rev != s.rev {
 		t.Errorf("revision %d, not %d", rev, s.rev)

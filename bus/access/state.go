@@ -83,14 +83,14 @@ func (s State) handleRank(u bus.User) int {
 	return 3
 }
 
-// NewestUser returns the stream sequence of the newest user record. A write that depends on all user records uses it as
+// LastUserSequence returns the stream sequence of the newest user record. A write that depends on all user records uses it as
 // its condition.
-func (s State) NewestUser() uint64 { return s.table.newestUserSeq }
+func (s State) LastUserSequence() uint64 { return s.table.newestUserSeq }
 
-// UserRecords returns the number of user records, unreadable ones included.
-func (s State) UserRecords() int {
+// UserRecordCount returns the number of user records, unreadable ones included.
+func (s State) UserRecordCount() int {
 	n := s.table.usersByHandle.Len()
-	for _, b := range s.Broken() {
+	for _, b := range s.UnreadableRecords() {
 		if bucket, _ := stream.Split(stream.Users, b.Key); bucket == stream.Users {
 			n++
 		}
@@ -110,10 +110,10 @@ func (s State) Room(id bus.RoomID) (bus.Room, uint64, bool) {
 // RevisionOf returns the revision of a record in the bucket of the users, readable or not.
 func RevisionOf(s State, key string) uint64 { return s.table.find(key).revision }
 
-// KnownSince returns the oldest storage time of the records of a room and its members, by the stream's clock. After a
+// OldestRecordTime returns the oldest storage time of the records of a room and its members, by the stream's clock. After a
 // restore, that is later than the room's creation. A change of the room moves it only if all its memberships have
 // changed too.
-func KnownSince(s State, id bus.RoomID) time.Time {
+func OldestRecordTime(s State, id bus.RoomID) time.Time {
 	since := s.table.find(RoomKey(id)).storedAt
 	for e := range withPrefix(s.table.records, memberKeyPrefix(id)) {
 		if e.storedAt.Before(since) {
@@ -194,12 +194,12 @@ func (s State) NewestMembership(k bus.UserKey) (newest uint64) {
 	return newest
 }
 
-// Broken returns the unreadable records, sorted by key. Each denies access to its own key
+// UnreadableRecords returns the unreadable records, sorted by key. Each denies access to its own key
 // and needs an operator.
-func (s State) Broken() []Broken {
-	out := make([]Broken, 0, s.table.broken.Len())
+func (s State) UnreadableRecords() []UnreadableRecord {
+	out := make([]UnreadableRecord, 0, s.table.broken.Len())
 	s.table.broken.Scan(func(key string, e *entry) bool {
-		out = append(out, Broken{stream.Users, key, e.revision, e.err})
+		out = append(out, UnreadableRecord{stream.Users, key, e.revision, e.err})
 		return true
 	})
 	return out
@@ -221,35 +221,35 @@ func (s State) Raw() iter.Seq[stream.Record] {
 	}
 }
 
-// EndedShift is a temporary membership that has expired, but whose record has not been updated yet.
-type EndedShift struct {
+// ExpiredMembership is a temporary membership that has expired, but whose record has not been updated yet.
+type ExpiredMembership struct {
 	Room bus.RoomID
 	User bus.UserKey
 	At   time.Time
 }
 
-// EndedShifts returns the expired memberships whose records are not updated yet, oldest first.
-func (s State) EndedShifts() (out []EndedShift) {
+// ExpiredMemberships returns the expired memberships whose records are not updated yet, oldest first.
+func (s State) ExpiredMemberships() (out []ExpiredMembership) {
 	s.table.expiring.Scan(func(_ string, e *entry) bool {
 		m := e.member
 		if s.Now.Before(*m.ExpiresAt) {
 			return false
 		}
-		out = append(out, EndedShift{m.Room, m.User, *m.ExpiresAt})
+		out = append(out, ExpiredMembership{m.Room, m.User, *m.ExpiresAt})
 		return true
 	})
 	return out
 }
 
-// EndsShift reports whether e is still among the EndedShifts.
-func (s State) EndsShift(e EndedShift) bool {
+// IsExpiryPending reports whether e is still among the ExpiredMemberships.
+func (s State) IsExpiryPending(e ExpiredMembership) bool {
 	m := s.table.find(MemberKey(e.Room, e.User)).member
 	return m != nil && m.ExpiresAt != nil && m.ExpiresAt.Equal(e.At) && !s.Now.Before(e.At)
 }
 
-// Interrupted returns the old keys of rotations that stopped after the old key was
+// InterruptedRotations returns the old keys of rotations that stopped after the old key was
 // revoked: the new key is not active yet, or the old key still has memberships.
-func (s State) Interrupted() (out []UserRevision) {
+func (s State) InterruptedRotations() (out []UserRevision) {
 	for _, old := range s.Users() {
 		if old.RotatedTo == nil {
 			continue
@@ -278,18 +278,18 @@ func (s State) Find(name string) (bus.User, uint64, error) {
 	}
 	k, err := bus.ParseUserKey(name)
 	if err != nil {
-		return bus.User{}, 0, bus.NoUserName(name)
+		return bus.User{}, 0, bus.InvalidUserNameError(name)
 	}
 	u, rev, ok := s.User(k)
 	if !ok {
-		return bus.User{}, 0, s.NoUser(k)
+		return bus.User{}, 0, s.UserNotFoundError(k)
 	}
 	return u, rev, nil
 }
 
-// NoUser returns NotFound for a key without a record, and another error for an
+// UserNotFoundError returns NotFound for a key without a record, and another error for an
 // unreadable record.
-func (s State) NoUser(k bus.UserKey) error {
+func (s State) UserNotFoundError(k bus.UserKey) error {
 	if err := s.table.find(k.Hex()).err; err != nil {
 		return bus.E(bus.Internal, "record of user %s cannot be read: %w", k, err)
 	}

@@ -53,19 +53,19 @@ func (s State) NewestKey(k bus.UserKey) bus.UserKey {
 
 // RoomsOf returns the rooms that a person has created and that still exist.
 func (s State) RoomsOf(p Person) (rooms []bus.Room) {
-	return s.roomsWhere(func(r bus.Room) bool { return p.Had(r.Creator) && r.Exists() })
+	return s.roomsWhere(func(r bus.Room) bool { return p.HasKey(r.Creator) && r.Exists() })
 }
 
-// LeftBy returns the number of rooms and hooks that a person has created and that no longer exist. Their records are
+// CountRetiredBy returns the number of rooms and hooks that a person has created and that no longer exist. Their records are
 // kept permanently.
-func (s State) LeftBy(p Person) int {
-	gone := s.roomsWhere(func(r bus.Room) bool { return p.Had(r.Creator) && !r.Exists() })
-	return len(gone) + s.countHooksCreatedBy(p, false)
+func (s State) CountRetiredBy(p Person) int {
+	gone := s.roomsWhere(func(r bus.Room) bool { return p.HasKey(r.Creator) && !r.Exists() })
+	return len(gone) + s.countHooks(p, false)
 }
 
-// PaidBy returns the rooms that are charged to a person's quota, including archived ones.
-func (s State) PaidBy(p Person) (rooms []bus.Room) {
-	return s.roomsWhere(func(r bus.Room) bool { return p.Had(s.Payer(r.ID)) })
+// RoomsChargedTo returns the rooms that are charged to a person's quota, including archived ones.
+func (s State) RoomsChargedTo(p Person) (rooms []bus.Room) {
+	return s.roomsWhere(func(r bus.Room) bool { return p.HasKey(s.Payer(r.ID)) })
 }
 
 // DurableRooms returns all durable rooms, archived ones included.

@@ -41,7 +41,7 @@ func TestPayer(t *testing.T) {
 	} {
 		step.change()
 		got := w.view.State().Payer("team")
-		if rooms := w.view.State().PaidBy(w.view.State().Person(step.want)); got != step.want || len(rooms) != 1 {
+		if rooms := w.view.State().RoomsChargedTo(w.view.State().Person(step.want)); got != step.want || len(rooms) != 1 {
 			t.Errorf("%s: %s pays, for %d rooms", step.what, w.view.State().Person(got).Handle, len(rooms))
 		}
 	}

@@ -18,7 +18,7 @@ import (
 // immutable: its single writer continues with a Clone.
 type Table struct {
 	retain        Keep
-	records       index[*entry]      // by key
+	records       index[*entry]      // all records by key
 	memberships   index[*entry]      // memberships by user and room, unreadable and deleted ones too
 	usersByHandle index[*entry]      // users by handle and key: several keys share a handle after a rotation
 	hooks         index[*entry]      // by room and key; revoked ones too
@@ -26,7 +26,7 @@ type Table struct {
 	expiring      index[*entry]      // temporary memberships by expiry, including expired ones
 	broken        index[*entry]      // unreadable records by key
 	newestUserSeq uint64             // sequence of the newest record of a user
-	last          *entry             // the newest of all records
+	last          *entry             // the most recently written record
 	revisionSum   uint64             // sum of the revisions of all keys; it never decreases
 }
 
@@ -59,9 +59,9 @@ type entry struct {
 	raw      *stream.Record // only with Keep.Raw
 }
 
-// Broken is an unreadable record, which denies access for its own key. Bucket and Key are as the nats kv commands show
+// UnreadableRecord is an unreadable record, which denies access for its own key. Bucket and Key are as the nats kv commands show
 // them.
-type Broken struct {
+type UnreadableRecord struct {
 	Bucket   string
 	Key      string
 	Revision uint64
@@ -95,12 +95,14 @@ func (t *Table) Newest() (key string, revision uint64, at time.Time) {
 	return t.last.key, t.last.revision, t.last.storedAt
 }
 
-// Reaches reports whether the Table has this revision of a key, or a later one.
-func (t *Table) Reaches(key string, revision uint64) bool { return t.find(key).revision >= revision }
+// HasRevision reports whether the Table has this revision of a key, or a later one.
+func (t *Table) HasRevision(key string, revision uint64) bool {
+	return t.find(key).revision >= revision
+}
 
-// Sum returns the sum of the revisions of all keys. Of two Tables of one stream, only the
+// RevisionSum returns the sum of the revisions of all keys. Of two Tables of one stream, only the
 // older one can have the smaller sum.
-func (t *Table) Sum() uint64 { return t.revisionSum }
+func (t *Table) RevisionSum() uint64 { return t.revisionSum }
 
 // Put adds a record. A record that is unreadable, or is stored under the wrong key, denies access for that key.
 func (t *Table) Put(r stream.Record) {
@@ -214,7 +216,7 @@ func withPrefix[V any](in index[V], prefix string) iter.Seq[V] {
 
 // Change is one key whose record has changed.
 type Change struct {
-	Key      string      // in stream.Users
+	Key      string      // key of the record in the users bucket
 	Revision uint64      // 0: the record no longer exists
 	User     bus.UserKey // the user concerned; the zero key for a room, which concerns all its members
 	Room     bus.RoomID

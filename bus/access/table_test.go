@@ -36,11 +36,11 @@ func TestBrokenRecordDeniesItsOwnKeyOnly(t *testing.T) {
 			if a, err := v.State().Access(bob); err != nil || a == nil {
 				t.Errorf("access of bob = %v, %v; want his own", a, err)
 			}
-			if b := v.State().Broken(); len(b) != 1 || b[0].Key != alice.Hex() || b[0].Revision != 3 {
+			if b := v.State().UnreadableRecords(); len(b) != 1 || b[0].Key != alice.Hex() || b[0].Revision != 3 {
 				t.Errorf("broken = %+v", b)
 			}
 			put(t, v, 4, alice.Hex(), encode(t, goodUser(alice, "alice")))
-			if a, err := v.State().Access(alice); err != nil || a == nil || len(v.State().Broken()) != 0 {
+			if a, err := v.State().Access(alice); err != nil || a == nil || len(v.State().UnreadableRecords()) != 0 {
 				t.Errorf("a repaired record stays denied: %v, %v", a, err)
 			}
 		})
@@ -84,7 +84,7 @@ func TestMisfiledMembershipGrantsNothing(t *testing.T) {
 				if err != nil || a == nil || len(a.Rooms) != rev {
 					t.Errorf("access of alice = %+v, %v; want %d rooms", a, err, rev)
 				}
-				if b := v.State().Broken(); len(b) != 1 || b[0].Key != c.key {
+				if b := v.State().UnreadableRecords(); len(b) != 1 || b[0].Key != c.key {
 					t.Errorf("broken = %+v, want %s", b, c.key)
 				}
 			}
@@ -170,19 +170,19 @@ func TestTemporaryMembershipExpiresWithoutWrite(t *testing.T) {
 			len(after.Rooms) == 1 && after.Rooms[0].Role != m.want.Role {
 			t.Errorf("%s, afterwards: %+v", name, after.Rooms)
 		}
-		if lost := m.Status == bus.Present; v.State().NarrowedSince(k, end.Add(-time.Second)) != lost ||
-			v.State().NarrowedSince(k, end.Add(time.Second)) {
+		if lost := m.Status == bus.Present; v.State().MayHaveLostRightSince(k, end.Add(-time.Second)) != lost ||
+			v.State().MayHaveLostRightSince(k, end.Add(time.Second)) {
 			t.Errorf("%s: a session that began before the end, or after it, is judged wrongly", name)
 		}
 		v.T = end.Add(-8 * time.Hour)
 	}
 	v.T = end
-	if n := len(v.State().EndedShifts()); n != 4 {
+	if n := len(v.State().ExpiredMemberships()); n != 4 {
 		t.Errorf("%d shifts have ended", n)
 	}
 }
 
-// NarrowedSince lists everything that a session may have lost since it began: each
+// MayHaveLostRightSince lists everything that a session may have lost since it began: each
 // newer change, except new rights to publish.
 func TestNarrowedSince(t *testing.T) {
 	alice, began := newKey(t), time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)
@@ -232,10 +232,10 @@ func TestNarrowedSince(t *testing.T) {
 				room.Status, room.ArchivedAt = bus.RoomArchived, &before
 			}
 			put(t, v, 1, access.RoomKey("ops"), encode(t, room))
-			if got := v.State().NarrowedSince(alice, began); got != tt.narrows {
+			if got := v.State().MayHaveLostRightSince(alice, began); got != tt.narrows {
 				t.Errorf("NarrowedSince = %v, want %v", got, tt.narrows)
 			}
-			if v.State().NarrowedSince(newKey(t), began) {
+			if v.State().MayHaveLostRightSince(newKey(t), began) {
 				t.Error("it narrows a stranger")
 			}
 		})
@@ -251,14 +251,14 @@ func TestKnownSince(t *testing.T) {
 	r.T = began.Add(time.Second)
 	r.Put(2, access.MemberKey("ops", owner), encode(t,
 		bus.Membership{V: 1, Room: "ops", User: owner, Role: bus.Owner, Status: bus.Present}))
-	if got := access.KnownSince(r.State(), "ops"); !got.Equal(began) {
+	if got := access.OldestRecordTime(r.State(), "ops"); !got.Equal(began) {
 		t.Errorf("new: since %s", got)
 	}
 	r.T = began.Add(time.Hour)
 	r.Put(3, access.RoomKey("ops"), encode(t, room))
 	r.Put(4, access.MemberKey("ops2", owner), encode(t,
 		bus.Membership{V: 1, Room: "ops2", User: owner, Role: bus.Owner, Status: bus.Present}))
-	if got := access.KnownSince(r.State(), "ops"); !got.Equal(began.Add(time.Second)) {
+	if got := access.OldestRecordTime(r.State(), "ops"); !got.Equal(began.Add(time.Second)) {
 		t.Errorf("changed: since %s", got)
 	}
 }

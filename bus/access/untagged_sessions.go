@@ -13,31 +13,31 @@ import (
 
 // untaggedExceeds is Exceeds for an untagged session of a user who may connect.
 func (s State) untaggedExceeds(session Session, a *Access) bool {
-	return s.NarrowedSince(a.User.Key, session.Start.Add(-stream.ClockTolerance))
+	return s.MayHaveLostRightSince(a.User.Key, session.Start.Add(-stream.ClockTolerance))
 }
 
-// Late returns the session with an earlier start if it has no tags, because it may have been authorized on a state that
+// StartedEarlier returns the session with an earlier start if it has no tags, because it may have been authorized on a state that
 // was older by that much.
-func (s Session) Late(by time.Duration) Session {
+func (s Session) StartedEarlier(by time.Duration) Session {
 	if s.Revision == 0 {
 		s.Start = s.Start.Add(-by)
 	}
 	return s
 }
 
-// Assume gives an untagged session the rights that its user had before the last change. The client is then notified of
+// WithAssumedRights gives an untagged session the rights that its user had before the last change. The client is then notified of
 // new rights, possibly twice, because the service that authorized it sends a notice too.
-func (s Session) Assume(before *Access) Session {
+func (s Session) WithAssumedRights(before *Access) Session {
 	if s.Revision == 0 && before != nil {
-		s.Rooms, s.Ends = before.Rooms, before.Ends()
+		s.Rooms, s.Ends = before.Rooms, before.CredentialExpiry()
 	}
 	return s
 }
 
-// NarrowedSince reports whether a user may have lost a right after since, through a change of a membership or an
+// MayHaveLostRightSince reports whether a user may have lost a right after since, through a change of a membership or an
 // archived room. A session that began then must be closed. If in doubt, it returns true. It does not check whether the
 // user may connect at all; see Access.
-func (s State) NarrowedSince(k bus.UserKey, since time.Time) bool {
+func (s State) MayHaveLostRightSince(k bus.UserKey, since time.Time) bool {
 	later := func(t time.Time) bool { return t.UnixMilli() > since.UnixMilli() }
 	for e := range withPrefix(s.table.memberships, k.Hex()+" ") {
 		if e.err != nil {

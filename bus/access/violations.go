@@ -43,7 +43,7 @@ func Violations(s State, changes []bus.AuditEntry) []Violation {
 	}
 	for _, u := range s.Users() {
 		switch {
-		case u.Status == bus.Revoked || u.Becomes != "" || FixedEnd(u.User) != nil && u.ExpiredAt(s.Now):
+		case u.Status == bus.Revoked || u.Becomes != "" || FixedExpiry(u.User) != nil && u.ExpiredAt(s.Now):
 		case u.Hook != nil:
 			r.checkReadToken(u.User)
 		default:
@@ -88,7 +88,7 @@ func (r *violationFinder) expiryAt(p Person, at time.Time) *time.Time {
 	if r.lastChange(p, "expiry").At.After(at) {
 		return nil
 	}
-	return FixedEnd(p.User)
+	return FixedExpiry(p.User)
 }
 
 func (r *violationFinder) maySetGrantTo(p Person, id bus.RoomID) bool {
@@ -144,7 +144,7 @@ func (r *violationFinder) checkMembership(room bus.Room, m bus.Membership, suspe
 	if m.Through != "" && m.ExpiresAt != nil {
 		setItThemselves := slices.ContainsFunc(r.editors[room.ID], func(name string) bool {
 			p, _ := r.lookupPerson(name)
-			return p.Had(m.User)
+			return p.HasKey(m.User)
 		})
 		if suspectGrantTo || setItThemselves && room.GrantToBy == "" {
 			r.report(remove, "%s is %s of room %s until %s, through a grant_to that no permanent owner may have set",
@@ -153,14 +153,14 @@ func (r *violationFinder) checkMembership(room bus.Room, m bus.Membership, suspe
 		return
 	}
 	by, ok := r.lookupPerson(grant.AddedBy)
-	if !ok || to.Had(room.Creator) {
+	if !ok || to.HasKey(room.Creator) {
 		return
 	}
-	invited, until := grant.AddedAt, FixedEnd(to.User)
+	invited, until := grant.AddedAt, FixedExpiry(to.User)
 	if n := len(grant.Adds); n > 0 { // AddedAt is when they accepted
 		invited = grant.Adds[n-1].At
 	}
-	if m.Lasting() == "" {
+	if m.PermanentRole() == "" {
 		until = earlierExpiry(until, m.ExpiresAt)
 	}
 	own, _, _ := r.Membership(room.ID, by.Key)
@@ -171,14 +171,14 @@ func (r *violationFinder) checkMembership(room bus.Room, m bus.Membership, suspe
 			to.Handle, m.Status, room.ID, by.Handle)
 	case m.Status == bus.Invited: // State.Invitation already enforces the rules
 	case by.First == to.First:
-		if m.Lasting() != "" && to.Account != nil && to.Role != bus.Admin && r.isGrantedByGroup(room.ID) {
+		if m.PermanentRole() != "" && to.Account != nil && to.Role != bus.Admin && r.isGrantedByGroup(room.ID) {
 			r.report(remove, "%s has made themselves a permanent %s of room %s, which single sign-on groups open",
-				to.Handle, m.Lasting(), room.ID)
+				to.Handle, m.PermanentRole(), room.ID)
 		}
 	case expiresAfter(until, end) && (!extension.At.After(grant.AddedAt) || extension.Actor == grant.AddedBy):
 		r.report(remove, "%s is %s of room %s beyond %s, the end of the access of %s, who added them", to.Handle, m.Role,
 			room.ID, formatRFC3339(end), by.Handle)
-	case m.Lasting() == bus.Owner && own.AddedBy == bus.BySSO && own.Role == bus.Owner && by.Role != bus.Admin &&
+	case m.PermanentRole() == bus.Owner && own.AddedBy == bus.SSOActor && own.Role == bus.Owner && by.Role != bus.Admin &&
 		!own.AddedAt.After(grant.AddedAt):
 		r.report(remove, "%s is a permanent owner of room %s, added by %s, who was owner only through a single sign-on group",
 			to.Handle, room.ID, by.Handle)
@@ -210,7 +210,7 @@ func (r *violationFinder) wasRevivedByRotation(creator string, made, used time.T
 }
 
 func (r *violationFinder) checkReadToken(u bus.User) {
-	for _, secret := range u.Hook.Good(r.Now) {
+	for _, secret := range u.Hook.ValidSecrets(r.Now) {
 		if by, _ := r.lookupPerson(secret.SeenBy); u.Hook.Reads &&
 			r.wasRevivedByRotation(secret.SeenBy, secret.MadeAt, r.Now, true) {
 			r.report(bus.Command("unibusctl hook revoke %s %s", u.Hook.Room, u.Hook.Name),
@@ -226,7 +226,7 @@ func (r *violationFinder) checkUser(u bus.User) {
 	to := r.Person(u.Key)
 	first, _, _ := r.User(to.First)
 	name, at, did := first.CreatedBy, first.CreatedAt, "let them in"
-	given := r.KeyGiven(u.Key)
+	given := r.LastRotationByOther(u.Key)
 	if given != nil {
 		name, at, did = given.By, given.At, "gave them their key"
 	}
@@ -235,7 +235,7 @@ func (r *violationFinder) checkUser(u bus.User) {
 	}
 	by, ok := r.lookupPerson(name)
 	end := r.expiryAt(by, at)
-	if !ok || !expiresAfter(FixedEnd(u), end) {
+	if !ok || !expiresAfter(FixedExpiry(u), end) {
 		return
 	}
 	command := bus.Command("unibusctl user set %s --expires %s", u.Handle, formatRFC3339(end))

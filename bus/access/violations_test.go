@@ -75,11 +75,11 @@ func TestViolations(t *testing.T) {
 			account(&l.bob, l.now)
 			l.bobIn.AddedBy = l.bob.Key.NKey()
 		}, remove},
-		"a group has added him": {func(l *level7Fixture) { account(&l.bob, l.now); l.bobIn.AddedBy = bus.BySSO }, ""},
+		"a group has added him": {func(l *level7Fixture) { account(&l.bob, l.now); l.bobIn.AddedBy = bus.SSOActor }, ""},
 		"an owner by a group made another": {func(l *level7Fixture) {
 			added(l)
 			account(&l.ann, l.now)
-			l.ann.Role, l.annIn.AddedBy, l.bobIn.Role = bus.Member, bus.BySSO, bus.Owner
+			l.ann.Role, l.annIn.AddedBy, l.bobIn.Role = bus.Member, bus.SSOActor, bus.Owner
 		}, remove},
 	} {
 		v := accesstest.New(t)

@@ -24,7 +24,7 @@ func (l *Live) CreateHook(ctx context.Context, id bus.RoomID, h bus.NewHook) (bu
 	if _, err := hook.Parse(h.Template); err != nil {
 		return bus.HookCreated{}, err
 	}
-	key := bus.UnheldKey()
+	key := bus.RandomPublicKey()
 	return l.recordSecretChange(ctx, HookCreate, id, key, hookAuditDetail(h.Name, h.Reads), func() (bus.HookCreated, error) {
 		return l.Store.CreateHook(ctx, id, key, h)
 	})

@@ -37,7 +37,7 @@ type Live struct {
 
 // Config contains the running parts that a Live uses.
 type Config struct {
-	Conn  *nats.Conn    // account CTRL
+	Conn  *nats.Conn    // connection to account CTRL
 	View  *lease.View   // must contain encryption keys
 	Store *change.Store // must use that View
 	Audit *audit.Writer
@@ -47,7 +47,7 @@ type Config struct {
 
 	// Contents creates and deletes the contents of rooms as part of a change. If it is
 	// nil, the membership services do that when they see the new record.
-	Contents Contents
+	Contents RoomStorage
 
 	// Unrecorded is called with each attempt that could not be written to the audit log. proceeds reports whether the
 	// change is made anyway. Unrecorded may be nil.
@@ -84,19 +84,19 @@ func (l *Live) As(c Caller) *Live {
 	return &out
 }
 
-// Link configures Open.
-type Link struct {
+// OpenOptions configures Open.
+type OpenOptions struct {
 	Conn *nats.Conn // in account CTRL; Close closes it, and so does a failed Open
 	Now  func() time.Time
 	By   time.Time // deadline for the first barrier
 	// Loading, if not nil, lets Open wait beyond By while records arrive. It is called whenever
-	// that happens, with the numbers of lease.View.Loading.
+	// that happens, with the numbers of lease.View.LoadProgress.
 	Loading func(loaded, total uint64)
 	// Patience is the timeout for writing an attempt to the audit log; 0 means 1.5 s.
 	Patience time.Duration
 	Raw      bool // the View also keeps records as they are stored
 
-	Contents   Contents                                 // as in Config
+	Contents   RoomStorage                              // see Config.Contents
 	Waiting    func(h lease.Holder, left time.Duration) // called when a change waits for the lease of h; left is the longest possible wait
 	Unrecorded func(attempt bus.AuditEntry, proceeds bool, err error)
 	// Raised is called for each full stream that gets a higher limit, with both limits
@@ -108,7 +108,7 @@ type Link struct {
 // Open returns a Live for a command with the ops seed. It needs a quorum, but no unibus service. It starts its own
 // View, and returns once the View contains everything that was committed before the call. The Live works until Close,
 // even after ctx has ended: an interrupted command still has to confirm its change and record the outcome.
-func Open(ctx context.Context, link Link) (l *Live, err error) {
+func Open(ctx context.Context, link OpenOptions) (l *Live, err error) {
 	defer func() {
 		if err != nil {
 			link.Conn.Close()
@@ -142,12 +142,12 @@ func Open(ctx context.Context, link Link) (l *Live, err error) {
 	var raising sync.WaitGroup
 	var raiseErr error
 	if link.Raised != nil {
-		raising.Go(func() { raiseErr = stream.Raise(barrierCtx, link.Conn, link.Raised) })
+		raising.Go(func() { raiseErr = stream.RaiseLimits(barrierCtx, link.Conn, link.Raised) })
 	}
 	loadCtx := barrierCtx
 	if link.Loading != nil {
 		var cancel context.CancelFunc
-		loadCtx, cancel = view.WithLoadDeadline(ctx, link.By, func() { link.Loading(view.Loading()) })
+		loadCtx, cancel = view.WithLoadDeadline(ctx, link.By, func() { link.Loading(view.LoadProgress()) })
 		defer cancel()
 	}
 	err = view.Barrier(loadCtx)
@@ -168,7 +168,7 @@ func (l *Live) Close() { l.close() }
 // accessRemovingActions lists the actions that only remove access. They proceed even if the audit log accepts no
 // entries. Otherwise an attacker who stops the audit log could prevent every revoke.
 var accessRemovingActions = []string{
-	UserRevoke, UserSuspend, RoomArchive, RoomHide, MemberRemove, MemberShiftEnd,
+	UserRevoke, UserSuspend, RoomArchive, RoomHide, MemberRemove, MemberExpire,
 	InviteWithdraw, HookRevoke,
 }
 
@@ -205,7 +205,7 @@ func (l *Live) Record(
 		e.User = change.Ended.NKey()
 	}
 	e.At, e.Kind, e.Code, e.Revision, e.Result = l.timestamp(), bus.AuditOutcome, bus.CodeOf(err), change.Revision, auditResult(change, err)
-	l.Config.Audit.Note(e)
+	l.Config.Audit.RecordAsync(e)
 	return change, err
 }
 
@@ -256,16 +256,16 @@ func (l *Live) Change(
 		return c, err
 	}
 	if k != l.caller.Key || slices.Contains(accessRemovingActions, action) {
-		c.Hooks = l.View.State().HooksKept(k, entry.Room)
+		c.Hooks = l.View.State().HooksWithKnownSecret(k, entry.Room)
 	}
 	if known {
-		c.Remains = l.Store.Remains(ctx, was, entry.Room)
+		c.Remains = l.Store.AccessLossImpact(ctx, was, entry.Room)
 	}
 	return c, nil
 }
 
 func (l *Live) toChange(res change.Result, err error) (bus.Change, error) {
-	c, err := change.Answer(res, err)
+	c, err := change.ToChange(res, err)
 	if err == nil {
 		l.Changed(c, res.Elapsed)
 	}

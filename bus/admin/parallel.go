@@ -6,21 +6,21 @@ import (
 )
 
 // Concurrency limits for the changes of one command. Concurrent changes share writes, confirmations and audit blocks,
-// and cost a fraction of sequential ones. UsersAtOnce is low because each change of a user is conditional on all user
-// records, so more would only wait for each other. StreamsAtOnce is low because the JetStream meta leader creates every
+// and cost a fraction of sequential ones. MaxConcurrentUserChanges is low because each change of a user is conditional on all user
+// records, so more would only wait for each other. MaxConcurrentStreamChanges is low because the JetStream meta leader creates every
 // stream.
 const (
-	AtOnce        = 128
-	UsersAtOnce   = 8
-	StreamsAtOnce = 4
+	MaxConcurrentChanges       = 128
+	MaxConcurrentUserChanges   = 8
+	MaxConcurrentStreamChanges = 4
 )
 
-// Several calls do for each index below n, with at most limit calls running concurrently. Indexes with the same
+// RunConcurrently calls do for each index below n, with at most limit calls running concurrently. Indexes with the same
 // groupKey run sequentially. It passes each result to report, one at a time and in index order.
 //
 // After an error from do or report it starts no more calls. It returns the first error once report has been called for
 // every call that was started.
-func Several[T any](n, limit int, groupKey func(int) string, do func(int) (T, error), report func(int, T) error) error {
+func RunConcurrently[T any](n, limit int, groupKey func(int) string, do func(int) (T, error), report func(int, T) error) error {
 	var chains [][]int
 	chain := map[string]int{}
 	for i := range n {

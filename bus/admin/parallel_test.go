@@ -17,7 +17,7 @@ func TestSeveralKeepsOrderWithinGroups(t *testing.T) {
 	var running, highest atomic.Int64
 	var reported []int
 	groupKey := func(i int) string { return strconv.Itoa(i % 17) }
-	err := Several(n, limit, groupKey, func(i int) (int, error) {
+	err := RunConcurrently(n, limit, groupKey, func(i int) (int, error) {
 		for h := running.Add(1); h > highest.Load(); {
 			highest.Store(h)
 		}
@@ -49,7 +49,7 @@ func TestSeveralStopsAtAnError(t *testing.T) {
 	for _, failInReport := range []bool{false, true} {
 		var begun atomic.Int64
 		reported, failed := 0, make(chan struct{})
-		err := Several(1000, 4, strconv.Itoa, func(i int) (int, error) {
+		err := RunConcurrently(1000, 4, strconv.Itoa, func(i int) (int, error) {
 			begun.Add(1)
 			if i > 100 { // or a busy machine would finish the rest before the error
 				<-failed

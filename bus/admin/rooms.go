@@ -15,9 +15,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Contents creates and deletes the messages and files of rooms. They are in account
+// RoomStorage creates and deletes the messages and files of rooms. They are in account
 // BUS, and the records of the rooms are in account CTRL.
-type Contents interface {
+type RoomStorage interface {
 	// Ensure creates the stream of a durable room, or sets its limits to retention. A new stream skips the sequence
 	// numbers in hidden. The error is ErrLater if only a membership service can do this, which it does once it sees the
 	// record.
@@ -32,7 +32,7 @@ type Contents interface {
 	Oldest(ctx context.Context, id bus.RoomID) uint64
 }
 
-// ErrLater is the error of Contents.Ensure if a membership service has to do the work.
+// ErrLater is the error of RoomStorage.Ensure if a membership service has to do the work.
 var ErrLater = errors.New("a membership service does it")
 
 func (l *Live) ensureStream(
@@ -167,11 +167,11 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (b
 		room, _, _ := l.View.State().Room(id)
 		next, err := p.Apply(room)
 		becomesDurable := next.Durable && !room.Durable
-		if err = cmp.Or(err, change.MayGrow(l.View.State(), room, p)); err != nil ||
+		if err = cmp.Or(err, change.CheckMakeDurable(l.View.State(), room, p)); err != nil ||
 			p.Retention == nil && !becomesDurable || room.Status != bus.RoomActive || l.Contents == nil {
 			return l.toChange(l.Store.PatchRoom(ctx, id, p))
 		}
-		if next.Reserves() > room.Reserves() {
+		if next.ReservedBytes() > room.ReservedBytes() {
 			if becomesDurable {
 				room.Retention = next.Retention
 			}
@@ -238,7 +238,7 @@ func (l *Live) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.
 			if err != nil {
 				return c, err
 			}
-			if c.UnerasedOn, err = l.Store.Unerased(ctx, id, seq, offline); err == nil && len(c.UnerasedOn) == 0 {
+			if c.UnerasedOn, err = l.Store.MarkUnerased(ctx, id, seq, offline); err == nil && len(c.UnerasedOn) == 0 {
 				c.GoneBy = new(l.timestamp().Add(maxEraseDelay))
 			}
 			return c, err
@@ -275,10 +275,10 @@ func (l *Live) RemoveMember(ctx context.Context, id bus.RoomID, user string) (bu
 	})
 }
 
-// EndShift records that a temporary membership has expired, and confirms that no service uses it any more.
-func (l *Live) EndShift(ctx context.Context, e access.EndedShift) (bus.Change, error) {
+// ExpireMembership records that a temporary membership has expired, and confirms that no service uses it any more.
+func (l *Live) ExpireMembership(ctx context.Context, e access.ExpiredMembership) (bus.Change, error) {
 	entry := bus.AuditEntry{User: e.User.NKey(), Room: e.Room, Detail: "at " + e.At.UTC().Format(time.RFC3339)}
-	return l.Change(ctx, MemberShiftEnd, entry, func() (change.Result, error) { return l.Store.EndShift(ctx, e) })
+	return l.Change(ctx, MemberExpire, entry, func() (change.Result, error) { return l.Store.ExpireMembership(ctx, e) })
 }
 
 func (l *Live) changeMember(
@@ -286,7 +286,7 @@ func (l *Live) changeMember(
 ) (bus.Change, error) {
 	state := l.View.State()
 	if _, _, exists := state.Room(id); !exists {
-		return bus.Change{}, change.NoRoom(id)
+		return bus.Change{}, change.RoomNotFoundError(id)
 	}
 	u, _, err := state.Find(user)
 	if err != nil {

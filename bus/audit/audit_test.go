@@ -537,7 +537,7 @@ func TestEntriesAreBounded(t *testing.T) {
 	}
 	a := NewWriter(Config{Instance: "membership-n1", Now: func() time.Time { return now }})
 	a.configErr = nil // this test needs no server
-	a.Note(hostile)
+	a.RecordAsync(hostile)
 	e := a.queue[0].entry // it is bounded already while it waits
 	for _, s := range []string{
 		string(e.Kind), e.Action, e.Actor, e.User, string(e.Room), e.From, e.Request, e.Result,
@@ -558,7 +558,7 @@ func TestBlocksAreBounded(t *testing.T) {
 	a := NewWriter(Config{Instance: "membership-n1"})
 	a.configErr = nil // this test needs no server
 	for i := range maxQueued + 5 {
-		a.Note(bus.AuditEntry{
+		a.RecordAsync(bus.AuditEntry{
 			Kind: bus.AuditOutcome, Action: fmt.Sprintf("n%d", i), Detail: strings.Repeat("<", 300),
 			From: strings.Repeat("\"", 300),
 		})
@@ -600,7 +600,7 @@ func TestRepeatedEntriesAreFolded(t *testing.T) {
 	a := NewWriter(Config{Instance: "authcallout-n1", Now: func() time.Time { return now }})
 	a.configErr = nil
 	deny := func(code bus.Code, user, from string) {
-		a.Note(bus.AuditEntry{Kind: bus.AuditConnect, Action: "connect", User: user, From: from, Result: "deny", Code: code})
+		a.RecordAsync(bus.AuditEntry{Kind: bus.AuditConnect, Action: "connect", User: user, From: from, Result: "deny", Code: code})
 	}
 	for i := range 1000 {
 		deny(bus.Unauthenticated, fmt.Sprintf("U%d", i), "10.0.0.1")
@@ -652,7 +652,7 @@ func TestEntryQuotaPerActor(t *testing.T) {
 		a.configErr, a.accessWriter.configErr = nil, nil
 		written := 0
 		for i := range 3 * int(mainStreamQuota.burst) {
-			a.Note(bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.member.set", Actor: actor, User: fmt.Sprint(i), Result: "ok"})
+			a.RecordAsync(bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.member.set", Actor: actor, User: fmt.Sprint(i), Result: "ok"})
 			written += len(a.queue)
 			a.queue, a.queuedNotes = nil, 0
 			a.accessWriter.queue, a.accessWriter.queuedNotes = nil, 0
@@ -666,7 +666,7 @@ func TestEntryQuotaPerActor(t *testing.T) {
 	written := 0
 	for i := range 24 * 60 * 10 { // a day, ten changes a minute
 		now = now.Add(6 * time.Second)
-		a.Note(bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.member.set", Actor: "UMEMBER", User: fmt.Sprint(i), Result: "ok"})
+		a.RecordAsync(bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.member.set", Actor: "UMEMBER", User: fmt.Sprint(i), Result: "ok"})
 		written += len(a.accessWriter.queue)
 		a.queue, a.queuedNotes, a.accessWriter.queue, a.accessWriter.queuedNotes = nil, 0, nil, 0
 	}

@@ -9,6 +9,6 @@
 // [Writer.Record] returns nil when a quorum has stored the entry. It also returns nil,
 // at once, for an entry that is only counted, because it is a repetition or beyond the
 // quota of its actor. After an error the caller must not perform an action that has
-// to be on record. [Writer.Note] never blocks and may lose entries. The next block
+// to be on record. [Writer.RecordAsync] never blocks and may lose entries. The next block
 // gives their number, but a killed process loses its last ones without a count.
 package audit

@@ -21,7 +21,7 @@ import (
 // blockLine is the last JSON line of a message in an export file.
 type blockLine struct {
 	Seq       uint64          `json:"seq"`
-	Block     json.RawMessage `json:"block,omitempty"` // without its entries
+	Block     json.RawMessage `json:"block,omitempty"` // the block without its entries
 	Signature string          `json:"signature,omitempty"`
 
 	// Subject and Raw hold a message that cannot be converted to entry lines.
@@ -38,8 +38,8 @@ func entryLinePrefix(seq uint64, index int, instance string) []byte {
 	return fmt.Appendf(nil, `{"seq":%d,"index":%d,"instance":"%s",`, seq, index, instance)
 }
 
-// Lines returns a message as lines for a file.
-func Lines(m bus.AuditBlock) []byte {
+// ExportLines returns a message as lines for a file.
+func ExportLines(m bus.AuditBlock) []byte {
 	var b block[json.RawMessage]
 	line, signature, _ := bytes.Cut(m.Data, []byte("\n"))
 	if json.Unmarshal(line, &b) == nil {
@@ -78,7 +78,7 @@ func isEntryLine(line []byte, index int) bool {
 
 var errLinesModified = errors.New("they are not as they were written")
 
-// parseLines converts the lines of one message back to the stored message. It is the inverse of Lines.
+// parseLines converts the lines of one message back to the stored message. It is the inverse of ExportLines.
 func parseLines(text []byte) (m bus.AuditBlock, err error) {
 	lines := bytes.Split(bytes.TrimSuffix(text, []byte("\n")), []byte("\n"))
 	end, ends := parseBlockLine(lines[len(lines)-1])
@@ -106,9 +106,9 @@ func parseLines(text []byte) (m bus.AuditBlock, err error) {
 	return bus.AuditBlock{Seq: end.Seq, Subject: mainStream.prefix + b.Instance, Data: data}, err
 }
 
-// Whole returns the sequence number of the last complete message in the tail of an export file, and the number of bytes
+// LastCompleteMessage returns the sequence number of the last complete message in the tail of an export file, and the number of bytes
 // after it. seq is 0 if there is none.
-func Whole(end []byte) (seq uint64, more int) {
+func LastCompleteMessage(end []byte) (seq uint64, more int) {
 	for more = 0; more < len(end); {
 		at := bytes.LastIndexByte(end[:len(end)-more], '\n')
 		if at < 0 {
@@ -132,26 +132,26 @@ type FileReport struct {
 	Unfinished   int        `json:"unfinished,omitempty"`    // last lines of a message that is not whole
 }
 
-// File verifies audit export files. Call Read for each file, the oldest first.
-type File struct {
+// FileVerifier verifies audit export files. Call Read for each file, the oldest first.
+type FileVerifier struct {
 	verifier       *verifier
 	pending        []byte // lines since the last whole message
-	pendingLineNum int    // number of the first of them
+	pendingLineNum int    // line number of the first pending line
 	name           string
 	signers        []string
-	earlierReport  *FileReport // of the audit logs before the last RestartLine
+	earlierReport  *FileReport // report on the audit logs before the last RestartLine
 }
 
-// NewFile returns a File that trusts only checkpoints of these keys.
-func NewFile(signers []string) *File {
-	f := &File{verifier: newVerifier(mainStream, 0, signers), signers: signers}
+// NewFileVerifier returns a File that trusts only checkpoints of these keys.
+func NewFileVerifier(signers []string) *FileVerifier {
+	f := &FileVerifier{verifier: newVerifier(mainStream, 0, signers), signers: signers}
 	f.verifier.isFile = true
 	return f
 }
 
 // restart verifies what follows a RestartLine as a separate audit log. That is a finding unless nothing came before:
 // the line is unsigned, so it could hide that the old log was truncated.
-func (f *File) restart(line int) {
+func (f *FileVerifier) restart(line int) {
 	f.reportIncomplete()
 	if f.pendingLineNum = line + 1; f.verifier.report.LastSeq == 0 {
 		return
@@ -159,14 +159,14 @@ func (f *File) restart(line int) {
 	f.verifier.addFinding(0, "", 0, "line %d of %s: a new audit log begins, as after a restore, and nothing proves that the old one ended at sequence %d. "+
 		"Verify the lines before and after it as two files", line, f.name, f.verifier.report.LastSeq)
 	report := f.Report()
-	f.earlierReport, f.verifier = &report, NewFile(f.signers).verifier
+	f.earlierReport, f.verifier = &report, NewFileVerifier(f.signers).verifier
 }
 
 // maxLineSize is an upper bound for the length of a line, in bytes.
 const maxLineSize = 1 << 20
 
 // Read reads a file to its end. It returns only I/O errors; verification failures are in the report.
-func (f *File) Read(name string, file io.Reader) error {
+func (f *FileVerifier) Read(name string, file io.Reader) error {
 	f.reportIncomplete()
 	f.name, f.pendingLineNum = name, 1
 	lines := bufio.NewScanner(file)
@@ -188,7 +188,7 @@ func (f *File) Read(name string, file io.Reader) error {
 			continue
 		}
 		m, err := parseLines(f.pending)
-		if err == nil && !bytes.Equal(Lines(m), f.pending) {
+		if err == nil && !bytes.Equal(ExportLines(m), f.pending) {
 			err = errLinesModified
 		}
 		if err != nil {
@@ -214,7 +214,7 @@ func scanLinesKeepNewline(data []byte, atEOF bool) (advance int, token []byte, e
 }
 
 // reportIncomplete reports a finding for leftover lines of an incomplete message when another file follows.
-func (f *File) reportIncomplete() {
+func (f *FileVerifier) reportIncomplete() {
 	if len(f.pending) > 0 {
 		f.verifier.addFinding(0, "", 0, "the lines of %s from %d on belong to no whole block: somebody added or removed some", f.name, f.pendingLineNum)
 		f.pending = nil
@@ -222,7 +222,7 @@ func (f *File) reportIncomplete() {
 }
 
 // Report returns what the files prove.
-func (f *File) Report() FileReport {
+func (f *FileVerifier) Report() FileReport {
 	v := f.verifier
 	out := FileReport{Unfinished: bytes.Count(f.pending, []byte("\n"))}
 	if n := len(f.pending); n > 0 && f.pending[n-1] != '\n' {

@@ -16,7 +16,7 @@ func exportFile(ms []stream.Message) []byte {
 	var out []byte
 	for _, m := range ms {
 		if strings.HasPrefix(m.Subject, subjectPrefix) && !strings.HasPrefix(m.Subject, subjectPrefix+stream.BarrierPrefix) {
-			out = append(out, Lines(bus.AuditBlock{Seq: m.Sequence, Subject: m.Subject, Data: m.Data})...)
+			out = append(out, ExportLines(bus.AuditBlock{Seq: m.Sequence, Subject: m.Subject, Data: m.Data})...)
 		}
 	}
 	return out
@@ -24,7 +24,7 @@ func exportFile(ms []stream.Message) []byte {
 
 func verifyFiles(t testing.TB, signers []string, files ...[]byte) FileReport {
 	t.Helper()
-	f := NewFile(signers)
+	f := NewFileVerifier(signers)
 	for _, text := range files {
 		if err := f.Read("audit.jsonl", bytes.NewReader(text)); err != nil {
 			t.Fatal(err)
@@ -182,7 +182,7 @@ func TestFileKeepsInvalidMessages(t *testing.T) {
 		string(m.stored[6].Data) + "\nx",
 	} {
 		noise := bus.AuditBlock{Seq: 15, Subject: subjectPrefix + "authcallout-n1", Data: []byte(data)}
-		back, err := parseLines(Lines(noise))
+		back, err := parseLines(ExportLines(noise))
 		if err != nil || back.Subject != noise.Subject || !bytes.Equal(back.Data, noise.Data) {
 			t.Errorf("%q comes back as %q: %v", data, back.Data, err)
 		}
@@ -200,7 +200,7 @@ func TestWholeFindsLastCompleteMessage(t *testing.T) {
 				whole, want = i, l.Seq
 			}
 		}
-		if seq, more := Whole(file[:i]); seq != want || more != i-whole {
+		if seq, more := LastCompleteMessage(file[:i]); seq != want || more != i-whole {
 			t.Fatalf("of %d bytes: sequence %d and %d bytes, want %d and %d", i, seq, more, want, i-whole)
 		}
 	}

@@ -52,8 +52,8 @@ func parseCursor(s string) (cursor, error) {
 	return c, nil
 }
 
-// Keys returns the nkeys that entries contain for a user of a query.
-type Keys func(user string) ([]string, error)
+// KeyResolver returns the nkeys that entries contain for a user of a query.
+type KeyResolver func(user string) ([]string, error)
 
 // query is a parsed bus.AuditQuery.
 type query struct {
@@ -63,7 +63,7 @@ type query struct {
 	stream        auditStream
 }
 
-func newQuery(wanted bus.AuditQuery, keys Keys) (q query, err error) {
+func newQuery(wanted bus.AuditQuery, keys KeyResolver) (q query, err error) {
 	q = query{AuditQuery: wanted, stream: mainStream}
 	if q.Access {
 		q.stream = accessStream
@@ -142,7 +142,7 @@ func (q *query) forEachRecord(m stream.Message, each func(bus.AuditRecord) bool)
 //
 // Entries contain nkeys, so without keys User and Actor of the query must be nkeys too.
 // All functions of this package are safe for concurrent use.
-func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys Keys) (records []bus.AuditRecord, next string, err error) {
+func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys KeyResolver) (records []bus.AuditRecord, next string, err error) {
 	q, err := newQuery(wanted, keys)
 	switch {
 	case err != nil:
@@ -251,7 +251,7 @@ func Heads(ctx context.Context, nc *nats.Conn) (created time.Time, heads []strea
 		return created, nil, err
 	}
 	newest := map[string]stream.Record{}
-	err = replica.Newest(ctx, nc, stream.Audit, mainStream.chainFilter(), func(m stream.Message) error {
+	err = replica.ReadLastPerSubject(ctx, nc, stream.Audit, mainStream.chainFilter(), func(m stream.Message) error {
 		name := strings.TrimPrefix(m.Subject, subjectPrefix)
 		if b, _, err := decodeBlock(m.Data); err == nil && b.Instance == name {
 			if head, err := json.Marshal(blockRef{b.N, m.Sequence, hashOf(m.Data)}); err == nil {

@@ -103,32 +103,32 @@ type verifier struct {
 
 	// The following fields are only used for an export file, which keeps blocks that the stream has long dropped.
 	isFile           bool
-	lastCheckpointAt time.Time // of the newest checkpoint
+	lastCheckpointAt time.Time // time of the newest checkpoint
 	coveredBelow     uint64    // what was stored before this sequence is covered by a checkpoint
 	firstUncovered   uint64    // sequence of the first block that is not covered yet; 0: none
 }
 
 // chain is the state of one chain during the check.
 type chain struct {
-	tip            blockRef
-	at             time.Time
+	head           blockRef
+	lastBlockAt    time.Time
 	blocks         []blockRef // every block, by number
 	missing        []missingBlocks
 	covered        uint64              // newest block that a checkpoint confirms
-	heads          map[string]blockRef // heads in the newest checkpoint of this chain
+	heads          map[string]blockRef // the heads that the newest checkpoint of this chain names
 	broken         bool                // a checkpoint contradicts it, which is reported once
-	moved          bool                // its blocks have other sequences than when they were written, which is reported once
+	resequenced    bool                // its blocks have other sequences than when they were written, which is reported once
 	restartSeq     uint64              // sequence number of block 1, if the chain has restarted
 	checkpointSeqs []uint64            // sequences of its last checkpoints
 }
 
-type missingBlocks struct{ from, to, before uint64 } // before: sequence of the next block
+type missingBlocks struct{ from, to, before uint64 } // missingBlocks is a range of missing block numbers. before is the stream sequence of the next stored block.
 
 func newVerifier(b auditStream, first uint64, signers []string) *verifier {
 	v := &verifier{stream: b, firstSeq: first, chains: map[string]*chain{}}
 	v.report = bus.AuditReport{
 		FirstSeq: first, Chains: []bus.AuditChain{}, Signers: []string{},
-		Findings: []bus.AuditFinding{}, Kept: []bus.AuditKept{},
+		Findings: []bus.AuditFinding{}, Kept: []bus.AuditRetention{},
 	}
 	if len(signers) > 0 {
 		v.trusted = map[string]bool{}
@@ -142,8 +142,8 @@ func newVerifier(b auditStream, first uint64, signers []string) *verifier {
 // checkRetention reports the time of the oldest entry, and a finding if the stream does not
 // reach back as far as promised.
 func (v *verifier) checkRetention(info *jetstream.StreamInfo) {
-	promised, missing := stream.Kept(v.stream.stream, info.State, info.TimeStamp)
-	k := bus.AuditKept{Stream: v.stream.stream, PromisedSeconds: int64(promised / time.Second)}
+	promised, missing := stream.RetentionShortfall(v.stream.stream, info.State, info.TimeStamp)
+	k := bus.AuditRetention{Stream: v.stream.stream, PromisedSeconds: int64(promised / time.Second)}
 	if info.State.Msgs > 0 {
 		at := info.State.FirstTime.UTC().Truncate(time.Millisecond)
 		k.Oldest = &at
@@ -191,10 +191,10 @@ func (v *verifier) checkMessage(seq uint64, subject string, data []byte) {
 	if !v.linkBlock(t, b, here) {
 		return
 	}
-	if b.At.Before(t.at.Add(-maxClockRegression)) {
-		v.addFinding(seq, instance, b.N, "the writer's clock went back from %s to %s", t.at.Format(time.RFC3339), b.At.Format(time.RFC3339))
+	if b.At.Before(t.lastBlockAt.Add(-maxClockRegression)) {
+		v.addFinding(seq, instance, b.N, "the writer's clock went back from %s to %s", t.lastBlockAt.Format(time.RFC3339), b.At.Format(time.RFC3339))
 	}
-	t.at = b.At
+	t.lastBlockAt = b.At
 	if sig != nil {
 		v.checkCheckpoint(t, b, here, data, sig)
 	}
@@ -210,14 +210,14 @@ func (v *verifier) chain(name string) *chain {
 // linkBlock adds a block to its chain. It returns false if the block has no place there.
 // Its content must not count then.
 func (v *verifier) linkBlock(t *chain, b block[bus.AuditEntry], here blockRef) bool {
-	if v.isFile && b.N == 1 && t.tip.N > 0 && here.Seq > t.tip.Seq { // the stream had dropped all of its blocks
+	if v.isFile && b.N == 1 && t.head.N > 0 && here.Seq > t.head.Seq { // the stream had dropped all of its blocks
 		v.checkUncovered(b.Instance, t)
 		*t = chain{restartSeq: here.Seq}
 	}
 	i, known := t.findBlock(b.N)
 	restart := false
 	switch {
-	case v.isFile && t.tip.N == 0 && b.N > 1 && b.PrevSeq >= v.firstSeq:
+	case v.isFile && t.head.N == 0 && b.N > 1 && b.PrevSeq >= v.firstSeq:
 		t.missing = append(t.missing, missingBlocks{b.N - 1, b.N - 1, here.Seq})
 	case known && t.blocks[i].Hash == here.Hash:
 		v.addFinding(here.Seq, b.Instance, b.N, "block %d is stored again, as a copy of sequence %d", b.N, t.blocks[i].Seq)
@@ -227,33 +227,33 @@ func (v *verifier) linkBlock(t *chain, b block[bus.AuditEntry], here blockRef) b
 		if restart = b.N == 1; !restart {
 			return false
 		}
-	case b.N < t.tip.N:
-		v.addFinding(here.Seq, b.Instance, b.N, "out of order: block %d comes after block %d", b.N, t.tip.N)
+	case b.N < t.head.N:
+		v.addFinding(here.Seq, b.Instance, b.N, "out of order: block %d comes after block %d", b.N, t.head.N)
 		t.removeMissing(b.N)
 		t.blocks = slices.Insert(t.blocks, i, here)
 		return false
-	case t.tip.N == 0 && b.N > 1 && v.firstSeq > 1:
+	case t.head.N == 0 && b.N > 1 && v.firstSeq > 1:
 		// The stream may have dropped the blocks before it.
-	case b.N > t.tip.N+1:
-		t.missing = append(t.missing, missingBlocks{t.tip.N + 1, b.N - 1, here.Seq})
-	case b.Prev != t.tip.Hash:
-		v.addFinding(t.tip.Seq, b.Instance, t.tip.N,
-			"block %d does not match the hash in block %d (sequence %d): somebody altered one of the two", t.tip.N, b.N,
+	case b.N > t.head.N+1:
+		t.missing = append(t.missing, missingBlocks{t.head.N + 1, b.N - 1, here.Seq})
+	case b.Prev != t.head.Hash:
+		v.addFinding(t.head.Seq, b.Instance, t.head.N,
+			"block %d does not match the hash in block %d (sequence %d): somebody altered one of the two", t.head.N, b.N,
 			here.Seq)
-	case b.PrevSeq != t.tip.Seq && !t.moved:
-		t.moved = true // the rest of the chain may have moved too
-		v.addFinding(t.tip.Seq, b.Instance, t.tip.N,
-			"block %d had sequence %d when block %d was written: somebody rewrote the stream", t.tip.N, b.PrevSeq, b.N)
+	case b.PrevSeq != t.head.Seq && !t.resequenced:
+		t.resequenced = true // the rest of the chain may have moved too
+		v.addFinding(t.head.Seq, b.Instance, t.head.N,
+			"block %d had sequence %d when block %d was written: somebody rewrote the stream", t.head.N, b.PrevSeq, b.N)
 	}
 	if !restart {
 		t.blocks = slices.Insert(t.blocks, i, here)
 	}
-	t.tip = here
+	t.head = here
 	return true
 }
 
 func (t *chain) findBlock(n uint64) (int, bool) {
-	if n > t.tip.N && (len(t.blocks) == 0 || t.blocks[len(t.blocks)-1].N < n) {
+	if n > t.head.N && (len(t.blocks) == 0 || t.blocks[len(t.blocks)-1].N < n) {
 		return len(t.blocks), false
 	}
 	return slices.BinarySearchFunc(t.blocks, n, func(h blockRef, n uint64) int { return cmp.Compare(h.N, n) })
@@ -363,7 +363,7 @@ func (v *verifier) finish() bus.AuditReport {
 			i++
 		}
 		v.report.Unsigned += len(t.blocks) - i
-		v.report.Chains = append(v.report.Chains, bus.AuditChain{Instance: name, First: t.blocks[0].N, Last: t.tip.N, Head: t.tip.Hash})
+		v.report.Chains = append(v.report.Chains, bus.AuditChain{Instance: name, First: t.blocks[0].N, Last: t.head.N, Head: t.head.Hash})
 	}
 	if v.omittedFindings > 0 {
 		v.report.Findings = append(v.report.Findings, bus.AuditFinding{Problem: fmt.Sprintf("and %d more findings", v.omittedFindings)})

@@ -64,7 +64,7 @@ type Writer struct {
 	oldestNoteAt  time.Time // since when a note, or the count of lost entries, waits
 	dropped       uint64    // lost entries that no block has counted yet
 	folds         map[foldKey]*foldedEntries
-	quotas        map[string]*tokenBucket // by actor
+	quotas        map[string]*tokenBucket // rate limit of each actor
 	lastSweep     time.Time
 	failing       bool                // the newest block or attempt was not stored, so attempts are not folded
 	pendingHeads  map[string]blockRef // heads for the next checkpoint; nil: none is due
@@ -105,7 +105,7 @@ type inflightBlock struct {
 }
 
 // NewWriter prepares a Writer. If the configuration cannot work, every Record returns
-// the error, and every Note is lost.
+// the error, and every RecordAsync is lost.
 func NewWriter(cfg Config) *Writer {
 	a := newWriter(cfg, mainStream)
 	a.accessWriter = newWriter(cfg, accessStream)
@@ -207,13 +207,13 @@ func (a *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 	return bus.E(bus.Unavailable, "the audit did not confirm the entry; it may or may not have been recorded: %w", ctx.Err())
 }
 
-// Note writes an entry soon, or loses it: it does not block, and loses entries if too
+// RecordAsync writes an entry soon, or loses it: it does not block, and loses entries if too
 // many wait or the process dies. The next block gives the number of those for which
 // there was no space. Repeated logins, refusals and changes without effect are folded:
 // one entry a minute counts them.
-func (a *Writer) Note(e bus.AuditEntry) {
+func (a *Writer) RecordAsync(e bus.AuditEntry) {
 	if a.accessWriter != nil && changesAccess(e) {
-		a.accessWriter.Note(e)
+		a.accessWriter.RecordAsync(e)
 	}
 	now := a.cfg.Now()
 	e = sanitizeEntry(e, now)

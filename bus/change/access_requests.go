@@ -11,9 +11,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// AskForAccess records a user's request for temporary access to a room. It behaves the same whether or not the room
+// RequestAccess records a user's request for temporary access to a room. It behaves the same whether or not the room
 // exists, and grants nothing: see AdmitMember with bus.MemberGrant.Asked.
-func AskForAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessRequest) (Result, error) {
+func RequestAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessRequest) (Result, error) {
 	if err := r.Validate(); err != nil {
 		return Result{}, err
 	}
@@ -25,12 +25,12 @@ func AskForAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessRequ
 			return false, err
 		}
 		requests := slices.DeleteFunc(slices.Clone(u.Requests()), func(old bus.AccessRequest) bool {
-			return state.Now.Sub(old.At) >= bus.AccessRequestLasts
+			return state.Now.Sub(old.At) >= bus.AccessRequestTTL
 		})
-		if r.At = access.MadeAt(state, k, ""); len(requests) > 0 {
+		if r.At = access.GrantTimestamp(state, k, ""); len(requests) > 0 {
 			last := requests[len(requests)-1]
 			if again := r; state.Now.Sub(last.At) < requestRetryWindow && !joinedRoomSince(state, k, last) &&
-				access.RequestStands(state, k, last) {
+				access.IsRequestValid(state, k, last) {
 				// a retry after a lost response
 				if again.At = last.At; again == last {
 					return false, nil
@@ -39,14 +39,14 @@ func AskForAccess(ctx context.Context, s *Store, k bus.UserKey, r bus.AccessRequ
 		}
 		if len(requests) >= bus.MaxAccessRequests {
 			return false, bus.E(bus.Conflict, "you have asked for access %d times within %.0f hours, which is the limit: again at %s",
-				len(requests), bus.AccessRequestLasts.Hours(), formatExpiry(new(requests[0].At.Add(bus.AccessRequestLasts))))
+				len(requests), bus.AccessRequestTTL.Hours(), formatExpiry(new(requests[0].At.Add(bus.AccessRequestTTL))))
 		}
 		requests = append(requests, r)
 		u.Asks = &requests
 		return true, nil
 	})
 	res.What = fmt.Sprintf("asked to be %s of room %s for %s, once an owner agrees", r.Role, r.Room,
-		bus.BriefDuration(r.For()))
+		bus.BriefDuration(r.Duration()))
 	return res, err
 }
 
@@ -63,9 +63,9 @@ func joinedRoomSince(state access.State, k bus.UserKey, r bus.AccessRequest) boo
 	})
 }
 
-// RefuseAccess denies a user's request for access to a room. The user is not notified, because that would reveal that
+// DenyAccess denies a user's request for access to a room. The user is not notified, because that would reveal that
 // the room exists.
-func RefuseAccess(ctx context.Context, s *Store, id bus.RoomID, k bus.UserKey) (Result, error) {
+func DenyAccess(ctx context.Context, s *Store, id bus.RoomID, k bus.UserKey) (Result, error) {
 	res, err := s.updateUser(ctx, k, "refused", func(_ access.State, u *bus.User) (changed bool, err error) {
 		requests := slices.Clone(u.Requests())
 		for i := range requests {
@@ -93,7 +93,7 @@ func withGrantTo(state access.State, c Caller, oldRoom, r bus.Room) (bus.Room, e
 	}
 	r.GrantToBy, r.GrantToAt = "", nil
 	if r.GrantTo != "" && state.Level >= stream.Level8 {
-		r.GrantToBy, r.GrantToAt = c.Name, new(access.MadeAt(state, c.Key, r.ID))
+		r.GrantToBy, r.GrantToAt = c.Name, new(access.GrantTimestamp(state, c.Key, r.ID))
 	}
 	return r, nil
 }
@@ -114,7 +114,7 @@ func checkGrantTo(state access.State, c Caller, id, trusted bus.RoomID) error {
 	u, _, _ := state.User(c.Key)
 	m, _, _ := state.Membership(trusted, c.Key)
 	if c.Key != (bus.UserKey{}) && u.Role != bus.Admin && m.Status != bus.Present {
-		return NoRoom(trusted)
+		return RoomNotFoundError(trusted)
 	}
 	if trusted == id {
 		return bus.E(bus.Invalid, "the members of room %s are in it already", id)
@@ -124,7 +124,7 @@ func checkGrantTo(state access.State, c Caller, id, trusted bus.RoomID) error {
 
 // limitGrantToRequest limits a grant to what the user requested, and records the request in the new membership.
 func limitGrantToRequest(state access.State, by bus.UserKey, g *bus.MemberGrant, m *bus.Membership) error {
-	requested, through, at, err := access.AskedFor(state, m.Room, m.User, by)
+	requested, through, at, err := access.GrantForRequest(state, m.Room, m.User, by)
 	if err != nil {
 		return err
 	}

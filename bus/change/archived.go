@@ -11,8 +11,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// HoldRoom records how many bytes the stream of an archived room still reserves after it was shrunk.
-func HoldRoom(ctx context.Context, s *Store, id bus.RoomID, bytes int64) error {
+// SetReservedBytes records how many bytes the stream of an archived room still reserves after it was shrunk.
+func SetReservedBytes(ctx context.Context, s *Store, id bus.RoomID, bytes int64) error {
 	_, err := s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		r, rev, _ := a.State().Room(id)
 		if r.Status != bus.RoomArchived || r.Purged || r.Holds == bytes || a.State().Level < stream.Level7 {
@@ -51,8 +51,8 @@ func checkRetentionLevel(state access.State, keep bus.Retention) error {
 	return requireLevel(state, stream.Level7, "rooms that are purged by themselves need")
 }
 
-// MayGrow returns an error if the patch would make a plain room durable and that is not possible.
-func MayGrow(state access.State, oldRoom bus.Room, p bus.RoomPatch) error {
+// CheckMakeDurable returns an error if the patch would make a plain room durable and that is not possible.
+func CheckMakeDurable(state access.State, oldRoom bus.Room, p bus.RoomPatch) error {
 	if !p.Durable || oldRoom.Durable {
 		return nil
 	}
@@ -67,16 +67,16 @@ func MayGrow(state access.State, oldRoom bus.Room, p bus.RoomPatch) error {
 // files can change.
 func applyRoomPatch(state access.State, oldRoom bus.Room, p bus.RoomPatch) (bus.Room, error) {
 	r, err := p.Apply(oldRoom)
-	if err = cmp.Or(err, MayGrow(state, oldRoom, p), checkRestrictQueuesLevel(state, r.RestrictQueues)); err == nil &&
+	if err = cmp.Or(err, CheckMakeDurable(state, oldRoom, p), checkRestrictQueuesLevel(state, r.RestrictQueues)); err == nil &&
 		r.Durable && !oldRoom.Durable {
 		r.DurableSince, r.ReservedQueue = timestampOf(state), state.Level >= stream.Level8
 	}
 	if err != nil || oldRoom.Status == bus.RoomActive {
 		return r, err
 	}
-	later, same := r.Retention, oldRoom.Retention.Filled()
+	later, same := r.Retention, oldRoom.Retention.WithDefaults()
 	same.ArchivedSeconds = later.ArchivedSeconds
-	if oldRoom.Purged || later.Filled() != same || r.Description != oldRoom.Description || r.GrantTo != oldRoom.GrantTo ||
+	if oldRoom.Purged || later.WithDefaults() != same || r.Description != oldRoom.Description || r.GrantTo != oldRoom.GrantTo ||
 		r.RestrictQueues != oldRoom.RestrictQueues {
 		return oldRoom, requireActiveRoom(state, oldRoom.ID)
 	}

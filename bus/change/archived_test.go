@@ -21,11 +21,11 @@ func TestArchivedRoomIsPurgedAfterRetention(t *testing.T) {
 		Durable: true,
 	}
 	r.put(access.RoomKey("log"), room)
-	if err := HoldRoom(t.Context(), s, "log", 64<<10); err != nil {
+	if err := SetReservedBytes(t.Context(), s, "log", 64<<10); err != nil {
 		t.Fatal(err)
 	}
-	if is, _, _ := s.State().Room("log"); is.Reserves() != 64<<10 || !is.Exists() {
-		t.Errorf("it reserves %d bytes", is.Reserves())
+	if is, _, _ := s.State().Room("log"); is.ReservedBytes() != 64<<10 || !is.Exists() {
+		t.Errorf("it reserves %d bytes", is.ReservedBytes())
 	}
 	if _, err := PurgeDue(t.Context(), s, "log"); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("purged without a word of its owners: %v", err)
@@ -54,16 +54,16 @@ func TestArchivedRoomIsPurgedAfterRetention(t *testing.T) {
 	if _, err := PurgeDue(t.Context(), s, "log"); err != nil {
 		t.Error(err)
 	}
-	if is, _, _ := s.State().Room("log"); !is.Purged || is.Reserves() != 0 || is.Exists() {
+	if is, _, _ := s.State().Room("log"); !is.Purged || is.ReservedBytes() != 0 || is.Exists() {
 		t.Errorf("%+v is not purged", is)
 	}
-	for _, back := range []func(context.Context, *Store, bus.RoomID) (Result, error){Returning, Returned} {
+	for _, back := range []func(context.Context, *Store, bus.RoomID) (Result, error){BeginUnpurge, FinishUnpurge} {
 		if _, err := back(t.Context(), s, "log"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if is, _, _ := s.State().Room("log"); is.Reserves() != bus.DefaultRoomBytes {
-		t.Errorf("what a restore has made reserves %d bytes, as before the purge", is.Reserves())
+	if is, _, _ := s.State().Room("log"); is.ReservedBytes() != bus.DefaultRoomBytes {
+		t.Errorf("what a restore has made reserves %d bytes, as before the purge", is.ReservedBytes())
 	}
 }
 
@@ -93,7 +93,7 @@ func TestPlainRoomBecomesDurable(t *testing.T) {
 			t.Fatal(err)
 		}
 		is, _, _ := s.State().Room("ops")
-		if !is.Durable || is.DurableSince == nil || is.Reserves() != 2<<20 {
+		if !is.Durable || is.DurableSince == nil || is.ReservedBytes() != 2<<20 {
 			t.Errorf("%+v", is)
 		}
 	}

@@ -123,7 +123,7 @@ const allUsersFilter = "$KV." + stream.Users + ".*"
 func (a *Attempt) beginUserWrite(ctx context.Context) (access.State, writeCondition) {
 	a.lockWrites(ctx, allUsersFilter)
 	state := a.State()
-	return state, writeCondition{revision: state.NewestUser(), filter: allUsersFilter}
+	return state, writeCondition{revision: state.LastUserSequence(), filter: allUsersFilter}
 }
 
 // beginMembershipWrite returns the state on which to base a change of a membership, and the condition for its write: no
@@ -156,7 +156,7 @@ func (h *storeCore) allWritersDeduplicate(state access.State) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if state.Level >= stream.Level7 && h.dedupOnlyAfter.IsZero() {
-		h.dedupOnlyAfter = state.Now.Add(lease.Longest + 2*stream.WriteTimeout)
+		h.dedupOnlyAfter = state.Now.Add(lease.MaxLease + 2*stream.WriteTimeout)
 	}
 	return state.Level >= stream.Level7 && state.Now.After(h.dedupOnlyAfter)
 }
@@ -232,8 +232,8 @@ func addRecord(ctx context.Context, s *Store, bucket string, r stream.Record, co
 	return err
 }
 
-// Fill charges additional records to the caller's share of a bucket. The error is Forbidden if that share is used up.
-func (a *Attempt) Fill(bucket string, records, size int) error {
+// ChargeQuota charges additional records to the caller's share of a bucket. The error is Forbidden if that share is used up.
+func (a *Attempt) ChargeQuota(bucket string, records, size int) error {
 	return a.chargeQuota(a.caller.Key, bucket, false, records, size)
 }
 
@@ -279,7 +279,7 @@ func (a *Attempt) publish(ctx context.Context, bucket, key string, m *nats.Msg, 
 	if err == nil && !ack.Duplicate {
 		return ack.Sequence, nil
 	}
-	if err == nil || stream.IsConflict(err) || stream.IsTaken(err) { // writes are never resent, so a duplicate is another writer's
+	if err == nil || stream.IsConflict(err) || stream.IsDuplicateInFlight(err) { // writes are never resent, so a duplicate is another writer's
 		return 0, bus.E(bus.Conflict, "%s was changed by somebody else at the same moment", key)
 	}
 	var api *jetstream.APIError

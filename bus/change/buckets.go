@@ -42,7 +42,7 @@ func (l leaderReader) Last(ctx context.Context, bucket, key string) (*stream.Mes
 // latestRecords yields the newest record of each key of a bucket that no View watches. It stops after an error.
 func (l leaderReader) latestRecords(ctx context.Context, bucket string) iter.Seq2[stream.Message, error] {
 	return func(yield func(stream.Message, error) bool) {
-		t, err := stream.Open(ctx, l.conn, stream.Name(bucket), "", stream.Newest(bucket))
+		t, err := stream.Open(ctx, l.conn, stream.Name(bucket), "", stream.LastPerKey(bucket))
 		if err != nil {
 			yield(stream.Message{}, err)
 			return

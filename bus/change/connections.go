@@ -30,7 +30,7 @@ const (
 	maxConcurrentKicks = 64
 	// nodeCacheTTL is how long the list of nodes is cached. A newer node that has authorized a connection is still
 	// found, because it holds a lease.
-	nodeCacheTTL = lease.Longest
+	nodeCacheTTL = lease.MaxLease
 )
 
 // serverClient asks the nats-servers for the connections of users, and closes them.
@@ -77,10 +77,10 @@ func (s *serverClient) withHolders(nodes []string) []string {
 
 // listConnections asks the servers for the connections of a user, or of all users if user is
 // zero. If node is not empty, it asks only that node.
-func (s *serverClient) listConnections(ctx context.Context, user bus.UserKey, node string) (sys.Lists, error) {
+func (s *serverClient) listConnections(ctx context.Context, user bus.UserKey, node string) (sys.ConnectionLists, error) {
 	nodes, err := s.nodeNames(ctx, false)
 	if err != nil {
-		return sys.Lists{}, err
+		return sys.ConnectionLists{}, err
 	}
 	nodes = s.withHolders(nodes)
 	if slices.Contains(nodes, node) { // else the answers show whether such a server exists
@@ -105,7 +105,7 @@ func (s *serverClient) listConnections(ctx context.Context, user bus.UserKey, no
 	if len(lists.Whole) == 0 && !slices.Contains(lists.Missing, node) {
 		// An empty list for a misspelt name would look like a proof that there are no
 		// connections.
-		return sys.Lists{}, bus.E(bus.NotFound, "no server %s", node).WithHint("unibusctl cluster status")
+		return sys.ConnectionLists{}, bus.E(bus.NotFound, "no server %s", node).WithHint("unibusctl cluster status")
 	}
 	lists.Missing = slices.DeleteFunc(lists.Missing, func(n string) bool { return n != node })
 	return lists, nil
@@ -127,7 +127,7 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 	inRoom := func(bus.UserKey) bool { return true }
 	if q.Room != "" {
 		if _, _, ok := state.Room(q.Room); !ok {
-			return bus.ConnectionList{}, NoRoom(q.Room)
+			return bus.ConnectionList{}, RoomNotFoundError(q.Room)
 		}
 		inRoom = func(k bus.UserKey) bool {
 			m, _, ok := state.Membership(q.Room, k)
@@ -155,7 +155,7 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 			}
 			t := c.Traffic()
 			out.Connections = append(out.Connections, bus.ConnectionInfo{
-				Server: l.Node, CID: c.CID, SignPub: k, NKey: k.NKey(), Handle: u.Handle, Suspended: c.Waits(),
+				Server: l.Node, CID: c.CID, SignPub: k, NKey: k.NKey(), Handle: u.Handle, Suspended: c.IsSuspended(),
 				Address: net.JoinHostPort(string(c.Host),
 					strconv.Itoa(t.Port)), Since: c.Start.UTC(), LastActivity: t.LastActivity.UTC(),
 				Name: truncateClientText(string(c.Name)), Lang: truncateClientText(t.Lang),
@@ -205,13 +205,13 @@ func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uin
 	}
 	u, revision, ok := state.User(user)
 	if !ok {
-		return Result{}, state.NoUser(user)
+		return Result{}, state.UserNotFoundError(user)
 	}
 	lists, err := s.core.servers.listConnections(ctx, user, node)
 	if err != nil {
 		return Result{}, err
 	}
-	res := Result{Revision: revision, Swept: &Swept{}}
+	res := Result{Revision: revision, Swept: &DisconnectResult{}}
 	s.core.servers.closeConnections(ctx, &res, lists, func(c sys.Connection) bool {
 		return string(c.User) == user.NKey() && (cid == 0 || c.CID == cid)
 	})
@@ -228,7 +228,7 @@ func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uin
 
 // closeConnections closes the connections for which mustClose returns true. It adds their number to res, along with the
 // servers that did not confirm.
-func (s *serverClient) closeConnections(ctx context.Context, res *Result, lists sys.Lists, mustClose func(sys.Connection) bool) {
+func (s *serverClient) closeConnections(ctx context.Context, res *Result, lists sys.ConnectionLists, mustClose func(sys.Connection) bool) {
 	kickCtx, cancel := context.WithTimeout(ctx, sweepTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -252,7 +252,7 @@ func (s *serverClient) closeConnections(ctx context.Context, res *Result, lists 
 				switch {
 				case out == sys.Closed:
 					res.Closed++
-				case !out.Proven() && !slices.Contains(w.Missing, l.Node):
+				case !out.IsConfirmed() && !slices.Contains(w.Missing, l.Node):
 					w.Missing = append(w.Missing, l.Node)
 				}
 			})

@@ -16,10 +16,10 @@ import (
 
 // maxSessionStartDelay is the longest time after a change at which a session that was authorized on the old state can
 // still start.
-const maxSessionStartDelay = lease.Longest + lease.ProofMargin
+const maxSessionStartDelay = lease.MaxLease + lease.ProofMargin
 
-// Swept is the result of checking all servers after a change that takes access away.
-type Swept struct {
+// DisconnectResult is the result of checking all servers after a change that takes access away.
+type DisconnectResult struct {
 	Answered []string // nodes that listed their connections and have none left that must be closed
 	Missing  []string // nodes for which this is unknown
 }
@@ -39,9 +39,9 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 	lists, err := a.servers.listConnections(ctx, only, "")
 	if err != nil {
 		a.log.Warn("the list of nodes cannot be read, so old connections may be open", "err", err)
-		res.Swept = &Swept{Missing: []string{bus.UnknownNodes}}
+		res.Swept = &DisconnectResult{Missing: []string{bus.UnknownNodes}}
 	} else {
-		res.Swept = &Swept{}
+		res.Swept = &DisconnectResult{}
 		state := a.State()
 		a.servers.closeConnections(ctx, &res, lists, func(c sys.Connection) bool {
 			k, err := bus.ParseUserKey(string(c.User))
@@ -49,7 +49,7 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 				return false
 			}
 			is, _ := a.view.Access(k) // nil if the record cannot be read
-			return state.Exceeds(access.ReadSession(c.Tags, c.Start, c.Waits()).Late(maxSessionStartDelay), is)
+			return state.Exceeds(access.ReadSession(c.Tags, c.Start, c.IsSuspended()).StartedEarlier(maxSessionStartDelay), is)
 		})
 	}
 	res.Elapsed = a.now().Sub(res.started)

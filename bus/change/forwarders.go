@@ -15,9 +15,9 @@ func forwardKey(f bus.Forward) string {
 	return string(f.Room) + "." + f.User.Hex() + "." + string(f.Name)
 }
 
-// KeepForward stores the state of a forwarder, if the stored one is still at the given revision (0 if there is none
+// SaveForwarder stores the state of a forwarder, if the stored one is still at the given revision (0 if there is none
 // yet). It waits for no confirmation, because no access decision depends on the record.
-func KeepForward(ctx context.Context, s *Store, f bus.Forward, revision uint64) (bus.ForwardInfo, error) {
+func SaveForwarder(ctx context.Context, s *Store, f bus.Forward, revision uint64) (bus.ForwardInfo, error) {
 	if err := f.Validate(); err != nil {
 		return bus.ForwardInfo{}, err
 	}
@@ -56,9 +56,9 @@ func checkForwarderLimits(ctx context.Context, s *Store, k bus.UserKey) error {
 	return nil
 }
 
-// Forward reads the state of a forwarder from the stream leader. Revision is 0 if there is none. The result may be
-// stale, which the next KeepForward detects.
-func Forward(ctx context.Context, s *Store, room bus.RoomID, user bus.UserKey, name bus.HookName) (bus.ForwardInfo, error) {
+// LoadForwarder reads the state of a forwarder from the stream leader. Revision is 0 if there is none. The result may be
+// stale, which the next SaveForwarder detects.
+func LoadForwarder(ctx context.Context, s *Store, room bus.RoomID, user bus.UserKey, name bus.HookName) (bus.ForwardInfo, error) {
 	f := bus.Forward{V: 1, Room: room, User: user, Name: name}
 	m, err := s.Last(ctx, stream.Forwards, forwardKey(f))
 	if err != nil {
@@ -77,13 +77,13 @@ func forwardInfo(s *Store, f bus.Forward, m stream.Message) bus.ForwardInfo {
 	state := s.State()
 	u, _, _ := state.User(f.User)
 	return bus.ForwardInfo{
-		Forward: f, Handle: u.Handle, Seen: m.At.UTC(), Is: f.Standing(m.At, state.Now),
+		Forward: f, Handle: u.Handle, Seen: m.At.UTC(), Is: f.Status(m.At, state.Now),
 		Revision: m.Sequence,
 	}
 }
 
-// Forwards returns the forwarders of all active rooms, sorted by room and name.
-func Forwards(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
+// ListForwarders returns the forwarders of all active rooms, sorted by room and name.
+func ListForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
 	all, err := listAllForwarders(ctx, s)
 	state := s.State()
 	all = slices.DeleteFunc(all, func(f bus.ForwardInfo) bool {

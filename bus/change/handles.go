@@ -48,7 +48,7 @@ type handleClaim struct {
 func (n handleClaim) check() error {
 	for _, p := range n.owners {
 		switch {
-		case p.Had(n.key):
+		case p.HasKey(n.key):
 		case p.Handle != n.handle:
 			return bus.E(bus.Conflict, "handle %s was that of %s, who can have it back, and nobody else", n.handle, p.Handle).
 				WithHint("unibusctl user show %s", p.Handle)
@@ -107,7 +107,7 @@ func (a *Attempt) writeReservation(ctx context.Context, n handleClaim, user stri
 		if err := a.checkReservation(ctx, n, was); err != nil {
 			return reservedHandle{}, err
 		}
-		if k, err := bus.ParseUserKey(was.User); err == nil && a.State().Person(k).Had(n.key) {
+		if k, err := bus.ParseUserKey(was.User); err == nil && a.State().Person(k).HasKey(n.key) {
 			return reservedHandle{}, nil // the user owns it already, and keeps it if the change fails
 		}
 		rev, err = a.write(ctx, stream.Handles, string(n.handle), is, writeCondition{revision: old})
@@ -120,7 +120,7 @@ func (a *Attempt) writeReservation(ctx context.Context, n handleClaim, user stri
 
 // checkHandleAvailable checks a handle against the users in the View.
 func checkHandleAvailable(state access.State, by Caller, n *handleClaim) error {
-	if err := bus.MayBear(n.handle, !by.isUser()); err != nil {
+	if err := bus.CheckReservedHandle(n.handle, !by.isUser()); err != nil {
 		return err
 	}
 	if u, _, ok := state.UserByHandle(n.handle); ok {

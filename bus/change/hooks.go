@@ -53,7 +53,7 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 // sign-on extends access every few days, so only an expiry that an admin has set counts; when the SSO account lapses,
 // the room gets a notice.
 func capExpiry(creator bus.User, requested *time.Time) *time.Time {
-	end := access.FixedEnd(creator)
+	end := access.FixedExpiry(creator)
 	if end != nil && (requested == nil || end.Before(*requested)) {
 		return end
 	}
@@ -70,7 +70,7 @@ func addHookSecret(state access.State, by Caller, u *bus.User, secret string, tt
 			return err
 		}
 		k, _ := bus.ParseUserKey(by.Name) // a member has a key
-		newSecret.MadeAt = access.MadeAt(state, k, u.Hook.Room)
+		newSecret.MadeAt = access.GrantTimestamp(state, k, u.Hook.Room)
 	}
 	if u.Hook.Signed {
 		newSecret.Signing = bus.HookSigningKey(secret)
@@ -187,7 +187,7 @@ func (s *Store) RevokeHook(ctx context.Context, id bus.RoomID, name bus.HookName
 	}
 	already := false
 	res, err := s.updateHook(ctx, key, func(state access.State, u *bus.User) (string, error) {
-		if already = !revoke(state, u); already {
+		if already = !markRevoked(state, u); already {
 			return "already_revoked", nil
 		}
 		return "revoked", nil
@@ -213,7 +213,7 @@ func (s *Store) updateHook(
 		state, cond := a.beginUserWrite(ctx)
 		u, _, ok := state.User(key)
 		if !ok || u.Hook == nil {
-			return Result{}, state.NoUser(key)
+			return Result{}, state.UserNotFoundError(key)
 		}
 		verb, err := edit(state, &u)
 		if err != nil {
@@ -227,7 +227,7 @@ func (s *Store) updateHook(
 
 // hookCreatedResponse returns a hook together with its new secret.
 func hookCreatedResponse(state access.State, secret string, key bus.UserKey, res Result, err error) (bus.HookCreated, error) {
-	change, err := Answer(res, err)
+	change, err := ToChange(res, err)
 	if err != nil {
 		return bus.HookCreated{}, err
 	}

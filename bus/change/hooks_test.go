@@ -15,7 +15,7 @@ import (
 func recordsWithHook(t *testing.T, edit func(u *bus.User, r *bus.Room)) (*accesstest.Records, bus.UserKey) {
 	t.Helper()
 	v := accesstest.New(t)
-	k := bus.UnheldKey()
+	k := bus.RandomPublicKey()
 	u, r := goodUser(k, bus.HookHandle(k)), bus.Room{V: 1, ID: "alerts", Status: bus.RoomActive, Durable: true, Creator: k}
 	h := bus.Hook{Room: "alerts", Name: "cron", Topic: "cron"}.
 		WithSecret(bus.HookSecret{SHA256: bus.HashHookSecret("ubh_old"), MadeAt: v.T.Add(-2 * bus.HookOverlap)}, false).
@@ -55,7 +55,7 @@ func TestHookSecretValidity(t *testing.T) {
 		v, _ := recordsWithHook(t, c.edit)
 		v.T = v.T.Add(c.after)
 		hash := bus.HashHookSecret(c.secret)
-		if got := v.State().SecretOf(hash).Speaks(hash, v.T); got != c.want {
+		if got := v.State().HookBySecret(hash).MayPostWithSecret(hash, v.T); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
@@ -78,7 +78,7 @@ func TestHookCanOnlyWriteToItsRoom(t *testing.T) {
 	if in, reason := a.Admitted(v.T); in || reason != "hook" {
 		t.Errorf("a hook may connect: %s", reason)
 	}
-	if !a.Writes("alerts", v.T) || a.Writes("ops", v.T) || len(a.Rooms) != 1 || a.Rooms[0].Role != bus.Writer {
+	if !a.MayPublish("alerts", v.T) || a.MayPublish("ops", v.T) || len(a.Rooms) != 1 || a.Rooms[0].Role != bus.Writer {
 		t.Errorf("a hook has %+v", a.Rooms)
 	}
 	for what, refusal := range map[string]error{
@@ -91,7 +91,7 @@ func TestHookCanOnlyWriteToItsRoom(t *testing.T) {
 	}
 	put(t, v, 6, access.RoomKey("alerts"), encode(t,
 		bus.Room{V: 1, ID: "alerts", Status: bus.RoomArchived, Durable: true, Creator: k}))
-	if a, _ := v.State().Access(k); a.Writes("alerts", v.T) {
+	if a, _ := v.State().Access(k); a.MayPublish("alerts", v.T) {
 		t.Error("a hook writes into a room that is archived")
 	}
 }
@@ -158,7 +158,7 @@ func TestHooksKept(t *testing.T) {
 		})
 		put(t, v, 3, carol.Hex(), encode(t, u))
 		put(t, v, 4, access.MemberKey("alerts", carol), encode(t, m))
-		if here, all := v.State().HooksKept(carol, "alerts"), v.State().HooksKept(carol, ""); len(here) != w.want ||
+		if here, all := v.State().HooksWithKnownSecret(carol, "alerts"), v.State().HooksWithKnownSecret(carol, ""); len(here) != w.want ||
 			len(all) != w.want {
 			t.Errorf("%s: %v, %v", name, here, all)
 		}
@@ -189,7 +189,7 @@ func TestHookExpiresWithItsCreator(t *testing.T) {
 			t.Errorf("with an account a hook ends at %v, want %v", got, until)
 		}
 	}
-	if here, all := v.State().HooksKept(carol, "alerts"), v.State().HooksKept(carol, ""); len(here) != 0 || len(all) != 1 {
+	if here, all := v.State().HooksWithKnownSecret(carol, "alerts"), v.State().HooksWithKnownSecret(carol, ""); len(here) != 0 || len(all) != 1 {
 		t.Errorf("%v, %v", here, all)
 	}
 	for after, want := range map[time.Duration]int{-time.Second: 0, 0: 1, 59 * time.Minute: 1, time.Hour: 0} {
@@ -278,18 +278,18 @@ func TestReadTokenRequiresContinuousMembership(t *testing.T) {
 		after.Rotates = &carol
 		put(t, v, 5, next.Hex(), encode(t, after))
 		state, hash := v.State(), bus.HashHookSecret("ubh_new")
-		if got := access.Hears(state, hash) != nil; got != c.want {
+		if got := access.LookupReadToken(state, hash) != nil; got != c.want {
 			t.Errorf("%s: reads %v", name, got)
 		}
-		if access.Hears(state, bus.HashHookSecret("ubh_old")) != nil || access.Hears(state, "") != nil {
+		if access.LookupReadToken(state, bus.HashHookSecret("ubh_old")) != nil || access.LookupReadToken(state, "") != nil {
 			t.Errorf("%s: a secret that nobody in the room has seen reads", name)
 		}
-		if state.SecretOf(hash).Speaks(hash, v.T) != (name == "a hook that sends") {
+		if state.HookBySecret(hash).MayPostWithSecret(hash, v.T) != (name == "a hook that sends") {
 			t.Errorf("%s: it sends, or not", name)
 		}
 		if a, _ := state.Access(key); a != nil && a.User.Hook.Reads {
 			h := access.HookInfo(state, access.UserRevision{User: a.User})
-			if kept := state.HooksKept(carol, "alerts"); h.Stopped && h.Secrets[0].SeenBy == carol.NKey() && len(kept) != 1 {
+			if kept := state.HooksWithKnownSecret(carol, "alerts"); h.Stopped && h.Secrets[0].SeenBy == carol.NKey() && len(kept) != 1 {
 				t.Errorf("%s: nobody is told that it has stopped", name)
 			}
 		}

@@ -33,7 +33,7 @@ func (s *Store) ImportUser(ctx context.Context, i ImportedUser) (Result, error) 
 			i.ExpiresAt.UTC().Format(time.RFC3339))
 	}
 	res, err := s.register(ctx, func(a *Attempt) (bus.User, error) {
-		if a.State().NewestUser() == 0 {
+		if a.State().LastUserSequence() == 0 {
 			return bus.User{}, bus.E(bus.Conflict, "there is no first admin yet").
 				WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 		}
@@ -95,7 +95,7 @@ func (s *Store) ImportRoom(ctx context.Context, i ImportedRoom) (Result, error) 
 			return Result{}, roomExistsError(r)
 		}
 		if _, _, ok := state.User(i.Creator); !ok {
-			return Result{}, state.NoUser(i.Creator)
+			return Result{}, state.UserNotFoundError(i.Creator)
 		}
 		if err := checkRestrictQueuesLevel(state, i.RestrictQueues); err != nil {
 			return Result{}, err
@@ -112,7 +112,7 @@ func (s *Store) ImportRoom(ctx context.Context, i ImportedRoom) (Result, error) 
 		if err := r.Validate(); err != nil {
 			return Result{}, err
 		}
-		res, err := a.newRoom(ctx, r)
+		res, err := a.writeNewRoom(ctx, r)
 		res.What = fmt.Sprintf("room %s, %s", i.ID, r.Status)
 		return res, err
 	})
@@ -133,7 +133,7 @@ func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, k bus.UserKey, 
 				WithHint("unibusctl room members %s --all", id)
 		}
 		to, _, _ := state.User(k)
-		gain, _ := access.MemberGain(bus.Membership{}, id, to, bus.MemberGrant{Role: role})
+		gain, _ := access.MemberDelegation(bus.Membership{}, id, to, bus.MemberGrant{Role: role})
 		if err := cmp.Or(access.MayDelegate(state, a.caller.Name, gain), checkRoomLimit(state, k)); err != nil {
 			return Result{}, err
 		}

@@ -58,7 +58,7 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 		return Result{}, bus.E(bus.Invalid, "this invite leaves the handle to you: choose one").
 			WithHint("the same command with --handle NAME")
 	default: // checked before the invite is bound; the rules for new users apply, even if an admin made the invite
-		if err := cmp.Or(bus.MayBear(handle, false), a.checkChosenHandle(ctx, handle, key)); err != nil {
+		if err := cmp.Or(bus.CheckReservedHandle(handle, false), a.checkChosenHandle(ctx, handle, key)); err != nil {
 			if e := new(bus.Error); bus.CodeOf(err) == bus.Conflict && errors.As(err, &e) {
 				return Result{}, e.WithHint("the same command with another --handle")
 			}

@@ -29,8 +29,8 @@ type invite struct {
 	Handle    bus.Handle        `json:"handle,omitempty"`
 	Rooms     []bus.InvitedRoom `json:"rooms"`
 	ExpiresAt time.Time         `json:"expires_at"`
-	Access    int64             `json:"access_seconds,omitempty"` // length of the new user's access; 0: no end
-	Until     *time.Time        `json:"access_until,omitempty"`   // end of that access, instead of its length
+	Access    int64             `json:"access_seconds,omitempty"` // duration of the new user's access; 0 means no expiry
+	Until     *time.Time        `json:"access_until,omitempty"`   // expiry of that access, as an alternative to Access
 	CreatedAt time.Time         `json:"created_at"`
 	CreatedBy string            `json:"created_by"`
 	UsedBy    *bus.UserKey      `json:"used_by,omitempty"`
@@ -98,8 +98,8 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 	i := invite{
 		V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen, Role: r.Role, Handle: r.Handle, Rooms: r.Rooms,
 		ExpiresAt: a.timestamp().Add(cmp.Or(r.TTL,
-			bus.DefaultInvite)), Access: int64(r.Access / time.Second), CreatedBy: a.caller.Name,
-		CreatedAt: access.MadeAt(state, a.caller.Key, ""),
+			bus.DefaultInviteTTL)), Access: int64(r.Access / time.Second), CreatedBy: a.caller.Name,
+		CreatedAt: access.GrantTimestamp(state, a.caller.Key, ""),
 	}
 	if r.Until == nil && r.Access == 0 {
 		r.Until = newUserExpiry(state, a.caller, r.Role, nil)
@@ -144,7 +144,7 @@ func (h *storeCore) invitesWithValidity(ctx context.Context) ([]bus.InviteInfo, 
 		if i.Status != bus.InviteOpen {
 			continue
 		}
-		if out[n].Dead = AdminGoneSince(state, i.CreatedBy, i.CreatedAt); out[n].Dead == "" && i.Handle != "" {
+		if out[n].Dead = AdminLostReason(state, i.CreatedBy, i.CreatedAt); out[n].Dead == "" && i.Handle != "" {
 			if _, _, taken := state.UserByHandle(i.Handle); taken {
 				out[n].Dead = fmt.Sprintf("somebody else is called %s", i.Handle)
 			}
@@ -210,10 +210,10 @@ func (a *Attempt) withdrawInvite(ctx context.Context, id string) (info bus.Invit
 
 // isAbandonedInvite reports whether somebody has begun to join with an invite, and has stopped
 // before they were registered. A registration that is under way takes less than
-// access.ProvenBy.
+// access.MaxRevokeDelay.
 func isAbandonedInvite(state access.State, i invite) bool {
 	_, _, joined := state.User(*i.UsedBy)
-	return !joined && i.UsedAt != nil && state.Now.Sub(*i.UsedAt) > access.ProvenBy
+	return !joined && i.UsedAt != nil && state.Now.Sub(*i.UsedAt) > access.MaxRevokeDelay
 }
 
 // invalidInviteError returns the error for an invalid token. All of them get the same
@@ -263,14 +263,14 @@ func (h *storeCore) loadRedeemableInvite(ctx context.Context, token string, key 
 // checkInviteCreator rejects an invite whose creator is no longer an active admin. Otherwise a revoked admin could
 // still add users.
 func checkInviteCreator(state access.State, i invite) error {
-	if reason := AdminGoneSince(state, i.CreatedBy, i.CreatedAt); reason != "" {
+	if reason := AdminLostReason(state, i.CreatedBy, i.CreatedAt); reason != "" {
 		return invalidInviteError(reason)
 	}
 	return nil
 }
 
-// InviterGone returns the reason why the invites of a creator are no longer valid, or "" if they are.
-func InviterGone(state access.State, createdBy string) string {
+// InvalidInviterReason returns the reason why the invites of a creator are no longer valid, or "" if they are.
+func InvalidInviterReason(state access.State, createdBy string) string {
 	k, err := bus.ParseUserKey(createdBy)
 	if err != nil { // the holder of the ops seed made it on a node
 		return ""
@@ -282,11 +282,11 @@ func InviterGone(state access.State, createdBy string) string {
 	return cannotInviteReason(u, state.Now)
 }
 
-// AdminGoneSince is like InviterGone for something created at the time since. It also returns a reason if the creator
+// AdminLostReason is like InvalidInviterReason for something created at the time since. It also returns a reason if the creator
 // lost the admin role in between and has it again.
-func AdminGoneSince(state access.State, createdBy string, since time.Time) string {
+func AdminLostReason(state access.State, createdBy string, since time.Time) string {
 	k, err := bus.ParseUserKey(createdBy)
-	if reason := InviterGone(state, createdBy); reason != "" || err != nil {
+	if reason := InvalidInviterReason(state, createdBy); reason != "" || err != nil {
 		return reason
 	}
 	if held, reason := access.HeldSince(state, k, access.Right{Admin: true}, since); !held {

@@ -82,10 +82,10 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 			needsConsent = false
 		}
 		user, _, _ := state.User(k)
-		gain, gains := access.MemberGain(old, id, user, g)
+		gain, gains := access.MemberDelegation(old, id, user, g)
 		delegationErr := access.MayDelegate(state, a.caller.Name, gain)
 		keepsRole := present && g.ExpiresAt != nil &&
-			(old.Lasting().Rank() >= g.Role.Rank() || g.Asked && outlastsGrant(old, g))
+			(old.PermanentRole().Rank() >= g.Role.Rank() || g.Asked && outlastsGrant(old, g))
 		switch {
 		case keepsRole:
 			g.Role, g.ExpiresAt, m.Through = old.Role, old.ExpiresAt, old.Through
@@ -110,9 +110,9 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 		if present {
 			already := old.Role == g.Role && sameTime(old.ExpiresAt, g.ExpiresAt)
 			if m.ExpiresAt != nil {
-				m.Afterwards = old.Lasting()
+				m.Afterwards = old.PermanentRole()
 			}
-			switch addedByGroup := old.AddedBy == bus.BySSO; {
+			switch addedByGroup := old.AddedBy == bus.SSOActor; {
 			case keepsRole:
 			case addedByGroup && g.ExpiresAt == nil: // from now on no group takes this role away
 				old.AddedBy, already = a.caller.Name, false
@@ -128,7 +128,7 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, g
 			return a.changeRole(ctx, old, cond, already, release)
 		}
 		if u := user; needsConsent && !state.Person(by).CoveredBy(u.Consent, id) {
-			m.Status, m.RemovedAt, m.AddedAt = bus.Invited, old.RemovedAt, access.MadeAt(state, by, id)
+			m.Status, m.RemovedAt, m.AddedAt = bus.Invited, old.RemovedAt, access.GrantTimestamp(state, by, id)
 			if state.Level >= stream.Level8 { // the invitation may never be accepted
 				m.RemovedBy = access.RemovedBy(state, id, k)
 			}
@@ -195,7 +195,7 @@ func (s *Store) RemoveMember(ctx context.Context, id bus.RoomID, k bus.UserKey) 
 	return s.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
 		state, cond := a.beginMembershipWrite(ctx, id, k)
 		if _, _, ok := state.Room(id); !ok {
-			return Result{}, NoRoom(id)
+			return Result{}, RoomNotFoundError(id)
 		}
 		m, _, ok := state.Membership(id, k)
 		if !ok {
@@ -233,11 +233,11 @@ func markRemoved(m bus.Membership, state access.State) bus.Membership {
 	return m
 }
 
-// EndShift confirms the expiry of a temporary membership or role. The expiry itself takes effect in every service
-// without a write: see bus.Membership.At. As for a removal, EndShift writes the record in its current state and closes
+// ExpireMembership confirms the expiry of a temporary membership or role. The expiry itself takes effect in every service
+// without a write: see bus.Membership.At. As for a removal, ExpireMembership writes the record in its current state and closes
 // the connections that must end. It may be repeated. If the user has a new temporary role by now, it does nothing and
 // sets Result.Already.
-func (s *Store) EndShift(ctx context.Context, e access.EndedShift) (Result, error) {
+func (s *Store) ExpireMembership(ctx context.Context, e access.ExpiredMembership) (Result, error) {
 	return s.withRetry(ctx, access.MemberKey(e.Room, e.User), func(a *Attempt) (Result, error) {
 		state, cond := a.beginMembershipWrite(ctx, e.Room, e.User)
 		m, rev, ok := state.Membership(e.Room, e.User)
@@ -249,7 +249,7 @@ func (s *Store) EndShift(ctx context.Context, e access.EndedShift) (Result, erro
 		}
 		res, err := a.writeAndConfirm(ctx, access.MemberKey(e.Room, e.User), m, cond) // also if another key has replaced this one
 		err = retryOnConflict(err)
-		res.Already, res.What = !state.EndsShift(e), fmt.Sprintf("the shift of %s in room %s has ended",
+		res.Already, res.What = !state.IsExpiryPending(e), fmt.Sprintf("the shift of %s in room %s has ended",
 			state.NameOf(e.User), e.Room)
 		if m.Status == bus.Declined { // the user never accepted the invitation
 			return res, err

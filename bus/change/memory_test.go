@@ -59,7 +59,7 @@ func NewMemory(now time.Time) *Memory {
 // SetTime moves the clock.
 func (m *Memory) SetTime(now time.Time) {
 	m.now = now
-	m.Store.Measured(now, []stream.Health{{
+	m.Store.SetStreamHealth(now, []stream.Health{{
 		Stream: stream.Name(stream.Users), Replicas: stream.Replicas,
 		LimitBytes: 1 << 30,
 	}})
@@ -122,7 +122,7 @@ func (m *Memory) State() access.State {
 
 func (m *Memory) Access(k bus.UserKey) (*access.Access, error) { return m.State().Access(k) }
 func (m *Memory) Hold(bus.UserKey) func()                      { return func() {} }
-func (m *Memory) Lease() (time.Time, bool)                     { return m.State().Now.Add(lease.Longest), true }
+func (m *Memory) Lease() (time.Time, bool)                     { return m.State().Now.Add(lease.MaxLease), true }
 func (m *Memory) Recheck(f func(access.State) error) error     { return f(m.State()) }
 func (m *Memory) Barrier(context.Context) error                { return nil }
 func (m *Memory) WaitSeen(context.Context, uint64) error       { return nil }

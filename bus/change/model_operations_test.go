@@ -57,7 +57,7 @@ var operations = []operation{
 	{"redeem invite", 2, redeemInvite},
 	{"suspend", 4, suspend},
 	{"resume", 8, resume},
-	{"revoke", 1, revoke},
+	{"revoke", 1, markRevoked},
 	{"rotate", 6, rotate},
 	{"set expiry", 4, setExpiry},
 	{"set admin", 4, setAdmin},
@@ -204,9 +204,9 @@ func request(r *run, s step) *plan {
 		fmt.Sprintf("%s asks to be %s of %s %s", names[s.who], asked.role, rooms[s.room], asked.minutes.describe()), true,
 		func() error { // as the API does
 			id, k := rooms[s.room], r.keys[s.who]
-			_, err := change.AskForAccess(r.ctx, r.storeFor(s.who), k,
+			_, err := change.RequestAccess(r.ctx, r.storeFor(s.who), k,
 				bus.AccessRequest{Room: id, Role: asked.role.roomRole(), Seconds: 60 * int64(asked.minutes)})
-			if g, _, _, needsAnswer := access.AskedFor(r.cluster.State(), id, k, k); err == nil && needsAnswer == nil {
+			if g, _, _, needsAnswer := access.GrantForRequest(r.cluster.State(), id, k, k); err == nil && needsAnswer == nil {
 				g.Asked = true
 				_, err = r.storeFor(s.who).AdmitMember(r.ctx, id, k, g)
 			}
@@ -246,13 +246,13 @@ func approve(r *run, s step) *plan {
 }
 
 func endShifts(r *run, _ step) *plan {
-	ended := r.cluster.State().EndedShifts()
+	ended := r.cluster.State().ExpiredMemberships()
 	if len(ended) == 0 {
 		return nil
 	}
 	return &plan{"a node records the ended shifts", true, func() (err error) {
 		for _, e := range ended {
-			err = errors.Join(err, errorOf(r.cluster.Store.EndShift(r.ctx, e)))
+			err = errors.Join(err, errorOf(r.cluster.Store.ExpireMembership(r.ctx, e)))
 		}
 		return err
 	}, func() {}}
@@ -291,7 +291,7 @@ func hookSecret(r *run, s step) *plan {
 			if h.exists {
 				made, err = r.storeFor(s.by).RenewHook(r.ctx, rooms[s.room], hookNames[kind], &ttl)
 			} else {
-				made, err = r.storeFor(s.by).CreateHook(r.ctx, rooms[s.room], bus.UnheldKey(),
+				made, err = r.storeFor(s.by).CreateHook(r.ctx, rooms[s.room], bus.RandomPublicKey(),
 					bus.NewHook{Name: hookNames[kind], TTL: ttl, Reads: kind == readToken})
 			}
 			return err
@@ -335,7 +335,7 @@ func addUser(r *run, s step) *plan {
 	if !r.isAdmin(s.by) || r.people[s.who].exists {
 		return nil
 	}
-	p, k := person{exists: true, admin: s.n == 0, expiry: never}, bus.UnheldKey()
+	p, k := person{exists: true, admin: s.n == 0, expiry: never}, bus.RandomPublicKey()
 	if !p.admin {
 		p.expiry = r.expiryOf(s.by)
 	}
@@ -385,7 +385,7 @@ func redeemInvite(r *run, s step) *plan {
 	if s.n >= len(r.invites) || r.people[s.who].exists {
 		return nil
 	}
-	i, k := &r.invites[s.n], bus.UnheldKey()
+	i, k := &r.invites[s.n], bus.RandomPublicKey()
 	p := person{exists: true, admin: i.admin, expiry: i.end}
 	if !p.admin {
 		p.expiry = min(p.expiry, r.expiryOf(i.history.creator))
@@ -434,7 +434,7 @@ func resume(r *run, s step) *plan {
 		func(s *change.Store, k bus.UserKey) (change.Result, error) { return s.ResumeUser(r.ctx, k) })
 }
 
-func revoke(r *run, s step) *plan {
+func markRevoked(r *run, s step) *plan {
 	if s.by == s.who {
 		return nil
 	}
@@ -486,7 +486,7 @@ func rotate(r *run, s step) *plan {
 	if !r.people[s.who].exists || !r.isAdmin(s.by) && (s.by != s.who || !r.active(s.by)) {
 		return nil
 	}
-	k, text, failIn := bus.UnheldKey(), fmt.Sprintf("%s gives %s a new key", names[s.by], names[s.who]), 0
+	k, text, failIn := bus.RandomPublicKey(), fmt.Sprintf("%s gives %s a new key", names[s.by], names[s.who]), 0
 	if s.by == operator && s.n > 0 {
 		text, failIn = fmt.Sprintf("%s, and repeats that when write %d fails", text, s.n), s.n
 	}
@@ -513,7 +513,7 @@ func signIn(r *run, s step) *plan {
 	text := fmt.Sprintf("%s signs in, in the group %s", names[s.who], groupNames[group])
 	replace := p.account && s.n == 5
 	if replace || !p.exists {
-		k, text = bus.UnheldKey(), text+", with a new key"
+		k, text = bus.RandomPublicKey(), text+", with a new key"
 	}
 	now := *r.now.time()
 	token := access.Token{

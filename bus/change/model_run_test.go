@@ -79,7 +79,7 @@ func newRun(t *testing.T) *run {
 	}
 	store := r.cluster.Store
 	for who := range initialUsers {
-		r.people[who], r.keys[who] = person{exists: true, admin: who == root, expiry: never}, bus.UnheldKey()
+		r.people[who], r.keys[who] = person{exists: true, admin: who == root, expiry: never}, bus.RandomPublicKey()
 		must(store.AddUser(r.ctx, r.keys[who], bus.Handle(names[who]), busRole(who == root)))
 	}
 	for room, who := range [...]int{1, root, 2} {
@@ -197,7 +197,7 @@ func (r *run) compare(later modelTime) (difference string) {
 				got = role(a.Rooms[slices.IndexFunc(a.Rooms, func(g access.Grant) bool { return g.Room == id })].Role.Rank())
 			}
 			check(got, m.roleOf(who, room), "%s in %s", names[who], id)
-			check(a.Writes(id, state.Now), m.roleOf(who, room) >= writer, "%s may write in %s", names[who], id)
+			check(a.MayPublish(id, state.Now), m.roleOf(who, room) >= writer, "%s may write in %s", names[who], id)
 			invited := slices.ContainsFunc(invitations, func(i bus.RoomInvitation) bool { return i.Room == id })
 			check(invited, m.invited(who, room), "%s is invited to %s", names[who], id)
 			asks := slices.ContainsFunc(requests, func(q bus.AccessRequestInfo) bool {
@@ -216,9 +216,9 @@ func (r *run) compare(later modelTime) (difference string) {
 	}
 	for i, s := range m.secrets {
 		hash := bus.HashHookSecret(s.text)
-		check(access.Hears(state, hash) != nil, s.kind == readToken &&
+		check(access.LookupReadToken(state, hash) != nil, s.kind == readToken &&
 			m.isSecretValid(s), "secret %d reads %s", i+1, rooms[s.room])
-		check(state.SecretOf(hash).Speaks(hash, state.Now), s.kind != readToken &&
+		check(state.HookBySecret(hash).MayPostWithSecret(hash, state.Now), s.kind != readToken &&
 			m.isSecretValid(s), "secret %d writes in %s", i+1, rooms[s.room])
 	}
 	return difference

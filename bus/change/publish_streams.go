@@ -21,7 +21,7 @@ const publishStreamLevel = stream.Level7
 // recorderNodes returns the nodes whose recorders support publish streams.
 func recorderNodes(holders []lease.Holder) (nodes []string) {
 	for _, h := range holders {
-		if h.Service == "membership" && h.Knows() >= publishStreamLevel && !slices.Contains(nodes, h.Node) {
+		if h.Service == "membership" && h.MaxLevel() >= publishStreamLevel && !slices.Contains(nodes, h.Node) {
 			nodes = append(nodes, h.Node)
 		}
 	}
@@ -36,7 +36,7 @@ func (s *serverClient) queryPublishStreams(ctx context.Context, q line.Query) (o
 	}
 	ctx, cancel := context.WithTimeout(ctx, recorderQueryTimeout)
 	defer cancel()
-	return line.Ask(ctx, s.conn, recorderNodes(s.holders()), q)
+	return line.QueryRecorders(ctx, s.conn, recorderNodes(s.holders()), q)
 }
 
 // addPublishStreams merges publish streams into a list of connections.

@@ -62,14 +62,14 @@ func isQuotaExempt(was, is any) bool {
 		return is.Status != bus.InviteOpen
 	case Reservation:
 		return is.User == ""
-	case Finishes, bus.Forward: // forwarders have limits of their own: see maxForwardBytes
+	case QuotaExempt, bus.Forward: // forwarders have limits of their own: see maxForwardBytes
 		return true
 	}
 	return false
 }
 
-// Finishes marks a record for which the caller has checked the space before.
-type Finishes interface{ Finishes() }
+// QuotaExempt marks a record for which the caller has checked the space before.
+type QuotaExempt interface{ Finishes() }
 
 // previousRecord returns the record that a new one replaces, from the View, or nil.
 func previousRecord(state access.State, record any) any {
@@ -102,7 +102,7 @@ func (h *storeCore) chargeQuota(who bus.UserKey, bucket string, exempt bool, rec
 	defer h.mu.Unlock()
 	m := h.bucketUsage[stream.Name(bucket)]
 	known := h.now().Sub(m.at) < maxMeasurementAge
-	if err := checkBucketQuota(role, exempt, bucket, m.Filled(), known); err != nil {
+	if err := checkBucketQuota(role, exempt, bucket, m.UsedFraction(), known); err != nil {
 		return err
 	}
 	m.Messages += uint64(records)                    //nolint:gosec // not negative
@@ -117,9 +117,9 @@ type usageSample struct {
 	at time.Time
 }
 
-// Measured gives the Store a measurement of the streams from the time at. After 30 s
+// SetStreamHealth gives the Store a measurement of the streams from the time at. After 30 s
 // without one, members cannot change anything.
-func (s *Store) Measured(at time.Time, reports []stream.Health) {
+func (s *Store) SetStreamHealth(at time.Time, reports []stream.Health) {
 	s.core.mu.Lock()
 	defer s.core.mu.Unlock()
 	for _, h := range reports {

@@ -85,7 +85,7 @@ func TestQuotaCountsWritesBetweenMeasurements(t *testing.T) {
 	if err := fill(); bus.CodeOf(err) != bus.Unavailable {
 		t.Errorf("before a measurement: %v", err)
 	}
-	s.Measured(r.T, []stream.Health{{Stream: stream.Name(stream.Rooms), Replicas: 3, Bytes: 75_000, LimitBytes: 100_000}})
+	s.SetStreamHealth(r.T, []stream.Health{{Stream: stream.Name(stream.Rooms), Replicas: 3, Bytes: 75_000, LimitBytes: 100_000}})
 	written := 0
 	for fill() == nil {
 		written++
@@ -96,7 +96,7 @@ func TestQuotaCountsWritesBetweenMeasurements(t *testing.T) {
 	if err := s.core.chargeQuota(bus.UserKey{}, stream.Rooms, false, 1, 1000); err != nil {
 		t.Errorf("a service: %v", err)
 	}
-	s.Measured(r.T, []stream.Health{{Stream: stream.Name(stream.Rooms)}}) // no answer
+	s.SetStreamHealth(r.T, []stream.Health{{Stream: stream.Name(stream.Rooms)}}) // no answer
 	r.T = r.T.Add(maxMeasurementAge + time.Second)
 	if err := fill(); bus.CodeOf(err) != bus.Unavailable {
 		t.Errorf("by an old measurement: %v", err)

@@ -60,7 +60,7 @@ func (r *fakeStream) PublishMsg(_ context.Context, m *nats.Msg, _ ...jetstream.P
 
 func (r *fakeStream) Access(k bus.UserKey) (*access.Access, error) { return r.State().Access(k) }
 func (r *fakeStream) Hold(bus.UserKey) func()                      { return func() {} }
-func (r *fakeStream) Lease() (time.Time, bool)                     { return r.T.Add(lease.Longest), true }
+func (r *fakeStream) Lease() (time.Time, bool)                     { return r.T.Add(lease.MaxLease), true }
 func (r *fakeStream) Recheck(f func(access.State) error) error     { return f(r.State()) }
 func (r *fakeStream) Barrier(context.Context) error                { return nil }
 func (r *fakeStream) WaitSeen(context.Context, uint64) error       { return nil }
@@ -243,7 +243,7 @@ func TestUnfinishedRotationIsAnError(t *testing.T) {
 			}
 			return nil
 		}
-		c, err := Answer(s.RotateUser(ctx, alice, newKey(t)))
+		c, err := ToChange(s.RotateUser(ctx, alice, newKey(t)))
 		if bus.CodeOf(err) != want || c.Verified || err == nil && !strings.HasPrefix(c.What, "rotated alice") {
 			t.Errorf("interrupted at write %d: %+v, %v; want %q", last, c, err, want)
 		}
@@ -260,7 +260,7 @@ func TestMemberLimitOnDeletedMessages(t *testing.T) {
 	r.Level = stream.Level7
 	room.Hidden = "1"
 	seq := uint64(3)
-	for ; len(room.Hidden) < bus.MaxHidden/2; seq += 2 {
+	for ; len(room.Hidden) < bus.MaxDeletedSetBytes/2; seq += 2 {
 		room.Hidden += bus.Sequences(fmt.Sprintf(" %d", seq))
 	}
 	r.put(access.RoomKey("log"), room)
@@ -307,11 +307,11 @@ func TestOfflineNodeKeepsDeletedMessageUntilResync(t *testing.T) {
 	} {
 		r.Level = stream.Level7
 		if step.refill != "" {
-			if err := s.Refilled(t.Context(), step.refill); err != nil {
+			if err := s.MarkRefilled(t.Context(), step.refill); err != nil {
 				t.Fatal(err)
 			}
 		}
-		on, err := s.Unerased(t.Context(), "log", step.seq, step.away)
+		on, err := s.MarkUnerased(t.Context(), "log", step.seq, step.away)
 		if err != nil || strings.Join(on, " ") != step.want {
 			t.Errorf("%s: %q, %v; want %q", step.what, on, err, step.want)
 		}

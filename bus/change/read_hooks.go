@@ -10,7 +10,7 @@ import (
 )
 
 // RewindTTL is how long a record of Rewound is certain to stay in its bucket.
-const RewindTTL = bus.MaxInvite
+const RewindTTL = bus.MaxInviteTTL
 
 // rewindRecord records that the cursor of a read token belongs to the stream that was created at the time Stream.
 type rewindRecord struct {

@@ -8,16 +8,16 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// Remains reports the invites, invitations, ownerless rooms and grant_to settings that a change of a user affects, or
+// AccessLossImpact reports the invites, invitations, ownerless rooms and grant_to settings that a change of a user affects, or
 // nil if there are none. oldUser is the user's record before the change. room is empty if the change concerns all of the
 // user's access. The result is informational: no decision depends on it.
-func (s *Store) Remains(ctx context.Context, oldUser bus.User, room bus.RoomID) *bus.Remains {
+func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus.RoomID) *bus.AccessLossImpact {
 	state := s.core.State()
 	user, _, ok := state.User(oldUser.Key)
 	if !ok || user.Hook != nil {
 		return nil
 	}
-	var out bus.Remains
+	var out bus.AccessLossImpact
 	now := state.Now
 	if room == "" && oldUser.Role == bus.Admin && cannotInviteReason(user, now) != "" {
 		all, err := s.core.listInvites(ctx)
@@ -50,7 +50,7 @@ func (s *Store) Remains(ctx context.Context, oldUser bus.User, room bus.RoomID) 
 			}
 		}
 		if m.Role == bus.Owner && !slices.ContainsFunc(members, func(x bus.MemberInfo) bool {
-			return x.SignPub != user.Key && x.Owns()
+			return x.SignPub != user.Key && x.IsPermanentOwner()
 		}) {
 			out.Rooms = append(out.Rooms, m.Room)
 		}
@@ -74,7 +74,7 @@ func endedGrantTo(state access.State, k bus.UserKey, only bus.RoomID) (out []bus
 			continue
 		}
 		by, _ := bus.ParseUserKey(r.GrantToBy) // an operator's setting is never invalidated
-		if _, _, reason := access.GrantTo(state, r.Room); reason != "" && p.Had(by) {
+		if _, _, reason := access.GrantTo(state, r.Room); reason != "" && p.HasKey(by) {
 			out = append(out, bus.EndedGrantTo{Room: r.ID, GrantTo: r.GrantTo})
 		}
 	}

@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Returning begins the restore of a purged room, so that restored data are not purged again. The data stay invisible
-// until Returned. Both calls may be repeated.
-func Returning(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
+// BeginUnpurge begins the restore of a purged room, so that restored data are not purged again. The data stay invisible
+// until FinishUnpurge. Both calls may be repeated.
+func BeginUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 	if s.State().Level < stream.Level7 {
 		return Result{}, bus.E(bus.Conflict, "room %s cannot get back what was purged until the upgrade of the cluster is finished", id).
 			WithHint("unibusctl cluster rollout finish")
@@ -25,12 +25,12 @@ func Returning(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 	})
 }
 
-// Returned ends the purge of a room whose messages and files are back: its last members can
+// FinishUnpurge ends the purge of a room whose messages and files are back: its last members can
 // read them again. The room stays archived. The error is Conflict if somebody has purged it
-// again since Returning.
-func Returned(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
+// again since BeginUnpurge.
+func FinishUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 	return updatePurgedRoom(ctx, s, id, func(r *bus.Room) error {
-		if r.Gone() {
+		if r.MustPurge() {
 			return bus.E(bus.Conflict, "somebody has purged room %s again meanwhile", id)
 		}
 		if r.Purged {
@@ -44,7 +44,7 @@ func updatePurgedRoom(ctx context.Context, s *Store, id bus.RoomID, edit func(*b
 	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		oldRoom, rev, ok := a.State().Room(id)
 		if !ok {
-			return Result{}, NoRoom(id)
+			return Result{}, RoomNotFoundError(id)
 		}
 		r := oldRoom
 		if err := edit(&r); err != nil {

@@ -40,7 +40,7 @@ func (s *Store) RevokePerson(ctx context.Context, user string) (Result, error) {
 			if err != nil || is.Last != u.Key {
 				return false, cmp.Or(err, errReplaced)
 			}
-			return revoke(state, u), nil
+			return markRevoked(state, u), nil
 		})
 		if errors.Is(err, errReplaced) {
 			continue
@@ -67,7 +67,7 @@ func (s *Store) revokeRelatedKeys(ctx context.Context, lineage access.Lineage, r
 		res.Kept = lineage.Kept
 		res.What += fmt.Sprintf("; an admin gave them another key, %s, which is not revoked", lineage.Kept)
 	}
-	for _, k := range s.core.State().Beside(lineage) {
+	for _, k := range s.core.State().RelatedKeys(lineage) {
 		more, err := s.RevokeUser(ctx, k)
 		res = res.merge(more)
 		if err != nil {
@@ -77,8 +77,8 @@ func (s *Store) revokeRelatedKeys(ctx context.Context, lineage access.Lineage, r
 	return res, nil
 }
 
-// revoke changes a record to revoked, and reports whether it was not revoked before.
-func revoke(state access.State, u *bus.User) bool {
+// markRevoked changes a record to revoked, and reports whether it was not revoked before.
+func markRevoked(state access.State, u *bus.User) bool {
 	if u.Status == bus.Revoked {
 		return false
 	}
@@ -89,7 +89,7 @@ func revoke(state access.State, u *bus.User) bool {
 // checkSelfRotationLimit refuses users who have replaced their own key too often.
 func checkSelfRotationLimit(state access.State, u bus.User) error {
 	rotations, since, handle := 0, state.Now.Add(-selfRotationWindow), u.Handle
-	for ok := true; ok && access.MadeForThemselves(u) && u.CreatedAt.After(since) &&
+	for ok := true; ok && access.IsSelfRotated(u) && u.CreatedAt.After(since) &&
 		rotations < maxSelfRotations; rotations++ {
 		u, _, ok = state.User(*u.Rotates)
 	}

@@ -35,7 +35,7 @@ func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey
 			if !same || r.Creator != owner || len(state.Members(id)) > 0 || r.Status != bus.RoomActive {
 				return Result{}, roomExistsError(r)
 			}
-		} else if _, err := a.newRoom(ctx, bus.Room{
+		} else if _, err := a.writeNewRoom(ctx, bus.Room{
 			V: bus.RoomVersion, ID: id, Status: bus.RoomActive, Durable: o.Durable, Encrypted: o.Encrypted,
 			Description: o.Description, Creator: owner, CreatedAt: a.timestamp(), Retention: o.Retention,
 			Begun:          o.Begun && state.Level >= stream.Level7,
@@ -53,8 +53,8 @@ func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey
 	})
 }
 
-// newRoom writes the record of a new room. Its id must never have been used.
-func (a *Attempt) newRoom(ctx context.Context, r bus.Room) (Result, error) {
+// writeNewRoom writes the record of a new room. Its id must never have been used.
+func (a *Attempt) writeNewRoom(ctx context.Context, r bus.Room) (Result, error) {
 	res, err := a.writeAndConfirm(ctx, access.RoomKey(r.ID), r, writeCondition{})
 	if bus.CodeOf(err) == bus.Conflict { // the existing record may be unreadable
 		err = bus.E(bus.Conflict, "room %s exists already", r.ID).WithHint("unibusctl room show %s", r.ID)
@@ -83,7 +83,7 @@ func (s *Store) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (
 		state := a.State()
 		oldRoom, rev, ok := state.Room(id)
 		if !ok {
-			return Result{}, NoRoom(id)
+			return Result{}, RoomNotFoundError(id)
 		}
 		r, err := applyRoomPatch(state, oldRoom, p)
 		if err = cmp.Or(err, checkRevision(p.Revision, rev, string(id)),
@@ -95,7 +95,7 @@ func (s *Store) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (
 				return Result{}, err
 			}
 		}
-		if state.Level >= stream.Level7 && r.Reserves() > oldRoom.Reserves() && a.caller.Key != (bus.UserKey{}) {
+		if state.Level >= stream.Level7 && r.ReservedBytes() > oldRoom.ReservedBytes() && a.caller.Key != (bus.UserKey{}) {
 			r.Payer = a.caller.Key
 		}
 		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
@@ -118,7 +118,7 @@ func (s *Store) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (Res
 	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		r, rev, ok := a.State().Room(id)
 		if !ok {
-			return Result{}, NoRoom(id)
+			return Result{}, RoomNotFoundError(id)
 		}
 		already := r.Status == bus.RoomArchived
 		r.Purged, r.Returns = r.Purged || purge, r.Returns && !purge
@@ -143,13 +143,13 @@ func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldest uint
 		r, rev, ok := state.Room(id)
 		switch {
 		case !ok:
-			return Result{}, NoRoom(id)
+			return Result{}, RoomNotFoundError(id)
 		case !r.Durable:
-			return Result{}, NotDurable(id)
+			return Result{}, NotDurableError(id)
 		}
 		limit := bus.MaxSequences
 		if state.Level >= stream.Level7 {
-			limit = bus.MaxHidden
+			limit = bus.MaxDeletedSetBytes
 		}
 		u, _, _ := state.User(a.caller.Key)
 		m, _, _ := state.Membership(id, a.caller.Key)
@@ -170,9 +170,9 @@ func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldest uint
 	})
 }
 
-// Unerased records that the given nodes may still have a deleted message on disk, and returns all nodes that may. Below
+// MarkUnerased records that the given nodes may still have a deleted message on disk, and returns all nodes that may. Below
 // level 7 nothing is recorded.
-func (s *Store) Unerased(ctx context.Context, id bus.RoomID, seq uint64, nodes []string) ([]string, error) {
+func (s *Store) MarkUnerased(ctx context.Context, id bus.RoomID, seq uint64, nodes []string) ([]string, error) {
 	room, _, _ := s.State().Room(id)
 	kept := nodesKeeping(room.Unerased, seq)
 	more := slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return slices.Contains(kept, n) })
@@ -180,7 +180,7 @@ func (s *Store) Unerased(ctx context.Context, id bus.RoomID, seq uint64, nodes [
 	if len(more) == 0 || s.State().Level < stream.Level7 {
 		return all, nil
 	}
-	return all, s.editUnerased(ctx, id, func(on bus.Unerased) (err error) {
+	return all, s.editUnerased(ctx, id, func(on bus.UnerasedMessages) (err error) {
 		for _, node := range more {
 			if on[node], err = on[node].With(seq, bus.MaxSequences); err != nil {
 				return err
@@ -190,8 +190,8 @@ func (s *Store) Unerased(ctx context.Context, id bus.RoomID, seq uint64, nodes [
 	})
 }
 
-// Refilled records that a node was wiped and resynced from the others, so it no longer has any deleted message.
-func (s *Store) Refilled(ctx context.Context, node string) error {
+// MarkRefilled records that a node was wiped and resynced from the others, so it no longer has any deleted message.
+func (s *Store) MarkRefilled(ctx context.Context, node string) error {
 	isNode := func(name string, _ bus.Sequences) bool { // a server that was away for long is known by its id only
 		return name == node || strings.Contains(name, "peerID: "+sys.PeerID(node))
 	}
@@ -199,14 +199,14 @@ func (s *Store) Refilled(ctx context.Context, node string) error {
 		if r.Unerased == nil {
 			continue
 		}
-		if err := s.editUnerased(ctx, r.ID, func(on bus.Unerased) error { maps.DeleteFunc(on, isNode); return nil }); err != nil {
+		if err := s.editUnerased(ctx, r.ID, func(on bus.UnerasedMessages) error { maps.DeleteFunc(on, isNode); return nil }); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func nodesKeeping(on *bus.Unerased, seq uint64) (nodes []string) {
+func nodesKeeping(on *bus.UnerasedMessages, seq uint64) (nodes []string) {
 	if on != nil {
 		for node, kept := range *on {
 			if kept.Has(seq) {
@@ -217,13 +217,13 @@ func nodesKeeping(on *bus.Unerased, seq uint64) (nodes []string) {
 	return nodes
 }
 
-func (s *Store) editUnerased(ctx context.Context, id bus.RoomID, edit func(on bus.Unerased) error) error {
+func (s *Store) editUnerased(ctx context.Context, id bus.RoomID, edit func(on bus.UnerasedMessages) error) error {
 	_, err := s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		r, rev, ok := a.State().Room(id)
 		if !ok {
-			return Result{}, NoRoom(id)
+			return Result{}, RoomNotFoundError(id)
 		}
-		on := bus.Unerased{}
+		on := bus.UnerasedMessages{}
 		if r.Unerased != nil {
 			maps.Copy(on, *r.Unerased)
 		}
@@ -254,13 +254,13 @@ func roomExistsError(r bus.Room) *bus.Error {
 	return bus.E(bus.Conflict, "room %s exists already", r.ID).WithHint("unibusctl room show %s", r.ID)
 }
 
-// NoRoom returns the error for a room that does not exist.
-func NoRoom(id bus.RoomID) *bus.Error {
+// RoomNotFoundError returns the error for a room that does not exist.
+func RoomNotFoundError(id bus.RoomID) *bus.Error {
 	return bus.E(bus.NotFound, "no room %s", id).WithHint("unibusctl room list")
 }
 
-// NotDurable returns the error for a request for stored messages of a plain room.
-func NotDurable(id bus.RoomID) *bus.Error {
+// NotDurableError returns the error for a request for stored messages of a plain room.
+func NotDurableError(id bus.RoomID) *bus.Error {
 	return bus.E(bus.Conflict, "room %s is not durable: it has stored nothing", id).
 		WithHint("unibusctl room set %s --durable", id)
 }
@@ -268,7 +268,7 @@ func NotDurable(id bus.RoomID) *bus.Error {
 func requireActiveRoom(state access.State, id bus.RoomID) error {
 	r, _, ok := state.Room(id)
 	if !ok {
-		return NoRoom(id)
+		return RoomNotFoundError(id)
 	}
 	if r.Status != bus.RoomActive {
 		return bus.E(bus.Conflict, "room %s is archived", id)
@@ -279,7 +279,7 @@ func requireActiveRoom(state access.State, id bus.RoomID) error {
 func requireActiveUser(state access.State, k bus.UserKey) error {
 	u, _, ok := state.User(k)
 	if !ok {
-		return state.NoUser(k)
+		return state.UserNotFoundError(k)
 	}
 	if u.Hook != nil {
 		return hookNotAllowedError(u)

@@ -27,12 +27,12 @@ import (
 //
 // An admin, even the last one, lacks access only between steps 3 and 4.
 func (s *Store) RotateUser(ctx context.Context, from, to bus.UserKey) (Result, error) {
-	return s.RotateUserInto(ctx, from, to, nil)
+	return s.RotateUserWithAdmissions(ctx, from, to, nil)
 }
 
-// RotateUserInto is RotateUser with admissions to encrypted rooms, in which the old key
+// RotateUserWithAdmissions is RotateUser with admissions to encrypted rooms, in which the old key
 // asks their owners to give the new one the room's key.
-func (s *Store) RotateUserInto(ctx context.Context, from, to bus.UserKey, admissions map[bus.RoomID][]byte) (Result, error) {
+func (s *Store) RotateUserWithAdmissions(ctx context.Context, from, to bus.UserKey, admissions map[bus.RoomID][]byte) (Result, error) {
 	if from == to {
 		return Result{}, bus.E(bus.Invalid, "a rotation needs another key")
 	}
@@ -82,7 +82,7 @@ func (a *Attempt) registerNewKey(ctx context.Context, from, to bus.UserKey) (alr
 	state, cond := a.beginUserWrite(ctx)
 	old, _, ok := state.User(from)
 	if !ok {
-		return false, state.NoUser(from)
+		return false, state.UserNotFoundError(from)
 	}
 	if old.RotatedTo != nil && *old.RotatedTo != to {
 		return false, bus.E(bus.Conflict, "%s has moved to the key %s", old.Handle, *old.RotatedTo).
@@ -96,7 +96,7 @@ func (a *Attempt) registerNewKey(ctx context.Context, from, to bus.UserKey) (alr
 			return known.Becomes == "", nil
 		}
 	} else if state.Unreadable(to.Hex()) != nil {
-		return false, state.NoUser(to)
+		return false, state.UserNotFoundError(to)
 	} else if err := requireUnregistered(state, to); err != nil {
 		return false, err
 	}
@@ -197,7 +197,7 @@ func (a *Attempt) revokeOldKey(ctx context.Context, from, to bus.UserKey, before
 	state, cond := a.beginUserWrite(ctx) // nobody may revoke the new key meanwhile: it may belong to the last admin
 	old, rev, ok := state.User(from)
 	if !ok {
-		return Result{}, state.NoUser(from)
+		return Result{}, state.UserNotFoundError(from)
 	}
 	if u, _, ok := state.User(to); !ok || u.Status == bus.Revoked {
 		return Result{}, successorRevokedError(to)
@@ -222,7 +222,7 @@ func (a *Attempt) finishRotation(ctx context.Context, from, to bus.UserKey) (Res
 	state, cond := a.beginUserWrite(ctx)
 	u, _, ok := state.User(to)
 	if !ok {
-		return Result{}, state.NoUser(to)
+		return Result{}, state.UserNotFoundError(to)
 	}
 	if u.Status == bus.Revoked {
 		return Result{}, successorRevokedError(to)
@@ -266,7 +266,7 @@ func (s *Store) Reconcile(ctx context.Context) error {
 	if err := s.core.barrier(ctx); err != nil {
 		return err
 	}
-	for _, old := range s.core.State().Interrupted() {
+	for _, old := range s.core.State().InterruptedRotations() {
 		if _, err := s.RotateUser(ctx, old.Key, *old.RotatedTo); err != nil {
 			return err
 		}

@@ -106,16 +106,16 @@ func TestRotationAfterRevokeOnASlowerClock(t *testing.T) {
 	}
 	must(m.Store.AddUser(t.Context(), ann, "ann", bus.Member))
 	must(m.Store.CreateRoom(t.Context(), "log", ann, bus.RoomOptions{Durable: true}))
-	made, err := m.Store.As(Caller{Name: ann.NKey(), Key: ann}).CreateHook(t.Context(), "log", bus.UnheldKey(),
+	made, err := m.Store.As(Caller{Name: ann.NKey(), Key: ann}).CreateHook(t.Context(), "log", bus.RandomPublicKey(),
 		bus.NewHook{Name: "tickets", Reads: true})
-	if err != nil || access.Hears(m.State(), bus.HashHookSecret(made.Secret)) == nil {
+	if err != nil || access.LookupReadToken(m.State(), bus.HashHookSecret(made.Secret)) == nil {
 		t.Fatalf("the token does not read: %v", err)
 	}
 	m.SetTime(now.Add(time.Minute))
 	must(m.Store.RevokeUser(t.Context(), ann))
 	m.SetTime(now.Add(time.Minute - time.Second))
 	must(m.Store.RotateUser(t.Context(), ann, newKey(t)))
-	if access.Hears(m.State(), bus.HashHookSecret(made.Secret)) != nil {
+	if access.LookupReadToken(m.State(), bus.HashHookSecret(made.Secret)) != nil {
 		t.Error("the token reads again")
 	}
 }

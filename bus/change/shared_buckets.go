@@ -13,7 +13,7 @@ import (
 const (
 	// maxInviteFill is the part of their bucket that new invites may fill. The rest is for the
 	// cursors of forwarders and read hooks, the daily usage, and for redeeming and withdrawing.
-	maxInviteFill = bus.MemberPart
+	maxInviteFill = bus.MemberStorageFraction
 	// maxRecordFill is the part of their bucket that new users, rooms and memberships may fill.
 	// The rest is for revokes and for the barriers without which nobody can log in.
 	maxRecordFill = 0.95
@@ -53,7 +53,7 @@ func (a *Attempt) checkSharedBucket(bucket string, record any) error {
 	if a.now().Sub(m.at) >= maxMeasurementAge {
 		return nil
 	}
-	return mayUseSharedBucket(record, previousRecord(a.State(), record) != nil, bucket, m.Filled())
+	return mayUseSharedBucket(record, previousRecord(a.State(), record) != nil, bucket, m.UsedFraction())
 }
 
 // truncateForwarder shortens the texts of a forwarder until its record has maxForwardBytes at most.

@@ -32,7 +32,7 @@ type ssoWriter struct{ store *Store }
 
 func newSSOWriter(s *Store) ssoWriter {
 	// a non-nil Check requires a valid lease
-	return ssoWriter{s.As(Caller{Name: bus.BySSO, Check: func(access.State) error { return nil }})}
+	return ssoWriter{s.As(Caller{Name: bus.SSOActor, Check: func(access.State) error { return nil }})}
 }
 
 // SignIn registers the user whom an OIDC token identifies, or refreshes their access. handle may be empty. replace
@@ -102,7 +102,7 @@ func (c ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserK
 			WithHint("unibusctl join ... --handle NAME")
 	}
 	a := c.store.newAttempt()
-	handleErr := cmp.Or(bus.MayBear(handle, false), a.checkChosenHandle(ctx, handle, k)) // the handle rules for users, not for services
+	handleErr := cmp.Or(bus.CheckReservedHandle(handle, false), a.checkChosenHandle(ctx, handle, k)) // the handle rules for users, not for services
 	a.End()
 	if bus.CodeOf(handleErr) == bus.Conflict {
 		e := bus.E(bus.Conflict, "handle %s is taken", handle).
@@ -131,7 +131,7 @@ func (c ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserK
 // for the stored one. Each removal closes connections, which is slow, so the rooms are handled concurrently.
 func (c ssoWriter) reconcileRooms(ctx context.Context, k bus.UserKey, pending *bus.Account, reduce bool) error {
 	state := c.store.core.State()
-	rooms := access.GroupRooms(state, withAccount(state, k, pending), reduce)
+	rooms := access.GroupMembershipChanges(state, withAccount(state, k, pending), reduce)
 	failed := make([]error, len(rooms))
 	var wg sync.WaitGroup
 	for i, m := range rooms {
@@ -163,7 +163,7 @@ func (c ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bu
 			}
 			return nil
 		}
-		due := access.GroupRooms(state, u, reduce)
+		due := access.GroupMembershipChanges(state, u, reduce)
 		i := slices.IndexFunc(due, func(m bus.Membership) bool { return m.Room == id })
 		if i < 0 {
 			return Result{}, nil
@@ -303,9 +303,9 @@ func (c ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
 	if err := c.reconcileRooms(ctx, u.Key, nil, true); err != nil || u.Status == bus.Revoked {
 		return err
 	}
-	if newUser := access.Settled(c.store.core.State(), u); !sameTime(newUser.ExpiresAt, u.ExpiresAt) {
+	if newUser := access.WithSSOExpiry(c.store.core.State(), u); !sameTime(newUser.ExpiresAt, u.ExpiresAt) {
 		_, err := c.store.updateUser(ctx, u.Key, "settled", func(state access.State, u *bus.User) (bool, error) {
-			newUser := access.Settled(state, *u)
+			newUser := access.WithSSOExpiry(state, *u)
 			changed := !sameTime(newUser.ExpiresAt, u.ExpiresAt)
 			*u = newUser
 			return changed, nil

@@ -47,7 +47,7 @@ type storeCore struct {
 
 	mu             sync.Mutex
 	keyLocks       map[string]chan struct{}
-	bucketUsage    map[string]usageSample // by stream
+	bucketUsage    map[string]usageSample // last measurement of each stream
 	dedupOnlyAfter time.Time              // when the grace period of allWritersDeduplicate ends
 }
 
@@ -147,14 +147,14 @@ func (s *Store) Last(ctx context.Context, bucket, key string) (*stream.Message, 
 
 // Result describes a change and its confirmation by the lease holders.
 type Result struct {
-	What     string        // human-readable summary; begins with already_<state> if Already
-	Revision uint64        // revision of the record that grants or denies access
-	Already  bool          // the change had no effect; the record was rewritten to confirm it again
-	Elapsed  time.Duration // from the write to its confirmation
-	Swept    *Swept        // nil if the change removes no access, or is not confirmed
-	Invited  bool          // of SetMember: the user is only invited
-	Ended    bus.UserKey   // of a revoke: the revoked key, if it is not the named one
-	Kept     bus.UserKey   // of a revoke: the key by which an admin has replaced the revoked one, and which remains valid
+	What     string            // human-readable summary; begins with already_<state> if Already
+	Revision uint64            // revision of the record that grants or denies access
+	Already  bool              // the change had no effect; the record was rewritten to confirm it again
+	Elapsed  time.Duration     // time from the write to its confirmation
+	Swept    *DisconnectResult // nil if the change removes no access, or is not confirmed
+	Invited  bool              // set by SetMember if the user is only invited
+	Ended    bus.UserKey       // set by a revoke: the revoked key, if it is not the named one
+	Kept     bus.UserKey       // set by a revoke: the key by which an admin has replaced the revoked one, and which remains valid
 	lease.Proven
 
 	started time.Time
@@ -188,7 +188,7 @@ func (r Result) merge(o Result) Result {
 	case r.Swept == nil:
 		r.Swept = o.Swept
 	default:
-		both := Swept{Missing: slices.Concat(r.Swept.Missing, o.Swept.Missing)}
+		both := DisconnectResult{Missing: slices.Concat(r.Swept.Missing, o.Swept.Missing)}
 		slices.Sort(both.Missing)
 		both.Missing = slices.Compact(both.Missing)
 		for _, n := range r.Swept.Answered {
@@ -201,9 +201,9 @@ func (r Result) merge(o Result) Result {
 	return r
 }
 
-// Answer converts a result into the response of the API and of unibusctl --direct. A change that is committed but not
+// ToChange converts a result into the response of the API and of unibusctl --direct. A change that is committed but not
 // confirmed has Verified = false and no error.
-func Answer(res Result, err error) (bus.Change, error) {
+func ToChange(res Result, err error) (bus.Change, error) {
 	c := bus.Change{
 		What: res.What, Revision: res.Revision, Already: res.Already, Holders: res.Holders, Expired: instanceNames(res.Expired),
 		Callouts: res.Acknowledged("authcallout"), ElapsedMS: res.Elapsed.Milliseconds(), Verified: err == nil,

@@ -25,7 +25,7 @@ const (
 )
 
 // Keys returns the keys of a bucket that match a filter, sorted. It returns none as long as the
-// bucket keeps earlier revisions, because Vanish would bring them back.
+// bucket keeps earlier revisions, because WriteTombstones would bring them back.
 func Keys(ctx context.Context, s *Store, bucket, filter string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -47,9 +47,9 @@ func Keys(ctx context.Context, s *Store, bucket, filter string) ([]string, error
 	return keys, nil
 }
 
-// Vanish replaces records with tombstones, in a bucket that no View watches. keys is a result of Keys. Use Gone to
+// WriteTombstones replaces records with tombstones, in a bucket that no View watches. keys is a result of Keys. Use IsTombstone to
 // recognize a tombstone.
-func Vanish(ctx context.Context, s *Store, bucket string, keys []string) error {
+func WriteTombstones(ctx context.Context, s *Store, bucket string, keys []string) error {
 	for batch := range slices.Chunk(keys, tombstoneBatchSize) {
 		var acks []jetstream.PubAckFuture
 		for _, key := range batch {
@@ -78,10 +78,10 @@ func Vanish(ctx context.Context, s *Store, bucket string, keys []string) error {
 	return nil
 }
 
-// Reappear stores a record copied from elsewhere, if Vanish has removed it here or its key was never written.
-func Reappear(ctx context.Context, s *Store, bucket string, r stream.Record) error {
+// RestoreRecord stores a record copied from elsewhere, if WriteTombstones has removed it here or its key was never written.
+func RestoreRecord(ctx context.Context, s *Store, bucket string, r stream.Record) error {
 	last, err := s.core.Last(ctx, bucket, r.Key)
-	if err != nil || last != nil && !Gone(last) {
+	if err != nil || last != nil && !IsTombstone(last) {
 		return err
 	}
 	var cond writeCondition
@@ -91,5 +91,5 @@ func Reappear(ctx context.Context, s *Store, bucket string, r stream.Record) err
 	return addRecord(ctx, s, bucket, r, cond)
 }
 
-// Gone reports whether a message is a tombstone that Vanish wrote.
-func Gone(m *stream.Message) bool { return m.Header.Get("KV-Operation") != "" }
+// IsTombstone reports whether a message is a tombstone that WriteTombstones wrote.
+func IsTombstone(m *stream.Message) bool { return m.Header.Get("KV-Operation") != "" }

@@ -18,8 +18,8 @@ type Usage struct {
 	Used map[string]int64 `json:"used"`
 }
 
-// KeepUsage stores the usage of a day, unless there is one. A cluster below level 7 keeps none.
-func KeepUsage(ctx context.Context, s *Store, u Usage) error {
+// SaveUsage stores the usage of a day, unless there is one. A cluster below level 7 keeps none.
+func SaveUsage(ctx context.Context, s *Store, u Usage) error {
 	if s.State().Level < stream.Level7 {
 		return nil
 	}
@@ -32,8 +32,8 @@ func KeepUsage(ctx context.Context, s *Store, u Usage) error {
 	return err
 }
 
-// Usages returns the stored usages, the oldest first.
-func Usages(ctx context.Context, s *Store) (out []Usage, err error) {
+// LoadUsageHistory returns the stored usages, the oldest first.
+func LoadUsageHistory(ctx context.Context, s *Store) (out []Usage, err error) {
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
 	for m, err := range s.core.latestRecords(ctx, stream.Usage) {
@@ -49,8 +49,8 @@ func Usages(ctx context.Context, s *Store) (out []Usage, err error) {
 	return out, nil
 }
 
-// Filled returns the last measurement of each stream of account CTRL.
-func Filled(s *Store) []stream.Health {
+// LastStreamHealth returns the last measurement of each stream of account CTRL.
+func LastStreamHealth(s *Store) []stream.Health {
 	s.core.mu.Lock()
 	defer s.core.mu.Unlock()
 	out := make([]stream.Health, 0, len(s.core.bucketUsage))

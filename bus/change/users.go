@@ -17,7 +17,7 @@ import (
 // because its write requires that no user record has ever existed.
 func (s *Store) Bootstrap(ctx context.Context, key bus.UserKey, handle bus.Handle) (Result, error) {
 	return s.withRetry(ctx, key.Hex(), func(a *Attempt) (Result, error) {
-		if a.State().NewestUser() != 0 {
+		if a.State().LastUserSequence() != 0 {
 			return Result{}, alreadyBootstrappedError()
 		}
 		reserved, err := a.reserveHandle(ctx, handle, key, false)
@@ -138,7 +138,7 @@ func (s *Store) withHandleReservation(
 
 // requireUnregistered returns an error if a key was ever registered.
 func requireUnregistered(state access.State, key bus.UserKey) error {
-	if key == bus.Nodes() { // the nodes' notices in rooms would appear under that user's name
+	if key == bus.SystemKey() { // the nodes' notices in rooms would appear under that user's name
 		return bus.E(bus.Invalid, "the key %s belongs to the nodes", key)
 	}
 	u, _, known := state.User(key)
@@ -155,7 +155,7 @@ func requireUnregistered(state access.State, key bus.UserKey) error {
 // RevokeUser revokes one key permanently. It does not revoke keys that have replaced this one: see RevokePerson. The
 // record stays.
 func (s *Store) RevokeUser(ctx context.Context, key bus.UserKey) (Result, error) {
-	return s.updateUser(ctx, key, "revoked", func(state access.State, u *bus.User) (bool, error) { return revoke(state, u), nil })
+	return s.updateUser(ctx, key, "revoked", func(state access.State, u *bus.User) (bool, error) { return markRevoked(state, u), nil })
 }
 
 // SuspendUser ends a user's access until ResumeUser.
@@ -220,7 +220,7 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		state, cond := a.beginUserWrite(ctx)
 		oldUser, rev, ok := state.User(key)
 		if !ok {
-			return Result{}, state.NoUser(key)
+			return Result{}, state.UserNotFoundError(key)
 		}
 		if err := cmp.Or(checkRevision(p.Revision, rev, string(oldUser.Handle)), checkUserMutable(oldUser)); err != nil {
 			return Result{}, err
@@ -273,7 +273,7 @@ func applyUserPatch(u bus.User, p bus.UserPatch, state access.State) bus.User {
 			u.ExpiresAt = &at
 		}
 		if u.Account != nil {
-			u = access.EndedBy(state, u, u.ExpiresAt)
+			u = access.WithAdminExpiry(state, u, u.ExpiresAt)
 		}
 	}
 	if p.Budget != nil {
@@ -327,7 +327,7 @@ func (s *Store) updateUser(
 		state, cond := a.beginUserWrite(ctx)
 		oldUser, _, ok := state.User(key)
 		if !ok {
-			return Result{}, state.NoUser(key)
+			return Result{}, state.UserNotFoundError(key)
 		}
 		u := oldUser
 		changed, err := edit(state, &u)
@@ -371,7 +371,7 @@ func (a *Attempt) checkUserChange(ctx context.Context, state access.State, oldUs
 // mayChangeUser refuses a change of a user's record that grants more than the caller holds. oldUser is
 // zero for a new user or key.
 func mayChangeUser(state access.State, c Caller, oldUser, newUser bus.User) error {
-	if d, gains := access.UserGain(oldUser, newUser, c.Key); gains {
+	if d, gains := access.UserDelegation(oldUser, newUser, c.Key); gains {
 		return access.MayDelegate(state, c.Name, d)
 	}
 	return nil

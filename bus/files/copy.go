@@ -23,8 +23,8 @@ import (
 //
 // Chunks without a description are not a file: somebody removed it during the copy.
 
-// End follows the id of a file in the key of its last record.
-const End = "file"
+// EndRecordSuffix follows the id of a file in the key of its last record.
+const EndRecordSuffix = "file"
 
 // Save calls each with the files of a room, one after another, and returns the
 // complete files. A file gets its last record only if Save has read all of it and its
@@ -35,7 +35,7 @@ func (b *Store) Save(ctx context.Context, id bus.RoomID, each func(stream.Record
 	if err != nil {
 		return nil, err
 	}
-	check := Checker{Room: id}
+	check := CopyChecker{Room: id}
 	for _, s := range d.Blobs {
 		n := uint64(0)
 		emit := func(what string, value []byte) error {
@@ -54,7 +54,7 @@ func (b *Store) Save(ctx context.Context, id bus.RoomID, each func(stream.Record
 		if err == nil {
 			var value []byte
 			if value, err = json.Marshal(s); err == nil {
-				err = emit(End, value)
+				err = emit(EndRecordSuffix, value)
 			}
 		}
 		var stop *abortError
@@ -69,12 +69,12 @@ func (b *Store) Save(ctx context.Context, id bus.RoomID, each func(stream.Record
 	return check.Files, nil
 }
 
-// Checker reads a copy of one room's files and collects the complete ones.
-type Checker struct {
+// CopyChecker reads a copy of one room's files and collects the complete ones.
+type CopyChecker struct {
 	Room  bus.RoomID
 	Files []bus.StoredBlob
 
-	id        string // id of the current file
+	id        string // ID of the current file
 	nextChunk uint64
 	size      int64
 	digest    hash.Hash
@@ -83,7 +83,7 @@ type Checker struct {
 
 // Add checks the next record. The error is Invalid if the records are not a valid
 // copy.
-func (f *Checker) Add(r stream.Record) error {
+func (f *CopyChecker) Add(r stream.Record) error {
 	wrong := func(why string) error {
 		return bus.E(bus.Invalid, "the copy of the files of room %s is damaged at %.60q: %s", f.Room, r.Key, why)
 	}
@@ -91,7 +91,7 @@ func (f *Checker) Add(r stream.Record) error {
 	if id != f.id || f.digest == nil {
 		f.id, f.nextChunk, f.size, f.digest = id, 0, 0, sha256.New()
 	}
-	if what != End {
+	if what != EndRecordSuffix {
 		if what != fmt.Sprintf("%08d", f.nextChunk) {
 			return wrong("a chunk is missing")
 		}
@@ -125,16 +125,16 @@ func (f *Checker) Add(r stream.Record) error {
 	return nil
 }
 
-// Stored returns the descriptions of a room's files, which a copy must preserve. It
+// StoredBlobs returns the descriptions of a room's files, which a copy must preserve. It
 // is as current as List.
-func (b *Store) Stored(ctx context.Context, id bus.RoomID) ([]bus.StoredBlob, error) {
+func (b *Store) StoredBlobs(ctx context.Context, id bus.RoomID) ([]bus.StoredBlob, error) {
 	d, _, err := b.readDirectory(ctx, id)
 	return d.Blobs, err
 }
 
-// Remembers reports whether the store has existed since before that time and has a directory for the room, so that a
+// HasDirectorySince reports whether the store has existed since before that time and has a directory for the room, so that a
 // missing file must have been deleted. Otherwise the file may have been lost.
-func (b *Store) Remembers(ctx context.Context, id bus.RoomID, at time.Time) (bool, error) {
+func (b *Store) HasDirectorySince(ctx context.Context, id bus.RoomID, at time.Time) (bool, error) {
 	_, sequence, err := b.readDirectory(ctx, id)
 	if err != nil || sequence == 0 {
 		return false, err

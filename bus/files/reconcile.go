@@ -41,11 +41,11 @@ func (b *Store) purgeRooms(ctx context.Context) error {
 		room, _, _ := b.cfg.View.State().Room(r.ID) // a restore may have begun since
 		b.mu.Lock()
 		done := b.purged[r.ID]
-		if !room.Gone() {
+		if !room.MustPurge() {
 			delete(b.purged, r.ID)
 		}
 		b.mu.Unlock()
-		if done || !room.Gone() {
+		if done || !room.MustPurge() {
 			continue
 		}
 		if err := b.PurgeRoom(ctx, r.ID); err != nil {

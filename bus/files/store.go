@@ -79,13 +79,13 @@ func streamConfig(level stream.Level) jetstream.StreamConfig {
 		Retention: jetstream.LimitsPolicy, Discard: jetstream.DiscardNew, Storage: jetstream.FileStorage,
 		Replicas: stream.Replicas, MaxMsgsPerSubject: 1, MaxBytes: StreamBytes, MaxMsgSize: maxMessageSize,
 		MaxMsgs: -1, MaxConsumers: -1, Duplicates: 2 * time.Minute, AllowDirect: true, DenyDelete: true,
-		Metadata: level.Mark(),
+		Metadata: level.Metadata(),
 	}
 }
 
 // Config configures a Store.
 type Config struct {
-	Conn   *nats.Conn  // to account BUS
+	Conn   *nats.Conn  // connection to account BUS
 	View   *lease.View // holds the callers of changes, and gives the name of this instance
 	Limits bus.BlobLimits
 	Log    *slog.Logger
@@ -97,14 +97,14 @@ type Config struct {
 type Store struct {
 	cfg     Config
 	js      jetstream.JetStream
-	buffers sync.Pool // of *[ChunkSize]byte
+	buffers sync.Pool // pool of *[ChunkSize]byte
 
 	mu           sync.Mutex
 	pendingBytes map[bus.RoomID]int64 // bytes of current uploads through this process
 	purged       map[bus.RoomID]bool  // archived rooms without any files left
 }
 
-// Open prepares a Store without asking the servers. See Bootstrap.
+// Open prepares a Store without contacting the servers. See Bootstrap.
 func Open(cfg Config) *Store {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -162,8 +162,8 @@ func (b *Store) List(ctx context.Context, id bus.RoomID) (bus.BlobList, error) {
 	return out, nil
 }
 
-// Filled returns how many bytes all files together use on each node, and how many they may use.
-func (b *Store) Filled(ctx context.Context) (used, may int64, err error) {
+// Usage returns how many bytes all files together use on each node, and how many they may use.
+func (b *Store) Usage(ctx context.Context) (used, may int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
 	s, err := b.js.Stream(ctx, Stream)
@@ -295,7 +295,7 @@ func (b *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Me
 func (b *Store) getLastMessages(ctx context.Context, filters []string) ([]stream.Message, error) {
 	last := map[string]stream.Message{}
 	for from := uint64(0); ; {
-		msgs, more, err := stream.Direct(ctx, b.cfg.Conn, Stream,
+		msgs, more, err := stream.DirectGet(ctx, b.cfg.Conn, Stream,
 			map[string]any{"multi_last": filters, "seq": from, "max_bytes": maxResponseSize})
 		if err != nil {
 			return nil, err

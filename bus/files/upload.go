@@ -27,7 +27,7 @@ const (
 	staleMarkerAge      = 15 * time.Minute
 )
 
-// unicodeNamesLevel is the first level at which a directory may contain a name for which [bus.BlobName.Old] is false. Older
+// unicodeNamesLevel is the first level at which a directory may contain a name for which [bus.BlobName.IsLegacyName] is false. Older
 // services could not read any file of such a room.
 const unicodeNamesLevel = 7
 
@@ -61,7 +61,7 @@ func (b *Store) Begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*U
 }
 
 func (b *Store) begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
-	if !info.Name.Old() && b.cfg.View.Level() < unicodeNamesLevel {
+	if !info.Name.IsLegacyName() && b.cfg.View.Level() < unicodeNamesLevel {
 		return nil, bus.E(bus.Conflict, "until the upgrade of the cluster is finished, the name of a file has only A-Z a-z 0-9 . _ + = @ , ~ - and spaces").WithHint("an operator ends it: unibusctl cluster rollout finish")
 	}
 	full := b.checkSpace(ctx, info.Size)
@@ -267,7 +267,7 @@ func (u *Upload) Commit(ctx context.Context, c change.Caller, fresh bool) (bus.B
 		old = old[:0]
 		if i, there := findBlob(d, u.info.Name); there {
 			if fresh {
-				return d, AlreadyExists(u.room, u.info.Name)
+				return d, AlreadyExistsError(u.room, u.info.Name)
 			}
 			old = append(old, d.Blobs[i].ID)
 		}
@@ -306,7 +306,7 @@ func (u *Upload) Commit(ctx context.Context, c change.Caller, fresh bool) (bus.B
 	return u.info.BlobInfo, nil
 }
 
-// AlreadyExists returns the error for a new file with the name of another one.
-func AlreadyExists(id bus.RoomID, name bus.BlobName) error {
+// AlreadyExistsError returns the error for a new file with the name of another one.
+func AlreadyExistsError(id bus.RoomID, name bus.BlobName) error {
 	return bus.E(bus.Conflict, "room %s already has a file %s", id, name).WithHint("unibusctl room put %s FILE --replace", id)
 }

@@ -13,7 +13,7 @@ import (
 const originKey = "unibus-created-at-level"
 
 func streamMetadata(level stream.Level) map[string]string {
-	m := level.Mark()
+	m := level.Metadata()
 	if level >= stream.Level8 {
 		m[originKey] = "8"
 	}

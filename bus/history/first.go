@@ -14,10 +14,10 @@ import (
 
 var errFound = errors.New("this is the first message")
 
-// First returns the oldest message that any node has of a durable room, or nil if there is
+// FirstMessage returns the oldest message that any node has of a durable room, or nil if there is
 // none. The error is NotFound if the room has no stream, and otherwise Unavailable.
-func First(ctx context.Context, nc *nats.Conn, room bus.RoomID) (first *stream.Message, err error) {
-	err = replica.Between(ctx, nc, bus.RoomStream(room), 1, math.MaxUint64, func(m stream.Message) error {
+func FirstMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID) (first *stream.Message, err error) {
+	err = replica.ReadRange(ctx, nc, bus.RoomStream(room), 1, math.MaxUint64, func(m stream.Message) error {
 		first = &m
 		return errFound
 	})

@@ -30,7 +30,7 @@ import (
 // deletes single messages. Direct reads may return an old state. That is acceptable
 // for messages, but would not be for decisions about access.
 func Stream(room bus.RoomID, keep bus.Retention, level stream.Level) jetstream.StreamConfig {
-	keep = keep.Filled()
+	keep = keep.WithDefaults()
 	none := func(n int64) int64 {
 		if n == 0 {
 			return -1
@@ -90,21 +90,21 @@ func mayCreateStream(room bus.Room, known, now time.Time, recorded bool) bool {
 	return !had && now.Sub(known) < newRoomGracePeriod
 }
 
-// Keep is Ensure for callers that have the access state, for both new and existing rooms. It does not create a stream
+// EnsureUnlessLost is Ensure for callers that have the access state, for both new and existing rooms. It does not create a stream
 // for a room that has had one, and returns ErrLost instead. recorded reports that the caller has seen the stream.
-func Keep(
+func EnsureUnlessLost(
 	ctx context.Context, nc *nats.Conn, state access.State, room bus.RoomID, keep bus.Retention, hidden bus.Sequences,
 	level stream.Level, recorded bool,
 ) error {
 	r, _, _ := state.Room(room)
 	return ensureStream(ctx, nc, room, keep, hidden, level, !r.Durable ||
-		mayCreateStream(r, access.KnownSince(state, room), state.Now, recorded))
+		mayCreateStream(r, access.OldestRecordTime(state, room), state.Now, recorded))
 }
 
-// Renew creates an empty stream for a room that has lost its own, after an operator has accepted the loss. Readers skip
+// RecreateEmpty creates an empty stream for a room that has lost its own, after an operator has accepted the loss. Readers skip
 // sequence numbers that they have already seen, so the stream starts at the current Unix time in milliseconds, which
 // the old one cannot have reached. The error is Conflict if the stream exists.
-func Renew(ctx context.Context, nc *nats.Conn, room bus.Room, level stream.Level, now time.Time) error {
+func RecreateEmpty(ctx context.Context, nc *nats.Conn, room bus.Room, level stream.Level, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
 	switch _, err := findStream(ctx, nc, room.ID); {
@@ -123,7 +123,7 @@ func Renew(ctx context.Context, nc *nats.Conn, room bus.Room, level stream.Level
 
 // Ensure creates the stream of a durable room, or sets its limits to keep and its other
 // settings to those of the level, if it has older ones. If the room may have had a stream,
-// call Keep. A new stream begins after the hidden messages of the room, because a new message
+// call EnsureUnlessLost. A new stream begins after the hidden messages of the room, because a new message
 // with the number of one would be hidden too. nc is a connection to the account BUS. The
 // error is Conflict if the account has no space left, or if the existing stream has other
 // settings than that of a room. Otherwise it is Unavailable.
@@ -182,9 +182,9 @@ func findStream(ctx context.Context, nc *nats.Conn, room bus.RoomID) (jetstream.
 	return stream.Find(ctx, stream.JetStream(nc), bus.RoomStream(room))
 }
 
-// Began returns the lowest number that a message of the stream of a room can have had.
+// InitialSequence returns the lowest number that a message of the stream of a room can have had.
 // The error is ErrLost if there certainly is no stream, and else Unavailable.
-func Began(ctx context.Context, nc *nats.Conn, room bus.RoomID) (uint64, error) {
+func InitialSequence(ctx context.Context, nc *nats.Conn, room bus.RoomID) (uint64, error) {
 	s, err := findStream(ctx, nc, room)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return 0, streamLostError(room)
@@ -258,7 +258,7 @@ func Drop(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 // certainly does not store that message.
 func Sender(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (bus.UserKey, error) {
 	var out bus.UserKey
-	err := replica.Between(ctx, nc, bus.RoomStream(room), seq, seq, func(m stream.Message) (err error) {
+	err := replica.ReadRange(ctx, nc, bus.RoomStream(room), seq, seq, func(m stream.Message) (err error) {
 		var senders bus.Senders
 		_, out, _, err = senders.ParseRoomSubject(m.Subject)
 		return err
@@ -341,9 +341,9 @@ func unconfirmedNodes(ctx context.Context, s jetstream.Stream, since time.Time) 
 	}
 }
 
-// Oldest returns the lowest sequence that a message of a room can have on any node. It
+// OldestSequence returns the lowest sequence that a message of a room can have on any node. It
 // returns 0 if that is unknown, or while a replica lags.
-func Oldest(ctx context.Context, nc *nats.Conn, room bus.RoomID) uint64 {
+func OldestSequence(ctx context.Context, nc *nats.Conn, room bus.RoomID) uint64 {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
 	s, err := findStream(ctx, nc, room)

@@ -55,7 +55,7 @@ type Restore struct {
 	archive    *s2.Writer
 	unsent     bytes.Buffer // parts of the archive that are still to be sent
 	lastSentAt time.Time
-	sendErr    error // the server lacks a chunk
+	sendErr    error // set if the server has missed a chunk
 	finished   bool
 }
 

@@ -28,7 +28,7 @@ func ReadRoom(ctx context.Context, nc *nats.Conn, room bus.Room, each func(strea
 	if err != nil {
 		return out, err
 	}
-	err = replica.Newest(ctx, nc, bus.RoomStream(room.ID), bus.StoreSubscribe(room.ID), func(m stream.Message) error {
+	err = replica.ReadLastPerSubject(ctx, nc, bus.RoomStream(room.ID), bus.StoreSubscribe(room.ID), func(m stream.Message) error {
 		subject := sha256.Sum256([]byte(m.Subject))
 		if m.Sequence <= out.LastSeq || seen[subject] {
 			return nil

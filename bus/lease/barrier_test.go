@@ -131,7 +131,7 @@ func TestBarrierWriterFailsOver(t *testing.T) {
 	w := newSimCluster(t, "a", "b", "c")
 	w.advance(100 * time.Millisecond)
 	w.feedBlocked[0], w.feedBlocked[1] = true, true
-	w.advance(Longest + time.Second)
+	w.advance(MaxLease + time.Second)
 	if got := w.leaseHolders(); !slices.Equal(got, []int{2}) {
 		t.Errorf("%v hold a lease, want only the one that reads", got)
 	}
@@ -149,7 +149,7 @@ func TestBarrierIncludesPreviousHolders(t *testing.T) {
 	gone := w.views[1]
 	w.views = w.views[:1] // b is paused or cut off: it requests no renewal, but still decides
 	asked := w.clock.t
-	for w.clock.t.Before(asked.Add(Longest + 10*time.Second)) {
+	for w.clock.t.Before(asked.Add(MaxLease + 10*time.Second)) {
 		w.advance(500 * time.Millisecond)
 		fresh, _ := newTestView(t)
 		fresh.cfg.Now = w.clock.now
@@ -160,7 +160,7 @@ func TestBarrierIncludesPreviousHolders(t *testing.T) {
 		if _, held := gone.Lease(); held && !knows {
 			t.Fatalf("%s after its last ask a new View does not know of a service that holds a lease", w.clock.t.Sub(asked))
 		}
-		if since := w.clock.t.Sub(asked); since > Longest+4*time.Second && knows {
+		if since := w.clock.t.Sub(asked); since > MaxLease+4*time.Second && knows {
 			t.Fatalf("still waited for after %s", since)
 		}
 	}
@@ -296,7 +296,7 @@ func TestLaggingReplicaIsNotInstalled(t *testing.T) {
 	if v.installData(behind, activeFeed{}) || v.data.Table != known.Table || v.data.lastSeq != known.lastSeq {
 		t.Fatal("a replica that is behind answers under the lease of a newer one")
 	}
-	c.t = c.t.Add(Longest)
+	c.t = c.t.Add(MaxLease)
 	if !v.installData(behind, activeFeed{}) {
 		t.Error("without a lease nothing is loaded either, so that there is never a barrier again")
 	}
@@ -373,8 +373,8 @@ func TestOutOfServiceNodeReleasesLease(t *testing.T) {
 		t.Fatal("no lease, or nobody knows of it")
 	}
 	hold := leaves.newHold(newKey(t))
-	leaves.SetAway("its disk is full")
-	if _, held := leaves.Lease(); held || leaves.Lasts(until) {
+	leaves.SetOutOfService("its disk is full")
+	if _, held := leaves.Lease(); held || leaves.IsLeaseValid(until) {
 		t.Error("a service decides on the lease that it has given up")
 	}
 	if len(hold.pendingAcks) != 1 || hold.pendingAcks[0].releasedBoot != boot {
@@ -388,7 +388,7 @@ func TestOutOfServiceNodeReleasesLease(t *testing.T) {
 	if awaited() {
 		t.Error("a change waits for a service that has released its lease")
 	}
-	w.advance(Longest) // the other service continues
+	w.advance(MaxLease) // the other service continues
 	if awaited() || slices.Contains(w.leaseHolders(), 0) {
 		t.Error("a service takes a lease while its node is out of service")
 	}
@@ -396,7 +396,7 @@ func TestOutOfServiceNodeReleasesLease(t *testing.T) {
 	// A barrier from the time without a lease claims none, so no change waits for it.
 	leaves.barriers.startOnDemand("demanded", w.clock.t)
 	deliverOwnBarrier(t, leaves, "demanded")
-	leaves.SetAway("")
+	leaves.SetOutOfService("")
 	if _, held := leaves.Lease(); held {
 		t.Error("a lease that no writer knows of")
 	}

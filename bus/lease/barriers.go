@@ -15,7 +15,7 @@ import (
 // docs/security/leases.md explains the proof and the purpose of each rule.
 
 const (
-	// renewInterval is the interval at which a service requests a new proof: see bus.Beat.
+	// renewInterval is the interval at which a service requests a new proof: see bus.UntilNextTick.
 	renewInterval = time.Second
 	// renewRetryInterval is the time after which an unanswered request for a proof is
 	// repeated.
@@ -84,8 +84,8 @@ func (c *leaseClaim) UnmarshalText(line []byte) (err error) {
 	return err
 }
 
-// node returns the node of the boot.
-func (c leaseClaim) node() string {
+// nodeName returns the node of the boot.
+func (c leaseClaim) nodeName() string {
 	_, node, _ := strings.Cut(c.Instance, "-")
 	return node
 }
@@ -105,7 +105,7 @@ type barrierTracker struct {
 	inbox           string        // acknowledgements arrive at <inbox>.<token>
 
 	renewToken       string                // token of the last request for a renewal
-	renewRequestedAt time.Time             // time of that request
+	renewRequestedAt time.Time             // time of the last renewal request
 	waitingSince     time.Time             // time of the first pending request that this boot may serve itself; write delays count from it
 	lastWriter       string                // instance that wrote the newest shared record; "": unknown
 	writtenToken     string                // token of the last request for which this boot has written a record
@@ -131,8 +131,8 @@ type timedClaim struct {
 // storedBarrier is one of our barriers that JetStream has acknowledged but the feed
 // has not delivered.
 type storedBarrier struct {
-	start   time.Time // of the barrier
-	ackedAt time.Time // of the acknowledgement
+	start   time.Time // start time of the barrier
+	ackedAt time.Time // time of the acknowledgement
 }
 
 func newBarrierTracker(us leaseClaim) barrierTracker {
@@ -206,7 +206,7 @@ func (b *barrierTracker) nextStep(now time.Time) renewStep {
 	age := now.Sub(b.provenAt)
 	again := min(renewRetryInterval, interval) - now.Sub(b.renewRequestedAt)
 	// A clock that is up to a quarter behind the others' does not cause a second renewal.
-	switch beat := interval/4 + bus.Beat(b.provenAt.Add(interval/4), interval); {
+	switch beat := interval/4 + bus.UntilNextTick(b.provenAt.Add(interval/4), interval); {
 	case age < beat && (others == 0 || now.Sub(b.renewRequestedAt) < interval/2):
 		wakeWithin(beat - age)
 		if others > 0 { // other services are waiting for this one to write
@@ -303,7 +303,7 @@ func (b *barrierTracker) startRenewal(token string, now time.Time) (c leaseClaim
 
 // trackToken records when a token was created. The resulting lease counts from that time.
 func (b *barrierTracker) trackToken(token string, now time.Time) leaseClaim {
-	maps.DeleteFunc(b.inflight, func(_ string, s barrierStart) bool { return now.Sub(s.at) > 3*Longest })
+	maps.DeleteFunc(b.inflight, func(_ string, s barrierStart) bool { return now.Sub(s.at) > 3*MaxLease })
 	b.inflight[token] = barrierStart{now, b.minSeq}
 	c := b.self
 	c.Token = token
@@ -346,7 +346,7 @@ func (b *barrierTracker) addRequest(c leaseClaim, now time.Time) {
 
 // markPeerContact records when a message from another node was last received.
 func (b *barrierTracker) markPeerContact(c leaseClaim, now time.Time) {
-	if c.node() != b.self.node() {
+	if c.nodeName() != b.self.nodeName() {
 		b.lastPeerContact = now
 	}
 }

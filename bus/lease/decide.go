@@ -34,10 +34,10 @@ func (v *View) Recheck(decide func(state access.State) error) error {
 	at := v.cfg.Now()
 	v.mu.RLock()
 	until, _ := v.leaseAt(at)
-	state := v.data.At(at, v.levels.proven)
+	state := v.data.At(at, v.levels.confirmedLevel)
 	v.mu.RUnlock()
 	err := decide(state)
-	if v.cfg.Lease != 0 && !v.Lasts(until) {
+	if v.cfg.Lease != 0 && !v.IsLeaseValid(until) {
 		return bus.E(bus.Unavailable, "this node cannot decide now: %s", v.Fault()).WithHint("unibusctl cluster status")
 	}
 	return err

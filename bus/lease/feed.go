@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	mrand "math/rand/v2"
-	"strings"
 	"sync"
 	"time"
 
@@ -46,7 +44,7 @@ func (v *View) Run(ctx context.Context) {
 func (v *View) followStream(ctx context.Context) {
 	pause := minReloadBackoff
 	var lost time.Time // time at which the last working feed ended
-	var p placement
+	var p replicaPicker
 	defer func() {
 		if r := p.takeLocalReader(); r != nil {
 			r.Close()
@@ -100,10 +98,9 @@ func (v *View) followStream(ctx context.Context) {
 	}
 }
 
-// errUntrusted marks a feed whose earlier records may be wrong too, so the lease ends
-// at once. A lost message is a smaller fault: the records before it came without a
-// gap, so their barriers remain valid proofs, and the View applies no record after
-// the gap.
+// errUntrusted marks a feed whose earlier records may be wrong too, so the lease ends at once. A
+// lost message is a smaller fault: the records before it came without a gap, so their barriers
+// remain valid, and the View applies no record after the gap.
 var errUntrusted = errors.New("untrusted")
 
 // activeFeed is the state of the consumer that currently feeds the View. View.mu guards it.
@@ -137,52 +134,9 @@ var (
 	errLossAccepted     = errors.New("an operator has accepted a loss, so only what the servers have counts")
 )
 
-// watchFeed ends an unreliable feed. If a server can no longer read its disk, its
-// consumers send heartbeats but no records. The caller holds mu.
-func (v *View) watchFeed(now time.Time, server string) {
-	f := &v.feed
-	if !v.live || f.stop == nil {
-		return
-	}
-	var why error
-	switch {
-	case v.isFeedStalled(now):
-		why = errFeedStalled
-	case server != "" && f.server != server:
-		why = errServerChanged
-	default:
-		return
-	}
-	f.stop(why)
-	f.stop = nil
-}
-
-// isFeedStalled reports whether the feed has failed to deliver one of this View's barriers although JetStream has stored
-// it. The oldest such barrier counts, because a new one comes every second. A feed that still delivers records is only
-// slow, as long as the lease allows it, and so is one that this process reads too slowly. The caller holds mu.
-func (v *View) isFeedStalled(now time.Time) bool {
-	stored, f, timeout := v.barriers.stored, &v.feed, feedStallTimeout
-	if v.cfg.Lease != 0 {
-		timeout = min(feedStallTimeout, v.cfg.Lease/2)
-	}
-	if len(stored) == 0 || f.reader.Waiting() > 0 {
-		return false
-	}
-	if f.isRemoteIdle(now) {
-		timeout = min(timeout, remoteFeedStallTimeout)
-	}
-	late := now.Sub(stored[0].ackedAt)
-	return late > timeout && (now.Sub(f.lastRecordAt) > timeout || late > Longest/2)
-}
-
-// isRemoteIdle reports whether the feed is on another node, and has missed two renewals.
-func (f *activeFeed) isRemoteIdle(now time.Time) bool {
-	return f.reader != nil && f.reader.Node != f.server && now.Sub(f.lastRecordAt) > 3*renewInterval
-}
-
 // runFeed consumes the stream until an error occurs. reqTimeout applies to its requests, and hurry is true while a lease
 // is running out. It returns the node whose replica it read, or "" if it got no consumer.
-func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, hurry bool, p *placement) (node string, err error) {
+func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, hurry bool, p *replicaPicker) (node string, err error) {
 	reader := p.takeLocalReader()
 	defer func() {
 		if reader != nil {
@@ -317,7 +271,7 @@ func (v *View) consume(ctx context.Context, f activeFeed, s jetstream.Stream, be
 			!d.denyMissingKeys(ctx, v.cfg.Conn)) {
 			return lacks()
 		}
-		forgotten := f.incompleteReplicas < stream.Replicas && d.lacksRecordAt(v.Memory().Record) // else no replica has the record
+		forgotten := f.incompleteReplicas < stream.Replicas && d.lacksRecordAt(v.PersistedState().Record) // else no replica has the record
 		if loading = catchesUp || forgotten || !v.installData(d, f); !loading {
 			f.reader.Silence = idleTimeout // watchFeed notices a fault earlier
 			return nil
@@ -363,170 +317,10 @@ func (v *View) consume(ctx context.Context, f activeFeed, s jetstream.Stream, be
 		if err := v.applyRecord(r, m.Header.Get(WriterHeader)); err != nil {
 			return err
 		}
-		if v.data.superseded {
+		if v.data.staleAfterAcceptedLoss {
 			return errLossAccepted
 		}
 		v.refreshStreamLevel(ctx)
 	}
 	return context.Cause(ctx)
-}
-
-// countKeys returns the state of the stream, with a list of its barriers.
-func countKeys(ctx context.Context, s jetstream.Stream) (*jetstream.StreamInfo, error) {
-	return s.Info(ctx, jetstream.WithSubjectFilter(stream.Subject(stream.Users, stream.BarrierPrefix+">")))
-}
-
-// confirmLoss is lacksRecords, but fetches the stream state again before it blames the replica. The leader counts the keys a
-// moment before it lists the barriers, and a barrier that expires in between looks like a lost record.
-func (d *viewData) confirmLoss(before jetstream.StreamState, again func() (jetstream.StreamState, error)) bool {
-	if !d.lacksRecords(before) || d.isOutdated() {
-		return d.lacksRecords(before)
-	}
-	state, err := again()
-	return err != nil || d.lacksRecords(state)
-}
-
-// lacksRecords reports whether the replica has lost records of these newly loaded data.
-//
-// The stream may have had more records before the load than were loaded. The server
-// counts keys in memory, but does not deliver a record that is damaged on its disk. A
-// record's key never disappears. Barriers do not count: a server that was killed brings
-// back old ones that had made room for newer ones, and never lets them expire again.
-// The state must list the barriers of the stream.
-//
-// If only the newest record of a key is lost, an older one takes its place, such as the
-// one from before a revoke. No count shows that: see isOutdated.
-func (d *viewData) lacksRecords(before jetstream.StreamState) bool {
-	return uint64(d.Len()+len(before.Subjects)) < before.NumSubjects || d.isOutdated() //nolint:gosec // not negative
-}
-
-// denyMissingKeys marks as unreadable the keys that the stream leader lists but no replica delivers. It reports whether the leader
-// returned that list.
-func (d *viewData) denyMissingKeys(ctx context.Context, nc *nats.Conn) bool {
-	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
-	defer cancel()
-	subjects, err := stream.Subjects(ctx, nc, usersStream, stream.Subject(stream.Users, ">"))
-	if err != nil {
-		return false
-	}
-	for _, subject := range subjects {
-		key := strings.TrimPrefix(subject, stream.Subject(stream.Users, ""))
-		if !d.Has(key) && !strings.HasPrefix(key, stream.BarrierPrefix) {
-			d.Deny(key, errUnreadableRecord)
-		}
-	}
-	return true
-}
-
-// advance records the position up to which the stream has been read.
-func (d *viewData) advance(r stream.Record) { d.lastSeq, d.lastTime = r.Revision, r.At }
-
-func (v *View) loadRecord(d *viewData, r stream.Record) error {
-	d.advance(r)
-	if !strings.HasPrefix(r.Key, stream.BarrierPrefix) {
-		d.Put(r)
-		return nil
-	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if r.Key == rollbackKey {
-		v.applyRollbackRecord(d, r)
-		return nil
-	}
-	b, err := v.recordHolders(r, true)
-	d.applyBarrierSum(b)
-	if v.cfg.Now().Sub(r.At) > Longest+stream.ClockTolerance {
-		return nil // a service without a lease may be of a later level
-	}
-	return err
-}
-
-// installData replaces the data by newly loaded ones. It acknowledges all records
-// that are newer than before, because a writer may wait for them.
-//
-// It returns false if the replica is older than the View's data and the lease still
-// runs. The lease was proven for newer data, so the View keeps the old ones. Without
-// a lease the replica may be right, since records expire.
-func (v *View) installData(d viewData, f activeFeed) bool {
-	v.mu.Lock()
-	if d.lastSeq < v.data.lastSeq {
-		if _, held := v.leaseLocked(); held {
-			v.mu.Unlock()
-			return false
-		}
-		v.barriers.provenAt = time.Time{}
-		clear(v.barriers.inflight) // these tokens are older than these data
-	}
-	if d.isOutdated() { // before anybody can decide on the older record
-		v.stopForLostRecords(&d)
-	}
-	f.lastRecordAt = v.cfg.Now()
-	v.progress.loaded, v.progress.total = 0, 0
-	v.feed, v.barriers.stored = f, nil
-	var changes []access.Change
-	if !v.data.created.IsZero() { // nobody waits for a boot without an earlier barrier
-		changes = d.Since(v.data.Table)
-	}
-	v.data, v.live = d, true
-	v.lossDetector.trackNewestRecord(&v.data)
-	v.lossDetector.observePosition(Place{d.created, d.lastSeq, d.lastTime, v.cfg.Node, ""})
-	clear(v.accessCache)
-	if v.fault == faultLoading || v.fault == faultAbsent {
-		v.fault = "no barrier yet"
-	}
-	acks := v.holds.pendingFor(changes, d.created, "")
-	v.wake()
-	v.barriers.wakeLoop()
-	v.mu.Unlock()
-	for _, b := range v.State().Broken() {
-		logUnreadableRecord(v.log, b.Key, b.Revision, b.Err)
-	}
-	v.dispatchChanges(acks)
-	return true
-}
-
-// applyRecord adds one new record to the current data. writer is the instance that has
-// written it; "": unknown.
-func (v *View) applyRecord(r stream.Record, writer string) error {
-	v.mu.Lock()
-	v.data.advance(r)
-	v.lossDetector.observePosition(Place{v.data.created, r.Revision, r.At, v.cfg.Node, ""})
-	v.feed.lastRecordAt = v.cfg.Now()
-	if r.Key == rollbackKey {
-		v.applyRollbackRecord(&v.data, r)
-		v.data.superseded = v.data.rollback.Accepted && v.data.rollback.revision == r.Revision
-		v.wake()
-		v.mu.Unlock()
-		return nil
-	}
-	if strings.HasPrefix(r.Key, stream.BarrierPrefix) {
-		moved, err := v.handleBarrier(r)
-		if moved {
-			v.wake()
-		}
-		v.mu.Unlock()
-		return err
-	}
-	v.progress.extend(recordTimeout)
-	v.data.Table = v.data.Clone() // others may read the present one
-	v.data.Put(r)
-	v.lossDetector.trackNewestRecord(&v.data)
-	c := access.ChangeOf(r.Key, r.Revision)
-	state := v.data.At(v.cfg.Now(), v.levels.proven)
-	for _, u := range state.Affected(c) {
-		delete(v.accessCache, u)
-	}
-	acks := v.holds.pendingFor([]access.Change{c}, v.data.created, writer)
-	v.wake()
-	v.mu.Unlock()
-	if err := state.Unreadable(r.Key); err != nil {
-		logUnreadableRecord(v.log, r.Key, r.Revision, err)
-	}
-	v.dispatchChanges(acks)
-	return nil
-}
-
-// logUnreadableRecord logs an undecodable record, which needs an operator.
-func logUnreadableRecord(log *slog.Logger, key string, revision uint64, err error) {
-	log.Error("record cannot be decoded; its key is denied", "bucket", stream.Users, "key", key, "revision", revision, "err", err)
 }

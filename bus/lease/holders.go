@@ -31,7 +31,7 @@ type holderState struct {
 	leaseClaim
 	releasedAt    time.Time // zero: it has not released its lease
 	firstSeq      uint64    // sequence of the first barrier seen
-	firstAt       time.Time // its stream time
+	firstAt       time.Time // stream time of the first barrier seen
 	lastBarrierAt time.Time // stream time of the newest barrier
 }
 

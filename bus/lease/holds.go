@@ -32,10 +32,10 @@ type ackMessage struct {
 	Enforced
 }
 
-// Enforced is the result of enforcing a change. All instances close the same
+// EnforcementResult is the result of enforcing a change. All instances close the same
 // connections. For each server, the first instance counts all of them, and the others
 // only the rest. So the number of closed connections is the sum of the largest counts.
-type Enforced struct {
+type EnforcementResult struct {
 	Closed map[string]int `json:"closed_on,omitempty"` // connections that were closed for the change, by node
 	// A server did not confirm that it closed a connection, or the View could not tell which ones to close.
 	Unproven bool `json:"unproven,omitempty"`
@@ -63,7 +63,7 @@ type pendingAck struct {
 	created   time.Time
 	remaining int
 	enforced  bool // markEnforced was called; guarded by holds.mu
-	outcome   Enforced
+	outcome   EnforcementResult
 
 	releasedBoot string // if set, announce that this boot has released its lease instead of acknowledging a change
 }
@@ -147,7 +147,7 @@ func (s *holdSet) markEnforced(acks ...*pendingAck) (free []*pendingAck) {
 }
 
 // markEnforcedWith is markEnforced with the result of the enforcement. Only the first result counts.
-func (s *holdSet) markEnforcedWith(p *pendingAck, e Enforced) []*pendingAck {
+func (s *holdSet) markEnforcedWith(p *pendingAck, e EnforcementResult) []*pendingAck {
 	s.mu.Lock()
 	if !p.enforced {
 		p.outcome = e
@@ -165,7 +165,7 @@ func (v *View) dispatchChanges(acks []*pendingAck) {
 		return
 	}
 	for _, p := range acks {
-		v.cfg.OnChange(p.change, func(e Enforced) { v.acknowledge(v.holds.markEnforcedWith(p, e)) })
+		v.cfg.OnChange(p.change, func(e EnforcementResult) { v.acknowledge(v.holds.markEnforcedWith(p, e)) })
 	}
 }
 

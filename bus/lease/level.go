@@ -19,9 +19,9 @@ import (
 // level. Older builds give up their lease at such a barrier, so none of them decides on a
 // record that it cannot read.
 type levelState struct {
-	inMetadata   stream.Level // level in the stream metadata; barriers are written at this level
-	proven       stream.Level // level of a barrier that the feed has delivered; records are written at this level
-	needsRefresh bool         // a barrier had a higher level than the metadata
+	inMetadata     stream.Level // level in the stream metadata; barriers are written at this level
+	confirmedLevel stream.Level // level of a barrier that the feed has delivered; records are written at this level
+	needsRefresh   bool         // a barrier had a higher level than the metadata
 }
 
 // Level returns the level in which this process must write records, and settings of
@@ -29,14 +29,14 @@ type levelState struct {
 func (v *View) Level() stream.Level {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return v.levels.proven
+	return v.levels.confirmedLevel
 }
 
 // observe notes the level of a new barrier. The caller holds View.mu.
 func (l *levelState) observe(written stream.Level) {
 	l.needsRefresh = l.needsRefresh || written > l.inMetadata
 	if written <= l.inMetadata {
-		l.proven = max(l.proven, written)
+		l.confirmedLevel = max(l.confirmedLevel, written)
 	}
 }
 
@@ -72,8 +72,8 @@ func (v *View) setStreamLevel(level stream.Level) {
 // release has no suffix, and copies the IDs of others without parsing them.
 func newBootID() string { return randomHex(8) + "_" + strconv.Itoa(int(stream.NewestLevel)) }
 
-// Knows returns the newest level that the build of this boot can read.
-func (h Holder) Knows() stream.Level {
+// MaxLevel returns the newest level that the build of this boot can read.
+func (h Holder) MaxLevel() stream.Level {
 	_, level, _ := strings.Cut(h.Boot, "_")
 	n, err := strconv.Atoi(level)
 	if err != nil {
@@ -94,7 +94,7 @@ func (v *View) Upgrade(nodes []string) Upgrade {
 	u := Upgrade{Level: v.Level()}
 	seen := map[string]bool{}
 	for _, h := range v.Holders() {
-		if seen[h.Instance] = true; h.Knows() < stream.NewestLevel {
+		if seen[h.Instance] = true; h.MaxLevel() < stream.NewestLevel {
 			u.Older = append(u.Older, h.Instance)
 		}
 	}
@@ -107,11 +107,11 @@ func (v *View) Upgrade(nodes []string) Upgrade {
 	return u
 }
 
-// RaiseLevel gives the cluster the newest level, and calls raised for each stream whose
-// settings it changes. First it marks the stream of the users, so that no older build can
-// open the cluster any more. Then it writes a barrier of the new level, which ends the
-// lease of every older service. It may be repeated, and needs the rights of ops. Streams
-// of account BUS follow when membership sees the level.
+// RaiseLevel raises the cluster to the newest level, and calls raised for each stream whose
+// settings it changes. First it marks the users stream, so that no older build can open the
+// cluster. Then it writes a barrier of the new level, which ends the lease of every older service.
+// It is idempotent, and needs the ops credentials. The membership service raises the streams of
+// account BUS when it sees the level.
 func (v *View) RaiseLevel(ctx context.Context, raised func(stream string)) error {
 	for _, name := range stream.Names() {
 		changed, err := stream.RaiseLevel(ctx, v.js, name, stream.NewestLevel)

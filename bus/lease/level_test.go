@@ -12,7 +12,7 @@ import (
 func TestLevelNeedsMetadataAndBarrier(t *testing.T) {
 	v, c := newTestView(t)
 	see := func(level stream.Level, loading bool) stream.Level {
-		r := barrierRecord{V: level, Claims: []leaseClaim{{Instance: "membership-n2", Boot: "other_7", Lease: Longest, Token: "t"}}}
+		r := barrierRecord{V: level, Claims: []leaseClaim{{Instance: "membership-n2", Boot: "other_7", Lease: MaxLease, Token: "t"}}}
 		if _, err := v.recordHolders(stream.Record{
 			Key: sharedPrefix + "other_7-1", Revision: 1, At: c.t,
 			Value: encode(t, r),
@@ -42,7 +42,7 @@ func TestLevelNeedsMetadataAndBarrier(t *testing.T) {
 	}
 	later := encode(t, barrierRecord{
 		V:      stream.NewestLevel + 1,
-		Claims: []leaseClaim{{Instance: "membership-n3", Boot: "later_9", Lease: Longest, Token: "t"}},
+		Claims: []leaseClaim{{Instance: "membership-n3", Boot: "later_9", Lease: MaxLease, Token: "t"}},
 	})
 	if _, err := v.recordHolders(stream.Record{Key: sharedPrefix + "later_9-1", Revision: 2, At: c.t, Value: later}, false); err == nil {
 		t.Error("a service goes on beside one whose records it cannot read")
@@ -56,17 +56,17 @@ func TestUpgradeListsOldAndMissingServices(t *testing.T) {
 		"a1_8": "membership-n1", "a2_8": "authcallout-n1",
 		"a3": "membership-n2", "a4_8": "authcallout-n2",
 	} {
-		v.holders[boot] = &holderState{leaseClaim: leaseClaim{Instance: instance, Boot: boot, Lease: Longest}, lastBarrierAt: c.t}
+		v.holders[boot] = &holderState{leaseClaim: leaseClaim{Instance: instance, Boot: boot, Lease: MaxLease}, lastBarrierAt: c.t}
 	}
 	v.holders["a5"] = &holderState{
-		leaseClaim:    leaseClaim{Instance: "membership-n3", Boot: "a5", Lease: Longest},
+		leaseClaim:    leaseClaim{Instance: "membership-n3", Boot: "a5", Lease: MaxLease},
 		lastBarrierAt: c.t.Add(-time.Minute),
 	}
 	got := v.Upgrade([]string{"n1", "n2", "n3"})
 	if len(got.Older) != 1 || got.Older[0] != "membership-n2" || len(got.Away) != 1 || got.Away[0] != "n3" || got.Level != 6 {
 		t.Errorf("%+v", got)
 	}
-	if known := (Holder{Boot: newBootID()}).Knows(); known != stream.NewestLevel {
+	if known := (Holder{Boot: newBootID()}).MaxLevel(); known != stream.NewestLevel {
 		t.Errorf("this build says that it knows %d", known)
 	}
 }

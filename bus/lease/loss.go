@@ -15,22 +15,22 @@ import (
 // Checkpoint records the revision sum that a complete replica must have reached at a stream position and at every later
 // one.
 type Checkpoint struct {
-	Place Place  `json:"place"` // of the newest record that is no barrier
-	Sum   uint64 `json:"sum"`   // access.Table.Sum
+	Place StreamPosition `json:"place"` // position of the newest record that is not a barrier
+	Sum   uint64         `json:"sum"`   // sum of all revisions: see access.Table.RevisionSum
 	// Accepted is the revision at which an operator last accepted a loss before; 0: never. The
 	// next such acceptance makes the Checkpoint void.
 	Accepted uint64 `json:"accepted,omitempty"`
 }
 
-// replaces reports whether c demands more of a replica than old, in the same stream.
+// replaces reports whether c is a stricter checkpoint than old, in the same stream.
 func (c Checkpoint) replaces(old Checkpoint) bool {
 	return c.Accepted > old.Accepted || c.Accepted == old.Accepted && c.Sum > old.Sum
 }
 
-// isComparable reports whether other Views may check their data against d. That ends once a loss is reported, so that a
-// loss which an operator accepts does not stop the services again.
+// isComparable reports whether other Views may check their data against d. That ends once a loss is
+// reported, so that a loss that an operator accepts does not stop the services again.
 func (d *viewData) isComparable() bool {
-	return !d.superseded && (d.rollback.revision == 0 || d.rollback.Accepted)
+	return !d.staleAfterAcceptedLoss && (d.rollback.revision == 0 || d.rollback.Accepted)
 }
 
 // hasReached reports whether d has been read far enough to be checked against c.
@@ -38,7 +38,7 @@ func (d *viewData) hasReached(c Checkpoint) bool {
 	return c.Place.Created.Equal(d.created) && c.Accepted >= d.rollback.revision && c.Place.Seq <= d.lastSeq
 }
 
-// applyCheckpoint stores the sum that a Checkpoint demands.
+// applyCheckpoint raises the minimum revision sum to that of a Checkpoint.
 func (d *viewData) applyCheckpoint(c Checkpoint) {
 	if d.hasReached(c) {
 		d.barrierSum = max(d.barrierSum, c.Sum)
@@ -53,38 +53,40 @@ func (d *viewData) applyBarrierSum(b barrierRecord) {
 	}
 }
 
-// findRegressions stores the keys of which an earlier table has a newer record. Later records
-// can make up for a loss in the sum, but not here.
+// findRegressions records the keys for which an earlier table had a newer record. Later writes can
+// hide a loss in the revision sum, but not in this comparison.
 func (d *viewData) findRegressions(old *viewData) {
-	d.regressed = nil
+	d.regressedKeys = nil
 	if !old.isComparable() || !d.hasReached(Checkpoint{
-		Place:    Place{Created: old.created, Seq: old.lastSeq},
+		Place:    StreamPosition{Created: old.created, Seq: old.lastSeq},
 		Accepted: old.rollback.revision,
 	}) {
 		return
 	}
 	for _, c := range old.Since(d.Table) {
 		if c.Revision != 0 {
-			d.regressed = append(d.regressed, c.Key)
+			d.regressedKeys = append(d.regressedKeys, c.Key)
 		}
 	}
 }
 
-// isOutdated reports whether the data lack a revision that somebody has seen. The stream is
-// ordered, so a complete replica delivers that revision before a barrier that counts it.
-// During a load the answer means nothing.
-func (d *viewData) isOutdated() bool { return d.Sum() < d.barrierSum || len(d.regressed) > 0 }
+// isOutdated reports whether the data lack a revision that some service has seen. The stream is
+// ordered, so a complete replica delivers that revision before any barrier whose sum includes it.
+// The result is meaningless during a load.
+func (d *viewData) isOutdated() bool {
+	return d.RevisionSum() < d.barrierSum || len(d.regressedKeys) > 0
+}
 
 // updateCheckpoint updates the Checkpoint from complete data.
 func (w *lossDetector) updateCheckpoint(d *viewData) {
 	key, revision, at := d.Newest()
-	c := Checkpoint{Place{d.created, revision, at, w.node, key}, d.Sum(), d.rollback.revision}
+	c := Checkpoint{StreamPosition{d.created, revision, at, w.node, key}, d.RevisionSum(), d.rollback.revision}
 	if d.isComparable() && (!w.Checkpoint.Place.Created.Equal(d.created) || c.replaces(w.Checkpoint)) {
 		w.Checkpoint = c
 	}
 }
 
-// mergeCheckpoint notes the Checkpoint of another service.
+// mergeCheckpoint records the Checkpoint of another service.
 func (w *lossDetector) mergeCheckpoint(c Checkpoint) {
 	if own := w.Checkpoint; own.Place.Created.IsZero() || own.Place.Created.Equal(c.Place.Created) && c.replaces(own) {
 		w.Checkpoint = c
@@ -96,19 +98,19 @@ func (v *View) stopForLostRecords(d *viewData) {
 	if v.lossDetector.rollback != nil {
 		return
 	}
-	if len(d.regressed) > 0 {
-		v.log.Error("no replica has the newest record of these keys", "count", len(d.regressed), "keys",
-			d.regressed[:min(len(d.regressed), 50)])
+	if len(d.regressedKeys) > 0 {
+		v.log.Error("no replica has the newest record of these keys", "count", len(d.regressedKeys), "keys",
+			d.regressedKeys[:min(len(d.regressedKeys), 50)])
 	}
 	if c := v.lossDetector.Checkpoint; c.Accepted >= d.rollback.revision && d.lacksRecordAt(c.Place) { // the end of the stream is gone
 		v.stopForRollback(rollbackRecord{Seen: c.Place})
 		return
 	}
-	v.stopForRollback(rollbackRecord{Seen: Place{d.created, d.lastSeq, d.lastTime, v.cfg.Node, ""}, Damage: true})
+	v.stopForRollback(rollbackRecord{Seen: StreamPosition{d.created, d.lastSeq, d.lastTime, v.cfg.Node, ""}, Damage: true})
 }
 
 // describeDamage describes a loss in the middle of the stream.
-func describeDamage(seen Place) string {
+func describeDamage(seen StreamPosition) string {
 	return fmt.Sprintf("access records are lost on all replicas, as %s found at %s. Restore a backup or repeat what took access away, then: %s",
 		seen.By, seen.At.UTC().Format(time.RFC3339), AcceptCommand)
 }

@@ -37,9 +37,9 @@ func newLossFixture(t *testing.T) *lossFixture {
 	}}
 }
 
-func (s *lossFixture) newView(level stream.Level, m Memory) *View {
+func (s *lossFixture) newView(level stream.Level, m PersistedState) *View {
 	v, _ := newTestView(s.t)
-	v.cfg.Now, v.lossDetector.Memory, v.levels = s.clock.now, m, levelState{inMetadata: level, proven: level}
+	v.cfg.Now, v.lossDetector.PersistedState, v.levels = s.clock.now, m, levelState{inMetadata: level, confirmedLevel: level}
 	return v
 }
 
@@ -86,12 +86,12 @@ func (s *lossFixture) newRollbackRecord(revision uint64, of rollbackRecord) stre
 func TestLostRecordsEndTheLease(t *testing.T) {
 	for name, find := range map[string]func(s *lossFixture, complete *View) *View{
 		"the sum of a barrier": func(s *lossFixture, complete *View) *View {
-			v := s.newView(8, Memory{})
+			v := s.newView(8, PersistedState{})
 			s.load(v, s.withoutRevoke(s.barrierRecordFrom(complete, 10)))
 			return v
 		},
 		"a later barrier": func(s *lossFixture, complete *View) *View {
-			v := s.newView(8, Memory{})
+			v := s.newView(8, PersistedState{})
 			s.load(v, s.withoutRevoke())
 			if err := v.applyRecord(s.barrierRecordFrom(complete, 10), ""); err != nil {
 				s.t.Fatal(err)
@@ -103,8 +103,8 @@ func TestLostRecordsEndTheLease(t *testing.T) {
 			return complete
 		},
 		"its memory on disk": func(s *lossFixture, complete *View) *View {
-			var m Memory
-			if err := json.Unmarshal(encode(s.t, complete.Memory()), &m); err != nil {
+			var m PersistedState
+			if err := json.Unmarshal(encode(s.t, complete.PersistedState()), &m); err != nil {
 				s.t.Fatal(err)
 			}
 			v := s.newView(8, m)
@@ -112,14 +112,14 @@ func TestLostRecordsEndTheLease(t *testing.T) {
 			return v
 		},
 		"the memory of another service": func(s *lossFixture, complete *View) *View {
-			v := s.newView(8, Memory{})
+			v := s.newView(8, PersistedState{})
 			handlePosition(v, &nats.Msg{Data: encode(s.t, positionMessage{Checkpoint: complete.lossDetector.Checkpoint})})
 			s.load(v, s.withoutRevoke())
 			return v
 		},
 	} {
 		s := newLossFixture(t)
-		complete := s.newView(8, Memory{})
+		complete := s.newView(8, PersistedState{})
 		s.load(complete, s.records)
 		if s.load(complete, s.records); !s.getsLease(complete) {
 			t.Fatalf("%s: complete data: %s", name, complete.Fault())
@@ -140,19 +140,19 @@ func TestLostRecordsEndTheLease(t *testing.T) {
 // any source are ignored, but a new loss is detected.
 func TestALossLastsUntilItIsAccepted(t *testing.T) {
 	s := newLossFixture(t)
-	complete, finder := s.newView(8, Memory{}), s.newView(8, Memory{})
+	complete, finder := s.newView(8, PersistedState{}), s.newView(8, PersistedState{})
 	s.load(complete, s.records)
-	late, memory := s.barrierRecordFrom(complete, 13), complete.Memory()
+	late, memory := s.barrierRecordFrom(complete, 13), complete.PersistedState()
 	s.load(finder, s.withoutRevoke(s.barrierRecordFrom(complete, 10)))
 	loss := *finder.unreportedRollback()
-	restarted := s.newView(8, Memory{})
+	restarted := s.newView(8, PersistedState{})
 	if s.load(restarted, s.withoutRevoke(s.newRollbackRecord(11, loss))); s.getsLease(restarted) ||
 		!strings.Contains(restarted.Fault(), "access records are lost") {
 		t.Errorf("after a restart: %q", restarted.Fault())
 	}
 	accepted := s.newRollbackRecord(12, rollbackRecord{Seen: loss.Seen, Accepted: true})
 	if err := errors.Join(complete.applyRecord(s.newRollbackRecord(11, loss), ""),
-		complete.applyRecord(accepted, "")); err != nil || !complete.data.superseded ||
+		complete.applyRecord(accepted, "")); err != nil || !complete.data.staleAfterAcceptedLoss ||
 		complete.newBarrierRecord().Sum != 0 {
 		t.Errorf("a service that has the lost record does not reload, or goes on demanding it: %v", err)
 	}
@@ -161,7 +161,7 @@ func TestALossLastsUntilItIsAccepted(t *testing.T) {
 			t.Errorf("%s: after the acceptance: %s", name, v.Fault())
 		}
 	}
-	again := s.newView(8, finder.Memory())
+	again := s.newView(8, finder.PersistedState())
 	if s.load(again, []stream.Record{s.records[2], accepted, late}); s.getsLease(again) {
 		t.Error("an earlier acceptance covers a new loss")
 	}
@@ -172,13 +172,13 @@ func TestALossLastsUntilItIsAccepted(t *testing.T) {
 func TestALossIsStoredInTheFormatOfTheLevel(t *testing.T) {
 	for _, level := range []stream.Level{6, 7} {
 		s := newLossFixture(t)
-		complete, v := s.newView(level, Memory{}), s.newView(level, Memory{})
+		complete, v := s.newView(level, PersistedState{}), s.newView(level, PersistedState{})
 		s.load(complete, s.records)
 		s.load(v, s.withoutRevoke(s.barrierRecordFrom(complete, 10)))
 		stated := v.unreportedRollback()
 		if s.getsLease(v) || (stated != nil) != (level == 7) || stated != nil && stated.Damage ||
-			v.newBarrierRecord().Sum != 17 || complete.Memory().Checkpoint != (Checkpoint{}) {
-			t.Errorf("level %d: %q, states %+v, writes %+v, keeps %+v", level, v.Fault(), stated, v.newBarrierRecord(), complete.Memory())
+			v.newBarrierRecord().Sum != 17 || complete.PersistedState().Checkpoint != (Checkpoint{}) {
+			t.Errorf("level %d: %q, states %+v, writes %+v, keeps %+v", level, v.Fault(), stated, v.newBarrierRecord(), complete.PersistedState())
 		}
 	}
 }
@@ -186,11 +186,11 @@ func TestALossIsStoredInTheFormatOfTheLevel(t *testing.T) {
 // A checkpoint from further on in the stream, or from another stream, says nothing about these data.
 func TestCheckpointIgnoresLaggingReplica(t *testing.T) {
 	s := newLossFixture(t)
-	complete := s.newView(8, Memory{})
+	complete := s.newView(8, PersistedState{})
 	s.load(complete, s.records)
-	ahead, foreign := complete.lossDetector.Checkpoint, Checkpoint{Place: Place{Created: s.clock.t, Seq: 1}, Sum: 1000}
+	ahead, foreign := complete.lossDetector.Checkpoint, Checkpoint{Place: StreamPosition{Created: s.clock.t, Seq: 1}, Sum: 1000}
 	for _, c := range []Checkpoint{ahead, foreign} {
-		v := s.newView(8, Memory{Checkpoint: c})
+		v := s.newView(8, PersistedState{Checkpoint: c})
 		if s.load(v, s.records[:1]); !s.getsLease(v) {
 			t.Errorf("%+v: %s", c, v.Fault())
 		}

@@ -135,12 +135,12 @@ func TestSumCountsNewestRevisions(t *testing.T) {
 			for _, r := range newest {
 				want += r
 			}
-			if v.data.Sum() != want {
-				t.Fatalf("after %s = %s at %d the sum is %d, want %d", key, value, rev, v.data.Sum(), want)
+			if v.data.RevisionSum() != want {
+				t.Fatalf("after %s = %s at %d the sum is %d, want %d", key, value, rev, v.data.RevisionSum(), want)
 			}
 		}
 	}
-	if broken := v.State().Broken(); len(broken) != 1 {
+	if broken := v.State().UnreadableRecords(); len(broken) != 1 {
 		t.Errorf("left are %+v", broken)
 	}
 }

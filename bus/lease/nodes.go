@@ -18,7 +18,7 @@ func (v *View) Nodes(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	members, err := sys.AskMembers(ctx, v.cfg.Conn, len(peers))
+	members, err := sys.RequestMembers(ctx, v.cfg.Conn, len(peers))
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	switch {
@@ -34,8 +34,9 @@ func (v *View) Nodes(ctx context.Context) ([]string, error) {
 // OnNode reports whether the holder is a service, whose Node is a node of the cluster.
 func (h Holder) OnNode() bool { return h.Service == "authcallout" || h.Service == "membership" }
 
-// requiredNodes returns the nodes that must answer for a proof: the members of the cluster, and
-// any removed one whose services still decide. peers are those with a replica of the users.
+// requiredNodes returns the nodes that must confirm a change: the members of the cluster, and any
+// removed node whose services still hold a lease. peers are the nodes with a replica of the users
+// stream.
 func requiredNodes(peers []string, members sys.Members, deciding []Holder) ([]string, error) {
 	nodes := slices.Concat(peers, members.Names)
 	for _, h := range deciding {
@@ -52,8 +53,9 @@ func requiredNodes(peers []string, members sys.Members, deciding []Holder) ([]st
 	return nodes, nil
 }
 
-// withServiceNodes adds the other nodes that run services to the nodes with replicas, as long as their barriers have not expired.
-// With too few peers it adds none: a node has just been removed, and its barriers are still there.
+// withServiceNodes extends peers, the nodes with replicas, by the other nodes that run services
+// whose barriers have not expired. With too few peers it adds none, because a node has just been
+// removed and its barriers are still in the stream.
 func (hs holderSet) withServiceNodes(peers []string) []string {
 	if len(peers) < stream.Replicas {
 		return peers

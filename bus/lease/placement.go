@@ -32,9 +32,9 @@ const (
 	maxFailedAttempts = 3
 )
 
-// placement is what a View has learnt about the replicas since its last proven feed. Only followStream
-// uses it.
-type placement struct {
+// replicaPicker tracks which replica the next feed should read, from what failed since the last healthy
+// feed. Only followStream uses it.
+type replicaPicker struct {
 	replicaIndex   int            // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
 	incomplete     []string       // nodes whose replica lacks a record
 	outdated       bool           // incomplete lists only proven losses: see errReplicaOutdated
@@ -44,7 +44,7 @@ type placement struct {
 
 // countIncomplete returns the number of replicas that lack a record, or stream.Replicas if none is left to try. A single bad disk
 // never yields stream.Replicas, however often its replica is read.
-func (p *placement) countIncomplete(c *jetstream.ClusterInfo) int {
+func (p *replicaPicker) countIncomplete(c *jetstream.ClusterInfo) int {
 	if len(p.incomplete) > stream.Replicas/2 && (len(p.candidateNodes(c)) == 0 || p.failedAttempts >= maxFailedAttempts) {
 		return stream.Replicas
 	}
@@ -52,7 +52,7 @@ func (p *placement) countIncomplete(c *jetstream.ClusterInfo) int {
 }
 
 // candidateNodes returns the running nodes with a replica that may be complete, the leader first.
-func (p *placement) candidateNodes(c *jetstream.ClusterInfo) (names []string) {
+func (p *replicaPicker) candidateNodes(c *jetstream.ClusterInfo) (names []string) {
 	if c == nil {
 		return nil
 	}
@@ -66,7 +66,7 @@ func (p *placement) candidateNodes(c *jetstream.ClusterInfo) (names []string) {
 }
 
 // chooseNode returns the node whose replica the next feed should read; "": any.
-func (p *placement) chooseNode(c *jetstream.ClusterInfo, own string, brief bool) string {
+func (p *replicaPicker) chooseNode(c *jetstream.ClusterInfo, own string, brief bool) string {
 	untried, others := p.candidateNodes(c), otherNodes(c, own)
 	switch {
 	case len(p.incomplete) > 0 && len(untried) > 0 && p.countIncomplete(c) < stream.Replicas:
@@ -81,7 +81,7 @@ func (p *placement) chooseNode(c *jetstream.ClusterInfo, own string, brief bool)
 
 // recordFeedEnd notes the end of a feed that has read the replica of a node. live reports whether it had
 // loaded the data, and proven whether it had also delivered a barrier of ours.
-func (p *placement) recordFeedEnd(node, own string, live, proven bool, err error) {
+func (p *replicaPicker) recordFeedEnd(node, own string, live, proven bool, err error) {
 	if proven {
 		p.incomplete, p.failedAttempts, p.outdated = nil, 0, false
 	}
@@ -106,7 +106,7 @@ func (p *placement) recordFeedEnd(node, own string, live, proven bool, err error
 }
 
 // takeLocalReader returns the prepared consumer, which the caller must close, or nil.
-func (p *placement) takeLocalReader() (r *stream.Reader) {
+func (p *replicaPicker) takeLocalReader() (r *stream.Reader) {
 	r, p.localReader = p.localReader, nil
 	return r
 }
@@ -137,7 +137,7 @@ func hasReplica(c *jetstream.ClusterInfo, node string) bool {
 
 // feedConsumer returns the configuration of a feed's consumer.
 func feedConsumer() nats.ConsumerConfig {
-	start := stream.Newest(stream.Users)
+	start := stream.LastPerKey(stream.Users)
 	start.Heartbeat = feedHeartbeat
 	return start
 }

@@ -23,7 +23,7 @@ func threeReplicas(offline string) *jetstream.ClusterInfo {
 // Reporting a data loss stops the whole cluster, so one bad disk must never count as one, however often its replica is
 // read while the others are busy.
 func TestOneBadReplicaIsNotDataLoss(t *testing.T) {
-	var p placement
+	var p replicaPicker
 	c := threeReplicas("")
 	for range 10 {
 		p.recordFeedEnd("n1", "n1", false, false, errRecordsLost)
@@ -53,7 +53,7 @@ func TestOneBadReplicaIsNotDataLoss(t *testing.T) {
 // While the stream has no leader, healthy replicas look incomplete too. Together with one bad disk
 // that is no loss.
 func TestSuspectedReplicasAreNotDataLoss(t *testing.T) {
-	var p placement
+	var p replicaPicker
 	c := threeReplicas("")
 	for _, node := range []string{"n1", "n2", "n3"} {
 		p.recordFeedEnd(node, "n1", false, false, errRecordsLost)
@@ -64,7 +64,7 @@ func TestSuspectedReplicasAreNotDataLoss(t *testing.T) {
 	_, err := v.handleBarrier(stream.Record{Key: sharedPrefix + "other-0", Revision: 9, At: clock.t, Value: encode(t, more)})
 	p.recordFeedEnd("n1", "n1", true, false, err)
 	p.recordFeedEnd("n2", "n1", false, false, errRecordsLost)
-	if lost, _ := v.Setback(); lost != "" || p.countIncomplete(c) != 1 {
+	if lost, _ := v.DetectedRollback(); lost != "" || p.countIncomplete(c) != 1 {
 		t.Errorf("%d holes: %q", p.countIncomplete(c), lost)
 	}
 }
@@ -72,7 +72,7 @@ func TestSuspectedReplicasAreNotDataLoss(t *testing.T) {
 func TestAFeedPrefersItsOwnNode(t *testing.T) {
 	c := threeReplicas("")
 	for _, x := range []struct{ own, failed, want string }{{"n1", "n1", "n2"}, {"n1", "n3", "n1"}, {"n4", "n3", ""}} {
-		var p placement
+		var p replicaPicker
 		if p.recordFeedEnd(x.failed, x.own, true, true, errFeedStalled); p.chooseNode(c, x.own, false) != x.want {
 			t.Errorf("on %s, after %s has withheld a barrier: %q, want %q", x.own, x.failed, p.chooseNode(c, x.own, false), x.want)
 		}

@@ -10,8 +10,8 @@ import (
 // This file distinguishes a View that is busy loading from one that has no quorum.
 
 const (
-	// recordTimeout is how long a command waits after a record has arrived. Only a quorum can
-	// create a consumer, so the cluster had one a moment ago.
+	// recordTimeout is how long a command keeps waiting after a record has arrived. Only a quorum
+	// can create a consumer, so the cluster had one a moment ago.
 	recordTimeout = 5 * time.Second
 	// openTimePerKey is the time that a busy server may need for each key, before its consumer
 	// delivers the first record.
@@ -34,9 +34,9 @@ func (p *loadProgress) extend(by time.Duration) {
 	}
 }
 
-// Loading returns how many records the View has loaded, and of how many. Both are 0 unless it is
+// LoadProgress returns how many records the View has loaded, and of how many. Both are 0 unless it is
 // loading now.
-func (v *View) Loading() (loaded, total uint64) {
+func (v *View) LoadProgress() (loaded, total uint64) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	return v.progress.loaded, v.progress.total

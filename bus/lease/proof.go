@@ -15,9 +15,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// ProofMargin is added to the lease of a silent holder. Expiries are whole seconds,
-// so a server may accept an answer from the holder's last moment for up to one second
-// more.
+// ProofMargin is added to the lease of a holder that does not respond. Expiries are whole seconds,
+// so a server may accept the holder's last response for up to one second longer.
 const ProofMargin = time.Second
 
 // Proofs collects the acknowledgements of changes that this process makes.
@@ -58,8 +57,8 @@ type Proven struct {
 	Closed  int      // number of connections that were closed for the change
 }
 
-// Unproven is the error of a change that is committed but not proven, because the
-// caller stopped waiting before every lease was over.
+// Unproven is the error of a change that is committed but not confirmed, because the caller stopped
+// waiting before every lease had expired.
 type Unproven struct{ Waiting []Holder }
 
 func (e *Unproven) Error() string {
@@ -184,7 +183,7 @@ var unknownHolders = Holder{Instance: "services that ran before the stream was c
 func (v *View) holdersBefore(rev uint64) (holders []Holder, unknownUntil time.Time) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return v.holders.activeAt(rev, v.data.lastTime), v.data.created.Add(Longest + stream.ClockTolerance)
+	return v.holders.activeAt(rev, v.data.lastTime), v.data.created.Add(MaxLease + stream.ClockTolerance)
 }
 
 // releasedHolders returns the boots that have released their lease.

@@ -33,12 +33,12 @@ const (
 // writes its own barriers under _barrier.<instance>.<boot>, and shared ones under
 // _barrier.shared.<boot>-<n>.
 type barrierRecord struct {
-	V        stream.Level `json:"v"`                  // of the writer
+	V        stream.Level `json:"v"`                  // storage level of the writer
 	Released bool         `json:"released,omitempty"` // only in a boot's own record: nobody needs to wait for this boot
 	Claims   []leaseClaim `json:"claims"`
 
 	Created  time.Time `json:"created,omitzero"`   // creation time of the stream
-	Sum      uint64    `json:"sum,omitempty"`      // access.Table.Sum of the writer, or a larger one that it has proof of
+	Sum      uint64    `json:"sum,omitempty"`      // access.Table.RevisionSum of the writer, or a larger one that it has proof of
 	Accepted uint64    `json:"accepted,omitempty"` // from level 8 on: see Checkpoint.Accepted
 }
 
@@ -50,7 +50,7 @@ func (v *View) newBarrierRecord(claims ...leaseClaim) barrierRecord {
 	d := &v.data
 	b := barrierRecord{V: v.levels.inMetadata, Claims: claims, Created: d.created}
 	if d.isComparable() {
-		b.Sum = max(d.Sum(), d.barrierSum) // the proof of a loss must outlast the barrier that brought it
+		b.Sum = max(d.RevisionSum(), d.barrierSum) // the proof of a loss must outlast the barrier that brought it
 		if b.V >= stream.Level8 {
 			b.Accepted = d.rollback.revision
 		}
@@ -79,29 +79,29 @@ func (v *View) Barrier(ctx context.Context) error {
 	}
 }
 
-// Cut is everything in the stream at one moment.
-type Cut struct {
+// Snapshot is everything in the stream at one moment.
+type Snapshot struct {
 	access.State
-	Created time.Time // of the stream
-	LastSeq uint64    // of the newest record
+	Created time.Time // creation time of the stream
+	LastSeq uint64    // sequence of the newest record
 }
 
-// Cut returns all records as they are at a moment after the call. The View must keep raw
+// Snapshot returns all records as they are at a moment after the call. The View must keep raw
 // records.
-func (v *View) Cut(ctx context.Context) (Cut, error) {
+func (v *View) Snapshot(ctx context.Context) (Snapshot, error) {
 	if !v.cfg.Keep.Raw {
-		return Cut{}, bus.E(bus.Internal, "a copy of a View that keeps no raw records")
+		return Snapshot{}, bus.E(bus.Internal, "a copy of a View that keeps no raw records")
 	}
 	asked := v.cfg.Now()
 	if err := v.Barrier(ctx); err != nil {
-		return Cut{}, err
+		return Snapshot{}, err
 	}
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	if v.barriers.provenAt.Before(asked) {
-		return Cut{}, bus.E(bus.Unavailable, "the records were loaded again meanwhile").WithHint("repeat the command")
+		return Snapshot{}, bus.E(bus.Unavailable, "the records were loaded again meanwhile").WithHint("repeat the command")
 	}
-	return Cut{v.data.At(v.cfg.Now(), v.levels.proven), v.data.created, v.data.lastSeq}, nil
+	return Snapshot{v.data.At(v.cfg.Now(), v.levels.confirmedLevel), v.data.created, v.data.lastSeq}, nil
 }
 
 // keepLease renews the lease, and reports when it is gained or lost. When ctx ends,
@@ -305,7 +305,7 @@ func (v *View) handleBarrier(r stream.Record) (moved bool, err error) {
 		if c.Boot != v.barriers.self.Boot {
 			continue
 		}
-		if v.cfg.Lease != 0 && v.levels.proven >= rollbackMinLevel {
+		if v.cfg.Lease != 0 && v.levels.confirmedLevel >= rollbackMinLevel {
 			switch {
 			case v.barriers.isSeqReused(c.Token, r.Revision):
 				v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Newest})

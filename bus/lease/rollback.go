@@ -30,31 +30,31 @@ const (
 	AcceptCommand = "unibusctl --direct cluster accept"
 )
 
-// Place is a position in the users stream. Later writes get higher sequence numbers.
-type Place struct {
-	Created time.Time `json:"created"` // of the stream
+// StreamPosition is a position in the users stream. Later writes get higher sequence numbers.
+type StreamPosition struct {
+	Created time.Time `json:"created"` // creation time of the stream
 	Seq     uint64    `json:"seq"`
-	At      time.Time `json:"at"`            // by the clock of the stream
+	At      time.Time `json:"at"`            // storage time, by the clock of the stream
 	By      string    `json:"by"`            // the node that has seen it
-	Key     string    `json:"key,omitempty"` // of the record there
+	Key     string    `json:"key,omitempty"` // key of the record at this position
 }
 
-// Memory is the stream position that a node persists across restarts, to detect lost records.
-type Memory struct {
-	Newest Place `json:"newest"` // the newest position that any service has seen, as far as this node knows
+// PersistedState is the stream position that a node persists across restarts, to detect lost records.
+type PersistedState struct {
+	Newest StreamPosition `json:"newest"` // the newest position that any service has seen, as far as this node knows
 	// Record is the position of the newest record that is not a barrier. Such records are never deleted, so if its
 	// key has an older revision, the stream has lost the record, however far it has advanced since.
-	Record Place `json:"record"`
-	// Checkpoint shows the loss of earlier records too. View.Memory has it from level 8 on.
+	Record StreamPosition `json:"record"`
+	// Checkpoint shows the loss of earlier records too. View.PersistedState has it from level 8 on.
 	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
 }
 
 // rollbackRecord is the record stored under rollbackKey. It reports that the stream no longer reaches a position that a
 // service has seen, or that an operator has accepted this.
 type rollbackRecord struct {
-	Seen     Place `json:"seen"`
-	Accepted bool  `json:"accepted,omitempty"`
-	Damage   bool  `json:"damage,omitempty"` // stored from level 8 on: the stream goes on, but lacks records before Seen
+	Seen     StreamPosition `json:"seen"`
+	Accepted bool           `json:"accepted,omitempty"`
+	Damage   bool           `json:"damage,omitempty"` // stored from level 8 on: the stream goes on, but lacks records before Seen
 
 	revision uint64
 }
@@ -70,16 +70,16 @@ func (s *rollbackRecord) String() string {
 // lossDetector remembers how far the stream has advanced, in order to detect that the servers have lost records. View.mu
 // guards it.
 type lossDetector struct {
-	Memory
+	PersistedState
 	node          string
-	recordMissing bool            // the data lack Record
+	recordMissing bool            // the loaded data lack the remembered Record
 	rollback      *rollbackRecord // not nil: the stream no longer reaches a position that a service has seen
 	acceptedAt    time.Time       // positions seen before this time are ignored
 }
 
 // lacksRecordAt reports whether the data lack a record that was seen in this stream.
-func (d *viewData) lacksRecordAt(r Place) bool {
-	return r.Created.Equal(d.created) && !d.Reaches(r.Key, r.Seq)
+func (d *viewData) lacksRecordAt(r StreamPosition) bool {
+	return r.Created.Equal(d.created) && !d.HasRevision(r.Key, r.Seq)
 }
 
 // trackNewestRecord notes the newest record, unless the data have lost an earlier one.
@@ -87,13 +87,13 @@ func (w *lossDetector) trackNewestRecord(d *viewData) {
 	w.updateCheckpoint(d)
 	if w.recordMissing = d.lacksRecordAt(w.Record); !w.recordMissing {
 		key, revision, at := d.Newest()
-		w.Record = Place{d.created, revision, at, w.node, key}
+		w.Record = StreamPosition{d.created, revision, at, w.node, key}
 	}
 }
 
 // observePosition records a stream position. After a rollback the lost position stays the newest until an operator accepts the
 // loss. Services that learn of the acceptance late still publish that position, so it is ignored.
-func (w *lossDetector) observePosition(p Place) {
+func (w *lossDetector) observePosition(p StreamPosition) {
 	if w.rollback == nil && p.At.After(w.acceptedAt) && (p.Seq > w.Newest.Seq || !p.Created.Equal(w.Newest.Created)) {
 		w.Newest = p
 	}
@@ -111,10 +111,10 @@ func (w *lossDetector) minBarrierSeq(created time.Time) uint64 {
 func (w *lossDetector) acceptRollback(s rollbackRecord, r stream.Record) (again bool) {
 	w.acceptedAt = r.At
 	if !w.Newest.At.After(r.At) {
-		w.Newest = Place{s.Seen.Created, r.Revision, r.At, w.node, ""}
+		w.Newest = StreamPosition{s.Seen.Created, r.Revision, r.At, w.node, ""}
 	}
 	if !w.Record.At.After(r.At) {
-		w.Record, w.recordMissing = Place{}, false
+		w.Record, w.recordMissing = StreamPosition{}, false
 	}
 	if again = w.rollback != nil && !w.rollback.Seen.At.After(r.At); again {
 		w.rollback = nil
@@ -135,7 +135,7 @@ func (w *lossDetector) unreportedRollback(known rollbackRecord) *rollbackRecord 
 
 // unreportedRollback returns the rollback record that this View has to write, or nil. The caller holds mu.
 func (v *View) unreportedRollback() *rollbackRecord {
-	if !v.live || v.levels.proven < rollbackMinLevel {
+	if !v.live || v.levels.confirmedLevel < rollbackMinLevel {
 		return nil
 	}
 	s := v.lossDetector.unreportedRollback(v.data.rollback)
@@ -143,17 +143,17 @@ func (v *View) unreportedRollback() *rollbackRecord {
 	case s == nil:
 	case v.cfg.Lease == 0 && !s.Damage: // a rollback record names the node that saw more, and a CLI command is not a node
 		return nil
-	case v.levels.proven < stream.Level8:
+	case v.levels.confirmedLevel < stream.Level8:
 		s.Damage = false
 	}
 	return s
 }
 
-// Memory returns what must be kept until the next start, for Config.Memory.
-func (v *View) Memory() Memory {
+// PersistedState returns what must be kept until the next start, for Config.Memory.
+func (v *View) PersistedState() PersistedState {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	m := v.lossDetector.Memory
+	m := v.lossDetector.PersistedState
 	if v.levels.inMetadata < stream.Level8 && !v.data.created.IsZero() { // before the first load the level is unknown
 		m.Checkpoint = Checkpoint{}
 	}
@@ -162,7 +162,7 @@ func (v *View) Memory() Memory {
 
 // positionMessage is what a service without a lease publishes about its stream position. Older builds read only the Place.
 type positionMessage struct {
-	Place
+	StreamPosition
 	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
 }
 
@@ -188,7 +188,7 @@ func handlePosition(v *View, m *nats.Msg) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.lossDetector.Newest.Created.IsZero() || v.lossDetector.Newest.Created.Equal(p.Created) {
-		v.lossDetector.observePosition(p.Place)
+		v.lossDetector.observePosition(p.StreamPosition)
 	}
 	v.lossDetector.mergeCheckpoint(p.Checkpoint)
 }
@@ -213,7 +213,7 @@ func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
 		v.log.Error("record cannot be decoded", "bucket", stream.Users, "key", r.Key, "revision", r.Revision, "err", err)
 		return
 	}
-	d.rollback, d.barrierSum, d.regressed = s, 0, nil // barriers before it may be of services that remember more
+	d.rollback, d.barrierSum, d.regressedKeys = s, 0, nil // barriers before it may be of services that remember more
 	switch {
 	case !s.Accepted:
 		v.stopForRollback(s)
@@ -238,9 +238,9 @@ func writeRollbackRecord(nc *nats.Conn, s rollbackRecord) error {
 	return nc.PublishMsg(m)
 }
 
-// Setback describes a rollback or other loss of records that no operator has accepted yet, and returns the node that
+// DetectedRollback describes a rollback or other loss of records that no operator has accepted yet, and returns the node that
 // detected it. Both are empty if there is none.
-func (v *View) Setback() (what, node string) {
+func (v *View) DetectedRollback() (what, node string) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	if v.lossDetector.rollback == nil {
@@ -249,9 +249,9 @@ func (v *View) Setback() (what, node string) {
 	return v.lossDetector.rollback.String(), v.lossDetector.rollback.Seen.By
 }
 
-// AcceptSetback accepts the servers' current data after a rollback, so that the services decide again. It needs the ops
+// AcceptRollback accepts the servers' current data after a rollback, so that the services decide again. It needs the ops
 // credentials.
-func (v *View) AcceptSetback(ctx context.Context) error {
+func (v *View) AcceptRollback(ctx context.Context) error {
 	// If this View detected the loss itself, wait for its rollback record, which would otherwise override the
 	// acceptance.
 	if err := v.waitUntil(ctx, func() bool { return v.unreportedRollback() == nil }); err != nil {

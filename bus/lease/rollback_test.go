@@ -35,7 +35,7 @@ func TestRollbackEndsLease(t *testing.T) {
 		if x.another {
 			of = of.Add(-time.Hour)
 		}
-		v.lossDetector.Newest = Place{of, x.seen, c.t, "n3", ""}
+		v.lossDetector.Newest = StreamPosition{of, x.seen, c.t, "n3", ""}
 		c.t = c.t.Add(time.Minute)
 		applyRollback := func(revision uint64, s rollbackRecord) {
 			t.Helper()
@@ -44,7 +44,7 @@ func TestRollbackEndsLease(t *testing.T) {
 			}
 		}
 		if x.since {
-			applyRollback(41, rollbackRecord{Seen: Place{of, 90, c.t.Add(-time.Hour), "n3", ""}, Accepted: true})
+			applyRollback(41, rollbackRecord{Seen: StreamPosition{of, 90, c.t.Add(-time.Hour), "n3", ""}, Accepted: true})
 		}
 		begin := func() {
 			v.barriers.minSeq = v.lossDetector.minBarrierSeq(v.data.created)
@@ -67,7 +67,7 @@ func TestRollbackEndsLease(t *testing.T) {
 			}
 		}
 		begin()
-		v.lossDetector.observePosition(Place{of, x.meanwhile, c.t, "n2", ""})
+		v.lossDetector.observePosition(StreamPosition{of, x.meanwhile, c.t, "n2", ""})
 		barrier(x.stored)
 		if _, held := v.Lease(); held == x.lost || x.lost != strings.Contains(v.Fault(), "n3 remembers") ||
 			x.lost != (v.lossDetector.unreportedRollback(v.data.rollback) != nil) {
@@ -118,13 +118,13 @@ func TestRollbackDetectedFromNewestRecord(t *testing.T) {
 		if x.another {
 			of = of.Add(-time.Hour)
 		}
-		v.lossDetector.Record = Place{of, 100, c.t, "n3", key.String()}
+		v.lossDetector.Record = StreamPosition{of, 100, c.t, "n3", key.String()}
 		c.t = c.t.Add(time.Minute)
 		d := viewData{Table: access.NewTable(v.cfg.Keep), created: v.data.created, lastSeq: 200}
 		if x.revision > 0 {
 			d.Put(stream.Record{Key: key.String(), Revision: x.revision, At: c.t, Value: encode(t, goodUser(key, "alice"))})
 		}
-		if d.lacksRecordAt(v.Memory().Record) != x.lost {
+		if d.lacksRecordAt(v.PersistedState().Record) != x.lost {
 			t.Errorf("%s: another replica is not asked, or needlessly", x.name)
 		}
 		v.installData(d, activeFeed{})

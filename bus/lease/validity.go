@@ -8,9 +8,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Lasts reports whether the lease that ends at until still runs. If it does after a
-// decision, all data that were read since the call of Lease were current.
-func (v *View) Lasts(until time.Time) bool {
+// IsLeaseValid reports whether the lease that expires at until is still valid. If it is after a decision,
+// all data that were read since the call of Lease were current.
+func (v *View) IsLeaseValid(until time.Time) bool {
 	v.mu.RLock()
 	givenUp := !until.After(v.releasedUntil)
 	v.mu.RUnlock()
@@ -64,13 +64,13 @@ func (v *View) dropLease(why string) {
 	v.fault = why
 }
 
-// SetAway gives up the lease, and takes no new one until it is called with "". why is
+// SetOutOfService gives up the lease, and takes no new one until it is called with "". why is
 // the reason for which this node has left service. Changes then no longer wait for this
 // service, even if its server is stopped next.
 //
 // The others learn of it when all decisions that are in flight have ended. Later
-// decisions find no lease. SetAway does not wait for that. It may be called repeatedly.
-func (v *View) SetAway(why string) {
+// decisions find no lease. SetOutOfService does not wait for that. It may be called repeatedly.
+func (v *View) SetOutOfService(why string) {
 	v.mu.Lock()
 	if (v.outOfService == "") == (why == "") {
 		v.outOfService = why
@@ -137,7 +137,7 @@ func announceRelease(v *View, boot string) {
 func (v *View) WaitReleased(ctx context.Context, node string) error {
 	return v.waitUntil(ctx, func() bool {
 		for _, h := range v.holders {
-			if h.node() == node && h.leaseLeftAt(v.cfg.Now()) > 0 {
+			if h.nodeName() == node && h.leaseLeftAt(v.cfg.Now()) > 0 {
 				return false
 			}
 		}

@@ -20,10 +20,10 @@ import (
 )
 
 const (
-	// Longest outlasts the election of a stream leader, which takes 5 to 8 s.
-	Longest = 10 * time.Second
-	// Shortest is the shortest lease that a service may be configured with.
-	Shortest = time.Second
+	// MaxLease outlasts the election of a stream leader, which takes 5 to 8 s.
+	MaxLease = 10 * time.Second
+	// MinLease is the shortest lease that a service may be configured with.
+	MinLease = time.Second
 )
 
 // Config configures a View. Service and Node are single subject tokens.
@@ -41,14 +41,14 @@ type Config struct {
 	// in order.
 	// After a reload OnChange is called for every key that differs, but not for the
 	// first load. It must not block, because the feed waits for it.
-	OnChange func(c access.Change, done func(Enforced))
+	OnChange func(c access.Change, done func(EnforcementResult))
 
 	Keep access.Keep
 
-	Memory Memory // see View.Memory; may be zero
+	Memory PersistedState // see View.PersistedState; may be zero
 
-	// Brief is for a process that soon ends. Its feed may come from any node, which
-	// spares the servers two of three consumers: see stream.Open.
+	// Brief is for a short-lived process. Its feed may come from any node, which saves the servers
+	// two of three consumers: see stream.Open.
 	Brief bool
 }
 
@@ -61,7 +61,7 @@ type View struct {
 
 	mu            sync.RWMutex
 	levels        levelState
-	outOfService  string    // see SetAway
+	outOfService  string    // see SetOutOfService
 	releasedUntil time.Time // leases that end at this time or earlier have been given up
 	data          viewData
 	accessCache   map[bus.UserKey]*access.Access // computed from the data, and deleted when its records change
@@ -84,13 +84,13 @@ var usersStream = stream.Name(stream.Users)
 // viewData holds the stream's records and the position up to which they have been read.
 type viewData struct {
 	*access.Table
-	created    time.Time // of the stream, which identifies it
-	lastSeq    uint64
-	lastTime   time.Time
-	barrierSum uint64         // largest sum in a barrier or Checkpoint of this stream: see isOutdated
-	regressed  []string       // keys of which the previous table had a newer record
-	superseded bool           // an operator has accepted a loss since the load, so they may hold more than the servers
-	rollback   rollbackRecord // the newest record under rollbackKey
+	created                time.Time // creation time of the stream, which identifies it
+	lastSeq                uint64
+	lastTime               time.Time
+	barrierSum             uint64         // largest sum in a barrier or Checkpoint of this stream: see isOutdated
+	regressedKeys          []string       // keys of which the previous table had a newer record
+	staleAfterAcceptedLoss bool           // an operator has accepted a loss since the load, so they may hold more than the servers
+	rollback               rollbackRecord // the newest record under rollbackKey
 }
 
 const (
@@ -106,7 +106,7 @@ func New(cfg Config) (*View, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	if cfg.Lease != 0 && (cfg.Lease < Shortest || cfg.Lease > Longest) {
+	if cfg.Lease != 0 && (cfg.Lease < MinLease || cfg.Lease > MaxLease) {
 		return nil, bus.E(bus.Invalid, "a lease is 1s to 10s, not %s", cfg.Lease)
 	}
 	for _, token := range []string{cfg.Service, cfg.Node} {
@@ -124,8 +124,8 @@ func newView(cfg Config) *View {
 	return &View{
 		cfg: cfg, log: cfg.Log, data: viewData{Table: access.NewTable(cfg.Keep)}, accessCache: map[bus.UserKey]*access.Access{},
 		changedCh: make(chan struct{}), holders: holderSet{}, fault: faultLoading,
-		levels:       levelState{inMetadata: stream.FirstLevel, proven: stream.FirstLevel},
-		lossDetector: lossDetector{Memory: cfg.Memory, node: cfg.Node},
+		levels:       levelState{inMetadata: stream.FirstLevel, confirmedLevel: stream.FirstLevel},
+		lossDetector: lossDetector{PersistedState: cfg.Memory, node: cfg.Node},
 		barriers:     newBarrierTracker(leaseClaim{Instance: cfg.Service + "-" + cfg.Node, Boot: newBootID(), Lease: cfg.Lease}),
 		holds:        holdSet{byUser: map[bus.UserKey]map[*hold]struct{}{}},
 	}
@@ -151,7 +151,7 @@ func (v *View) Config() Config { return v.cfg }
 func (v *View) State() access.State {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return v.data.At(v.cfg.Now(), v.levels.proven)
+	return v.data.At(v.cfg.Now(), v.levels.confirmedLevel)
 }
 
 // Access is a cached State().Access. Two calls return the same pointer as long as the records have not changed and no
@@ -161,21 +161,21 @@ func (v *View) Access(k bus.UserKey) (*access.Access, error) {
 	v.mu.RLock()
 	a := v.accessCache[k]
 	v.mu.RUnlock()
-	if a != nil && a.Current(now) {
+	if a != nil && a.IsCurrent(now) {
 		return a, nil
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	a, err := v.data.At(now, v.levels.proven).Access(k)
+	a, err := v.data.At(now, v.levels.confirmedLevel).Access(k)
 	if a != nil {
 		v.accessCache[k] = a
 	}
 	return a, err
 }
 
-// Complete reports whether the records are loaded and their feed works. They then show a
+// IsLoaded reports whether the records are loaded and their feed works. They then show a
 // state that existed at one time. Only a lease proves that it still does.
-func (v *View) Complete() bool {
+func (v *View) IsLoaded() bool {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	return v.live
@@ -211,7 +211,7 @@ func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 					WithHint("repeat the command, with a longer --timeout or none")
 			}
 			if what, next, _ := strings.Cut(faultAbsent, ": "); fault == faultAbsent { // no lack of a quorum, and waiting does not help
-				return bus.E(bus.Unavailable, "%s", what).WithHint("%s", bus.Typed(next))
+				return bus.E(bus.Unavailable, "%s", what).WithHint("%s", bus.ShellLiteral(next))
 			}
 			return bus.E(bus.Unavailable, "no quorum: %s", fault).
 				WithHint("unibusctl cluster status")

@@ -24,7 +24,7 @@ func (c *fakeClock) now() time.Time { return c.t }
 func newTestView(t *testing.T) (*View, *fakeClock) {
 	t.Helper()
 	c := &fakeClock{time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)}
-	v := newView(Config{Service: "authcallout", Node: "n1", Lease: Longest, Now: c.now, Log: slog.New(slog.DiscardHandler)})
+	v := newView(Config{Service: "authcallout", Node: "n1", Lease: MaxLease, Now: c.now, Log: slog.New(slog.DiscardHandler)})
 	v.barriers.self.Boot = "b00t"
 	v.data.created, v.live = c.t.Add(-time.Hour), true
 	return v, c
@@ -72,19 +72,19 @@ func TestLeaseNeedsOwnRecord(t *testing.T) {
 	}
 	deliverOwnBarrier(t, v, "mine")
 	until, ok := v.Lease()
-	if !ok || !until.Equal(start.Add(Longest)) {
+	if !ok || !until.Equal(start.Add(MaxLease)) {
 		t.Fatalf("lease until %v, %v; want ten seconds from the barrier's start", until, ok)
 	}
-	if !v.Lasts(until) || v.Lasts(time.Time{}) {
+	if !v.IsLeaseValid(until) || v.IsLeaseValid(time.Time{}) {
 		t.Error("the lease does not last, or none does")
 	}
-	c.t = start.Add(Longest)
+	c.t = start.Add(MaxLease)
 	if held() {
 		t.Error("a lease at its end")
 	}
 	v.barriers.startOnDemand("again", v.cfg.Now())
 	deliverOwnBarrier(t, v, "again")
-	if !held() || v.Lasts(until) {
+	if !held() || v.IsLeaseValid(until) {
 		t.Error("a lease that ran out lasts again when another one is held")
 	}
 	c.t = start.Add(-3 * time.Second)
@@ -274,7 +274,7 @@ func TestHoldersAtAChange(t *testing.T) {
 	var got []string
 	for _, h := range v.holders.activeAt(100, at) {
 		got = append(got, h.Boot)
-		if want := Longest; h.Boot == "silent-but-leased" && h.leaseLeft != time.Second ||
+		if want := MaxLease; h.Boot == "silent-but-leased" && h.leaseLeft != time.Second ||
 			h.Boot != "silent-but-leased" && h.leaseLeft != want {
 			t.Errorf("%s may decide for another %s", h.Boot, h.leaseLeft)
 		}
@@ -292,7 +292,7 @@ func TestReloadAcknowledgesWhatIsNewer(t *testing.T) {
 	v.cfg.Lease, v.data.created = 0, time.Time{}
 	alice, bob := newKey(t), newKey(t)
 	var changes []access.Change
-	v.cfg.OnChange = func(c access.Change, _ func(Enforced)) { changes = append(changes, c) }
+	v.cfg.OnChange = func(c access.Change, _ func(EnforcementResult)) { changes = append(changes, c) }
 	load := func(revA, revB uint64) {
 		d := viewData{Table: access.NewTable(access.Keep{}), created: time.Unix(1, 0)}
 		d.Put(stream.Record{Key: alice.Hex(), Revision: revA, Value: encode(t, goodUser(alice, "alice"))})
@@ -315,8 +315,8 @@ func TestAnAcknowledgementWaitsForTheEnforcement(t *testing.T) {
 	v.cfg.Lease = 0
 	alice, bob, carol := newKey(t), newKey(t), newKey(t)
 	var changes []access.Change
-	var done []func(Enforced)
-	v.cfg.OnChange = func(c access.Change, d func(Enforced)) {
+	var done []func(EnforcementResult)
+	v.cfg.OnChange = func(c access.Change, d func(EnforcementResult)) {
 		if a, _ := v.Access(c.User); a != nil && a.Revision != c.Revision {
 			t.Errorf("told of revision %d while the View says %d", c.Revision, a.Revision)
 		}
@@ -339,8 +339,8 @@ func TestAnAcknowledgementWaitsForTheEnforcement(t *testing.T) {
 	if acks[0].remaining != 1 {
 		t.Error("acknowledged before the change was enforced")
 	}
-	done[1](Enforced{Closed: map[string]int{"n1": 3}})
-	done[1](Enforced{})
+	done[1](EnforcementResult{Closed: map[string]int{"n1": 3}})
+	done[1](EnforcementResult{})
 	if acks[0].outcome.Closed["n1"] != 3 {
 		t.Errorf("outcome is %+v, want what was said first", acks[0].outcome)
 	}
@@ -363,7 +363,7 @@ func TestClosedConnectionsAreCountedOnce(t *testing.T) {
 	w := &proof{owner: &Proofs{view: v}, acks: map[string]holderAck{}}
 	for boot, closed := range map[string]map[string]int{"a": {"n1": 2, "n2": 1}, "b": {"n1": 1, "n3": 4}, "c": nil} {
 		r.Acked = append(r.Acked, Holder{Boot: boot, Service: "authcallout"})
-		w.acks[boot] = holderAck{7, Enforced{Closed: closed}}
+		w.acks[boot] = holderAck{7, EnforcementResult{Closed: closed}}
 	}
 	if w.countClosed(7, &r); r.Closed != 7 {
 		t.Errorf("%d closed, want 7", r.Closed)
@@ -392,13 +392,13 @@ func TestDecide(t *testing.T) {
 	}{
 		"yes":                {func(*View, *fakeClock) error { return nil }, ""},
 		"no":                 {func(*View, *fakeClock) error { return bus.E(bus.Forbidden, "no") }, bus.Forbidden},
-		"yes, after a pause": {func(_ *View, c *fakeClock) error { c.t = c.t.Add(Longest); return nil }, bus.Unavailable},
+		"yes, after a pause": {func(_ *View, c *fakeClock) error { c.t = c.t.Add(MaxLease); return nil }, bus.Unavailable},
 		"no, after a pause": {func(_ *View, c *fakeClock) error {
-			c.t = c.t.Add(Longest)
+			c.t = c.t.Add(MaxLease)
 			return bus.E(bus.Forbidden, "no")
 		}, bus.Unavailable},
 		"yes, with another lease by now": {func(v *View, c *fakeClock) error {
-			c.t = c.t.Add(Longest)
+			c.t = c.t.Add(MaxLease)
 			v.barriers.startOnDemand("next", c.t)
 			deliverOwnBarrier(t, v, "next")
 			return nil

@@ -4,7 +4,7 @@
 //
 // A publish stream starts with a signed GET /v1/line, which the node answers with status 101. Then both sides send
 // frames: messages one way, acknowledgements the other. One signature authenticates the sender of all messages, so it
-// is bound to the TLS connection (see Binding). Frames do not name their sender.
+// is bound to the TLS connection (see ChannelBinding). Frames do not name their sender.
 //
 // The room's subjects support everything that a publish stream does. So on any doubt either side closes the stream, and
 // the sender republishes each unacknowledged message on those subjects.
@@ -46,15 +46,15 @@ const Protocol = "unibus-line"
 
 var errBadFrame = errors.New("a frame of a line cannot be read")
 
-// Binding returns a text that only the two ends of a TLS connection know. The signed request
-// contains it, so that nobody can use the request on another connection: neither a load
-// balancer that ends TLS, nor somebody who has recorded it.
-func Binding(c *tls.ConnectionState) (string, error) {
+// ChannelBinding returns a TLS channel binding: a value that only the two ends of the connection know. The
+// signed request contains it, so that neither a load balancer that terminates TLS nor an
+// eavesdropper can replay the request on another connection.
+func ChannelBinding(c *tls.ConnectionState) (string, error) {
 	raw, err := c.ExportKeyingMaterial(tlsExporterLabel, nil, 32)
 	return base64.RawURLEncoding.EncodeToString(raw), err
 }
 
-// Frame is a Message or an Answer.
+// Frame is a Message or an Ack.
 type Frame interface {
 	appendTo(b []byte) []byte
 }
@@ -120,15 +120,15 @@ func (o *Outbox) writeLoop() {
 	last, err := o.onFinish, o.err
 	o.mu.Unlock()
 	if err != nil {
-		Shut(o.conn) // so that the reader notices
+		ForceClose(o.conn) // so that the reader notices
 	}
 	if last != nil {
 		last()
 	}
 }
 
-// Shut closes a connection at once. Close of a TLS connection can wait for the other side.
-func Shut(c net.Conn) {
+// ForceClose closes a connection at once. Close of a TLS connection can wait for the other side.
+func ForceClose(c net.Conn) {
 	if t, ok := c.(*tls.Conn); ok {
 		c = t.NetConn()
 	}
@@ -200,8 +200,8 @@ func skipFrame(in *bufio.Reader) error {
 	return &LimitError{id, reasonFrame}
 }
 
-// Waits reports whether the next frame is completely buffered, so that Read will not block.
-func Waits(in *bufio.Reader) bool {
+// HasBufferedFrame reports whether the next frame is completely buffered, so that Read will not block.
+func HasBufferedFrame(in *bufio.Reader) bool {
 	if in.Buffered() < 4 {
 		return false
 	}
@@ -212,7 +212,7 @@ func Waits(in *bufio.Reader) bool {
 
 // Message is a message to store.
 type Message struct {
-	ID     uint64 // matches the message to its Answer
+	ID     uint64 // matches the message to its Ack
 	Room   bus.RoomID
 	Topic  string
 	Header map[string][]string // each has one value
@@ -282,13 +282,13 @@ func ReadMessage(frame []byte) (Message, error) {
 	return m, nil
 }
 
-// Answer is the recorder's acknowledgement or error for the message with the same ID.
-type Answer struct {
+// Ack is the recorder's acknowledgement or error for the message with the same ID.
+type Ack struct {
 	ID uint64
 	bus.Recorded
 }
 
-func (a Answer) appendTo(b []byte) []byte {
+func (a Ack) appendTo(b []byte) []byte {
 	known := uint64(0)
 	if a.Duplicate {
 		known = 1
@@ -297,14 +297,14 @@ func (a Answer) appendTo(b []byte) []byte {
 	return appendString(appendString(appendString(b, string(a.Code)), a.Detail), a.Leader)
 }
 
-// ReadAnswer reads a frame from a recorder.
-func ReadAnswer(frame []byte) (Answer, error) {
+// ReadAck reads a frame from a recorder.
+func ReadAck(frame []byte) (Ack, error) {
 	r := frameReader{rest: frame}
-	a := Answer{ID: r.readUvarint()}
+	a := Ack{ID: r.readUvarint()}
 	a.Seq, a.Duplicate = r.readUvarint(), r.readUvarint() == 1
 	a.Code, a.Detail, a.Leader = bus.Code(r.readString()), r.readString(), r.readString()
 	if r.failed || a.Seq == 0 && a.Code == "" {
-		return Answer{}, errBadFrame
+		return Ack{}, errBadFrame
 	}
 	return a, nil
 }

@@ -53,7 +53,7 @@ func TestFrames(t *testing.T) {
 	if _, err := Read(in, nil); err != io.EOF { //nolint:errorlint // package io promises it
 		t.Errorf("after the last frame: %v", err)
 	}
-	answers := []Answer{
+	answers := []Ack{
 		{7, bus.Recorded{Seq: 42, Duplicate: true, Leader: "n1"}},
 		{8, bus.Recorded{Code: bus.Unavailable, Detail: "try again"}},
 	}
@@ -63,7 +63,7 @@ func TestFrames(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := ReadAnswer(frame); err != nil || got != want {
+		if got, err := ReadAck(frame); err != nil || got != want {
 			t.Errorf("%v %+v, want %+v", err, got, want)
 		}
 	}
@@ -73,7 +73,7 @@ func TestFrames(t *testing.T) {
 func TestAnOutboxDoesNotWait(t *testing.T) {
 	near, far := net.Pipe()
 	o := NewOutbox(near, 1000)
-	a := Answer{1, bus.Recorded{Code: bus.Invalid, Detail: string(make([]byte, 90))}}
+	a := Ack{1, bus.Recorded{Code: bus.Invalid, Detail: string(make([]byte, 90))}}
 	began, taken := time.Now(), 0
 	for taken < 1000 && o.Put(a) {
 		taken++
@@ -98,12 +98,12 @@ func TestOversizedFrameIsRejected(t *testing.T) {
 // No input makes a frame reader panic, and every accepted frame survives a round trip.
 func FuzzFrames(f *testing.F) {
 	f.Add(encodeFrames(f, Message{ID: 3, Room: "ops", Topic: "a.b", Header: map[string][]string{"Unibus-A": {"b"}}, Data: []byte("x")}))
-	f.Add(encodeFrames(f, Answer{3, bus.Recorded{Seq: 9, Leader: "n1"}}, Answer{4, bus.Recorded{Code: bus.Forbidden}}))
+	f.Add(encodeFrames(f, Ack{3, bus.Recorded{Seq: 9, Leader: "n1"}}, Ack{4, bus.Recorded{Code: bus.Forbidden}}))
 	f.Add([]byte{0, 0, 0, 5, 1, 255, 255, 255, 255})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		in := bufio.NewReader(bytes.NewReader(raw))
 		for {
-			waits := Waits(in)
+			waits := HasBufferedFrame(in)
 			frame, err := Read(in, nil)
 			if err != nil && waits {
 				t.Fatalf("a frame that was there is not read: %v", err)
@@ -117,8 +117,8 @@ func FuzzFrames(f *testing.F) {
 					t.Fatalf("%+v becomes %+v, %v", m, again, err)
 				}
 			}
-			if a, err := ReadAnswer(frame); err == nil {
-				if again, err := ReadAnswer(a.appendTo(nil)); err != nil || again != a {
+			if a, err := ReadAck(frame); err == nil {
+				if again, err := ReadAck(a.appendTo(nil)); err != nil || again != a {
 					t.Fatalf("%+v becomes %+v, %v", a, again, err)
 				}
 			}

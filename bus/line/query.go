@@ -23,7 +23,7 @@ const (
 type Query struct {
 	User  *bus.UserKey `json:"user,omitempty"` // nil: all users
 	Node  string       `json:"node,omitempty"` // empty: all nodes
-	CID   uint64       `json:"cid,omitempty"`  // 0: all lines
+	CID   uint64       `json:"cid,omitempty"`  // 0: all publish streams
 	Close bool         `json:"close,omitempty"`
 }
 
@@ -37,9 +37,9 @@ type queryResponse struct {
 // connsPerPage is the number of publish streams in one response page, which must fit into a message.
 const connsPerPage = 1000
 
-// Ask returns the selected publish streams of the nodes, and closes them if q.Close is set. silent lists the nodes that
+// QueryRecorders returns the selected publish streams of the nodes, and closes them if q.Close is set. silent lists the nodes that
 // have not responded when ctx ends.
-func Ask(ctx context.Context, nc *nats.Conn, nodes []string, q Query) (open []bus.ConnectionInfo, silent []string) {
+func QueryRecorders(ctx context.Context, nc *nats.Conn, nodes []string, q Query) (open []bus.ConnectionInfo, silent []string) {
 	silent = slices.Clone(nodes)
 	if q.Node != "" {
 		silent = slices.DeleteFunc(silent, func(n string) bool { return n != q.Node })
@@ -74,9 +74,9 @@ func Ask(ctx context.Context, nc *nats.Conn, nodes []string, q Query) (open []bu
 	return open, silent
 }
 
-// Tell subscribes to the queries sent by Ask and responds to them. list returns the selected publish streams of this
+// ServeQueries subscribes to the queries sent by QueryRecorders and responds to them. list returns the selected publish streams of this
 // node.
-func Tell(nc *nats.Conn, node string, list func(Query) []bus.ConnectionInfo) (*nats.Subscription, error) {
+func ServeQueries(nc *nats.Conn, node string, list func(Query) []bus.ConnectionInfo) (*nats.Subscription, error) {
 	return nc.Subscribe(queryPrefix+"*", func(m *nats.Msg) {
 		var q Query
 		if json.Unmarshal(m.Data, &q) != nil || q.Node != "" && q.Node != node {

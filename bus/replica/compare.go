@@ -13,8 +13,8 @@ import (
 // the result of sys.Jsz.Replicas.
 type Report = map[string]sys.ReplicaState
 
-// Reports is the number of reports per node that Compare uses, the newest ones.
-const Reports = 3
+// ReportsPerNode is the number of reports per node that Compare uses, the newest ones.
+const ReportsPerNode = 3
 
 // Difference describes a stream whose replicas have different content.
 type Difference struct {
@@ -36,16 +36,16 @@ type Difference struct {
 // CompareRecords.
 //
 // The caller must pass reports of the same period, at least a second apart, and omit
-// silent nodes. Compare ignores a node with fewer than Reports reports. A replica lags
+// silent nodes. Compare ignores a node with fewer than ReportsPerNode reports. A replica lags
 // if its newest report is behind the oldest ones of two others.
 func Compare(reports map[string][]Report, servers int) []Difference {
 	nodes, streams := []string{}, map[string]bool{}
 	for node, all := range reports {
-		if len(all) < Reports {
+		if len(all) < ReportsPerNode {
 			continue
 		}
 		nodes = append(nodes, node)
-		for _, r := range all[len(all)-Reports:] {
+		for _, r := range all[len(all)-ReportsPerNode:] {
 			for name := range r {
 				streams[name] = true
 			}
@@ -93,7 +93,7 @@ func findLagging(seen []replicaSummary) int {
 	return slices.IndexFunc(seen, func(s replicaSummary) bool {
 		ahead := 0
 		for _, o := range seen {
-			if s.reports == Reports && o.reports == Reports && s.lastSeq.high < o.lastSeq.low {
+			if s.reports == ReportsPerNode && o.reports == ReportsPerNode && s.lastSeq.high < o.lastSeq.low {
 				ahead++
 			}
 		}
@@ -121,7 +121,7 @@ type replicaSummary struct {
 }
 
 func summarize(reports []Report, name string) (s replicaSummary) {
-	for _, r := range reports[len(reports)-Reports:] {
+	for _, r := range reports[len(reports)-ReportsPerNode:] {
 		state, ok := r[name]
 		if !ok {
 			continue
@@ -153,9 +153,9 @@ func compareSummaries(a, b replicaSummary) relation {
 	switch {
 	case a.reports == 0 && b.reports == 0:
 		return relationSame
-	case a.reports == 0 && b.reports == Reports, b.reports == 0 && a.reports == Reports:
+	case a.reports == 0 && b.reports == ReportsPerNode, b.reports == 0 && a.reports == ReportsPerNode:
 		return relationDifferent
-	case a.reports < Reports || b.reports < Reports || !a.lastSeq.overlaps(b.lastSeq):
+	case a.reports < ReportsPerNode || b.reports < ReportsPerNode || !a.lastSeq.overlaps(b.lastSeq):
 		return relationUnknown // somebody creates or removes the stream, or one replica lags
 	case a.ignoreCounts, a.messages.overlaps(b.messages) && a.absent.overlaps(b.absent):
 		return relationSame

@@ -117,18 +117,18 @@ func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Mess
 	return out, nil
 }
 
-// Newest calls each with the newest message of every subject that matches filter, in
+// ReadLastPerSubject calls each with the newest message of every subject that matches filter, in
 // stream order, from any replica that has it. If somebody writes meanwhile, an older
-// message of the same subject may come first. Newest reports no differences. Its
+// message of the same subject may come first. It reports no differences. Its
 // errors are those of Read.
-func Newest(ctx context.Context, nc *nats.Conn, name, filter string, each func(stream.Message) error) error {
+func ReadLastPerSubject(ctx context.Context, nc *nats.Conn, name, filter string, each func(stream.Message) error) error {
 	return collect(ctx, &replicaReader{nc: nc, name: name, filter: filter, callback: each}, 1, 0)
 }
 
-// Between calls each with the messages from one sequence to another, both included,
+// ReadRange calls each with the messages from one sequence to another, both included,
 // oldest first, from any replica that has them. It reports no differences. Its errors
 // are those of Read.
-func Between(ctx context.Context, nc *nats.Conn, name string, from, to uint64, each func(stream.Message) error) error {
+func ReadRange(ctx context.Context, nc *nats.Conn, name string, from, to uint64, each func(stream.Message) error) error {
 	return collect(ctx, &replicaReader{nc: nc, name: name, callback: each}, from, to)
 }
 
@@ -154,16 +154,16 @@ func Last(ctx context.Context, nc *nats.Conn, name, filter string) (*stream.Mess
 		return nil, err
 	}
 	var out *stream.Message
-	err = Newest(ctx, nc, name, filter, func(m stream.Message) error { out = &m; return nil })
+	err = ReadLastPerSubject(ctx, nc, name, filter, func(m stream.Message) error { out = &m; return nil })
 	if err == nil && out == nil {
 		err = unread(errors.New("the leader counts a message that no node can read"))
 	}
 	return out, err
 }
 
-// Leaderless calls each with the messages of a stream that has no leader. last holds
-// the newest sequence of each node that answers. Leaderless reports no differences.
-func Leaderless(ctx context.Context, nc *nats.Conn, name string, last map[string]uint64, each func(stream.Message) error) error {
+// ReadLeaderless calls each with the messages of a stream that has no leader. last holds
+// the newest sequence of each node that answers. It reports no differences.
+func ReadLeaderless(ctx context.Context, nc *nats.Conn, name string, last map[string]uint64, each func(stream.Message) error) error {
 	r := &replicaReader{nc: nc, name: name, callback: each, startedAt: time.Now(), leaderless: true}
 	r.nodes = slices.SortedFunc(maps.Keys(last), func(a, b string) int { return cmp.Compare(last[b], last[a]) })
 	r.lastSeq = last[r.nodes[0]]
@@ -179,7 +179,7 @@ func collect(ctx context.Context, r *replicaReader, from, to uint64) error {
 	return err
 }
 
-// replicaReader is the state of one read across all replicas of a stream: a call of Read, Newest or Between.
+// replicaReader is the state of one read across all replicas of a stream: a call of Read, ReadLastPerSubject or ReadRange.
 type replicaReader struct {
 	nc       *nats.Conn
 	name     string
@@ -193,7 +193,7 @@ type replicaReader struct {
 	lastSeq    uint64    // the leader's newest sequence at the start
 	startedAt  time.Time // time of the start, by the leader's clock
 
-	sources                       map[string]*replicaSource // by node
+	sources                       map[string]*replicaSource // open replicas by node
 	reopened                      int                       // number of times that failed replicas were reopened
 	messages, firstSeq, newestSeq uint64                    // statistics of the messages passed to the callback
 	gaps                          [][2]uint64

@@ -69,7 +69,7 @@ func recordsByKey(p *Part) map[string]stream.Record {
 // messages back. An envelope opens nothing that its member could not read at the time.
 func withOutdatedEnvelopes(state, full *Snapshot) []stream.Record {
 	kept := map[bus.RoomID]bool{}
-	for _, room := range state.Kept() {
+	for _, room := range state.UnpurgedRooms() {
 		kept[room.ID] = true
 	}
 	keys := recordsByKey(state.Part(PartRoomKeys))

@@ -18,8 +18,9 @@ import (
 // A state backup is a backup of the control-plane state alone, which a timer copies off the site
 // whenever that state has changed. This file finds the changes that no such copy has yet.
 
-// cursorSubject is in the bucket of invites, which no backup contains: a restored cluster has copied
-// nothing yet. Its key has two tokens, so older builds do not take it for an invite.
+// cursorSubject is where the state backup cursor is stored. It is in the invites bucket, which no
+// backup contains, because a restored cluster has not been backed up yet. Its key has two tokens,
+// so older builds do not mistake it for an invite.
 var cursorSubject = stream.Subject(stream.Invites, "backup.state")
 
 // Position is a sequence in one stream. It means nothing in a stream that was created again.
@@ -35,8 +36,8 @@ type StateCursor struct {
 	RoomKeys Position `json:"room_keys"`
 	Digest   string   `json:"digest"` // access.Digest of the copied records
 
-	Name    string    `json:"name,omitempty"`    // of the newest file
-	TakenAt time.Time `json:"taken_at,omitzero"` // the time in that name
+	Name    string    `json:"name,omitempty"`    // name of the newest backup file
+	TakenAt time.Time `json:"taken_at,omitzero"` // the timestamp in that name
 
 	// PendingSince is the time of the oldest change that is not yet backed up. It is set before the operator's command
 	// runs, and cleared when the command succeeds. In between it is unknown which file at the destination is the
@@ -162,9 +163,9 @@ func earlierTime(a, b time.Time) time.Time {
 	return a
 }
 
-// OldestChange returns the time of the oldest change that is not copied, or the zero time. state must
-// keep encryption keys, and be read after w. If only routine writes have happened there is no change.
-// If one precedes a change, the result is its time, which is too early but never too late.
+// OldestChange returns the time of the oldest change that is not backed up, or the zero time. state
+// must keep encryption keys, and be read after w. Routine writes alone are not a change. If one
+// precedes a change, the result is its time, which is too early but never too late.
 func (c StateCursor) OldestChange(w Writes, state access.State) time.Time {
 	if !c.PendingSince.IsZero() {
 		return c.PendingSince

@@ -25,12 +25,12 @@ import (
 type StreamState string
 
 // A frozen stream serves reads but accepts no write. Often its leader hangs after other servers were killed, and a
-// restart helps: see RestartFirst. Otherwise a server bug has stopped all replicas at the same position, and only a new
+// restart helps: see NodeToRestart. Otherwise a server bug has stopped all replicas at the same position, and only a new
 // stream helps.
 const (
-	StreamWrites  StreamState = "writes"
-	StreamFrozen  StreamState = "frozen"
-	StreamMissing StreamState = "missing"
+	StreamWritable StreamState = "writes"
+	StreamFrozen   StreamState = "frozen"
+	StreamMissing  StreamState = "missing"
 )
 
 // frozenProbeAttempts is the number of writes that must fail, so that an election does not
@@ -67,7 +67,7 @@ func StateOf(ctx context.Context, nc *nats.Conn, name string) (StreamState, erro
 	for range frozenProbeAttempts {
 		next := time.After(stream.WriteTimeout)
 		if last = stream.Probe(ctx, nc, name); last == nil {
-			return StreamWrites, nil
+			return StreamWritable, nil
 		}
 		if stream.IsFull(last) {
 			return "", bus.E(bus.Conflict, "stream %s is full, not frozen: %w", name, last).WithHint("unibusctl --direct cluster check")
@@ -95,9 +95,9 @@ func StateOf(ctx context.Context, nc *nats.Conn, name string) (StreamState, erro
 // recentRestartWindow is how recently a server must have restarted to count as an attempt to fix a frozen stream.
 const recentRestartWindow = time.Hour
 
-// RestartFirst returns the node whose server has to be restarted before a frozen stream may be
+// NodeToRestart returns the node whose server has to be restarted before a frozen stream may be
 // deleted, or "" if that was done or cannot help. system is a connection in the system account.
-func RestartFirst(ctx context.Context, nc, system *nats.Conn, name string) (string, error) {
+func NodeToRestart(ctx context.Context, nc, system *nats.Conn, name string) (string, error) {
 	up, err := sys.Uptimes(ctx, system, stream.Replicas)
 	if err != nil {
 		return "", err
@@ -149,7 +149,7 @@ func SaveStream(ctx context.Context, nc, system *nats.Conn, name string, each fu
 	for node, state := range held {
 		last[node] = state.LastSeq
 	}
-	err = replica.Leaderless(ctx, nc, name, last, func(m stream.Message) error {
+	err = replica.ReadLeaderless(ctx, nc, name, last, func(m stream.Message) error {
 		if out.Messages++; out.Messages == 1 {
 			out.FirstSeq = m.Sequence
 		}
@@ -188,9 +188,9 @@ func (s StreamState) Repairable(name string) error {
 // repair. Only ops may publish there.
 const loadPrefix = "unibus.repair."
 
-// Nothing returns an empty Copy, for a lost stream that has no backup. The new stream starts above every revision that
+// EmptyCopy returns an empty Copy, for a lost stream that has no backup. The new stream starts above every revision that
 // the old one can have had: its first sequence is the current Unix time in milliseconds, which no stream has reached.
-func Nothing(name string, now time.Time) Copy {
+func EmptyCopy(name string, now time.Time) Copy {
 	prefix := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">")
 	return func(each func(stream.Record) error) error {
 		return each(stream.Record{Key: prefix + stream.ProbeKey, Revision: uint64(now.UnixMilli()), At: now, Value: []byte{}}) //nolint:gosec // after 1970
@@ -200,17 +200,17 @@ func Nothing(name string, now time.Time) Copy {
 // Copy reads a copy of a stream. Each call begins at its first message.
 type Copy func(each func(stream.Record) error) error
 
-// RemakeStream creates a missing stream from a copy, with the definition of the
+// RecreateStream creates a missing stream from a copy, with the definition of the
 // cluster's level. It returns when all three replicas hold it, its content has been read back,
 // and it accepts writes.
 //
 // During the repair the stream has other subjects, so nobody can write to it, and no
-// View accepts it: it becomes visible all at once. For a bucket RemakeStream keeps
+// View accepts it: it becomes visible all at once. For a bucket RecreateStream keeps
 // the newest record of each key, with revisions higher than all old ones. For the
 // audit it keeps every message at its old sequence. An empty stream may exist
 // already, because a service has started meanwhile, and so may the rest of an
-// interrupted repair. RemakeStream replaces both.
-func RemakeStream(ctx context.Context, nc *nats.Conn, name string, from Copy) (stream.Extent, error) {
+// interrupted repair. RecreateStream replaces both.
+func RecreateStream(ctx context.Context, nc *nats.Conn, name string, from Copy) (stream.Extent, error) {
 	keep, first, err := selectMessages(name, from)
 	if err != nil {
 		return stream.Extent{}, err
@@ -279,7 +279,7 @@ func selectMessages(name string, from Copy) (keep map[uint64]int64, first uint64
 		if first == 0 {
 			first = r.Revision
 		}
-		size := int64(len(r.Key) + len(r.Value) + stream.Frame)
+		size := int64(len(r.Key) + len(r.Value) + stream.MessageOverhead)
 		switch last = r.Revision; {
 		case ofAudit:
 			keep[r.Revision] = size
@@ -442,8 +442,8 @@ func waitUntilWritable(ctx context.Context, nc *nats.Conn, name string) error {
 	}
 }
 
-// Raised is the result of RaiseReplicas for one stream.
-type Raised struct {
+// ReplicaResult is the result of RaiseReplicas for one stream.
+type ReplicaResult struct {
 	Stream           string `json:"stream"`
 	Was              int    `json:"was"`
 	Replicas         int    `json:"replicas"`
@@ -455,9 +455,9 @@ type Raised struct {
 // RaiseReplicas gives every existing stream three replicas, and returns when all of
 // them are current and accept writes. If a stream differs from its definition in any
 // other setting, RaiseReplicas returns an error and changes no stream.
-func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([]Raised, error) {
+func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([]ReplicaResult, error) {
 	js := stream.JetStream(nc)
-	out := []Raised{}
+	out := []ReplicaResult{}
 	configs := map[string]jetstream.StreamConfig{}
 	for _, name := range stream.Names() {
 		st, err := js.Stream(ctx, name)
@@ -465,7 +465,7 @@ func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([
 			return nil, bus.E(bus.Unavailable, "stream %s: %w", name, err).WithHint("unibusctl cluster status")
 		}
 		is := st.CachedInfo().Config
-		out = append(out, Raised{Stream: name, Was: is.Replicas})
+		out = append(out, ReplicaResult{Stream: name, Was: is.Replicas})
 		is.Replicas = stream.Replicas
 		if err := stream.Check(is); err != nil {
 			return nil, err

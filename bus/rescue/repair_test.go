@@ -97,7 +97,7 @@ func TestRestartFirst(t *testing.T) {
 // A lost stream without a backup is recreated empty, starting above all its old revisions.
 func TestEmptyCopyStartsAboveOldRevisions(t *testing.T) {
 	for _, name := range []string{stream.Name(stream.Users), stream.Audit} {
-		keep, first, err := selectMessages(name, Nothing(name, time.UnixMilli(1_800_000_000_000)))
+		keep, first, err := selectMessages(name, EmptyCopy(name, time.UnixMilli(1_800_000_000_000)))
 		if err != nil || first < 1_800_000_000_000 || len(keep) > 1 {
 			t.Errorf("%s: begins at %d with %v, %v", name, first, keep, err)
 		}
@@ -106,7 +106,7 @@ func TestEmptyCopyStartsAboveOldRevisions(t *testing.T) {
 
 // Only a frozen stream may be deleted.
 func TestRepairable(t *testing.T) {
-	for state, want := range map[StreamState]bus.Code{StreamFrozen: "", StreamWrites: bus.Conflict, StreamMissing: bus.NotFound} {
+	for state, want := range map[StreamState]bus.Code{StreamFrozen: "", StreamWritable: bus.Conflict, StreamMissing: bus.NotFound} {
 		if err := state.Repairable("KV_UNIBUS_users"); bus.CodeOf(err) != want {
 			t.Errorf("%s: %v, want %q", state, err, want)
 		}

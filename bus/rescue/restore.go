@@ -39,7 +39,7 @@ type RestoreReport struct {
 	Skipped  []SkippedRecord `json:"skipped"`
 	Verified int             `json:"verified"` // records that were compared successfully after the last write; 0 in a dry run
 	Hooks    []RestoredHook  `json:"hooks"`
-	Wider    []WiderAccess   `json:"wider,omitempty"` // only with Merge
+	Wider    []WiderAccess   `json:"wider,omitempty"` // access that the cluster grants beyond the snapshot; only with Merge
 }
 
 // RestoredHook is a hook that the cluster did not have before the restore. Its secret works again if KnownTo is empty.
@@ -160,7 +160,7 @@ type restorePlan struct {
 	skipped      []SkippedRecord
 	skippedUsers map[string]bool // users who are not here and are not restored, by hex key
 	hooks        []RestoredHook
-	wider        []WiderAccess
+	widerAccess  []WiderAccess
 
 	mu       sync.Mutex // guards skipped and parts while parts are written
 	verified int
@@ -169,7 +169,7 @@ type restorePlan struct {
 func (p *restorePlan) report() RestoreReport {
 	r := RestoreReport{
 		Parts: []PartReport{}, Revoked: p.toRevoke, Archived: p.toArchive, Skipped: p.skipped,
-		Verified: p.verified, Wider: p.wider,
+		Verified: p.verified, Wider: p.widerAccess,
 	}
 	for _, name := range []string{PartUsers, PartRooms, PartMembers, PartHandles, PartRoomKeys} {
 		if c := p.parts[name]; c != nil {
@@ -233,7 +233,7 @@ func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time
 	p.planMembers(snap, live, foreign)
 	p.planHandles(snap, live)
 	p.planRoomKeys(snap, live, foreign)
-	p.wider = findWiderAccess(snap, live, p)
+	p.widerAccess = findWiderAccess(snap, live, p)
 	return p, nil
 }
 
@@ -254,7 +254,7 @@ func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time
 		back := RestoredHook{Room: h.Room, Name: h.Name, Key: h.SignPub}
 		for _, secret := range h.Secrets {
 			k, err := bus.ParseUserKey(secret.SeenBy)
-			if i := slices.IndexFunc(gone, func(p access.Person) bool { return p.Had(k) }); err == nil && i >= 0 {
+			if i := slices.IndexFunc(gone, func(p access.Person) bool { return p.HasKey(k) }); err == nil && i >= 0 {
 				back.KnownTo = cmp.Or(back.KnownTo, gone[i].Handle)
 			}
 		}
@@ -439,9 +439,9 @@ func (s *Snapshot) Restorable(state access.State, id bus.RoomID) (room bus.Room,
 	return liveRoom, true, ""
 }
 
-// Kept returns the rooms of a snapshot that are not purged, sorted by id. It omits
+// UnpurgedRooms returns the rooms of a snapshot that are not purged, sorted by id. It omits
 // unreadable records.
-func (s *Snapshot) Kept() []bus.Room {
+func (s *Snapshot) UnpurgedRooms() []bus.Room {
 	var out []bus.Room
 	for _, r := range s.Part(PartRooms).Records {
 		if room, err := valueOrZero(access.DecodeRoom(r)); err == nil && !room.Purged {

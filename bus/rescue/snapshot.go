@@ -53,7 +53,7 @@ type Part struct {
 // Snapshot holds the records of account CTRL at one moment.
 type Snapshot struct {
 	At    time.Time    // the moment, by the clock of the process that took the snapshot
-	Level stream.Level // in which the cluster wrote then
+	Level stream.Level // storage level of the cluster at that time
 	Parts []Part
 	// Differences lists the records that single replicas had lost, and others still
 	// had.
@@ -69,7 +69,7 @@ func (s *Snapshot) Part(name string) *Part {
 	return &s.Parts[i]
 }
 
-// Take returns a consistent and complete snapshot. The View must keep raw records, and its
+// TakeSnapshot returns a consistent and complete snapshot. The View must keep raw records, and its
 // connection needs the right to write into the buckets.
 //
 // Consistent: users, rooms and members are those of one moment after the call, because
@@ -81,7 +81,7 @@ func (s *Snapshot) Part(name string) *Part {
 // View has lost a record, the record comes from another one.
 //
 // The error is Unavailable without a quorum.
-func Take(ctx context.Context, v *lease.View) (*Snapshot, error) {
+func TakeSnapshot(ctx context.Context, v *lease.View) (*Snapshot, error) {
 	out, err := snapshotRecords(ctx, v)
 	if err != nil {
 		return nil, err
@@ -96,7 +96,7 @@ func Take(ctx context.Context, v *lease.View) (*Snapshot, error) {
 
 // snapshotRecords returns the snapshot without the audit.
 func snapshotRecords(ctx context.Context, v *lease.View) (*Snapshot, error) {
-	cut, err := v.Cut(ctx)
+	cut, err := v.Snapshot(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -162,11 +162,11 @@ func fillFromReplicas(ctx context.Context, nc *nats.Conn, end uint64, parts []Pa
 	return found.Differences, err
 }
 
-// KeptRooms returns the rooms that are not purged, sorted by id, without a View. It
+// UnpurgedRooms returns the rooms that are not purged, sorted by id, without a View. It
 // omits unreadable records.
-func KeptRooms(ctx context.Context, nc *nats.Conn) ([]bus.Room, error) {
+func UnpurgedRooms(ctx context.Context, nc *nats.Conn) ([]bus.Room, error) {
 	rooms := map[string]stream.Record{}
-	err := replica.Newest(ctx, nc, stream.Name(stream.Users), stream.Subject(stream.Rooms, ">"), func(m stream.Message) error {
+	err := replica.ReadLastPerSubject(ctx, nc, stream.Name(stream.Users), stream.Subject(stream.Rooms, ">"), func(m stream.Message) error {
 		if r := m.Record(stream.Subject(stream.Rooms, "")); r.Revision > rooms[r.Key].Revision {
 			rooms[r.Key] = r
 		}
@@ -174,7 +174,7 @@ func KeptRooms(ctx context.Context, nc *nats.Conn) ([]bus.Room, error) {
 	})
 	p := Part{Name: PartRooms, Records: slices.Collect(maps.Values(rooms))}
 	sortRecords(p.Records)
-	return (&Snapshot{Parts: []Part{p}}).Kept(), err
+	return (&Snapshot{Parts: []Part{p}}).UnpurgedRooms(), err
 }
 
 func sortRecords(rs []stream.Record) {
@@ -213,8 +213,8 @@ func syncedPart(ctx context.Context, nc *nats.Conn, part string) (Part, error) {
 // Check reads every record as a View would, and returns the unreadable ones. They
 // deny access to their keys before and after a restore. The error means that the
 // snapshot itself is invalid.
-func (s *Snapshot) Check() ([]access.Broken, error) {
-	var out []access.Broken
+func (s *Snapshot) Check() ([]access.UnreadableRecord, error) {
+	var out []access.UnreadableRecord
 	seen := map[string]bool{}
 	for _, p := range s.Parts {
 		if seen[p.Name] {
@@ -234,7 +234,7 @@ func (s *Snapshot) Check() ([]access.Broken, error) {
 			}
 			if err := checkReadable(p.Name, r); err != nil {
 				bucket, key := stream.Join(bucket, r.Key)
-				out = append(out, access.Broken{Bucket: bucket, Key: key, Revision: r.Revision, Err: err})
+				out = append(out, access.UnreadableRecord{Bucket: bucket, Key: key, Revision: r.Revision, Err: err})
 			}
 		}
 	}
@@ -326,7 +326,7 @@ func (s *Snapshot) KeysToRevoke(user string) ([]bus.UserKey, error) {
 	if err != nil {
 		return nil, bus.E(bus.NotFound, "the backup has no user %.70q", user)
 	}
-	return append(state.Beside(who), who.Last), nil
+	return append(state.RelatedKeys(who), who.Last), nil
 }
 
 // Users returns the users of the snapshot as they were then.

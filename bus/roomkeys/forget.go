@@ -17,30 +17,30 @@ import (
 // minutes at most; the rest allows for programs and machines that are suspended meanwhile.
 const keyGracePeriod = 7 * 24 * time.Hour
 
-// Oldest describes the oldest message or file that a room stores.
-type Oldest struct {
+// OldestContent describes the oldest message or file that a room stores.
+type OldestContent struct {
 	At    time.Time // when it was stored; zero: there is none
-	Epoch uint64    // of the oldest message, as it says itself; 0: unknown
+	Epoch uint64    // the epoch that the oldest message claims; 0: unknown
 }
 
-// Forget deletes a room's keys that nobody can use any more, and returns the number of records: everything of a purged
+// PruneKeys deletes a room's keys that nobody can use any more, and returns the number of records: everything of a purged
 // room, and otherwise the envelopes of epochs older than anything the room stores. Rosters are kept, because each
 // proves who could sign the next, and a client that was offline verifies that chain. If oldest fails, nothing is
 // deleted.
 //
 // It does nothing before level 7: see change.Keys.
-func Forget(ctx context.Context, store *change.Store, room bus.Room, oldest func(context.Context) (Oldest, error)) (int, error) {
+func PruneKeys(ctx context.Context, store *change.Store, room bus.Room, oldest func(context.Context) (OldestContent, error)) (int, error) {
 	filter := string(room.ID) + ".*.*"
 	switch {
-	case room.Gone():
+	case room.MustPurge():
 		filter = string(room.ID) + ".>"
 	case room.Returns: // a restore writes them
 		return 0, nil
 	}
 	// The keys come first: a restore writes messages before their keys.
 	keys, err := change.Keys(ctx, store, stream.RoomKeys, filter)
-	if err == nil && !room.Gone() && len(keys) > 0 {
-		var stored Oldest
+	if err == nil && !room.MustPurge() && len(keys) > 0 {
+		var stored OldestContent
 		var first uint64
 		if stored, err = oldest(ctx); err == nil {
 			first, err = firstNeededEpoch(ctx, store, room.ID, stored)
@@ -50,7 +50,7 @@ func Forget(ctx context.Context, store *change.Store, room bus.Room, oldest func
 	if err != nil {
 		return 0, err
 	}
-	return len(keys), change.Vanish(ctx, store, stream.RoomKeys, keys)
+	return len(keys), change.WriteTombstones(ctx, store, stream.RoomKeys, keys)
 }
 
 // epochFromKey returns the epoch in the key of an envelope. An unknown key is never outdated.
@@ -67,7 +67,7 @@ func epochFromKey(key string) uint64 {
 // firstNeededEpoch returns the oldest epoch whose key may still be needed. Both the time and the epoch of the oldest stored
 // item can be too late: a conversion of old data rewrites messages, and a member can claim any epoch. So the earlier of
 // the two counts.
-func firstNeededEpoch(ctx context.Context, from recordReader, room bus.RoomID, stored Oldest) (uint64, error) {
+func firstNeededEpoch(ctx context.Context, from recordReader, room bus.RoomID, stored OldestContent) (uint64, error) {
 	epochs := newEpochStore(from, room)
 	newest, err := epochs.newestEpoch(ctx)
 	for err == nil && newest != nil && !newest.Complete { // until the next epoch, members use the one before it

@@ -77,23 +77,23 @@ func TestFirstNeededEpoch(t *testing.T) {
 	day := func(n int) time.Time { return began.Add(time.Duration(n) * 24 * time.Hour) }
 	vault := newEpochRecords(t, 100, func(n uint64) time.Time { return day(int(n)) })
 	for name, x := range map[string]struct {
-		stored Oldest
+		stored OldestContent
 		want   uint64
 	}{
-		"nothing stored":                  {Oldest{}, 92}, // 99 is the newest whole one; 91 ended a week before it began
-		"all stored":                      {Oldest{day(2), 1}, 1},
-		"some stored":                     {Oldest{day(50).Add(time.Hour), 50}, 43},
-		"a file":                          {Oldest{At: day(50).Add(time.Hour)}, 43},
-		"a member names a later epoch":    {Oldest{day(50).Add(time.Hour), 1 << 60}, 43},
-		"a member names an earlier one":   {Oldest{day(50).Add(time.Hour), 3}, 1},
-		"messages that were written anew": {Oldest{day(99), 50}, 43},
+		"nothing stored":                  {OldestContent{}, 92}, // 99 is the newest whole one; 91 ended a week before it began
+		"all stored":                      {OldestContent{day(2), 1}, 1},
+		"some stored":                     {OldestContent{day(50).Add(time.Hour), 50}, 43},
+		"a file":                          {OldestContent{At: day(50).Add(time.Hour)}, 43},
+		"a member names a later epoch":    {OldestContent{day(50).Add(time.Hour), 1 << 60}, 43},
+		"a member names an earlier one":   {OldestContent{day(50).Add(time.Hour), 3}, 1},
+		"messages that were written anew": {OldestContent{day(99), 50}, 43},
 	} {
 		if got, err := firstNeededEpoch(t.Context(), vault, "vault", x.stored); got != x.want || err != nil {
 			t.Errorf("%s: the keys from epoch %d on stay, want %d: %v", name, got, x.want, err)
 		}
 	}
 	vault[epochKey("vault", 50)] = stream.Message{Header: nats.Header{"KV-Operation": {"PURGE"}}}
-	if _, err := firstNeededEpoch(t.Context(), vault, "vault", Oldest{day(50), 50}); bus.CodeOf(err) != bus.Internal {
+	if _, err := firstNeededEpoch(t.Context(), vault, "vault", OldestContent{day(50), 50}); bus.CodeOf(err) != bus.Internal {
 		t.Errorf("an epoch is missing: %v", err)
 	}
 	if got := epochFromKey("vault.17.user"); got != 17 || epochFromKey("vault.x") < 1<<60 {

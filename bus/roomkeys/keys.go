@@ -51,7 +51,7 @@ func Read(ctx context.Context, from recordReader, room bus.RoomID, user, to bus.
 	}
 	r, _, ok := state.Room(room)
 	if !ok {
-		return bus.RoomKeys{}, change.NoRoom(room)
+		return bus.RoomKeys{}, change.RoomNotFoundError(room)
 	}
 	out := bus.RoomKeys{Room: room, Creator: r.Creator, Why: []bus.RekeyReason{}, Waiting: []bus.WaitingMember{}, Epochs: []bus.RoomEpoch{}}
 	if !r.Encrypted {
@@ -153,7 +153,7 @@ func compareRoster(state access.State, room bus.RoomID, newest *epochRecord) (wh
 }
 
 // rekeyReasonFor returns the reason why one roster member makes a new room key necessary, or "".
-func rekeyReasonFor(state access.State, room bus.RoomID, e *epochRecord, index seal.Member) bus.RekeyWhy {
+func rekeyReasonFor(state access.State, room bus.RoomID, e *epochRecord, index seal.Member) bus.RekeyCause {
 	m, rev, ok := state.Membership(room, index.User)
 	u, _, known := state.User(index.User)
 	since := e.CreatedAt.Add(-maxClockSkew)
@@ -211,7 +211,7 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 	for _, e := range entries {
 		size += len(e.value)
 	}
-	if err := a.Fill(stream.RoomKeys, 2+len(entries), size); err != nil {
+	if err := a.ChargeQuota(stream.RoomKeys, 2+len(entries), size); err != nil {
 		return change.Result{}, err
 	}
 	if !again {
@@ -241,7 +241,7 @@ func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) err
 	room, _, ok := state.Room(r.Room)
 	switch {
 	case !ok:
-		return change.NoRoom(r.Room)
+		return change.RoomNotFoundError(r.Room)
 	case room.Status != bus.RoomActive:
 		return bus.E(bus.Conflict, "room %s is archived", r.Room)
 	case !room.Encrypted:
@@ -256,17 +256,17 @@ func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) err
 		return epochConflictError(r)
 	}
 	if a := r.Appointed; a != nil {
-		if gone := change.InviterGone(state, a.Admin.NKey()); gone != "" {
+		if gone := change.InvalidInviterReason(state, a.Admin.NKey()); gone != "" {
 			return bus.E(bus.Forbidden, "this appointment is void: %s",
 				gone).WithHint("another admin runs: unibusctl room appoint %s USER", r.Room)
 		}
-		if gone := change.AdminGoneSince(state, a.Admin.NKey(), appointedAfter(state, r, newest)); gone != "" {
+		if gone := change.AdminLostReason(state, a.Admin.NKey(), appointedAfter(state, r, newest)); gone != "" {
 			return bus.E(bus.Forbidden, "this appointment may be void: %s", gone).
 				WithHint("if it is wanted, an admin runs unibusctl room remove %s %s, and adds them as owner again",
 					r.Room, state.NameOf(r.Signer))
 		}
 	}
-	return r.Follows(before, r.Room, room.Creator, func(k bus.UserKey) bool {
+	return r.VerifySuccessor(before, r.Room, room.Creator, func(k bus.UserKey) bool {
 		u, _, ok := state.User(k)
 		return ok && u.Role == bus.Admin && u.ActiveAt(state.Now)
 	})
@@ -384,7 +384,7 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 	state, by := a.State(), a.Caller().Key
 	switch r, _, ok := state.Room(room); {
 	case !ok:
-		return change.Result{}, change.NoRoom(room)
+		return change.Result{}, change.RoomNotFoundError(room)
 	case !r.Encrypted:
 		return change.Result{}, notEncryptedError(room)
 	case r.Status != bus.RoomActive && user != by: // its last members can still read it, also with another key
@@ -406,7 +406,7 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 	}
 	slices.SortFunc(envelopes, func(a, b bus.GrantedKey) int { return cmp.Compare(a.Epoch, b.Epoch) })
 	for _, g := range envelopes {
-		if err := a.Fill(stream.RoomKeys, 1, base64.StdEncoding.EncodedLen(len(g.Envelope))); err != nil {
+		if err := a.ChargeQuota(stream.RoomKeys, 1, base64.StdEncoding.EncodedLen(len(g.Envelope))); err != nil {
 			return change.Result{}, err
 		}
 		e, err := stored.getEpoch(ctx, g.Epoch)

@@ -51,7 +51,7 @@ func TestRekeyReasons(t *testing.T) {
 		name   string
 		epoch  *epochRecord
 		change func()
-		want   bus.RekeyWhy
+		want   bus.RekeyCause
 	}{
 		{"all as it was", record(nil), nil, ""},
 		{"no key yet", nil, nil, bus.RekeyFirst},
@@ -80,7 +80,7 @@ func TestRekeyReasons(t *testing.T) {
 			x.change()
 		}
 		why, waiting := compareRoster(v.State(), "vault", x.epoch)
-		got := bus.RekeyWhy("")
+		got := bus.RekeyCause("")
 		if len(why) > 0 {
 			got = why[0].Why
 		}
@@ -117,20 +117,20 @@ func TestDeparture(t *testing.T) {
 	}
 	want := fmt.Sprint(map[bus.RoomID][]bus.UserKey{"vault": {owner}})
 	state(bus.Active)
-	if got := v.State().Departure(access.Change{User: gone}); len(got) != 0 {
+	if got := v.State().OwnersToNotify(access.Change{User: gone}); len(got) != 0 {
 		t.Errorf("of somebody who is there: %v", got)
 	}
 	state(bus.Revoked)
-	if got := fmt.Sprint(v.State().Departure(access.Change{User: gone})); got != want {
+	if got := fmt.Sprint(v.State().OwnersToNotify(access.Change{User: gone})); got != want {
 		t.Errorf("of a revoke: %v, want %v", got, want)
 	}
-	if got := fmt.Sprint(v.State().Departure(access.Change{User: gone, Room: "vault"})); got != want {
+	if got := fmt.Sprint(v.State().OwnersToNotify(access.Change{User: gone, Room: "vault"})); got != want {
 		t.Errorf("of a membership: %v, want %v", got, want)
 	}
-	if got := v.State().Departure(access.Change{User: gone, Room: "glass"}); len(got) != 0 {
+	if got := v.State().OwnersToNotify(access.Change{User: gone, Room: "glass"}); len(got) != 0 {
 		t.Errorf("of a plain room: %v", got)
 	}
-	if got := v.State().Departure(access.Change{Room: "vault"}); len(got) != 0 {
+	if got := v.State().OwnersToNotify(access.Change{Room: "vault"}); len(got) != 0 {
 		t.Errorf("of the room itself: %v", got)
 	}
 }

@@ -40,9 +40,9 @@ type epochRecord struct {
 	Room      bus.RoomID `json:"room"`
 	Epoch     uint64     `json:"epoch"`
 	Roster    []byte     `json:"roster,omitempty"`
-	Delta     []byte     `json:"delta,omitempty"`    // instead of Roster: its difference from that of deltaBaseEpoch(Epoch)
+	Delta     []byte     `json:"delta,omitempty"`    // replaces Roster: its difference from the roster of deltaBaseEpoch(Epoch)
 	Ordinary  uint64     `json:"ordinary,omitempty"` // no roster up to this epoch has an appointment
-	CreatedAt time.Time  `json:"created_at"`         // by the clock of the service
+	CreatedAt time.Time  `json:"created_at"`         // creation time, by the clock of the service
 	Members   uint64     `json:"members"`            // revision of the room's newest membership when the epoch was made
 	Complete  bool       `json:"complete"`           // every envelope is stored
 
@@ -153,7 +153,7 @@ func (s *epochStore) lastRecord(ctx context.Context, key string) (*stream.Messag
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "no quorum: read of the keys of room %s: %w", s.room, err)
 	}
-	if m == nil || change.Gone(m) {
+	if m == nil || change.IsTombstone(m) {
 		return nil, nil
 	}
 	return m, nil

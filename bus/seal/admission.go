@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// AdmissionLife is the longest time for which an Admission is valid.
-const AdmissionLife = 30 * 24 * time.Hour
+// AdmissionTTL is the longest time for which an Admission is valid.
+const AdmissionTTL = 30 * 24 * time.Hour
 
 // Admission is an owner's signed permission to give a user the keys of a room once
 // the user is a member. With it any owner can make the next epoch without asking a
@@ -19,9 +19,9 @@ type Admission struct {
 	User   bus.UserKey
 	Role   bus.RoomRole // the highest role that the admission allows
 	Epoch  uint64       // the newest epoch when the admission was signed
-	Roster Hash         // of that epoch
+	Roster Hash         // hash of that epoch's roster
 	At     time.Time
-	Owner  bus.UserKey // the signer: an owner, or a member whom the user replaces (see Succeeds)
+	Owner  bus.UserKey // the signer: an owner, or a member whom the user replaces (see AllowsSuccessor)
 }
 
 // Sign returns the admission as it is stored:
@@ -41,7 +41,7 @@ func (a Admission) Sign(s sig.Signer) ([]byte, error) {
 	return append(b, signature...), nil
 }
 
-// ParseAdmission reads an admission and verifies its signature. Good decides whether
+// ParseAdmission reads an admission and verifies its signature. IsValid decides whether
 // the admission is still valid.
 func ParseAdmission(raw []byte) (Admission, error) {
 	malformed := bus.E(bus.Invalid, "these %d bytes are not an admission", len(raw))
@@ -63,19 +63,19 @@ func ParseAdmission(raw []byte) (Admission, error) {
 	return a, nil
 }
 
-// Good reports whether an owner may act on the admission now. chain holds the
+// IsValid reports whether an owner may act on the admission now. chain holds the
 // verified rosters of the room up to the newest, without a gap, and that of the admission.
 //
 // An admission works once: it ends with the first later roster that contains the
 // user. Otherwise a server could bring back a user whom an owner has removed since.
-func (a Admission) Good(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time) bool {
+func (a Admission) IsValid(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time) bool {
 	return a.isValidFor(room, user, chain, now) && chain[len(chain)-1].IsOwner(a.Owner)
 }
 
-// Succeeds reports whether an owner may let the user replace the member who signed the admission. Members of any role
+// AllowsSuccessor reports whether an owner may let the user replace the member who signed the admission. Members of any role
 // sign one for their next key before they rotate. departed reports whether a member has left according to the servers,
 // so that one membership never admits a second user.
-func (a Admission) Succeeds(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time, departed func(bus.UserKey) bool) bool {
+func (a Admission) AllowsSuccessor(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time, departed func(bus.UserKey) bool) bool {
 	if !a.isValidFor(room, user, chain, now) {
 		return false
 	}
@@ -83,7 +83,7 @@ func (a Admission) Succeeds(room bus.RoomID, user bus.UserKey, chain []*Roster, 
 	return in && m.Role.Rank() >= a.Role.Rank() && departed(a.Owner)
 }
 
-// isValidFor makes the validity checks that Good and Succeeds share.
+// isValidFor makes the validity checks that IsValid and AllowsSuccessor share.
 func (a Admission) isValidFor(room bus.RoomID, user bus.UserKey, chain []*Roster, now time.Time) bool {
 	if a.Room != room || a.User != user || len(chain) == 0 || a.Epoch < chain[0].Epoch || a.Epoch > chain[len(chain)-1].Epoch {
 		return false
@@ -92,7 +92,7 @@ func (a Admission) isValidFor(room bus.RoomID, user bus.UserKey, chain []*Roster
 	if chain[0].Hash() != a.Roster {
 		return false
 	}
-	if now.Sub(a.At).Abs() > AdmissionLife {
+	if now.Sub(a.At).Abs() > AdmissionTTL {
 		return false
 	}
 	for _, r := range chain[1:] {

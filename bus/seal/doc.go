@@ -14,7 +14,7 @@
 // roster or make somebody an owner. They cannot move an envelope or a message to
 // another place. A reader who remembers the newest roster notices an older one. Two
 // readers who are shown different rosters notice it when they compare numbers
-// (RoomNumber).
+// (RoomFingerprint).
 //
 // docs/reference/encryption.md lists the limits. The two most important: the key of an epoch
 // opens all messages of that epoch, and a removed member keeps the old keys.

@@ -27,7 +27,7 @@ const (
 //	1168 bytes of HPKE: encapsulated key, then ciphertext | 64 bytes of signature
 type envelope struct {
 	sender    bus.UserKey
-	n         uint64
+	keyNumber uint64
 	sealed    []byte
 	signature []byte
 }
@@ -40,7 +40,7 @@ func parseEnvelope(raw []byte) (e envelope, err error) {
 		return e, bus.E(bus.Invalid, "these %d bytes are not an envelope", len(raw))
 	}
 	p := &wireReader{rest: raw[1:]}
-	e.sender, e.n, e.sealed, e.signature = p.user(), p.u64(), p.bytes(sealedSize), p.bytes(ed25519.SignatureSize)
+	e.sender, e.keyNumber, e.sealed, e.signature = p.user(), p.u64(), p.bytes(sealedSize), p.bytes(ed25519.SignatureSize)
 	return e, bus.CheckUserKey(e.sender)
 }
 
@@ -104,7 +104,7 @@ func CheckEnvelope(raw []byte, r *Roster, sender, user bus.UserKey, public bus.E
 }
 
 func (e *envelope) check(r *Roster, sender bus.UserKey, to Member) error {
-	if e.sender != sender || e.n != to.N ||
+	if e.sender != sender || e.keyNumber != to.N ||
 		!ed25519.Verify(sender[:], envelopeSignedBytes(envelopeContext(r, to, sender), e.sealed), e.signature) {
 		return bus.E(bus.Unauthenticated, "the envelope for %s, epoch %d of room %s, has no valid signature of %s",
 			to.User, r.Epoch, r.Room, sender)
@@ -112,10 +112,10 @@ func (e *envelope) check(r *Roster, sender bus.UserKey, to Member) error {
 	return nil
 }
 
-// EnvelopeN returns the number n of the encryption key that opens an envelope.
-func EnvelopeN(raw []byte) (uint64, error) {
+// EnvelopeKeyNumber returns the number n of the encryption key that opens an envelope.
+func EnvelopeKeyNumber(raw []byte) (uint64, error) {
 	e, err := parseEnvelope(raw)
-	return e.n, err
+	return e.keyNumber, err
 }
 
 // OpenEnvelope decrypts the key in an envelope. r is the verified roster of the
@@ -132,7 +132,7 @@ func OpenEnvelope(raw []byte, p *PrivateKey, r, newest *Roster) (Key, error) {
 			r.Epoch, r.Room, e.sender)
 	}
 	_, hash := p.Public()
-	to := Member{User: p.user, N: p.n, Key: hash}
+	to := Member{User: p.user, N: p.keyNumber, Key: hash}
 	if m, ok := r.Member(p.user); ok && (m.N != to.N || m.Key != to.Key) {
 		return Key{}, bus.E(bus.Unauthenticated,
 			"the roster of room %s, epoch %d, names an encryption key for this user that is not theirs", r.Room, r.Epoch)

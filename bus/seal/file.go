@@ -55,18 +55,18 @@ const (
 //
 //	data | SHA-256 of all chunks
 type File struct {
-	room   bus.RoomID
-	signer sig.Signer
-	header []byte
-	data   []byte
-	aead   cipher.AEAD
-	mac    []byte
+	room           bus.RoomID
+	signer         sig.Signer
+	header         []byte
+	associatedData []byte
+	aead           cipher.AEAD
+	nonceKey       []byte
 
-	signed    [sha256.Size]byte // the hash that signature covers
-	signature []byte
+	signedHash [sha256.Size]byte // the hash that signature covers
+	signature  []byte
 }
 
-// NewFile prepares the encryption of a file with that name.
+// NewFileVerifier prepares the encryption of a file with that name.
 func NewFile(e Epoch, s sig.Signer, name bus.BlobName, random io.Reader, now time.Time) (*File, error) {
 	if err := e.Roster.checkWriter(s.Key()); err != nil {
 		return nil, err
@@ -79,8 +79,8 @@ func NewFile(e Epoch, s sig.Signer, name bus.BlobName, random io.Reader, now tim
 		return nil, bus.E(bus.Internal, "no randomness for a file: %w", err)
 	}
 	h = appendU64(append(h, salt...), uint64(now.UnixMilli())) //nolint:gosec // after 1970
-	f := &File{room: e.Roster.Room, signer: s, header: h, data: fileAssociatedData(e.Roster, name, h)}
-	f.aead, f.mac = fileKeys(e, f.data)
+	f := &File{room: e.Roster.Room, signer: s, header: h, associatedData: fileAssociatedData(e.Roster, name, h)}
+	f.aead, f.nonceKey = fileKeys(e, f.associatedData)
 	return f, nil
 }
 
@@ -116,19 +116,19 @@ func fileNonce(mac, position, plain []byte) []byte {
 // Encrypt returns a reader of the encrypted file. It reads content from the current
 // position to the end, with at most two chunks in memory.
 func (f *File) Encrypt(content io.Reader) io.Reader {
-	return &fileReader{file: f, in: bufio.NewReaderSize(content, FileChunk), sum: sha256.New(), out: f.header}
+	return &fileReader{file: f, in: bufio.NewReaderSize(content, FileChunk), ciphertextHash: sha256.New(), out: f.header}
 }
 
 type fileReader struct {
-	file       *File
-	in         *bufio.Reader
-	sum        hash.Hash
-	plain      [FileChunk]byte
-	out        []byte // encrypted bytes that nobody has read yet
-	buf        []byte
-	chunkIndex uint64
-	ended      bool
-	err        error // of content. It stays: another Read would sign a file that lacks a part
+	file           *File
+	in             *bufio.Reader
+	ciphertextHash hash.Hash
+	plaintext      [FileChunk]byte
+	out            []byte // encrypted bytes that nobody has read yet
+	buf            []byte
+	chunkIndex     uint64
+	ended          bool
+	err            error // first error from content; it is sticky, because another Read would sign an incomplete file
 }
 
 func (r *fileReader) Read(p []byte) (int, error) {
@@ -155,7 +155,7 @@ func (r *fileReader) encryptChunk() error {
 	var err error
 	for n < FileChunk && err == nil {
 		var more int
-		more, err = r.in.Read(r.plain[n:])
+		more, err = r.in.Read(r.plaintext[n:])
 		n += more
 	}
 	if err == nil {
@@ -166,12 +166,12 @@ func (r *fileReader) encryptChunk() error {
 		return err //nolint:wrapcheck // the error of content, unchanged as in io.Reader
 	}
 	position := filePosition(r.chunkIndex, last)
-	r.buf = append(r.buf[:0], fileNonce(r.file.mac, position, r.plain[:n])...)
-	r.buf = r.file.aead.Seal(r.buf, r.buf[:chacha20poly1305.NonceSizeX], r.plain[:n], position)
-	r.sum.Write(r.buf)
+	r.buf = append(r.buf[:0], fileNonce(r.file.nonceKey, position, r.plaintext[:n])...)
+	r.buf = r.file.aead.Seal(r.buf, r.buf[:chacha20poly1305.NonceSizeX], r.plaintext[:n], position)
+	r.ciphertextHash.Write(r.buf)
 	if r.chunkIndex++; last {
 		r.ended = true
-		signature, err := r.file.sign([sha256.Size]byte(r.sum.Sum(nil)))
+		signature, err := r.file.sign([sha256.Size]byte(r.ciphertextHash.Sum(nil)))
 		if err != nil {
 			return err
 		}
@@ -182,12 +182,12 @@ func (r *fileReader) encryptChunk() error {
 }
 
 func (f *File) sign(sum [sha256.Size]byte) ([]byte, error) {
-	if f.signature == nil || f.signed != sum {
-		signature, err := f.signer.Sign(append(f.data[:len(f.data):len(f.data)], sum[:]...))
+	if f.signature == nil || f.signedHash != sum {
+		signature, err := f.signer.Sign(append(f.associatedData[:len(f.associatedData):len(f.associatedData)], sum[:]...))
 		if err != nil || len(signature) != ed25519.SignatureSize {
 			return nil, bus.E(bus.Internal, "sign a file: %w", err)
 		}
-		f.signed, f.signature = sum, signature
+		f.signedHash, f.signature = sum, signature
 	}
 	return f.signature, nil
 }
@@ -199,33 +199,33 @@ type OpenedFile struct {
 	Sender    bus.UserKey
 	CreatedAt time.Time // by the sender's clock
 	Size      int64     // bytes of plaintext
-	SHA256    Hash      // of the plaintext
+	SHA256    Hash      // hash of the plaintext
 }
 
 // Opener decrypts the encrypted file that is written to it. Do not use its output
 // before Finish has succeeded. Only Finish proves that the file is complete and names
 // its author: until then another member may have written it in the sender's name.
 type Opener struct {
-	w     io.Writer
-	name  bus.BlobName
-	epoch func(epoch uint64) (Epoch, error)
+	w           io.Writer
+	name        bus.BlobName
+	lookupEpoch func(epoch uint64) (Epoch, error)
 
-	buf        []byte // bytes that are not decrypted yet
-	headerRead bool   // the header has been read
-	file       OpenedFile
-	data       []byte
-	aead       cipher.AEAD
-	mac        []byte
-	chunkIndex uint64
-	chunks     hash.Hash
-	plain      hash.Hash
-	out        []byte
+	buf            []byte // bytes that are not decrypted yet
+	headerRead     bool   // the header has been read
+	file           OpenedFile
+	associatedData []byte
+	aead           cipher.AEAD
+	nonceKey       []byte
+	chunkIndex     uint64
+	ciphertextHash hash.Hash
+	plaintextHash  hash.Hash
+	out            []byte
 }
 
 // NewOpener decrypts the file with that name into w. It calls epoch once, for the
 // roster and key of the epoch that the file names.
 func NewOpener(name bus.BlobName, w io.Writer, epoch func(uint64) (Epoch, error)) *Opener {
-	return &Opener{w: w, name: name, epoch: epoch, chunks: sha256.New(), plain: sha256.New()}
+	return &Opener{w: w, name: name, lookupEpoch: epoch, ciphertextHash: sha256.New(), plaintextHash: sha256.New()}
 }
 
 func (o *Opener) Write(p []byte) (int, error) {
@@ -263,7 +263,7 @@ func (o *Opener) readHeader() error {
 	if version != fileVersion || p.failed || bus.CheckUserKey(o.file.Sender) != nil {
 		return bus.E(bus.Forbidden, "this is not an encrypted file")
 	}
-	e, err := o.epoch(o.file.Epoch)
+	e, err := o.lookupEpoch(o.file.Epoch)
 	if err != nil {
 		return err
 	}
@@ -274,8 +274,8 @@ func (o *Opener) readHeader() error {
 	if err := r.checkWriter(o.file.Sender); err != nil {
 		return err
 	}
-	o.data = fileAssociatedData(r, o.name, header)
-	o.aead, o.mac = fileKeys(e, o.data)
+	o.associatedData = fileAssociatedData(r, o.name, header)
+	o.aead, o.nonceKey = fileKeys(e, o.associatedData)
 	o.headerRead = true
 	return nil
 }
@@ -284,14 +284,14 @@ func (o *Opener) decryptChunk(sealed []byte, last bool) error {
 	position := filePosition(o.chunkIndex, last)
 	nonce := sealed[:chacha20poly1305.NonceSizeX]
 	plain, err := o.aead.Open(o.out[:0], nonce, sealed[chacha20poly1305.NonceSizeX:], position)
-	if err != nil || subtle.ConstantTimeCompare(nonce, fileNonce(o.mac, position, plain)) != 1 {
+	if err != nil || subtle.ConstantTimeCompare(nonce, fileNonce(o.nonceKey, position, plain)) != 1 {
 		return o.tamperedError("a chunk cannot be decrypted")
 	}
 	if len(plain) == 0 && o.chunkIndex > 0 {
 		return o.tamperedError("it has an empty chunk at its end")
 	}
-	o.chunks.Write(sealed)
-	o.plain.Write(plain)
+	o.ciphertextHash.Write(sealed)
+	o.plaintextHash.Write(plain)
 	o.file.Size += int64(len(plain))
 	o.out = plain
 	o.chunkIndex++
@@ -316,10 +316,10 @@ func (o *Opener) Finish() (OpenedFile, error) {
 	if err := o.decryptChunk(o.buf[:end], true); err != nil {
 		return OpenedFile{}, err
 	}
-	signed := o.chunks.Sum(o.data[:len(o.data):len(o.data)])
+	signed := o.ciphertextHash.Sum(o.associatedData[:len(o.associatedData):len(o.associatedData)])
 	if !ed25519.Verify(o.file.Sender[:], signed, o.buf[end:]) {
 		return OpenedFile{}, o.tamperedError("its signature is wrong")
 	}
-	copy(o.file.SHA256[:], o.plain.Sum(nil))
+	copy(o.file.SHA256[:], o.plaintextHash.Sum(nil))
 	return o.file, nil
 }

@@ -26,9 +26,9 @@ type Identity interface {
 // PrivateKey opens envelopes. It is derived from the identity, so the user has
 // nothing else to store or lose.
 type PrivateKey struct {
-	user bus.UserKey
-	n    uint64
-	key  hpke.PrivateKey
+	user      bus.UserKey
+	keyNumber uint64
+	key       hpke.PrivateKey
 }
 
 // NewPrivateKey derives the n-th encryption key of an identity; n counts from 1. The
@@ -48,11 +48,11 @@ func NewPrivateKey(id Identity, n uint64) (*PrivateKey, error) {
 	if err != nil {
 		return nil, bus.E(bus.Internal, "derive an encryption key: %w", err)
 	}
-	return &PrivateKey{user: id.Key(), n: n, key: key}, nil
+	return &PrivateKey{user: id.Key(), keyNumber: n, key: key}, nil
 }
 
 // N returns the number n of the key.
-func (p *PrivateKey) N() uint64 { return p.n }
+func (p *PrivateKey) N() uint64 { return p.keyNumber }
 
 // Public returns the public key, to which others encrypt, and its hash, by which a
 // roster names it.
@@ -67,7 +67,7 @@ func HashOf(public []byte) Hash { return sha256.Sum256(public) }
 // Bind signs the public key, so that it can be published.
 func (p *PrivateKey) Bind(id sig.Signer, created time.Time) (bus.EncryptionKey, error) {
 	public, _ := p.Public()
-	k := bus.EncryptionKey{N: p.n, Public: public, CreatedAt: created.UTC().Truncate(time.Millisecond)}
+	k := bus.EncryptionKey{N: p.keyNumber, Public: public, CreatedAt: created.UTC().Truncate(time.Millisecond)}
 	var err error
 	if k.Signature, err = id.Sign(k.SignedBytes(p.user)); err != nil {
 		return bus.EncryptionKey{}, bus.E(bus.Internal, "sign an encryption key: %w", err)

@@ -13,10 +13,10 @@ import (
 // everything else. The signature covers the root of a Merkle tree whose leaves are the messages. Each message contains
 // its Merkle path, so that it can be verified alone.
 
-// MaxTogether is the largest number of messages that share a signature.
-const MaxTogether = 16
+// MaxBatchSize is the largest number of messages that share a signature.
+const MaxBatchSize = 16
 
-// pathEntrySize is the size of one hash on the way to the root.
+// pathEntrySize is the size of one hash in a Merkle proof.
 const pathEntrySize = sha256.Size
 
 // merkleTree has the root at 1, and the children of node n at 2n and 2n+1. Its lowest level
@@ -53,20 +53,19 @@ func hashChildren(left, right Hash) Hash {
 	return sha256.Sum256(b[:])
 }
 
-// path returns the node of a leaf as one byte, and the sibling of each node on the way
-// from there to the root.
+// path returns the Merkle proof of a leaf: its node index as one byte, and the sibling of each node up to the root.
 func (t merkleTree) path(leaf int) []byte {
 	n := len(t)/2 + leaf
-	out := []byte{byte(n)} //nolint:gosec // below 2*MaxTogether
+	out := []byte{byte(n)} //nolint:gosec // below 2*MaxBatchSize
 	for ; n > 1; n /= 2 {
 		out = append(out, t[n^1][:]...)
 	}
 	return out
 }
 
-// cutPath splits a path from the payload behind it.
+// cutPath splits a Merkle proof from the payload that follows it.
 func cutPath(b []byte) (path, payload []byte, ok bool) {
-	if len(b) == 0 || b[0] == 0 || b[0] >= 2*MaxTogether {
+	if len(b) == 0 || b[0] == 0 || b[0] >= 2*MaxBatchSize {
 		return nil, nil, false
 	}
 	size := 1 + (bits.Len8(b[0])-1)*pathEntrySize
@@ -76,7 +75,7 @@ func cutPath(b []byte) (path, payload []byte, ok bool) {
 	return b[:size], b[size:], true
 }
 
-// rootFromPath follows a path from a leaf.
+// rootFromPath computes the Merkle root from a leaf and its proof.
 func rootFromPath(leaf Hash, path []byte) Hash {
 	n, rest := path[0], path[1:]
 	for ; n > 1; n /= 2 {
@@ -93,28 +92,28 @@ func rootFromPath(leaf Hash, path []byte) Hash {
 
 func signedRoot(root Hash) []byte { return append([]byte(domainMessages), root[:]...) }
 
-// Signatures remembers verified signatures, because the next messages may share them. A
+// SignatureCache remembers verified signatures, because the next messages may share them. A
 // reader needs one for each subscription. The zero value is ready for use, and safe for
 // concurrent use. A nil *Signatures remembers nothing.
-type Signatures struct{ cache [64]atomic.Pointer[signature] }
+type SignatureCache struct{ cache [64]atomic.Pointer[signature] }
 
 type signature struct {
-	by    bus.UserKey
-	root  Hash
-	bytes [ed25519.SignatureSize]byte
+	signer bus.UserKey
+	root   Hash
+	bytes  [ed25519.SignatureSize]byte
 }
 
 // verify reports whether the signature is valid. shared says that other messages may
 // have the same one.
-func (k *Signatures) verify(s signature, shared bool) bool {
+func (k *SignatureCache) verify(s signature, shared bool) bool {
 	if k == nil || !shared {
-		return ed25519.Verify(s.by[:], signedRoot(s.root), s.bytes[:])
+		return ed25519.Verify(s.signer[:], signedRoot(s.root), s.bytes[:])
 	}
 	slot := &k.cache[int(s.root[0])%len(k.cache)]
 	if known := slot.Load(); known != nil && *known == s {
 		return true
 	}
-	if !ed25519.Verify(s.by[:], signedRoot(s.root), s.bytes[:]) {
+	if !ed25519.Verify(s.signer[:], signedRoot(s.root), s.bytes[:]) {
 		return false
 	}
 	slot.Store(&s)

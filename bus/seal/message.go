@@ -59,13 +59,13 @@ func NewSender(s sig.Signer, random io.Reader, now func() time.Time) (*Sender, e
 	return out, nil
 }
 
-// Plain is a message before its encryption.
-type Plain struct {
+// Plaintext is a message before its encryption.
+type Plaintext struct {
 	Topic   string
 	Payload []byte
 }
 
-// Seal encrypts up to MaxTogether messages, which share one signature. The format of
+// Seal encrypts up to MaxBatchSize messages, which share one signature. The format of
 // each:
 //
 //	01 | epoch, 8 bytes | session, 16 bytes | counter, 8 bytes, from 1 |
@@ -80,11 +80,11 @@ type Plain struct {
 //
 // The signature covers the associated data and payloads of all messages: see merkleTree. All
 // members have the key, so without it each could write in the name of every other.
-func (s *Sender) Seal(e Epoch, messages ...Plain) ([][]byte, error) {
+func (s *Sender) Seal(e Epoch, messages ...Plaintext) ([][]byte, error) {
 	if err := e.Roster.checkWriter(s.signer.Key()); err != nil {
 		return nil, err
 	}
-	if len(messages) == 0 || len(messages) > MaxTogether {
+	if len(messages) == 0 || len(messages) > MaxBatchSize {
 		return nil, bus.E(bus.Internal, "%d messages cannot share a signature", len(messages))
 	}
 	s.mu.Lock()
@@ -160,7 +160,7 @@ func MessageEpoch(raw []byte) (uint64, error) {
 
 // Open decrypts a message. It proves that sender sent it to this room, topic and
 // roster, and was allowed to. A Tracker detects repeated messages. known may be nil.
-func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, known *Signatures) (Message, error) {
+func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, known *SignatureCache) (Message, error) {
 	epoch, err := MessageEpoch(raw)
 	if err != nil {
 		return Message{}, err
@@ -184,7 +184,7 @@ func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, known *Signatu
 	}
 	rest := plain[ed25519.SignatureSize:]
 	path, payload, ok := cutPath(rest)
-	signed := signature{by: sender, bytes: [ed25519.SignatureSize]byte(plain)}
+	signed := signature{signer: sender, bytes: [ed25519.SignatureSize]byte(plain)}
 	if ok {
 		signed.root = rootFromPath(hashLeaf(ad, payload), path)
 	}

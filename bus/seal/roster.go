@@ -31,7 +31,7 @@ type Member struct {
 type Roster struct {
 	Room       bus.RoomID
 	Epoch      uint64 // from 1
-	Previous   Hash   // of the roster of the epoch before; zero for the first
+	Previous   Hash   // hash of the previous epoch's roster; zero for the first
 	CreatedAt  time.Time
 	Commitment Hash
 	Signer     bus.UserKey  // an owner in this roster
@@ -107,7 +107,7 @@ func (r *Roster) signedBytes() []byte {
 }
 
 // Sign sorts the members, signs the roster, and returns it as ParseRoster would. The
-// signer must be an owner in it. Follows checks the rights that the previous roster
+// signer must be an owner in it. VerifySuccessor checks the rights that the previous roster
 // gives the signer.
 func (r Roster) Sign(s sig.Signer) (*Roster, error) {
 	r.Signer, r.CreatedAt = s.Key(), r.CreatedAt.UTC().Truncate(time.Millisecond)
@@ -157,7 +157,7 @@ func (r *Roster) check() error {
 
 var newerRosterPattern = regexp.MustCompile(`^unibus/v([2-9]|[1-9][0-9])/roster\x00`)
 
-// ParseRoster reads a roster and verifies the signatures in it. Follows checks
+// ParseRoster reads a roster and verifies the signatures in it. VerifySuccessor checks
 // whether the signer was allowed to sign.
 func ParseRoster(raw []byte) (*Roster, error) {
 	malformed := bus.E(bus.Invalid, "these %d bytes are not a roster", len(raw))
@@ -239,15 +239,15 @@ func (r *Roster) checkWriter(u bus.UserKey) error {
 	return nil
 }
 
-// Follows returns nil if r is a valid successor of the roster before, or, with a nil
+// VerifySuccessor returns nil if r is a valid successor of the roster before, or, with a nil
 // before, a valid first roster. An owner in the previous roster must have signed it,
 // and the creator of the room the first one. admin reports whether the reader trusts
-// an admin's appointments; Follows calls it only for an appointment, and nil trusts
+// an admin's appointments; VerifySuccessor calls it only for an appointment, and nil trusts
 // nobody.
 //
 // It is no proof that r itself lists the signer as an owner: its author could write
 // anything. The error Forbidden means that somebody tried to forge a roster.
-func (r *Roster) Follows(before *Roster, room bus.RoomID, creator bus.UserKey, admin func(bus.UserKey) bool) error {
+func (r *Roster) VerifySuccessor(before *Roster, room bus.RoomID, creator bus.UserKey, admin func(bus.UserKey) bool) error {
 	wantEpoch, wantHash, maySign := uint64(1), Hash{}, func(u bus.UserKey) bool { return u == creator }
 	if before != nil {
 		wantEpoch, wantHash, maySign = before.Epoch+1, before.hash, before.IsOwner
@@ -269,9 +269,9 @@ func (r *Roster) Follows(before *Roster, room bus.RoomID, creator bus.UserKey, a
 	return nil
 }
 
-// Passed returns the owners whom an appointment has bypassed: those of the previous roster who are still in r. They
+// BypassedOwners returns the owners whom an appointment has bypassed: those of the previous roster who are still in r. They
 // could have signed r themselves, and appointments are meant for rooms that have lost all owners.
-func (r *Roster) Passed(before *Roster) []bus.UserKey {
+func (r *Roster) BypassedOwners(before *Roster) []bus.UserKey {
 	out := []bus.UserKey{}
 	if r.Appointed == nil || before == nil {
 		return out

@@ -90,7 +90,7 @@ func newTestSender(t testing.TB, p testUser) *Sender {
 }
 
 func sealOne(s *Sender, e Epoch, topic string, payload []byte) ([]byte, error) {
-	raw, err := s.Seal(e, Plain{topic, payload})
+	raw, err := s.Seal(e, Plaintext{topic, payload})
 	if err != nil {
 		return nil, err
 	}
@@ -104,7 +104,7 @@ func TestFollows(t *testing.T) {
 	alice, bob, carol, mallory := newTestUser(t, "alice"), newTestUser(t, "bob"), newTestUser(t, "carol"), newTestUser(t, "mallory")
 	first := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer), carol.asMember(bus.Owner)).Roster
 	second := newTestEpoch(t, carol, first, alice.asMember(bus.Owner), carol.asMember(bus.Owner)).Roster
-	follows := func(r, before *Roster) error { return r.Follows(before, "ops", alice.Key(), nil) }
+	follows := func(r, before *Roster) error { return r.VerifySuccessor(before, "ops", alice.Key(), nil) }
 	must(t, follows(first, nil))
 	must(t, follows(second, first))
 
@@ -128,7 +128,7 @@ func TestFollows(t *testing.T) {
 	wantCode(t, follows(newTestEpoch(t, alice, rival, alice.asMember(bus.Owner)).Roster, second), bus.Forbidden,
 		"a successor of the other branch")
 
-	wantCode(t, first.Follows(nil, "dev", alice.Key(), nil), bus.Forbidden, "the roster of another room")
+	wantCode(t, first.VerifySuccessor(nil, "dev", alice.Key(), nil), bus.Forbidden, "the roster of another room")
 }
 
 // If all owners are lost, an admin whom the reader trusts can appoint an owner. The
@@ -146,9 +146,9 @@ func TestAppointment(t *testing.T) {
 	}
 	signed, err := next.Sign(bob)
 	must(t, err)
-	must(t, signed.Follows(first, "ops", alice.Key(), trusted))
-	wantCode(t, signed.Follows(first, "ops", alice.Key(), nil), bus.Forbidden, "nobody trusted")
-	wantCode(t, signed.Follows(first, "ops", alice.Key(), func(k bus.UserKey) bool { return k == bob.Key() }),
+	must(t, signed.VerifySuccessor(first, "ops", alice.Key(), trusted))
+	wantCode(t, signed.VerifySuccessor(first, "ops", alice.Key(), nil), bus.Forbidden, "nobody trusted")
+	wantCode(t, signed.VerifySuccessor(first, "ops", alice.Key(), func(k bus.UserKey) bool { return k == bob.Key() }),
 		bus.Forbidden, "another admin trusted")
 
 	for what, change := range map[string]func(*Roster){
@@ -212,11 +212,11 @@ func TestAdmission(t *testing.T) {
 		"for another user":          {given(alice, func(a *Admission) { a.User = carol.Key() }), []*Roster{first}, 0, false},
 		"on another history":        {given(alice, func(a *Admission) { a.Roster = with.Hash() }), []*Roster{first}, 0, false},
 		"before there is an epoch":  {given(alice, func(a *Admission) { a.Epoch = 0 }), nil, 0, false},
-		"late":                      {given(alice, nil), []*Roster{first}, AdmissionLife + time.Hour, false},
+		"late":                      {given(alice, nil), []*Roster{first}, AdmissionTTL + time.Hour, false},
 		"who is in already":         {given(alice, nil), []*Roster{first, with}, 0, false},
 		"who was removed meanwhile": {given(alice, nil), []*Roster{first, with, without}, 0, false},
 	} {
-		if got := c.word.Good("ops", bob.Key(), c.chain, testTime.Add(c.after)); got != c.want {
+		if got := c.word.IsValid("ops", bob.Key(), c.chain, testTime.Add(c.after)); got != c.want {
 			t.Errorf("%s: %v", what, got)
 		}
 	}
@@ -410,16 +410,16 @@ func TestSealedTogether(t *testing.T) {
 	e := newTestEpoch(t, alice, nil, alice.asMember(bus.Owner), bob.asMember(bus.Writer))
 	s := newTestSender(t, alice)
 	counted := uint64(0)
-	for n := 1; n <= MaxTogether; n++ {
-		var messages []Plain
+	for n := 1; n <= MaxBatchSize; n++ {
+		var messages []Plaintext
 		for i := range n {
-			messages = append(messages, Plain{fmt.Sprint("t", i), fmt.Append(nil, "message ", i)})
+			messages = append(messages, Plaintext{fmt.Sprint("t", i), fmt.Append(nil, "message ", i)})
 		}
 		sealed, err := s.Seal(e, messages...)
 		must(t, err)
-		known := new(Signatures)
+		known := new(SignatureCache)
 		for i := range slices.Backward(messages) {
-			for _, k := range []*Signatures{nil, known} {
+			for _, k := range []*SignatureCache{nil, known} {
 				m, err := e.Open(alice.Key(), messages[i].Topic, sealed[i], k)
 				must(t, err)
 				if !bytes.Equal(m.Payload, messages[i].Payload) || m.Counter != counted+uint64(i)+1 {
@@ -449,7 +449,7 @@ func TestSealedTogether(t *testing.T) {
 		}
 		counted += uint64(n)
 	}
-	_, err := s.Seal(e, make([]Plain, MaxTogether+1)...)
+	_, err := s.Seal(e, make([]Plaintext, MaxBatchSize+1)...)
 	wantCode(t, err, bus.Internal, "too many together")
 }
 
@@ -482,7 +482,7 @@ func TestTracker(t *testing.T) {
 	alice, bob := newTestUser(t, "alice").Key(), newTestUser(t, "bob").Key()
 	tr := NewTracker()
 	see := func(who bus.UserKey, session byte, n uint64) (Order, error) {
-		return tr.See(who, Message{Session: Session{session}, Counter: n, SentAt: testTime.Add(time.Duration(n) * time.Second)})
+		return tr.Observe(who, Message{Session: Session{session}, Counter: n, SentAt: testTime.Add(time.Duration(n) * time.Second)})
 	}
 	steps := []struct {
 		n    uint64
@@ -530,14 +530,14 @@ func TestTrackerRejectsEvictedSessions(t *testing.T) {
 		return Message{Session: Session{byte(i), byte(i >> 8)}, Counter: 1, SentAt: testTime.Add(time.Duration(i) * time.Second)}
 	}
 	for i := range 3 * maxSessions {
-		_, err := tr.See(alice, at(i))
+		_, err := tr.Observe(alice, at(i))
 		must(t, err)
 	}
-	if n := len(tr.senders[alice].seen); n > maxSessions {
+	if n := len(tr.senders[alice].windows); n > maxSessions {
 		t.Errorf("%d sessions are remembered", n)
 	}
 	for i := range 3 * maxSessions {
-		_, err := tr.See(alice, at(i))
+		_, err := tr.Observe(alice, at(i))
 		wantCode(t, err, bus.Conflict, fmt.Sprintf("session %d once more", i))
 	}
 }
@@ -545,10 +545,10 @@ func TestTrackerRejectsEvictedSessions(t *testing.T) {
 // Two users must see the same number. With another user they must see another number.
 func TestFingerprints(t *testing.T) {
 	a, b, c := newTestUser(t, "alice").Key(), newTestUser(t, "bob").Key(), newTestUser(t, "mallory").Key()
-	if UserNumber(a, b) != UserNumber(b, a) || UserNumber(a, b) == UserNumber(a, c) {
+	if UserFingerprint(a, b) != UserFingerprint(b, a) || UserFingerprint(a, b) == UserFingerprint(a, c) {
 		t.Error("the numbers of users are wrong")
 	}
-	if n := UserNumber(a, b); len(strings.Fields(n)) != 8 || len(n) != 47 {
+	if n := UserFingerprint(a, b); len(strings.Fields(n)) != 8 || len(n) != 47 {
 		t.Errorf("the number is %q", n)
 	}
 }
@@ -603,7 +603,7 @@ func TestNothingSignedIsANonce(t *testing.T) {
 	}
 	for i, b := range all {
 		begin, _, ended := bytes.Cut(b, []byte{0})
-		if bus.ServerNonce(b) || !ended || !strings.HasPrefix(string(begin), "unibus/v1/") {
+		if bus.IsServerNonce(b) || !ended || !strings.HasPrefix(string(begin), "unibus/v1/") {
 			t.Errorf("signature %d is over %q", i, b[:min(len(b), 40)])
 		}
 		for j, other := range all {
@@ -855,7 +855,7 @@ func makeVectors(t *testing.T) vectors {
 			AD: messageAssociatedData(e.Roster, bob.Key(), topic, raw[:headerSize]), Message: raw,
 		})
 	}
-	plain := []Plain{{"disk", []byte("first of three")}, {"disk.sda", []byte("second")}, {"disk", nil}}
+	plain := []Plaintext{{"disk", []byte("first of three")}, {"disk.sda", []byte("second")}, {"disk", nil}}
 	together, err := s.Seal(e2, plain...)
 	must(t, err)
 	for i, raw := range together {
@@ -874,10 +874,10 @@ func makeVectors(t *testing.T) vectors {
 		key := e.Key.Derive("file-key", "ops", e.Roster.Epoch)
 		v.Files = append(v.Files, vectorOfFile{
 			Epoch: e.Roster.Epoch, Sender: "bob", Name: string(name), Content: content, Salt: slices.Clone(raw[41:73]),
-			CreatedAt: testTime.UnixMilli(), FileKey: key[:], Data: f.data, File: raw,
+			CreatedAt: testTime.UnixMilli(), FileKey: key[:], Data: f.associatedData, File: raw,
 		})
 	}
-	v.UserNumber, v.RoomNumber = UserNumber(alice.Key(), bob.Key()), RoomNumber(e2.Roster)
+	v.UserNumber, v.RoomNumber = UserFingerprint(alice.Key(), bob.Key()), RoomFingerprint(e2.Roster)
 	return v
 }
 
@@ -969,7 +969,7 @@ func BenchmarkMessage(b *testing.B) {
 func TestNewerVersions(t *testing.T) {
 	for what, read := range map[string]func(version byte) error{
 		"message":  func(v byte) error { _, err := MessageEpoch(bytes.Repeat([]byte{v}, 400)); return err },
-		"envelope": func(v byte) error { _, err := EnvelopeN(bytes.Repeat([]byte{v}, EnvelopeSize+1)); return err },
+		"envelope": func(v byte) error { _, err := EnvelopeKeyNumber(bytes.Repeat([]byte{v}, EnvelopeSize+1)); return err },
 		"file": func(v byte) error {
 			_, err := NewOpener("x", io.Discard, nil).Write(bytes.Repeat([]byte{v}, 400))
 			return err

@@ -36,7 +36,7 @@ type Tracker struct {
 }
 
 type senderSessions struct {
-	seen         map[Session]*replayWindow
+	windows      map[Session]*replayWindow
 	evictedUntil time.Time // time of the newest message of all removed sessions
 }
 
@@ -44,25 +44,26 @@ type replayWindow struct {
 	highest    uint64
 	bits       [windowSize / 64]uint64
 	lastSentAt time.Time // the newest SentAt
-	// evictedUntil is the sender's value of that field when the window was created. The session may have had an earlier
-	// window, so its messages up to this time may already have been accepted.
+	// evictedUntil is senderSessions.evictedUntil at the time when the window was created. The
+	// session may have had an earlier window, so its messages up to this time may already have been
+	// accepted.
 	evictedUntil time.Time
 }
 
 // NewTracker returns an empty Tracker.
 func NewTracker() *Tracker { return &Tracker{senders: map[bus.UserKey]*senderSessions{}} }
 
-// See records a decrypted message. The error Conflict means that the message has
+// Observe records a decrypted message. The error Conflict means that the message has
 // arrived before, or is too old to tell.
-func (t *Tracker) See(sender bus.UserKey, m Message) (Order, error) {
+func (t *Tracker) Observe(sender bus.UserKey, m Message) (Order, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s := t.senders[sender]
 	if s == nil {
-		s = &senderSessions{seen: map[Session]*replayWindow{}}
+		s = &senderSessions{windows: map[Session]*replayWindow{}}
 		t.senders[sender] = s
 	}
-	w := s.seen[m.Session]
+	w := s.windows[m.Session]
 	if w == nil {
 		if !m.SentAt.After(s.evictedUntil) {
 			return Order{}, replayError(sender, m)
@@ -70,7 +71,7 @@ func (t *Tracker) See(sender bus.UserKey, m Message) (Order, error) {
 		w = &replayWindow{highest: m.Counter, lastSentAt: m.SentAt, evictedUntil: s.evictedUntil}
 		s.evictOldest()
 		w.mark(m.Counter)
-		s.seen[m.Session] = w
+		s.windows[m.Session] = w
 		return Order{}, nil
 	}
 	if !m.SentAt.After(w.evictedUntil) {
@@ -97,16 +98,16 @@ func replayError(sender bus.UserKey, m Message) error {
 
 // evictOldest removes the session whose newest message is the oldest.
 func (s *senderSessions) evictOldest() {
-	if len(s.seen) < maxSessions {
+	if len(s.windows) < maxSessions {
 		return
 	}
-	oldest := slices.MinFunc(slices.Collect(maps.Keys(s.seen)), func(a, b Session) int {
-		return s.seen[a].lastSentAt.Compare(s.seen[b].lastSentAt)
+	oldest := slices.MinFunc(slices.Collect(maps.Keys(s.windows)), func(a, b Session) int {
+		return s.windows[a].lastSentAt.Compare(s.windows[b].lastSentAt)
 	})
-	if last := s.seen[oldest].lastSentAt; last.After(s.evictedUntil) {
+	if last := s.windows[oldest].lastSentAt; last.After(s.evictedUntil) {
 		s.evictedUntil = last
 	}
-	delete(s.seen, oldest)
+	delete(s.windows, oldest)
 }
 
 func (w *replayWindow) bitFor(n uint64) (*uint64, uint64) {

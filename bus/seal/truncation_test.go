@@ -38,7 +38,7 @@ func TestTrackerRefusesAReplayInAReturningSession(t *testing.T) {
 		now = now.Add(time.Second)
 		return Message{Session: Session{session}, Counter: counter, SentAt: now}
 	}
-	see := func(m Message) error { _, err := tr.See(alice, m); return err }
+	see := func(m Message) error { _, err := tr.Observe(alice, m); return err }
 	first := message(0, 1)
 	must(t, see(first))
 	for s := range byte(maxSessions) {

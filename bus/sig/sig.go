@@ -33,10 +33,10 @@ const (
 const reasonTooLarge = "the body is larger than 64 KiB"
 
 const (
-	components = `("@method" "@authority" "@path" "@query" "content-digest")`
+	coveredComponents = `("@method" "@authority" "@path" "@query" "content-digest")`
 
 	minNonce, maxNonce = 22, 64 // characters of base64url: at least 128 bits
-	runLength          = 22     // characters of a run, see Bind
+	processIDLength    = 22     // characters of a process ID: see Bind
 	maxMethod          = 16
 )
 
@@ -68,7 +68,7 @@ type signedValues struct {
 }
 
 func (s *signedValues) params() string {
-	return components + ";created=" + strconv.FormatInt(s.created, 10) + `;nonce="` + s.nonce +
+	return coveredComponents + ";created=" + strconv.FormatInt(s.created, 10) + `;nonce="` + s.nonce +
 		`";keyid="` + s.key.NKey() + `";alg="ed25519";tag="` + Tag + `"`
 }
 
@@ -207,7 +207,7 @@ func VerifyStream(r *http.Request, authorities []string, now time.Time) (Verifie
 		return Verified{}, digest, bus.E(bus.Unauthenticated, "request of %s refused: %w by %s", st.key, ErrSkew,
 			(age.Abs() - Window).Round(time.Millisecond))
 	}
-	run, _, _ := cutRun(st.nonce) // parseHeaders has checked the form
+	run, _, _ := cutProcessID(st.nonce) // parseHeaders has checked the form
 	return Verified{Key: st.key, Run: run, Nonce: st.nonce, Created: created}, digest, nil
 }
 
@@ -215,9 +215,9 @@ func unauthenticatedError(reason string) error {
 	return bus.E(bus.Unauthenticated, "request refused: %s", reason)
 }
 
-// Named reports whether a request names this server by one of these authorities. It
-// proves nothing and serves only to answer a refused request.
-func Named(r *http.Request, authorities []string) bool {
+// HasAuthority reports whether a request addresses this server by one of these authorities. It proves
+// nothing, and only serves to explain a rejected request.
+func HasAuthority(r *http.Request, authorities []string) bool {
 	return isKnownAuthority(lowerASCII(r.Host), authorities)
 }
 
@@ -302,29 +302,28 @@ func (s *signedValues) check() (reason string) {
 	case s.created <= 0:
 		return "created is not after 1970"
 	}
-	run, nonce, bound := cutRun(s.nonce)
+	run, nonce, bound := cutProcessID(s.nonce)
 	if len(nonce) < minNonce || len(nonce) > maxNonce || !allBytes(nonce, isNonceChar) {
 		return "the nonce is not 22 to 64 characters of base64url"
 	}
-	if bound && !IsRun(run) {
+	if bound && !IsProcessID(run) {
 		return "the run before the nonce is not 22 characters of base64url"
 	}
 	return ""
 }
 
-// Bind returns a nonce for a request that only one process of the API may accept. run
-// is the name that this process gives itself in its answers (bus.RunHeader), and has the
-// form of a nonce from NewNonce.
-func Bind(run, nonce string) string { return run + runSeparator + nonce }
+// Bind returns a nonce for a request that only one API process may accept. run is the ID that this
+// process sends in its responses (bus.ProcessIDHeader), and has the form of a nonce from NewNonce.
+func Bind(run, nonce string) string { return run + processIDSeparator + nonce }
 
-// IsRun reports whether s can be the run of a process.
-func IsRun(s string) bool { return len(s) == runLength && allBytes(s, isNonceChar) }
+// IsProcessID reports whether s has the form of a process ID.
+func IsProcessID(s string) bool { return len(s) == processIDLength && allBytes(s, isNonceChar) }
 
-// runSeparator separates a run from the nonce. No nonce without a run contains it.
-const runSeparator = "."
+// processIDSeparator separates a process ID from the nonce. No unbound nonce contains it.
+const processIDSeparator = "."
 
-func cutRun(bound string) (run, nonce string, ok bool) {
-	if run, nonce, ok = strings.Cut(bound, runSeparator); ok {
+func cutProcessID(bound string) (run, nonce string, ok bool) {
+	if run, nonce, ok = strings.Cut(bound, processIDSeparator); ok {
 		return run, nonce, true
 	}
 	return "", bound, false

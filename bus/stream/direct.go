@@ -11,13 +11,13 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// maxDirectBatch is the largest number of messages that a server returns to one request of Direct.
+// maxDirectBatch is the largest number of messages that a server returns to one request of DirectGet.
 const maxDirectBatch = 1024
 
-// Direct asks any replica of a stream for several messages, in the terms of nats-server's
+// DirectGet asks any replica of a stream for several messages, in the terms of nats-server's
 // JSApiMsgGetRequest. It works without a leader, and the replica may lag. more reports whether
 // others follow that match too.
-func Direct(ctx context.Context, nc *nats.Conn, name string, request any) (msgs []Message, more bool, err error) {
+func DirectGet(ctx context.Context, nc *nats.Conn, name string, request any) (msgs []Message, more bool, err error) {
 	body, err := json.Marshal(request)
 	if err != nil {
 		return nil, false, err

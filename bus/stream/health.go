@@ -30,34 +30,34 @@ type Health struct {
 	LimitMessages    uint64 `json:"-"` // the same in messages; 0: no limit
 	Err              error  `json:"-"`
 
-	Missing time.Duration `json:"-"` // see Kept
+	Missing time.Duration `json:"-"` // retention that an audit stream falls short of: see RetentionShortfall
 	Absent  bool          `json:"-"` // the stream does not exist, which is proven
-	Remade  bool          `json:"-"` // a repair has made the stream anew
+	Remade  bool          `json:"-"` // a repair has recreated the stream
 
 	// Behind lists the running nodes whose replica lags. That is common right after a write, and a second request
 	// usually finds them current.
 	Behind []string `json:"-"`
 }
 
-// Copies returns the number of replicas that have everything. Replicas is only their wanted
+// CurrentReplicas returns the number of replicas that have everything. Replicas is only their wanted
 // number, which a server reports from the first moment of a change on.
-func (h Health) Copies() int {
+func (h Health) CurrentReplicas() int {
 	if h.Leader == "" {
 		return h.FollowersCurrent
 	}
 	return h.FollowersCurrent + 1
 }
 
-// Settling reports whether a running follower lags.
-func (h Health) Settling() bool { return h.Err == nil && len(h.Behind) > 0 }
+// IsCatchingUp reports whether a running follower lags.
+func (h Health) IsCatchingUp() bool { return h.Err == nil && len(h.Behind) > 0 }
 
-// NearLimit is the filled part of a stream from which operators are warned. From 0.8
+// UsageWarningThreshold is the filled part of a stream from which operators are warned. From 0.8
 // on, members' writes are refused.
-const NearLimit = 0.6
+const UsageWarningThreshold = 0.6
 
-// Filled returns the used part of the stream's limits: 1 is full. It is 0 for a
+// UsedFraction returns the used part of the stream's limits: 1 is full. It is 0 for a
 // stream that drops its oldest messages.
-func (h Health) Filled() (part float64) {
+func (h Health) UsedFraction() (part float64) {
 	if h.LimitBytes > 0 {
 		part = float64(h.Bytes) / float64(h.LimitBytes)
 	}
@@ -80,11 +80,11 @@ func HealthOfAll(ctx context.Context, nc *nats.Conn) []Health {
 	return out
 }
 
-// HealthNear returns the same as HealthOfAll at a tenth of the cost. near is the
-// answer of the own server's monitor about its streams (sys.Monitor.Streams). If the
-// server lacks a stream or knows no leader of it, HealthNear asks the stream itself.
-// Only the leader's node knows the state of the followers.
-func HealthNear(ctx context.Context, nc *nats.Conn, near []json.RawMessage) []Health {
+// HealthFromMonitor returns the same as HealthOfAll at a tenth of the cost. near is the local server's
+// monitoring response about its streams (sys.Monitor.Streams). If that server lacks a stream or
+// knows no leader for it, HealthFromMonitor queries the stream itself. Only the leader's node knows
+// the state of the followers.
+func HealthFromMonitor(ctx context.Context, nc *nats.Conn, near []json.RawMessage) []Health {
 	known := map[string]*jetstream.StreamInfo{} // an operator's own streams too
 	for _, data := range near {
 		var info jetstream.StreamInfo
@@ -113,7 +113,7 @@ func HealthOf(ctx context.Context, nc *nats.Conn, name string) Health {
 	js := JetStream(nc)
 	s, err := Find(ctx, js, name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
-		h.Absent, h.Err = true, Lost(name)
+		h.Absent, h.Err = true, LostError(name)
 		return h
 	}
 	if err != nil {
@@ -131,7 +131,7 @@ func healthFrom(info *jetstream.StreamInfo) Health {
 		h.LimitMessages = uint64(max(0, info.Config.MaxMsgs)) //nolint:gosec // not negative
 	}
 	h.Remade = info.Config.FirstSeq > 1
-	_, h.Missing = Kept(name, info.State, info.TimeStamp)
+	_, h.Missing = RetentionShortfall(name, info.State, info.TimeStamp)
 	h.Err = Check(info.Config)
 	if info.Cluster == nil {
 		return h

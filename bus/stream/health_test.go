@@ -16,7 +16,7 @@ func TestCopies(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if h := healthFrom(&info); h.Replicas != 3 || h.Copies() != 2 {
-		t.Errorf("of %d replicas %d are complete, want 2 of 3", h.Replicas, h.Copies())
+	if h := healthFrom(&info); h.Replicas != 3 || h.CurrentReplicas() != 2 {
+		t.Errorf("of %d replicas %d are complete, want 2 of 3", h.Replicas, h.CurrentReplicas())
 	}
 }

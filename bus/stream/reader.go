@@ -78,9 +78,9 @@ type Reader struct {
 // in 3,000 cases.
 const maxPlacementAttempts = 20
 
-// Newest returns a configuration that delivers the newest record of every key in a
+// LastPerKey returns a configuration that delivers the newest record of every key in a
 // bucket, and then each new record.
-func Newest(bucket string) nats.ConsumerConfig {
+func LastPerKey(bucket string) nats.ConsumerConfig {
 	return nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: Subject(bucket, ">")}
 }
 
@@ -134,9 +134,9 @@ func Open(ctx context.Context, nc *nats.Conn, name, near string, start nats.Cons
 	return r, nil
 }
 
-// Waiting returns the number of messages that have arrived and that nobody has read
+// Buffered returns the number of messages that have arrived and that nobody has read
 // yet. Unlike the rest of a Reader, any goroutine may call it.
-func (r *Reader) Waiting() int {
+func (r *Reader) Buffered() int {
 	n, _, _ := r.sub.Pending() // -1: closed
 	return max(n, 0)
 }

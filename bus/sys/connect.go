@@ -13,9 +13,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// Link describes how one of our programs connects to NATS: the server, the static
+// ConnectOptions describes how one of our programs connects to NATS: the server, the static
 // nkey and the trusted CA.
-type Link struct {
+type ConnectOptions struct {
 	URL      string // one server or a comma list, tls://host:port
 	SeedFile string // file with one nkey seed line
 	CAFile   string // the client CA
@@ -31,14 +31,14 @@ type Link struct {
 
 // Connect opens a connection. That of a service reconnects for ever. Authentication
 // errors do not close it, although two from one server usually end a NATS client. Some
-// other errors of a server do: see Link.Lost. The connection buffers nothing while it is
+// other errors of a server do: see ConnectOptions.Lost. The connection buffers nothing while it is
 // disconnected, so no write can arrive after its caller got an error.
-func Connect(l Link) (*nats.Conn, error) {
+func Connect(l ConnectOptions) (*nats.Conn, error) {
 	auth, err := nkeyOption(l.SeedFile)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := bus.Roots(l.CAFile); err != nil {
+	if _, err := bus.LoadRootCAs(l.CAFile); err != nil {
 		return nil, err
 	}
 	opts := []nats.Option{
@@ -46,7 +46,7 @@ func Connect(l Link) (*nats.Conn, error) {
 		nats.Name(l.Name),
 		// The client reads the CA file at each connect, so that a service trusts a
 		// new CA without a restart.
-		nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.Roots(l.CAFile) }),
+		nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(l.CAFile) }),
 		nats.CustomInboxPrefix(l.Inbox),
 		nats.IgnoreAuthErrorAbort(),
 		nats.ReconnectBufSize(-1),
@@ -75,9 +75,9 @@ func Connect(l Link) (*nats.Conn, error) {
 // errCodeNoLeader is the code of nats-server's error for a cluster without a leader.
 const errCodeNoLeader = 10008
 
-// Leaderless reports whether the connection's server has lost the JetStream leader, as when it is partitioned from the
+// IsLeaderless reports whether the connection's server has lost the JetStream leader, as when it is partitioned from the
 // others. It returns false if the server does not respond in time.
-func Leaderless(nc *nats.Conn, timeout time.Duration) bool {
+func IsLeaderless(nc *nats.Conn, timeout time.Duration) bool {
 	m, err := nc.Request("$JS.API.INFO", nil, timeout)
 	var answer struct {
 		Error struct {
@@ -99,7 +99,7 @@ func nkeyOption(file string) (nats.Option, error) {
 		return nil, bus.E(bus.Invalid, "%s does not hold a user seed (SU...)", file)
 	}
 	return nats.Nkey(pub, func(nonce []byte) ([]byte, error) {
-		if !bus.ServerNonce(nonce) {
+		if !bus.IsServerNonce(nonce) {
 			return nil, bus.E(bus.Internal, "the server's nonce has no known form")
 		}
 		kp, err := bus.ReadSeed(file)
@@ -111,9 +111,9 @@ func nkeyOption(file string) (nats.Option, error) {
 	}), nil
 }
 
-// Trust returns a TLS configuration that trusts only the CAs that are in a file now.
-func Trust(caFile string) (*tls.Config, error) {
-	pool, err := bus.Roots(caFile)
+// TLSConfig returns a TLS configuration that trusts only the CAs that are in a file now.
+func TLSConfig(caFile string) (*tls.Config, error) {
+	pool, err := bus.LoadRootCAs(caFile)
 	if err != nil {
 		return nil, err
 	}

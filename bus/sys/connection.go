@@ -14,7 +14,7 @@ type Connection struct {
 	Start      time.Time // by the server's clock
 	User       []byte    // the nkey that the client has proven
 	Host, Name []byte
-	Account    []byte // UserAccount or WaitAccount
+	Account    []byte // UserAccount or SuspendedAccount
 	Tags       []byte // raw JSON: what the auth service has written into the credential
 	rawJSON    []byte // the raw JSON of a listed connection
 }
@@ -28,19 +28,19 @@ type Event struct {
 // ParseEvent reads an event and allocates only for the fields that are used: each
 // auth service receives two events for every connection in the cluster.
 func ParseEvent(data []byte) (e Event, ok bool) {
-	ok = Object(data, func(key, value []byte) {
+	ok = ForEachMember(data, func(key, value []byte) {
 		switch string(key) {
 		case "server":
-			Object(value, func(key, value []byte) {
+			ForEachMember(value, func(key, value []byte) {
 				switch string(key) {
 				case "id":
-					e.Server = Text(value)
+					e.Server = DecodeString(value)
 				case "name":
-					e.Node = Text(value)
+					e.Node = DecodeString(value)
 				}
 			})
 		case "client":
-			Object(value, func(key, value []byte) { e.setField(key, value) })
+			ForEachMember(value, func(key, value []byte) { e.setField(key, value) })
 		}
 	})
 	return e, ok && len(e.Server) > 0 && e.CID != 0
@@ -53,20 +53,20 @@ func (c *Connection) setField(key, value []byte) {
 	case "start":
 		_ = c.Start.UnmarshalJSON(value)
 	case "user", "authorized_user":
-		c.User = Text(value)
+		c.User = DecodeString(value)
 	case "host", "ip":
-		c.Host = Text(value)
+		c.Host = DecodeString(value)
 	case "name":
-		c.Name = Text(value)
+		c.Name = DecodeString(value)
 	case "acc", "account":
-		c.Account = Text(value)
+		c.Account = DecodeString(value)
 	case "tags":
 		c.Tags = value
 	}
 }
 
-// Waits reports whether the connection is one of a suspended user.
-func (c *Connection) Waits() bool { return string(c.Account) == WaitAccount }
+// IsSuspended reports whether the connection is one of a suspended user.
+func (c *Connection) IsSuspended() bool { return string(c.Account) == SuspendedAccount }
 
 // Traffic holds the other values of a listed connection. The server has counted them;
 // only Lang and Version come from the client.

@@ -21,10 +21,10 @@ type FaultKind int
 
 // The kinds of StoreFault.
 const (
-	Behind    FaultKind = iota // the server starts, catches up or is cut off, and may recover by itself
-	Copying                    // the server copies the messages of a stream from another one
-	Unwritten                  // a write has failed, or the server has disabled JetStream after one
-	Missing                    // the server lacks a stream that it should hold
+	FaultBehind        FaultKind = iota // the server starts, catches up or is cut off, and may recover by itself
+	FaultCopying                        // the server copies the messages of a stream from another one
+	FaultWriteFailed                    // a write has failed, or the server has disabled JetStream after one
+	FaultMissingStream                  // the server lacks a stream that it should hold
 )
 
 // healthResponse is a server's detailed /healthz response.
@@ -71,12 +71,12 @@ func (m *Monitor) StoreFaults(ctx context.Context, account string) ([]StoreFault
 // faults.
 func classifyFault(text string) FaultKind {
 	for part, kind := range map[string]FaultKind{
-		"write error": Unwritten, "apply error": Unwritten, "JetStream not enabled": Unwritten, "stream catching up": Copying,
-		"stream not found": Missing, "stream assignment error": Missing, "monitor goroutine not running": Missing,
+		"write error": FaultWriteFailed, "apply error": FaultWriteFailed, "JetStream not enabled": FaultWriteFailed, "stream catching up": FaultCopying,
+		"stream not found": FaultMissingStream, "stream assignment error": FaultMissingStream, "monitor goroutine not running": FaultMissingStream,
 	} {
 		if strings.Contains(text, part) {
 			return kind
 		}
 	}
-	return Behind
+	return FaultBehind
 }

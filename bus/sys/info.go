@@ -90,7 +90,7 @@ func CheckServers(ctx context.Context, servers []string, trust *tls.Config) erro
 	case 1:
 		return why
 	}
-	return bus.E(why.Code, "no server can be reached: %s", strings.Join(causes, "; ")).WithHint("%s", bus.Typed(why.Hint))
+	return bus.E(why.Code, "no server can be reached: %s", strings.Join(causes, "; ")).WithHint("%s", bus.ShellLiteral(why.Hint))
 }
 
 // CheckTLS opens a TLS session with a server, tls://host:port, and closes it. The
@@ -108,12 +108,12 @@ func CheckTLS(ctx context.Context, server string, trust *tls.Config) error {
 		defer func() { _ = conn.Close() }()
 		trust = trust.Clone()
 		trust.ServerName = cmp.Or(trust.ServerName, u.Hostname())
-		err = tls.Client(BeforeTLS(conn), trust).HandshakeContext(ctx)
+		err = tls.Client(NewTLSConn(conn), trust).HandshakeContext(ctx)
 	}
 	if err == nil {
 		return nil
 	}
-	if why := bus.Untrusted(where, err); why != nil {
+	if why := bus.CertificateError(where, err); why != nil {
 		return why
 	}
 	if ctx.Err() != nil {
@@ -137,14 +137,14 @@ type TLSConn struct {
 	gotInfo bool
 }
 
-// BeforeTLS wraps a connection from which nobody has read yet.
-func BeforeTLS(conn net.Conn) *TLSConn {
+// NewTLSConn wraps a connection from which nobody has read yet.
+func NewTLSConn(conn net.Conn) *TLSConn {
 	return &TLSConn{Conn: conn, reader: bufio.NewReaderSize(conn, maxInfoSize)}
 }
 
-// Greeted reports whether the port sent an INFO line, and so is a client port. The
+// ReceivedInfo reports whether the port sent an INFO line, and so is a client port. The
 // answer is valid after the handshake.
-func (c *TLSConn) Greeted() bool { return c.gotInfo }
+func (c *TLSConn) ReceivedInfo() bool { return c.gotInfo }
 
 func (c *TLSConn) Read(p []byte) (int, error) {
 	if !c.started {

@@ -5,9 +5,9 @@ import (
 	"encoding/json"
 )
 
-// Object calls f with the raw members of a JSON object. It reports whether data is
+// ForEachMember calls f with the raw members of a JSON object. It reports whether data is
 // exactly one object.
-func Object(data []byte, f func(key, value []byte)) bool {
+func ForEachMember(data []byte, f func(key, value []byte)) bool {
 	return scanList(data, '{', '}', func(rest []byte) ([]byte, bool) {
 		key, rest, ok := cutValue(rest)
 		if !ok || key[0] != '"' {
@@ -19,7 +19,7 @@ func Object(data []byte, f func(key, value []byte)) bool {
 		}
 		v, rest, ok := cutValue(skipSpace(rest[1:]))
 		if ok {
-			f(Text(key), v)
+			f(DecodeString(key), v)
 		}
 		return rest, ok
 	})
@@ -120,8 +120,8 @@ func quotedLen(data []byte) int {
 	}
 }
 
-// Text decodes a raw JSON string, and returns nil for any other value.
-func Text(raw []byte) []byte {
+// DecodeString decodes a raw JSON string, and returns nil for any other value.
+func DecodeString(raw []byte) []byte {
 	if len(raw) < 2 || raw[0] != '"' {
 		return nil
 	}

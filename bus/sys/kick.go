@@ -21,8 +21,8 @@ const (
 	Refused     Outcome = "refused"     // the server answered anything else
 )
 
-// Proven reports whether the connection certainly no longer exists.
-func (o Outcome) Proven() bool { return o == Closed || o == Gone }
+// IsConfirmed reports whether the connection certainly no longer exists.
+func (o Outcome) IsConfirmed() bool { return o == Closed || o == Gone }
 
 // KickRequest returns the request that makes a server close a connection at once,
 // without notice to its client (nats-server events.go, kickClient).
@@ -30,9 +30,9 @@ func KickRequest(server string, cid uint64) (subject string, body []byte) {
 	return "$SYS.REQ.SERVER." + server + ".KICK", connectionRequest(cid)
 }
 
-// HintRequest returns the request that makes a server advise one client to reconnect
+// LameDuckRequest returns the request that makes a server advise one client to reconnect
 // (events.go, ldmClient). The server ignores the request if it has no reply subject.
-func HintRequest(server string, cid uint64) (subject string, body []byte) {
+func LameDuckRequest(server string, cid uint64) (subject string, body []byte) {
 	return "$SYS.REQ.SERVER." + server + ".LDM", connectionRequest(cid)
 }
 

@@ -16,9 +16,9 @@ const (
 	listSubject = "sys.connz"
 	// UserAccount is the account of the users.
 	UserAccount = "BUS"
-	// WaitAccount is the account in which the clients of suspended users wait until a
+	// SuspendedAccount is the account in which the clients of suspended users wait until a
 	// resume. Nobody can publish there.
-	WaitAccount = "WAIT"
+	SuspendedAccount = "WAIT"
 )
 
 // listRequest holds the fields of nats-server's ConnzEventOptions that we need.
@@ -44,19 +44,18 @@ func sendListRequest(nc *nats.Conn, inbox string, r listRequest) error {
 	return nc.PublishRequest(listSubject, inbox, body)
 }
 
-// Lists holds the answers of all servers to one request.
-type Lists struct {
-	Began   time.Time           // before the first server was asked
+// ConnectionLists holds the answers of all servers to one request.
+type ConnectionLists struct {
+	Began   time.Time           // time before the first server was queried
 	Whole   map[string]*Listing // by server id: lists of which every page has arrived
 	Missing []string            // names of the nodes whose full list has not arrived
 }
 
-// List asks every server for the connections of all users, or of one user. It waits
-// for the named nodes until ctx ends. A node that does not answer is in Missing; its
-// list does not count as empty. List also returns the lists of other servers that
-// answer.
-func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now func() time.Time) Lists {
-	out := Lists{Began: now(), Whole: map[string]*Listing{}}
+// List requests the connections of all users, or of one user, from every server. It waits for the
+// named nodes until ctx ends. A node that does not respond is in Missing; its list does not count
+// as empty. List also returns the lists of other servers that respond.
+func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now func() time.Time) ConnectionLists {
+	out := ConnectionLists{Began: now(), Whole: map[string]*Listing{}}
 	open := map[string]*Listing{}
 	waiting := slices.Clone(nodes)
 	slices.Sort(waiting)
@@ -95,7 +94,7 @@ func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now f
 			}
 			continue
 		}
-		l.Rows = slices.DeleteFunc(l.Rows, func(c Connection) bool { return string(c.Account) != UserAccount && !c.Waits() })
+		l.Rows = slices.DeleteFunc(l.Rows, func(c Connection) bool { return string(c.Account) != UserAccount && !c.IsSuspended() })
 		delete(open, p.server)
 		out.Whole[p.server] = l
 		waiting = slices.DeleteFunc(waiting, func(n string) bool { return n == l.Node })
@@ -109,8 +108,8 @@ func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now f
 	return out
 }
 
-// Answers reports whether any of the nodes responds before ctx ends.
-func Answers(ctx context.Context, nc *nats.Conn, nodes []string) bool {
+// AnyResponds reports whether any of the nodes responds before ctx ends.
+func AnyResponds(ctx context.Context, nc *nats.Conn, nodes []string) bool {
 	inbox := nc.NewInbox()
 	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
 	if err != nil {
@@ -135,26 +134,26 @@ type connzPage struct {
 }
 
 func parsePage(data []byte) (p connzPage, ok bool) {
-	ok = Object(data, func(key, value []byte) {
+	ok = ForEachMember(data, func(key, value []byte) {
 		switch string(key) {
 		case "server":
-			Object(value, func(key, value []byte) {
+			ForEachMember(value, func(key, value []byte) {
 				switch string(key) {
 				case "id":
-					p.server = string(Text(value))
+					p.server = string(DecodeString(value))
 				case "name":
-					p.node = string(Text(value))
+					p.node = string(DecodeString(value))
 				}
 			})
 		case "data":
-			Object(value, func(key, value []byte) {
+			ForEachMember(value, func(key, value []byte) {
 				switch string(key) {
 				case "offset":
 					p.offset, _ = strconv.Atoi(string(value))
 				case "connections":
 					forEachElement(value, func(value []byte) {
 						s := Connection{rawJSON: value}
-						Object(value, func(key, value []byte) { s.setField(key, value) })
+						ForEachMember(value, func(key, value []byte) { s.setField(key, value) })
 						p.rows = append(p.rows, s)
 					})
 				}

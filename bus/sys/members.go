@@ -18,19 +18,19 @@ const (
 	membersTimeout = time.Second
 )
 
-// ErrNoMembers is the error of AskMembers if accounts.conf is that of an older release.
+// ErrNoMembers is the error of RequestMembers if accounts.conf is that of an older release.
 var ErrNoMembers = errors.New("accounts.conf does not let the services ask for the members of the cluster")
 
-// Members are the servers of a cluster, dead ones included. A server is one from its first start
-// until an operator removes it (RemovePeer).
+// Members are the servers of a cluster, including dead ones. A server is a member from its first
+// start until an operator removes it (RemovePeer).
 type Members struct {
 	Size  int
 	Names []string // nil unless the leader has answered; no other server lists them
 }
 
-// AskMembers requests the cluster's members from the servers, in account CTRL. If a server reports exactly known
+// RequestMembers requests the cluster's members from the servers, in account CTRL. If a server reports exactly known
 // members, it does not wait for the leader.
-func AskMembers(ctx context.Context, nc *nats.Conn, known int) (Members, error) {
+func RequestMembers(ctx context.Context, nc *nats.Conn, known int) (Members, error) {
 	inbox := nc.NewInbox()
 	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
 	if err != nil {

@@ -47,7 +47,7 @@ type (
 			} `json:"config"`
 		} `json:"jetstream"`
 
-		CertNotAfter time.Time `json:"tls_cert_not_after"` // of the client port
+		CertNotAfter time.Time `json:"tls_cert_not_after"` // expiry of the client port's certificate
 		Cluster      struct {
 			Name         string    `json:"name"`
 			CertNotAfter time.Time `json:"tls_cert_not_after"`
@@ -62,7 +62,7 @@ type (
 		OutClientBytes   int64   `json:"out_client_bytes"`
 		SlowConsumers    int64   `json:"slow_consumers"`
 		Mem              int64   `json:"mem"`        // bytes
-		MemLimit         int64   `json:"gomemlimit"` // near it the server spends its time on freeing memory; 0: none
+		MemLimit         int64   `json:"gomemlimit"` // soft memory limit, near which the server spends its time on garbage collection; 0: none
 		CPU              float64 `json:"cpu"`        // percent of one core
 	}
 
@@ -196,9 +196,9 @@ func (m *Monitor) Routez(ctx context.Context) (r Routez, err error) {
 	return r, m.get(ctx, "/routez", &r)
 }
 
-// Received reads from /accstatz how many messages the server has received from the
+// ReceivedMessages reads from /accstatz how many messages the server has received from the
 // clients of an account, services included.
-func (m *Monitor) Received(ctx context.Context, account string) (int64, error) {
+func (m *Monitor) ReceivedMessages(ctx context.Context, account string) (int64, error) {
 	var z struct {
 		Accounts []struct {
 			Name     string `json:"acc"`

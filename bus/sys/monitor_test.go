@@ -40,16 +40,16 @@ func TestStoreFaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	for text, want := range map[string]FaultKind{
-		"JetStream stream 'CTRL > KV_UNIBUS_users' is not current: node write error: write 1.blk: input/output error":           Unwritten,
-		"JetStream stream 'CTRL > KV_UNIBUS_users' is not current: stream write error: open 2.blk: read-only file system":       Unwritten,
-		"JetStream consumer 'CTRL > KV_UNIBUS_users > x' is not current: consumer write error: write o.dat: input/output error": Unwritten,
-		"JetStream meta layer write error: write 1.blk: input/output error":                                                     Unwritten,
-		"JetStream not enabled (10076)":                                                  Unwritten,
-		"JetStream stream 'CTRL > KV_UNIBUS_users' is not current: stream not found":     Missing,
-		"JetStream stream 'CTRL > KV_UNIBUS_users' is not current: stream catching up":   Copying,
-		"JetStream stream 'CTRL > KV_UNIBUS_users' is not current: group node unhealthy": Behind,
-		"JetStream has not established contact with a meta leader":                       Behind,
-		"JetStream is still recovering meta layer":                                       Behind,
+		"JetStream stream 'CTRL > KV_UNIBUS_users' is not current: node write error: write 1.blk: input/output error":           FaultWriteFailed,
+		"JetStream stream 'CTRL > KV_UNIBUS_users' is not current: stream write error: open 2.blk: read-only file system":       FaultWriteFailed,
+		"JetStream consumer 'CTRL > KV_UNIBUS_users > x' is not current: consumer write error: write o.dat: input/output error": FaultWriteFailed,
+		"JetStream meta layer write error: write 1.blk: input/output error":                                                     FaultWriteFailed,
+		"JetStream not enabled (10076)":                                                  FaultWriteFailed,
+		"JetStream stream 'CTRL > KV_UNIBUS_users' is not current: stream not found":     FaultMissingStream,
+		"JetStream stream 'CTRL > KV_UNIBUS_users' is not current: stream catching up":   FaultCopying,
+		"JetStream stream 'CTRL > KV_UNIBUS_users' is not current: group node unhealthy": FaultBehind,
+		"JetStream has not established contact with a meta leader":                       FaultBehind,
+		"JetStream is still recovering meta layer":                                       FaultBehind,
 	} {
 		answer = `{"status":"error","errors":[{"type":"STREAM","account":"CTRL","stream":"KV_UNIBUS_users","error":` + strconv.Quote(text) + `}]}`
 		got, err := m.StoreFaults(t.Context(), "CTRL")

@@ -33,8 +33,8 @@ type serverResponse[T any] struct {
 	} `json:"error"`
 }
 
-// AskVarz asks the server with that id for its VARZ. It waits until ctx ends.
-func AskVarz(ctx context.Context, nc *nats.Conn, id string) (Varz, error) {
+// RequestVarz asks the server with that id for its VARZ. It waits until ctx ends.
+func RequestVarz(ctx context.Context, nc *nats.Conn, id string) (Varz, error) {
 	m, err := nc.RequestWithContext(ctx, "$SYS.REQ.SERVER."+id+".VARZ", nil)
 	if err != nil {
 		return Varz{}, err
@@ -190,10 +190,10 @@ func Replicas(ctx context.Context, nc *nats.Conn, account, stream string, number
 	return out, err
 }
 
-// Held asks all servers which streams they hold a replica of, in all accounts, and returns
+// ReplicasByServer asks all servers which streams they hold a replica of, in all accounts, and returns
 // the answers by server name. It waits for number servers, but at most 2 s, and then returns
 // fewer.
-func Held(ctx context.Context, nc *nats.Conn, number int) (map[string]map[string]ReplicaState, error) {
+func ReplicasByServer(ctx context.Context, nc *nats.Conn, number int) (map[string]map[string]ReplicaState, error) {
 	out := map[string]map[string]ReplicaState{}
 	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.JSZ": `{"accounts":true,"streams":true}`},
 		func(a serverResponse[Jsz]) (enough bool) {

@@ -46,7 +46,7 @@ func (a *app) apiClient(urls, ca string, identity sig.Signer) (*client.Client, e
 	if ca == "" {
 		return nil, missingCAError()
 	}
-	if _, err := bus.Roots(ca); err != nil {
+	if _, err := bus.LoadRootCAs(ca); err != nil {
 		return nil, err
 	}
 	// The client gets the path of the CA and not the loaded CA, because the CA can be
@@ -133,7 +133,7 @@ func runAPI(ctx context.Context, a *app, o apiOptions) error {
 			return err
 		}
 		if status == http.StatusAccepted {
-			return bus.E(bus.Unavailable, "committed, not proven").WithHint("repeat %s: it proves again", bus.Typed(a.Command))
+			return bus.E(bus.Unavailable, "committed, not proven").WithHint("repeat %s: it proves again", bus.ShellLiteral(a.Command))
 		}
 		return client.ErrorOf(status, header, answer)
 	})
@@ -152,7 +152,7 @@ func requestBody(a *app, data string) (body []byte, err error) {
 	default:
 		body = []byte(data)
 	}
-	body = bus.Text(body) // PowerShell pipes and saves UTF-16
+	body = bus.NormalizeText(body) // PowerShell pipes and saves UTF-16
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("read the body: %w", err)

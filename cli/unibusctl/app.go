@@ -115,5 +115,5 @@ func completeHint(a *app, err error) error {
 	if rest, ok := strings.CutPrefix(hint, term.Program+" "); ok && a.settings.direct && !strings.HasPrefix(rest, "--direct") {
 		hint = term.Program + " --direct " + rest
 	}
-	return bus.E(e.Code, "%w", err).WithHint("%s", bus.Typed(hint))
+	return bus.E(e.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))
 }

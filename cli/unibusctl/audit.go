@@ -97,7 +97,7 @@ func auditListCommand(a *app) *cli.Command {
 }
 
 func runAuditList(ctx context.Context, a *app, q bus.AuditQuery, limit int) error {
-	return a.withBackend(ctx, bus.VerifyWithin, func(ctx context.Context, b backend) error {
+	return a.withBackend(ctx, bus.AuditVerifyTimeout, func(ctx context.Context, b backend) error {
 		q.Newest = limit > 0
 		records, err := fetchAuditRecords(ctx, b, q, limit)
 		if q.Newest && bus.CodeOf(err) == bus.Invalid { // nodes of an earlier release reject Newest
@@ -387,7 +387,7 @@ func runAuditVerifyFiles(a *app, files, signers []string) error {
 			Next:    "unibusctl audit verify, which names the signers of the cluster",
 		}
 	}
-	proof := audit.NewFile(signers)
+	proof := audit.NewFileVerifier(signers)
 	for _, name := range files {
 		path, err := a.InputPath(name)
 		if err != nil {
@@ -430,7 +430,7 @@ func parseNKey(s string) (string, error) {
 
 func runAuditVerify(ctx context.Context, a *app, signers []string) error {
 	var r bus.AuditReport
-	err := a.withBackend(ctx, bus.VerifyWithin, func(ctx context.Context, b backend) (err error) {
+	err := a.withBackend(ctx, bus.AuditVerifyTimeout, func(ctx context.Context, b backend) (err error) {
 		r, err = b.VerifyAudit(ctx, signers...)
 		return err
 	})
@@ -477,7 +477,7 @@ func (a *app) printAuditReport(document map[string]any, r bus.AuditReport, more 
 }
 
 // describeAuditRetention describes the oldest entry and the guaranteed retention of an audit stream.
-func describeAuditRetention(k bus.AuditKept, now time.Time) string {
+func describeAuditRetention(k bus.AuditRetention, now time.Time) string {
 	promised := fmt.Sprintf("%d days are kept at least", k.PromisedSeconds/(24*3600))
 	if k.Oldest == nil {
 		return "nothing yet; " + promised

@@ -69,7 +69,7 @@ func parseUserName(s string) (string, error) {
 	}
 	key, err := parsePastedKey(s)
 	if err != nil {
-		return "", bus.NoUserName(s)
+		return "", bus.InvalidUserNameError(s)
 	}
 	return key.NKey(), nil
 }

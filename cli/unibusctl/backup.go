@@ -148,7 +148,7 @@ func runBackupCreate(ctx context.Context, a *app, o backupCreateOptions, recipie
 		}
 		if live.View.Level() >= 7 { // the web UI shows the time of the last backup
 			host, _ := os.Hostname()
-			live.Config.Audit.Note(bus.AuditEntry{
+			live.Config.Audit.RecordAsync(bus.AuditEntry{
 				At: a.Now().UTC(), Kind: bus.AuditOutcome, Action: admin.BackupCreate, Actor: "direct", Result: "ok",
 				Detail: fmt.Sprintf("%d MB on %s", (v.Bytes+999_999)/1_000_000, host),
 			})

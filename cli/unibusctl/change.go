@@ -31,7 +31,7 @@ func (a *app) applyChange(
 	ctx context.Context, do func(ctx context.Context, b backend) (bus.Change, error),
 	then func(context.Context, backend),
 ) error {
-	shows := bus.Command("%s shows it", bus.Typed(statusCommandFor(a)))
+	shows := bus.Command("%s shows it", bus.ShellLiteral(statusCommandFor(a)))
 	return a.runWithInterruptGrace(ctx, shows, func(ctx context.Context, b backend) error {
 		change, err := do(ctx, b)
 		if err != nil {
@@ -51,12 +51,12 @@ func (a *app) applyChange(
 		printExposedHooks(a, change)
 		printLeftoverGrants(a, change)
 		then(ctx, b)
-		next := bus.Command("repeat %s to prove it", bus.Typed(a.Command))
+		next := bus.Command("repeat %s to prove it", bus.ShellLiteral(a.Command))
 		switch strings.TrimPrefix(a.Command, term.Program+" ") {
 		case "bootstrap", "user add": // the cluster refuses to do these twice
 			next = shows
 		case "room create": // the owner is added last, and only the same command completes the room
-			next = bus.Command("repeat %s to complete it; if the room exists already, it is complete", bus.Typed(a.Command))
+			next = bus.Command("repeat %s to complete it; if the room exists already, it is complete", bus.ShellLiteral(a.Command))
 		}
 		return checkConfirmed(change, next)
 	})
@@ -79,10 +79,10 @@ func checkConfirmed(c bus.Change, next string) error {
 			next += bus.Command("; only if the node is switched off permanently: unibusctl cluster forget %s", node)
 		}
 		return &unconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven on %s: revision %d, closed %d, servers %s",
-			c.What, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.Typed(next))}
+			c.What, strings.Join(c.Unproven, ", "), c.Revision, c.Closed, c.Servers).WithHint("%s", bus.ShellLiteral(next))}
 	case !c.Verified:
 		return &unconfirmedError{bus.E(bus.Unavailable, "%s: committed, not proven: revision %d, still waiting for %s",
-			c.What, c.Revision, strings.Join(c.Waiting, ", ")).WithHint("%s", bus.Typed(next))}
+			c.What, c.Revision, strings.Join(c.Waiting, ", ")).WithHint("%s", bus.ShellLiteral(next))}
 	}
 	return nil
 }
@@ -108,7 +108,7 @@ func (a *app) runWithInterruptGrace(
 	case err == nil || parent.Err() == nil:
 		return err
 	case ctx.Err() != nil && !errors.As(err, new(*unconfirmedError)):
-		err = bus.E(bus.Unavailable, "interrupted: the change may or may not have been made").WithHint("%s", bus.Typed(unknownOutcomeHint))
+		err = bus.E(bus.Unavailable, "interrupted: the change may or may not have been made").WithHint("%s", bus.ShellLiteral(unknownOutcomeHint))
 	}
 	return &term.OutcomeError{Err: err}
 }

@@ -66,7 +66,7 @@ func runClusterReplicas(ctx context.Context, a *app) error {
 		doc := map[string]any{"streams": streams, "proven": err == nil}
 		shown := term.PrintRows(&a.Console, doc, streams,
 			table.Row{"stream", "was", "replicas", "leader", "followers current", "takes writes"},
-			func(s rescue.Raised) table.Row {
+			func(s rescue.ReplicaResult) table.Row {
 				return table.Row{s.Stream, s.Was, s.Replicas, s.Leader, fmt.Sprintf("%d/%d", s.FollowersCurrent, stream.Replicas-1), s.Written}
 			})
 		err = errors.Join(err, shown)
@@ -93,7 +93,7 @@ func runClusterAccept(ctx context.Context, a *app) error {
 		return err
 	}
 	defer d.Close()
-	lost, _ := d.View.Setback()
+	lost, _ := d.View.DetectedRollback()
 	if lost != "" {
 		if node, in := findLaggingNode(ctx, d.Conn); node != "" {
 			return bus.E(bus.Conflict,
@@ -107,7 +107,7 @@ func runClusterAccept(ctx context.Context, a *app) error {
 	ctx, cancel := a.WithTimeout(ctx, directSyncTimeout)
 	defer cancel()
 	_, err = d.Record(ctx, "cluster.accept", bus.AuditEntry{Detail: lost}, func() (bus.Change, error) {
-		err := d.View.AcceptSetback(ctx)
+		err := d.View.AcceptRollback(ctx)
 		return bus.Change{Verified: err == nil}, err
 	})
 	if err != nil {
@@ -124,7 +124,7 @@ func findLaggingNode(ctx context.Context, nc *nats.Conn) (node, in string) {
 	defer cancel()
 	for node, in = "a server", "UNIBUS_users"; ; {
 		all := stream.HealthOfAll(ctx, nc)
-		if i := slices.IndexFunc(all, stream.Health.Settling); i >= 0 {
+		if i := slices.IndexFunc(all, stream.Health.IsCatchingUp); i >= 0 {
 			node, in = all[i].Behind[0], all[i].Stream
 		} else if ctx.Err() == nil {
 			return "", ""
@@ -212,8 +212,8 @@ func runRoomRepair(ctx context.Context, a *app, id bus.RoomID, o clusterRepairOp
 		return err
 	}
 	defer nc.Close()
-	v := backup.Repair{Stream: bus.RoomStream(id), State: rescue.StreamWrites}
-	_, err = history.Began(ctx, nc, id)
+	v := backup.Repair{Stream: bus.RoomStream(id), State: rescue.StreamWritable}
+	_, err = history.InitialSequence(ctx, nc, id)
 	if errors.Is(err, history.ErrLost) {
 		v.State, err = rescue.StreamMissing, nil
 	}
@@ -225,7 +225,7 @@ func runRoomRepair(ctx context.Context, a *app, id bus.RoomID, o clusterRepairOp
 	}
 	_, err = d.Record(ctx, "cluster.repair",
 		bus.AuditEntry{Room: id, Detail: v.Stream + " was lost; made again, empty"}, func() (bus.Change, error) {
-			return bus.Change{}, history.Renew(ctx, nc, room, d.View.Level(), a.Now())
+			return bus.Change{}, history.RecreateEmpty(ctx, nc, room, d.View.Level(), a.Now())
 		})
 	if err != nil {
 		return err
@@ -291,7 +291,7 @@ func printRepair(a *app, v backup.Repair) error {
 			missing = "missing: unibusctl --direct restore FILE --merge; without a backup, --empty"
 		}
 		err := a.Printf("%s: %s", v.Stream, map[rescue.StreamState]string{
-			rescue.StreamWrites: "takes writes; there is nothing to repair", rescue.StreamFrozen: "frozen: --save FILE repairs it",
+			rescue.StreamWritable: "takes writes; there is nothing to repair", rescue.StreamFrozen: "frozen: --save FILE repairs it",
 			rescue.StreamMissing: missing,
 		}[v.State])
 		return err

@@ -77,7 +77,7 @@ func (a *app) openLive(ctx context.Context, l liveOptions) (*directBackend, erro
 			}
 		}
 	}
-	live, err := admin.Open(ctx, admin.Link{
+	live, err := admin.Open(ctx, admin.OpenOptions{
 		Conn: nc, Now: a.Now, By: by, Loading: loading, Raw: l.raw, Contents: rooms, Patience: a.Timeout,
 		Waiting: func(h lease.Holder, left time.Duration) {
 			a.Infof("waiting for the lease of %s, %s", h.Instance, left.Round(time.Second))
@@ -95,7 +95,7 @@ func (a *app) openLive(ctx context.Context, l liveOptions) (*directBackend, erro
 		return nil, err
 	}
 	rooms.view = live.View
-	if lost, _ := live.View.Setback(); lost != "" {
+	if lost, _ := live.View.DetectedRollback(); lost != "" {
 		a.Infof("WARNING: %s", lost)
 	}
 	return &directBackend{live, a, rooms}, nil
@@ -104,7 +104,7 @@ func (a *app) openLive(ctx context.Context, l liveOptions) (*directBackend, erro
 // Close warns about records that cannot be read, writes the rest of the audit, and
 // disconnects.
 func (d *directBackend) Close() {
-	for _, b := range d.View.State().Broken() {
+	for _, b := range d.View.State().UnreadableRecords() {
 		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read and denies its key: %w", b.Bucket,
 			b.Key, b.Revision, b.Err).
 			WithHint("nats --context unibus-ops kv history %s %s shows the last good revision, and nats kv revert restores it; not if unibusctl audit list shows a later change that took access away", b.Bucket, b.Key))
@@ -190,7 +190,7 @@ func (r *roomStorage) Ensure(ctx context.Context, id bus.RoomID, keep bus.Retent
 	done := admin.ErrLater
 	err := r.withConn(ctx, left, func(nc *nats.Conn) error {
 		done = nil
-		return history.Keep(ctx, nc, r.view.State(), id, keep, hidden, r.view.Level(), true) // only a recorder recreates a missing stream
+		return history.EnsureUnlessLost(ctx, nc, r.view.State(), id, keep, hidden, r.view.Level(), true) // only a recorder recreates a missing stream
 	})
 	return cmp.Or(err, done)
 }
@@ -218,7 +218,7 @@ func (r *roomStorage) Oldest(ctx context.Context, id bus.RoomID) uint64 {
 		return 0
 	}
 	defer nc.Close()
-	return history.Oldest(ctx, nc, id)
+	return history.OldestSequence(ctx, nc, id)
 }
 
 // replicaStatus reports the state of the replicas of the users bucket. It gives them up
@@ -227,7 +227,7 @@ func (d *directBackend) replicaStatus(ctx context.Context) string {
 	bctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	h := stream.HealthOf(bctx, d.Conn, stream.Name(stream.Users))
-	for h.Settling() && stream.Pause(bctx, 50*time.Millisecond) == nil {
+	for h.IsCatchingUp() && stream.Pause(bctx, 50*time.Millisecond) == nil {
 		if now := stream.HealthOf(bctx, d.Conn, stream.Name(stream.Users)); now.Err == nil {
 			h = now
 		}
@@ -237,5 +237,5 @@ func (d *directBackend) replicaStatus(ctx context.Context) string {
 		leader = "unknown"
 	}
 	return fmt.Sprintf("%s: leader=%s followers_current=%d/%d msgs=%d", h.Stream, leader, h.FollowersCurrent,
-		stream.Replicas-1, d.View.State().UserRecords())
+		stream.Replicas-1, d.View.State().UserRecordCount())
 }

@@ -51,10 +51,10 @@ func explainError(ctx context.Context, a *app, err error) error {
 	case e.Code == bus.Invalid && len(a.Args) > 0 && subjectOfRoom.MatchString(a.Args[0]) && strings.HasPrefix(e.Msg, "room id "):
 		room := subjectOfRoom.FindStringSubmatch(a.Args[0])[1]
 		return bus.E(e.Code, "%s is a NATS subject: name the room, and its topic with --topic", term.Quote(a.Args[0])).
-			WithHint("%s --help; the room is %s", bus.Typed(a.Command), room)
+			WithHint("%s --help; the room is %s", bus.ShellLiteral(a.Command), room)
 	case makeDurableHint.MatchString(e.Hint):
 		if hint := durableHint(ctx, a, makeDurableHint.FindStringSubmatch(e.Hint)[1]); hint != "" {
-			return bus.E(e.Code, "%w", err).WithHint("%s", bus.Typed(hint))
+			return bus.E(e.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))
 		}
 	}
 	if better == nil {

@@ -65,7 +65,7 @@ func inviteCreateCommand(a *app, name, usage string) *cli.Command {
 
 func parseInviteTTL(s string) (time.Duration, error) {
 	d, err := bus.ParseSeconds(s)
-	if err == nil && (d < bus.MinInvite || d > bus.MaxInvite) {
+	if err == nil && (d < bus.MinInviteTTL || d > bus.MaxInviteTTL) {
 		err = bus.E(bus.Invalid, "an invite is good for 1m to 30d, not %s", s)
 	}
 	return d, err

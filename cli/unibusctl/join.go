@@ -232,7 +232,7 @@ func printJoined(a *app, r join.Result) error {
 	}
 	if !r.Change.Verified {
 		return bus.E(bus.Unavailable, "%s: committed, not proven", r.Change.What).WithHint("repeat %s: it proves again",
-			bus.Typed(a.Command))
+			bus.ShellLiteral(a.Command))
 	}
 	return nil
 }
@@ -330,7 +330,7 @@ func loadContextUser(ctx context.Context, a *app, who string) (u bus.UserDetail,
 	u, err = readUser(ctx, a, who)
 	if err == nil && own != u.SignPub {
 		err = bus.E(bus.Forbidden, "%s holds the key %s, not that of %s", a.settings.identity, own, u.Handle).
-			WithHint("%s %s --identity FILE, with the seed of %s", bus.Typed(a.Command), u.Handle, u.Handle)
+			WithHint("%s %s --identity FILE, with the seed of %s", bus.ShellLiteral(a.Command), u.Handle, u.Handle)
 	}
 	return u, err
 }

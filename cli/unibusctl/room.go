@@ -284,7 +284,7 @@ func roomShowCommand(a *app) *cli.Command {
 					t.AppendRow(table.Row{"keeps", formatRetention(*k, r.RoomInfo)})
 				}
 				for _, m := range r.Members {
-					t.AppendRow(table.Row{"member " + m.Called(), m.Role})
+					t.AppendRow(table.Row{"member " + m.DisplayName(), m.Role})
 				}
 			})
 		},
@@ -336,7 +336,7 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, all bool) error 
 	given := slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return m.KeyGiven == nil })
 	defer func() {
 		for _, m := range given {
-			a.Infof("whoever makes another person's key can read and write in their place: ask %s whether theirs is their own", m.Called())
+			a.Infof("whoever makes another person's key can read and write in their place: ask %s whether theirs is their own", m.DisplayName())
 		}
 	}()
 	if a.IsBrief() {
@@ -354,11 +354,11 @@ func runRoomMembers(ctx context.Context, a *app, id bus.RoomID, all bool) error 
 				then = cmp.Or(string(m.Afterwards), "out")
 			}
 			row := table.Row{
-				m.Called(), m.Role, m.Status, memberStatus(m), m.NKey, m.AddedAt.Format(time.DateOnly),
+				m.DisplayName(), m.Role, m.Status, memberStatus(m), m.NKey, m.AddedAt.Format(time.DateOnly),
 				term.FormatTime(m.ExpiresAt), then,
 			}
 			if k := m.KeyGiven; k != nil {
-				row = append(row, fmt.Sprintf("given by %s, %s", k.Giver(), k.At.Format(time.DateOnly)))
+				row = append(row, fmt.Sprintf("given by %s, %s", k.RotatedByName(), k.At.Format(time.DateOnly)))
 			}
 			t.AppendRow(row)
 		}
@@ -377,7 +377,7 @@ func sortByHandle(members []bus.MemberInfo) {
 func memberName(members []bus.MemberInfo, nkey string) string {
 	for _, m := range members {
 		if m.SignPub.NKey() == nkey {
-			return m.Called()
+			return m.DisplayName()
 		}
 	}
 	return nkey

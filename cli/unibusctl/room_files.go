@@ -83,7 +83,7 @@ func putFiles(ctx context.Context, a *app, m memberClient, o roomPutOptions) err
 		files = append(files, f)
 		if other, twice := from[f.name]; twice {
 			return bus.E(bus.Invalid, "%s and %s have the same name; nothing was stored", term.Quote(other), term.Quote(path)).
-				WithHint("%s %s FILE --name NAME", bus.Typed(a.Command), o.room)
+				WithHint("%s %s FILE --name NAME", bus.ShellLiteral(a.Command), o.room)
 		}
 		from[f.name] = path
 	}
@@ -118,7 +118,7 @@ func openUpload(a *app, path, name string) (upload, error) {
 	parsed, err := bus.ParseBlobName(name)
 	if err != nil {
 		if e := new(bus.Error); errors.As(err, &e) {
-			return upload{}, e.WithHint("%s ROOM %s --name NAME gives it another name", bus.Typed(a.Command), path)
+			return upload{}, e.WithHint("%s ROOM %s --name NAME gives it another name", bus.ShellLiteral(a.Command), path)
 		}
 		return upload{}, err
 	}
@@ -133,7 +133,7 @@ func openUpload(a *app, path, name string) (upload, error) {
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
 		_ = f.Close() // nothing was written
 		return upload{}, bus.E(bus.Invalid, "%s is no regular file", term.Quote(path)).
-			WithHint("%s ROOM - --name NAME stores what is piped", bus.Typed(a.Command))
+			WithHint("%s ROOM - --name NAME stores what is piped", bus.ShellLiteral(a.Command))
 	}
 	return upload{f, parsed}, nil
 }

@@ -36,7 +36,7 @@ func initWorker(a *app, s *messaging.ForwarderOptions, defaultTimeout time.Durat
 		return bus.E(bus.Internal, "randomness: %w", err)
 	}
 	machine, _ := os.Hostname()
-	s.WorkerID = bus.Beginning(cmp.Or(machine, "unknown"), 80) + "/" + hex.EncodeToString(random[:])
+	s.WorkerID = bus.Truncate(cmp.Or(machine, "unknown"), 80) + "/" + hex.EncodeToString(random[:])
 	s.Forwarder.Timeout = cmp.Or(a.Timeout, defaultTimeout)
 	return nil
 }
@@ -110,7 +110,7 @@ func removeForwarder(ctx context.Context, m memberClient, room bus.RoomID, name 
 		return err
 	case f.Revision == 0 || f.Ended:
 		return bus.E(bus.NotFound, "you have no forwarder %s in room %s", name, room).WithHint("unibusctl room forwarders %s", room)
-	case f.Is != bus.ForwardUnheld:
+	case f.Is != bus.ForwarderNoWorker:
 		return bus.E(bus.Conflict, "%s works on forwarder %s, and would recreate it: stop it there first", f.Holder, name)
 	}
 	f.Ended, f.Holder = true, ""
@@ -125,9 +125,9 @@ func printForwarders(a *app, all []bus.ForwardInfo) error {
 	stuck, unheld := 0, 0
 	for _, f := range all {
 		switch f.Is {
-		case bus.ForwardStuck:
+		case bus.ForwarderStalled:
 			stuck++
-		case bus.ForwardUnheld:
+		case bus.ForwarderNoWorker:
 			unheld++
 		}
 	}
@@ -135,7 +135,7 @@ func printForwarders(a *app, all []bus.ForwardInfo) error {
 	if !a.JSON && len(all) > 0 {
 		if err := term.PrintRows(&a.Console, doc, all,
 			table.Row{"room", "name", "user", "is", "since", "next", "machine", "why"}, func(f bus.ForwardInfo) table.Row {
-				since := map[string]*time.Time{bus.ForwardWorks: &f.Since, bus.ForwardStuck: f.Stuck, bus.ForwardUnheld: &f.Seen}[f.Is]
+				since := map[string]*time.Time{bus.ForwarderActive: &f.Since, bus.ForwarderStalled: f.Stuck, bus.ForwarderNoWorker: &f.Seen}[f.Is]
 				return table.Row{f.Room, f.Name, f.Handle, f.Is, term.FormatTime(since), f.Next, f.Holder, f.Why}
 			}); err != nil {
 			return err

@@ -204,7 +204,7 @@ func memberStatus(m bus.MemberInfo) string {
 // confirmIfLastOwner asks for confirmation before a room loses its last owner. After that only
 // an admin can admit members, and in an encrypted room nobody can make a key.
 func confirmIfLastOwner(a *app, members []bus.MemberInfo, id bus.RoomID, user string) error {
-	members = slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return !m.Owns() })
+	members = slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return !m.IsPermanentOwner() })
 	if len(members) != 1 || !memberMatches(members[0], user) {
 		return nil
 	}
@@ -230,7 +230,7 @@ func checkUsersExist(ctx context.Context, a *app, b backend, id bus.RoomID, user
 		case bus.CodeOf(err) == bus.NotFound && adds && notRole == nil:
 			return &term.UsageError{
 				Problem: fmt.Sprintf("there is no user %s, and nothing was changed: did you mean --role %s?", user, user),
-				Next: bus.Command("%s %s %s --role %s", bus.Typed(a.Command), id,
+				Next: bus.Command("%s %s %s --role %s", bus.ShellLiteral(a.Command), id,
 					slices.DeleteFunc(slices.Clone(users), func(s string) bool { return s == user }), user),
 			}
 		case bus.CodeOf(err) == bus.NotFound:
@@ -258,7 +258,7 @@ func addSwappedArgsHint(ctx context.Context, a *app, b backend, id bus.RoomID, u
 	if _, not = b.Members(ctx, room, false); not != nil {
 		return err
 	}
-	return e.WithHint("%s %s %s: the room comes first", bus.Typed(a.Command), room, id)
+	return e.WithHint("%s %s %s: the room comes first", bus.ShellLiteral(a.Command), room, id)
 }
 
 // requireAPI returns a usage error with --direct, for commands that act for the caller

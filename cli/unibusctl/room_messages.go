@@ -252,6 +252,6 @@ func addNATSURLHint(a *app, err error) error {
 	case "env NATS_URL":
 		return e.WithHint("unset NATS_URL, or set UNIBUS_NATS_URL, which goes before it")
 	default:
-		return e.WithHint("the addresses come from %s; unibusctl cluster status", bus.Typed(from))
+		return e.WithHint("the addresses come from %s; unibusctl cluster status", bus.ShellLiteral(from))
 	}
 }

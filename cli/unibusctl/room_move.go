@@ -124,11 +124,11 @@ func (v roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 	}
 	switch {
 	case skipReason == "" && m.Afterwards != "":
-		return grant, fmt.Sprintf("%s becomes %s: their temporary role %s stays behind", m.Called(), grant.Role, m.Role)
+		return grant, fmt.Sprintf("%s becomes %s: their temporary role %s stays behind", m.DisplayName(), grant.Role, m.Role)
 	case skipReason == "":
 		return grant, ""
 	}
-	return bus.MemberGrant{}, fmt.Sprintf("%s is not taken along: %s", m.Called(), skipReason)
+	return bus.MemberGrant{}, fmt.Sprintf("%s is not taken along: %s", m.DisplayName(), skipReason)
 }
 
 // coversGrant reports whether a member has, or is invited to, at least that role for at least as long.

@@ -212,7 +212,7 @@ func readUser(ctx context.Context, a *app, user string) (bus.UserDetail, error) 
 	return queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.UserDetail, error) { return b.User(ctx, user) })
 }
 
-func printUser(a *app, u bus.UserDetail, b *bus.Budget) error {
+func printUser(a *app, u bus.UserDetail, b *bus.Quota) error {
 	if a.IsBrief() {
 		return showUser(a, u, b)
 	}
@@ -275,7 +275,7 @@ func printUser(a *app, u bus.UserDetail, b *bus.Budget) error {
 }
 
 // formatQuotaUsage formats the usage and limit of a quota, in units of 2^shift.
-func formatQuotaUsage(s bus.Share, shift int, unit string) string {
+func formatQuotaUsage(s bus.QuotaUsage, shift int, unit string) string {
 	return strings.TrimSpace(fmt.Sprintf("%d of %d %s", s.Used>>shift, s.Limit>>shift, unit))
 }
 
@@ -602,7 +602,7 @@ func validateUserChange(ctx context.Context, a *app, b backend, u bus.UserInfo, 
 
 // checkHandleAvailable returns an error if another user has or had the handle, or an open invite reserves it.
 func checkHandleAvailable(ctx context.Context, a *app, b backend, u bus.UserInfo, h bus.Handle) error {
-	if err := bus.MayBear(h, a.settings.direct); err != nil {
+	if err := bus.CheckReservedHandle(h, a.settings.direct); err != nil {
 		return err
 	}
 	names, err := b.FormerNames(ctx)

@@ -14,7 +14,7 @@ import (
 // Revoking a user lists their leftover invites, invitations and ownerless rooms, each with the next command.
 func TestLeftoverGrantsAreListed(t *testing.T) {
 	a, out, _ := testApp()
-	left := bus.Change{Remains: &bus.Remains{
+	left := bus.Change{Remains: &bus.AccessLossImpact{
 		Invites:     []bus.InviteInfo{{ID: "9f86d081884c7d65", Role: bus.Member, Handle: "zoe"}},
 		Invitations: []bus.OpenInvitation{{Room: "ops", Handle: "bob", Role: bus.Reader}},
 		Rooms:       []bus.RoomID{"lab"},

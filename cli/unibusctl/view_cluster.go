@@ -31,12 +31,12 @@ type nodeView struct {
 }
 
 func (n nodeView) isServing() bool {
-	return n.health.Ready || n.health.URL == "" && n.report.Status == bus.NodeServes
+	return n.health.Ready || n.health.URL == "" && n.report.Status == bus.NodeServing
 }
 
 // isDown reports whether there is no sign that the node is running.
 func (n nodeView) isDown() bool {
-	return !n.health.Reached && n.health.Hint == "" && (n.report == nil || n.report.Status == bus.NodeSilent || n.health.URL != "")
+	return !n.health.Reached && n.health.Hint == "" && (n.report == nil || n.report.Status == bus.NodeUnresponsive || n.health.URL != "")
 }
 
 func (n nodeView) status() string {
@@ -154,7 +154,7 @@ func checkAllServing(health []nodes.Health) error {
 	if lacksQuorum(health) {
 		why = "; " + noQuorumMessage(health)
 	}
-	return bus.E(bus.Unavailable, "%d of %d nodes may serve%s", ready, len(health), why).WithHint("%s", bus.Typed(nextStep(health, false)))
+	return bus.E(bus.Unavailable, "%d of %d nodes may serve%s", ready, len(health), why).WithHint("%s", bus.ShellLiteral(nextStep(health, false)))
 }
 
 // clusterSummary says in a sentence or two what the state of the nodes means for users.
@@ -223,7 +223,7 @@ func clusterProblems(a *app, views []nodeView, clusterReport *bus.Cluster, strea
 	}
 	if clusterReport != nil {
 		for _, l := range clusterReport.Limits {
-			if l.Soon(a.Now()) {
+			if l.IsFullSoon(a.Now()) {
 				problems = append(problems, bus.NodeFault{What: l.String(), Next: l.Next})
 			}
 		}
@@ -298,7 +298,7 @@ func showNodeDetails(a *app, views []nodeView) error {
 func showStreams(a *app, streams []nodes.StreamHealth) error {
 	return showList(a, streams, table.Row{"stream", "leader", "replicas", "followers current", "messages"},
 		func(s nodes.StreamHealth) table.Row {
-			return table.Row{s.Stream, s.Leader, s.Copies(), fmt.Sprintf("%d/%d", s.FollowersCurrent, stream.Replicas-1), s.Messages}
+			return table.Row{s.Stream, s.Leader, s.CurrentReplicas(), fmt.Sprintf("%d/%d", s.FollowersCurrent, stream.Replicas-1), s.Messages}
 		})
 }
 

@@ -61,7 +61,7 @@ func showRoom(a *app, r bus.RoomDetail) error {
 	}
 	f.add("Members", joinEach(r.Members, func(m bus.MemberInfo) string {
 		if m.Hook != "" {
-			return m.Called()
+			return m.DisplayName()
 		}
 		return fmt.Sprintf("%s (%s)", m.Handle, m.Role)
 	}))
@@ -95,10 +95,10 @@ func showMembers(a *app, members []bus.MemberInfo) error {
 			expires += ", then " + string(m.Afterwards)
 		}
 		if m.KeyGiven != nil {
-			key = "replaced by " + m.KeyGiven.Giver()
+			key = "replaced by " + m.KeyGiven.RotatedByName()
 		}
 		status := cmp.Or(statusUnlessDefault(m.Status, bus.Present), memberStatus(m))
-		return table.Row{m.Called(), m.Role, status, ageOf(a, m.AddedAt), expires, key}
+		return table.Row{m.DisplayName(), m.Role, status, ageOf(a, m.AddedAt), expires, key}
 	})
 }
 
@@ -157,15 +157,15 @@ func showForwarders(a *app, all []bus.ForwardInfo) error {
 		count[f.Is]++
 		status, worker := "running", f.Holder
 		switch f.Is {
-		case bus.ForwardStuck:
+		case bus.ForwarderStalled:
 			status, worker = "stalled", strings.TrimSuffix(worker+": "+f.Why, ": ")
-		case bus.ForwardUnheld:
+		case bus.ForwarderNoWorker:
 			status, worker = "no active worker", "last seen "+ageOf(a, f.Seen)+" ago"
 		}
 		return table.Row{f.Room, f.Name, f.Handle, status, f.Next, worker}
 	})
 	verdict := &term.CheckResult{Line: "OK: " + term.Pluralize(len(all), "forwarder") + " running."}
-	switch unheld, stuck := count[bus.ForwardUnheld], count[bus.ForwardStuck]; {
+	switch unheld, stuck := count[bus.ForwarderNoWorker], count[bus.ForwarderStalled]; {
 	case unheld > 0:
 		verdict.Code, verdict.Line = int(term.Critical), "CRITICAL: "+term.Pluralize(unheld, "forwarder")+" without an active worker."
 	case stuck > 0:

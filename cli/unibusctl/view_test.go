@@ -57,13 +57,13 @@ func fixtureCluster(down int) (health []nodes.Health, clusterReport *bus.Cluster
 			Until: fixtureTime(300 * fixtureDay),
 		}
 		report := bus.ClusterNode{
-			Node: name, Status: bus.NodeServes, AheadMS: int64(i), Leads: 3, Replicas: 9, Messages: []int64{120},
+			Node: name, Status: bus.NodeServing, AheadMS: int64(i), Leads: 3, Replicas: 9, Messages: []int64{120},
 			Space: bus.NodeSpace{Used: 12 << 20, Reserved: 6 << 30, Limit: 16 << 30, Free: 70 << 30},
 		}
 		switch {
 		case i >= 3-down:
 			h = nodes.Health{URL: url, Status: "unreachable", Error: `Get "` + url + `/healthz": dial tcp: connect: connection refused`}
-			report.Status, report.Why = bus.NodeSilent, "it does not report"
+			report.Status, report.Why = bus.NodeUnresponsive, "it does not report"
 		case down >= 2:
 			h.Status, h.Ready, h.Error = "unavailable", false, "no lease: no answer from the stream: no leader"
 		}
@@ -152,9 +152,9 @@ func terminalScreens() map[string]func(a *app) error {
 		"join": func(a *app) error { return showJoined(a, join.Result{User: detail}) },
 		"whoami": func(a *app) error {
 			return printUser(a, detail,
-				&bus.Budget{
-					Rooms: bus.Share{Used: 2, Limit: 500}, Changes: bus.Share{Used: 9, Limit: 5000},
-					Reserved: bus.Share{Limit: 512 << 20}, Stored: bus.Share{Limit: 2 << 30},
+				&bus.Quota{
+					Rooms: bus.QuotaUsage{Used: 2, Limit: 500}, Changes: bus.QuotaUsage{Used: 9, Limit: 5000},
+					Reserved: bus.QuotaUsage{Limit: 512 << 20}, Stored: bus.QuotaUsage{Limit: 2 << 30},
 				})
 		},
 		"user list": func(a *app) error {
@@ -184,8 +184,8 @@ func terminalScreens() map[string]func(a *app) error {
 		},
 		"room forwarders": func(a *app) error {
 			return printForwarders(a, []bus.ForwardInfo{
-				{Forward: bus.Forward{Room: "alerts", Name: "chat", Next: 43, Holder: "n1/9f86d081"}, Handle: "ann", Is: bus.ForwardWorks},
-				{Forward: bus.Forward{Room: "alerts", Name: "mail", Next: 17}, Handle: "ann", Is: bus.ForwardUnheld, Seen: *fixtureTime(-time.Hour)},
+				{Forward: bus.Forward{Room: "alerts", Name: "chat", Next: 43, Holder: "n1/9f86d081"}, Handle: "ann", Is: bus.ForwarderActive},
+				{Forward: bus.Forward{Room: "alerts", Name: "mail", Next: 17}, Handle: "ann", Is: bus.ForwarderNoWorker, Seen: *fixtureTime(-time.Hour)},
 			})
 		},
 		"invite list": func(a *app) error {

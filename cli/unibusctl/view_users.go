@@ -81,7 +81,7 @@ func showUsers(a *app, users []bus.UserInfo) error {
 	})
 }
 
-func showUser(a *app, u bus.UserDetail, quota *bus.Budget) error {
+func showUser(a *app, u bus.UserDetail, quota *bus.Quota) error {
 	var f fieldList
 	f.add("Handle", u.Handle)
 	f.add("Role", formatRole(u.UserInfo))

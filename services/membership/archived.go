@@ -46,7 +46,7 @@ func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, p components) {
 			default:
 				var holds int64
 				if holds, err = p.recorder.Shrink(opCtx, r.ID); err == nil {
-					err = change.HoldRoom(opCtx, p.store, r.ID, holds)
+					err = change.SetReservedBytes(opCtx, p.store, r.ID, holds)
 				}
 				if err == nil {
 					measured[r.ID] = now

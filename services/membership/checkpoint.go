@@ -26,7 +26,7 @@ const (
 
 // loadCheckpoint returns the position that this node had seen before it last stopped. Without a directory
 // or a readable file it returns the zero value; the other nodes may still have theirs.
-func loadCheckpoint(dir string, log *slog.Logger) (m lease.Memory) {
+func loadCheckpoint(dir string, log *slog.Logger) (m lease.PersistedState) {
 	if dir == "" {
 		return m
 	}
@@ -41,11 +41,11 @@ func loadCheckpoint(dir string, log *slog.Logger) (m lease.Memory) {
 }
 
 // saveCheckpoints periodically writes the newest position to disk until ctx ends.
-func saveCheckpoints(ctx context.Context, dir string, log *slog.Logger, memory func() lease.Memory) {
+func saveCheckpoints(ctx context.Context, dir string, log *slog.Logger, memory func() lease.PersistedState) {
 	if dir == "" {
 		return
 	}
-	var saved lease.Memory
+	var saved lease.PersistedState
 	lastErr := ""
 	save := func() {
 		m := memory()
@@ -66,7 +66,7 @@ func saveCheckpoints(ctx context.Context, dir string, log *slog.Logger, memory f
 	save()
 }
 
-func writeCheckpoint(file string, m lease.Memory) error {
+func writeCheckpoint(file string, m lease.PersistedState) error {
 	data, err := json.Marshal(m)
 	if err == nil {
 		err = os.WriteFile(file+".new", data, 0o600)

@@ -20,25 +20,25 @@ func TestCheckpointSurvivesRestart(t *testing.T) {
 	dir, logs := t.TempDir(), strings.Builder{}
 	log := slog.New(slog.NewTextHandler(&logs, nil))
 	at := time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
-	want := lease.Memory{
-		Newest: lease.Place{Created: at.Add(-time.Hour), Seq: 77, At: at, By: "n1"},
-		Record: lease.Place{Created: at.Add(-time.Hour), Seq: 70, At: at, By: "n1", Key: "UA"},
+	want := lease.PersistedState{
+		Newest: lease.StreamPosition{Created: at.Add(-time.Hour), Seq: 77, At: at, By: "n1"},
+		Record: lease.StreamPosition{Created: at.Add(-time.Hour), Seq: 70, At: at, By: "n1", Key: "UA"},
 	}
 	stopped, stop := context.WithCancel(t.Context())
 	stop()
 	for _, d := range []string{dir, ""} {
-		saveCheckpoints(stopped, d, log, func() lease.Memory { return want })
+		saveCheckpoints(stopped, d, log, func() lease.PersistedState { return want })
 	}
 	if got := loadCheckpoint(dir, log); got != want {
 		t.Errorf("it remembers %+v, want %+v", got, want)
 	}
-	if got := loadCheckpoint("", log); got != (lease.Memory{}) || loadCheckpoint(t.TempDir(), log) != got || logs.Len() > 0 {
+	if got := loadCheckpoint("", log); got != (lease.PersistedState{}) || loadCheckpoint(t.TempDir(), log) != got || logs.Len() > 0 {
 		t.Errorf("a first start, or without a directory: %+v, and it says %s", got, &logs)
 	}
 	if err := os.WriteFile(filepath.Join(dir, checkpointFile), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := loadCheckpoint(dir, log); got != (lease.Memory{}) || !strings.Contains(logs.String(), "does not know") {
+	if got := loadCheckpoint(dir, log); got != (lease.PersistedState{}) || !strings.Contains(logs.String(), "does not know") {
 		t.Errorf("a damaged file: %+v, and it says %q", got, &logs)
 	}
 }
@@ -49,13 +49,13 @@ func TestIdleNodeCheckpointsRarely(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		var record atomic.Uint64
-		go saveCheckpoints(t.Context(), dir, log, func() lease.Memory { // a barrier each second
-			return lease.Memory{
-				Newest: lease.Place{Seq: 1 + uint64(time.Since(began).Seconds()), At: time.Now()},
-				Record: lease.Place{Seq: record.Load()},
+		go saveCheckpoints(t.Context(), dir, log, func() lease.PersistedState { // a barrier each second
+			return lease.PersistedState{
+				Newest: lease.StreamPosition{Seq: 1 + uint64(time.Since(began).Seconds()), At: time.Now()},
+				Record: lease.StreamPosition{Seq: record.Load()},
 			}
 		})
-		after := func(d time.Duration) lease.Memory {
+		after := func(d time.Duration) lease.PersistedState {
 			<-time.After(d)
 			synctest.Wait()
 			return loadCheckpoint(dir, log)

@@ -67,7 +67,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	text(&c.logFormat, "log-format", "UNIBUS_LOG_FORMAT", "text", "text or json")
 	fs.BoolVar(&c.checkOnly, "check", false, "check the configuration and exit")
 	parsed("lease", "UNIBUS_LEASE", "10s", "how long a barrier allows decisions, 1s to 10s",
-		parseInRange(&c.lease, time.ParseDuration, lease.Shortest, lease.Longest, "lease %q is not a duration from 1s to 10s"))
+		parseInRange(&c.lease, time.ParseDuration, lease.MinLease, lease.MaxLease, "lease %q is not a duration from 1s to 10s"))
 	parsed("drain-delay", "UNIBUS_DRAIN_DELAY", "15s", "how long to say 503 before stopping",
 		parseInRange(&c.drainDelay, time.ParseDuration, 0, math.MaxInt64, "drain delay %q is not a duration"))
 	parsed("authorities", "UNIBUS_AUTHORITIES", "",

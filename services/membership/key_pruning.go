@@ -27,12 +27,12 @@ func pruneRoomKeys(ctx context.Context, log *slog.Logger, p components) {
 	purged := map[bus.RoomID]bool{} // rooms without any keys left
 	for stream.Pause(ctx, keyPruneInterval/2+rand.N(keyPruneInterval)) == nil {
 		for _, room := range p.view.State().Rooms() {
-			if !room.Encrypted || purged[room.ID] && room.Gone() || !isPrimary(p.view) {
+			if !room.Encrypted || purged[room.ID] && room.MustPurge() || !isPrimary(p.view) {
 				continue
 			}
 			opCtx, cancel := context.WithTimeout(ctx, keyPruneTimeout)
-			n, err := roomkeys.Forget(opCtx, p.store, room.Room,
-				func(ctx context.Context) (roomkeys.Oldest, error) { return oldestContent(ctx, p, room.Room) })
+			n, err := roomkeys.PruneKeys(opCtx, p.store, room.Room,
+				func(ctx context.Context) (roomkeys.OldestContent, error) { return oldestContent(ctx, p, room.Room) })
 			cancel()
 			switch {
 			case err != nil && ctx.Err() == nil:
@@ -40,16 +40,16 @@ func pruneRoomKeys(ctx context.Context, log *slog.Logger, p components) {
 			case n > 0:
 				log.Info("removed outdated keys", "room", room.ID, "records", n)
 			case err == nil:
-				purged[room.ID] = room.Gone()
+				purged[room.ID] = room.MustPurge()
 			}
 		}
 	}
 }
 
 // oldestContent returns the oldest message or file of a room.
-func oldestContent(ctx context.Context, p components, room bus.Room) (out roomkeys.Oldest, err error) {
+func oldestContent(ctx context.Context, p components, room bus.Room) (out roomkeys.OldestContent, err error) {
 	if room.Durable {
-		m, err := history.First(ctx, p.roomsConn, room.ID)
+		m, err := history.FirstMessage(ctx, p.roomsConn, room.ID)
 		if err != nil {
 			return out, err
 		}
@@ -58,7 +58,7 @@ func oldestContent(ctx context.Context, p components, room bus.Room) (out roomke
 			out.Epoch, _ = seal.MessageEpoch(m.Data) // a member can store anything
 		}
 	}
-	stored, err := p.blobs.Stored(ctx, room.ID)
+	stored, err := p.blobs.StoredBlobs(ctx, room.ID)
 	for _, f := range stored {
 		if out.At.IsZero() || f.CreatedAt.Before(out.At) {
 			out.At = f.CreatedAt

@@ -61,7 +61,7 @@ func main() {
 	if len(os.Args) > 1 && os.Args[1] == "store" {
 		os.Exit(runStore(ctx, os.Args[2:], os.Stderr))
 	}
-	bus.LeaveProcessors(os.Getenv)
+	bus.LimitMaxProcs(os.Getenv)
 	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Stderr))
 }
 
@@ -86,8 +86,8 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		return startupFailure(log, exitConfig, err)
 	}
 	failed := make(chan error, 5) // of three connections and two listeners
-	link := func(seed, purpose string, pings time.Duration) sys.Link {
-		return sys.Link{
+	link := func(seed, purpose string, pings time.Duration) sys.ConnectOptions {
+		return sys.ConnectOptions{
 			URL: c.natsURL, SeedFile: filepath.Join(c.credsDir, seed), CAFile: c.caFile,
 			Name: "unibus-membership " + c.node + purpose, Inbox: "_INBOX_membership", Timeout: 5 * time.Second, Pings: pings,
 			Lost: func(err error) { failed <- err },
@@ -117,7 +117,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		Conn: nc, Service: "membership", Node: c.node, Lease: c.lease, Log: log,
 		Keep: access.Keep{EncryptionKeys: true}, Memory: loadCheckpoint(c.stateDir, log),
 		OnLease: func(bool) { notifyRecorder() },
-		OnChange: func(ch access.Change, done func(lease.Enforced)) {
+		OnChange: func(ch access.Change, done func(lease.EnforcementResult)) {
 			// Only durable rooms matter to the recorder. If every new room triggered
 			// it, many new rooms would delay the acknowledgements of the View.
 			if ch.Room != "" && ch.User == (bus.UserKey{}) {
@@ -126,7 +126,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 				}
 			}
 			rec.PublishStreams.Changed(ch)
-			done(lease.Enforced{})
+			done(lease.EnforcementResult{})
 		},
 	})
 	if err != nil {
@@ -154,7 +154,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	}
 	defer busLink.Close()
 	blobs := files.Open(files.Config{Conn: busLink, View: view, Limits: c.blobLimits, Log: log})
-	roots := func() (*x509.CertPool, error) { return bus.Roots(c.caFile) }
+	roots := func() (*x509.CertPool, error) { return bus.LoadRootCAs(c.caFile) }
 	var health *api.Health
 	self := node.New(node.Config{
 		Node: c.node, Conn: nc, Rooms: rooms, StoreReport: c.storeReport, Monitor: c.monitor,
@@ -164,14 +164,14 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 			room, _, known := view.State().Room(bus.RoomID(strings.TrimPrefix(name, bus.RoomStream(""))))
 			return known && room.Status == bus.RoomArchived
 		},
-		Audit: auditWriter.Note, OnServiceChange: view.SetAway, Log: log, Now: time.Now,
+		Audit: auditWriter.RecordAsync, OnServiceChange: view.SetOutOfService, Log: log, Now: time.Now,
 		WaitReleased: func(ctx context.Context) error { return view.WaitReleased(ctx, c.node) },
 	})
 	health = api.NewHealth(api.HealthConfig{
 		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs,
 		OutOfServiceReason: self.OutOfServiceReason, DegradedReason: self.DegradedReason,
 		DamagedReplicas: self.Damaged, MessageLoss: func() string { return rec.MessageLoss() },
-		OnMeasured: store.Measured, Log: log, Now: time.Now,
+		OnMeasured: store.SetStreamHealth, Log: log, Now: time.Now,
 	})
 	registry := newRegistry(health, c.monitor)
 	registry.MustRegister(self.Collector())

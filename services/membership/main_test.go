@@ -90,13 +90,13 @@ func TestMembershipExpiryIsRetriedUntilConfirmed(t *testing.T) {
 	tries := 0
 	ends := membershipExpirer{
 		slog.New(slog.NewTextHandler(&logs, nil)),
-		func(context.Context, access.EndedShift) (bus.Change, error) {
+		func(context.Context, access.ExpiredMembership) (bus.Change, error) {
 			tries++
 			return answers[tries-1].change, answers[tries-1].err
 		},
-		map[access.EndedShift]time.Time{},
+		map[access.ExpiredMembership]time.Time{},
 	}
-	ended := []access.EndedShift{{Room: "ops", At: at}}
+	ended := []access.ExpiredMembership{{Room: "ops", At: at}}
 	ends.expireAndConfirm(t.Context(), ended, at.Add(time.Second))
 	if !strings.Contains(logs.String(), "unproven=[n3]") {
 		t.Errorf("the log says %q", logs.String())

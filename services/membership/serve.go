@@ -92,7 +92,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 		bootstrap(leaseCtx, log, p)
 		p.view.Run(leaseCtx)
 	})
-	background.Go(func() { saveCheckpoints(workCtx, c.stateDir, log, p.view.Memory) })
+	background.Go(func() { saveCheckpoints(workCtx, c.stateDir, log, p.view.PersistedState) })
 	background.Go(func() { runReconciler(workCtx, log, p.view, p.store) })
 	background.Go(func() { expireMemberships(workCtx, log, p) })
 	background.Go(func() { publishNotices(workCtx, p) })

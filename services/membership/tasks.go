@@ -43,7 +43,7 @@ func runEvery(ctx context.Context, interval time.Duration, do func()) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextBeat(time.Now(), interval):
+		case <-bus.NextTick(time.Now(), interval):
 		}
 	}
 }
@@ -71,15 +71,15 @@ const expiryStagger = 2 * time.Second
 // has not.
 func expireMemberships(ctx context.Context, log *slog.Logger, p components) {
 	live := admin.New(admin.Config{Conn: p.nc, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
-	ends := membershipExpirer{log, live.EndShift, map[access.EndedShift]time.Time{}}
+	ends := membershipExpirer{log, live.ExpireMembership, map[access.ExpiredMembership]time.Time{}}
 	runEvery(ctx, time.Second, func() {
-		ended := p.view.State().EndedShifts()
+		ended := p.view.State().ExpiredMemberships()
 		if _, held := p.view.Lease(); !held || len(ended)+len(ends.unconfirmed) == 0 {
 			return
 		}
 		turn := time.Duration(nodeRank(p.view)) * expiryStagger
 		now := time.Now()
-		ends.expireAndConfirm(ctx, slices.DeleteFunc(ended, func(e access.EndedShift) bool { return now.Sub(e.At) < turn }), now)
+		ends.expireAndConfirm(ctx, slices.DeleteFunc(ended, func(e access.ExpiredMembership) bool { return now.Sub(e.At) < turn }), now)
 	})
 }
 
@@ -87,13 +87,13 @@ func expireMemberships(ctx context.Context, log *slog.Logger, p components) {
 // It must track them itself, because the View returns each one only until its expiry is recorded.
 type membershipExpirer struct {
 	log         *slog.Logger
-	expire      func(context.Context, access.EndedShift) (bus.Change, error)
-	unconfirmed map[access.EndedShift]time.Time // with the time of the next attempt
+	expire      func(context.Context, access.ExpiredMembership) (bus.Change, error)
+	unconfirmed map[access.ExpiredMembership]time.Time // with the time of the next attempt
 }
 
 // expireAndConfirm records the memberships that have just expired, and retries the unconfirmed ones that
 // are due. The backoff doubles, because a server may be down for days.
-func (s *membershipExpirer) expireAndConfirm(ctx context.Context, ended []access.EndedShift, now time.Time) {
+func (s *membershipExpirer) expireAndConfirm(ctx context.Context, ended []access.ExpiredMembership, now time.Time) {
 	for e, next := range s.unconfirmed {
 		if !now.Before(next) && !slices.Contains(ended, e) {
 			ended = append(ended, e)

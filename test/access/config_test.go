@@ -369,7 +369,7 @@ func TestServicesHaveEnoughRights(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	link := func(name, inbox string) *nats.Conn {
-		nc, err := sys.Connect(sys.Link{
+		nc, err := sys.Connect(sys.ConnectOptions{
 			URL: c.NATSURL(1), SeedFile: c.Seed(name), CAFile: c.CA(), Name: "test-" + name, Inbox: inbox,
 			Timeout: 5 * time.Second, Once: true,
 			Options: []nats.Option{nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { t.Errorf("%s: %v", name, err) })},

@@ -418,10 +418,10 @@ func (e *enforceWorld) testTemporaryMembershipExpires(t *testing.T) {
 		}
 		return nil
 	})
-	if left := e.View.State().EndedShifts(); len(left) > 0 {
+	if left := e.View.State().ExpiredMemberships(); len(left) > 0 {
 		t.Errorf("not written down: %+v", left)
 	}
-	if res, err := e.Store.EndShift(t.Context(), access.EndedShift{Room: "ops", User: fresh.Key(), At: end}); err != nil ||
+	if res, err := e.Store.ExpireMembership(t.Context(), access.ExpiredMembership{Room: "ops", User: fresh.Key(), At: end}); err != nil ||
 		!res.Already || res.Swept == nil {
 		t.Errorf("a repeated end is not proven again: %+v %v", res, err)
 	}
@@ -717,7 +717,7 @@ func TestEnforceAcrossRestarts(t *testing.T) {
 	shifted := w.AddUser("shifted")
 	w.AddRoom("night", w.AddUser("owner"), bus.RoomOptions{})
 	end := time.Now().Add(2 * time.Second)
-	w.Must(change.AskForAccess(t.Context(), w.Store, shifted.Key(), bus.AccessRequest{Room: "night", Role: bus.Writer, Seconds: 3600}))
+	w.Must(change.RequestAccess(t.Context(), w.Store, shifted.Key(), bus.AccessRequest{Room: "night", Role: bus.Writer, Seconds: 3600}))
 	if _, err := w.Store.AdmitMember(t.Context(), "night", shifted.Key(),
 		bus.MemberGrant{Role: bus.Writer, ExpiresAt: &end, Asked: true}); err != nil {
 		t.Fatal(err)

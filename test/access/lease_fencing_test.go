@@ -266,7 +266,7 @@ func TestLeaseFencingWithoutQuorum(t *testing.T) {
 	w.Kill(2)
 	w.Kill(3)
 	lost := time.Now()
-	for time.Since(lost) < lease.Longest+500*time.Millisecond {
+	for time.Since(lost) < lease.MaxLease+500*time.Millisecond {
 		if v, _ := w.TryLogin(1, p); v == team.LoginDenied {
 			t.Fatal("a member was refused, not met with silence, without a quorum")
 		}

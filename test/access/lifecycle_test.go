@@ -393,7 +393,7 @@ func testInvalidatedInviteStaysInvalid(w *world) {
 		}
 		was, _, _ := w.CurrentView().State().User(ann.Key())
 		w.Must(step[0]())
-		if left := w.Store.Remains(ctx, was, ""); left == nil || len(left.Invites) != 1 || left.Invites[0].ID != made.ID {
+		if left := w.Store.AccessLossImpact(ctx, was, ""); left == nil || len(left.Invites) != 1 || left.Invites[0].ID != made.ID {
 			w.T.Errorf("%s: what remains is %+v", why, left)
 		}
 		if i := shown(); i.Status != bus.InviteOpen || !strings.Contains(i.Dead, why) {
@@ -437,14 +437,14 @@ func testOwnerDeparture(w *world) {
 	w.AddRoom("left", owner, bus.RoomOptions{})
 	end := time.Now().Add(time.Hour)
 	w.Must(w.Store.AdmitMember(ctx, "left", w.AddUser("left-shift").Key(), bus.MemberGrant{Role: bus.Owner, ExpiresAt: &end}))
-	w.Store.Measured(time.Now(), stream.HealthOfAll(ctx, w.StoreConn)) // as membership does all the time
+	w.Store.SetStreamHealth(time.Now(), stream.HealthOfAll(ctx, w.StoreConn)) // as membership does all the time
 	w.Must(w.Store.As(change.Caller{Name: owner.Key().NKey(), Key: owner.Key()}).SetMember(ctx, "left", guest.Key(), bus.Writer))
 	was, _, _ := w.CurrentView().State().User(owner.Key())
-	if left := w.Store.Remains(ctx, was, ""); left != nil {
+	if left := w.Store.AccessLossImpact(ctx, was, ""); left != nil {
 		w.T.Errorf("nothing has ended, and %+v remains", left)
 	}
 	w.Must(w.Store.SuspendUser(ctx, owner.Key()))
-	left := w.Store.Remains(ctx, was, "")
+	left := w.Store.AccessLossImpact(ctx, was, "")
 	if left == nil || !slices.Equal(left.Rooms, []bus.RoomID{"left"}) || len(left.Invitations) != 1 ||
 		left.Invitations[0].User != guest.Key() {
 		w.T.Errorf("what remains is %+v", left)
@@ -462,7 +462,7 @@ func testNonceIsSingleUse(w *world) {
 	ctx := w.T.Context()
 	nonce := "AAAAAAAAAAAAAAAAAAAAAA"
 	p, q := team.NewPerson(w.T, "p"), team.NewPerson(w.T, "q")
-	w.Store.Measured(time.Now(), stream.HealthOfAll(ctx, w.StoreConn)) // as membership does all the time
+	w.Store.SetStreamHealth(time.Now(), stream.HealthOfAll(ctx, w.StoreConn)) // as membership does all the time
 	for _, c := range []struct {
 		who  *team.Person
 		want bus.Code

@@ -207,7 +207,7 @@ func (pt *partition) waitHealed(t *testing.T, sys *nats.Conn, node int, stale []
 // connectSys returns a connection of the user sys to one node.
 func (w *world) connectSys(i int) *nats.Conn {
 	w.T.Helper()
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: w.NATSURL(i), SeedFile: w.Seed("sys"), CAFile: w.CA(), Name: "test-sys",
 		Inbox: "_INBOX_sys", Timeout: 2 * time.Second, Once: true,
 	})

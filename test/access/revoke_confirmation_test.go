@@ -279,7 +279,7 @@ func (pr *confirmationWorld) testDeadNodeIsNamed(t *testing.T) {
 	pr.StartNode(3)
 	pr.WaitHealthy(time.Minute)
 	again := pr.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return pr.Store.RevokeUser(ctx, p.Key()) })
-	if c, err := change.Answer(again, nil); err != nil || c.Servers != "3/3" || !c.Verified {
+	if c, err := change.ToChange(again, nil); err != nil || c.Servers != "3/3" || !c.Verified {
 		t.Errorf("after n3 is back: %+v %v", c, err)
 	}
 	team.WantOpen(t, pr.kept[:2]...)

@@ -583,7 +583,7 @@ func (a *apiWorld) testEachNodeListsAllNodes(t *testing.T) {
 		a.AdminClient.Want(t, 200, "GET", "/v1/cluster", nil).Decode(t, &c)
 		leads, meta := 0, 0
 		for _, n := range c.Nodes {
-			if n.Status != bus.NodeServes || len(n.Faults) > 0 || n.HeardMS > 3000 || n.AheadMS < -500 || n.AheadMS > 500 ||
+			if n.Status != bus.NodeServing || len(n.Faults) > 0 || n.HeardMS > 3000 || n.AheadMS < -500 || n.AheadMS > 500 ||
 				n.Space.Reserved == 0 || n.Space.Free == 0 || len(n.Certificates) != 3 {
 				return fmt.Errorf("%+v", n)
 			}
@@ -817,10 +817,10 @@ func (a *apiWorld) checkUniform401(t *testing.T) {
 		if r.Header.Get("Date") == "" {
 			t.Errorf("%s: no Date", q.name)
 		}
-		if name := r.Header.Get(bus.NameHeader); (name == bus.NameUnknown) != (q.name == "other node") { // this header is about the request, not about its sender
+		if name := r.Header.Get(bus.HostStatusHeader); (name == bus.HostUnknown) != (q.name == "other node") { // this header is about the request, not about its sender
 			t.Errorf("%s: the name is %q", q.name, name)
 		}
-		for _, own := range []string{"Date", "X-Request-Id", bus.NameHeader} {
+		for _, own := range []string{"Date", "X-Request-Id", bus.HostStatusHeader} {
 			r.Header.Del(own)
 		}
 		if want == nil {

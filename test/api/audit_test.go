@@ -63,7 +63,7 @@ func (a *auditWorld) connectOps(t *testing.T) *nats.Conn {
 
 func (a *auditWorld) connectOpsTo(t *testing.T, url string) *nats.Conn {
 	t.Helper()
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: url, SeedFile: a.Seed("ops"), CAFile: a.CA(), Name: "test-audit", Inbox: "_INBOX_ops", Timeout: 2 * time.Second,
 	})
 	if err != nil {

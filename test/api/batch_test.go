@@ -42,7 +42,7 @@ func (a *apiWorld) testBatchChecksEachRequest(t *testing.T) {
 	for _, r := range asked {
 		sent = append(sent, r.BatchRequest)
 	}
-	var got bus.BatchAnswers
+	var got bus.BatchResponses
 	a.AdminClient.Want(t, http.StatusOK, "POST", "/v1/batch", jsonObject{"requests": sent}).Decode(t, &got)
 	if len(got.Answers) != len(asked) {
 		t.Fatalf("%d answers to %d requests", len(got.Answers), len(asked))

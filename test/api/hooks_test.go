@@ -131,7 +131,7 @@ func (h *hookWorld) checkExpiryWarning(t *testing.T) {
 	now := time.Now().UTC().Truncate(time.Millisecond)
 	end := now.Add(time.Hour)
 	old := func(name bus.HookName, secret string) {
-		k := bus.UnheldKey()
+		k := bus.RandomPublicKey()
 		h.write(t, bus.User{
 			V: bus.UserVersion, Key: k, Handle: bus.HookHandle(k), Role: bus.Member, Status: bus.Active, CreatedAt: now,
 			CreatedBy: "direct", ExpiresAt: &end,

@@ -239,7 +239,7 @@ type stolenConn struct {
 
 func (n *insiderWorld) connectWithStolenKey(t *testing.T, key, inbox string) stolenConn {
 	t.Helper()
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: n.NATSURL(2), SeedFile: n.Seed(key), CAFile: n.CA(), Name: "thief", Inbox: inbox, Timeout: 5 * time.Second, Once: true,
 		Options: []nats.Option{nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})}, // violations are expected: the test compares the records
 	})

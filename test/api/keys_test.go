@@ -122,10 +122,10 @@ func (a *apiWorld) testEpochNeedsValidRoster(t *testing.T) {
 		as(p).Want(t, 200, "GET", fmt.Sprintf("%s/keys?after=%d", room, after), nil).Decode(t, &out)
 		return out.Keys
 	}
-	why := func(want ...bus.RekeyWhy) {
+	why := func(want ...bus.RekeyCause) {
 		t.Helper()
 		k := look(alice, 0)
-		var got []bus.RekeyWhy
+		var got []bus.RekeyCause
 		for _, r := range k.Why {
 			got = append(got, r.Why)
 		}

@@ -342,9 +342,9 @@ func (th *threatWorld) testQuotaIsPerUser(t *testing.T) {
 	if r := durable(successor, "raised", 1<<20); r.Status != http.StatusCreated {
 		t.Errorf("with a raised budget: %s", r)
 	}
-	var out struct{ Budget bus.Budget }
+	var out struct{ Budget bus.Quota }
 	th.API(1, successor).Want(t, http.StatusOK, "GET", "/v1/me/budget", nil).Decode(t, &out)
-	if b := out.Budget; b.Rooms != (bus.Share{Used: 2, Limit: 1000}) || b.Reserved != (bus.Share{Used: 513 << 20, Limit: 1 << 30}) {
+	if b := out.Budget; b.Rooms != (bus.QuotaUsage{Used: 2, Limit: 1000}) || b.Reserved != (bus.QuotaUsage{Used: 513 << 20, Limit: 1 << 30}) {
 		t.Errorf("%+v", b)
 	}
 	// A raised limit counts against the quota of the owner who raised it, even if the room's creator has no

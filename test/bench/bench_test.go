@@ -384,7 +384,7 @@ func (b *bench) measureFullBuckets(before float64) {
 // in bytes.
 func (b *bench) loadView() (time.Duration, float64) {
 	b.T.Helper()
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: b.URLs(b.NATSURL), SeedFile: b.Seed("ops"), CAFile: b.CA(), Name: "test-load", Inbox: "_INBOX_ops", Timeout: 2 * time.Second,
 	})
 	if err != nil {
@@ -403,7 +403,7 @@ func (b *bench) loadView() (time.Duration, float64) {
 	err = view.Barrier(ctx)
 	took := time.Since(started)
 	heap := heapInUse() - before
-	users := view.State().UserRecords()
+	users := view.State().UserRecordCount()
 	cancel()
 	<-done
 	if err != nil || users < b.bulkUsers {

@@ -107,7 +107,7 @@ func (b *roomBench) open() {
 
 // service connects with the key of the recorder, to publish to streams directly.
 func (b *roomBench) service(c int) {
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: b.w.NATSURL(c%3 + 1), SeedFile: b.w.Seed("membership-bus"), CAFile: b.w.CA(), Name: "bench", Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})
 	if err != nil {
@@ -229,7 +229,7 @@ func (b *roomBench) deliveryPaths() []*deliveryPath {
 	bareHear := func(subject string) func(func([]byte)) func() {
 		return func(hand func([]byte)) func() {
 			sub, err := b.bareSubscriber.Subscribe(subject, func(m *nats.Msg) {
-				if m.Subject != bus.FeedTip(b.durableRoom) { // the position of the room, not a message
+				if m.Subject != bus.StreamHeadSubject(b.durableRoom) { // the position of the room, not a message
 					hand(m.Data)
 				}
 			})

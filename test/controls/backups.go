@@ -14,7 +14,7 @@ var backupControls = []Control{
 	},
 	{
 		"state-expiry", "an expiry that an admin has shortened passes for a routine write, and is not copied",
-		[]Edit{{"bus/access/digest.go", "if u.ExpiresAt != nil && u.ExpiresAt.Equal(account.End(sso)) {", "if u.ExpiresAt != nil {"}},
+		[]Edit{{"bus/access/digest.go", "if u.ExpiresAt != nil && u.ExpiresAt.Equal(account.Expiry(sso)) {", "if u.ExpiresAt != nil {"}},
 		[]Test{{Dir: "bus/access", Name: "TestDigestIgnoresOnlyRoutineWrites"}},
 	},
 	{
@@ -34,7 +34,7 @@ var backupControls = []Control{
 	},
 	{
 		"merge-warns", "a merge of a newer backup leaves a suspended user active without a word",
-		[]Edit{{"bus/rescue/restore.go", "p.wider = findWiderAccess(snap, live, p)", ""}},
+		[]Edit{{"bus/rescue/restore.go", "p.widerAccess = findWiderAccess(snap, live, p)", ""}},
 		[]Test{{Dir: "bus/rescue", Name: "TestMergeReportsWiderAccess"}},
 	},
 	{

@@ -10,7 +10,7 @@ func accessCase(name string) []Test {
 var delegation = []Control{
 	{
 		"temporary-owner", "a temporary owner grants access beyond their own",
-		[]Edit{{"bus/access/delegation.go", "case asOwner && own.Lasting() != bus.Owner &&", "case false &&"}},
+		[]Edit{{"bus/access/delegation.go", "case asOwner && own.PermanentRole() != bus.Owner &&", "case false &&"}},
 		append(accessCase("temporary_owner_adds_a_member"), Test{Dir: "bus/change", Name: "TestAccessModel"}),
 	},
 	{

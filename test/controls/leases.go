@@ -4,7 +4,7 @@ package controls
 var leases = []Control{
 	{
 		"loss-at-load", "all replicas have lost a revoke, and a service that reloads admits the user under its old lease",
-		[]Edit{{"bus/lease/feed.go", "if d.isOutdated() { // before anybody", "if false { // before anybody"}},
+		[]Edit{{"bus/lease/feed_apply.go", "if d.isOutdated() { // before anybody", "if false { // before anybody"}},
 		[]Test{{Dir: "bus/lease", Name: "TestLostRecordsEndTheLease"}},
 	},
 	{
@@ -19,7 +19,7 @@ var leases = []Control{
 	},
 	{
 		"loss-regression", "later records hide a lost revoke",
-		[]Edit{{"bus/lease/loss.go", " || len(d.regressed) > 0 }", " }"}},
+		[]Edit{{"bus/lease/loss.go", " || len(d.regressedKeys) > 0", ""}},
 		[]Test{{Dir: "bus/lease", Name: "TestLostRecordsEndTheLease"}},
 	},
 	{

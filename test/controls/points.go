@@ -22,7 +22,7 @@ var Points = slices.Concat(
 	pause("services/membership/api/blobs.go", "stored, err = up.Commit(", "BLOB", "true"),
 	// A View pauses before each record that it applies. Pausing at barriers too would keep
 	// the feed from ever catching up.
-	pause("bus/lease/feed.go", "v.mu.Lock()\n\tv.data.advance(r)", "APPLY", "!strings.HasPrefix(r.Key, stream.BarrierPrefix)"),
+	pause("bus/lease/feed_apply.go", "v.mu.Lock()\n\tv.data.advance(r)", "APPLY", "!strings.HasPrefix(r.Key, stream.BarrierPrefix)"),
 )
 
 // environment imports package os under a name that no source file uses.

@@ -113,12 +113,12 @@ var core = []Control{
 	},
 	{
 		"release-waits", "a revoke returns while a sick node still admits the user",
-		[]Edit{{"bus/lease/validity.go", `v.holds.pendingFor([]access.Change{{}}, time.Time{}, "")`, "[]*pendingAck{{change: access.Change{}, left: 1}}"}},
+		[]Edit{{"bus/lease/validity.go", `v.holds.pendingFor([]access.Change{{}}, time.Time{}, "")`, "[]*pendingAck{{change: access.Change{}, remaining: 1}}"}},
 		[]Test{{Dir: "bus/lease", Name: "TestOutOfServiceNodeReleasesLease"}},
 	},
 	{
 		"stale-load", "a service reloads older data and admits a revoked user",
-		[]Edit{{"bus/lease/feed.go", "d.lastSeq < v.data.lastSeq", "false"}},
+		[]Edit{{"bus/lease/feed_apply.go", "d.lastSeq < v.data.lastSeq", "false"}},
 		[]Test{{Dir: "bus/lease", Name: "TestLaggingReplicaIsNotInstalled"}},
 	},
 	{
@@ -128,12 +128,12 @@ var core = []Control{
 	},
 	{
 		"setback-record", "the node that remembers a revoke returns late, and the revoked user stays in",
-		[]Edit{{"bus/lease/rollback.go", "r.Created.Equal(d.created) && !d.Reaches", "false && !d.Reaches"}},
+		[]Edit{{"bus/lease/rollback.go", "r.Created.Equal(d.created) && !d.HasRevision", "false && !d.HasRevision"}},
 		[]Test{{Dir: "bus/lease", Name: "TestRollbackDetectedFromNewestRecord"}},
 	},
 	{
 		"silent-feed", "one broken disk takes the lease from healthy services",
-		[]Edit{{"bus/lease/feed.go", "len(stored) == 0 || f.reader.Waiting() > 0", "true"}},
+		[]Edit{{"bus/lease/feed_watch.go", "len(stored) == 0 || f.reader.Buffered() > 0", "true"}},
 		[]Test{{Dir: "bus/lease", Name: "TestStalledFeedIsDetected"}},
 	},
 	{
@@ -418,7 +418,7 @@ var core = []Control{
 	},
 	{
 		"sender-rate", "one sender uses the full speed of the disks",
-		[]Edit{{"services/membership/recorder/space.go", "if !idle && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {", "if false {"}},
+		[]Edit{{"services/membership/recorder/space.go", "if !idle && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {", "if false && idle {"}},
 		[]Test{{Dir: "services/membership/recorder", Name: "TestSenderRateLimit"}},
 	},
 	{
@@ -728,7 +728,7 @@ var core = []Control{
 	},
 	{
 		"admit-by-owner", "the servers name a stranger as a member, who then gets the next key",
-		[]Edit{before("bus/client/rekey.go", "for _, m := range before.Members", "maps.Copy(roles, listedRoles)")},
+		[]Edit{before("bus/client/rekey.go", "for _, m := range before.Members", "for user, role := range listedRoles {\nroles[user] = role\n}")},
 		[]Test{{Dir: "bus/client", Name: "TestKeysServerCannotAddMembers"}},
 	},
 	{

@@ -275,7 +275,7 @@ func (b *backupSuite) checkConsistentSnapshots(t *testing.T) {
 	const enough = 3
 	seen := map[int]bool{}
 	for n := 0; n < 20 && (cluster.Full || len(seen) < enough); n++ {
-		snap, err := rescue.Take(ctx, view)
+		snap, err := rescue.TakeSnapshot(ctx, view)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -639,7 +639,7 @@ func (b *backupSuite) checkReplicasRestored(t *testing.T) {
 	b.run(t, 1, "three replicas", "--direct", "cluster", "replicas", "1")
 	r := b.run(t, 0, "", "--direct", "cluster", "replicas", "3", "--json")
 	var v struct {
-		Streams []rescue.Raised
+		Streams []rescue.ReplicaResult
 		Proven  bool
 	}
 	if err := json.Unmarshal([]byte(r.Stdout), &v); err != nil || !v.Proven || len(v.Streams) != len(stream.Definitions()) {
@@ -711,7 +711,7 @@ func (b *backupSuite) checkArchivedRoomRestore(t *testing.T) {
 	}
 	// The services make the empty stream small, and note that.
 	cluster.WaitFor(t, 20*time.Second, "the room to be small", func() error { // a node has just come back
-		return change.HoldRoom(t.Context(), b.Store, "short", 64<<10)
+		return change.SetReservedBytes(t.Context(), b.Store, "short", 64<<10)
 	})
 	b.run(t, 0, "room short: 5 messages written", "--direct", "restore", b.file, "--age-identity", b.key, "--merge", "--yes")
 	if _, at := b.storedMessages(t, "short"); at != (stream.Extent{Messages: 5, FirstSeq: 8, LastSeq: 12}) {

@@ -436,7 +436,7 @@ func (h *issuerThief) replaceAuthServices(t *testing.T, do func()) {
 	}
 	creds := filepath.Join(h.w.Etc(1), "creds")
 	xkey := team.ReadKeyPair(t, filepath.Join(creds, "xkey.nk"))
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: h.w.URLs(h.w.NATSURL), SeedFile: filepath.Join(creds, "authcallout-auth.nk"), CAFile: h.w.CA(), Name: "thief",
 		Inbox: "_INBOX_authcallout", Timeout: 5 * time.Second, Once: true,
 	})

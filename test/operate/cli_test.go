@@ -74,8 +74,8 @@ func (y *adminMode) backupBeforeArchive() string { return filepath.Join(y.Dir, "
 func checkArchivedRooms(t *testing.T, y *adminMode) {
 	cluster.WaitFor(t, time.Minute, "an archived room to give back its space, and another to be purged", func() error {
 		stays, _, _ := y.View.State().Room("stays")
-		if goes, _, _ := y.View.State().Room("goes"); stays.Reserves() > 64<<10 || !goes.Purged {
-			return fmt.Errorf("%d bytes are reserved, purged %v", stays.Reserves(), goes.Purged)
+		if goes, _, _ := y.View.State().Room("goes"); stays.ReservedBytes() > 64<<10 || !goes.Purged {
+			return fmt.Errorf("%d bytes are reserved, purged %v", stays.ReservedBytes(), goes.Purged)
 		}
 		return nil
 	})
@@ -105,8 +105,8 @@ func checkArchivedRooms(t *testing.T, y *adminMode) {
 			return err
 		}
 		stays, _, _ := y.View.State().Room("stays")
-		if reserves := s.CachedInfo().Config.MaxBytes; reserves > 64<<10 || stays.Reserves() != reserves {
-			return fmt.Errorf("it reserves %d bytes, and the record says %d", reserves, stays.Reserves())
+		if reserves := s.CachedInfo().Config.MaxBytes; reserves > 64<<10 || stays.ReservedBytes() != reserves {
+			return fmt.Errorf("it reserves %d bytes, and the record says %d", reserves, stays.ReservedBytes())
 		}
 		return nil
 	})
@@ -117,7 +117,7 @@ func storeGrowingUsage(t *testing.T, w *world) {
 	t.Helper()
 	for day := range int64(10) {
 		u := change.Usage{At: time.Now().AddDate(0, 0, -int(day)-1), Used: map[string]int64{"rooms": 4<<30 - day*200<<20}}
-		if err := change.KeepUsage(t.Context(), w.Store, u); err != nil {
+		if err := change.SaveUsage(t.Context(), w.Store, u); err != nil {
 			t.Fatal(err)
 		}
 	}

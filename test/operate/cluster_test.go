@@ -190,7 +190,7 @@ func twoServersKilled(t *testing.T, c *cluster.Cluster, old string) {
 	if err := writeProbeRecord(ops); err == nil {
 		t.Error("a write was acknowledged without quorum")
 	}
-	if !sys.Leaderless(ops, 2*time.Second) { // so --direct prefers another server
+	if !sys.IsLeaderless(ops, 2*time.Second) { // so --direct prefers another server
 		t.Error("a server without the others does not say so")
 	}
 	if r := c.CLI("--direct", "user", "list"); r.Code != 3 || r.Stdout != "" {

@@ -155,7 +155,7 @@ func (o *escalationAttempt) attempt(code int) {
 	o.run(0, stolen, "room add @log @eve --role owner")
 	o.run(0, stolen, "room add @log @mallory")
 	o.run(0, admin, "user suspend @ann --yes")
-	o.run(0, admin, "user rotate @ann --yes --sign-pub "+bus.UnheldKey().NKey())
+	o.run(0, admin, "user rotate @ann --yes --sign-pub "+bus.RandomPublicKey().NKey())
 	o.run(0, admin, "user resume @ann")
 	o.run(code, mallory, "room accept @log")
 
@@ -174,7 +174,7 @@ func (o *escalationAttempt) attempt(code int) {
 	o.register("boss", bus.Admin)
 	o.run(0, admin, "user set @guest --expires 1h")
 	o.run(code, guest, "room add @prod @eve")
-	o.run(code, guest, "user rotate @boss --yes --sign-pub "+bus.UnheldKey().NKey())
+	o.run(code, guest, "user rotate @boss --yes --sign-pub "+bus.RandomPublicKey().NKey())
 
 	// All of this is allowed.
 	leaver := o.register("leaver", bus.Admin)

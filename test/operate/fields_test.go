@@ -221,7 +221,7 @@ func (r *roundTrips) exportAndApply(t *testing.T) {
 	t.Log(r.mustRun(t, "apply", r.write(t, "renamed.yaml", strings.NewReplacer(renames...).Replace(exported)), "--yes").Stdout)
 	compareFields(t, r.world, want.All(), func(f accesstest.Field) bool { return f.Export == accesstest.Kept })
 	for _, m := range want.Members {
-		ordinary := m.Status == bus.Present && m.Through == "" && m.AddedBy != bus.BySSO
+		ordinary := m.Status == bus.Present && m.Through == "" && m.AddedBy != bus.SSOActor
 		if _, made := copyOf(r.View.State(), m); made != ordinary {
 			t.Errorf("made: %t, want %t: %+v", made, ordinary, m)
 		}
@@ -294,7 +294,7 @@ func (r *roundTrips) move(t *testing.T) {
 	room.ID = "successor"
 	want := []any{room}
 	for _, m := range old.Members {
-		if m.Room != "old-ops" || m.Status != bus.Present || m.Through != "" || m.AddedBy == bus.BySSO {
+		if m.Room != "old-ops" || m.Status != bus.Present || m.Through != "" || m.AddedBy == bus.SSOActor {
 			continue
 		}
 		if m.Room = room.ID; m.Afterwards != "" {

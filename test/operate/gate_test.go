@@ -70,7 +70,7 @@ func TestGate(t *testing.T) {
 			}
 			// cluster refill believes the servers, and not a slow answer, about who has lost a replica.
 			cluster.WaitFor(t, 30*time.Second, "the servers to say who holds the stream", func() error {
-				held, err := sys.Held(t.Context(), w.Sys(), 3)
+				held, err := sys.ReplicasByServer(t.Context(), w.Sys(), 3)
 				holders := 0
 				for _, streams := range held {
 					if _, holds := streams[stream.Name(stream.Handles)]; holds {

@@ -313,7 +313,7 @@ func (d *damagedCluster) waitCountMismatch(node string, streams ...string) {
 			}
 			reports[n.Name] = append(reports[n.Name], j.Replicas())
 		}
-		if len(reports["n1"]) < replica.Reports {
+		if len(reports["n1"]) < replica.ReportsPerNode {
 			return errors.New("too early to tell")
 		}
 		found := replica.Compare(reports, len(reports))
@@ -328,7 +328,7 @@ func (d *damagedCluster) waitCountMismatch(node string, streams ...string) {
 func (d *damagedCluster) makeLeader(node string) {
 	d.t.Helper()
 	about := d.describe()
-	nc, err := sys.Connect(sys.Link{URL: strings.Join(about.NATSURLs, ","), SeedFile: about.OpsSeed, CAFile: about.CA, Name: "test-ops", Inbox: "_INBOX_ops", Timeout: 5 * time.Second})
+	nc, err := sys.Connect(sys.ConnectOptions{URL: strings.Join(about.NATSURLs, ","), SeedFile: about.OpsSeed, CAFile: about.CA, Name: "test-ops", Inbox: "_INBOX_ops", Timeout: 5 * time.Second})
 	if err != nil {
 		d.t.Fatal(err)
 	}

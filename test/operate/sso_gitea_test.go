@@ -207,7 +207,7 @@ func (c *giteaSuite) checkGroupChange(t *testing.T) {
 type capturedLogin struct {
 	*team.Person
 	api    *sdk.Client
-	offer  bus.SSOOffer
+	offer  bus.SSOClientConfig
 	tokens sdk.Tokens
 	from   sdk.Provider
 }

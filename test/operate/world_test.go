@@ -24,7 +24,7 @@ func newWorld(t testing.TB, o cluster.Options) *world {
 // connectRoomsAccount connects to the account that stores the contents of rooms, with the membership service's credentials.
 func connectRoomsAccount(t testing.TB, c *cluster.Cluster) *nats.Conn {
 	t.Helper()
-	nc, err := sys.Connect(sys.Link{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: c.URLs(c.NATSURL), SeedFile: c.Seed("membership-bus"), CAFile: c.CA(), Name: "test-rooms", Inbox: "_INBOX_membership", Timeout: 5 * time.Second,
 	})
 	if err != nil {

@@ -121,7 +121,7 @@ func TestSpaceOfStreams(t *testing.T) {
 	if _, err := js.Publish(t.Context(), "first", []byte("four")); err != nil {
 		t.Fatal(err)
 	}
-	if info, err := first.Info(t.Context()); err != nil || info.State.Bytes != 5+4+stream.Frame {
+	if info, err := first.Info(t.Context()); err != nil || info.State.Bytes != 5+4+stream.MessageOverhead {
 		t.Errorf("one message: %+v, %v", info, err)
 	}
 }

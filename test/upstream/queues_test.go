@@ -83,7 +83,7 @@ func TestVarzShowsForeignListeners(t *testing.T) {
 				config += fmt.Sprintf("cluster { name: g, listen: %q, routes: [\"nats://%s\"] }\n", port(), port())
 			}
 			admin := start(t, 1, config).connect(t, 0, "sys")
-			varz, err := sys.AskVarz(t.Context(), admin, admin.ConnectedServerId())
+			varz, err := sys.RequestVarz(t.Context(), admin, admin.ConnectedServerId())
 			if err != nil {
 				t.Fatal(err)
 			}

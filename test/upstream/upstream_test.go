@@ -81,7 +81,7 @@ func TestWritesExcludeEachOtherUnderOneFilter(t *testing.T) {
 			case ack := <-f.Ok():
 				return !ack.Duplicate
 			case err := <-f.Err():
-				if !stream.IsConflict(err) && !stream.IsTaken(err) {
+				if !stream.IsConflict(err) && !stream.IsDuplicateInFlight(err) {
 					t.Fatalf("a lost race is no conflict: %v", err)
 				}
 				return false
@@ -262,7 +262,7 @@ func TestALowerLimitClosesAClient(t *testing.T) {
 }
 
 // A push consumer of a deleted stream stops without an error. So a feed watches its own barriers
-// (bus/lease/feed.go), and does not rely on heartbeats.
+// (bus/lease/feed_watch.go), and does not rely on heartbeats.
 func TestPushConsumerMissesStreamDeletion(t *testing.T) {
 	t.Parallel()
 	nc := start(t, 1, "").connect(t, 0, "bus")

@@ -89,7 +89,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	fleet := room("fleet")
 	fleet.Durable, fleet.Retention = true, bus.Retention{MinAgeSeconds: bus.DefaultMinAge, MaxBytes: 1 << 20, State: true}
 	purged.Status, purged.ArchivedAt, purged.Durable, purged.Begun = bus.RoomArchived, &past, true, true
-	purged.Purged, purged.Returns, purged.Holds, purged.Hidden, purged.Unerased = true, true, 1<<20, "7", &bus.Unerased{"n9": "7"}
+	purged.Purged, purged.Returns, purged.Holds, purged.Hidden, purged.Unerased = true, true, 1<<20, "7", &bus.UnerasedMessages{"n9": "7"}
 
 	member := func(r bus.Room, u bus.User, role bus.RoomRole) bus.Membership {
 		return bus.Membership{
@@ -106,7 +106,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	visit := member(ops, visitor, bus.Reader)
 	visit.ExpiresAt = &future
 	byGroup, removed := member(ops, staff, bus.Reader), member(vault, guest, bus.Reader)
-	byGroup.AddedBy = bus.BySSO
+	byGroup.AddedBy = bus.SSOActor
 	removed.Status, removed.RemovedAt, removed.RemovedBy, removed.Admission = bus.Removed, &past, "direct", []byte("admission")
 
 	return Samples{

@@ -240,7 +240,7 @@ type stepResult struct {
 
 // applyStage runs the steps of one stage concurrently, and prints them in order.
 func (r *applier) applyStage(parent context.Context, steps []Step) error {
-	return admin.Several(len(steps), steps[0].Concurrency, func(i int) string { return steps[i].ConflictKey },
+	return admin.RunConcurrently(len(steps), steps[0].Concurrency, func(i int) string { return steps[i].ConflictKey },
 		func(i int) (*stepResult, error) {
 			if err := parent.Err(); err != nil {
 				return nil, err
@@ -351,7 +351,7 @@ func (r *applier) unconfirmedError() error {
 		return nil
 	}
 	return bus.E(bus.Unavailable, "not proven, and another apply may not prove it: %s", strings.Join(what, "; ")).
-		WithHint("%s", bus.Typed(cmp.Or(strings.Join(next, "; "), "unibusctl cluster status")))
+		WithHint("%s", bus.ShellLiteral(cmp.Or(strings.Join(next, "; "), "unibusctl cluster status")))
 }
 
 // reportFailure prints the result of a run that has performed some steps before the error. It
@@ -420,7 +420,7 @@ func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms
 	for _, id := range rooms {
 		named[id] = true
 	}
-	err = admin.Several(len(all), admin.AtOnce, func(i int) string { return string(all[i].Room) }, func(i int) (bus.RoomDetail, error) {
+	err = admin.RunConcurrently(len(all), admin.MaxConcurrentChanges, func(i int) string { return string(all[i].Room) }, func(i int) (bus.RoomDetail, error) {
 		detail := bus.RoomDetail{RoomInfo: all[i]}
 		if detail.Status != bus.RoomActive || rooms != nil && !named[detail.Room] {
 			return detail, nil
@@ -508,7 +508,7 @@ func spaceLeft(current bus.Cluster) (least int64) {
 	}
 	for _, l := range current.Limits {
 		if l.Name == bus.LimitRooms {
-			limit(int64(float64(l.Limit)/bus.MemberPart), l.Used)
+			limit(int64(float64(l.Limit)/bus.MemberStorageFraction), l.Used)
 		}
 	}
 	return least

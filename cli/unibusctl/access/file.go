@@ -216,7 +216,7 @@ func Parse(r io.Reader) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: the file is larger than %d MiB", maxFileBytes>>20).
 			WithHint("split it, and apply the parts without --prune")
 	}
-	text = bus.Text(text)
+	text = bus.NormalizeText(text)
 	d := yaml.NewDecoder(bytes.NewReader(text))
 	d.KnownFields(true)
 	if err := d.Decode(&f); err != nil && !errors.Is(err, io.EOF) {

@@ -220,9 +220,9 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	slices.SortStableFunc(p.steps, func(a, b phasedStep) int { return cmp.Compare(a.phase, b.phase) })
 	out := Plan{Notes: p.notes, LosingAccess: p.losingAccess, WaitsForJoin: p.waitsForJoin, Differences: p.differences, Refusal: p.refusal}
 	for _, s := range p.steps {
-		s.Stage, s.Concurrency = int(s.phase), admin.UsersAtOnce
+		s.Stage, s.Concurrency = int(s.phase), admin.MaxConcurrentUserChanges
 		if s.phase == phaseRooms || s.phase == phaseMembers {
-			s.Concurrency = admin.AtOnce
+			s.Concurrency = admin.MaxConcurrentChanges
 		}
 		out.Steps = append(out.Steps, s.Step)
 	}
@@ -231,7 +231,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 
 // isServiceHandle reports whether a handle is reserved for a service account. Files do not name such users, because
 // unibus manages them in other ways.
-func isServiceHandle(h bus.Handle) bool { return bus.MayBear(h, false) != nil }
+func isServiceHandle(h bus.Handle) bool { return bus.CheckReservedHandle(h, false) != nil }
 
 func (p *planner) addProblem(format string, args ...any) {
 	p.problems = append(p.problems, fmt.Sprintf(format, args...))
@@ -445,7 +445,7 @@ func accessAfterJoin(u User) (time.Duration, error) {
 func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *time.Time) bool {
 	former := slices.IndexFunc(p.FormerNames, func(f bus.FormerName) bool { return f.Handle == h })
 	other, taken := p.handlesByKey[key]
-	switch err := bus.MayBear(h, p.Caller == ""); {
+	switch err := bus.CheckReservedHandle(h, p.Caller == ""); {
 	case end != nil && !end.After(p.Now):
 		p.noAccess[h] = true // the access expired before the user joined
 		p.addNote("%s is not let in: their access ended at %s", h, end.Format(time.RFC3339))
@@ -696,7 +696,7 @@ func (p *planner) planNewRoom(id bus.RoomID, owner bus.Handle, want Room) bus.Ro
 	if err := r.Validate(); err != nil {
 		p.addProblem("room %s: %v", id, err)
 	}
-	p.reservedBytes += bus.Room{Durable: r.Durable, Retention: r.Retention}.Reserves()
+	p.reservedBytes += bus.Room{Durable: r.Durable, Retention: r.Retention}.ReservedBytes()
 	about := string(id)
 	if want.Durable {
 		about = p.nextStreamKey()
@@ -719,7 +719,7 @@ func (p *planner) planNewRoom(id bus.RoomID, owner bus.Handle, want Room) bus.Ro
 // nextStreamKey names a new stream for Step.ConflictKey, so that the cluster makes only a few at a time.
 func (p *planner) nextStreamKey() string {
 	p.newStreams++
-	return fmt.Sprint("stream ", p.newStreams%admin.StreamsAtOnce)
+	return fmt.Sprint("stream ", p.newStreams%admin.MaxConcurrentStreamChanges)
 }
 
 // planMakeDurable plans to make a plain room durable.
@@ -729,7 +729,7 @@ func (p *planner) planMakeDurable(have bus.RoomDetail, want Room) bus.RoomDetail
 	if want.Retention != nil {
 		patch.Retention = &keep
 	}
-	p.reservedBytes += keep.Filled().MaxBytes
+	p.reservedBytes += keep.WithDefaults().MaxBytes
 	p.addStep(phaseRooms, p.nextStreamKey(), fmt.Sprintf("make room %s durable, for good", id), "",
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchRoom(ctx, id, patch)

@@ -49,7 +49,7 @@ func retentionLimits(file *Retention, record *bus.Retention) []retentionLimit {
 
 func exportRetention(record bus.Retention) *Retention {
 	file := new(Retention)
-	record = record.Filled()
+	record = record.WithDefaults()
 	for _, l := range retentionLimits(file, &record) {
 		if *l.text = l.zeroWord; *l.value != 0 {
 			*l.text = l.format(*l.value)
@@ -85,7 +85,7 @@ func (r *Retention) applyTo(record bus.Retention) (_ bus.Retention, err error) {
 
 // RetentionChanges describes how two retentions differ. deletes reports that the second one has a lower limit.
 func RetentionChanges(from, to bus.Retention) (changes []string, deletes bool) {
-	from, to = from.Filled(), to.Filled()
+	from, to = from.WithDefaults(), to.WithDefaults()
 	if from.State != to.State {
 		changes = append(changes, fmt.Sprintf("state %t instead of %t", to.State, from.State))
 	}
@@ -180,7 +180,7 @@ func (p *planner) desiredRetention(have bus.RoomInfo, want Room) bus.Retention {
 	switch {
 	case exists && next.State != current.State:
 		p.addProblem("room %s has state: %t in its retention, which cannot be changed", have.Room, current.State)
-	case exists && next.State && next.Filled().MaxBytes < current.Filled().MaxBytes:
+	case exists && next.State && next.WithDefaults().MaxBytes < current.WithDefaults().MaxBytes:
 		p.addProblem("room %s is a state room, and cannot shrink", have.Room)
 	default:
 		return next
@@ -211,7 +211,7 @@ func (p *planner) planRoomSettings(have bus.RoomInfo, want Room) {
 	if deletes {
 		what += "; this deletes the messages beyond the new limit"
 	}
-	p.reservedBytes += max(0, next.Filled().MaxBytes-have.Retention.Filled().MaxBytes)
+	p.reservedBytes += max(0, next.WithDefaults().MaxBytes-have.Retention.WithDefaults().MaxBytes)
 	p.addStep(phaseRooms, p.nextStreamKey(), what, "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 		return a.PatchRoom(ctx, id, bus.RoomPatch{Retention: &next})
 	})

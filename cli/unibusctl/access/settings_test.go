@@ -18,7 +18,7 @@ func clusterWithSettings(t *testing.T) State {
 	end := testNow.Add(time.Hour)
 	s.Users[1].Budget = 3 // bob
 	ops := &s.Rooms[0]
-	ops.GrantTo, ops.Retention = "plain", new(bus.Retention{MaxBytes: 64 << 20, MaxAgeSeconds: 86400}.Filled())
+	ops.GrantTo, ops.Retention = "plain", new(bus.Retention{MaxBytes: 64 << 20, MaxAgeSeconds: 86400}.WithDefaults())
 	ops.Members = append(ops.Members,
 		bus.MemberInfo{Handle: "carl", Role: bus.Writer, Status: bus.Invited, UserStatus: bus.Active},
 		bus.MemberInfo{Handle: "crowd-a", Role: bus.Writer, Status: bus.Present, UserStatus: bus.Active, ExpiresAt: &end, Through: "plain"})
@@ -73,7 +73,7 @@ func TestPlanOfSettings(t *testing.T) {
 			steps: []string{"change the retention of room ops: max_messages 10 instead of unlimited; this deletes the messages beyond the new limit"},
 		},
 		"rooms: {ops: {durable: true, retention: {max_bytes: 64MB}}}": {err: `max_bytes: "64MB" is not a size such as 64MiB`},
-		"rooms: {ops: {durable: true, retention: {max_age: 1s}}}":     {err: "max_age_seconds is 0 or"},
+		"rooms: {ops: {durable: true, retention: {max_age: 1s}}}":     {err: "the maximum age of messages must be from 120 seconds"},
 		"rooms: {plain: {retention: {max_age: 1d}}}":                  {err: "write durable: true"},
 
 		"users: {carl: {budget: 2}}":                                          {steps: []string{"set the budget of carl to 2"}},

@@ -45,7 +45,7 @@ func (s SSO) settings() (out bus.SSOSettings, err error) {
 	if s.Issuer == "" {
 		return out, bus.E(bus.Invalid, "issuer is missing: it is the address of the provider, or none")
 	}
-	signIn, lasts := bus.DefaultSignIn, time.Duration(0)
+	signIn, lasts := bus.DefaultSignInTTL, time.Duration(0)
 	if s.SignIn != "" {
 		signIn, err = bus.ParseSeconds(s.SignIn)
 	}
@@ -88,7 +88,7 @@ func exportSSO(s State) *SSO {
 		Issuer: is.Issuer, Client: is.Client, SignIn: formatSeconds(is.SignIn), Groups: map[string]map[bus.RoomID]bus.RoomRole{},
 		Claim: is.Claim, Scopes: is.Scopes, Params: is.Params, Redirect: is.Redirect, ClientSecret: is.ClientSecret, CA: Text(is.CA),
 	}
-	if is.Renews() {
+	if is.NeedsRefresh() {
 		out.Lasts = formatSeconds(is.Lasts)
 	}
 	var previous []PreviousProvider

@@ -58,11 +58,11 @@ func (p *planner) noteAffectedUsers(users []bus.UserInfo, have, want bus.SSOSett
 	_, listed := want.PreviousOf(account)
 	switch {
 	case want.Issuer == "":
-		if len(active) > 0 && account.Of(have) {
+		if len(active) > 0 && account.BelongsTo(have) {
 			p.addNote("these people keep their access until it ends, and cannot renew it: %s", formatNameList(active))
 		}
 		return
-	case account.Of(want):
+	case account.BelongsTo(want):
 		p.addNote("same provider as %s: these people keep their accounts, and whoever is out stays out: %s", at,
 			formatNameList(append(restricted, active...)))
 		return

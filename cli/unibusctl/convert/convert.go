@@ -52,7 +52,7 @@ func Data(ctx context.Context, ctrl, rooms *nats.Conn, logf func(format string, 
 	if err != nil {
 		return out, conversionError("the users", err)
 	}
-	if out.Already = !stream.BeforeLevels(users.CachedInfo().Config); !out.Already {
+	if out.Already = !stream.IsPreRelease(users.CachedInfo().Config); !out.Already {
 		if err := convertRecords(ctx, js, rooms, &out, logf); err != nil {
 			return out, err
 		}
@@ -193,7 +193,7 @@ func convertRoomStream(ctx context.Context, nc *nats.Conn, room bus.Room) (uint6
 		if err := history.Drop(ctx, nc, temp); err != nil {
 			return 0, err
 		}
-		if _, err := copyRoom(ctx, nc, room.ID, temp, bus.Retention{MaxBytes: room.Retention.Filled().MaxBytes}); err != nil {
+		if _, err := copyRoom(ctx, nc, room.ID, temp, bus.Retention{MaxBytes: room.Retention.WithDefaults().MaxBytes}); err != nil {
 			return 0, err
 		}
 	}

@@ -374,5 +374,5 @@ func withResumeHint(err error, left []*host, o Options, uninstall bool) error {
 	}
 	return &term.OutcomeError{Err: bus.E(bus.CodeOf(err),
 		"the rollback stopped at %s, and no node after it was touched: %w", left[0].Name, err).
-		WithHint("repair %s, then: %s", left[0].Name, bus.Typed(strings.Join(next, " && ")))}
+		WithHint("repair %s, then: %s", left[0].Name, bus.ShellLiteral(strings.Join(next, " && ")))}
 }

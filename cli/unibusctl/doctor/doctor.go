@@ -280,7 +280,7 @@ func (v *checker) streamHealth(ctx context.Context, nc *nats.Conn) []stream.Heal
 
 func (v *checker) checkStreamHealth(h stream.Health) {
 	check, next := "bucket "+h.Stream, bus.Command("nats --context unibus-ops stream info %s", h.Stream)
-	summary := fmt.Sprintf("R%d, leader %s, followers current %d/%d", h.Copies(), h.Leader, h.FollowersCurrent, stream.Replicas-1)
+	summary := fmt.Sprintf("R%d, leader %s, followers current %d/%d", h.CurrentReplicas(), h.Leader, h.FollowersCurrent, stream.Replicas-1)
 	switch {
 	case h.Err != nil:
 		if e := new(bus.Error); h.Absent && errors.As(h.Err, &e) {
@@ -293,11 +293,11 @@ func (v *checker) checkStreamHealth(h stream.Health) {
 		v.addCheck(term.Critical, "cluster", check, next, "no leader: %s", summary)
 	case h.FollowersCurrent < stream.Replicas-1:
 		v.addCheck(term.Warning, "cluster", check, next, "%s", summary)
-	case h.Filled() >= stream.NearLimit:
+	case h.UsedFraction() >= stream.UsageWarningThreshold:
 		// the smallest account then keeps space for a revoke
 		next = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream,
 			h.LimitBytes>>20+min(h.LimitBytes>>20/4, 96))
-		v.addCheck(term.Warning, "cluster", check, next, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.Filled())
+		v.addCheck(term.Warning, "cluster", check, next, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.UsedFraction())
 	default:
 		v.addCheck(term.OK, "cluster", check, "", "%s, defined as it must be", summary)
 	}
@@ -306,7 +306,7 @@ func (v *checker) checkStreamHealth(h stream.Health) {
 // natsOptions returns the options of every connection: one attempt, to one
 // server.
 func (v *checker) natsOptions(more ...nats.Option) []nats.Option {
-	trust, _ := sys.Trust(v.Reach.CA) // the caller has read this file before
+	trust, _ := sys.TLSConfig(v.Reach.CA) // the caller has read this file before
 	return append([]nats.Option{
 		nats.Secure(trust), nats.NoReconnect(), nats.Timeout(requestTimeout), nats.Name("unibus doctor"), nats.IgnoreDiscoveredServers(),
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}),

@@ -44,7 +44,7 @@ func (v *checker) checkGrants(ctx context.Context, d *admin.Live) {
 // needsAudit reports whether the audit log could show a violation that the records do not. Reading
 // it is slow, and most clusters have none of these.
 func needsAudit(state access.State) bool {
-	temporaryAdmin := func(u access.UserRevision) bool { return u.Role == bus.Admin && access.FixedEnd(u.User) != nil }
+	temporaryAdmin := func(u access.UserRevision) bool { return u.Role == bus.Admin && access.FixedExpiry(u.User) != nil }
 	unsigned := func(r access.RoomRevision) bool { return r.GrantTo != "" && r.GrantToBy == "" }
 	through := func(m access.MembershipRevision) bool {
 		if m.Through == "" {

@@ -70,12 +70,12 @@ func (v *checker) handshakeProblem(ctx context.Context, address string) string {
 		return err.Error()
 	}
 	defer func() { _ = conn.Close() }()
-	trust, err := sys.Trust(v.Reach.CA)
+	trust, err := sys.TLSConfig(v.Reach.CA)
 	if err != nil {
 		return err.Error()
 	}
 	trust.ServerName, _, _ = net.SplitHostPort(address)
-	session := tls.Client(sys.BeforeTLS(conn), trust)
+	session := tls.Client(sys.NewTLSConn(conn), trust)
 	if err := session.HandshakeContext(ctx); err != nil {
 		return "its certificate is not good for --ca: " + err.Error()
 	}

@@ -82,7 +82,7 @@ func (v *checker) prepareProbes(ctx context.Context) (*probeSet, []lease.Holder)
 	defer d.Close() // the check "records" reports unreadable records
 	v.addCheck(term.OK, "cluster", "store", "", "a barrier was stored by a quorum")
 	broken, restore := []string{}, ""
-	for _, b := range d.View.State().Broken() {
+	for _, b := range d.View.State().UnreadableRecords() {
 		broken = append(broken, fmt.Sprintf("%s %s cannot be read", b.Bucket, b.Key))
 		restore = bus.Command("nats --context unibus-ops kv revert %s %s REVISION, with the last good one of kv history; not if unibusctl audit list shows a later change that took access away", b.Bucket, b.Key)
 	}
@@ -101,9 +101,9 @@ func (v *checker) prepareProbes(ctx context.Context) (*probeSet, []lease.Holder)
 // checkConnectionLimits reports users with so many clients that these evict each other's connections. The auth services
 // record that in the audit log.
 func (v *checker) checkConnectionLimits(ctx context.Context, d *admin.Live) {
-	records, _, err := d.Audit(ctx, bus.AuditQuery{Action: bus.AuditCrowded, Since: v.Now().Add(-bus.AuditCrowdedEvery)})
+	records, _, err := d.Audit(ctx, bus.AuditQuery{Action: bus.AuditConnectionLimit, Since: v.Now().Add(-bus.AuditConnectionLimitInterval)})
 	if err != nil {
-		v.addCheck(term.Unknown, "cluster", "connections", "unibusctl audit list --action "+bus.AuditCrowded, "%v", err)
+		v.addCheck(term.Unknown, "cluster", "connections", "unibusctl audit list --action "+bus.AuditConnectionLimit, "%v", err)
 		return
 	}
 	reported := map[string]bool{}
@@ -125,14 +125,14 @@ func (v *checker) checkConnectionLimits(ctx context.Context, d *admin.Live) {
 
 // checkForwarders warns of forwarders that are not delivering messages. That is not a node fault.
 func (v *checker) checkForwarders(ctx context.Context, d *admin.Live) {
-	all, err := change.Forwards(ctx, d.Store)
+	all, err := change.ListForwarders(ctx, d.Store)
 	if err != nil {
 		v.addCheck(term.Unknown, "cluster", "forwards", "unibusctl room forwarders", "%v", err)
 		return
 	}
 	var idle []string
 	for _, f := range all {
-		if f.Is != bus.ForwardWorks {
+		if f.Is != bus.ForwarderActive {
 			idle = append(idle, fmt.Sprintf("%s of %s in room %s is %s", f.Name, f.Handle, f.Room, f.Is))
 		}
 	}
@@ -147,7 +147,7 @@ func (v *checker) checkForwarders(ctx context.Context, d *admin.Live) {
 // confirmation: a service syncs with a barrier before it denies a user, so they can connect immediately.
 func (v *checker) registerProbeUsers(ctx context.Context, d *admin.Live, p *probeSet) error {
 	// otherwise a probe user would be the first user, and bootstrap could not register the first admin
-	if d.View.State().UserRecords() == 0 {
+	if d.View.State().UserRecordCount() == 0 {
 		return bus.E(bus.Conflict, "there are no users yet; run unibusctl --direct bootstrap first")
 	}
 	tag := p.member.key.Hex()[:8]
@@ -156,7 +156,7 @@ func (v *checker) registerProbeUsers(ctx context.Context, d *admin.Live, p *prob
 		return d.Record(ctx, action, about, func() (bus.Change, error) {
 			wctx, cancel := context.WithTimeout(ctx, ackTimeout)
 			defer cancel()
-			return change.Answer(do(wctx))
+			return change.ToChange(do(wctx))
 		})
 	}
 	for purpose, u := range map[string]probeUser{"in": p.member, "out": p.nonMember, "gone": p.revoked} {

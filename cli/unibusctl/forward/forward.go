@@ -168,7 +168,7 @@ func (f *Forwarder) RunOnce(ctx context.Context, m client.Message, sender string
 // returns nil if the result would equal text.
 func truncate(m client.Message, text []byte) []byte {
 	valid := strings.ToValidUTF8(string(text), "\uFFFD")
-	prefix := bus.Beginning(valid, maxTruncatedBytes)
+	prefix := bus.Truncate(valid, maxTruncatedBytes)
 	if prefix == string(text) {
 		return nil
 	}

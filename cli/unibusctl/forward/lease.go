@@ -143,7 +143,7 @@ func (h *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64
 			if seenRevision, unwritableSince = f.Revision, (time.Time{}); f.Revision > 0 {
 				h.lastCursor = f.Forward
 			}
-			if unchangedSince = time.Now(); h.ServerTime().Sub(f.Seen) > bus.ForwardSilence {
+			if unchangedSince = time.Now(); h.ServerTime().Sub(f.Seen) > bus.ForwarderTimeout {
 				unchangedSince = time.Time{}
 			}
 		}
@@ -319,7 +319,7 @@ func (h *Lease) SetStalled(why error) {
 	h.updateRecord(func(f *bus.ForwardInfo) bool {
 		was := f.Stuck
 		if f.Stuck, f.Why = nil, ""; why != nil {
-			f.Stuck, f.Why = cmp.Or(was, &now), bus.Beginning(strings.ToValidUTF8(why.Error(), "\uFFFD"), 300)
+			f.Stuck, f.Why = cmp.Or(was, &now), bus.Truncate(strings.ToValidUTF8(why.Error(), "\uFFFD"), 300)
 		}
 		return (was == nil) != (why == nil)
 	})

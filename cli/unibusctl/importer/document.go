@@ -122,7 +122,7 @@ func readDocuments(name string, from io.Reader) (*Documents, []lineError, error)
 	return d, refused, nil
 }
 
-// decodeText normalizes the encoding as bus.Text does. Only files with a byte order mark or in UTF-16 are read into
+// decodeText normalizes the encoding as bus.NormalizeText does. Only files with a byte order mark or in UTF-16 are read into
 // memory; large files come from programs, which write neither.
 func decodeText(from io.Reader) (io.Reader, error) {
 	in := bufio.NewReader(from)
@@ -130,7 +130,7 @@ func decodeText(from io.Reader) (io.Reader, error) {
 		return in, nil // the next read returns any error of Peek
 	}
 	data, err := io.ReadAll(in)
-	return bytes.NewReader(bus.Text(data)), err
+	return bytes.NewReader(bus.NormalizeText(data)), err
 }
 
 // parseLine parses line n. problems lists the line's errors. uniqueIDs lists its identifiers, which no other line may

@@ -88,7 +88,7 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 	}
 	p.plan()
 	r := &Report{Source: docs.name, Items: p.items, OnlyHere: p.onlyHere}
-	noAdmin := len(p.state.Users()) == 0 && len(p.state.Broken()) == 0
+	noAdmin := len(p.state.Users()) == 0 && len(p.state.UnreadableRecords()) == 0
 	r.DryRun = !o.Write || noAdmin || r.countConflicts() > 0 && !o.Partial
 	var failed error
 	if !r.DryRun {
@@ -170,11 +170,11 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 	var unconfirmed []string
 	lastProgress := con.Now()
 	for stage, items := range stages {
-		concurrency := admin.AtOnce
+		concurrency := admin.MaxConcurrentChanges
 		if stage < 2 {
-			concurrency = admin.UsersAtOnce
+			concurrency = admin.MaxConcurrentUserChanges
 		}
-		err := admin.Several(len(items), concurrency, func(n int) string { return items[n].conflictKey(n) },
+		err := admin.RunConcurrently(len(items), concurrency, func(n int) string { return items[n].conflictKey(n) },
 			func(n int) (writeResult, error) {
 				if err := ctx.Err(); err != nil {
 					err = bus.E(bus.Unavailable, "interrupted: %w", err)
@@ -225,7 +225,7 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 // rooms are created at a time, because each needs a stream.
 func (i *Item) conflictKey(n int) string {
 	if i.room != nil && i.room.Durable && !i.room.Archived {
-		return fmt.Sprint("stream ", n%admin.StreamsAtOnce)
+		return fmt.Sprint("stream ", n%admin.MaxConcurrentStreamChanges)
 	}
 	return fmt.Sprint(n)
 }

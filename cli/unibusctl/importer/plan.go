@@ -151,7 +151,7 @@ func (p *planner) planUser(u userDocument) Item {
 	if current, _, ok := p.state.User(u.Key); ok {
 		return p.planExistingUser(u, current)
 	}
-	if err := bus.MayBear(u.Handle, true); err != nil {
+	if err := bus.CheckReservedHandle(u.Handle, true); err != nil {
 		return newItem(Conflict, "%v: write another one into this line", err)
 	}
 	if owner, _, ok := p.state.UserByHandle(u.Handle); ok && owner.Key != u.Key {
@@ -390,7 +390,7 @@ func (d *Documents) resolveAdmins(names []string) (map[bus.UserKey]bool, error) 
 		if !ok {
 			slices.Sort(handles)
 			return nil, bus.E(bus.Invalid, "--admins %s: nobody of that name is an active admin in %s", term.Quote(name), d.name).
-				WithHint("one of: %s", bus.Typed(cmp.Or(strings.Join(handles, ", "), "none")))
+				WithHint("one of: %s", bus.ShellLiteral(cmp.Or(strings.Join(handles, ", "), "none")))
 		}
 		out[k] = true
 	}

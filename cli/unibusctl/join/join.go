@@ -104,7 +104,7 @@ func (j *Session) FindProfile(name, file string) error {
 	switch existing, err := client.OpenProfile(j.Getenv, dir); {
 	case err == nil && existing.Invite != invite:
 		return bus.E(bus.Conflict, "profile %s is there already",
-			p.Name).WithHint("%s ... --profile NAME, with another name", bus.Typed(j.Command))
+			p.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(j.Command))
 	case err == nil:
 		if p = existing; file != "" && file != p.Identity {
 			return bus.E(bus.Conflict, "profile %s has redeemed this invite, with the key %s", p.Name,
@@ -129,7 +129,7 @@ func (j *Session) CheckCA() error {
 				Next:    "ask who invited you for the whole command",
 			}
 		}
-		_, err := sys.Trust(j.CA)
+		_, err := sys.TLSConfig(j.CA)
 		return err
 	}
 	if raw, err := hex.DecodeString(pin); err != nil || len(raw) != sha256.Size {
@@ -252,7 +252,7 @@ func fetchPinnedCA(ctx context.Context, raw, pin string, now time.Time) (*x509.C
 		pool := x509.NewCertPool()
 		pool.AddCert(cert)
 		_, err := shown[0].Verify(x509.VerifyOptions{Roots: pool, DNSName: u.Hostname(), CurrentTime: now})
-		if why := bus.Untrusted(raw, err); why != nil && !errors.As(err, new(x509.UnknownAuthorityError)) {
+		if why := bus.CertificateError(raw, err); why != nil && !errors.As(err, new(x509.UnknownAuthorityError)) {
 			return nil, why.WithHint("tell the person who invited you, unless the clock of this machine is wrong")
 		}
 		if err != nil {
@@ -307,7 +307,7 @@ func (j *Session) Connect(ctx context.Context, r *Result) (err error) {
 	if r.Context, r.ContextFile, err = c.Write(j.Console, string(r.User.Handle), j.Context, j.SelectContext); err != nil {
 		j.Infof("WARNING: the stock nats CLI gets no context: %v", err)
 	}
-	trust, err := sys.Trust(r.CA)
+	trust, err := sys.TLSConfig(r.CA)
 	if err != nil {
 		return err
 	}
@@ -316,7 +316,7 @@ func (j *Session) Connect(ctx context.Context, r *Result) (err error) {
 	done()
 	var nc *nats.Conn
 	if err == nil {
-		nc, err = sys.Connect(sys.Link{
+		nc, err = sys.Connect(sys.ConnectOptions{
 			URL: j.NATSURL, SeedFile: r.Identity, CAFile: r.CA, Name: "unibusctl join", Inbox: c.InboxPrefix,
 			Timeout: 10 * time.Second, Once: true,
 		})

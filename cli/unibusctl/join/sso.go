@@ -61,7 +61,7 @@ func (j *Session) FindSSOProfile(name, file string) error {
 	switch existing, err := client.OpenProfile(j.Getenv, dir); {
 	case err == nil && !slices.Equal(existing.APIURLs, urls):
 		return bus.E(bus.Conflict, "profile %s is there already, for another cluster",
-			p.Name).WithHint("%s ... --profile NAME, with another name", bus.Typed(j.Command))
+			p.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(j.Command))
 	case err == nil:
 		p = existing
 	case bus.CodeOf(err) != bus.NotFound:
@@ -74,7 +74,7 @@ func (j *Session) FindSSOProfile(name, file string) error {
 
 // Authorization holds the result of an OIDC authorization, before it is presented to the cluster.
 type Authorization struct {
-	ssoOffer bus.SSOOffer
+	ssoOffer bus.SSOClientConfig
 	provider client.Provider
 	tokens   client.Tokens
 }
@@ -151,15 +151,15 @@ func (j *Session) waitForAuthCode(ctx context.Context, listener *redirectListene
 	case q := <-callbacks:
 		switch by := q.Get("iss"); {
 		case by != "" && by != issuer:
-			return "", bus.E(bus.Unauthenticated, "another provider has answered: %.100q", by).WithHint("%s", bus.Typed(j.Command))
+			return "", bus.E(bus.Unauthenticated, "another provider has answered: %.100q", by).WithHint("%s", bus.ShellLiteral(j.Command))
 		case q.Get("code") == "":
 			return "", bus.E(bus.Unauthenticated, "the provider of accounts refuses: %.200q",
 				cmp.Or(q.Get("error_description"), q.Get("error"), "no reason")).
-				WithHint("%s; if it refuses again, ask an admin", bus.Typed(j.Command))
+				WithHint("%s; if it refuses again, ask an admin", bus.ShellLiteral(j.Command))
 		}
 		return q.Get("code"), nil
 	case <-ctx.Done():
-		return "", bus.E(bus.Unavailable, "nobody has signed in").WithHint("%s", bus.Typed(j.Command))
+		return "", bus.E(bus.Unavailable, "nobody has signed in").WithHint("%s", bus.ShellLiteral(j.Command))
 	}
 }
 
@@ -242,7 +242,7 @@ func (j *Session) SignIn(ctx context.Context, api *client.Client, p Authorizatio
 		bus.SignIn{IDToken: p.tokens.ID, Challenge: p.ssoOffer.Challenge, Handle: j.Handle, Replace: j.Replace})
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
 		return r, bus.E(bus.Unauthenticated, "the nodes do not accept what the provider says").
-			WithHint("%s; if they refuse again, an admin finds the reason in the log of the node: journalctl -u unibus-membership", bus.Typed(j.Command))
+			WithHint("%s; if they refuse again, an admin finds the reason in the log of the node: journalctl -u unibus-membership", bus.ShellLiteral(j.Command))
 	}
 	if err == nil {
 		r.User, err = api.Me(ctx)
@@ -266,7 +266,7 @@ func (j *Session) SignIn(ctx context.Context, api *client.Client, p Authorizatio
 }
 
 // refreshAdvice returns the text that tells the user what to do before their access expires.
-func refreshAdvice(o bus.SSOOffer, session client.SSOSession) string {
+func refreshAdvice(o bus.SSOClientConfig, session client.SSOSession) string {
 	switch {
 	case session.Refresh != "":
 		return ", and unibus prolongs it while it is used on this machine"

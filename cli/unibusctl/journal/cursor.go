@@ -170,7 +170,7 @@ func readTail(name string) (fileTail, error) {
 	if _, err := f.ReadAt(tail, info.Size()-int64(len(tail))); err != nil && !errors.Is(err, io.EOF) {
 		return fileTail{}, err
 	}
-	seq, more := audit.Whole(tail)
+	seq, more := audit.LastCompleteMessage(tail)
 	cut := len(tail) - more
 	return fileTail{name, info.ModTime(), seq, fingerprint(tail[:cut]), info.Size() - int64(more), tail[cut:]}, nil
 }

@@ -39,7 +39,7 @@ func fakeSource(log []bus.AuditBlock) Source {
 
 func exportedLines(log []bus.AuditBlock) (text string) {
 	for _, b := range log {
-		text += string(audit.Lines(b))
+		text += string(audit.ExportLines(b))
 	}
 	return text
 }

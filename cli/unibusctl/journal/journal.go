@@ -140,7 +140,7 @@ func (j *Journal) write(blocks []bus.AuditBlock) error {
 		lines = []byte(audit.RestartLine)
 	}
 	for _, b := range blocks {
-		lines = append(lines, audit.Lines(b)...)
+		lines = append(lines, audit.ExportLines(b)...)
 	}
 	if j.out != nil {
 		if _, err := j.out.Write(lines); err != nil { // a second attempt would follow half a line
@@ -282,7 +282,7 @@ func (j *Journal) replaced(check bus.AuditBlocks) bool {
 		switch {
 		case b.Seq > j.lastSeq:
 		case b.Seq == j.lastSeq && j.lastFingerprint != "":
-			return fingerprint(audit.Lines(b)) != j.lastFingerprint
+			return fingerprint(audit.ExportLines(b)) != j.lastFingerprint
 		case parseBlockHeader(b).At.After(j.lastWrittenAt.Add(clockTolerance)): // created after we had exported its sequence number
 			return true
 		case b.Seq == j.lastSeq:

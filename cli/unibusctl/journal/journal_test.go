@@ -28,7 +28,7 @@ func makeBlocks(from, to uint64) (out []bus.AuditBlock) {
 func TestResume(t *testing.T) {
 	want := []byte{}
 	for _, b := range makeBlocks(1, 9) {
-		want = append(want, audit.Lines(b)...)
+		want = append(want, audit.ExportLines(b)...)
 	}
 	for name, between := range map[string]func(file string) error{
 		"stopped": func(string) error { return nil },

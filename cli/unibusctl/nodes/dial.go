@@ -92,7 +92,7 @@ func (r Reach) DialSysAt(ctx context.Context, node string) (*nats.Conn, error) {
 }
 
 func (r Reach) dialOne(url, seed, inbox string, timeout time.Duration) (*nats.Conn, error) {
-	return sys.Connect(sys.Link{URL: url, SeedFile: seed, CAFile: r.CA, Name: term.Program, Inbox: inbox, Timeout: timeout, Once: true})
+	return sys.Connect(sys.ConnectOptions{URL: url, SeedFile: seed, CAFile: r.CA, Name: term.Program, Inbox: inbox, Timeout: timeout, Once: true})
 }
 
 // Varz asks the server at one URL for its VARZ. It connects with the key sys.
@@ -102,7 +102,7 @@ func (r Reach) Varz(ctx context.Context, url string) (sys.Varz, error) {
 		return sys.Varz{}, err
 	}
 	defer nc.Close()
-	return sys.AskVarz(ctx, nc, nc.ConnectedServerId())
+	return sys.RequestVarz(ctx, nc, nc.ConnectedServerId())
 }
 
 // VarzOf returns the VARZ of one node's server. It waits for at most 3 s.
@@ -137,7 +137,7 @@ func (r Reach) Dial(ctx context.Context, seed, inbox string) (*nats.Conn, error)
 	for _, u := range r.NATS {
 		go func() {
 			nc, err := r.dialOne(u, seed, inbox, timeout)
-			results <- dialed{nc, err == nil && len(r.NATS) > 1 && sys.Leaderless(nc, leaderCheckTimeout), err}
+			results <- dialed{nc, err == nil && len(r.NATS) > 1 && sys.IsLeaderless(nc, leaderCheckTimeout), err}
 		}()
 	}
 	var failures []string
@@ -173,7 +173,7 @@ func (r Reach) Dial(ctx context.Context, seed, inbox string) (*nats.Conn, error)
 	if isolated != nil {
 		return isolated, nil
 	}
-	if trust, err := sys.Trust(r.CA); err == nil && ctx.Err() == nil {
+	if trust, err := sys.TLSConfig(r.CA); err == nil && ctx.Err() == nil {
 		if err := sys.CheckServers(ctx, r.NATS, trust); err != nil {
 			return nil, err
 		}

@@ -99,7 +99,7 @@ func (r Reach) Health(ctx context.Context) ([]Health, error) {
 	if err := r.requireCA(); err != nil {
 		return nil, err
 	}
-	trust, err := sys.Trust(r.CA)
+	trust, err := sys.TLSConfig(r.CA)
 	if err != nil {
 		return nil, err
 	}
@@ -122,7 +122,7 @@ func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 	resp, err := client.Do(req)
 	if err != nil {
 		h.Error = err.Error()
-		if why := bus.Untrusted(url, err); why != nil {
+		if why := bus.CertificateError(url, err); why != nil {
 			h.Error, h.Hint = why.Msg, why.Hint
 		}
 		return h
@@ -176,7 +176,7 @@ func (r Reach) AllReady(ctx context.Context) error {
 		return err
 	}
 	if CountReady(nodes) < len(nodes) {
-		return bus.E(bus.Unavailable, "%s", EvaluateHealth(nodes, nil, nil).Line).WithHint("%s", bus.Typed(NextCommand(nodes)))
+		return bus.E(bus.Unavailable, "%s", EvaluateHealth(nodes, nil, nil).Line).WithHint("%s", bus.ShellLiteral(NextCommand(nodes)))
 	}
 	return nil
 }
@@ -254,7 +254,7 @@ func EvaluateHealth(nodes []Health, streams []StreamHealth, writes map[string]er
 		return term.CheckResult{
 			Code: 2,
 			Line: bus.Command("CRITICAL: stream %s takes no write: %s; next: unibusctl --direct cluster repair %[1]s --dry-run", name,
-				bus.Typed(err.Error())),
+				bus.ShellLiteral(err.Error())),
 		}
 	}
 	if ready < len(nodes) {

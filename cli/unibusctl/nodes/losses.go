@@ -24,7 +24,7 @@ func findLosses(ctx context.Context, ops, membership *nats.Conn, all []replica.C
 	}) {
 		return nil
 	}
-	rooms, err := rescue.KeptRooms(ctx, ops) // reload, because messages may have been deleted during the comparison
+	rooms, err := rescue.UnpurgedRooms(ctx, ops) // reload, because messages may have been deleted during the comparison
 	if err != nil {
 		return err
 	}

@@ -70,7 +70,7 @@ func (p Port) Probe(ctx context.Context) (*Handshake, error) {
 		return nil, fmt.Errorf("no connection: %w", err)
 	}
 	defer func() { _ = conn.Close() }()
-	greeted, shown := sys.BeforeTLS(conn), &Handshake{Port: p}
+	greeted, shown := sys.NewTLSConn(conn), &Handshake{Port: p}
 	session := tls.Client(greeted, &tls.Config{
 		ServerName: host,
 		// The caller wants to see expired and foreign certificates too.
@@ -88,7 +88,7 @@ func (p Port) Probe(ctx context.Context) (*Handshake, error) {
 		return nil, fmt.Errorf("no TLS handshake: %w", err)
 	}
 	shown.Cert = session.ConnectionState().PeerCertificates[0]
-	if shown.Leaf == "" && greeted.Greeted() {
+	if shown.Leaf == "" && greeted.ReceivedInfo() {
 		shown.Leaf = "server"
 	}
 	return shown, nil

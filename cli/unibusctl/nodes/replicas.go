@@ -42,7 +42,7 @@ func (r Reach) CompareReplicas(ctx context.Context, busSeed string) ([]replica.C
 		return nil, err
 	}
 	defer membership.Close()
-	rooms, err := rescue.KeptRooms(ctx, ops)
+	rooms, err := rescue.UnpurgedRooms(ctx, ops)
 	if err != nil {
 		return nil, err
 	}
@@ -70,9 +70,9 @@ func (r Reach) CompareReplicas(ctx context.Context, busSeed string) ([]replica.C
 		compared, err := replica.Read(ctx, j.nc, j.name, nil)
 		if err != nil {
 			compared = replica.Comparison{}
-			if err = unlessPurged(err, j.name, func() ([]bus.Room, error) { return rescue.KeptRooms(ctx, ops) }); err != nil {
+			if err = unlessPurged(err, j.name, func() ([]bus.Room, error) { return rescue.UnpurgedRooms(ctx, ops) }); err != nil {
 				if bus.CodeOf(err) == bus.NotFound {
-					err = bus.E(bus.NotFound, "%w", err).WithHint("%s", bus.Typed(lostStreamHint(j.name)))
+					err = bus.E(bus.NotFound, "%w", err).WithHint("%s", bus.ShellLiteral(lostStreamHint(j.name)))
 				}
 				cancel(err) // Cause returns only the first error
 			}

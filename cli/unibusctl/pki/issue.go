@@ -108,7 +108,7 @@ func (d Dir) Signers(now time.Time) (map[CA]*KeyPair, error) {
 	check := &checker{dir: d, now: now}
 	check.checkCAs()
 	if f := check.firstCritical(); f != nil {
-		return nil, bus.E(bus.Invalid, "%s %s", f.File, f.Problem).WithHint("%s", bus.Typed(f.Fix))
+		return nil, bus.E(bus.Invalid, "%s %s", f.File, f.Problem).WithHint("%s", bus.ShellLiteral(f.Fix))
 	}
 	cas := map[CA]*KeyPair{}
 	for _, role := range CAs() {
@@ -154,7 +154,7 @@ func (d Dir) Issue(m Minter, inventory string, to []nodes.Node, force bool) (iss
 					cert := check.checkLeaf(dir, role, n)
 					if f := check.firstCritical(); f != nil {
 						return nil, warnings, bus.E(bus.Conflict, "%s exists and is not replaced: %s %s", dir.Cert(role),
-							f.File, f.Problem).WithHint("%s", bus.Typed(f.Fix))
+							f.File, f.Problem).WithHint("%s", bus.ShellLiteral(f.Fix))
 					}
 					warnings = append(warnings, check.Findings...)
 					made.State, made.Expires = "kept", cert.NotAfter.UTC()

@@ -46,7 +46,7 @@ func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, 
 				name).WithHint("unibusctl cluster status")
 		case n.Ready:
 		case n.Hint != "": // its certificate is rejected, which waiting does not fix
-			return "", bus.E(bus.Unavailable, "%s is not ready: %s", name, n.Error).WithHint("%s", bus.Typed(n.Hint))
+			return "", bus.E(bus.Unavailable, "%s is not ready: %s", name, n.Error).WithHint("%s", bus.ShellLiteral(n.Hint))
 		case name == except:
 			excepted = true
 		default:

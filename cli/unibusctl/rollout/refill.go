@@ -161,7 +161,7 @@ func (g *healthGate) confirmStreamsMissing(ctx context.Context, node string, str
 	}
 	defer nc.Close()
 	for try := 1; ; try++ {
-		held, err := sys.Held(ctx, nc, len(g.inventory.Nodes))
+		held, err := sys.ReplicasByServer(ctx, nc, len(g.inventory.Nodes))
 		if err != nil {
 			return err
 		}
@@ -193,7 +193,7 @@ func checkReplicasLost(
 			}
 		}
 		_, hasReplica := own[name]
-		broken := slices.ContainsFunc(faults[node], func(f sys.StoreFault) bool { return f.Kind == sys.Missing && f.Stream == name })
+		broken := slices.ContainsFunc(faults[node], func(f sys.StoreFault) bool { return f.Kind == sys.FaultMissingStream && f.Stream == name })
 		if !answered || others < stream.Replicas-1 || hasReplica && !broken {
 			return bus.E(bus.Unavailable, "%s was not heard in time about %s, which proves no damage: its store stays as it is", node, name).
 				WithHint("the same command again, when the cluster is less busy")
@@ -243,8 +243,8 @@ func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks strin
 			WithHint("on %s: systemctl start unibus.target; then the same command", node)
 	}
 	for _, f := range faults {
-		if f.Kind == sys.Copying || f.Kind != sys.Unwritten && lacks == "" {
-			lacks, copies = f.Detail, f.Kind == sys.Copying
+		if f.Kind == sys.FaultCopying || f.Kind != sys.FaultWriteFailed && lacks == "" {
+			lacks, copies = f.Detail, f.Kind == sys.FaultCopying
 		}
 	}
 	return lacks, copies, nil

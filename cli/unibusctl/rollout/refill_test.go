@@ -58,9 +58,9 @@ func TestSlowIsNotMissing(t *testing.T) {
 	}{
 		"lost":                 {map[string]map[string]sys.ReplicaState{"n1": all, "n2": all, "n3": holds("ROOM_a")}, nil, true},
 		"slow":                 {map[string]map[string]sys.ReplicaState{"n1": all, "n2": all, "n3": all}, nil, false},
-		"there, and not run":   {map[string]map[string]sys.ReplicaState{"n1": all, "n2": all, "n3": all}, []sys.StoreFault{{Kind: sys.Missing, Stream: "ROOM_ops"}}, true},
-		"another is not run":   {map[string]map[string]sys.ReplicaState{"n1": all, "n2": all, "n3": all}, []sys.StoreFault{{Kind: sys.Missing, Stream: "ROOM_a"}}, false},
-		"only behind":          {map[string]map[string]sys.ReplicaState{"n1": all, "n2": all, "n3": all}, []sys.StoreFault{{Kind: sys.Behind, Stream: "ROOM_ops"}}, false},
+		"there, and not run":   {map[string]map[string]sys.ReplicaState{"n1": all, "n2": all, "n3": all}, []sys.StoreFault{{Kind: sys.FaultMissingStream, Stream: "ROOM_ops"}}, true},
+		"another is not run":   {map[string]map[string]sys.ReplicaState{"n1": all, "n2": all, "n3": all}, []sys.StoreFault{{Kind: sys.FaultMissingStream, Stream: "ROOM_a"}}, false},
+		"only behind":          {map[string]map[string]sys.ReplicaState{"n1": all, "n2": all, "n3": all}, []sys.StoreFault{{Kind: sys.FaultBehind, Stream: "ROOM_ops"}}, false},
 		"silent":               {map[string]map[string]sys.ReplicaState{"n1": all, "n2": all}, nil, false},
 		"lost on two":          {map[string]map[string]sys.ReplicaState{"n1": all, "n2": holds(), "n3": holds()}, nil, false},
 		"another one is quiet": {map[string]map[string]sys.ReplicaState{"n1": all, "n3": holds()}, nil, false},
@@ -78,7 +78,7 @@ func TestRefillOfAnUndamagedNode(t *testing.T) {
 	fault := func(kind sys.FaultKind, detail string) sys.StoreFault {
 		return sys.StoreFault{Kind: kind, Detail: detail}
 	}
-	copying, missing, full := fault(sys.Copying, "catching up"), fault(sys.Missing, "not found"), fault(sys.Unwritten, "write error")
+	copying, missing, full := fault(sys.FaultCopying, "catching up"), fault(sys.FaultMissingStream, "not found"), fault(sys.FaultWriteFailed, "write error")
 	for name, c := range map[string]struct {
 		stores map[string][]sys.StoreFault
 		code   bus.Code

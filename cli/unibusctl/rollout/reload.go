@@ -130,7 +130,7 @@ func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock fun
 	reloadCtx, cancelReload := context.WithTimeout(ctx, reloadTimeout)
 	if err = sys.Reload(reloadCtx, nc, before[i].ID); err == nil {
 		var varz sys.Varz
-		if varz, err = sys.AskVarz(reloadCtx, nc, before[i].ID); err == nil {
+		if varz, err = sys.RequestVarz(reloadCtx, nc, before[i].ID); err == nil {
 			err = checkHarmfulReload(before, node, varz)
 		}
 	}

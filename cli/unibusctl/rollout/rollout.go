@@ -135,7 +135,7 @@ func withResumeHint(err error, node, verb string, o Options) error {
 		options = append(options, "--ssh-config", o.Access.SSHConfig)
 	}
 	return bus.E(bus.CodeOf(err), "the rollout stopped at %s, and no node after it was touched: %w", node, err).
-		WithHint("%s; then: unibusctl cluster rollout %s %s", bus.Typed(first), verb, options)
+		WithHint("%s; then: unibusctl cluster rollout %s %s", bus.ShellLiteral(first), verb, options)
 }
 
 // pendingUnits lists the units of a node to which verb applies. systemd restarts them in

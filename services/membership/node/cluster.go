@@ -24,9 +24,9 @@ const statsSubjectSuffix = ".measures"
 // a dead node that it has never seen; such a list is discarded.
 func (n *Node) refreshMembers(ctx context.Context) {
 	var members []string
-	if slices.ContainsFunc(n.Cluster().Nodes, func(c bus.ClusterNode) bool { return c.Status == bus.NodeSilent }) {
+	if slices.ContainsFunc(n.Cluster().Nodes, func(c bus.ClusterNode) bool { return c.Status == bus.NodeUnresponsive }) {
 		members, _ = stream.Peers(ctx, n.cfg.Conn) // nil after an error
-		if m, _ := sys.AskMembers(ctx, n.cfg.Conn, len(members)); m.Size > len(members) {
+		if m, _ := sys.RequestMembers(ctx, n.cfg.Conn, len(members)); m.Size > len(members) {
 			members = m.Names // a node without a replica is a member too
 		}
 	}
@@ -58,7 +58,7 @@ func (n *Node) publishStats(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextBeat(began, statsInterval):
+		case <-bus.NextTick(began, statsInterval):
 		}
 	}
 }
@@ -83,7 +83,7 @@ func (n *Node) recordPeerStats(data []byte) (missing []string) {
 		n.health.storeDir = m.Store
 	}
 	known.reports = append(known.reports, m.Replicas)
-	known.reports = known.reports[max(0, len(known.reports)-replica.Reports):]
+	known.reports = known.reports[max(0, len(known.reports)-replica.ReportsPerNode):]
 	n.differences = n.differencesLocked()
 	for _, d := range n.differences {
 		if d.Node != n.cfg.Node {
@@ -141,7 +141,7 @@ func (n *Node) Cluster() bus.Cluster {
 			HeardMS: now.Sub(p.lastSeen).Milliseconds(), AheadMS: p.clockOffset.Milliseconds(),
 			Streams: []bus.NodeStream{}, Certificates: []bus.NodeCertificate{}, Messages: []int64{},
 		}
-		if status != bus.NodeServes {
+		if status != bus.NodeServing {
 			c.Why = statusReason(p, status)
 		}
 		if m := n.stats[p.Node]; m != nil {
@@ -193,7 +193,7 @@ func (collector) Describe(chan<- *prometheus.Desc) {}
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	for _, p := range c.n.Cluster().Nodes {
 		serves := 0.0
-		if p.Status == bus.NodeServes {
+		if p.Status == bus.NodeServing {
 			serves = 1
 		}
 		c.n.mu.Lock()

@@ -217,7 +217,7 @@ func (n *Node) watchStore(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextBeat(began, checkInterval):
+		case <-bus.NextTick(began, checkInterval):
 		}
 	}
 }

@@ -80,8 +80,8 @@ func TestAllNodesWarnOfTwoDamagedReplicas(t *testing.T) {
 func TestLastingFaultOfARoomIsAWarning(t *testing.T) {
 	m, now := statsCollector{node: "n3"}, time.Now()
 	faults := []sys.StoreFault{
-		{Kind: sys.Missing, Stream: "ROOM_ops", Detail: "is not current: stream not found"},
-		{Kind: sys.Copying, Stream: "ROOM_new"},
+		{Kind: sys.FaultMissingStream, Stream: "ROOM_ops", Detail: "is not current: stream not found"},
+		{Kind: sys.FaultCopying, Stream: "ROOM_new"},
 	}
 	if got := m.lastingFaults(faults, now); len(got) > 0 {
 		t.Errorf("at once: %+v", got)

@@ -74,10 +74,10 @@ func (e *serverHealth) observe(now time.Time, found []sys.StoreFault, err error)
 	e.jetStreamDisabled = false
 	for _, f := range found {
 		switch f.Kind {
-		case sys.Unwritten:
+		case sys.FaultWriteFailed:
 			e.writeFailedAt, e.writeError = now, shortCause(f.Detail)
 			e.jetStreamDisabled = e.jetStreamDisabled || e.writeError == jetStreamDisabledText
-		case sys.Missing:
+		case sys.FaultMissingStream:
 			missing = append(missing, f.Stream)
 		}
 	}

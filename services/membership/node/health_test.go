@@ -17,11 +17,11 @@ import (
 // A fault counts as long as the server reports it. A busy or a starting server is not faulty.
 func TestServerFaultDetection(t *testing.T) {
 	write := []sys.StoreFault{{
-		Kind: sys.Unwritten, Stream: "KV_UNIBUS_users",
+		Kind: sys.FaultWriteFailed, Stream: "KV_UNIBUS_users",
 		Detail: "node write error: write /var/lib/x/1.blk: input/output error",
 	}}
-	missing := []sys.StoreFault{{Kind: sys.Missing, Stream: "KV_UNIBUS_users", Detail: "stream not found"}}
-	behind := []sys.StoreFault{{Kind: sys.Behind, Detail: "JetStream is still recovering meta layer"}}
+	missing := []sys.StoreFault{{Kind: sys.FaultMissingStream, Stream: "KV_UNIBUS_users", Detail: "stream not found"}}
+	behind := []sys.StoreFault{{Kind: sys.FaultBehind, Detail: "JetStream is still recovering meta layer"}}
 	hangs, refused := context.DeadlineExceeded, errors.New("connection refused")
 	type answer struct {
 		at     int // s

@@ -184,7 +184,7 @@ func (n *Node) runChecks(ctx context.Context, to chan<- checkResult) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextBeat(began, checkInterval):
+		case <-bus.NextTick(began, checkInterval):
 		}
 	}
 }
@@ -324,7 +324,7 @@ func (n *Node) updateClusterView(f healthInput, own bus.NodeReport) {
 	}
 	for _, p := range f.peers {
 		was, status := n.auditedStatus[p.Node], peerStatus(p, f.now)
-		failed := status == bus.NodeAway || status == bus.NodeSilent
+		failed := status == bus.NodeOutOfService || status == bus.NodeUnresponsive
 		if status == bus.NodeUnavailable || failed == (was != "") {
 			continue // a node that is not ready may just be starting
 		}
@@ -342,20 +342,20 @@ func (n *Node) updateClusterView(f healthInput, own bus.NodeReport) {
 func peerStatus(p peer, now time.Time) bus.NodeStatus {
 	switch {
 	case now.Sub(p.lastSeen) >= silenceTimeout:
-		return bus.NodeSilent
+		return bus.NodeUnresponsive
 	case p.Away:
-		return bus.NodeAway
+		return bus.NodeOutOfService
 	case p.Why != "":
 		return bus.NodeUnavailable
 	}
-	return bus.NodeServes
+	return bus.NodeServing
 }
 
 func statusReason(p peer, status bus.NodeStatus) string {
 	switch {
-	case status == bus.NodeSilent && len(p.Faults) > 0:
+	case status == bus.NodeUnresponsive && len(p.Faults) > 0:
 		return "it no longer reports; its last report says: " + p.Faults[0].What
-	case status == bus.NodeSilent:
+	case status == bus.NodeUnresponsive:
 		return "it does not report"
 	case len(p.Faults) > 0:
 		return p.Faults[0].What

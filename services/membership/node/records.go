@@ -42,7 +42,7 @@ func (n *Node) countRecords(ctx context.Context) {
 			continue
 		}
 		n.mu.Lock()
-		n.recordCounts = append(slices.Clone(n.recordCounts[max(0, len(n.recordCounts)+1-replica.Reports):]),
+		n.recordCounts = append(slices.Clone(n.recordCounts[max(0, len(n.recordCounts)+1-replica.ReportsPerNode):]),
 			replica.Report{replica.UserRecords: state})
 		n.mu.Unlock()
 	}

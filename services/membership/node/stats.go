@@ -72,7 +72,7 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 		if m.varz, err = m.monitor.Varz(ctx); err != nil {
 			return out, err
 		}
-		received, err := m.monitor.Received(ctx, sys.UserAccount)
+		received, err := m.monitor.ReceivedMessages(ctx, sys.UserAccount)
 		if err != nil {
 			return out, err
 		}
@@ -119,7 +119,7 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 	out.Space.Free, size = diskSpace(j.Config.Directory)
 	out.Warnings = resourceWarnings(m.node, out, size, now)
 	if faults, err := m.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // runChecks reports an unresponsive server
-		out.CatchesUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.Copying })
+		out.CatchesUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
 		out.Warnings = append(out.Warnings, m.lastingFaults(faults, now)...)
 	}
 	return out, nil
@@ -130,7 +130,7 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 func (m *statsCollector) lastingFaults(faults []sys.StoreFault, now time.Time) (out []bus.NodeFault) {
 	since := map[string]time.Time{}
 	for _, f := range faults {
-		if _, again := since[f.Stream]; again || f.Stream == "" || f.Kind == sys.Copying {
+		if _, again := since[f.Stream]; again || f.Stream == "" || f.Kind == sys.FaultCopying {
 			continue
 		}
 		since[f.Stream] = cmp.Or(m.faultySince[f.Stream], now)

@@ -87,7 +87,7 @@ func TestVerifyIDToken(t *testing.T) {
 	began := now
 	v := New(nodeKey{private}, func() time.Time { return now })
 	sso := bus.SSO{V: 1, SSOSettings: bus.SSOSettings{Issuer: c.URL, Client: "unibus"}}
-	ann, eve := bus.UnheldKey(), bus.UnheldKey()
+	ann, eve := bus.RandomPublicKey(), bus.RandomPublicKey()
 	for name, x := range map[string]struct {
 		header, claims map[string]any // in place of the good ones; nil: without
 		edit           func(in *bus.SignIn)

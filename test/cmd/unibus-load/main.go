@@ -101,7 +101,7 @@ func runLoad(ctx context.Context, urls, ca, identity string, room bus.RoomID, n 
 			// The CA is read at each connect, because it may be rotated while this
 			// program runs.
 			opts = append(opts, nats.Secure(&tls.Config{MinVersion: tls.VersionTLS13}),
-				nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.Roots(ca) }))
+				nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(ca) }))
 		}
 		if c.nc, err = nats.Connect(urls, opts...); err != nil {
 			return nil, err

@@ -94,7 +94,7 @@ func printUsers(w io.Writer, keys []nkeys.KeyPair) error {
 // connectAll connects n clients at the same moment, spread over the servers, until all are
 // connected or the time is over.
 func connectAll(ctx context.Context, urls, ca string, keys []nkeys.KeyPair, n int) (*StormReport, error) {
-	roots, err := bus.Roots(ca)
+	roots, err := bus.LoadRootCAs(ca)
 	if err != nil {
 		return nil, err
 	}

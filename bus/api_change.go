@@ -1,0 +1,63 @@
+package bus
+
+import "time"
+
+// UnknownNodes is the placeholder in Change.Unproven when the list of nodes cannot be read.
+const UnknownNodes = "unknown nodes (their list cannot be read)"
+
+// Change is the result of a change and its confirmation: how many services have confirmed that they no longer use the
+// previous state, and how many of the old connections are closed.
+type Change struct {
+	What      string   `json:"what"`
+	Revision  uint64   `json:"revision"`
+	Already   bool     `json:"already"`
+	Holders   int      `json:"holders"`            // services that had a lease at the time of the change
+	Expired   []string `json:"expired"`            // services that did not respond; the change waited until their lease expired
+	Callouts  string   `json:"callouts"`           // "2/3": auth services that acknowledged the change, of those with a lease
+	Closed    int      `json:"closed"`             // number of closed connections
+	Servers   string   `json:"servers,omitempty"`  // "2/3": servers without such a connection, of all servers; empty if nobody lost access
+	ElapsedMS int64    `json:"elapsed_ms"`         // time from the write to its confirmation
+	Verified  bool     `json:"verified"`           // false if the change is committed but not confirmed; repeat the call to confirm it
+	Waiting   []string `json:"waiting,omitempty"`  // services that did not respond in time
+	Unproven  []string `json:"unproven,omitempty"` // nodes whose server did not confirm that such connections are closed
+	Invited   bool     `json:"invited,omitempty"`  // after room add: the user becomes a member when they accept
+	Ended     *UserKey `json:"ended,omitempty"`    // after a revoke: the revoked key, if it is a successor of the named one
+	Kept      *UserKey `json:"kept,omitempty"`     // after a revoke: a successor that an admin created, and that stays valid
+
+	// Hooks lists the hooks through which the user can still post, because they have seen a valid secret, although they
+	// have just lost the right to write in the room.
+	Hooks []HookInfo `json:"hooks,omitempty"`
+
+	Remains *AccessLossImpact `json:"remains,omitempty"`
+
+	// UnerasedOn lists the nodes that may keep a deleted message on disk until they are wiped and resynced.
+	UnerasedOn []string `json:"unerased_on,omitempty"`
+
+	// GoneBy is the time by which every server has erased a deleted message. It is absent for other changes, and if
+	// UnerasedOn names a node.
+	GoneBy *time.Time `json:"gone_by,omitempty"`
+}
+
+// AccessLossImpact lists what is affected when a user loses access, or a role in a room. It is nil if nothing is.
+type AccessLossImpact struct {
+	Invites     []InviteInfo     `json:"invites,omitempty"`             // the user's open invites, which are now invalid
+	Invitations []OpenInvitation `json:"invitations,omitempty"`         // the user's pending invitations to rooms, which are now invalid
+	Rooms       []RoomID         `json:"rooms_without_owner,omitempty"` // rooms that are left without a permanent owner
+
+	GrantTo []EndedGrantTo `json:"grant_to,omitempty"` // the user's grant_to settings, which are now invalid
+}
+
+// EndedGrantTo is a room's grant_to setting that is invalid, because the user who set it has lost the right to.
+type EndedGrantTo struct {
+	Room    RoomID `json:"room"`
+	GrantTo RoomID `json:"grant_to"`
+}
+
+// OpenInvitation is an invitation to a room that its user had neither accepted nor
+// declined.
+type OpenInvitation struct {
+	Room   RoomID   `json:"room"`
+	User   UserKey  `json:"sign_pub"`
+	Handle Handle   `json:"handle"`
+	Role   RoomRole `json:"role"`
+}

@@ -1,0 +1,112 @@
+package bus
+
+import "time"
+
+// ConnectionInfo is one open connection of a user. The client chooses Name, Lang and
+// Version. The server measures the rest.
+type ConnectionInfo struct {
+	Server        string    `json:"server"` // name of the node
+	CID           uint64    `json:"cid"`    // unique until that server restarts
+	SignPub       UserKey   `json:"sign_pub"`
+	NKey          string    `json:"nkey"`
+	Handle        Handle    `json:"handle"`
+	Suspended     bool      `json:"suspended"` // the user is suspended, so the connection receives no messages
+	Address       string    `json:"address"`   // host:port
+	Since         time.Time `json:"since"`
+	LastActivity  time.Time `json:"last_activity"`
+	Name          string    `json:"name"`
+	Lang          string    `json:"lang"`
+	Version       string    `json:"version"`
+	Subscriptions int       `json:"subscriptions"`
+	InMsgs        int64     `json:"in_msgs"` // messages received from the client
+	OutMsgs       int64     `json:"out_msgs"`
+	InBytes       int64     `json:"in_bytes"`
+	OutBytes      int64     `json:"out_bytes"`
+	PendingBytes  int64     `json:"pending_bytes"` // buffered by the server until the client reads them
+	Line          bool      `json:"line"`          // the connection is a publish stream to the node's recorder, for durable rooms
+}
+
+// ConnectionList lists open connections, sorted by server and cid. The connections to
+// the servers in Missing are unknown.
+type ConnectionList struct {
+	Connections []ConnectionInfo `json:"connections"`
+	Servers     string           `json:"servers"` // "2/3": servers that answered, of all servers
+	Missing     []string         `json:"missing"`
+	Next        string           `json:"next"` // API only: cursor for the next page; empty on the last page
+}
+
+// Cluster is the state of all nodes, as far as one node knows it.
+type Cluster struct {
+	Node  string        `json:"node"` // the node that responded
+	Nodes []ClusterNode `json:"nodes"`
+
+	// Level is the cluster's storage format. While it is below NewestLevel, an upgrade is unfinished: the cluster
+	// writes in the older format, so that any node can be rolled back.
+	Level       int      `json:"level"`
+	NewestLevel int      `json:"newest_level"` // newest level that the responding node can read
+	Older       []string `json:"older"`        // services of a release that cannot read NewestLevel
+
+	Limits []Limit `json:"limits"` // capacity limits; those of single rooms and users only if at least 25 % is used
+}
+
+// NodeStatus is the state of a node, as another node sees it.
+type NodeStatus string
+
+// The states of a node.
+const (
+	NodeServing      NodeStatus = "serves"
+	NodeUnavailable  NodeStatus = "unavailable" // its /healthz is 503
+	NodeOutOfService NodeStatus = "away"        // the node took itself out of service because of a fault
+	NodeUnresponsive NodeStatus = "silent"      // the node sends no reports
+)
+
+// ClusterNode is the status of one node. Its measurements may be ten seconds older than its status. For a node that
+// sends no reports, they are the last ones that arrived.
+type ClusterNode struct {
+	Node         string            `json:"node"`
+	Status       NodeStatus        `json:"status"`
+	Why          string            `json:"why"`
+	Faults       []NodeFault       `json:"faults"`
+	Warnings     []NodeFault       `json:"warnings"`    // problems that do not take the node out of service
+	HeardMS      int64             `json:"heard_ms"`    // time since its last report
+	AheadMS      int64             `json:"ahead_ms"`    // how far its clock is ahead of the answering node's clock
+	Server       string            `json:"server"`      // version of its nats-server
+	MetaLeader   bool              `json:"meta_leader"` // it leads the meta group of JetStream
+	Replicas     int               `json:"replicas"`    // number of streams that have a replica on it
+	Leads        int               `json:"leads"`       // number of streams that it leads
+	Space        NodeSpace         `json:"space"`
+	Memory       NodeMemory        `json:"memory"`
+	Streams      []NodeStream      `json:"streams"` // the 20 fullest streams that it leads, fullest first
+	Certificates []NodeCertificate `json:"certificates"`
+	Messages     []int64           `json:"messages"` // from clients in account BUS, per minute, for the last 60 minutes, oldest first
+}
+
+// NodeStream is the size of a stream and its limit, in bytes on each node.
+type NodeStream struct {
+	Stream   string `json:"stream"`
+	Bytes    uint64 `json:"bytes"`
+	MaxBytes uint64 `json:"max_bytes"`
+}
+
+// NodeSpace is the storage of a node, in bytes.
+type NodeSpace struct {
+	Used     uint64 `json:"used"`     // bytes that the streams use
+	Reserved uint64 `json:"reserved"` // sum of the size limits of its streams
+	Limit    uint64 `json:"limit"`    // JetStream's limit
+	Free     uint64 `json:"free"`     // free bytes on the file system
+}
+
+// NodeMemory is the memory use of a node's nats-server, in bytes. Near Limit, the server spends its time on garbage
+// collection. A Limit of 0 means no limit.
+type NodeMemory struct {
+	Used  int64 `json:"used"`
+	Limit int64 `json:"limit"`
+}
+
+// NodeCertificate is the time at which a certificate of a node expires. Role is api
+// for the certificate of its API. For its nats-server, role is server for the client
+// port, and route for the connections to other nodes.
+type NodeCertificate struct {
+	Role     string    `json:"role"`
+	NotAfter time.Time `json:"not_after"`
+}

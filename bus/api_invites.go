@@ -1,0 +1,45 @@
+package bus
+
+import "time"
+
+// InviteStatus is the state of an invite.
+type InviteStatus string
+
+// The states of an invite. Used and withdrawn are final. An open invite ends when it
+// expires.
+const (
+	InviteOpen      InviteStatus = "open"
+	InviteUsed      InviteStatus = "used"
+	InviteWithdrawn InviteStatus = "withdrawn"
+)
+
+// InviteInfo is one invite, without its secret. Only InviteCreated contains the
+// secret.
+type InviteInfo struct {
+	ID        string        `json:"id"`
+	Status    InviteStatus  `json:"status"`
+	Role      Role          `json:"role"`
+	Handle    Handle        `json:"handle,omitempty"` // empty if the new user chooses it
+	Rooms     []InvitedRoom `json:"rooms"`
+	ExpiresAt time.Time     `json:"expires_at"`
+	// how long the new user has access after registration; absent if there is no such limit
+	Access    int64      `json:"access_seconds,omitempty"`
+	Until     *time.Time `json:"access_until,omitempty"` // alternative to Access: the end of that access
+	CreatedAt time.Time  `json:"created_at"`
+	CreatedBy string     `json:"created_by"` // nkey of the admin, or "direct"
+	UsedBy    *UserKey   `json:"used_by"`
+	Dead      string     `json:"dead,omitempty"` // why an open invite is no longer valid, such as "ann, who made it, is revoked"
+	Revision  uint64     `json:"revision"`
+}
+
+// InvitedRoom is a room that the new user joins with an invite, and their role there.
+type InvitedRoom struct {
+	Room RoomID   `json:"room"`
+	Role RoomRole `json:"role"`
+}
+
+// InviteCreated is a new invite with its token. The token is returned only once.
+type InviteCreated struct {
+	InviteInfo
+	Token string `json:"token"` // ubi_<id>_<secret>: its holder can register as a user
+}

@@ -1,0 +1,95 @@
+package bus
+
+import (
+	"cmp"
+	"time"
+)
+
+// UserInfo is one user, as the API describes them.
+type UserInfo struct {
+	SignPub   UserKey    `json:"sign_pub"`
+	NKey      string     `json:"nkey"`
+	Handle    Handle     `json:"handle"`
+	Role      Role       `json:"role"`
+	Status    Status     `json:"status"`
+	ExpiresAt *time.Time `json:"expires_at"`
+	CreatedAt time.Time  `json:"created_at"`
+	RevokedAt *time.Time `json:"revoked_at"`
+	Budget    int        `json:"budget,omitempty"`  // quota, as a multiple of the default member limits; 0 means 1
+	Hook      string     `json:"hook,omitempty"`    // ROOM/NAME, if the user is a hook
+	Expired   bool       `json:"expired,omitempty"` // ExpiresAt has passed; Status may still be active
+	Account   *Account   `json:"account,omitempty"` // single sign-on account; visible only to admins and the user
+	Revision  uint64     `json:"revision"`
+}
+
+// UserDetail is one user with their rooms and keys.
+type UserDetail struct {
+	UserInfo
+	Rooms         []RoomGrant    `json:"rooms"`
+	EncryptionKey *EncryptionKey `json:"encryption_key"`
+	RotatedTo     *UserKey       `json:"rotated_to"` // the key that replaced this one, with its handle, role and rooms
+
+	Invitations []RoomInvitation `json:"invitations"` // pending invitations to rooms
+	Consent     Consent          `json:"consent"`     // invitations that the user accepts automatically
+}
+
+// RoomInvitation is a room into which somebody has invited a user.
+type RoomInvitation struct {
+	Room      RoomID    `json:"room"`
+	Role      RoomRole  `json:"role"`
+	By        UserKey   `json:"by"`
+	Handle    Handle    `json:"by_handle"`
+	At        time.Time `json:"at"`
+	Durable   bool      `json:"durable"`
+	Encrypted bool      `json:"encrypted"`
+}
+
+// RoomGrant is one active room of which a user is a member.
+type RoomGrant struct {
+	Room      RoomID   `json:"room"`
+	Role      RoomRole `json:"role"`
+	Durable   bool     `json:"durable"`
+	Encrypted bool     `json:"encrypted"`
+}
+
+// AccessInfo explains what a user may do on NATS, and why.
+type AccessInfo struct {
+	User      UserInfo      `json:"user"`
+	Admitted  bool          `json:"admitted"` // the user can connect now
+	Reason    string        `json:"reason"`   // the auth service's reason for this decision
+	Publish   []SubjectRule `json:"publish"`
+	Subscribe []SubjectRule `json:"subscribe"`
+	Rooms     []RoomGrant   `json:"rooms"`
+}
+
+// SubjectRule is one subject that a user's credential allows. Room and Role name the
+// membership that allows it. They are empty for the subjects that every user has.
+type SubjectRule struct {
+	Subject string   `json:"subject"`
+	Room    RoomID   `json:"room,omitempty"`
+	Role    RoomRole `json:"role,omitempty"`
+	Queue   string   `json:"queue,omitempty"` // if rules for a subject name queue groups, only these are allowed there
+}
+
+// FormerName is a previous handle of a renamed user. It stays reserved for that user.
+type FormerName struct {
+	Handle Handle  `json:"handle"`
+	User   UserKey `json:"sign_pub"` // the newest key of that person
+	Now    Handle  `json:"now"`      // the user's current handle
+}
+
+// KeyRotation records that somebody else has rotated a member's key. Whoever created the new key can impersonate that
+// member.
+type KeyRotation struct {
+	By     string    `json:"by"` // nkey of an admin, or "direct"
+	Handle Handle    `json:"by_handle,omitempty"`
+	At     time.Time `json:"at"`
+}
+
+// RotatedByName returns a display name for whoever rotated the key.
+func (g KeyRotation) RotatedByName() string {
+	if g.By == SSOActor {
+		return "a sign-in with their company account"
+	}
+	return cmp.Or(string(g.Handle), g.By)
+}

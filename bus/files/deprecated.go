@@ -1,0 +1,48 @@
+package files
+
+import (
+	"context"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// This file keeps the names of earlier releases working. It holds only aliases and wrappers.
+
+// End is the former name of [EndRecordSuffix].
+//
+// Deprecated: Use [EndRecordSuffix].
+const End = EndRecordSuffix
+
+// Remembers is the former name of [Store.HasDirectorySince].
+//
+// Deprecated: Use [Store.HasDirectorySince].
+func (b *Store) Remembers(ctx context.Context, id bus.RoomID, at time.Time) (bool, error) {
+	return b.HasDirectorySince(ctx, id, at)
+}
+
+// Filled is the former name of [Store.Usage].
+//
+// Deprecated: Use [Store.Usage].
+func (b *Store) Filled(ctx context.Context) (used, may int64, err error) {
+	return b.Usage(ctx)
+}
+
+// Stored is the former name of [Store.StoredBlobs].
+//
+// Deprecated: Use [Store.StoredBlobs].
+func (b *Store) Stored(ctx context.Context, id bus.RoomID) ([]bus.StoredBlob, error) {
+	return b.StoredBlobs(ctx, id)
+}
+
+// AlreadyExists is the former name of [AlreadyExistsError].
+//
+// Deprecated: Use [AlreadyExistsError].
+func AlreadyExists(id bus.RoomID, name bus.BlobName) error {
+	return AlreadyExistsError(id, name)
+}
+
+// Checker is the former name of [CopyChecker].
+//
+// Deprecated: Use [CopyChecker].
+type Checker = CopyChecker

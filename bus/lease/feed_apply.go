@@ -1,0 +1,123 @@
+package lease
+
+import (
+	"log/slog"
+	"strings"
+	"time"
+
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// advance records the position up to which the stream has been read.
+func (d *viewData) advance(r stream.Record) { d.lastSeq, d.lastTime = r.Revision, r.At }
+
+func (v *View) loadRecord(d *viewData, r stream.Record) error {
+	d.advance(r)
+	if !strings.HasPrefix(r.Key, stream.BarrierPrefix) {
+		d.Put(r)
+		return nil
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if r.Key == rollbackKey {
+		v.applyRollbackRecord(d, r)
+		return nil
+	}
+	b, err := v.recordHolders(r, true)
+	d.applyBarrierSum(b)
+	if v.cfg.Now().Sub(r.At) > MaxLease+stream.ClockTolerance {
+		return nil // a service without a lease may be of a later level
+	}
+	return err
+}
+
+// installData replaces the data by newly loaded ones. It acknowledges all records
+// that are newer than before, because a writer may wait for them.
+//
+// It returns false if the replica is older than the View's data and the lease still
+// runs. The lease was proven for newer data, so the View keeps the old ones. Without
+// a lease the replica may be right, since records expire.
+func (v *View) installData(d viewData, f activeFeed) bool {
+	v.mu.Lock()
+	if d.lastSeq < v.data.lastSeq {
+		if _, held := v.leaseLocked(); held {
+			v.mu.Unlock()
+			return false
+		}
+		v.barriers.provenAt = time.Time{}
+		clear(v.barriers.inflight) // these tokens are older than these data
+	}
+	if d.isOutdated() { // before anybody can decide on the older record
+		v.stopForLostRecords(&d)
+	}
+	f.lastRecordAt = v.cfg.Now()
+	v.progress.loaded, v.progress.total = 0, 0
+	v.feed, v.barriers.stored = f, nil
+	var changes []access.Change
+	if !v.data.created.IsZero() { // nobody waits for a boot without an earlier barrier
+		changes = d.Since(v.data.Table)
+	}
+	v.data, v.live = d, true
+	v.lossDetector.trackNewestRecord(&v.data)
+	v.lossDetector.observePosition(StreamPosition{d.created, d.lastSeq, d.lastTime, v.cfg.Node, ""})
+	clear(v.accessCache)
+	if v.fault == faultLoading || v.fault == faultAbsent {
+		v.fault = "no barrier yet"
+	}
+	acks := v.holds.pendingFor(changes, d.created, "")
+	v.wake()
+	v.barriers.wakeLoop()
+	v.mu.Unlock()
+	for _, b := range v.State().UnreadableRecords() {
+		logUnreadableRecord(v.log, b.Key, b.Revision, b.Err)
+	}
+	v.dispatchChanges(acks)
+	return true
+}
+
+// applyRecord adds one new record to the current data. writer is the instance that has
+// written it; "": unknown.
+func (v *View) applyRecord(r stream.Record, writer string) error {
+	v.mu.Lock()
+	v.data.advance(r)
+	v.lossDetector.observePosition(StreamPosition{v.data.created, r.Revision, r.At, v.cfg.Node, ""})
+	v.feed.lastRecordAt = v.cfg.Now()
+	if r.Key == rollbackKey {
+		v.applyRollbackRecord(&v.data, r)
+		v.data.staleAfterAcceptedLoss = v.data.rollback.Accepted && v.data.rollback.revision == r.Revision
+		v.wake()
+		v.mu.Unlock()
+		return nil
+	}
+	if strings.HasPrefix(r.Key, stream.BarrierPrefix) {
+		moved, err := v.handleBarrier(r)
+		if moved {
+			v.wake()
+		}
+		v.mu.Unlock()
+		return err
+	}
+	v.progress.extend(recordTimeout)
+	v.data.Table = v.data.Clone() // others may read the present one
+	v.data.Put(r)
+	v.lossDetector.trackNewestRecord(&v.data)
+	c := access.ChangeOf(r.Key, r.Revision)
+	state := v.data.At(v.cfg.Now(), v.levels.confirmedLevel)
+	for _, u := range state.Affected(c) {
+		delete(v.accessCache, u)
+	}
+	acks := v.holds.pendingFor([]access.Change{c}, v.data.created, writer)
+	v.wake()
+	v.mu.Unlock()
+	if err := state.Unreadable(r.Key); err != nil {
+		logUnreadableRecord(v.log, r.Key, r.Revision, err)
+	}
+	v.dispatchChanges(acks)
+	return nil
+}
+
+// logUnreadableRecord logs an undecodable record, which needs an operator.
+func logUnreadableRecord(log *slog.Logger, key string, revision uint64, err error) {
+	log.Error("record cannot be decoded; its key is denied", "bucket", stream.Users, "key", key, "revision", revision, "err", err)
+}
