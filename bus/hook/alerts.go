@@ -3,9 +3,12 @@ package hook
 import (
 	"cmp"
 	"encoding/json"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"unibus.internal/bus"
 )
 
 // Alert is a firing or resolved alert from a monitoring system.
@@ -14,6 +17,9 @@ type Alert struct {
 	Says   string // one-line description
 	Firing bool
 	About
+
+	// Restarts means that this report is a new alert, even if one with the same ID is firing.
+	Restarts bool
 }
 
 // About holds an alert's details. Fields that the sender omits are empty.
@@ -25,23 +31,26 @@ type About struct {
 	Since    time.Time
 	Until    time.Time // when the alert was resolved
 	Links    []string  // runbook, dashboard and source of the alert
+
+	Description string // the longer text that some alerts have beside the summary
 }
 
+// maxDescriptionBytes limits About.Description.
+const maxDescriptionBytes = 2000
+
 // Alerts extracts the alerts from a hook message, given its text and the original JSON document. It understands
-// Alertmanager, Grafana, Uptime Kuma, and GitHub's code and secret scanning. If the document was too long for the
-// message, it parses the text.
-func Alerts(text, document []byte) (out []Alert) {
+// Alertmanager, Grafana, Uptime Kuma, and GitHub's code and secret scanning. Without such a document it reads lines that
+// begin with FIRING, TRIGGERED or RESOLVED. For stored messages use [ReadReport], which also knows what the text and the
+// document leave out.
+func Alerts(text, document []byte) []Alert {
 	if a := parseAlertmanager(document); a != nil {
-		for _, one := range a.Alerts {
-			line, _ := parseAlertLine(one.formatLine())
-			// The start time differs after a restart of Alertmanager, so it is not part of the ID.
-			out = append(out, Alert{
-				ID: one.name() + one.formatLabels(), Says: cmp.Or(line.Says, one.name()),
-				Firing: one.Status != statusResolved, About: one.details(),
-			})
-		}
-		return out
+		return a.alerts()
 	}
+	return parseSimpleAlerts(text, document)
+}
+
+// parseSimpleAlerts is Alerts for all senders but Alertmanager and Grafana.
+func parseSimpleAlerts(text, document []byte) (out []Alert) {
 	if a, ok := parseSingleAlert(document); ok {
 		return []Alert{a}
 	}
@@ -55,8 +64,8 @@ func Alerts(text, document []byte) (out []Alert) {
 
 func (a alertmanagerAlert) details() About {
 	b := About{Name: a.name(), Summary: a.summary(), Labels: map[string]string{}, Since: a.StartsAt.UTC(), Links: a.links()}
-	if year := b.Since.Year(); year < 1970 || year > 9999 { // Go parses times that it cannot marshal again
-		b.Since = time.Time{}
+	if text := singleLine(cmp.Or(a.Annotations["description"], a.Annotations["message"])); text != b.Summary {
+		b.Description = bus.Beginning(text, maxDescriptionBytes)
 	}
 	for k, v := range a.Labels {
 		if k != "alertname" {
@@ -101,11 +110,15 @@ func parseDetails(name, summary, labels, times string) About {
 	return b
 }
 
-// parseAlertLine reads the line that formatLine has written. The time is not part of the result.
+// dottedLabelPattern matches the first label of a line if its name is one like k8s.pod.name, which labelPattern misses.
+var dottedLabelPattern = regexp.MustCompile(` \([\w./-]+=`)
+
+// parseAlertLine reads a line that a sender has written, or formatLine for a message that was stored without a Report.
 func parseAlertLine(line string) (a Alert, ok bool) {
 	status, about, _ := strings.Cut(line, " ")
-	a.Firing = status != strings.ToUpper(statusResolved)
-	if a.Firing && status != "FIRING" || about == "" {
+	status = strings.TrimSuffix(status, ":")
+	a.Firing = status == "FIRING" || status == "TRIGGERED" // the second is the word of Gatus
+	if !a.Firing && status != "RESOLVED" || about == "" {
 		return a, false
 	}
 	times := ""
@@ -113,7 +126,13 @@ func parseAlertLine(line string) (a Alert, ok bool) {
 		about, times = about[:since], about[since+len(", since "):]
 	}
 	name, labels := about, ""
-	if at := labelPattern.FindStringIndex(about); at != nil {
+	at := labelPattern.FindStringIndex(about)
+	if at == nil || about[at[0]+1] != '(' {
+		if dotted := dottedLabelPattern.FindStringIndex(about); dotted != nil && (at == nil || dotted[0] < at[0]) {
+			at = dotted
+		}
+	}
+	if at != nil {
 		name, labels = about[:at[0]], about[at[0]:]
 	}
 	name, summary, _ := strings.Cut(name, ": ")

@@ -33,12 +33,36 @@ type Message struct {
 	// Alerts is true if the message lists the current alerts. Another message with the same ID is then a duplicate. For
 	// other messages a retry cannot be distinguished from a repeated event.
 	Alerts bool
+
+	report Report
 }
+
+// maxTemplateInput is the size of the largest alert document that a template gets. A document takes many times its size
+// in memory once it is decoded for a template.
+const maxTemplateInput = 2 << 20
 
 // Read converts the body of a webhook into a message under a topic. t may be nil. If
 // the template fails, no message is lost: the text then contains the error, followed
 // by the text that Read makes without a template.
 func Read(topic string, body []byte, t *Template) Message {
+	a := parseAlertmanager(body)
+	if a == nil {
+		m := readDocument(topic, body, t)
+		m.report = readSimpleReport(topic, []byte(m.Text), m.Original)
+		return m
+	}
+	m := Message{Text: a.formatText(), Original: body, ID: contentID(topic, "alerts", a.dedupeParts()...), Alerts: true, report: a.report()}
+	if t != nil && len(body) <= maxTemplateInput {
+		if document, isJSON := decodeObject(body); isJSON {
+			flattenLabels(document, false)
+			m.applyTemplate(t, document, body)
+		}
+	}
+	return m
+}
+
+// readDocument converts a body that is not a document of Alertmanager.
+func readDocument(topic string, body []byte, t *Template) Message {
 	m := Message{Text: string(body)}
 	document, isJSON := decodeObject(body)
 	if !isJSON {
@@ -47,25 +71,21 @@ func Read(topic string, body []byte, t *Template) Message {
 	}
 	canonical, _ := json.Marshal(document) // it was JSON
 	m.ID = contentID(topic, "document", canonical)
-	a := parseAlertmanager(body)
-	if a != nil {
-		m.Text, m.Original, m.ID, m.Alerts = a.formatText(), body, contentID(topic, "alerts", a.dedupeParts()...), true
-	} else {
-		text, _ := document["text"].(string)
-		message, _ := document["msg"].(string) // Uptime Kuma
-		if text = cmp.Or(text, message); text != "" {
-			m.Text = text
-			if len(document) > 1 {
-				m.Original = body
-			}
+	text, _ := document["text"].(string)
+	message, _ := document["msg"].(string) // Uptime Kuma
+	if text = cmp.Or(text, message); text != "" {
+		m.Text = text
+		if len(document) > 1 {
+			m.Original = body
 		}
 	}
-	if t == nil {
-		return m
+	if t != nil {
+		m.applyTemplate(t, document, body)
 	}
-	if a != nil {
-		flattenLabels(document, false)
-	}
+	return m
+}
+
+func (m *Message) applyTemplate(t *Template, document map[string]any, body []byte) {
 	text, err := t.execute(document)
 	switch {
 	case err != nil:
@@ -73,7 +93,6 @@ func Read(topic string, body []byte, t *Template) Message {
 	case text != "":
 		m.Text, m.Original = text, body
 	}
-	return m
 }
 
 // decodeObject parses a JSON object. Numbers keep all their digits.
@@ -116,38 +135,6 @@ func (m Message) Payload(maxSize int) (data []byte, original int) {
 	return []byte(text + note), 0
 }
 
-// alertmanagerPayload is the document that Alertmanager sends (version 4). Grafana sends the same.
-type alertmanagerPayload struct {
-	GroupKey *string             `json:"groupKey"`
-	From     string              `json:"externalURL"`         // differs between the members of an Alertmanager pair
-	Reason   string              `json:"notification_reason"` // since Alertmanager 0.35
-	Alerts   []alertmanagerAlert `json:"alerts"`
-	Omitted  int                 `json:"truncatedAlerts"` // with the option max_alerts
-}
-
-type alertmanagerAlert struct {
-	Status      string            `json:"status"`
-	Labels      map[string]string `json:"labels"`
-	Annotations map[string]string `json:"annotations"`
-	StartsAt    time.Time         `json:"startsAt"`
-	EndsAt      time.Time         `json:"endsAt"`
-	Fingerprint string            `json:"fingerprint"`
-	Generator   string            `json:"generatorURL"`
-	Dashboard   string            `json:"dashboardURL"` // Grafana
-	Panel       string            `json:"panelURL"`     // Grafana
-}
-
-const statusResolved = "resolved"
-
-// parseAlertmanager returns nil if the body is not such a document.
-func parseAlertmanager(body []byte) *alertmanagerPayload {
-	var a alertmanagerPayload
-	if json.Unmarshal(body, &a) != nil || a.GroupKey == nil || len(a.Alerts) == 0 {
-		return nil
-	}
-	return &a
-}
-
 // dedupeParts returns the content from which the id of the message is made. It omits what
 // differs between the two members of an Alertmanager pair, and between receivers. A
 // reminder gets another id than the message that it repeats.
@@ -168,7 +155,10 @@ func (a *alertmanagerPayload) dedupeParts() (parts [][]byte) {
 	if a.Omitted > 0 {
 		parts = append(parts, fmt.Appendf(nil, "and %d more", a.Omitted))
 	}
-	if strings.Contains(strings.ToLower(a.Reason), "repeat") {
+	if a.Unread != "" {
+		parts = append(parts, []byte(a.Unread))
+	}
+	if a.isReminder() {
 		parts = append(parts, []byte("reminder"))
 	}
 	return parts
@@ -179,7 +169,7 @@ func (a *alertmanagerPayload) dedupeParts() (parts [][]byte) {
 // be late.
 func Returned(last, now []byte) bool {
 	a, b := parseAlertmanager(last), parseAlertmanager(now)
-	return a != nil && b != nil && *a.GroupKey == *b.GroupKey && a.From == b.From &&
+	return a != nil && b != nil && a.GroupKey == b.GroupKey && a.From == b.From &&
 		!slices.EqualFunc(a.dedupeParts(), b.dedupeParts(), bytes.Equal)
 }
 
@@ -195,6 +185,9 @@ func (a *alertmanagerPayload) formatText() string {
 	if a.Omitted > 0 {
 		lines = append(lines, fmt.Sprintf("and %d more", a.Omitted))
 	}
+	if lost, ok := a.unreadAlert(); ok { // as a line, so that pagers which read only the text page for it too
+		lines = append(lines, "FIRING "+lost.Says)
+	}
 	return strings.Join(lines, "\n")
 }
 
@@ -206,15 +199,20 @@ func sortRank(a alertmanagerAlert) int {
 }
 
 func (a alertmanagerAlert) formatLine() string {
-	line := singleLine(strings.ToUpper(a.Status)) + " " + a.name()
-	if summary := strings.TrimSpace(a.summary() + " " + strings.Join(a.links(), " ")); summary != "" {
-		line += ": " + summary
-	}
-	line += a.formatLabels() + ", since " + a.StartsAt.UTC().Format(time.DateTime) + " UTC"
+	line := strings.ToUpper(a.Status) + " " + a.describe() + ", since " + a.StartsAt.UTC().Format(time.DateTime) + " UTC"
 	if a.Status == statusResolved { // Prometheus also sends this when it stops, so the problem may still exist
 		line += ", no longer reported since " + a.EndsAt.UTC().Format(time.DateTime) + " UTC"
 	}
 	return line
+}
+
+// describe returns the name, summary, links and labels of an alert.
+func (a alertmanagerAlert) describe() string {
+	line := a.name()
+	if summary := strings.TrimSpace(a.summary() + " " + strings.Join(a.links(), " ")); summary != "" {
+		line += ": " + summary
+	}
+	return line + a.formatLabels()
 }
 
 func (a alertmanagerAlert) summary() string {
@@ -255,7 +253,10 @@ var labelPattern = regexp.MustCompile(` (\(?\w+=)`)
 // another alert, or like its resolution. Text that looks like a label gets a non-breaking space, so that it is not
 // parsed as one.
 func singleLine(s string) string {
-	return labelPattern.ReplaceAllString(strings.Join(strings.Fields(s), " "), "\u00a0$1")
+	if s = strings.Join(strings.Fields(s), " "); !strings.Contains(s, "=") {
+		return s
+	}
+	return labelPattern.ReplaceAllString(s, "\u00a0$1")
 }
 
 // flattenLabels puts the labels and summaries of a document of Alertmanager or Grafana on

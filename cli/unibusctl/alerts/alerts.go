@@ -1,11 +1,12 @@
-// Package alerts tracks which alerts of a room are firing, acknowledged or resolved, and which escalation step
+// Package alerts tracks which alerts of a room are firing, acknowledged, snoozed or resolved, and which escalation step
 // is due. It does no I/O: the state is derived only from the room's messages, so all readers agree, and one
 // pager can take over from another.
 package alerts
 
 import (
 	"cmp"
-	"fmt"
+	"iter"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,7 +21,8 @@ import (
 // FIRST-LAST for all unacknowledged alerts in that range.
 //
 //	alert                a message that triggers a page, like the alerts that a hook reports
-//	ack.WHICH            the sender acknowledges
+//	alert.VERB           an action of the sender, which the headers describe: see actions.go
+//	ack.WHICH            the sender acknowledges; with those headers, they count instead of WHICH
 //	ack.WHICH.HANDLE     the pager acknowledges for a user who has pressed a notification's button
 //	call.LAST.STEP.NAME  the pager with this name has paged for all alerts up to LAST
 //	request.ROOM.HANDLE.TIME.IS
@@ -35,26 +37,31 @@ const (
 	sinceHeader = bus.HeaderPrefix + "Since"  // when the escalation step began
 )
 
-// MaxAge is how long an alert is paged for or stays acknowledged. A report after that is a new alert.
+// MaxAge is how long an alert can go unreported before doubt wins: the acknowledgement of an alert that its source should
+// have repeated ends, and so does an alert that was stored before level 8, as it did then.
 const MaxAge = 24 * time.Hour
 
-// Limits on the lines of a notification, and on the bytes of each: ntfy accepts 4,095 bytes in total.
-const maxSummaryLines, maxLineBytes = 12, 250
+// EventKind says how an alert has changed.
+type EventKind string
 
-// Alert is a reported problem that needs attention.
-type Alert struct {
-	Seq      uint64 // sequence number of the first report; one message can report several alerts
-	At       time.Time
-	LastSeen time.Time // time of the latest report
-	Text     string
-	AckedBy  string // who acknowledged it; empty: unacknowledged
-	hook.About
+// The kinds of events. An alert leaves the state only with Resolved or Closed, or when its message is deleted.
+const (
+	Fired       EventKind = "fired" // also for an alert that has started again
+	Resolved    EventKind = "resolved"
+	Acked       EventKind = "acknowledged"
+	Unacked     EventKind = "unacknowledged"
+	WasSnoozed  EventKind = "snoozed"
+	AckExpired  EventKind = "acknowledgement expired"
+	SnoozeEnded EventKind = "snooze ended"
+	// Closed ends a single event whose acknowledgement has run out, and an alert from before level 8 after MaxAge.
+	Closed EventKind = "closed"
+)
 
-	Room        bus.RoomID // set for an access request: the requested room, whose owners are paged
-	AutoGranted bool       // the access request was granted without approval, and needs no action
-
-	id    string // the hook's key followed by hook.Alert.ID; empty: no message will resolve the alert
-	paged bool   // a page was sent for this alert
+// Event is one change of an alert.
+type Event struct {
+	Kind  EventKind
+	Alert Alert  // after the change, or before it if the alert has ended
+	By    string // the user who made the change; empty: the alert's source, or time
 }
 
 // State is the alert state of a room after the messages applied so far. It is not safe for concurrent use.
@@ -64,40 +71,56 @@ type State struct {
 	Pager bus.UserKey
 	Name  bus.HookName
 
-	open      []Alert         // unresolved alerts, by sequence; an acknowledged one stays if a message will resolve it
+	open       []Alert   // unresolved alerts, by sequence
+	lastSeq    uint64    // of the newest message applied
+	now        time.Time // the latest time that Apply or Expire has seen
+	nextChange time.Time // Expire has nothing to do before this time; zero: never
+	spans      []span    // see Cursor
+
 	lastEvent string          // the latest event, shown when no alert is open
 	step      int             // current escalation step; 0 when all alerts are acknowledged
 	stepStart time.Time       // when the current step began
 	notified  map[string]bool // handles of the users whose notification may need an update
 }
 
-// Apply updates the state with the next message of the room. from is its sender, or empty if unknown.
-func (s *State) Apply(m client.Message, from bus.MemberInfo) {
-	s.Expire(m.Time)
-	text, document := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-	if !s.applyControl(m, from) {
-		// treat an unknown sender as a hook: better a spurious page than none
-		s.applyReport(m, text, document, from.Hook != "" || from.Handle == "")
-	}
-	if len(s.Unacked()) == 0 {
-		s.step, s.stepStart = 0, time.Time{}
-	}
+// span is the life of an alert whose last message is misread without its first one.
+type span struct {
+	first, last uint64
+	at          time.Time // of the first message
 }
 
-// applyControl applies an acknowledgement, a page record or an access request, and returns false for other
+// Apply updates the state with the next message of the room. from is its sender, or empty if unknown.
+func (s *State) Apply(m client.Message, from bus.MemberInfo) []Event {
+	events := s.Expire(m.Time)
+	s.lastSeq = max(s.lastSeq, m.Seq)
+	if m.Sender == bus.Nodes() { // the nodes report a silent hook as a hook would
+		from = bus.MemberInfo{}
+	}
+	changes, isControl := s.applyControl(m, from)
+	if !isControl {
+		// treat an unknown sender as a hook: better a spurious page than none
+		changes = s.applyReport(m, ReadReport(m, from.Hook != "" || from.Handle == ""))
+		changes = append(changes, s.Expire(m.Time)...) // a reminder can end an acknowledgement
+	}
+	if !s.hasUnacked() {
+		s.step, s.stepStart = 0, time.Time{}
+	}
+	if len(s.open) == 0 {
+		s.spans = nil
+	}
+	return append(events, changes...)
+}
+
+// applyControl applies an action, a page record or an access request; isControl is false for other
 // messages. It ignores hooks, because anyone with a hook's secret can choose its topics.
-func (s *State) applyControl(m client.Message, from bus.MemberInfo) bool {
+func (s *State) applyControl(m client.Message, from bus.MemberInfo) (events []Event, isControl bool) {
 	topic, fromPager := strings.Split(m.Topic, "."), m.Sender == s.Pager
 	if from.Hook != "" || from.Handle == "" && !fromPager {
-		return false
+		return nil, false
 	}
 	switch {
-	case topic[0] == topicAck && len(topic) == 2:
-		s.Ack(topic[1], cmp.Or(string(from.Handle), "the caller"))
-	case topic[0] == topicAck && len(topic) == 3 && fromPager:
-		s.Ack(topic[1], topic[2])
-	case topic[0] == topicAck && len(topic) == 3 && s.Pager == (bus.UserKey{}):
-		s.Ack(topic[1], topic[2]+", says "+string(from.Handle)+",")
+	case IsAction(m):
+		return s.applyAction(m, topic, from), true
 	case topic[0] == topicPage && len(topic) == 4 && fromPager && topic[3] == string(s.Name):
 		c := Escalation{Since: m.Time}
 		c.LastSeq, _ = strconv.ParseUint(topic[1], 10, 64)
@@ -109,171 +132,252 @@ func (s *State) applyControl(m client.Message, from bus.MemberInfo) bool {
 	case topic[0] == topicRequest && len(topic) == 5 && (fromPager || s.Pager == (bus.UserKey{})):
 		s.applyRequest(m, topic)
 	default:
-		return topic[0] == topicAck || topic[0] == topicPage
+		return nil, topic[0] == topicAck || topic[0] == topicPage
 	}
-	return true
+	return nil, true
 }
 
-// Ack acknowledges the alerts that which selects (see AckMessage), and reports whether that changed anything.
-func (s *State) Ack(which, who string) (changed bool) {
-	a, b, isRange := strings.Cut(which, "-")
-	first, _ := strconv.ParseUint(a, 10, 64)
-	last, _ := strconv.ParseUint(cmp.Or(b, a), 10, 64)
-	for i := range s.open {
-		if a := &s.open[i]; first <= a.Seq && a.Seq <= last && !a.AutoGranted && (a.AckedBy == "" || !isRange) {
-			changed = changed || a.AckedBy != who
-			a.AckedBy, s.lastEvent = who, who+" has it: "+a.Text
-		}
+// ReadReport returns what a message says about alerts. A person's message is an alert only under the topic alert.
+func ReadReport(m client.Message, fromHook bool) hook.Report {
+	text, document := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	switch {
+	case fromHook:
+		return hook.ReadReport(m.Topic, m.Header.Get(hook.AlertsHeader), text, document)
+	case m.Topic == topicAlert:
+		return hook.Report{Alerts: []hook.Alert{newSingleEvent(string(text), m.Header.Get(severityHeader))}}
 	}
-	s.open = slices.DeleteFunc(s.open, func(a Alert) bool { return a.AckedBy != "" && a.id == "" })
-	return changed
+	return hook.Report{}
 }
 
 // applyReport applies the alerts that a message reports. An alert keeps the sequence number of its first report,
 // so a reminder does not page again. Only the hook that reported an alert can resolve it.
-func (s *State) applyReport(m client.Message, text, document []byte, fromHook bool) {
-	var all []hook.Alert
-	if fromHook {
-		all = Parse(m.Topic, text, document)
-	}
-	if all == nil && m.Topic == topicAlert {
-		line, _, _ := strings.Cut(strings.TrimSpace(string(text)), "\n")
-		s.insert(Alert{Seq: m.Seq, At: m.Time, LastSeen: m.Time, Text: line, About: hook.About{Name: line}})
-	}
-	for _, one := range all {
-		id := ID(m.Sender, one)
-		i := slices.IndexFunc(s.open, func(a Alert) bool { return a.id == id })
-		switch {
-		case i < 0 && one.Firing:
-			s.insert(FromReport(m, one))
-		case i >= 0 && one.Firing:
-			s.open[i].LastSeen = m.Time
-		case i >= 0 && !one.Firing:
-			s.lastEvent = "It is over: " + s.open[i].Text
-			s.open = slices.Delete(s.open, i, i+1)
-		}
-	}
-}
-
-// Parse returns the alerts in a hook's message. healthchecks.io sends no JSON document, only "NAME is down",
-// which counts as an alert only under the topic alert, and "NAME is up".
-func Parse(topic string, text, document []byte) []hook.Alert {
-	if all := hook.Alerts(text, document); all != nil {
-		return all
-	}
-	line := strings.TrimSpace(string(text))
-	name, resolved := strings.CutSuffix(line, " is up")
-	if !resolved {
-		down := false
-		if name, down = strings.CutSuffix(line, " is down"); !down || topic != topicAlert {
-			return nil
-		}
-	}
-	if strings.Contains(name, "\n") {
+func (s *State) applyReport(m client.Message, r hook.Report) (events []Event) {
+	if len(r.Alerts)+len(r.Ends) == 0 {
 		return nil
 	}
-	return []hook.Alert{{ID: "check " + name, Says: line, Firing: !resolved, About: hook.About{Name: line}}}
+	known, sender := s.indexByID(r), m.Sender.Hex()+" "
+	var added []Alert
+	firing := map[string]int{} // if a message says several things about an alert, its last firing report counts
+	for n, one := range r.Alerts {
+		if one.Firing && one.ID != "" {
+			firing[one.ID] = n
+		}
+	}
+	for n, one := range r.Alerts {
+		if counts, ok := firing[one.ID]; ok && counts != n {
+			continue
+		}
+		a := known[sender+one.ID]
+		switch {
+		case one.Firing && a != nil && !a.isRestartedBy(one):
+			s.noteReminder(a, m, one)
+		case one.Firing:
+			if a != nil { // the new alert replaces it
+				a.ended = true
+			}
+			added = append(added, newAlert(m, r, n))
+		case a != nil && !a.isNewerThan(one):
+			if r.IsGuess {
+				s.keepSpan(a, m.Seq)
+			}
+			events = s.resolve(events, a, "")
+		case a == nil && r.IsGuess && m.Topic == topicAlert: // such as "the error rate is up"
+			added = append(added, newAlert(m, hook.Report{Alerts: []hook.Alert{newSingleEvent(one.Says, "")}}, 0))
+		}
+	}
+	for _, id := range r.Ends {
+		if a := known[sender+id]; a != nil {
+			events = s.resolve(events, a, "")
+		}
+	}
+	if r.EndsGroup {
+		for id, a := range s.allByID() {
+			if a.group == r.Group && strings.HasPrefix(id, sender) {
+				events = s.resolve(events, a, "")
+			}
+		}
+	}
+	if len(known) > 0 {
+		s.dropEnded()
+	}
+	for _, a := range added {
+		events = append(events, Event{Kind: Fired, Alert: a})
+	}
+	s.insert(added...)
+	return events
 }
 
-// ID identifies an alert within a room, across all messages about it.
-func ID(sender bus.UserKey, a hook.Alert) string { return sender.Hex() + " " + a.ID }
-
-// FromReport builds an Alert from the message that reports it.
-func FromReport(m client.Message, a hook.Alert) Alert {
-	return Alert{Seq: m.Seq, At: m.Time, LastSeen: m.Time, Text: a.Says, About: a.About, id: ID(m.Sender, a)}
+// indexByID returns the open alerts that a report can be about.
+func (s *State) indexByID(r hook.Report) map[string]*Alert {
+	if len(r.Alerts) == 1 && r.Alerts[0].ID == "" && len(r.Ends) == 0 && !r.EndsGroup {
+		return nil
+	}
+	return maps.Collect(s.allByID())
 }
 
-// ID returns the alert's ID, or "" if no message will resolve the alert.
-func (a Alert) ID() string { return a.id }
+// allByID yields the open alerts that a message can resolve.
+func (s *State) allByID() iter.Seq2[string, *Alert] {
+	return func(yield func(string, *Alert) bool) {
+		for i := range s.open {
+			if a := &s.open[i]; a.id != "" && !yield(a.id, a) {
+				return
+			}
+		}
+	}
+}
+
+// noteReminder records that an open alert was reported again.
+func (s *State) noteReminder(a *Alert, m client.Message, report hook.Alert) {
+	if m.Time.After(a.LastSeen) {
+		a.LastSeen = m.Time
+	}
+	a.reminder, a.isLegacy = &reminder{m.Seq, report}, isLegacy(m)
+	if a.AckedBy != "" && a.repeatedAt.IsZero() {
+		a.repeatedAt = m.Time
+	}
+	s.schedule(a)
+}
+
+// resolve marks an alert for dropEnded, and appends the event.
+func (s *State) resolve(events []Event, a *Alert, by string) []Event {
+	if a.ended {
+		return events
+	}
+	events = append(events, Event{Kind: Resolved, Alert: *a, By: by})
+	a.ended, s.lastEvent = true, "It is over: "+a.Text
+	return events
+}
+
+func (s *State) dropEnded() {
+	for i := range s.open {
+		if s.open[i].ended {
+			s.open = slices.DeleteFunc(s.open, func(a Alert) bool { return a.ended })
+			return
+		}
+	}
+}
+
+// keepSpan records that a replay must not begin between an alert's first report and the message last.
+func (s *State) keepSpan(a *Alert, last uint64) {
+	if one := (span{a.Seq, last, a.At}); len(s.spans) == 0 || s.spans[len(s.spans)-1] != one {
+		s.spans = append(s.spans, one)
+	}
+}
 
 // IsRelevant reports whether a message must be passed to Apply. from is empty if the sender is unknown.
 func IsRelevant(topic string, from bus.MemberInfo) bool {
 	first, _, _ := strings.Cut(topic, ".")
-	return from.Hook != "" || from.Handle == "" || first == topicAlert || first == topicAck || first == topicPage
+	return from.Hook != "" || from.Handle == "" || slices.Contains([]string{topicAlert, topicAck, topicPage, topicRequest}, first)
 }
 
-// Remove drops the alerts that a deleted message has reported.
+// Remove takes the text of a deleted message out of the state. Its alerts end, unless another message has reported them
+// too: then they continue with that one.
 func (s *State) Remove(seq uint64) {
-	s.open = slices.DeleteFunc(s.open, func(a Alert) bool { return a.Seq == seq })
-}
-
-// AckRanges returns sequence ranges, for AckMessage, that cover the matching unacknowledged alerts. They cover
-// no other unacknowledged alert, unless the same message reported both.
-func (s *State) AckRanges(match func(Alert) bool) (ranges []string) {
-	var first, last uint64
-	flushRange := func() {
-		if first > 0 {
-			ranges = append(ranges, fmt.Sprintf("%d-%d", first, last))
+	s.lastEvent = ""
+	for i := range s.open {
+		a := &s.open[i]
+		if a.reminder != nil && a.reminder.seq == seq {
+			a.reminder = nil
 		}
-		first = 0
-	}
-	for _, a := range s.Unacked() {
 		switch {
-		case !match(a) && a.Seq != last:
-			flushRange()
-		case match(a):
-			first, last = cmp.Or(first, a.Seq), a.Seq
+		case a.Seq != seq:
+		case a.reminder == nil:
+			a.ended = true
+		default:
+			a.Seq, a.Text, a.About, a.reminder = a.reminder.seq, a.reminder.report.Says, a.reminder.report.About, nil
 		}
 	}
-	flushRange()
-	return ranges
+	s.dropEnded()
+	slices.SortStableFunc(s.open, func(a, b Alert) int { return cmp.Compare(a.Seq, b.Seq) })
 }
 
-// insert adds an alert in sequence order. Messages from different senders can arrive out of order.
-func (s *State) insert(a Alert) {
-	i, _ := slices.BinarySearchFunc(s.open, a.Seq+1, func(b Alert, seq uint64) int { return cmp.Compare(b.Seq, seq) })
-	s.open = slices.Insert(s.open, i, a)
+// insert adds the alerts of one message in sequence order. Messages from different senders can arrive out of order.
+func (s *State) insert(all ...Alert) {
+	if len(all) == 0 {
+		return
+	}
+	for i := range all {
+		a := &all[i]
+		a.Name = cmp.Or(a.Name, a.Text)
+		a.shortID = cmp.Or(a.shortID, shorten(a.id))
+		s.schedule(a)
+	}
+	i, _ := slices.BinarySearchFunc(s.open, all[0].Seq+1, func(b Alert, seq uint64) int { return cmp.Compare(b.Seq, seq) })
+	s.open = slices.Insert(s.open, i, all...)
 }
 
-// Expire drops the alerts that are older than MaxAge.
-func (s *State) Expire(now time.Time) {
-	s.open = slices.DeleteFunc(s.open, func(a Alert) bool { return now.Sub(a.At) > MaxAge })
+// schedule makes sure that Expire looks at an alert when it changes by itself.
+func (s *State) schedule(a *Alert) {
+	if at, _ := a.nextEvent(); !at.IsZero() && (s.nextChange.IsZero() || at.Before(s.nextChange)) {
+		s.nextChange = at
+	}
+}
+
+// NextChange returns when Expire must be called next, or the zero time if nothing changes by itself.
+func (s *State) NextChange() time.Time { return s.nextChange }
+
+// Expire moves the state's clock to now, which ends the acknowledgements and snoozes that have run out.
+func (s *State) Expire(now time.Time) (events []Event) {
+	if now.After(s.now) {
+		s.now = now
+	}
+	if s.nextChange.IsZero() || s.now.Before(s.nextChange) {
+		return nil
+	}
+	s.nextChange = time.Time{}
+	for i := range s.open {
+		a := &s.open[i]
+		for at, kind := a.nextEvent(); !a.ended && !at.IsZero() && !s.now.Before(at); at, kind = a.nextEvent() {
+			if kind != Closed {
+				a.reopen(at)
+			}
+			events = append(events, Event{Kind: kind, Alert: *a})
+			a.ended = kind == Closed
+		}
+		if !a.ended {
+			s.schedule(a)
+		}
+	}
+	s.dropEnded()
+	return events
 }
 
 // Open returns the unresolved alerts, by sequence number.
 func (s *State) Open() []Alert { return slices.Clone(s.open) }
 
-// Unacked returns the open alerts that still need an acknowledgement.
-func (s *State) Unacked() []Alert {
-	return slices.DeleteFunc(slices.Clone(s.open), func(a Alert) bool { return a.AckedBy != "" || a.AutoGranted })
+// Unacked returns the open alerts that need a response, whatever their severity: those that were neither acknowledged
+// nor snoozed at the last Apply or Expire.
+func (s *State) Unacked() (out []Alert) {
+	for i := range s.open {
+		if s.open[i].isUnacked() {
+			out = append(out, s.open[i])
+		}
+	}
+	return out
 }
 
-// Cursor returns the position from which a replay rebuilds the same open alerts: the oldest open alert, or else
-// next. at is the time of the message before next.
+func (s *State) hasUnacked() bool {
+	for i := range s.open {
+		if s.open[i].isUnacked() {
+			return true
+		}
+	}
+	return false
+}
+
+// LastSeq returns the sequence number of the newest message that was applied.
+func (s *State) LastSeq() uint64 { return s.lastSeq }
+
+// Cursor returns the position from which a replay rebuilds the same open alerts: at most that of the oldest open alert, or
+// else next. at is the time of the message before next.
 func (s *State) Cursor(next uint64, at time.Time) (uint64, time.Time) {
-	if len(s.open) == 0 || s.open[0].Seq >= next {
-		return next, at
+	if len(s.open) > 0 && s.open[0].Seq < next {
+		next, at = s.open[0].Seq, s.open[0].At.Add(-1)
 	}
-	return s.open[0].Seq, s.open[0].At.Add(-1)
-}
-
-// Summary returns the text of a user's single notification for the room.
-func (s *State) Summary() string {
-	var unacked, acked []string
-	for _, a := range s.open {
-		switch {
-		case a.AutoGranted:
-			acked = append(acked, a.Text)
-		case a.AckedBy == "":
-			unacked = append(unacked, a.Text)
-		default:
-			acked = append(acked, a.AckedBy+" has it: "+a.Text)
+	for _, one := range slices.Backward(s.spans) {
+		if one.first < next && next <= one.last {
+			next, at = one.first, one.at.Add(-1)
 		}
 	}
-	lines := append(unacked, acked...)
-	if len(lines) == 0 {
-		lines = []string{cmp.Or(s.lastEvent, "Nothing is open.")}
-	}
-	more := len(lines) - maxSummaryLines
-	lines = lines[:min(len(lines), maxSummaryLines)]
-	for i, line := range lines {
-		lines[i] = strings.ToValidUTF8(line, "\uFFFD")
-		if short := bus.Beginning(lines[i], maxLineBytes); short != lines[i] {
-			lines[i] = short + "…"
-		}
-	}
-	if more > 0 {
-		lines = append(lines, fmt.Sprintf("and %d more", more))
-	}
-	return strings.Join(lines, "\n")
+	return next, at
 }

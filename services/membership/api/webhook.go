@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/hook"
+	"unibus.internal/bus/stream"
 	"unibus.internal/services/membership/recorder"
 )
 
@@ -25,6 +26,8 @@ const (
 	// At most maxHookBodySize bytes of a body are stored; 2,000 alerts take 1.2 MB. A body above
 	// largeHookBodySize needs a slot in largeBodies.
 	maxHookBodySize, largeHookBodySize = 2 << 20, 64 << 10
+	// maxAlertsBodySize is the limit for a document of Alertmanager, whose alerts are stored in a compact form.
+	maxAlertsBodySize = 8 << 20
 	// parseWaitTimeout is how long a body may wait for a free parser slot.
 	parseWaitTimeout = time.Second
 	// expiryWarningPeriod is how long before a hook expires its messages carry a warning. A short-lived
@@ -265,14 +268,10 @@ func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic stri
 	}
 	m.Text += expiryWarning(a.User, g.cfg.Now())
 	room, _, _ := g.cfg.View.State().Room(h.Room)
-	data, original := m.Payload(s.recorder.MaxPayload(room.Retention))
 	if !m.Alerts { // a hook cannot tell a repeated request from a repeated state, so it stores both
 		m.ID = nuid.Next()
 	}
-	header := nats.Header{bus.MessageIDHeader: {m.ID}}
-	if original > 0 {
-		header[bus.OriginalHeader] = []string{strconv.Itoa(original)}
-	}
+	data, header := encodeHookMessage(m, s.recorder.MaxPayload(room.Retention), g.cfg.View.Level())
 	// Many programs send an event only once, so it is stored even if they have hung up.
 	ctx, msg := context.WithoutCancel(x.r.Context()), recorder.Message{
 		Sender: a.User.Key, RateKey: rateKey, Topic: topic,
@@ -301,6 +300,24 @@ func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic stri
 	answer := s.unavailable(x, "not_stored")
 	x.w.Header().Set(reasonHeader, stored.Detail)
 	return answer
+}
+
+// encodeHookMessage returns the payload and the headers with which a message is stored.
+func encodeHookMessage(m hook.Message, maxSize int, level stream.Level) (data []byte, header nats.Header) {
+	original, alerts := 0, ""
+	if level >= stream.Level8 {
+		data, original, alerts = m.Encode(maxSize)
+	} else {
+		data, original = m.Payload(maxSize)
+	}
+	header = nats.Header{bus.MessageIDHeader: {m.ID}}
+	if original > 0 {
+		header[bus.OriginalHeader] = []string{strconv.Itoa(original)}
+	}
+	if alerts != "" {
+		header[hook.AlertsHeader] = []string{alerts}
+	}
+	return data, header
 }
 
 // parseMessage converts a body to a message. Only a few bodies are parsed at a time; it returns false if

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/text/encoding/htmlindex"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/hook"
 )
 
 // Webhook senders encode their text in many ways: compressed, in another character set, or as a form
@@ -28,7 +29,7 @@ type hookBody struct {
 	formErr   error // why the form has no such field
 }
 
-// readHookBody keeps at most maxHookBodySize bytes of a body, and reads it to its end, because a signature
+// readHookBody keeps as much of a body as readWithinLimit, and reads it to its end, because a signature
 // covers all of it. Of a form that is not compressed it keeps only the message field. The error is that of
 // the connection.
 func readHookBody(h http.Header, body io.Reader) (b hookBody, err error) {
@@ -37,11 +38,23 @@ func readHookBody(h http.Header, body io.Reader) (b hookBody, err error) {
 		field, err := readFormField(source, boundary, false)
 		b = hookBody{data: field.value, truncated: field.truncated, fromForm: true, formErr: err}
 	} else {
-		b.data, _ = io.ReadAll(io.LimitReader(source, maxHookBodySize)) // the copy below returns the error
+		b.data, b.truncated, _ = readWithinLimit(source) // the copy below returns the error
 	}
 	more, err := io.Copy(io.Discard, source)
 	b.truncated = b.truncated || more > 0 && !b.fromForm
 	return b, err
+}
+
+// readWithinLimit reads maxHookBodySize bytes, or maxAlertsBodySize of a document of alerts. truncated reports
+// whether r has more.
+func readWithinLimit(r io.Reader) (data []byte, truncated bool, err error) {
+	limit := maxHookBodySize
+	data, err = io.ReadAll(io.LimitReader(r, maxHookBodySize+1))
+	if err == nil && len(data) > limit && len(hook.Alerts(nil, data[:largeHookBodySize])) > 0 {
+		limit = maxAlertsBodySize
+		data, err = io.ReadAll(io.LimitReader(io.MultiReader(bytes.NewReader(data), r), maxAlertsBodySize+1))
+	}
+	return data[:min(len(data), limit)], len(data) > limit, err
 }
 
 // stickyReader repeats the first error of r, so that a parser cannot hide a broken connection.
@@ -70,7 +83,7 @@ func (b hookBody) text(h http.Header) (text []byte, truncated bool, err error) {
 	return text, b.truncated, err
 }
 
-// decodeHookBody returns the text of a body, at most maxHookBodySize bytes. truncated reports whether the
+// decodeHookBody returns the text of a body, within the same limits. truncated reports whether the
 // text was cut short; bodyTruncated says that the body already was. The error is Invalid and names the
 // cause.
 func decodeHookBody(h http.Header, body []byte, bodyTruncated bool) (text []byte, truncated bool, err error) {
@@ -117,15 +130,12 @@ func decompress(coding string, body []byte, bodyTruncated bool) (text []byte, tr
 		return nil, false, bus.E(bus.Invalid, "the body has Content-Encoding %.20q: send it plain, or with gzip", coding)
 	}
 	if err == nil {
-		text, err = io.ReadAll(io.LimitReader(r, maxHookBodySize+1))
+		text, truncated, err = readWithinLimit(r)
 	}
 	if err != nil && (!bodyTruncated || !errors.Is(err, io.ErrUnexpectedEOF)) {
 		return nil, false, bus.E(bus.Invalid, "the body is not what its Content-Encoding says: %w", err)
 	}
-	if len(text) > maxHookBodySize {
-		return text[:maxHookBodySize], true, nil
-	}
-	return text, bodyTruncated, nil
+	return text, truncated || bodyTruncated, nil
 }
 
 // toUTF8 returns a text in UTF-8, without a byte order mark. It recognises UTF-16 also if

@@ -1,0 +1,272 @@
+package hook
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// This file reads the document that Alertmanager sends (version 4), and that Grafana and scripts imitate. It takes
+// whatever it can read, because a document that is rejected pages nobody.
+
+const (
+	statusFiring   = "firing"
+	statusResolved = "resolved"
+
+	// maxAlerts is the number of alerts that are read from one document. It bounds the memory that a body can take.
+	maxAlerts = 20_000
+	// omittedName is the name of the alert that stands for alerts which a report lacks.
+	omittedName = "AlertsOmitted"
+	// cutNote is the line that the API puts before a body which it has cut.
+	cutNote = "[cut: this is the beginning of a larger document]\n"
+)
+
+type alertmanagerPayload struct {
+	GroupKey     string
+	Status       string // resolved if all alerts of the group are, including the omitted ones
+	From         string // differs between the members of an Alertmanager pair
+	Reason       string // since Alertmanager 0.35
+	CommonLabels map[string]string
+	Alerts       []alertmanagerAlert
+	Omitted      int    // with the option max_alerts
+	Unread       string // the beginning of the first part that could not be read; empty: all was read
+
+	hasGroupKey, hasReceiver, hasList, hasNamedAlert bool
+}
+
+type alertmanagerAlert struct {
+	Status              string // firing or resolved
+	Labels, Annotations map[string]string
+	StartsAt, EndsAt    time.Time
+	Fingerprint         string
+	Generator           string
+	Dashboard, Panel    string // Grafana
+}
+
+// parseAlertmanager returns nil if the body is not such a document, nor the beginning of one.
+func parseAlertmanager(body []byte) *alertmanagerPayload {
+	body = bytes.TrimPrefix(body, []byte(cutNote))
+	d := json.NewDecoder(bytes.NewReader(body))
+	if open, _ := d.Token(); open != json.Delim('{') {
+		return nil
+	}
+	var a alertmanagerPayload
+	broken := a.readFields(d) != nil
+	if broken {
+		a.noteUnread(body[d.InputOffset():])
+	}
+	// Alertmanager writes the receiver before the alerts, and the group key after them.
+	isKnown := a.hasGroupKey || a.hasNamedAlert || broken && a.hasReceiver && len(a.Alerts) == 0
+	if !a.hasList || !isKnown || len(a.Alerts) == 0 && a.Unread == "" {
+		return nil
+	}
+	return &a
+}
+
+// readFields reads the fields of the document, up to the first syntax error.
+func (a *alertmanagerPayload) readFields(d *json.Decoder) error {
+	for d.More() {
+		token, err := d.Token()
+		if err != nil {
+			return err
+		}
+		name, _ := token.(string)
+		if name = strings.ToLower(name); name == "alerts" {
+			err = a.readAlerts(d)
+		} else {
+			err = a.readField(d, name)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if _, err := d.Token(); err != nil {
+		return err
+	}
+	if _, err := d.Token(); !errors.Is(err, io.EOF) {
+		return errors.New("something follows the document")
+	}
+	return nil
+}
+
+func (a *alertmanagerPayload) readField(d *json.Decoder, name string) error {
+	var value json.RawMessage
+	if err := d.Decode(&value); err != nil {
+		return err
+	}
+	switch name {
+	case "groupkey":
+		a.GroupKey, a.hasGroupKey = decodeText(value), string(value) != "null"
+	case "receiver":
+		a.hasReceiver = true
+	case "status":
+		a.Status = strings.ToLower(decodeText(value))
+	case "externalurl":
+		a.From = decodeText(value)
+	case "notification_reason":
+		a.Reason = decodeText(value)
+	case "commonlabels":
+		a.CommonLabels = decodeTexts(value)
+	case "truncatedalerts":
+		n, _ := strconv.ParseUint(decodeText(value), 10, 30)
+		a.Omitted += int(n)
+	}
+	return nil
+}
+
+// readAlerts reads the list of alerts one by one, so that those before a cut or an error are kept.
+func (a *alertmanagerPayload) readAlerts(d *json.Decoder) error {
+	open, err := d.Token()
+	if err != nil || open == nil {
+		return err
+	}
+	if a.hasList = true; open != json.Delim('[') {
+		return errors.New("the alerts are no list")
+	}
+	for d.More() {
+		var value json.RawMessage
+		if err := d.Decode(&value); err != nil {
+			return err
+		}
+		if len(a.Alerts) == maxAlerts {
+			a.Omitted++
+		} else {
+			a.addAlert(value)
+		}
+	}
+	_, err = d.Token()
+	return err
+}
+
+func (a *alertmanagerPayload) addAlert(value json.RawMessage) {
+	var fields struct {
+		Status, Labels, Annotations, StartsAt, EndsAt, Fingerprint, GeneratorURL, DashboardURL, PanelURL json.RawMessage
+	}
+	if json.Unmarshal(value, &fields) != nil {
+		a.noteUnread(value)
+		return
+	}
+	one := alertmanagerAlert{
+		Status: strings.ToLower(decodeText(fields.Status)), Labels: decodeTexts(fields.Labels), Annotations: decodeTexts(fields.Annotations),
+		StartsAt: decodeTime(fields.StartsAt), EndsAt: decodeTime(fields.EndsAt), Fingerprint: decodeText(fields.Fingerprint),
+		Generator: decodeText(fields.GeneratorURL), Dashboard: decodeText(fields.DashboardURL), Panel: decodeText(fields.PanelURL),
+	}
+	if one.Labels["alertname"] != "" && (one.Status == statusFiring || one.Status == statusResolved) {
+		a.hasNamedAlert = true
+	}
+	if one.Status != statusResolved {
+		one.Status = statusFiring
+	}
+	a.Alerts = append(a.Alerts, one)
+}
+
+func (a *alertmanagerPayload) noteUnread(part []byte) {
+	if a.Unread == "" {
+		text := strings.ToValidUTF8(string(part[:min(len(part), 500)]), "")
+		a.Unread = cmp.Or(singleLine(strings.TrimLeft(text, ", ")), "…")
+	}
+}
+
+// decodeText returns a JSON string, or any other value as it is written. null is empty.
+func decodeText(value json.RawMessage) string {
+	var text string
+	if json.Unmarshal(value, &text) != nil {
+		return string(value)
+	}
+	return text
+}
+
+// decodeTexts returns the fields of a JSON object as texts, or nil for any other value.
+func decodeTexts(value json.RawMessage) map[string]string {
+	var fields map[string]json.RawMessage
+	if json.Unmarshal(value, &fields) != nil || fields == nil {
+		return nil
+	}
+	out := make(map[string]string, len(fields))
+	for name, v := range fields {
+		out[name] = decodeText(v)
+	}
+	return out
+}
+
+// decodeTime reads RFC 3339, the similar forms that date(1) writes, and Unix time. Anything else is the zero time.
+func decodeTime(value json.RawMessage) time.Time {
+	text := strings.Replace(decodeText(value), " ", "T", 1)
+	var t time.Time
+	if n, err := strconv.ParseUint(text, 10, 62); err == nil && n > 0 {
+		if t = time.Unix(int64(n), 0); n > 1e11 {
+			t = time.UnixMilli(int64(n))
+		}
+	}
+	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05Z0700", "2006-01-02T15:04:05Z07", "2006-01-02T15:04:05"} {
+		if parsed, err := time.Parse(layout, text); err == nil {
+			t = parsed
+			break
+		}
+	}
+	if t = t.UTC(); t.Year() < 1970 || t.Year() > 9999 { // Go parses times that it cannot marshal again
+		return time.Time{}
+	}
+	return t
+}
+
+func (a *alertmanagerPayload) isReminder() bool {
+	return strings.Contains(strings.ToLower(a.Reason), "repeat")
+}
+
+// alerts returns the alerts that the document lists.
+func (a *alertmanagerPayload) alerts() (out []Alert) {
+	for _, one := range a.Alerts {
+		out = append(out, Alert{
+			ID: one.name() + one.formatLabels(), Says: one.describe(), Firing: one.Status == statusFiring, About: one.details(),
+		})
+	}
+	return out
+}
+
+// report returns the alerts of the document, and further ones that stand for what it leaves out.
+func (a *alertmanagerPayload) report() Report {
+	r := Report{Alerts: a.alerts(), Group: bus.Beginning(a.GroupKey, maxDescriptionBytes), Reminds: true}
+	omittedID := "omitted " + r.Group
+	switch {
+	case a.Omitted > 0 && a.Status != statusResolved:
+		// Which alerts are left out is unknown, so every notification but a reminder may be about a new one.
+		one := newOmittedAlert(fmt.Sprintf("%d more alerts were left out of the notification (max_alerts)", a.Omitted))
+		one.ID, one.Restarts, one.Severity = omittedID, !a.isReminder(), singleLine(severityLabel(a.CommonLabels))
+		if name := singleLine(a.CommonLabels["alertname"]); name != "" {
+			one.Labels = map[string]string{"omitted": name}
+		}
+		if strings.HasPrefix(a.From, "http") {
+			one.Links = []string{singleLine(a.From)}
+		}
+		r.Alerts = append(r.Alerts, one)
+	case a.Omitted > 0:
+		r.EndsGroup = a.hasGroupKey
+	case a.Unread == "":
+		r.Ends = []string{omittedID}
+	}
+	if lost, ok := a.unreadAlert(); ok {
+		r.Alerts = append(r.Alerts, lost)
+	}
+	return r
+}
+
+// unreadAlert returns the alert that stands for the unreadable part of the document, if that part may contain a firing
+// alert. It has no ID, because no later document can say that it is over.
+func (a *alertmanagerPayload) unreadAlert() (Alert, bool) {
+	one := newOmittedAlert("a part of the notification could not be read, and may contain more alerts")
+	one.Description = a.Unread
+	return one, a.Unread != "" && a.Status != statusResolved
+}
+
+func newOmittedAlert(summary string) Alert {
+	return Alert{Says: omittedName + ": " + summary, Firing: true, About: About{Name: omittedName, Summary: summary}}
+}

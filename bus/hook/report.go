@@ -1,0 +1,224 @@
+package hook
+
+import (
+	"bytes"
+	"cmp"
+	"compress/gzip"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// Report is what one message of a hook says about alerts.
+type Report struct {
+	// Alerts are the firing and resolved alerts. One without an ID is a single event, which no message resolves.
+	Alerts []Alert
+	Ends   []string // IDs of further alerts that are over, if they were firing
+	Group  string   // the sender's group of these alerts; may be empty
+
+	EndsGroup bool // all alerts of Group are over, including those that the message does not list
+	Reminds   bool // the sender reports an alert again from time to time while it fires
+	// IsGuess means that the text only looks like the end of an alert. If no such alert is firing, it is an ordinary message.
+	IsGuess bool
+}
+
+// AlertsHeader is set on a stored message of a hook that reports alerts, from level 8 on.
+const AlertsHeader = bus.HeaderPrefix + "Alerts"
+
+// Values of AlertsHeader, which say where the report is.
+const (
+	reportInline    = "inline:" // the packed report follows in the header
+	reportInPayload = "payload" // the message holds the sender's complete document or text
+	reportPacked    = "packed"  // the packed report replaces the sender's document
+)
+
+const (
+	topicAlert = "alert"
+	// maxInlineBytes leaves room for the other headers within bus.MaxHeaderBytes.
+	maxInlineBytes = 3 << 10
+	// maxReportBytes limits an unpacked report, so that a small message cannot take much memory.
+	maxReportBytes = 16 << 20
+)
+
+// ReadReport returns what a stored message of a hook says about alerts. header is the value of [AlertsHeader], and
+// text and document are the results of [bus.SplitOriginal]. Messages from before level 8 have no such header: their
+// document is read, or else their text. So is a message whose report is damaged, or in a later format.
+func ReadReport(topic, header string, text, document []byte) Report {
+	packed, _ := strings.CutPrefix(header, reportInline)
+	if header == reportPacked {
+		var d packedDocument
+		_ = json.Unmarshal(document, &d) // an empty report is refused below
+		packed = d.Report
+	}
+	if r, ok := unpackReport(packed); ok {
+		return r
+	}
+	source := document
+	if source == nil && header == "" { // earlier builds stored a document that they could not read as the text
+		source = text
+	}
+	if a := parseAlertmanager(source); a != nil {
+		return a.report()
+	}
+	r := readSimpleReport(topic, text, document)
+	if len(r.Alerts) == 0 && header != "" {
+		r.Alerts = []Alert{newOmittedAlert("the alerts of a message could not be read")}
+	}
+	return r
+}
+
+// readSimpleReport returns the report of any sender but Alertmanager and Grafana.
+func readSimpleReport(topic string, text, document []byte) Report {
+	if all := parseSimpleAlerts(text, document); all != nil {
+		return Report{Alerts: all}
+	}
+	// healthchecks.io sends only "NAME is down", which is an alert under the topic alert, and "NAME is up".
+	line, rest, _ := strings.Cut(strings.TrimSpace(string(text)), "\n")
+	if strings.HasPrefix(rest, "[this hook expires at ") { // the API's addition to a stored text
+		rest = ""
+	}
+	line = bus.Beginning(strings.TrimSpace(line), maxDescriptionBytes)
+	one := Alert{Says: line, Firing: true, About: About{Name: line, Description: singleLine(bus.Beginning(rest, maxDescriptionBytes))}}
+	if name, isUp := strings.CutSuffix(line, " is up"); isUp && rest == "" {
+		one.ID, one.Firing = "check "+name, false
+		return Report{Alerts: []Alert{one}, IsGuess: true}
+	}
+	if topic != topicAlert {
+		return Report{}
+	}
+	if name, isDown := strings.CutSuffix(line, " is down"); isDown && rest == "" {
+		one.ID = "check " + name
+	}
+	return Report{Alerts: []Alert{one}}
+}
+
+// NewMessage returns a message with a text for people, that reports one alert.
+func NewMessage(id, text string, a Alert) Message {
+	return Message{ID: id, Text: text, report: Report{Alerts: []Alert{a}}}
+}
+
+// Encode is like [Message.Payload], and also returns the value of [AlertsHeader]; it is empty if the message reports no
+// alert. If the message is too long, its alerts are kept in a compact form in place of the original document. If even
+// that does not fit, one alert says how many are left out.
+func (m Message) Encode(maxSize int) (data []byte, original int, header string) {
+	data, original = m.Payload(maxSize)
+	if len(m.report.Alerts) == 0 {
+		return data, original, ""
+	}
+	isComplete := original > 0 || m.Original == nil && len(m.Text) <= maxSize
+	if isComplete && len(data) > 64*maxInlineBytes && len(m.report.Alerts) > 1 { // packing is unlikely to be worth the time
+		return data, original, reportInPayload
+	}
+	packed := packReport(m.report)
+	switch {
+	case packed != "" && len(packed) <= maxInlineBytes:
+		return data, original, reportInline + packed
+	case isComplete:
+		return data, original, reportInPayload
+	}
+	// The text gets only a quarter of the space: a storm is reported again with each change, and must not fill the room.
+	text, _ := m.Payload(maxSize / 4)
+	for keep := len(m.report.Alerts); keep > 0 && (packed == "" || len(packed) > maxSize-len(text)-64); keep /= 2 {
+		packed = packReport(m.report.shorten(keep))
+	}
+	if packed == "" || len(packed) > maxSize-len(text)-64 {
+		packed = packReport(m.report.shorten(0))
+	}
+	document, _ := json.Marshal(packedDocument{packed}) // a string
+	return slices.Concat(text, []byte("\n"), document), len(text) + 1, reportPacked
+}
+
+// shorten returns the report without descriptions, and with the first n alerts, firing ones first.
+func (r Report) shorten(n int) Report {
+	all := slices.Clone(r.Alerts)
+	rank := map[bool]int{true: 0, false: 1}
+	slices.SortStableFunc(all, func(a, b Alert) int { return cmp.Compare(rank[a.Firing], rank[b.Firing]) })
+	r.Alerts = all[:n:n]
+	for i := range r.Alerts {
+		r.Alerts[i].Description = ""
+	}
+	if n < len(all) && all[n].Firing {
+		r.Alerts = append(r.Alerts, newOmittedAlert(fmt.Sprintf("%d more alerts do not fit into a message of this room", len(all)-n)))
+	}
+	return r
+}
+
+// packedDocument stands in the place of a document that is too long.
+type packedDocument struct {
+	Report string `json:"unibus_alerts"`
+}
+
+// storedReport is the JSON of a Report: see docs/reference/protocol.md.
+type storedReport struct {
+	Alerts    []storedAlert `json:"alerts"`
+	Ends      []string      `json:"ends,omitempty"`
+	Group     string        `json:"group,omitempty"`
+	EndsGroup bool          `json:"ends_group,omitempty"`
+	Reminds   bool          `json:"reminds,omitempty"`
+	IsGuess   bool          `json:"guess,omitempty"`
+}
+
+type storedAlert struct {
+	ID       string `json:"id,omitempty"`
+	Text     string `json:"text"`
+	Resolved bool   `json:"resolved,omitempty"`
+	Restarts bool   `json:"restarts,omitempty"`
+	storedAbout
+}
+
+type storedAbout struct {
+	Name        string            `json:"name"`
+	Summary     string            `json:"summary,omitempty"`
+	Severity    string            `json:"severity,omitempty"`
+	Labels      map[string]string `json:"labels,omitzero"`
+	Since       time.Time         `json:"starts_at,omitzero"`
+	Until       time.Time         `json:"ends_at,omitzero"`
+	Links       []string          `json:"links,omitempty"`
+	Description string            `json:"description,omitempty"`
+}
+
+// packReport returns a report as JSON, compressed with gzip, in base64. It is empty if readers would refuse the report
+// for its size.
+func packReport(r Report) string {
+	s := storedReport{Ends: r.Ends, Group: r.Group, EndsGroup: r.EndsGroup, Reminds: r.Reminds, IsGuess: r.IsGuess}
+	for _, a := range r.Alerts {
+		s.Alerts = append(s.Alerts, storedAlert{a.ID, a.Says, !a.Firing, a.Restarts, storedAbout(a.About)})
+	}
+	plain, err := json.Marshal(s)
+	if err != nil || len(plain) > maxReportBytes || len(s.Alerts) > maxAlerts+2 {
+		return ""
+	}
+	var packed bytes.Buffer
+	w := gzip.NewWriter(&packed)
+	_, _ = w.Write(plain) // a buffer never fails
+	_ = w.Close()
+	return base64.StdEncoding.EncodeToString(packed.Bytes())
+}
+
+func unpackReport(packed string) (r Report, ok bool) {
+	if packed == "" {
+		return r, false
+	}
+	unzipped, err := gzip.NewReader(base64.NewDecoder(base64.StdEncoding, strings.NewReader(packed)))
+	if err != nil {
+		return r, false
+	}
+	plain, err := io.ReadAll(io.LimitReader(unzipped, maxReportBytes))
+	// Counted first, because an empty alert takes three bytes here and hundreds in memory.
+	var size struct{ Alerts []struct{} }
+	var s storedReport
+	if err != nil || json.Unmarshal(plain, &size) != nil || len(size.Alerts) > maxAlerts+2 || json.Unmarshal(plain, &s) != nil {
+		return r, false
+	}
+	r = Report{Ends: s.Ends, Group: s.Group, EndsGroup: s.EndsGroup, Reminds: s.Reminds, IsGuess: s.IsGuess}
+	for _, a := range s.Alerts {
+		r.Alerts = append(r.Alerts, Alert{ID: a.ID, Says: a.Text, Firing: !a.Resolved, Restarts: a.Restarts, About: About(a.storedAbout)})
+	}
+	return r, true
+}

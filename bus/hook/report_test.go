@@ -1,0 +1,140 @@
+package hook
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"reflect"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// storeAndRead returns what a reader gets from the message that is stored for a body.
+func storeAndRead(t *testing.T, topic, body string, template *Template, maxSize int) Report {
+	t.Helper()
+	data, original, header := Read(topic, []byte(body), template).Encode(maxSize)
+	if err := bus.CheckHeaders(map[string][]string{AlertsHeader: {header}}); err != nil || len(data) > maxSize {
+		t.Fatalf("%d bytes, %v", len(data), err)
+	}
+	text, document := bus.SplitOriginal(strconv.Itoa(original), data)
+	return ReadReport(topic, header, text, document)
+}
+
+func stormPayload(n int) string {
+	all := make([]string, n)
+	for i := range all {
+		all[i] = fmt.Sprintf(`{"status":"firing","labels":{"alertname":"Down","k8s.pod.name":"%x"},"annotations":{"summary":"down",`+
+			`"description":"%s"},"startsAt":"2027-01-01T00:00:00Z"}`, sha256.Sum256([]byte{byte(i), byte(i >> 8)}), strings.Repeat("x", 900))
+	}
+	return `{"receiver":"unibus","status":"firing","alerts":[` + strings.Join(all, ",") + `],"groupKey":"g"}`
+}
+
+// An alert keeps its description, labels, links and severity, whatever the text of its message says.
+func TestReportKeepsDetails(t *testing.T) {
+	body := `{"groupKey":"g","alerts":[{"status":"firing","labels":{"alertname":"Crash","k8s.pod.name":"api-1","severity":"warning"},` +
+		`"annotations":{"summary":"It crashes","description":"Five restarts\nin ten minutes","runbook_url":"https://wiki.example.org/crash"},` +
+		`"startsAt":"2027-01-01T00:00:00Z","generatorURL":"https://prom.example.org/graph"}]}`
+	want := About{
+		Name: "Crash", Summary: "It crashes", Description: "Five restarts in ten minutes", Severity: "warning",
+		Labels: map[string]string{"k8s.pod.name": "api-1", "severity": "warning"}, Since: time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC),
+		Links: []string{"https://wiki.example.org/crash", "https://prom.example.org/graph"},
+	}
+	r := storeAndRead(t, "am", body, mustParse(t, "RESOLVED everything"), 1<<20)
+	if len(r.Alerts) != 1 || !r.Alerts[0].Firing || !reflect.DeepEqual(r.Alerts[0].About, want) || !r.Reminds {
+		t.Errorf("%+v", r)
+	}
+}
+
+// However large a document is, each alert is kept, or one more alert says that some are left out.
+func TestLargeDocumentsKeepTheirAlerts(t *testing.T) {
+	for _, c := range []struct {
+		alerts, maxSize, want int
+		omits                 bool
+	}{{100, 1 << 20, 100, false}, {300, 1 << 20, 300, false}, {300, 64 << 10, 300, false}, {300, 8 << 10, 75, true}} {
+		r := storeAndRead(t, "am", stormPayload(c.alerts), nil, c.maxSize)
+		ids := map[string]bool{}
+		for _, a := range r.Alerts {
+			if a.Firing && a.Name == "Down" {
+				ids[a.ID] = true
+			}
+		}
+		if omits := r.Alerts[len(r.Alerts)-1].Name == omittedName; len(ids) != c.want || omits != c.omits {
+			t.Errorf("%+v: %d alerts, and says that some are omitted: %t", c, len(ids), omits)
+		}
+	}
+}
+
+// A document that is cut anywhere after the beginning of its alerts still has a firing one.
+func TestCutDocumentsPage(t *testing.T) {
+	body := strings.ReplaceAll(stormPayload(2), strings.Repeat("x", 900), "")
+	for end := strings.Index(body, "[") + 1; end < len(body); end++ {
+		m := Read("am", []byte(cutNote+body[:end]), nil)
+		all, fromText := m.report.Alerts, Alerts([]byte(m.Text), nil)
+		if want := strings.Count(body[:end], `Z"}`) + 1; len(all) != want || len(fromText) != want || all[want-1].Name != omittedName {
+			t.Fatalf("%s: %+v", body[:end], all)
+		}
+	}
+}
+
+func TestSloppyDocumentsPage(t *testing.T) {
+	start := time.Date(2027, 1, 1, 10, 0, 0, 0, time.UTC)
+	for name, c := range map[string]struct {
+		from, to, want string
+		since          time.Time
+	}{
+		"the offset of date":    {"10:00:00Z", "10:00:00+0000", "Disk", start},
+		"another zone":          {"T10:00:00Z", " 12:00:00+02", "Disk", start},
+		"Unix time":             {`"2027-01-01T10:00:00Z"`, "1798797600", "Disk", start},
+		"no time":               {"2027-01-01T10:00:00Z", "yesterday", "Disk", time.Time{}},
+		"a number as a string":  {`"truncatedAlerts":0`, `"truncatedAlerts":"0"`, "Disk", start},
+		"a number as a label":   {`"db1"`, "7", "Disk", start},
+		"an unknown status":     {`"firing"`, `"Alerting"`, "Disk", start},
+		"no group key":          {`"groupKey":"g",`, "", "Disk", start},
+		"an alert is no object": {`}]`, `},"CPU"]`, "Disk " + omittedName, start},
+		"a quote in a label":    {`"db1"`, `"db"1"`, omittedName, time.Time{}},
+		"the alerts as object":  {`"alerts":[`, `"alerts":`, omittedName, time.Time{}},
+	} {
+		body := strings.Replace(`{"groupKey":"g","truncatedAlerts":0,"alerts":[{"status":"firing","labels":{"alertname":"Disk","host":"db1"},`+
+			`"startsAt":"2027-01-01T10:00:00Z"}]}`, c.from, c.to, 1)
+		var names []string
+		all := storeAndRead(t, "am", body, nil, 1<<20).Alerts
+		for _, a := range all {
+			if a.Firing {
+				names = append(names, a.Name)
+			}
+		}
+		if got := strings.Join(names, " "); got != c.want || !all[0].Since.Equal(c.since) {
+			t.Errorf("%s: %+v", name, all)
+		}
+	}
+	for _, body := range []string{`{"alerts":["a"],"text":"hi"}`, `{"groupKey":"g","alerts":[]}`, `{"receiver":"ann",`, "{"} {
+		if r := storeAndRead(t, "am", body, nil, 1<<20); r.Alerts != nil {
+			t.Errorf("%s: %+v", body, r)
+		}
+	}
+}
+
+func TestDamagedReportPages(t *testing.T) {
+	for _, header := range []string{reportInline + "AAAA", reportPacked, "a later format"} {
+		if r := ReadReport("am", header, []byte("some text"), []byte("{}")); len(r.Alerts) != 1 || !r.Alerts[0].Firing {
+			t.Errorf("%s: %+v", header, r)
+		}
+	}
+}
+
+// Whatever a sender posts, the message fits, and its reader gets as many alerts as the webhook has accepted.
+func FuzzReport(f *testing.F) {
+	for _, body := range []string{firingPayload, firingPayload[:300], "TRIGGERED: a", "a is up", `{"alerts":[{}],"groupKey":1}`} {
+		f.Add(body)
+	}
+	f.Fuzz(func(t *testing.T, body string) {
+		ReadReport("alert", body, []byte(body), []byte(body))
+		want := len(Read("alert", []byte(body), nil).report.Alerts)
+		if got := len(storeAndRead(t, "alert", body, nil, 1<<20).Alerts); got != want {
+			t.Errorf("%d alerts, want %d", got, want)
+		}
+	})
+}

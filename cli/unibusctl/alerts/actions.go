@@ -1,0 +1,313 @@
+package alerts
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+)
+
+// Verb is what a responder does with alerts.
+type Verb string
+
+// The verbs.
+const (
+	Ack     Verb = "ack"
+	Unack   Verb = "unack" // also ends a snooze
+	Resolve Verb = "resolve"
+	Snooze  Verb = "snooze"
+)
+
+// How long an acknowledgement or snooze lasts. The first is also the default time between the reminders of Alertmanager.
+const (
+	DefaultAckTimeout = 4 * time.Hour
+	DefaultSnooze     = time.Hour
+	MaxActionTime     = 7 * 24 * time.Hour
+)
+
+// The headers of an action.
+const (
+	verbHeader      = bus.HeaderPrefix + "Alert-Action"
+	selectionHeader = bus.HeaderPrefix + "Alert-Ids"     // a Selection
+	secondsHeader   = bus.HeaderPrefix + "Alert-Seconds" // Action.For
+	byHeader        = bus.HeaderPrefix + "Alert-By"      // Action.By
+)
+
+// maxIDsPerMessage keeps the headers of an action within bus.MaxHeaderBytes.
+const maxIDsPerMessage = 300
+
+// Action is a response to alerts.
+type Action struct {
+	Verb Verb
+	For  time.Duration // of Ack and Snooze; 0: the default
+	By   string        // the user for whom the pager acts; empty for the sender
+}
+
+// Duration returns how long an acknowledgement or snooze lasts.
+func (act Action) Duration() time.Duration {
+	switch {
+	case act.For > 0:
+		return min(act.For, MaxActionTime)
+	case act.Verb == Snooze:
+		return DefaultSnooze
+	}
+	return DefaultAckTimeout
+}
+
+// Selection names the alerts that somebody has seen: those with one of the IDs or group IDs that were first reported no
+// later than in message AsOf. So it covers neither a later member of a group, nor a later outage of the same alert.
+type Selection struct {
+	IDs  []string
+	AsOf uint64
+}
+
+// String returns the selection in digits, a-f and underscores.
+func (x Selection) String() string {
+	return strings.Join(append([]string{strconv.FormatUint(x.AsOf, 10)}, x.IDs...), "_")
+}
+
+// ParseSelection reads the result of Selection.String.
+func ParseSelection(s string) (Selection, bool) {
+	parts := strings.Split(s, "_")
+	asOf, err := strconv.ParseUint(parts[0], 10, 64)
+	isInvalid := func(id string) bool { return len(id) != idLength || strings.Trim(id, "0123456789abcdef") != "" }
+	if err != nil || len(parts) < 2 || slices.ContainsFunc(parts[1:], isInvalid) {
+		return Selection{}, false
+	}
+	return Selection{IDs: parts[1:], AsOf: asOf}, true
+}
+
+// Select returns the open alerts that a selection covers.
+func (s *State) Select(x Selection) (out []Alert) {
+	for _, a := range s.find(x) {
+		out = append(out, *a)
+	}
+	return out
+}
+
+func (s *State) find(x Selection) (out []*Alert) {
+	ids := make(map[string]bool, len(x.IDs))
+	for _, id := range x.IDs {
+		ids[id] = true
+	}
+	type group struct{ name, severity string }
+	inGroup := map[group]bool{} // saves a hash for each alert
+	for i := range s.open {
+		a := &s.open[i]
+		g := group{a.Name, a.Severity}
+		if _, known := inGroup[g]; !known {
+			inGroup[g] = ids[a.GroupID()]
+		}
+		if a.Seq <= x.AsOf && (ids[a.shortID] || inGroup[g]) {
+			out = append(out, a)
+		}
+	}
+	return out
+}
+
+// findSame returns the open alerts of which all has a copy.
+func (s *State) findSame(all []Alert) (out []*Alert) {
+	seqs := make(map[string]uint64, len(all))
+	for _, a := range all {
+		seqs[a.shortID] = a.Seq
+	}
+	for i := range s.open {
+		if seq, ok := seqs[s.open[i].shortID]; ok && seq == s.open[i].Seq {
+			out = append(out, &s.open[i])
+		}
+	}
+	return out
+}
+
+// Do applies an action of the user act.By at once, without waiting for its messages.
+func (s *State) Do(act Action, all []Alert, now time.Time) []Event {
+	return append(s.Expire(now), s.do(act, s.findSame(all), now)...)
+}
+
+func (s *State) do(act Action, all []*Alert, now time.Time) (events []Event) {
+	for _, a := range all {
+		if act.Verb == Resolve {
+			events = s.resolve(events, a, act.By)
+			continue
+		}
+		var kind EventKind
+		switch {
+		case a.AutoGranted:
+			continue
+		case act.Verb == Ack:
+			if a.AckedBy != act.By {
+				kind = Acked
+			}
+			a.reopen(now)
+			a.AckedBy, a.ackedAt, a.AckedUntil = act.By, now, now.Add(act.Duration())
+			s.lastEvent = act.By + " has it: " + a.Text
+		case act.Verb == Snooze:
+			a.reopen(now)
+			a.SnoozedBy, a.SnoozedUntil, kind = act.By, now.Add(act.Duration()), WasSnoozed
+		case act.Verb == Unack && !a.isUnacked():
+			a.reopen(now)
+			kind = Unacked
+		}
+		if s.schedule(a); kind != "" {
+			events = append(events, Event{Kind: kind, Alert: *a, By: act.By})
+		}
+	}
+	s.dropEnded()
+	return events
+}
+
+// IsAction reports whether a message has the form of a response to alerts.
+func IsAction(m client.Message) bool {
+	return IsAck(m.Topic) || strings.HasPrefix(m.Topic, topicAlert+".") && m.Header.Get(verbHeader) != ""
+}
+
+// applyAction applies a message for which IsAction is true. One that cannot be read changes nothing, so its alerts go on
+// paging.
+func (s *State) applyAction(m client.Message, topic []string, from bus.MemberInfo) []Event {
+	act := Action{Verb: Verb(m.Header.Get(verbHeader)), By: m.Header.Get(byHeader)}
+	if topic[0] == topicAck && len(topic) > 2 {
+		act.By = strings.Join(topic[2:], ".")
+	}
+	switch {
+	case act.By == "":
+		act.By = cmp.Or(string(from.Handle), "the pager")
+	case m.Sender == s.Pager:
+	case s.Pager == (bus.UserKey{}):
+		act.By = bus.Beginning(act.By, 64) + " (via " + string(from.Handle) + ")"
+	default:
+		return nil
+	}
+	if act.Verb == "" {
+		return s.do(Action{Verb: Ack, By: act.By}, s.findBySeq(topic[1]), m.Time)
+	}
+	seconds, _ := strconv.ParseUint(m.Header.Get(secondsHeader), 10, 31)
+	act.For = time.Duration(seconds) * time.Second
+	x, _ := ParseSelection(m.Header.Get(selectionHeader))
+	all := s.find(x)
+	if act.Verb == Resolve {
+		for _, a := range all {
+			if a.reminder != nil { // a replay that begins at the reminder might take it for a later alert
+				s.keepSpan(a, m.Seq)
+			}
+		}
+	}
+	return s.do(act, all, m.Time)
+}
+
+// Ack acknowledges the alerts that which selects (see AckMessage), and reports whether that changed anything.
+func (s *State) Ack(which, who string) (changed bool) {
+	return len(s.do(Action{Verb: Ack, By: who}, s.findBySeq(which), s.now)) > 0
+}
+
+// findBySeq returns the alerts that one message has reported, or the unacknowledged ones of the messages FIRST-LAST.
+func (s *State) findBySeq(which string) (out []*Alert) {
+	from, to, isRange := strings.Cut(which, "-")
+	first, _ := strconv.ParseUint(from, 10, 64)
+	last, _ := strconv.ParseUint(cmp.Or(to, from), 10, 64)
+	for i := range s.open {
+		if a := &s.open[i]; first <= a.Seq && a.Seq <= last && (a.AckedBy == "" || !isRange) {
+			out = append(out, a)
+		}
+	}
+	return out
+}
+
+// Messages returns the messages that apply an action to exactly these alerts. Call it before Do.
+//
+// Pagers of level 7 read only the topic, and know only acknowledgements of whole messages. They get one, also for a
+// resolution, wherever it covers no other alert. For the rest they go on paging.
+func (s *State) Messages(act Action, all []Alert) (out []client.OutgoingMessage) {
+	chosen := map[*Alert]bool{}
+	for _, a := range s.findSame(all) {
+		chosen[a] = true
+	}
+	var run, rest []*Alert // run has the chosen alerts since the message first, and nothing else among them needs a response
+	first := uint64(1)
+	flushRun := func() {
+		if len(run) > 0 {
+			out = append(out, s.encodeAction(act, run, fmt.Sprintf("%d-%d", first, run[len(run)-1].Seq))...)
+		}
+		run = nil
+	}
+	for i := 0; i < len(s.open); {
+		seq, hasOthers := s.open[i].Seq, act.Verb != Ack && act.Verb != Resolve
+		var these []*Alert
+		for ; i < len(s.open) && s.open[i].Seq == seq; i++ {
+			if a := &s.open[i]; chosen[a] {
+				these = append(these, a)
+			} else if a.AckedBy == "" && !a.AutoGranted {
+				hasOthers = true
+			}
+		}
+		if hasOthers {
+			flushRun()
+			rest, first = append(rest, these...), seq+1
+		} else {
+			run = append(run, these...)
+		}
+	}
+	flushRun()
+	return append(out, s.encodeAction(act, rest, "")...)
+}
+
+// encodeAction returns the messages of an action. If which is set, the last one has it in its topic.
+func (s *State) encodeAction(act Action, all []*Alert, which string) (out []client.OutgoingMessage) {
+	for part := range slices.Chunk(all, maxIDsPerMessage) {
+		x := Selection{AsOf: s.lastSeq}
+		for _, a := range part {
+			x.IDs = append(x.IDs, a.shortID)
+		}
+		m := client.OutgoingMessage{
+			Topic: topicAlert + "." + string(act.Verb), Data: []byte(describeAction(act, part)),
+			Header: nats.Header{verbHeader: {string(act.Verb)}, selectionHeader: {x.String()}},
+		}
+		if act.Verb == Ack || act.Verb == Snooze {
+			m.Header.Set(secondsHeader, strconv.Itoa(int(act.Duration()/time.Second)))
+		}
+		if act.By != "" {
+			m.Header.Set(byHeader, act.By)
+		}
+		out = append(out, m)
+	}
+	if which != "" {
+		out[len(out)-1].Topic = strings.TrimSuffix(topicAck+"."+which+"."+act.By, ".")
+	}
+	return out
+}
+
+// describeAction returns the text of an action for the room's history. It does not quote the alerts, whose messages may be
+// deleted later.
+func describeAction(act Action, all []*Alert) string {
+	what := fmt.Sprintf("alert %s of #%d", all[0].shortID, all[0].Seq)
+	if len(all) > 1 {
+		what = fmt.Sprintf("%d alerts of #%d", len(all), all[0].Seq)
+		if last := all[len(all)-1].Seq; last != all[0].Seq {
+			what += fmt.Sprintf(" to #%d", last)
+		}
+	}
+	text := act.Verb.Past() + " " + what
+	if act.Verb == Ack || act.Verb == Snooze {
+		text += " for " + bus.BriefDuration(act.Duration())
+	}
+	return strings.TrimSpace(act.By + " " + text)
+}
+
+// Past returns the verb in the past tense.
+func (v Verb) Past() string {
+	return map[Verb]string{Ack: "acknowledged", Unack: "unacknowledged", Resolve: "resolved", Snooze: "snoozed"}[v]
+}
+
+// TestMessage returns an alert that shows whether paging works.
+func TestMessage(from string, severity Severity) client.OutgoingMessage {
+	return client.OutgoingMessage{
+		Topic: topicAlert, Header: nats.Header{severityHeader: {severity.String()}},
+		Data: []byte("Test alert from " + from + "\nNothing is wrong. Acknowledge it to stop the paging."),
+	}
+}

@@ -1,0 +1,231 @@
+package alerts
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"net/url"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/bus/hook"
+)
+
+// Status says whether an open alert needs a response.
+type Status string
+
+// The statuses of an open alert.
+const (
+	Firing       Status = "firing"
+	Acknowledged Status = "acknowledged"
+	Snoozed      Status = "snoozed"
+)
+
+const (
+	idLength     = 10   // hex digits of an ID
+	maxTextBytes = 2000 // of the name and the description that are taken from a person's message
+)
+
+// Alert is a reported problem that needs attention.
+type Alert struct {
+	Seq      uint64 // sequence number of the first report, whose text the alert shows; one message can report several alerts
+	At       time.Time
+	LastSeen time.Time // time of the latest report
+	Text     string
+	hook.About
+
+	AckedBy      string    // who acknowledged it; empty: unacknowledged
+	AckedUntil   time.Time // the earliest end of that acknowledgement: see DueAt
+	SnoozedBy    string    // empty: not snoozed
+	SnoozedUntil time.Time
+
+	Room        bus.RoomID // set for an access request: the requested room, whose owners are paged
+	AutoGranted bool       // the access request was granted without approval, and needs no action
+
+	id         string // the hook's key followed by hook.Alert.ID; empty: a single event, which no message will resolve
+	shortID    string
+	group      string    // see hook.Report.Group
+	reminds    bool      // see hook.Report.Reminds
+	isLegacy   bool      // its latest report was stored before level 8
+	reminder   *reminder // the latest report after the first
+	ackedAt    time.Time
+	repeatedAt time.Time // time of the first report after the acknowledgement
+	reopenedAt time.Time // when its last acknowledgement or snooze ended
+	ended      bool      // marked for State.dropEnded
+	paged      bool      // a page was sent for this alert
+}
+
+type reminder struct {
+	seq    uint64
+	report hook.Alert
+}
+
+// Reported returns the alerts that a message reports, as they would be if they were new.
+func Reported(m client.Message, r hook.Report) (firing, resolved []Alert) {
+	for n, one := range r.Alerts {
+		if one.Firing {
+			firing = append(firing, newAlert(m, r, n))
+		} else {
+			resolved = append(resolved, newAlert(m, r, n))
+		}
+	}
+	return firing, resolved
+}
+
+// newAlert returns alert number n of the report in message m.
+func newAlert(m client.Message, r hook.Report, n int) Alert {
+	one := r.Alerts[n]
+	a := Alert{
+		Seq: m.Seq, At: m.Time, LastSeen: m.Time, Text: one.Says, About: one.About, group: r.Group, reminds: r.Reminds,
+		shortID: shorten(fmt.Sprintf("%s %d %d", m.Room, m.Seq, n)),
+	}
+	if one.ID != "" {
+		a.id, a.isLegacy = m.Sender.Hex()+" "+one.ID, isLegacy(m)
+		a.shortID = shorten(a.id)
+	}
+	return a
+}
+
+// isLegacy reports whether a hook's message about alerts was stored before level 8. The builds of that time dropped an alert
+// after MaxAge, so their rooms are full of alerts that nobody had a reason to resolve.
+func isLegacy(m client.Message) bool { return m.Header.Get(hook.AlertsHeader) == "" }
+
+// newSingleEvent returns the alert for a text under the topic alert.
+func newSingleEvent(text, severity string) hook.Alert {
+	line, rest, _ := strings.Cut(strings.TrimSpace(text), "\n")
+	line = bus.Beginning(strings.TrimSpace(line), maxTextBytes)
+	rest = strings.Join(strings.Fields(bus.Beginning(rest, maxTextBytes)), " ")
+	return hook.Alert{Says: line, Firing: true, About: hook.About{Name: line, Description: rest, Severity: severity}}
+}
+
+func shorten(id string) string {
+	sum := sha256.Sum256([]byte(id))
+	return hex.EncodeToString(sum[:idLength/2])
+}
+
+// ID identifies an alert in its room. All readers compute the same one, and an alert that fires again has it again.
+func (a Alert) ID() string { return a.shortID }
+
+// GroupID is like an ID for all alerts with the same name and severity.
+func (a Alert) GroupID() string { return shorten("group " + a.Level().String() + " " + a.Name) }
+
+// IsSingleEvent reports whether the alert is a message that its sender will neither repeat nor resolve.
+func (a Alert) IsSingleEvent() bool { return a.id == "" }
+
+// isRestartedBy reports whether a firing report with the alert's ID is a new outage. Alertmanager never reports the end
+// of a silenced alert, so a later start is the only sign.
+func (a *Alert) isRestartedBy(report hook.Alert) bool {
+	// Whole seconds, because the text of messages from before level 8 has no more.
+	return report.Restarts || !a.Since.IsZero() && report.Since.Unix() > a.Since.Unix()
+}
+
+// isNewerThan reports whether a resolving report is about an earlier outage, as from the late member of a pair.
+func (a *Alert) isNewerThan(report hook.Alert) bool {
+	return !report.Until.IsZero() && !report.Since.IsZero() && report.Since.Unix() < a.Since.Unix() && report.Until.Unix() <= a.Since.Unix()
+}
+
+func (a *Alert) isUnacked() bool { return a.AckedBy == "" && a.SnoozedBy == "" && !a.AutoGranted }
+
+// reopen ends the alert's acknowledgement or snooze.
+func (a *Alert) reopen(at time.Time) {
+	a.AckedBy, a.AckedUntil, a.ackedAt, a.repeatedAt = "", time.Time{}, time.Time{}, time.Time{}
+	a.SnoozedBy, a.SnoozedUntil, a.reopenedAt, a.paged = "", time.Time{}, at, false
+}
+
+// DueAt returns the time from which the alert needs a response, unless a message changes that. It is in the future for an
+// acknowledged or snoozed alert, and zero if the alert will need none.
+func (a Alert) DueAt() time.Time {
+	switch {
+	case a.AutoGranted, a.AckedBy != "" && a.IsSingleEvent():
+		return time.Time{}
+	case a.SnoozedBy != "":
+		return a.SnoozedUntil
+	case a.AckedBy == "":
+		return later(a.At, a.reopenedAt)
+	case !a.reminds:
+		return a.AckedUntil
+	case a.repeatedAt.IsZero(): // probably silenced: there is no sign that it keeps firing
+		return later(a.AckedUntil, a.ackedAt.Add(MaxAge))
+	}
+	return later(a.AckedUntil, a.repeatedAt)
+}
+
+// Status returns the alert's status at a time.
+func (a Alert) Status(now time.Time) Status {
+	switch due := a.DueAt(); {
+	case due.IsZero(), a.AckedBy != "" && now.Before(due):
+		return Acknowledged
+	case a.SnoozedBy != "" && now.Before(due):
+		return Snoozed
+	}
+	return Firing
+}
+
+// nextEvent returns how the alert changes next without a message; at is zero if it does not.
+func (a *Alert) nextEvent() (at time.Time, kind EventKind) {
+	switch {
+	case a.SnoozedBy != "":
+		at, kind = a.SnoozedUntil, SnoozeEnded
+	case a.AckedBy != "" && a.IsSingleEvent():
+		at, kind = a.AckedUntil, Closed
+	case a.AckedBy != "":
+		at, kind = a.DueAt(), AckExpired
+	}
+	if end := a.LastSeen.Add(MaxAge); a.isLegacy && (at.IsZero() || !at.Before(end)) {
+		return end, Closed
+	}
+	return at, kind
+}
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}
+
+// Where returns the labels that say which host or pod the alert is about, as NAME=VALUE. It is empty if there are none.
+func (a Alert) Where() string {
+	find := func(names ...string) string {
+		for _, name := range names {
+			if value := a.Labels[name]; value != "" {
+				return name + "=" + value
+			}
+		}
+		return ""
+	}
+	// In Kubernetes, instance is the address of an exporter, and so is pod for alerts about a workload.
+	place := cmp.Or(
+		find("deployment", "statefulset", "daemonset", "job_name", "cronjob", "persistentvolumeclaim"),
+		find("pod", "k8s.pod.name", "k8s_pod_name", "pod_name", "kubernetes_pod_name"),
+		find("host", "hostname", "host.name", "nodename", "node", "instance", "target", "service", "hook", "job"))
+	var all []string
+	for _, one := range []string{
+		place, find("namespace", "k8s.namespace.name", "k8s_namespace_name", "kubernetes_namespace"),
+		find("mountpoint", "device"), find("cluster"),
+	} {
+		if one != "" {
+			all = append(all, one)
+		}
+	}
+	return strings.Join(all, " ")
+}
+
+// Link returns the first of the alert's links that a browser can open: its runbook, dashboard or source. It may be empty.
+func (a Alert) Link() string {
+	for _, link := range a.Links {
+		if IsWebLink(link) {
+			return link
+		}
+	}
+	return ""
+}
+
+// IsWebLink reports whether link is an absolute http or https URL without a login, which could disguise its host.
+func IsWebLink(link string) bool {
+	u, err := url.Parse(link)
+	return err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != "" && u.User == nil && !strings.Contains(link, " ")
+}

@@ -1,0 +1,61 @@
+package alerts
+
+import (
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// Severity says how urgent an alert is. A greater one is more urgent.
+type Severity int
+
+// The severities, and the least one that pages unless the pager is told otherwise.
+const (
+	SeverityInfo Severity = iota
+	SeverityWarning
+	SeverityCritical
+
+	DefaultThreshold = SeverityWarning
+)
+
+// severityHeader is the severity of a person's message under the topic alert.
+const severityHeader = bus.HeaderPrefix + "Severity"
+
+// SeverityOf returns the severity for the label of a monitoring tool. An unknown or empty label is critical, so that it
+// pages at every threshold.
+func SeverityOf(label string) Severity {
+	switch strings.ToLower(strings.TrimSpace(label)) {
+	case "info", "information", "informational", "notice", "low", "none", "note", "debug", "p4", "p5", "sev4":
+		return SeverityInfo
+	case "warning", "warn", "medium", "moderate", "average", "minor", "ticket", "p3", "sev3":
+		return SeverityWarning
+	}
+	return SeverityCritical
+}
+
+// ParseSeverity accepts the names that String returns.
+func ParseSeverity(name string) (Severity, error) {
+	for s := SeverityInfo; s <= SeverityCritical; s++ {
+		if strings.EqualFold(name, s.String()) {
+			return s, nil
+		}
+	}
+	return 0, bus.E(bus.Invalid, "a severity is info, warning or critical, not %.40q", name)
+}
+
+func (s Severity) String() string {
+	switch s {
+	case SeverityInfo:
+		return "info"
+	case SeverityWarning:
+		return "warning"
+	default:
+		return "critical"
+	}
+}
+
+// Level returns the alert's severity.
+func (a Alert) Level() Severity { return SeverityOf(a.Severity) }
+
+// Rings reports whether the alert is urgent enough to page somebody.
+func (a Alert) Rings(threshold Severity) bool { return !a.AutoGranted && a.Level() >= threshold }
