@@ -125,7 +125,7 @@ func runAuditList(ctx context.Context, a *app, q bus.AuditQuery, limit int) erro
 	})
 }
 
-// fetchAuditRecords reads page after page, and returns the newest records, at most limit; 0: all.
+// fetchAuditRecords reads all pages, and returns the newest records, at most limit. A limit of 0 returns all.
 func fetchAuditRecords(ctx context.Context, b backend, q bus.AuditQuery, limit int) ([]bus.AuditRecord, error) {
 	if q.Newest {
 		q.Limit = min(q.Limit, limit)
@@ -237,8 +237,8 @@ func runAuditTail(ctx context.Context, a *app, q bus.AuditQuery) error {
 	}
 }
 
-// rewindIfReplaced resets the cursor of a tail if the entry that was printed last is not in the audit
-// any more. After a restore the sequences begin again, and the cursor would skip the first ones.
+// rewindIfReplaced resets the cursor of a tail if the last printed entry is no longer in the audit
+// log. After a restore the sequence numbers restart, and the cursor would skip the first entries.
 func rewindIfReplaced(ctx context.Context, a *app, b backend, q *bus.AuditQuery, last *bus.AuditRecord) error {
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
@@ -256,8 +256,7 @@ func rewindIfReplaced(ctx context.Context, a *app, b backend, q *bus.AuditQuery,
 	return nil
 }
 
-// printTail prints one page and moves the cursor behind it. more reports that the next
-// page is ready.
+// printTail prints one page and advances the cursor past it. more reports that another page is available.
 func printTail(
 	ctx context.Context, a *app, b backend, q *bus.AuditQuery, last *bus.AuditRecord, handleOf func(string) string,
 ) (more bool, err error) {

@@ -169,8 +169,8 @@ func disableStateBackups(ctx context.Context, a *app, cursors backup.CursorStore
 	return a.PrintResult(map[string]bool{"disabled": true}, "state backups are disabled until a timer runs again; no alert watches them")
 }
 
-// printStateBackup prints on stdout only if there is a new file, so that a timer with --quiet leaves
-// one line in the journal for each.
+// printStateBackup prints on stdout only if a new file was written, so that a timer with --quiet
+// logs one line per backup.
 func printStateBackup(a *app, v backup.StateResult) error {
 	switch {
 	case v.Copied || a.JSON:

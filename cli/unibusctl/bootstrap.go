@@ -10,8 +10,8 @@ import (
 )
 
 type bootstrapOptions struct {
-	handle      bus.Handle
-	public, out string
+	handle              bus.Handle
+	publicKey, seedFile string
 }
 
 func bootstrapCommand(a *app) *cli.Command {
@@ -27,14 +27,14 @@ func bootstrapCommand(a *app) *cli.Command {
 				Name: "handle", Required: true, Usage: "short `NAME` of the admin",
 				Action: parseInto(&o.handle, bus.ParseHandle),
 			},
-			&cli.StringFlag{Name: "sign-pub", Usage: "public `KEY`, 64 hex digits or U...", Destination: &o.public},
+			&cli.StringFlag{Name: "sign-pub", Usage: "public `KEY`, 64 hex digits or U...", Destination: &o.publicKey},
 			&cli.StringFlag{
 				Name: "out", TakesFile: true,
-				Usage: "make a key and write its seed to `FILE`; if the file exists, use its key", Destination: &o.out,
+				Usage: "make a key and write its seed to `FILE`; if the file exists, use its key", Destination: &o.seedFile,
 			},
 		},
 		Action: func(c *cli.Context) error {
-			if (o.public == "") == (o.out == "") {
+			if (o.publicKey == "") == (o.seedFile == "") {
 				return term.Usagef("either --sign-pub KEY of an identity that exists, or --out FILE for a new one")
 			}
 			if !a.settings.direct {
@@ -43,7 +43,7 @@ func bootstrapCommand(a *app) *cli.Command {
 					Next:    a.Command + " --direct ..., with --ops-seed FILE",
 				}
 			}
-			key, err := loadOrCreateAdminKey(a, o.public, o.out)
+			key, err := loadOrCreateAdminKey(a, o.publicKey, o.seedFile)
 			if err != nil {
 				return err
 			}

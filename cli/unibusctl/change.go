@@ -49,7 +49,7 @@ func (a *app) applyChange(
 			_ = printChange(a, change) // the change has succeeded even if this write fails
 		}
 		printExposedHooks(a, change)
-		printLeftoverGrants(a, change)
+		printAccessLossImpact(a, change)
 		then(ctx, b)
 		next := bus.Command("repeat %s to prove it", bus.ShellLiteral(a.Command))
 		switch strings.TrimPrefix(a.Command, term.Program+" ") {

@@ -43,7 +43,7 @@ func clusterReplicasCommand(a *app) *cli.Command {
 	}
 }
 
-// dialOps connects with the ops seed. It needs --direct.
+// dialOps connects with the ops seed. It returns a usage error without --direct.
 func dialOps(ctx context.Context, a *app) (*nats.Conn, error) {
 	if err := requireDirect(a); err != nil {
 		return nil, err
@@ -114,7 +114,7 @@ func runClusterAccept(ctx context.Context, a *app) error {
 		return err
 	}
 	return a.PrintResult(map[string]any{"accepted": true}, "accepted: the services %s within seconds. Next: unibusctl cluster wait",
-		wordForOutput(a, "decide again", "resume"))
+		labelForOutput(a, "decide again", "resume"))
 }
 
 // findLaggingNode waits up to 15 s for all replicas to catch up. It returns a running node that still lags and the
@@ -136,9 +136,9 @@ func findLaggingNode(ctx context.Context, nc *nats.Conn) (node, in string) {
 }
 
 type clusterRepairOptions struct {
-	stream, save, from string
-	sysSeed, busSeed   string
-	empty, dryRun      bool
+	stream, saveFile, from string
+	sysSeed, busSeed       string
+	empty, dryRun          bool
 }
 
 func clusterRepairCommand(a *app) *cli.Command {
@@ -154,7 +154,7 @@ func clusterRepairCommand(a *app) *cli.Command {
 			"   unibusctl --direct cluster repair users --save FILE\n" +
 			"   unibusctl --direct cluster repair users --from FILE",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "save", TakesFile: true, Usage: "new `FILE` for the copy", Destination: &o.save},
+			&cli.StringFlag{Name: "save", TakesFile: true, Usage: "new `FILE` for the copy", Destination: &o.saveFile},
 			&cli.StringFlag{
 				Name: "from", TakesFile: true, Usage: "recreate a missing stream from the copy in `FILE`",
 				Destination: &o.from,
@@ -168,13 +168,13 @@ func clusterRepairCommand(a *app) *cli.Command {
 		Action: func(c *cli.Context) error {
 			room, ofRoom := strings.CutPrefix(o.stream, bus.RoomStream(""))
 			switch {
-			case o.empty && (o.save != "" || o.from != ""):
+			case o.empty && (o.saveFile != "" || o.from != ""):
 				return term.Usagef("--empty needs no copy")
 			case ofRoom && !o.dryRun && !o.empty:
 				return term.Usagef("the stream of a room is restored from a backup, or recreated with --empty")
 			case ofRoom:
 				return runRoomRepair(c.Context, a, bus.RoomID(room), o)
-			case !o.dryRun && !o.empty && (o.save == "") == (o.from == ""):
+			case !o.dryRun && !o.empty && (o.saveFile == "") == (o.from == ""):
 				return term.Usagef("one of --save and --from names the file of the copy")
 			}
 			return runClusterRepair(c.Context, a, o)
@@ -249,12 +249,12 @@ func runClusterRepair(ctx context.Context, a *app, o clusterRepairOptions) error
 		err = diagnoseFrozenStream(ctx, a, nc, r, o.sysSeed)
 	case o.empty:
 		err = r.RecreateEmpty(ctx, &a.Console, nc)
-	case o.save == "":
+	case o.saveFile == "":
 		err = r.Recreate(ctx, &a.Console, nc, o.from)
 	default:
 		var reach nodes.Reach
 		if reach, err = endpointsWithSysSeed(a, o.sysSeed); err == nil {
-			err = r.SaveAndRecreate(ctx, &a.Console, nc, reach.DialSys, o.save)
+			err = r.SaveAndRecreate(ctx, &a.Console, nc, reach.DialSys, o.saveFile)
 		}
 	}
 	if err != nil {

@@ -242,7 +242,7 @@ func secretNames() []string {
 type configRotateOptions struct {
 	secrets   []nodeconf.Secret
 	stage     string
-	node      nodeconf.Node // without a name
+	node      nodeconf.Node // the settings of every node; Name is not set
 	inventory string
 	sysSeed   string
 	access    nodes.Access
@@ -286,8 +286,8 @@ func parseSecret(name string) (nodeconf.Secret, error) {
 
 // rotatedSecret is one secret in the JSON output of config rotate.
 type rotatedSecret struct {
-	Secret  string `json:"secret"`
-	Already bool   `json:"already"` // had reached the stage before this command
+	Secret         string `json:"secret"`
+	AlreadyAtStage bool   `json:"already"` // the secret had reached this stage before the command ran
 }
 
 func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
@@ -334,6 +334,6 @@ func runConfigRotate(ctx context.Context, a *app, o configRotateOptions) error {
 	}
 	return term.PrintRows(&a.Console, map[string]any{"stage": stage, "done": a.Yes, "secrets": out}, out,
 		table.Row{"secret", "stage", "done", "then"}, func(s rotatedSecret) table.Row {
-			return table.Row{s.Secret, stage, a.Yes || s.Already, next}
+			return table.Row{s.Secret, stage, a.Yes || s.AlreadyAtStage, next}
 		})
 }

@@ -68,10 +68,10 @@ func deployNodesCommand(a *app, run func(context.Context, *term.Console, deploy.
 
 // deployContentCommand adds flags and an action to a deploy command that needs the files to install.
 func deployContentCommand(
-	a *app, run func(context.Context, *term.Console, deploy.Options, deploy.Content) error, command cli.Command,
+	a *app, run func(context.Context, *term.Console, deploy.Options, deploy.Sources) error, command cli.Command,
 ) *cli.Command {
 	var o deploy.Options
-	var content deploy.Content
+	var content deploy.Sources
 	command.Flags = append(deployFlags(&o),
 		secretsFlag(&content.Secrets),
 		&cli.StringFlag{Name: "pki", Required: true, Usage: "directory of pki init and pki issue", Destination: &content.PKI},

@@ -101,8 +101,7 @@ func (a *app) openLive(ctx context.Context, l liveOptions) (*directBackend, erro
 	return &directBackend{live, a, rooms}, nil
 }
 
-// Close warns about records that cannot be read, writes the rest of the audit, and
-// disconnects.
+// Close warns about unreadable records, flushes the audit log, and disconnects.
 func (d *directBackend) Close() {
 	for _, b := range d.View.State().UnreadableRecords() {
 		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read and denies its key: %w", b.Bucket,
@@ -162,7 +161,7 @@ type roomStorage struct {
 	view *lease.View
 }
 
-// connect returns nil if the key of membership is missing.
+// connect connects to account BUS. It returns nil if the membership seed is missing.
 func (r *roomStorage) connect(ctx context.Context) (*nats.Conn, error) {
 	if !term.Exists(r.seed) {
 		return nil, nil

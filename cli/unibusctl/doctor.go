@@ -113,7 +113,7 @@ func printDoctorReport(a *app, r doctor.Report, took time.Duration) error {
 			if c.Status != term.OK {
 				proof = "not proven"
 			}
-			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", words[c.Status], c.Node, c.Name, c.Found, proof, c.Guarantee)
+			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", words[c.Status], c.Node, c.Name, c.Detail, proof, c.Guarantee)
 			if c.Hint != "" {
 				line += "; next: " + c.Hint
 			}

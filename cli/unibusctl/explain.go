@@ -19,10 +19,10 @@ import (
 const explainTimeout = 3 * time.Second
 
 var (
-	noRoomMessage   = regexp.MustCompile(`^(?:no|you may not write into|you are not a member of) room (\S+)$`)
-	refusedMessage  = regexp.MustCompile(`^(this node cannot decide now|no quorum: the nonce was not recorded)`)
-	subjectOfRoom   = regexp.MustCompile(`^(?:room|feed)\.([a-z0-9-]+)\.`)
-	makeDurableHint = regexp.MustCompile(`^unibusctl room set (\S+) --durable$`)
+	noRoomPattern      = regexp.MustCompile(`^(?:no|you may not write into|you are not a member of) room (\S+)$`)
+	refusedKeyPattern  = regexp.MustCompile(`^(this node cannot decide now|no quorum: the nonce was not recorded)`)
+	roomSubjectPattern = regexp.MustCompile(`^(?:room|feed)\.([a-z0-9-]+)\.`)
+	durableHintPattern = regexp.MustCompile(`^unibusctl room set (\S+) --durable$`)
 )
 
 // explainError replaces a vague server error, or a hint that does not fit the command, with a more specific one. The
@@ -41,19 +41,19 @@ func explainError(ctx context.Context, a *app, err error) error {
 	switch {
 	case e.Code == bus.Unauthenticated && strings.Contains(e.Msg, "a signed request of an active user is needed"):
 		better = explainRefusedKey(ctx, a)
-	case noRoomMessage.MatchString(e.Msg):
-		better = explainMissingRoom(ctx, a, bus.RoomID(noRoomMessage.FindStringSubmatch(e.Msg)[1]))
+	case noRoomPattern.MatchString(e.Msg):
+		better = explainMissingRoom(ctx, a, bus.RoomID(noRoomPattern.FindStringSubmatch(e.Msg)[1]))
 	case e.Code == bus.Unavailable && strings.HasPrefix(e.Msg, "no server can be reached"):
 		better = explainUnreachable(ctx, a)
-	case e.Code == bus.Unavailable && a.IsStderrBrief() && refusedMessage.MatchString(e.Msg): // skip the extra queries for scripts
+	case e.Code == bus.Unavailable && a.IsStderrBrief() && refusedKeyPattern.MatchString(e.Msg): // skip the extra queries for scripts
 		better = cmp.Or(explainUnreachable(ctx, a), bus.E(bus.Unavailable, "the node cannot reach a quorum right now, and fails closed").
 			WithHint("repeat the command in a few seconds; if it still fails: unibusctl status"))
-	case e.Code == bus.Invalid && len(a.Args) > 0 && subjectOfRoom.MatchString(a.Args[0]) && strings.HasPrefix(e.Msg, "room id "):
-		room := subjectOfRoom.FindStringSubmatch(a.Args[0])[1]
+	case e.Code == bus.Invalid && len(a.Args) > 0 && roomSubjectPattern.MatchString(a.Args[0]) && strings.HasPrefix(e.Msg, "room id "):
+		room := roomSubjectPattern.FindStringSubmatch(a.Args[0])[1]
 		return bus.E(e.Code, "%s is a NATS subject: name the room, and its topic with --topic", term.Quote(a.Args[0])).
 			WithHint("%s --help; the room is %s", bus.ShellLiteral(a.Command), room)
-	case makeDurableHint.MatchString(e.Hint):
-		if hint := durableHint(ctx, a, makeDurableHint.FindStringSubmatch(e.Hint)[1]); hint != "" {
+	case durableHintPattern.MatchString(e.Hint):
+		if hint := durableHint(ctx, a, durableHintPattern.FindStringSubmatch(e.Hint)[1]); hint != "" {
 			return bus.E(e.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))
 		}
 	}
@@ -67,7 +67,7 @@ func explainError(ctx context.Context, a *app, err error) error {
 	return better
 }
 
-// explainUsage recognises command lines that mean something else in nats or kubectl.
+// explainUsage improves the usage error of a command line that would be valid for nats or kubectl.
 func explainUsage(a *app, usage *term.UsageError, err error) error {
 	with := func(why, next string) error {
 		return &term.UsageError{Problem: usage.Problem + ": " + why, Next: next}
@@ -89,8 +89,8 @@ func explainUsage(a *app, usage *term.UsageError, err error) error {
 	return err
 }
 
-// explainRefusedKey finds out whether the user is suspended. The API never says why it refuses a
-// key, but the NATS servers tell a suspended user.
+// explainRefusedKey finds out whether the user is suspended. The API never says why it rejects a
+// key, but the NATS servers let a suspended user find out.
 func explainRefusedKey(ctx context.Context, a *app) *bus.Error {
 	refused := bus.E(bus.Unauthenticated, "the cluster does not accept your key: it is suspended, revoked, expired or not registered")
 	id, err := readSigner(a.settings.identity)
@@ -108,7 +108,7 @@ func explainRefusedKey(ctx context.Context, a *app) *bus.Error {
 	return refused
 }
 
-// explainMissingRoom recognises a room to which the user is only invited.
+// explainMissingRoom returns a specific error if the user is invited to the room but has not accepted yet.
 func explainMissingRoom(ctx context.Context, a *app, room bus.RoomID) *bus.Error {
 	if a.settings.direct {
 		return nil
@@ -120,7 +120,8 @@ func explainMissingRoom(ctx context.Context, a *app, room bus.RoomID) *bus.Error
 	return bus.E(bus.NotFound, "you are invited to room %s, but have not accepted yet", room).WithHint("unibusctl room accept %s", room)
 }
 
-// explainUnreachable recognises servers that run, and refuse connections for lack of a quorum.
+// explainUnreachable returns a specific error if the servers are running but refuse connections
+// because they have no quorum.
 func explainUnreachable(ctx context.Context, a *app) *bus.Error {
 	health, err := a.endpoints().Health(ctx)
 	if err != nil || !tooFewNodesRunning(health) {
@@ -133,7 +134,7 @@ func quorumError(health []nodes.Health) *bus.Error {
 	return bus.E(bus.Unavailable, "%s", noQuorumMessage(health)).WithHint("unibusctl status")
 }
 
-// durableHint returns how to get a room that stores messages, if "room set ROOM --durable" is not the way.
+// durableHint returns a hint on how to get a durable room, if "room set ROOM --durable" would be refused.
 func durableHint(ctx context.Context, a *app, room string) string {
 	switch {
 	case a.Command == term.Program+" room create":

@@ -214,7 +214,7 @@ func hookListCommand(a *app) *cli.Command {
 	}
 }
 
-// secretFiles returns the files of --out.
+// secretFiles returns the paths of the files that --out writes.
 func secretFiles(out string) []string {
 	if out == "" || out == "-" {
 		return nil
@@ -222,8 +222,7 @@ func secretFiles(out string) []string {
 	return []string{out + ".token", out + ".auth"}
 }
 
-// issueHookSecret makes or renews a hook, and shows the secret. The secret cannot be shown
-// again.
+// issueHookSecret creates or renews a hook, and prints the secret, which cannot be shown again.
 func issueHookSecret(
 	ctx context.Context, a *app, o hookOptions, do func(ctx context.Context, b backend) (bus.HookCreated, error),
 ) (err error) {
@@ -350,8 +349,8 @@ func revokeExposedHooks(ctx context.Context, b backend, c bus.Change) (bus.Chang
 	return c, nil
 }
 
-// printExposedHooks prints the hooks through which a user can still send after losing access,
-// and the command that ends this. With --json the change contains them.
+// printExposedHooks prints the hooks through which a user can still post after losing access, and
+// the command that revokes them. With --json they are part of the change.
 func printExposedHooks(a *app, c bus.Change) {
 	if a.JSON || len(c.Hooks) == 0 {
 		return

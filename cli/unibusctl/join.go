@@ -45,7 +45,7 @@ func joinCommand(a *app) *cli.Command {
 				Name: "out", TakesFile: true,
 				Usage: "`FILE` for your key, if it should not be in the profile; an existing key is used", Destination: &out,
 			},
-			&cli.StringFlag{Name: "ca-pin", Usage: "SHA-256 of the CA's certificate, in `HEX`, in place of --ca", Destination: &j.Pin},
+			&cli.StringFlag{Name: "ca-pin", Usage: "SHA-256 of the CA's certificate, in `HEX`, in place of --ca", Destination: &j.CAFingerprint},
 			&cli.StringFlag{
 				Name:   "admin",
 				Usage:  "`KEY` of the admin who invites you: you trust them to appoint an owner of an encrypted room that has none",
@@ -97,7 +97,7 @@ func joinCommand(a *app) *cli.Command {
 
 var errJoinDirect = &term.UsageError{Problem: "join goes over the API: leave --direct out", Next: "unibusctl --direct user add"}
 
-// signInAgain lets the user of the profile sign in.
+// signInAgain repeats the single sign-on for the user of an existing profile.
 func signInAgain(ctx context.Context, a *app, j *join.Session, dryRun bool) error {
 	p := a.settings.profile
 	if p.Dir == "" {
@@ -136,8 +136,8 @@ func (placeholderIdentity) Sign([]byte) ([]byte, error) { return nil, errors.New
 func planJoin(a *app, j *join.Session) error {
 	made := map[bool]string{true: "use the key", false: "make a key"}[term.Exists(j.Profile.Identity)]
 	ca := "trust " + cmp.Or(j.CA, j.Profile.CA)
-	if j.Pin != "" {
-		ca = fmt.Sprintf("take the CA %s from the API and write it to %s", j.Pin, j.Profile.CA)
+	if j.CAFingerprint != "" {
+		ca = fmt.Sprintf("take the CA %s from the API and write it to %s", j.CAFingerprint, j.Profile.CA)
 	}
 	with := "redeem the invite with it"
 	if j.Token == "" {
@@ -195,16 +195,16 @@ func runJoin(parent context.Context, a *app, j *join.Session) error {
 	if err != nil {
 		return err
 	}
-	return printJoined(a, r)
+	return printJoinResult(a, r)
 }
 
-func printJoined(a *app, r join.Result) error {
+func printJoinResult(a *app, r join.Result) error {
 	if a.JSON {
 		if err := a.Print(r, nil); err != nil {
 			return err
 		}
 	} else if a.IsBrief() {
-		if err := showJoined(a, r); err != nil {
+		if err := showJoinResult(a, r); err != nil {
 			return err
 		}
 	} else {
@@ -256,7 +256,7 @@ func natsExampleCommand(r join.Result) string {
 
 type userContextOptions struct {
 	user, name, sysSeed string
-	selected            bool
+	makeDefault         bool
 }
 
 func userContextCommand(a *app) *cli.Command {
@@ -270,7 +270,7 @@ func userContextCommand(a *app) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "name", Usage: "`NAME` of the context; default unibus-<handle>", Destination: &o.name},
 			sysSeedFlag(&o.sysSeed),
-			&cli.BoolFlag{Name: "select", Usage: "make it the context that nats uses by default", Destination: &o.selected},
+			&cli.BoolFlag{Name: "select", Usage: "make it the context that nats uses by default", Destination: &o.makeDefault},
 		},
 		Before: parseArgs(stringArg(&o.user)),
 		Action: func(c *cli.Context) error { return runUserContext(c.Context, a, o) },
@@ -304,11 +304,11 @@ func runUserContext(ctx context.Context, a *app, o userContextOptions) error {
 	if _, err := bus.ReadSecret(n.NKey); err != nil {
 		return err
 	}
-	name, path, err := n.Write(&a.Console, label, o.name, o.selected)
+	name, path, err := n.Write(&a.Console, label, o.name, o.makeDefault)
 	if err != nil {
 		return err
 	}
-	if err := a.PrintResult(map[string]any{"context": name, "file": path, "selected": o.selected}, "context %s: %s",
+	if err := a.PrintResult(map[string]any{"context": name, "file": path, "selected": o.makeDefault}, "context %s: %s",
 		name, path); err != nil || a.JSON {
 		return err
 	}

@@ -42,7 +42,7 @@ func pkiInventoryFlag(to *string, required bool) cli.Flag {
 	}
 }
 
-func newMinter(a *app) pki.Minter { return pki.Minter{Now: a.Now(), Rand: a.rand} }
+func newMinter(a *app) pki.Issuer { return pki.Issuer{Now: a.Now(), Rand: a.rand} }
 
 type pkiInitOptions struct {
 	dir       pki.Dir
@@ -77,7 +77,7 @@ func runPKIInit(a *app, o pkiInitOptions) (err error) {
 	case (o.cert == "") != (o.key == ""):
 		return term.Usagef("--client-ca and --client-ca-key belong together")
 	case o.cert != "":
-		if client, err = pki.ReadAuthority(o.cert, o.key); err != nil {
+		if client, err = pki.ReadExternalCA(o.cert, o.key); err != nil {
 			return err
 		}
 		if client.Cert.KeyUsage == 0 {
@@ -108,7 +108,7 @@ func runPKIInit(a *app, o pkiInitOptions) (err error) {
 	}
 	var rows []pki.Row
 	for _, role := range pki.CAs() {
-		rows = append(rows, pki.FileRows(o.dir.CACert(role), a.Now())...)
+		rows = append(rows, pki.FileCertStatuses(o.dir.CACert(role), a.Now())...)
 	}
 	return printCertificates(&a.Console, term.OK, rows)
 }
@@ -164,7 +164,7 @@ func runPKIIssue(a *app, dir pki.Dir, inventoryPath, only string, force bool) er
 		return err
 	}
 	return term.PrintRows(&a.Console, map[string]any{"certificates": issued}, issued,
-		table.Row{"node", "role", "file", "expires", "state"}, func(l pki.Issued) table.Row {
+		table.Row{"node", "role", "file", "expires", "state"}, func(l pki.IssueResult) table.Row {
 			return table.Row{l.Node, l.Role, l.File, l.Expires.Format(time.DateOnly), l.State}
 		})
 }
@@ -209,12 +209,12 @@ func formatPKIFinding(f term.Finding) string {
 }
 
 type pkiStatusOptions struct {
-	dir       pki.Dir
-	inventory string
-	connect   []nodes.Port
-	live      bool
-	onNodes   bool
-	access    nodes.Access
+	dir        pki.Dir
+	inventory  string
+	extraPorts []nodes.Port
+	live       bool
+	onNodes    bool
+	access     nodes.Access
 }
 
 func pkiStatusCommand(a *app) *cli.Command {
@@ -229,7 +229,7 @@ func pkiStatusCommand(a *app) *cli.Command {
 			pkiDirFlag(&o.dir, false), pkiInventoryFlag(&o.inventory, false),
 			&cli.StringSliceFlag{
 				Name: "connect", Usage: "also ask the live `HOST:PORT` (NATS, route or API; repeat)",
-				Action: parseIntoList(&o.connect, func(s string) (nodes.Port, error) { return nodes.Port{Address: s}, nil }),
+				Action: parseIntoList(&o.extraPorts, func(s string) (nodes.Port, error) { return nodes.Port{Address: s}, nil }),
 			},
 			&cli.BoolFlag{
 				Name:        "live",
@@ -242,7 +242,7 @@ func pkiStatusCommand(a *app) *cli.Command {
 		},
 		Action: func(c *cli.Context) error {
 			o.onNodes = o.onNodes || o.access.Local != ""
-			if o.dir == "" && len(o.connect) == 0 && !o.live && !o.onNodes {
+			if o.dir == "" && len(o.extraPorts) == 0 && !o.live && !o.onNodes {
 				return term.Usagef("pki status needs --dir, --connect, --live or --nodes: what is to be looked at?")
 			}
 			if o.onNodes && o.inventory == "" {
@@ -262,7 +262,7 @@ func runPKIStatus(ctx context.Context, a *app, o pkiStatusOptions) error {
 	}
 	var rows []pki.Row
 	if o.dir != "" {
-		rows = pki.Rows(o.dir, inv.Nodes, a.Now())
+		rows = pki.CertStatuses(o.dir, inv.Nodes, a.Now())
 	}
 	if o.onNodes {
 		hosts, err := inv.Hosts(o.access)
@@ -271,7 +271,7 @@ func runPKIStatus(ctx context.Context, a *app, o pkiStatusOptions) error {
 		}
 		rows = append(rows, rollout.DiskCertificates(ctx, inv, hosts, o.dir, o.live, a.Now())...)
 	}
-	ports := o.connect
+	ports := o.extraPorts
 	switch {
 	case o.live && o.inventory != "":
 		for _, n := range inv.Nodes {
@@ -299,8 +299,8 @@ func printCertificates(c *term.Console, s term.Severity, rows []pki.Row) error {
 			state += ": " + r.Note
 		}
 		expires, left := "", ""
-		if len(r.Trusts) > 0 {
-			state += "; trusts " + strings.Join(r.Trusts, ", ")
+		if len(r.TrustedCAs) > 0 {
+			state += "; trusts " + strings.Join(r.TrustedCAs, ", ")
 		}
 		if !r.Expires.IsZero() {
 			expires, left = r.Expires.Format(time.DateOnly), r.TimeLeft()
@@ -335,7 +335,7 @@ func certificateFlags(o *certificateOptions) []cli.Flag {
 func (o certificateOptions) runWithTimeout(
 	ctx context.Context, a *app, do func(context.Context, rollout.CertificateOptions) error,
 ) (err error) {
-	if o.Reach, err = endpointsWithSysSeed(a, o.sysSeed); err != nil {
+	if o.Endpoints, err = endpointsWithSysSeed(a, o.sysSeed); err != nil {
 		return err
 	}
 	o.Rand = a.rand
@@ -387,7 +387,7 @@ func pkiRotateCommand(a *app) *cli.Command {
 			"Without --yes it only shows what it would do. After an interruption, repeat the command to continue.\n\n" +
 			"   unibusctl pki rotate-ca --authority cluster --stage trust --dir pki --inventory nodes.env --sys-seed secrets/sys.nk --yes",
 		Flags: append(certificateFlags(&o),
-			&cli.StringFlag{Name: "authority", Required: true, Usage: "`client|cluster`", Action: parseInto(&role, parseAuthority)},
+			&cli.StringFlag{Name: "authority", Required: true, Usage: "`client|cluster`", Action: parseInto(&role, parseCA)},
 			stageFlag(&stage)),
 		Action: func(c *cli.Context) error {
 			return o.runWithTimeout(c.Context, a, func(ctx context.Context, o rollout.CertificateOptions) error {
@@ -397,7 +397,7 @@ func pkiRotateCommand(a *app) *cli.Command {
 	}
 }
 
-func parseAuthority(s string) (pki.CA, error) {
+func parseCA(s string) (pki.CA, error) {
 	s, err := oneOf("--authority", "client", "cluster")(s)
 	return pki.CA(s + "-ca"), err
 }

@@ -206,8 +206,7 @@ func backupDrillCommand(a *app) *cli.Command {
 	}
 }
 
-// contentFlags returns the flags that leave out contents of rooms, for backup create,
-// restore and drill.
+// contentFlags returns the flags that exclude messages or files, for backup create, restore and drill.
 func contentFlags(want *backup.Contents) []cli.Flag {
 	unless := func(to *bool) func(*cli.Context, bool) error {
 		return func(_ *cli.Context, without bool) error { *to = !without; return nil }

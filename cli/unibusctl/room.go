@@ -512,7 +512,7 @@ func planArchive(ctx context.Context, a *app, b backend, id bus.RoomID) error {
 	for _, m := range r.Members {
 		lost = append(lost, fmt.Sprintf("%s, %s", m.Handle, m.Role))
 	}
-	return a.PrintPlan(fmt.Sprintf("archive room %s %s, which these %d lose", id, permanentlyWord(a), len(lost)), lost...)
+	return a.PrintPlan(fmt.Sprintf("archive room %s %s, which these %d lose", id, permanentlyLabel(a), len(lost)), lost...)
 }
 
 func roomDeleteMessageCommand(a *app) *cli.Command {

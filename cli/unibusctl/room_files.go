@@ -16,13 +16,13 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// withFiles runs a command about the files of a room. With --direct there is no access to
-// them: an operator who is not a member must not read them.
+// withFiles runs a command on the files of a room. It is not available with --direct, because an
+// operator who is not a member must not read them.
 func withFiles(a *app, do func(m memberClient) error) error {
 	return withMemberClient(a, "files go over the API, as one of the room's members", do)
 }
 
-// publishEncryptionKey publishes the keys of a member, if the room is encrypted.
+// publishEncryptionKey publishes the member's public encryption key, if the room is encrypted.
 func publishEncryptionKey(ctx context.Context, a *app, m memberClient, id bus.RoomID) error {
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()

@@ -84,8 +84,8 @@ func rekeyAdmitCommand(id bus.RoomID, user string) string {
 	return bus.Command("unibusctl room rekey %s --admit %s", id, user)
 }
 
-// inheritRooms takes over the encrypted rooms of the keys that user rotate has kept. Its
-// failure does not stop the command: a later one tries again.
+// inheritRooms gives the user's current key access to the encrypted rooms of the previous keys that
+// user rotate has saved. A failure does not stop the command, because a later command tries again.
 func inheritRooms(ctx context.Context, a *app, m memberClient) {
 	path := a.settings.identity + previousSeedsSuffix
 	data, err := bus.ReadSecret(path)
@@ -147,7 +147,7 @@ func rotateKey(ctx context.Context, a *app, b backend, user string, to bus.UserK
 	return change, err
 }
 
-// rotateOwnKey is rotateKey for the user of --identity, whose old key is still here.
+// rotateOwnKey is rotateKey for the user of --identity, whose old seed is available locally.
 func rotateOwnKey(ctx context.Context, a *app, api *client.Client, own *sig.Identity, to bus.UserKey) (bus.Change, error) {
 	mine, err := api.AllRooms(ctx, bus.RoomQuery{})
 	if err != nil {
@@ -179,7 +179,8 @@ func rotateOwnKey(ctx context.Context, a *app, api *client.Client, own *sig.Iden
 	return change, err
 }
 
-// admitSuccessor returns the admissions for the new key. Without them, an owner has to admit it.
+// admitSuccessor returns signed admissions of the new key to the user's encrypted rooms. Without
+// them, an owner has to admit the new key.
 func admitSuccessor(ctx context.Context, a *app, api *client.Client, own seal.Identity, to bus.UserKey) map[bus.RoomID][]byte {
 	k, err := newRoomKeys(a, api, own, trustFile(a))
 	if err != nil {

@@ -42,7 +42,7 @@ func newRoomKeys(a *app, api *client.Client, id seal.Identity, trust string) (*c
 type memberClient struct {
 	api  *client.Client
 	id   *sig.Identity
-	keys *client.Keys // keys for encrypted rooms
+	keys *client.Keys // keys of encrypted rooms
 }
 
 func newMemberClient(a *app, api *client.Client) (m memberClient, err error) {
@@ -124,7 +124,7 @@ func roomRekeyCommand(a *app) *cli.Command {
 				if err != nil {
 					return err
 				}
-				return printRekeyed(a, done)
+				return printRekeyResult(a, done)
 			})
 		},
 	}
@@ -153,7 +153,7 @@ func resolveAdmission(ctx context.Context, k *client.Keys, api *client.Client, i
 	return client.Admission{}, bus.E(bus.NotFound, "%s is no member of room %s", name, id).WithHint("unibusctl room add %s %s", id, name)
 }
 
-func printRekeyed(a *app, done client.RekeyResult) error {
+func printRekeyResult(a *app, done client.RekeyResult) error {
 	if a.JSON {
 		return a.Print(done, nil)
 	}
@@ -290,7 +290,7 @@ func verifyRoom(ctx context.Context, a *app, k *client.Keys, id bus.RoomID, acce
 		t.AppendRows([]table.Row{
 			{"room", s.Room},
 			{"epoch", s.Epoch},
-			{wordForOutput(a, "number", "fingerprint"), s.Number},
+			{labelForOutput(a, "number", "fingerprint"), s.Number},
 			{"members", s.Members},
 			{"signed by", s.Signer.NKey()},
 			{"we have its key", s.HasKey},
@@ -416,7 +416,7 @@ func verifyUser(ctx context.Context, a *app, k *client.Keys, o userVerifyOptions
 		t.AppendRows([]table.Row{
 			{"user", o.user},
 			{"key", n.NKey},
-			{wordForOutput(a, "number", "fingerprint"), n.Number},
+			{labelForOutput(a, "number", "fingerprint"), n.Number},
 			{"compared", formatVerifiedAt(n.Verified)},
 			{"trusted admin", n.Admin},
 		})

@@ -51,10 +51,11 @@ func grantAfterMove(m bus.MemberInfo) (grant bus.MemberGrant, skipReason string)
 // roomMove is the state of both rooms before a move. Their Members include invited and former ones.
 type roomMove struct {
 	from, to bus.RoomDetail
-	caller   bus.UserInfo // zero with --direct
+	caller   bus.UserInfo // the user who moves the room; zero with --direct
 }
 
-// runRoomMove announces the move last, so that whoever follows the announcement is in the new room.
+// runRoomMove copies the members and announces the move. The announcement comes last, so that
+// everybody who reads it is already in the new room.
 func runRoomMove(ctx context.Context, a *app, from, to bus.RoomID) error {
 	if from == to {
 		return term.Usagef("ROOM and NEW are the same room")
@@ -87,7 +88,7 @@ func runRoomMove(ctx context.Context, a *app, from, to bus.RoomID) error {
 			return err
 		}
 	}
-	for _, setting := range move.settingsLeftBehind() {
+	for _, setting := range move.uncopiedSettings() {
 		a.Infof("room %s keeps its own settings: %s", to, setting)
 	}
 	a.Infof("room %s stays open until: %s", from, bus.Command("unibusctl room archive %s", from))
@@ -102,8 +103,8 @@ func roomWithAllMembers(ctx context.Context, b backend, id bus.RoomID) (bus.Room
 	return r, err
 }
 
-// memberGrant returns the change for one member of the old room, which is zero if there is none to make, and a
-// warning about what they do not get.
+// memberGrant returns the grant that one member of the old room needs in the new room, or zero if
+// none is needed. warning describes any access that is not carried over.
 func (v roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGrant, warning string) {
 	if m.UserStatus == bus.Revoked || m.Status != bus.Present && m.Status != bus.Invited {
 		return grant, ""
@@ -142,8 +143,8 @@ func coversGrant(m bus.MemberInfo, grant bus.MemberGrant) bool {
 	return m.Afterwards.Rank() >= grant.Role.Rank()
 }
 
-// settingsLeftBehind describes the settings in which the new room differs.
-func (v roomMove) settingsLeftBehind() (out []string) {
+// uncopiedSettings describes the settings in which the new room differs.
+func (v roomMove) uncopiedSettings() (out []string) {
 	switch {
 	case v.from.Retention == nil:
 	case v.to.Retention == nil:

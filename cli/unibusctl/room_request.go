@@ -40,15 +40,15 @@ func roomRequestCommand(a *app) *cli.Command {
 			if err := r.Validate(); err != nil { // validate before connecting
 				return err
 			}
-			return a.changeByAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
+			return a.makeChangeViaAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
 				return api.RequestAccess(ctx, r)
 			})
 		},
 	}
 }
 
-// changeByAPI applies a change on the caller's own behalf. It is not available with --direct.
-func (a *app) changeByAPI(ctx context.Context, do func(context.Context, *client.Client) (bus.Change, error)) error {
+// makeChangeViaAPI applies a change on the caller's own behalf. It is not available with --direct.
+func (a *app) makeChangeViaAPI(ctx context.Context, do func(context.Context, *client.Client) (bus.Change, error)) error {
 	if err := requireAPI(a); err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func roomApproveCommand(a *app) *cli.Command {
 			"as long as they have requested.\n\n   unibusctl room requests\n   unibusctl room approve ops bob",
 		Before: parseArgs(parseInto(&id, bus.ParseRoomID), parseInto(&user, parseUserName)),
 		Action: func(c *cli.Context) error {
-			return a.changeByAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
+			return a.makeChangeViaAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
 				grant, err := api.RequestedGrant(ctx, id, user)
 				if err != nil {
 					return bus.Change{}, err
@@ -119,7 +119,7 @@ func roomDenyCommand(a *app) *cli.Command {
 		Description: "The user is not notified.\n\n   unibusctl room deny ops bob",
 		Before:      parseArgs(parseInto(&id, bus.ParseRoomID), parseInto(&user, parseUserName)),
 		Action: func(c *cli.Context) error {
-			return a.changeByAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
+			return a.makeChangeViaAPI(c.Context, func(ctx context.Context, api *client.Client) (bus.Change, error) {
 				return api.DenyAccessRequest(ctx, id, user)
 			})
 		},

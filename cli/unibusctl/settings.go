@@ -22,14 +22,14 @@ import (
 // the nats CLI, default.
 type settings struct {
 	direct   bool
-	natsURL  string // comma list
-	apiURL   string // comma list
-	ca       string // file; empty: the system's roots
+	natsURL  string // comma-separated URLs
+	apiURL   string // comma-separated URLs
+	ca       string // path of the CA file; empty means the system's roots
 	identity string // file with one seed line SU...
 	trust    string // file with the keys that the identity trusts; empty: next to the identity
 	opsSeed  string // file with the seed of the ops nkey, for direct
 
-	profile client.Profile // empty: none is selected
+	profile client.Profile // the selected profile; zero if there is none
 	origins []settingOrigin
 }
 

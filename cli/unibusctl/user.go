@@ -97,9 +97,9 @@ func userAddCommand(a *app) *cli.Command {
 }
 
 type userListOptions struct {
-	names  bool
-	status string
-	role   bus.Role
+	namesOnly bool
+	status    string
+	role      bus.Role
 }
 
 func userListCommand(a *app) *cli.Command {
@@ -108,7 +108,7 @@ func userListCommand(a *app) *cli.Command {
 		Name: "list", Usage: "list users with their role and status",
 		Description: "   unibusctl user list --status suspended --json",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "names", Usage: "print only handles, one per line", Destination: &o.names},
+			&cli.BoolFlag{Name: "names", Usage: "print only handles, one per line", Destination: &o.namesOnly},
 			&cli.StringFlag{
 				Name: "status", Usage: "only `active|suspended|revoked|expired`",
 				Action: skipIfEmpty(parseInto(&o.status,
@@ -134,7 +134,7 @@ func runUserList(ctx context.Context, a *app, o userListOptions) error {
 	slices.SortFunc(users, func(x, y bus.UserInfo) int {
 		return cmp.Or(cmp.Compare(x.Handle, y.Handle), cmp.Compare(x.Status, y.Status), slices.Compare(x.SignPub[:], y.SignPub[:]))
 	})
-	if o.names && !a.JSON {
+	if o.namesOnly && !a.JSON {
 		for _, u := range users {
 			a.Printf("%s", u.Handle)
 		}
@@ -292,8 +292,8 @@ func userChangeCommand(
 }
 
 type userRevokeOptions struct {
-	user                string
-	hooks, only, dryRun bool
+	user                             string
+	revokeHooks, onlyThisKey, dryRun bool
 }
 
 func userRevokeCommand(a *app) *cli.Command {
@@ -307,17 +307,17 @@ func userRevokeCommand(a *app) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.BoolFlag{
 				Name:  "hooks",
-				Usage: "also revoke the hooks whose secret the user has seen; otherwise only list them", Destination: &o.hooks,
+				Usage: "also revoke the hooks whose secret the user has seen; otherwise only list them", Destination: &o.revokeHooks,
 			},
 			&cli.BoolFlag{
 				Name:  "only-this-key",
-				Usage: "USER is an old key whose owner has replaced it; the new key keeps its access", Destination: &o.only,
+				Usage: "USER is an old key whose owner has replaced it; the new key keeps its access", Destination: &o.onlyThisKey,
 			},
 			term.DryRunFlag(&o.dryRun),
 		},
 		Before: parseArgs(parseInto(&o.user, parseUserName)),
 		Action: func(c *cli.Context) error {
-			if _, err := bus.ParseHandle(o.user); o.only && err == nil {
+			if _, err := bus.ParseHandle(o.user); o.onlyThisKey && err == nil {
 				return &term.UsageError{
 					Problem: "--only-this-key is for a key; a handle means the person",
 					Next:    "unibusctl user show " + o.user,
@@ -328,8 +328,8 @@ func userRevokeCommand(a *app) *cli.Command {
 			}
 			return a.promptAndMakeChange(c.Context, fmt.Sprintf("revoke %s permanently?", o.user),
 				func(ctx context.Context, b backend) (bus.Change, error) {
-					done, err := b.RevokeUser(ctx, o.user, o.only)
-					if err == nil && o.hooks {
+					done, err := b.RevokeUser(ctx, o.user, o.onlyThisKey)
+					if err == nil && o.revokeHooks {
 						done, err = revokeExposedHooks(ctx, b, done)
 					}
 					return done, err
@@ -343,11 +343,11 @@ func planRevoke(ctx context.Context, a *app, b backend, o userRevokeOptions) err
 	if err != nil {
 		return err
 	}
-	hooks, err := describeExposedHooks(ctx, b, u, o.hooks)
+	hooks, err := describeExposedHooks(ctx, b, u, o.revokeHooks)
 	if err != nil {
 		return err
 	}
-	if u.RotatedTo != nil && !o.only {
+	if u.RotatedTo != nil && !o.onlyThisKey {
 		return a.PrintPlan(fmt.Sprintf("prove again that this key of %s is revoked, and revoke the newer keys that it made itself",
 			u.Handle),
 			append([]string{"it was replaced by " + u.RotatedTo.NKey()}, hooks...)...)
@@ -358,7 +358,7 @@ func planRevoke(ctx context.Context, a *app, b backend, o userRevokeOptions) err
 	if err := validateUserChange(ctx, a, b, u.UserInfo, bus.UserPatch{}, true); err != nil {
 		return err
 	}
-	return a.PrintPlan(fmt.Sprintf("revoke %s %s: %s, %s, %s", u.Handle, permanentlyWord(a), u.NKey, u.Role,
+	return a.PrintPlan(fmt.Sprintf("revoke %s %s: %s, %s, %s", u.Handle, permanentlyLabel(a), u.NKey, u.Role,
 		effectiveStatus(a, u.UserInfo)), append(describeMemberships(u), hooks...)...)
 }
 
@@ -381,15 +381,15 @@ func describeExposedHooks(ctx context.Context, b backend, u bus.UserDetail, revo
 	return out, err
 }
 
-// printLeftoverGrants prints the invites, invitations, auto-approvals and ownerless rooms that are affected when a user
+// printAccessLossImpact prints the invites, invitations, auto-approvals and ownerless rooms that are affected when a user
 // loses access or a role. With --json they are part of the change.
-func printLeftoverGrants(a *app, c bus.Change) {
+func printAccessLossImpact(a *app, c bus.Change) {
 	if a.JSON || c.Remains == nil {
 		return
 	}
 	for _, i := range c.Remains.Invites {
 		_ = a.PrintWrapped("their invite %s for %s is %s: unibusctl invite create makes another one", i.ID,
-			describeInvite(i), wordForOutput(a, "dead", "invalidated"))
+			describeInvite(i), labelForOutput(a, "dead", "invalidated"))
 	}
 	for _, i := range c.Remains.Invitations {
 		_ = a.PrintWrapped("their invitation of %s to room %s is void: %s", i.Handle, i.Room,

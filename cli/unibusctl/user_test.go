@@ -19,8 +19,8 @@ func TestLeftoverGrantsAreListed(t *testing.T) {
 		Invitations: []bus.OpenInvitation{{Room: "ops", Handle: "bob", Role: bus.Reader}},
 		Rooms:       []bus.RoomID{"lab"},
 	}}
-	printLeftoverGrants(a, bus.Change{})
-	printLeftoverGrants(a, left)
+	printAccessLossImpact(a, bus.Change{})
+	printAccessLossImpact(a, left)
 	for _, want := range []string{
 		"9f86d081884c7d65 for member zoe is dead", "unibusctl room add ops bob --role reader", "unibusctl room add lab USER --role owner",
 	} {
@@ -30,7 +30,7 @@ func TestLeftoverGrantsAreListed(t *testing.T) {
 	}
 	out.Reset()
 	a.JSON = true
-	if printLeftoverGrants(a, left); out.Len() != 0 {
+	if printAccessLossImpact(a, left); out.Len() != 0 {
 		t.Errorf("beside JSON: %s", out)
 	}
 }

@@ -13,9 +13,9 @@ import (
 // The view_*.go files format output for terminals. The stable formats for pipes and --json are defined next to each
 // command.
 
-// changeSentences rewrite Change.What for terminals; the field itself cannot be reworded, because scripts parse it.
+// changeRewrites rewrite Change.What for terminals; the field itself cannot be reworded, because scripts parse it.
 // The first matching pattern wins, and text after the match is kept.
-var changeSentences = []struct {
+var changeRewrites = []struct {
 	what     *regexp.Regexp
 	sentence string
 }{
@@ -51,18 +51,18 @@ var changeSentences = []struct {
 	{regexp.MustCompile(`^already_\w+:?`), "No change:"},
 }
 
-// pastTense matches the verbs with which the other results begin. Only they get a capital letter,
+// pastTenseVerbPattern matches the verbs with which the other results begin. Only they get a capital letter,
 // because a handle must keep its spelling.
-var pastTense = regexp.MustCompile(`^(suspended|revoked|archived|purged|the) `)
+var pastTenseVerbPattern = regexp.MustCompile(`^(suspended|revoked|archived|purged|the) `)
 
 // describeChange returns what a change did, in plain words.
 func describeChange(what string) string {
-	for _, s := range changeSentences {
+	for _, s := range changeRewrites {
 		if m := s.what.FindStringSubmatchIndex(what); m != nil {
 			return string(s.what.ExpandString(nil, s.sentence, what, m)) + what[m[1]:]
 		}
 	}
-	if pastTense.MatchString(what) {
+	if pastTenseVerbPattern.MatchString(what) {
 		return strings.ToUpper(what[:1]) + what[1:]
 	}
 	return what
@@ -122,12 +122,12 @@ func describeNewRoom(r bus.NewRoom) string {
 	return s
 }
 
-// wordForOutput returns the glossary term at a terminal, and otherwise the released term on which scripts rely.
-func wordForOutput(a *app, released, glossary string) string {
+// labelForOutput returns the glossary term at a terminal, and otherwise the released term on which scripts rely.
+func labelForOutput(a *app, released, glossary string) string {
 	if a.IsPretty() {
 		return glossary
 	}
 	return released
 }
 
-func permanentlyWord(a *app) string { return wordForOutput(a, "for good", "permanently") }
+func permanentlyLabel(a *app) string { return labelForOutput(a, "for good", "permanently") }

@@ -102,7 +102,8 @@ func lacksQuorum(health []nodes.Health) bool {
 	return nodes.CountReady(health) == 0 && tooFewNodesRunning(health)
 }
 
-// tooFewNodesRunning reports whether some nodes answer, but fewer than a quorum. They serve until their leases expire.
+// tooFewNodesRunning reports whether some nodes respond, but fewer than a quorum. They serve until
+// their leases expire.
 func tooFewNodesRunning(health []nodes.Health) bool {
 	running := countReached(health)
 	return running > 0 && running < quorum && len(health) >= stream.Replicas
@@ -315,8 +316,8 @@ func nameFromInventory(a *app, health []nodes.Health) {
 	}
 }
 
-// nodeNamesByAddress maps the NATS addresses of the settings to the names of their nodes, as far as
-// the nodes that answer or the inventory know them.
+// nodeNamesByAddress maps the configured NATS addresses to node names, as far as the responding
+// nodes or the inventory know them.
 func nodeNamesByAddress(ctx context.Context, a *app) map[string]string {
 	reach, names := a.endpoints(), map[string]string{}
 	health, err := reach.Health(ctx)

@@ -26,7 +26,7 @@ func showDoctor(a *app, r doctor.Report, took time.Duration, names map[string]st
 	for i, c := range failed {
 		failed[i].Node = cmp.Or(names[c.Node], c.Node)
 	}
-	down := nodesDown(failed)
+	down := downNodes(failed)
 	for _, node := range down {
 		err = errors.Join(err, a.PrintWrapped("FAIL %s is down: neither its NATS server nor its API answers", node))
 	}
@@ -43,12 +43,12 @@ func showDoctor(a *app, r doctor.Report, took time.Duration, names map[string]st
 	return cmp.Or(err, error(&term.CheckResult{Code: int(r.Worst())}))
 }
 
-// nodesDown returns the nodes on which nothing answers.
-func nodesDown(failed []doctor.Check) (down []string) {
+// downNodes returns the nodes on which nothing answers.
+func downNodes(failed []doctor.Check) (down []string) {
 	silent := map[string]int{}
 	for _, c := range failed {
-		if (c.Name == "nats.tls" || c.Name == "membership") && strings.HasPrefix(c.Found,
-			"does not answer") && !strings.Contains(c.Found, "x509") {
+		if (c.Name == "nats.tls" || c.Name == "membership") && strings.HasPrefix(c.Detail,
+			"does not answer") && !strings.Contains(c.Detail, "x509") {
 			if silent[c.Node]++; silent[c.Node] == 2 {
 				down = append(down, c.Node)
 			}
@@ -57,7 +57,7 @@ func nodesDown(failed []doctor.Check) (down []string) {
 	return down
 }
 
-// showFailedChecks prints one line for the checks of a node that are of the same kind.
+// showFailedChecks prints the failed checks, with one line per node and kind of check.
 func showFailedChecks(a *app, failed []doctor.Check, withRemedies bool) (err error) {
 	for len(failed) > 0 {
 		first, before := failed[0], len(failed)
@@ -69,7 +69,7 @@ func showFailedChecks(a *app, failed []doctor.Check, withRemedies bool) (err err
 			name += fmt.Sprintf(" and %d more", more)
 		}
 		word := map[term.Severity]string{term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}[first.Status]
-		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", word, first.Node, name, first.Found))
+		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", word, first.Node, name, first.Detail))
 		if withRemedies && first.Hint != "" && (len(failed) == 0 || failed[0].Hint != first.Hint) {
 			err = errors.Join(err, a.PrintWrapped("Next: %s", first.Hint))
 		}

@@ -82,7 +82,7 @@ func fixtureDoctorReport(down int) (r doctor.Report) {
 		for _, name := range []string{"cert.api", "membership", "nats.tls"} {
 			c := doctor.Check{Node: fmt.Sprintf("n%d", i+1), Name: name}
 			if i >= 3-down {
-				c.Node, c.Status, c.Found, c.Hint = c.Node+".example.org:4250", term.Critical,
+				c.Node, c.Status, c.Detail, c.Hint = c.Node+".example.org:4250", term.Critical,
 					"does not answer: connection refused", "systemctl status unibus-nats"
 			}
 			r.Checks = append(r.Checks, c)
@@ -91,8 +91,8 @@ func fixtureDoctorReport(down int) (r doctor.Report) {
 	for _, name := range []string{"KV_UNIBUS_handles", "KV_UNIBUS_users"} {
 		r.Checks = append(r.Checks, doctor.Check{
 			Node: "cluster", Name: "bucket " + name, Status: []term.Severity{term.OK, term.Warning, term.Critical}[down],
-			Found: []string{"", "R2, leader n2, followers current 1/2", "no leader"}[down],
-			Hint:  "nats --context unibus-ops stream info " + name,
+			Detail: []string{"", "R2, leader n2, followers current 1/2", "no leader"}[down],
+			Hint:   "nats --context unibus-ops stream info " + name,
 		})
 	}
 	return r
@@ -149,7 +149,7 @@ func terminalScreens() map[string]func(a *app) error {
 				a.PrintMessage(messaging.Heading(fixtureNow, 42, "backup (hook)", "alert"),
 					"the nightly backup of db1 has failed: no space left on device"))
 		},
-		"join": func(a *app) error { return showJoined(a, join.Result{User: detail}) },
+		"join": func(a *app) error { return showJoinResult(a, join.Result{User: detail}) },
 		"whoami": func(a *app) error {
 			return printUser(a, detail,
 				&bus.Quota{

@@ -16,7 +16,7 @@ import (
 )
 
 // showList prints a table without the columns that are empty in every row. Without rows it prints
-// nothing: the command says on stderr how to get some.
+// nothing, and the command prints a hint on stderr.
 func showList[T any](a *app, list []T, header table.Row, row func(T) table.Row) error {
 	if len(list) == 0 {
 		return nil
@@ -177,8 +177,8 @@ func describeInvitee(i bus.InviteInfo) string {
 	return string(i.Handle)
 }
 
-// showAudit prints each change once, by its outcome. An attempt without one stays, because that
-// change may have been made. name returns the handle of a key.
+// showAudit prints one row per change, with its outcome. An attempt without an outcome is listed
+// too, because that change may have been made. name returns the handle of a key.
 func showAudit(a *app, records []bus.AuditRecord, name func(nkey string) string) error {
 	finished := map[string]bool{}
 	for _, r := range records {
@@ -201,7 +201,7 @@ func showAudit(a *app, records []bus.AuditRecord, name func(nkey string) string)
 	})
 }
 
-func showJoined(a *app, r join.Result) error {
+func showJoinResult(a *app, r join.Result) error {
 	line := fmt.Sprintf("Joined as %s (%s)", r.User.Handle, r.User.Role)
 	if len(r.User.Rooms) > 0 {
 		line += ", in " + joinEach(r.User.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("room %s as %s", g.Room, g.Role) })

@@ -13,8 +13,8 @@ import (
 const (
 	// archiveScanInterval is the interval at which a node looks for work with archived rooms.
 	archiveScanInterval = 5 * time.Second
-	// archiveSettleDelay is how long after a room is archived messages may still be in flight to it.
-	archiveSettleDelay = 20 * time.Second
+	// archiveDrainDelay is how long after a room is archived messages may still be in flight to it.
+	archiveDrainDelay = 20 * time.Second
 	// archiveRemeasureInterval is the time after which a node measures an archived room again: its messages
 	// may expire.
 	archiveRemeasureInterval = time.Hour
@@ -25,7 +25,7 @@ const (
 // reclaimArchivedRooms frees the unused reserved space of archived rooms, including rooms archived by an
 // earlier release, and purges those whose purge time has come. Only the primary node does this.
 func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, p components) {
-	live := admin.New(admin.Config{Conn: p.nc, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
+	live := admin.New(admin.Config{Conn: p.ctrlConn, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
 	measured, failed := map[bus.RoomID]time.Time{}, map[bus.RoomID]time.Time{}
 	runEvery(ctx, archiveScanInterval, func() {
 		if p.view.Level() < 7 || !isPrimary(p.view) {
@@ -41,7 +41,7 @@ func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, p components) {
 			switch at := r.PurgeAt(); {
 			case at != nil && !now.Before(*at):
 				_, err = live.PurgeDue(opCtx, r)
-			case r.ArchivedAt != nil && now.Sub(*r.ArchivedAt) < archiveSettleDelay, r.Holds != 0 &&
+			case r.ArchivedAt != nil && now.Sub(*r.ArchivedAt) < archiveDrainDelay, r.Holds != 0 &&
 				now.Sub(measured[r.ID]) < archiveRemeasureInterval, !p.node.ReplicasMatch(bus.RoomStream(r.ID)):
 			default:
 				var holds int64

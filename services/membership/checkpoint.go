@@ -19,13 +19,14 @@ import (
 const (
 	checkpointFile     = "newest.json"
 	checkpointInterval = 10 * time.Second
-	// idleCheckpointInterval applies while only barriers are written. No access depends on them, so an
-	// idle cluster need not write more often.
+	// idleCheckpointInterval is the checkpoint interval while only barriers are written. No access
+	// depends on barriers, so an idle cluster need not write more often.
 	idleCheckpointInterval = 5 * time.Minute
 )
 
-// loadCheckpoint returns the position that this node had seen before it last stopped. Without a directory
-// or a readable file it returns the zero value; the other nodes may still have theirs.
+// loadCheckpoint returns the stream position that this node had seen before it last stopped.
+// Without a directory or a readable file it returns the zero value; the other nodes may still have
+// theirs.
 func loadCheckpoint(dir string, log *slog.Logger) (m lease.PersistedState) {
 	if dir == "" {
 		return m

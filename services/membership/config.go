@@ -33,7 +33,7 @@ type config struct {
 	roomRate                        api.Rate
 	maxRequests                     int
 	maxConnections                  int
-	senderRate                      api.Rate // in KiB
+	senderRate                      api.Rate // rate limit of each sender, in KiB
 	memberLimits                    bus.MemberLimits
 	blobLimits                      bus.BlobLimits
 	stopServer                      []string

@@ -32,7 +32,7 @@ func pruneRoomKeys(ctx context.Context, log *slog.Logger, p components) {
 			}
 			opCtx, cancel := context.WithTimeout(ctx, keyPruneTimeout)
 			n, err := roomkeys.PruneKeys(opCtx, p.store, room.Room,
-				func(ctx context.Context) (roomkeys.OldestContent, error) { return oldestContent(ctx, p, room.Room) })
+				func(ctx context.Context) (roomkeys.OldestContent, error) { return findOldestContent(ctx, p, room.Room) })
 			cancel()
 			switch {
 			case err != nil && ctx.Err() == nil:
@@ -46,8 +46,8 @@ func pruneRoomKeys(ctx context.Context, log *slog.Logger, p components) {
 	}
 }
 
-// oldestContent returns the oldest message or file of a room.
-func oldestContent(ctx context.Context, p components, room bus.Room) (out roomkeys.OldestContent, err error) {
+// findOldestContent returns the oldest message or file of a room.
+func findOldestContent(ctx context.Context, p components, room bus.Room) (out roomkeys.OldestContent, err error) {
 	if room.Durable {
 		m, err := history.FirstMessage(ctx, p.roomsConn, room.ID)
 		if err != nil {

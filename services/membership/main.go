@@ -170,7 +170,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	health = api.NewHealth(api.HealthConfig{
 		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs,
 		OutOfServiceReason: self.OutOfServiceReason, DegradedReason: self.DegradedReason,
-		DamagedReplicas: self.Damaged, MessageLoss: func() string { return rec.MessageLoss() },
+		DamagedReplicas: self.DamagedReplicas, MessageLoss: func() string { return rec.MessageLoss() },
 		OnMeasured: store.SetStreamHealth, Log: log, Now: time.Now,
 	})
 	registry := newRegistry(health, c.monitor)
@@ -197,7 +197,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		return startupFailure(log, exitUnavailable, err)
 	}
 	return serve(ctx, c, log, components{
-		nc: nc, roomsConn: rooms, recorder: rec, view: view, store: store, blobs: blobs, audit: auditWriter,
+		ctrlConn: nc, roomsConn: rooms, recorder: rec, view: view, store: store, blobs: blobs, audit: auditWriter,
 		health: health, node: self, certs: certs, registry: registry,
 		server: server, apiListener: ln, adminListener: admin, fatalErrs: failed,
 	})

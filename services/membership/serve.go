@@ -45,8 +45,8 @@ const shutdownGrace = 15 * time.Second
 
 // components holds the objects that exist as long as the process.
 type components struct {
-	nc            *nats.Conn
-	roomsConn     *nats.Conn // to account BUS
+	ctrlConn      *nats.Conn
+	roomsConn     *nats.Conn // connection to account BUS
 	recorder      *recorder.Recorder
 	view          *lease.View
 	store         *change.Store
@@ -141,8 +141,8 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	return code
 }
 
-// stoppingNotification returns the notification that the service stops. It asks systemd to wait as
-// long as that may take, even if the operator's drain delay exceeds TimeoutStopSec=.
+// stoppingNotification returns the sd_notify message that the service is stopping. It asks systemd
+// to wait as long as that may take, even if the drain delay exceeds TimeoutStopSec=.
 func stoppingNotification(c config) string {
 	timeout := c.drainDelay + c.lease + api.ProofMargin + shutdownGrace
 	return fmt.Sprintf("%s\nEXTEND_TIMEOUT_USEC=%d", daemon.SdNotifyStopping, timeout.Microseconds())
@@ -153,7 +153,7 @@ func stoppingNotification(c config) string {
 func bootstrap(ctx context.Context, log *slog.Logger, p components) {
 	p.health.SetStartupStep("waiting for the cluster")
 	for ctx.Err() == nil {
-		err := stream.Bootstrap(ctx, p.nc, bootstrapTimeout, func(obstacle string) {
+		err := stream.Bootstrap(ctx, p.ctrlConn, bootstrapTimeout, func(obstacle string) {
 			log.Info("not ready", "why", obstacle)
 			p.health.SetStartupStep(obstacle)
 		})

@@ -7,11 +7,11 @@ import (
 	"unibus.internal/services/membership/internal/statebackup"
 )
 
-// stateBackupInterval is how often a node looks for changes that no state backup has copied.
+// stateBackupInterval is how often a node looks for changes that are not in a state backup yet.
 const stateBackupInterval = 10 * time.Second
 
-// watchStateBackups exports the age of the oldest such change. Every node does, so that the alert
-// outlives any one of them.
+// watchStateBackups exports the age of the oldest change that is not backed up. Every node does so,
+// so that the alert survives the loss of any node.
 func watchStateBackups(ctx context.Context, p components) {
 	monitor := statebackup.NewMonitor(p.view)
 	p.registry.MustRegister(monitor)

@@ -32,7 +32,8 @@ const (
 	exitUsage = 64
 	exitIO    = 74
 
-	// storeTimeout ends a command before systemd does, which would not start the server then.
+	// storeTimeout makes a store command time out before systemd kills it, because systemd would
+	// then not start the server.
 	storeTimeout = 4 * time.Minute
 )
 
@@ -56,8 +57,8 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 	log := slog.New(slog.NewTextHandler(stderr, nil))
 	store := storecheck.Open(*dir, log, time.Now)
 	change := map[string]func(context.Context, string) error{
-		"mark": store.Mark, "clear": store.Clear,
-		"put-back": store.PutBack,
+		"mark": store.MarkForQuarantine, "clear": store.Clear,
+		"put-back": store.RestoreQuarantined,
 	}[command]
 	if change == nil && (command != "check" && command != "watch" || fs.NArg() != 0) || change != nil && fs.NArg() != 1 {
 		fs.Usage()
@@ -69,7 +70,7 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 	}
 	if command == "watch" {
 		runtime.GOMAXPROCS(1)
-		store.Watch(ctx, *report, programReplaced())
+		store.Watch(ctx, *report, watchOwnBinary())
 		return 0
 	}
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
@@ -78,7 +79,7 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 	if change != nil {
 		err = change(ctx, fs.Arg(0))
 	} else {
-		var notices []storecheck.Notice
+		var notices []storecheck.DamageNotice
 		notices, err = store.Check(ctx, *thorough)
 		for _, n := range notices {
 			log.Error("a replica is damaged", "stream", n.Stream, "what", n.What, "state", n.State)
@@ -91,7 +92,8 @@ func runStore(ctx context.Context, args []string, stderr io.Writer) int {
 	return 0
 }
 
-// refuseRoot refuses root in the store of another user. The check could not use the files that root would make.
+// refuseRoot refuses to run as root in a store that belongs to another user. The check, which runs
+// as that user, could not use the files that root creates.
 func refuseRoot(dir string) error {
 	info, err := os.Stat(filepath.Join(dir, "jetstream"))
 	if err != nil {
@@ -103,9 +105,9 @@ func refuseRoot(dir string) error {
 	return nil
 }
 
-// programReplaced returns a function that reports whether an upgrade or a rollback has replaced this program. The
+// watchOwnBinary returns a function that reports whether an upgrade or a rollback has replaced this program. The
 // background check then ends, and systemd starts the new one.
-func programReplaced() func() bool {
+func watchOwnBinary() func() bool {
 	path, err := os.Executable()
 	if err != nil {
 		return func() bool { return false }

@@ -30,7 +30,7 @@ func nodeRank(view *lease.View) (turn int) {
 	return turn
 }
 
-// isPrimary reports whether this node does the tasks for a single node.
+// isPrimary reports whether this node runs the tasks that only one node should run.
 func isPrimary(view *lease.View) bool {
 	_, held := view.Lease()
 	return held && nodeRank(view) == 0
@@ -70,7 +70,7 @@ const expiryStagger = 2 * time.Second
 // more access. The access itself has already ended. The primary node does this, and the others only if it
 // has not.
 func expireMemberships(ctx context.Context, log *slog.Logger, p components) {
-	live := admin.New(admin.Config{Conn: p.nc, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
+	live := admin.New(admin.Config{Conn: p.ctrlConn, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
 	ends := membershipExpirer{log, live.ExpireMembership, map[access.ExpiredMembership]time.Time{}}
 	runEvery(ctx, time.Second, func() {
 		ended := p.view.State().ExpiredMemberships()
@@ -88,7 +88,7 @@ func expireMemberships(ctx context.Context, log *slog.Logger, p components) {
 type membershipExpirer struct {
 	log         *slog.Logger
 	expire      func(context.Context, access.ExpiredMembership) (bus.Change, error)
-	unconfirmed map[access.ExpiredMembership]time.Time // with the time of the next attempt
+	unconfirmed map[access.ExpiredMembership]time.Time // time of the next attempt for each unconfirmed membership
 }
 
 // expireAndConfirm records the memberships that have just expired, and retries the unconfirmed ones that

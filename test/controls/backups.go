@@ -39,7 +39,7 @@ var backupControls = []Control{
 	},
 	{
 		"export-restore", "an export skips the start of the audit log of a restored cluster",
-		[]Edit{{"cli/unibusctl/journal/journal.go", "case j.replaced(check):", "case false:"}},
+		[]Edit{{"cli/unibusctl/journal/journal.go", "case j.wasLogReplaced(check):", "case false:"}},
 		[]Test{{Dir: "cli/unibusctl/journal", Name: "TestExportStartsAgainAfterARestore"}},
 	},
 	{

@@ -6,12 +6,12 @@ const storeCheck = "services/membership/internal/storecheck"
 var damageControls = []Control{
 	{
 		"set-aside", "a replica that has lost messages leads, and the healthy nodes delete them too",
-		[]Edit{{storeCheck + "/store.go", "if log || n.State == InUse && n.Part == Messages {", "if false {"}},
+		[]Edit{{storeCheck + "/store.go", "if log || n.State == StateInUse && n.Part == Messages {", "if false {"}},
 		[]Test{{Dir: storeCheck, Name: "TestCheckSetsDamagedReplicasAside"}},
 	},
 	{
 		"witnesses", "a deleted block passes for retention, and with it a revoke",
-		[]Edit{{storeCheck + "/inspect.go", "if !in.removalOf(w, m.config, log, highest).isExplained() {", "if false {"}},
+		[]Edit{{storeCheck + "/inspect.go", "if !in.describeMissing(w, m.config, log, highest).isExplained() {", "if false {"}},
 		[]Test{{Dir: storeCheck, Name: "TestWatchFindsDamageThatTheServerForgets"}},
 	},
 	{

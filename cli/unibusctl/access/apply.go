@@ -25,21 +25,21 @@ const (
 	maxApplyAttempts = 10
 )
 
-// Cluster is what Apply reads and changes.
+// Cluster is the part of the admin API that Apply uses to read and change a cluster.
 type Cluster interface {
 	admin.Admin
 	Me(ctx context.Context) (bus.UserDetail, error)
 	FormerNames(ctx context.Context) ([]bus.FormerName, error)
 }
 
-// ApplyOptions say what Apply may do, and how.
+// ApplyOptions configures Apply.
 type ApplyOptions struct {
-	Options // Apply fills in the lost secrets itself
+	Options // Apply sets Options.LostSecrets itself
 	Check   bool
 	Direct  bool // the file is applied with --direct, by an operator rather than a user
 	// AfterWrite returns a line about the last write, or "".
 	AfterWrite func(ctx context.Context) string
-	// Join prepares the command that a newcomer runs with the token of an invite.
+	// Join returns a function that formats the join command for an invite token.
 	Join func(ctx context.Context) (func(token string) string, error)
 	// PrintExposedHooks prints the hooks whose secret is known to someone who has lost access.
 	PrintExposedHooks func(bus.Change)
@@ -47,19 +47,19 @@ type ApplyOptions struct {
 
 // ApplyResult is the JSON output of Apply.
 type ApplyResult struct {
-	Applied bool          `json:"applied"` // false: Steps is only a plan
-	Steps   []appliedStep `json:"steps"`
-	Notes   []string      `json:"notes"`
-	Lose    []string      `json:"lose"`  // people who lose all their access
-	Joins   []appliedJoin `json:"joins"` // the command of each newcomer, shown once
-	Hooks   []appliedHook `json:"hooks"` // new hooks with their secrets, shown once
+	Applied      bool          `json:"applied"` // false: Steps is only a plan
+	Steps        []appliedStep `json:"steps"`
+	Notes        []string      `json:"notes"`
+	LosingAccess []string      `json:"lose"`  // people who lose all their access
+	Joins        []appliedJoin `json:"joins"` // the join command of each invited user, shown once
+	Hooks        []appliedHook `json:"hooks"` // new hooks with their secrets, shown once
 }
 
 type appliedStep struct {
-	What  string `json:"what"`
-	Takes bool   `json:"takes"` // the step takes access away
+	What          string `json:"what"`
+	RevokesAccess bool   `json:"takes"` // the step takes access away
 
-	Hooks []bus.HookInfo `json:"hooks,omitempty"` // as in bus.Change
+	Hooks []bus.HookInfo `json:"hooks,omitempty"` // hooks whose secret the affected user knows: see bus.Change
 }
 
 type appliedHook struct {
@@ -83,19 +83,19 @@ type applier struct {
 	ApplyOptions
 	cluster              Cluster
 	file                 File
-	rooms                []bus.RoomID // named in the file
+	rooms                []bus.RoomID // the rooms that the file names
 	joinCommand          func(token string) string
 	result               ApplyResult
 	revocationsToConfirm []Step    // unconfirmed steps that may have removed access; see confirmRevocations
 	unconfirmed          []Step    // other unconfirmed steps, and revocations whose retry was not confirmed either
-	waitsForJoin         bool      // see Plan
-	differences          int       // see Plan
+	awaitsInvitee        bool      // see Plan
+	manualFixes          int       // see Plan
 	totalSteps           int       // number of steps in this run, including finished ones
 	lastProgressAt       time.Time // when progress was last printed
 }
 
-// Apply shows the steps to the state in a file, and makes them with --yes. If one fails,
-// it compares the state with the file again, up to maxApplyAttempts times.
+// Apply prints the steps that lead to the state in a file, and performs them with --yes. If one
+// fails, it plans again from the current state, up to maxApplyAttempts times.
 func Apply(ctx context.Context, con *term.Console, b Cluster, f File, o ApplyOptions) error {
 	r := &applier{
 		Console: con, ApplyOptions: o, cluster: b, file: f, rooms: append([]bus.RoomID{}, slices.Sorted(maps.Keys(f.Rooms))...),
@@ -155,13 +155,13 @@ func (r *applier) makePlan(ctx context.Context) (Plan, error) {
 // recordStep records a step for the JSON output, or prints it. A minus marks a step that
 // takes access away.
 func (r *applier) recordStep(s Step) error {
-	r.result.Steps = append(r.result.Steps, appliedStep{What: s.Description, Takes: s.Revokes})
+	r.result.Steps = append(r.result.Steps, appliedStep{What: s.Description, RevokesAccess: s.Revokes})
 	return r.printLine("%s %s", map[bool]string{true: "-", false: "+"}[s.Revokes], s.Description)
 }
 
 func (r *applier) recordNotes(p Plan) {
-	r.waitsForJoin, r.differences = p.WaitsForJoin, p.Differences
-	r.result.Notes, r.result.Lose = append([]string{}, p.Notes...), append([]string{}, p.LosingAccess...)
+	r.awaitsInvitee, r.manualFixes = p.AwaitsInvitee, p.ManualFixes
+	r.result.Notes, r.result.LosingAccess = append([]string{}, p.Notes...), append([]string{}, p.LosingAccess...)
 	for _, n := range p.Notes {
 		if !r.JSON {
 			r.Infof("%s", n)
@@ -184,8 +184,8 @@ func (r *applier) printPlan(p Plan) error {
 	switch {
 	case p.Refusal != nil:
 		return p.Refusal
-	case len(p.Steps) == 0 && r.Check && p.Differences > 0:
-		return bus.E(bus.Conflict, "the state differs from the file in %d places that apply cannot change", p.Differences).
+	case len(p.Steps) == 0 && r.Check && p.ManualFixes > 0:
+		return bus.E(bus.Conflict, "the state differs from the file in %d places that apply cannot change", p.ManualFixes).
 			WithHint("run the commands above, or correct the file")
 	case len(p.Steps) == 0:
 		return r.printNoChanges()
@@ -197,10 +197,10 @@ func (r *applier) printPlan(p Plan) error {
 }
 
 func (r *applier) printNoChanges() error {
-	if r.differences > 0 {
-		return r.printLine("nothing to change by apply, but the state differs from the file in %d places", r.differences)
+	if r.manualFixes > 0 {
+		return r.printLine("nothing to change by apply, but the state differs from the file in %d places", r.manualFixes)
 	}
-	if r.waitsForJoin {
+	if r.awaitsInvitee {
 		return r.printLine("nothing to change now: a part of the file waits until somebody has joined")
 	}
 	return r.printLine("nothing to change: the state matches the file")
@@ -389,7 +389,7 @@ func (r *applier) reportSuccess(ctx context.Context) error {
 	return nil
 }
 
-// ReadState reads the state of a cluster, to compare a file with it. It reads the members of the given rooms only, or
+// ReadNodeCerts reads the state of a cluster, to compare a file with it. It reads the members of the given rooms only, or
 // of all rooms if rooms is nil. direct means that the caller is an operator rather than a user.
 func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms []bus.RoomID) (s State, err error) {
 	s.Now = now
@@ -491,13 +491,13 @@ func (s *State) readLimits(ctx context.Context, b Cluster, f File) error {
 		return nil
 	}
 	current, err := over.Cluster(ctx)
-	s.FreeBytes = spaceLeft(current)
+	s.FreeBytes = freeRoomBytes(current)
 	return err
 }
 
-// spaceLeft returns how many bytes new durable rooms may reserve on each node, or 0 if unknown. Besides each node's
+// freeRoomBytes returns how many bytes new durable rooms may reserve on each node, or 0 if unknown. Besides each node's
 // storage, all rooms and files share a quota. Admins may use the part of it that is closed to members.
-func spaceLeft(current bus.Cluster) (least int64) {
+func freeRoomBytes(current bus.Cluster) (least int64) {
 	limit := func(most, used int64) {
 		if left := max(most-used, 1); most > 0 && (least == 0 || left < least) {
 			least = left

@@ -19,7 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// File is an access file. A missing line never gives access to anybody.
+// File is a parsed access file. Omitting a line from it never grants access.
 type File struct {
 	// Version determines what a missing setting means: see settingOrDefault. A file without one has version 1.
 	Version int `yaml:"version,omitempty" json:"version,omitempty"`
@@ -64,7 +64,7 @@ type Room struct {
 	Retention   *Retention `yaml:"retention,omitempty,flow" json:"retention,omitempty"` // nil: unchanged
 	// empty means no room; if nil, see settingOrDefault
 	GrantTo *bus.RoomID           `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`
-	Members map[bus.Handle]string `yaml:"members,omitempty" json:"members,omitempty"` // see membership
+	Members map[bus.Handle]string `yaml:"members,omitempty" json:"members,omitempty"` // role of each member, in the format described at membership
 	Hooks   map[bus.HookName]Hook `yaml:"hooks,omitempty" json:"hooks,omitempty"`
 
 	// RestrictQueues stays as it is if nil, in every version of the file, because switching it off gives access.
@@ -73,8 +73,8 @@ type Room struct {
 
 // Hook is the entry of one hook. Only Expires can change after its creation.
 type Hook struct {
-	Topic    string `yaml:"topic,omitempty" json:"topic,omitempty"`       // empty: its name
-	Template Text   `yaml:"template,omitempty" json:"template,omitempty"` // the text itself
+	Topic    string `yaml:"topic,omitempty" json:"topic,omitempty"`       // default topic; empty means the hook's name
+	Template Text   `yaml:"template,omitempty" json:"template,omitempty"` // the template's text, not a path
 	Signed   *bool  `yaml:"signed,omitempty" json:"signed,omitempty"`     // if nil, see settingOrDefault
 	Reads    bool   `yaml:"reads,omitempty" json:"reads,omitempty"`       // a read token: it reads the room and cannot post
 	Expires  string `yaml:"expires,omitempty" json:"expires,omitempty"`   // a time, or never; empty: unchanged, and never for a new one
@@ -98,8 +98,9 @@ func membershipOf(m bus.MemberInfo) membership {
 	return membership{role: m.Role, until: m.ExpiresAt, afterwards: m.Afterwards}
 }
 
-// exportMembership returns the entry of a member. Applied later or elsewhere, it must not turn an invitation into a
-// membership, nor give a role that outlives the membership in the room through which it came.
+// exportMembership returns the file entry for a member. If it is applied later or elsewhere, it
+// must neither turn an invitation into a membership, nor grant a role that outlives the membership
+// from which it was derived.
 func exportMembership(m bus.MemberInfo) string {
 	out := membershipOf(m)
 	switch {
@@ -259,8 +260,8 @@ func fixErrorLine(err error) error {
 	return fmt.Errorf("yaml: line %d: %s", n+1, m[2])
 }
 
-// checkNoEmptyValues refuses a name or a value that a template has left empty. The parser skips an
-// entry without a name, and takes an empty value for one that is not there.
+// checkNoEmptyValues rejects a name or value that a template has left empty. The YAML parser skips
+// an entry without a name, and treats an empty value as absent.
 func checkNoEmptyValues(n *yaml.Node, path []string) error {
 	if n.Kind != yaml.MappingNode {
 		for _, c := range n.Content {
@@ -303,8 +304,8 @@ var blankableSettings = []string{
 	"client_secret", "ca",
 }
 
-// isScalarSetting reports whether a path leads to a single value. Everything else is a list of
-// names, which may be empty.
+// isScalarSetting reports whether a YAML path leads to a single value. All other paths lead to a
+// list of names, which may be empty.
 func isScalarSetting(path []string) bool {
 	if len(path) > 1 && path[0] == "sso" { // sso issuer, sso groups NAME ROOM
 		return len(path) == 2 && path[1] != "groups" && path[1] != "previous" || len(path) == 4
@@ -332,8 +333,8 @@ func (f File) Bytes() ([]byte, error) {
 // Text is a string that must survive a YAML round trip exactly, including whitespace.
 type Text string
 
-// MarshalYAML quotes a text that YAML would change in a block: one with other spaces or
-// line ends than the usual ones, and one that begins or ends with them.
+// MarshalYAML quotes a string that a YAML block scalar would alter: one with unusual spaces or line
+// endings, or with leading or trailing whitespace.
 func (t Text) MarshalYAML() (any, error) {
 	n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: string(t)}
 	if strings.ContainsAny(n.Value, "\r\t\u0085\u2028\u2029\ufeff") || strings.Trim(n.Value, " \n") != n.Value {

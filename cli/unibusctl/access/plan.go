@@ -27,7 +27,7 @@ type State struct {
 	Now         time.Time
 	Caller      bus.Handle // the user who applies the file; empty: an operator with --direct
 	Users       []bus.UserInfo
-	Rooms       []bus.RoomDetail // with present and invited members
+	Rooms       []bus.RoomDetail // rooms with their present and invited members
 	Invites     []bus.InviteInfo
 	Hooks       []bus.HookInfo
 	FormerNames []bus.FormerName
@@ -55,7 +55,7 @@ func (s State) isInviteInvalidated(i bus.InviteInfo) bool {
 	return !slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.SignPub == k && u.Role == bus.Admin && s.hasAccess(u) })
 }
 
-// Options say how much access a plan may take away.
+// Options limits how much access a plan may remove.
 type Options struct {
 	Prune           bool // suspend users and remove members that the file does not name
 	MaxLosingAccess int  // people who may lose all access; 0: at most a tenth, and not the caller
@@ -88,12 +88,12 @@ type StepResult struct {
 
 // Plan contains the steps from the current state to the state in the file.
 type Plan struct {
-	Steps        []Step   // in order, by Stage; those that take access away come first
-	Notes        []string // what a person has to do or to decide
-	LosingAccess []string // people who lose all their access, now or within a day
-	WaitsForJoin bool     // part of the file can be applied only after an invited user has joined
-	// Differences counts the Notes about differences between the state and the file that no step can fix.
-	Differences int
+	Steps         []Step   // in order, by Stage; those that take access away come first
+	Notes         []string // what the operator has to do or decide by hand
+	LosingAccess  []string // people who lose all their access, now or within a day
+	AwaitsInvitee bool     // part of the file can be applied only after an invited user has joined
+	// ManualFixes counts the Notes about differences between the state and the file that no step can fix.
+	ManualFixes int
 	// Refusal, if set, says why the Steps may be shown but not applied. The Notes have the details.
 	Refusal error
 }
@@ -103,9 +103,9 @@ type planner struct {
 	State
 	file           File
 	opts           Options
-	users          map[bus.Handle]bus.UserInfo // for a reused handle, its current owner
+	users          map[bus.Handle]bus.UserInfo // users by handle; for a reused handle, its current owner
 	existingUsers  map[bus.Handle]bus.UserInfo // users who existed before this run, excluding revoked ones
-	handlesByKey   map[bus.UserKey]bus.Handle  // of all users, also revoked ones
+	handlesByKey   map[bus.UserKey]bus.Handle  // handles of all users, including revoked ones
 	choseOwnHandle map[bus.UserKey]bool        // users who have chosen their handle themselves
 	rooms          map[bus.RoomID]bus.RoomDetail
 	roles          map[bus.RoomID]map[bus.Handle]bus.RoomRole
@@ -113,19 +113,19 @@ type planner struct {
 	isAdmin        map[bus.Handle]bool // admins
 	hasExpiry      map[bus.Handle]bool // users whose access expires
 	// invited has the handle of every open invite; false: the plan withdraws the invite
-	invited      map[bus.Handle]bool
-	steps        []phasedStep
-	losingAccess []string
-	notes        []string
-	problems     []string
-	waitsForJoin bool
-	newStreams   int // number of streams that the plan creates
-	differences  int
-	refusal      error
+	invited       map[bus.Handle]bool
+	steps         []phasedStep
+	losingAccess  []string
+	notes         []string
+	problems      []string
+	awaitsInvitee bool
+	newStreams    int // number of streams that the plan creates
+	manualFixes   int
+	refusal       error
 
-	reservedBytes     int64               // bytes that the new streams reserve on each node
-	ownershipReported map[bus.Handle]bool // handles that checkHandleOwner has reported
-	firstBareDate     string              // the first expiry that is a date without a time
+	reservedBytes       int64               // bytes that the new streams reserve on each node
+	ownershipReported   map[bus.Handle]bool // handles that checkHandleOwner has reported
+	firstDateOnlyExpiry string              // the first expiry that is a date without a time
 }
 
 type phasedStep struct {
@@ -211,14 +211,14 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	p.checkLimits()
 	p.runFileTests()
 	p.checkLockout(people, before)
-	if p.firstBareDate != "" {
-		p.addNote("a date ends access as that day begins, in UTC: for access through %s, write the next day", p.firstBareDate)
+	if p.firstDateOnlyExpiry != "" {
+		p.addNote("a date ends access as that day begins, in UTC: for access through %s, write the next day", p.firstDateOnlyExpiry)
 	}
 	if len(p.problems) > 0 {
 		return Plan{}, bus.E(bus.Invalid, "nothing was changed: %s", strings.Join(p.problems, "; "))
 	}
 	slices.SortStableFunc(p.steps, func(a, b phasedStep) int { return cmp.Compare(a.phase, b.phase) })
-	out := Plan{Notes: p.notes, LosingAccess: p.losingAccess, WaitsForJoin: p.waitsForJoin, Differences: p.differences, Refusal: p.refusal}
+	out := Plan{Notes: p.notes, LosingAccess: p.losingAccess, AwaitsInvitee: p.awaitsInvitee, ManualFixes: p.manualFixes, Refusal: p.refusal}
 	for _, s := range p.steps {
 		s.Stage, s.Concurrency = int(s.phase), admin.MaxConcurrentUserChanges
 		if s.phase == phaseRooms || s.phase == phaseMembers {
@@ -243,11 +243,11 @@ func (p *planner) addNote(format string, args ...any) {
 
 // addDifference notes a difference between the state and the file that must be fixed by hand.
 func (p *planner) addDifference(format string, args ...any) {
-	p.differences++
+	p.manualFixes++
 	p.addNote(format, args...)
 }
 
-// addStep plans a step. about and proof are for Step.ConflictKey and Step.ConfirmCommand.
+// addStep adds a step to the plan. about becomes its ConflictKey, and proof its ConfirmCommand.
 func (p *planner) addStep(r phase, about any, what, proof string, do func(ctx context.Context, a admin.Admin) (bus.Change, error)) {
 	step := Step{Description: what, ConflictKey: fmt.Sprint(about), Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 		c, err := do(ctx, a)
@@ -486,7 +486,7 @@ func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *ti
 	r, proof, what, who := phaseUsers, "", "never", have.SignPub.NKey()
 	if end != nil {
 		what = end.Format(time.RFC3339)
-		p.noteBareDate(want.Expires)
+		p.recordDateOnlyExpiry(want.Expires)
 	}
 	if _, exists := p.existingUsers[h]; exists && end != nil && (have.ExpiresAt == nil || end.Before(*have.ExpiresAt)) {
 		r, proof = p.revokePhaseFor(h), bus.Command("unibusctl user set %s --expires %s", h, what)
@@ -503,10 +503,10 @@ func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *ti
 	return true
 }
 
-// noteBareDate remembers an expiry that is a date without a time, because people may expect that day to be included.
-func (p *planner) noteBareDate(s string) {
-	if !strings.Contains(s, ":") && p.firstBareDate == "" {
-		p.firstBareDate = s
+// recordDateOnlyExpiry records an expiry that is a date without a time, because people may expect that day to be included.
+func (p *planner) recordDateOnlyExpiry(s string) {
+	if !strings.Contains(s, ":") && p.firstDateOnlyExpiry == "" {
+		p.firstDateOnlyExpiry = s
 	}
 }
 
@@ -593,7 +593,7 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 		p.addProblem("room %s names no owner: NAME: owner, among its members", id)
 		return
 	case !known && owner == "":
-		p.waitsForJoin = true
+		p.awaitsInvitee = true
 		p.addNote("room %s waits until one of its owners is a user", id)
 		return
 	case !known && !p.checkHandleOwner(owner):
@@ -625,8 +625,8 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 	}
 }
 
-// parseMembers returns the memberships of a room in the file that have not ended. owned reports
-// whether it names an owner, and owner is the first of them who is a user already.
+// parseMembers returns the unexpired memberships of a room in the file. owned reports whether the
+// file names an owner, and owner is the first one who is already a user.
 func (p *planner) parseMembers(id bus.RoomID, want Room) (members map[bus.Handle]membership, owner bus.Handle, owned bool) {
 	members = map[bus.Handle]membership{}
 	for _, h := range slices.Sorted(maps.Keys(want.Members)) {
@@ -661,8 +661,8 @@ func (p *planner) parseMembers(id bus.RoomID, want Room) (members map[bus.Handle
 	return members, owner, owned
 }
 
-// isInvitationAccepted reports whether an entry that grants nothing by itself counts as an ordinary one, because the user has
-// accepted the invitation. Otherwise it notes how the state differs.
+// isInvitationAccepted reports whether an "invited as" entry counts as an ordinary membership,
+// because the user has accepted the invitation. Otherwise it records how the state differs.
 func (p *planner) isInvitationAccepted(id bus.RoomID, h bus.Handle, want membership) bool {
 	var have bus.MemberInfo
 	for _, m := range p.rooms[id].Members {
@@ -716,7 +716,7 @@ func (p *planner) planNewRoom(id bus.RoomID, owner bus.Handle, want Room) bus.Ro
 	return have
 }
 
-// nextStreamKey names a new stream for Step.ConflictKey, so that the cluster makes only a few at a time.
+// nextStreamKey returns a Step.ConflictKey for a new stream, so that only a few streams are created at a time.
 func (p *planner) nextStreamKey() string {
 	p.newStreams++
 	return fmt.Sprint("stream ", p.newStreams%admin.MaxConcurrentStreamChanges)
@@ -742,9 +742,8 @@ func (p *planner) planMakeDurable(have bus.RoomDetail, want Room) bus.RoomDetail
 // membershipKey names a membership for Step.ConflictKey.
 func membershipKey(id bus.RoomID, h bus.Handle) string { return fmt.Sprintf("%s/%s", id, h) }
 
-// planHooks plans the changes of the hooks of a room. The end date of a hook changes only
-// with its secret, and every sender then needs the new secret. Therefore the plan
-// leaves that to a person.
+// planHooks plans the changes to the hooks of a room. A hook's expiry changes only together with
+// its secret, which every sender then needs, so the plan leaves that to the operator.
 func (p *planner) planHooks(id bus.RoomID, want Room) {
 	if len(want.Hooks) > 0 && (!want.Durable || want.Encrypted) {
 		p.addProblem("room %s can have no hooks: it has to be durable and not encrypted", id)
@@ -807,7 +806,7 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 		what := "make " + secret
 		if end != nil {
 			what += ", until " + end.Format(time.RFC3339)
-			p.noteBareDate(w.Expires)
+			p.recordDateOnlyExpiry(w.Expires)
 		}
 		planned := time.Now()
 		p.steps = append(p.steps, phasedStep{phaseHooks, Step{
@@ -838,9 +837,9 @@ func hookTTL(end, now time.Time) time.Duration {
 	return max(end.Sub(now).Truncate(time.Second), time.Second)
 }
 
-// sameExpiry reports whether a hook or an invited user ends when the file says so. It
-// ignores differences below a minute: the lifetime of a hook has whole seconds and
-// starts when a node makes the hook.
+// sameExpiry reports whether a hook or an invited user expires when the file says. It ignores
+// differences below a minute, because a hook's lifetime has whole seconds and starts when a node
+// creates the hook.
 func sameExpiry(a, b *time.Time) bool {
 	return a == nil && b == nil || a != nil && b != nil && a.Sub(*b).Abs() < time.Minute
 }
@@ -918,7 +917,7 @@ func (p *planner) planInvite(h bus.Handle, want User) {
 		return
 	}
 	if end != nil {
-		p.noteBareDate(want.Expires)
+		p.recordDateOnlyExpiry(want.Expires)
 	}
 	i := bus.NewInvite{Role: cmp.Or(want.Role, bus.Member), Handle: h, TTL: inviteTTL, Until: end}
 	i.Access, _ = accessAfterJoin(want) // planUser reports the error

@@ -340,7 +340,7 @@ func TestSpaceLeft(t *testing.T) {
 		{bus.Cluster{Nodes: []bus.ClusterNode{node(1000, 500)}, Limits: []bus.Limit{{Name: "files", Limit: 1}, rooms}}, 100 << 20},
 		{bus.Cluster{Nodes: []bus.ClusterNode{node(500, 500)}, Limits: []bus.Limit{rooms}}, 1},
 	} {
-		if got := spaceLeft(c.now); got != c.want {
+		if got := freeRoomBytes(c.now); got != c.want {
 			t.Errorf("%+v: %d, want %d", c.now, got, c.want)
 		}
 	}

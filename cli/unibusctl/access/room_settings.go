@@ -15,8 +15,8 @@ import (
 
 // This file exports and plans the settings of a room. accesstest.Fields lists those that a file must keep.
 
-// Retention is what a durable room stores. A missing value stays as it is, in every version of the file, because a
-// lower limit deletes messages.
+// Retention limits what a durable room stores. A missing value is left unchanged in every version
+// of the file, because a lower limit deletes messages.
 type Retention struct {
 	MaxBytes    string `yaml:"max_bytes,omitempty" json:"max_bytes,omitempty"`       // such as 64MiB
 	MaxAge      string `yaml:"max_age,omitempty" json:"max_age,omitempty"`           // a duration, or unlimited
@@ -26,7 +26,7 @@ type Retention struct {
 	State       *bool  `yaml:"state,omitempty" json:"state,omitempty"`               // a state room; fixed at its creation
 }
 
-// retentionLimit connects one value of a file with the record.
+// retentionLimit links one retention setting in a file to its field in the record.
 type retentionLimit struct {
 	name     string
 	text     *string
@@ -155,8 +155,8 @@ func (s State) exportRoom(r bus.RoomInfo) Room {
 	return out
 }
 
-// grantTo returns the room whose members get in without approval. An archived one lets nobody in, and no file may
-// name it.
+// grantTo returns the room whose members are approved automatically. It omits an archived room,
+// which approves nobody and which no file may name.
 func (s State) grantTo(r bus.RoomInfo) bus.RoomID {
 	archived := func(other bus.RoomDetail) bool { return other.Room == r.GrantTo && other.Status != bus.RoomActive }
 	if r.GrantTo == "" || slices.ContainsFunc(s.Rooms, archived) {
@@ -275,7 +275,7 @@ func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
 	case to == room.Room:
 		p.addProblem("room %s: grant_to names the room itself", room.Room)
 	case !exists && planned:
-		p.waitsForJoin = true
+		p.awaitsInvitee = true
 		p.addNote("grant_to of room %s waits until room %s is there", room.Room, to)
 	case other.Status != bus.RoomActive:
 		p.addProblem("room %s: grant_to names room %.40q, which is archived or not there", room.Room, to)

@@ -96,9 +96,9 @@ func TestPlanOfSettings(t *testing.T) {
 			}
 			continue
 		}
-		if err != nil || !slices.Equal(stepsOf(p), want.steps) || p.Differences != want.differences ||
+		if err != nil || !slices.Equal(stepsOf(p), want.steps) || p.ManualFixes != want.differences ||
 			!strings.Contains(strings.Join(p.Notes, "\n"), want.note) {
-			t.Errorf("%s:\n%q, %d differences, notes %q, error %v\nwant %+v", file, stepsOf(p), p.Differences, p.Notes, err, want)
+			t.Errorf("%s:\n%q, %d differences, notes %q, error %v\nwant %+v", file, stepsOf(p), p.ManualFixes, p.Notes, err, want)
 		}
 	}
 }

@@ -19,8 +19,8 @@ import (
 type SSO struct {
 	Issuer string                                 `yaml:"issuer" json:"issuer"` // "none" disables single sign-on
 	Client string                                 `yaml:"client,omitempty" json:"client,omitempty"`
-	SignIn string                                 `yaml:"sign_in,omitempty" json:"sign_in,omitempty"` // empty: 7d
-	Lasts  string                                 `yaml:"lasts,omitempty" json:"lasts,omitempty"`     // empty: SignIn
+	SignIn string                                 `yaml:"sign_in,omitempty" json:"sign_in,omitempty"` // interval between interactive sign-ins; empty means 7d
+	Lasts  string                                 `yaml:"lasts,omitempty" json:"lasts,omitempty"`     // how long access lasts after a token refresh; empty means SignIn
 	Groups map[string]map[bus.RoomID]bus.RoomRole `yaml:"groups,omitempty" json:"groups,omitempty"`
 
 	Claim        string `yaml:"claim,omitempty" json:"claim,omitempty"`
@@ -37,7 +37,7 @@ type SSO struct {
 // noIssuer is the issuer value that disables single sign-on.
 const noIssuer = "none"
 
-// settings returns the section as the cluster keeps it.
+// settings converts the section to the settings that the cluster stores.
 func (s SSO) settings() (out bus.SSOSettings, err error) {
 	if s.Issuer == noIssuer {
 		return bus.SSOSettings{Groups: []bus.SSOGroup{}}, nil
@@ -145,7 +145,7 @@ func (p *planner) planSSO() {
 			_, planned := p.file.Rooms[r.Room]
 			switch {
 			case !exists && planned:
-				p.waitsForJoin = true
+				p.awaitsInvitee = true
 				p.addNote("the provider of accounts stays as it is until room %s is there", r.Room)
 				return
 			case !exists:

@@ -14,11 +14,12 @@ import (
 type PreviousProvider struct {
 	Issuer string `yaml:"issuer" json:"issuer"`
 	Client string `yaml:"client" json:"client"`
-	Same   *bool  `yaml:"same_provider" json:"same_provider"` // required: neither answer is safe as a default
+	Same   *bool  `yaml:"same_provider" json:"same_provider"` // required, because neither value is a safe default
 }
 
-// checkProviderChange notes whom a new issuer or client affects. It refuses the plan if the cluster would refuse it, as far
-// as the state shows: see MayChangeProvider in package bus/access, which also knows who was removed from a room.
+// checkProviderChange records which users a new issuer or client affects. It rejects the plan if
+// the state shows that the cluster would reject it: see MayChangeProvider in package bus/access,
+// which also knows who was removed from a room.
 func (p *planner) checkProviderChange(have, want bus.SSOSettings) {
 	if have.Issuer == want.Issuer && have.Client == want.Client && slices.Equal(have.Previous, want.Previous) {
 		return

@@ -1,9 +1,8 @@
 // Package convert migrates data stored by commit 3fdae2c to the format of the first release.
 //
-// At 3fdae2c rooms and members had buckets of their own, and nothing could be deleted
-// from the stream of a durable room, which no update changes. All other data are the same.
-//
-// No service opens the data before [Data] has finished, and each step detects what an interrupted run has done. So
+// At 3fdae2c rooms and members had buckets of their own, and the stream of a durable room denied
+// deletions, which no stream update can change. All other data are the same. No service opens the
+// data before [Run] has finished, and each step detects what an interrupted run has done, so
 // repeating the command resumes after any interruption.
 package convert
 
@@ -162,7 +161,7 @@ func createRecord(ctx context.Context, js jetstream.JetStream, bucket, key strin
 	return nil
 }
 
-// updateStreamConfig changes settings of a stream to those that the first release wants.
+// updateStreamConfig changes the settings of a stream to those of the first release.
 func updateStreamConfig(
 	ctx context.Context, js jetstream.JetStream, bucket string, change func(current, want *jetstream.StreamConfig),
 ) error {

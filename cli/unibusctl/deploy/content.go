@@ -17,8 +17,8 @@ import (
 	"unibus.internal/cli/unibusctl/nodes"
 )
 
-// Content names the directories with the files for the nodes.
-type Content struct {
+// Sources names the directories with the files for the nodes.
+type Sources struct {
 	Secrets string // the output of config init
 	PKI     string // the output of pki init and pki issue
 	Bin     string // the programs; empty: the directory of the running unibusctl, or the installed package
@@ -39,8 +39,8 @@ var programPaths = map[string]string{
 	"nats-server":        "/usr/lib/unibus/nats-server",
 }
 
-// stateBackupDropins belongs to a unit that the first releases do not have.
-const stateBackupDropins = "/usr/lib/systemd/system/unibus-backup-state.service.d"
+// stateBackupDropinDir is the drop-in directory of the state backup unit, which the first releases do not have.
+const stateBackupDropinDir = "/usr/lib/systemd/system/unibus-backup-state.service.d"
 
 // unitFiles maps patterns in Units to directories on a node.
 var unitFiles = []struct{ pattern, dir string }{
@@ -48,7 +48,7 @@ var unitFiles = []struct{ pattern, dir string }{
 	{"unibus-authcallout.service.d/*.conf", "/usr/lib/systemd/system/unibus-authcallout.service.d"},
 	{"unibus-membership.service.d/*.conf", "/usr/lib/systemd/system/unibus-membership.service.d"},
 	{"unibus-backup.service.d/*.conf", "/usr/lib/systemd/system/unibus-backup.service.d"},
-	{"unibus-backup-state.service.d/*.conf", stateBackupDropins},
+	{"unibus-backup-state.service.d/*.conf", stateBackupDropinDir},
 	{"*.path", "/usr/lib/systemd/system"},
 	{"*.target", "/usr/lib/systemd/system"},
 	{"*.timer", "/usr/lib/systemd/system"},
@@ -59,7 +59,7 @@ var unitFiles = []struct{ pattern, dir string }{
 
 // commonFiles returns the files that are the same on every node: programs and units.
 // arch is the architecture of the programs, as uname -m prints it.
-func (d Content) commonFiles() (files []nodes.File, arch string, err error) {
+func (d Sources) commonFiles() (files []nodes.File, arch string, err error) {
 	bin := d.Bin
 	if bin == "" {
 		self, err := os.Executable()
@@ -103,7 +103,7 @@ func (d Content) commonFiles() (files []nodes.File, arch string, err error) {
 			return nil, "", fmt.Errorf("find the units: %w", err)
 		}
 		hasUnit := func(f nodes.File) bool { return f.Name+".d" == u.dir }
-		if len(names) == 0 && (u.dir != stateBackupDropins || slices.ContainsFunc(files, hasUnit)) {
+		if len(names) == 0 && (u.dir != stateBackupDropinDir || slices.ContainsFunc(files, hasUnit)) {
 			return nil, "", bus.E(bus.NotFound, "there is no %s",
 				filepath.Join(dir, pattern)).WithHint("--units DIR: deploy/systemd of the repository; or install the package here")
 		}
@@ -119,7 +119,7 @@ func (d Content) commonFiles() (files []nodes.File, arch string, err error) {
 }
 
 // installedPath returns the path of an installed file of this machine.
-func (d Content) installedPath(target string) string {
+func (d Sources) installedPath(target string) string {
 	return filepath.Join(cmp.Or(d.root, "/"), target)
 }
 

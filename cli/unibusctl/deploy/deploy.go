@@ -20,9 +20,9 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Options say which nodes to deploy to, and how to reach them.
+// Options selects the nodes to deploy to, and how to connect to them.
 type Options struct {
-	Inventory string // file
+	Inventory string // path of the inventory file
 	SSHConfig string // file for ssh -F; may be empty
 	Only      []string
 }
@@ -70,17 +70,17 @@ func newDeployment(c *term.Console, o Options) (*deployment, error) {
 }
 
 // Plan shows the files that differ on each node, as a diff. It changes nothing.
-func Plan(ctx context.Context, c *term.Console, o Options, content Content) error {
+func Plan(ctx context.Context, c *term.Console, o Options, content Sources) error {
 	return stage(ctx, c, o, content, false)
 }
 
 // Stage installs the files that differ on each node, and keeps a backup of the files that it replaces. It probes all
 // nodes and uploads everything before it replaces the first file. Without --yes it does the same as Plan.
-func Stage(ctx context.Context, c *term.Console, o Options, content Content) error {
+func Stage(ctx context.Context, c *term.Console, o Options, content Sources) error {
 	return stage(ctx, c, o, content, c.Yes)
 }
 
-func stage(ctx context.Context, c *term.Console, o Options, content Content, apply bool) error {
+func stage(ctx context.Context, c *term.Console, o Options, content Sources, apply bool) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return err
@@ -120,10 +120,10 @@ func stage(ctx context.Context, c *term.Console, o Options, content Content, app
 
 // buildFiles makes all files of a node. It refuses a configuration in which config
 // check finds an error, because the server would not start with it.
-func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.File, content Content) error {
+func (d *deployment) buildFiles(ctx context.Context, h *host, common []nodes.File, content Sources) error {
 	files, err := nodeconf.Node{
 		Inventory: d.inventory, Name: h.Name, Secrets: content.Secrets, PKI: pki.Dir(content.PKI),
-		Etc: h.Etc, State: h.State,
+		Etc: h.EtcDir, State: h.State,
 	}.Files()
 	if err != nil {
 		return err
@@ -165,11 +165,11 @@ func (d *deployment) preflight() error {
 		if err := h.CheckDeployable(h.probe); err != nil {
 			return err
 		}
-		if other := machines[h.probe.Machine]; other != "" && h.probe.Machine != "unknown" {
-			return bus.E(bus.Conflict, "%s and %s are one machine (machine-id %s)", other, h.Name, h.probe.Machine).
+		if other := machines[h.probe.MachineID]; other != "" && h.probe.MachineID != "unknown" {
+			return bus.E(bus.Conflict, "%s and %s are one machine (machine-id %s)", other, h.Name, h.probe.MachineID).
 				WithHint("correct the inventory; a cloned system needs a machine-id of its own")
 		}
-		machines[h.probe.Machine] = h.Name
+		machines[h.probe.MachineID] = h.Name
 	}
 	return nil
 }
@@ -189,7 +189,7 @@ func (d *deployment) installAll(ctx context.Context) error {
 	}
 	for _, h := range d.hosts {
 		if len(h.probe.Changes) == 0 {
-			if h.probe.Unfinished {
+			if h.probe.StageInterrupted {
 				if _, err := h.Run(ctx, "settle"); err != nil {
 					return err
 				}
@@ -265,7 +265,7 @@ func (d *deployment) reportUnits(ctx context.Context, verb string) error {
 	err := d.Print(map[string]any{"units": all}, func(t table.Writer) {
 		t.AppendHeader(table.Row{"node", "unit", "state", "restarts", "replaced since", "status"})
 		for _, u := range all {
-			t.AppendRow(table.Row{u.Node, u.Name, u.State, u.Restarts, u.Stale, u.Status})
+			t.AppendRow(table.Row{u.Node, u.Name, u.State, u.Restarts, u.StaleReason, u.Status})
 		}
 	})
 	if err == nil && bad != "" {
@@ -276,10 +276,10 @@ func (d *deployment) reportUnits(ctx context.Context, verb string) error {
 
 var backupIDPattern = regexp.MustCompile(`^[0-9TZ.]{1,32}$`)
 
-// Rollback restores the files as they were before a stage: the one whose backup is named
-// by to, or the last one. Without --yes it only lists them. It returns bus.Conflict if the
-// nodes differ in their last stage and o.Only is empty, and without uninstall also if it
-// would take the configuration away from a node that runs.
+// Rollback restores the files as they were before a stage: the one whose backup is named by to, or
+// the last one. Without --yes it only lists them. It returns bus.Conflict if the nodes differ in
+// their last stage and o.Only is empty. Unless uninstall is set, it also does so if it would remove
+// the configuration of a running node.
 func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninstall bool) error {
 	if to != "" && !backupIDPattern.MatchString(to) {
 		return term.Usagef("%s is not the id of a backup", term.Quote(to))
@@ -298,10 +298,10 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 		}
 		h.backupID = response.Get("backup")
 		last, differ = append(last, h.Name+" "+h.backupID), differ || h.backupID != d.hosts[0].backupID
-		changes := []change{}
+		changes := []fileChange{}
 		for _, l := range response {
 			if kind, path, _ := strings.Cut(l, " "); actions[kind] != "" {
-				changes = append(changes, change{path, actions[kind]})
+				changes = append(changes, fileChange{path, actions[kind]})
 			}
 		}
 		all = append(all, h.newReport(changes, true))
@@ -336,7 +336,7 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 	}
 	for _, n := range all {
 		for _, change := range n.Changes {
-			c.Printf("%s: %s %s", n.Node, change.What, change.Path)
+			c.Printf("%s: %s %s", n.Node, change.Action, change.Path)
 		}
 	}
 	if configLossErr != nil {
@@ -349,8 +349,8 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 
 // checkKeepsConfig returns an error if changes would remove the configuration from a node on which unit is running. The
 // failure would show only at the next start, perhaps months later.
-func (h *host) checkKeepsConfig(unit string, changes []change) error {
-	if unit == "" || !slices.Contains(changes, change{nodes.Etc + "/node.env", "remove"}) {
+func (h *host) checkKeepsConfig(unit string, changes []fileChange) error {
+	if unit == "" || !slices.Contains(changes, fileChange{nodes.EtcDir + "/node.env", "remove"}) {
 		return nil
 	}
 	return bus.E(bus.Conflict, "%s runs, and this would undo its first stage: %s could not start again", h.Name, unit).

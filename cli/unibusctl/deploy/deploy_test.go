@@ -20,7 +20,7 @@ import (
 // start. Membership reloads its certificate while it runs, so it needs no restart
 // for that.
 func TestUnitsToRestart(t *testing.T) {
-	changes := []change{{"/etc/unibus/authcallout.env", "replace"}, {"/etc/unibus/tls/api.key", "create"}}
+	changes := []fileChange{{"/etc/unibus/authcallout.env", "replace"}, {"/etc/unibus/tls/api.key", "create"}}
 	if got := unitsToRestart(changes); !slices.Equal(got, []string{"unibus-authcallout"}) {
 		t.Errorf("to restart: %q", got)
 	}
@@ -40,7 +40,7 @@ func TestRolloutCommandForChanges(t *testing.T) {
 		{"/usr/lib/systemd/system/unibus-backup.service", true, "upgrade"},
 		{"/usr/lib/unibus/nats-server", true, "upgrade"},
 	} {
-		n := (&host{Host: &nodes.Host{}}).newReport([]change{{tt.path, "replace"}}, tt.running)
+		n := (&host{Host: &nodes.Host{}}).newReport([]fileChange{{tt.path, "replace"}}, tt.running)
 		if got := rolloutCommand([]nodeReport{{}, n}); got != tt.want {
 			t.Errorf("%s, running %v: %s, want %s", tt.path, tt.running, got, tt.want)
 		}
@@ -59,8 +59,8 @@ func TestDeployFit(t *testing.T) {
 		{"n3 is aarch64, and the programs are for x86_64", func(h *host) { h.probe.Arch = "aarch64" }},
 		{"n3 has no rsync, flock", func(h *host) { h.probe.Missing = []string{"rsync", "flock"} }},
 		{"is node n2 already, and nodes.env:5 calls it n3", func(h *host) { h.probe.Name = "n2" }},
-		{"n1 and n3 are one machine", func(h *host) { h.probe.Machine = "machine-n1" }},
-		{"n3 has 63 MiB free in /var/lib", func(h *host) { h.probe.Free["/var/lib"] = 63 * mib }},
+		{"n1 and n3 are one machine", func(h *host) { h.probe.MachineID = "machine-n1" }},
+		{"n3 has 63 MiB free in /var/lib", func(h *host) { h.probe.FreeBytes["/var/lib"] = 63 * mib }},
 	} {
 		d := &deployment{inventory: &nodes.Inventory{Path: "nodes.env"}, arch: "x86_64"}
 		for i, name := range []string{"n1", "n2", "n3"} {
@@ -72,9 +72,9 @@ func TestDeployFit(t *testing.T) {
 		}
 		for _, h := range hosts {
 			d.hosts = append(d.hosts, &host{Host: h, probe: &nodes.Probe{
-				Name: h.Name, Arch: "x86_64", Machine: "machine-" + h.Name,
-				Changes: []nodes.Change{{File: nodes.File{Name: "node.env", Data: []byte("x")}}},
-				Free:    map[string]int64{"/usr": 200 * mib, "/etc": 200 * mib, "/var/lib": 200 * mib},
+				Name: h.Name, Arch: "x86_64", MachineID: "machine-" + h.Name,
+				Changes:   []nodes.Change{{File: nodes.File{Name: "node.env", Data: []byte("x")}}},
+				FreeBytes: map[string]int64{"/usr": 200 * mib, "/etc": 200 * mib, "/var/lib": 200 * mib},
 			}})
 		}
 		tt.plant(d.hosts[2])
@@ -172,7 +172,7 @@ func TestRepeatedStageFinishesInterruptedOne(t *testing.T) {
 	if err := os.WriteFile(unfinished, []byte(stagedBackupID+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	d.hosts[0].probe = &nodes.Probe{Unfinished: true}
+	d.hosts[0].probe = &nodes.Probe{StageInterrupted: true}
 	if err := d.installAll(t.Context()); err != nil || term.Exists(unfinished) {
 		t.Errorf("the stage is not finished: %v", err)
 	}
@@ -263,7 +263,7 @@ func TestDeployFromThePackage(t *testing.T) {
 	}
 	write("/usr/lib/systemd/system/ssh.service", nil)
 	write("/usr/lib/sysusers.d/systemd.conf", nil)
-	files, _, err := Content{root: root}.commonFiles()
+	files, _, err := Sources{root: root}.commonFiles()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -345,7 +345,7 @@ func TestRollbackToAnOlderStage(t *testing.T) {
 // A running node could not restart without its configuration, so removing it requires --uninstall.
 func TestRollbackOfTheFirstStage(t *testing.T) {
 	h := &host{Host: &nodes.Host{Node: nodes.Node{Name: "n1", SSH: "root@n1"}}}
-	first := []change{{"/etc/unibus/node.env", "remove"}, {"/usr/bin/unibusctl", "restore"}}
+	first := []fileChange{{"/etc/unibus/node.env", "remove"}, {"/usr/bin/unibusctl", "restore"}}
 	if err := h.checkKeepsConfig("unibus-nats", first); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("a running node: %v, want a conflict", err)
 	}
@@ -353,7 +353,7 @@ func TestRollbackOfTheFirstStage(t *testing.T) {
 		t.Errorf("a stopped node: %v", err)
 	}
 	if err := h.checkKeepsConfig("unibus-nats",
-		[]change{{"/etc/unibus/node.env", "restore"}, {"/etc/unibus/new.conf", "remove"}}); err != nil {
+		[]fileChange{{"/etc/unibus/node.env", "restore"}, {"/etc/unibus/new.conf", "remove"}}); err != nil {
 		t.Errorf("a later stage: %v", err)
 	}
 }

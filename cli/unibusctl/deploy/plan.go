@@ -17,22 +17,22 @@ import (
 
 // nodeReport is a node in the JSON of plan, stage and rollback.
 type nodeReport struct {
-	Node    string   `json:"node"`
-	SSH     string   `json:"ssh"`
-	Changes []change `json:"changes"`
-	Restart []string `json:"restart"` // running units that need a restart to use the new files
-	Backup  string   `json:"backup"`
+	Node    string       `json:"node"`
+	SSH     string       `json:"ssh"`
+	Changes []fileChange `json:"changes"`
+	Restart []string     `json:"restart"` // running units that need a restart to use the new files
+	Backup  string       `json:"backup"`
 }
 
-// change is one file that a command installs, restores or removes.
-type change struct {
-	Path string `json:"path"`
-	What string `json:"what"` // create, replace, owner; restore, remove
+// fileChange is one file that a command installs, restores or removes.
+type fileChange struct {
+	Path   string `json:"path"`
+	Action string `json:"what"` // create, replace, owner; restore, remove
 }
 
 // newReport returns the report on a node: the changed files and, if the node is
 // running, the units that need a restart.
-func (h *host) newReport(changes []change, running bool) nodeReport {
+func (h *host) newReport(changes []fileChange, running bool) nodeReport {
 	n := nodeReport{Node: h.Name, SSH: h.SSH, Changes: changes, Restart: []string{}, Backup: h.backupID}
 	if running {
 		n.Restart = unitsToRestart(changes)
@@ -42,7 +42,7 @@ func (h *host) newReport(changes []change, running bool) nodeReport {
 
 // unitsToRestart lists the units that read one of the changed files only at their start,
 // in the order in which they must stop.
-func unitsToRestart(changes []change) []string {
+func unitsToRestart(changes []fileChange) []string {
 	out := []string{}
 	for _, r := range []struct {
 		unit  string
@@ -53,7 +53,7 @@ func unitsToRestart(changes []change) []string {
 		{"unibus-nats", []string{"/usr/lib/unibus/nats-server", "/etc/unibus/nats/", "/etc/unibus/tls/server.", "/etc/unibus/tls/route.", "/etc/unibus/tls/cluster-ca.crt"}},
 	} {
 		reads := append(r.reads, unitFile(r.unit))
-		if slices.ContainsFunc(changes, func(c change) bool {
+		if slices.ContainsFunc(changes, func(c fileChange) bool {
 			return slices.ContainsFunc(reads, func(p string) bool { return strings.HasPrefix(c.Path, p) })
 		}) {
 			out = append(out, r.unit)
@@ -71,7 +71,7 @@ func unitFile(unit string) string { return "/usr/lib/systemd/system/" + unit + "
 func rolloutCommand(all []nodeReport) string {
 	for _, n := range all {
 		for _, unit := range n.Restart {
-			if slices.ContainsFunc(n.Changes, func(c change) bool { return strings.HasPrefix(c.Path, unitFile(unit)) }) {
+			if slices.ContainsFunc(n.Changes, func(c fileChange) bool { return strings.HasPrefix(c.Path, unitFile(unit)) }) {
 				return "restart"
 			}
 		}
@@ -82,9 +82,9 @@ func rolloutCommand(all []nodeReport) string {
 func (d *deployment) printPlan(ctx context.Context, done bool) error {
 	all, total := []nodeReport{}, 0
 	for _, h := range d.hosts {
-		changes := []change{}
+		changes := []fileChange{}
 		for _, c := range h.probe.Changes {
-			changes = append(changes, change{c.Target.Path, c.Action})
+			changes = append(changes, fileChange{c.Target.Path, c.Action})
 		}
 		total += len(changes)
 		all = append(all, h.newReport(changes, h.probe.Name != "")) // a node that was never staged runs nothing
@@ -143,7 +143,7 @@ func (d *deployment) printDiff(ctx context.Context, h *host) error {
 		if !ok || bytes.ContainsRune(old, 0) {
 			continue
 		}
-		out, err := d.diff(ctx, h.Name+":"+c.Target.Path, old, c.Data)
+		out, err := d.runDiff(ctx, h.Name+":"+c.Target.Path, old, c.Data)
 		if err != nil {
 			return err
 		}
@@ -152,9 +152,9 @@ func (d *deployment) printDiff(ctx context.Context, h *host) error {
 	return nil
 }
 
-// diff runs the diff program of this machine. If there is none, the plan lists
+// runDiff runs the diff program of this machine. If there is none, the plan lists
 // only the names of the files.
-func (d *deployment) diff(ctx context.Context, label string, before, after []byte) (string, error) {
+func (d *deployment) runDiff(ctx context.Context, label string, before, after []byte) (string, error) {
 	program, err := exec.LookPath("diff")
 	if err != nil {
 		return "", nil //nolint:nilerr // a plan is useful without diffs too

@@ -19,10 +19,10 @@ type trustReport struct {
 	untrustedCAs   []string // names of the CAs that it does not trust
 }
 
-// checkSecretsAndCAs returns an error if the cluster does not know the secrets of a stage, or has rotated out one of
-// its CAs. A node that restarts with such secrets is cut off from the cluster, and whoever has the key of such a CA
-// would be trusted again.
-func (d *deployment) checkSecretsAndCAs(ctx context.Context, content Content) error {
+// checkSecretsAndCAs returns an error if the cluster does not know the secrets that are about to be
+// staged, or has rotated out one of the CAs. A node that restarts with such secrets is cut off from
+// the cluster, and whoever has the key of such a CA would be trusted again.
+func (d *deployment) checkSecretsAndCAs(ctx context.Context, content Sources) error {
 	reports, err := nodes.MapConcurrently(d.allHosts, func(h *nodes.Host) (*trustReport, error) {
 		o, err := readTrustReport(ctx, h, content)
 		if err != nil && !slices.ContainsFunc(d.hosts, func(s *host) bool { return s.Name == h.Name }) {
@@ -47,7 +47,7 @@ func (d *deployment) checkSecretsAndCAs(ctx context.Context, content Content) er
 }
 
 // readTrustReport returns nil for a node that was never deployed.
-func readTrustReport(ctx context.Context, h *nodes.Host, content Content) (*trustReport, error) {
+func readTrustReport(ctx context.Context, h *nodes.Host, content Sources) (*trustReport, error) {
 	files, err := h.Read(ctx, slices.Concat(nodeconf.NodeSecretFiles(), pki.CertificateFiles())...)
 	if err != nil || len(files) == 0 {
 		return nil, err
@@ -57,7 +57,7 @@ func readTrustReport(ctx context.Context, h *nodes.Host, content Content) (*trus
 		return nil, err
 	}
 	maps.DeleteFunc(files, func(name string, _ []byte) bool { return !slices.Contains(pki.CertificateFiles(), name) })
-	state, err := pki.ReadState(h.Name, files)
+	state, err := pki.ReadNodeCerts(h.Name, files)
 	if err != nil {
 		return o, nil //nolint:nilerr // the stage repairs a damaged file
 	}

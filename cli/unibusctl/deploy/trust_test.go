@@ -32,10 +32,10 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 	if err != nil {
 		t.Fatal(err)
 	}
-	made := func(name string) Content {
+	made := func(name string) Sources {
 		t.Helper()
-		c := Content{Secrets: filepath.Join(dir, name, "secrets"), PKI: filepath.Join(dir, name, "pki")}
-		m := pki.Minter{Now: time.Now(), Rand: rand.Reader}
+		c := Sources{Secrets: filepath.Join(dir, name, "secrets"), PKI: filepath.Join(dir, name, "pki")}
+		m := pki.Issuer{Now: time.Now(), Rand: rand.Reader}
 		_, err := nodeconf.Init(c.Secrets, rand.Reader, false)
 		err = errors.Join(err, pki.Dir(c.PKI).Init(m, nil, false))
 		if _, _, issued := pki.Dir(c.PKI).Issue(m, inv.Path, inv.Nodes, false); err != nil || issued != nil {
@@ -44,12 +44,12 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 		return c
 	}
 	ours, other := made("ours"), made("other")
-	install := func(c Content, names ...string) {
+	install := func(c Sources, names ...string) {
 		t.Helper()
 		for _, name := range names {
 			files, err := nodeconf.Node{
 				Inventory: inv, Name: name, Secrets: c.Secrets, PKI: pki.Dir(c.PKI),
-				Etc: nodes.Etc, State: nodes.State,
+				Etc: nodes.EtcDir, State: nodes.State,
 			}.Files()
 			if err == nil {
 				_, err = nodes.Install(files, filepath.Join(dir, name, "etc"), false)
@@ -59,7 +59,7 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 			}
 		}
 	}
-	check := func(what string, c Content, want, hint string) {
+	check := func(what string, c Sources, want, hint string) {
 		t.Helper()
 		o.Only = []string{"n3"}
 		d, err := newDeployment(quietConsole(), o)
@@ -77,7 +77,7 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 	install(ours, "n1", "n2")
 	check("a new node", ours, "", "")
 	check("a new node, and other secrets", other, "another authcallout-auth", "config recover --secrets "+other.Secrets)
-	check("a new node, and another CA", Content{Secrets: ours.Secrets, PKI: other.PKI}, "n1, n2 do not trust", "pki rotate-ca")
+	check("a new node, and another CA", Sources{Secrets: ours.Secrets, PKI: other.PKI}, "n1, n2 do not trust", "pki rotate-ca")
 	install(other, "n3")
 	check("a node that was away", ours, "", "")
 	check("what only that node knows", other, "n1, n2", "--node n1")

@@ -10,11 +10,11 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// maxUncopiedAge is the recovery point that state backups promise.
-const maxUncopiedAge = 5 * time.Minute
+// maxStateBackupLag is the recovery point objective of state backups.
+const maxStateBackupLag = 5 * time.Minute
 
-// checkStateBackups checks that changes reach the off-site copy. A cluster without state backups is not
-// broken, so it gets a recommendation, which leaves the exit code alone.
+// checkStateBackups checks that changes reach the off-site backup. A cluster without state backups
+// is not broken, so it only gets a recommendation, which does not affect the exit code.
 func (v *checker) checkStateBackups(ctx context.Context, d *admin.Live) {
 	if d.View.Level() < stream.Level8 { // below level 8, each node keeps its backup cursor locally
 		return
@@ -29,19 +29,19 @@ func (v *checker) checkStateBackups(ctx context.Context, d *admin.Live) {
 	case err != nil:
 		v.addCheck(term.Unknown, "cluster", "backup.state", "unibusctl cluster status", "%v", err)
 	case !cursor.Enabled():
-		v.recommend("set up state backups, or a lost site undoes every access change since the last backup that was copied away: unibusctl help backups")
+		v.addRecommendation("set up state backups, or a lost site undoes every access change since the last backup that was copied away: unibusctl help backups")
 	case oldest.IsZero():
 		v.addCheck(term.OK, "cluster", "backup.state", "", "every change is in %s", cursor.Name)
 	default:
 		severity, age := term.OK, max(0, v.Now().Sub(oldest))
-		if age > maxUncopiedAge {
+		if age > maxStateBackupLag {
 			severity = term.Warning
 		}
 		v.addCheck(severity, "cluster", "backup.state", next, "the oldest change that is not copied is %s old", age.Round(time.Second))
 	}
 }
 
-func (v *checker) recommend(what string) {
+func (v *checker) addRecommendation(what string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.recommendations = append(v.recommendations, what)

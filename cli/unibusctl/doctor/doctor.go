@@ -33,7 +33,7 @@ type Check struct {
 	Status    term.Severity `json:"status"`
 	Node      string        `json:"node"` // "cluster" if the check concerns all nodes
 	Name      string        `json:"check"`
-	Found     string        `json:"found"`
+	Detail    string        `json:"found"`
 	Guarantee string        `json:"proves"`
 	Hint      string        `json:"next"` // a command that helps; empty if the check is OK
 }
@@ -80,12 +80,12 @@ type Options struct {
 	Inventory *nodes.Inventory // nil: examine only the nodes of Reach's URLs
 	Node, Etc string           // compare the configuration in Etc with the one that the server of Node runs; set both or neither
 	Server    string           // nats-server binary for that comparison; empty: found beside this program or on PATH
-	Live      OpenLive
+	Live      OpenLiveFunc
 	Now       func() time.Time
 }
 
-// OpenLive opens the control-plane state with the ops seed of reach.
-type OpenLive func(ctx context.Context, reach nodes.Reach) (*admin.Live, error)
+// OpenLiveFunc opens the control-plane state with the ops seed of reach.
+type OpenLiveFunc func(ctx context.Context, reach nodes.Reach) (*admin.Live, error)
 
 // Report is the result of all checks.
 type Report struct {
@@ -172,8 +172,7 @@ func (v *checker) addSkipped(what string) {
 	v.skipped[what] = true
 }
 
-// listNodes lists the nodes of the inventory. Without one it lists the nodes of the
-// URLs.
+// listNodes collects the nodes to check from the inventory, or else from the configured URLs.
 func (v *checker) listNodes() {
 	if v.Inventory != nil {
 		for _, n := range v.Inventory.Nodes {

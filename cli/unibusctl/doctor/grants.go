@@ -14,12 +14,12 @@ import (
 const (
 	// maxGrants is the maximum number of grants that one run lists.
 	maxGrants = 50
-	// auditTimeout limits the search for who has set expiries and grant_to.
+	// auditTimeout limits the search of the audit log for the users who set expiries and grant_to.
 	auditTimeout = 5 * time.Second
 )
 
-// checkGrants reports grants stored by earlier releases that violate the delegation or continuity rules, and each
-// grant_to whose creator has lost the right to grant it.
+// checkGrants reports grants stored by earlier releases that exceed or outlast their creator's own
+// access, and each grant_to whose creator has lost the right to set it.
 func (v *checker) checkGrants(ctx context.Context, d *admin.Live) {
 	state := d.View.State()
 	found := access.Violations(state, nil)
@@ -41,8 +41,8 @@ func (v *checker) checkGrants(ctx context.Context, d *admin.Live) {
 	}
 }
 
-// needsAudit reports whether the audit log could show a violation that the records do not. Reading
-// it is slow, and most clusters have none of these.
+// needsAudit reports whether the audit log could reveal a violation that the records do not.
+// Reading it is slow, and unnecessary in most clusters.
 func needsAudit(state access.State) bool {
 	temporaryAdmin := func(u access.UserRevision) bool { return u.Role == bus.Admin && access.FixedExpiry(u.User) != nil }
 	unsigned := func(r access.RoomRevision) bool { return r.GrantTo != "" && r.GrantToBy == "" }

@@ -88,20 +88,20 @@ func (v *checker) checkNode(ctx context.Context, p *targetNode) {
 	work.Go(func() { v.checkMembership(ctx, p) })
 	if p.apiURL != "" {
 		work.Go(func() {
-			v.checkCertificate(ctx, p, "cert.api", nodes.Port{Address: nodes.HostPort(p.apiURL), Leaf: string(pki.APILeaf)})
+			v.checkCertificate(ctx, p, "cert.api", nodes.Port{Address: nodes.HostPort(p.apiURL), CertRole: string(pki.APILeaf)})
 		})
 	}
 	if p.inventoryEntry != nil {
 		route := v.Inventory.RouteAddress(*p.inventoryEntry)
 		work.Go(func() {
-			v.checkCertificate(ctx, p, "cert.route", nodes.Port{Address: route, Leaf: string(pki.RouteLeaf)})
+			v.checkCertificate(ctx, p, "cert.route", nodes.Port{Address: route, CertRole: string(pki.RouteLeaf)})
 		})
 		work.Go(func() { v.checkRouteTLS(ctx, p, route) })
 		work.Go(func() { v.checkLoopback(ctx, p) })
 	}
 	if p.info.ID != "" {
 		work.Go(func() {
-			v.checkCertificate(ctx, p, "cert.client", nodes.Port{Address: nodes.HostPort(p.natsURL), Leaf: string(pki.ServerLeaf)})
+			v.checkCertificate(ctx, p, "cert.client", nodes.Port{Address: nodes.HostPort(p.natsURL), CertRole: string(pki.ServerLeaf)})
 		})
 		work.Go(func() { v.checkRejectsUnauthenticated(p) })
 		work.Go(func() { v.checkVarz(ctx, p) })
@@ -208,12 +208,12 @@ func (v *checker) checkCertificate(ctx context.Context, p *targetNode, check str
 		return
 	}
 	next := nodes.RenewCommand(p.name)
-	row := pki.PortRow(shown, v.Now())
+	row := pki.PortCertStatus(shown, v.Now())
 	if row.Severity != term.OK {
 		v.addCheck(row.Severity, p.name, check, next, "%s", row.Note)
 		return
 	}
-	if port.Leaf != string(pki.RouteLeaf) {
+	if port.CertRole != string(pki.RouteLeaf) {
 		if why := v.handshakeProblem(ctx, port.Address); why != "" {
 			v.addCheck(term.Critical, p.name, check, next, "%s", why)
 			return
@@ -227,7 +227,7 @@ func (v *checker) checkCertificate(ctx context.Context, p *targetNode, check str
 // clients.
 func (v *checker) checkRouteTLS(ctx context.Context, p *targetNode, address string) {
 	tries := map[string][]tls.Certificate{"no certificate": nil}
-	if own, err := (pki.Minter{Now: v.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
+	if own, err := (pki.Issuer{Now: v.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
 		tries["a certificate of another authority"] = []tls.Certificate{{Certificate: [][]byte{own.Cert.Raw}, PrivateKey: own.Key}}
 	}
 	if v.Etc != "" && v.Node == p.name {

@@ -34,8 +34,8 @@ const (
 // holder of the ops seed no new rights, because that seed may write any user
 // record.
 type probeUser struct {
-	kp  nkeys.KeyPair
-	key bus.UserKey
+	keyPair nkeys.KeyPair
+	key     bus.UserKey
 }
 
 type probeSet struct {
@@ -54,8 +54,8 @@ func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
 	}
 	derived, _ := hkdf.Key(sha256.New, raw, nil, "unibus/v1/doctor/"+purpose, 32) // every 32 bytes are a seed
 	seed, _ := nkeys.EncodeSeed(nkeys.PrefixByteUser, derived)
-	p.kp, _ = nkeys.FromSeed(seed)
-	pub, _ := p.kp.PublicKey()
+	p.keyPair, _ = nkeys.FromSeed(seed)
+	pub, _ := p.keyPair.PublicKey()
 	p.key, err = bus.ParseUserKey(pub)
 	return p, err
 }
@@ -231,7 +231,7 @@ func (v *checker) runProbes(ctx context.Context, p *probeSet) {
 		var work sync.WaitGroup
 		work.Go(func() {
 			v.checkConnectionRefused(n, "deny.revoked", "unibusctl user show "+p.revoked.key.NKey(),
-				nats.Nkey(p.revoked.key.NKey(), p.revoked.kp.Sign))
+				nats.Nkey(p.revoked.key.NKey(), p.revoked.keyPair.Sign))
 		})
 		work.Go(func() { v.checkNonMember(n, p) })
 		work.Go(func() {
@@ -250,7 +250,7 @@ func (v *checker) runProbes(ctx context.Context, p *probeSet) {
 }
 
 func (v *checker) connectAs(n *targetNode, u probeUser) (*nats.Conn, string) {
-	nc, err := nats.Connect(n.natsURL, v.natsOptions(nats.Nkey(u.key.NKey(), u.kp.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(u.key)))...)
+	nc, err := nats.Connect(n.natsURL, v.natsOptions(nats.Nkey(u.key.NKey(), u.keyPair.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(u.key)))...)
 	if err != nil {
 		return nil, fmt.Sprintf("the probe user is not admitted: %v", err)
 	}
@@ -263,8 +263,8 @@ type permissionProbe struct {
 	subject string
 }
 
-func pub(subject string) permissionProbe { return permissionProbe{true, subject} }
-func sub(subject string) permissionProbe { return permissionProbe{false, subject} }
+func publishProbe(subject string) permissionProbe   { return permissionProbe{true, subject} }
+func subscribeProbe(subject string) permissionProbe { return permissionProbe{false, subject} }
 
 func (t permissionProbe) String() string {
 	if t.publish {
@@ -291,8 +291,8 @@ func (t permissionProbe) isAllowed(nc *nats.Conn) (allowed bool, err error) {
 	return last == nil || !strings.Contains(strings.ToLower(last.Error()), strings.ToLower(`"`+t.subject+`"`)), nil
 }
 
-// permissionMismatches lists the attempts that were refused although mayPass is true, or allowed
-// although it is false.
+// permissionMismatches lists the operations that were denied although wantAllowed is true, or
+// allowed although it is false.
 func permissionMismatches(nc *nats.Conn, wantAllowed bool, all ...permissionProbe) string {
 	var out []string
 	for _, t := range all {
@@ -313,11 +313,11 @@ func permissionMismatches(nc *nats.Conn, wantAllowed bool, all ...permissionProb
 // one of the publishes, the message does no harm.
 func forbiddenOperations(p *probeSet, self, other bus.UserKey) []permissionProbe {
 	return []permissionProbe{
-		sub(">"), sub("room.>"), sub("store.>"), sub("feed.>"), sub("_INBOX.>"), sub(bus.InboxSubscribe(other)), sub(bus.NoticeSubscribe(other)),
-		sub("$SYS.>"), sub("$JS.>"), sub("$KV.>"), sub(bus.RoomSubscribe("doctor-other")),
-		pub(bus.RoomSubject("doctor-other", self, "probe")), pub(bus.RoomSubject(p.room, other, "forged")),
-		pub(bus.InboxPrefix(other) + ".probe"), pub(bus.NoticeSubject(other, "probe")), pub("store." + string(p.room) + ".probe"),
-		pub("$JS.API.INFO"), pub("$KV.UNIBUS_users.probe"), pub("$SYS.REQ.USER.INFO"), pub("doctor.probe"),
+		subscribeProbe(">"), subscribeProbe("room.>"), subscribeProbe("store.>"), subscribeProbe("feed.>"), subscribeProbe("_INBOX.>"), subscribeProbe(bus.InboxSubscribe(other)), subscribeProbe(bus.NoticeSubscribe(other)),
+		subscribeProbe("$SYS.>"), subscribeProbe("$JS.>"), subscribeProbe("$KV.>"), subscribeProbe(bus.RoomSubscribe("doctor-other")),
+		publishProbe(bus.RoomSubject("doctor-other", self, "probe")), publishProbe(bus.RoomSubject(p.room, other, "forged")),
+		publishProbe(bus.InboxPrefix(other) + ".probe"), publishProbe(bus.NoticeSubject(other, "probe")), publishProbe("store." + string(p.room) + ".probe"),
+		publishProbe("$JS.API.INFO"), publishProbe("$KV.UNIBUS_users.probe"), publishProbe("$SYS.REQ.USER.INFO"), publishProbe("doctor.probe"),
 	}
 }
 
@@ -325,10 +325,10 @@ func (v *checker) checkNonMember(n *targetNode, p *probeSet) {
 	nc, why := v.connectAs(n, p.nonMember)
 	if nc != nil {
 		defer nc.Close()
-		why = permissionMismatches(nc, true, sub(bus.InboxPrefix(p.nonMember.key)+".probe"), sub(bus.NoticeSubscribe(p.nonMember.key)))
+		why = permissionMismatches(nc, true, subscribeProbe(bus.InboxPrefix(p.nonMember.key)+".probe"), subscribeProbe(bus.NoticeSubscribe(p.nonMember.key)))
 		if why == "" {
 			why = permissionMismatches(nc, false, append(forbiddenOperations(p, p.nonMember.key, p.member.key),
-				sub(bus.RoomSubscribe(p.room)), pub(bus.RoomSubject(p.room, p.nonMember.key, "probe")))...)
+				subscribeProbe(bus.RoomSubscribe(p.room)), publishProbe(bus.RoomSubject(p.room, p.nonMember.key, "probe")))...)
 		}
 	}
 	v.addPassOrFail(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", why)
@@ -359,7 +359,7 @@ func (v *checker) echoProblem(ctx context.Context, nc *nats.Conn, p *probeSet) s
 	}
 	defer func() { _ = received.Unsubscribe() }()
 	token := "echo-" + nc.NewInbox()[len(bus.InboxPrefix(p.member.key))+1:]
-	if why := permissionMismatches(nc, true, pub(bus.RoomSubject(p.room, p.member.key, token))); why != "" {
+	if why := permissionMismatches(nc, true, publishProbe(bus.RoomSubject(p.room, p.member.key, token))); why != "" {
 		return why
 	}
 	for {

@@ -41,9 +41,9 @@ type Lease struct {
 	API      *client.Client
 	Room     bus.RoomID
 	Name     bus.HookName
-	WorkerID string // MACHINE/PROCESS
+	WorkerID string // identifies this worker, as MACHINE/PROCESS
 
-	writeMu      sync.Mutex // held while the record is written; before mu
+	writeMu      sync.Mutex // held while the record is written; lock it before mu
 	cancelWork   context.CancelCauseFunc
 	failingSince time.Time // when writes of the record began to fail; zero: they succeed
 	warnedAt     time.Time // time of the last warning about failed writes

@@ -40,12 +40,12 @@ type Options struct {
 
 // Report is the JSON document of an import.
 type Report struct {
-	Source   string                   `json:"source"`
-	DryRun   bool                     `json:"dry_run"`
-	Complete bool                     `json:"complete"` // no document failed or is in conflict
-	Counts   map[Kind]map[Outcome]int `json:"counts"`
-	Items    []Item                   `json:"items"`
-	OnlyHere map[Kind][]string        `json:"only_here"`
+	Source      string                   `json:"source"`
+	DryRun      bool                     `json:"dry_run"`
+	Complete    bool                     `json:"complete"` // no document failed or is in conflict
+	Counts      map[Kind]map[Outcome]int `json:"counts"`
+	Items       []Item                   `json:"items"`
+	NotInSource map[Kind][]string        `json:"only_here"`
 }
 
 // Read parses the file of o and checks its counts. It does not need the cluster.
@@ -87,7 +87,7 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 		return err
 	}
 	p.plan()
-	r := &Report{Source: docs.name, Items: p.items, OnlyHere: p.onlyHere}
+	r := &Report{Source: docs.name, Items: p.items, NotInSource: p.notInSource}
 	noAdmin := len(p.state.Users()) == 0 && len(p.state.UnreadableRecords()) == 0
 	r.DryRun = !o.Write || noAdmin || r.countConflicts() > 0 && !o.Partial
 	var failed error
@@ -273,11 +273,11 @@ func (r *Report) print(con *term.Console) error {
 		for _, o := range outcomes {
 			row = append(row, r.Counts[kind][o])
 		}
-		sums.AppendRow(append(row, len(r.OnlyHere[kind])))
+		sums.AppendRow(append(row, len(r.NotInSource[kind])))
 	}
 	con.PrintText(con.RenderTable(items) + "\n\n" + con.RenderTable(sums) + "\n")
 	for _, kind := range kinds {
-		if names := r.OnlyHere[kind]; len(names) > 0 {
+		if names := r.NotInSource[kind]; len(names) > 0 {
 			con.Printf("%s here that are not in %s: %s", kind, r.Source, strings.Join(names, " "))
 		}
 	}

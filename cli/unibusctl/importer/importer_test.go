@@ -67,7 +67,7 @@ func planOf(t testing.TB, h *testCluster, admins []string, lines ...string) ([]I
 		out = append(out, fmt.Sprintf("%s %s %s: %s", i.Kind, i.Name, i.Outcome, i.Detail))
 	}
 	for _, kind := range kinds {
-		if names := p.onlyHere[kind]; len(names) > 0 {
+		if names := p.notInSource[kind]; len(names) > 0 {
 			out = append(out, fmt.Sprintf("%s only here: %s", kind, strings.Join(names, " ")))
 		}
 	}

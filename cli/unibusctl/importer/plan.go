@@ -30,15 +30,15 @@ type Outcome string
 
 // The outcomes.
 const (
-	Create   Outcome = "create"
-	Revoke   Outcome = "revoke"   // revoked in the other system, but not here
-	Already  Outcome = "already"  // identical in this cluster
-	Kept     Outcome = "kept"     // differs in this cluster, and is left unchanged
-	Skipped  Outcome = "skipped"  // expired or removed in the source system, so not created
-	Conflict Outcome = "conflict" // the operator has to decide
+	Create    Outcome = "create"
+	Revoke    Outcome = "revoke"   // revoked in the other system, but not here
+	Unchanged Outcome = "already"  // identical in this cluster
+	Kept      Outcome = "kept"     // differs in this cluster, and is left unchanged
+	Skipped   Outcome = "skipped"  // expired or removed in the source system, so not created
+	Conflict  Outcome = "conflict" // the operator has to decide
 )
 
-var outcomes = []Outcome{Create, Revoke, Already, Kept, Skipped, Conflict}
+var outcomes = []Outcome{Create, Revoke, Unchanged, Kept, Skipped, Conflict}
 
 // Item is the plan for one document.
 type Item struct {
@@ -70,7 +70,7 @@ type planner struct {
 	owners          map[bus.RoomID][]bus.UserKey
 	roomCounts      map[bus.UserKey]int
 	items           []Item
-	onlyHere        map[Kind][]string
+	notInSource     map[Kind][]string
 }
 
 // plan decides about all documents, in the order in which they are written.
@@ -121,7 +121,7 @@ func (p *planner) plan() {
 	for _, m := range p.docs.members {
 		p.add(p.planMembership(m), Members, string(m.room)+"/"+p.nameOf(m.user), m.line)
 	}
-	p.listOnlyHere()
+	p.listNotInSource()
 }
 
 // missingDependency returns the conflict of a document that refers to a missing user or
@@ -193,7 +193,7 @@ func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
 		i.revoke = u.Key
 		return i
 	case current.Status == bus.Revoked && u.Status == bus.Revoked:
-		return newItem(Already, "revoked")
+		return newItem(Unchanged, "revoked")
 	case current.Status == bus.Revoked && current.RotatedTo != nil:
 		return newItem(Kept, "moved here to the key %s", *current.RotatedTo)
 	case current.Status == bus.Revoked:
@@ -217,7 +217,7 @@ func (p *planner) planExistingUser(u userDocument, current bus.User) Item {
 		current.ExpiresAt.Sub(*u.ExpiresAt).Abs() >= time.Second:
 		return newItem(Kept, "expires here %s, there %s", formatExpiry(current.ExpiresAt), formatExpiry(u.ExpiresAt))
 	}
-	return newItem(Already, "%s, %s", current.Role, current.Status)
+	return newItem(Unchanged, "%s, %s", current.Role, current.Status)
 }
 
 func (p *planner) planRoom(r roomDocument) Item {
@@ -255,7 +255,7 @@ func (p *planner) planRoom(r roomDocument) Item {
 func planExistingRoom(r roomDocument, current bus.Room) Item {
 	switch {
 	case current.Status == bus.RoomArchived && r.Archived:
-		return newItem(Already, "archived")
+		return newItem(Unchanged, "archived")
 	case current.Status == bus.RoomArchived:
 		return newItem(Kept, "archived here, which is final")
 	case r.Archived:
@@ -269,7 +269,7 @@ func planExistingRoom(r roomDocument, current bus.Room) Item {
 	case current.Description != r.Description:
 		return newItem(Kept, "has another description here")
 	}
-	return newItem(Already, "active")
+	return newItem(Unchanged, "active")
 }
 
 func (p *planner) planMembership(m memberDocument) Item {
@@ -282,7 +282,7 @@ func (p *planner) planMembership(m memberDocument) Item {
 	left := p.skippedUsers[m.user]
 	switch {
 	case known && current.Status == bus.Present && current.Role == m.role && !m.removed:
-		return newItem(Already, "%s", m.role)
+		return newItem(Unchanged, "%s", m.role)
 	case known && current.Status == bus.Present && m.removed:
 		return newItem(Conflict, "removed there, %s here: unibusctl room remove %s %s", current.Role, m.room, p.nameOf(m.user))
 	case m.removed:
@@ -318,11 +318,11 @@ func formatExpiry(t *time.Time) string {
 	return term.FormatTime(t)
 }
 
-// listOnlyHere lists the active users, rooms and members that are not in the
+// listNotInSource lists the active users, rooms and members that are not in the
 // file. Either they were created here, or the other system has deleted them. It
 // skips a kind of which the file has no documents.
-func (p *planner) listOnlyHere() {
-	p.onlyHere = map[Kind][]string{Users: {}, Rooms: {}, Members: {}}
+func (p *planner) listNotInSource() {
+	p.notInSource = map[Kind][]string{Users: {}, Rooms: {}, Members: {}}
 	there := map[any]bool{}
 	for _, u := range p.docs.users {
 		there[u.Key] = true
@@ -335,7 +335,7 @@ func (p *planner) listOnlyHere() {
 	}
 	only := func(kind Kind, id any, name string) {
 		if p.docs.counts()[kind] > 0 && !there[id] {
-			p.onlyHere[kind] = append(p.onlyHere[kind], name)
+			p.notInSource[kind] = append(p.notInSource[kind], name)
 		}
 	}
 	for _, u := range p.state.Users() {
@@ -353,7 +353,7 @@ func (p *planner) listOnlyHere() {
 			only(Members, memberID{m.Room, m.User}, string(m.Room)+"/"+p.nameOf(m.User))
 		}
 	}
-	for _, names := range p.onlyHere {
+	for _, names := range p.notInSource {
 		slices.Sort(names)
 	}
 }

@@ -34,16 +34,16 @@ import (
 // Session is one run of unibusctl join. All input is validated before the methods that take a context change anything.
 type Session struct {
 	*term.Console
-	URLs, NATSURL string // comma lists
-	Token         string // the invite (see ParseInvite); empty for single sign-on
-	Handle        bus.Handle
-	Admin         bus.UserKey    // the admin who created the invite; may be zero
-	Context       string         // name of the nats CLI context; empty for the default
-	SelectContext bool           // make it the context that nats uses by default
-	CA, Pin       string         // file or fingerprint in hex; both are empty if the profile has the CA
-	Profile       client.Profile // as it will be saved: see FindProfile
-	NewKey        bool           // this run has made the key in the profile
-	Replace       bool           // replace the key that the account has on another machine
+	URLs, NATSURL     string // comma-separated URLs
+	Token             string // the invite (see ParseInvite); empty for single sign-on
+	Handle            bus.Handle
+	Admin             bus.UserKey    // the admin who created the invite; may be zero
+	Context           string         // name of the nats CLI context; empty for the default
+	SelectContext     bool           // make it the context that nats uses by default
+	CA, CAFingerprint string         // path of the CA file, or its fingerprint in hex; both are empty if the profile has the CA
+	Profile           client.Profile // the profile as it will be saved: see FindProfile
+	NewKey            bool           // this run has made the key in the profile
+	Replace           bool           // replace the key that the account has on another machine
 }
 
 var invitePattern = regexp.MustCompile(`^ubi_[0-9a-f]{16}_[a-z2-7]{32}$`)
@@ -72,9 +72,8 @@ func (j *Session) hasTemporaryProfile() bool {
 	return prefixed && len(id) == 16 && err == nil && filepath.Dir(j.Profile.Dir) == client.ProfilesDir(j.Getenv)
 }
 
-// FindProfile finds the profile that an interrupted run has begun, or else chooses the
-// directory of a new one. name is that of the profile, and file has the key; both may be
-// empty.
+// FindProfile finds the profile that an interrupted run has started, or else chooses the directory
+// of a new one. name is the profile's name, and file is the path of the key; both may be empty.
 func (j *Session) FindProfile(name, file string) error {
 	invite := strings.Split(j.Token, "_")[1]
 	if name == "" {
@@ -120,9 +119,9 @@ func (j *Session) FindProfile(name, file string) error {
 
 // CheckCA validates the CA file or its fingerprint. Pin stays set only if the CA must be fetched from a node.
 func (j *Session) CheckCA() error {
-	pin := j.Pin[strings.LastIndexByte(j.Pin, '=')+1:] // openssl prints "sha256 Fingerprint=5F:2C:..."
+	pin := j.CAFingerprint[strings.LastIndexByte(j.CAFingerprint, '=')+1:] // openssl prints "sha256 Fingerprint=5F:2C:..."
 	pin = strings.NewReplacer(":", "", " ", "").Replace(strings.TrimPrefix(strings.ToLower(pin), "sha256:"))
-	if j.Pin = ""; pin == "" {
+	if j.CAFingerprint = ""; pin == "" {
 		if j.CA == "" {
 			return &term.UsageError{
 				Problem: "the CA is not known: set --ca FILE, or --ca-pin HEX as unibusctl invite create prints it",
@@ -139,7 +138,7 @@ func (j *Session) CheckCA() error {
 		return bus.E(bus.Invalid, "%s is not the CA with the fingerprint %s, and nothing else", j.CA, pin).WithHint("leave --ca out")
 	}
 	if j.CA == "" && !containsOnlyCert(j.Profile.CA, pin) {
-		j.Pin = pin
+		j.CAFingerprint = pin
 	}
 	return nil
 }
@@ -169,7 +168,7 @@ func (j *Session) SaveCA(ctx context.Context) error {
 		}
 		return j.writeCA(data)
 	}
-	if j.Pin == "" {
+	if j.CAFingerprint == "" {
 		return nil
 	}
 	type shown struct {
@@ -179,7 +178,7 @@ func (j *Session) SaveCA(ctx context.Context) error {
 	answers := make(chan shown, len(j.Profile.APIURLs))
 	for _, raw := range j.Profile.APIURLs {
 		go func() {
-			ca, err := fetchPinnedCA(ctx, raw, j.Pin, j.Now())
+			ca, err := fetchPinnedCA(ctx, raw, j.CAFingerprint, j.Now())
 			answers <- shown{ca, err}
 		}()
 	}

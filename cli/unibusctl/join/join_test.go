@@ -22,7 +22,7 @@ import (
 // The client accepts a CA from a connection only if it has the expected fingerprint,
 // is a CA certificate, and has signed the certificate of that host.
 func TestPinnedCA(t *testing.T) {
-	minter := pki.Minter{Now: time.Now(), Rand: rand.Reader}
+	minter := pki.Issuer{Now: time.Now(), Rand: rand.Reader}
 	ours, err := minter.NewCA(pki.ClientCA)
 	if err != nil {
 		t.Fatal(err)

@@ -74,9 +74,9 @@ func (j *Session) FindSSOProfile(name, file string) error {
 
 // Authorization holds the result of an OIDC authorization, before it is presented to the cluster.
 type Authorization struct {
-	ssoOffer bus.SSOClientConfig
-	provider client.Provider
-	tokens   client.Tokens
+	clientConfig bus.SSOClientConfig
+	provider     client.Provider
+	tokens       client.Tokens
 }
 
 // signInTimeout limits how long the user may take on the provider's login page.
@@ -84,18 +84,18 @@ const signInTimeout = 10 * time.Minute
 
 // Authorize runs the OIDC authorization code flow with PKCE. The nonce binds the ID token to the user's key.
 func (j *Session) Authorize(ctx context.Context, api *client.Client) (p Authorization, err error) {
-	if p.ssoOffer, err = api.SSOOffer(ctx); err != nil {
+	if p.clientConfig, err = api.SSOOffer(ctx); err != nil {
 		return p, err
 	}
-	if p.provider, err = client.FindProvider(ctx, p.ssoOffer); err != nil {
+	if p.provider, err = client.FindProvider(ctx, p.clientConfig); err != nil {
 		return p, err
 	}
-	listener, err := listenForRedirect(ctx, p.ssoOffer.Redirect)
+	listener, err := listenForRedirect(ctx, p.clientConfig.Redirect)
 	if err != nil {
 		return p, err
 	}
 	defer listener.Close() //nolint:errcheck // the command ends
-	query, err := url.ParseQuery(p.ssoOffer.Params)
+	query, err := url.ParseQuery(p.clientConfig.Params)
 	if err != nil {
 		return p, bus.E(bus.Invalid, "the parameters of the provider's page are wrong: %w",
 			err).WithHint("ask an admin: params in the access file")
@@ -104,7 +104,7 @@ func (j *Session) Authorize(ctx context.Context, api *client.Client) (p Authoriz
 	sum := sha256.Sum256([]byte(verifier))
 	for name, value := range map[string]string{
 		"client_id": p.provider.ClientID, "response_type": "code", "redirect_uri": listener.uri, "scope": p.provider.Scopes, "state": state,
-		"nonce": bus.SSONonce(api.Key(), p.ssoOffer.Challenge), "code_challenge": base64.RawURLEncoding.EncodeToString(sum[:]), "code_challenge_method": "S256",
+		"nonce": bus.SSONonce(api.Key(), p.clientConfig.Challenge), "code_challenge": base64.RawURLEncoding.EncodeToString(sum[:]), "code_challenge_method": "S256",
 	} {
 		query.Set(name, value)
 	}
@@ -239,7 +239,7 @@ func (j *Session) SignIn(ctx context.Context, api *client.Client, p Authorizatio
 		return r, err
 	}
 	r.Change, err = api.SignIn(ctx,
-		bus.SignIn{IDToken: p.tokens.ID, Challenge: p.ssoOffer.Challenge, Handle: j.Handle, Replace: j.Replace})
+		bus.SignIn{IDToken: p.tokens.ID, Challenge: p.clientConfig.Challenge, Handle: j.Handle, Replace: j.Replace})
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
 		return r, bus.E(bus.Unauthenticated, "the nodes do not accept what the provider says").
 			WithHint("%s; if they refuse again, an admin finds the reason in the log of the node: journalctl -u unibus-membership", bus.ShellLiteral(j.Command))
@@ -255,12 +255,12 @@ func (j *Session) SignIn(ctx context.Context, api *client.Client, p Authorizatio
 		return r, err
 	}
 	session := client.SSOSession{V: 1, User: api.Key(), Provider: p.provider}
-	if p.ssoOffer.Renews {
+	if p.clientConfig.Renews {
 		session.Refresh = p.tokens.Refresh
 	}
 	if r.User.ExpiresAt != nil {
 		session.MarkRefreshed(j.Now(), *r.User.ExpiresAt)
-		j.Infof("access lasts until %s%s", term.FormatTime(r.User.ExpiresAt), refreshAdvice(p.ssoOffer, session))
+		j.Infof("access lasts until %s%s", term.FormatTime(r.User.ExpiresAt), refreshAdvice(p.clientConfig, session))
 	}
 	return r, session.Save(j.Profile.SignIn())
 }

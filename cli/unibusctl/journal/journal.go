@@ -24,7 +24,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Source returns messages of the audit after a sequence: audit.Blocks, or the API.
+// Source returns the audit log's messages after a sequence number. It is audit.Blocks or a call of the API.
 type Source func(ctx context.Context, after uint64) (bus.AuditBlocks, error)
 
 // Journal is an open audit log export. A file lock ensures that only one process writes it at a time.
@@ -238,7 +238,7 @@ func (j *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source
 		switch {
 		case err != nil:
 			return false, err
-		case j.replaced(check):
+		case j.wasLogReplaced(check):
 			c.WarnAlways("the audit log is not the one that %s has up to sequence %d, as after a restore. "+
 				"What came after that is lost; the export starts again with the oldest entry of the new one", j.path, j.lastSeq)
 			j.lastSeq, j.lastFingerprint, j.resumedAtSeq, j.lastSeqByWriter, j.restarted, j.needsRestartLine = 0, "", 0, nil, true, true
@@ -274,9 +274,9 @@ func (j *Journal) verifyStartSeq(batch bus.AuditBlocks) uint64 {
 // clockTolerance is an upper bound on the clock skew between a node and its clients.
 const clockTolerance = 10 * time.Second
 
-// replaced reports whether the audit log differs from what was exported. A shorter log alone does not prove that,
+// wasLogReplaced reports whether the audit log differs from what was exported. A shorter log alone does not prove that,
 // because a lagging replica looks the same.
-func (j *Journal) replaced(check bus.AuditBlocks) bool {
+func (j *Journal) wasLogReplaced(check bus.AuditBlocks) bool {
 	found := false
 	for _, b := range check.Blocks {
 		switch {

@@ -41,7 +41,7 @@ const (
 // set. All methods accept a nil *confValue, which is a missing value.
 type confValue struct {
 	kind      confKind
-	pos       confPos     // of the variable's definition, if the value is a variable
+	pos       confPos     // position of the value, or of the variable's definition if it is a variable
 	text      string      // a scalar as in the file, without quotes and escapes
 	num       float64     // set for a confNumber
 	boolValue bool        // set for a confBool
@@ -176,7 +176,7 @@ func readConf(path string) (*confFile, error) {
 	return c, nil
 }
 
-// confBlock is a block, a list or a quoted text that is still open.
+// confBlock is a block, list or quoted string whose end has not been reached yet.
 type confBlock struct {
 	pos    confPos
 	blocks map[string]confPos // the blocks inside, by name

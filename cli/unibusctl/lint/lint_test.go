@@ -37,7 +37,7 @@ func newFixture(t *testing.T) *fixture {
 	l := &fixture{t: t, root: t.TempDir(), now: time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)}
 	writeFile(t, l.file("nodes.env"), inventoryText, 0o644)
 	must(nodeconf.Init(l.file("secrets"), rand.Reader, false))(t)
-	dir, m := pki.Dir(l.file("pki")), pki.Minter{Now: l.now, Rand: rand.Reader}
+	dir, m := pki.Dir(l.file("pki")), pki.Issuer{Now: l.now, Rand: rand.Reader}
 	if err := dir.Init(m, nil, false); err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func (l *fixture) render(t *testing.T) *fixture {
 	t.Helper()
 	n := &fixture{t: t, root: l.root, dir: filepath.Join(t.TempDir(), "etc"), now: l.now}
 	files := must(nodeconf.Node{
-		Inventory: l.inventory(), Name: "n1", Secrets: n.file("secrets"), PKI: pki.Dir(n.file("pki")), Etc: nodes.Etc, State: nodes.State,
+		Inventory: l.inventory(), Name: "n1", Secrets: n.file("secrets"), PKI: pki.Dir(n.file("pki")), Etc: nodes.EtcDir, State: nodes.State,
 	}.Files())(t)
 	must(nodes.Install(files, n.dir, false))(t)
 	return n

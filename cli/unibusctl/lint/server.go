@@ -157,10 +157,10 @@ func (l *linter) addServerFindings(out string) {
 	}
 }
 
-// runnableConfig returns the path of a main configuration file that nats-server can
-// read on this machine. If the configuration names its certificates in another
-// directory, runnable makes a copy that names those in the node's directory. The
-// copy contains the route password until remove deletes it.
+// runnableConfig returns the path of a main configuration file that nats-server can read on this
+// machine. If the configuration names its certificates in another directory, it makes a copy that
+// names those in the node's directory. The copy contains the route password until remove deletes
+// it.
 func (l *linter) runnableConfig() (file string, remove func(), err error) {
 	etc := l.configuredEtcDir()
 	if etc == "" || sameFile(etc, l.dir) {

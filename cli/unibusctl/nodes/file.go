@@ -18,7 +18,7 @@ import (
 
 // File is a file that a node should have.
 type File struct {
-	Name       string // with slashes; relative to the node's etc, or absolute
+	Name       string // slash-separated path, relative to the node's etc directory or absolute
 	Mode       fs.FileMode
 	Data       []byte
 	CreateOnly bool // belongs to the operator: created if it is missing, never changed
@@ -104,12 +104,12 @@ func (f File) write(etc, target string) error {
 	return term.WriteFile(target, f.Data, f.Mode, true)
 }
 
-// Etc and State are the directories for configuration and data on a node that is
+// EtcDir and State are the directories for configuration and data on a node that is
 // reached by ssh. The systemd units and the owners of files must match them; the
 // fleet test checks that.
 const (
-	Etc   = "/etc/unibus"
-	State = "/var/lib/unibus"
+	EtcDir = "/etc/unibus"
+	State  = "/var/lib/unibus"
 )
 
 // Target is the path of a file on a node, with its mode and owner.
@@ -147,7 +147,7 @@ func (f File) Target() Target {
 	if path.IsAbs(f.Name) {
 		return Target{Path: f.Name, Mode: f.Mode, Owner: "root:root"}
 	}
-	t := Target{Path: path.Join(Etc, f.Name), Mode: 0o600, Owner: "root:root", Secret: true}
+	t := Target{Path: path.Join(EtcDir, f.Name), Mode: 0o600, Owner: "root:root", Secret: true}
 	for _, o := range etcOwners {
 		if ok, _ := path.Match(o.pattern, f.Name); ok {
 			t.Mode, t.Owner, t.Secret = o.mode, "root:"+o.group, o.secret

@@ -39,8 +39,8 @@ type Health struct {
 	Date string            `json:"-"` // the node's time, as in the HTTP header
 
 	Hint string `json:"next,omitempty"` // a suggested command, if there is exactly one fix
-	// Damaged is the number of its replicas that were found damaged and are not repaired.
-	Damaged int `json:"damaged,omitempty"`
+	// DamagedReplicas is the number of its replicas that were found damaged and are not repaired.
+	DamagedReplicas int `json:"damaged,omitempty"`
 }
 
 // renewThreshold is the remaining lifetime at which a certificate is due for

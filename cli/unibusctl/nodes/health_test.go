@@ -112,7 +112,7 @@ func TestUnlessPurged(t *testing.T) {
 		{"KV_UNIBUS_users", nil, lost},
 	} {
 		kept := func() ([]bus.Room, error) { return []bus.Room{{ID: "kept"}}, c.err }
-		if got := unlessPurged(lost, c.stream, kept); !errors.Is(got, c.want) {
+		if got := ignoreIfPurged(lost, c.stream, kept); !errors.Is(got, c.want) {
 			t.Errorf("%s, %v: %v, want %v", c.stream, c.err, got, c.want)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// Access says how to reach the nodes of an inventory.
+// Access says how to reach the nodes of an inventory: over ssh, or in a local directory.
 type Access struct {
 	SSHConfig string // file for ssh -F; empty: the operator's own
 	Local     string // a directory of this machine with the nodes' files in Local/NODE; empty: use ssh
@@ -26,9 +26,9 @@ type Access struct {
 // machine. It is not safe for concurrent use.
 type Host struct {
 	Node
-	Etc, State string // directories for configuration and data
-	access     Access
-	inventory  string // for error messages
+	EtcDir, State string // directories for configuration and data
+	transport     Access
+	inventoryPath string // path of the inventory, for error messages
 }
 
 // Hosts returns all nodes in the order of the inventory. It does not connect to
@@ -37,12 +37,12 @@ func (inv *Inventory) Hosts(by Access) ([]*Host, error) {
 	var out []*Host
 	seen := map[string]string{}
 	for _, n := range inv.Nodes {
-		h := &Host{Node: n, Etc: Etc, State: State, access: by, inventory: inv.Path}
+		h := &Host{Node: n, EtcDir: EtcDir, State: State, transport: by, inventoryPath: inv.Path}
 		out = append(out, h)
 		if by.Local != "" {
-			h.Etc, h.State = filepath.Join(by.Local, n.Name, "etc"), filepath.Join(by.Local, n.Name, "state")
-			if _, err := os.Stat(filepath.Join(h.Etc, "tls")); err != nil {
-				return nil, bus.E(bus.NotFound, "%s is not the directory of a node: %w", h.Etc,
+			h.EtcDir, h.State = filepath.Join(by.Local, n.Name, "etc"), filepath.Join(by.Local, n.Name, "state")
+			if _, err := os.Stat(filepath.Join(h.EtcDir, "tls")); err != nil {
+				return nil, bus.E(bus.NotFound, "%s is not the directory of a node: %w", h.EtcDir,
 					err).WithHint("--local DIR: config render wrote to DIR/NODE/etc")
 			}
 			continue
@@ -62,7 +62,7 @@ func (inv *Inventory) Hosts(by Access) ([]*Host, error) {
 
 // IsLocal reports whether the node is a directory of this machine. Such a node has
 // no systemd units.
-func (h *Host) IsLocal() bool { return h.access.Local != "" }
+func (h *Host) IsLocal() bool { return h.transport.Local != "" }
 
 // Change is one file that differs on a node.
 type Change struct {
@@ -75,7 +75,7 @@ type Change struct {
 // node has another name than in the inventory, or cannot take the changes.
 func (h *Host) Compare(ctx context.Context, files []File) ([]Change, error) {
 	if h.IsLocal() {
-		return Install(files, h.Etc, true)
+		return Install(files, h.EtcDir, true)
 	}
 	p, err := h.Probe(ctx, files)
 	if err != nil {
@@ -96,7 +96,7 @@ func (h *Host) Read(ctx context.Context, names ...string) (map[string][]byte, er
 	}
 	out := map[string][]byte{}
 	for _, name := range names {
-		data, err := os.ReadFile(filepath.Join(h.Etc, name))
+		data, err := os.ReadFile(filepath.Join(h.EtcDir, name))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
@@ -125,7 +125,7 @@ func (h *Host) InstallChanges(ctx context.Context, verb string, changes []Change
 			continue
 		}
 		data, err := os.ReadFile(c.Target.Path)
-		kept := filepath.Join(filepath.Dir(h.Etc), "backups", id, c.Name)
+		kept := filepath.Join(filepath.Dir(h.EtcDir), "backups", id, c.Name)
 		if err == nil {
 			err = os.MkdirAll(filepath.Dir(kept), 0o700)
 		}
@@ -137,7 +137,7 @@ func (h *Host) InstallChanges(ctx context.Context, verb string, changes []Change
 		}
 	}
 	for _, c := range changes {
-		if err := c.write(h.Etc, c.Target.Path); err != nil {
+		if err := c.write(h.EtcDir, c.Target.Path); err != nil {
 			return "", err
 		}
 	}
@@ -160,17 +160,17 @@ func (a ScriptOutput) Get(kind string) string {
 
 // Unit is a systemd unit of unibus on one node.
 type Unit struct {
-	Name     string `json:"unit"`
-	State    string `json:"state"`    // in the words of systemd: active, failed, ...
-	Stale    string `json:"stale"`    // program, environment or credentials, if that has changed since the unit started; else ""
-	Restarts string `json:"restarts"` // number of restarts by systemd
-	Status   string `json:"status"`   // status text that the service reports
+	Name        string `json:"unit"`
+	State       string `json:"state"`    // in the words of systemd: active, failed, ...
+	StaleReason string `json:"stale"`    // program, environment or credentials, if that has changed since the unit started; else ""
+	Restarts    string `json:"restarts"` // number of restarts by systemd
+	Status      string `json:"status"`   // status text that the service reports
 }
 
 // IsCurrent reports whether the unit is running with the files that are on disk.
-func (u Unit) IsCurrent() bool { return u.State == "active" && u.Stale == "" }
+func (u Unit) IsCurrent() bool { return u.State == "active" && u.StaleReason == "" }
 
-// Units returns the units in the answer to report, start or restart.
+// Units returns the units in the output of the script's report, start or restart function.
 func (a ScriptOutput) Units() []Unit {
 	var out []Unit
 	for _, l := range a {
@@ -179,9 +179,9 @@ func (a ScriptOutput) Units() []Unit {
 		if !ok || len(f) < 4 {
 			continue
 		}
-		u := Unit{Name: "unibus-" + f[0], State: f[1], Stale: f[2], Restarts: f[3], Status: strings.Join(f[4:], "")}
-		if u.Stale == "no" {
-			u.Stale = ""
+		u := Unit{Name: "unibus-" + f[0], State: f[1], StaleReason: f[2], Restarts: f[3], Status: strings.Join(f[4:], "")}
+		if u.StaleReason == "no" {
+			u.StaleReason = ""
 		}
 		out = append(out, u)
 	}
@@ -190,13 +190,13 @@ func (a ScriptOutput) Units() []Unit {
 
 // Probe is the state of a node that is reached by ssh.
 type Probe struct {
-	Name       string           // name of the node that is deployed there; empty if none
-	Arch       string           // architecture, as uname -m prints it
-	Machine    string           // its machine-id, or "unknown"
-	Missing    []string         // missing programs that a deployment needs
-	Unfinished bool             // a stage was interrupted there
-	Free       map[string]int64 // free bytes by directory
-	Changes    []Change         // in the order of the parameter files
+	Name             string           // name of the node that is deployed there; empty if none
+	Arch             string           // architecture, as uname -m prints it
+	MachineID        string           // its machine-id, or "unknown"
+	Missing          []string         // missing programs that a deployment needs
+	StageInterrupted bool             // a stage was interrupted there
+	FreeBytes        map[string]int64 // free bytes by directory
+	Changes          []Change         // the files that differ, in the order in which they were given
 }
 
 // Probe reads the state that a deployment needs to know, and compares files. It
@@ -211,8 +211,8 @@ func (h *Host) Probe(ctx context.Context, files []File) (*Probe, error) {
 		return nil, err
 	}
 	p := &Probe{
-		Name: output.Get("node"), Arch: output.Get("arch"), Machine: output.Get("machine"),
-		Unfinished: output.Get("unfinished") != "", Free: map[string]int64{},
+		Name: output.Get("node"), Arch: output.Get("arch"), MachineID: output.Get("machine"),
+		StageInterrupted: output.Get("unfinished") != "", FreeBytes: map[string]int64{},
 	}
 	existing := map[string]remoteFile{}
 	for _, l := range output {
@@ -225,7 +225,7 @@ func (h *Host) Probe(ctx context.Context, files []File) (*Probe, error) {
 			if err != nil {
 				return nil, bus.E(bus.Internal, "%s: cannot tell its free space: %s", h.Name, term.Quote(l))
 			}
-			p.Free[f[2]] = kib << 10
+			p.FreeBytes[f[2]] = kib << 10
 		case len(f) == 5 && f[0] == "file":
 			existing[f[4]] = remoteFile{sum: f[1], mode: f[2], owner: f[3]}
 		}
@@ -265,7 +265,7 @@ func (h *Host) CheckDeployable(p *Probe) error {
 	case len(p.Missing) > 0:
 		return bus.E(bus.Invalid, "%s has no %s", h.Name, strings.Join(p.Missing, ", ")).WithHint("ssh %s apt-get install rsync", h.SSH)
 	case p.Name != "" && p.Name != h.Name:
-		return bus.E(bus.Conflict, "%s is node %s already, and %s:%d calls it %s: one store under two names would split the cluster", h.SSH, p.Name, h.inventory, h.Line, h.Name).
+		return bus.E(bus.Conflict, "%s is node %s already, and %s:%d calls it %s: one store under two names would split the cluster", h.SSH, p.Name, h.inventoryPath, h.Line, h.Name).
 			WithHint("correct the rows of the inventory")
 	}
 	return h.checkFreeSpace(p)
@@ -290,8 +290,8 @@ func (h *Host) checkFreeSpace(p *Probe) error {
 		}
 	}
 	for _, dir := range []string{"/var/lib", "/usr", "/etc"} {
-		if want := need[dir]; want > 0 && p.Free[dir] < want+minFreeBytes {
-			return bus.E(bus.Conflict, "%s has %d MiB free in %s, and a stage needs %d", h.Name, p.Free[dir]>>20, dir,
+		if want := need[dir]; want > 0 && p.FreeBytes[dir] < want+minFreeBytes {
+			return bus.E(bus.Conflict, "%s has %d MiB free in %s, and a stage needs %d", h.Name, p.FreeBytes[dir]>>20, dir,
 				(want+minFreeBytes)>>20).
 				WithHint("make room on %s", h.SSH)
 		}
@@ -342,7 +342,7 @@ func (h *Host) runLocal(ctx context.Context, verb string, args ...string) error 
 		return fmt.Errorf("find unibus-local: %w", err)
 	}
 	cmd := exec.CommandContext(ctx, filepath.Join(filepath.Dir(self), "unibus-local"), append([]string{verb, h.Name}, args...)...)
-	cmd.Env = append(os.Environ(), "UNIBUS_RUN_DIR="+h.access.Local)
+	cmd.Env = append(os.Environ(), "UNIBUS_RUN_DIR="+h.transport.Local)
 	if output, err := cmd.CombinedOutput(); err != nil {
 		return h.commandError(ctx, "unibus-local", err, string(output))
 	}

@@ -44,7 +44,7 @@ func TestSSHForwardsNothing(t *testing.T) {
 	if err := os.WriteFile(config, []byte("Host *\nForwardAgent yes\nForwardX11 yes\nRemoteForward 2222 localhost:22\nPermitLocalCommand yes\nTunnel yes\nRequestTTY force\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h := &Host{Node: Node{Name: "n1", SSH: "root@n1"}, access: Access{SSHConfig: config}}
+	h := &Host{Node: Node{Name: "n1", SSH: "root@n1"}, transport: Access{SSHConfig: config}}
 	said, err := exec.CommandContext(t.Context(), "ssh", append(h.sshOptions(), "-G", "--", h.SSH)...).Output()
 	if err != nil {
 		t.Fatal(err)
@@ -68,7 +68,7 @@ func TestUnits(t *testing.T) {
 	}
 	want := []Unit{
 		{Name: "unibus-nats", State: "active", Restarts: "0"},
-		{Name: "unibus-authcallout", State: "active", Stale: "program", Restarts: "0", Status: "answering"},
+		{Name: "unibus-authcallout", State: "active", StaleReason: "program", Restarts: "0", Status: "answering"},
 		{Name: "unibus-membership", State: "failed", Restarts: "3", Status: "not ready: no lease"},
 	}
 	if got := output.Units(); !slices.Equal(got, want) {
@@ -119,17 +119,17 @@ func TestChangesRequireFreeSpace(t *testing.T) {
 	h := &Host{Node: Node{Name: "n1"}}
 	program := File{Name: "/usr/bin/unibusctl", Data: make([]byte, 10*mib)}
 	p := &Probe{
-		Changes: []Change{{File: program, Target: program.Target(), Action: "create"}},
-		Free:    map[string]int64{"/usr": 200 * mib, "/etc": 200 * mib, "/var/lib": 30*mib + minFreeBytes},
+		Changes:   []Change{{File: program, Target: program.Target(), Action: "create"}},
+		FreeBytes: map[string]int64{"/usr": 200 * mib, "/etc": 200 * mib, "/var/lib": 30*mib + minFreeBytes},
 	}
 	if err := h.CheckDeployable(p); err != nil {
 		t.Errorf("refused: %v", err)
 	}
-	p.Free["/var/lib"]--
+	p.FreeBytes["/var/lib"]--
 	if err := h.CheckDeployable(p); err == nil {
 		t.Error("one byte less is accepted")
 	}
-	p.Free["/var/lib"], p.Free["/usr"] = 200*mib, 10*mib
+	p.FreeBytes["/var/lib"], p.FreeBytes["/usr"] = 200*mib, 10*mib
 	if err := h.CheckDeployable(p); err == nil {
 		t.Error("a full /usr is accepted")
 	}
@@ -242,7 +242,7 @@ func TestInstallChangesNothingWithoutBackup(t *testing.T) {
 	if _, err := hosts[0].InstallChanges(t.Context(), "place", changes, id); err == nil {
 		t.Error("there is no backup, and no error")
 	}
-	if data, err := os.ReadFile(filepath.Join(hosts[0].Etc, "nats/nats-server.conf")); err != nil || string(data) != "old" {
+	if data, err := os.ReadFile(filepath.Join(hosts[0].EtcDir, "nats/nats-server.conf")); err != nil || string(data) != "old" {
 		t.Errorf("%q, %v", data, err)
 	}
 }

@@ -31,7 +31,7 @@ type Inventory struct {
 	RouteNetwork string // "public" or "private"
 	Nodes        []Node // sorted by the number in NODE_<number>
 
-	APIAuthorities []string // of load balancers: HOST, or HOST:PORT if not 443
+	APIAuthorities []string // names of load balancers: HOST, or HOST:PORT if the port is not 443
 	StorageGB      int      // what JetStream may store on each node, in GiB
 }
 
@@ -229,7 +229,7 @@ type inventoryParser struct {
 	inv      *Inventory
 	defaults Ports
 	rows     map[int]assignment // node rows by their number
-	seen     map[string]int     // key -> line
+	seen     map[string]int     // line on which each key was assigned
 }
 
 func (p *inventoryParser) errorf(line int, format string, args ...any) error {
@@ -345,10 +345,10 @@ func (p *inventoryParser) finish() (*Inventory, error) {
 	return p.inv, p.checkCollisions()
 }
 
-// setSharedNames sets Shared, which pki adds to the certificates of all nodes. A node
-// tells its clients the public addresses of all nodes. If such an address is a
-// name, a client expects that name in the certificate. If it is an IP address,
-// the client expects the name under which it found its first node.
+// setSharedNames sets SharedNames, which pki adds to the certificates of all nodes. A node tells
+// its clients the public addresses of all nodes. If such an address is a DNS name, a client expects
+// that name in the certificate. If it is an IP address, the client expects the name under which it
+// found its first node.
 func (inv *Inventory) setSharedNames() {
 	var names []string
 	byAddress := false

@@ -46,8 +46,8 @@ func findLosses(ctx context.Context, ops, membership *nats.Conn, all []replica.C
 	return errors.Join(errs...)
 }
 
-// describeLoss returns a line about the gaps of a room that nothing explains, or "". oldest is the first sequence of
-// its stream.
+// describeLoss describes in one line the gaps of a room that neither retention nor a deletion
+// explains, or returns "". oldest is the first sequence number of its stream.
 func describeLoss(room bus.Room, gaps [][2]uint64, oldest uint64) string {
 	if room.Retention.State { // its gaps are messages that newer ones have replaced
 		return ""

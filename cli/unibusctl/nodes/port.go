@@ -16,8 +16,8 @@ import (
 
 // Port is a TLS port of a node.
 type Port struct {
-	Address string // host:port
-	Leaf    string // the certificate that belongs there: server, api or route; "": unknown
+	Address  string // host:port
+	CertRole string // the certificate that belongs there: server, api or route; "": unknown
 }
 
 // TLSPorts returns the TLS ports of a node.
@@ -50,7 +50,7 @@ const handshakeTimeout = 5 * time.Second
 
 // Handshake is the result of a TLS handshake with a port.
 type Handshake struct {
-	Port // if Leaf was unknown and the port greets NATS clients, it is "server"
+	Port // an unknown CertRole becomes "server" if the port sends a NATS INFO line
 	Cert *x509.Certificate
 	// AcceptedCAs lists the subjects of the CAs whose client certificates the port
 	// accepts. Only route ports ask for one.
@@ -88,8 +88,8 @@ func (p Port) Probe(ctx context.Context) (*Handshake, error) {
 		return nil, fmt.Errorf("no TLS handshake: %w", err)
 	}
 	shown.Cert = session.ConnectionState().PeerCertificates[0]
-	if shown.Leaf == "" && greeted.ReceivedInfo() {
-		shown.Leaf = "server"
+	if shown.CertRole == "" && greeted.ReceivedInfo() {
+		shown.CertRole = "server"
 	}
 	return shown, nil
 }
@@ -102,7 +102,7 @@ func (inv *Inventory) ProbePorts(ctx context.Context, n Node) ([]*Handshake, err
 	out, err := MapConcurrently(inv.TLSPorts(n), func(p Port) (*Handshake, error) {
 		shown, err := p.Probe(ctx)
 		if err != nil {
-			return nil, bus.E(bus.Unavailable, "%s does not show the certificate of its %s port %s: %w", n.Name, p.Leaf,
+			return nil, bus.E(bus.Unavailable, "%s does not show the certificate of its %s port %s: %w", n.Name, p.CertRole,
 				p.Address, err).WithHint("unibusctl cluster status")
 		}
 		return shown, nil

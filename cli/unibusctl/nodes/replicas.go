@@ -70,7 +70,7 @@ func (r Reach) CompareReplicas(ctx context.Context, busSeed string) ([]replica.C
 		compared, err := replica.Read(ctx, j.nc, j.name, nil)
 		if err != nil {
 			compared = replica.Comparison{}
-			if err = unlessPurged(err, j.name, func() ([]bus.Room, error) { return rescue.UnpurgedRooms(ctx, ops) }); err != nil {
+			if err = ignoreIfPurged(err, j.name, func() ([]bus.Room, error) { return rescue.UnpurgedRooms(ctx, ops) }); err != nil {
 				if bus.CodeOf(err) == bus.NotFound {
 					err = bus.E(bus.NotFound, "%w", err).WithHint("%s", bus.ShellLiteral(lostStreamHint(j.name)))
 				}
@@ -125,10 +125,10 @@ func comparisonsToRetry(all []replica.Comparison) (again []int) {
 	return again
 }
 
-// unlessPurged returns the error of reading a stream, or nil if the stream belonged to a
+// ignoreIfPurged returns the error of reading a stream, or nil if the stream belonged to a
 // room that is not kept any more. A comparison may take half an hour, and somebody may
 // purge rooms meanwhile.
-func unlessPurged(err error, name string, kept func() ([]bus.Room, error)) error {
+func ignoreIfPurged(err error, name string, kept func() ([]bus.Room, error)) error {
 	if !strings.HasPrefix(name, bus.RoomStream("")) {
 		return err
 	}
@@ -142,7 +142,7 @@ func unlessPurged(err error, name string, kept func() ([]bus.Room, error)) error
 	return err
 }
 
-// lostStreamHint returns the command that follows the loss of a stream.
+// lostStreamHint returns the command to run after a stream was lost.
 func lostStreamHint(name string) string {
 	if strings.HasPrefix(name, bus.RoomStream("")) {
 		return bus.Command("unibusctl --direct restore FILE --merge; without a backup: unibusctl --direct cluster repair %s --empty", name)

@@ -27,10 +27,10 @@ var nodeScript string
 // sshTimeout limits one call. Installing all files takes about a second.
 const sshTimeout = 2 * time.Minute
 
-// becomeRoot is the command that ssh runs. It reads the script from stdin, so
+// rootShellCommand is the command that ssh runs. It reads the script from stdin, so
 // that no part of it is visible in a process list of the node. The login shell may be
 // fish or csh, so it gets nothing but a program and a word in single quotes.
-const becomeRoot = `sh -c 'if [ "$(id -u)" = 0 ]; then exec sh -s; else exec sudo -n sh -s; fi'`
+const rootShellCommand = `sh -c 'if [ "$(id -u)" = 0 ]; then exec sh -s; else exec sudo -n sh -s; fi'`
 
 // These limits protect the operator's memory from a compromised node. Legitimate output contains at most configuration
 // files.
@@ -48,8 +48,8 @@ func (h *Host) sshOptions() []string {
 		"-o", "BatchMode=yes", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3",
 		"-o", "ForwardAgent=no", "-o", "ForwardX11=no", "-o", "ClearAllForwardings=yes", "-o", "Tunnel=no", "-o", "PermitLocalCommand=no", "-o", "RequestTTY=no",
 	}
-	if h.access.SSHConfig != "" {
-		out = append([]string{"-F", h.access.SSHConfig}, out...)
+	if h.transport.SSHConfig != "" {
+		out = append([]string{"-F", h.transport.SSHConfig}, out...)
 	}
 	return out
 }
@@ -72,7 +72,7 @@ func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
 		fmt.Fprintf(&in, " '%s'", strings.ReplaceAll(w, "'", `'\''`))
 	}
 	in.WriteString("\n")
-	cmd := exec.CommandContext(ctx, "ssh", append(h.sshOptions(), "--", h.SSH, becomeRoot)...)
+	cmd := exec.CommandContext(ctx, "ssh", append(h.sshOptions(), "--", h.SSH, rootShellCommand)...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = &in, &stdout, &stderr
 	err := cmd.Run()
 	if stdout.overflowed {
@@ -159,7 +159,7 @@ func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte
 	for _, name := range names {
 		at := name
 		if !path.IsAbs(name) {
-			at = path.Join(Etc, name)
+			at = path.Join(EtcDir, name)
 		}
 		called[at], words = name, append(words, at)
 	}

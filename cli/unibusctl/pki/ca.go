@@ -34,15 +34,14 @@ const (
 
 const organization = "unibus"
 
-// CA is the purpose of a certificate authority. It is in the certificate (OU), so that
-// a file with the wrong name is noticed. If the two were mixed up, the owner of a
-// client certificate could join the cluster as a route, and read and write every
-// account.
+// CA is the purpose of a certificate authority. It is stored in the certificate (OU), so that a
+// misnamed file is noticed. If the two CAs were mixed up, the owner of a client certificate could
+// join the cluster as a route, and read and write every account.
 type CA string
 
 const (
-	ClientCA  CA = "client-ca"  // for clients, unibusctl and load balancers
-	ClusterCA CA = "cluster-ca" // for the routes between nodes, in both directions
+	ClientCA  CA = "client-ca"  // signs the certificates that clients, unibusctl and load balancers verify
+	ClusterCA CA = "cluster-ca" // signs the certificates of the routes between nodes, in both directions
 )
 
 func CAs() []CA { return []CA{ClientCA, ClusterCA} }
@@ -79,7 +78,7 @@ const (
 	RouteLeaf  Leaf = "route"  // the routes, on which each node is server and client
 )
 
-func Leaves() []Leaf { return []Leaf{ServerLeaf, APILeaf, RouteLeaf} }
+func LeafRoles() []Leaf { return []Leaf{ServerLeaf, APILeaf, RouteLeaf} }
 
 func (r Leaf) authority() CA {
 	if r == RouteLeaf {
@@ -113,18 +112,18 @@ type KeyPair struct {
 	Key  crypto.Signer
 }
 
-// Minter makes keys and certificates that are valid from Now.
-type Minter struct {
+// Issuer creates keys and certificates that are valid from Now.
+type Issuer struct {
 	Now  time.Time
 	Rand io.Reader
 }
 
 // NewCA makes a new self-signed CA that can sign only leaves.
-func (m Minter) NewCA(role CA) (*KeyPair, error) {
+func (m Issuer) NewCA(role CA) (*KeyPair, error) {
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), m.Rand) // the system always has randomness
 	template := &x509.Certificate{
 		// The tag distinguishes a CA from its successor in messages and tables.
-		Subject:               subject(string(role), fmt.Sprintf("unibus %s %08x", role, m.randomInt(32))),
+		Subject:               newSubject(string(role), fmt.Sprintf("unibus %s %08x", role, m.randomInt(32))),
 		NotBefore:             m.Now.Add(-clockSkewAllowance),
 		NotAfter:              m.Now.Add(caLifetime - clockSkewAllowance),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
@@ -138,10 +137,10 @@ func (m Minter) NewCA(role CA) (*KeyPair, error) {
 
 // NewLeaf makes a node's certificate for one role. It is valid for exactly these names
 // (addresses or DNS names), and never longer than the CA.
-func (m Minter) NewLeaf(ca *KeyPair, role Leaf, node string, names []string) (*KeyPair, error) {
+func (m Issuer) NewLeaf(ca *KeyPair, role Leaf, node string, names []string) (*KeyPair, error) {
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), m.Rand)
 	template := &x509.Certificate{
-		Subject:   subject(string(role), node),
+		Subject:   newSubject(string(role), node),
 		NotBefore: slices.MaxFunc([]time.Time{m.Now.Add(-clockSkewAllowance), ca.Cert.NotBefore}, time.Time.Compare),
 		NotAfter: slices.MinFunc([]time.Time{m.Now.Add(leafLifetime - clockSkewAllowance), ca.Cert.NotAfter},
 			time.Time.Compare),
@@ -159,7 +158,7 @@ func (m Minter) NewLeaf(ca *KeyPair, role Leaf, node string, names []string) (*K
 	return m.sign(template, key, ca)
 }
 
-func (m Minter) sign(template *x509.Certificate, key crypto.Signer, ca *KeyPair) (*KeyPair, error) {
+func (m Issuer) sign(template *x509.Certificate, key crypto.Signer, ca *KeyPair) (*KeyPair, error) {
 	template.SerialNumber = m.randomInt(128)
 	der, err := x509.CreateCertificate(m.Rand, template, ca.Cert, key.Public(), ca.Key)
 	if err != nil {
@@ -172,7 +171,7 @@ func (m Minter) sign(template *x509.Certificate, key crypto.Signer, ca *KeyPair)
 	return &KeyPair{Cert: cert, Key: key}, nil
 }
 
-func (m Minter) randomInt(n int) *big.Int {
+func (m Issuer) randomInt(n int) *big.Int {
 	raw := make([]byte, n/8)
 	if _, err := io.ReadFull(m.Rand, raw); err != nil {
 		panic(err) // the system always has randomness
@@ -180,7 +179,7 @@ func (m Minter) randomInt(n int) *big.Int {
 	return new(big.Int).SetBytes(raw)
 }
 
-func subject(role, name string) pkix.Name {
+func newSubject(role, name string) pkix.Name {
 	return pkix.Name{
 		Organization:       []string{organization},
 		OrganizationalUnit: []string{role},

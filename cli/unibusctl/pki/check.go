@@ -63,8 +63,7 @@ func (k *checker) firstCritical() *term.Finding {
 	return nil
 }
 
-// checkCAs checks both CAs. It puts a certificate into k.trust only if its role is
-// that of its file. A certificate of the wrong role is not trusted at all.
+// checkCAs checks both CAs. A certificate is added to trustedCAs only if its role matches its file name.
 func (k *checker) checkCAs() {
 	k.checkDirMode(string(k.dir))
 	k.trustedCAs = map[CA][]*x509.Certificate{}
@@ -174,7 +173,7 @@ func (k *checker) checkLeaves(dir LeafDir, n nodes.Node) {
 		return
 	}
 	k.checkDirMode(string(dir))
-	for _, role := range Leaves() {
+	for _, role := range LeafRoles() {
 		k.checkLeaf(dir, role, n)
 	}
 }
@@ -224,9 +223,9 @@ func (k *checker) leafProblems(cert *x509.Certificate, role Leaf, n nodes.Node) 
 		problems = append(problems, fmt.Sprintf("is good for %s, not for %s", usageNames(cert.ExtKeyUsage), usageNames(role.usage())))
 	}
 	got, names := Names(cert), NodeNames(n, role)
-	if missing := without(names, got); len(missing) > 0 {
+	if missing := subtract(names, got); len(missing) > 0 {
 		problems = append(problems, "does not name "+strings.Join(missing, ", "))
-	} else if extra := without(got, names); len(extra) > 0 && k.inventory != "" {
+	} else if extra := subtract(got, names); len(extra) > 0 && k.inventory != "" {
 		problems = append(problems, fmt.Sprintf("names %s, which %s does not give to %s", strings.Join(extra, ", "), k.inventory, n.Name))
 	}
 	return problems
@@ -270,13 +269,13 @@ func isSignedByAny(cert *x509.Certificate, trust []*x509.Certificate) bool {
 }
 
 func (k *checker) checkValidity(path string, cert *x509.Certificate, fix string) {
-	if s, problem := validity(cert, k.now); s != term.OK {
+	if s, problem := validityStatus(cert, k.now); s != term.OK {
 		k.addFinding(s, path, problem, fix)
 	}
 }
 
-// validity returns the severity of a certificate's dates, and the problem in words.
-func validity(cert *x509.Certificate, now time.Time) (term.Severity, string) {
+// validityStatus returns the severity of a certificate's dates, and the problem in words.
+func validityStatus(cert *x509.Certificate, now time.Time) (term.Severity, string) {
 	left := cert.NotAfter.Sub(now)
 	switch {
 	case now.Before(cert.NotBefore):
@@ -356,7 +355,7 @@ func (d Dir) Nodes() []string {
 // hasLeaf reports whether dir contains a certificate or key of a node. If a whole PKI
 // directory does, it is the tls directory of a node.
 func hasLeaf(dir LeafDir) bool {
-	return slices.ContainsFunc(Leaves(), func(r Leaf) bool { return term.Exists(dir.Cert(r)) || term.Exists(dir.Key(r)) })
+	return slices.ContainsFunc(LeafRoles(), func(r Leaf) bool { return term.Exists(dir.Cert(r)) || term.Exists(dir.Key(r)) })
 }
 
 // Verify checks a whole PKI directory, or the tls directory of one node. inv may be
@@ -464,7 +463,7 @@ func usageNames(usages []x509.ExtKeyUsage) string {
 	return cmp.Or(strings.Join(names, " and "), "any purpose")
 }
 
-// without returns the elements of a that are not in b.
-func without(a, b []string) []string {
+// subtract returns the elements of a that are not in b.
+func subtract(a, b []string) []string {
 	return slices.DeleteFunc(slices.Clone(a), func(s string) bool { return slices.Contains(b, s) })
 }

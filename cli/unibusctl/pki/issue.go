@@ -18,7 +18,7 @@ import (
 // Init makes both CAs. If one of the files exists, it makes neither. With force it
 // replaces them, and every certificate that they have signed becomes useless. client
 // is an existing CA that becomes the client CA, or nil.
-func (d Dir) Init(m Minter, client *KeyPair, force bool) error {
+func (d Dir) Init(m Issuer, client *KeyPair, force bool) error {
 	for _, role := range CAs() {
 		for _, path := range []string{d.CAKey(role), d.CACert(role)} {
 			if term.Exists(path) && !force {
@@ -45,9 +45,9 @@ func (d Dir) Init(m Minter, client *KeyPair, force bool) error {
 	return nil
 }
 
-// ReadAuthority reads a CA of another program, to use it as the client CA. It accepts
+// ReadExternalCA reads a CA of another program, to use it as the client CA. It accepts
 // keys in all forms that OpenSSL writes, except encrypted ones.
-func ReadAuthority(certFile, keyFile string) (*KeyPair, error) {
+func ReadExternalCA(certFile, keyFile string) (*KeyPair, error) {
 	cert, err := ReadCert(certFile)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "%s %w", certFile, err)
@@ -102,8 +102,8 @@ func parseKey(data []byte) (crypto.Signer, error) {
 	}
 }
 
-// Signers returns both CAs with their keys. If one of them has a problem, neither may
-// sign, because the two files may have been mixed up.
+// Signers returns both CAs with their keys. If either has a problem, neither may sign, because the
+// two files may have been swapped.
 func (d Dir) Signers(now time.Time) (map[CA]*KeyPair, error) {
 	check := &checker{dir: d, now: now}
 	check.checkCAs()
@@ -125,8 +125,8 @@ func (d Dir) Signers(now time.Time) (map[CA]*KeyPair, error) {
 	return cas, nil
 }
 
-// Issued is the result of Issue for one certificate.
-type Issued struct {
+// IssueResult is the result of Issue for one certificate.
+type IssueResult struct {
 	Node    string    `json:"node"`
 	Role    Leaf      `json:"role"`
 	File    string    `json:"file"`
@@ -137,16 +137,16 @@ type Issued struct {
 // Issue makes the certificates of the given nodes. It keeps those that are still
 // correct, and returns their warnings. An incorrect one is an error. With force Issue
 // replaces all of them. It finds these errors before it writes the first file.
-func (d Dir) Issue(m Minter, inventory string, to []nodes.Node, force bool) (issued []Issued, warnings term.Findings, err error) {
+func (d Dir) Issue(m Issuer, inventory string, to []nodes.Node, force bool) (issued []IssueResult, warnings term.Findings, err error) {
 	cas, err := d.Signers(m.Now)
 	if err != nil {
 		return nil, nil, err
 	}
 	var writes []func() error
 	for _, n := range to {
-		for _, role := range Leaves() {
+		for _, role := range LeafRoles() {
 			dir := d.Node(n.Name)
-			made := Issued{Node: n.Name, Role: role, File: dir.Cert(role), State: "issued"}
+			made := IssueResult{Node: n.Name, Role: role, File: dir.Cert(role), State: "issued"}
 			if term.Exists(dir.Cert(role)) || term.Exists(dir.Key(role)) {
 				made.State = "replaced"
 				if !force {
@@ -185,7 +185,7 @@ func (d Dir) Issue(m Minter, inventory string, to []nodes.Node, force bool) (iss
 }
 
 // issueLeaf makes one certificate and writes it.
-func (d Dir) issueLeaf(m Minter, cas map[CA]*KeyPair, n nodes.Node, role Leaf, force bool) (*x509.Certificate, error) {
+func (d Dir) issueLeaf(m Issuer, cas map[CA]*KeyPair, n nodes.Node, role Leaf, force bool) (*x509.Certificate, error) {
 	dir := d.Node(n.Name)
 	if err := os.MkdirAll(string(dir), 0o700); err != nil {
 		return nil, fmt.Errorf("make the directory of %s: %w", n.Name, err)
@@ -199,7 +199,7 @@ func (d Dir) issueLeaf(m Minter, cas map[CA]*KeyPair, n nodes.Node, role Leaf, f
 
 // CheckCanIssue returns an error if clients would reject a certificate that this CA issues for a node. A corporate CA may have
 // name constraints, and every node certificate also includes the node's name and localhost.
-func (m Minter) CheckCanIssue(ca *KeyPair, n nodes.Node, role Leaf) error {
+func (m Issuer) CheckCanIssue(ca *KeyPair, n nodes.Node, role Leaf) error {
 	leaf, err := m.NewLeaf(ca, role, n.Name, NodeNames(n, role))
 	if err != nil {
 		return err

@@ -25,7 +25,7 @@ func (d Dir) NodeFiles(inventory, node string) ([]nodes.File, error) {
 		out = append(out, nodes.File{Name: caFile(ca), Mode: 0o644, Data: data})
 	}
 	dir := d.Node(node)
-	for _, leaf := range Leaves() {
+	for _, leaf := range LeafRoles() {
 		certificate, err := bus.ReadText(dir.Cert(leaf))
 		var key []byte
 		if err == nil {

@@ -60,7 +60,7 @@ func newIssuedFixture(t *testing.T) *fixture {
 func (l *fixture) init(force bool) error { return l.dir.Init(l.minter(), nil, force) }
 
 // issue makes the certificates of all nodes, or of the named ones.
-func (l *fixture) issue(force bool, only ...string) ([]Issued, error) {
+func (l *fixture) issue(force bool, only ...string) ([]IssueResult, error) {
 	l.t.Helper()
 	to := slices.DeleteFunc(l.nodes(), func(n nodes.Node) bool { return len(only) > 0 && !slices.Contains(only, n.Name) })
 	done, _, err := l.dir.Issue(l.minter(), l.inventory, to, force)
@@ -91,7 +91,7 @@ func (l *fixture) requireNoFindings() {
 	}
 }
 
-func (l *fixture) minter() Minter { return Minter{Now: l.now, Rand: rand.Reader} }
+func (l *fixture) minter() Issuer { return Issuer{Now: l.now, Rand: rand.Reader} }
 
 // ca reads a CA from the disk.
 func (l *fixture) ca(role CA) *KeyPair {
@@ -536,7 +536,7 @@ func TestVerifyOnANode(t *testing.T) {
 	for _, role := range CAs() {
 		l.copy(l.dir.CACert(role), Dir(dir).CACert(role))
 	}
-	for _, role := range Leaves() {
+	for _, role := range LeafRoles() {
 		l.copy(l.dir.Node("n1").Cert(role), LeafDir(dir).Cert(role))
 		l.copy(l.dir.Node("n1").Key(role), LeafDir(dir).Key(role))
 		l.requireNoError(os.Chmod(LeafDir(dir).Key(role), 0o640))
@@ -546,7 +546,7 @@ func TestVerifyOnANode(t *testing.T) {
 			t.Errorf("with inventory %v: %s", inv != nil, out)
 		}
 	}
-	for _, r := range Rows(Dir(dir), nil, l.now) {
+	for _, r := range CertStatuses(Dir(dir), nil, l.now) {
 		if r.Severity != term.OK {
 			t.Errorf("%s: %s", r.Source, r.Note)
 		}
@@ -729,12 +729,12 @@ func TestInitImportsExternalCA(t *testing.T) {
 	l.write(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o644)
 	l.write(keyFile, pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)}), 0o600)
 
-	l.requireNoError(l.dir.Init(l.minter(), must(ReadAuthority(certFile, keyFile))(t), false))
+	l.requireNoError(l.dir.Init(l.minter(), must(ReadExternalCA(certFile, keyFile))(t), false))
 	must(l.issue(false))(t)
 	l.requireNoFindings()
 	old := x509.NewCertPool()
 	old.AddCert(must(x509.ParseCertificate(der))(t))
-	for _, leaf := range Leaves() {
+	for _, leaf := range LeafRoles() {
 		_, err := l.cert(l.dir.Node("n1").Cert(leaf)).Verify(x509.VerifyOptions{Roots: old, DNSName: "bus1.acme.test", CurrentTime: l.now})
 		if (err == nil) != (leaf.authority() == ClientCA) {
 			t.Errorf("to a client of the old bus, %s: %v", leaf, err)
@@ -747,7 +747,7 @@ func TestInitImportsExternalCA(t *testing.T) {
 		{other.dir.CACert(ClusterCA), other.dir.CAKey(ClusterCA), ""}, // the cluster CA must never become the client CA
 		{other.dir.Node("n1").Cert(ServerLeaf), other.dir.Node("n1").Key(ServerLeaf), "cannot sign"},
 	} {
-		if _, err := ReadAuthority(c.cert, c.key); err == nil || !strings.Contains(err.Error(), c.want) {
+		if _, err := ReadExternalCA(c.cert, c.key); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s with %s: %v", c.cert, c.key, err)
 		}
 	}

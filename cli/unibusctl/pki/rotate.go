@@ -141,7 +141,7 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 			}
 			return e.WithHint("unibusctl pki rotate-ca --authority %s --stage trust ... --yes", role.Name())
 		}
-		for _, leaf := range Leaves() {
+		for _, leaf := range LeafRoles() {
 			if leaf.authority() != role {
 				continue
 			}
@@ -166,7 +166,7 @@ func (r Rotation) Files(stage string, s *State) []string {
 		return nil
 	}
 	var out []string
-	for _, leaf := range Leaves() {
+	for _, leaf := range LeafRoles() {
 		if cert := s.diskCerts[leaf]; leaf.authority() == r.Role && (cert == nil || !isSignedByAny(cert, []*x509.Certificate{r.next})) {
 			out = append(out, leafFile(leaf), leafKeyFile(leaf))
 		}
@@ -174,14 +174,14 @@ func (r Rotation) Files(stage string, s *State) []string {
 	return out
 }
 
-// ReadByServer reports whether nats-server reads a file when it loads its
+// IsReadByServer reports whether nats-server reads a file when it loads its
 // configuration.
-func ReadByServer(name string) bool {
+func IsReadByServer(name string) bool {
 	return name == caFile(ClusterCA) || strings.HasPrefix(name, "tls/server.") || strings.HasPrefix(name, "tls/route.")
 }
 
 // ApplyStage updates the PKI directory for a rotation stage. After a crash, a second call completes the stage.
-func (d Dir) ApplyStage(m Minter, known []nodes.Node, rotation Rotation, stage string, cas map[CA]*KeyPair) error {
+func (d Dir) ApplyStage(m Issuer, known []nodes.Node, rotation Rotation, stage string, cas map[CA]*KeyPair) error {
 	switch stage {
 	case StageTrust:
 		if rotation.stage != "" {
@@ -233,7 +233,7 @@ func encodeCerts(certs ...*x509.Certificate) []byte {
 
 // IssueAll makes new certificates in the PKI directory: those that are missing, and
 // those for which due returns true.
-func (d Dir) IssueAll(m Minter, known []nodes.Node, cas map[CA]*KeyPair, due func(nodes.Node, Leaf, *x509.Certificate) bool) error {
+func (d Dir) IssueAll(m Issuer, known []nodes.Node, cas map[CA]*KeyPair, due func(nodes.Node, Leaf, *x509.Certificate) bool) error {
 	for _, n := range known {
 		for _, role := range d.dueLeaves(n, due) {
 			if _, err := d.issueLeaf(m, cas, n, role, true); err != nil {
@@ -246,7 +246,7 @@ func (d Dir) IssueAll(m Minter, known []nodes.Node, cas map[CA]*KeyPair, due fun
 
 // dueLeaves returns the certificates that IssueAll replaces for one node.
 func (d Dir) dueLeaves(n nodes.Node, due func(nodes.Node, Leaf, *x509.Certificate) bool) []Leaf {
-	return slices.DeleteFunc(Leaves(), func(role Leaf) bool {
+	return slices.DeleteFunc(LeafRoles(), func(role Leaf) bool {
 		cert, err := ReadCert(d.Node(n.Name).Cert(role))
 		return err == nil && !due(n, role, cert)
 	})
@@ -264,7 +264,7 @@ func (d Dir) DueFiles(n nodes.Node, due func(nodes.Node, Leaf, *x509.Certificate
 // be issued now.
 func (d Dir) NeedsRenewal(now time.Time, inventory string, n nodes.Node, role Leaf, cert *x509.Certificate, cas map[CA]*KeyPair) bool {
 	check := &checker{dir: d, inventory: inventory, trustedCAs: trustedCerts(cas)}
-	s, _ := validity(cert, now)
+	s, _ := validityStatus(cert, now)
 	key, err := readKey(d.Node(n.Name).Key(role))
 	return s != term.OK || len(check.leafProblems(cert, role, n)) > 0 || err != nil || !samePublicKey(cert.PublicKey, key.Public())
 }

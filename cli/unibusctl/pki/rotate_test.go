@@ -223,7 +223,7 @@ func TestServerBehind(t *testing.T) {
 			trustedCAs: map[CA][]*x509.Certificate{ClusterCA: {ca}}, acceptedCASubjects: [][]byte{ca.RawSubject},
 			servedCerts: map[Leaf]*x509.Certificate{}, diskCerts: map[Leaf]*x509.Certificate{},
 		}
-		for _, role := range Leaves() {
+		for _, role := range LeafRoles() {
 			s.servedCerts[role], s.diskCerts[role] = leaf(role), leaf(role)
 		}
 		return s

@@ -18,16 +18,16 @@ import (
 
 // Row is one certificate in the output of pki status.
 type Row struct {
-	Source   string        `json:"source"` // file, or host:port
-	Role     string        `json:"role"`
-	Subject  string        `json:"subject"`
-	Issuer   string        `json:"issuer"`
-	Serial   string        `json:"serial"`
-	Expires  time.Time     `json:"expires,omitzero"`
-	Days     int           `json:"days_left"`
-	Severity term.Severity `json:"status"`
-	Trusts   []string      `json:"trusts,omitempty"` // CAs that a route port trusts
-	Note     string        `json:"note,omitempty"`
+	Source     string        `json:"source"` // file, or host:port
+	Role       string        `json:"role"`
+	Subject    string        `json:"subject"`
+	Issuer     string        `json:"issuer"`
+	Serial     string        `json:"serial"`
+	Expires    time.Time     `json:"expires,omitzero"`
+	Days       int           `json:"days_left"`
+	Severity   term.Severity `json:"status"`
+	TrustedCAs []string      `json:"trusts,omitempty"` // CAs that a route port trusts
+	Note       string        `json:"note,omitempty"`
 
 	timeLeft time.Duration
 }
@@ -36,9 +36,9 @@ type Row struct {
 // days.
 func (r Row) TimeLeft() string { return formatDays(r.timeLeft) }
 
-func newRow(source string, cert *x509.Certificate, now time.Time) Row {
+func newCertStatus(source string, cert *x509.Certificate, now time.Time) Row {
 	left := cert.NotAfter.Sub(now)
-	s, note := validity(cert, now)
+	s, note := validityStatus(cert, now)
 	return Row{
 		Source: source, Role: cmp.Or(subjectRole(cert), "foreign"), Subject: cert.Subject.CommonName, Issuer: cert.Issuer.CommonName,
 		Serial: cert.SerialNumber.Text(16), Expires: cert.NotAfter.UTC(), Days: int(left.Hours() / 24),
@@ -54,8 +54,8 @@ func (r *Row) addProblem(s term.Severity, note string) {
 	r.Note = note
 }
 
-// Rows returns the certificates in a PKI directory, or in the tls directory of a node.
-func Rows(dir Dir, known []nodes.Node, now time.Time) []Row {
+// CertStatuses returns the certificates in a PKI directory, or in the tls directory of a node.
+func CertStatuses(dir Dir, known []nodes.Node, now time.Time) []Row {
 	var paths []string
 	for _, role := range CAs() {
 		paths = append(paths, dir.CACert(role))
@@ -74,13 +74,13 @@ func Rows(dir Dir, known []nodes.Node, now time.Time) []Row {
 		}
 	}
 	for _, l := range leaves {
-		for _, role := range Leaves() {
+		for _, role := range LeafRoles() {
 			paths = append(paths, l.Cert(role))
 		}
 	}
 	var rows []Row
 	for _, path := range paths {
-		rows = append(rows, FileRows(path, now)...)
+		rows = append(rows, FileCertStatuses(path, now)...)
 		cert, err := ReadCert(path)
 		if err != nil || cert.IsCA {
 			continue
@@ -94,9 +94,9 @@ func Rows(dir Dir, known []nodes.Node, now time.Time) []Row {
 	return rows
 }
 
-// FileRows returns all certificates in one file. A CA file contains two while the CA is
+// FileCertStatuses returns all certificates in one file. A CA file contains two while the CA is
 // being replaced.
-func FileRows(path string, now time.Time) []Row {
+func FileCertStatuses(path string, now time.Time) []Row {
 	certs, err := ReadCerts(path)
 	if err != nil {
 		role := strings.TrimSuffix(filepath.Base(path), ".crt")
@@ -104,22 +104,22 @@ func FileRows(path string, now time.Time) []Row {
 	}
 	var rows []Row
 	for _, cert := range certs {
-		rows = append(rows, newRow(path, cert, now))
+		rows = append(rows, newCertStatus(path, cert, now))
 	}
 	return rows
 }
 
-// PortRow returns the certificate of a live port, with the problems of its dates,
+// PortCertStatus returns the certificate of a live port, with the problems of its dates,
 // names and role.
-func PortRow(shown *nodes.Handshake, now time.Time) Row {
-	row := newRow(shown.Address, shown.Cert, now)
-	row.Trusts = subjectNames(shown.AcceptedCAs)
+func PortCertStatus(shown *nodes.Handshake, now time.Time) Row {
+	row := newCertStatus(shown.Address, shown.Cert, now)
+	row.TrustedCAs = subjectNames(shown.AcceptedCAs)
 	host, _, _ := net.SplitHostPort(shown.Address)
 	if err := shown.Cert.VerifyHostname(host); err != nil {
 		row.addProblem(term.Critical, "does not name "+host)
 	}
-	if shown.Leaf != "" && row.Role != shown.Leaf {
-		row.addProblem(term.Critical, fmt.Sprintf("is no %s certificate, as this port needs", shown.Leaf))
+	if shown.CertRole != "" && row.Role != shown.CertRole {
+		row.addProblem(term.Critical, fmt.Sprintf("is no %s certificate, as this port needs", shown.CertRole))
 	}
 	return row
 }
@@ -144,7 +144,7 @@ func subjectNames(raw [][]byte) []string {
 // to the files in dir.
 func (r *Row) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	role := Leaf(subjectRole(cert))
-	if !slices.Contains(Leaves(), role) {
+	if !slices.Contains(LeafRoles(), role) {
 		r.addProblem(term.Critical, "is no certificate of unibus")
 		return
 	}

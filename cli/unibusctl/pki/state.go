@@ -34,11 +34,11 @@ func CertificateFiles() []string {
 	return []string{caFile(ClientCA), caFile(ClusterCA), leafFile(ServerLeaf), leafFile(APILeaf), leafFile(RouteLeaf)}
 }
 
-// ReadState returns the state of a node's disk from the contents of CertificateFiles. If a
-// CA file is missing, the node trusts no CA for that role. If a file is damaged, ReadState
+// ReadNodeCerts returns the state of a node's disk from the contents of CertificateFiles. If a
+// CA file is missing, the node trusts no CA for that role. If a file is damaged, ReadNodeCerts
 // returns an error, because its callers must know what the node trusts before they change
 // anything.
-func ReadState(node string, files map[string][]byte) (*State, error) {
+func ReadNodeCerts(node string, files map[string][]byte) (*State, error) {
 	s := &State{Node: node, trustedCAs: map[CA][]*x509.Certificate{}, diskCerts: map[Leaf]*x509.Certificate{}}
 	for name, data := range files {
 		certs, err := parseCerts(data)
@@ -51,7 +51,7 @@ func ReadState(node string, files map[string][]byte) (*State, error) {
 				s.trustedCAs[role] = certs
 			}
 		}
-		for _, role := range Leaves() {
+		for _, role := range LeafRoles() {
 			if name == leafFile(role) {
 				s.diskCerts[role] = certs[0]
 			}
@@ -82,8 +82,8 @@ func (s *State) UntrustedCAs(dir Dir) ([]string, error) {
 func (s *State) SetServedCerts(ports []*nodes.Handshake) {
 	s.servedCerts = map[Leaf]*x509.Certificate{}
 	for _, p := range ports {
-		s.servedCerts[Leaf(p.Leaf)] = p.Cert
-		if Leaf(p.Leaf) == RouteLeaf {
+		s.servedCerts[Leaf(p.CertRole)] = p.Cert
+		if Leaf(p.CertRole) == RouteLeaf {
 			s.acceptedCASubjects = p.AcceptedCAs
 		}
 	}
@@ -99,9 +99,9 @@ func (s *State) Expired(now time.Time) bool {
 	return false
 }
 
-// Rows lists the certificates on the node's disk. It flags those that differ from the PKI directory, if there is one,
+// CertStatuses lists the certificates on the node's disk. It flags those that differ from the PKI directory, if there is one,
 // and from the running servers, if they were probed.
-func (s *State) Rows(dir Dir, now time.Time) []Row {
+func (s *State) CertStatuses(dir Dir, now time.Time) []Row {
 	source := func(name string) string { return s.Node + ":" + name }
 	live := s.servedCerts != nil
 	var rows []Row
@@ -111,7 +111,7 @@ func (s *State) Rows(dir Dir, now time.Time) []Row {
 			rows = append(rows, Row{Source: source(name), Role: string(role), Severity: term.Critical, Note: "is missing"})
 		}
 		for _, cert := range s.trustedCAs[role] {
-			rows = append(rows, newRow(source(name), cert, now))
+			rows = append(rows, newCertStatus(source(name), cert, now))
 		}
 		last := &rows[len(rows)-1]
 		if onDisk, err := ReadCerts(dir.CACert(role)); dir != "" && err == nil &&
@@ -122,13 +122,13 @@ func (s *State) Rows(dir Dir, now time.Time) []Row {
 			last.addProblem(term.Warning, "the running server trusts others: reload it")
 		}
 	}
-	for _, role := range Leaves() {
+	for _, role := range LeafRoles() {
 		cert := s.diskCerts[role]
 		if cert == nil {
 			rows = append(rows, Row{Source: source(leafFile(role)), Role: string(role), Severity: term.Critical, Note: "is missing"})
 			continue
 		}
-		row := newRow(source(leafFile(role)), cert, now)
+		row := newCertStatus(source(leafFile(role)), cert, now)
 		if onDisk, err := ReadCert(dir.Node(s.Node).Cert(role)); dir != "" && err == nil && !onDisk.Equal(cert) {
 			row.addProblem(term.Warning, "is not "+dir.Node(s.Node).Cert(role))
 		}
@@ -181,7 +181,7 @@ func sameSubjects(raw [][]byte, certs []*x509.Certificate) bool {
 	for _, c := range certs {
 		b = append(b, string(c.RawSubject))
 	}
-	return len(without(a, b)) == 0 && len(without(b, a)) == 0
+	return len(subtract(a, b)) == 0 && len(subtract(b, a)) == 0
 }
 
 func (s *State) StaleAPICert() string {

@@ -36,7 +36,7 @@ type CertificateOptions struct {
 type certDeployer struct {
 	*healthGate
 	dir    pki.Dir
-	minter pki.Minter
+	issuer pki.Issuer
 	hosts  []*nodes.Host
 }
 
@@ -47,7 +47,7 @@ func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, erro
 	}
 	g.endpoints.CA = o.Dir.CACert(pki.ClientCA) // the nodes trust it, or will after this run
 	hosts, err := g.inventory.Hosts(o.Access)
-	return &certDeployer{g, o.Dir, pki.Minter{Now: c.Now(), Rand: o.Rand}, hosts}, err
+	return &certDeployer{g, o.Dir, pki.Issuer{Now: c.Now(), Rand: o.Rand}, hosts}, err
 }
 
 // Renew replaces the certificates that have expired, expire soon, or differ from what would be issued now. With all it
@@ -87,7 +87,7 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []st
 	}
 	return r.applyChange(ctx, certRunResult{}, states,
 		func(i int, _ *pki.State) []string { return r.dir.DueFiles(r.inventory.Nodes[i], due) }, func() error {
-			return r.dir.IssueAll(r.minter, r.inventory.Nodes, cas, due)
+			return r.dir.IssueAll(r.issuer, r.inventory.Nodes, cas, due)
 		})
 }
 
@@ -183,7 +183,7 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	}
 	run := certRunResult{Authority: role.Name(), Stage: stage}
 	err = r.applyChange(ctx, run, states, func(_ int, s *pki.State) []string { return rotation.Files(stage, s) }, func() error {
-		return r.dir.ApplyStage(r.minter, r.inventory.Nodes, rotation, stage, cas)
+		return r.dir.ApplyStage(r.issuer, r.inventory.Nodes, rotation, stage, cas)
 	})
 	if err != nil || !r.Yes {
 		return err
@@ -245,18 +245,18 @@ func readDiskCerts(ctx context.Context, h *nodes.Host) (*pki.State, error) {
 	if err != nil {
 		return nil, err
 	}
-	return pki.ReadState(h.Name, files)
+	return pki.ReadNodeCerts(h.Name, files)
 }
 
 // nodeCertResult is a node in the JSON of renew and rotate-ca.
 type nodeCertResult struct {
-	Node    string   `json:"node"`
-	Files   []string `json:"files"`   // files that were replaced, or would be
-	Reload  bool     `json:"reload"`  // nats-server reloaded its configuration, or would
-	Clients int      `json:"clients"` // connections to all servers before the reload
-	Dropped int      `json:"dropped"` // peak number of disconnected clients
-	BackMS  int64    `json:"back_ms"` // milliseconds until all clients had reconnected
-	Done    bool     `json:"done"`    // the node uses the files of the PKI directory
+	Node        string   `json:"node"`
+	Files       []string `json:"files"`   // files that were replaced, or would be
+	Reload      bool     `json:"reload"`  // nats-server reloaded its configuration, or would
+	Clients     int      `json:"clients"` // connections to all servers before the reload
+	Dropped     int      `json:"dropped"` // peak number of disconnected clients
+	ReconnectMS int64    `json:"back_ms"` // milliseconds until all clients had reconnected
+	Done        bool     `json:"done"`    // the node uses the files of the PKI directory
 }
 
 // planNodes lists the files that a run would replace on each node: those that it
@@ -268,7 +268,7 @@ func (r *certDeployer) planNodes(states []*pki.State, renewed func(i int, s *pki
 		slices.Sort(files)
 		files = slices.Compact(files)
 		out = append(out, nodeCertResult{Node: s.Node, Files: files, Reload: s.StaleServerCerts() != "" ||
-			slices.ContainsFunc(files, pki.ReadByServer)})
+			slices.ContainsFunc(files, pki.IsReadByServer)})
 	}
 	return out
 }
@@ -297,7 +297,7 @@ func (r *certDeployer) print(run certRunResult) error {
 			case n.Reload && n.Dropped == 0:
 				server = fmt.Sprintf("reloaded; none of %d clients was cut off", n.Clients)
 			case n.Reload:
-				server = fmt.Sprintf("reloaded; %d of %d clients back after %d ms", n.Dropped, n.Clients, n.BackMS)
+				server = fmt.Sprintf("reloaded; %d of %d clients back after %d ms", n.Dropped, n.Clients, n.ReconnectMS)
 			}
 			t.AppendRow(table.Row{n.Node, files, server, n.Done})
 		}
@@ -390,7 +390,7 @@ func (r *certDeployer) updateNode(ctx context.Context, h *nodes.Host, id string)
 		if err != nil {
 			return b, err
 		}
-		b.Clients, b.Dropped, b.BackMS = did.Clients, did.Dropped, did.BackMS
+		b.Clients, b.Dropped, b.ReconnectMS = did.Clients, did.Dropped, did.ReconnectMS
 	}
 	if err := r.waitForServedCerts(ctx, h, s); err != nil {
 		return b, err

@@ -17,9 +17,9 @@ import (
 // node was their leader.
 const forgetTimeout = 20 * time.Second
 
-// Forget removes a dead node from the JetStream cluster, after asking for confirmation. It refuses a node that is
+// RemoveNode removes a dead node from the JetStream cluster, after asking for confirmation. It refuses a node that is
 // running.
-func Forget(ctx context.Context, c *term.Console, reach nodes.Reach, node string) error {
+func RemoveNode(ctx context.Context, c *term.Console, reach nodes.Reach, node string) error {
 	ctx, cancel := c.WithTimeout(ctx, forgetTimeout)
 	defer cancel()
 	nc, err := reach.DialSys(ctx)

@@ -25,11 +25,11 @@ type healthGate struct {
 	inventory *nodes.Inventory
 	endpoints nodes.Reach // limited to the inventory's nodes, so that no other server can pass the health check
 
-	isRepair bool // if set, damage on other nodes does not close the gate
+	isRepair bool // if set, damage on other nodes does not fail the health check
 }
 
-// checkOnce checks the cluster once. why is empty if the gate is open. The node except may
-// be down, because it is the next to be changed.
+// checkOnce checks the cluster once. why is empty if it is healthy. The node except may be down,
+// because it is the next to be changed.
 func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, err error) {
 	health, err := g.endpoints.Health(ctx)
 	if err != nil {
@@ -41,8 +41,8 @@ func (g *healthGate) checkOnce(ctx context.Context, except string) (why string, 
 		switch {
 		case n.Ready && n.Node != name:
 			return fmt.Sprintf("at the address of %s another node answers: %s", name, term.Quote(n.Node)), nil
-		case n.Damaged > 0 && name != except && !g.isRepair: // waiting does not help: an operator must repair it
-			return "", bus.E(bus.Unavailable, "the gate stays closed: damage was found in %d replicas of %s", n.Damaged,
+		case n.DamagedReplicas > 0 && name != except && !g.isRepair: // waiting does not help: an operator must repair it
+			return "", bus.E(bus.Unavailable, "the gate stays closed: damage was found in %d replicas of %s", n.DamagedReplicas,
 				name).WithHint("unibusctl cluster status")
 		case n.Ready:
 		case n.Hint != "": // its certificate is rejected, which waiting does not fix
@@ -123,8 +123,7 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error 
 	}
 }
 
-// runDoctor returns an error if doctor finds a failure that the node except does not
-// explain.
+// runDoctor returns an error if doctor finds a failure that is not caused by the node except.
 func (g *healthGate) runDoctor(ctx context.Context, except string) error {
 	o := doctor.Options{Reach: g.endpoints, Inventory: g.inventory, Live: g.Live, Now: g.Now}
 	ctx, cancel := o.WithTimeout(ctx)
@@ -134,7 +133,7 @@ func (g *healthGate) runDoctor(ctx context.Context, except string) error {
 		case c.Status == term.OK, c.Status == term.Warning:
 		case except != "" && (c.Node == except || c.Name == "callouts"): // the excepted node's auth service cannot acknowledge changes
 		default:
-			return bus.E(bus.Unavailable, "doctor: %s %s: %s", c.Node, c.Name, c.Found)
+			return bus.E(bus.Unavailable, "doctor: %s %s: %s", c.Node, c.Name, c.Detail)
 		}
 	}
 	return nil

@@ -22,12 +22,12 @@ const refillTimeout = time.Hour
 
 // refillResult is the JSON of a refill.
 type refillResult struct {
-	Node      string               `json:"node"`
-	Stream    string               `json:"stream,omitempty"` // if only one was refilled
-	Found     []replica.Difference `json:"found"`            // what the node had lost
-	Missing   []string             `json:"missing"`          // streams of which the node has no replica
-	Done      bool                 `json:"done"`             // false: nothing was missing, so nothing was changed
-	ElapsedMS int64                `json:"elapsed_ms"`
+	Node        string               `json:"node"`
+	Stream      string               `json:"stream,omitempty"` // set if only one stream was refilled
+	Differences []replica.Difference `json:"found"`            // what the node had lost
+	Missing     []string             `json:"missing"`          // streams of which the node has no replica
+	Done        bool                 `json:"done"`             // false: nothing was missing, so nothing was changed
+	ElapsedMS   int64                `json:"elapsed_ms"`
 }
 
 // Refill deletes the JetStream store of one node, so that the other nodes
@@ -58,9 +58,9 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	if err != nil {
 		return false, err
 	}
-	empty := anyway || len(v.Found)+len(v.Missing) > 0
+	empty := anyway || len(v.Differences)+len(v.Missing) > 0
 	if empty {
-		for _, d := range v.Found {
+		for _, d := range v.Differences {
 			c.Infof("%s: %s", d.Stream, d.Found)
 		}
 		for _, name := range v.Missing {
@@ -79,7 +79,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	}
 	if empty {
 		left, err := g.findDamage(ctx, node, busSeed)
-		if err == nil && len(left.Found)+len(left.Missing) > 0 {
+		if err == nil && len(left.Differences)+len(left.Missing) > 0 {
 			err = bus.E(bus.Internal, "%s was filled again and still differs", node).WithHint("unibusctl cluster check --deep")
 		}
 		if err != nil {
@@ -90,7 +90,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	v.ElapsedMS = c.Now().Sub(started).Milliseconds()
 	if !v.Done {
 		if health, err := g.endpoints.Health(ctx); err == nil &&
-			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.Damaged > 0 }) {
+			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.DamagedReplicas > 0 }) {
 			c.Infof("%s still warns of damage. unibusctl cluster status names the streams, and the command for each", node)
 		}
 		return false, c.PrintResult(v, "%s has the same data as the others: nothing was changed", node)
@@ -250,17 +250,17 @@ func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks strin
 	return lacks, copies, nil
 }
 
-// collectLosses returns the losses of a node. It returns an error unless all other nodes were
-// compared and have the same data.
+// collectLosses returns what a node's replicas lack. It returns an error unless all other nodes
+// were compared and have the same data.
 func collectLosses(node string, compared []replica.Comparison) (refillResult, error) {
-	v := refillResult{Node: node, Found: []replica.Difference{}, Missing: []string{}}
+	v := refillResult{Node: node, Differences: []replica.Difference{}, Missing: []string{}}
 	for _, c := range compared {
 		for _, d := range c.Differences {
 			if d.Node != node {
 				return v, bus.E(bus.Conflict, "the other nodes do not have the same data, and a refill could spread a loss: %s: %s", d.Stream, d.Found).
 					WithHint("unibusctl --direct backup create, which reads damaged data from another node")
 			}
-			v.Found = append(v.Found, d)
+			v.Differences = append(v.Differences, d)
 		}
 		if others := slices.DeleteFunc(slices.Clone(c.Missing), func(n string) bool { return n == node }); len(others) > 0 {
 			return v, bus.E(bus.Unavailable, "%s has no replica of %s to compare", strings.Join(others, " and "), c.Stream).

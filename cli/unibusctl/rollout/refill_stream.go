@@ -51,7 +51,7 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 		}
 	}
 	if replace {
-		for _, d := range v.Found {
+		for _, d := range v.Differences {
 			c.Infof("%s: %s", d.Stream, d.Found)
 		}
 		if err := c.Confirm(fmt.Sprintf("restart %s, and fill its replica of %s from the other nodes?", node, name)); err != nil {
@@ -71,7 +71,7 @@ func RefillStream(ctx context.Context, c *term.Console, node, name, busSeed stri
 	return c.PrintResult(v, "%s has the same messages in %s as the two others; its warning ends within seconds", node, name)
 }
 
-func (v refillResult) differs() bool { return len(v.Found)+len(v.Missing) > 0 }
+func (v refillResult) differs() bool { return len(v.Differences)+len(v.Missing) > 0 }
 
 // clearDeleted removes a node's quarantined files of a stream that no longer exists. It asks for confirmation, because
 // the stream may have been lost and these files may be its last copy.
@@ -86,7 +86,8 @@ func (g *healthGate) clearDeleted(ctx context.Context, h *nodes.Host, v refillRe
 	return g.PrintResult(v, "there is no stream %s, and %s keeps nothing of it", v.Stream, h.Name)
 }
 
-// verifyReplaced waits until a restarted node serves and has the same messages as the others, and ends its warning.
+// verifyReplaced waits until a restarted node serves and has the same messages as the others, and
+// then clears its damage warning.
 func (g *healthGate) verifyReplaced(ctx context.Context, h *nodes.Host, name, busSeed string) error {
 	for g.endpoints.AllReady(ctx) != nil {
 		if stream.Pause(ctx, 500*time.Millisecond) != nil {
@@ -112,7 +113,7 @@ func (g *healthGate) verifyReplaced(ctx context.Context, h *nodes.Host, name, bu
 // findStreamDamage says how one replica of a node differs from the others. It returns an error unless the other nodes
 // serve and hold the same messages in that stream.
 func (g *healthGate) findStreamDamage(ctx context.Context, node, name, busSeed string) (refillResult, error) {
-	v := refillResult{Node: node, Stream: name, Found: []replica.Difference{}, Missing: []string{}}
+	v := refillResult{Node: node, Stream: name, Differences: []replica.Difference{}, Missing: []string{}}
 	if err := g.requireOthersReady(ctx, node); err != nil {
 		return v, err
 	}

@@ -34,7 +34,7 @@ func TestRefillFromEqualNodesOnly(t *testing.T) {
 		"only another is sick": {[]replica.Comparison{damaged("n1")}, bus.Conflict, 0, 0},
 	} {
 		v, err := collectLosses("n3", c.compared)
-		if bus.CodeOf(err) != c.code || len(v.Found) != c.found || len(v.Missing) != c.missing {
+		if bus.CodeOf(err) != c.code || len(v.Differences) != c.found || len(v.Missing) != c.missing {
 			t.Errorf("%s: %+v, %v", name, v, err)
 		}
 	}

@@ -25,13 +25,13 @@ const (
 
 // reloadResult is the result of one reload.
 type reloadResult struct {
-	Node       string `json:"node"`
-	Clients    int    `json:"clients"`      // connections to all servers before the reload
-	Dropped    int    `json:"dropped"`      // peak number of disconnected clients
-	BackMS     int64  `json:"back_ms"`      // milliseconds until the client count recovered; 0 if it never dropped
-	ReadyMS    int64  `json:"ready_ms"`     // until the server had its new configuration and every node was ready
-	LoadedAt   string `json:"loaded_at"`    // by the server's clock
-	NotAllBack bool   `json:"not_all_back"` // some clients did not reconnect; they may have exited
+	Node           string `json:"node"`
+	Clients        int    `json:"clients"`      // connections to all servers before the reload
+	Dropped        int    `json:"dropped"`      // peak number of disconnected clients
+	ReconnectMS    int64  `json:"back_ms"`      // milliseconds until the client count recovered; 0 if it never dropped
+	ReadyMS        int64  `json:"ready_ms"`     // milliseconds until the server had its new configuration and every node was ready
+	LoadedAt       string `json:"loaded_at"`    // time of the reload, by the server's clock
+	ClientsMissing bool   `json:"not_all_back"` // some clients did not reconnect; they may have exited
 }
 
 // Reload makes servers reload their configuration, one at a time: the nodes in only, in that order, or all. It stops at
@@ -87,10 +87,10 @@ func Reload(ctx context.Context, c *term.Console, reach nodes.Reach, only []stri
 func formatReloadResult(r reloadResult) string {
 	s := fmt.Sprintf("reloaded %s: ready in %d ms", r.Node, r.ReadyMS)
 	switch {
-	case r.NotAllBack:
+	case r.ClientsMissing:
 		return s + fmt.Sprintf("; of %d clients some did not come back, at most %d were missing", r.Clients, r.Dropped)
 	case r.Dropped > 0:
-		return s + fmt.Sprintf("; %d of %d clients were cut off and back after %d ms", r.Dropped, r.Clients, r.BackMS)
+		return s + fmt.Sprintf("; %d of %d clients were cut off and back after %d ms", r.Dropped, r.Clients, r.ReconnectMS)
 	}
 	return s + fmt.Sprintf("; none of %d clients was cut off", r.Clients)
 }
@@ -147,9 +147,9 @@ func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock fun
 			j := slices.IndexFunc(current, func(s sys.Server) bool { return s.Name == node })
 			switch missing := r.Clients - countClients(current); {
 			case missing > 0:
-				r.Dropped, r.BackMS, why = max(r.Dropped, missing), 0, fmt.Sprintf("%d clients are not back", missing)
-			case r.Dropped > 0 && r.BackMS == 0:
-				r.BackMS = clock().Sub(began).Milliseconds()
+				r.Dropped, r.ReconnectMS, why = max(r.Dropped, missing), 0, fmt.Sprintf("%d clients are not back", missing)
+			case r.Dropped > 0 && r.ReconnectMS == 0:
+				r.ReconnectMS = clock().Sub(began).Milliseconds()
 			}
 			if r.ReadyMS == 0 && j >= 0 && current[j].ConfigLoadTime.After(before[i].ConfigLoadTime) {
 				if err := reach.AllReady(recoveryCtx); err == nil {
@@ -159,11 +159,11 @@ func reloadServer(ctx context.Context, reach nodes.Reach, node string, clock fun
 				}
 			}
 			waited := clock().Sub(began) > time.Second // a server closes connections a moment after it has answered
-			if r.ReadyMS > 0 && waited && (r.Dropped == 0 || r.BackMS > 0) {
+			if r.ReadyMS > 0 && waited && (r.Dropped == 0 || r.ReconnectMS > 0) {
 				return r, nil
 			}
 			if r.ReadyMS > 0 && clock().Sub(began) > reloadTimeout { // a client that has ended never comes back
-				r.NotAllBack = true
+				r.ClientsMissing = true
 				return r, nil
 			}
 		}

@@ -27,13 +27,13 @@ type nodeRolloutResult struct {
 // Options selects the nodes of a rollout, and sets how to connect to them and how long to wait for the cluster to be
 // healthy.
 type Options struct {
-	Inventory string       // file
-	Access    nodes.Access // over ssh, because units are restarted
+	Inventory string       // path of the inventory file
+	Access    nodes.Access // must use ssh, because units are restarted
 	From      string       // name of the first node; empty: the first of the inventory
 
-	Reach       nodes.Reach   // only CA and seeds are used; the URLs come from the inventory
-	GateTimeout time.Duration // limit of each wait for the gate; 0: 120 s
-	Live        doctor.OpenLive
+	Endpoints   nodes.Reach   // only CA and seeds are used; the URLs come from the inventory
+	GateTimeout time.Duration // timeout of each wait for a healthy cluster; 0 means 120 s
+	Live        doctor.OpenLiveFunc
 }
 
 func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
@@ -41,12 +41,12 @@ func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &healthGate{Console: c, Options: o, inventory: inv, endpoints: o.Reach.ForInventory(inv)}, nil
+	return &healthGate{Console: c, Options: o, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}, nil
 }
 
-// Gate waits until the cluster is healthy enough to take a node down, and returns the number of nodes. On timeout it
+// WaitHealthy waits until the cluster is healthy enough to take a node down, and returns the number of nodes. On timeout it
 // returns bus.Unavailable with the reason.
-func Gate(ctx context.Context, c *term.Console, o Options) (nodes int, err error) {
+func WaitHealthy(ctx context.Context, c *term.Console, o Options) (nodes int, err error) {
 	g, err := newHealthGate(c, o)
 	if err != nil {
 		return 0, err
@@ -54,11 +54,10 @@ func Gate(ctx context.Context, c *term.Console, o Options) (nodes int, err error
 	return len(g.inventory.Nodes), g.waitUntilHealthy(ctx, "")
 }
 
-// Run changes the nodes that need it, one at a time, and waits for the gate before and
-// after each. The verb is restart (all services), upgrade (services whose files have
-// changed since their start) or reload (nats-server loads changed files). It stops at
-// the first failure. Without --yes it only shows which nodes need it. It prints one
-// document.
+// Run changes the nodes that need it, one at a time, and waits for a healthy cluster before and
+// after each. The verb is restart (all services), upgrade (services whose files have changed since
+// their start) or reload (nats-server loads changed files). It stops at the first failure. Without
+// --yes it only shows which nodes need it. It prints one document.
 func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 	g, err := newHealthGate(c, o)
 	if err != nil {
@@ -124,13 +123,13 @@ func rollSequentially(rolled []nodeRolloutResult, do func(i int) error) error {
 	return nil
 }
 
-// withResumeHint adds to an error how to continue, and keeps its code and its next command.
+// withResumeHint adds the command that resumes the rollout to an error, and keeps the error's code and hint.
 func withResumeHint(err error, node, verb string, o Options) error {
 	first := bus.Command("repair %s", node)
 	if known := (*bus.Error)(nil); errors.As(err, &known) && known.Hint != "" {
 		first = known.Hint
 	}
-	options := []string{"--inventory", o.Inventory, "--from", node, "--yes", "--sys-seed", o.Reach.SysSeed}
+	options := []string{"--inventory", o.Inventory, "--from", node, "--yes", "--sys-seed", o.Endpoints.SysSeed}
 	if o.Access.SSHConfig != "" {
 		options = append(options, "--ssh-config", o.Access.SSHConfig)
 	}

@@ -16,7 +16,7 @@ import (
 // command that continues.
 func TestStoppedRolloutGivesResumeCommand(t *testing.T) {
 	reason := bus.E(bus.Unavailable, "the gate stays closed: n2 is not ready")
-	err := withResumeHint(reason, "n2", "restart", Options{Inventory: "nodes.env", Reach: nodes.Reach{SysSeed: "sys.nk"}})
+	err := withResumeHint(reason, "n2", "restart", Options{Inventory: "nodes.env", Endpoints: nodes.Reach{SysSeed: "sys.nk"}})
 	var e *bus.Error
 	if !errors.As(err, &e) || term.ExitCode(err) != term.ExitUnavailable ||
 		!strings.Contains(err.Error(), "n2 is not ready") ||

@@ -28,7 +28,7 @@ func DiskCertificates(ctx context.Context, inv *nodes.Inventory, hosts []*nodes.
 				s.SetServedCerts(ports)
 			}
 		}
-		return s.Rows(dir, now), nil
+		return s.CertStatuses(dir, now), nil
 	})
 	return slices.Concat(lists...)
 }
@@ -44,7 +44,7 @@ func PortCertificates(ctx context.Context, ports []nodes.Port, dir pki.Dir, time
 		if err != nil {
 			return errorRow(port.Address, err), nil
 		}
-		row := pki.PortRow(shown, now)
+		row := pki.PortCertStatus(shown, now)
 		if dir != "" {
 			row.Compare(dir, shown.Cert, now)
 		}

@@ -10,7 +10,7 @@ import (
 
 // commandLine is a parsed command line. Only parseLine makes one.
 type commandLine struct {
-	path          []*cli.Command // root first
+	path          []*cli.Command // the selected command and its parents, root first
 	flags         [][]string     // flags[i] belongs to path[i], as "--name" or "--name=value"
 	seenFlags     map[cli.Flag]bool
 	args          []string
@@ -53,9 +53,9 @@ func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
 			argv = append(l.splitShortFlags(word), argv...)
 		case isFlag(word):
 			argv, err = l.addFlag(word, argv)
-		case l.restoreFlagHyphens(word) != "" && !strings.Contains(l.leaf().ArgsUsage, "TEXT"):
+		case l.restoreFlagHyphens(word) != "" && !strings.Contains(l.selectedCommand().ArgsUsage, "TEXT"):
 			argv, err = l.addFlag(l.restoreFlagHyphens(word), argv)
-		case len(l.leaf().Subcommands) > 0:
+		case len(l.selectedCommand().Subcommands) > 0:
 			err = l.enterSubcommand(word)
 		default:
 			l.args = append(l.args, word)
@@ -67,7 +67,7 @@ func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
 	if l.help || l.version {
 		return l, nil
 	}
-	l.moveOperands()
+	l.movePositionalFlags()
 	return l, l.validate()
 }
 
@@ -75,7 +75,7 @@ func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
 // means stdin.
 func isFlag(word string) bool { return len(word) > 1 && word[0] == '-' }
 
-func (l *commandLine) leaf() *cli.Command { return l.path[len(l.path)-1] }
+func (l *commandLine) selectedCommand() *cli.Command { return l.path[len(l.path)-1] }
 
 // name returns the command as a person types it.
 func (l *commandLine) name() string {
@@ -145,7 +145,7 @@ var suggestedVerbs = map[string][]string{
 }
 
 func (l *commandLine) enterSubcommand(word string) error {
-	next := l.leaf().Command(word)
+	next := l.selectedCommand().Command(word)
 	switch {
 	case next != nil:
 		l.path, l.flags = append(l.path, next), append(l.flags, nil)
@@ -205,7 +205,7 @@ func (l *commandLine) findFlag(flagText string) (level int, flag cli.Flag) {
 
 // validate checks the fully parsed line for a missing subcommand, missing required flags and extra arguments.
 func (l *commandLine) validate() error {
-	leaf := l.leaf()
+	leaf := l.selectedCommand()
 	if len(leaf.Subcommands) > 0 {
 		return Usagef("%s needs a command: %s", l.name(), strings.Join(commandNames(leaf), ", "))
 	}

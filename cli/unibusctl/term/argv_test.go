@@ -118,7 +118,7 @@ func FuzzParseLine(f *testing.F) {
 			t.Errorf("%q is not stable: %q, then %q, %v", s, words, canonicalArgs(again), err)
 		}
 		ran := false
-		l.leaf().Action = func(c *cli.Context) error {
+		l.selectedCommand().Action = func(c *cli.Context) error {
 			ran = true
 			if got := c.Args().Slice(); !slices.Equal(got, l.args) {
 				t.Errorf("%q: the command gets %q, not %q", s, got, l.args)

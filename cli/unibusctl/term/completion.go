@@ -86,7 +86,7 @@ func (l *commandLine) nextPlaceholder(flag cli.Flag) string {
 		}
 		return ""
 	}
-	want := strings.Fields(l.leaf().ArgsUsage)
+	want := strings.Fields(l.selectedCommand().ArgsUsage)
 	n := len(l.args)
 	if len(want) > 0 && strings.HasSuffix(want[len(want)-1], "...") {
 		n = min(n, len(want)-1)
@@ -137,7 +137,7 @@ func (l *commandLine) candidates(partial string) []candidate {
 		}
 		return append(out, candidate{"--help", "show help"})
 	}
-	for _, c := range l.leaf().Subcommands {
+	for _, c := range l.selectedCommand().Subcommands {
 		if !c.Hidden {
 			out = append(out, candidate{c.Name, c.Usage})
 		}

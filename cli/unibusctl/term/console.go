@@ -24,14 +24,14 @@ const Program = "unibusctl"
 type Console struct {
 	In       io.Reader
 	Out, Err Screen
-	Getenv   func(string) string // NO_COLOR
-	Now      func() time.Time    // for progress and elapsed times
+	Getenv   func(string) string // looks up environment variables, such as NO_COLOR
+	Now      func() time.Time    // clock for progress and elapsed times
 
 	JSON    bool          // print data as JSON
 	Verbose bool          // print details at a terminal too
 	Quiet   bool          // print only errors on Err
-	Yes     bool          // ask for no confirmation
-	NoInput bool          // refuse instead of asking
+	Yes     bool          // skip confirmation prompts
+	NoInput bool          // fail instead of prompting
 	Color   string        // auto, always, never
 	Timeout time.Duration // value of --timeout; 0 means each command's default
 	Version string        // program version; if empty, the version from the build info is used
@@ -47,8 +47,8 @@ type Console struct {
 	// USER, and before holds the preceding arguments. It must return quickly, and may be nil.
 	CompleteArg func(ctx context.Context, command, noun string, before []string) []string
 
-	Command     string          // as typed, "unibusctl user revoke"; for hints
-	Args        []string        // its arguments, without flags
+	Command     string          // the command as typed, such as "unibusctl user revoke"; for hints
+	Args        []string        // the arguments of Command, without flags
 	Interrupted <-chan struct{} // closed by SIGINT, SIGTERM and SIGHUP
 
 	stdinSpool     *os.File // temporary copy of stdin; see InputPath
@@ -69,8 +69,8 @@ func (c *Console) WithTimeout(ctx context.Context, limit time.Duration) (context
 	return context.WithTimeout(ctx, cmp.Or(c.Timeout, limit))
 }
 
-// Run executes one command line against the tree below root. before runs between
-// the parsing of the flags and the command.
+// Run executes one command line against the command tree root. before runs after the flags are
+// parsed and before the command.
 func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, before cli.BeforeFunc) error {
 	c.Command = root.Name
 	c.Out.interrupted, c.Err.interrupted = c.Interrupted, c.Interrupted
@@ -114,7 +114,7 @@ func runCommand(ctx context.Context, c *Console, line *commandLine, before cli.B
 	if err != nil {
 		return err
 	}
-	return line.leaf().Action(values[len(values)-1])
+	return line.selectedCommand().Action(values[len(values)-1])
 }
 
 // parseFlagValues parses the flag values. It returns a cli.Context for each command on the line, root first.

@@ -39,7 +39,7 @@ func (s Severity) Worse(t Severity) Severity {
 // Finding is one thing that is wrong in one file, and how to repair it.
 type Finding struct {
 	File     string   `json:"file"`
-	Line     int      `json:"line,omitempty"` // from 1; 0: the whole file
+	Line     int      `json:"line,omitempty"` // counts from 1; 0 means the whole file
 	Severity Severity `json:"severity"`
 	Problem  string   `json:"problem"`
 	Fix      string   `json:"fix"`

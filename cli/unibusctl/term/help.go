@@ -37,11 +37,11 @@ func guideFor(c *Console, root *cli.Command, argv []string) (text string, ok boo
 }
 
 func writeHelp(h *helpWriter, l *commandLine) {
-	c := l.leaf()
+	c := l.selectedCommand()
 	about, examples := splitExamples(c.Description)
-	h.writeWrapped("", indent, l.name()+" - "+c.Usage)
+	h.writeWrapped("", continuationIndent, l.name()+" - "+c.Usage)
 	h.WriteString("\nUsage:\n")
-	h.writeWrapped(indent, indent+indent, usageLine(l))
+	h.writeWrapped(continuationIndent, continuationIndent+continuationIndent, usageLine(l))
 	writeCommands(h, l)
 	if about != "" {
 		h.WriteString("\n")
@@ -67,7 +67,7 @@ func writeHelp(h *helpWriter, l *commandLine) {
 // writeCommands lists the subcommands by task. Those in no group come last.
 func writeCommands(h *helpWriter, l *commandLine) {
 	groups := slices.Clone(l.syntax.Groups[l.syntaxKey()])
-	rest := slices.DeleteFunc(commandNames(l.leaf()), func(name string) bool {
+	rest := slices.DeleteFunc(commandNames(l.selectedCommand()), func(name string) bool {
 		return slices.ContainsFunc(groups, func(g Group) bool { return slices.Contains(g.Commands, name) })
 	})
 	if len(rest) > 0 {
@@ -86,7 +86,7 @@ func writeCommands(h *helpWriter, l *commandLine) {
 }
 
 func usageLine(l *commandLine) string {
-	c := l.leaf()
+	c := l.selectedCommand()
 	switch {
 	case c.UsageText != "":
 		return c.UsageText
@@ -109,7 +109,7 @@ func usageLine(l *commandLine) string {
 func splitExamples(description string) (about, examples string) {
 	lines := strings.Split(description, "\n")
 	first := len(lines)
-	for first > 0 && strings.HasPrefix(lines[first-1], indent) {
+	for first > 0 && strings.HasPrefix(lines[first-1], continuationIndent) {
 		first--
 	}
 	about = strings.TrimSuffix(strings.TrimSpace(strings.Join(lines[:first], "\n")), "Example:")
@@ -177,9 +177,9 @@ func widestTerm(items [][2]string) (width int) {
 // writeList writes terms with their explanations in a second column.
 func (h *helpWriter) writeList(title string, items [][2]string, termWidth int) {
 	h.WriteString("\n" + title + ":\n")
-	column := strings.Repeat(" ", len(indent)+termWidth+2)
+	column := strings.Repeat(" ", len(continuationIndent)+termWidth+2)
 	for _, item := range items {
-		first := indent + item[0]
+		first := continuationIndent + item[0]
 		if len(item[0]) > termWidth {
 			h.WriteString(first + "\n")
 			first = ""
@@ -206,7 +206,7 @@ func (h *helpWriter) writeDescription(text string) {
 		paragraph = nil
 	}
 	for line := range strings.SplitSeq(lineContinuationPattern.ReplaceAllString(text, ""), "\n") {
-		if line != "" && !strings.HasPrefix(line, indent) {
+		if line != "" && !strings.HasPrefix(line, continuationIndent) {
 			paragraph = append(paragraph, line)
 			continue
 		}
@@ -220,9 +220,9 @@ func (h *helpWriter) writeDescription(text string) {
 		}
 		command, comment, commented := strings.Cut(line, " # ")
 		if commented {
-			h.writeWrapped(indent+"# ", indent+"# ", comment)
+			h.writeWrapped(continuationIndent+"# ", continuationIndent+"# ", comment)
 		}
-		h.wrapWords(indent, "      ", shellWordPattern.FindAllString(command, -1), ` \`)
+		h.wrapWords(continuationIndent, "      ", shellWordPattern.FindAllString(command, -1), ` \`)
 	}
 	flush()
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/text"
 )
 
-// indent is the prefix of continuation lines.
-const indent = "  "
+// continuationIndent is the prefix of continuation lines.
+const continuationIndent = "  "
 
 // PrintMessage prints an untrusted message body under a heading with its sender and time. Only headings start in column 0,
 // so a body cannot pass for another message or for output of unibusctl. A multi-line body goes below its heading,
@@ -22,8 +22,8 @@ func (c *Console) PrintMessage(heading, body string) error {
 		for line := range strings.SplitSeq(body, "\n") {
 			b.WriteString("\n")
 			if strings.TrimSpace(line) != "" {
-				b.WriteString(indent)
-				wrapLine(&b, line, len(indent), width)
+				b.WriteString(continuationIndent)
+				wrapLine(&b, line, len(continuationIndent), width)
 			}
 		}
 	} else {
@@ -67,7 +67,7 @@ func wrapLine(b *strings.Builder, line string, at, width int) {
 		b.WriteString(line)
 		return
 	}
-	next := func() { b.WriteString("\n" + indent); at = len(indent) }
+	next := func() { b.WriteString("\n" + continuationIndent); at = len(continuationIndent) }
 	for line != "" {
 		word := strings.TrimLeftFunc(line, unicode.IsSpace)
 		space := line[:len(line)-len(word)]
@@ -80,7 +80,7 @@ func wrapLine(b *strings.Builder, line string, at, width int) {
 			at += size
 			continue
 		}
-		if at > len(indent) {
+		if at > len(continuationIndent) {
 			next()
 		}
 		if isLink(word) {
@@ -89,7 +89,7 @@ func wrapLine(b *strings.Builder, line string, at, width int) {
 			continue
 		}
 		for _, r := range word {
-			if at+runeWidth(r) >= width && at > len(indent) {
+			if at+runeWidth(r) >= width && at > len(continuationIndent) {
 				next()
 			}
 			b.WriteRune(r)

@@ -11,8 +11,9 @@ import (
 // errorLinePattern finds the line in an error of the YAML parser or of text/template.
 var errorLinePattern = regexp.MustCompile(`(?:line |template: \w+:)(\d+):`)
 
-// ExplainSyntax adds the likely cause to a parser's error, if the text has what editors, chats and web pages leave
-// in pasted text. Such characters look right on the screen, so the parser's own message does not help.
+// ExplainSyntax adds the likely cause to a parser's error if the text contains characters that
+// editors, chats and web pages put into pasted text. Such characters look right on the screen, so
+// the parser's own message does not help.
 func ExplainSyntax(text string, err error) error {
 	near := 1 // the YAML parser omits the number of the first line
 	if m := errorLinePattern.FindStringSubmatch(err.Error()); m != nil {
@@ -54,7 +55,7 @@ func describePasteError(line string) string {
 	return ""
 }
 
-// describeLookalike returns "NAME: REMEDY" for a character that looks like syntax and is none, or "".
+// describeLookalike returns "NAME: REMEDY" for a character that looks like a syntax character but is not one, or "".
 func describeLookalike(r rune) string {
 	switch {
 	case r == '\t':

@@ -49,8 +49,8 @@ func (c *Console) PrintWrapped(format string, args ...any) error {
 // commandStartPattern matches the start of a shell command within a message.
 var commandStartPattern = regexp.MustCompile(`(^|: |, )(unibusctl|nats|curl|for url in|systemctl|journalctl|df|chmod) `)
 
-// wrapMessage wraps one printable line to a window; 0 is a pipe. A command in it is not broken, so
-// that it can be copied.
+// wrapMessage wraps one printable line to the given width; 0 disables wrapping. A command in the
+// line is not broken, so that it can be copied.
 func wrapMessage(line string, width int) string {
 	if width == 0 || displayWidth(line) < width {
 		return line
@@ -65,7 +65,7 @@ func wrapMessage(line string, width int) string {
 	var b strings.Builder
 	wrapLine(&b, prose, 0, width)
 	if command != "" {
-		b.WriteString("\n" + indent + command)
+		b.WriteString("\n" + continuationIndent + command)
 	}
 	return b.String()
 }
@@ -104,8 +104,8 @@ func (c *Console) PrintFields(fields [][2]string) error {
 	var b strings.Builder
 	for _, f := range fields {
 		var value strings.Builder
-		wrapLine(&value, OneLine(f[1]), len(indent), max(width-len(column), minWrapWidth)+len(indent))
-		fmt.Fprintf(&b, "%-*s%s\n", len(column), f[0]+":", strings.ReplaceAll(value.String(), "\n"+indent, "\n"+column))
+		wrapLine(&value, OneLine(f[1]), len(continuationIndent), max(width-len(column), minWrapWidth)+len(continuationIndent))
+		fmt.Fprintf(&b, "%-*s%s\n", len(column), f[0]+":", strings.ReplaceAll(value.String(), "\n"+continuationIndent, "\n"+column))
 	}
 	return c.Out.print(b.String())
 }

@@ -11,11 +11,11 @@ import (
 // Progress is a progress line on stderr. It prints nothing if stderr is not a
 // terminal.
 type Progress struct {
-	w     *Screen // nil: print nothing
-	name  string
-	width int
-	plain bool
-	now   func() time.Time
+	screen *Screen // nil: print nothing
+	name   string
+	width  int
+	plain  bool
+	now    func() time.Time
 
 	mu          sync.Mutex
 	startedAt   time.Time
@@ -30,14 +30,14 @@ func (c *Console) Progress(name string) *Progress {
 	if c.Quiet || !tty {
 		return p
 	}
-	p.w, p.width, p.startedAt = &c.Err, cmp.Or(width, 80), c.Now()
+	p.screen, p.width, p.startedAt = &c.Err, cmp.Or(width, 80), c.Now()
 	p.plain = c.Color == "never" || c.Getenv("NO_COLOR") != ""
 	return p
 }
 
 // Update draws the line, at most ten times a second. It is safe for concurrent use.
 func (p *Progress) Update(done, total int64) {
-	if p.w == nil {
+	if p.screen == nil {
 		return
 	}
 	p.mu.Lock()
@@ -47,7 +47,7 @@ func (p *Progress) Update(done, total int64) {
 		return
 	}
 	p.lastDrawnAt = now
-	p.w.redraw(p.formatLine(done, total, now.Sub(p.startedAt)))
+	p.screen.redraw(p.formatLine(done, total, now.Sub(p.startedAt)))
 }
 
 func (p *Progress) formatLine(done, total int64, took time.Duration) string {
@@ -85,11 +85,11 @@ func padOrTruncate(s string, width int) string {
 
 // Clear removes the line, so that other output can follow.
 func (p *Progress) Clear() {
-	if p.w == nil {
+	if p.screen == nil {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.w.redraw(strings.Repeat(" ", max(0, p.width-1)))
-	p.w.redraw("")
+	p.screen.redraw(strings.Repeat(" ", max(0, p.width-1)))
+	p.screen.redraw("")
 }

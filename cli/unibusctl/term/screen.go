@@ -25,7 +25,7 @@ type Screen struct {
 // NewScreen returns a Screen that prints to w.
 func NewScreen(w io.Writer) Screen { return Screen{w: w} }
 
-// print writes text after it has made it printable.
+// print sanitizes text and writes it.
 func (s Screen) print(text string) error {
 	_, err := io.WriteString(interruptibleWriter(s), Printable(text))
 	return err

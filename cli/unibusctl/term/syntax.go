@@ -11,14 +11,14 @@ import (
 // Syntax extends the command tree with other spellings, and groups it for the help. Commands are
 // written without the program's name, as in "room approve"; "" is the root.
 type Syntax struct {
-	// Aliases maps a command line to the one that it runs.
+	// Aliases maps an alias to the command line that it runs.
 	Aliases map[string]string
 	// Deprecated maps the former name of a command to today's. It still runs, and only the
 	// manual page lists it.
 	Deprecated map[string]string
 	// Operands names the flags of a command whose values may also follow its arguments.
 	Operands map[string][]string
-	// Hints explains a command or flag that does not exist, but that people guess. A key is a
+	// Hints explains commands and flags that people guess but that do not exist. A key is a
 	// command, a command and a flag, or a flag alone.
 	Hints map[string]UsageError
 	// Groups orders the subcommands of a command by task.
@@ -50,7 +50,7 @@ func (l *commandLine) syntaxKey(words ...string) string {
 // expandAlias resolves a word that is not a subcommand as an alias, plural or synonym. It returns the arguments to parse
 // instead of word and rest; ok is false if nothing matches.
 func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok bool) {
-	at := l.leaf()
+	at := l.selectedCommand()
 	if len(at.Subcommands) == 0 || isFlag(word) || at.Command(word) != nil {
 		return nil, false
 	}
@@ -117,9 +117,9 @@ func resolveVerb(noun *cli.Command, verb string, rest []string) string {
 	return ""
 }
 
-// moveOperands turns surplus arguments into the values of the flags that Syntax.Operands names.
-func (l *commandLine) moveOperands() {
-	own := len(strings.Fields(l.leaf().ArgsUsage))
+// movePositionalFlags turns surplus arguments into the values of the flags that Syntax.Operands names.
+func (l *commandLine) movePositionalFlags() {
+	own := len(strings.Fields(l.selectedCommand().ArgsUsage))
 	for _, name := range l.syntax.Operands[l.syntaxKey()] {
 		level, flag := l.findFlag("--" + name)
 		if len(l.args) <= own || l.seenFlags[flag] || l.pasteErrorHint(l.args[own]) != "" {
@@ -132,7 +132,7 @@ func (l *commandLine) moveOperands() {
 
 // unknownCommand explains a word that is no subcommand.
 func (l *commandLine) unknownCommand(word string) error {
-	problem, names := "unknown command "+Quote(word), commandNames(l.leaf())
+	problem, names := "unknown command "+Quote(word), commandNames(l.selectedCommand())
 	if hint, ok := l.syntax.Hints[l.syntaxKey(word)]; ok {
 		return &UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
 	}
@@ -160,7 +160,7 @@ func (l *commandLine) unknownCommand(word string) error {
 // findNestedCommands returns the commands with this verb one level down: "room ack" for ack.
 func (l *commandLine) findNestedCommands(verb string) (found []string) {
 	for _, verbs := range [][]string{{verb}, synonyms[verb], suggestedVerbs[verb]} {
-		for _, noun := range l.leaf().Subcommands {
+		for _, noun := range l.selectedCommand().Subcommands {
 			if i := slices.IndexFunc(verbs, func(v string) bool { return noun.Command(v) != nil }); i >= 0 {
 				found = append(found, noun.Name+" "+verbs[i])
 			}

@@ -33,6 +33,5 @@ func keepOwner(f *os.File, old fs.FileInfo) {
 	}
 }
 
-// ignoreSIGTTIN lets reads of the terminal fail in the background, instead of stopping
-// the process.
+// ignoreSIGTTIN makes terminal reads fail while the process is in the background, instead of stopping it.
 func ignoreSIGTTIN() { signal.Ignore(syscall.SIGTTIN) }

@@ -78,8 +78,8 @@ func (t *Table) renderPlain(width int) string {
 // minWrapWidth is the width below which a wrapped column is harder to read than labels.
 const minWrapWidth = 20
 
-// wrapLastColumn continues the text of the last column below itself. lines are those of the
-// table in plain columns. ok is false if the other columns leave too little space.
+// wrapLastColumn wraps the text of the last column within that column. lines are the rows of the
+// unwrapped table. ok is false if the other columns leave too little space.
 func (t *Table) wrapLastColumn(lines []string, width int) (wrapped []string, ok bool) {
 	last := len(t.header) - 1
 	start := strings.LastIndex(lines[0], strings.ToUpper(fmt.Sprint(t.header[last])))
@@ -97,8 +97,8 @@ func (t *Table) wrapLastColumn(lines []string, width int) (wrapped []string, ok 
 			return nil, false
 		}
 		var b strings.Builder
-		wrapLine(&b, cell, len(indent), width-start+len(indent))
-		wrapped = append(wrapped, left+strings.ReplaceAll(b.String(), "\n"+indent, "\n"+strings.Repeat(" ", start)))
+		wrapLine(&b, cell, len(continuationIndent), width-start+len(continuationIndent))
+		wrapped = append(wrapped, left+strings.ReplaceAll(b.String(), "\n"+continuationIndent, "\n"+strings.Repeat(" ", start)))
 	}
 	return wrapped, longestLine(strings.Join(wrapped, "\n")) < width
 }
@@ -120,7 +120,7 @@ func (t *Table) renderLabelled(width int) (lines []string) {
 			case displayWidth(line+"  "+value) < width:
 				line += "  " + value
 			default:
-				lines, line = append(lines, line), indent+value
+				lines, line = append(lines, line), continuationIndent+value
 			}
 		}
 		lines = append(lines, line)

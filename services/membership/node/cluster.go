@@ -20,8 +20,8 @@ import (
 // statsSubjectSuffix follows bus.NodeSubject in the subject of a node's measurements.
 const statsSubjectSuffix = ".measures"
 
-// refreshMembers fetches the cluster's member list if a node is silent. A server does not know the name of
-// a dead node that it has never seen; such a list is discarded.
+// refreshMembers fetches the cluster's member list if a node is unresponsive. A server does not
+// know the name of a dead node that it has never seen; such a list is discarded.
 func (n *Node) refreshMembers(ctx context.Context) {
 	var members []string
 	if slices.ContainsFunc(n.Cluster().Nodes, func(c bus.ClusterNode) bool { return c.Status == bus.NodeUnresponsive }) {
@@ -47,7 +47,7 @@ func (n *Node) publishStats(ctx context.Context) {
 		n.refreshMembers(ctx)
 		if out, err := m.collect(ctx, n.cfg.Now()); err == nil { // runChecks reports an unresponsive server
 			n.mu.Lock()
-			out.Records, out.Damage = n.recordCounts, n.storeReport.Notices[:min(len(n.storeReport.Notices), maxNotices)]
+			out.RecordCounts, out.Damage = n.recordCounts, n.storeReport.Notices[:min(len(n.storeReport.Notices), maxNotices)]
 			out.Warnings = append(out.Warnings, storeWarnings(n.cfg.Node, n.storeReport)...)
 			n.mu.Unlock()
 			if data, err := json.Marshal(out); err == nil {
@@ -122,7 +122,7 @@ func (n *Node) differencesLocked() []replica.Difference {
 	for node, m := range n.stats {
 		if now.Sub(m.lastSeen) < 2*statsInterval {
 			reports[node], servers = m.reports, max(servers, m.Servers)
-			records[node] = m.Records
+			records[node] = m.RecordCounts
 		}
 	}
 	return append(replica.Compare(reports, servers), replica.CompareRecords(records)...)
@@ -145,7 +145,7 @@ func (n *Node) Cluster() bus.Cluster {
 			c.Why = statusReason(p, status)
 		}
 		if m := n.stats[p.Node]; m != nil {
-			c.Server, c.MetaLeader, c.Replicas, c.Leads, c.Space = m.Server, m.MetaLeader, len(m.Replicas), m.Leads, m.Space
+			c.Server, c.MetaLeader, c.Replicas, c.Leads, c.Space = m.Server, m.MetaLeader, len(m.Replicas), m.LeaderCount, m.Space
 			c.Memory = m.Memory
 			c.Streams = append(c.Streams, m.Streams...)
 			c.Warnings, c.Certificates, c.Messages = append(c.Warnings, m.Warnings...), append(c.Certificates,
@@ -171,38 +171,38 @@ func (n *Node) Cluster() bus.Cluster {
 }
 
 var (
-	descServes = prometheus.NewDesc("unibus_node_serves", "1 if the last report of a node says that it serves.",
+	servingDesc = prometheus.NewDesc("unibus_node_serves", "1 if the last report of a node says that it serves.",
 		[]string{"peer"}, nil)
-	descFaults  = prometheus.NewDesc("unibus_node_faults", "Faults that a node reports about itself.", []string{"peer"}, nil)
-	descWarns   = prometheus.NewDesc("unibus_node_warnings", "Warnings that a node reports about itself.", []string{"peer"}, nil)
-	descDamaged = prometheus.NewDesc("unibus_node_damaged_replicas",
+	faultsDesc          = prometheus.NewDesc("unibus_node_faults", "Faults that a node reports about itself.", []string{"peer"}, nil)
+	warningsDesc        = prometheus.NewDesc("unibus_node_warnings", "Warnings that a node reports about itself.", []string{"peer"}, nil)
+	damagedReplicasDesc = prometheus.NewDesc("unibus_node_damaged_replicas",
 		"Replicas of a node that are damaged or differ from the others, until they are repaired.", []string{"peer"}, nil)
-	descAhead = prometheus.NewDesc("unibus_node_clock_ahead_seconds",
+	clockOffsetDesc = prometheus.NewDesc("unibus_node_clock_ahead_seconds",
 		"Seconds by which the clock of a node is ahead of this node's clock.", []string{"peer"}, nil)
-	descFree = prometheus.NewDesc("unibus_node_free_bytes", "Free space on the file system of a node's store.",
+	freeSpaceDesc = prometheus.NewDesc("unibus_node_free_bytes", "Free space on the file system of a node's store.",
 		[]string{"peer"}, nil)
 )
 
 // Collector returns metrics about all nodes. It does no I/O.
 func (n *Node) Collector() prometheus.Collector { return collector{n} }
 
-type collector struct{ n *Node }
+type collector struct{ node *Node }
 
 func (collector) Describe(chan<- *prometheus.Desc) {}
 
 func (c collector) Collect(ch chan<- prometheus.Metric) {
-	for _, p := range c.n.Cluster().Nodes {
+	for _, p := range c.node.Cluster().Nodes {
 		serves := 0.0
 		if p.Status == bus.NodeServing {
 			serves = 1
 		}
-		c.n.mu.Lock()
-		damaged := c.n.damagedLocked(p.Node)
-		c.n.mu.Unlock()
+		c.node.mu.Lock()
+		damaged := c.node.damagedLocked(p.Node)
+		c.node.mu.Unlock()
 		for d, value := range map[*prometheus.Desc]float64{
-			descDamaged: float64(damaged),
-			descServes:  serves, descFaults: float64(len(p.Faults)), descWarns: float64(len(p.Warnings)),
-			descAhead: float64(p.AheadMS) / 1000, descFree: float64(p.Space.Free),
+			damagedReplicasDesc: float64(damaged),
+			servingDesc:         serves, faultsDesc: float64(len(p.Faults)), warningsDesc: float64(len(p.Warnings)),
+			clockOffsetDesc: float64(p.AheadMS) / 1000, freeSpaceDesc: float64(p.Space.Free),
 		} {
 			ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, p.Node)
 		}

@@ -16,15 +16,16 @@ import (
 )
 
 const (
-	// reportTimeout is the age at which the report of the store check proves that the check does not run.
+	// reportTimeout is the age after which the store check's report shows that the check has stopped running.
 	reportTimeout = 2 * time.Minute
-	// maxNotices is the number of damaged replicas that a node names to the others.
+	// maxNotices is the maximum number of damaged replicas that a node reports to its peers.
 	maxNotices = 100
-	// restartForDamage is the fault of a node that asks to restart its server. The other nodes know it by this text.
-	restartForDamage = "its nats-server must restart to set damaged files aside"
+	// restartForDamageText is the fault text with which a node requests a restart of its server. The
+	// other nodes recognize the request by this text.
+	restartForDamageText = "its nats-server must restart to set damaged files aside"
 )
 
-// readStoreReport reads the report of the background check. started is when this process began to read it.
+// readStoreReport reads the report of the background store check. started is when this process began to watch for it.
 func (n *Node) readStoreReport(started time.Time) {
 	if n.cfg.StoreReport == "" {
 		return
@@ -42,8 +43,8 @@ func (n *Node) readStoreReport(started time.Time) {
 func storeWarnings(node string, r storecheck.Report) (out []bus.NodeFault) {
 	for _, d := range r.Notices[:min(len(r.Notices), maxNotices)] {
 		what := map[storecheck.State]string{
-			storecheck.InUse: "is damaged", storecheck.SetAside: "was damaged, and is replaced",
-			storecheck.PutBack: "is damaged, and was put back",
+			storecheck.StateInUse: "is damaged", storecheck.StateQuarantined: "was damaged, and is replaced",
+			storecheck.StateRestored: "is damaged, and was put back",
 		}[d.State]
 		out = append(out, bus.NodeFault{
 			What: fmt.Sprintf("its replica of %s %s: %s", d.Stream, what, d.What),
@@ -69,9 +70,9 @@ func refillCommand(node, stream string) string {
 	return bus.Command("unibusctl cluster refill %s --stream %s", node, stream)
 }
 
-// Damaged returns the number of replicas of this node that are damaged or that differ from the others, until an
+// DamagedReplicas returns the number of replicas of this node that are damaged or that differ from the others, until an
 // operator has repaired them.
-func (n *Node) Damaged() int {
+func (n *Node) DamagedReplicas() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.damagedLocked(n.cfg.Node)
@@ -90,7 +91,7 @@ func (n *Node) damagedLocked(node string) int {
 	return len(streams)
 }
 
-func (n *Node) noticesLocked(node string) []storecheck.Notice {
+func (n *Node) noticesLocked(node string) []storecheck.DamageNotice {
 	if node == n.cfg.Node {
 		return n.storeReport.Notices
 	}
@@ -100,8 +101,9 @@ func (n *Node) noticesLocked(node string) []storecheck.Notice {
 	return nil
 }
 
-// provesDamage reports whether only damage can cause a difference. In a bucket a server that was killed may keep
-// expired messages for ever. Those of the users bucket are not counted.
+// provesDamage reports whether a difference between replicas can only be caused by damage. In a
+// bucket, a server that was killed may keep expired messages forever. The counts of the users
+// bucket exclude them.
 func provesDamage(d replica.Difference) bool {
 	return !d.Lags && (d.Stream == stream.Name(stream.Users) || !strings.HasPrefix(d.Stream, "KV_"))
 }
@@ -133,7 +135,7 @@ func differenceWarning(d replica.Difference) bus.NodeFault {
 // of a catch-up.
 func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 	for _, d := range n.noticesLocked(node) {
-		if d.State != storecheck.SetAside {
+		if d.State != storecheck.StateQuarantined {
 			streams = append(streams, d.Stream)
 		}
 	}
@@ -178,7 +180,7 @@ func (n *Node) stepDownDamaged(ctx context.Context) {
 	}
 	for _, a := range j.Accounts {
 		nc := n.cfg.Rooms
-		if a.Name == storeAccount {
+		if a.Name == monitoredAccount {
 			nc = n.cfg.Conn
 		}
 		for _, s := range a.Streams {
@@ -226,37 +228,38 @@ func (n *Node) watchStore(ctx context.Context) {
 // request one now. The server is restarted once per damage notice: if that does not help, a second restart
 // would not either.
 func (n *Node) restartFault(f healthInput) []fault {
-	requested := slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.What == restartForDamage })
-	stopped := !n.health.unreachableSince.IsZero() && strings.HasSuffix(n.supervisor.stopReason, restartForDamage)
+	requested := slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.What == restartForDamageText })
+	stopped := !n.health.unreachableSince.IsZero() && strings.HasSuffix(n.supervisor.stopReason, restartForDamageText)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	needed, complete := false, true
 	for _, d := range n.storeReport.Notices {
 		if stopped {
-			n.restarted[d.Stream] = d.Since
+			n.restartedFor[d.Stream] = d.Since
 		}
-		if d.State == storecheck.InUse && !n.restarted[d.Stream].Equal(d.Since) {
+		if d.State == storecheck.StateInUse && !n.restartedFor[d.Stream].Equal(d.Since) {
 			needed = needed || requested && n.decision.outOfService || n.healthyPeerLocked(d.Stream) != ""
 		}
 	}
 	for node, m := range n.stats {
-		complete = complete && (node == n.cfg.Node || !m.CatchesUp || f.now.Sub(m.lastSeen) > peerExpiry)
+		complete = complete && (node == n.cfg.Node || !m.CatchingUp || f.now.Sub(m.lastSeen) > peerExpiry)
 	}
 	if !needed || len(n.cfg.ServerCommand) == 0 {
 		return nil
 	}
-	if safe := requested && n.decision.outOfService || complete && f.mayAskForRestart(); !safe {
+	if safe := requested && n.decision.outOfService || complete && f.mayRequestRestart(); !safe {
 		return nil
 	}
-	return []fault{{bus.NodeFault{What: restartForDamage, Next: "unibusctl cluster status"}, true}}
+	return []fault{{bus.NodeFault{What: restartForDamageText, Next: "unibusctl cluster status"}, true}}
 }
 
-// mayAskForRestart reports whether this node may treat its damage as a fault now. A faulty node lets no other one
-// leave. So it asks only while all others serve, and if two ask at once, the one whose name sorts last waits.
-func (f healthInput) mayAskForRestart() bool {
+// mayRequestRestart reports whether this node may report its damage as a fault now. A faulty node
+// lets no other node leave service. So it requests a restart only while all others serve, and if
+// two request one at once, the one whose name sorts last waits.
+func (f healthInput) mayRequestRestart() bool {
 	serve := 0
 	for _, p := range f.peers {
-		waits := p.Node > f.node && !p.Away && len(p.Faults) == 1 && p.Faults[0].What == restartForDamage
+		waits := p.Node > f.node && !p.Away && len(p.Faults) == 1 && p.Faults[0].What == restartForDamageText
 		switch {
 		case f.now.Sub(p.lastSeen) > peerExpiry:
 		case f.isFresh(p) && p.Why == "" && (p.Able || waits):

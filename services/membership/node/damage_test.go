@@ -13,7 +13,7 @@ import (
 
 func TestRestartForDamageWaitsForTheOthers(t *testing.T) {
 	now := time.Now()
-	asks := []bus.NodeFault{{What: restartForDamage}}
+	asks := []bus.NodeFault{{What: restartForDamageText}}
 	for name, c := range map[string]struct {
 		other bus.NodeReport
 		heard time.Duration
@@ -34,7 +34,7 @@ func TestRestartForDamageWaitsForTheOthers(t *testing.T) {
 				{NodeReport: bus.NodeReport{Node: "n4", Able: true}, lastSeen: now},
 			},
 		}
-		if got := f.mayAskForRestart(); got != c.want {
+		if got := f.mayRequestRestart(); got != c.want {
 			t.Errorf("%s: n2 asks: %v", name, got)
 		}
 	}
@@ -43,7 +43,7 @@ func TestRestartForDamageWaitsForTheOthers(t *testing.T) {
 // A replica is not set aside if no other node has a better one.
 func TestLeadershipGoesToAnUndamagedNode(t *testing.T) {
 	now := time.Now()
-	damage := []storecheck.Notice{{Stream: "ROOM_ops", State: storecheck.InUse}}
+	damage := []storecheck.DamageNotice{{Stream: "ROOM_ops", State: storecheck.StateInUse}}
 	n := &Node{
 		cfg:   Config{Node: "n1", Now: func() time.Time { return now }},
 		stats: map[string]*peerStats{"n2": {nodeStats: nodeStats{Damage: damage}}},
@@ -83,10 +83,10 @@ func TestLastingFaultOfARoomIsAWarning(t *testing.T) {
 		{Kind: sys.FaultMissingStream, Stream: "ROOM_ops", Detail: "is not current: stream not found"},
 		{Kind: sys.FaultCopying, Stream: "ROOM_new"},
 	}
-	if got := m.lastingFaults(faults, now); len(got) > 0 {
+	if got := m.persistentFaults(faults, now); len(got) > 0 {
 		t.Errorf("at once: %+v", got)
 	}
-	if got := m.lastingFaults(faults, now.Add(missingStreamTimeout)); len(got) != 1 ||
+	if got := m.persistentFaults(faults, now.Add(missingStreamTimeout)); len(got) != 1 ||
 		got[0].Next != "unibusctl cluster refill n3 --stream ROOM_ops" {
 		t.Errorf("after 30 s: %+v", got)
 	}
@@ -111,7 +111,7 @@ func TestExpiredMessagesOfOthersAreNoDamage(t *testing.T) {
 		cfg:         Config{Node: "n3"},
 		differences: []replica.Difference{{Stream: "KV_UNIBUS_handles", Node: "n3"}, {Stream: "ROOM_ops", Node: "n3", Lags: true}},
 	}
-	if n.Damaged() != 0 || len(n.damagedStreamsLocked("n3")) != 0 {
-		t.Errorf("%d replicas count as damaged", n.Damaged())
+	if n.DamagedReplicas() != 0 || len(n.damagedStreamsLocked("n3")) != 0 {
+		t.Errorf("%d replicas count as damaged", n.DamagedReplicas())
 	}
 }

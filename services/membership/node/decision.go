@@ -13,15 +13,14 @@ import (
 const (
 	// reportTTL is how long a peer's report stays valid. It tolerates one lost report.
 	reportTTL = 5 * time.Second
-	// A leave grant expires grantTTL after its holder's last report of a fault. Another node can get one
-	// after grantCooldown. The difference exceeds reportTTL, so by then the first holder knows that its
-	// grant has expired.
-	grantTTL, grantCooldown = 8 * time.Second, 15 * time.Second
+	// A permit expires permitTTL after its holder's last report of a fault. Another node can get
+	// one after permitCooldown. The difference exceeds reportTTL, so by then the first holder knows
+	// that its permit has expired.
+	permitTTL, permitCooldown = 8 * time.Second, 15 * time.Second
 	// clockSkewGrace is how long two peers must disagree with the local clock before that is a fault. Both
 	// send a new report within that time; a process that was paused first receives stale ones.
 	clockSkewGrace = time.Second
-	// peerExpiry is the time after which a silent node no longer has a vote. A
-	// restart takes less.
+	// peerExpiry is the time after which an unresponsive node's permit is no longer required. A restart takes less.
 	peerExpiry = 2 * time.Minute
 	// minServingPeers is the number of other nodes that must serve before a node may leave:
 	// the quorum of three replicas.
@@ -39,7 +38,7 @@ type healthInput struct {
 	peers       []peer  // all other nodes that have ever reported, sorted by name
 
 	// From the previous decision:
-	grant     leaveGrant
+	permit    drainPermit
 	skewSince time.Time
 }
 
@@ -58,15 +57,15 @@ type peer struct {
 	hasClockOffset bool          // clockOffset is known
 }
 
-// leaveGrant is this node's permission for another node to leave service.
-type leaveGrant struct {
+// drainPermit is this node's permission for another node to take itself out of service.
+type drainPermit struct {
 	node      string
 	renewedAt time.Time // time of the last report in which that node had a fault
 }
 
-// holder returns the node that may leave now, or "".
-func (g leaveGrant) holder(now time.Time) string {
-	if now.Sub(g.renewedAt) < grantTTL {
+// holder returns the node that may leave service now, or "".
+func (g drainPermit) holder(now time.Time) string {
+	if now.Sub(g.renewedAt) < permitTTL {
 		return g.node
 	}
 	return ""
@@ -78,16 +77,16 @@ type decision struct {
 	outOfService bool   // the node must leave service, or stay out of it
 	stayReason   string // why the node serves in spite of its faults
 
-	grant     leaveGrant
+	permit    drainPermit
 	skewSince time.Time // since when peers disagree with the local clock; zero if they agree
 }
 
-// evaluate decides whether a node serves. It does no I/O. Every node calls it every two
-// seconds, and whenever the report of another node changes, and reports the result.
+// evaluate decides whether a node serves. It does no I/O. Every node calls it every two seconds and
+// whenever a peer's report changes, and publishes the result.
 //
-// A node may leave while every other node grants it, and at least two do. A faulty
-// node gives no new grants, and each node gives only one grant at a time. So two
-// nodes never leave together: each would need the other's grant.
+// A node may leave service while every other node permits it, and at least two do. A faulty node
+// gives no new permits, and each node gives only one at a time. So two nodes never leave together:
+// each would need the other's permit.
 func evaluate(f healthInput) decision {
 	v := decision{faults: f.faults}
 	if wrong, why := f.clockFault(); wrong {
@@ -98,19 +97,18 @@ func evaluate(f healthInput) decision {
 			v.faults = append(slices.Clip(v.faults), why)
 		}
 	}
-	v.grant = f.nextGrant(len(v.faults) == 0)
+	v.permit = f.nextPermit(len(v.faults) == 0)
 	if len(v.faults) == 0 {
 		return v
 	}
-	v.stayReason = f.leaveBlocker()
+	v.stayReason = f.drainBlocker()
 	v.outOfService = v.stayReason == ""
 	return v
 }
 
 func (f healthInput) isFresh(p peer) bool { return f.now.Sub(p.lastSeen) < reportTTL }
 
-// clockFault reports whether two others contradict our clock and agree with each
-// other.
+// clockFault reports whether two peers disagree with the local clock and agree with each other.
 func (f healthInput) clockFault() (bool, fault) {
 	var off []time.Duration
 	var who []string
@@ -136,10 +134,10 @@ func (f healthInput) clockFault() (bool, fault) {
 	}, true}
 }
 
-// grantCooldown returns the permission that this node gives from now on.
-func (f healthInput) nextGrant(healthy bool) leaveGrant {
+// nextPermit returns the permit that this node gives from now on.
+func (f healthInput) nextPermit(healthy bool) drainPermit {
 	needs := func(p peer) bool { return f.isFresh(p) && len(p.Faults) > 0 }
-	g, free := f.grant, healthy && f.operational
+	g, free := f.permit, healthy && f.operational
 	for _, p := range f.peers {
 		// A node that fails again need not wait, because nobody else has got a grant since.
 		if p.Node == g.node && needs(p) && (free || g.holder(f.now) != "") {
@@ -147,21 +145,21 @@ func (f healthInput) nextGrant(healthy bool) leaveGrant {
 		}
 	}
 	switch {
-	case f.now.Sub(g.renewedAt) < grantCooldown:
+	case f.now.Sub(g.renewedAt) < permitCooldown:
 		return g
 	case !free:
-		return leaveGrant{}
+		return drainPermit{}
 	}
 	for _, p := range f.peers {
 		if needs(p) {
-			return leaveGrant{p.Node, f.now}
+			return drainPermit{p.Node, f.now}
 		}
 	}
-	return leaveGrant{}
+	return drainPermit{}
 }
 
-// leaveBlocker returns the reason why a faulty node may not leave, or "".
-func (f healthInput) leaveBlocker() string {
+// drainBlocker returns the reason why a faulty node may not leave service, or "".
+func (f healthInput) drainBlocker() string {
 	serve := 0
 	for _, p := range f.peers {
 		switch {

@@ -88,7 +88,7 @@ func TestAtMostOneNodeLeavesService(t *testing.T) {
 				if random.IntN(800) == 0 { // a restart, after which it remembers nothing
 					m.healthInput, m.verdict = healthInput{node: m.node, operational: true}, decision{}
 				}
-				m.now, m.faults, m.grant, m.skewSince = now, nil, m.verdict.grant, m.verdict.skewSince
+				m.now, m.faults, m.permit, m.skewSince = now, nil, m.verdict.permit, m.verdict.skewSince
 				if m.ill {
 					m.faults = []fault{{bus.NodeFault{What: "ill"}, true}}
 				}
@@ -96,7 +96,7 @@ func TestAtMostOneNodeLeavesService(t *testing.T) {
 				m.verdict = evaluate(m.healthInput)
 				m.report = bus.NodeReport{
 					Node: m.node, Able: len(m.verdict.faults) == 0, Away: m.verdict.outOfService,
-					Grant: m.verdict.grant.holder(now),
+					Grant: m.verdict.permit.holder(now),
 				}
 				for _, f := range m.verdict.faults {
 					m.report.Faults = append(m.report.Faults, f.NodeFault)
@@ -146,7 +146,7 @@ func TestLeaveGrantRenewal(t *testing.T) {
 		}
 		return p
 	}
-	var g leaveGrant
+	var g drainPermit
 	for _, c := range []struct {
 		after  time.Duration
 		n2, n3 bool // ill
@@ -163,9 +163,9 @@ func TestLeaveGrantRenewal(t *testing.T) {
 	} {
 		now := testStart.Add(c.after)
 		g = evaluate(healthInput{
-			now: now, node: "n1", operational: true, grant: g,
+			now: now, node: "n1", operational: true, permit: g,
 			peers: []peer{report("n2", c.n2, now), report("n3", c.n3, now)},
-		}).grant
+		}).permit
 		if got := g.holder(now); got != c.holder {
 			t.Errorf("after %s: %q may leave, want %q", c.after, got, c.holder)
 		}

@@ -27,10 +27,10 @@ const (
 	recoveryTime = 5 * time.Second
 )
 
-// storeAccount is the account whose streams are checked every two seconds. The services write to it every
+// monitoredAccount is the account whose streams are checked every two seconds. The services write to it every
 // second, so it shows first that a store accepts no writes. Its number of streams does not grow with the
 // number of rooms. statsCollector checks the other account.
-const storeAccount = "CTRL"
+const monitoredAccount = "CTRL"
 
 // serverHealth derives the faults of the local server from its responses.
 type serverHealth struct {
@@ -50,7 +50,7 @@ type serverHealth struct {
 func checkServer(ctx context.Context, monitor *sys.Monitor) ([]sys.StoreFault, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	return monitor.StoreFaults(ctx, storeAccount)
+	return monitor.StoreFaults(ctx, monitoredAccount)
 }
 
 // observe records the response to the check that began at now.
@@ -86,8 +86,8 @@ func (e *serverHealth) observe(now time.Time, found []sys.StoreFault, err error)
 	since(&e.missingSince, len(missing) > 0)
 }
 
-// shortCause shortens the error text of a failed write. Its beginning names files, and
-// /healthz is public. After a full disk a server disables JetStream.
+// shortCause shortens the error text of a failed write, because its beginning contains file paths
+// and /healthz is public. After a full disk a server disables JetStream.
 func shortCause(detail string) string {
 	if strings.Contains(detail, "not enabled") {
 		return jetStreamDisabledText

@@ -29,8 +29,8 @@ const silenceTimeout = 12 * time.Second
 // Config configures a Node.
 type Config struct {
 	Node    string
-	Conn    *nats.Conn // account CTRL
-	Rooms   *nats.Conn // account BUS
+	Conn    *nats.Conn // connection to account CTRL
+	Rooms   *nats.Conn // connection to account BUS
 	Monitor *sys.Monitor
 	// command for the local nats-server, to which "stop" or "start" is appended; nil: none
 	ServerCommand []string
@@ -38,8 +38,8 @@ type Config struct {
 	Roots         func() (*x509.CertPool, error) // CAs of the other nodes' APIs
 	IsOperational func() bool                    // reports whether the services of this node run and are connected
 	Ready         func() (bool, string)          // reports whether the node may serve, and else the reason
-	CertExpiry    func() time.Time               // end of the API certificate
-	// reports whether a stream is that of an archived room, which is as large as its content
+	CertExpiry    func() time.Time               // returns the expiry of the API certificate
+	// reports whether a stream belongs to an archived room, whose size limit equals its content
 	IsArchived      func(stream string) bool
 	Audit           func(e bus.AuditEntry) // writes to the audit log; must not block
 	OnServiceChange func(away string)      // called when OutOfServiceReason changes
@@ -65,19 +65,19 @@ type Node struct {
 	decision      decision
 	lastReport    bus.NodeReport
 	lastReportAt  time.Time
-	auditedStatus map[string]bus.NodeStatus // status of the other nodes in the audit log
+	auditedStatus map[string]bus.NodeStatus // the status of each peer that was last written to the audit log
 	supervisor    *supervisor
 	blockedSince  time.Time            // since when this node is faulty and may not leave
-	restarted     map[string]time.Time // by stream: Since of the notice for which the server was restarted
+	restartedFor  map[string]time.Time // by stream: the time of the damage notice for which the server was restarted
 
 	mu           sync.Mutex
 	outOfService string // why the node has left service; "" while it serves
 	degraded     string // the node's fault, and why it serves in spite of it
 	allNodes     []peer // all nodes, this one included
 	stats        map[string]*peerStats
-	members      []string // nodes of the cluster, while one is silent; nil: unknown
+	members      []string // names of the cluster's nodes, fetched while one is unresponsive; nil if unknown
 
-	differences  []replica.Difference // between the replicas of all nodes, at the last measurement
+	differences  []replica.Difference // differences between the replicas of all nodes, at the last measurement
 	storeReport  storecheck.Report
 	recordCounts []replica.Report // the newest counts of the users' records
 }
@@ -94,7 +94,7 @@ func New(cfg Config) *Node {
 	return &Node{
 		cfg: cfg, health: serverHealth{node: cfg.Node}, peers: map[string]*peer{},
 		auditedStatus: map[string]bus.NodeStatus{}, stats: map[string]*peerStats{},
-		supervisor: newSupervisor(cfg), restarted: map[string]time.Time{},
+		supervisor: newSupervisor(cfg), restartedFor: map[string]time.Time{},
 	}
 }
 
@@ -118,7 +118,7 @@ type checkResult struct {
 	at           time.Time // time of the request
 	faults       []sys.StoreFault
 	err          error
-	peersServing bool // see serverHealth
+	peersServing bool // two other nodes serve: see serverHealth.peersServing
 }
 
 // Run checks and reports until ctx ends.
@@ -242,7 +242,7 @@ func (n *Node) evaluateAndReport(due bool) {
 	n.dropRemovedPeers(now)
 	f := healthInput{
 		now: now, node: n.cfg.Node, operational: n.cfg.IsOperational(), faults: n.health.faults(now),
-		grant: n.decision.grant, skewSince: n.decision.skewSince,
+		permit: n.decision.permit, skewSince: n.decision.skewSince,
 	}
 	for _, name := range slices.Sorted(maps.Keys(n.peers)) {
 		f.peers = append(f.peers, *n.peers[name])
@@ -252,7 +252,7 @@ func (n *Node) evaluateAndReport(due bool) {
 	n.applyDecision(now, v)
 	ready, why := n.cfg.Ready()
 	r := bus.NodeReport{V: 1, Node: n.cfg.Node, Able: f.operational &&
-		len(v.faults) == 0, Away: n.OutOfServiceReason() != "", Grant: v.grant.holder(now), API: n.cfg.APIAddress}
+		len(v.faults) == 0, Away: n.OutOfServiceReason() != "", Grant: v.permit.holder(now), API: n.cfg.APIAddress}
 	if !ready {
 		r.Why = why
 	}

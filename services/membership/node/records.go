@@ -19,9 +19,9 @@ import (
 // consumer, which all servers must persist.
 const countInterval = time.Minute
 
-// countRecords counts the records in the local replica of the users bucket until ctx ends. The server's
-// own count is useless for a comparison, because it includes barriers, and a server that was killed keeps
-// old ones for ever.
+// countRecords periodically counts the records in the local replica of the users bucket, until ctx
+// ends. The server's own count cannot be compared, because it includes barriers, and a server that
+// was killed keeps old ones forever.
 func (n *Node) countRecords(ctx context.Context) {
 	users := stream.Name(stream.Users)
 	for {
@@ -34,9 +34,9 @@ func (n *Node) countRecords(ctx context.Context) {
 		if stream.Pause(ctx, interval+rand.N(time.Second)) != nil { // jitter, to avoid coinciding with the barriers
 			return
 		}
-		state, err := n.countOnce(ctx)
+		state, err := n.countLocalRecords(ctx)
 		if errors.Is(err, errStreamChanged) {
-			state, err = n.countOnce(ctx)
+			state, err = n.countLocalRecords(ctx)
 		}
 		if err != nil {
 			continue
@@ -50,7 +50,7 @@ func (n *Node) countRecords(ctx context.Context) {
 
 var errStreamChanged = errors.New("the stream has changed during the count")
 
-func (n *Node) countOnce(ctx context.Context) (sys.ReplicaState, error) {
+func (n *Node) countLocalRecords(ctx context.Context) (sys.ReplicaState, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	before, err := n.usersState(ctx)
@@ -77,7 +77,7 @@ func (n *Node) countOnce(ctx context.Context) (sys.ReplicaState, error) {
 }
 
 func (n *Node) usersState(ctx context.Context) (sys.ReplicaState, error) {
-	all, err := n.cfg.Monitor.Streams(ctx, storeAccount)
+	all, err := n.cfg.Monitor.Streams(ctx, monitoredAccount)
 	for _, data := range all {
 		var s struct {
 			Name  string

@@ -18,7 +18,7 @@ import (
 
 const (
 	statsInterval  = 10 * time.Second
-	minutesPerHour = 60 // minutes
+	minutesPerHour = 60 // length of the message rate history
 	// The node warns when less than lowSpaceRatio of a file system is free, and from certExpiryWarning
 	// before a certificate expires.
 	lowSpaceRatio     = 0.1
@@ -35,8 +35,8 @@ type nodeStats struct {
 	Server       string                `json:"server"`
 	Store        string                `json:"store"` // directory of its streams
 	MetaLeader   bool                  `json:"meta_leader"`
-	Servers      int                   `json:"servers"` // of the cluster, dead ones included
-	Leads        int                   `json:"leads"`
+	Servers      int                   `json:"servers"` // number of servers in the cluster, including dead ones
+	LeaderCount  int                   `json:"leads"`
 	Replicas     replica.Report        `json:"replicas"`
 	Space        bus.NodeSpace         `json:"space"`
 	Memory       bus.NodeMemory        `json:"memory"`
@@ -44,9 +44,9 @@ type nodeStats struct {
 	Certificates []bus.NodeCertificate `json:"certificates"`
 	Messages     []int64               `json:"messages"`
 
-	Records   []replica.Report    `json:"records,omitempty"` // its newest counts of the users' records
-	Damage    []storecheck.Notice `json:"damage,omitempty"`
-	CatchesUp bool                `json:"catches_up,omitempty"` // its server copies a stream from another one
+	RecordCounts []replica.Report          `json:"records,omitempty"` // the newest counts of the records in its users bucket
+	Damage       []storecheck.DamageNotice `json:"damage,omitempty"`
+	CatchingUp   bool                      `json:"catches_up,omitempty"` // its server copies a stream from another one
 }
 
 // statsCollector collects the stats of the local nats-server.
@@ -57,11 +57,11 @@ type statsCollector struct {
 	isArchived    func(stream string) bool
 
 	varz         sys.Varz // read at sampledAt, at most a minute ago
-	lastReceived int64    // number of received messages at that time
+	lastReceived int64    // number of received messages at sampledAt
 	sampledAt    time.Time
 	perMinute    []int64 // messages of each minute, oldest first
 
-	faultySince map[string]time.Time // since when the server has called each stream of the users' account unhealthy
+	faultySince map[string]time.Time // since when the server has reported each stream of account BUS as unhealthy
 }
 
 // collect reads the measurements from the local server.
@@ -105,7 +105,7 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 			if s.Cluster.Leader != v.Name {
 				continue
 			}
-			out.Leads++
+			out.LeaderCount++
 			if s.Config.MaxBytes > 0 && !m.isArchived(s.Name) {
 				out.Streams = append(out.Streams,
 					bus.NodeStream{Stream: s.Name, Bytes: s.State.Bytes, MaxBytes: uint64(s.Config.MaxBytes)})
@@ -119,15 +119,15 @@ func (m *statsCollector) collect(ctx context.Context, now time.Time) (out nodeSt
 	out.Space.Free, size = diskSpace(j.Config.Directory)
 	out.Warnings = resourceWarnings(m.node, out, size, now)
 	if faults, err := m.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // runChecks reports an unresponsive server
-		out.CatchesUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
-		out.Warnings = append(out.Warnings, m.lastingFaults(faults, now)...)
+		out.CatchingUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
+		out.Warnings = append(out.Warnings, m.persistentFaults(faults, now)...)
 	}
 	return out, nil
 }
 
-// lastingFaults returns warnings for the streams of rooms and files that have been unhealthy for
+// persistentFaults returns warnings for the streams of rooms and files that have been unhealthy for
 // missingStreamTimeout. A fault in one room does not take the node out of service.
-func (m *statsCollector) lastingFaults(faults []sys.StoreFault, now time.Time) (out []bus.NodeFault) {
+func (m *statsCollector) persistentFaults(faults []sys.StoreFault, now time.Time) (out []bus.NodeFault) {
 	since := map[string]time.Time{}
 	for _, f := range faults {
 		if _, again := since[f.Stream]; again || f.Stream == "" || f.Kind == sys.FaultCopying {

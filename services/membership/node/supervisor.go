@@ -21,11 +21,11 @@ const (
 	// The start command runs when the server has been unreachable for startDelay, and then every
 	// startRetryInterval.
 	startDelay, startRetryInterval = 5 * time.Second, 10 * time.Second
-	// frozenTimeout is how long a server must answer nothing at all before this node stops
-	// it without the agreement of the others.
+	// frozenTimeout is how long a server must be completely unresponsive before this node stops it
+	// without the permission of its peers.
 	frozenTimeout = 20 * time.Second
-	// commandTimeout is longer than a stop takes: after 2 s the stop command kills
-	// the server.
+	// commandTimeout limits the stop and start commands. It is longer than a stop takes, because
+	// the stop command kills the server after 2 s.
 	commandTimeout = 20 * time.Second
 	// releaseTimeout is how long the services of this node may take to release their
 	// leases. After it the others wait until the leases end.
@@ -34,9 +34,9 @@ const (
 	frozenText = "its nats-server was stopped: it was frozen"
 )
 
-// supervisor asks for a stop of the local nats-server while it does harm, and for a start whenever it is
-// down. This process has no right to do either, so the operator's command does both. The one in
-// deploy/systemd starts only a server that it has stopped itself.
+// supervisor stops the local nats-server while it harms the cluster, and starts it whenever it is
+// down. This process lacks the privileges for either, so it runs a command that the operator has
+// configured. The one in deploy/systemd starts only a server that it has stopped itself.
 type supervisor struct {
 	cfg         Config
 	isConnected func() bool // this process has a connection to the server
@@ -108,7 +108,7 @@ func (k *supervisor) decide(v decision, e *serverHealth) string {
 	return k.stopReason
 }
 
-// hasSpace reports whether a server may write into this directory for a while.
+// hasSpace reports whether a directory has enough free space for the server to be restarted.
 func hasSpace(dir string) bool {
 	free, size := diskSpace(dir)
 	return free > 0 && free > min(size/10, 1<<30)
@@ -157,7 +157,7 @@ func (k *supervisor) runCommand(ctx context.Context, action string) {
 	}
 }
 
-// isClockWrong reports whether two other nodes contradict our clock.
+// isClockWrong reports whether two other nodes disagree with the local clock.
 func (k *supervisor) isClockWrong(ctx context.Context) bool {
 	return k.twoPeersMatch(ctx, func(r *http.Response) bool {
 		at, err := http.ParseTime(r.Header.Get("Date"))

@@ -58,7 +58,7 @@ type Verifier struct {
 	challenge   string // cached for the Unix second challengeAt
 	challengeAt int64
 
-	fetchLock chan struct{} // held while the provider is asked for its configuration; guards the rest
+	fetchLock chan struct{} // held while the provider's configuration is fetched; guards the following fields
 	provider  cachedProvider
 	failedAt  time.Time // time of the last failed fetch
 	lastErr   error
@@ -69,8 +69,8 @@ func New(signer Signer, now func() time.Time) *Verifier {
 	return &Verifier{signer: signer, now: now, fetchLock: make(chan struct{}, 1)}
 }
 
-// Challenge returns the challenge of this second. Everybody may ask for one, so each second
-// costs one signature.
+// Challenge returns the challenge for the current second. It is cached, because anybody can request
+// one and each costs a signature.
 func (v *Verifier) Challenge() (string, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -119,9 +119,9 @@ func invalidToken(format string, args ...any) error {
 	return bus.E(bus.Unauthenticated, format, args...)
 }
 
-// VerifyToken verifies the token that a person has sent with their key. revision is that of the
-// record of the provider. The error is Unauthenticated, or Unavailable if the provider cannot
-// be asked for its keys.
+// VerifyToken verifies the ID token that a user has sent with their key. revision is the revision
+// of the SSO settings. The error is Unauthenticated, or Unavailable if the provider's keys cannot
+// be fetched.
 func (v *Verifier) VerifyToken(
 	ctx context.Context, settings bus.SSO, revision uint64, k bus.UserKey, in bus.SignIn,
 ) (access.Token, error) {
@@ -184,9 +184,9 @@ var allowedAlgorithms = []string{
 	oidc.PS384, oidc.PS512, oidc.EdDSA,
 }
 
-// checkTokenType returns why a token that the provider has signed is no ID token for this client, or "".
-// Providers sign other tokens with the same key: those for resources, which a person's programs pass to
-// third parties, and those that end a session.
+// checkTokenType returns why a token signed by the provider is not an ID token for this client, or
+// "". Providers sign other tokens with the same key: access tokens, which a user's programs pass to
+// third parties, and logout tokens.
 func checkTokenType(raw, client string, audience []string, claims map[string]json.RawMessage) string {
 	text := func(name string) (s string) { _ = json.Unmarshal(claims[name], &s); return s }
 	head, _, _ := strings.Cut(raw, ".")
@@ -212,8 +212,8 @@ func checkTokenType(raw, client string, audience []string, claims map[string]jso
 	return ""
 }
 
-// parseGroups returns the groups of a token: a list or a single text. Nil means that the token does
-// not say.
+// parseGroups returns the groups in a token's claim, which is a list or a single string. It returns
+// nil if the token has no such claim.
 func parseGroups(claims map[string]json.RawMessage, claim string) []string {
 	if claim == "" {
 		claim = bus.SSOClaim
@@ -233,8 +233,9 @@ func parseGroups(claims map[string]json.RawMessage, claim string) []string {
 	return nil
 }
 
-// groupsUnreadable reports whether a token shows that the person has groups, without a list of them: the claim has
-// another form, or there are too many for a token (distributed claims, and hasgroups of Entra ID).
+// groupsUnreadable reports whether a token shows that the user has groups but does not list them:
+// the claim has another form, or there are too many for a token (distributed claims, and hasgroups
+// of Entra ID).
 func groupsUnreadable(claims map[string]json.RawMessage, claim string) bool {
 	claim = cmp.Or(claim, bus.SSOClaim)
 	var elsewhere map[string]json.RawMessage

@@ -1,5 +1,5 @@
-// Package statebackup watches whether changes of access reach the operator's off-site copy. The
-// copies are made by unibusctl backup state, so the alert also fires when no timer runs at all.
+// Package statebackup monitors whether access changes reach the operator's off-site backup.
+// unibusctl backup state makes the backups, so the alert also fires when no timer runs at all.
 package statebackup
 
 import (
@@ -18,16 +18,17 @@ import (
 type Monitor struct {
 	view *lease.View
 
-	mu      sync.Mutex
-	enabled bool
-	name    string    // of the newest copy
-	oldest  time.Time // of the changes that this copy lacks; zero: none
+	mu                  sync.Mutex
+	enabled             bool
+	newestBackup        string    // file name of the newest state backup
+	oldestPendingChange time.Time // time of the oldest change that is not backed up; zero if there is none
 }
 
 // NewMonitor returns a Monitor. The View must keep encryption keys.
 func NewMonitor(view *lease.View) *Monitor { return &Monitor{view: view} }
 
-// Refresh looks for uncopied changes. Without an answer the last result stays, and goes on ageing.
+// Refresh looks for changes that are not backed up. If the request fails, the last result is kept,
+// so its age keeps growing.
 func (m *Monitor) Refresh(ctx context.Context) {
 	if _, held := m.view.Lease(); !held || m.view.Level() < stream.Level8 {
 		return
@@ -45,10 +46,10 @@ func (m *Monitor) Refresh(ctx context.Context) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	// The stream keeps only the last revisions of a key, so the first write may have been dropped.
-	if cursor.Name == m.name && !m.oldest.IsZero() && oldest.After(m.oldest) {
-		oldest = m.oldest
+	if cursor.Name == m.newestBackup && !m.oldestPendingChange.IsZero() && oldest.After(m.oldestPendingChange) {
+		oldest = m.oldestPendingChange
 	}
-	m.enabled, m.name, m.oldest = cursor.Enabled(), cursor.Name, oldest
+	m.enabled, m.newestBackup, m.oldestPendingChange = cursor.Enabled(), cursor.Name, oldest
 }
 
 func ageDesc() *prometheus.Desc {
@@ -67,8 +68,8 @@ func (m *Monitor) Collect(to chan<- prometheus.Metric) {
 		return
 	}
 	age := time.Duration(0)
-	if !m.oldest.IsZero() {
-		age = max(time.Millisecond, m.view.Config().Now().Sub(m.oldest))
+	if !m.oldestPendingChange.IsZero() {
+		age = max(time.Millisecond, m.view.Config().Now().Sub(m.oldestPendingChange))
 	}
 	to <- prometheus.MustNewConstMetric(ageDesc(), prometheus.GaugeValue, age.Seconds())
 }

@@ -13,24 +13,24 @@ import (
 	"time"
 )
 
-// maxWitnesses is the number of sample messages (witnesses) remembered per block. Truncation removes the
-// newest messages of a file, and deletion all of them. There are several, because some may be removed on
-// purpose.
-const maxWitnesses = 4
+// maxSamples is the number of sample messages that are remembered per block. Truncation removes
+// the newest messages of a file, and deletion removes all of them. There are several samples,
+// because some may be removed on purpose.
+const maxSamples = 4
 
-// witness is a sample message, without a TTL, that the node has seen on its disk. Its unexplained absence
-// shows damage.
-type witness struct {
+// sampleMessage is a message without a TTL that the node has seen on its disk. If it disappears without
+// an explanation, the store is damaged.
+type sampleMessage struct {
 	Seq     uint64 `json:"seq"`
 	Time    int64  `json:"time"`
 	Size    int64  `json:"size"`
 	Subject string `json:"subject"`
 }
 
-// fileInfo tells whether a file has changed.
+// fileInfo identifies one version of a file, so that a change can be detected.
 type fileInfo struct {
 	Inode   uint64 `json:"inode"`
-	Born    int64  `json:"born"` // tells two files with one inode apart; 0: unknown
+	Born    int64  `json:"born"` // creation time, which distinguishes two files that reuse an inode; 0 if unknown
 	Size    int64  `json:"size"`
 	ModTime int64  `json:"mod_time"`
 }
@@ -42,35 +42,35 @@ type block struct {
 	Index int      `json:"index"`
 	File  fileInfo `json:"file"`
 
-	Valid    int64  `json:"valid"`           // length of the valid records at its beginning
-	Checksum uint64 `json:"checksum"`        // of the last one of them
-	Fault    string `json:"fault,omitempty"` // why no valid record follows, if the file is longer
+	Valid    int64  `json:"valid"`           // length in bytes of the valid records at the start of the file
+	Checksum uint64 `json:"checksum"`        // checksum of the last valid record
+	Fault    string `json:"fault,omitempty"` // why the bytes after the valid records are invalid, if there are any
 
-	First      uint64    `json:"first"` // sequences of its messages; 0: none
-	Last       uint64    `json:"last"`
-	Highest    uint64    `json:"highest"`              // with tombstones and erased messages
-	Tombstones bool      `json:"tombstones,omitempty"` // it has records that are no messages
-	Commit     uint64    `json:"commit,omitempty"`     // in a log: the highest committed index that it mentions
-	Witnesses  []witness `json:"witnesses,omitempty"`  // in a stream: oldest first
+	First      uint64          `json:"first"` // sequence number of its first message; 0 if it has none
+	Last       uint64          `json:"last"`
+	Highest    uint64          `json:"highest"`              // highest sequence number, including tombstones and erased messages
+	Tombstones bool            `json:"tombstones,omitempty"` // the block has records that are not messages
+	Commit     uint64          `json:"commit,omitempty"`     // in a Raft log: the highest committed index that the block mentions
+	Witnesses  []sampleMessage `json:"witnesses,omitempty"`  // in a stream: the sample messages, oldest first
 
-	Read  time.Time `json:"read"`            // when it was last read from its beginning
-	Grown bool      `json:"grown,omitempty"` // since then
+	Read  time.Time `json:"read"`            // when the block was last read from its beginning
+	Grown bool      `json:"grown,omitempty"` // the file has grown since it was last read from its beginning
 }
 
 func (b *block) isTorn() bool { return b.Fault == errTorn.Error() }
 
 func (b *block) name() string { return strconv.Itoa(b.Index) + ".blk" }
 
-// blockReader updates the knowledge about the block files in one directory.
+// blockReader reads the block files in one directory, and updates what is known about them.
 type blockReader struct {
-	dir, name string // name is that of the stream or the Raft group
-	now       time.Time
-	reread    func(*block) bool     // reports whether to read a known block from its beginning
-	visit     func(*block, *record) // gets each record that is read
+	dir, name    string // name is the name of the stream or Raft group
+	now          time.Time
+	shouldReread func(*block) bool     // reports whether to read a known block from its beginning
+	visit        func(*block, *record) // is called with each record that is read
 }
 
-// update returns the blocks that exist now, oldest first. It reads only what is new. stale has the known blocks that
-// have gone or were read anew.
+// update returns the blocks that exist now, oldest first. It reads only new data. stale lists the
+// known blocks that were deleted or read again from the beginning.
 func (r blockReader) update(known []block) (blocks, stale []block, err error) {
 	names, err := listDir(r.dir)
 	if err != nil {
@@ -110,7 +110,7 @@ func (r blockReader) update(known []block) (blocks, stale []block, err error) {
 	return blocks, stale, nil
 }
 
-// updateBlock reads a block, and reports whether what was known about it still holds.
+// updateBlock reads a block, and reports whether the data that were read from it before are unchanged.
 func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	path := filepath.Join(r.dir, b.name())
 	info, err := stat(path)
@@ -118,7 +118,7 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		return false, err
 	}
 	unchanged := info == b.File
-	continued = (unchanged || info.sameFile(b.File) && info.Size > b.File.Size) && !r.reread(b)
+	continued = (unchanged || info.sameFile(b.File) && info.Size > b.File.Size) && !r.shouldReread(b)
 	if unchanged && continued {
 		return true, nil
 	}
@@ -133,7 +133,7 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	if continued && b.Valid > 0 {
 		var sum [checksumLen]byte
 		_, err := f.ReadAt(sum[:], b.Valid-checksumLen)
-		continued = err == nil && le.Uint64(sum[:]) == b.Checksum
+		continued = err == nil && littleEndian.Uint64(sum[:]) == b.Checksum
 	}
 	if continued {
 		b.Witnesses, b.Grown, b.Fault = slices.Clone(b.Witnesses), true, ""
@@ -143,7 +143,7 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	b.File = info
 	err = readRecords(io.NewSectionReader(f, b.Valid, maxFileLen), blockKey(r.name, b.Index), func(rec *record) {
 		b.Valid, b.Checksum, b.Highest = b.Valid+rec.size, rec.checksum, max(b.Highest, rec.seq)
-		if rec.message {
+		if rec.isMessage {
 			if b.Last = rec.seq; b.First == 0 {
 				b.First = rec.seq
 			}
@@ -161,18 +161,19 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	return continued, err
 }
 
-// maxFileLen is longer than any block. A block is read to its end, even if it has grown since it was measured.
+// maxFileLen is an upper bound on the length of a block. A block is read to its end, even if it has
+// grown since its size was read.
 const maxFileLen = 1 << 40
 
-// addWitness makes a message the newest witness of its block.
-func (b *block) addWitness(r *record) {
-	w := witness{Seq: r.seq, Time: r.time, Size: r.size}
+// addSample adds a message as the newest sample of its block.
+func (b *block) addSample(r *record) {
+	w := sampleMessage{Seq: r.seq, Time: r.time, Size: r.size}
 	// One of each subject is enough: the older one is the first to be removed on purpose.
-	switch i := slices.IndexFunc(b.Witnesses, func(w witness) bool { return w.Subject == string(r.subject) }); {
+	switch i := slices.IndexFunc(b.Witnesses, func(w sampleMessage) bool { return w.Subject == string(r.subject) }); {
 	case i >= 0:
 		w.Subject = b.Witnesses[i].Subject
 		b.Witnesses = slices.Delete(b.Witnesses, i, i+1)
-	case len(b.Witnesses) == maxWitnesses:
+	case len(b.Witnesses) == maxSamples:
 		b.Witnesses = slices.Delete(b.Witnesses, 0, 1)
 		fallthrough
 	default:

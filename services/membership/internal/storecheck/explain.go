@@ -9,10 +9,11 @@ import (
 	"github.com/klauspost/compress/s2"
 )
 
-// ageMargin allows for a clock that was set back after the server had expired a message.
-const ageMargin = time.Minute
+// expiryClockMargin allows for a clock that was set back after the server had expired a message.
+const expiryClockMargin = time.Minute
 
-// streamConfig is the part of a stream's meta.inf that says which messages the server may remove by itself.
+// streamConfig holds the retention settings from a stream's meta.inf, which determine the messages
+// that the server may remove on its own.
 type streamConfig struct {
 	Replicas      int           `json:"num_replicas"`
 	MaxAge        time.Duration `json:"max_age"`
@@ -26,17 +27,17 @@ type streamConfig struct {
 }
 
 // mayHaveExpired reports whether the server may have expired a message by now.
-func (c streamConfig) mayHaveExpired(w witness, now time.Time) bool {
-	return c.MaxAge > 0 && now.Sub(time.Unix(0, w.Time)) > c.MaxAge-ageMargin
+func (c streamConfig) mayHaveExpired(w sampleMessage, now time.Time) bool {
+	return c.MaxAge > 0 && now.Sub(time.Unix(0, w.Time)) > c.MaxAge-expiryClockMargin
 }
 
-// logChanges sums up what the Raft log has done to a stream since the snapshot.
+// logChanges summarizes the operations on a stream that are in the Raft log after the snapshot.
 type logChanges struct {
-	written         map[string]int64 // time of the newest message of each subject
-	messages, bytes int64
-	deleted         map[uint64]bool
-	purged          []string // filters
-	unknown         bool     // an entry may have removed anything
+	lastWriteBySubject map[string]int64 // time of the newest message of each subject
+	messages, bytes    int64
+	deleted            map[uint64]bool
+	purgeFilters       []string // subject filters of the purges
+	hasUnknownEntry    bool     // an entry could not be parsed, and may have removed anything
 }
 
 // add adds a record of the log.
@@ -50,10 +51,10 @@ func (c *logChanges) add(r *record) {
 		case normalEntry:
 			c.addOperation(entry.u8(), entry.data)
 		case oldSnapshotEntry, snapshotEntry:
-			c.unknown = true
+			c.hasUnknownEntry = true
 		}
 	}
-	c.unknown = c.unknown || d.failed
+	c.hasUnknownEntry = c.hasUnknownEntry || d.failed
 }
 
 func (c *logChanges) addOperation(op byte, data []byte) {
@@ -74,44 +75,45 @@ func (c *logChanges) addOperation(op byte, data []byte) {
 		d.u64() // sequence
 		at := int64(d.u64())
 		subject := string(d.take(d.u16()))
-		c.written[subject] = max(c.written[subject], at)
+		c.lastWriteBySubject[subject] = max(c.lastWriteBySubject[subject], at)
 		c.messages, c.bytes = c.messages+1, c.bytes+int64(len(data)+recordHeaderLen)
-		c.unknown = c.unknown || d.failed
+		c.hasUnknownEntry = c.hasUnknownEntry || d.failed
 	case purgeOp:
 		err = json.Unmarshal(data, &removal)
-		c.purged = append(c.purged, removal.Request.Filter)
+		c.purgeFilters = append(c.purgeFilters, removal.Request.Filter)
 	case deleteOp:
 		err = json.Unmarshal(data, &removal)
 		c.deleted[removal.Seq] = true
 	default:
-		c.unknown = true
+		c.hasUnknownEntry = true
 	}
-	c.unknown = c.unknown || err != nil
+	c.hasUnknownEntry = c.hasUnknownEntry || err != nil
 }
 
-// removal is all that is known about a witness that is no longer on the disk, and not removed in the snapshot.
-type removal struct {
-	witness
+// missingSample describes a sample message that is no longer on disk, although the snapshot does not list it as removed.
+type missingSample struct {
+	sampleMessage
 	config       streamConfig
-	reconfigured bool // since the snapshot, so there may have been lower limits
+	reconfigured bool // the stream's settings changed after the snapshot, so its limits may have been lower
 	log          *logChanges
-	oldest       bool  // no older message is left
-	newerBytes   int64 // of the blocks with newer messages
-	newerSeqs    int64 // the sequences after it, on the disk or in the snapshot
+	isOldest     bool  // no older message is left
+	newerBytes   int64 // total size of the blocks with newer messages
+	newerSeqs    int64 // number of later sequence numbers, on disk or in the snapshot
 }
 
-// isExplained reports whether the server can have removed the message on purpose. It does no I/O. After a power cut
-// the newest messages may be only in the log, so these count twice: in doubt it is no damage.
-func (r removal) isExplained() bool {
+// isExplained reports whether the server may have removed the message on purpose. It does no I/O.
+// After a power cut the newest messages may be only in the log, so they are counted in both places:
+// a doubtful case is not reported as damage.
+func (r missingSample) isExplained() bool {
 	c, log := r.config, r.log
 	switch {
-	case log.unknown, log.deleted[r.Seq], c.Retention != "limits", c.AllowRollup && log.messages > 0:
+	case log.hasUnknownEntry, log.deleted[r.Seq], c.Retention != "limits", c.AllowRollup && log.messages > 0:
 		return true
-	case slices.ContainsFunc(log.purged, func(filter string) bool { return matchesFilter(filter, r.Subject) }):
+	case slices.ContainsFunc(log.purgeFilters, func(filter string) bool { return matchesFilter(filter, r.Subject) }):
 		return true
-	case c.MaxPerSubject > 0 && (log.written[r.Subject] > r.Time || r.reconfigured):
+	case c.MaxPerSubject > 0 && (log.lastWriteBySubject[r.Subject] > r.Time || r.reconfigured):
 		return true
-	case !r.oldest:
+	case !r.isOldest:
 		return false
 	case r.reconfigured:
 		return true

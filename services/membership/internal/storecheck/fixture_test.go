@@ -30,7 +30,7 @@ func newFixture(t *testing.T, config string) *fixture {
 	f := &fixture{t: t, dir: t.TempDir(), now: time.Unix(1_000_000, 0)}
 	f.write(f.stream("meta.inf"), []byte(`{"num_replicas":3,"retention":"limits","discard":"old"`+config+`}`))
 	f.write(f.raft("meta.inf"), []byte(`{"metadata":{"type":"stream","account":"BUS","stream":"ROOM_ops"}}`))
-	f.write(f.raft("tav.idx"), le.AppendUint64(nil, 7))
+	f.write(f.raft("tav.idx"), littleEndian.AppendUint64(nil, 7))
 	f.write(f.raft("peers.idx"), append([]byte{3, 0, 0, 0, 3, 0, 0, 0}, make([]byte, 26)...))
 	for i := range uint64(3) {
 		f.block(int(i+1), 10*i+1, 10*i+10)
@@ -81,16 +81,16 @@ func keepRecords(n, total int) func([]byte) []byte {
 func withChecksum(key string, data []byte) []byte {
 	h := newHash(key)
 	_, _ = h.Write(data)
-	return le.AppendUint64(data, h.Sum64())
+	return littleEndian.AppendUint64(data, h.Sum64())
 }
 
 func encodeRecord(key string, seq uint64, at int64, subject string, payload []byte) []byte {
-	out := le.AppendUint32(nil, uint32(recordHeaderLen+len(subject)+len(payload)+checksumLen))
-	out = le.AppendUint64(le.AppendUint64(out, seq), uint64(at))
+	out := littleEndian.AppendUint32(nil, uint32(recordHeaderLen+len(subject)+len(payload)+checksumLen))
+	out = littleEndian.AppendUint64(littleEndian.AppendUint64(out, seq), uint64(at))
 	h := newHash(key)
 	_, _ = h.Write(append(append(append([]byte{}, out[4:]...), subject...), payload...))
-	out = append(append(le.AppendUint16(out, uint16(len(subject))), subject...), payload...)
-	return le.AppendUint64(out, h.Sum64())
+	out = append(append(littleEndian.AppendUint16(out, uint16(len(subject))), subject...), payload...)
+	return littleEndian.AppendUint64(out, h.Sum64())
 }
 
 func subjectOf(seq uint64) string { return fmt.Sprintf("store.ops.%02d", seq) }
@@ -105,7 +105,7 @@ func (f *fixture) block(index int, first, last uint64) {
 }
 
 func (f *fixture) snapshot(index, firstSeq, lastSeq uint64, deleted ...seqRange) {
-	data := append(le.AppendUint32(le.AppendUint64(le.AppendUint64(nil, 7), index), 0), 42, 1)
+	data := append(littleEndian.AppendUint32(littleEndian.AppendUint64(littleEndian.AppendUint64(nil, 7), index), 0), 42, 1)
 	for _, n := range []uint64{0, 0, firstSeq, lastSeq, 0, uint64(len(deleted))} {
 		data = binary.AppendUvarint(data, n)
 	}
@@ -121,7 +121,7 @@ func (f *fixture) index(lastSeq uint64) {
 }
 
 func messageOperation(subject string, at int64) []byte {
-	return append(le.AppendUint16(le.AppendUint64(le.AppendUint64([]byte{4}, 0), uint64(at)), uint16(len(subject))), subject...)
+	return append(littleEndian.AppendUint16(littleEndian.AppendUint64(littleEndian.AppendUint64([]byte{4}, 0), uint64(at)), uint16(len(subject))), subject...)
 }
 
 // log writes the entries 26 to 30, and then one for each operation.
@@ -133,8 +133,8 @@ func (f *fixture) log(more ...[]byte) {
 	var data []byte
 	for i, op := range append(operations, more...) {
 		index := uint64(26 + i)
-		entry := append(le.AppendUint64(make([]byte, 16), index-1), make([]byte, 16)...)
-		entry = append(append(le.AppendUint32(le.AppendUint16(entry, 1), uint32(1+len(op))), 0), op...)
+		entry := append(littleEndian.AppendUint64(make([]byte, 16), index-1), make([]byte, 16)...)
+		entry = append(append(littleEndian.AppendUint32(littleEndian.AppendUint16(entry, 1), uint32(1+len(op))), 0), op...)
 		data = append(data, encodeRecord(blockKey(testGroup, 1), index, 0, "", entry)...)
 	}
 	f.write(f.raft("msgs/1.blk"), data)
@@ -145,7 +145,7 @@ func (f *fixture) open() *Store {
 }
 
 // check runs a check as a new process does, and returns the notice of the stream.
-func (f *fixture) check() Notice {
+func (f *fixture) check() DamageNotice {
 	f.t.Helper()
 	s := f.open()
 	_, err := s.Check(f.t.Context(), time.Minute)

@@ -17,15 +17,15 @@ import (
 
 // This file reads the formats of nats-server: filestore.go, raft.go and store.go.
 
-var le = binary.LittleEndian
+var littleEndian = binary.LittleEndian
 
 const (
 	recordHeaderLen = 22 // length, sequence, time, length of the subject
 	checksumLen     = 8
 	maxRecordLen    = 32 << 20
 
-	hasHeadersBit = 1 << 31 // in the length
-	erasedBit     = 1 << 63 // in the sequence
+	hasHeadersBit = 1 << 31 // flag in a record's length field
+	erasedBit     = 1 << 63 // flag in a record's sequence number
 	tombstoneBit  = 1 << 62
 )
 
@@ -53,20 +53,20 @@ func verifyChecksum(key string, data []byte) ([]byte, bool) {
 	body := data[:len(data)-checksumLen]
 	h := newHash(key)
 	_, _ = h.Write(body)
-	return body, h.Sum64() == le.Uint64(data[len(body):])
+	return body, h.Sum64() == littleEndian.Uint64(data[len(body):])
 }
 
 // record is one record of a block file. Its slices are valid until the next one is read.
 type record struct {
 	seq                      uint64
 	time                     int64
-	message                  bool // not a tombstone, nor an erased message
+	isMessage                bool // false for a tombstone or an erased message
 	subject, header, payload []byte
 	size                     int64
 	checksum                 uint64
 }
 
-// hasTTL reports whether the message has a lifetime of its own.
+// hasTTL reports whether the message has a per-message TTL.
 func (r *record) hasTTL() bool { return bytes.Contains(r.header, []byte("Nats-TTL:")) }
 
 // readRecords calls each for the records of a block file. The error is errTorn, errBadRecord, or one of the disk.
@@ -84,7 +84,7 @@ func readRecords(from io.Reader, key string, each func(*record)) error {
 		case err != nil:
 			return err
 		}
-		size := int(le.Uint32(head) &^ hasHeadersBit)
+		size := int(littleEndian.Uint32(head) &^ hasHeadersBit)
 		if size < recordHeaderLen+checksumLen || size > maxRecordLen {
 			return errBadRecord
 		}
@@ -102,23 +102,23 @@ func readRecords(from io.Reader, key string, each func(*record)) error {
 }
 
 func (r *record) parse(buf []byte, h hash.Hash64) bool {
-	body, subjectLen := buf[recordHeaderLen:len(buf)-checksumLen], int(le.Uint16(buf[20:]))
+	body, subjectLen := buf[recordHeaderLen:len(buf)-checksumLen], int(littleEndian.Uint16(buf[20:]))
 	if subjectLen > len(body) {
 		return false
 	}
-	seq := le.Uint64(buf[4:])
+	seq := littleEndian.Uint64(buf[4:])
 	*r = record{
-		seq: seq &^ (erasedBit | tombstoneBit), time: int64(le.Uint64(buf[12:])), message: seq != 0 &&
+		seq: seq &^ (erasedBit | tombstoneBit), time: int64(littleEndian.Uint64(buf[12:])), isMessage: seq != 0 &&
 			seq&(erasedBit|tombstoneBit) == 0,
-		subject: body[:subjectLen], size: int64(len(buf)), checksum: le.Uint64(buf[len(buf)-checksumLen:]),
+		subject: body[:subjectLen], size: int64(len(buf)), checksum: littleEndian.Uint64(buf[len(buf)-checksumLen:]),
 	}
 	body = body[subjectLen:]
 	headerLen := 0
-	if le.Uint32(buf)&hasHeadersBit != 0 {
-		if len(body) < 4 || int64(le.Uint32(body)) > int64(len(body)-4) {
+	if littleEndian.Uint32(buf)&hasHeadersBit != 0 {
+		if len(body) < 4 || int64(littleEndian.Uint32(body)) > int64(len(body)-4) {
 			return false
 		}
-		headerLen, body = int(le.Uint32(body)), body[4:]
+		headerLen, body = int(littleEndian.Uint32(body)), body[4:]
 	}
 	r.header, r.payload = body[:headerLen], body[headerLen:]
 	h.Reset()
@@ -145,9 +145,9 @@ func (d *decoder) take(n uint64) []byte {
 }
 
 func (d *decoder) u8() byte    { return d.take(1)[0] }
-func (d *decoder) u16() uint64 { return uint64(le.Uint16(d.take(2))) }
-func (d *decoder) u32() uint64 { return uint64(le.Uint32(d.take(4))) }
-func (d *decoder) u64() uint64 { return le.Uint64(d.take(8)) }
+func (d *decoder) u16() uint64 { return uint64(littleEndian.Uint16(d.take(2))) }
+func (d *decoder) u32() uint64 { return uint64(littleEndian.Uint32(d.take(4))) }
+func (d *decoder) u64() uint64 { return littleEndian.Uint64(d.take(8)) }
 
 func (d *decoder) uvarint() uint64 {
 	v, n := binary.Uvarint(d.data)
@@ -158,18 +158,19 @@ func (d *decoder) uvarint() uint64 {
 	return v
 }
 
-// snapshot is a Raft snapshot. For a stream it says which messages the replica had at that entry of the log. The
-// server syncs them before it writes the snapshot. The zero value stands for no snapshot.
+// snapshot is a Raft snapshot. For a stream it lists the messages that the replica had at that log
+// entry; the server syncs them before it writes the snapshot. The zero value means that there is no
+// snapshot.
 type snapshot struct {
 	path  string
 	file  fileInfo
-	index uint64 // of the last entry that it replaces
+	index uint64 // index of the last log entry that the snapshot replaces
 
 	firstSeq, lastSeq uint64
-	deleted           []seqRange // sorted
+	deleted           []seqRange // ranges of removed messages, sorted
 }
 
-// seqRange includes both ends.
+// seqRange is an inclusive range of sequence numbers.
 type seqRange struct{ first, last uint64 }
 
 // isRemoved reports whether the snapshot says that a message was removed.
@@ -256,8 +257,9 @@ func (s *snapshot) addDeleted(first, last uint64) {
 	s.deleted = append(s.deleted, seqRange{first, last})
 }
 
-// parseIndex returns the last sequence in an index.db, or 0 if it has none. The server writes this file in place and
-// without a sync, so a crash may leave it empty, cut at a sector, or with zeros in its last sector. That is no error.
+// parseIndex returns the last sequence number in an index.db, or 0 if it has none. The server
+// writes this file in place and without a sync, so a crash may leave it empty, truncated at a
+// sector, or with zeros in its last sector. That is not an error.
 func parseIndex(name string, data []byte) (lastSeq uint64, err error) {
 	const sector, indexMagic = 512, 11
 	body, ok := verifyChecksum(name, data)
@@ -284,8 +286,8 @@ func commitIndex(r *record) uint64 {
 	return min(d.u64(), r.seq-1)
 }
 
-// validPeers reports whether data can be a peers.idx, which has no checksum.
-func validPeers(data []byte) bool {
+// isValidPeersFile reports whether data has the format of a peers.idx file, which has no checksum.
+func isValidPeersFile(data []byte) bool {
 	const maxServers = 255
 	d := decoder{data: data}
 	size, known := d.u32(), d.u32()

@@ -19,21 +19,21 @@ type Part string
 
 // The parts of a replica.
 const (
-	Messages Part = "messages" // its block files or its settings
-	Log      Part = "log"      // its Raft log or snapshot
-	Index    Part = "index"    // an index.db, which the server makes anew
-	Term     Part = "term"     // the file with its Raft term and vote
-	Peers    Part = "peers"    // the file with the members of its Raft group, which the server makes anew
+	Messages  Part = "messages" // its block files or its settings
+	Log       Part = "log"      // its Raft log or snapshot
+	Index     Part = "index"    // an index.db, which the server rebuilds
+	Term      Part = "term"     // the file with its Raft term and vote
+	PartPeers Part = "peers"    // the file with the members of its Raft group, which the server rebuilds
 )
 
-// damage is one finding.
+// damage describes one damaged part of a replica.
 type damage struct {
-	part Part
-	file string // for Index, Term and Peers: its path
-	what string
+	part        Part
+	file        string // path of the damaged file, for an index, term or peers file
+	description string
 }
 
-// ledger is what the node knows about one replica. It is stored as JSON.
+// ledger records the last verified state of one replica. It is stored as JSON.
 type ledger struct {
 	Stream  string `json:"stream"`
 	Account string `json:"account"`
@@ -41,15 +41,15 @@ type ledger struct {
 
 	Term      uint64  `json:"term"`
 	Snapshot  uint64  `json:"snapshot"`  // index of the newest snapshot
-	Committed uint64  `json:"committed"` // the log never ends before this index again
+	Committed uint64  `json:"committed"` // highest committed index seen; the log must never end before it
 	Log       []block `json:"log"`
 
-	Synced   uint64  `json:"synced"`   // messages up to this sequence survive a power cut
-	Replayed uint64  `json:"replayed"` // up to this sequence the starting server may drop messages and store them again
+	Synced   uint64  `json:"synced"`   // messages up to this sequence number are synced, and survive a power cut
+	Replayed uint64  `json:"replayed"` // a starting server may drop and replay messages up to this sequence number
 	Blocks   []block `json:"blocks"`
 
-	ConfigTime   int64  `json:"config_time"`  // of the file with the stream's settings
-	Reconfigured uint64 `json:"reconfigured"` // snapshots before this index do not know what the last change of them has removed
+	ConfigTime   int64  `json:"config_time"`  // modification time of the file with the stream's settings
+	Reconfigured uint64 `json:"reconfigured"` // snapshots before this index predate the last change of the settings, which may have removed messages
 }
 
 // replica is one stream with its Raft group, or the meta group.
@@ -57,13 +57,13 @@ type replica struct {
 	ledger
 	streamDir, raftDir string // streamDir is "" for the meta group
 	savedAt            time.Time
-	unsaved            bool // the ledger has changed since
+	unsaved            bool // the ledger has changed since savedAt
 
 	// Files that are parsed again only when they have changed.
 	cachedAt time.Time
 	snapshot snapshot
 	config   cachedFile[streamConfig]
-	indexes  [2]cachedFile[uint64] // of the stream and of the log
+	indexes  [2]cachedFile[uint64] // index files of the stream and of the log
 	term     cachedFile[uint64]
 	peers    cachedFile[bool]
 }
@@ -100,27 +100,26 @@ func (r *replica) dropCaches() {
 // inspection is one comparison of a replica with its ledger.
 type inspection struct {
 	*replica
-	now     time.Time
-	stopped bool // the server does not run, and may have lost its power
-	reread  func(*block) bool
+	now           time.Time
+	serverStopped bool // the server is not running, and may have lost power
+	shouldReread  func(*block) bool
 
-	next  ledger
-	found []damage
+	nextLedger ledger
+	findings   []damage
 }
 
-// errBusy means that the server has written a snapshot during the inspection, whose findings prove nothing.
-var errBusy = errors.New("the server has changed the files meanwhile")
+// errSnapshotChanged means that the server wrote a snapshot during the inspection, so the findings are unreliable.
+var errSnapshotChanged = errors.New("the server has changed the files meanwhile")
 
 func (in *inspection) addDamage(part Part, file, format string, args ...any) {
-	in.found = append(in.found, damage{part, file, fmt.Sprintf(format, args...)})
+	in.findings = append(in.findings, damage{part, file, fmt.Sprintf(format, args...)})
 }
 
-// run fills next and found, and leaves the ledger as it is.
-//
-// The order matters beside a running server. Each file is read before the one that would explain its change: the
-// index before the blocks, the blocks before the log, and the log before the snapshot.
+// run computes nextLedger and findings, and leaves the ledger unchanged. The order matters while
+// the server is running. Each file is read before the one that would explain its change: the index
+// before the blocks, the blocks before the log, and the log before the snapshot.
 func (in *inspection) run() error {
-	in.next = in.ledger
+	in.nextLedger = in.ledger
 	for _, dir := range []string{in.raftDir, in.streamDir} {
 		if dir != "" && exists(filepath.Join(dir, "meta.key")) {
 			return errors.New("its files are encrypted")
@@ -137,7 +136,7 @@ func (in *inspection) run() error {
 }
 
 func (in *inspection) hasDamage(part Part) bool {
-	return slices.ContainsFunc(in.found, func(d damage) bool { return d.part == part })
+	return slices.ContainsFunc(in.findings, func(d damage) bool { return d.part == part })
 }
 
 // readIndex returns the last sequence in the index of a directory, or 0.
@@ -156,8 +155,8 @@ func (in *inspection) checkRaft() (err error) {
 	if _, err := in.readIndex(&in.indexes[1], in.raftDir, in.Group, "Raft log"); err != nil {
 		return err
 	}
-	in.next.Log, _, err = blockReader{
-		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, now: in.now, reread: in.reread,
+	in.nextLedger.Log, _, err = blockReader{
+		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, now: in.now, shouldReread: in.shouldReread,
 		visit: func(b *block, r *record) { b.Commit = max(b.Commit, commitIndex(r)) },
 	}.update(in.Log)
 	if err != nil {
@@ -178,9 +177,9 @@ func (in *inspection) checkRaft() (err error) {
 
 func (in *inspection) checkLog() {
 	end, committed := in.snapshot.index, in.Committed
-	for i, b := range in.next.Log {
+	for i, b := range in.nextLedger.Log {
 		// The server syncs each entry, so a crash can spoil only the last one, which the node has not acknowledged.
-		last := i == len(in.next.Log)-1
+		last := i == len(in.nextLedger.Log)-1
 		switch {
 		case b.Fault != "" && (!last || !b.isTorn() && !in.mayBeUnsynced(b)):
 			in.addDamage(Log, "", "%s of its Raft log: %s, at byte %d", b.name(), b.Fault, b.Valid)
@@ -194,13 +193,14 @@ func (in *inspection) checkLog() {
 	if end < committed {
 		in.addDamage(Log, "", "its Raft log ends at entry %d, and had reached %d", end, committed)
 	}
-	in.next.Snapshot, in.next.Committed = in.snapshot.index, committed
+	in.nextLedger.Snapshot, in.nextLedger.Committed = in.snapshot.index, committed
 }
 
-// mayBeUnsynced reports whether the bad end of the log's last block can be one entry that a power cut has spoiled.
+// mayBeUnsynced reports whether the invalid tail of the log's last block may be a single entry that
+// was torn by a power cut.
 func (in *inspection) mayBeUnsynced(b block) bool {
-	if !in.stopped {
-		return in.acceptedFault(in.Log, b)
+	if !in.serverStopped {
+		return in.isKnownTornTail(in.Log, b)
 	}
 	data, err := os.ReadFile(filepath.Join(in.raftDir, "msgs", b.name()))
 	if err != nil || int64(len(data)) <= b.Valid {
@@ -209,9 +209,9 @@ func (in *inspection) mayBeUnsynced(b block) bool {
 	// A valid record after the bad one proves that the bad one was synced.
 	rest, h := data[b.Valid:], newHash(blockKey(in.Group, b.Index))
 	for at := 1; at+recordHeaderLen+checksumLen <= len(rest); at++ {
-		size := int(le.Uint32(rest[at:]) &^ hasHeadersBit)
-		if size >= recordHeaderLen+checksumLen && size <= len(rest)-at && le.Uint16(rest[at+20:]) == 0 &&
-			le.Uint64(rest[at+4:])&^tombstoneBit < 1<<40 && new(record).parse(rest[at:at+size], h) {
+		size := int(littleEndian.Uint32(rest[at:]) &^ hasHeadersBit)
+		if size >= recordHeaderLen+checksumLen && size <= len(rest)-at && littleEndian.Uint16(rest[at+20:]) == 0 &&
+			littleEndian.Uint64(rest[at+4:])&^tombstoneBit < 1<<40 && new(record).parse(rest[at:at+size], h) {
 			return false
 		}
 	}
@@ -245,7 +245,7 @@ func (in *inspection) loadSnapshot() error {
 	}
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return errBusy
+		return errSnapshotChanged
 	} else if err != nil {
 		return err
 	}
@@ -263,7 +263,7 @@ func (in *inspection) checkTermAndPeers() error {
 		if len(data) != 8 && len(data) != 16 { // without and with a vote
 			return 0, errUnknownFormat
 		}
-		return le.Uint64(data), nil
+		return littleEndian.Uint64(data), nil
 	})
 	switch unreadable := errors.Is(err, errUnknownFormat); {
 	case !unreadable && ignoreMissing(err) != nil:
@@ -271,28 +271,28 @@ func (in *inspection) checkTermAndPeers() error {
 	case unreadable, term < in.Term:
 		in.addDamage(Term, path, "its Raft term is lost; it was %d", in.Term)
 	default:
-		in.next.Term = term
+		in.nextLedger.Term = term
 	}
 	path = filepath.Join(in.raftDir, "peers.idx")
-	valid, err := in.peers.load(path, func(data []byte) (bool, error) { return validPeers(data), nil })
+	valid, err := in.peers.load(path, func(data []byte) (bool, error) { return isValidPeersFile(data), nil })
 	if err == nil && !valid {
-		in.addDamage(Peers, path, "the list of its Raft peers cannot be read")
+		in.addDamage(PartPeers, path, "the list of its Raft peers cannot be read")
 	}
 	return ignoreMissing(err)
 }
 
 // messageFiles is the result of reading the directory of a stream.
 type messageFiles struct {
-	config   streamConfig
-	indexEnd uint64          // last sequence, as the index says
-	stale    []block         // known blocks that have gone or were read anew
-	seen     map[uint64]bool // for each known witness: whether it was read again
+	config       streamConfig
+	indexLastSeq uint64          // last sequence number according to the index
+	stale        []block         // known blocks that were deleted or read again from the beginning
+	seen         map[uint64]bool // whether each known sample was found again
 }
 
 // errNotReplicated is the error for a stream with one replica. It could not be refilled.
 var errNotReplicated = errors.New("the stream has no other replica")
 
-// readMessages returns nil if there are no messages to check.
+// readMessages reads the stream's settings, index and blocks. It returns nil if there are no messages to check.
 func (in *inspection) readMessages() (*messageFiles, error) {
 	if in.streamDir == "" {
 		return nil, nil
@@ -317,7 +317,7 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 		return nil, errors.New("its files are compressed")
 	}
 	m := &messageFiles{config: config, seen: map[uint64]bool{}}
-	if m.indexEnd, err = in.readIndex(&in.indexes[0], in.streamDir, in.Stream, "messages"); err != nil {
+	if m.indexLastSeq, err = in.readIndex(&in.indexes[0], in.streamDir, in.Stream, "messages"); err != nil {
 		return nil, err
 	}
 	for _, b := range in.Blocks {
@@ -325,72 +325,72 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 			m.seen[w.Seq] = false
 		}
 	}
-	in.next.Blocks, m.stale, err = blockReader{
-		dir: filepath.Join(in.streamDir, "msgs"), name: in.Stream, now: in.now, reread: in.reread,
+	in.nextLedger.Blocks, m.stale, err = blockReader{
+		dir: filepath.Join(in.streamDir, "msgs"), name: in.Stream, now: in.now, shouldReread: in.shouldReread,
 		visit: func(b *block, r *record) {
 			if _, known := m.seen[r.seq]; known {
 				m.seen[r.seq] = true
 			}
 			if !r.hasTTL() && !in.snapshot.isRemoved(r.seq) {
-				b.addWitness(r)
+				b.addSample(r)
 			}
 		},
 	}.update(in.Blocks)
 	return m, err
 }
 
-// willReplay reports whether the server stores this message again from its log, whatever the blocks have. A starting
-// server does that with all messages after its snapshot.
+// willReplay reports whether the server will store this message again from its log, regardless of
+// the blocks. A starting server does so for all messages after its snapshot.
 func (in *inspection) willReplay(seq uint64) bool {
-	return seq > in.snapshot.lastSeq && (in.stopped || seq <= in.Replayed)
+	return seq > in.snapshot.lastSeq && (in.serverStopped || seq <= in.Replayed)
 }
 
 func (in *inspection) checkMessages(m *messageFiles) error {
-	if in.next.ConfigTime = in.config.file.ModTime; in.ConfigTime != 0 && in.ConfigTime != in.next.ConfigTime {
-		in.next.Reconfigured = in.snapshot.index + 1
+	if in.nextLedger.ConfigTime = in.config.file.ModTime; in.ConfigTime != 0 && in.ConfigTime != in.nextLedger.ConfigTime {
+		in.nextLedger.Reconfigured = in.snapshot.index + 1
 	}
 	highest := uint64(0)
-	for i, b := range in.next.Blocks {
+	for i, b := range in.nextLedger.Blocks {
 		// The server cuts a torn end off, and gets those messages again. If it had synced them, a witness is missing.
-		tornEnd := b.isTorn() && i == len(in.next.Blocks)-1
-		unsynced := in.stopped && b.Valid == 0 && b.File.ModTime > in.snapshot.file.ModTime
+		tornEnd := b.isTorn() && i == len(in.nextLedger.Blocks)-1
+		unsynced := in.serverStopped && b.Valid == 0 && b.File.ModTime > in.snapshot.file.ModTime
 		highest = max(highest, b.Highest)
-		if b.Fault != "" && !tornEnd && !unsynced && !in.willReplay(highest+1) && !in.acceptedFault(in.Blocks, b) {
+		if b.Fault != "" && !tornEnd && !unsynced && !in.willReplay(highest+1) && !in.isKnownTornTail(in.Blocks, b) {
 			in.addDamage(Messages, "", "%s: %s, at byte %d", b.name(), b.Fault, b.Valid)
 			return nil
 		}
 	}
 	// The server would believe its index, and mark the missing end as deleted.
-	if end := min(max(m.indexEnd, in.Synced), in.snapshot.lastSeq); end > highest {
+	if end := min(max(m.indexLastSeq, in.Synced), in.snapshot.lastSeq); end > highest {
 		in.addDamage(Messages, "", "its messages end at %d, and had reached %d", highest, end)
 		return nil
 	}
 	if highest >= in.snapshot.lastSeq { // otherwise the snapshot is the leader's, and the replica still catches up
-		in.next.Synced = in.snapshot.lastSeq
+		in.nextLedger.Synced = in.snapshot.lastSeq
 	}
-	if in.stopped {
-		in.next.Replayed = highest
+	if in.serverStopped {
+		in.nextLedger.Replayed = highest
 	}
-	return in.checkWitnesses(m, highest)
+	return in.checkSamples(m, highest)
 }
 
-// acceptedFault reports whether the check before the start has accepted the fault of a block, and the starting server
-// has not cut it off yet.
-func (in *inspection) acceptedFault(known []block, b block) bool {
-	return !in.stopped && slices.ContainsFunc(known,
+// isKnownTornTail reports whether the pre-start check has already accepted the invalid tail of a
+// block, which the starting server has not truncated yet.
+func (in *inspection) isKnownTornTail(known []block, b block) bool {
+	return !in.serverStopped && slices.ContainsFunc(known,
 		func(k block) bool { return k.Index == b.Index && k.Fault != "" && k.File == b.File })
 }
 
-func (in *inspection) checkWitnesses(m *messageFiles, highest uint64) error {
+func (in *inspection) checkSamples(m *messageFiles, highest uint64) error {
 	var log *logChanges
 	for _, b := range m.stale {
 		for _, w := range b.Witnesses {
-			if m.seen[w.Seq] || in.willReplay(w.Seq) && !in.lostSyncedPart(b) || in.stopped && w.Seq > max(highest, in.Synced) {
+			if m.seen[w.Seq] || in.willReplay(w.Seq) && !in.lostSyncedPart(b) || in.serverStopped && w.Seq > max(highest, in.Synced) {
 				continue
 			}
 			// To remove messages the server writes a new file. It cuts a file only where it finds damage, and its
 			// next snapshot then calls the lost messages deleted.
-			if w.Seq <= in.Synced && in.cutInPlace(b) {
+			if w.Seq <= in.Synced && in.wasTruncated(b) {
 				in.addDamage(Messages, "", "%s was cut, and message %d is gone", b.name(), w.Seq)
 				return nil
 			}
@@ -403,7 +403,7 @@ func (in *inspection) checkWitnesses(m *messageFiles, highest uint64) error {
 					return err
 				}
 			}
-			if !in.removalOf(w, m.config, log, highest).isExplained() {
+			if !in.describeMissing(w, m.config, log, highest).isExplained() {
 				in.addDamage(Messages, "", "message %d of %s is gone, and nothing has removed it", w.Seq, b.name())
 				return nil
 			}
@@ -412,33 +412,33 @@ func (in *inspection) checkWitnesses(m *messageFiles, highest uint64) error {
 	return nil
 }
 
-// lostSyncedPart reports whether a block had the last message of the snapshot, and no longer reaches it. Its witnesses
-// then stand for the messages before them too, which the log does not have.
+// lostSyncedPart reports whether a block contained the last message of the snapshot, and now ends
+// before it. Its samples then also represent the earlier messages, which the log does not have.
 func (in *inspection) lostSyncedPart(was block) bool {
 	lastSeq := in.snapshot.lastSeq
-	return in.stopped && was.First <= lastSeq && !slices.ContainsFunc(in.next.Blocks, func(b block) bool {
+	return in.serverStopped && was.First <= lastSeq && !slices.ContainsFunc(in.nextLedger.Blocks, func(b block) bool {
 		return b.Index == was.Index && b.Highest >= lastSeq
 	})
 }
 
-func (in *inspection) cutInPlace(was block) bool {
-	return was.File.Born != 0 && slices.ContainsFunc(in.next.Blocks, func(b block) bool {
+func (in *inspection) wasTruncated(was block) bool {
+	return was.File.Born != 0 && slices.ContainsFunc(in.nextLedger.Blocks, func(b block) bool {
 		return b.Index == was.Index && b.File.sameFile(was.File) && b.Valid < was.Valid
 	})
 }
 
-func (in *inspection) removalOf(w witness, config streamConfig, log *logChanges, highest uint64) removal {
-	r := removal{
-		witness: w, config: config, log: log, oldest: true, reconfigured: in.next.Reconfigured > in.snapshot.index,
+func (in *inspection) describeMissing(w sampleMessage, config streamConfig, log *logChanges, highest uint64) missingSample {
+	r := missingSample{
+		sampleMessage: w, config: config, log: log, isOldest: true, reconfigured: in.nextLedger.Reconfigured > in.snapshot.index,
 		newerSeqs: int64(max(highest, in.snapshot.lastSeq)) - int64(w.Seq),
 	}
-	for _, b := range in.next.Blocks {
+	for _, b := range in.nextLedger.Blocks {
 		if b.Last > w.Seq {
 			r.newerBytes += b.File.Size
 		}
 		// A block with tombstones may outlive its messages, so it proves nothing.
 		if b.Last != 0 && b.Last < w.Seq && !b.Tombstones {
-			r.oldest = false
+			r.isOldest = false
 		}
 	}
 	return r
@@ -446,9 +446,9 @@ func (in *inspection) removalOf(w witness, config streamConfig, log *logChanges,
 
 // readLog reads the entries after the snapshot.
 func (in *inspection) readLog() (*logChanges, error) {
-	log := &logChanges{written: map[string]int64{}, deleted: map[uint64]bool{}}
+	log := &logChanges{lastWriteBySubject: map[string]int64{}, deleted: map[uint64]bool{}}
 	_, _, err := blockReader{
-		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, reread: func(*block) bool { return true },
+		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, shouldReread: func(*block) bool { return true },
 		visit: func(_ *block, r *record) {
 			if r.seq > in.snapshot.index {
 				log.add(r)
@@ -460,7 +460,7 @@ func (in *inspection) readLog() (*logChanges, error) {
 	}
 	path, err := in.newestSnapshot()
 	if err == nil && path != in.snapshot.path {
-		err = errBusy
+		err = errSnapshotChanged
 	}
 	return log, err
 }

@@ -13,30 +13,30 @@ import (
 	"time"
 )
 
-// State says what has become of a damaged replica.
+// State says what has happened to the files of a damaged replica.
 type State string
 
 // The states of a Notice.
 const (
-	InUse    State = "in_use"    // the server still uses the damaged files; its next start sets them aside
-	SetAside State = "set_aside" // the server has got new files, or gets them from the other nodes
-	PutBack  State = "put_back"  // an operator wants the server to use the damaged files
+	StateInUse       State = "in_use"    // the server still uses the damaged files; its next start quarantines them
+	StateQuarantined State = "set_aside" // the damaged files were moved away, and the server gets new ones
+	StateRestored    State = "put_back"  // an operator has restored the damaged files for the server to use
 )
 
-// Notice says that a replica was found damaged. It stays until Clear.
-type Notice struct {
-	Stream string    `json:"stream"` // or MetaGroup
+// DamageNotice records that a replica was found damaged. It stays until Clear is called.
+type DamageNotice struct {
+	Stream string    `json:"stream"` // name of the stream, or MetaGroup
 	Part   Part      `json:"part"`
 	What   string    `json:"what"`
-	Since  time.Time `json:"since"` // of the first finding
+	Since  time.Time `json:"since"` // time of the first finding
 	State  State     `json:"state"`
-	Forced bool      `json:"forced,omitempty"` // set it aside even if the next check finds nothing
+	Forced bool      `json:"forced,omitempty"` // quarantine the replica even if the next check finds nothing
 }
 
-// Report is what the background check tells the membership service.
+// Report is the result of the background check, which the membership service reads.
 type Report struct {
-	Notices []Notice `json:"notices"`
-	Problem string   `json:"problem,omitempty"` // why some files are not checked
+	Notices []DamageNotice `json:"notices"`
+	Problem string         `json:"problem,omitempty"` // why some files are not checked
 }
 
 // ReadReport reads the file that Watch writes, and returns the time of the last check too.
@@ -51,14 +51,14 @@ func ReadReport(path string) (r Report, checked time.Time, err error) {
 
 func (s *Store) noticeDir(stream string) string { return filepath.Join(s.stateDir, "damaged", stream) }
 
-// notices returns the stored notices by stream. One that cannot be read still counts.
-func (s *Store) notices() (map[string]Notice, error) {
+// notices returns the stored notices by stream. An unreadable notice is returned too.
+func (s *Store) notices() (map[string]DamageNotice, error) {
 	names, err := listDir(s.noticeDir(""))
-	out := map[string]Notice{}
+	out := map[string]DamageNotice{}
 	for _, name := range names {
-		var n Notice
+		var n DamageNotice
 		if err := readJSON(filepath.Join(s.noticeDir(name), "notice.json"), &n); err != nil {
-			n = Notice{Part: Messages, What: "the notice of its damage cannot be read", State: SetAside}
+			n = DamageNotice{Part: Messages, What: "the notice of its damage cannot be read", State: StateQuarantined}
 		}
 		n.Stream = name
 		out[name] = n
@@ -66,7 +66,7 @@ func (s *Store) notices() (map[string]Notice, error) {
 	return out, err
 }
 
-func (s *Store) saveNotice(n Notice) error {
+func (s *Store) saveNotice(n DamageNotice) error {
 	if err := s.mkdir(s.noticeDir(n.Stream)); err != nil {
 		return err
 	}
@@ -74,28 +74,30 @@ func (s *Store) saveNotice(n Notice) error {
 }
 
 // addFindings returns the notice of a replica after more findings. old is the zero value if it had none.
-func addFindings(old Notice, stream string, found []damage, now time.Time) Notice {
+func addFindings(old DamageNotice, stream string, found []damage, now time.Time) DamageNotice {
 	n := old
 	if n.Since.IsZero() {
 		n.Stream, n.Since = stream, now.UTC().Truncate(time.Millisecond)
 	}
-	severity := func(p Part) int { return slices.Index([]Part{Index, Peers, Term, Log, Messages}, p) }
+	severity := func(p Part) int { return slices.Index([]Part{Index, PartPeers, Term, Log, Messages}, p) }
 	worst := slices.MaxFunc(found, func(a, b damage) int { return severity(a.part) - severity(b.part) })
 	switch {
-	case n.State == PutBack, n.State == InUse && severity(n.Part) >= severity(worst.part):
+	case n.State == StateRestored, n.State == StateInUse && severity(n.Part) >= severity(worst.part):
 	case worst.part != Index:
-		n.Part, n.What, n.State = worst.part, worst.what, InUse
+		n.Part, n.What, n.State = worst.part, worst.description, StateInUse
 	case n.State == "":
-		n.Part, n.What, n.State = worst.part, worst.what, SetAside
+		n.Part, n.What, n.State = worst.part, worst.description, StateQuarantined
 	}
 	return n
 }
 
-// backupDirNames are the directories, inside that of a notice, for the files of the first damage and of the latest one.
+// backupDirNames are the subdirectories of a notice that hold the quarantined files of the first
+// and the latest damage.
 var backupDirNames = [2]string{"first", "latest"}
 
-// movedPaths returns the files of a replica that may be set aside, by their names in a copy. The stream comes first:
-// if the move is interrupted, an empty log must not stand beside old messages.
+// movedPaths returns the files of a replica that may be quarantined, with their names in the
+// quarantine directory. The stream comes first, so that an interrupted move never leaves an empty
+// log next to old messages.
 func (r *replica) movedPaths(log bool) (paths [][2]string) {
 	if r.streamDir != "" {
 		paths = append(paths, [2]string{"stream", r.streamDir})
@@ -108,8 +110,9 @@ func (r *replica) movedPaths(log bool) (paths [][2]string) {
 	return paths
 }
 
-// setAside moves the messages of a replica away, and with log its Raft log too. The server must be stopped.
-func (s *Store) setAside(r *replica, log bool) error {
+// quarantine moves the messages of a replica out of the store, and also its Raft log if log is set.
+// The server must be stopped.
+func (s *Store) quarantine(r *replica, log bool) error {
 	paths := r.movedPaths(log)
 	to := filepath.Join(s.noticeDir(r.Stream), backupDirNames[0])
 	if slices.ContainsFunc(paths, func(p [2]string) bool { return exists(p[1]) && exists(filepath.Join(to, p[0])) }) {
@@ -122,7 +125,7 @@ func (s *Store) setAside(r *replica, log bool) error {
 		return err
 	}
 	for _, p := range paths {
-		if err := move(p[1], filepath.Join(to, p[0])); err != nil {
+		if err := moveDurably(p[1], filepath.Join(to, p[0])); err != nil {
 			return err
 		}
 	}
@@ -134,70 +137,71 @@ func (s *Store) setAside(r *replica, log bool) error {
 	return nil
 }
 
-// replaceFile removes a damaged file that the server can do without. A lost term is replaced by the next one, in
-// which the replica has not voted as far as the ledger knows.
+// replaceFile removes a damaged file that the server can rebuild. A lost term is replaced by the
+// next one, in which the replica has not voted according to the ledger.
 func (r *replica) replaceFile(d damage) error {
 	switch d.part {
-	case Index, Peers:
+	case Index, PartPeers:
 		return ignoreMissing(os.Remove(d.file))
 	case Term:
 		if err := os.MkdirAll(r.raftDir, 0o700); err != nil {
 			return err
 		}
-		return writeFile(d.file, le.AppendUint64(nil, r.Term+1), 0o600, true)
+		return writeFile(d.file, littleEndian.AppendUint64(nil, r.Term+1), 0o600, true)
 	}
 	return nil
 }
 
-// ValidName reports whether a name can be that of a stream, and so of a directory.
-func ValidName(stream string) bool {
+// IsValidStreamName reports whether a name is valid for a stream, and therefore safe as a directory name.
+func IsValidStreamName(stream string) bool {
 	return stream != "" && !strings.ContainsAny(stream, "./\\*> \t\r\n\x00")
 }
 
-// Mark makes the next Check set a replica aside with its Raft log, whatever it finds. The caller must know that two
-// other replicas are complete.
-func (s *Store) Mark(ctx context.Context, stream string) error {
-	return s.updateNotice(ctx, stream, func(n Notice, r *replica) error {
+// MarkForQuarantine makes the next Check quarantine a replica and its Raft log, regardless of its findings. The
+// caller must know that two other replicas are complete.
+func (s *Store) MarkForQuarantine(ctx context.Context, stream string) error {
+	return s.updateNotice(ctx, stream, func(n DamageNotice, r *replica) error {
 		if r == nil {
 			return nil // the server makes a missing replica when it starts
 		}
 		if n.State == "" {
-			n = Notice{Stream: stream, Part: Messages, What: "an operator has asked for a new copy", Since: s.now().UTC()}
+			n = DamageNotice{Stream: stream, Part: Messages, What: "an operator has asked for a new copy", Since: s.now().UTC()}
 		}
-		n.State, n.Forced = InUse, true
+		n.State, n.Forced = StateInUse, true
 		return s.saveNotice(n)
 	})
 }
 
-// Clear removes the notice of a replica and the files that were set aside. It refuses while the server uses damaged
-// files. Without a notice it does nothing.
+// Clear removes the notice of a replica and its quarantined files. It fails while the server uses
+// damaged files, and does nothing if there is no notice.
 func (s *Store) Clear(ctx context.Context, stream string) error {
-	return s.updateNotice(ctx, stream, func(n Notice, r *replica) error {
-		if n.State == InUse && r != nil {
+	return s.updateNotice(ctx, stream, func(n DamageNotice, r *replica) error {
+		if n.State == StateInUse && r != nil {
 			return fmt.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", stream)
 		}
 		return os.RemoveAll(s.noticeDir(stream))
 	})
 }
 
-// PutBack returns the files that were set aside first to the server, which must be stopped. They stay in use until
-// Mark or Clear. This is the last resort when no node has an undamaged replica.
-func (s *Store) PutBack(ctx context.Context, stream string) error {
-	return s.updateNotice(ctx, stream, func(n Notice, r *replica) error {
+// RestoreQuarantined moves the first quarantined files back into the store. The server must be stopped. The
+// files stay in use until MarkForQuarantine or Clear. This is the last resort when no node has an
+// undamaged replica.
+func (s *Store) RestoreQuarantined(ctx context.Context, stream string) error {
+	return s.updateNotice(ctx, stream, func(n DamageNotice, r *replica) error {
 		from := filepath.Join(s.noticeDir(stream), backupDirNames[0])
 		if r == nil || !exists(from) {
 			return fmt.Errorf("no files of %s are set aside here", stream)
 		}
-		n.State, n.Forced = PutBack, false
+		n.State, n.Forced = StateRestored, false
 		if err := s.saveNotice(n); err != nil {
 			return err
 		}
 		log := exists(filepath.Join(from, "raft-msgs")) || exists(filepath.Join(from, "raft-snapshots"))
-		if err := s.setAside(r, log); err != nil {
+		if err := s.quarantine(r, log); err != nil {
 			return err
 		}
 		for _, p := range r.movedPaths(log) {
-			if err := errors.Join(os.MkdirAll(filepath.Dir(p[1]), 0o700), move(filepath.Join(from, p[0]), p[1])); err != nil {
+			if err := errors.Join(os.MkdirAll(filepath.Dir(p[1]), 0o700), moveDurably(filepath.Join(from, p[0]), p[1])); err != nil {
 				return err
 			}
 		}
@@ -206,8 +210,8 @@ func (s *Store) PutBack(ctx context.Context, stream string) error {
 }
 
 // updateNotice calls do with the notice and the replica of a stream, which may be the zero value and nil.
-func (s *Store) updateNotice(ctx context.Context, stream string, do func(Notice, *replica) error) error {
-	if !ValidName(stream) {
+func (s *Store) updateNotice(ctx context.Context, stream string, do func(DamageNotice, *replica) error) error {
+	if !IsValidStreamName(stream) {
 		return fmt.Errorf("%q is not the name of a stream", stream)
 	}
 	unlock, err := s.lock(ctx)
@@ -225,8 +229,8 @@ func (s *Store) updateNotice(ctx context.Context, stream string, do func(Notice,
 	return do(notices[stream], s.replicas[stream])
 }
 
-// move renames a file or directory, if it exists, and makes that durable.
-func move(from, to string) error {
+// moveDurably renames a file or directory, if it exists, and makes that durable.
+func moveDurably(from, to string) error {
 	if !exists(from) {
 		return nil
 	}
@@ -244,7 +248,7 @@ func syncDir(dir string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// mkdir makes a directory inside the store, but never the store itself.
+// mkdir creates a directory inside the store. It never creates the store's own directory.
 func (s *Store) mkdir(dir string) error {
 	if dir == s.root || exists(dir) {
 		return nil

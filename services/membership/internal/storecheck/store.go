@@ -27,13 +27,13 @@ type Store struct {
 	log      *slog.Logger
 	now      func() time.Time
 
-	replicas map[string]*replica // by stream
-	ledgers  map[string]fileInfo // their files, as this process has last read or written them
-	groups   map[string]group    // by directory
+	replicas map[string]*replica      // replicas by stream name
+	ledgers  map[string]fileInfo      // the ledger files, as this process last read or wrote them
+	groups   map[string]raftGroupMeta // Raft groups by directory name
 }
 
-// group is the meta.inf of a Raft group.
-type group struct {
+// raftGroupMeta is the meta.inf of a Raft group.
+type raftGroupMeta struct {
 	Created  time.Time `json:"Created"`
 	Metadata struct {
 		Type, Account, Stream string
@@ -45,12 +45,12 @@ func Open(dir string, log *slog.Logger, now func() time.Time) *Store {
 	root := filepath.Join(dir, "jetstream")
 	return &Store{
 		root: root, stateDir: filepath.Join(root, "_unibus"), log: log, now: now,
-		replicas: map[string]*replica{}, ledgers: map[string]fileInfo{}, groups: map[string]group{},
+		replicas: map[string]*replica{}, ledgers: map[string]fileInfo{}, groups: map[string]raftGroupMeta{},
 	}
 }
 
-// lock excludes other processes. It needs no write, so it works on a full disk. The error is fs.ErrNotExist if the
-// server has never run.
+// lock takes an exclusive lock on the store. It writes nothing, so it works on a full disk. The
+// error is fs.ErrNotExist if the server has never run.
 func (s *Store) lock(ctx context.Context) (unlock func(), err error) {
 	f, err := os.Open(s.root)
 	if err != nil {
@@ -105,7 +105,7 @@ func (s *Store) saveLedger(r *replica) error {
 	return err
 }
 
-// loadLedgers reads the ledgers that another process has written. One that cannot be read counts as none.
+// loadLedgers reads the ledgers that another process has written. An unreadable ledger is treated as missing.
 func (s *Store) loadLedgers() error {
 	files, err := listDir(filepath.Dir(s.ledgerPath("")))
 	if err != nil {
@@ -137,7 +137,8 @@ func (s *Store) loadLedgers() error {
 	return nil
 }
 
-// findReplicas updates s.replicas: those that have a Raft group now, and known ones whose messages are still there.
+// findReplicas updates s.replicas to the replicas that have a Raft group now, and the known ones
+// whose messages are still on disk.
 func (s *Store) findReplicas() error {
 	if err := s.loadLedgers(); err != nil {
 		return err
@@ -147,14 +148,14 @@ func (s *Store) findReplicas() error {
 	if err != nil {
 		return err
 	}
-	maps.DeleteFunc(s.groups, func(name string, _ group) bool { _, found := slices.BinarySearch(names, name); return !found })
+	maps.DeleteFunc(s.groups, func(name string, _ raftGroupMeta) bool { _, found := slices.BinarySearch(names, name); return !found })
 	newest := map[string]string{} // the server may leave the group of a deleted stream behind
 	for _, name := range names {
 		g, known := s.groups[name]
 		if name == MetaGroup {
 			g.Metadata.Stream = MetaGroup
 		} else if !known && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &g) != nil || g.Metadata.Type != "stream" ||
-			!ValidName(g.Metadata.Stream) || !ValidName(g.Metadata.Account)) {
+			!IsValidStreamName(g.Metadata.Stream) || !IsValidStreamName(g.Metadata.Account)) {
 			continue
 		}
 		s.groups[name] = g
@@ -189,26 +190,27 @@ func (s *Store) removeLedger(stream string) error {
 
 // inspect compares a replica with its ledger.
 func (s *Store) inspect(r *replica, stopped bool, reread func(*block) bool) (*inspection, error) {
-	in := &inspection{replica: r, now: s.now(), stopped: stopped, reread: reread}
+	in := &inspection{replica: r, now: s.now(), serverStopped: stopped, shouldReread: reread}
 	err := in.run()
 	if errors.Is(err, errNotReplicated) {
-		in.next, in.found, err = ledger{Stream: r.Stream, Account: r.Account, Group: r.Group}, nil, nil
+		in.nextLedger, in.findings, err = ledger{Stream: r.Stream, Account: r.Account, Group: r.Group}, nil, nil
 	}
 	return in, err
 }
 
-// saveInterval is the longest time for which progress without a new witness stays unsaved. The users bucket gets
-// barriers all the time, and a sync at each check would be much of what an idle node costs.
+// saveInterval is the longest time for which a ledger change without a new sample stays unsaved.
+// The users bucket gets barriers all the time, and a sync at each check would dominate the cost of
+// an idle node.
 const saveInterval = time.Minute
 
-// commitInspection stores what an inspection has learnt.
+// commitInspection saves the ledger that an inspection has produced.
 func (s *Store) commitInspection(in *inspection) error {
 	_, stored := s.ledgers[in.Stream]
-	in.unsaved = in.unsaved || !stored || !reflect.DeepEqual(in.ledger, in.next)
+	in.unsaved = in.unsaved || !stored || !reflect.DeepEqual(in.ledger, in.nextLedger)
 	sameWitnesses := func(a, b block) bool { return slices.Equal(a.Witnesses, b.Witnesses) }
-	urgent := !stored || in.stopped || in.streamDir == "" || in.Term != in.next.Term || in.Snapshot != in.next.Snapshot ||
-		!slices.EqualFunc(in.Blocks, in.next.Blocks, sameWitnesses)
-	in.ledger = in.next
+	urgent := !stored || in.serverStopped || in.streamDir == "" || in.Term != in.nextLedger.Term || in.Snapshot != in.nextLedger.Snapshot ||
+		!slices.EqualFunc(in.Blocks, in.nextLedger.Blocks, sameWitnesses)
+	in.ledger = in.nextLedger
 	if !in.unsaved || !urgent && in.now.Sub(in.savedAt).Abs() < saveInterval {
 		return nil
 	}
@@ -219,7 +221,7 @@ func (s *Store) commitInspection(in *inspection) error {
 	return err
 }
 
-// replicasByPriority returns the replicas, those that decide about access first.
+// replicasByPriority returns the replicas, starting with the streams on which access decisions depend.
 func (s *Store) replicasByPriority() []*replica {
 	all := slices.Collect(maps.Values(s.replicas))
 	slices.SortFunc(all, func(a, b *replica) int {
@@ -230,10 +232,11 @@ func (s *Store) replicasByPriority() []*replica {
 
 func (s *Store) failurePath() string { return filepath.Join(s.stateDir, "failure") }
 
-// Check checks the store while the server is stopped, and sets damaged replicas aside. It reads all that has changed
-// since the last check, and for the time given as thorough what has not. It returns the notices that it has made or
-// changed. After an error the server may start nevertheless: Watch reports the error until a Check has succeeded.
-func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []Notice, err error) {
+// Check checks the store while the server is stopped, and quarantines damaged replicas. It reads
+// everything that has changed since the last check, and spends up to thorough on re-reading
+// unchanged files. It returns the notices that it has created or changed. After an error the server
+// may still start; Watch reports the error until a Check has succeeded.
+func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
 	unlock, err := s.lock(ctx)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -251,7 +254,7 @@ func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []No
 	return changed, err
 }
 
-func (s *Store) checkAll(ctx context.Context, thoroughUntil time.Time) (changed []Notice, err error) {
+func (s *Store) checkAll(ctx context.Context, thoroughUntil time.Time) (changed []DamageNotice, err error) {
 	if err := s.findReplicas(); err != nil {
 		return nil, err
 	}
@@ -275,20 +278,20 @@ func (s *Store) checkAll(ctx context.Context, thoroughUntil time.Time) (changed 
 	return changed, errors.Join(errs...)
 }
 
-func (s *Store) checkReplica(r *replica, n Notice, reread func(*block) bool) (Notice, error) {
-	in, err := s.inspect(r, true, func(b *block) bool { return n.State == InUse || reread(b) })
-	if err != nil && n.State != InUse || n.State == PutBack {
+func (s *Store) checkReplica(r *replica, n DamageNotice, reread func(*block) bool) (DamageNotice, error) {
+	in, err := s.inspect(r, true, func(b *block) bool { return n.State == StateInUse || reread(b) })
+	if err != nil && n.State != StateInUse || n.State == StateRestored {
 		return n, err
 	}
-	if len(in.found) > 0 {
-		n = addFindings(n, r.Stream, in.found, in.now)
-	} else if n.State != InUse {
+	if len(in.findings) > 0 {
+		n = addFindings(n, r.Stream, in.findings, in.now)
+	} else if n.State != StateInUse {
 		return n, s.commitInspection(in)
 	}
 	if err := s.saveNotice(n); err != nil {
 		return n, err
 	}
-	for _, d := range in.found {
+	for _, d := range in.findings {
 		if err := r.replaceFile(d); err != nil {
 			return n, err
 		}
@@ -296,17 +299,17 @@ func (s *Store) checkReplica(r *replica, n Notice, reread func(*block) bool) (No
 	// A log that was damaged but is intact now is kept: the server has replaced that part with a snapshot.
 	// But messages that look intact may still have gaps, which the server has recorded as deletions.
 	log := in.hasDamage(Log) || n.Forced || err != nil && n.Part == Log
-	if log || n.State == InUse && n.Part == Messages {
-		if err := s.setAside(r, log); err != nil {
+	if log || n.State == StateInUse && n.Part == Messages {
+		if err := s.quarantine(r, log); err != nil {
 			return n, err
 		}
 	} else {
-		r.ledger = in.next
+		r.ledger = in.nextLedger
 	}
 	if err := s.saveLedger(r); err != nil {
 		return n, err
 	}
-	n.State, n.Forced = SetAside, false
+	n.State, n.Forced = StateQuarantined, false
 	return n, s.saveNotice(n)
 }
 

@@ -35,12 +35,12 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 		"a cut in the log":      {Log, func(f *fixture) { f.edit(f.raft("msgs/1.blk"), keepRecords(2, 5)) }},
 		"all Raft files gone":   {Log, func(f *fixture) { f.remove(f.raft("")) }},
 		"the term gone":         {Term, func(f *fixture) { f.remove(f.raft("tav.idx")) }},
-		"the peers cut":         {Peers, func(f *fixture) { f.edit(f.raft("peers.idx"), func(b []byte) []byte { return b[:12] }) }},
+		"the peers cut":         {PartPeers, func(f *fixture) { f.edit(f.raft("peers.idx"), func(b []byte) []byte { return b[:12] }) }},
 		"a bit in the index":    {Index, func(f *fixture) { f.index(30); f.edit(f.stream("msgs/index.db"), flipBit) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, `,"max_bytes":1000000`)
-			if n := f.check(); n != (Notice{}) {
+			if n := f.check(); n != (DamageNotice{}) {
 				t.Fatalf("before the damage: %+v", n)
 			}
 			if info, _ := stat(f.dir); info.Born == 0 && strings.Contains(name, "forgot") {
@@ -48,7 +48,7 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 			}
 			c.damage(f)
 			n := f.check()
-			if n.Part != c.part || n.State != SetAside {
+			if n.Part != c.part || n.State != StateQuarantined {
 				t.Fatalf("%+v, want damage of the %s", n, c.part)
 			}
 			if stays := c.part != Messages && c.part != Log; exists(f.stream("")) != stays {
@@ -57,14 +57,14 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 			if stays := c.part != Log; exists(f.raft("msgs")) != stays {
 				t.Errorf("the log stays: %v, want %v", !stays, stays)
 			}
-			if term, err := os.ReadFile(f.raft("tav.idx")); err != nil || le.Uint64(term) < 7 {
+			if term, err := os.ReadFile(f.raft("tav.idx")); err != nil || littleEndian.Uint64(term) < 7 {
 				t.Errorf("the replica has forgotten its term: %v, %v", term, err)
 			}
 			if again := f.check(); again != n {
 				t.Errorf("the next check has changed the notice to %+v", again)
 			}
 			f.must(f.open().Clear(t.Context(), testStream))
-			if n := f.check(); n != (Notice{}) {
+			if n := f.check(); n != (DamageNotice{}) {
 				t.Errorf("after the repair: %+v", n)
 			}
 		})
@@ -114,7 +114,7 @@ func TestCheckIgnoresNormalChanges(t *testing.T) {
 			f := newFixture(t, c.config)
 			f.check()
 			c.change(f)
-			if n := f.check(); n != (Notice{}) {
+			if n := f.check(); n != (DamageNotice{}) {
 				t.Errorf("%+v", n)
 			}
 		})
@@ -158,17 +158,17 @@ func TestWatchFindsDamageThatTheServerForgets(t *testing.T) {
 			t.Fatalf("%+v", r)
 		}
 		f.remove(f.stream("msgs/2.blk"))
-		if r := w.checkAll(t.Context()); len(r.Notices) != 1 || r.Notices[0].State != InUse || !exists(f.stream("")) {
+		if r := w.checkAll(t.Context()); len(r.Notices) != 1 || r.Notices[0].State != StateInUse || !exists(f.stream("")) {
 			t.Fatalf("%+v", r)
 		}
 		if err := f.open().Clear(t.Context(), testStream); err == nil {
 			t.Error("the notice of a replica in use was cleared")
 		}
 		f.snapshot(30, 1, 30, seqRange{11, 20})
-		if n := f.check(); n.State != SetAside || exists(f.stream("")) {
+		if n := f.check(); n.State != StateQuarantined || exists(f.stream("")) {
 			t.Errorf("%+v", n)
 		}
-		if r := w.checkAll(t.Context()); len(r.Notices) != 1 || r.Notices[0].State != SetAside {
+		if r := w.checkAll(t.Context()); len(r.Notices) != 1 || r.Notices[0].State != StateQuarantined {
 			t.Errorf("%+v", r)
 		}
 	})
@@ -197,7 +197,7 @@ func TestReadBudgetLimitsTheRate(t *testing.T) {
 	for range 720 { // an hour
 		chosen := map[uint64]bool{}
 		b.refill(WatchInterval)
-		b.spend([]*block{{File: fileInfo{Inode: 1, Size: 8 << 20}}, {File: fileInfo{Inode: 2, Size: 8 << 20}}}, chosen)
+		b.selectBlocks([]*block{{File: fileInfo{Inode: 1, Size: 8 << 20}}, {File: fileInfo{Inode: 2, Size: 8 << 20}}}, chosen)
 		read += len(chosen)
 	}
 	if read < 110 || read > 114 {
@@ -211,13 +211,13 @@ func TestPutBackReturnsTheFirstFiles(t *testing.T) {
 	damaged, _ := os.ReadFile(f.stream("msgs/1.blk"))
 	f.check()
 	f.write(f.stream("meta.inf"), []byte(`{"num_replicas":3}`)) // the server makes an empty replica
-	f.must(f.open().PutBack(t.Context(), testStream))
+	f.must(f.open().RestoreQuarantined(t.Context(), testStream))
 	n := f.check()
-	if now, _ := os.ReadFile(f.stream("msgs/1.blk")); n.State != PutBack || !bytes.Equal(now, damaged) {
+	if now, _ := os.ReadFile(f.stream("msgs/1.blk")); n.State != StateRestored || !bytes.Equal(now, damaged) {
 		t.Errorf("%+v, with %d bytes", n, len(now))
 	}
-	f.must(f.open().Mark(t.Context(), testStream))
-	if n := f.check(); n.State != SetAside || exists(f.stream("")) || exists(f.raft("msgs")) {
+	f.must(f.open().MarkForQuarantine(t.Context(), testStream))
+	if n := f.check(); n.State != StateQuarantined || exists(f.stream("")) || exists(f.raft("msgs")) {
 		t.Errorf("after Mark: %+v", n)
 	}
 	if err := f.open().Clear(t.Context(), "../ledger"); err == nil {
@@ -233,7 +233,7 @@ func FuzzFormats(f *testing.F) {
 		_ = readRecords(bytes.NewReader(data), "k", func(*record) {})
 		_, _ = parseSnapshot("k", withChecksum("k", bytes.Clone(data)))
 		_, _ = parseIndex("k", withChecksum("k", bytes.Clone(data)))
-		validPeers(data)
-		(&logChanges{written: map[string]int64{}, deleted: map[uint64]bool{}}).add(&record{payload: data})
+		isValidPeersFile(data)
+		(&logChanges{lastWriteBySubject: map[string]int64{}, deleted: map[uint64]bool{}}).add(&record{payload: data})
 	})
 }

@@ -18,40 +18,41 @@ import (
 )
 
 const (
-	// WatchInterval is the time between two checks beside the server. With many streams it grows up to
-	// maxInterval, so that the checks take no more than one part in cpuShareDivisor of the time.
+	// WatchInterval is the time between two checks while the server is running. With many streams
+	// it grows up to maxInterval, so that the checks use at most 1/cpuShareDivisor of a CPU.
 	WatchInterval   = 5 * time.Second
 	maxInterval     = 30 * time.Second
 	cpuShareDivisor = 100
 
-	// confirmDelay is how long a finding must last. The server changes its files in several steps.
+	// confirmDelay is how long a finding must persist before it is reported, because the server
+	// changes its files in several steps.
 	confirmDelay = time.Second
 
-	// Damage that changes neither the size nor the time of a file is found by reading it again. A block that grows
-	// is read again after grownInterval, any other after scrubInterval, each kind at most at its rate in bytes a second.
-	grownInterval, grownRate = 30 * time.Second, 512 << 10
-	scrubInterval, scrubRate = time.Hour, 256 << 10
-	burstTime                = time.Minute
+	// Damage that changes neither the size nor the modification time of a file is found by
+	// scrubbing: reading the file again. A growing block is scrubbed after activeScrubInterval, and
+	// any other after scrubInterval. The rates limit each kind, in bytes per second.
+	activeScrubInterval, activeScrubRate = 30 * time.Second, 512 << 10
+	scrubInterval, scrubRate             = time.Hour, 256 << 10
+	burstTime                            = time.Minute
 )
 
-// readBudget limits a rate of reading. One block may overdraw it.
+// readBudget is a token bucket that limits the read rate. One block may overdraw it.
 type readBudget struct {
-	rate, left float64
+	rate, remaining float64
 }
 
 func (b *readBudget) refill(elapsed time.Duration) {
-	b.left = min(b.left+b.rate*elapsed.Seconds(), b.rate*burstTime.Seconds())
+	b.remaining = min(b.remaining+b.rate*elapsed.Seconds(), b.rate*burstTime.Seconds())
 }
 
-// spend adds to chosen the inodes of the blocks for which the quota suffices, those that were read longest
-// ago first.
-func (b *readBudget) spend(due []*block, chosen map[uint64]bool) {
+// selectBlocks adds to chosen the inodes of as many blocks as the budget allows, starting with the least recently read.
+func (b *readBudget) selectBlocks(due []*block, chosen map[uint64]bool) {
 	slices.SortFunc(due, func(x, y *block) int { return x.Read.Compare(y.Read) })
 	for _, block := range due {
-		if b.left <= 0 {
+		if b.remaining <= 0 {
 			return
 		}
-		b.left -= float64(block.File.Size + 4096)
+		b.remaining -= float64(block.File.Size + 4096)
 		chosen[block.File.Inode] = true
 	}
 }
@@ -59,20 +60,20 @@ func (b *readBudget) spend(due []*block, chosen map[uint64]bool) {
 // watcher is the state of Watch.
 type watcher struct {
 	*Store
-	grown, scrub readBudget
-	last         time.Time
-	unsaved      map[string]Notice // notices that could not be written to disk
+	activeBudget, scrubBudget readBudget
+	lastCheckAt               time.Time
+	unsaved                   map[string]DamageNotice // notices that could not be written to disk
 }
 
 func newWatcher(s *Store) *watcher {
 	return &watcher{
-		Store: s, grown: readBudget{rate: grownRate}, scrub: readBudget{rate: scrubRate}, last: s.now(),
-		unsaved: map[string]Notice{},
+		Store: s, activeBudget: readBudget{rate: activeScrubRate}, scrubBudget: readBudget{rate: scrubRate}, lastCheckAt: s.now(),
+		unsaved: map[string]DamageNotice{},
 	}
 }
 
-// Watch checks the store beside the running server until ctx ends, or until stop reports true. After each check it
-// writes a Report to a file, or renews the time of that file.
+// Watch checks the store while the server is running, until ctx ends or stop returns true. After
+// each check it writes a Report to a file, or updates that file's modification time.
 func (s *Store) Watch(ctx context.Context, reportPath string, stop func() bool) {
 	w := newWatcher(s)
 	var written *Report
@@ -111,9 +112,9 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-func newReport(notices map[string]Notice, err error) Report {
+func newReport(notices map[string]DamageNotice, err error) Report {
 	r := Report{Notices: slices.SortedFunc(maps.Values(notices),
-		func(a, b Notice) int { return strings.Compare(a.Stream, b.Stream) })}
+		func(a, b DamageNotice) int { return strings.Compare(a.Stream, b.Stream) })}
 	if err != nil {
 		r.Problem = firstLine(err)
 	}
@@ -149,7 +150,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 		}
 	}
 	for name, n := range notices {
-		if w.replicas[name] == nil && n.State == InUse && !exists(filepath.Join(w.noticeDir(name), backupDirNames[0])) {
+		if w.replicas[name] == nil && n.State == StateInUse && !exists(filepath.Join(w.noticeDir(name), backupDirNames[0])) {
 			// the stream was deleted
 			delete(notices, name)
 			errs = append(errs, os.RemoveAll(w.noticeDir(name)))
@@ -167,21 +168,22 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	return newReport(notices, errors.Join(errs...))
 }
 
-// checkReplicas returns the inspections that have found something. Their ledgers stay as they were.
+// checkReplicas inspects the replicas, and returns the inspections that found damage. The ledgers
+// of those replicas are left unchanged.
 func (w *watcher) checkReplicas(
-	all []*replica, notices map[string]Notice, reread func(*block) bool, errs *[]error,
+	all []*replica, notices map[string]DamageNotice, reread func(*block) bool, errs *[]error,
 ) (suspects []*inspection) {
 	for _, r := range all {
-		if n := notices[r.Stream]; n.State == PutBack || n.State == InUse && n.Part == Messages {
+		if n := notices[r.Stream]; n.State == StateRestored || n.State == StateInUse && n.Part == Messages {
 			continue
 		}
 		in, err := w.inspect(r, false, reread)
 		switch {
-		case errors.Is(err, errBusy):
+		case errors.Is(err, errSnapshotChanged):
 			continue
-		case err == nil && len(in.found) == 0:
+		case err == nil && len(in.findings) == 0:
 			err = w.commitInspection(in)
-		case err == nil && (notices[r.Stream].State != InUse || in.hasDamage(Messages)):
+		case err == nil && (notices[r.Stream].State != StateInUse || in.hasDamage(Messages)):
 			suspects = append(suspects, in)
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) { // somebody has just moved the store away
@@ -191,11 +193,11 @@ func (w *watcher) checkReplicas(
 	return suspects
 }
 
-// suspectBlocks chooses the blocks that these inspections have read from their beginning.
+// suspectBlocks returns a filter for the blocks that these inspections have read from their beginning.
 func suspectBlocks(suspects []*inspection) func(*block) bool {
 	chosen := map[uint64]bool{}
 	for _, in := range suspects {
-		for _, b := range slices.Concat(in.next.Blocks, in.next.Log) {
+		for _, b := range slices.Concat(in.nextLedger.Blocks, in.nextLedger.Log) {
 			if b.Read.Equal(in.now) {
 				chosen[b.File.Inode] = true
 			}
@@ -205,10 +207,10 @@ func suspectBlocks(suspects []*inspection) func(*block) bool {
 }
 
 // recordFinding makes the notice for a confirmed finding.
-func (w *watcher) recordFinding(in *inspection, old Notice) Notice {
-	n := addFindings(old, in.Stream, in.found, in.now)
-	for _, d := range in.found {
-		w.log.Error("a replica is damaged", "stream", in.Stream, "what", d.what)
+func (w *watcher) recordFinding(in *inspection, old DamageNotice) DamageNotice {
+	n := addFindings(old, in.Stream, in.findings, in.now)
+	for _, d := range in.findings {
+		w.log.Error("a replica is damaged", "stream", in.Stream, "what", d.description)
 		if d.part == Index { // the server reads it only when it starts
 			_ = in.replaceFile(d) // or the next check finds it again
 		}
@@ -219,17 +221,17 @@ func (w *watcher) recordFinding(in *inspection, old Notice) Notice {
 	return n
 }
 
-// chooseRereads returns the choice of blocks to read again in this check.
+// chooseRereads returns a filter for the blocks to scrub in this check.
 func (w *watcher) chooseRereads() func(*block) bool {
 	now := w.now()
-	elapsed := max(0, now.Sub(w.last))
-	w.last = now
+	elapsed := max(0, now.Sub(w.lastCheckAt))
+	w.lastCheckAt = now
 	var grown, old []*block
 	for _, r := range w.replicas {
 		for _, blocks := range [][]block{r.Blocks, r.Log} {
 			for i := range blocks {
 				switch age := now.Sub(blocks[i].Read).Abs(); {
-				case blocks[i].Grown && age >= grownInterval:
+				case blocks[i].Grown && age >= activeScrubInterval:
 					grown = append(grown, &blocks[i])
 				case age >= scrubInterval:
 					old = append(old, &blocks[i])
@@ -242,9 +244,9 @@ func (w *watcher) chooseRereads() func(*block) bool {
 		}
 	}
 	chosen := map[uint64]bool{}
-	w.grown.refill(elapsed)
-	w.grown.spend(grown, chosen)
-	w.scrub.refill(elapsed)
-	w.scrub.spend(old, chosen)
+	w.activeBudget.refill(elapsed)
+	w.activeBudget.selectBlocks(grown, chosen)
+	w.scrubBudget.refill(elapsed)
+	w.scrubBudget.selectBlocks(old, chosen)
 	return func(b *block) bool { return chosen[b.File.Inode] }
 }
