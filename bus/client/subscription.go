@@ -267,10 +267,16 @@ func (c *Conn) reportRemovals(asked time.Time) {
 			continue
 		}
 		was := s.wasMember
-		s.wasMember = slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool { return g.Room == s.room })
+		s.wasMember = slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool {
+			return g.Room == s.room && (!s.isResponder || g.Role.MayPublish())
+		})
 		if was && !s.wasMember {
+			lost := "member"
+			if s.isResponder {
+				lost = "writer"
+			}
 			s.mu.Lock()
-			s.reportMissed(bus.E(bus.Forbidden, "you are no longer a member of room %s", s.room).WithHint("unibusctl room list"))
+			s.reportMissed(bus.E(bus.Forbidden, "you are no longer a %s of room %s", lost, s.room).WithHint("unibusctl room list"))
 			s.mu.Unlock()
 		}
 	}

@@ -33,6 +33,8 @@ func allCommands(a *app) []*cli.Command {
 		userCommand(a),
 		inviteCommand(a),
 		roomCommand(a),
+		requestCommand(a),
+		replyCommand(a),
 		applyCommand(a),
 		accessCommand(a),
 		hookCommand(a),

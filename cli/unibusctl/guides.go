@@ -41,6 +41,7 @@ var guideTopics = map[string][]string{
 	"people":                  {"users", "invites"},
 	"programs":                {"programs", "sdk", "forwarders", "service-accounts"},
 	"remove":                  {"uninstall"},
+	"requests":                {"requests", "request-reply", "rpc", "responders"},
 	"rooms":                   {"rooms", "retention"},
 	"when-something-is-wrong": {"troubleshooting", "quorum"},
 }

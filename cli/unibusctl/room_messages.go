@@ -141,12 +141,18 @@ func roomSubCommand(a *app) *cli.Command {
 
 func roomPipeCommand(a *app) *cli.Command {
 	var rooms []messaging.PipeRoom
+	var responder client.ResponderOptions
 	return &cli.Command{
 		Name: "pipe", ArgsUsage: "[ROOM[@FROM]...]", Usage: "publish and subscribe with JSON lines, for programs",
 		Description: "Each line of JSON on stdin is a message to send, and is acknowledged by a line with its number. Each\n" +
 			"received message is a line on stdout. Without ROOM it receives from all your rooms. It ends when\n" +
-			"stdin ends. FROM is that of room sub; continue with ROOM@NEXT@TIME, fields of the last message.\n\n" +
+			"stdin ends. FROM is that of room sub; continue with ROOM@NEXT@TIME, fields of the last message.\n" +
+			"It can also send requests and respond to them: see unibusctl help requests.\n\n" +
 			"   echo '{\"room\":\"ops\",\"text\":\"hi\"}' | unibusctl room pipe --json\n   unibusctl room pipe --json ops@4711 dev",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "requests", Usage: "also receive the requests with this `TOPIC`; '>' for all", Destination: &responder.Topic},
+			&cli.StringFlag{Name: "queue", Usage: "share them with the other responders of this `GROUP`", Destination: &responder.Queue},
+		},
 		Before: parseArgs(appendArg(&rooms, func(s string) (r messaging.PipeRoom, err error) {
 			name, from, _ := strings.Cut(s, "@")
 			if r.Room, err = bus.ParseRoomID(name); err == nil {
@@ -161,7 +167,10 @@ func roomPipeCommand(a *app) *cli.Command {
 					Next:    "unibusctl room pipe --json; unibusctl room sub ROOM is for people",
 				}
 			}
-			return withMessagingSession(a, func(t *messaging.Session) error { return t.Pipe(c.Context, rooms) })
+			if responder.Queue != "" && responder.Topic == "" {
+				return term.Usagef("--queue shares the requests of --requests TOPIC")
+			}
+			return withMessagingSession(a, func(t *messaging.Session) error { return t.Pipe(c.Context, rooms, responder) })
 		},
 	}
 }

@@ -13,7 +13,7 @@ func commandSyntax() term.Syntax {
 			"status": "cluster status", "health": "cluster status", "nodes": "cluster status",
 			"get nodes": "cluster status", "node": "cluster", "server": "cluster",
 			"pub": "room pub", "publish": "room pub", "send": "room pub",
-			"sub": "room sub", "subscribe": "room sub",
+			"sub": "room sub", "subscribe": "room sub", "req": "request", "room reply": "reply",
 			"history": "room history", "logs": "room history", "ack": "room ack",
 			"ls": "room list", "ls rooms": "room list", "ls users": "user list", "ls hooks": "hook list",
 			"ls invites": "invite list", "ls nodes": "cluster status", "cluster nodes": "cluster status",
@@ -52,7 +52,7 @@ func commandGroups() map[string][]term.Group {
 	return map[string][]term.Group{
 		"": {
 			group("Get started", "join", "whoami", "ui"),
-			group("Rooms and messages", "room", "pub", "sub", "history", "hook"),
+			group("Rooms and messages", "room", "pub", "sub", "history", "request", "reply", "hook"),
 			group("Users and access", "user", "invite", "conn", "acl", "audit", "apply", "access"),
 			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
 			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import"),
@@ -101,8 +101,6 @@ func guessHints() map[string]term.UsageError {
 	add("a subscriber that must miss nothing keeps a cursor in a durable room", "unibusctl help programs", "consumer", "consumers")
 	add("members belong to a room", "unibusctl room --help", "member", "room member")
 	add("users and hooks are revoked, invites withdrawn and rooms archived", "unibusctl --help", "rm", "delete", "remove")
-	add("users cannot send each other NATS requests; room request asks for access to a room", "unibusctl help clients",
-		"request", "req", "reply")
 	add("identity makes and reads the key of a user", "unibusctl identity --help", "key", "keys", "nkey")
 	add("backups are files in the directory that backup create was given", "unibusctl backup verify --help", "backup ls", "backup list")
 	add("a guide lists the steps", "unibusctl help install", "install", "init", "setup")
@@ -129,6 +127,10 @@ func guessHints() map[string]term.UsageError {
 	add("tail follows the audit log", "unibusctl audit tail", "audit list --follow", "audit list -f")
 	add("--limit N prints the newest N", "", "room history --tail", "room history --last", "room history -n",
 		"room history --count", "audit list -n")
+	add("request sends a request to programs; room request asks for access to a room", "unibusctl room request --help",
+		"request --for", "request --why")
+	add("--count N waits for N responses, and --count 0 for all", "", "request --replies", "request --all")
+	add("--exec runs a command for each request", "", "reply --command", "reply --echo")
 	add("the file is the argument", "unibusctl apply --help", "apply -f", "apply --file")
 	add("--retention limits the age of the messages of a durable room", "", "room create --ttl", "room set --ttl")
 	add("a durable room always has three replicas", "", "room create --replicas")

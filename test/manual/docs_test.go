@@ -48,6 +48,7 @@ var notRun = []rule{
 	{`cluster (accept|repair|forget)|kv revert`, "needs a damaged cluster; test/operate and test/access damage one for each"},
 	{`cluster convert`, "needs data from before the first release; make convert does the same"},
 	{`--appointment`, "needs a room whose owners are all lost; TestEncryptedRooms does the same"},
+	{`^nats (reply|request) .ask\.ops`, "needs a second terminal; make clients does the same"},
 	{`--duration 10m`, "takes ten minutes; the same command runs without these flags"},
 }
 
@@ -59,6 +60,9 @@ var setups = []rule{
 	{`^nats --server`, "export UNIBUS_NATS_URL=@NATS UNIBUS_CA=client-ca.crt UNIBUS_IDENTITY=admin.nk ME=$(key admin.nk)\nfollow ping said %"},
 	{`room sub|^nats .* sub `, `follow ping said %`},
 	{`room forward ops`, "follow ping said %\nunibusctl room forwarders ops --remove forward"},
+	{`^unibusctl reply`, `follow responding said %`},
+	{`request ops lower`, "! % 2>said\ngrep 'no responders' said"},
+	{`^unibusctl request`, "unibusctl reply ops '*' pong --count 1 2>said & until grep -qs responding said; do kill -0 $! || exit; done\n%\nwait\nrm said"},
 	{`unibusctl ui`, `follow http said %`},
 	{`audit export`, `follow user.add audit.jsonl %`},
 	{`--sign-pub U`, "mkdir -p ~/.config/unibus/alice\n[ -e *-new.nk ] || unibusctl identity new --out a-new.nk\n%"},

@@ -222,9 +222,34 @@ func (f *Forwarder) retry(ctx context.Context, m client.Message, done string, do
 	}
 }
 
-// runCommand runs the command once. The message text goes to stdin and never on the command line, so the shell
-// cannot interpret it.
+// ErrOutputTooLarge means that a command has printed more than the limit of Output.
+var ErrOutputTooLarge = errors.New("the output of the command is too large")
+
+// Output runs the command for m without retries, and returns its stdout, also if it fails. It is safe for concurrent use.
+func (f *Forwarder) Output(ctx context.Context, m client.Message, sender string, limit int) ([]byte, error) {
+	out := limitedBuffer{limit: limit + 1}
+	err := f.execute(ctx, m, sender, m.Data, &out, nil)
+	if len(out.data) > limit {
+		return nil, ErrOutputTooLarge
+	}
+	return out.data, err
+}
+
+// runCommand runs the command once, and prints its stdout if it succeeds.
 func (f *Forwarder) runCommand(ctx context.Context, m client.Message, sender string, text []byte, environ ...string) error {
+	out := limitedBuffer{limit: maxOutputBytes}
+	if err := f.execute(ctx, m, sender, text, &out, environ); err != nil || len(out.data) == 0 {
+		return err
+	}
+	if err := f.PrintText(string(out.data)); err != nil { // the command has succeeded, so this is only a warning
+		f.Infof("WARNING: what the command says cannot be printed: %v", err)
+	}
+	return nil
+}
+
+// execute runs the command once. The message text goes to stdin and never on the command line, so the shell
+// cannot interpret it.
+func (f *Forwarder) execute(ctx context.Context, m client.Message, sender string, text []byte, stdout io.Writer, environ []string) error {
 	runCtx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), f.Timeout,
 		bus.E(bus.Unavailable, "the command was stopped after %s; --timeout changes this limit", f.Timeout))
 	defer cancel()
@@ -247,8 +272,8 @@ func (f *Forwarder) runCommand(ctx context.Context, m client.Message, sender str
 	}
 	defer stdin.Close() //nolint:errcheck // read only, and removed already
 	cmd.Stdin = stdin
-	var out, stderr limitedBuffer
-	cmd.Stdout, cmd.Stderr = &out, &stderr
+	stderr := limitedBuffer{limit: maxOutputBytes}
+	cmd.Stdout, cmd.Stderr = stdout, &stderr
 	err = cmd.Run()
 	// it succeeded without reading everything, or left a process running
 	if errors.Is(err, syscall.EPIPE) || errors.Is(err, exec.ErrWaitDelay) {
@@ -258,18 +283,13 @@ func (f *Forwarder) runCommand(ctx context.Context, m client.Message, sender str
 		if runCtx.Err() != nil {
 			err = context.Cause(runCtx)
 		}
-		if last := strings.TrimSpace(stderr.String()); last != "" {
+		if last := strings.TrimSpace(string(stderr.data)); last != "" {
 			return bus.E(bus.Unavailable, "%w: %s", err, last[strings.LastIndexByte(last, '\n')+1:])
 		}
 		return err
 	}
-	if stderr.Len() > 0 {
-		f.Infof("%s", stderr.String())
-	}
-	if out.Len() > 0 {
-		if err := f.PrintText(out.String()); err != nil { // the command has succeeded, so this is only a warning
-			f.Infof("WARNING: what the command says cannot be printed: %v", err)
-		}
+	if len(stderr.data) > 0 {
+		f.Infof("%s", stderr.data)
 	}
 	return nil
 }
@@ -291,10 +311,14 @@ func tempFileWith(data []byte) (*os.File, error) {
 	return f, nil
 }
 
-// limitedBuffer keeps the first maxOutputBytes of a command's output, and discards the rest.
-type limitedBuffer struct{ bytes.Buffer }
+// limitedBuffer keeps the beginning of a command's output, and discards the rest. It must not embed a bytes.Buffer:
+// io.Copy would call its ReadFrom, and never Write.
+type limitedBuffer struct {
+	data  []byte
+	limit int
+}
 
 func (b *limitedBuffer) Write(p []byte) (int, error) {
-	_, _ = b.Buffer.Write(p[:min(len(p), maxOutputBytes-b.Len())]) // never fails
+	b.data = append(b.data, p[:min(len(p), b.limit-len(b.data))]...)
 	return len(p), nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"unibus.internal/bus"
@@ -29,6 +30,13 @@ type pipe struct {
 	subs           map[bus.RoomID]*client.RoomSubscription
 	archived       map[bus.RoomID]bool // archived rooms
 	announcedRooms []bus.RoomID        // the list of subscribed rooms that was printed last
+
+	responder   client.ResponderOptions // the live requests to receive; none without a topic
+	requestSubs map[bus.RoomID]*client.Subscription
+	lastRequest atomic.Int64
+	received    recent[int, client.Message] // live requests, by the number that was printed
+	replyTopics recent[roomTopic, bool]     // see expectReplies
+	names       sync.Map                    // *sharedNames by room
 }
 
 // pipeResponse is the answer to line number Sent of stdin.
@@ -39,11 +47,13 @@ type pipeResponse struct {
 	Code  bus.Code   `json:"code,omitempty"`
 	Error string     `json:"error,omitempty"`
 	Hint  string     `json:"hint,omitempty"`
+
+	Responses int `json:"responses,omitempty"` // to a live request
 }
 
 // Pipe publishes each line of stdin, and prints each line's result and every received message, until stdin ends.
-// Input and output are JSON lines.
-func (t *Session) Pipe(ctx context.Context, named []PipeRoom) error {
+// Input and output are JSON lines. If responder has a topic, the pipe also receives those live requests.
+func (t *Session) Pipe(ctx context.Context, named []PipeRoom, responder client.ResponderOptions) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	o := &outageReporter{Console: t.Console, cancel: end}
@@ -65,7 +75,7 @@ func (t *Session) Pipe(ctx context.Context, named []PipeRoom) error {
 	defer conn.Close()
 	p := &pipe{
 		Session: t, conn: conn, requestedRooms: named, subs: map[bus.RoomID]*client.RoomSubscription{},
-		archived: map[bus.RoomID]bool{},
+		archived: map[bus.RoomID]bool{}, responder: responder, requestSubs: map[bus.RoomID]*client.Subscription{},
 	}
 	reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
 	me, err := t.API.Me(reqCtx)
@@ -84,9 +94,9 @@ func (t *Session) Pipe(ctx context.Context, named []PipeRoom) error {
 // the user has lost, unless the room is archived: messages arrive again as soon as the user
 // is readmitted.
 func (p *pipe) subscribeAll(ctx context.Context, grants []bus.RoomGrant) error {
-	wanted, present := p.requestedRooms, map[bus.RoomID]bool{}
+	wanted, present := p.requestedRooms, map[bus.RoomID]bus.RoomGrant{}
 	for _, g := range grants {
-		if present[g.Room] = true; p.requestedRooms == nil {
+		if present[g.Room] = g; p.requestedRooms == nil {
 			wanted = append(wanted, PipeRoom{Room: g.Room})
 		}
 	}
@@ -98,7 +108,10 @@ func (p *pipe) subscribeAll(ctx context.Context, grants []bus.RoomGrant) error {
 				return err
 			}
 		}
-		if present[w.Room] {
+		if g, ok := present[w.Room]; ok {
+			if err := p.subscribeRequests(ctx, g); err != nil {
+				return err
+			}
 			sub = append(sub, w.Room)
 		}
 	}
@@ -111,9 +124,9 @@ func (p *pipe) subscribeAll(ctx context.Context, grants []bus.RoomGrant) error {
 
 // unsubscribeArchived ends the subscriptions to archived rooms, of which there are more each day. The
 // servers would refuse all of them after each reconnect.
-func (p *pipe) unsubscribeArchived(ctx context.Context, present map[bus.RoomID]bool) {
+func (p *pipe) unsubscribeArchived(ctx context.Context, present map[bus.RoomID]bus.RoomGrant) {
 	for id, h := range p.subs {
-		if present[id] || p.archived[id] || h == nil {
+		if _, ok := present[id]; ok || p.archived[id] || h == nil {
 			continue
 		}
 		reqCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)
@@ -121,6 +134,9 @@ func (p *pipe) unsubscribeArchived(ctx context.Context, present map[bus.RoomID]b
 		cancel()
 		if err == nil && room.Status == bus.RoomArchived {
 			p.archived[id] = true
+			if requests := p.requestSubs[id]; requests != nil {
+				requests.Unsubscribe()
+			}
 			go func() { _ = h.Drain(ctx) }() // drains messages that are not printed yet
 		}
 	}
@@ -139,7 +155,11 @@ func (p *pipe) subscribeRoom(ctx context.Context, w PipeRoom) error {
 	}
 	names := &memberCache{Session: p.Session, room: r}
 	onGap := func(g client.Gap) { warnGap(p.Console, g) }
-	p.subs[w.Room], err = r.Subscribe(subscribeCtx, client.SubscribeOptions{From: from.start, OnGap: onGap}, func(m client.Message) {
+	opts := client.SubscribeOptions{From: from.start, Topic: ">", OnGap: onGap}
+	p.subs[w.Room], err = r.Subscribe(subscribeCtx, opts, func(m client.Message) {
+		if !p.isPrinted(m) {
+			return
+		}
 		if err := p.printMessage(m, names.lookupSender(ctx, m.Sender)); err != nil {
 			p.Warn(err)
 		}
@@ -151,7 +171,10 @@ func (p *pipe) subscribeRoom(ctx context.Context, w PipeRoom) error {
 // is answered.
 func (p *pipe) publishStdin(ctx context.Context, rooms <-chan []bus.RoomGrant) error {
 	lines, readErr := p.readStdinLines(ctx, maxJSONLine)
-	s := pipePublisher{pipe: p, lastSent: map[bus.RoomID]chan struct{}{}, semaphore: make(chan struct{}, maxInFlightLines)}
+	s := pipePublisher{
+		pipe: p, lastSent: map[bus.RoomID]chan struct{}{},
+		semaphore: make(chan struct{}, maxInFlightLines), openRequests: make(chan struct{}, maxOpenRequests),
+	}
 	defer s.inFlight.Wait()
 	var grants []bus.RoomGrant
 	var retry <-chan time.Time
@@ -188,9 +211,10 @@ func (p *pipe) publishStdin(ctx context.Context, rooms <-chan []bus.RoomGrant) e
 // pipePublisher sends the messages in stdin. Only one goroutine calls publishLine.
 type pipePublisher struct {
 	*pipe
-	lastSent  map[bus.RoomID]chan struct{} // closed when the room's latest line has been sent
-	semaphore chan struct{}
-	inFlight  sync.WaitGroup
+	lastSent     map[bus.RoomID]chan struct{} // closed when the room's latest line has been sent
+	semaphore    chan struct{}
+	openRequests chan struct{} // a semaphore too
+	inFlight     sync.WaitGroup
 }
 
 // publishLine publishes the message in line n. Messages to one room are sent in line order, and a stalled room
@@ -198,12 +222,24 @@ type pipePublisher struct {
 func (s *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine) {
 	p := s.pipe
 	out := client.OutgoingMessage{Topic: "text"}
-	id, err := bus.RoomID(""), line.err
+	in, err := pipeLine{}, line.err
 	if err == nil {
-		id, err = parseOutgoing(line.text, &out)
+		in, err = parsePipeLine(line.text, &out)
 	}
-	if err == nil && id == "" {
+	id := in.Room
+	switch {
+	case err != nil:
+	case in.ReplyTo != 0:
+		id, err = p.reply(ctx, in, out.Data)
+		p.printResult(pipeResponse{Sent: n, Room: id}, err)
+		return
+	case id == "":
 		err = bus.E(bus.Invalid, "the line names no room").WithHint(`{"room":"ops","text":"disk full"}`)
+	case in.Responses != nil:
+		s.startRequest(ctx, n, in, out)
+		return
+	default:
+		p.expectReplies(id, out)
 	}
 	before, sentDone := s.lastSent[id], make(chan struct{})
 	s.lastSent[id] = sentDone
@@ -226,13 +262,18 @@ func (s *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine) 
 		if err == nil {
 			resp.Seq, err = sending.Wait(ctx)
 		}
-		if why := new(bus.Error); errors.As(err, &why) {
-			resp.Code, resp.Error, resp.Hint = why.Code, why.Msg, why.Hint
-		} else if err != nil {
-			resp.Code, resp.Error = bus.Internal, err.Error()
-		}
-		if err := p.PrintJSONLine(resp); err != nil {
-			p.Warn(err)
-		}
+		p.printResult(resp, err)
 	})
+}
+
+// printResult prints the result of one line of stdin.
+func (p *pipe) printResult(resp pipeResponse, err error) {
+	if why := new(bus.Error); errors.As(err, &why) {
+		resp.Code, resp.Error, resp.Hint = why.Code, why.Msg, why.Hint
+	} else if err != nil {
+		resp.Code, resp.Error = bus.Internal, err.Error()
+	}
+	if err := p.PrintJSONLine(resp); err != nil {
+		p.Warn(err)
+	}
 }

@@ -130,9 +130,17 @@ var errNoText = bus.E(bus.Invalid, "a line of stdin has neither text nor data").
 // send signals that have no content.
 func parseOutgoing(line string, o *client.OutgoingMessage) (bus.RoomID, error) {
 	var in outgoingLine
+	if err := decodeOutgoing(line, &in, &in); err != nil {
+		return in.Room, err
+	}
+	return in.Room, in.copyTo(o)
+}
+
+// decodeOutgoing decodes one line of JSON into document, which is in or embeds it.
+func decodeOutgoing(line string, document any, in *outgoingLine) error {
 	d := json.NewDecoder(strings.NewReader(line))
 	d.DisallowUnknownFields()
-	err := d.Decode(&in)
+	err := d.Decode(document)
 	switch {
 	case !utf8.ValidString(line):
 		err = errors.New("it is not in UTF-8")
@@ -145,11 +153,15 @@ func parseOutgoing(line string, o *client.OutgoingMessage) (bus.RoomID, error) {
 		err = errors.New("text and data differ")
 	}
 	if err != nil {
-		return in.Room, bus.E(bus.Invalid, "a line of stdin is no message: %w",
-			err).WithHint(`{"room":"ops","topic":"log.n1","text":"disk full"}`)
+		return bus.E(bus.Invalid, "a line of stdin is no message: %w", err).WithHint(`{"room":"ops","topic":"log.n1","text":"disk full"}`)
 	}
+	return nil
+}
+
+// copyTo sets the fields of o that the line has.
+func (in *outgoingLine) copyTo(o *client.OutgoingMessage) error {
 	if !in.Text.present && !in.Data.present && in.Topic == "" {
-		return in.Room, errNoText
+		return errNoText
 	}
 	if in.Topic != "" {
 		o.Topic = in.Topic
@@ -164,5 +176,5 @@ func parseOutgoing(line string, o *client.OutgoingMessage) (bus.RoomID, error) {
 		}
 		o.Header[h.Name] = []string{h.Value}
 	}
-	return in.Room, nil
+	return nil
 }

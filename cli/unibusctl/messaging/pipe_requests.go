@@ -1,0 +1,190 @@
+package messaging
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+const (
+	// maxOpenRequests limits the live requests of a pipe that wait for responses.
+	maxOpenRequests = 1024
+	// maxRemembered is how many received requests a pipe can respond to, and how many of its own ones it remembers.
+	maxRemembered = 16 << 10
+	// requestHeader marks a message of Room.Request. The replies have the topic _re.<requester>.<its value>.
+	requestHeader = bus.HeaderPrefix + "Request"
+)
+
+// pipeLine is a line of a pipe's stdin: a message, a live request or the response to one.
+type pipeLine struct {
+	outgoingLine
+	Responses *int             `json:"responses"` // makes the line a request for this many responses; 0: all
+	Timeout   float64          `json:"timeout"`   // seconds for which the request waits
+	ReplyTo   int              `json:"reply_to"`  // makes the line the response to a received request
+	Failure   *responseFailure `json:"failure"`
+}
+
+// parsePipeLine parses one line of stdin, and fills o like parseOutgoing.
+func parsePipeLine(line string, o *client.OutgoingMessage) (in pipeLine, err error) {
+	if err := decodeOutgoing(line, &in, &in.outgoingLine); err != nil {
+		return in, err
+	}
+	problem := ""
+	switch isRequest, isResponse := in.Responses != nil, in.ReplyTo != 0; {
+	case isRequest && isResponse:
+		problem = "a line has responses or reply_to, not both"
+	case in.Timeout != 0 && !isRequest:
+		problem = "timeout is for a request, which has responses"
+	case in.Failure != nil && !isResponse:
+		problem = "failure is for a response, which has reply_to"
+	case isRequest && (*in.Responses < 0 || in.Timeout < 0 || in.Timeout > MaxRequestTimeout.Seconds()):
+		problem = "responses is 0 or more, and timeout at most 60 seconds"
+	case isRequest && in.ID != "":
+		problem = "a request is never repeated, and has no id"
+	case isResponse && (in.Topic != "" || in.ID != "" || in.Headers != nil):
+		problem = "a response has no topic, id or headers"
+	}
+	if problem != "" {
+		return in, bus.E(bus.Invalid, "%s", problem).WithHint("unibusctl help requests")
+	}
+	if in.Failure != nil && !in.Data.present { // it needs no text
+		in.Text.present = true
+	}
+	return in, in.copyTo(o)
+}
+
+// recent is a map that forgets its oldest entries. It is safe for concurrent use.
+type recent[K comparable, V any] struct {
+	mu           sync.Mutex
+	newer, older map[K]V
+}
+
+func (r *recent[K, V]) put(k K, v V) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.newer == nil || len(r.newer) == maxRemembered {
+		r.newer, r.older = map[K]V{}, r.newer
+	}
+	r.newer[k] = v
+}
+
+func (r *recent[K, V]) get(k K) (v V, ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if v, ok = r.newer[k]; !ok {
+		v, ok = r.older[k]
+	}
+	return v, ok
+}
+
+// subscribeRequests receives the live requests of a room, if the pipe is to. Unless the room was named, it skips one
+// whose requests the user cannot receive.
+func (p *pipe) subscribeRequests(ctx context.Context, g bus.RoomGrant) error {
+	if p.responder.Topic == "" || p.requestSubs[g.Room] != nil || p.requestedRooms == nil && (g.Encrypted || !g.Role.MayPublish()) {
+		return nil
+	}
+	subscribeCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	r, err := p.conn.Room(subscribeCtx, g.Room)
+	if err != nil {
+		return err
+	}
+	p.requestSubs[g.Room], err = r.SubscribeRequests(subscribeCtx, p.responder, func(m client.Message) {
+		line := newLiveMessage(m, p.namesOf(r).lookup(ctx, m.Sender))
+		line.Request = int(p.lastRequest.Add(1))
+		m.Data, m.Header = nil, nil // a response needs neither
+		p.received.put(line.Request, m)
+		if err := p.PrintJSONLine(line); err != nil {
+			p.Warn(err)
+		}
+	})
+	return err
+}
+
+func (p *pipe) namesOf(r *client.Room) *sharedNames {
+	names, _ := p.names.LoadOrStore(r.ID(), newSharedNames(p.Session, r))
+	return names.(*sharedNames)
+}
+
+// startRequest sends the live request in line n, and prints its responses and then its result. It never blocks, because
+// the next line may be the response for which the open requests wait.
+func (s *pipePublisher) startRequest(ctx context.Context, n int, in pipeLine, out client.OutgoingMessage) {
+	select {
+	case s.openRequests <- struct{}{}:
+	default:
+		s.printResult(pipeResponse{Sent: n, Room: in.Room}, bus.E(bus.Unavailable, "not sent: %d requests are open", maxOpenRequests))
+		return
+	}
+	s.inFlight.Go(func() {
+		defer func() { <-s.openRequests }()
+		count, err := s.request(ctx, n, in, out)
+		s.printResult(pipeResponse{Sent: n, Room: in.Room, Responses: count}, err)
+	})
+}
+
+func (p *pipe) request(ctx context.Context, n int, in pipeLine, out client.OutgoingMessage) (count int, err error) {
+	r, err := p.openRoom(ctx, p.conn, in.Room)
+	if err != nil {
+		return 0, err
+	}
+	opts := client.RequestOptions{Header: out.Header, Max: *in.Responses}
+	waiting, cancel := context.WithTimeout(ctx, cmp.Or(time.Duration(in.Timeout*float64(time.Second)), defaultRequestTimeout))
+	defer cancel()
+	for m, err := range r.RequestMany(waiting, out.Topic, out.Data, opts) {
+		if err != nil {
+			return count, err
+		}
+		line := newLiveMessage(m, p.namesOf(r).lookup(ctx, m.Sender))
+		line.ResponseTo = n
+		if err := p.PrintJSONLine(line); err != nil {
+			return count, err
+		}
+		count++
+	}
+	return count, nil
+}
+
+// reply sends the response in a line, and returns the room of its request.
+func (p *pipe) reply(ctx context.Context, in pipeLine, data []byte) (bus.RoomID, error) {
+	request, ok := p.received.get(in.ReplyTo)
+	switch {
+	case !ok:
+		return in.Room, bus.E(bus.NotFound, "this pipe has received no request %d, or too long ago", in.ReplyTo)
+	case in.Room != "" && in.Room != request.Room:
+		return in.Room, bus.E(bus.Invalid, "request %d is of room %s, and a response stays in its room", in.ReplyTo, request.Room)
+	}
+	ctx, cancel := p.WithTimeout(ctx, defaultRequestTimeout)
+	defer cancel()
+	r, err := p.conn.Room(ctx, request.Room)
+	if err == nil {
+		err = respond(ctx, r, request, data, in.Failure)
+	}
+	return request.Room, err
+}
+
+// roomTopic is a topic of one room.
+type roomTopic struct {
+	room  bus.RoomID
+	topic string
+}
+
+// expectReplies makes the pipe print the replies to a message that has the header of Room.Request.
+func (p *pipe) expectReplies(room bus.RoomID, out client.OutgoingMessage) {
+	if id := out.Header.Get(requestHeader); id != "" {
+		p.replyTopics.put(roomTopic{room, "_re." + p.conn.Key().NKey() + "." + id}, true)
+	}
+}
+
+// isPrinted reports whether the pipe prints a message of a room. It skips the replies to the requests of others.
+func (p *pipe) isPrinted(m client.Message) bool {
+	if client.TopicMatches("", m.Topic) {
+		return true
+	}
+	_, expected := p.replyTopics.get(roomTopic{m.Room, m.Topic})
+	return expected
+}

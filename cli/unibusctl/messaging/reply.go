@@ -1,0 +1,145 @@
+package messaging
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"os/exec"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/forward"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+const (
+	// maxWaitingRequests limits the requests that wait for a command. Further ones get a failure at once.
+	maxWaitingRequests = 256
+	// maxResponseSize leaves room for the headers.
+	maxResponseSize = MaxMessageSize - 4<<10
+)
+
+// ReplyOptions describes a responder.
+type ReplyOptions struct {
+	Room bus.RoomID
+	client.ResponderOptions
+	Text        string             // the response, unless Command is set
+	Command     *forward.Forwarder // its output is the response; may be nil
+	Concurrency int                // how many requests are handled at a time
+	Count       int                // stop after this many requests; 0: never
+}
+
+// responder is one run of Reply.
+type responder struct {
+	*Session
+	opts  ReplyOptions
+	room  *client.Room
+	names *sharedNames
+}
+
+// waitingRequest is a request that no worker has taken yet.
+type waitingRequest struct {
+	client.Message
+	arrived time.Time
+}
+
+// Reply responds to live requests until it is interrupted. It retries while no server answers, so that a service can
+// start during a node failure.
+func (t *Session) Reply(ctx context.Context, o ReplyOptions) error {
+	return t.retryUntilStarted(ctx, func() (started bool, err error) {
+		err = t.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+			return (&responder{t, o, r, newSharedNames(t, r)}).run(ctx, func() { started = true })
+		})
+		return started, err
+	})
+}
+
+func (r *responder) run(ctx context.Context, onSubscribed func()) error {
+	waiting := make(chan waitingRequest, maxWaitingRequests)
+	subscribeCtx, cancel := r.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	sub, err := r.room.SubscribeRequests(subscribeCtx, r.opts.ResponderOptions, func(m client.Message) {
+		select {
+		case waiting <- waitingRequest{m, r.Now()}:
+		default:
+			r.sendResponse(ctx, m, nil, &responseFailure{http.StatusServiceUnavailable, "the responder is busy"})
+		}
+	})
+	if err != nil {
+		return err
+	}
+	onSubscribed()
+	r.Infof("responding to %s in room %s", r.opts.Topic, r.opts.Room)
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer sub.Unsubscribe() // first, so that the others of a queue group get the requests meanwhile
+	slots := make(chan struct{}, r.opts.Concurrency)
+	for n := 0; r.opts.Count == 0 || n < r.opts.Count; n++ {
+		select {
+		case slots <- struct{}{}:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		select {
+		case request := <-waiting:
+			running.Go(func() {
+				defer func() { <-slots }()
+				r.handleRequest(ctx, request)
+			})
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func (r *responder) handleRequest(ctx context.Context, request waitingRequest) {
+	if r.opts.Command == nil {
+		r.sendResponse(ctx, request.Message, []byte(r.opts.Text), nil)
+		return
+	}
+	sender := cmp.Or(r.names.lookup(ctx, request.Sender).Called(), request.Sender.NKey())
+	if r.Now().Sub(request.arrived) > MaxRequestTimeout {
+		r.Infof("WARNING: a request of %s has waited for over a minute, and is skipped; --concurrency runs more commands", sender)
+		return
+	}
+	output, err := r.opts.Command.Output(ctx, request.Message, sender, maxResponseSize)
+	if err == nil {
+		r.sendResponse(ctx, request.Message, output, nil)
+		return
+	}
+	r.Infof("WARNING: the request %s of %s has failed: %v", request.Topic, sender, err)
+	r.sendResponse(ctx, request.Message, output, &responseFailure{http.StatusInternalServerError, describeCommandFailure(err)})
+}
+
+// describeCommandFailure returns what the requester learns about a failure. The command's stderr stays on this machine.
+func describeCommandFailure(err error) string {
+	exit := new(exec.ExitError)
+	switch {
+	case errors.Is(err, forward.ErrOutputTooLarge):
+		return forward.ErrOutputTooLarge.Error()
+	case errors.As(err, &exit):
+		return exit.String()
+	}
+	return "the command did not finish"
+}
+
+// sendResponse responds even if ctx has ended, because the command has run.
+func (r *responder) sendResponse(ctx context.Context, to client.Message, data []byte, failure *responseFailure) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), defaultRequestTimeout)
+	defer cancel()
+	if err := respond(ctx, r.room, to, data, failure); err != nil {
+		r.Warn(err)
+	}
+}
+
+// respond sends a response, which reports a failure unless that is nil.
+func respond(ctx context.Context, r *client.Room, to client.Message, data []byte, failure *responseFailure) error {
+	if failure != nil {
+		return r.ReplyError(ctx, to, failure.Code, failure.Description, data)
+	}
+	return r.Reply(ctx, to, data)
+}

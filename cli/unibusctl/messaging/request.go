@@ -1,0 +1,156 @@
+package messaging
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+)
+
+const (
+	// MaxRequestTimeout is how long the gateway passes on the responses to a live request.
+	MaxRequestTimeout     = time.Minute
+	defaultRequestTimeout = 10 * time.Second
+)
+
+// RequestOptions describes one live request.
+type RequestOptions struct {
+	Room  bus.RoomID
+	Topic string
+	Data  []byte
+	client.RequestOptions
+}
+
+// Request sends a live request, and prints the responses as they arrive.
+func (t *Session) Request(ctx context.Context, o RequestOptions) error {
+	return t.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+		names := newSharedNames(t, r)
+		waiting, cancel := t.WithTimeout(ctx, defaultRequestTimeout)
+		defer cancel()
+		count, failed := 0, 0
+		var failure error
+		for m, err := range r.RequestMany(waiting, o.Topic, o.Data, o.RequestOptions) {
+			if errors.Is(err, client.ErrNoResponders) {
+				return bus.E(bus.Unavailable, "%w", err).WithHint("unibusctl reply %s %s TEXT", o.Room, o.Topic)
+			}
+			if err == nil {
+				err = t.printResponse(ctx, m, names, o.Max == 1)
+			}
+			if err != nil {
+				return err
+			}
+			if count++; m.Err() != nil {
+				failed, failure = failed+1, m.Err()
+			}
+		}
+		return summarizeResponses(count, o.Max, failed, failure)
+	})
+}
+
+// summarizeResponses returns the error with which a request ends. failure is that of the last failed response.
+func summarizeResponses(count, wanted, failed int, failure error) error {
+	switch {
+	case count < wanted:
+		return bus.E(bus.Unavailable, "only %d of %d responses have arrived in time", count, wanted)
+	case failed > 0 && wanted == 1:
+		return bus.E(bus.Invalid, "%w", failure)
+	case failed > 0:
+		return bus.E(bus.Invalid, "%d of %d responses report a failure", failed, count)
+	}
+	return nil
+}
+
+// printResponse prints a response under the name of its sender. A single one is printed as it is, for scripts.
+func (t *Session) printResponse(ctx context.Context, m client.Message, names *sharedNames, single bool) error {
+	switch {
+	case t.JSON:
+		return t.PrintJSONLine(newLiveMessage(m, names.lookup(ctx, m.Sender)))
+	case single && t.IsPretty() && len(m.Data) > 0 && !bytes.HasSuffix(m.Data, []byte("\n")):
+		return t.Out.WriteDocument(append(m.Data, '\n'))
+	case single:
+		return t.Out.WriteDocument(m.Data)
+	}
+	heading, text := "(unnamed)", strings.ToValidUTF8(string(m.Data), "\uFFFD")
+	if m.Sender != (bus.UserKey{}) {
+		heading = cmp.Or(names.lookup(ctx, m.Sender).Called(), m.Sender.NKey())
+	}
+	if failure := new(client.ResponseError); errors.As(m.Err(), &failure) {
+		heading, text = heading+" failed", failure.Error()+"\n"+text
+	}
+	return t.PrintMessage(heading+":", text)
+}
+
+// liveMessage is a live request or a response, as one line of JSON.
+type liveMessage struct {
+	Room    bus.RoomID          `json:"room"`
+	Topic   string              `json:"topic"`
+	Handle  bus.Handle          `json:"handle"`
+	NKey    string              `json:"nkey"` // empty if a responder has not used its name
+	Headers []bus.MessageHeader `json:"headers"`
+	Data    []byte              `json:"data"`
+	Text    *string             `json:"text,omitempty"`
+	Failure *responseFailure    `json:"failure,omitempty"`
+
+	// Only room pipe sets these.
+	Request    int `json:"request,omitempty"`     // the value for reply_to
+	ResponseTo int `json:"response_to,omitempty"` // the line of stdin that has the request
+}
+
+// responseFailure is a failure that a responder reports.
+type responseFailure struct {
+	Code        int    `json:"code"`
+	Description string `json:"description"`
+}
+
+func newLiveMessage(m client.Message, sender bus.MemberInfo) liveMessage {
+	out := liveMessage{
+		Room: m.Room, Topic: m.Topic, Handle: sender.Handle, Headers: []bus.MessageHeader{}, Data: append([]byte{}, m.Data...),
+	}
+	if m.Sender != (bus.UserKey{}) {
+		out.NKey = m.Sender.NKey()
+	}
+	for _, name := range slices.Sorted(maps.Keys(m.Header)) {
+		if name == bus.ResponderHeader || name == bus.MessageIDHeader {
+			continue
+		}
+		for _, value := range m.Header[name] {
+			out.Headers = append(out.Headers, bus.MessageHeader{Name: name, Value: value})
+		}
+	}
+	if text := string(m.Data); utf8.ValidString(text) {
+		out.Text = &text
+	}
+	if failure := new(client.ResponseError); errors.As(m.Err(), &failure) {
+		out.Failure = &responseFailure{failure.Code, failure.Description}
+	}
+	return out
+}
+
+// sharedNames is a memberCache that is safe for concurrent use.
+type sharedNames struct {
+	mu    sync.Mutex
+	cache memberCache
+}
+
+func newSharedNames(t *Session, r *client.Room) *sharedNames {
+	return &sharedNames{cache: memberCache{Session: t, room: r}}
+}
+
+// lookup returns the member with that key. The result is empty for the zero key of an unnamed response.
+func (n *sharedNames) lookup(ctx context.Context, k bus.UserKey) bus.MemberInfo {
+	if k == (bus.UserKey{}) {
+		return bus.MemberInfo{}
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.cache.lookupSender(ctx, k)
+}

@@ -1,0 +1,123 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/forward"
+	"unibus.internal/cli/unibusctl/messaging"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// defaultIdle ends a request for all responses: nothing tells the requester how many responders there are.
+const defaultIdle = time.Second
+
+func requestCommand(a *app) *cli.Command {
+	var o messaging.RequestOptions
+	o.Header = nats.Header{}
+	var words []string
+	return &cli.Command{
+		Name: "request", ArgsUsage: "ROOM TOPIC [TEXT|-]", Usage: "send a request in a room, and print the responses",
+		Description: "The request reaches the writers who respond to its topic now, and is never stored. Only you get the\n" +
+			"responses. With -, stdin is the request. It waits 10 seconds, or as --timeout says, up to a minute.\n" +
+			"Exit code 3 if there are no responders or too few responses, 1 if a response reports a failure.\n\n" +
+			"   unibusctl request ops status.web-1\n   unibusctl request ops upper 'some text' --timeout 30s\n" +
+			"   unibusctl request ops uptime --count 0",
+		Flags: []cli.Flag{
+			&cli.IntFlag{Name: "count", Value: 1, Usage: "wait for `N` responses; 0: all, until --idle", Destination: &o.Max},
+			&cli.DurationFlag{
+				Name: "idle", Usage: "end if no further response arrives for this `DURATION`; with --count 0, the default is 1s",
+				Destination: &o.Idle,
+			},
+			&repeatableFlag{cli.GenericFlag{
+				Name: "header", Aliases: []string{"H"}, Usage: "add a header, as `NAME:VALUE` (repeat)", Value: headerValue(o.Header),
+			}},
+		},
+		Before: parseArgs(parseInto(&o.Room, bus.ParseRoomID), parseInto(&o.Topic, bus.ParseTopic), appendArg(&words, parseString)),
+		Action: func(c *cli.Context) error { return runRequest(c.Context, a, o, cmp.Or(words...)) },
+	}
+}
+
+// repeatableFlag is a flag that may be given more than once. A StringSliceFlag would split its values at commas.
+type repeatableFlag struct{ cli.GenericFlag }
+
+func (*repeatableFlag) IsSliceFlag() bool { return true }
+
+// headerValue collects the values of --header.
+type headerValue nats.Header
+
+func (headerValue) String() string { return "" }
+
+func (h headerValue) Set(line string) error {
+	name, value, ok := strings.Cut(line, ":")
+	if !ok || name == "" {
+		return errors.New("a header is NAME:VALUE")
+	}
+	nats.Header(h).Add(name, strings.TrimSpace(value))
+	return nil
+}
+
+func runRequest(ctx context.Context, a *app, o messaging.RequestOptions, text string) (err error) {
+	switch {
+	case o.Max < 0 || o.Idle < 0:
+		return term.Usagef("--count and --idle are 0 or more")
+	case a.Timeout > messaging.MaxRequestTimeout:
+		return term.Usagef("a request waits for a minute at most, so --timeout cannot be longer")
+	case o.Max == 0:
+		o.Idle = cmp.Or(o.Idle, defaultIdle)
+	}
+	if o.Data = []byte(text); text == "-" {
+		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), messaging.MaxMessageSize+1)); err != nil {
+			return bus.E(bus.Invalid, "stdin: %w", err)
+		}
+		if len(o.Data) > messaging.MaxMessageSize {
+			return bus.E(bus.Invalid, "stdin holds more than the 1 MiB of a request")
+		}
+	}
+	return withMessagingSession(a, func(t *messaging.Session) error { return t.Request(ctx, o) })
+}
+
+func replyCommand(a *app) *cli.Command {
+	var o messaging.ReplyOptions
+	var words []string
+	f := forward.Forwarder{Console: &a.Console, Environ: os.Environ()}
+	return &cli.Command{
+		Name: "reply", ArgsUsage: "ROOM TOPIC [TEXT]", Usage: "respond to requests with a text, or with the output of a command",
+		Description: "In TOPIC, * and > are wildcards. --exec runs a command for each request, with the request on stdin,\n" +
+			"and UNIBUS_ROOM, _TOPIC, _SENDER and _SENDER_KEY in the environment. Its stdout is the response, which\n" +
+			"reports a failure unless the command exits with 0. Every writer of the room can send requests.\n\n" +
+			"   unibusctl reply ops ping pong\n   unibusctl reply ops uptime --exec uptime\n" +
+			"   unibusctl reply ops upper --queue workers --exec 'tr a-z A-Z'",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "exec", Usage: "respond with the output of this shell `COMMAND`", Destination: &f.Command},
+			&cli.StringFlag{Name: "queue", Usage: "share the requests with the other responders of this `GROUP`", Destination: &o.Queue},
+			&cli.IntFlag{Name: "concurrency", Value: 1, Usage: "run up to `N` commands at a time", Destination: &o.Concurrency},
+			&cli.IntFlag{Name: "count", Usage: "end after `N` requests", Destination: &o.Count},
+		},
+		Before: parseArgs(parseInto(&o.Room, bus.ParseRoomID), parseInto(&o.Topic, parseString), appendArg(&words, parseString)),
+		Action: func(c *cli.Context) error {
+			switch {
+			case (f.Command == "") == (len(words) == 0):
+				return term.Usagef("give either the TEXT of the response or --exec COMMAND")
+			case o.Topic == "":
+				return term.Usagef("TOPIC is empty; '>' selects all")
+			case o.Count < 0 || o.Concurrency < 1:
+				return term.Usagef("--count is 0 or more, and --concurrency 1 or more")
+			case f.Command != "":
+				o.Command, f.Timeout = &f, cmp.Or(a.Timeout, messaging.MaxRequestTimeout)
+			default:
+				o.Text = words[0]
+			}
+			return withMessagingSession(a, func(t *messaging.Session) error { return t.Reply(c.Context, o) })
+		},
+	}
+}
