@@ -32,6 +32,7 @@ linters:
         - fmt.Fprintln
         - (*unibus.internal/cli/unibusctl/term.Console).Printf
         - (*unibus.internal/cli/unibusctl/term.Console).PrintText
+        - (*unibus.internal/cli/unibusctl/term.Console).Reportf
     forbidigo:
       analyze-types: true
       forbid:

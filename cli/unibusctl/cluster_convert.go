@@ -69,5 +69,5 @@ func runClusterConvert(ctx context.Context, a *app, busSeed string) error {
 	case v.Already:
 		return a.Printf("nothing is left to convert")
 	}
-	return a.Printf("converted %d rooms, %d members and %d messages. Next: unibusctl cluster wait", v.Rooms, v.Members, v.Messages)
+	return a.Reportf("converted %d rooms, %d members and %d messages. Next: unibusctl cluster wait", v.Rooms, v.Members, v.Messages)
 }

@@ -296,7 +296,7 @@ func printRepair(a *app, v backup.Repair) error {
 		}[v.State])
 		return err
 	}
-	err := a.Printf("made %s again: %d messages, sequences %d to %d, three replicas current, takes writes, in %d ms",
+	err := a.Reportf("made %s again: %d messages, sequences %d to %d, three replicas current, takes writes, in %d ms",
 		v.Stream, v.Restored.Messages, v.Restored.FirstSeq, v.Restored.LastSeq, v.ElapsedMS)
 	if v.Copy == "" {
 		a.Infof("Next: unibusctl --direct restore FILE --merge")

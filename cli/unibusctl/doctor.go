@@ -109,18 +109,18 @@ func printDoctorReport(a *app, r doctor.Report, took time.Duration) error {
 	if !a.JSON {
 		words := map[term.Severity]string{term.OK: "OK", term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}
 		for _, c := range r.Checks {
-			proof := "proves"
+			proof := labelForOutput(a, "proves", "verified")
 			if c.Status != term.OK {
-				proof = "not proven"
+				proof = labelForOutput(a, "not proven", "not verified")
 			}
-			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", words[c.Status], c.Node, c.Name, c.Detail, proof, c.Guarantee)
+			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", words[c.Status], c.Node, c.Name, doctorDetail(a, c), proof, c.Guarantee)
 			if c.Hint != "" {
 				line += "; next: " + c.Hint
 			}
 			a.Printf("%s", line)
 		}
 		for _, what := range r.Skipped {
-			a.Infof("not asked: %s", what)
+			a.Infof("skipped: %s", what)
 		}
 		for _, what := range r.Recommended {
 			a.Infof("recommended: %s", what)

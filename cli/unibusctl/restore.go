@@ -291,7 +291,7 @@ func printRestore(a *app, v backup.Report) error {
 	case v.DryRun:
 		a.Printf("dry run: nothing was written")
 	default:
-		a.Printf("restored the backup of %s: %d records written, %d read back as they must be, in %d ms",
+		a.Reportf("restored the backup of %s: %d records written, %d read back as they must be, in %d ms",
 			v.CreatedAt.UTC().Format(time.RFC3339), v.Written(), v.Verified, v.ElapsedMS)
 		until := v.CreatedAt
 		if s := v.StateBackup; s != nil {

@@ -34,7 +34,7 @@ func trustFile(a *app) string {
 func newRoomKeys(a *app, api *client.Client, id seal.Identity, trust string) (*client.Keys, error) {
 	return client.NewKeys(client.KeysConfig{
 		API: api, Identity: id, Trust: client.FileTrust(trust), Now: a.Now,
-		OnAlert: func(al client.Alert) { a.Warn(al.Err) },
+		OnAlert: newAlertPrinter(a),
 	})
 }
 
@@ -158,10 +158,10 @@ func printRekeyResult(a *app, done client.RekeyResult) error {
 		return a.Print(done, nil)
 	}
 	if done.Already {
-		a.Printf("already_so: room %s needs no other key; epoch %d, %d members", done.Room, done.Epoch, done.Members)
+		a.Reportf("already_so: room %s needs no other key; epoch %d, %d members", done.Room, done.Epoch, done.Members)
 		return nil
 	}
-	a.Printf("room %s has epoch %d, of %d members", done.Room, done.Epoch, done.Members)
+	a.Reportf("room %s has epoch %d, of %d members", done.Room, done.Epoch, done.Members)
 	for _, d := range done.Changes {
 		switch {
 		case d.Was == "":

@@ -135,10 +135,7 @@ func runUserList(ctx context.Context, a *app, o userListOptions) error {
 		return cmp.Or(cmp.Compare(x.Handle, y.Handle), cmp.Compare(x.Status, y.Status), slices.Compare(x.SignPub[:], y.SignPub[:]))
 	})
 	if o.namesOnly && !a.JSON {
-		for _, u := range users {
-			a.Printf("%s", u.Handle)
-		}
-		return nil
+		return printUserNames(a, users)
 	}
 	if none {
 		a.Infof("no users yet; unibusctl --direct bootstrap --handle NAME --sign-pub KEY makes the first admin")
@@ -158,6 +155,15 @@ func runUserList(ctx context.Context, a *app, o userListOptions) error {
 		}
 		return row
 	})
+}
+
+func printUserNames(a *app, users []bus.UserInfo) error {
+	for _, u := range users {
+		if err := a.Printf("%s", u.Handle); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // formatSSOGroups formats the groups of a single sign-on account, and notes if the provider no longer reports them.

@@ -2,13 +2,16 @@ package main
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/term"
 )
 
 // Revoking a user lists their leftover invites, invitations and ownerless rooms, each with the next command.
@@ -125,5 +128,19 @@ func TestWorldWritableFileWarns(t *testing.T) {
 		if warnIfWorldWritable(a, file, ""); strings.Contains(errw.String(), "chmod o-w "+file) != warns {
 			t.Errorf("%v: %q", mode, errw)
 		}
+	}
+}
+
+// fullDisk is a stdout that accepts no data.
+type fullDisk struct{}
+
+func (fullDisk) Write([]byte) (int, error) { return 0, syscall.ENOSPC }
+
+// A script must not take a truncated list of names for a complete one.
+func TestUserNamesReportWriteErrors(t *testing.T) {
+	a, _, _ := testApp()
+	a.Out = term.NewScreen(fullDisk{})
+	if err := printUserNames(a, []bus.UserInfo{{Handle: "ann"}}); !errors.Is(err, syscall.ENOSPC) {
+		t.Errorf("got %v, want the write error", err)
 	}
 }

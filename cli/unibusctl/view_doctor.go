@@ -69,7 +69,7 @@ func showFailedChecks(a *app, failed []doctor.Check, withRemedies bool) (err err
 			name += fmt.Sprintf(" and %d more", more)
 		}
 		word := map[term.Severity]string{term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}[first.Status]
-		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", word, first.Node, name, first.Detail))
+		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", word, first.Node, name, doctorDetail(a, first)))
 		if withRemedies && first.Hint != "" && (len(failed) == 0 || failed[0].Hint != first.Hint) {
 			err = errors.Join(err, a.PrintWrapped("Next: %s", first.Hint))
 		}
@@ -105,4 +105,30 @@ func printDoctorAdvice(a *app, r doctor.Report) {
 	if len(needs) > 0 {
 		a.Infof("More checks run with %s.", strings.Join(needs, " and "))
 	}
+}
+
+// doctorPhrases maps phrases in the details of checks, which pipes and the JSON output keep, to the glossary's words.
+var doctorPhrases = strings.NewReplacer(
+	"the state cannot be proven current", "cannot confirm that the control-plane state is current",
+	"takes no write", "accepts no writes",
+	"may not serve", "is not ready",
+	"serves in spite of a fault", "is serving despite a fault",
+	"is not good for --ca", "is not trusted by --ca",
+	"strangers refused", "unauthenticated routes refused",
+	"defined as it must be", "settings correct",
+	"not to be reached from outside", "not reachable from other machines",
+	"none outlasts the right of whoever made it", "no grant outlasts its creator's access",
+	"the oldest change that is not copied", "the oldest change that is not backed up",
+	"a change of access waits for", "access changes are delayed by",
+	" is stuck", " is stalled",
+	" is unheld", " has no active worker",
+	", and all work", ", all active",
+)
+
+// doctorDetail returns what a check has found, reworded if stdout is a terminal.
+func doctorDetail(a *app, c doctor.Check) string {
+	if a.IsPretty() {
+		return term.Reword(doctorPhrases.Replace(c.Detail))
+	}
+	return c.Detail
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -156,7 +157,7 @@ func (r *applier) makePlan(ctx context.Context) (Plan, error) {
 // takes access away.
 func (r *applier) recordStep(s Step) error {
 	r.result.Steps = append(r.result.Steps, appliedStep{What: s.Description, RevokesAccess: s.Revokes})
-	return r.printLine("%s %s", map[bool]string{true: "-", false: "+"}[s.Revokes], s.Description)
+	return r.printLine("%s %s", map[bool]string{true: "-", false: "+"}[s.Revokes], r.forOutput(s.Description))
 }
 
 func (r *applier) recordNotes(p Plan) {
@@ -164,7 +165,7 @@ func (r *applier) recordNotes(p Plan) {
 	r.result.Notes, r.result.LosingAccess = append([]string{}, p.Notes...), append([]string{}, p.LosingAccess...)
 	for _, n := range p.Notes {
 		if !r.JSON {
-			r.Infof("%s", n)
+			r.Infof("%s", r.forOutput(n))
 		}
 	}
 }
@@ -198,7 +199,8 @@ func (r *applier) printPlan(p Plan) error {
 
 func (r *applier) printNoChanges() error {
 	if r.manualFixes > 0 {
-		return r.printLine("nothing to change by apply, but the state differs from the file in %d places", r.manualFixes)
+		line := fmt.Sprintf("nothing to change by apply, but the state differs from the file in %d places", r.manualFixes)
+		return r.printLine("%s", r.forOutput(line))
 	}
 	if r.awaitsInvitee {
 		return r.printLine("nothing to change now: a part of the file waits until somebody has joined")
@@ -350,7 +352,7 @@ func (r *applier) unconfirmedError() error {
 	if len(what) == 0 {
 		return nil
 	}
-	return bus.E(bus.Unavailable, "not proven, and another apply may not prove it: %s", strings.Join(what, "; ")).
+	return bus.E(bus.Unavailable, "these changes are not confirmed, and another apply may not confirm them: %s", strings.Join(what, "; ")).
 		WithHint("%s", bus.ShellLiteral(cmp.Or(strings.Join(next, "; "), "unibusctl cluster status")))
 }
 

@@ -200,7 +200,7 @@ func (d *deployment) installAll(ctx context.Context) error {
 		if h.backupID, err = h.InstallChanges(ctx, "place", h.probe.Changes, id); err != nil {
 			return err
 		}
-		d.Infof("%s: %d files in place, backup %s", h.Name, len(h.probe.Changes), h.backupID)
+		d.Infof("%s: installed %d files; the replaced ones are in backup %s", h.Name, len(h.probe.Changes), h.backupID)
 	}
 	return nil
 }
@@ -325,7 +325,7 @@ func Rollback(ctx context.Context, c *term.Console, o Options, to string, uninst
 			if _, err := h.Run(ctx, "back", h.backupID, id); err != nil {
 				return withResumeHint(err, d.hosts[i:], o, uninstall)
 			}
-			c.Infof("%s: %d files as they were before %s", h.Name, len(all[i].Changes), h.backupID)
+			c.Infof("%s: restored %d files from backup %s", h.Name, len(all[i].Changes), h.backupID)
 		}
 	}
 	if c.JSON {

@@ -132,7 +132,10 @@ func (c *Console) printStderr(format string, args ...any) {
 	if c.stdinSpool != nil {
 		text = strings.ReplaceAll(text, c.stdinSpoolPath, "stdin")
 	}
-	width, _ := c.Err.size()
+	width, tty := c.Err.size()
+	if tty {
+		text = Reword(text)
+	}
 	_ = c.Err.print(wrapMessage(OneLine(text), width) + "\n")
 }
 
@@ -231,7 +234,7 @@ func (c *Console) PrintPlan(what string, details ...string) error {
 		}
 		return c.Print(map[string]any{"dry_run": true, "what": what, "details": details}, nil)
 	}
-	text := OneLine("would "+what) + "\n"
+	text := OneLine("would "+c.rewordStdout(what)) + "\n"
 	for _, d := range details {
 		text += "  " + OneLine(d) + "\n"
 	}

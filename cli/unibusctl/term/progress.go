@@ -59,12 +59,12 @@ func (p *Progress) formatLine(done, total int64, took time.Duration) string {
 	if s := took.Seconds(); s >= 1 {
 		tail += fmt.Sprintf(", %s/s", FormatSize(int64(float64(done)/s)))
 	}
-	const maxNameLen = 24
+	const maxNameWidth = 24
 	name := p.name
-	if len(name) > maxNameLen {
-		name = name[:maxNameLen-3] + "..."
+	if displayWidth(name) > maxNameWidth {
+		name = truncateToWidth(name, maxNameWidth-3) + "..."
 	}
-	bar := p.width - len(name) - len(tail) - 4
+	bar := p.width - displayWidth(name) - len(tail) - 4
 	if bar < 8 {
 		return padOrTruncate(name+tail, p.width-1)
 	}
@@ -77,10 +77,18 @@ func (p *Progress) formatLine(done, total int64, took time.Duration) string {
 }
 
 func padOrTruncate(s string, width int) string {
-	if len(s) > width {
-		return s[:max(0, width)]
+	s = truncateToWidth(s, width)
+	return s + strings.Repeat(" ", max(0, width-displayWidth(s)))
+}
+
+// truncateToWidth returns the longest prefix of s that fits into this many columns.
+func truncateToWidth(s string, width int) string {
+	for i, r := range s {
+		if width -= runeWidth(r); width < 0 {
+			return s[:i]
+		}
 	}
-	return s + strings.Repeat(" ", width-len(s))
+	return s
 }
 
 // Clear removes the line, so that other output can follow.

@@ -1,0 +1,29 @@
+package main
+
+import (
+	"maps"
+	"sync"
+	"time"
+
+	"unibus.internal/bus/client"
+)
+
+// alertRepeatInterval is the shortest time between two identical warnings about an encrypted room.
+const alertRepeatInterval = time.Minute
+
+// newAlertPrinter returns a function that prints the alerts of encrypted rooms, without repetitions. A member who joined
+// late gets the same alert for every earlier message.
+func newAlertPrinter(a *app) func(client.Alert) {
+	var mu sync.Mutex
+	printedAt := map[string]time.Time{}
+	return func(alert client.Alert) {
+		mu.Lock()
+		defer mu.Unlock()
+		now, text := a.Now(), alert.Err.Error()
+		maps.DeleteFunc(printedAt, func(_ string, at time.Time) bool { return now.Sub(at) >= alertRepeatInterval })
+		if _, repeated := printedAt[text]; !repeated {
+			printedAt[text] = now
+			a.Warn(alert.Err)
+		}
+	}
+}

@@ -1,0 +1,42 @@
+package term
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+	"time"
+	"unicode/utf8"
+)
+
+// A terminal gets the glossary's words and correct plurals on stderr. A pipe gets the released text.
+func TestStderrIsRewordedOnlyForTerminals(t *testing.T) {
+	for released, want := range map[string]string{
+		"revoked bob: committed, not proven on n3": "revoked bob: saved, but not confirmed on n3",
+		"1 changes are needed":                     "1 change is needed",
+		"room ops: 1 messages, 1 files were sent":  "room ops: 1 message, 1 file was sent",
+		"11 changes are needed, on n1 streams":     "11 changes are needed, on n1 streams",
+		"0.1 bytes, 2 of 1,001 files":              "0.1 bytes, 2 of 1,001 files",
+	} {
+		var terminal, pipe bytes.Buffer
+		(&Console{Err: NewTerminalScreen(&terminal, 80)}).Infof("%s", released)
+		(&Console{Err: NewScreen(&pipe)}).Infof("%s", released)
+		if terminal.String() != want+"\n" || pipe.String() != released+"\n" {
+			t.Errorf("%q: the terminal got %q, and the pipe %q", released, &terminal, &pipe)
+		}
+	}
+}
+
+// A progress line measures a name in columns: it never splits a character, and never exceeds the window.
+func TestProgressFitsNamesInAnyScript(t *testing.T) {
+	for _, name := range []string{"short.txt", strings.Repeat("ä", 20), strings.Repeat("ü", 40), strings.Repeat("日本", 20)} {
+		for _, width := range []int{80, 40, 12, 11, 1} {
+			line := (&Progress{name: name, width: width}).formatLine(1, 2, time.Second)
+			if !utf8.ValidString(line) || displayWidth(line) >= max(width, 1) {
+				t.Errorf("%s in %d columns: %q takes %d", name, width, line, displayWidth(line))
+			}
+			if fits := displayWidth(name) <= 24; width == 80 && strings.HasPrefix(line, name+" ") != fits {
+				t.Errorf("%s: %q", name, line)
+			}
+		}
+	}
+}
