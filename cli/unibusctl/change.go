@@ -108,7 +108,8 @@ func (a *app) runWithInterruptGrace(
 	case err == nil || parent.Err() == nil:
 		return err
 	case ctx.Err() != nil && !errors.As(err, new(*unconfirmedError)):
-		err = bus.E(bus.Unavailable, "interrupted: the change may or may not have been made").WithHint("%s", bus.ShellLiteral(unknownOutcomeHint))
+		err = bus.E(bus.Unavailable, "interrupted: the change may or may not have been made").
+			WithHint("%s", bus.ShellLiteral(unknownOutcomeHint))
 	}
 	return &term.OutcomeError{Err: err}
 }

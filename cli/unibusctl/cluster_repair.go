@@ -220,7 +220,8 @@ func runRoomRepair(ctx context.Context, a *app, id bus.RoomID, o clusterRepairOp
 	if err != nil || o.dryRun {
 		return errors.Join(err, printRepair(a, v))
 	}
-	if err := a.Confirm(fmt.Sprintf("make the stream of room %s again, empty? Its messages are lost then, and no backup brings them back into it", id)); err != nil {
+	if err := a.Confirm(fmt.Sprintf("make the stream of room %s again, empty? Its messages are lost then, and no backup brings them back into it",
+		id)); err != nil {
 		return err
 	}
 	_, err = d.Record(ctx, "cluster.repair",

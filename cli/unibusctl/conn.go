@@ -45,7 +45,8 @@ func runConnList(ctx context.Context, a *app, q bus.ConnectionQuery) error {
 	list, err := queryBackend(ctx, a, func(ctx context.Context, b backend) (bus.ConnectionList, error) {
 		list, err := b.Connections(ctx, q)
 		if err == nil { // the audit query only adds warnings, so its error is ignored
-			crowded, _, _ = b.Audit(ctx, bus.AuditQuery{Action: bus.AuditConnectionLimit, User: q.User, Since: a.Now().Add(-bus.AuditConnectionLimitInterval)})
+			crowded, _, _ = b.Audit(ctx,
+				bus.AuditQuery{Action: bus.AuditConnectionLimit, User: q.User, Since: a.Now().Add(-bus.AuditConnectionLimitInterval)})
 		}
 		return list, err
 	})

@@ -106,7 +106,8 @@ func (d *directBackend) Close() {
 	for _, b := range d.View.State().UnreadableRecords() {
 		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read and denies its key: %w", b.Bucket,
 			b.Key, b.Revision, b.Err).
-			WithHint("nats --context unibus-ops kv history %s %s shows the last good revision, and nats kv revert restores it; not if unibusctl audit list shows a later change that took access away", b.Bucket, b.Key))
+			WithHint("nats --context unibus-ops kv history %s %s shows the last good revision, and nats kv revert restores it; not if unibusctl audit list shows a later change that took access away",
+				b.Bucket, b.Key))
 	}
 	d.Live.Close()
 }

@@ -84,7 +84,8 @@ func runRestore(ctx context.Context, a *app, from backupSource, o backup.Options
 			membershipBusSeedFile)
 	}
 	if !o.DryRun {
-		if err := a.Confirm(fmt.Sprintf("restore the state of %s? Users who were revoked since are active again unless --revoked names them", r.StateAt().UTC().Format(time.RFC3339))); err != nil {
+		if err := a.Confirm(fmt.Sprintf("restore the state of %s? Users who were revoked since are active again unless --revoked names them",
+			r.StateAt().UTC().Format(time.RFC3339))); err != nil {
 			return err
 		}
 	}

@@ -155,7 +155,8 @@ func checkAllServing(health []nodes.Health) error {
 	if lacksQuorum(health) {
 		why = "; " + noQuorumMessage(health)
 	}
-	return bus.E(bus.Unavailable, "%d of %d nodes may serve%s", ready, len(health), why).WithHint("%s", bus.ShellLiteral(nextStep(health, false)))
+	return bus.E(bus.Unavailable, "%d of %d nodes may serve%s", ready, len(health), why).
+		WithHint("%s", bus.ShellLiteral(nextStep(health, false)))
 }
 
 // clusterSummary says in a sentence or two what the state of the nodes means for users.

@@ -236,14 +236,17 @@ func (b *bench) measureConnectsByRooms() {
 		return median(ratios)
 	}
 	for _, g := range groups {
-		b.row(fmt.Sprintf("rooms of a user: %d. Connect p50 / p99, beside 1 room", g.rooms), "", "%.1f / %.1f ms, %.1fx / %.1fx", medianBy(g.storms, p50), medianBy(g.storms, p99), ratio(g, p50), ratio(g, p99))
+		b.row(fmt.Sprintf("rooms of a user: %d. Connect p50 / p99, beside 1 room", g.rooms), "",
+			"%.1f / %.1f ms, %.1fx / %.1fx", medianBy(g.storms, p50), medianBy(g.storms, p99), ratio(g, p50), ratio(g, p99))
 	}
 	for _, g := range groups {
-		b.row(fmt.Sprintf("  %d: time of the callout; its answer, with the JWT", g.rooms), "", "%.2f ms; %.1f KiB", median(g.took), median(g.answer))
+		b.row(fmt.Sprintf("  %d: time of the callout; its answer, with the JWT", g.rooms),
+			"", "%.2f ms; %.1f KiB", median(g.took), median(g.answer))
 	}
 	for _, g := range groups {
 		b.row(fmt.Sprintf("  %d: CPU of callouts / servers", g.rooms), "", "%.2f / %.2f ms",
-			medianBy(g.storms, func(s stormResult) float64 { return s.callouts }), medianBy(g.storms, func(s stormResult) float64 { return s.servers }))
+			medianBy(g.storms, func(s stormResult) float64 { return s.callouts }),
+			medianBy(g.storms, func(s stormResult) float64 { return s.servers }))
 	}
 }
 

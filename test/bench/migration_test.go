@@ -120,10 +120,13 @@ func (w *world) measureImport(s teamSize) migrationCost {
 	keys := make([]string, s.users)
 	for u := range keys {
 		keys[u] = team.NewPerson(w.T, "x").Key().Hex()
-		fmt.Fprintf(&text, `{"kind":"user","sign_pub":%q,"handle":"user-%d","role":"member","status":"active","expires_at":null}`+"\n", keys[u], u)
+		fmt.Fprintf(&text,
+			`{"kind":"user","sign_pub":%q,"handle":"user-%d","role":"member","status":"active","expires_at":null}`+"\n", keys[u], u)
 	}
 	s.each(func(r int) {
-		fmt.Fprintf(&text, `{"kind":"room","room":"room-%d","creator":%q,"status":"active","durable":false,"encrypted":false,"description":""}`+"\n", r, keys[0])
+		fmt.Fprintf(&text,
+			`{"kind":"room","room":"room-%d","creator":%q,"status":"active","durable":false,"encrypted":false,"description":""}`+"\n",
+			r, keys[0])
 	}, func(r, u int, role string) {
 		fmt.Fprintf(&text, `{"kind":"member","room":"room-%d","sign_pub":%q,"role":%q,"status":"present"}`+"\n", r, keys[u], role)
 	})

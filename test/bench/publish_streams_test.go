@@ -51,7 +51,8 @@ func runBenchLines(t testing.TB, s roomScale) {
 		}
 	}
 	b.compare("heard a second, of bare publishers", ">= 0.8x", hears(ways[0]), hears(ways[1]))
-	b.compare("published and heard a second", "", func() loadResult { return b.sendConcurrently(ways[0]) }, func() loadResult { return b.sendConcurrently(ways[1]) })
+	b.compare("published and heard a second", "",
+		func() loadResult { return b.sendConcurrently(ways[0]) }, func() loadResult { return b.sendConcurrently(ways[1]) })
 }
 
 // compare measures something bare and in a room, in turn, and prints both rates, their ratio,
@@ -79,8 +80,10 @@ func (b *roomBench) compare(name, aim string, bare, room func() loadResult) {
 		if i == 0 {
 			b.row(name+", "+w.who, "", "%.0f", rateOf(w.loads))
 		} else {
-			b.row(name+", "+w.who, aim, "%.0f, %.2fx", rateOf(w.loads), medianRatio(w.loads, ways[0].loads, func(l loadResult) float64 { return l.rate }))
+			b.row(name+", "+w.who, aim, "%.0f, %.2fx",
+				rateOf(w.loads), medianRatio(w.loads, ways[0].loads, func(l loadResult) float64 { return l.rate }))
 		}
-		b.row("  CPU of each: servers / recorders / clients", "", "%.0f / %.0f / %.0f us", median(w.spent[0]), median(w.spent[1]), median(w.spent[2]))
+		b.row("  CPU of each: servers / recorders / clients", "", "%.0f / %.0f / %.0f us",
+			median(w.spent[0]), median(w.spent[1]), median(w.spent[2]))
 	}
 }

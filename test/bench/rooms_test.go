@@ -69,7 +69,8 @@ type member struct {
 
 func runBenchRooms(t testing.TB, s roomScale) {
 	// The benchmark lifts the rate limits of rooms, because it measures the machine.
-	w := newWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{cluster.Membership: {"UNIBUS_RATE_ROOM": "1000000:1000000", "UNIBUS_RATE_SENDER": "1000000:1000000"}}})
+	w := newWorld(t,
+		cluster.Options{Env: map[cluster.Service]map[string]string{cluster.Membership: {"UNIBUS_RATE_ROOM": "1000000:1000000", "UNIBUS_RATE_SENDER": "1000000:1000000"}}})
 	b := &roomBench{roomScale: s, table: table{os.Stdout}, t: t, w: w}
 	b.open()
 	b.head("%d rounds; %d messages of 256 bytes one after the other, %d of %d clients.", s.rounds, s.sequential, s.concurrent, s.clients)
@@ -146,7 +147,8 @@ func (b *roomBench) member(name string, node int) *member {
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	m.conn = b.w.Connect(b.t, m.Person, func(cfg *sdk.DialConfig) { cfg.URLs, cfg.API, cfg.Keys = []string{b.w.NATSURL(node)}, api, m.keys })
+	m.conn = b.w.Connect(b.t, m.Person,
+		func(cfg *sdk.DialConfig) { cfg.URLs, cfg.API, cfg.Keys = []string{b.w.NATSURL(node)}, api, m.keys })
 	return m
 }
 
@@ -172,7 +174,8 @@ func (b *roomBench) addMembers(id bus.RoomID, encrypted bool) {
 		admit = append(admit, sdk.Admission{User: m.Key(), Role: bus.Writer})
 	}
 	if encrypted {
-		if done, err := b.subscriber.keys.Rekey(b.t.Context(), id, sdk.RekeyOptions{Admit: admit}); err != nil || done.Members != len(admit)+1 {
+		if done, err := b.subscriber.keys.Rekey(b.t.Context(), id, sdk.RekeyOptions{Admit: admit}); err != nil ||
+			done.Members != len(admit)+1 {
 			b.t.Fatalf("key of room %s: %+v %v", id, done, err)
 		}
 	}
@@ -248,7 +251,8 @@ func (b *roomBench) deliveryPaths() []*deliveryPath {
 	}
 	stream := &deliveryPath{name: "bare JetStream", base: 3, subscribe: bareHear(bus.FeedSubscribe(b.durableRoom))}
 	stream.send = func(c int, topic string, data []byte) error {
-		_, err := b.streams[c].PublishAsync(bus.StoreSubject(b.durableRoom, b.publishers[c].Key(), topic), data, jetstream.WithStallWait(receiveTimeout))
+		_, err := b.streams[c].PublishAsync(bus.StoreSubject(b.durableRoom, b.publishers[c].Key(), topic),
+			data, jetstream.WithStallWait(receiveTimeout))
 		return err
 	}
 	stream.flush = func(c int) error {
@@ -270,7 +274,8 @@ func (b *roomBench) roomPath(name string, base int, id bus.RoomID) *deliveryPath
 	return &deliveryPath{
 		name: name, base: base,
 		send: func(c int, topic string, data []byte) error {
-			under[c] = append(under[c], b.publishers[c].rooms[id].PublishAsync(b.t.Context(), sdk.OutgoingMessage{Topic: topic, Data: data}))
+			under[c] = append(under[c],
+				b.publishers[c].rooms[id].PublishAsync(b.t.Context(), sdk.OutgoingMessage{Topic: topic, Data: data}))
 			return nil
 		},
 		flush: func(c int) error {
@@ -329,7 +334,8 @@ func (b *roomBench) measureDelivery() {
 			}
 			return median(all)
 		}
-		b.row("  CPU of each: servers / recorders / clients, "+w.name, "", "%.0f / %.0f / %.0f us", of(func(c cpuPerMessage) float64 { return c.servers }),
+		b.row("  CPU of each: servers / recorders / clients, "+w.name, "",
+			"%.0f / %.0f / %.0f us", of(func(c cpuPerMessage) float64 { return c.servers }),
 			of(func(c cpuPerMessage) float64 { return c.recorders }), of(func(c cpuPerMessage) float64 { return c.clients }))
 	}
 }
@@ -342,7 +348,8 @@ func formatRelative(ours, base []loadResult, same bool) string {
 		return text
 	}
 	return fmt.Sprintf("%s, %.1fx / %.1fx", text,
-		medianRatio(ours, base, func(l loadResult) float64 { return l.p50.Seconds() }), medianRatio(ours, base, func(l loadResult) float64 { return l.p99.Seconds() }))
+		medianRatio(ours, base, func(l loadResult) float64 { return l.p50.Seconds() }),
+		medianRatio(ours, base, func(l loadResult) float64 { return l.p99.Seconds() }))
 }
 
 func medianRatio(ours, base []loadResult, of func(loadResult) float64) float64 {
@@ -535,5 +542,6 @@ func (b *roomBench) measureDuplicates() {
 		without = append(without, beside(func(n int) string { return fmt.Sprint("new-", round, "-", n) }))
 		with = append(with, beside(func(int) string { return "again" }))
 	}
-	b.row("stored a second by the others, beside one who repeats ids", ">= 0.9x", "%.0f, %.2fx", rateOf(with), medianRatio(with, without, func(l loadResult) float64 { return l.rate }))
+	b.row("stored a second by the others, beside one who repeats ids", ">= 0.9x", "%.0f, %.2fx",
+		rateOf(with), medianRatio(with, without, func(l loadResult) float64 { return l.rate }))
 }

@@ -35,7 +35,8 @@ func (b *bench) seedRooms() {
 	b.BulkLoad(func(put team.Put) {
 		for n := range benchRooms {
 			id := benchRoom(n)
-			put(stream.Rooms, string(id), bus.Room{V: bus.RoomVersion, ID: id, Status: bus.RoomActive, Creator: b.Admin.Key(), CreatedAt: now})
+			put(stream.Rooms, string(id),
+				bus.Room{V: bus.RoomVersion, ID: id, Status: bus.RoomActive, Creator: b.Admin.Key(), CreatedAt: now})
 		}
 	})
 }
@@ -50,7 +51,8 @@ func (b *bench) seedUsers(first, n, rooms int) []*team.Person {
 	}
 	b.BulkLoad(func(put team.Put) {
 		for i, p := range people {
-			put(stream.Users, p.Key().Hex(), bus.User{V: bus.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, CreatedAt: now})
+			put(stream.Users, p.Key().Hex(),
+				bus.User{V: bus.UserVersion, Key: p.Key(), Handle: bus.Handle(p.Name), Role: bus.Member, Status: bus.Active, CreatedAt: now})
 			for _, id := range roomsOf(first+i, rooms) {
 				put(stream.Members, string(id)+"."+p.Key().Hex(), bus.Membership{
 					V: bus.MembershipVersion, Room: id, User: p.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: now,
@@ -118,7 +120,8 @@ func withStaticUsers(text []byte, users []*team.Person) ([]byte, error) {
 		for _, id := range roomsOf(n, roomsPerUser) {
 			says, hears = append(says, bus.RoomPublish(id, p.Key())), append(hears, bus.RoomSubscribe(id))
 		}
-		fmt.Fprintf(out, "      { nkey: %s, permissions: { publish: %s, subscribe: %s } }\n", p.Key().NKey(), jsonList(says), jsonList(hears))
+		fmt.Fprintf(out, "      { nkey: %s, permissions: { publish: %s, subscribe: %s } }\n",
+			p.Key().NKey(), jsonList(says), jsonList(hears))
 	}
 	out.Write(others)
 	return out.Bytes(), nil

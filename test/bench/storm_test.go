@@ -35,7 +35,8 @@ func TestStorm(t *testing.T) {
 	shed := b.Metric(cluster.Authcallout, "unibus_auth_shed_total")
 	t.Logf("%d clients of a killed node, static users: %s", clients, static)
 	t.Logf("%d clients of a killed node, callout: %s; %.0f requests shed", clients, ours, shed)
-	t.Logf("callout / static, the last one back: %.2f; half of them back: %.2f", ours.last.Seconds()/static.last.Seconds(), ours.half.Seconds()/static.half.Seconds())
+	t.Logf("callout / static, the last one back: %.2f; half of them back: %.2f",
+		ours.last.Seconds()/static.last.Seconds(), ours.half.Seconds()/static.half.Seconds())
 	if denied := ours.denied + static.denied; denied > 0 {
 		t.Logf("%d refusals on the way: from servers that waited in vain for an answer", denied)
 	}
@@ -54,7 +55,8 @@ func (w *world) denials(node int) (n int) {
 		w.T.Fatal(err)
 	}
 	for line := range strings.Lines(body) {
-		if strings.HasPrefix(line, "unibus_auth_requests_total{") && strings.Contains(line, `result="deny"`) && !strings.Contains(line, `reason="anonymous"`) {
+		if strings.HasPrefix(line, "unibus_auth_requests_total{") &&
+			strings.Contains(line, `result="deny"`) && !strings.Contains(line, `reason="anonymous"`) {
 			var count int
 			if _, err := fmt.Sscan(line[strings.LastIndexByte(line, ' ')+1:], &count); err != nil {
 				w.T.Fatalf("%s: %v", line, err)

@@ -31,7 +31,8 @@ func bottleneck(servers, services, clients float64) string {
 	if idle > 30 {
 		by = "disks, network and waiting"
 	}
-	return fmt.Sprintf("%s (nats-servers %.0f %%, services %.0f %%, clients %.0f %%, idle %.0f %%)", by, servers*percent, services*percent, clients*percent, idle)
+	return fmt.Sprintf("%s (nats-servers %.0f %%, services %.0f %%, clients %.0f %%, idle %.0f %%)",
+		by, servers*percent, services*percent, clients*percent, idle)
 }
 
 // bottleneckOf returns the result of bound for the time in which do runs.
@@ -47,7 +48,8 @@ func (w *world) bottleneckOf(do func()) string {
 
 // head prints the conditions of the measurements, and begins the table.
 func (t table) head(format string, values ...any) {
-	fmt.Fprintf(t, "\n%s, %d CPUs (%s), %s. %s\n\n", time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), cpuModel(), runtime.Version(), fmt.Sprintf(format, values...))
+	fmt.Fprintf(t, "\n%s, %d CPUs (%s), %s. %s\n\n",
+		time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), cpuModel(), runtime.Version(), fmt.Sprintf(format, values...))
 	t.row("measure", "aim", "result")
 	t.row("---", "---", "---")
 }

@@ -573,7 +573,8 @@ func (y *year) keysOfAYear() (lists, keys float64) {
 			return 365 * 24 * time.Hour
 		})
 		room, _, _ := y.Store.State().Room(vault)
-		n, err := roomkeys.PruneKeys(y.T.Context(), y.Store, room, func(context.Context) (roomkeys.OldestContent, error) { return roomkeys.OldestContent{}, nil })
+		n, err := roomkeys.PruneKeys(y.T.Context(), y.Store, room,
+			func(context.Context) (roomkeys.OldestContent, error) { return roomkeys.OldestContent{}, nil })
 		if err != nil || n == 0 {
 			y.T.Fatalf("%d keys of %d epochs are removed: %v", n, is.Epoch, err)
 		}

@@ -317,8 +317,10 @@ func (r *scriptRunner) run(t *testing.T, script string) string {
 		return name + strconv.Itoa(r.scripts)
 	})
 	script = strings.NewReplacer(
-		"@APIS", r.URLs(r.APIURL), "@API", r.APIURL(1), "@NATSS", r.URLs(r.NATSURL), "@NATS", r.NATSURL(1), "@PORT", strconv.Itoa(r.Ports[0].API),
-		"@HOST", strings.TrimPrefix(r.APIURL(1), "https://"), "@ADMIN9470", r.AdminURL(1, cluster.Membership), "@ADMIN9480", r.AdminURL(1, cluster.Authcallout),
+		"@APIS", r.URLs(r.APIURL), "@API", r.APIURL(1), "@NATSS", r.URLs(r.NATSURL),
+		"@NATS", r.NATSURL(1), "@PORT", strconv.Itoa(r.Ports[0].API),
+		"@HOST", strings.TrimPrefix(r.APIURL(1), "https://"), "@ADMIN9470",
+		r.AdminURL(1, cluster.Membership), "@ADMIN9480", r.AdminURL(1, cluster.Authcallout),
 	).Replace(script)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -68,7 +68,8 @@ func checkApplyAndExport(t *testing.T, y *adminMode) {
 	})
 	_ = cmd.Process.Kill()
 	_ = cmd.Wait()
-	if output := run(0, "file-later runs: unibusctl join", "apply", file, "--yes"); strings.Contains(output, "add "+people[0].Name+",") || !strings.Contains(output, "its secret, which is not shown again: ubh_") {
+	if output := run(0, "file-later runs: unibusctl join", "apply", file, "--yes"); strings.Contains(output, "add "+people[0].Name+",") ||
+		!strings.Contains(output, "its secret, which is not shown again: ubh_") {
 		t.Errorf("it began again, or made no hook:\n%s", output)
 	}
 	run(0, "nothing to change", "apply", file, "--yes")
@@ -84,13 +85,15 @@ func checkApplyAndExport(t *testing.T, y *adminMode) {
 
 	run(1, "a name makes nobody an admin", "apply", write("name.yaml", "users: {file-6: {role: admin}}\n"), "--yes")
 	run(1, "room file-lab names no owner", "apply", write("lab.yaml", "rooms: {file-lab: {}}\n"), "--check")
-	run(1, `"file-1: can publish file-0" fails`, "apply", write("wrong.yaml", "users: {file-0: {status: revoked}}\nrooms: {file-0: {members: {file-1: reader}}}\ntests: {file-1: can publish file-0}\n"), "--yes")
+	run(1, `"file-1: can publish file-0" fails`, "apply", write("wrong.yaml",
+		"users: {file-0: {status: revoked}}\nrooms: {file-0: {members: {file-1: reader}}}\ntests: {file-1: can publish file-0}\n"), "--yes")
 	if u, _, _ := y.View.State().User(people[0].Key()); u.Status != bus.Active {
 		t.Error("a file whose tests fail has changed something")
 	}
 	run(1, "would lose all their access", "apply", write("few.yaml", "users: {admin: {role: admin}}\n"), "--yes", "--prune")
 	run(1, `"file-1: cannot publish file-0" fails`, "apply", write("tested.yaml", "tests: {file-1: cannot publish file-0}\n"))
-	output := run(0, "", "apply", write("less.yaml", "users: {file-0: {status: revoked}, file-new: {}}\nrooms: {file-0: {members: {file-1: reader}}}\n"), "--yes")
+	output := run(0, "", "apply",
+		write("less.yaml", "users: {file-0: {status: revoked}, file-new: {}}\nrooms: {file-0: {members: {file-1: reader}}}\n"), "--yes")
 	if first, given := strings.Index(output, "- revoke file-0"), strings.Index(output, "+ "); first < 0 || given < first {
 		t.Errorf("what takes away does not come first:\n%s", output)
 	}
@@ -113,16 +116,20 @@ func useExportedFeatures(t *testing.T, y *adminMode, people []*team.Person) {
 	}
 	gone := team.NewPerson(t, "file-gone")
 	y.BulkLoad(func(put team.Put) { // an expiry cannot be set in the past
-		put(stream.Users, gone.Key().Hex(), bus.User{V: bus.UserVersion, Key: gone.Key(), Handle: "file-gone", Role: bus.Member, Status: bus.Active, CreatedAt: past, ExpiresAt: &past})
-		put(stream.Members, "file-1."+gone.Key().Hex(), bus.Membership{V: bus.MembershipVersion, Room: "file-1", User: gone.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: past, ExpiresAt: &past, Afterwards: bus.Reader})
+		put(stream.Users, gone.Key().Hex(),
+			bus.User{V: bus.UserVersion, Key: gone.Key(), Handle: "file-gone", Role: bus.Member, Status: bus.Active, CreatedAt: past, ExpiresAt: &past})
+		put(stream.Members, "file-1."+gone.Key().Hex(),
+			bus.Membership{V: bus.MembershipVersion, Room: "file-1", User: gone.Key(), Role: bus.Writer, Status: bus.Present, AddedAt: past, ExpiresAt: &past, Afterwards: bus.Reader})
 	})
 	change(root, "POST", "/v1/users", dict{"sign_pub": team.NewPerson(t, "null").Key().NKey(), "handle": "null", "role": "member"})
 	change(root, "PATCH", "/v1/users/"+second.Name, dict{"expires_at": future, "budget": 3})
 	change(root, "POST", "/v1/users/"+third.Name+"/suspend", nil)
 	change(root, "POST", "/v1/users/"+people[3].Name+"/rotate", dict{"sign_pub": team.NewPerson(t, "x").Key().NKey()})
 	change(root, "POST", "/v1/users/"+people[4].Name+"/revoke", nil)
-	change(root, "POST", "/v1/rooms", dict{"room": "0100", "owner": owner.Name, "durable": true, "description": strings.ReplaceAll(unprintableText, "{{.value}}", "10\u00a0000 #x: 'y'")})
-	change(root, "POST", "/v1/rooms/0100/hooks", dict{"name": "yes", "topic": "disk.full", "template": "\n " + unprintableText + "\r\n\tend\n\n", "expires_in_seconds": 90000})
+	change(root, "POST", "/v1/rooms",
+		dict{"room": "0100", "owner": owner.Name, "durable": true, "description": strings.ReplaceAll(unprintableText, "{{.value}}", "10\u00a0000 #x: 'y'")})
+	change(root, "POST", "/v1/rooms/0100/hooks",
+		dict{"name": "yes", "topic": "disk.full", "template": "\n " + unprintableText + "\r\n\tend\n\n", "expires_in_seconds": 90000})
 	change(root, "POST", "/v1/rooms/0100/hooks", dict{"name": "block", "template": "{{.a}}:\n  {{.b}}\n"})
 	change(root, "POST", "/v1/rooms", dict{"room": "file-vault", "owner": owner.Name, "encrypted": true})
 	change(root, "POST", "/v1/rooms", dict{"room": "file-old", "owner": owner.Name})
@@ -130,7 +137,8 @@ func useExportedFeatures(t *testing.T, y *adminMode, people []*team.Person) {
 	change(root, "PUT", "/v1/rooms/0100/members/"+second.Name, dict{"role": "reader"})
 	change(root, "PUT", "/v1/rooms/0100/members/"+second.Name, dict{"role": "owner", "expires_at": future})
 	change(y.API(1, owner), "PUT", "/v1/rooms/0100/members/"+people[5].Name, dict{"role": "writer"}) // only invited
-	change(root, "POST", "/v1/invites", dict{"role": "admin", "handle": "file-boss", "access_until": future, "rooms": []dict{{"room": "0100", "role": "writer"}}})
+	change(root, "POST", "/v1/invites",
+		dict{"role": "admin", "handle": "file-boss", "access_until": future, "rooms": []dict{{"room": "0100", "role": "writer"}}})
 	change(root, "POST", "/v1/invites", dict{"role": "member"})
 	former := y.RegisterViaAPI(t, "file-former", bus.Admin)
 	change(y.API(1, former), "POST", "/v1/invites", dict{"role": "member", "handle": "file-dead"})

@@ -167,7 +167,8 @@ func providerDown(t *testing.T, m *monitored, _ *prometheus) func() {
 func tooManyConnections(t *testing.T, m *monitored, _ *prometheus) func() {
 	p := m.addUser("pool")
 	for range 80 {
-		nc, err := nats.Connect(m.URLs(m.NATSURL), append(p.Options(m.CA()), nats.MaxReconnects(-1), nats.ReconnectWait(100*time.Millisecond))...)
+		nc, err := nats.Connect(m.URLs(m.NATSURL),
+			append(p.Options(m.CA()), nats.MaxReconnects(-1), nats.ReconnectWait(100*time.Millisecond))...)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -512,7 +513,8 @@ func auditRefused(t *testing.T, m *monitored, _ *prometheus) func() {
 // of rooms. A recorder that is already subscribed continues. One that starts now
 // cannot record, and must keep trying.
 func recorderRefused(t *testing.T, m *monitored, _ *prometheus) func() {
-	if resp := m.API(1, m.Admin).Do(t, "POST", "/v1/rooms", dict{"room": "kept", "durable": true}); resp.Status != http.StatusCreated && resp.Status != http.StatusConflict {
+	if resp := m.API(1, m.Admin).Do(t, "POST", "/v1/rooms", dict{"room": "kept", "durable": true}); resp.Status != http.StatusCreated &&
+		resp.Status != http.StatusConflict {
 		t.Fatal(resp)
 	}
 	back := m.removeFromAccountsConf(t, []int{3}, `"$JS.API.STREAM.INFO.*", `)

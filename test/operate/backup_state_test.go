@@ -160,7 +160,8 @@ func (s *backupSite) populate(t *testing.T) {
 
 func (s *backupSite) backUpNightly(t *testing.T) {
 	t.Helper()
-	s.want(t, 0, "wrote", "backup", "create", "--membership-seed", s.Seed("membership-ctrl"), "--out", s.nightly, "--recipients-file", s.key+".pub")
+	s.want(t, 0, "wrote", "backup", "create", "--membership-seed",
+		s.Seed("membership-ctrl"), "--out", s.nightly, "--recipients-file", s.key+".pub")
 }
 
 // changeAccess makes the changes of the day after the nightly backup.
@@ -181,7 +182,8 @@ func (s *backupSite) checkNotConfigured(t *testing.T) {
 	if !strings.Contains(r.Stderr, "recommended: set up state backups") || strings.Contains(r.Stdout, "backup.state") {
 		t.Errorf("doctor: %s%s", r.Stdout, r.Stderr)
 	}
-	if _, text, err := cluster.Get(t.Context(), s.AdminURL(1, cluster.Membership)+"/metrics"); err != nil || strings.Contains(text, uncopiedMetric) {
+	if _, text, err := cluster.Get(t.Context(), s.AdminURL(1, cluster.Membership)+"/metrics"); err != nil ||
+		strings.Contains(text, uncopiedMetric) {
 		t.Errorf("the metric is there without state backups: %v", err)
 	}
 	if r := s.runUnit(t, 1, ""); r.Code != 2 {
@@ -194,7 +196,8 @@ func (s *backupSite) checkRoutineWrites(t *testing.T) {
 	s.runTimer(t, 1, false)
 	s.backUpNightly(t)
 	s.want(t, 0, "already", "user", "resume", "stays", "--yes")
-	if r := s.In(t).CLI("doctor"); !regexp.MustCompile(`(?m)^OK .*backup.state +every change is in unibus-`).MatchString(r.Stdout) || strings.Contains(r.Stderr, "recommended") {
+	if r := s.In(t).CLI("doctor"); !regexp.MustCompile(`(?m)^OK .*backup.state +every change is in unibus-`).MatchString(r.Stdout) ||
+		strings.Contains(r.Stderr, "recommended") {
 		t.Errorf("doctor: %s%s", r.Stdout, r.Stderr)
 	}
 	s.runTimer(t, 2, false)
@@ -224,7 +227,8 @@ func (s *backupSite) waitUncopied(t *testing.T, want bool) {
 func (s *backupSite) checkFailingCommand(t *testing.T) {
 	s.changeAccess(t)
 	s.waitUncopied(t, true) // although no timer has run
-	if r := s.runUnit(t, 1, "echo the bucket is full >&2; exit 7"); r.Code != 3 || !strings.Contains(r.Stderr, "exit status 7: the bucket is full") {
+	if r := s.runUnit(t, 1, "echo the bucket is full >&2; exit 7"); r.Code != 3 ||
+		!strings.Contains(r.Stderr, "exit status 7: the bucket is full") {
 		t.Errorf("exit %d: %s", r.Code, r.Stderr)
 	}
 	if r := s.In(t).CLI("doctor"); !strings.Contains(r.Stdout, "the oldest change that is not copied") {
@@ -282,7 +286,8 @@ func (s *backupSite) restore(t *testing.T) {
 
 	// Whoever follows the audit log gets the new one from its start, and is told why.
 	cluster.WaitFor(t, time.Minute, "the export to notice the restore", func() error {
-		if r := s.In(t).CLI("audit", "export", "--once", "--quiet", exported); r.Code != 1 || !strings.Contains(r.Stderr, "as after a restore") {
+		if r := s.In(t).CLI("audit", "export", "--once", "--quiet", exported); r.Code != 1 ||
+			!strings.Contains(r.Stderr, "as after a restore") {
 			return fmt.Errorf("exit %d: %s", r.Code, r.Stderr)
 		}
 		return nil
@@ -428,7 +433,8 @@ func TestStateBackupThroughS3(t *testing.T) {
 		cluster.Wait(t.Context(), time.Until(changed.Add(time.Duration(minute+1)*time.Minute)))
 		began := time.Now()
 		if r := s.runTimer(t, 2, minute == 0); minute == 0 {
-			t.Logf("%s after the changes, in %s: %s", time.Since(changed).Round(time.Second), time.Since(began).Round(time.Millisecond), r.Stdout)
+			t.Logf("%s after the changes, in %s: %s",
+				time.Since(changed).Round(time.Second), time.Since(began).Round(time.Millisecond), r.Stdout)
 		}
 		s.runTimer(t, 3, false)
 	}
@@ -452,7 +458,8 @@ func TestStateBackupAtLevel7(t *testing.T) {
 	if !cluster.Full {
 		t.Skip("UNIBUS_FULL is not set: make chaos")
 	}
-	c := cluster.Start(t, cluster.Options{Authcallout: true, Membership: true, Lease: cluster.ShortLease, Bin: cluster.Released(t, "3126b621")})
+	c := cluster.Start(t,
+		cluster.Options{Authcallout: true, Membership: true, Lease: cluster.ShortLease, Bin: cluster.Released(t, "3126b621")})
 	s := &backupSite{world: &world{team.Open(t, c)}, dir: t.TempDir(), offsite: t.TempDir(), program: filepath.Join(cluster.Binaries(t), "unibusctl")}
 	s.key, s.command = filepath.Join(s.dir, "backup.key"), fmt.Sprintf(`cat >'%s'/"$UNIBUS_BACKUP_NAME"`, s.offsite)
 	s.want(t, 0, "", "backup", "key", "--out", s.key)
@@ -466,7 +473,8 @@ func TestStateBackupAtLevel7(t *testing.T) {
 	if stored := s.CountRevisions(t, "UNIBUS_invites", "backup.*"); len(stored) > 0 {
 		t.Errorf("a cluster of level 7 stores %v", stored)
 	}
-	s.want(t, 0, "rooms 1", "backup", "verify", s.newestBackup(t), "--signer", team.PublicKey(t, c.Seed("membership-ctrl")), "--age-identity", s.key)
+	s.want(t, 0, "rooms 1", "backup", "verify", s.newestBackup(t), "--signer",
+		team.PublicKey(t, c.Seed("membership-ctrl")), "--age-identity", s.key)
 }
 
 // stateBackupFails is a fault of TestAlerts. It dates the failure back, instead of waiting five minutes.

@@ -136,7 +136,8 @@ func (b *backupSuite) storeMessagesAndFiles(t *testing.T) {
 			}
 		}
 	}
-	if _, err := b.SDK(t, b.alice).PutBlob(t.Context(), "ops", "a file.bin", bytes.NewReader(bytes.Repeat([]byte("file"), 100_000)), sdk.BlobOptions{}); err != nil {
+	if _, err := b.SDK(t, b.alice).PutBlob(t.Context(), "ops", "a file.bin",
+		bytes.NewReader(bytes.Repeat([]byte("file"), 100_000)), sdk.BlobOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	if b.files, err = b.SDK(t, b.alice).Blobs(t.Context(), "ops"); err != nil {
@@ -199,7 +200,8 @@ func (b *backupSuite) checkLostRoom(t *testing.T, room *sdk.Room) {
 	look("is it there?")
 	cluster.WaitFor(t, 30*time.Second, "the room to be closed on every node", func() error {
 		for _, i := range b.Nodes() {
-			if h, err := b.Healthz(t.Context(), i); err != nil || h.Code != 200 || !strings.Contains(h.Error, "1 durable rooms have lost their stored messages") {
+			if h, err := b.Healthz(t.Context(), i); err != nil || h.Code != 200 ||
+				!strings.Contains(h.Error, "1 durable rooms have lost their stored messages") {
 				return fmt.Errorf("n%d: %d %q (%w)", i, h.Code, h.Error, err)
 			}
 		}
@@ -207,7 +209,8 @@ func (b *backupSuite) checkLostRoom(t *testing.T, room *sdk.Room) {
 	})
 	hurried, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
-	if _, err := room.Publish(hurried, "t", []byte("meanwhile")); err == nil || !strings.Contains(err.Error(), "has lost its stored messages") {
+	if _, err := room.Publish(hurried, "t", []byte("meanwhile")); err == nil ||
+		!strings.Contains(err.Error(), "has lost its stored messages") {
 		t.Errorf("a message to a room that has lost its stream: %v", err)
 	}
 	b.run(t, 2, "restore FILE --merge", "cluster", "check", "--deep")
@@ -350,7 +353,8 @@ func (b *backupSuite) create(t *testing.T) {
 	for _, p := range v.Parts {
 		counts[p.Part] = p.Records
 	}
-	if b.signer = v.Signer; counts["users"] != 8 || counts["room_keys"] != 1 || counts["handles"] != 7 || counts["audit"] < 3 || len(v.Unreadable) != 2 || len(v.Differences) != 0 {
+	if b.signer = v.Signer; counts["users"] != 8 || counts["room_keys"] != 1 || counts["handles"] != 7 ||
+		counts["audit"] < 3 || len(v.Unreadable) != 2 || len(v.Differences) != 0 {
 		t.Errorf("%+v", v)
 	}
 	b.run(t, 1, "exists already", create...)
@@ -489,11 +493,13 @@ func (b *backupSuite) checkRoomRestore(t *testing.T) {
 	b.run(t, 0, "", "room", "archive", "vault", "--messages", "purge", "--yes")
 	b.run(t, 0, "was purged here", append(restore, "--merge", "--dry-run")...)
 	r = b.run(t, 0, "room vault: 2 messages written", append(restore, "--room", "vault")...)
-	if !strings.Contains(r.Stdout, "room vault: 1 files written") || !strings.Contains(r.Stdout, "room vault: 1 files skipped: deleted here since") {
+	if !strings.Contains(r.Stdout, "room vault: 1 files written") ||
+		!strings.Contains(r.Stdout, "room vault: 1 files skipped: deleted here since") {
 		t.Errorf("restored: %s", r.Stdout)
 	}
 	cluster.WaitFor(t, 10*time.Second, "the room to be readable", func() error {
-		if r := b.CLI("room", "history", "vault"); !strings.Contains(r.Stdout, "first") || !strings.Contains(r.Stdout, "third") || strings.Contains(r.Stdout, "password") {
+		if r := b.CLI("room", "history", "vault"); !strings.Contains(r.Stdout, "first") ||
+			!strings.Contains(r.Stdout, "third") || strings.Contains(r.Stdout, "password") {
 			return fmt.Errorf("it says %s%s", r.Stdout, r.Stderr)
 		}
 		return nil
@@ -501,14 +507,16 @@ func (b *backupSuite) checkRoomRestore(t *testing.T) {
 	b.run(t, 0, "kept", "room", "get", "vault", "kept.txt", "-")
 	b.run(t, 1, "no file wrong.txt", "room", "get", "vault", "wrong.txt", "-")
 
-	b.run(t, 1, "only its members can read it", "backup", "extract", file, "--age-identity", b.key, "--room", "vault", "--out", filepath.Join(b.dir, "x"))
+	b.run(t, 1, "only its members can read it", "backup", "extract", file,
+		"--age-identity", b.key, "--room", "vault", "--out", filepath.Join(b.dir, "x"))
 	out := filepath.Join(b.dir, "ops")
 	b.run(t, 0, "12", "backup", "extract", file, "--age-identity", b.key, "--room", "ops", "--out", out)
 	output, err := os.ReadFile(filepath.Join(out, "messages.jsonl"))
 	if err != nil || bytes.Count(output, []byte(`"handle":"alice"`)) != 12 {
 		t.Errorf("messages.jsonl: %v, %.300s", err, output)
 	}
-	if data, err := os.ReadFile(filepath.Join(out, "files", "a file.bin")); err != nil || !bytes.Equal(data, bytes.Repeat([]byte("file"), 100_000)) {
+	if data, err := os.ReadFile(filepath.Join(out, "files", "a file.bin")); err != nil ||
+		!bytes.Equal(data, bytes.Repeat([]byte("file"), 100_000)) {
 		t.Errorf("the file has %d bytes, %v", len(data), err)
 	}
 }
@@ -687,7 +695,8 @@ func (b *backupSuite) checkNodeWiped(t *testing.T) {
 	b.WaitHealthy(60 * time.Second)
 	b.Kill(1)
 	cluster.WaitFor(t, 60*time.Second, "a change with the node that was wiped as half of the quorum", func() error {
-		if r := b.CLIEnvironment(map[string]string{"UNIBUS_NATS_URL": b.NATSURL(3)}, nil, "--direct", "room", "create", "after", "--owner", "alice"); r.Code != 0 {
+		if r := b.CLIEnvironment(map[string]string{"UNIBUS_NATS_URL": b.NATSURL(3)}, nil,
+			"--direct", "room", "create", "after", "--owner", "alice"); r.Code != 0 {
 			return fmt.Errorf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 		}
 		return nil
@@ -705,7 +714,8 @@ func (b *backupSuite) checkNodeWiped(t *testing.T) {
 // checkArchivedRoomRestore checks that a restore brings back the messages of an archived room, also
 // into an empty stream.
 func (b *backupSuite) checkArchivedRoomRestore(t *testing.T) {
-	b.run(t, 1, "room short has no stream", "--direct", "backup", "create", "--out", filepath.Join(b.dir, "short.backup"), "--recipients-file", b.key+".pub")
+	b.run(t, 1, "room short has no stream", "--direct", "backup", "create", "--out",
+		filepath.Join(b.dir, "short.backup"), "--recipients-file", b.key+".pub")
 	if err := history.Ensure(t.Context(), b.bus, "short", bus.Retention{}, "", stream.NewestLevel); err != nil {
 		t.Fatal(err)
 	}
@@ -790,11 +800,13 @@ func (b *backupSuite) checkAllNodesWiped(t *testing.T) {
 	if err = errors.Join(err, os.Mkdir(filepath.Dir(alone), 0o700), os.WriteFile(alone, seed, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	b.run(t, 0, "archived rooms get no stream", append([]string{"--ops-seed", alone}, append(restore, "--dry-run", "--without-messages", "--without-files")...)...)
+	b.run(t, 0, "archived rooms get no stream",
+		append([]string{"--ops-seed", alone}, append(restore, "--dry-run", "--without-messages", "--without-files")...)...)
 	b.WantLoginResult(team.LoginDenied, b.Admin)
 	// A restore refuses a room whose stream has other messages. It continues one that
 	// an interrupted restore has left half full.
-	b.createRoomStream(t, "short", stream.Record{Key: bus.StoreSubject("short", b.frank.Key(), "t"), Revision: 8, At: time.Now(), Value: []byte("another")})
+	b.createRoomStream(t, "short",
+		stream.Record{Key: bus.StoreSubject("short", b.frank.Key(), "t"), Revision: 8, At: time.Now(), Value: []byte("another")})
 	b.run(t, 1, "messages of room short: the room has other messages here, up to 8", append(restore, "--yes")...)
 	if err := history.Drop(t.Context(), b.bus, "short"); err != nil {
 		t.Fatal(err)
@@ -848,7 +860,8 @@ func (b *backupSuite) checkAllNodesWiped(t *testing.T) {
 	})
 	b.run(t, 0, "cluster.restore", "--direct", "audit", "list")
 	b.run(t, 1, "is taken by", "--direct", "user", "add", "--handle", "erin", "--sign-pub", team.NewPerson(t, "z").Key().NKey())
-	b.run(t, 1, "belongs to a revoked user", "--direct", "user", "add", "--handle", "bob", "--sign-pub", team.NewPerson(t, "z").Key().NKey())
+	b.run(t, 1, "belongs to a revoked user", "--direct", "user", "add",
+		"--handle", "bob", "--sign-pub", team.NewPerson(t, "z").Key().NKey())
 	if p := team.NewPerson(t, "new"); true {
 		b.run(t, 0, "registered", "--direct", "user", "add", "--handle", "new", "--sign-pub", p.Key().NKey())
 		b.WaitForLogin(p, b.Nodes()...)
@@ -906,7 +919,8 @@ func (b *backupSuite) checkLargeBackup(t *testing.T, create ...string) {
 	}
 	subject := bus.StoreSubject("large", b.alice.Key(), "t")
 	for n := range messages {
-		if _, err := js.PublishAsync(subject, binary.BigEndian.AppendUint64(make([]byte, size), uint64(n)), jetstream.WithStallWait(20*time.Second)); err != nil {
+		if _, err := js.PublishAsync(subject, binary.BigEndian.AppendUint64(make([]byte, size), uint64(n)),
+			jetstream.WithStallWait(20*time.Second)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -988,7 +1002,9 @@ func peakMemory(p *os.Process) (kib int64) {
 func (b *backupSuite) createRoomStream(t *testing.T, room bus.RoomID, messages ...stream.Record) {
 	t.Helper()
 	ctx, last := t.Context(), len(messages)-1
-	r, err := history.BeginRestore(ctx, b.bus, room, bus.Retention{}, stream.Extent{Messages: uint64(len(messages)), FirstSeq: messages[0].Revision, LastSeq: messages[last].Revision}, stream.NewestLevel)
+	r, err := history.BeginRestore(ctx, b.bus, room, bus.Retention{},
+		stream.Extent{Messages: uint64(len(messages)), FirstSeq: messages[0].Revision, LastSeq: messages[last].Revision},
+		stream.NewestLevel)
 	for _, m := range messages {
 		if err == nil {
 			err = r.Write(ctx, m)
@@ -1016,7 +1032,8 @@ func (b *backupSuite) checkStreamSettings(t *testing.T) {
 		}
 		got, want := s.CachedInfo().Config, history.Stream(room, keep, stream.NewestLevel)
 		now, _, _ := b.View.State().Room(room)
-		if err := stream.Verify(got, want); err != nil || got.MaxBytes != want.MaxBytes && (now.Status == bus.RoomActive || got.MaxBytes > want.MaxBytes) {
+		if err := stream.Verify(got, want); err != nil || got.MaxBytes != want.MaxBytes &&
+			(now.Status == bus.RoomActive || got.MaxBytes > want.MaxBytes) {
 			t.Errorf("%s: %v, %d bytes", room, err, got.MaxBytes) // an archived room gives space back soon
 		}
 	}
@@ -1028,12 +1045,14 @@ func (b *backupSuite) checkRoomContinues(t *testing.T) {
 	b.WaitForLogin(b.frank, b.Nodes()...)
 	api := b.SDK(t, b.frank)
 	history, _, err := api.Messages(t.Context(), "ops", sdk.MessageQuery{})
-	if err != nil || len(history) != 12 || history[11].Seq != 12 || len(history[11].Data) != 110_000 || history[11].NKey != b.alice.Key().NKey() {
+	if err != nil || len(history) != 12 || history[11].Seq != 12 ||
+		len(history[11].Data) != 110_000 || history[11].NKey != b.alice.Key().NKey() {
 		t.Errorf("%d messages, %v", len(history), err)
 	}
 	received := make(chan uint64, 100)
 	room := b.OpenRoom(t, b.frank, "ops")
-	subscription, err := room.Subscribe(t.Context(), sdk.SubscribeOptions{From: sdk.FromSequence(11)}, func(m sdk.Message) { received <- m.Seq })
+	subscription, err := room.Subscribe(t.Context(),
+		sdk.SubscribeOptions{From: sdk.FromSequence(11)}, func(m sdk.Message) { received <- m.Seq })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -1052,7 +1071,8 @@ func (b *backupSuite) checkRoomContinues(t *testing.T) {
 		}
 	}
 	var file bytes.Buffer
-	if _, err := api.GetBlob(t.Context(), "ops", "a file.bin", &file, sdk.BlobOptions{}); err != nil || !bytes.Equal(file.Bytes(), bytes.Repeat([]byte("file"), 100_000)) {
+	if _, err := api.GetBlob(t.Context(), "ops", "a file.bin", &file, sdk.BlobOptions{}); err != nil ||
+		!bytes.Equal(file.Bytes(), bytes.Repeat([]byte("file"), 100_000)) {
 		t.Errorf("the file has %d bytes, %v", file.Len(), err)
 	}
 	if list, err := api.Blobs(t.Context(), "ops"); err != nil || fmt.Sprint(list.Blobs) != fmt.Sprint(b.files.Blobs) {

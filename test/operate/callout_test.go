@@ -176,7 +176,8 @@ func copyFile(dir, from, to string) error {
 // settings.
 func checkInsecureServerRefused(t *testing.T, w *world) {
 	nkey := team.NewPerson(t, "x").Key().NKey()
-	tls := fmt.Sprintf("tls { cert_file: %q, key_file: %q }", filepath.Join(w.Etc(1), "tls", "server.crt"), filepath.Join(w.Etc(1), "tls", "server.key"))
+	tls := fmt.Sprintf("tls { cert_file: %q, key_file: %q }",
+		filepath.Join(w.Etc(1), "tls", "server.crt"), filepath.Join(w.Etc(1), "tls", "server.key"))
 	for name, tt := range map[string]struct{ config, says string }{
 		"open to all":   {tls, "lets clients in without authentication"},
 		"no nonce":      {tls + "\nauthorization { user: a, password: b }", "offers no nonce"},

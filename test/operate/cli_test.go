@@ -33,7 +33,8 @@ import (
 // TestCLI runs the same commands over the API and with --direct.
 func TestCLI(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease, Env: map[cluster.Service]map[string]string{cluster.NATS: {"GOMEMLIMIT": "1GiB"}}})
+	w := newWorld(t,
+		cluster.Options{Long: true, Lease: cluster.ShortLease, Env: map[cluster.Service]map[string]string{cluster.NATS: {"GOMEMLIMIT": "1GiB"}}})
 	w.WriteAdminSeed(w.Admin)
 	w.WaitHealthy(30 * time.Second)
 	direct := &adminMode{world: w, suffix: "d", flags: []string{"--direct"}}
@@ -97,7 +98,8 @@ func checkArchivedRooms(t *testing.T, y *adminMode) {
 
 	// A restore from the time before that makes a stream of full size.
 	must(t, y.run("room", "archive", "stays", "--messages", "purge", "--yes"))
-	must(t, y.CLI("--direct", "restore", y.backupBeforeArchive(), "--age-identity", y.backupBeforeArchive()+".key", "--room", "stays", "--yes"))
+	must(t,
+		y.CLI("--direct", "restore", y.backupBeforeArchive(), "--age-identity", y.backupBeforeArchive()+".key", "--room", "stays", "--yes"))
 	js := stream.JetStream(connectRoomsAccount(t, y.Cluster))
 	cluster.WaitFor(t, time.Minute, "the restored room to give back its space", func() error {
 		s, err := js.Stream(t.Context(), bus.RoomStream("stays"))
@@ -370,10 +372,12 @@ func checkSameInBothModes(t *testing.T, ways ...*adminMode) {
 			args := s.line(y)
 			r := y.run(args...)
 			if r.Code != s.code || !strings.Contains(r.Stdout+r.Stderr, s.words) {
-				t.Errorf("step %d, unibusctl %s: exit %d, want %d and %q:\n%s%s", n, strings.Join(append(y.flags, args...), " "), r.Code, s.code, s.words, r.Stdout, r.Stderr)
+				t.Errorf("step %d, unibusctl %s: exit %d, want %d and %q:\n%s%s",
+					n, strings.Join(append(y.flags, args...), " "), r.Code, s.code, s.words, r.Stdout, r.Stderr)
 			}
 			y.checkBucketSummary(t, args, r)
-			output[y] = append(output[y], fmt.Sprintf("exit %d\nstdout:\n%sstderr:\n%s", r.Code, y.maskOutput(r.Stdout), y.maskOutput(r.Stderr)))
+			output[y] = append(output[y],
+				fmt.Sprintf("exit %d\nstdout:\n%sstderr:\n%s", r.Code, y.maskOutput(r.Stdout), y.maskOutput(r.Stderr)))
 		}
 	}
 	for n, s := range steps {
@@ -504,7 +508,8 @@ func checkCommonErrors(t *testing.T, y *adminMode) {
 		maps.Copy(env, c.env)
 		began := time.Now()
 		r := y.CLIEnvironment(env, nil, strings.Fields(c.args)...)
-		if took := time.Since(began); r.Code != c.code || !strings.Contains(r.Stderr, c.says) || !strings.Contains(r.Stderr, c.hints) || strings.Count(r.Stderr, "\n") > 2 || took > 6*time.Second {
+		if took := time.Since(began); r.Code != c.code || !strings.Contains(r.Stderr, c.says) ||
+			!strings.Contains(r.Stderr, c.hints) || strings.Count(r.Stderr, "\n") > 2 || took > 6*time.Second {
 			t.Errorf("%s, after %s: exit %d, want %d, %q and %q: %s%s", name, took, r.Code, c.code, c.says, c.hints, r.Stdout, r.Stderr)
 		}
 	}
@@ -729,7 +734,8 @@ func checkAuditInBothModes(t *testing.T, ways ...*adminMode) {
 // checkAuditTail runs `audit tail` until it is interrupted.
 func (y *adminMode) checkAuditTail(t *testing.T) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), filepath.Join(y.Bin, "unibusctl"), append(append([]string{}, y.flags...), "audit", "tail", "--action", "room.*")...)
+	cmd := exec.CommandContext(t.Context(), filepath.Join(y.Bin, "unibusctl"),
+		append(append([]string{}, y.flags...), "audit", "tail", "--action", "room.*")...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + y.Dir}
 	for k, v := range y.CLIEnv(filepath.Join(y.Dir, "admin.nk")) {
 		cmd.Env = append(cmd.Env, k+"="+v)
@@ -782,7 +788,8 @@ func checkWithoutAuditLog(t *testing.T, direct, api *adminMode) {
 		}
 		for _, verb := range [][]string{{"user", "suspend", name}, {"user", "revoke", name, "--yes"}} {
 			r := y.run(verb...)
-			if r.Code != 0 || !strings.Contains(r.Stdout, "proven by") || strings.Contains(r.Stderr, "WARNING: the audit cannot be written") != (y == direct) {
+			if r.Code != 0 || !strings.Contains(r.Stdout, "proven by") ||
+				strings.Contains(r.Stderr, "WARNING: the audit cannot be written") != (y == direct) {
 				t.Errorf("%v without an audit: exit %d: %s%s", verb, r.Code, r.Stdout, r.Stderr)
 			}
 		}
@@ -879,7 +886,8 @@ func checkAPICommand(t *testing.T, y *adminMode) {
 	} {
 		switch s.words {
 		case `"description":"from stdin"`:
-			if r := y.CLIEnvironment(nil, strings.NewReader(`{"description":"from stdin"}`), "api", "PATCH", "/v1/rooms/scripted", "--data", "-"); r.Code != 0 {
+			if r := y.CLIEnvironment(nil, strings.NewReader(`{"description":"from stdin"}`),
+				"api", "PATCH", "/v1/rooms/scripted", "--data", "-"); r.Code != 0 {
 				t.Errorf("from stdin: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 			}
 		case "already_archived":
@@ -898,7 +906,8 @@ func checkAPICommand(t *testing.T, y *adminMode) {
 func checkDeadNodes(t *testing.T, y *adminMode) {
 	y.Kill(1, cluster.Membership)
 	p := team.NewPerson(t, "late")
-	if r := y.run("user", "add", "--handle", "late", "--sign-pub", p.Key().NKey()); r.Code != 0 || !strings.Contains(r.Stdout, "registered") {
+	if r := y.run("user", "add", "--handle", "late", "--sign-pub", p.Key().NKey()); r.Code != 0 ||
+		!strings.Contains(r.Stdout, "registered") {
 		t.Errorf("with the first node's API dead: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	y.Pause(2, cluster.Membership)

@@ -34,7 +34,8 @@ const (
 func TestStart(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{Long: true, Membership: true, Start: []int{1, 2}, NoWait: true})
-	runInOrder(t, c, []clusterStep{{"first start waits for the third node", firstStartWaits}, {"later start orders", laterStartOrders}, {"wrong buckets", checkMisconfiguredBuckets}, {"a lost bucket", checkLostBucket}})
+	runInOrder(t, c,
+		[]clusterStep{{"first start waits for the third node", firstStartWaits}, {"later start orders", laterStartOrders}, {"wrong buckets", checkMisconfiguredBuckets}, {"a lost bucket", checkLostBucket}})
 }
 
 // TestQuorum stops one node, and then the servers of two. It needs a quiet machine: a
@@ -43,7 +44,8 @@ func TestStart(t *testing.T) {
 func TestQuorum(t *testing.T) {
 	t.Parallel()
 	// keepAdmitting logs one user in 80 times a second, which the usual pace would stop.
-	w := newWorld(t, cluster.Options{Long: true, Quiet: true, Env: map[cluster.Service]map[string]string{cluster.Authcallout: {"UNIBUS_USER_CONNECTS": "1000:1000"}}})
+	w := newWorld(t,
+		cluster.Options{Long: true, Quiet: true, Env: map[cluster.Service]map[string]string{cluster.Authcallout: {"UNIBUS_USER_CONNECTS": "1000:1000"}}})
 	alice := w.AddUser("alice")
 	w.WaitForLogin(alice, w.Nodes()...)
 	old := t.TempDir()
@@ -53,7 +55,8 @@ func TestQuorum(t *testing.T) {
 	}
 	if cluster.Full { // nats-server can need minutes to fill the third node after this
 		parts = append(parts, clusterStep{"two disks lost", func(t *testing.T, c *cluster.Cluster) { twoDisksLost(t, c, w, alice) }})
-		parts = append(parts, clusterStep{"two nodes from old snapshots", func(t *testing.T, c *cluster.Cluster) { twoNodesFromSnapshots(t, c, w, alice, old) }})
+		parts = append(parts,
+			clusterStep{"two nodes from old snapshots", func(t *testing.T, c *cluster.Cluster) { twoNodesFromSnapshots(t, c, w, alice, old) }})
 	}
 	runInOrder(t, w.Cluster, parts)
 }
@@ -161,7 +164,8 @@ func leaderOfAll(ops *nats.Conn) func(context.Context, *cluster.Cluster) (int, e
 		if err != nil || users == meta {
 			return meta, err
 		}
-		output, err := ops.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN.KV_UNIBUS_users", fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, c.Node(meta)))
+		output, err := ops.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN.KV_UNIBUS_users",
+			fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, c.Node(meta)))
 		if err != nil {
 			return 0, err
 		}
@@ -182,7 +186,8 @@ func twoServersKilled(t *testing.T, c *cluster.Cluster, old string) {
 		}
 	}
 	for _, i := range c.Nodes() {
-		cluster.WaitFor(t, quorumLossTimeout-time.Since(killed), fmt.Sprintf("503 from n%d", i), func() error { return checkUnavailable(c, i, "") })
+		cluster.WaitFor(t, quorumLossTimeout-time.Since(killed),
+			fmt.Sprintf("503 from n%d", i), func() error { return checkUnavailable(c, i, "") })
 	}
 	cluster.Hold(t, 10*time.Second, "503 everywhere without quorum", func() error {
 		return errors.Join(checkUnavailable(c, 1, ""), checkUnavailable(c, 2, ""), checkUnavailable(c, 3, ""))
@@ -235,7 +240,8 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *world, alice *te
 	c.Kill(3, cluster.NATS) // otherwise it might win the election, and nothing would be lost
 	for _, i := range []int{1, 2} {
 		c.Kill(i)
-		if err := errors.Join(os.RemoveAll(storeDir(c, i)), os.RemoveAll(filepath.Join(c.NodeDir(i), "newest.json")), os.CopyFS(storeDir(c, i), os.DirFS(filepath.Join(old, c.Node(i))))); err != nil {
+		if err := errors.Join(os.RemoveAll(storeDir(c, i)), os.RemoveAll(filepath.Join(c.NodeDir(i), "newest.json")),
+			os.CopyFS(storeDir(c, i), os.DirFS(filepath.Join(old, c.Node(i))))); err != nil {
 			t.Fatal(err)
 		}
 		c.StartNode(i, cluster.NATS)
@@ -269,7 +275,8 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *world, alice *te
 			t.Fatal(err)
 		}
 		c.StartNode(i, cluster.NATS)
-		cluster.WaitFor(t, 10*time.Minute, fmt.Sprintf("the server of n%d to be filled", i), func() error { return c.NATSHealthy(t.Context(), i) })
+		cluster.WaitFor(t, 10*time.Minute, fmt.Sprintf("the server of n%d to be filled", i),
+			func() error { return c.NATSHealthy(t.Context(), i) })
 	}
 	refill(3)
 	must("WARNING: two nodes have come back with old data", "--direct", "user", "revoke", "alice", "--yes")
@@ -312,7 +319,8 @@ func laterStartOrders(t *testing.T, c *cluster.Cluster) {
 			c.Kill(i)
 		}
 		c.StartNode(order[0])
-		cluster.WaitFor(t, startTimeout, fmt.Sprintf("n%d to answer, alone", order[0]), func() error { return checkUnavailable(c, order[0], "") })
+		cluster.WaitFor(t, startTimeout, fmt.Sprintf("n%d to answer, alone", order[0]),
+			func() error { return checkUnavailable(c, order[0], "") })
 		cluster.Hold(t, 2*time.Second, "503 of a lone node", func() error { return checkUnavailable(c, order[0], "") })
 		c.StartNode(order[1])
 		c.WaitHealthy(startTimeout, order[0], order[1])

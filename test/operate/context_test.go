@@ -117,7 +117,8 @@ func TestContext(t *testing.T) {
 		s.wantDenied(publishViolation, "--context", "unibus-alice", "--timeout", "1s", "kv", "ls")
 	})
 	t.Run("selected", func(t *testing.T) {
-		r := s.writeContext("--direct", "user", "context", alice.Key().NKey(), "--identity", alice.SeedFile(t), "--name", "mine", "--select", "--json")
+		r := s.writeContext("--direct", "user", "context", alice.Key().NKey(),
+			"--identity", alice.SeedFile(t), "--name", "mine", "--select", "--json")
 		var wrote struct {
 			Context, File string
 			Selected      bool

@@ -184,7 +184,8 @@ func (w *damageWorld) verify() {
 			return err
 		})
 		lost := slices.DeleteFunc(slices.Clone(w.confirmed[name]), func(seq uint64) bool {
-			return c.FirstSeq <= seq && seq <= c.LastSeq && !slices.ContainsFunc(c.Gaps, func(g [2]uint64) bool { return g[0] <= seq && seq <= g[1] })
+			return c.FirstSeq <= seq && seq <= c.LastSeq &&
+				!slices.ContainsFunc(c.Gaps, func(g [2]uint64) bool { return g[0] <= seq && seq <= g[1] })
 		})
 		if len(lost) > 0 || len(c.Differences) > 0 {
 			t.Fatalf("%s: confirmed messages are lost: %v on all nodes; %v", name, lost, c.Differences)
@@ -347,7 +348,8 @@ func (w *damageWorld) offerLeadership(node int, name string) {
 			return nil
 		}
 		if time.Since(asked) > time.Second {
-			_, err = w.conn(name).Request("$JS.API.STREAM.LEADER.STEPDOWN."+name, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, w.Node(node)), 2*time.Second)
+			_, err = w.conn(name).Request("$JS.API.STREAM.LEADER.STEPDOWN."+name,
+				fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, w.Node(node)), 2*time.Second)
 			asked = time.Now()
 		}
 		return errors.Join(errors.New("it does not"), err)

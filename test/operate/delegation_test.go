@@ -161,9 +161,10 @@ func (o *escalationAttempt) attempt(code int) {
 
 	// An owner by a group makes herself permanent.
 	o.run(0, admin, "room create @grouped")
-	o.Must(change.SetSSO(t.Context(), o.Store, bus.SSOSettings{Issuer: o.issuer, Client: "unibus", Lasts: 86400, SignIn: 86400, Groups: []bus.SSOGroup{
-		{Group: "leads", Rooms: []bus.InvitedRoom{{Room: "old-grouped", Role: bus.Owner}, {Room: bus.RoomID(o.prefix + "-grouped"), Role: bus.Owner}}},
-	}}))
+	o.Must(change.SetSSO(t.Context(), o.Store,
+		bus.SSOSettings{Issuer: o.issuer, Client: "unibus", Lasts: 86400, SignIn: 86400, Groups: []bus.SSOGroup{
+			{Group: "leads", Rooms: []bus.InvitedRoom{{Room: "old-grouped", Role: bus.Owner}, {Room: bus.RoomID(o.prefix + "-grouped"), Role: bus.Owner}}},
+		}}))
 	gina := team.NewPerson(t, o.prefix+"-gina")
 	token := access.Token{Issuer: o.issuer, Client: "unibus", Subject: gina.Name, Name: gina.Name, At: time.Now(), SignedIn: time.Now(), Groups: []string{"leads"}}
 	o.Must(change.SignIn(t.Context(), o.Store, token, gina.Key(), "", false))

@@ -33,7 +33,8 @@ import (
 // exists. The subtests depend on each other and share their users.
 func TestDirect(t *testing.T) {
 	t.Parallel()
-	d := &directSuite{&world{team.Open(t, cluster.Start(t, cluster.Options{Long: true, Authcallout: true, Membership: true, Lease: cluster.ShortLease}))}}
+	d := &directSuite{&world{team.Open(t,
+		cluster.Start(t, cluster.Options{Long: true, Authcallout: true, Membership: true, Lease: cluster.ShortLease}))}}
 	for _, s := range []struct {
 		name string
 		test func(*testing.T)
@@ -164,7 +165,8 @@ func (d *directSuite) checkBootstrap(t *testing.T) {
 		lines = append(lines, []string{"bootstrap", "--handle", p.Name, "--sign-pub", p.Key().NKey()})
 	}
 	d.Admin = people[wantOneWinner(t, "already bootstrapped", d.runConcurrently(lines...))]
-	if users := d.listUsers(t); len(users) != 1 || users[0].SignPub != d.Admin.Key().Hex() || users[0].Role != "admin" || users[0].Status != "active" {
+	if users := d.listUsers(t); len(users) != 1 || users[0].SignPub != d.Admin.Key().Hex() || users[0].Role != "admin" ||
+		users[0].Status != "active" {
 		t.Errorf("after three bootstraps: %+v", users)
 	}
 	late := team.NewPerson(t, "late")
@@ -207,7 +209,8 @@ func (d *directSuite) checkBucketSummary(t *testing.T) {
 		Already, Verified bool
 		Callouts          string
 	}
-	if err := json.Unmarshal([]byte(r.Stdout), &change); err != nil || !line.MatchString(r.Stderr) || !change.Already || !change.Verified || change.Callouts != "3/3" {
+	if err := json.Unmarshal([]byte(r.Stdout), &change); err != nil || !line.MatchString(r.Stderr) ||
+		!change.Already || !change.Verified || change.Callouts != "3/3" {
 		t.Errorf("with --json: %s%s (%v)", r.Stdout, r.Stderr, err)
 	}
 	if r := d.run("user", "list"); strings.Contains(r.Stdout+r.Stderr, "KV_UNIBUS_users:") {
@@ -505,7 +508,8 @@ func (d *directSuite) checkDurableRooms(t *testing.T) {
 	wants := func(room bus.RoomID, messages, bytes int64) {
 		t.Helper()
 		if keep, err := stored(room); err != nil || keep.MaxMsgs != messages || keep.MaxBytes != bytes {
-			t.Errorf("the stream of %s keeps %d messages and %d bytes, %v; want %d and %d", room, keep.MaxMsgs, keep.MaxBytes, err, messages, bytes)
+			t.Errorf("the stream of %s keeps %d messages and %d bytes, %v; want %d and %d",
+				room, keep.MaxMsgs, keep.MaxBytes, err, messages, bytes)
 		}
 	}
 	for _, i := range d.Nodes() {
@@ -531,7 +535,9 @@ func (d *directSuite) checkDurableRooms(t *testing.T) {
 	}
 	owner, _, _ := d.View.State().UserByHandle("owner")
 	file, document := filepath.Join(t.TempDir(), "rooms"), `{"kind":"room","room":"%s","creator":"%s","status":"%s","durable":true,"encrypted":false,"description":""}`+"\n"
-	if err := os.WriteFile(file, []byte(fmt.Sprintf(document, "moved", owner.Key.Hex(), "active")+fmt.Sprintf(document, "attic", owner.Key.Hex(), "archived")), 0o600); err != nil {
+	if err := os.WriteFile(file,
+		[]byte(fmt.Sprintf(document, "moved", owner.Key.Hex(), "active")+fmt.Sprintf(document, "attic", owner.Key.Hex(), "archived")),
+		0o600); err != nil {
 		t.Fatal(err)
 	}
 	d.want(t, 0, "created", "import", file, "--expect", "rooms=2", "--yes")
@@ -546,7 +552,8 @@ func (d *directSuite) checkDurableRooms(t *testing.T) {
 	if err := os.WriteFile(alone, seed, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	d.want(t, 0, "room later stores nothing until a unibus-membership has made its stream", "--ops-seed", alone, "room", "create", "later", "--owner", "owner", "--durable")
+	d.want(t, 0, "room later stores nothing until a unibus-membership has made its stream",
+		"--ops-seed", alone, "room", "create", "later", "--owner", "owner", "--durable")
 	if _, err := stored("later"); !errors.Is(err, jetstream.ErrStreamNotFound) {
 		t.Errorf("the ops seed alone reaches the stream of a room: %v", err)
 	}
@@ -662,7 +669,8 @@ func (d *directSuite) checkBadRecords(t *testing.T) {
 	for _, i := range d.Nodes() {
 		for _, service := range []cluster.Service{cluster.Authcallout, cluster.Membership} {
 			d.waitMetric(t, i, service, "unibus_kv_broken_records", len(bad))
-			if log := d.LogTail(i, service, 10_000); !strings.Contains(log, "record cannot be decoded") || !strings.Contains(log, victim.Key().Hex()) {
+			if log := d.LogTail(i, service, 10_000); !strings.Contains(log, "record cannot be decoded") ||
+				!strings.Contains(log, victim.Key().Hex()) {
 				t.Errorf("the log of %s of n%d does not tell", service, i)
 			}
 		}
@@ -708,7 +716,8 @@ func (d *directSuite) checkPausedService(t *testing.T) {
 	if took > cluster.ShortLease+3*time.Second || took < cluster.ShortLease {
 		t.Errorf("the revoke took %s with a silent lease of %s", took.Round(time.Millisecond), cluster.ShortLease)
 	}
-	if !strings.Contains(r.Stderr, "waiting for the lease of authcallout-n2") || !strings.Contains(r.Stdout, "waited out the lease of authcallout-n2") ||
+	if !strings.Contains(r.Stderr, "waiting for the lease of authcallout-n2") ||
+		!strings.Contains(r.Stdout, "waited out the lease of authcallout-n2") ||
 		strings.Contains(r.Stderr, "authcallout-n1") {
 		t.Errorf("it said:\n%s%s", r.Stdout, r.Stderr)
 	}
@@ -780,7 +789,8 @@ func (d *directSuite) checkInterruptedRevoke(t *testing.T) {
 	sent := time.Now()
 	_ = cmd.Wait()
 	if code := cmd.ProcessState.ExitCode(); code != 130 || time.Since(sent) > 2*time.Second ||
-		!strings.Contains(output.String(), "committed, not proven") && !strings.Contains(output.String(), "the change may or may not have been made\nTry: unibusctl --direct user show cut shows it") {
+		!strings.Contains(output.String(), "committed, not proven") &&
+			!strings.Contains(output.String(), "the change may or may not have been made\nTry: unibusctl --direct user show cut shows it") {
 		t.Errorf("exit %d, %s after SIGINT: %s", code, time.Since(sent).Round(time.Millisecond), output.String())
 	}
 	d.Resume(2, cluster.Authcallout)

@@ -79,7 +79,8 @@ func TestDoctor(t *testing.T) {
 	key := struct {
 		NKey string `json:"nkey"`
 	}{}
-	if err := json.Unmarshal([]byte(c.CLI("identity", "new", "--json", "--out", filepath.Join(c.Dir, "admin.nk")).Stdout), &key); err != nil {
+	if err := json.Unmarshal([]byte(c.CLI("identity", "new", "--json", "--out", filepath.Join(c.Dir, "admin.nk")).Stdout),
+		&key); err != nil {
 		t.Fatal(err)
 	}
 	if r := c.CLI("--direct", "bootstrap", "--handle", "root", "--sign-pub", key.NKey); r.Code != 0 {
@@ -273,7 +274,8 @@ func TestDoctorServers(t *testing.T) {
 		check, words string
 	}{
 		{"websocket listener", func(t *testing.T) {
-			edited(t, "nats/conf.d/local.conf", "", fmt.Sprintf("websocket { listen: \"127.0.0.1:%d\", no_tls: true }", cluster.FreePort(t)))
+			edited(t, "nats/conf.d/local.conf", "",
+				fmt.Sprintf("websocket { listen: \"127.0.0.1:%d\", no_tls: true }", cluster.FreePort(t)))
 		}, "listeners", "websocket listener"},
 		{"leafnode listener", func(t *testing.T) {
 			edited(t, "nats/conf.d/local.conf", "", fmt.Sprintf("leafnodes { listen: \"127.0.0.1:%d\" }", cluster.FreePort(t)))
@@ -361,7 +363,8 @@ func doctorWithoutQuorum(t *testing.T, c *cluster.Cluster, usual []string) {
 				return nil
 			})
 			d := runDoctor(t, c.In(t), usual...)
-			if d.Code != 2 || !d.hasFailure("cluster", "store", "cannot be proven current") || !d.hasFailure("n2", "nats.tls", f.words) || !d.hasFailure("n3", "nats.tls", f.words) {
+			if d.Code != 2 || !d.hasFailure("cluster", "store", "cannot be proven current") ||
+				!d.hasFailure("n2", "nats.tls", f.words) || !d.hasFailure("n3", "nats.tls", f.words) {
 				t.Errorf("exit %d after %d ms\n%s", d.Code, d.Elapsed, strings.Join(d.failures(), "\n"))
 			}
 			t.Logf("said so after %d ms", d.Elapsed)

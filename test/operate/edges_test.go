@@ -46,7 +46,8 @@ func TestEdges(t *testing.T) {
 	}
 	t.Parallel()
 	e := &edgeSuite{proxies: map[string]int{"default": cluster.FreePort(t), "unknown": cluster.FreePort(t), "small": cluster.FreePort(t), "right": cluster.FreePort(t)}}
-	e.World = openapi.Start(t, cluster.Options{Edit: external.WithAPINames(cluster.Loopback(e.proxies["small"]), cluster.Loopback(e.proxies["right"]))})
+	e.World = openapi.Start(t,
+		cluster.Options{Edit: external.WithAPINames(cluster.Loopback(e.proxies["small"]), cluster.Loopback(e.proxies["right"]))})
 	e.WriteAdminSeed(e.Admin)
 	e.env = map[string]string{"UNIBUS_IDENTITY": e.Alice.SeedFile(t)}
 	for _, room := range []dict{{"room": "ops"}, {"room": "keep", "durable": true}} {
@@ -108,7 +109,8 @@ func (e *edgeSuite) wantFailure(t *testing.T, code int, cause, mends string, env
 	t.Helper()
 	began := time.Now()
 	r := e.run(t, code, cause, env, strings.Fields(line)...)
-	if _, hint, _ := strings.Cut(r.Stderr, "\nTry: "); r.Stdout != "" || strings.Count(r.Stderr, "\n") != 2 || !strings.Contains(hint, mends) {
+	if _, hint, _ := strings.Cut(r.Stderr, "\nTry: "); r.Stdout != "" ||
+		strings.Count(r.Stderr, "\n") != 2 || !strings.Contains(hint, mends) {
 		t.Errorf("%s: want one line, and %q as the next step:\n%s%s", line, mends, r.Stdout, r.Stderr)
 	}
 	t.Logf("%s, after %s:\n%s", line, time.Since(began).Round(time.Millisecond), r.Stderr)
@@ -391,7 +393,8 @@ func (e *edgeSuite) checkIdleAuditLog(t *testing.T) {
 // An error names the variable that another program has left in the environment, or the
 // one that is missing.
 func (e *edgeSuite) checkEnvErrors(t *testing.T) {
-	e.wantFailure(t, 3, "tls://127.0.0.1:1: connect: connection refused", "unset NATS_URL", map[string]string{"UNIBUS_NATS_URL": "", "NATS_URL": "tls://127.0.0.1:1"}, "room pub ops hi")
+	e.wantFailure(t, 3, "tls://127.0.0.1:1: connect: connection refused", "unset NATS_URL",
+		map[string]string{"UNIBUS_NATS_URL": "", "NATS_URL": "tls://127.0.0.1:1"}, "room pub ops hi")
 	e.wantFailure(t, 3, "connection refused", "UNIBUS_NATS_URL", map[string]string{"UNIBUS_NATS_URL": ""}, "room pub ops hi")
 	e.wantFailure(t, 1, "has not signed", "unibusctl env", map[string]string{"UNIBUS_CA": otherCA(t)}, "room pub ops hi")
 }
@@ -431,20 +434,25 @@ func (e *edgeSuite) checkWrongClock(t *testing.T) {
 // one of the two that docs/operate/load-balancer.md requires, and with both.
 func (e *edgeSuite) checkNginx(t *testing.T) {
 	const host, size = "proxy_set_header Host $http_host;", "client_max_body_size 0;"
-	if page := cluster.ReadRepositoryFile(t, "docs/operate/load-balancer.md"); !strings.Contains(page, host) || !strings.Contains(page, size) {
+	if page := cluster.ReadRepositoryFile(t, "docs/operate/load-balancer.md"); !strings.Contains(page, host) ||
+		!strings.Contains(page, size) {
 		t.Errorf("docs do not say %s %s", host, size)
 	}
 	dir, servers := t.TempDir(), ""
 	for name, settings := range map[string]string{"default": "", "unknown": host, "small": host, "right": host + size} {
 		servers += fmt.Sprintf("server { listen %s ssl; ssl_certificate %s; ssl_certificate_key %s; %s location / { proxy_pass %s; } }\n",
-			cluster.Loopback(e.proxies[name]), filepath.Join(e.Etc(1), "tls", "api.crt"), filepath.Join(e.Etc(1), "tls", "api.key"), settings, e.APIURL(1))
+			cluster.Loopback(e.proxies[name]), filepath.Join(e.Etc(1), "tls", "api.crt"),
+			filepath.Join(e.Etc(1), "tls", "api.key"), settings, e.APIURL(1))
 	}
 	paths := ""
 	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
 		paths += fmt.Sprintf("%s_temp_path %s; ", kind, filepath.Join(dir, kind))
 	}
 	config := filepath.Join(dir, "nginx.conf")
-	if err := os.WriteFile(config, fmt.Appendf(nil, "daemon off; master_process off; pid %s/pid; error_log stderr;\nevents {}\nhttp { access_log off; %s\n%s}\n", dir, paths, servers), 0o600); err != nil {
+	if err := os.WriteFile(config,
+		fmt.Appendf(nil, "daemon off; master_process off; pid %s/pid; error_log stderr;\nevents {}\nhttp { access_log off; %s\n%s}\n",
+			dir, paths, servers),
+		0o600); err != nil {
 		t.Fatal(err)
 	}
 	external.Start(t, external.Find(t, "nginx", "nginx"), "-p", dir, "-c", config)
@@ -462,10 +470,12 @@ func (e *edgeSuite) checkNginx(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, line := range []string{"whoami", "room pub keep hi", "room put keep " + file} {
-		e.wantFailure(t, 1, "something before the API has changed the name 127.0.0.1:", "proxy_set_header Host $http_host;", through("default"), line)
+		e.wantFailure(t, 1, "something before the API has changed the name 127.0.0.1:",
+			"proxy_set_header Host $http_host;", through("default"), line)
 		e.wantFailure(t, 1, "this API does not answer to the name 127.0.0.1:", "UNIBUS_AUTHORITIES", through("unknown"), line)
 	}
-	e.wantFailure(t, 1, "a proxy before the API takes no request of this size", "client_max_body_size 0;", through("small"), "room put keep "+file)
+	e.wantFailure(t, 1, "a proxy before the API takes no request of this size",
+		"client_max_body_size 0;", through("small"), "room put keep "+file)
 	e.run(t, 0, "large", through("right"), "room", "put", "keep", file)
 	e.run(t, 0, "", through("right"), "room", "pub", "keep", "hi")
 }

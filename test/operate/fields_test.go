@@ -142,7 +142,8 @@ func compareFields(t *testing.T, w *world, samples []any, kept func(accesstest.F
 				continue
 			}
 			shown[f.Name] = shown[f.Name] || !want.IsZero()
-			if got, has := f.Value(record); !has || !bytes.Equal(accesstest.Encode(t, got.Interface()), accesstest.Encode(t, want.Interface())) {
+			if got, has := f.Value(record); !has ||
+				!bytes.Equal(accesstest.Encode(t, got.Interface()), accesstest.Encode(t, want.Interface())) {
 				t.Errorf("%s is not kept:\nbefore %s\nafter  %s", f.Name, accesstest.Encode(t, sample), accesstest.Encode(t, record))
 			}
 		}
@@ -196,7 +197,10 @@ func (r *roundTrips) restoreParts(t *testing.T) {
 	restore := slices.Clip(r.backup(t, "later.backup"))
 	records := later.All()[1:] // without the provider, which the standby has already
 	r.standby.mustRun(t, append(restore, "--merge")...)
-	if compareFields(t, r.standby, records, func(f accesstest.Field) bool { return keptByRestore(f) && !strings.HasPrefix(f.Name, "SSO.") }) != len(records) {
+	if compareFields(t, r.standby, records, func(f accesstest.Field) bool {
+		return keptByRestore(f) &&
+			!strings.HasPrefix(f.Name, "SSO.")
+	}) != len(records) {
 		t.Error("--merge: a record is missing")
 	}
 
@@ -273,7 +277,8 @@ func (r *roundTrips) importDocuments(t *testing.T) {
 		}
 	}
 	counts := fmt.Sprintf("users=%d,rooms=%d,members=%d", len(s.Users), len(s.Rooms), len(s.Members))
-	r.mustRun(t, "--direct", "import", r.write(t, "import.ndjson", lines.String()), "--expect", counts, "--admins", "imported-owner", "--yes")
+	r.mustRun(t, "--direct", "import", r.write(t, "import.ndjson", lines.String()),
+		"--expect", counts, "--admins", "imported-owner", "--yes")
 	compareFields(t, r.world, s.All(), func(f accesstest.Field) bool { return f.Import == accesstest.Kept })
 }
 

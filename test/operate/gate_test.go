@@ -107,7 +107,8 @@ func TestGate(t *testing.T) {
 		{"rows swapped", func(*testing.T) {}, func(*testing.T) {}, swapped, `at the address of n3 another node answers: "n2"`, false},
 		{"a configuration that passes the check and dies at the start", func(t *testing.T) {
 			replace(nodeConf, address, elsewhere)(t)
-			check := exec.CommandContext(t.Context(), filepath.Join(w.Bin, "nats-server"), "-t", "-c", filepath.Join(w.Etc(3), "nats", "nats-server.conf"))
+			check := exec.CommandContext(t.Context(), filepath.Join(w.Bin, "nats-server"),
+				"-t", "-c", filepath.Join(w.Etc(3), "nats", "nats-server.conf"))
 			if output, err := check.CombinedOutput(); err != nil {
 				t.Fatalf("nats-server -t: %v: %s", err, output)
 			}

@@ -80,7 +80,8 @@ func newGitea(t *testing.T) *gitea {
 	var app struct {
 		ClientID string `json:"client_id"`
 	}
-	f.api(t, http.MethodPost, "/user/applications/oauth2", dict{"name": "unibus", "redirect_uris": []string{"http://127.0.0.1/"}, "confidential_client": false}, &app)
+	f.api(t, http.MethodPost, "/user/applications/oauth2",
+		dict{"name": "unibus", "redirect_uris": []string{"http://127.0.0.1/"}, "confidential_client": false}, &app)
 	f.client = app.ClientID
 	f.api(t, http.MethodPost, "/orgs", dict{"username": "company"}, nil)
 	for _, name := range []string{"oncall", "dev"} {
@@ -146,7 +147,8 @@ func (f *gitea) api(t *testing.T, method, path string, in, out any) {
 // createUser makes a user, who is in these teams.
 func (f *gitea) createUser(t *testing.T, name string, teams ...string) {
 	t.Helper()
-	f.api(t, http.MethodPost, "/admin/users", dict{"username": name, "password": giteaPassword, "email": name + "@example.org", "must_change_password": false}, nil)
+	f.api(t, http.MethodPost, "/admin/users",
+		dict{"username": name, "password": giteaPassword, "email": name + "@example.org", "must_change_password": false}, nil)
 	f.setTeams(t, name, teams...)
 }
 

@@ -84,7 +84,8 @@ func readRecipes(t *testing.T) recipes {
 		blocks = append(blocks, m[1], m[2])
 	}
 	// The first block is an example of an inventory.
-	if len(blocks) != 16 || blocks[2] != "sh" || blocks[4] != "sh" || blocks[6] != "sh" || blocks[8] != "" || blocks[10] != "jq" || blocks[12] != "sh" || blocks[14] != "sh" {
+	if len(blocks) != 16 || blocks[2] != "sh" || blocks[4] != "sh" || blocks[6] != "sh" ||
+		blocks[8] != "" || blocks[10] != "jq" || blocks[12] != "sh" || blocks[14] != "sh" {
 		t.Fatalf("other recipes than expected: %q", blocks)
 	}
 	return recipes{blocks[3], blocks[5], blocks[7], blocks[9], blocks[11], blocks[13], blocks[15]}
@@ -242,7 +243,8 @@ func (o *oldSystem) put(t *testing.T, bucket, key, format string, args ...any) {
 
 // connect connects to the old system.
 func (o *oldSystem) connect(p *team.Person) (*nats.Conn, error) {
-	return nats.Connect(o.url, nats.RootCAs(o.ca), nats.Nkey(p.Key().NKey(), p.Pair.Sign), nats.Timeout(5*time.Second), nats.MaxReconnects(-1))
+	return nats.Connect(o.url, nats.RootCAs(o.ca), nats.Nkey(p.Key().NKey(), p.Pair.Sign),
+		nats.Timeout(5*time.Second), nats.MaxReconnects(-1))
 }
 
 // streams describes everything that a reader could have changed by mistake.
@@ -250,7 +252,8 @@ func (o *oldSystem) streams(t *testing.T) map[string]string {
 	t.Helper()
 	out := map[string]string{}
 	for s := range o.js.ListStreams(t.Context()).Info() {
-		out[s.Config.Name] = fmt.Sprintf("%d messages up to %d, %d consumers, %d deleted", s.State.Msgs, s.State.LastSeq, s.State.Consumers, s.State.NumDeleted)
+		out[s.Config.Name] = fmt.Sprintf("%d messages up to %d, %d consumers, %d deleted",
+			s.State.Msgs, s.State.LastSeq, s.State.Consumers, s.State.NumDeleted)
 	}
 	return out
 }
@@ -287,7 +290,8 @@ func selfSigned(t *testing.T) (certFile, keyFile string) {
 
 // importArgs returns the command that imports the output of the recipes.
 func (m *migration) importArgs(more ...string) []string {
-	return append([]string{"import", filepath.Join(m.dir, "old.ndjson"), "--expect", "users=46,rooms=2,members=43", "--admins", "dan"}, more...)
+	return append([]string{"import", filepath.Join(m.dir, "old.ndjson"), "--expect", "users=46,rooms=2,members=43", "--admins", "dan"},
+		more...)
 }
 
 type importDocument struct {
@@ -325,7 +329,8 @@ func (m *migration) checkBeforeFirstAdmin(t *testing.T) {
 			t.Errorf("n%d before there is an admin: %s", i+1, v)
 		}
 	}
-	m.write(t, "boss.ndjson", fmt.Sprintf(`{"kind":"user","sign_pub":%q,"handle":"boss","role":"admin","status":"active","expires_at":null}`, m.old.hex("boss")))
+	m.write(t, "boss.ndjson",
+		fmt.Sprintf(`{"kind":"user","sign_pub":%q,"handle":"boss","role":"admin","status":"active","expires_at":null}`, m.old.hex("boss")))
 	m.want(t, 1, "no first admin yet", "import", filepath.Join(m.dir, "boss.ndjson"), "--expect", "users=1", "--admins", "boss", "--yes")
 	if r := m.CLI("bootstrap", "--handle", "boss", "--sign-pub", m.old.hex("boss")); r.Code != 2 {
 		t.Errorf("a bootstrap without the ops seed: exit %d", r.Code)
@@ -351,7 +356,8 @@ func (m *migration) checkBucketRecipes(t *testing.T) {
 	if len(before) != 3 || !maps.Equal(before, after) || strings.Count(fmt.Sprint(after), " 0 consumers") != 3 {
 		t.Errorf("the copy changed the old system: %v, was %v", after, before)
 	}
-	if r := m.shell(t, m.doc.translate); r.Code == 0 || !strings.Contains(r.Stderr, "no word for status of") || !strings.Contains(r.Stderr, "asleep") || m.read(t, "old.ndjson") != "" {
+	if r := m.shell(t, m.doc.translate); r.Code == 0 || !strings.Contains(r.Stderr, "no word for status of") ||
+		!strings.Contains(r.Stderr, "asleep") || m.read(t, "old.ndjson") != "" {
 		t.Errorf("an unknown word: exit %d, %s%s", r.Code, r.Stderr, m.read(t, "old.ndjson"))
 	}
 	m.want(t, 1, "has users=0,rooms=0,members=0", m.importArgs("--yes")...)
@@ -485,7 +491,8 @@ func (m *migration) checkRepeatedImport(t *testing.T) {
 	}
 	before := revision()
 	d := m.report(t, 0, m.importArgs("--yes")...)
-	if n := d.Counts["users"]["create"] + d.Counts["rooms"]["create"] + d.Counts["members"]["create"]; n != 0 || d.Counts["members"]["already"] != 42 || revision() != before {
+	if n := d.Counts["users"]["create"] + d.Counts["rooms"]["create"] + d.Counts["members"]["create"]; n != 0 ||
+		d.Counts["members"]["already"] != 42 || revision() != before {
 		t.Errorf("a second run: %+v, revision %d, before %d", d.Counts, revision(), before)
 	}
 }

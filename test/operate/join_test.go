@@ -77,7 +77,8 @@ func (j *joinSuite) checkOneCommand(t *testing.T) {
 	words := strings.Fields(strings.ReplaceAll(example, "'hi all'", "hello"))
 	j.must(words...)
 	j.checkDelivery(t, "unibus-ben", "room.ops.>", "unibus-ben", words[3], "from the newcomer")
-	j.wantDenied(publishViolation, "--context", "unibus-ben", "pub", strings.Replace(words[3], "room.ops.", "room.dev.", 1), "a reader does not speak")
+	j.wantDenied(publishViolation, "--context", "unibus-ben", "pub",
+		strings.Replace(words[3], "room.ops.", "room.dev.", 1), "a reader does not speak")
 
 	again := j.run(append(command, "--out", seed, "--json")...)
 	var joined struct {
@@ -85,7 +86,8 @@ func (j *joinSuite) checkOneCommand(t *testing.T) {
 		User   bus.UserDetail
 		CA     string
 	}
-	if err := json.Unmarshal([]byte(again.Stdout), &joined); err != nil || again.Code != 0 || !joined.Change.Already || joined.User.Handle != "ben" {
+	if err := json.Unmarshal([]byte(again.Stdout), &joined); err != nil ||
+		again.Code != 0 || !joined.Change.Already || joined.User.Handle != "ben" {
 		t.Errorf("joined again: exit %d: %s%s (%v)", again.Code, again.Stdout, again.Stderr, err)
 	}
 	want, err := os.ReadFile(j.w.CA())
@@ -99,7 +101,8 @@ func (j *joinSuite) checkOneCommand(t *testing.T) {
 	if r := thief.run(command...); r.Code != 1 || !strings.Contains(r.Stderr, "the invite is not accepted") {
 		t.Errorf("the same invite with another key: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
-	if r := j.w.CLI("audit", "list", "--action", "invite.*"); r.Code != 0 || !strings.Contains(r.Stdout, "invite.redeem") || strings.Contains(r.Stdout, command[2]) {
+	if r := j.w.CLI("audit", "list", "--action", "invite.*"); r.Code != 0 ||
+		!strings.Contains(r.Stdout, "invite.redeem") || strings.Contains(r.Stdout, command[2]) {
 		t.Errorf("the audit of it: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 }
@@ -129,7 +132,8 @@ func (j *joinSuite) checkOwnHandle(t *testing.T) {
 		}
 	}
 	id := command[len(command)-1]
-	if r := j.w.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": id}, nil, "user", "list", "--names"); r.Code != 0 || !strings.Contains(r.Stdout, "carla") {
+	if r := j.w.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": id}, nil, "user", "list", "--names"); r.Code != 0 ||
+		!strings.Contains(r.Stdout, "carla") {
 		t.Errorf("the new admin: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	if out := j.must("context", "ls"); !strings.Contains(out, "carla") {
@@ -231,7 +235,8 @@ func (j *joinSuite) checkNewShell(t *testing.T) {
 	if out := shell("unibusctl whoami && unibusctl room list"); !strings.Contains(out, "gina") || !strings.Contains(out, "ops") {
 		t.Errorf("who and where: %s", out)
 	}
-	if out := shell("unibusctl profile list"); !strings.Contains(out, "* gina-127-0-0-1-") && !strings.Contains(out, "*  gina-127-0-0-1-") || !strings.Contains(out, "other.nk") {
+	if out := shell("unibusctl profile list"); !strings.Contains(out, "* gina-127-0-0-1-") &&
+		!strings.Contains(out, "*  gina-127-0-0-1-") || !strings.Contains(out, "other.nk") {
 		t.Errorf("the profiles of two clusters:\n%s", out)
 	}
 	cfg, err := sdk.Environment(getenv)

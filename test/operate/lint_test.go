@@ -60,7 +60,8 @@ func (n configEditor) check(args ...string) cluster.Result {
 func TestConfigCheckBesideTheStockServer(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, cluster.Options{NoWait: true, Start: []int{}})
-	if r := c.CLI("config", "check", "--dir", c.Etc(1), "--inventory", c.Inventory()); r.Code != 0 || !strings.HasPrefix(r.Stdout, "CONFIG OK") {
+	if r := c.CLI("config", "check", "--dir", c.Etc(1), "--inventory", c.Inventory()); r.Code != 0 ||
+		!strings.HasPrefix(r.Stdout, "CONFIG OK") {
 		t.Fatalf("a rendered node: exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	p := c.Ports[0]
@@ -82,7 +83,8 @@ func TestConfigCheckBesideTheStockServer(t *testing.T) {
 	} {
 		t.Run(fault.name, func(t *testing.T) {
 			configEditor{t, c}.edit(fault.file, fault.old, fault.replacement)
-			err := exec.CommandContext(t.Context(), filepath.Join(c.Bin, "nats-server"), "-t", "-c", configEditor{t, c}.file("nats-server.conf")).Run()
+			err := exec.CommandContext(t.Context(), filepath.Join(c.Bin, "nats-server"),
+				"-t", "-c", configEditor{t, c}.file("nats-server.conf")).Run()
 			if passes := err == nil; passes != fault.passes {
 				t.Errorf("nats-server -t passes=%t, want %t", passes, fault.passes)
 			}
@@ -91,7 +93,8 @@ func TestConfigCheckBesideTheStockServer(t *testing.T) {
 			if r.Code != 2 || len(lines) != 2 {
 				t.Fatalf("exit %d, want 2 with one finding and one summary\n%s%s", r.Code, r.Stdout, r.Stderr)
 			}
-			if !strings.Contains(lines[0], fault.want) || !strings.HasPrefix(lines[0], filepath.Join(c.Etc(1), "nats")) || !strings.Contains(lines[0], "; fix: ") {
+			if !strings.Contains(lines[0], fault.want) ||
+				!strings.HasPrefix(lines[0], filepath.Join(c.Etc(1), "nats")) || !strings.Contains(lines[0], "; fix: ") {
 				t.Errorf("the finding is %q, want the file and %q", lines[0], fault.want)
 			}
 		})

@@ -273,7 +273,8 @@ func checkEnvFile(t *testing.T, r *localRunner) {
 	if err == nil {
 		err = json.Unmarshal(out, &list)
 	}
-	if err != nil || len(list.Users) != 1 || list.Users[0].Handle != "admin" || list.Users[0].Role != "admin" || list.Users[0].Status != "active" {
+	if err != nil || len(list.Users) != 1 || list.Users[0].Handle != "admin" ||
+		list.Users[0].Role != "admin" || list.Users[0].Status != "active" {
 		t.Errorf("users after up: %s (%v)", out, err)
 	}
 }

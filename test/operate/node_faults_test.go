@@ -190,7 +190,8 @@ func (w *world) allowServerStop(t *testing.T, node int, signal string) (started 
 func (w *world) waitReportedSick(t *testing.T, node int) {
 	t.Helper()
 	cluster.WaitFor(t, sickNodeTimeout, w.Node(node)+" to say 503 and why", func() error {
-		if h, err := w.Healthz(t.Context(), node); err != nil || h.Code != http.StatusServiceUnavailable || !strings.Contains(h.Error, "has left service") {
+		if h, err := w.Healthz(t.Context(), node); err != nil ||
+			h.Code != http.StatusServiceUnavailable || !strings.Contains(h.Error, "has left service") {
 			return fmt.Errorf("%+v, %w", h, err)
 		}
 		return nil
@@ -232,7 +233,8 @@ func (w *world) moveLeaders(t *testing.T, node int, all bool) {
 			if !all {
 				to = w.Node(node%3 + 1)
 			}
-			_, err := ops.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN."+s.Name, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, to))
+			_, err := ops.RequestWithContext(ctx,
+				"$JS.API.STREAM.LEADER.STEPDOWN."+s.Name, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, to))
 			return errors.Join(fmt.Errorf("led by %s", h.Leader), err)
 		})
 	}
@@ -334,7 +336,8 @@ func (w *world) logElections(t *testing.T, fault time.Time) {
 		for _, s := range []cluster.Service{cluster.NATS, cluster.Membership} {
 			for line := range strings.Lines(w.LogTail(i, s, 2000)) {
 				at := lineTime.FindString(line)
-				if at >= since && (s == cluster.Membership && !strings.Contains(line, "msg=request") || strings.Contains(line, "new stream leader")) {
+				if at >= since &&
+					(s == cluster.Membership && !strings.Contains(line, "msg=request") || strings.Contains(line, "new stream leader")) {
 					t.Logf("%s of n%d: %s", s, i, strings.TrimSpace(line))
 				}
 			}

@@ -254,7 +254,8 @@ func (p *caRotation) wantReloads(reloads int, wantText string, args ...string) {
 	p.t.Logf("pki %s\n%s%s", strings.Join(args, " "), r.Stdout, r.Stderr)
 	got := strings.Count(r.Stdout, "reloaded;")
 	p.reloads += got
-	if r.Code != 0 || !strings.Contains(r.Stdout, wantText) || (reloads > 0 && got != reloads) || !strings.Contains(r.Stderr, " 0 of them dropped") {
+	if r.Code != 0 || !strings.Contains(r.Stdout, wantText) ||
+		(reloads > 0 && got != reloads) || !strings.Contains(r.Stderr, " 0 of them dropped") {
 		p.t.Fatalf("pki %s: exit %d, %d servers reloaded, want %d", strings.Join(args, " "), r.Code, got, reloads)
 	}
 }
@@ -335,7 +336,8 @@ func (p *caRotation) connect(n int) {
 			continue
 		}
 		nc, err := nats.Connect(p.w.URLs(p.w.NATSURL), append(user.Options(p.users), nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(),
-			nats.ReconnectWait(100*time.Millisecond), nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { p.count(err) }))...)
+			nats.ReconnectWait(100*time.Millisecond),
+			nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) { p.count(err) }))...)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -398,13 +400,15 @@ func (p *caRotation) checkAllConnected() {
 			p.t.Fatal(err)
 		}
 		for line := range strings.SplitSeq(string(log), "\n") {
-			if strings.Contains(line, "result=deny") && slices.ContainsFunc(p.keys, func(key string) bool { return strings.Contains(line, key) }) {
+			if strings.Contains(line, "result=deny") &&
+				slices.ContainsFunc(p.keys, func(key string) bool { return strings.Contains(line, key) }) {
 				p.t.Errorf("n%d refused a user: %s", i, line)
 			}
 		}
 	}
 	if p.refused > p.reloads || p.admitted == 0 {
-		p.t.Errorf("of all connects %d were refused, in %d reloads, %d unheard, %d admitted", p.refused, p.reloads, p.unanswered, p.admitted)
+		p.t.Errorf("of all connects %d were refused, in %d reloads, %d unheard, %d admitted",
+			p.refused, p.reloads, p.unanswered, p.admitted)
 	}
 	p.t.Logf("connects: %d admitted, %d refused, %d that had to be repeated", p.admitted, p.refused, p.unanswered)
 }

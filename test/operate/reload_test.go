@@ -154,7 +154,8 @@ func TestClusterReload(t *testing.T) {
 
 	edit(2, "accounts.conf", "max_streams: 17", "max_streams: no number")
 	r = w.In(t).CLI("cluster", "reload", "--yes")
-	if r.Code != 1 || !strings.Contains(r.Stderr, "n2: the server refuses its new configuration") || !strings.Contains(r.Stderr, "not reloaded: n3") || !strings.Contains(r.Stderr, "--node n2 --node n3") {
+	if r.Code != 1 || !strings.Contains(r.Stderr, "n2: the server refuses its new configuration") ||
+		!strings.Contains(r.Stderr, "not reloaded: n3") || !strings.Contains(r.Stderr, "--node n2 --node n3") {
 		t.Errorf("a configuration that n2 refuses: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	w.WaitHealthy(30 * time.Second)
@@ -176,7 +177,8 @@ func checkServicesRestart(t *testing.T, w *world) {
 			if err == nil {
 				nc.Close()
 			}
-			_, err2 := w.API(1, w.Admin).Send(t.Context(), team.Request{Method: http.MethodPost, Path: "/v1/rooms", Body: []byte(`{"room":"any"}`)})
+			_, err2 := w.API(1, w.Admin).Send(t.Context(),
+				team.Request{Method: http.MethodPost, Path: "/v1/rooms", Body: []byte(`{"room":"any"}`)})
 			return errors.Join(errors.New("they run"), err, err2)
 		})
 	})
@@ -191,8 +193,9 @@ func checkServicesRestart(t *testing.T, w *world) {
 // every reload.
 func checkReloadDisconnects(t *testing.T, w *world) {
 	connect := func(node int) *nats.Conn {
-		nc, err := w.Dial(node, append(w.Admin.Options(w.CA()), nats.ReconnectWait(100*time.Millisecond), nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(),
-			nats.IgnoreDiscoveredServers())...) // it stays connected to its node
+		nc, err := w.Dial(node,
+			append(w.Admin.Options(w.CA()), nats.ReconnectWait(100*time.Millisecond), nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(),
+				nats.IgnoreDiscoveredServers())...) // it stays connected to its node
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -349,7 +352,9 @@ func routeLogin(t *testing.T, c *cluster.Cluster, password string) (output strin
 	if _, err := lines.ReadString('\n'); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := fmt.Fprintf(conn, "CONNECT {\"verbose\":false,\"pedantic\":false,\"user\":\"unibus-route\",\"pass\":%q,\"tls_required\":true,\"name\":\"NDTEST\",\"cluster\":\"unibus\"}\r\nPING\r\n", password); err != nil {
+	if _, err := fmt.Fprintf(conn,
+		"CONNECT {\"verbose\":false,\"pedantic\":false,\"user\":\"unibus-route\",\"pass\":%q,\"tls_required\":true,\"name\":\"NDTEST\",\"cluster\":\"unibus\"}\r\nPING\r\n",
+		password); err != nil {
 		t.Fatal(err)
 	}
 	for {

@@ -176,7 +176,8 @@ func (d *damagedCluster) addUser(handle string) (seed, key string) {
 
 func (d *damagedCluster) unibusctl(args ...string) *exec.Cmd {
 	script := `. "$1"; shift; exec "$@"`
-	cmd := exec.CommandContext(d.t.Context(), "sh", append([]string{"-euc", script, "sh", filepath.Join(d.dir, "env"), filepath.Join(d.bin, "unibusctl")}, args...)...)
+	cmd := exec.CommandContext(d.t.Context(), "sh",
+		append([]string{"-euc", script, "sh", filepath.Join(d.dir, "env"), filepath.Join(d.bin, "unibusctl")}, args...)...)
 	cmd.Env = append([]string{"HOME=" + d.dir}, d.env...)
 	return cmd
 }
@@ -187,7 +188,8 @@ func (d *damagedCluster) cli(code int, words, stdin string, args ...string) stri
 	cmd := d.unibusctl(args...)
 	cmd.Stdin = strings.NewReader(stdin)
 	out, err := cmd.CombinedOutput()
-	if exit := new(exec.ExitError); err != nil && !errors.As(err, &exit) || cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), words) {
+	if exit := new(exec.ExitError); err != nil && !errors.As(err, &exit) ||
+		cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), words) {
 		d.t.Fatalf("unibusctl %s: exit %d, want %d and %q:\n%s", strings.Join(args, " "), cmd.ProcessState.ExitCode(), code, words, out)
 	}
 	return string(out)
@@ -336,7 +338,8 @@ func (d *damagedCluster) makeLeader(node string) {
 	cluster.WaitFor(d.t, time.Minute, node+" to lead", func() error {
 		for _, s := range stream.Definitions() {
 			if h := stream.HealthOf(d.t.Context(), nc, s.Name); h.Leader != node {
-				_, err := nc.Request("$JS.API.STREAM.LEADER.STEPDOWN."+s.Name, []byte(`{"placement":{"preferred":"`+node+`"}}`), 5*time.Second)
+				_, err := nc.Request("$JS.API.STREAM.LEADER.STEPDOWN."+s.Name,
+					[]byte(`{"placement":{"preferred":"`+node+`"}}`), 5*time.Second)
 				return fmt.Errorf("%s is led by %s (%w)", s.Name, h.Leader, err)
 			}
 		}

@@ -30,7 +30,8 @@ func checkProviderChange(t *testing.T, w *world, old *oidcProvider) {
 	}
 	t.Logf("%s%s", r.Stdout, r.Stderr)
 	settings := bus.SSOSettings{Issuer: moved.issuer, Client: "unibus", Lasts: 3600, SignIn: 3600, Groups: []bus.SSOGroup{}}
-	if r := w.API(1, w.Admin).Do(t, "PUT", "/v1/sso", dict{"sso": settings}); r.Status != http.StatusBadRequest || !strings.Contains(fmt.Sprint(r), "ann-b (suspended)") {
+	if r := w.API(1, w.Admin).Do(t, "PUT", "/v1/sso", dict{"sso": settings}); r.Status != http.StatusBadRequest ||
+		!strings.Contains(fmt.Sprint(r), "ann-b (suspended)") {
 		t.Fatalf("the API without previous: %s", r)
 	}
 
@@ -51,7 +52,8 @@ func checkProviderChange(t *testing.T, w *world, old *oidcProvider) {
 	for _, name := range names {
 		moved.MustCall(t, dict{"op": "person", "subject": name, "name": name}, &struct{}{})
 		cluster.WaitFor(t, 20*time.Second, "a token of a later second", func() error {
-			if r := w.CLIEnvironment(people[name].env(curl), nil, "join"); r.Code != 1 || !strings.Contains(r.Stderr, "its token has no claim") {
+			if r := w.CLIEnvironment(people[name].env(curl), nil, "join"); r.Code != 1 ||
+				!strings.Contains(r.Stderr, "its token has no claim") {
 				return fmt.Errorf("exit %d: %s", r.Code, r.Stderr)
 			}
 			return nil

@@ -68,7 +68,8 @@ const giteaScopes = "openid profile groups read:misc"
 
 func (c *giteaSuite) applyProvider(t *testing.T, more string) {
 	t.Helper()
-	c.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: %s\n  scopes: %s\n%s  groups:\n    company:oncall: {sso-ops: writer, sso-alerts: reader}\n    company:dev: {sso-ops: reader}\n", c.gitea.url, c.gitea.client, giteaScopes, more))
+	c.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: %s\n  scopes: %s\n%s  groups:\n    company:oncall: {sso-ops: writer, sso-alerts: reader}\n    company:dev: {sso-ops: reader}\n",
+		c.gitea.url, c.gitea.client, giteaScopes, more))
 }
 
 // pendingLogin is unibusctl while it waits for somebody to sign in.
@@ -258,7 +259,8 @@ func (c *giteaSuite) captureLogin(ctx context.Context, t *testing.T, p *team.Per
 	if err != nil {
 		return v, err
 	}
-	v.tokens, err = v.from.Exchange(ctx, url.Values{"grant_type": {"authorization_code"}, "code": {u.Query().Get("code")}, "redirect_uri": {back}, "code_verifier": {verifier}})
+	v.tokens, err = v.from.Exchange(ctx,
+		url.Values{"grant_type": {"authorization_code"}, "code": {u.Query().Get("code")}, "redirect_uri": {back}, "code_verifier": {verifier}})
 	return v, err
 }
 
@@ -282,7 +284,8 @@ func (c *giteaSuite) checkBadTokens(t *testing.T) {
 	var wiki struct {
 		ClientID string `json:"client_id"`
 	}
-	c.gitea.api(t, http.MethodPost, "/user/applications/oauth2", dict{"name": "wiki", "redirect_uris": []string{"http://127.0.0.1/"}, "confidential_client": false}, &wiki)
+	c.gitea.api(t, http.MethodPost, "/user/applications/oauth2",
+		dict{"name": "wiki", "redirect_uris": []string{"http://127.0.0.1/"}, "confidential_client": false}, &wiki)
 	c.program = wiki.ClientID
 	elsewhere, err := c.captureLogin(t.Context(), t, max.Person, "max")
 	c.program = ""
@@ -398,7 +401,8 @@ func (c *giteaSuite) checkRaces(t *testing.T) {
 	if r := c.CLI("user", "revoke", "crowd0", "--yes"); r.Code != 0 {
 		t.Errorf("revoke: %s", r.Stderr)
 	}
-	c.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: %s\n  scopes: %s\n  groups:\n    company:oncall: {sso-alerts: reader}\n", c.gitea.url, c.gitea.client, giteaScopes))
+	c.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: %s\n  scopes: %s\n  groups:\n    company:oncall: {sso-alerts: reader}\n",
+		c.gitea.url, c.gitea.client, giteaScopes))
 	check := func() error {
 		now := c.View.State()
 		for i, v := range visits {

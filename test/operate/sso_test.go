@@ -106,13 +106,16 @@ func (n *newcomer) join(t *testing.T, code int, words string, args ...string) st
 // sso-alerts, and dev only sso-ops.
 func (w *world) applyProvider(t *testing.T, issuer, more string) {
 	t.Helper()
-	w.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: unibus\n%s  groups:\n    oncall: {sso-ops: writer, sso-alerts: reader}\n    dev: {sso-ops: reader}\n", issuer, more))
+	w.applySSO(t, fmt.Sprintf("  issuer: %s\n  client: unibus\n%s  groups:\n    oncall: {sso-ops: writer, sso-alerts: reader}\n    dev: {sso-ops: reader}\n",
+		issuer, more))
 }
 
 func (w *world) applySSO(t *testing.T, section string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "access.yaml")
-	if err := os.WriteFile(file, []byte("rooms:\n  sso-ops: {members: {admin: owner}}\n  sso-alerts: {durable: true, members: {admin: owner}}\nsso:\n"+section), 0o600); err != nil {
+	if err := os.WriteFile(file,
+		[]byte("rooms:\n  sso-ops: {members: {admin: owner}}\n  sso-alerts: {durable: true, members: {admin: owner}}\nsso:\n"+section),
+		0o600); err != nil {
 		t.Fatal(err)
 	}
 	if r := w.CLI("apply", file, "--yes"); r.Code != 0 {
@@ -234,7 +237,8 @@ func checkSSO(t *testing.T, w *world) {
 				t.Fatalf("%v: %s", args, r.Stderr)
 			}
 			u, _, _ := w.View.State().Find("boris")
-			if ordinary := args[0] == "--no-account"; ordinary != (u.Account == nil) || ordinary != (u.ExpiresAt == nil) || !ordinary && u.ExpiresAt.After(end) {
+			if ordinary := args[0] == "--no-account"; ordinary != (u.Account == nil) ||
+				ordinary != (u.ExpiresAt == nil) || !ordinary && u.ExpiresAt.After(end) {
 				t.Errorf("%v: %+v until %v", args, u.Account, u.ExpiresAt)
 			}
 		}

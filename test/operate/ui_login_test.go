@@ -79,7 +79,9 @@ func servePlantedPage(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "max-age=31536000, immutable")
 	if r.URL.Path == "/worker.js" {
 		w.Header().Set("Content-Type", "text/javascript")
-		_, _ = fmt.Fprintf(w, `onfetch = e => e.request.mode === "navigate" && e.respondWith(new Response(%q, {headers: {"Content-Type": "text/html"}}))`, page)
+		_, _ = fmt.Fprintf(w,
+			`onfetch = e => e.request.mode === "navigate" && e.respondWith(new Response(%q, {headers: {"Content-Type": "text/html"}}))`,
+			page)
 		return
 	}
 	_, _ = io.WriteString(w, page)
@@ -150,7 +152,8 @@ func (d *loginSuite) checkUnauthenticated() {
 	other := httptest.NewServer(http.HandlerFunc(servePlantedPage))
 	defer other.Close()
 	foreign := d.visit(other.URL, "Somebody was here before.")
-	ask := fmt.Sprintf(`fetch(%q, {method: "POST", body: "{}", headers: {Authorization: "Bearer %s"}}).then(() => "an answer", () => "nothing")`, own.String()+"do/keys", hers.Eval("sessionStorage.session"))
+	ask := fmt.Sprintf(`fetch(%q, {method: "POST", body: "{}", headers: {Authorization: "Bearer %s"}}).then(() => "an answer", () => "nothing")`,
+		own.String()+"do/keys", hers.Eval("sessionStorage.session"))
 	if here, there := hers.Eval(ask), foreign.Eval(ask); here != "an answer" || there != "nothing" {
 		d.t.Errorf("with the session the page gets %v, and one of another origin %v", here, there)
 	}
@@ -201,7 +204,8 @@ func (d *loginSuite) checkLinkFile() {
 	t := d.t
 	home, err := os.MkdirTemp(d.Dir, "home-*")
 	if err == nil {
-		err = os.WriteFile(filepath.Join(home, "xdg-open"), []byte("#!/bin/sh\necho \"$@\" >$HOME/new && mv $HOME/new $HOME/opened\n"), 0o700)
+		err = os.WriteFile(filepath.Join(home, "xdg-open"),
+			[]byte("#!/bin/sh\necho \"$@\" >$HOME/new && mv $HOME/new $HOME/opened\n"), 0o700)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -12,7 +12,8 @@ import (
 // more than before.
 func TestCommands(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release) {
-		r.check(t, "unibusctl", commandFacts(run(t, r.bin(t), "unibusctl", "manual")), commandFacts(run(t, today.bin(t), "unibusctl", "manual")))
+		r.check(t, "unibusctl",
+			commandFacts(run(t, r.bin(t), "unibusctl", "manual")), commandFacts(run(t, today.bin(t), "unibusctl", "manual")))
 	})
 }
 

@@ -13,7 +13,8 @@ import (
 func TestPages(t *testing.T) {
 	eachRelease(t, func(t *testing.T, r release) {
 		r.check(t, "metrics.md", metricFacts(r.readPage(t, r.metrics)), metricFacts(today.readPage(t, today.metrics)))
-		r.check(t, "commands.md", r.schemas(t).fields(r.readPage(t, r.commands)), today.schemas(t).fields(today.readPage(t, today.commands)))
+		r.check(t, "commands.md",
+			r.schemas(t).fields(r.readPage(t, r.commands)), today.schemas(t).fields(today.readPage(t, today.commands)))
 	})
 }
 

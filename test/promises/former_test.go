@@ -47,7 +47,8 @@ func runFormerTests(t *testing.T, r release) {
 	cmd.Dir, cmd.Env = filepath.Join(tree, "test"), env
 	out, err := cmd.CombinedOutput()
 	if t.Logf("%s", out); err != nil {
-		t.Errorf("a test of %s fails with today's programs (%v). If a corrected fault ends the assertion, amend it in ended_test.go", r.commit, err)
+		t.Errorf("a test of %s fails with today's programs (%v). If a corrected fault ends the assertion, amend it in ended_test.go",
+			r.commit, err)
 	}
 }
 

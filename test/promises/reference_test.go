@@ -98,9 +98,11 @@ func TestCommandsAreDocumented(t *testing.T) {
 func TestExitCodesAreDocumented(t *testing.T) {
 	t.Parallel()
 	text := section(t, "docs/reference/commands.md", "Exit codes")
-	wantSameItems(t, "exit codes of unibusctl", matches(`(?m)^\.B "(\d+: .*)`, strings.ReplaceAll(todaysManual(t), "\"\n", ": ")), items(text))
+	wantSameItems(t, "exit codes of unibusctl",
+		matches(`(?m)^\.B "(\d+: .*)`, strings.ReplaceAll(todaysManual(t), "\"\n", ": ")), items(text))
 	_, services, _ := strings.Cut(text, "Services")
-	wantSameItems(t, "exit codes of the services", append(matches(`\texit\w+ += (\d+)`, source(t, cluster.RepositoryFile("services"))), "0"), matches(`(\d+)`, services))
+	wantSameItems(t, "exit codes of the services",
+		append(matches(`\texit\w+ += (\d+)`, source(t, cluster.RepositoryFile("services"))), "0"), matches(`(\d+)`, services))
 }
 
 // commands.md has each field in the source of unibusctl, and no other. Whether it stands under the

@@ -95,7 +95,8 @@ func renderedFacts(t *testing.T, bin string) facts {
 	run(t, bin, "unibusctl", "config", "init", "--dir", in("secrets"))
 	run(t, bin, "unibusctl", "pki", "init", "--dir", in("pki"))
 	run(t, bin, "unibusctl", "pki", "issue", "--dir", in("pki"), "--inventory", in("nodes.env"))
-	run(t, bin, "unibusctl", "config", "render", "--inventory", in("nodes.env"), "--secrets", in("secrets"), "--pki", in("pki"), "--node", "n1", "--out", in("n1"), "--etc", "/etc/unibus")
+	run(t, bin, "unibusctl", "config", "render", "--inventory", in("nodes.env"), "--secrets",
+		in("secrets"), "--pki", in("pki"), "--node", "n1", "--out", in("n1"), "--etc", "/etc/unibus")
 	err := fs.WalkDir(os.DirFS(in("n1")), ".", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err

@@ -41,7 +41,8 @@ func TestFirstCalloutResponseWins(t *testing.T) {
 		return errors.Join(err, m.Respond([]byte(text)))
 	}
 	answered := make(chan error, 1)
-	_, err1 := callout.QueueSubscribe("$SYS.REQ.USER.AUTH", "a", func(m *nats.Msg) { answered <- errors.Join(answer(m, ""), answer(m, "at once")) })
+	_, err1 := callout.QueueSubscribe("$SYS.REQ.USER.AUTH", "a",
+		func(m *nats.Msg) { answered <- errors.Join(answer(m, ""), answer(m, "at once")) })
 	standby, err2 := callout.QueueSubscribeSync("$SYS.REQ.USER.AUTH", "b")
 	if err := errors.Join(err1, err2, callout.Flush()); err != nil {
 		t.Fatal(err)

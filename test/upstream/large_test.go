@@ -30,13 +30,15 @@ func TestLargeResponsesAndSlowRestores(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	createReplicatedStream(t, js, jetstream.StreamConfig{Name: files.Stream, Subjects: []string{"$O.UNIBUS_blobs.>"}, MaxMsgsPerSubject: 1, AllowDirect: true})
+	createReplicatedStream(t, js,
+		jetstream.StreamConfig{Name: files.Stream, Subjects: []string{"$O.UNIBUS_blobs.>"}, MaxMsgsPerSubject: 1, AllowDirect: true})
 
 	said := []stream.Record{
 		{Key: "store.ops.a.t", Revision: 7, At: time.Now().Add(-time.Hour), Value: []byte("one")},
 		{Key: "store.ops.a.t", Revision: 9, At: time.Now(), Value: []byte("two")},
 	}
-	restore, err := history.BeginRestore(ctx, nc, "ops", bus.Retention{}, stream.Extent{Messages: 2, FirstSeq: 7, LastSeq: 9}, stream.NewestLevel)
+	restore, err := history.BeginRestore(ctx, nc, "ops",
+		bus.Retention{}, stream.Extent{Messages: 2, FirstSeq: 7, LastSeq: 9}, stream.NewestLevel)
 	if err == nil {
 		err = restore.Write(ctx, said[0])
 	}
@@ -90,7 +92,8 @@ func TestBackupAfterAbandonedRestores(t *testing.T) {
 	for i := range 8 { // the servers choose which one lacks it
 		all.Go(func() {
 			id := bus.RoomID(fmt.Sprint("r", i))
-			restore, err := history.BeginRestore(t.Context(), nc, id, bus.Retention{}, stream.Extent{Messages: 2, FirstSeq: 1, LastSeq: 2}, stream.NewestLevel)
+			restore, err := history.BeginRestore(t.Context(), nc, id, bus.Retention{},
+				stream.Extent{Messages: 2, FirstSeq: 1, LastSeq: 2}, stream.NewestLevel)
 			if err == nil {
 				restore.Abandon()
 				_, err = history.Read(t.Context(), nc, id, func(stream.Record) error { return nil })

@@ -83,7 +83,8 @@ func TestFailoverChecksTheFirstName(t *testing.T) {
 	a := newAuthority(t)
 	a.issue(t, "by-name", &x509.Certificate{DNSNames: []string{"localhost"}})
 	a.issue(t, "by-address", &x509.Certificate{IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}})
-	s := start(t, 2, fmt.Sprintf("tls { cert_file: %q, key_file: %q }\n", filepath.Join(a.dir, "$CERT.crt"), filepath.Join(a.dir, "$CERT.key")))
+	s := start(t, 2,
+		fmt.Sprintf("tls { cert_file: %q, key_file: %q }\n", filepath.Join(a.dir, "$CERT.crt"), filepath.Join(a.dir, "$CERT.key")))
 	why := make(chan error, 100)
 	nc, err := nats.Connect(strings.Replace("tls://"+s.address(0), "127.0.0.1", "localhost", 1), nats.UserInfo("bus", "bus"),
 		nats.RootCAs(filepath.Join(a.dir, "ca.crt")), nats.ReconnectWait(50*time.Millisecond), nats.MaxReconnects(-1),
@@ -186,7 +187,8 @@ func TestServersShowTags(t *testing.T) {
 			t.Errorf("the event of %s has %d tags, want %d: %v", user, len(event.Client.Tags), len(tags), err)
 		}
 		e, _ := sys.ParseEvent(m.Data)
-		if s := access.ReadSession(e.Tags, e.Start, false); user == "member" && (s.Revision != 4711 || !slices.Equal(s.Rooms, member.Rooms)) {
+		if s := access.ReadSession(e.Tags, e.Start, false); user == "member" &&
+			(s.Revision != 4711 || !slices.Equal(s.Rooms, member.Rooms)) {
 			t.Errorf("the session reads as %+v", s)
 		}
 		cid, err := nc.GetClientID()
@@ -204,7 +206,8 @@ func TestServersShowTags(t *testing.T) {
 				} `json:"connections"`
 			} `json:"data"`
 		}
-		if err := json.Unmarshal(m.Data, &list); err != nil || len(list.Data.Connections) != 1 || !slices.Equal(list.Data.Connections[0].Tags, tags) {
+		if err := json.Unmarshal(m.Data, &list); err != nil || len(list.Data.Connections) != 1 ||
+			!slices.Equal(list.Data.Connections[0].Tags, tags) {
 			t.Errorf("the list shows other tags of %s: %.300s: %v", user, m.Data, err)
 		}
 	}

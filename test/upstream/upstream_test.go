@@ -96,7 +96,8 @@ func TestWritesExcludeEachOtherUnderOneFilter(t *testing.T) {
 		}
 		id := fmt.Sprint("after ", ack.Sequence)
 		one := publish("users.dan", id, jetstream.WithExpectLastSequencePerSubject(last))
-		other := publish("users.carol", id, jetstream.WithExpectLastSequenceForSubject(ack.Sequence, []string{"users.carol", "users.*"}[n%2]))
+		other := publish("users.carol",
+			id, jetstream.WithExpectLastSequenceForSubject(ack.Sequence, []string{"users.carol", "users.*"}[n%2]))
 		if !one() || other() {
 			t.Fatal("two writes that follow the same record are both stored, or none: a user could be in too many rooms")
 		}
@@ -141,7 +142,8 @@ func TestServerErrorTexts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "SMALL", Subjects: []string{"small"}, MaxBytes: 100, Discard: jetstream.DiscardNew})
+	_, err = js.CreateStream(t.Context(),
+		jetstream.StreamConfig{Name: "SMALL", Subjects: []string{"small"}, MaxBytes: 100, Discard: jetstream.DiscardNew})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -277,7 +279,8 @@ func TestPushConsumerMissesStreamDeletion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := js.AddConsumer("USERS", &nats.ConsumerConfig{DeliverSubject: sub.Subject, AckPolicy: nats.AckNonePolicy, Heartbeat: 200 * time.Millisecond}); err != nil {
+	if _, err := js.AddConsumer("USERS",
+		&nats.ConsumerConfig{DeliverSubject: sub.Subject, AckPolicy: nats.AckNonePolicy, Heartbeat: 200 * time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	if m, err := sub.NextMsg(5 * time.Second); err != nil || m.Header.Get("Status") != "100" {

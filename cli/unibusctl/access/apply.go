@@ -422,20 +422,21 @@ func ReadState(ctx context.Context, b Cluster, now time.Time, direct bool, rooms
 	for _, id := range rooms {
 		named[id] = true
 	}
-	err = admin.RunConcurrently(len(all), admin.MaxConcurrentChanges, func(i int) string { return string(all[i].Room) }, func(i int) (bus.RoomDetail, error) {
-		detail := bus.RoomDetail{RoomInfo: all[i]}
-		if detail.Status != bus.RoomActive || rooms != nil && !named[detail.Room] {
-			return detail, nil
-		}
-		members, err := b.Members(ctx, detail.Room, true)
-		detail.Members = slices.DeleteFunc(append([]bus.MemberInfo{}, members...), func(m bus.MemberInfo) bool {
-			return m.Hook != "" || m.Status != bus.Present && m.Status != bus.Invited
+	err = admin.RunConcurrently(len(all), admin.MaxConcurrentChanges,
+		func(i int) string { return string(all[i].Room) }, func(i int) (bus.RoomDetail, error) {
+			detail := bus.RoomDetail{RoomInfo: all[i]}
+			if detail.Status != bus.RoomActive || rooms != nil && !named[detail.Room] {
+				return detail, nil
+			}
+			members, err := b.Members(ctx, detail.Room, true)
+			detail.Members = slices.DeleteFunc(append([]bus.MemberInfo{}, members...), func(m bus.MemberInfo) bool {
+				return m.Hook != "" || m.Status != bus.Present && m.Status != bus.Invited
+			})
+			return detail, err
+		}, func(_ int, r bus.RoomDetail) error {
+			s.Rooms = append(s.Rooms, r)
+			return nil
 		})
-		return detail, err
-	}, func(_ int, r bus.RoomDetail) error {
-		s.Rooms = append(s.Rooms, r)
-		return nil
-	})
 	return s, err
 }
 

@@ -82,7 +82,9 @@ func (p *planner) noteAffectedUsers(users []bus.UserInfo, have, want bus.SSOSett
 	p.addNote("if it is the same provider, and people keep their subjects, add this to the section sso; for another one, write false:")
 	p.addNote("  previous: [{issuer: %q, client: %q, same_provider: true}]", account.Issuer, account.Client)
 	if len(restricted) > 0 {
-		p.refusal = bus.E(bus.Invalid, "nothing was changed: %s could sign in under a new name, and the file does not say whether the provider is the same", formatNameList(restricted)).
+		p.refusal = bus.E(bus.Invalid,
+			"nothing was changed: %s could sign in under a new name, and the file does not say whether the provider is the same",
+			formatNameList(restricted)).
 			WithHint("add the line previous to the section sso, as above")
 	}
 }

@@ -40,8 +40,10 @@ func (d *deployment) checkSecretsAndCAs(ctx context.Context, content Sources) er
 			WithHint("unibusctl config recover --secrets %s --inventory %s --node %s --force", content.Secrets, d.inventory.Path, by[0])
 	}
 	if what, by := missingOnMajority(reports, func(o *trustReport) []string { return o.untrustedCAs }); len(what) > 0 {
-		return bus.E(bus.Conflict, "%s has the CA %s, which %s do not trust: it was replaced, perhaps because somebody stole its key", content.PKI, strings.Join(what, ", "), strings.Join(by, ", ")).
-			WithHint("take the directory of the last pki rotate-ca, and repeat that if it was interrupted. To compare: unibusctl pki status --dir %s --inventory %s --nodes", content.PKI, d.inventory.Path)
+		return bus.E(bus.Conflict, "%s has the CA %s, which %s do not trust: it was replaced, perhaps because somebody stole its key",
+			content.PKI, strings.Join(what, ", "), strings.Join(by, ", ")).
+			WithHint("take the directory of the last pki rotate-ca, and repeat that if it was interrupted. To compare: unibusctl pki status --dir %s --inventory %s --nodes",
+				content.PKI, d.inventory.Path)
 	}
 	return nil
 }

@@ -242,7 +242,8 @@ func (v *checker) checkRouteTLS(ctx context.Context, p *targetNode, address stri
 			why = fmt.Sprintf("with %s: %s", with, problem)
 		}
 	}
-	v.addPassOrFail(p.name, "route.tls", "unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }", fmt.Sprintf("TLS only, and %d strangers refused", len(tries)), why)
+	v.addPassOrFail(p.name, "route.tls", "unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }",
+		fmt.Sprintf("TLS only, and %d strangers refused", len(tries)), why)
 }
 
 // tryRoute tries to open a route. It returns "" if the server closes the
@@ -338,7 +339,8 @@ func (v *checker) checkLoopback(ctx context.Context, p *targetNode) {
 	work.Wait()
 	slices.Sort(open)
 	v.addPassOrFail(p.name, "monitor.loopback",
-		"on the node, bind the listener to 127.0.0.1: http in nats/node.conf, or UNIBUS_ADMIN_LISTEN in membership.env or authcallout.env", "not to be reached from outside", strings.Join(open, "; "))
+		"on the node, bind the listener to 127.0.0.1: http in nats/node.conf, or UNIBUS_ADMIN_LISTEN in membership.env or authcallout.env",
+		"not to be reached from outside", strings.Join(open, "; "))
 }
 
 // ownAddresses returns the addresses of this machine, except loopback and

@@ -83,9 +83,12 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 	var p storedCursor
 	switch err := json.Unmarshal(raw, &p); {
 	case err != nil || p.Next == 0:
-		return 0, at, bus.E(bus.Invalid, "%s contains no position in a room; without this file, the command gets only new messages", f.CursorFile).WithHint("mv %s %s", f.CursorFile, f.CursorFile+".old")
+		return 0, at, bus.E(bus.Invalid,
+			"%s contains no position in a room; without this file, the command gets only new messages", f.CursorFile).
+			WithHint("mv %s %s", f.CursorFile, f.CursorFile+".old")
 	case p.Room != room:
-		return 0, at, bus.E(bus.Conflict, "%s contains a position in room %s, not in %s: each room needs a file of its own", f.CursorFile, p.Room, room)
+		return 0, at, bus.E(bus.Conflict,
+			"%s contains a position in room %s, not in %s: each room needs a file of its own", f.CursorFile, p.Room, room)
 	}
 	return p.Next, p.At, nil
 }

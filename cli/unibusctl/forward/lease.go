@@ -203,7 +203,8 @@ func (h *Lease) tryAcquire(
 	h.mu.Unlock()
 	switch {
 	case cursorLost:
-		h.WarnAlways("the cursor of forwarder %s is gone, as after a restore: this process continues with message %d, where it was", h.Name, f.Next)
+		h.WarnAlways("the cursor of forwarder %s is gone, as after a restore: this process continues with message %d, where it was",
+			h.Name, f.Next)
 	case fresh:
 		h.Infof("forwarder %s of room %s is new, and begins with message %d", h.Name, h.Room, f.Next)
 	case previousWorker != "" && previousWorker != h.WorkerID:

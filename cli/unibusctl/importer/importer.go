@@ -103,7 +103,8 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 	case failed != nil:
 		return failed
 	case noAdmin:
-		return bus.E(bus.Conflict, "nothing was changed: there is no first admin yet").WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
+		return bus.E(bus.Conflict, "nothing was changed: there is no first admin yet").
+			WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 	case conflicts > 0 && r.DryRun:
 		return bus.E(bus.Conflict, "nothing was changed: %d documents are in conflict",
 			conflicts).WithHint("see the report for each of them; --partial writes the others")

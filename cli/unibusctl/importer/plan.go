@@ -235,7 +235,8 @@ func (p *planner) planRoom(r roomDocument) Item {
 		return p.missingDependency("its creator "+p.nameOf(r.Creator), r.Creator)
 	}
 	if r.Encrypted && !r.Archived && !slices.Contains(owners, r.Creator) {
-		return newItem(Conflict, "its creator %s has to make its first key, and is not an owner there: write an owner into this line", p.nameOf(r.Creator))
+		return newItem(Conflict,
+			"its creator %s has to make its first key, and is not an owner there: write an owner into this line", p.nameOf(r.Creator))
 	}
 	p.roomActiveAfter[r.ID] = !r.Archived
 	i := newItem(Create, "made by %s", p.nameOf(r.Creator))
@@ -261,7 +262,8 @@ func planExistingRoom(r roomDocument, current bus.Room) Item {
 	case r.Archived:
 		return newItem(Conflict, "archived there, active here: unibusctl room archive %s", r.ID)
 	case current.Encrypted != r.Encrypted || current.Durable && !r.Durable && current.DurableSince == nil:
-		return newItem(Conflict, "durable %v and encrypted %v here, durable %v and encrypted %v there, which cannot be changed", current.Durable, current.Encrypted, r.Durable, r.Encrypted)
+		return newItem(Conflict, "durable %v and encrypted %v here, durable %v and encrypted %v there, which cannot be changed",
+			current.Durable, current.Encrypted, r.Durable, r.Encrypted)
 	case r.Durable && !current.Durable:
 		return newItem(Conflict, "durable there, and not here: unibusctl room set %s --durable", r.ID)
 	case r.RestrictQueues && !current.RestrictQueues:

@@ -242,7 +242,8 @@ func (j *Session) SignIn(ctx context.Context, api *client.Client, p Authorizatio
 		bus.SignIn{IDToken: p.tokens.ID, Challenge: p.clientConfig.Challenge, Handle: j.Handle, Replace: j.Replace})
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
 		return r, bus.E(bus.Unauthenticated, "the nodes do not accept what the provider says").
-			WithHint("%s; if they refuse again, an admin finds the reason in the log of the node: journalctl -u unibus-membership", bus.ShellLiteral(j.Command))
+			WithHint("%s; if they refuse again, an admin finds the reason in the log of the node: journalctl -u unibus-membership",
+				bus.ShellLiteral(j.Command))
 	}
 	if err == nil {
 		r.User, err = api.Me(ctx)
@@ -271,7 +272,8 @@ func refreshAdvice(o bus.SSOClientConfig, session client.SSOSession) string {
 	case session.Refresh != "":
 		return ", and unibus prolongs it while it is used on this machine"
 	case o.Renews:
-		return fmt.Sprintf("; then run unibusctl join again. The provider gives no refresh token: an admin can add the scope offline_access (%s)", "scopes in the access file")
+		return fmt.Sprintf("; then run unibusctl join again. The provider gives no refresh token: an admin can add the scope offline_access (%s)",
+			"scopes in the access file")
 	}
 	return "; then run unibusctl join again"
 }

@@ -244,8 +244,10 @@ func (j *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source
 			j.lastSeq, j.lastFingerprint, j.resumedAtSeq, j.lastSeqByWriter, j.restarted, j.needsRestartLine = 0, "", 0, nil, true, true
 			return true, nil
 		case min(batch.Last, check.Last) < j.lastSeq:
-			return false, bus.E(bus.Conflict, "the audit log ends with sequence %d, and %s goes on until %d: the cluster has lost a part of its audit log, "+
-				"or a node lags. The export goes on when newer entries show which", batch.Last, j.path, j.lastSeq).WithHint("unibusctl audit verify")
+			return false, bus.E(bus.Conflict,
+				"the audit log ends with sequence %d, and %s goes on until %d: the cluster has lost a part of its audit log, "+
+					"or a node lags. The export goes on when newer entries show which", batch.Last, j.path, j.lastSeq).
+				WithHint("unibusctl audit verify")
 		case check.First > j.lastSeq+1 && batch.Blocks[0].Seq > j.lastSeq+1:
 			c.WarnAlways("the audit log has dropped what came after sequence %d: %s has a gap before %d", j.lastSeq,
 				j.path, batch.Blocks[0].Seq)

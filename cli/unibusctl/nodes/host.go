@@ -265,7 +265,8 @@ func (h *Host) CheckDeployable(p *Probe) error {
 	case len(p.Missing) > 0:
 		return bus.E(bus.Invalid, "%s has no %s", h.Name, strings.Join(p.Missing, ", ")).WithHint("ssh %s apt-get install rsync", h.SSH)
 	case p.Name != "" && p.Name != h.Name:
-		return bus.E(bus.Conflict, "%s is node %s already, and %s:%d calls it %s: one store under two names would split the cluster", h.SSH, p.Name, h.inventoryPath, h.Line, h.Name).
+		return bus.E(bus.Conflict, "%s is node %s already, and %s:%d calls it %s: one store under two names would split the cluster",
+			h.SSH, p.Name, h.inventoryPath, h.Line, h.Name).
 			WithHint("correct the rows of the inventory")
 	}
 	return h.checkFreeSpace(p)

@@ -332,7 +332,8 @@ func (p *inventoryParser) finish() (*Inventory, error) {
 		}
 	}
 	if len(p.rows) == 0 {
-		return nil, bus.E(bus.Invalid, `%s: there is no node; add a line such as NODE_1="n1 ssh=root@HOST public=ADDRESS private=ADDRESS"`, p.inv.Path)
+		return nil, bus.E(bus.Invalid,
+			`%s: there is no node; add a line such as NODE_1="n1 ssh=root@HOST public=ADDRESS private=ADDRESS"`, p.inv.Path)
 	}
 	for _, number := range slices.Sorted(maps.Keys(p.rows)) {
 		n, err := p.parseNode(p.rows[number])

@@ -196,7 +196,8 @@ func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 		// A slow replica cannot be told from a missing one here; refill checks that with the servers.
 		return term.CheckResult{
 			Code: 1,
-			Line: fmt.Sprintf("WARNING: %s was not heard in time about %d streams, which proves no damage; ask again: unibusctl cluster check --deep", name(missing), missing[name(missing)]),
+			Line: fmt.Sprintf("WARNING: %s was not heard in time about %d streams, which proves no damage; ask again: unibusctl cluster check --deep",
+				name(missing), missing[name(missing)]),
 		}
 	}
 	return term.CheckResult{Code: 0, Line: fmt.Sprintf("OK: all nodes have the same data in %d streams", len(all))}

@@ -133,9 +133,11 @@ func (h *Host) commandError(ctx context.Context, program string, err error, outp
 		switch {
 		case strings.Contains(l, "lease login as"):
 			return bus.E(bus.Unavailable, "%s: %s", h.Name,
-				term.OneLine(l)).WithHint("ssh=USER@HOST in the row of %s in the inventory: that user needs sudo without a password", h.Name)
+				term.OneLine(l)).
+				WithHint("ssh=USER@HOST in the row of %s in the inventory: that user needs sudo without a password", h.Name)
 		case strings.Contains(l, "is your shell clean"):
-			return bus.E(bus.Unavailable, "%s: the profile of the login shell prints something, which rsync takes for an answer", h.Name).WithHint("ssh %s true must print nothing: correct .bashrc there", h.SSH)
+			return bus.E(bus.Unavailable, "%s: the profile of the login shell prints something, which rsync takes for an answer", h.Name).
+				WithHint("ssh %s true must print nothing: correct .bashrc there", h.SSH)
 		case strings.Contains(l, "No space left"), strings.Contains(l, "ermission denied"), strings.Contains(l, "verification failed"):
 			detail = l
 		}

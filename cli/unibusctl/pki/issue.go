@@ -22,7 +22,8 @@ func (d Dir) Init(m Issuer, client *KeyPair, force bool) error {
 	for _, role := range CAs() {
 		for _, path := range []string{d.CAKey(role), d.CACert(role)} {
 			if term.Exists(path) && !force {
-				return bus.E(bus.Conflict, "%s exists already: a new authority would make every certificate of the old one worthless", path).
+				return bus.E(bus.Conflict,
+					"%s exists already: a new authority would make every certificate of the old one worthless", path).
 					WithHint("unibusctl pki verify --dir %s, or the same command with --force", d)
 			}
 		}

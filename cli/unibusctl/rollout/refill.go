@@ -193,9 +193,11 @@ func checkReplicasLost(
 			}
 		}
 		_, hasReplica := own[name]
-		broken := slices.ContainsFunc(faults[node], func(f sys.StoreFault) bool { return f.Kind == sys.FaultMissingStream && f.Stream == name })
+		broken := slices.ContainsFunc(faults[node],
+			func(f sys.StoreFault) bool { return f.Kind == sys.FaultMissingStream && f.Stream == name })
 		if !answered || others < stream.Replicas-1 || hasReplica && !broken {
-			return bus.E(bus.Unavailable, "%s was not heard in time about %s, which proves no damage: its store stays as it is", node, name).
+			return bus.E(bus.Unavailable,
+				"%s was not heard in time about %s, which proves no damage: its store stays as it is", node, name).
 				WithHint("the same command again, when the cluster is less busy")
 		}
 	}
@@ -257,7 +259,8 @@ func collectLosses(node string, compared []replica.Comparison) (refillResult, er
 	for _, c := range compared {
 		for _, d := range c.Differences {
 			if d.Node != node {
-				return v, bus.E(bus.Conflict, "the other nodes do not have the same data, and a refill could spread a loss: %s: %s", d.Stream, d.Found).
+				return v, bus.E(bus.Conflict,
+					"the other nodes do not have the same data, and a refill could spread a loss: %s: %s", d.Stream, d.Found).
 					WithHint("unibusctl --direct backup create, which reads damaged data from another node")
 			}
 			v.Differences = append(v.Differences, d)

@@ -182,14 +182,18 @@ func checkHarmfulReload(before []sys.Server, node string, varz sys.Varz) error {
 	least := 0
 	for i, s := range before {
 		if s.Name != node && s.Cluster != varz.Cluster.Name {
-			return bus.E(bus.Conflict, "its cluster.name is %s now, and that of %s is %s: the others will refuse its routes; change it back", term.Quote(varz.Cluster.Name), s.Name, term.Quote(s.Cluster))
+			return bus.E(bus.Conflict,
+				"its cluster.name is %s now, and that of %s is %s: the others will refuse its routes; change it back",
+				term.Quote(varz.Cluster.Name), s.Name, term.Quote(s.Cluster))
 		}
 		if i == 0 || s.MaxPayload < least {
 			least = s.MaxPayload
 		}
 	}
 	if varz.MaxPayload < least {
-		return bus.E(bus.Conflict, "max_payload is %d now, not %d: the server closes each client that sends a larger message; change it back, or repeat the command to accept it", varz.MaxPayload, least)
+		return bus.E(bus.Conflict,
+			"max_payload is %d now, not %d: the server closes each client that sends a larger message; change it back, or repeat the command to accept it",
+			varz.MaxPayload, least)
 	}
 	return nil
 }

@@ -188,7 +188,8 @@ func (n *Node) stepDownDamaged(ctx context.Context) {
 			if to == "" || s.Cluster.Leader != n.cfg.Node {
 				continue
 			}
-			answer, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.LEADER.STEPDOWN."+s.Name, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, to))
+			answer, err := nc.RequestWithContext(ctx,
+				"$JS.API.STREAM.LEADER.STEPDOWN."+s.Name, fmt.Appendf(nil, `{"placement":{"preferred":%q}}`, to))
 			if err == nil {
 				err = parseAPIError(answer.Data)
 			}
