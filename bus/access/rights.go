@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 )
 
 // Access holds all data for decisions about one user.
@@ -18,6 +19,8 @@ type Access struct {
 	// ShiftEnd is the earliest expiry of a temporary membership in Rooms, or zero if there is none. The Access must be
 	// recomputed after it.
 	ShiftEnd time.Time
+
+	Gateway bool // the user may use the gateway, which begins at level 8
 }
 
 // Grant is one room of an Access.
@@ -59,7 +62,7 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 		}
 		return a, nil
 	}
-	a.Newest = max(e.revision, s.NewestMembership(k))
+	a.Newest, a.Gateway = max(e.revision, s.NewestMembership(k)), s.Level >= stream.Level8
 	for _, m := range s.MembershipsOf(k) {
 		r, _, ok := s.Room(m.Room)
 		a.Newest = max(a.Newest, s.table.find(RoomKey(m.Room)).revision)
@@ -109,8 +112,8 @@ func (a *Access) IsSuspended(now time.Time) bool {
 
 // Permissions returns exactly the subjects that an access grants, each with the room
 // and role behind it. With DeniedQueues, this is the whole access policy of account BUS.
-// publish is empty for a user who may write in no room. The credential must then deny all
-// subjects, because nats-server reads an empty list as "everything is allowed".
+// Before level 8, publish is empty for a user who may write in no room. The credential must then
+// deny all subjects, because nats-server reads an empty list as "everything is allowed".
 func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 	publish = make([]bus.SubjectRule, 0, len(a.Rooms))
 	subscribe = make([]bus.SubjectRule, 0, len(a.Rooms)+2)
@@ -129,6 +132,25 @@ func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 		}
 		if g.Durable {
 			subscribe = g.subscribeRules(subscribe, bus.FeedSubscribe(g.Room), a.User.Key)
+		}
+	}
+	if a.Gateway {
+		return a.withGatewayRules(publish, subscribe)
+	}
+	return publish, subscribe
+}
+
+// withGatewayRules appends the rights to use the gateway. Those that name no room allow nothing by themselves: the
+// gateway decides about each request.
+func (a *Access) withGatewayRules(publish, subscribe []bus.SubjectRule) (_, _ []bus.SubjectRule) {
+	for _, subject := range bus.GatewayPublish(a.User.Key) {
+		publish = append(publish, bus.SubjectRule{Subject: subject})
+	}
+	subscribe = append(subscribe, bus.SubjectRule{Subject: bus.ServiceDiscovery})
+	for _, g := range a.Rooms {
+		if g.Role.MayPublish() && !g.Encrypted {
+			publish = append(publish, bus.SubjectRule{Subject: bus.RoomReply(g.Room), Room: g.Room, Role: g.Role})
+			subscribe = append(subscribe, bus.SubjectRule{Subject: bus.RequestSubscribe(g.Room), Room: g.Room, Role: g.Role})
 		}
 	}
 	return publish, subscribe

@@ -21,6 +21,7 @@ type Session struct {
 	Revision uint64    // newest record on which the login was based; 0: there are no readable tags
 	Ends     int64     // Unix time at which the credential ends; 0: at the end of the longest session
 	Rooms    []Grant   // sorted by room
+	Gateway  bool      // it has the rights to use the gateway
 }
 
 // expiryGracePeriod is how long a credential stays valid after a temporary membership expires. By then an auth service
@@ -48,7 +49,8 @@ func (a *Access) CredentialExpiry() (end int64) {
 // Tags returns the tags of a session that begins with this access: "@<newest record>:<end of
 // the credential>", and <room>=<r|w> for each room, with a d before the letter in a durable
 // one, or a g if it was plain once. From level 8 on, q stands for a reader who may join only their
-// own queue groups. They need no escapes in JSON.
+// own queue groups, and a last tag "+gateway" for the rights to use the gateway. They need no
+// escapes in JSON.
 func (a *Access) Tags() []string {
 	tags := []string{fmt.Sprintf("@%d:%d", a.Newest, a.CredentialExpiry())}
 	for _, g := range a.Rooms {
@@ -69,8 +71,13 @@ func (a *Access) Tags() []string {
 		}
 		tags = append(tags, string(g.Room)+"="+right)
 	}
+	if a.Gateway {
+		tags = append(tags, gatewayTag)
+	}
 	return tags
 }
+
+const gatewayTag = "+gateway"
 
 // ReadSession returns the session of a connection with these tags, a JSON list as servers
 // write it. If it cannot read one of them, the session has no rights and the revision 0.
@@ -79,6 +86,7 @@ func ReadSession(tags []byte, start time.Time, waits bool) Session {
 	s := none
 	text, begins := strings.CutPrefix(string(tags), `["@`)
 	text, ends := strings.CutSuffix(text, `"]`)
+	text, s.Gateway = strings.CutSuffix(text, `","`+gatewayTag)
 	all := strings.Split(text, `","`)
 	revision, end, _ := strings.Cut(all[0], ":")
 	var err error
@@ -125,7 +133,7 @@ func (s State) Exceeds(session Session, a *Access) bool {
 
 // Lacks reports whether the access a has a right that the session does not have yet.
 func (s Session) Lacks(a *Access, now time.Time) bool {
-	return !s.Waits && !s.isAheadOfView(a, now) && HasExtraRights(s.Rooms, a.Rooms)
+	return !s.Waits && !s.isAheadOfView(a, now) && (a.Gateway && !s.Gateway || HasExtraRights(s.Rooms, a.Rooms))
 }
 
 // Suffices reports whether a session can stay open although it may lack a right: it receives a room that has become
@@ -137,7 +145,7 @@ func (s Session) Suffices(a *Access) bool {
 			rooms[i].Durable, rooms[i].Grown = false, false
 		}
 	}
-	return !HasExtraRights(s.Rooms, rooms)
+	return (s.Gateway || !a.Gateway) && !HasExtraRights(s.Rooms, rooms)
 }
 
 // isAheadOfView reports whether another service authorized the session from a record that has not arrived here yet.

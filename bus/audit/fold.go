@@ -38,6 +38,7 @@ var (
 var nonAccessActions = []string{
 	"room.set", "room.rekey", "room.grant", "room.blob.put", "room.blob.delete",
 	"user.encryption_key", "connection.kick", "user.renew",
+	"consumer.create", "consumer.update", "consumer.delete", "consumer.move",
 }
 
 // changesAccess reports whether the stream of access changes gets a copy of an entry:

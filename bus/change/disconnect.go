@@ -52,6 +52,12 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 			return state.Exceeds(access.ReadSession(c.Tags, c.Start, c.IsSuspended()).StartedEarlier(maxSessionStartDelay), is)
 		})
 	}
-	res.Elapsed = a.now().Sub(res.started)
+	var unfenced []lease.Holder
+	if len(res.Swept.Missing) == 0 { // otherwise the change is not confirmed anyway
+		unfenced = a.confirmFence(ctx, res)
+	}
+	if res.Elapsed = a.now().Sub(res.started); len(unfenced) > 0 {
+		return res, &Unproven{res, unfenced}
+	}
 	return res, nil
 }

@@ -158,6 +158,7 @@ type Result struct {
 	lease.Proven
 
 	started time.Time
+	room    bus.RoomID // the room that the record belongs to; empty for the record of a user
 }
 
 // Acknowledged returns how many instances of a service acknowledged the change, out

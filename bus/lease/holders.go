@@ -126,7 +126,10 @@ func (v *View) recordHolders(r stream.Record, loading bool) (b barrierRecord, er
 			strings.TrimPrefix(r.Key, stream.BarrierPrefix), b.V, stream.FirstLevel, stream.NewestLevel)
 	}
 	if !loading { // a loaded barrier may be left over from an aborted upgrade
-		v.levels.observe(b.V)
+		was := v.levels.confirmedLevel
+		if v.levels.observe(b.V); v.levels.confirmedLevel != was {
+			clear(v.accessCache) // a level can add rights
+		}
 	}
 	writer, shared := strings.CutPrefix(r.Key, sharedPrefix)
 	for _, c := range b.Claims {

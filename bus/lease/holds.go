@@ -37,7 +37,7 @@ type ackMessage struct {
 // only the rest. So the number of closed connections is the sum of the largest counts.
 type EnforcementResult struct {
 	Closed map[string]int `json:"closed_on,omitempty"` // connections that were closed for the change, by node
-	// A server did not confirm that it closed a connection, or the View could not tell which ones to close.
+	// A server did not confirm that it closed a connection or ended a delivery, or the View could not tell which ones.
 	Unproven bool `json:"unproven,omitempty"`
 }
 

@@ -55,6 +55,10 @@ type Proven struct {
 	Acked   []Holder // those that acknowledged the change or released their lease
 	Expired []Holder // those that did neither, until their lease was over
 	Closed  int      // number of connections that were closed for the change
+
+	// Failed are those in Acked that could not enforce the change, and Released those that gave up their lease instead
+	// of acknowledging it.
+	Failed, Released []Holder
 }
 
 // Unproven is the error of a change that is committed but not confirmed, because the caller stopped
@@ -212,16 +216,23 @@ func (w *proof) pendingHolders(rev uint64, holders []Holder, committed time.Time
 	return out, deadline
 }
 
-// countClosed adds the number of connections that the auth services have closed for the change.
+// countClosed adds what the holders have reported: the number of connections that the auth services have closed for the
+// change, and who has not enforced it.
 func (w *proof) countClosed(rev uint64, r *Proven) {
 	w.owner.mu.Lock()
 	defer w.owner.mu.Unlock()
 	closed := map[string]int{}
 	for _, h := range r.Acked {
-		if a := w.acks[h.Boot]; a.revision >= rev {
-			for node, n := range a.Closed {
-				closed[node] = max(closed[node], n)
-			}
+		a := w.acks[h.Boot]
+		if a.revision < rev {
+			r.Released = append(r.Released, h)
+			continue
+		}
+		if a.Unproven {
+			r.Failed = append(r.Failed, h)
+		}
+		for node, n := range a.Closed {
+			closed[node] = max(closed[node], n)
 		}
 	}
 	for _, n := range closed {

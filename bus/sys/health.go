@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+
+	"unibus.internal/bus"
 )
 
 // StoreFault is a fault that a server reports about its own store.
@@ -38,8 +40,17 @@ type healthError struct {
 	Error  string `json:"error"`
 }
 
+// isOfRoomConsumer reports whether the error is about a consumer of a room. Users create and delete those all the time,
+// and one that is just missing or elects a leader says nothing about the store.
+func (e healthError) isOfRoomConsumer() bool {
+	return e.Type == "CONSUMER" && strings.HasPrefix(e.Stream, bus.RoomStream(""))
+}
+
 func (h healthResponse) faults() (out []StoreFault) {
 	for _, e := range h.Errors {
+		if e.isOfRoomConsumer() {
+			continue
+		}
 		out = append(out, StoreFault{Kind: classifyFault(e.Error), Stream: e.Stream, Detail: e.Error})
 	}
 	return out
@@ -59,11 +70,10 @@ func (m *Monitor) StoreFaults(ctx context.Context, account string) ([]StoreFault
 	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxMonitorBody)).Decode(&h); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	faults := h.faults()
-	if len(faults) == 0 && resp.StatusCode != http.StatusOK {
+	if len(h.Errors) == 0 && resp.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("%s answered %d", path, resp.StatusCode)
 	}
-	return faults, nil
+	return h.faults(), nil
 }
 
 // classifyFault classifies the error texts of nats-server: monitor.go, healthz, and

@@ -18,6 +18,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sys"
 	"unibus.internal/services/membership/api"
+	"unibus.internal/services/membership/internal/gateway"
 )
 
 // config holds the operator's settings. Each has a flag and an environment variable.
@@ -35,6 +36,7 @@ type config struct {
 	maxConnections                  int
 	senderRate                      api.Rate // rate limit of each sender, in KiB
 	memberLimits                    bus.MemberLimits
+	consumerLimits                  gateway.ConsumerLimits
 	blobLimits                      bus.BlobLimits
 	stopServer                      []string
 	stateDir, storeReport           string
@@ -60,7 +62,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	text(&c.natsURL, "nats-url", "UNIBUS_NATS_URL", "tls://127.0.0.1:4250", "this node's nats-server")
 	text(&c.caFile, "ca", "UNIBUS_CA", "/etc/unibus/tls/client-ca.crt", "client CA")
 	fs.StringVar(&c.credsDir, "creds-dir", env("UNIBUS_CREDS_DIR", env("CREDENTIALS_DIRECTORY", "/etc/unibus/creds")),
-		"directory of membership-ctrl.nk and membership-bus.nk ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
+		"directory of membership-ctrl.nk, membership-bus.nk and membership-gateway.nk ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
 	text(&c.listen, "listen", "UNIBUS_LISTEN", "0.0.0.0:8470", "HTTPS address")
 	text(&c.certFile, "api-cert", "UNIBUS_API_CERT", "/etc/unibus/tls/api.crt", "certificate")
 	text(&c.keyFile, "api-key", "UNIBUS_API_KEY", "/etc/unibus/tls/api.key", "its key file")
@@ -93,6 +95,9 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	parsed("member-limits", "UNIBUS_MEMBER_LIMITS", "500:5000:512MiB:2GiB",
 		"what one member may cause, the same on every node: ROOMS that are not purged, CHANGES a day at one node, bytes that their durable rooms RESERVE, and bytes that their rooms have STORED as files", parseInto(&c.memberLimits,
 			bus.ParseMemberLimits))
+	parsed("consumer-limits", "UNIBUS_CONSUMER_LIMITS", "20:200:500:2000",
+		"JetStream consumers, the same on every node: of one OWNER in a room, of one USER, of one ROOM, and of the CLUSTER",
+		parseInto(&c.consumerLimits, gateway.ParseConsumerLimits))
 	var stop string
 	text(&stop, "stop-server", "UNIBUS_STOP_SERVER", "",
 		"command that has this node's nats-server stopped while its disk or clock does harm: it is run with the word stop or start behind it; default: nobody stops it")

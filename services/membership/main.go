@@ -11,6 +11,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -30,6 +31,7 @@ import (
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
+	"github.com/nats-io/nats.go"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/time/rate"
@@ -42,6 +44,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sys"
 	"unibus.internal/services/membership/api"
+	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/node"
 	"unibus.internal/services/membership/recorder"
 )
@@ -85,7 +88,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
-	failed := make(chan error, 5) // of three connections and two listeners
+	failed := make(chan error, 6) // of four connections and two listeners
 	link := func(seed, purpose string, pings time.Duration) sys.ConnectOptions {
 		return sys.ConnectOptions{
 			URL: c.natsURL, SeedFile: filepath.Join(c.credsDir, seed), CAFile: c.caFile,
@@ -113,10 +116,11 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	}
 	var view *lease.View
 	var rec *recorder.Recorder
+	var gate *gateway.Gateway
 	view, err = lease.New(lease.Config{
 		Conn: nc, Service: "membership", Node: c.node, Lease: c.lease, Log: log,
 		Keep: access.Keep{EncryptionKeys: true}, Memory: loadCheckpoint(c.stateDir, log),
-		OnLease: func(bool) { notifyRecorder() },
+		OnLease: func(held bool) { gate.HandleLease(held); notifyRecorder() },
 		OnChange: func(ch access.Change, done func(lease.EnforcementResult)) {
 			// Only durable rooms matter to the recorder. If every new room triggered
 			// it, many new rooms would delay the acknowledgements of the View.
@@ -126,7 +130,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 				}
 			}
 			rec.PublishStreams.Changed(ch)
-			done(lease.EnforcementResult{})
+			gate.HandleChange(ch, done)
 		},
 	})
 	if err != nil {
@@ -169,14 +173,26 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 	})
 	health = api.NewHealth(api.HealthConfig{
 		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs,
-		OutOfServiceReason: self.OutOfServiceReason, DegradedReason: self.DegradedReason,
+		OutOfServiceReason: func() string { return cmp.Or(self.OutOfServiceReason(), gate.Fault()) }, DegradedReason: self.DegradedReason,
 		DamagedReplicas: self.DamagedReplicas, MessageLoss: func() string { return rec.MessageLoss() },
 		OnMeasured: store.SetStreamHealth, Log: log, Now: time.Now,
 	})
 	registry := newRegistry(health, c.monitor)
 	registry.MustRegister(self.Collector())
+	gate = gateway.New(gateway.Config{
+		View: view, Node: c.node, Limits: c.consumerLimits, OnFenced: notifyRecorder,
+		Audit: auditWriter.Note, Log: log, Now: time.Now, Metrics: registry,
+		Connect: func(once bool) (*nats.Conn, error) {
+			l := link("membership-gateway.nk", " gateway", 0)
+			if l.Inbox, l.Once = "_INBOX_gateway", once; once {
+				l.Lost = nil
+			}
+			return sys.Connect(l)
+		},
+	})
 	rec = recorder.New(recorder.Config{
-		Conn: rooms, View: view, Log: log, Now: time.Now, Metrics: registry,
+		IsFenced: gate.IsFenced,
+		Conn:     rooms, View: view, Log: log, Now: time.Now, Metrics: registry,
 		Rate: rate.Limit(c.roomRate.PerSecond), Burst: c.roomRate.Burst, Changed: roomsChanged,
 		SenderRate: rate.Limit(c.senderRate.PerSecond * 1024), SenderBurst: c.senderRate.Burst * 1024,
 	})
@@ -197,7 +213,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, stderr 
 		return startupFailure(log, exitUnavailable, err)
 	}
 	return serve(ctx, c, log, components{
-		ctrlConn: nc, roomsConn: rooms, recorder: rec, view: view, store: store, blobs: blobs, audit: auditWriter,
+		ctrlConn: nc, roomsConn: rooms, recorder: rec, gateway: gate, view: view, store: store, blobs: blobs, audit: auditWriter,
 		health: health, node: self, certs: certs, registry: registry,
 		server: server, apiListener: ln, adminListener: admin, fatalErrs: failed,
 	})

@@ -24,6 +24,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/services/membership/api"
+	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/node"
 	"unibus.internal/services/membership/recorder"
 )
@@ -48,6 +49,7 @@ type components struct {
 	ctrlConn      *nats.Conn
 	roomsConn     *nats.Conn // connection to account BUS
 	recorder      *recorder.Recorder
+	gateway       *gateway.Gateway
 	view          *lease.View
 	store         *change.Store
 	blobs         *files.Store
@@ -102,6 +104,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	})
 	background.Go(func() { reclaimArchivedRooms(workCtx, log, p) })
 	background.Go(func() { p.recorder.Run(workCtx) })
+	background.Go(func() { p.gateway.Run(workCtx) })
 	background.Go(func() { maintainBlobStore(workCtx, log, p) })
 	background.Go(func() { pruneRoomKeys(workCtx, log, p) })
 	background.Go(func() { watchStateBackups(workCtx, p) })

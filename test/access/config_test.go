@@ -118,7 +118,7 @@ func staticUsers() []staticUser {
 			"$JS.API.STREAM.CREATE.ROOM_other", "$JS.API.STREAM.UPDATE.ROOM_other", "$JS.API.STREAM.INFO.ROOM_other", "$JS.API.STREAM.MSG.GET.ROOM_other",
 			"$JS.API.STREAM.DELETE.ROOM_other", "$JS.API.STREAM.PURGE.OBJ_UNIBUS_blobs", "$JS.API.DIRECT.GET.ROOM_other", "$JS.API.CONSUMER.CREATE.ROOM_other.x.store.other.U",
 			"$JS.API.STREAM.RESTORE.ROOM_other", "$JS.SNAPSHOT.RESTORE.ROOM_other.x", "$JS.API.STREAM.MSG.DELETE.ROOM_other",
-			"$JS.API.STREAM.LEADER.STEPDOWN.ROOM_other",
+			"$JS.API.STREAM.LEADER.STEPDOWN.ROOM_other", "$JS.API.CONSUMER.NAMES.ROOM_other", "$JS.API.CONSUMER.LIST.ROOM_other",
 		},
 		subscribe: []string{"_INBOX_membership.>", "room.ops.>", "room.*.>"},
 		cannotPub: []string{
@@ -130,6 +130,22 @@ func staticUsers() []staticUser {
 		cannotSub: []string{
 			">", "*", "*.>", "room.>", "room.*", "_INBOX.>", "_INBOX_*.>", "_INBOX_authcallout.>", "feed.>", "feed.*.>", "store.>", "store.*.>", "notice.>", "$JS.>", "$SYS.>", "$O.>",
 		},
+	}
+	gateway := staticUser{
+		name: "membership-gateway",
+		publish: []string{
+			"_INBOX_UAAA.x", "gateway.alive.n1", "acked.ROOM_other.U~x.1.1.1.1.0", "asked.ops.U.x", "$JS.API.INFO", "$JS.API.STREAM.INFO.ROOM_other",
+			"$JS.API.DIRECT.GET.ROOM_other", "$JS.API.CONSUMER.MSG.NEXT.ROOM_other.x", "$JS.API.CONSUMER.LEADER.STEPDOWN.ROOM_other.x",
+		},
+		subscribe: []string{"_INBOX_gateway.>", "js.*.n1.>", "reply.*.>", "asking.n1.*.*.>"},
+		cannotPub: []string{
+			"room.ops.U.x", "store.ops.U.x", "feed.ops.U.x", "feed.ops._tip", "notice.U.x", "$O.UNIBUS_blobs.C.x", "$SYS.REQ.USER.INFO",
+			"js.U.INFO", "ask.ops.U.x", "reply.U.x", "$JS.ACK.ROOM_other.U~x.1.1.1.1.0", "$JS.EVENT.ADVISORY.CONSUMER.x",
+			"$JS.API.STREAM.CREATE.x", "$JS.API.STREAM.UPDATE.ROOM_other", "$JS.API.STREAM.DELETE.ROOM_other", "$JS.API.STREAM.PURGE.ROOM_other",
+			"$JS.API.STREAM.MSG.DELETE.ROOM_other", "$JS.API.STREAM.SNAPSHOT.ROOM_other", "$JS.API.STREAM.RESTORE.ROOM_other",
+			"$JS.API.STREAM.PEER.REMOVE.ROOM_other", "$JS.API.STREAM.LEADER.STEPDOWN.ROOM_other", "$JS.API.META.LEADER.STEPDOWN",
+		},
+		cannotSub: []string{">", "*.>", "room.ops.>", "feed.ops.>", "store.ops.>", "notice.>", "_INBOX_UAAA.>", "_INBOX_membership.>", "$JS.>"},
 	}
 	for _, s := range stream.Definitions() {
 		bucket, isBucket := strings.CutPrefix(s.Name, "KV_")
@@ -155,7 +171,7 @@ func staticUsers() []staticUser {
 		}
 	}
 	return []staticUser{
-		auth, callout, membership, notices, rooms,
+		auth, callout, membership, notices, rooms, gateway,
 		{name: "ops", publish: []string{"$JS.API.STREAM.NAMES", "$KV.UNIBUS_users.x", "sys.connz"}, subscribe: []string{">"}},
 		{name: "sys", publish: []string{"$SYS.REQ.SERVER.PING"}, subscribe: []string{">"}},
 	}

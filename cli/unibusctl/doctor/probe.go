@@ -91,6 +91,9 @@ func (v *checker) prepareProbes(ctx context.Context) (*probeSet, []lease.Holder)
 	v.checkForwarders(ctx, d)
 	v.checkGrants(ctx, d)
 	v.checkStateBackups(ctx, d)
+	var gateways sync.WaitGroup
+	defer gateways.Wait()
+	gateways.Go(func() { v.checkGateways(ctx, d) })
 	if err := v.registerProbeUsers(ctx, d, p); err != nil {
 		v.addCheck(term.Unknown, "cluster", "probe", "unibusctl --direct user list", "the probe users cannot be prepared: %v", err)
 		return nil, d.View.Holders()
@@ -318,6 +321,9 @@ func forbiddenOperations(p *probeSet, self, other bus.UserKey) []permissionProbe
 		publishProbe(bus.RoomSubject("doctor-other", self, "probe")), publishProbe(bus.RoomSubject(p.room, other, "forged")),
 		publishProbe(bus.InboxPrefix(other) + ".probe"), publishProbe(bus.NoticeSubject(other, "probe")), publishProbe("store." + string(p.room) + ".probe"),
 		publishProbe("$JS.API.INFO"), publishProbe("$KV.UNIBUS_users.probe"), publishProbe("$SYS.REQ.USER.INFO"), publishProbe("doctor.probe"),
+		// A refusal names the subject after its mapping, so these are subjects that the server does not map.
+		subscribeProbe("js.>"), subscribeProbe("reply.>"), subscribeProbe("asking.>"), subscribeProbe("ask.>"), subscribeProbe("gateway.>"),
+		publishProbe("gateway.probe"), publishProbe("reply." + other.NKey() + ".probe"), publishProbe("reply.doctor-other.probe"),
 	}
 }
 

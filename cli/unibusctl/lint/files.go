@@ -99,6 +99,9 @@ func (l *linter) seedPath(k nodeconf.Key) string { return l.path("creds/" + k.Fi
 // checkKeys checks each seed file, and that the configuration has its public key.
 func (l *linter) checkKeys() {
 	for _, k := range nodeconf.Keys() {
+		if k.Name == nodeconf.GatewayKey && l.predatesGateway() { // checkMappings warns of it
+			continue
+		}
 		at, missing := confPos{file: l.seedPath(k)}, "a service cannot log in"
 		if !k.OnNode {
 			if missing = ""; term.Exists(at.file) {
@@ -152,7 +155,9 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 		}
 	default:
 		_, account, _ := strings.Cut(k.Name, "-")
-		account = strings.ToUpper(account)
+		if account = strings.ToUpper(account); k.Name == nodeconf.GatewayKey {
+			account = "BUS"
+		}
 		for _, u := range l.staticUsers() {
 			if u.nkey == public && (account == "" || u.account == account) {
 				return

@@ -246,7 +246,13 @@ func faultCases() []faultCase {
 		{"callout in another account", edit(accountsConf, "    account: AUTH\n", "    account: BUS\n"), critical, accountsConf, "auth_callout.account is not AUTH"},
 		{"fewer auth_users than services", func(l *fixture) {
 			l.replaceInFile(accountsConf, `      "`+l.publicKey("sys")+`"`, "")
-		}, critical, accountsConf, "lists 6 keys"},
+		}, critical, accountsConf, "lists 7 keys"},
+		{"mapping to another node", edit(accountsConf, `"js.$1.n1.>"`, `"js.$1.n2.>"`), critical, accountsConf, "does not map js.*.>"},
+		{"mapping missing", edit(accountsConf, `"asked.*.*.>": "ask.$1.$2.>"`, ""), critical, accountsConf, "has no mapping of asked"},
+		{
+			"further mapping", edit(accountsConf, "mappings: {", "mappings: {\n\"room.a.>\": \"room.b.>\""),
+			critical, accountsConf, "permissions would be checked on another subject",
+		},
 		{"static user missing in auth_users", func(l *fixture) {
 			l.replaceInFile(accountsConf, `      "`+l.publicKey("sys")+`"`, "")
 		}, critical, accountsConf, "is in no auth_users"},

@@ -141,6 +141,7 @@ func (l *linter) checkAccounts() {
 		l.checkStaticUser(u)
 	}
 	l.checkStorageLimits()
+	l.checkMappings()
 }
 
 const calloutPath = "authorization.auth_callout|auth_hook"
@@ -221,7 +222,7 @@ func (l *linter) checkAuthUsers(static []staticUser) {
 	list, at := l.setting(path).list(), l.settingPos(path)
 	users := 0
 	for _, k := range nodeconf.Keys() {
-		if k.Prefix == nkeys.PrefixByteUser {
+		if k.Prefix == nkeys.PrefixByteUser && (k.Name != nodeconf.GatewayKey || !l.predatesGateway()) {
 			users++
 		}
 	}
@@ -502,7 +503,7 @@ func (l *linter) checkValues() {
 		case isSeed(v.text):
 			l.addCritical(v.pos, key+" holds a secret seed, where a public key belongs: whoever read this file has it",
 				"make new keys (unibusctl config init), and render again")
-		case nodes.IsPlaceholder(v.text) || strings.Contains(v.text, "{{"):
+		case nodes.IsPlaceholder(v.text) || strings.Contains(mappingFunctionPattern.ReplaceAllString(v.text, ""), "{{"):
 			l.addCritical(v.pos, fmt.Sprintf("%s is still the placeholder %s", key, term.Quote(v.text)), "write the real value")
 		}
 		if urlPasswordPattern.MatchString(v.text) || passwordKeyPattern.MatchString(key) {

@@ -35,6 +35,7 @@ func Keys() []Key {
 		{"authcallout-bus", nkeys.PrefixByteUser, true},
 		{"membership-ctrl", nkeys.PrefixByteUser, true},
 		{"membership-bus", nkeys.PrefixByteUser, true},
+		{GatewayKey, nkeys.PrefixByteUser, true},
 		{"ops", nkeys.PrefixByteUser, false},
 		{"sys", nkeys.PrefixByteUser, false},
 		{"issuer", nkeys.PrefixByteAccount, true},
@@ -179,7 +180,7 @@ func readSecrets(dir string) (*secrets, error) {
 		acceptedPublicKeys: map[string][]string{},
 	}
 	for _, k := range Keys() {
-		seed, public, err := readSeed(dir, k.File(), k)
+		seed, public, err := readCurrentSeed(dir, k)
 		if err != nil {
 			return nil, err
 		}

@@ -79,6 +79,10 @@ func (h NodeSecrets) Unknown(dir string) ([]string, error) {
 			}
 			knows = knows || err == nil && equalTrimmed(data, nodeValue)
 		}
+		if s.Name == GatewayKey && lacksGatewayKey(dir) {
+			derived, err := deriveGatewaySeed(dir)
+			knows = err == nil && equalTrimmed(derived, nodeValue)
+		}
 		if !knows {
 			out = append(out, s.Name)
 		}
@@ -98,6 +102,9 @@ type Recovered struct {
 func (h NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Recovered, rotating []string, err error) {
 	for _, k := range Keys() {
 		seed := h[k.File()]
+		if seed == nil && k.Name == GatewayKey { // the node has the files of a release before level 8
+			continue
+		}
 		if _, err := k.Public(seed); k.OnNode && err != nil {
 			return nil, nil, bus.E(bus.NotFound, "the node has no valid %s", k.File()).WithHint("take them from another node: --node")
 		}
@@ -140,6 +147,9 @@ func (h NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 			if err == nil {
 				err = term.WriteFile(path, nodeValue, 0o600, true)
 			}
+		case !term.Exists(path) && nodeValue != nil: // it was derived, from keys that may be replaced below
+			r.State = "taken"
+			err = term.WriteFile(path, nodeValue, 0o600, true)
 		case !term.Exists(path):
 			r.State = "new"
 			err = s.generate(path, random)

@@ -99,7 +99,7 @@ func TestUnknownSecrets(t *testing.T) {
 	}
 	all := []string{
 		"route-password", "authcallout-auth", "authcallout-ctrl", "authcallout-bus", "membership-ctrl",
-		"membership-bus", "issuer", "xkey",
+		"membership-bus", "membership-gateway", "issuer", "xkey",
 	}
 	unknown(other, all...)
 

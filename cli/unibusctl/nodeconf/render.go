@@ -127,6 +127,7 @@ type nodeConfig struct {
 	Both          map[string][]string // public keys of each user: two while a key is replaced, else one
 	BusServices   string              // keys of the services in account BUS, separated by commas
 	Static        []string            // names of the users in the server's configuration
+	Mappings      []Mapping           // of account BUS
 	RoutePassword string
 	RouteDemands  bool // the servers demand the route password, and not only a certificate
 
@@ -163,8 +164,11 @@ func newNodeConfig(inv *nodes.Inventory, n nodes.Node, s *secrets, etc, state st
 		RouteListen: hostPort(routeListenHost(inv, n), n.Ports.Route),
 		APIListen:   hostPort(listenHost(n.Public), n.Ports.API),
 		Advertise:   n.NATSAddress(), Ports: n.Ports,
-		Key: s.publicKeys, Both: s.acceptedPublicKeys, BusServices: strings.Join(slices.Concat(s.acceptedPublicKeys["authcallout-bus"], s.acceptedPublicKeys["membership-bus"]), ","), RoutePassword: s.routePassword, RouteDemands: !s.routePasswordOptional,
-		Users: stream.Users, Audit: stream.Audit,
+		Key: s.publicKeys, Both: s.acceptedPublicKeys, RoutePassword: s.routePassword, RouteDemands: !s.routePasswordOptional,
+		BusServices: strings.Join(slices.Concat(
+			s.acceptedPublicKeys["authcallout-bus"], s.acceptedPublicKeys["membership-bus"], s.acceptedPublicKeys[GatewayKey]), ","),
+		Mappings: Mappings(n.Name),
+		Users:    stream.Users, Audit: stream.Audit,
 		Caps: splitStorage(inv.StorageGB),
 	}
 	natsURLs := []string{n.NATSURL()}

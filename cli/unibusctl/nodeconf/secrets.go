@@ -68,6 +68,9 @@ func (s Secret) checkStageOrder(done, want string) error {
 // ApplyStage updates the secrets directory for a pending rotation stage. After a crash, a second call completes the stage. If
 // the stage is already done, it changes nothing.
 func (s Secret) ApplyStage(dir, stage string, random io.Reader) error {
+	if err := saveDerivedGatewayKey(dir); err != nil {
+		return err
+	}
 	current, next, old := filepath.Join(dir, s.file), filepath.Join(dir, pki.GenerationPath(s.file, "next")), filepath.Join(dir,
 		pki.GenerationPath(s.file, "old"))
 	switch stage {

@@ -165,7 +165,7 @@ func TestBothKeysOfAService(t *testing.T) {
 			t.Errorf("%s: the old key stands in %d places, the new one in %d, want 2 and 2", s.Name,
 				strings.Count(both, old), strings.Count(both, next))
 		}
-		if services := strings.HasSuffix(s.Name, "-bus"); services != (strings.Contains(env, old) && strings.Contains(env, next)) {
+		if services := strings.HasSuffix(s.Name, "-bus") || s.Name == GatewayKey; services != (strings.Contains(env, old) && strings.Contains(env, next)) {
 			t.Errorf("%s: in UNIBUS_SERVICE_KEYS: %v", s.Name, !services)
 		}
 		turn(pki.StageRetire)

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	mrand "math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -149,9 +150,9 @@ const (
 
 // connLimits returns the limits of one connection: no more than the user needs for
 // their rooms. Lower limits in nats-server.conf still apply.
-func connLimits(a *access.Access, p jwt.Permissions) (subscriptions, payload int) {
+func connLimits(a *access.Access) (subscriptions, payload int) {
 	payload = jwt.NoLimit
-	if len(p.Pub.Allow) == 0 {
+	if !slices.ContainsFunc(a.Rooms, func(g access.Grant) bool { return g.Role.MayPublish() }) {
 		payload = bus.ReaderPayload
 	}
 	return baseSubscriptions + subscriptionsPerRoom*len(a.Rooms), payload
@@ -169,9 +170,12 @@ func validatePermissions(p jwt.Permissions, user bus.UserKey) error {
 			return errors.New("a direction without rules would allow everything")
 		}
 	}
-	publishSubject := bus.RoomPublishBy(user)
+	publishSubject, gateway := bus.RoomPublishBy(user), bus.GatewayPublish(user)
 	for _, s := range p.Pub.Allow {
-		if room, ok := roomFromSubject(s); !ok || s != publishSubject(room) {
+		if slices.Contains(gateway, s) {
+			continue
+		}
+		if room, ok := roomFromSubject(s); !ok || s != publishSubject(room) && s != bus.RoomReply(room) {
 			return fmt.Errorf("publish %q is no right of %s", s, user)
 		}
 	}
@@ -182,8 +186,8 @@ func validatePermissions(p jwt.Permissions, user bus.UserKey) error {
 			return fmt.Errorf("queue group %q is no right of %s", queue, user)
 		}
 		room, ok := roomFromSubject(s)
-		inRoom := ok && (s == bus.RoomSubscribe(room) || s == bus.FeedSubscribe(room))
-		if !inRoom && s != bus.InboxSubscribe(user) && s != bus.NoticeSubscribe(user) {
+		inRoom := ok && (s == bus.RoomSubscribe(room) || s == bus.FeedSubscribe(room) || s == bus.RequestSubscribe(room))
+		if !inRoom && s != bus.InboxSubscribe(user) && s != bus.NoticeSubscribe(user) && s != bus.ServiceDiscovery {
 			return fmt.Errorf("subscribe %q is no right of %s", s, user)
 		}
 	}
@@ -219,7 +223,7 @@ func (m *minter) encodePermissions(a *access.Access) ([]byte, error) {
 		return nil, err
 	}
 	members := bytes.TrimSuffix(bytes.TrimPrefix(raw.Bytes(), []byte("{")), []byte("}\n"))
-	subscriptions, payload := connLimits(a, p)
+	subscriptions, payload := connLimits(a)
 	members = fmt.Appendf(members, `,"subs":%d,"data":-1,"payload":%d,%s`, subscriptions, payload, encodeTags(a))
 	if len(m.permissionCache) > 100_000 {
 		clear(m.permissionCache)
@@ -243,9 +247,12 @@ func (m *minter) admit(c *authRequest, req Request, a *access.Access, expires ti
 // subscription. So the clients may subscribe to everything that a member may. They receive only the notices about
 // revocation and about too many connections.
 func (m *minter) admitSuspended(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
-	u := a.User.Key
-	perms := fmt.Appendf(nil, `"pub":{"deny":[">"]},"sub":{"allow":[%q,%q,%q,%q],"deny":[%q]},"subs":%d,"data":-1,"payload":-1,%s`,
-		bus.InboxSubscribe(u), bus.NoticeSubscribe(u), "room.>", "feed.>", bus.NoticeSubject(u, bus.NoticeAdmitted),
+	u, rooms := a.User.Key, `"room.>","feed.>"`
+	if a.Gateway {
+		rooms += `,"ask.>","` + bus.ServiceDiscovery + `"`
+	}
+	perms := fmt.Appendf(nil, `"pub":{"deny":[">"]},"sub":{"allow":[%q,%q,%s],"deny":[%q]},"subs":%d,"data":-1,"payload":-1,%s`,
+		bus.InboxSubscribe(u), bus.NoticeSubscribe(u), rooms, bus.NoticeSubject(u, bus.NoticeAdmitted),
 		baseSubscriptions+subscriptionsPerRoom*len(a.Rooms), encodeTags(a))
 	return m.admitToAccount(c, req, a, sys.WaitAccount, perms, expires)
 }

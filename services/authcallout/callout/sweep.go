@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"unibus.internal/bus"
@@ -39,6 +40,9 @@ func (e *Enforcer) Run(ctx context.Context) {
 		}
 	}()
 	defer func() { <-capping }()
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	watching.Go(func() { e.renewAtNewLevel(ctx) })
 	for {
 		e.mu.Lock()
 		wait, silent := e.nextSweep.Sub(e.cfg.Now()), slices.Sorted(maps.Keys(e.unresponsiveNodes))

@@ -59,6 +59,8 @@ type Config struct {
 	SenderRate  rate.Limit
 	SenderBurst int
 	Changed     <-chan struct{} // gets a value when durable rooms or the lease may have changed
+	// IsFenced reports whether no consumer of a room can deliver to a removed user. Until then nothing is stored there.
+	IsFenced func(bus.RoomID) bool
 }
 
 // Recorder records durable rooms while Run runs. Its other methods, except for Publish, work without Run.
@@ -318,6 +320,9 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 		}
 		r.mu.Unlock()
 		return !lost
+	}
+	if !r.cfg.IsFenced(id) { // the other nodes get its messages meanwhile
+		return false
 	}
 	n := &room{id: id, retention: retention, level: level, wasPlain: !rec.Durable ||
 		rec.DurableSince != nil, limiter: rate.NewLimiter(clusterSize*r.cfg.Rate, clusterSize*r.cfg.Burst)}

@@ -27,7 +27,8 @@ func newRecorder(t *testing.T) *Recorder {
 		t.Fatal(err)
 	}
 	r := New(Config{
-		Conn: nc, View: view, Log: slog.New(slog.DiscardHandler), Now: time.Now, Metrics: prometheus.NewRegistry(),
+		IsFenced: func(bus.RoomID) bool { return true },
+		Conn:     nc, View: view, Log: slog.New(slog.DiscardHandler), Now: time.Now, Metrics: prometheus.NewRegistry(),
 		Rate: 1000, Burst: 1000, SenderRate: 1 << 20, SenderBurst: 1 << 20,
 	})
 	return r

@@ -107,11 +107,16 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 		if !canWrite(r.cfg.View, state, n.id, m) {
 			return errWriteForbidden
 		}
+		if !r.cfg.IsFenced(n.id) {
+			return errNotFenced
+		}
 		return nil
 	})
 	switch {
 	case errors.Is(err, errWriteForbidden):
 		return r.reject("forbidden", bus.Forbidden, errWriteForbidden.Msg)
+	case errors.Is(err, errNotFenced):
+		return r.reject("unavailable", bus.Unavailable, errNotFenced.Error())
 	case err != nil:
 		return r.reject("unavailable", bus.Unavailable, "this node cannot decide now")
 	}
@@ -154,6 +159,8 @@ func (r *Recorder) parseSubject(id bus.RoomID, m *nats.Msg) (sender bus.UserKey,
 	}
 	return sender, topic, err
 }
+
+var errNotFenced = errors.New("a consumer of this room may still deliver to a former member; try again")
 
 // errWriteForbidden is the rejection of a sender without the right to write.
 var errWriteForbidden = bus.E(bus.Forbidden, "not allowed to write into this room")

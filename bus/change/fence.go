@@ -1,0 +1,54 @@
+package change
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus/fence"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
+)
+
+// fenceTimeout is how long a change waits for one gateway to fence a room again.
+const fenceTimeout = 2 * time.Second
+
+// confirmFence makes sure that no consumer of a durable room delivers to a user whom a change has removed. It returns the
+// gateways that could not confirm that.
+//
+// Each gateway fences the room before it acknowledges the change. One that has not done so may have forwarded a pull or
+// created a consumer after the fences of the others. It has stopped doing that by now, so one more fence is enough.
+func (a *Attempt) confirmFence(ctx context.Context, res Result) (unfenced []lease.Holder) {
+	state := a.State()
+	if room, _, _ := state.Room(res.room); state.Level < stream.Level8 || !room.Durable || room.Encrypted || a.servers.holders == nil {
+		return nil
+	}
+	for _, h := range gatewaysToRequest(res.Proven, a.servers.holders()) {
+		callCtx, cancel := context.WithTimeout(ctx, fenceTimeout)
+		err := fence.Request(callCtx, a.conn, h.Node, res.room)
+		cancel()
+		if err == nil {
+			return nil
+		}
+		a.log.Warn("a gateway has not fenced a room", "node", h.Node, "room", res.room, "err", err)
+		unfenced = append(unfenced, h)
+	}
+	return unfenced
+}
+
+// gatewaysToRequest returns the gateways of which one must fence again. There are none if all have fenced. There are none
+// either if all have lost their lease, because each fences before its node stores another message.
+func gatewaysToRequest(proven lease.Proven, current []lease.Holder) (gateways []lease.Holder) {
+	isGateway := func(h lease.Holder) bool { return h.Service == "membership" }
+	gone := slices.Concat(proven.Expired, proven.Released)
+	if !slices.ContainsFunc(gone, isGateway) && !slices.ContainsFunc(proven.Failed, isGateway) {
+		return nil
+	}
+	for _, h := range slices.Concat(proven.Acked, current) {
+		isSameBoot := func(other lease.Holder) bool { return other.Boot == h.Boot }
+		if isGateway(h) && !slices.ContainsFunc(gone, isSameBoot) && !slices.ContainsFunc(gateways, isSameBoot) {
+			gateways = append(gateways, h)
+		}
+	}
+	return gateways
+}

@@ -1,0 +1,81 @@
+// Package fence carries the requests of operators and writers to the gateway of a node, in account CTRL.
+//
+// To fence a room is to end every delivery of its consumers to users who have lost the right to it: see
+// docs/security/leases.md. A request succeeds only if the gateway has done that after it received the request.
+package fence
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
+
+	"unibus.internal/bus"
+)
+
+// Everybody who may request a barrier may use these subjects, also with the configuration of an earlier release.
+const (
+	requestPrefix  = "unibus.ask.gateway-"
+	responsePrefix = "unibus.ask.fenced."
+)
+
+type request struct {
+	Room bus.RoomID `json:"room,omitempty"`
+}
+
+type response struct {
+	OK    bool   `json:"ok"`
+	Error string `json:"error,omitempty"`
+}
+
+// Request makes the gateway of a node fence a room. Without a room, the gateway only checks that it could work: that it
+// has its key, and that its server accepts it. The error is Unavailable.
+func Request(ctx context.Context, nc *nats.Conn, node string, room bus.RoomID) error {
+	if err := send(ctx, nc, node, room); err != nil {
+		return bus.E(bus.Unavailable, "the gateway of %s: %w", node, err)
+	}
+	return nil
+}
+
+func send(ctx context.Context, nc *nats.Conn, node string, room bus.RoomID) error {
+	id := nuid.Next()
+	sub, err := nc.SubscribeSync(responsePrefix + id)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = sub.Unsubscribe() }()
+	body, _ := json.Marshal(request{room}) // a string always encodes
+	if err := nc.Publish(requestPrefix+node+"."+id, body); err != nil {
+		return err
+	}
+	m, err := sub.NextMsgWithContext(ctx)
+	if err != nil {
+		return errors.New("no response")
+	}
+	var result response
+	if err := json.Unmarshal(m.Data, &result); err != nil || result.OK {
+		return err
+	}
+	return errors.New(result.Error)
+}
+
+// Serve responds to the requests for a node. It calls handle in a new goroutine for each.
+func Serve(nc *nats.Conn, node string, handle func(room bus.RoomID) error) (*nats.Subscription, error) {
+	return nc.Subscribe(requestPrefix+node+".*", func(m *nats.Msg) {
+		var r request
+		if json.Unmarshal(m.Data, &r) != nil {
+			return
+		}
+		go func() {
+			result := response{OK: true}
+			if err := handle(r.Room); err != nil {
+				result = response{Error: err.Error()}
+			}
+			body, _ := json.Marshal(result)
+			_ = nc.Publish(responsePrefix+m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], body) // the requester times out
+		}()
+	})
+}

@@ -1,0 +1,29 @@
+package doctor
+
+import (
+	"context"
+	"time"
+
+	"unibus.internal/bus/admin"
+	"unibus.internal/bus/fence"
+	"unibus.internal/bus/stream"
+)
+
+const gatewayTimeout = 5 * time.Second
+
+// checkGateways checks that the gateway of each node has its key, and that its server has the mappings.
+func (v *checker) checkGateways(ctx context.Context, d *admin.Live) {
+	if d.View.Level() < stream.Level8 { // cluster rollout finish checks them
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, gatewayTimeout)
+	defer cancel()
+	v.forEachNode(func(n *targetNode) {
+		why := ""
+		if err := fence.Request(ctx, d.Conn, n.name, ""); err != nil {
+			why = err.Error()
+		}
+		v.addPassOrFail(n.name, "gateway", "journalctl -u unibus-membership, on the node; unibusctl deploy plan",
+			"its server accepts its key, and has the mappings", why)
+	})
+}

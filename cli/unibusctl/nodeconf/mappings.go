@@ -1,0 +1,22 @@
+package nodeconf
+
+// Mapping is a subject mapping of nats-server.
+type Mapping struct {
+	From, To string
+	Purpose  string // a comment for accounts.conf
+}
+
+// Mappings returns the mappings of account BUS on a node. They lead the requests of users to the gateway of the node
+// to which the user is connected.
+func Mappings(node string) []Mapping {
+	return []Mapping{
+		{"js.*.>", "js.$1." + node + ".>", "the JetStream API of a user"},
+		{
+			"$JS.ACK.*.*.*.*.*.*.*", "reply.{{split(2,~)}}.ack." + node + ".$1.$3.$4.$5.$6.$7",
+			"acks; a consumer is named OWNER~NAME, so permissions can tell whose it is",
+		},
+		{"acked.*.*.*.*.*.*.*", "$JS.ACK.$1.$2.$3.$4.$5.$6.$7", "acks that the gateway has checked"},
+		{"ask.*.*.>", "asking." + node + ".$1.$2.>", "requests in a room"},
+		{"asked.*.*.>", "ask.$1.$2.>", "requests that the gateway has checked"},
+	}
+}

@@ -1,0 +1,38 @@
+package callout
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// renewalSpacing spreads the reconnects after a raise of the level: 10,000 connections take 50 s.
+const renewalSpacing = 5 * time.Millisecond
+
+// renewAtNewLevel waits until the cluster has level 8, and then makes the clients of older sessions reconnect, which
+// gives them the rights to use the gateway. No record changes when the level is raised, so nothing else would.
+func (e *Enforcer) renewAtNewLevel(ctx context.Context) {
+	for e.view.State().Level < stream.Level8 {
+		select {
+		case <-ctx.Done():
+			return
+		case <-bus.NextTick(time.Now(), time.Second):
+		}
+	}
+	e.mu.Lock()
+	defer e.unlock()
+	spread := time.Duration(len(e.table.byID)+1) * renewalSpacing
+	for _, u := range e.table.users {
+		time.AfterFunc(rand.N(spread), func() {
+			e.mu.Lock()
+			defer e.unlock()
+			// Without a lease nobody could reconnect, and the next lease checks all users.
+			if _, held := e.view.Lease(); held && ctx.Err() == nil && e.table.users[u.nkey] == u {
+				e.checkUser(u, "narrowed")
+			}
+		})
+	}
+}

@@ -1,0 +1,168 @@
+package gateway
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"strconv"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+)
+
+// handleAPI handles js.<U>.<node>.<API subject>. Only the user U can publish there.
+func (g *Gateway) handleAPI(ctx context.Context, m *nats.Msg) {
+	nkey, api := splitAPISubject(m.Subject)
+	user, err := g.senders.Key(nkey)
+	// Any other reply subject would make the gateway or the server publish where the caller may not.
+	if err != nil || inboxOwner(m.Reply) != nkey {
+		g.metrics.count(opUnknown, errNoStream)
+		return
+	}
+	if target, ok := strings.CutPrefix(api, pullPrefix); ok {
+		g.metrics.count(opPull, g.handlePull(user, nkey, target, m))
+		return
+	}
+	if !g.limits.calls.allow(user, g.cfg.Now()) || !g.inFlight.acquire(user) {
+		g.metrics.count(opUnknown, errRateLimit)
+		_ = g.respond(m.Reply, errorResponse{errRateLimit})
+		return
+	}
+	go func() {
+		defer g.inFlight.release(user)
+		c, err := parseCall(api, m.Data)
+		if err == nil {
+			err = g.serveCall(ctx, user, &c, m.Reply)
+		}
+		if g.metrics.count(c.op, err); err != nil {
+			g.auditDenial(user, &c, err)
+			_ = g.respond(m.Reply, errorResponse{toAPIError(err)}) // the client times out
+		}
+	}()
+}
+
+type errorResponse struct {
+	Error *apiError `json:"error,omitempty"`
+}
+
+// serveCall decides about a call, makes it, and responds unless it returns an error.
+func (g *Gateway) serveCall(ctx context.Context, user bus.UserKey, c *call, reply string) error {
+	if _, err := g.check(user, c.requirement()); err != nil {
+		return err
+	}
+	if c.op == opMessageGet || c.op == opDirectGet {
+		return g.getMessage(ctx, user, c, reply)
+	}
+	response, err := g.makeCall(ctx, user, c)
+	if err != nil {
+		return err
+	}
+	return g.sendIfStillAllowed(user, c, func() error { return g.respond(reply, response) })
+}
+
+func (g *Gateway) makeCall(ctx context.Context, user bus.UserKey, c *call) (response any, err error) {
+	switch c.op {
+	case opAccountInfo:
+		return g.accountInfo(ctx)
+	case opStreamNames, opStreamList:
+		return g.listStreams(ctx, user, c)
+	case opStreamInfo:
+		return g.streamInfo(ctx, c.room, c.info)
+	case opConsumerCreate:
+		return g.createConsumer(ctx, user, c)
+	case opConsumerInfo:
+		info, err := g.consumerInfo(ctx, c.room, resolveConsumer(user.NKey(), c.room, c.consumer))
+		return info.forClient(), err
+	case opConsumerDelete:
+		return g.deleteConsumer(ctx, user, c)
+	default:
+		return g.listConsumers(ctx, user, c)
+	}
+}
+
+// sendIfStillAllowed decides again before it sends a response, which may be newer than the caller's removal.
+func (g *Gateway) sendIfStillAllowed(user bus.UserKey, c *call, send func() error) error {
+	defer g.cfg.View.Hold(user)()
+	if _, err := g.check(user, c.requirement()); err != nil {
+		return err
+	}
+	err := send()
+	if errors.Is(err, nats.ErrMaxPayload) {
+		return badRequest("the response is larger than a message may be; request less, or read the message with a consumer")
+	}
+	return err
+}
+
+func (g *Gateway) respond(reply string, response any) error {
+	body, err := json.Marshal(response)
+	if err != nil {
+		return err
+	}
+	return g.nc.Publish(reply, body)
+}
+
+// responseType returns the type field of a response.
+func responseType(name string) string { return "io.nats.jetstream.api.v1." + name + "_response" }
+
+// accountInfo returns only the API level and the caller's limit. The usage of the account would tell about other rooms.
+func (g *Gateway) accountInfo(ctx context.Context) (any, error) {
+	account, err := g.serverAccount(ctx)
+	return map[string]any{
+		"type":   responseType("account_info"),
+		"memory": 0, "storage": 0, "reserved_memory": 0, "reserved_storage": 0, "streams": 0, "consumers": 0,
+		"api": map[string]int{"level": account.API.Level, "total": 0, "errors": 0},
+		"limits": map[string]any{
+			"max_memory": -1, "max_storage": -1, "max_streams": -1, "max_consumers": g.cfg.Limits.PerOwner,
+			"max_ack_pending": maxAckPending, "memory_max_stream_bytes": -1, "storage_max_stream_bytes": -1, "max_bytes_required": false,
+		},
+	}, err
+}
+
+func (g *Gateway) streamInfo(ctx context.Context, room bus.RoomID, request streamInfoRequest) (info json.RawMessage, err error) {
+	err = g.callAPI(ctx, "STREAM.INFO."+bus.RoomStream(room), request, &info)
+	return info, err
+}
+
+// getMessage reads one message.
+func (g *Gateway) getMessage(ctx context.Context, user bus.UserKey, c *call, reply string) error {
+	if c.op == opMessageGet {
+		var response struct {
+			Type    string `json:"type"`
+			Message struct {
+				Subject string          `json:"subject"`
+				Seq     uint64          `json:"seq"`
+				Header  json.RawMessage `json:"hdrs,omitempty"`
+				Data    json.RawMessage `json:"data,omitempty"`
+				Time    json.RawMessage `json:"time"`
+			} `json:"message"`
+		}
+		if err := g.callAPI(ctx, "STREAM.MSG.GET."+bus.RoomStream(c.room), c.get, &response); err != nil {
+			return err
+		}
+		if g.isDeleted(c.room, response.Message.Seq) {
+			return errNoMessage
+		}
+		return g.sendIfStillAllowed(user, c, func() error { return g.respond(reply, response) })
+	}
+	subject := "DIRECT.GET." + bus.RoomStream(c.room)
+	found, err := g.request(ctx, subject, c.get)
+	if err != nil {
+		return err
+	}
+	seq, _ := strconv.ParseUint(found.Header.Get(nats.JSSequence), 10, 64)
+	return g.sendIfStillAllowed(user, c, func() error {
+		if seq == 0 || g.isDeleted(c.room, seq) {
+			// nats.go cannot write a status line. So the server says "not found" itself, to a request that cannot match.
+			return g.nc.PublishRequest(apiPrefix+subject, reply, []byte(`{"last_by_subj":"none"}`))
+		}
+		return g.nc.PublishMsg(&nats.Msg{Subject: reply, Header: found.Header, Data: found.Data})
+	})
+}
+
+// isDeleted reports whether a message is marked as deleted. A replica may still have it for a moment.
+func (g *Gateway) isDeleted(room bus.RoomID, seq uint64) bool {
+	record, _, _ := g.cfg.View.State().Room(room)
+	return record.Hidden.Has(seq)
+}

@@ -1,0 +1,197 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
+)
+
+// This file decides when a room is fenced.
+
+const (
+	// moveTimeout is the longest time for which the move of consumers delays a key rotation.
+	moveTimeout = 2 * time.Second
+	// fenceRequestTimeout limits the wait for a fence that the writer of a change has requested.
+	fenceRequestTimeout = 5 * time.Second
+	// sweepInterval is the interval at which one node looks for consumers that no change has removed, such as those of
+	// revoked users.
+	sweepInterval = time.Minute
+	// maxSweepFailures ends a sweep, because each failed fence is repeated until it succeeds.
+	maxSweepFailures = 8
+)
+
+var errFenceTimeout = errors.New("the room is not fenced yet")
+
+// HandleLease must be called when the View gains or loses its lease.
+func (g *Gateway) HandleLease(held bool) {
+	if !held {
+		g.fences.mu.Lock()
+		g.fences.isCurrent = false
+		g.fences.mu.Unlock()
+	}
+	notify(g.fences.wake)
+	notify(g.leaseCh)
+}
+
+// HandleChange enforces a change that the View has applied, and then calls done. It does not block.
+func (g *Gateway) HandleChange(c access.Change, done func(lease.EnforcementResult)) {
+	state, before := g.cfg.View.State(), g.fences.previous
+	g.fences.previous = &state
+	user, _, _ := state.User(c.User)
+	switch {
+	case state.Level < stream.Level8:
+	case needsFence(before, state, c):
+		// The writer waits for this node at most until the present lease is over. If the fence takes longer, or if the
+		// lease is over already, the change may count as confirmed, and so the recorder has to wait.
+		deadline, held := g.cfg.View.Lease()
+		if !held {
+			deadline = state.Now
+		}
+		result := g.fences.add(c.Room, fenceRequest{endPulls: true, blockAt: deadline, isLate: !held})
+		go func() {
+			err := g.waitForFences(deadline, result)
+			g.metrics.fenceDuration.Observe(g.cfg.Now().Sub(state.Now).Seconds())
+			done(lease.EnforcementResult{Unproven: err != nil})
+		}()
+		return
+	case c.Room == "" && user.RotatedTo != nil:
+		var results []<-chan error
+		for _, m := range state.MembershipsOf(*user.RotatedTo) {
+			if hasConsumers(state, m.Room) {
+				results = append(results, g.fences.add(m.Room, fenceRequest{}))
+			}
+		}
+		go func() {
+			_ = g.waitForFences(state.Now.Add(min(moveTimeout, g.cfg.View.Config().Lease/2)), results...) // the old key cannot connect
+			done(lease.EnforcementResult{})
+		}()
+		return
+	}
+	done(lease.EnforcementResult{})
+}
+
+// hasConsumers reports whether users can have consumers in a room, or could before its record was lost.
+func hasConsumers(state access.State, id bus.RoomID) bool {
+	room, _, known := state.Room(id)
+	return !known || room.Durable && !room.Encrypted
+}
+
+// needsFence reports whether a change may leave somebody with deliveries that they have no right to. It is a pure
+// function. before is the state at the previous change, or nil.
+//
+// A record that is written again without a difference needs a fence too, because that is how a change is confirmed after
+// a failure. A change of a user's own record needs none: a user who may not connect has no inbox.
+func needsFence(before *access.State, state access.State, c access.Change) bool {
+	if c.Room == "" || !hasConsumers(state, c.Room) {
+		return false
+	}
+	if c.User == (bus.UserKey{}) {
+		room, _, _ := state.Room(c.Room)
+		return room.Status != bus.RoomActive
+	}
+	role := roleIn(state, c.Room, c.User)
+	if user, _, _ := state.User(c.User); role.MayPublish() || user.Status == bus.Revoked {
+		return false
+	}
+	if before == nil || roleIn(*before, c.Room, c.User) != "" {
+		return true
+	}
+	m, _, _ := state.Membership(c.Room, c.User)
+	return role == "" && m.Status != bus.Invited && m.Status != bus.Declined
+}
+
+// waitForFences returns the first error of some fences, or an error if they are not done at the deadline.
+func (g *Gateway) waitForFences(deadline time.Time, results ...<-chan error) error {
+	timeout := time.NewTimer(deadline.Sub(g.cfg.Now()))
+	defer timeout.Stop()
+	for _, result := range results {
+		select {
+		case err := <-result:
+			if err != nil {
+				return err
+			}
+		case <-timeout.C:
+			return errFenceTimeout
+		case <-g.stopped:
+			return errors.New("it is stopping")
+		}
+	}
+	return nil
+}
+
+// handleFenceRequest serves fence.Request.
+func (g *Gateway) handleFenceRequest(ctx context.Context, room bus.RoomID) error {
+	if room == "" {
+		return g.checkSetup(ctx)
+	}
+	if _, err := bus.ParseRoomID(string(room)); err != nil {
+		return err
+	}
+	// The requester's change must be in this View.
+	if _, err := withStepTimeout(ctx, func(ctx context.Context) (any, error) { return nil, g.cfg.View.Barrier(ctx) }); err != nil {
+		return err
+	}
+	return g.waitForFences(g.cfg.Now().Add(fenceRequestTimeout), g.fences.add(room, fenceRequest{endPulls: true}))
+}
+
+// fenceBeforeExpiries fences a room earlyEnd before a temporary membership in it expires.
+func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
+	const interval = time.Second
+	scheduled := map[access.ExpiredMembership]bool{}
+	for {
+		state := g.stateAhead()
+		state.Now = state.Now.Add(2 * interval)
+		upcoming := map[access.ExpiredMembership]bool{}
+		for _, e := range state.ExpiredMemberships() {
+			if upcoming[e] = true; scheduled[e] || !hasConsumers(state, e.Room) || roleIn(state, e.Room, e.User).MayPublish() {
+				continue
+			}
+			time.AfterFunc(e.At.Sub(g.cfg.Now())-earlyEnd+time.Millisecond, func() {
+				if g.stateAhead().IsExpiryPending(e) { // unless somebody has extended it
+					g.fences.add(e.Room, fenceRequest{endPulls: true, blockAt: e.At})
+				}
+			})
+		}
+		scheduled = upcoming
+		select {
+		case <-ctx.Done():
+			return
+		case <-bus.NextTick(time.Now(), interval):
+		}
+	}
+}
+
+// sweepConsumers deletes or moves, one room after the other, the consumers that no fence was needed for.
+func (g *Gateway) sweepConsumers(ctx context.Context) {
+	for stream.Pause(ctx, bus.UntilNextTick(time.Now(), sweepInterval)) == nil {
+		g.creations.prune(g.cfg.Now())
+		account, err := g.serverAccount(ctx)
+		if err != nil || account.Consumers == 0 || !g.isFirstGateway() {
+			continue
+		}
+		failures := 0
+		for _, room := range g.cfg.View.State().DurableRooms() {
+			if room.MustPurge() || room.Encrypted || failures == maxSweepFailures || ctx.Err() != nil {
+				continue
+			}
+			if g.waitForFences(g.cfg.Now().Add(fenceStepTimeout), g.fences.add(room.ID, fenceRequest{})) != nil {
+				failures++
+			}
+		}
+	}
+}
+
+// isFirstGateway reports whether this node has a lease, and no membership service with one sorts before it.
+func (g *Gateway) isFirstGateway() bool {
+	for _, h := range g.cfg.View.Holders() {
+		if h.Service == "membership" {
+			return h.Instance == g.cfg.View.Instance()
+		}
+	}
+	return false
+}

@@ -1,0 +1,239 @@
+package gateway
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+)
+
+// Limits of a consumer's configuration. They keep one user from making the servers busy, or from filling their memory.
+const (
+	maxFilters           = 16
+	maxBackoffSteps      = 16
+	maxAckPending        = 10_000
+	maxWaiting           = 512
+	minAckWait           = time.Second
+	minIdleHeartbeat     = 500 * time.Millisecond
+	maxEphemeralInactive = 5 * time.Minute
+	maxDurableInactive   = 30 * 24 * time.Hour
+)
+
+// consumerConfig has every field of a consumer that the gateway knows. A request with any other is refused.
+type consumerConfig struct {
+	Durable     string `json:"durable_name,omitempty"`
+	Name        string `json:"name,omitempty"`
+	Description string `json:"description,omitempty"`
+	startPosition
+	AckPolicy         string            `json:"ack_policy,omitempty"`
+	AckWait           time.Duration     `json:"ack_wait,omitempty"`
+	MaxDeliver        int               `json:"max_deliver,omitempty"`
+	BackOff           []time.Duration   `json:"backoff,omitempty"`
+	FilterSubject     string            `json:"filter_subject,omitempty"`
+	FilterSubjects    []string          `json:"filter_subjects,omitempty"`
+	ReplayPolicy      string            `json:"replay_policy,omitempty"`
+	RateLimit         uint64            `json:"rate_limit_bps,omitempty"`
+	MaxWaiting        int               `json:"max_waiting,omitempty"`
+	MaxAckPending     int               `json:"max_ack_pending,omitempty"`
+	FlowControl       bool              `json:"flow_control,omitempty"`
+	HeadersOnly       bool              `json:"headers_only,omitempty"`
+	MaxBatch          int               `json:"max_batch,omitempty"`
+	MaxExpires        time.Duration     `json:"max_expires,omitempty"`
+	MaxBytes          int               `json:"max_bytes,omitempty"`
+	DeliverSubject    string            `json:"deliver_subject,omitempty"`
+	DeliverGroup      string            `json:"deliver_group,omitempty"`
+	IdleHeartbeat     time.Duration     `json:"idle_heartbeat,omitempty"`
+	InactiveThreshold time.Duration     `json:"inactive_threshold,omitempty"`
+	Replicas          int               `json:"num_replicas"`
+	MemoryStorage     bool              `json:"mem_storage,omitempty"`
+	Metadata          map[string]string `json:"metadata,omitempty"`
+	PauseUntil        *time.Time        `json:"pause_until,omitempty"` // the nats CLI always sends it
+
+	// These are refused. They are here because some clients send their zero values.
+	SampleFrequency string        `json:"sample_freq,omitempty"`
+	Direct          bool          `json:"direct,omitempty"`
+	Sourcing        bool          `json:"sourcing,omitempty"`
+	PriorityGroups  []string      `json:"priority_groups,omitempty"`
+	PriorityPolicy  string        `json:"priority_policy,omitempty"`
+	PriorityTimeout time.Duration `json:"priority_timeout,omitempty"`
+}
+
+// startPosition says where in the stream a consumer begins.
+type startPosition struct {
+	DeliverPolicy string     `json:"deliver_policy,omitempty"`
+	OptStartSeq   uint64     `json:"opt_start_seq,omitempty"`
+	OptStartTime  *time.Time `json:"opt_start_time,omitempty"`
+}
+
+func (p startPosition) equals(other startPosition) bool {
+	none := new(time.Time)
+	return cmp.Or(p.DeliverPolicy, "all") == cmp.Or(other.DeliverPolicy, "all") && p.OptStartSeq == other.OptStartSeq &&
+		cmp.Or(p.OptStartTime, none).Equal(*cmp.Or(other.OptStartTime, none))
+}
+
+const (
+	// ownMetadataPrefix begins the keys of a consumer's metadata that only unibus sets.
+	ownMetadataPrefix = "unibus."
+	// startMetadata is the key of the original startPosition, as JSON, of a consumer that was created again at its
+	// acknowledged position. Clients see the original, because they compare it with what they would create.
+	startMetadata = ownMetadataPrefix + "start"
+)
+
+// checkConsumerConfig returns the configuration that the server gets for a user's request, or an error. It is a pure
+// function. Limits that a client library exceeds by default are applied instead of refused.
+func checkConsumerConfig(c consumerConfig, room bus.RoomID, name consumerName) (consumerConfig, error) {
+	if err := cmp.Or(checkDelivery(&c, name), checkFilters(&c, room), checkTimes(&c)); err != nil {
+		return consumerConfig{}, err
+	}
+	if c.SampleFrequency != "" || c.Direct || c.Sourcing || len(c.PriorityGroups) > 0 || c.PriorityTimeout != 0 ||
+		cmp.Or(c.PriorityPolicy, "none") != "none" {
+		return consumerConfig{}, badRequest("sample_freq, direct, sourcing and priority groups are not supported in unibus")
+	}
+	c.Name, c.PriorityPolicy, c.MaxWaiting = name.String(), "", min(c.MaxWaiting, maxWaiting)
+	switch {
+	case c.AckPolicy == "none":
+		c.MaxAckPending = 0
+	case c.MaxAckPending < 0 || c.MaxAckPending > maxAckPending:
+		c.MaxAckPending = maxAckPending
+	}
+	// Every consumer has three replicas: one with a single replica on a paused node would survive its deletion, and
+	// deliver when the node wakes up. For a durable, 0 means as many as the stream.
+	switch {
+	case name.isShared():
+		c.Durable, c.Replicas, c.MemoryStorage, c.InactiveThreshold = c.Name, 0, false, 0
+	case c.Durable != "":
+		c.Durable, c.Replicas, c.MemoryStorage = c.Name, 0, false
+		c.InactiveThreshold = min(cmp.Or(c.InactiveThreshold, maxDurableInactive), maxDurableInactive)
+	default:
+		c.Replicas, c.MemoryStorage, c.InactiveThreshold = stream.Replicas, true, min(c.InactiveThreshold, maxEphemeralInactive)
+	}
+	c.Metadata = maps.Clone(c.Metadata)
+	maps.DeleteFunc(c.Metadata, func(key, _ string) bool {
+		return strings.HasPrefix(key, ownMetadataPrefix) || strings.HasPrefix(key, "_nats.")
+	})
+	return c, nil
+}
+
+// checkDelivery checks where messages go and how they are acknowledged, and fills in the ack policy.
+func checkDelivery(c *consumerConfig, name consumerName) error {
+	if name.isShared() {
+		// The fence relies on both: it ends pulls, and only with acks does a delivery need the consumer's quorum.
+		if c.AckPolicy = cmp.Or(c.AckPolicy, "explicit"); c.AckPolicy != "explicit" || c.DeliverSubject != "" {
+			return badRequest("a shared consumer is a pull consumer with ack_policy explicit")
+		}
+		return nil
+	}
+	switch c.AckPolicy = cmp.Or(c.AckPolicy, "none"); {
+	case c.DeliverSubject != "" && inboxOwner(c.DeliverSubject) != name.owner:
+		return badRequest("deliver_subject must be in your inbox: set the inbox prefix %s%s", inboxPrefix, name.owner)
+	case c.DeliverGroup != "" && checkConsumerName(c.DeliverGroup) != nil:
+		return badRequest("deliver_group is 1 to 64 of A-Z a-z 0-9 _ -")
+	case c.AckPolicy != "none" && c.AckPolicy != "all" && c.AckPolicy != "explicit":
+		return badRequest("ack_policy is none, all or explicit")
+	}
+	return nil
+}
+
+func checkFilters(c *consumerConfig, room bus.RoomID) error {
+	if len(c.FilterSubjects) > maxFilters {
+		return badRequest("a consumer has at most %d filters", maxFilters)
+	}
+	prefix := strings.TrimSuffix(bus.StoreSubscribe(room), ">")
+	for _, filter := range append(slices.Clip(c.FilterSubjects), c.FilterSubject) {
+		if filter != "" && filter != ">" && !strings.HasPrefix(filter, prefix) {
+			return badRequest("a filter begins with %s, as in %s*.TOPIC; the token after the room is the sender", prefix, prefix)
+		}
+	}
+	return nil
+}
+
+func checkTimes(c *consumerConfig) error {
+	isTooShort := func(wait time.Duration) bool { return wait < minAckWait }
+	switch {
+	case c.AckWait != 0 && isTooShort(c.AckWait), slices.ContainsFunc(c.BackOff, isTooShort):
+		return badRequest("ack_wait and each step of backoff are at least %s", minAckWait)
+	case len(c.BackOff) > maxBackoffSteps:
+		return badRequest("backoff has at most %d steps", maxBackoffSteps)
+	case c.IdleHeartbeat != 0 && c.IdleHeartbeat < minIdleHeartbeat:
+		return badRequest("idle_heartbeat is at least %s", minIdleHeartbeat)
+	case c.InactiveThreshold < 0:
+		return badRequest("inactive_threshold must not be negative")
+	}
+	return nil
+}
+
+// originalStart returns the start with which a user has created the consumer.
+func (c *consumerConfig) originalStart() startPosition {
+	var original startPosition
+	if json.Unmarshal([]byte(c.Metadata[startMetadata]), &original) != nil {
+		return c.startPosition
+	}
+	original.DeliverPolicy = cmp.Or(original.DeliverPolicy, "all")
+	return original
+}
+
+// asUpdateOf returns c with what unibus has added to an existing consumer.
+func (c consumerConfig) asUpdateOf(existing *consumerConfig) consumerConfig {
+	if c.startPosition.equals(existing.originalStart()) {
+		c.startPosition = existing.startPosition
+	}
+	for key, value := range existing.Metadata {
+		if strings.HasPrefix(key, ownMetadataPrefix) {
+			c.Metadata = withEntry(c.Metadata, key, value)
+		}
+	}
+	return c
+}
+
+// withEntry returns a copy of a map, which may be nil, with one more entry.
+func withEntry(m map[string]string, key, value string) map[string]string {
+	out := make(map[string]string, len(m)+1)
+	maps.Copy(out, m)
+	out[key] = value
+	return out
+}
+
+// forClient returns the description that the consumer's user gets. It returns nil for nil.
+func (info *consumerInfo) forClient() *consumerInfo {
+	if info == nil {
+		return nil
+	}
+	out := *info
+	for _, name := range []*string{&out.Name, &out.Config.Name, &out.Config.Durable} {
+		_, *name, _ = strings.Cut(*name, "~")
+	}
+	out.Config.startPosition = info.Config.originalStart()
+	out.Config.Metadata = maps.Clone(info.Config.Metadata)
+	delete(out.Config.Metadata, startMetadata)
+	return &out
+}
+
+// configForSuccessor returns the configuration with which another key goes on where a durable consumer has stopped.
+// Messages after the first unacknowledged one are delivered again.
+func (info *consumerInfo) configForSuccessor(name consumerName) consumerConfig {
+	c := info.Config
+	c.Name, c.Durable = name.String(), name.String()
+	if owner := inboxOwner(c.DeliverSubject); owner != "" {
+		c.DeliverSubject = inboxPrefix + name.owner + strings.TrimPrefix(c.DeliverSubject, inboxPrefix+owner)
+	}
+	original, _ := json.Marshal(c.originalStart()) // it was decoded from JSON
+	c.Metadata = withEntry(c.Metadata, startMetadata, string(original))
+	maps.DeleteFunc(c.Metadata, func(key, _ string) bool { return strings.HasPrefix(key, "_nats.") })
+	resumeAfter := info.AckFloor.Stream
+	if info.NumAckPending == 0 {
+		resumeAfter = info.Delivered.Stream
+	}
+	switch isRelative := c.DeliverPolicy == "new" || c.DeliverPolicy == "last"; {
+	case c.DeliverPolicy == "last_per_subject" && info.AckFloor.Consumer == 0:
+	case resumeAfter > 0:
+		c.startPosition = startPosition{DeliverPolicy: "by_start_sequence", OptStartSeq: resumeAfter + 1}
+	case isRelative: // its first message is unacknowledged, or the stream was empty, and it would skip what came since
+		c.startPosition = startPosition{DeliverPolicy: "by_start_time", OptStartTime: &info.Created}
+	}
+	return c
+}

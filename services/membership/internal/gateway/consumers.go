@@ -1,0 +1,124 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"reflect"
+	"slices"
+
+	"unibus.internal/bus"
+)
+
+// createConsumer creates or updates a consumer.
+func (g *Gateway) createConsumer(ctx context.Context, user bus.UserKey, c *call) (*consumerInfo, error) {
+	name := resolveConsumer(user.NKey(), c.room, cmp.Or(c.consumer, rand.Text()[:12]))
+	config, err := checkConsumerConfig(c.create.Config, c.room, name)
+	if err != nil {
+		return nil, err
+	}
+	if room, _, _ := g.cfg.View.State().Room(c.room); name.isShared() && room.Retention.State {
+		return nil, badRequest("a room for state has no shared consumers, because a newer message replaces an unfinished one")
+	}
+	ctx, cancel := context.WithTimeout(ctx, apiTimeout)
+	defer cancel()
+	unlock, err := g.creations.lockOwner(ctx, c.room, name.owner)
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
+
+	// From here on a fence waits for this creation, and so finds the consumer. One that has begun earlier is for a
+	// change that the decision below sees.
+	others, finish := g.creations.begin(c.room, name)
+	isUncertain := false
+	defer func() { finish(g.cfg.Now(), isUncertain) }()
+	defer g.cfg.View.Hold(user)()
+	if _, err := g.check(user, c.requirement()); err != nil {
+		return nil, err
+	}
+	existing, err := g.findOrAdmit(ctx, user, c, name, others)
+	if err != nil {
+		return nil, err
+	}
+	if existing != nil {
+		config = config.asUpdateOf(&existing.Config)
+	}
+	if config.Durable != "" && !g.limits.changes.hasToken(user, g.cfg.Now()) {
+		return nil, errRateLimit
+	}
+	info := new(consumerInfo)
+	request := createRequest{Stream: bus.RoomStream(c.room), Config: config, Action: c.create.Action}
+	if err := g.callConsumer(ctx, "CREATE", c.room, name, request, info); err != nil {
+		_, isRefused := errors.AsType[*apiError](err)
+		isUncertain = !isRefused
+		return nil, err
+	}
+	switch {
+	case config.Durable == "":
+	case existing == nil:
+		g.auditChange(user, actionCreate, c.room, name)
+	case !reflect.DeepEqual(existing.Config, info.Config): // most programs repeat their configuration at each start
+		g.auditChange(user, actionUpdate, c.room, name)
+	}
+	return info.forClient(), nil
+}
+
+// findOrAdmit returns the existing consumer of that name. If there is none, it returns nil, or an error if a quota or
+// rate limit forbids a new one. inFlight are the other consumers that this node is creating in the room.
+func (g *Gateway) findOrAdmit(
+	ctx context.Context, user bus.UserKey, c *call, name consumerName, inFlight []consumerName,
+) (*consumerInfo, error) {
+	names, err := g.consumerNames(ctx, c.room)
+	if err != nil {
+		return nil, err
+	}
+	exists := slices.Contains(names, name)
+	for _, old := range names { // the move after a key rotation may not be finished, and the position would be lost
+		if v, heir := judgeConsumer(g.stateAhead(), c.room, old); v == moveConsumer && heir == name {
+			if err := g.moveConsumer(ctx, c.room, old, heir); err != nil {
+				return nil, err
+			}
+			exists = true
+		}
+	}
+	if exists {
+		if info, err := g.consumerInfo(ctx, c.room, name); !isGone(err) {
+			return info, err
+		}
+	}
+	if !g.limits.creations.allow(user, g.cfg.Now()) {
+		return nil, errRateLimit
+	}
+	return nil, g.checkQuotas(ctx, user, c.room, name, union(names, inFlight))
+}
+
+// union returns a with those of b that it lacks.
+func union(a, b []consumerName) []consumerName {
+	for _, name := range b {
+		if !slices.Contains(a, name) {
+			a = append(a, name)
+		}
+	}
+	return a
+}
+
+func (g *Gateway) deleteConsumer(ctx context.Context, user bus.UserKey, c *call) (any, error) {
+	name := resolveConsumer(user.NKey(), c.room, c.consumer)
+	info, infoErr := g.consumerInfo(ctx, c.room, name)
+	if isGone(infoErr) {
+		return nil, infoErr
+	}
+	defer g.cfg.View.Hold(user)() // a former owner must not delete a queue
+	if _, err := g.check(user, c.requirement()); err != nil {
+		return nil, err
+	}
+	if err := g.callConsumer(ctx, "DELETE", c.room, name, nil, nil); err != nil {
+		return nil, err
+	}
+	if infoErr != nil || info.Config.Durable != "" {
+		g.auditChange(user, actionDelete, c.room, name)
+	}
+	return map[string]any{"type": responseType("consumer_delete"), "success": true}, nil
+}

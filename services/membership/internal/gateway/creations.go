@@ -1,0 +1,151 @@
+package gateway
+
+import (
+	"context"
+	"maps"
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+const (
+	// listingDelay is how long the server's list may still lack a new consumer, and how long a creation without a
+	// response may still take effect.
+	listingDelay = 10 * time.Second
+	// lingerTimeout is how long a fence keeps looking for a deleted consumer that has not been seen to stop. By then the
+	// other servers have dropped a paused one.
+	lingerTimeout = 2 * time.Minute
+)
+
+// creationTracker knows the consumers that may deliver although the server's list lacks them: those that this node is
+// creating or has just created, and those that it has deleted without proof. The zero value is ready to use.
+type creationTracker struct {
+	mu       sync.Mutex
+	owners   map[roomOwner]chan struct{} // closed when the owner's lock is released
+	inFlight map[*creation]struct{}
+	unlisted map[bus.RoomID]map[consumerName]unlistedConsumer
+}
+
+type roomOwner struct {
+	room  bus.RoomID
+	owner string
+}
+
+type creation struct {
+	room bus.RoomID
+	name consumerName
+	done chan struct{}
+}
+
+type unlistedConsumer struct {
+	until       time.Time
+	isUncertain bool // its creation got no response, so it may still appear
+}
+
+// lockOwner serializes the creations of one owner in a room. Otherwise parallel requests would all pass the quota.
+func (t *creationTracker) lockOwner(ctx context.Context, room bus.RoomID, owner string) (unlock func(), err error) {
+	key := roomOwner{room, owner}
+	for {
+		t.mu.Lock()
+		released, isLocked := t.owners[key]
+		if !isLocked {
+			released = make(chan struct{})
+			setEntry(&t.owners, key, released)
+			t.mu.Unlock()
+			return func() {
+				t.mu.Lock()
+				defer t.mu.Unlock()
+				delete(t.owners, key)
+				close(released)
+			}, nil
+		}
+		t.mu.Unlock()
+		select {
+		case <-released:
+		case <-ctx.Done():
+			return nil, errRateLimit
+		}
+	}
+}
+
+// begin registers a creation, and returns the others that are in flight in the room.
+func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []consumerName, finish func(now time.Time, isUncertain bool)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for other := range t.inFlight {
+		if other.room == room {
+			others = append(others, other.name)
+		}
+	}
+	c := &creation{room, name, make(chan struct{})}
+	setEntry(&t.inFlight, c, struct{}{})
+	return others, func(now time.Time, isUncertain bool) {
+		t.remember(room, name, unlistedConsumer{now.Add(listingDelay), isUncertain})
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		delete(t.inFlight, c)
+		close(c.done)
+	}
+}
+
+// remember makes fences look for a consumer until a time.
+func (t *creationTracker) remember(room bus.RoomID, name consumerName, c unlistedConsumer) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	names := t.unlisted[room]
+	if known, ok := names[name]; ok && known.isUncertain {
+		c.isUncertain = true
+	}
+	setEntry(&names, name, c)
+	setEntry(&t.unlisted, room, names)
+}
+
+// forget records that a consumer is gone.
+func (t *creationTracker) forget(room bus.RoomID, name consumerName) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.unlisted[room], name)
+}
+
+// prune forgets the consumers whose time is over.
+func (t *creationTracker) prune(now time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.unlisted, func(_ bus.RoomID, names map[consumerName]unlistedConsumer) bool {
+		maps.DeleteFunc(names, func(_ consumerName, c unlistedConsumer) bool { return now.After(c.until) })
+		return len(names) == 0
+	})
+}
+
+// await waits for the creations in a room that are in flight now, and returns the consumers that may be unlisted.
+func (t *creationTracker) await(ctx context.Context, room bus.RoomID, now time.Time) (map[consumerName]unlistedConsumer, error) {
+	t.mu.Lock()
+	var pending []chan struct{}
+	for c := range t.inFlight {
+		if c.room == room {
+			pending = append(pending, c.done)
+		}
+	}
+	t.mu.Unlock()
+	for _, done := range pending {
+		select {
+		case <-done:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	unlisted := maps.Clone(t.unlisted[room])
+	maps.DeleteFunc(unlisted, func(_ consumerName, c unlistedConsumer) bool { return now.After(c.until) })
+	return unlisted, nil
+}
+
+// setEntry sets an entry of a map, and makes the map if it is nil.
+func setEntry[K comparable, V any](m *map[K]V, key K, value V) {
+	if *m == nil {
+		*m = map[K]V{}
+	}
+	(*m)[key] = value
+}

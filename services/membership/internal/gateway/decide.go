@@ -1,0 +1,111 @@
+package gateway
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+)
+
+// earlyEnd is how much earlier a temporary membership ends in the gateway than elsewhere. Nothing is written when it
+// expires, so no acknowledgement could wait for the fence.
+const earlyEnd = 2 * time.Second
+
+// requirement is what a request needs of its caller.
+type requirement struct {
+	room    bus.RoomID // empty: the caller only has to be admitted
+	role    bus.RoomRole
+	durable bool // the room must have a stream
+}
+
+// requirement returns what a call needs. Every member may read, with consumers of their own. A shared consumer hands
+// each message to only one caller, so only writers pull from it, and only owners configure it.
+func (c *call) requirement() requirement {
+	r := requirement{room: c.room, role: bus.Reader, durable: true}
+	if isSharedName(c.consumer) {
+		switch c.op {
+		case opPull:
+			r.role = bus.Writer
+		case opConsumerCreate, opConsumerDelete:
+			r.role = bus.Owner
+		}
+	}
+	return r
+}
+
+// decide is the decision about every request, and a pure function. a is the caller's access, earlyEnd ahead of now; nil
+// means that there is none.
+func decide(a *access.Access, now time.Time, need requirement) (access.Grant, error) {
+	if a == nil || !a.Gateway {
+		return access.Grant{}, errNoStream
+	}
+	if admitted, _ := a.Admitted(now); !admitted {
+		return access.Grant{}, errNoStream
+	}
+	if need.room == "" {
+		return access.Grant{}, nil
+	}
+	grant := findGrant(a, need.room)
+	switch {
+	case grant.Role.Rank() == 0:
+		return access.Grant{}, errNoStream
+	case grant.Encrypted:
+		return grant, errEncrypted
+	case need.durable && !grant.Durable:
+		return grant, errNotDurable
+	case grant.Role.Rank() >= need.role.Rank():
+		return grant, nil
+	case need.role == bus.Owner:
+		return grant, errNotOwner
+	}
+	return grant, errNotWriter
+}
+
+func findGrant(a *access.Access, room bus.RoomID) access.Grant {
+	i, found := slices.BinarySearchFunc(a.Rooms, room, func(g access.Grant, id bus.RoomID) int { return cmp.Compare(g.Room, id) })
+	if !found {
+		return access.Grant{}
+	}
+	return a.Rooms[i]
+}
+
+// check calls decide under the lease. It takes no hold.
+func (g *Gateway) check(user bus.UserKey, need requirement) (access.Grant, error) {
+	until, _ := g.cfg.View.Lease()
+	now := g.cfg.Now()
+	grant, err := decide(g.accessOf(user, now), now, need)
+	if !g.cfg.View.IsLeaseValid(until) {
+		return access.Grant{}, errNoLease
+	}
+	return grant, err
+}
+
+// authorize is check for a request that needs no stream.
+func (g *Gateway) authorize(user bus.UserKey, room bus.RoomID, role bus.RoomRole) (access.Grant, error) {
+	return g.check(user, requirement{room: room, role: role})
+}
+
+// grantOf returns a user's place in a room without a lease. Its role is empty if there is none.
+func (g *Gateway) grantOf(user bus.UserKey, room bus.RoomID) access.Grant {
+	now := g.cfg.Now()
+	grant, _ := decide(g.accessOf(user, now), now, requirement{room: room})
+	return grant
+}
+
+// accessOf returns a user's access without the temporary memberships that end within earlyEnd, or nil.
+func (g *Gateway) accessOf(user bus.UserKey, now time.Time) *access.Access {
+	a, _ := g.cfg.View.Access(user) // nil if the record is unreadable
+	if a != nil && !a.IsCurrent(now.Add(earlyEnd)) {
+		a, _ = g.stateAhead().Access(user)
+	}
+	return a
+}
+
+// stateAhead returns the records as they will be after earlyEnd, if nobody changes them.
+func (g *Gateway) stateAhead() access.State {
+	state := g.cfg.View.State()
+	state.Now = state.Now.Add(earlyEnd)
+	return state
+}

@@ -1,0 +1,274 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+)
+
+// This file fences one room. Closing a user's connection is not enough for that: the user can connect again, and the
+// server would go on delivering into their inbox.
+
+const (
+	// fenceStepTimeout limits each step of a fence. A request during an election is never answered.
+	fenceStepTimeout = 2 * time.Second
+	// electionPollTimeout limits a request to a consumer that is electing a leader.
+	electionPollTimeout = 250 * time.Millisecond
+	pollInterval        = 10 * time.Millisecond
+)
+
+var (
+	// errLeaderSilent means that the server of a consumer's leader has a route, and does not respond. No change can be
+	// confirmed until it does, so the fence fails at once, and the room need not stop storing messages.
+	errLeaderSilent = errors.New("the leader of a consumer does not respond")
+	errMayAppear    = errors.New("a consumer whose creation got no response may still appear")
+)
+
+// verdict is what has to happen to a consumer.
+type verdict int
+
+const (
+	keepConsumer verdict = iota
+	dropConsumer
+	moveConsumer // to the key that has replaced its owner's
+)
+
+// judgeConsumer decides about an existing consumer, and is a pure function. heir is its name after a move.
+//
+// A suspended or expired user keeps their consumers. They have no connection in account BUS, so nothing reaches them,
+// and they go on at their position when they are resumed.
+func judgeConsumer(state access.State, room bus.RoomID, name consumerName) (v verdict, heir consumerName) {
+	record, _, known := state.Room(room)
+	if name.isShared() {
+		// A missing or unreadable record may be repaired, and until then nobody can pull.
+		if name.owner != string(room) || known && record.Status != bus.RoomActive {
+			return dropConsumer, heir
+		}
+		return keepConsumer, heir
+	}
+	owner, err := bus.ParseUserKey(name.owner)
+	if err != nil || record.Status != bus.RoomActive || record.Encrypted {
+		return dropConsumer, heir
+	}
+	newest := state.NewestKey(owner)
+	user, _, known := state.User(newest)
+	switch {
+	case !known || user.Status == bus.Revoked || roleIn(state, room, newest) == "":
+		return dropConsumer, heir
+	case newest != owner:
+		return moveConsumer, consumerName{newest.NKey(), name.name}
+	}
+	return keepConsumer, heir
+}
+
+// roleIn returns a user's role in a room, or "".
+func roleIn(state access.State, room bus.RoomID, user bus.UserKey) bus.RoomRole {
+	if m, _, ok := state.Membership(room, user); ok && m.Status == bus.Present && m.Role.Rank() > 0 {
+		return m.Role
+	}
+	return ""
+}
+
+// fenceRoom deletes the consumers whose owner may no longer read the room. With endPulls it also ends the waiting pulls of
+// shared consumers, because the server cannot tell whose they are.
+func (g *Gateway) fenceRoom(ctx context.Context, room bus.RoomID, endPulls bool) error {
+	g.pulls.Lock()
+	g.pulls.Unlock() //nolint:staticcheck // a barrier: every pull that was decided on an earlier state is written now
+	unlisted, err := g.creations.await(ctx, room, g.cfg.Now())
+	if err != nil {
+		return err
+	}
+	names, err := withStepTimeout(ctx, func(ctx context.Context) ([]consumerName, error) { return g.consumerNames(ctx, room) })
+	if err != nil && !isGone(err) {
+		return fmt.Errorf("list the consumers: %w", err)
+	}
+	names = union(names, slices.Collect(maps.Keys(unlisted)))
+	state, err := g.stateToJudge(ctx, room, names)
+	if err != nil {
+		return err
+	}
+	var isLeaderSilent atomic.Bool
+	err = forEach(len(names), func(i int) error {
+		err := g.fenceConsumer(ctx, state, room, names[i], endPulls, unlisted[names[i]].isUncertain)
+		if errors.Is(err, errLeaderSilent) { // the other consumers must still be fenced
+			isLeaderSilent.Store(true)
+			return nil
+		}
+		return err
+	})
+	if err == nil && isLeaderSilent.Load() {
+		return errLeaderSilent
+	}
+	return err
+}
+
+func withStepTimeout[T any](ctx context.Context, step func(context.Context) (T, error)) (T, error) {
+	ctx, cancel := context.WithTimeout(ctx, fenceStepTimeout)
+	defer cancel()
+	return step(ctx)
+}
+
+// stateToJudge returns the state by which to judge consumers. Before one is deleted it waits for a barrier: this View may
+// lag, and another node may have created the consumer for a new member.
+func (g *Gateway) stateToJudge(ctx context.Context, room bus.RoomID, names []consumerName) (access.State, error) {
+	state := g.stateAhead()
+	if !slices.ContainsFunc(names, func(n consumerName) bool { v, _ := judgeConsumer(state, room, n); return v != keepConsumer }) {
+		return state, nil
+	}
+	return withStepTimeout(ctx, func(ctx context.Context) (access.State, error) {
+		err := g.cfg.View.Barrier(ctx)
+		return g.stateAhead(), err
+	})
+}
+
+func (g *Gateway) fenceConsumer(ctx context.Context, state access.State, room bus.RoomID, name consumerName, endPulls, mayAppear bool) error {
+	switch v, heir := judgeConsumer(state, room, name); {
+	case v == dropConsumer:
+		return g.dropConsumer(ctx, room, name, mayAppear)
+	case v == moveConsumer:
+		// The old key cannot connect, so a failure here does not fail the fence. The next sweep tries again.
+		if err := g.moveConsumer(ctx, room, name, heir); err != nil {
+			g.cfg.Log.Warn("a consumer was not moved to its owner's new key", "room", room, "consumer", name, "err", err)
+		}
+	case endPulls && name.isShared():
+		return g.endPulls(ctx, room, name)
+	}
+	return nil
+}
+
+// dropConsumer deletes a consumer, and waits until its leader has stopped. The response to the deletion does not prove
+// that, because all nodes delete it at the same time and only one gets the leader's response.
+func (g *Gateway) dropConsumer(ctx context.Context, room bus.RoomID, name consumerName, mayAppear bool) error {
+	if !mayAppear {
+		g.creations.remember(room, name, unlistedConsumer{until: g.cfg.Now().Add(lingerTimeout)})
+	}
+	_, err := withStepTimeout(ctx, func(ctx context.Context) (any, error) {
+		return nil, g.callConsumer(ctx, "DELETE", room, name, nil, nil)
+	})
+	switch {
+	case err == nil:
+		g.auditCleanup(actionDelete, room, name)
+	case !isGone(err):
+		return fmt.Errorf("delete %s: %w", name, err)
+	case mayAppear:
+		return errMayAppear
+	}
+	for deadline := g.cfg.Now().Add(fenceStepTimeout); ; {
+		hasLeader, err := g.probeLeader(ctx, room, name)
+		switch {
+		case err != nil:
+			return err
+		case !hasLeader:
+			g.creations.forget(room, name)
+			return nil
+		case g.cfg.Now().After(deadline) || stream.Pause(ctx, pollInterval) != nil:
+			return fmt.Errorf("%s is deleted, and its leader still runs", name)
+		}
+	}
+}
+
+// invalidPull is refused by every consumer, because its heartbeat is longer than its expiry.
+var invalidPull = pullRequest{Batch: 1, Expires: 1, Heartbeat: time.Hour}
+
+// probeLeader sends a consumer an invalid pull. Only its leader responds, and only after it has handled all pulls that
+// this gateway has sent before. A request to the API could overtake those.
+func (g *Gateway) probeLeader(ctx context.Context, room bus.RoomID, name consumerName) (hasLeader bool, err error) {
+	// The first probe is short, because a leader that stops or steps down drops its queued pulls without a response.
+	for _, timeout := range []time.Duration{electionPollTimeout, fenceStepTimeout} {
+		probeCtx, cancel := context.WithTimeout(ctx, timeout)
+		_, err = g.request(probeCtx, pullPrefix+bus.RoomStream(room)+"."+name.String(), invalidPull)
+		cancel()
+		switch {
+		case errors.Is(err, nats.ErrNoResponders):
+			return false, nil
+		case !errors.Is(err, context.DeadlineExceeded):
+			return err == nil, err
+		}
+	}
+	return false, errLeaderSilent
+}
+
+// endPulls ends the pulls that wait at a shared consumer now, by making it elect a leader. Only a leader's memory has
+// them. Workers are told of the new leader, and pull again.
+func (g *Gateway) endPulls(ctx context.Context, room bus.RoomID, name consumerName) error {
+	if hasLeader, err := g.probeLeader(ctx, room, name); !hasLeader {
+		return err
+	}
+	var first leadership
+	deadline := g.cfg.Now().Add(2 * fenceStepTimeout)
+	for timeout := electionPollTimeout; g.cfg.Now().Before(deadline); timeout += electionPollTimeout {
+		stepCtx, cancel := context.WithTimeout(ctx, timeout)
+		info, err := g.consumerInfo(stepCtx, room, name)
+		hasEnded := isGone(err)
+		if err == nil && info.leadership() != (leadership{}) {
+			if first == (leadership{}) {
+				first = info.leadership()
+			}
+			if hasEnded = info.NumWaiting == 0 || info.leadership() != first; !hasEnded {
+				_ = g.callConsumer(stepCtx, "LEADER.STEPDOWN", room, name, nil, nil) // the next round shows the result
+			}
+		}
+		cancel()
+		if hasEnded {
+			return nil
+		}
+		if err := stream.Pause(ctx, 2*pollInterval); err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("%s has not elected a leader", name)
+}
+
+// moveConsumer gives the durable consumer of a replaced key to the new key, and deletes any other. All nodes may do that
+// at the same time: they create the same consumer.
+func (g *Gateway) moveConsumer(ctx context.Context, room bus.RoomID, old, heir consumerName) error {
+	info, err := g.consumerInfo(ctx, room, old)
+	if isGone(err) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if info.Config.Durable != "" {
+		if err := g.createHeir(ctx, room, info, heir); err != nil {
+			return err
+		}
+	}
+	err = g.callConsumer(ctx, "DELETE", room, old, nil, nil)
+	if err == nil && info.Config.Durable != "" {
+		g.auditCleanup(actionMove, room, heir)
+	}
+	if isGone(err) {
+		return nil
+	}
+	return err
+}
+
+func (g *Gateway) createHeir(ctx context.Context, room bus.RoomID, info *consumerInfo, heir consumerName) error {
+	_, finish := g.creations.begin(room, heir) // as in createConsumer
+	isUncertain := false
+	defer func() { finish(g.cfg.Now(), isUncertain) }()
+	until, _ := g.cfg.View.Lease()
+	if v, _ := judgeConsumer(g.stateAhead(), room, heir); v != keepConsumer || !g.cfg.View.IsLeaseValid(until) {
+		return errNoLease
+	}
+	request := createRequest{Stream: bus.RoomStream(room), Config: info.configForSuccessor(heir), Action: "create"}
+	err := g.callConsumer(ctx, "CREATE", room, heir, request, nil)
+	if _, isRefused := errors.AsType[*apiError](err); err != nil && !isRefused {
+		isUncertain = true
+	}
+	if hasErrCode(err, codeConsumerExists) {
+		return nil
+	}
+	return err
+}

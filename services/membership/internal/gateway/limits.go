@@ -1,0 +1,111 @@
+package gateway
+
+import (
+	"sync"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// rateLimits are the rate limits of each user at one node.
+type rateLimits struct {
+	pulls     *limiter
+	calls     *limiter // every other API request
+	creations *limiter // new consumers; each is a write of the whole cluster
+	changes   *limiter // changes of durable consumers; each is an entry of the audit log
+	denials   *limiter // refusals that the audit log gets
+}
+
+func newRateLimits() rateLimits {
+	return rateLimits{
+		pulls: newLimiter(10_000, 20_000), calls: newLimiter(1000, 2000), creations: newLimiter(20, 100),
+		changes: newLimiter(1, 200), denials: newLimiter(0.2, 20),
+	}
+}
+
+// limiter is a token bucket for each user. Only users who can connect get one, so their number limits its size.
+type limiter struct {
+	perSecond, burst float64
+
+	mu      sync.Mutex
+	buckets map[bus.UserKey]*bucket
+}
+
+type bucket struct {
+	tokens float64
+	at     time.Time
+}
+
+func newLimiter(perSecond, burst float64) *limiter {
+	return &limiter{perSecond: perSecond, burst: burst, buckets: map[bus.UserKey]*bucket{}}
+}
+
+// allow takes a token, and reports whether there was one.
+func (l *limiter) allow(user bus.UserKey, now time.Time) bool { return l.take(user, now, 1) }
+
+// hasToken reports whether allow would succeed.
+func (l *limiter) hasToken(user bus.UserKey, now time.Time) bool { return l.take(user, now, 0) }
+
+func (l *limiter) take(user bus.UserKey, now time.Time, tokens float64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.buckets[user]
+	if b == nil {
+		b = &bucket{l.burst, now}
+		l.buckets[user] = b
+	}
+	if elapsed := now.Sub(b.at); elapsed > 0 {
+		b.tokens, b.at = min(l.burst, b.tokens+elapsed.Seconds()*l.perSecond), now
+	}
+	if b.tokens < 1 {
+		return false
+	}
+	b.tokens -= tokens
+	return true
+}
+
+// Limits of the API requests in flight at one node. A user may have 50 connections, which may all start at once.
+const (
+	maxCallsPerUser = 128
+	maxCalls        = 2048
+)
+
+// callSlots counts the API requests in flight. The zero value is ready to use.
+type callSlots struct {
+	mu      sync.Mutex
+	byUser  map[bus.UserKey]int
+	total   int
+	closed  bool
+	running sync.WaitGroup
+}
+
+// acquire reports whether a user may have another request in flight. If so, call release at its end.
+func (s *callSlots) acquire(user bus.UserKey) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed || s.total >= maxCalls || s.byUser[user] >= maxCallsPerUser {
+		return false
+	}
+	setEntry(&s.byUser, user, s.byUser[user]+1)
+	s.total++
+	s.running.Add(1)
+	return true
+}
+
+func (s *callSlots) release(user bus.UserKey) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.byUser[user]--; s.byUser[user] == 0 {
+		delete(s.byUser, user)
+	}
+	s.total--
+	s.running.Done()
+}
+
+// wait refuses further requests, and waits for those in flight.
+func (s *callSlots) wait() {
+	s.mu.Lock()
+	s.closed = true
+	s.mu.Unlock()
+	s.running.Wait()
+}

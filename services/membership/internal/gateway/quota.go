@@ -1,0 +1,93 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"sync/atomic"
+
+	"unibus.internal/bus"
+)
+
+// ConsumerLimits are the quotas of consumers. Each consumer is a Raft group, which costs every server memory and
+// processor time even while it is idle. Nodes count by themselves, so simultaneous requests can exceed a limit by a few.
+type ConsumerLimits struct {
+	PerOwner   int // of one user in one room, and the shared ones of a room
+	PerUser    int // of one user in all rooms, with the shared ones of the rooms that they own
+	PerRoom    int
+	PerCluster int
+}
+
+// ParseConsumerLimits parses OWNER:USER:ROOM:CLUSTER.
+func ParseConsumerLimits(s string) (ConsumerLimits, error) {
+	var l ConsumerLimits
+	_, err := fmt.Sscanf(s, "%d:%d:%d:%d", &l.PerOwner, &l.PerUser, &l.PerRoom, &l.PerCluster)
+	isCanonical := fmt.Sprintf("%d:%d:%d:%d", l.PerOwner, l.PerUser, l.PerRoom, l.PerCluster) == s
+	// A room's consumers must fit into one page of the server's list: between two pages a fence could miss one.
+	if err != nil || !isCanonical || min(l.PerOwner, l.PerUser, l.PerRoom, l.PerCluster) < 0 || l.PerRoom > maxPerRoom {
+		return l, fmt.Errorf("consumer limits %q are not OWNER:USER:ROOM:CLUSTER, such as 20:200:500:2000, with at most %d in a room",
+			s, maxPerRoom)
+	}
+	return l, nil
+}
+
+// maxPerRoom leaves space in a page of namesPerPage for the consumers of services.
+const maxPerRoom = 800
+
+func quotaError(format string, args ...any) *apiError {
+	return &apiError{http.StatusBadRequest, codeMaxConsumers, "maximum consumers limit reached: " + fmt.Sprintf(format, args...)}
+}
+
+// checkQuotas returns an error if there may be no further consumer. inRoom are the consumers of the room.
+func (g *Gateway) checkQuotas(ctx context.Context, user bus.UserKey, room bus.RoomID, name consumerName, inRoom []consumerName) error {
+	limits := g.cfg.Limits
+	switch isFull := countOwnedBy(inRoom, name.owner) >= limits.PerOwner; {
+	case isFull && name.isShared():
+		return quotaError("a room has at most %d shared consumers", limits.PerOwner)
+	case isFull:
+		return quotaError("you may have %d consumers in a room; delete one, or wait until an ephemeral one expires", limits.PerOwner)
+	case len(inRoom) >= limits.PerRoom:
+		return quotaError("a room has at most %d consumers", limits.PerRoom)
+	}
+	account, err := g.serverAccount(ctx)
+	switch {
+	case err != nil:
+		return err
+	case account.Consumers >= limits.PerCluster:
+		return quotaError("the cluster has its %d consumers; an operator raises UNIBUS_CONSUMER_LIMITS", limits.PerCluster)
+	case account.Consumers < limits.PerUser:
+		return nil
+	}
+	return g.checkUserQuota(ctx, user)
+}
+
+// checkUserQuota counts a user's consumers in all rooms. Without it, one user with many rooms could use up the quota of
+// the cluster.
+func (g *Gateway) checkUserQuota(ctx context.Context, user bus.UserKey) error {
+	limits, nkey := g.cfg.Limits, user.NKey()
+	rooms := roomsWithStreams(g.accessOf(user, g.cfg.Now()))
+	if 2*limits.PerOwner*len(rooms) <= limits.PerUser {
+		return nil
+	}
+	var total atomic.Int64
+	err := forEach(len(rooms), func(i int) error {
+		names, err := g.consumerNames(ctx, rooms[i])
+		if isGone(err) {
+			return nil
+		}
+		total.Add(int64(countOwnedBy(names, nkey)))
+		if g.grantOf(user, rooms[i]).Role == bus.Owner {
+			total.Add(int64(countOwnedBy(names, string(rooms[i]))))
+		}
+		return err
+	})
+	if err == nil && total.Load() >= int64(limits.PerUser) {
+		return quotaError("you may have %d consumers in all rooms together, with the shared ones of rooms that you own", limits.PerUser)
+	}
+	return err
+}
+
+func countOwnedBy(names []consumerName, owner string) int {
+	return len(slices.DeleteFunc(slices.Clone(names), func(n consumerName) bool { return n.owner != owner }))
+}

@@ -1,0 +1,375 @@
+package gateway
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"strconv"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// This file parses what users send. It has no access to any state.
+
+// maxBodyBytes limits the body of an API request.
+const maxBodyBytes = 4 << 10
+
+// operation is a call of the JetStream API that the gateway allows.
+type operation uint8
+
+const (
+	opUnknown operation = iota
+	opAccountInfo
+	opStreamNames
+	opStreamList
+	opStreamInfo
+	opMessageGet
+	opDirectGet
+	opConsumerCreate
+	opConsumerInfo
+	opConsumerDelete
+	opConsumerNames
+	opConsumerList
+	opPull
+	opAck
+	numOperations
+)
+
+// String returns the label of the operation in metrics.
+func (op operation) String() string {
+	return [numOperations]string{
+		"other", "account_info", "stream_names", "stream_list", "stream_info", "message_get", "direct_get",
+		"consumer_create", "consumer_info", "consumer_delete", "consumer_names", "consumer_list", "pull", "ack",
+	}[op]
+}
+
+// call is a parsed API request. The gateway builds what it sends to the server from these fields alone.
+type call struct {
+	op       operation
+	room     bus.RoomID // empty for calls about the account, and for the list of streams
+	consumer string     // the name that the client uses; empty if there is none, or if the gateway has to invent one
+
+	list   listRequest
+	info   streamInfoRequest
+	get    getRequest
+	create *createRequest
+}
+
+type listRequest struct {
+	Offset  int    `json:"offset"`
+	Subject string `json:"subject,omitempty"`
+}
+
+type streamInfoRequest struct {
+	Offset         int    `json:"offset,omitempty"`
+	DeletedDetails bool   `json:"deleted_details,omitempty"`
+	SubjectsFilter string `json:"subjects_filter,omitempty"`
+}
+
+// getRequest selects one message. It has no fields for a batch, whose messages the gateway could not check one by one.
+type getRequest struct {
+	Seq           uint64     `json:"seq,omitempty"`
+	LastBySubject string     `json:"last_by_subj,omitempty"`
+	NextBySubject string     `json:"next_by_subj,omitempty"`
+	StartTime     *time.Time `json:"start_time,omitempty"`
+}
+
+type createRequest struct {
+	Stream   string         `json:"stream_name"`
+	Config   consumerConfig `json:"config"`
+	Action   string         `json:"action,omitempty"`
+	Pedantic bool           `json:"pedantic,omitempty"`
+}
+
+// pullPrefix begins the API subject of a pull.
+const pullPrefix = "CONSUMER.MSG.NEXT."
+
+// roomOperations maps the beginning of an API subject to its operation. The name of a stream follows.
+var roomOperations = []struct {
+	prefix string
+	op     operation
+}{
+	{"STREAM.INFO.", opStreamInfo},
+	{"STREAM.MSG.GET.", opMessageGet},
+	{"DIRECT.GET.", opDirectGet},
+	{"CONSUMER.CREATE.", opConsumerCreate},
+	{"CONSUMER.DURABLE.CREATE.", opConsumerCreate},
+	{"CONSUMER.INFO.", opConsumerInfo},
+	{"CONSUMER.DELETE.", opConsumerDelete},
+	{"CONSUMER.NAMES.", opConsumerNames},
+	{"CONSUMER.LIST.", opConsumerList},
+}
+
+// splitAPISubject splits js.<U>.<node>.<API subject>.
+func splitAPISubject(subject string) (user, api string) {
+	user, rest, _ := strings.Cut(strings.TrimPrefix(subject, "js."), ".")
+	_, api, _ = strings.Cut(rest, ".")
+	return user, api
+}
+
+// parseCall parses every request but a pull. With an error it still returns the operation, if that is allowed.
+func parseCall(api string, body []byte) (c call, err error) {
+	switch api {
+	case "INFO":
+		return call{op: opAccountInfo}, nil
+	case "STREAM.NAMES", "STREAM.LIST":
+		if c.op = opStreamNames; api == "STREAM.LIST" {
+			c.op = opStreamList
+		}
+		err = decodeBody(body, &c.list)
+		return c, err
+	}
+	for _, o := range roomOperations {
+		if rest, ok := strings.CutPrefix(api, o.prefix); ok {
+			c.op = o.op
+			streamName, argument, _ := strings.Cut(rest, ".")
+			if c.room = roomOfStream(streamName); c.room == "" {
+				return c, errNoStream
+			}
+			err = c.parseArguments(argument, body)
+			return c, err
+		}
+	}
+	return c, forbidden("the JetStream call %.64q is not available in unibus; rooms are managed with unibusctl", api)
+}
+
+// parseArguments parses the body, and the part of the subject after the name of the stream.
+func (c *call) parseArguments(argument string, body []byte) error {
+	switch c.op {
+	case opConsumerCreate:
+		name, _, _ := strings.Cut(argument, ".") // a filter may follow, which the body has too
+		return c.parseCreate(name, body)
+	case opConsumerInfo, opConsumerDelete:
+		c.consumer = argument
+		return checkConsumerName(argument)
+	case opDirectGet:
+		if argument != "" {
+			c.get.LastBySubject = argument
+			return nil
+		}
+		return decodeBody(body, &c.get)
+	}
+	switch {
+	case argument != "":
+		return errNoStream
+	case c.op == opStreamInfo:
+		return decodeBody(body, &c.info)
+	case c.op == opMessageGet:
+		return decodeBody(body, &c.get)
+	}
+	return decodeBody(body, &c.list)
+}
+
+func (c *call) parseCreate(name string, body []byte) error {
+	c.create = new(createRequest)
+	if err := decodeBody(body, c.create); err != nil {
+		return err
+	}
+	config := &c.create.Config
+	c.consumer = cmp.Or(name, config.Durable, config.Name)
+	switch {
+	case cmp.Or(config.Durable, c.consumer) != c.consumer, cmp.Or(config.Name, c.consumer) != c.consumer:
+		return badRequest("name, durable_name and the subject of the request name different consumers")
+	case c.create.Action != "" && c.create.Action != "create" && c.create.Action != "update":
+		return badRequest("action is create, update or empty")
+	case c.consumer == "":
+		return nil
+	}
+	return checkConsumerName(c.consumer)
+}
+
+// decodeBody decodes one JSON object, and refuses unknown fields. The caller encodes the result again: the server matches
+// names without regard to case, so it could read the original differently.
+func decodeBody(body []byte, into any) error {
+	if len(body) > maxBodyBytes {
+		return badRequest("the request has more than %d bytes", maxBodyBytes)
+	}
+	if len(bytes.TrimSpace(body)) == 0 {
+		return nil
+	}
+	d := json.NewDecoder(bytes.NewReader(body))
+	d.DisallowUnknownFields()
+	if err := d.Decode(into); err != nil {
+		return badRequest("the request is invalid, or not supported in unibus: %.200s", strings.TrimPrefix(err.Error(), "json: "))
+	}
+	return nil
+}
+
+// streamPrefix begins the name of a room's stream.
+const streamPrefix = "ROOM_"
+
+// roomOfStream returns the room of a stream, or "" for any other name.
+func roomOfStream(name string) bus.RoomID {
+	id, ok := strings.CutPrefix(name, streamPrefix)
+	if !ok {
+		return ""
+	}
+	room, _ := bus.ParseRoomID(id)
+	return room
+}
+
+var errConsumerName = badRequest("the name of a consumer is 1 to 64 of A-Z a-z 0-9 _ -, and begins with a letter or digit")
+
+// checkConsumerName refuses every name with a character that means something in a subject, a file name or a mapping.
+func checkConsumerName(name string) error {
+	if name == "" || len(name) > 64 {
+		return errConsumerName
+	}
+	for i := range len(name) {
+		c := name[i]
+		isAlphanumeric := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
+		if !isAlphanumeric && (i == 0 || c != '_' && c != '-') {
+			return errConsumerName
+		}
+	}
+	return nil
+}
+
+// consumerName is the name of a user's or a room's consumer on the servers. It contains the owner, so that a mapping
+// can turn the subject of an ack into one that only the owner may use.
+type consumerName struct {
+	owner string // an nkey; for a shared consumer, the room
+	name  string // as clients see it
+}
+
+func (n consumerName) String() string { return n.owner + "~" + n.name }
+
+func (n consumerName) isShared() bool { return isSharedName(n.name) }
+
+func isSharedName(name string) bool { return strings.HasPrefix(name, bus.SharedConsumerPrefix) }
+
+// resolveConsumer returns the consumer that a user means by a name.
+func resolveConsumer(nkey string, room bus.RoomID, name string) consumerName {
+	if isSharedName(name) {
+		return consumerName{string(room), name}
+	}
+	return consumerName{nkey, name}
+}
+
+// inboxPrefix begins the inbox of every user. The nkey follows.
+const inboxPrefix = "_INBOX_"
+
+// inboxOwner returns the nkey of the user in whose inbox a subject is, or "". It is bus.IsOwnInbox for paths that must not
+// allocate.
+func inboxOwner(subject string) string {
+	rest, ok := strings.CutPrefix(subject, inboxPrefix)
+	nkey, rest, _ := strings.Cut(rest, ".")
+	if !ok || rest == "" || len(rest) > 128 || rest[0] == '.' || rest[len(rest)-1] == '.' || strings.Contains(rest, "..") {
+		return ""
+	}
+	for i := range len(rest) {
+		if c := rest[i]; c <= ' ' || c > '~' || c == '*' || c == '>' {
+			return ""
+		}
+	}
+	return nkey
+}
+
+const (
+	// maxPullExpiry limits how long a pull waits in the server.
+	maxPullExpiry    = time.Minute
+	minPullHeartbeat = 100 * time.Millisecond
+)
+
+type pullRequest struct {
+	Batch     int64         `json:"batch"`
+	MaxBytes  int64         `json:"max_bytes"`
+	Expires   time.Duration `json:"expires"`
+	Heartbeat time.Duration `json:"idle_heartbeat"`
+	NoWait    bool          `json:"no_wait"`
+}
+
+var errPullBody = badRequest("the body of a pull is empty, a number or a JSON object")
+
+// parsePull parses a pull; target is <stream>.<consumer>. It limits the times instead of refusing them, because a
+// refused pull can only time out.
+func parsePull(target string, body []byte) (c call, p pullRequest, err error) {
+	streamName, name, _ := strings.Cut(target, ".")
+	c = call{op: opPull, room: roomOfStream(streamName), consumer: name}
+	if c.room == "" {
+		return c, p, errNoStream
+	}
+	if err := checkConsumerName(name); err != nil {
+		return c, p, err
+	}
+	switch body = bytes.TrimSpace(body); {
+	case len(body) > maxBodyBytes:
+		err = errPullBody
+	case len(body) == 0:
+	case body[0] == '{':
+		err = json.Unmarshal(body, &p)
+	default:
+		p.Batch, err = strconv.ParseInt(string(body), 10, 32)
+	}
+	if err != nil {
+		return c, p, errPullBody
+	}
+	p.Batch, p.MaxBytes, p.Expires = max(p.Batch, 1), max(p.MaxBytes, 0), max(p.Expires, 0)
+	if p.Expires > maxPullExpiry || p.Expires == 0 && !p.NoWait {
+		p.Expires = maxPullExpiry
+	}
+	if p.Heartbeat != 0 {
+		p.Heartbeat = min(max(p.Heartbeat, minPullHeartbeat), p.Expires/2)
+	}
+	return c, p, nil
+}
+
+// appendJSON appends the body of the pull for the server.
+func (p pullRequest) appendJSON(b []byte) []byte {
+	b = strconv.AppendInt(append(b, `{"batch":`...), p.Batch, 10)
+	b = strconv.AppendInt(append(b, `,"max_bytes":`...), p.MaxBytes, 10)
+	b = strconv.AppendInt(append(b, `,"expires":`...), int64(p.Expires), 10)
+	b = strconv.AppendInt(append(b, `,"idle_heartbeat":`...), int64(p.Heartbeat), 10)
+	b = strconv.AppendBool(append(b, `,"no_wait":`...), p.NoWait)
+	return append(b, '}')
+}
+
+// ack is a parsed acknowledgement.
+type ack struct {
+	room     bus.RoomID
+	consumer consumerName
+	numbers  string // <deliveries>.<stream sequence>.<consumer sequence>.<time>.<pending>
+}
+
+// maxAckBytes limits the body of an ack, which may have a delay or a reason.
+const maxAckBytes = 512
+
+// parseAck parses reply.<owner>.<name>.ack.<node>.<stream>.<five numbers>. The server has checked that the sender is the
+// owner, or a writer of the room that is the owner. Everything after the owner is the sender's choice.
+func parseAck(subject string, body []byte) (a ack, ok bool) {
+	var streamName string
+	rest := strings.TrimPrefix(subject, "reply.")
+	a.consumer.owner, rest, _ = strings.Cut(rest, ".")
+	a.consumer.name, rest, _ = strings.Cut(rest, ".")
+	_, rest, _ = strings.Cut(strings.TrimPrefix(rest, "ack."), ".")
+	streamName, a.numbers, _ = strings.Cut(rest, ".")
+	if a.room = roomOfStream(streamName); a.room == "" || checkConsumerName(a.consumer.name) != nil || !isFiveNumbers(a.numbers) {
+		return a, false
+	}
+	if a.consumer.isShared() && a.consumer.owner != string(a.room) {
+		return a, false
+	}
+	return a, isAllowedAck(body)
+}
+
+func isFiveNumbers(s string) bool {
+	count := 0
+	for number := range strings.SplitSeq(s, ".") {
+		if count++; number == "" || len(number) > 20 || strings.Trim(number, "0123456789") != "" {
+			return false
+		}
+	}
+	return count == 5
+}
+
+// isAllowedAck accepts an ack, a nak, a term and a report of progress. It refuses +NXT, which is a pull to any subject
+// that no lease would cover.
+func isAllowedAck(body []byte) bool {
+	switch string(body) {
+	case "", "+ACK", "+OK", "+WPI":
+		return true
+	}
+	return len(body) <= maxAckBytes && (bytes.HasPrefix(body, []byte("-NAK")) || bytes.HasPrefix(body, []byte("+TERM")))
+}
