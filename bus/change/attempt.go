@@ -166,7 +166,7 @@ func (h *storeCore) allWritersDeduplicate(state access.State) bool {
 func (a *Attempt) writeAndConfirm(
 	ctx context.Context, key string, record any, cond writeCondition, releases ...func(),
 ) (Result, error) {
-	res := Result{started: a.now(), room: access.ChangeOf(key, 0).Room}
+	res := Result{started: a.now(), subject: access.ChangeOf(key, 0)}
 	proof := a.proofs.Of(key)
 	defer proof.End()
 	rev, err := a.write(ctx, stream.Users, key, record, cond)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/fence"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
@@ -18,19 +19,35 @@ const fenceTimeout = 2 * time.Second
 //
 // Each gateway fences the room before it acknowledges the change. One that has not done so may have forwarded a pull or
 // created a consumer after the fences of the others. It has stopped doing that by now, so one more fence is enough.
-func (a *Attempt) confirmFence(ctx context.Context, res Result) (unfenced []lease.Holder) {
+func (a *Attempt) confirmFence(ctx context.Context, res Result) []lease.Holder {
 	state := a.State()
-	if room, _, _ := state.Room(res.room); state.Level < stream.Level8 || !room.Durable || room.Encrypted || a.servers.holders == nil {
+	if state.Level < stream.Level8 || a.servers.holders == nil {
 		return nil
 	}
-	for _, h := range gatewaysToRequest(res.Proven, a.servers.holders()) {
+	gateways := gatewaysToRequest(res.Proven, a.servers.holders())
+	if len(gateways) == 0 {
+		return nil
+	}
+	for _, id := range append(state.DependentRooms(res.subject), res.subject.Room) {
+		if room, _, _ := state.Room(id); room.Durable && !room.Encrypted {
+			if unfenced := a.requestFence(ctx, gateways, id); len(unfenced) > 0 {
+				return unfenced
+			}
+		}
+	}
+	return nil
+}
+
+// requestFence asks one gateway after the other to fence a room. It returns them all if none has done so.
+func (a *Attempt) requestFence(ctx context.Context, gateways []lease.Holder, room bus.RoomID) (unfenced []lease.Holder) {
+	for _, h := range gateways {
 		callCtx, cancel := context.WithTimeout(ctx, fenceTimeout)
-		err := fence.Request(callCtx, a.conn, h.Node, res.room)
+		err := fence.Request(callCtx, a.conn, h.Node, room)
 		cancel()
 		if err == nil {
 			return nil
 		}
-		a.log.Warn("a gateway has not fenced a room", "node", h.Node, "room", res.room, "err", err)
+		a.log.Warn("a gateway has not fenced a room", "node", h.Node, "room", room, "err", err)
 		unfenced = append(unfenced, h)
 	}
 	return unfenced

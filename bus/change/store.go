@@ -158,7 +158,7 @@ type Result struct {
 	lease.Proven
 
 	started time.Time
-	room    bus.RoomID // the room that the record belongs to; empty for the record of a user
+	subject access.Change // whom and which room the record concerns
 }
 
 // Acknowledged returns how many instances of a service acknowledged the change, out

@@ -28,6 +28,15 @@ func TestGateway(t *testing.T) {
 	w.run(t, "consumers", testConsumers)
 	w.run(t, "shared", testSharedConsumer)
 	w.run(t, "quotas", testQuotas)
+	w.run(t, "reply subjects", testForeignReplySubjects)
+	w.run(t, "configuration", testForeignConfiguration)
+	w.run(t, "acks", testForeignAcks)
+	w.run(t, "remove", testRemove)
+	w.run(t, "demote", testDemote)
+	w.run(t, "through", testRemoveFromGrantingRoom)
+	w.run(t, "expire", testExpire)
+	w.run(t, "suspend", testSuspend)
+	w.run(t, "rotate", testRotate)
 }
 
 // A member lists and reads the streams of their own rooms. Any other stream does not exist for them.

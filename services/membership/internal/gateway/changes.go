@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"unibus.internal/bus"
@@ -43,23 +44,25 @@ func (g *Gateway) HandleChange(c access.Change, done func(lease.EnforcementResul
 	state, before := g.cfg.View.State(), g.fences.previous
 	g.fences.previous = &state
 	user, _, _ := state.User(c.User)
-	switch {
-	case state.Level < stream.Level8:
-	case needsFence(before, state, c):
+	switch rooms := roomsToFence(before, state, c); {
+	case len(rooms) > 0:
 		// The writer waits for this node at most until the present lease is over. If the fence takes longer, or if the
 		// lease is over already, the change may count as confirmed, and so the recorder has to wait.
 		deadline, held := g.cfg.View.Lease()
 		if !held {
 			deadline = state.Now
 		}
-		result := g.fences.add(c.Room, fenceRequest{endPulls: true, blockAt: deadline, isLate: !held})
+		var results []<-chan error
+		for _, room := range rooms {
+			results = append(results, g.fences.add(room, fenceRequest{endPulls: true, blockAt: deadline, isLate: !held}))
+		}
 		go func() {
-			err := g.waitForFences(deadline, result)
+			err := g.waitForFences(deadline, results...)
 			g.metrics.fenceDuration.Observe(g.cfg.Now().Sub(state.Now).Seconds())
 			done(lease.EnforcementResult{Unproven: err != nil})
 		}()
 		return
-	case c.Room == "" && user.RotatedTo != nil:
+	case state.Level >= stream.Level8 && c.Room == "" && user.RotatedTo != nil:
 		var results []<-chan error
 		for _, m := range state.MembershipsOf(*user.RotatedTo) {
 			if hasConsumers(state, m.Room) {
@@ -81,13 +84,29 @@ func hasConsumers(state access.State, id bus.RoomID) bool {
 	return !known || room.Durable && !room.Encrypted
 }
 
-// needsFence reports whether a change may leave somebody with deliveries that they have no right to. It is a pure
-// function. before is the state at the previous change, or nil.
+// roomsToFence returns the rooms in which a change may leave somebody with deliveries that they have no right to. It is
+// a pure function. before is the state at the previous change, or nil.
+func roomsToFence(before *access.State, state access.State, c access.Change) []bus.RoomID {
+	if state.Level < stream.Level8 {
+		return nil
+	}
+	var rooms []bus.RoomID
+	// Most changes of rooms concern nobody's access, and finding the dependent rooms reads every member's records.
+	if room, _, _ := state.Room(c.Room); c.User != (bus.UserKey{}) || room.Status != bus.RoomActive {
+		rooms = state.DependentRooms(c)
+	}
+	if needsFence(before, state, c) {
+		rooms = append(rooms, c.Room)
+	}
+	return slices.DeleteFunc(rooms, func(room bus.RoomID) bool { return !hasConsumers(state, room) })
+}
+
+// needsFence is roomsToFence for the room of the change itself.
 //
 // A record that is written again without a difference needs a fence too, because that is how a change is confirmed after
 // a failure. A change of a user's own record needs none: a user who may not connect has no inbox.
 func needsFence(before *access.State, state access.State, c access.Change) bool {
-	if c.Room == "" || !hasConsumers(state, c.Room) {
+	if c.Room == "" {
 		return false
 	}
 	if c.User == (bus.UserKey{}) {
@@ -148,12 +167,15 @@ func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 		state.Now = state.Now.Add(2 * interval)
 		upcoming := map[access.ExpiredMembership]bool{}
 		for _, e := range state.ExpiredMemberships() {
-			if upcoming[e] = true; scheduled[e] || !hasConsumers(state, e.Room) || roleIn(state, e.Room, e.User).MayPublish() {
+			if upcoming[e] = true; scheduled[e] {
 				continue
 			}
 			time.AfterFunc(e.At.Sub(g.cfg.Now())-earlyEnd+time.Millisecond, func() {
-				if g.stateAhead().IsExpiryPending(e) { // unless somebody has extended it
-					g.fences.add(e.Room, fenceRequest{endPulls: true, blockAt: e.At})
+				// Somebody may have extended it meanwhile, and then there is nothing to fence.
+				if state := g.stateAhead(); state.IsExpiryPending(e) {
+					for _, room := range roomsToFence(nil, state, access.Change{Room: e.Room, User: e.User}) {
+						g.fences.add(room, fenceRequest{endPulls: true, blockAt: e.At})
+					}
 				}
 			})
 		}
