@@ -29,8 +29,8 @@ CLEAN_ENV = env $$(env | sed -n 's/^\(UNIBUS_[A-Z0-9_]*\)=.*/-u \1/p')
 IN_TEST   = cd test && $(CLEAN_ENV) UNIBUS_FULL=1
 # To be used behind env. The race detector watches everything but the arithmetic
 # of cryptography, which shares nothing and takes twenty times as long under its
-# eyes. make check vets.
-RACE_FLAGS := -race -gcflags=crypto/internal/...=-race=false
+# eyes. make check vets. Test binaries have no debug information, so none is compiled.
+RACE_FLAGS := -race -gcflags=all=-dwarf=false -gcflags=crypto/internal/...=-race=false
 RACE     := CGO_ENABLED=1 go test $(RACE_FLAGS) -vet=off
 # $(call pinned,BINARY,MODULE,VERSION): true if it is there at that version.
 pinned  = go version -m $(1) 2>/dev/null | grep -qE '^[[:space:]]+mod[[:space:]]+$(2)[[:space:]]+$(3)[[:space:]]'
@@ -283,7 +283,7 @@ check-package: check-needs package
 	@deploy/package/check.sh $(BIN)/package
 
 check-docs:
-	@cd cli/unibusctl && go test -count=1 -run 'TestLinksLeadSomewhere|TestDocumentedCommandsAreUnderstood' .
+	@cd cli/unibusctl && UNIBUS_FULL=1 go test -count=1 -run 'TestLinksLeadSomewhere|TestDocumentedCommandsAreUnderstood|TestCommandNamesAreValidArguments' .
 
 check-tree: check-needs
 	@! git grep -nIE '(^|[^[:alnum:]_.<>-])/(work|root|home/[a-z]+|Users)/' -- ':!Makefile' || { echo "paths of a machine in the tree"; exit 1; }

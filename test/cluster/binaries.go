@@ -68,7 +68,7 @@ func Binaries(t testing.TB, edits ...controls.Edit) string {
 func Build(dir, overlay string) error {
 	for _, p := range programs {
 		// GOFLAGS of the Makefile apply, and the binaries are the same as those of make.
-		cmd := goCommand(context.Background(), "build", "-trimpath", "-buildvcs=false", "-overlay="+overlay,
+		cmd := goCommand(context.Background(), "build", "-trimpath", "-buildvcs=false", "-ldflags=-w", "-overlay="+overlay,
 			"-o", filepath.Join(dir, p.name), p.pkg)
 		cmd.Dir = filepath.Join(repositoryRoot(), p.module)
 		cmd.Env = append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0")
