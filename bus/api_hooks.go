@@ -20,6 +20,8 @@ type HookInfo struct {
 	// the read token is invalid until renewed, because the user who saw it lost access
 	Stopped  bool   `json:"stopped,omitempty"`
 	Revision uint64 `json:"revision"`
+
+	ExpectSeconds int64 `json:"expect_seconds,omitempty"` // see Hook.ExpectSeconds
 }
 
 // HookSecretInfo names the user to whom a secret was shown, and the time at which the

@@ -59,6 +59,10 @@ type Hook struct {
 	// Reads makes the hook a read token: its secret can read the room, and cannot post. Such a hook has no topic, so
 	// builds that do not know this field reject the record instead of allowing writes. From level 7 on.
 	Reads bool `json:"reads,omitempty"`
+
+	// ExpectSeconds is the longest time that may pass between two messages of the hook; 0: any. After a longer silence the
+	// nodes publish an alert in its room. From level 8 on.
+	ExpectSeconds int64 `json:"expect_seconds,omitempty"`
 }
 
 // HookSecret describes one secret of a hook. Only the hash of the secret is stored.

@@ -210,10 +210,14 @@ type NewHook struct {
 	TTL      time.Duration // lifetime of the hook in whole seconds; 0 if it never expires
 	Signed   bool          // programs can sign their messages: see Hook.Signed
 	Reads    bool          // create a read token, which cannot post: see Hook.Reads
+	Expect   time.Duration // in whole seconds; 0 if silence raises no alert: see Hook.ExpectSeconds
 }
 
 // maxHookTTL is the longest time after which a hook may expire.
 const maxHookTTL = 3660 * 24 * time.Hour
+
+// The bounds of NewHook.Expect. The nodes look for silent hooks every ten seconds.
+const minHookExpect, maxHookExpect = 10 * time.Second, 366 * 24 * time.Hour
 
 // Validate checks every field.
 func (h NewHook) Validate() error {
@@ -225,6 +229,12 @@ func (h NewHook) Validate() error {
 	}
 	if h.Reads && (h.Topic != "" || h.Template != "" || h.Signed) {
 		return errReadTokenOptions
+	}
+	if h.Reads && h.Expect != 0 {
+		return E(Invalid, "a read token sends nothing, so no message can be expected from it")
+	}
+	if h.Expect != 0 && (h.Expect < minHookExpect || h.Expect > maxHookExpect || h.Expect%time.Second != 0) {
+		return E(Invalid, "a hook can expect a message every 10s to 366d, in whole seconds, not every %s", h.Expect)
 	}
 	if h.Topic != "" {
 		if _, err := ParseTopic(h.Topic); err != nil {

@@ -151,7 +151,7 @@ func HookInfo(s State, u UserRevision) bus.HookInfo {
 		Room: u.Hook.Room, Name: u.Hook.Name, Handle: u.Handle, SignPub: u.Key, NKey: u.Key.NKey(),
 		Topic: u.Hook.Topic, Template: u.Hook.Template,
 		CreatedAt: u.CreatedAt, CreatedBy: u.CreatedBy, ExpiresAt: u.ExpiresAt, Secrets: []bus.HookSecretInfo{},
-		Revision: u.Revision, Signed: u.Hook.Signed, Reads: u.Hook.Reads,
+		Revision: u.Revision, Signed: u.Hook.Signed, Reads: u.Hook.Reads, ExpectSeconds: u.Hook.ExpectSeconds,
 	}
 	if !u.ActiveAt(s.Now) {
 		return h

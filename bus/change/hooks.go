@@ -31,10 +31,13 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 		if err := requireLevel(state, stream.Level7, "hooks that read need"); h.Reads && err != nil {
 			return Result{}, err
 		}
+		if err := requireLevel(state, stream.Level8, "hooks that expect messages need"); h.Expect != 0 && err != nil {
+			return Result{}, err
+		}
 		u := a.newUser(key, bus.HookHandle(key), bus.Member)
 		u.Hook = &bus.Hook{
 			Room: id, Name: h.Name, Topic: cmp.Or(h.Topic, string(h.Name)), Template: h.Template,
-			Signed: h.Signed,
+			Signed: h.Signed, ExpectSeconds: int64(h.Expect / time.Second),
 		}
 		if h.Reads {
 			u.Hook = &bus.Hook{Room: id, Name: h.Name, Reads: true}

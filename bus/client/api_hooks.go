@@ -20,7 +20,8 @@ func (c *Client) Hooks(ctx context.Context, q bus.HookQuery) ([]bus.HookInfo, er
 // room. Only this response contains the secret. It is not retried. After a lost response nobody has
 // the secret, and the hook exists until it is revoked.
 func (c *Client) CreateHook(ctx context.Context, id bus.RoomID, h bus.NewHook) (bus.HookCreated, error) {
-	in := nonZeroParams("topic", h.Topic, "template", h.Template, "expires_in_seconds", h.TTL, "signed", h.Signed, "reads", h.Reads)
+	in := nonZeroParams("topic", h.Topic, "template", h.Template, "expires_in_seconds", h.TTL, "signed", h.Signed, "reads", h.Reads,
+		"expect_seconds", h.Expect)
 	in["name"] = h.Name
 	return postOnce[bus.HookCreated](ctx, c, roomPath(id).join("/hooks"), in)
 }

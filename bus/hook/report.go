@@ -103,12 +103,21 @@ func NewMessage(id, text string, a Alert) Message {
 	return Message{ID: id, Text: text, report: Report{Alerts: []Alert{a}}}
 }
 
-// Encode is like [Message.Payload], and also returns the value of [AlertsHeader]; it is empty if the message reports no
-// alert. If the message is too long, its alerts are kept in a compact form in place of the original document. If even
+// WithoutWatchdog returns the message without the alerts that always fire to show that monitoring works. Its text and its
+// document stay the same.
+func (m Message) WithoutWatchdog() Message {
+	m.report.Alerts = slices.DeleteFunc(slices.Clone(m.report.Alerts), func(a Alert) bool {
+		return a.Name == "Watchdog" || a.Name == "DeadMansSwitch"
+	})
+	return m
+}
+
+// Encode is like [Message.Payload], and also returns the value of [AlertsHeader]; it is empty if the message is not about
+// alerts. If the message is too long, its alerts are kept in a compact form in place of the original document. If even
 // that does not fit, one alert says how many are left out.
 func (m Message) Encode(maxSize int) (data []byte, original int, header string) {
 	data, original = m.Payload(maxSize)
-	if len(m.report.Alerts) == 0 {
+	if len(m.report.Alerts)+len(m.report.Ends) == 0 {
 		return data, original, ""
 	}
 	isComplete := original > 0 || m.Original == nil && len(m.Text) <= maxSize

@@ -28,7 +28,8 @@ Guides: unibusctl help webhooks, help install, help troubleshooting
 // guideTopics maps a guide's file name to its alternative names. The help lists the first one instead of the file
 // name.
 var guideTopics = map[string][]string{
-	"calls":                   {"pager", "paging", "alerts", "alerting", "on-call", "oncall", "escalation"},
+	"alerts":                  {"alerts", "alerting", "severity"},
+	"calls":                   {"pager", "paging", "on-call", "oncall", "escalation"},
 	"certificates-and-keys":   {"certificates", "tls", "certs", "rotation"},
 	"clients":                 {"clients", "nats"},
 	"company-accounts":        {"sso", "oidc", "single-sign-on"},

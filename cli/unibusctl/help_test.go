@@ -157,7 +157,7 @@ func TestGuessedCommandsRun(t *testing.T) {
 func TestWrongGuessesGetAHint(t *testing.T) {
 	for line, want := range map[string]string{
 		"logout":                   "Try: unibusctl profile --help",
-		"alerts":                   "Try: unibusctl help pager",
+		"oncall":                   "Try: unibusctl help pager",
 		"stream ls":                "Try: unibusctl room --help",
 		"members ops":              "did you mean room members?",
 		"revoke bob":               "did you mean user revoke or hook revoke?",

@@ -65,7 +65,8 @@ func hookCreateCommand(a *app) *cli.Command {
 	return &cli.Command{
 		Name: "create", ArgsUsage: "ROOM", Usage: "create a hook, and print its URL and a curl command",
 		Description: "The URL holds the secret. For Alertmanager use --out and credentials_file.\n\n" +
-			"   unibusctl hook create alerts alertmanager --expires 365d --out hook\n   unibusctl hook create alerts tickets --read --out tickets",
+			"   unibusctl hook create alerts alertmanager --expires 365d --out hook\n   unibusctl hook create alerts tickets --read --out tickets\n" +
+			"   unibusctl hook create alerts backup --expect 26h --out backup",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "name", Required: true, Usage: "`NAME` of the sender, in this room",
@@ -78,6 +79,10 @@ func hookCreateCommand(a *app) *cli.Command {
 				Destination: &h.Signed,
 			},
 			&cli.BoolFlag{Name: "read", Usage: "create a read token: it reads the room, and cannot publish", Destination: &h.Reads},
+			&cli.StringFlag{
+				Name: "expect", Usage: "raise an alert if the hook sends nothing for this `TIME`",
+				Action: parseInto(&h.Expect, bus.ParseSeconds),
+			},
 			&cli.StringFlag{Name: "topic", Usage: "`TOPIC` of its messages; default: the name", Destination: &h.Topic},
 			&cli.StringFlag{
 				Name: "template", TakesFile: true,
@@ -134,6 +139,9 @@ func runHookCreate(ctx context.Context, a *app, o hookOptions, h bus.NewHook) er
 		made, err := b.CreateHook(ctx, o.room, h)
 		if end := made.Hook.ExpiresAt; err == nil && end != nil && (h.TTL == 0 || clusterNow(a).Add(h.TTL-time.Minute).After(*end)) {
 			a.Infof("the hook ends with your own access, at %s. An owner without an end can renew it", term.FormatTime(end))
+		}
+		if err == nil && h.Expect > 0 {
+			a.Infof("an alert fires in room %s whenever the hook sends nothing for %s, from now on", o.room, bus.BriefDuration(h.Expect))
 		}
 		return made, err
 	})

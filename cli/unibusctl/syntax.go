@@ -20,6 +20,7 @@ func commandSyntax() term.Syntax {
 			"tail": "room sub", "audit log": "audit list", "account info": "whoami", "auth": "acl",
 			"get members": "room members", "get files": "room files", "get requests": "room requests",
 			"login": "join", "context": "profile", "ctx": "profile",
+			"alerts": "alert list", "alert acknowledge": "alert ack", "alert close": "alert resolve", "alert silence": "alert snooze",
 			"webhook": "hook", "webhooks": "hook list", "connection": "conn", "connections": "conn list",
 			"backup restore": "restore", "cluster doctor": "doctor",
 			"room add-member": "room add", "room remove-member": "room remove", "room delete-file": "room rm",
@@ -52,7 +53,7 @@ func commandGroups() map[string][]term.Group {
 	return map[string][]term.Group{
 		"": {
 			group("Get started", "join", "whoami", "ui"),
-			group("Rooms and messages", "room", "pub", "sub", "history", "request", "reply", "hook"),
+			group("Rooms and messages", "room", "pub", "sub", "history", "request", "reply", "hook", "alert"),
 			group("Users and access", "user", "invite", "conn", "acl", "audit", "apply", "access"),
 			group("Operate the cluster", "status", "doctor", "check", "cluster", "backup", "restore"),
 			group("Install and migrate", "pki", "config", "deploy", "bootstrap", "import"),
@@ -94,8 +95,7 @@ func guessHints() map[string]term.UsageError {
 		"unibusctl profile list", "profile rm", "profile delete", "profile remove")
 	add("env shows the settings in use", "unibusctl env", "profile show", "profile info", "profile current", "config view", "config show")
 	add("profiles select the cluster and the user", "unibusctl profile list", "config use-context", "config get-contexts")
-	add("alerts are messages of a durable room, which you read with history and acknowledge with ack",
-		"unibusctl help pager", "alert", "alerts", "page", "oncall")
+	add("room pager pages whoever is on call, and alert responds to alerts", "unibusctl help pager", "page", "oncall")
 	add("a durable room stores messages, as a stream does", "unibusctl room --help", "stream", "streams", "str", "channel", "channels")
 	add("topics need no setup: a message names its topic within a room", "unibusctl pub --help", "topic", "topics")
 	add("a subscriber that must miss nothing keeps a cursor in a durable room", "unibusctl help programs", "consumer", "consumers")

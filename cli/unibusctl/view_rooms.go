@@ -128,7 +128,7 @@ func showRequests(a *app, requests []bus.AccessRequestInfo) error {
 
 func showHooks(a *app, hooks []bus.HookInfo) error {
 	var next []string
-	err := showList(a, hooks, table.Row{"room", "name", "topic", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
+	err := showList(a, hooks, table.Row{"room", "name", "topic", "expects", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
 		topic, expires := h.Topic, cmp.Or(expiresIn(a, h.ExpiresAt), "never")
 		if h.Reads {
 			topic = "(read token)"
@@ -142,7 +142,11 @@ func showHooks(a *app, hooks []bus.HookInfo) error {
 				append(next, fmt.Sprintf("Hook %s is stopped, because a former member knows its secret: %s", h.Name, renew))
 		}
 		seen := joinEach(h.Secrets, func(s bus.HookSecretInfo) string { return cmp.Or(string(s.Handle), shortKey(s.SeenBy)) })
-		return table.Row{h.Room, h.Name, topic, expires, seen}
+		expects := ""
+		if h.ExpectSeconds > 0 {
+			expects = "every " + bus.BriefDuration(time.Duration(h.ExpectSeconds)*time.Second)
+		}
+		return table.Row{h.Room, h.Name, topic, expects, expires, seen}
 	})
 	for _, line := range next {
 		a.Infof("%s", line)

@@ -196,10 +196,13 @@ func terminalScreens() map[string]func(a *app) error {
 		},
 		"hook list": func(a *app) error {
 			return showHooks(a, []bus.HookInfo{
-				{Room: "alerts", Name: "backup", Topic: "backup", Secrets: []bus.HookSecretInfo{{Handle: "ann"}}},
+				{Room: "alerts", Name: "backup", Topic: "backup", ExpectSeconds: 26 * 3600, Secrets: []bus.HookSecretInfo{{Handle: "ann"}}},
 				{Room: "alerts", Name: "tickets", Reads: true, ExpiresAt: fixtureTime(-fixtureDay)},
 			})
 		},
+		"alert list":    func(a *app) error { return printAlerts(a, fixtureAlertList(0)) },
+		"alert list -v": func(a *app) error { a.Verbose = true; return printAlerts(a, fixtureAlertList(2)) },
+		"alert ack":     showFixtureAck,
 		"conn list": func(a *app) error {
 			return printConnections(a, bus.ConnectionList{Connections: []bus.ConnectionInfo{
 				{Handle: "bob", Server: "n2", CID: 77, Since: *fixtureTime(-3 * time.Hour), Address: "192.0.2.17:51234", Name: "unibusctl", Lang: "go", Version: "1.56.0"},

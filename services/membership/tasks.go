@@ -113,13 +113,14 @@ func (s *membershipExpirer) expireAndConfirm(ctx context.Context, ended []access
 	}
 }
 
-// publishNotices publishes hook expiry warnings and announcements on the primary node. Every node updates
-// the forwarder metrics.
+// publishNotices publishes alerts about silent hooks, hook expiry warnings and announcements on the primary node.
+// Every node updates the forwarder metrics.
 func publishNotices(ctx context.Context, p components) {
-	announcer := recorder.Announcer{Recorder: p.recorder}
+	announcer, silence := recorder.Announcer{Recorder: p.recorder}, recorder.SilenceWatcher{Recorder: p.recorder}
 	runEvery(ctx, hookWarningInterval, func() {
 		p.server.UpdateForwarderMetrics(ctx)
 		if isPrimary(p.view) {
+			silence.Check(ctx)
 			p.server.WarnExpiringHooks(ctx)
 			announcer.Announce(ctx)
 		}

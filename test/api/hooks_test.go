@@ -14,6 +14,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -905,10 +906,23 @@ func (h *hookWorld) checkLogsHaveNoSecret(t *testing.T) {
 	}
 }
 
-// startAlertmanager starts a real Alertmanager, configured as in docs/use/hooks.md with further lines
+// startAlertmanager starts a real Alertmanager, configured as in docs/use/hooks.md with other times
 // of its route, which sends through a load balancer. It returns a function that reports a problem
 // until a time, and the log of the load balancer.
 func (h *hookWorld) startAlertmanager(t *testing.T, secret, route string) (alert func(name string, ends time.Time), log string) {
+	t.Helper()
+	config := regexp.MustCompile(`(?m)^  group_(wait|interval): .*\n`).ReplaceAllString(guideYAML(t, 1), "")
+	return h.runAlertmanager(t, secret, strings.Replace(config, "route:\n", "route:\n"+route, 1))
+}
+
+// guideYAML returns YAML block number n of docs/use/hooks.md.
+func guideYAML(t *testing.T, n int) string {
+	t.Helper()
+	block, _, _ := strings.Cut(strings.Split(cluster.ReadRepositoryFile(t, "docs/use/hooks.md"), "```yaml\n")[n], "```")
+	return block
+}
+
+func (h *hookWorld) runAlertmanager(t *testing.T, secret, config string) (alert func(name string, ends time.Time), log string) {
 	t.Helper()
 	path := external.Find(t, "alertmanager", "prometheus-alertmanager")
 	balancer, _, log := external.HAProxy(t, h.Cluster)
@@ -916,8 +930,7 @@ func (h *hookWorld) startAlertmanager(t *testing.T, secret, route string) (alert
 	if err := os.WriteFile(filepath.Join(dir, "hook.token"), []byte(secret+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	_, config, _ := strings.Cut(cluster.ReadRepositoryFile(t, "docs/use/hooks.md"), "```yaml\n")
-	config, _, found := strings.Cut(config, "```")
+	found := true
 	for from, to := range map[string]string{
 		"https://bus.example.org": "https://" + cluster.Loopback(balancer), "/etc/alertmanager/hook.token": filepath.Join(dir, "hook.token"),
 		"/etc/alertmanager/client-ca.crt": h.CA(),
@@ -929,7 +942,7 @@ func (h *hookWorld) startAlertmanager(t *testing.T, secret, route string) (alert
 		t.Fatalf("docs/use/hooks.md has no such configuration:\n%s", config)
 	}
 	file := filepath.Join(dir, "alertmanager.yml")
-	if err := os.WriteFile(file, []byte(strings.Replace(config, "route:\n", "route:\n"+route, 1)), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	port := cluster.FreePort(t)

@@ -170,7 +170,7 @@ func (h *hookWorld) testPagingSurvivesFailovers(t *testing.T) {
 	working()
 	start()
 	made := h.create(t, "night", 0)
-	alert, _ := h.startAlertmanager(t, made.Secret, "  group_by: [alertname]\n  group_wait: 0s\n  group_interval: 1s\n")
+	alert, _ := h.startAlertmanager(t, made.Secret, "  group_wait: 0s\n  group_interval: 1s\n")
 
 	room := h.OpenRoom(t, h.Bob, "alerts")
 	const calm, processDies, nodeDies, bothDie = "nobody dies", "the machine that calls dies", "its node dies", "the machine that calls and the leading server die"

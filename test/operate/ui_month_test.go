@@ -268,7 +268,7 @@ func (n *monthSuite) checkFiringAlerts() string {
 		if first := fmt.Sprint(page.Eval(firingAlertsJS + `.map(l => l.querySelector(".plate").innerText).join()`)); first != "Critical,Critical,Critical,Warning,Warning,Info" {
 			n.t.Errorf("the order is %s", first)
 		}
-		page.WaitForText(time.Second, "30 times")
+		page.WaitForText(time.Second, "30 alerts")
 		if look == phone && n.pictures != "" {
 			page.Screenshot(filepath.Join(n.pictures, "ui-night-380.png"))
 		}
@@ -282,7 +282,7 @@ func (n *monthSuite) checkFiringAlerts() string {
 	n.page.WaitForText(10*time.Second, "Acknowledged by alice")
 	n.Join("alerts", n.bob, bus.Writer)
 	n.bobPage.WaitForText(20*time.Second, "Acknowledged by alice")
-	n.bobPage.Eval(firingAlertsJS + `.find(l => l.innerText.includes("30 times")).querySelector(".btn").click()`) // right after he has come
+	n.bobPage.Eval(firingAlertsJS + `.find(l => l.innerText.includes("30 alerts")).querySelector(".btn").click()`) // right after he has come
 	n.page.WaitForText(10*time.Second, "Acknowledged by bob")
 	n.openRoom("databases")
 	n.screenshot(n.page, "rooms", 860)

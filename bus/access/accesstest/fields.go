@@ -120,6 +120,7 @@ var Fields = []Field{
 	{"User.Hook.Template", Kept, notImportable, Kept, unaffected, Kept},
 	{"User.Hook.Secrets", Secret, notImportable, Kept, unaffected, Kept},
 	{"User.Hook.Signed", Kept, notImportable, Kept, unaffected, Kept},
+	{"User.Hook.ExpectSeconds", Kept, notImportable, Kept, unaffected, Kept},
 	{"User.Hook.Reads", "the file has it, and apply leaves such a hook to an owner of the room", notImportable, Kept, unaffected, Kept},
 
 	{"User.Account.Issuer", setBySignIn, setBySignIn, Kept, unaffected, Kept},

@@ -71,7 +71,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 		u.Handle, u.Hook, u.ExpiresAt = bus.HookHandle(u.Key), &h, &future
 		return u
 	}
-	sender := hook(bus.Hook{Name: "git", Topic: "git.push", Template: "{{.ref}}", Signed: true})
+	sender := hook(bus.Hook{Name: "git", Topic: "git.push", Template: "{{.ref}}", Signed: true, ExpectSeconds: 26 * 3600})
 	reader := hook(bus.Hook{Name: "tickets", Reads: true})
 
 	room := func(name string) bus.Room {

@@ -77,6 +77,7 @@ type Hook struct {
 	Template Text   `yaml:"template,omitempty" json:"template,omitempty"` // the template's text, not a path
 	Signed   *bool  `yaml:"signed,omitempty" json:"signed,omitempty"`     // if nil, see settingOrDefault
 	Reads    bool   `yaml:"reads,omitempty" json:"reads,omitempty"`       // a read token: it reads the room and cannot post
+	Expect   string `yaml:"expect,omitempty" json:"expect,omitempty"`     // a duration: a longer silence raises an alert
 	Expires  string `yaml:"expires,omitempty" json:"expires,omitempty"`   // a time, or never; empty: unchanged, and never for a new one
 }
 
@@ -386,6 +387,9 @@ func Export(s State) File {
 		}
 		if h.Signed {
 			entry.Signed = new(true)
+		}
+		if h.ExpectSeconds > 0 {
+			entry.Expect = formatSeconds(h.ExpectSeconds)
 		}
 		room.Hooks[h.Name] = entry
 		f.Rooms[h.Room] = room

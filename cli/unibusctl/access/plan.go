@@ -767,6 +767,9 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 		if err == nil && end != nil && end.After(p.Now) {
 			h.TTL = hookTTL(*end, p.Now)
 		}
+		if err == nil && w.Expect != "" {
+			h.Expect, err = bus.ParseSeconds(w.Expect)
+		}
 		_, unreadable := hook.Parse(h.Template)
 		if unreadable != nil {
 			unreadable = term.ExplainSyntax(h.Template, unreadable)
@@ -787,6 +790,10 @@ func (p *planner) planHooks(id bus.RoomID, want Room) {
 			have := p.Hooks[i]
 			if have.Topic != h.Topic || have.Template != h.Template || have.Reads != h.Reads || signedStated && have.Signed != h.Signed {
 				p.addDifference("hook %s of room %s differs in topic, template, signed or reads, which are fixed when a hook is made: %s", name, id, bus.Command("unibusctl hook revoke %s %s", id, name))
+			}
+			if have.ExpectSeconds != int64(h.Expect/time.Second) {
+				p.addDifference("hook %s of room %s differs in expect, which is fixed when a hook is made: %s", name, id,
+					bus.Command("unibusctl hook revoke %s %s", id, name))
 			}
 			if w.Expires != "" && !sameExpiry(have.ExpiresAt, end) {
 				p.addDifference("the end of hook %s of room %s changes with its secret: %s", name, id,

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/alerts"
 )
 
 // changeTimeout is enough for one node that times out and a second one that answers.
@@ -30,7 +31,8 @@ type actionRequest struct {
 	Hours     int               `json:"for"`   // length of a temporary membership in hours; 0: it expires at Until
 	Until     *time.Time        `json:"until"` // nil: no expiry
 	Since     *time.Time        `json:"since"`
-	AckRanges []string          `json:"which"`
+	Selection string            `json:"which"` // see alerts.Selection
+	Verb      alerts.Verb       `json:"verb"`
 	Enabled   bool              `json:"on"`
 	Node      string            `json:"node"`
 	Handle    bus.Handle        `json:"handle"`
@@ -64,8 +66,8 @@ var actionHandlers = map[string]actionFunc{
 		page, later, err := s.manager.loadAround(ctx, r, in.Position, 0)
 		return messageBatch{Messages: page, HasNewer: later}, err
 	},
-	"take": func(ctx context.Context, s *server, in actionRequest) (any, error) {
-		return nil, s.acknowledge(ctx, in.Room, in.AckRanges)
+	"alert": func(ctx context.Context, s *server, in actionRequest) (any, error) {
+		return nil, s.respond(ctx, in.Room, in.Verb, in.Selection)
 	},
 	"draft": func(_ context.Context, s *server, in actionRequest) (any, error) {
 		s.prefs.setDraft(in.Room, in.Text, s.isUnencrypted(in.Room))

@@ -3,7 +3,6 @@ package ui
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,11 +12,17 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/alerts"
+	"unibus.internal/cli/unibusctl/messaging"
 	"unibus.internal/cli/unibusctl/term"
 )
 
-// maxGroupAlerts is how many alerts of a group the page lists.
-const maxGroupAlerts = 100
+const (
+	maxGroupAlerts = 100 // alerts of a group that the page lists
+	maxGroupPlaces = 2   // hosts or pods that the row of a group names
+	// maxQuietRoomMessages is the size up to which a room is searched for old alerts although nothing suggests that it has any.
+	maxQuietRoomMessages = 5000
+	replayRetryInterval  = 10 * time.Second
+)
 
 // firingAlerts lists the firing alerts, most severe first.
 type firingAlerts struct {
@@ -25,8 +30,9 @@ type firingAlerts struct {
 	Complete bool         `json:"known"` // the history of every room has been read
 }
 
-// alertGroup has the alerts of a room with the same name.
+// alertGroup has the alerts of a room with the same name and severity.
 type alertGroup struct {
+	ID           string      `json:"id"`
 	Room         bus.RoomID  `json:"room,omitempty"`
 	Name         string      `json:"name"`
 	Text         string      `json:"says"` // text of the first alert
@@ -35,11 +41,15 @@ type alertGroup struct {
 	Resolved     bool        `json:"over,omitempty"`
 	Since        *time.Time  `json:"since,omitempty"`
 	Until        *time.Time  `json:"until,omitempty"`
-	LastSeen     *time.Time  `json:"heard,omitempty"` // time of the latest report
-	Seq          uint64      `json:"seq,omitempty"`   // of the first message
-	Unacked      int         `json:"waiting"`         // number of unacknowledged alerts
-	AckedBy      []string    `json:"by,omitempty"`    // users who acknowledged the others
-	AckRanges    []string    `json:"take,omitempty"`  // sequence ranges that acknowledge the group; empty: not permitted
+	LastSeen     *time.Time  `json:"heard,omitempty"`       // time of the latest report
+	Seq          uint64      `json:"seq,omitempty"`         // of the first message
+	Where        string      `json:"where,omitempty"`       // the hosts or pods
+	Description  string      `json:"description,omitempty"` // of the first alert
+	Unacked      int         `json:"waiting"`               // number of alerts that need a response
+	AckedBy      []string    `json:"by,omitempty"`          // users who have acknowledged others
+	SnoozedBy    []string    `json:"snoozed,omitempty"`
+	QuietUntil   *time.Time  `json:"quiet,omitempty"` // the earliest end of an acknowledgement or snooze
+	Selection    string      `json:"which,omitempty"` // names the alerts of the group in an action; empty: not permitted
 	Links        []string    `json:"links,omitempty"`
 	CommonLabels string      `json:"shared,omitempty"` // labels common to all alerts
 	Alerts       []alertItem `json:"alarms"`
@@ -47,16 +57,12 @@ type alertGroup struct {
 
 // alertItem is one alert of a group.
 type alertItem struct {
-	ID      string `json:"id"` // stable across all messages about the alert
-	Text    string `json:"says"`
-	Labels  string `json:"own"` // labels that are not common to the group
-	AckedBy string `json:"by,omitempty"`
-}
-
-// severityRanks maps the severity labels of monitoring tools to alertGroup.Rank.
-var severityRanks = map[string]int{
-	"warning": 1, "warn": 1, "medium": 1, "moderate": 1, "average": 1, "minor": 1, "ticket": 1, "p3": 1, "sev3": 1,
-	"info": 2, "information": 2, "informational": 2, "notice": 2, "low": 2, "none": 2, "note": 2, "debug": 2, "p4": 2, "p5": 2, "sev4": 2,
+	ID        string `json:"id"` // stable across all messages about the alert
+	Text      string `json:"says"`
+	Labels    string `json:"own"` // labels that are not common to the group
+	AckedBy   string `json:"by,omitempty"`
+	SnoozedBy string `json:"snoozed,omitempty"`
+	Selection string `json:"which"` // names this alert in an action
 }
 
 // loadFiringAlerts returns the firing alerts in all of the user's rooms.
@@ -75,11 +81,12 @@ func (s *server) loadFiringAlerts(context.Context) (any, error) {
 			out.Complete = false
 			continue
 		}
+		out.Complete = out.Complete && r.replay == nil
 		r.alertState.Expire(s.now())
 		for _, one := range groupByName(r.alertState.Open()) {
 			one.Room = g.Room
-			if one.Unacked > 0 && g.Role.MayPublish() {
-				one.AckRanges = r.alertState.AckRanges(func(a alerts.Alert) bool { return a.Name == one.Name })
+			if !g.Role.MayPublish() {
+				one.Selection = ""
 			}
 			out.Groups = append(out.Groups, one)
 		}
@@ -91,15 +98,16 @@ func (s *server) loadFiringAlerts(context.Context) (any, error) {
 	return out, nil
 }
 
-// groupByName groups the alerts of one room by name.
+// groupByName groups the alerts of one room by name and severity.
 func groupByName(all []alerts.Alert) (out []alertGroup) {
 	sorted := map[string][]alerts.Alert{}
 	var names []string
 	for _, a := range all {
-		if sorted[a.Name] == nil {
-			names = append(names, a.Name)
+		name := a.Level().String() + " " + a.Name
+		if sorted[name] == nil {
+			names = append(names, name)
 		}
-		sorted[a.Name] = append(sorted[a.Name], a)
+		sorted[name] = append(sorted[name], a)
 	}
 	for _, name := range names {
 		out = append(out, newAlertGroup(sorted[name]))
@@ -110,8 +118,13 @@ func groupByName(all []alerts.Alert) (out []alertGroup) {
 func newAlertGroup(all []alerts.Alert) alertGroup {
 	first := all[0]
 	g := alertGroup{
-		Name: term.Printable(first.Name), Text: term.Printable(cmp.Or(first.Summary, first.Text)), Rank: 9,
-		Count: len(all), Seq: first.Seq,
+		ID: first.GroupID(), Name: term.Printable(first.Name), Text: term.Printable(cmp.Or(first.Summary, first.Text)),
+		Description: term.Printable(first.Description), Where: term.Printable(describePlaces(all)),
+		Rank: int(alerts.SeverityCritical - first.Level()), Count: len(all), Seq: first.Seq,
+		Selection: alerts.Selection{IDs: []string{first.GroupID()}, AsOf: all[len(all)-1].Seq}.String(),
+	}
+	if first.Summary == "" && g.Where != "" { // the text would repeat the labels
+		g.Text = g.Name
 	}
 	shared := maps.Clone(first.Labels)
 	for _, a := range all {
@@ -121,14 +134,17 @@ func newAlertGroup(all []alerts.Alert) alertGroup {
 			since = a.Since
 		}
 		g.Since, g.LastSeen, g.Until = earliest(g.Since, since), latest(g.LastSeen, a.LastSeen), latest(g.Until, a.Until)
-		g.Rank = min(g.Rank, severityRanks[strings.ToLower(a.Severity)])
-		if a.AckedBy == "" {
+		g.QuietUntil = earliest(g.QuietUntil, cmp.Or(a.AckedUntil, a.SnoozedUntil))
+		switch by := term.Printable(cmp.Or(a.AckedBy, a.SnoozedBy)); {
+		case by == "":
 			g.Unacked++
-		} else if !slices.Contains(g.AckedBy, a.AckedBy) {
-			g.AckedBy = append(g.AckedBy, a.AckedBy)
+		case a.AckedBy != "" && !slices.Contains(g.AckedBy, by):
+			g.AckedBy = append(g.AckedBy, by)
+		case a.SnoozedBy != "" && !slices.Contains(g.SnoozedBy, by):
+			g.SnoozedBy = append(g.SnoozedBy, by)
 		}
 		for _, link := range a.Links {
-			if link = term.Printable(link); !slices.Contains(g.Links, link) && len(g.Links) < 4 {
+			if link = term.Printable(link); alerts.IsWebLink(link) && !slices.Contains(g.Links, link) && len(g.Links) < 4 {
 				g.Links = append(g.Links, link)
 			}
 		}
@@ -136,11 +152,27 @@ func newAlertGroup(all []alerts.Alert) alertGroup {
 	g.CommonLabels = formatLabels(shared, nil)
 	for _, a := range all[:min(len(all), maxGroupAlerts)] {
 		g.Alerts = append(g.Alerts, alertItem{
-			ID: shortAlertID(a.ID()), Text: term.Printable(cmp.Or(a.Summary, a.Text)),
-			Labels: formatLabels(a.Labels, shared), AckedBy: a.AckedBy,
+			ID: a.ID(), Text: term.Printable(cmp.Or(a.Summary, a.Text)),
+			Labels: formatLabels(a.Labels, shared), AckedBy: term.Printable(a.AckedBy), SnoozedBy: a.SnoozedBy,
+			Selection: alerts.Selection{IDs: []string{a.ID()}, AsOf: a.Seq}.String(),
 		})
 	}
 	return g
+}
+
+// describePlaces names the first hosts or pods of a group, and counts the others.
+func describePlaces(all []alerts.Alert) string {
+	var places []string
+	seen := map[string]bool{"": true}
+	for _, a := range all {
+		if where := a.Where(); !seen[where] {
+			seen[where], places = true, append(places, where)
+		}
+	}
+	if len(places) > maxGroupPlaces {
+		return fmt.Sprintf("%s and %d more", places[0], len(places)-1)
+	}
+	return strings.Join(places, ", ")
 }
 
 func earliest(a *time.Time, b time.Time) *time.Time {
@@ -168,27 +200,14 @@ func formatLabels(all, without map[string]string) string {
 	return term.Printable(strings.Join(out, " "))
 }
 
-// shortAlertID shortens the ID of an alert.
-func shortAlertID(id string) string {
-	if id == "" {
-		return ""
-	}
-	sum := sha256.Sum256([]byte(id))
-	return fmt.Sprintf("%x", sum[:8])
-}
-
 // alertsInMessage returns the alerts in a message, grouped. The page shows them only if the message
 // is from a hook.
-func alertsInMessage(m client.Message, text, document []byte) (out []alertGroup) {
-	var firing, resolved []alerts.Alert
-	for _, a := range alerts.Parse(m.Topic, text, document) {
-		one := alerts.FromReport(m, a)
-		if a.Firing {
-			firing = append(firing, one)
-		} else {
-			resolved = append(resolved, one)
-		}
+func alertsInMessage(m client.Message) (out []alertGroup) {
+	report := alerts.ReadReport(m, true)
+	if len(report.Alerts) == 1 && (report.Alerts[0].ID == "" || report.IsGuess) { // its own text says more than a box
+		return nil
 	}
+	firing, resolved := alerts.Reported(m, report)
 	out = groupByName(firing)
 	for _, g := range groupByName(resolved) {
 		g.Resolved = true
@@ -232,7 +251,7 @@ func (t *roomManager) processPending(ctx context.Context) {
 }
 
 // loadBacklog reads a durable room's unread messages, and those within alerts.MaxAge. It reads at most the
-// newest maxBacklog messages.
+// newest maxBacklog messages. Older alerts are left to replayOlderAlerts.
 func (t *roomManager) loadBacklog(ctx context.Context, r *room) error {
 	api, id := t.server.API, r.ID()
 	newest, last, err := api.Messages(ctx, id, client.MessageQuery{Newest: true, Limit: 1})
@@ -260,6 +279,8 @@ func (t *roomManager) loadBacklog(ctx context.Context, r *room) error {
 		r.untrackedUnread = int(first - min(first, read+1)) //nolint:gosec // no room has so many
 	}
 	var unread []uint64
+	var shown []client.Message
+	hasAlertTopics := false
 	for at := first; at <= last; {
 		page, gaps, err := r.HistoryPage(ctx, client.MessageQuery{After: at - 1, Limit: 1000})
 		if err != nil {
@@ -290,23 +311,107 @@ func (t *roomManager) loadBacklog(ctx context.Context, r *room) error {
 			}
 			if !r.IsState() && alerts.IsRelevant(m.Topic, r.members[m.Sender]) {
 				r.alertState.Apply(m, r.members[m.Sender])
+				hasAlertTopics = true
 			}
+			shown = append(shown[max(0, len(shown)-pageSize+1):], m)
 		}
 		t.mu.Unlock()
 	}
+	lastPage := make([]message, 0, len(shown))
+	for _, m := range client.Ordered(shown) {
+		lastPage = append(lastPage, t.convertMessage(m))
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	r.lastPage = lastPage
+	if first > 1 && !r.IsState() {
+		r.replay = &alertReplay{isLikely: hasAlertTopics || last <= maxQuietRoomMessages}
+	}
 	r.unreadPositions = append(unread, slices.DeleteFunc(r.unreadPositions, func(seq uint64) bool { return seq <= last })...)
 	return nil
 }
 
-// acknowledge publishes the user's acknowledgement of the alerts in these sequence ranges.
-func (s *server) acknowledge(ctx context.Context, id bus.RoomID, which []string) error {
-	r, err := s.manager.findRoom(id)
-	for _, one := range which {
-		if err == nil {
-			_, err = r.PublishAsync(ctx, alerts.AckMessage(one, "")).Wait(ctx)
+// alertReplay is the work that remains until a room's alert state includes the alerts from before its backlog.
+type alertReplay struct {
+	isLikely bool             // the room may have alerts even if it has no hook
+	applied  []client.Message // messages after room.appliedSeq, which the new state needs too
+}
+
+// replayOlderAlerts completes the alert states of the rooms, one after the other, until ctx ends.
+func (t *roomManager) replayOlderAlerts(ctx context.Context) {
+	for {
+		wake := t.roomAdded.changed()
+		t.mu.Lock()
+		rooms := slices.DeleteFunc(slices.Collect(maps.Values(t.rooms)), func(r *room) bool { return r.replay == nil })
+		t.mu.Unlock()
+		var retry <-chan time.Time
+		for _, r := range rooms {
+			if t.replayRoom(ctx, r) != nil {
+				retry = time.After(replayRetryInterval)
+			}
+		}
+		select {
+		case <-wake:
+		case <-retry:
+		case <-ctx.Done():
+			return
 		}
 	}
+}
+
+func (t *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
+	isLikely := r.replay.isLikely // only this goroutine changes r.replay
+	if !isLikely {
+		reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		members, err := t.server.API.Members(reqCtx, r.ID(), true)
+		if err != nil {
+			return err
+		}
+		isLikely = slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Hook != "" })
+	}
+	var state *alerts.State
+	if isLikely {
+		if state, _, err = messaging.ReplayAlerts(ctx, t.server.API, r.Room, r.appliedSeq, requestTimeout); err != nil {
+			return err
+		}
+	}
+	defer t.server.dataChanged.notify()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if state != nil {
+		for _, m := range r.replay.applied {
+			state.Apply(m, r.members[m.Sender])
+		}
+		for _, seq := range r.deleted {
+			state.Remove(seq)
+		}
+		r.alertState = *state
+	}
+	r.replay = nil
+	return nil
+}
+
+// respond publishes the user's action for those alerts of a selection to which it applies.
+func (s *server) respond(ctx context.Context, id bus.RoomID, verb alerts.Verb, which string) error {
+	selection, ok := alerts.ParseSelection(which)
+	if !ok || verb.Past() == "" {
+		return bus.E(bus.Invalid, "this is no action on alerts")
+	}
+	r, err := s.manager.findRoom(id)
+	if err != nil {
+		return err
+	}
+	s.manager.mu.Lock()
+	r.alertState.Expire(s.now())
+	chosen := slices.DeleteFunc(r.alertState.Select(selection), func(a alerts.Alert) bool { return !verb.AppliesTo(a) })
+	messages := r.alertState.Messages(alerts.Action{Verb: verb}, chosen)
+	s.manager.mu.Unlock()
+	if len(chosen) == 0 {
+		return bus.E(bus.Conflict, "these alerts have changed meanwhile, so nothing was %s", verb.Past())
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	_, err = messaging.PublishAll(ctx, r.Room, messages)
 	return err
 }

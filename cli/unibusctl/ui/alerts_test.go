@@ -37,7 +37,7 @@ func TestGroupAlertsByName(t *testing.T) {
 	}
 	g, other := out[0], out[1]
 	if g.Count != 150 || g.Unacked != 149 || g.Rank != 1 || !slices.Equal(g.AckedBy, []string{"bob"}) ||
-		g.CommonLabels != "space=pay" || len(g.Links) != 1 || len(g.Alerts) != maxGroupAlerts {
+		g.CommonLabels != "space=pay" || g.Where != "pod=0 and 149 more" || len(g.Links) != 1 || len(g.Alerts) != maxGroupAlerts {
 		t.Errorf("%+v", g)
 	}
 	if !g.Since.Equal(begin.Add(time.Second)) || !g.LastSeen.Equal(begin.Add(149*time.Minute)) || g.Alerts[3].Labels != "pod=3" {
@@ -73,7 +73,7 @@ func TestMentionsAndNotifications(t *testing.T) {
 func TestAlertWithUnmarshallableTime(t *testing.T) {
 	for _, at := range []string{"2026-12-17T10:00:00+24:00", "9999-12-31T23:00:00-10:00", "0000-01-01T00:00:00+10:00"} {
 		document := fmt.Appendf(nil, `{"groupKey":"g","status":"firing","alerts":[{"status":"firing","labels":{"alertname":"Down"},"startsAt":%q}]}`, at)
-		found := alertsInMessage(client.Message{Topic: "alert", Time: time.Now()}, document, document)
+		found := alertsInMessage(client.Message{Topic: "alert", Time: time.Now(), Data: document})
 		if line := string(encodeEvent(event{Kind: "said", Data: found})); len(found) != 1 || !strings.Contains(line, "Down") {
 			t.Errorf("%s: %s", at, line)
 		}

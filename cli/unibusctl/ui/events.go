@@ -232,6 +232,7 @@ type messageBatch struct {
 	Reset        bool      `json:"fresh,omitempty"`  // the messages replace all that the page has
 	Read         uint64    `json:"read,omitempty"`   // with Reset: the position up to which the user has read
 	HasOlder     bool      `json:"more,omitempty"`   // with Reset: there are older messages
+	IsStale      bool      `json:"stale,omitempty"`  // with Reset: the history cannot be read, and these are cached messages
 	Reloaded     bool      `json:"again,omitempty"`  // with Reset: the page has the room already, and has missed messages
 	HasNewer     bool      `json:"later,omitempty"`  // with Reset: there are newer messages, after these
 	ScrollTo     uint64    `json:"at,omitempty"`     // with Reset: the message to show first; 0: the newest
@@ -248,6 +249,7 @@ func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
 	var n uint64      // number of the newest message that the page has
 	deletedCount := 0 // number of deletions already sent
 	var lastMissed string
+	isEmpty := true // the page has got no messages yet
 	for {
 		wake := st.dataChanged.changed()
 		current, err := st.manager.findRoom(id)
@@ -267,7 +269,13 @@ func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
 				_, _, lastMissed = st.manager.messagesSince(current, 0)
 				out.MissedReason = lastMissed
 			}
+			if isEmpty && st.monitor.currentView().Down { // without waiting for the request to fail
+				isEmpty = !st.sendCachedHistory(current)
+			}
 			out, n, err = st.initialBatch(current, out.MissedReason, position, current == r)
+			if isEmpty = isEmpty && err != nil; isEmpty && bus.CodeOf(err) == bus.Unavailable {
+				isEmpty = !st.sendCachedHistory(current)
+			}
 		}
 		if err != nil {
 			r = nil // the next attempt starts from the beginning
@@ -305,6 +313,15 @@ func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
 	}
 }
 
+// sendCachedHistory sends what this process has of a room whose history cannot be read, and reports whether it has anything.
+func (st *eventStream) sendCachedHistory(r *room) bool {
+	cached := st.manager.cachedHistory(r)
+	return r.Durable() && len(cached) > 0 && st.sendBatch(messageBatch{
+		Messages: cached, Reset: true, IsStale: true, HasOlder: cached[0].Seq > 1, Draft: st.prefs.draft(r.ID()),
+		MissedReason: "the cluster does not answer: these are the last known messages, and some may be missing",
+	})
+}
+
 // sendBatch sends new messages in small chunks, because the browser cannot paint while it processes one.
 func (st *eventStream) sendBatch(out messageBatch) bool {
 	for ; !out.Reset && len(out.Messages) > maxMessagesPerEvent; out.Messages = out.Messages[maxMessagesPerEvent:] {
@@ -338,6 +355,11 @@ func (st *eventStream) initialBatch(
 	if len(out.Messages) == 0 && err == nil {
 		out.ScrollTo, out.HasNewer = 0, false
 		out.Messages, out.HasOlder, err = st.manager.loadHistory(ctx, r, 0)
+	}
+	if err == nil {
+		st.manager.mu.Lock()
+		r.lastPage = slices.Clone(out.Messages)
+		st.manager.mu.Unlock()
 	}
 	return out, n, err
 }

@@ -58,8 +58,12 @@ type pendingMessage struct {
 func (r *room) applyPending(m pendingMessage) {
 	isAlert := false
 	if m.Seq > r.appliedSeq && !r.IsState() {
-		r.alertState.Apply(m.Message, r.members[m.Sender])
-		isAlert = slices.ContainsFunc(r.alertState.Unacked(), func(a alerts.Alert) bool { return a.Seq == m.Seq })
+		isAlert = slices.ContainsFunc(r.alertState.Apply(m.Message, r.members[m.Sender]), func(e alerts.Event) bool {
+			return e.Kind == alerts.Fired && e.Alert.Rings(alerts.DefaultThreshold)
+		})
+		if r.replay != nil {
+			r.replay.applied = append(r.replay.applied, m.Message)
+		}
 	}
 	if isAlert || m.mentionsUser {
 		r.notification = newNotification(r, m.Message, m.position, isAlert)

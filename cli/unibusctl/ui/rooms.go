@@ -44,6 +44,7 @@ type message struct {
 	At         time.Time `json:"at"`
 	SenderKey  string    `json:"by"`   // nkey of the sender
 	SenderName string    `json:"name"` // handle of the sender, or the start of their nkey
+	FromNodes  bool      `json:"system,omitempty"`
 	Mine       bool      `json:"mine"`
 	Topic      string    `json:"topic"`
 	Text       string    `json:"text"`
@@ -67,6 +68,7 @@ type roomManager struct {
 	server       *server
 	syncNeeded   notifier // wakes run, which then calls syncRooms
 	pendingAdded notifier // wakes processPending
+	roomAdded    notifier // wakes replayOlderAlerts
 
 	mu              sync.Mutex
 	conn            *client.Conn // nil until the first connection
@@ -86,6 +88,7 @@ type room struct {
 
 	received        uint64        // number of messages received
 	recent          []message     // the newest messages
+	lastPage        []message     // the stored messages that were read last, for the time without a quorum
 	recentBytes     int           // bytes of text in recent
 	unreadPositions []uint64      // positions of the unread messages
 	untrackedUnread int           // number of older unread messages, whose positions are not tracked
@@ -102,6 +105,7 @@ type room struct {
 	alertState alerts.State
 	appliedSeq uint64           // alertState includes all messages up to this sequence number
 	pending    []pendingMessage // messages not yet applied to alertState
+	replay     *alertReplay     // nil once alertState includes the alerts from before the backlog
 }
 
 // unread returns the number of messages that the user has not seen.
@@ -139,6 +143,7 @@ func (t *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 	defer dialling.Wait()
 	defer end(nil)
 	dialling.Go(func() { t.processPending(ctx) })
+	dialling.Go(func() { t.replayOlderAlerts(ctx) })
 	dialling.Go(func() {
 		conn, err := client.Dial(ctx, cfg)
 		if err != nil {
@@ -264,6 +269,7 @@ func (t *roomManager) subscribe(ctx context.Context, conn *client.Conn, g bus.Ro
 	t.rooms[g.Room] = r // not earlier: a page could read the history before the subscription begins
 	t.mu.Unlock()
 	t.pendingAdded.notify()
+	t.roomAdded.notify()
 	t.server.dataChanged.notify()
 }
 
@@ -301,6 +307,7 @@ func (t *roomManager) handleDeleted(r *room, seq uint64) {
 	defer t.mu.Unlock()
 	r.deleted = append(r.deleted, seq)
 	r.alertState.Remove(seq)
+	r.lastPage = slices.DeleteFunc(r.lastPage, func(m message) bool { return m.Seq == seq })
 	if r.notification != nil && r.notification.Position == seq {
 		r.notification = nil
 	}
@@ -323,11 +330,11 @@ func (t *roomManager) deletedSince(r *room, n int) []uint64 {
 // convertMessage converts a message to the form that the page shows, without the name of the
 // sender.
 func (t *roomManager) convertMessage(m client.Message) message {
-	body, document := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
+	body, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	s := message{
 		Seq: m.Seq, At: m.Time, sender: m.Sender, SenderKey: m.Sender.NKey(), Mine: m.Sender == t.server.API.Key(),
-		Topic: m.Topic, Size: len(body), Complete: len(body) <= maxTextBytes, Alerts: alertsInMessage(m, body,
-			document), Order: m.Header.Get(bus.OrderHeader),
+		Topic: m.Topic, Size: len(body), Complete: len(body) <= maxTextBytes, Alerts: alertsInMessage(m),
+		FromNodes: m.Sender == bus.Nodes(), Order: m.Header.Get(bus.OrderHeader),
 	}
 	if s.At.IsZero() {
 		s.At = t.server.now()
@@ -410,6 +417,19 @@ func (t *roomManager) messagesSince(r *room, n uint64) (messages []message, gap 
 	first := r.received - uint64(len(r.recent)) + 1
 	gap = n+1 < first
 	return append([]message{}, r.recent[min(max(n+1, first)-first, uint64(len(r.recent))):]...), gap, t.missed[r.ID()]
+}
+
+// cachedHistory returns the newest messages of a durable room that this process has, without a request.
+func (t *roomManager) cachedHistory(r *room) []message {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	all := slices.DeleteFunc(slices.Concat(r.lastPage, r.recent), func(m message) bool { return slices.Contains(r.deleted, m.Seq) })
+	slices.SortStableFunc(all, func(a, b message) int { return cmp.Compare(a.Seq, b.Seq) })
+	all = slices.CompactFunc(all, func(a, b message) bool { return a.Seq == b.Seq })
+	for i, m := range all {
+		all[i].SenderName = cmp.Or(r.members[m.sender].Called(), m.SenderKey[:8])
+	}
+	return all
 }
 
 // loadHistory reads the messages of a durable room before a sequence, or the newest ones

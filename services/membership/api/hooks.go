@@ -44,6 +44,7 @@ type createHookRequest struct {
 	ExpiresInSeconds int          `json:"expires_in_seconds,omitempty" minimum:"1" maximum:"316224000" doc:"if absent, the hook does not expire"`
 	Signed           bool         `json:"signed,omitempty" doc:"programs can also sign their messages, as GitHub and Gitea do"`
 	Reads            bool         `json:"reads,omitempty" doc:"programs read the room and send nothing; only an owner who is a member may create and renew such a hook"`
+	ExpectSeconds    int          `json:"expect_seconds,omitempty" minimum:"10" maximum:"31622400" doc:"a longer silence raises an alert"`
 }
 
 // createHook and renewHook return the same status whether or not the change is confirmed, because the
@@ -56,7 +57,7 @@ func (a *api) createHook(ctx context.Context, c *caller, in *createHookRequest) 
 	defer release()
 	return c.admin.CreateHook(ctx, in.Room, bus.NewHook{
 		Name: in.Name, Topic: in.Topic, Template: in.Template, TTL: time.Duration(in.ExpiresInSeconds) * time.Second,
-		Signed: in.Signed, Reads: in.Reads,
+		Signed: in.Signed, Reads: in.Reads, Expect: time.Duration(in.ExpectSeconds) * time.Second,
 	})
 }
 

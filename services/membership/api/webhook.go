@@ -271,6 +271,9 @@ func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic stri
 	if !m.Alerts { // a hook cannot tell a repeated request from a repeated state, so it stores both
 		m.ID = nuid.Next()
 	}
+	if h.ExpectSeconds > 0 {
+		m = asHeartbeat(m, h.ExpectSeconds, g.cfg.Now())
+	}
 	data, header := encodeHookMessage(m, s.recorder.MaxPayload(room.Retention), g.cfg.View.Level())
 	// Many programs send an event only once, so it is stored even if they have hung up.
 	ctx, msg := context.WithoutCancel(x.r.Context()), recorder.Message{
@@ -300,6 +303,15 @@ func (s *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic stri
 	answer := s.unavailable(x, "not_stored")
 	x.w.Header().Set(reasonHeader, stored.Detail)
 	return answer
+}
+
+// asHeartbeat prepares the message of a hook that expects messages. Only a stored message shows that the hook is alive, so
+// a repeated one counts as a duplicate only within a quarter of that interval.
+func asHeartbeat(m hook.Message, expectSeconds int64, now time.Time) hook.Message {
+	if quarter := max(1, expectSeconds/4); m.Alerts && quarter < int64(bus.DuplicateWindow/time.Second) {
+		m.ID = fmt.Sprintf("%s.%d", m.ID[:48], now.Unix()/quarter)
+	}
+	return m.WithoutWatchdog()
 }
 
 // encodeHookMessage returns the payload and the headers with which a message is stored.
@@ -365,7 +377,8 @@ func (s *Server) WarnExpiringHooks(ctx context.Context) {
 	hooks, _ := state.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, h := range hooks {
 		a, err := state.Access(h.SignPub)
-		if err != nil || a == nil || !a.Writes(h.Room, state.Now) {
+		// A warning in the name of a hook that expects messages would count as one. Such a hook is never silent unnoticed.
+		if err != nil || a == nil || !a.Writes(h.Room, state.Now) || h.ExpectSeconds > 0 {
 			continue
 		}
 		from, text := expiryWarningStart(a.User), expiryWarning(a.User, state.Now)

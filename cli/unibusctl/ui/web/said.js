@@ -23,6 +23,7 @@ let unseen = 0;         // the first unread message, until it was on the screen
 let linked = 0;         // the message that the address names
 let loading = false, told = 0;
 let settling = 0;       // a timer while missed messages come: their places are known when all are there
+let stale = false;      // the messages are from a cache, and may leave out unread ones
 let home = false;       // the person has written here, and wants to see it
 const marks = new Map(); // of each room, and when it was opened: the line stays for a while
 
@@ -100,7 +101,7 @@ function raise(box, m) {
 // names.
 function fresh(box, s) {
   const kept = marks.get(here.room), place = +location.hash.split("/")[3] || 0;
-  shown = []; ahead = []; lost = 0; more = !!s.more; later = !!s.later;
+  shown = []; ahead = []; lost = 0; more = !!s.more; later = !!s.later; stale = !!s.stale;
   edge = lowest(s.messages);
   if (!s.again) mark = s.at && !place || !kept || Date.now() - kept.at > 18e5 ? Math.max(s.read ?? 0, owed.get(here.room) ?? 0) : kept.mark;
   if (s.at && !place) marks.set(here.room, { mark, at: Date.now() });
@@ -217,7 +218,7 @@ function lines(m, before, arrived) {
 
 function body(m) {
   if (m.topic === "file" && m.whole && /^[^/\\\n]{1,255}$/.test(m.text)) return file(m.text);
-  if (m.alerts && m.name.endsWith(" (hook)")) return boxes(m);
+  if (m.alerts && (m.name.endsWith(" (hook)") || m.system)) return boxes(m);
   if (!m.text && m.size) return el("p", { class: "soft" }, `${size(m.size)} of binary data`);
   const system = !m.name.endsWith(" (hook)") && describeSystemMessage(m.topic, m.text), text = system ? system.text : m.text;
   const end = m.open ? text.length : fold(text), parts = written(text.slice(0, end), m.mine ? "" : here.top.me);
@@ -259,7 +260,7 @@ function scrolled(e) {
 // are in order before they are seen.
 function fill() {
   const box = $("#said");
-  if (!box?.clientHeight) return;
+  if (stale || !box?.clientHeight) return;
   if (later && box.scrollHeight - box.scrollTop - box.clientHeight < 3000) load(newer);
   else if (box.scrollTop < 200) load(older);
 }
@@ -333,7 +334,7 @@ async function newest(room, box) {
 // seen notes up to which message the person has seen the room, while the tab is visible.
 function seen() {
   const box = $("#said");
-  if (!box || settling || document.hidden || !shown.length || !box.clientHeight) return;
+  if (!box || stale || settling || document.hidden || !shown.length || !box.clientHeight) return;
   const { top, bottom: end } = box.getBoundingClientRect();
   // The place is one number, so a link to a later message must not move it over what is unread.
   if (unseen && (more && edge > unseen || shown.find(m => placeOf(m) >= unseen)?.nodes.at(-1).getBoundingClientRect().bottom < top)) return;

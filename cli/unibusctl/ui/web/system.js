@@ -9,6 +9,9 @@
  * @returns {{label: string, text: string, alert?: string} | undefined} alert is a sequence number
  */
 export function describeSystemMessage(topic, text) {
+  // The text of these says who has done what to which alerts.
+  const action = /^(?:ack\.[\d-]+|alert\.(?:ack|unack|snooze|resolve))(?:\.|$)/.test(topic) && / of #(\d+)/.exec(text);
+  if (action) return { label: "Alert", text: text.replace(/^(acknowledged|unacknowledged|snoozed|resolved) /, s => s[0].toUpperCase() + s.slice(1)), alert: action[1] };
   const ack = /^ack\.(\d+)(?:-\d+)?(?:\.([^.]+))?$/.exec(topic);
   if (ack) {
     const [, alert, user] = ack;

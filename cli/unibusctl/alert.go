@@ -1,0 +1,217 @@
+package main
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/alerts"
+	"unibus.internal/cli/unibusctl/messaging"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+const alertOperandHelp = "ALERT is an ID from alert list, the name of alerts, or the sequence number of their message.\n" +
+	"It can be left out if only one alert is in question.\n\n"
+
+func alertCommand(a *app) *cli.Command {
+	return &cli.Command{
+		Name: "alert", Usage: "list, acknowledge, snooze and resolve alerts",
+		Description: "Alerts are what the hooks of a durable room report, and its messages under the topic alert.\n" +
+			"The room's writers respond to them, and room pager pages people until somebody does.",
+		Subcommands: []*cli.Command{
+			alertListCommand(a),
+			alertActionCommand(a, alerts.Ack, "acknowledge alerts, which stops the paging for a while",
+				"An alert that still fires after that time pages again.\n"+alertOperandHelp+
+					"   unibusctl alert ack alerts DiskFull\n   unibusctl alert ack alerts --all --for 12h"),
+			alertActionCommand(a, alerts.Unack, "take back an acknowledgement or snooze, so that alerts page again",
+				alertOperandHelp+"   unibusctl alert unack alerts DiskFull"),
+			alertActionCommand(a, alerts.Snooze, "postpone alerts without taking responsibility for them",
+				alertOperandHelp+"   unibusctl alert snooze alerts DiskFull --for 30m"),
+			alertActionCommand(a, alerts.Resolve, "end alerts by hand",
+				"An alert that its source reports again fires again.\n"+alertOperandHelp+"   unibusctl alert resolve alerts DiskFull"),
+			alertTestCommand(a),
+		},
+	}
+}
+
+func alertListCommand(a *app) *cli.Command {
+	var rooms []bus.RoomID
+	return &cli.Command{
+		Name: "list", ArgsUsage: "[ROOM...]", Usage: "list the open alerts, the most urgent first",
+		Description: "Without ROOM, it reads all of your durable rooms. At a terminal, many alerts with one name share a row,\n" +
+			"whose ID stands for all of them; --verbose lists each with its description and link.\n\n   unibusctl alert list alerts",
+		Before: parseArgs(appendArg(&rooms, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			return withMessagingSession(a, func(t *messaging.Session) error { return runAlertList(c.Context, a, t, rooms) })
+		},
+	}
+}
+
+func runAlertList(ctx context.Context, a *app, t *messaging.Session, rooms []bus.RoomID) error {
+	if len(rooms) == 0 {
+		me, err := loadSelf(ctx, a, t)
+		if err != nil {
+			return err
+		}
+		for _, g := range me.Rooms {
+			if g.Durable {
+				rooms = append(rooms, g.Room)
+			}
+		}
+	}
+	open, err := t.ListAlerts(ctx, rooms, func() time.Time { return clusterNow(a) })
+	if err != nil {
+		return err
+	}
+	return printAlerts(a, describeAlerts(open, clusterNow(a)))
+}
+
+func loadSelf(ctx context.Context, a *app, t *messaging.Session) (bus.UserDetail, error) {
+	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	return t.API.Me(ctx)
+}
+
+// alertActionOptions holds the arguments and flags of the commands that respond to alerts.
+type alertActionOptions struct {
+	alerts.Action
+	room  bus.RoomID
+	words []string
+	all   bool
+}
+
+func alertActionCommand(a *app, verb alerts.Verb, usage, description string) *cli.Command {
+	o := alertActionOptions{Action: alerts.Action{Verb: verb}}
+	flags := []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "all alerts of the room that are in question", Destination: &o.all}}
+	if verb == alerts.Ack || verb == alerts.Snooze {
+		flags = append(flags, &cli.StringFlag{
+			Name: "for", Value: bus.BriefDuration(o.Duration()), Usage: "`TIME` for which it lasts, at most 7d",
+			Action: parseInto(&o.For, parseActionTime),
+		})
+	}
+	return &cli.Command{
+		Name: string(verb), ArgsUsage: "ROOM [ALERT...]", Usage: usage, Description: description, Flags: flags,
+		Before: parseArgs(parseInto(&o.room, bus.ParseRoomID), appendArg(&o.words, parseString)),
+		Action: func(c *cli.Context) error {
+			if o.all && len(o.words) > 0 {
+				return term.Usagef("it takes either ALERT or --all")
+			}
+			return withMessagingSession(a, func(t *messaging.Session) error {
+				me, err := loadSelf(c.Context, a, t)
+				if err != nil {
+					return err
+				}
+				change, err := t.ChangeAlerts(c.Context, o.room, o.Action, func() time.Time { return clusterNow(a) }, o.choose)
+				if err != nil {
+					return err
+				}
+				o.By = string(me.Handle)
+				return printAlertChange(a, o.room, o.Action, change)
+			})
+		},
+	}
+}
+
+func parseActionTime(s string) (time.Duration, error) {
+	d, err := bus.ParseSeconds(s)
+	if err == nil && d > alerts.MaxActionTime {
+		return 0, term.Usagef("--for is at most 7d; silence the alert at its source for longer")
+	}
+	return d, err
+}
+
+// choose returns the open alerts that the command line means. It is an error if there are none.
+func (o alertActionOptions) choose(open []alerts.Alert) (chosen []alerts.Alert, err error) {
+	list := bus.Command("unibusctl alert list %s", o.room)
+	inQuestion := func(all []alerts.Alert) []alerts.Alert {
+		return slices.DeleteFunc(slices.Clone(all), func(one alerts.Alert) bool { return !o.Verb.AppliesTo(one) })
+	}
+	if len(o.words) == 0 {
+		chosen = inQuestion(open)
+	}
+	isChosen := map[string]bool{}
+	for _, word := range o.words {
+		found, err := alerts.Find(open, word)
+		if err != nil {
+			return nil, &bus.Error{Code: bus.CodeOf(err), Msg: "room " + string(o.room) + ": " + err.Error(), Hint: list}
+		}
+		// Alerts that others have are taken over only if the word names nothing else.
+		if some := inQuestion(found); len(some) > 0 || o.Verb == alerts.Unack {
+			found = some
+		}
+		for _, one := range found {
+			if !isChosen[one.ID()] && !one.AutoGranted {
+				isChosen[one.ID()], chosen = true, append(chosen, one)
+			}
+		}
+	}
+	switch {
+	case len(chosen) == 0:
+		return nil, &bus.Error{Code: bus.NotFound, Msg: "room " + string(o.room) + " has no alert that can be " + o.Verb.Past(), Hint: list}
+	case len(chosen) > 1 && len(o.words) == 0 && !o.all:
+		return nil, &term.UsageError{Problem: term.Pluralize(len(chosen), "alert") + " are in question: name some, or use --all", Next: list}
+	}
+	return chosen, nil
+}
+
+func alertTestCommand(a *app) *cli.Command {
+	var room bus.RoomID
+	severity := alerts.SeverityCritical
+	return &cli.Command{
+		Name: "test", ArgsUsage: "ROOM", Usage: "raise a test alert, which pages whoever is on call",
+		Description: "It is a real alert, and escalates until somebody acknowledges or resolves it.\n\n   unibusctl alert test alerts",
+		Flags: []cli.Flag{&cli.StringFlag{
+			Name: "severity", Value: severity.String(), Usage: "`info|warning|critical`: the severity of the alert",
+			Action: parseInto(&severity, alerts.ParseSeverity),
+		}},
+		Before: parseArgs(parseInto(&room, bus.ParseRoomID)),
+		Action: func(c *cli.Context) error {
+			return withMessagingSession(a, func(t *messaging.Session) error {
+				me, err := loadSelf(c.Context, a, t)
+				if err != nil {
+					return err
+				}
+				raised, err := t.PublishAlert(c.Context, room, alerts.TestMessage(string(me.Handle), severity))
+				if err != nil {
+					return err
+				}
+				return printTestAlert(a, room, raised)
+			})
+		},
+	}
+}
+
+// roomAckAlertsCommand is the form of alert ack that level 7 had. What it prints into a pipe is the sequence number of the
+// acknowledgement.
+func roomAckAlertsCommand(a *app) *cli.Command {
+	o := alertActionOptions{Action: alerts.Action{Verb: alerts.Ack}, all: true}
+	return &cli.Command{
+		Name: "ack", ArgsUsage: "ROOM [NUMBER]", Usage: "acknowledge the alerts of a message; see also alert ack",
+		Description: "NUMBER is the sequence number of their message. Without it, all unacknowledged alerts are acknowledged.\n\n" +
+			"   unibusctl room ack alerts 4711",
+		Before: parseArgs(parseInto(&o.room, bus.ParseRoomID), appendArg(&o.words, func(s string) (string, error) {
+			if _, err := strconv.ParseUint(s, 10, 62); err != nil {
+				return "", &term.UsageError{Problem: "NUMBER is the sequence of the message with the alert", Next: "unibusctl alert ack --help"}
+			}
+			return "#" + s, nil
+		})),
+		Action: func(c *cli.Context) error {
+			return withMessagingSession(a, func(t *messaging.Session) error {
+				change, err := t.ChangeAlerts(c.Context, o.room, o.Action, func() time.Time { return clusterNow(a) }, o.choose)
+				switch {
+				case err != nil:
+					return err
+				case a.JSON:
+					return a.PrintJSONLine(map[string]any{"room": o.room, "seq": change.Seq})
+				case a.IsPretty():
+					return printAlertChange(a, o.room, o.Action, change)
+				}
+				return a.Printf("%d", change.Seq)
+			})
+		},
+	}
+}

@@ -1,0 +1,169 @@
+package messaging
+
+import (
+	"context"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/alerts"
+	"unibus.internal/cli/unibusctl/term"
+)
+
+// MaxAlertHistory is how many of a room's newest messages are read for its alerts.
+const MaxAlertHistory = 100_000
+
+// ReplayAlerts returns the alert state of a durable room after message last, from at most MaxAlertHistory messages.
+// isComplete is false if the room has older ones. Each request may take timeout.
+func ReplayAlerts(
+	ctx context.Context, api *client.Client, r *client.Room, last uint64, timeout time.Duration,
+) (state *alerts.State, isComplete bool, err error) {
+	reqCtx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	all, err := api.Members(reqCtx, r.ID(), true) // after last was read, so that all senders are known
+	if err != nil {
+		return nil, false, err
+	}
+	members := map[bus.UserKey]bus.MemberInfo{}
+	for _, m := range all {
+		members[m.SignPub] = m
+	}
+	state, isComplete = &alerts.State{}, true
+	after := last - min(last, MaxAlertHistory)
+	if after > 0 {
+		oldest, _, err := api.Messages(reqCtx, r.ID(), client.MessageQuery{Limit: 1})
+		if err != nil {
+			return nil, false, err
+		}
+		isComplete = len(oldest) == 0 || oldest[0].Seq > after
+	}
+	for after < last {
+		reqCtx, cancel := context.WithTimeout(ctx, timeout)
+		page, _, err := r.HistoryPage(reqCtx, client.MessageQuery{After: after, Limit: 1000})
+		cancel()
+		if err != nil {
+			return nil, false, err
+		}
+		if len(page) == 0 {
+			break
+		}
+		for _, m := range page {
+			if after = m.Seq; m.Seq <= last && alerts.IsRelevant(m.Topic, members[m.Sender]) {
+				state.Apply(m, members[m.Sender])
+			}
+		}
+	}
+	return state, isComplete, nil
+}
+
+// loadAlerts returns the current alert state of a room. now is called after the requests, which set the cluster's clock.
+func (t *Session) loadAlerts(ctx context.Context, r *client.Room, now func() time.Time) (*alerts.State, error) {
+	if err := requireAlertRoom(r); err != nil {
+		return nil, err
+	}
+	reqCtx, cancel := t.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+	next, _, err := r.Cursor(reqCtx, client.FromNow())
+	if err != nil {
+		return nil, err
+	}
+	state, isComplete, err := ReplayAlerts(ctx, t.API, r, next-1, term.ChangeTimeout)
+	if err != nil {
+		return nil, err
+	}
+	if !isComplete {
+		t.Infof("WARNING: only the newest %d messages of room %s were read, so older alerts are missing", MaxAlertHistory, r.ID())
+	}
+	state.Expire(now())
+	return state, nil
+}
+
+func requireAlertRoom(r *client.Room) error {
+	switch {
+	case r.IsState():
+		return bus.E(bus.Conflict, "room %s keeps only the latest state, so it has no alerts", r.ID())
+	case r.Durable():
+		return nil
+	}
+	return bus.E(bus.Conflict, "room %s is not durable, so it has no alerts", r.ID()).WithHint("unibusctl room set %s --durable", r.ID())
+}
+
+// ListAlerts returns the open alerts of each room.
+func (t *Session) ListAlerts(ctx context.Context, rooms []bus.RoomID, now func() time.Time) (map[bus.RoomID][]alerts.Alert, error) {
+	open := map[bus.RoomID][]alerts.Alert{}
+	if len(rooms) == 0 {
+		return open, nil
+	}
+	conn, err := t.Dial(ctx, func(*client.DialConfig) {})
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	for _, id := range rooms {
+		r, err := t.openRoom(ctx, conn, id)
+		if err != nil {
+			return nil, err
+		}
+		if r.IsState() {
+			continue
+		}
+		state, err := t.loadAlerts(ctx, r, now)
+		if err != nil {
+			return nil, err
+		}
+		open[id] = state.Open()
+	}
+	return open, nil
+}
+
+// AlertChange is the result of an action: the alerts that it covers, and the last message that records it.
+type AlertChange struct {
+	Alerts []alerts.Alert
+	Seq    uint64
+}
+
+// ChangeAlerts applies an action of the user to the alerts that choose selects from the open ones of a room.
+func (t *Session) ChangeAlerts(
+	ctx context.Context, id bus.RoomID, act alerts.Action, now func() time.Time, choose func([]alerts.Alert) ([]alerts.Alert, error),
+) (change AlertChange, err error) {
+	err = t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+		state, err := t.loadAlerts(ctx, r, now)
+		if err != nil {
+			return err
+		}
+		if change.Alerts, err = choose(state.Open()); err != nil {
+			return err
+		}
+		ctx, cancel := t.WithTimeout(ctx, term.ChangeTimeout)
+		defer cancel()
+		change.Seq, err = PublishAll(ctx, r, state.Messages(act, change.Alerts))
+		return err
+	})
+	return change, err
+}
+
+// PublishAll publishes messages one after the other, and returns the sequence number of the last one.
+func PublishAll(ctx context.Context, r *client.Room, all []client.OutgoingMessage) (seq uint64, err error) {
+	for _, m := range all {
+		if seq, err = r.PublishAsync(ctx, m).Wait(ctx); err != nil {
+			return 0, err
+		}
+	}
+	return seq, nil
+}
+
+// PublishAlert publishes a message under the topic alert, and returns its alert.
+func (t *Session) PublishAlert(ctx context.Context, id bus.RoomID, out client.OutgoingMessage) (alerts.Alert, error) {
+	m := client.Message{Room: id, Topic: out.Topic, Header: out.Header, Data: out.Data}
+	err := t.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) (err error) {
+		if err := requireAlertRoom(r); err != nil {
+			return err
+		}
+		ctx, cancel := t.WithTimeout(ctx, term.ChangeTimeout)
+		defer cancel()
+		m.Seq, err = r.PublishAsync(ctx, out).Wait(ctx)
+		return err
+	})
+	firing, _ := alerts.Reported(m, alerts.ReadReport(m, false))
+	return firing[0], err
+}

@@ -1,0 +1,147 @@
+package recorder
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/hook"
+)
+
+const (
+	silenceAlertName = "HookSilent"
+	// silenceReminderInterval is how often the alert is reported again, so that it returns after somebody has resolved it
+	// although the hook is still silent.
+	silenceReminderInterval = 4 * time.Hour
+	// silenceCheckTimeout keeps a room without a leader from delaying the checks of the others for long.
+	silenceCheckTimeout = 5 * time.Second
+)
+
+// SilenceWatcher publishes an alert when a hook that expects messages is silent, and resolves it when the hook sends again.
+// The alert comes from the nodes and not from the hook, because an expired or suspended hook cannot write. All that it
+// needs to know is in the room, so another node can take over at any time.
+type SilenceWatcher struct {
+	Recorder *Recorder
+
+	hooks map[bus.UserKey]*watchedHook
+}
+
+// watchedHook saves requests, and remembers a message that the room's retention deletes.
+type watchedHook struct {
+	heardAt   time.Time // time of its newest message, or of its creation
+	isSettled bool      // at the last check, no alert was firing or due
+}
+
+// silenceAlert is the latest that the nodes have published about a hook. It is zero if they have published nothing.
+type silenceAlert struct {
+	isFiring  bool
+	since, at time.Time
+	seq       uint64
+}
+
+// Check looks at each hook once. Call it repeatedly. If several nodes do so at the same time, the room stores each alert once.
+func (w *SilenceWatcher) Check(ctx context.Context) {
+	state := w.Recorder.cfg.View.State()
+	watched := map[bus.UserKey]*watchedHook{}
+	for _, u := range state.HooksOf("") {
+		if u.Hook.ExpectSeconds <= 0 || !access.AcceptsAnnouncements(state, u.Hook.Room) || ctx.Err() != nil {
+			continue
+		}
+		h := w.hooks[u.Key]
+		if h == nil {
+			h = &watchedHook{heardAt: u.CreatedAt}
+		}
+		watched[u.Key] = h
+		if h.isSettled && !isSilent(u.User, h.heardAt, state.Now) {
+			continue
+		}
+		if err := w.checkHook(ctx, u.User, h, state.Now); err != nil {
+			w.Recorder.cfg.Log.Warn("a hook that expects messages is not checked", "room", u.Hook.Room, "hook", u.Hook.Name, "err", err)
+		}
+	}
+	w.hooks = watched
+}
+
+func silenceDeadline(u bus.User, heardAt time.Time) time.Time {
+	return heardAt.Add(time.Duration(u.Hook.ExpectSeconds) * time.Second)
+}
+
+// isSilent reports whether a hook is overdue. Nothing is expected from a revoked one.
+func isSilent(u bus.User, heardAt, now time.Time) bool {
+	return u.Status != bus.Revoked && now.After(silenceDeadline(u, heardAt))
+}
+
+// needsUpdate reports whether the room must be told that a hook is silent, or that it is not any more.
+func (last silenceAlert) needsUpdate(u bus.User, heardAt, now time.Time) bool {
+	if !isSilent(u, heardAt, now) {
+		return last.isFiring
+	}
+	return !last.isFiring || silenceDeadline(u, heardAt).Unix() > last.since.Unix() || now.Sub(last.at) >= silenceReminderInterval
+}
+
+func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, h *watchedHook, now time.Time) error {
+	ctx, cancel := context.WithTimeout(ctx, silenceCheckTimeout)
+	defer cancel()
+	r, topic := w.Recorder, "alert.silence."+string(u.Handle)
+	h.isSettled = false
+	// The alert is read first. Then a node that sees another node's resolution also sees the message that has caused it.
+	stored, err := r.LastMessage(ctx, u.Hook.Room, bus.Nodes(), topic)
+	if err != nil {
+		return err
+	}
+	last := silenceAlert{at: stored.Time, seq: stored.Sequence}
+	if all := hook.ReadReport(topic, stored.Header.Get(hook.AlertsHeader), stored.Data, nil).Alerts; len(all) > 0 {
+		last.isFiring, last.since = all[0].Firing, all[0].Since
+	}
+	newest, err := r.LastMessage(ctx, u.Hook.Room, u.Key, ">")
+	if err != nil {
+		return err
+	}
+	if newest.Time.After(h.heardAt) {
+		h.heardAt = newest.Time
+	}
+	if last.needsUpdate(u, h.heardAt, now) {
+		m := newSilenceMessage(u, h.heardAt, last, now)
+		data, _, report := m.Encode(bus.MaxHeaderBytes)
+		result := r.Publish(ctx, u.Hook.Room, Message{
+			Sender: bus.Nodes(), RateKey: bus.Nodes(), Topic: topic, Data: data, fromSystem: true,
+			Header: nats.Header{bus.MessageIDHeader: {m.ID}, hook.AlertsHeader: {report}},
+		})
+		if result.Seq == 0 {
+			return bus.E(bus.Unavailable, "its alert is not stored: %s", result.Detail)
+		}
+		return nil
+	}
+	h.isSettled = !last.isFiring
+	return nil
+}
+
+// newSilenceMessage returns the message that follows last. Its ID is the same on every node.
+func newSilenceMessage(u bus.User, heardAt time.Time, last silenceAlert, now time.Time) hook.Message {
+	name, status := string(u.Hook.Name), "RESOLVED"
+	a := hook.Alert{
+		ID: fmt.Sprintf("%s (hook=%s)", silenceAlertName, name), Firing: isSilent(u, heardAt, now),
+		About: hook.About{
+			Name: silenceAlertName, Summary: "hook " + name + " sends again", Severity: "critical", Labels: map[string]string{"hook": name},
+			Since: last.since, Until: now,
+		},
+	}
+	switch {
+	case a.Firing:
+		status, a.Since, a.Until = "FIRING", silenceDeadline(u, heardAt), time.Time{}
+		a.Summary = fmt.Sprintf("hook %s has sent nothing for %s", name, bus.BriefDuration(a.Since.Sub(heardAt)))
+		a.Description = "Nothing has arrived since " + heardAt.UTC().Format(time.DateTime) + " UTC."
+		if !u.ActiveAt(now) {
+			a.Description += " The hook has expired or is suspended: " + bus.Command("unibusctl hook list %s", u.Hook.Room)
+		}
+	case u.Status == bus.Revoked:
+		a.Summary = "hook " + name + " was revoked"
+	}
+	a.Says = fmt.Sprintf("%s: %s (hook=%s)", silenceAlertName, a.Summary, name)
+	return hook.NewMessage(fmt.Sprintf("%s.%s.%d", u.Handle, strings.ToLower(status), last.seq), status+" "+a.Says, a)
+}
